@@ -40,6 +40,10 @@ func (c *Client) ChatCompletion(ctx context.Context, request any) (io.ReadCloser
 		Error struct{ Message, Code string }
 	}
 	_ = json.Unmarshal(text, &failure)
-	return nil, &Error{Status: resp.StatusCode, Title: http.StatusText(resp.StatusCode), Code: cmp.Or(Code(failure.Error.Code), codeUnexpected),
-		Detail: fmt.Sprintf("%s: %s", resp.Status, cmp.Or(failure.Error.Message, string(bytes.TrimSpace(text))))}
+	return nil, &Error{
+		Status: resp.StatusCode,
+		Title:  http.StatusText(resp.StatusCode),
+		Code:   cmp.Or(Code(failure.Error.Code), codeUnexpected),
+		Detail: fmt.Sprintf("%s: %s", resp.Status, cmp.Or(failure.Error.Message, string(bytes.TrimSpace(text)))),
+	}
 }

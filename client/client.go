@@ -84,9 +84,13 @@ func New(server, token string, o ...Option) (*Client, error) {
 		return nil, fmt.Errorf("invalid server address %q: expected something like http://127.0.0.1:8470", server)
 	}
 	transport := &http.Transport{
-		Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 16,
-		IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 10 * time.Second, ResponseHeaderTimeout: headerTimeout,
-		DialContext: (&net.Dialer{Timeout: 10 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
+		Proxy:                 http.ProxyFromEnvironment,
+		ForceAttemptHTTP2:     true,
+		MaxIdleConnsPerHost:   16,
+		IdleConnTimeout:       90 * time.Second,
+		TLSHandshakeTimeout:   10 * time.Second,
+		ResponseHeaderTimeout: headerTimeout,
+		DialContext:           (&net.Dialer{Timeout: 10 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
 	}
 	if isSocket {
 		transport.Proxy, transport.DialContext = nil, BySocket(socket)
@@ -180,8 +184,13 @@ func (c *Client) do(ctx context.Context, k call, out any) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return &Error{Status: resp.StatusCode, Code: codeUnexpected, Title: "unreadable response", cause: err,
-			Detail: fmt.Sprintf("cannot read the response of %s: %s; is it a gpupool server of this version?", c.name, err)}
+		return &Error{
+			Status: resp.StatusCode,
+			Code:   codeUnexpected,
+			Title:  "unreadable response",
+			cause:  err,
+			Detail: fmt.Sprintf("cannot read the response of %s: %s; is it a gpupool server of this version?", c.name, err),
+		}
 	}
 	return nil
 }
@@ -233,7 +242,12 @@ func (c *Client) url(path string, query url.Values) string {
 }
 
 func newBackoff() *backoff.ExponentialBackOff {
-	return &backoff.ExponentialBackOff{InitialInterval: 100 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 5 * time.Second}
+	return &backoff.ExponentialBackOff{
+		InitialInterval:     100 * time.Millisecond,
+		RandomizationFactor: 0.5,
+		Multiplier:          2,
+		MaxInterval:         5 * time.Second,
+	}
 }
 
 // attempt sends a request once. It wraps an error in backoff.Permanent if the call must not be retried.

@@ -141,8 +141,13 @@ func (s *stream) read(r io.Reader, onLine func()) error {
 			}
 			var ev apitype.Event
 			if err := json.Unmarshal([]byte(strings.Join(data, "\n")), &ev); err != nil {
-				return &Error{Status: http.StatusOK, Code: codeUnexpected, Title: "unreadable event", cause: err,
-					Detail: fmt.Sprintf("cannot read event %s: %s; is the server of this version?", id, err)}
+				return &Error{
+					Status: http.StatusOK,
+					Code:   codeUnexpected,
+					Title:  "unreadable event",
+					cause:  err,
+					Detail: fmt.Sprintf("cannot read event %s: %s; is the server of this version?", id, err),
+				}
 			}
 			data = nil
 			if !s.yield(ev, nil) {

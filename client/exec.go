@@ -37,7 +37,12 @@ func (c *Client) dialWebSocket(ctx context.Context, path string, q url.Values) (
 
 // connectionError returns the error for a connection that ended prematurely.
 func (c *Client) connectionError(err error) error {
-	return &Error{Code: CodeUnreachable, Title: "connection broken", Detail: "the connection to gpupool at " + c.Server() + " broke", cause: err}
+	return &Error{
+		Code:   CodeUnreachable,
+		Title:  "connection broken",
+		Detail: "the connection to gpupool at " + c.Server() + " broke",
+		cause:  err,
+	}
 }
 
 // send writes one message. As in Kubernetes, its first byte (kind) selects the channel, such as standard input.

@@ -91,7 +91,13 @@ func (c *Client) ModelHost(ctx context.Context, pool string) (apitype.ModelHost,
 
 // CheckModel returns the error that PutModel would, and changes nothing. Servers before 0.5.0 refuse it.
 func (c *Client) CheckModel(ctx context.Context, spec apitype.ModelSpec) error {
-	return c.do(ctx, call{method: http.MethodPut, path: "/v1/models", query: url.Values{"dry_run": {"true"}}, body: spec, idempotent: true}, nil)
+	return c.do(ctx, call{
+		method:     http.MethodPut,
+		path:       "/v1/models",
+		query:      url.Values{"dry_run": {"true"}},
+		body:       spec,
+		idempotent: true,
+	}, nil)
 }
 
 // ModelRequests reads the request log, in the order in which the requests ended. A tenant gets only its own. since

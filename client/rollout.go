@@ -25,5 +25,9 @@ func (c *Client) Rollout(ctx context.Context) (apitype.Rollout, error) {
 // StopRollout ends the current rollout, and rolls it back unless keep is set. It requires the operator
 // role.
 func (c *Client) StopRollout(ctx context.Context, keep bool) (apitype.Rollout, error) {
-	return fetch[apitype.Rollout](ctx, c, call{method: http.MethodDelete, path: rolloutPath, query: url.Values{"keep": {strconv.FormatBool(keep)}}})
+	return fetch[apitype.Rollout](ctx, c, call{
+		method: http.MethodDelete,
+		path:   rolloutPath,
+		query:  url.Values{"keep": {strconv.FormatBool(keep)}},
+	})
 }

@@ -179,7 +179,12 @@ func (c *Client) Act(ctx context.Context, id uint64, what string) (apitype.Task,
 // Rerun submits an ended task again as a new task. With array set, it does so for all failed and
 // expired tasks of its array. It is not retried after a lost response.
 func (c *Client) Rerun(ctx context.Context, id uint64, array bool, spec apitype.RerunSpec) (apitype.Rerun, error) {
-	return fetch[apitype.Rerun](ctx, c, call{method: http.MethodPost, path: taskPath(id) + "/rerun", query: values("array", strconv.FormatBool(array)), body: spec})
+	return fetch[apitype.Rerun](ctx, c, call{
+		method: http.MethodPost,
+		path:   taskPath(id) + "/rerun",
+		query:  values("array", strconv.FormatBool(array)),
+		body:   spec,
+	})
 }
 
 // Resize changes the GPUs of each member to a count such as "4" or a fraction such as "1/7".

@@ -66,7 +66,8 @@ type AuditQuery struct {
 // Audit streams the matching entries of this server's audit log, oldest first. It stops at the first
 // error. It requires the admin role.
 func (c *Client) Audit(ctx context.Context, q AuditQuery) iter.Seq2[apitype.AuditEntry, error] {
-	return jsonLines[apitype.AuditEntry](ctx, c, get("/v1/audit", values("since", q.Since, "until", q.Until, "tenant", q.Tenant, "by", q.By)))
+	return jsonLines[apitype.AuditEntry](ctx, c,
+		get("/v1/audit", values("since", q.Since, "until", q.Until, "tenant", q.Tenant, "by", q.By)))
 }
 
 // jsonLines reads a response that has a JSON document on each line.

@@ -15,8 +15,16 @@ const defaultLeaseTTL = time.Minute
 // Work parses the spec into the scheduler's internal type, and returns an error for the first invalid
 // field. The server makes further checks, such as those of quotas.
 func (s TaskSpec) Work() (work.Spec, error) {
-	out := work.Spec{Name: s.Name, Tenant: s.Tenant, Pool: s.Pool, Class: work.Class(s.Class),
-		Command: s.Command, Dir: s.Dir, Env: s.Env, Secrets: s.Secrets}
+	out := work.Spec{
+		Name:    s.Name,
+		Tenant:  s.Tenant,
+		Pool:    s.Pool,
+		Class:   work.Class(s.Class),
+		Command: s.Command,
+		Dir:     s.Dir,
+		Env:     s.Env,
+		Secrets: s.Secrets,
+	}
 	var err error
 	if out.Priority, err = work.ParsePriority(s.Priority); err != nil {
 		return out, err
@@ -105,8 +113,14 @@ func taskIDs(numbers []uint64) (out []work.TaskID) {
 // Work parses the spec into the scheduler's internal type, and returns an error for the first invalid
 // field. The server makes further checks, such as those of quotas.
 func (s LeaseSpec) Work() (work.Spec, error) {
-	out := work.Spec{Name: s.Name, Tenant: s.Tenant, Pool: s.Pool, Class: work.Class(s.Class), LeaseTTL: defaultLeaseTTL,
-		Elastic: work.Elastic{Revocable: s.GivesBack, NoShare: s.NoShare, Labels: maps.Clone(s.Labels)}}
+	out := work.Spec{
+		Name:     s.Name,
+		Tenant:   s.Tenant,
+		Pool:     s.Pool,
+		Class:    work.Class(s.Class),
+		LeaseTTL: defaultLeaseTTL,
+		Elastic:  work.Elastic{Revocable: s.GivesBack, NoShare: s.NoShare, Labels: maps.Clone(s.Labels)},
+	}
 	var err error
 	if out.Priority, err = work.ParsePriority(s.Priority); err != nil {
 		return out, err

@@ -69,8 +69,14 @@ func splitRange(gpus, maximum string) (string, string, error) {
 
 // parseElastic converts the options for idle reclaim, resizing and preemption.
 func (s TaskSpec) parseElastic(maximum string) (out work.Elastic, err error) {
-	out = work.Elastic{OnIdle: work.IdleAction(s.OnIdle), OnResize: work.ResizeAction(s.OnResize), Signal: s.Signal,
-		NoShare: s.NoShare, NoPreempt: s.NoPreempt, Labels: maps.Clone(s.Labels)}
+	out = work.Elastic{
+		OnIdle:    work.IdleAction(s.OnIdle),
+		OnResize:  work.ResizeAction(s.OnResize),
+		Signal:    s.Signal,
+		NoShare:   s.NoShare,
+		NoPreempt: s.NoPreempt,
+		Labels:    maps.Clone(s.Labels),
+	}
 	if out.MinMilli, err = parseMilli("min", s.Min); err != nil {
 		return out, err
 	}

@@ -140,8 +140,15 @@ type ModelUsage struct {
 
 // Plus returns the sum of both counts, with the tenant of u.
 func (u ModelUsage) Plus(x ModelUsage) ModelUsage {
-	return ModelUsage{Tenant: u.Tenant, Requests: u.Requests + x.Requests, Failed: u.Failed + x.Failed,
-		Prompt: u.Prompt + x.Prompt, Answer: u.Answer + x.Answer, Good: u.Good + x.Good, Judged: u.Judged + x.Judged}
+	return ModelUsage{
+		Tenant:   u.Tenant,
+		Requests: u.Requests + x.Requests,
+		Failed:   u.Failed + x.Failed,
+		Prompt:   u.Prompt + x.Prompt,
+		Answer:   u.Answer + x.Answer,
+		Good:     u.Good + x.Good,
+		Judged:   u.Judged + x.Judged,
+	}
 }
 
 // KeyUsage counts the requests to one model with one API key.

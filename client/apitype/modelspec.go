@@ -45,7 +45,8 @@ func (s ModelSpec) checkKind() error {
 	engineFields := slices.DeleteFunc(s.Diff(ModelSpec{}), func(key string) bool { return slices.Contains(adapterFields, key) })
 	switch {
 	case s.Base == "" && s.Adapter == "":
-		return errors.New("expected the command that starts its engine, such as vllm serve … --port $PORT, or a base and an adapter; models add also takes a Hugging Face ID such as Qwen/Qwen3-8B, or a GGUF file")
+		return errors.New("expected the command that starts its engine, such as vllm serve … --port $PORT, or a base and an adapter; " +
+			"models add also takes a Hugging Face ID such as Qwen/Qwen3-8B, or a GGUF file")
 	case s.Base == "" || s.Adapter == "":
 		return errors.New("a LoRA adapter needs both its base model (--base) and its path (--adapter)")
 	case !strings.HasPrefix(s.Adapter, "/"):
@@ -135,7 +136,8 @@ func (u ModelUpdate) Apply(to ModelSpec) (ModelSpec, error) {
 	for _, key := range u.Fields {
 		i, known := fields[key]
 		if !known {
-			return to, work.Errorf(work.CodeInvalid, "field %q cannot be changed: expected one of %s", key, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
+			return to, work.Errorf(work.CodeInvalid, "field %q cannot be changed: expected one of %s",
+				key, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
 		}
 		reflect.ValueOf(&to).Elem().Field(i).Set(reflect.ValueOf(u.Spec).Field(i))
 	}

@@ -126,7 +126,10 @@ func fakeDriver(hostSpec, dataDir string, log *slog.Logger) (driver.Driver, stri
 	times := fake.DefaultTimes()
 	times.Whole = -1 // A negative duration makes the allocation of a whole GPU instant.
 	warnInvalidLoad := func(err error) { log.Warn("invalid fake-load file; keeping the previous load", "err", err) }
-	d, err := fake.New(hosts, gpu.Builtin(), fake.Options{Times: times, Load: fake.LoadFile(filepath.Join(dataDir, "fake-load"), warnInvalidLoad)})
+	d, err := fake.New(hosts, gpu.Builtin(), fake.Options{
+		Times: times,
+		Load:  fake.LoadFile(filepath.Join(dataDir, "fake-load"), warnInvalidLoad),
+	})
 	if err != nil {
 		return nil, "", err
 	}

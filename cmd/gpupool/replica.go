@@ -33,7 +33,9 @@ func configureReplica(c *config.Config) error {
 			"make it with openssl rand -hex 4", name)
 	}
 	if t := datadir.Credential(datadir.AdminToken); t != "" && !strings.HasPrefix(t, api.AdminPrefix) {
-		return fmt.Errorf("the file admin.token must begin with %[1]s, or authentication with it fails: create it with echo %[1]s$(openssl rand -hex 32)", api.AdminPrefix)
+		return fmt.Errorf("the file admin.token must begin with %[1]s, or authentication with it fails: "+
+			"create it with echo %[1]s$(openssl rand -hex 32)",
+			api.AdminPrefix)
 	}
 	pod := os.Getenv("HOSTNAME")
 	missing := missingForHA(*c)

@@ -43,7 +43,8 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 		return nil, err
 	}
 	if os.Geteuid() == 0 && o.DefaultUser == nil && c.Server.Runner != "podman" {
-		log.Warn("tasks of tenants without a user of their own run as root, and can read what is on this machine: set process.default_user, or server.runner: podman")
+		log.Warn("tasks of tenants without a user of their own run as root, and can read what is on this machine: " +
+			"set process.default_user, or server.runner: podman")
 	}
 	processes, err := process.New(root, o)
 	if err != nil || c.Server.Runner == "process" {
@@ -93,7 +94,8 @@ func configureGPUs(ctx context.Context, o *process.Options, exe string, c config
 // sharedHome configures pods to run as local users, in their shared home directories.
 func sharedHome(c config.Config) (*kubernetes.SharedHome, error) {
 	if os.Geteuid() != 0 {
-		return nil, errors.New("kubernetes.shared_home needs a server that is root, which alone can identify local callers: run it as root, or remove the setting")
+		return nil, errors.New("kubernetes.shared_home needs a server that is root, which alone can identify local callers: " +
+			"run it as root, or remove the setting")
 	}
 	exe, err := os.Executable()
 	if err != nil {

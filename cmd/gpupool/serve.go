@@ -91,7 +91,10 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 		taskRunner = s.WithWorkers(taskRunner) // Let it also start the model gateway's workers.
 	}
 	// Package local combines a driver and a runner into a site, also for Kubernetes.
-	site.Site = local.New(s.InstrumentDriver(site.Name, gpuDriver), taskRunner, local.Options{PollInterval: time.Duration(o.Config.Elastic.ScanInterval), Log: log})
+	site.Site = local.New(s.InstrumentDriver(site.Name, gpuDriver), taskRunner, local.Options{
+		PollInterval: time.Duration(o.Config.Elastic.ScanInterval),
+		Log:          log,
+	})
 	return s.Serve(ctx, j, site)
 }
 
@@ -147,7 +150,8 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 	if o.Workers, err = podWorkers(k); err != nil {
 		return nil, err
 	}
-	o.Workers.Secret = sync.OnceValue(func() []byte { return modelserving.EngineSecret(c.Server.Data, log) }) // Read lazily: the admin token does not exist yet.
+	// Read lazily: the admin token does not exist yet.
+	o.Workers.Secret = sync.OnceValue(func() []byte { return modelserving.EngineSecret(c.Server.Data, log) })
 	if k.SharedHome {
 		if o.SharedHome, err = sharedHome(c); err != nil {
 			return nil, err
@@ -167,7 +171,11 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 // startWebhook serves the admission webhook on every replica, and notifies it when this replica becomes the
 // leader.
 func startWebhook(ctx context.Context, k config.Kubernetes, site *server.Site, log *slog.Logger) (*webhook.Server, error) {
-	hook, err := kubernetes.StartWebhook(ctx, k.Kubeconfig, webhook.Options{PodPort: os.Getenv("GPUPOOL_WEBHOOK_PORT"), Address: k.Webhook, Log: log})
+	hook, err := kubernetes.StartWebhook(ctx, k.Kubeconfig, webhook.Options{
+		PodPort: os.Getenv("GPUPOOL_WEBHOOK_PORT"),
+		Address: k.Webhook,
+		Log:     log,
+	})
 	if err != nil {
 		return nil, err
 	}

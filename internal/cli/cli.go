@@ -147,7 +147,9 @@ func wrapArgErrors(c *cobra.Command) {
 
 func versionCmd(env *cmdenv.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
+		Use:   "version",
+		Short: "Print the version",
+		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return env.PrintResult(map[string]string{"version": env.Version}, "gpupool %s", env.Version)
 		},

@@ -111,10 +111,32 @@ func flagGroupsOf(c *cobra.Command) (groups []flagGroup) {
 // because their meaning or their values differ. For exact equivalents see addSynonyms.
 func foreignFlags() map[string]string {
 	return map[string]string{
-		"--gres": "--gpus", "--gpus-per-node": "--gpus", "--gpus-per-task": "--gpus", "--nodes": "--members", "--ntasks": "--members", "--dependency": "--after", "--begin": "--hold",
-		"--user": "--tenant", "--namespace": "--tenant", "--mount": "--volume", "--export": "--env", "--requeue": "--retries 1", "--restart": "--retries", "--net": "--network", "--workdir": "--dir",
-		"-p": "--pool or --priority", "-J": "--name", "-t": "--max-runtime", "-c": "--cpus", "-N": "--members", "-w": "--dir", "-D": "--dir", "-G": "--gpus", "-n": "--members", "-u": "--tenant",
-		"--rm": "no flag (containers are always removed)",
+		"--gres":          "--gpus",
+		"--gpus-per-node": "--gpus",
+		"--gpus-per-task": "--gpus",
+		"--nodes":         "--members",
+		"--ntasks":        "--members",
+		"--dependency":    "--after",
+		"--begin":         "--hold",
+		"--user":          "--tenant",
+		"--namespace":     "--tenant",
+		"--mount":         "--volume",
+		"--export":        "--env",
+		"--requeue":       "--retries 1",
+		"--restart":       "--retries",
+		"--net":           "--network",
+		"--workdir":       "--dir",
+		"-p":              "--pool or --priority",
+		"-J":              "--name",
+		"-t":              "--max-runtime",
+		"-c":              "--cpus",
+		"-N":              "--members",
+		"-w":              "--dir",
+		"-D":              "--dir",
+		"-G":              "--gpus",
+		"-n":              "--members",
+		"-u":              "--tenant",
+		"--rm":            "no flag (containers are always removed)",
 	}
 }
 
@@ -145,7 +167,9 @@ func flagError(c *cobra.Command, err error) error {
 		}
 	}
 	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok && bad.GetFlag().Name == "retry" && c.Name() == "run" {
-		return cmdenv.Usagef("--retry takes a duration such as 10m, for which a submission to a full queue is repeated; got %q. To restart a task that fails, use --retries", bad.GetValue())
+		return cmdenv.Usagef("--retry takes a duration such as 10m, for which a submission to a full queue is repeated; got %q. "+
+			"To restart a task that fails, use --retries",
+			bad.GetValue())
 	}
 	if unknown != nil {
 		if near := similarFlag(c, unknown.GetSpecifiedName()); near != "" {

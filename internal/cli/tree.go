@@ -70,7 +70,10 @@ func completionCmd(env *cmdenv.Env) *cobra.Command {
 	}
 	for _, shell := range []string{"bash", "fish", "zsh", "powershell"} {
 		c.AddCommand(&cobra.Command{
-			Use: shell, Short: "Print the completion script for " + shell, Args: cobra.NoArgs, Hidden: shell == "powershell",
+			Use:    shell,
+			Short:  "Print the completion script for " + shell,
+			Args:   cobra.NoArgs,
+			Hidden: shell == "powershell",
 			RunE: func(c *cobra.Command, _ []string) error {
 				return writeCompletion(env.Out, c.Root(), shell, !noDescriptions)
 			},

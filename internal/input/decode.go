@@ -241,7 +241,8 @@ func (d decoder) decodeList(n *Node, key string, to reflect.Value) error {
 		switch name := key[strings.LastIndex(key, ".")+1:]; {
 		case name == "command" && n.Kind == Scalar:
 			if *words, ok = splitCommand(n.Text); !ok {
-				return n.Errorf("%s: this line needs a shell, and none is involved: write a list of words, or [sh, -c, %s]", key, quote(n.Text))
+				return n.Errorf("%s: this line needs a shell, and none is involved: write a list of words, or [sh, -c, %s]",
+					key, quote(n.Text))
 			}
 			return nil
 		case name == "env" && n.Kind == Mapping:

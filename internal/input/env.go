@@ -49,7 +49,9 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 		} else {
 			value = strings.Trim(trailingComment().ReplaceAllString(value, ""), " \t")
 			if suspect := suspiciousContent(value); suspect != "" {
-				warnings = append(warnings, errorAt(path, lineNumber, "the value of %s has %s, which is kept: remove it, or put the value in quotes", name, suspect))
+				warnings = append(warnings, errorAt(path, lineNumber,
+					"the value of %s has %s, which is kept: remove it, or put the value in quotes",
+					name, suspect))
 			}
 		}
 		if !utf8.ValidString(name + "=" + value) {

@@ -51,7 +51,8 @@ func parseNumber(text string, fileMarks decimalMarks, assumePoint bool) (float64
 		case strings.Contains(s, ".") && pointIsDecimal:
 			possible.comma = false
 		case fileMarks.point == fileMarks.comma: // The file uses both marks, or neither.
-			return 0, &ambiguousError{fmt.Sprintf("%s is ambiguous: its mark may separate decimals or thousands; write it without thousands separators, or with more or fewer than three decimals", quote(text))}
+			return 0, &ambiguousError{fmt.Sprintf("%s is ambiguous: its mark may separate decimals or thousands; "+
+				"write it without thousands separators, or with more or fewer than three decimals", quote(text))}
 		default:
 			possible = fileMarks
 		}

@@ -144,7 +144,8 @@ func (t *Table) next() record {
 		case errors.Is(err, io.EOF):
 			return record{err: io.EOF}
 		case errors.Is(err, errRowTooLong):
-			return record{err: errorAt(t.path, t.row.line+1, "a row is longer than the limit of %d bytes: look for a quote that is not closed", MaxRowBytes)}
+			return record{err: errorAt(t.path, t.row.line+1,
+				"a row is longer than the limit of %d bytes: look for a quote that is not closed", MaxRowBytes)}
 		case malformed:
 			return record{err: errorAt(t.path, t.layout.lines+parseErr.StartLine, "not a row of CSV: %s", parseErr.Err)}
 		case err != nil:

@@ -27,7 +27,8 @@ func (t *Table) Alias(column string, others ...string) {
 func (t *Table) Require(columns ...string) error {
 	for _, c := range columns {
 		if !t.Has(c) {
-			return t.HeaderError("column %q is missing: expected a header with %s, got %s", c, strings.Join(columns, ","), quote(t.headerText))
+			return t.HeaderError("column %q is missing: expected a header with %s, got %s",
+				c, strings.Join(columns, ","), quote(t.headerText))
 		}
 	}
 	return nil

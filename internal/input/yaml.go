@@ -68,7 +68,8 @@ func ParseYAML(path string, b []byte) (root *Node, err error) {
 	// A no-break space either causes a syntax error or makes the whole document parse as one string.
 	if err != nil || root.Kind == Scalar && !root.Null {
 		if at := strayNoBreakSpace().FindStringIndex(text); at != nil {
-			return nil, errorAt(path, 1+strings.Count(text[:at[0]], "\n"), "this line has a no-break space (U+00A0), as text copied from a web page does: replace it with a space")
+			return nil, errorAt(path, 1+strings.Count(text[:at[0]], "\n"),
+				"this line has a no-break space (U+00A0), as text copied from a web page does: replace it with a space")
 		}
 	}
 	return root, err
@@ -110,7 +111,8 @@ func onlyDocument(path string, tokens token.Tokens) (content token.Tokens, err e
 		case t.Type == token.DocumentHeaderType, t.Type == token.DocumentEndType:
 			ended = len(content) > 0
 		case ended:
-			return nil, errorAt(path, t.Position.Line, "a second YAML document begins here, after ---: expected one; join them, or give each a file of its own")
+			return nil, errorAt(path, t.Position.Line,
+				"a second YAML document begins here, after ---: expected one; join them, or give each a file of its own")
 		default:
 			content = append(content, t)
 		}

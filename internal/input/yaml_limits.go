@@ -23,7 +23,8 @@ func tokenize(path, text string) (tokens token.Tokens, err error) {
 		}
 	}
 	if delimiters > maxYAMLDelimiters {
-		return nil, errorAt(path, 0, "it has %d lines and punctuation marks, over the limit of %d: put long data into a file of its own", delimiters, maxYAMLDelimiters)
+		return nil, errorAt(path, 0, "it has %d lines and punctuation marks, over the limit of %d: put long data into a file of its own",
+			delimiters, maxYAMLDelimiters)
 	}
 	var s scanner.Scanner
 	s.Init(text)

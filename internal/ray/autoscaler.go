@@ -234,7 +234,11 @@ func (a *autoscaler) report(ctx context.Context, tasks []apitype.Task, p plan) e
 		pending = append(pending, pendingWorker{t.Request, fmt.Sprintf("task %d", t.ID), a.LocalTimes(t.Reason.Message)})
 	}
 	if p.atLimit {
-		pending = append(pending, pendingWorker{"more GPUs", "gpupool", fmt.Sprintf("the cluster is at its limit of %d (--max)", a.limits.maxGPUs)})
+		pending = append(pending, pendingWorker{
+			"more GPUs",
+			"gpupool",
+			fmt.Sprintf("the cluster is at its limit of %d (--max)", a.limits.maxGPUs),
+		})
 	}
 	var infeasible [][]byte
 	for _, d := range p.infeasible {

@@ -73,7 +73,8 @@ func sitePackages(program, pattern string) (names []string) {
 	if err != nil {
 		return nil
 	}
-	found, _ := filepath.Glob(filepath.Join(filepath.Dir(path), "..", "lib", "python*", "*-packages", pattern)) // A bad pattern matches nothing.
+	// A bad pattern matches nothing.
+	found, _ := filepath.Glob(filepath.Join(filepath.Dir(path), "..", "lib", "python*", "*-packages", pattern))
 	for _, x := range found {
 		names = append(names, filepath.Base(x))
 	}

@@ -38,14 +38,19 @@ func scaleOut(c config.ScaleOut) loop.ScaleOut {
 
 // metricsOptions extracts the cardinality limits and alert thresholds.
 func metricsOptions(c config.Config, version string) metrics.Options {
-	return metrics.Options{Version: version, MaxTenants: c.Metrics.MaxTenants, MaxGPUs: c.Metrics.MaxGPUs, AlertThresholds: map[string]float64{
-		"utilisation_below":   float64(c.Alerts.Utilisation),
-		"waiting_above":       float64(c.Alerts.QueuedTasks),
-		"journal_above":       time.Duration(c.Alerts.JournalLatency).Seconds(),
-		"cpu_below":           float64(c.Agent.CPU),
-		"memory_below":        float64(c.Agent.Memory) * (1 << 20),
-		"overdue_above":       time.Duration(c.Alerts.FreeOverdue).Seconds(),
-		"waited_of_ttl_above": float64(c.Alerts.TTLUsed),
-		"carves_failed_above": float64(c.Alerts.SliceFailures),
-	}}
+	return metrics.Options{
+		Version:    version,
+		MaxTenants: c.Metrics.MaxTenants,
+		MaxGPUs:    c.Metrics.MaxGPUs,
+		AlertThresholds: map[string]float64{
+			"utilisation_below":   float64(c.Alerts.Utilisation),
+			"waiting_above":       float64(c.Alerts.QueuedTasks),
+			"journal_above":       time.Duration(c.Alerts.JournalLatency).Seconds(),
+			"cpu_below":           float64(c.Agent.CPU),
+			"memory_below":        float64(c.Agent.Memory) * (1 << 20),
+			"overdue_above":       time.Duration(c.Alerts.FreeOverdue).Seconds(),
+			"waited_of_ttl_above": float64(c.Alerts.TTLUsed),
+			"carves_failed_above": float64(c.Alerts.SliceFailures),
+		},
+	}
 }

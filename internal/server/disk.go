@@ -42,12 +42,15 @@ func diskPressureCheck(dataDir string, uploads secrets.Store, files *retention.F
 		}
 		low := free < retention.MinFree
 		if full.Swap(low) != low {
-			log.Warn("disk pressure on the data directory changed: new tasks are rejected while the disk is nearly full", "free", work.FormatMiB(free>>20), "nearly_full", low, "folder", dataDir)
+			log.Warn("disk pressure on the data directory changed: new tasks are rejected while the disk is nearly full",
+				"free", work.FormatMiB(free>>20), "nearly_full", low, "folder", dataDir)
 		}
 		if !low {
 			return nil
 		}
-		err := work.Errorf(work.CodeQueueFull, "the disk of the server's data directory is nearly full (%s free): new tasks are rejected until space is freed, and running ones continue; an admin can check with df -h %s", work.FormatMiB(free>>20), dataDir)
+		err := work.Errorf(work.CodeQueueFull, "the disk of the server's data directory is nearly full (%s free): "+
+			"new tasks are rejected until space is freed, and running ones continue; an admin can check with df -h %s",
+			work.FormatMiB(free>>20), dataDir)
 		err.Retry = diskPressureRetryAfter
 		return err
 	}

@@ -103,12 +103,16 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		WorkerCommand: s.opts.Worker,
 		DefaultPool:   c.WorkPools()[0].Name,
 		ConfigModels:  c.Models,
-		Limits:        &openai.Limits{MaxInFlight: c.Limits.ModelRequests, TokensPerMinute: c.Limits.ModelTokensPerMinute, MaxBodyBytes: 512 << 20},
-		Metrics:       s.metrics,
-		Log:           s.opts.Log,
-		UsageFile:     filepath.Join(c.Server.Data, datadir.ModelUsage),
-		SavingsFile:   filepath.Join(c.Server.Data, "model-savings.json"),
-		Requests:      s.requests,
+		Limits: &openai.Limits{
+			MaxInFlight:     c.Limits.ModelRequests,
+			TokensPerMinute: c.Limits.ModelTokensPerMinute,
+			MaxBodyBytes:    512 << 20,
+		},
+		Metrics:     s.metrics,
+		Log:         s.opts.Log,
+		UsageFile:   filepath.Join(c.Server.Data, datadir.ModelUsage),
+		SavingsFile: filepath.Join(c.Server.Data, "model-savings.json"),
+		Requests:    s.requests,
 	})
 	s.serving.Store(models)
 	return models
@@ -200,7 +204,8 @@ func checkJournalCurrent(l *loop.Loop, runDir string) error {
 	}
 	a := unknown[len(unknown)-1]
 	return fmt.Errorf("the journal is older than what ran here: it has no record of task %d, attempt %d. If you restored older data on purpose, "+
-		"stop the running tasks and move %s away (docs/operations.md); otherwise find the newer journal", a.task, a.epoch, filepath.Clean(runDir))
+		"stop the running tasks and move %s away (docs/operations.md); otherwise find the newer journal",
+		a.task, a.epoch, filepath.Clean(runDir))
 }
 
 // lead starts the backup socket and the leader's other services. They run until ctx ends.

@@ -319,7 +319,8 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 			s.opts.Log.Error("the API stopped", "err", err)
 		}
 	}()
-	if advertised, _ := datadir.Find(s.opts.Config.Server.Data); !advertised.Running { // A follower publishes its address if no other server of this directory runs.
+	if advertised, _ := datadir.Find(s.opts.Config.Server.Data); !advertised.Running {
+		// A follower publishes its address if no other server of this directory runs.
 		s.publishAddress()
 	}
 	s.opts.Ready(url)

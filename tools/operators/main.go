@@ -46,7 +46,11 @@ func main() {
 	if _, err := envtest.InstallCRDs(ctrl.GetConfigOrDie(), envtest.CRDInstallOptions{Paths: os.Args[2:], ErrorIfPathMissing: true, MaxTime: 4 * time.Minute}); err != nil {
 		log.Fatal(err)
 	}
-	hooks := envtest.WebhookInstallOptions{Paths: []string{filepath.Join(os.Args[2], "webhooks")}, LocalServingHost: "127.0.0.1", MaxTime: 4 * time.Minute}
+	hooks := envtest.WebhookInstallOptions{
+		Paths:            []string{filepath.Join(os.Args[2], "webhooks")},
+		LocalServingHost: "127.0.0.1",
+		MaxTime:          4 * time.Minute,
+	}
 	if err := hooks.Install(ctrl.GetConfigOrDie()); err != nil {
 		log.Fatal(err)
 	}
@@ -61,10 +65,18 @@ func main() {
 	// Each operator gets its own manager, because their field indexes conflict. The first manager, JobSet's, also
 	// serves the webhooks and the health check.
 	for i, add := range []func(context.Context, ctrl.Manager) error{jobSets, trainJobs, rayClusters} {
-		o := ctrl.Options{Scheme: scheme, Metrics: metrics.Options{BindAddress: "0"}, Client: client.Options{Cache: &client.CacheOptions{Unstructured: true}}}
+		o := ctrl.Options{
+			Scheme:  scheme,
+			Metrics: metrics.Options{BindAddress: "0"},
+			Client:  client.Options{Cache: &client.CacheOptions{Unstructured: true}},
+		}
 		if i == 0 {
 			o.HealthProbeBindAddress = os.Args[1]
-			o.WebhookServer = webhook.NewServer(webhook.Options{Host: hooks.LocalServingHost, Port: hooks.LocalServingPort, CertDir: hooks.LocalServingCertDir})
+			o.WebhookServer = webhook.NewServer(webhook.Options{
+				Host:    hooks.LocalServingHost,
+				Port:    hooks.LocalServingPort,
+				CertDir: hooks.LocalServingCertDir,
+			})
 		}
 		m, err := ctrl.NewManager(ctrl.GetConfigOrDie(), o)
 		if err == nil {
@@ -114,7 +126,10 @@ func trainJobs(ctx context.Context, m ctrl.Manager) error {
 
 func rayClusters(ctx context.Context, m ctrl.Manager) error {
 	no := false
-	schedulers, err := batchscheduler.NewSchedulerManager(ctx, rayconfig.Configuration{EnableLeaderElection: &no, ReconcileConcurrency: 1}, m.GetConfig(), m.GetClient())
+	schedulers, err := batchscheduler.NewSchedulerManager(ctx, rayconfig.Configuration{
+		EnableLeaderElection: &no,
+		ReconcileConcurrency: 1,
+	}, m.GetConfig(), m.GetClient())
 	if err != nil {
 		return err
 	}
@@ -124,7 +139,8 @@ func rayClusters(ctx context.Context, m ctrl.Manager) error {
 	if err != nil || missingCRD != nil {
 		return err
 	}
-	return ray.NewRayJobReconciler(ctx, m, ray.RayJobReconcilerOptions{BatchSchedulerManager: schedulers}, dashboards{}).SetupWithManager(m, 1)
+	return ray.NewRayJobReconciler(ctx, m, ray.RayJobReconcilerOptions{BatchSchedulerManager: schedulers},
+		dashboards{}).SetupWithManager(m, 1)
 }
 
 // dashboards report that a Ray job has succeeded once the head pod of its cluster has the annotation "job-done".

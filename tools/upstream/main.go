@@ -50,14 +50,31 @@ func main() {
 func run(ctx context.Context, address, manifests string) error {
 	config := ctrl.GetConfigOrDie()
 	scheme := runtime.NewScheme()
-	_, err := envtest.InstallCRDs(config, envtest.CRDInstallOptions{Paths: []string{manifests}, ErrorIfPathMissing: true, MaxTime: 4 * time.Minute})
-	hooks := envtest.WebhookInstallOptions{Paths: []string{filepath.Join(manifests, "webhooks")}, LocalServingHost: "127.0.0.1", MaxTime: 4 * time.Minute}
+	_, err := envtest.InstallCRDs(config, envtest.CRDInstallOptions{
+		Paths:              []string{manifests},
+		ErrorIfPathMissing: true,
+		MaxTime:            4 * time.Minute,
+	})
+	hooks := envtest.WebhookInstallOptions{
+		Paths:            []string{filepath.Join(manifests, "webhooks")},
+		LocalServingHost: "127.0.0.1",
+		MaxTime:          4 * time.Minute,
+	}
 	err = errors.Join(err, hooks.Install(config), clientgoscheme.AddToScheme(scheme), kubeflow.AddToScheme(scheme), lws.AddToScheme(scheme))
 	if err != nil {
 		return err
 	}
-	server := webhook.NewServer(webhook.Options{Host: hooks.LocalServingHost, Port: hooks.LocalServingPort, CertDir: hooks.LocalServingCertDir})
-	m, err := ctrl.NewManager(config, ctrl.Options{Scheme: scheme, Metrics: metrics.Options{BindAddress: "0"}, HealthProbeBindAddress: address, WebhookServer: server})
+	server := webhook.NewServer(webhook.Options{
+		Host:    hooks.LocalServingHost,
+		Port:    hooks.LocalServingPort,
+		CertDir: hooks.LocalServingCertDir,
+	})
+	m, err := ctrl.NewManager(config, ctrl.Options{
+		Scheme:                 scheme,
+		Metrics:                metrics.Options{BindAddress: "0"},
+		HealthProbeBindAddress: address,
+		WebhookServer:          server,
+	})
 	if err != nil {
 		return err
 	}
@@ -70,7 +87,8 @@ func run(ctx context.Context, address, manifests string) error {
 func trainingJobs(m ctrl.Manager) error {
 	trainingconfig.Config.PyTorchInitContainerImage = trainingconfig.PyTorchInitContainerImageDefault
 	noGangs := common.GenNonGangSchedulerSetupFunc()
-	return errors.Join(pytorch.NewReconciler(m, noGangs).SetupWithManager(m, 1), tensorflow.NewReconciler(m, noGangs).SetupWithManager(m, 1))
+	return errors.Join(pytorch.NewReconciler(m, noGangs).SetupWithManager(m, 1),
+		tensorflow.NewReconciler(m, noGangs).SetupWithManager(m, 1))
 }
 
 func leaderWorkerSets(m ctrl.Manager) error {
@@ -90,8 +108,10 @@ func mpiJobs(ctx context.Context, m ctrl.Manager) error {
 	kubeInformers := informers.NewSharedInformerFactory(kube, 0)
 	jobInformers := mpiinformers.NewSharedInformerFactory(jobs, 0)
 	core := kubeInformers.Core().V1()
-	c, err := mpi.NewMPIJobController(ctx, kube, jobs, nil, nil, core.ConfigMaps(), core.Secrets(), core.Services(), kubeInformers.Batch().V1().Jobs(), core.Pods(),
-		kubeInformers.Scheduling().V1().PriorityClasses(), jobInformers.Kubeflow().V2beta1().MPIJobs(), &mpioptions.ServerOption{ControllerRateLimit: 10, ControllerBurst: 100})
+	c, err := mpi.NewMPIJobController(ctx, kube, jobs, nil, nil, core.ConfigMaps(), core.Secrets(), core.Services(),
+		kubeInformers.Batch().V1().Jobs(), core.Pods(),
+		kubeInformers.Scheduling().V1().PriorityClasses(), jobInformers.Kubeflow().V2beta1().MPIJobs(),
+		&mpioptions.ServerOption{ControllerRateLimit: 10, ControllerBurst: 100})
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,9 @@ import (
 
 func (a *app) revokeTokenAlias() *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke TOKEN", Short: "The same as gpupool tokens remove", Args: cobra.ExactArgs(1),
+		Use:   "revoke TOKEN",
+		Short: "The same as gpupool tokens remove",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if err := api.RevokeToken(ctx, args[0]); err != nil {
 				return err
@@ -26,7 +28,9 @@ func (a *app) revokeTokenAlias() *cobra.Command {
 
 func (a *app) tenantTokenAlias() *cobra.Command {
 	return &cobra.Command{
-		Use: "token TENANT", Short: "The same as gpupool tokens create --role tenant --expires never", Args: cobra.ExactArgs(1),
+		Use:   "token TENANT",
+		Short: "The same as gpupool tokens create --role tenant --expires never",
+		Args:  cobra.ExactArgs(1),
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Token, error) {
 			return api.CreateTenantToken(ctx, args[0])
 		}, func(w io.Writer, t apitype.Token, _ bool) {
@@ -38,12 +42,15 @@ func (a *app) tenantTokenAlias() *cobra.Command {
 
 func (a *app) tenantRevokeAlias() *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke TENANT", Short: "Revoke all tokens of a tenant", Args: cobra.ExactArgs(1),
+		Use:   "revoke TENANT",
+		Short: "Revoke all tokens of a tenant",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if err := api.RevokeTenantTokens(ctx, args[0]); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"tenant": args[0]}, "tenant %s has no token any more: gpupool tenants token %[1]s makes one", args[0])
+			return a.PrintResult(map[string]string{"tenant": args[0]},
+				"tenant %s has no token any more: gpupool tenants token %[1]s makes one", args[0])
 		}),
 	}
 }

@@ -18,7 +18,9 @@ func (a *app) auditCmd() *cobra.Command {
 	var q client.AuditQuery
 	var asCSV bool
 	c := &cobra.Command{
-		Use: "audit", Short: "Show the audit log", Args: cobra.NoArgs,
+		Use:   "audit",
+		Short: "Show the audit log",
+		Args:  cobra.NoArgs,
 		Example: `  gpupool audit --since 24h
   gpupool audit --tenant ann -o json | jq -r '[.at, .name, .operation, .status] | @csv'`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
@@ -29,7 +31,8 @@ func (a *app) auditCmd() *cobra.Command {
 				return cmdenv.Usagef("--csv and -o %s contradict each other: choose one", a.Flags.Output)
 			}
 			if asCSV {
-				return format.CSV(a.Out, api.Audit(ctx, q), "at request operation method path object by name how role tenant from forwarded status code took_ms omitted")
+				return format.CSV(a.Out, api.Audit(ctx, q),
+					"at request operation method path object by name how role tenant from forwarded status code took_ms omitted")
 			}
 			for e, err := range api.Audit(ctx, q) {
 				if err != nil {
@@ -59,7 +62,8 @@ func (a *app) printAuditEntry(e apitype.AuditEntry) error {
 		enc.SetEscapeHTML(false)
 		return enc.Encode(e)
 	}
-	line := fmt.Sprintf("%s  %-12s %-18s %d  %s %s", e.At.Local().Format("2006-01-02 15:04:05"), cmp.Or(e.Name, e.By, "anonymous"), cmp.Or(e.Operation, "refused"), e.Status, e.Method, cmp.Or(e.Object, e.Path))
+	line := fmt.Sprintf("%s  %-12s %-18s %d  %s %s", e.At.Local().Format("2006-01-02 15:04:05"),
+		cmp.Or(e.Name, e.By, "anonymous"), cmp.Or(e.Operation, "refused"), e.Status, e.Method, cmp.Or(e.Object, e.Path))
 	_, err := fmt.Fprintln(a.Out, format.Printable(line))
 	return err
 }

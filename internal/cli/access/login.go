@@ -20,7 +20,9 @@ import (
 func (a *app) loginCmd() *cobra.Command {
 	var tokenFromStdin bool
 	c := &cobra.Command{
-		Use: "login [URL]", Short: "Log in to a remote server, and remember it", Args: cobra.MaximumNArgs(1),
+		Use:   "login [URL]",
+		Short: "Log in to a remote server, and remember it",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Logs in at the server's OIDC provider with a code that you confirm in any browser, or asks for a
 token if it has none. The login is kept in ~/.config/gpupool, and refreshes itself.
 
@@ -65,7 +67,9 @@ func (a *app) logIn(ctx context.Context, args []string, tokenFromStdin bool) err
 		l.CA, _ = filepath.Abs(tlsFiles.CA) // The path is valid: the file was just read.
 	}
 	// The client reads l.Token for each request, so it is anonymous until obtainToken has set that.
-	api, err := client.New(server, "", client.WithTLS(config), client.WithTokenSource(func(context.Context) (string, error) { return l.Token, nil }))
+	api, err := client.New(server, "", client.WithTLS(config), client.WithTokenSource(func(context.Context) (string, error) {
+		return l.Token, nil
+	}))
 	if err != nil {
 		return cmdenv.Usage(err)
 	}
@@ -127,7 +131,9 @@ func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Logi
 
 func (a *app) logoutCmd() *cobra.Command {
 	return &cobra.Command{
-		Use: "logout [URL]", Short: "Forget the login to a server", Args: cobra.MaximumNArgs(1),
+		Use:   "logout [URL]",
+		Short: "Forget the login to a server",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			return login.DefaultFile().Update(func(all *login.Logins) error {
 				server, err := a.loginServer(args, *all)
@@ -136,7 +142,8 @@ func (a *app) logoutCmd() *cobra.Command {
 					return errors.New("you are not logged in to " + cmp.Or(server, "any server"))
 				}
 				if err := stored.Revoke(c.Context()); err != nil {
-					fmt.Fprintf(a.Err, "gpupool: %s did not revoke your refresh token (%s): end the session there\n", stored.Provider.Issuer, err)
+					fmt.Fprintf(a.Err, "gpupool: %s did not revoke your refresh token (%s): end the session there\n",
+						stored.Provider.Issuer, err)
 				}
 				delete(all.Servers, server)
 				if all.Current == server {

@@ -18,7 +18,9 @@ import (
 
 func (a *app) openCmd() *cobra.Command {
 	return &cobra.Command{
-		Use: "open", Short: "Open the web UI in your browser, signed in", Args: cobra.NoArgs,
+		Use:   "open",
+		Short: "Open the web UI in your browser, signed in",
+		Args:  cobra.NoArgs,
 		Long: `Opens the web UI, signed in as you, with a single-use link that is valid for five minutes. Without a
 browser, prints the link.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
@@ -38,7 +40,8 @@ browser, prints the link.`,
 				fmt.Fprintln(w, link)
 				if u, err := url.Parse(s.URL); err == nil && u.Hostname() == "127.0.0.1" {
 					host, _ := os.Hostname() // On error, the hint shows a placeholder.
-					fmt.Fprintf(a.Err, "Single use, valid until %s. From another machine, first run: ssh -L %s:%s %s\n", s.Expires.Local().Format("15:04"), u.Port(), u.Host, cmp.Or(host, "HOST"))
+					fmt.Fprintf(a.Err, "Single use, valid until %s. From another machine, first run: ssh -L %s:%s %s\n",
+						s.Expires.Local().Format("15:04"), u.Port(), u.Host, cmp.Or(host, "HOST"))
 				}
 			})
 		}),

@@ -24,7 +24,9 @@ import (
 // quotaCmd is not a mere alias of tenants, because "quota remove" must not delete a tenant.
 func (a *app) quotaCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "quota [TENANT]", Short: "Show or set tenants' quotas and fair-share weights", Args: cobra.MaximumNArgs(1),
+		Use:   "quota [TENANT]",
+		Short: "Show or set tenants' quotas and fair-share weights",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Shows each tenant's usage and quotas. The quota limit (--limit) is a hard cap. The guaranteed quota
 (--guarantee) is lent to other tenants while it is unused, and reclaimed by preemption.`,
 		Example: `  gpupool quota
@@ -39,7 +41,11 @@ func (a *app) quotaCmd() *cobra.Command {
 }
 
 func (a *app) quotaSetCmd() *cobra.Command {
-	c := &cobra.Command{Use: "set TENANT", Short: "Set a tenant's quotas, creating the tenant if it does not exist", Args: cobra.ExactArgs(1)}
+	c := &cobra.Command{
+		Use:   "set TENANT",
+		Short: "Set a tenant's quotas, creating the tenant if it does not exist",
+		Args:  cobra.ExactArgs(1),
+	}
 	flags := newQuotaFlags(c)
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if !anyChanged(c, "limit", "guarantee", "limit-model", "limit-cpus", "limit-memory", "max-waiting", "max-running", "weight") {
@@ -115,7 +121,8 @@ func newQuotaFlags(c *cobra.Command) *quotaFlags {
 	q, f := &quotaFlags{cmd: c}, c.Flags()
 	f.Float64Var(&q.spec.LimitGPUs, "limit", 0, "quota limit: most GPUs held at once, or none")
 	f.Float64Var(&q.spec.Guarantee, "guarantee", 0, "guaranteed quota in GPUs: lent while unused, reclaimed by preemption")
-	f.StringToStringVar(&q.models, "limit-model", nil, "quota limit on a GPU model or family, such as H100=2; T4=0 forbids it, H100=none lifts it")
+	f.StringToStringVar(&q.models, "limit-model", nil,
+		"quota limit on a GPU model or family, such as H100=2; T4=0 forbids it, H100=none lifts it")
 	f.Float64Var(&q.cpus, "limit-cpus", 0, "most CPUs requested at once, or none")
 	f.StringVar(&q.memory, "limit-memory", "", "most host memory requested at once, such as 512GiB, or none")
 	f.IntVar(&q.spec.MaxWaiting, "max-waiting", 0, "most queued tasks, or none")
@@ -139,7 +146,14 @@ func (q *quotaFlags) put(ctx context.Context, api *client.Client, name string, c
 			return apitype.Tenant{}, err
 		}
 	}
-	spec := apitype.TenantSpec{LimitGPUs: current.LimitGPUs, Guarantee: current.Guarantee, MaxWaiting: current.MaxWaiting, MaxRunning: current.MaxRunning, Weight: current.Weight, Limits: limits}
+	spec := apitype.TenantSpec{
+		LimitGPUs:  current.LimitGPUs,
+		Guarantee:  current.Guarantee,
+		MaxWaiting: current.MaxWaiting,
+		MaxRunning: current.MaxRunning,
+		Weight:     current.Weight,
+		Limits:     limits,
+	}
 	setIfGiven(q.cmd, "limit", &spec.LimitGPUs, q.spec.LimitGPUs)
 	setIfGiven(q.cmd, "guarantee", &spec.Guarantee, q.spec.Guarantee)
 	setIfGiven(q.cmd, "max-waiting", &spec.MaxWaiting, q.spec.MaxWaiting)

@@ -16,7 +16,9 @@ import (
 
 func (a *app) secretsCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "secrets", Short: "List or manage secrets, which tasks get as environment variables", Args: cobra.NoArgs,
+		Use:   "secrets",
+		Short: "List or manage secrets, which tasks get as environment variables",
+		Args:  cobra.NoArgs,
 		Long: `Stores credentials for a tenant's tasks. A task names a secret (gpupool run --secret NAME) and
 gets it as an environment variable when it starts. Values never appear in the journal, logs, command
 lines or API responses.`,
@@ -27,7 +29,9 @@ lines or API responses.`,
 	c.PersistentFlags().StringVar(&tenant, "tenant", "", "tenant that owns the secrets (admins and operators only)")
 	var raw bool
 	set := &cobra.Command{
-		Use: "set NAME", Short: "Store a secret, read from standard input", Args: cobra.ExactArgs(1),
+		Use:   "set NAME",
+		Short: "Store a secret, read from standard input",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.withTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
 			value, err := a.readSecret(raw)
 			if err != nil {
@@ -36,7 +40,9 @@ lines or API responses.`,
 			if err := api.PutSecret(ctx, tenant, args[0], value); err != nil {
 				return err
 			}
-			return a.PrintResult(map[string]string{"secret": args[0], "tenant": tenant}, "secret %s of tenant %s stored; to use it: gpupool run --secret %s …", args[0], tenant, args[0])
+			return a.PrintResult(map[string]string{"secret": args[0], "tenant": tenant},
+				"secret %s of tenant %s stored; to use it: gpupool run --secret %s …",
+				args[0], tenant, args[0])
 		}),
 	}
 	set.Flags().BoolVar(&raw, "raw", false, "store the value unchanged, including a byte-order mark and surrounding line breaks")

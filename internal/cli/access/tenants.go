@@ -36,8 +36,10 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 
 func (a *app) tenantsCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "tenants", Short: "List, create, change or remove tenants", Args: cobra.NoArgs,
-		RunE: cmdenv.Query(a.Env, fetchTenants, a.tenantTable),
+		Use:   "tenants",
+		Short: "List, create, change or remove tenants",
+		Args:  cobra.NoArgs,
+		RunE:  cmdenv.Query(a.Env, fetchTenants, a.tenantTable),
 	}
 	c.AddCommand(
 		a.tenantCreateOrSetCmd("create", "Create a tenant and its first token", true),
@@ -71,8 +73,17 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 			limit = format.Count(t.LimitGPUs)
 		}
 		// Slicing to len(head) drops the last cell if there is no column OTHER LIMITS.
-		rows = append(rows, []string{t.Name, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight),
-			format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), fmt.Sprint(t.Tokens), resourceLimits(t)}[:len(head)])
+		rows = append(rows, []string{
+			t.Name,
+			format.Count(t.HeldGPUs),
+			limit,
+			format.Count(t.Guarantee),
+			format.Count(t.Weight),
+			format.OutOf(t.Running, t.MaxRunning),
+			format.OutOf(t.Waiting, t.MaxWaiting),
+			fmt.Sprint(t.Tokens),
+			resourceLimits(t),
+		}[:len(head)])
 	}
 	format.Table(w, head, rows)
 }
@@ -82,7 +93,9 @@ func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Comma
 	var flags *quotaFlags
 	var expires string
 	c := &cobra.Command{
-		Use: name + " TENANT", Short: short, Args: cobra.ExactArgs(1),
+		Use:   name + " TENANT",
+		Short: short,
+		Args:  cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			current, err := api.Tenant(ctx, args[0])
 			exists := err == nil
@@ -90,7 +103,8 @@ func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Comma
 			case err != nil && !cmdenv.IsNotFound(err):
 				return err
 			case exists && create:
-				return fmt.Errorf("tenant %s already exists: change it with gpupool tenants set, or add a token with gpupool tokens create --tenant %s", args[0], args[0])
+				return fmt.Errorf("tenant %s already exists: change it with gpupool tenants set, or add a token with gpupool tokens create --tenant %s",
+					args[0], args[0])
 			case !exists && !create:
 				return fmt.Errorf("unknown tenant %s: create it with gpupool tenants create %s", args[0], args[0])
 			}

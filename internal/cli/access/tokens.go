@@ -19,7 +19,9 @@ import (
 
 func (a *app) tokensCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "tokens", Short: "List or manage API tokens", Args: cobra.NoArgs,
+		Use:   "tokens",
+		Short: "List or manage API tokens",
+		Args:  cobra.NoArgs,
 		Example: `  gpupool tokens create --role tenant --tenant ann --name ci --expires 30d
   gpupool tokens create --role inference --name wiki --models chat --tokens-per-minute 50000
   gpupool tokens create --role viewer --name dashboards
@@ -98,7 +100,9 @@ func (a *app) tokenCreate() *cobra.Command {
 	var spec apitype.TokenSpec
 	var limits apitype.TokenLimits
 	c := &cobra.Command{
-		Use: "create", Short: "Create a token, which is shown only once", Args: cobra.NoArgs,
+		Use:   "create",
+		Short: "Create a token, which is shown only once",
+		Args:  cobra.NoArgs,
 	}
 	f := c.Flags()
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
@@ -121,7 +125,8 @@ func (a *app) tokenCreate() *cobra.Command {
 	f.StringSliceVar(&limits.Models, "models", nil, "for an inference key: the only models that it may call (default: all of its tenant's)")
 	f.IntVar(&limits.RequestsPerMinute, "requests-per-minute", 0, "for an inference key: its own rate limit")
 	f.IntVar(&limits.TokensPerMinute, "tokens-per-minute", 0, "for an inference key: its own limit of prompt and output tokens")
-	f.StringVar(&spec.Role, "role", "tenant", "inference (calls models only), viewer (read-only), tenant (can submit), operator (manages all tenants' tasks and the pools) or admin")
+	f.StringVar(&spec.Role, "role", "tenant", "inference (calls models only), viewer (read-only), tenant (can submit), "+
+		"operator (manages all tenants' tasks and the pools) or admin")
 	f.StringVar(&spec.Tenant, "tenant", "", "tenant that the token belongs to; a viewer without one sees all tenants")
 	f.StringVar(&spec.Name, "name", "", "name that says what the token is for")
 	f.BoolVar(&spec.ReadOnly, "read-only", false, "allow read requests only")
@@ -148,7 +153,9 @@ func (a *app) makeToken(ctx context.Context, api *client.Client, s apitype.Token
 func (a *app) tokenRotate() *cobra.Command {
 	var r apitype.Rotation
 	c := &cobra.Command{
-		Use: "rotate TOKEN", Short: "Rotate a token; the old value stays valid for an overlap period", Args: cobra.ExactArgs(1),
+		Use:   "rotate TOKEN",
+		Short: "Rotate a token; the old value stays valid for an overlap period",
+		Args:  cobra.ExactArgs(1),
 		Long: `Issues a new secret for a token and keeps its ID, role and name. The ID admin means the admin token
 in the server's data directory, whose file is rewritten.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
@@ -174,7 +181,8 @@ func (a *app) showToken(t apitype.NewToken) error {
 		if t.Role == "inference" {
 			variable = "OPENAI_API_KEY"
 		}
-		fmt.Fprintf(a.Err, "%s, which expires %s; it is shown only once. Use it with: export %s=…\n", describeToken(t.TokenInfo), expiryText(t.TokenInfo), variable)
+		fmt.Fprintf(a.Err, "%s, which expires %s; it is shown only once. Use it with: export %s=…\n",
+			describeToken(t.TokenInfo), expiryText(t.TokenInfo), variable)
 		if t.Expires != nil {
 			fmt.Fprintf(a.Err, "rotate it before then: gpupool tokens rotate %s\n", t.ID)
 		}

@@ -52,11 +52,14 @@ func (a *app) rulesAlias(config *cobra.Command) *cobra.Command {
 
 func (a *app) compactAlias() *cobra.Command {
 	return &cobra.Command{
-		Use: "compact [ADDRESS]", Short: "Store a snapshot now and drop the records before it", Args: cobra.MaximumNArgs(1),
+		Use:   "compact [ADDRESS]",
+		Short: "Store a snapshot now and drop the records before it",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.runJournal(c.Context(), JournalOptions{Operation: JournalCompact}, args, c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
-				fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.Last, r.Records)
-			})
+			return a.runJournal(c.Context(), JournalOptions{Operation: JournalCompact}, args,
+				c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
+					fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.Last, r.Records)
+				})
 		},
 	}
 }
@@ -64,7 +67,9 @@ func (a *app) compactAlias() *cobra.Command {
 func (a *app) serviceStatusAlias() *cobra.Command {
 	var s serviceFlags
 	c := &cobra.Command{
-		Use: "status", Short: "Show whether the service is installed, enabled and active", Args: cobra.NoArgs,
+		Use:   "status",
+		Short: "Show whether the service is installed, enabled and active",
+		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			installer := a.installer(false /* dryRun */)
 			unit, err := s.unit(a, installer.InstalledUnit())

@@ -35,7 +35,9 @@ func (a *app) doctorCmd() *cobra.Command {
 	var reportFile string
 	var runTests bool
 	c := &cobra.Command{
-		Use: "doctor", Short: "Check this machine's GPUs and setup, and suggest fixes", Args: cobra.NoArgs,
+		Use:   "doctor",
+		Short: "Check this machine's GPUs and setup, and suggest fixes",
+		Args:  cobra.NoArgs,
 		Long: `Check the driver, what each GPU can do (MIG, MPS, checkpointing, NVLink), containers, cgroups,
 privileges, the clock, the disk and the server. Each check is ok, warn or fail, followed by the
 commands that fix it. Run it as the user who runs the server. It changes nothing, except that it
@@ -97,5 +99,8 @@ func (a *app) runGPUTests(ctx context.Context, r *doctor.Report) error {
 	}
 	fmt.Fprintln(a.Err, "running test tasks on the free GPUs; this can take a few minutes")
 	// The probe is part of the helper process __checkpoint, which loads the CUDA driver library.
-	return r.AddSmokeTest(ctx, doctor.SmokeTest{API: api, Spec: apitype.TaskSpec{Command: []string{self, "__checkpoint"}, Shell: task.LocalShell(api)}})
+	return r.AddSmokeTest(ctx, doctor.SmokeTest{
+		API:  api,
+		Spec: apitype.TaskSpec{Command: []string{self, "__checkpoint"}, Shell: task.LocalShell(api)},
+	})
 }

@@ -63,7 +63,9 @@ func (a *app) journalCmd() *cobra.Command {
 	var facts bool
 	inspect := JournalOptions{Show: a.PrintEvent}
 	c := &cobra.Command{
-		Use: "journal [ADDRESS]", Short: "Verify, inspect, export or import the journal", Args: cobra.MaximumNArgs(1),
+		Use:   "journal [ADDRESS]",
+		Short: "Verify, inspect, export or import the journal",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Verifies the journal, which holds all durable state: checksums, order, replay and invariants.
 
 ADDRESS is a file (journal.db, or an export), a data directory, or the URL of a shared journal such
@@ -82,25 +84,36 @@ stop the server first. Tasks keep running.`,
 				return a.runJournal(c.Context(), inspect, args, configFile, nil)
 			}
 			return a.runJournal(c.Context(), JournalOptions{Operation: JournalVerify}, args, configFile, func(w io.Writer, r JournalReport) {
-				fmt.Fprintf(w, "%s is intact: snapshot at %d, %d records after it, up to %d; %d tasks, all invariants hold\n", r.Journal, r.Snapshot, r.Records, r.Last, r.Tasks)
+				fmt.Fprintf(w, "%s is intact: snapshot at %d, %d records after it, up to %d; %d tasks, all invariants hold\n",
+					r.Journal, r.Snapshot, r.Records, r.Last, r.Tasks)
 			})
 		},
 	}
 	// add registers a subcommand that takes minArgs arguments and an optional ADDRESS.
 	add := func(use, short string, o JournalOptions, minArgs int, printReport func(w io.Writer, r JournalReport)) {
-		c.AddCommand(&cobra.Command{Use: use, Short: short, Args: cobra.RangeArgs(minArgs, minArgs+1), RunE: func(c *cobra.Command, args []string) error {
-			return a.runJournal(c.Context(), o, args, configFile, printReport)
-		}})
+		c.AddCommand(&cobra.Command{
+			Use:   use,
+			Short: short,
+			Args:  cobra.RangeArgs(minArgs, minArgs+1),
+			RunE: func(c *cobra.Command, args []string) error {
+				return a.runJournal(c.Context(), o, args, configFile, printReport)
+			},
+		})
 	}
-	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Operation: JournalExport}, 1, func(w io.Writer, r JournalReport) {
-		fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.Last, r.Journal)
-	})
-	add("import FILE [ADDRESS]", "Import an export into an empty journal", JournalOptions{Operation: JournalImport}, 1, func(w io.Writer, r JournalReport) {
-		fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.Last, r.File)
-	})
-	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone", JournalOptions{Operation: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
-		fmt.Fprintf(w, "%s: servers with this data directory can now become leader (previously %q). Tasks that ran there will be reported as lost\n", r.Journal, r.Site)
-	})
+	add("export FILE [ADDRESS]", "Copy the journal alone to a file",
+		JournalOptions{Operation: JournalExport}, 1, func(w io.Writer, r JournalReport) {
+			fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.Last, r.Journal)
+		})
+	add("import FILE [ADDRESS]", "Import an export into an empty journal",
+		JournalOptions{Operation: JournalImport}, 1, func(w io.Writer, r JournalReport) {
+			fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.Last, r.File)
+		})
+	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone",
+		JournalOptions{Operation: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
+			fmt.Fprintf(w, "%s: servers with this data directory can now become leader (previously %q). "+
+				"Tasks that ran there will be reported as lost\n",
+				r.Journal, r.Site)
+		})
 	c.PersistentFlags().StringVar(&configFile, "config", "", "server configuration file, for the journal's address and password")
 	c.Flags().BoolVar(&facts, "facts", false, "print the journal's records")
 	c.Flags().Uint64Var(&inspect.Task, "task", 0, "with --facts: only this task's records")
@@ -157,7 +170,9 @@ func (a *app) backupCmd() *cobra.Command {
 	var configFile string
 	o := JournalOptions{Operation: JournalBackup}
 	c := &cobra.Command{
-		Use: "backup FILE", Short: "Back up the server's data while it runs", Args: cobra.ExactArgs(1),
+		Use:   "backup FILE",
+		Short: "Back up the server's data while it runs",
+		Args:  cobra.ExactArgs(1),
 		Long: `Writes one archive with the journal, tasks' environments, scripts and logs, secrets, tokens, model
 usage and the audit log. Only its owner can read it. With - as FILE, it goes to standard output.
 
@@ -184,14 +199,17 @@ Run it on the server's machine, as root or as the server's user.`,
 func (a *app) restoreCmd() *cobra.Command {
 	var configFile string
 	c := &cobra.Command{
-		Use: "restore FILE", Short: "Replace the server's data with a backup", Args: cobra.ExactArgs(1),
+		Use:   "restore FILE",
+		Short: "Replace the server's data with a backup",
+		Args:  cobra.ExactArgs(1),
 		Long: `Checks an archive of gpupool backup, preempts the tasks that still run, and replaces the server's
 data. What it replaces is kept in the data directory. Stop all servers first. A FILE of - is
 standard input.`,
 		Example: `  sudo systemctl stop gpupool && sudo gpupool restore gpupool.tar.gz && sudo systemctl start gpupool`,
 		RunE: func(c *cobra.Command, args []string) error {
 			return a.runJournal(c.Context(), JournalOptions{Operation: JournalRestore}, args, configFile, func(w io.Writer, r JournalReport) {
-				fmt.Fprintf(w, "restored %d tasks from %s, and ended %d that were running. The replaced data is in %s\n", r.Tasks, r.File, r.Ended, r.Kept)
+				fmt.Fprintf(w, "restored %d tasks from %s, and ended %d that were running. The replaced data is in %s\n",
+					r.Tasks, r.File, r.Ended, r.Kept)
 			})
 		},
 	}

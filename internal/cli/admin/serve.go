@@ -94,7 +94,9 @@ func (s *serveFlags) load(a *app) (config.Config, error) {
 func (a *app) serveCmd() *cobra.Command {
 	var s serveFlags
 	c := &cobra.Command{
-		Use: "serve", Short: "Run the server", Args: cobra.NoArgs,
+		Use:   "serve",
+		Short: "Run the server",
+		Args:  cobra.NoArgs,
 		Long: `Runs the scheduler, the API and the model endpoint. Tasks keep running when the server stops, and
 are reattached when it starts. SIGHUP reloads the tenants and models of the configuration file.`,
 		Example: `  gpupool serve
@@ -121,7 +123,8 @@ are reattached when it starts. SIGHUP reloads the tenants and models of the conf
 					exampleFlags = "--gpus 1 --image busybox"
 				}
 				_ = a.PrintResult(map[string]string{"url": url, "data": data, "hardware": hardware, "version": a.Version}, // The server runs even if this cannot be written.
-					"gpupool %s serves on %s\n  page      the same address, with the token in %s\n  data      %s\n  hardware  %s\n  try       gpupool run %s%s echo hello",
+					"gpupool %s serves on %s\n  page      the same address, with the token in %s\n  data      %s\n  hardware  %s\n"+
+						"  try       gpupool run %s%s echo hello",
 					a.Version, url, adminTokenFile(data), data, hardware, dataFlag, exampleFlags)
 			}
 			return a.Serve(c.Context(), o)

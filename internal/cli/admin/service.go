@@ -31,7 +31,8 @@ type serviceFlags struct {
 }
 
 func (a *app) serviceCmd() *cobra.Command {
-	c := cmdenv.GroupCmd("service", "Install or remove the systemd service", a.withStructuredOutput(a.serviceInstallCmd()), a.withStructuredOutput(a.serviceRemoveCmd()))
+	c := cmdenv.GroupCmd("service", "Install or remove the systemd service",
+		a.withStructuredOutput(a.serviceInstallCmd()), a.withStructuredOutput(a.serviceRemoveCmd()))
 	c.Long = `Installs gpupool as a systemd service that starts at boot and is restarted if it fails or hangs.
 Tasks keep running while it is stopped or upgraded. Check it with systemctl status gpupool.`
 	return c
@@ -48,8 +49,10 @@ func (s *serviceFlags) unit(a *app, installed systemd.Unit) (systemd.Unit, error
 		return systemd.Unit{}, fmt.Errorf("cannot find the gpupool executable: %w", err)
 	}
 	u := systemd.Unit{
-		Binary: exe, User: cmp.Or(s.user, installed.User),
-		Data: cmp.Or(a.Flags.Data, installed.Data, serviceData), Config: cmp.Or(s.config, installed.Config, serviceConfig),
+		Binary: exe,
+		User:   cmp.Or(s.user, installed.User),
+		Data:   cmp.Or(a.Flags.Data, installed.Data, serviceData),
+		Config: cmp.Or(s.config, installed.Config, serviceConfig),
 	}
 	return u, cmdenv.Usage(u.Check())
 }
@@ -118,13 +121,17 @@ func (a *app) printNextSteps(u systemd.Unit) {
 	}
 	fmt.Fprintf(a.Out, "\nThe service is running. %s can now run:\n\n  gpupool run --gpus 1/7 python3 train.py    on a seventh of a GPU; without "+
 		"--gpus on a whole one\n  gpupool ps                                 list queued and running tasks\n\nAdmins are root and "+
-		"the members of the group set in %s (auth.users.admins).\nTo become one: sudo usermod -aG gpupool $USER, then log in again\nTo uninstall: sudo gpupool service remove\n", users, u.Config)
+		"the members of the group set in %s (auth.users.admins).\nTo become one: sudo usermod -aG gpupool $USER, then log in again\n"+
+		"To uninstall: sudo gpupool service remove\n",
+		users, u.Config)
 }
 
 func (a *app) serviceInstallCmd() *cobra.Command {
 	var s serviceFlags
 	c := &cobra.Command{
-		Use: "install", Short: "Install and start the service, or upgrade it", Args: cobra.NoArgs,
+		Use:   "install",
+		Short: "Install and start the service, or upgrade it",
+		Args:  cobra.NoArgs,
 		Long: `Runs the checks of gpupool doctor and reports any problems.
 Writes ` + systemd.UnitFile + `, ` + serviceConfig + ` (if missing) and the data
 directory (` + serviceData + `, or --data), then enables and starts the service. It also adds
@@ -162,7 +169,8 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 		fmt.Fprintf(a.Out, "%s\n", text)
 	}
 	if strings.HasPrefix(u.Binary, "/tmp/") || strings.HasPrefix(u.Binary, "/home/") || strings.HasPrefix(u.Binary, "/root/") {
-		fmt.Fprintf(a.Err, "gpupool: the unit runs %s, which others may change or remove: sudo install -m 755 %s /usr/local/bin/\n", u.Binary, u.Binary)
+		fmt.Fprintf(a.Err, "gpupool: the unit runs %s, which others may change or remove: sudo install -m 755 %s /usr/local/bin/\n",
+			u.Binary, u.Binary)
 	}
 	if !runsAsRoot(u) {
 		fmt.Fprintf(a.Err, "gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
@@ -185,7 +193,8 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	err = installer.Install(ctx, u, initialConfig(u))
 	switch {
 	case errors.Is(err, systemd.ErrAbsent):
-		return fmt.Errorf("%w. Use your init system to run this (see the unit above): %s serve --config %s --data %s", err, u.Binary, u.Config, u.Data)
+		return fmt.Errorf("%w. Use your init system to run this (see the unit above): %s serve --config %s --data %s",
+			err, u.Binary, u.Config, u.Data)
 	case err == nil && !s.dryRun:
 		a.printNextSteps(u)
 	}
@@ -219,7 +228,8 @@ func (a *app) serviceRemoveCmd() *cobra.Command {
 		if gpus := strings.Join(a.GPUsWithoutMIGInstances(c.Context()), ","); gpus != "" {
 			fmt.Fprintf(a.Out, "GPU %s is still in MIG mode without instances, so CUDA cannot use it. To use it whole: sudo nvidia-smi -i %s -mig 0\n", gpus, gpus)
 		}
-		fmt.Fprintf(a.Out, "configuration, journal and tokens are kept. To delete them: sudo rm -r %s %s*\n", filepath.Dir(serviceConfig), serviceData)
+		fmt.Fprintf(a.Out, "configuration, journal and tokens are kept. To delete them: sudo rm -r %s %s*\n",
+			filepath.Dir(serviceConfig), serviceData)
 		return nil
 	})
 	c.Long = `Stops the service and removes its unit. Running tasks continue, unless you give --preempt.
@@ -246,7 +256,8 @@ func (a *app) leaveCluster(ctx context.Context, kubeconfig string) error {
 		return err
 	}
 	fmt.Fprintf(a.Out, "the scheduling gate is removed. Pods ungated: %d. Jobs resumed: %d. Running pods are not affected\n", pods, jobs)
-	fmt.Fprintln(a.Out, "to remove the rest, including tasks of gpupool run in its namespace: kubectl delete -k deploy/kubernetes --ignore-not-found")
+	fmt.Fprintln(a.Out, "to remove the rest, including tasks of gpupool run in its namespace: "+
+		"kubectl delete -k deploy/kubernetes --ignore-not-found")
 	fmt.Fprintln(a.Out, "or, with Helm: helm uninstall gpupool -n gpupool && kubectl delete namespace gpupool")
 	return nil
 }

@@ -45,7 +45,11 @@ func Renamed(group *cobra.Command, name, alias string) *cobra.Command {
 
 // AliasOfParent returns a subcommand that runs its parent with the named boolean flags set to true.
 func AliasOfParent(parent *cobra.Command, use string, args cobra.PositionalArgs, boolFlags ...string) *cobra.Command {
-	c := &cobra.Command{Use: use, Short: "The same as gpupool " + strings.Join(append([]string{parent.Name()}, boolFlags...), " --"), Args: args}
+	c := &cobra.Command{
+		Use:   use,
+		Short: "The same as gpupool " + strings.Join(append([]string{parent.Name()}, boolFlags...), " --"),
+		Args:  args,
+	}
 	c.Flags().AddFlagSet(parent.LocalNonPersistentFlags())
 	c.RunE = func(c *cobra.Command, args []string) error {
 		for _, name := range boolFlags {

@@ -27,7 +27,9 @@ func candidatesByPlaceholder() map[string]candidateFunc {
 		"ENDED": tasksWhere(client.TaskQuery{Newest: true}),
 		"GPU": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			gpus, err := client.All(api.GPUs(ctx, client.GPUQuery{}))
-			return candidates(gpus, err, func(g apitype.GPU) string { return fmt.Sprintf("%d\t%s on %s, %s", g.GPU, g.Model, g.Host, g.Health) })
+			return candidates(gpus, err, func(g apitype.GPU) string {
+				return fmt.Sprintf("%d\t%s on %s, %s", g.GPU, g.Model, g.Host, g.Health)
+			})
 		},
 		"HOST": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			hosts, err := client.All(api.Hosts(ctx))
@@ -35,19 +37,27 @@ func candidatesByPlaceholder() map[string]candidateFunc {
 		},
 		"LEASE": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			leases, err := client.All(api.Leases(ctx))
-			return candidates(leases, err, func(l apitype.Lease) string { return fmt.Sprintf("%d\t%s of %s %s", l.ID, l.Request, l.Tenant, l.Name) })
+			return candidates(leases, err, func(l apitype.Lease) string {
+				return fmt.Sprintf("%d\t%s of %s %s", l.ID, l.Request, l.Tenant, l.Name)
+			})
 		},
 		"POOL": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			pools, err := api.Pools(ctx)
-			return candidates(pools, err, func(p apitype.Pool) string { return fmt.Sprintf("%s\t%d of %d GPUs free", p.Name, p.FreeGPUs, p.GPUs) })
+			return candidates(pools, err, func(p apitype.Pool) string {
+				return fmt.Sprintf("%s\t%d of %d GPUs free", p.Name, p.FreeGPUs, p.GPUs)
+			})
 		},
 		"TENANT": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			tenants, err := api.Tenants(ctx)
-			return candidates(tenants, err, func(t apitype.Tenant) string { return fmt.Sprintf("%s\t%s GPUs", t.Name, format.Count(t.HeldGPUs)) })
+			return candidates(tenants, err, func(t apitype.Tenant) string {
+				return fmt.Sprintf("%s\t%s GPUs", t.Name, format.Count(t.HeldGPUs))
+			})
 		},
 		"TOKEN": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			tokens, err := api.Tokens(ctx)
-			return candidates(tokens, err, func(t apitype.TokenInfo) string { return fmt.Sprintf("%s\t%s %s %s", t.ID, t.Role, t.Tenant, t.Name) })
+			return candidates(tokens, err, func(t apitype.TokenInfo) string {
+				return fmt.Sprintf("%s\t%s %s %s", t.ID, t.Role, t.Tenant, t.Name)
+			})
 		},
 	}
 }
@@ -113,7 +123,8 @@ func (env *Env) RegisterCompletions(c *cobra.Command) {
 // takesFiles reports whether one of the placeholders stands for a file or a directory.
 func takesFiles(words []string) bool {
 	return slices.ContainsFunc(words, func(w string) bool {
-		return slices.Contains([]string{"ADDRESS", "COMMAND", "FILE", "TRACE", "DIR", "CONFIG", "REPORT", "KEEP", "CSV", "VOLUME", "ENV-FILE", "TOKEN-FILE", "BASIC-AUTH-FILE", "CA-FILE"}, strings.Trim(w, "[]"))
+		return slices.Contains([]string{"ADDRESS", "COMMAND", "FILE", "TRACE", "DIR", "CONFIG", "REPORT", "KEEP", "CSV", "VOLUME", "ENV-FILE", "TOKEN-FILE", "BASIC-AUTH-FILE", "CA-FILE"},
+			strings.Trim(w, "[]"))
 	})
 }
 

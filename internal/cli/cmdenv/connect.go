@@ -81,10 +81,12 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 		address = client.SocketPrefix + server.Socket
 	case token == "" && tokenSource == nil && !hasCert:
 		if given := env.ExplicitServer(); given != "" {
-			return nil, fmt.Errorf("the server at %s requires a token: run gpupool login, or ask an admin for one (gpupool tokens create) and set $GPUPOOL_TOKEN", given)
+			return nil, fmt.Errorf("the server at %s requires a token: run gpupool login, "+
+				"or ask an admin for one (gpupool tokens create) and set $GPUPOOL_TOKEN", given)
 		}
 		return nil, errors.New("no gpupool server is running on this machine. To start one for all users: sudo gpupool service install. To try it " +
-			"alone: run gpupool serve in another terminal. For a remote server, run gpupool login URL, or set $GPUPOOL_SERVER and $GPUPOOL_TOKEN")
+			"alone: run gpupool serve in another terminal. " +
+			"For a remote server, run gpupool login URL, or set $GPUPOOL_SERVER and $GPUPOOL_TOKEN")
 	}
 	c, err := client.New(address, token, append(o, options...)...)
 	if err != nil {
@@ -140,7 +142,11 @@ func (env *Env) FindServer() (datadir.Server, error) {
 // FindTLS returns the CA and the client certificate from the flags, the environment or the server's record.
 func (env *Env) FindTLS(server datadir.Server) client.TLS {
 	given := env.Flags.TLS
-	t := client.TLS{CA: cmp.Or(given.CA, os.Getenv("GPUPOOL_CA")), Cert: cmp.Or(given.Cert, os.Getenv("GPUPOOL_CERT")), Key: cmp.Or(given.Key, os.Getenv("GPUPOOL_KEY"))}
+	t := client.TLS{
+		CA:   cmp.Or(given.CA, os.Getenv("GPUPOOL_CA")),
+		Cert: cmp.Or(given.Cert, os.Getenv("GPUPOOL_CERT")),
+		Key:  cmp.Or(given.Key, os.Getenv("GPUPOOL_KEY")),
+	}
 	if t.CA == "" {
 		t.CA, t.Name = server.CA, server.Name
 	}

@@ -26,7 +26,8 @@ func (env *Env) CheckOutput() error {
 	case slices.Contains(Outputs, env.Flags.Output):
 		return nil
 	case strings.ContainsAny(env.Flags.Output, "./%"): // looks like a file name, as in sbatch -o
-		return Usagef("unknown output format %q: use table, wide, json or yaml; gpupool run --output-file writes a task's output to a file", env.Flags.Output)
+		return Usagef("unknown output format %q: use table, wide, json or yaml; gpupool run --output-file writes a task's output to a file",
+			env.Flags.Output)
 	}
 	return Usagef("unknown output format %q: use table, wide, json or yaml", env.Flags.Output)
 }
@@ -111,7 +112,8 @@ func (env *Env) PrintEvent(ev apitype.Event) error {
 	if ev.Task != 0 {
 		subject = fmt.Sprintf("task %d of %s", ev.Task, ev.Tenant)
 	}
-	_, err := fmt.Fprintf(env.Out, "%s  %-15s %-20s %s\n", ev.At.Local().Format("15:04:05.000"), ev.Kind, subject, format.Truncate(format.Printable(format.Event(ev)), 160))
+	_, err := fmt.Fprintf(env.Out, "%s  %-15s %-20s %s\n", ev.At.Local().Format("15:04:05.000"), ev.Kind, subject,
+		format.Truncate(format.Printable(format.Event(ev)), 160))
 	return err
 }
 

@@ -72,7 +72,9 @@ func (e *hostChecker) checkAllocation() Result {
 	if !slices.ContainsFunc(e.gpus, GPU.usable) {
 		r = fail(BlocksMIG, "%s", limits)
 	}
-	return r.withFix("sudo nvidia-smi -i " + e.indicesWhere(",", func(g GPU) bool { return g.Capabilities.MIG == gpu.MIGOn }) + " -mig 0    # on the host, for whole GPUs")
+	return r.withFix("sudo nvidia-smi -i " + e.indicesWhere(",", func(g GPU) bool {
+		return g.Capabilities.MIG == gpu.MIGOn
+	}) + " -mig 0    # on the host, for whole GPUs")
 }
 
 // checkQueries checks the optional NVML queries.

@@ -75,7 +75,8 @@ func (x *clusterChecker) get(path string, response any) (int, error) {
 func (x *clusterChecker) checkAPIServer() Result {
 	var v struct{ GitVersion string }
 	if _, err := x.get("/version", &v); err != nil {
-		return fail(BlocksStart, "the cluster at %s does not answer: %s", x.api.Where(), firstLine(err.Error())).withFix("kubectl cluster-info")
+		return fail(BlocksStart, "the cluster at %s does not answer: %s",
+			x.api.Where(), firstLine(err.Error())).withFix("kubectl cluster-info")
 	}
 	var minor int
 	if _, err := fmt.Sscanf(v.GitVersion, "v1.%d", &minor); err == nil && minor < oldestMinor {
@@ -127,7 +128,14 @@ func (x *clusterChecker) checkRBAC() Result {
 	var missing []string
 	for _, n := range requiredPermissions {
 		resource, sub, _ := strings.Cut(n.resource, "/")
-		attributes := map[string]string{"verb": n.verb, "group": n.group, "resource": resource, "subresource": sub, "name": n.name, "namespace": n.namespace}
+		attributes := map[string]string{
+			"verb":        n.verb,
+			"group":       n.group,
+			"resource":    resource,
+			"subresource": sub,
+			"name":        n.name,
+			"namespace":   n.namespace,
+		}
 		spec := map[string]any{"resourceAttributes": attributes}
 		if user != "" {
 			spec["user"] = user
@@ -211,15 +219,19 @@ func (x *clusterChecker) checkNodes() Result {
 	}
 	switch {
 	case len(gpuNodes) == 0:
-		return fail(BlocksGPUs, "none of %s offers %s: neither NVIDIA's device plugin nor its DRA driver runs there", plural(len(l.Items), "node"), gpuResource).
+		return fail(BlocksGPUs, "none of %s offers %s: neither NVIDIA's device plugin nor its DRA driver runs there",
+			plural(len(l.Items), "node"), gpuResource).
 			withFix("kubectl get pods -A | grep -i nvidia", "kubectl describe nodes | grep -A12 Allocatable")
 	case len(problems) > 0:
-		return warn("%s", strings.Join(problems[:min(3, len(problems))], "; ")).withDetail(problems...).withFix("kubectl get nodes", "kubectl get pods -A | grep -i nvidia")
+		return warn("%s", strings.Join(problems[:min(3, len(problems))], "; ")).withDetail(problems...).withFix("kubectl get nodes",
+			"kubectl get pods -A | grep -i nvidia")
 	case len(unlabelled) > 0:
-		return warn("the GPU models of %s are unknown: GPU feature discovery does not run there", strings.Join(unlabelled[:min(3, len(unlabelled))], ", ")).withDetail(detail...).
+		return warn("the GPU models of %s are unknown: GPU feature discovery does not run there",
+			strings.Join(unlabelled[:min(3, len(unlabelled))], ", ")).withDetail(detail...).
 			withFix("kubectl get pods -A | grep -i discovery")
 	}
-	return ok("%s with %s and %s", plural(len(gpuNodes), "node"), plural(whole, "GPU"), plural(instances, "MIG instance")).withDetail(detail...)
+	return ok("%s with %s and %s", plural(len(gpuNodes), "node"), plural(whole, "GPU"),
+		plural(instances, "MIG instance")).withDetail(detail...)
 }
 
 type nodeDevices struct {
@@ -312,10 +324,12 @@ func (x *clusterChecker) checkGPUPod() Result {
 	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
 		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil && strings.Contains(err.Error(), "pods.gpupool.dev"):
-		return fail(BlocksStart, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s", firstLine(err.Error())).
+		return fail(BlocksStart, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s",
+			firstLine(err.Error())).
 			withFix("kubectl -n " + serverName + " get pods   # if they are ready, allow traffic from the control plane to their port 8471")
 	case err != nil:
-		return fail(BlocksStart, "a pod with a GPU is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+		return fail(BlocksStart, "a pod with a GPU is refused in %s: %s",
+			x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case !gated:
 		return fail(BlocksStart, "a pod with a GPU would not be gated in %s", x.managedNamespaces[0]).withFix(applyManifests)
 	}
@@ -328,9 +342,11 @@ func (x *clusterChecker) checkCPUPod() Result {
 	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
 		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil:
-		return fail(BlocksStart, "a pod without GPUs is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+		return fail(BlocksStart, "a pod without GPUs is refused in %s: %s",
+			x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case gated:
-		return fail(BlocksStart, "a pod without GPUs would be gated in %s", x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+		return fail(BlocksStart, "a pod without GPUs would be gated in %s",
+			x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	}
 	return ok("a pod without GPUs would bypass gpupool")
 }
@@ -344,7 +360,12 @@ func (x *clusterChecker) dryRunPod(resources map[string]any) (gated bool, err er
 		"runAsNonRoot": true, "allowPrivilegeEscalation": false,
 		"capabilities": map[string]any{"drop": []string{"ALL"}}, "seccompProfile": map[string]string{"type": "RuntimeDefault"},
 	}}
-	pod := map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": map[string]string{"generateName": "gpupool-doctor-"}, "spec": map[string]any{"containers": []any{container}}}
+	pod := map[string]any{
+		"apiVersion": "v1",
+		"kind":       "Pod",
+		"metadata":   map[string]string{"generateName": "gpupool-doctor-"},
+		"spec":       map[string]any{"containers": []any{container}},
+	}
 	var admitted core.Pod
 	_, err = x.api.Request(x, http.MethodPost, "/api/v1/namespaces/"+x.managedNamespaces[0]+"/pods?dryRun=All", pod, &admitted)
 	return slices.ContainsFunc(admitted.Spec.SchedulingGates, func(g core.PodSchedulingGate) bool { return g.Name == schedulingGate }), err

@@ -156,7 +156,10 @@ func (x *clusterChecker) whyNotReady(p *core.Pod) (reason string, fix []string) 
 	}
 	if p.Spec.NodeName == "" {
 		if reason := x.whyNoVolume("data-" + name); reason != "" {
-			return reason, []string{"kubectl get storageclass", "kubectl annotate storageclass NAME storageclass.kubernetes.io/is-default-class=true"}
+			return reason, []string{
+				"kubectl get storageclass",
+				"kubectl annotate storageclass NAME storageclass.kubernetes.io/is-default-class=true",
+			}
 		}
 	}
 	reason = "it is " + strings.ToLower(string(p.Status.Phase)) + " and has not passed its readiness probe"
@@ -215,7 +218,8 @@ func (x *clusterChecker) checkTaints() Result {
 	check := func(kind string, w *workload) {
 		if !w.toleratesTaint() {
 			names = append(names, w.Metadata.Namespace+"/"+w.Metadata.Name)
-			fix = append(fix, fmt.Sprintf("kubectl -n %s edit %s %s   # tolerate {key: %s, operator: Exists}", w.Metadata.Namespace, kind, w.Metadata.Name, managedLabel))
+			fix = append(fix, fmt.Sprintf("kubectl -n %s edit %s %s   # tolerate {key: %s, operator: Exists}",
+				w.Metadata.Namespace, kind, w.Metadata.Name, managedLabel))
 		}
 	}
 	for i := range daemons.Items {
@@ -254,8 +258,10 @@ func (x *clusterChecker) checkDRA() Result {
 	annotations, _ := x.accountAnnotations() // The idle check reports the error.
 	// Either Kubernetes maps the resource to the DeviceClass, or gpupool turns such requests into ResourceClaims. The
 	// annotation lists the resources for which gpupool does so.
-	if class.Spec.ExtendedResourceName != gpuResource && !slices.Contains(strings.Split(annotations["gpupool.dev/claimed"], ","), gpuResource) {
-		return warn("pods that request %s cannot get the DRA driver's GPUs: set kubernetes.exact_devices, or enable the feature gate DRAExtendedResource", gpuResource)
+	if class.Spec.ExtendedResourceName != gpuResource &&
+		!slices.Contains(strings.Split(annotations["gpupool.dev/claimed"], ","), gpuResource) {
+		return warn("pods that request %s cannot get the DRA driver's GPUs: "+
+			"set kubernetes.exact_devices, or enable the feature gate DRAExtendedResource", gpuResource)
 	}
 	return ok("pods that request %s can get the DRA driver's GPUs", gpuResource)
 }

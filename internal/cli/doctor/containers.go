@@ -32,10 +32,13 @@ func (e *hostChecker) checkPodman() Result {
 		return fail(BlocksContainers, "podman info returned invalid JSON: %s", err).withFix("podman info --format json")
 	}
 	v := info.Version.Version
-	detail := fmt.Sprintf("runtime %s, storage %s, cgroups %s, rootless %t, seccomp %t", info.Host.OCIRuntime.Name, info.Store.GraphDriverName, info.Host.CgroupVersion, info.Host.Security.Rootless, info.Host.Security.SeccompEnabled)
+	detail := fmt.Sprintf("runtime %s, storage %s, cgroups %s, rootless %t, seccomp %t",
+		info.Host.OCIRuntime.Name, info.Store.GraphDriverName, info.Host.CgroupVersion, info.Host.Security.Rootless,
+		info.Host.Security.SeccompEnabled)
 	switch {
 	case lessVersion(v, minPodmanVersion):
-		return fail(BlocksContainers, "podman %s is too old: CDI devices need %s or later", v, minPodmanVersion).withFix(e.installCommand("podman", "podman")).withDetail(detail)
+		return fail(BlocksContainers, "podman %s is too old: CDI devices need %s or later",
+			v, minPodmanVersion).withFix(e.installCommand("podman", "podman")).withDetail(detail)
 	case !info.Host.Security.SeccompEnabled:
 		return warn("podman %s runs containers without seccomp", v).withFix("podman info --format '{{.Host.Security}}'").withDetail(detail)
 	}
@@ -60,7 +63,8 @@ func (e *hostChecker) checkOCIRuntime() Result {
 // selinuxDeniesDevices reports whether SELinux is enforcing and the boolean container_use_devices is off (see --device
 // in podman-run(1)). An SELinux boolean's file begins with its current value.
 func (e *hostChecker) selinuxDeniesDevices() bool {
-	return strings.HasPrefix(e.readFile("sys/fs/selinux/enforce"), "1") && !strings.HasPrefix(e.readFile("sys/fs/selinux/booleans/container_use_devices"), "1")
+	return strings.HasPrefix(e.readFile("sys/fs/selinux/enforce"), "1") &&
+		!strings.HasPrefix(e.readFile("sys/fs/selinux/booleans/container_use_devices"), "1")
 }
 
 // checkCDI checks that a CDI spec exists and matches the loaded driver.
@@ -91,7 +95,8 @@ func (e *hostChecker) checkCDI() Result {
 	case e.moduleVersion == "" && !e.isWSL():
 		return skip("the kernel module is not loaded")
 	case len(stale) > 0:
-		return warn("a CDI spec is not for the loaded driver %s: %s", e.moduleVersion, strings.Join(stale, ", ")).withFix(generate).withDetail(nvidiaSpecs...)
+		return warn("a CDI spec is not for the loaded driver %s: %s",
+			e.moduleVersion, strings.Join(stale, ", ")).withFix(generate).withDetail(nvidiaSpecs...)
 	case toolkit == "" && len(nvidiaSpecs) == 0:
 		return warn("nvidia-container-toolkit is not installed: containers get the device nodes but not the driver's libraries").
 			withFix(e.installCommand("nvidia-container-toolkit", "nvidia-container-toolkit"), generate)

@@ -18,18 +18,23 @@ func (e *hostChecker) checkKernelModule() Result {
 	case e.isWSL():
 		return ok("this is WSL2, which uses the NVIDIA driver of Windows through /dev/dxg")
 	case e.stat("proc/driver/nvidia/version") != nil:
-		return warn("an NVIDIA kernel module is loaded, but its version cannot be parsed: %q", firstLine(e.readFile("proc/driver/nvidia/version"))).
+		return warn("an NVIDIA kernel module is loaded, but its version cannot be parsed: %q",
+			firstLine(e.readFile("proc/driver/nvidia/version"))).
 			withFix("cat /proc/driver/nvidia/version")
 	case e.hasCapabilities(): // NVML responds, and lists GPUs.
-		return warn("NVML reports %s, but no NVIDIA kernel module is visible: this is a sandbox, or the library is a mock", plural(len(e.gpus), "GPU"))
+		return warn("NVML reports %s, but no NVIDIA kernel module is visible: this is a sandbox, or the library is a mock",
+			plural(len(e.gpus), "GPU"))
 	case len(e.pciAddresses) == 0:
 		return fail(BlocksGPUs, "no NVIDIA GPU is on the PCI bus, and no NVIDIA driver is loaded").withFix("gpupool serve --fake 8xH100-80GB")
 	case e.stat("sys/module/nouveau") != nil:
-		return fail(BlocksGPUs, "%s on the PCI bus, driven by nouveau instead of NVIDIA's driver", plural(len(e.pciAddresses), "NVIDIA GPU")).
-			withFix(append([]string{"echo 'blacklist nouveau' | sudo tee /etc/modprobe.d/no-nouveau.conf"}, append(e.driverInstallCommands(), "sudo reboot")...)...).withDetail(e.pciAddresses...)
+		return fail(BlocksGPUs, "%s on the PCI bus, driven by nouveau instead of NVIDIA's driver",
+			plural(len(e.pciAddresses), "NVIDIA GPU")).
+			withFix(append([]string{"echo 'blacklist nouveau' | sudo tee /etc/modprobe.d/no-nouveau.conf"},
+				append(e.driverInstallCommands(), "sudo reboot")...)...).withDetail(e.pciAddresses...)
 	}
 	if _, err := e.opts.System.Run(e.ctx, "modinfo", "-F", "version", "nvidia"); err == nil {
-		return fail(BlocksGPUs, "%s on the PCI bus, and the NVIDIA kernel module is installed but not loaded", plural(len(e.pciAddresses), "NVIDIA GPU")).
+		return fail(BlocksGPUs, "%s on the PCI bus, and the NVIDIA kernel module is installed but not loaded",
+			plural(len(e.pciAddresses), "NVIDIA GPU")).
 			withFix("sudo modprobe nvidia").
 			withDetail(e.pciAddresses...)
 	}
@@ -70,7 +75,15 @@ func (e *hostChecker) installCommand(deb, rpm string) string {
 }
 
 // libraryDirs is where distributions and containers keep the driver's libraries.
-var libraryDirs = []string{"usr/lib/x86_64-linux-gnu", "usr/lib/aarch64-linux-gnu", "usr/lib64", "usr/lib", "usr/lib/x86_64-linux-gnu/nvidia/current", "usr/local/nvidia/lib64", "usr/lib/wsl/lib"}
+var libraryDirs = []string{
+	"usr/lib/x86_64-linux-gnu",
+	"usr/lib/aarch64-linux-gnu",
+	"usr/lib64",
+	"usr/lib",
+	"usr/lib/x86_64-linux-gnu/nvidia/current",
+	"usr/local/nvidia/lib64",
+	"usr/lib/wsl/lib",
+}
 
 // libraryVersion returns the version in the file name of a driver library. If the library exists but no file name has a
 // version, version is empty and found is true.
@@ -91,7 +104,8 @@ func (e *hostChecker) checkNVML() Result {
 	libVersion, found := e.libraryVersion("libnvidia-ml.so")
 	switch {
 	case e.hardware.Source == "NVML" && libVersion != "" && e.moduleVersion != "" && libVersion != e.moduleVersion:
-		return warn("NVML responds, but its library is %s and the kernel module %s: new programs may fail with a version mismatch", libVersion, e.moduleVersion).
+		return warn("NVML responds, but its library is %s and the kernel module %s: new programs may fail with a version mismatch",
+			libVersion, e.moduleVersion).
 			withFix("sudo reboot")
 	case e.hardware.Source == "NVML":
 		return ok("NVML answers: driver %s, %s", cmp.Or(e.hardware.Driver, "of unknown version"), plural(len(e.gpus), "GPU")).
@@ -99,7 +113,8 @@ func (e *hostChecker) checkNVML() Result {
 	case e.moduleVersion == "" && !e.isWSL():
 		return skip("the kernel module is not loaded")
 	case libVersion != "" && libVersion != e.moduleVersion:
-		return fail(BlocksGPUs, "libnvidia-ml.so.1 is %s and the kernel module %s: the driver was upgraded, but the old module is still loaded", libVersion, e.moduleVersion).
+		return fail(BlocksGPUs, "libnvidia-ml.so.1 is %s and the kernel module %s: the driver was upgraded, but the old module is still loaded",
+			libVersion, e.moduleVersion).
 			withFix("sudo reboot")
 	case !found:
 		return fail(BlocksGPUs, "the driver is loaded, but libnvidia-ml.so.1 is not installed").
@@ -107,7 +122,8 @@ func (e *hostChecker) checkNVML() Result {
 	case errors.Is(e.nvmlErr, ErrNoNVML):
 		return fail(BlocksGPUs, "%s", ErrNoNVML).withFix("CGO_ENABLED=1 go build -o gpupool ./cmd/gpupool").withDetail(gpuLines(e.gpus)...)
 	case e.nvmlErr != nil:
-		return fail(BlocksGPUs, "NVML failed: %s", firstLine(e.nvmlErr.Error())).withFix("nvidia-smi -q", "sudo dmesg | grep -i -e nvrm -e xid")
+		return fail(BlocksGPUs, "NVML failed: %s", firstLine(e.nvmlErr.Error())).withFix("nvidia-smi -q",
+			"sudo dmesg | grep -i -e nvrm -e xid")
 	}
 	return warn("NVML was not queried; the following checks use %s", cmp.Or(e.hardware.Source, "/proc")).withDetail(gpuLines(e.gpus)...)
 }
@@ -232,7 +248,8 @@ func (e *hostChecker) checkHealth() Result {
 		if g.ECC == "off" {
 			noECC = append(noECC, fmt.Sprint(g.Index))
 		}
-		lines = append(lines, fmt.Sprintf("GPU %d: recovery action %s, ECC %s", g.Index, cmp.Or(g.Recovery, "unknown"), cmp.Or(g.ECC, "unknown")))
+		lines = append(lines, fmt.Sprintf("GPU %d: recovery action %s, ECC %s",
+			g.Index, cmp.Or(g.Recovery, "unknown"), cmp.Or(g.ECC, "unknown")))
 	}
 	switch {
 	case len(unhealthy) > 0:
@@ -294,6 +311,7 @@ func (e *hostChecker) checkPersistenceMode() Result {
 	case off == "":
 		return ok("persistence mode is on: the driver stays loaded between tasks")
 	}
-	return warn("persistence mode is off on GPU %s: tasks start more slowly, and Hopper and later lose their MIG mode when the driver unloads", off).
+	return warn("persistence mode is off on GPU %s: tasks start more slowly, "+
+		"and Hopper and later lose their MIG mode when the driver unloads", off).
 		withFix("sudo systemctl enable --now nvidia-persistenced || sudo nvidia-smi -pm 1")
 }

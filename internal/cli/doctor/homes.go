@@ -57,7 +57,8 @@ func ExamineHomes(ctx context.Context, api APIServer, o SharedHome, r Report) Re
 func checkListenAddress(listen string) Result {
 	host, _, _ := net.SplitHostPort(listen)
 	if listen == "" || host == "localhost" || net.ParseIP(host).IsLoopback() {
-		return warn("other nodes cannot reach the server at %s, which gpupool login and Slurm jobs of several nodes need: set server.listen and server.tls", listen)
+		return warn("other nodes cannot reach the server at %s, which gpupool login and Slurm jobs of several nodes need: "+
+			"set server.listen and server.tls", listen)
 	}
 	return ok("other nodes can be pointed to %s", listen)
 }
@@ -127,8 +128,12 @@ func (x *clusterChecker) probe(o SharedHome, node, subjects, local string) (stri
 		command[i] = strings.ReplaceAll(command[i], "$", "$$") // Kubernetes would expand $(NAME).
 	}
 	spec := object{
-		"nodeName": node, "restartPolicy": "Never", "hostNetwork": true, "automountServiceAccountToken": false, "tolerations": []object{{"operator": "Exists"}},
-		"volumes": []object{{"name": "node", "hostPath": object{"path": "/"}}},
+		"nodeName":                     node,
+		"restartPolicy":                "Never",
+		"hostNetwork":                  true,
+		"automountServiceAccountToken": false,
+		"tolerations":                  []object{{"operator": "Exists"}},
+		"volumes":                      []object{{"name": "node", "hostPath": object{"path": "/"}}},
 		"containers": []object{{
 			"name": "probe", "image": cmp.Or(o.Image, "docker.io/library/busybox:stable"), "command": command,
 			"volumeMounts":    []object{{"name": "node", "mountPath": "/node", "readOnly": true, "mountPropagation": "HostToContainer"}},
@@ -154,5 +159,7 @@ func (x *clusterChecker) probe(o SharedHome, node, subjects, local string) (stri
 }
 
 func succeeded(p *core.Pod) bool {
-	return p.Status.Phase == core.PodSucceeded && len(p.Status.ContainerStatuses) > 0 && p.Status.ContainerStatuses[0].State.Terminated != nil
+	return p.Status.Phase == core.PodSucceeded &&
+		len(p.Status.ContainerStatuses) > 0 &&
+		p.Status.ContainerStatuses[0].State.Terminated != nil
 }

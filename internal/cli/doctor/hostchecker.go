@@ -168,8 +168,17 @@ func (e *hostChecker) nvidiaSMI() (h Hardware) {
 		}
 		mem, _ := strconv.ParseInt(f[4], 10, 64)
 		h.Driver = f[3]
-		h.GPUs = append(h.GPUs, GPU{Index: index, Minor: index, Name: f[1], UUID: f[2], MemoryMiB: mem,
-			MIG: onOff(f[5]), MIGPending: onOff(f[6]), Persistence: onOff(f[7]), ECC: onOff(f[8])})
+		h.GPUs = append(h.GPUs, GPU{
+			Index:       index,
+			Minor:       index,
+			Name:        f[1],
+			UUID:        f[2],
+			MemoryMiB:   mem,
+			MIG:         onOff(f[5]),
+			MIGPending:  onOff(f[6]),
+			Persistence: onOff(f[7]),
+			ECC:         onOff(f[8]),
+		})
 	}
 	return h
 }

@@ -61,7 +61,8 @@ func (e *hostChecker) checkCgroup() Result {
 		}
 	}
 	if len(missing) > 0 {
-		return warn("cgroup v2 lacks the controllers %s: those limits are not enforced", strings.Join(missing, ", ")).withFix("cat /sys/fs/cgroup/cgroup.controllers")
+		return warn("cgroup v2 lacks the controllers %s: those limits are not enforced",
+			strings.Join(missing, ", ")).withFix("cat /sys/fs/cgroup/cgroup.controllers")
 	}
 	if e.credentials.uid == 0 {
 		return ok("cgroup v2, with the controllers %s", strings.TrimSpace(controllers))
@@ -94,13 +95,16 @@ func (e *hostChecker) checkClock() Result {
 	case err != nil:
 		return skip("cannot read the clock's status: %s", err)
 	case c.Step.Abs() > maxClockStep:
-		return warn("the clock stepped by %s within %s: timestamps jump with it", c.Step.Round(time.Millisecond), c.Watched.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
+		return warn("the clock stepped by %s within %s: timestamps jump with it",
+			c.Step.Round(time.Millisecond), c.Watched.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	case !c.Synced && service != "":
-		return warn("%s is running, but the clock is not synchronized yet (it may be off by %s)", service, c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
+		return warn("%s is running, but the clock is not synchronized yet (it may be off by %s)",
+			service, c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	case !c.Synced:
 		return warn("the clock is not synchronized: timestamps drift from those of other machines").withFix("sudo timedatectl set-ntp true || " + e.installCommand("chrony", "chrony"))
 	case c.MaxError > time.Second:
-		return warn("the clock is synchronized, but may be off by %s", c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
+		return warn("the clock is synchronized, but may be off by %s",
+			c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	}
 	return ok("the clock is synchronized to within %s", c.MaxError.Round(time.Microsecond))
 }

@@ -33,7 +33,8 @@ func (e *hostChecker) checkDataDir() Result {
 	case d.Free > 0 && d.Free < failBelowFreeBytes: // Free is 0 if it could not be measured.
 		return fail(BlocksStart, "the disk of the data directory %s is full: %s free", dir, formatBytes(d.Free)).withFix("df -h " + dir)
 	case d.Free > 0 && d.Free < warnBelowFreeBytes:
-		return warn("the disk of the data directory %s has %s free: the journal and logs may fill it", dir, formatBytes(d.Free)).withFix("df -h " + dir)
+		return warn("the disk of the data directory %s has %s free: the journal and logs may fill it",
+			dir, formatBytes(d.Free)).withFix("df -h " + dir)
 	case d.AccessibleToOthers:
 		return warn("other users can read the data directory %s, which holds tokens and logs", dir).withFix("chmod 700 " + dir)
 	case !d.Exists:
@@ -62,7 +63,8 @@ func (e *hostChecker) checkDisk() Result {
 	case d.FsyncLatency == 0:
 		return skip("the data directory does not exist yet, so fsync latency was not measured")
 	case d.FsyncLatency > slowFsync:
-		return warn("fsync takes %s, and every write to the API waits for one", d.FsyncLatency.Round(100*time.Microsecond)).withFix("gpupool serve --data DIR    # on a local disk, preferably an SSD")
+		return warn("fsync takes %s, and every write to the API waits for one",
+			d.FsyncLatency.Round(100*time.Microsecond)).withFix("gpupool serve --data DIR    # on a local disk, preferably an SSD")
 	}
 	return ok("fsync takes less than %s", slowFsync)
 }
@@ -77,7 +79,8 @@ func (e *hostChecker) checkServer() Result {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return skip("no server is running on the data directory")
 	default:
-		return fail(Degraded, "the server at %s does not respond: %s", e.serverURL, firstLine(err.Error())).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
+		return fail(Degraded, "the server at %s does not respond: %s",
+			e.serverURL, firstLine(err.Error())).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
 	}
 }
 
@@ -94,7 +97,8 @@ func (e *hostChecker) checkPort() Result {
 		return ok("%s is in use, and a gpupool server is running", e.opts.Listen)
 	case errors.Is(err, syscall.EADDRINUSE):
 		_, port, _ := net.SplitHostPort(e.opts.Listen)
-		return fail(BlocksStart, "%s is in use by another program", e.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
+		return fail(BlocksStart, "%s is in use by another program",
+			e.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
 	}
 	return fail(BlocksStart, "cannot listen on %s: %s", e.opts.Listen, firstLine(err.Error())).withFix("gpupool serve --listen 127.0.0.1:8470")
 }

@@ -23,7 +23,10 @@ func clientOf(p proc) gpuClient {
 	case strings.HasPrefix(p.name, "nvsm"):
 		return gpuClient{"NVIDIA System Management", "sudo systemctl stop nvsm"}
 	case p.name == "nvidia-device-plugin":
-		return gpuClient{"Kubernetes device plugin", `kubectl label node "$(hostname)" nvidia.com/gpu.deploy.device-plugin=false --overwrite`}
+		return gpuClient{
+			"Kubernetes device plugin",
+			`kubectl label node "$(hostname)" nvidia.com/gpu.deploy.device-plugin=false --overwrite`,
+		}
 	case p.name == "nvidia-persistenced":
 		return gpuClient{description: "persistence daemon, does not block"}
 	case p.name == "nv-fabricmanager":
@@ -70,7 +73,8 @@ func (e *hostChecker) checkMIGClients() Result {
 	})
 	switch {
 	case len(blockers) > 0 && mayChangeMode:
-		return warn("the MIG mode cannot change while %s %s GPUs open, so fractions are shares%s", strings.Join(blockers, ", "), hold, caveat).withFix(fixes...).withDetail(lines...)
+		return warn("the MIG mode cannot change while %s %s GPUs open, so fractions are shares%s",
+			strings.Join(blockers, ", "), hold, caveat).withFix(fixes...).withDetail(lines...)
 	case len(blockers) > 0:
 		return ok("%s %s GPUs open, but the MIG mode need not change%s", strings.Join(blockers, ", "), hold, caveat).withDetail(lines...)
 	}
@@ -131,7 +135,8 @@ func (e *hostChecker) checkMPS() Result {
 	}
 	switch {
 	case len(stray) > 0:
-		return warn("an MPS daemon that gpupool did not start is running: %s; a fault in one of its clients hits all", strings.Join(stray, ", ")).withFix("echo quit | sudo nvidia-cuda-mps-control")
+		return warn("an MPS daemon that gpupool did not start is running: %s; a fault in one of its clients hits all",
+			strings.Join(stray, ", ")).withFix("echo quit | sudo nvidia-cuda-mps-control")
 	case e.isWSL():
 		return warn("WSL2 has no MPS: shares are time-sliced, without memory limits")
 	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, canRunWithoutMIG):
@@ -177,9 +182,11 @@ func (e *hostChecker) checkParking() Result {
 	case largest == 0 || total == 0:
 		return ok("driver %s can checkpoint whole-GPU tasks, so they can be parked", driver)
 	case free < largest:
-		return warn("parking copies GPU memory to host memory: a full GPU needs %d MiB, and %d of %d MiB are free", largest, free, total).withFix("free -m")
+		return warn("parking copies GPU memory to host memory: a full GPU needs %d MiB, and %d of %d MiB are free",
+			largest, free, total).withFix("free -m")
 	}
-	return ok("driver %s can checkpoint whole-GPU tasks; host memory can hold %s (%d MiB free)", driver, plural(int(free/largest), "full GPU"), free)
+	return ok("driver %s can checkpoint whole-GPU tasks; host memory can hold %s (%d MiB free)",
+		driver, plural(int(free/largest), "full GPU"), free)
 }
 
 func (e *hostChecker) hostMemoryMiB() (total, free int64) {

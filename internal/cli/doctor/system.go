@@ -51,8 +51,11 @@ const commandTimeout = 10 * time.Second
 // Machine returns the real System.
 func Machine() System {
 	return System{
-		FS: os.DirFS("/"), Path: os.Getenv("PATH") + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-		Run: run, Clock: readClock, Disk: readDisk,
+		FS:    os.DirFS("/"),
+		Path:  os.Getenv("PATH") + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+		Run:   run,
+		Clock: readClock,
+		Disk:  readDisk,
 		Listen: func(ctx context.Context, addr string) error {
 			l, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
 			if err == nil {

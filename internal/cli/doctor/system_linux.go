@@ -21,9 +21,11 @@ func readClock() (Clock, error) {
 	now := time.Now()
 	elapsed := now.Sub(began)
 	return Clock{
-		Synced: state != unix.TIME_ERROR && x.Status&unix.STA_UNSYNC == 0, MaxError: time.Duration(x.Maxerror) * time.Microsecond,
+		Synced:   state != unix.TIME_ERROR && x.Status&unix.STA_UNSYNC == 0,
+		MaxError: time.Duration(x.Maxerror) * time.Microsecond,
 		// Round(0) strips the monotonic reading, so this is wall-clock time minus monotonic time.
-		Step: now.Round(0).Sub(began.Round(0)) - elapsed, Watched: elapsed,
+		Step:    now.Round(0).Sub(began.Round(0)) - elapsed,
+		Watched: elapsed,
 	}, nil
 }
 

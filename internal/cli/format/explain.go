@@ -135,7 +135,8 @@ func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
 	case t.ExpectedStartLate == nil:
 		addLine("expected start: about %s, based on time limits and earlier runs", Clock(*t.ExpectedStart, now))
 	default:
-		addLine("expected start: about %s (p90: %s), based on time limits and earlier runs", Clock(*t.ExpectedStart, now), Clock(*t.ExpectedStartLate, now))
+		addLine("expected start: about %s (p90: %s), based on time limits and earlier runs",
+			Clock(*t.ExpectedStart, now), Clock(*t.ExpectedStartLate, now))
 	}
 	if r := x.Reservation; r != nil {
 		text := fmt.Sprintf("reserved for it: %s", gpuNumbers(r.GPUs))
@@ -181,10 +182,14 @@ func gpuNumbers(numbers []int) string {
 // explainBasis describes the history that a forecast is based on.
 func explainBasis(f apitype.Forecast) string {
 	text := map[string]string{
-		"task_model": "the tenant's tasks with this name, command, request and GPU model", "task": "the tenant's tasks with this name, command and request",
-		"tenant_request": "the tenant's tasks with this request", "tenant": "the tenant's tasks",
-		"everyone_request": "all tasks with this request", "everyone": "all tasks",
-		"estimate": "its estimate", "as_long_again": "its run time so far, which exceeds all similar tasks",
+		"task_model":       "the tenant's tasks with this name, command, request and GPU model",
+		"task":             "the tenant's tasks with this name, command and request",
+		"tenant_request":   "the tenant's tasks with this request",
+		"tenant":           "the tenant's tasks",
+		"everyone_request": "all tasks with this request",
+		"everyone":         "all tasks",
+		"estimate":         "its estimate",
+		"as_long_again":    "its run time so far, which exceeds all similar tasks",
 	}[f.Basis]
 	text = cmp.Or(text, f.Basis) // A newer server may send a basis that is not listed here.
 	if f.Samples > 0 {

@@ -53,8 +53,13 @@ func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, prob
 		system.FS = doctor.WithDriverFiles(system.FS, os.DirFS(driverRoot))
 	}
 	report := doctor.Examine(ctx, doctor.Options{
-		System: system, Hardware: probeGPUs, Data: data, Listen: o.Config.Server.Listen,
-		Server: serverCheck(o.Server, data, o.TLS), Journal: readJournal, Redis: redisCheck(o.Config.Journal),
+		System:   system,
+		Hardware: probeGPUs,
+		Data:     data,
+		Listen:   o.Config.Server.Listen,
+		Server:   serverCheck(o.Server, data, o.TLS),
+		Journal:  readJournal,
+		Redis:    redisCheck(o.Config.Journal),
 	})
 	report.AddServer(inspectServerConfig(ctx, o.Config))
 	return report, nil

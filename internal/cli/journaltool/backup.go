@@ -210,7 +210,8 @@ func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal
 	}
 	old, err := exportOf(ctx, j)
 	if err != nil {
-		return nil, fmt.Errorf("nothing was restored, because the journal to replace cannot be kept: save the Redis data, delete its keys gpupool:{*}:*, and try again (%w)", err)
+		return nil, fmt.Errorf("nothing was restored, because the journal to replace cannot be kept: "+
+			"save the Redis data, delete its keys gpupool:{*}:*, and try again (%w)", err)
 	}
 	return func(oldDataDir string) error {
 		// Redis also holds the secrets. Download the old ones into oldDataDir, and upload the restored ones at the end.

@@ -27,7 +27,9 @@ type assessFlags struct {
 func (a *app) assessCmd() *cobra.Command {
 	s := assessFlags{Options: assess.Defaults()}
 	c := &cobra.Command{
-		Use: "assess --prometheus URL | --csv FILE", Short: "Analyse a site's GPU utilisation and estimate the savings of pooling", Args: cobra.NoArgs,
+		Use:   "assess --prometheus URL | --csv FILE",
+		Short: "Analyse a site's GPU utilisation and estimate the savings of pooling",
+		Args:  cobra.NoArgs,
 		Long: `Reads GPU metrics from a Prometheus that scrapes dcgm-exporter, or from a CSV file. Reports how much
 GPU time was unallocated, idle or used, which workloads held idle GPUs, and how many GPUs the same
 work would need with unallocated GPUs returned, idle pods parked, MIG slices and sharing. It needs
@@ -68,9 +70,11 @@ docs/savings.md defines every figure and says what is not modelled.`,
 	f.StringVar(&s.TokenFile, "token-file", "", "file with a bearer token for Prometheus")
 	f.StringVar(&s.BasicFile, "basic-auth-file", "", "file with user:password for Prometheus")
 	f.StringVar(&s.CAFile, "ca-file", "", "PEM file with CA certificates to trust in addition to the system's")
-	f.Float64Var(&s.idleBelowPercent, "idle-below", 100*s.IdleBelow, "utilisation in percent below which a GPU is idle, like elastic.idle_below")
+	f.Float64Var(&s.idleBelowPercent, "idle-below", 100*s.IdleBelow,
+		"utilisation in percent below which a GPU is idle, like elastic.idle_below")
 	f.DurationVar(&s.IdleFor, "idle-for", 0, "minimum length of an idle period (default: one step)")
-	f.DurationVar(&s.IdleAfter, "idle-after", s.IdleAfter, "idle time after which the conservative estimate parks a pod, like elastic.idle_after")
+	f.DurationVar(&s.IdleAfter, "idle-after", s.IdleAfter,
+		"idle time after which the conservative estimate parks a pod, like elastic.idle_after")
 	f.Float64Var(&s.Price, "price", 0, "price per GPU hour; 0 omits costs")
 	f.StringVar(&s.Currency, "currency", s.Currency, "currency label for --price")
 	f.StringVar(&s.html, "report", "", "write an HTML report to this file")

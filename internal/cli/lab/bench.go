@@ -18,7 +18,8 @@ import (
 
 func (a *app) benchCmd() *cobra.Command {
 	c := cmdenv.GroupCmd("bench", "Benchmark gpupool against published policies and baselines",
-		a.benchPackingCmd(), a.benchMIGCmd(), a.benchQueueCmd(), a.benchElasticCmd(), a.benchModelsCmd(), a.benchEngineCmd(), a.benchKubernetesCmd())
+		a.benchPackingCmd(), a.benchMIGCmd(), a.benchQueueCmd(), a.benchElasticCmd(), a.benchModelsCmd(),
+		a.benchEngineCmd(), a.benchKubernetesCmd())
 	c.Long = `Reproduces the experiments behind gpupool's figures: packing density, MIG rejection rate, queue wait
 and scheduling throughput. No server is needed. The results of packing, mig and queue are
 deterministic; timings depend on the machine.`
@@ -30,7 +31,9 @@ deterministic; timings depend on the machine.`
 func (a *app) benchPackingCmd() *cobra.Command {
 	var o bench.PackingOptions
 	c := &cobra.Command{
-		Use: "packing --trace DIR", Short: "Measure GPU allocation rate, compared with published results", Args: cobra.NoArgs,
+		Use:   "packing --trace DIR",
+		Short: "Measure GPU allocation rate, compared with published results",
+		Args:  cobra.NoArgs,
 		Long: `Reproduces the experiment of Weng et al., "Beware of Fragmentation" (USENIX ATC '23): a cluster is
 offered tasks that request 1.3 times its GPUs. No task ends, and tasks that do not fit are dropped.
 The result is the final share of GPUs allocated: by gpupool's placement, by the published policies
@@ -59,7 +62,8 @@ Not measured: queueing, task completion, preemption, quotas, isolation, GPU memo
 	f.StringVar(&o.Trace, "trace", "", "directory with a node list and pod lists")
 	f.IntVar(&o.Seeds, "seeds", 10, "runs of each workload; the published figures are means of 10")
 	f.StringSliceVar(&o.Workloads, "workload", nil, "only these pod lists (default all)")
-	f.StringSliceVar(&o.Rules, "rules", bench.DefaultPackingRules(), "published policies to run as well: "+strings.Join(bench.PackingRules(), ",")+", or all, or none")
+	f.StringSliceVar(&o.Rules, "rules", bench.DefaultPackingRules(),
+		"published policies to run as well: "+strings.Join(bench.PackingRules(), ",")+", or all, or none")
 	_ = c.MarkFlagDirname("trace")
 	_ = c.RegisterFlagCompletionFunc("rules", completeList(func() []string { return append(bench.PackingRules(), "all", "none") }))
 	_ = c.RegisterFlagCompletionFunc("workload", completeList(func() []string { return bench.PackingWorkloads(o.Trace) }))
@@ -86,7 +90,9 @@ func completeList(names func() []string) cobra.CompletionFunc {
 func (a *app) benchMIGCmd() *cobra.Command {
 	var o bench.MIGOptions
 	c := &cobra.Command{
-		Use: "mig", Short: "Measure the rejection rate of MIG requests, compared with other policies", Args: cobra.NoArgs,
+		Use:   "mig",
+		Short: "Measure the rejection rate of MIG requests, compared with other policies",
+		Args:  cobra.NoArgs,
 		Long: `Offers streams of MIG requests to gpupool's placement and to the policies of other projects, and
 counts the requests that do not fit. Arrivals and run times are random, a request that does not fit
 at once is dropped, and all policies get the same streams.
@@ -117,7 +123,9 @@ do besides placement.`,
 func (a *app) benchEngineCmd() *cobra.Command {
 	var o bench.EngineOptions
 	c := &cobra.Command{
-		Use: "engine", Short: "Measure placement throughput at several cluster sizes", Args: cobra.NoArgs,
+		Use:   "engine",
+		Short: "Measure placement throughput at several cluster sizes",
+		Args:  cobra.NoArgs,
 		Long: `Measures on one core, with hosts of 8 H100s: placements per second, the memory that the state
 needs, the time to choose preemption victims for an 8-GPU task on a full cluster, and the time to
 find that a gang of 80 GPUs does not fit.
@@ -158,7 +166,9 @@ func requirePositive(flags map[string]int) error {
 func (a *app) benchQueueCmd() *cobra.Command {
 	var o bench.QueueOptions
 	c := &cobra.Command{
-		Use: "queue --trace PATH", Short: "Measure queue wait under gpupool's policy and five others", Args: cobra.NoArgs,
+		Use:   "queue --trace PATH",
+		Short: "Measure queue wait under gpupool's policy and five others",
+		Args:  cobra.NoArgs,
 		Long: `Replays real traces through the production engine, on fake hardware in virtual time, under six
 policies: FIFO, FIFO with backfill, fair share, least attained service, shortest job first with an
 oracle, and gpupool's own. All get the same tasks, cluster and start-up costs, and none may drop
@@ -196,7 +206,9 @@ Not measured: a journal on disk, the API, real processes and real GPUs.`,
 func (a *app) benchElasticCmd() *cobra.Command {
 	var o bench.ElasticOptions
 	c := &cobra.Command{
-		Use: "elastic", Short: "Measure the GPUs saved by lending idle ones, and what it costs", Args: cobra.NoArgs,
+		Use:   "elastic",
+		Short: "Measure the GPUs saved by lending idle ones, and what it costs",
+		Args:  cobra.NoArgs,
 		Long: `Replays workloads with mostly idle GPUs through the production engine, on fake hardware in virtual
 time: a model market, notebooks that lend to training, a company's silos, and training with
 published utilisation. Each runs once partitioned, and once pooled on the fewest GPUs that suffice.
@@ -223,7 +235,9 @@ Not measured: a journal on disk, the API, real processes and real GPUs.`,
 func (a *app) benchKubernetesCmd() *cobra.Command {
 	var o pods.Options
 	c := &cobra.Command{
-		Use: "kubernetes", Short: "Measure pod scheduling throughput with and without gpupool", Args: cobra.NoArgs,
+		Use:   "kubernetes",
+		Short: "Measure pod scheduling throughput with and without gpupool",
+		Args:  cobra.NoArgs,
 		Long: `Starts a real Kubernetes control plane on this machine, with simulated nodes of 8 GPUs, and measures
 how many pods per second go from creation to a node: with kube-scheduler alone, and through
 gpupool's queue, for bare pods and for those of Jobs. It then fills the cluster and
@@ -240,7 +254,8 @@ Not measured: real nodes, image pulls and container shutdown.`,
   gpupool lab bench kubernetes --nodes 100 --pods 600 --waiting 1000`,
 		PreRunE: func(*cobra.Command, []string) error {
 			if o.Nodes < 10 || o.Pods < 1 || o.Pods > 8*o.Nodes || o.Waiting < 0 {
-				return cmdenv.Usagef("invalid sizes (%d nodes, %d pods, %d queued): expected at least 10 nodes, and a GPU for each pod", o.Nodes, o.Pods, o.Waiting)
+				return cmdenv.Usagef("invalid sizes (%d nodes, %d pods, %d queued): expected at least 10 nodes, and a GPU for each pod",
+					o.Nodes, o.Pods, o.Waiting)
 			}
 			program, err := os.Executable()
 			if err != nil {
@@ -262,7 +277,9 @@ Not measured: real nodes, image pulls and container shutdown.`,
 func (a *app) benchSimulateCmd() *cobra.Command {
 	var o bench.SimulateOptions
 	c := &cobra.Command{
-		Use: "simulate", Short: "Measure the simulator's throughput on generated tasks", Args: cobra.NoArgs,
+		Use:   "simulate",
+		Short: "Measure the simulator's throughput on generated tasks",
+		Args:  cobra.NoArgs,
 		Long: `Generates tasks for several clusters and simulates each cluster on one core, with the engine that
 the server uses. The journal, the API, real processes and real GPUs are not measured.`,
 		PreRunE: func(*cobra.Command, []string) error {

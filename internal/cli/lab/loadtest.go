@@ -25,7 +25,9 @@ func (a *app) loadtestCmd() *cobra.Command {
 	var soak int
 	var replay bool
 	c := &cobra.Command{
-		Use: "loadtest", Short: "Load test a model or task submission, with MLPerf's LoadGen scenarios", Args: cobra.NoArgs,
+		Use:   "loadtest",
+		Short: "Load test a model or task submission, with MLPerf's LoadGen scenarios",
+		Args:  cobra.NoArgs,
 		Long: `With --model, streams chat completions and measures time to first token (TTFT) and time per output
 token (TPOT):
 
@@ -119,7 +121,8 @@ func checkLoad(o loadtest.Options, soak int) error {
 	case o.Clients < 1 || o.Clients > maxLoadClients:
 		return cmdenv.Usagef("--clients %d is out of range: expected 1 to %d", o.Clients, maxLoadClients)
 	case o.Duration <= 0 || o.LatencyLimit <= 0 || !(o.QPS >= 1e-3 && o.QPS <= 1e6):
-		return cmdenv.Usagef("expected a positive --duration and --bound, and a --qps from 0.001 to 1000000, got %s, %s and %g", o.Duration, o.LatencyLimit, o.QPS)
+		return cmdenv.Usagef("expected a positive --duration and --bound, and a --qps from 0.001 to 1000000, got %s, %s and %g",
+			o.Duration, o.LatencyLimit, o.QPS)
 	case soak < 0:
 		return cmdenv.Usagef("--soak %d is out of range: expected 1 or more", soak)
 	case soak > 0 && (o.RunTasks || o.KeepTasks):
@@ -183,13 +186,15 @@ func completeModelLoad(f *pflag.FlagSet, o *loadtest.ModelOptions) error {
 	case o.TTFT <= 0 || o.TPOT <= 0:
 		return cmdenv.Usagef("expected a positive --ttft and --tpot, got %s and %s", o.TTFT, o.TPOT)
 	case o.PromptTokens < 1 || o.OutputTokens < 2 || max(o.PromptTokens, o.OutputTokens) > maxTokens:
-		return cmdenv.Usagef("expected --prompt-tokens from 1 and --output-tokens from 2, up to %d, got %d and %d", maxTokens, o.PromptTokens, o.OutputTokens)
+		return cmdenv.Usagef("expected --prompt-tokens from 1 and --output-tokens from 2, up to %d, got %d and %d",
+			maxTokens, o.PromptTokens, o.OutputTokens)
 	case o.Scenario == loadtest.Offline:
 		if err := rejectFlags(f, "applies only to --scenario server", "qps", "ttft", "tpot"); err != nil {
 			return err
 		}
 	}
-	return rejectFlags(f, "is for task submission, and cannot be used with --model", "bound", "shapes", "tenant", "pool", "run", "keep", "soak")
+	return rejectFlags(f, "is for task submission, and cannot be used with --model",
+		"bound", "shapes", "tenant", "pool", "run", "keep", "soak")
 }
 
 func (a *app) runModelLoad(ctx context.Context, f *pflag.FlagSet, o loadtest.ModelOptions, report string) error {

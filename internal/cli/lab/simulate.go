@@ -69,13 +69,16 @@ const defaultCluster = "200x8xH100-80GB"
 
 // labCmd holds the experiments, which need no server.
 func (a *app) labCmd() *cobra.Command {
-	return cmdenv.GroupCmd("lab", "Simulate traces, plan capacity and run benchmarks, without a server", a.simulateCmd(), a.planCmd(), a.benchCmd(), a.stormCmd())
+	return cmdenv.GroupCmd("lab", "Simulate traces, plan capacity and run benchmarks, without a server",
+		a.simulateCmd(), a.planCmd(), a.benchCmd(), a.stormCmd())
 }
 
 func (a *app) simulateCmd() *cobra.Command {
 	var s simFlags
 	c := &cobra.Command{
-		Use: "simulate --trace PATH", Short: "Replay a trace with static and pooled allocation, and compare them", Args: cobra.NoArgs,
+		Use:   "simulate --trace PATH",
+		Short: "Replay a trace with static and pooled allocation, and compare them",
+		Args:  cobra.NoArgs,
 		Long: `Replays a trace through the production engine in virtual time, once with static allocation (whole,
 exclusive GPUs) and once pooled (the smallest slice that fits).
 
@@ -110,7 +113,9 @@ func (a *app) planCmd() *cobra.Command {
 	var s simFlags
 	var o modelplan.Options
 	c := &cobra.Command{
-		Use: "plan {LOG --config CONFIG | TRACE}", Short: "Find the fewest GPUs for a log of model requests, or a trace of tasks", Args: cobra.ExactArgs(1),
+		Use:   "plan {LOG --config CONFIG | TRACE}",
+		Short: "Find the fewest GPUs for a log of model requests, or a trace of tasks",
+		Args:  cobra.ExactArgs(1),
 		Long: `With --config, replays a request log to the configuration's models with the production scheduler. It
 prints the fewest GPUs for 95 % good requests, beside static and dedicated placement. The log is a
 table of time, model, prompt_tokens and completion_tokens, LiteLLM's spend log, or that of gpupool
@@ -162,7 +167,9 @@ const maxStormSeeds = 10_000_000
 func (a *app) stormCmd() *cobra.Command {
 	var o storm.Options
 	c := &cobra.Command{
-		Use: "storm", Short: "Run deterministic fault simulations and check the invariants", Args: cobra.NoArgs,
+		Use:   "storm",
+		Short: "Run deterministic fault simulations and check the invariants",
+		Args:  cobra.NoArgs,
 		Long: `Simulates a pool from a seed, on fake hardware in virtual time, with the production engine, journal
 writer and site. Injected faults: server crashes, torn journal writes, unreachable drivers and
 runners, late, duplicated and reordered messages, clock jumps, and hosts and GPUs that come and go.

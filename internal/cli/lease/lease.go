@@ -40,7 +40,9 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 
 func (a *app) leaseCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "lease", Short: "List or manage leases: GPUs allocated to programs that you start yourself", Args: cobra.NoArgs,
+		Use:   "lease",
+		Short: "List or manage leases: GPUs allocated to programs that you start yourself",
+		Args:  cobra.NoArgs,
 		Long: `A lease allocates GPUs or slices to a program that gpupool does not run. It expires unless it is
 renewed. Its epoch is a fencing token: it changes whenever the lease is granted again.`,
 		Example: `  gpupool lease                                         list active leases
@@ -92,7 +94,8 @@ func (s *leaseFlags) register(c *cobra.Command) {
 	f.StringVar(&s.Class, "class", "", "workload class: training, inference or interactive")
 	f.IntVar(&s.Members, "members", 0, "gang size: members allocated all or nothing, on any hosts (default 1)")
 	f.IntVar(&s.Most, "max-members", 0, "acquire: maximum members; each beyond --members is a separate lease, granted when capacity allows")
-	f.BoolVar(&s.GivesBack, "gives-back", false, "make it preemptible, so that it may use borrowed GPUs; lease run sends the command SIGTERM")
+	f.BoolVar(&s.GivesBack, "gives-back", false,
+		"make it preemptible, so that it may use borrowed GPUs; lease run sends the command SIGTERM")
 	f.StringVar(&s.Grace, "grace", "", "with --gives-back: time allowed to release it (default: --lease-ttl)")
 	f.BoolVar(&s.NoShare, "no-share", false, "never share its GPUs with other tasks")
 	cmdenv.RegisterLabels(c, &s.labels)
@@ -107,7 +110,9 @@ func (a *app) leaseAcquire() *cobra.Command {
 	var s leaseFlags
 	var noWait bool
 	c := &cobra.Command{
-		Use: "acquire", Short: "Request GPUs and wait until they are allocated", Args: cobra.NoArgs,
+		Use:     "acquire",
+		Short:   "Request GPUs and wait until they are allocated",
+		Args:    cobra.NoArgs,
 		PreRunE: func(*cobra.Command, []string) error { return s.validate() },
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			l, err := a.acquire(ctx, api, &s, !noWait)
@@ -117,7 +122,8 @@ func (a *app) leaseAcquire() *cobra.Command {
 			return a.Print(l, func(w io.Writer, _ bool) {
 				leaseTable(w, []apitype.Lease{l}, false)
 				if extra := s.Most - max(s.Members, 1); extra > 0 { // Most is --max-members.
-					fmt.Fprintf(w, "leases %d to %d have one member each, and are granted when capacity allows\n", l.ID+1, l.ID+uint64(extra))
+					fmt.Fprintf(w, "leases %d to %d have one member each, and are granted when capacity allows\n",
+						l.ID+1, l.ID+uint64(extra))
 				}
 			})
 		}),
@@ -129,7 +135,9 @@ func (a *app) leaseAcquire() *cobra.Command {
 
 // acquire requests a lease and waits for it. An interrupt cancels the request.
 func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wait bool) (apitype.Lease, error) {
-	l, err := cmdenv.RetrySubmission(ctx, a.Env, s.key, s.retry, func(key string) (apitype.Lease, error) { return api.CreateLease(ctx, s.LeaseSpec, key) })
+	l, err := cmdenv.RetrySubmission(ctx, a.Env, s.key, s.retry, func(key string) (apitype.Lease, error) {
+		return api.CreateLease(ctx, s.LeaseSpec, key)
+	})
 	reported := false
 	for err == nil && wait && (l.State == "queued" || l.State == "starting") {
 		if l.State == "queued" && !reported {
@@ -173,7 +181,9 @@ func leaseTable(w io.Writer, ls []apitype.Lease, _ bool) {
 func (a *app) leaseRun() *cobra.Command {
 	var s leaseFlags
 	c := &cobra.Command{
-		Use: "run [flags] COMMAND [ARG...]", Short: "Run a local command under a lease that is renewed while it runs", Args: cobra.MinimumNArgs(1),
+		Use:   "run [flags] COMMAND [ARG...]",
+		Short: "Run a local command under a lease that is renewed while it runs",
+		Args:  cobra.MinimumNArgs(1),
 		PreRunE: func(*cobra.Command, []string) error {
 			if err := s.validate(); err != nil {
 				return err
@@ -200,7 +210,9 @@ func (a *app) leaseRenew() *cobra.Command {
 	var renewal apitype.Held // the request: the lease's ID, epoch and load
 	var load float64
 	c := &cobra.Command{
-		Use: "renew [LEASE]", Short: "Renew a lease, report its load, and check for preemption", Args: cobra.MaximumNArgs(1),
+		Use:   "renew [LEASE]",
+		Short: "Renew a lease, report its load, and check for preemption",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Renews a lease. Fails with the reason and the deadline once the lease is being preempted or is lost.
 Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 		Example: "  while gpupool lease renew --load $(how-busy); do sleep 20; done",
@@ -227,7 +239,8 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 			result := results[0]
 			switch {
 			case result.Recalled:
-				return fmt.Errorf("lease %d is being preempted and must be released within %s: %s", id, format.Duration(time.Until(*result.Expires)), result.Reason.Message)
+				return fmt.Errorf("lease %d is being preempted and must be released within %s: %s",
+					id, format.Duration(time.Until(*result.Expires)), result.Reason.Message)
 			case result.Reason != nil: // The renewal was refused.
 				return fmt.Errorf("lease %d: %s", id, result.Reason.Message)
 			case result.Expires == nil: // The ID is that of an ordinary task, which has no expiry.
@@ -250,7 +263,9 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 func (a *app) leaseRelease() *cobra.Command {
 	var epoch uint32
 	c := &cobra.Command{
-		Use: "release LEASE --epoch N", Short: "Release a lease", Args: cobra.ExactArgs(1),
+		Use:   "release LEASE --epoch N",
+		Short: "Release a lease",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 			if err := api.ReleaseLease(ctx, id, epoch); err != nil {
 				return err

@@ -36,7 +36,8 @@ func (s section) readCommand(n *input.Node, key string) ([]string, error) {
 	}
 	const maxBytes = 64 << 10 // the limit of a model definition; also bounds the lexer's memory
 	if len(text) > maxBytes {
-		return nil, n.Errorf("%s: expected a command of at most %d KiB, got %d KiB: move it into a script", key, maxBytes>>10, len(text)>>10)
+		return nil, n.Errorf("%s: expected a command of at most %d KiB, got %d KiB: move it into a script",
+			key, maxBytes>>10, len(text)>>10)
 	}
 	text = lineContinuation().ReplaceAllString(commentLine().ReplaceAllString(text, ""), " ")
 	if strings.Contains(text, "\u00a0") {

@@ -108,7 +108,8 @@ func (c *converter) indexNames() {
 			case m: // The model already has this name.
 			default:
 				delete(m.Spec.Presets, alias)
-				section{converter: c, model: m.Spec.Name}.note("aliases", "dropped %q, which already names model %s", alias, owner.Spec.Name)
+				section{converter: c, model: m.Spec.Name}.note("aliases", "dropped %q, which already names model %s",
+					alias, owner.Spec.Name)
 			}
 		}
 		m.Spec.Aliases = aliases

@@ -55,7 +55,12 @@ func (s section) convertGroups(groups *input.Node) error {
 		var persistent boolean
 		swap := boolean(true) // By default, llama-swap runs one member of a group at a time.
 		setting := "groups." + e.Key.Text
-		err := s.decode(e.Value, setting+".", map[string]any{"members": &members, "persistent": &persistent, "swap": &swap, "exclusive": nil})
+		err := s.decode(e.Value, setting+".", map[string]any{
+			"members":    &members,
+			"persistent": &persistent,
+			"swap":       &swap,
+			"exclusive":  nil,
+		})
 		if err != nil {
 			return err
 		}

@@ -153,9 +153,14 @@ func (l *Login) refreshDue() bool { return l.RefreshToken != "" && !time.Now().B
 func (l *Login) oauth(ctx context.Context) (context.Context, *oauth2.Config, error) {
 	tls, err := client.TLS{CA: l.CA}.Config()
 	p := l.Provider
-	h := &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: tls, DisableKeepAlives: true}}
+	h := &http.Client{
+		Timeout:   30 * time.Second,
+		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: tls, DisableKeepAlives: true},
+	}
 	return context.WithValue(ctx, oauth2.HTTPClient, h), &oauth2.Config{
-		ClientID: p.ClientID, Scopes: p.Scopes, Endpoint: oauth2.Endpoint{DeviceAuthURL: p.DeviceURL, TokenURL: p.TokenURL, AuthStyle: oauth2.AuthStyleInParams},
+		ClientID: p.ClientID,
+		Scopes:   p.Scopes,
+		Endpoint: oauth2.Endpoint{DeviceAuthURL: p.DeviceURL, TokenURL: p.TokenURL, AuthStyle: oauth2.AuthStyleInParams},
 	}, err
 }
 
@@ -165,11 +170,16 @@ func (l *Login) refresh(ctx context.Context, server string) error {
 		return err
 	}
 	token, err := config.TokenSource(ctx, &oauth2.Token{RefreshToken: l.RefreshToken}).Token()
-	if refused, ok := errors.AsType[*oauth2.RetrieveError](err); ok && (refused.Response.StatusCode == http.StatusBadRequest || refused.Response.StatusCode == http.StatusUnauthorized) {
+	if refused, ok := errors.AsType[*oauth2.RetrieveError](err); ok &&
+		(refused.Response.StatusCode == http.StatusBadRequest || refused.Response.StatusCode == http.StatusUnauthorized) {
 		return fmt.Errorf("your login has expired (%s): run gpupool login %s", refused.ErrorCode, server)
 	}
 	if err != nil {
-		return &client.Error{Code: client.CodeUnreachable, Title: "unreachable", Detail: fmt.Sprintf("cannot refresh your login at %s: %s", l.Provider.Issuer, err)}
+		return &client.Error{
+			Code:   client.CodeUnreachable,
+			Title:  "unreachable",
+			Detail: fmt.Sprintf("cannot refresh your login at %s: %s", l.Provider.Issuer, err),
+		}
 	}
 	return l.storeToken(token)
 }
@@ -203,7 +213,8 @@ func (l *Login) RunDeviceFlow(ctx context.Context, show func(address, code strin
 	verifier := oauth2.GenerateVerifier() // Keycloak enforces a client's PKCE setting in the device flow too.
 	device, err := config.DeviceAuth(ctx, oauth2.S256ChallengeOption(verifier))
 	if err != nil {
-		return fmt.Errorf("%s refused the login: %w; its client %s must be public and allow the device flow", l.Provider.Issuer, err, config.ClientID)
+		return fmt.Errorf("%s refused the login: %w; its client %s must be public and allow the device flow",
+			l.Provider.Issuer, err, config.ClientID)
 	}
 	show(cmp.Or(device.VerificationURIComplete, device.VerificationURI), device.UserCode)
 	token, err := config.DeviceAccessToken(ctx, device, oauth2.VerifierOption(verifier))

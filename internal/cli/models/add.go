@@ -22,7 +22,9 @@ func (a *app) modelAdd() *cobra.Command {
 	var spec apitype.ModelSpec
 	var from source
 	c := &cobra.Command{
-		Use: "add {[NAME] SOURCE [-- FLAG...] | NAME -- COMMAND [ARG...]}", Short: "Add a model or a LoRA adapter, or replace it", Args: cobra.MinimumNArgs(1),
+		Use:   "add {[NAME] SOURCE [-- FLAG...] | NAME -- COMMAND [ARG...]}",
+		Short: "Add a model or a LoRA adapter, or replace it",
+		Args:  cobra.MinimumNArgs(1),
 		Long: `Adds a model behind the endpoint. SOURCE is OWNER/NAME[@REVISION][:QUANTIZATION] or a URL of Hugging
 Face, a GGUF file or a model's directory: gpupool downloads it, picks an installed engine and prints
 the command, to which it adds each FLAG. Your own COMMAND must listen at $PORT (quote it: it is
@@ -85,7 +87,8 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	if api.Here() { // The client uses the Unix socket, but OpenAI clients need an HTTP address.
 		address = cmp.Or(host.URL, cmdenv.DefaultServer)
 	}
-	return a.reportModel(ctx, api, m, wait, fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key", m.ID, strings.TrimSuffix(address, "/")))
+	return a.reportModel(ctx, api, m, wait, fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key",
+		m.ID, strings.TrimSuffix(address, "/")))
 }
 
 // warnDropped names the settings that a replaced model has lost.
@@ -94,7 +97,8 @@ func (a *app) warnDropped(before, after apitype.ModelSpec) {
 	kept := after.Diff(apitype.ModelSpec{})
 	dropped := slices.DeleteFunc(before.Diff(apitype.ModelSpec{}), func(field string) bool { return slices.Contains(kept, field) })
 	if len(dropped) > 0 {
-		fmt.Fprintf(a.Err, "warning: model %s was replaced and lost its %s; use models set to change only some settings\n", after.Name, strings.Join(dropped, ", "))
+		fmt.Fprintf(a.Err, "warning: model %s was replaced and lost its %s; use models set to change only some settings\n",
+			after.Name, strings.Join(dropped, ", "))
 	}
 	if len(before.Tenants) > 0 && len(after.Tenants) == 0 && after.Base == "" {
 		fmt.Fprintf(a.Err, "warning: it was for %s only, and is now open to all tenants\n", strings.Join(before.Tenants, ", "))
@@ -131,7 +135,9 @@ func (a *app) modelSet() *cobra.Command {
 	var flags modelFlags
 	var unset []string
 	c := &cobra.Command{
-		Use: "set NAME [-- COMMAND [ARG...]]", Short: "Change some settings of a model and keep the others", Args: cobra.MinimumNArgs(1),
+		Use:   "set NAME [-- COMMAND [ARG...]]",
+		Short: "Change some settings of a model and keep the others",
+		Args:  cobra.MinimumNArgs(1),
 		Long: `Changes only what is named. --env, --secret, --param and --preset change single entries; other
 lists, such as --for and --alias, are replaced. Running requests finish on the old engine.
 A model that does not exist yet is added.`,

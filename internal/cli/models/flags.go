@@ -53,7 +53,8 @@ func (m *modelFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&s.TTL, "ttl", "", "stop its engines after this long without requests (default: when their memory is needed)")
 	f.StringVar(&s.StartTimeout, "start-timeout", "", "time for the engine to become ready, downloads included (default 30m)")
 	f.StringVar(&s.WaitTimeout, "wait-timeout", "", "time that a request may wait for an engine (default 5m)")
-	f.StringVar(&s.StallTimeout, "stall-timeout", "", "restart an engine after this long without progress, or none (default 1m; more if computing)")
+	f.StringVar(&s.StallTimeout, "stall-timeout", "",
+		"restart an engine after this long without progress, or none (default 1m; more if computing)")
 	f.BoolVar(&s.Unlisted, "unlisted", false, "leave it out of /v1/models")
 	f.IntVar(&s.ContextLength, "context-length", 0, "context length to list in /v1/models (default: detected)")
 	f.StringVar(&s.UpstreamName, "upstream-name", "", "model name to send to the engine (default: the one that it lists)")
@@ -65,7 +66,13 @@ func (m *modelFlags) register(f *pflag.FlagSet) {
 // modelField is the JSON key of the field of apitype.ModelSpec that a flag sets.
 func modelField(flag string) string {
 	irregular := map[string]string{
-		"alias": "aliases", "secret": "secrets", "for": "tenants", "volume": "volumes", "strip": "strip_params", "param": "set_params", "preset": "presets",
+		"alias":  "aliases",
+		"secret": "secrets",
+		"for":    "tenants",
+		"volume": "volumes",
+		"strip":  "strip_params",
+		"param":  "set_params",
+		"preset": "presets",
 	}
 	return cmp.Or(irregular[flag], strings.ReplaceAll(flag, "-", "_"))
 }

@@ -17,7 +17,9 @@ import (
 func (a *app) modelLoad() *cobra.Command {
 	var detach bool
 	c := &cobra.Command{
-		Use: "load NAME", Short: "Start or wake a model, and wait until it is ready", Args: cobra.ExactArgs(1),
+		Use:   "load NAME",
+		Short: "Start or wake a model, and wait until it is ready",
+		Args:  cobra.ExactArgs(1),
 		Long: `Starts or wakes a model as a request would, and shows its engine's output until it is ready. It
 also tries a failed model again at once. The model may sleep later; --pinned keeps it awake.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
@@ -168,8 +170,10 @@ func (a *app) modelLogs() *cobra.Command {
 	var follow bool
 	var tail uint16
 	c := &cobra.Command{
-		Use: "logs NAME", Short: "Print the output of a model's engines", Args: cobra.ExactArgs(1),
-		Long: `Prints what a model's engines wrote, including those that have failed or stopped recently.`,
+		Use:   "logs NAME",
+		Short: "Print the output of a model's engines",
+		Args:  cobra.ExactArgs(1),
+		Long:  `Prints what a model's engines wrote, including those that have failed or stopped recently.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			logs, err := api.ModelLogs(ctx, args[0], int(tail), follow)
 			if err != nil {

@@ -26,7 +26,10 @@ func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{
 
 func (a *app) modelsCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "models", Aliases: []string{"model"}, Short: "List or manage the models behind the endpoint", Args: cobra.NoArgs,
+		Use:     "models",
+		Aliases: []string{"model"},
+		Short:   "List or manage the models behind the endpoint",
+		Args:    cobra.NoArgs,
 		Long: `Models share the pool's GPUs behind one OpenAI-compatible endpoint at the server's address. As many
 are awake on a GPU as fit in its memory; the others sleep in host memory or are cold.
 
@@ -64,7 +67,8 @@ unless -o wide is given.`,
 	ls.Aliases = []string{"ls"}
 	ls.Short = "List models"
 	ls.Long = ""
-	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelRequests(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
+	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelRequests(),
+		a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
 	return c
 }
 
@@ -104,7 +108,8 @@ func showWarmUp(w io.Writer, all []apitype.Model) {
 		}
 	}
 	if starting > 0 {
-		fmt.Fprintf(w, "\nWarming up: %d of %d models are awake or asleep, %d starting, %d cold.\n", warm, warm+starting+cold, starting, cold)
+		fmt.Fprintf(w, "\nWarming up: %d of %d models are awake or asleep, %d starting, %d cold.\n",
+			warm, warm+starting+cold, starting, cold)
 	}
 }
 
@@ -129,7 +134,9 @@ func totalTokens(m apitype.Model) string {
 
 func (a *app) modelShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a model's state, definition and usage", Args: cobra.ExactArgs(1),
+		Use:   "show NAME",
+		Short: "Show a model's state, definition and usage",
+		Args:  cobra.ExactArgs(1),
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Model, error) {
 			return api.Model(ctx, args[0])
 		}, showModel),
@@ -160,12 +167,19 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 	}
 	var withinSLO, evaluated int64
 	for _, u := range m.Usage {
-		rows = append(rows, []string{"Tenant " + u.Tenant, fmt.Sprintf("%d requests, %d failed; %d tokens in, %d out", u.Requests, u.Failed, u.Prompt, u.Answer)})
+		rows = append(rows, []string{
+			"Tenant " + u.Tenant,
+			fmt.Sprintf("%d requests, %d failed; %d tokens in, %d out", u.Requests, u.Failed, u.Prompt, u.Answer),
+		})
 		withinSLO += u.Good
 		evaluated += u.Judged
 	}
 	if evaluated > 0 {
-		rows = append(rows, []string{"Good requests", fmt.Sprintf("%.1f %% of %d (streamed in full within the SLOs, with no gap over 1 s)", 100*float64(withinSLO)/float64(evaluated), evaluated)})
+		rows = append(rows, []string{
+			"Good requests",
+			fmt.Sprintf("%.1f %% of %d (streamed in full within the SLOs, with no gap over 1 s)",
+				100*float64(withinSLO)/float64(evaluated), evaluated),
+		})
 	}
 	rows = append(rows, []string{"Added", time.Unix(m.Created, 0).Format("2006-01-02 15:04")})
 	format.Table(w, nil, rows)
@@ -180,7 +194,11 @@ func specRows(m apitype.Model) (rows [][]string) {
 	case s.Base != "":
 		rows = [][]string{{"Base", s.Base}, {"Adapter", s.Adapter}}
 	default:
-		rows = [][]string{{"Engine", cmp.Or(fit.Engine, s.Engine, "command")}, {"GPUs", cmp.Or(s.GPUs, "sized automatically")}, {"Command", strings.Join(s.Command, " ")}}
+		rows = [][]string{
+			{"Engine", cmp.Or(fit.Engine, s.Engine, "command")},
+			{"GPUs", cmp.Or(s.GPUs, "sized automatically")},
+			{"Command", strings.Join(s.Command, " ")},
+		}
 	}
 	for _, row := range [][]string{
 		{"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},

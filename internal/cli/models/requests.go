@@ -16,7 +16,9 @@ import (
 
 func (a *app) modelRequests() *cobra.Command {
 	return &cobra.Command{
-		Use: "requests", Short: "Show the request log, and where each request's time went", Args: cobra.NoArgs,
+		Use:   "requests",
+		Short: "Show the request log, and where each request's time went",
+		Args:  cobra.NoArgs,
 		Long: `Shows the last 100 requests of the past day. With -o csv or json it prints the whole log, which
 gpupool lab plan reads. A tenant sees only its own requests. Prompts and answers are never logged.
 
@@ -52,7 +54,8 @@ func showRequests(w io.Writer, all []apitype.ModelRequest) {
 	var rows [][]string
 	for _, r := range all {
 		row := []string{r.At.Local().Format("15:04:05"), r.Model, r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, r.Verdict}
-		numbers := fmt.Sprintf("%d %d %.2f %.2f %.2f %.2f %.2f %.2f", r.Prompt, r.Answer, r.QueueS, r.StartS, r.WakeS, r.TTFTS, r.PausedS, r.TotalS)
+		numbers := fmt.Sprintf("%d %d %.2f %.2f %.2f %.2f %.2f %.2f",
+			r.Prompt, r.Answer, r.QueueS, r.StartS, r.WakeS, r.TTFTS, r.PausedS, r.TotalS)
 		rows = append(rows, append(row, strings.Fields(numbers)...))
 	}
 	format.Table(w, strings.Fields("TIME MODEL TENANT KEY STATUS VERDICT IN OUT QUEUE START WAKE TTFT PAUSED TOTAL"), rows)

@@ -77,7 +77,8 @@ func splitSource(args []string, dash int) (source, []string, error) {
 	switch {
 	case !isSource && strings.Contains(word, ":"):
 		return from, nil, cmdenv.Usagef("expected a Hugging Face ID or URL, or a path, got %q. Ollama's names and other sites are not supported: "+
-			"find the model at https://huggingface.co/models?library=gguf, and type its ID, as in gpupool models add qwen3:8b Qwen/Qwen3-8B-GGUF:Q4_K_M", word)
+			"find the model at https://huggingface.co/models?library=gguf, and type its ID, "+
+			"as in gpupool models add qwen3:8b Qwen/Qwen3-8B-GGUF:Q4_K_M", word)
 	case isSource && isCommand:
 		return from, nil, cmdenv.Usagef("expected flags after the source and --, got %q: leave out the source to give a whole command", args[dash])
 	case isSource && dash == 1:
@@ -108,7 +109,10 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 		return err
 	}
 	if !isThisHost(host) || spec.Image != "" {
-		return fmt.Errorf("its engine would not see this machine's files: run this on the server's machine without an image, or give the command, as in gpupool models add NAME -- vllm serve %s --port '$PORT'", from.ID+from.path)
+		return fmt.Errorf("its engine would not see this machine's files: "+
+			"run this on the server's machine without an image, or give the command, "+
+			"as in gpupool models add NAME -- vllm serve %s --port '$PORT'",
+			from.ID+from.path)
 	}
 	perHost, err := largestHostGPUs(ctx, api, spec.Pool)
 	if err != nil {
@@ -150,7 +154,8 @@ func (s sourceResolver) chooseEngine(gguf bool) (engine.Kind, error) {
 	compatible := engine.NamesWhere(func(k engine.Kind) bool { return k.Program != "" && k.GGUF == gguf })
 	if wanted := s.spec.Engine; wanted != "" {
 		if !slices.Contains(compatible, wanted) {
-			return engine.Kind{}, cmdenv.Usagef("--engine: expected %s for this model's format, got %s", strings.Join(compatible, " or "), wanted)
+			return engine.Kind{}, cmdenv.Usagef("--engine: expected %s for this model's format, got %s",
+				strings.Join(compatible, " or "), wanted)
 		}
 		compatible = []string{wanted}
 	}
@@ -164,7 +169,8 @@ func (s sourceResolver) chooseEngine(gguf bool) (engine.Kind, error) {
 	if user := os.Getenv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
 		advice += "\nsudo resets PATH. To add models without it: sudo usermod -aG gpupool " + user + ", then log in again"
 	}
-	return kind, fmt.Errorf("no engine for this model is installed: %s is neither in your PATH nor in the server's; %s", strings.Join(compatible, " or "), advice)
+	return kind, fmt.Errorf("no engine for this model is installed: %s is neither in your PATH nor in the server's; %s",
+		strings.Join(compatible, " or "), advice)
 }
 
 // download fetches a hub model and returns its path. All checks run before any weights are downloaded.
@@ -232,7 +238,8 @@ func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, c
 	// Such a model may still run on llama.cpp (GGUF), which offloads layers to host memory, or with flags that quantise
 	// or offload weights, which make the estimate Approximate.
 	if exceedsGPUs && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
-		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version", s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(capacityMiB))
+		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version",
+			s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(capacityMiB))
 	}
 	if s.host.URL == "" { // An older server has no dry run.
 		return nil
@@ -288,10 +295,15 @@ func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 		return slices.ContainsFunc(slices.Concat(s.Env, s.Secrets), func(entry string) bool { return name(entry) == variable })
 	}
 	// A path with /snapshots/ is a model that has been downloaded already, and needs no token.
-	if os.Getenv("HF_TOKEN") != "" && !given("HF_TOKEN") && !slices.ContainsFunc(s.Command, func(word string) bool { return strings.Contains(word, "/snapshots/") }) {
-		fmt.Fprintln(a.Err, "note: your HF_TOKEN is not passed on. If the engine needs it: gpupool secrets set HF_TOKEN --tenant models, and add --secret HF_TOKEN")
+	if os.Getenv("HF_TOKEN") != "" &&
+		!given("HF_TOKEN") &&
+		!slices.ContainsFunc(s.Command, func(word string) bool { return strings.Contains(word, "/snapshots/") }) {
+		fmt.Fprintln(a.Err, "note: your HF_TOKEN is not passed on. "+
+			"If the engine needs it: gpupool secrets set HF_TOKEN --tenant models, and add --secret HF_TOKEN")
 	}
-	variables := slices.DeleteFunc(engine.ShellEnv(os.Environ()), func(entry string) bool { return given(name(entry)) || slices.Contains(host.Env, entry) })
+	variables := slices.DeleteFunc(engine.ShellEnv(os.Environ()), func(entry string) bool {
+		return given(name(entry)) || slices.Contains(host.Env, entry)
+	})
 	names := format.List(variables, ", ", name)
 	switch {
 	case len(variables) == 0:

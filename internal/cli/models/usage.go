@@ -20,7 +20,9 @@ import (
 func (a *app) modelUsage() *cobra.Command {
 	var by []string
 	c := &cobra.Command{
-		Use: "usage", Short: "Show requests and tokens by key, tenant or model", Args: cobra.NoArgs,
+		Use:   "usage",
+		Short: "Show requests and tokens by key, tenant or model",
+		Args:  cobra.NoArgs,
 		Long: `Shows the totals of all requests so far, also those of revoked keys and removed models.
 The format may be csv too.`,
 		Example: `  gpupool models usage --by tenant
@@ -99,7 +101,8 @@ func usageTable(all []apitype.KeyUsage, by []string) (head []string, rows [][]st
 		return append(row, counts...)
 	}
 	for _, u := range all {
-		rows = append(rows, columns(u.Tenant, u.Key, format.Printable(u.KeyName), u.Model, fmt.Sprint(u.Requests), fmt.Sprint(u.Failed), fmt.Sprint(u.Prompt), fmt.Sprint(u.Answer)))
+		rows = append(rows, columns(u.Tenant, u.Key, format.Printable(u.KeyName), u.Model, fmt.Sprint(u.Requests),
+			fmt.Sprint(u.Failed), fmt.Sprint(u.Prompt), fmt.Sprint(u.Answer)))
 	}
 	return columns("tenant", "key", "key_name", "model", "requests", "failed", "prompt_tokens", "completion_tokens"), rows
 }

@@ -16,7 +16,9 @@ import (
 // setModeAlias returns pools set-mode. Like the other commands in this file, it is hidden and kept for compatibility.
 func (a *app) setModeAlias() *cobra.Command {
 	return &cobra.Command{
-		Use: "set-mode POOL MODE", Short: "The same as gpupool pools set POOL --mode MODE", Args: cobra.ExactArgs(2),
+		Use:   "set-mode POOL MODE",
+		Short: "The same as gpupool pools set POOL --mode MODE",
+		Args:  cobra.ExactArgs(2),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			return a.setMode(ctx, api, args[0], args[1])
 		}),
@@ -67,8 +69,17 @@ func (a *app) shadowAlias() *cobra.Command {
 func shadowTable(w io.Writer, all []apitype.Shadow) {
 	var rows [][]string
 	for _, s := range all {
-		rows = append(rows, []string{s.Pool, s.Mode, format.Ago(s.Since), format.Count(s.GPUs), fmt.Sprint(s.Needed), format.Count(s.Mean), fmt.Sprint(s.Parks + s.Wakes),
-			fmt.Sprintf("%.0f %%", 100*s.Idle), fmt.Sprintf("%.0f %%", 100*s.IdleIf)})
+		rows = append(rows, []string{
+			s.Pool,
+			s.Mode,
+			format.Ago(s.Since),
+			format.Count(s.GPUs),
+			fmt.Sprint(s.Needed),
+			format.Count(s.Mean),
+			fmt.Sprint(s.Parks + s.Wakes),
+			fmt.Sprintf("%.0f %%", 100*s.Idle),
+			fmt.Sprintf("%.0f %%", 100*s.IdleIf),
+		})
 	}
 	format.Table(w, []string{"POOL", "MODE", "FOR", "GPUS", "DYNAMIC NEEDS", "ON AVERAGE", "MOVES", "IDLE", "IDLE THEN"}, rows)
 	for _, s := range all {
@@ -87,7 +98,9 @@ func (a *app) lendingAlias() *cobra.Command {
 		apitype.Loan
 	}
 	return &cobra.Command{
-		Use: "lending", Short: "List what pools have lent to each other; see also gpupool pools", Args: cobra.NoArgs,
+		Use:   "lending",
+		Short: "List what pools have lent to each other; see also gpupool pools",
+		Args:  cobra.NoArgs,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			pools, err := api.Pools(ctx)
 			if err != nil {

@@ -21,7 +21,9 @@ func (a *app) bookCmd() *cobra.Command {
 	var spec apitype.BookingSpec
 	var gpus string
 	c := &cobra.Command{
-		Use: "book [GPUS]", Short: "Reserve GPUs in advance, or list bookings", Args: cobra.MaximumNArgs(1),
+		Use:   "book [GPUS]",
+		Short: "Reserve GPUs in advance, or list bookings",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Creates a booking, an advance reservation of GPUs for your tenant. Your tasks then use the
 booked GPUs. Other tenants' tasks that are still on them are warned an hour ahead and preempted when
 it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bookings.`,
@@ -82,7 +84,8 @@ func (a *app) book(ctx context.Context, api *client.Client, gpus string, spec ap
 	if err != nil {
 		return err
 	}
-	return a.PrintResult(b, "booked: %s of pool %s, %s; to cancel: gpupool book remove %d", work.GPUList(b.GPUs), b.Pool, bookingPeriod(b), b.ID)
+	return a.PrintResult(b, "booked: %s of pool %s, %s; to cancel: gpupool book remove %d",
+		work.GPUList(b.GPUs), b.Pool, bookingPeriod(b), b.ID)
 }
 
 func (a *app) listBookings(ctx context.Context, api *client.Client) error {

@@ -17,7 +17,14 @@ import (
 )
 
 // healthStates are the values of --health.
-var healthStates = []string{string(gpu.HealthOK), string(gpu.HealthSuspect), string(gpu.HealthCordoned), string(gpu.HealthDraining), string(gpu.HealthDrained), string(gpu.HealthBroken)}
+var healthStates = []string{
+	string(gpu.HealthOK),
+	string(gpu.HealthSuspect),
+	string(gpu.HealthCordoned),
+	string(gpu.HealthDraining),
+	string(gpu.HealthDrained),
+	string(gpu.HealthBroken),
+}
 
 // whyUnhealthy describes a GPU's health problem, its source, and the fix.
 func whyUnhealthy(g apitype.GPU) string {
@@ -141,7 +148,10 @@ func (a *app) awaitDrained(ctx context.Context, api *client.Client, g *apitype.G
 
 func (a *app) gpuActionCmd(short, long string, x *gpuAction) *cobra.Command {
 	return &cobra.Command{
-		Use: x.verb + " GPU...", Short: short, Long: long, Args: cobra.MinimumNArgs(1),
+		Use:   x.verb + " GPU...",
+		Short: short,
+		Long:  long,
+		Args:  cobra.MinimumNArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			return a.applyAction(ctx, api, args, x)
 		}),

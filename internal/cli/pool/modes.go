@@ -26,7 +26,9 @@ func modes() (out []string) {
 func (a *app) poolSetCmd() *cobra.Command {
 	var mode string
 	c := &cobra.Command{
-		Use: "set POOL --mode MODE", Short: "Set a pool's mode: " + strings.Join(modes(), ", "), Args: cobra.ExactArgs(1),
+		Use:   "set POOL --mode MODE",
+		Short: "Set a pool's mode: " + strings.Join(modes(), ", "),
+		Args:  cobra.ExactArgs(1),
 		Long: `Sets a pool's mode. This overrides the configuration file until the mode in that file changes.
 Running tasks keep their allocation, and parked tasks stay parked until they are woken.
 
@@ -74,9 +76,11 @@ func poolNotes(p apitype.Pool) (out []string) {
 		out = append(out, fmt.Sprintf("pool %s: %s", p.Name, p.Shadow.Sentence))
 	}
 	for _, l := range p.Lent {
-		line := fmt.Sprintf("pool %s has lent %s GPUs to %s now, %s GPU hours so far", p.Name, format.Count(l.GPUs), l.Borrower, format.Count(l.GPUHours))
+		line := fmt.Sprintf("pool %s has lent %s GPUs to %s now, %s GPU hours so far",
+			p.Name, format.Count(l.GPUs), l.Borrower, format.Count(l.GPUHours))
 		if l.Called > 0 { // Called counts the reclaimed loans.
-			line += fmt.Sprintf("; of %d loans, %d were reclaimed, taking %s on average and %s at most", l.Loans, l.Called, format.Seconds(l.MeanS), format.Seconds(l.LongestS))
+			line += fmt.Sprintf("; of %d loans, %d were reclaimed, taking %s on average and %s at most",
+				l.Loans, l.Called, format.Seconds(l.MeanS), format.Seconds(l.LongestS))
 		}
 		out = append(out, line)
 	}

@@ -30,7 +30,9 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 func (a *app) gpusCmd() *cobra.Command {
 	var q client.GPUQuery
 	c := &cobra.Command{
-		Use: "gpus", Short: "List GPUs with their tasks, health and capabilities", Args: cobra.NoArgs,
+		Use:   "gpus",
+		Short: "List GPUs with their tasks, health and capabilities",
+		Args:  cobra.NoArgs,
 		Long: `List the GPUs. SLOTS has one cell for each MIG memory slice: a letter is a slice, which HOLDERS
 names, and a dot is free. A whole GPU is a solid bar, and shares fill the bar in proportion.
 
@@ -82,7 +84,9 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 
 func (a *app) hostsCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "hosts", Short: "List hosts with their free GPUs, CPUs and memory", Args: cobra.NoArgs,
+		Use:   "hosts",
+		Short: "List hosts with their free GPUs, CPUs and memory",
+		Args:  cobra.NoArgs,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Host, error) {
 			return client.All(api.Hosts(ctx))
 		}, hostTable),
@@ -98,15 +102,24 @@ func hostTable(w io.Writer, hosts []apitype.Host, _ bool) {
 		if !h.Up {
 			state = "away"
 		}
-		rows = append(rows, []string{h.Name, state, h.Pool, fmt.Sprintf("%d of %d", h.FreeGPUs, len(h.GPUs)),
-			fmt.Sprintf("%s of %s", format.Count(h.FreeCPUs), format.Count(h.CPUs)), fmt.Sprintf("%d of %d GiB", h.FreeMemoryMiB>>10, h.MemoryMiB>>10), h.Driver})
+		rows = append(rows, []string{
+			h.Name,
+			state,
+			h.Pool,
+			fmt.Sprintf("%d of %d", h.FreeGPUs, len(h.GPUs)),
+			fmt.Sprintf("%s of %s", format.Count(h.FreeCPUs), format.Count(h.CPUs)),
+			fmt.Sprintf("%d of %d GiB", h.FreeMemoryMiB>>10, h.MemoryMiB>>10),
+			h.Driver,
+		})
 	}
 	format.Table(w, []string{"HOST", "STATE", "POOL", "FREE GPUS", "FREE CPUS", "FREE MEMORY", "DRIVER"}, rows)
 }
 
 func (a *app) poolsCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "pools", Short: "List pools, or change one", Args: cobra.NoArgs,
+		Use:   "pools",
+		Short: "List pools, or change one",
+		Args:  cobra.NoArgs,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Pool, error) {
 			return api.Pools(ctx)
 		}, a.poolTable),

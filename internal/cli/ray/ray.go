@@ -29,7 +29,8 @@ type app struct{ *cmdenv.Env }
 func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).rayCmd()} }
 
 func (a *app) rayCmd() *cobra.Command {
-	c := cmdenv.GroupCmd("ray", "Run Ray clusters that autoscale on the pool's GPUs", a.rayRun(), a.rayUp(), a.rayStatus(), a.rayDown(), a.rayAttach(), a.rayHead(), a.rayWorker())
+	c := cmdenv.GroupCmd("ray", "Run Ray clusters that autoscale on the pool's GPUs",
+		a.rayRun(), a.rayUp(), a.rayStatus(), a.rayDown(), a.rayAttach(), a.rayHead(), a.rayWorker())
 	c.Long = `A Ray cluster on the pool's GPUs. The head uses no GPU. Workers start as tasks when Ray needs GPUs,
 and stop when they are idle or preempted, after which Ray reschedules their work.
 Ray must be installed in your script's environment: pip install ray.`
@@ -96,7 +97,9 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 	spec := r.Worker
 	spec.Shell = task.LocalShell(api) // this shell's directory and environment; nil if the server is remote
 	if spec.Shell == nil {
-		return spec, fmt.Errorf("a Ray cluster must be started on the server's machine, and %s is remote: log in there, or on Kubernetes pass the workers' --image", api.Server())
+		return spec, fmt.Errorf("a Ray cluster must be started on the server's machine, and %s is remote: "+
+			"log in there, or on Kubernetes pass the workers' --image",
+			api.Server())
 	}
 	token, err := a.ExplicitToken()
 	if err != nil {
@@ -130,7 +133,9 @@ func newClusterID() string { return strings.ToLower(rand.Text()[:8]) }
 func (a *app) rayRun() *cobra.Command {
 	var r rayFlags
 	c := &cobra.Command{
-		Use: "run [flags] COMMAND [ARG...]", Short: "Run a Ray script in a cluster that stops when the script exits", Args: cobra.MinimumNArgs(1),
+		Use:   "run [flags] COMMAND [ARG...]",
+		Short: "Run a Ray script in a cluster that stops when the script exits",
+		Args:  cobra.MinimumNArgs(1),
 		Example: `  gpupool ray run python3 train.py
   gpupool ray run --max 4 --slice 1/7 python3 tune.py
   gpupool ray run -d --name sweep python3 tune.py
@@ -162,7 +167,17 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 		if r.detach {
 			return cmdenv.Usagef("--detach cannot be used with --image, because the head runs in this process")
 		}
-		x := ray.Cluster{API: api, ID: newClusterID(), Options: r.Options, Address: address, Command: command, LocalTimes: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
+		x := ray.Cluster{
+			API:        api,
+			ID:         newClusterID(),
+			Options:    r.Options,
+			Address:    address,
+			Command:    command,
+			LocalTimes: format.LocalTimes,
+			In:         a.In,
+			Out:        a.Out,
+			Err:        a.Err,
+		}
 		return cmdenv.ExitWith(x.Run(ctx))
 	}
 	var headArgs []string
@@ -182,7 +197,9 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 func (a *app) rayAttach() *cobra.Command {
 	var r rayFlags
 	c := &cobra.Command{
-		Use: "attach [flags] ADDRESS", Short: "Autoscale an existing Ray cluster with the pool's GPUs", Args: cobra.ExactArgs(1),
+		Use:   "attach [flags] ADDRESS",
+		Short: "Autoscale an existing Ray cluster with the pool's GPUs",
+		Args:  cobra.ExactArgs(1),
 		Long: `Autoscales a cluster that you started yourself, until Ctrl-C. Start its head without Ray's monitor:
   ray get-auth-token --generate       once, from Ray 2.61 on
   RAY_enable_autoscaler_v2=1 ray start --head --num-gpus=0 --no-monitor`,
@@ -199,7 +216,9 @@ func (a *app) rayAttach() *cobra.Command {
 func (a *app) rayUp() *cobra.Command {
 	var r rayFlags
 	c := &cobra.Command{
-		Use: "up [flags] [NAME]", Short: "Start a long-lived Ray cluster and print how to connect", Args: cobra.MaximumNArgs(1),
+		Use:   "up [flags] [NAME]",
+		Short: "Start a long-lived Ray cluster and print how to connect",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if len(args) > 0 {
 				_ = r.forwarded.Set("name", args[0]) // A string flag takes any value.
@@ -280,7 +299,9 @@ func rayHeads(ctx context.Context, api *client.Client, tenant, name string) ([]a
 
 func (a *app) rayStatus() *cobra.Command {
 	return &cobra.Command{
-		Use: "status [NAME]", Short: "Show Ray clusters with their running and pending workers", Args: cobra.MaximumNArgs(1),
+		Use:   "status [NAME]",
+		Short: "Show Ray clusters with their running and pending workers",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			heads, err := rayHeads(ctx, api, "", strings.Join(args, ""))
 			if err != nil {
@@ -309,7 +330,9 @@ func (a *app) rayStatus() *cobra.Command {
 
 func (a *app) rayDown() *cobra.Command {
 	return &cobra.Command{
-		Use: "down NAME", Short: "Stop a Ray cluster and its workers", Args: cobra.ExactArgs(1),
+		Use:   "down NAME",
+		Short: "Stop a Ray cluster and its workers",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			heads, err := tenantHeads(ctx, api, "", args[0])
 			if err != nil {
@@ -320,7 +343,8 @@ func (a *app) rayDown() *cobra.Command {
 			}
 			if len(heads) > 1 { // Clusters of ray run share the default name.
 				ids := format.List(heads, ", ", func(h apitype.Task) string { return fmt.Sprint(h.ID) })
-				return fmt.Errorf("several Ray clusters have the name %s: stop one with gpupool cancel ID, where ID is one of %s", args[0], ids)
+				return fmt.Errorf("several Ray clusters have the name %s: stop one with gpupool cancel ID, where ID is one of %s",
+					args[0], ids)
 			}
 			if _, err := api.Cancel(ctx, heads[0].ID); err != nil {
 				return err
@@ -335,7 +359,9 @@ func (a *app) rayHead() *cobra.Command {
 	var r rayFlags
 	x := ray.Cluster{LocalTimes: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 	c := &cobra.Command{
-		Use: "head [COMMAND...]", Short: "Run the head and autoscaler of a Ray cluster", Hidden: true,
+		Use:    "head [COMMAND...]",
+		Short:  "Run the head and autoscaler of a Ray cluster",
+		Hidden: true,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			x.API = api
 			x.Options = r.Options
@@ -353,7 +379,10 @@ func (a *app) rayHead() *cobra.Command {
 func (a *app) rayWorker() *cobra.Command {
 	x := ray.Worker{Address: os.Getenv("RAY_ADDRESS"), Log: a.Err}
 	c := &cobra.Command{
-		Use: "worker", Short: "Run a Ray worker", Hidden: true, Args: cobra.NoArgs,
+		Use:    "worker",
+		Short:  "Run a Ray worker",
+		Hidden: true,
+		Args:   cobra.NoArgs,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			x.API = api
 			return cmdenv.ExitWith(x.Run(ctx))

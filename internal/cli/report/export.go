@@ -143,7 +143,8 @@ func dailySection(title, unit string, days []apitype.ReportRow, values func(apit
 			day, err := time.Parse(time.DateOnly, x.Day)
 			if y := values(x)[i]; err == nil && !math.IsNaN(y) && !math.IsInf(y, 0) {
 				// Two points draw the value as a level line across its day.
-				curve.Points = append(curve.Points, htmlreport.Point{X: float64(day.Unix()), Y: y}, htmlreport.Point{X: float64(day.AddDate(0, 0, 1).Unix()), Y: y})
+				curve.Points = append(curve.Points, htmlreport.Point{X: float64(day.Unix()), Y: y},
+					htmlreport.Point{X: float64(day.AddDate(0, 0, 1).Unix()), Y: y})
 			}
 		}
 		if len(curve.Points) > 0 {

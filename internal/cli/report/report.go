@@ -58,7 +58,9 @@ var groupings = []string{"pool", "tenant", "day"}
 func (a *app) reportCmd() *cobra.Command {
 	var r reportFlags
 	c := &cobra.Command{
-		Use: "report", Short: "Report savings: GPU hours, peak GPUs, idle time and cost", Args: cobra.NoArgs,
+		Use:   "report",
+		Short: "Report savings: GPU hours, peak GPUs, idle time and cost",
+		Args:  cobra.NoArgs,
 		Long: `Compares the GPU time that was allocated with what static allocation would have needed for the same
 tasks: whole GPUs for a task's entire run, even while idle or parked. Time without utilisation
 samples is shown as unknown and is left out of the idle percentages.
@@ -186,7 +188,8 @@ func (s *savings) head(wide bool) []string {
 		head = append(head, "SAVED "+s.Saved.Currency)
 	}
 	if wide {
-		head = append(head, "PLACED", "MEAN WAIT", "WOKEN", "MEAN WAIT", "SUCCEEDED", "FAILED", "CANCELLED", "EXPIRED", "MOVES", "FAILED MOVES", "PREEMPTED")
+		head = append(head, "PLACED", "MEAN WAIT", "WOKEN", "MEAN WAIT", "SUCCEEDED", "FAILED", "CANCELLED",
+			"EXPIRED", "MOVES", "FAILED MOVES", "PREEMPTED")
 	}
 	return head
 }
@@ -201,15 +204,25 @@ func (s *savings) cells(x apitype.ReportRow, wide bool) []string {
 		inUse = peakAndMean(*x.InUsePeak, *x.InUseMean)
 		fewer = peakAndMean(x.StaticPeak-*x.InUsePeak, x.StaticMean-*x.InUseMean)
 	}
-	out := []string{nameOf(x), gpuHours(x.StaticHours), gpuHours(x.HeldHours), percent(x.StaticHours-x.HeldHours, x.StaticHours),
-		peakAndMean(x.StaticPeak, x.StaticMean), inUse, fewer, idleShare(x.StaticIdle, x.StaticHours, x.StaticUnknown), idleShare(x.HeldIdle, x.HeldHours, x.HeldUnknown),
-		percent(x.StaticUnknown, x.StaticHours)}
+	out := []string{
+		nameOf(x),
+		gpuHours(x.StaticHours),
+		gpuHours(x.HeldHours),
+		percent(x.StaticHours-x.HeldHours, x.StaticHours),
+		peakAndMean(x.StaticPeak, x.StaticMean),
+		inUse,
+		fewer,
+		idleShare(x.StaticIdle, x.StaticHours, x.StaticUnknown),
+		idleShare(x.HeldIdle, x.HeldHours, x.HeldUnknown),
+		percent(x.StaticUnknown, x.StaticHours),
+	}
 	if s.Saved != nil {
 		out = append(out, fmt.Sprintf("%.2f", (x.StaticHours-x.HeldHours)*s.Saved.Price))
 	}
 	if wide {
 		out = append(out, fmt.Sprint(x.Placed), meanWait(x.WaitedS, x.Placed), fmt.Sprint(x.Woken), meanWait(x.WokenS, x.Woken),
-			fmt.Sprint(x.Succeeded), fmt.Sprint(x.Failed), fmt.Sprint(x.Cancelled), fmt.Sprint(x.Expired), fmt.Sprint(x.Moves), fmt.Sprint(x.MoveFailed), fmt.Sprint(x.Preempted))
+			fmt.Sprint(x.Succeeded), fmt.Sprint(x.Failed), fmt.Sprint(x.Cancelled), fmt.Sprint(x.Expired),
+			fmt.Sprint(x.Moves), fmt.Sprint(x.MoveFailed), fmt.Sprint(x.Preempted))
 	}
 	return out
 }
@@ -262,18 +275,22 @@ func (s *savings) summaryLines() []string {
 		return []string{"No GPU was allocated from " + when + ": there is nothing to compare yet. Accounting starts with the first task that gets a GPU."}
 	}
 	out := []string{fmt.Sprintf("From %s (%s): static allocation would have used %s GPU hours for the same tasks, gpupool used %s: %s saved.",
-		when, format.Duration(s.Until.Sub(s.Since)), gpuHours(t.StaticHours), gpuHours(t.HeldHours), cmp.Or(percent(t.StaticHours-t.HeldHours, t.StaticHours), "nothing"))}
+		when, format.Duration(s.Until.Sub(s.Since)), gpuHours(t.StaticHours), gpuHours(t.HeldHours),
+		cmp.Or(percent(t.StaticHours-t.HeldHours, t.StaticHours), "nothing"))}
 	out = append(out, "GPU counts are peak, mean. Idle percentages are of the measured time.")
 	if t.InUsePeak != nil && t.InUseMean != nil {
-		out = append(out, fmt.Sprintf("Static allocation would have needed a peak of %d GPUs (mean %.1f); the actual peak was %d (mean %.1f).", t.StaticPeak, t.StaticMean, *t.InUsePeak, *t.InUseMean))
+		out = append(out, fmt.Sprintf("Static allocation would have needed a peak of %d GPUs (mean %.1f); the actual peak was %d (mean %.1f).",
+			t.StaticPeak, t.StaticMean, *t.InUsePeak, *t.InUseMean))
 	}
 	if m := s.Saved; m != nil {
 		out = append(out, fmt.Sprintf("At %.2f %s per GPU hour, %.2f %s were saved.", m.Price, m.Currency, m.Money, m.Currency))
 		switch {
 		case m.PaybackMonths != nil:
-			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is paid back in %.1f months at that rate.", m.Migration, m.Currency, *m.PaybackMonths))
+			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is paid back in %.1f months at that rate.",
+				m.Migration, m.Currency, *m.PaybackMonths))
 		case m.Migration > 0:
-			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is not paid back at that rate: nothing was saved.", m.Migration, m.Currency))
+			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is not paid back at that rate: nothing was saved.",
+				m.Migration, m.Currency))
 		}
 	}
 	return out
@@ -297,7 +314,8 @@ func (s *savings) modelSummaryLines() []string {
 	}
 	return []string{
 		// Judged counts the requests that were checked against the SLOs, and Good those that met them.
-		fmt.Sprintf("Models held %s GPU hours. Good requests: %s of %d streamed or failed.", gpuHours(m.HeldHours), cmp.Or(percent(float64(m.Good), float64(m.Judged)), "none"), m.Judged),
+		fmt.Sprintf("Models held %s GPU hours. Good requests: %s of %d streamed or failed.",
+			gpuHours(m.HeldHours), cmp.Or(percent(float64(m.Good), float64(m.Judged)), "none"), m.Judged),
 		compareWith("Dedicated GPUs", m.DedicatedHours), compareWith("Static packing", m.StaticHours),
 		"", "Tasks, among which the models' workers count the same on both sides:",
 	}

@@ -146,7 +146,8 @@ func (a *app) forwardCmd() *cobra.Command {
 				l, err := new(net.ListenConfig).Listen(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", local))
 				// If the server is on this machine (Here), the task itself may hold the port.
 				if errors.Is(err, syscall.EADDRINUSE) && api.Here() && local == port {
-					return fmt.Errorf("port %d is already in use on this machine: if task %d runs here, it is at http://127.0.0.1:%d", port, id, port)
+					return fmt.Errorf("port %d is already in use on this machine: if task %d runs here, it is at http://127.0.0.1:%d",
+						port, id, port)
 				}
 				if err != nil {
 					return fmt.Errorf("cannot listen on port %d: %w; choose another local port, such as 9000:%d", local, err, port)
@@ -222,7 +223,8 @@ func (x *autoForwarder) open(port string) {
 	}
 	l, err := new(net.ListenConfig).Listen(x.ctx, "tcp", "127.0.0.1:"+port)
 	if err != nil {
-		fmt.Fprintf(x.notices, "gpupool: cannot listen on port %s: %s; use another local port: gpupool forward %d 9000:%s\n", port, err, x.id, port)
+		fmt.Fprintf(x.notices, "gpupool: cannot listen on port %s: %s; use another local port: gpupool forward %d 9000:%s\n",
+			port, err, x.id, port)
 		return
 	}
 	fmt.Fprintf(x.notices, "gpupool: forwarding http://localhost:%s to the task\n", port)

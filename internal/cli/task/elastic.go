@@ -21,9 +21,13 @@ import (
 // registerElastic adds the flags for idle and elastic tasks.
 func (s *specFlags) registerElastic(c *cobra.Command) {
 	f := c.Flags()
-	f.StringVar(&s.spec.OnIdle, "on-idle", "", "action when its GPUs are idle: keep, share (with its tenant's tasks), park (suspend it and lend the GPUs), yield (preempt it if tasks are queued) or stop; suspend and preempt are aliases (default: the pool's policy for its class)")
-	f.StringVar(&s.spec.OnResize, "on-resize", "", "restart: the task checkpoints on a signal and may be restarted with another size or placement (default: only a GPU fraction is resized, in place)")
-	f.StringVar(&s.spec.Signal, "resize-signal", "", "signal that announces such a restart: "+strings.Join(work.Signals(), ", ")+" (default TERM)")
+	f.StringVar(&s.spec.OnIdle, "on-idle", "", "action when its GPUs are idle: keep, share (with its tenant's tasks), "+
+		"park (suspend it and lend the GPUs), yield (preempt it if tasks are queued) or stop; suspend and preempt are aliases (default: "+
+		"the pool's policy for its class)")
+	f.StringVar(&s.spec.OnResize, "on-resize", "", "restart: the task checkpoints on a signal and may be restarted with another size or "+
+		"placement (default: only a GPU fraction is resized, in place)")
+	f.StringVar(&s.spec.Signal, "resize-signal", "",
+		"signal that announces such a restart: "+strings.Join(work.Signals(), ", ")+" (default TERM)")
 	f.StringVar(&s.spec.Min, "min", "", "minimum GPUs per member, such as 2 or 0.5 (default: --gpus)")
 	f.StringVar(&s.spec.Max, "max", "", "maximum GPUs per member (default: --gpus)")
 	f.BoolVar(&s.spec.NoShare, "no-share", false, "never share its GPUs or shrink it for other tasks")
@@ -36,7 +40,9 @@ func (s *specFlags) registerElastic(c *cobra.Command) {
 
 func (a *app) resizeCmd() *cobra.Command {
 	c := &cobra.Command{
-		Use: "resize TASK GPUS", Short: "Change a task's number of GPUs", Args: cobra.ExactArgs(2),
+		Use:   "resize TASK GPUS",
+		Short: "Change a task's number of GPUs",
+		Args:  cobra.ExactArgs(2),
 		Long: `Sets the GPUs of each member of a task, within the range it was submitted with (--gpus 2..8, --min,
 --max). A GPU fraction is resized in place if there is capacity. Any other change restarts the task,
 which requires --on-resize restart. The size is pinned until "gpupool task resize TASK auto".`,
@@ -64,7 +70,8 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 			if milli == 0 {
 				return fmt.Sprintf("task %d is sized automatically", t.ID)
 			}
-			return fmt.Sprintf("task %d is resized to %s; to restore automatic sizing: gpupool task resize %d auto", t.ID, cmp.Or(t.Resized, t.Request), t.ID)
+			return fmt.Sprintf("task %d is resized to %s; to restore automatic sizing: gpupool task resize %d auto",
+				t.ID, cmp.Or(t.Resized, t.Request), t.ID)
 		})
 	}
 	return c

@@ -56,7 +56,9 @@ func (a *app) psCmd() *cobra.Command {
 	var last int
 	var since string
 	c := &cobra.Command{
-		Use: "ps", Short: "List queued and running tasks", Args: cobra.NoArgs,
+		Use:   "ps",
+		Short: "List queued and running tasks",
+		Args:  cobra.NoArgs,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			for _, state := range states {
 				q.States = append(q.States, stateSynonym(state))
@@ -126,7 +128,8 @@ func mentionExpired(ctx context.Context, w io.Writer, api *client.Client, q clie
 		newest = cmp.Or(newest, format.TaskRef(t))
 	}
 	if newest != "" {
-		fmt.Fprintf(w, "expired in the queue in the last 24 hours: task %s; gpupool show %s says why, gpupool task rerun %[2]s queues it again\n", strings.Join(refs, ", "), newest)
+		fmt.Fprintf(w, "expired in the queue in the last 24 hours: task %s; gpupool show %s says why, gpupool task rerun %[2]s queues it again\n",
+			strings.Join(refs, ", "), newest)
 	}
 }
 
@@ -163,7 +166,8 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 			row = slices.Insert(row, runTimeColumn, totalRunTime(t))
 		}
 		if wide {
-			row = append(row, t.Pool, t.Priority, utilisationText(t.Usage, now), currentSize(t), t.Enforcement, format.Truncate(strings.Join(t.Command, " "), 40), format.LocalTimes(t.Reason.Message), fmt.Sprint(t.ID))
+			row = append(row, t.Pool, t.Priority, utilisationText(t.Usage, now), currentSize(t), t.Enforcement,
+				format.Truncate(strings.Join(t.Command, " "), 40), format.LocalTimes(t.Reason.Message), fmt.Sprint(t.ID))
 		}
 		rows = append(rows, row)
 	}
@@ -194,7 +198,9 @@ func displayName(t apitype.Task) string {
 func (a *app) logsCmd() *cobra.Command {
 	var q client.LogQuery
 	c := &cobra.Command{
-		Use: "logs TASK", Short: "Print a task's output", Args: cobra.ExactArgs(1),
+		Use:   "logs TASK",
+		Short: "Print a task's output",
+		Args:  cobra.ExactArgs(1),
 		Example: `  gpupool logs -f 17               stream it until the task ends
   gpupool logs -n 20 17            the last 20 lines
   gpupool logs --attempt 1 17      the first attempt, before it was requeued`,
@@ -252,7 +258,13 @@ func (a *app) copyLogs(ctx context.Context, api *client.Client, id uint64, q cli
 // stateSynonym translates the job states of Slurm and Kubernetes.
 func stateSynonym(state string) string {
 	state = strings.ToLower(state)
-	return cmp.Or(map[string]string{"pending": "queued", "suspended": "parked", "preempting": "yielding", "completed": "succeeded", "canceled": "cancelled"}[state], state)
+	return cmp.Or(map[string]string{
+		"pending":    "queued",
+		"suspended":  "parked",
+		"preempting": "yielding",
+		"completed":  "succeeded",
+		"canceled":   "cancelled",
+	}[state], state)
 }
 
 // RayLabel is ray.Label. It is repeated here so that ps does not link the Ray controller.

@@ -44,7 +44,8 @@ func (s *specFlags) register(c *cobra.Command) {
 	f.StringVar(&s.spec.Pool, "pool", "", "pool to run in (default: the first)")
 	f.StringVar(&s.spec.Priority, "priority", "", "high, normal or low (default normal)")
 	f.StringVar(&s.spec.Class, "class", "", "workload class: training, inference or interactive")
-	f.StringVarP(&s.spec.GPUs, "gpus", "g", "", "GPUs per member: a count (2), a fraction or slice (1/7, 0.3, 3g.40gb, 20GiB), a range (2..8), a count and model (2:H100), or 0 (default 1)")
+	f.StringVarP(&s.spec.GPUs, "gpus", "g", "", "GPUs per member: a count (2), a fraction or slice (1/7, 0.3, 3g.40gb, 20GiB), "+
+		"a range (2..8), a count and model (2:H100), or 0 (default 1)")
 	f.StringVar(&s.spec.GPUMemory, "gpu-memory", "", "GPU memory needed per GPU or slice, such as 20GiB")
 	f.StringVar(&s.spec.Isolation, "isolation", "", "how a fraction is isolated: mig, shared or any (default: mig if the GPU supports it)")
 	f.IntVar(&s.spec.Members, "members", 0, "gang size: copies that start together, on one or more hosts (default 1)")
@@ -106,8 +107,10 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 		return spec, cmdenv.Usagef("nothing to run: give a command, for example: gpupool run --gpus 1 python3 train.py")
 	}
 	// In Slurm, -t is the time limit. Here it takes no value, so "-t 30 ./train.sh" would make 30 the command.
-	if _, err := work.ParseDuration(spec.Command[0]); c.Flags().Changed("tty") && (err == nil || strings.Trim(spec.Command[0], "0123456789") == "") {
-		return spec, cmdenv.Usagef("-t gives the task a terminal, and %s is not a program: for a time limit, use --max-runtime", spec.Command[0])
+	if _, err := work.ParseDuration(spec.Command[0]); c.Flags().Changed("tty") &&
+		(err == nil || strings.Trim(spec.Command[0], "0123456789") == "") {
+		return spec, cmdenv.Usagef("-t gives the task a terminal, and %s is not a program: for a time limit, use --max-runtime",
+			spec.Command[0])
 	}
 	if spec.Env, err = cmdenv.InheritEnv(spec.Env); err != nil {
 		return spec, err

@@ -31,7 +31,8 @@ func (s *specFlags) registerBatch(c *cobra.Command) {
 	f.StringSliceVar(&s.afterEach, "after-each", nil, "start each index after the same index of these arrays succeeds")
 	f.IntVar(&s.spec.TimeoutRequeues, "timeout-requeues", 0, "at the time limit, requeue it with a new limit, up to this many times")
 	f.BoolVar(&s.spec.LimitPerAttempt, "limit-per-attempt", false, "start the time limit again after a preemption, requeue or retry")
-	f.StringVar(&s.spec.OutputFile, "output-file", "", "write its output to this file; %j is the task ID, %A the array, %a the index, %x the name, %t the member")
+	f.StringVar(&s.spec.OutputFile, "output-file", "",
+		"write its output to this file; %j is the task ID, %A the array, %a the index, %x the name, %t the member")
 	f.StringVar(&s.spec.ErrorFile, "error-file", "", "write its standard error to this file instead")
 	f.BoolVar(&s.spec.AppendOutput, "append-output", false, "append to these files instead of truncating them")
 	f.StringVar(&s.onEnd, "on-end", "", "shell command to run when it ends in any state; see $GPUPOOL_ENDED_STATE")

@@ -24,7 +24,8 @@ func (s *specFlags) registerEnvironment(c *cobra.Command) {
 	f.StringVar(&s.spec.Image, "image", "", "run in a container of this image")
 	f.StringArrayVarP(&s.volumes, "volume", "v", nil, "mount a directory in the container: SOURCE[:TARGET][:ro]")
 	f.StringVar(&s.spec.Network, "network", "", "container network: none, bridge or host (default: set by the server)")
-	f.StringArrayVar(&s.envFiles, "env-file", nil, "read KEY=VALUE lines from a file, without variable expansion; they are stored with the task, so use --secret for passwords")
+	f.StringArrayVar(&s.envFiles, "env-file", nil,
+		"read KEY=VALUE lines from a file, without variable expansion; they are stored with the task, so use --secret for passwords")
 	f.StringArrayVar(&s.secrets, "secret", nil, "set a variable from a secret (see gpupool secrets): VARIABLE=NAME, or NAME")
 	cmdenv.CompleteFlagValues(c, "network", work.Networks()...)
 }
@@ -110,5 +111,9 @@ func currentShell() *apitype.Shell {
 	}
 	mask := syscall.Umask(0o077) // The umask can be read only by setting it.
 	syscall.Umask(mask)
-	return &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(job.WithoutJobVariables(os.Environ()), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
+	return &apitype.Shell{
+		Dir:     dir,
+		Environ: []byte(strings.Join(job.WithoutJobVariables(os.Environ()), "\x00")),
+		Umask:   fmt.Sprintf("%03o", mask),
+	}
 }

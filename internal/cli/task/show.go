@@ -17,7 +17,9 @@ import (
 
 func (a *app) showCmd() *cobra.Command {
 	return &cobra.Command{
-		Use: "show TASK", Aliases: []string{"explain"}, Short: "Show a task: why it is queued, where it runs, or how it ended",
+		Use:     "show TASK",
+		Aliases: []string{"explain"},
+		Short:   "Show a task: why it is queued, where it runs, or how it ended",
 		Example: `  gpupool show 17
   gpupool show 12[3]         one task of an array
   gpupool show 17 -o json`,
@@ -35,7 +37,8 @@ func (a *app) showCmd() *cobra.Command {
 						verb = "was"
 					}
 				}
-				fmt.Fprintf(w, "task %d of %s %s %s: %s\n", x.Task.ID, x.Task.Tenant, verb, a.Colours().State(x.Task.State), format.Printable(format.LocalTimes(x.Message)))
+				fmt.Fprintf(w, "task %d of %s %s %s: %s\n", x.Task.ID, x.Task.Tenant, verb,
+					a.Colours().State(x.Task.State), format.Printable(format.LocalTimes(x.Message)))
 				for _, d := range format.Explanation(x, time.Now()) {
 					fmt.Fprintf(w, "  %s\n", format.Printable(d))
 				}

@@ -24,7 +24,10 @@ import (
 func Slurm(ctx context.Context, env *cmdenv.Env, args []string) int {
 	a := &app{env}
 	return commands.CLI{
-		Version: a.Version, In: a.In, Out: a.Out, Err: a.Err,
+		Version:    a.Version,
+		In:         a.In,
+		Out:        a.Out,
+		Err:        a.Err,
 		Connect:    func() (*client.Client, error) { return a.Connect() },
 		HasLogin:   hasLogin,
 		Foreground: a.srunForeground,
@@ -84,7 +87,9 @@ func (a *app) slurmCmd() *cobra.Command {
   sudo gpupool slurm install                   then plain sbatch works, as do submitit and Snakemake`
 	for _, command := range commands.Commands() {
 		c.AddCommand(&cobra.Command{
-			Use: command.Name, Short: command.Summary, DisableFlagParsing: true,
+			Use:                command.Name,
+			Short:              command.Summary,
+			DisableFlagParsing: true,
 			RunE: func(c *cobra.Command, args []string) error {
 				return cmdenv.Exit(Slurm(c.Context(), a.Env, append([]string{command.Name}, args...)))
 			},
@@ -95,7 +100,10 @@ func (a *app) slurmCmd() *cobra.Command {
 
 func (a *app) slurmLinksCmd(name, short, resultVerb string, change func(dir string) ([]string, error)) *cobra.Command {
 	return &cobra.Command{
-		Use: name + " [DIRECTORY]", Short: short, Long: short + ".\nThe directory defaults to /usr/local/bin.", Args: cobra.MaximumNArgs(1),
+		Use:   name + " [DIRECTORY]",
+		Short: short,
+		Long:  short + ".\nThe directory defaults to /usr/local/bin.",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			dir := "/usr/local/bin"
 			if len(args) > 0 {

@@ -73,7 +73,8 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 		}
 		fmt.Fprintf(a.Err, "%s\n", format.LocalTimes(t.Reason.Message))
 		if t.WaitsUntil != nil && !s.asSubmit {
-			fmt.Fprintf(a.Err, "it expires at %s if it is still queued behind other tenants; --ttl none disables that\n", format.Clock(*t.WaitsUntil, time.Now()))
+			fmt.Fprintf(a.Err, "it expires at %s if it is still queued behind other tenants; --ttl none disables that\n",
+				format.Clock(*t.WaitsUntil, time.Now()))
 		}
 		fmt.Fprintf(a.Err, "follow it: gpupool show %d, gpupool logs -f %d\n", t.ID, t.ID)
 	})
@@ -97,7 +98,8 @@ func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
 // warnBorrowed warns that a task runs on borrowed GPUs and may be preempted.
 func (a *app) warnBorrowed(t apitype.Task) {
 	if t.Borrowed != "" { // This is the server's explanation of whose GPUs the task borrows.
-		fmt.Fprintf(a.Err, "task %d: %s; it then restarts from the beginning or from its own checkpoint\n", t.ID, format.LocalTimes(t.Borrowed))
+		fmt.Fprintf(a.Err, "task %d: %s; it then restarts from the beginning or from its own checkpoint\n",
+			t.ID, format.LocalTimes(t.Borrowed))
 	}
 }
 

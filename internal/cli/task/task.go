@@ -80,8 +80,11 @@ func (a *app) actionCmd(name, verb, short, long, message string) *cobra.Command 
 		return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(message)
 	}
 	return &cobra.Command{
-		Use: name + " TASK...", Short: short, Long: long, Args: cobra.MinimumNArgs(1),
-		RunE: func(c *cobra.Command, args []string) error { return forEachTask(a, c, args, do, describe) },
+		Use:   name + " TASK...",
+		Short: short,
+		Long:  long,
+		Args:  cobra.MinimumNArgs(1),
+		RunE:  func(c *cobra.Command, args []string) error { return forEachTask(a, c, args, do, describe) },
 	}
 }
 
@@ -94,16 +97,21 @@ func (a *app) taskCmd() *cobra.Command {
 			"task ID is held; to release it: gpupool task release ID"},
 		{"release", "release", "Release held tasks", "", "task ID is released and STATE"},
 		{"saved", "checkpoint", "Record that running tasks have written a checkpoint",
-			"Records that running tasks have written a checkpoint, so that preemption victims are chosen by the\nwork they would really lose. It does not trigger a checkpoint. Call it from the task itself:\ngpupool task saved $GPUPOOL_TASK.",
+			"Records that running tasks have written a checkpoint, so that preemption victims are chosen by the\n" +
+				"work they would really lose. It does not trigger a checkpoint. Call it from the task itself:\n" +
+				"gpupool task saved $GPUPOOL_TASK.",
 			"task ID: checkpoint recorded"},
 		{"finished", "finish", "Record that running tasks are complete and must not be requeued",
-			"A task that is preempted is requeued whatever its exit code. After this command it succeeds\ninstead. Call it from the task itself: gpupool task finished $GPUPOOL_TASK.",
+			"A task that is preempted is requeued whatever its exit code. After this command it succeeds\ninstead. " +
+				"Call it from the task itself: gpupool task finished $GPUPOOL_TASK.",
 			"task ID has finished its work and will not be requeued"},
 		{"park", "park", "Suspend running tasks and lend their GPUs",
-			"Suspends running tasks and lends their GPUs to others. A parked task keeps its CPUs and host memory.\ngpupool task wake resumes it.",
+			"Suspends running tasks and lends their GPUs to others. A parked task keeps its CPUs and host memory.\n" +
+				"gpupool task wake resumes it.",
 			"task ID is being parked; to resume it: gpupool task wake ID"},
 		{"wake", "wake", "Resume parked tasks",
-			"Resumes parked tasks on their host, reclaiming GPUs from idle tasks and borrowers there if needed.\nFor a running task, it resets the idle timer.",
+			"Resumes parked tasks on their host, reclaiming GPUs from idle tasks and borrowers there if needed.\n" +
+				"For a running task, it resets the idle timer.",
 			"task ID is being woken"},
 		{"requeue", "preempt", "Preempt running tasks and requeue them",
 			"Preempts running tasks (SIGTERM, grace period, SIGKILL) and requeues them. They restart when\ncapacity is available.",
@@ -120,14 +128,19 @@ func (a *app) setTaskCmd() *cobra.Command {
 	change := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
 		return api.Change(ctx, id, update)
 	}
-	c := &cobra.Command{Use: "set TASK...", Short: "Change a task's time limit, priority, queue TTL or start time", Args: cobra.MinimumNArgs(1)}
+	c := &cobra.Command{
+		Use:   "set TASK...",
+		Short: "Change a task's time limit, priority, queue TTL or start time",
+		Args:  cobra.MinimumNArgs(1),
+	}
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
 		if update.Begin, err = beginTime(update.Begin, time.Now()); err != nil {
 			return err
 		}
 		return forEachTask(a, c, args, change, describeChange)
 	}
-	c.Long = "A running task's time limit can always be lowered, and raised unless its GPUs are reserved for that\ntime. Priority, TTL and start time can be changed while a task is queued."
+	c.Long = "A running task's time limit can always be lowered, and raised unless its GPUs are reserved for that\ntime. " +
+		"Priority, TTL and start time can be changed while a task is queued."
 	c.Example = "  gpupool task set 12 --priority high\n  gpupool task set 12 13 --max-runtime 8h --ttl none"
 	c.Flags().StringVarP(&update.Priority, "priority", "p", "", "high, normal or low")
 	c.Flags().StringVar(&update.MaxRuntime, "max-runtime", "", "total time limit, such as 4h, or none")
@@ -141,7 +154,8 @@ func (a *app) setTaskCmd() *cobra.Command {
 func describeChange(t apitype.Task) string {
 	text := fmt.Sprintf("task %d has %s priority and ", t.ID, t.Priority)
 	if t.Reason.Code == string(work.WaitBegin) {
-		text = fmt.Sprintf("task %d starts no earlier than %s, and has %s priority and ", t.ID, format.Clock(*t.Begin, time.Now()), t.Priority)
+		text = fmt.Sprintf("task %d starts no earlier than %s, and has %s priority and ",
+			t.ID, format.Clock(*t.Begin, time.Now()), t.Priority)
 	}
 	if t.MaxRuntime == "" {
 		return text + "no time limit"

@@ -229,7 +229,8 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 	attachment := client.Attachment{Input: f.input, Last: f.replayBytes, Foreground: f.foreground}
 	// Lost is called when the output has a gap.
 	attachment.Lost = func() {
-		outputErr = fmt.Errorf("output of task %d was lost: the server's disk was full, or the log was rotated before it was read; --output-file writes to a file directly", id)
+		outputErr = fmt.Errorf("output of task %d was lost: the server's disk was full, or the log was rotated before it was read; "+
+			"--output-file writes to a file directly", id)
 	}
 	attachment.Out = watchedWriter{a.Out, func(err error) {
 		if f.brokenPipe != nil && errors.Is(err, syscall.EPIPE) {

@@ -21,7 +21,9 @@ const onceRows = 40
 func Commands(env *cmdenv.Env) []*cobra.Command {
 	var once bool
 	c := &cobra.Command{
-		Use: "top", Short: "Watch pools, GPUs, tasks, tenants and events live", Args: cobra.NoArgs,
+		Use:   "top",
+		Short: "Watch pools, GPUs, tasks, tenants and events live",
+		Args:  cobra.NoArgs,
 		Long: `A live view of pools, GPU allocations, tasks, tenants, events and the GPU memory of models. ? lists
 the keys and q quits. Tasks can be cancelled, parked, woken and held from the list. With --once, or
 without a terminal, it prints the first rows of each table and exits (-o json prints all rows).`,
@@ -36,8 +38,15 @@ func watch(ctx context.Context, env *cmdenv.Env, api *client.Client, once bool) 
 	if err != nil {
 		return err
 	}
-	o := Options{Source: apiSource{api}, Server: api.Server(), Self: self,
-		Colour: bool(env.Colours()), Out: env.Out, In: env.In, Now: time.Now}
+	o := Options{
+		Source: apiSource{api},
+		Server: api.Server(),
+		Self:   self,
+		Colour: bool(env.Colours()),
+		Out:    env.Out,
+		In:     env.In,
+		Now:    time.Now,
+	}
 	live := cmdenv.IsTerminal(env.In) && cmdenv.IsTerminal(env.Out) && os.Getenv("TERM") != "dumb"
 	if once || !live || env.Structured() {
 		if !once && !live && !env.Structured() {

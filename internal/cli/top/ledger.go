@@ -79,19 +79,35 @@ func ledgerTable(rows []ledgerRow, s styles) table {
 	}
 	return table{
 		columns: []column{
-			{title: "GPU, MODEL"}, {title: "STATE", paint: byState}, {title: "GPU GiB", alignRight: true}, {title: "HOST GiB", alignRight: true, optional: true}, {title: "NEXT SWITCH"},
+			{title: "GPU, MODEL"},
+			{title: "STATE", paint: byState},
+			{title: "GPU GiB", alignRight: true},
+			{title: "HOST GiB", alignRight: true, optional: true},
+			{title: "NEXT SWITCH"},
 		},
 		rows: len(rows),
 		row: func(i int) []string {
 			w, e := rows[i].worker, rows[i].engine
 			if e == nil {
-				return []string{rows[i].label, memoryBar(w), formatReservedGiB(w.BookedMiB, w.CapacityMiB), formatReservedGiB(w.HostBookedMiB, w.HostCapacityMiB), ""}
+				return []string{
+					rows[i].label,
+					memoryBar(w),
+					formatReservedGiB(w.BookedMiB, w.CapacityMiB),
+					formatReservedGiB(w.HostBookedMiB, w.HostCapacityMiB),
+					"",
+				}
 			}
 			state := e.State
 			if e.Changes != "" {
 				state += " → " + e.Changes
 			}
-			return []string{"  " + modelLabel(e.Model), state, formatReservedGiB(e.GPUMiB, 0), formatReservedGiB(e.HostMiB, 0), switchCost(*e)}
+			return []string{
+				"  " + modelLabel(e.Model),
+				state,
+				formatReservedGiB(e.GPUMiB, 0),
+				formatReservedGiB(e.HostMiB, 0),
+				switchCost(*e),
+			}
 		},
 	}
 }

@@ -123,8 +123,15 @@ func stylesFor(o Options) styles {
 	if !o.Colour {
 		return styles{plain, plain, plain, plain, plain, plain, plain}
 	}
-	return styles{title: plain.Bold(true), head: plain.Bold(true), cursor: plain.Reverse(true),
-		good: plain.Foreground(lipgloss.Green), warn: plain.Foreground(lipgloss.Yellow), bad: plain.Foreground(lipgloss.Red), dim: plain.Faint(true)}
+	return styles{
+		title:  plain.Bold(true),
+		head:   plain.Bold(true),
+		cursor: plain.Reverse(true),
+		good:   plain.Foreground(lipgloss.Green),
+		warn:   plain.Foreground(lipgloss.Yellow),
+		bad:    plain.Foreground(lipgloss.Red),
+		dim:    plain.Faint(true),
+	}
 }
 
 func tick() tea.Cmd { return tea.Tick(time.Second, func(time.Time) tea.Msg { return tickMsg{} }) }

@@ -31,7 +31,8 @@ func (m *model) View() tea.View {
 // frame is the screen as text.
 func (m *model) frame() string {
 	if m.width < minWidth || m.height < minHeight {
-		return ansi.Truncate(fmt.Sprintf("%dx%d is too small: the terminal must be at least %dx%d", m.width, m.height, minWidth, minHeight), m.width, "")
+		return ansi.Truncate(fmt.Sprintf("%dx%d is too small: the terminal must be at least %dx%d",
+			m.width, m.height, minWidth, minHeight), m.width, "")
 	}
 	lines := []string{m.header(), m.tabLine()}
 	bodyLines := m.height - frameLines
@@ -125,7 +126,8 @@ func (m *model) statusLine() string {
 		if t.Name != "" {
 			name = " (" + t.Name + ")"
 		}
-		return m.styles.warn.Render(format.Printable(fmt.Sprintf("%s task %s of %s%s? y/n", m.confirm.action, format.TaskRef(t), t.Tenant, name)))
+		return m.styles.warn.Render(format.Printable(fmt.Sprintf("%s task %s of %s%s? y/n", m.confirm.action,
+			format.TaskRef(t), t.Tenant, name)))
 	case m.conn.err != nil:
 		wait := max(m.conn.retryAt.Sub(now), 0) + time.Second - 1 // Round up when it is shown in seconds.
 		text := fmt.Sprintf("retrying in %s: %s", format.Duration(wait), m.conn.err)
@@ -222,7 +224,9 @@ func (m *model) table() table {
 }
 
 func (m *model) eventTable() table {
-	return table{columns: []column{{title: "TIME"}, {title: "KIND", optional: true}, {title: "TASK"}, {title: "TENANT"}, {title: "WHAT"}}, rows: len(m.events),
+	return table{
+		columns: []column{{title: "TIME"}, {title: "KIND", optional: true}, {title: "TASK"}, {title: "TENANT"}, {title: "WHAT"}},
+		rows:    len(m.events),
 		row: func(i int) []string {
 			ev := m.events[len(m.events)-1-i]
 			task := ""
@@ -230,7 +234,8 @@ func (m *model) eventTable() table {
 				task = fmt.Sprint(ev.Task)
 			}
 			return []string{clockTime(ev.At), ev.Kind, task, ev.Tenant, format.Event(ev)}
-		}}
+		},
+	}
 }
 
 // PrintOnce prints all tables one below the other, each limited to the given width and number of rows.

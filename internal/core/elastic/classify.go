@@ -39,7 +39,12 @@ type Thresholds struct {
 
 // ThresholdsOf returns a pool's thresholds, with defaults for the unset ones.
 func ThresholdsOf(p work.PoolElastic) Thresholds {
-	return Thresholds{Low: cmp.Or(p.LowUtilisation, 0.6), High: cmp.Or(p.HighUtilisation, 0.9), Spare: cmp.Or(p.ShareBelow, 0.7), Idle: cmp.Or(p.IdleBelow, 0.05)}
+	return Thresholds{
+		Low:   cmp.Or(p.LowUtilisation, 0.6),
+		High:  cmp.Or(p.HighUtilisation, 0.9),
+		Spare: cmp.Or(p.ShareBelow, 0.7),
+		Idle:  cmp.Or(p.IdleBelow, 0.05),
+	}
 }
 
 // These minimum durations keep a single sample from changing a task's class.

@@ -40,7 +40,8 @@ func validatePools(pools []work.Pool) error {
 			p.BackPressure >= 0 && p.BackPressure <= 1 &&
 			p.Capacity >= 0 && p.BacklogThreshold >= 0 && p.ReserveGPUs >= 0
 		if !inRange {
-			return work.Errorf(work.CodeInvalid, "pool %s: weight and back-pressure must be between 0 and 1, and limits must not be negative", p.Name)
+			return work.Errorf(work.CodeInvalid,
+				"pool %s: weight and back-pressure must be between 0 and 1, and limits must not be negative", p.Name)
 		}
 		for _, pattern := range p.Hosts {
 			if _, err := path.Match(pattern, ""); err != nil {

@@ -40,7 +40,8 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 		return err
 	}
 	if ad.quota.Tenant(s.Tenant) == nil {
-		return work.Errorf(work.CodeNotFound, "tenant %q not found: an admin can create it with gpupool tenants create %s", s.Tenant, s.Tenant)
+		return work.Errorf(work.CodeNotFound, "tenant %q not found: an admin can create it with gpupool tenants create %s",
+			s.Tenant, s.Tenant)
 	}
 	if err := ad.checkFeasible(s); err != nil {
 		return err
@@ -50,11 +51,13 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 		return err
 	}
 	if s.Grace > ad.cfg.MaxGrace {
-		return work.Errorf(work.CodeLimit, "a grace period of %s would delay preemption for too long: request at most %s, or ask an admin to raise allocation.max_grace",
+		return work.Errorf(work.CodeLimit, "a grace period of %s would delay preemption for too long: "+
+			"request at most %s, or ask an admin to raise allocation.max_grace",
 			work.FormatDuration(s.Grace), work.FormatDuration(ad.cfg.MaxGrace))
 	}
 	if s.Revocable && s.Grace == 0 && s.LeaseTTL > ad.cfg.MaxGrace {
-		return work.Errorf(work.CodeLimit, "a preemptible lease without a grace period has its whole TTL of %s to release its GPUs, which is too long: set a grace period of at most %s",
+		return work.Errorf(work.CodeLimit, "a preemptible lease without a grace period has its whole TTL of %s to release its GPUs, "+
+			"which is too long: set a grace period of at most %s",
 			work.FormatDuration(s.LeaseTTL), work.FormatDuration(ad.cfg.MaxGrace))
 	}
 	if s.TimeoutRequeues > 0 && s.MaxRuntime == 0 && p.timeLimit(s).MaxRun == 0 {
@@ -67,7 +70,8 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	if s.Array != nil {
 		n = s.Array.Size()
 		if encoded, err := json.Marshal(s); err == nil && n*len(encoded) > maxArrayBytes {
-			return work.Errorf(work.CodeInvalid, "an array of %d tasks with %d KiB of command and environment each is too large: move long values into a file, or submit fewer tasks",
+			return work.Errorf(work.CodeInvalid, "an array of %d tasks with %d KiB of command and environment each is too large: "+
+				"move long values into a file, or submit fewer tasks",
 				n, len(encoded)>>10)
 		}
 	}
@@ -103,7 +107,9 @@ func (p *pool) checkPriority(s *work.Spec) error {
 	if s.Priority != work.High || p.HighPriority.Allows(s.Tenant) {
 		return nil
 	}
-	return work.Errorf(work.CodeForbidden, "tenant %s may not use high priority in pool %s: use normal priority, or ask an admin to raise the task or to add you to queue.high_priority.tenants", s.Tenant, p.Name)
+	return work.Errorf(work.CodeForbidden, "tenant %s may not use high priority in pool %s: "+
+		"use normal priority, or ask an admin to raise the task or to add you to queue.high_priority.tenants",
+		s.Tenant, p.Name)
 }
 
 // checkFeasible returns an error if the task's pool has hosts and none could ever hold it.
@@ -114,7 +120,8 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 		for _, p := range ad.pools.all {
 			names = append(names, p.Name)
 		}
-		return work.Errorf(work.CodeNotFound, "pool %q not found; available pools: %s", s.Pool, cmp.Or(strings.Join(names, ", "), "none yet"))
+		return work.Errorf(work.CodeNotFound, "pool %q not found; available pools: %s",
+			s.Pool, cmp.Or(strings.Join(names, ", "), "none yet"))
 	}
 	if r := p.effectiveRequest(s, s.Request); ad.cluster.HasHosts(p.Name) && !ad.cluster.Feasible(p.Name, r, false /* onlyUsable */) {
 		return ad.cluster.InfeasibleError(p.Name, r)
@@ -158,7 +165,11 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 	stored.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0 // The TTL is the pool's default, not the user's.
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
-	f := Submitted{Task: first, Spec: stored, Prediction: ad.predictor.forecast.Predict(forecastJob(stored, forecast.HashCommand(stored.Command)))}
+	f := Submitted{
+		Task:       first,
+		Spec:       stored,
+		Prediction: ad.predictor.forecast.Predict(forecastJob(stored, forecast.HashCommand(stored.Command))),
+	}
 	for i := range n {
 		if s.Array != nil {
 			f.Task = first + work.TaskID(i)
@@ -209,7 +220,9 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	backlogged := p.BacklogThreshold > 0 && tenantQueued >= p.BacklogThreshold
 	meantToWait := s.TTL < 0 // It was submitted with --ttl none.
 	if s.Priority == work.Low && backlogged && !meantToWait {
-		return ad.busyError(p, tenantQueued-p.BacklogThreshold+1, "pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d", p.Name, p.BacklogThreshold, s.Tenant, tenantQueued)
+		return ad.busyError(p, tenantQueued-p.BacklogThreshold+1,
+			"pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d",
+			p.Name, p.BacklogThreshold, s.Tenant, tenantQueued)
 	}
 	// Only high priority may fill the queue beyond the fraction BackPressure. A Capacity of 0 means no limit.
 	capacity := p.Capacity
@@ -227,7 +240,8 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 			p.Name, capacity, p.BackPressure*100, p.Capacity, waiting)
 	}
 	if tenants > 1 {
-		message += fmt.Sprintf("; a tenant below its share of the queue is still admitted: with %d tenants that share is %d, and %s has %d", tenants, capacity/tenants, s.Tenant, tenantQueued)
+		message += fmt.Sprintf("; a tenant below its share of the queue is still admitted: with %d tenants that share is %d, and %s has %d",
+			tenants, capacity/tenants, s.Tenant, tenantQueued)
 	}
 	if n > capacity {
 		return work.Errorf(work.CodeQueueFull, "%s; %d tasks can never be queued at once: submit fewer, or limit how many of the array run at once, as in 0-999%%10", message, n)

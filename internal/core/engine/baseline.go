@@ -149,7 +149,11 @@ func (la leastAttained) preemptFor(t *Task) bool {
 		c.Cost = int64(1<<40 - attained/time.Second) // More attained service costs less; 1<<40 keeps it positive.
 		return c, la.shouldPreempt(attained, t.attainedService(la.now))
 	}
-	plan, ok := recall.Find(la.cluster, recall.SearchParams{Query: la.placer.query(t), MaxVictimPriority: work.High, CandidateFor: candidateFor})
+	plan, ok := recall.Find(la.cluster, recall.SearchParams{
+		Query:             la.placer.query(t),
+		MaxVictimPriority: work.High,
+		CandidateFor:      candidateFor,
+	})
 	if ok && allLeaving(plan) { // This baseline does not reserve GPUs that are already being released.
 		return x.scheduleRetry(true) // true: capacity is being freed. The result is always false.
 	}

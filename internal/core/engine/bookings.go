@@ -30,7 +30,8 @@ func (bp *bookingPolicy) book(ev Book) error {
 	case p == nil:
 		return work.Errorf(work.CodeNotFound, "pool %q not found: gpupool pools lists them", ev.Pool)
 	case tenant == nil:
-		return work.Errorf(work.CodeNotFound, "tenant %q not found: an admin can create it with gpupool tenants create %s", ev.Tenant, ev.Tenant)
+		return work.Errorf(work.CodeNotFound, "tenant %q not found: an admin can create it with gpupool tenants create %s",
+			ev.Tenant, ev.Tenant)
 	case ev.GPUs < 1 || ev.Duration <= 0:
 		return work.Errorf(work.CodeInvalid, "a booking needs at least one GPU and a positive duration")
 	}
@@ -41,7 +42,9 @@ func (bp *bookingPolicy) book(ev Book) error {
 	}
 	b.GPUs = bp.chooseGPUs(b, ev.GPUs)
 	if len(b.GPUs) < ev.GPUs {
-		return work.Errorf(work.CodeConflict, "cannot book %d GPUs: only %d are available in pool %s at that time; gpupool book lists other bookings; a booking never preempts a task that has already started, so it gets GPUs only if their tasks' time limits end in time",
+		return work.Errorf(work.CodeConflict, "cannot book %d GPUs: only %d are available in pool %s at that time; "+
+			"gpupool book lists other bookings; a booking never preempts a task that has already started, "+
+			"so it gets GPUs only if their tasks' time limits end in time",
 			ev.GPUs, len(b.GPUs), p.Name)
 	}
 	// Booked GPUs are "pinned": preemption cannot reclaim them, so they must not be needed for others' guaranteed
@@ -71,11 +74,14 @@ func (bp *bookingPolicy) checkLimits(p *pool, tenant *work.Tenant, b *work.Booki
 	case limits.MaxDuration == 0:
 		return work.Errorf(work.CodeConflict, "pool %s does not accept bookings", p.Name)
 	case b.To.Sub(b.From) > limits.MaxDuration:
-		return work.Errorf(work.CodeLimit, "pool %s accepts bookings of up to %s, and this one is for %s", p.Name, work.FormatDuration(limits.MaxDuration), work.FormatDuration(b.To.Sub(b.From)))
+		return work.Errorf(work.CodeLimit, "pool %s accepts bookings of up to %s, and this one is for %s",
+			p.Name, work.FormatDuration(limits.MaxDuration), work.FormatDuration(b.To.Sub(b.From)))
 	case b.From.Sub(bp.now) > limits.MaxAdvance:
-		return work.Errorf(work.CodeLimit, "pool %s accepts bookings up to %s ahead: try again after %s", p.Name, work.FormatDuration(limits.MaxAdvance), b.From.Add(-limits.MaxAdvance).Text())
+		return work.Errorf(work.CodeLimit, "pool %s accepts bookings up to %s ahead: try again after %s",
+			p.Name, work.FormatDuration(limits.MaxAdvance), b.From.Add(-limits.MaxAdvance).Text())
 	case open >= limits.MaxPerTenant:
-		return work.Errorf(work.CodeLimit, "tenant %s has reached its limit of %d bookings in pool %s: cancel one with gpupool book remove", tenant.Name, open, p.Name)
+		return work.Errorf(work.CodeLimit, "tenant %s has reached its limit of %d bookings in pool %s: cancel one with gpupool book remove",
+			tenant.Name, open, p.Name)
 	}
 	return bp.quota.CheckBooked(tenant.Name, n+booked)
 }

@@ -45,7 +45,8 @@ func (ls *leaseStore) checkOwners() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
 			if want := len(p.Slices); p.Phase != PhaseFreed && allocated[l.owner(i)] != want {
-				return fmt.Errorf("%s: member %d holds %d slices, but the cluster has allocated %d to it", l, i, want, allocated[l.owner(i)])
+				return fmt.Errorf("%s: member %d holds %d slices, but the cluster has allocated %d to it",
+					l, i, want, allocated[l.owner(i)])
 			}
 		}
 	}
@@ -89,7 +90,8 @@ func (ls *leaseStore) checkParked() error {
 		for i, p := range l.Parts {
 			switch {
 			case p.Phase == PhaseParked && (len(p.ParkedSlices) == 0 || len(p.Slices) > 0 || l.Closing):
-				return fmt.Errorf("%s: member %d is parked with %d allocated and %d parked slices", l, i, len(p.Slices), len(p.ParkedSlices))
+				return fmt.Errorf("%s: member %d is parked with %d allocated and %d parked slices",
+					l, i, len(p.Slices), len(p.ParkedSlices))
 			case p.Phase != PhaseParked && len(p.ParkedSlices) > 0:
 				return fmt.Errorf("%s: member %d is %s but still has parked slices", l, i, p.Phase)
 			}
@@ -102,7 +104,8 @@ func (ls *leaseStore) checkParked() error {
 					// guaranteed quota let it take the GPU.
 					borrower := ls.leaseAt(h.Owner.Task, h.Owner.Epoch)
 					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.Guaranteed {
-						return fmt.Errorf("task %d is on GPU %d, which a parked task may reclaim, and cannot be preempted", borrower.Task, s.GPU)
+						return fmt.Errorf("task %d is on GPU %d, which a parked task may reclaim, and cannot be preempted",
+							borrower.Task, s.GPU)
 					}
 				}
 			}
@@ -128,7 +131,11 @@ func (ls *leaseStore) checkMoves() error {
 			}
 		}
 		// In dynamic mode, the current lease of a no-share task must not be a share of a GPU.
-		if s, ok := l.task.onlySlice(); ok && l.task.lease == l && l.task.Spec.NoShare && s.Mode == gpu.ModeShared && l.task.mode() == work.Dynamic {
+		if s, ok := l.task.onlySlice(); ok &&
+			l.task.lease == l &&
+			l.task.Spec.NoShare &&
+			s.Mode == gpu.ModeShared &&
+			l.task.mode() == work.Dynamic {
 			return fmt.Errorf("task %d has no-share and has a share of GPU %d", l.Task, s.GPU)
 		}
 	}
@@ -163,7 +170,8 @@ func (ls *leaseStore) checkTrust() error {
 				// TimeSliced records that the pool allowed sharing when the part was placed. If both were placed at the
 				// same time, either one's record suffices.
 				if !laterPart.TimeSliced && (later.Since > earlier.Since || !earlierPart.TimeSliced) {
-					return fmt.Errorf("GPU %d in mode %s serves tenants %s and %s, who do not trust each other", g.Number, g.Mode, earlier.task.Spec.Tenant, later.task.Spec.Tenant)
+					return fmt.Errorf("GPU %d in mode %s serves tenants %s and %s, who do not trust each other",
+						g.Number, g.Mode, earlier.task.Spec.Tenant, later.task.Spec.Tenant)
 				}
 			}
 		}
@@ -198,7 +206,8 @@ func (e *Engine) checkHealth() error {
 		}
 		if l.Parts[0].Phase == PhaseParked && !l.Closing {
 			if left := e.leases.wakeableGPUs(l); left < len(l.Parts[0].ParkedSlices) {
-				return fmt.Errorf("task %d is suspended where %d GPUs are left for it to wake on, and needs %d", l.Task, left, len(l.Parts[0].ParkedSlices))
+				return fmt.Errorf("task %d is suspended where %d GPUs are left for it to wake on, and needs %d",
+					l.Task, left, len(l.Parts[0].ParkedSlices))
 			}
 		}
 	}
@@ -231,7 +240,8 @@ func (e *Engine) checkBookings() error {
 		for _, n := range e.bookings.GPUs(b) {
 			for _, l := range e.leasesOnGPU(n) {
 				if l.task.Spec.Tenant != b.Tenant && !l.Closing && l.Since > b.From {
-					return fmt.Errorf("GPU %d is booked by %s, and task %d of %s was placed there since", n, b.Tenant, l.Task, l.task.Spec.Tenant)
+					return fmt.Errorf("GPU %d is booked by %s, and task %d of %s was placed there since",
+						n, b.Tenant, l.Task, l.task.Spec.Tenant)
 				}
 			}
 		}

@@ -115,7 +115,8 @@ func (cl *clients) release(r Release) error {
 	// An elastic client that releases an extra member (Index > 0) while one of its leases is recalled wants that
 	// member back later, so requeue it.
 	if t.Index > 0 && slices.ContainsFunc(cl.arrays[t.Array].tasks, isRecalled) {
-		cl.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.LeaseReleased, "released on request; requeued until capacity is available"))
+		cl.lifecycle.close(t.lease, work.Queued,
+			work.Reasonf(work.LeaseReleased, "released on request; requeued until capacity is available"))
 		return nil
 	}
 	cl.lifecycle.close(t.lease, work.Succeeded, work.Reasonf(work.LeaseReleased, "released by its holder"))

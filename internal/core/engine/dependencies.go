@@ -125,17 +125,21 @@ func (ts *taskStore) validateDependencies(s *work.Spec) error {
 		}
 	}
 	if i := slices.IndexFunc(s.AfterFailure, ts.allSucceeded); i >= 0 {
-		return dependencyError(work.CodeConflict, "dependency task %d has already succeeded: use after-any to run regardless", s.AfterFailure[i])
+		return dependencyError(work.CodeConflict, "dependency task %d has already succeeded: use after-any to run regardless",
+			s.AfterFailure[i])
 	}
 	for _, id := range slices.Concat(s.After, s.AfterEach) {
 		if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size { // Earlier releases dropped the tasks of an array one by one.
-			return work.Errorf(work.CodeConflict, "%d tasks of array %d ended too long ago to know whether they succeeded: use after-any to run regardless", a.size-len(a.tasks), id)
+			return work.Errorf(work.CodeConflict,
+				"%d tasks of array %d ended too long ago to know whether they succeeded: use after-any to run regardless",
+				a.size-len(a.tasks), id)
 		}
 	}
 	for _, id := range s.After {
 		for _, id := range ts.arrays.members(id) {
 			if o := ts.tasks[id]; o != nil && o.State.Terminal() && o.State != work.Succeeded {
-				return dependencyError(work.CodeConflict, "dependency task %d has already ended in state %s: use after-any to run regardless", id, o.State)
+				return dependencyError(work.CodeConflict,
+					"dependency task %d has already ended in state %s: use after-any to run regardless", id, o.State)
 			}
 		}
 	}

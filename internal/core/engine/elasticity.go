@@ -68,7 +68,10 @@ func (el *elasticity) grow(t *Task, restartPending bool) bool {
 	if !elastic.OutweighsCost(el.timeLeft(t), extraMilli*len(t.lease.Parts), cost) {
 		return false
 	}
-	el.lifecycle.announceRestart(t, RestartPlan{Move: work.MoveRestart, Reason: work.Reasonf(work.Resized, "it can use more GPUs, and no queued task needs the free ones")})
+	el.lifecycle.announceRestart(t, RestartPlan{
+		Move:   work.MoveRestart,
+		Reason: work.Reasonf(work.Resized, "it can use more GPUs, and no queued task needs the free ones"),
+	})
 	return true
 }
 
@@ -116,7 +119,8 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 	if t.Use.Kind != elastic.Hot || g.Reserved || g.Health.OutOfService() {
 		return
 	}
-	reason := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity", percent(elastic.ThresholdsOf(t.pool.Elastic).High))
+	reason := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity",
+		percent(elastic.ThresholdsOf(t.pool.Elastic).High))
 	if t.Spec.Request.GPUs == 1 && len(g.Held) == 1 && el.placer.mayGrow(t, 1000-s.Milli) {
 		s.Mode = gpu.ModeWhole
 		s.Share = nil
@@ -214,13 +218,16 @@ func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 	default:
 		extraMilli := max(0, ev.Milli-milli(t.lease.Parts[0].Slices))
 		// Try to resize in place. On a GPU that is out of service, a share may shrink but not grow.
-		if s, ok := el.resizedShare(t, ev.Milli); ok && el.placer.mayGrow(t, extraMilli) && (extraMilli == 0 || el.unavailableGPU(t) == nil) {
+		if s, ok := el.resizedShare(t, ev.Milli); ok &&
+			el.placer.mayGrow(t, extraMilli) &&
+			(extraMilli == 0 || el.unavailableGPU(t) == nil) {
 			el.emit(SizeSet{t.ID, &to, ev.By})
 			el.lifecycle.resizeInPlace(t, s, reason)
 			return nil
 		}
 		if t.Spec.OnResize != work.ResizeRestart {
-			return work.Errorf(work.CodeConflict, "task %d cannot be resized to %s in place, and does not allow restarts: wait for capacity on its GPU, or submit it with --on-resize restart", t.ID, to)
+			return work.Errorf(work.CodeConflict, "task %d cannot be resized to %s in place, and does not allow restarts: "+
+				"wait for capacity on its GPU, or submit it with --on-resize restart", t.ID, to)
 		}
 		el.emit(SizeSet{t.ID, &to, ev.By})
 		el.lifecycle.close(t.lease, work.Queued, reason)

@@ -109,7 +109,13 @@ type Output struct {
 func New(cfg Config) *Engine {
 	cfg = cfg.withDefaults()
 	e := &Engine{}
-	e.env = env{cfg: cfg, cluster: placement.NewCluster(cfg.Models), tasks: taskIndex{}, arrays: arrayIndex{}, copyRates: map[string]elastic.CopyRate{}}
+	e.env = env{
+		cfg:       cfg,
+		cluster:   placement.NewCluster(cfg.Models),
+		tasks:     taskIndex{},
+		arrays:    arrayIndex{},
+		copyRates: map[string]elastic.CopyRate{},
+	}
 	e.cluster.MaxSharers = cfg.MaxSharers
 	e.cluster.Topology = cfg.Topology
 	e.step.record = e.record
@@ -121,11 +127,34 @@ func New(cfg Config) *Engine {
 	e.registry = registry.New()
 	e.predictor = &predictor{env: env, forecast: forecast.New(cfg.Forecast)}
 	e.deadlines = &deadlines{env}
-	e.pools = &poolStore{env: env, quota: e.quota, predictor: e.predictor, deadlines: e.deadlines, byName: map[string]*pool{}, throttled: map[*array]*Task{}}
-	e.leases = &leaseStore{env: env, inventory: e.inventory, quota: e.quota, deadlines: e.deadlines, pools: e.pools,
-		byKey: map[work.Owner]*Lease{}, onHost: map[int][]*Lease{}, lendersByGPU: map[int][]*Task{}}
-	e.taskStore = &taskStore{env: env, predictor: e.predictor, deadlines: e.deadlines, pools: e.pools, leases: e.leases,
-		keys: map[string]work.TaskID{}, dependents: map[work.TaskID][]work.TaskID{}, webhooks: map[work.TaskID]bool{}}
+	e.pools = &poolStore{
+		env:       env,
+		quota:     e.quota,
+		predictor: e.predictor,
+		deadlines: e.deadlines,
+		byName:    map[string]*pool{},
+		throttled: map[*array]*Task{},
+	}
+	e.leases = &leaseStore{
+		env:          env,
+		inventory:    e.inventory,
+		quota:        e.quota,
+		deadlines:    e.deadlines,
+		pools:        e.pools,
+		byKey:        map[work.Owner]*Lease{},
+		onHost:       map[int][]*Lease{},
+		lendersByGPU: map[int][]*Task{},
+	}
+	e.taskStore = &taskStore{
+		env:        env,
+		predictor:  e.predictor,
+		deadlines:  e.deadlines,
+		pools:      e.pools,
+		leases:     e.leases,
+		keys:       map[string]work.TaskID{},
+		dependents: map[work.TaskID][]work.TaskID{},
+		webhooks:   map[work.TaskID]bool{},
+	}
 	e.wakeups = &wakeups{env: env, quota: e.quota, pools: e.pools, leases: e.leases, generations: map[int]uint64{}}
 	e.guarantees = &guarantees{env: env, quota: e.quota, bookings: e.bookings, leases: e.leases}
 	e.placer = &placer{env, e.quota, e.bookings, e.pools, e.leases, e.guarantees}
@@ -138,16 +167,36 @@ func New(cfg Config) *Engine {
 	e.hardware = &hardware{st, e.inventory, e.pools, e.leases, e.quarantine, e.lifecycle}
 	e.bookingPolicy = &bookingPolicy{st, e.quota, e.bookings, e.predictor, e.pools, e.guarantees, e.lifecycle}
 	e.admission = &admission{st, e.quota, e.predictor, e.pools, e.taskStore}
-	e.taskControl = &taskControl{step: st, bookings: e.bookings, pools: e.pools, taskStore: e.taskStore, placer: e.placer, lifecycle: e.lifecycle}
+	e.taskControl = &taskControl{
+		step:      st,
+		bookings:  e.bookings,
+		pools:     e.pools,
+		taskStore: e.taskStore,
+		placer:    e.placer,
+		lifecycle: e.lifecycle,
+	}
 	e.admin = &admin{st, e.quota, e.bookings, e.registry, e.pools, e.leases, e.taskStore, e.bookingPolicy}
 	e.preemption = &preemption{st, e.quota, e.predictor, e.pools, e.leases, e.wakeups, e.placer, e.lifecycle}
 	e.backfill = &backfill{step: st, predictor: e.predictor, pools: e.pools, placer: e.placer}
-	e.scheduler = &scheduler{step: st, pools: e.pools, placer: e.placer, lifecycle: e.lifecycle,
-		preemption: e.preemption, backfill: e.backfill}
+	e.scheduler = &scheduler{
+		step:       st,
+		pools:      e.pools,
+		placer:     e.placer,
+		lifecycle:  e.lifecycle,
+		preemption: e.preemption,
+		backfill:   e.backfill,
+	}
 	e.estimator = &estimator{env, e.bookings, e.predictor, e.pools, e.leases, e.placer}
 	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.pools, e.leases, e.taskStore, e.placer, e.estimator}
-	e.ttl = &ttlPolicy{step: st, bookings: e.bookings, pools: e.pools, leases: e.leases, placer: e.placer, explainer: e.explainer,
-		lines: map[lineKey]*stopwatch{}}
+	e.ttl = &ttlPolicy{
+		step:      st,
+		bookings:  e.bookings,
+		pools:     e.pools,
+		leases:    e.leases,
+		placer:    e.placer,
+		explainer: e.explainer,
+		lines:     map[lineKey]*stopwatch{},
+	}
 
 	e.pools.fairShareClassOf = queue.FairShareClass
 	e.pools.sortKeyOf = e.pools.sortKey

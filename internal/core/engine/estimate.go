@@ -121,7 +121,8 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	for i, x := range groups {
 		late.groups[i].free = maps.Clone(x.free)
 		if x.booking != nil { // Empty releases make the simulation stop at the booking's start and end.
-			likely.runningReleases = append(likely.runningReleases, gpuRelease{at: max(x.booking.From, es.now), group: i}, gpuRelease{at: x.booking.To, group: i})
+			likely.runningReleases = append(likely.runningReleases,
+				gpuRelease{at: max(x.booking.From, es.now), group: i}, gpuRelease{at: x.booking.To, group: i})
 		}
 		if r := x.reservation; r != nil && r.At < never {
 			likely.runningReleases = append(likely.runningReleases, gpuRelease{at: max(r.At, es.now), group: i})

@@ -67,7 +67,8 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		x.Reason.Msg += "; its GPU is borrowed from a parked task, and it is preempted when that task wakes"
 	case t.State == work.StateRunning && ex.unavailableGPU(t) != nil && !t.lease.Closing && !t.lease.Recalled:
 		g := ex.unavailableGPU(t)
-		x.Reason.Msg += fmt.Sprintf("; its GPU %d is %s (%s), but it keeps running there", g.Number, g.Health, ex.inventory.OutOfServiceReason(g.Number))
+		x.Reason.Msg += fmt.Sprintf("; its GPU %d is %s (%s), but it keeps running there",
+			g.Number, g.Health, ex.inventory.OutOfServiceReason(g.Number))
 	case t.lease != nil && t.lease.Closing:
 		x.Reason = t.lease.Reason
 		x.Reason.Msg += "; its processes are being stopped, then it is " + string(t.lease.NextState)
@@ -91,7 +92,8 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 		return reason
 	}
 	if ex.blockedByLatencyReserve(t) {
-		return work.Reasonf(work.WaitReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; other tasks use or have reserved %g, and this task needs %g more",
+		return work.Reasonf(work.WaitReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; "+
+			"other tasks use or have reserved %g, and this task needs %g more",
 			p.Name, p.ReserveGPUs, gpus(ex.trainingCapacity(p)+t.latencyReserve()), gpus(ex.trainingCommitted(t)), gpus(ex.minMilli(t)))
 	}
 	if reason := ex.whyBooked(t); reason.Code != "" {
@@ -116,7 +118,8 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if i := slices.IndexFunc(suspended, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
 		reservation := suspended[i]
 		owner := ex.tasks[reservation.Task]
-		return work.Reasonf(work.WaitTurn, "it would fit now, but the free GPUs are reserved for %s (%s priority, start %s) and this task might delay it: with a --max-runtime that ends before then, it could backfill",
+		return work.Reasonf(work.WaitTurn, "it would fit now, but the free GPUs are reserved for %s (%s priority, "+
+			"start %s) and this task might delay it: with a --max-runtime that ends before then, it could backfill",
 			ex.nameFor(owner, t), owner.Spec.Priority, ex.describeETA(reservation))
 	}
 	reason := ex.cluster.WhyNoFit(p.Name, t.Spec.Tenant, r)
@@ -141,7 +144,8 @@ func (ex *explainer) whyWithheld(t *Task, q placement.Query) work.Reason {
 			return ex.quota.WhyOverModelLimit(q.Tenant, ex.cluster.ModelAt(m).Key, ex.minMilli(t))
 		}
 	}
-	return work.Reasonf(work.WaitHost, "it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)", percent(t.pool.HostShare))
+	return work.Reasonf(work.WaitHost, "it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)",
+		percent(t.pool.HostShare))
 }
 
 // whyGated explains why a task is kept out of the queue: a hold, a start time or a dependency. An adopted task stands
@@ -170,7 +174,9 @@ func (ex *explainer) whyGated(t *Task) work.Reason {
 
 // whyBooked explains why a task waits if it is blocked only by a booking. Otherwise it returns the zero Reason.
 func (ex *explainer) whyBooked(t *Task) work.Reason {
-	first := slices.IndexFunc(ex.bookings.All(), func(b *booking.Entry) bool { return b.Pool == t.pool.Name && !ex.placer.mayUseBooked(t, b) })
+	first := slices.IndexFunc(ex.bookings.All(), func(b *booking.Entry) bool {
+		return b.Pool == t.pool.Name && !ex.placer.mayUseBooked(t, b)
+	})
 	if first < 0 || ex.cluster.Find(ex.placer.query(t)) == nil {
 		return work.Reason{}
 	}
@@ -207,7 +213,8 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 		if t.PinnedToOriginalGPUs {
 			where = "its original GPUs on " + host + ", because the driver cannot resume it on others"
 		}
-		reason = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %s; %s%s", formatSeconds(ex.now.Sub(t.Queued)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
+		reason = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %s; %s%s",
+			formatSeconds(ex.now.Sub(t.Queued)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
 	default:
 		reason.Msg = "it is parked on " + host + ": " + reason.Msg
 	}
@@ -233,7 +240,8 @@ func (ex *explainer) wakeObstacle(t *Task) string {
 func (ex *explainer) unknownStateNote(l *Lease) string {
 	for _, p := range l.Parts {
 		if l.mayRun(p) && p.Phase != PhaseVacating && p.RetryAt > ex.now {
-			return fmt.Sprintf("; its process state is unknown (%s): it keeps its resources and is checked again in %s", p.LastError, formatSeconds(p.RetryAt.Sub(ex.now)))
+			return fmt.Sprintf("; its process state is unknown (%s): it keeps its resources and is checked again in %s",
+				p.LastError, formatSeconds(p.RetryAt.Sub(ex.now)))
 		}
 	}
 	return ""
@@ -273,7 +281,8 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 	}
 	if y, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: below, CandidateFor: ex.asVictim}); ok && len(y.Victims) > 0 {
 		lostGPUHours := float64(y.Cost) / 3.6e6 // Cost is in GPU-milliseconds.
-		return fmt.Sprintf("; it would fit if lower-priority %s were preempted, losing %.1f GPU hours of work", taskList(tasksOf(y.Victims), ex.visibleTo(t)), lostGPUHours)
+		return fmt.Sprintf("; it would fit if lower-priority %s were preempted, losing %.1f GPU hours of work",
+			taskList(tasksOf(y.Victims), ex.visibleTo(t)), lostGPUHours)
 	}
 	return ""
 }
@@ -303,18 +312,21 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 		return ""
 	}
 	if o := ex.tasks[t.Backfill.For]; o != nil && o.State == work.Queued && ex.limitEnd(t) > t.Backfill.Until {
-		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it may be preempted if it still runs at %s", ex.nameFor(o, t), truncateToMinute(t.Backfill.Until).Text())
+		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it may be preempted if it still runs at %s",
+			ex.nameFor(o, t), truncateToMinute(t.Backfill.Until).Text())
 	}
 	if ex.leases.onLentGPU(t) {
 		return "its GPU is borrowed from a parked task: it is preempted when that task wakes"
 	}
 	if ex.borrows(l) {
-		return fmt.Sprintf("its GPU is borrowed from pool %s: it is preempted when that pool needs it", ex.cluster.Hosts[l.Parts[0].Host].Pool)
+		return fmt.Sprintf("its GPU is borrowed from pool %s: it is preempted when that pool needs it",
+			ex.cluster.Hosts[l.Parts[0].Host].Pool)
 	}
 	holds := func(gpu int) bool { return slices.Contains(ex.leasesOnGPU(gpu), l) }
 	for _, b := range ex.bookings.All() {
 		if b.Tenant != t.Spec.Tenant && ex.now < b.From && ex.limitEnd(t) > b.From && slices.ContainsFunc(b.GPUs, holds) {
-			return fmt.Sprintf("its GPU is borrowed until another tenant's booking begins: it is preempted if it still runs at %s", b.From.Text())
+			return fmt.Sprintf("its GPU is borrowed until another tenant's booking begins: it is preempted if it still runs at %s",
+				b.From.Text())
 		}
 	}
 	if ex.usesOthersGuarantee(t) {

@@ -40,7 +40,8 @@ func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	case t.Spec.Adopted != "":
 		remedy = "pods that a controller recreates, such as a Job's, could borrow them"
 	}
-	return work.Reasonf(work.WaitGuarantee, "it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and GPUs that are guaranteed to no one; %s; %s",
+	return work.Reasonf(work.WaitGuarantee, "it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and "+
+		"GPUs that are guaranteed to no one; %s; %s",
 		gpus(gu.quota.Guarantee(t.Spec.Tenant)), reason, remedy)
 }
 

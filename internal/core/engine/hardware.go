@@ -30,7 +30,9 @@ const downHostRetention = 24 * time.Hour
 // sync updates the inventory from a driver's report. It continues past invalid hosts and returns the first error.
 func (hw *hardware) sync(ev Inventory) error {
 	if n := hw.hostsUp(ev.Driver); len(ev.Hosts)+len(ev.Unreachable) == 0 && n > 0 && !ev.Partial {
-		return work.Errorf(work.CodeUnavailable, "driver %s reports no hosts but had %d: this is treated as a driver fault, and their tasks keep running", ev.Driver, n)
+		return work.Errorf(work.CodeUnavailable,
+			"driver %s reports no hosts but had %d: this is treated as a driver fault, and their tasks keep running",
+			ev.Driver, n)
 	}
 	var firstErr error
 	for _, m := range ev.Models {
@@ -87,7 +89,8 @@ func (hw *hardware) syncModel(m gpu.Model) error {
 	}
 	for _, g := range hw.cluster.GPUs {
 		if g.Model == m.Key && len(g.Held) > 0 {
-			return work.Errorf(work.CodeConflict, "a driver reports a different geometry for %s while tasks run on it: drain its hosts, then restart", m.Key)
+			return work.Errorf(work.CodeConflict,
+				"a driver reports a different geometry for %s while tasks run on it: drain its hosts, then restart", m.Key)
 		}
 	}
 	hw.emit(ModelLearned{Model: m})
@@ -104,12 +107,14 @@ func (hw *hardware) syncHost(info gpu.HostInfo) error {
 		}
 		pool := poolFor(hw.pools.configured(), info.Name)
 		if pool == "" {
-			return work.Errorf(work.CodeInvalid, "host %s matches no pool: add it to a pool's hosts, or define a pool without host patterns", info.Name)
+			return work.Errorf(work.CodeInvalid,
+				"host %s matches no pool: add it to a pool's hosts, or define a pool without host patterns", info.Name)
 		}
 		hw.joinHost(info, pool)
 		h = hw.cluster.HostByName(info.Name)
 	case h.Info.Driver != info.Driver:
-		err := work.Errorf(work.CodeConflict, "host %s is reported by both driver %s and driver %s: rename one of the hosts", info.Name, h.Info.Driver, info.Driver)
+		err := work.Errorf(work.CodeConflict, "host %s is reported by both driver %s and driver %s: rename one of the hosts",
+			info.Name, h.Info.Driver, info.Driver)
 		hw.handleLostHost(h.Number, work.Reasonf(work.HostLost, "%s", err.Error()))
 		return err
 	default:
@@ -135,7 +140,8 @@ func (hw *hardware) withoutMovedGPUs(info gpu.HostInfo) (_ gpu.HostInfo, err err
 		if o == nil || hw.cluster.Hosts[o.Host].Info.Name == info.Name {
 			return false
 		}
-		err = work.Errorf(work.CodeConflict, "host %s: GPU %s is still registered on host %s: if that host is gone for good, remove it (gpupool hosts remove)", info.Name, g.ID, hw.cluster.Hosts[o.Host].Info.Name)
+		err = work.Errorf(work.CodeConflict, "host %s: GPU %s is still registered on host %s: if that host is gone for good, remove it (gpupool hosts remove)",
+			info.Name, g.ID, hw.cluster.Hosts[o.Host].Info.Name)
 		return true
 	}
 	if slices.ContainsFunc(info.GPUs, elsewhere) {

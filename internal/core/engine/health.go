@@ -22,7 +22,8 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	case ev.Action != gpu.VerdictNone && ev.Action != gpu.VerdictCordon && ev.Action != gpu.VerdictDrain:
 		return work.Errorf(work.CodeInvalid, "unknown GPU action %q: expected cordon, drain or uncordon", ev.Action)
 	case ev.Action == gpu.VerdictNone && health.Operator == nil && health.Driver != nil:
-		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: it returns to service once the cause is fixed%s",
+		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: "+
+			"it returns to service once the cause is fixed%s",
 			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.Driver.Reason, strings.TrimSuffix(": "+health.Driver.Remedy, ": "))
 	case ev.Action == gpu.VerdictNone && health.Operator == nil, // There is nothing to lift, or the verdict is a repeat.
 		health.Operator != nil && health.Operator.Action == ev.Action && health.Operator.Reason == ev.Reason:
@@ -94,7 +95,9 @@ func (hw *hardware) handleBrokenGPU(n int, reason string) {
 		switch streak := l.task.gpuFailureStreak(hw.now); {
 		case l.Closing: // It is already being released.
 		case streak >= hw.cfg.AllocRetries:
-			hw.lifecycle.close(l, work.Failed, work.Reasonf(work.GPUFailed, "GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", n, reason, streak))
+			hw.lifecycle.close(l, work.Failed, work.Reasonf(work.GPUFailed,
+				"GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued",
+				n, reason, streak))
 		default:
 			hw.lifecycle.closeLost(l, work.Reasonf(work.GPUFailed, "GPU %d failed: %s", n, reason))
 		}
@@ -160,7 +163,8 @@ func (hw *hardware) requeueIfStranded(t *Task, n int) {
 	if usable >= len(p.ParkedSlices) {
 		return
 	}
-	hw.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Drained, "it was parked on host %s, where GPU %d is %s (%s) and too few GPUs remain for it to wake; it is requeued",
+	hw.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Drained,
+		"it was parked on host %s, where GPU %d is %s (%s) and too few GPUs remain for it to wake; it is requeued",
 		hw.cluster.Hosts[p.Host].Info.Name, n, hw.cluster.GPUs[n].Health, hw.inventory.OutOfServiceReason(n)))
 }
 

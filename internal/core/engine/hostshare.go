@@ -62,8 +62,10 @@ func (en *env) checkHostShare(p *pool, s *work.Spec) error {
 	if members >= int64(r.Count()) {
 		return nil
 	}
-	return work.Errorf(work.CodeImpossible, "tasks without GPUs can have at most %g CPUs and %s of memory on a host of pool %s, because %s of each host is kept for its GPUs: "+
-		"request less, or ask an admin to lower allocation.gpu_host_share", float64(maxCPU)/1000, work.FormatMiB(maxMem), p.Name, percent(p.HostShare))
+	return work.Errorf(work.CodeImpossible, "tasks without GPUs can have at most %g CPUs and %s of memory on a host of pool %s, "+
+		"because %s of each host is kept for its GPUs: "+
+		"request less, or ask an admin to lower allocation.gpu_host_share",
+		float64(maxCPU)/1000, work.FormatMiB(maxMem), p.Name, percent(p.HostShare))
 }
 
 func membersThatFit(perMember, available int64) int64 {

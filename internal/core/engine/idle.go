@@ -147,7 +147,9 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 	switch t.onIdle() {
 	case work.IdleStop:
 		if timedOut && t.mode() == work.Dynamic && !t.exempt() && !t.lease.Closing {
-			ip.lifecycle.close(t.lease, work.StateCancel, work.Reasonf(work.Idle, "stopped because its GPUs were idle for %s (on-idle stop)", formatSeconds(idle)))
+			ip.lifecycle.close(t.lease, work.StateCancel, work.Reasonf(work.Idle,
+				"stopped because its GPUs were idle for %s (on-idle stop)",
+				formatSeconds(idle)))
 		}
 	case work.IdlePark:
 		ip.shadowPark(t)
@@ -173,12 +175,18 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	case !warned && ip.now >= deadline.Add(-warningLead(maxIdle)):
 		// A late warning postpones the deadline, so that the task always gets the full notice.
 		deadline = max(deadline, ip.now.Add(warningLead(maxIdle)))
-		ip.emit(Warned{t.ID, deadline, work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s", work.FormatDuration(maxIdle), t.pool.Name)})
+		ip.emit(Warned{
+			t.ID,
+			deadline,
+			work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s",
+				work.FormatDuration(maxIdle), t.pool.Name),
+		})
 		return false
 	case !warned || ip.now < deadline:
 		return false
 	}
-	reason := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s", formatSeconds(ip.now.Sub(t.Use.Since)), t.pool.Name)
+	reason := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s",
+		formatSeconds(ip.now.Sub(t.Use.Since)), t.pool.Name)
 	ip.lifecycle.parkOrEnd(t, reason, "")
 	return true
 }
@@ -189,7 +197,8 @@ func (ip *idlePolicy) reclaimUnattended(t *Task) bool {
 	if at == 0 || ip.now < at || t.lease.Closing {
 		return false
 	}
-	reason := work.Reasonf(work.Idle, "its terminal was detached and its GPUs were idle for %s", formatSeconds(ip.now.Sub(max(t.DetachedAt, t.Use.Since))))
+	reason := work.Reasonf(work.Idle, "its terminal was detached and its GPUs were idle for %s",
+		formatSeconds(ip.now.Sub(max(t.DetachedAt, t.Use.Since))))
 	ip.lifecycle.parkOrEnd(t, reason, "; resume it with gpupool attach")
 	return true
 }
@@ -214,15 +223,28 @@ func (ip *idlePolicy) detachTerminals() {
 
 // shadowPark records, in shadow (dry-run) mode, that a dynamic pool would park the task now.
 func (ip *idlePolicy) shadowPark(t *Task) {
-	if idle := ip.now.Sub(t.Use.Since); t.mode() == work.Shadow && !t.Shadow.WouldPark && t.lendable() && elastic.WorthParking(idle, ip.parkCost(t)) {
-		ip.emit(ShadowDecision{t.ID, work.MovePark, work.Reasonf(work.Idle, "idle for %s%s: in dynamic mode a queued task could take its GPUs now", formatSeconds(idle), memoryAllocatedNote(t.Use))})
+	if idle := ip.now.Sub(t.Use.Since); t.mode() == work.Shadow &&
+		!t.Shadow.WouldPark &&
+		t.lendable() &&
+		elastic.WorthParking(idle, ip.parkCost(t)) {
+		ip.emit(ShadowDecision{
+			t.ID,
+			work.MovePark,
+			work.Reasonf(work.Idle, "idle for %s%s: in dynamic mode a queued task could take its GPUs now",
+				formatSeconds(idle), memoryAllocatedNote(t.Use)),
+		})
 	}
 }
 
 // shadowWake records that a task that shadowPark would have parked would now be woken.
 func (ip *idlePolicy) shadowWake(t *Task) {
 	if t.Shadow.WouldPark {
-		ip.emit(ShadowDecision{t.ID, work.MoveWake, work.Reasonf(work.Woken, "active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs", formatSeconds(ip.parkCost(t).Resume))})
+		ip.emit(ShadowDecision{
+			t.ID,
+			work.MoveWake,
+			work.Reasonf(work.Woken, "active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs",
+				formatSeconds(ip.parkCost(t).Resume)),
+		})
 	}
 }
 
@@ -231,12 +253,18 @@ func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 	case !t.pool.CanPark():
 		return work.Errorf(work.CodeConflict, "pool %s cannot park tasks: an idle task there can be requeued (--on-idle yield) or stopped", t.pool.Name)
 	case ip.whyNoCheckpoint(t) != "":
-		return work.Errorf(work.CodeConflict, "task %d cannot be parked: %s; use --on-idle yield to have an idle task requeued instead", t.ID, ip.whyNoCheckpoint(t))
+		return work.Errorf(work.CodeConflict, "task %d cannot be parked: %s; use --on-idle yield to have an idle task requeued instead",
+			t.ID, ip.whyNoCheckpoint(t))
 	case !ip.parkable(t):
-		return work.Errorf(work.CodeConflict, "task %d cannot be parked: that needs a running, single-member task on whole GPUs, and enough host memory for its GPU memory", t.ID)
+		return work.Errorf(work.CodeConflict, "task %d cannot be parked: that needs a running, single-member task on whole GPUs, "+
+			"and enough host memory for its GPU memory", t.ID)
 	}
 	t.window = nil // It is not parked for being idle, so a late report of use must not wake it.
-	ip.emit(Suspending{Owner: t.lease.owner(0), By: ev.By, Reason: work.Reasonf(work.Idle, "parked by %s; resume it with gpupool task wake %d", ev.By, t.ID)})
+	ip.emit(Suspending{
+		Owner:  t.lease.owner(0),
+		By:     ev.By,
+		Reason: work.Reasonf(work.Idle, "parked by %s; resume it with gpupool task wake %d", ev.By, t.ID),
+	})
 	ip.lifecycle.send(t.lease, 0, work.Suspend)
 	return nil
 }

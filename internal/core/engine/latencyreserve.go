@@ -62,7 +62,9 @@ func (en *env) latencyGPUs(t *Task) (out []int) {
 		if 1000*len(out) >= t.latencyReserve() {
 			break
 		}
-		if en.cluster.Hosts[g.Host].Pool == t.pool.Name && en.cluster.Usable(g.Number) && !slices.ContainsFunc(en.leasesOnGPU(g.Number), isTraining) {
+		if en.cluster.Hosts[g.Host].Pool == t.pool.Name &&
+			en.cluster.Usable(g.Number) &&
+			!slices.ContainsFunc(en.leasesOnGPU(g.Number), isTraining) {
 			out = append(out, g.Number)
 		}
 	}
@@ -84,7 +86,8 @@ func (en *env) checkLatencyReserve(p *pool, s *work.Spec) error {
 	if total == 0 || need <= max(float64(total)-p.ReserveGPUs, 0) {
 		return nil
 	}
-	return work.Errorf(work.CodeImpossible, "pool %s reserves %g of its %d GPUs for inference and interactive work, and this task needs %g: request fewer, or ask an admin to lower reserve_gpus",
+	return work.Errorf(work.CodeImpossible, "pool %s reserves %g of its %d GPUs for inference and interactive work, "+
+		"and this task needs %g: request fewer, or ask an admin to lower reserve_gpus",
 		p.Name, p.ReserveGPUs, total, need)
 }
 

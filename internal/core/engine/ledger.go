@@ -31,7 +31,13 @@ type HistoryChecker struct {
 
 // NewHistoryChecker returns a checker for an engine with this configuration.
 func NewHistoryChecker(cfg Config) *HistoryChecker {
-	return &HistoryChecker{cfg: cfg, replica: New(cfg), states: map[work.TaskID]work.State{}, started: map[work.Owner]bool{}, epochs: map[work.TaskID]uint32{}}
+	return &HistoryChecker{
+		cfg:     cfg,
+		replica: New(cfg),
+		states:  map[work.TaskID]work.State{},
+		started: map[work.Owner]bool{},
+		epochs:  map[work.TaskID]uint32{},
+	}
 }
 
 // Add checks the facts of one Step of e, and replays them on the replica.
@@ -169,7 +175,8 @@ func (l *HistoryChecker) checkEligible(f Placed) error {
 	if x := l.replica.quota.Tenant(t.Spec.Tenant); x != nil &&
 		f.ResumedFromEpoch == 0 && // A woken task already counts as running.
 		x.MaxRunning > 0 && l.replica.quota.Usage(x.Name).Running >= x.MaxRunning {
-		return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d", x.Name, l.replica.quota.Usage(x.Name).Running, x.MaxRunning)
+		return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d",
+			x.Name, l.replica.quota.Usage(x.Name).Running, x.MaxRunning)
 	}
 	return nil
 }
@@ -250,7 +257,8 @@ func (l *HistoryChecker) checkVictims(f Reserved) error {
 	preemptingTask := e.tasks[f.Task]
 	p := preemptingTask.pool
 	if !preemptingTask.mayPreemptMore(e.pools.quotaVictims(f), e.now) {
-		return fmt.Errorf("%d tasks are preempted after %d within the hour, and the limit is %d", len(f.Victims), countLastHour(p.Preemptions, e.now), p.PreemptPerHour)
+		return fmt.Errorf("%d tasks are preempted after %d within the hour, and the limit is %d",
+			len(f.Victims), countLastHour(p.Preemptions, e.now), p.PreemptPerHour)
 	}
 	var victims []recall.Victim
 	for _, id := range f.Victims {

@@ -361,7 +361,12 @@ func (lc *lifecycle) recallLease(l *Lease, reason work.Reason, preemptor work.Ta
 // cancelRecall withdraws a recall that is no longer needed.
 func (lc *lifecycle) cancelRecall(l *Lease, reason string) {
 	if l.Recalled && !l.Closing && !lc.recallNeeded(l) {
-		lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Cancelled: true, Reason: work.Reasonf(work.Running, "%s: the lease can be renewed again", reason)})
+		lc.emit(Recalled{
+			Task:      l.Task,
+			Epoch:     l.Epoch,
+			Cancelled: true,
+			Reason:    work.Reasonf(work.Running, "%s: the lease can be renewed again", reason),
+		})
 	}
 }
 

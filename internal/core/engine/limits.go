@@ -54,7 +54,8 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	if pending != (quota.Usage{}) && // Other tasks of the tenant are waiting for their victims to leave.
 		(slices.ContainsFunc(t.pool.Reservations, preemptorOutranksTask) || // One of them could preempt t.
 			pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") { // t and they would exceed a limit together.
-		return work.Reasonf(work.WaitLimit, "what is left of the quota limit of tenant %s is kept for tasks that are preempting others", t.Spec.Tenant)
+		return work.Reasonf(work.WaitLimit, "what is left of the quota limit of tenant %s is kept for tasks that are preempting others",
+			t.Spec.Tenant)
 	}
 	// One candidate model within its limit is enough.
 	var reason work.Reason

@@ -81,8 +81,20 @@ func onEndSpec(t *Task) *work.Spec {
 		"GPUPOOL_ENDED_STATE=" + string(t.State), "GPUPOOL_ENDED_REASON=" + string(t.Reason.Code), "GPUPOOL_ENDED_EXIT_CODE=" + code,
 	})
 	return &work.Spec{
-		Name: "on-end-" + id, Tenant: s.Tenant, Pool: s.Pool, Priority: s.Priority, Class: s.Class, Request: work.Request{Hosts: s.Request.Hosts},
-		Command: s.OnEnd, Dir: s.Dir, Env: env, Secrets: s.Secrets, Trace: s.Trace, User: s.User, Shell: s.Shell, Container: s.Container,
+		Name:      "on-end-" + id,
+		Tenant:    s.Tenant,
+		Pool:      s.Pool,
+		Priority:  s.Priority,
+		Class:     s.Class,
+		Request:   work.Request{Hosts: s.Request.Hosts},
+		Command:   s.OnEnd,
+		Dir:       s.Dir,
+		Env:       env,
+		Secrets:   s.Secrets,
+		Trace:     s.Trace,
+		User:      s.User,
+		Shell:     s.Shell,
+		Container: s.Container,
 	}
 }
 

@@ -112,7 +112,9 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 		for n := maxGPUs; n > q.Request.GPUs; n-- {
 			larger := q
 			larger.Request.GPUs = n
-			if parts := pl.find(t, larger); parts != nil && pl.whyPlacementForbidden(t, parts).Code == "" && !pl.overLatencyReserve(t, work.TotalMilli(parts)) {
+			if parts := pl.find(t, larger); parts != nil &&
+				pl.whyPlacementForbidden(t, parts).Code == "" &&
+				!pl.overLatencyReserve(t, work.TotalMilli(parts)) {
 				return parts
 			}
 		}
@@ -181,7 +183,8 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 			q.Request = lender.requestOf(t)
 			parts := pl.find(t, q)
 			switch n := work.TotalMilli(parts); {
-			case parts == nil, lender.trainingMilli+lender.lentMilli+n > pl.trainingCapacity(lender): // It does not fit, or only in the GPUs kept for inference.
+			case parts == nil, lender.trainingMilli+lender.lentMilli+n > pl.trainingCapacity(lender):
+				// It does not fit, or only in the GPUs kept for inference.
 			case lender.LendGPUs > 0 && lender.lentMilli+n > int(lender.LendGPUs*1000): // This would exceed its lending limit.
 			default:
 				return parts
@@ -216,8 +219,12 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 func (pl *placer) wakeQuery(t *Task) placement.Query {
 	p := t.lease.Parts[0]
 	// Query.Host is the host's number plus 1, because 0 means any host.
-	return placement.Query{Pool: pl.cluster.Hosts[p.Host].Pool, Tenant: t.Spec.Tenant, Host: 1 + p.Host,
-		Request: work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.cluster.GPUs[p.ParkedSlices[0].GPU].Model}}}
+	return placement.Query{
+		Pool:    pl.cluster.Hosts[p.Host].Pool,
+		Tenant:  t.Spec.Tenant,
+		Host:    1 + p.Host,
+		Request: work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.cluster.GPUs[p.ParkedSlices[0].GPU].Model}},
+	}
 }
 
 // hideForbidden hides from placement the GPUs that t may not use because of bookings, parked tasks' claims or quota
@@ -301,7 +308,9 @@ const assumedRunTime = time.Hour
 
 // tooLongForBooking reports whether only its run time keeps a task off GPUs that are booked for later.
 func (pl *placer) tooLongForBooking(p *pool, t *Task) bool {
-	return slices.ContainsFunc(pl.bookings.All(), func(b *booking.Entry) bool { return b.Pool == p.Name && pl.now < b.From && !pl.mayUseBooked(t, b) })
+	return slices.ContainsFunc(pl.bookings.All(), func(b *booking.Entry) bool {
+		return b.Pool == p.Name && pl.now < b.From && !pl.mayUseBooked(t, b)
+	})
 }
 
 // findBooked places a task on its tenant's booked GPUs, which would otherwise stay idle.

@@ -197,7 +197,8 @@ type ModeChange struct {
 // whyStatic explains a fallback to static mode while it lasts.
 func (p *pool) whyStatic() string {
 	if c := p.ModeHistory.Change; c != nil && c.By == ByGuard {
-		return fmt.Sprintf("pool %s fell back to static mode at %s: %s; re-enable it with gpupool pools set %s --mode dynamic", p.Name, c.At.Text(), c.Reason, p.Name)
+		return fmt.Sprintf("pool %s fell back to static mode at %s: %s; re-enable it with gpupool pools set %s --mode dynamic",
+			p.Name, c.At.Text(), c.Reason, p.Name)
 	}
 	return ""
 }

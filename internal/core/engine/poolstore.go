@@ -209,7 +209,15 @@ func (ps *poolStore) applyReserved(f Reserved) {
 	if f.At == 0 { // It is not known when the GPUs will be free.
 		f.At = never
 	}
-	r := &Reservation{Task: f.Task, CreatedAt: ps.now, At: f.At, Parts: f.Parts, Victims: f.Victims, OtherVictims: f.OtherVictims, Uncertain: f.Uncertain}
+	r := &Reservation{
+		Task:         f.Task,
+		CreatedAt:    ps.now,
+		At:           f.At,
+		Parts:        f.Parts,
+		Victims:      f.Victims,
+		OtherVictims: f.OtherVictims,
+		Uncertain:    f.Uncertain,
+	}
 	for _, p := range ps.all { // needed for journal replay; a live scheduling pass has already suspended them
 		for _, o := range p.Reservations {
 			if o.overlaps(r.Parts) {

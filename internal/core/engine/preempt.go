@@ -169,15 +169,18 @@ func (x *preemptor) reasonFor(r recall.Victim) work.Reason {
 	case v.Spec.External():
 		return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPU", preemptorName)
 	case r.Action == work.MovePreempt && x.overstays(v):
-		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position", preemptorName)
+		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position",
+			preemptorName)
 	case r.Action == work.MovePreempt && x.preemptsUnconditionally(v):
-		return work.Reasonf(work.Preempted, "preempted by %s, which has a higher priority; it is requeued and keeps its queue position", preemptorName)
+		return work.Reasonf(work.Preempted, "preempted by %s, which has a higher priority; it is requeued and keeps its queue position",
+			preemptorName)
 	case r.Action == work.MovePark && v.Use.Kind == elastic.Idle && x.woken:
 		return v.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pe.now)
 	case r.Action == work.MovePark && v.Use.Kind == elastic.Idle:
 		return v.whyParkedIdle(" and "+preemptorName+" needs them", pe.now)
 	case x.woken && x.hasLentTo(v):
-		return work.Reasonf(work.Preempted, "preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position", preemptorName)
+		return work.Reasonf(work.Preempted, "preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position",
+			preemptorName)
 	case r.Action == work.MoveMigrate:
 		return work.Reasonf(work.Moved, "it is migrated so that %s fits", preemptorName)
 	case r.Action == work.MoveRestart && r.RestartAs.GPUs > 0:
@@ -185,7 +188,8 @@ func (x *preemptor) reasonFor(r recall.Victim) work.Reason {
 	case r.Action != work.MovePreempt:
 		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUse(v), preemptorName)
 	}
-	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position", preemptorName)
+	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position",
+		preemptorName)
 }
 
 func (pe *preemption) describeUse(v *Task) string {

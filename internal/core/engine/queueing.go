@@ -20,7 +20,13 @@ func (ps *poolStore) enqueue(t *Task) {
 // insert adds a task to the queue with its existing sort key. The queue consists of lines: sub-queues of tasks with the
 // same queue.Kind.
 func (ps *poolStore) insert(t *Task) {
-	t.kind = queue.Kind{Tenant: t.Spec.Tenant, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.LatencySensitive(), OnEnd: t.OnEndOf != 0}
+	t.kind = queue.Kind{
+		Tenant:   t.Spec.Tenant,
+		Priority: t.Spec.Priority,
+		Rank:     t.Spec.Rank,
+		Latency:  t.Spec.Class.LatencySensitive(),
+		OnEnd:    t.OnEndOf != 0,
+	}
 	if t.State == work.Parked { // A woken task needs specific GPUs; a unique negative Host gives it its own line.
 		t.kind.Host = -int(t.ID)
 	} else {
@@ -115,7 +121,13 @@ func (ps *poolStore) startTTL(t *Task) {
 // sortKey orders a task among those of its tenant; lower goes first.
 func (ps *poolStore) sortKey(t *Task) work.Time {
 	p, predicted := t.pool, ps.predictor.queuedRunTime(t)
-	j := queue.Job{Since: t.EligibleSince, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.LatencySensitive(), RunTime: predicted.Typical}
+	j := queue.Job{
+		Since:    t.EligibleSince,
+		Priority: t.Spec.Priority,
+		Rank:     t.Spec.Rank,
+		Latency:  t.Spec.Class.LatencySensitive(),
+		RunTime:  predicted.Typical,
+	}
 	if t.Spec.Deadline != 0 && p.HighPriority.Allows(t.Spec.Tenant) { // a deadline raises a task to high priority
 		j.LatestStart = t.Spec.Deadline - work.Time(predicted.P90)
 	}

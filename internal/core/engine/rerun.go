@@ -56,7 +56,8 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	case t.Spec.Adopted != "":
 		return Rerun{}, work.Errorf(work.CodeConflict, "task %d represents Kubernetes pods: recreate their Job or pod", t.ID)
 	case t.Spec.Attended():
-		return Rerun{}, work.Errorf(work.CodeConflict, "task %d read from a terminal or a pipe, and that input is not kept: start it again with gpupool run", t.ID)
+		return Rerun{}, work.Errorf(work.CodeConflict,
+			"task %d read from a terminal or a pipe, and that input is not kept: start it again with gpupool run", t.ID)
 	}
 	tasks, err := ad.rerunnable(t, wholeArray && t.Array != 0)
 	if err != nil {
@@ -100,7 +101,9 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	s.AfterEach, failedEach = ad.remapIndexDependencies(tasks)
 	failed = cmp.Or(failed, failedEach)
 	if failed != nil {
-		return Rerun{}, work.Errorf(work.CodeConflict, "task %d depends on task %d, which is %s: rerun that one first (gpupool task rerun %d)", t.ID, failed.ID, failed.State, failed.ID)
+		return Rerun{}, work.Errorf(work.CodeConflict,
+			"task %d depends on task %d, which is %s: rerun that one first (gpupool task rerun %d)",
+			t.ID, failed.ID, failed.State, failed.ID)
 	}
 	return ev, nil
 }
@@ -112,9 +115,12 @@ func (ad *admission) rerunnable(t *Task, wholeArray bool) (out []*Task, err erro
 		case x.State.Terminal():
 			return []*Task{x}, nil
 		case x != t:
-			return nil, work.Errorf(work.CodeConflict, "task %d was already rerun as task %d, which is %s: wait for it, or cancel it", t.ID, x.ID, x.State)
+			return nil, work.Errorf(work.CodeConflict, "task %d was already rerun as task %d, which is %s: wait for it, or cancel it",
+				t.ID, x.ID, x.State)
 		}
-		return nil, work.Errorf(work.CodeConflict, "task %d is %s: only a task that has ended can be rerun; gpupool task requeue restarts a running one", t.ID, t.State)
+		return nil, work.Errorf(work.CodeConflict,
+			"task %d is %s: only a task that has ended can be rerun; gpupool task requeue restarts a running one",
+			t.ID, t.State)
 	}
 	for _, id := range ad.arrays[t.Array].tasks {
 		if x := ad.newestRerun(ad.tasks[id]); x.RerunAs == 0 && x.State.Rerunnable(x.Reason.Code) {
@@ -122,7 +128,9 @@ func (ad *admission) rerunnable(t *Task, wholeArray bool) (out []*Task, err erro
 		}
 	}
 	if len(out) == 0 {
-		return nil, work.Errorf(work.CodeConflict, "array %d has no failed or expired task that is not being rerun: to rerun another one, name it, as in %d[%d]", t.Array, t.Array, t.Index)
+		return nil, work.Errorf(work.CodeConflict,
+			"array %d has no failed or expired task that is not being rerun: to rerun another one, name it, as in %d[%d]",
+			t.Array, t.Array, t.Index)
 	}
 	return out, nil
 }

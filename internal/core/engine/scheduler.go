@@ -182,7 +182,8 @@ func (sc *scheduler) attempt(p *pool, t *Task) outcome {
 		result = preempting
 	case result == noCapacity && t.State != work.Parked:
 		sc.backfill.reserve(p, t)
-		if r := t.reservation(); r != nil && r != suspended && r.At <= sc.now { // The reservation is already due, so preempt overdue backfilled tasks.
+		if r := t.reservation(); r != nil && r != suspended && r.At <= sc.now {
+			// The reservation is already due, so preempt overdue backfilled tasks.
 			sc.suspendReservation(r)
 			if sc.preemption.preemptFor(t) {
 				result = preempting

@@ -209,7 +209,9 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 		l.task.GPUFailures == 0 && // A task is not requeued for this twice in a row.
 		!l.task.Finished && // It has not declared its work done.
 		l.task.Spec.Class != work.Interactive {
-		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.GPUFailed, "%s on GPU %d, where tasks that run elsewhere fail within seconds: it is requeued for another GPU", r.Msg, l.task.SoleGPU-1))
+		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.GPUFailed,
+			"%s on GPU %d, where tasks that run elsewhere fail within seconds: it is requeued for another GPU",
+			r.Msg, l.task.SoleGPU-1))
 		return
 	}
 	if n := l.task.Retried + 1; n <= l.task.Spec.Retries {
@@ -238,7 +240,8 @@ func (sr *siteReports) requeueAfterStopNotice(t *Task) {
 		sr.lifecycle.restart(t, plan.Move, plan.To, plan.Reason)
 		return
 	}
-	sr.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Preempted, "it stopped for a planned restart that is no longer needed, and is requeued"))
+	sr.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Preempted,
+		"it stopped for a planned restart that is no longer needed, and is requeued"))
 }
 
 // assumeStopSignalsSent is called when this server takes over. The previous server may have signalled the leases that
@@ -344,7 +347,9 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 // vacate it even if its own task is woken at once.
 func (sr *siteReports) claimedByWoken(l *Lease) bool {
 	queued := func(t *Task) bool { return t != l.task && t.inQueue }
-	return slices.ContainsFunc(l.Parts[0].Slices, func(s work.Slice) bool { return slices.ContainsFunc(sr.leases.lendersByGPU[s.GPU], queued) })
+	return slices.ContainsFunc(l.Parts[0].Slices, func(s work.Slice) bool {
+		return slices.ContainsFunc(sr.leases.lendersByGPU[s.GPU], queued)
+	})
 }
 
 func (sr *siteReports) suspendFailed(ev SuspendFailed) {
@@ -367,7 +372,12 @@ func (sr *siteReports) resumeDone(o work.Owner) {
 	}
 	sr.emit(Resumed{l.owner(o.Member)})
 	if t := l.task; t.State == work.Parked {
-		sr.emit(StateChanged{t.ID, work.StateRunning, work.Reasonf(work.Woken, "resumed; it waited %s for a GPU, and resuming took %s", formatMillis(l.Since.Sub(t.Queued)), formatMillis(sr.now.Sub(l.Since)))})
+		sr.emit(StateChanged{
+			t.ID,
+			work.StateRunning,
+			work.Reasonf(work.Woken, "resumed; it waited %s for a GPU, and resuming took %s",
+				formatMillis(l.Since.Sub(t.Queued)), formatMillis(sr.now.Sub(l.Since))),
+		})
 	}
 }
 

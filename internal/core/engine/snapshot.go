@@ -91,14 +91,30 @@ func (e *Engine) State() (State, error) {
 }
 
 func (e *Engine) smallState() smallState {
-	x := smallState{Version: Format, Now: e.now, LastID: e.taskStore.lastID, Tenants: e.quota.Tenants(), Defaults: e.quota.Defaults(), Accounts: e.quota.Snapshot(),
-		Devices: e.inventory.SnapshotDevices(), CopyRates: e.copyRates, Contents: e.registry.Snapshot(), Entries: e.bookings.Snapshot()}
+	x := smallState{
+		Version:   Format,
+		Now:       e.now,
+		LastID:    e.taskStore.lastID,
+		Tenants:   e.quota.Tenants(),
+		Defaults:  e.quota.Defaults(),
+		Accounts:  e.quota.Snapshot(),
+		Devices:   e.inventory.SnapshotDevices(),
+		CopyRates: e.copyRates,
+		Contents:  e.registry.Snapshot(),
+		Entries:   e.bookings.Snapshot(),
+	}
 	e.pools.snapshot(&x)
 	return x
 }
 
 func (e *Engine) bulkState() bulkState {
-	return bulkState{e.inventory.SnapshotHosts(), e.taskStore.snapshot(), slices.Clone(e.taskStore.ended), e.leases.snapshot(), e.predictor.forecast.State()}
+	return bulkState{
+		e.inventory.SnapshotHosts(),
+		e.taskStore.snapshot(),
+		slices.Clone(e.taskStore.ended),
+		e.leases.snapshot(),
+		e.predictor.forecast.State(),
+	}
 }
 
 // copyAll copies the n values of all into a single backing array, and returns pointers to the copies.

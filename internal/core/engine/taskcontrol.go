@@ -67,7 +67,8 @@ func (tc *taskControl) declareFinished(t *Task, _ Finish) error {
 	case t.Spec.External():
 		return work.Errorf(work.CodeConflict, "task %d is a lease and runs no command: end it with gpupool lease release %d", t.ID, t.ID)
 	case t.lease == nil:
-		return work.Errorf(work.CodeConflict, "task %d is %s: only a task that has started can be declared finished; gpupool cancel %d removes it from the queue", t.ID, t.State, t.ID)
+		return work.Errorf(work.CodeConflict, "task %d is %s: only a task that has started can be declared finished; gpupool cancel %d removes it from the queue",
+			t.ID, t.State, t.ID)
 	case !t.Finished:
 		tc.emit(Checkpointed{Task: t.ID, Finished: true})
 	}
@@ -79,9 +80,11 @@ func (tc *taskControl) declareFinished(t *Task, _ Finish) error {
 func (tc *taskControl) amend(t *Task, ev Change) error {
 	switch {
 	case t.State != work.Queued && (ev.Priority != nil || ev.TTL != nil || ev.Begin != nil):
-		return work.Errorf(work.CodeConflict, "task %d is %s: priority, TTL and start time can be changed only while it is queued; its time limit can be changed now", t.ID, t.State)
+		return work.Errorf(work.CodeConflict, "task %d is %s: priority, TTL and start time can be changed only while it is queued; its time limit can be changed now",
+			t.ID, t.State)
 	case ev.Request != nil && (t.State != work.Queued || ev.Request.Count() != t.Spec.Request.Count()):
-		return work.Errorf(work.CodeConflict, "task %d is %s: its request can be changed only while it is queued, and must keep its number of members", t.ID, t.State)
+		return work.Errorf(work.CodeConflict, "task %d is %s: its request can be changed only while it is queued, and must keep its number of members",
+			t.ID, t.State)
 	}
 	amendment := baseChange(t, "")
 	original := amendment
@@ -116,7 +119,15 @@ func (tc *taskControl) amend(t *Task, ev Change) error {
 // baseChange returns a change that keeps the task's current settings, for the caller to modify. If pool is not empty,
 // it moves the task to that pool.
 func baseChange(t *Task, pool string) SpecChanged {
-	return SpecChanged{Task: t.ID, Pool: pool, Priority: t.Spec.Priority, MaxRuntime: t.Spec.MaxRuntime, TTL: t.Spec.TTL, RuntimeLimitExempt: t.Spec.RuntimeLimitExempt, Amended: true}
+	return SpecChanged{
+		Task:               t.ID,
+		Pool:               pool,
+		Priority:           t.Spec.Priority,
+		MaxRuntime:         t.Spec.MaxRuntime,
+		TTL:                t.Spec.TTL,
+		RuntimeLimitExempt: t.Spec.RuntimeLimitExempt,
+		Amended:            true,
+	}
 }
 
 func (tc *taskControl) validateChange(t *Task, f *SpecChanged, operator bool) error {
@@ -133,7 +144,8 @@ func (tc *taskControl) validateChange(t *Task, f *SpecChanged, operator bool) er
 	case f.MaxRuntime == t.Spec.MaxRuntime:
 		return nil
 	case limit > 0 && limit <= ran:
-		return work.Errorf(work.CodeConflict, "task %d has already run for %s, so that limit would stop it now: set a longer one, or stop it with gpupool cancel %d", t.ID, formatSeconds(ran), t.ID)
+		return work.Errorf(work.CodeConflict, "task %d has already run for %s, so that limit would stop it now: set a longer one, or stop it with gpupool cancel %d",
+			t.ID, formatSeconds(ran), t.ID)
 	case operator || t.lease == nil || !longerLimit(limit, t.runTimeLimit()):
 		return nil
 	}
@@ -164,14 +176,18 @@ func (tc *taskControl) checkExtension(t *Task) error {
 			if r.ExpectedAt(tc.now) != 0 {
 				when = ", from about " + r.At.Text()
 			}
-			return work.Errorf(work.CodeConflict, "the GPUs of task %d are reserved for task %d of %s%s, and this extension would delay it: request less time, or ask an operator", t.ID, r.Task, x.Tenant, when)
+			return work.Errorf(work.CodeConflict, "the GPUs of task %d are reserved for task %d of %s%s, "+
+				"and this extension would delay it: request less time, or ask an operator",
+				t.ID, r.Task, x.Tenant, when)
 		}
 	}
 	for _, b := range tc.bookings.All() {
 		if b.Tenant != t.Spec.Tenant && tc.now < b.From && ends > b.From && // It would run into another tenant's booking.
 			tc.placer.latestStart(t, b) < t.Started && // With this limit it could not have started there.
 			slices.ContainsFunc(b.GPUs, holds) {
-			return work.Errorf(work.CodeConflict, "%s has booked GPUs of task %d from %s, and this extension would overlap the booking: request less time, or ask an operator", b.Tenant, t.ID, b.From.Text())
+			return work.Errorf(work.CodeConflict,
+				"%s has booked GPUs of task %d from %s, and this extension would overlap the booking: request less time, or ask an operator",
+				b.Tenant, t.ID, b.From.Text())
 		}
 	}
 	return nil
@@ -188,7 +204,11 @@ func (tc *taskControl) enforceTimeLimit(t *Task) {
 }
 
 func (tc *taskControl) warnOfTimeLimit(t *Task) {
-	tc.emit(Warned{t.ID, max(t.runDeadline(), tc.now.Add(warningLead(t.runTimeLimit()))), work.Reasonf(work.RunLimit, "it will reach its time limit of %s", t.describeLimit())})
+	tc.emit(Warned{
+		t.ID,
+		max(t.runDeadline(), tc.now.Add(warningLead(t.runTimeLimit()))),
+		work.Reasonf(work.RunLimit, "it will reach its time limit of %s", t.describeLimit()),
+	})
 }
 
 // cancelUnsatisfiable cancels, transitively, the tasks whose dependencies can no longer be met.

@@ -98,8 +98,21 @@ func (ts *taskStore) applyReason(fact Fact) {
 
 func (ts *taskStore) applySubmitted(f Submitted) {
 	p := ts.pools.byName[f.Spec.Pool]
-	t := &Task{ID: f.Task, Spec: f.Spec, State: work.Queued, Submitted: ts.now, EligibleSince: ts.now, Prediction: f.Prediction,
-		Array: f.Array, Index: f.Index, RerunOf: f.RerunOf, OnEndOf: f.OnEndOf, Held: f.Spec.Hold, pool: p, queueState: queueState{Queued: ts.now}}
+	t := &Task{
+		ID:            f.Task,
+		Spec:          f.Spec,
+		State:         work.Queued,
+		Submitted:     ts.now,
+		EligibleSince: ts.now,
+		Prediction:    f.Prediction,
+		Array:         f.Array,
+		Index:         f.Index,
+		RerunOf:       f.RerunOf,
+		OnEndOf:       f.OnEndOf,
+		Held:          f.Spec.Hold,
+		pool:          p,
+		queueState:    queueState{Queued: ts.now},
+	}
 	if f.Spec.Terminal != (work.Terminal{}) {
 		t.DetachedAt = ts.now // until a user attaches
 	}

@@ -132,7 +132,11 @@ func (t *Task) idleDeadline() work.Time {
 // detachedDeadline is when an idle task with a detached terminal loses its GPUs, or 0.
 func (t *Task) detachedDeadline() work.Time {
 	idleTimeout := t.pool.Elastic.IdleTimeout[classOf(t)]
-	if t.DetachedAt == 0 || idleTimeout == 0 || t.Use.Kind != elastic.Idle || t.Spec.OnIdle == work.IdleKeep || t.State != work.StateRunning {
+	if t.DetachedAt == 0 ||
+		idleTimeout == 0 ||
+		t.Use.Kind != elastic.Idle ||
+		t.Spec.OnIdle == work.IdleKeep ||
+		t.State != work.StateRunning {
 		return 0
 	}
 	return max(t.DetachedAt, t.Use.Since).Add(idleTimeout)

@@ -104,7 +104,8 @@ func (am *admin) tasksOfRemovedTenant(name string) (ids []work.TaskID, err error
 		switch t := am.tasks[id]; {
 		case t.Spec.Tenant != name:
 		case t.newestLease != nil:
-			return nil, work.Errorf(work.CodeConflict, "a removed tenant was also named %s, and the GPUs of its task %d are still being freed: retry later, or remove the host if it is gone for good (gpupool hosts remove)", name, id)
+			return nil, work.Errorf(work.CodeConflict, "a removed tenant was also named %s, and the GPUs of its task %d are still being "+
+				"freed: retry later, or remove the host if it is gone for good (gpupool hosts remove)", name, id)
 		default:
 			ids = append(ids, id)
 		}

@@ -102,7 +102,8 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 // mayClaimQuota reports whether a task fits within its tenant's guaranteed quota, counting what is already being
 // preempted for the tenant.
 func (pe *preemption) mayClaimQuota(t *Task) bool {
-	return pe.pools.withinGuarantee(t) && pe.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, pe.demandOf(t).Plus(pe.pools.pendingDemand(t)))
+	return pe.pools.withinGuarantee(t) &&
+		pe.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, pe.demandOf(t).Plus(pe.pools.pendingDemand(t)))
 }
 
 // chooseVictims returns the cheapest victims and the capacity that they free. It fails if there are none, if the task

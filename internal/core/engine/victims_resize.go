@@ -91,7 +91,13 @@ func (pe *preemption) smallerRequest(v *Task, r work.Request) *work.Request {
 	}
 	policy := v.pool.Elastic
 	needed := max(pe.neededMilli(v, s), v.Spec.MinMilli, cmp.Or(policy.MinSliceMilli, 142)) // 142 thousandths is 1/7.
-	smaller = work.Request{Milli: needed, GPUMemMiB: v.Use.MemMiB * 5 / 4, Models: smaller.Models, CPUMilli: smaller.CPUMilli, MemMiB: smaller.MemMiB}
+	smaller = work.Request{
+		Milli:     needed,
+		GPUMemMiB: v.Use.MemMiB * 5 / 4,
+		Models:    smaller.Models,
+		CPUMilli:  smaller.CPUMilli,
+		MemMiB:    smaller.MemMiB,
+	}
 	if needed > cmp.Or(policy.MaxSliceMilli, 500) ||
 		!slices.ContainsFunc(smaller.FractionalFits(pe.cluster.Geometry(s.GPU).Model), func(f work.Fit) bool { return f.Milli < s.Milli }) {
 		return nil

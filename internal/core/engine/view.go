@@ -131,8 +131,15 @@ type PoolView struct {
 func (e *Engine) Pools() (out []PoolView) {
 	for _, p := range e.pools.all {
 		out = append(out, PoolView{
-			Pool: p.Pool, EffectiveMode: p.mode(), Waiting: p.waiting, Idle: len(p.idle), Parked: p.parked,
-			TenantModes: p.TenantModes, Change: p.ModeHistory.Change, Fallbacks: p.ModeHistory.Fallbacks, FallbackReason: p.whyStatic(),
+			Pool:           p.Pool,
+			EffectiveMode:  p.mode(),
+			Waiting:        p.waiting,
+			Idle:           len(p.idle),
+			Parked:         p.parked,
+			TenantModes:    p.TenantModes,
+			Change:         p.ModeHistory.Change,
+			Fallbacks:      p.ModeHistory.Fallbacks,
+			FallbackReason: p.whyStatic(),
 		})
 	}
 	return out

@@ -33,8 +33,11 @@ type Kind struct {
 // State returns a snapshot.
 func (f *Forecaster) State() State {
 	return State{
-		Covered: f.covered, Predicted: f.predicted, Margin: int(f.margin),
-		Probationary: snapshotKinds(&f.store.probationary), Protected: snapshotKinds(&f.store.protected),
+		Covered:      f.covered,
+		Predicted:    f.predicted,
+		Margin:       int(f.margin),
+		Probationary: snapshotKinds(&f.store.probationary),
+		Protected:    snapshotKinds(&f.store.protected),
 	}
 }
 
@@ -42,8 +45,15 @@ func snapshotKinds(l *list.List) []Kind {
 	all := make([]Kind, 0, l.Len())
 	for element := l.Front(); element != nil; element = element.Next() {
 		e, _ := element.Value.(*entry)
-		k := Kind{key: e.key, Samples: e.samples, Newest: e.runTimes.newest,
-			ShortMean: e.shortMean, LongMean: e.longMean, EstimateError: e.estimateError, HistoryError: e.historyError}
+		k := Kind{
+			key:           e.key,
+			Samples:       e.samples,
+			Newest:        e.runTimes.newest,
+			ShortMean:     e.shortMean,
+			LongMean:      e.longMean,
+			EstimateError: e.estimateError,
+			HistoryError:  e.historyError,
+		}
 		k.Buckets = make([]uint32, 0, 2*len(e.runTimes.buckets))
 		for _, b := range e.runTimes.buckets {
 			k.Buckets = append(k.Buckets, uint32(b.index), b.weight)
@@ -57,7 +67,8 @@ func snapshotKinds(l *list.List) []Kind {
 func Restore(c Config, s State) (*Forecaster, error) {
 	f := New(c)
 	if s.Covered < 0 || s.Predicted < s.Covered {
-		return nil, fmt.Errorf("forecast state: %d of %d tasks ended within their P90: expected 0 or more, and not more than all", s.Covered, s.Predicted)
+		return nil, fmt.Errorf("forecast state: %d of %d tasks ended within their P90: expected 0 or more, and not more than all",
+			s.Covered, s.Predicted)
 	}
 	if s.Margin < minMargin || s.Margin > maxMargin {
 		return nil, fmt.Errorf("forecast state: margin %d: expected %d to %d", s.Margin, minMargin, maxMargin)
@@ -112,8 +123,15 @@ func (k *Kind) entry() (*entry, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &entry{key: k.key, samples: k.Samples, runTimes: runTimes,
-		shortMean: k.ShortMean, longMean: k.LongMean, estimateError: k.EstimateError, historyError: k.HistoryError}, nil
+	return &entry{
+		key:           k.key,
+		samples:       k.Samples,
+		runTimes:      runTimes,
+		shortMean:     k.ShortMean,
+		longMean:      k.LongMean,
+		estimateError: k.EstimateError,
+		historyError:  k.HistoryError,
+	}, nil
 }
 
 func histogramOf(newest uint32, pairs []uint32) (histogram, error) {

@@ -5,17 +5,25 @@ import "slices"
 // The figures below come from NVIDIA's MIG user guide and from published driver captures. Where no source gives a
 // profile's memory, it is a safe lower bound: twice that of the profile with half the memory units.
 var (
-	verified          = Confidence{ID: "verified", Placement: "verified", Size: "verified"}
-	verifiedByMock    = Confidence{ID: "verified", Placement: "verified-mock+derived", Size: "verified"}
-	captured          = Confidence{ID: "verified", Placement: "verified (capture)", Size: "verified"}
-	derivedFromGuide  = Confidence{ID: "verified", Placement: "derived (same geometry; NVIDIA nvml-mock table from guide diagram)", Size: "verified"}
+	verified         = Confidence{ID: "verified", Placement: "verified", Size: "verified"}
+	verifiedByMock   = Confidence{ID: "verified", Placement: "verified-mock+derived", Size: "verified"}
+	captured         = Confidence{ID: "verified", Placement: "verified (capture)", Size: "verified"}
+	derivedFromGuide = Confidence{
+		ID:        "verified",
+		Placement: "derived (same geometry; NVIDIA nvml-mock table from guide diagram)",
+		Size:      "verified",
+	}
 	derived           = Confidence{ID: "verified", Placement: "derived", Size: "verified"}
 	doubled           = Confidence{ID: "verified", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}
 	fromFixture       = Confidence{ID: "verified", Placement: "derived", Size: "weak (7g memory only from a third-party test fixture)"}
 	doubledUnknownSMs = Confidence{ID: "assumed", Placement: "derived", Size: "unknown; memory doubled from the next smaller profile"}
 	doubledAssumedID  = Confidence{ID: "assumed", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}
 	singleCapture     = Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}
-	assumed           = Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}
+	assumed           = Confidence{
+		ID:        "assumed",
+		Placement: "assumed (names only; geometry of the other seven-slice boards)",
+		Size:      "assumed (from the name, decimal GB)",
+	}
 )
 
 // All seven-slice boards have these profiles. Only their names and sizes differ.
@@ -31,9 +39,39 @@ var (
 
 // The plain profiles of the RTX PRO 6000, which has four compute slices.
 var (
-	rtx1g = Profile{Name: "1g.24gb", ID: 14, Compute: 1, Units: 3, Starts: []int{0, 3, 6, 9}, Max: 4, SMs: 46, MemoryMiB: 24186, Confidence: singleCapture}
-	rtx2g = Profile{Name: "2g.48gb", ID: 5, Compute: 2, Units: 6, Starts: []int{0, 6}, Max: 2, SMs: 94, MemoryMiB: 48517, Confidence: singleCapture}
-	rtx4g = Profile{Name: "4g.96gb", ID: 0, Compute: 4, Units: 12, Starts: []int{0}, Max: 1, SMs: 188, MemoryMiB: 97280, Confidence: singleCapture}
+	rtx1g = Profile{
+		Name:       "1g.24gb",
+		ID:         14,
+		Compute:    1,
+		Units:      3,
+		Starts:     []int{0, 3, 6, 9},
+		Max:        4,
+		SMs:        46,
+		MemoryMiB:  24186,
+		Confidence: singleCapture,
+	}
+	rtx2g = Profile{
+		Name:       "2g.48gb",
+		ID:         5,
+		Compute:    2,
+		Units:      6,
+		Starts:     []int{0, 6},
+		Max:        2,
+		SMs:        94,
+		MemoryMiB:  48517,
+		Confidence: singleCapture,
+	}
+	rtx4g = Profile{
+		Name:       "4g.96gb",
+		ID:         0,
+		Compute:    4,
+		Units:      12,
+		Starts:     []int{0},
+		Max:        1,
+		SMs:        188,
+		MemoryMiB:  97280,
+		Confidence: singleCapture,
+	}
 )
 
 // sized returns a copy of the profile with the name and size that it has on a particular board.
@@ -69,79 +107,144 @@ func Builtin() []Model {
 
 func ampereBoards() []Model {
 	return []Model{
-		{Key: "A100-40GB", Arch: "Ampere", MemoryMiB: 40960, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", MIGChangeNeedsReset: true, Profiles: []Profile{
-			mig1g.sized("1g.5gb", 14, 4864, verified),
-			mig1gMedia.sized("1g.5gb+me", 14, 4864, verifiedByMock),
-			mig1gDouble.sized("1g.10gb", 14, 9850, verified),
-			mig2g.sized("2g.10gb", 28, 9850, verified),
-			mig3g.sized("3g.20gb", 42, 19968, verified),
-			mig4g.sized("4g.20gb", 56, 19968, verified),
-			mig7g.sized("7g.40gb", 98, 40192, verified),
-		}},
-		{Key: "A100-80GB", Arch: "Ampere", MemoryMiB: 81920, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", MIGChangeNeedsReset: true, Profiles: []Profile{
-			mig1g.sized("1g.10gb", 14, 9728, verified),
-			mig1gMedia.sized("1g.10gb+me", 14, 9728, verified),
-			mig1gDouble.sized("1g.20gb", 14, 19968, verified),
-			mig2g.sized("2g.20gb", 28, 19968, verified),
-			mig3g.sized("3g.40gb", 42, 40192, verified),
-			mig4g.sized("4g.40gb", 56, 40192, verified),
-			mig7g.sized("7g.80gb", 98, 80896, verified),
-		}},
+		{
+			Key:                 "A100-40GB",
+			Arch:                "Ampere",
+			MemoryMiB:           40960,
+			SMs:                 108,
+			Units:               8,
+			Slices:              7,
+			MinDriver:           "450.80.02 (R450)",
+			MIGChangeNeedsReset: true,
+			Profiles: []Profile{
+				mig1g.sized("1g.5gb", 14, 4864, verified),
+				mig1gMedia.sized("1g.5gb+me", 14, 4864, verifiedByMock),
+				mig1gDouble.sized("1g.10gb", 14, 9850, verified),
+				mig2g.sized("2g.10gb", 28, 9850, verified),
+				mig3g.sized("3g.20gb", 42, 19968, verified),
+				mig4g.sized("4g.20gb", 56, 19968, verified),
+				mig7g.sized("7g.40gb", 98, 40192, verified),
+			},
+		},
+		{
+			Key:                 "A100-80GB",
+			Arch:                "Ampere",
+			MemoryMiB:           81920,
+			SMs:                 108,
+			Units:               8,
+			Slices:              7,
+			MinDriver:           "450.80.02 (R450)",
+			MIGChangeNeedsReset: true,
+			Profiles: []Profile{
+				mig1g.sized("1g.10gb", 14, 9728, verified),
+				mig1gMedia.sized("1g.10gb+me", 14, 9728, verified),
+				mig1gDouble.sized("1g.20gb", 14, 19968, verified),
+				mig2g.sized("2g.20gb", 28, 19968, verified),
+				mig3g.sized("3g.40gb", 42, 40192, verified),
+				mig4g.sized("4g.40gb", 56, 40192, verified),
+				mig7g.sized("7g.80gb", 98, 80896, verified),
+			},
+		},
 	}
 }
 
 func hopperBoards() []Model {
 	return []Model{
-		{Key: "H100-80GB", Arch: "Hopper", MemoryMiB: 81559, SMs: 132, Units: 8, Slices: 7, MinDriver: "525.85.12 (R525)", Profiles: []Profile{
-			mig1g.sized("1g.10gb", 16, 9984, captured),
-			mig1gMedia.sized("1g.10gb+me", 16, 9984, captured),
-			mig1gDouble.sized("1g.20gb", 26, 20090, captured),
-			mig2g.sized("2g.20gb", 32, 20090, derivedFromGuide),
-			mig3g.sized("3g.40gb", 60, 40448, derivedFromGuide),
-			mig4g.sized("4g.40gb", 64, 40448, derivedFromGuide),
-			mig7g.sized("7g.80gb", 132, 81152, derivedFromGuide),
-		}},
-		{Key: "H100-94GB", Arch: "Hopper", MemoryMiB: 95830, SMs: 132, Units: 8, Slices: 7, MinDriver: "525.85.12 (R525)", Profiles: []Profile{
-			mig1g.sized("1g.12gb", 16, 11008, derived),
-			mig1gMedia.sized("1g.12gb+me", 16, 11008, derived),
-			mig1gDouble.sized("1g.24gb", 26, 22138, derived),
-			mig2g.sized("2g.24gb", 32, 22138, derived),
-			mig3g.sized("3g.47gb", 60, 44277, doubled),
-			mig4g.sized("4g.47gb", 64, 44277, doubled),
-			mig7g.sized("7g.94gb", 132, 88555, doubled),
-		}},
-		{Key: "GH200-96GB", Arch: "Hopper", MemoryMiB: 94208, SMs: 132, Units: 8, Slices: 7, MinDriver: "GH200: R535 (recalled); H20: 535.161.07", Profiles: []Profile{
-			mig1g.sized("1g.12gb", 16, 11264, derived),
-			mig1gMedia.sized("1g.12gb+me", 16, 11264, derived),
-			mig1gDouble.sized("1g.24gb", 26, 23552, derived),
-			mig2g.sized("2g.24gb", 32, 23552, derived),
-			mig3g.sized("3g.48gb", 60, 47104, doubled),
-			mig4g.sized("4g.48gb", 64, 47104, doubled),
-			mig7g.sized("7g.96gb", 132, 94208, doubled),
-		}},
-		{Key: "H200-141GB", Arch: "Hopper", MemoryMiB: 143360, SMs: 132, Units: 8, Slices: 7, MinDriver: "550.90.07 (R550)", Profiles: []Profile{
-			mig1g.sized("1g.18gb", 16, 16384, derived),
-			mig1gMedia.sized("1g.18gb+me", 16, 16384, derived),
-			mig1gDouble.sized("1g.35gb", 26, 33024, derived),
-			mig2g.sized("2g.35gb", 32, 33024, derived),
-			mig3g.sized("3g.71gb", 60, 71168, derived),
-			mig4g.sized("4g.71gb", 64, 71168, derived),
-			mig7g.sized("7g.141gb", 132, 143360, fromFixture),
-		}},
+		{
+			Key:       "H100-80GB",
+			Arch:      "Hopper",
+			MemoryMiB: 81559,
+			SMs:       132,
+			Units:     8,
+			Slices:    7,
+			MinDriver: "525.85.12 (R525)",
+			Profiles: []Profile{
+				mig1g.sized("1g.10gb", 16, 9984, captured),
+				mig1gMedia.sized("1g.10gb+me", 16, 9984, captured),
+				mig1gDouble.sized("1g.20gb", 26, 20090, captured),
+				mig2g.sized("2g.20gb", 32, 20090, derivedFromGuide),
+				mig3g.sized("3g.40gb", 60, 40448, derivedFromGuide),
+				mig4g.sized("4g.40gb", 64, 40448, derivedFromGuide),
+				mig7g.sized("7g.80gb", 132, 81152, derivedFromGuide),
+			},
+		},
+		{
+			Key:       "H100-94GB",
+			Arch:      "Hopper",
+			MemoryMiB: 95830,
+			SMs:       132,
+			Units:     8,
+			Slices:    7,
+			MinDriver: "525.85.12 (R525)",
+			Profiles: []Profile{
+				mig1g.sized("1g.12gb", 16, 11008, derived),
+				mig1gMedia.sized("1g.12gb+me", 16, 11008, derived),
+				mig1gDouble.sized("1g.24gb", 26, 22138, derived),
+				mig2g.sized("2g.24gb", 32, 22138, derived),
+				mig3g.sized("3g.47gb", 60, 44277, doubled),
+				mig4g.sized("4g.47gb", 64, 44277, doubled),
+				mig7g.sized("7g.94gb", 132, 88555, doubled),
+			},
+		},
+		{
+			Key:       "GH200-96GB",
+			Arch:      "Hopper",
+			MemoryMiB: 94208,
+			SMs:       132,
+			Units:     8,
+			Slices:    7,
+			MinDriver: "GH200: R535 (recalled); H20: 535.161.07",
+			Profiles: []Profile{
+				mig1g.sized("1g.12gb", 16, 11264, derived),
+				mig1gMedia.sized("1g.12gb+me", 16, 11264, derived),
+				mig1gDouble.sized("1g.24gb", 26, 23552, derived),
+				mig2g.sized("2g.24gb", 32, 23552, derived),
+				mig3g.sized("3g.48gb", 60, 47104, doubled),
+				mig4g.sized("4g.48gb", 64, 47104, doubled),
+				mig7g.sized("7g.96gb", 132, 94208, doubled),
+			},
+		},
+		{
+			Key:       "H200-141GB",
+			Arch:      "Hopper",
+			MemoryMiB: 143360,
+			SMs:       132,
+			Units:     8,
+			Slices:    7,
+			MinDriver: "550.90.07 (R550)",
+			Profiles: []Profile{
+				mig1g.sized("1g.18gb", 16, 16384, derived),
+				mig1gMedia.sized("1g.18gb+me", 16, 16384, derived),
+				mig1gDouble.sized("1g.35gb", 26, 33024, derived),
+				mig2g.sized("2g.35gb", 32, 33024, derived),
+				mig3g.sized("3g.71gb", 60, 71168, derived),
+				mig4g.sized("4g.71gb", 64, 71168, derived),
+				mig7g.sized("7g.141gb", 132, 143360, fromFixture),
+			},
+		},
 	}
 }
 
 func blackwellBoards() []Model {
 	return []Model{
-		{Key: "B200-180GB", Arch: "Blackwell", MemoryMiB: 183359, SMs: 148, Units: 8, Slices: 7, MinDriver: "570.133.20 (R570)", Profiles: []Profile{
-			mig1g.sized("1g.23gb", 18, 22528, derived),
-			mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
-			mig1gDouble.sized("1g.45gb", 30, 45312, derived),
-			mig2g.sized("2g.45gb", 36, 45312, derived),
-			mig3g.sized("3g.90gb", 0, 90624, doubledUnknownSMs),
-			mig4g.sized("4g.90gb", 0, 90624, doubledUnknownSMs),
-			mig7g.sized("7g.180gb", 148, 181248, doubledAssumedID),
-		}},
+		{
+			Key:       "B200-180GB",
+			Arch:      "Blackwell",
+			MemoryMiB: 183359,
+			SMs:       148,
+			Units:     8,
+			Slices:    7,
+			MinDriver: "570.133.20 (R570)",
+			Profiles: []Profile{
+				mig1g.sized("1g.23gb", 18, 22528, derived),
+				mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
+				mig1gDouble.sized("1g.45gb", 30, 45312, derived),
+				mig2g.sized("2g.45gb", 36, 45312, derived),
+				mig3g.sized("3g.90gb", 0, 90624, doubledUnknownSMs),
+				mig4g.sized("4g.90gb", 0, 90624, doubledUnknownSMs),
+				mig7g.sized("7g.180gb", 148, 181248, doubledAssumedID),
+			},
+		},
 		{Key: "GB200-186GB", Arch: "Blackwell", MemoryMiB: 189471, Units: 8, Slices: 7, MinDriver: "570.133.20 (R570)", Profiles: []Profile{
 			mig1g.sized("1g.23gb", 18, 22528, derived),
 			mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
@@ -151,19 +254,28 @@ func blackwellBoards() []Model {
 			mig4g.sized("4g.93gb", 0, 93184, doubledUnknownSMs),
 			mig7g.sized("7g.186gb", 0, 186368, doubledUnknownSMs),
 		}},
-		{Key: "RTX-PRO-6000-Blackwell", Arch: "Blackwell", MemoryMiB: 97280, SMs: 188, Units: 12, Slices: 4, MinDriver: "575.51.03 (R575)", Profiles: []Profile{
-			rtx1g,
-			rtx1g.variant("1g.24gb+me", "me", 21, 1),
-			rtx1g.variant("1g.24gb+gfx", "gfx", 47, 4),
-			rtx1g.variant("1g.24gb+me.all", "me.all", 65, 1),
-			rtx1g.variant("1g.24gb-me", "no_me", 67, 4),
-			rtx2g,
-			rtx2g.variant("2g.48gb+gfx", "gfx", 35, 2),
-			rtx2g.variant("2g.48gb+me.all", "me.all", 64, 1),
-			rtx2g.variant("2g.48gb-me", "no_me", 66, 2),
-			rtx4g,
-			rtx4g.variant("4g.96gb+gfx", "gfx", 32, 1),
-		}},
+		{
+			Key:       "RTX-PRO-6000-Blackwell",
+			Arch:      "Blackwell",
+			MemoryMiB: 97280,
+			SMs:       188,
+			Units:     12,
+			Slices:    4,
+			MinDriver: "575.51.03 (R575)",
+			Profiles: []Profile{
+				rtx1g,
+				rtx1g.variant("1g.24gb+me", "me", 21, 1),
+				rtx1g.variant("1g.24gb+gfx", "gfx", 47, 4),
+				rtx1g.variant("1g.24gb+me.all", "me.all", 65, 1),
+				rtx1g.variant("1g.24gb-me", "no_me", 67, 4),
+				rtx2g,
+				rtx2g.variant("2g.48gb+gfx", "gfx", 35, 2),
+				rtx2g.variant("2g.48gb+me.all", "me.all", 64, 1),
+				rtx2g.variant("2g.48gb-me", "no_me", 66, 2),
+				rtx4g,
+				rtx4g.variant("4g.96gb+gfx", "gfx", 32, 1),
+			},
+		},
 	}
 }
 
@@ -178,14 +290,22 @@ func assumedBoards() []Model {
 			mig4g.sized("4g.135gb", 0, 128746, assumed),
 			mig7g.sized("7g.269gb", 0, 256538, assumed),
 		}},
-		{Key: "GB300", Arch: "Blackwell", MemoryMiB: 284208, Units: 8, Slices: 7, MinDriver: "595.58.03 (R595, DGX Station row)", Profiles: []Profile{
-			mig1g.sized("1g.35gb", 0, 33378, assumed),
-			mig1gDouble.sized("1g.70gb", 0, 66757, assumed),
-			mig2g.sized("2g.70gb", 0, 66757, assumed),
-			mig3g.sized("3g.139gb", 0, 132560, assumed),
-			mig4g.sized("4g.139gb", 0, 132560, assumed),
-			mig7g.sized("7g.278gb", 0, 265121, assumed),
-		}},
+		{
+			Key:       "GB300",
+			Arch:      "Blackwell",
+			MemoryMiB: 284208,
+			Units:     8,
+			Slices:    7,
+			MinDriver: "595.58.03 (R595, DGX Station row)",
+			Profiles: []Profile{
+				mig1g.sized("1g.35gb", 0, 33378, assumed),
+				mig1gDouble.sized("1g.70gb", 0, 66757, assumed),
+				mig2g.sized("2g.70gb", 0, 66757, assumed),
+				mig3g.sized("3g.139gb", 0, 132560, assumed),
+				mig4g.sized("4g.139gb", 0, 132560, assumed),
+				mig7g.sized("7g.278gb", 0, 265121, assumed),
+			},
+		},
 		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, Units: 8, Slices: 7, MinDriver: "unknown", Profiles: []Profile{
 			mig1g.sized("1g.18gb", 0, 17166, assumed),
 			mig1gDouble.sized("1g.36gb", 0, 34332, assumed),

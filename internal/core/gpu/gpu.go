@@ -155,11 +155,14 @@ func (m Model) Validate() error {
 		return fmt.Errorf("a GPU model has no key")
 	}
 	if m.Units < 0 || m.Units > 16 || (m.Units == 0) != (len(m.Profiles) == 0) || (m.Units == 0) != (m.Slices == 0) {
-		return fmt.Errorf("model %s: expected 0 to 16 memory units, with profiles and compute slices exactly when there are some, got %d units, %d slices, %d profiles", m.Key, m.Units, m.Slices, len(m.Profiles))
+		return fmt.Errorf("model %s: expected 0 to 16 memory units, with profiles and compute slices exactly when there are some, "+
+			"got %d units, %d slices, %d profiles",
+			m.Key, m.Units, m.Slices, len(m.Profiles))
 	}
 	for _, p := range m.Profiles {
 		if p.Name == "" || p.Units < 1 || p.Compute < 1 || p.Compute > m.Slices || p.Max < 1 || len(p.Starts) == 0 {
-			return fmt.Errorf("model %s: profile %q needs a name, units, compute slices up to %d, a maximum and starts", m.Key, p.Name, m.Slices)
+			return fmt.Errorf("model %s: profile %q needs a name, units, compute slices up to %d, a maximum and starts",
+				m.Key, p.Name, m.Slices)
 		}
 		for _, s := range p.Starts {
 			if s < 0 || s > m.Units-p.Units {

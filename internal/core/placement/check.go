@@ -83,7 +83,8 @@ func (c *Cluster) checkSums() error {
 		}
 		for _, s := range p.shapes {
 			if s.known != knownByShape[s] || s.usable != usableByShape[s] {
-				return fmt.Errorf("pool %s has %d hosts of a shape, %d usable; the index counts %d and %d", name, knownByShape[s], usableByShape[s], s.known, s.usable)
+				return fmt.Errorf("pool %s has %d hosts of a shape, %d usable; the index counts %d and %d",
+					name, knownByShape[s], usableByShape[s], s.known, s.usable)
 			}
 		}
 	}
@@ -139,7 +140,11 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 	}
 	for tenant, shares := range mi.byTenant { // map order is irrelevant: any violation will do
 		for free, b := range shares.buckets { // map order is irrelevant: any violation will do
-			want := usable && g.Mode == gpu.ModeShared && tenant == g.SharingKey && len(g.Held) < c.MaxSharers && mi.shareableMilli(g) == free
+			want := usable &&
+				g.Mode == gpu.ModeShared &&
+				tenant == g.SharingKey &&
+				len(g.Held) < c.MaxSharers &&
+				mi.shareableMilli(g) == free
 			if err := c.checkMembership(b, g.Number, want); err != nil {
 				return fmt.Errorf("shared by %s with %d left: %w", tenant, free, err)
 			}
@@ -236,7 +241,8 @@ func (c *Cluster) checkBuckets() error {
 				for free, b := range shares.buckets { // map order is irrelevant: any violation will do
 					buckets = append(buckets, b)
 					if shares.freeMilli.has(free) != (b.size > 0) {
-						return fmt.Errorf("%d GPUs have %d thousandths free, but the share index has %v", b.size, free, shares.freeMilli.has(free))
+						return fmt.Errorf("%d GPUs have %d thousandths free, but the share index has %v",
+							b.size, free, shares.freeMilli.has(free))
 					}
 				}
 			}

@@ -182,8 +182,15 @@ func (s *hostShape) gpusPerHost() (n int) {
 // NewCluster returns an empty cluster that knows the given models. Geometries are immutable, so
 // clusters can share them.
 func NewCluster(models []*gpu.Geometry) *Cluster {
-	return &Cluster{models: slices.Clone(models), MaxSharers: DefaultMaxSharers, NodeSets: map[string][]string{},
-		byName: map[string]*Host{}, byID: map[string]*GPU{}, pools: map[string]*poolIndex{}, domainNumbers: map[string]int{}}
+	return &Cluster{
+		models:        slices.Clone(models),
+		MaxSharers:    DefaultMaxSharers,
+		NodeSets:      map[string][]string{},
+		byName:        map[string]*Host{},
+		byID:          map[string]*GPU{},
+		pools:         map[string]*poolIndex{},
+		domainNumbers: map[string]int{},
+	}
 }
 
 // SetModel adds a model, or replaces it. It may be replaced only while the cluster has no such GPU.

@@ -165,8 +165,13 @@ func (d *demand) computeWeights(memberMilli func(class int) int, minCPUPerGPU, m
 	d.gpuMilli = 0
 	for i, class := range d.Expected {
 		gpuMilli := float64(class.Members) * float64(memberMilli(i))
-		weighted := classWeight{weight: class.Members, gpus: class.Request.GPUs, usesHost: class.CPUMilli > 0 || class.MemMiB > 0,
-			gpuPerCPU: ratio(gpuMilli, class.CPUMilli), gpuPerMem: ratio(gpuMilli, class.MemMiB)}
+		weighted := classWeight{
+			weight:    class.Members,
+			gpus:      class.Request.GPUs,
+			usesHost:  class.CPUMilli > 0 || class.MemMiB > 0,
+			gpuPerCPU: ratio(gpuMilli, class.CPUMilli),
+			gpuPerMem: ratio(gpuMilli, class.MemMiB),
+		}
 		d.classes = append(d.classes, weighted)
 		d.weight += class.Members
 		// A product below 1 means that this class would use up some host's CPU or memory before its GPUs.

@@ -63,7 +63,8 @@ func (c *Cluster) describeFree(pool string, models []int, r work.Request) string
 	for _, m := range models {
 		mi := p.byModel[m]
 		if r.GPUs > 0 {
-			out = append(out, fmt.Sprintf("%s: %d of %d GPUs free, at most %d on one host", mi.geo.Model.Label(), mi.free, mi.usable, mi.hosts.maxFree()))
+			out = append(out, fmt.Sprintf("%s: %d of %d GPUs free, at most %d on one host",
+				mi.geo.Model.Label(), mi.free, mi.usable, mi.hosts.maxFree()))
 			continue
 		}
 		var size, suffix string
@@ -115,7 +116,8 @@ func (c *Cluster) describeShapes(pool string, onlyUsable bool) string {
 		if len(gpus) == 0 {
 			gpus = []string{"no GPU"}
 		}
-		out = append(out, fmt.Sprintf("%d host(s) of %s, %g CPUs, %s", n, strings.Join(gpus, " + "), float64(s.cpu)/1000, work.FormatMiB(s.mem)))
+		out = append(out, fmt.Sprintf("%d host(s) of %s, %g CPUs, %s",
+			n, strings.Join(gpus, " + "), float64(s.cpu)/1000, work.FormatMiB(s.mem)))
 	}
 	if len(out) == 0 {
 		return "none"

@@ -146,7 +146,9 @@ type candidate struct {
 func (c *Cluster) newSearch(p *poolIndex, q Query) *search {
 	s := &c.scratch
 	*s = search{
-		c: c, p: p, q: q,
+		c:            c,
+		p:            p,
+		q:            q,
 		need:         resources{q.Request.CPUMilli, q.Request.MemMiB},
 		gpuBound:     !p.demand.hostBound && !q.Request.HostOnly(),
 		capacityLoss: s.capacityLoss[:0],

@@ -152,7 +152,9 @@ func (c *Cluster) UnusedGPUNumbers(n int, released []int) (out []int) {
 // HostEmpty reports whether nothing is allocated or reserved on a host.
 func (c *Cluster) HostEmpty(n int) bool {
 	h := c.Hosts[n]
-	return h.available() == h.total && h.reserved == resources{} && !slices.ContainsFunc(h.GPUs, func(k int) bool { return !c.GPUs[k].Empty() })
+	return h.available() == h.total &&
+		h.reserved == resources{} &&
+		!slices.ContainsFunc(h.GPUs, func(k int) bool { return !c.GPUs[k].Empty() })
 }
 
 // Empty reports whether the GPU is neither allocated nor reserved.

@@ -171,7 +171,10 @@ func (rs *reservationSearch) appendOpenings(h *Host, group *deviceGroup, opening
 	gpusPerMember := max(rs.q.Request.GPUs, 1)
 	for member := 1; member*gpusPerMember <= len(ends) && member <= rs.q.Request.Count(); member++ {
 		memberGPUs := ends[(member-1)*gpusPerMember : member*gpusPerMember]
-		o := opening{at: memberGPUs[gpusPerMember-1].at, part: work.Part{Host: h.Number, CPUMilli: rs.q.Request.CPUMilli, MemMiB: rs.q.Request.MemMiB}}
+		o := opening{
+			at:   memberGPUs[gpusPerMember-1].at,
+			part: work.Part{Host: h.Number, CPUMilli: rs.q.Request.CPUMilli, MemMiB: rs.q.Request.MemMiB},
+		}
 		for _, e := range memberGPUs {
 			o.part.Slices = append(o.part.Slices, work.Slice{GPU: e.gpu})
 			if e.at > rs.now {

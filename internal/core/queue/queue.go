@@ -53,8 +53,18 @@ type Shape struct {
 
 // ShapeOf makes a request comparable.
 func ShapeOf(r work.Request) Shape {
-	s := Shape{GPUs: r.GPUs, Milli: r.Milli, Members: r.Count(), GPUMemMiB: r.GPUMemMiB, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB,
-		Profile: r.Profile, Isolation: r.Isolation, NodeSet: r.NodeSet, QuotaMilli: r.QuotaMilli}
+	s := Shape{
+		GPUs:       r.GPUs,
+		Milli:      r.Milli,
+		Members:    r.Count(),
+		GPUMemMiB:  r.GPUMemMiB,
+		CPUMilli:   r.CPUMilli,
+		MemMiB:     r.MemMiB,
+		Profile:    r.Profile,
+		Isolation:  r.Isolation,
+		NodeSet:    r.NodeSet,
+		QuotaMilli: r.QuotaMilli,
+	}
 	for _, m := range r.Models {
 		s.Models += m + "\x00"
 	}

@@ -99,9 +99,11 @@ func (a Array) String() string {
 // between them, then an optional %LIMIT.
 func ParseArray(s string) (Array, error) {
 	if len(s) > maxArrayText {
-		return Array{}, Errorf(CodeInvalid, "the array is written in %d bytes: expected at most %d; use ranges, or several arrays", len(s), maxArrayText)
+		return Array{}, Errorf(CodeInvalid, "the array is written in %d bytes: expected at most %d; use ranges, or several arrays",
+			len(s), maxArrayText)
 	}
-	errSyntax := Errorf(CodeInvalid, "array %q is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%%10 for ten at once, or a list such as 1,3,8-10", s)
+	errSyntax := Errorf(CodeInvalid, "array %q is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, "+
+		"0-99%%10 for ten at once, or a list such as 1,3,8-10", s)
 	list, limitText, limited := strings.Cut(s, "%")
 	limit, err := strconv.ParseUint(limitText, 10, 31)
 	if limited && (err != nil || limit == 0) {

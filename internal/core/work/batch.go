@@ -34,7 +34,8 @@ func (s *Spec) validateBatch() error {
 	case s.Deadline != 0 && s.Deadline <= s.Begin:
 		return Errorf(CodeInvalid, "the deadline %s is not after the start time %s: move one of them", s.Deadline.Text(), s.Begin.Text())
 	case s.TimeoutRequeues < 0 || s.TimeoutRequeues > MaxTimeoutRequeues:
-		return Errorf(CodeInvalid, "%d requeues at the time limit are out of range: expected 0 to %d", s.TimeoutRequeues, MaxTimeoutRequeues)
+		return Errorf(CodeInvalid, "%d requeues at the time limit are out of range: expected 0 to %d",
+			s.TimeoutRequeues, MaxTimeoutRequeues)
 	case s.TimeoutRequeues > 0 && s.Attended():
 		return Errorf(CodeInvalid, "a task that reads a terminal or a pipe cannot be requeued at its time limit: submit it with -d, or with </dev/null")
 	case len(s.Scripts) > MaxScripts:
@@ -108,7 +109,8 @@ func (n OutputNames) Expand(pattern string) (string, error) {
 			value = strconv.FormatInt(number, 10)
 			out.WriteString(strings.Repeat("0", max(min(width, maxPatternWidth)-len(value), 0)))
 		} else if !known {
-			return "", Errorf(CodeInvalid, "the file name %q has an unknown placeholder: use %%j (task), %%A (array), %%a (index), %%t (member), %%x (name), %%u (user), %%N (host) or %%%%", pattern)
+			return "", Errorf(CodeInvalid, "the file name %q has an unknown placeholder: "+
+				"use %%j (task), %%A (array), %%a (index), %%t (member), %%x (name), %%u (user), %%N (host) or %%%%", pattern)
 		}
 		out.WriteString(strings.ReplaceAll(value, "/", "_"))
 		rest = rest[1:]

@@ -57,7 +57,9 @@ func Networks() []string { return []string{"none", "host", "bridge"} }
 // Validate checks the options that do not depend on the server's configuration.
 func (c Container) Validate() error {
 	switch {
-	case strings.ContainsFunc(c.Image, func(r rune) bool { return r <= ' ' || r == 0x7f }) || strings.HasPrefix(c.Image, "-") || len(c.Image) > 512:
+	case strings.ContainsFunc(c.Image, func(r rune) bool { return r <= ' ' || r == 0x7f }) ||
+		strings.HasPrefix(c.Image, "-") ||
+		len(c.Image) > 512:
 		return Errorf(CodeInvalid, "image %q is not a reference: expected one such as docker.io/library/python:3.12", c.Image)
 	case c.Network != "" && !slices.Contains(Networks(), c.Network):
 		return Errorf(CodeInvalid, "network %q is not known: use one of %s", c.Network, strings.Join(Networks(), ", "))

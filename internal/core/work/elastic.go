@@ -66,7 +66,8 @@ func (x Elastic) Validate(r Request) error {
 		return Errorf(CodeInvalid, "on-idle share and no-share contradict each other: leave one out")
 	}
 	if x.NoShare && r.Isolation == IsolationShared {
-		return Errorf(CodeInvalid, "a task that never shares its GPU cannot ask for a share: leave out --no-share, or ask for a slice (--isolation mig) or for a whole GPU")
+		return Errorf(CodeInvalid, "a task that never shares its GPU cannot ask for a share: "+
+			"leave out --no-share, or ask for a slice (--isolation mig) or for a whole GPU")
 	}
 	if err := x.validateSizes(r); err != nil {
 		return err
@@ -95,9 +96,11 @@ func (x Elastic) validateSizes(r Request) error {
 	case requested == 0:
 		return Errorf(CodeInvalid, "--min and --max are for whole GPUs or a fraction of one, but the request is %s", r)
 	case minMilli < 0 || maxMilli > 1000*MaxGPUsPerMember || minMilli > requested || maxMilli < requested:
-		return Errorf(CodeInvalid, "a request of %g GPUs is not between its minimum of %g and maximum of %g", float64(requested)/1000, float64(minMilli)/1000, float64(maxMilli)/1000)
+		return Errorf(CodeInvalid, "a request of %g GPUs is not between its minimum of %g and maximum of %g",
+			float64(requested)/1000, float64(minMilli)/1000, float64(maxMilli)/1000)
 	case minMilli%step != 0 || maxMilli%step != 0:
-		return Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected whole numbers, got %g to %g", float64(minMilli)/1000, float64(maxMilli)/1000)
+		return Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected whole numbers, got %g to %g",
+			float64(minMilli)/1000, float64(maxMilli)/1000)
 	case r.GPUs == 0 && maxMilli > 999:
 		return Errorf(CodeInvalid, "a fraction of a GPU is resized to a fraction: expected at most 0.999, got %g", float64(maxMilli)/1000)
 	case r.GPUs > 0 && x.OnResize != ResizeRestart && minMilli != maxMilli:
@@ -118,9 +121,11 @@ func (s Spec) Resized(milli int) (Request, error) {
 	case requested == 0:
 		return r, Errorf(CodeConflict, "a request for %s cannot be resized: only whole GPUs and fractions can", r)
 	case milli != requested && minMilli == maxMilli:
-		return r, Errorf(CodeConflict, "the task agreed to no other size than %g GPUs: submit it with --min and --max", float64(requested)/1000)
+		return r, Errorf(CodeConflict, "the task agreed to no other size than %g GPUs: submit it with --min and --max",
+			float64(requested)/1000)
 	case milli < minMilli || milli > maxMilli:
-		return r, Errorf(CodeConflict, "the task agreed to %g to %g GPUs, not to %g: submit it with --min and --max", float64(minMilli)/1000, float64(maxMilli)/1000, float64(milli)/1000)
+		return r, Errorf(CodeConflict, "the task agreed to %g to %g GPUs, not to %g: submit it with --min and --max",
+			float64(minMilli)/1000, float64(maxMilli)/1000, float64(milli)/1000)
 	case r.GPUs > 0 && milli%1000 != 0:
 		return r, Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected a whole number, got %g", float64(milli)/1000)
 	case r.GPUs > 0:

@@ -100,7 +100,8 @@ func rejectGPUList(s string) error {
 	if len(numbers) == 2 && numbers[0] == "0" {
 		fraction = ", or 0." + numbers[1] + " for that fraction of one GPU"
 	}
-	return Errorf(CodeInvalid, "GPU request %q looks like a list of GPU numbers, but gpupool chooses the GPUs: write how many, as in --gpus %d%s", s, len(numbers), fraction)
+	return Errorf(CodeInvalid, "GPU request %q looks like a list of GPU numbers, but gpupool chooses the GPUs: write how many, as in --gpus %d%s",
+		s, len(numbers), fraction)
 }
 
 func startsWithLetter(s string) bool {
@@ -125,11 +126,13 @@ func modelKeys(name string) (keys []string) {
 func (r Request) withAmount(s string, f float64) (Request, error) {
 	switch {
 	case math.IsNaN(f) || f < 0 || f > MaxGPUsPerMember:
-		return r, Errorf(CodeInvalid, "GPU request %q is out of range: expected 0 to %d in one host; use --members for more", s, MaxGPUsPerMember)
+		return r, Errorf(CodeInvalid, "GPU request %q is out of range: expected 0 to %d in one host; use --members for more",
+			s, MaxGPUsPerMember)
 	case f == math.Trunc(f):
 		r.GPUs = int(f)
 	case f > 1:
-		return r, Errorf(CodeInvalid, "GPU request %q is more than one GPU but not whole: ask for %d, or for a fraction below 1", s, int(math.Ceil(f)))
+		return r, Errorf(CodeInvalid, "GPU request %q is more than one GPU but not whole: ask for %d, or for a fraction below 1",
+			s, int(math.Ceil(f)))
 	default:
 		r.Milli = min(max(int(math.Round(f*1000)), 1), 999)
 	}
@@ -137,7 +140,8 @@ func (r Request) withAmount(s string, f float64) (Request, error) {
 }
 
 func invalidGPURequest(s string) error {
-	return Errorf(CodeInvalid, "GPU request %q is not understood: expected a count (2), a fraction (0.3, 1/7), a profile (3g.40gb) or a memory size (20GiB)", s)
+	return Errorf(CodeInvalid, "GPU request %q is not understood: expected a count (2), a fraction (0.3, 1/7), "+
+		"a profile (3g.40gb) or a memory size (20GiB)", s)
 }
 
 // isProfile reports whether s looks like "<n>g.<m>gb" with an optional suffix.

@@ -80,5 +80,6 @@ type TimeLimit struct {
 
 // AppliesTo reports whether the limit applies to a task.
 func (limit TimeLimit) AppliesTo(s *Spec) bool {
-	return (len(limit.Tenants) == 0 || slices.Contains(limit.Tenants, s.Tenant)) && (limit.Class == "" || limit.Class == cmp.Or(s.Class, Training))
+	return (len(limit.Tenants) == 0 || slices.Contains(limit.Tenants, s.Tenant)) &&
+		(limit.Class == "" || limit.Class == cmp.Or(s.Class, Training))
 }

@@ -94,7 +94,8 @@ func (r Request) Validate() error {
 	case forms > 1:
 		return Errorf(CodeInvalid, "ask for whole GPUs, a profile or a fraction, not several of them (got %s)", r)
 	case r.GPUs < 0 || r.GPUs > MaxGPUsPerMember:
-		return Errorf(CodeInvalid, "%d GPUs in one host is out of range: expected 0 to %d; use members for more (--members 8 --gpus 8)", r.GPUs, MaxGPUsPerMember)
+		return Errorf(CodeInvalid, "%d GPUs in one host is out of range: expected 0 to %d; use members for more (--members 8 --gpus 8)",
+			r.GPUs, MaxGPUsPerMember)
 	case r.Milli < 0 || r.Milli >= 1000:
 		return Errorf(CodeInvalid, "a fraction of %d/1000 GPU is out of range: expected 1 to 999; ask for whole GPUs above that (--gpus 1)", r.Milli)
 	case r.Members < 0 || r.Members > MaxMembers:

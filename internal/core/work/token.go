@@ -60,9 +60,11 @@ func (t Token) Validate() error {
 	case t.Role == RoleInference && t.ReadOnly:
 		return Errorf(CodeInvalid, "a read-only token could call no model: leave read-only out, or give role viewer")
 	case t.RequestsPerMinute < 0 || t.TokensPerMinute < 0 || slices.Contains(t.Models, ""):
-		return Errorf(CodeInvalid, "expected limits of 0 or more and names of models, got %d requests, %d tokens and %q", t.RequestsPerMinute, t.TokensPerMinute, t.Models)
+		return Errorf(CodeInvalid, "expected limits of 0 or more and names of models, got %d requests, %d tokens and %q",
+			t.RequestsPerMinute, t.TokensPerMinute, t.Models)
 	case t.Role.AtLeast(RoleOperator) && t.Tenant != "":
-		return Errorf(CodeInvalid, "a token of role %s acts for every tenant: leave tenant %s out, or give role tenant or viewer", t.Role, t.Tenant)
+		return Errorf(CodeInvalid, "a token of role %s acts for every tenant: leave tenant %s out, or give role tenant or viewer",
+			t.Role, t.Tenant)
 	case t.Expires < 0 || t.PreviousExpires < 0 || (t.PreviousHash == "") != (t.PreviousExpires == 0):
 		return Errorf(CodeInvalid, "the times of token %s contradict each other", t.ID)
 	}

@@ -23,7 +23,11 @@ func (u *Usage) Plus(v *Usage) *Usage {
 		return u
 	}
 	return &Usage{
-		UserCPU: u.UserCPU + v.UserCPU, SystemCPU: u.SystemCPU + v.SystemCPU, MaxRSSKiB: max(u.MaxRSSKiB, v.MaxRSSKiB),
-		GPUSampled: u.GPUSampled + v.GPUSampled, GPUBusy: u.GPUBusy + v.GPUBusy, GPUMemMiB: max(u.GPUMemMiB, v.GPUMemMiB),
+		UserCPU:    u.UserCPU + v.UserCPU,
+		SystemCPU:  u.SystemCPU + v.SystemCPU,
+		MaxRSSKiB:  max(u.MaxRSSKiB, v.MaxRSSKiB),
+		GPUSampled: u.GPUSampled + v.GPUSampled,
+		GPUBusy:    u.GPUBusy + v.GPUBusy,
+		GPUMemMiB:  max(u.GPUMemMiB, v.GPUMemMiB),
 	}
 }

@@ -51,17 +51,21 @@ func (j *Journal) risksFromConfig(config map[string]string, replicas int) (out [
 	replicated := j.opts.MinReplicas > 0
 	switch {
 	case config["appendonly"] != "yes" && config["save"] == "":
-		out = append(out, "Redis keeps nothing on disk (appendonly no, save \"\"): a restart of it loses everything. Set appendonly yes and appendfsync always")
+		out = append(out, "Redis keeps nothing on disk (appendonly no, save \"\"): a restart of it loses everything. "+
+			"Set appendonly yes and appendfsync always")
 	case config["appendonly"] != "yes":
-		out = append(out, fmt.Sprintf("Redis saves to disk only periodically (appendonly no, save %q): a crash of it loses up to minutes of acknowledged work. Set appendonly yes and appendfsync always",
+		out = append(out, fmt.Sprintf("Redis saves to disk only periodically (appendonly no, save %q): "+
+			"a crash of it loses up to minutes of acknowledged work. Set appendonly yes and appendfsync always",
 			config["save"]))
 	case config["appendfsync"] == "everysec" && !j.opts.Fsync:
-		out = append(out, "a crash of the Redis host loses up to a second or two of acknowledged work (appendfsync everysec). Set appendfsync always, or journal.min_replicas")
+		out = append(out, "a crash of the Redis host loses up to a second or two of acknowledged work (appendfsync everysec). "+
+			"Set appendfsync always, or journal.min_replicas")
 	case config["appendfsync"] == "no" && !j.opts.Fsync:
 		out = append(out, "a crash of the Redis host loses unsynced writes, up to half a minute (appendfsync no). Set appendfsync always")
 	}
 	if !replicated && replicas != 0 {
-		out = append(out, "a failover to a replica loses unreplicated writes; a running gpupool server restores them, and otherwise none becomes leader. Set journal.min_replicas to 1 or more")
+		out = append(out, "a failover to a replica loses unreplicated writes; "+
+			"a running gpupool server restores them, and otherwise none becomes leader. Set journal.min_replicas to 1 or more")
 	}
 	if replicated && replicas >= 0 && replicas < j.opts.MinReplicas {
 		out = append(out, fmt.Sprintf("journal.min_replicas is %d and Redis has %d replicas now: nothing can be stored until there are more",
@@ -84,10 +88,12 @@ func evictionRisk(policy, maxmemory string) []string {
 
 // risksFromInfo is the fallback for users without permission for CONFIG GET.
 func risksFromInfo(ctx context.Context, node *redis.Client) []string {
-	out := []string{"this user may not read Redis's configuration (CONFIG GET), so check it yourself: appendonly yes, appendfsync always, maxmemory-policy noeviction"}
+	out := []string{"this user may not read Redis's configuration (CONFIG GET), so check it yourself: " +
+		"appendonly yes, appendfsync always, maxmemory-policy noeviction"}
 	info, err := node.Info(ctx, "persistence").Result()
 	if err == nil && infoField(info, "aof_enabled") == "0" {
-		out = append(out, "Redis saves to disk only periodically, if at all (aof_enabled:0): a crash of it loses acknowledged work. Set appendonly yes and appendfsync always")
+		out = append(out, "Redis saves to disk only periodically, if at all (aof_enabled:0): a crash of it loses acknowledged work. "+
+			"Set appendonly yes and appendfsync always")
 	}
 	info, _ = node.Info(ctx, "memory").Result() // INFO may be forbidden too.
 	return append(out, evictionRisk(infoField(info, "maxmemory_policy"), infoField(info, "maxmemory"))...)

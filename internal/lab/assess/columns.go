@@ -80,7 +80,8 @@ func (r *csvReader) findColumns() error {
 	case err == nil:
 		return nil
 	case r.Has("jobid"):
-		return r.HeaderError("this is output of sacct, which has no utilisation: replay it with gpupool lab simulate --trace FILE (make it with %s)", workload.SacctCommand)
+		return r.HeaderError("this is output of sacct, which has no utilisation: replay it with gpupool lab simulate --trace FILE (make it with %s)",
+			workload.SacctCommand)
 	}
 	return fmt.Errorf("%w. To record such a file: %s", err, SMICommand)
 }
@@ -152,10 +153,12 @@ func (r *csvReader) memory(column string) (float64, error) {
 func (r *csvReader) notes() []string {
 	notes := r.Notes()
 	if r.unitlessColumn != "" {
-		notes = append(notes, fmt.Sprintf("Column %s was not used, because it has no unit: name it %q.", r.unitlessColumn, r.unitlessColumn+" [MiB]"))
+		notes = append(notes, fmt.Sprintf("Column %s was not used, because it has no unit: name it %q.",
+			r.unitlessColumn, r.unitlessColumn+" [MiB]"))
 	}
 	if r.placeholders > 0 {
-		notes = append(notes, fmt.Sprintf("%d rows have a placeholder such as N/A for their pod: they count as unallocated.", r.placeholders))
+		notes = append(notes, fmt.Sprintf("%d rows have a placeholder such as N/A for their pod: they count as unallocated.",
+			r.placeholders))
 	}
 	// If some columns are unused while others are absent, they may only be misnamed, so list both.
 	used := slices.Clone(r.timeColumns)

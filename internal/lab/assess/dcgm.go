@@ -124,7 +124,11 @@ func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done
 
 // discover finds the available metrics and the label that names pods.
 func (s *source) discover(ctx context.Context, o Options) error {
-	q := url.Values{"match[]": {`{__name__=~"` + strings.Join(metricsOf(metricQueries), "|") + `"}`}, "start": {formatUnixSeconds(o.From)}, "end": {formatUnixSeconds(o.To)}}
+	q := url.Values{
+		"match[]": {`{__name__=~"` + strings.Join(metricsOf(metricQueries), "|") + `"}`},
+		"start":   {formatUnixSeconds(o.From)},
+		"end":     {formatUnixSeconds(o.To)},
+	}
 	names, err := s.stringList(ctx, "api/v1/label/__name__/values", q)
 	if err != nil {
 		return err
@@ -139,8 +143,10 @@ func (s *source) discover(ctx context.Context, o Options) error {
 		if len(names) > 0 {
 			has = "only " + strings.Join(names, ", ")
 		}
-		return fmt.Errorf("the Prometheus at %s has %s between %s and %s: expected %s or %s; install dcgm-exporter (github.com/NVIDIA/dcgm-exporter, or the GPU operator) on the GPU hosts and let Prometheus scrape it, "+
-			"or pass samples from another source with --csv", s.base.Redacted(), has, formatTime(o.From), formatTime(o.To), engineActive, gpuUtil)
+		return fmt.Errorf("the Prometheus at %s has %s between %s and %s: expected %s or %s; "+
+			"install dcgm-exporter (github.com/NVIDIA/dcgm-exporter, or the GPU operator) on the GPU hosts and let Prometheus scrape it, "+
+			"or pass samples from another source with --csv",
+			s.base.Redacted(), has, formatTime(o.From), formatTime(o.To), engineActive, gpuUtil)
 	}
 	labels, err := s.stringList(ctx, "api/v1/labels", q)
 	if err != nil {
@@ -218,7 +224,8 @@ func (s *source) read(ctx context.Context) error {
 		}
 	}
 	if len(s.record.devices) == 0 {
-		return fmt.Errorf("the Prometheus at %s knows the metrics but has no sample of them between %s and %s: check the time range, and that dcgm-exporter is still scraped",
+		return fmt.Errorf("the Prometheus at %s knows the metrics but has no sample of them between %s and %s: "+
+			"check the time range, and that dcgm-exporter is still scraped",
 			s.base.Redacted(), formatTime(s.record.from), formatTime(s.record.at(s.record.n)))
 	}
 	return nil

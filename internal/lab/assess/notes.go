@@ -10,16 +10,22 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 	addNote := func(format string, args ...any) { x.Notes = append(x.Notes, fmt.Sprintf(format, args...)) }
 	h := x.Hours
 	if h.NoData > 0.005*h.All {
-		addNote("%.1f %% of the GPU hours have no sample. They are left out of all percentages and of the replay: if pods kept running then, more GPUs were needed.", 100*h.NoData/h.All)
+		addNote("%.1f %% of the GPU hours have no sample. "+
+			"They are left out of all percentages and of the replay: if pods kept running then, more GPUs were needed.",
+			100*h.NoData/h.All)
 	}
 	if h.Unknown > 0.005*h.Allocated {
-		addNote("For %.1f %% of the allocated hours utilisation was not measured: they count as neither idle nor busy, and keep whole GPUs in the replay.", 100*h.Unknown/h.Allocated)
+		addNote("For %.1f %% of the allocated hours utilisation was not measured: "+
+			"they count as neither idle nor busy, and keep whole GPUs in the replay.",
+			100*h.Unknown/h.Allocated)
 	}
 	if !x.HoldersKnown {
-		addNote("The metrics do not say which pod or job has a GPU, so each GPU counts as permanently allocated. Configure dcgm-exporter to map GPUs to pods (DCGM_EXPORTER_KUBERNETES=true) or to jobs (its HPC job mapping).")
+		addNote("The metrics do not say which pod or job has a GPU, so each GPU counts as permanently allocated. " +
+			"Configure dcgm-exporter to map GPUs to pods (DCGM_EXPORTER_KUBERNETES=true) or to jobs (its HPC job mapping).")
 	}
 	if h.UsedUnallocated > 0 {
-		addNote("%.1f GPU hours were used although no pod had the GPU: something bypasses Kubernetes. They keep whole GPUs in the replay.", h.UsedUnallocated)
+		addNote("%.1f GPU hours were used although no pod had the GPU: something bypasses Kubernetes. They keep whole GPUs in the replay.",
+			h.UsedUnallocated)
 	}
 	shared, unprofiled := 0, 0
 	for _, d := range x.record.devices {
@@ -31,10 +37,12 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 		}
 	}
 	if shared > 0 {
-		addNote("%d GPUs are shared already (several pods at once for more than a step): each counts as allocated to one pod with their combined utilisation.", shared)
+		addNote("%d GPUs are shared already (several pods at once for more than a step): "+
+			"each counts as allocated to one pod with their combined utilisation.", shared)
 	}
 	if unprofiled > 0 && (x.Metrics[0] == engineActive || x.Metrics[0] == engineRatio) {
-		addNote("%d devices have %s only, without profiling metrics: it shows whether any kernel ran, not how much of the GPU it used.", unprofiled, gpuUtil)
+		addNote("%d devices have %s only, without profiling metrics: it shows whether any kernel ran, not how much of the GPU it used.",
+			unprofiled, gpuUtil)
 	}
 	for _, p := range pools {
 		if !p.mig() {
@@ -44,7 +52,9 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 	if x.To.Sub(x.From) < 7*24*time.Hour {
 		addNote("The period is short: use at least a week, to cover working days and a weekend.")
 	}
-	addNote("Idle means that utilisation stayed below %.3g %% for %s. An idle GPU may still keep a latency-sensitive model in memory.", 100*o.IdleBelow, x.IdleFor)
-	addNote("Not modelled: multi-host gangs, the CPU and host memory of parked pods, and owners who opt out. Pods that were queued arrive in the replay when they actually started. " +
+	addNote("Idle means that utilisation stayed below %.3g %% for %s. An idle GPU may still keep a latency-sensitive model in memory.",
+		100*o.IdleBelow, x.IdleFor)
+	addNote("Not modelled: multi-host gangs, the CPU and host memory of parked pods, and owners who opt out. " +
+		"Pods that were queued arrive in the replay when they actually started. " +
 		"Slices are sized with hindsight, from each pod's usage over the whole period.")
 }

@@ -227,7 +227,12 @@ func (p *prometheus) scalar(ctx context.Context, query string, at time.Time) (v 
 
 // matrix runs a range query.
 func (p *prometheus) matrix(ctx context.Context, query string, from, to time.Time, step time.Duration) (matrix, error) {
-	q := url.Values{"query": {query}, "start": {formatUnixSeconds(from)}, "end": {formatUnixSeconds(to)}, "step": {strconv.FormatFloat(step.Seconds(), 'f', -1, 64)}}
+	q := url.Values{
+		"query": {query},
+		"start": {formatUnixSeconds(from)},
+		"end":   {formatUnixSeconds(to)},
+		"step":  {strconv.FormatFloat(step.Seconds(), 'f', -1, 64)},
+	}
 	return get[matrix](ctx, p, "api/v1/query_range", q, 1<<30)
 }
 

@@ -36,9 +36,13 @@ func (x *Result) overTime() htmlreport.Section {
 	}
 	optimistic, conservative := x.RequiredGPUs()
 	return htmlreport.Section{Title: "Allocated and required GPUs over time", Plot: &htmlreport.Plot{
-		X:      "UTC",
-		Y:      "GPUs",
-		Scale:  htmlreport.UnixTime,
-		Curves: []htmlreport.Curve{{Name: "held", Points: held}, {Name: "required", Points: horizontalLine(optimistic)}, {Name: "required, conservative", Points: horizontalLine(conservative)}},
+		X:     "UTC",
+		Y:     "GPUs",
+		Scale: htmlreport.UnixTime,
+		Curves: []htmlreport.Curve{
+			{Name: "held", Points: held},
+			{Name: "required", Points: horizontalLine(optimistic)},
+			{Name: "required, conservative", Points: horizontalLine(conservative)},
+		},
 	}}
 }

@@ -275,6 +275,11 @@ func (x *Result) RequiredGPUs() (low, high int) {
 
 func (x *Result) addCosts(o Options) {
 	low, high := x.RequiredGPUs()
-	x.Cost = &Cost{Price: o.Price, Currency: o.Currency, Idle: x.Hours.Idle * o.Price, Free: x.Hours.Free * o.Price,
-		MonthlySavings: [2]float64{float64(x.GPUs-high) * monthHours * o.Price, float64(x.GPUs-low) * monthHours * o.Price}}
+	x.Cost = &Cost{
+		Price:          o.Price,
+		Currency:       o.Currency,
+		Idle:           x.Hours.Idle * o.Price,
+		Free:           x.Hours.Free * o.Price,
+		MonthlySavings: [2]float64{float64(x.GPUs-high) * monthHours * o.Price, float64(x.GPUs-low) * monthHours * o.Price},
+	}
 }

@@ -41,7 +41,9 @@ func surveyOf(ctx context.Context, path string, from io.Reader) (*survey, error)
 	notes, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
 		// Prepare this error at the first row, to name its line. Whether it applies is known only after the last.
 		if s.first.IsZero() {
-			errSerialDate = t.RowError("time: %s looks like a spreadsheet's day number, not seconds since 1970: format the column as 2026-11-30 12:00:00 and export it again", t.Text("time"))
+			errSerialDate = t.RowError("time: %s looks like a spreadsheet's day number, not seconds since 1970: "+
+				"format the column as 2026-11-30 12:00:00 and export it again",
+				t.Text("time"))
 		}
 		s.add(x)
 		return nil
@@ -99,7 +101,8 @@ func (s *survey) warnings() (notes []string) {
 		notes = append(notes, "No utilisation is above 1. It was read as per cent: if 1 means fully used, multiply the column by 100.")
 	}
 	if s.repeated > 0 {
-		notes = append(notes, fmt.Sprintf("%d rows repeat the time and GPU of another and were merged with it. If they are from different hosts, add a column host, or name GPUs by UUID.", s.repeated))
+		notes = append(notes, fmt.Sprintf("%d rows repeat the time and GPU of another and were merged with it. "+
+			"If they are from different hosts, add a column host, or name GPUs by UUID.", s.repeated))
 	}
 	return notes
 }

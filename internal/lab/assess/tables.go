@@ -30,19 +30,24 @@ func (x *Result) summary() []string {
 	var out []string
 	if x.HoldersKnown {
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.",
-			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.UsedUnallocated, known), optionalClause(h.Unknown, known, "allocated with an unknown use")))
+			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.UsedUnallocated, known),
+			optionalClause(h.Unknown, known, "allocated with an unknown use")))
 	} else {
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not identify pods or jobs.",
 			percent(h.Idle, known), percent(h.Busy, known), optionalClause(h.Unknown, known, "unknown")))
 	}
 	if known := h.Idle + h.Busy; x.HoldersKnown && known > 0 {
-		out = append(out, fmt.Sprintf("While a GPU was allocated and its use known, it was idle for %s of the time.", percent(h.Idle, known)))
+		out = append(out, fmt.Sprintf("While a GPU was allocated and its use known, it was idle for %s of the time.",
+			percent(h.Idle, known)))
 	}
 	minGPUs, maxGPUs := x.RequiredGPUs()
-	out = append(out, fmt.Sprintf("The same work would have needed %s of the %d GPUs%s. In a replay on that many with gpupool's scheduler, the p95 wait for a GPU was at most 10 s. The lower figure parks idle pods at once; the upper one after the longer idle time, or when another pod is queued.",
+	out = append(out, fmt.Sprintf("The same work would have needed %s of the %d GPUs%s. "+
+		"In a replay on that many with gpupool's scheduler, the p95 wait for a GPU was at most 10 s. "+
+		"The lower figure parks idle pods at once; the upper one after the longer idle time, or when another pod is queued.",
 		formatRange(minGPUs, maxGPUs), x.GPUs, savingsClause(minGPUs, maxGPUs, x.GPUs)))
 	if m := x.Cost; m != nil {
-		out = append(out, fmt.Sprintf("At %.2f %s a GPU hour, allocated but idle GPUs cost %.2f %s in this period, and unallocated ones %.2f %s. The GPUs saved are worth %.0f to %.0f %s a month.",
+		out = append(out, fmt.Sprintf("At %.2f %s a GPU hour, allocated but idle GPUs cost %.2f %s in this period, "+
+			"and unallocated ones %.2f %s. The GPUs saved are worth %.0f to %.0f %s a month.",
 			m.Price, m.Currency, m.Idle, m.Currency, m.Free, m.Currency, m.MonthlySavings[0], m.MonthlySavings[1], m.Currency))
 	}
 	return out
@@ -88,7 +93,8 @@ func (x *Result) capacityTable() htmlreport.Section {
 		Head:  []string{"MEANS", "GPUS", "PODS", "CAUTIOUS: GPUS", "PODS"},
 		Definitions: "The fewest GPUs on which a replay with gpupool's scheduler keeps the p95 wait for a GPU within 10 s. " +
 			"Each GPU model is replayed separately. Suspending and resuming each take 1 s plus the GPU memory at 9.6 GiB/s. " +
-			"A slice keeps the pod's p95 utilisation while active under 70 %, with 25 % more memory than its peak. A pod that saves more by parking keeps a whole GPU.",
+			"A slice keeps the pod's p95 utilisation while active under 70 %, with 25 % more memory than its peak. " +
+			"A pod that saves more by parking keeps a whole GPU.",
 	}
 	for i, m := range x.Strategies {
 		row := []string{m.Name}
@@ -107,9 +113,11 @@ func (x *Result) capacityTable() htmlreport.Section {
 func (x *Result) hourTable() htmlreport.Section {
 	h := x.Hours
 	t := htmlreport.Section{
-		Title:       "GPU hours",
-		Head:        []string{"", "GPU HOURS", "SHARE"},
-		Definitions: fmt.Sprintf("Allocated: a pod or job had the GPU. Idle: utilisation below %.3g %% for %s. No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute.", 100*x.IdleBelow, x.IdleFor),
+		Title: "GPU hours",
+		Head:  []string{"", "GPU HOURS", "SHARE"},
+		Definitions: fmt.Sprintf("Allocated: a pod or job had the GPU. Idle: utilisation below %.3g %% for %s. "+
+			"No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute.",
+			100*x.IdleBelow, x.IdleFor),
 	}
 	for _, r := range []struct {
 		name string
@@ -131,7 +139,11 @@ func (x *Result) hourTable() htmlreport.Section {
 	}
 	for _, s := range x.IdleSpans {
 		if s.Spans > 0 {
-			t.Rows = append(t.Rows, []string{"  idle, at a stretch of " + s.MinLength + " or more", hours(s.Hours), percent(s.Hours, h.All)})
+			t.Rows = append(t.Rows, []string{
+				"  idle, at a stretch of " + s.MinLength + " or more",
+				hours(s.Hours),
+				percent(s.Hours, h.All),
+			})
 		}
 	}
 	t.Definitions += " Stretches are counted under the longest bound that they reach."
@@ -146,7 +158,14 @@ func (x *Result) namespaceTable() htmlreport.Section {
 	}
 	for _, n := range x.Namespaces {
 		name := cmp.Or(n.Name, "(none)")
-		t.Rows = append(t.Rows, []string{name, hours(n.Allocated), hours(n.Idle), percent(n.Idle, n.Allocated-n.Unknown), percent(n.Unknown, n.Allocated), n.LongestIdle})
+		t.Rows = append(t.Rows, []string{
+			name,
+			hours(n.Allocated),
+			hours(n.Idle),
+			percent(n.Idle, n.Allocated-n.Unknown),
+			percent(n.Unknown, n.Allocated),
+			n.LongestIdle,
+		})
 	}
 	return t
 }

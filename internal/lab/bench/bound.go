@@ -191,7 +191,8 @@ func (p *boundProblem) countForced() {
 			for j := range p.tasks {
 				t := &p.tasks[j]
 				paid[j] = sum
-				sum += max(cpuWeight*float64(t.CPUMilli), memWeight*float64(t.MemMiB), float64(t.GPUs)*min(1, float64(t.Milli)/milliToFillGPU), 0)
+				sum += max(cpuWeight*float64(t.CPUMilli), memWeight*float64(t.MemMiB),
+					float64(t.GPUs)*min(1, float64(t.Milli)/milliToFillGPU), 0)
 			}
 			for i, cost := range p.costs(sizeIndex, cpuWeight, memWeight) {
 				// Find the first position at which the earlier tasks have paid enough to block every eligible host.

@@ -45,7 +45,9 @@ func (s *ElasticScenario) checkTargets() {
 		s.addTarget(Target{name, nil, &x}, measured, missReason)
 	}
 	if s.ShadowError != nil {
-		atMost("shadow_error", 0.10, new(math.Abs(*s.ShadowError)), "the estimate assumes that tasks are spread evenly over hosts, and that a wake is late only if no GPU is available; it is off when popular tasks share a host or requests wait for other reasons")
+		atMost("shadow_error", 0.10, new(math.Abs(*s.ShadowError)), "the estimate assumes that tasks are spread evenly over hosts, "+
+			"and that a wake is late only if no GPU is available; "+
+			"it is off when popular tasks share a host or requests wait for other reasons")
 	}
 	dedicated := "the result with one GPU per task and no parking"
 	switch {
@@ -54,22 +56,28 @@ func (s *ElasticScenario) checkTargets() {
 		s.setLastBound(new(1-float64(s.Bound)/float64(s.GPUsStatic)), s.BoundDescription)
 		atLeast("started_within_10s", 1-maxLateFraction, s.StartedWithin10s, "too many requests start late even with one GPU per task")
 		s.setLastBound(s.StartedWithin10sStatic, dedicated)
-		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "bursts exceed a service's concurrency of 4 on any number of GPUs; parking and waiting for a GPU add to that")
+		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95,
+			"bursts exceed a service's concurrency of 4 on any number of GPUs; parking and waiting for a GPU add to that")
 		s.setLastBound(s.SlowdownStatic, dedicated)
 	case s.Name == "notebooks":
-		atLeast("started_within_10s", 1-maxLateFraction, s.StartedWithin10s, "a cell of a parked notebook must wait for a GPU and for its memory")
+		atLeast("started_within_10s", 1-maxLateFraction, s.StartedWithin10s,
+			"a cell of a parked notebook must wait for a GPU and for its memory")
 		s.setLastBound(s.StartedWithin10sStatic, dedicated)
-		atMost("idle_pooled", maxIdleFraction, s.IdlePooled, "a notebook keeps its GPU between cells to avoid wake latency, and loading, suspending and resuming count as idle")
-		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "the first cell after a pause waits for a resume, which slows a short cell by over 10 %")
+		atMost("idle_pooled", maxIdleFraction, s.IdlePooled,
+			"a notebook keeps its GPU between cells to avoid wake latency, and loading, suspending and resuming count as idle")
+		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95,
+			"the first cell after a pause waits for a resume, which slows a short cell by over 10 %")
 		s.setLastBound(s.SlowdownStatic, dedicated)
 		if s.Training != nil {
 			atLeast("work_done", 1, ratio(s.Training.Hours, s.Training.HoursStatic), "training completes less work than on dedicated GPUs")
 		}
 	case s.OverSinglePool != nil: // the silos scenarios, in which per-tenant pools borrow from each other
-		atMost("over_common", 1.10, s.OverSinglePool, "a pool borrows only when it has more than one task queued and the lender has none, and a gang never spans pools")
+		atMost("over_common", 1.10, s.OverSinglePool,
+			"a pool borrows only when it has more than one task queued and the lender has none, and a gang never spans pools")
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "tasks queue: the clusters are sized for a wait target, not for slowdown")
 	default: // the training scenarios
-		atMost("idle_while_waiting", 0.05, s.IdleWaiting, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, %.2g of the time; multi-GPU tasks, with %.2g of the GPU time, never share",
+		atMost("idle_while_waiting", 0.05, s.IdleWaiting, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, "+
+			"%.2g of the time; multi-GPU tasks, with %.2g of the GPU time, never share",
 			1-s.busyFraction, s.multiGPUFraction))
 		s.setLastBound(new(max(0, 1-maxSharers*s.busyFraction)), fmt.Sprintf("on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g",
 			maxSharers, 1-s.busyFraction))
@@ -116,7 +124,8 @@ func (r *ElasticResult) Page(wide bool) htmlreport.Page {
 				infeasible++
 				verdict = "cannot be: the bound is " + t.BoundDescription
 			}
-			targets.Rows = append(targets.Rows, []string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Measured, threeDigits), orDash(t.Bound, threeDigits), verdict})
+			targets.Rows = append(targets.Rows,
+				[]string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Measured, threeDigits), orDash(t.Bound, threeDigits), verdict})
 		}
 	}
 	targets.Conclusions = []string{fmt.Sprintf("targets met: %d of %d; %d are unreachable for the workload, and %d are not measurable",
@@ -164,19 +173,31 @@ func threeDigits(x float64) string { return fmt.Sprintf("%.3g", x) }
 // elasticNotes returns the method and caveats to print with the result.
 func elasticNotes(r *ElasticResult) []string {
 	out := []string{
-		"market: apart (static) is one GPU per service. Pooled is the fewest GPUs on which 90 % of requests start within 10 s, so that target is met by construction. Hosts have up to 8 GPUs and 2 TiB of memory",
-		"notebooks: apart is one GPU per concurrent notebook, plus dedicated GPUs for training. Pooled is the fewest GPUs that meet all targets and complete as much training, so the targets are met by construction if any size does",
-		"market: the idle timeout was tuned on seeds 1 to 4 with 44 GPUs, and confirmed on seeds 5 to 8. The saving varies by seed, so compare several",
-		fmt.Sprintf("services are parked after %s idle and notebooks after %s, even with an empty queue, so that a waking task finds a free GPU. Parking and waking each take a second plus the memory transfer at 9.6 GiB/s",
+		"market: apart (static) is one GPU per service. " +
+			"Pooled is the fewest GPUs on which 90 % of requests start within 10 s, so that target is met by construction. " +
+			"Hosts have up to 8 GPUs and 2 TiB of memory",
+		"notebooks: apart is one GPU per concurrent notebook, plus dedicated GPUs for training. " +
+			"Pooled is the fewest GPUs that meet all targets and complete as much training, " +
+			"so the targets are met by construction if any size does",
+		"market: the idle timeout was tuned on seeds 1 to 4 with 44 GPUs, and confirmed on seeds 5 to 8. " +
+			"The saving varies by seed, so compare several",
+		fmt.Sprintf("services are parked after %s idle and notebooks after %s, even with an empty queue, "+
+			"so that a waking task finds a free GPU. Parking and waking each take a second plus the memory transfer at 9.6 GiB/s",
 			serviceIdleTimeout, notebookIdleTimeout),
 		fmt.Sprintf("a service serves %d requests at once, a notebook %d; a request is not slowed by others at the same time",
 			sim.InferenceConcurrency, sim.InteractiveConcurrency),
-		"idle: the share of allocated GPU time with no request and no phase of 5 % utilisation or more, including loading, suspending and resuming. For notebooks, and in the columns for waiting tasks, free GPUs count too",
-		"unused: 1 - mean utilisation of allocated GPUs. A GPU at 30 % is not idle, but is 70 % unused. Published idle shares correspond to idle, and published utilisation to unused",
-		"training: apart and pooled are the fewest GPUs, in hosts of 8, with a p95 slowdown of at most 1.10, so that target is met by construction. Waits are not monotonic in cluster size, so one or two hosts are noise. Tasks that oversubscribe a GPU run at 1/(total demand); services and notebooks have whole GPUs",
-		fmt.Sprintf("silos: every configuration is sized for a p99 wait of %s; hosts are divided in proportion to each silo's needs in isolation",
+		"idle: the share of allocated GPU time with no request and no phase of 5 % utilisation or more, including loading, " +
+			"suspending and resuming. For notebooks, and in the columns for waiting tasks, free GPUs count too",
+		"unused: 1 - mean utilisation of allocated GPUs. A GPU at 30 % is not idle, but is 70 % unused. " +
+			"Published idle shares correspond to idle, and published utilisation to unused",
+		"training: apart and pooled are the fewest GPUs, in hosts of 8, with a p95 slowdown of at most 1.10, " +
+			"so that target is met by construction. Waits are not monotonic in cluster size, so one or two hosts are noise. " +
+			"Tasks that oversubscribe a GPU run at 1/(total demand); services and notebooks have whole GPUs",
+		fmt.Sprintf("silos: every configuration is sized for a p99 wait of %s; "+
+			"hosts are divided in proportion to each silo's needs in isolation",
 			strings.TrimSuffix(siloP99.String(), "0s")),
-		"slowdown: time from arrival to completion / max(uncontended time, 10 s), per request for market and notebooks, otherwise per task. The JSON also has the ratio to apart, and request slowdown summed per task",
+		"slowdown: time from arrival to completion / max(uncontended time, 10 s), per request for market and notebooks, " +
+			"otherwise per task. The JSON also has the ratio to apart, and request slowdown summed per task",
 	}
 	for i := range r.Scenarios {
 		s := &r.Scenarios[i]

@@ -45,7 +45,8 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 	}
 	s.Runs++
 	s.SlowdownMoves = new(uncontended.RequestSlowdownP95)
-	s.notes = append(s.notes, fmt.Sprintf("p95 slowdown is %.2f with one GPU per service (bursts exceed the concurrency of %d), %.2f with parking added, and %.2f on %d GPUs. The first increase is the cost of parking, the second of waiting for GPUs",
+	s.notes = append(s.notes, fmt.Sprintf("p95 slowdown is %.2f with one GPU per service (bursts exceed the concurrency of %d), "+
+		"%.2f with parking added, and %.2f on %d GPUs. The first increase is the cost of parking, the second of waiting for GPUs",
 		*s.SlowdownStatic, sim.InferenceConcurrency, uncontended.RequestSlowdownP95, *s.SlowdownP95, s.GPUsPooled))
 	return s, nil
 }

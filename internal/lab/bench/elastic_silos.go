@@ -37,7 +37,8 @@ type siloWorkload struct {
 // silos compares three configurations: isolated silos, one shared pool, and silos that lend to each other.
 func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenario, error) {
 	if !o.hasTrace(name) {
-		return &ElasticScenario{Skipped: fmt.Sprintf("there is no directory %s at %q: give --trace with the public traces", name, o.Trace)}, nil
+		return &ElasticScenario{Skipped: fmt.Sprintf("there is no directory %s at %q: give --trace with the public traces",
+			name, o.Trace)}, nil
 	}
 	t, from, err := o.busiestWindow(name, siloWindow)
 	if err != nil {
@@ -65,14 +66,15 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 		return nil, err
 	}
 	s := &ElasticScenario{
-		Synthetic:        t.Synthetic,
-		Tasks:            len(w.all.Tasks),
-		GPUsStatic:       isolatedHosts * gpusPerHost,
-		GPUsPooled:       lendingHosts * gpusPerHost,
-		GPUsSinglePool:   singlePoolHosts * gpusPerHost,
-		Bound:            singlePoolHosts * gpusPerHost,
-		BoundDescription: "the size of one shared pool, in hosts of 8, at the same p99 wait. It is not a strict bound: waits are not monotonic in size, and another queue order may need fewer",
-		Runs:             w.runs,
+		Synthetic:      t.Synthetic,
+		Tasks:          len(w.all.Tasks),
+		GPUsStatic:     isolatedHosts * gpusPerHost,
+		GPUsPooled:     lendingHosts * gpusPerHost,
+		GPUsSinglePool: singlePoolHosts * gpusPerHost,
+		Bound:          singlePoolHosts * gpusPerHost,
+		BoundDescription: "the size of one shared pool, in hosts of 8, at the same p99 wait. " +
+			"It is not a strict bound: waits are not monotonic in size, and another queue order may need fewer",
+		Runs: w.runs,
 	}
 	s.setCommonFigures(static, pooled)
 	s.setTaskFigures(static, pooled)
@@ -83,8 +85,12 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 	s.UnusedPooled = nil
 	s.MovesPerTask = nil
 	s.OverSinglePool = ratio(float64(lendingHosts), float64(singlePoolHosts))
-	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace, tasks of up to %d GPUs (%d larger ones, with %.1f %% of the GPU hours, are left out), %d silos; apart needs %.2f times what one pool does, lending %.2f times; the one pool waits %.0f s at the 99th percentile, lending %.0f s",
-		from.Hours()/24, (from+siloWindow).Hours()/24, siloMaxTaskGPUs, w.dropped, 100*w.droppedShare, len(w.names), float64(isolatedHosts)/float64(singlePoolHosts), float64(lendingHosts)/float64(singlePoolHosts), singlePool.WaitP99, pooled.WaitP99))
+	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace, tasks of up to %d GPUs (%d larger ones, "+
+		"with %.1f %% of the GPU hours, are left out), %d silos; apart needs %.2f times what one pool does, lending %.2f times; "+
+		"the one pool waits %.0f s at the 99th percentile, lending %.0f s",
+		from.Hours()/24, (from+siloWindow).Hours()/24, siloMaxTaskGPUs, w.dropped, 100*w.droppedShare, len(w.names),
+		float64(isolatedHosts)/float64(singlePoolHosts), float64(lendingHosts)/float64(singlePoolHosts),
+		singlePool.WaitP99, pooled.WaitP99))
 	return s, nil
 }
 

@@ -65,16 +65,20 @@ func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 	out := &EngineResult{
 		Experiment: "engine",
 		Included: []string{
-			"decisions: recording demand, finding the best placement for one task with host CPU and memory, and allocating it, in memory, on a cluster kept 75 % full",
+			"decisions: recording demand, finding the best placement for one task with host CPU and memory, and allocating it, " +
+				"in memory, on a cluster kept 75 % full",
 			"ends: releasing a random task's allocation",
-			"reclaim: the search for victims for one task of 8 GPUs and the check that it fits then, on hosts full of tasks of 1, 2, 4 and 8 GPUs",
+			"reclaim: the search for victims for one task of 8 GPUs and the check that it fits then, " +
+				"on hosts full of tasks of 1, 2, 4 and 8 GPUs",
 			"infeasible gang: the search for places for 10 members of 8 GPUs each, and the explanation of why it does not fit",
 			"engine steps: submission, placement, answers of driver and runner, end and freeing through engine.Step, with all its facts",
 		},
 		Excluded: []string{
-			"the journal, the API, drivers and runners, the start of a process, and the time that victims take to exit: do not compare a decision with another scheduler's time from submission to start",
+			"the journal, the API, drivers and runners, the start of a process, and the time that victims take to exit: " +
+				"do not compare a decision with another scheduler's time from submission to start",
 		},
-		Notes: []string{fmt.Sprintf("%s %s/%s, one goroutine on one core; rates are those of the fastest of many samples, times medians of %d", runtime.Version(), runtime.GOOS, runtime.GOARCH, engineRepeats)},
+		Notes: []string{fmt.Sprintf("%s %s/%s, one goroutine on one core; rates are those of the fastest of many samples, times medians of %d",
+			runtime.Version(), runtime.GOOS, runtime.GOARCH, engineRepeats)},
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	// With GOMAXPROCS at 1 the sizes run one after another, and do not disturb each other's timing.
@@ -94,8 +98,15 @@ func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 func (r *EngineResult) Page(bool) htmlreport.Page {
 	s := htmlreport.Section{Head: []string{"GPUs", "decisions/s", "ends/s", "engine steps/s", "bytes/GPU", "reclaim 8 GPUs", "no to 80 GPUs"}}
 	for _, x := range r.Sizes {
-		s.Rows = append(s.Rows, []string{fmt.Sprint(x.GPUs), fmt.Sprintf("%.0f", x.DecisionsPerS), fmt.Sprintf("%.0f", x.ReleasesPerS),
-			fmt.Sprintf("%.0f", x.StepsPerS), fmt.Sprintf("%.0f", x.BytesPerGPU), fmt.Sprintf("%.2f ms", x.ReclaimMS), fmt.Sprintf("%.4f ms", x.InfeasibleGangMS)})
+		s.Rows = append(s.Rows, []string{
+			fmt.Sprint(x.GPUs),
+			fmt.Sprintf("%.0f", x.DecisionsPerS),
+			fmt.Sprintf("%.0f", x.ReleasesPerS),
+			fmt.Sprintf("%.0f", x.StepsPerS),
+			fmt.Sprintf("%.0f", x.BytesPerGPU),
+			fmt.Sprintf("%.2f ms", x.ReclaimMS),
+			fmt.Sprintf("%.4f ms", x.InfeasibleGangMS),
+		})
 	}
 	p := htmlreport.Page{Title: "Speed of decisions in memory on one core, on hosts of 8 H100s", Sections: []htmlreport.Section{s}}
 	for _, x := range r.Included {

@@ -102,7 +102,10 @@ func MIG(ctx context.Context, o MIGOptions) (*MIGResult, error) {
 
 // Page renders the rejection rates. If wide is set, it adds deviations and size-weighted rates.
 func (r *MIGResult) Page(wide bool) htmlreport.Page {
-	s := htmlreport.Section{Head: append([]string{"load"}, r.Rules...), Conclusions: []string{"percent of the requests refused; fewer is better"}}
+	s := htmlreport.Section{
+		Head:        append([]string{"load"}, r.Rules...),
+		Conclusions: []string{"percent of the requests refused; fewer is better"},
+	}
 	if wide {
 		s.Conclusions[0] += "; ± the standard deviation between seeds; in brackets, weighted by requested memory"
 	}
@@ -118,7 +121,8 @@ func (r *MIGResult) Page(wide bool) htmlreport.Page {
 		s.Rows = append(s.Rows, row)
 	}
 	return htmlreport.Page{
-		Title:    fmt.Sprintf("Refused MIG slices on %d × %s, %d streams of %d requests for each load", r.GPUs, r.Model, r.Seeds, r.Requests),
+		Title: fmt.Sprintf("Refused MIG slices on %d × %s, %d streams of %d requests for each load",
+			r.GPUs, r.Model, r.Seeds, r.Requests),
 		Sections: []htmlreport.Section{s},
 		Notes:    r.Notes,
 	}
@@ -225,10 +229,12 @@ func (a *migWorkload) notes() []string {
 	}
 	return []string{
 		"mix " + a.mix.name + ": " + strings.Join(parts, ", "),
-		"a loss system: Poisson arrivals, exponential run times, and a request that does not fit immediately is rejected. There is no queue or migration, unlike in a real pool",
+		"a loss system: Poisson arrivals, exponential run times, and a request that does not fit immediately is rejected. " +
+			"There is no queue or migration, unlike in a real pool",
 		"load is requested memory units times run time, as a share of all memory units; slices of one unit cannot use the last of the 8",
 		"all rules get the same streams, so differences between rules are more significant than the deviation between seeds suggests",
-		"gpupool uses the production placement code, which learns the demand as requests arrive; the other policies are reimplemented from their projects' descriptions, without node scoring or locking",
+		"gpupool uses the production placement code, which learns the demand as requests arrive; " +
+			"the other policies are reimplemented from their projects' descriptions, without node scoring or locking",
 	}
 }
 

@@ -194,8 +194,19 @@ func modelsCosts(switchTime time.Duration) serving.Costs {
 
 func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) ModelsRun {
 	n := t.DedicatedGPUs()
-	return ModelsRun{Name: name, Models: len(t.Models), GPUsStatic: n, GPUs: gpus, Saving: 1 - float64(gpus)/float64(n),
-		Attainment: s.Attainment, TTFTP50: s.TTFTP50, TTFTP99: s.TTFTP99, ITLP99: s.ITLP99, Switches: s.Switches, Failed: s.Failed}
+	return ModelsRun{
+		Name:       name,
+		Models:     len(t.Models),
+		GPUsStatic: n,
+		GPUs:       gpus,
+		Saving:     1 - float64(gpus)/float64(n),
+		Attainment: s.Attainment,
+		TTFTP50:    s.TTFTP50,
+		TTFTP99:    s.TTFTP99,
+		ITLP99:     s.ITLP99,
+		Switches:   s.Switches,
+		Failed:     s.Failed,
+	}
 }
 
 // alwaysActive runs k continuously busy models on one GPU, averaged over random model sets.
@@ -273,7 +284,8 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	compare := comparePolicies(serving.FromLog(x, o.Seed), modelsCosts(cost.PlannedSwitch), objectivesWithGoal(attainmentGoal/2)) // Below half the goal, even the median window fails.
+	// Below half the goal, even the median window fails.
+	compare := comparePolicies(serving.FromLog(x, o.Seed), modelsCosts(cost.PlannedSwitch), objectivesWithGoal(attainmentGoal/2))
 	var out []ModelsScenario
 	for _, q := range []int{50, 95, 99} {
 		name := fmt.Sprintf("%d models of a market, well served in %d %% of the time", x.Models, q)
@@ -298,7 +310,8 @@ func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 		keyNoLending: modelsRun(name, t, n.GPUs, serving.Gpupool(t, n.GPUs, modelsCosts(cost.PlannedSwitch), modelsObjectives)),
 		keyDedicated: modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
 	}}
-	note := fmt.Sprintf("the night: the endpoint held %d to %d of %d GPUs, and the mean is shown; training ran on the others for %.0f GPU hours and was preempted %d times; %d requests failed",
+	note := fmt.Sprintf("the night: the endpoint held %d to %d of %d GPUs, and the mean is shown; "+
+		"training ran on the others for %.0f GPU hours and was preempted %d times; %d requests failed",
 		n.MinHeld, n.MaxHeld, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)
 	return []ModelsScenario{result}, []string{note}, nil
 }

@@ -95,10 +95,12 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 	return all
 }
 
-const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, 4 of 14B) on H100s with 950 GiB of host memory for each eight, or 100 models with 2 TiB in FP8 and 3 TiB in the market; " +
+const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, " +
+	"4 of 14B) on H100s with 950 GiB of host memory for each eight, or 100 models with 2 TiB in FP8 and 3 TiB in the market; " +
 	"0.037 requests/s for each model for 3 h, starting with no engine. Good requests count after the first 30 minutes. " +
 	"A sleep or a wake takes 0.05 s + 0.0225 s/GiB; in the slow scenarios the two take 4.4 s for 17 GiB. FP8 makes tokens 33 % faster. " +
-	"Adapters are of rank 32 on three bases, and cost 2 ms a token, 25 % of prefill and 0.5 s a load. Each row is the seed that needs the most GPUs"
+	"Adapters are of rank 32 on three bases, and cost 2 ms a token, 25 % of prefill and 0.5 s a load. " +
+	"Each row is the seed that needs the most GPUs"
 
 // runOneServer finds the fewest GPUs for each policy.
 func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error) {
@@ -120,7 +122,11 @@ func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error
 		}
 		// The theoretical lower bound is reported as a baseline, and is also the basis of most guesses.
 		bound := modelsRun(s.name, l.traffic, serving.MinGPUs(l.traffic, objectives), serving.Score{Attainment: 1})
-		bound.GoodGPUs = serving.MinGPUs(l.traffic, serving.Objectives{TTFT: objectives.TTFT, ITL: objectives.ITL, GoodGoal: serving.GoodGoal})
+		bound.GoodGPUs = serving.MinGPUs(l.traffic, serving.Objectives{
+			TTFT:     objectives.TTFT,
+			ITL:      objectives.ITL,
+			GoodGoal: serving.GoodGoal,
+		})
 		const bothGoals, attainmentOnly = true, false
 		sizePolicy(keyLRU, serving.LRU, l.traffic, bound.GPUs+2, bothGoals)
 		sizePolicy("", serving.Gpupool, l.traffic, cmp.Or(s.targetGoodGPUs, bound.GPUs+1), bothGoals)

@@ -11,12 +11,20 @@ import (
 
 func modelsNotes() []string {
 	return []string{
-		"attainment is Aegaeon's measure: the share of the time from a request to its last token in which tokens arrive before the client has read all earlier ones. SLO: TTFT 10 s unless the name says 3s, inter-token latency 100 ms; goal 90 %",
-		"engines are simulated from published H800 step times, not run. Awake engines share their GPU's compute equally, at a cost of 10 %; sleeps and wakes share its PCIe link",
-		"gpupool, lru and static_packing run on the same simulated workers and pay every cost: 1.75 GiB of residue for each sleeper (2.75 with tensor parallel), 2 GiB of workspace, 4 GiB of host memory for each process, cold starts of 48 s + 1.18 s for each GiB, first sleeps of 0.4 s for each GiB, a KV cache that limits the batch, chunked prefill, and after a sleep a second prefill of what host memory has not kept",
-		"published (Aegaeon's policy) and between_requests pay only for switches: they reuse one engine on each GPU and wake any model anywhere, which stock engines cannot do. Three in eight of Aegaeon's GPUs do prefill; in the active scenarios those are not counted",
+		"attainment is Aegaeon's measure: the share of the time from a request to its last token in which tokens arrive before the " +
+			"client has read all earlier ones. SLO: TTFT 10 s unless the name says 3s, inter-token latency 100 ms; goal 90 %",
+		"engines are simulated from published H800 step times, not run. " +
+			"Awake engines share their GPU's compute equally, at a cost of 10 %; sleeps and wakes share its PCIe link",
+		"gpupool, lru and static_packing run on the same simulated workers and pay every cost: " +
+			"1.75 GiB of residue for each sleeper (2.75 with tensor parallel), 2 GiB of workspace, " +
+			"4 GiB of host memory for each process, cold starts of 48 s + 1.18 s for each GiB, first sleeps of 0.4 s for each GiB, " +
+			"a KV cache that limits the batch, chunked prefill, and after a sleep a second prefill of what host memory has not kept",
+		"published (Aegaeon's policy) and between_requests pay only for switches: " +
+			"they reuse one engine on each GPU and wake any model anywhere, which stock engines cannot do. " +
+			"Three in eight of Aegaeon's GPUs do prefill; in the active scenarios those are not counted",
 		"outside one-server and team, hosts have 2 TiB for eight GPUs, and engines are started before the first request",
-		"the bound is for every token on time, with free switches and one step for all overlapping requests of a model. At 90 % attainment a policy can come below it. For good requests the longest 5 % of the answers are left out",
+		"the bound is for every token on time, with free switches and one step for all overlapping requests of a model. " +
+			"At 90 % attainment a policy can come below it. For good requests the longest 5 % of the answers are left out",
 		"the saving is over a GPU for each model; a model that is busy all day saves nothing",
 	}
 }
@@ -41,8 +49,17 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 			if r.Failed > 0 {
 				policy += fmt.Sprintf(" (%d failed)", r.Failed)
 			}
-			s.Rows = append(s.Rows, []string{name, policy, fmt.Sprint(r.GPUs), htmlreport.Percent(r.Saving), htmlreport.Percent(r.Attainment),
-				fmt.Sprintf("%.2f s", r.TTFTP50), ttft, fmt.Sprintf("%.0f ms", 1000*r.ITLP99), fmt.Sprint(r.Switches)})
+			s.Rows = append(s.Rows, []string{
+				name,
+				policy,
+				fmt.Sprint(r.GPUs),
+				htmlreport.Percent(r.Saving),
+				htmlreport.Percent(r.Attainment),
+				fmt.Sprintf("%.2f s", r.TTFTP50),
+				ttft,
+				fmt.Sprintf("%.0f ms", 1000*r.ITLP99),
+				fmt.Sprint(r.Switches),
+			})
 		}
 		add(x.Name, "gpupool", x.ModelsRun)
 		for _, name := range slices.Sorted(maps.Keys(x.Baselines)) {

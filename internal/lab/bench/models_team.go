@@ -10,9 +10,12 @@ import (
 )
 
 const (
-	teamNote = "team: fixed GPUs and default flags (team-replicas has --copies 4), for 90 minutes from a cold start, of which the last 60 count. " +
-		"Lengths are drawn from the quantiles of public traces, and agents are synthetic. Step times are extrapolated from H800 profiles. " +
-		"The baselines know each model's mean load, start warm and have no prefix cache in host memory. Each figure is that of the worst seed"
+	teamNote = "team: fixed GPUs and default flags (team-replicas has --copies 4), for 90 minutes from a cold start, " +
+		"of which the last 60 count. " +
+		"Lengths are drawn from the quantiles of public traces, and agents are synthetic. " +
+		"Step times are extrapolated from H800 profiles. " +
+		"The baselines know each model's mean load, start warm and have no prefix cache in host memory. " +
+		"Each figure is that of the worst seed"
 )
 
 // ModelsGood holds a policy's share of good requests (answered in full within the latency SLOs) in a team scenario,
@@ -71,7 +74,10 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 }
 
 func (r *ModelsResult) teamSection() htmlreport.Section {
-	s := htmlreport.Section{Title: "Good requests of teams' workloads", Head: []string{"scenario", "models", "gpus", "gpupool", "its worst kind of model", keyLRU, keyStaticPacking, "requests/h"}}
+	s := htmlreport.Section{
+		Title: "Good requests of teams' workloads",
+		Head:  []string{"scenario", "models", "gpus", "gpupool", "its worst kind of model", keyLRU, keyStaticPacking, "requests/h"},
+	}
 	percent := htmlreport.Percent
 	for _, x := range r.Scenarios {
 		if x.ModelsGood == nil {

@@ -109,8 +109,14 @@ func Packing(ctx context.Context, o PackingOptions) (*PackingResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &PackingResult{Experiment: "packing", Trace: o.Trace, Hosts: len(in.hosts), GPUs: in.gpus(), Seeds: o.Seeds,
-		Arrival: float64(arrivalNumerator) / arrivalDenominator}
+	r := &PackingResult{
+		Experiment: "packing",
+		Trace:      o.Trace,
+		Hosts:      len(in.hosts),
+		GPUs:       in.gpus(),
+		Seeds:      o.Seeds,
+		Arrival:    float64(arrivalNumerator) / arrivalDenominator,
+	}
 	for i, w := range in.workloads {
 		r.Workloads = append(r.Workloads, w.summary(rules, runs[i*o.Seeds:(i+1)*o.Seeds]))
 	}
@@ -146,8 +152,11 @@ func (w *packingWorkload) check(path string, gpus int) error {
 	targetMilli := gpus * milliGPU / arrivalDenominator * arrivalNumerator
 	// A run needs about targetMilli/requested copies of the list. The comparison is multiplied out to avoid a division.
 	if requested == 0 || float64(targetMilli)*float64(len(w.pods)) > maxOffered*float64(requested) {
-		return &workload.Error{Path: path, Msg: fmt.Sprintf("its %d pods request %.3f GPUs: too little to reach 1.3 times the %d GPUs of %s with %d pods",
-			len(w.pods), float64(requested)/milliGPU, gpus, filepath.Dir(path), maxOffered)}
+		return &workload.Error{
+			Path: path,
+			Msg: fmt.Sprintf("its %d pods request %.3f GPUs: too little to reach 1.3 times the %d GPUs of %s with %d pods",
+				len(w.pods), float64(requested)/milliGPU, gpus, filepath.Dir(path), maxOffered),
+		}
 	}
 	return nil
 }

@@ -68,9 +68,14 @@ func (r *PackingResult) setMargins() {
 // packingNotes returns the method and caveats to print with the result.
 func packingNotes(r *PackingResult, rules []published.Rule) []string {
 	out := []string{
-		"offered: every pod of the list once, in random order, then pods drawn at random until the total request is 1.3 times the GPUs (a larger list is truncated); no pod ends, and pods that do not fit are skipped",
-		"the figures are GPU thousandths allocated, in percent of all hosts' GPUs; CPU, memory and the GPU models that a pod names count, GPU memory does not: the lists have none. Hosts without a GPU are left out",
-		"gpupool: one pool, one tenant, parts of a GPU as shares, and any number of tasks on one GPU as in the published experiment, where a pool sets a limit (4 by default)",
+		"offered: every pod of the list once, in random order, " +
+			"then pods drawn at random until the total request is 1.3 times the GPUs (a larger list is truncated); " +
+			"no pod ends, and pods that do not fit are skipped",
+		"the figures are GPU thousandths allocated, in percent of all hosts' GPUs; " +
+			"CPU, memory and the GPU models that a pod names count, GPU memory does not: the lists have none. " +
+			"Hosts without a GPU are left out",
+		"gpupool: one pool, one tenant, parts of a GPU as shares, and any number of tasks on one GPU as in the published experiment, " +
+			"where a pool sets a limit (4 by default)",
 		"gpupool learns the demand from the tasks seen so far; fgd knows the whole list in advance, as published",
 		fmt.Sprintf("the published rules as run here, and the bound, are means over the first %d seeds at most", baselineSeeds),
 		"the upper bound holds for any rule that places every task that fits, even with knowledge of the future; it may not be achievable",
@@ -94,7 +99,9 @@ func packingNotes(r *PackingResult, rules []published.Rule) []string {
 func (r *PackingResult) Page(wide bool) htmlreport.Page {
 	s := htmlreport.Section{Conclusions: []string{"above published FGD: nothing was published for these workloads"}}
 	if r.MarginOverFGDMean != nil {
-		worst := slices.IndexFunc(r.Workloads, func(w PackingWorkload) bool { return w.MarginOverFGD != nil && *w.MarginOverFGD == *r.MarginOverFGDMin })
+		worst := slices.IndexFunc(r.Workloads, func(w PackingWorkload) bool {
+			return w.MarginOverFGD != nil && *w.MarginOverFGD == *r.MarginOverFGDMin
+		})
 		s.Conclusions[0] = fmt.Sprintf("above published FGD: %+.2f points in the mean, %+.2f at the least (%s)",
 			*r.MarginOverFGDMean, *r.MarginOverFGDMin, r.Workloads[worst].Name)
 	}

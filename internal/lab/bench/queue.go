@@ -63,11 +63,17 @@ func queuePolicies() []queuePolicy {
 		{name: policyFIFO, rules: engine.Rules{SortKey: byArrival, Backfill: engine.BackfillNone},
 			description: "first come, first served; a task that does not fit blocks later tasks for the same GPU models"},
 		{name: policyBackfill, rules: engine.Rules{SortKey: byArrival},
-			description: "fifo order with gpupool's forecasts, reservations and EASY backfill; it separates the gain of backfill from that of ordering"},
+			description: "fifo order with gpupool's forecasts, reservations and EASY backfill; " +
+				"it separates the gain of backfill from that of ordering"},
 		{name: policyFair, rules: engine.Rules{SortKey: byArrival, HeadStart: byShare, Backfill: engine.BackfillAny},
 			description: "the tenant with the least usage goes first; any task that fits starts"},
-		{name: policyLAS, rules: engine.Rules{SortKey: byAttained, ShouldPreempt: lasPreempts, Backfill: engine.BackfillAny}, checkpointInterval: time.Second,
-			description: "tasks with less than one GPU hour of service go first and preempt (as in Tiresias); any task that fits starts; it is favoured with a free checkpoint every second"},
+		{
+			name:               policyLAS,
+			rules:              engine.Rules{SortKey: byAttained, ShouldPreempt: lasPreempts, Backfill: engine.BackfillAny},
+			checkpointInterval: time.Second,
+			description: "tasks with less than one GPU hour of service go first and preempt (as in Tiresias); " +
+				"any task that fits starts; it is favoured with a free checkpoint every second",
+		},
 		{name: policyOracle, rules: engine.Rules{SortKey: byLength, Backfill: engine.BackfillAny}, exactEstimates: true,
 			description: "shortest job first, with exact run times; any task that fits starts"},
 		{name: policyGpupool, description: "gpupool's score, reservations and backfill; run times are predicted from finished tasks only"},
@@ -216,8 +222,16 @@ func newQueuePlan(t *workload.Trace, demand float64) (*queuePlan, error) {
 	return &queuePlan{
 		trace: t,
 		hosts: hosts,
-		run: QueueRun{Trace: t.Name, Synthetic: t.Synthetic, Demand: demand, Offered: meanGPUs / float64(gpus),
-			GPUs: gpus, Hosts: len(hosts), Tasks: len(t.Tasks), Policies: make([]QueuePolicy, len(queuePolicies()))},
+		run: QueueRun{
+			Trace:     t.Name,
+			Synthetic: t.Synthetic,
+			Demand:    demand,
+			Offered:   meanGPUs / float64(gpus),
+			GPUs:      gpus,
+			Hosts:     len(hosts),
+			Tasks:     len(t.Tasks),
+			Policies:  make([]QueuePolicy, len(queuePolicies())),
+		},
 	}, nil
 }
 
@@ -307,7 +321,8 @@ func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress fun
 func (p *queuePlan) check() error {
 	for _, x := range p.run.Policies {
 		if x.Finished != p.run.Tasks {
-			return fmt.Errorf("%s at a demand of %g under %s: of %d tasks %d finished and %d were rejected, so its waits cannot be compared: all must finish",
+			return fmt.Errorf("%s at a demand of %g under %s: of %d tasks %d finished and %d were rejected, "+
+				"so its waits cannot be compared: all must finish",
 				p.run.Trace, p.run.Demand, x.Name, p.run.Tasks, x.Finished, x.Rejected)
 		}
 	}

@@ -90,11 +90,14 @@ func (r *QueueRun) section(wide bool) htmlreport.Section {
 // queueNotes returns the method and caveats to print with the result.
 func queueNotes(plans []*queuePlan) []string {
 	out := []string{
-		"demand: requested GPU time / cluster GPU time between the first and last submission. Load is bursty, so tasks queue even below a demand of 1. Remaining tasks run to completion",
-		"a wait is all the time that a task is queued, also after a preemption, plus the run time that a preemption loses; slowdown is completion time / max(run time, 10 s)",
+		"demand: requested GPU time / cluster GPU time between the first and last submission. " +
+			"Load is bursty, so tasks queue even below a demand of 1. Remaining tasks run to completion",
+		"a wait is all the time that a task is queued, also after a preemption, plus the run time that a preemption loses; " +
+			"slowdown is completion time / max(run time, 10 s)",
 		fmt.Sprintf("starved: waited more than %d times fifo's 99th percentile of the same run", starvationFactor),
 		"within p90: the share of tasks with a run-time prediction that finished within its p90; 90 % is ideal",
-		"by tenant: each gets a private cluster sized for its own demand, scheduled by gpupool; pooled, those GPUs are its guaranteed quota; no task checkpoints",
+		"by tenant: each gets a private cluster sized for its own demand, scheduled by gpupool; " +
+			"pooled, those GPUs are its guaranteed quota; no task checkpoints",
 		"the traces have no commands, so a tenant's tasks with the same name and request count as runs of one command",
 		"TTL, back-pressure and limits are off: every task finishes under every policy; all run pooled",
 	}

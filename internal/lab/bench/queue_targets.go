@@ -33,7 +33,9 @@ func queueGoals() []queueGoal {
 		// gpupool closes at least half the gap in mean wait between FIFO and shortest job first with exact run times.
 		{Target{"way_to_oracle", new(0.5), nil}, "way to oracle", func(r *QueueRun) *float64 { return r.OracleGapClosed }, htmlreport.Percent},
 		// Between 85 and 95 % of the tasks with a prediction finish within their predicted p90 run time.
-		{Target{"p90_coverage", new(0.85), new(0.95)}, "within p90", func(r *QueueRun) *float64 { return r.policy(policyGpupool).Coverage }, htmlreport.Percent},
+		{Target{"p90_coverage", new(0.85), new(0.95)}, "within p90", func(r *QueueRun) *float64 {
+			return r.policy(policyGpupool).Coverage
+		}, htmlreport.Percent},
 	}
 }
 
@@ -65,7 +67,8 @@ func (r *QueueRun) misses() (out []string) {
 	for _, g := range queueGoals() {
 		if x := g.value(r); x != nil {
 			if shortfall := g.missedBy(*x); shortfall > 0 {
-				out = append(out, fmt.Sprintf("missed: %s at %g: %s %s, wanted %s: off by %s", r.Trace, r.Demand, g.head, g.format(*x), g.describe(g.format),
+				out = append(out, fmt.Sprintf("missed: %s at %g: %s %s, wanted %s: off by %s",
+					r.Trace, r.Demand, g.head, g.format(*x), g.describe(g.format),
 					strings.Replace(g.format(shortfall), "%", "points", 1)))
 			}
 		}

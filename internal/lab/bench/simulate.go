@@ -99,8 +99,15 @@ func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 	wall := time.Since(began).Seconds()
 	peak, memoryNote := peakMemory()
 	r := &SimulateResult{
-		Experiment: "simulate", Seed: o.Seed, Hosts: o.Hosts, Clusters: o.Clusters, GPUs: sim.GPUCount(hosts),
-		Cores: min(o.Clusters, runtime.GOMAXPROCS(0)), WallS: wall, PeakMiB: peak, Notes: append(simulateNotes(), memoryNote),
+		Experiment: "simulate",
+		Seed:       o.Seed,
+		Hosts:      o.Hosts,
+		Clusters:   o.Clusters,
+		GPUs:       sim.GPUCount(hosts),
+		Cores:      min(o.Clusters, runtime.GOMAXPROCS(0)),
+		WallS:      wall,
+		PeakMiB:    peak,
+		Notes:      append(simulateNotes(), memoryNote),
 	}
 	decisions := 0
 	var used, available float64 // GPU hours
@@ -137,11 +144,17 @@ func (o SimulateOptions) run(ctx context.Context, hosts []gpu.HostInfo) ([]*sim.
 
 func simulateNotes() []string {
 	return []string{
-		fmt.Sprintf("generated: Poisson arrivals whose rate swings by %.0f %% each day, at a mean load of %g of the cluster (Helios had 67 %% of its GPUs allocated); lognormal durations, median %s, sigma %g, at most %s; %s; %d tenants, the first the busiest; 10 %% high, 60 %% normal, 30 %% low priority",
-			100*diurnalAmplitude, generatedLoad, work.FormatDuration(medianDuration), sigmaDuration, work.FormatDuration(maxDuration), sizeMixText, generatedTenants),
-		"included: generating the tasks, and for each its submission, placement, slice creation, start, end and release through the engine and the fake GPUs of gpupool lab simulate",
+		fmt.Sprintf("generated: Poisson arrivals whose rate swings by %.0f %% each day, "+
+			"at a mean load of %g of the cluster (Helios had 67 %% of its GPUs allocated); "+
+			"lognormal durations, median %s, sigma %g, at most %s; %s; %d tenants, the first the busiest; "+
+			"10 %% high, 60 %% normal, 30 %% low priority",
+			100*diurnalAmplitude, generatedLoad, work.FormatDuration(medianDuration), sigmaDuration,
+			work.FormatDuration(maxDuration), sizeMixText, generatedTenants),
+		"included: generating the tasks, and for each its submission, placement, slice creation, start, " +
+			"end and release through the engine and the fake GPUs of gpupool lab simulate",
 		fmt.Sprintf("each cluster is simulated by itself on one core: nothing is shared between them; the garbage collector runs at GOGC=%d", simulateGC),
-		"not included: a journal on disk, JSON, real processes and real GPUs; there is one pool without limits or TTLs, and no faults are injected",
+		"not included: a journal on disk, JSON, real processes and real GPUs; " +
+			"there is one pool without limits or TTLs, and no faults are injected",
 	}
 }
 

@@ -36,12 +36,19 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 	if len(r.Trials) > 0 {
 		search := htmlreport.Section{Title: "Search", Head: []string{"requests/s", "requests", "p99 TTFT", "p99 TPOT", "result"}}
 		for _, t := range r.Trials {
-			search.Rows = append(search.Rows, []string{formatRate(t.QPS), fmt.Sprint(t.Queries), formatMillis(t.TTFTMS), formatMillis(t.TPOTMS), t.outcome()})
+			search.Rows = append(search.Rows, []string{
+				formatRate(t.QPS),
+				fmt.Sprint(t.Queries),
+				formatMillis(t.TTFTMS),
+				formatMillis(t.TPOTMS),
+				t.outcome(),
+			})
 		}
 		p.Sections = append(p.Sections, search)
 		p.Intro = []string{"No rate met the limits. The run below is at the lowest rate that was tried."}
 		if r.PeakQPS > 0 {
-			p.Intro = []string{fmt.Sprintf("The highest rate that met the limits is %s requests/s. The run below is at that rate.", formatRate(r.PeakQPS))}
+			p.Intro = []string{fmt.Sprintf("The highest rate that met the limits is %s requests/s. The run below is at that rate.",
+				formatRate(r.PeakQPS))}
 		}
 	}
 	load := []string{"concurrent requests", fmt.Sprint(r.Clients)}
@@ -52,9 +59,15 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 		Title: "Throughput",
 		Head:  []string{"", "value"},
 		Rows: [][]string{
-			load, {"completed requests/s", formatRate(r.CompletedPerS)}, {"output tokens/s", formatRate(r.TokensPerS)},
-			{"requests", fmt.Sprint(r.Queries)}, {"good", fmt.Sprint(r.Good)}, {"failed", fmt.Sprint(r.Failed)}, {"time", fmt.Sprintf("%.1f s", r.DurationS)},
-			{"mean prompt tokens", fmt.Sprintf("%.0f", r.PromptTokens)}, {"mean output tokens", fmt.Sprintf("%.0f", r.OutputTokens)},
+			load,
+			{"completed requests/s", formatRate(r.CompletedPerS)},
+			{"output tokens/s", formatRate(r.TokensPerS)},
+			{"requests", fmt.Sprint(r.Queries)},
+			{"good", fmt.Sprint(r.Good)},
+			{"failed", fmt.Sprint(r.Failed)},
+			{"time", fmt.Sprintf("%.1f s", r.DurationS)},
+			{"mean prompt tokens", fmt.Sprintf("%.0f", r.PromptTokens)},
+			{"mean output tokens", fmt.Sprintf("%.0f", r.OutputTokens)},
 			{"TTFT of the warm-up request", formatMillis(r.WarmUpMS)},
 		},
 	}, r.latencySection())
@@ -72,10 +85,18 @@ func (r *ModelResult) latencySection() htmlreport.Section {
 		return cells
 	}
 	return htmlreport.Section{
-		Title:       "Latency",
-		Head:        strings.Split(",mean,p50,p90,p99,max,limit,over limit", ","),
-		Rows:        [][]string{row("TTFT", r.TTFT, r.TTFTLimitMS, r.LateTTFT), row("TPOT", r.TPOT, r.TPOTLimitMS, r.LateTPOT), row("response", r.Latency, 0, 0)},
-		Plot:        &htmlreport.Plot{X: "percentile", Y: "milliseconds", Curves: []htmlreport.Curve{r.TTFT.curve("TTFT"), r.TPOT.curve("TPOT")}},
+		Title: "Latency",
+		Head:  strings.Split(",mean,p50,p90,p99,max,limit,over limit", ","),
+		Rows: [][]string{
+			row("TTFT", r.TTFT, r.TTFTLimitMS, r.LateTTFT),
+			row("TPOT", r.TPOT, r.TPOTLimitMS, r.LateTPOT),
+			row("response", r.Latency, 0, 0),
+		},
+		Plot: &htmlreport.Plot{
+			X:      "percentile",
+			Y:      "milliseconds",
+			Curves: []htmlreport.Curve{r.TTFT.curve("TTFT"), r.TPOT.curve("TPOT")},
+		},
 		Conclusions: []string{r.Verdict.String()},
 		Definitions: "TTFT: time to first token. TPOT: time per output token after the first, averaged over one response.",
 	}

@@ -56,9 +56,19 @@ func (r *Result) latencySection() htmlreport.Section {
 		Head: []string{"", "value"},
 		Rows: [][]string{
 			{"acknowledged per second", fmt.Sprintf("%.0f", r.AckedPerS)},
-			{"acknowledged", fmt.Sprint(r.Acked)}, {"refused", fmt.Sprint(r.Refused)}, {"not answered", fmt.Sprint(r.Failed)},
-			{"queries", fmt.Sprint(r.Queries)}, {"time", fmt.Sprintf("%.1f s", r.DurationS)},
-			{"mean", ms(l.Mean)}, {"p50", ms(l.P50)}, {"p90", ms(l.P90)}, {"p95", ms(l.P95)}, {"p97", ms(l.P97)}, {"p99", ms(l.P99)}, {"p99.9", ms(l.P999)}, {"max", ms(l.Max)},
+			{"acknowledged", fmt.Sprint(r.Acked)},
+			{"refused", fmt.Sprint(r.Refused)},
+			{"not answered", fmt.Sprint(r.Failed)},
+			{"queries", fmt.Sprint(r.Queries)},
+			{"time", fmt.Sprintf("%.1f s", r.DurationS)},
+			{"mean", ms(l.Mean)},
+			{"p50", ms(l.P50)},
+			{"p90", ms(l.P90)},
+			{"p95", ms(l.P95)},
+			{"p97", ms(l.P97)},
+			{"p99", ms(l.P99)},
+			{"p99.9", ms(l.P999)},
+			{"max", ms(l.Max)},
 		},
 		Plot: &htmlreport.Plot{X: "percentile", Y: "milliseconds", Curves: []htmlreport.Curve{l.curve("latency")}},
 	}
@@ -72,10 +82,17 @@ func (r *Result) latencySection() htmlreport.Section {
 }
 
 func (s *Soak) section() htmlreport.Section {
-	section := htmlreport.Section{Title: fmt.Sprintf("Memory of the server over %d tasks", s.Tasks), Head: []string{"tasks", "time", "resident"}}
+	section := htmlreport.Section{
+		Title: fmt.Sprintf("Memory of the server over %d tasks", s.Tasks),
+		Head:  []string{"tasks", "time", "resident"},
+	}
 	curve := htmlreport.Curve{Name: "resident memory"}
 	for _, x := range s.Points {
-		section.Rows = append(section.Rows, []string{fmt.Sprint(x.Tasks), fmt.Sprintf("%.0f s", x.ElapsedS), fmt.Sprintf("%.0f MiB", x.RSSMiB)})
+		section.Rows = append(section.Rows, []string{
+			fmt.Sprint(x.Tasks),
+			fmt.Sprintf("%.0f s", x.ElapsedS),
+			fmt.Sprintf("%.0f MiB", x.RSSMiB),
+		})
 		curve.Points = append(curve.Points, htmlreport.Point{X: float64(x.Tasks), Y: x.RSSMiB})
 	}
 	section.Plot = &htmlreport.Plot{X: "tasks", Y: "MiB", Curves: []htmlreport.Curve{curve}}

@@ -229,7 +229,8 @@ func (r *ReplayResult) Page(bool) htmlreport.Page {
 		s.Rows = append(s.Rows, append([]string{"simulated", fmt.Sprint(p.Requests)}, p.Cells()...))
 	}
 	return htmlreport.Page{
-		Title:    fmt.Sprintf("The benchmark's workload for %d models on %d workers, %s requests/s", len(r.Models), r.Workers, formatRate(r.QPS)),
+		Title: fmt.Sprintf("The benchmark's workload for %d models on %d workers, %s requests/s",
+			len(r.Models), r.Workers, formatRate(r.QPS)),
 		Sections: []htmlreport.Section{s},
 		Notes:    r.Notes,
 	}

@@ -66,8 +66,17 @@ func latencyOf(all []time.Duration) Latency {
 	}
 	slices.Sort(all)
 	q := func(p float64) float64 { return millis(all[min(int(float64(len(all))*p), len(all)-1)]) } // LoadGen's index
-	return Latency{Mean: millis(stats.Sum(all)) / float64(len(all)), Min: millis(all[0]), Max: millis(all[len(all)-1]),
-		P50: q(0.5), P90: q(0.9), P95: q(0.95), P97: q(0.97), P99: q(0.99), P999: q(0.999)}
+	return Latency{
+		Mean: millis(stats.Sum(all)) / float64(len(all)),
+		Min:  millis(all[0]),
+		Max:  millis(all[len(all)-1]),
+		P50:  q(0.5),
+		P90:  q(0.9),
+		P95:  q(0.95),
+		P97:  q(0.97),
+		P99:  q(0.99),
+		P999: q(0.999),
+	}
 }
 
 func millis(d time.Duration) float64 { return float64(d) / 1e6 }
@@ -154,7 +163,8 @@ func (v *Verdict) checkLimit(metric string, limit time.Duration, p99MS float64, 
 	case n < needed && late == 0:
 		v.reject("early stopping needs at least %d queries, and the run had %d: raise --queries", needed, n)
 	case n < needed:
-		v.reject("%d of %d queries were over the %s limit of %s, which early stopping accepts only in %d or more", late, n, metric, limit, needed)
+		v.reject("%d of %d queries were over the %s limit of %s, which early stopping accepts only in %d or more",
+			late, n, metric, limit, needed)
 	}
 }
 

@@ -127,7 +127,8 @@ func (p *planner) addModel(m serving.Model, adapter bool) {
 	p.Models = append(p.Models, x)
 	if !adapter && (!memory.Fits(p.costs.GPU.MiB) || x.GPUs > p.costs.HostGPUs) {
 		p.tooLarge = true
-		p.addSummaryf("Model %s does not fit: it needs %d x %s of GPU memory, and a host has %d x %s. Change its tensor-parallel size, context length or memory flags, quantise it, or use larger GPUs.",
+		p.addSummaryf("Model %s does not fit: it needs %d x %s of GPU memory, and a host has %d x %s. "+
+			"Change its tensor-parallel size, context length or memory flags, quantise it, or use larger GPUs.",
 			m.Name, x.GPUs, gib(memory.BaseMiB()+memory.RequiredKVMiB()), p.costs.HostGPUs, gib(p.costs.GPU.MiB))
 	}
 }
@@ -182,6 +183,7 @@ func (p *planner) compare(ctx context.Context) {
 		t.Models[i].Pinned = true
 	}
 	if meetsGoal(p.record(pooled, staticGPUs, serving.Gpupool(t, staticGPUs, p.costs, earlyStop)).score) {
-		p.addSummaryf("This plan needs pinned: true for every model. Otherwise too many requests meet a model that is swapped out, or was stopped because it idled or host memory was short.")
+		p.addSummaryf("This plan needs pinned: true for every model. " +
+			"Otherwise too many requests meet a model that is swapped out, or was stopped because it idled or host memory was short.")
 	}
 }

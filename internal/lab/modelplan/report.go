@@ -25,7 +25,8 @@ func (p *planner) summarize() {
 	pooledRun, staticRun := p.Placements[pooled], p.Placements[static]
 	switch {
 	case pooledRun == nil:
-		p.addSummaryf("gpupool saves nothing here: it reaches 95 %% good requests on no number of GPUs. Give the slow models more copies, a larger tensor-parallel size or looser SLOs.")
+		p.addSummaryf("gpupool saves nothing here: it reaches 95 %% good requests on no number of GPUs. " +
+			"Give the slow models more copies, a larger tensor-parallel size or looser SLOs.")
 	case staticRun == nil:
 		p.addSummaryf("GPUs needed with gpupool: %d. Static placement misses the goal on any number.", pooledRun.GPUs)
 	case pooledRun.GPUs >= staticRun.GPUs:
@@ -70,7 +71,8 @@ func (p *Plan) Page(bool) htmlreport.Page {
 	placements.Rows = append(placements.Rows, p.OnHosts.row("gpupool, all hosts"))
 	models := htmlreport.Section{Title: "With gpupool", Head: append([]string{"model", "weights", "gpus", "requests"}, slo.Columns()...)}
 	for _, m := range p.Models {
-		models.Rows = append(models.Rows, append([]string{m.Name, gib(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)}, m.Cells()...))
+		models.Rows = append(models.Rows, append([]string{m.Name, gib(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)},
+			m.Cells()...))
 	}
 	page.Sections = []htmlreport.Section{placements, models}
 	return page

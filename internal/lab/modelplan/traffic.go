@@ -42,7 +42,8 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 		}
 	}
 	if missing != nil {
-		return fmt.Errorf("the log's column \"model\" has %.256q, which the configuration lacks: add each under models:, as a model or an alias, or remove its rows",
+		return fmt.Errorf("the log's column \"model\" has %.256q, which the configuration lacks: "+
+			"add each under models:, as a model or an alias, or remove its rows",
 			missing[:min(len(missing), 20)])
 	}
 	configured := len(specs)

@@ -73,14 +73,24 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	}
 	var objects []object
 	for name, managed := range namespaces {
-		objects = append(objects, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": managed}}})
+		objects = append(objects, object{
+			"apiVersion": "v1",
+			"kind":       "Namespace",
+			"metadata":   object{"name": name, "labels": object{"gpupool.dev/managed": managed}},
+		})
 	}
 	capacity := object{"nvidia.com/gpu": "8", "cpu": "64", "memory": "512Gi", "pods": "110"}
 	if dra {
 		delete(capacity, "nvidia.com/gpu")
-		objects = append(objects, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": "gpu.nvidia.com"}, "spec": object{
-			"extendedResourceName": "nvidia.com/gpu", "selectors": []object{{"cel": object{"expression": "device.driver == 'gpu.nvidia.com'"}}},
-		}})
+		objects = append(objects, object{
+			"apiVersion": "resource.k8s.io/v1",
+			"kind":       "DeviceClass",
+			"metadata":   object{"name": "gpu.nvidia.com"},
+			"spec": object{
+				"extendedResourceName": "nvidia.com/gpu",
+				"selectors":            []object{{"cel": object{"expression": "device.driver == 'gpu.nvidia.com'"}}},
+			},
+		})
 	}
 	for _, x := range objects {
 		if err := c.Create(ctx, x); err != nil {
@@ -94,9 +104,14 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 				return err
 			}
 		}
-		return c.Create(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": capacity, "allocatable": capacity}, "metadata": object{
-			"name": name, "labels": object{"nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559"},
-		}})
+		return c.Create(ctx, object{
+			"apiVersion": "v1",
+			"kind":       "Node",
+			"status":     object{"capacity": capacity, "allocatable": capacity},
+			"metadata": object{
+				"name": name, "labels": object{"nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559"},
+			},
+		})
 	}); err != nil {
 		return nil, err
 	}
@@ -126,7 +141,11 @@ func (c *cluster) install(ctx context.Context) error {
 	if err := c.Apply(ctx, c.opts.Manifests, "rights.yaml", "gate.yaml", "policy.yaml"); err != nil {
 		return err
 	}
-	exempt := object{"matchExpressions": []object{{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": []string{"by-" + variantWebhook}}}}
+	exempt := object{"matchExpressions": []object{{
+		"key":      "kubernetes.io/metadata.name",
+		"operator": "NotIn",
+		"values":   []string{"by-" + variantWebhook},
+	}}}
 	for _, name := range []string{"gpupool", "gpupool-slices", "gpupool-jobs"} {
 		path := "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings/" + name
 		if _, err := c.Call(ctx, http.MethodPatch, path, object{"spec": object{"matchResources": object{"namespaceSelector": exempt}}}); err != nil {
@@ -183,7 +202,15 @@ func (c *cluster) waitBound(ctx context.Context, namespace string, pods int) err
 }
 
 func podSpec(gpus int) object {
-	return object{"terminationGracePeriodSeconds": 0, "containers": []object{{"name": "main", "image": "busybox", "command": []string{"train"}, "resources": object{"limits": object{"nvidia.com/gpu": fmt.Sprint(gpus)}}}}}
+	return object{
+		"terminationGracePeriodSeconds": 0,
+		"containers": []object{{
+			"name":      "main",
+			"image":     "busybox",
+			"command":   []string{"train"},
+			"resources": object{"limits": object{"nvidia.com/gpu": fmt.Sprint(gpus)}},
+		}},
+	}
 }
 
 func (c *cluster) makePods(ctx context.Context, namespace string, n, gpus int) error {

@@ -102,9 +102,11 @@ func Measure(ctx context.Context, o Options) (*Result, error) {
 		Pods:       o.Pods,
 		Waiting:    o.Waiting,
 		Notes: []string{
-			"etcd, the apiserver, the scheduler and the controllers are real, and on this machine; nodes are simulated, and their pods need no time to start or end",
+			"etcd, the apiserver, the scheduler and the controllers are real, and on this machine; " +
+				"nodes are simulated, and their pods need no time to start or end",
 			fmt.Sprintf("the variants ran interleaved, %d times each; rates are medians", rounds),
-			fmt.Sprintf("%s: the pods are those of Jobs with a parallelism of %d, and are compared with plain%[1]s; the others are bare pods", jobsSuffix, podsPerJob),
+			fmt.Sprintf("%s: the pods are those of Jobs with a parallelism of %d, and are compared with plain%[1]s; the others are bare pods",
+				jobsSuffix, podsPerJob),
 			"kueue-jobs: Kueue admits each Job whole and chooses no nodes; in the other variants each pod is queued by itself",
 			"dra: the GPUs are in ResourceSlices, and pods still request nvidia.com/gpu",
 		},

@@ -143,8 +143,15 @@ func New(rule Rule, hosts []Host, mix []Task, rng *rand.Rand) (*Cluster, error) 
 	}
 	for _, i := range rng.Perm(len(hosts)) {
 		h := hosts[i]
-		c.hosts = append(c.hosts, host{Host: h, inputIndex: i, cpu: h.CPUMilli, mem: h.MemMiB,
-			free: slices.Repeat([]int{milliGPU}, h.GPUs), totalFree: milliGPU * h.GPUs, kinds: make([]bool, h.GPUs+1)})
+		c.hosts = append(c.hosts, host{
+			Host:       h,
+			inputIndex: i,
+			cpu:        h.CPUMilli,
+			mem:        h.MemMiB,
+			free:       slices.Repeat([]int{milliGPU}, h.GPUs),
+			totalFree:  milliGPU * h.GPUs,
+			kinds:      make([]bool, h.GPUs+1),
+		})
 	}
 	return c, nil
 }

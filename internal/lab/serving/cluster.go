@@ -145,7 +145,8 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 			all = append(all, x)
 		}
 	}
-	p.inbox = append(p.inbox, schedule.ModelsChanged{All: all}) // Queued, not sent: pinned models request workers at once, and provider is not set yet.
+	// Queued, not sent: pinned models request workers at once, and provider is not set yet.
+	p.inbox = append(p.inbox, schedule.ModelsChanged{All: all})
 	return p
 }
 
@@ -163,8 +164,19 @@ func (p *cluster) joinWorker(id schedule.WorkerID, host string, gpus int) {
 
 func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWorker {
 	mib := p.costs.deviceMiB()
-	w := &simWorker{engines: map[string]*simEngine{}, WorkerUpdated: schedule.WorkerUpdated{ID: id, Class: strconv.Itoa(gpus), Devices: gpus,
-		Host: host, HostMiB: p.costs.HostMiB, DeviceMiB: mib, GPUMiB: cost.Usable(mib), Suspends: true}}
+	w := &simWorker{
+		engines: map[string]*simEngine{},
+		WorkerUpdated: schedule.WorkerUpdated{
+			ID:        id,
+			Class:     strconv.Itoa(gpus),
+			Devices:   gpus,
+			Host:      host,
+			HostMiB:   p.costs.HostMiB,
+			DeviceMiB: mib,
+			GPUMiB:    cost.Usable(mib),
+			Suspends:  true,
+		},
+	}
 	if p.costs.Pods {
 		var perGPU int64
 		for _, m := range p.traffic.Models {

@@ -27,7 +27,8 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model,
 	}
 	source := in.Options.Source
 	if source == "" {
-		return m, errors.New("its size is unknown: expected a command of vLLM, SGLang or llama.cpp that names its weights, such as [vllm, serve, Qwen/Qwen3-8B]")
+		return m, errors.New("its size is unknown: expected a command of vLLM, SGLang or llama.cpp that names its weights, " +
+			"such as [vllm, serve, Qwen/Qwen3-8B]")
 	}
 	if _, err := os.Stat(filepath.Join(spec.Dir, source)); err == nil {
 		source = filepath.Join(spec.Dir, source)

@@ -98,11 +98,16 @@ func newLRU(t *Traffic, c Costs, maxReplicas int, allowSwap bool) *lru {
 		name := engineName(i)
 		for k := 0; k < n && t.base(i) == i; k++ { // A LoRA adapter gets no engine of its own.
 			e := &lruEngine{
-				memory:         m.Memory,
-				load:           loads[i]/float64(n) + 1e-3, // never 0, because start divides by the load
-				actualState:    schedule.Cold,
-				evictedState:   schedule.Cold,
-				SetEngineState: schedule.SetEngineState{Model: schedule.EngineName(name, k), State: schedule.Cold, Devices: m.devices(), KVMiB: m.Memory.RequiredKVMiB()},
+				memory:       m.Memory,
+				load:         loads[i]/float64(n) + 1e-3, // never 0, because start divides by the load
+				actualState:  schedule.Cold,
+				evictedState: schedule.Cold,
+				SetEngineState: schedule.SetEngineState{
+					Model:   schedule.EngineName(name, k),
+					State:   schedule.Cold,
+					Devices: m.devices(),
+					KVMiB:   m.Memory.RequiredKVMiB(),
+				},
 			}
 			if allowSwap && e.load >= hotLoad {
 				e.KVMiB = l.usableMiB - m.Memory.BaseMiB()

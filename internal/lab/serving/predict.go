@@ -14,8 +14,13 @@ import (
 // load.
 func MeasuredModel(name string, o Objectives, prefill time.Duration, promptTokens int, step time.Duration) Model {
 	const batchCost = 0.01 // fraction of a step that each extra request adds, as in Aegaeon's profiles
-	return Model{Name: name, ttft: o.TTFT, itl: o.ITL, Prefill: latencyFit{perToken: prefill.Seconds() / float64(promptTokens)},
-		Decode: latencyFit{base: max(step.Seconds(), 1e-6) * (1 - batchCost), perRequest: step.Seconds() * batchCost}}
+	return Model{
+		Name:    name,
+		ttft:    o.TTFT,
+		itl:     o.ITL,
+		Prefill: latencyFit{perToken: prefill.Seconds() / float64(promptTokens)},
+		Decode:  latencyFit{base: max(step.Seconds(), 1e-6) * (1 - batchCost), perRequest: step.Seconds() * batchCost},
+	}
 }
 
 // Predict simulates traffic on a replica of a real server's state: its workers, and its engines with their placement,
@@ -68,7 +73,8 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 		}
 	}
 	// Then rebuild the workers with those engines asleep. The huge idle timeout keeps workers from being released.
-	p := newCluster(t, costs, Objectives{TTFT: time.Minute, ITL: time.Second}, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, NoPrewarm: true}))
+	p := newCluster(t, costs, Objectives{TTFT: time.Minute, ITL: time.Second},
+		schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, NoPrewarm: true}))
 	for workerIndex, worker := range workers {
 		w := p.addWorker(schedule.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
 		w.HostMiB = worker.HostCapacityMiB

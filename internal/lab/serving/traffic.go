@@ -93,10 +93,42 @@ func profile(i int) Model {
 		}
 	}
 	return [...]Model{
-		{Name: "qwen2.5-7b", Memory: memory(14848, 56, 32768), Prefill: latencyFit{0.0056, 2.16e-5, 0}, Decode: latencyFit{0.00848, 1.3e-7, 8.7e-5}, MaxBatch: 256, attention: attentionPerWidth * 28 * 3584, vocabularyMiB: 2079},
-		{Name: "yi1.5-9b", Memory: memory(16896, 96, 4096), Prefill: latencyFit{0.0073, 2.81e-5, 0}, Decode: latencyFit{0.01178, 1.2e-7, 9.2e-5}, MaxBatch: 256, attention: attentionPerWidth * 48 * 4096, vocabularyMiB: 1000},
-		{Name: "llama2-13b", Memory: memory(24986, 800, 4096), Prefill: latencyFit{0.0068, 4.43e-5, 0}, Decode: latencyFit{0.01299, 4.3e-7, 1.14e-4}, MaxBatch: 48, attention: attentionPerWidth * 40 * 5120, vocabularyMiB: 625},
-		{Name: "qwen2.5-14b", Memory: memory(28172, 192, 32768), Prefill: latencyFit{0.0081, 4.43e-5, 0}, Decode: latencyFit{0.01314, 1.5e-7, 1.5e-4}, MaxBatch: 256, attention: attentionPerWidth * 48 * 5120, vocabularyMiB: 2970},
+		{
+			Name:          "qwen2.5-7b",
+			Memory:        memory(14848, 56, 32768),
+			Prefill:       latencyFit{0.0056, 2.16e-5, 0},
+			Decode:        latencyFit{0.00848, 1.3e-7, 8.7e-5},
+			MaxBatch:      256,
+			attention:     attentionPerWidth * 28 * 3584,
+			vocabularyMiB: 2079,
+		},
+		{
+			Name:          "yi1.5-9b",
+			Memory:        memory(16896, 96, 4096),
+			Prefill:       latencyFit{0.0073, 2.81e-5, 0},
+			Decode:        latencyFit{0.01178, 1.2e-7, 9.2e-5},
+			MaxBatch:      256,
+			attention:     attentionPerWidth * 48 * 4096,
+			vocabularyMiB: 1000,
+		},
+		{
+			Name:          "llama2-13b",
+			Memory:        memory(24986, 800, 4096),
+			Prefill:       latencyFit{0.0068, 4.43e-5, 0},
+			Decode:        latencyFit{0.01299, 4.3e-7, 1.14e-4},
+			MaxBatch:      48,
+			attention:     attentionPerWidth * 40 * 5120,
+			vocabularyMiB: 625,
+		},
+		{
+			Name:          "qwen2.5-14b",
+			Memory:        memory(28172, 192, 32768),
+			Prefill:       latencyFit{0.0081, 4.43e-5, 0},
+			Decode:        latencyFit{0.01314, 1.5e-7, 1.5e-4},
+			MaxBatch:      256,
+			attention:     attentionPerWidth * 48 * 5120,
+			vocabularyMiB: 2970,
+		},
 	}[i]
 }
 

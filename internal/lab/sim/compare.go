@@ -42,9 +42,18 @@ func Compare(ctx context.Context, s Setup, cluster string) (*Comparison, error) 
 		return nil, err
 	}
 	c := &Comparison{
-		Trace: s.Trace.Name, Synthetic: s.Trace.Synthetic, Seed: s.Seed, Cluster: cluster,
-		VirtualS: max(static.Virtual, pooled.Virtual).Seconds(), WallS: time.Since(began).Seconds(),
-		Static: static.Column, Pooled: pooled.Column, Saved: pooled.Saved, Notes: notes(s), static: static, pooled: pooled,
+		Trace:     s.Trace.Name,
+		Synthetic: s.Trace.Synthetic,
+		Seed:      s.Seed,
+		Cluster:   cluster,
+		VirtualS:  max(static.Virtual, pooled.Virtual).Seconds(),
+		WallS:     time.Since(began).Seconds(),
+		Static:    static.Column,
+		Pooled:    pooled.Column,
+		Saved:     pooled.Saved,
+		Notes:     notes(s),
+		static:    static,
+		pooled:    pooled,
 	}
 	c.DecisionsPerS = float64(static.Decisions+pooled.Decisions) / c.WallS
 	return c, nil

@@ -24,8 +24,12 @@ func (s *simulation) appendUsageSamples(out []engine.UsageSample, now work.Time,
 		if held := part.Milli() * len(t.Lease().Parts); held > 0 { // The allocation can differ from the request.
 			utilisation = min(1, compute*float64(s.rec.rows[act.task-1].requestedMilli)/float64(held))
 		}
-		out = append(out, engine.UsageSample{Owner: work.Owner{Task: act.task, Epoch: t.Epoch, Member: i},
-			Period: now.Sub(act.sampledAt), Compute: utilisation, MemMiB: s.usedMemoryMiB(act.trace)})
+		out = append(out, engine.UsageSample{
+			Owner:   work.Owner{Task: act.task, Epoch: t.Epoch, Member: i},
+			Period:  now.Sub(act.sampledAt),
+			Compute: utilisation,
+			MemMiB:  s.usedMemoryMiB(act.trace),
+		})
 	}
 	act.sampledAt = now
 	return out

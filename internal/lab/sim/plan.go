@@ -64,7 +64,8 @@ type planner struct {
 func MakePlan(ctx context.Context, s Setup, cluster string, report func(string)) (*Plan, error) {
 	for _, h := range s.Hosts {
 		if len(h.GPUs) == 0 || len(h.GPUs) != len(s.Hosts[0].GPUs) || h.GPUs[0].Model != s.Hosts[0].GPUs[0].Model {
-			return nil, fmt.Errorf("a plan needs hosts that are alike, and %s differs from %s: give one shape, such as --hosts 200x8xH100-80GB", h.Name, s.Hosts[0].Name)
+			return nil, fmt.Errorf("a plan needs hosts that are alike, and %s differs from %s: give one shape, such as --hosts 200x8xH100-80GB",
+				h.Name, s.Hosts[0].Name)
 		}
 	}
 	if s.Until > 0 {
@@ -99,10 +100,22 @@ func MakePlan(ctx context.Context, s Setup, cluster string, report func(string))
 		return nil, err
 	}
 	plan := &Plan{
-		Trace: s.Trace.Name, Synthetic: s.Trace.Synthetic, Seed: s.Seed, Cluster: cluster,
-		GPUsInCluster: GPUCount(s.Hosts), GPUsStatic: static * gpusPerHost, GPUsPooled: pooled * gpusPerHost, LowerBound: bound,
-		Saving: 1 - float64(pooled)/float64(static), WaitMean: target.WaitMean, WaitP99: target.WaitP99,
-		Runs: p.runs, WallS: time.Since(began).Seconds(), Static: staticOutcome.Column, Pooled: pooledOutcome.Column, Notes: notes(s),
+		Trace:         s.Trace.Name,
+		Synthetic:     s.Trace.Synthetic,
+		Seed:          s.Seed,
+		Cluster:       cluster,
+		GPUsInCluster: GPUCount(s.Hosts),
+		GPUsStatic:    static * gpusPerHost,
+		GPUsPooled:    pooled * gpusPerHost,
+		LowerBound:    bound,
+		Saving:        1 - float64(pooled)/float64(static),
+		WaitMean:      target.WaitMean,
+		WaitP99:       target.WaitP99,
+		Runs:          p.runs,
+		WallS:         time.Since(began).Seconds(),
+		Static:        staticOutcome.Column,
+		Pooled:        pooledOutcome.Column,
+		Notes:         notes(s),
 	}
 	return plan, nil
 }

@@ -19,7 +19,8 @@ func (c *Comparison) Page(bool) htmlreport.Page {
 		{Head: []string{"", "static", "pooled"}, Rows: c.rows(),
 			Conclusions: []string{c.Saved.String(), fmt.Sprintf("%s of virtual time in %.1f s, %.0f decisions per second",
 				Seconds(c.VirtualS), c.WallS, c.DecisionsPerS)},
-			Definitions: "Static: whole GPUs, exclusive, rounded up, for a task's whole life. Pooled: the smallest slice or share that fits. Wait: from submission to placement. Start-up: from placement to running. " +
+			Definitions: "Static: whole GPUs, exclusive, rounded up, for a task's whole life. " +
+				"Pooled: the smallest slice or share that fits. Wait: from submission to placement. Start-up: from placement to running. " +
 				"Idle: held GPU time that the requests did not ask for. TTL, back-pressure and limits are off."},
 		{Title: "GPUs in use over time", Plot: c.timeSeriesPlot("GPUs in use", c.static.InUse, c.pooled.InUse)},
 		{Title: "Queue length over time", Plot: c.timeSeriesPlot("queued tasks", c.static.QueueLength, c.pooled.QueueLength)},

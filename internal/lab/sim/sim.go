@@ -105,8 +105,13 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 	if err != nil {
 		return nil, err
 	}
-	sim := &simulation{setup: s, hw: hw, progress: map[work.TaskID]*taskProgress{}, sharers: map[int][]*taskProgress{},
-		writer: loop.NewWriter(engine.Config{Models: geometries, KeepEnded: 1000, Rules: s.Rules})}
+	sim := &simulation{
+		setup:    s,
+		hw:       hw,
+		progress: map[work.TaskID]*taskProgress{},
+		sharers:  map[int][]*taskProgress{},
+		writer:   loop.NewWriter(engine.Config{Models: geometries, KeepEnded: 1000, Rules: s.Rules}),
+	}
 	pools := s.pools(mode)
 	if sim.specs, err = newSpecBuilder(s.Trace, s.Hosts, pools); err != nil {
 		return nil, err

@@ -45,12 +45,22 @@ func (m *Model) serveChat(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	response := func(kind string, choice, usage object) object {
-		return object{"id": "chatcmpl-demo", "object": kind, "created": time.Now().Unix(), "model": request.Model, "choices": []object{choice}, "usage": usage}
+		return object{
+			"id":      "chatcmpl-demo",
+			"object":  kind,
+			"created": time.Now().Unix(),
+			"model":   request.Model,
+			"choices": []object{choice},
+			"usage":   usage,
+		}
 	}
 	if !request.Stream {
 		var text string
 		reason, usage := m.complete(r.Context(), request, func(piece string) { text += piece })
-		write(w, "%s\n", response("chat.completion", object{"message": object{"role": "assistant", "content": text}, "finish_reason": reason}, usage))
+		write(w, "%s\n", response("chat.completion", object{
+			"message":       object{"role": "assistant", "content": text},
+			"finish_reason": reason,
+		}, usage))
 		return
 	}
 	const event, chunk = "data: %s\n\n", "chat.completion.chunk"

@@ -62,9 +62,15 @@ func Load(dir string) (*Model, error) {
 	for i := range m.Layers {
 		weight := func(name string) matrix { return get(fmt.Sprintf("layers.%d.%s", i, name)) }
 		m.layers = append(m.layers, layer{
-			attentionNorm: weight("input_layernorm"), mlpNorm: weight("post_attention_layernorm"),
-			q: weight("self_attn.q_proj"), k: weight("self_attn.k_proj"), v: weight("self_attn.v_proj"), o: weight("self_attn.o_proj"),
-			gate: weight("mlp.gate_proj"), up: weight("mlp.up_proj"), down: weight("mlp.down_proj"),
+			attentionNorm: weight("input_layernorm"),
+			mlpNorm:       weight("post_attention_layernorm"),
+			q:             weight("self_attn.q_proj"),
+			k:             weight("self_attn.k_proj"),
+			v:             weight("self_attn.v_proj"),
+			o:             weight("self_attn.o_proj"),
+			gate:          weight("mlp.gate_proj"),
+			up:            weight("mlp.up_proj"),
+			down:          weight("mlp.down_proj"),
 		})
 	}
 	return m, err

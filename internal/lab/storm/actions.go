@@ -85,7 +85,8 @@ func (w *world) performExternal(a action) bool {
 	case actExit:
 		active := w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && !w.unavailableHosts[m.host] })
 		if len(active) > 0 {
-			w.exit(pick(w, active...), pick(w, runner.Exit{}, runner.Exit{}, runner.Exit{}, runner.Exit{Code: 3}, runner.Exit{Code: 137, Signal: "SIGKILL"}))
+			w.exit(pick(w, active...), pick(w, runner.Exit{}, runner.Exit{}, runner.Exit{}, runner.Exit{Code: 3},
+				runner.Exit{Code: 137, Signal: "SIGKILL"}))
 		}
 	case actExitOnSignal:
 		signalled := w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.unavailableHosts[m.host] })

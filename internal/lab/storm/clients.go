@@ -54,7 +54,8 @@ func (w *world) recordSubmitReply(r *request, reply loop.Reply) {
 	case r.firstTask == reply.Task: // A retry was correctly deduplicated.
 		return
 	case r.firstTask != 0 && !r.forgotten:
-		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d", r.marker, r.spec.Key, r.firstTask, reply.Task)
+		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d",
+			r.marker, r.spec.Key, r.firstTask, reply.Task)
 	}
 	r.firstTask = reply.Task
 	r.outcomeUnknown = false
@@ -137,7 +138,8 @@ func (w *world) renewOrRelease() {
 		}
 	}
 	epoch := uint32(w.rng.IntN(3))
-	w.send(pick[engine.Event](w, engine.Renew{Task: id, Epoch: 1}, engine.Renew{Task: id, Epoch: epoch}, engine.Release{Task: id, Epoch: epoch}))
+	w.send(pick[engine.Event](w, engine.Renew{Task: id, Epoch: 1}, engine.Renew{Task: id, Epoch: epoch},
+		engine.Release{Task: id, Epoch: epoch}))
 }
 
 // controlTask applies a random operation to a task, usually one whose state allows it.

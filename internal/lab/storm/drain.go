@@ -131,12 +131,17 @@ func (w *world) flush() {
 func (w *world) unfinished() *violation {
 	e := w.engine()
 	for _, t := range w.activeTasks() {
-		if reason := e.StateReason(t); reason.Code != work.WaitCapacity && reason.Code != work.WaitReserve && reason.Code != work.WaitDependencies {
+		if reason := e.StateReason(t); reason.Code != work.WaitCapacity &&
+			reason.Code != work.WaitReserve &&
+			reason.Code != work.WaitDependencies {
 			return &violation{"stuck", fmt.Sprintf("task %d is %s for ever: %s %s", t.ID, t.State, reason.Code, reason.Msg)}
 		}
 	}
 	if ls := e.Leases(); len(ls) > 0 {
-		return &violation{"leaked", fmt.Sprintf("lease %d.%d is left over: its first part is %s", ls[0].Task, ls[0].Epoch, ls[0].Parts[0].Phase)}
+		return &violation{
+			"leaked",
+			fmt.Sprintf("lease %d.%d is left over: its first part is %s", ls[0].Task, ls[0].Epoch, ls[0].Parts[0].Phase),
+		}
 	}
 	return nil
 }

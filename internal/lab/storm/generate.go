@@ -23,7 +23,8 @@ func (w *world) randomSpec(marker string) work.Spec {
 		work.Request{Milli: 300}, work.Request{Milli: 143}, work.Request{Milli: 600, Isolation: work.IsolationAny},
 		work.Request{Milli: 250, Isolation: work.IsolationShared}, work.Request{GPUMemMiB: 8 << 10}, work.Request{Profile: "3g.40gb"},
 		work.Request{Profile: "1g.10gb+me"}, work.Request{GPUs: 1, Members: 3}, work.Request{Milli: 143, Members: 5},
-		work.Request{Milli: 100, Isolation: work.IsolationShared, Members: 2}, work.Request{CPUMilli: 4000}, work.Request{GPUs: 2, Models: []string{"T4"}})
+		work.Request{Milli: 100, Isolation: work.IsolationShared, Members: 2}, work.Request{CPUMilli: 4000},
+		work.Request{GPUs: 2, Models: []string{"T4"}})
 	if s.Request.CPUMilli == 0 {
 		s.Request.CPUMilli = pick[int64](w, 0, 1000, 6000)
 	}
@@ -135,8 +136,15 @@ func (w *world) randomPools() []work.Pool {
 	if w.plan.profile.resizable {
 		mode = work.Dynamic
 	}
-	pools := []work.Pool{{Name: "main", Hosts: pick(w, []string{"h0", "h1"}, []string{"h0", "h1"}, []string{"h0", "h2"}, []string{"h*"}), Mode: mode, TTL: time.Hour},
-		{Name: "rest", Mode: work.Dynamic}}
+	pools := []work.Pool{
+		{
+			Name:  "main",
+			Hosts: pick(w, []string{"h0", "h1"}, []string{"h0", "h1"}, []string{"h0", "h2"}, []string{"h*"}),
+			Mode:  mode,
+			TTL:   time.Hour,
+		},
+		{Name: "rest", Mode: work.Dynamic},
+	}
 	for i := range pools {
 		w.randomizePolicy(&pools[i], pools[1-i].Name)
 	}

@@ -87,7 +87,8 @@ func (w *world) checkFact(f engine.Fact) {
 		}
 	case engine.Closing:
 		if f.Reason.Code == work.HostLost && w.hostOnlyUnreachable(f) {
-			fail("untrue", "the lease of task %d at epoch %d was closed although its host is only unresponsive: %s", f.Task, f.Epoch, f.Reason.Msg)
+			fail("untrue", "the lease of task %d at epoch %d was closed although its host is only unresponsive: %s",
+				f.Task, f.Epoch, f.Reason.Msg)
 		}
 		if w.oracle.placedAfterHeal[leaseKey{f.Task, f.Epoch}] {
 			switch f.Reason.Code {

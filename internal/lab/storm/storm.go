@@ -124,8 +124,13 @@ func (o Options) sum(outs []outcome) *Result {
 			r.Doubled++
 		}
 		if seed := o.Seed + uint64(i); len(r.Failures) < keptFailures {
-			r.Failures = append(r.Failures, Failure{Seed: seed, Kind: x.kind, Message: x.message, Step: x.steps,
-				ReproCommand: fmt.Sprintf("gpupool lab storm --seeds 1 --seed %d --steps %d", seed, o.Steps)})
+			r.Failures = append(r.Failures, Failure{
+				Seed:         seed,
+				Kind:         x.kind,
+				Message:      x.message,
+				Step:         x.steps,
+				ReproCommand: fmt.Sprintf("gpupool lab storm --seeds 1 --seed %d --steps %d", seed, o.Steps),
+			})
 		}
 	}
 	r.Digest = fmt.Sprintf("%016x", digest)
@@ -172,8 +177,18 @@ func (r *Result) Page(wide bool) htmlreport.Page {
 		p.Intro = append(p.Intro, fmt.Sprintf("and %d more", n))
 	}
 	p.Sections = []htmlreport.Section{
-		{Head: []string{"", "number"}, Rows: [][]string{{"histories", fmt.Sprint(r.Seeds)}, {"steps", fmt.Sprint(r.Steps)}, {"facts stored", fmt.Sprint(r.Facts)},
-			{"violations", fmt.Sprint(r.Violations)}, {"tasks acknowledged", fmt.Sprint(r.Acknowledged)}, {"lost", fmt.Sprint(r.Lost)}, {"doubled", fmt.Sprint(r.Doubled)}}},
+		{
+			Head: []string{"", "number"},
+			Rows: [][]string{
+				{"histories", fmt.Sprint(r.Seeds)},
+				{"steps", fmt.Sprint(r.Steps)},
+				{"facts stored", fmt.Sprint(r.Facts)},
+				{"violations", fmt.Sprint(r.Violations)},
+				{"tasks acknowledged", fmt.Sprint(r.Acknowledged)},
+				{"lost", fmt.Sprint(r.Lost)},
+				{"doubled", fmt.Sprint(r.Doubled)},
+			},
+		},
 		{Head: []string{"fault", "times"}, Rows: counts(r.Faults)},
 	}
 	if wide {

@@ -152,9 +152,15 @@ func (w *world) setUp() {
 
 // simulate runs a plan until its end or its first violation. log may be nil.
 func simulate(p plan, log *strings.Builder) (out outcome) {
-	w := &world{plan: p, now: startTime, log: log, unavailableHosts: map[string]bool{}, brokenGPUs: map[string]bool{},
-		outcome: outcome{faults: map[Fault]int{}, factsByKind: map[string]int{}},
-		cfg:     engine.Config{Models: models(), KeepEnded: 20, AllocRetries: 3}}
+	w := &world{
+		plan:             p,
+		now:              startTime,
+		log:              log,
+		unavailableHosts: map[string]bool{},
+		brokenGPUs:       map[string]bool{},
+		outcome:          outcome{faults: map[Fault]int{}, factsByKind: map[string]int{}},
+		cfg:              engine.Config{Models: models(), KeepEnded: 20, AllocRetries: 3},
+	}
 	defer func() {
 		w.acked = len(w.clients.tasks)
 		out = w.outcome

@@ -111,7 +111,8 @@ func readSamples(file string) ([]sample, error) {
 func withTar(file string, f func(name string, r io.Reader) error) error {
 	r, err := os.Open(file)
 	if err != nil {
-		return fmt.Errorf("the market cannot be read: %w; expected a directory with genai2026 and servegen; use plain market to generate one without data", err)
+		return fmt.Errorf("the market cannot be read: %w; expected a directory with genai2026 and servegen; "+
+			"use plain market to generate one without data", err)
 	}
 	defer r.Close()
 	return readTar(file, r, f)
@@ -149,7 +150,8 @@ func parseClient(file string, r io.Reader) (arrivalPattern, error) {
 	err := tab.eachRow(func() {
 		start := tab.number("start", maxSeconds)
 		if want := window.Seconds() * float64(len(c.rate)); start != want || len(c.rate) == maxWindows {
-			tab.reject("expected windows of %g s, the next at %g and at most %d of them, got one at %g", window.Seconds(), want, maxWindows, start)
+			tab.reject("expected windows of %g s, the next at %g and at most %d of them, got one at %g",
+				window.Seconds(), want, maxWindows, start)
 		}
 		rate, cv := tab.number("rate", 1e6), tab.number("cv", 1e6)
 		if cv == 0 || tab.Text("family") == "" {

@@ -59,7 +59,8 @@ func Notebooks(o NotebookOptions) (*Trace, error) {
 	for i := range t.Tasks {
 		t.Tasks[i].addCells(o.Seed, i, minPause)
 	}
-	t.Synthetic = fmt.Sprintf("notebooks of %d users on %d working days, synthetic: sessions of 4 h (median), bursts of cells, pauses of %s or more (Pareto, %g), cells in %.3g of the time (seed %d)",
+	t.Synthetic = fmt.Sprintf("notebooks of %d users on %d working days, synthetic: "+
+		"sessions of 4 h (median), bursts of cells, pauses of %s or more (Pareto, %g), cells in %.3g of the time (seed %d)",
 		o.Users, workDays, seconds(minPause).Round(time.Second), pauseTail, busyShare, o.Seed)
 	return t.finalize("notebooks")
 }

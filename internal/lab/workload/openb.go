@@ -155,7 +155,10 @@ func PublishedAllocations(dir string) (map[string]map[string]float64, error) {
 func readMixed(dir string, o Options) (*Trace, error) {
 	for _, sub := range []string{"itp", "openb"} {
 		if _, err := os.Stat(filepath.Join(dir, sub)); err != nil {
-			return nil, &Error{Path: filepath.Join(dir, "itp+openb"), Msg: fmt.Sprintf("this trace is made of the directories itp and openb in %s, and %s is not there", dir, sub)}
+			return nil, &Error{
+				Path: filepath.Join(dir, "itp+openb"),
+				Msg:  fmt.Sprintf("this trace is made of the directories itp and openb in %s, and %s is not there", dir, sub),
+			}
 		}
 	}
 	itp, err := Read(filepath.Join(dir, "itp"), o)
@@ -188,7 +191,8 @@ func readMixed(dir string, o Options) (*Trace, error) {
 	itp.Name = "itp+openb"
 	itp.Source += " and " + openb.Source
 	itp.Licence += " and " + openb.Licence
-	itp.Synthetic = fmt.Sprintf("arrivals, durations and larger tasks are ITP's; each task of one GPU took GPU share, CPU and memory of a random openb pod with one GPU or less (seed %d)", o.Seed)
+	itp.Synthetic = fmt.Sprintf("arrivals, durations and larger tasks are ITP's; "+
+		"each task of one GPU took GPU share, CPU and memory of a random openb pod with one GPU or less (seed %d)", o.Seed)
 	itp.Skipped = append(itp.Skipped, openb.Skipped...)
 	return itp, nil
 }

@@ -26,7 +26,8 @@ var (
 )
 
 // acceptedFormats describes the inputs of Read, for error messages.
-const acceptedFormats = "a directory or file of itp (job_id,submission_time,duration,num_gpu), philly (timestamp,duration,num_gpus,gpu_time,cluster) or openb (pod and node lists), DIR/itp+openb, the output of " + SacctCommand + ", or a CSV file with submit_s,duration_s,gpus,fraction,gpu_memory_mib,tenant,priority,name,utilisation,class,pool; or a synthetic workload: market, DIR/market with the directory serving in DIR, notebooks"
+const acceptedFormats = "a directory or file of itp (job_id,submission_time,duration,num_gpu), " +
+	"philly (timestamp,duration,num_gpus,gpu_time,cluster) or openb (pod and node lists), DIR/itp+openb, the output of " + SacctCommand + ", or a CSV file with submit_s,duration_s,gpus,fraction,gpu_memory_mib,tenant,priority,name,utilisation,class,pool; or a synthetic workload: market, DIR/market with the directory serving in DIR, notebooks"
 
 // File names in an openb directory.
 const (
@@ -213,8 +214,14 @@ func (t *Trace) addNative(tab *table) error {
 
 // nativeTask parses a row in gpupool's own format.
 func (t *table) nativeTask() Task {
-	x := Task{Name: t.Text("name"), Tenant: TenantName(t.Text("tenant")), Pool: t.Text("pool"), Utilisation: -1,
-		Priority: cmp.Or(strings.ToLower(t.Text("priority")), "normal"), Class: strings.ToLower(t.Text("class"))}
+	x := Task{
+		Name:        t.Text("name"),
+		Tenant:      TenantName(t.Text("tenant")),
+		Pool:        t.Text("pool"),
+		Utilisation: -1,
+		Priority:    cmp.Or(strings.ToLower(t.Text("priority")), "normal"),
+		Class:       strings.ToLower(t.Text("class")),
+	}
 	x.Submit = t.instant("submit_s")
 	x.Duration = t.seconds("duration_s")
 	gpus := t.count("gpus", maxGPUs)

@@ -92,7 +92,10 @@ func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 		}
 	}
 	shares, sharesSource := s.popularity(o.Models)
-	out := &RequestLog{Models: o.Models, Provenance: fmt.Sprintf("%s, %s; shares %s; tokens as in Aegaeon's workloads", popularitySource, burstSource, sharesSource)}
+	out := &RequestLog{
+		Models:     o.Models,
+		Provenance: fmt.Sprintf("%s, %s; shares %s; tokens as in Aegaeon's workloads", popularitySource, burstSource, sharesSource),
+	}
 	total := o.Rate * float64(o.Models) * o.Length.Seconds()
 	for i, share := range shares {
 		rng := rand.New(rand.NewPCG(o.Seed, 0xa5ced<<32|uint64(i)))

@@ -42,7 +42,8 @@ func (t *Trace) Restartable(seed uint64) *Trace {
 			checkpointing++
 		}
 	}
-	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("training of more than %s (%.0f %% of it) is assumed to checkpoint within %s of a stop signal; memory use is generated (seed %d)",
+	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("training of more than %s (%.0f %% of it) is assumed to checkpoint within %s of "+
+		"a stop signal; memory use is generated (seed %d)",
 		restartableMinDuration, 100*float64(checkpointing)/float64(max(training, 1)), checkpointGrace, seed))
 	return &out
 }

@@ -86,7 +86,8 @@ func (t *table) checkColumns(required []string, optional ...string) {
 		}
 	}
 	if len(others) > 0 {
-		t.warnings = append(t.warnings, fmt.Sprintf("Columns not used: %s. This format has %s.", strings.Join(others, ", "), strings.Join(all, ", ")))
+		t.warnings = append(t.warnings, fmt.Sprintf("Columns not used: %s. This format has %s.",
+			strings.Join(others, ", "), strings.Join(all, ", ")))
 	}
 }
 
@@ -142,7 +143,10 @@ func (t *table) instant(column string) time.Duration {
 		return time.Duration(math.Round(f * float64(time.Second)))
 	}
 	// A date must include a time of day, hence the colon.
-	if at, parseErr := t.Time(column); parseErr == nil && strings.Contains(t.Text(column), ":") && at.Unix() > 0 && at.Unix() <= maxUnixTime {
+	if at, parseErr := t.Time(column); parseErr == nil &&
+		strings.Contains(t.Text(column), ":") &&
+		at.Unix() > 0 &&
+		at.Unix() <= maxUnixTime {
 		return time.Duration(at.UnixNano())
 	}
 	t.recordErr(err)

@@ -48,7 +48,10 @@ func parseCDF(path string, r io.Reader) (*CDF, error) {
 		return nil, err
 	}
 	if cumulative < cdfEnd {
-		return nil, &Error{Path: path, Msg: fmt.Sprintf("the last row covers %g %% of the samples: expected %d or more", cumulative, cdfEnd)}
+		return nil, &Error{
+			Path: path,
+			Msg:  fmt.Sprintf("the last row covers %g %% of the samples: expected %d or more", cumulative, cdfEnd),
+		}
 	}
 	for i := range c.points {
 		c.points[i].cumulative /= cumulative / 100
@@ -99,7 +102,8 @@ func (t *Trace) UtiliseBy(c *CDF, seed uint64) *Trace {
 			x.generatePhases(c, rng)
 		}
 	}
-	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("mean utilisations drawn from the samples of %s, with synthetic loads and phases to match (seed %d)", c.name, seed))
+	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("mean utilisations drawn from the samples of %s, with synthetic loads and phases to match (seed %d)",
+		c.name, seed))
 	return &out
 }
 

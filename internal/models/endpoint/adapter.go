@@ -53,7 +53,9 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 	link := t.worker
 	want := t.Model.AsAdapter()
 	if link.report.Protocol == 0 { // Adapters need version 1 of the worker protocol.
-		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, link.ID.Task)
+		return nil, work.Errorf(work.CodeUnavailable,
+			"adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image",
+			t.Model.Name, link.ID.Task)
 	}
 	var loaded *engine.LoadedAdapter
 	if i := slices.IndexFunc(status.Adapters, func(x engine.LoadedAdapter) bool { return x.Adapter == want }); i >= 0 {

@@ -18,7 +18,12 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
 		return
 	}
 	memory, failing := l.e.Scheduler.Memory(m.Name)
-	learned := LearnedMemory{MeasuredMiB: memory.MeasuredMiB, MinKVMiB: memory.MinKVMiB, MaxKVMiB: memory.MaxKVMiB, BusyTokens: memory.BusyTokens}
+	learned := LearnedMemory{
+		MeasuredMiB: memory.MeasuredMiB,
+		MinKVMiB:    memory.MinKVMiB,
+		MaxKVMiB:    memory.MaxKVMiB,
+		BusyTokens:  memory.BusyTokens,
+	}
 	if ev.OutOfMemory && failing { // failing means that the scheduler has no remedy left, such as a smaller KV cache.
 		learned.TooSmallMiB = l.SliceMiB
 	}

@@ -165,7 +165,8 @@ func (m *Model) launchFingerprint() string {
 	if m.cachedModel != nil {
 		return m.cachedModel.LaunchFingerprint
 	}
-	return fmt.Sprintf("%q %q %q %q %q %q %q %v %s", m.Engine, m.Command, m.Env, m.Health, m.Key, m.Dir, m.StopCommand, m.LoRA, m.Identity())
+	return fmt.Sprintf("%q %q %q %q %q %q %q %v %s", m.Engine, m.Command, m.Env, m.Health, m.Key, m.Dir,
+		m.StopCommand, m.LoRA, m.Identity())
 }
 
 // Identity returns a key for comparing the secrets and Unix user of two models of a class.

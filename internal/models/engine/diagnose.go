@@ -71,7 +71,8 @@ func Rejected(line string, optional []string) (rejected []string) {
 				containsAny(line, entry, "KV connector", "KV offload", "KV transfer", "kv_connector", "kv_offload", "/dev/shm"),
 			// This platform or installation cannot sleep.
 			entry == "--enable-sleep-mode" && containsAny(line, "Sleep mode is not supported", "Sleep mode is only supported"),
-			entry == "--enable-memory-saver" && containsAny(line, "No module named 'torch_memory_saver'", "enable_memory_saver is enabled, but torch-memory-saver"):
+			entry == "--enable-memory-saver" &&
+				containsAny(line, "No module named 'torch_memory_saver'", "enable_memory_saver is enabled, but torch-memory-saver"):
 			rejected = append(rejected, entry)
 		}
 	}

@@ -193,7 +193,10 @@ func llamaOptions(f flags, env []string) Options {
 			if i := strings.LastIndexByte(path, ':'); i >= 0 && option.matches("--lora-scaled") {
 				path = path[:i] // PATH:SCALE
 			}
-			o.StaticAdapters = append(o.StaticAdapters, Adapter{Name: strings.TrimSuffix(filepath.Base(path), filepath.Ext(path)), Path: path})
+			o.StaticAdapters = append(o.StaticAdapters, Adapter{
+				Name: strings.TrimSuffix(filepath.Base(path), filepath.Ext(path)),
+				Path: path,
+			})
 		}
 	}
 	return o

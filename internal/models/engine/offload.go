@@ -61,7 +61,9 @@ func (o *Options) readVLLMOffload(f flags) {
 // them, so an engine that is killed leaks no memory (v1/kv_offload/cpu/shared_offload_region.py).
 func offloadVLLM(c *Command, shmFreeMiB int64) {
 	mib := min(c.setup.OffloadMiB, shmFreeMiB/2)
-	if mib < minOffloadMiB || !vllmOptions(c.userFlags, nil).CanOffloadKV || slices.Contains(c.setup.RejectedOptions, "--enable-sleep-mode") {
+	if mib < minOffloadMiB ||
+		!vllmOptions(c.userFlags, nil).CanOffloadKV ||
+		slices.Contains(c.setup.RejectedOptions, "--enable-sleep-mode") {
 		return
 	}
 	installed := installedVLLM(c)

@@ -30,7 +30,9 @@ func LookPath(name, dir string, env []string) (string, error) {
 		}
 		searched = append(searched, entry)
 	}
-	return "", fmt.Errorf("program %q was not found in the server's PATH (%s): give its absolute path, or for a model its Hugging Face ID, as in gpupool models add chat Qwen/Qwen3-8B", name, strings.Join(searched, ":"))
+	return "", fmt.Errorf("program %q was not found in the server's PATH (%s): "+
+		"give its absolute path, or for a model its Hugging Face ID, as in gpupool models add chat Qwen/Qwen3-8B",
+		name, strings.Join(searched, ":"))
 }
 
 func checkExecutable(path string) error {

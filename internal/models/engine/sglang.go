@@ -70,7 +70,8 @@ func composeSGLang(c *Command, r Recipe) {
 // prepareSGLang passes the key in a file, because every user of the host can read a command line.
 func prepareSGLang(c *Command, s Setup) error {
 	if IsScript(c.Args) || c.userFlags.has("--config") {
-		return errors.New("SGLang takes only one --config, and gpupool passes its key in that: give its own command with options, without a shell or --config")
+		return errors.New("SGLang takes only one --config, and gpupool passes its key in that: " +
+			"give its own command with options, without a shell or --config")
 	}
 	keys := `"api-key":` + string(jsonString(s.Key))
 	if !slices.Contains(c.setup.RejectedOptions, "--admin-api-key") { // From 1.0 on, it neither sleeps nor loads adapters without one.
@@ -198,7 +199,8 @@ func sglangOptions(f flags, _ []string) Options {
 		Share:         parseShare(f.value(sglangMemFractionFlag)),
 		KVTokens:      int(parseSICount(f.value(sglangMaxTokensFlag))),
 		ContextTokens: int(parseSICount(f.value("--context-l|ength"))),
-		Devices:       f.product([]string{"--tp|-size", "--tensor-p|arallel-size"}, []string{"--pp-s|ize", "--pp", "--pipeline|-parallel-size"}, dataParallel),
+		Devices: f.product([]string{"--tp|-size", "--tensor-p|arallel-size"},
+			[]string{"--pp-s|ize", "--pp", "--pipeline|-parallel-size"}, dataParallel),
 		Approximate: f.has("--quantization", "--torchao-config", "--speculative-algo|rithm", "--speculative-draft-model|-path", "--config",
 			"--json-model-override-args") || f.has("--enable-dp-attention"),
 		Tensor:   f.valueIfAboveOne("--tp|-size", "--tensor-p|arallel-size"),

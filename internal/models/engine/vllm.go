@@ -138,7 +138,8 @@ func prepareVLLMSleep(c *Command) {
 	if program.Getenv(c.Env, name) == "" && program.Getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
 		name = "PYTORCH_ALLOC_CONF"
 	}
-	if given := program.Getenv(c.Env, name); !strings.Contains(given, ExactPinning) && !slices.Contains(c.setup.RejectedOptions, ExactPinning) {
+	if given := program.Getenv(c.Env, name); !strings.Contains(given, ExactPinning) &&
+		!slices.Contains(c.setup.RejectedOptions, ExactPinning) {
 		c.Env = append(c.Env, name+"="+strings.TrimPrefix(given+","+ExactPinning+":1", ","))
 		c.Optional = append(c.Optional, ExactPinning)
 	}

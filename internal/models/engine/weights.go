@@ -19,7 +19,8 @@ func Weights(command, env []string) (files []string) {
 		for _, pattern := range []string{arg, filepath.Join(arg, "*"), cached} {
 			found, _ := filepath.Glob(pattern) // a malformed pattern names no file
 			for _, name := range found {
-				if ext := filepath.Ext(name); slices.Contains([]string{".gguf", ".safetensors", ".bin", ".pt"}, ext) && !slices.Contains(files, name) {
+				if ext := filepath.Ext(name); slices.Contains([]string{".gguf", ".safetensors", ".bin", ".pt"}, ext) &&
+					!slices.Contains(files, name) {
 					files = append(files, name)
 				}
 			}

@@ -28,7 +28,8 @@ func resolveDir(env []string, candidates ...string) string {
 
 // Cache returns the cache directory, chosen as in huggingface_hub's constants.py, or "" if env names none.
 func Cache(env []string) string {
-	return resolveDir(env, "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_HOME/hub", "XDG_CACHE_HOME/huggingface/hub", "HOME/.cache/huggingface/hub")
+	return resolveDir(env, "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_HOME/hub", "XDG_CACHE_HOME/huggingface/hub",
+		"HOME/.cache/huggingface/hub")
 }
 
 // RepoDir is the directory of a model in a cache.
@@ -42,7 +43,10 @@ func Inherited(env []string) []string {
 	others := []string{"HUGGINGFACE_HUB_CACHE", "LLAMA_CACHE", "SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"}
 	return slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
 		name, value, _ := strings.Cut(entry, "=")
-		isHubVariable := name == "HF_HOME" || name == "HF_ENDPOINT" || strings.HasPrefix(name, "HF_HUB_") || strings.HasPrefix(name, "HF_XET_")
+		isHubVariable := name == "HF_HOME" ||
+			name == "HF_ENDPOINT" ||
+			strings.HasPrefix(name, "HF_HUB_") ||
+			strings.HasPrefix(name, "HF_XET_")
 		relevant := isHubVariable || slices.Contains(others, name)
 		return value == "" || !relevant || strings.HasSuffix(name, "_TOKEN")
 	})

@@ -99,7 +99,8 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	}
 	tokenFile := resolveDir(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")
 	savedToken, _ := os.ReadFile(tokenFile) // It may not exist, since most models need no token.
-	token := strings.TrimSpace(cmp.Or(program.Getenv(r.env, "HF_TOKEN"), program.Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(savedToken)))
+	token := strings.TrimSpace(cmp.Or(program.Getenv(r.env, "HF_TOKEN"),
+		program.Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(savedToken)))
 	if token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
@@ -146,7 +147,8 @@ func (r *Repo) statusError(resp *http.Response) error {
 	case code == "RevisionNotFound":
 		return fmt.Errorf("%s has no branch, tag or commit %s: check its spelling, or leave it out", r.ID, r.Revision)
 	case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusNotFound:
-		return fmt.Errorf("%s was not found at %s (%s): check the spelling, and for a private or gated model set HF_TOKEN", r.ID, endpointURL(r.env), resp.Status)
+		return fmt.Errorf("%s was not found at %s (%s): check the spelling, and for a private or gated model set HF_TOKEN",
+			r.ID, endpointURL(r.env), resp.Status)
 	}
 	t := transientError{error: fmt.Errorf("%s answered %s", resp.Request.URL.Host, resp.Status)}
 	retryHeaders := resp.Header.Get("Retry-After")
@@ -160,5 +162,7 @@ func (r *Repo) statusError(resp *http.Response) error {
 }
 
 func (r *Repo) gatedError() error {
-	return fmt.Errorf("%[1]s is gated: accept its terms at %[2]s/%[1]s, create a token at %[2]s/settings/tokens, and run this again after export HF_TOKEN=TOKEN", r.ID, endpointURL(r.env))
+	return fmt.Errorf("%[1]s is gated: accept its terms at %[2]s/%[1]s, create a token at %[2]s/settings/tokens, "+
+		"and run this again after export HF_TOKEN=TOKEN",
+		r.ID, endpointURL(r.env))
 }

@@ -101,7 +101,8 @@ func Main() int {
 		r.Files, err = q.read()
 	}
 	if errors.Is(err, fs.ErrPermission) && q.User != nil {
-		err = fmt.Errorf("its engine runs as user %s, who cannot read %w: open that path and its parents (chmod o+rX PATH), or give --user with their owner",
+		err = fmt.Errorf("its engine runs as user %s, who cannot read %w: "+
+			"open that path and its parents (chmod o+rX PATH), or give --user with their owner",
 			cmp.Or(q.User.Name, fmt.Sprint(q.User.UID)), err)
 	}
 	if err != nil {

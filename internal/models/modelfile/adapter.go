@@ -100,7 +100,8 @@ func readGGUFAdapter(path string, base Info) (AdapterInfo, error) {
 	case h.metadata.text("general.type") != "adapter" || h.metadata.text("adapter.type") != "lora":
 		return AdapterInfo{}, fmt.Errorf("%s: expected a LoRA adapter, got a GGUF file of type %q", path, h.metadata.text("general.type"))
 	case base.Format != "" && base.Format != GGUF:
-		return AdapterInfo{}, fmt.Errorf("%s: expected a PEFT directory for %s, got a GGUF adapter, which needs a GGUF base model", path, base.Path)
+		return AdapterInfo{}, fmt.Errorf("%s: expected a PEFT directory for %s, got a GGUF adapter, which needs a GGUF base model",
+			path, base.Path)
 	case base.Format == GGUF && h.architecture() != base.Architecture:
 		return AdapterInfo{}, wrongBase(path, base, fmt.Errorf("expected the architecture %s, got %s", base.Architecture, h.architecture()))
 	}

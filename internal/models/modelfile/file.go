@@ -97,7 +97,8 @@ func readObject(path string) (object, error) {
 	}
 	// An object takes as much memory as four other values. Commas within strings count too.
 	if n := bytes.Count(data, []byte(",")) + bytes.Count(data, []byte("[")) + 4*bytes.Count(data, []byte("{")); n > maxJSONValues {
-		return nil, fmt.Errorf("%s: expected at most %d values, got about %d; no model needs that many, so fix it or download it again", path, maxJSONValues, n)
+		return nil, fmt.Errorf("%s: expected at most %d values, got about %d; no model needs that many, so fix it or download it again",
+			path, maxJSONValues, n)
 	}
 	var o object
 	if json.Unmarshal(data, &o) == nil {

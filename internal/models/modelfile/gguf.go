@@ -20,7 +20,8 @@ func readGGUFModel(path string) (Info, error) {
 		return Info{}, fmt.Errorf("%s: expected a model, got a LoRA adapter; add it with --base and --adapter", path)
 	}
 	if n := h.metadata.count("split.count"); n > int64(len(paths)) {
-		return Info{}, fmt.Errorf("%s: missing shard: expected %d files named NAME-00001-of-%05d.gguf and so on, got %d", path, n, n, len(paths))
+		return Info{}, fmt.Errorf("%s: missing shard: expected %d files named NAME-00001-of-%05d.gguf and so on, got %d",
+			path, n, n, len(paths))
 	}
 	nameBytes := 0
 	for _, shard := range paths[1:] {

@@ -77,7 +77,10 @@ func chooseGGUF(location string, names []string, variant string) (string, error)
 	matches = prefer(matches, func(name string) bool { return !specialGGUF().MatchString(name) })
 	switch {
 	case len(models) == 0 && variant != "":
-		return "", missingError{location, "it has no GGUF files: leave out :" + variant + ", or name a repository that has some, often OWNER/NAME-GGUF"}
+		return "", missingError{
+			location,
+			"it has no GGUF files: leave out :" + variant + ", or name a repository that has some, often OWNER/NAME-GGUF",
+		}
 	case len(models) == 0:
 		return "", missingError{location, "expected weights (*.safetensors, pytorch_model*.bin or *.gguf), got none; check the path"}
 	case len(matches) == 1 && hasWord(wanted)(matches[0]), // One model has the wanted quantisation.

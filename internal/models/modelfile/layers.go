@@ -144,7 +144,8 @@ func (c config) attention(layer int64) cacheLayer {
 		headsPerKVHead := cmp.Or(a.count("n_heads_in_group"), max(heads/kvHeads, 1))
 		kvHeads = cmp.Or(a.count("num_key_value_heads"), heads/headsPerKVHead)
 	}
-	headDim := cmp.Or(t.count("head_dim", "kv_channels", "d_kv", "attention_head_dim"), t.count("hidden_size", "n_embd", "d_model", "dim")/heads)
+	headDim := cmp.Or(t.count("head_dim", "kv_channels", "d_kv", "attention_head_dim"),
+		t.count("hidden_size", "n_embd", "d_model", "dim")/heads)
 	return cacheLayer{heads: kvHeads, width: headDim + cmp.Or(t.count("v_head_dim"), headDim)}
 }
 

@@ -109,7 +109,8 @@ func (l lora) checkFit(shapes map[string][]int64, base Info) error {
 		case !found:
 			return fmt.Errorf("the base model (%s) has no %s in layer %d", base.Architecture, m.name, m.layer)
 		case !base.Quantized && !containsShape(candidates, shape):
-			return fmt.Errorf("expected the shape %v for %s in layer %d, got %v", slices.MaxFunc(candidates, slices.Compare), m.name, m.layer, shape)
+			return fmt.Errorf("expected the shape %v for %s in layer %d, got %v",
+				slices.MaxFunc(candidates, slices.Compare), m.name, m.layer, shape)
 		}
 		// Track the highest adapted layer. Skip a module that the base has beyond base.Layers: it belongs to another
 		// stack, such as a vision tower that is deeper than the language model.

@@ -33,7 +33,8 @@ func parseSafetensors(r *io.SectionReader) (map[string]tensor, error) {
 		return nil, truncated(8, r.Size())
 	}
 	if length > maxJSONBytes {
-		return nil, fmt.Errorf("expected a safetensors header of at most %d MiB, got a length of %d; download it again", maxJSONBytes>>20, length)
+		return nil, fmt.Errorf("expected a safetensors header of at most %d MiB, got a length of %d; download it again",
+			maxJSONBytes>>20, length)
 	}
 	dataStart := 8 + int64(length)
 	if dataStart > r.Size() {

@@ -68,7 +68,8 @@ func (e *Error) details(d dialect) []byte {
 		}
 		return jsonString(s)
 	}
-	return fmt.Appendf(nil, `{"message":%s,"type":"%s","param":%s,"code":%s}`, jsonString(e.Message), e.typeIn(d), nullable(e.Param), nullable(e.Code))
+	return fmt.Appendf(nil, `{"message":%s,"type":"%s","param":%s,"code":%s}`, jsonString(e.Message), e.typeIn(d),
+		nullable(e.Param), nullable(e.Code))
 }
 
 func (e *Error) body(d dialect) []byte {
@@ -85,7 +86,8 @@ func (e *Error) event(d dialect) []byte {
 	case anthropic:
 		return fmt.Appendf(nil, "event: error\ndata: %s\n\n", e.body(d))
 	case openAIResponses:
-		return fmt.Appendf(nil, "event: error\n"+`data: {"type":"error","code":%s,"message":%s,"param":null,"error":%s}`+"\n\n", jsonString(e.label()), jsonString(e.Message), e.details(d))
+		return fmt.Appendf(nil, "event: error\n"+`data: {"type":"error","code":%s,"message":%s,"param":null,"error":%s}`+"\n\n",
+			jsonString(e.label()), jsonString(e.Message), e.details(d))
 	default:
 		return fmt.Appendf(nil, "data: %s\n\n", e.body(d))
 	}
@@ -143,10 +145,12 @@ func parseEngineError(status int, body []byte) *Error {
 	if err != nil {
 		inner = outer
 	}
-	message := cmp.Or(inner.text("message"), outer.text("error"), outer.text("detail"), string(bytes.TrimSpace(body)), http.StatusText(status))
+	message := cmp.Or(inner.text("message"), outer.text("error"), outer.text("detail"),
+		string(bytes.TrimSpace(body)), http.StatusText(status))
 	e := &Error{Status: status, Message: message, Param: inner.text("param"), Code: inner.text("code")}
 	errorText := strings.ToLower(inner.text("type") + " " + message)
-	if strings.Contains(errorText, "context size has been exceeded") { // llama.cpp's shared context overflowed; this request itself may be short.
+	if strings.Contains(errorText, "context size has been exceeded") {
+		// llama.cpp's shared context overflowed; this request itself may be short.
 		return e
 	}
 	// Engines word a context overflow differently. "context deadline exceeded" looks like one, but is a timeout.

@@ -102,7 +102,11 @@ func (x *exchange) routeByPath() error {
 	}
 	// Metrics reveal all tenants' activity, so they need access to all models.
 	if !exposed(x.model.Engine, x.r.Method, x.path) && !(x.path == "/metrics" && x.isPoll() && x.caller.AllModels) {
-		return &Error{Status: http.StatusNotFound, Code: "not_found", Message: fmt.Sprintf("%s is not an inference route of %s, and only those are exposed", truncate(x.path), x.model.Engine)}
+		return &Error{
+			Status:  http.StatusNotFound,
+			Code:    "not_found",
+			Message: fmt.Sprintf("%s is not an inference route of %s, and only those are exposed", truncate(x.path), x.model.Engine),
+		}
 	}
 	return nil
 }
@@ -195,7 +199,12 @@ func (g *Gateway) visibleModel(name string, c Caller) *endpoint.Model {
 
 func (g *Gateway) findModel(name string, c Caller) (*endpoint.Model, error) {
 	if name == "" {
-		return nil, &Error{Status: http.StatusBadRequest, Param: "model", Code: "missing_model", Message: "the request names no model: " + g.availableModelsHint(c)}
+		return nil, &Error{
+			Status:  http.StatusBadRequest,
+			Param:   "model",
+			Code:    "missing_model",
+			Message: "the request names no model: " + g.availableModelsHint(c),
+		}
 	}
 	if m := g.visibleModel(name, c); m != nil {
 		return m, nil
@@ -213,7 +222,12 @@ func (g *Gateway) unknownModel(name string, c Caller) *Error {
 	if similar := g.Endpoint.Catalogue().SimilarNames(name, c.scope()); len(similar) > 0 && len(c.Models) == 0 {
 		hint = "did you mean " + strings.Join(similar, " or ") + "?"
 	}
-	return &Error{Status: http.StatusNotFound, Param: "model", Code: "model_not_found", Message: fmt.Sprintf("there is no model %q: %s", name, hint)}
+	return &Error{
+		Status:  http.StatusNotFound,
+		Param:   "model",
+		Code:    "model_not_found",
+		Message: fmt.Sprintf("there is no model %q: %s", name, hint),
+	}
 }
 
 // availableModelsHint names some of the models that a caller may use.

@@ -84,15 +84,21 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 	}
 	load := l.tenants[tenant]
 	if load == nil {
-		load = &tenantLoad{tokens: newBudget(l.TokensPerMinute, "tenant %s has exceeded its limit of %g tokens per minute (limits.model_tokens)", tenant, l.TokensPerMinute)}
+		load = &tenantLoad{tokens: newBudget(l.TokensPerMinute,
+			"tenant %s has exceeded its limit of %g tokens per minute (limits.model_tokens)",
+			tenant, l.TokensPerMinute)}
 		l.tenants[tenant] = load
 	}
 	if l.MaxInFlight > 0 && load.requests >= l.MaxInFlight {
-		return nil, Refusal(work.CodeRate, fmt.Sprintf("tenant %s has %d requests in flight, which is its limit (limits.model_requests): retry when some have finished", tenant, load.requests), time.Second)
+		return nil, Refusal(work.CodeRate, fmt.Sprintf("tenant %s has %d requests in flight, which is its limit (limits.model_requests): retry when some have finished",
+			tenant, load.requests), time.Second)
 	}
 	key, known := l.keys[c.Key]
 	if !known && c.RequestsPerMinute+c.TokensPerMinute > 0 {
-		key = keyLoad{perMinute(float64(c.RequestsPerMinute)), newBudget(float64(c.TokensPerMinute), "this key has exceeded its limit of %d tokens per minute", c.TokensPerMinute)}
+		key = keyLoad{
+			perMinute(float64(c.RequestsPerMinute)),
+			newBudget(float64(c.TokensPerMinute), "this key has exceeded its limit of %d tokens per minute", c.TokensPerMinute),
+		}
 		l.keys[c.Key] = key
 	}
 	a := &admission{limits: l, tenant: tenant, load: load}
@@ -101,7 +107,8 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 		return nil, err
 	}
 	if key.requests != nil && !key.requests.AllowN(now, 1) {
-		return nil, Refusal(work.CodeRate, fmt.Sprintf("this key has reached its limit of %d requests per minute", c.RequestsPerMinute), waitFor(key.requests, 1, now))
+		return nil, Refusal(work.CodeRate, fmt.Sprintf("this key has reached its limit of %d requests per minute",
+			c.RequestsPerMinute), waitFor(key.requests, 1, now))
 	}
 	load.requests++
 	return a, nil
@@ -111,7 +118,8 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 func (a *admission) checkBudgets(now time.Time) error {
 	for _, b := range a.budgets {
 		if b.balance.TokensAt(now) <= float64(b.reserved) { // The retry delay ignores reservations, which may soon be returned.
-			return Refusal(work.CodeRate, fmt.Sprintf("%s, with %d reserved for requests in flight", b.errorMessage, b.reserved), waitFor(b.balance, 0, now))
+			return Refusal(work.CodeRate, fmt.Sprintf("%s, with %d reserved for requests in flight",
+				b.errorMessage, b.reserved), waitFor(b.balance, 0, now))
 		}
 	}
 	return nil
@@ -151,7 +159,8 @@ func (a *admission) reserveBytes(n int, onDisk bool) error {
 		own = &a.disk
 	}
 	if limit > 0 && *total+n > limit {
-		return Refusal(work.CodeRate, fmt.Sprintf("the %s that tenant %s has in flight are over %d MiB together: retry when some have finished", what, a.tenant, limit>>20), time.Second)
+		return Refusal(work.CodeRate, fmt.Sprintf("the %s that tenant %s has in flight are over %d MiB together: retry when some have finished",
+			what, a.tenant, limit>>20), time.Second)
 	}
 	*total += n
 	*own += n

@@ -106,7 +106,8 @@ func (p *pacer) report() {
 	var buffered time.Duration
 	p.mu.Lock()
 	if u := &x.usage; u.TTFT > 0 { // The client has received its first token.
-		buffered = max(u.stream.StallsAt(p.heldWithTokens)-time.Since(u.Began), 1) // At least 1 ns: 0 means that the stream cannot be paced.
+		// At least 1 ns: 0 means that the stream cannot be paced.
+		buffered = max(u.stream.StallsAt(p.heldWithTokens)-time.Since(u.Began), 1)
 	}
 	p.mu.Unlock()
 	x.ticket.Progress(x.unreportedTokens, buffered)

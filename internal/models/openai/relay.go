@@ -83,7 +83,11 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 	}
 	var line bytes.Buffer
 	if json.Compact(&line, body) != nil || x.client.dialect != openAI {
-		return &Error{Status: http.StatusBadGateway, Message: fmt.Sprintf("expected an event stream from the engine of model %s, got %q", x.model.Name, resp.Header.Get("Content-Type"))}
+		return &Error{
+			Status: http.StatusBadGateway,
+			Message: fmt.Sprintf("expected an event stream from the engine of model %s, got %q",
+				x.model.Name, resp.Header.Get("Content-Type")),
+		}
 	}
 	return x.client.send(resp, fmt.Appendf(nil, "data: %s\n\ndata: [DONE]\n\n", &line), betweenEvents)
 }
@@ -135,7 +139,8 @@ func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
 		case err != nil && !sent:
 			return errors.Join(errEngineLost, err)
 		case err != nil:
-			return Refusal(work.CodeUnavailable, "the engine of model "+x.model.Name+" ended in the middle of this response: retry the request", time.Second)
+			return Refusal(work.CodeUnavailable,
+				"the engine of model "+x.model.Name+" ended in the middle of this response: retry the request", time.Second)
 		}
 		p.report()
 		if n == len(in) && n < maxRead {

@@ -86,7 +86,11 @@ func (b *bodyReader) checkSize(size int64) error {
 	if size <= limit {
 		return nil
 	}
-	return &Error{Status: http.StatusRequestEntityTooLarge, Code: "request_too_large", Message: fmt.Sprintf("the request is too large: %s may have at most %d MiB", kind, limit>>20)}
+	return &Error{
+		Status:  http.StatusRequestEntityTooLarge,
+		Code:    "request_too_large",
+		Message: fmt.Sprintf("the request is too large: %s may have at most %d MiB", kind, limit>>20),
+	}
 }
 
 // readRequest reads the body into x.req.
@@ -94,7 +98,8 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 	if x.r.ContentLength == 0 {
 		return nil
 	}
-	mediaType, params, _ := mime.ParseMediaType(x.r.Header.Get("Content-Type")) // curl -d sends JSON as a form, so any other type may be JSON.
+	// curl -d sends JSON as a form, so any other type may be JSON.
+	mediaType, params, _ := mime.ParseMediaType(x.r.Header.Get("Content-Type"))
 	body := &bodyReader{body: x.r.Body, conn: http.NewResponseController(w), admitted: admitted, onDisk: mediaType == "multipart/form-data"}
 	isForm := body.onDisk
 	// If the URL names the model, the body may be raw data such as audio. Its first byte tells it from a JSON object.
@@ -177,7 +182,8 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 
 func (q *request) parse() (err error) {
 	if q.json, err = parseObject(q.raw); err != nil {
-		return invalid(`expected a JSON object such as {"model": …, "messages": […]}, or a multipart form: %s`, strings.TrimPrefix(err.Error(), "jsontext: "))
+		return invalid(`expected a JSON object such as {"model": …, "messages": […]}, or a multipart form: %s`,
+			strings.TrimPrefix(err.Error(), "jsontext: "))
 	}
 	var options struct{}
 	for _, field := range []struct {
@@ -185,7 +191,12 @@ func (q *request) parse() (err error) {
 		target         any
 	}{{"model", "a string", &q.model}, {"stream", "true or false", &q.stream}, {"stream_options", "an object", &options}} {
 		if raw := q.json.fields[field.name]; raw != nil && json.Unmarshal(raw, field.target) != nil {
-			return &Error{Status: http.StatusBadRequest, Param: field.name, Code: "invalid_type", Message: fmt.Sprintf("%s: expected %s, got %s", field.name, field.expected, truncate(string(raw)))}
+			return &Error{
+				Status:  http.StatusBadRequest,
+				Param:   field.name,
+				Code:    "invalid_type",
+				Message: fmt.Sprintf("%s: expected %s, got %s", field.name, field.expected, truncate(string(raw))),
+			}
 		}
 	}
 	return nil

@@ -63,7 +63,9 @@ func (q *request) applyPresets(m *endpoint.Model, pathName string) {
 	set := func(path string, value json.RawMessage) {
 		if name, _, _ := strings.Cut(path, "."); name != "model" {
 			// Engines written in Go ignore case.
-			maps.DeleteFunc(q.json.fields, func(other string, _ json.RawMessage) bool { return other != name && strings.EqualFold(other, name) })
+			maps.DeleteFunc(q.json.fields, func(other string, _ json.RawMessage) bool {
+				return other != name && strings.EqualFold(other, name)
+			})
 			q.json.setPath(path, value)
 		}
 	}
@@ -87,7 +89,8 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 	}
 	q := &x.req
 	if e.Adapter != nil && responseID(x.path) == "" && !kind.SelectsAdapter(x.path) {
-		return payload{}, invalid("model %s is a LoRA adapter, and %s would answer %s with the base model: use /v1/chat/completions or /v1/completions", x.model.Name, e.Kind, truncate(x.path))
+		return payload{}, invalid("model %s is a LoRA adapter, and %s would answer %s with the base model: use /v1/chat/completions or /v1/completions",
+			x.model.Name, e.Kind, truncate(x.path))
 	}
 	body := object{fields: map[string]json.RawMessage{}, order: q.json.order}
 	maps.Copy(body.fields, q.json.fields) // The next engine may need other changes.
@@ -106,7 +109,8 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		len(body.fields) == 1 && body.text("model") != "" // The engine needs nothing but the name.
 	hasBody := len(q.raw) > 0 || q.upload != nil
 	if e.LoRA.Slots > 0 && hasBody && !formSelectsAdapter {
-		return payload{}, invalid("model %s has LoRA adapters or is one, so the body must be a JSON object in which the adapter can be selected", x.model.Name)
+		return payload{}, invalid("model %s has LoRA adapters or is one, so the body must be a JSON object in which the adapter can be selected",
+			x.model.Name)
 	}
 	if q.upload != nil {
 		return q.upload.payload(body.text("model")), nil

@@ -35,7 +35,12 @@ var (
 
 // Routes returns the http.ServeMux patterns that Gateway.ServeInference serves.
 func Routes() []string {
-	patterns := []string{"GET /v1/responses/{id}", "DELETE /v1/responses/{id}", "POST /v1/responses/{id}/cancel", "GET /v1/responses/{id}/input_items"}
+	patterns := []string{
+		"GET /v1/responses/{id}",
+		"DELETE /v1/responses/{id}",
+		"POST /v1/responses/{id}/cancel",
+		"GET /v1/responses/{id}/input_items",
+	}
 	for _, path := range postRoutes {
 		patterns = append(patterns, "POST "+path)
 	}
@@ -56,7 +61,9 @@ func exposed(kind, method, path string) bool {
 		_, action, _ := strings.Cut(rest, "/")
 		return action == "" || action == "cancel" || action == "input_items"
 	}
-	return slices.Contains(postRoutes, path) || slices.Contains(engineRoutes, path) || method == http.MethodGet && slices.Contains(getRoutes, path)
+	return slices.Contains(postRoutes, path) ||
+		slices.Contains(engineRoutes, path) ||
+		method == http.MethodGet && slices.Contains(getRoutes, path)
 }
 
 // generatesText reports whether a path continues a prompt. Its streams are server-sent events.

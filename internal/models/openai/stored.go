@@ -149,7 +149,11 @@ func (x *exchange) storedReference() (found storedResponse, err error) {
 			}
 		case strings.EqualFold(name, "request_id"): // vLLM makes this the ID of the new response.
 			if r := x.findStored(x.req.json.text(name)); r != nil && r.Tenant != x.caller.Tenant {
-				return found, &Error{Status: http.StatusBadRequest, Param: name, Message: "this request_id is taken: choose another, or leave it out"}
+				return found, &Error{
+					Status:  http.StatusBadRequest,
+					Param:   name,
+					Message: "this request_id is taken: choose another, or leave it out",
+				}
 			}
 		}
 	}
@@ -164,7 +168,11 @@ func (x *exchange) storedReference() (found storedResponse, err error) {
 }
 
 func responseNotFound(id, owner string) *Error {
-	return &Error{Status: http.StatusNotFound, Code: "response_not_found", Message: fmt.Sprintf("%s has no stored response %q", owner, truncate(id))}
+	return &Error{
+		Status:  http.StatusNotFound,
+		Code:    "response_not_found",
+		Message: fmt.Sprintf("%s has no stored response %q", owner, truncate(id)),
+	}
 }
 
 func (x *exchange) findStored(id string) *storedResponse {

@@ -62,7 +62,8 @@ func (u *upload) payload(model string) payload {
 		model = ""
 	}
 	return payload{size: u.size + int64(len(model)), open: func() io.Reader {
-		return io.MultiReader(io.NewSectionReader(u.file, 0, u.modelAt), strings.NewReader(model), io.NewSectionReader(u.file, u.modelAt, u.size-u.modelAt))
+		return io.MultiReader(io.NewSectionReader(u.file, 0, u.modelAt), strings.NewReader(model),
+			io.NewSectionReader(u.file, u.modelAt, u.size-u.modelAt))
 	}}
 }
 

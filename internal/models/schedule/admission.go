@@ -149,6 +149,7 @@ func (s *Scheduler) shedLoad(m *model) {
 		}
 		m.shedsUntil = s.now.Add(m.TTFT)
 		s.refuse(r, work.Reasonf(work.CodeQueueFull, "model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
-			"try again later, raise --copies, or set --wait-timeout to queue instead", m.Name, m.requests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
+			"try again later, raise --copies, or set --wait-timeout to queue instead",
+			m.Name, m.requests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
 	}
 }

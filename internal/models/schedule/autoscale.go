@@ -278,7 +278,9 @@ func (s *Scheduler) shrink(c *class, excess int) {
 		}
 		// A multi-GPU worker with an unused GPU is drained after a timeout, even if its engines could not be moved
 		// because the pool is full. Restarting them is better than holding idle GPUs.
-		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, indispensable(s.now)) })
+		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool {
+			return !slices.ContainsFunc(d.engines, indispensable(s.now))
+		})
 		if !w.busy() && !slices.ContainsFunc(w.engines, indispensable(s.now)) {
 			s.release(w)
 		} else if hasUnusedGPU && len(w.devices) > 1 && s.dueOrSetTimer(w.surplusSince.Add(s.cfg.WorkerIdleTimeout)) {

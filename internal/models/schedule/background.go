@@ -142,7 +142,8 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 			switch {
 			case w.surplusSince != 0 || m.runsOn(gpus, nil): // The worker is being scaled down, or the model runs here already.
 			case existing == nil && (recent >= minPopularRequests || w.quiet(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
-				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000}) // Request counts from earlier runs only break ties.
+				// Request counts from earlier runs only break ties.
+				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000})
 			case m.wantsReplica(s.now) && e.hasRoom(s.now):
 				all = append(all, candidate{e, 10 - interference})
 			}
@@ -161,13 +162,15 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 func (m *model) wantsReplica(now work.Time) bool {
 	n := count(m.engines, (*engine).usable)
 	return n > 0 && n < m.MaxReplicas && m.requests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
-		return e.usable() && (m.calibrateKV(m.historyTokens) > e.kvTokens()*3/4 || m.dutyCycle > busyDutyCycle && e.missesSLO(now, maxMissRate))
+		return e.usable() &&
+			(m.calibrateKV(m.historyTokens) > e.kvTokens()*3/4 || m.dutyCycle > busyDutyCycle && e.missesSLO(now, maxMissRate))
 	})
 }
 
 func (s *Scheduler) familyIsWarm(m *model) bool {
 	for _, w := range s.workers {
-		if m.Family != "" && slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Family == m.Family && e.usable() && (e.Reloads || !e.ready) }) {
+		if m.Family != "" &&
+			slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Family == m.Family && e.usable() && (e.Reloads || !e.ready) }) {
 			return true
 		}
 	}

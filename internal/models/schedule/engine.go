@@ -133,8 +133,18 @@ func (s *Scheduler) command(e *engine, desired State, reloadFrom string) {
 	e.draining = false
 	e.admissionLimit = 0
 	s.dueOrSetTimer(e.changeDeadline())
-	s.emit(SetEngineState{Worker: e.worker.ID, Model: e.name, State: desired, Busy: !e.idle(), ReloadFrom: reloadFrom,
-		Device: e.first, Devices: e.width, GPUMiB: e.awakeMiB, KVMiB: e.kvMiB, OffloadMiB: e.offloadMiB})
+	s.emit(SetEngineState{
+		Worker:     e.worker.ID,
+		Model:      e.name,
+		State:      desired,
+		Busy:       !e.idle(),
+		ReloadFrom: reloadFrom,
+		Device:     e.first,
+		Devices:    e.width,
+		GPUMiB:     e.awakeMiB,
+		KVMiB:      e.kvMiB,
+		OffloadMiB: e.offloadMiB,
+	})
 }
 
 // wake starts, resumes or wakes an engine. The memory must be free.
@@ -330,7 +340,16 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 	if m == nil { // It holds memory until it has stopped.
 		m = &model{Model: Model{Name: ev.Model}, class: w.class}
 	}
-	e := &engine{model: m, name: ev.Model, slot: w.allGPUs(), state: Cold, desired: ev.State, changedAt: s.now, retired: unwanted, offloadMiB: ev.OffloadMiB}
+	e := &engine{
+		model:      m,
+		name:       ev.Model,
+		slot:       w.allGPUs(),
+		state:      Cold,
+		desired:    ev.State,
+		changedAt:  s.now,
+		retired:    unwanted,
+		offloadMiB: ev.OffloadMiB,
+	}
 	for _, gpus := range w.slots(m.class) {
 		if gpus.first == ev.Device && !unwanted {
 			e.slot = gpus

@@ -50,9 +50,21 @@ func (s *Scheduler) Ledgers() []Ledger {
 		}
 		l.DeviceBookedMiB = make([]int64, len(w.devices))
 		for _, e := range w.engines {
-			x := Entry{Model: e.model.Name, Name: e.name, Device: e.first, Devices: e.width, OffloadMiB: e.offloadMiB,
-				State: e.state, Want: e.desired, HostMiB: e.hostMiB, Abilities: e.Abilities,
-				Times: e.model.timesOn(w), AwakeMiB: e.awakeMiB, AsleepMiB: e.asleepMiB, KVTokens: e.model.Memory.Tokens(e.kvMiB)}
+			x := Entry{
+				Model:      e.model.Name,
+				Name:       e.name,
+				Device:     e.first,
+				Devices:    e.width,
+				OffloadMiB: e.offloadMiB,
+				State:      e.state,
+				Want:       e.desired,
+				HostMiB:    e.hostMiB,
+				Abilities:  e.Abilities,
+				Times:      e.model.timesOn(w),
+				AwakeMiB:   e.awakeMiB,
+				AsleepMiB:  e.asleepMiB,
+				KVTokens:   e.model.Memory.Tokens(e.kvMiB),
+			}
 			if w.GPUMiB > 0 {
 				x.GPUMiB = e.gpuMiB
 			}

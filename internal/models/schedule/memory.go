@@ -63,7 +63,8 @@ func (sl slot) contended() bool {
 // transferring reports whether an engine is moving its weights in order to reach a state. Sleeps and
 // wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep.
 func (sl slot) transferring(to State) bool {
-	return !sl.worker.Fake && slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.ready && e.desired == to && e.state != to })
+	return !sl.worker.Fake &&
+		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.ready && e.desired == to && e.state != to })
 }
 
 // capacity is the memory of each of the worker's GPUs. If that is unknown, it is a single unit, which only an awake

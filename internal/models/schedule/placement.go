@@ -106,7 +106,8 @@ func (e *engine) interference() (sum float64) {
 			sum += (computeWeight + conflict) * mutualExposure / float64(min(e.width, x.width))
 		}
 	}
-	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) { // Penalise borrowing: the worker's own cold models will need it.
+	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) {
+		// Penalise borrowing: the worker's own cold models will need it.
 		sum += 2 * m.dutyCycle * c.coldDuty * memoryWeight * widthWeight / float64(len(c.workers))
 	}
 	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.

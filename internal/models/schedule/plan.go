@@ -196,7 +196,8 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 func (s *Scheduler) isPlaceable(m *model) bool {
 	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.usable() && !e.blockedByPinned() }) ||
 		slices.ContainsFunc(s.workers, func(w *worker) bool {
-			return s.isEligible(w, m) && slices.ContainsFunc(w.slots(m.class), func(gpus slot) bool { return !defaultEngine(gpus, m).blockedByPinned() })
+			return s.isEligible(w, m) &&
+				slices.ContainsFunc(w.slots(m.class), func(gpus slot) bool { return !defaultEngine(gpus, m).blockedByPinned() })
 		})
 }
 

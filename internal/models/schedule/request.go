@@ -63,7 +63,12 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 		s.emit(RejectRequest{ev.Request, work.Reasonf(work.CodeNotFound, "there is no model %s", ev.Model), 0})
 		return true
 	case r.lostEngines == maxLostEngines:
-		s.emit(RejectRequest{ev.Request, work.Reasonf(work.CodeUnavailable, "%d engines of model %s ended while they had this request: see gpupool models logs", r.lostEngines, m.Name), 0})
+		s.emit(RejectRequest{
+			ev.Request,
+			work.Reasonf(work.CodeUnavailable, "%d engines of model %s ended while they had this request: see gpupool models logs",
+				r.lostEngines, m.Name),
+			0,
+		})
 		return true
 	}
 	r.deadline = r.arrived.Add(m.TTFT)
@@ -250,11 +255,17 @@ func (s *Scheduler) rejectStale(m *model) {
 func (m *model) timeoutReason(waited time.Duration) work.Reason {
 	switch {
 	case slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.ready && e.desired != Cold }):
-		return work.Reasonf(work.CodeUnavailable, "model %s has not been ready in %s, and is still starting: try again later, or see its log", m.Name, waited)
+		return work.Reasonf(work.CodeUnavailable,
+			"model %s has not been ready in %s, and is still starting: try again later, or see its log",
+			m.Name, waited)
 	case m.failures > 0:
 		return m.brokenReason()
-	case m.Parallel > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool { return e.state == Awake && len(e.requests) >= m.Parallel }):
-		return work.Reasonf(work.CodeQueueFull, "model %s was at its limit of %d concurrent requests for %s: try again later, or raise --parallel or --copies", m.Name, m.Parallel, waited)
+	case m.Parallel > 0 &&
+		slices.ContainsFunc(m.engines, func(e *engine) bool { return e.state == Awake && len(e.requests) >= m.Parallel }):
+		return work.Reasonf(work.CodeQueueFull,
+			"model %s was at its limit of %d concurrent requests for %s: try again later, or raise --parallel or --copies",
+			m.Name, m.Parallel, waited)
 	}
-	return work.Reasonf(work.CodeQueueFull, "no GPU was free for model %s in %s: try again later, or give the endpoint more GPUs", m.Name, waited)
+	return work.Reasonf(work.CodeQueueFull, "no GPU was free for model %s in %s: try again later, or give the endpoint more GPUs",
+		m.Name, waited)
 }

@@ -30,7 +30,8 @@ func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
 	for _, w := range s.workers {
 		// A model without engines depends on every worker that can run it. Otherwise it depends only on those where one
 		// of its engines is not awake.
-		if !w.canRun(m) || len(m.engines) > 0 && !slices.ContainsFunc(m.engines, func(e *engine) bool { return e.worker == w && e.state != Awake }) {
+		if !w.canRun(m) ||
+			len(m.engines) > 0 && !slices.ContainsFunc(m.engines, func(e *engine) bool { return e.worker == w && e.state != Awake }) {
 			continue
 		}
 		if !stalled && slices.ContainsFunc(w.engines, (*engine).startProgressing) {

@@ -34,7 +34,14 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	o := in.Options
 	kv := in.Files.KV
 	setup := in.kvSetup(deviceMiB)
-	m := cost.Model{Sizable: in.Kind.Sizable, Sleeps: in.Kind.CanSleep, Parallel: in.Parallel, Devices: cmp.Or(o.Devices, in.GPUs), UserShare: o.Share, UserKVMiB: o.KVMiB}
+	m := cost.Model{
+		Sizable:   in.Kind.Sizable,
+		Sleeps:    in.Kind.CanSleep,
+		Parallel:  in.Parallel,
+		Devices:   cmp.Or(o.Devices, in.GPUs),
+		UserShare: o.Share,
+		UserKVMiB: o.KVMiB,
+	}
 	m.Offloads = o.CanOffloadKV
 	m.UserOffloadMiB = o.HostKVMiB
 	if in.Files.WeightsMiB > 0 {

@@ -61,8 +61,14 @@ func (t *Tally) Add(s *Stream, complete bool) {
 // Summary summarises the requests so far.
 func (t *Tally) Summary() Summary {
 	n := len(t.ttft) + t.failed
-	return Summary{Requests: n, Failed: t.failed, Good: float64(t.good) / float64(max(n, 1)),
-		TTFT: percentiles(t.ttft), LongestGap: percentiles(t.gaps), Total: percentiles(t.total)}
+	return Summary{
+		Requests:   n,
+		Failed:     t.failed,
+		Good:       float64(t.good) / float64(max(n, 1)),
+		TTFT:       percentiles(t.ttft),
+		LongestGap: percentiles(t.gaps),
+		Total:      percentiles(t.total),
+	}
 }
 
 func percentiles(all []time.Duration) Percentiles {

@@ -20,7 +20,13 @@ type adapterSet struct {
 }
 
 func newAdapterSet(taken []string, static []engine.Adapter) adapterSet {
-	s := adapterSet{loaded: map[string]engine.LoadedAdapter{}, pending: map[string]bool{}, pathOf: map[string]string{}, static: static, calls: new(sync.WaitGroup)}
+	s := adapterSet{
+		loaded:  map[string]engine.LoadedAdapter{},
+		pending: map[string]bool{},
+		pathOf:  map[string]string{},
+		static:  static,
+		calls:   new(sync.WaitGroup),
+	}
 	for _, name := range taken {
 		s.pathOf[name] = ""
 	}
@@ -88,7 +94,10 @@ func (w *worker) syncAdapters(r *replica) {
 		}
 		switch name, static := set.staticName(a.Path); {
 		case p.kind.LoadAdapter == nil:
-			set.loaded[a.Name] = engine.LoadedAdapter{Adapter: a, Failure: fmt.Sprintf("engine %q serves no adapters: use vLLM, SGLang or llama.cpp", p.kind.Name)}
+			set.loaded[a.Name] = engine.LoadedAdapter{
+				Adapter: a,
+				Failure: fmt.Sprintf("engine %q serves no adapters: use vLLM, SGLang or llama.cpp", p.kind.Name),
+			}
 		case static && !p.kind.AdaptersAtStart:
 			set.loaded[a.Name] = engine.LoadedAdapter{Adapter: a, ID: name}
 		default:

@@ -82,9 +82,16 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	}
 	dir := filepath.Join(scratchDir(user), "gpupool-engine-"+rand.Text())
 	p := &process{
-		kind: kind, healthPath: cmp.Or(e.Health, kind.HealthPath), port: port, portReservation: reservation, exited: make(chan struct{}),
-		client: &engine.Client{BaseURL: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.Key},
-		dir:    e.Dir, user: user, stopCommand: e.StopCommand, container: engine.FindContainer(e.Command),
+		kind:            kind,
+		healthPath:      cmp.Or(e.Health, kind.HealthPath),
+		port:            port,
+		portReservation: reservation,
+		exited:          make(chan struct{}),
+		client:          &engine.Client{BaseURL: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.Key},
+		dir:             e.Dir,
+		user:            user,
+		stopCommand:     e.StopCommand,
+		container:       engine.FindContainer(e.Command),
 	}
 	if user != nil { // That user cannot enter the worker's directory.
 		p.dir = cmp.Or(e.Dir, dir)

@@ -133,7 +133,8 @@ func (p *process) awaitHealthy(ctx context.Context, misconfigTimeout time.Durati
 // detectMisconfiguration recognises an engine that is up but will never pass its health check.
 func (p *process) detectMisconfiguration(ctx context.Context, healthErr error) error {
 	if status, ok := errors.AsType[*engine.StatusError](healthErr); ok && status.Status == http.StatusNotFound {
-		return fmt.Errorf("the engine listens, but its health path %s returns status 404: give --health PATH, or --health none", p.healthPath)
+		return fmt.Errorf("the engine listens, but its health path %s returns status 404: give --health PATH, or --health none",
+			p.healthPath)
 	}
 	// Look for an engine that answers on the wrong port, unless it is vLLM, SGLang or llama.cpp (the Sizable kinds) or
 	// its command mentions PORT.
@@ -157,8 +158,10 @@ func (p *process) checkRequiresKey(ctx context.Context) error {
 		return nil
 	}
 	_, err := (&engine.Client{BaseURL: p.client.BaseURL}).Get(ctx, path)
-	if refusal, ok := errors.AsType[*engine.StatusError](err); ok && (refusal.Status == http.StatusUnauthorized || refusal.Status == http.StatusForbidden) {
+	if refusal, ok := errors.AsType[*engine.StatusError](err); ok &&
+		(refusal.Status == http.StatusUnauthorized || refusal.Status == http.StatusForbidden) {
 		return nil
 	}
-	return fmt.Errorf("the engine may be open to every user of the host: expected status 401 for %s without its key, got: %w", path, cmp.Or(err, errors.New("status 200")))
+	return fmt.Errorf("the engine may be open to every user of the host: expected status 401 for %s without its key, got: %w",
+		path, cmp.Or(err, errors.New("status 200")))
 }

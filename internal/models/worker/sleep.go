@@ -48,7 +48,9 @@ func (w *worker) sleep(r *replica) {
 func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 	adapterCalls := r.adapters.calls
 	w.begin(r, operation{
-		to: schedule.Asleep, routine: r.isRoutine(), timeout: switchTimeout,
+		to:      schedule.Asleep,
+		routine: r.isRoutine(),
+		timeout: switchTimeout,
 		do: func(ctx context.Context) error {
 			if adapterCalls != nil { // loading an adapter writes to GPU memory
 				adapterCalls.Wait()
@@ -134,7 +136,10 @@ func drain(ctx context.Context, p *process) error {
 
 func (w *worker) wake(r *replica) {
 	w.begin(r, operation{
-		to: schedule.Awake, routine: r.isRoutine(), timeout: switchTimeout, do: w.waker(r),
+		to:      schedule.Awake,
+		routine: r.isRoutine(),
+		timeout: switchTimeout,
+		do:      w.waker(r),
 		done: func() {
 			r.frozen = false
 			r.checkpointed = false

@@ -48,8 +48,15 @@ func (w *worker) start(r *replica) {
 		e.OffloadMiB = 0
 	}
 	rejected := slices.Concat(w.unsupported[commandKey(e)], r.attempt.rejectedOptions)
-	p, err := w.launch(e, engine.Setup{Key: e.Key, Memory: w.memoryFor(e, r.attempt.useMaxBudget), LoRA: e.LoRA, FakeGPU: w.o.FakeGPUs, RejectedOptions: rejected,
-		OffloadMiB: e.OffloadMiB, Version: w.versions[commandKey(e)]})
+	p, err := w.launch(e, engine.Setup{
+		Key:             e.Key,
+		Memory:          w.memoryFor(e, r.attempt.useMaxBudget),
+		LoRA:            e.LoRA,
+		FakeGPU:         w.o.FakeGPUs,
+		RejectedOptions: rejected,
+		OffloadMiB:      e.OffloadMiB,
+		Version:         w.versions[commandKey(e)],
+	})
 	if err != nil {
 		r.fail(err, clues{}, max(w.want.Revision, 1))
 		w.o.logf("%s: gpupool: %s", e.Model, err)
@@ -61,7 +68,8 @@ func (w *worker) start(r *replica) {
 	r.KVMiB = e.KVMiB
 	r.roundsPinned = slices.Contains(rejected, engine.ExactPinning)
 	if r.roundsPinned {
-		p.output.note("warning: PyTorch before 2.13 rounds up pinned memory, so twice the weights are booked in host memory: upgrade vLLM to keep more models asleep")
+		p.output.note("warning: PyTorch before 2.13 rounds up pinned memory, so twice the weights are booked in host memory: " +
+			"upgrade vLLM to keep more models asleep")
 	}
 	model := schedule.ModelOf(e.Model)
 	// If the API key belongs to another model, this engine was meant to take over that model's process. It still

@@ -46,7 +46,13 @@ func (w *worker) pollUsage(r *replica, out io.Writer) {
 		u, err := p.kind.Usage(ctx, p.client)
 		w.post(func() {
 			r.load.polling = false
-			latest := protocol.Usage{Engine: r.Model, KV: math.Round(u.KV*1000) / 1000, Waiting: u.Waiting, Queries: u.PrefixQueries, Hits: u.PrefixHits}
+			latest := protocol.Usage{
+				Engine:  r.Model,
+				KV:      math.Round(u.KV*1000) / 1000,
+				Waiting: u.Waiting,
+				Queries: u.PrefixQueries,
+				Hits:    u.PrefixHits,
+			}
 			// Report a new value, unless the engine changed state (generation) during the poll. That also resets
 			// unchanged.
 			if err == nil && r.generation == generation && latest != r.load.last && json.NewEncoder(out).Encode(latest) == nil {

@@ -95,8 +95,14 @@ type worker struct {
 func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 	o.HealthInterval = cmp.Or(o.HealthInterval, defaultHealthInterval)
 	w := &worker{
-		o: o, key: protocol.NewKey(), replicas: map[string]*replica{}, unsupported: map[string][]string{}, keyOwners: map[string]string{},
-		versions: map[string]string{}, results: make(chan func()), exited: make(chan struct{}),
+		o:           o,
+		key:         protocol.NewKey(),
+		replicas:    map[string]*replica{},
+		unsupported: map[string][]string{},
+		keyOwners:   map[string]string{},
+		versions:    map[string]string{},
+		results:     make(chan func()),
+		exited:      make(chan struct{}),
 	}
 	defer close(w.exited)
 	w.record(o.measure(context.Background()))
@@ -255,9 +261,15 @@ func (w *worker) checkHealth() {
 // report writes the observed state, if it is new.
 func (w *worker) report(out io.Writer) {
 	report := protocol.Report{
-		Revision: w.want.Revision, Protocol: protocol.Version, ExitDeadline: w.exitDeadline, FakeGPUs: w.o.FakeGPUs,
-		HostMiB: w.o.HostMiB, HostFreeMiB: w.lastSample.hostFreeMiB, GPUMiB: w.usableMiB(),
-		MemoryLimit: w.o.MemoryLimit, PublicKey: w.key.PublicKey().Bytes(),
+		Revision:     w.want.Revision,
+		Protocol:     protocol.Version,
+		ExitDeadline: w.exitDeadline,
+		FakeGPUs:     w.o.FakeGPUs,
+		HostMiB:      w.o.HostMiB,
+		HostFreeMiB:  w.lastSample.hostFreeMiB,
+		GPUMiB:       w.usableMiB(),
+		MemoryLimit:  w.o.MemoryLimit,
+		PublicKey:    w.key.PublicKey().Bytes(),
 	}
 	for _, r := range w.sortedReplicas() {
 		report.Engines = append(report.Engines, w.status(r))

@@ -100,7 +100,12 @@ func (a *Access) ConfigureAPI(c api.Config) api.Config {
 	c.Admin = a.admin
 	c.Audit = a.audit
 	c.Secrets = a.secrets
-	c.Limits = api.Limits{PerSecond: cfg.Limits.CallsPerSecond, Burst: cfg.Limits.Burst, Concurrent: cfg.Limits.Concurrent, FailuresPerMinute: cfg.Limits.AuthFailuresPerMinute}
+	c.Limits = api.Limits{
+		PerSecond:         cfg.Limits.CallsPerSecond,
+		Burst:             cfg.Limits.Burst,
+		Concurrent:        cfg.Limits.Concurrent,
+		FailuresPerMinute: cfg.Limits.AuthFailuresPerMinute,
+	}
 	c.Dirs = cfg.Tasks.Dirs
 	c.UploadMiB = int64(cfg.Tasks.MaxUpload)
 	c.CheckWebhook = endhook.Policy(cfg.Tasks.Webhooks).Check

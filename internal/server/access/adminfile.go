@@ -105,7 +105,8 @@ func (a *adminFile) Rotate(oldExpiry time.Time) (string, error) {
 	defer a.mu.Unlock()
 	if a.fromCredential {
 		return "", work.Errorf(work.CodeConflict,
-			"the admin token is a systemd credential (LoadCredential=%s) or in a Kubernetes Secret: replace it there and restart the server",
+			"the admin token is a systemd credential (LoadCredential=%s) or in a Kubernetes Secret: "+
+				"replace it there and restart the server",
 			filepath.Base(a.path))
 	}
 	old := previousToken{Hash: a.hash, Expires: oldExpiry}

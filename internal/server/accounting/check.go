@@ -34,7 +34,9 @@ func (lg *Ledger) Check() error {
 			}
 		}
 		// The thrash guard counts the tasks that have a lease (Active), and those resumed after a suspension (Woken).
-		if got, want := &p.guard.Detector, &wantPool.guard.Detector; got.Active != want.Active || got.Woken != want.Woken || len(p.guard.Log) > maxMoveRecords {
+		if got, want := &p.guard.Detector, &wantPool.guard.Detector; got.Active != want.Active ||
+			got.Woken != want.Woken ||
+			len(p.guard.Log) > maxMoveRecords {
 			return fmt.Errorf("the guard of pool %s counts %d tasks, %d of them woken; a recount gives %d and %d",
 				name, got.Active, got.Woken, want.Active, want.Woken)
 		}

@@ -98,7 +98,14 @@ func (p *pool) state() poolState {
 	guardCopy := thrashGuard{p.guard.Detector, slices.Clone(p.guard.Log)}
 	guardCopy.Detector.Buckets = slices.Clone(guardCopy.Detector.Buckets)
 	guardCopy.Detector.SliceFailureTimes = slices.Clone(guardCopy.Detector.SliceFailureTimes)
-	s := poolState{Began: p.Began, At: p.Total.At, ExceededStatic: p.ExceededStatic, Days: slices.Clone(p.Total.Days), Shadow: &tally, Guard: &guardCopy}
+	s := poolState{
+		Began:          p.Began,
+		At:             p.Total.At,
+		ExceededStatic: p.ExceededStatic,
+		Days:           slices.Clone(p.Total.Days),
+		Shadow:         &tally,
+		Guard:          &guardCopy,
+	}
 	for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
 		if a := p.Tenants[name]; !a.isEmpty() {
 			s.Tenants = append(s.Tenants, tenantState{name, a.At, slices.Clone(a.Days)})

@@ -103,7 +103,8 @@ func (d *thrashDetector) add(now work.Time, window time.Duration, x bucket) {
 }
 
 func (d *thrashDetector) recordSliceFailure(now work.Time) {
-	for len(d.SliceFailureTimes) > 0 && (d.SliceFailureTimes[0] < now.Add(-sliceFailureWindow) || len(d.SliceFailureTimes) >= maxSliceFailures) {
+	for len(d.SliceFailureTimes) > 0 &&
+		(d.SliceFailureTimes[0] < now.Add(-sliceFailureWindow) || len(d.SliceFailureTimes) >= maxSliceFailures) {
 		d.SliceFailureTimes = d.SliceFailureTimes[1:]
 	}
 	d.SliceFailureTimes = append(d.SliceFailureTimes, now)
@@ -138,7 +139,8 @@ func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
 	within := " in " + work.FormatDuration(g.Window)
 	switch {
 	case g.SliceFailures > 0 && sliceFailures > g.SliceFailures:
-		return fmt.Sprintf("%d slice creations failed in %s, the limit is %d", sliceFailures, work.FormatDuration(sliceFailureWindow), g.SliceFailures)
+		return fmt.Sprintf("%d slice creations failed in %s, the limit is %d",
+			sliceFailures, work.FormatDuration(sliceFailureWindow), g.SliceFailures)
 	case g.FailedMoves > 0 && s.Moves >= minMovesForFailures && float64(s.Failed) > g.FailedMoves*float64(s.Moves):
 		return fmt.Sprintf("%d of %d moves failed%s, the limit is %.3g %%", s.Failed, s.Moves, within, 100*g.FailedMoves)
 	case g.Moves > 0 && s.Moves >= minMoves && rate > g.Moves:

@@ -12,15 +12,25 @@ import (
 func (s *taskAPI) actionRoutes(tag string) {
 	const taskPath = "/v1/tasks/{id}"
 	register(s.server, op{
-		id: "resize-task", method: post, path: taskPath + "/resize", tag: tag,
+		id:      "resize-task",
+		method:  post,
+		path:    taskPath + "/resize",
+		tag:     tag,
 		summary: "Resize a task, in place if possible, otherwise by a restart if the task allows that",
 	}, s.resizeTask)
 	register(s.server, op{
-		id: "change-task", method: post, path: taskPath + "/change", tag: tag,
+		id:      "change-task",
+		method:  post,
+		path:    taskPath + "/change",
+		tag:     tag,
 		summary: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit",
 	}, s.changeTask)
 	register(s.server, op{
-		id: "rerun-task", method: post, path: taskPath + "/rerun", tag: tag, status: 201,
+		id:      "rerun-task",
+		method:  post,
+		path:    taskPath + "/rerun",
+		tag:     tag,
+		status:  201,
 		summary: "Submit an ended task again, or the failed and expired tasks of an array",
 	}, s.rerunTask)
 	for _, a := range []struct {

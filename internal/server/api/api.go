@@ -155,11 +155,15 @@ func humaConfig() huma.Config {
 	return huma.Config{
 		OpenAPI: &huma.OpenAPI{
 			OpenAPI: "3.1.0",
-			Info: &huma.Info{Title: "gpupool", Version: "1", Description: "The API of gpupool, a GPU scheduler and model gateway. Every request is authenticated with a gpupool token, an OIDC " +
-				"token or a client certificate. Permissions follow the caller's role: a viewer reads, a tenant submits and manages its " +
-				"own tasks, an operator manages all tenants' tasks and the pools, and an admin also manages tenants and tokens. A tenant " +
-				"sees only its own resources. Errors are RFC 9457 problem details with a machine-readable code: 422 if a request " +
-				"violates this schema, 409 if it contradicts itself or the current state. Lists are paginated: pass next as after."},
+			Info: &huma.Info{
+				Title:   "gpupool",
+				Version: "1",
+				Description: "The API of gpupool, a GPU scheduler and model gateway. Every request is authenticated with a gpupool token, an OIDC " +
+					"token or a client certificate. Permissions follow the caller's role: a viewer reads, a tenant submits and manages its " +
+					"own tasks, an operator manages all tenants' tasks and the pools, and an admin also manages tenants and tokens. A tenant " +
+					"sees only its own resources. Errors are RFC 9457 problem details with a machine-readable code: 422 if a request " +
+					"violates this schema, 409 if it contradicts itself or the current state. Lists are paginated: pass next as after.",
+			},
 			Components: &huma.Components{
 				Schemas:         schemas,
 				SecuritySchemes: map[string]*huma.SecurityScheme{"token": {Type: "http", Scheme: "bearer"}},

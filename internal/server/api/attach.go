@@ -34,29 +34,51 @@ type streamAPI struct {
 func (s *streamAPI) routes() {
 	const tag, taskPath = "tasks", "/v1/tasks/{id}"
 	register(s.server, op{
-		id: "task-logs", method: get, path: taskPath + "/logs", tag: tag, streamType: "text/plain",
-		summary: "Read a task member's output",
+		id:         "task-logs",
+		method:     get,
+		path:       taskPath + "/logs",
+		tag:        tag,
+		streamType: "text/plain",
+		summary:    "Read a task member's output",
 	}, s.taskLogs)
 	register(s.server, op{
-		id: "attach-task", method: get, path: taskPath + "/attach", tag: tag, webSocket: true,
-		summary: "Attach to a task's retained and live output, and to its input",
+		id:        "attach-task",
+		method:    get,
+		path:      taskPath + "/attach",
+		tag:       tag,
+		webSocket: true,
+		summary:   "Attach to a task's retained and live output, and to its input",
 		description: streamDoc + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
 			"{\"lost\":true} reports a gap in the output. Viewers can only read.",
 	}, s.attachTask)
 	register(s.server, op{
-		id: "exec-task", method: get, path: taskPath + "/exec", tag: tag, webSocket: true, mutates: true,
-		summary: "Run a command inside a running task, with its GPUs",
+		id:        "exec-task",
+		method:    get,
+		path:      taskPath + "/exec",
+		tag:       tag,
+		webSocket: true,
+		mutates:   true,
+		summary:   "Run a command inside a running task, with its GPUs",
 		description: streamDoc + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
 			"are optional. The last control message is {\"exit\":{\"code\":0}}. The command gets SIGHUP when the connection ends.",
 	}, s.execTask)
 	register(s.server, op{
-		id: "forward-task", method: get, path: taskPath + "/forward", tag: tag, webSocket: true, mutates: true,
+		id:          "forward-task",
+		method:      get,
+		path:        taskPath + "/forward",
+		tag:         tag,
+		webSocket:   true,
+		mutates:     true,
 		summary:     "Connect to a TCP port that a task listens on",
 		description: "Upgrades to a WebSocket of binary messages. An empty message half-closes the connection. " + keepaliveDoc,
 	}, s.forwardTask)
 	register(s.server, op{
-		id: "signal-task", method: post, path: taskPath + "/signal", tag: tag, status: 204,
+		id:          "signal-task",
+		method:      post,
+		path:        taskPath + "/signal",
+		tag:         tag,
+		status:      204,
 		summary:     "Send a signal to a task's processes",
 		description: "The processes may handle or ignore it. To stop a task, use cancel-task.",
 	}, s.signalTask)
@@ -83,12 +105,16 @@ type attachQuery struct {
 // A control message is an apitype.Note. Its field From gives the attempt and offset of the output that follows, and
 // In acknowledges the input that the task has consumed.
 func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
-	lr := &logReader{s: s.server, logQuery: logQuery{
-		IDPath: in.IDPath,
-		Member: in.Member,
-		Follow: true,
-		Tail:   in.Tail,
-	}, foreground: in.Foreground}
+	lr := &logReader{
+		s: s.server,
+		logQuery: logQuery{
+			IDPath: in.IDPath,
+			Member: in.Member,
+			Follow: true,
+			Tail:   in.Tail,
+		},
+		foreground: in.Foreground,
+	}
 	lr.resumeAt = apitype.Place{Epoch: in.Epoch, At: in.At}
 	lr.tailBytes = in.Last
 	t, err := lr.status(ctx)
@@ -330,7 +356,8 @@ func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, 
 func (s *streamAPI) runningAttempt(ctx context.Context, task uint64, allowParked bool) (id runner.ID, members int, err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	_ = s.waitWhile(waitCtx, work.TaskID(task), func(t query.TaskStatus) bool { return t.State == work.Starting }) // Errors are reported below.
+	// Errors are reported below.
+	_ = s.waitWhile(waitCtx, work.TaskID(task), func(t query.TaskStatus) bool { return t.State == work.Starting })
 	t, err := s.taskStatus(ctx, work.TaskID(task))
 	switch {
 	case err != nil:

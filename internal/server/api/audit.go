@@ -41,9 +41,14 @@ type auditAPI struct{ *server }
 
 func (s *auditAPI) routes() {
 	register(s.server, op{
-		id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streamType: "application/x-ndjson",
-		summary:     "Export the audit log",
-		description: "One JSON object per line, oldest first: every mutating request and every rejected one. Only this server's entries are included.",
+		id:         "get-audit",
+		method:     get,
+		path:       "/v1/audit",
+		tag:        "audit",
+		streamType: "application/x-ndjson",
+		summary:    "Export the audit log",
+		description: "One JSON object per line, oldest first: every mutating request and every rejected one. " +
+			"Only this server's entries are included.",
 	}, s.getAudit)
 }
 
@@ -79,7 +84,8 @@ func (s *server) parseTime(name, text string) (time.Time, error) {
 	}
 	t, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return t, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a time in RFC 3339, such as 2026-12-03T08:00:00Z, or a duration ago, such as 24h", name, text)
+		return t, work.Errorf(work.CodeInvalid,
+			"invalid %s %q: expected a time in RFC 3339, such as 2026-12-03T08:00:00Z, or a duration ago, such as 24h", name, text)
 	}
 	return t, nil
 }

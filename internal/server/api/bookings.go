@@ -13,14 +13,28 @@ type bookingAPI struct{ *submitter }
 
 func (s *bookingAPI) routes() {
 	const tag = "bookings"
-	register(s.server, op{id: "list-bookings", method: get, path: "/v1/bookings", tag: tag, summary: "List bookings by start time",
-		description: "All callers see all bookings, so that they can plan around them."}, s.listBookings)
 	register(s.server, op{
-		id: "make-booking", method: post, path: "/v1/bookings", tag: tag, status: 201,
+		id:          "list-bookings",
+		method:      get,
+		path:        "/v1/bookings",
+		tag:         tag,
+		summary:     "List bookings by start time",
+		description: "All callers see all bookings, so that they can plan around them.",
+	}, s.listBookings)
+	register(s.server, op{
+		id:      "make-booking",
+		method:  post,
+		path:    "/v1/bookings",
+		tag:     tag,
+		status:  201,
 		summary: "Reserve GPUs in advance",
 	}, s.makeBooking)
 	register(s.server, op{
-		id: "delete-booking", method: del, path: "/v1/bookings/{id}", tag: tag, status: 204,
+		id:      "delete-booking",
+		method:  del,
+		path:    "/v1/bookings/{id}",
+		tag:     tag,
+		status:  204,
 		summary: "Cancel a booking",
 	}, s.deleteBooking)
 }

@@ -186,7 +186,9 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 func (s *authenticator) externalCaller(id auth.Identity) (caller, error) {
 	c := caller{Identity: id}
 	if !s.stillValid(c) {
-		return caller{}, work.Errorf(work.CodeForbidden, "you are %s, but that tenant does not exist: an admin can create it with gpupool tenants create %s", c, id.Tenant)
+		return caller{}, work.Errorf(work.CodeForbidden,
+			"you are %s, but that tenant does not exist: an admin can create it with gpupool tenants create %s",
+			c, id.Tenant)
 	}
 	return c, nil
 }

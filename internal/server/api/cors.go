@@ -23,7 +23,9 @@ func (s *authenticator) allowOrigin(h http.Header, r *http.Request, method strin
 	}
 	h.Add("Vary", "Origin")
 	origin := r.Header.Get("Origin")
-	listed := slices.ContainsFunc(s.cfg.CORSOrigins, func(o string) bool { return o == "*" || strings.EqualFold(strings.TrimSuffix(o, "/"), origin) })
+	listed := slices.ContainsFunc(s.cfg.CORSOrigins, func(o string) bool {
+		return o == "*" || strings.EqualFold(strings.TrimSuffix(o, "/"), origin)
+	})
 	isInference := apitype.AsksModel(r.URL.Path)
 	if origin == "" || !listed || method != http.MethodGet && !isInference {
 		return false
@@ -38,7 +40,8 @@ func (s *authenticator) preflight(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	method := r.Header.Get("Access-Control-Request-Method")
 	if !s.allowOrigin(h, r, method) {
-		writeProblem(w, problem(work.CodeForbidden, fmt.Sprintf("pages of origin %q may not call this: the origins in server.cors_origins may use and list models", truncate(r.Header.Get("Origin"), 256))))
+		writeProblem(w, problem(work.CodeForbidden, fmt.Sprintf("pages of origin %q may not call this: the origins in server.cors_origins may use and list models",
+			truncate(r.Header.Get("Origin"), 256))))
 		return
 	}
 	h.Set("Access-Control-Allow-Methods", method)

@@ -30,9 +30,14 @@ type eventAPI struct {
 
 func (s *eventAPI) routes() {
 	register(s.server, op{
-		id: "events", method: get, path: "/v1/events", tag: "events", streamType: "text/event-stream",
-		summary:     "Stream events",
-		description: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. The kind gap means that some requested events are no longer retained.",
+		id:         "events",
+		method:     get,
+		path:       "/v1/events",
+		tag:        "events",
+		streamType: "text/event-stream",
+		summary:    "Stream events",
+		description: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. " +
+			"The kind gap means that some requested events are no longer retained.",
 	}, s.events)
 	s.api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[apitype.Event](), true, "Event") // documents the data of the stream
 }

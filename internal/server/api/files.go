@@ -17,12 +17,20 @@ import (
 
 func (s *streamAPI) fileRoutes() {
 	register(s.server, op{
-		id: "put-upload", method: put, path: "/v1/uploads/{upload}", tag: "tasks", status: 204,
+		id:      "put-upload",
+		method:  put,
+		path:    "/v1/uploads/{upload}",
+		tag:     "tasks",
+		status:  204,
 		summary: "Upload a chunk of a gzipped tar archive, in which a task will run",
 	}, s.putUpload)
 	register(s.server, op{
-		id: "task-files", method: get, path: "/v1/tasks/{id}/files", tag: "tasks", streamType: "application/x-tar",
-		summary: "Download the files that a task wrote in its own working directory",
+		id:         "task-files",
+		method:     get,
+		path:       "/v1/tasks/{id}/files",
+		tag:        "tasks",
+		streamType: "application/x-tar",
+		summary:    "Download the files that a task wrote in its own working directory",
 	}, s.taskFiles)
 }
 
@@ -40,14 +48,16 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 }) (*struct{}, error) {
 	maxBytes := s.cfg.UploadMiB << 20
 	if max(in.Size, in.At+int64(len(in.RawBody))) > maxBytes {
-		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)", work.FormatMiB(in.Size>>20), work.FormatMiB(s.cfg.UploadMiB))
+		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)",
+			work.FormatMiB(in.Size>>20), work.FormatMiB(s.cfg.UploadMiB))
 	}
 	if in.At == 0 { // Abandoned uploads would fill the disk.
 		s.cfg.Secrets.PruneUploads(nil) //nolint:errcheck // The next request retries.
 	}
 	c := callerFrom(ctx)
 	if c.Tenant != "" && s.cfg.Secrets.UnclaimedBytes(c.Tenant)+int64(len(in.RawBody)) > maxPendingUploads*maxBytes {
-		return nil, work.Errorf(work.CodeLimit, "tenant %s has %s of uploads that no task uses: they are deleted after an hour", c.Tenant, work.FormatMiB(maxPendingUploads*s.cfg.UploadMiB))
+		return nil, work.Errorf(work.CodeLimit, "tenant %s has %s of uploads that no task uses: they are deleted after an hour",
+			c.Tenant, work.FormatMiB(maxPendingUploads*s.cfg.UploadMiB))
 	}
 	if err := s.cfg.CheckDisk(); err != nil {
 		return nil, err
@@ -65,7 +75,8 @@ func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
 	}
 	r, err := s.cfg.Logs.OutputFiles(ctx, runner.ID{Task: in.ID, Epoch: t.Attempt, Member: in.Member})
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, work.Errorf(work.CodeNotFound, "task %d has no files on the server: only tasks submitted with --upload or without a working directory do; others write to their user's directory", in.ID)
+		return nil, work.Errorf(work.CodeNotFound, "task %d has no files on the server: only tasks submitted with --upload or without a "+
+			"working directory do; others write to their user's directory", in.ID)
 	}
 	if err != nil {
 		return nil, err

@@ -58,9 +58,10 @@ func stringFormats() map[string]stringFormat {
 		"variable":      {`^[^=\x00]+=[^\x00]*$`, "KEY=VALUE"},
 		"no-zero":       {`^[^\x00]*$`, "a string without a zero byte"},
 		"image":         {`^([^\x00-\x20\x7f-][^\x00-\x20\x7f]*)?$`, "an image such as docker.io/library/python:3.12"},
-		"file-pattern":  {`^([^%\x00]|%[0-9]{0,2}[jAatxuN%])*$`, "a file name, with placeholders such as %j (task), %A (array), %a (index), %t (member), %x (name), %u (user), %N (host) or %%"},
-		"webhook":       {`^(https?://[^\x00-\x20\x7f]+)?$`, "a URL such as https://hooks.example.org/gpupool"},
-		"path":          {`^(/[^/:\x00]+)*$`, "an absolute path without colons"},
+		"file-pattern": {`^([^%\x00]|%[0-9]{0,2}[jAatxuN%])*$`, "a file name, with placeholders such as %j (task), %A (array), " +
+			"%a (index), %t (member), %x (name), %u (user), %N (host) or %%"},
+		"webhook": {`^(https?://[^\x00-\x20\x7f]+)?$`, "a URL such as https://hooks.example.org/gpupool"},
+		"path":    {`^(/[^/:\x00]+)*$`, "an absolute path without colons"},
 	}
 }
 
@@ -187,7 +188,10 @@ func normalizeIntegers(body []byte) (out []byte, changed bool) {
 			}
 		case json.Number:
 			f, err := x.Float64()
-			if text := strconv.FormatFloat(f, 'f', -1, 64); err == nil && f == math.Trunc(f) && math.Abs(f) <= maxExactInteger && text != x.String() {
+			if text := strconv.FormatFloat(f, 'f', -1, 64); err == nil &&
+				f == math.Trunc(f) &&
+				math.Abs(f) <= maxExactInteger &&
+				text != x.String() {
 				changed = true
 				return json.Number(text)
 			}

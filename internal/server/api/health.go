@@ -18,7 +18,13 @@ func (s *poolAPI) healthRoutes(tag string) {
 		{"drain", "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed", gpu.VerdictDrain},
 		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless its driver reports it unhealthy", gpu.VerdictNone},
 	} {
-		register(s.server, op{id: action.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + action.name, summary: action.summary, tag: tag},
+		register(s.server, op{
+			id:      action.name + "-gpu",
+			method:  post,
+			path:    "/v1/gpus/{gpu}/" + action.name,
+			summary: action.summary,
+			tag:     tag,
+		},
 			func(ctx context.Context, in *struct {
 				GPUPath
 				Body *apitype.GPUReason

@@ -16,24 +16,40 @@ type leaseAPI struct{ *submitter }
 func (s *leaseAPI) routes() {
 	const tag = "leases"
 	register(s.server, op{
-		id: "create-lease", method: post, path: "/v1/leases", tag: tag, status: 201,
+		id:      "create-lease",
+		method:  post,
+		path:    "/v1/leases",
+		tag:     tag,
+		status:  201,
 		summary: "Request a lease on GPUs for an external program",
 	}, s.createLease)
 	register(s.server, op{id: "list-leases", method: get, path: "/v1/leases", summary: "List leases by ID", tag: tag}, s.listLeases)
 	register(s.server, op{
-		id: "get-lease", method: get, path: "/v1/leases/{id}", tag: tag,
+		id:      "get-lease",
+		method:  get,
+		path:    "/v1/leases/{id}",
+		tag:     tag,
 		summary: "Show a lease, optionally waiting until it is granted or has ended",
 	}, s.getLease)
 	register(s.server, op{
-		id: "renew-lease", method: post, path: "/v1/leases/{id}/renew", tag: tag,
+		id:      "renew-lease",
+		method:  post,
+		path:    "/v1/leases/{id}/renew",
+		tag:     tag,
 		summary: "Renew a lease for another TTL",
 	}, s.renewLease)
 	register(s.server, op{
-		id: "renew-leases", method: post, path: "/v1/leases/renew", tag: tag,
+		id:      "renew-leases",
+		method:  post,
+		path:    "/v1/leases/renew",
+		tag:     tag,
 		summary: "Renew several leases or tasks, report their load, and learn which are being preempted",
 	}, s.renewLeases)
 	register(s.server, op{
-		id: "release-lease", method: del, path: "/v1/leases/{id}", tag: tag,
+		id:      "release-lease",
+		method:  del,
+		path:    "/v1/leases/{id}",
+		tag:     tag,
 		summary: "Release a lease, or cancel a queued one",
 	}, s.releaseLease)
 }
@@ -137,7 +153,8 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	case in.Epoch > 0 || t.Pending() || t.State.Terminal(): // The engine rejects this if the lease has ended.
 		ev = cancelEvent(ctx, id)
 	default:
-		return nil, work.Errorf(work.CodeInvalid, "lease %d is granted: give its epoch, so that a newer grant is not released by mistake", id)
+		return nil, work.Errorf(work.CodeInvalid,
+			"lease %d is granted: give its epoch, so that a newer grant is not released by mistake", id)
 	}
 	if _, err := s.loop.Apply(ctx, ev); err != nil {
 		return nil, err

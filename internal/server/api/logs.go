@@ -140,7 +140,12 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 	// Try the attempts from the newest back, down to the first that has not been opened yet.
 	for epoch := newest; epoch > lr.epoch; epoch-- {
 		id := runner.ID{Task: lr.ID, Epoch: epoch, Member: lr.Member}
-		r, err := lr.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Follow: lr.Follow, Tail: lr.Tail, TailBytes: lr.tailBytes, Foreground: lr.foreground})
+		r, err := lr.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{
+			Follow:     lr.Follow,
+			Tail:       lr.Tail,
+			TailBytes:  lr.tailBytes,
+			Foreground: lr.foreground,
+		})
 		switch {
 		case err == nil:
 			lr.epoch = epoch

@@ -34,10 +34,12 @@ func (s *authenticator) authorizeMetrics(next http.Handler) http.Handler {
 		case s.cfg.ScrapePolicy == ScrapesAll || s.cfg.ScrapePolicy == ScrapesLoopback && isLocalRequest(r, s.cfg.Proxied):
 			// No token is needed.
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
-			writeProblem(w, problem(work.CodeUnauthed, "no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
+			writeProblem(w, problem(work.CodeUnauthed,
+				"no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return
 		case !containsHash(append(s.cfg.Admin.Hashes(s.now()), s.cfg.MetricsToken), HashToken(token)):
-			writeProblem(w, problem(work.CodeForbidden, "metrics cover all tenants: use the token in metrics-token in the data directory, or an admin token"))
+			writeProblem(w, problem(work.CodeForbidden,
+				"metrics cover all tenants: use the token in metrics-token in the data directory, or an admin token"))
 			return
 		}
 		next.ServeHTTP(w, r)

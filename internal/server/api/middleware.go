@@ -59,14 +59,16 @@ func (s *server) recordRequests(next http.Handler) http.Handler {
 		defer func() {
 			panicValue := recover()
 			if panicValue != nil && panicValue != http.ErrAbortHandler { //nolint:errorlint // net/http compares it the same way.
-				s.log.Error("a request panicked", "method", r.Method, "path", r.URL.Path, "panic", panicValue, "stack", string(debug.Stack()))
+				s.log.Error("a request panicked", "method", r.Method, "path", r.URL.Path, "panic", panicValue, "stack",
+					string(debug.Stack()))
 				if rec.status == 0 {
 					writeProblem(rec, problem(codeInternal, "internal server error; see the server's log"))
 					panicValue = nil
 				}
 			}
 			s.writeAudit(r, rec, time.Since(start))
-			s.log.Debug("request", "id", rec.requestID, "method", r.Method, "path", r.URL.Path, "status", rec.status, "took", time.Since(start), "by", rec.caller.String())
+			s.log.Debug("request", "id", rec.requestID, "method", r.Method, "path", r.URL.Path, "status",
+				rec.status, "took", time.Since(start), "by", rec.caller.String())
 			if panicValue != nil { // The response has begun, so only an aborted connection can signal the failure.
 				panic(http.ErrAbortHandler)
 			}
@@ -94,8 +96,12 @@ func route(mux *http.ServeMux) http.Handler {
 		if captured.status == http.StatusMethodNotAllowed {
 			allow := captured.Header().Get("Allow")
 			w.Header().Set("Allow", allow)
-			p = &apitype.Problem{Title: http.StatusText(captured.status), Status: captured.status, Code: string(work.CodeInvalid),
-				Detail: fmt.Sprintf("%s takes %s, not %s", r.URL.Path, allow, r.Method)}
+			p = &apitype.Problem{
+				Title:  http.StatusText(captured.status),
+				Status: captured.status,
+				Code:   string(work.CodeInvalid),
+				Detail: fmt.Sprintf("%s takes %s, not %s", r.URL.Path, allow, r.Method),
+			}
 		}
 		writeProblem(w, p)
 	})

@@ -13,27 +13,43 @@ import (
 func (s *modelAPI) modelOperationRoutes() {
 	const tag, modelPath = "models", "/v1/models/{model}"
 	register(s.server, op{
-		id: "update-model", method: post, path: modelPath + "/update", tag: tag,
+		id:      "update-model",
+		method:  post,
+		path:    modelPath + "/update",
+		tag:     tag,
 		summary: "Change some fields of a model and keep the others",
 	}, s.updateModel)
 	register(s.server, op{
-		id: "load-model", method: post, path: modelPath + "/load", tag: tag,
+		id:          "load-model",
+		method:      post,
+		path:        modelPath + "/load",
+		tag:         tag,
 		summary:     "Start or wake a model",
 		description: "It returns at once. The model's field loading is set until it is awake or has failed.",
 	}, s.actOnModel((*serving.Serving).Load))
 	register(s.server, op{
-		id: "unload-model", method: post, path: modelPath + "/unload", tag: tag,
+		id:          "unload-model",
+		method:      post,
+		path:        modelPath + "/unload",
+		tag:         tag,
 		summary:     "Stop a model's engines once their requests have finished",
 		description: "It returns at once. The next request starts the model again.",
 	}, s.actOnModel((*serving.Serving).Unload))
 	register(s.server, op{
-		id: "sleep-model", method: post, path: modelPath + "/sleep", tag: tag,
+		id:          "sleep-model",
+		method:      post,
+		path:        modelPath + "/sleep",
+		tag:         tag,
 		summary:     "Put a model's idle engines to sleep",
 		description: "It returns at once. Engines that cannot sleep, or lack the host memory, stay awake. doctor --run uses it.",
 	}, s.actOnModel((*serving.Serving).Sleep))
 	register(s.server, op{
-		id: "model-logs", method: get, path: modelPath + "/logs", tag: tag, streamType: "text/plain",
-		summary: "Read the output of a model's engines",
+		id:         "model-logs",
+		method:     get,
+		path:       modelPath + "/logs",
+		tag:        tag,
+		streamType: "text/plain",
+		summary:    "Read the output of a model's engines",
 	}, s.modelLogs)
 }
 

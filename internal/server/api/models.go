@@ -25,33 +25,52 @@ type modelAPI struct {
 func (s *modelAPI) routes(mux *http.ServeMux) {
 	const tag, listPath, modelPath = "models", "/v1/models", "/v1/models/{model}"
 	register(s.server, op{
-		id: "list-models", method: get, path: listPath, tag: tag,
+		id:          "list-models",
+		method:      get,
+		path:        listPath,
+		tag:         tag,
 		summary:     "List the models that the caller may use, as OpenAI's API does",
 		description: "Each alias has an entry of its own, and unlisted models have none.",
 	}, s.listModels)
 	register(s.server, op{
-		id: "put-model", method: put, path: listPath, tag: tag,
+		id:          "put-model",
+		method:      put,
+		path:        listPath,
+		tag:         tag,
 		summary:     "Add or replace a model",
 		description: "Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/.",
 	}, s.putModel)
 	register(s.server, op{id: "get-model", method: get, path: modelPath, summary: "Show a model", tag: tag}, s.getModel)
 	register(s.server, op{id: "delete-model", method: del, path: modelPath, summary: "Remove a model", tag: tag}, s.deleteModel)
 	register(s.server, op{
-		id: "model-usage", method: get, path: "/v1/model-usage", tag: tag,
+		id:          "model-usage",
+		method:      get,
+		path:        "/v1/model-usage",
+		tag:         tag,
 		summary:     "List the use of each model by each key",
 		description: "A tenant sees its own keys, and an inference key sees itself.",
 	}, s.modelUsage)
 	register(s.server, op{
-		id: "model-host", method: get, path: "/v1/model-host", tag: tag,
+		id:      "model-host",
+		method:  get,
+		path:    "/v1/model-host",
+		tag:     tag,
 		summary: "Show where the engines of a new model would run",
 	}, s.modelHost)
 	register(s.server, op{
-		id: "model-requests", method: get, path: "/v1/model-requests", tag: tag, streamType: "application/x-ndjson",
+		id:          "model-requests",
+		method:      get,
+		path:        "/v1/model-requests",
+		tag:         tag,
+		streamType:  "application/x-ndjson",
 		summary:     "Export the request log",
 		description: "One ModelRequest per line, in the order in which they ended. A tenant sees only its own.",
 	}, s.modelRequests)
 	register(s.server, op{
-		id: "model-activity", method: get, path: "/v1/model-activity", tag: tag,
+		id:      "model-activity",
+		method:  get,
+		path:    "/v1/model-activity",
+		tag:     tag,
 		summary: "Show which models were awake on which GPU, and their latest requests",
 	}, s.modelActivity)
 	s.modelOperationRoutes()
@@ -72,7 +91,9 @@ type ModelPath struct {
 func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 	m, c := s.cfg.Models, callerFrom(ctx)
 	permissions := s.gatewayCaller(c)
-	all := slices.DeleteFunc(m.Models(c.Tenant, true /* includeSpec */), func(x apitype.Model) bool { return !permissions.Allows(x.ID, x.Aliases) })
+	all := slices.DeleteFunc(m.Models(c.Tenant, true /* includeSpec */), func(x apitype.Model) bool {
+		return !permissions.Allows(x.ID, x.Aliases)
+	})
 	for i := range all {
 		model := &all[i]
 		model.ContextLength = cmp.Or(model.Spec.ContextLength, m.Gateway.ContextLength(model.ID), model.ContextLength)
@@ -145,8 +166,18 @@ func withAliases(models []apitype.Model) []apitype.Model {
 	for _, m := range models {
 		for _, alias := range m.Aliases {
 			if alias != m.ID {
-				all = append(all, apitype.Model{ID: alias, Object: m.Object, Created: m.Created, OwnedBy: m.OwnedBy, AliasOf: m.ID, Base: m.Base,
-					State: m.State, Reason: m.Reason, ContextLength: m.ContextLength, Copies: []apitype.ModelCopy{}})
+				all = append(all, apitype.Model{
+					ID:            alias,
+					Object:        m.Object,
+					Created:       m.Created,
+					OwnedBy:       m.OwnedBy,
+					AliasOf:       m.ID,
+					Base:          m.Base,
+					State:         m.State,
+					Reason:        m.Reason,
+					ContextLength: m.ContextLength,
+					Copies:        []apitype.ModelCopy{},
+				})
 			}
 		}
 	}

@@ -31,13 +31,22 @@ type op struct {
 // register adds an operation to the API and to the OpenAPI document.
 func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, error)) {
 	h := huma.Operation{
-		OperationID: o.id, Method: o.method, Path: o.path, Summary: o.summary, Tags: []string{o.tag}, DefaultStatus: o.status,
-		MaxBodyBytes: maxBody, BodyReadTimeout: bodyTimeout,
+		OperationID:     o.id,
+		Method:          o.method,
+		Path:            o.path,
+		Summary:         o.summary,
+		Tags:            []string{o.tag},
+		DefaultStatus:   o.status,
+		MaxBodyBytes:    maxBody,
+		BodyReadTimeout: bodyTimeout,
 	}
 	h.Description = strings.TrimSpace(ruleOf(o.id).describe() + " " + o.description)
 	h.Middlewares = huma.Middlewares{permit(o.id, o.mutates || o.method != get)}
 	if o.streamType != "" {
-		h.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{o.streamType: {Schema: &huma.Schema{Type: huma.TypeString}}}}}
+		h.Responses = map[string]*huma.Response{"200": {
+			Description: "OK",
+			Content:     map[string]*huma.MediaType{o.streamType: {Schema: &huma.Schema{Type: huma.TypeString}}},
+		}}
 	}
 	if o.webSocket {
 		h.DefaultStatus = http.StatusSwitchingProtocols

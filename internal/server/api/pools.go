@@ -16,29 +16,48 @@ func (s *poolAPI) routes() {
 	const tag = "pool"
 	register(s.server, op{id: "list-hosts", method: get, path: "/v1/hosts", summary: "List hosts", tag: tag}, s.listHosts)
 	register(s.server, op{
-		id: "delete-host", method: del, path: "/v1/hosts/{host}", tag: tag, status: 204,
+		id:      "delete-host",
+		method:  del,
+		path:    "/v1/hosts/{host}",
+		tag:     tag,
+		status:  204,
 		summary: "Remove an unreachable host and requeue its tasks",
 	}, s.deleteHost)
 	register(s.server, op{
-		id: "list-gpus", method: get, path: "/v1/gpus", tag: tag,
+		id:      "list-gpus",
+		method:  get,
+		path:    "/v1/gpus",
+		tag:     tag,
 		summary: "List GPUs with their slices and capabilities",
 	}, s.listGPUs)
 	register(s.server, op{
-		id: "get-gpu", method: get, path: "/v1/gpus/{gpu}", tag: tag,
+		id:      "get-gpu",
+		method:  get,
+		path:    "/v1/gpus/{gpu}",
+		tag:     tag,
 		summary: "Show a GPU with its slices and capabilities",
 	}, s.getGPU)
 	s.healthRoutes(tag)
 	register(s.server, op{
-		id: "get-map", method: get, path: "/v1/map", tag: tag,
+		id:      "get-map",
+		method:  get,
+		path:    "/v1/map",
+		tag:     tag,
 		summary: "Show all GPUs and their slices in a compact form",
 	}, s.getMap)
 	register(s.server, op{id: "list-pools", method: get, path: "/v1/pools", summary: "List pools in their order", tag: tag}, s.listPools)
 	register(s.server, op{
-		id: "set-pool-mode", method: put, path: "/v1/pools/{name}/mode", tag: tag,
+		id:      "set-pool-mode",
+		method:  put,
+		path:    "/v1/pools/{name}/mode",
+		tag:     tag,
 		summary: "Set a pool's mode, overriding the configuration until the mode there changes",
 	}, s.setMode)
 	register(s.server, op{
-		id: "get-slurm-site", method: get, path: "/v1/slurm", tag: tag,
+		id:      "get-slurm-site",
+		method:  get,
+		path:    "/v1/slurm",
+		tag:     tag,
 		summary: "Show the node types, and the aliases that Slurm's commands apply",
 	}, s.slurmSite)
 	s.rolloutRoutes()

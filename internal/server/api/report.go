@@ -14,7 +14,10 @@ import (
 
 func (s *poolAPI) reportRoutes() {
 	register(s.server, op{
-		id: "report", method: get, path: "/v1/report", tag: "pool",
+		id:          "report",
+		method:      get,
+		path:        "/v1/report",
+		tag:         "pool",
 		summary:     "Report allocated GPU time, compared with static allocation for the same tasks",
 		description: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained.",
 	}, s.report)
@@ -41,11 +44,17 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 	from := dayOr(in.From, 0)
 	to := dayOr(in.To, math.MaxInt32)
 	if from > to {
-		return nil, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day", in.To, in.From)
+		return nil, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day",
+			in.To, in.From)
 	}
 	all, now := s.loop.DailyUsage(from, to)
 	today := accounting.DayOf(now)
-	r := reportBuilder{from: max(from, today-accounting.RetentionDays+1), to: min(to, today), now: now, singleTenant: !callerFrom(ctx).seesAllTenants()}
+	r := reportBuilder{
+		from:         max(from, today-accounting.RetentionDays+1),
+		to:           min(to, today),
+		now:          now,
+		singleTenant: !callerFrom(ctx).seesAllTenants(),
+	}
 	for _, p := range all {
 		if p, ok := visibleUsage(p, callerFrom(ctx)); ok {
 			r.pools = append(r.pools, p)

@@ -155,7 +155,9 @@ func (r rule) permits(c caller, writes bool) error {
 	case c.Role == work.RoleInference && r.minRole != work.RoleInference:
 		return work.Errorf(work.CodeForbidden, "this is an inference key of tenant %s, which can only call models", c.Tenant)
 	case !c.Role.AtLeast(r.minRole) && c.isLocalShell():
-		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s. To join the admins' group (auth.users.admins): sudo usermod -aG gpupool %s, then log in again", describeMinRole(r.minRole), c, c.User.Name)
+		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s. To join the admins' group (auth.users.admins): "+
+			"sudo usermod -aG gpupool %s, then log in again",
+			describeMinRole(r.minRole), c, c.User.Name)
 	case !c.Role.AtLeast(r.minRole):
 		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s", describeMinRole(r.minRole), c)
 	case r.allTenants && !c.seesAllTenants():

@@ -12,23 +12,38 @@ import (
 func (s *poolAPI) rolloutRoutes() {
 	const tag, path = "pool", "/v1/rollout"
 	register(s.server, op{
-		id: "start-rollout", method: post, path: path, tag: tag,
+		id:      "start-rollout",
+		method:  post,
+		path:    path,
+		tag:     tag,
 		summary: "Change the mode of pools or tenants in stages, with automatic rollback",
 	}, s.startRollout)
 	register(s.server, op{
-		id: "get-rollout", method: get, path: path, tag: tag,
+		id:      "get-rollout",
+		method:  get,
+		path:    path,
+		tag:     tag,
 		summary: "Show the running rollout, else the last one",
 	}, s.getRollout)
 	register(s.server, op{
-		id: "stop-rollout", method: del, path: path, tag: tag,
+		id:      "stop-rollout",
+		method:  del,
+		path:    path,
+		tag:     tag,
 		summary: "Stop the rollout, and roll back or keep its changes",
 	}, s.stopRollout)
 }
 
 func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.RolloutSpec }) (*response[apitype.Rollout], error) {
 	spec := in.Body
-	start := rollout.Start{Pools: spec.Pools, Tenants: spec.Tenants, Mode: work.PoolMode(spec.Mode),
-		MaxWaitRatio: spec.MaxWaitRatio, MaxMoreFailures: spec.MaxMoreFailures, By: callerFrom(ctx).String()}
+	start := rollout.Start{
+		Pools:           spec.Pools,
+		Tenants:         spec.Tenants,
+		Mode:            work.PoolMode(spec.Mode),
+		MaxWaitRatio:    spec.MaxWaitRatio,
+		MaxMoreFailures: spec.MaxMoreFailures,
+		By:              callerFrom(ctx).String(),
+	}
 	if spec.Step != "" {
 		var err error
 		if start.Period, err = work.ParseDuration(spec.Step); err != nil || start.Period <= 0 {

@@ -10,15 +10,26 @@ import (
 func (s *tenantAPI) secretRoutes() {
 	const tag, secretsPath = "secrets", "/v1/tenants/{name}/secrets" //nolint:gosec // This is a route, not a credential.
 	register(s.server, op{
-		id: "list-secrets", method: get, path: secretsPath, tag: tag,
+		id:      "list-secrets",
+		method:  get,
+		path:    secretsPath,
+		tag:     tag,
 		summary: "List the names of a tenant's secrets; values are never returned",
 	}, s.listSecrets)
 	register(s.server, op{
-		id: "put-secret", method: put, path: secretsPath + "/{secret}", tag: tag, status: 204,
+		id:      "put-secret",
+		method:  put,
+		path:    secretsPath + "/{secret}",
+		tag:     tag,
+		status:  204,
 		summary: "Store a secret for the tenant's tasks",
 	}, s.putSecret)
 	register(s.server, op{
-		id: "delete-secret", method: del, path: secretsPath + "/{secret}", tag: tag, status: 204,
+		id:      "delete-secret",
+		method:  del,
+		path:    secretsPath + "/{secret}",
+		tag:     tag,
+		status:  204,
 		summary: "Delete a secret; running tasks keep its value",
 	}, s.deleteSecret)
 }

@@ -163,11 +163,17 @@ const sessionPath = "/v1/session"
 
 func (s *authenticator) sessionRoutes() {
 	register(s.server, op{
-		id: "whoami", method: get, path: "/v1/whoami", tag: "pool",
+		id:      "whoami",
+		method:  get,
+		path:    "/v1/whoami",
+		tag:     "pool",
 		summary: "Show the caller's identity and the server's version",
 	}, s.whoami)
 	register(s.server, op{
-		id: "open-session", method: post, path: sessionPath, tag: "tokens",
+		id:      "open-session",
+		method:  post,
+		path:    sessionPath,
+		tag:     "tokens",
 		summary: "Create a single-use sign-in link for the web UI, or exchange one for a session token",
 	}, s.openSession)
 }

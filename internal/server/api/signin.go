@@ -88,7 +88,13 @@ func beginSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error
 	verifier := oauth2.GenerateVerifier()
 	pending := url.Values{"state": {state}, "verifier": {verifier}, "redirect": {client.RedirectURL}}
 	http.SetCookie(w, &http.Cookie{ //nolint:gosec // Secure would break sign-in over HTTP on loopback.
-		Name: signInCookie, Value: pending.Encode(), Path: signInCallbackPath, MaxAge: 600, HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode,
+		Name:     signInCookie,
+		Value:    pending.Encode(),
+		Path:     signInCallbackPath,
+		MaxAge:   600,
+		HttpOnly: true,
+		Secure:   secure,
+		SameSite: http.SameSiteLaxMode,
 	})
 	http.Redirect(w, r, client.AuthCodeURL(state, oauth2.S256ChallengeOption(verifier)), http.StatusFound)
 	return nil

@@ -118,7 +118,8 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	}
 	tenants := slices.Collect(maps.Keys(s.loop.Auth().Tenants))
 	if len(tenants) != 1 {
-		return work.Errorf(work.CodeInvalid, "choose one of the %d tenants with --tenant: you are %s and have no default tenant", len(tenants), c)
+		return work.Errorf(work.CodeInvalid, "choose one of the %d tenants with --tenant: you are %s and have no default tenant",
+			len(tenants), c)
 	}
 	spec.Tenant = tenants[0]
 	return nil
@@ -191,7 +192,8 @@ func (s *submitter) checkReferences(spec *work.Spec) error {
 			return nil
 		}
 	}
-	return work.Errorf(work.CodeForbidden, "the working directory %s is not allowed (tasks.dirs): expected it in or below %s", spec.Dir, strings.Join(s.cfg.Dirs, ", "))
+	return work.Errorf(work.CodeForbidden, "the working directory %s is not allowed (tasks.dirs): expected it in or below %s",
+		spec.Dir, strings.Join(s.cfg.Dirs, ", "))
 }
 
 // submitsAs reports whether the caller's own submissions would have the same tenant and Unix user as spec. Only then

@@ -18,24 +18,40 @@ type taskAPI struct{ *submitter }
 func (s *taskAPI) routes() {
 	const tag = "tasks"
 	register(s.server, op{
-		id: "submit-task", method: post, path: "/v1/tasks", tag: tag, status: 201,
+		id:      "submit-task",
+		method:  post,
+		path:    "/v1/tasks",
+		tag:     tag,
+		status:  201,
 		summary: "Submit a task",
 	}, s.submitTask)
 	register(s.server, op{
-		id: "list-tasks", method: get, path: "/v1/tasks", tag: tag,
+		id:      "list-tasks",
+		method:  get,
+		path:    "/v1/tasks",
+		tag:     tag,
 		summary: "List tasks by ID, including external leases",
 	}, s.listTasks)
 	register(s.server, op{
-		id: "get-task", method: get, path: "/v1/tasks/{id}", tag: tag,
+		id:      "get-task",
+		method:  get,
+		path:    "/v1/tasks/{id}",
+		tag:     tag,
 		summary: "Show a task, optionally waiting for it to start or end",
 	}, s.getTask)
 	register(s.server, op{
-		id: "cancel-task", method: del, path: "/v1/tasks/{id}", tag: tag,
+		id:      "cancel-task",
+		method:  del,
+		path:    "/v1/tasks/{id}",
+		tag:     tag,
 		summary: "Cancel a task: SIGTERM, then SIGKILL after the grace period",
 	}, s.cancelTask)
 	s.actionRoutes(tag)
 	register(s.server, op{
-		id: "explain-task", method: get, path: "/v1/tasks/{id}/explain", tag: tag,
+		id:      "explain-task",
+		method:  get,
+		path:    "/v1/tasks/{id}/explain",
+		tag:     tag,
 		summary: "Explain why a task is queued, where it runs, or how it ended",
 	}, s.explainTask)
 }

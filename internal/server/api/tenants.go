@@ -24,16 +24,26 @@ func (s *tenantAPI) routes() {
 	const tag = "tenants"
 	const tenantPath = "/v1/tenants/{name}"
 	register(s.server, op{
-		id: "list-tenants", method: get, path: "/v1/tenants", tag: tag,
+		id:      "list-tenants",
+		method:  get,
+		path:    "/v1/tenants",
+		tag:     tag,
 		summary: "List tenants by name; a tenant sees itself",
 	}, s.listTenants)
 	register(s.server, op{id: "get-tenant", method: get, path: tenantPath, summary: "Show a tenant", tag: tag}, s.getTenant)
 	register(s.server, op{
-		id: "put-tenant", method: put, path: tenantPath, tag: tag,
+		id:      "put-tenant",
+		method:  put,
+		path:    tenantPath,
+		tag:     tag,
 		summary: "Create or update a tenant; its tokens are kept",
 	}, s.putTenant)
 	register(s.server, op{
-		id: "delete-tenant", method: del, path: tenantPath, tag: tag, status: 204,
+		id:      "delete-tenant",
+		method:  del,
+		path:    tenantPath,
+		tag:     tag,
+		status:  204,
 		summary: "Remove a tenant that has no unfinished tasks",
 	}, s.deleteTenant)
 	s.secretRoutes()
@@ -122,7 +132,8 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	for _, t := range tenants {
 		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {
 			if !slices.ContainsFunc(models, func(key string) bool { return work.MatchesModel(name, key) }) {
-				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s", t.Name, name, abbreviate(models)))
+				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s",
+					t.Name, name, abbreviate(models)))
 			}
 		}
 		if t.Name != work.AnyTenant && !onKubernetes && !slices.Contains(known, t.Name) && !people.Exists(t.Name) {

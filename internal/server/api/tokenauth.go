@@ -78,7 +78,8 @@ func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
 	switch {
 	case containsHash(t.Hashes(now), hash): // The token is valid.
 	case t.Expired(now) && containsHash([]string{t.Hash}, hash):
-		return caller{}, unauthenticated("the token %s expired at %s: ask an admin for another (gpupool tokens rotate)", t.ID, t.Expires.Text())
+		return caller{}, unauthenticated("the token %s expired at %s: ask an admin for another (gpupool tokens rotate)",
+			t.ID, t.Expires.Text())
 	case t.PreviousHash != "" && containsHash([]string{t.PreviousHash}, hash):
 		return caller{}, unauthenticated("the token %s was rotated, and this is its old value: use the new one", t.ID)
 	default:

@@ -32,15 +32,29 @@ func (s *tokenAPI) routes() {
 	const tag, tokenPath = "tokens", "/v1/tokens/{id}" //nolint:gosec // This is a route, not a credential.
 	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", summary: "List tokens by age", tag: tag}, s.listTokens)
 	register(s.server, op{
-		id: "make-token", method: post, path: "/v1/tokens", tag: tag, status: 201,
+		id:      "make-token",
+		method:  post,
+		path:    "/v1/tokens",
+		tag:     tag,
+		status:  201,
 		summary: "Create a token, which is returned only once",
 	}, s.makeToken)
 	register(s.server, op{
-		id: "rotate-token", method: post, path: tokenPath + "/rotate", tag: tag,
+		id:          "rotate-token",
+		method:      post,
+		path:        tokenPath + "/rotate",
+		tag:         tag,
 		summary:     "Rotate a token; the old value stays valid for an overlap period",
 		description: "The ID admin means the admin token in the server's data directory.",
 	}, s.rotateToken)
-	register(s.server, op{id: "revoke-token", method: del, path: tokenPath, summary: "Revoke a token", tag: tag, status: 204}, s.revokeToken)
+	register(s.server, op{
+		id:      "revoke-token",
+		method:  del,
+		path:    tokenPath,
+		summary: "Revoke a token",
+		tag:     tag,
+		status:  204,
+	}, s.revokeToken)
 }
 
 // TokenPath names a token.
@@ -207,7 +221,8 @@ func (s *tokenAPI) rotateAdmin(now time.Time, overlap time.Duration) (*response[
 
 func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, error) {
 	if in.ID == adminID {
-		return nil, work.Errorf(work.CodeConflict, "the admin token cannot be revoked, only rotated: gpupool tokens rotate admin --overlap 0s")
+		return nil, work.Errorf(work.CodeConflict,
+			"the admin token cannot be revoked, only rotated: gpupool tokens rotate admin --overlap 0s")
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()

@@ -29,7 +29,9 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 		return nil
 	case "": // The tenant is new, or has no owner yet.
 	default:
-		return work.Errorf(work.CodeForbidden, "tenant %s belongs to %s, a previous user with your name (you are %s): an admin must remove it first (gpupool tenants remove %s)", t.Name, t.Owner, id.Owner, t.Name)
+		return work.Errorf(work.CodeForbidden, "tenant %s belongs to %s, a previous user with your name (you are %s): "+
+			"an admin must remove it first (gpupool tenants remove %s)",
+			t.Name, t.Owner, id.Owner, t.Name)
 	}
 	if !exists {
 		if err := s.cfg.Secrets.RemoveAll(t.Name); err != nil { // An interrupted removal may have left secrets under this name.

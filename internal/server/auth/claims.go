@@ -86,7 +86,8 @@ func (c claims) assignRole(id *Identity, o OIDCOptions) (err error) {
 	case multipleTenants:
 		return fmt.Errorf("its claim %s names several tenants, %q, and a user can have only one", o.TenantClaim, tenants)
 	case c.lookup("_claim_names.groups") != nil || c["hasgroups"] != nil:
-		return errors.New("you are in more groups than Entra ID puts into a token: an admin can emit only the groups assigned to the application, or use app roles (groups_claim: roles)")
+		return errors.New("you are in more groups than Entra ID puts into a token: " +
+			"an admin can emit only the groups assigned to the application, or use app roles (groups_claim: roles)")
 	}
 	return fmt.Errorf("%w: it has no claim %s, and its claim %s is %q", err, o.TenantClaim, o.GroupsClaim, groups)
 }

@@ -56,7 +56,8 @@ func OwnerOf(uid uint32) string { return fmt.Sprintf(OwnerFormat, uid) }
 // Identify returns a local user's identity. IDs come from the kernel, and names from the system's user database.
 func (u LocalUsers) Identify(peer Peer) (Identity, error) {
 	if peer.UID == overflowUID {
-		return Identity{}, errors.New("the server cannot identify your user, which happens inside a user namespace: connect from outside the container, or use a token")
+		return Identity{}, errors.New("the server cannot identify your user, which happens inside a user namespace: " +
+			"connect from outside the container, or use a token")
 	}
 	user, err := people.ByID(peer.UID)
 	if err != nil && peer.UID != u.ServerUID {
@@ -67,7 +68,8 @@ func (u LocalUsers) Identify(peer Peer) (Identity, error) {
 	case peer.UID == 0 || peer.UID == u.ServerUID || u.isAdmin(peer):
 		id.Role = work.RoleAdmin
 	case u.ServerUID != 0:
-		return Identity{}, fmt.Errorf("this server runs as user %d and cannot run tasks as other users: ask its admin for a token, or to install it for all users (sudo gpupool service install)", u.ServerUID)
+		return Identity{}, fmt.Errorf("this server runs as user %d and cannot run tasks as other users: "+
+			"ask its admin for a token, or to install it for all users (sudo gpupool service install)", u.ServerUID)
 	}
 	if u.ServerUID != 0 { // All tasks run as the server's user.
 		return id, nil

@@ -124,7 +124,8 @@ func unpack(from io.Reader, dir string) (m Manifest, err error) {
 		return m, errNotBackup
 	}
 	if m.Format != archiveFormat {
-		return m, fmt.Errorf("it has format %d, and this gpupool reads %d: use the version that wrote it, or a newer one", m.Format, archiveFormat)
+		return m, fmt.Errorf("it has format %d, and this gpupool reads %d: use the version that wrote it, or a newer one",
+			m.Format, archiveFormat)
 	}
 	for {
 		h, err := entries.Next()

@@ -49,7 +49,9 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 	if currentErr != nil || currentSeq == 0 || json.Unmarshal(currentState, &latest) != nil {
 		// The current journal is missing, empty or unreadable, so skip far ahead of the IDs in the backup.
 		latest = preservedState{restored.LastTask + skippedIDs, restored.LastBooking + skippedIDs, restored.Tokens}
-		warning = fmt.Sprintf("no newer journal of this installation can be read, so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d", latest.LastTask+1)
+		warning = fmt.Sprintf("no newer journal of this installation can be read, "+
+			"so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d",
+			latest.LastTask+1)
 	}
 	merged := restored.merge(latest)
 	if reflect.DeepEqual(restored, merged) { // Nothing changed: keep the staged journal as it is.

@@ -61,7 +61,9 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 	m.setHandler(untilRoleEnds(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(HeaderRole, "follower")
 		if staleFor := lag.staleness(time.Now()); staleFor > m.staleAfter() && strings.HasPrefix(r.URL.Path, "/v1/") {
-			unavailable(fmt.Sprintf("this follower has had no contact with the journal for %s, so its state and tokens may be stale: try again, use another server, or check its connection to Redis", staleFor.Round(time.Second))).ServeHTTP(w, r)
+			unavailable(fmt.Sprintf("this follower has had no contact with the journal for %s, so its state and tokens may be stale: "+
+				"try again, use another server, or check its connection to Redis",
+				staleFor.Round(time.Second))).ServeHTTP(w, r)
 			return
 		}
 		canReadLogs := !m.LeaderOnly && !m.remoteSite.Load()
@@ -145,12 +147,19 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 			return
 		}
 		if m.remoteSite.Load() && isLoopback(target.Hostname()) {
-			unavailable(fmt.Sprintf("the leader is on another machine but advertises %s, which from here is this server: set journal.advertise on the leader to an address that others can reach", target.Host)).ServeHTTP(w, r)
+			unavailable(fmt.Sprintf("the leader is on another machine but advertises %s, which from here is this server: "+
+				"set journal.advertise on the leader to an address that others can reach", target.Host)).ServeHTTP(w, r)
 			return
 		}
 		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && r.Header.Get("Authorization") == "" {
 			// A client certificate cannot be forwarded, so redirect the client.
-			location := url.URL{Scheme: target.Scheme, Host: target.Host, Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
+			location := url.URL{
+				Scheme:   target.Scheme,
+				Host:     target.Host,
+				Path:     r.URL.Path,
+				RawPath:  r.URL.RawPath,
+				RawQuery: r.URL.RawQuery,
+			}
 			http.Redirect(w, r, location.String(), http.StatusTemporaryRedirect)
 			return
 		}

@@ -164,7 +164,8 @@ func (s ScaleOut) check() error {
 	u, err := url.Parse(s.Webhook)
 	isHTTPURL := err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
 	if s.Webhook != "" && !isHTTPURL {
-		return keyErrorf("queue.scale_out.webhook", "expected an address such as https://example.org/scale-out") // The URL is omitted because it may contain a secret.
+		// The URL is omitted because it may contain a secret.
+		return keyErrorf("queue.scale_out.webhook", "expected an address such as https://example.org/scale-out")
 	}
 	return nil
 }

@@ -44,7 +44,8 @@ func (c Config) checkContainers() error {
 	}
 	if len(c.Process.Users) > 0 && c.Process.DefaultUser == "" {
 		return keyErrorf("process.default_user",
-			"expected a user for tenants that are not in process.users, such as nobody; without one, their images could choose another tenant's UID")
+			"expected a user for tenants that are not in process.users, such as nobody; "+
+				"without one, their images could choose another tenant's UID")
 	}
 	if !path.IsAbs(c.Process.WorkDir) {
 		return keyErrorf("process.work_dir", "expected an absolute path, got %q", c.Process.WorkDir)

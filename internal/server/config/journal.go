@@ -24,7 +24,8 @@ func (j Journal) check() error {
 	schemes := []string{"redis://", "rediss://", "redis+sentinel://", "rediss+sentinel://", "redis+cluster://",
 		"rediss+cluster://", "unix://"}
 	if j.URL != "" && !slices.ContainsFunc(schemes, func(p string) bool { return strings.HasPrefix(j.URL, p) }) {
-		return keyErrorf("journal.url", "expected an address such as redis://127.0.0.1:6379, or nothing for the file in the data directory") // The URL is omitted because it may contain a secret.
+		// The URL is omitted because it may contain a secret.
+		return keyErrorf("journal.url", "expected an address such as redis://127.0.0.1:6379, or nothing for the file in the data directory")
 	}
 	if j.Advertise != "" && !strings.HasPrefix(j.Advertise, "http://") && !strings.HasPrefix(j.Advertise, "https://") {
 		return keyErrorf("journal.advertise", "expected an address such as http://10.0.0.5:8470, got %q", j.Advertise)

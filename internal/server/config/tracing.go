@@ -13,7 +13,8 @@ func (t Tracing) check() error {
 	u, err := url.Parse(t.Endpoint)
 	isHTTPURL := err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
 	if t.Endpoint != "" && !isHTTPURL {
-		return keyErrorf("tracing.endpoint", "expected an address such as http://127.0.0.1:4318") // The URL is omitted because it may contain a secret.
+		// The URL is omitted because it may contain a secret.
+		return keyErrorf("tracing.endpoint", "expected an address such as http://127.0.0.1:4318")
 	}
 	return nil
 }

@@ -31,7 +31,8 @@ func Make(dataDir string) error {
 	}
 	probe, err := os.CreateTemp(dataDir, ".probe-*")
 	if err != nil {
-		return fmt.Errorf("cannot write to the data directory %s: %w; make it writable for this user, or give another with --data", dataDir, err)
+		return fmt.Errorf("cannot write to the data directory %s: %w; make it writable for this user, or give another with --data",
+			dataDir, err)
 	}
 	_ = probe.Close()
 	_ = os.Remove(probe.Name())

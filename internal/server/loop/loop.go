@@ -191,7 +191,8 @@ func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, erro
 	l.state.Lock()
 	out, err := l.writer.Apply(context.WithoutCancel(ctx), l.clock.now(work.TimeOf(l.wall()), time.Since(l.started)), evs...)
 	if err != nil {
-		l.failure.Store(work.Errorf(work.CodeUnavailable, "%s: the server is stopping, and the request may or may not have been stored", err))
+		l.failure.Store(work.Errorf(work.CodeUnavailable,
+			"%s: the server is stopping, and the request may or may not have been stored", err))
 		l.cancel()
 		l.setQueryState(NewWriter(l.cfg.Engine)) // Hide the uncommitted state; see Err.
 		l.state.Unlock()
@@ -236,7 +237,8 @@ func (l *Loop) dispatch(ctx context.Context, out Batch) {
 			l.scaleOut(ctx, x)
 		case engine.ModeSet:
 			if x.By == engine.ByGuard {
-				l.cfg.Log.Warn("a pool fell back to static: it stays so until its mode is set again", "pool", x.Pool, "why", x.Reason, "log", x.Log)
+				l.cfg.Log.Warn("a pool fell back to static: it stays so until its mode is set again",
+					"pool", x.Pool, "why", x.Reason, "log", x.Log)
 			}
 		}
 	}

@@ -104,7 +104,14 @@ func (l *Loop) notifyWatcher(at work.Time, batch []request, out Batch, events []
 	if l.cfg.Watch == nil {
 		return
 	}
-	c := Commit{At: at, Events: events, Requests: len(batch), StepTime: out.StepTime, StoreTime: out.StoreTime, SnapshotErr: out.SnapshotErr}
+	c := Commit{
+		At:          at,
+		Events:      events,
+		Requests:    len(batch),
+		StepTime:    out.StepTime,
+		StoreTime:   out.StoreTime,
+		SnapshotErr: out.SnapshotErr,
+	}
 	for i, r := range out.Replies {
 		if r.Err != nil {
 			c.Refused = append(c.Refused, Refusal{batch[i].ev, r.Err})

@@ -142,7 +142,10 @@ func aggregateRemainingGPUs(f gpuFamily, v *loop.View, rs []reading, from int) (
 		if !strings.HasSuffix(f.name, "_bytes") {
 			x /= counts[k]
 		}
-		list = append(list, &dto.Metric{Gauge: &dto.Gauge{Value: &x}, Label: labelPairs(gpuLabels(), otherLabel, otherLabel, k.model, k.pool)})
+		list = append(list, &dto.Metric{
+			Gauge: &dto.Gauge{Value: &x},
+			Label: labelPairs(gpuLabels(), otherLabel, otherLabel, k.model, k.pool),
+		})
 	}
 	return list
 }

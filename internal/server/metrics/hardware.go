@@ -25,7 +25,13 @@ type verdictKey struct {
 
 // verdictKeys lists the valid combinations.
 func verdictKeys() []verdictKey {
-	return []verdictKey{{"operator", gpu.VerdictCordon}, {"operator", gpu.VerdictDrain}, {"driver", gpu.VerdictCordon}, {"driver", gpu.VerdictDrain}, {"driver", gpu.VerdictBroken}}
+	return []verdictKey{
+		{"operator", gpu.VerdictCordon},
+		{"operator", gpu.VerdictDrain},
+		{"driver", gpu.VerdictCordon},
+		{"driver", gpu.VerdictDrain},
+		{"driver", gpu.VerdictBroken},
+	}
 }
 
 // groupSums holds the totals of a gpuGroup. A milli is a thousandth of a GPU.
@@ -154,7 +160,12 @@ func sumGroups(v *loop.View, byGPU []reading) map[gpuGroup]*groupSums {
 		k := gpuGroup{v.Hosts[g.Host].Pool, g.Model}
 		sums := groups[k]
 		if sums == nil {
-			sums = &groupSums{states: map[string]int{}, verdicts: map[verdictKey]int{}, masks: map[gpu.Mask]int{}, profiles: map[string]int{}}
+			sums = &groupSums{
+				states:   map[string]int{},
+				verdicts: map[verdictKey]int{},
+				masks:    map[gpu.Mask]int{},
+				profiles: map[string]int{},
+			}
 			groups[k] = sums
 		}
 		state := stateOf(v, g)

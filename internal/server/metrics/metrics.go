@@ -92,13 +92,17 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 	for name, x := range o.AlertThresholds {
 		bound.WithLabelValues(name).Set(x)
 	}
-	m.counterFunc("gpupool_trace_spans_dropped_total", "Spans dropped because the collector did not accept them in time; 0 without a collector.", func() float64 {
-		if dropped := m.droppedSpans.Load(); dropped != nil {
-			return float64((*dropped)())
-		}
-		return 0
-	})
-	processCollectors := []prometheus.Collector{collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})}
+	m.counterFunc("gpupool_trace_spans_dropped_total",
+		"Spans dropped because the collector did not accept them in time; 0 without a collector.", func() float64 {
+			if dropped := m.droppedSpans.Load(); dropped != nil {
+				return float64((*dropped)())
+			}
+			return 0
+		})
+	processCollectors := []prometheus.Collector{
+		collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+	}
 	m.registry.MustRegister(append(processCollectors, m)...)
 	m.followerRegistry.MustRegister(append(processCollectors, build, bound, m.role.leader, m.role.lagRecords, m.role.lagSeconds)...)
 	return m
@@ -145,5 +149,9 @@ func (m *Metrics) Published(v *loop.View) {
 // Handler serves the text format, OpenMetrics with exemplars, and protobuf with native histograms. Compression is
 // left to the API, because promhttp's is much slower.
 func (m *Metrics) Handler() http.Handler {
-	return promhttp.HandlerFor(m, promhttp.HandlerOpts{EnableOpenMetrics: true, ErrorHandling: promhttp.HTTPErrorOnError, DisableCompression: true})
+	return promhttp.HandlerFor(m, promhttp.HandlerOpts{
+		EnableOpenMetrics:  true,
+		ErrorHandling:      promhttp.HTTPErrorOnError,
+		DisableCompression: true,
+	})
 }

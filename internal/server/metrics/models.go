@@ -21,19 +21,28 @@ func (m *Metrics) newModels() *modelMetrics {
 	ttftBuckets := []float64{0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 20, 30, 60, 120, 300}
 	interTokenBuckets := []float64{0.005, 0.01, 0.02, 0.03, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10, 30}
 	return &modelMetrics{
-		names:       labelLimiter{limit: m.opts.MaxTenants},
-		requests:    m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).", "model", "tenant", "result"),
-		sloVerdicts: m.counter("gpupool_model_good_requests_total", "Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.", "model", "verdict"),
-		tokens:      m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
-		sloSeconds:  m.counter("gpupool_model_objective_seconds_total", "Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
-		ttft:        m.histogram(ttftBuckets, "gpupool_model_first_token_seconds", "Time to first token (TTFT) of streaming requests, including any model start-up.", "model"),
-		interToken:  m.histogram(interTokenBuckets, "gpupool_model_next_token_seconds", "Inter-token latency of streaming requests.", "model"),
-		states:      m.gauge("gpupool_models", "Models by state: awake (on a GPU), asleep (in host memory) or cold.", "state"),
-		kvUse:       m.gauge("gpupool_model_kv_cache_usage_ratio", "Share of the fullest replica's KV cache that running requests hold.", "model"),
-		prefixHits:  m.gauge("gpupool_model_prefix_cache_hit_ratio", "Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
-		gpus:        m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), and that the models in use would need packed by memory (static) or each on its own (dedicated).", "placement"),
-		waiting:     m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
-		switches:    m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
+		names: labelLimiter{limit: m.opts.MaxTenants},
+		requests: m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).",
+			"model", "tenant", "result"),
+		sloVerdicts: m.counter("gpupool_model_good_requests_total",
+			"Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.",
+			"model", "verdict"),
+		tokens: m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
+		sloSeconds: m.counter("gpupool_model_objective_seconds_total",
+			"Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
+		ttft: m.histogram(ttftBuckets, "gpupool_model_first_token_seconds",
+			"Time to first token (TTFT) of streaming requests, including any model start-up.", "model"),
+		interToken: m.histogram(interTokenBuckets, "gpupool_model_next_token_seconds",
+			"Inter-token latency of streaming requests.", "model"),
+		states: m.gauge("gpupool_models", "Models by state: awake (on a GPU), asleep (in host memory) or cold.", "state"),
+		kvUse: m.gauge("gpupool_model_kv_cache_usage_ratio",
+			"Share of the fullest replica's KV cache that running requests hold.", "model"),
+		prefixHits: m.gauge("gpupool_model_prefix_cache_hit_ratio",
+			"Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
+		gpus: m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), and that the models in use would need packed "+
+			"by memory (static) or each on its own (dedicated).", "placement"),
+		waiting:  m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
+		switches: m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
 	}
 }
 

@@ -13,9 +13,11 @@ type roleMetrics struct {
 
 func (m *Metrics) newRole() roleMetrics {
 	r := roleMetrics{
-		leader:     m.gauge("gpupool_leader", "1 if this server is the leader, 0 if it is a follower. A single server is always the leader.").WithLabelValues(),
-		lagRecords: m.gauge("gpupool_journal_behind_records", "Replication lag of this server, in journal records; 0 on the leader.").WithLabelValues(),
-		lagSeconds: m.gauge("gpupool_journal_behind_seconds", "Time since this server was last known to be caught up; 0 on the leader.").WithLabelValues(),
+		leader: m.gauge("gpupool_leader", "1 if this server is the leader, 0 if it is a follower. A single server is always the leader.").WithLabelValues(),
+		lagRecords: m.gauge("gpupool_journal_behind_records",
+			"Replication lag of this server, in journal records; 0 on the leader.").WithLabelValues(),
+		lagSeconds: m.gauge("gpupool_journal_behind_seconds",
+			"Time since this server was last known to be caught up; 0 on the leader.").WithLabelValues(),
 	}
 	r.leader.Set(1)
 	return r

@@ -67,7 +67,11 @@ func (c *Controller) Decide(e *engine.Engine, ev engine.Event) (Decision, error)
 			return Decision{}, work.Errorf(work.CodeConflict, "no rollout is in progress: gpupool rollout status shows the last one")
 		}
 		if ev.Keep {
-			return Decision{Record: newRecord(kindEnded, endedRecord{Stopped, "stopped by " + ev.By + ", keeping its changes", r.trialSample(e)})}, nil
+			return Decision{Record: newRecord(kindEnded, endedRecord{
+				Stopped,
+				"stopped by " + ev.By + ", keeping its changes",
+				r.trialSample(e),
+			})}, nil
 		}
 		return r.rollBack(e, "stopped by "+ev.By, "" /* exceptPool */), nil
 	}

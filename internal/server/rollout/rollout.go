@@ -87,7 +87,8 @@ func (r *Rollout) regression(s Step, trial Sample) string {
 	switch {
 	case float64(trial.MeanWait()) > maxWait:
 		return fmt.Sprintf("%s: tasks waited %s on average, at most %s was allowed (%g times the %s before, and %s)",
-			s, formatSeconds(trial.MeanWait()), formatSeconds(time.Duration(maxWait)), r.MaxWaitRatio, formatSeconds(s.Baseline.MeanWait()), waitSlack)
+			s, formatSeconds(trial.MeanWait()), formatSeconds(time.Duration(maxWait)), r.MaxWaitRatio,
+			formatSeconds(s.Baseline.MeanWait()), waitSlack)
 	case trial.Ended >= minEnded && trial.failureRate() > maxRate:
 		return fmt.Sprintf("%s: %d of %d tasks that ended failed, at most %.3g %% was allowed (%d of %d before, and %.3g points)",
 			s, trial.Failed, trial.Ended, 100*maxRate, s.Baseline.Failed, s.Baseline.Ended, 100*r.MaxMoreFailures)

@@ -134,7 +134,9 @@ func (c *catalogue) prune() {
 	defer c.mu.Unlock()
 	if len(c.described) > len(c.stored) {
 		maps.DeleteFunc(c.described, func(name string, _ *cacheEntry) bool {
-			_, found := slices.BinarySearchFunc(c.stored, name, func(def storedModel, name string) int { return strings.Compare(def.Name, name) })
+			_, found := slices.BinarySearchFunc(c.stored, name, func(def storedModel, name string) int {
+				return strings.Compare(def.Name, name)
+			})
 			return !found
 		})
 	}

@@ -102,7 +102,8 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 	names := append([]string{name}, m.Aliases...)
 	for i := range p.all {
 		other := &p.all[i]
-		if other.FromConfig && m.stored.FromConfig || other.Name == name { // Conflicts within the configuration file were checked when it was loaded.
+		if other.FromConfig && m.stored.FromConfig || other.Name == name {
+			// Conflicts within the configuration file were checked when it was loaded.
 			continue
 		}
 		for _, candidate := range names {
@@ -134,7 +135,9 @@ func (p proposal) checkAdapters(m *resolvedModel) error {
 	}
 	for _, a := range m.options.StaticAdapters {
 		if m.kind.AdaptersAtStart && slices.Contains(m.Aliases, a.Name) {
-			return work.Errorf(work.CodeInvalid, "the alias %s does not select the adapter %s in %s: add it with gpupool models add %s --base %s --adapter %s", a.Name, a.Path, m.Engine, a.Name, m.Name, a.Path)
+			return work.Errorf(work.CodeInvalid,
+				"the alias %s does not select the adapter %s in %s: add it with gpupool models add %s --base %s --adapter %s",
+				a.Name, a.Path, m.Engine, a.Name, m.Name, a.Path)
 		}
 	}
 	return nil

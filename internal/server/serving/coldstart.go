@@ -55,13 +55,15 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 	}
 	availableHostMiB = cmp.Or(s.HostMiB, availableHostMiB)
 	if availableHostMiB > 0 && neededHostMiB > availableHostMiB {
-		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: the models of pool %s need %s of host memory to sleep, and it has %s. Add host memory or GPUs, or use quantised weights (--fp8)",
+		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: the models of pool %s need %s of host memory to "+
+			"sleep, and it has %s. Add host memory or GPUs, or use quantised weights (--fp8)",
 			pool, gib(neededHostMiB), gib(availableHostMiB)))
 	}
 	// An engine has one shard on each of its GPUs. With 9 shards spread over 2 GPUs, the fuller GPU has 5: one awake,
 	// and 4 asleep that each keep ResidueMiB of GPU memory.
 	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*cost.ResidueMiB > leastFreeMiB {
-		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: model %s leaves %s of its GPU, and the models that sleep there keep %d × %s. Shorten its context (%s), use quantised weights (--fp8) or add GPUs",
+		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: model %s leaves %s of its GPU, "+
+			"and the models that sleep there keep %d × %s. Shorten its context (%s), use quantised weights (--fp8) or add GPUs",
 			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(cost.ResidueMiB), tightest.kind.ContextOption))
 	}
 	return warnings

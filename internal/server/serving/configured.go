@@ -193,5 +193,7 @@ func removedFromConfig(all []storedModel, specs []apitype.ModelSpec) (names []st
 
 // basesFirst sorts base models, whose Base is empty, before LoRA adapters, and otherwise keeps the order.
 func basesFirst(specs []apitype.ModelSpec) []apitype.ModelSpec {
-	return slices.SortedStableFunc(slices.Values(specs), func(a, b apitype.ModelSpec) int { return min(len(a.Base), 1) - min(len(b.Base), 1) })
+	return slices.SortedStableFunc(slices.Values(specs), func(a, b apitype.ModelSpec) int {
+		return min(len(a.Base), 1) - min(len(b.Base), 1)
+	})
 }

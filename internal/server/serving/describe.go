@@ -89,7 +89,13 @@ func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedMod
 	d.user = def.User
 	d.ReadSecrets = s.Machine.secretEnv
 	// Models of the same class can share workers, which are the tasks that hold GPUs and run engines.
-	d.Class, d.RunAs = s.sharedClass(endpoint.Class{Pool: cmp.Or(def.Pool, s.DefaultPool), Image: def.Image, Request: task.Request, User: def.User, Network: def.Network})
+	d.Class, d.RunAs = s.sharedClass(endpoint.Class{
+		Pool:    cmp.Or(def.Pool, s.DefaultPool),
+		Image:   def.Image,
+		Request: task.Request,
+		User:    def.User,
+		Network: def.Network,
+	})
 	for _, text := range def.Volumes {
 		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
 		d.Class.Volumes = append(d.Class.Volumes, volume)
@@ -110,11 +116,18 @@ func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedMod
 func (s *Serving) loadFileMetadata(d, base *resolvedModel) {
 	d.filesKey = fmt.Sprint(d.Name, "\x00", d.stored.Revision, base.stored.Revision, base.user)
 	d.filesRead = s.files.get(d.filesKey, func() (f fileMetadata) {
-		q := inspect.Request{User: s.Machine.userOf(base.user), Dir: base.Dir, Env: s.engineEnv(base.stored),
-			Source: base.options.Source, Revision: base.options.Revision, Adapter: d.Adapter}
+		q := inspect.Request{
+			User:     s.Machine.userOf(base.user),
+			Dir:      base.Dir,
+			Env:      s.engineEnv(base.stored),
+			Source:   base.options.Source,
+			Revision: base.options.Revision,
+			Adapter:  d.Adapter,
+		}
 		f.Files, f.err = q.Run(context.Background(), s.Machine.Executable)
 		if f.err == nil && d != base && base.kind.GGUF != (f.Adapter.Format == modelfile.GGUF) {
-			f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory", d.Adapter, f.Adapter.Format, base.Engine)
+			f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory",
+				d.Adapter, f.Adapter.Format, base.Engine)
 		}
 		return f
 	})
@@ -138,7 +151,8 @@ func (s *Serving) complete(d resolvedModel, base *resolvedModel, lora engine.LoR
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
 	hasNoAdapters := d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0
 	if d.files.Family != "" && d.options.Template != "" && hasNoAdapters {
-		d.Family = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(), d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB)
+		d.Family = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(),
+			d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB)
 		d.Weights = d.files.Path
 	}
 	d.Finalize()
@@ -195,7 +209,8 @@ func (s *Serving) describeAdapter(d, base *resolvedModel) error {
 	def := d.stored
 	switch {
 	case base == nil:
-		return work.Errorf(work.CodeNotFound, "adapter %s needs the base model %q, and there is no model of that name with an engine: add it first", def.Name, def.Base)
+		return work.Errorf(work.CodeNotFound, "adapter %s needs the base model %q, and there is no model of that name with an engine: add it first",
+			def.Name, def.Base)
 	case !base.kind.Adapters:
 		supported := engine.NamesWhere(func(k engine.Kind) bool { return k.Adapters })
 		return work.Errorf(work.CodeInvalid, "adapter %s needs an engine that loads LoRA adapters (%s or %s), and %s has engine %s",

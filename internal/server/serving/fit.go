@@ -102,10 +102,12 @@ func (s *Serving) checkFit(d *resolvedModel) error {
 		return nil
 	}
 	if r := d.Class.Request; d.options.Devices > max(r.GPUs, 1) {
-		return work.Errorf(work.CodeInvalid, "model %s is split over %d GPUs by its command, and --gpus gives it %s: leave out --gpus", d.Name, d.options.Devices, r)
+		return work.Errorf(work.CodeInvalid, "model %s is split over %d GPUs by its command, and --gpus gives it %s: leave out --gpus",
+			d.Name, d.options.Devices, r)
 	}
 	if o := d.options; o.Tensor > 0 && d.files.Heads%o.Tensor != 0 && !o.Approximate {
-		return work.Errorf(work.CodeInvalid, "model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them", d.Name, d.files.Heads, o.Tensor)
+		return work.Errorf(work.CodeInvalid, "model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them",
+			d.Name, d.files.Heads, o.Tensor)
 	}
 	v := d.largestDevice
 	// Reject only if the estimate is certain: llama.cpp offloads what does not fit to host memory, and flags such as
@@ -239,16 +241,19 @@ func (d *resolvedModel) warnings(v device, size cost.Footprint) (all []string) {
 		}
 	}
 	if d.options.KVMiB > 0 && m.UserKVMiB < d.sizing().LeastKVMiB() {
-		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s", gib(m.UserKVMiB), m.ContextTokens, gib(m.ContextMiB())))
+		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s",
+			gib(m.UserKVMiB), m.ContextTokens, gib(m.ContextMiB())))
 	}
 	taken := max(size.AwakeMiB, int64(m.UserShare*float64(v.sliceMiB)))
 	hasMemoryFlag := m.UserShare > 0 || m.UserKVMiB > 0
 	if hasMemoryFlag && usable > 0 && taken > usable*3/4 {
 		sleepers := max(usable-taken, 0) / cost.ResidueMiB
-		all = append(all, fmt.Sprintf("its own memory flag takes %s of %s, which leaves room for %d sleeping models; others on its GPU are stopped and start cold. Leave the flag out to let gpupool size it",
+		all = append(all, fmt.Sprintf("its own memory flag takes %s of %s, which leaves room for %d sleeping models; "+
+			"others on its GPU are stopped and start cold. Leave the flag out to let gpupool size it",
 			gib(taken), gib(v.sliceMiB), sleepers))
 	}
-	if d.Class.Request.GPUs < 2 && slices.ContainsFunc(d.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(d.Command, o) }) {
+	if d.Class.Request.GPUs < 2 &&
+		slices.ContainsFunc(d.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(d.Command, o) }) {
 		all = append(all, "its command splits it over several GPUs, and it gets one: give --gpus with their number")
 	}
 	command := strings.Join(d.Command, " ")

@@ -96,7 +96,8 @@ func (m Machine) resolveUser(name string, caller *work.User) (*work.User, error)
 	}
 	p, err := people.Parse(name)
 	if err != nil || p.Name == "" {
-		return nil, work.Errorf(work.CodeInvalid, "user %q is not known to the server's machine: expected the name of one of its users", name)
+		return nil, work.Errorf(work.CodeInvalid,
+			"user %q is not known to the server's machine: expected the name of one of its users", name)
 	}
 	defaultUID := uint32(os.Geteuid())
 	if m.DefaultUser != nil {
@@ -112,7 +113,8 @@ func (m Machine) resolveUser(name string, caller *work.User) (*work.User, error)
 	case caller != nil && caller.UID == 0:
 		return &p.User, nil
 	}
-	return nil, work.Errorf(work.CodeForbidden, "only %s or root, on the server's machine and without a token, may choose what runs as user %s", name, name)
+	return nil, work.Errorf(work.CodeForbidden,
+		"only %s or root, on the server's machine and without a token, may choose what runs as user %s", name, name)
 }
 
 // runsAs names the Unix user of a model's engines.

@@ -53,7 +53,8 @@ func (s *Serving) Unload(name string) error {
 	case m.Base != "":
 		return work.Errorf(work.CodeConflict, "%s is an adapter and has no engine of its own: unload its base model %s", m.Name, m.Base)
 	case m.Pinned:
-		return work.Errorf(work.CodeConflict, "model %s is pinned and would start again at once: first run gpupool models set %q --pinned=false", m.Name, m.Name)
+		return work.Errorf(work.CodeConflict, "model %s is pinned and would start again at once: first run gpupool models set %q --pinned=false",
+			m.Name, m.Name)
 	}
 	s.endpoint.Unload(m.Name)
 	return nil
@@ -78,7 +79,9 @@ func (s *Serving) Logs(name string, tailLines int, follow bool) (func(context.Co
 		var past [][]byte
 		positions := map[runner.ID]int64{}
 		for _, id := range s.pool.recentWorkers() {
-			positions[id] = s.scanLog(ctx, id, runner.LogOptions{TailBytes: maxLogBytes}, model, func(line []byte) { past = append(past, bytes.Clone(line)) })
+			positions[id] = s.scanLog(ctx, id, runner.LogOptions{TailBytes: maxLogBytes}, model, func(line []byte) {
+				past = append(past, bytes.Clone(line))
+			})
 		}
 		if tailLines != 0 {
 			keep := max(tailLines, 0)

@@ -103,7 +103,11 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 		if w.State.Terminal() && !failedRecently {
 			continue
 		}
-		task := endpoint.Task{ID: runner.ID{Task: uint64(w.ID), Epoch: w.Attempt}, Running: w.State == work.StateRunning, Starting: w.Leased}
+		task := endpoint.Task{
+			ID:       runner.ID{Task: uint64(w.ID), Epoch: w.Attempt},
+			Running:  w.State == work.StateRunning,
+			Starting: w.Leased,
+		}
 		p.classify(&task, w.Spec)
 		locate(&task, w)
 		switch w.State {

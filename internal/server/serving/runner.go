@@ -105,7 +105,9 @@ func libcDir() (string, error) {
 		return "", err
 	}
 	for word := range strings.FieldsSeq(string(mappings)) {
-		if name := filepath.Base(word); strings.HasPrefix(name, "libc.so") || strings.HasPrefix(name, "libc-") || strings.HasPrefix(name, "ld-musl") {
+		if name := filepath.Base(word); strings.HasPrefix(name, "libc.so") ||
+			strings.HasPrefix(name, "libc-") ||
+			strings.HasPrefix(name, "ld-musl") {
 			return filepath.Dir(word), nil
 		}
 	}

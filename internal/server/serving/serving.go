@@ -74,8 +74,16 @@ type Serving struct {
 
 // New returns a model endpoint. Until Run is called, it only lists the models.
 func New(o Options) *Serving {
-	s := &Serving{Options: o, pool: newPool(o), usage: readUsage(o.UsageFile, o.Log), keys: newKeyCipher(o.Machine.DataDir, o.Log),
-		ownUser: ownUser(), reload: make(chan struct{}, 1), memoryUpdates: make(chan memoryUpdate, 256), ready: make(chan struct{})}
+	s := &Serving{
+		Options:       o,
+		pool:          newPool(o),
+		usage:         readUsage(o.UsageFile, o.Log),
+		keys:          newKeyCipher(o.Machine.DataDir, o.Log),
+		ownUser:       ownUser(),
+		reload:        make(chan struct{}, 1),
+		memoryUpdates: make(chan memoryUpdate, 256),
+		ready:         make(chan struct{}),
+	}
 	s.catalogue.described = map[string]*cacheEntry{}
 	s.files = newFileReader(s.requestSync)
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)

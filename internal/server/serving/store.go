@@ -56,7 +56,13 @@ func findByName(all []storedModel, name string) *storedModel {
 
 // newStored makes the next revision of a model. old is nil for a new one.
 func newStored(spec apitype.ModelSpec, user *work.User, old *storedModel) storedModel {
-	def := storedModel{ModelSpec: spec, Created: time.Now().UTC().Truncate(time.Second), Key: rand.Text(), User: user, Revision: rand.Text()}
+	def := storedModel{
+		ModelSpec: spec,
+		Created:   time.Now().UTC().Truncate(time.Second),
+		Key:       rand.Text(),
+		User:      user,
+		Revision:  rand.Text(),
+	}
 	if old != nil {
 		def.Created = old.Created
 		def.Key = old.Key
@@ -195,7 +201,9 @@ func (s *Serving) EnsureTenant(ctx context.Context) error {
 		return nil
 	case "": // The tenant is new or has no owner, so it is claimed below.
 	default:
-		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): remove that tenant, or assign tenants by group (auth.users.tenant)", Tenant, t.Owner)
+		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): "+
+			"remove that tenant, or assign tenants by group (auth.users.tenant)",
+			Tenant, t.Owner)
 	}
 	t.Owner = tenantOwner
 	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t})

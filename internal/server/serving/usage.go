@@ -48,7 +48,8 @@ func readUsage(file string, log *slog.Logger) *usage {
 		err = json.Unmarshal(b, &stored)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Error("cannot read the usage of models, so new usage is not saved: repair or remove the file, and restart the server", "file", file, "err", err)
+		log.Error("cannot read the usage of models, so new usage is not saved: repair or remove the file, and restart the server",
+			"file", file, "err", err)
 		u.file, stored = "", nil
 	}
 	for model, tenants := range stored { // map order is irrelevant: the iterations are independent

@@ -42,12 +42,14 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 	}
 	if !c.Shared() {
 		if Exists(watermark) && !Exists(file) {
-			return nil, fmt.Errorf("this data directory belongs to a shared journal (%s exists): give its address with --journal, or move the journal here with gpupool journal import and remove that file", watermark)
+			return nil, fmt.Errorf("this data directory belongs to a shared journal (%s exists): "+
+				"give its address with --journal, or move the journal here with gpupool journal import and remove that file", watermark)
 		}
 		return bolt.Open(file, bolt.Options{Preallocate: preallocBytes})
 	}
 	if Exists(file) {
-		return nil, fmt.Errorf("this data directory has its own journal, %s, which a shared journal would ignore: migrate it with gpupool journal export and import (docs/operations.md), then move the file away", file)
+		return nil, fmt.Errorf("this data directory has its own journal, %s, which a shared journal would ignore: "+
+			"migrate it with gpupool journal export and import (docs/operations.md), then move the file away", file)
 	}
 	site, err := SiteID(cfg)
 	if err != nil {
@@ -75,8 +77,12 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 // RedisOptions converts the configuration of a shared journal.
 func RedisOptions(c config.Journal) redis.Options {
 	return redis.Options{
-		URL: c.URL, PasswordFile: c.PasswordFile, SentinelPasswordFile: c.SentinelPasswordFile, MinReplicas: c.MinReplicas,
-		Fsync: c.WaitFor == "disk", Lease: time.Duration(c.Lease),
+		URL:                  c.URL,
+		PasswordFile:         c.PasswordFile,
+		SentinelPasswordFile: c.SentinelPasswordFile,
+		MinReplicas:          c.MinReplicas,
+		Fsync:                c.WaitFor == "disk",
+		Lease:                time.Duration(c.Lease),
 	}
 }
 

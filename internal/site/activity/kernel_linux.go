@@ -70,7 +70,11 @@ func openDiag(pid int) (fd int, err error) {
 
 // dump sends a netlink dump request and passes each record of the response to add.
 func dump(fd int, request []byte, add func([]byte)) error {
-	header := unix.NlMsghdr{Len: uint32(unix.SizeofNlMsghdr + len(request)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP}
+	header := unix.NlMsghdr{
+		Len:   uint32(unix.SizeofNlMsghdr + len(request)),
+		Type:  unix.SOCK_DIAG_BY_FAMILY,
+		Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP,
+	}
 	message, err := binary.Append(nil, binary.NativeEndian, header)
 	if err != nil {
 		return err

@@ -183,7 +183,13 @@ func (t *traffic) resetToUnread(now time.Time, all []tcpSocket, holders map[uint
 	t.connections = map[endpoints]*connection{}
 	for key, s := range inbound(all, holders) {
 		if s.inode != 0 { // A connection that is not accepted yet has no inode, and will count as new.
-			t.connections[key] = &connection{lastSeen: now, counted: true, received: s.received - s.unread, segments: s.segments, sent: s.sent}
+			t.connections[key] = &connection{
+				lastSeen: now,
+				counted:  true,
+				received: s.received - s.unread,
+				segments: s.segments,
+				sent:     s.sent,
+			}
 		}
 	}
 }

@@ -42,7 +42,8 @@ func (p Processes) runAction(ctx context.Context, pid int, action string, extraA
 func (p Processes) stateOf(ctx context.Context, pid int) (string, error) {
 	out, err := p.run(ctx, callDeadline, "--get-state", "--pid", strconv.Itoa(pid))
 	// The exit code is -1 if a signal killed the command.
-	if x, exited := errors.AsType[*exec.ExitError](err); exited && !slices.Contains([]int{-1, protocol.ExitUsage, protocol.ExitRefused}, x.ExitCode()) {
+	if x, exited := errors.AsType[*exec.ExitError](err); exited &&
+		!slices.Contains([]int{-1, protocol.ExitUsage, protocol.ExitRefused}, x.ExitCode()) {
 		return gpuNone, nil
 	}
 	return out, err

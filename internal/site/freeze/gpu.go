@@ -27,7 +27,8 @@ func (p Processes) checkpoint(ctx context.Context) error {
 		// Assume that several CUDA processes on several GPUs use NCCL, which needs one GPU per rank. NCCL may be linked
 		// statically, so it cannot be detected directly. While one rank is locked, every call on another rank hangs
 		// (NVIDIA/cuda-checkpoint issue 30).
-		return fmt.Errorf("it runs %d CUDA processes on %d GPUs, and the driver cannot checkpoint processes that communicate through NCCL; use --on-idle yield",
+		return fmt.Errorf("it runs %d CUDA processes on %d GPUs, "+
+			"and the driver cannot checkpoint processes that communicate through NCCL; use --on-idle yield",
 			len(running)+len(locked), p.GPUs)
 	}
 	for i := 0; i < len(running) && err == nil; i++ {

@@ -37,7 +37,12 @@ func OpenAI(t testing.TB) (python, node []string) {
 	dir := requireInstalled(t, "openai", "version", "OpenAI's clients are not installed (scripts/setup.sh tests)")
 	testdataDir := filepath.Join(RepoRoot(t), "testdata", "openai")
 	return []string{"env", "PYTHONPATH=" + filepath.Join(dir, "python"), "python3", filepath.Join(testdataDir, "client.py")},
-		[]string{"env", "OPENAI_CLIENT=" + filepath.Join(dir, "node_modules", "openai", "index.mjs"), "node", filepath.Join(testdataDir, "client.mjs")}
+		[]string{
+			"env",
+			"OPENAI_CLIENT=" + filepath.Join(dir, "node_modules", "openai", "index.mjs"),
+			"node",
+			filepath.Join(testdataDir, "client.mjs"),
+		}
 }
 
 // SDKPython returns a Python that has Anthropic's SDK and LiteLLM.
@@ -79,7 +84,8 @@ func Slurm(t testing.TB) string {
 // SlurmTools returns the bin directory of a Python environment with submitit, Hydra and Snakemake.
 func SlurmTools(t testing.TB) string {
 	t.Helper()
-	return requireInstalled(t, "slurm-tools", "version", "submitit, Hydra and Snakemake are not installed (scripts/setup-slurm.sh)") + "/bin"
+	return requireInstalled(t, "slurm-tools", "version",
+		"submitit, Hydra and Snakemake are not installed (scripts/setup-slurm.sh)") + "/bin"
 }
 
 // CUDA returns the directory that has NVIDIA's cuda_nvcc (ptxas) and cuda_runtime (cuda.h).

@@ -174,7 +174,8 @@ func (c *Cluster) awaitPlacedPod(ctx context.Context, s runner.Spec) (*corev1.Po
 
 // checkPlacement checks that a pod fits its member's allocation, which may have been sized for an earlier pod.
 func (c *Cluster) checkPlacement(p *corev1.Pod, s runner.Spec) error {
-	if err := c.nodes.CheckNoEviction(p, s); err != nil || len(s.Devices) == 0 { // A member without devices is admitted by quota only, and has no node to check.
+	if err := c.nodes.CheckNoEviction(p, s); err != nil || len(s.Devices) == 0 {
+		// A member without devices is admitted by quota only, and has no node to check.
 		return err
 	}
 	if l := podinfo.LoadOf(p); l.CPUMilli > s.CPUMilli || l.Bytes > s.MemoryMiB*podinfo.MiB {
@@ -195,7 +196,8 @@ func (c *Cluster) startReplacement(ctx context.Context, s runner.Spec) {
 			return
 		}
 		c.opts.Log.Warn("cannot replace a failed pod", "err", err)
-		if kubeapi.HasStatus(err, http.StatusNotFound, http.StatusConflict) { // The replacement was deleted too. Keep the allocation for the next pod.
+		if kubeapi.HasStatus(err, http.StatusNotFound, http.StatusConflict) {
+			// The replacement was deleted too. Keep the allocation for the next pod.
 			return
 		}
 		c.pods.Release(s.ID, &runner.Exit{KilledExternally: true, Lost: err.Error()})
@@ -220,8 +222,21 @@ func (c *Cluster) Intake(ctx context.Context, q site.Queue) { c.intake(q).Run(ct
 
 func (c *Cluster) intake(q site.Queue) *intake.Intake {
 	return intake.New(intake.Parts{
-		API: c.api, Nodes: c.nodes, Pods: c.pods, Binder: c.binder, Evictor: c.evictor, Owners: c.owners, RemoteJobs: c.remoteJobs,
-		Exporters: c.exporters, UpdatePod: c.updatePod, DetachFromTask: c.detachFromTask, Log: c.opts.Log, Namespace: c.opts.Namespace, Installation: c.opts.Installation,
-		MaxScaleUpGPUs: c.opts.MaxScaleUpGPUs, StartTimeout: c.opts.StartTimeout, WithoutDRA: c.withoutDRA,
+		API:            c.api,
+		Nodes:          c.nodes,
+		Pods:           c.pods,
+		Binder:         c.binder,
+		Evictor:        c.evictor,
+		Owners:         c.owners,
+		RemoteJobs:     c.remoteJobs,
+		Exporters:      c.exporters,
+		UpdatePod:      c.updatePod,
+		DetachFromTask: c.detachFromTask,
+		Log:            c.opts.Log,
+		Namespace:      c.opts.Namespace,
+		Installation:   c.opts.Installation,
+		MaxScaleUpGPUs: c.opts.MaxScaleUpGPUs,
+		StartTimeout:   c.opts.StartTimeout,
+		WithoutDRA:     c.withoutDRA,
 	}, q)
 }

@@ -87,7 +87,11 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 	o.StartTimeout = cmp.Or(o.StartTimeout, 5*time.Minute)
 	c := &Cluster{opts: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
 	c.nodes = inventory.New(o.Namespace, o.Tolerate, o.ExactDevices)
-	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Callbacks{TaskEnded: c.resumeJob, NodeFault: c.markDisrupted, Replacement: c.startReplacement})
+	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Callbacks{
+		TaskEnded:   c.resumeJob,
+		NodeFault:   c.markDisrupted,
+		Replacement: c.startReplacement,
+	})
 	c.binder = podctl.NewBinder(a, c.nodes, o.Installation, o.Log)
 	c.evictor = podctl.NewEvictor(a, c.owners, o.Log)
 	c.exporters = utilisation.New(c.nodes, c.pods)
@@ -136,7 +140,10 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 	syncCtx, cancel := context.WithTimeout(ctx, initialSyncTimeout)
 	defer cancel()
 	inv := c.nodes
-	informers := []informer{newInformer(a.RESTClient, "nodes", &corev1.Node{}, inv.UpdateNode), newInformer(a.RESTClient, "pods", &corev1.Pod{}, c.updatePod)}
+	informers := []informer{
+		newInformer(a.RESTClient, "nodes", &corev1.Node{}, inv.UpdateNode),
+		newInformer(a.RESTClient, "pods", &corev1.Pod{}, c.updatePod),
+	}
 	draErr := c.checkListable(syncCtx, a.DRA, "resourceslices")
 	c.withoutDRA = kubeapi.StatusCode(draErr) == http.StatusNotFound
 	if draErr == nil && c.canList(syncCtx, a.DRA, "resourceclaims") { // With only one of them, devices would be assigned twice.
@@ -235,7 +242,9 @@ func newInformer[T runtime.Object](client *rest.RESTClient, resource string, kin
 		onChange(x.(T), gone)
 	}
 	_, w := cache.NewInformerWithOptions(cache.InformerOptions{
-		ListerWatcher: cache.NewListWatchFromClient(client, resource, "", fields.Everything()), ObjectType: kind, Transform: trimObject,
+		ListerWatcher: cache.NewListWatchFromClient(client, resource, "", fields.Everything()),
+		ObjectType:    kind,
+		Transform:     trimObject,
 		Handler: cache.ResourceEventHandlerFuncs{
 			AddFunc: func(x any) { deliver(x, false) }, DeleteFunc: func(x any) { deliver(x, true) },
 			UpdateFunc: func(old, x any) {
@@ -275,8 +284,18 @@ func trimObject(x any) (any, error) {
 		x.Spec.Volumes = kept
 		for _, all := range [][]corev1.Container{x.Spec.InitContainers, x.Spec.Containers} {
 			for i, k := range all {
-				all[i] = corev1.Container{Name: k.Name, Image: k.Image, Resources: k.Resources, RestartPolicy: k.RestartPolicy, Stdin: k.Stdin, StdinOnce: k.StdinOnce, TTY: k.TTY, Ports: k.Ports}
-				if at := slices.IndexFunc(k.Env, podio.IsForeground); at >= 0 { // Keep the marker that the submitter reads this pod's output.
+				all[i] = corev1.Container{
+					Name:          k.Name,
+					Image:         k.Image,
+					Resources:     k.Resources,
+					RestartPolicy: k.RestartPolicy,
+					Stdin:         k.Stdin,
+					StdinOnce:     k.StdinOnce,
+					TTY:           k.TTY,
+					Ports:         k.Ports,
+				}
+				if at := slices.IndexFunc(k.Env, podio.IsForeground); at >= 0 {
+					// Keep the marker that the submitter reads this pod's output.
 					all[i].Env = []corev1.EnvVar{k.Env[at]}
 				}
 			}

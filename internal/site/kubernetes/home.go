@@ -57,7 +57,10 @@ func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 	p.Spec.Volumes = []corev1.Volume{
 		{Name: "node", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/"}}},
 		{Name: "scratch", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}, // so that a killed Slurm job leaves no files
-		{Name: packedSpecKey, VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: p.Name, DefaultMode: new(int32(0o400))}}},
+		{
+			Name:         packedSpecKey,
+			VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: p.Name, DefaultMode: new(int32(0o400))}},
+		},
 	}
 	container := &p.Spec.Containers[0]
 	container.Image = cmp.Or(c.opts.Image, homeImage)
@@ -79,14 +82,19 @@ func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 	container.SecurityContext.SeccompProfile.Type = corev1.SeccompProfileTypeUnconfined
 	container.SecurityContext.AppArmorProfile = &corev1.AppArmorProfile{Type: corev1.AppArmorProfileTypeUnconfined}
 	container.SecurityContext.RunAsUser = new(int64(0))
-	container.SecurityContext.Capabilities = &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: []corev1.Capability{"SYS_CHROOT", "SETUID", "SETGID", "KILL"}}
+	container.SecurityContext.Capabilities = &corev1.Capabilities{
+		Drop: []corev1.Capability{"ALL"},
+		Add:  []corev1.Capability{"SYS_CHROOT", "SETUID", "SETGID", "KILL"},
+	}
 }
 
 // createSecret stores a task's confidential data in a Secret that its pod owns. The pod cannot start until the Secret
 // exists.
 func (c *Cluster) createSecret(ctx context.Context, p *corev1.Pod, data map[string][]byte) error {
 	secret := corev1.Secret{Data: data, ObjectMeta: metav1.ObjectMeta{
-		Name: p.Name, Namespace: p.Namespace, OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: p.Name, UID: p.UID}},
+		Name:            p.Name,
+		Namespace:       p.Namespace,
+		OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: p.Name, UID: p.UID}},
 	}}
 	return kubeapi.Retry(ctx, func() error {
 		err := c.api.Post().Namespace(secret.Namespace).Resource("secrets").Body(&secret).Do(ctx).Error()

@@ -29,15 +29,18 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 	disabled := false
 	streams := podio.StreamsOf(s)
 	container := corev1.Container{
-		Name:            podinfo.ContainerName,
-		Image:           cmp.Or(s.Image, c.opts.Image),
-		WorkingDir:      s.Dir,
-		Resources:       corev1.ResourceRequirements{Limits: limits},
-		Stdin:           streams.Attended(),
-		StdinOnce:       streams.Stdin && streams.Terminal == work.Terminal{},
-		TTY:             streams.Terminal != work.Terminal{},
-		VolumeMounts:    []corev1.VolumeMount{{Name: "shm", MountPath: "/dev/shm"}},
-		SecurityContext: &corev1.SecurityContext{AllowPrivilegeEscalation: &disabled, SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}},
+		Name:         podinfo.ContainerName,
+		Image:        cmp.Or(s.Image, c.opts.Image),
+		WorkingDir:   s.Dir,
+		Resources:    corev1.ResourceRequirements{Limits: limits},
+		Stdin:        streams.Attended(),
+		StdinOnce:    streams.Stdin && streams.Terminal == work.Terminal{},
+		TTY:          streams.Terminal != work.Terminal{},
+		VolumeMounts: []corev1.VolumeMount{{Name: "shm", MountPath: "/dev/shm"}},
+		SecurityContext: &corev1.SecurityContext{
+			AllowPrivilegeEscalation: &disabled,
+			SeccompProfile:           &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault},
+		},
 	}
 	for _, word := range s.Command {
 		container.Command = append(container.Command, podinfo.EscapeVariables(word))
@@ -71,7 +74,10 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 			EnableServiceLinks:           &disabled,
 			// The default /dev/shm of 64 MiB is too small for data loaders and NCCL. The kubelet sizes this volume by
 			// the pod's memory limit, or else by the node's memory.
-			Volumes: []corev1.Volume{{Name: "shm", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory}}}},
+			Volumes: []corev1.Volume{{
+				Name:         "shm",
+				VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory}},
+			}},
 		},
 	}
 	// If gpupool chooses the DRA devices, replace the GPU limit with a claim that it allocates once the pod exists.
@@ -94,7 +100,10 @@ func addSecretEnv(p *corev1.Pod, secrets []string) {
 	for _, secret := range secrets {
 		name, _ := work.SplitSecret(secret)
 		from := &corev1.SecretKeySelector{LocalObjectReference: corev1.LocalObjectReference{Name: p.Name}, Key: name}
-		container.Env = append(slices.DeleteFunc(container.Env, func(v corev1.EnvVar) bool { return v.Name == name }), corev1.EnvVar{Name: name, ValueFrom: &corev1.EnvVarSource{SecretKeyRef: from}})
+		container.Env = append(slices.DeleteFunc(container.Env, func(v corev1.EnvVar) bool { return v.Name == name }), corev1.EnvVar{
+			Name:      name,
+			ValueFrom: &corev1.EnvVarSource{SecretKeyRef: from},
+		})
 	}
 	p.Annotations[podinfo.AnnotationSecrets] = "true"
 }

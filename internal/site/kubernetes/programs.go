@@ -31,7 +31,8 @@ func (c *Cluster) ValidateContainer(x work.Container) error {
 	case x.Image == "" && c.opts.Image == "" && c.opts.SharedHome == nil:
 		return errors.New("tasks run in pods here: give an --image")
 	case len(x.Volumes) > 0:
-		return errors.New("pods cannot mount host directories: omit the volumes, and read data from the cluster's storage; models get theirs from kubernetes.pod_template")
+		return errors.New("pods cannot mount host directories: omit the volumes, and read data from the cluster's storage; " +
+			"models get theirs from kubernetes.pod_template")
 	case x.Network != "":
 		return errors.New("pods use the cluster's network: omit --network")
 	}
@@ -235,7 +236,13 @@ func (c *Cluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, _
 	if pod.Annotations[podinfo.AnnotationAdopted] != "" {
 		task := work.TaskID(id.Task)
 		reason, final := c.pods.WhyStopping(task)
-		err := c.evictor.Preempt(ctx, pod, podctl.Eviction{Task: task, Grace: seconds, Reason: reason, SoleMember: soleMember, Final: final})
+		err := c.evictor.Preempt(ctx, pod, podctl.Eviction{
+			Task:       task,
+			Grace:      seconds,
+			Reason:     reason,
+			SoleMember: soleMember,
+			Final:      final,
+		})
 		if reason.Code == work.Preempted && apierrors.HasStatusCause(err, "DisruptionBudget") && c.pods.IsManaged(pod.Namespace) {
 			return c.detachFromTask(ctx, pod) // This cancels the preemption, and the scheduler looks for another victim.
 		}

@@ -63,7 +63,8 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 		err = d.Decode(&p)
 	}
 	if err == nil && (p.Spec.NodeName != "" || p.Spec.NodeSelector != nil || p.Spec.Affinity != nil || podinfo.GPUsOf(&p) != nil) {
-		err = errors.New("gpupool chooses a worker's node and GPUs: remove nodeName, nodeSelector, affinity and GPU limits, and give the model a pool")
+		err = errors.New("gpupool chooses a worker's node and GPUs: " +
+			"remove nodeName, nodeSelector, affinity and GPU limits, and give the model a pool")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("kubernetes.pod_template: expected a pod's metadata and spec in %s: %w", file, err)
@@ -82,7 +83,10 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 		}
 		container, serverContainer := &p.Spec.Containers[0], server.Spec.Containers[0]
 		mount := corev1.VolumeMount{Name: "gpupool", MountPath: w.BinaryDir}
-		p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{Name: mount.Name, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
+		p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{
+			Name:         mount.Name,
+			VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}},
+		})
 		p.Spec.ImagePullSecrets = server.Spec.ImagePullSecrets
 		p.Spec.InitContainers = []corev1.Container{{
 			Name: "gpupool", Image: serverContainer.Image, ImagePullPolicy: serverContainer.ImagePullPolicy, Command: w.InstallCommand,
@@ -107,7 +111,8 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 		}
 		c.nodes.ReserveMemory(r, s.Host, mibPerGPU)
 	}
-	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s) // Whatever the pod requests beyond its task's budget is subtracted from the node's capacity.
+	// Whatever the pod requests beyond its task's budget is subtracted from the node's capacity.
+	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s)
 	return nil
 }
 
@@ -159,14 +164,16 @@ func (c *Cluster) dialRelay(ctx context.Context, pod *corev1.Pod, port int) (net
 	token := c.relayToken(pod)
 	// A pod that expects another token can never be reached, so it is deleted.
 	if pod.Annotations[annotationRelay] != relay.Hash(token) {
-		return nil, errors.Join(errors.New("the worker's pod was created with another secret, or by release 0.4.0 or earlier"), c.api.DeletePod(ctx, pod, corev1.DefaultTerminationGracePeriodSeconds))
+		return nil, errors.Join(errors.New("the worker's pod was created with another secret, or by release 0.4.0 or earlier"),
+			c.api.DeletePod(ctx, pod, corev1.DefaultTerminationGracePeriodSeconds))
 	}
 	if pod.Status.PodIP == "" {
 		return nil, runner.ErrNotRunning
 	}
 	conn, err := relay.Dial(ctx, net.JoinHostPort(pod.Status.PodIP, strconv.Itoa(relay.Port)), token, port)
 	if err != nil {
-		return nil, fmt.Errorf("cannot reach pod %s; NetworkPolicies must let the server connect to its port %d: %w", pod.Name, relay.Port, err)
+		return nil, fmt.Errorf("cannot reach pod %s; NetworkPolicies must let the server connect to its port %d: %w",
+			pod.Name, relay.Port, err)
 	}
 	return conn, nil
 }

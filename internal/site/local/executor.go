@@ -66,7 +66,14 @@ func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, 
 	id := IDOf(req)
 	switch req.Action {
 	case work.Carve, work.Resize: // The driver's Carve both creates and resizes slices.
-		p := driver.Part{Owner: req.Owner, Tenant: req.Tenant, Host: req.Host, User: req.User, TimeSliced: req.TimeSlicing, Slices: make([]driver.Slice, len(req.Slices))}
+		p := driver.Part{
+			Owner:      req.Owner,
+			Tenant:     req.Tenant,
+			Host:       req.Host,
+			User:       req.User,
+			TimeSliced: req.TimeSlicing,
+			Slices:     make([]driver.Slice, len(req.Slices)),
+		}
 		for i, s := range req.Slices {
 			p.Slices[i] = driver.Slice{GPUID: req.GPUIDs[i], Slice: s}
 		}
@@ -185,7 +192,10 @@ func (e *Executor) stopAuxiliaries(ctx context.Context, o work.Owner) error {
 	e.mu.Unlock()
 	for _, id := range running {
 		if id.Program == 0 {
-			return &driver.Error{Code: driver.ErrInUse, Msg: fmt.Sprintf("program %s may still run on the slices of %s: end it first", id, o)}
+			return &driver.Error{
+				Code: driver.ErrInUse,
+				Msg:  fmt.Sprintf("program %s may still run on the slices of %s: end it first", id, o),
+			}
 		}
 		if err := e.Programs.Stop(ctx, id, 0, ""); err != nil {
 			return err
@@ -284,7 +294,15 @@ func (e *Executor) ExitOf(id runner.ID, st runner.Status) work.Exit {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if x := st.Exit; x != nil {
-		return work.Exit{Code: x.Code, Signal: x.Signal, OOM: x.OOM, Lost: x.Lost, KilledExternally: x.KilledExternally, Used: x.Used, Unsignalled: !e.signalled[id]}
+		return work.Exit{
+			Code:             x.Code,
+			Signal:           x.Signal,
+			OOM:              x.OOM,
+			Lost:             x.Lost,
+			KilledExternally: x.KilledExternally,
+			Used:             x.Used,
+			Unsignalled:      !e.signalled[id],
+		}
 	}
 	return work.Exit{Lost: "the runner does not know it"}
 }

@@ -63,7 +63,14 @@ type watch struct {
 
 // Watch implements site.Site.
 func (s *Site) Watch(ctx context.Context, reports site.Reports) (wait func()) {
-	w := &watch{Site: s, ctx: ctx, reports: reports, queues: map[work.Owner][]work.Command{}, transitions: map[work.Owner]transition{}, awaited: map[runner.ID]bool{}}
+	w := &watch{
+		Site:        s,
+		ctx:         ctx,
+		reports:     reports,
+		queues:      map[work.Owner][]work.Command{},
+		transitions: map[work.Owner]transition{},
+		awaited:     map[runner.ID]bool{},
+	}
 	w.activity = activity.NewWatcher(ctx, s.opts.Log)
 	s.executor.Reset()
 	s.current.Store(w)

@@ -41,7 +41,8 @@ func (t *revisionTracker) accept(req work.Command) error {
 	previous := t.latest[key]
 	switch {
 	case req.Revision < previous.revision:
-		return fmt.Errorf("%s %s is stale: it has revision %d, and %d was already accepted", req.Action, req.Owner, req.Revision, previous.revision)
+		return fmt.Errorf("%s %s is stale: it has revision %d, and %d was already accepted",
+			req.Action, req.Owner, req.Revision, previous.revision)
 	case previous.final && !final && req.Action != work.Watch:
 		return fmt.Errorf("%s %s is stale: its target was already stopped or freed", req.Action, req.Owner)
 	}

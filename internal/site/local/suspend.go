@@ -52,7 +52,8 @@ func (e *Executor) checkReleased(ctx context.Context, req work.Command) error {
 		case i < 0:
 			return nil
 		case attempt == releaseChecks:
-			return fmt.Errorf("the checkpoint did not release %s: the driver still lists %d processes on it", samples[i].GPUID, samples[i].Procs)
+			return fmt.Errorf("the checkpoint did not release %s: the driver still lists %d processes on it",
+				samples[i].GPUID, samples[i].Procs)
 		}
 		time.Sleep(releasePause)
 	}
@@ -109,7 +110,8 @@ func (w *watch) beginTransition(req work.Command) (context.Context, func()) {
 // w.mu.
 func (w *watch) interruptTransition(o work.Owner) {
 	t, inProgress := w.transitions[o]
-	if inProgress && slices.ContainsFunc(w.queues[o], func(req work.Command) bool { return req.Action == work.Stop && req.Program == t.program }) {
+	if inProgress &&
+		slices.ContainsFunc(w.queues[o], func(req work.Command) bool { return req.Action == work.Stop && req.Program == t.program }) {
 		t.cancel(freeze.ErrStopping)
 	}
 }

@@ -58,14 +58,18 @@ func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState)
 	for _, s := range samples {
 		if s.ShareMiB > 0 && s.MemMiB > s.ShareMiB {
 			raise(w.executor.mainProgramOn(s.Owner), fmt.Sprintf(
-				"this task uses more GPU memory than its share of %s, and may be preempted if another task on the GPU needs it; request more with --gpu-memory", work.FormatMiB(s.ShareMiB)))
+				"this task uses more GPU memory than its share of %s, and may be preempted if another task on the GPU needs it; "+
+					"request more with --gpu-memory",
+				work.FormatMiB(s.ShareMiB)))
 		}
 		// A stray is a task's process on a GPU that the task does not hold. Warn that task, and the GPU's holder if any.
 		for _, stray := range s.Strays {
 			raise(IDOf(work.Command{Owner: stray.Owner}), fmt.Sprintf(
-				"this task runs a process on %s, which it does not hold; use only the GPUs in CUDA_VISIBLE_DEVICES (deepspeed --num_gpus ignores it)", s.GPUID))
+				"this task runs a process on %s, which it does not hold; "+
+					"use only the GPUs in CUDA_VISIBLE_DEVICES (deepspeed --num_gpus ignores it)", s.GPUID))
 			if s.Owner != (work.Owner{}) {
-				raise(w.executor.mainProgramOn(s.Owner), fmt.Sprintf("task %d runs a process on this task's %s, and takes memory and compute from it", stray.Owner.Task, s.GPUID))
+				raise(w.executor.mainProgramOn(s.Owner), fmt.Sprintf("task %d runs a process on this task's %s, and takes memory and compute from it",
+					stray.Owner.Task, s.GPUID))
 			}
 		}
 	}

@@ -23,5 +23,10 @@ func DeviceEnv(uuids []string, numbers []int) []string {
 		words[i] = strconv.Itoa(n)
 	}
 	// By default CUDA numbers the fastest GPU first, and NVML goes by PCI bus.
-	return []string{"CUDA_VISIBLE_DEVICES=" + strings.Join(words, ","), "CUDA_DEVICE_ORDER=PCI_BUS_ID", "NVIDIA_VISIBLE_DEVICES=" + list, UUIDsVariable + "=" + list}
+	return []string{
+		"CUDA_VISIBLE_DEVICES=" + strings.Join(words, ","),
+		"CUDA_DEVICE_ORDER=PCI_BUS_ID",
+		"NVIDIA_VISIBLE_DEVICES=" + list,
+		UUIDsVariable + "=" + list,
+	}
 }

@@ -56,7 +56,8 @@ func Find(name, dir string, env []string) (path string, code int, err error) {
 	case slices.Contains(shellBuiltins, name):
 		err = fmt.Errorf("%s is a shell built-in, not a program: run the whole line with a shell: bash -lc '%s …'", name, name)
 	case codeInDir != NotFound:
-		err = fmt.Errorf("%s: not found in PATH, but in this directory: type ./%s, or name its interpreter, such as python3 %s", name, name, name)
+		err = fmt.Errorf("%s: not found in PATH, but in this directory: type ./%s, or name its interpreter, such as python3 %s",
+			name, name, name)
 	case name == "python" && searchPath("python3") != "":
 		err = fmt.Errorf("python: not found in PATH, but python3 is: type that, or activate your environment before")
 	default:
@@ -108,7 +109,8 @@ func checkExecutable(path string) (code int, err error) {
 	case info.IsDir():
 		return NotExecutable, fmt.Errorf("%s: is a directory", path)
 	case info.Mode()&0o111 == 0:
-		return NotExecutable, fmt.Errorf("%s: not executable: chmod +x it, or name its interpreter, such as python3 %s", path, filepath.Base(path))
+		return NotExecutable, fmt.Errorf("%s: not executable: chmod +x it, or name its interpreter, such as python3 %s",
+			path, filepath.Base(path))
 	}
 	return 0, nil
 }

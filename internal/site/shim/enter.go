@@ -200,5 +200,6 @@ func (e entry) changeDir() error {
 	if program.Within(e.AllowedDirs, cwd) {
 		return nil
 	}
-	return fmt.Errorf("the working directory %s is not allowed for tasks: expected it in or below %s", e.Dir, strings.Join(e.AllowedDirs, ", "))
+	return fmt.Errorf("the working directory %s is not allowed for tasks: expected it in or below %s",
+		e.Dir, strings.Join(e.AllowedDirs, ", "))
 }

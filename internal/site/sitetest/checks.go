@@ -100,7 +100,9 @@ func checkUnreachableHost(h *harness) {
 	h.nextInventory() // This inventory may have been taken before the host fell silent.
 	inv := h.nextInventory()
 	reachable := slices.ContainsFunc(inv.Hosts, func(info gpu.HostInfo) bool { return info.Name == host })
-	h.require(!reachable && slices.Contains(inv.Unreachable, host), "host %s is unreachable, but is listed as present (%t) or missing from the unreachable hosts %v", host, reachable, inv.Unreachable)
+	h.require(!reachable && slices.Contains(inv.Unreachable, host),
+		"host %s is unreachable, but is listed as present (%t) or missing from the unreachable hosts %v",
+		host, reachable, inv.Unreachable)
 	h.SetUnreachable(host, false)
 	h.expectSlices(o, true, "when their host answers again")
 	h.expectNoExit("and only its host did not answer")
@@ -111,7 +113,9 @@ func checkPartialInventory(h *harness) {
 	h.PartialInventory(true)
 	defer h.PartialInventory(false)
 	inv := h.nextInventory()
-	h.require(inv.Partial || len(inv.Hosts)+len(inv.Unreachable) >= len(h.hosts), "of %d hosts only %d are reported, and the inventory is not marked as partial", len(h.hosts), len(inv.Hosts))
+	h.require(inv.Partial || len(inv.Hosts)+len(inv.Unreachable) >= len(h.hosts),
+		"of %d hosts only %d are reported, and the inventory is not marked as partial",
+		len(h.hosts), len(inv.Hosts))
 }
 
 // checkLostProgram removes a program between two watches, as during a server restart.

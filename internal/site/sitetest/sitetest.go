@@ -112,7 +112,8 @@ func withHarness(check func(*harness)) func(context.Context, Fixture) error {
 			h.unwatch()
 		}()
 		inv := h.nextInventory()
-		h.require(len(inv.Hosts) >= 2 && len(inv.Hosts[1].GPUs) > 0 && len(inv.Parts) == 0, "expected two empty hosts with a GPU each, got %+v", inv)
+		h.require(len(inv.Hosts) >= 2 && len(inv.Hosts[1].GPUs) > 0 && len(inv.Parts) == 0,
+			"expected two empty hosts with a GPU each, got %+v", inv)
 		h.hosts = inv.Hosts
 		check(h)
 		return nil
@@ -150,8 +151,16 @@ func (h *harness) sliceRequest(do work.Action, o work.Owner, milli int) work.Com
 	if h.WholeGPUsOnly {
 		slice = work.Slice{Mode: gpu.ModeWhole, Milli: 1000}
 	}
-	return work.Command{Action: do, Revision: h.revision, Site: host.Driver, Host: host.Name, Owner: o, Tenant: "a", GPUIDs: []string{host.GPUs[0].ID},
-		Slices: []work.Slice{slice}}
+	return work.Command{
+		Action:   do,
+		Revision: h.revision,
+		Site:     host.Driver,
+		Host:     host.Name,
+		Owner:    o,
+		Tenant:   "a",
+		GPUIDs:   []string{host.GPUs[0].ID},
+		Slices:   []work.Slice{slice},
+	}
 }
 
 // programRequest builds a request for a program on an owner's slices.
@@ -205,7 +214,9 @@ func (h *harness) free(o work.Owner) { h.expectDone(h.sliceRequest(work.Free, o,
 // awaitExit waits for a program's exit.
 // Program 0 is the task's own command.
 func (h *harness) awaitExit(o work.Owner, program int) work.Exit {
-	return h.awaitReport(0, "end of "+o.String(), func(x report) bool { return x.kind == "ended" && x.want.Owner == o && x.want.Program == program }).exit
+	return h.awaitReport(0, "end of "+o.String(), func(x report) bool {
+		return x.kind == "ended" && x.want.Owner == o && x.want.Program == program
+	}).exit
 }
 
 // stop ends a program and frees its slices.

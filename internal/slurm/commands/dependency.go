@@ -26,7 +26,13 @@ func (c *invocation) setDependencies(ctx context.Context, api *client.Client, sp
 	if strings.Contains(text, "?") {
 		return fmt.Errorf("%salternatives with ? are not supported: use afterany, and test the outcome in the script", dependencyProblem)
 	}
-	lists := map[string]*[]uint64{"afterok": &spec.After, "afterany": &spec.AfterAny, "afternotok": &spec.AfterFailure, "aftercorr": &spec.AfterEach, "after": &spec.AfterAny}
+	lists := map[string]*[]uint64{
+		"afterok":    &spec.After,
+		"afterany":   &spec.AfterAny,
+		"afternotok": &spec.AfterFailure,
+		"aftercorr":  &spec.AfterEach,
+		"after":      &spec.AfterAny,
+	}
 	for item := range strings.SplitSeq(text, ",") {
 		kind, jobs, _ := strings.Cut(strings.ToLower(item), ":")
 		switch {
@@ -43,7 +49,8 @@ func (c *invocation) setDependencies(ctx context.Context, api *client.Client, sp
 		list, known := lists[kind]
 		refs, err := parseJobRefs(strings.Split(strings.ReplaceAll(jobs, "_*", ""), ":"))
 		if !known || err != nil {
-			return fmt.Errorf("%s%q is not singleton, or afterok, afternotok, afterany, aftercorr or after with :JOB[:JOB...]", dependencyProblem, item)
+			return fmt.Errorf("%s%q is not singleton, or afterok, afternotok, afterany, aftercorr or after with :JOB[:JOB...]",
+				dependencyProblem, item)
 		}
 		for _, ref := range refs {
 			ids, err := c.resolveDependency(ctx, api, kind, ref)

@@ -192,7 +192,8 @@ func compareValues(a, b string) int {
 	jobB, indexB, _ := strings.Cut(b, "_")
 	if numeric(jobA) && numeric(jobB) {
 		// The longer text is the larger value, as with 9 and 10, or 59:00 and 1:00:00.
-		return cmp.Or(cmp.Compare(len(jobA), len(jobB)), cmp.Compare(jobA, jobB), cmp.Compare(len(indexA), len(indexB)), cmp.Compare(indexA, indexB))
+		return cmp.Or(cmp.Compare(len(jobA), len(jobB)), cmp.Compare(jobA, jobB),
+			cmp.Compare(len(indexA), len(indexB)), cmp.Compare(indexA, indexB))
 	}
 	return cmp.Compare(a, b)
 }

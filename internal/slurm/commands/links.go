@@ -22,7 +22,8 @@ func Install(dir string) ([]string, error) {
 		for _, other := range append([]string{dir}, filepath.SplitList(os.Getenv("PATH"))...) {
 			path := filepath.Join(other, command.Name)
 			if _, err := os.Lstat(path); err == nil && !stepd.IsOwnLink(path, self) { //nolint:gosec // the user's own PATH
-				return nil, fmt.Errorf("%s exists and is not a link to gpupool, so nothing was installed: beside a real Slurm, use gpupool slurm %s", path, command.Name)
+				return nil, fmt.Errorf("%s exists and is not a link to gpupool, so nothing was installed: beside a real Slurm, use gpupool slurm %s",
+					path, command.Name)
 			}
 		}
 		links = append(links, filepath.Join(dir, command.Name))

@@ -51,8 +51,14 @@ func (c *invocation) setMail(s *submission, opts job.Options) error {
 func submitArrayMail(ctx context.Context, api *client.Client, spec apitype.TaskSpec, array uint64) error {
 	id := strconv.FormatUint(array, 10)
 	_, err := api.Submit(ctx, apitype.TaskSpec{
-		Name: "mail-" + id, Pool: spec.Pool, GPUs: "0", TTL: "none", Dir: spec.Dir, Shell: spec.Shell,
-		Command: append(spec.OnEnd, id), AfterAny: []uint64{array},
+		Name:     "mail-" + id,
+		Pool:     spec.Pool,
+		GPUs:     "0",
+		TTL:      "none",
+		Dir:      spec.Dir,
+		Shell:    spec.Shell,
+		Command:  append(spec.OnEnd, id),
+		AfterAny: []uint64{array},
 	}, "")
 	return err
 }
@@ -105,6 +111,8 @@ func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 		what = fmt.Sprintf("Array Summary Job_id=%d_* (%[1]d)", shown.Array)
 	}
 	code, _ := shown.exitStatus()
-	subject := fmt.Sprintf("Slurm %s Name=%s %s, Run time %s, %s, ExitCode %d", what, shown.name(), event, longDuration(shown.elapsed()), shown.state().name, code)
-	return stepd.SendMail(ctx, submitted.Options, subject, append(shown.describe(), "Usage="+shown.tresUsage(true /* withUtilization */))...)
+	subject := fmt.Sprintf("Slurm %s Name=%s %s, Run time %s, %s, ExitCode %d",
+		what, shown.name(), event, longDuration(shown.elapsed()), shown.state().name, code)
+	return stepd.SendMail(ctx, submitted.Options, subject,
+		append(shown.describe(), "Usage="+shown.tresUsage(true /* withUtilization */))...)
 }

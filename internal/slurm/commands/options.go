@@ -126,7 +126,13 @@ func (c *invocation) checkOptions(opts job.Options) error {
 // environmentOptions reads variables such as SBATCH_PARTITION. A variable is named after its option,
 // with the exceptions that sbatch(1) lists.
 func environmentOptions(prefix string, table optionTable) job.Options {
-	renamed := map[string]string{"TIMELIMIT": "time", "ARRAY_INX": "array", "MEM_PER_NODE": "mem", "REQ_SWITCH": "switches", "DEBUG": "verbose"}
+	renamed := map[string]string{
+		"TIMELIMIT":    "time",
+		"ARRAY_INX":    "array",
+		"MEM_PER_NODE": "mem",
+		"REQ_SWITCH":   "switches",
+		"DEBUG":        "verbose",
+	}
 	var opts job.Options
 	for _, entry := range os.Environ() {
 		variable, value, _ := strings.Cut(entry, "=")

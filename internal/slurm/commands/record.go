@@ -77,7 +77,12 @@ func (j record) state() jobState {
 // reason is Slurm's word for why a job is in its state.
 func (j record) reason() string {
 	if j.State != string(work.Queued) {
-		return cmp.Or(map[string]string{"F": "NonZeroExitCode", "TO": "TimeLimit", "OOM": "OutOfMemory", "NF": "NodeDown"}[j.state().code], "None")
+		return cmp.Or(map[string]string{
+			"F":   "NonZeroExitCode",
+			"TO":  "TimeLimit",
+			"OOM": "OutOfMemory",
+			"NF":  "NodeDown",
+		}[j.state().code], "None")
 	}
 	switch code := work.Code(j.Reason.Code); {
 	case j.Held:
@@ -213,7 +218,8 @@ func (j record) file(option string) string {
 	if j.indices != nil {
 		index = ""
 	}
-	return job.NewPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User, j.nodeList()).Expand(pattern, j.Dir)
+	return job.NewPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User,
+		j.nodeList()).Expand(pattern, j.Dir)
 }
 
 // nodes returns the job's node count. Each node is one member of a gang, and Gang is 0 for a single member.

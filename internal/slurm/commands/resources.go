@@ -38,7 +38,8 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 		c.Warnf("can't run %d processes on %d nodes, setting nnodes to %d", layout.Tasks, request.Nodes, layout.Nodes)
 	}
 	if request.GPUs%layout.Nodes != 0 {
-		c.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number", request.GPUs, layout.GPUs*layout.Nodes, layout.Nodes)
+		c.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number",
+			request.GPUs, layout.GPUs*layout.Nodes, layout.Nodes)
 	}
 	memoryMiB := layout.MemoryMiB(memory)
 	if mode := opts.Get("exclusive"); mode == "user" || mode == "mcs" {

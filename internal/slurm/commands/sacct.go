@@ -194,7 +194,9 @@ func accountingColumns(opts job.Options) ([]accountingField, error) {
 			columns = append(columns, fields...)
 			continue
 		}
-		i := slices.IndexFunc(fields, func(f accountingField) bool { return name != "" && strings.HasPrefix(strings.ToLower(f.name), name) })
+		i := slices.IndexFunc(fields, func(f accountingField) bool {
+			return name != "" && strings.HasPrefix(strings.ToLower(f.name), name)
+		})
 		n, err := strconv.Atoi(width)
 		badWidth := sized && (err != nil || n > maxWidth || n < -maxWidth)
 		if i < 0 || badWidth {
@@ -236,7 +238,9 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 	if err != nil {
 		return err
 	}
-	jobs = slices.DeleteFunc(filter.apply(jobs, record.accountingState), func(j record) bool { return !to.IsZero() && j.Submitted.After(to) })
+	jobs = slices.DeleteFunc(filter.apply(jobs, record.accountingState), func(j record) bool {
+		return !to.IsZero() && j.Submitted.After(to)
+	})
 	if !opts.Has("array") && !selectsArrayTasks(refs) {
 		jobs = collapseArrays(jobs)
 	}
@@ -244,7 +248,8 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 	for _, j := range jobs {
 		lines = append(lines, j)
 		// A batch job that has started gets a second line, JOB.batch, unless --allocations or --jobs excludes that step.
-		wanted := refs == nil || slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) && (r.step == "" || r.step == "batch") })
+		wanted := refs == nil ||
+			slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) && (r.step == "" || r.step == "batch") })
 		if wanted && !opts.Has("allocations") && j.isBatch() && j.startTime() != nil {
 			lines = append(lines, record{Task: j.Task, batchStep: true})
 		}
@@ -263,7 +268,8 @@ func accountingWindow(opts job.Options, now time.Time) (from, to time.Time, err 
 		}
 		at, ok := parseTime(opts.Get(name), now, false /* future */)
 		if !ok {
-			return from, to, console.Failf("Invalid time specification %q in --%s: expected a time such as now-2days or 2027-01-20T12:34", opts.Get(name), name)
+			return from, to, console.Failf("Invalid time specification %q in --%s: expected a time such as now-2days or 2027-01-20T12:34",
+				opts.Get(name), name)
 		}
 		*bound = at
 	}

@@ -28,7 +28,8 @@ func (c *invocation) scancel(ctx context.Context, opts job.Options, operands []s
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
-	hasFilter := slices.Concat(filter.users, filter.names, filter.partitions, filter.accounts, filter.qos, filter.states, filter.nodes) != nil
+	hasFilter := slices.Concat(filter.users, filter.names, filter.partitions, filter.accounts, filter.qos,
+		filter.states, filter.nodes) != nil
 	if refs == nil && !hasFilter {
 		return console.Failf("No job identification provided")
 	}

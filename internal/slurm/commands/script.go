@@ -31,7 +31,8 @@ func checkScript(script []byte) error {
 	case encodingProblem != "":
 		problem = "Batch script " + encodingProblem
 	case !bytes.HasPrefix(script, []byte("#!")):
-		problem = "This does not look like a batch script. The first line must start with #! followed by the path to an interpreter, such as #!/bin/sh"
+		problem = "This does not look like a batch script. " +
+			"The first line must start with #! followed by the path to an interpreter, such as #!/bin/sh"
 	case bytes.Contains(script, []byte{0}):
 		problem = "Batch script contains NUL characters: expected a text file"
 	case bytes.Contains(script, []byte("\r\n")):

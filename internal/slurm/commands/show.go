@@ -36,7 +36,8 @@ func (c *invocation) show(ctx context.Context, opts job.Options, args []string) 
 	case "config":
 		// Slurm's MaxArraySize is an exclusive bound, so it is one more than gpupool's limit.
 		fmt.Fprintf(c.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
-			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArraySize+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", slurmVersion)
+			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArraySize+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION",
+			slurmVersion)
 		return nil
 	case "job", "jobid", "node", "partition": // These need the server, and are handled below.
 	case "re", "reservation": // "re" is "res" with its s trimmed
@@ -105,14 +106,17 @@ func (j record) describe() []string {
 		fmt.Sprintf("UserId=%s(%s)", j.User, j.uid()),
 		fmt.Sprintf("Priority=%d Account=%s QOS=%s", j.priority(), j.account(), j.Priority),
 		fmt.Sprintf("JobState=%s Reason=%s Dependency=%s", j.state().name, j.reason(), j.dependency()),
-		fmt.Sprintf("Requeue=%s Restarts=%d BatchFlag=%d ExitCode=%s", cmp.Or(j.option("requeue"), "1"), j.Restarts, map[bool]int{true: 1}[j.isBatch()], j.exitCode()),
+		fmt.Sprintf("Requeue=%s Restarts=%d BatchFlag=%d ExitCode=%s",
+			cmp.Or(j.option("requeue"), "1"), j.Restarts, map[bool]int{true: 1}[j.isBatch()], j.exitCode()),
 		fmt.Sprintf("RunTime=%s TimeLimit=%s", longDuration(j.elapsed()), j.formatLimit(longDuration, 0)),
 		"SubmitTime=" + timestamp(&j.Submitted, ""),
-		fmt.Sprintf("StartTime=%s EndTime=%s", timestamp(cmp.Or(j.startTime(), j.ExpectedStart, j.Begin), "Unknown"), timestamp(cmp.Or(j.Ended, j.RunsUntil), "Unknown")),
+		fmt.Sprintf("StartTime=%s EndTime=%s", timestamp(cmp.Or(j.startTime(), j.ExpectedStart, j.Begin), "Unknown"),
+			timestamp(cmp.Or(j.Ended, j.RunsUntil), "Unknown")),
 		"Partition=" + j.Pool,
 		"NodeList=" + j.nodeList(),
 		"BatchHost=" + j.batchHost(),
-		fmt.Sprintf("NumNodes=%d NumCPUs=%d NumTasks=%s CPUs/Task=%s", j.nodes(), j.cpus(), cmp.Or(j.option("ntasks"), "1"), cmp.Or(j.option("cpus-per-task"), "1")),
+		fmt.Sprintf("NumNodes=%d NumCPUs=%d NumTasks=%s CPUs/Task=%s",
+			j.nodes(), j.cpus(), cmp.Or(j.option("ntasks"), "1"), cmp.Or(j.option("cpus-per-task"), "1")),
 		"TRES=" + j.tres(),
 		"MinMemoryNode=" + formatMemory(j.MemoryMiB),
 		"Command=" + j.command(),

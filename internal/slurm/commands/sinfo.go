@@ -223,7 +223,9 @@ func (c *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) er
 		}
 		nodes = slices.DeleteFunc(nodes, func(n node) bool {
 			long, short := n.state()
-			inState := slices.ContainsFunc(states, func(s string) bool { return slices.Contains([]string{long, short, "all"}, strings.ToLower(s)) })
+			inState := slices.ContainsFunc(states, func(s string) bool {
+				return slices.Contains([]string{long, short, "all"}, strings.ToLower(s))
+			})
 			return (states != nil && !inState) ||
 				(names != nil && !slices.Contains(names, n.Name)) ||
 				(partitions != nil && !slices.Contains(partitions, n.Pool)) ||

@@ -76,7 +76,8 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 	s.nodes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
 	if r.GPUType == "" && partition.Model != "" {
 		if matched := s.filterByGPU(partition.Model); !matched {
-			return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", console.ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
+			return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks",
+				console.ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
 		}
 	}
 	// Once a GPU type has narrowed s.nodes, their models replace it in the request. A MIG profile, or a type that
@@ -111,7 +112,8 @@ func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apit
 	}
 	const advice = "an admin can map the name with slurm.partitions in the server's configuration"
 	if len(site.Pools) > 1 {
-		return apitype.SlurmAlias{}, fmt.Errorf("%s%s is not one of %s; use -p or SBATCH_PARTITION, or %s", invalidPartition, list, strings.Join(site.Pools, ", "), advice)
+		return apitype.SlurmAlias{}, fmt.Errorf("%s%s is not one of %s; use -p or SBATCH_PARTITION, or %s",
+			invalidPartition, list, strings.Join(site.Pools, ", "), advice)
 	}
 	c.Warnf("there is no partition %s: using %s, the only one; %s", list, site.Pools[0], advice)
 	return apitype.SlurmAlias{}, nil
@@ -131,7 +133,9 @@ func constraintTerms(text string) (terms [][]string) {
 // applyConstraint narrows the node types. A feature is an alias, or describes a GPU that the pool has.
 func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 	const advice = "an admin can map it to a pool or a GPU model with slurm.constraints in the server's configuration"
-	inPool := slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != cmp.Or(s.spec.Pool, s.site.Pools[0]) })
+	inPool := slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool {
+		return n.Pool != cmp.Or(s.spec.Pool, s.site.Pools[0])
+	})
 	for _, features := range terms {
 		var models []string
 		for _, feature := range features {
@@ -147,7 +151,8 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 		case slices.Contains(models, "") || len(s.nodes) == 0:
 		// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
 		case !s.filterByGPU(models...): // This narrows s.nodes, and fails if no node type would be left.
-			return fmt.Errorf("%sno node has the feature %s and also meets the job's other constraints; %s", console.ImpossibleRequest, term, advice)
+			return fmt.Errorf("%sno node has the feature %s and also meets the job's other constraints; %s",
+				console.ImpossibleRequest, term, advice)
 		}
 	}
 	return nil

@@ -93,7 +93,8 @@ func Invoked(argv []string) ([]string, bool) {
 		return nil, false
 	}
 	_, known := findCommand(argv[2])
-	return argv[2:], known || slices.Contains([]string{job.SupervisorCommand, job.MailCommand, job.JoinCommand, job.StepCommand, job.SignalCommand}, argv[2])
+	return argv[2:], known ||
+		slices.Contains([]string{job.SupervisorCommand, job.MailCommand, job.JoinCommand, job.StepCommand, job.SignalCommand}, argv[2])
 }
 
 // invocation is one run of a command.

@@ -57,7 +57,9 @@ func squeueFields() []field[record] {
 		{'l', "TimeLimit", "TIME_LIMIT", func(j record) string { return j.formatLimit(shortDuration, 0) }},
 		{'L', "TimeLeft", "TIME_LEFT", func(j record) string { return j.formatLimit(shortDuration, j.elapsed()) }},
 		{'V', "SubmitTime", "SUBMIT_TIME", func(j record) string { return timestamp(&j.Submitted, "") }},
-		{'S', "StartTime", "START_TIME", func(j record) string { return timestamp(cmp.Or(j.startTime(), j.ExpectedStart, j.Begin), "N/A") }},
+		{'S', "StartTime", "START_TIME", func(j record) string {
+			return timestamp(cmp.Or(j.startTime(), j.ExpectedStart, j.Begin), "N/A")
+		}},
 		{'e', "EndTime", "END_TIME", func(j record) string { return timestamp(cmp.Or(j.Ended, j.RunsUntil), "N/A") }},
 		{'E', "Dependency", "DEPENDENCY", record.dependency},
 		{'k', "Comment", "COMMENT", label("comment", null)},

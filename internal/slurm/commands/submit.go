@@ -134,7 +134,8 @@ func setTimes(s *submission, opts job.Options) error {
 	if opts.Has("begin") {
 		at, ok := parseTime(opts.Get("begin"), time.Now(), true /* future */)
 		if !ok {
-			return console.BadOption("Invalid --begin specification %q: expected a time such as 16:00, now+1hour or 2027-01-20T12:34", opts.Get("begin"))
+			return console.BadOption("Invalid --begin specification %q: expected a time such as 16:00, now+1hour or 2027-01-20T12:34",
+				opts.Get("begin"))
 		}
 		s.spec.Begin = at.UTC().Format(time.RFC3339)
 	}
@@ -161,7 +162,8 @@ func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
 // TaskSpec.Shell, which only the task itself can read and which is stored once for an array.
 func (s *submission) attachEnvironment(script []byte) error {
 	env := job.ExportedEnvironment(job.WithoutJobVariables(os.Environ()), s.job.Options.Get("export"))
-	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" }) // It may be too long for one variable.
+	// It may be too long for one variable.
+	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" })
 	// Record which torch.distributed variables the user has set, so that the job can tell them from gpupool's defaults.
 	s.job.Exported = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return program.Getenv(env, name) == "" })
 	encoded, err := s.job.Encode(script)
@@ -170,7 +172,11 @@ func (s *submission) attachEnvironment(script []byte) error {
 	}
 	mask := syscall.Umask(0o077) // The umask can be read only by setting it.
 	syscall.Umask(mask)
-	s.spec.Shell = &apitype.Shell{Dir: s.spec.Dir, Environ: []byte(strings.Join(append(env, encoded...), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
+	s.spec.Shell = &apitype.Shell{
+		Dir:     s.spec.Dir,
+		Environ: []byte(strings.Join(append(env, encoded...), "\x00")),
+		Umask:   fmt.Sprintf("%03o", mask),
+	}
 	return nil
 }
 
@@ -183,7 +189,8 @@ func (s *submission) explainRefusal(prefix string, err error) error {
 	text := refused.Detail
 	switch gpuType := s.job.Request.GPUType; {
 	case refused.Code == work.CodeImpossible && gpuType != "":
-		text = fmt.Sprintf("%s%s; an admin can map GPU type %s to a pool or a model with slurm.gpu_types in the server's configuration", console.ImpossibleRequest, text, gpuType)
+		text = fmt.Sprintf("%s%s; an admin can map GPU type %s to a pool or a model with slurm.gpu_types in the server's configuration",
+			console.ImpossibleRequest, text, gpuType)
 	case refused.Code == work.CodeImpossible:
 		text = console.ImpossibleRequest + text
 	case isDependencyRefusal(err):

@@ -58,7 +58,14 @@ func parseOffset(text string) (time.Duration, bool) {
 		return 0, true
 	}
 	unitName := strings.TrimLeft(text[1:], "0123456789")
-	units := map[string]time.Duration{"": time.Second, "second": time.Second, "minute": time.Minute, "hour": time.Hour, "day": job.Day, "week": 7 * job.Day}
+	units := map[string]time.Duration{
+		"":       time.Second,
+		"second": time.Second,
+		"minute": time.Minute,
+		"hour":   time.Hour,
+		"day":    job.Day,
+		"week":   7 * job.Day,
+	}
 	unit, known := units[strings.TrimSuffix(unitName, "s")]
 	if !known {
 		return 0, false

@@ -27,7 +27,8 @@ func WithoutJobVariables(env []string) []string {
 	var kept []string
 	for _, entry := range env {
 		if path, ok := strings.CutPrefix(entry, "PATH="); ok {
-			entry = "PATH=" + strings.Join(slices.DeleteFunc(filepath.SplitList(path), func(dir string) bool { return dir == stateDir }), ":")
+			entry = "PATH=" + strings.Join(slices.DeleteFunc(filepath.SplitList(path),
+				func(dir string) bool { return dir == stateDir }), ":")
 		}
 		if !HasAnyPrefix(entry, "SLURM_", "SLURMD_", privatePrefix, program.ScratchVariable+"=") {
 			kept = append(kept, entry)
@@ -53,7 +54,8 @@ func ExportedEnvironment(env []string, export string) []string {
 	}
 	if !all {
 		env = slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
-			return !HasAnyPrefix(entry, "SLURM", "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "CUDA_MPS_", "XDG_DATA_HOME=", "XDG_CONFIG_HOME=", "HOME=", "USER=", "LOGNAME=", "SHELL=")
+			return !HasAnyPrefix(entry, "SLURM", "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "CUDA_MPS_", "XDG_DATA_HOME=",
+				"XDG_CONFIG_HOME=", "HOME=", "USER=", "LOGNAME=", "SHELL=")
 		})
 		env = append(env, "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 	}

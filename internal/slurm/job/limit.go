@@ -54,7 +54,8 @@ func ParseCount(count string, unit time.Duration) (time.Duration, bool) {
 func TimeLimit(opts Options) (time.Duration, error) {
 	limit, ok := ParseTimeLimit(opts.Get("time"))
 	if opts.Has("time") && !ok {
-		return 0, console.BadOption("Invalid --time specification %q: expected MINUTES, HOURS:MM:SS or DAYS-HOURS[:MM[:SS]]", opts.Get("time"))
+		return 0, console.BadOption("Invalid --time specification %q: expected MINUTES, HOURS:MM:SS or DAYS-HOURS[:MM[:SS]]",
+			opts.Get("time"))
 	}
 	return limit, nil
 }

@@ -76,7 +76,8 @@ func (r *Resources) parseGPUs(opts Options) error {
 		}
 		gpuType, n, ok := parseGPUCount(s.Value)
 		if !ok {
-			return console.Failf("Invalid generic resource (gres) specification %q in --%s: expected [TYPE:]COUNT, such as 2 for any two GPUs", s.Value, s.Name)
+			return console.Failf("Invalid generic resource (gres) specification %q in --%s: expected [TYPE:]COUNT, such as 2 for any two GPUs",
+				s.Value, s.Name)
 		}
 		if gpuType != "" && r.GPUType != "" && gpuType != r.GPUType {
 			return fmt.Errorf("GPU types %s and %s are both requested: a job has GPUs of one type", r.GPUType, gpuType)

@@ -139,7 +139,8 @@ func variableOf(option string) string { return strings.ToUpper(strings.ReplaceAl
 
 func (a *allocation) patternValues(node int) job.PatternValues {
 	host := shortName(a.hosts[node])
-	return job.NewPatternValues(os.Getenv("GPUPOOL_TASK"), os.Getenv("GPUPOOL_ARRAY_ID"), os.Getenv("GPUPOOL_ARRAY_INDEX"), os.Getenv("GPUPOOL_NAME"), job.CurrentUser(), host)
+	return job.NewPatternValues(os.Getenv("GPUPOOL_TASK"), os.Getenv("GPUPOOL_ARRAY_ID"),
+		os.Getenv("GPUPOOL_ARRAY_INDEX"), os.Getenv("GPUPOOL_NAME"), job.CurrentUser(), host)
 }
 
 // currentNodeNames names the nodes of the job that this process belongs to.

@@ -91,7 +91,8 @@ func (c *Program) Join(ctx context.Context, args []string) error {
 		return err
 	}
 	defer cleanUp()
-	if opts.Last("ntasks", "ntasks-per-node", "ntasks-per-gpu").Name == "" { // As in Slurm, the job's task count is not inherited from outside.
+	if opts.Last("ntasks", "ntasks-per-node", "ntasks-per-gpu").Name == "" {
+		// As in Slurm, the job's task count is not inherited from outside.
 		opts = append(opts, job.Option{Name: "ntasks-per-node", Value: "1"})
 	}
 	return c.srunStep(ctx, a, opts, args[1:], c.withCommandsOnPath(a.environment(), a.stateDir))

@@ -90,9 +90,11 @@ func (a *allocation) planStep(opts job.Options, command, env []string) (*step, e
 	case r.Nodes > len(s.candidates):
 		return nil, a.stepError(console.ImpossibleRequest+"%d nodes, and it can use %d", r.Nodes, len(s.candidates))
 	case s.stepLayout.CPUs > a.Layout.CPUs:
-		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d", s.stepLayout.CPUs, a.Layout.CPUs)
+		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d",
+			s.stepLayout.CPUs, a.Layout.CPUs)
 	case s.stepLayout.GPUs > a.Layout.GPUs:
-		return nil, a.stepError("Invalid generic resource (gres) specification: %d GPUs per node, and the job has %d", s.stepLayout.GPUs, a.Layout.GPUs)
+		return nil, a.stepError("Invalid generic resource (gres) specification: %d GPUs per node, and the job has %d",
+			s.stepLayout.GPUs, a.Layout.GPUs)
 	}
 	return s, nil
 }
@@ -207,7 +209,8 @@ func (s *step) lockSlots(p *nodeReservation, kind string, count, total int) (slo
 	overlap := s.opts.Has("overlap") || insideStep
 	for slot := 0; slot < total && len(slots) < count; slot++ {
 		if !overlap {
-			lock, err := fsutil.Lock(filepath.Join(s.stateDir, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX|syscall.LOCK_NB)
+			lock, err := fsutil.Lock(filepath.Join(s.stateDir, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)),
+				os.O_RDWR|os.O_CREATE, syscall.LOCK_EX|syscall.LOCK_NB)
 			if errors.Is(err, syscall.EWOULDBLOCK) {
 				continue
 			}
@@ -264,7 +267,15 @@ func (s *step) nodeSteps() []nodeStep {
 	steps := make([]nodeStep, len(s.reserved))
 	rank := 0
 	for i, p := range s.reserved {
-		steps[i] = nodeStep{Number: s.number, Command: s.command, Dir: s.dir, Host: hosts[i], Label: s.opts.Has("label"), KillOnBadExit: s.killOnBadExit(), Env: env}
+		steps[i] = nodeStep{
+			Number:        s.number,
+			Command:       s.command,
+			Dir:           s.dir,
+			Host:          hosts[i],
+			Label:         s.opts.Has("label"),
+			KillOnBadExit: s.killOnBadExit(),
+			Env:           env,
+		}
 		for local := range s.stepLayout.TasksOn(i) {
 			steps[i].Tasks = append(steps[i].Tasks, s.task(p, i, rank, local))
 			rank++

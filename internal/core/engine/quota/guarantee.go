@@ -67,7 +67,13 @@ type Pins struct {
 
 // NewPins returns an empty set of pins.
 func (q *Ledger) NewPins() *Pins {
-	return &Pins{ledger: q, held: [3]map[string]int{{}, {}, {}}, gpus: map[string]int{}, tenantsOn: map[int][]string{}, whole: map[int]string{}}
+	return &Pins{
+		ledger:    q,
+		held:      [3]map[string]int{{}, {}, {}},
+		gpus:      map[string]int{},
+		tenantsOn: map[int][]string{},
+		whole:     map[int]string{},
+	}
 }
 
 // Add pins an allocation for a tenant. Add bookings first, so that a task running on booked GPUs is not counted twice.
@@ -143,7 +149,8 @@ func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) s
 		// owed is the part of their guarantees that other tenants have not pinned, which must stay reclaimable. The
 		// unit of 1 means no rounding.
 		if owed := p.guaranteedToOthers(tenant, held, 1); pinned+need+owed > total {
-			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: %g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
+			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: "+
+				"%g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
 				label, gpus(need), gpus(max(total-pinned-owed, 0)), gpus(total), gpus(pinned), gpus(owed))
 		}
 	}
@@ -168,7 +175,8 @@ func (p *Pins) whyTooFewWholeGPUs(tenant string, pinnedGPUs map[int]bool, total 
 	if left >= owed {
 		return ""
 	}
-	return fmt.Sprintf("it would leave %g of %g GPUs without bookings or non-preemptible work, and %g whole GPUs are guaranteed to other tenants", gpus(left), gpus(total), gpus(owed))
+	return fmt.Sprintf("it would leave %g of %g GPUs without bookings or non-preemptible work, and %g whole GPUs are guaranteed to other tenants",
+		gpus(left), gpus(total), gpus(owed))
 }
 
 // guaranteedToOthers sums the other tenants' guaranteed quotas less their pinned capacity, each rounded down to a multiple of

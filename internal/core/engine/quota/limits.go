@@ -27,14 +27,17 @@ func Validate(t work.Tenant) error {
 	switch {
 	case t.Name == "" || strings.ContainsAny(t.Name, " \t\n/\x00"):
 		return work.Errorf(work.CodeInvalid, "invalid tenant name %q: expected one word without spaces or slashes", t.Name)
-	case t.LimitGPUs < 0 || t.GuaranteeGPUs < 0 || t.MaxWaiting < 0 || t.MaxRunning < 0 || t.Weight < 0 || t.LimitCPUMilli < 0 || t.LimitMemMiB < 0:
+	case t.LimitGPUs < 0 || t.GuaranteeGPUs < 0 || t.MaxWaiting < 0 ||
+		t.MaxRunning < 0 || t.Weight < 0 || t.LimitCPUMilli < 0 || t.LimitMemMiB < 0:
 		return work.Errorf(work.CodeInvalid, "tenant %s: limits, guaranteed quota and weight must not be negative", t.Name)
 	case t.LimitGPUs > 0 && t.GuaranteeGPUs > t.LimitGPUs:
-		return work.Errorf(work.CodeInvalid, "tenant %s: a guaranteed quota of %g GPUs exceeds its quota limit of %g", t.Name, t.GuaranteeGPUs, t.LimitGPUs)
+		return work.Errorf(work.CodeInvalid, "tenant %s: a guaranteed quota of %g GPUs exceeds its quota limit of %g",
+			t.Name, t.GuaranteeGPUs, t.LimitGPUs)
 	}
 	for _, model := range slices.Sorted(maps.Keys(t.LimitModels)) {
 		if limit := t.LimitModels[model]; model == "" || !(limit >= 0 && limit <= maxGPUs) { // This form also rejects NaN.
-			return work.Errorf(work.CodeInvalid, "tenant %s: expected a GPU model with a limit from 0 to %d, such as H100=2, got %q=%g", t.Name, maxGPUs, model, limit)
+			return work.Errorf(work.CodeInvalid, "tenant %s: expected a GPU model with a limit from 0 to %d, such as H100=2, got %q=%g",
+				t.Name, maxGPUs, model, limit)
 		}
 	}
 	return nil
@@ -43,7 +46,8 @@ func Validate(t work.Tenant) error {
 // HasLimits reports whether a tenant has any limit on its running tasks.
 func (q *Ledger) HasLimits(tenant string) bool {
 	limits := q.tenants[tenant]
-	return limits != nil && (limits.LimitGPUs > 0 || limits.MaxRunning > 0 || limits.LimitCPUMilli > 0 || limits.LimitMemMiB > 0 || len(limits.LimitModels) > 0)
+	return limits != nil &&
+		(limits.LimitGPUs > 0 || limits.MaxRunning > 0 || limits.LimitCPUMilli > 0 || limits.LimitMemMiB > 0 || len(limits.LimitModels) > 0)
 }
 
 // WhyOverLimit returns the limit that a tenant would exceed by adding need. The code is empty if there is none.
@@ -54,16 +58,19 @@ func (q *Ledger) WhyOverLimit(tenant string, need Usage) work.Reason {
 	}
 	switch use := q.Usage(tenant); {
 	case limits.LimitGPUs > 0 && float64(use.Milli+need.Milli) > limits.LimitGPUs*1000:
-		return work.Reasonf(work.WaitLimit, "tenant %s uses %g GPUs of its quota limit of %g; this task needs %g more", tenant, gpus(use.Milli), limits.LimitGPUs, gpus(need.Milli))
+		return work.Reasonf(work.WaitLimit, "tenant %s uses %g GPUs of its quota limit of %g; this task needs %g more",
+			tenant, gpus(use.Milli), limits.LimitGPUs, gpus(need.Milli))
 	case exceeds(use.CPUMilli, need.CPUMilli, limits.LimitCPUMilli):
-		return work.Reasonf(work.WaitLimit, "tenant %s uses %g CPUs of its quota limit of %g; this task needs %g more", tenant, cores(use.CPUMilli), cores(limits.LimitCPUMilli), cores(need.CPUMilli))
+		return work.Reasonf(work.WaitLimit, "tenant %s uses %g CPUs of its quota limit of %g; this task needs %g more",
+			tenant, cores(use.CPUMilli), cores(limits.LimitCPUMilli), cores(need.CPUMilli))
 	case exceeds(use.MemMiB, need.MemMiB, limits.LimitMemMiB):
 		return work.Reasonf(work.WaitLimit, "tenant %s uses %s of memory of its quota limit of %s; this task needs %s more",
 			tenant, work.FormatMiB(use.MemMiB), work.FormatMiB(limits.LimitMemMiB), work.FormatMiB(need.MemMiB))
 	case exceeds(use.Running, need.Running, limits.MaxRunning):
 		return work.Reasonf(work.WaitLimit, "tenant %s has %d running tasks, and its limit is %d", tenant, use.Running, limits.MaxRunning)
 	case exceeds(use.OnEnd, need.OnEnd, maxOnEnd):
-		return work.Reasonf(work.WaitLimit, "tenant %s has %d on-end commands running, and at most %d run at once", tenant, use.OnEnd, maxOnEnd)
+		return work.Reasonf(work.WaitLimit, "tenant %s has %d on-end commands running, and at most %d run at once",
+			tenant, use.OnEnd, maxOnEnd)
 	}
 	return work.Reason{}
 }
@@ -82,7 +89,8 @@ func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
 	}
 	for _, name := range slices.Sorted(maps.Keys(limits.LimitModels)) {
 		if held, limit := q.HeldOfModel(tenant, name), limits.LimitModels[name]; work.MatchesModel(name, key) && float64(held+milli) > limit*1000 {
-			return work.Reasonf(work.WaitLimit, "tenant %s uses %g %s GPUs of its quota limit of %g; this task needs %g more", tenant, gpus(held), name, limit, gpus(milli))
+			return work.Reasonf(work.WaitLimit, "tenant %s uses %g %s GPUs of its quota limit of %g; this task needs %g more",
+				tenant, gpus(held), name, limit, gpus(milli))
 		}
 	}
 	return work.Reason{}
@@ -148,7 +156,8 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 		limitMilli := int(limit * 1000)
 		if claimed+milli > limitMilli && (milli > 0 || claimed > roundUp(limitMilli)) {
 			forbidden = append(forbidden, notFullyCharged...)
-			reason = work.Reasonf(work.WaitLimit, "with this task, tenant %s would keep %g GPUs or more from others, and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
+			reason = work.Reasonf(work.WaitLimit, "with this task, tenant %s would keep %g GPUs or more from others, "+
+				"and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
 				tenant, gpus(claimed+milli), limit)
 		}
 	}
@@ -180,12 +189,14 @@ func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason
 		if explicitLimit > 0 || !exceeds(used, need, roundUp(int(limits.LimitGPUs*1000))) {
 			return work.Reason{}
 		}
-		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs", tenant, limits.LimitGPUs, resource, gpus(used+need))
+		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs",
+			tenant, limits.LimitGPUs, resource, gpus(used+need))
 	}
 	if need.Closed == 0 { // The task needs no GPU.
 		return work.Reason{}
 	}
-	return cmp.Or(check("CPUs", current.CPU, need.CPU, limits.LimitCPUMilli), check("host memory", current.Memory, need.Memory, limits.LimitMemMiB))
+	return cmp.Or(check("CPUs", current.CPU, need.CPU, limits.LimitCPUMilli),
+		check("host memory", current.Memory, need.Memory, limits.LimitMemMiB))
 }
 
 // CheckSize rejects a task that would exceed a limit even if its tenant held nothing else. models are the keys of the
@@ -194,13 +205,15 @@ func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason
 func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, models []string) error {
 	x := q.tenants[tenant]
 	refuse := func(limit, needs string) error {
-		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %s, and this task needs %s: request fewer, or ask an admin to raise the limit", tenant, limit, needs)
+		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %s, and this task needs %s: request fewer, or ask an admin to raise the limit",
+			tenant, limit, needs)
 	}
 	switch {
 	case x.LimitGPUs > 0 && float64(need.Milli) > x.LimitGPUs*1000:
 		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs), fmt.Sprint(gpus(need.Milli)))
 	case exceeds(0, 1000*sharedGPUs, roundUp(int(x.LimitGPUs*1000))):
-		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs), fmt.Sprint(sharedGPUs, ", because a GPU that is shared without MIG counts whole"))
+		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs),
+			fmt.Sprint(sharedGPUs, ", because a GPU that is shared without MIG counts whole"))
 	case exceeds(0, need.CPUMilli, x.LimitCPUMilli):
 		return refuse(fmt.Sprintf("%g CPUs", cores(x.LimitCPUMilli)), fmt.Sprint(cores(need.CPUMilli)))
 	case exceeds(0, need.MemMiB, x.LimitMemMiB):
@@ -247,14 +260,16 @@ func (q *Ledger) CheckQueued(tenant string, n int) (retry bool, err *work.Error)
 	if x.MaxWaiting == 0 || queued+n <= x.MaxWaiting {
 		return false, nil
 	}
-	return n <= x.MaxWaiting, work.Errorf(work.CodeLimit, "tenant %s has %d queued tasks and a limit of %d, and this submission adds %d: wait until some start, submit fewer, or ask an admin to raise the limit",
+	return n <= x.MaxWaiting, work.Errorf(work.CodeLimit, "tenant %s has %d queued tasks and a limit of %d, "+
+		"and this submission adds %d: wait until some start, submit fewer, or ask an admin to raise the limit",
 		tenant, queued, x.MaxWaiting, n)
 }
 
 // CheckBooked rejects bookings of n GPUs at one time if that exceeds the tenant's quota limit.
 func (q *Ledger) CheckBooked(tenant string, n int) error {
 	if x := q.tenants[tenant]; x.LimitGPUs > 0 && float64(n) > x.LimitGPUs {
-		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %g GPUs, and would have %d booked at that time", tenant, x.LimitGPUs, n)
+		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %g GPUs, and would have %d booked at that time",
+			tenant, x.LimitGPUs, n)
 	}
 	return nil
 }

@@ -51,7 +51,14 @@ type Usage struct {
 
 // Plus returns the sum of two usages.
 func (u Usage) Plus(o Usage) Usage {
-	return Usage{u.Milli + o.Milli, u.CPUMilli + o.CPUMilli, u.MemMiB + o.MemMiB, u.Waiting + o.Waiting, u.Running + o.Running, u.OnEnd + o.OnEnd}
+	return Usage{
+		u.Milli + o.Milli,
+		u.CPUMilli + o.CPUMilli,
+		u.MemMiB + o.MemMiB,
+		u.Waiting + o.Waiting,
+		u.Running + o.Running,
+		u.OnEnd + o.OnEnd,
+	}
 }
 
 // tenantUsage is a tenant's total usage, with breakdowns by GPU model and by pool.

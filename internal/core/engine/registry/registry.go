@@ -100,7 +100,8 @@ func (r *Registry) ValidateServed(f ServedSet) (changes bool, err error) {
 	case f.Name == "" || strings.ContainsFunc(f.Name, func(r rune) bool { return r < ' ' || r == 0x7f }):
 		return false, work.Errorf(work.CodeInvalid, "invalid model name %q: expected a name without control characters", f.Name)
 	case len(f.Model) > 0 && !json.Valid(f.Model) || len(f.Model) > maxServedSize:
-		return false, work.Errorf(work.CodeInvalid, "invalid model %s: expected JSON of at most %d bytes, got %d", f.Name, maxServedSize, len(f.Model))
+		return false, work.Errorf(work.CodeInvalid, "invalid model %s: expected JSON of at most %d bytes, got %d",
+			f.Name, maxServedSize, len(f.Model))
 	case !known && len(r.served) >= maxServed:
 		return false, work.Errorf(work.CodeConflict, "the limit of %d models is reached: remove some", maxServed)
 	}

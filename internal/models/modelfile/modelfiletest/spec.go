@@ -25,43 +25,97 @@ const chatML = "{% for m in messages %}<|im_start|>{{ m.role }}\n{{ m.content }}
 // Qwen7B is Qwen2.5-7B: 14,526 MiB of weights and 56 KiB of KV cache for each token.
 func Qwen7B() Spec {
 	return Spec{
-		Name: "Qwen/Qwen2.5-7B-Instruct", Architecture: "Qwen2ForCausalLM", ModelType: "qwen2", Dtype: "bfloat16", ChatTemplate: chatML,
-		Layers: 28, Hidden: 3584, Intermediate: 18944, Heads: 28, KVHeads: 4, HeadDim: 128, Vocabulary: 152064, Context: 32768,
-		Config: map[string]any{"sliding_window": 131072, "use_sliding_window": false},
+		Name:         "Qwen/Qwen2.5-7B-Instruct",
+		Architecture: "Qwen2ForCausalLM",
+		ModelType:    "qwen2",
+		Dtype:        "bfloat16",
+		ChatTemplate: chatML,
+		Layers:       28,
+		Hidden:       3584,
+		Intermediate: 18944,
+		Heads:        28,
+		KVHeads:      4,
+		HeadDim:      128,
+		Vocabulary:   152064,
+		Context:      32768,
+		Config:       map[string]any{"sliding_window": 131072, "use_sliding_window": false},
 	}
 }
 
 // Yi9B is Yi-1.5-9B: 16,841 MiB of weights and 96 KiB of KV cache for each token.
 func Yi9B() Spec {
 	return Spec{
-		Name: "01-ai/Yi-1.5-9B-Chat", Architecture: "LlamaForCausalLM", ModelType: "llama", Dtype: "bfloat16", ChatTemplate: chatML,
-		Layers: 48, Hidden: 4096, Intermediate: 11008, Heads: 32, KVHeads: 4, HeadDim: 128, Vocabulary: 64000, Context: 4096,
+		Name:         "01-ai/Yi-1.5-9B-Chat",
+		Architecture: "LlamaForCausalLM",
+		ModelType:    "llama",
+		Dtype:        "bfloat16",
+		ChatTemplate: chatML,
+		Layers:       48,
+		Hidden:       4096,
+		Intermediate: 11008,
+		Heads:        32,
+		KVHeads:      4,
+		HeadDim:      128,
+		Vocabulary:   64000,
+		Context:      4096,
 	}
 }
 
 // Llama13B is Llama-2-13B: 24,826 MiB of weights and 800 KiB of KV cache for each token.
 func Llama13B() Spec {
 	return Spec{
-		Name: "meta-llama/Llama-2-13b-chat-hf", Architecture: "LlamaForCausalLM", ModelType: "llama", Dtype: "float16",
+		Name:         "meta-llama/Llama-2-13b-chat-hf",
+		Architecture: "LlamaForCausalLM",
+		ModelType:    "llama",
+		Dtype:        "float16",
 		ChatTemplate: "{% for m in messages %}[INST] {{ m.content }} [/INST]{% endfor %}",
 
-		Layers: 40, Hidden: 5120, Intermediate: 13824, Heads: 40, KVHeads: 40, HeadDim: 128, Vocabulary: 32000, Context: 4096,
+		Layers:       40,
+		Hidden:       5120,
+		Intermediate: 13824,
+		Heads:        40,
+		KVHeads:      40,
+		HeadDim:      128,
+		Vocabulary:   32000,
+		Context:      4096,
 	}
 }
 
 // Qwen14B is Qwen3-14B: 28,169 MiB of weights and 160 KiB of KV cache for each token.
 func Qwen14B() Spec {
 	return Spec{
-		Name: "Qwen/Qwen3-14B", Architecture: "Qwen3ForCausalLM", ModelType: "qwen3", Dtype: "bfloat16", ChatTemplate: chatML,
-		Layers: 40, Hidden: 5120, Intermediate: 17408, Heads: 40, KVHeads: 8, HeadDim: 128, Vocabulary: 151936, Context: 40960,
+		Name:         "Qwen/Qwen3-14B",
+		Architecture: "Qwen3ForCausalLM",
+		ModelType:    "qwen3",
+		Dtype:        "bfloat16",
+		ChatTemplate: chatML,
+		Layers:       40,
+		Hidden:       5120,
+		Intermediate: 17408,
+		Heads:        40,
+		KVHeads:      8,
+		HeadDim:      128,
+		Vocabulary:   151936,
+		Context:      40960,
 	}
 }
 
 // Tiny has less than 1 MiB of weights and 256 bytes of KV cache for each token.
 func Tiny() Spec {
 	return Spec{
-		Name: "example/tiny", Architecture: "LlamaForCausalLM", ModelType: "llama", Dtype: "bfloat16", ChatTemplate: chatML,
-		Layers: 2, Hidden: 64, Intermediate: 128, Heads: 4, KVHeads: 2, HeadDim: 16, Vocabulary: 256, Context: 2048,
+		Name:         "example/tiny",
+		Architecture: "LlamaForCausalLM",
+		ModelType:    "llama",
+		Dtype:        "bfloat16",
+		ChatTemplate: chatML,
+		Layers:       2,
+		Hidden:       64,
+		Intermediate: 128,
+		Heads:        4,
+		KVHeads:      2,
+		HeadDim:      16,
+		Vocabulary:   256,
+		Context:      2048,
 	}
 }
 

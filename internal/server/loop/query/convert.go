@@ -87,8 +87,17 @@ func deviceName(p *engine.Part, k int) string {
 func (st *State) sliceToAPI(o work.Owner, s work.Slice, device string) apitype.Slice {
 	g := st.GPUs()[s.GPU]
 	model := st.Cluster().BaseGeometry(s.GPU).Model
-	out := apitype.Slice{GPU: s.GPU, GPUID: g.ID, Mode: string(s.Mode), Profile: s.Profile, Start: s.Start, Milli: s.Milli,
-		MemoryMiB: model.MemoryMiB, Device: device, Text: s.String()}
+	out := apitype.Slice{
+		GPU:       s.GPU,
+		GPUID:     g.ID,
+		Mode:      string(s.Mode),
+		Profile:   s.Profile,
+		Start:     s.Start,
+		Milli:     s.Milli,
+		MemoryMiB: model.MemoryMiB,
+		Device:    device,
+		Text:      s.String(),
+	}
 	switch s.Mode {
 	case gpu.ModeMIG:
 		p, _ := model.Profile(s.Profile)

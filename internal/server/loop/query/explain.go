@@ -22,7 +22,12 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	if err != nil {
 		return out, err
 	}
-	out = apitype.Explanation{Task: st.taskToAPI(explained.Task), Code: string(explained.Reason.Code), Message: explained.Reason.Msg, Ahead: explained.Ahead}
+	out = apitype.Explanation{
+		Task:    st.taskToAPI(explained.Task),
+		Code:    string(explained.Reason.Code),
+		Message: explained.Reason.Msg,
+		Ahead:   explained.Ahead,
+	}
 	out.Task.Reason = reasonToAPI(explained.Reason)
 	out.Task.Borrowed = st.DescribeBorrowing(explained.Task)
 	if l := explained.Task.Lease(); l != nil {
@@ -32,11 +37,13 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 				if p.Bound {
 					where = "its pod is on host " + m.Host
 				}
-				out.Detail = append(out.Detail, fmt.Sprintf("member %d counts as %g GPUs against the quota; %s", i, float64(p.QuotaMilli)/1000, where))
+				out.Detail = append(out.Detail, fmt.Sprintf("member %d counts as %g GPUs against the quota; %s",
+					i, float64(p.QuotaMilli)/1000, where))
 				continue
 			}
 			sliceList := events.FormatSlices(l.Parts[i].Slices)
-			out.Detail = append(out.Detail, fmt.Sprintf("member %d holds %s on host %s since %s and is %s", i, sliceList, m.Host, l.Since.Text(), m.Phase))
+			out.Detail = append(out.Detail, fmt.Sprintf("member %d holds %s on host %s since %s and is %s",
+				i, sliceList, m.Host, l.Since.Text(), m.Phase))
 			if why := l.Parts[i].LastError; why != "" {
 				out.Detail = append(out.Detail, fmt.Sprintf("member %d: its slices could not be freed yet: %s", i, why))
 			}

@@ -237,7 +237,9 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 			if onKubernetes { // Leave a core for other pods; a job that requested every core would never start.
 				cpus = max(cpus-1, 1)
 			}
-			i := slices.IndexFunc(types, func(t apitype.NodeType) bool { return t.Pool == h.Pool && t.Model == model && t.GPUs == counts[model] })
+			i := slices.IndexFunc(types, func(t apitype.NodeType) bool {
+				return t.Pool == h.Pool && t.Model == model && t.GPUs == counts[model]
+			})
 			if i < 0 {
 				i = len(types)
 				types = append(types, apitype.NodeType{

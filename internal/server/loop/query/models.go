@@ -45,7 +45,8 @@ func (r Reader) FleetFingerprint() (fingerprint string) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, p := range st.Pools() {
-		fingerprint += fmt.Sprint(p.Name, st.Cluster().Candidates(p.Name, work.Request{GPUs: 1}), st.Cluster().Candidates(p.Name, work.Request{Milli: 1}))
+		fingerprint += fmt.Sprint(p.Name, st.Cluster().Candidates(p.Name, work.Request{GPUs: 1}),
+			st.Cluster().Candidates(p.Name, work.Request{Milli: 1}))
 	}
 	return fingerprint
 }

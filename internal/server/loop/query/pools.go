@@ -83,7 +83,8 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 		case p.Hosts == 0:
 			p.Warning = "it has no hosts"
 		case p.GPUs < work.PoolSizeLow || p.GPUs > work.PoolSizeHigh:
-			p.Warning = fmt.Sprintf("it has %d GPUs; %d to %d are recommended when an admin divides hosts into pools, but any size works", p.GPUs, work.PoolSizeLow, work.PoolSizeHigh)
+			p.Warning = fmt.Sprintf("it has %d GPUs; %d to %d are recommended when an admin divides hosts into pools, but any size works",
+				p.GPUs, work.PoolSizeLow, work.PoolSizeHigh)
 		}
 	}
 	// A pool that was removed from the configuration is listed until it has no hosts or tasks left.
@@ -167,7 +168,8 @@ func (st *State) shadow(pool string) (*apitype.Shadow, error) {
 	if est.Wakes > 0 {
 		out.Sentence += fmt.Sprintf(", so that %.0f %% of %d wakes find a GPU at once", 100*est.WakeHitRate, est.Wakes)
 	}
-	out.Sentence += fmt.Sprintf(", %.1f of them allocated on average; it would have made %d moves; idle %.0f %% now, %.0f %% if dynamic", est.Mean, est.Parks+est.Wakes, 100*est.Idle, 100*est.IdleIfDynamic)
+	out.Sentence += fmt.Sprintf(", %.1f of them allocated on average; it would have made %d moves; idle %.0f %% now, %.0f %% if dynamic",
+		est.Mean, est.Parks+est.Wakes, 100*est.Idle, 100*est.IdleIfDynamic)
 	return &out, nil
 }
 

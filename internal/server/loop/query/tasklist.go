@@ -104,7 +104,10 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 		case t.Held || t.Deferred || i < maxExplained: // A hold or a future start time is cheap to explain.
 			out[i].Reason = reasonToAPI(st.StateReason(t))
 		default: // Listing its dependencies would cost a scan of them.
-			out[i].Reason = apitype.Reason{Code: string(work.WaitDependencies), Message: "it depends on other tasks; show the task to see which"}
+			out[i].Reason = apitype.Reason{
+				Code:    string(work.WaitDependencies),
+				Message: "it depends on other tasks; show the task to see which",
+			}
 		}
 	}
 	return out

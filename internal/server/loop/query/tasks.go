@@ -38,8 +38,14 @@ func (r Reader) Status(id work.TaskID) TaskStatus {
 func statusOf(t *engine.Task) TaskStatus {
 	l := t.Lease()
 	out := TaskStatus{
-		ID: t.ID, Spec: t.Spec, State: t.State, Epoch: t.Epoch, Attempt: t.ProcessEpoch(),
-		HasRun: t.Started != 0, Suspended: t.Suspended(), Leased: l != nil,
+		ID:        t.ID,
+		Spec:      t.Spec,
+		State:     t.State,
+		Epoch:     t.Epoch,
+		Attempt:   t.ProcessEpoch(),
+		HasRun:    t.Started != 0,
+		Suspended: t.Suspended(),
+		Leased:    l != nil,
 	}
 	if l != nil && !l.Closing {
 		for _, p := range l.Parts {

@@ -25,8 +25,15 @@ func (r Reader) Webhook(id work.TaskID) (url string, out apitype.TaskEnded) {
 		return "", out
 	}
 	out = apitype.TaskEnded{
-		ID: uint64(t.ID), Name: t.Spec.Name, Tenant: t.Spec.Tenant, Pool: t.Spec.Pool, Array: uint64(t.Array), State: string(t.State),
-		Reason: reasonToAPI(t.Reason), Ended: t.Ended.Std(), RunSeconds: t.PriorRunTime.Round(time.Millisecond).Seconds(),
+		ID:         uint64(t.ID),
+		Name:       t.Spec.Name,
+		Tenant:     t.Spec.Tenant,
+		Pool:       t.Spec.Pool,
+		Array:      uint64(t.Array),
+		State:      string(t.State),
+		Reason:     reasonToAPI(t.Reason),
+		Ended:      t.Ended.Std(),
+		RunSeconds: t.PriorRunTime.Round(time.Millisecond).Seconds(),
 	}
 	if t.Array != 0 {
 		out.Index = new(t.Index)
@@ -38,6 +45,7 @@ func (r Reader) Webhook(id work.TaskID) (url string, out apitype.TaskEnded) {
 	if t.Spec.Name != "" {
 		name = " (" + t.Spec.Name + ")"
 	}
-	out.Text = fmt.Sprintf("gpupool task %d%s %s after running for %s: %s", t.ID, name, t.State, work.FormatDuration(t.PriorRunTime.Round(time.Second)), t.Reason.Msg)
+	out.Text = fmt.Sprintf("gpupool task %d%s %s after running for %s: %s",
+		t.ID, name, t.State, work.FormatDuration(t.PriorRunTime.Round(time.Second)), t.Reason.Msg)
 	return t.Spec.Webhook, out
 }

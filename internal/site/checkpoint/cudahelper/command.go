@@ -148,7 +148,8 @@ func (c command) run() (output string, err error) {
 // persistence mode.
 func (c command) restore(lib *library, v cudaVersion) error {
 	if len(c.pairs) > 0 && v < versionDeviceMap {
-		return refuse("process %d cannot resume on other GPUs: that needs driver 580 (CUDA %s), and this driver serves CUDA %s", c.pid, versionDeviceMap, v)
+		return refuse("process %d cannot resume on other GPUs: that needs driver 580 (CUDA %s), and this driver serves CUDA %s",
+			c.pid, versionDeviceMap, v)
 	}
 	if r := lib.Init(0); r != success {
 		return refuse("the GPUs cannot be reached: cuInit: %s", r)
@@ -204,7 +205,8 @@ func (c command) checkFits(lib *library) error {
 		return refusal(err.Error())
 	}
 	if held > available {
-		return refuse("process %d holds %s%d MiB of GPU memory, which would go to host memory. %s: %d MiB too few", c.pid, qualifier, held, limitDetail, held-available)
+		return refuse("process %d holds %s%d MiB of GPU memory, which would go to host memory. %s: %d MiB too few",
+			c.pid, qualifier, held, limitDetail, held-available)
 	}
 	return nil
 }
@@ -242,7 +244,8 @@ func wholeGPUs(root fs.FS, pid int) (devices []string, err error) {
 		case name == "CUDA_MPS_PIPE_DIRECTORY":
 			return nil, refuse("process %d shares its GPU through MPS: the driver checkpoints only processes that have whole GPUs", pid)
 		case value == "":
-		case name == "GPUPOOL_GPU_UUIDS", name == "CUDA_VISIBLE_DEVICES" && devices == nil: // Prefer the UUIDs; CUDA_VISIBLE_DEVICES may hold indexes.
+		case name == "GPUPOOL_GPU_UUIDS", name == "CUDA_VISIBLE_DEVICES" && devices == nil:
+			// Prefer the UUIDs; CUDA_VISIBLE_DEVICES may hold indexes.
 			devices = strings.Split(value, ",")
 		}
 	}

@@ -90,15 +90,17 @@ const (
 
 func (r result) String() string {
 	known := map[result]string{
-		outOfMemory:     "memory ran out (CUDA error 2)",
-		notInitialized:  "CUDA is not initialised (CUDA error 3)",
-		noDevice:        "the driver finds no GPU (CUDA error 100)",
-		operatingSystem: "a system call failed (CUDA error 304): this needs the process's own user with CAP_SYS_PTRACE, or root, in a pid namespace that shows the process; or an earlier failure has left the process unusable",
-		illegalState:    "the process is in the wrong state (CUDA error 401)",
-		notReady:        "its GPU work did not end in time (CUDA error 600)",
-		notPermitted:    "not permitted (CUDA error 800): this needs the process's own user with CAP_SYS_PTRACE, or root",
-		notSupported:    "not supported by the driver (CUDA error 801): such as with managed memory, CUDA IPC before driver 610, MPS or MIG",
-		driverMismatch:  "libcuda.so.1 and the kernel's driver are of different versions (CUDA error 803): restart after a driver update",
+		outOfMemory:    "memory ran out (CUDA error 2)",
+		notInitialized: "CUDA is not initialised (CUDA error 3)",
+		noDevice:       "the driver finds no GPU (CUDA error 100)",
+		operatingSystem: "a system call failed (CUDA error 304): " +
+			"this needs the process's own user with CAP_SYS_PTRACE, or root, in a pid namespace that shows the process; " +
+			"or an earlier failure has left the process unusable",
+		illegalState:   "the process is in the wrong state (CUDA error 401)",
+		notReady:       "its GPU work did not end in time (CUDA error 600)",
+		notPermitted:   "not permitted (CUDA error 800): this needs the process's own user with CAP_SYS_PTRACE, or root",
+		notSupported:   "not supported by the driver (CUDA error 801): such as with managed memory, CUDA IPC before driver 610, MPS or MIG",
+		driverMismatch: "libcuda.so.1 and the kernel's driver are of different versions (CUDA error 803): restart after a driver update",
 	}
 	return cmp.Or(known[r], fmt.Sprintf("CUDA error %d", int32(r)))
 }

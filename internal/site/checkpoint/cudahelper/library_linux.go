@@ -22,7 +22,8 @@ func open() (*library, cudaVersion, error) {
 		return nil, 0, refuse("libcuda.so.1 does not report its version: %s", r)
 	}
 	if v < versionCheckpoint {
-		return nil, 0, refuse("this driver serves CUDA %s: checkpointing GPU memory needs CUDA %s, which is driver 570", v, versionCheckpoint)
+		return nil, 0, refuse("this driver serves CUDA %s: checkpointing GPU memory needs CUDA %s, which is driver 570",
+			v, versionCheckpoint)
 	}
 	return lib, v, err
 }

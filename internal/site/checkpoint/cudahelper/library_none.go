@@ -11,5 +11,6 @@ func runKernels(uint64, io.Writer) error {
 
 // open always fails in this build.
 func open() (*library, cudaVersion, error) {
-	return nil, 0, refuse("this gpupool cannot load NVIDIA's driver library: that needs Linux and a build with cgo (CGO_ENABLED=1); elastic.gpu_checkpoint can name NVIDIA's cuda-checkpoint instead")
+	return nil, 0, refuse("this gpupool cannot load NVIDIA's driver library: that needs Linux and a build with cgo (CGO_ENABLED=1); " +
+		"elastic.gpu_checkpoint can name NVIDIA's cuda-checkpoint instead")
 }

@@ -179,7 +179,11 @@ func checkUsage(fx *fixture) {
 	p := fx.part(fx.newOwner(), 0, fx.smallMIG(0), whole())
 	fx.carve(p)
 	for _, s := range fx.expectSamples(2) {
-		fx.require(s.Owner == p.Owner && s.Compute <= 1 && s.MemMiB <= fx.model.MemoryMiB && !s.At.IsZero() && s.GPUID != "", "sample %+v cannot be", s)
+		fx.require(s.Owner == p.Owner &&
+			s.Compute <= 1 &&
+			s.MemMiB <= fx.model.MemoryMiB &&
+			!s.At.IsZero() &&
+			s.GPUID != "", "sample %+v cannot be", s)
 	}
 	fx.free(p)
 	fx.expectSamples(0)

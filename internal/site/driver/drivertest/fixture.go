@@ -129,7 +129,8 @@ func (fx *fixture) expectObserved(parts ...driver.Part) {
 	got := fx.observe().Parts
 	fx.require(len(got) == len(parts), "observed parts %v, want %+v", got, parts)
 	for _, p := range parts {
-		fx.require(slices.Contains(got, driver.ObservedPart{Host: p.Host, Owner: p.Owner}), "observed parts %v, want %s on %s too", got, p.Owner, p.Host)
+		fx.require(slices.Contains(got, driver.ObservedPart{Host: p.Host, Owner: p.Owner}), "observed parts %v, want %s on %s too",
+			got, p.Owner, p.Host)
 	}
 }
 

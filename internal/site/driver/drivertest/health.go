@@ -55,8 +55,11 @@ func (inject Injector) checkFaults(fx *fixture) {
 		return faults[id][0]
 	}
 	first, again := expect(1), expect(2)
-	fx.require(first.Owner == p.Owner || first.Owner == work.Owner{}, "a fault on the slice of %v is attributed to %v", p.Owner, first.Owner)
-	fx.require(again.At.Equal(first.At) && again.Code == first.Code && again.Owner == first.Owner, "a fault was shown as %+v, and then as %+v", first, again)
+	fx.require(first.Owner == p.Owner || first.Owner == work.Owner{}, "a fault on the slice of %v is attributed to %v",
+		p.Owner, first.Owner)
+	fx.require(again.At.Equal(first.At) && again.Code == first.Code && again.Owner == first.Owner,
+		"a fault was shown as %+v, and then as %+v",
+		first, again)
 	fx.free(p)
 }
 
@@ -73,7 +76,11 @@ func (fx *fixture) observeHealth() (map[string]gpu.Verdict, map[string][]driver.
 		}
 	}
 	for _, v := range inv.Verdicts {
-		fx.require(listed[v.GPUID] && verdicts[v.GPUID] == gpu.VerdictNone && v.Why != "" && v.Action != gpu.VerdictNone && slices.Contains(gpu.Verdicts(), v.Action),
+		fx.require(listed[v.GPUID] &&
+			verdicts[v.GPUID] == gpu.VerdictNone &&
+			v.Why != "" &&
+			v.Action != gpu.VerdictNone &&
+			slices.Contains(gpu.Verdicts(), v.Action),
 			"verdict %+v: want at most one for each listed GPU, with a valid action and a reason", v)
 		verdicts[v.GPUID] = v.Action
 	}

@@ -72,7 +72,16 @@ func New(hosts []gpu.HostInfo, models []gpu.Model, o Options) (*Driver, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Driver{hw: hw, load: o.Load, faults: faults{removed: map[string]bool{}, unreachable: map[string]bool{}, verdicts: map[string]driver.Verdict{}, reported: map[string][]driver.Fault{}}}, nil
+	return &Driver{
+		hw:   hw,
+		load: o.Load,
+		faults: faults{
+			removed:     map[string]bool{},
+			unreachable: map[string]bool{},
+			verdicts:    map[string]driver.Verdict{},
+			reported:    map[string][]driver.Fault{},
+		},
+	}, nil
 }
 
 // sleep waits for t, or until ctx ends.

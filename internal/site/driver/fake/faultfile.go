@@ -111,7 +111,13 @@ func (f *faultFileDriver) applyHealth(config faultConfig, modTime time.Time) {
 			known = slices.Delete(known, i, i+1)
 			continue
 		}
-		f.Fault(driver.Fault{GPUID: x.id, At: modTime, Code: fmt.Sprint("XID ", x.code), Description: describeXID(x.code), Owner: f.soleOwner(x.id)})
+		f.Fault(driver.Fault{
+			GPUID:       x.id,
+			At:          modTime,
+			Code:        fmt.Sprint("XID ", x.code),
+			Description: describeXID(x.code),
+			Owner:       f.soleOwner(x.id),
+		})
 	}
 	f.xids = config.xids
 	if config.mps {
@@ -165,7 +171,8 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 			code, _ := strconv.Atoi(words[2])
 			config.xids = append(config.xids, xidLine{words[1], code})
 		default:
-			err = fmt.Errorf("line %d: expected carve, free, mps, lose GPU-ID, cordon GPU-ID WHY, drain GPU-ID WHY or xid GPU-ID CODE with the id of a GPU, got %q", n, text)
+			err = fmt.Errorf("line %d: expected carve, free, mps, lose GPU-ID, cordon GPU-ID WHY, "+
+				"drain GPU-ID WHY or xid GPU-ID CODE with the id of a GPU, got %q", n, text)
 		}
 	}
 	return config, cmp.Or(err, lines.Err())

@@ -27,8 +27,14 @@ type Times struct {
 
 // DefaultTimes returns the assumed latencies.
 func DefaultTimes() Times {
-	return Times{SetMIG: time.Second, SetMIGSlow: 10 * time.Second, Create: time.Second, Destroy: time.Second,
-		Whole: 100 * time.Millisecond, Share: 200 * time.Millisecond}
+	return Times{
+		SetMIG:     time.Second,
+		SetMIGSlow: 10 * time.Second,
+		Create:     time.Second,
+		Destroy:    time.Second,
+		Whole:      100 * time.Millisecond,
+		Share:      200 * time.Millisecond,
+	}
 }
 
 // Hardware is the state of a simulated cluster's GPUs. It is not safe for concurrent use.

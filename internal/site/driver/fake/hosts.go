@@ -44,8 +44,13 @@ func ParseHosts(shape string) ([]gpu.HostInfo, error) {
 }
 
 func fakeHost(n, gpus int, model string) gpu.HostInfo {
-	h := gpu.HostInfo{Name: fmt.Sprintf("fake-%04d", n), Driver: "fake", CPUMilli: int64(gpus) * cpuMilliPerGPU, MemMiB: int64(gpus) * memMiBPerGPU,
-		Labels: map[string]string{"rack": fmt.Sprintf("r%02d", (n-1)/hostsPerRack+1)}}
+	h := gpu.HostInfo{
+		Name:     fmt.Sprintf("fake-%04d", n),
+		Driver:   "fake",
+		CPUMilli: int64(gpus) * cpuMilliPerGPU,
+		MemMiB:   int64(gpus) * memMiBPerGPU,
+		Labels:   map[string]string{"rack": fmt.Sprintf("r%02d", (n-1)/hostsPerRack+1)},
+	}
 	for i := range gpus {
 		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("GPU-fa4e%04x-%04x-4000-8000-%012x", n>>16, n&0xffff, i), Model: model})
 	}

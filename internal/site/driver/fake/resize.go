@@ -13,11 +13,13 @@ import (
 // part's GPUs and MIG instances cannot change.
 func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 	if len(p.Slices) != len(old.boards) {
-		return 0, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner", p.Owner, len(old.boards), len(p.Slices))
+		return 0, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner",
+			p.Owner, len(old.boards), len(p.Slices))
 	}
 	for i := range p.Slices {
 		if b, err := h.boardOf(p.Host, p.Slices[i].GPUID); err != nil || b != old.boards[i] {
-			return 0, driver.Errorf(driver.ErrIllegal, "%s is not on GPU %s: free it and allocate for a new owner", p.Owner, p.Slices[i].GPUID)
+			return 0, driver.Errorf(driver.ErrIllegal, "%s is not on GPU %s: free it and allocate for a new owner",
+				p.Owner, p.Slices[i].GPUID)
 		}
 	}
 	var undo []func()

@@ -38,7 +38,11 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 		return a, driver.Errorf(driver.ErrNoDevice, "%s has no slices on host %s", o, host)
 	}
 	// These nodes are common to all GPUs. Each comes with the nvidia-modprobe arguments that create it.
-	nodes := []deviceNode{{"/dev/nvidiactl", []string{"-c", "255"}}, {"/dev/nvidia-uvm", []string{"-u", "-c", "0"}}, {path: "/dev/nvidia-uvm-tools"}}
+	nodes := []deviceNode{
+		{"/dev/nvidiactl", []string{"-c", "255"}},
+		{"/dev/nvidia-uvm", []string{"-u", "-c", "0"}},
+		{path: "/dev/nvidia-uvm-tools"},
+	}
 	for i := range r.Slices {
 		device, err := d.device(ctx, r, &r.Slices[i])
 		if err != nil {
@@ -124,10 +128,14 @@ func (d *Driver) nodesOf(p *sliceRecord, minor int) []deviceNode {
 	for _, name := range []string{fmt.Sprintf("gi%d/access", p.GI), fmt.Sprintf("gi%d/ci%d/access", p.GI, p.CI)} {
 		n, err := capabilityMinor(d.opts.Root, minor, name)
 		if err != nil {
-			d.opts.Log.Warn("cannot find the device node of a MIG instance; a container cannot use it", "gpu", p.GPUID, "capability", name, "err", err)
+			d.opts.Log.Warn("cannot find the device node of a MIG instance; a container cannot use it",
+				"gpu", p.GPUID, "capability", name, "err", err)
 			continue
 		}
-		nodes = append(nodes, deviceNode{fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", n), []string{"-f", fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, name)}})
+		nodes = append(nodes, deviceNode{
+			fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", n),
+			[]string{"-f", fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, name)},
+		})
 	}
 	return nodes
 }
@@ -149,7 +157,8 @@ func (d *Driver) ensureNode(ctx context.Context, n deviceNode) bool {
 	if exists(d.opts.Root, n.path) {
 		return true
 	}
-	d.opts.Log.Warn("a device node is missing; a container cannot use the GPU without it", "node", n.path, "fix", "nvidia-modprobe "+strings.Join(n.modprobe, " "), "err", err)
+	d.opts.Log.Warn("a device node is missing; a container cannot use the GPU without it",
+		"node", n.path, "fix", "nvidia-modprobe "+strings.Join(n.modprobe, " "), "err", err)
 	return false
 }
 

@@ -204,7 +204,8 @@ func (d *Driver) noteMIGFailure(c *card, f migFailure, err error) {
 	f.backoff = min(max(2*last.backoff, minMIGBackoff), maxMIGBackoff)
 	f.until = now.Add(f.backoff)
 	d.migFailures[c.Model.Key] = f
-	d.opts.Log.Warn("GPUs of this model are scheduled in their current MIG mode for a while", "model", c.Model.Key, "for", f.backoff, "why", f.reason)
+	d.opts.Log.Warn("GPUs of this model are scheduled in their current MIG mode for a while",
+		"model", c.Model.Key, "for", f.backoff, "why", f.reason)
 }
 
 // nvlinkDomains names the groups of GPUs that NVLink connects, directly or through others, by GPU UUID.

@@ -69,7 +69,8 @@ func (d *Driver) carvePart(ctx context.Context, p driver.Part) ([]string, error)
 	r := d.parts.get(p.Owner)
 	switch {
 	case r != nil && (r.Failure != "" || r.State == partFreeing):
-		return nil, driver.Errorf(driver.ErrUnclear, "the state of %s is unclear (%s): free it first", p.Owner, cmp.Or(r.Failure, "it is partly freed"))
+		return nil, driver.Errorf(driver.ErrUnclear, "the state of %s is unclear (%s): free it first",
+			p.Owner, cmp.Or(r.Failure, "it is partly freed"))
 	case r != nil:
 		return d.carveExisting(ctx, p, r.clone())
 	case d.parts.wasFreed(p.Owner):
@@ -222,7 +223,11 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 	if g := r.findInstance(p, plan.state); g != nil { // Resume a plan that a crash interrupted.
 		if len(g.Procs) > 0 || len(g.CIs) > 1 {
 			// The instance may or may not be ours. This error type reports the outcome as unknown.
-			return &noResponseError{op: protocol.OpCreateGI, gpu: p.GPUID, reason: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID)}
+			return &noResponseError{
+				op:     protocol.OpCreateGI,
+				gpu:    p.GPUID,
+				reason: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID),
+			}
 		}
 		p.GI, p.Resolved = g.ID, true
 		if len(g.CIs) == 1 {
@@ -230,7 +235,13 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 			return nil
 		}
 	} else {
-		resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpCreateGI, GPU: p.GPUID, Profile: p.ProfileID, Start: p.Start, Size: p.Size})
+		resp, err := d.nvml.call(ctx, protocol.Request{
+			Op:      protocol.OpCreateGI,
+			GPU:     p.GPUID,
+			Profile: p.ProfileID,
+			Start:   p.Start,
+			Size:    p.Size,
+		})
 		if isNVMLError(err, protocol.NoPermission, protocol.NotSupported, protocol.FunctionNotFound) {
 			d.noteMIGFailure(plan.card, migFailure{reason: "creating a MIG instance failed: " + err.Error(), create: true}, err)
 		}
@@ -257,13 +268,15 @@ func (d *Driver) resize(ctx context.Context, p driver.Part, r *partRecord) ([]st
 		return r.devices(), nil
 	}
 	if len(p.Slices) != len(r.Slices) {
-		return nil, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner", p.Owner, len(r.Slices), len(p.Slices))
+		return nil, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner",
+			p.Owner, len(r.Slices), len(p.Slices))
 	}
 	resized := r.clone()
 	for i, s := range p.Slices {
 		switch old := r.Slices[i]; {
 		case s.GPUID != old.GPUID:
-			return nil, driver.Errorf(driver.ErrIllegal, "%s is on GPU %s, not %s: free it and allocate for a new owner", p.Owner, old.GPUID, s.GPUID)
+			return nil, driver.Errorf(driver.ErrIllegal, "%s is on GPU %s, not %s: free it and allocate for a new owner",
+				p.Owner, old.GPUID, s.GPUID)
 		case sameSlice(s, old.requested()):
 			continue
 		case old.isMIG() || s.Mode == gpu.ModeMIG:

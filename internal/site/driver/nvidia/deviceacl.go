@@ -147,7 +147,11 @@ func restrictDevice(name string, gid int, uids []uint32) error {
 		return err
 	}
 	list := encodeACL(uids)
-	if s, ok := info.Sys().(*syscall.Stat_t); ok && s.Uid == 0 && int(s.Gid) == gid && info.Mode().Perm() == lockedMode && slices.Equal(getACL(name), list) {
+	if s, ok := info.Sys().(*syscall.Stat_t); ok &&
+		s.Uid == 0 &&
+		int(s.Gid) == gid &&
+		info.Mode().Perm() == lockedMode &&
+		slices.Equal(getACL(name), list) {
 		return nil
 	}
 	if err := os.Chown(name, 0, gid); err != nil {

@@ -101,7 +101,9 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 	resp := d.listProfiles(ctx, c)
 	if _, inTable := builtinModel(c.info); c.info.MemoryError != "" && !inTable && len(resp.Profiles) > 0 {
 		// NVML reported no memory size, so addGPU has guessed one. The largest MIG profile is a better estimate.
-		c.info.MemoryMiB = slices.MaxFunc(resp.Profiles, func(a, b protocol.Profile) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) }).MemoryMiB
+		c.info.MemoryMiB = slices.MaxFunc(resp.Profiles, func(a, b protocol.Profile) int {
+			return cmp.Compare(a.MemoryMiB, b.MemoryMiB)
+		}).MemoryMiB
 	}
 	m, fromNVML, err := modelOf(c.info, resp.Profiles)
 	if err != nil {

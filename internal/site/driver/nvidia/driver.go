@@ -143,7 +143,14 @@ func (o Options) newHelper() (nvmlClient, error) {
 func newDriver(o Options, lib nvmlClient) *Driver {
 	wsl := exists(o.Root, wslNode) && !exists(o.Root, "/dev/nvidiactl")
 	o.MPS.Off = o.MPS.Off || wsl
-	return &Driver{opts: o, nvml: lib, wsl: wsl, cards: map[string]*card{}, migFailures: map[string]migFailure{}, reportedModels: map[string]gpu.Model{}}
+	return &Driver{
+		opts:           o,
+		nvml:           lib,
+		wsl:            wsl,
+		cards:          map[string]*card{},
+		migFailures:    map[string]migFailure{},
+		reportedModels: map[string]gpu.Model{},
+	}
 }
 
 // open is New with a given NVML client, which tests replace.

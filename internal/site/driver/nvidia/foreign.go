@@ -46,7 +46,8 @@ func (o occupancy) checkForeignProcesses(c *card, state *protocol.GPUState, now 
 		c.foreignUntil = now.Add(foreignCooldown)
 		return c.foreignUse
 	case !allocated && len(strays) > 0:
-		return fmt.Sprintf("task %d runs %s on it (pid %d) without holding it", strays[0].Owner.Task, processName(strays[0].PID), strays[0].PID)
+		return fmt.Sprintf("task %d runs %s on it (pid %d) without holding it",
+			strays[0].Owner.Task, processName(strays[0].PID), strays[0].PID)
 	case now.Before(c.foreignUntil):
 		return c.foreignUse
 	}

@@ -114,7 +114,8 @@ func (d *Driver) checkUnused(r *partRecord, p *sliceRecord, state *protocol.GPUS
 	}
 	procs = withoutStrays(r.Owner, procs)
 	if len(procs) > 0 {
-		return driver.Errorf(driver.ErrInUse, "%d processes still use the slice of %s on GPU %s (%s)", len(procs), r.Owner, p.GPUID, formatPIDs(procs))
+		return driver.Errorf(driver.ErrInUse, "%d processes still use the slice of %s on GPU %s (%s)",
+			len(procs), r.Owner, p.GPUID, formatPIDs(procs))
 	}
 	return nil
 }
@@ -132,7 +133,9 @@ func (d *Driver) destroyInstance(ctx context.Context, gpuID string, g protocol.G
 		case isNVMLError(err, protocol.NotFound):
 			return nil
 		case isNVMLError(err, protocol.InUse) && destroyedAny:
-			return driver.Errorf(driver.ErrUnclear, "%s of GPU %s is still in use after its compute instances were destroyed: %s; free it again", what, gpuID, err)
+			return driver.Errorf(driver.ErrUnclear,
+				"%s of GPU %s is still in use after its compute instances were destroyed: %s; free it again",
+				what, gpuID, err)
 		}
 		return driverError(fmt.Sprintf("cannot destroy %s of GPU %s", what, gpuID), err)
 	}

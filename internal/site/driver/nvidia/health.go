@@ -148,7 +148,8 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 	case c.queryFailures >= maxQueryFailures || c.queryError != "" && c.state == nil:
 		// Only cordon the GPU: NVML can block for minutes while a process pins host memory, and fails after a driver
 		// upgrade, but running CUDA programs are unaffected in both cases.
-		diag.escalate(gpu.VerdictCordon, "it does not respond: "+c.queryError, "check nvidia-smi; after a driver upgrade, reboot once the running tasks have ended")
+		diag.escalate(gpu.VerdictCordon, "it does not respond: "+c.queryError,
+			"check nvidia-smi; after a driver upgrade, reboot once the running tasks have ended")
 	}
 	if state := c.state; state != nil {
 		if policy := recoveryActions[state.Recovery]; policy.verdict != gpu.VerdictNone {
@@ -167,7 +168,8 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 			diag.escalate(gpu.VerdictCordon, state.Fabric, "check Fabric Manager, and the Fabric section of nvidia-smi -q")
 		}
 		if !c.slowdownSince.IsZero() && now.Sub(c.slowdownSince) >= slowdownThreshold {
-			diag.escalate(gpu.VerdictCordon, "hardware slowdown (thermal or power brake)", "check its cooling and power: nvidia-smi -q -d PERFORMANCE,TEMPERATURE,POWER")
+			diag.escalate(gpu.VerdictCordon, "hardware slowdown (thermal or power brake)",
+				"check its cooling and power: nvidia-smi -q -d PERFORMANCE,TEMPERATURE,POWER")
 		}
 	}
 	if c.disabledReason != "" {

@@ -135,7 +135,10 @@ func (h *helper) awaitRestart(ctx context.Context, old *session, d time.Duration
 	case <-backoffElapsed:
 	case <-exited:
 	case <-timer.C:
-		return &noResponseError{op: "a call", reason: "the previous helper was killed but is stuck in the NVIDIA kernel driver; if that persists, reboot the machine"}
+		return &noResponseError{
+			op:     "a call",
+			reason: "the previous helper was killed but is stuck in the NVIDIA kernel driver; if that persists, reboot the machine",
+		}
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -196,7 +199,12 @@ func startSession(o Options) (*session, error) {
 		return nil, fmt.Errorf("cannot start the NVML helper: %w", err)
 	}
 	defer out.Close()
-	s := &session{done: make(chan struct{}), exited: make(chan struct{}), pending: map[uint64]chan protocol.Response{}, output: &proc.Tail{}}
+	s := &session{
+		done:    make(chan struct{}),
+		exited:  make(chan struct{}),
+		pending: map[uint64]chan protocol.Response{},
+		output:  &proc.Tail{},
+	}
 	s.cmd = exec.Command(o.Helper[0], o.Helper[1:]...) //nolint:noctx // It outlives the call that starts it.
 	s.cmd.Env = append(os.Environ(), o.Env...)
 	s.cmd.ExtraFiles = []*os.File{out}

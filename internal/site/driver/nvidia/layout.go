@@ -95,16 +95,21 @@ func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 
 // borrow assigns an existing instance to a slice.
 func (plan *gpuPlan) borrow(p *sliceRecord) error {
-	i := slices.IndexFunc(plan.state.GIs, func(g protocol.GPUInstance) bool { return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable() })
+	i := slices.IndexFunc(plan.state.GIs, func(g protocol.GPUInstance) bool {
+		return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable()
+	})
 	if i < 0 {
-		return driver.Errorf(driver.ErrIllegal, "GPU %s has no instance %s at %d, and gpupool creates none on it: see gpupool gpus -o wide for the reason", p.GPUID, p.Profile, p.Start)
+		return driver.Errorf(driver.ErrIllegal,
+			"GPU %s has no instance %s at %d, and gpupool creates none on it: see gpupool gpus -o wide for the reason",
+			p.GPUID, p.Profile, p.Start)
 	}
 	g := &plan.state.GIs[i]
 	switch {
 	case slices.Contains(plan.borrowed, g.ID):
 		return driver.Errorf(driver.ErrOverlap, "instance %s at %d of GPU %s belongs to another task", p.Profile, p.Start, p.GPUID)
 	case len(g.Procs) > 0:
-		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them", p.Profile, p.GPUID, formatPIDs(g.Procs))
+		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them",
+			p.Profile, p.GPUID, formatPIDs(g.Procs))
 	}
 	plan.borrowed = append(plan.borrowed, g.ID)
 	p.Resolved = true // The IDs of its GPU instance (GI) and compute instance (CI) are now known.

@@ -22,7 +22,8 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 		verb, flag = "enable", 1
 	}
 	if plan.card.Model.MIGChangeNeedsReset {
-		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: on %s that needs a GPU reset, which gpupool never does; stop what uses the GPU, then run nvidia-smi -i %d -mig %d",
+		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: on %s that needs a GPU reset, which gpupool never does; "+
+			"stop what uses the GPU, then run nvidia-smi -i %d -mig %d",
 			verb, plan.card.UUID, plan.card.Model.Arch, plan.card.info.Index, flag)
 	}
 	err := d.switchMode(ctx, plan, mig)
@@ -119,5 +120,6 @@ func (plan *gpuPlan) checkProfile(p *sliceRecord) error {
 	if ok && q.Name == p.Profile && q.Units == p.Size && slices.Contains(q.Starts, p.Start) {
 		return nil
 	}
-	return driver.Errorf(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on", plan.card.UUID, diffFromBuiltin(plan.card.Model))
+	return driver.Errorf(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on",
+		plan.card.UUID, diffFromBuiltin(plan.card.Model))
 }

@@ -83,17 +83,28 @@ func withDefaultPlacements(ps []protocol.Profile) []protocol.Profile {
 }
 
 func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
-	q := gpu.Profile{Name: profileName(g, p), ID: p.ID, Compute: p.Compute, Max: p.MaxInstances, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr, Confidence: reported}
+	q := gpu.Profile{
+		Name:       profileName(g, p),
+		ID:         p.ID,
+		Compute:    p.Compute,
+		Max:        p.MaxInstances,
+		SMs:        p.SMs,
+		MemoryMiB:  p.MemoryMiB,
+		Attr:       p.Attr,
+		Confidence: reported,
+	}
 	if len(p.Placements) == 0 {
 		return q, fmt.Errorf("the driver lists no placement for profile %s, unlike for others", q.Name)
 	}
 	q.Units = p.Placements[0].Size
 	for _, x := range p.Placements {
 		if x.Size != q.Units {
-			return q, fmt.Errorf("the driver reports that profile %s takes %d memory units at one placement and %d at another", q.Name, q.Units, x.Size)
+			return q, fmt.Errorf("the driver reports that profile %s takes %d memory units at one placement and %d at another",
+				q.Name, q.Units, x.Size)
 		}
 		if x.Start < 0 || x.Size < 1 || x.Start+x.Size > maxUnits {
-			return q, fmt.Errorf("the driver places profile %s at %d with %d memory units: expected them within %d", q.Name, x.Start, x.Size, maxUnits)
+			return q, fmt.Errorf("the driver places profile %s at %d with %d memory units: expected them within %d",
+				q.Name, x.Start, x.Size, maxUnits)
 		}
 		if !slices.Contains(q.Starts, x.Start) {
 			q.Starts = append(q.Starts, x.Start)
@@ -217,7 +228,8 @@ func diffFromBuiltin(m gpu.Model) string {
 			case !ok:
 				out = append(out, p.Name+" is not in the table")
 			case q.Name != p.Name || q.Units != p.Units || q.Compute != p.Compute || q.Max != p.Max || !slices.Equal(q.Starts, p.Starts):
-				out = append(out, fmt.Sprintf("%s takes %d units at %v, at most %d of it; the table's %s takes %d at %v, at most %d", p.Name, p.Units, p.Starts, p.Max,
+				out = append(out, fmt.Sprintf("%s takes %d units at %v, at most %d of it; the table's %s takes %d at %v, at most %d",
+					p.Name, p.Units, p.Starts, p.Max,
 					q.Name, q.Units, q.Starts, q.Max))
 			}
 		}

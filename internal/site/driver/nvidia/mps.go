@@ -97,7 +97,8 @@ func (m *mpsManager) daemonDir(gpuID string) string {
 func (m *mpsManager) pipeDir(gpuID string) string { return filepath.Join(m.daemonDir(gpuID), "pipe") }
 
 func (m *mpsManager) env(gpuID string) []string {
-	return append(os.Environ(), "CUDA_VISIBLE_DEVICES="+gpuID, "CUDA_MPS_PIPE_DIRECTORY="+m.pipeDir(gpuID), "CUDA_MPS_LOG_DIRECTORY="+filepath.Join(m.daemonDir(gpuID), "log"))
+	return append(os.Environ(), "CUDA_VISIBLE_DEVICES="+gpuID, "CUDA_MPS_PIPE_DIRECTORY="+m.pipeDir(gpuID),
+		"CUDA_MPS_LOG_DIRECTORY="+filepath.Join(m.daemonDir(gpuID), "log"))
 }
 
 func (m *mpsManager) get(gpuID string) mpsDaemon {
@@ -123,7 +124,8 @@ func (m *mpsManager) ensureRunning(ctx context.Context, gpuID string) error {
 		m.log.Warn("an MPS daemon exited, and its clients lost their GPU; restarting it", "gpu", gpuID, "pid", old.PID)
 	}
 	if n := len(m.pipeDir(gpuID)) + len("/control_lock"); n > maxSocketPath {
-		return driver.Errorf(driver.ErrHardware, "the MPS pipe directory %s is too long for a socket path: use a shorter data directory", m.pipeDir(gpuID))
+		return driver.Errorf(driver.ErrHardware, "the MPS pipe directory %s is too long for a socket path: use a shorter data directory",
+			m.pipeDir(gpuID))
 	}
 	err := os.MkdirAll(m.pipeDir(gpuID), 0o711) //nolint:gosec // Other users must reach the pipe, so this call must create the parents.
 	if err == nil {
@@ -189,7 +191,9 @@ func (m *mpsManager) findOrphan(gpuID string) (mpsDaemon, bool) {
 		if !strings.HasSuffix(proc.Read(pid, "cmdline"), filepath.Base(m.program)+"\x00-f\x00") {
 			continue
 		}
-		if uid, known := processUID(pid); known && int(uid) == os.Geteuid() && processEnv(pid, "CUDA_MPS_PIPE_DIRECTORY") == m.pipeDir(gpuID) {
+		if uid, known := processUID(pid); known &&
+			int(uid) == os.Geteuid() &&
+			processEnv(pid, "CUDA_MPS_PIPE_DIRECTORY") == m.pipeDir(gpuID) {
 			p := mpsDaemon{GPU: gpuID, PID: pid, Started: processStartTime(pid), Shm: processEnv(pid, shmVar)}
 			return p, p.alive()
 		}
@@ -212,7 +216,8 @@ func (m *mpsManager) awaitReady(ctx context.Context, p mpsDaemon) error {
 			return nil
 		}
 		if !p.alive() || ctx.Err() != nil {
-			return driver.Errorf(driver.ErrHardware, "the MPS daemon of GPU %s does not answer (%v): see %s", p.GPU, err, filepath.Join(m.daemonDir(p.GPU), "log"))
+			return driver.Errorf(driver.ErrHardware, "the MPS daemon of GPU %s does not answer (%v): see %s",
+				p.GPU, err, filepath.Join(m.daemonDir(p.GPU), "log"))
 		}
 		time.Sleep(mpsPollInterval)
 	}

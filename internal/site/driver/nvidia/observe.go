@@ -213,7 +213,8 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 func (d *Driver) modelToReport(key string, parts []*partRecord) gpu.Model {
 	last, announced := d.reportedModels[key]
 	for _, r := range parts {
-		if announced && slices.ContainsFunc(r.gpuIDs(), func(id string) bool { return d.cards[id] != nil && d.cards[id].Model.Key == key }) {
+		if announced &&
+			slices.ContainsFunc(r.gpuIDs(), func(id string) bool { return d.cards[id] != nil && d.cards[id].Model.Key == key }) {
 			return last
 		}
 	}

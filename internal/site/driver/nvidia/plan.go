@@ -118,7 +118,8 @@ func (plan *gpuPlan) add(s work.Slice) error {
 		case plan.whole:
 			return driver.Errorf(driver.ErrOverlap, "GPU %s is allocated whole", id)
 		case s.Share.Milli > 1000-plan.sharedMilli || s.Share.MemMiB > plan.card.Model.MemoryMiB-plan.sharedMiB:
-			return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated", s.Share.Milli, s.Share.MemMiB, plan.sharedMilli, plan.sharedMiB, plan.card.Model.MemoryMiB)
+			return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated",
+				s.Share.Milli, s.Share.MemMiB, plan.sharedMilli, plan.sharedMiB, plan.card.Model.MemoryMiB)
 		}
 	default:
 		return driver.Errorf(driver.ErrIllegal, "cannot create a slice in mode %q", s.Mode)
@@ -143,7 +144,8 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 	case i < 0:
 		return driver.Errorf(driver.ErrIllegal, "%s has no profile %s", m.Key, s.Profile)
 	case !slices.Contains(m.Profiles[i].Starts, s.Start):
-		return driver.Errorf(driver.ErrIllegal, "%s cannot be placed at %d; its placements are %v", s.Profile, s.Start, m.Profiles[i].Starts)
+		return driver.Errorf(driver.ErrIllegal, "%s cannot be placed at %d; its placements are %v",
+			s.Profile, s.Start, m.Profiles[i].Starts)
 	case plan.whole || plan.shares > 0:
 		return driver.Errorf(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", plan.card.UUID)
 	}
@@ -184,7 +186,8 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 // checkIdle returns ErrInUse if a GPU without allocations has processes.
 func (plan *gpuPlan) checkIdle() error {
 	if plan.otherSlices == 0 && len(plan.state.Procs) > 0 {
-		return driver.Errorf(driver.ErrInUse, "GPU %s is used by %d processes that gpupool did not start (%s): end them", plan.card.UUID, len(plan.state.Procs), formatPIDs(plan.state.Procs))
+		return driver.Errorf(driver.ErrInUse, "GPU %s is used by %d processes that gpupool did not start (%s): end them",
+			plan.card.UUID, len(plan.state.Procs), formatPIDs(plan.state.Procs))
 	}
 	return nil
 }
@@ -192,8 +195,14 @@ func (plan *gpuPlan) checkIdle() error {
 // plan checks that all slices of a part fit, and returns the record to create them from.
 func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, error) {
 	r := &partRecord{
-		Owner: p.Owner, Tenant: p.Tenant, Host: p.Host, Boot: d.bootID, State: partCreating,
-		TimeSliced: p.TimeSliced, User: d.deviceUser(p.User, p.Tenant), Preexisting: map[string][]int{},
+		Owner:       p.Owner,
+		Tenant:      p.Tenant,
+		Host:        p.Host,
+		Boot:        d.bootID,
+		State:       partCreating,
+		TimeSliced:  p.TimeSliced,
+		User:        d.deviceUser(p.User, p.Tenant),
+		Preexisting: map[string][]int{},
 	}
 	for _, s := range p.Slices {
 		plan := plans[s.GPUID]

@@ -65,7 +65,8 @@ func writeBoard(b *strings.Builder, key string, c *card) {
 		for _, s := range p.Starts {
 			starts |= 1 << s
 		}
-		fmt.Fprintf(b, "profile %s %d %d %s %d %d %d %d %d %#x\n", key, profileEnum(c.Model, p), p.ID, p.Name, p.Compute, p.Units, p.Max, p.SMs, p.MemoryMiB, starts)
+		fmt.Fprintf(b, "profile %s %d %d %s %d %d %d %d %d %#x\n",
+			key, profileEnum(c.Model, p), p.ID, p.Name, p.Compute, p.Units, p.Max, p.SMs, p.MemoryMiB, starts)
 	}
 }
 
@@ -144,13 +145,22 @@ func writeRawQueries(b *strings.Builder, c *card, answers []protocol.RawQuery) {
 func causedByMIGMode(a protocol.RawQuery, mig bool) bool {
 	if mig {
 		return slices.Contains([]string{"nvmlDeviceGetUtilizationRates", "nvmlDeviceGetRemappedRows", "nvmlDeviceGetP2PStatus"}, a.Call) ||
-			a.Code == protocol.NoPermission && (strings.HasPrefix(a.Call, "nvmlDeviceGetMemoryInfo") || a.Call == "nvmlDeviceGetComputeRunningProcesses")
+			a.Code == protocol.NoPermission &&
+				(strings.HasPrefix(a.Call, "nvmlDeviceGetMemoryInfo") || a.Call == "nvmlDeviceGetComputeRunningProcesses")
 	}
 	return strings.HasPrefix(a.Call, "nvmlDeviceGetGpuInstance") && a.Code != protocol.NoPermission
 }
 
 func returnName(code int) string {
-	names := map[int]string{0: "SUCCESS", protocol.InvalidArgument: "INVALID_ARGUMENT", protocol.NotSupported: "NOT_SUPPORTED", protocol.NoPermission: "NO_PERMISSION",
-		protocol.NotFound: "NOT_FOUND", protocol.FunctionNotFound: "FUNCTION_NOT_FOUND", protocol.GPULost: "GPU_IS_LOST", protocol.ResetRequired: "RESET_REQUIRED"}
+	names := map[int]string{
+		0:                         "SUCCESS",
+		protocol.InvalidArgument:  "INVALID_ARGUMENT",
+		protocol.NotSupported:     "NOT_SUPPORTED",
+		protocol.NoPermission:     "NO_PERMISSION",
+		protocol.NotFound:         "NOT_FOUND",
+		protocol.FunctionNotFound: "FUNCTION_NOT_FOUND",
+		protocol.GPULost:          "GPU_IS_LOST",
+		protocol.ResetRequired:    "RESET_REQUIRED",
+	}
 	return cmp.Or(names[code], fmt.Sprint(code))
 }

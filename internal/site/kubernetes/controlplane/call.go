@@ -198,10 +198,22 @@ func (p *Plane) PublishResourceSlice(ctx context.Context, node string, gpus int)
 		text := func(s string) object { return object{"string": s} }
 		devices[i] = object{
 			"name": fmt.Sprintf("gpu-%d", i), "capacity": object{"memory": object{"value": "81559Mi"}},
-			"attributes": object{"type": text("gpu"), "uuid": text(fmt.Sprintf("GPU-%s-%d", node, i)), "productName": text("NVIDIA H100 80GB HBM3")},
+			"attributes": object{
+				"type":        text("gpu"),
+				"uuid":        text(fmt.Sprintf("GPU-%s-%d", node, i)),
+				"productName": text("NVIDIA H100 80GB HBM3"),
+			},
 		}
 	}
-	return p.Create(ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceSlice", "metadata": object{"name": node + "-gpus"}, "spec": object{
-		"driver": "gpu.nvidia.com", "nodeName": node, "pool": object{"name": node, "generation": 1, "resourceSliceCount": 1}, "devices": devices,
-	}})
+	return p.Create(ctx, object{
+		"apiVersion": "resource.k8s.io/v1",
+		"kind":       "ResourceSlice",
+		"metadata":   object{"name": node + "-gpus"},
+		"spec": object{
+			"driver":   "gpu.nvidia.com",
+			"nodeName": node,
+			"pool":     object{"name": node, "generation": 1, "resourceSliceCount": 1},
+			"devices":  devices,
+		},
+	})
 }

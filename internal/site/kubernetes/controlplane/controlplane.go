@@ -81,8 +81,14 @@ type Options struct {
 // StartWith starts a control plane that keeps its files in dir, and waits until it serves.
 func StartWith(ctx context.Context, dir string, o Options) (*Plane, error) {
 	p := &Plane{
-		Kubeconfig: filepath.Join(dir, "kubeconfig"), Version: cmp.Or(o.Version, DefaultVersion()), options: o,
-		dir: dir, token: rand.Text(), http: newHTTPClient(o.Dial), ports: map[string]int{}, running: map[string]*exec.Cmd{},
+		Kubeconfig: filepath.Join(dir, "kubeconfig"),
+		Version:    cmp.Or(o.Version, DefaultVersion()),
+		options:    o,
+		dir:        dir,
+		token:      rand.Text(),
+		http:       newHTTPClient(o.Dial),
+		ports:      map[string]int{},
+		running:    map[string]*exec.Cmd{},
 	}
 	var err error
 	if p.bin, err = SourceBuildDir(); err != nil {
@@ -200,24 +206,48 @@ func (p *Plane) args(name string) []string {
 	switch name {
 	case Etcd:
 		return []string{
-			"--name=lab", "--data-dir=etcd", "--unsafe-no-fsync", "--log-level=warn", "--quota-backend-bytes=8589934592",
-			"--listen-client-urls=" + localURL(Etcd), "--advertise-client-urls=" + localURL(Etcd),
-			"--listen-peer-urls=" + localURL("peer"), "--initial-advertise-peer-urls=" + localURL("peer"), "--initial-cluster=lab=" + localURL("peer"),
+			"--name=lab",
+			"--data-dir=etcd",
+			"--unsafe-no-fsync",
+			"--log-level=warn",
+			"--quota-backend-bytes=8589934592",
+			"--listen-client-urls=" + localURL(Etcd),
+			"--advertise-client-urls=" + localURL(Etcd),
+			"--listen-peer-urls=" + localURL("peer"),
+			"--initial-advertise-peer-urls=" + localURL("peer"),
+			"--initial-cluster=lab=" + localURL("peer"),
 		}
 	case APIServer:
 		return []string{
-			"--etcd-servers=" + localURL(Etcd), "--cert-dir=apiserver", "--bind-address=127.0.0.1", port, "--advertise-address=127.0.0.1",
-			"--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24", "--allow-privileged=true", "--authorization-mode=RBAC",
-			"--token-auth-file=tokens.csv", "--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.pub",
-			"--service-account-signing-key-file=sa.key", "--kubelet-preferred-address-types=InternalIP",
+			"--etcd-servers=" + localURL(Etcd),
+			"--cert-dir=apiserver",
+			"--bind-address=127.0.0.1",
+			port,
+			"--advertise-address=127.0.0.1",
+			"--endpoint-reconciler-type=none",
+			"--service-cluster-ip-range=10.0.0.0/24",
+			"--allow-privileged=true",
+			"--authorization-mode=RBAC",
+			"--token-auth-file=tokens.csv",
+			"--service-account-issuer=https://kubernetes.default.svc",
+			"--service-account-key-file=sa.pub",
+			"--service-account-signing-key-file=sa.key",
+			"--kubelet-preferred-address-types=InternalIP",
 		}
 	case Controller: // Simulated nodes need no node lifecycle controller.
-		return append(commonFlags, "--service-account-private-key-file=sa.key", "--root-ca-file=apiserver/apiserver.crt", "--node-monitor-grace-period=1h",
+		return append(commonFlags, "--service-account-private-key-file=sa.key",
+			"--root-ca-file=apiserver/apiserver.crt", "--node-monitor-grace-period=1h",
 			"--flex-volume-plugin-dir=flex")
 	case Kwok:
 		return []string{
-			"--config=kwok.yaml", "--kubeconfig=kubeconfig", "--manage-nodes-with-label-selector=!real", "--node-ip=127.0.0.1", fmt.Sprintf("--node-port=%d", p.ports[Kwok]),
-			fmt.Sprintf("--server-address=127.0.0.1:%d", p.ports[Kwok]), "--tls-cert-file=apiserver/apiserver.crt", "--tls-private-key-file=apiserver/apiserver.key",
+			"--config=kwok.yaml",
+			"--kubeconfig=kubeconfig",
+			"--manage-nodes-with-label-selector=!real",
+			"--node-ip=127.0.0.1",
+			fmt.Sprintf("--node-port=%d", p.ports[Kwok]),
+			fmt.Sprintf("--server-address=127.0.0.1:%d", p.ports[Kwok]),
+			"--tls-cert-file=apiserver/apiserver.crt",
+			"--tls-private-key-file=apiserver/apiserver.key",
 		}
 	case Operators:
 		return []string{fmt.Sprintf("127.0.0.1:%d", p.ports[Operators]), filepath.Join(p.bin, "crds")}
@@ -268,14 +298,25 @@ func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 	}
 	type object = map[string]any
 	createWebhook := func(kind, path string, operations ...string) error {
-		return p.Create(ctx, object{"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": object{"name": "kueue"}, "webhooks": []object{{
-			"name": "pod.kb.io", "admissionReviewVersions": []string{"v1"}, "sideEffects": "None", "failurePolicy": "Fail",
-			"clientConfig":      object{"url": fmt.Sprintf("https://127.0.0.1:%d%s", p.ports[kueueHook], path), "caBundle": ca},
-			"namespaceSelector": object{"matchLabels": object{"kubernetes.io/metadata.name": namespace}},
-			"rules":             []object{{"apiGroups": []string{""}, "apiVersions": []string{"v1"}, "operations": operations, "resources": []string{"pods"}}},
-		}}})
+		return p.Create(ctx, object{
+			"apiVersion": "admissionregistration.k8s.io/v1",
+			"kind":       kind,
+			"metadata":   object{"name": "kueue"},
+			"webhooks": []object{{
+				"name": "pod.kb.io", "admissionReviewVersions": []string{"v1"}, "sideEffects": "None", "failurePolicy": "Fail",
+				"clientConfig":      object{"url": fmt.Sprintf("https://127.0.0.1:%d%s", p.ports[kueueHook], path), "caBundle": ca},
+				"namespaceSelector": object{"matchLabels": object{"kubernetes.io/metadata.name": namespace}},
+				"rules": []object{{
+					"apiGroups":   []string{""},
+					"apiVersions": []string{"v1"},
+					"operations":  operations,
+					"resources":   []string{"pods"},
+				}},
+			}},
+		})
 	}
-	return errors.Join(createWebhook("MutatingWebhookConfiguration", "/mutate--v1-pod", "CREATE"), createWebhook("ValidatingWebhookConfiguration", "/validate--v1-pod", "CREATE", "UPDATE"))
+	return errors.Join(createWebhook("MutatingWebhookConfiguration", "/mutate--v1-pod", "CREATE"), createWebhook("ValidatingWebhookConfiguration",
+		"/validate--v1-pod", "CREATE", "UPDATE"))
 }
 
 // startWait bounds the start of one program, and allows for a busy machine.

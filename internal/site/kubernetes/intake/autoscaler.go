@@ -33,7 +33,8 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 		return
 	}
 	var have corev1.PodList
-	err := in.API.Get().Namespace(in.Namespace).Resource("pods").Param("labelSelector", podinfo.LabelPlaceholder+"="+in.Installation).Do(ctx).Into(&have)
+	err := in.API.Get().Namespace(in.Namespace).Resource("pods").Param("labelSelector",
+		podinfo.LabelPlaceholder+"="+in.Installation).Do(ctx).Into(&have)
 	for i := range have.Items {
 		p := &have.Items[i]
 		signalsAutoscaler := p.Spec.SchedulerName == podinfo.PlaceholderScheduler && podinfo.IsUnschedulable(p)
@@ -89,7 +90,8 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 			}
 		}
 	}
-	all = slices.DeleteFunc(all, func(x queuedGang) bool { return x.pods[0].Spec.NodeName != "" }) // Skip pods that were already running when their namespace became managed.
+	// Skip pods that were already running when their namespace became managed.
+	all = slices.DeleteFunc(all, func(x queuedGang) bool { return x.pods[0].Spec.NodeName != "" })
 	slices.SortStableFunc(all, func(a, b queuedGang) int {
 		// Task IDs grow over time. Rejected gangs have ID 0, and sort last.
 		return cmp.Compare(cmp.Or(a.task, math.MaxInt64), cmp.Or(b.task, math.MaxInt64))

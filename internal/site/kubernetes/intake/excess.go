@@ -20,6 +20,7 @@ func (in *Intake) evictExcess(ctx context.Context) {
 			in.Log.Warn("cannot evict a pod that holds more GPUs than it was admitted for", "pod", p.Namespace+"/"+p.Name, "err", err)
 			continue
 		}
-		in.Evictor.Record(ctx, kubeapi.ReferenceTo(p), "evicted by gpupool: its ResourceClaims hold more GPUs than it was admitted for; create the pod after its claims, and leave them unchanged")
+		in.Evictor.Record(ctx, kubeapi.ReferenceTo(p), "evicted by gpupool: its ResourceClaims hold more GPUs than it was admitted for; "+
+			"create the pod after its claims, and leave them unchanged")
 	}
 }

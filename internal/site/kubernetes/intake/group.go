@@ -291,7 +291,8 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 	size := in.nextSize(name, g)
 	isVacating := func(k *podTask) bool { return in.Pods.HasTerminatingPod(k.TaskPods) }
-	if size == 0 || g.Gang.Size > 1 && slices.ContainsFunc(g.tasks, isVacating) { // An unassigned pod may be the replacement of a terminating one.
+	if size == 0 || g.Gang.Size > 1 && slices.ContainsFunc(g.tasks, isVacating) {
+		// An unassigned pod may be the replacement of a terminating one.
 		return nil, work.Spec{}
 	}
 	pods := g.unassigned[:min(size, len(g.unassigned))]
@@ -304,7 +305,13 @@ func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 	// If the owner's previous task was stopped permanently, as by a time limit, its recreated pods must not start.
 	s.Hold = in.Evictor.TakeStopped(g.UID)
 	k := &podTask{
-		TaskPods:      members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Queued: true, Loose: s.InferredGang}, pods),
+		TaskPods: members.NewTaskPods(site.Adopted{
+			Name:    name,
+			Members: size,
+			Request: s.Request,
+			Queued:  true,
+			Loose:   s.InferredGang,
+		}, pods),
 		requestInputs: inputs,
 		submitted:     time.Now(),
 	}

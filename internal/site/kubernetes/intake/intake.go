@@ -92,9 +92,19 @@ type Intake struct {
 // New returns an intake that submits to a queue.
 func New(parts Parts, q site.Queue) *Intake {
 	return &Intake{
-		Parts: parts, q: q, groups: map[string]*group{}, groupOf: map[types.UID]string{}, lastEvent: map[types.UID]string{},
-		scopeOf: map[types.UID]string{}, submitNextTick: map[string]bool{}, splitScopes: map[string]bool{}, unlabelled: map[string]bool{},
-		events: make(chan podEvent, maxPendingEvents), annotations: map[string]string{}, claimCache: map[string]podinfo.ClaimedGPUs{}, nodeSets: map[string][]string{},
+		Parts:          parts,
+		q:              q,
+		groups:         map[string]*group{},
+		groupOf:        map[types.UID]string{},
+		lastEvent:      map[types.UID]string{},
+		scopeOf:        map[types.UID]string{},
+		submitNextTick: map[string]bool{},
+		splitScopes:    map[string]bool{},
+		unlabelled:     map[string]bool{},
+		events:         make(chan podEvent, maxPendingEvents),
+		annotations:    map[string]string{},
+		claimCache:     map[string]podinfo.ClaimedGPUs{},
+		nodeSets:       map[string][]string{},
 	}
 }
 
@@ -201,7 +211,8 @@ func (in *Intake) handleDepartures(ctx context.Context, gone []*corev1.Pod) {
 
 // ungateUnqueued ungates a pod without queueing it.
 func (in *Intake) ungateUnqueued(ctx context.Context, p *corev1.Pod, message string) {
-	if o := metav1.GetControllerOf(p); o != nil && in.RemoteJobs.IsDispatched(o.UID) { // The job runs in another cluster, so its local pods stay gated.
+	if o := metav1.GetControllerOf(p); o != nil && in.RemoteJobs.IsDispatched(o.UID) {
+		// The job runs in another cluster, so its local pods stay gated.
 		return
 	}
 	err := in.Binder.RemoveGate(ctx, p)

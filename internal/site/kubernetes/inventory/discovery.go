@@ -37,7 +37,11 @@ type gfdLabels struct {
 func gfdLabelsOf(n *corev1.Node, r corev1.ResourceName) gfdLabels {
 	label := func(suffix string) string { return n.Labels[string(r)+"."+suffix] }
 	product, shared := strings.CutSuffix(label("product"), "-SHARED")
-	a := gfdLabels{memMiB: max(podinfo.ParseCount(label("memory")), 0), replicas: int(podinfo.ParseCount(label("replicas"))), mps: label("sharing-strategy") == "mps"}
+	a := gfdLabels{
+		memMiB:   max(podinfo.ParseCount(label("memory")), 0),
+		replicas: int(podinfo.ParseCount(label("replicas"))),
+		mps:      label("sharing-strategy") == "mps",
+	}
 	a.board, a.profile, _ = strings.Cut(product, productMIG)
 	if a.profile != "" {
 		a.profile = podinfo.ProfileOf(podinfo.ResourceMIG + corev1.ResourceName(a.profile))

@@ -48,7 +48,11 @@ func (inv *Inventory) UpdateResourceClaim(claim *resourcev1.ResourceClaim, gone 
 		}
 		a := inv.allocated[d.Pool][name]
 		if a == nil {
-			a = &allocation{namespace: claim.Namespace, pods: claim.Status.ReservedFor, fromExtendedResource: claim.Annotations[resourcev1.ExtendedResourceClaimAnnotation] != ""}
+			a = &allocation{
+				namespace:            claim.Namespace,
+				pods:                 claim.Status.ReservedFor,
+				fromExtendedResource: claim.Annotations[resourcev1.ExtendedResourceClaimAnnotation] != "",
+			}
 			inv.allocated[d.Pool][name] = a
 		}
 		a.devices = append(a.devices, d.Device)

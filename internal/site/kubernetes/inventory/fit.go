@@ -55,7 +55,8 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 	required := podinfo.RequiredNodeAffinity(p)
 	other := podinfo.OtherRequests(p)
 	avoided := inv.avoidedDomains(p)
-	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, localVolumes, requested, usesClaims, other, p.Spec.Tolerations, avoided}) // These types always marshal.
+	// These types always marshal.
+	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, localVolumes, requested, usesClaims, other, p.Spec.Tolerations, avoided})
 	if e, known := inv.eligible[string(key)]; known {
 		return e
 	}

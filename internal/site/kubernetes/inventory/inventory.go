@@ -50,10 +50,17 @@ type Inventory struct {
 // pods tolerate. With exactDevices gpupool also chooses the whole GPUs that DRA offers.
 func New(namespace string, tolerate []string, exactDevices bool) *Inventory {
 	return &Inventory{
-		namespace: namespace, tolerate: tolerate, exactDevices: exactDevices,
-		byName: map[string]*node{}, draPools: map[string]*draPool{}, allocated: map[string]map[string]*allocation{},
-		boundPods: map[string]map[types.UID]boundPod{}, managed: map[types.UID]work.Owner{},
-		assignments: map[work.Owner]Assignment{}, holder: map[string]work.Owner{}, customTolerations: map[types.UID][]corev1.Toleration{},
+		namespace:         namespace,
+		tolerate:          tolerate,
+		exactDevices:      exactDevices,
+		byName:            map[string]*node{},
+		draPools:          map[string]*draPool{},
+		allocated:         map[string]map[string]*allocation{},
+		boundPods:         map[string]map[types.UID]boundPod{},
+		managed:           map[types.UID]work.Owner{},
+		assignments:       map[work.Owner]Assignment{},
+		holder:            map[string]work.Owner{},
+		customTolerations: map[types.UID][]corev1.Toleration{},
 	}
 }
 

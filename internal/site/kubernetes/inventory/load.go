@@ -58,14 +58,23 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 		inv.managed[p.UID] = o
 	}
 	delete(inv.customTolerations, p.UID)
-	if _, managed := inv.managed[p.UID]; managed && !podinfo.IsTerminal(p) && slices.ContainsFunc(p.Spec.Tolerations, inv.isCustomToleration) {
+	if _, managed := inv.managed[p.UID]; managed &&
+		!podinfo.IsTerminal(p) &&
+		slices.ContainsFunc(p.Spec.Tolerations, inv.isCustomToleration) {
 		inv.customTolerations[p.UID] = p.Spec.Tolerations
 	}
 	node := p.Spec.NodeName
 	if node == "" {
 		return
 	}
-	r := boundPod{Load: podinfo.LoadOf(p), gpus: podinfo.GPUsOf(p), other: podinfo.OtherRequests(p), priority: podinfo.PriorityOf(p), owner: o, pod: p}
+	r := boundPod{
+		Load:     podinfo.LoadOf(p),
+		gpus:     podinfo.GPUsOf(p),
+		other:    podinfo.OtherRequests(p),
+		priority: podinfo.PriorityOf(p),
+		owner:    o,
+		pod:      p,
+	}
 	if isMember {
 		inv.lowestPriority = min(inv.lowestPriority, r.priority)
 	}

@@ -27,7 +27,11 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 		requests[r] = *apiresource.NewQuantity(int64(n), apiresource.DecimalSI) // Claimed GPUs are not among its requests.
 	}
 	return &corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Name: podinfo.PlaceholderPrefix + string(p.UID), Namespace: inv.namespace, Labels: map[string]string{podinfo.LabelPlaceholder: installation}},
+		ObjectMeta: metav1.ObjectMeta{
+			Name:      podinfo.PlaceholderPrefix + string(p.UID),
+			Namespace: inv.namespace,
+			Labels:    map[string]string{podinfo.LabelPlaceholder: installation},
+		},
 		Spec: corev1.PodSpec{
 			SchedulerName: podinfo.PlaceholderScheduler,
 			NodeSelector:  p.Spec.NodeSelector,

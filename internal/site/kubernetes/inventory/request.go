@@ -51,7 +51,8 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 			err = fmt.Errorf("%q conflicts with a limit of %d %s", fraction, n, podinfo.ResourceGPU)
 		}
 		if err != nil {
-			return r, false, fmt.Errorf("the annotation %s must be a fraction of one GPU, such as 1/7 or 20GiB: %w", podinfo.AnnotationGPUs, err)
+			return r, false, fmt.Errorf("the annotation %s must be a fraction of one GPU, such as 1/7 or 20GiB: %w",
+				podinfo.AnnotationGPUs, err)
 		}
 	case !whole && len(mig) > 0: // Those nodes offer MIG instances as nvidia.com/gpu.
 		r.Profile = mig[0].Profiles[0].Name

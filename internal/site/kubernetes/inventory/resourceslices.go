@@ -46,8 +46,12 @@ func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 		}
 		memory := d.Capacity["memory"].Value
 		x := device{
-			name: d.Name, gpu: cmp.Or(attribute("parentUUID"), attribute("uuid"), d.Name), product: attribute("productName"),
-			memMiB: memory.Value() >> 20, profile: attribute("profile"), start: -1,
+			name:    d.Name,
+			gpu:     cmp.Or(attribute("parentUUID"), attribute("uuid"), d.Name),
+			product: attribute("productName"),
+			memMiB:  memory.Value() >> 20,
+			profile: attribute("profile"),
+			start:   -1,
 		}
 		if shares := d.Capacity["shares"].Value; x.profile == "" && *cmp.Or(d.AllowMultipleAllocations, new(false)) {
 			x.shares = int(min(shares.Value(), maxShares))

@@ -114,7 +114,12 @@ func (a *Client) ownedByInstallation(ctx context.Context, p *corev1.Pod) (*corev
 		return p, nil
 	}
 	p = p.DeepCopy()
-	p.OwnerReferences = append(p.OwnerReferences, metav1.OwnerReference{APIVersion: "v1", Kind: "ServiceAccount", Name: account.Name, UID: account.UID})
+	p.OwnerReferences = append(p.OwnerReferences, metav1.OwnerReference{
+		APIVersion: "v1",
+		Kind:       "ServiceAccount",
+		Name:       account.Name,
+		UID:        account.UID,
+	})
 	return p, err
 }
 

@@ -19,6 +19,12 @@ func (a *Client) RecordEvent(ctx context.Context, object corev1.ObjectReference,
 	return a.Post().Namespace(object.Namespace).Resource("events").Body(&corev1.Event{
 		ObjectMeta:     metav1.ObjectMeta{GenerateName: object.Name + ".", Namespace: object.Namespace},
 		InvolvedObject: object,
-		Reason:         "GPUPool", Message: message, Type: corev1.EventTypeNormal, Source: corev1.EventSource{Component: "gpupool"}, FirstTimestamp: now, LastTimestamp: now, Count: 1,
+		Reason:         "GPUPool",
+		Message:        message,
+		Type:           corev1.EventTypeNormal,
+		Source:         corev1.EventSource{Component: "gpupool"},
+		FirstTimestamp: now,
+		LastTimestamp:  now,
+		Count:          1,
 	}).Do(ctx).Error()
 }

@@ -40,7 +40,10 @@ func (b PodBuilder) Requests(gpus, cpus int64) PodBuilder {
 
 // ClaimTemplate adds a ResourceClaim named "gpu" that is created from a template.
 func (b PodBuilder) ClaimTemplate(template string) PodBuilder {
-	b.Pod.Spec.ResourceClaims = append(b.Pod.Spec.ResourceClaims, corev1.PodResourceClaim{Name: "gpu", ResourceClaimTemplateName: &template})
+	b.Pod.Spec.ResourceClaims = append(b.Pod.Spec.ResourceClaims, corev1.PodResourceClaim{
+		Name:                      "gpu",
+		ResourceClaimTemplateName: &template,
+	})
 	return b
 }
 
@@ -153,7 +156,9 @@ func DRANode(name string) (*corev1.Node, *resourcev1.ResourceSlice) {
 	delete(n.Status.Capacity, podinfo.ResourceGPU)
 	delete(n.Status.Allocatable, podinfo.ResourceGPU)
 	s := &resourcev1.ResourceSlice{Spec: resourcev1.ResourceSliceSpec{
-		Driver: podinfo.ClassGPU, NodeName: &name, Pool: resourcev1.ResourcePool{Name: name, ResourceSliceCount: 1},
+		Driver:   podinfo.ClassGPU,
+		NodeName: &name,
+		Pool:     resourcev1.ResourcePool{Name: name, ResourceSliceCount: 1},
 	}}
 	for _, device := range []string{"gpu-0", "gpu-1"} {
 		s.Spec.Devices = append(s.Spec.Devices, resourcev1.Device{

@@ -54,7 +54,8 @@ func (t *Table) ReleaseMisplaced() (bindings []site.Binding, pods []*corev1.Pod)
 		}
 		bindings = append(bindings, b)
 		pods = append(pods, m.pod)
-		t.nodes.Assign(b.Owner, inventory.Assignment{Host: m.spec.Host}) // Release now: the scheduler may reassign the devices before it replies.
+		// Release now: the scheduler may reassign the devices before it replies.
+		t.nodes.Assign(b.Owner, inventory.Assignment{Host: m.spec.Host})
 	}
 	return bindings, pods
 }
@@ -93,7 +94,8 @@ func (t *Table) Trim(task *TaskPods) []site.Binding {
 		}
 		if keep < len(p.Slices) {
 			bindings = append(bindings, site.Binding{Owner: o, KeepGPUs: &keep})
-			t.nodes.Assign(o, inventory.Assignment{Host: p.Host, GPUs: inventory.DevicesOf(p.Slices[:keep])}) // Release now: the scheduler may reassign the surplus before it replies.
+			// Release now: the scheduler may reassign the surplus before it replies.
+			t.nodes.Assign(o, inventory.Assignment{Host: p.Host, GPUs: inventory.DevicesOf(p.Slices[:keep])})
 		}
 	}
 	return bindings
@@ -203,14 +205,20 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) 
 		}
 		singlePlacedPod := task.Members == 1 && task.Request.QuotaMilli == 0
 		if singlePlacedPod && m.isRejected() && t.nodes.NeedsAnotherNode(m.pod, m.spec.Host) {
-			return site.Overdue{Task: task.Task, Epoch: task.Epoch, Always: true, Reason: "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes"}
+			return site.Overdue{
+				Task:   task.Task,
+				Epoch:  task.Epoch,
+				Always: true,
+				Reason: "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes",
+			}
 		}
 		holdsGPUs = holdsGPUs || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
 		pending := m.podMissingSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending
 		waited := time.Since(m.startedAt)
 		switch limit := timeout / stuckDivisor; {
 		case pending && waited > limit && podinfo.IsStuck(m.pod):
-			result.Reason = fmt.Sprintf("pod %s cannot start after %s: %s", m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
+			result.Reason = fmt.Sprintf("pod %s cannot start after %s: %s",
+				m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
 			result.Always = task.Members > 1
 		case result.Reason != "": // Only a stuck pod overrides an earlier member's reason.
 		case pending && waited > backedOffTimeout:

@@ -58,9 +58,18 @@ type Callbacks struct {
 // NewTable returns an empty table. namespace is where this gpupool installation creates its own pods.
 func NewTable(installation, namespace string, nodes *inventory.Inventory, callbacks Callbacks) *Table {
 	return &Table{
-		installation: installation, namespace: namespace, nodes: nodes, callbacks: callbacks, changed: make(chan struct{}),
-		foreign: map[types.UID]*corev1.Pod{}, gated: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]podinfo.ClaimedGPUs{}, live: map[types.UID]bool{},
-		present: map[string]map[types.UID]*corev1.Pod{}, tasks: map[work.TaskID]*TaskPods{}, members: map[runner.ID]*member{},
+		installation: installation,
+		namespace:    namespace,
+		nodes:        nodes,
+		callbacks:    callbacks,
+		changed:      make(chan struct{}),
+		foreign:      map[types.UID]*corev1.Pod{},
+		gated:        map[types.UID]*corev1.Pod{},
+		claimed:      map[types.UID]podinfo.ClaimedGPUs{},
+		live:         map[types.UID]bool{},
+		present:      map[string]map[types.UID]*corev1.Pod{},
+		tasks:        map[work.TaskID]*TaskPods{},
+		members:      map[runner.ID]*member{},
 	}
 }
 

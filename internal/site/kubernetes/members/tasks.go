@@ -175,7 +175,8 @@ func (t *Table) Fill(ctx context.Context, task *TaskPods, unassigned []*corev1.P
 
 // podForVacancy returns the index of the unassigned pod that should fill slot i, or -1. The caller holds the lock.
 func (t *Table) podForVacancy(task *TaskPods, i int, unassigned []*corev1.Pod) int {
-	if _, succeeded := task.succeeded[i]; succeeded || len(unassigned) == 0 || t.live[task.pods[i]] { // t.live is false for an empty slot and for a deleted pod.
+	if _, succeeded := task.succeeded[i]; succeeded || len(unassigned) == 0 || t.live[task.pods[i]] {
+		// t.live is false for an empty slot and for a deleted pod.
 		return -1
 	}
 	m := t.members[task.memberID(i)]

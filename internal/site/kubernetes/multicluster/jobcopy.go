@@ -94,11 +94,21 @@ func (n *neighbour) buildRemoteJob(j *batchv1.Job) *batchv1.Job {
 		}
 	}
 	return &batchv1.Job{
-		TypeMeta:   metav1.TypeMeta{APIVersion: "batch/v1", Kind: "Job"},
-		ObjectMeta: metav1.ObjectMeta{Name: remoteJobName(j), Namespace: n.namespace, Labels: map[string]string{labelOrigin: n.local.installation}},
+		TypeMeta: metav1.TypeMeta{APIVersion: "batch/v1", Kind: "Job"},
+		ObjectMeta: metav1.ObjectMeta{
+			Name:      remoteJobName(j),
+			Namespace: n.namespace,
+			Labels:    map[string]string{labelOrigin: n.local.installation},
+		},
 		Spec: batchv1.JobSpec{
-			Suspend: new(true), ActiveDeadlineSeconds: &lease, BackoffLimit: new(int32(0)), PodReplacementPolicy: new(batchv1.Failed), Template: t,
-			Parallelism: j.Spec.Parallelism, Completions: j.Spec.Completions, CompletionMode: j.Spec.CompletionMode,
+			Suspend:               new(true),
+			ActiveDeadlineSeconds: &lease,
+			BackoffLimit:          new(int32(0)),
+			PodReplacementPolicy:  new(batchv1.Failed),
+			Template:              t,
+			Parallelism:           j.Spec.Parallelism,
+			Completions:           j.Spec.Completions,
+			CompletionMode:        j.Spec.CompletionMode,
 			// A preempted copy must fail and return, and not restart in the neighbour.
 			PodFailurePolicy: &batchv1.PodFailurePolicy{Rules: []batchv1.PodFailurePolicyRule{{
 				Action:          batchv1.PodFailurePolicyActionFailJob,
@@ -123,7 +133,9 @@ func finalCondition(j *batchv1.Job) *batchv1.JobCondition {
 // endedOnItsOwn reports whether a pod reached the phase Succeeded (or Failed, if succeeded is false) without being
 // deleted or disrupted.
 func endedOnItsOwn(p *corev1.Pod, succeeded bool) bool {
-	return p.DeletionTimestamp == nil && !podinfo.IsDisrupted(p) && (succeeded && p.Status.Phase == corev1.PodSucceeded || !succeeded && p.Status.Phase == corev1.PodFailed)
+	return p.DeletionTimestamp == nil &&
+		!podinfo.IsDisrupted(p) &&
+		(succeeded && p.Status.Phase == corev1.PodSucceeded || !succeeded && p.Status.Phase == corev1.PodFailed)
 }
 
 func completionIndex(p *corev1.Pod) string {
@@ -132,12 +144,21 @@ func completionIndex(p *corev1.Pod) string {
 
 // clearNeighbourLabel marks a Job as local again.
 func clearNeighbourLabel(ctx context.Context, a *kubeapi.Client, j *batchv1.Job) error {
-	err := a.PatchJob(ctx, j, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{LabelNeighbour: nil}, "annotations": kubeapi.MergePatch{annotationCopyStarted: nil}}})
-	return kubeapi.IgnoreStatus(err, http.StatusNotFound, http.StatusUnprocessableEntity) // The Job was deleted, and perhaps recreated with another UID.
+	err := a.PatchJob(ctx, j, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{
+		"labels":      kubeapi.MergePatch{LabelNeighbour: nil},
+		"annotations": kubeapi.MergePatch{annotationCopyStarted: nil},
+	}})
+	// The Job was deleted, and perhaps recreated with another UID.
+	return kubeapi.IgnoreStatus(err, http.StatusNotFound, http.StatusUnprocessableEntity)
 }
 
 // setFinalStatus gives a pod that was never scheduled the final status of its counterpart.
 func setFinalStatus(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, remote corev1.PodStatus) error {
-	status := kubeapi.MergePatch{"phase": remote.Phase, "reason": remote.Reason, "startTime": remote.StartTime, "containerStatuses": remote.ContainerStatuses}
+	status := kubeapi.MergePatch{
+		"phase":             remote.Phase,
+		"reason":            remote.Reason,
+		"startTime":         remote.StartTime,
+		"containerStatuses": remote.ContainerStatuses,
+	}
 	return kubeapi.IgnoreStatus(a.PatchPod(ctx, p, kubeapi.MergePatch{"status": status}, "status"), http.StatusNotFound)
 }

@@ -134,12 +134,14 @@ func (n *neighbour) reconcile(ctx context.Context) {
 			err = n.finishDispatch(ctx, uid, d)
 		}
 		if err != nil && ctx.Err() == nil {
-			n.local.log.Warn("cannot reconcile a job in a neighbour cluster; will retry", "job", d.job.Namespace+"/"+d.job.Name, "neighbour", n.Name, "err", err)
+			n.local.log.Warn("cannot reconcile a job in a neighbour cluster; will retry",
+				"job", d.job.Namespace+"/"+d.job.Name, "neighbour", n.Name, "err", err)
 		}
 	}
 	for _, remoteJob := range copies { // map order is irrelevant: as above. These have ended, or were given up during an outage.
 		if err := n.remote.DeleteJob(ctx, remoteJob); err != nil && ctx.Err() == nil {
-			n.local.log.Warn("cannot delete a returned job from a neighbour cluster; will retry", "job", remoteJob.Name, "neighbour", n.Name, "err", err)
+			n.local.log.Warn("cannot delete a returned job from a neighbour cluster; will retry",
+				"job", remoteJob.Name, "neighbour", n.Name, "err", err)
 		}
 	}
 }
@@ -190,7 +192,9 @@ func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1
 	case remoteJob == nil && d.remoteUID == "" && !d.started && d.endReason == "": // The copy has not been created yet.
 		if remoteJob, err = n.remote.CreateJob(ctx, n.buildRemoteJob(d.job)); err == nil {
 			d.remoteUID, d.resumed = remoteJob.UID, false
-		} else if c := kubeapi.StatusCode(err); c >= http.StatusBadRequest && c < http.StatusInternalServerError && c != http.StatusConflict {
+		} else if c := kubeapi.StatusCode(err); c >= http.StatusBadRequest &&
+			c < http.StatusInternalServerError &&
+			c != http.StatusConflict {
 			// A 4xx status ends the dispatch, except for a conflict, which means that a copy already exists.
 			d.endReason, err = "that cluster rejected it: "+err.Error(), nil
 		}
@@ -238,7 +242,8 @@ func (n *neighbour) extendLease(ctx context.Context, d *dispatch, remoteJob *bat
 	if current := remoteJob.Spec.ActiveDeadlineSeconds; current != nil && deadline-*current < lease/4 {
 		return err
 	}
-	return errors.Join(err, n.remote.PatchJob(ctx, remoteJob, kubeapi.MergePatch{"spec": kubeapi.MergePatch{"activeDeadlineSeconds": deadline}}))
+	return errors.Join(err, n.remote.PatchJob(ctx, remoteJob,
+		kubeapi.MergePatch{"spec": kubeapi.MergePatch{"activeDeadlineSeconds": deadline}}))
 }
 
 // checkAdmission checks whether a copy's pods have started. If the neighbour has no capacity, the dispatch ends so that
@@ -272,7 +277,8 @@ func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
 	case bound >= wantedPods && !started: // Its images are being pulled.
 	case bound >= wantedPods:
 		d.admitted.Store(true)
-		n.local.setStatus(ctx, d.job, "RunsIn-"+n.Name, "runs in the cluster "+n.Name+", as job "+remoteJobName(d.job)+" of its namespace "+n.namespace)
+		n.local.setStatus(ctx, d.job, "RunsIn-"+n.Name,
+			"runs in the cluster "+n.Name+", as job "+remoteJobName(d.job)+" of its namespace "+n.namespace)
 	case n.listedAt.Sub(d.dispatchedAt) > admissionTimeout:
 		d.endReason = "that cluster has no capacity now"
 	}

@@ -180,8 +180,14 @@ func (r *RemoteJobs) gatedPodsOf(job types.UID) []*corev1.Pod {
 // sentence for kubectl describe.
 func (r *RemoteJobs) setStatus(ctx context.Context, j *batchv1.Job, conditionReason, message string) {
 	for _, p := range r.gatedPodsOf(j.UID) {
-		reason := strings.TrimPrefix(conditionReason, corev1.PodReasonSchedulingGated) // kubectl already shows SchedulingGated for a gated pod.
-		scheduled := kubeapi.MergePatch{"type": corev1.PodScheduled, "status": corev1.ConditionFalse, "reason": conditionReason, "message": message}
+		// kubectl already shows SchedulingGated for a gated pod.
+		reason := strings.TrimPrefix(conditionReason, corev1.PodReasonSchedulingGated)
+		scheduled := kubeapi.MergePatch{
+			"type":    corev1.PodScheduled,
+			"status":  corev1.ConditionFalse,
+			"reason":  conditionReason,
+			"message": message,
+		}
 		patch := kubeapi.MergePatch{"status": kubeapi.MergePatch{"reason": reason, "conditions": []any{scheduled}}}
 		if err := r.api.PatchPod(ctx, p, patch, "status"); err != nil {
 			r.log.Debug("cannot record a pod's remote location", "pod", p.Namespace+"/"+p.Name, "err", err)

@@ -165,7 +165,10 @@ func (c *Cluster) startControlPlane() {
 	c.must(os.Mkdir(dir, 0o700))
 	var err error
 	c.Plane, err = controlplane.StartWith(c.t.Context(), dir, controlplane.Options{
-		Version: c.options.Version, NoKwok: true, Enter: c.Enter(), Dial: c.Dial,
+		Version: c.options.Version,
+		NoKwok:  true,
+		Enter:   c.Enter(),
+		Dial:    c.Dial,
 		Flags: map[string][]string{
 			controlplane.APIServer: {
 				"--bind-address=0.0.0.0", "--advertise-address=" + ControlIP, "--authorization-mode=Node", "--enable-admission-plugins=NodeRestriction",
@@ -188,7 +191,8 @@ func (c *Cluster) Helm(args ...string) *exec.Cmd { return c.tool("helm", args) }
 func (c *Cluster) tool(name string, args []string) *exec.Cmd {
 	cmd := exec.CommandContext(c.t.Context(), Tool(c.t, name), args...)
 	home := filepath.Join(c.dir, "tools")
-	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig, "KUBECACHEDIR="+home, "HELM_CACHE_HOME="+home, "HELM_CONFIG_HOME="+home, "HELM_DATA_HOME="+home)
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig, "KUBECACHEDIR="+home, "HELM_CACHE_HOME="+home,
+		"HELM_CONFIG_HOME="+home, "HELM_DATA_HOME="+home)
 	return cmd
 }
 
@@ -197,10 +201,17 @@ func (c *Cluster) AddVolume(n *Node) {
 	dir, err := os.MkdirTemp(filepath.Join(n.dir, "lib"), "volume-")
 	c.must(err)
 	onNode := object{"key": "kubernetes.io/hostname", "operator": "In", "values": []string{n.Name}}
-	c.must(c.Create(c.t.Context(), object{"apiVersion": "v1", "kind": "PersistentVolume", "metadata": object{"name": filepath.Base(dir)}, "spec": object{
-		"capacity": object{"storage": "10Gi"}, "accessModes": []string{"ReadWriteOnce"}, "local": object{"path": "/var/lib/" + filepath.Base(dir)},
-		"nodeAffinity": object{"required": object{"nodeSelectorTerms": []object{{"matchExpressions": []object{onNode}}}}},
-	}}))
+	c.must(c.Create(c.t.Context(), object{
+		"apiVersion": "v1",
+		"kind":       "PersistentVolume",
+		"metadata":   object{"name": filepath.Base(dir)},
+		"spec": object{
+			"capacity":     object{"storage": "10Gi"},
+			"accessModes":  []string{"ReadWriteOnce"},
+			"local":        object{"path": "/var/lib/" + filepath.Base(dir)},
+			"nodeAffinity": object{"required": object{"nodeSelectorTerms": []object{{"matchExpressions": []object{onNode}}}}},
+		},
+	}))
 }
 
 // Describe lists the nodes, the pods and the latest warnings, for the log of a failed test.

@@ -71,7 +71,12 @@ func writeImages(file, busybox string) error {
 			layers = append(layers, name)
 			digests = append(digests, "sha256:"+name)
 		}
-		config := object{"architecture": runtime.GOARCH, "os": "linux", "config": image.config, "rootfs": object{"type": "layers", "diff_ids": digests}}
+		config := object{
+			"architecture": runtime.GOARCH,
+			"os":           "linux",
+			"config":       image.config,
+			"rootfs":       object{"type": "layers", "diff_ids": digests},
+		}
 		manifest = append(manifest, object{"Config": add(marshal(config)), "RepoTags": image.tags, "Layers": layers})
 	}
 	files["manifest.json"] = marshal(manifest)

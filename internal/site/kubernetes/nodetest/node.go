@@ -88,7 +88,8 @@ func newNode(c *Cluster, number int) *Node {
 	admin, err := os.ReadFile(c.Kubeconfig)
 	c.must(err)
 	// The kubelet impersonates its node, so that the Node authorizer and NodeRestriction apply to it.
-	kubeconfig := strings.NewReplacer("//127.0.0.1:", "//"+ControlIP+":", "{token:", "{as: 'system:node:"+name+"', as-groups: ['system:nodes'], token:")
+	kubeconfig := strings.NewReplacer("//127.0.0.1:", "//"+ControlIP+":", "{token:",
+		"{as: 'system:node:"+name+"', as-groups: ['system:nodes'], token:")
 	for file, text := range map[string]string{
 		"containerd.toml": containerdConfig, "runtime-spec.json": string(spec), "cni/10.conflist": fmt.Sprintf(cniConfig, number),
 		"kubelet.yaml": kubeletConfig + c.options.Kubelet, "kubeconfig": kubeconfig.Replace(string(admin)),
@@ -260,7 +261,8 @@ func (n *Node) RefuseAllocations(refuse bool) {
 
 // Drain runs kubectl drain, which cordons the node and waits until its pods are gone.
 func (n *Node) Drain() {
-	out, err := n.cluster.Kubectl("drain", n.Name, "--force", "--ignore-daemonsets", "--delete-emptydir-data", "--timeout", waitLimit.String()).CombinedOutput()
+	out, err := n.cluster.Kubectl("drain", n.Name, "--force", "--ignore-daemonsets", "--delete-emptydir-data", "--timeout",
+		waitLimit.String()).CombinedOutput()
 	if err != nil {
 		n.cluster.t.Fatalf("kubectl drain %s: %v\n%s", n.Name, err, out)
 	}

@@ -64,7 +64,8 @@ func register(ctx context.Context, dir string, h2c *http.Protocols) error {
 	}}
 	defer transport.CloseIdleConnections()
 	body := grpcFrame(encodeField(1, "v1beta1") + encodeField(2, "gpu.sock") + encodeField(3, "nvidia.com/gpu"))
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost/v1beta1.Registration/Register", bytes.NewReader(body))
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost/v1beta1.Registration/Register",
+		bytes.NewReader(body))
 	if err != nil {
 		return err
 	}

@@ -39,7 +39,11 @@ const resourcePrefix = "nvidia.com/"
 func ParseDeferredClaim(template string) (claim resourcev1.DeviceClaim, ok bool) {
 	rest, ok := strings.CutPrefix(template, deferredTemplatePrefix)
 	count, resourceName, _ := strings.Cut(rest, ".")
-	x := &resourcev1.ExactDeviceRequest{DeviceClassName: podinfo.ClassGPU, AllocationMode: resourcev1.DeviceAllocationModeExactCount, Count: podinfo.ParseCount(count)}
+	x := &resourcev1.ExactDeviceRequest{
+		DeviceClassName: podinfo.ClassGPU,
+		AllocationMode:  resourcev1.DeviceAllocationModeExactCount,
+		Count:           podinfo.ParseCount(count),
+	}
 	if profile := podinfo.ProfileOf(corev1.ResourceName(resourcePrefix + resourceName)); profile != "" {
 		expression := fmt.Sprintf("device.attributes[%q].profile == %q", podinfo.ClassGPU, profile)
 		x.DeviceClassName, x.Selectors = podinfo.ClassMIG, []resourcev1.DeviceSelector{{CEL: &resourcev1.CELDeviceSelector{Expression: expression}}}
@@ -197,14 +201,20 @@ func allocate(ctx context.Context, a *kubeapi.Client, claim *resourcev1.Resource
 		}
 		for _, d := range remaining[:r.Exactly.Count] {
 			want.Devices.Results = append(want.Devices.Results, resourcev1.DeviceRequestAllocationResult{
-				Request: r.Name, Driver: podinfo.ClassGPU, Pool: node, Device: d, Tolerations: r.Exactly.Tolerations,
+				Request:     r.Name,
+				Driver:      podinfo.ClassGPU,
+				Pool:        node,
+				Device:      d,
+				Tolerations: r.Exactly.Tolerations,
 			})
 		}
 		remaining = remaining[r.Exactly.Count:]
 	}
 	for _, x := range claim.Spec.Devices.Config {
 		want.Devices.Config = append(want.Devices.Config, resourcev1.DeviceAllocationConfiguration{
-			Source: resourcev1.AllocationConfigSourceClaim, Requests: x.Requests, DeviceConfiguration: x.DeviceConfiguration,
+			Source:              resourcev1.AllocationConfigSourceClaim,
+			Requests:            x.Requests,
+			DeviceConfiguration: x.DeviceConfiguration,
 		})
 	}
 	if existing := claim.Status.Allocation; existing != nil {

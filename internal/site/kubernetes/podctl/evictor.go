@@ -72,7 +72,8 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	switch {
 	case err != nil: // The pod's owners could not be read, which is handled below.
 	case suspends && eviction.Final: // Without gpupool's annotation, only its user resumes it.
-		action, err = "suspended", e.patch(ctx, job.Path, workload.SuspendPatch(job.SuspendField, true /* suspend */, false /* autoResume */))
+		action, err = "suspended", e.patch(ctx, job.Path,
+			workload.SuspendPatch(job.SuspendField, true /* suspend */, false /* autoResume */))
 		if err == nil {
 			err = e.clearStartTime(ctx, job.Path)
 		}
@@ -229,11 +230,22 @@ func (e *Evictor) MarkDisrupted(ctx context.Context, p *corev1.Pod, message stri
 // does once a node is deleted. The pod object stays until the kubelet or that collector removes it.
 func (e *Evictor) MarkFailed(ctx context.Context, p *corev1.Pod) error {
 	message := "its node " + p.Spec.NodeName + " is unreachable"
-	return e.patchStatus(ctx, p, kubeapi.MergePatch{"phase": corev1.PodFailed, "reason": podinfo.ReasonNodeLost, "message": message, "conditions": disruption(podinfo.ReasonNodeLost, message)})
+	return e.patchStatus(ctx, p, kubeapi.MergePatch{
+		"phase":      corev1.PodFailed,
+		"reason":     podinfo.ReasonNodeLost,
+		"message":    message,
+		"conditions": disruption(podinfo.ReasonNodeLost, message),
+	})
 }
 
 func disruption(reason, message string) []kubeapi.MergePatch {
-	return []kubeapi.MergePatch{{"type": corev1.DisruptionTarget, "status": corev1.ConditionTrue, "reason": reason, "message": message, "lastTransitionTime": metav1.Now()}}
+	return []kubeapi.MergePatch{{
+		"type":               corev1.DisruptionTarget,
+		"status":             corev1.ConditionTrue,
+		"reason":             reason,
+		"message":            message,
+		"lastTransitionTime": metav1.Now(),
+	}}
 }
 
 func (e *Evictor) patchStatus(ctx context.Context, p *corev1.Pod, status kubeapi.MergePatch) error {

@@ -72,6 +72,7 @@ func Summary(p *corev1.Pod) *corev1.Pod {
 	out.Spec.NodeName = p.Spec.NodeName
 	out.Spec.Priority = p.Spec.Priority
 	out.Status.Phase = p.Status.Phase
-	out.Spec.Overhead = resource.PodRequests(p, resource.PodResourcesOptions{}) // The summary has no containers, so Overhead carries the total.
+	// The summary has no containers, so Overhead carries the total.
+	out.Spec.Overhead = resource.PodRequests(p, resource.PodResourcesOptions{})
 	return out
 }

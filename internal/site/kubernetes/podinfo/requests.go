@@ -52,7 +52,9 @@ func DependsOnOtherPods(p *corev1.Pod) bool {
 	a := p.Spec.Affinity
 	return a != nil && a.PodAffinity != nil && len(a.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution) > 0 ||
 		a != nil && a.PodAntiAffinity != nil && len(a.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution) > 0 ||
-		slices.ContainsFunc(p.Spec.TopologySpreadConstraints, func(x corev1.TopologySpreadConstraint) bool { return x.WhenUnsatisfiable == corev1.DoNotSchedule })
+		slices.ContainsFunc(p.Spec.TopologySpreadConstraints, func(x corev1.TopologySpreadConstraint) bool {
+			return x.WhenUnsatisfiable == corev1.DoNotSchedule
+		})
 }
 
 // MayPreempt reports whether a pod's preemptionPolicy allows it to preempt others.

@@ -40,7 +40,9 @@ func IsUnschedulable(p *corev1.Pod) bool {
 
 // IsGated reports whether a live pod waits at gpupool's scheduling gate.
 func IsGated(p *corev1.Pod) bool {
-	return p.DeletionTimestamp == nil && !IsTerminal(p) && slices.ContainsFunc(p.Spec.SchedulingGates, func(g corev1.PodSchedulingGate) bool { return g.Name == Gate })
+	return p.DeletionTimestamp == nil &&
+		!IsTerminal(p) &&
+		slices.ContainsFunc(p.Spec.SchedulingGates, func(g corev1.PodSchedulingGate) bool { return g.Name == Gate })
 }
 
 // IsTerminal reports whether a pod has succeeded or failed.
@@ -79,7 +81,14 @@ func IsDisrupted(p *corev1.Pod) bool {
 // IsStartError reports whether a container's waiting reason needs someone to act. The kubelet
 // retries an image pull, but the user should hear of the failure.
 func IsStartError(reason string) bool {
-	return slices.Contains([]string{"InvalidImageName", "ErrImageNeverPull", "ImagePullBackOff", "CreateContainerConfigError", "CreateContainerError", "RunContainerError"}, reason)
+	return slices.Contains([]string{
+		"InvalidImageName",
+		"ErrImageNeverPull",
+		"ImagePullBackOff",
+		"CreateContainerConfigError",
+		"CreateContainerError",
+		"RunContainerError",
+	}, reason)
 }
 
 // BindTimeout is how long kube-scheduler may take to bind a pod. gpupool's scheduler gives up earlier, and tries

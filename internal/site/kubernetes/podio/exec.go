@@ -58,7 +58,14 @@ func (rs *Recorders) WrapWithPeerEnv(id runner.ID, pod *corev1.Pod, command []st
 // Exec starts a program in a pod's container.
 func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec) (*runner.Session, error) {
 	tty := x.Terminal != work.Terminal{}
-	e, err := newExecutor(a, pod, "exec", &corev1.PodExecOptions{Container: mainContainer(pod), Command: x.Command, Stdin: true, Stdout: true, Stderr: !tty, TTY: tty})
+	e, err := newExecutor(a, pod, "exec", &corev1.PodExecOptions{
+		Container: mainContainer(pod),
+		Command:   x.Command,
+		Stdin:     true,
+		Stdout:    true,
+		Stderr:    !tty,
+		TTY:       tty,
+	})
 	if err != nil {
 		return nil, err
 	}

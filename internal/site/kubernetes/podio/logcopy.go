@@ -209,7 +209,8 @@ func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
 
 // hasRun reports whether the pod's container may have written something.
 func (r *recorder) hasRun() bool {
-	return r.out.Offset() > 0 || slices.ContainsFunc(r.pod.Load().Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.ContainerID != "" })
+	return r.out.Offset() > 0 ||
+		slices.ContainsFunc(r.pod.Load().Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.ContainerID != "" })
 }
 
 // logCopy is the state of copyLog.
@@ -238,7 +239,8 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	empty := c.out.Offset() == 0
 	// A pod without the startup script logs no handshake, so whether its log was rotated must be guessed.
 	if empty && !wrapper.IsWrapped(c.pod.Load()) {
-		log.fromStart = c.fromStart || len(log.hashes) < recentLines // The kubelet rotates at 10 MiB, so assume that a short log is complete.
+		// The kubelet rotates at 10 MiB, so assume that a short log is complete.
+		log.fromStart = c.fromStart || len(log.hashes) < recentLines
 	}
 	skip, certain := recording.resumePosition(log)
 	if empty && !certain && !c.resumed {

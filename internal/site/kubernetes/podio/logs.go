@@ -101,7 +101,8 @@ func logError(p *corev1.Pod, err error) error {
 	case http.StatusForbidden:
 		reason = "the server lacks the permission"
 	}
-	return work.Errorf(work.CodeConflict, "cannot read the log of pod %s (%s); use: kubectl -n %s logs %s -c %s", p.Name, reason, p.Namespace, p.Name, mainContainer(p))
+	return work.Errorf(work.CodeConflict, "cannot read the log of pod %s (%s); use: kubectl -n %s logs %s -c %s",
+		p.Name, reason, p.Namespace, p.Name, mainContainer(p))
 }
 
 // tailOffset returns the offset of the last lines, or the last bytes, of a text. A count of 0 means

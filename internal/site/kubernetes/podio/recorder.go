@@ -88,8 +88,17 @@ func (e event) await(ctx context.Context, limit time.Duration) bool {
 
 func newRecorder(parent *Recorders, id runner.ID, p *corev1.Pod, out *tasklog.Recording, resumed bool) *recorder {
 	r := &recorder{
-		parent: parent, id: id, out: out, fromStart: p.Status.Phase == corev1.PodPending && out.Offset() == 0, resumed: resumed,
-		running: newEvent(), ended: newEvent(), started: newEvent(), caughtUp: newEvent(), done: newEvent(), input: newInput(),
+		parent:    parent,
+		id:        id,
+		out:       out,
+		fromStart: p.Status.Phase == corev1.PodPending && out.Offset() == 0,
+		resumed:   resumed,
+		running:   newEvent(),
+		ended:     newEvent(),
+		started:   newEvent(),
+		caughtUp:  newEvent(),
+		done:      newEvent(),
+		input:     newInput(),
 	}
 	if r.fromStart {
 		r.caughtUp.fire()
@@ -261,7 +270,8 @@ func (r *recorder) startCommand(ctx context.Context) (endedCleanly bool) {
 			if r.out.Offset() == 0 {
 				r.note(fmt.Sprintf("cannot attach to pod %s, so the task is restarted and its log is read instead: %s", pod.Name, err))
 			}
-			_ = r.parent.api.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("eviction").SetHeader("Content-Type", "application/json").
+			_ = r.parent.api.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("eviction").SetHeader("Content-Type",
+				"application/json").
 				Body(fmt.Appendf(nil, `{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"name":%q}}`, pod.Name)).Do(ctx).Error() // the next round tries again
 		}
 		if !r.ended.await(ctx, retryPause) {
@@ -282,7 +292,13 @@ func (r *recorder) stillWaits(ctx context.Context) bool {
 func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err error) {
 	pod := r.pod.Load()
 	tty := pod.Spec.Containers[0].TTY
-	e, err := newExecutor(r.parent.api, pod, "attach", &corev1.PodAttachOptions{Container: podinfo.ContainerName, Stdin: true, Stdout: true, Stderr: !tty, TTY: tty})
+	e, err := newExecutor(r.parent.api, pod, "attach", &corev1.PodAttachOptions{
+		Container: podinfo.ContainerName,
+		Stdin:     true,
+		Stdout:    true,
+		Stderr:    !tty,
+		TTY:       tty,
+	})
 	if err != nil {
 		return false, err
 	}

@@ -41,7 +41,13 @@ type Recorders struct {
 
 // NewRecorders returns a set that records nothing until EnableRecording is called.
 func NewRecorders(a *kubeapi.Client) *Recorders {
-	return &Recorders{api: a, pods: map[runner.ID]*corev1.Pod{}, active: map[runner.ID]*recorder{}, unwrapped: map[string]bool{}, ports: map[runner.ID]int{}}
+	return &Recorders{
+		api:       a,
+		pods:      map[runner.ID]*corev1.Pod{},
+		active:    map[runner.ID]*recorder{},
+		unwrapped: map[string]bool{},
+		ports:     map[runner.ID]int{},
+	}
 }
 
 // EnableRecording enables recording, unless dir is empty. It is called before the first pod is observed.

@@ -125,8 +125,9 @@ func (e *Exporters) Observe(parent context.Context, wg *sync.WaitGroup, p *corev
 
 // poll scrapes an exporter until ctx ends.
 func (e *Exporters) poll(ctx context.Context, x *exporter) {
-	client := http.Client{Timeout: scrapeTimeout, Transport: &http.Transport{DisableKeepAlives: true}} // A thousand idle connections would cost memory.
-	for pause := rand.N(scrapeInterval); ; pause = scrapeInterval {                                    // The random start spreads the scrapes.
+	// A thousand idle connections would cost memory.
+	client := http.Client{Timeout: scrapeTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	for pause := rand.N(scrapeInterval); ; pause = scrapeInterval { // The random start spreads the scrapes.
 		select {
 		case <-ctx.Done():
 			return
@@ -253,7 +254,8 @@ func (e *Exporters) Unmeasured() string {
 			"\nhelm upgrade -i dcgm-exporter dcgm-exporter --repo https://nvidia.github.io/dcgm-exporter/helm-charts --namespace nvidia --create-namespace --set serviceMonitor.enabled=false"
 	case len(unreachable) > 0:
 		x := exporterByNode[unreachable[0]]
-		return fmt.Sprintf("dcgm-exporter on %s is not reachable from the server at %s: %s\nkubectl -n %s get networkpolicies,pods", summarizeNodes(unreachable), metricsURL(x.pod), cause(x.err), x.pod.Namespace)
+		return fmt.Sprintf("dcgm-exporter on %s is not reachable from the server at %s: %s\nkubectl -n %s get networkpolicies,pods",
+			summarizeNodes(unreachable), metricsURL(x.pod), cause(x.err), x.pod.Namespace)
 	case len(unlabelled) > 0:
 		p := exporterByNode[unlabelled[0]].pod
 		kind := "pod/" + p.Name
@@ -264,7 +266,8 @@ func (e *Exporters) Unmeasured() string {
 		if e.nodes.UsesDRA(unlabelled[0]) {
 			variables += " KUBERNETES_ENABLE_DRA=true"
 		}
-		return fmt.Sprintf("dcgm-exporter on %s does not report pod labels\nkubectl -n %s set env %s %s", summarizeNodes(unlabelled), p.Namespace, kind, variables)
+		return fmt.Sprintf("dcgm-exporter on %s does not report pod labels\nkubectl -n %s set env %s %s",
+			summarizeNodes(unlabelled), p.Namespace, kind, variables)
 	}
 	return ""
 }

@@ -81,13 +81,17 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+path, s.handleReview)
 	s.http = &http.Server{
-		Handler: mux, ReadTimeout: timeout, WriteTimeout: timeout, IdleTimeout: 4 * timeout,
-		TLSConfig: &tls.Config{MinVersion: tls.VersionTLS13, GetCertificate: s.getCertificate},
-		ErrorLog:  slog.NewLogLogger(o.Log.Handler(), slog.LevelDebug),
+		Handler:      mux,
+		ReadTimeout:  timeout,
+		WriteTimeout: timeout,
+		IdleTimeout:  4 * timeout,
+		TLSConfig:    &tls.Config{MinVersion: tls.VersionTLS13, GetCertificate: s.getCertificate},
+		ErrorLog:     slog.NewLogLogger(o.Log.Handler(), slog.LevelDebug),
 	}
 	s.account, s.watch = cache.NewInformerWithOptions(cache.InformerOptions{
-		ListerWatcher: cache.NewListWatchFromClient(o.Client, "serviceaccounts", namespace, fields.OneTermEqualSelector("metadata.name", name)),
-		ObjectType:    &corev1.ServiceAccount{}, Handler: cache.ResourceEventHandlerFuncs{},
+		ListerWatcher: cache.NewListWatchFromClient(o.Client, "serviceaccounts", namespace,
+			fields.OneTermEqualSelector("metadata.name", name)),
+		ObjectType: &corev1.ServiceAccount{}, Handler: cache.ResourceEventHandlerFuncs{},
 	})
 	ctx, s.stop = context.WithCancel(ctx)
 	s.sync(ctx)

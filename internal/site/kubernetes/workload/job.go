@@ -77,5 +77,8 @@ func (x *job) ignoresDisruptions() bool {
 	if p == nil || len(p.Rules) != 1 || p.Rules[0].Action != batchv1.PodFailurePolicyActionIgnore {
 		return false
 	}
-	return slices.Contains(p.Rules[0].OnPodConditions, batchv1.PodFailurePolicyOnPodConditionsPattern{Type: corev1.DisruptionTarget, Status: corev1.ConditionTrue})
+	return slices.Contains(p.Rules[0].OnPodConditions, batchv1.PodFailurePolicyOnPodConditionsPattern{
+		Type:   corev1.DisruptionTarget,
+		Status: corev1.ConditionTrue,
+	})
 }

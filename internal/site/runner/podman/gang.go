@@ -56,7 +56,8 @@ func (r *Runner) createPod(ctx context.Context, s runner.Spec) error {
 	defer record.Close()
 	name := r.podName(s.ID)
 	if r.run(ctx, nil, "pod", "exists", name) != nil {
-		err := r.run(ctx, record, "pod", "create", "--name", name, "--infra-name", name+"-infra", "--network", s.Network, "--share", "net", "--share-parent=false")
+		err := r.run(ctx, record, "pod", "create", "--name", name, "--infra-name", name+"-infra", "--network",
+			s.Network, "--share", "net", "--share-parent=false")
 		if err != nil {
 			return err
 		}

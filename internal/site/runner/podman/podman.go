@@ -149,18 +149,51 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 		network = r.podName(s.ID)
 		confinement.Cgroup = "" // A pod's containers stay under the pod's cgroup manager.
 	}
-	args := []string{"run", "--name", name, "--replace", "--pidfile", c.PIDFile, "--init", "--log-driver", "none", "--sig-proxy=false", "--http-proxy=false",
-		"--pull", r.opts.Pull, networkFlag, network, "--device", cdiKind + "=" + id,
+	args := []string{
+		"run",
+		"--name",
+		name,
+		"--replace",
+		"--pidfile",
+		c.PIDFile,
+		"--init",
+		"--log-driver",
+		"none",
+		"--sig-proxy=false",
+		"--http-proxy=false",
+		"--pull",
+		r.opts.Pull,
+		networkFlag,
+		network,
+		"--device",
+		cdiKind + "=" + id,
 		// Override the image's own settings. A health check would run outside the processes that are suspended and
 		// stopped with the task, and image volumes would use unbounded host disk.
-		"--no-healthcheck", "--image-volume", "tmpfs",
-		"--read-only", "--read-only-tmpfs=false", "--tmpfs", "/tmp:rw,nosuid,nodev,mode=1777",
-		"--cap-drop", "all", "--security-opt", "no-new-privileges",
-		"--pids-limit", strconv.Itoa(r.opts.Pids),
+		"--no-healthcheck",
+		"--image-volume",
+		"tmpfs",
+		"--read-only",
+		"--read-only-tmpfs=false",
+		"--tmpfs",
+		"/tmp:rw,nosuid,nodev,mode=1777",
+		"--cap-drop",
+		"all",
+		"--security-opt",
+		"no-new-privileges",
+		"--pids-limit",
+		strconv.Itoa(r.opts.Pids),
 		// Since podman 4.7, --read-only-tmpfs=false makes podman's own /dev/shm read-only.
-		"--tmpfs", fmt.Sprintf("/dev/shm:rw,nosuid,nodev,noexec,mode=1777,size=%dm", r.opts.ShmMiB),
-		"--label", "gpupool.task=" + strconv.FormatUint(s.ID.Task, 10), "--label", "gpupool.epoch=" + strconv.FormatUint(uint64(s.ID.Epoch), 10),
-		"--label", "gpupool.member=" + strconv.Itoa(s.ID.Member), "--label", "gpupool.tenant=" + s.Tenant}
+		"--tmpfs",
+		fmt.Sprintf("/dev/shm:rw,nosuid,nodev,noexec,mode=1777,size=%dm", r.opts.ShmMiB),
+		"--label",
+		"gpupool.task=" + strconv.FormatUint(s.ID.Task, 10),
+		"--label",
+		"gpupool.epoch=" + strconv.FormatUint(uint64(s.ID.Epoch), 10),
+		"--label",
+		"gpupool.member=" + strconv.Itoa(s.ID.Member),
+		"--label",
+		"gpupool.tenant=" + s.Tenant,
+	}
 	args = confine(args, confinement)
 	args = append(args, limitArgs(s)...)
 	args = append(args, r.userArgs(s)...)
@@ -258,7 +291,8 @@ func (r *Runner) volumeArgs(c work.Container) (args []string, err error) {
 			return nil, fmt.Errorf("volume %s: %s does not exist on this host, or its mount does not respond", v, v.Source)
 		}
 		if err != nil || !program.Within(r.opts.Volumes, source) {
-			return nil, fmt.Errorf("volume %s may not be mounted here: expected a directory in one of %s", v, cmp.Or(strings.Join(r.opts.Volumes, ", "), "none: podman.volumes is empty"))
+			return nil, fmt.Errorf("volume %s may not be mounted here: expected a directory in one of %s",
+				v, cmp.Or(strings.Join(r.opts.Volumes, ", "), "none: podman.volumes is empty"))
 		}
 		if strings.ContainsAny(source, ":,\"") || strings.ContainsAny(v.Target, ",\"") {
 			return nil, fmt.Errorf("volume %s: a path with a colon, a comma or a quote cannot be mounted", v)
@@ -295,7 +329,11 @@ func (r *Runner) cdiSpec(name string, s runner.Spec) (cdi.Spec, error) {
 	if s.MPS != nil {
 		// MPS clients and their server talk through files in /dev/shm, so NVIDIA's device plugin mounts the
 		// daemon's too (internal/plugin/mps.go). It replaces the container's private one.
-		e.Mounts = append(e.Mounts, cdi.Mount{Host: s.MPS.Shm, Path: "/dev/shm", Options: []string{"rbind", "rprivate", "nosuid", "nodev", "noexec"}})
+		e.Mounts = append(e.Mounts, cdi.Mount{
+			Host:    s.MPS.Shm,
+			Path:    "/dev/shm",
+			Options: []string{"rbind", "rprivate", "nosuid", "nodev", "noexec"},
+		})
 	}
 	return cdi.Spec{Version: cdi.Version, Kind: cdiKind, Devices: []cdi.Device{{Name: name, Edits: e}}}, nil
 }
@@ -304,7 +342,8 @@ func (r *Runner) cdiSpec(name string, s runner.Spec) (cdi.Spec, error) {
 // read the path as root, and an archive's own tags could replace other tenants' images.
 func usesLocalTransport(image string) bool {
 	transport, _, found := strings.Cut(image, ":")
-	return found && slices.Contains([]string{"containers-storage", "dir", "docker-archive", "docker-daemon", "oci", "oci-archive", "ostree", "sif", "tarball"}, transport)
+	return found &&
+		slices.Contains([]string{"containers-storage", "dir", "docker-archive", "docker-daemon", "oci", "oci-archive", "ostree", "sif", "tarball"}, transport)
 }
 
 // imageAllowed reports whether an image matches one of the patterns, or there are none. A * also matches slashes.

@@ -167,12 +167,16 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 		return nil, err
 	}
 	// The shim passes either one file, the terminal, or three: standard input, output and error.
-	s := &runner.Session{In: conn.Files[0], Out: conn.Files[0], Close: func() {
-		_ = conn.Close() // If the command still runs, the shim sends it SIGHUP.
-		for _, f := range conn.Files {
-			_ = f.Close()
-		}
-	}}
+	s := &runner.Session{
+		In:  conn.Files[0],
+		Out: conn.Files[0],
+		Close: func() {
+			_ = conn.Close() // If the command still runs, the shim sends it SIGHUP.
+			for _, f := range conn.Files {
+				_ = f.Close()
+			}
+		},
+	}
 	if x.Terminal == (work.Terminal{}) {
 		s.Out, s.Err = conn.Files[1], conn.Files[2]
 	} else {
@@ -182,7 +186,8 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 	s.Wait = func() (runner.Exit, error) {
 		var response protocol.Response
 		if err := conn.Rest.Decode(&response); err != nil || response.Exit == nil {
-			return runner.Exit{}, fmt.Errorf("the command's exit status is unknown, because the task ended or the connection broke: %w", errors.Join(err, io.ErrUnexpectedEOF))
+			return runner.Exit{}, fmt.Errorf("the command's exit status is unknown, because the task ended or the connection broke: %w",
+				errors.Join(err, io.ErrUnexpectedEOF))
 		}
 		return *response.Exit, nil
 	}

@@ -33,7 +33,15 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := protocol.Entry{Command: s.Command, Dir: cmp.Or(s.Dir, shell.Dir, u.Home), AllowedDirs: o.Dirs, User: u, Umask: shell.Umask, Limits: shell.Limits, Batch: protocol.BatchSetupOf(s)}
+	e := protocol.Entry{
+		Command:     s.Command,
+		Dir:         cmp.Or(s.Dir, shell.Dir, u.Home),
+		AllowedDirs: o.Dirs,
+		User:        u,
+		Umask:       shell.Umask,
+		Limits:      shell.Limits,
+		Batch:       protocol.BatchSetupOf(s),
+	}
 	env := protocol.ProgramEnv(s, protocol.InheritedEnv(shell, u, e.Dir), values, program.ScratchVariable+"="+program.PodScratch)
 	// Only the node knows which GPUs the pod gets.
 	e.Env = program.Unsetenv(env, "CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES", program.UUIDsVariable)

@@ -135,8 +135,17 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 		s.Stdin = false
 		s.Terminal = work.Terminal{}
 	}
-	l := protocol.Launch{Spec: s, Confinement: confinement, Container: c, LogMaxMiB: r.opts.LogMaxMiB, LogFiles: r.opts.LogFiles,
-		Secrets: r.opts.Secrets, AllowedDirs: r.opts.Dirs, Boot: r.opts.Boot, UUIDs: r.opts.UUIDs}
+	l := protocol.Launch{
+		Spec:        s,
+		Confinement: confinement,
+		Container:   c,
+		LogMaxMiB:   r.opts.LogMaxMiB,
+		LogFiles:    r.opts.LogFiles,
+		Secrets:     r.opts.Secrets,
+		AllowedDirs: r.opts.Dirs,
+		Boot:        r.opts.Boot,
+		UUIDs:       r.opts.UUIDs,
+	}
 	if c == nil {
 		if err := r.setUser(&l); err != nil {
 			return err
@@ -301,7 +310,11 @@ func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) 
 			if err := checkNoOrphans(dir); err != nil {
 				return st, err
 			}
-			return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "the runner does not know it", Ended: time.Now()}}, nil
+			return runner.Status{
+				ID:    id,
+				State: runner.Exited,
+				Exit:  &runner.Exit{Lost: "the runner does not know it", Ended: time.Now()},
+			}, nil
 		case st.State == runner.Exited:
 			return st, nil
 		}

@@ -162,7 +162,10 @@ func testForwardSignal(s *suite) {
 func testExec(s *suite) {
 	id := s.start("echo ready > "+s.dir+"/ready; exec sleep 1000", func(x *runner.Spec) { x.Devices = []string{"GPU-1"} })
 	s.awaitFile("ready")
-	p, err := s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/bin/sh", "-c", "echo $CUDA_VISIBLE_DEVICES $MORE; cat; echo no >&2; exit 5"}, Env: []string{"MORE=more"}})
+	p, err := s.r.Exec(s.ctx, id, runner.Exec{
+		Command: []string{"/bin/sh", "-c", "echo $CUDA_VISIBLE_DEVICES $MORE; cat; echo no >&2; exit 5"},
+		Env:     []string{"MORE=more"},
+	})
 	s.must(err)
 	s.write(p.In, "input")
 	s.must(p.In.Close())
@@ -176,7 +179,10 @@ func testExec(s *suite) {
 	p.Close()
 
 	// Closing a terminal session sends SIGHUP.
-	p, err = s.r.Exec(s.ctx, id, runner.Exec{Terminal: work.Terminal{Cols: 90, Rows: 20}, Command: []string{"/bin/sh", "-c", "trap 'echo gone > " + s.dir + "/gone; exit' HUP; stty size; while :; do sleep 0.02; done"}})
+	p, err = s.r.Exec(s.ctx, id, runner.Exec{
+		Terminal: work.Terminal{Cols: 90, Rows: 20},
+		Command:  []string{"/bin/sh", "-c", "trap 'echo gone > " + s.dir + "/gone; exit' HUP; stty size; while :; do sleep 0.02; done"},
+	})
 	s.must(err)
 	s.expectText(p.Out, "20 90\r\n")
 	p.Close()

@@ -131,8 +131,14 @@ func (s *suite) stop(id runner.ID, grace time.Duration, signal string) {
 
 func (s *suite) spec(script string) runner.Spec {
 	s.lastTask++
-	return runner.Spec{ID: runner.ID{Task: s.lastTask, Epoch: 1}, Tenant: "a", Pool: "main", Host: "h1", Members: 1,
-		Command: []string{"/bin/sh", "-c", script}}
+	return runner.Spec{
+		ID:      runner.ID{Task: s.lastTask, Epoch: 1},
+		Tenant:  "a",
+		Pool:    "main",
+		Host:    "h1",
+		Members: 1,
+		Command: []string{"/bin/sh", "-c", script},
+	}
 }
 
 // start starts a member that runs a shell script. changes are applied to its spec first.

@@ -84,8 +84,14 @@ func BatchSetupOf(s runner.Spec) BatchSetup {
 	b.Output = s.OutputFile
 	b.Error = s.ErrorFile
 	b.Append = s.AppendOutput || s.ID.Epoch > 1
-	b.Names = work.OutputNames{Task: work.TaskID(s.ID.Task), Array: work.TaskID(s.ID.Task), Member: s.ID.Member,
-		Name: cmp.Or(s.Name, filepath.Base(s.Command[0])), User: s.Tenant, Host: s.Host}
+	b.Names = work.OutputNames{
+		Task:   work.TaskID(s.ID.Task),
+		Array:  work.TaskID(s.ID.Task),
+		Member: s.ID.Member,
+		Name:   cmp.Or(s.Name, filepath.Base(s.Command[0])),
+		User:   s.Tenant,
+		Host:   s.Host,
+	}
 	b.Gang = s.Members > 1
 	if s.User != nil {
 		b.Names.User = s.User.Name

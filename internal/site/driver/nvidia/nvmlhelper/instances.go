@@ -30,7 +30,9 @@ func (s *server) readInstances(d nvml.Device, state *protocol.GPUState) *protoco
 		}
 		g := &state.GIs[i]
 		// Replace the listed compute instance, if any, because only its MIG device has the UUID.
-		g.CIs = append(slices.DeleteFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.ID == m.ci }), protocol.ComputeInstance{ID: m.ci, UUID: m.uuid})
+		g.CIs = append(slices.DeleteFunc(g.CIs, func(c protocol.ComputeInstance) bool {
+			return c.ID == m.ci
+		}), protocol.ComputeInstance{ID: m.ci, UUID: m.uuid})
 		procs, failure := s.processes(m.handle)
 		if failure != nil && failure.Fatal() { // The GPU is lost or needs a reset.
 			return failure
@@ -46,7 +48,12 @@ func (s *server) readInstances(d nvml.Device, state *protocol.GPUState) *protoco
 func (s *server) instanceOf(d nvml.Device, m migDevice) protocol.GPUInstance {
 	if g, failure := s.gpuInstance(d, m.gi); failure == nil && s.hasSymbol("nvmlGpuInstanceGetInfo") {
 		if info, ret := g.GetInfo(); ret == nvml.SUCCESS {
-			return protocol.GPUInstance{ID: m.gi, Profile: int(info.ProfileId), Start: int(info.Placement.Start), Size: int(info.Placement.Size)}
+			return protocol.GPUInstance{
+				ID:      m.gi,
+				Profile: int(info.ProfileId),
+				Start:   int(info.Placement.Start),
+				Size:    int(info.Placement.Size),
+			}
 		}
 	}
 	x := protocol.GPUInstance{ID: m.gi, Profile: protocol.UnknownProfile, Start: -1}
@@ -85,7 +92,13 @@ func (s *server) listInstances(d nvml.Device) (out []protocol.GPUInstance, failu
 				continue
 			}
 			seen[gi.Id] = true
-			x := protocol.GPUInstance{ID: int(gi.Id), Profile: int(gi.ProfileId), Start: int(gi.Placement.Start), Size: int(gi.Placement.Size), UsedMiB: -1}
+			x := protocol.GPUInstance{
+				ID:      int(gi.Id),
+				Profile: int(gi.ProfileId),
+				Start:   int(gi.Placement.Start),
+				Size:    int(gi.Placement.Size),
+				UsedMiB: -1,
+			}
 			if failure := s.readComputeInstances(g, &x); failure != nil {
 				return failure
 			}

@@ -59,7 +59,14 @@ func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged b
 		return nil, false, failure
 	}
 	failure = s.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
-		p := protocol.Profile{ID: int(info.Id), Compute: int(info.SliceCount), MaxInstances: int(info.InstanceCount), SMs: int(info.MultiprocessorCount), MemoryMiB: int64(info.MemorySizeMB), Attr: profileVariants[enum]}
+		p := protocol.Profile{
+			ID:           int(info.Id),
+			Compute:      int(info.SliceCount),
+			MaxInstances: int(info.InstanceCount),
+			SMs:          int(info.MultiprocessorCount),
+			MemoryMiB:    int64(info.MemorySizeMB),
+			Attr:         profileVariants[enum],
+		}
 		if s.hasSymbol("nvmlDeviceGetGpuInstanceProfileInfoV") {
 			if v2, ret := d.GetGpuInstanceProfileInfoV(enum).V2(); ret == nvml.SUCCESS {
 				p.Name = cString(v2.Name[:])
@@ -85,10 +92,16 @@ func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged b
 
 // profileVariants holds the suffixes of profile names, by NVML's profile number.
 var profileVariants = map[int]string{
-	nvml.GPU_INSTANCE_PROFILE_1_SLICE_REV1: "me", nvml.GPU_INSTANCE_PROFILE_2_SLICE_REV1: "me",
-	nvml.GPU_INSTANCE_PROFILE_1_SLICE_GFX: "gfx", nvml.GPU_INSTANCE_PROFILE_2_SLICE_GFX: "gfx", nvml.GPU_INSTANCE_PROFILE_4_SLICE_GFX: "gfx", gfx3: "gfx",
-	nvml.GPU_INSTANCE_PROFILE_1_SLICE_NO_ME: "no_me", nvml.GPU_INSTANCE_PROFILE_2_SLICE_NO_ME: "no_me",
-	nvml.GPU_INSTANCE_PROFILE_1_SLICE_ALL_ME: "me.all", nvml.GPU_INSTANCE_PROFILE_2_SLICE_ALL_ME: "me.all",
+	nvml.GPU_INSTANCE_PROFILE_1_SLICE_REV1:   "me",
+	nvml.GPU_INSTANCE_PROFILE_2_SLICE_REV1:   "me",
+	nvml.GPU_INSTANCE_PROFILE_1_SLICE_GFX:    "gfx",
+	nvml.GPU_INSTANCE_PROFILE_2_SLICE_GFX:    "gfx",
+	nvml.GPU_INSTANCE_PROFILE_4_SLICE_GFX:    "gfx",
+	gfx3:                                     "gfx",
+	nvml.GPU_INSTANCE_PROFILE_1_SLICE_NO_ME:  "no_me",
+	nvml.GPU_INSTANCE_PROFILE_2_SLICE_NO_ME:  "no_me",
+	nvml.GPU_INSTANCE_PROFILE_1_SLICE_ALL_ME: "me.all",
+	nvml.GPU_INSTANCE_PROFILE_2_SLICE_ALL_ME: "me.all",
 }
 
 const gfx3 = 17 // 3_SLICE_GFX
@@ -98,7 +111,10 @@ func (s *server) createGI(d nvml.Device, r protocol.Request) (int, *protocol.Err
 	if failure := s.requireAll("nvmlDeviceCreateGpuInstanceWithPlacement", "nvmlGpuInstanceGetInfo"); failure != nil {
 		return 0, failure
 	}
-	gi, ret := d.CreateGpuInstanceWithPlacement(&nvml.GpuInstanceProfileInfo{Id: uint32(r.Profile)}, &nvml.GpuInstancePlacement{Start: uint32(r.Start), Size: uint32(r.Size)})
+	gi, ret := d.CreateGpuInstanceWithPlacement(&nvml.GpuInstanceProfileInfo{Id: uint32(r.Profile)}, &nvml.GpuInstancePlacement{
+		Start: uint32(r.Start),
+		Size:  uint32(r.Size),
+	})
 	if failure := callError("nvmlDeviceCreateGpuInstanceWithPlacement", ret); failure != nil {
 		return 0, failure
 	}
@@ -136,7 +152,11 @@ func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) 
 		}
 	}
 	if whole.SliceCount == 0 {
-		return 0, "", &protocol.Error{Call: "nvmlGpuInstanceGetComputeInstanceProfileInfo", Code: protocol.NotSupported, Text: "the GPU instance has no profile for a compute instance"}
+		return 0, "", &protocol.Error{
+			Call: "nvmlGpuInstanceGetComputeInstanceProfileInfo",
+			Code: protocol.NotSupported,
+			Text: "the GPU instance has no profile for a compute instance",
+		}
 	}
 	ci, ret := g.CreateComputeInstance(&whole)
 	if failure := callError("nvmlGpuInstanceCreateComputeInstance", ret); failure != nil {
@@ -158,7 +178,11 @@ func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) 
 		}
 		time.Sleep(uuidPause)
 	}
-	return 0, "", &protocol.Error{Call: "nvmlDeviceGetMigDeviceHandleByIndex", Code: protocol.NotFound, Text: "the compute instance was created, but no MIG device appeared"}
+	return 0, "", &protocol.Error{
+		Call: "nvmlDeviceGetMigDeviceHandleByIndex",
+		Code: protocol.NotFound,
+		Text: "the compute instance was created, but no MIG device appeared",
+	}
 }
 
 func (s *server) destroyCI(d nvml.Device, gi, ci int) *protocol.Error {

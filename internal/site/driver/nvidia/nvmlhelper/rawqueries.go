@@ -82,7 +82,9 @@ func (r *queryLog) recordMIG(d nvml.Device) {
 		if info.InstanceCount == 0 {
 			continue
 		}
-		r.record("nvmlDeviceGetGpuInstancePossiblePlacements", arg, func() (any, nvml.Return) { return d.GetGpuInstancePossiblePlacements(&info) })
+		r.record("nvmlDeviceGetGpuInstancePossiblePlacements", arg, func() (any, nvml.Return) {
+			return d.GetGpuInstancePossiblePlacements(&info)
+		})
 		r.record("nvmlDeviceGetGpuInstances", arg, func() (any, nvml.Return) {
 			gis, ret := d.GetGpuInstances(&info)
 			return fmt.Sprint(len(gis), " instances"), ret

@@ -147,7 +147,11 @@ func (s *server) requireSymbol(symbols ...string) *protocol.Error {
 	if s.hasSymbol(symbols...) {
 		return nil
 	}
-	return &protocol.Error{Call: symbols[0], Code: protocol.FunctionNotFound, Text: "the installed NVIDIA driver is too old to have this function"}
+	return &protocol.Error{
+		Call: symbols[0],
+		Code: protocol.FunctionNotFound,
+		Text: "the installed NVIDIA driver is too old to have this function",
+	}
 }
 
 // requireAll returns the error of the first of these functions that the library lacks.
@@ -288,7 +292,9 @@ func (s *server) deviceByUUID(uuid string) (nvml.Device, *protocol.Error) {
 
 // watchXIDs subscribes to the XIDs of all GPUs that support it.
 func (s *server) watchXIDs() {
-	if !s.hasSymbol("nvmlEventSetCreate") || !s.hasSymbol("nvmlDeviceRegisterEvents") || !s.hasSymbol("nvmlEventSetWait_v2", "nvmlEventSetWait") {
+	if !s.hasSymbol("nvmlEventSetCreate") ||
+		!s.hasSymbol("nvmlDeviceRegisterEvents") ||
+		!s.hasSymbol("nvmlEventSetWait_v2", "nvmlEventSetWait") {
 		return
 	}
 	n, failure := s.count()

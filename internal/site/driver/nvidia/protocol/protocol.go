@@ -273,4 +273,5 @@ func (e *Error) Fatal() bool { return e.Code == GPULost || e.Code == ResetRequir
 func (g *GPUInstance) Usable() bool { return len(g.CIs) == 1 && g.CIs[0].UUID != "" }
 
 // ErrNotBuilt is the error of a binary that has no helper.
-var ErrNotBuilt = errors.New("this gpupool was built without cgo and cannot load NVML: use a build with cgo (make build on Linux with a C compiler), or --fake")
+var ErrNotBuilt = errors.New("this gpupool was built without cgo and cannot load NVML: " +
+	"use a build with cgo (make build on Linux with a C compiler), or --fake")
