@@ -73,17 +73,8 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 			limit = format.Count(t.LimitGPUs)
 		}
 		// Slicing to len(head) drops the last cell if there is no column OTHER LIMITS.
-		rows = append(rows, []string{
-			t.Name,
-			format.Count(t.HeldGPUs),
-			limit,
-			format.Count(t.Guarantee),
-			format.Count(t.Weight),
-			format.OutOf(t.Running, t.MaxRunning),
-			format.OutOf(t.Waiting, t.MaxWaiting),
-			fmt.Sprint(t.Tokens),
-			resourceLimits(t),
-		}[:len(head)])
+		rows = append(rows, []string{t.Name, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight),
+			format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), fmt.Sprint(t.Tokens), resourceLimits(t)}[:len(head)])
 	}
 	format.Table(w, head, rows)
 }

@@ -100,20 +100,17 @@ stop the server first. Tasks keep running.`,
 			},
 		})
 	}
-	add("export FILE [ADDRESS]", "Copy the journal alone to a file",
-		JournalOptions{Operation: JournalExport}, 1, func(w io.Writer, r JournalReport) {
-			fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.Last, r.Journal)
-		})
-	add("import FILE [ADDRESS]", "Import an export into an empty journal",
-		JournalOptions{Operation: JournalImport}, 1, func(w io.Writer, r JournalReport) {
-			fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.Last, r.File)
-		})
-	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone",
-		JournalOptions{Operation: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
-			fmt.Fprintf(w, "%s: servers with this data directory can now become leader (previously %q). "+
-				"Tasks that ran there will be reported as lost\n",
-				r.Journal, r.Site)
-		})
+	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Operation: JournalExport}, 1, func(w io.Writer, r JournalReport) {
+		fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.Last, r.Journal)
+	})
+	add("import FILE [ADDRESS]", "Import an export into an empty journal", JournalOptions{Operation: JournalImport}, 1, func(w io.Writer, r JournalReport) {
+		fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.Last, r.File)
+	})
+	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone", JournalOptions{Operation: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
+		fmt.Fprintf(w, "%s: servers with this data directory can now become leader (previously %q). "+
+			"Tasks that ran there will be reported as lost\n",
+			r.Journal, r.Site)
+	})
 	c.PersistentFlags().StringVar(&configFile, "config", "", "server configuration file, for the journal's address and password")
 	c.Flags().BoolVar(&facts, "facts", false, "print the journal's records")
 	c.Flags().Uint64Var(&inspect.Task, "task", 0, "with --facts: only this task's records")

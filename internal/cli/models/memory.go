@@ -77,16 +77,8 @@ func showGPUMemory(w io.Writer, gpus []apitype.ModelGPU) {
 			engines[state] = append(engines[state], name+" "+formatGiB(e.GPUMiB))
 		}
 		list := func(state string) string { return cmp.Or(strings.Join(engines[state], ", "), "–") }
-		rows = append(rows, []string{
-			fmt.Sprint(g.Task),
-			g.Host,
-			strings.Join(g.Devices, ","),
-			formatGiB(g.BookedMiB) + "/" + formatGiB(g.CapacityMiB),
-			formatGiB(g.HostBookedMiB) + "/" + formatGiB(g.HostCapacityMiB),
-			list("awake"),
-			list("changing"),
-			list("asleep"),
-		})
+		rows = append(rows, []string{fmt.Sprint(g.Task), g.Host, strings.Join(g.Devices, ","), formatGiB(g.BookedMiB) + "/" + formatGiB(g.CapacityMiB),
+			formatGiB(g.HostBookedMiB) + "/" + formatGiB(g.HostCapacityMiB), list("awake"), list("changing"), list("asleep")})
 	}
 	if len(rows) > 0 {
 		fmt.Fprintln(w)

@@ -17,15 +17,14 @@ import (
 )
 
 func (a *app) modelRemove() *cobra.Command {
-	return a.RemoveNamed("model", "NAME", "Remove a model; its running requests finish",
-		func(api *client.Client, ctx context.Context, name string) error {
-			m, _ := api.Model(ctx, name) // DeleteModel reports any error that matters.
-			err := api.DeleteModel(ctx, name)
-			if err == nil && m.Spec != nil {
-				fmt.Fprint(a.Err, remainingFiles(*m.Spec))
-			}
-			return err
-		})
+	return a.RemoveNamed("model", "NAME", "Remove a model; its running requests finish", func(api *client.Client, ctx context.Context, name string) error {
+		m, _ := api.Model(ctx, name) // DeleteModel reports any error that matters.
+		err := api.DeleteModel(ctx, name)
+		if err == nil && m.Spec != nil {
+			fmt.Fprint(a.Err, remainingFiles(*m.Spec))
+		}
+		return err
+	})
 }
 
 // remainingFiles returns a note with the location of a model's files, and their size if this user can read them. In the

@@ -69,17 +69,8 @@ func (a *app) shadowAlias() *cobra.Command {
 func shadowTable(w io.Writer, all []apitype.Shadow) {
 	var rows [][]string
 	for _, s := range all {
-		rows = append(rows, []string{
-			s.Pool,
-			s.Mode,
-			format.Ago(s.Since),
-			format.Count(s.GPUs),
-			fmt.Sprint(s.Needed),
-			format.Count(s.Mean),
-			fmt.Sprint(s.Parks + s.Wakes),
-			fmt.Sprintf("%.0f %%", 100*s.Idle),
-			fmt.Sprintf("%.0f %%", 100*s.IdleIf),
-		})
+		rows = append(rows, []string{s.Pool, s.Mode, format.Ago(s.Since), format.Count(s.GPUs), fmt.Sprint(s.Needed), format.Count(s.Mean), fmt.Sprint(s.Parks + s.Wakes),
+			fmt.Sprintf("%.0f %%", 100*s.Idle), fmt.Sprintf("%.0f %%", 100*s.IdleIf)})
 	}
 	format.Table(w, []string{"POOL", "MODE", "FOR", "GPUS", "DYNAMIC NEEDS", "ON AVERAGE", "MOVES", "IDLE", "IDLE THEN"}, rows)
 	for _, s := range all {

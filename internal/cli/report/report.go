@@ -204,18 +204,9 @@ func (s *savings) cells(x apitype.ReportRow, wide bool) []string {
 		inUse = peakAndMean(*x.InUsePeak, *x.InUseMean)
 		fewer = peakAndMean(x.StaticPeak-*x.InUsePeak, x.StaticMean-*x.InUseMean)
 	}
-	out := []string{
-		nameOf(x),
-		gpuHours(x.StaticHours),
-		gpuHours(x.HeldHours),
-		percent(x.StaticHours-x.HeldHours, x.StaticHours),
-		peakAndMean(x.StaticPeak, x.StaticMean),
-		inUse,
-		fewer,
-		idleShare(x.StaticIdle, x.StaticHours, x.StaticUnknown),
-		idleShare(x.HeldIdle, x.HeldHours, x.HeldUnknown),
-		percent(x.StaticUnknown, x.StaticHours),
-	}
+	out := []string{nameOf(x), gpuHours(x.StaticHours), gpuHours(x.HeldHours), percent(x.StaticHours-x.HeldHours, x.StaticHours),
+		peakAndMean(x.StaticPeak, x.StaticMean), inUse, fewer, idleShare(x.StaticIdle, x.StaticHours, x.StaticUnknown), idleShare(x.HeldIdle, x.HeldHours, x.HeldUnknown),
+		percent(x.StaticUnknown, x.StaticHours)}
 	if s.Saved != nil {
 		out = append(out, fmt.Sprintf("%.2f", (x.StaticHours-x.HeldHours)*s.Saved.Price))
 	}

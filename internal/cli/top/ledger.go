@@ -79,11 +79,7 @@ func ledgerTable(rows []ledgerRow, s styles) table {
 	}
 	return table{
 		columns: []column{
-			{title: "GPU, MODEL"},
-			{title: "STATE", paint: byState},
-			{title: "GPU GiB", alignRight: true},
-			{title: "HOST GiB", alignRight: true, optional: true},
-			{title: "NEXT SWITCH"},
+			{title: "GPU, MODEL"}, {title: "STATE", paint: byState}, {title: "GPU GiB", alignRight: true}, {title: "HOST GiB", alignRight: true, optional: true}, {title: "NEXT SWITCH"},
 		},
 		rows: len(rows),
 		row: func(i int) []string {

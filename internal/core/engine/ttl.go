@@ -211,12 +211,9 @@ func (tt *ttlPolicy) checkTTL(t *Task) {
 		t.ttl.offset = -w.read(tt.now)
 		tt.armTTL(t)
 	default:
-		tt.emit(StateChanged{
-			t.ID,
-			work.Expired,
-			work.Reasonf(work.TTLExpired, "its queue TTL expired after %s blocked by other tenants; last reason: %s",
-				t.Spec.TTL, tt.explainer.whyWaiting(t).Msg),
-		})
+		tt.emit(StateChanged{t.ID, work.Expired, work.Reasonf(work.TTLExpired,
+			"its queue TTL expired after %s blocked by other tenants; last reason: %s",
+			t.Spec.TTL, tt.explainer.whyWaiting(t).Msg)})
 	}
 }
 

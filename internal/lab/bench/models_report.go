@@ -49,17 +49,8 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 			if r.Failed > 0 {
 				policy += fmt.Sprintf(" (%d failed)", r.Failed)
 			}
-			s.Rows = append(s.Rows, []string{
-				name,
-				policy,
-				fmt.Sprint(r.GPUs),
-				htmlreport.Percent(r.Saving),
-				htmlreport.Percent(r.Attainment),
-				fmt.Sprintf("%.2f s", r.TTFTP50),
-				ttft,
-				fmt.Sprintf("%.0f ms", 1000*r.ITLP99),
-				fmt.Sprint(r.Switches),
-			})
+			s.Rows = append(s.Rows, []string{name, policy, fmt.Sprint(r.GPUs), htmlreport.Percent(r.Saving), htmlreport.Percent(r.Attainment),
+				fmt.Sprintf("%.2f s", r.TTFTP50), ttft, fmt.Sprintf("%.0f ms", 1000*r.ITLP99), fmt.Sprint(r.Switches)})
 		}
 		add(x.Name, "gpupool", x.ModelsRun)
 		for _, name := range slices.Sorted(maps.Keys(x.Baselines)) {

@@ -136,15 +136,13 @@ func (w *world) randomPools() []work.Pool {
 	if w.plan.profile.resizable {
 		mode = work.Dynamic
 	}
-	pools := []work.Pool{
-		{
-			Name:  "main",
-			Hosts: pick(w, []string{"h0", "h1"}, []string{"h0", "h1"}, []string{"h0", "h2"}, []string{"h*"}),
-			Mode:  mode,
-			TTL:   time.Hour,
-		},
-		{Name: "rest", Mode: work.Dynamic},
-	}
+	pools := []work.Pool{{
+		Name:  "main",
+		Hosts: pick(w, []string{"h0", "h1"}, []string{"h0", "h1"}, []string{"h0", "h2"}, []string{"h*"}),
+		Mode:  mode,
+		TTL:   time.Hour,
+	},
+		{Name: "rest", Mode: work.Dynamic}}
 	for i := range pools {
 		w.randomizePolicy(&pools[i], pools[1-i].Name)
 	}

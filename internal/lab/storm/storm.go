@@ -179,15 +179,8 @@ func (r *Result) Page(wide bool) htmlreport.Page {
 	p.Sections = []htmlreport.Section{
 		{
 			Head: []string{"", "number"},
-			Rows: [][]string{
-				{"histories", fmt.Sprint(r.Seeds)},
-				{"steps", fmt.Sprint(r.Steps)},
-				{"facts stored", fmt.Sprint(r.Facts)},
-				{"violations", fmt.Sprint(r.Violations)},
-				{"tasks acknowledged", fmt.Sprint(r.Acknowledged)},
-				{"lost", fmt.Sprint(r.Lost)},
-				{"doubled", fmt.Sprint(r.Doubled)},
-			},
+			Rows: [][]string{{"histories", fmt.Sprint(r.Seeds)}, {"steps", fmt.Sprint(r.Steps)}, {"facts stored", fmt.Sprint(r.Facts)},
+				{"violations", fmt.Sprint(r.Violations)}, {"tasks acknowledged", fmt.Sprint(r.Acknowledged)}, {"lost", fmt.Sprint(r.Lost)}, {"doubled", fmt.Sprint(r.Doubled)}},
 		},
 		{Head: []string{"fault", "times"}, Rows: counts(r.Faults)},
 	}

@@ -92,13 +92,12 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 	for name, x := range o.AlertThresholds {
 		bound.WithLabelValues(name).Set(x)
 	}
-	m.counterFunc("gpupool_trace_spans_dropped_total",
-		"Spans dropped because the collector did not accept them in time; 0 without a collector.", func() float64 {
-			if dropped := m.droppedSpans.Load(); dropped != nil {
-				return float64((*dropped)())
-			}
-			return 0
-		})
+	m.counterFunc("gpupool_trace_spans_dropped_total", "Spans dropped because the collector did not accept them in time; 0 without a collector.", func() float64 {
+		if dropped := m.droppedSpans.Load(); dropped != nil {
+			return float64((*dropped)())
+		}
+		return 0
+	})
 	processCollectors := []prometheus.Collector{
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),

@@ -38,11 +38,7 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 		return a, driver.Errorf(driver.ErrNoDevice, "%s has no slices on host %s", o, host)
 	}
 	// These nodes are common to all GPUs. Each comes with the nvidia-modprobe arguments that create it.
-	nodes := []deviceNode{
-		{"/dev/nvidiactl", []string{"-c", "255"}},
-		{"/dev/nvidia-uvm", []string{"-u", "-c", "0"}},
-		{path: "/dev/nvidia-uvm-tools"},
-	}
+	nodes := []deviceNode{{"/dev/nvidiactl", []string{"-c", "255"}}, {"/dev/nvidia-uvm", []string{"-u", "-c", "0"}}, {path: "/dev/nvidia-uvm-tools"}}
 	for i := range r.Slices {
 		device, err := d.device(ctx, r, &r.Slices[i])
 		if err != nil {
@@ -132,10 +128,7 @@ func (d *Driver) nodesOf(p *sliceRecord, minor int) []deviceNode {
 				"gpu", p.GPUID, "capability", name, "err", err)
 			continue
 		}
-		nodes = append(nodes, deviceNode{
-			fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", n),
-			[]string{"-f", fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, name)},
-		})
+		nodes = append(nodes, deviceNode{fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", n), []string{"-f", fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, name)}})
 	}
 	return nodes
 }

@@ -206,33 +206,16 @@ func (p *Plane) args(name string) []string {
 	switch name {
 	case Etcd:
 		return []string{
-			"--name=lab",
-			"--data-dir=etcd",
-			"--unsafe-no-fsync",
-			"--log-level=warn",
-			"--quota-backend-bytes=8589934592",
-			"--listen-client-urls=" + localURL(Etcd),
-			"--advertise-client-urls=" + localURL(Etcd),
-			"--listen-peer-urls=" + localURL("peer"),
-			"--initial-advertise-peer-urls=" + localURL("peer"),
-			"--initial-cluster=lab=" + localURL("peer"),
+			"--name=lab", "--data-dir=etcd", "--unsafe-no-fsync", "--log-level=warn", "--quota-backend-bytes=8589934592",
+			"--listen-client-urls=" + localURL(Etcd), "--advertise-client-urls=" + localURL(Etcd),
+			"--listen-peer-urls=" + localURL("peer"), "--initial-advertise-peer-urls=" + localURL("peer"), "--initial-cluster=lab=" + localURL("peer"),
 		}
 	case APIServer:
 		return []string{
-			"--etcd-servers=" + localURL(Etcd),
-			"--cert-dir=apiserver",
-			"--bind-address=127.0.0.1",
-			port,
-			"--advertise-address=127.0.0.1",
-			"--endpoint-reconciler-type=none",
-			"--service-cluster-ip-range=10.0.0.0/24",
-			"--allow-privileged=true",
-			"--authorization-mode=RBAC",
-			"--token-auth-file=tokens.csv",
-			"--service-account-issuer=https://kubernetes.default.svc",
-			"--service-account-key-file=sa.pub",
-			"--service-account-signing-key-file=sa.key",
-			"--kubelet-preferred-address-types=InternalIP",
+			"--etcd-servers=" + localURL(Etcd), "--cert-dir=apiserver", "--bind-address=127.0.0.1", port, "--advertise-address=127.0.0.1",
+			"--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24", "--allow-privileged=true", "--authorization-mode=RBAC",
+			"--token-auth-file=tokens.csv", "--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.pub",
+			"--service-account-signing-key-file=sa.key", "--kubelet-preferred-address-types=InternalIP",
 		}
 	case Controller: // Simulated nodes need no node lifecycle controller.
 		return append(commonFlags, "--service-account-private-key-file=sa.key",
@@ -240,14 +223,9 @@ func (p *Plane) args(name string) []string {
 			"--flex-volume-plugin-dir=flex")
 	case Kwok:
 		return []string{
-			"--config=kwok.yaml",
-			"--kubeconfig=kubeconfig",
-			"--manage-nodes-with-label-selector=!real",
-			"--node-ip=127.0.0.1",
-			fmt.Sprintf("--node-port=%d", p.ports[Kwok]),
-			fmt.Sprintf("--server-address=127.0.0.1:%d", p.ports[Kwok]),
-			"--tls-cert-file=apiserver/apiserver.crt",
-			"--tls-private-key-file=apiserver/apiserver.key",
+			"--config=kwok.yaml", "--kubeconfig=kubeconfig", "--manage-nodes-with-label-selector=!real", "--node-ip=127.0.0.1", fmt.Sprintf("--node-port=%d", p.ports[Kwok]),
+			fmt.Sprintf("--server-address=127.0.0.1:%d",
+				p.ports[Kwok]), "--tls-cert-file=apiserver/apiserver.crt", "--tls-private-key-file=apiserver/apiserver.key",
 		}
 	case Operators:
 		return []string{fmt.Sprintf("127.0.0.1:%d", p.ports[Operators]), filepath.Join(p.bin, "crds")}

@@ -149,51 +149,18 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 		network = r.podName(s.ID)
 		confinement.Cgroup = "" // A pod's containers stay under the pod's cgroup manager.
 	}
-	args := []string{
-		"run",
-		"--name",
-		name,
-		"--replace",
-		"--pidfile",
-		c.PIDFile,
-		"--init",
-		"--log-driver",
-		"none",
-		"--sig-proxy=false",
-		"--http-proxy=false",
-		"--pull",
-		r.opts.Pull,
-		networkFlag,
-		network,
-		"--device",
-		cdiKind + "=" + id,
+	args := []string{"run", "--name", name, "--replace", "--pidfile", c.PIDFile, "--init", "--log-driver", "none", "--sig-proxy=false", "--http-proxy=false",
+		"--pull", r.opts.Pull, networkFlag, network, "--device", cdiKind + "=" + id,
 		// Override the image's own settings. A health check would run outside the processes that are suspended and
 		// stopped with the task, and image volumes would use unbounded host disk.
-		"--no-healthcheck",
-		"--image-volume",
-		"tmpfs",
-		"--read-only",
-		"--read-only-tmpfs=false",
-		"--tmpfs",
-		"/tmp:rw,nosuid,nodev,mode=1777",
-		"--cap-drop",
-		"all",
-		"--security-opt",
-		"no-new-privileges",
-		"--pids-limit",
-		strconv.Itoa(r.opts.Pids),
+		"--no-healthcheck", "--image-volume", "tmpfs",
+		"--read-only", "--read-only-tmpfs=false", "--tmpfs", "/tmp:rw,nosuid,nodev,mode=1777",
+		"--cap-drop", "all", "--security-opt", "no-new-privileges",
+		"--pids-limit", strconv.Itoa(r.opts.Pids),
 		// Since podman 4.7, --read-only-tmpfs=false makes podman's own /dev/shm read-only.
-		"--tmpfs",
-		fmt.Sprintf("/dev/shm:rw,nosuid,nodev,noexec,mode=1777,size=%dm", r.opts.ShmMiB),
-		"--label",
-		"gpupool.task=" + strconv.FormatUint(s.ID.Task, 10),
-		"--label",
-		"gpupool.epoch=" + strconv.FormatUint(uint64(s.ID.Epoch), 10),
-		"--label",
-		"gpupool.member=" + strconv.Itoa(s.ID.Member),
-		"--label",
-		"gpupool.tenant=" + s.Tenant,
-	}
+		"--tmpfs", fmt.Sprintf("/dev/shm:rw,nosuid,nodev,noexec,mode=1777,size=%dm", r.opts.ShmMiB),
+		"--label", "gpupool.task=" + strconv.FormatUint(s.ID.Task, 10), "--label", "gpupool.epoch=" + strconv.FormatUint(uint64(s.ID.Epoch), 10),
+		"--label", "gpupool.member=" + strconv.Itoa(s.ID.Member), "--label", "gpupool.tenant=" + s.Tenant}
 	args = confine(args, confinement)
 	args = append(args, limitArgs(s)...)
 	args = append(args, r.userArgs(s)...)
