@@ -123,7 +123,7 @@ func TestRetries(t *testing.T) {
 	_, err := c.Task(t.Context(), 1)
 	var e *Error
 	if !errors.As(err, &e) || e.Status != 409 || e.Code != "conflict" || e.Title != "Conflict" || e.Error() != "no" || len(seen.all()) != 1 {
-		t.Errorf("a refusal: %#v after %d requests", err, len(seen.all()))
+		t.Errorf("a conflict: %#v after %d requests", err, len(seen.all()))
 	}
 }
 
@@ -165,7 +165,7 @@ func TestUnreachable(t *testing.T) {
 		for _, err := range []error{second(c.Task(t.Context(), 1)), second(c.Cancel(t.Context(), 1))} {
 			var e *Error
 			if !errors.As(err, &e) || e.Code != CodeUnreachable || !strings.Contains(e.Detail, "cannot reach gpupool at "+server) || !strings.Contains(e.Detail, "is gpupool serve running?") {
-				t.Errorf("nobody at %s: %v", server, err)
+				t.Errorf("no server at %s: %v", server, err)
 			}
 		}
 	}
@@ -176,7 +176,7 @@ func TestUnreachable(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := c.Task(ctx, 1); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("an impatient caller: %v, want its context's error", err)
+		t.Errorf("after the deadline: got %v, want the context's error", err)
 	}
 }
 
@@ -212,11 +212,11 @@ func TestListEndsWithAnError(t *testing.T) {
 		t.Errorf("walked %v, then %v", ids, last)
 	}
 	if q := seen.all()[1].URL.Query(); q.Get("after") != "2" || q.Get("name") != "a b" || !slices.Equal(q["state"], []string{"active", "failed"}) {
-		t.Errorf("the second page was asked for with %v", q)
+		t.Errorf("query of the second page = %v", q)
 	}
 	for _, err := range c.Tasks(t.Context(), TaskQuery{}) {
 		if err == nil {
-			t.Error("the list goes on after its error")
+			t.Error("iteration continued after an error")
 		}
 		break // must not go on
 	}
@@ -268,7 +268,7 @@ func TestEventsSilence(t *testing.T) {
 		for _, last = range c.Events(t.Context(), EventQuery{}) {
 		}
 		if last == nil || last.Error() != "enough" || !slices.Equal(lasts, []string{"", "1", "2"}) {
-			t.Errorf("went on after %q, then %v", lasts, last)
+			t.Errorf("resumed from event IDs %q, last error %v", lasts, last)
 		}
 	})
 }
@@ -305,7 +305,7 @@ func TestEventsLeave(t *testing.T) {
 		last = err
 	}
 	if !errors.Is(last, context.Canceled) {
-		t.Errorf("a cancelled walk ends with %v", last)
+		t.Errorf("a cancelled iteration ended with %v", last)
 	}
 }
 

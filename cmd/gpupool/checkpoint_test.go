@@ -25,12 +25,12 @@ func TestProbeCheckpoint(t *testing.T) {
 		want []string
 		said string
 	}{
-		"the driver can":        {lib: lib, want: own},
-		"an old driver":         {lib: filepath.Join(lib, "old"), said: "needs driver 570 or later"},
-		"no driver":             {lib: t.TempDir(), said: "libcuda.so.1"},
-		"fake GPUs":             {lib: lib, set: func(c *config.Config) { c.Server.Fake = "1xH100-80GB" }},
-		"another is configured": {lib: lib, set: func(c *config.Config) { c.Elastic.Checkpoint = []string{"true"} }, want: []string{"true"}},
-		"that one is missing":   {lib: lib, set: func(c *config.Config) { c.Elastic.Checkpoint = []string{"no-such-command"} }, said: "elastic.gpu_checkpoint cannot be run"},
+		"supported driver":       {lib: lib, want: own},
+		"an old driver":          {lib: filepath.Join(lib, "old"), said: "needs driver 570 or later"},
+		"no driver":              {lib: t.TempDir(), said: "libcuda.so.1"},
+		"fake GPUs":              {lib: lib, set: func(c *config.Config) { c.Server.Fake = "1xH100-80GB" }},
+		"custom command":         {lib: lib, set: func(c *config.Config) { c.Elastic.Checkpoint = []string{"true"} }, want: []string{"true"}},
+		"missing custom command": {lib: lib, set: func(c *config.Config) { c.Elastic.Checkpoint = []string{"no-such-command"} }, said: "elastic.gpu_checkpoint cannot be run"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv("LD_LIBRARY_PATH", c.lib)

@@ -44,15 +44,15 @@ func TestReplica(t *testing.T) {
 	give("admin.token", "gpa_0123456789abcdef")
 	harness.Must(t, configureReplica(&c))
 	if c.Journal.Advertise != "http://[fd00::7]:8470" {
-		t.Errorf("others are told %q", c.Journal.Advertise)
+		t.Errorf("advertised address = %q", c.Journal.Advertise)
 	}
 
 	c.Server.Data = t.TempDir()
 	if site, err := storage.SiteID(c); err != nil || site != "kubernetes:0a1b2c3d" {
-		t.Errorf("it may lead at %q, %v", site, err)
+		t.Errorf("SiteID = %q, %v", site, err)
 	}
 	c.Kubernetes.SharedHome = true
 	if site, _ := storage.SiteID(c); strings.HasPrefix(site, "kubernetes:") {
-		t.Error("a server may lead that lacks the environments of tasks in shared homes")
+		t.Error("with shared homes, a server without the tasks' environments can become leader")
 	}
 }

@@ -80,6 +80,6 @@ func TestLeaseExecEnds(t *testing.T) {
 		}
 	}
 	if !released {
-		t.Error("the lease was not given back")
+		t.Error("the lease was not released")
 	}
 }

@@ -40,13 +40,13 @@ func TestStore(t *testing.T) {
 		t.Errorf("got %q, %v", got, err)
 	}
 	for what, err := range map[string]error{
-		"removed twice":  s.Remove("alice", "KEY"),
-		"never was":      s.Remove("alice", "NOPE"),
-		"empty":          s.Set("alice", "E", ""),
-		"zero byte":      s.Set("alice", "E", "a\x00b"),
-		"too long":       s.Set("alice", "E", strings.Repeat("x", MaxValue+1)),
-		"no store":       Store{}.Set("alice", "E", "x"),
-		"a name too odd": s.Set("alice", "a b", "x"),
+		"removed twice": s.Remove("alice", "KEY"),
+		"never set":     s.Remove("alice", "NOPE"),
+		"empty":         s.Set("alice", "E", ""),
+		"zero byte":     s.Set("alice", "E", "a\x00b"),
+		"too long":      s.Set("alice", "E", strings.Repeat("x", MaxValue+1)),
+		"no store":      Store{}.Set("alice", "E", "x"),
+		"invalid name":  s.Set("alice", "a b", "x"),
 	} {
 		if err == nil {
 			t.Errorf("%s: no error", what)
@@ -54,7 +54,7 @@ func TestStore(t *testing.T) {
 	}
 	must(t, s.RemoveAll("alice"))
 	if s.Has("alice", "a.b") {
-		t.Error("a tenant that is gone has a secret")
+		t.Error("a removed tenant still has a secret")
 	}
 }
 
@@ -113,7 +113,7 @@ func TestShell(t *testing.T) {
 		t.Errorf("got %+v, %v", got, err)
 	}
 	if names, err := s.List("alice"); err != nil || len(names) > 0 {
-		t.Errorf("it is among the secrets: %q, %v", names, err)
+		t.Errorf("the saved shell is listed as a secret: %q, %v", names, err)
 	}
 	for what, x := range map[string][2]string{"another tenant's": {"bob", a}, "another file": {"alice", "../alice/" + a}, "a secret": {"alice", "KEY"}} {
 		if got, err := s.Shell(x[0], x[1]); err == nil {
@@ -121,19 +121,19 @@ func TestShell(t *testing.T) {
 		}
 	}
 	if _, err := s.Env("alice", []string{"X=" + a}); err == nil {
-		t.Error("a task got it as a secret")
+		t.Error("a task read the saved shell as a secret")
 	}
 	if info, err := os.Stat(filepath.Join(s.Dir, "alice", a)); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("it has mode %v, %v", info, err)
+		t.Errorf("the saved shell's file is %v, %v; want mode 0600", info, err)
 	}
 	if err := s.PruneShells(func(_, name string) bool { return name == b }); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Shell("alice", a); err == nil {
-		t.Error("it was not deleted")
+		t.Error("the unreferenced shell was not deleted")
 	}
 	if _, err := s.Shell("alice", b); err != nil {
-		t.Errorf("one that is wanted was deleted: %v", err)
+		t.Errorf("a referenced shell was deleted: %v", err)
 	}
 }
 

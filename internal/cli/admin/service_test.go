@@ -13,7 +13,7 @@ func TestInitialConfig(t *testing.T) {
 	for user, want := range map[string]string{"": "nobody", "root": "nobody", "ada": ""} {
 		c, err := config.Parse("installed", []byte(initialConfig(systemd.Unit{User: user})))
 		if apart := c.Process.Users["models"] == systemd.ModelsUser; err != nil || c.Process.DefaultUser != want || apart != (want != "") {
-			t.Errorf("as %q tasks of others run as %q, %v; want %q", user, c.Process.DefaultUser, err, want)
+			t.Errorf("service user %q: default task user = %q, %v; want %q", user, c.Process.DefaultUser, err, want)
 		}
 	}
 }
@@ -27,7 +27,7 @@ func TestServiceUpdated(t *testing.T) {
 		t.Errorf("%+v becomes %+v, %v", was, u, err)
 	}
 	if u, err := (&serviceFlags{user: "root"}).unit((&app{Env: new(cmdenv.Env)}), was); err != nil || u.User != "root" || u.Data != was.Data {
-		t.Errorf("given back to root: %+v, %v", u, err)
+		t.Errorf("changing the user back to root: %+v, %v", u, err)
 	}
 	if u, err := new(serviceFlags).unit((&app{Env: new(cmdenv.Env)}), systemd.Unit{}); err != nil || u.User != "" || u.Data != serviceData || u.Config != serviceConfig {
 		t.Errorf("the first: %+v, %v", u, err)
@@ -55,7 +55,7 @@ func TestDefaultsToInstalledService(t *testing.T) {
 	t.Setenv("GPUPOOL_DATA", "")
 	for _, none := range []systemd.Unit{{}, {Data: "/not/there", Config: was.Config}} {
 		if a := (&app{Env: new(cmdenv.Env)}); a.serviceConfigFile(none, "") != "" || a.Flags.Data != "" {
-			t.Errorf("%+v is taken for a service", none)
+			t.Errorf("%+v was treated as an installed service", none)
 		}
 	}
 }

@@ -198,7 +198,7 @@ func TestMachines(t *testing.T) {
 				return
 			}
 			if d := cmp.Diff(w.want, b.String()); d != "" {
-				t.Errorf("doctor says otherwise (-want +got; go test ./internal/cli/doctor -update when it is meant):\n%s", d)
+				t.Errorf("unexpected report (-want +got; to accept it: go test ./internal/cli/doctor -update):\n%s", d)
 			}
 			checkInvariants(t, r)
 		})
@@ -233,7 +233,7 @@ func checkInvariants(t *testing.T, r doctor.Report) {
 			t.Errorf("%s: level %s with effect %q and fix %q", x.Check, x.Level, x.Effect, x.Fix)
 		}
 		if x.Text == "" || strings.Contains(x.Text, "\n") || seen[x.Check] {
-			t.Errorf("%s: text %q is not one sentence, or the check stands twice", x.Check, x.Text)
+			t.Errorf("%s: text %q is not one line, or the check is duplicated", x.Check, x.Text)
 		}
 		seen[x.Check] = true
 	}

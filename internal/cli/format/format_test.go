@@ -52,6 +52,6 @@ func TestWords(t *testing.T) {
 	var b bytes.Buffer
 	Table(&b, []string{"A", "B"}, [][]string{{"x\x1b[31m\n", ""}})
 	if strings.ContainsAny(b.String()[4:], "\x1b") || strings.Count(b.String(), "\n") != 2 {
-		t.Errorf("a name moves the cursor: %q", b.String())
+		t.Errorf("control characters in a name were not escaped: %q", b.String())
 	}
 }

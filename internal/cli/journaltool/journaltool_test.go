@@ -39,14 +39,14 @@ func TestInterruptedImport(t *testing.T) {
 			}
 		}})
 		if err == nil {
-			t.Fatal("the import was not cut short")
+			t.Fatal("the import succeeded, want it interrupted")
 		}
 	}
 	data := filepath.Join(t.TempDir(), "data")
 	file := filepath.Join(data, storage.JournalFile)
 	cut(file)
 	if left, err := os.ReadDir(data); err != nil || len(left) > 0 {
-		t.Errorf("half a journal is left: %v, %v", left, err)
+		t.Errorf("a partial journal was left behind: %v, %v", left, err)
 	}
 	if os.Geteuid() == 0 { // the service may run as another user
 		harness.Must(t, os.Chown(data, 1, 1))
@@ -59,7 +59,7 @@ func TestInterruptedImport(t *testing.T) {
 		return info.Sys().(*syscall.Stat_t).Uid
 	}
 	if got, want := owner(file), owner(data); got != want {
-		t.Errorf("the journal that was imported is of user %d, and its folder of user %d", got, want)
+		t.Errorf("the imported journal is owned by user %d, its directory by user %d", got, want)
 	}
 
 	url := redistest.Start(t).URL()
@@ -68,6 +68,6 @@ func TestInterruptedImport(t *testing.T) {
 	harness.Must(t, err)
 	defer server.Close()
 	if _, err := server.Lead(t.Context(), "http://server"); err == nil {
-		t.Error("a server leads with half a journal")
+		t.Error("a server became leader with a partial journal")
 	}
 }

@@ -134,7 +134,7 @@ func compareSite(t *testing.T, want truth, r *assess.Result) {
 	}
 	// Pods wake on the host where they were parked, so more GPUs are needed than are busy at once.
 	if least, most := r.RequiredGPUs(); least < p99(want.needed) || most < least || most >= r.Strategies[1].Optimistic.GPUs {
-		t.Errorf("needed: %d to %d, of %d held, %d of them at work in 99 %% of the time", least, most, r.Strategies[1].Optimistic.GPUs, p99(want.needed))
+		t.Errorf("required GPUs = %d to %d, with %d allocated and at most %d busy 99 %% of the time", least, most, r.Strategies[1].Optimistic.GPUs, p99(want.needed))
 	}
 	if n := r.Namespaces[0]; n.Name != "vision" {
 		t.Errorf("the namespace with most idle hours: %+v", n)

@@ -21,7 +21,7 @@ func TestStorm(t *testing.T) {
 	code, out, _ = runApp(t.Context(), "lab", "storm", "--seeds", "3", "--seed", "5")
 	for _, want := range []string{"histories", "violations", "lost", "doubled", "append reply lost", "digest " + r.Digest} {
 		if code != 0 || !strings.Contains(out, want) {
-			t.Errorf("exit code %d, and nothing of %q in\n%s", code, want, out)
+			t.Errorf("exit code %d, want 0 and %q in\n%s", code, want, out)
 		}
 	}
 }

@@ -136,7 +136,7 @@ func TestLeaseServerLost(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Minute, cancel) // Ctrl-C
 		if _, err := a.acquire(ctx, api, s, true); !errors.Is(err, context.Canceled) || ended != "/v1/tasks/7?array=true" {
-			t.Errorf("interrupted: got %v, and ended was %q", err, ended)
+			t.Errorf("interrupted: got %v, and the cancel request was %q", err, ended)
 		}
 	})
 }

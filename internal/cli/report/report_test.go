@@ -148,6 +148,6 @@ func TestReportFlags(t *testing.T) {
 		}
 	}
 	if len(*asked) > 0 {
-		t.Errorf("the server was asked %q", *asked)
+		t.Errorf("unexpected requests to the server: %q", *asked)
 	}
 }

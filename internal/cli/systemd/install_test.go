@@ -109,7 +109,7 @@ func TestReadInstalledUnit(t *testing.T) {
 		if u.User == "0" {
 			u.User = "" // root is not named
 		}
-		same(t, "of the unit", u, m.InstalledUnit())
+		same(t, "the installed unit", u, m.InstalledUnit())
 	}
 }
 
@@ -140,11 +140,11 @@ func TestRefused(t *testing.T) {
 	u := unit()
 	u.User = "nobody-of-that-name"
 	if err := m.Install(t.Context(), u, ""); err == nil || !strings.Contains(err.Error(), "does not exist") {
-		t.Errorf("of an unknown user: %v", err)
+		t.Errorf("unknown user: got %v", err)
 	}
 	m.fails = "daemon-reload"
 	if err := m.Install(t.Context(), unit(), ""); err == nil {
-		t.Error("a systemctl that fails is passed over")
+		t.Error("a systemctl failure was ignored")
 	}
 	m.drain()
 	m.fails = ""
@@ -152,5 +152,5 @@ func TestRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, calls := m.drain()
-	same(t, "an install after one that broke off", []string{"daemon-reload", "enable --now gpupool.service"}, calls)
+	same(t, "calls after an interrupted install", []string{"daemon-reload", "enable --now gpupool.service"}, calls)
 }

@@ -109,7 +109,7 @@ func (m *vm) testReboot() {
 	_, _ = m.try("root", "reboot", nil) // The connection may break first.
 	m.until("root", "if cmp -s /proc/sys/kernel/random/boot_id /root/boot_id; then exit 1; fi; test -e ~bob/resumed")
 	if sent, _ := os.ReadFile(m.dir + "/sink"); string(sent) != "checkpoint after ['SIGTERM']\n" {
-		m.Errorf("over the network came %q", sent)
+		m.Errorf("the network sink received %q", sent)
 	}
 	m.expect("root", `cat ~bob/resumed; journalctl -b -1 -u gpupool-tasks -o cat; gpupool ps; id=`+id+`
 		echo container: $(cat /var/lib/gpupool/run/$id.1.0/log*); gpupool cancel $id`,

@@ -75,7 +75,7 @@ func TestUnits(t *testing.T) {
 	}
 	u.User = "root"
 	if got := text(t, u); strings.Contains(got, "User=") {
-		t.Error("root is named")
+		t.Error("the unit for root sets User=")
 	}
 	for _, bad := range []func(*systemd.Unit){
 		func(u *systemd.Unit) { u.User = "ada; rm" }, func(u *systemd.Unit) { u.Data = "data" }, func(u *systemd.Unit) { u.Binary = "" },
@@ -116,6 +116,6 @@ func TestVerify(t *testing.T) {
 		}
 	}
 	if output := verify("[Service]\nExecStart=/nowhere/gpupool\nKillMod=process\n"); !strings.Contains(output, "KillMod") {
-		t.Errorf("systemd finds no fault in a unit with two: %q", output)
+		t.Errorf("systemd did not report the invalid unit: %q", output)
 	}
 }

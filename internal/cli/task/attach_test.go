@@ -32,10 +32,10 @@ func TestAutoForward(t *testing.T) {
 		}
 	}
 	if out.String() != text || strings.Count(output.String(), "forwarding http://localhost") != 1 {
-		t.Errorf("it printed %q, and on stderr %q", out.String(), output.String())
+		t.Errorf("stdout = %q, stderr = %q", out.String(), output.String())
 	}
 	if _, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:"+port); err == nil {
-		t.Error("nobody listens on that port")
+		t.Error("the forwarded port has no listener")
 	}
 }
 
@@ -62,6 +62,6 @@ func TestDetachKeys(t *testing.T) {
 	k := &detachReader{from: strings.NewReader("a\x10b\x11c\x10\x11d"), detach: func() { gone = true }}
 	got, err := io.ReadAll(k)
 	if err != nil || string(got) != "a\x10b\x11c\x10" || !gone {
-		t.Errorf("got %q, %v, let go %t", got, err, gone)
+		t.Errorf("got %q, %v, detached %t", got, err, gone)
 	}
 }

@@ -32,7 +32,7 @@ func TestElasticFlags(t *testing.T) {
 	}
 	spec, err := got.Work()
 	if err != nil || spec.Request.GPUs != 4 || spec.MinMilli != 1000 || spec.MaxMilli != 8000 || spec.OnIdle != work.IdlePark || spec.OnResize != work.ResizeRestart || spec.Elastic.Signal != "USR2" {
-		t.Errorf("in core words it is %+v, %v", spec, err)
+		t.Errorf("converted spec = %+v, %v", spec, err)
 	}
 	for _, x := range []struct {
 		gpus              string
@@ -78,7 +78,7 @@ func TestElasticShown(t *testing.T) {
 	got := strings.Join(format.Explanation(apitype.Explanation{Task: x}, now), "\n")
 	for _, want := range []string{"its GPUs idle", "submitted with 4 whole GPUs, resized to 3 whole GPUs, set automatically", "will be restarted soon"} {
 		if !strings.Contains(got, want) {
-			t.Errorf("want %q in what explain says:\n%s", want, got)
+			t.Errorf("want %q in the explain output:\n%s", want, got)
 		}
 	}
 	out.Reset()

@@ -276,7 +276,7 @@ func TestRunServerLost(t *testing.T) {
 		done() // as main does at its end
 		synctest.Wait()
 		if err == nil || !strings.Contains(err.Error(), "not known") || strings.Count(errs.String(), "waiting for the server") != 1 || time.Now().Before(back) {
-			t.Errorf("it ended with %v and printed %s", err, errs.String())
+			t.Errorf("got error %v and stderr %s", err, errs.String())
 		}
 	})
 }

@@ -179,7 +179,7 @@ func FuzzTaskFile(f *testing.F) {
 		}
 		if w, err := spec.Work(); err == nil {
 			if err := w.Request.Validate(); err != nil {
-				t.Errorf("%+v was let through: %v", w.Request, err)
+				t.Errorf("invalid request %+v was accepted: %v", w.Request, err)
 			}
 		}
 	})

@@ -175,7 +175,7 @@ func golden(t *testing.T, name, got string) {
 func (s *screen) has(want string) {
 	s.t.Helper()
 	if got := s.m.frame(); !strings.Contains(got, want) {
-		s.t.Errorf("the screen does not say %q:\n%s", want, got)
+		s.t.Errorf("the screen does not contain %q:\n%s", want, got)
 	}
 }
 
@@ -296,14 +296,14 @@ func testFilterAndSort(t *testing.T) {
 	s.keys("q") // In the search box, q does not quit.
 	expect("visq")
 	s.keys("esc")
-	expect("given up", 1, 2, 3, 4)
+	expect("search cancelled", 1, 2, 3, 4)
 	s.keys("/", "t", "u", "n", "e", "enter")
 	expect("kept", 4)
 	s.has(`only "tune"`)
 	s.keys("esc", "t", "t")
-	expect("of vision", 1, 3)
+	expect("filtered by tenant vision", 1, 3)
 	s.keys("esc", "o", "o")
-	expect("in lab", 2)
+	expect("filtered by pool lab", 2)
 	s.keys("esc", "f")
 	expect("queued", 4)
 	s.keys("esc", "s")
@@ -326,9 +326,9 @@ func testFilterAndSort(t *testing.T) {
 	}
 	s.has("no matching tasks")
 	s.keys("esc", "1", "j", "enter")
-	expect("of the pool under the cursor", 2)
+	expect("filtered by the selected pool", 2)
 	s.keys("4", "j", "enter")
-	expect("of the tenant under the cursor", 1, 3)
+	expect("filtered by the selected tenant", 1, 3)
 }
 
 func TestActions(t *testing.T) { synctest.Test(t, testActions) }
@@ -342,7 +342,7 @@ func testActions(t *testing.T) {
 	s.has("aborted")
 	s.keys("c", "q") // Any answer but y aborts, and q does not quit.
 	if len(w.acts) > 0 {
-		t.Fatalf("done without a yes: %v", w.acts)
+		t.Fatalf("actions ran without confirmation: %v", w.acts)
 	}
 	s.keys("c", "y")
 	s.has("task 1 is being cancelled")
@@ -420,7 +420,7 @@ func testManyGPUs(t *testing.T) {
 		t.Errorf("%d GPUs of one host, want 8", len(s.m.gpus))
 	}
 	if want := w.wants; want[0].GPUs || !want[len(want)-1].GPUs {
-		t.Errorf("GPUs are fetched when they are looked at, and only then: %+v", want)
+		t.Errorf("GPUs must be fetched only for their view: %+v", want)
 	}
 }
 

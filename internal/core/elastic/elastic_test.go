@@ -56,7 +56,7 @@ func TestWindowForgets(t *testing.T) {
 	now := feed(&w, start, slices.Repeat([]float64{1}, 200)...)
 	feed(&w, now, slices.Repeat([]float64{0.2}, 121)...)
 	if got, took := w.Quantile(1, Horizon); got > 0.21 || took != Horizon {
-		t.Errorf("10 min and 5 s after it was busy the window says %g over %s", got, took)
+		t.Errorf("10m5s after the last busy sample: peak = %g over %s", got, took)
 	}
 }
 
@@ -71,16 +71,16 @@ func TestClassify(t *testing.T) {
 	}{
 		{"nothing measured", Unknown, nil, Unknown},
 		{"one idle sample", Unknown, []float64{0}, Idle},
-		{"noise is no use", Unknown, []float64{0.8, 0.04}, Idle},
-		{"not known ends an idle time", Idle, []float64{0, 0, -1}, Unknown},
+		{"noise counts as idle", Unknown, []float64{0.8, 0.04}, Idle},
+		{"a missing sample ends an idle period", Idle, []float64{0, 0, -1}, Unknown},
 		{"busy for a minute", Unknown, minutes(1, 0.9), Steady},
 		{"light for ten minutes", Steady, minutes(10, 0.3), Light},
 		{"light, with a peak above the low mark", Light, slices.Concat(minutes(9, 0.3), minutes(1, 0.65)), Light},
 		{"the same peak, not light before", Steady, slices.Concat(minutes(9, 0.3), minutes(1, 0.65)), Steady},
-		{"light no more", Light, slices.Concat(minutes(8, 0.3), minutes(2, 0.8)), Steady},
+		{"light to steady", Light, slices.Concat(minutes(8, 0.3), minutes(2, 0.8)), Steady},
 		{"hot", Steady, minutes(10, 0.95), Hot},
 		{"hot, falling a little", Hot, slices.Concat(minutes(4, 0.95), minutes(6, 0.8)), Hot},
-		{"hot no more", Hot, slices.Concat(minutes(4, 0.95), minutes(6, 0.65)), Steady},
+		{"hot to steady", Hot, slices.Concat(minutes(4, 0.95), minutes(6, 0.65)), Steady},
 	} {
 		var w Window
 		now := feed(&w, start, x.use...)
@@ -108,7 +108,7 @@ func TestSkiRental(t *testing.T) {
 			}
 		}
 		if waited > 2*knew+20*time.Millisecond {
-			t.Fatalf("idle for %s costs %s, and %s who knew", idle, waited, knew)
+			t.Fatalf("idling for %s costs %s, the offline optimum %s", idle, waited, knew)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestOverruns(t *testing.T) {
 		"a neighbour would lack its share":  {[]MemoryShare{share(1, 20, 51), share(2, 50, 10)}, []work.TaskID{1}},
 		"the neighbour is not measured yet": {[]MemoryShare{share(1, 20, 51), share(2, 50, -1)}, []work.TaskID{1}},
 		"the largest excess is enough":      {[]MemoryShare{share(1, 10, 40), share(2, 10, 20), share(3, 50, 0)}, []work.TaskID{1}},
-		"two must go":                       {[]MemoryShare{share(1, 5, 30), share(2, 5, 30), share(3, 80, 0)}, []work.TaskID{2, 1}},
+		"two victims are needed":            {[]MemoryShare{share(1, 5, 30), share(2, 5, 30), share(3, 80, 0)}, []work.TaskID{2, 1}},
 		"shrunk by the scheduler":           {shares: []MemoryShare{{Task: 1, PromisedMiB: 20, RequestedMiB: 60, UsedMiB: 60}, share(2, 50, 0)}},
 	} {
 		var got []work.TaskID
@@ -43,7 +43,7 @@ func TestCopyRate(t *testing.T) {
 		want   CopyRate
 	}{
 		"the first measurement":  {0, 40_000, 11 * time.Second, 4000},
-		"a later one":            {4000, 80_000, 11 * time.Second, 5000},
+		"a later measurement":    {4000, 80_000, 11 * time.Second, 5000},
 		"too little memory":      {4000, 100, 5 * time.Second, 4000},
 		"nothing was copied":     {0, 40_000, 20 * time.Millisecond, 0},
 		"the server was stopped": {4000, 40_000, time.Hour, 4000},

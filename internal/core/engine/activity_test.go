@@ -55,28 +55,28 @@ func TestActivityDefersParking(t *testing.T) {
 		want  work.State
 	}{{10 * time.Minute, true, work.StateRunning}, {50 * time.Second, false, work.StateRunning}, {20 * time.Second, false, work.Parked}} {
 		if got := s.idle(c.d, c.inUse); got != c.want {
-			t.Fatalf("after %+v it is %s", c, got)
+			t.Fatalf("after %+v: state = %s", c, got)
 		}
 	}
 	s.step(t, Activity{Task: 1, Epoch: 2, Waiting: "a request to another attempt"})
 	if s.play("obey"); !s.e.Task(1).Suspended() {
-		t.Error("a report about another program woke it")
+		t.Error("activity of another process woke the task")
 	}
 	for range 2 {
 		s.step(t, Activity{Task: 1, Epoch: 1, Waiting: "a request"})
 	}
 	if s.play("obey"); s.e.Task(1).Suspended() {
-		t.Error("a request did not wake it")
+		t.Error("a request did not wake the task")
 	}
 }
 
 func TestActivityDoesNotDeferLimits(t *testing.T) {
 	if got := newNotebookStory(t, work.IdleStop, 0).idle(2*time.Minute, true); got != work.StateCancel {
-		t.Errorf("with on-idle stop it is %s", got)
+		t.Errorf("with on-idle stop: state = %s, want cancelled", got)
 	}
 	s := newNotebookStory(t, work.IdlePark, 5*time.Minute)
 	if before, after := s.idle(4*time.Minute, true), s.idle(3*time.Minute, true); before != work.StateRunning || after != work.Parked {
-		t.Errorf("it is %s before the pool's idle limit, and %s after it", before, after)
+		t.Errorf("state = %s before the pool's idle limit and %s after it, want running and parked", before, after)
 	}
 }
 
@@ -87,11 +87,11 @@ func TestActivityWhileParking(t *testing.T) {
 		s.idle(20*time.Second, false)
 		s.play(directive)
 		if !s.e.Task(1).Suspended() {
-			t.Fatalf("%s does not park it", directive)
+			t.Fatalf("%s did not park the task", directive)
 		}
 		s.step(t, Activity{Task: 1, Epoch: 1})
 		if s.play("obey"); s.e.Task(1).Suspended() != suspended {
-			t.Errorf("after %s it is %s", directive, s.e.Task(1).State)
+			t.Errorf("after %s: state = %s", directive, s.e.Task(1).State)
 		}
 	}
 }

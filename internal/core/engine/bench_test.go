@@ -163,7 +163,7 @@ func benchPlace(b *testing.B, w *benchWorld) {
 	for b.Loop() {
 		out := w.e.Step(w.now, w.submission(w.request()))
 		if len(out.Commands) == 0 {
-			b.Fatal("it was not placed")
+			b.Fatal("the task was not placed")
 		}
 		placed = append(placed, out.Task)
 		if len(placed) == batch {

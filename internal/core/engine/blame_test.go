@@ -40,7 +40,7 @@ func TestProbationAdmitsOneTask(t *testing.T) {
 		return ok && strings.Contains(x.QuarantineReason, "one task is testing it")
 	}))
 	if err == nil || !strings.Contains(err.Error(), "is schedulable during its probation") {
-		t.Errorf("with the bug: %v", err)
+		t.Errorf("the mutation was not detected: %v", err)
 	}
 }
 

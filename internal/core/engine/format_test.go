@@ -40,6 +40,6 @@ func TestFormat1HostAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	if since, _ := e.inventory.DownSince(0); since != e.Now() {
-		t.Errorf("the host is away since %v, want the time of the snapshot, %v", since, e.Now())
+		t.Errorf("DownSince = %v, want the time of the snapshot, %v", since, e.Now())
 	}
 }

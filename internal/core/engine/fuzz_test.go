@@ -143,11 +143,11 @@ func FuzzDecode(f *testing.F) {
 		}
 		once, err := Encode(at, x)
 		if err != nil {
-			t.Fatalf("what was read cannot be written: %v", err)
+			t.Fatalf("encoding the decoded value: %v", err)
 		}
 		at2, y, err := Decode(once)
 		if err != nil {
-			t.Fatalf("what was written cannot be read: %v", err)
+			t.Fatalf("decoding the encoded value: %v", err)
 		}
 		if again, err := Encode(at2, y); err != nil || !bytes.Equal(once, again) {
 			t.Fatalf("%s became %s, %v", once, again, err)

@@ -95,7 +95,7 @@ func TestGuaranteeInAllPools(t *testing.T) {
 		}
 	}
 	if !strings.Contains(found, "nobody asked") {
-		t.Errorf("pools sleep on, and nobody reports it: %q", found)
+		t.Errorf("skipped scheduling passes in other pools were not detected: %q", found)
 	}
-	t.Log("with a planted bug:", found)
+	t.Log("with the mutation:", found)
 }

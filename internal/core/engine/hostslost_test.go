@@ -39,7 +39,7 @@ func TestNoHosts(t *testing.T) {
 	inv.Hosts = inv.Hosts[:1]
 	out = w.e.Step(w.now, inv)
 	if out.Err != nil || w.e.Hosts()[1].Up {
-		t.Errorf("a host that alone is not seen is still up (%v)", out.Err)
+		t.Errorf("a host missing from the inventory is still up (%v)", out.Err)
 	}
 }
 
@@ -60,6 +60,6 @@ func TestManyHostsLost(t *testing.T) {
 	few, many := cost(20), cost(400)
 	t.Logf("%d bytes for each of 19 hosts, %d for each of 399", few, many)
 	if many > 2*few {
-		t.Errorf("a host took %.1f times as much among 20 times as many", float64(many)/float64(few))
+		t.Errorf("allocation per host grew %.1f times with 20 times as many hosts", float64(many)/float64(few))
 	}
 }

@@ -76,7 +76,7 @@ func checkAgainstSnapshot(t *testing.T, e *Engine, then []byte, line int) {
 			i++
 		}
 		from := max(0, i-200)
-		t.Errorf("line %d: the facts give another state than there was:\nnow  %.400s\nthen %.400s", line, got[from:], want[from:])
+		t.Errorf("line %d: the replayed state differs from the recorded one:\ngot  %.400s\nwant %.400s", line, got[from:], want[from:])
 	}
 	if err := e.Check(); err != nil {
 		t.Errorf("line %d: %v", line, err)

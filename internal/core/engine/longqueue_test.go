@@ -27,9 +27,9 @@ func TestExplainLongQueue(t *testing.T) {
 		})
 	}
 	short, long := cost(2_000), cost(20_000)
-	t.Logf("%.0f pieces of memory for 2,000 who wait, %.0f for 20,000", short, long)
+	t.Logf("%.0f allocations with 2,000 queued tasks, %.0f with 20,000", short, long)
 	if long > 2*short {
-		t.Errorf("it took %.1f times as much for a line that is 10 times as long", long/short)
+		t.Errorf("allocations grew %.1f times with a queue 10 times as long", long/short)
 	}
 }
 

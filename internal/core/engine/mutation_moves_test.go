@@ -7,17 +7,17 @@ import (
 
 // resizeMutations has the bugs of resizing and moving.
 var resizeMutations = []mutation{
-	{"what is resized holds the larger", "what is to be smaller is free at once", after(func(e *Engine, f Resizing) {
+	{"a resizing task holds the larger size", "a shrink frees capacity before it completes", after(func(e *Engine, f Resizing) {
 		if l, p := e.mustPart(f.Owner); milli(p.ResizeTo) < p.Milli() {
 			e.leases.reallocate(l, f.Owner.Member, p.ResizeTo)
 		}
 	}), "holds only the smaller size", false},
-	{"what is resized holds the larger", "what is to be larger is taken when it is", after(func(e *Engine, f Resizing) {
+	{"a resizing task holds the larger size", "growth is not allocated up front", after(func(e *Engine, f Resizing) {
 		if l, p := e.mustPart(f.Owner); milli(p.ResizeTo) > milli(p.ResizeFrom) {
 			e.leases.reallocate(l, f.Owner.Member, p.ResizeFrom)
 		}
 	}), "holds only the smaller size", false},
-	{"only what runs is resized", "a resize goes on while a lease is taken apart", func(e *Engine) func(Fact) Fact {
+	{"only running tasks are resized", "a resize continues while the lease closes", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			x, ok := f.(Closing)
 			if !ok {
@@ -30,16 +30,16 @@ var resizeMutations = []mutation{
 			return nil
 		}
 	}, "is resized and", false},
-	{"only what runs is resized", "it is resized to another GPU", after(func(e *Engine, f Resizing) {
+	{"a resize stays on its GPU", "the old and new slices are on different GPUs", after(func(e *Engine, f Resizing) {
 		_, p := e.mustPart(f.Owner)
 		p.ResizeFrom = []work.Slice{{GPU: p.Slices[0].GPU + 1, Mode: gpu.ModeWhole}}
 	}), "to other GPUs", false},
-	{"nobody is put beside one that wants no neighbours", "its wish is forgotten", after(func(e *Engine, f Placed) {
+	{"no-share tasks never share a GPU", "a no-share task gets a shared slice", after(func(e *Engine, f Placed) {
 		if s, ok := e.tasks[f.Task].onlySlice(); ok && s.Mode == gpu.ModeShared {
 			e.tasks[f.Task].Spec.NoShare = true
 		}
 	}), "has no-share and has a share", true},
-	{"only who agreed is restarted", "one is that did not", func(e *Engine) func(Fact) Fact {
+	{"restart on resize is opt-in", "a task is restarted without opting in", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if x, ok := f.(Closing); ok && x.Reason.Code == work.Preempted {
 				x.Reason.Code = work.Resized
@@ -48,7 +48,7 @@ var resizeMutations = []mutation{
 			return f
 		}
 	}, "without on-resize restart", true},
-	{"who is announced runs", "a plan outlives its lease", func(e *Engine) func(Fact) Fact {
+	{"only running tasks have a planned restart", "a plan outlives its lease", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			t := e.tasks[TaskOf(f)]
 			if t == nil || t.Plan == nil || f.Kind() != (Closing{}).Kind() && f.Kind() != (StateChanged{}).Kind() {
@@ -60,7 +60,7 @@ var resizeMutations = []mutation{
 			return nil
 		}
 	}, "has a planned restart", false},
-	{"who may be moved is listed", "one that runs is not", after(func(e *Engine, f StateChanged) {
+	{"the index of movable tasks is complete", "a running task is missing", after(func(e *Engine, f StateChanged) {
 		if t := e.tasks[f.Task]; f.State == work.StateRunning {
 			e.pools.updateResizable(t, false)
 		}

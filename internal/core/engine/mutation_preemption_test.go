@@ -12,7 +12,7 @@ import (
 )
 
 var preemptionMutations = []mutation{
-	{"what others leave is for the one who asked", "it is not kept", func(*Engine) func(Fact) Fact {
+	{"preempted capacity goes to the preemptor", "the capacity is not reserved", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if r, ok := f.(Reserved); ok && len(r.Victims)+len(r.OtherVictims) > 0 {
 				r.Parts = []work.Part{{Host: r.Parts[0].Host}}
@@ -21,7 +21,7 @@ var preemptionMutations = []mutation{
 			return f
 		}
 	}, "which was preempted for task", true},
-	{"nobody is asked twice for one need", "it is forgotten that some were asked", func(*Engine) func(Fact) Fact {
+	{"a preemptor waits for its pending victims", "the reservation loses its victims", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if r, ok := f.(Reserved); ok {
 				r.Victims, r.OtherVictims = nil, nil
@@ -30,7 +30,7 @@ var preemptionMutations = []mutation{
 			return f
 		}
 	}, "while its earlier victims are leaving", true},
-	{"two with guarantees do not take from each other in turn", "a tenant claims more than it is guaranteed", func(*Engine) func(Fact) Fact {
+	{"reclaim stops at the guaranteed quota", "a tenant reclaims more than its quota", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if t, ok := f.(TenantSet); ok && t.Tenant.GuaranteeGPUs > 0 {
 				t.Tenant.GuaranteeGPUs *= 3
@@ -39,7 +39,7 @@ var preemptionMutations = []mutation{
 			return f
 		}
 	}, "already has its guaranteed quota", true},
-	{"a search is spared only where it is in vain", "what happens on hosts is not noted", func(e *Engine) func(Fact) Fact {
+	{"a victim search is skipped only if it would fail", "host changes do not invalidate the cache", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			clear(e.wakeups.generations)
 			return f
@@ -82,10 +82,10 @@ func withdrawn(p mutator) (Phase, error) {
 // TestCancelledPreemptorSparesVictim checks that a victim keeps running if its preemptor is cancelled.
 func TestCancelledPreemptorSparesVictim(t *testing.T) {
 	if phase, err := withdrawn(nil); phase != PhaseResuming || err != nil {
-		t.Errorf("it is %s, %v; wanted it to go on", phase, err)
+		t.Errorf("victim phase = %s, error %v; want resuming", phase, err)
 	}
 	forgets := after(func(e *Engine, f Suspending) { e.tasks[f.Owner.Task].lease.Preemptor = 0 })
 	if _, err := withdrawn(forgets); err == nil || !strings.Contains(err.Error(), "stays suspended for task") {
-		t.Errorf("with a planted bug: %v", err)
+		t.Errorf("the mutation was not detected: %v", err)
 	}
 }

@@ -53,7 +53,7 @@ var mutations = []mutation{
 			return f
 		}
 	}, "the cluster has allocated 0", false},
-	{"a lease's slices belong to it alone", "a GPU that another task has is given away", onPlaced(func(e *Engine, f Placed) Placed {
+	{"a slice belongs to one lease", "an allocated GPU is allocated again", onPlaced(func(e *Engine, f Placed) Placed {
 		for _, g := range e.cluster.GPUs {
 			for i, s := range f.Parts[0].Slices {
 				if g.Mode == gpu.ModeWhole && s.Mode == gpu.ModeWhole && g.Host == f.Parts[0].Host {
@@ -64,7 +64,7 @@ var mutations = []mutation{
 		}
 		return f
 	}), "2 tasks on a whole GPU", false},
-	{"nothing stands for nobody", "a lease is forgotten before its slices are freed", func(e *Engine) func(Fact) Fact {
+	{"every allocation has a lease", "a lease is dropped before its slices are freed", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if o, ok := f.(Freed); ok {
 				_, p := e.part(o.Owner)
@@ -74,7 +74,7 @@ var mutations = []mutation{
 			return f
 		}
 	}, "which has no lease", false},
-	{"no GPU serves two tenants except by MIG, or where they trust each other", "a share is given beside another tenant's", onPlaced(func(e *Engine, f Placed) Placed {
+	{"tenants share a GPU only by MIG or cross-tenant time-slicing", "a share is placed on another tenant's GPU", onPlaced(func(e *Engine, f Placed) Placed {
 		for _, g := range e.cluster.GPUs {
 			s := f.Parts[0].Slices
 			if len(s) == 1 && s[0].Mode == gpu.ModeShared && g.Mode == gpu.ModeShared && g.SharingKey != e.tasks[f.Task].Spec.Tenant && g.Host == f.Parts[0].Host &&
@@ -84,7 +84,7 @@ var mutations = []mutation{
 		}
 		return f
 	}), "in mode shared serves tenants", false},
-	{"no GPU serves two tenants except by MIG, or where they trust each other", "an admin's word is kept when it was taken back", func(e *Engine) func(Fact) Fact {
+	{"tenants share a GPU only by MIG or cross-tenant time-slicing", "disabling the setting has no effect", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if p, ok := f.(PoolSet); ok && !p.Pool.CrossTenantTimeSlicing {
 				e.record(f)
@@ -94,7 +94,7 @@ var mutations = []mutation{
 			return f
 		}
 	}, "in mode shared serves tenants", false},
-	{"what is booked is given to nobody else", "a task is placed on any GPU of the host", onPlaced(func(e *Engine, f Placed) Placed {
+	{"booked GPUs are exclusive to their tenant", "placement ignores bookings", onPlaced(func(e *Engine, f Placed) Placed {
 		for _, b := range e.bookings.All() {
 			for _, n := range b.GPUs {
 				s := f.Parts[0].Slices
@@ -116,11 +116,11 @@ var mutations = []mutation{
 			return f
 		}
 	}, "tasks share", false},
-	{"a gang is whole", "the last member gets nothing", onPlaced(func(_ *Engine, f Placed) Placed {
+	{"every gang member is placed", "the last member gets no allocation", onPlaced(func(_ *Engine, f Placed) Placed {
 		f.Parts = f.Parts[:max(len(f.Parts)-1, 1)]
 		return f
 	}), "parts for a gang of", false},
-	{"a gang is whole or absent", "a member starts before the others are ready", func(e *Engine) func(Fact) Fact {
+	{"a gang starts all or nothing", "a member starts before the others are ready", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if c, ok := f.(Carved); ok {
 				if _, p := e.part(c.Owner); p != nil {
@@ -131,8 +131,8 @@ var mutations = []mutation{
 			return f
 		}
 	}, "members were started", false},
-	{"no acknowledged task is lost", "its acceptance is not kept", drop(func(f Fact) bool { _, ok := f.(Submitted); return ok }), "was accepted twice", false},
-	{"no acknowledged task is lost", "a task that goes back does not get in line", func(e *Engine) func(Fact) Fact {
+	{"no acknowledged task is lost", "the submission is not applied", drop(func(f Fact) bool { _, ok := f.(Submitted); return ok }), "was accepted twice", false},
+	{"no acknowledged task is lost", "a requeued task is not enqueued", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if b, ok := f.(StateChanged); ok && b.State == work.Queued {
 				e.record(f)
@@ -143,9 +143,9 @@ var mutations = []mutation{
 			return f
 		}
 	}, "queued: false", false},
-	{"no acknowledged task is lost", "an end is not kept", drop(func(f Fact) bool { b, ok := f.(StateChanged); return ok && b.State.Terminal() }), "may not go from", false},
-	{"no task runs twice at the same epoch", "a start is not kept, and done again", drop(func(f Fact) bool { _, ok := f.(Started); return ok }), "was started twice", false},
-	{"no task runs twice at the same epoch", "the epoch is not counted on after a return", func(e *Engine) func(Fact) Fact {
+	{"no acknowledged task is lost", "a terminal state is not applied", drop(func(f Fact) bool { b, ok := f.(StateChanged); return ok && b.State.Terminal() }), "may not go from", false},
+	{"no task runs twice at the same epoch", "a start is not recorded and is repeated", drop(func(f Fact) bool { _, ok := f.(Started); return ok }), "was started twice", false},
+	{"no task runs twice at the same epoch", "the epoch is reused after a requeue", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if b, ok := f.(StateChanged); ok && b.State == work.Queued {
 				e.tasks[b.Task].Epoch--
@@ -153,7 +153,7 @@ var mutations = []mutation{
 			return f
 		}
 	}, "was used before", false},
-	{"a tenant holds no more than it may", "the limit is not kept", func(*Engine) func(Fact) Fact {
+	{"a tenant stays within its quota limit", "LimitGPUs is ignored", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if t, ok := f.(TenantSet); ok {
 				t.Tenant.LimitGPUs = 0
@@ -162,7 +162,7 @@ var mutations = []mutation{
 			return f
 		}
 	}, "its limit is", false},
-	{"a tenant holds no more than it may", "what is freed is counted twice", func(e *Engine) func(Fact) Fact {
+	{"a tenant stays within its quota limit", "freed usage is subtracted twice", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if o, ok := f.(Freed); ok {
 				_, p := e.part(o.Owner)
@@ -171,7 +171,7 @@ var mutations = []mutation{
 			return f
 		}
 	}, "tenant", false},
-	{"free + leased + broken = all", "a host joins a pool that is not there", func(*Engine) func(Fact) Fact {
+	{"free + leased + broken = all", "a host joins a nonexistent pool", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if h, ok := f.(HostJoined); ok && h.Host.Name == "h1" {
 				h.Pool = "nowhere"
@@ -180,7 +180,7 @@ var mutations = []mutation{
 			return f
 		}
 	}, "GPUs are free by count and", false},
-	{"replaying the journal gives the same state", "a deadline is not the one that is written", func(*Engine) func(Fact) Fact {
+	{"replaying the journal gives the same state", "a lease expiry differs from the journal", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if r, ok := f.(Renewed); ok {
 				r.Expires++
@@ -209,7 +209,7 @@ var mutations = []mutation{
 			return f
 		}
 	}, "other deadlines are kept", false},
-	{"nobody is forgotten in line", "a pool is not looked at when something is freed", func(e *Engine) func(Fact) Fact {
+	{"no schedulable task stays queued", "freed capacity triggers no scheduling pass", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if _, ok := f.(Freed); !ok {
 				return f

@@ -267,9 +267,9 @@ func checkPromise(t *testing.T, play func(uint64, mutator) (int, error), mutatio
 		exercised += n
 	}
 	if exercised == 0 {
-		t.Errorf("none of %d histories put the promise to the test", seeds)
+		t.Errorf("none of %d histories exercised the property", seeds)
 	}
-	t.Logf("%d histories put the promise to the test %d times", seeds, exercised)
+	t.Logf("%d histories exercised the property %d times", seeds, exercised)
 	for name, mutation := range mutations {
 		var err error
 		for seed := uint64(0); seed < 300 && err == nil; seed++ {

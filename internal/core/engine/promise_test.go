@@ -207,11 +207,11 @@ func TestNoStarvation(t *testing.T) {
 			}
 		})
 	}
-	t.Run("without age", func(t *testing.T) {
+	t.Run("without aging", func(t *testing.T) {
 		t.Parallel()
 		shortest := func(_ *Task, length, _ time.Duration) work.Time { return work.Time(length) }
 		if err := starving(1, Rules{SortKey: shortest}); err == nil || !strings.Contains(err.Error(), "waits for") {
-			t.Errorf("the shortest always go first, but nobody starves: %v", err)
+			t.Errorf("shortest-job-first without aging starved no task: %v", err)
 		}
 	})
 }
@@ -292,9 +292,9 @@ func TestPreemptionsPerHour(t *testing.T) {
 		}
 	}
 	if found == "" {
-		t.Error("any number may yield, and nobody reports it")
+		t.Error("removing the hourly preemption limit was not detected")
 	}
-	t.Log("with a planted bug:", found)
+	t.Log("with the mutation:", found)
 }
 
 // TestQuota checks that one round of preemption restores a guaranteed quota, without taking another tenant below
@@ -310,9 +310,9 @@ func TestQuota(t *testing.T) {
 		}
 	}
 	if !strings.Contains(found, "guaranteed") {
-		t.Errorf("lenders may lose everything, and nobody reports it: %q", found)
+		t.Errorf("preemption below the guaranteed quota was not detected: %q", found)
 	}
-	t.Log("with a planted bug:", found)
+	t.Log("with the mutation:", found)
 }
 
 // gang queues a gang behind running tasks, followed by short tasks unless they are excluded. It returns the gang's
@@ -378,7 +378,7 @@ func TestGangIsNotDelayed(t *testing.T) {
 		}
 		passed += len(past)
 		if without, _, err := gang(seed, past, nil); err != nil || with > without {
-			t.Errorf("seed %d: the gang starts %s later because of the %d that went past, %v", seed, with.Sub(without), len(past), err)
+			t.Errorf("seed %d: the gang was delayed %s by %d backfilled tasks, %v", seed, with.Sub(without), len(past), err)
 		}
 		with, past, err = gang(seed, nil, noWindow)
 		if without, _, errToo := gang(seed, past, noWindow); err == nil && errToo == nil && with > without {
@@ -386,9 +386,9 @@ func TestGangIsNotDelayed(t *testing.T) {
 		}
 	}
 	if passed == 0 || late == 0 {
-		t.Errorf("%d went past, and %d gangs are late when it is not looked at when those end", passed, late)
+		t.Errorf("%d tasks were backfilled, and %d gangs were delayed without the backfill window; want both above 0", passed, late)
 	}
-	t.Logf("%d went past; %d of 150 gangs are late with a planted bug", passed, late)
+	t.Logf("%d tasks were backfilled; the mutation delays %d of 150 gangs", passed, late)
 }
 
 // same checks that replay and restore reproduce the live state and the order of the queue.
@@ -433,7 +433,7 @@ func TestOnlyFactsChangeState(t *testing.T) {
 	m.pass(m.now.Add(5 * time.Minute))
 	a := m.submit(work.Spec{Tenant: "a", Request: work.Request{GPUs: 1}}, 99*time.Hour)
 	if m.started[a] == 0 {
-		t.Error("a's guarantee is not kept")
+		t.Error("tenant a did not get its guaranteed quota")
 	}
 	if err := m.same(); err != nil {
 		t.Error(err)
@@ -442,7 +442,7 @@ func TestOnlyFactsChangeState(t *testing.T) {
 	m.step(Hold{Task: first + 2, On: false})
 	m.pass(m.now.Add(100 * time.Minute)) // one after the other on the GPU that a leaves
 	if m.e.tasks[first].State != work.Queued || m.e.tasks[first+1].State != work.Succeeded {
-		t.Errorf("not the story: %s, %s", m.e.tasks[first].State, m.e.tasks[first+1].State)
+		t.Errorf("setup: states = %s, %s; want queued, succeeded", m.e.tasks[first].State, m.e.tasks[first+1].State)
 	}
 	if err := m.same(); err != nil {
 		t.Error(err)

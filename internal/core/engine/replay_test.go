@@ -37,6 +37,6 @@ func TestReplayDropsDeadlines(t *testing.T) {
 		do(Submit{work.Spec{Tenant: "t0", Pool: "p", TTL: time.Hour, Request: work.Request{GPUs: 1}, Command: []string{"train"}}})
 	}
 	if leads, follows := len(leads.timers.All()), len(follows.timers.All()); follows > leads || leads > 200 {
-		t.Errorf("whoever leads keeps %d deadlines, whoever follows %d", leads, follows)
+		t.Errorf("the leader has %d timers, the follower %d", leads, follows)
 	}
 }

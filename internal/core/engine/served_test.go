@@ -25,7 +25,7 @@ func TestServed(t *testing.T) {
 	}
 	n := len(facts)
 	if err := do(SetServed{"a", json.RawMessage(`{"gpus":"1"}`)}); err != nil || len(facts) != n {
-		t.Errorf("the same again: %v, %d new facts", err, len(facts)-n)
+		t.Errorf("repeating the update: %v, %d new facts", err, len(facts)-n)
 	}
 	for _, bad := range []SetServed{{"", json.RawMessage(`1`)}, {"two\nlines", json.RawMessage(`1`)}, {"x", json.RawMessage(`{`)}, {"x", nil}, {"x", bytes.Repeat([]byte(" "), 1<<20)}} {
 		if err := do(bad); err == nil {

@@ -47,7 +47,7 @@ func TestWrongPredictionsDoNotStarve(t *testing.T) {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
 			t.Parallel()
 			if wait, err := largeTaskWait(seed); err != nil || wait > 4*longRun {
-				t.Errorf("it waits for %s, and nobody runs for longer than %s: %v", wait, longRun, err)
+				t.Errorf("the large task waited %s, though no task runs longer than %s: %v", wait, longRun, err)
 			}
 		})
 	}

@@ -251,7 +251,7 @@ func TestTenancy(t *testing.T) {
 			tested[promise] += count
 		}
 	}
-	t.Logf("%d histories put the promises to the test: %v", seeds, tested)
+	t.Logf("%d histories exercised the properties: %v", seeds, tested)
 }
 
 // TestTenancyMutations shows that the check of each promise catches a bug.

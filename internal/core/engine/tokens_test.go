@@ -31,7 +31,7 @@ func TestTokens(t *testing.T) {
 	}
 	same := token(func(*work.Token) {})
 	if err := do(same); err == nil {
-		t.Error("a token of a tenant that is not known was made")
+		t.Error("a token was created for an unknown tenant")
 	}
 	for _, name := range []string{"a", "b"} {
 		if err := do(SetTenant{work.Tenant{Name: name}}); err != nil {
@@ -39,17 +39,17 @@ func TestTokens(t *testing.T) {
 		}
 	}
 	for what, ev := range map[string]SetToken{
-		"no id":              token(func(x *work.Token) { x.ID = "" }),
-		"no hash":            token(func(x *work.Token) { x.Hash = "" }),
-		"no role":            token(func(x *work.Token) { x.Role = "" }),
-		"unknown role":       token(func(x *work.Token) { x.Role = "root" }),
-		"tenant of nobody":   token(func(x *work.Token) { x.Tenant = "" }),
-		"admin of a tenant":  token(func(x *work.Token) { x.Role = work.RoleAdmin }),
-		"old without an end": token(func(x *work.Token) { x.PreviousHash = "o" }),
-		"expires before it":  token(func(x *work.Token) { x.Expires = -1 }),
+		"no id":                        token(func(x *work.Token) { x.ID = "" }),
+		"no hash":                      token(func(x *work.Token) { x.Hash = "" }),
+		"no role":                      token(func(x *work.Token) { x.Role = "" }),
+		"unknown role":                 token(func(x *work.Token) { x.Role = "root" }),
+		"empty tenant":                 token(func(x *work.Token) { x.Tenant = "" }),
+		"admin role with a tenant":     token(func(x *work.Token) { x.Role = work.RoleAdmin }),
+		"previous hash without expiry": token(func(x *work.Token) { x.PreviousHash = "o" }),
+		"negative expiry":              token(func(x *work.Token) { x.Expires = -1 }),
 	} {
 		if err := do(ev); err == nil {
-			t.Errorf("%s: it was made", what)
+			t.Errorf("%s: the token was created", what)
 		}
 	}
 	if err := do(same); err != nil {
@@ -79,16 +79,16 @@ func TestTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	if x, _ := e.Token("i"); !reflect.DeepEqual(x, rotated.Token) {
-		t.Errorf("a snapshot keeps %+v of %+v", x, rotated.Token)
+		t.Errorf("token after a restore = %+v, want %+v", x, rotated.Token)
 	}
 	if err := do(RemoveTenant{"a"}); err != nil {
 		t.Fatal(err)
 	}
 	if _, known := e.Token("i"); known {
-		t.Error("a tenant has gone, and its token counts")
+		t.Error("a removed tenant's token still exists")
 	}
 	if err := do(RemoveToken{"i"}); err == nil {
-		t.Error("a token that is gone was revoked")
+		t.Error("revoking a removed token succeeded")
 	}
 }
 

@@ -32,7 +32,7 @@ func TestFallbackOrder(t *testing.T) {
 	one, two := work.Request{GPUs: 1}, work.Request{GPUs: 2}
 	f := New(Config{})
 	if x := f.Predict(Job{Tenant: "a"}); x != (Forecast{Basis: None}) {
-		t.Errorf("knowing nothing it said %+v", x)
+		t.Errorf("without history: got %+v", x)
 	}
 	teach(f, Job{Tenant: "a", Name: "train-1", Request: one, Model: "H100-80GB"}, 50, hour)
 	teach(f, Job{Tenant: "a", Name: "train-2", Request: one, Model: "A100-80GB"}, 50, 2*hour)
@@ -64,11 +64,11 @@ func TestThinHistory(t *testing.T) {
 	j := Job{Tenant: "a", Request: work.Request{GPUs: 1}}
 	teach(f, j, 1, hour)
 	if x := f.Predict(j); x.Basis != GlobalAll || x.Samples != 1 || !near(x.P50, hour) {
-		t.Errorf("after one task it said %+v, want the most general", x)
+		t.Errorf("after one task: got %+v, want the global basis", x)
 	}
 	teach(f, j, 2, hour)
 	if x := f.Predict(j); x.Basis != TenantRequest {
-		t.Errorf("after three tasks it said %+v", x)
+		t.Errorf("after three tasks: got %+v", x)
 	}
 }
 
@@ -76,14 +76,14 @@ func TestMax(t *testing.T) {
 	f := New(Config{})
 	j := Job{Tenant: "a", Max: hour}
 	if x := f.Predict(j); x.P50 != hour || x.P90 != hour || x.Basis != None {
-		t.Errorf("knowing only the limit it said %+v", x)
+		t.Errorf("with only a time limit: got %+v", x)
 	}
 	teach(f, j, 20, 5*hour)
 	if x := f.Predict(j); x.P50 != hour || x.P90 != hour || x.Typical != hour {
 		t.Errorf("over the limit: %+v", x)
 	}
 	if x := f.Remaining(j, 45*time.Minute); x.P50 != 15*time.Minute || x.P90 != 15*time.Minute {
-		t.Errorf("a quarter before the limit: %+v", x)
+		t.Errorf("15 minutes before the limit: %+v", x)
 	}
 	if x := f.Remaining(j, 2*hour); x.P50 != 0 || x.P90 != 0 {
 		t.Errorf("after the limit: %+v", x)
@@ -126,7 +126,7 @@ func TestEstimate(t *testing.T) {
 		f.Learn(Job{Tenant: "b", Command: 1, Request: work.Request{GPUs: g}, Estimate: 24 * hour}, Forecast{Basis: None}, time.Duration(g)*hour)
 	}
 	if x := f.Predict(Job{Tenant: "b", Command: 1, Request: work.Request{GPUs: 3}, Estimate: 24 * hour}); x.Basis != TenantTask || !near(x.P50, 3*hour) {
-		t.Errorf("after empty estimates: %+v", x)
+		t.Errorf("after uninformative estimates: %+v", x)
 	}
 }
 
@@ -148,10 +148,10 @@ func TestRemaining(t *testing.T) {
 	}
 	teach(f, Job{Tenant: "b"}, 10, 40*hour)
 	if x := f.Remaining(j, 20*hour); x.Basis != GlobalAll || !near(x.P50+20*hour, 40*hour) {
-		t.Errorf("longer than its own kind: %+v", x)
+		t.Errorf("running longer than similar tasks: %+v", x)
 	}
 	if x := f.Remaining(j, 100*hour); x.Basis != ElapsedTime || x.P50 != 100*hour {
-		t.Errorf("longer than any: %+v", x)
+		t.Errorf("running longer than all earlier tasks: %+v", x)
 	}
 }
 
@@ -179,11 +179,11 @@ func TestUniqueNamesDoNotEvict(t *testing.T) {
 		name := []byte{'a' + byte(i%26), 'a' + byte(i/26%26), 'a' + byte(i/676), 'z'}
 		teach(f, Job{Tenant: "a", Name: string(name)}, 1, time.Minute)
 		if len(f.store.entries) > 64 || f.store.probationary.Len()+f.store.protected.Len() != len(f.store.entries) {
-			t.Fatalf("%d kinds kept: %d once, %d often", len(f.store.entries), f.store.probationary.Len(), f.store.protected.Len())
+			t.Fatalf("%d entries: %d probationary, %d protected", len(f.store.entries), f.store.probationary.Len(), f.store.protected.Len())
 		}
 	}
 	if x := f.Predict(known); x.Basis != TenantTask || !near(x.P50, hour) {
-		t.Errorf("the known name: %+v", x)
+		t.Errorf("the protected entry was evicted: %+v", x)
 	}
 }
 
@@ -256,7 +256,7 @@ func TestHistories(t *testing.T) {
 			left := a.Remaining(j, ran)
 			sane(t, j, left)
 			if said != b.Predict(j) || left != b.Remaining(j, ran) {
-				t.Fatalf("two of one history differ on %+v", j)
+				t.Fatalf("two forecasters with the same history differ on %+v", j)
 			}
 			a.Learn(j, said, ran)
 			b.Learn(j, said, ran)
@@ -275,7 +275,7 @@ func TestHistories(t *testing.T) {
 
 func sane(t *rapid.T, j Job, x Forecast) {
 	if x.P50 < 0 || x.P90 < x.P50 || x.Typical < 0 || x.Basis == "" || j.Max > 0 && (x.P90 > j.Max || x.Typical > j.Max) {
-		t.Fatalf("of %+v it said %+v", j, x)
+		t.Fatalf("invalid forecast for %+v: %+v", j, x)
 	}
 }
 
@@ -328,23 +328,23 @@ func TestRestoreRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, spoil := range map[string]func(*State){
-		"more within than all": func(s *State) { s.Covered = 7 },
-		"negative count":       func(s *State) { s.Covered, s.Predicted = -2, -1 },
-		"margin":               func(s *State) { s.Margin = maxMargin + 1 },
-		"basis":                func(s *State) { s.Protected[0].Basis = "luck" },
-		"basis of no kind":     func(s *State) { s.Protected[0].Basis = None },
-		"no samples":           func(s *State) { s.Protected[0].Samples = 0 },
-		"place":                func(s *State) { s.Protected[0].ShortMean = maxLogTime + 1 },
-		"negative place":       func(s *State) { s.Probationary[0].EstimateError = -1 },
-		"text":                 func(s *State) { s.Protected[0].Tenant = "\xff" },
-		"newest":               func(s *State) { s.Protected[0].Newest = 2 * unitWeight },
-		"no bars":              func(s *State) { s.Protected[0].Buckets = nil },
-		"half a bar":           func(s *State) { s.Protected[0].Buckets = s.Protected[0].Buckets[:1] },
-		"bucket":               func(s *State) { s.Protected[0].Buckets[0] = 192 },
-		"order":                func(s *State) { s.Protected[0].Buckets = append(s.Protected[0].Buckets, s.Protected[0].Buckets...) },
-		"weight":               func(s *State) { s.Protected[0].Buckets[1] = 0 },
-		"huge weight":          func(s *State) { s.Protected[0].Buckets[1] = math.MaxUint32 },
-		"twice":                func(s *State) { s.Probationary = append(s.Probationary, s.Protected[0]) },
+		"covered exceeds predicted": func(s *State) { s.Covered = 7 },
+		"negative count":            func(s *State) { s.Covered, s.Predicted = -2, -1 },
+		"margin":                    func(s *State) { s.Margin = maxMargin + 1 },
+		"basis":                     func(s *State) { s.Protected[0].Basis = "luck" },
+		"basis None":                func(s *State) { s.Protected[0].Basis = None },
+		"no samples":                func(s *State) { s.Protected[0].Samples = 0 },
+		"place":                     func(s *State) { s.Protected[0].ShortMean = maxLogTime + 1 },
+		"negative estimate error":   func(s *State) { s.Probationary[0].EstimateError = -1 },
+		"text":                      func(s *State) { s.Protected[0].Tenant = "\xff" },
+		"newest":                    func(s *State) { s.Protected[0].Newest = 2 * unitWeight },
+		"no buckets":                func(s *State) { s.Protected[0].Buckets = nil },
+		"bucket without a weight":   func(s *State) { s.Protected[0].Buckets = s.Protected[0].Buckets[:1] },
+		"bucket":                    func(s *State) { s.Protected[0].Buckets[0] = 192 },
+		"order":                     func(s *State) { s.Protected[0].Buckets = append(s.Protected[0].Buckets, s.Protected[0].Buckets...) },
+		"weight":                    func(s *State) { s.Protected[0].Buckets[1] = 0 },
+		"huge weight":               func(s *State) { s.Protected[0].Buckets[1] = math.MaxUint32 },
+		"twice":                     func(s *State) { s.Probationary = append(s.Probationary, s.Protected[0]) },
 	} {
 		s := good()
 		spoil(&s)
@@ -382,7 +382,7 @@ func FuzzRestore(f *testing.F) {
 		}
 		again, err := Restore(Config{}, x.State())
 		if err != nil || !reflect.DeepEqual(again.State(), x.State()) {
-			t.Errorf("%v, or the state came back another", err)
+			t.Errorf("the round trip failed or changed the state: %v", err)
 		}
 	})
 }

@@ -21,7 +21,7 @@ func TestLogTime(t *testing.T) {
 		a, b := runTime().Draw(t, "a"), runTime().Draw(t, "b")
 		p := toLogTime(a)
 		if p < 0 || p > maxLogTime {
-			t.Fatalf("%s is at place %d", a, p)
+			t.Fatalf("toLogTime(%s) = %d, out of range", a, p)
 		}
 		if a <= b && p > toLogTime(b) {
 			t.Errorf("%s is at %d, after %s at %d", a, p, b, toLogTime(b))
@@ -39,7 +39,7 @@ func TestLogTime(t *testing.T) {
 func TestLogTimeExtremes(t *testing.T) {
 	for _, d := range []time.Duration{math.MinInt64, -1, 0, 1, maxRunTime - 1, maxRunTime, math.MaxInt64} {
 		if p := toLogTime(d); p < 0 || p > maxLogTime || p.duration() < 0 || p.duration() > maxRunTime {
-			t.Errorf("%d is at place %d", d, p)
+			t.Errorf("toLogTime(%d) = %d, out of range", d, p)
 		}
 	}
 }
@@ -92,7 +92,7 @@ func TestQuantile(t *testing.T) {
 			}
 		}
 		if sum != h.total {
-			t.Fatalf("bars weigh %d, total %d", sum, h.total)
+			t.Fatalf("bucket weights sum to %d, total is %d", sum, h.total)
 		}
 		q := rapid.IntRange(100, 9900).Draw(t, "share")
 		p := h.quantile(0, q)
@@ -134,7 +134,7 @@ func TestSurvivors(t *testing.T) {
 			t.Errorf("below %s: %.3f, samples say %.3f..%.3f", ran, got, low, high)
 		}
 		if q := h.quantile(skip, medianQuantile); p-q > 1<<fractionBits/unitWeight {
-			t.Errorf("half of what outlives place %d ends at %d", p, q)
+			t.Errorf("the median of samples above log time %d is %d", p, q)
 		}
 	})
 }
@@ -148,12 +148,12 @@ func TestNewerWeighMore(t *testing.T) {
 		h.add(toLogTime(time.Minute), 32)
 	}
 	if got := h.quantile(0, medianQuantile).duration(); got > 2*time.Minute {
-		t.Errorf("after a memory of minutes the median is %s", got)
+		t.Errorf("after many short runs the median is %s", got)
 	}
 	for range 300 {
 		h.add(toLogTime(time.Minute), 32)
 	}
 	if !slices.ContainsFunc(h.buckets, func(b bucket) bool { return b.index == uint8(toLogTime(time.Minute)>>fractionBits) }) || len(h.buckets) != 1 {
-		t.Errorf("what is long ago was not forgotten: %v", h.buckets)
+		t.Errorf("old samples did not decay: %v", h.buckets)
 	}
 }

@@ -63,7 +63,7 @@ func TestBoardsHaveNoMore(t *testing.T) {
 			t.Errorf("%s: got driver %q, %d SMs, %d MiB, want %q, %d, %d", g.Key, m.MinDriver, m.SMs, m.MemoryMiB, g.Driver, g.SMs, g.FB)
 		}
 		if m.MIGChangeNeedsReset != g.Mode.Reset {
-			t.Errorf("%s: a change of MIG mode is slow: %t, the table says %t", g.Key, m.MIGChangeNeedsReset, g.Mode.Reset)
+			t.Errorf("%s: MIGChangeNeedsReset = %t, want %t", g.Key, m.MIGChangeNeedsReset, g.Mode.Reset)
 		}
 		for _, want := range g.Profiles {
 			names[g.Key] = append(names[g.Key], want.Name)

@@ -84,7 +84,7 @@ func TestBoardsAgree(t *testing.T) {
 				t.Errorf("%s %s: got %+v, want %+v", g.Key, want.Name, p, want)
 			}
 			if p.Confidence.Placement != want.Status["placement"] {
-				t.Errorf("%s %s: placement is known as %q, the table says %q", g.Key, want.Name, p.Confidence.Placement, want.Status["placement"])
+				t.Errorf("%s %s: placement confidence = %q, want %q", g.Key, want.Name, p.Confidence.Placement, want.Status["placement"])
 			}
 			if p.MemoryMiB <= 0 || p.MemoryMiB > m.MemoryMiB {
 				t.Errorf("%s %s: %d MiB of %d", g.Key, want.Name, p.MemoryMiB, m.MemoryMiB)

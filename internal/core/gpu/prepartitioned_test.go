@@ -39,7 +39,7 @@ func TestCutAs(t *testing.T) {
 				}
 			}
 			if why := NewGeometry(m).LayoutViolation(all); why != "" {
-				t.Errorf("%v: %s is no layout: %s", x.has, c.Key, why)
+				t.Errorf("%v: %s is not a legal layout: %s", x.has, c.Key, why)
 			}
 		}
 		for name, n := range left {

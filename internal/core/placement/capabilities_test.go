@@ -36,7 +36,7 @@ func TestCapabilitiesLimitPlacement(t *testing.T) {
 		request work.Request
 		want    string // the slices, or why there are none
 	}{
-		{"a mode that can change limits nothing", gpus{{MIG: gpu.MIGOff}}, work.Request{Milli: 143}, "0 mig 1g.10gb"},
+		{"a switchable MIG mode is no constraint", gpus{{MIG: gpu.MIGOff}}, work.Request{Milli: 143}, "0 mig 1g.10gb"},
 		{"off: a fraction is a share", gpus{fixedOff}, work.Request{Milli: 143}, "0 shared"},
 		{"off: the model can be named", gpus{fixedOff}, work.Request{GPUs: 1, Models: []string{"H100-80GB"}}, "0 whole"},
 		{"off: no profile", gpus{fixedOff}, work.Request{Profile: "1g.10gb"}, "GPU 0 has MIG off: needs a reset"},

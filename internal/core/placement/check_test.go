@@ -29,7 +29,7 @@ func inUse(t *testing.T) *Cluster {
 	} {
 		parts := c.Find(Query{Pool: "p", Tenant: "a", Request: r})
 		if parts == nil {
-			t.Fatalf("%s found no place", r)
+			t.Fatalf("no placement for %s", r)
 		}
 		c.Take(Holder{Owner: work.Owner{Task: work.TaskID(i + 1), Epoch: 1}, Tenant: "a"}, parts[0])
 	}
@@ -63,9 +63,9 @@ func TestCheckDetectsMutations(t *testing.T) {
 			c.GPUs[0].Held = append(c.GPUs[0].Held, c.GPUs[0].Held[0])
 			c.GPUs[0].Milli = 2000
 		}, "2 tasks on a whole GPU"},
-		{"too many share", func(c *Cluster) { c.MaxSharers = 0 }, "1 tasks share"},
-		{"share too much", func(c *Cluster) { c.GPUs[3].Held[0].Slice.Milli, c.GPUs[3].Milli = 1001, 1001 }, "share 1001 thousandths"},
-		{"share too much memory", func(c *Cluster) {
+		{"too many sharers", func(c *Cluster) { c.MaxSharers = 0 }, "1 tasks share"},
+		{"compute oversubscribed", func(c *Cluster) { c.GPUs[3].Held[0].Slice.Milli, c.GPUs[3].Milli = 1001, 1001 }, "share 1001 thousandths"},
+		{"memory oversubscribed", func(c *Cluster) {
 			c.GPUs[3].Held[0].Slice.Share = &work.Share{Milli: 300, MemMiB: 20000}
 			c.GPUs[3].MemMiB = 20000
 		}, "and 20000 MiB"},
@@ -87,17 +87,17 @@ func TestCheckDetectsMutations(t *testing.T) {
 		{"idle", func(c *Cluster) { c.Hosts[0].idleMilli++ }, "thousandths idle, counted"},
 		{"hosts by free GPUs", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].counts[1] = 0 }, "1 hosts with 1 free GPUs, counted 0"},
 		{"free GPUs of a rack", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].domain.free = 2 }, "a topology domain has 1 free GPUs, counted 2"},
-		{"reserved and given out all the same", func(c *Cluster) { c.GPUs[2].Reserved = true }, "free bit is true"},
-		{"reserved and not withheld", func(c *Cluster) {
+		{"reserved GPU marked free", func(c *Cluster) { c.GPUs[2].Reserved = true }, "free bit is true"},
+		{"lost reservation, GPU in use", func(c *Cluster) {
 			c.Reserve(work.Part{Host: 0, Slices: []work.Slice{{GPU: 1}}})
 			c.GPUs[1].Reserved = false
 		}, "1 is missing from bin"},
-		{"not reserved and withheld", func(c *Cluster) {
+		{"lost reservation, free GPU", func(c *Cluster) {
 			c.Reserve(work.Part{Host: 0, Slices: []work.Slice{{GPU: 2}}})
 			c.GPUs[2].Reserved = false
 		}, "free bit is false"},
 		{"reserved CPU", func(c *Cluster) { c.Hosts[0].reserved.cpu++ }, "has 8001 mCPU"},
-		{"reserved CPU less than nothing", func(c *Cluster) { c.Hosts[2].reserved.cpu-- }, "has 7999 mCPU"},
+		{"negative reserved CPU", func(c *Cluster) { c.Hosts[2].reserved.cpu-- }, "has 7999 mCPU"},
 		{"CPU", func(c *Cluster) { c.Hosts[1].CPUMilli = -1 }, "with -1 mCPU"},
 		{"memory of a host", func(c *Cluster) { c.Hosts[2].MemMiB = 2000 }, "2000 MiB free"},
 		{"count of free GPUs", func(c *Cluster) { index(c, "H100-80GB").free++ }, "the index counts 2, 1 and 3"},
@@ -129,20 +129,20 @@ func TestWhySentences(t *testing.T) {
 			"needs 2 whole GPUs of model H100-80GB; H100-80GB: 1 of 3 GPUs free, at most 1 on one host"},
 		{"two models", "a", work.Request{GPUs: 1, Members: 2}, work.WaitGPUs,
 			"needs 2 members of 1 whole GPU; T4: 0 of 1 GPUs free, at most 0 on one host; H100-80GB: 1 of 3 GPUs free, at most 1 on one host"},
-		{"share of another's GPU", "b", work.Request{Milli: 300, Models: []string{"T4"}}, work.WaitGPUs,
+		{"share of another tenant's GPU", "b", work.Request{Milli: 300, Models: []string{"T4"}}, work.WaitGPUs,
 			"needs 0.3 GPU of model T4; T4: it takes 30% and 4.5GiB, and it fits on none of the 1 GPUs (0 free) alongside this tenant's tasks, and without MIG a GPU is not shared between tenants"},
-		{"gang of parts", "a", work.Request{Profile: "3g.40gb", Members: 4}, work.WaitGPUs,
+		{"gang of slices", "a", work.Request{Profile: "3g.40gb", Members: 4}, work.WaitGPUs,
 			"needs 4 members of 3g.40gb; H100-80GB: it takes 3g.40gb, and its 3 GPUs (1 free, 1 partitioned) cannot fit all 4 members"},
 		{"CPU beside the tenant's own share", "a", work.Request{Milli: 300, Models: []string{"T4"}, CPUMilli: 7500}, work.WaitHost,
 			"needs 0.3 GPU of model T4 with 7.5 CPUs on one host; GPUs are free, but no host with them has that much free CPU and memory"},
-		{"never now", "a", work.Request{GPUs: 1, CPUMilli: 9000}, work.WaitCapacity,
+		{"exceeds every host", "a", work.Request{GPUs: 1, CPUMilli: 9000}, work.WaitCapacity,
 			"needs 1 whole GPU with 9 CPUs; that would not fit on the usable hosts of pool p even if they were empty: they are 1 host(s) of 3 × H100-80GB, 8 CPUs, 1GiB; 1 host(s) of 1 × T4, 8 CPUs, 1GiB; 1 host(s) of no GPU, 8 CPUs, 1GiB"},
 		{"no such model", "a", work.Request{GPUs: 1, Models: []string{"B200"}}, work.WaitCapacity, "needs 1 whole GPU of model B200; pool p has only H100-80GB, T4"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c := inUse(t)
 			if c.Find(Query{Pool: "p", Tenant: x.tenant, Request: x.request}) != nil {
-				t.Fatal("it has a place")
+				t.Fatal("Find returned a placement, want none")
 			}
 			if got := c.WhyNoFit("p", x.tenant, x.request); got.Code != x.code || got.Msg != x.want {
 				t.Errorf("got  %s %s\nwant %s %s", got.Code, got.Msg, x.code, x.want)

@@ -40,7 +40,7 @@ func (c *Cluster) find(t *testing.T, id work.TaskID, r work.Request) (on, gpus [
 	t.Helper()
 	parts := c.Find(Query{Pool: "p", Tenant: "a", Request: r})
 	if parts == nil {
-		t.Fatalf("no place for %s", r)
+		t.Fatalf("no placement for %s", r)
 	}
 	for i, p := range parts {
 		c.Take(Holder{Owner: work.Owner{Task: id, Epoch: 1, Member: i}, Tenant: "a"}, p)
@@ -72,7 +72,7 @@ func TestGangStaysNear(t *testing.T) {
 		return slices.Compact(out)
 	}
 	if on, _ := c.find(t, 1, work.Request{GPUs: 4, Members: 3}); !slices.Equal(rack(on), []string{"r3"}) {
-		t.Errorf("three hosts are in rack r3 alone, got %v", on)
+		t.Errorf("only rack r3 has three hosts, got %v", on)
 	}
 	if on, _ := c.find(t, 2, work.Request{GPUs: 2}); racks[on[0]] == "r3" {
 		t.Errorf("r3 is full, got %v", on)
@@ -103,7 +103,7 @@ func TestGangOnFewestHosts(t *testing.T) {
 	on, _ := c.find(t, 9, work.Request{GPUs: 1, Members: 6})
 	slices.Sort(on)
 	if want := []int{1, 1, 3, 3, 3, 3}; !slices.Equal(on, want) {
-		t.Errorf("six members stand on %v, wanted the host of four and, tightly, that of two", on)
+		t.Errorf("six members are on hosts %v, want four on host 3 and two on host 1 (best fit)", on)
 	}
 	parts := hosts(t, 2, 2, nil)
 	if on, _ := parts.find(t, 1, work.Request{Profile: "3g.40gb", Members: 4}); on[0] != on[3] {
@@ -153,7 +153,7 @@ func TestNVLink(t *testing.T) {
 	})
 	c.find(t, 1, work.Request{GPUs: 1, Models: []string{"H100-80GB"}})
 	if on, _ := c.find(t, 2, work.Request{GPUs: 3}); on[0] != 1 {
-		t.Errorf("three joined GPUs are on host 1 alone, got %v", on)
+		t.Errorf("only host 1 has three linked GPUs, got %v", on)
 	}
 }
 
@@ -169,7 +169,7 @@ func TestChoiceFollowsDemand(t *testing.T) {
 		return c.Find(Query{Pool: "p", Tenant: "a", Request: work.Request{Profile: "2g.20gb"}})[0].Slices[0].Start
 	}
 	if got := start("4g.40gb"); got != 4 {
-		t.Errorf("with 4g asked for, 2g starts at %d, wanted 4: a 4g may only start at 0", got)
+		t.Errorf("with demand for 4g, 2g starts at %d, want 4: a 4g can only start at 0", got)
 	}
 	if got := start("2g.20gb"); got > 4 {
 		t.Errorf("2g starts at %d", got)
@@ -251,6 +251,6 @@ func TestDemandIsBounded(t *testing.T) {
 		t.Errorf("%d classes of %d members", len(d.Recent), total)
 	}
 	if i := slices.IndexFunc(d.Expected, func(x Class) bool { return x.Request.GPUs == 1 }); i < 0 || d.Expected[i].Members < demandWindow/4 {
-		t.Errorf("whole GPUs are all that is asked for now: %+v", d.Expected)
+		t.Errorf("expected demand = %+v, want it to reflect the recent whole-GPU requests", d.Expected)
 	}
 }

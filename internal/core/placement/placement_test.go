@@ -319,7 +319,7 @@ func TestAgainstBruteForce(t *testing.T) {
 			"keep": func(t *rapid.T) {
 				part, ok := drawReserved(t, c)
 				if !ok {
-					t.Skip("nothing to keep")
+					t.Skip("nothing to reserve")
 				}
 				before := c.dump()
 				c.Reserve(part)
@@ -355,7 +355,7 @@ func TestAgainstBruteForce(t *testing.T) {
 		for _, p := range kept {
 			c.Unreserve(p)
 		}
-		c.test(t, "keeping nothing")
+		c.test(t, "releasing all reservations")
 		for _, h := range c.Hosts {
 			if h.CPUMilli != h.Info.CPUMilli || h.MemMiB != h.Info.MemMiB {
 				t.Fatalf("all is freed, but host %s has %d mCPU and %d MiB", h.Info.Name, h.CPUMilli, h.MemMiB)
@@ -455,7 +455,7 @@ func TestPossible(t *testing.T) {
 			t.Fatalf("Possible(%+v) on usable hosts = %v, %d members fit them\n%s", q, now, n, c.dump())
 		}
 		if c.Feasible("p", q.Request, false) != possible {
-			t.Fatal("losing hosts changed what is ever possible")
+			t.Fatal("losing hosts changed feasibility over all hosts")
 		}
 		wanted := c.FeasibleModels("p", q.Request)
 		for m, geo := range c.models { // each model alone

@@ -137,12 +137,12 @@ func TestEarliestFit(t *testing.T) {
 		want, can := b.soonest(q, now, ends)
 		if usesHost { // For CPU and memory, the prediction is only a lower bound.
 			if ok != can && can || ok && can && at > want && !b.bare() {
-				t.Fatalf("EarliestFit(%+v) = %v at %d, %v, but letting everyone end it is %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
+				t.Fatalf("EarliestFit(%+v) = %v at %d, %v; brute force gives %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
 			}
 			return
 		}
 		if ok != can || at != want {
-			t.Fatalf("EarliestFit(%+v) = %v at %d, %v, but letting everyone end it is %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
+			t.Fatalf("EarliestFit(%+v) = %v at %d, %v; brute force gives %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
 		}
 		if ok && at < endless {
 			b.testKept(t, q, parts, at, ends)
@@ -157,7 +157,7 @@ func (b *allocations) testKept(t *rapid.T, q Query, parts []work.Part, at work.T
 	for _, p := range parts {
 		for _, s := range p.Slices {
 			if g := b.c.GPUs[s.GPU]; seen[s.GPU] || g.Host != p.Host || !b.c.Usable(s.GPU) {
-				t.Fatalf("GPU %d may not be kept: %+v", s.GPU, parts)
+				t.Fatalf("GPU %d must not be reserved: %+v", s.GPU, parts)
 			}
 			seen[s.GPU] = true
 		}
@@ -180,5 +180,5 @@ func (b *allocations) testKept(t *rapid.T, q Query, parts []work.Part, at work.T
 	if b.c.Find(q) == nil {
 		t.Fatalf("%+v should fit at %d on %+v\n%s", q, at, parts, b.c.dump())
 	}
-	b.c.test(t, "keeping the others")
+	b.c.test(t, "reserving the others")
 }

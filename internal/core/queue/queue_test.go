@@ -106,7 +106,7 @@ func TestAgainstNaiveModel(t *testing.T) {
 					w = m.all[i]
 				}
 				if got := q.Remove(w.kind, w.item); got != (i >= 0) {
-					t.Fatalf("Remove(%v) = %v, in line: %v", w, got, i >= 0)
+					t.Fatalf("Remove(%v) = %v, want %v", w, got, i >= 0)
 				}
 				if i >= 0 {
 					m.all = slices.Delete(m.all, i, i+1)
@@ -170,18 +170,18 @@ func (m *model) serve(t *rapid.T, q *Queue, gone map[work.TaskID]waiting) {
 		}
 		l, x, ok := w.Next()
 		if ok != (want != nil) || ok && (x != want.item || l.Kind != want.kind) {
-			t.Fatalf("the walk comes to %v %v %v, wanted %v", l, x, ok, want)
+			t.Fatalf("Next() = %v %v %v, want %v", l, x, ok, want)
 		}
 		if !ok {
 			return
 		}
 		if l2, x2, ok := w.Next(); !ok || l2 != l || x2 != x {
-			t.Fatal("asked twice, it says something else")
+			t.Fatal("a repeated Next returned a different item")
 		}
 		switch rapid.IntRange(0, 3).Draw(t, "what") {
 		case 0, 1:
 			if !q.Remove(l.Kind, x) {
-				t.Fatalf("task %v of the walk is not in line", x)
+				t.Fatalf("task %v from the iterator is not in the queue", x)
 			}
 			gone[x.ID] = *want
 			m.all = slices.Delete(m.all, m.find(x.ID), m.find(x.ID)+1)
@@ -223,7 +223,7 @@ func TestLongLine(t *testing.T) {
 		t.Errorf("line of %d: %v", q.Len(), got)
 	}
 	if spare := len(q.lines[k].items); spare > 2100 {
-		t.Errorf("%d places are kept for a line of 12", spare)
+		t.Errorf("%d slots are retained for a queue of 12", spare)
 	}
 }
 
@@ -235,7 +235,7 @@ func TestShapeOf(t *testing.T) {
 	for i, a := range all {
 		for j, b := range all {
 			if same := ShapeOf(a) == ShapeOf(b); same != (i == j) {
-				t.Errorf("%v and %v are of one shape: %v", a, b, same)
+				t.Errorf("%v and %v have the same shape: %v", a, b, same)
 			}
 		}
 	}

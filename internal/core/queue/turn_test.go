@@ -40,7 +40,7 @@ func TestAgeWins(t *testing.T) {
 		old := SortKey(a, weight) - drawStart(t, weight)
 		young := SortKey(b, weight) - drawStart(t, weight)
 		if old >= young {
-			t.Fatalf("%+v came %s earlier, but stands %s behind %+v", a, bound(weight), time.Duration(old-young), b)
+			t.Fatalf("%+v was queued %s earlier, but sorts %s behind %+v", a, bound(weight), time.Duration(old-young), b)
 		}
 	})
 }
@@ -90,8 +90,8 @@ func TestTurn(t *testing.T) {
 		{"deadline near", func(j *Job) { j.LatestStart = at.Add(time.Hour) }, time.Hour - step},
 		{"deadline now", func(j *Job) { j.LatestStart = at }, -step},
 		{"deadline that cannot be met", func(j *Job) { j.LatestStart = at.Add(-1000 * time.Hour) }, -step},
-		{"deadline of a low one", func(j *Job) { j.LatestStart, j.Priority = at, work.Low }, -step},
-		{"deadline of a high one", func(j *Job) { j.LatestStart, j.Priority = at.Add(time.Hour), work.High }, -step},
+		{"deadline at low priority", func(j *Job) { j.LatestStart, j.Priority = at, work.Low }, -step},
+		{"deadline at high priority", func(j *Job) { j.LatestStart, j.Priority = at.Add(time.Hour), work.High }, -step},
 	} {
 		if got := turn(x.change); (got - x.want).Abs() > time.Microsecond {
 			t.Errorf("%s: %s after it came, wanted %s", x.name, got, x.want)
@@ -99,7 +99,7 @@ func TestTurn(t *testing.T) {
 	}
 	short, long := turn(func(j *Job) { j.RunTime = time.Hour }), turn(func(j *Job) { j.RunTime = 2 * time.Hour })
 	if 0 >= short || short >= long || long > most {
-		t.Errorf("an hour stands back by %s, two by %s", short, long)
+		t.Errorf("run time penalty = %s for one hour and %s for two, want increasing and bounded", short, long)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestHeadStart(t *testing.T) {
 		{1, 0, 0, 0},
 	} {
 		if got := HeadStart(x.had, x.entitled, x.weight); time.Duration(got) != x.want {
-			t.Errorf("had %g of %g, weight of priority %g: got %s, wanted %s", x.had, x.entitled, x.weight, time.Duration(got), x.want)
+			t.Errorf("usage %g, fair share %g, priority weight %g: got %s, want %s", x.had, x.entitled, x.weight, time.Duration(got), x.want)
 		}
 	}
 }

@@ -151,7 +151,7 @@ func TestFind(t *testing.T) {
 			t.Fatalf("Find(%+v) = %+v, which brute force does not find\n%s", r.Query, y, before)
 		}
 		if simple && ok && (y.Cost > lost || y.Cost == lost && len(y.Victims) > tasks) {
-			t.Fatalf("Find(%+v) = %+v, but %d tasks can yield for %d\n%s", r.Query, y, tasks, lost, before)
+			t.Fatalf("Find(%+v) = %+v, but brute force finds %d victims at cost %d\n%s", r.Query, y, tasks, lost, before)
 		}
 	})
 }
@@ -174,18 +174,18 @@ func (b *fixture) checkPlan(t *rapid.T, r SearchParams, y Plan) {
 		from = append(from, x.Owner)
 		k, may := b.offer(x.Owner)
 		if !may || b.prio[x.Owner] < r.MaxVictimPriority {
-			t.Fatalf("task %d must not yield", x.Task)
+			t.Fatalf("task %d is not an eligible victim", x.Task)
 		}
 		sum += k.Cost
 	}
 	if sum != y.Cost {
-		t.Fatalf("%d is lost, not %d", sum, y.Cost)
+		t.Fatalf("the victims' costs sum to %d, but Cost = %d", sum, y.Cost)
 	}
 	if r.Allows != nil && !r.Allows(y.Victims) {
 		t.Fatalf("victims %v exceed a budget", y.Victims)
 	}
 	if !b.fitsWithout(r.Query, from) {
-		t.Fatalf("after %v have yielded %+v still does not fit", y.Victims, r.Query)
+		t.Fatalf("after preempting %v, %+v still does not fit", y.Victims, r.Query)
 	}
 }
 
@@ -219,7 +219,7 @@ func TestRestartedVictimsFit(t *testing.T) {
 		}
 		for _, x := range plan.Victims {
 			if _, may := b.offer(x.Owner); !may || b.prio[x.Owner] < n.MaxVictimPriority {
-				t.Fatalf("task %d must not be asked", x.Task)
+				t.Fatalf("task %d is not an eligible victim", x.Task)
 			}
 			b.take(x.Owner, x.Parts, false)
 			if x.ShrinkTo != nil {
@@ -234,7 +234,7 @@ func TestRestartedVictimsFit(t *testing.T) {
 			}
 			parts := b.c.Find(placement.Query{Pool: n.Pool, Tenant: x.Tenant, Request: *x.RestartAs})
 			if parts == nil {
-				t.Fatalf("task %d has no place for %s after %+v\n%s", x.Task, x.RestartAs, plan, before)
+				t.Fatalf("task %d has no placement for %s after %+v\n%s", x.Task, x.RestartAs, plan, before)
 			}
 			b.take(work.Owner{Task: x.Task, Epoch: 2}, parts, true)
 		}
@@ -284,7 +284,7 @@ func TestMoves(t *testing.T) {
 	}
 	found("a whole GPU", "2 for 5, GPU 1")
 	want.Allows = budget(0)
-	found("nobody may move", "nobody")
+	found("zero preemption budget", "nobody")
 	want.Allows = nil
 	want.Request = work.Request{Profile: "7g.80gb"}
 	found("a whole placement", "2 for 5, GPU 1")
@@ -362,7 +362,7 @@ func TestGangOfOneModel(t *testing.T) {
 	for members, want := range map[int]int64{2: 5, 3: 0} {
 		q := placement.Query{Pool: "p", Tenant: "b", Request: work.Request{GPUs: 1, Members: members}}
 		if y, ok := Find(c, SearchParams{Query: q, MaxVictimPriority: work.Low, CandidateFor: b.offer}); ok != (want > 0) || y.Cost != want {
-			t.Errorf("%d members: got %v %+v, wanted a price of %d", members, ok, y, want)
+			t.Errorf("%d members: got %v %+v, want cost %d", members, ok, y, want)
 		}
 	}
 	if after := dump(c); after != before {

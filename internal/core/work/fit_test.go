@@ -50,7 +50,7 @@ func TestFitPart(t *testing.T) {
 		mig, shared := false, false
 		for i, f := range fits {
 			if i > 0 && f.Milli < fits[i-1].Milli {
-				t.Errorf("%+v on %s: form %d takes less than the one before", r, m.Key, i)
+				t.Errorf("%+v on %s: fit %d is smaller than the previous one", r, m.Key, i)
 			}
 			if f.Profile < 0 {
 				shared = true
@@ -106,7 +106,7 @@ func TestWholeGPUs(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 	if got := (Request{CPUMilli: 2}).WholeGPUs(); got.GPUs != 0 {
-		t.Errorf("a request for a host got %+v", got)
+		t.Errorf("WholeGPUs of a CPU-only request = %+v", got)
 	}
 }
 
@@ -128,8 +128,8 @@ func TestValidate(t *testing.T) {
 		"class":            {func(s *Spec) { s.Class = "batch" }, "use training, inference or interactive"},
 		"env without name": {func(s *Spec) { s.Env = []string{"=1"} }, "has no name"},
 		"env without =":    {func(s *Spec) { s.Env = []string{"A"} }, "has no '='"},
-		"zero in a name":   {func(s *Spec) { s.Env = []string{"A\x00=1"} }, "zero byte"},
-		"zero in a value":  {func(s *Spec) { s.Env = []string{"A=1\x00"} }, "zero byte"},
+		"NUL in a name":    {func(s *Spec) { s.Env = []string{"A\x00=1"} }, "zero byte"},
+		"NUL in a value":   {func(s *Spec) { s.Env = []string{"A=1\x00"} }, "zero byte"},
 		"two forms":        {func(s *Spec) { s.Request = Request{GPUs: 1, Milli: 5} }, "not several of them"},
 		"GPUs":             {func(s *Spec) { s.Request.GPUs = 65 }, "expected 0 to 64"},
 		"fraction":         {func(s *Spec) { s.Request.Milli = 1000 }, "expected 1 to 999"},

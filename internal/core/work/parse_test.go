@@ -18,7 +18,7 @@ func refused(t *testing.T, in string, err error, words string) {
 	t.Helper()
 	var e *Error
 	if !errors.As(err, &e) || e.Code != CodeInvalid || !strings.Contains(e.Msg, words) {
-		t.Errorf("%q: got %v, wanted a refusal with %q", in, err, words)
+		t.Errorf("%q: got %v, want an invalid-input error with %q", in, err, words)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestParsePriority(t *testing.T) {
 		}
 		b, err := json.Marshal(want)
 		if err != nil || json.Unmarshal(b, &p) != nil || p != want {
-			t.Errorf("%v is not what it was after %s", want, b)
+			t.Errorf("%v does not round-trip through %s", want, b)
 		}
 	}
 	for _, in := range []string{"urgent", "0", "hi gh"} {
@@ -145,7 +145,7 @@ func FuzzParseGPUs(f *testing.F) {
 			t.Errorf("%q gives %+v, which is not valid: %v", s, r, err)
 		}
 		if r.CPUMilli != 0 || r.MemMiB != 0 || r.Members != 0 || r.Isolation != "" {
-			t.Errorf("%q gives %+v: more than GPUs", s, r)
+			t.Errorf("%q gives %+v, which sets non-GPU fields", s, r)
 		}
 		for _, m := range r.Models {
 			if m == "" {

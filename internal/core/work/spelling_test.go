@@ -106,7 +106,7 @@ func TestGPUListIsRefused(t *testing.T) {
 		"0,1": "--gpus 2, or 0.1 for", "1,0": "--gpus 2", "2, 3": "--gpus 2", "0,1,2,3": "--gpus 4", "1,": "--gpus 1", `"device=0,2"`: "--gpus 2", "0,1:H100": "--gpus 2",
 	} {
 		if r, err := ParseGPUs(text); err == nil || !strings.Contains(err.Error(), advice) {
-			t.Errorf("%s: got %v, %v; want a refusal with %q", text, r, err, advice)
+			t.Errorf("%s: got %v, %v; want an error with %q", text, r, err, advice)
 		}
 	}
 }

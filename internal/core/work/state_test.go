@@ -41,6 +41,6 @@ expired   -      -        -       -        -      -         -      -         -
 		}
 	}
 	if State("nonsense").CanBecome(Queued) || Queued.CanBecome("nonsense") {
-		t.Error("an unknown state has an arrow")
+		t.Error("a transition to or from an unknown state is allowed")
 	}
 }

@@ -249,7 +249,7 @@ func checkRecovered(t *testing.T, path string, acked uint64) {
 		return nil
 	})
 	if err != nil || last%3 != 0 || last < acked {
-		t.Fatalf("%v; %d records are there in groups of 3, and %d were acknowledged", err, last, acked)
+		t.Fatalf("%v; %d records are stored, want a multiple of 3 and at least the %d acknowledged", err, last, acked)
 	}
 	if next, err := j.Append(context.Background(), [][]byte{{1}}); err != nil || next != last+1 {
 		t.Fatalf("the next record is number %d (%v), want %d", next, err, last+1)

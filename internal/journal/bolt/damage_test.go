@@ -132,7 +132,7 @@ func mustBeDamage(t testing.TB, path string, was []byte, err error) {
 		t.Fatalf("got %v (%s), want %s with the path", err, c, journal.ErrCorrupt)
 	}
 	if strings.Contains(err.Error(), "it cannot be used") {
-		t.Fatalf("it took a panic to see that the file is damaged: %v", err)
+		t.Fatalf("the corruption was detected only by a panic: %v", err)
 	}
 	if is, err := os.ReadFile(path); err != nil || !bytes.Equal(is, was) {
 		t.Fatalf("the damaged file was changed (%v)", err)
@@ -149,7 +149,7 @@ func TestTruncated(t *testing.T) {
 		}
 	}
 	if refused < 10 {
-		t.Fatalf("%d cuts were refused", refused)
+		t.Fatalf("only %d truncated files were rejected", refused)
 	}
 }
 
@@ -279,11 +279,11 @@ func TestWrongContent(t *testing.T) {
 		{"a gap", "record 300 is missing", func(_, r *bbolt.Bucket) error { return r.Delete(num(300)) }},
 		{"the first record is missing", "it holds 102 to 700", func(_, r *bbolt.Bucket) error { return r.Delete(num(101)) }},
 		{"the last record is missing", "it holds 101 to 699", func(_, r *bbolt.Bucket) error { return r.Delete(num(700)) }},
-		{"a record too many", "it holds 101 to 701", func(_, r *bbolt.Bucket) error { return r.Put(num(701), []byte("?")) }},
-		{"a record of no number", "number of a record", func(_, r *bbolt.Bucket) error { return r.Put([]byte("a"), []byte("?")) }},
+		{"an extra record", "it holds 101 to 701", func(_, r *bbolt.Bucket) error { return r.Put(num(701), []byte("?")) }},
+		{"an invalid record key", "number of a record", func(_, r *bbolt.Bucket) error { return r.Put([]byte("a"), []byte("?")) }},
 		{"the snapshot is missing", "snapshot at record 100 is missing", func(m, _ *bbolt.Bucket) error { return m.Delete([]byte("snapshot")) }},
 		{"the snapshot changed", "snapshot at record 100 does not match", func(m, _ *bbolt.Bucket) error { return m.Put([]byte("snapshot"), []byte("12345")) }},
-		{"no numbers", "metadata is damaged", func(m, _ *bbolt.Bucket) error { return m.Delete([]byte("last")) }},
+		{"no last sequence", "metadata is damaged", func(m, _ *bbolt.Bucket) error { return m.Delete([]byte("last")) }},
 		{"no version", "version", func(m, _ *bbolt.Bucket) error { return m.Delete([]byte("version")) }},
 		{"another journal's buckets", "it holds no journal", func(m, _ *bbolt.Bucket) error {
 			return errors.Join(m.Tx().DeleteBucket([]byte("records")), m.Tx().DeleteBucket([]byte("meta")), func() error {

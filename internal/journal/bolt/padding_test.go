@@ -33,7 +33,7 @@ func TestAppendDoesNotRewriteSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		if big := add(); big > small+64<<10 {
-			t.Errorf("an append wrote %d bytes, and %d beside a snapshot of 8 MiB (written by an older one: %v)", small, big, old)
+			t.Errorf("an append wrote %d bytes, and %d with a snapshot of 8 MiB (old format: %v)", small, big, old)
 		}
 	}
 }

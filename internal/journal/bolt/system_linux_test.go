@@ -95,7 +95,7 @@ func onSmallDisk(t *testing.T, f func(*testing.T, string)) {
 
 func createBuckets(t *testing.T, dir string) {
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=512k"); err != nil {
-		t.Skip("no mounts here:", err)
+		t.Skip("cannot mount a tmpfs:", err)
 	}
 	path := filepath.Join(dir, "journal.db")
 	j := mustOpen(t, path)
@@ -118,7 +118,7 @@ func createBuckets(t *testing.T, dir string) {
 	}
 	j = mustOpen(t, path)
 	if n := count(t, j); n != int(acked) || n < 100 {
-		t.Fatalf("%d records are there, %d were acknowledged", n, acked)
+		t.Fatalf("%d records are stored, %d were acknowledged", n, acked)
 	}
 	if err := j.Close(); err != nil {
 		t.Fatal(err)
@@ -128,7 +128,7 @@ func createBuckets(t *testing.T, dir string) {
 
 func fillWithOtherFile(t *testing.T, dir string) {
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=4m"); err != nil {
-		t.Skip("no mounts here:", err)
+		t.Skip("cannot mount a tmpfs:", err)
 	}
 	path := filepath.Join(dir, "journal.db")
 	j, err := bolt.Open(path, bolt.Options{Preallocate: 1 << 20})
@@ -154,7 +154,7 @@ func fillWithOtherFile(t *testing.T, dir string) {
 		t.Fatal(err)
 	}
 	if n := count(t, mustOpen(t, path)); n != 0 {
-		t.Fatalf("%d records are there beside the snapshot", n)
+		t.Fatalf("%d records remain after the snapshot", n)
 	}
 	fmt.Println("filled")
 }

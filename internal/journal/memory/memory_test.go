@@ -32,7 +32,7 @@ func TestFailWith(t *testing.T) {
 		return nil
 	})
 	if _, err := j.Append(context.Background(), [][]byte{{1}}); !errors.Is(err, full) {
-		t.Fatalf("got %v, want the planted failure", err)
+		t.Fatalf("got %v, want the injected error", err)
 	}
 	j.FailWith(nil)
 	if last, err := j.Append(context.Background(), [][]byte{{1}}); err != nil || last != 1 {

@@ -90,7 +90,7 @@ func TestRoundTrip(t *testing.T) {
 			}
 			if x.records > 0 {
 				if err := importFrom(t, path, middle); journal.CodeOf(err) != journal.ErrSequence {
-					t.Fatalf("into a journal that holds something: got %v, want %s", err, journal.ErrSequence)
+					t.Fatalf("import into a non-empty journal: got %v, want %s", err, journal.ErrSequence)
 				}
 			}
 

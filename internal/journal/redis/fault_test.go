@@ -112,7 +112,7 @@ func TestLostReply(t *testing.T) {
 			t.Fatalf("append %d: %d, %v", n, last, err)
 		}
 		if cuts == 0 {
-			t.Fatal("no reply was cut: the fault was not injected")
+			t.Fatal("no reply was dropped: the fault was not injected")
 		}
 	}
 	w.set(nil)
@@ -207,7 +207,7 @@ func TestPausedStore(t *testing.T) {
 	}()
 	select {
 	case err := <-done:
-		t.Fatalf("an append was answered (%v) by a store that is paused", err)
+		t.Fatalf("Append returned (%v) while Redis was paused", err)
 	case <-time.After(300 * time.Millisecond):
 	}
 	s.Signal(syscall.SIGCONT)
@@ -255,7 +255,7 @@ func TestSnapshotOutOfMemory(t *testing.T) {
 		t.Fatalf("got %v, want %s", err, journal.ErrFull)
 	}
 	if keys := s.Do("KEYS", "*snap*"); keys != "" {
-		t.Errorf("parts are left: %s", keys)
+		t.Errorf("leftover snapshot keys: %s", keys)
 	}
 	must(j.Append(ctx, [][]byte{[]byte("two")}))
 	if err := j.Snapshot(ctx, 2, []byte("small")); err != nil {
@@ -380,7 +380,7 @@ func TestReplicas(t *testing.T) {
 	}
 	_, err := redis.Open(ctx, redis.Options{URL: s.URL(), Fsync: true})
 	if version := s.Do("INFO", "server"); strings.Contains(version, "redis_version:7.0") && (journal.CodeOf(err) != journal.ErrFailed || !strings.Contains(err.Error(), "7.2")) {
-		t.Fatalf("got %v, want it refused with the version that it takes", err)
+		t.Fatalf("got %v, want an error that names the required version", err)
 	}
 }
 
@@ -401,10 +401,10 @@ func TestReplicasAfterLostReply(t *testing.T) {
 		return false
 	})
 	if last, err := j.Append(ctx, [][]byte{[]byte("here alone")}); err == nil {
-		t.Fatalf("record %d counts, and the replica is paused", last)
+		t.Fatalf("record %d was acknowledged while the replica was paused", last)
 	}
 	if cuts == 0 {
-		t.Fatal("no reply was cut: the fault was not injected")
+		t.Fatal("no reply was dropped: the fault was not injected")
 	}
 	r.Signal(syscall.SIGCONT)
 	waitForReplica(r)
@@ -435,7 +435,7 @@ func TestDelayedChunk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if late == nil {
-		t.Fatal("nothing was late: the fault was not injected")
+		t.Fatal("nothing was delayed: the fault was not injected")
 	}
 	c, err := net.Dial("unix", s.Sock)
 	if err != nil {
@@ -449,7 +449,7 @@ func TestDelayedChunk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if ttl := s.Do("EVAL", `return redis.call('TTL', redis.call('HGET', KEYS[1], 'snap_key'))`, "1", "gpupool:{gpupool}:meta"); ttl != "-1" {
-		t.Errorf("the snapshot that counts will be gone in %s s", ttl)
+		t.Errorf("the current snapshot has a TTL of %s s, want none", ttl)
 	}
 	state := ""
 	err = j.Load(ctx, func(_ uint64, b []byte) error { state = string(b); return nil }, func(uint64, []byte) error { return nil })
@@ -463,7 +463,7 @@ func TestDamage(t *testing.T) {
 	for _, x := range []struct{ what, script, says string }{
 		{"a record is gone", `redis.call('XDEL', KEYS[1]..'facts', '2-0')`, "record 2 is missing"},
 		{"the last record is gone", `redis.call('XDEL', KEYS[1]..'facts', '3-0')`, "ends at record 2"},
-		{"another record", `local c=redis.call('XRANGE', KEYS[1]..'facts', '3-0', '3-0')[1][2][4]; redis.call('XDEL', KEYS[1]..'facts', '3-0');
+		{"a modified record", `local c=redis.call('XRANGE', KEYS[1]..'facts', '3-0', '3-0')[1][2][4]; redis.call('XDEL', KEYS[1]..'facts', '3-0');
 			redis.call('COPY', KEYS[1]..'facts', KEYS[1]..'x'); redis.call('DEL', KEYS[1]..'facts')
 			for _, e in ipairs(redis.call('XRANGE', KEYS[1]..'x', '-', '+')) do redis.call('XADD', KEYS[1]..'facts', e[1], unpack(e[2])) end
 			redis.call('XADD', KEYS[1]..'facts', '3-0', 'd', 'changed', 'c', c, 't', '1')`, "record 3 does not match"},

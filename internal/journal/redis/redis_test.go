@@ -85,7 +85,7 @@ func TestCompactionDuringLoad(t *testing.T) {
 		return nil
 	})
 	if journal.CodeOf(err) != journal.ErrFailed {
-		t.Errorf("got %v, want to be told to try again", err)
+		t.Errorf("got %v, want a retryable error", err)
 	}
 	if err := reader.Load(ctx, nothing, nothing); err != nil {
 		t.Error(err)

@@ -74,11 +74,11 @@ func TestOnTLSWithUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	for what, bad := range map[string]redis.Options{
-		"no password":                {URL: url},
-		"unknown authority":          {URL: strings.Replace(url, "ca="+ca, "", 1), PasswordFile: password},
-		"no certificate of our own":  {URL: fmt.Sprintf("rediss://pool@127.0.0.1:%s?ca=%s", port, ca), PasswordFile: password},
-		"no TLS":                     {URL: fmt.Sprintf("redis://pool@127.0.0.1:%s", port), PasswordFile: password},
-		"a certificate, and no file": {URL: strings.Replace(url, ca, ca+".no", 1), PasswordFile: password},
+		"no password":           {URL: url},
+		"unknown authority":     {URL: strings.Replace(url, "ca="+ca, "", 1), PasswordFile: password},
+		"no client certificate": {URL: fmt.Sprintf("rediss://pool@127.0.0.1:%s?ca=%s", port, ca), PasswordFile: password},
+		"no TLS":                {URL: fmt.Sprintf("redis://pool@127.0.0.1:%s", port), PasswordFile: password},
+		"missing CA file":       {URL: strings.Replace(url, ca, ca+".no", 1), PasswordFile: password},
 	} {
 		callCtx, cancel := context.WithTimeout(ctx, time.Second)
 		j, err := redis.Open(callCtx, bad)
@@ -101,7 +101,7 @@ func documentedACL(t *testing.T) string {
 	_, after, ok := strings.Cut(string(b), "~gpupool:{*}:* ")
 	line, _, _ := strings.Cut(after, "\n")
 	if !ok || line == "" {
-		t.Fatal("docs/operations.md does not say what the user needs")
+		t.Fatal("docs/operations.md does not list the Redis user's ACL")
 	}
 	return strings.TrimSpace(line)
 }

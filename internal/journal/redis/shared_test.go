@@ -77,7 +77,7 @@ func expectClosed(t *testing.T, lost <-chan struct{}) {
 	select {
 	case <-lost:
 	case <-time.After(timeout):
-		t.Fatal("the lead is lost, and its channel is not closed")
+		t.Fatal("the channel was not closed when leadership was lost")
 	}
 }
 
@@ -100,7 +100,7 @@ func testSingleLeader(t *testing.T, p store) {
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
 	if _, err := b.Lead(short, "http://b"); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("a second server leads beside the first (%v)", err)
+		t.Fatalf("a second server became leader (%v)", err)
 	}
 	must(t, a.Resign(ctx))
 	expectDeposed(t, a)
@@ -149,7 +149,7 @@ func testReelection(t *testing.T, p store) {
 	p.Expire()
 	becomeLeaderAt(t, a, "http://a")
 	if got := journaltest.AppendAll(t, a, "4"); got != 4 {
-		t.Fatalf("the first record of the second lead is %d, want 4", got)
+		t.Fatalf("the first record of the second term is %d, want 4", got)
 	}
 	expectDeposed(t, b)
 	expectClosed(t, lost)

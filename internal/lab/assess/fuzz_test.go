@@ -26,7 +26,7 @@ func FuzzCSV(f *testing.F) {
 		x, err := FromCSV(t.Context(), path, o)
 		if err != nil {
 			if strings.TrimSpace(err.Error()) == "" {
-				t.Error("an error without words")
+				t.Error("the error message is empty")
 			}
 			return
 		}

@@ -320,6 +320,6 @@ func TestUnreachable(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := p.stringList(ctx, "api/v1/labels", nil); err == nil {
-		t.Error("goes on although it was interrupted")
+		t.Error("the query succeeded despite cancellation")
 	}
 }

@@ -178,11 +178,11 @@ func TestBoundExamples(t *testing.T) {
 		{"CPU, two kinds", host(20, 4, 22_000, 9, ""), slices.Concat(task(20, 1, 1000, 2000, 1), task(300, 1, 1000, 10_000, 1)), 75},
 		{"memory", host(10, 4, 90_000, 300, ""), task(200, 1, 500, 1, 100), 37.5},
 		{"models", slices.Concat(host(30, 2, 9, 9, "A"), host(10, 2, 9, 9, "B")), task(99, 1, 1000, 1, 1, "B", "C"), 25},
-		{"each model its own", slices.Concat(host(10, 1, 9, 9, "A"), host(10, 1, 9, 9, "B")),
+		{"per-model capacity", slices.Concat(host(10, 1, 9, 9, "A"), host(10, 1, 9, 9, "B")),
 			slices.Concat(task(99, 1, 810, 1, 1, "A"), task(99, 1, 650, 1, 1, "B")), 73},
 		// 810 cannot be refused, and then 1000 does not fit
-		{"first come", host(1, 1, 9, 9, ""), slices.Concat(task(1, 1, 810, 1, 1), task(9, 1, 1000, 1, 1)), 81},
-		{"first come, of many", host(100, 1, 9, 9, ""), slices.Concat(task(50, 1, 810, 1, 1), task(99, 1, 1000, 1, 1)), 90.5},
+		{"arrival order", host(1, 1, 9, 9, ""), slices.Concat(task(1, 1, 810, 1, 1), task(9, 1, 1000, 1, 1)), 81},
+		{"arrival order on many hosts", host(100, 1, 9, 9, ""), slices.Concat(task(50, 1, 810, 1, 1), task(99, 1, 1000, 1, 1)), 90.5},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			if got := packingBound(x.hosts, x.tasks); got < x.want || got > x.want+0.01 {

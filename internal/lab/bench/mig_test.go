@@ -145,10 +145,10 @@ func TestMIGStreams(t *testing.T) {
 	a := mustMIGWorkload(t, MIGOptions{})
 	s := a.stream(3, 0.5, 8, 500)
 	if !reflect.DeepEqual(s, a.stream(3, 0.5, 8, 500)) {
-		t.Error("one seed, two streams")
+		t.Error("the same seed gave different streams")
 	}
 	if reflect.DeepEqual(s, a.stream(4, 0.5, 8, 500)) {
-		t.Error("two seeds, one stream")
+		t.Error("different seeds gave the same stream")
 	}
 	for i, q := range a.stream(3, 1, 8, 500)[:500] {
 		if q.profile != s[i].profile || q.duration != s[i].duration || q.at >= s[i].at {
@@ -162,7 +162,7 @@ func TestMIGStreams(t *testing.T) {
 		runs += q.duration
 	}
 	if load := units / s[len(s)-1].at / (8 * 8); load < 0.76 || load > 0.84 {
-		t.Errorf("a stream of load 0.8 asks for %.3f", load)
+		t.Errorf("a stream for load 0.8 has load %.3f", load)
 	}
 }
 

@@ -60,7 +60,7 @@ func TestArrivals(t *testing.T) {
 		pods := drawPods(t, 1)
 		all, largest := demand(pods)
 		if all == 0 {
-			t.Skip("asks for no GPU: refused before")
+			t.Skip("workloads without GPU requests are rejected earlier")
 		}
 		gpus, seed := rapid.IntRange(1, 64).Draw(t, "gpus"), rapid.Uint64().Draw(t, "seed")
 		got := arrivals(pods, gpus, rand.New(rand.NewPCG(seed, 0)))
@@ -73,7 +73,7 @@ func TestArrivals(t *testing.T) {
 		}
 		have := count(pods)
 		if len(got) >= len(pods) && all*10 <= gpus*13000 && !maps.Equal(count(got[:len(pods)]), have) {
-			t.Fatal("a pod was drawn again before each came once")
+			t.Fatal("a pod was resampled before every pod appeared once")
 		}
 		for pod, n := range count(got) {
 			if have[pod] == 0 || all*10 > gpus*13000 && n > have[pod] {
@@ -81,7 +81,7 @@ func TestArrivals(t *testing.T) {
 			}
 		}
 		if again := arrivals(pods, gpus, rand.New(rand.NewPCG(seed, 0))); !reflect.DeepEqual(got, again) {
-			t.Fatal("the same seed gave another list")
+			t.Fatal("the same seed gave different arrivals")
 		}
 	})
 	pods := make([]published.Task, 50)
@@ -91,7 +91,7 @@ func TestArrivals(t *testing.T) {
 	a := arrivals(pods, 10, rand.New(rand.NewPCG(1, 0)))
 	b := arrivals(pods, 10, rand.New(rand.NewPCG(2, 0)))
 	if reflect.DeepEqual(a, b) {
-		t.Error("two seeds gave one list")
+		t.Error("different seeds gave the same arrivals")
 	}
 }
 
@@ -115,7 +115,7 @@ func TestPackingLegal(t *testing.T) {
 			for _, h := range g.Held {
 				i := int(h.Task) - 1
 				if want := pods[i].Models; len(want) > 0 && !slices.Contains(want, g.Model) {
-					t.Fatalf("pod %+v stands on a %s", pods[i], g.Model)
+					t.Fatalf("pod %+v was placed on a %s", pods[i], g.Model)
 				}
 				held[i] += h.Slice.Milli
 			}
@@ -143,7 +143,7 @@ func TestNoSharingLimit(t *testing.T) {
 		c.Place(published.Task{GPUs: 1, Milli: 10})
 	}
 	if c.Allocated() != 1000 {
-		t.Errorf("a hundredth a hundred times: %d thousandths are allocated", c.Allocated())
+		t.Errorf("after 100 tasks of 0.01 GPU: %d thousandths are allocated, want 1000", c.Allocated())
 	}
 }
 
@@ -215,7 +215,7 @@ func TestReadPackingErrors(t *testing.T) {
 		t.Errorf("no pod list: got %v", err)
 	}
 	if _, err := readPacking(filepath.Join(t.TempDir(), "none"), nil); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("no folder: got %v", err)
+		t.Errorf("missing directory: got %v", err)
 	}
 }
 
@@ -231,11 +231,11 @@ func FuzzPodList(f *testing.F) {
 		}
 		pods := in.workloads[0].pods
 		if _, err := published.New(published.FGD, in.hosts, pods, rand.New(rand.NewPCG(1, 0))); err != nil {
-			t.Errorf("let through what the published rules refuse: %v", err)
+			t.Errorf("accepted input that the published policies reject: %v", err)
 		}
 		for i := range pods {
 			if err := requestOf(&pods[i]).Validate(); err != nil {
-				t.Errorf("let through what gpupool refuses: %v", err)
+				t.Errorf("accepted an invalid request: %v", err)
 			}
 		}
 	})
@@ -284,7 +284,7 @@ func TestPackingDeterministic(t *testing.T) {
 		}
 	}
 	if a, b := want.Workloads[0], want.Workloads[1]; !slices.Equal(a.GpupoolSeeds, b.GpupoolSeeds) || a.GpupoolSD == 0 {
-		t.Errorf("the same list twice: got %+v and %+v, wanted the same seeds, which differ", a, b)
+		t.Errorf("identical workloads: got %+v and %+v, want equal results that vary by seed", a, b)
 	}
 	for _, w := range want.Workloads {
 		if w.UpperBound+1e-9 < w.Gpupool || len(w.Baselines) != 6 || w.Gpupool < 50 {
@@ -332,7 +332,7 @@ func TestPackingCancel(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if last > 20 { // each worker may finish the run that it is in
-		t.Errorf("%d runs after the third, which was to be the last", last-3)
+		t.Errorf("%d more runs finished after cancellation at the third", last-3)
 	}
 }
 

@@ -45,9 +45,9 @@ func TestRules(t *testing.T) {
 		exact bool
 		waits float64 // of all tasks
 	}{
-		{"strict: the singles wait for the pair", engine.Rules{SortKey: byArrival, Backfill: engine.BackfillNone}, false, 99 + 118 + 118},
-		{"backfill: they are known to end in time", engine.Rules{SortKey: byArrival}, true, 99 + 3 + 13},
-		{"by length: the shorter of the singles first", engine.Rules{SortKey: byLength, Backfill: engine.BackfillAny}, true, 99 + 8 + 3},
+		{"strict FIFO: 1-GPU tasks wait behind the 2-GPU task", engine.Rules{SortKey: byArrival, Backfill: engine.BackfillNone}, false, 99 + 118 + 118},
+		{"backfill: 1-GPU tasks finish before the reservation", engine.Rules{SortKey: byArrival}, true, 99 + 3 + 13},
+		{"by length: the shorter 1-GPU task starts first", engine.Rules{SortKey: byLength, Backfill: engine.BackfillAny}, true, 99 + 8 + 3},
 		{"by share: any task that fits", engine.Rules{SortKey: byArrival, HeadStart: byShare, Backfill: engine.BackfillAny}, false, 99 + 3 + 13},
 	} {
 		o := replay(t, "2xH100-80GB", sim.Setup{Rules: x.rules, ExactEstimates: x.exact}, pair...)

@@ -39,12 +39,12 @@ func TestQueueSize(t *testing.T) {
 	}{
 		{"half", eights, 0.5, 4, 0.5},
 		{"all", eights, 1, 2, 1},
-		{"more than all", eights, 2, 1, 2},
+		{"load above 1", eights, 2, 1, 2},
 		{"rounded up", eights, 0.7, 3, 16. / 24},
 		{"rounded down", eights, 0.6, 3, 16. / 24},
-		{"fractions count as what they ask for", halves, 1, 5, 37. / 40}, // 500 + 1,200 + 2,000 GPU seconds
+		{"fractions count at their requested size", halves, 1, 5, 37. / 40}, // 500 + 1,200 + 2,000 GPU seconds
 		{"enough for the largest", append(slices.Clone(eights), queueTask(100, 1, 50, 0)), 1, 7, 16.5 / 56},
-		{"one at the least", []workload.Task{queueTask(0, 1, 1, 0), queueTask(1000, 1, 1, 0)}, 0.5, 1, 0.002 / 8},
+		{"at least one host", []workload.Task{queueTask(0, 1, 1, 0), queueTask(1000, 1, 1, 0)}, 0.5, 1, 0.002 / 8},
 	} {
 		p, err := newQueuePlan(&workload.Trace{Name: "t", Tasks: x.tasks}, x.demand)
 		if err != nil {
@@ -117,7 +117,7 @@ func TestQueueDerived(t *testing.T) {
 	none[policyGpupool] = []float64{0, 1}
 	r = queueRun(none)
 	if r.Met["starved"] {
-		t.Errorf("only gpupool's tasks wait, and nothing is missed: %+v", r)
+		t.Errorf("tasks wait only under gpupool, but the starvation target is met: %+v", r)
 	}
 	if _, err := json.Marshal(r); err != nil {
 		t.Error(err)
@@ -211,7 +211,7 @@ func TestQueueGolden(t *testing.T) {
 		texts = append(texts, string(b)+"\n")
 	}
 	if texts[0] != texts[1] {
-		t.Fatal("runs made side by side gave other numbers")
+		t.Fatal("parallel runs gave different results")
 	}
 	const path = "testdata/queue-itp.json"
 	if *update {
@@ -221,7 +221,7 @@ func TestQueueGolden(t *testing.T) {
 	}
 	want, err := os.ReadFile(path)
 	if err != nil || texts[0] != string(want) {
-		t.Errorf("%v; got %s\nif that is meant: go test ./internal/lab/bench -update", err, texts[0])
+		t.Errorf("%v; got %s\nto accept the change: go test ./internal/lab/bench -update", err, texts[0])
 	}
 }
 

@@ -45,7 +45,7 @@ func TestPage(t *testing.T) {
 		if _, err := d.Token(); errors.Is(err, io.EOF) {
 			return
 		} else if err != nil {
-			t.Fatalf("the plot is not whole: %s", err)
+			t.Fatalf("the plot is malformed: %s", err)
 		}
 	}
 }
@@ -53,7 +53,7 @@ func TestPage(t *testing.T) {
 // An invalid plot must be an error, not a silently truncated page.
 func TestBadPlot(t *testing.T) {
 	if err := everything(math.NaN()).Write(io.Discard); err == nil {
-		t.Error("a point that is no number is drawn")
+		t.Error("a NaN point was accepted")
 	}
 }
 

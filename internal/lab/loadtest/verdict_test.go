@@ -47,7 +47,7 @@ func TestLatency(t *testing.T) {
 		t.Error("50 queries were enough")
 	}
 	if l := latencyOf(nil); l != (Latency{}) {
-		t.Errorf("nothing came to %+v", l)
+		t.Errorf("latencyOf(nil) = %+v, want zero", l)
 	}
 }
 
@@ -64,8 +64,8 @@ func TestVerdict(t *testing.T) {
 		{"few", func(o *Options, _ *Result) { o.Queries = 2000 }, time.Minute, false},
 		{"refused", func(_ *Options, r *Result) { r.Refused = 1 }, time.Minute, false},
 		{"slow", func(o *Options, _ *Result) { o.LatencyLimit = 900 * time.Millisecond }, time.Minute, false},
-		{"not sure", func(o *Options, _ *Result) { o.LatencyLimit = 992 * time.Millisecond }, time.Minute, false},
-		{"offline is never too slow", func(o *Options, _ *Result) { o.Scenario, o.LatencyLimit = Offline, 1 }, time.Minute, true},
+		{"insufficient confidence", func(o *Options, _ *Result) { o.LatencyLimit = 992 * time.Millisecond }, time.Minute, false},
+		{"offline ignores the latency limit", func(o *Options, _ *Result) { o.Scenario, o.LatencyLimit = Offline, 1 }, time.Minute, true},
 	} {
 		o, r := good, Result{Queries: 1000}
 		x.change(&o, &r)

@@ -191,13 +191,13 @@ func TestTies(t *testing.T) {
 			}
 			at := c.placed[0].host
 			if rule != Random && at != 0 {
-				t.Errorf("%s: of equal hosts chose the one at %d", rule, at)
+				t.Errorf("%s: the tie went to host %d, want 0", rule, at)
 			}
 			first[c.hosts[at].inputIndex] = true
 		}
 	}
 	if len(first) < 4 {
-		t.Errorf("nine seeds, and no host but %v came first", first)
+		t.Errorf("nine seeds put only hosts %v first", first)
 	}
 }
 

@@ -97,9 +97,9 @@ func checkPlacements(t *testing.T, rule Rule, hosts []Host, tasks []Task, seed u
 		room := slices.ContainsFunc(c.hosts, func(h host) bool { return fitsByDefinition(h, x) })
 		switch placed := c.Place(x); {
 		case placed != room:
-			t.Fatalf("seed %d, task %d, %+v: placed %t, but there is room: %t", seed, i, x, placed, room)
+			t.Fatalf("seed %d, task %d, %+v: placed = %t, want %t", seed, i, x, placed, room)
 		case !placed && (fmt.Sprint(c.hosts) != free || c.Allocated() != milli):
-			t.Fatalf("seed %d, task %d: not placed, and yet something changed", seed, i)
+			t.Fatalf("seed %d, task %d: a failed placement changed the cluster", seed, i)
 		case placed && c.Allocated() != milli+int64(x.GPUs*x.Milli):
 			t.Fatalf("seed %d, task %d, %+v: allocated %d after %d", seed, i, x, c.Allocated(), milli)
 		}
@@ -117,7 +117,7 @@ func checkPlacements(t *testing.T, rule Rule, hosts []Host, tasks []Task, seed u
 		again.Place(x)
 	}
 	if !reflect.DeepEqual(c.placed, again.placed) {
-		t.Fatalf("seed %d: placed another way the second time", seed)
+		t.Fatalf("seed %d: placement is not deterministic", seed)
 	}
 }
 
@@ -134,16 +134,16 @@ func fitsByDefinition(h host, x Task) bool {
 
 func TestCheckDetectsCorruption(t *testing.T) {
 	for name, spoil := range map[string]func(c *Cluster){
-		"a GPU":       func(c *Cluster) { c.hosts[0].free[0]-- },
-		"the sum":     func(c *Cluster) { c.hosts[0].totalFree++ },
-		"CPU":         func(c *Cluster) { c.hosts[0].cpu-- },
-		"memory":      func(c *Cluster) { c.hosts[0].mem-- },
-		"a kind":      func(c *Cluster) { c.hosts[0].kinds[2] = true },
-		"the total":   func(c *Cluster) { c.allocatedMilli++ },
-		"GPUs":        func(c *Cluster) { c.placed[0].gpus = nil },
-		"one too far": func(c *Cluster) { c.placed[0].gpus = []int{9} },
-		"one twice":   func(c *Cluster) { c.placed = append(c.placed, c.placed[0]) },
-		"its model":   func(c *Cluster) { c.placed[0].task.Models = []string{"X"} },
+		"free capacity of a GPU":  func(c *Cluster) { c.hosts[0].free[0]-- },
+		"free capacity of a host": func(c *Cluster) { c.hosts[0].totalFree++ },
+		"CPU":                     func(c *Cluster) { c.hosts[0].cpu-- },
+		"memory":                  func(c *Cluster) { c.hosts[0].mem-- },
+		"task kinds of a host":    func(c *Cluster) { c.hosts[0].kinds[2] = true },
+		"allocated total":         func(c *Cluster) { c.allocatedMilli++ },
+		"GPUs":                    func(c *Cluster) { c.placed[0].gpus = nil },
+		"GPU index out of range":  func(c *Cluster) { c.placed[0].gpus = []int{9} },
+		"duplicate placement":     func(c *Cluster) { c.placed = append(c.placed, c.placed[0]) },
+		"wrong GPU model":         func(c *Cluster) { c.placed[0].task.Models = []string{"X"} },
 		"a score": func(c *Cluster) {
 			for _, k := range c.classes {
 				k.score[0]++
@@ -152,7 +152,7 @@ func TestCheckDetectsCorruption(t *testing.T) {
 	} {
 		c := cluster(t, BestFit, []Host{{CPUMilli: 9000, MemMiB: 9, GPUs: 2, Model: "T"}}, nil)
 		if !c.Place(share(1000, 600)) || c.Check() != nil {
-			t.Fatal("the unbroken cluster does not pass")
+			t.Fatal("the check fails before the corruption")
 		}
 		spoil(c)
 		if c.Check() == nil {

@@ -66,7 +66,7 @@ func TestNeverWorseThanStatic(t *testing.T) {
 		loss := static.Clients.Good - s.Clients.Good
 		losses = append(losses, loss)
 		if loss > 0.02 {
-			t.Logf("seed %d: %.1f %% good, and %.1f %% by hand: %v", seed, 100*s.Clients.Good, 100*static.Clients.Good, d)
+			t.Logf("seed %d: %.1f %% good, and %.1f %% with static placement: %v", seed, 100*s.Clients.Good, 100*static.Clients.Good, d)
 		}
 	}
 	slices.Sort(losses)

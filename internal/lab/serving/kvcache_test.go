@@ -15,9 +15,9 @@ func TestPrefixCache(t *testing.T) {
 		loads                 bool
 	}{
 		{"both histories fit", 2000, 0, 1000, false},
-		{"the older loses its end", 1400, 0, 400, false},
-		{"the older is evicted", 1000, 0, 0, false},
-		{"host memory has it", 0, 2000, 1000, true},
+		{"the older prefix is truncated", 1400, 0, 400, false},
+		{"the older prefix is evicted", 1000, 0, 0, false},
+		{"offloaded to host memory", 0, 2000, 1000, true},
 	} {
 		c := kvCache{memory: cost.Model{KVBytesPerToken: 1 << 20}, hostTokens: x.hostTokens}
 		for session := range uint64(2) {

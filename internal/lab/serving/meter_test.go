@@ -16,8 +16,8 @@ func TestMeter(t *testing.T) {
 	}{
 		{"published", 3 * s, 2 * s, [][3]time.Duration{{3 * s, 0, 1}, {6 * s, s, 3}}, 5.0 / 8},
 		{"all at once", 10 * s, s, [][3]time.Duration{{s, 0, 100}}, 1},
-		{"the first is late", 10 * s, s, [][3]time.Duration{{15 * s, s, 6}}, 5.0 / 20},
-		{"the client reads on", s, s, [][3]time.Duration{{s, 0, 10}, {11 * s, 0, 1}}, 1},
+		{"late first token", 10 * s, s, [][3]time.Duration{{15 * s, s, 6}}, 5.0 / 20},
+		{"buffered tokens hide a stall", s, s, [][3]time.Duration{{s, 0, 10}, {11 * s, 0, 1}}, 1},
 		{"a bit too slow", s, s, [][3]time.Duration{{s, 2 * s, 2}}, 1.0 / 3},
 	} {
 		m, o := meter{arrival: epoch}, Objectives{TTFT: x.first, ITL: x.next}

@@ -18,7 +18,7 @@ func TestOvernight(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n.Attainment < 0.95 || n.Failed > 0 {
-		t.Errorf("%.3f was attained, %d answers failed", n.Attainment, n.Failed)
+		t.Errorf("SLO attainment = %.3f, %d requests failed", n.Attainment, n.Failed)
 	}
 	if n.MinHeld > 3 || n.MaxHeld < 9 || n.TrainingHours < 80 {
 		t.Errorf("the endpoint held %d to %d GPUs, and training ran for %.0f GPU hours", n.MinHeld, n.MaxHeld, n.TrainingHours)

@@ -12,7 +12,7 @@ func TestFewestGPUs(t *testing.T) {
 				return n >= enough
 			})
 			if got != enough {
-				t.Errorf("from %d on it found %d, expected %d", guess, got, enough)
+				t.Errorf("search from %d = %d, want %d", guess, got, enough)
 			}
 		}
 	}

@@ -25,7 +25,7 @@ func TestMarketActivity(t *testing.T) {
 		s := Setup{Trace: x, Hosts: hosts(t, c.shape)}
 		o, again := run(t, s, c.mode), run(t, s, c.mode)
 		if o.Column != again.Column {
-			t.Errorf("%s: the same seed gave other numbers", c.mode)
+			t.Errorf("%s: the same seed gave different results", c.mode)
 		}
 		// Every request of the trace arrives, but some may never start.
 		if o.Requests != want || o.RequestsStarted > want || o.Finished != len(x.Tasks) || o.Idle < 0 || o.Idle > 1 {

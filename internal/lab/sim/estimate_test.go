@@ -12,7 +12,7 @@ import (
 func TestCoverage(t *testing.T) {
 	s := setup(t, "4xH100-80GB", task(0, 100, 1, 0), task(1, 200, 1, 0))
 	if o := run(t, s, work.Dynamic); o.Predicted != 0 || o.WithinP90 != 0 {
-		t.Errorf("nothing was known, and %d of %d were within", o.WithinP90, o.Predicted)
+		t.Errorf("without estimates: %d of %d were within p90, want 0 of 0", o.WithinP90, o.Predicted)
 	}
 	s.ExactEstimates = true
 	if o := run(t, s, work.Dynamic); o.Predicted != 2 || o.WithinP90 != 2 {

@@ -75,9 +75,9 @@ func TestContentionSlowsTasks(t *testing.T) {
 		want  []float64
 	}{
 		{"alone", []taskProgress{{slots: on(gpu0), gpusPerSlot: 1, demand: 1, remaining: s100}}, []float64{100}},
-		{"room for both", []taskProgress{{slots: on(gpu0), gpusPerSlot: 1, demand: 0.4, remaining: s100}, {slots: on(gpu0), gpusPerSlot: 1, demand: 0.6, remaining: s50}}, []float64{100, 50}},
+		{"both fit", []taskProgress{{slots: on(gpu0), gpusPerSlot: 1, demand: 0.4, remaining: s100}, {slots: on(gpu0), gpusPerSlot: 1, demand: 0.6, remaining: s50}}, []float64{100, 50}},
 		// At 1/1.4 until 70 s, when both have done 50 s; the other 50 s alone.
-		{"too much for both", []taskProgress{{slots: on(gpu0), gpusPerSlot: 1, demand: 0.8, remaining: s100}, {slots: on(gpu0), gpusPerSlot: 1, demand: 0.6, remaining: s50}}, []float64{120, 70}},
+		{"oversubscribed", []taskProgress{{slots: on(gpu0), gpusPerSlot: 1, demand: 0.8, remaining: s100}, {slots: on(gpu0), gpusPerSlot: 1, demand: 0.6, remaining: s50}}, []float64{120, 70}},
 		// Three at 1/3 until 150 s; then two at 1/2: 50 s in 100 s.
 		{"three", []taskProgress{{slots: on(gpu0), gpusPerSlot: 1, demand: 1, remaining: s100}, {slots: on(gpu0), gpusPerSlot: 1, demand: 1, remaining: s50}, {slots: on(gpu0), gpusPerSlot: 1, demand: 1, remaining: s100}}, []float64{250, 150, 250}},
 		// Two fully busy half-GPU tasks do not contend.
@@ -85,7 +85,7 @@ func TestContentionSlowsTasks(t *testing.T) {
 		// The gang runs at its slower GPU's rate of 1/2 until the other task ends at 100 s.
 		{"a gang", []taskProgress{{slots: on(gpu0, gpu1), gpusPerSlot: 1, demand: 1, remaining: s100}, {slots: on(gpu1), gpusPerSlot: 1, demand: 1, remaining: s50}}, []float64{150, 100}},
 		// A 2/7 MIG instance halves the speed of a task that needs 4/7, and does not affect its neighbour.
-		{"an instance", []taskProgress{{slots: []gpuSlot{{gpu: gpu0, maxShare: 2. / 7}}, gpusPerSlot: 1, demand: 4. / 7, remaining: s100}, {slots: []gpuSlot{{gpu: gpu0, maxShare: 5. / 7}}, gpusPerSlot: 1, demand: 5. / 7, remaining: s50}}, []float64{200, 50}},
+		{"MIG instance", []taskProgress{{slots: []gpuSlot{{gpu: gpu0, maxShare: 2. / 7}}, gpusPerSlot: 1, demand: 4. / 7, remaining: s100}, {slots: []gpuSlot{{gpu: gpu0, maxShare: 5. / 7}}, gpusPerSlot: 1, demand: 5. / 7, remaining: s50}}, []float64{200, 50}},
 	} {
 		s, all := simulationWithSlots(t, c.tasks...)
 		got := finishTimes(s, len(all))
@@ -105,7 +105,7 @@ func TestSuspensionPausesProgress(t *testing.T) {
 	s.updateRates(at(50), all[0]) // the other has done 40 s
 	got := finishTimes(s, 2)
 	// Both at a half until the other has done its 60 s, at 170 s, when this one has 30 s left.
-	near(t, "beside it", got[2], 170)
+	near(t, "neighbour's finish time", got[2], 170)
 	near(t, "suspended", got[1], 200)
 }
 
@@ -142,7 +142,7 @@ func TestRestartKeepsWork(t *testing.T) {
 	near(t, "first wait of a cell", o.RequestMean, cell-wake)
 	near(t, "completion", o.JCTMean, (1000+ends-1)/2)
 	if lost := run(time.Second); lost.JCTMean < o.JCTMean+39 {
-		t.Errorf("a grace of 1 s is too short to save: completion %g s, with a minute %g s", lost.JCTMean, o.JCTMean)
+		t.Errorf("a 1 s grace period is too short to checkpoint: completion %g s, with a minute %g s", lost.JCTMean, o.JCTMean)
 	}
 }
 
@@ -152,15 +152,15 @@ func TestIdleAndUnused(t *testing.T) {
 	x.Phases = []workload.Phase{{For: 30 * time.Second, Compute: 0.3}, {For: 20 * time.Second}}
 	o := run(t, setup(t, "2xH100-80GB", x), work.Static)
 	near(t, "idle", o.Idle, 0.4)
-	near(t, "idle of all", o.IdleAll, 0.7)
+	near(t, "overall idle fraction", o.IdleAll, 0.7)
 	near(t, "unused", o.Unused, 1-0.6*0.3)
-	near(t, "nobody waits", o.IdleWaiting, 0)
+	near(t, "IdleWaiting with an empty queue", o.IdleWaiting, 0)
 
 	y := task(10, 50, 2, 0) // waits until both are free
 	o = run(t, setup(t, "2xH100-80GB", x, y), work.Static)
 	// From 10 s to 100 s: 50 s of 90 computed, on one GPU of two.
-	near(t, "idle while one waits", o.IdleWaiting, 1-50./180)
-	near(t, "unused while one waits", o.UnusedWaiting, 1-50.*0.3/180)
+	near(t, "idle fraction while a task is queued", o.IdleWaiting, 1-50./180)
+	near(t, "unused fraction while a task is queued", o.UnusedWaiting, 1-50.*0.3/180)
 }
 
 // A resize completes after resizeTime.
@@ -209,6 +209,6 @@ func TestResizedTaskIsSlowedByNeighbour(t *testing.T) {
 	s.setSlots(all[0], shared)
 	s.updateRates(now, all[0])
 	got := finishTimes(s, 2)
-	near(t, "the other", got[2], 50)        // 10 s alone, 20 s of work at a half
-	near(t, "the resized one", got[1], 120) // 10 s, 40 s at a half, 70 s
+	near(t, "neighbour's finish time", got[2], 50)     // 10 s alone, 20 s of work at a half
+	near(t, "resized task's finish time", got[1], 120) // 10 s, 40 s at a half, 70 s
 }

@@ -202,7 +202,7 @@ func TestGolden(t *testing.T) {
 		texts[i] = string(b) + "\n"
 	}
 	if texts[0] != texts[1] {
-		t.Fatal("the same seed gave other numbers")
+		t.Fatal("the same seed gave different results")
 	}
 	const path = "testdata/itp+openb.json"
 	if *update {
@@ -212,7 +212,7 @@ func TestGolden(t *testing.T) {
 	}
 	want, err := os.ReadFile(path)
 	if err != nil || texts[0] != string(want) {
-		t.Errorf("%v; got %s\nif that is meant: go test ./internal/lab/sim -update, and the numbers in README.md", err, texts[0])
+		t.Errorf("%v; got %s\nto accept the change: go test ./internal/lab/sim -update, and update the numbers in README.md", err, texts[0])
 	}
 }
 
@@ -364,11 +364,11 @@ func TestPlan(t *testing.T) {
 		t.Errorf("64 quarters at once: got %+v, want 64 static, 16 pooled, bound 16", p)
 	}
 	if p.Static.GPUs != 64 || p.Pooled.GPUs != 16 || p.Pooled.Finished != 64 {
-		t.Errorf("the columns are of other clusters: %+v and %+v", p.Static, p.Pooled)
+		t.Errorf("the results do not match the planned cluster sizes: %+v and %+v", p.Static, p.Pooled)
 	}
 	s.Hosts = hosts(t, "2x8xH100-80GB,1x4xH100-80GB")
 	if _, err := MakePlan(context.Background(), s, "x", nil); err == nil || !strings.Contains(err.Error(), "alike") {
-		t.Errorf("hosts that differ: got %v", err)
+		t.Errorf("heterogeneous hosts: got %v", err)
 	}
 	s = setup(t, "1x8xH100-80GB", task(0, 10, 9, 0))
 	if _, err := MakePlan(context.Background(), s, "x", nil); err == nil || !strings.Contains(err.Error(), "could never run") {

@@ -130,7 +130,7 @@ var bugs = []struct {
 	bug   mutation
 	kinds []string
 }{
-	{"replies and commands leave before the append", mutation{eager: true}, []string{"lost", "doubled", "untrue", "leaked", "undecided", "invariant"}},
+	{"replies and commands are sent before the append", mutation{eager: true}, []string{"lost", "doubled", "untrue", "leaked", "undecided", "invariant"}},
 	{"a failed append is retried blindly", mutation{retries: true}, []string{"doubled", "replay"}},
 	{"a torn append is loaded", mutation{trustsTail: true}, []string{"replay", "recovery"}},
 	{"a fact is not replayed", mutation{read: dropFacts(engine.FreeRetry{}.Kind())}, []string{"replay"}},
@@ -261,7 +261,7 @@ func TestPlantedBugs(t *testing.T) {
 				t.Logf("found by history %d at step %d, shrunk to %d steps: %.160v", seed+1, out.steps, len(p.steps), again)
 				return
 			}
-			t.Errorf("none of %d histories reports it", most)
+			t.Errorf("none of %d histories detects the mutation", most)
 		})
 	}
 }
@@ -287,6 +287,6 @@ func TestSameSeedSameStorm(t *testing.T) {
 		t.Fatal(err)
 	}
 	if other.Digest == one.Digest {
-		t.Error("other seeds gave the same facts")
+		t.Error("different seeds gave the same digest")
 	}
 }

@@ -100,7 +100,7 @@ func TestNotebooks(t *testing.T) {
 		}
 		again, err := Notebooks(o)
 		if !reflect.DeepEqual(x, mustDraw(t, again, err)) {
-			t.Errorf("%+v: the same seed gives other notebooks", o)
+			t.Errorf("%+v: the same seed gave different notebooks", o)
 		}
 		o.Seed += 100
 		other, err := Notebooks(o)
@@ -153,7 +153,7 @@ func TestBuiltin(t *testing.T) {
 		}
 	}
 	if _, err := Read("sub/market", Options{}); err == nil || !strings.Contains(err.Error(), filepath.Join("sub", "serving")) {
-		t.Errorf("a market of a folder that is not there: %v", err)
+		t.Errorf("market in a missing directory: got %v", err)
 	}
 	if err := os.WriteFile("market", []byte("submit_s,duration_s\n1,2\n"), 0o600); err != nil {
 		t.Fatal(err)

@@ -28,7 +28,7 @@ func mustDraw(t testing.TB, x *Trace, err error) *Trace {
 			t.Fatalf("task %d %s: %s", i, task.Name, why)
 		}
 		if i > 0 && task.Submit < x.Tasks[i-1].Submit {
-			t.Fatalf("task %d was submitted before the one in front of it", i)
+			t.Fatalf("task %d is out of submission order", i)
 		}
 		for k, r := range task.Requests {
 			if r.At < task.Submit || r.At >= task.Submit+task.Duration || r.Duration <= 0 || k > 0 && r.At < task.Requests[k-1].At {
@@ -64,7 +64,7 @@ func TestMarket(t *testing.T) {
 		}
 		again, err := Market("", o)
 		if !reflect.DeepEqual(x, mustDraw(t, again, err)) {
-			t.Errorf("%+v: the same seed gives another market", o)
+			t.Errorf("%+v: the same seed gave different markets", o)
 		}
 		o.Seed += 100
 		other, err := Market("", o)
@@ -115,7 +115,7 @@ func TestMarketRefused(t *testing.T) {
 		}
 	}
 	if _, err := Market(t.TempDir(), MarketOptions{}); err == nil || !strings.Contains(err.Error(), "lora_request_trace.csv") {
-		t.Errorf("an empty folder: got %v", err)
+		t.Errorf("empty directory: got %v", err)
 	}
 }
 
@@ -215,6 +215,6 @@ func TestMarketFromRealData(t *testing.T) {
 	again, err := Read(filepath.Join(shared, "market"), Options{Seed: 1})
 	first, err2 := Market(dir, MarketOptions{Seed: 1})
 	if err != nil || err2 != nil || !reflect.DeepEqual(again, first) {
-		t.Errorf("DIR/market is another market: %v, %v", err, err2)
+		t.Errorf("reading DIR/market gave a different trace: %v, %v", err, err2)
 	}
 }

@@ -77,7 +77,7 @@ func TestServing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !slices.Equal(s.counts, []float64{3, 2, 1}) || s.meanServiceTime != 3 || s.loadTime(seededRand()) != 7 || s.duty != 0.05 {
-		t.Errorf("got %v, takes %g s in the mean, loads in %g, duty %g", s.counts, s.meanServiceTime, s.loadTime(seededRand()), s.duty)
+		t.Errorf("got counts %v, mean service time %g s, load time %g, duty %g", s.counts, s.meanServiceTime, s.loadTime(seededRand()), s.duty)
 	}
 	if len(s.clients) != 2 || s.clients[0].rate[0] != 3.5 || s.clients[0].cv[0] != 1.5 || s.clients[1].cv[200] != minCV || s.clients[1].cv[0] != 1 {
 		t.Errorf("clients: %+v", s.clients)
@@ -85,7 +85,7 @@ func TestServing(t *testing.T) {
 	rng := seededRand()
 	for range 20 {
 		if m := s.memory(rng); m != 3 && m != 2 {
-			t.Fatalf("memory: got %g MiB, want a container's most, 3 or 2", m)
+			t.Fatalf("memory: got %g MiB, want a container's peak, 3 or 2", m)
 		}
 	}
 	for _, o := range []MarketOptions{{Models: 3}, {Models: 2, Seed: 3}, {Models: 9, Length: 25 * time.Hour}} {
@@ -144,14 +144,14 @@ func FuzzTar(f *testing.F) {
 		var got []sample
 		err := readTar("f.tar.gz", bytes.NewReader(packed), func(name string, r io.Reader) (err error) {
 			if strings.HasPrefix(name, "._") || strings.Contains(name, "/") {
-				t.Fatalf("%q was let through", name)
+				t.Fatalf("invalid name %q was accepted", name)
 			}
 			got, err = addSamples(got, name, r)
 			return err
 		})
 		for _, s := range got {
 			if err == nil && !(s.value >= 0 && s.value <= 1e15) {
-				t.Fatalf("%+v was let through", s)
+				t.Fatalf("invalid sample %+v was accepted", s)
 			}
 		}
 	})
@@ -181,7 +181,7 @@ func FuzzPopularity(f *testing.F) {
 			return
 		}
 		if len(counts) == 0 || counts[len(counts)-1] < 1 || counts[0] < counts[len(counts)-1] {
-			t.Fatalf("%v was let through", counts)
+			t.Fatalf("invalid counts %v were accepted", counts)
 		}
 		if s := fitZipf(counts); !(s >= 0 && s <= 10) {
 			t.Fatalf("%v fits an exponent of %g", counts, s)

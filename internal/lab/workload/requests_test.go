@@ -78,10 +78,10 @@ func TestGenerateRequestLog(t *testing.T) {
 		t.Errorf("%d requests, of each model %v; expected about 9,000", n, counts)
 	}
 	if again, _ := GenerateRequestLog("", o); !slices.Equal(again.Requests, got.Requests) {
-		t.Error("the same seed drew other requests")
+		t.Error("the same seed gave different requests")
 	}
 	if _, err := GenerateRequestLog("", RequestLogOptions{Models: 1}); err == nil {
-		t.Error("a rate of 0 was taken")
+		t.Error("a rate of 0 was accepted")
 	}
 }
 
@@ -108,7 +108,7 @@ func FuzzRequestLog(f *testing.F) {
 		}
 		for i, r := range got.Requests {
 			if r.At < 0 || i > 0 && r.At < got.Requests[i-1].At || r.Model < 0 || r.Model >= got.Models || r.Prompt < 1 || r.Output < 1 {
-				t.Fatalf("%+v was let through", r)
+				t.Fatalf("invalid request %+v was accepted", r)
 			}
 		}
 	})

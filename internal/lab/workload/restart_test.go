@@ -16,7 +16,7 @@ func TestRestartable(t *testing.T) {
 		}
 	}
 	if a, b := x.Tasks[0].UsedMiB, x.Tasks[2].UsedMiB; a <= 0 || a > trainingMaxMiB || b != 0 || x.Tasks[3].UsedMiB != 10 {
-		t.Errorf("memory in use: %d of training, %d of a notebook, %d of a part", a, b, x.Tasks[3].UsedMiB)
+		t.Errorf("memory in use: %d for training, %d for a notebook, %d for a fractional GPU", a, b, x.Tasks[3].UsedMiB)
 	}
 }
 

@@ -33,7 +33,7 @@ func mustRead(t testing.TB, path string, o Options) *Trace {
 			t.Fatalf("%s: task %d %+v: %s", path, i, task, why)
 		}
 		if i > 0 && task.Submit < x.Tasks[i-1].Submit {
-			t.Fatalf("%s: task %d was submitted before the one in front of it", path, i)
+			t.Fatalf("%s: task %d is out of submission order", path, i)
 		}
 	}
 	if x.Tasks[0].Submit != 0 {
@@ -86,7 +86,7 @@ func TestMixed(t *testing.T) {
 	other := mustRead(t, shipped+"/itp+openb", Options{Seed: 2})
 	itp := mustRead(t, shipped+"/itp", Options{})
 	if !reflect.DeepEqual(a, again) {
-		t.Error("the same seed gives another trace")
+		t.Error("the same seed gave different traces")
 	}
 	if reflect.DeepEqual(a.Tasks, other.Tasks) || a.Synthetic == "" {
 		t.Error("another seed gives the same trace, or it is not named synthetic")
@@ -101,7 +101,7 @@ func TestMixed(t *testing.T) {
 		}
 	}
 	if parts == 0 {
-		t.Error("no task took a part of a GPU")
+		t.Error("no task requests a fractional GPU")
 	}
 }
 
@@ -274,7 +274,7 @@ func TestScaleAndUntil(t *testing.T) {
 	for _, load := range []float64{0.25, 0.5, 1, 1.3, 3} {
 		a, b := x.Scale(load, 7), x.Scale(load, 7)
 		if !reflect.DeepEqual(a, b) {
-			t.Errorf("load %g: the same seed gives another trace", load)
+			t.Errorf("load %g: the same seed gave different traces", load)
 		}
 		if got := float64(len(a.Tasks)); got < n*load*0.9 || got > n*load*1.1 {
 			t.Errorf("load %g: %g tasks of %g", load, got, n)
@@ -289,7 +289,7 @@ func TestScaleAndUntil(t *testing.T) {
 	half := x.Until(x.Tasks[len(x.Tasks)/2].Submit)
 	for _, task := range half.Tasks {
 		if task.Submit >= x.Tasks[len(x.Tasks)/2].Submit {
-			t.Fatal("a task from after the end stayed")
+			t.Fatal("a task submitted after the cutoff was kept")
 		}
 	}
 	if len(half.Tasks) == 0 || len(half.Tasks) > len(x.Tasks)/2 {
@@ -309,7 +309,7 @@ func fuzz(f *testing.F, seeds ...string) {
 		}
 		for _, task := range x.Tasks {
 			if why := invalidReason(task); why != "" || task.Submit < 0 {
-				t.Fatalf("%+v was let through: %s", task, why)
+				t.Fatalf("invalid task %+v was accepted: %s", task, why)
 			}
 		}
 	})
@@ -340,7 +340,7 @@ func FuzzNodes(f *testing.F) {
 		}
 		for _, h := range hosts {
 			if h.Name == "" || h.GPUs < 0 || h.GPUs > 64 || h.GPUs > 0 && h.Model == "" || h.CPUMilli < 0 || h.MemoryMiB < 0 {
-				t.Fatalf("%+v was let through", h)
+				t.Fatalf("invalid host %+v was accepted", h)
 			}
 		}
 	})

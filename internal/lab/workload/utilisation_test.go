@@ -79,7 +79,7 @@ func TestUtilise(t *testing.T) {
 			continue
 		}
 		if i == 2 && math.Abs(task.Utilisation-0.25) > 1e-6 {
-			t.Errorf("a utilisation of 0.25 that the data says became %g", task.Utilisation)
+			t.Errorf("the trace's own utilisation of 0.25 became %g", task.Utilisation)
 		}
 		if task.Load < 0 || task.Load > task.Duration/10 || len(task.Phases) == 0 || task.Utilisation < 0 || task.Utilisation > 1 {
 			t.Fatalf("task %d: %+v", i, task)
@@ -99,10 +99,10 @@ func TestUtilise(t *testing.T) {
 		t.Errorf("mean utilisation %.3f, want about 0.375", m)
 	}
 	if !reflect.DeepEqual(got, x.UtiliseBy(c, 7)) || reflect.DeepEqual(got.Tasks, x.UtiliseBy(c, 8).Tasks) {
-		t.Error("the same seed gives another trace, or another the same")
+		t.Error("want equal traces for the same seed, and different ones otherwise")
 	}
 	if x.Tasks[5].Phases != nil || got.Synthetic == "" {
-		t.Error("the original was changed, or nothing says what was made up")
+		t.Error("the original was modified, or the result is not marked synthetic")
 	}
 }
 
@@ -127,7 +127,7 @@ func TestUtiliseFromRealData(t *testing.T) {
 		}
 	}
 	if _, err := x.Utilise(filepath.Join(shared, "none.csv"), 1); err == nil {
-		t.Error("a file that is not there was read")
+		t.Error("reading a missing file succeeded")
 	}
 }
 

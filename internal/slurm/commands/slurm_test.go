@@ -193,7 +193,7 @@ func FuzzCommands(f *testing.F) {
 	f.Add("update job 1 TimeLimit+=3", "")
 	f.Fuzz(func(t *testing.T, line, script string) {
 		if strings.Contains(line, "/") {
-			t.Skip("it could name any file as the script")
+			t.Skip("the input could name any file as the script")
 		}
 		t.Chdir(t.TempDir())
 		offline := func() (*client.Client, error) { return nil, errors.New("no server") }
@@ -201,7 +201,7 @@ func FuzzCommands(f *testing.F) {
 			var errs strings.Builder
 			c := CLI{In: strings.NewReader(script), Out: io.Discard, Err: &errs, Connect: offline}
 			if code := c.Main(t.Context(), append([]string{command.Name}, strings.Fields(line)...)); code != 0 && errs.Len() == 0 {
-				t.Errorf("%s %s exits with %d and says nothing", command.Name, line, code)
+				t.Errorf("%s %s exits with %d and empty stderr", command.Name, line, code)
 			}
 		}
 		// Without a server the commands stop before they translate a job.

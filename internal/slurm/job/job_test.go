@@ -25,11 +25,11 @@ func TestStoredForm(t *testing.T) {
 	for stored, j := range map[string]Job{keysOf030 + "}": old, keysOf030 + `,"salloc":true,"step_gpus":2}`: current} {
 		want := []string{"GPUPOOL_SLURM_JOB=" + stored, "GPUPOOL_SLURM_SCRIPT_1=IyEvYmluL3NoCg=="}
 		if got, err := j.Encode([]byte("#!/bin/sh\n")); err != nil || !slices.Equal(got, want) {
-			t.Errorf("it is stored as\n%q, %v; want\n%q", got, err, want)
+			t.Errorf("Encode() =\n%q, %v; want\n%q", got, err, want)
 		}
 		setEnv(t, want)
 		if got, err := FromEnvironment(); err != nil || !reflect.DeepEqual(got, j) {
-			t.Errorf("it is read as %+v, %v; want %+v", got, err, j)
+			t.Errorf("FromEnvironment() = %+v, %v; want %+v", got, err, j)
 		}
 	}
 	if SupervisorCommand != "_job" || MailCommand != "_mail" {
