@@ -47,7 +47,7 @@ func TestSlowClients(t *testing.T) {
 					}
 				}
 				if took := time.Since(began); took < 5*time.Second || took > time.Minute {
-					t.Errorf("it was cut after %s", took)
+					t.Errorf("the connection was closed after %s", took)
 				}
 				<-sent // synctest requires all goroutines to finish.
 			})

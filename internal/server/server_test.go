@@ -29,7 +29,7 @@ func TestPortTaken(t *testing.T) {
 	o.Config.Server.Data, o.Config.Server.Listen = t.TempDir(), other.Addr().String()
 	o.Config.Server.Socket = filepath.Join(o.Config.Server.Data, "s")
 	if s, err := Listen(t.Context(), o); err == nil || !strings.Contains(err.Error(), "in use") {
-		t.Errorf("one that only its own user reaches listens at %v, %v", s, err)
+		t.Errorf("single-user server: Listen returned %v, %v; want an address-in-use error", s, err)
 	}
 	o.Config.Server.Socket = filepath.Join(t.TempDir(), "s")
 	s, err := Listen(t.Context(), o)
@@ -52,7 +52,7 @@ func TestPortTaken(t *testing.T) {
 			}
 		}
 		if time.Now().After(end) {
-			t.Fatal("it has not taken its port again")
+			t.Fatal("the server did not rebind its port")
 		}
 	}
 }

@@ -159,7 +159,7 @@ func TestBoardProperties(t *testing.T) {
 		m.want(r, nvml.SUCCESS)
 		m.equal(m.uuid(again), m.uuid(d))
 		if m.uuid(d) == m.uuid(m.gpu(0)) {
-			t.Error("two GPUs have one UUID")
+			t.Error("two GPUs have the same UUID")
 		}
 		m.want(m.Shutdown(), nvml.SUCCESS)
 	}
@@ -294,7 +294,7 @@ func TestInstanceIDsAreReused(t *testing.T) {
 	m.equal(m.migs(d)[0], before[0])
 	m.carve(m.gpu(1), 15, 2)
 	if m.migs(m.gpu(1))[0] == before[0] {
-		t.Error("two GPUs have MIG devices of one UUID")
+		t.Error("two GPUs have MIG devices with the same UUID")
 	}
 }
 

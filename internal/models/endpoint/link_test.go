@@ -102,7 +102,7 @@ func TestNoDesiredStateBeforeFirstReport(t *testing.T) {
 		synctest.Wait()
 		for len(o.written) > 0 {
 			if said := <-o.written; said != "\n" {
-				t.Errorf("it was told %s", said)
+				t.Errorf("the worker received %s, want only keep-alives", said)
 			}
 		}
 		e.reportEngine(protocol.Status{State: schedule.Awake, Port: 1})
@@ -140,11 +140,11 @@ func TestDesiredStateIsResentAfterReconnect(t *testing.T) {
 		said := <-o.written
 		var w protocol.DesiredState
 		if err := json.Unmarshal([]byte(said), &w); err != nil || w.Revision <= ahead {
-			t.Errorf("it was told %s (%v)", said, err)
+			t.Errorf("the worker received %s (%v), want a newer revision", said, err)
 		}
 		o.writeErrors <- errors.New("it is gone") // The next write is a keep-alive.
 		if again := <-o.written; again != "\n"+said {
-			t.Errorf("it was told %q, and then %q", said, again)
+			t.Errorf("the worker received %q, then %q; want the same state resent", said, again)
 		}
 	})
 }

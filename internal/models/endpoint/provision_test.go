@@ -38,7 +38,7 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 			e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
 			_, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context())
 			if refused, is := errors.AsType[*work.Error](err); !is || refused.Code != work.CodeQueueFull || refused.Retry.Round(time.Second) != x.after {
-				t.Errorf("got %v, expected to be told to wait for %s", err, x.after)
+				t.Errorf("got %v, want a queue-full error with a retry after %s", err, x.after)
 			}
 		})
 	}

@@ -7,6 +7,6 @@ func TestStatusesOnStandby(t *testing.T) {
 	e := New(Options{})
 	e.catalogue.Store(newCatalogue([]Model{{}}))
 	if all, switches := e.Statuses(); len(all) != 0 || switches != 0 {
-		t.Errorf("got %v and %d switches of an endpoint that does not run", all, switches)
+		t.Errorf("got %v and %d switches from an endpoint that is not running", all, switches)
 	}
 }

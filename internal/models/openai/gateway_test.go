@@ -43,7 +43,7 @@ func TestResponsesArePassedThrough(t *testing.T) {
 		t.Errorf("a stream: got %d\n%s\nwant\n%s", status, plain, want)
 	}
 	if _, got := w.ask("/v1/chat/completions", `{"model":"small","stream":true,"stream_options":{"include_usage":true}}`); !strings.Contains(got, `"completion_tokens":3`) {
-		t.Errorf("usage was asked for, and is not there: %s", got)
+		t.Errorf("the requested usage is missing: %s", got)
 	}
 	w.stop()
 	close(w.used)
@@ -146,16 +146,16 @@ func TestClientLeaves(t *testing.T) {
 	leave()
 	resp.Body.Close()
 	if status, got := w.ask("/v1/chat/completions", `{"model":"m"}`); status != 200 {
-		t.Errorf("the next: got %d %s", status, got)
+		t.Errorf("next request: got %d %s", status, got)
 	}
 	slow := w.open(t.Context(), "/v1/chat/completions", `{"model":"m","stream":true,"max_tokens":100000}`) // 12 MB, and nobody reads
 	defer slow.Body.Close()
 	if status, got := w.ask("/v1/chat/completions", `{"model":"m"}`); status != 200 {
-		t.Errorf("beside one that does not read: got %d %s", status, got)
+		t.Errorf("request while another client is stalled: got %d %s", status, got)
 	}
 	b, err := io.ReadAll(slow.Body)
 	if n := strings.Count(string(b), "\n\n"); err != nil || n != 100_001 {
-		t.Errorf("the slow one got %d events, %v", n, err)
+		t.Errorf("the slow client got %d events, %v", n, err)
 	}
 }
 
@@ -211,16 +211,16 @@ func TestLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	if status, got := w.ask("/v1/chat/completions", `{"model":"m"}`); status != 429 || !strings.Contains(got, "limits.model_requests") {
-		t.Errorf("a second at once: got %d %s", status, got)
+		t.Errorf("second concurrent request: got %d %s", status, got)
 	}
 	w.limits.MaxInFlight, w.limits.MaxBodyBytes = 0, 1<<20
 	if status, got := w.ask("/v1/chat/completions", `{"model":"m","user":"`+strings.Repeat("x", 1<<20)+`"}`); status != 429 || !strings.Contains(got, "over 1 MiB together") {
-		t.Errorf("too much to hold: got %d %s", status, got)
+		t.Errorf("body over the buffer limit: got %d %s", status, got)
 	}
 	w.limits.MaxInFlight = 1
 	resp.Body.Close()
 	if u := <-w.used; u.PromptTokens != 11 {
-		t.Errorf("a client that left: %d tokens of its prompt were counted", u.PromptTokens)
+		t.Errorf("disconnected client: %d prompt tokens were counted", u.PromptTokens)
 	}
 	const in = `{"model":"m","max_tokens":113}` // 120 tokens
 	status, got := w.ask("/v1/chat/completions", in)

@@ -39,7 +39,7 @@ func TestBurstPassesTokenLimitByAtMostOneRequest(t *testing.T) {
 		<-w.used
 	}
 	if status, got := w.ask("/v1/chat/completions", `{"model":"m"}`); status != http.StatusOK {
-		t.Errorf("what they did not use was not returned: %s", got)
+		t.Errorf("unused tokens were not refunded: %s", got)
 	}
 }
 

@@ -66,7 +66,7 @@ func TestPacerBridgesPause(t *testing.T) {
 			t.Errorf("the client got %q, and the engine wrote %q", s.got.Body, &s.written)
 		}
 		if u := &s.x.usage; !u.Good() || !u.CountsTowardSLO() {
-			t.Errorf("the pause showed: %+v", u.stream)
+			t.Errorf("the paused stream does not count as meeting its SLO: %+v", u.stream)
 		}
 	})
 }

@@ -26,8 +26,8 @@ func TestSleep(t *testing.T) {
 		{name: "an old SGLang", kind: "sglang", env: "MOCK_VERSION=0.4.9", sleeps: true, logged: "/health_generate"},
 		{name: "an engine that keeps its memory", kind: "vllm", env: "MOCK_FAULT=keeps its memory", sleeps: true, pauses: true, stopped: true},
 		{name: "a small command is checkpointed", kind: "command", env: "MOCK_MIB=4000", sleeps: true},
-		{name: "but not while busy", kind: "command", env: "MOCK_MIB=4000", busy: true, sleeps: true, stopped: true},
-		{name: "nor with a KV pool", kind: "command", stopped: true},
+		{name: "a busy command is stopped", kind: "command", env: "MOCK_MIB=4000", busy: true, sleeps: true, stopped: true},
+		{name: "a KV pool forces a stop", kind: "command", stopped: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			gpu, devices := mockGPU(t, 0)

@@ -108,7 +108,7 @@ func TestFailures(t *testing.T) {
 			e.State, e.StateRevision = awake, s.StateRevision
 			h.send(protocol.DesiredState{Engines: []protocol.Engine{e}})
 			if again := h.await("m", func(protocol.Status) bool { return true }); !failed(again) {
-				t.Errorf("it was restarted without being asked for: %+v", again)
+				t.Errorf("the failed engine was restarted without a new request: %+v", again)
 			}
 			h.move(mock("vllm", "m"), awake)
 		})
@@ -203,7 +203,7 @@ func TestReload(t *testing.T) {
 		{"asleep", "X=", asleep, 1},
 		{"an old version", "MOCK_VERSION=0.9.2", asleep, 2},
 		{"the reload fails", "MOCK_FAULT=cannot reload", awake, 2},
-		{"the engine dies of it", "MOCK_FAULT=dies reloading", awake, 2},
+		{"the reload crashes", "MOCK_FAULT=dies reloading", awake, 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h, a, b := newHarness(t, Options{}), mock("vllm", "a", c.env), mock("vllm", "b", c.env)

@@ -66,6 +66,6 @@ func TestMillisecondRounding(t *testing.T) {
 	}
 	before := slices.Clone(a.Days)
 	if got := a.daysAsOf(3 * day); len(got) != 3 || !slices.Equal(before, a.Days) || a.At != work.Time(10*time.Millisecond) {
-		t.Errorf("a look ahead gave %d days and left %+v", len(got), a.Days)
+		t.Errorf("daysAsOf returned %d days and left the account with %+v", len(got), a.Days)
 	}
 }

@@ -75,7 +75,7 @@ func TestUsageAcrossMidnight(t *testing.T) {
 	d.want(first, unknown(20_001, 24*60), unknown(20_002, 24*60), last)
 	d.do(engine.Cancel{Task: queued, By: "ann"})
 	if got := d.b.Days(20_001, 20_002)[0].Total; len(got) != 2 {
-		t.Errorf("two days were asked for, got %+v", got)
+		t.Errorf("got %+v, want two days", got)
 	}
 	d.after(RetentionDays * 24 * time.Hour)
 	d.want()
@@ -276,9 +276,9 @@ func TestRestoreRejectsUnknownTask(t *testing.T) {
 
 func TestCheckFindsImpossibleDays(t *testing.T) {
 	for want, c := range map[string]struct{ pool, tenant []Day }{
-		"is kept after day 2":      {pool: []Day{{Day: 2}, {Day: 1}}},
-		"days missing":             {tenant: []Day{{Day: 1}}},
-		"were in use for 0":        {[]Day{{Held: Amounts{5}}}, []Day{{Held: Amounts{5}}}},
+		"is kept after day 2":    {pool: []Day{{Day: 2}, {Day: 1}}},
+		"days missing":           {tenant: []Day{{Day: 1}}},
+		"were in use for 0":      {[]Day{{Held: Amounts{5}}}, []Day{{Held: Amounts{5}}}},
 		"would have held only 0": {[]Day{{Held: Amounts{5}, InUse: 5, PeakInUse: 1}}, []Day{{Held: Amounts{5}}}},
 	} {
 		p := newPool(0)

@@ -78,7 +78,7 @@ func TestEstimate(t *testing.T) {
 	}
 	once := e
 	if again := tally.Estimate(now, 8); again != once {
-		t.Errorf("asking changes it: %+v, then %+v", once, again)
+		t.Errorf("Estimate is not idempotent: %+v, then %+v", once, again)
 	}
 }
 

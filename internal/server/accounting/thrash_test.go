@@ -47,7 +47,7 @@ func TestGuardLimits(t *testing.T) {
 		"half of the moves fail":            {9, 0, work.Guard{}, every(10, time.Minute, bucket{Moves: 2, Failed: 1}), "10 of 20 moves failed in 30m, the limit is 20 %"},
 		"few moves that fail":               {9, 0, work.Guard{}, every(9, time.Minute, bucket{Moves: 1, Failed: 1}), ""},
 		"carves fail":                       {9, 0, work.Guard{}, carves(11, time.Second), "11 slice creations failed in 10m, the limit is 10"},
-		"carves fail now and then":          {9, 0, work.Guard{}, carves(50, 2*time.Minute), ""},
+		"sporadic slice failures":           {9, 0, work.Guard{}, carves(50, 2*time.Minute), ""},
 		"woken tasks wait":                  {2, 1, work.Guard{}, every(20, 20*time.Second, bucket{Wakes: 1, WaitTime: 11 * time.Second}), "a ratio of 0.55, the limit is 0.5"},
 		"woken tasks run":                   {2, 2, work.Guard{}, every(20, 20*time.Second, bucket{Wakes: 1, WaitTime: 11 * time.Second}), ""},
 	} {
@@ -59,7 +59,7 @@ func TestGuardLimits(t *testing.T) {
 				t.Errorf("got %q, want %q", got, x.want)
 			}
 			if len(j.Buckets) > bucketsPerWindow+1 || len(j.SliceFailureTimes) > maxSliceFailures {
-				t.Errorf("%d parts and %d carves are kept", len(j.Buckets), len(j.SliceFailureTimes))
+				t.Errorf("%d buckets and %d slice failures are retained, over the limit", len(j.Buckets), len(j.SliceFailureTimes))
 			}
 		})
 	}
@@ -79,7 +79,7 @@ func TestAccruedTaskTime(t *testing.T) {
 	once.advance(now, window)
 	a, b := once.sum(now, window), often.sum(now, window)
 	if a != b || a.TaskTime*2 != a.RunTime*3 || a.RunTime > 2*window || a.RunTime < 2*window*11/12 {
-		t.Errorf("at once %+v, bit by bit %+v", a, b)
+		t.Errorf("one update gives %+v, incremental updates give %+v", a, b)
 	}
 	if later := once.sum(now.Add(2*window), window); later.RunTime != 2*window {
 		t.Errorf("much later: %+v", later)
@@ -100,19 +100,19 @@ func TestGuard(t *testing.T) {
 		return d.e.Pools()[0]
 	}
 	if p := park(9); p.EffectiveMode != work.Dynamic || p.Fallbacks != 0 {
-		t.Errorf("nine moves have failed, and it is %s", p.EffectiveMode)
+		t.Errorf("after nine failed moves the mode is %s", p.EffectiveMode)
 	}
 	p := park(1)
 	if p.EffectiveMode != work.Static || p.Fallbacks != 1 || !strings.Contains(p.FallbackReason, "9 of 10 moves failed in 30m, the limit is 30 %") || len(p.Change.Log) != 19 {
-		t.Errorf("ten moves have failed, and it is %s: %s\n%s", p.EffectiveMode, p.FallbackReason, strings.Join(p.Change.Log, "\n"))
+		t.Errorf("after ten failed moves the mode is %s: %s\n%s", p.EffectiveMode, p.FallbackReason, strings.Join(p.Change.Log, "\n"))
 	}
 	d.restart()
 	if again := d.e.Pools()[0]; again.FallbackReason != p.FallbackReason || again.EffectiveMode != work.Static {
-		t.Errorf("after a restart it is %s: %s", again.EffectiveMode, again.FallbackReason)
+		t.Errorf("after a restart the mode is %s: %s", again.EffectiveMode, again.FallbackReason)
 	}
 	d.do(engine.SetMode{Pool: "main", Mode: work.Dynamic, By: "ann"})
 	if p := park(9); p.EffectiveMode != work.Dynamic || p.FallbackReason != "" || p.Fallbacks != 1 {
-		t.Errorf("it was set dynamic again, and is %s: %s", p.EffectiveMode, p.FallbackReason)
+		t.Errorf("after a reset to dynamic the mode is %s: %s", p.EffectiveMode, p.FallbackReason)
 	}
 }
 

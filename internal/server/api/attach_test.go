@@ -156,27 +156,27 @@ func TestAttach(t *testing.T) {
 			ok(t, err)
 		}
 		both(false)
-		w.poll("all has come", func() bool { got, _ := read(); return got == sent && out.String() == want })
+		w.poll("all input and output is delivered", func() bool { got, _ := read(); return got == sent && out.String() == want })
 		c := cable.now()
 		c.loses.Store(true)
 		both(true)
-		w.poll("something is lost", func() bool { return c.lost.Load() > int64(i*500) })
+		w.poll("the connection drops data", func() bool { return c.lost.Load() > int64(i*500) })
 		c.Close() //nolint:errcheck // it is cut
 	}
 	ok(t, send.Close())
-	w.poll("its input has ended", func() bool { _, eof := read(); return eof })
+	w.poll("the task reads EOF", func() bool { _, eof := read(); return eof })
 	w.finish(x, 0, 0)
 	if err := <-ended; err != nil {
 		t.Error(err)
 	}
 	if got, _ := read(); got != sent {
-		t.Errorf("it read %q, want %q", got, sent)
+		t.Errorf("the task read %q, want %q", got, sent)
 	}
 	if cable.made < 10 {
-		t.Errorf("only %d connections were made: nothing broke", cable.made)
+		t.Errorf("only %d connections were made: too few reconnects", cable.made)
 	}
 	if out.String() != want {
-		t.Errorf("it said %q, want %q", out.String(), want)
+		t.Errorf("got output %q, want %q", out.String(), want)
 	}
 }
 
@@ -190,9 +190,9 @@ func TestAttachEnds(t *testing.T) {
 		ended := make(chan error, 1)
 		go func() {
 			ended <- w.alice.Attach(t.Context(), x.ID, client.Attachment{Streams: client.Streams{In: in, Out: &out}, Input: true,
-				Away: func(err error) { t.Errorf("task %d is missed: %v", x.ID, err) }})
+				Away: func(err error) { t.Errorf("task %d: unexpected disconnect: %v", x.ID, err) }})
 		}()
-		w.poll("it is connected", func() bool { return out.String() != "" })
+		w.poll("the client is attached", func() bool { return out.String() != "" })
 		w.finish(x, 0, 0)
 		ok(t, <-ended)
 		send.Close() //nolint:errcheck // nobody reads it
@@ -214,21 +214,21 @@ func TestInputReplayedAfterRestart(t *testing.T) {
 		ended, again := make(chan error, 1), 0
 		go func() {
 			ended <- w.alice.Attach(t.Context(), x.ID, client.Attachment{Streams: client.Streams{In: strings.NewReader(data)}, Input: true,
-				Away: func(err error) { t.Errorf("%s: the server is missed: %v", command, err) }, Again: func() { again++ }})
+				Away: func(err error) { t.Errorf("%s: unexpected disconnect: %v", command, err) }, Again: func() { again++ }})
 		}()
-		w.poll("it has come", has(x.Epoch))
+		w.poll("the task receives the input", has(x.Epoch))
 		_, err := w.alice.Act(t.Context(), x.ID, "preempt")
 		ok(t, err)
 		if len(data) > 1<<20 {
 			if err := <-ended; !errors.Is(err, client.ErrInputGone) {
-				t.Errorf("it ended with %v", err)
+				t.Errorf("Attach returned %v, want ErrInputGone", err)
 			}
 			continue
 		}
-		w.poll("it has come again", has(x.Epoch+1))
+		w.poll("the next attempt receives the input", has(x.Epoch+1))
 		w.runs.end(runner.ID{Task: x.ID, Epoch: x.Epoch + 1}, runner.Exit{})
 		if ok(t, <-ended); again != 1 {
-			t.Errorf("%s: it is said %d times that it was started again", command, again)
+			t.Errorf("%s: the restart was reported %d times, want once", command, again)
 		}
 	}
 }
@@ -238,7 +238,7 @@ func TestAttachPermissions(t *testing.T) {
 	w := start(t, options{})
 	x := w.running(w.alice, apitype.TaskSpec{Terminal: "80x24"})
 	viewer, readOnly := w.client(w.role("viewer", "alice", false)), w.client(w.role("tenant", "alice", true))
-	for name, c := range map[string]*client.Client{"a viewer": viewer, "a token that reads only": readOnly, "another tenant": w.bob} {
+	for name, c := range map[string]*client.Client{"a viewer": viewer, "a read-only token": readOnly, "another tenant": w.bob} {
 		code := work.CodeForbidden
 		if name == "another tenant" {
 			code = work.CodeNotFound
@@ -271,20 +271,20 @@ func TestTerminalAttachedUntilLastClientLeaves(t *testing.T) {
 		return left
 	}
 	if !left() {
-		t.Error("someone is there before anyone came")
+		t.Error("the task counts as attached before any client connected")
 	}
 	sits := func() (leave func()) {
 		ctx, leave := context.WithCancel(t.Context())
 		var out syncBuffer
 		go w.alice.Attach(ctx, x.ID, client.Attachment{Streams: client.Streams{Out: &out}, Input: true}) //nolint:errcheck // The test cancels it.
-		w.poll("it is connected", func() bool { return out.String() != "" })
+		w.poll("the client is attached", func() bool { return out.String() != "" })
 		return leave
 	}
 	first, second := sits(), sits()
-	w.poll("someone is there", func() bool { return !left() })
+	w.poll("the task counts as attached", func() bool { return !left() })
 	first()
 	second()
-	w.poll("all have left", left)
+	w.poll("all clients have detached", left)
 }
 
 // Data reaches the task's port, and a closed port gives an error.
@@ -313,7 +313,7 @@ func TestForwardRefused(t *testing.T) {
 	x := w.running(w.alice, apitype.TaskSpec{})
 	a := w.call(w.aliceToken, "GET", fmt.Sprintf("/v1/tasks/%d/forward?port=8888", x.ID), "", "Upgrade", "websocket")
 	if a.status < 400 {
-		t.Errorf("it is answered %d", a.status)
+		t.Errorf("got status %d, want an error", a.status)
 	}
 	w.poll("its connection to the task is closed", func() bool { return w.runs.hungUp.Load() == 1 })
 }

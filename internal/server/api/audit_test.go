@@ -87,10 +87,10 @@ func TestAudit(t *testing.T) {
 		}
 	}
 	if n := len(w.audited(client.AuditQuery{Tenant: "bob"})); n != 1 {
-		t.Errorf("of bob there are %d entries", n)
+		t.Errorf("got %d entries for bob, want 1", n)
 	}
 	if n := len(w.audited(client.AuditQuery{Since: "0s"})); n != 0 {
-		t.Errorf("since now there are %d entries", n)
+		t.Errorf("got %d entries with since=0s, want none", n)
 	}
 	_, err = first(w.admin.Audit(t.Context(), client.AuditQuery{Since: "yesterday"}))
 	refused(t, err, work.CodeInvalid)
@@ -160,7 +160,7 @@ func TestSecretsNowhere(t *testing.T) {
 	ok(t, err)
 	_, err = w.alice.Submit(t.Context(), apitype.TaskSpec{Command: []string{"x"}, Secrets: []string{"NOPE"}}, "")
 	if says := refused(t, err, work.CodeInvalid); !strings.Contains(says, "gpupool secrets set NOPE") {
-		t.Errorf("one that is not there: %s", says)
+		t.Errorf("missing secret: got %s", says)
 	}
 	_, err = w.bob.Submit(t.Context(), apitype.TaskSpec{Command: []string{"x"}, Secrets: []string{"KEY"}}, "") // alice's
 	refused(t, err, work.CodeInvalid)
@@ -193,7 +193,7 @@ func TestSecretsNowhere(t *testing.T) {
 	w.run()
 	ok(t, w.secrets.RemoveAll("alice"))
 	if _, err := os.Stat(w.secrets.Dir + "/alice"); err == nil {
-		t.Error("the folder is left")
+		t.Error("the tenant's secrets directory was not removed")
 	}
 }
 
@@ -240,7 +240,7 @@ func TestFloodIsNotAudited(t *testing.T) {
 		w.whoami([]string{"gpt_alice_guess", "a.b.c", ""}[i%3])
 	}
 	if n := len(w.audited(client.AuditQuery{})) - before; n == 0 || n > 6 {
-		t.Errorf("of 100 calls from nobody known %d are in the audit log, want about 5", n)
+		t.Errorf("%d of 100 unauthenticated calls are in the audit log, want about 5", n)
 	}
 }
 

@@ -134,7 +134,7 @@ func TestAuthMatrix(t *testing.T) {
 	ops := operations(t, w)
 	for id := range matrix {
 		if _, known := ops[id]; !known {
-			t.Errorf("the matrix has a row for %s, which is no operation", id)
+			t.Errorf("the permission matrix has a row for the unknown operation %s", id)
 		}
 	}
 	n := 0
@@ -157,7 +157,7 @@ func TestAuthMatrix(t *testing.T) {
 		t.Run(id, func(t *testing.T) {
 			row, known := matrix[id]
 			if !known {
-				t.Fatalf("operation %s has no row in the matrix of who may call it: add one", id)
+				t.Fatalf("operation %s has no row in the permission matrix: add one", id)
 			}
 			reads := row.reader
 			if id == "task-files" { // Her read-only token may download files, but a viewer may not.
@@ -169,7 +169,7 @@ func TestAuthMatrix(t *testing.T) {
 			}{
 				{"no token", "", 401},
 				{"an unknown token", "gpt_alice_0", 401},
-				{"a false admin", api.NewAdminToken(), 401},
+				{"a wrong admin token", api.NewAdminToken(), 401},
 				{"an inference key of alice", key, cmp.Or(forKeys[id], 403)},
 				{"bob", w.bobToken, row.bob}, {"alice", w.aliceToken, row.alice}, {"a viewer of alice", reader, row.reader}, {"alice, who may only read", only, reads},
 				{"a viewer", viewer, row.viewer}, {"an operator", operator, row.operator}, {"an admin", w.adminToken, row.admin},
@@ -227,7 +227,7 @@ func checkProblem(t *testing.T, a response) apitype.Problem {
 	var p apitype.Problem
 	if err := json.Unmarshal([]byte(a.body), &p); err != nil || a.header.Get("Content-Type") != "application/problem+json" ||
 		p.Status != a.status || p.Code == "" || p.Detail == "" || p.Title == "" {
-		t.Errorf("%d %q %s is no problem as RFC 9457 wants it, with a code", a.status, a.header.Get("Content-Type"), a.body)
+		t.Errorf("%d %q %s is not an RFC 9457 problem with a code", a.status, a.header.Get("Content-Type"), a.body)
 	}
 	return p
 }
@@ -272,7 +272,7 @@ func TestIsolation(t *testing.T) {
 			}
 		}
 	}
-	w.poll("alice sees how busy her slices are", func() bool {
+	w.poll("alice sees her slices' utilisation", func() bool {
 		n := 0
 		for _, g := range all(t, w.alice.GPUs(t.Context(), gpuQuery())) {
 			if len(g.Holders) > 0 && g.Holders[0].Slice.Use != nil {
@@ -286,7 +286,7 @@ func TestIsolation(t *testing.T) {
 		for _, h := range g.Holders {
 			taken++
 			if h.Task != 0 || h.Phase != "taken" || h.Slice.Device != "" || h.Slice.Use != nil || h.Slice.Text == "" {
-				t.Errorf("bob sees %+v of another's slice", h)
+				t.Errorf("bob sees %+v of another tenant's slice", h)
 			}
 		}
 	}

@@ -22,13 +22,13 @@ func TestBookings(t *testing.T) {
 		t.Fatalf("booked %+v, %v", b, err)
 	}
 	if _, err := w.alice.Book(t.Context(), spec); err == nil {
-		t.Error("a tenant has more bookings open than it may")
+		t.Error("a booking over the tenant's limit was accepted")
 	}
 	if all, err := w.bob.Bookings(t.Context()); err != nil || len(all) != 1 || all[0].ID != b.ID || all[0].Tenant != "alice" {
 		t.Errorf("bob sees %+v, %v", all, err)
 	}
 	if err := w.bob.Unbook(t.Context(), b.ID); err == nil {
-		t.Error("bob gives back what alice has booked")
+		t.Error("bob cancelled alice's booking")
 	}
 	ok(t, w.alice.Unbook(t.Context(), b.ID))
 	if all, err := w.alice.Bookings(t.Context()); err != nil || len(all) != 0 {

@@ -52,7 +52,7 @@ func TestResize(t *testing.T) {
 	refused(t, err, work.CodeNotFound)
 	_, err = w.alice.Resize(t.Context(), x.ID, "4")
 	if says := refused(t, err, work.CodeConflict); !strings.Contains(says, "agreed to 1 to 3") {
-		t.Errorf("a size that it did not agree to: %q", says)
+		t.Errorf("resize outside the elastic range: got %q", says)
 	}
 	for _, bad := range []string{"lots", "0", "2:H100-80GB", "-1", "1.5", " "} {
 		_, err = w.alice.Resize(t.Context(), x.ID, bad)
@@ -61,7 +61,7 @@ func TestResize(t *testing.T) {
 	x, err = w.alice.Resize(t.Context(), x.ID, "2")
 	ok(t, err)
 	if x.Resized != "2 whole GPUs" || x.ResizedBy != "tenant alice" || x.Request != "1 whole GPU" {
-		t.Errorf("resized it is %+v", x)
+		t.Errorf("after the resize the task is %+v", x)
 	}
 	w.poll("it runs again with two GPUs", func() bool {
 		x, err = w.admin.Task(t.Context(), x.ID)
@@ -71,7 +71,7 @@ func TestResize(t *testing.T) {
 	x, err = w.admin.Resize(t.Context(), x.ID, "auto")
 	ok(t, err)
 	if x.ResizedBy != "" {
-		t.Errorf("left to its pool it is %+v", x)
+		t.Errorf("after clearing the manual size the task is %+v", x)
 	}
 	w.finish(x, 0, 0)
 	w.poll("it has ended", func() bool {

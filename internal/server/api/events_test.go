@@ -48,7 +48,7 @@ func TestEvents(t *testing.T) {
 		past++
 	}
 	if past < len(everything) {
-		t.Errorf("%d events are told of %d that happened", past, len(everything))
+		t.Errorf("got %d of %d past events", past, len(everything))
 	}
 	for i, ev := range everything {
 		if ev.Seq != uint64(i)+1 || ev.At.IsZero() {
@@ -117,7 +117,7 @@ func TestEventsResume(t *testing.T) {
 	for ev, err := range c.Events(ctx, client.EventQuery{After: newest}) {
 		ok(t, err)
 		if ev.Seq != last+1 {
-			t.Fatalf("event %d follows %d: one is lost or came twice", ev.Seq, last)
+			t.Fatalf("event %d follows %d: an event was lost or duplicated", ev.Seq, last)
 		}
 		last = ev.Seq
 		if ev.Kind == "member.started" {
@@ -130,7 +130,7 @@ func TestEventsResume(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	if conns < 2 || lasts[0] != fmt.Sprint(newest) || lasts[1] == lasts[0] {
-		t.Errorf("%d connections went on after %v; the test wants several", conns, lasts)
+		t.Errorf("got %d connections resuming after %v, want several", conns, lasts)
 	}
 }
 
@@ -191,14 +191,14 @@ func TestEventsQuiet(t *testing.T) {
 		}()
 		time.Sleep(time.Minute + time.Second)
 		if n := rec.count("\n\n"); n != 1+4 {
-			t.Errorf("in a quiet minute there were %d signs of life in %q, want one at the start and 4 after it", n, rec.text())
+			t.Errorf("got %d keep-alives in an idle minute in %q, want one at the start and 4 after it", n, rec.text())
 		}
 		before := rec.count("id: ")
 		_, err = w.host.Apply(t.Context(), engine.RemoveToken{ID: "1"}) // no event for a tenant
 		ok(t, err)
 		<-ended
 		if rec.count("id: ") != before || rec.count("data:") != 0 {
-			t.Errorf("a revoked token still heard %q", rec.text())
+			t.Errorf("a revoked token still received %q", rec.text())
 		}
 	})
 }

@@ -44,7 +44,7 @@ func TestDrainGPU(t *testing.T) {
 	g, err = w.admin.JudgeGPU(ctx, at.GPUID, "uncordon", "")
 	ok(t, err)
 	if g.Health != "ok" || g.Why != "" || g.HealthSince != nil || g.Operator != nil {
-		t.Errorf("a GPU in use again is %+v", g)
+		t.Errorf("the uncordoned GPU is %+v", g)
 	}
 	_, err = w.admin.JudgeGPU(ctx, "99", "cordon", "")
 	refused(t, err, work.CodeNotFound)
@@ -66,7 +66,7 @@ func TestDriverVerdict(t *testing.T) {
 	}
 	_, err := w.admin.JudgeGPU(ctx, "0", "uncordon", "")
 	if says := refused(t, err, work.CodeConflict); !strings.Contains(says, "nvidia-smi --gpu-reset -i 0") {
-		t.Errorf("an operator is told %s", says)
+		t.Errorf("got %s, want the GPU reset command in the error", says)
 	}
 	w.drv.SetVerdict(driver.Verdict{GPUID: id})
 	w.health(ctx, "ok")
@@ -85,7 +85,7 @@ func TestRecalledLease(t *testing.T) {
 	l, err = w.alice.Lease(ctx, l.ID)
 	ok(t, err)
 	if !l.Recalled || l.State != "running" || l.Reason.Code != "drained" || !strings.Contains(l.Reason.Message, "firmware") {
-		t.Errorf("it is told %+v", l)
+		t.Errorf("got %+v, want a running lease marked as recalled by the drain", l)
 	}
 	_, err = w.alice.RenewLease(ctx, l.ID, l.Epoch)
 	refused(t, err, work.CodeConflict)
@@ -112,24 +112,24 @@ func TestLeaseRecall(t *testing.T) {
 	after, err := w.alice.RenewLeases(ctx, held)
 	ok(t, err)
 	if x := after[0]; x.Recalled || x.Reason != nil || x.Expires.Before(*before[0].Expires) {
-		t.Errorf("the lease that is never given back: %+v", x)
+		t.Errorf("the non-preemptible lease is %+v", x)
 	}
 	if x := after[1]; !x.Recalled || x.Reason == nil || !strings.Contains(x.Reason.Message, "release it before") || time.Until(*x.Expires) > 5*time.Minute {
-		t.Errorf("the lease that is asked back: %+v", x)
+		t.Errorf("the preempted lease is %+v", x)
 	}
 	if x := after[2]; x.Expires != nil || x.Reason == nil || x.Reason.Code != string(work.CodeNotFound) {
-		t.Errorf("a lease that there is not: %+v", x)
+		t.Errorf("unknown lease: got %+v", x)
 	}
 	l, err = w.alice.Lease(ctx, l.ID)
 	ok(t, err)
 	if !l.Recalled || !l.Expires.Equal(*after[1].Expires) || l.Reason != *after[1].Reason {
-		t.Errorf("looked at it is %+v, renewed it was %+v", l, after[1])
+		t.Errorf("reading the lease gives %+v, but renewing it gave %+v", l, after[1])
 	}
 	others, err := w.bob.RenewLeases(ctx, held)
 	ok(t, err)
 	for i, x := range others {
 		if x.Expires != nil || x.Recalled || x.Reason.Code != string(work.CodeNotFound) {
-			t.Errorf("bob is told of lease %d of alice: %+v", held[i].ID, x)
+			t.Errorf("bob can see alice's lease %d: %+v", held[i].ID, x)
 		}
 	}
 	busy := 0.5
@@ -137,10 +137,10 @@ func TestLeaseRecall(t *testing.T) {
 	others, err = w.bob.RenewLeases(ctx, []apitype.Held{{ID: own.ID, Epoch: own.Epoch, Load: &busy}, {ID: x.ID, Epoch: 1}})
 	ok(t, err)
 	if others[0] != (apitype.Term{ID: own.ID}) || others[1].Reason == nil {
-		t.Errorf("a task that runs, and one that waits: %+v", others)
+		t.Errorf("terms of a running and a queued task: %+v", others)
 	}
 	ok(t, w.alice.ReleaseLease(ctx, l.ID, l.Epoch))
-	w.poll("who has a right to it runs", func() bool {
+	w.poll("the preemptor runs", func() bool {
 		x, err = w.bob.Task(ctx, x.ID)
 		ok(t, err)
 		return x.State == "running"
@@ -148,7 +148,7 @@ func TestLeaseRecall(t *testing.T) {
 	after, err = w.alice.RenewLeases(ctx, held[:2])
 	ok(t, err)
 	if after[0].Reason != nil || after[1].Expires != nil || after[1].Reason == nil {
-		t.Errorf("once it is given back: %+v", after)
+		t.Errorf("after the lease is released: %+v", after)
 	}
 	_, err = w.alice.RenewLeases(ctx, append(held, held[0]))
 	refused(t, err, work.CodeInvalid)
@@ -196,7 +196,7 @@ func TestEnforcement(t *testing.T) {
 	x := share
 	x.Name = "capped"
 	var capped apitype.Task
-	w.poll("shares are made by MPS", func() bool {
+	w.poll("fractional GPUs use MPS", func() bool {
 		capped = w.running(w.alice, x)
 		if capped.Enforcement == "memory-capped" {
 			return true

@@ -44,7 +44,7 @@ func TestPanic(t *testing.T) {
 	}
 	defer late.Body.Close()
 	if _, err := new(bytes.Buffer).ReadFrom(late.Body); err == nil {
-		t.Error("a panic after half an answer looks like a whole one")
+		t.Error("a response truncated by a panic looks complete")
 	}
 	srv.Close() // This waits for the handlers, which write the log.
 	if n := strings.Count(log.String(), "panic=planted"); n != 2 || !strings.Contains(log.String(), "internal_test.go") {
@@ -62,7 +62,7 @@ func FuzzTokenID(f *testing.F) {
 			t.Errorf("a token made with ID %q has ID %q", text, got)
 		}
 		if id := tokenID(text); strings.HasPrefix(text, "gpk_") && !strings.HasPrefix(text, "gpk_"+id) {
-			t.Errorf("%q is said to have ID %q", text, id)
+			t.Errorf("tokenID(%q) = %q, which is not its prefix", text, id)
 		}
 	})
 }

@@ -48,12 +48,12 @@ func TestIsolationReads(t *testing.T) {
 				t.Errorf("%s: GET %s: %d, and alice is in %s", who, path, a.status, a.body)
 			}
 			if strings.Contains(path, fmt.Sprintf("/%d", x.ID)) && a.status != 404 {
-				t.Errorf("%s: GET %s: %d, want 404 as of one that never was", who, path, a.status)
+				t.Errorf("%s: GET %s: %d, want 404 as for a nonexistent task", who, path, a.status)
 			}
 		}
 	}
 	if a := w.call(w.role("viewer", "", false), "GET", "/v1/tasks", ""); !strings.Contains(a.body, "alice-name") {
-		t.Errorf("the check is blind: a viewer of all does not see the task either: %s", a.body)
+		t.Errorf("the check is vacuous: a global viewer does not see the task either: %s", a.body)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestIsolationWrites(t *testing.T) {
 		}
 	}
 	if after := look(); after != before {
-		t.Errorf("something of alice's has changed:\n%s\n%s", before, after)
+		t.Errorf("alice's state has changed:\n%s\n%s", before, after)
 	}
 	for ev, err := range w.admin.Events(t.Context(), client.EventQuery{After: newest - 1}) {
 		ok(t, err)
@@ -133,7 +133,7 @@ func TestIsolationWrites(t *testing.T) {
 	}
 	// Nor can another tenant's task depend on one of alice's.
 	if a := w.call(w.bobToken, "POST", "/v1/tasks", fmt.Sprintf(`{"command":["x"],"after":[%d]}`, x.ID)); a.status < 400 || strings.Contains(a.body, "alice") {
-		t.Errorf("bob's task comes after alice's: %d %s", a.status, a.body)
+		t.Errorf("bob's task can depend on alice's: %d %s", a.status, a.body)
 	}
 }
 

@@ -35,27 +35,27 @@ func TestLimits(t *testing.T) {
 	}
 	n, wait := enter(limited(work.RoleTenant, "1"))
 	if n != 20 || wait > 100*time.Millisecond {
-		t.Errorf("%d calls got in, then it waits %s, want 20 and a tenth of a second", n, wait)
+		t.Errorf("admitted %d calls with a retry after %s, want 20 and at most 100ms", n, wait)
 	}
 	if n, _ := enter(limited(work.RoleViewer, "2")); n != 20 {
-		t.Errorf("another token gets %d calls in, want 20", n)
+		t.Errorf("admitted %d calls for another token, want 20", n)
 	}
 	now = now.Add(wait)
 	if n, _ := enter(limited(work.RoleTenant, "1")); n != 1 {
-		t.Errorf("after the wait %d calls got in, want 1", n)
+		t.Errorf("admitted %d calls after the wait, want 1", n)
 	}
 	now = now.Add(time.Hour)
 	if n, _ := enter(limited(work.RoleTenant, "1")); n != 20 {
-		t.Errorf("after an hour %d calls got in, want 20", n)
+		t.Errorf("admitted %d calls after an hour, want 20", n)
 	}
 	for _, r := range []work.Role{work.RoleOperator, work.RoleAdmin} {
 		if n, _ := enter(limited(r, "3")); n != 1000 {
-			t.Errorf("%s gets %d calls in", r, n)
+			t.Errorf("%s: admitted %d calls, want no limit", r, n)
 		}
 	}
 	if l = newLimiter(Limits{}); l != nil {
 		if n, _ := enter(limited(work.RoleTenant, "1")); n != 1000 {
-			t.Errorf("without bounds %d calls got in", n)
+			t.Errorf("admitted only %d calls without limits", n)
 		}
 	}
 }
@@ -72,14 +72,14 @@ func TestLimitsAtOnce(t *testing.T) {
 		open = append(open, done)
 	}
 	if _, err := l.admit(c, now); err == nil {
-		t.Error("a third call is open")
+		t.Error("a third concurrent call was admitted")
 	}
 	if _, err := l.admit(limited(work.RoleTenant, "2"), now); err != nil {
 		t.Errorf("another's: %s", err)
 	}
 	open[0]()
 	if _, err := l.admit(c, now); err != nil {
-		t.Errorf("one has ended, and the next is refused: %s", err)
+		t.Errorf("a call was rejected after a slot was freed: %s", err)
 	}
 }
 
@@ -107,11 +107,11 @@ func TestLimitsUnknown(t *testing.T) {
 		t.Errorf("a neighbour in the same /64: %d, want 0", n)
 	}
 	if now = now.Add(2 * time.Second); failed("10.0.0.1:5") != 2 {
-		t.Error("after two seconds there are not two more")
+		t.Error("want two more calls allowed after two seconds")
 	}
 	for i := range 3 * maxBuckets {
 		if l.countAuthFailure(fmt.Sprintf("10.%d.%d.%d:1", i>>16, i>>8&255, i&255), now); len(l.authFailures) > maxBuckets { //nolint:errcheck // only counted
-			t.Fatalf("%d addresses are kept", len(l.authFailures))
+			t.Fatalf("the limiter retains %d addresses", len(l.authFailures))
 		}
 	}
 }

@@ -57,7 +57,7 @@ func TestLogs(t *testing.T) {
 	_, err = w.alice.Logs(t.Context(), l.ID, client.LogQuery{Follow: true})
 	refused(t, err, work.CodeNotFound)
 	if a := w.call(w.aliceToken, "HEAD", fmt.Sprintf("/v1/tasks/%d/logs?follow=true", x.ID), ""); a.status != 200 || a.header.Get("Content-Type") != "text/plain; charset=utf-8" || a.header.Get("X-Accel-Buffering") != "no" {
-		t.Errorf("a HEAD of a log that goes on: %d %v", a.status, a.header)
+		t.Errorf("HEAD with follow=true: %d %v", a.status, a.header)
 	}
 	// Following a member ends when it exits, although the other member still runs.
 	w.finish(x, 1, 0)
@@ -100,10 +100,10 @@ func TestLogsFollowed(t *testing.T) {
 	expect(t, lines, "hello\n") // each line as it comes
 	w.finish(x, 0, 0)
 	if rest := readAll(t, lines); rest != "" {
-		t.Errorf("after the end there is %q", rest)
+		t.Errorf("unexpected output after the task ended: %q", rest)
 	}
 	if got := readAll(t, w.logs(x, client.LogQuery{Follow: true})); got != fmt.Sprintf("started %d.1.0\nhello\n", x.ID) {
-		t.Errorf("an ended task followed: %q", got)
+		t.Errorf("following an ended task: got %q", got)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestLogsRevoked(t *testing.T) {
 		ok(t, err)
 		<-ended
 		if !strings.Contains(rec.text(), "started") {
-			t.Errorf("it was told %q", rec.text())
+			t.Errorf("the client received %q", rec.text())
 		}
 	})
 }
@@ -177,12 +177,12 @@ func TestLogsMoved(t *testing.T) {
 	}
 	_, err := w.alice.Logs(t.Context(), x.ID, client.LogQuery{Attempt: 3})
 	if says := refused(t, err, work.CodeNotFound); !strings.Contains(says, "the latest attempt is 2") {
-		t.Errorf("of an attempt that never was: %q", says)
+		t.Errorf("nonexistent attempt: got %q", says)
 	}
 	x.Epoch = 2
 	w.finish(x, 0, 0)
 	if rest := readAll(t, r); rest != "" {
-		t.Errorf("after the end there is %q", rest)
+		t.Errorf("unexpected output after the task ended: %q", rest)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestLogsAbortedOnShutdown(t *testing.T) {
 	r := w.logs(x, client.LogQuery{Follow: true})
 	w.stop()
 	if b, err := io.ReadAll(r); !errors.Is(err, io.ErrUnexpectedEOF) {
-		t.Errorf("the log of a task that waits, when the host stops: %q, %v, want an unexpected end", b, err)
+		t.Errorf("log of a queued task at server shutdown: %q, %v, want an unexpected EOF", b, err)
 	}
 }
 

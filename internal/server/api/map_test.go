@@ -15,7 +15,7 @@ func TestMap(t *testing.T) {
 	mig := w.running(w.alice, apitype.TaskSpec{GPUs: "2g.20gb"})
 	whole := w.running(w.alice, apitype.TaskSpec{GPUs: "1"})
 	var rows, others [][]int64
-	w.poll("both are drawn with their use", func() bool {
+	w.poll("the map shows both slices with their utilisation", func() bool {
 		m, err := w.alice.Map(t.Context())
 		ok(t, err)
 		if m.Seq == 0 || len(m.GPUs) != 2 || len(m.Hosts) != 1 || m.Models[m.GPUs[0].Model].Name != "H100-80GB" || m.Pools[m.Hosts[0].Pool] != "main" {

@@ -21,14 +21,14 @@ func TestScrapes(t *testing.T) {
 		{"another machine that claims to be this one", "10.0.0.7:5", "localhost", "", "", ScrapesLoopback, 401},
 		{"a proxy here", "127.0.0.1:5", "127.0.0.1:8470", "X-Forwarded-For", "", ScrapesLoopback, 401},
 		{"a proxy here that keeps the name", "127.0.0.1:5", "gpupool.example.com", "", "", ScrapesLoopback, 401},
-		{"a page led here", "127.0.0.1:5", "evil.example.com:8470", "", "", ScrapesLoopback, 401},
+		{"DNS rebinding", "127.0.0.1:5", "evil.example.com:8470", "", "", ScrapesLoopback, 401},
 		{"another machine with the token", "10.0.0.7:5", "10.0.0.1:8470", "", scraper, ScrapesLoopback, 200},
 		{"an admin", "10.0.0.7:5", "10.0.0.1:8470", "", admin, ScrapesLoopback, 200},
 		{"a tenant", "10.0.0.7:5", "10.0.0.1:8470", "", tenant, ScrapesLoopback, 403},
 		{"a guess", "10.0.0.7:5", "10.0.0.1:8470", "", "gpm_0", ScrapesLoopback, 403},
-		{"this machine, closed", "127.0.0.1:5", "127.0.0.1:8470", "", "", ScrapesToken, 401},
-		{"the token, closed", "127.0.0.1:5", "127.0.0.1:8470", "", scraper, ScrapesToken, 200},
-		{"nothing was set", "127.0.0.1:5", "127.0.0.1:8470", "", "", "", 401},
+		{"loopback when a token is required", "127.0.0.1:5", "127.0.0.1:8470", "", "", ScrapesToken, 401},
+		{"valid token when one is required", "127.0.0.1:5", "127.0.0.1:8470", "", scraper, ScrapesToken, 200},
+		{"no policy configured", "127.0.0.1:5", "127.0.0.1:8470", "", "", "", 401},
 		{"everyone", "10.0.0.7:5", "10.0.0.1:8470", "", "", ScrapesAll, 200},
 	} {
 		t.Run(x.name, func(t *testing.T) {

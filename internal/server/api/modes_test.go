@@ -19,10 +19,10 @@ func TestModes(t *testing.T) {
 	pools, err := w.alice.Pools(t.Context())
 	ok(t, err)
 	if s := pools[0].Shadow; s == nil || !strings.Contains(s.Sentence, "static holds 0.0 GPUs; dynamic would have needed about 0") {
-		t.Errorf("of a static pool: %+v", s)
+		t.Errorf("the static pool's shadow estimate is %+v", s)
 	}
 	if pools[1].Mode != "shadow" || pools[1].ModeBy != "" {
-		t.Errorf("a tenant sees %+v, want no name of who set the mode", pools[1])
+		t.Errorf("a tenant sees %+v, want ModeBy hidden", pools[1])
 	}
 	for _, x := range []struct{ method, path, body, says string }{
 		{"PUT", "/v1/pools/one/mode", `{"mode":"odd"}`, "invalid request"},

@@ -522,9 +522,9 @@ func TestOpenAPIFuzz(t *testing.T) {
 		}
 	}
 	if len(never) > most {
-		t.Errorf("of %d operations these were never answered well: %v; %v", len(w.doc.ops), never, w.seen)
+		t.Errorf("of %d operations, these never succeeded: %v; %v", len(w.doc.ops), never, w.seen)
 	}
-	t.Logf("never answered well: %v", never)
+	t.Logf("operations that never succeeded: %v", never)
 }
 
 // FuzzOpenAPI is the long form: make fuzz PKG=./internal/server/api.
@@ -559,7 +559,7 @@ func TestOpenAPIFuzzBites(t *testing.T) {
 			answer(rw, 200, "application/json", `{"items":[{"name":7}]}`)
 			return true
 		}, "the body is not as documented"},
-		"what is another's": {func(rw http.ResponseWriter, r *http.Request) bool {
+		"a cross-tenant leak": {func(rw http.ResponseWriter, r *http.Request) bool {
 			if r.URL.Path != "/v1/tasks" || r.URL.Query().Get("name") == "" || r.Method != http.MethodGet || strings.Contains(r.URL.RawQuery, marker) {
 				return false
 			}

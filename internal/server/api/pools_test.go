@@ -69,7 +69,7 @@ func TestInventory(t *testing.T) {
 		}
 	}
 	if g := of[x.ID]; g.Mode != "mig" || g.Units != 8 || len(g.Taken) != 4 || g.Milli != 429 || g.Health != "ok" || g.Holders[0].Name != "x" || g.Holders[0].Phase != "running" {
-		t.Errorf("the cut GPU is %+v", g)
+		t.Errorf("the MIG GPU is %+v", g)
 	}
 	if g := of[whole.ID]; g.Mode != "whole" || len(g.Taken) != 8 || g.Milli != 1000 || g.MemoryMiB < 79<<10 {
 		t.Errorf("the whole GPU is %+v", g)
@@ -96,7 +96,7 @@ func TestInventory(t *testing.T) {
 	boss, err := w.admin.Whoami(t.Context())
 	ok(t, err)
 	if me.ID == "" || me.Expires == nil {
-		t.Errorf("a tenant's token has no ID or no end: %+v", me)
+		t.Errorf("a tenant's token has no ID or no expiry: %+v", me)
 	}
 	me.ID, me.Expires = "", nil
 	if me != (apitype.Self{Role: "tenant", Tenant: "alice", How: "token", Version: "test", Hardware: "fake GPUs"}) || boss.Role != "admin" || boss.Tenant != "" {
@@ -114,7 +114,7 @@ func TestTenantLifecycle(t *testing.T) {
 	one, two := w.token("carol"), w.token("carol")
 	carol := w.client(two)
 	if one == two || w.call(one, "GET", "/v1/whoami", "").status != 200 {
-		t.Errorf("both tokens of carol should count")
+		t.Errorf("both of carol's tokens should be valid")
 	}
 	changed, err := w.admin.PutTenant(t.Context(), "carol", apitype.TenantSpec{Weight: 2})
 	ok(t, err)
@@ -191,27 +191,27 @@ func TestProblems(t *testing.T) {
 		status                          int
 		code, says                      string
 	}{
-		"unknown field":        {"POST", "/v1/tasks", `{"command":["x"],"gpu":"1"}`, "", 422, "invalid", "body.gpu unexpected property"},
-		"wrong type":           {"POST", "/v1/tasks", `{"command":"x"}`, "", 422, "invalid", "body.command"},
-		"no command":           {"POST", "/v1/tasks", `{}`, "", 422, "invalid", "command"},
-		"null command":         {"POST", "/v1/tasks", `{"command":null}`, "", 422, "invalid", "body.command expected array"},
-		"not JSON":             {"POST", "/v1/tasks", `{"command":`, "", 400, "invalid", ""},
-		"no body":              {"POST", "/v1/tasks", ``, "", 400, "invalid", ""},
-		"another type":         {"POST", "/v1/tasks", `command: [x]`, "application/yaml", 415, "invalid", ""},
-		"too large":            {"POST", "/v1/tasks", `{"command":["` + strings.Repeat("x", 1<<20) + `"]}`, "", 413, "invalid", ""},
-		"bad GPUs":             {"POST", "/v1/tasks", `{"command":["x"],"gpus":"many"}`, "", 422, "invalid", "body.gpus expected a count (2), a fraction"},
-		"bad environment":      {"POST", "/v1/tasks", `{"command":["x"],"env":["KEY"]}`, "", 422, "invalid", "KEY=VALUE"},
-		"unknown query":        {"GET", "/v1/tasks?stat=queued", "", "", 422, "invalid", "query.stat"},
-		"a number that is not": {"GET", "/v1/tasks/x", "", "", 422, "invalid", "path.id"},
-		"task 0":               {"GET", "/v1/tasks/0", "", "", 422, "invalid", "path.id"},
-		"unknown task":         {"GET", "/v1/tasks/99", "", "", 404, "not_found", "task 99 not found"},
-		"unknown path":         {"GET", "/v1/task", "", "", 404, "not_found", "/v1/task"},
-		"wrong method":         {"PATCH", "/v1/tasks", "", "", 405, "invalid", "GET, HEAD, POST"},
-		"a number too large":   {"POST", "/v1/leases/1/renew", `{"epoch":1e12}`, "", 422, "invalid", "body.epoch expected number <="},
-		"a number with a part": {"POST", "/v1/leases/1/renew", `{"epoch":1.5}`, "", 422, "invalid", "body.epoch expected integer"},
-		"a whole number":       {"POST", "/v1/leases/99/renew", `{"epoch":1.0}`, "", 404, "not_found", "lease 99 not found"},
-		"a size without unit":  {"POST", "/v1/tasks", `{"command":["x"],"memory":"16"}`, "", 422, "invalid", "body.memory expected a number and a unit"},
-		"epoch 0":              {"POST", "/v1/leases/1/renew", `{"epoch":0}`, "", 422, "invalid", "body.epoch"},
+		"unknown field":       {"POST", "/v1/tasks", `{"command":["x"],"gpu":"1"}`, "", 422, "invalid", "body.gpu unexpected property"},
+		"wrong type":          {"POST", "/v1/tasks", `{"command":"x"}`, "", 422, "invalid", "body.command"},
+		"no command":          {"POST", "/v1/tasks", `{}`, "", 422, "invalid", "command"},
+		"null command":        {"POST", "/v1/tasks", `{"command":null}`, "", 422, "invalid", "body.command expected array"},
+		"not JSON":            {"POST", "/v1/tasks", `{"command":`, "", 400, "invalid", ""},
+		"no body":             {"POST", "/v1/tasks", ``, "", 400, "invalid", ""},
+		"another type":        {"POST", "/v1/tasks", `command: [x]`, "application/yaml", 415, "invalid", ""},
+		"too large":           {"POST", "/v1/tasks", `{"command":["` + strings.Repeat("x", 1<<20) + `"]}`, "", 413, "invalid", ""},
+		"bad GPUs":            {"POST", "/v1/tasks", `{"command":["x"],"gpus":"many"}`, "", 422, "invalid", "body.gpus expected a count (2), a fraction"},
+		"bad environment":     {"POST", "/v1/tasks", `{"command":["x"],"env":["KEY"]}`, "", 422, "invalid", "KEY=VALUE"},
+		"unknown query":       {"GET", "/v1/tasks?stat=queued", "", "", 422, "invalid", "query.stat"},
+		"a non-numeric ID":    {"GET", "/v1/tasks/x", "", "", 422, "invalid", "path.id"},
+		"task 0":              {"GET", "/v1/tasks/0", "", "", 422, "invalid", "path.id"},
+		"unknown task":        {"GET", "/v1/tasks/99", "", "", 404, "not_found", "task 99 not found"},
+		"unknown path":        {"GET", "/v1/task", "", "", 404, "not_found", "/v1/task"},
+		"wrong method":        {"PATCH", "/v1/tasks", "", "", 405, "invalid", "GET, HEAD, POST"},
+		"a number too large":  {"POST", "/v1/leases/1/renew", `{"epoch":1e12}`, "", 422, "invalid", "body.epoch expected number <="},
+		"a fractional epoch":  {"POST", "/v1/leases/1/renew", `{"epoch":1.5}`, "", 422, "invalid", "body.epoch expected integer"},
+		"a whole number":      {"POST", "/v1/leases/99/renew", `{"epoch":1.0}`, "", 404, "not_found", "lease 99 not found"},
+		"a size without unit": {"POST", "/v1/tasks", `{"command":["x"],"memory":"16"}`, "", 422, "invalid", "body.memory expected a number and a unit"},
+		"epoch 0":             {"POST", "/v1/leases/1/renew", `{"epoch":0}`, "", 422, "invalid", "body.epoch"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var header []string
@@ -227,6 +227,6 @@ func TestProblems(t *testing.T) {
 	}
 	a := w.call(w.aliceToken, "POST", "/v1/tasks", `{"command":["x"],"env":"secret-value","grace":"secret-too"}`)
 	if strings.Contains(a.body, "secret-value") {
-		t.Errorf("a value that may be a secret comes back: %s", a.body)
+		t.Errorf("the response echoes a possible secret: %s", a.body)
 	}
 }

@@ -36,7 +36,7 @@ func TestQueueFull(t *testing.T) {
 	}
 	_, err := w.alice.Submit(t.Context(), apitype.TaskSpec{Command: []string{"x"}}, "")
 	if e, is := err.(*client.Error); !is || e.Status != 429 || e.RetryAfter < time.Second { //nolint:errorlint // methods of the client return it as it is
-		t.Errorf("the client says %#v, want when to try again", err)
+		t.Errorf("the client returned %#v, want a 429 with RetryAfter", err)
 	}
 	ps, err := w.alice.Pools(t.Context())
 	ok(t, err)
@@ -85,24 +85,24 @@ func TestHold(t *testing.T) {
 	x, err = w.alice.Act(t.Context(), x.ID, "release")
 	ok(t, err)
 	if x.Held || x.State == "queued" {
-		t.Errorf("released with the GPU free it is %+v", x)
+		t.Errorf("the task released onto a free GPU is %+v", x)
 	}
 	y := w.submit(w.alice, apitype.TaskSpec{})
 	if y.WaitsUntil != nil {
-		t.Errorf("behind its own tenant it expires at %v", y.WaitsUntil)
+		t.Errorf("a task queued behind its own tenant expires at %v", y.WaitsUntil)
 	}
 	if y := w.submit(w.bob, apitype.TaskSpec{}); y.WaitsUntil != nil {
 		t.Errorf("a tenant's first task expires at %v", y.WaitsUntil)
 	}
 	if y := w.submit(w.bob, apitype.TaskSpec{}); y.WaitsUntil == nil || y.WaitsUntil.Sub(y.Submitted) != time.Hour {
-		t.Errorf("it waits until %v, want an hour after %v", y.WaitsUntil, y.Submitted)
+		t.Errorf("the task expires at %v, want an hour after %v", y.WaitsUntil, y.Submitted)
 	}
 	_, err = w.bob.Act(t.Context(), y.ID, "hold")
 	refused(t, err, work.CodeNotFound)
 	y, err = w.alice.Act(t.Context(), y.ID, "hold")
 	ok(t, err)
 	if !y.Held || !strings.Contains(y.Reason.Message, "gpupool task release") {
-		t.Errorf("held it is %+v", y)
+		t.Errorf("the held task is %+v", y)
 	}
 	if _, err = w.alice.Act(t.Context(), y.ID, "hold"); err != nil {
 		t.Errorf("holding it again: %v", err)
@@ -134,7 +134,7 @@ func TestPreemptAndCheckpoint(t *testing.T) {
 	refused(t, err, work.CodeConflict) // it waits
 	_, err = w.alice.Act(t.Context(), x.ID, "preempt")
 	ok(t, err)
-	w.poll("the other one runs", func() bool {
+	w.poll("the other task runs", func() bool {
 		y, err := w.bob.Task(t.Context(), other.ID)
 		ok(t, err)
 		return y.State == "running"
@@ -221,7 +221,7 @@ func TestAfter(t *testing.T) {
 	y := w.submit(w.alice, apitype.TaskSpec{GPUs: "1/7", After: []uint64{x.ID}})
 	z := w.submit(w.alice, apitype.TaskSpec{GPUs: "1/7", AfterAny: []uint64{x.ID, y.ID}})
 	if y.Reason.Code != "waiting_for_tasks" || !slices.Equal(y.After, []uint64{x.ID}) || !slices.Equal(z.AfterAny, []uint64{x.ID, y.ID}) {
-		t.Errorf("they wait as %+v and %+v", y, z)
+		t.Errorf("the dependent tasks are %+v and %+v", y, z)
 	}
 	_, err := w.bob.Submit(t.Context(), apitype.TaskSpec{Command: []string{"x"}, After: []uint64{x.ID}}, "")
 	refused(t, err, work.CodeNotFound)
@@ -229,9 +229,9 @@ func TestAfter(t *testing.T) {
 	y, err = w.alice.WaitTask(t.Context(), y.ID, time.Minute)
 	ok(t, err)
 	if y.State != "cancelled" || y.Reason.Code != "dependency_failed" {
-		t.Errorf("after a task that failed it is %+v", y)
+		t.Errorf("after its dependency failed the task is %+v", y)
 	}
-	w.poll("the one after any runs", func() bool {
+	w.poll("the AfterAny task runs", func() bool {
 		z, err = w.alice.Task(t.Context(), z.ID)
 		ok(t, err)
 		return z.State == "running"

@@ -31,9 +31,9 @@ func TestReport(t *testing.T) {
 	a := w.running(w.alice, apitype.TaskSpec{GPUs: "1/7"})
 	w.running(w.bob, apitype.TaskSpec{GPUs: "2"})
 	w.running(w.bob, apitype.TaskSpec{GPUs: "1", Pool: "rest"})
-	w.poll("time passes in the books", func() bool { return reportOf(t, w.admin, "tenant").Total.StaticPeak == 4 })
+	w.poll("the usage ledger records the allocations", func() bool { return reportOf(t, w.admin, "tenant").Total.StaticPeak == 4 })
 	w.finish(a, 0, 0)
-	w.poll("the end is in the books", func() bool { return reportOf(t, w.alice, "pool").Total.Succeeded == 1 })
+	w.poll("the usage ledger records the end", func() bool { return reportOf(t, w.alice, "pool").Total.Succeeded == 1 })
 	for _, by := range []string{"pool", "tenant", "day"} {
 		r := reportOf(t, w.admin, by)
 		static, held, placed := 0.0, 0.0, 0

@@ -32,7 +32,7 @@ func TestRerunShell(t *testing.T) {
 	ok(t, w.secrets.DeleteShell("alice", original))
 	_, err = w.admin.Rerun(t.Context(), first.ID, false, rerunIn)
 	if why := refused(t, err, work.CodeConflict); !strings.Contains(why, "no longer stored") {
-		t.Errorf("an admin is told %q", why)
+		t.Errorf("rerun by an admin: got %q", why)
 	}
 	third, err := w.alice.Rerun(t.Context(), first.ID, false, rerunIn)
 	ok(t, err)

@@ -17,7 +17,7 @@ func TestSession(t *testing.T) {
 	link, err := w.alice.OpenSession(t.Context())
 	ok(t, err)
 	if a := w.whoami(link.Token); a.status != 401 {
-		t.Errorf("a link is good for a call: %s", a.body)
+		t.Errorf("a sign-in link was accepted as an API token: %s", a.body)
 	}
 	open := func(token string) apitype.Session {
 		t.Helper()
@@ -32,12 +32,12 @@ func TestSession(t *testing.T) {
 		}
 	}
 	if _, err := w.client(link.Token).OpenSession(t.Context()); err == nil {
-		t.Error("a link that was tried elsewhere still signs in")
+		t.Error("a link that was used as an API token still signs in")
 	}
 	link = open(w.aliceToken)
 	page := open(link.Token)
 	if a := w.whoami(page.Token); a.status != 200 || !strings.Contains(a.body, `"tenant":"alice"`) {
-		t.Errorf("the page is %d %s", a.status, a.body)
+		t.Errorf("whoami with the session token: %d %s", a.status, a.body)
 	}
 	if _, err := w.client(link.Token).OpenSession(t.Context()); err == nil {
 		t.Error("a link signs in twice")
@@ -45,18 +45,18 @@ func TestSession(t *testing.T) {
 	late := open(w.aliceToken)
 	now = now.Add(6 * time.Minute)
 	if _, err := w.client(late.Token).OpenSession(t.Context()); err == nil {
-		t.Error("a link signs in after its time")
+		t.Error("an expired link signs in")
 	}
 	again := open(open(page.Token).Token)
 	if !again.Expires.Equal(page.Expires) {
-		t.Errorf("a session that comes of another ends %s, and that one %s", again.Expires, page.Expires)
+		t.Errorf("a derived session expires at %s, its parent at %s", again.Expires, page.Expires)
 	}
 	page = open(open(w.aliceToken).Token)
 	w.revoke(w.aliceToken)
-	refused("the session of a token that was revoked", page.Token)
+	refused("a revoked token's session", page.Token)
 	other := open(open(w.bobToken).Token)
 	now = now.Add(12 * time.Hour)
-	refused("a session of yesterday", other.Token)
+	refused("an expired session", other.Token)
 }
 
 // revoke removes a token.

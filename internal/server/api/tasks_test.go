@@ -50,7 +50,7 @@ func TestTaskLifecycle(t *testing.T) {
 	}
 	_, err = w.alice.Cancel(t.Context(), x.ID)
 	if says := refused(t, err, work.CodeConflict); !strings.Contains(says, "already ended") {
-		t.Errorf("cancelling it says %q", says)
+		t.Errorf("cancelling an ended task: got %q", says)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestCancel(t *testing.T) {
 	running := w.running(w.alice, apitype.TaskSpec{})
 	queued := w.submit(w.alice, apitype.TaskSpec{})
 	if queued.State != "queued" || queued.Reason.Code != "waiting_for_gpus" || !strings.Contains(queued.Reason.Message, "0 of 1 GPUs free") {
-		t.Errorf("a task that waits is answered as %+v, want the reason with its arithmetic", queued)
+		t.Errorf("the queued task is %+v, want a reason with the GPU counts", queued)
 	}
 	x, err := w.alice.Explain(t.Context(), queued.ID)
 	ok(t, err)
@@ -85,10 +85,10 @@ func TestWait(t *testing.T) {
 	x := w.running(w.alice, apitype.TaskSpec{GPUs: "1/7"})
 	path := fmt.Sprintf("/v1/tasks/%d", x.ID)
 	if a := w.call(w.aliceToken, "GET", path+"?wait=1h&until=running", ""); !strings.Contains(a.body, `"running"`) {
-		t.Errorf("waiting for what has happened already: %d %s", a.status, a.body)
+		t.Errorf("waiting for a state already reached: %d %s", a.status, a.body)
 	}
 	if a := w.call(w.aliceToken, "GET", path+"?wait=30ms", ""); a.status != 200 || !strings.Contains(a.body, `"running"`) {
-		t.Errorf("a wait that is over: got %d %s, want the task as it is", a.status, a.body)
+		t.Errorf("wait timeout: got %d %s, want the task's current state", a.status, a.body)
 	}
 	for _, bad := range []string{"5", "-1s", "soon"} {
 		if a := w.call(w.aliceToken, "GET", path+"?wait="+bad, ""); a.status != 422 {
@@ -121,11 +121,11 @@ func TestLongPollEndsOnShutdown(t *testing.T) {
 	time.Sleep(20 * time.Millisecond) // usually the wait has begun then; either way it must end
 	w.stop()
 	if a := <-got; a.status != 200 || !strings.Contains(a.body, `"running"`) {
-		t.Errorf("a wait when the host stops: got %d %s, want the task as it is", a.status, a.body)
+		t.Errorf("wait at server shutdown: got %d %s, want the task's current state", a.status, a.body)
 	}
 	a := w.call(w.aliceToken, "POST", "/v1/tasks", `{"command":["x"]}`)
 	if p := checkProblem(t, a); p.Status != 503 || p.Code != "unavailable" || a.header.Get("Retry-After") == "" {
-		t.Errorf("a submission after the end: got %d %s, want 503 with Retry-After", a.status, a.body)
+		t.Errorf("submission after shutdown: got %d %s, want 503 with Retry-After", a.status, a.body)
 	}
 }
 
@@ -201,7 +201,7 @@ func TestTaskPages(t *testing.T) {
 	})
 	everything := all(t, w.admin.Tasks(t.Context(), client.TaskQuery{}))
 	if len(everything) != 24 || !slices.IsSortedFunc(everything, func(a, b apitype.Task) int { return cmp.Compare(a.ID, b.ID) }) {
-		t.Fatalf("all tasks are %d, or not by number", len(everything))
+		t.Fatalf("got %d tasks: wrong count, or not sorted by ID", len(everything))
 	}
 	for _, x := range everything {
 		if x.Reason.Code == "" && x.State == "queued" || x.Reason.Message == "" {
@@ -269,7 +269,7 @@ func TestLeaseLifecycle(t *testing.T) {
 	renewed, err := w.alice.RenewLease(t.Context(), l.ID, 1)
 	ok(t, err)
 	if !renewed.Expires.After(*l.Expires) {
-		t.Errorf("renewing moved the end from %s to %s", l.Expires, renewed.Expires)
+		t.Errorf("renewing moved the expiry from %s to %s", l.Expires, renewed.Expires)
 	}
 	_, err = w.alice.RenewLease(t.Context(), l.ID, 2)
 	refused(t, err, work.CodeStale)
@@ -279,10 +279,10 @@ func TestLeaseLifecycle(t *testing.T) {
 	waiting, err := w.alice.CreateLease(t.Context(), apitype.LeaseSpec{}, "")
 	ok(t, err)
 	if waiting.State != "queued" || waiting.Reason.Code != "waiting_for_gpus" || len(waiting.Devices) != 0 {
-		t.Errorf("a lease that waits is %+v", waiting)
+		t.Errorf("the queued lease is %+v", waiting)
 	}
 	if got, err := w.alice.WaitLease(t.Context(), waiting.ID, 20*time.Millisecond); err != nil || got.State != "queued" {
-		t.Errorf("waiting for it in vain: %+v, %v", got, err)
+		t.Errorf("WaitLease after its timeout: %+v, %v", got, err)
 	}
 	if got := all(t, w.alice.Leases(t.Context())); len(got) != 2 {
 		t.Errorf("%d leases, want 2", len(got))
@@ -332,7 +332,7 @@ func TestGangExplained(t *testing.T) {
 					}
 				}
 				if held != 1 {
-					t.Errorf("%d slices are held, want 1: a placement that was only tried is seen", held)
+					t.Errorf("%d slices are held, want 1: a trial placement is visible", held)
 				}
 			}
 		})

@@ -93,13 +93,13 @@ func TestTokenRotation(t *testing.T) {
 	c.at = c.at.Add(30 * time.Minute)
 	check("after it", map[string]int{first.Token: 401, second.Token: 200})
 	if a := w.whoami(first.Token); !strings.Contains(a.body, "was rotated") {
-		t.Errorf("the old one is refused with %s", a.body)
+		t.Errorf("the rotated token is rejected with %s", a.body)
 	}
 	third, err := w.admin.RotateToken(t.Context(), first.ID, apitype.Rotation{Overlap: "0s", ExpiresIn: "1m"})
 	ok(t, err)
 	check("without an overlap", map[string]int{first.Token: 401, second.Token: 401, third.Token: 200})
 	c.at = c.at.Add(time.Minute)
-	check("at its end", map[string]int{third.Token: 401})
+	check("after expiry", map[string]int{third.Token: 401})
 	ok(t, w.admin.RevokeToken(t.Context(), first.ID))
 	check("revoked", map[string]int{first.Token: 401, second.Token: 401, third.Token: 401})
 	_, err = w.admin.RotateToken(t.Context(), first.ID, apitype.Rotation{})
@@ -169,7 +169,7 @@ func TestTokensOverRestart(t *testing.T) {
 	for ev, err := range w.admin.Events(t.Context(), client.EventQuery{After: before}) {
 		ok(t, err)
 		if fact, is := ev.Fact.(map[string]any); ev.Kind != "token.set" || !is || strings.Contains(toJSON(t, fact), api.HashToken(x.Token)) {
-			t.Errorf("the fact is told as %+v", ev)
+			t.Errorf("got %+v, want a token.set event without the hash", ev)
 		}
 		break
 	}

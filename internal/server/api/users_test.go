@@ -67,7 +67,7 @@ func TestPeople(t *testing.T) {
 	call("ann", "GET", "/v1/whoami", "", 200, `"tenant":"ann"`)
 	call("ada", "GET", "/v1/whoami", "", 200, `"pays":"ada"`)
 	if a := call("root", "GET", "/v1/whoami", "", 200, ""); strings.Contains(a.body, "pays") {
-		t.Errorf("root has a tenant that is not there: %s", a.body)
+		t.Errorf("whoami reports a nonexistent tenant for root: %s", a.body)
 	}
 	call("ann", "GET", "/v1/tenants/ann", "", 200, `"limit_gpus":3`)
 	call("stranger", "GET", "/v1/whoami", "", 403, "cannot tell who you are")
@@ -121,7 +121,7 @@ func TestPeople(t *testing.T) {
 	}
 	w.journalLacks("kept-secret")
 	if left, err := filepath.Glob(filepath.Join(w.secrets.Dir, "*", ".shell-*")); err != nil || len(left) != 1 {
-		t.Errorf("shells that are kept: %v, %v", left, err)
+		t.Errorf("stored shells: %v, %v; want one", left, err)
 	}
 
 	session := func(header ...string) string {
@@ -134,7 +134,7 @@ func TestPeople(t *testing.T) {
 		a := w.call("", "POST", "/v1/tasks", task+`,"shell":{"dir":"/here"}}`, header...)
 		w.host.Inspect(func(e *engine.Engine) { s = e.Task(e.LastTask()).Spec })
 		if shell, err := w.secrets.Shell("ann", s.Shell); a.status != 201 || err != nil || shell.Dir != "/here" || shell.Limits != nil {
-			t.Errorf("what %s submits counts as typed: %d %+v, %v", what, a.status, shell, err)
+			t.Errorf("a submission by %s is treated as coming from the user's shell: %d %+v, %v", what, a.status, shell, err)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func (w *world) journalLacks(text string) {
 	w.t.Helper()
 	ok(w.t, w.journal.Load(w.t.Context(), func(uint64, []byte) error { return nil }, func(seq uint64, b []byte) error {
 		if strings.Contains(string(b), text) {
-			w.t.Errorf("record %d of the journal holds it: %s", seq, b)
+			w.t.Errorf("journal record %d contains the secret: %s", seq, b)
 		}
 		return nil
 	}))

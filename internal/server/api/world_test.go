@@ -244,7 +244,7 @@ func (w *world) poll(what string, done func() bool) {
 	w.t.Helper()
 	for end := time.Now().Add(2 * time.Minute); !done(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(end) {
-			w.t.Fatalf("after two minutes it is still not so that %s", what)
+			w.t.Fatalf("timed out after two minutes waiting until %s", what)
 		}
 	}
 }

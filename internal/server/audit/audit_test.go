@@ -79,7 +79,7 @@ func TestAppendOnly(t *testing.T) {
 	}
 	info, err := os.Stat(filepath.Join(dir, fileName))
 	if err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the file has mode %v, %v, want that only its owner reads it", info.Mode(), err)
+		t.Errorf("the file has mode %v, %v, want it readable only by its owner", info.Mode(), err)
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
@@ -137,7 +137,7 @@ func TestSharedDirectory(t *testing.T) {
 	for _, l := range []*Log{a, b} {
 		got := read(t, l, Query{})
 		if len(got) != n {
-			t.Fatalf("%d of %d entries are there", len(got), n)
+			t.Fatalf("found %d of %d entries", len(got), n)
 		}
 		for i, e := range got {
 			if e.Request != fmt.Sprint(i) {

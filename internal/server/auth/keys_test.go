@@ -52,13 +52,13 @@ func TestIssuerHangs(t *testing.T) {
 		go func() { first <- verify() }()
 		synctest.Wait()
 		if took := verify(); took > 0 {
-			t.Errorf("the second waits for %s", took)
+			t.Errorf("a concurrent verification blocked for %s", took)
 		}
 		if took := <-first; took != issuerTimeout {
-			t.Errorf("the first waits for %s", took)
+			t.Errorf("the first verification took %s, want the issuer timeout", took)
 		}
 		if took := verify(); took > 0 || fetches != 2 {
-			t.Errorf("the next waits for %s, and the issuer was asked %d times", took, fetches)
+			t.Errorf("the next verification blocked for %s, with %d key fetches", took, fetches)
 		}
 	})
 }

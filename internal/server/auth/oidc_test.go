@@ -162,11 +162,11 @@ func TestOIDCRefuses(t *testing.T) {
 		"not yet valid":               {i.sign(key, i.claims(map[string]any{"nbf": now.Add(time.Hour).Unix()})), "before the nbf"},
 		"no algorithm":                {none, "malformed"},
 		"the public key as a secret":  {confused, "malformed"},
-		"a stranger's key":            {i.sign(stranger, i.claims(nil)), "verify"},
+		"an untrusted key":            {i.sign(stranger, i.claims(nil)), "verify"},
 		"other claims, old signature": {parts[0] + "." + other + "." + parts[2], "verify"},
 		"no signature":                {parts[0] + "." + parts[1] + ".", "verify"},
 		"no tenant and no group":      {i.sign(key, i.claims(map[string]any{"gpupool_tenant": nil})), "grants no permissions"},
-		"a tenant that is no text":    {i.sign(key, i.claims(map[string]any{"gpupool_tenant": 7})), "grants no permissions"},
+		"a non-string tenant":         {i.sign(key, i.claims(map[string]any{"gpupool_tenant": 7})), "grants no permissions"},
 		"not a token":                 {"a.b.c", "malformed"},
 		"no subject":                  {i.sign(key, i.claims(map[string]any{"sub": nil})), "has no subject"},
 	} {
@@ -226,35 +226,35 @@ func TestOIDCKeys(t *testing.T) {
 	}
 	i.set(func(i *issuer) { i.down = true })
 	if _, err := o.Verify(t.Context(), i.sign(old, i.claims(far))); !auth.IsUnavailable(err) || !strings.Contains(err.Error(), "cannot reach the OIDC issuer") {
-		t.Errorf("an issuer that was never there: got %v, want an unavailable error", err)
+		t.Errorf("issuer down from the start: got %v, want an unavailable error", err)
 	}
 	i.set(func(i *issuer) { i.down = false })
 	if _, err := o.Verify(t.Context(), i.sign(old, i.claims(far))); !auth.IsUnavailable(err) {
-		t.Errorf("it is asked again at once: %v", err)
+		t.Errorf("the issuer was retried without backoff: %v", err)
 	}
 	clock = clock.Add(10 * time.Second)
 	check("a key", old, true)
 	i.set(func(i *issuer) { i.down = true })
 	check("a key while the issuer is down", old, true)
 	if _, err := o.Verify(t.Context(), i.sign(next, i.claims(far))); !auth.IsUnavailable(err) {
-		t.Errorf("a key that is not known while the issuer is down: got %v, want an unavailable error", err)
+		t.Errorf("unknown key while the issuer is down: got %v, want an unavailable error", err)
 	}
 	clock = clock.Add(2 * time.Hour)
-	check("a key while the issuer has been away for long", old, true)
+	check("a cached key after a long issuer outage", old, true)
 	i.set(func(i *issuer) { i.down, i.keys = false, append(i.keys, next) })
 	clock = clock.Add(10 * time.Second)
-	check("a key that is new", next, true)
-	check("the one before", old, true)
+	check("the new key", next, true)
+	check("the previous key", old, true)
 	i.set(func(i *issuer) { i.keys = []signKey{next} })
 	clock = clock.Add(2 * time.Hour)
-	check("a key that was withdrawn", old, false)
-	check("the one that is left", next, true)
+	check("a withdrawn key", old, false)
+	check("the remaining key", next, true)
 	i.set(func(i *issuer) { i.asked = 0 })
 	for range 5 {
-		check("a key that is known", next, true)
+		check("a cached key", next, true)
 	}
 	if i.asked > 0 {
-		t.Errorf("the issuer was asked %d times for keys that are known", i.asked)
+		t.Errorf("cached keys were fetched %d times", i.asked)
 	}
 }
 
@@ -270,7 +270,7 @@ func TestOIDCFlood(t *testing.T) {
 		}
 		clock = clock.Add(50 * time.Millisecond)
 		if _, err := o.Verify(t.Context(), good); err != nil {
-			t.Fatalf("a good token is held up: %s", err)
+			t.Fatalf("a valid token is blocked: %s", err)
 		}
 	}
 	if i.asked > 2 {
@@ -281,7 +281,7 @@ func TestOIDCFlood(t *testing.T) {
 	o = newVerifier(t, i, at(now))
 	_, _ = o.Verify(cancelled, good) // The first caller has already cancelled.
 	if _, err := o.Verify(t.Context(), good); err != nil {
-		t.Errorf("the next is held up: %s", err)
+		t.Errorf("the next token is blocked: %s", err)
 	}
 }
 

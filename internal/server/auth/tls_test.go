@@ -147,7 +147,7 @@ func TestTLSReload(t *testing.T) {
 		return &x509.Certificate{Subject: pkix.Name{CommonName: name}, DNSNames: []string{"gpupool.example.org"}}
 	}
 	if _, err := auth.NewTLS(auth.TLSOptions{Cert: cert, Key: key}); err == nil {
-		t.Error("files that are not there were taken")
+		t.Error("missing certificate files were accepted")
 	}
 	ca.write(cert, key, of("one"))
 	var log bytes.Buffer
@@ -164,7 +164,7 @@ func TestTLSReload(t *testing.T) {
 	}
 	want("one")
 	if s.Name() != "gpupool.example.org" {
-		t.Errorf("it is said to be for %q", s.Name())
+		t.Errorf("got server name %q", s.Name())
 	}
 	ca.write(cert, key, of("two"))
 	want("two")
@@ -174,7 +174,7 @@ func TestTLSReload(t *testing.T) {
 	want("two")
 	want("two")
 	if n := strings.Count(log.String(), "level=WARN"); n != 1 {
-		t.Errorf("it was warned %d times, want once: %s", n, log.String())
+		t.Errorf("got %d warnings, want one: %s", n, log.String())
 	}
 	ca.write(cert, filepath.Join(dir, "elsewhere.pem"), of("three")) // a mismatched key
 	want("two")
@@ -185,7 +185,7 @@ func TestTLSReload(t *testing.T) {
 	ca.write(cert, key, of("five"))
 	want("five")
 	if _, err := handshake(t, s, &tls.Config{RootCAs: ca.pool(), ServerName: "gpupool.example.org", MaxVersion: tls.VersionTLS11, MinVersion: tls.VersionTLS10}); err == nil {
-		t.Error("TLS 1.1 was taken")
+		t.Error("TLS 1.1 was accepted")
 	}
 }
 
@@ -253,7 +253,7 @@ func TestCertificates(t *testing.T) {
 			t.Errorf("%s %v: got %+v, %v, want role %q of %q", cert.Subject, cert.DNSNames, id, err, x.role, x.of)
 		}
 		if err == nil && !id.Expires.Equal(cert.NotAfter) {
-			t.Errorf("it counts until %s, the certificate until %s", id.Expires, cert.NotAfter)
+			t.Errorf("the identity expires at %s, the certificate at %s", id.Expires, cert.NotAfter)
 		}
 	}
 }

@@ -45,7 +45,7 @@ func TestForward(t *testing.T) {
 	status, body = ask("GET", "/v1/tasks")
 	expect("a read", status, body, http.StatusOK, "local")
 	status, body = ask("POST", "/v1/tasks")
-	expect("a write while nobody leads", status, body, http.StatusServiceUnavailable, "there is no leader")
+	expect("a write without a leader", status, body, http.StatusServiceUnavailable, "there is no leader")
 	m.leaderURL.Store(&leader.URL)
 	status, body = ask("POST", "/v1/tasks")
 	expect("a write", status, body, http.StatusOK, "leader heard POST from http://me")
@@ -54,12 +54,12 @@ func TestForward(t *testing.T) {
 		expect(path+", which only the leader knows", status, body, http.StatusOK, "leader heard GET")
 	}
 	status, body = ask("POST", "/v1/tasks", headerForwarded, "http://other")
-	expect("a write that another passed on", status, body, http.StatusServiceUnavailable, "is no longer the leader")
+	expect("an already forwarded write", status, body, http.StatusServiceUnavailable, "is no longer the leader")
 	m.remoteSite.Store(true)
 	status, body = ask("POST", "/v1/tasks")
-	expect("a leader elsewhere that says it is at 127.0.0.1", status, body, http.StatusServiceUnavailable, "journal.advertise")
+	expect("a remote leader that advertises 127.0.0.1", status, body, http.StatusServiceUnavailable, "journal.advertise")
 
 	m.serveAs(t.Context(), nil, newLagTracker(time.Now().Add(-time.Minute)))
 	status, body = ask("GET", "/v1/tasks")
-	expect("a read of one who heard nothing for a minute", status, body, http.StatusServiceUnavailable, "has had no contact")
+	expect("a read from a follower that is a minute stale", status, body, http.StatusServiceUnavailable, "has had no contact")
 }

@@ -23,7 +23,7 @@ func TestLagTracker(t *testing.T) {
 	} {
 		now := start.Add(time.Duration(i+1) * time.Second)
 		if k.observe(now, step.stored, step.have); k.staleness(now) != step.age {
-			t.Errorf("look %d: %s old, want %s", i, k.staleness(now), step.age)
+			t.Errorf("step %d: staleness %s, want %s", i, k.staleness(now), step.age)
 		}
 	}
 }

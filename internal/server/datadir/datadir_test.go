@@ -49,7 +49,7 @@ func TestToken(t *testing.T) {
 		t.Errorf("got %q, %v, want the credential", token, err)
 	}
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a credential was written down: %v", err)
+		t.Errorf("a credential was written to disk: %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(data, MetricsToken), []byte("\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -80,7 +80,7 @@ func TestFind(t *testing.T) {
 	_ = lock.Close()
 	want.Running = false
 	if got, err := Find(data); got != want {
-		t.Errorf("found %+v, %v, after its end", got, err)
+		t.Errorf("found %+v, %v after shutdown", got, err)
 	}
 	if err := Write(filepath.Join(data, ServerFile), []byte("{}")); err != nil {
 		t.Fatal(err)

@@ -36,21 +36,21 @@ func TestClock(t *testing.T) {
 				wall += work.Time(x.jumps[passed] + step)
 				now := c.now(wall, passed+step)
 				if d := now.Sub(was); d < step*9/10 || d > step*11/10 {
-					t.Fatalf("in a second the pool's time went on by %s", d)
+					t.Fatalf("the clock advanced by %s in one second", d)
 				}
 				was = now
 			}
 			if off := was.Sub(wall); (off - x.want).Abs() > time.Second {
-				t.Errorf("the pool's time is off by %s, want %s", off, x.want)
+				t.Errorf("the clock is off by %s, want %s", off, x.want)
 			}
 			if all := was.Sub(from); all < x.after*9/10 || all > x.after*11/10 {
-				t.Errorf("%s passed, and %s of the pool's time", x.after, all)
+				t.Errorf("in %s the clock advanced by %s", x.after, all)
 			}
 		})
 	}
 	c := newClock(0, start)
 	if a, b := c.now(start, time.Second), c.now(start-5, time.Second/2); b != a {
-		t.Errorf("the pool's time went from %d to %d when none passed", a, b)
+		t.Errorf("the clock moved from %d to %d although no time passed", a, b)
 	}
 }
 

@@ -22,23 +22,23 @@ func TestRunnerFails(t *testing.T) {
 		id, next := l.submit(spec("1", "10m", "badly")), l.submit(spec("1", "1s"))
 		after(9 * time.Minute)
 		if s := l.state(id); s != work.StateRunning {
-			t.Errorf("while its program runs it is %s", s)
+			t.Errorf("the task is %s while its program runs", s)
 		}
 		if s := l.state(next); s != work.Queued {
-			t.Errorf("the next one is %s on a GPU that is in use", s)
+			t.Errorf("the next task is %s on a GPU that is in use", s)
 		}
 		l.Inspect(func(e *engine.Engine) {
 			if x, err := e.Explain(id); err != nil || !strings.Contains(x.Reason.Msg, errInjected.Error()) {
-				t.Errorf("explain says %q, %v; want why it is not known how it is", x.Reason.Msg, err)
+				t.Errorf("Explain returned %q, %v; want the injected error as the reason", x.Reason.Msg, err)
 			}
 		})
 		w.runner.SetFault(nil)
 		after(3 * time.Minute)
 		if s := l.state(id); s != work.Failed {
-			t.Errorf("after its end it is %s, want failed: its code was 3", s)
+			t.Errorf("the task is %s after exit code 3, want failed", s)
 		}
 		if s := l.state(next); s != work.Succeeded {
-			t.Errorf("the next one is %s", s)
+			t.Errorf("the next task is %s", s)
 		}
 		l.checkConsistent()
 		_ = l.end()
@@ -63,15 +63,15 @@ func TestStopFails(t *testing.T) {
 		}
 		after(10 * time.Minute)
 		if s := l.state(id); s != work.StateRunning {
-			t.Errorf("while its program runs it is %s", s)
+			t.Errorf("the task is %s while its program runs", s)
 		}
 		w.runner.SetFault(nil)
 		after(time.Minute)
 		if s := l.state(id); s != work.StateCancel {
-			t.Errorf("a minute after it can be ended it is %s", s)
+			t.Errorf("the task is %s a minute after stopping became possible, want cancelled", s)
 		}
 		if !w.runner.Program(stray).Stopped {
-			t.Error("a process that nobody owns was left running")
+			t.Error("an orphaned process was left running")
 		}
 		l.checkConsistent()
 		w.nothingHeld()

@@ -25,24 +25,24 @@ func TestTaskRuns(t *testing.T) {
 		l.setUp()
 		id := l.submit(spec("1/7", "10s"))
 		if s := l.state(id); s != work.Starting {
-			t.Errorf("after its submission it is %s, want starting: there is room", s)
+			t.Errorf("the submitted task is %s, want starting: there is free capacity", s)
 		}
 		after(1900 * time.Millisecond) // Enabling MIG and creating an instance take two seconds.
 		if s := l.state(id); s != work.Starting {
-			t.Errorf("while its slice is made it is %s", s)
+			t.Errorf("the task is %s while its slice is being created", s)
 		}
 		after(200 * time.Millisecond)
 		if s := l.state(id); s != work.StateRunning {
-			t.Errorf("after that it is %s, want running", s)
+			t.Errorf("the task is %s once its slice exists, want running", s)
 		}
 		after(10 * time.Second)
 		if s := l.state(id); s != work.Succeeded {
-			t.Errorf("at the end it is %s", s)
+			t.Errorf("the task's final state is %s", s)
 		}
 		failing := l.submit(spec("1", "1s", "badly"))
 		after(5 * time.Second)
 		if s := l.state(failing); s != work.Failed {
-			t.Errorf("the failing one is %s", s)
+			t.Errorf("the failing task is %s", s)
 		}
 		l.checkConsistent()
 		w.nothingHeld()
@@ -61,7 +61,7 @@ func TestPoolsPrecedeFirstInventory(t *testing.T) {
 		synctest.Wait()
 		l.Inspect(func(e *engine.Engine) {
 			if len(e.Hosts()) != 1 {
-				t.Errorf("after the first look %d hosts are known", len(e.Hosts()))
+				t.Errorf("got %d hosts after the first inventory, want 1", len(e.Hosts()))
 			}
 		})
 		_ = l.end()
@@ -103,10 +103,10 @@ func TestDurableFirst(t *testing.T) {
 		}
 		after(time.Second)
 		if len(answered) > 0 || len(l.Watch(seen).Events) > 0 {
-			t.Errorf("%d replies and %d facts left before the journal had them", len(answered), len(l.Watch(seen).Events))
+			t.Errorf("%d replies and %d facts were sent before the journal commit", len(answered), len(l.Watch(seen).Events))
 		}
 		if inv, err := w.driver.Observe(t.Context()); err != nil || len(inv.Parts) > 0 {
-			t.Errorf("commands left before the journal had their facts: %+v, %v", inv.Parts, err)
+			t.Errorf("commands were sent before their facts were committed: %+v, %v", inv.Parts, err)
 		}
 		close(slow.gate)
 		replies.Wait()
@@ -114,7 +114,7 @@ func TestDurableFirst(t *testing.T) {
 			t.Errorf("20 submissions took %d commits, want 2: the first, and the rest together", got)
 		}
 		if len(l.Watch(seen).Events) == 0 {
-			t.Error("subscribers heard nothing")
+			t.Error("subscribers received no events")
 		}
 		_ = l.end()
 	})
@@ -193,16 +193,16 @@ func TestJournalFails(t *testing.T) {
 			t.Errorf("Run returned %v, want the journal's error", err)
 		}
 		if _, err := l.Apply(t.Context(), engine.Tick{}); err == nil {
-			t.Error("a stopped host took an event")
+			t.Error("a stopped loop accepted an event")
 		}
 		if inv, err := w.driver.Observe(t.Context()); err != nil || len(inv.Parts) != 1 {
-			t.Errorf("%+v stand, %v; want the first task's part alone", inv.Parts, err)
+			t.Errorf("got allocations %+v, %v; want only the first task's", inv.Parts, err)
 		}
 		w.journal.FailWith(nil)
 		l = w.start()
 		after(time.Second)
 		if s := l.state(kept); s != work.StateRunning {
-			t.Errorf("the task from before is %s", s)
+			t.Errorf("the earlier task is %s", s)
 		}
 		if s := l.state(kept + 1); s != "" {
 			t.Errorf("the task that was not acknowledged is %s", s)
@@ -237,7 +237,7 @@ func TestCrashEverywhere(t *testing.T) {
 		if !died {
 			t.Logf("%d commits, died at each", n-1)
 			if n < 20 {
-				t.Errorf("the history is too short to say much")
+				t.Errorf("the history is too short for a meaningful test")
 			}
 			return
 		}
@@ -321,13 +321,13 @@ func TestAdoption(t *testing.T) {
 		l = w.start()
 		after(time.Second)
 		if s := l.state(short); s != work.Failed {
-			t.Errorf("the one that ended meanwhile is %s, want failed", s)
+			t.Errorf("the task that exited in the meantime is %s, want failed", s)
 		}
 		if s := l.state(long); s != work.StateRunning {
-			t.Errorf("the one that runs is %s", s)
+			t.Errorf("the long-running task is %s", s)
 		}
 		if !w.runner.Program(stray).Stopped {
-			t.Error("a process that nobody owns was left running")
+			t.Error("an orphaned process was left running")
 		}
 		if w.runner.Program(runner.ID{Task: uint64(long), Epoch: 1}).Stopped {
 			t.Error("a process with an owner was stopped")
@@ -343,9 +343,9 @@ func TestDriverFaults(t *testing.T) {
 		heal    func(w *world)
 		failing int // minimum number of failed allocations
 	}{
-		{"a carve fails", func(w *world) { w.driver.FailCarves(2, driver.ErrHardware) }, nil, 1}, // Both failures may hit the same attempt.
-		{"a carve stops half way", func(w *world) { w.driver.FailCarvesHalfway(1) }, nil, 1},
-		{"a free stops half way", func(w *world) { w.driver.FailFreesHalfway(2) }, nil, 0},
+		{"Carve fails", func(w *world) { w.driver.FailCarves(2, driver.ErrHardware) }, nil, 1}, // Both failures may hit the same attempt.
+		{"Carve fails halfway", func(w *world) { w.driver.FailCarvesHalfway(1) }, nil, 1},
+		{"Free fails halfway", func(w *world) { w.driver.FailFreesHalfway(2) }, nil, 0},
 		{"the driver hangs", func(w *world) { w.driver.SetDelay(-1) }, func(w *world) { w.driver.SetDelay(0) }, 1},
 		{"the driver is slow", func(w *world) { w.driver.SetDelay(3 * time.Second) }, nil, 0},
 	} {
@@ -402,7 +402,7 @@ func TestHostLost(t *testing.T) {
 		w.driver.LoseHost(on, false)
 		after(2 * time.Minute)
 		if s := l.state(id); s != work.Succeeded {
-			t.Errorf("at the end it is %s", s)
+			t.Errorf("the task's final state is %s", s)
 		}
 		if !w.runner.Program(runner.ID{Task: uint64(id), Epoch: 1}).Stopped {
 			t.Error("the old member was not ended when its host came back")
@@ -427,7 +427,7 @@ func TestRemovedSite(t *testing.T) {
 		id := l.submit(spec("1", "1m"))
 		after(10 * time.Second)
 		if s := l.state(id); s != work.Queued {
-			t.Errorf("a task for GPUs that nobody serves is %s, want it to wait", s)
+			t.Errorf("a task for GPUs that no site serves is %s, want queued", s)
 		}
 		if _, err := l.Apply(t.Context(), engine.RemoveHost{Host: "fake-0001", By: "ann"}); err != nil {
 			t.Error(err)
@@ -492,7 +492,7 @@ func TestSnapshotFails(t *testing.T) {
 			t.Errorf("%d snapshots were tried over %d facts, want one after 40 and then one each 5 at most", tries, facts)
 		}
 		if heard.unsaved != tries {
-			t.Errorf("the watcher heard of %d of %d failures", heard.unsaved, tries)
+			t.Errorf("the watcher was notified of %d of %d failures", heard.unsaved, tries)
 		}
 		w.journal.FailWith(nil)
 		for range 2 {
@@ -557,7 +557,7 @@ func TestSiteReportsDoNotPileUp(t *testing.T) {
 		}()
 		synctest.Wait()
 		if n := len(h.inbox); n != 1 {
-			t.Errorf("%d looks stand before whoever comes now, want the last", n)
+			t.Errorf("%d observations are queued in the inbox, want only the latest", n)
 		}
 	})
 }

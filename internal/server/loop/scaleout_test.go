@@ -47,7 +47,7 @@ func TestScaleOut(t *testing.T) {
 		}
 		after(time.Second)
 		if len(h.asked) != 1 {
-			t.Fatalf("the hook was called %d times, want once for two too many that wait", len(h.asked))
+			t.Fatalf("the hook was called %d times, want once for two tasks over the backlog threshold", len(h.asked))
 		}
 		after(2 * time.Minute)
 		last := l.submit(spec("1", "1h")) // the cooldown is over, the first call is not
@@ -60,7 +60,7 @@ func TestScaleOut(t *testing.T) {
 		l.submit(spec("1", "1h"))
 		after(time.Second)
 		if len(h.asked) != 2 {
-			t.Errorf("after the first call was back it was called %d times in all, want 2", len(h.asked))
+			t.Errorf("got %d hook calls after the first returned, want 2", len(h.asked))
 		}
 		if err := l.end(); err != nil { // the second call hangs still
 			t.Error(err)

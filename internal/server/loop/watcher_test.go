@@ -72,7 +72,7 @@ func TestWatcher(t *testing.T) {
 		l.post(t.Context(), Inventory("fake", must(w.driver.Observe(t.Context()))))
 		id := l.submit(spec("1g.10gb", "1h"))
 		if _, err := l.Apply(t.Context(), engine.Submit{Spec: spec("9", "1h")}); err == nil {
-			t.Error("nine GPUs of two were granted")
+			t.Error("a request for nine GPUs was accepted by a pool of two")
 		}
 		after(20 * time.Second) // Enabling MIG takes a while.
 		v := l.View()
@@ -86,13 +86,13 @@ func TestWatcher(t *testing.T) {
 			t.Errorf("%d views were made while nothing changed", n)
 		}
 		if l.View() != v {
-			t.Error("a view was replaced that nothing had changed of")
+			t.Error("the view was rebuilt although nothing changed")
 		}
 		if err := l.end(); err != nil {
 			t.Fatal(err)
 		}
 		if heard.gap || heard.last != l.LastEvent() || heard.refused != 1 || !slices.Contains(heard.kinds, "part.carved") || !slices.Contains(heard.kinds, "member.started") {
-			t.Errorf("it was told %v up to %d of %d, with a gap: %v; %d refusals", heard.kinds, heard.last, l.LastEvent(), heard.gap, heard.refused)
+			t.Errorf("the watcher got %v up to event %d of %d; gap: %v; %d rejections", heard.kinds, heard.last, l.LastEvent(), heard.gap, heard.refused)
 		}
 	})
 }

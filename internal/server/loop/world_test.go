@@ -170,7 +170,7 @@ func (w *world) nothingHeld() {
 	w.t.Helper()
 	inv, err := w.driver.Observe(w.t.Context())
 	if err != nil || len(inv.Parts) > 0 {
-		w.t.Errorf("parts %+v still stand (%v)", inv.Parts, err)
+		w.t.Errorf("allocations %+v were not freed (%v)", inv.Parts, err)
 	}
 }
 

@@ -77,7 +77,7 @@ func TestFollower(t *testing.T) {
 	w.has("gpupool_leader 0", "gpupool_journal_behind_records 3")
 	got := w.read().scrape(t, "")
 	if shared := regexp.MustCompile(`(?m)^gpupool_.*(pool|tenant|kind|host)=.*`).FindString(got); shared != "" || !strings.Contains(got, "process_cpu_seconds_total") {
-		t.Errorf("a server that follows shows %q in\n%s", shared, got)
+		t.Errorf("a follower exports %q in\n%s", shared, got)
 	}
 	w.m.SetRole(true, 0, 0)
 	w.has("gpupool_leader 1", `gpupool_queue_tasks{pool="p0",priority="normal"} 0`)
@@ -88,12 +88,12 @@ func TestRefusals(t *testing.T) {
 	w.show(0)
 	for _, s := range []work.Spec{func() work.Spec { s := spec(0, "9"); return s }(), func() work.Spec { s := spec(0, "1"); s.Pool = "made-up-by-a-user"; return s }()} {
 		if _, err := w.do(engine.Submit{Spec: s}); err == nil {
-			t.Fatal("it was accepted")
+			t.Fatal("an invalid submission was accepted")
 		}
 	}
 	w.has(`gpupool_submissions_rejected_total{pool="p0",reason="impossible"} 1`)
 	if got := w.read().scrape(t, ""); strings.Contains(got, "made-up") {
-		t.Error("whatever a user writes as a pool becomes a series")
+		t.Error("a user-supplied pool name became a label value")
 	}
 }
 
@@ -192,7 +192,7 @@ func TestModes(t *testing.T) {
 	w.show(0)
 	w.has(`gpupool_pool_mode{mode="static",pool="p0"} 1`, `gpupool_pool_mode{mode="dynamic",pool="p0"} 0`, `gpupool_pool_fallen_back{pool="p0"} 1`, `gpupool_pool_mode_changes_total{mode="static",pool="p0"} 1`)
 	if got := grep(w.read().scrape(t, ""), "gpupool_pool_fallbacks_total"); len(got) != 1 || !strings.HasSuffix(got[0], " 0") {
-		t.Errorf("what an operator did counts as done by the pool itself: %v", got)
+		t.Errorf("an operator's mode change was counted as an automatic fallback: %v", got)
 	}
 }
 
@@ -323,7 +323,7 @@ func (w *world) agrees(m *Metrics, seed uint64) {
 			}
 		}
 		if n != p.Waiting || oldest != want {
-			w.t.Errorf("seed %d, pool %s: %d wait, the first since %d; the engine says %d, since %d", seed, p.Name, n, oldest, p.Waiting, want)
+			w.t.Errorf("seed %d, pool %s: %d queued, the oldest since %d; the engine has %d, since %d", seed, p.Name, n, oldest, p.Waiting, want)
 		}
 	}
 	stand := 0
@@ -343,7 +343,7 @@ func (w *world) agrees(m *Metrics, seed uint64) {
 		}
 	}
 	if stand != parts {
-		w.t.Errorf("seed %d: %d parts stand, the engine says %d", seed, parts, stand)
+		w.t.Errorf("seed %d: %d allocations, the engine has %d", seed, parts, stand)
 	}
 	if w.t.Failed() {
 		w.t.FailNow()
@@ -394,7 +394,7 @@ func TestSeriesDoNotGrow(t *testing.T) {
 	}
 	w.m.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) {
 		if len(tasks) != 0 {
-			t.Errorf("%d tasks that have ended are remembered", len(tasks))
+			t.Errorf("%d ended tasks are still tracked", len(tasks))
 		}
 	})
 }
@@ -423,7 +423,7 @@ func TestDefined(t *testing.T) {
 		}
 		d, known := defs[f.GetName()]
 		if !known {
-			t.Errorf("%s is shown and not defined", f.GetName())
+			t.Errorf("%s is exported but not defined", f.GetName())
 			continue
 		}
 		if kind := strings.ToLower(f.GetType().String()); kind != d.Kind || f.GetHelp() != d.Help {
@@ -466,7 +466,7 @@ func labelNames(m *dto.Metric) []string {
 func TestSeeded(t *testing.T) {
 	m := seeded(t, Options{AlertThresholds: map[string]float64{"waiting_above": 5}}, engine.Config{}, memory.New())
 	if got := m.scrape(t, ""); !strings.Contains(got, `gpupool_alert_bound{bound="waiting_above"} 5`) || !strings.Contains(got, "process_cpu_seconds_total") {
-		t.Error("there is no bound, or nothing about the process")
+		t.Error("the alert threshold or the process metrics are missing")
 	}
 	const lost = "\ngpupool_trace_spans_dropped_total "
 	if got := m.scrape(t, ""); !strings.Contains(got, lost+"0\n") {

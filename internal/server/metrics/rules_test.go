@@ -58,10 +58,10 @@ func TestRulesAreComplete(t *testing.T) {
 			t.Errorf("docs/monitoring.md has no runbook for %s", a[1])
 		}
 		if !strings.Contains(rules, "docs/monitoring.md#"+strings.ToLower(a[1])+"\n") {
-			t.Errorf("%s does not lead to its runbook", a[1])
+			t.Errorf("%s does not link to its runbook", a[1])
 		}
 		if !regexp.MustCompile(`alertname: `+a[1]+`\n\s+eval_time: \w+\n\s+exp_alerts:\n`).MatchString(tests) || !regexp.MustCompile(`alertname: `+a[1]+`, eval_time: \w+, exp_alerts: \[\]`).MatchString(tests) {
-			t.Errorf("no test sees %s fire and be quiet", a[1])
+			t.Errorf("%s needs both a firing and a non-firing rule test", a[1])
 		}
 	}
 	known := map[string]bool{}

@@ -43,7 +43,7 @@ func TestDatagrams(t *testing.T) {
 		}
 		_ = l.Close()
 		if err := n.Ready("nobody listens"); err == nil {
-			t.Error("no error though nobody listens")
+			t.Error("Ready succeeded without a listener")
 		}
 	}
 }
@@ -61,7 +61,7 @@ func TestEnvironment(t *testing.T) {
 	}
 	other, err := NewNotifier(env(map[string]string{"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "7"}), 1)
 	if err != nil || other.watchdog != 0 {
-		t.Errorf("another's watchdog is pinged: %v, %v", other.watchdog, err)
+		t.Errorf("the watchdog of another PID is enabled: %v, %v", other.watchdog, err)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestWatchdog(t *testing.T) {
 		time.Sleep(5*time.Minute + time.Second)
 		synctest.Wait()
 		if pings.Load() != 11 || failed.Load() != 0 {
-			t.Errorf("in five minutes pinged %d times, failed %d: want 11, at once and each half of a minute", pings.Load(), failed.Load())
+			t.Errorf("got %d pings and %d failures in five minutes; want 11 pings, one at the start and one every 30s", pings.Load(), failed.Load())
 		}
 		state.Store(errNoDisk)
 		time.Sleep(time.Minute)

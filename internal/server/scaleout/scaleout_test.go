@@ -99,7 +99,7 @@ func TestWebhookTimeout(t *testing.T) {
 	defer hang.Close()
 	err := Hook{Webhook: hang.URL + "?key=secret", Timeout: 50 * time.Millisecond}.Request(t.Context(), "main", 1, 1)
 	if err == nil || !strings.Contains(err.Error(), "longer than 50ms") || strings.Contains(err.Error(), "secret") {
-		t.Errorf("got %v, want that it took too long, without the address", err)
+		t.Errorf("got %v, want a timeout error without the address", err)
 	}
 }
 

@@ -55,10 +55,10 @@ func TestModelsKeepOffGPUsThatAreTooSmall(t *testing.T) {
 		"a small model":           {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.LearnedMemory{}, nil},
 		"28 GiB of weights":       {vllmModel(t, "m", modelfiletest.Qwen14B()), endpoint.LearnedMemory{}, []string{"L40S", "H100"}},
 		"a long context":          {vllmModel(t, "m", modelfiletest.Qwen14B(), "--max-model-len", "128K"), endpoint.LearnedMemory{}, []string{"H100"}},
-		"a KV cache it asked for": {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.LearnedMemory{MinKVMiB: 30 << 10}, []string{"L40S", "H100"}},
+		"a learned KV cache size": {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.LearnedMemory{MinKVMiB: 30 << 10}, []string{"L40S", "H100"}},
 		"an unknown size":         {remote, endpoint.LearnedMemory{}, []string{"H100"}},
 		"any command":             {opaque, endpoint.LearnedMemory{}, nil},
-		"one that ran out":        {opaque, endpoint.LearnedMemory{TooSmallMiB: 23034}, []string{"L40S", "H100"}},
+		"after out of memory":     {opaque, endpoint.LearnedMemory{TooSmallMiB: 23034}, []string{"L40S", "H100"}},
 	} {
 		must(t, s.Put(t.Context(), c.spec, nil))
 		d := *s.described("m")

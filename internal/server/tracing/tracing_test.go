@@ -242,7 +242,7 @@ func (c *collector) oneTrace(t *testing.T) {
 	var root *tracepb.Span
 	for _, s := range c.spans {
 		if was, twice := ids[string(s.GetSpanId())]; twice {
-			t.Errorf("%s and %s have one id", was, s.GetName())
+			t.Errorf("%s and %s have the same ID", was, s.GetName())
 		}
 		ids[string(s.GetSpanId())] = s.GetName()
 		if s.GetKind() == tracepb.Span_SPAN_KIND_SERVER {
@@ -252,11 +252,11 @@ func (c *collector) oneTrace(t *testing.T) {
 	for _, s := range c.spans {
 		switch {
 		case !bytes.Equal(s.GetTraceId(), root.GetTraceId()):
-			t.Errorf("%s is of another trace", s.GetName())
+			t.Errorf("%s belongs to another trace", s.GetName())
 		case s != root && !bytes.Equal(s.GetParentSpanId(), root.GetSpanId()):
-			t.Errorf("%s is not below the task", s.GetName())
+			t.Errorf("%s is not a child of the task span", s.GetName())
 		case s != root && attr(s.GetAttributes(), "gpupool.tenant").GetStringValue() != "vision":
-			t.Errorf("%s does not say whose it is: %v", s.GetName(), s.GetAttributes())
+			t.Errorf("%s lacks the tenant attribute: %v", s.GetName(), s.GetAttributes())
 		}
 		if strings.Contains(s.String(), "SECRET") {
 			t.Errorf("%s shows the environment", s.GetName())
@@ -279,20 +279,20 @@ func TestParent(t *testing.T) {
 	told := tr.Traceparent(1, 1, s.Trace)
 	for _, x := range c.spans {
 		if got := fmt.Sprintf("%x", x.GetTraceId()); got != trace {
-			t.Errorf("%s is of trace %s, want %s", x.GetName(), got, trace)
+			t.Errorf("%s has trace ID %s, want %s", x.GetName(), got, trace)
 		}
 		if x.GetName() == "x" && fmt.Sprintf("%x", x.GetParentSpanId()) != parent {
-			t.Errorf("the task is below %x, want %s", x.GetParentSpanId(), parent)
+			t.Errorf("the task span has parent %x, want %s", x.GetParentSpanId(), parent)
 		}
 		if want := fmt.Sprintf("00-%s-%x-01", trace, x.GetSpanId()); x.GetName() == "run" && told != want {
-			t.Errorf("the process is told %s, want %s", told, want)
+			t.Errorf("the process got traceparent %s, want %s", told, want)
 		}
 	}
 	if len(c.spans) != 7 {
 		t.Errorf("%d spans, want task, queue, placement, carve, start, run and stop of one task:\n%s", len(c.spans), strings.Join(c.lines(), "\n"))
 	}
 	if got := tr.Traceparent(2, 1, "00-"+trace+"-"+parent+"-00"); !strings.HasSuffix(got, "-00") {
-		t.Errorf("a process whose task is not sampled is told %s", got)
+		t.Errorf("an unsampled task got traceparent %s", got)
 	}
 }
 
@@ -309,7 +309,7 @@ func TestTraceparent(t *testing.T) {
 	}
 	one, two := idGenerator{"a", 1}, idGenerator{"b", 1}
 	if one.traceFor(1, "").traceID == two.traceFor(1, "").traceID || one.traceFor(1, "").traceID == one.traceFor(2, "").traceID || one.traceFor(1, "").traceID != one.traceFor(1, "x").traceID {
-		t.Error("the trace of a task is not its own, or not always the same")
+		t.Error("trace IDs must be unique per task and deterministic")
 	}
 	n := 0
 	for id := range work.TaskID(10_000) {
@@ -331,7 +331,7 @@ func until(t *testing.T, what string, done func() bool) {
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
-	t.Fatal("waited in vain: " + what)
+	t.Fatal("timed out waiting until " + what)
 }
 
 // A hanging collector blocks nothing. Spans are dropped, counted and logged once, and export resumes when it
@@ -343,15 +343,15 @@ func TestHangingCollector(t *testing.T) {
 	for id := range work.TaskID(1000) {
 		f.say(1, engine.Submitted{Task: id, Spec: spec("x", "")}, engine.StateChanged{Task: id, State: work.StateCancel})
 	}
-	until(t, "a batch is given up", func() bool { return tr.Dropped() > 1000 && said.count("dropping spans") > 0 })
+	until(t, "a batch is dropped", func() bool { return tr.Dropped() > 1000 && said.count("dropping spans") > 0 })
 	if n := said.count("dropping spans"); n != 1 {
-		t.Errorf("said %d times that spans are dropped", n)
+		t.Errorf("dropped spans were logged %d times, want once", n)
 	}
 	c.mu.Lock()
 	close(c.hang)
 	c.hang = nil
 	c.mu.Unlock()
-	until(t, "it gets spans again", func() bool {
+	until(t, "the exporter recovers", func() bool {
 		f.say(2, engine.Submitted{Task: 5000, Spec: spec("x", "")}, engine.StateChanged{Task: 5000, State: work.StateCancel})
 		return said.count("has recovered") == 1
 	})
@@ -359,7 +359,7 @@ func TestHangingCollector(t *testing.T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.spans) == 0 {
-		t.Error("no spans arrived after it came back")
+		t.Error("no spans arrived after the collector recovered")
 	}
 }
 
@@ -388,7 +388,7 @@ func TestRefused(t *testing.T) {
 		f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, became(work.StateCancel, "cancelled"))
 		tr.Close(t.Context())
 		if c.asked != want.asked || len(c.spans) != want.spans || int(tr.Dropped()) != 2-want.spans {
-			t.Errorf("after %d: asked %d times, %d spans arrived, %d were dropped", status, c.asked, len(c.spans), tr.Dropped())
+			t.Errorf("status %d: %d requests, %d spans arrived, %d were dropped", status, c.asked, len(c.spans), tr.Dropped())
 		}
 	}
 }

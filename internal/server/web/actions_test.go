@@ -210,10 +210,10 @@ func TestRoles(t *testing.T) {
 			b.sees("of-alice")
 			b.sees("Where it is")
 			if got := js[string](b, "document.querySelector('.who').textContent"); got != c.says {
-				t.Errorf("it is called %q, want %q", got, c.says)
+				t.Errorf("the identity is shown as %q, want %q", got, c.says)
 			}
 			if got := js[bool](b, "Boolean(document.querySelector('[data-do=cancel]'))"); got != c.acts {
-				t.Errorf("it is offered to cancel: %v, want %v", got, c.acts)
+				t.Errorf("cancel button shown: %v, want %v", got, c.acts)
 			}
 			b.visit("/submit")
 			if c.acts {
@@ -224,7 +224,7 @@ func TestRoles(t *testing.T) {
 			b.visit("/pools")
 			b.sees("8 to 16 are recommended")
 			if got := js[bool](b, "Boolean(document.querySelector('[data-do=mode]'))"); got != c.runs {
-				t.Errorf("it is offered to set the mode of a pool: %v, want %v", got, c.runs)
+				t.Errorf("pool mode button shown: %v, want %v", got, c.runs)
 			}
 			b.checkConsole()
 		})
@@ -244,10 +244,10 @@ func TestTenant(t *testing.T) {
 		b.visit(path)
 		b.exec("await new Promise(r => setTimeout(r, 200))")
 		if text := js[string](b, "document.body.innerText"); strings.Contains(text, "alice") || strings.Contains(text, "secret") {
-			t.Errorf("bob reads of alice at %s:\n%s", path, text)
+			t.Errorf("bob sees alice's data at %s:\n%s", path, text)
 		}
 		if js[bool](b, "Boolean(document.querySelector('[data-do=mode]'))") {
-			t.Error("bob is offered to set the mode of a pool")
+			t.Error("bob sees the pool mode button")
 		}
 	}
 	b.sees("not found") // Task 1 belongs to alice.

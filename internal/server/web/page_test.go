@@ -65,16 +65,16 @@ func TestHeaders(t *testing.T) {
 		}
 	}
 	if strings.Contains(policy, "unsafe") || strings.Contains(policy, "http") {
-		t.Errorf("the policy %q allows what it should not", policy)
+		t.Errorf("the policy %q is too permissive", policy)
 	}
 	if strings.Contains(body, "://") || strings.Contains(body, "<style") || strings.Contains(body, "onclick") {
 		t.Errorf("the document loads from elsewhere, or has something inline:\n%s", body)
 	}
 	if r, _ := get("GET", "/", "If-None-Match", resp.Header.Get("ETag")); r.StatusCode != http.StatusNotModified { //nolint:bodyclose // get has closed it
-		t.Errorf("with its own tag: got %d, want 304", r.StatusCode)
+		t.Errorf("with a matching ETag: got %d, want 304", r.StatusCode)
 	}
 	if r, _ := get("GET", "/page/main.js", "Accept-Encoding", "gzip"); r.Header.Get("Content-Encoding") != "gzip" { //nolint:bodyclose // get has closed it
-		t.Error("the page is not sent in gzip to whoever takes it")
+		t.Error("the response is not gzipped despite Accept-Encoding")
 	}
 	if r, _ := get("POST", "/"); r.StatusCode != http.StatusMethodNotAllowed || r.Header.Get("Allow") == "" { //nolint:bodyclose // get has closed it
 		t.Errorf("POST /: got %d, want 405", r.StatusCode)

@@ -117,7 +117,7 @@ func serve(t testing.TB, shape, settings string) *pool {
 	ok(t, err)
 	p.token = strings.TrimSpace(string(b))
 	p.admin = p.client(p.token)
-	poll(t, "its hosts are there", func() bool {
+	poll(t, "the hosts are registered", func() bool {
 		pools, err := p.admin.Pools(t.Context())
 		ok(t, err)
 		return len(pools) > 0 && pools[0].FreeGPUs > 0

@@ -25,7 +25,7 @@ func openTenThousand(t testing.TB) *tab {
 		_, err := p.admin.CreateLease(t.Context(), apitype.LeaseSpec{Tenant: fmt.Sprintf("tenant-%d", i%6), GPUs: []string{"1", "1g.10gb", "2g.20gb", "3g.40gb"}[i%4], Members: 400, LeaseTTL: "1h"}, "")
 		ok(t, err)
 	}
-	poll(t, "all is held", func() bool {
+	poll(t, "the GPUs are allocated", func() bool {
 		pools, err := p.admin.Pools(t.Context())
 		ok(t, err)
 		return pools[0].Waiting == 0 && pools[0].HeldGPUs > 3000
@@ -42,10 +42,10 @@ func TestTenThousand(t *testing.T) {
 	hosttest.Long(t)
 	b := openTenThousand(t)
 	if n := js[int](b, "gpupool.store.fleet.gpus.length"); n != 10_000 {
-		t.Errorf("the page knows %d GPUs, want 10000", n)
+		t.Errorf("the web UI has %d GPUs, want 10000", n)
 	}
 	if n := js[int](b, "gpupool.frame.view.shown.drawn"); n == 0 || n > 5000 {
-		t.Errorf("%d GPUs are drawn, want only those in sight", n)
+		t.Errorf("%d GPUs are rendered, want only the visible ones", n)
 	}
 	b.screenshot("ten-thousand-1280-light")
 	b.visit("/events")
@@ -75,7 +75,7 @@ func BenchmarkTenThousand(t *testing.B) {
 			gaps.sort((a, b) => a - b);
 			return [gaps.length / s, gaps[Math.floor(gaps.length * 0.95)], gaps.at(-1), (gpupool.store.told - told) / s, view.drawn || 0, painted / Math.max(1, paints)];
 		})()`)
-		t.Logf("%s: %.0f frames a second, 95 in 100 within %.0f ms, the longest %.0f ms, at %.0f events a second, %.0f GPUs in sight, drawn by %.1f ms of script", what, got[0], got[1], got[2], got[3], got[4], got[5])
+		t.Logf("%s: %.0f frames/s, p95 %.0f ms, max %.0f ms, at %.0f events/s, %.0f GPUs visible, rendered in %.1f ms of script time", what, got[0], got[1], got[2], got[3], got[4], got[5])
 		t.ReportMetric(got[0], what+"-frames/s")
 	}
 	frames("still", "")

@@ -91,7 +91,7 @@ func TestSignIn(t *testing.T) {
 	b.sees("The queue is empty")
 	kept := js[string](b, "JSON.stringify(localStorage) + document.cookie")
 	if strings.Contains(kept, "gpa_") {
-		t.Errorf("the token is kept beyond the tab: %s", kept)
+		t.Errorf("the token is persisted in localStorage or a cookie: %s", kept)
 	}
 	b.do(chromedp.Click(chromedp.Search(`//button[text()="Sign out"]`)))
 	b.sees("Token")

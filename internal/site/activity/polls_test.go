@@ -87,7 +87,7 @@ func TestIdleTab(t *testing.T) {
 			}
 			b.jupyterLab(second)
 			if b.tick() && second >= 35 {
-				t.Fatalf("parked after %d s: the tab counts as use after %d s", parkAt, second)
+				t.Fatalf("parked after %d s: the tab counts as activity after %d s", parkAt, second)
 			}
 		}
 		if b.receive(40000, 1138).segments++; b.tick() {
@@ -128,7 +128,7 @@ func TestPollsOnClosedConnections(t *testing.T) {
 	for i := range uint16(20) {
 		b.receive(40000 + i).state = tcpClosed
 		if used := b.tick(); used != (i < 3) {
-			t.Errorf("poll %d: use is %t", i, used)
+			t.Errorf("poll %d: active = %t", i, used)
 		}
 		b.tick()
 	}
@@ -147,7 +147,7 @@ func TestIrregularRequestsAreNotPolls(t *testing.T) {
 	b := newSimulation()
 	for _, pause := range []int{3, 20, 8, 45, 12, 30} {
 		if b.receive(40000, 600); !b.tick() {
-			t.Errorf("the same request at irregular times is no use, before a pause of %d s", pause)
+			t.Errorf("a request repeated at irregular times does not count as activity, before a pause of %d s", pause)
 		}
 		for range pause {
 			b.tick()
@@ -180,10 +180,10 @@ func TestUnansweredRequestIsUse(t *testing.T) {
 	cell.sent = 0
 	b.tick()
 	if b.now = b.now.Add(10 * time.Minute); !b.tick() {
-		t.Error("a cell that still runs is no use")
+		t.Error("a running cell does not count as activity")
 	}
 	if cell.sent = 200; b.tick() {
-		t.Error("a cell that was answered is still use")
+		t.Error("a finished cell still counts as activity")
 	}
 }
 
@@ -192,11 +192,11 @@ func TestWakeConditions(t *testing.T) {
 		happen func(*simulation)
 		wakes  bool
 	}{
-		"a client that waits for a greeting":    {func(b *simulation) { b.receive(40001) }, true},
-		"a short line":                          {func(b *simulation) { b.receive(40000, 3) }, true},
-		"a client that leaves":                  {func(b *simulation) { b.receive(40000, 8).state = tcpPeerClosed }, false},
-		"a ping and its pong between two looks": {func(b *simulation) { b.receive(40000, 6).sent += 2 }, false},
-		"another program's port":                {func(b *simulation) { b.receive(40001, 80).local = address(9999) }, false},
+		"a client that waits for a greeting":  {func(b *simulation) { b.receive(40001) }, true},
+		"a short line":                        {func(b *simulation) { b.receive(40000, 3) }, true},
+		"a client that leaves":                {func(b *simulation) { b.receive(40000, 8).state = tcpPeerClosed }, false},
+		"a ping and pong between two samples": {func(b *simulation) { b.receive(40000, 6).sent += 2 }, false},
+		"another program's port":              {func(b *simulation) { b.receive(40001, 80).local = address(9999) }, false},
 	} {
 		b := newSimulation()
 		b.receive(40000, 80)

@@ -26,21 +26,21 @@ func TestAvailable(t *testing.T) {
 		why  string
 		err  string
 	}{
-		"a twentieth stays free": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/\n"), mib: 45000, why: "50000 MiB of it is available, of which 5000 MiB stays free"},
-		"of a small machine 2 GiB": {root: files("proc/meminfo", "MemTotal: 4096000 kB\nMemAvailable: 3072000 kB\n", "proc/7/cgroup", "0::/x\n"), mib: 952,
+		"5 percent is reserved": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/\n"), mib: 45000, why: "50000 MiB of it is available, of which 5000 MiB stays free"},
+		"at least 2 GiB is reserved": {root: files("proc/meminfo", "MemTotal: 4096000 kB\nMemAvailable: 3072000 kB\n", "proc/7/cgroup", "0::/x\n"), mib: 952,
 			why: "3000 MiB of it is available, of which 2048 MiB stays free"},
 		"less than the reserve": {root: files("proc/meminfo", "MemTotal: 4096000 kB\nMemAvailable: 1024000 kB\n", "proc/7/cgroup", ""), mib: -1048},
-		"a limit of its own": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "10737418240\n", group+"memory.current", "5368709120\n",
+		"own cgroup limit": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "10737418240\n", group+"memory.current", "5368709120\n",
 			group+"memory.stat", "anon 1\ninactive_file 1073741824\n"), mib: 6144, why: "Its cgroup /gpupool/7 has 6144 MiB left of its limit of 10240 MiB"},
 		"a container's limit": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/\n",
 			"sys/fs/cgroup/memory.max", "2147483648\n", "sys/fs/cgroup/memory.current", "1073741824\n"), mib: 1024},
-		"a limit above it": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "max\n", group+"memory.current", "1\n",
+		"parent cgroup limit": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "max\n", group+"memory.current", "1\n",
 			"sys/fs/cgroup/gpupool/memory.max", "2147483648\n", "sys/fs/cgroup/gpupool/memory.current", "1073741824\n"), mib: 1024, why: "/gpupool has 1024 MiB left"},
-		"a limit that is wider than the machine": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "1073741824000\n", group+"memory.current", "0\n"), mib: 45000},
-		"the older control groups":               {root: files("proc/meminfo", machine, "proc/7/cgroup", "4:memory:/gpupool/7\n", group+"memory.max", "1\n", group+"memory.current", "0\n"), mib: 45000},
-		"no word of what is available":           {root: files("proc/meminfo", "MemTotal: 4096000 kB\n"), err: "MemAvailable"},
-		"no meminfo":                             {root: files(), err: "/proc/meminfo cannot be read"},
-		"an ended process":                       {root: files("proc/meminfo", machine), err: "cgroup of process 7 cannot be read"},
+		"a limit above host memory": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "1073741824000\n", group+"memory.current", "0\n"), mib: 45000},
+		"cgroup v1":                 {root: files("proc/meminfo", machine, "proc/7/cgroup", "4:memory:/gpupool/7\n", group+"memory.max", "1\n", group+"memory.current", "0\n"), mib: 45000},
+		"no MemAvailable":           {root: files("proc/meminfo", "MemTotal: 4096000 kB\n"), err: "MemAvailable"},
+		"no meminfo":                {root: files(), err: "/proc/meminfo cannot be read"},
+		"an ended process":          {root: files("proc/meminfo", machine), err: "cgroup of process 7 cannot be read"},
 	} {
 		mib, why, err := Available(c.root, 7)
 		if c.err != "" {

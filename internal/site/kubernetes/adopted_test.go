@@ -45,7 +45,7 @@ func TestIdleNotebookIsStoppedNotEvicted(t *testing.T) {
 	why, _ := c.pods.WhyStopping(1)
 	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1, Reason: why}))
 	if len(did) == 0 || did[0] != "PATCH "+path || strings.Contains(strings.Join(did, " "), "eviction") {
-		t.Errorf("it was stopped by %q", did)
+		t.Errorf("preemption made the API calls %q", did)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestForgedOwner(t *testing.T) {
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "a", Namespace: "research", OwnerReferences: []metav1.OwnerReference{{APIVersion: "batch/v1", Kind: "Job", Name: name, UID: "v", Controller: &yes}}}}
 		kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1}))
 		if len(did) == 0 || did[len(did)-1] != "POST /api/v1/namespaces/research/pods/a/eviction" || strings.Contains(strings.Join(did, " "), "PATCH") {
-			t.Errorf("%s: it was taken back by %q", name, did)
+			t.Errorf("%s: preemption made the API calls %q, want an eviction and no patch", name, did)
 		}
 	}
 }
@@ -80,7 +80,7 @@ func TestKeepsUsersSuspension(t *testing.T) {
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "a", Namespace: "research", OwnerReferences: controlledBy("batch/v1", "Job", "j")}}
 	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1}))
 	if slices.Contains(did, http.MethodPatch) {
-		t.Errorf("it was stopped by %q", did)
+		t.Errorf("preemption made the API calls %q", did)
 	}
 }
 

@@ -44,7 +44,7 @@ func TestTransientErrorDoesNotDisableDRA(t *testing.T) {
 		})}
 		c.opts.Log = slog.New(slog.DiscardHandler)
 		if got := c.canList(t.Context(), c.api.DRA, "resourceslices"); got != x.want || len(x.says) > 0 {
-			t.Errorf("%t, and %v was never heard", got, x.says)
+			t.Errorf("canList = %t, with unused responses %v", got, x.says)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestInitContainerGPUsAreNotAdded(t *testing.T) {
 	kept, err := trimObject(&corev1.Pod{Spec: corev1.PodSpec{InitContainers: []corev1.Container{{Resources: gpus(2)}}, Containers: []corev1.Container{{Resources: gpus(1)}}}})
 	kubetest.Must(t, err)
 	if got := podinfo.GPUsOf(kept.(*corev1.Pod)); !maps.Equal(got, podinfo.GPUCounts{podinfo.ResourceGPU: 2}) {
-		t.Errorf("it asks for %v", got)
+		t.Errorf("the pod requests %v", got)
 	}
 }
 
@@ -140,7 +140,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 			c.updatePod(kept.(*corev1.Pod), gone)
 		}
 		see(false)
-		looks("one that only has the name of its image", "", "no dcgm-exporter runs on one")
+		looks("a pod that only shares the exporter's image name", "", "no dcgm-exporter runs on one")
 		pod.Spec.Volumes = []corev1.Volume{{VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/var/lib/kubelet/pod-resources"}}}}
 		see(false)
 		looks("it idles", "7.1.0 one/3 0 15233", "")
@@ -149,7 +149,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 		text.Store(strings.ReplaceAll(says, `,container="main",namespace="research",pod="notebook-0"`, ""))
 		looks("without pods", "7.1.0 one/3 -1 -1", "kubectl -n gpu-operator set env pod/nvidia-dcgm-exporter-x7b2p DCGM_EXPORTER_KUBERNETES=true")
 		see(true)
-		looks("it is gone", "", "no dcgm-exporter")
+		looks("the exporter is gone", "", "no dcgm-exporter")
 		c.wg.Wait()
 	})
 }

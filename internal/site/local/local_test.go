@@ -130,7 +130,7 @@ func TestInOrder(t *testing.T) {
 		stop()
 		wait()
 		if len(to.results) != 0 {
-			t.Errorf("after its end it printed %q", <-to.results)
+			t.Errorf("got result %q after shutdown", <-to.results)
 		}
 	})
 }
@@ -161,7 +161,7 @@ func TestUsageIsReportedWhileDriverFails(t *testing.T) {
 		stop()
 		wait()
 		if b.used < 50 {
-			t.Errorf("it was printed %d times in a minute, want each second", b.used)
+			t.Errorf("usage was sampled %d times in a minute, want every second", b.used)
 		}
 	})
 }
@@ -247,10 +247,10 @@ func TestArrayEnvironment(t *testing.T) {
 	env := []string{"A=1", "GPUPOOL_ARRAY_INDEX=forged"}
 	s := specOf(work.Command{Spec: &work.Spec{Env: env}, Array: 12, Index: 3})
 	if n := len(s.Env); n != 4 || s.Env[2] != "GPUPOOL_ARRAY_ID=12" || s.Env[3] != "GPUPOOL_ARRAY_INDEX=3" {
-		t.Errorf("a task of an array gets %q", s.Env)
+		t.Errorf("an array task gets %q", s.Env)
 	}
 	if s := specOf(work.Command{Spec: &work.Spec{Env: env}}); len(s.Env) != 2 {
-		t.Errorf("a task of no array gets %q", s.Env)
+		t.Errorf("a non-array task gets %q", s.Env)
 	}
 }
 

@@ -54,7 +54,7 @@ func TestRoundTrip(t *testing.T) {
 	write(t, there, filepath.Join("out", "model.txt"), "weights", began.Add(time.Second))
 	wrote, err := parcel.ListFiles(there, func(_ string, is fs.FileInfo) bool { return is.ModTime().After(began) })
 	if err != nil || !slices.Equal(slices.DeleteFunc(wrote, func(s string) bool { return s == "link" }), []string{filepath.Join("out", "model.txt")}) {
-		t.Errorf("what is new: %q, %v", wrote, err)
+		t.Errorf("modified files: %q, %v", wrote, err)
 	}
 }
 

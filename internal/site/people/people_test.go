@@ -46,6 +46,6 @@ func TestCanRead(t *testing.T) {
 		}
 	}
 	if _, err := os.ReadDir(inner); err != nil {
-		t.Errorf("root cannot any more: %v", err)
+		t.Errorf("root has lost access: %v", err)
 	}
 }

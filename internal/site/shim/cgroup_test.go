@@ -45,7 +45,7 @@ func TestNoCgroup(t *testing.T) {
 	cg.Kill()
 	cg.Destroy()
 	if cg.OOMKilled() || cg.FD() != -1 {
-		t.Error("no group killed something")
+		t.Error("an absent cgroup reports an OOM kill or has a descriptor")
 	}
 }
 

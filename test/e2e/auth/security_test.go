@@ -146,10 +146,10 @@ func TestSecureServer(t *testing.T) {
 		}
 	}
 	if out := s.RunEnv([]string{"GPUPOOL_TOKEN=" + sign(map[string]any{"gpupool_tenant": "nobody"})}, "ps"); out.Code == 0 || !strings.Contains(out.Output(), "tenant does not exist") {
-		t.Errorf("a tenant that is not there: %s", out)
+		t.Errorf("unknown tenant: %s", out)
 	}
 	if out := s.RunEnv([]string{"GPUPOOL_TOKEN=" + sign(map[string]any{"gpupool_tenant": "ann", "aud": "other"})}, "ps"); out.Code == 0 || !strings.Contains(out.Output(), "audience") {
-		t.Errorf("a token for another: %s", out)
+		t.Errorf("token for another audience: %s", out)
 	}
 	for name, c := range map[string]pkix.Name{"ann": {CommonName: "ann"}, "boards": {CommonName: "", OrganizationalUnit: []string{"boards"}}} {
 		ca.sign(name, x509.Certificate{Subject: c, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})

@@ -58,17 +58,17 @@ func TestKubernetesGrows(t *testing.T) {
 	c.declaredGang("first", 2)
 	c.declaredGang("second", 2)
 	for _, node := range []string{"one", "two"} {
-		c.until("one gang asks for nodes", func() bool {
+		c.until("one gang has placeholder pods", func() bool {
 			all := listItems[corev1.Pod](c, "/api/v1/namespaces/gpupool/pods")
 			if len(all) > 2 {
-				t.Fatalf("%d pods ask for nodes, and the quota limit allows two", len(all))
+				t.Fatalf("got %d placeholder pods, but the quota limit allows two", len(all))
 			}
 			return len(all) == 2 && triggersScaleUp(all[0]) && triggersScaleUp(all[1])
 		})
 		c.migNode(node, "NVIDIA-H100-80GB-HBM3", 8, object{"nvidia.com/gpu": "8"})
 	}
 	c.until("it runs", func() bool { run, _ := c.countPods("research"); return run == 2 })
-	c.until("nothing more is asked for", func() bool { return len(c.pods("gpupool")) == 0 })
+	c.until("the placeholder pods are deleted", func() bool { return len(c.pods("gpupool")) == 0 })
 }
 
 // TestUpstreamKarpenter runs Karpenter with its kwok provider. It adds a node for a Job, then those that a gang

@@ -90,7 +90,7 @@ func (u *jobGenerator) chaos() {
 	defer time.AfterFunc(3*time.Minute, c.logState).Stop()
 	others.Wait()
 	c.job("research", "all", 2, 8, "exit", "0")
-	c.until("a job has had all GPUs", func() bool { return c.jobHas("research", "all", "Complete") })
+	c.until("a job that needs all GPUs completes", func() bool { return c.jobHas("research", "all", "Complete") })
 	c.until("no task is left", func() bool {
 		for x, err := range pool.Tasks(c.ctx, client.TaskQuery{}) {
 			harness.Must(t, err)
@@ -100,7 +100,7 @@ func (u *jobGenerator) chaos() {
 		}
 		return true
 	})
-	t.Logf("%d jobs came through %d faults", u.made, faults)
+	t.Logf("%d jobs survived %d faults", u.made, faults)
 }
 
 // logState logs the state of all tasks, Jobs and pods, to diagnose a stuck one.

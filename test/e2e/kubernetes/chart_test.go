@@ -59,28 +59,28 @@ func TestKubernetesChart(t *testing.T) {
 	}
 	of := got["StatefulSet gpupool"]["spec"].(object)["template"].(object)["metadata"].(object) //nolint:forcetypeassert // as above
 	if of["annotations"] == nil {
-		t.Error("new settings would not start the server anew")
+		t.Error("a configuration change would not restart the server")
 	}
 	delete(of, "annotations")
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("the chart makes others (-manifests +chart):\n%s", diff)
+		t.Errorf("the chart differs from the manifests (-manifests +chart):\n%s", diff)
 	}
 	if shown, _ := show("gpupool", ""); !strings.Contains(shown, "image: gpupool:latest\n") { // make release gives it a version
-		t.Errorf("without values it makes\n%s", shown)
+		t.Errorf("with default values the chart renders\n%s", shown)
 	}
 	if _, said := show("gpupool", "replicas: 2"); !strings.Contains(said, "need settings.journal.url") {
-		t.Errorf("of replicas that would be two pools it says %q", said)
+		t.Errorf("two replicas without a shared journal: Helm printed %q", said)
 	}
 	two := "{replicas: 2, settings: {journal: {url: 'redis://r'}}, files: {installation: a, admin.token: b}}"
 	if shown, said := show("gpupool", two); !strings.Contains(shown, "replicas: 2\n") {
-		t.Errorf("for two replicas it says %q, and makes\n%s", said, shown)
+		t.Errorf("two replicas: Helm printed %q and rendered\n%s", said, shown)
 	}
 	if _, said := show("else", ""); !strings.Contains(said, "give --namespace gpupool") {
-		t.Errorf("in another namespace it says %q", said)
+		t.Errorf("another namespace: Helm printed %q", said)
 	}
 	shown, said = show("gpupool", "", "--api-versions", "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy")
 	if strings.Count(shown, "kind: MutatingAdmissionPolicy\n") != 3 || !strings.Contains(shown, "kind: MutatingWebhookConfiguration\n") {
-		t.Errorf("for a cluster with admission policies it says %q, and makes\n%s", said, shown)
+		t.Errorf("with admission policies: Helm printed %q and rendered\n%s", said, shown)
 	}
 }
 
@@ -109,7 +109,7 @@ func TestKubernetesChartValues(t *testing.T) {
 		}
 	}
 	if out, err := render("replica: 2"); err == nil || !strings.Contains(out, "replica") {
-		t.Errorf("of an unknown value Helm says: %.500s", out)
+		t.Errorf("unknown value: Helm printed %.500s", out)
 	}
 	before, _ := render("")
 	after, _ := render("settings: {models: [{name: a, command: [x]}]}")

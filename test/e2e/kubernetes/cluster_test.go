@@ -69,7 +69,7 @@ type object = map[string]any
 // manageNamespace creates a managed namespace, and waits until the API server gates its pods.
 func (c *realCluster) manageNamespace(name string) {
 	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": "true"}}}))
-	c.until("pods are held", func() bool {
+	c.until("new pods are gated", func() bool {
 		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+name+"/pods?dryRun=All", object{"metadata": object{"name": "try"}, "spec": template(1, "train")})
 		return err == nil && strings.Contains(string(text), "gpupool.dev/placement")
 	})
@@ -183,9 +183,9 @@ func TestKubernetesJobs(t *testing.T) {
 	harness.Must(t, err)
 	c.job("product", "urgent", 1, 8, "exit", "0")
 	c.until("the urgent job has run", func() bool { return c.jobHas("product", "urgent", "Complete") })
-	c.until("the first goes on", func() bool { run, _ := c.countPods("research"); return run == 4 })
+	c.until("the preempted job resumes", func() bool { run, _ := c.countPods("research"); return run == 4 })
 	if x := c.task(pool, "Job/train"); x.Epoch != 2 || c.jobHas("research", "train", "Failed") {
-		t.Errorf("the job that gave way is %+v", x)
+		t.Errorf("the preempted job is %+v", x)
 	}
 
 	c.StopWith(syscall.SIGKILL) // the pool is down
@@ -200,7 +200,7 @@ func TestKubernetesJobs(t *testing.T) {
 	harness.Must(t, err)
 	c.Start()
 	c.Ready(c.ctx)
-	c.until("what waited has run", func() bool {
+	c.until("the pending jobs complete", func() bool {
 		return c.jobHas("research", "later", "Complete") && c.jobHas("research", "lost", "Complete")
 	})
 	c.checkUninstall()
@@ -221,15 +221,15 @@ func (c *realCluster) checkUninstall() {
 	c.job("research", "fills", 2, 8, "sleep", "infinity")
 	c.until("the cluster is full", func() bool { run, _ := c.countPods("research"); return run == 2 })
 	c.job("research", "waits", 1, 8, "exit", "0")
-	c.until("its pod is held", func() bool { _, wait := c.countPods("research"); return wait == 1 })
+	c.until("its pod is gated", func() bool { _, wait := c.countPods("research"); return wait == 1 })
 	c.StopWith(syscall.SIGKILL)
 	_, err := c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/fills?propagationPolicy=Background", nil)
 	harness.Must(c.T, err)
 	c.createSuspendedJob("rests")
 	if said, code := c.gpupool("service", "remove", "--kubernetes", "--kubeconfig", c.Kubeconfig); code != 0 || !strings.Contains(said, "Pods ungated: 1. Jobs resumed: 1.") {
-		c.T.Errorf("it ended with %d, and said %s", code, said)
+		c.T.Errorf("service remove exited with %d: %s", code, said)
 	}
-	c.until("what was held has run", func() bool {
+	c.until("the gated and the suspended job complete", func() bool {
 		return c.jobHas("research", "waits", "Complete") && c.jobHas("research", "rests", "Complete")
 	})
 }
@@ -246,7 +246,7 @@ func TestKubernetesStrict(t *testing.T) {
 	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "early", "namespace": "default"}, "spec": object{
 		"parallelism": 2, "completions": 2, "template": object{"spec": spec},
 	}}))
-	c.until("a job runs that is none of the pool's", func() bool { run, _ := c.countPods("default"); return run == 2 })
+	c.until("an unmanaged job runs", func() bool { run, _ := c.countPods("default"); return run == 2 })
 	c.manageNamespace("research") // The webhook is active from here on.
 	_, err := c.Call(c.ctx, http.MethodPatch, "/api/v1/namespaces/default", object{"metadata": object{"labels": object{"gpupool.dev/managed": "true"}}})
 	harness.Must(t, err)
@@ -258,7 +258,7 @@ func TestKubernetesStrict(t *testing.T) {
 	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "ResourceQuota", "metadata": object{"name": "gpus", "namespace": "strict"}, "spec": object{
 		"hard": object{"requests.nvidia.com/gpu": "4"},
 	}}))
-	c.until("the quota counts", func() bool {
+	c.until("the ResourceQuota takes effect", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/strict/resourcequotas/gpus", nil)
 		harness.Must(t, err)
 		return strings.Contains(string(text), `"used"`)
@@ -304,20 +304,20 @@ func TestKubernetesStrict(t *testing.T) {
 		{"annotations": object{"gpupool.dev/program": "x/1.1.0"}}, {"annotations": object{"gpupool.dev/adopted": "x"}}, {"annotations": object{"gpupool.dev/numbers": "0"}},
 		{"labels": object{"gpupool.dev/over": "true"}},
 	} {
-		c.until(fmt.Sprintf("nobody can say %v of a pod", x), func() bool { code, _ := try(x, template(0, "train")); return code == http.StatusUnprocessableEntity })
+		c.until(fmt.Sprintf("a pod with %v is rejected", x), func() bool { code, _ := try(x, template(0, "train")); return code == http.StatusUnprocessableEntity })
 	}
 	early := template(0, "train")
 	early["initContainers"] = template(1, "prepare")["containers"]
 	early["initContainers"].([]object)[0]["name"] = "first" //nolint:forcetypeassert // as template made it
 	if code, held := try(object{}, early); !held {
-		t.Errorf("a pod that prepares itself with a GPU goes past the line: %d", code)
+		t.Errorf("a pod with a GPU init container bypasses the queue: %d", code)
 	}
 	bound := template(1, "train")
 	bound["nodeName"] = "node-0"
 	if code, _ := try(object{}, bound); code != http.StatusUnprocessableEntity {
-		t.Errorf("a pod that names its node goes past the line: %d", code)
+		t.Errorf("a pod with nodeName bypasses the queue: %d", code)
 	}
-	c.until("the first job has all its pods again, one of them by the pool", func() bool { run, wait := c.countPods("default"); return run == 2 && wait == 0 })
+	c.until("the first job has all its pods again, one of them managed by gpupool", func() bool { run, wait := c.countPods("default"); return run == 2 && wait == 0 })
 }
 
 // TestKubernetesExplainsQueuedPods checks that an event explains why a pod is queued, and that deleting the webhook ungates all
@@ -331,14 +331,14 @@ func TestKubernetesExplainsQueuedPods(t *testing.T) {
 	c.until("it runs", func() bool { run, _ := c.countPods("research"); return run == 1 })
 	c.checkDoctor()
 	c.job("research", "second", 1, 1, "exit", "0")
-	c.until("the pod says what it waits for", func() bool {
+	c.until("an event explains why the pod is queued", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/events", nil)
 		harness.Must(t, err)
 		return strings.Contains(string(text), "ahead of it: needs 1 whole GPU")
 	})
 	_, err := c.Call(c.ctx, http.MethodDelete, webhook.ConfigurationPath, nil)
 	harness.Must(t, err)
-	c.until("no pod is held", func() bool { _, wait := c.countPods("research"); return wait == 0 })
+	c.until("no pod is gated", func() bool { _, wait := c.countPods("research"); return wait == 0 })
 }
 
 // checkDoctor runs doctor as the cluster's admin and as the server. It expects warnings about the missing server pod
@@ -351,7 +351,7 @@ func (c *realCluster) checkDoctor() {
 		api, err := kubernetes.NewJSONClient(kubeconfig)
 		harness.Must(c.T, err)
 		if r := doctor.ExamineCluster(c.ctx, api, inside); r.Failed != 0 || r.Warned != 2 {
-			c.T.Errorf("inside %t it finds %+v", inside, r)
+			c.T.Errorf("in-cluster %t: doctor reports %+v", inside, r)
 		}
 	}
 }
@@ -375,7 +375,7 @@ func TestKubernetesRun(t *testing.T) {
 	for _, args := range [][]string{{"run", "--gpus", "1", "--image", "busybox", "--", "exit", "3"}, {"logs", fmt.Sprint(task.ID)}} {
 		said, code := c.gpupool(args...)
 		if !strings.Contains(said, "hello from a pod") || args[0] == "run" && code != 3 {
-			t.Errorf("gpupool %s ended with %d and said %q", strings.Join(args, " "), code, said)
+			t.Errorf("gpupool %s exited with %d and printed %q", strings.Join(args, " "), code, said)
 		}
 	}
 }

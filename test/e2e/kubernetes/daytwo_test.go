@@ -84,7 +84,7 @@ func (x dayTwo) timeLimitIsFinal() {
 	x.manageNamespace(x.name)
 	x.add(x.name, "job", false)
 	x.add(x.name, "deployment", false)
-	x.until("both have ended, and the next replica is told why it waits", func() bool {
+	x.until("both tasks have failed, and an event explains why the next replica waits", func() bool {
 		return x.tasks(x.name, "failed") == 2 && x.has("/api/v1/namespaces/limited/events", "was stopped at a time limit")
 	})
 	x.awaitPods(x.name, 0, 1)

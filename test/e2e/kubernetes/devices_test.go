@@ -33,11 +33,11 @@ func TestKubernetesOnDemand(t *testing.T) {
 
 	c.byTemplate("default", "first-match", "1g.10gb")
 	c.awaitDevice("default", "first-match", "gpu-0-mig-1g10gb-19-0") // a 4g.40gb has no other place
-	c.until("the pool knows that", func() bool { return c.countUnavailable(pool) == 1 })
+	c.until("the GPU is marked unavailable", func() bool { return c.countUnavailable(pool) == 1 })
 	c.byLimit("research", "whole", "nvidia.com/gpu", "")
 	c.awaitDevice("research", "whole", "gpu-1")
 	c.finish("default", "first-match")
-	c.until("the GPU is the pool's again", func() bool { return c.countUnavailable(pool) == 0 })
+	c.until("the GPU is available again", func() bool { return c.countUnavailable(pool) == 0 })
 
 	c.byLimit("research", "small", "nvidia.com/gpu", "1/7")
 	c.awaitDevice("research", "small", "gpu-0-mig-1g10gb-19-6")
@@ -63,7 +63,7 @@ func TestKubernetesOnDemand(t *testing.T) {
 	}
 	c.awaitDevice("gpupool", "gpupool-", "gpu-1")
 	if n := c.countUnavailable(pool); n != 0 {
-		t.Errorf("the pool takes %d of its own GPUs for those of others", n)
+		t.Errorf("%d GPUs allocated by gpupool are marked unavailable", n)
 	}
 
 	c.byLimit("research", "left", "nvidia.com/gpu", "20GB")
@@ -132,7 +132,7 @@ func TestKubernetesDevicesBeside(t *testing.T) {
 	c.awaitDevice("research", "before", "gpu-0")
 	c.restartWith("kubernetes: {exact_devices: true, autoscale: 8}")
 	pool := c.Ready(c.ctx)
-	c.until("the gate makes claims", func() bool {
+	c.until("the webhook adds ResourceClaims", func() bool {
 		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", podRequesting("try", "nvidia.com/gpu", ""))
 		return err == nil && strings.Contains(string(text), "held-by-gpupool")
 	})
@@ -144,13 +144,13 @@ func TestKubernetesDevicesBeside(t *testing.T) {
 	c.bare("configured", 0, claiming("resourceClaimTemplateName", "shared"))
 	c.awaitDevice("research", "configured", "gpu-1")
 	if !slices.ContainsFunc(c.claims(), func(k resourcev1.ResourceClaim) bool { return strings.Contains(k.Status.String(), "FromClaim") }) {
-		t.Error("the driver is not told the config")
+		t.Error("the allocation lacks the claim's device configuration")
 	}
 	c.bare("prepares", 0, object{"initContainers": []object{{"name": "first", "image": "busybox", "resources": object{"limits": object{"nvidia.com/gpu": "1"}}}}})
 	c.awaitBoundTo("prepares", "one")
 
 	c.bare("large", 4, nil)
-	c.until("a node is asked for", func() bool { return len(c.pods("gpupool")) == 1 })
+	c.until("a placeholder pod requests a node", func() bool { return len(c.pods("gpupool")) == 1 })
 	c.draNode("two", whole, whole, whole, whole)
 	c.awaitBoundTo("large", "two")
 
@@ -259,7 +259,7 @@ func podRequesting(name, resource, part string) object {
 
 // claimsFor waits until the gate knows the instances, and turns one of them into a claim.
 func (c *realCluster) claimsFor(namespace string) {
-	c.until("the gate makes claims", func() bool {
+	c.until("the webhook adds ResourceClaims", func() bool {
 		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/pods?dryRun=All", podRequesting("try", "nvidia.com/gpu", "1/7"))
 		return err == nil && strings.Contains(string(text), "held-by-gpupool.1.mig-1g.10gb")
 	})

@@ -31,9 +31,9 @@ func TestKubernetesDRA(t *testing.T) {
 
 	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": devices("gpu.nvidia.com", 2)}))
 	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": claiming("resourceClaimName", "theirs")}))
-	c.until("a pod that is none of the pool's has two GPUs", func() bool { run, _ := c.countPods("default"); return run == 1 })
+	c.until("an unmanaged pod runs on two GPUs", func() bool { run, _ := c.countPods("default"); return run == 1 })
 
-	c.until("the pool knows that", func() bool {
+	c.until("the unmanaged pod's GPUs are marked unavailable", func() bool {
 		taken := 0
 		for g, err := range pool.GPUs(c.ctx, client.GPUQuery{}) {
 			harness.Must(t, err)
@@ -54,18 +54,18 @@ func TestKubernetesDRA(t *testing.T) {
 	}
 	for _, name := range []string{"a", "b"} {
 		harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": name, "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "four")}))
-		c.until("it is in line", func() bool { return strings.HasPrefix(c.task(pool, "Pod/"+name).Request, "4 whole GPUs") })
+		c.until("the pod is queued", func() bool { return strings.HasPrefix(c.task(pool, "Pod/"+name).Request, "4 whole GPUs") })
 	}
-	c.until("six GPUs are enough for one of two", func() bool { run, wait := c.countPods("research"); return run == 2 && wait == 1 })
+	c.until("one of the two pods runs on the six free GPUs", func() bool { run, wait := c.countPods("research"); return run == 2 && wait == 1 })
 	harness.Must(t, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "wire", "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "wire")}))
-	c.until("who claims no GPUs is left to the scheduler", func() bool {
+	c.until("a pod that claims no GPUs is left to kube-scheduler", func() bool {
 		_, wait := c.countPods("research")
 		return len(c.pods("research")) == 4 && wait == 1
 	})
 	// Kubernetes 1.34 releases the claim behind an extended resource only when its pod is deleted.
 	_, err := c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/whole?propagationPolicy=Background", nil)
 	harness.Must(t, err)
-	c.until("the other has its place", func() bool { run, wait := c.countPods("research"); return run == 2 && wait == 0 })
+	c.until("the queued pod runs", func() bool { run, wait := c.countPods("research"); return run == 2 && wait == 0 })
 
 	evictsEnlargedClaim(c, pool)
 	countsOtherClass(c, pool)

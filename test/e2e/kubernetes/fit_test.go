@@ -59,7 +59,7 @@ func TestKubernetesVolumes(t *testing.T) {
 	c.Start()
 	c.awaitBoundTo("late", "node-2")
 	if is := c.task(c.Ready(c.ctx), "Pod/late").ID; is != was {
-		t.Errorf("it has lost its place in line: task %d became %d", was, is)
+		t.Errorf("the pod lost its queue position: task %d became %d", was, is)
 	}
 }
 
@@ -87,7 +87,7 @@ func TestKubernetesCrowded(t *testing.T) {
 	}})
 	c.until("they run", func() bool { run, _ := c.countPods("research"); return run == 4 })
 	c.change("/apis/apps/v1/namespaces/research/deployments/api", object{"spec": object{"template": object{"spec": object{"initContainers": needs("20")}}}})
-	c.until("the pool counts the larger ones", func() bool {
+	c.until("both resizes are recorded", func() bool {
 		said, _ := c.gpupool("events")
 		run, _ := c.countPods("research")
 		return strings.Count(said, "now, set by the site") == 2 && run == 4
@@ -108,10 +108,10 @@ func TestKubernetesUnschedulablePods(t *testing.T) {
 	c.awaitBoundTo("first", "node-0")
 	c.bare("second", 1, port)
 	c.awaitText("pods/second", "free ports")
-	c.until("the pool gives it time", func() bool {
+	c.until("the task keeps waiting for its pod to start", func() bool {
 		x := c.task(pool, "Pod/second")
 		if x.State != "starting" || x.Epoch != 1 {
-			t.Fatalf("it was given up: %+v", x.Reason)
+			t.Fatalf("the start was abandoned: %+v", x.Reason)
 		}
 		said, _ := c.gpupool("show", "2")
 		return strings.Contains(said, "free ports")
@@ -130,7 +130,7 @@ func TestKubernetesUnschedulablePods(t *testing.T) {
 	if said, code := c.gpupool("run", "--tenant", "research", "--image", "busybox", "-d", "--", "sleep", "infinity"); code != 0 {
 		t.Fatal(said)
 	}
-	c.until("a task of the pool's own runs", func() bool { run, _ := c.countPods("gpupool"); return run == 1 })
+	c.until("a task submitted to gpupool runs", func() bool { run, _ := c.countPods("gpupool"); return run == 1 })
 }
 
 // create makes an object that is called NAME or NAMESPACE/NAME.

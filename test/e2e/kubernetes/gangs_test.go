@@ -31,7 +31,7 @@ func TestKubernetesGangs(t *testing.T) {
 	c.job("research", "next", 1, 4, "exit", "0")
 	c.change("/apis/apps/v1/namespaces/gpu-jobs/statefulsets/shards", object{"spec": object{"replicas": 1}})
 	c.change("/apis/batch/v1/namespaces/gpu-jobs/jobs/wide", object{"spec": object{"parallelism": 2}})
-	c.until("the freed GPUs are handed on", func() bool { return c.jobHas("research", "next", "Complete") })
+	c.until("the next job completes on the freed GPUs", func() bool { return c.jobHas("research", "next", "Complete") })
 	for _, name := range []string{"StatefulSet/shards", "Job/wide"} {
 		if x := c.task(pool, name); x.State != "running" || x.Epoch != 1 {
 			t.Errorf("%s was disturbed: %+v", name, x)
@@ -47,9 +47,9 @@ func TestKubernetesGangs(t *testing.T) {
 	spec := template(2, "train")
 	spec["containers"].([]object)[0]["ports"] = []object{{"containerPort": 80, "hostPort": 80}} // so only one of its pods fits
 	declaredGang("research/stuck", 2, spec)
-	c.until("a part of it runs", running("research", 1))
+	c.until("one of the job's pods runs", running("research", 1))
 	c.job("gpu-jobs", "after", 1, 4, "exit", "0")
-	c.until("the next has run", func() bool { return c.jobHas("gpu-jobs", "after", "Complete") })
+	c.until("the next job completes", func() bool { return c.jobHas("gpu-jobs", "after", "Complete") })
 	c.awaitText("events", "cannot start after 5s")
 	failed, err := client.All(pool.Tasks(c.ctx, client.TaskQuery{States: []string{"failed"}}))
 	if err != nil || len(failed) > 0 || c.jobHas("research", "stuck", "Failed") {

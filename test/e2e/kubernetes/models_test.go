@@ -62,7 +62,7 @@ func TestKubernetesModels(t *testing.T) {
 	script := filepath.Join(c.real.Scratch, "engine.py")
 	harness.Must(t, os.WriteFile(script, []byte(counts), 0o644))
 	if _, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: "one", Command: []string{"python3", script, "one", "$PORT"}}); err == nil || !strings.Contains(err.Error(), "--image") {
-		t.Errorf("a model without an image is taken: %v", err)
+		t.Errorf("a model without an image was not rejected: %v", err)
 	}
 	harness.Must(t, pool.PutSecret(c.ctx, modelserving.Tenant, "NAME", "two"))
 	for name, secrets := range map[string][]string{"one": nil, "two": {"NAME"}} { // Only the secret tells their engines apart.

@@ -115,23 +115,23 @@ func TestKubernetesNeighbour(t *testing.T) {
 	home.until("the cluster is full", func() bool { return home.running("product", "first") == 1 })
 	home.job("research", "quick", 2, 2, "exit", "0")
 	home.job("research", "train", 1, 4, "sleep", "infinity")
-	home.until("a job has run over there", func() bool { return home.jobHas("research", "quick", "Complete") })
+	home.until("a job completes in the remote cluster", func() bool { return home.jobHas("research", "quick", "Complete") })
 	for _, p := range home.pods("research") {
 		if p.Spec.NodeName != "" {
-			t.Errorf("a pod ran at home, where no GPU was free: %+v", p)
+			t.Errorf("a pod ran in the home cluster, which had no free GPU: %+v", p)
 		}
 	}
 
-	home.until("another runs there, and its pod says so", func() bool {
+	home.until("another job runs remotely, and its local pod reports that", func() bool {
 		return slices.ContainsFunc(home.pods("research"), func(p seenPod) bool { return p.Status.Reason == "RunsIn-south" }) && south.running("visitors", "train") == 1
 	})
 	_, err := lender.PutTenant(south.ctx, "owner", apitype.TenantSpec{Guarantee: 8})
 	harness.Must(t, err)
 	south.manageNamespace("owner")
 	south.job("owner", "urgent", 1, 8, "exit", "0")
-	south.until("the owner has its GPUs", func() bool { return south.jobHas("owner", "urgent", "Complete") })
+	south.until("the remote owner reclaims its GPUs", func() bool { return south.jobHas("owner", "urgent", "Complete") })
 	home.job("research", "rogue", 1, 4, "sleep", "infinity")
-	home.until("both are there, as is known at home", func() bool { // Otherwise it would wait for the partition to heal.
+	home.until("the home cluster sees both jobs running remotely", func() bool { // Otherwise it would wait for the partition to heal.
 		text, err := home.Call(ctx, http.MethodGet, "/apis/batch/v1/namespaces/research/jobs", nil)
 		harness.Must(t, err)
 		return strings.Count(string(text), `"gpupool.dev/begun":"true"`) == 2 && south.running("visitors", "train")+south.running("visitors", "rogue") == 2
@@ -150,7 +150,7 @@ func TestKubernetesNeighbour(t *testing.T) {
 	_, err = home.Call(home.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/product/jobs/first?propagationPolicy=Background", nil)
 	harness.Must(t, err)
 	both := map[string]bool{}
-	home.until("the line was cut for a minute, and the jobs run at home", func() bool {
+	home.until("the jobs run in the home cluster after a one-minute partition", func() bool {
 		n := 0
 		for _, job := range []string{"train", "rogue"} {
 			if home.running("research", job) > 0 { // and does from now on
@@ -161,12 +161,12 @@ func TestKubernetesNeighbour(t *testing.T) {
 		return n == 2 && time.Since(cut) > time.Minute
 	})
 	line.cut.Unlock()
-	home.until("nobody is there any more", func() bool { return len(south.visitors()) == 0 })
+	home.until("the remote copies are deleted", func() bool { return len(south.visitors()) == 0 })
 	if both["train"] || !both["rogue"] {
-		t.Errorf("in both clusters ran %v, wanted only the one whose deadline was taken away", both)
+		t.Errorf("%v ran in both clusters, want only the job whose deadline was removed", both)
 	}
 	if home.running("research", "train") != 1 || home.jobHas("research", "train", "Failed") {
-		t.Error("the job does not go on at home")
+		t.Error("the job did not keep running in the home cluster")
 	}
 }
 

@@ -29,7 +29,7 @@ func TestKubernetesNode(t *testing.T) {
 	cmd, out, errs := harness.Capture(c.Command(c.ctx, "run", "--gpus", "1", "--image", nodetest.Python, "-e", "WHO=$you", "--", "sh", "-c", "cat; echo for \"$WHO\" $((6*7)); exit 3"))
 	cmd.Stdin = strings.NewReader("piped\n")
 	if err := cmd.Run(); cmd.ProcessState == nil || cmd.ProcessState.ExitCode() != 3 || out.String() != "piped\nfor $you 42\n" {
-		t.Errorf("it ended with %v, and said %q and %q", err, out.String(), errs.String())
+		t.Errorf("the command ended with %v and printed %q and %q", err, out.String(), errs.String())
 	}
 	if said, code := c.gpupool("logs", "1"); said != "piped\nfor $you 42\n" || code != 0 {
 		t.Errorf("its output is %q later, with code %d", said, code)
@@ -49,7 +49,7 @@ func TestKubernetesNode(t *testing.T) {
 	u.Expect("is still running")
 	u.ExpectExit(0)
 	if said, code := c.gpupool("exec", "2", "sh", "-c", "echo beside; exit 4"); said != "beside\n" || code != 4 {
-		t.Errorf("a program beside it ended with %d and said %q", code, said)
+		t.Errorf("exec exited with %d and printed %q", code, said)
 	}
 	u = c.Terminal(c.ctx, t, harness.Binary(t), "exec", "-it", "2", "sh", "-c", printSize+"; exit 5")
 	u.Expect("31x101")
@@ -84,7 +84,7 @@ func (c *nodeCluster) forwards(pool *client.Client) {
 		cmd.Process.Kill() //nolint:errcheck // it runs
 		cmd.Wait()         //nolint:errcheck // killed
 	}()
-	c.until("its page is there", func() bool {
+	c.until("the forwarded port responds", func() bool {
 		url, _, _ := strings.Cut(errs.String(), " ")
 		r, err := http.NewRequestWithContext(c.ctx, http.MethodGet, url, http.NoBody)
 		if err != nil {
@@ -118,5 +118,5 @@ func (c *nodeCluster) checkGracePeriod(pool *client.Client) {
 	harness.Must(c.T, err)
 	c.job("product", "urgent", 1, 2, "true")
 	c.until("the urgent job has run", func() bool { return c.jobHas("product", "urgent", "Complete") })
-	c.until("the first goes on", func() bool { return did() == "began\nsaved\nbegan\n" })
+	c.until("the preempted job resumes", func() bool { return did() == "began\nsaved\nbegan\n" })
 }

@@ -146,7 +146,7 @@ func limitsRandomPods(c *realCluster, pool *client.Client) {
 		}
 	}
 	ended := map[string]bool{}
-	c.until("every pod has had its turn", func() bool {
+	c.until("every pod has run", func() bool {
 		for _, tenant := range tenants {
 			for _, p := range c.pods(tenant) {
 				path := "/api/v1/namespaces/" + tenant + "/pods/" + p.Metadata.Name
@@ -263,7 +263,7 @@ func showsReplicas(c *realCluster, pool *client.Client) {
 	c.labelledNode("shared", 8, object{"nvidia.com/gpu.product": productSXM + "-SHARED", "nvidia.com/gpu.replicas": "4"})
 	c.until("the node is known", func() bool { return c.countGPUs(pool, func(g apitype.GPU) bool { return g.Host == "shared" }) == 8 })
 	if _, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "6", Image: "busybox", Command: []string{"true"}}, ""); err == nil || !strings.Contains(err.Error(), "replica") {
-		c.T.Errorf("six replicas are taken for six GPUs: %v", err)
+		c.T.Errorf("six time-slicing replicas were accepted as six GPUs: %v", err)
 	}
 	c.bare("one", 1, onHost("shared"))
 	var task apitype.Task

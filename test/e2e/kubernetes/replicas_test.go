@@ -46,7 +46,7 @@ func TestKubernetesReplicas(t *testing.T) {
 		old.Signal(sig)
 		name := fmt.Sprint("after-", i)
 		c.job("product", name, 1, 1, "exit", "0")
-		c.until("the other has let a job run", func() bool { return c.jobHas("product", name, "Complete") })
+		c.until("a job completes under the new leader", func() bool { return c.jobHas("product", name, "Complete") })
 		old.Signal(syscall.SIGCONT)
 		if err := old.Cmd.Wait(); (err == nil) != (sig == syscall.SIGTERM) {
 			t.Errorf("after signal %d it ended with %v", sig, err)
@@ -55,7 +55,7 @@ func TestKubernetesReplicas(t *testing.T) {
 	}
 	stop()
 	c.job("research", "all", 2, 8, "exit", "0")
-	c.until("a job has had all other GPUs", func() bool { return c.jobHas("research", "all", "Complete") })
+	c.until("a job that needs all remaining GPUs completes", func() bool { return c.jobHas("research", "all", "Complete") })
 	pool, err := client.New(harness.WaitLeader(c.ctx, t, all).URL, replicaToken)
 	harness.Must(t, err)
 	same := slices.ContainsFunc(c.pods("product"), func(p seenPod) bool { return p.Metadata.UID == long })
@@ -94,7 +94,7 @@ func (c *realCluster) runsThrough(m *harness.Replica) {
 	} {
 		said, got := c.gpupool(append(there, strings.Fields(command)...)...)
 		if !strings.Contains(said, "hello from a pod") || got != 0 {
-			c.T.Errorf("gpupool %s ended with %d and said %q", command, got, said)
+			c.T.Errorf("gpupool %s exited with %d and printed %q", command, got, said)
 		}
 	}
 }

@@ -67,7 +67,7 @@ func TestKubernetesSlices(t *testing.T) {
 	c.migNode("single", "NVIDIA-H100-80GB-HBM3-MIG-4g.40gb", 1, object{"nvidia.com/gpu": "1"})
 	pool := c.Ready(c.ctx)
 	c.manageNamespace("research")
-	c.until("the gate knows the instances", func() bool {
+	c.until("the MIG resources are published for admission", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/gpupool/serviceaccounts/gpupool", nil)
 		harness.Must(t, err)
 		return strings.Contains(string(text), "1g.10gb 143 9984,2g.20gb 286 20090,3g.40gb 429 40448")
@@ -91,7 +91,7 @@ func TestKubernetesSlices(t *testing.T) {
 	}
 	c.jobRequesting("more", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
 	c.jobRequesting("waits", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
-	c.until("the last one waits, as there are two such instances", func() bool {
+	c.until("the last pod is queued, since only two such instances exist", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/events", nil)
 		harness.Must(t, err)
 		return strings.Contains(string(text), "ahead of it: needs 3g.40gb")
@@ -99,7 +99,7 @@ func TestKubernetesSlices(t *testing.T) {
 
 	task, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "1/7", Tenant: "research", Image: "busybox", Command: []string{"sleep", "infinity"}}, "")
 	harness.Must(t, err)
-	c.until("a task of the pool's own has an instance, too", func() bool { return c.placed("gpupool", "gpupool") != "" })
+	c.until("a task submitted to gpupool gets a MIG instance too", func() bool { return c.placed("gpupool", "gpupool") != "" })
 	if on := c.placed("gpupool", "gpupool"); on != "mixed map[nvidia.com/mig-1g.10gb:1]" {
 		t.Errorf("task %d runs on %s", task.ID, on)
 	}
@@ -110,7 +110,7 @@ func TestKubernetesSlices(t *testing.T) {
 	c.Ready(c.ctx)
 	_, err = c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/more?propagationPolicy=Background", nil)
 	harness.Must(t, err)
-	c.until("the one that waited has its instance", func() bool { return c.placed("research", "waits") == "mixed map[nvidia.com/mig-3g.40gb:1]" })
+	c.until("the queued pod gets its MIG instance", func() bool { return c.placed("research", "waits") == "mixed map[nvidia.com/mig-3g.40gb:1]" })
 	now := c.pods("research")
 	for _, p := range before {
 		same := func(o seenPod) bool { return o.Metadata.UID == p.Metadata.UID }
@@ -129,7 +129,7 @@ func TestKubernetesFractionsTakeWhatIsFree(t *testing.T) {
 	c.migNode("whole", "NVIDIA-H100-80GB-HBM3", 2, object{"nvidia.com/gpu": "2"})
 	c.Ready(c.ctx)
 	c.manageNamespace("research")
-	c.until("admission knows what is free", func() bool {
+	c.until("the free resources are published for admission", func() bool {
 		return strings.Contains(fmt.Sprint(listItems[object](c, "/api/v1/namespaces/gpupool/serviceaccounts")), "nvidia.com/gpu,nvidia.com/mig-1g.10gb")
 	})
 	c.jobRequesting("huge", "nvidia.com/gpu", "200GiB", "sleep", "infinity")

@@ -59,7 +59,7 @@ func TestTaskFillsDisk(t *testing.T) {
 	harness.Must(t, os.Remove(filepath.Join(data, "file")))
 	harness.Must(t, os.WriteFile(filepath.Join(data, "go"), nil, 0o600))
 	if other, err = c.WaitTask(ctx, other.ID, time.Minute); err != nil || other.State != "succeeded" {
-		t.Errorf("another's task is %s, %v", other.State, err)
+		t.Errorf("the other task is %s, %v", other.State, err)
 	}
 	left := filepath.Join(data, "secrets", ".uploads", "left.someone")
 	harness.Must(t, errors.Join(os.MkdirAll(filepath.Dir(left), 0o700), os.WriteFile(left, make([]byte, 120<<20), 0o600),

@@ -62,10 +62,10 @@ func TestUnderSystemd(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	if _, err := c.Whoami(ctx); err != nil {
-		t.Errorf("the token that systemd handed over is not the admin's: %v", err)
+		t.Errorf("the systemd credential is not accepted as the admin token: %v", err)
 	}
 	if _, err := os.Stat(filepath.Join(s.Data, "admin.token")); !os.IsNotExist(err) {
-		t.Error("a token that systemd handed over is written down")
+		t.Error("the systemd credential was written to disk")
 	}
 
 	s.Signal(syscall.SIGTERM)

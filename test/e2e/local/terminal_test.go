@@ -90,9 +90,9 @@ func TestRunOverRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	fmt.Fprintln(in, "before")
-	harness.Until(ctx, t, "it has said something", func() bool { return strings.Contains(out.String(), "before\n") })
+	harness.Until(ctx, t, "the task prints its first line", func() bool { return strings.Contains(out.String(), "before\n") })
 	s.StopWith(syscall.SIGKILL)
-	harness.Until(ctx, t, "the server is missed", func() bool { return strings.Contains(errs.String(), "waiting for the server") })
+	harness.Until(ctx, t, "the client reports the lost connection", func() bool { return strings.Contains(errs.String(), "waiting for the server") })
 	fmt.Fprintln(in, "meanwhile")
 	in.Close() //nolint:errcheck // as above
 	if err := os.WriteFile(gate, nil, 0o600); err != nil {
@@ -102,7 +102,7 @@ func TestRunOverRestart(t *testing.T) {
 	s.Ready(ctx)
 	cmd.Wait() //nolint:errcheck // the exit code is checked
 	if want := "before\nmeanwhile\nbegins\nends\n"; out.String() != want || cmd.ProcessState.ExitCode() != 3 || !strings.HasSuffix(errs.String(), "apart\n") || strings.Contains(errs.String(), "cancelling") {
-		t.Errorf("exit code %d, want 3; it printed %q, want %q, and beside that %s", cmd.ProcessState.ExitCode(), out.String(), want, errs.String())
+		t.Errorf("exit code %d, want 3; stdout %q, want %q; stderr %s", cmd.ProcessState.ExitCode(), out.String(), want, errs.String())
 	}
 }
 
@@ -125,13 +125,13 @@ func TestInterrupted(t *testing.T) {
 			cmd.Process.Signal(syscall.SIGINT) //nolint:errcheck // it runs
 		}
 		if serverDown {
-			harness.Until(ctx, t, "the server is missed", func() bool { return strings.Contains(errs.String(), "waiting for the server") })
+			harness.Until(ctx, t, "the client reports the lost connection", func() bool { return strings.Contains(errs.String(), "waiting for the server") })
 			s.Start()
 			s.Ready(ctx)
 		}
 		cmd.Wait() //nolint:errcheck // the exit code is checked
 		if out.String() != "ready\nheard 1\n" || cmd.ProcessState.ExitCode() != 9 {
-			t.Errorf("server away %t: exit code %d, want 9; it printed %q and %s", serverDown, cmd.ProcessState.ExitCode(), out.String(), errs.String())
+			t.Errorf("server down %t: exit code %d, want 9; stdout %q; stderr %s", serverDown, cmd.ProcessState.ExitCode(), out.String(), errs.String())
 		}
 	}
 	cmd, out, errs := harness.Capture(s.Command(ctx, "run", "--gpus", "0", "sh", "-c", "echo runs; exec sleep 1000")) // the GPU may not be free again yet

@@ -154,7 +154,7 @@ func TestUnixUsersAreIsolated(t *testing.T) {
 	})
 	data := "/var/lib/gpupool"
 	if output := m.mustRun("eve", "gpupool gpus"); !strings.Contains(output, "=bob 1g.10gb") || strings.Contains(output, "bob/") {
-		t.Errorf("eve sees of bob:\n%s", output)
+		t.Errorf("eve should see bob's slice but not his task:\n%s", output)
 	}
 	m.wantFailure("eve", "gpupool logs "+task, "not found")
 	m.wantFailure("eve", "gpupool show "+task, "not found")
@@ -167,7 +167,7 @@ func TestUnixUsersAreIsolated(t *testing.T) {
 	m.wantFailure("eve", "gpupool tokens", "only an admin")
 	m.wantFailure("eve", "cd /home/bob/work && gpupool run --gpus 1/7 cat model", "ermission denied")
 	if output := m.mustRun("eve", "gpupool ps -a; gpupool events --since 1h 2>/dev/null | head -50; ps axww -o args"); strings.Contains(output, "of-bob") {
-		t.Errorf("eve sees what is bob's: %s", output)
+		t.Errorf("eve sees bob's data: %s", output)
 	}
 	if output := m.mustRun("bob", "gpupool logs "+task); output != "private\n" {
 		t.Errorf("bob reads %q", output)

@@ -124,7 +124,7 @@ func TestRealVLLMFineTunes(t *testing.T) {
 	s.add("plain", "pretrained")
 	s.wantOwnAnswers("chat", "plain")
 	if n := s.engines(); n != 1 {
-		t.Errorf("two fine-tunes that take turns have %d engines, want one that reloads weights", n)
+		t.Errorf("two swapped fine-tunes have %d engines, want one that reloads weights", n)
 	}
 }
 

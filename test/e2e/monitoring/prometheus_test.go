@@ -239,7 +239,7 @@ func (s *monitoredServer) firing(name string) bool {
 func (s *monitoredServer) awaitFiring(names ...string) {
 	s.T.Helper()
 	for _, n := range names {
-		s.poll(n+" fires and reaches us", func() bool { return s.firing(n) })
+		s.poll(n+" fires and is delivered", func() bool { return s.firing(n) })
 	}
 }
 
@@ -261,7 +261,7 @@ func (s *monitoredServer) allFired() {
 	defer s.mu.Unlock()
 	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(rules), -1) {
 		if !s.everFired[m[1]] && m[1] != modelsLate {
-			s.T.Errorf("%s was never provoked here", m[1])
+			s.T.Errorf("alert %s never fired in this test", m[1])
 		}
 	}
 }
@@ -426,7 +426,7 @@ func (s *monitoredServer) saturate(ctx context.Context) {
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "ann", Pool: "b", GPUs: "1", Priority: "high", NoPreempt: true}))
 	}
 	// While earlier tasks are still ending, fair share would give their GPUs to the next tenant.
-	s.poll("a GPU of b is taken for good", func() bool { return s.state(ctx, all[8]) == "running" })
+	s.poll("a long-running task holds a GPU of b", func() bool { return s.state(ctx, all[8]) == "running" })
 	for range 7 {
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "eve", Pool: "b", GPUs: "4", TTL: "80s", NoPreempt: true}))
 	}
@@ -487,7 +487,7 @@ func (s *monitoredServer) injectFaults(ctx context.Context) {
 func (s *monitoredServer) checkDashboards(ctx context.Context, names ...string) {
 	s.T.Helper()
 	if all, err := filepath.Glob("../../../deploy/grafana/*.json"); err != nil || len(all) != 5 {
-		s.T.Fatalf("there are other dashboards than are tried: %v, %v", all, err)
+		s.T.Fatalf("got dashboards %v, %v; want the five that this test covers", all, err)
 	}
 	queries := 0
 	for _, name := range names {

@@ -95,7 +95,7 @@ func TestTracing(t *testing.T) {
 	for name, all := range spans {
 		for _, x := range all {
 			if got := fmt.Sprintf("%x", x.GetTraceId()); got != trace {
-				t.Errorf("span %s is of trace %s, want %s", name, got, trace)
+				t.Errorf("span %s has trace ID %s, want %s", name, got, trace)
 			}
 		}
 	}

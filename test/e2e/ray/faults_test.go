@@ -58,9 +58,9 @@ func TestRayGuarantees(t *testing.T) {
 	second, output2 := w.run(strings.Replace(blockingScript, "TASKS", "1", 1), "--tenant=b", "--name=b", "--grace=10s", "--max=1")
 	w.awaitLines("b-began", 1)
 	b := w.worker("b")
-	t.Logf("with a grace of 10s the GPU was taken back within %s, and Ray used it after %s", b.Started.Sub(b.Submitted).Round(100*time.Millisecond), time.Since(b.Submitted).Round(time.Second))
+	t.Logf("with a grace period of 10s the GPU was reclaimed within %s, and Ray used it after %s", b.Started.Sub(b.Submitted).Round(100*time.Millisecond), time.Since(b.Submitted).Round(time.Second))
 	if a := w.worker("a"); a.State != "running" {
-		t.Errorf("the first cluster does not go on: %+v", a)
+		t.Errorf("the first cluster is not running: %+v", a)
 	}
 	w.unblock("b")
 	w.awaitLines("a-began", 3) // The preempted Ray task runs again on the freed GPU.

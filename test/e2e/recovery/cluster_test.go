@@ -51,7 +51,7 @@ func TestCluster(t *testing.T) {
 			t.Fatalf("a write through %s: %v", m.URL, err)
 		}
 		if _, err := adminOf(m).Task(ctx, task.ID); err != nil {
-			t.Fatalf("what was written through %s cannot be read there: %v", m.URL, err)
+			t.Fatalf("a write through %s cannot be read back from it: %v", m.URL, err)
 		}
 		ids = append(ids, task.ID)
 	}
@@ -59,7 +59,7 @@ func TestCluster(t *testing.T) {
 	for _, m := range all {
 		var exit apitype.Exit
 		var err error
-		harness.Until(ctx, t, "a server leads", func() bool { // The client does not retry exec.
+		harness.Until(ctx, t, "a leader is elected", func() bool { // The client does not retry exec.
 			exit, err = adminOf(m).Exec(ctx, ids[0], 0, apitype.Exec{Command: []string{"/bin/sh", "-c", "exit 7"}}, client.Streams{})
 			e, refused := errors.AsType[*client.Error](err)
 			return !refused || e.Status != http.StatusServiceUnavailable
@@ -88,7 +88,7 @@ func TestCluster(t *testing.T) {
 	ids = append(ids, task.ID)
 	second.Signal(syscall.SIGCONT)
 	if got := harness.WaitLeader(ctx, t, all); got != third {
-		t.Fatalf("after the pause %s leads, want %s, which led meanwhile", got.URL, third.URL)
+		t.Fatalf("the leader after the pause is %s, want %s, which took over", got.URL, third.URL)
 	}
 	waitState(ctx, t, adminOf(second), ids, "running")
 	if err := os.WriteFile(release, nil, 0o600); err != nil {
@@ -198,7 +198,7 @@ func TestForeignLeader(t *testing.T) {
 		return err == nil || !strings.Contains(err.Error(), "there is no leader")
 	})
 	if err == nil || !strings.Contains(err.Error(), "journal.advertise") {
-		t.Fatalf("a write passed on to another machine's loopback address: %v", err)
+		t.Fatalf("a write forwarded to another machine's loopback address: %v", err)
 	}
 	all[0].StopWith(syscall.SIGKILL)
 	harness.Until(ctx, t, "the old lease has run out and the journal is adopted", func() bool { return all[1].Run("journal", "adopt", r.URL()).Code == 0 })

@@ -95,7 +95,7 @@ func nothingCarved(t *testing.T, w crashWay, data string) {
 	}
 	parts, err := os.ReadDir(filepath.Join(data, "nvidia", "parts"))
 	if err != nil || len(parts) > 0 {
-		t.Errorf("parts are left: %v, %v", parts, err)
+		t.Errorf("allocations leaked: %v, %v", parts, err)
 	}
 }
 
@@ -313,7 +313,7 @@ func (c *crash) checkJournal(ctx context.Context, live map[uint64]apitype.Task) 
 		}
 	}
 	if n := len(w.Engine.Leases()); n > 0 {
-		c.t.Errorf("replay gives %d leases that hold something", n)
+		c.t.Errorf("replay leaves %d active leases", n)
 	}
 	c.t.Logf("%d facts, %d placements for %d tasks", facts, epochs, len(live))
 }

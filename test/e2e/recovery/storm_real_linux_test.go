@@ -130,12 +130,12 @@ func newStorm(t *testing.T, seed uint64) *storm {
 			t.Fatal(err)
 		}
 		if err := syscall.Mount("tmpfs", r.dir, "tmpfs", 0, redisDisk); err != nil {
-			t.Fatalf("a small disk cannot be made: %v", err)
+			t.Fatalf("cannot create a small disk: %v", err)
 		}
 		t.Cleanup(func() {
 			r.end(syscall.SIGKILL)
 			if err := syscall.Unmount(r.dir, syscall.MNT_DETACH); err != nil {
-				t.Errorf("a small disk cannot be taken away: %v", err)
+				t.Errorf("cannot remove a small disk: %v", err)
 			}
 		})
 		s.redis = append(s.redis, r)
@@ -258,7 +258,7 @@ func (s *storm) settle(ctx context.Context) {
 		log, _ := os.ReadFile(filepath.Join(s.dir, "sentinel-"+s.nodes[m]+".conf.log"))
 		s.t.Logf("%s is a %q; its sentinel says:\n%s\n%s", m.URL, m.Role(ctx), s.cli(addr, "26379", "sentinel", "master", "primary"), log[max(0, len(log)-2000):])
 	}
-	s.t.Fatal("the servers and the store did not come together again")
+	s.t.Fatal("the servers and the store did not recover")
 }
 
 // faults lists the faults to inject.
@@ -439,7 +439,7 @@ return bad .. ' ' .. n`
 	})
 	s.deposed, s.records = max(s.deposed, bad), max(s.records, n)
 	if bad > 0 {
-		s.t.Errorf("%d of %d records were written by a server that led no more", bad, n)
+		s.t.Errorf("%d of %d records were written by a deposed leader", bad, n)
 	}
 }
 

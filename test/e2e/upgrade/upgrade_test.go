@@ -243,7 +243,7 @@ func upgradeLive(t *testing.T, exe, config, how string) {
 	upgraded.waitState(dependent, "succeeded")
 	log := orFatal(upgraded.command("logs", running[0]))(t)
 	if first := before.Logs[running[0]]; log != first+strings.Replace(first, "before", "after", 1) {
-		t.Errorf("the same process should have gone on: %q", log)
+		t.Errorf("the same process should have kept running: %q", log)
 	}
 	orFatal(upgraded.command("cancel", "--wait", running[1]))(t)
 	t.Logf("task %s went on in the same process: %q; task %s was cancelled", running[0], log, running[1])

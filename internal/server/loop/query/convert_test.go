@@ -55,7 +55,7 @@ func TestPlanShown(t *testing.T) {
 	ended := *e.Task(waits[0])
 	ended.Spec, ended.State, ended.Size, ended.Use = &spec, work.Succeeded, &work.Request{GPUs: 1}, elastic.Use{Kind: elastic.Hot}
 	if got := (&State{Engine: e}).taskToAPI(&ended); got.Usage != nil || got.Resized != "" {
-		t.Errorf("one that has ended is shown as %+v", got)
+		t.Errorf("an ended task is shown as %+v", got)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestExpectedStart(t *testing.T) {
 		t.Errorf("got %v and %v", x.ExpectedStart, x.ExpectedStartLate)
 	}
 	if setExpectedStart(&x, engine.StartEstimate{}); x.ExpectedStart != nil {
-		t.Errorf("what is not known is shown as %v", x.ExpectedStart)
+		t.Errorf("an unknown start estimate is shown as %v", x.ExpectedStart)
 	}
 }
 

@@ -22,7 +22,7 @@ func TestWholeGPUs(t *testing.T) {
 			got = err.Error()
 		}
 		if !strings.Contains(got, want) || want == "" && got != "" {
-			t.Errorf("of %q: got %q, want %q", environ, got, want)
+			t.Errorf("%q: got %q, want %q", environ, got, want)
 		}
 	}
 }
@@ -49,7 +49,7 @@ func TestParse(t *testing.T) {
 	} {
 		c, err := parse(strings.Fields(args))
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
-			t.Errorf("of %q: got %v, want %q", args, err, want)
+			t.Errorf("%q: got %v, want %q", args, err, want)
 		}
 		if len(c.pairs) == 2 && (c.pairs[0].from.String() != a || c.pairs[1].from.String() != b) {
 			t.Errorf("of %q: got %v", args, c.pairs)

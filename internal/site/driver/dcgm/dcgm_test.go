@@ -39,7 +39,7 @@ func TestParse(t *testing.T) {
 	}
 	for _, text := range []string{"<html>", read(t, "pods.txt") + "DCGM_FI_DEV_GPU_UTIL{gpu=\"0\",UUID=\"GPU-5b"} {
 		if got, err := Parse(strings.NewReader(text)); err == nil {
-			t.Errorf("%q is taken for %v", text[max(0, len(text)-50):], got)
+			t.Errorf("invalid input %q was parsed as %v", text[max(0, len(text)-50):], got)
 		}
 	}
 }

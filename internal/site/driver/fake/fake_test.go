@@ -96,12 +96,12 @@ func TestSuiteCatches(t *testing.T) {
 	}
 	n := 0
 	for name, b := range map[string]buggyDriver{
-		"says yes to overlaps":      {carve: say(driver.ErrOverlap)},
-		"says yes to illegal ones":  {carve: say(driver.ErrIllegal)},
-		"says yes in another mode":  {carve: say(driver.ErrMode)},
-		"says yes without a device": {carve: say(driver.ErrNoDevice)},
-		"uses an owner twice":       {carve: say(driver.ErrFreed)},
-		"makes the first of several": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
+		"accepts overlapping slices": {carve: say(driver.ErrOverlap)},
+		"accepts illegal slices":     {carve: say(driver.ErrIllegal)},
+		"ignores the GPU's mode":     {carve: say(driver.ErrMode)},
+		"accepts a missing device":   {carve: say(driver.ErrNoDevice)},
+		"reuses a freed owner":       {carve: say(driver.ErrFreed)},
+		"leaks a partial allocation": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 			devices, err := d.Carve(ctx, p)
 			if err != nil && len(p.Slices) > 1 {
 				p.Slices = p.Slices[:1]
@@ -109,7 +109,7 @@ func TestSuiteCatches(t *testing.T) {
 			}
 			return devices, err
 		}},
-		"other devices when repeated": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
+		"changes devices on a retry": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 			devices, err := d.Carve(ctx, p)
 			n++
 			for i := range devices {
@@ -118,19 +118,19 @@ func TestSuiteCatches(t *testing.T) {
 			}
 			return devices, err
 		}},
-		"one device too few": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
+		"returns too few devices": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 			devices, err := d.Carve(ctx, p)
 			return devices[:max(0, len(devices)-1)], err
 		}},
-		"frees nothing":       {free: func(driver.Driver, string, work.Owner) error { return nil }},
-		"a second free fails": {free: secondFree},
-		"reports a part that does not exist": {tamper: func(inv *driver.Inventory) {
+		"frees nothing":         {free: func(driver.Driver, string, work.Owner) error { return nil }},
+		"fails a repeated Free": {free: secondFree},
+		"reports a nonexistent allocation": {tamper: func(inv *driver.Inventory) {
 			if len(inv.Parts) > 0 {
 				inv.Parts[0].Owner.Task += 1000
 			}
 		}},
-		"samples too few": {usage: func(s []driver.Sample) []driver.Sample { return s[:len(s)/2] }},
-		"does not know time": {usage: func(s []driver.Sample) []driver.Sample {
+		"drops samples": {usage: func(s []driver.Sample) []driver.Sample { return s[:len(s)/2] }},
+		"omits sample times": {usage: func(s []driver.Sample) []driver.Sample {
 			for i := range s {
 				s[i].At = time.Time{}
 			}
@@ -193,26 +193,26 @@ func TestBoard(t *testing.T) {
 		want driver.Code // "" = it works
 	}{
 		{"an instance with MIG off", create("1g.10gb", 0), driver.ErrMode},
-		{"MIG on a GPU that has none", func() error { return old.SetMIG(true) }, driver.ErrIllegal},
+		{"MIG on an unsupported GPU", func() error { return old.SetMIG(true) }, driver.ErrIllegal},
 		{"MIG on", func() error { return b.SetMIG(true) }, ""},
 		{"MIG on again", func() error { return b.SetMIG(true) }, ""},
 		{"an unknown profile", create("5g.50gb", 0), driver.ErrIllegal},
 		{"an illegal start", create("3g.40gb", 2), driver.ErrIllegal},
 		{"an instance", create("4g.40gb", 0), ""},
-		{"one over it", create("1g.10gb", 3), driver.ErrOverlap},
-		{"one beside it", create("3g.40gb", 4), ""},
-		{"more compute than there is", create("1g.10gb", 6), driver.ErrOverlap},
-		{"MIG off while cut", func() error { return b.SetMIG(false) }, driver.ErrInUse},
-		{"a compute instance in nothing", func() error { return b.CreateCI(99) }, driver.ErrNoDevice},
-		{"destroying a compute instance that is none", func() error { return b.DestroyCI(gi) }, driver.ErrNoDevice},
+		{"an overlapping instance", create("1g.10gb", 3), driver.ErrOverlap},
+		{"an adjacent instance", create("3g.40gb", 4), ""},
+		{"compute units exhausted", create("1g.10gb", 6), driver.ErrOverlap},
+		{"MIG off while instances exist", func() error { return b.SetMIG(false) }, driver.ErrInUse},
+		{"a compute instance without a parent", func() error { return b.CreateCI(99) }, driver.ErrNoDevice},
+		{"destroying a nonexistent compute instance", func() error { return b.DestroyCI(gi) }, driver.ErrNoDevice},
 		{"a compute instance", func() error { return b.CreateCI(gi) }, ""},
-		{"a second one", func() error { return b.CreateCI(gi) }, driver.ErrOverlap},
-		{"destroying a parent", func() error { return b.DestroyGI(gi) }, driver.ErrInUse},
+		{"a second compute instance", func() error { return b.CreateCI(gi) }, driver.ErrOverlap},
+		{"destroying a parent in use", func() error { return b.DestroyGI(gi) }, driver.ErrInUse},
 		{"destroying the child", func() error { return b.DestroyCI(gi) }, ""},
-		{"destroying it twice", func() error { return b.DestroyCI(gi) }, driver.ErrNoDevice},
+		{"destroying the child twice", func() error { return b.DestroyCI(gi) }, driver.ErrNoDevice},
 		{"destroying the parent", func() error { return b.DestroyGI(gi) }, ""},
-		{"destroying that twice", func() error { return b.DestroyGI(gi) }, driver.ErrNoDevice},
-		{"its place again", create("3g.40gb", 4), ""},
+		{"destroying the parent twice", func() error { return b.DestroyGI(gi) }, driver.ErrNoDevice},
+		{"reusing the freed placement", create("3g.40gb", 4), ""},
 	} {
 		err := x.do()
 		if (x.want == "") != (err == nil) || x.want != "" && !is(err, x.want) {
@@ -301,36 +301,36 @@ func TestFaults(t *testing.T) {
 	d.FailCarves(1, driver.ErrHardware)
 	p := part(owner(1), d, wholeSlice)
 	if _, err := d.Carve(ctx, p); !is(err, driver.ErrHardware) || standing() != 0 {
-		t.Errorf("told to fail, it returned %v with %d parts", err, standing())
+		t.Errorf("injected failure: Carve returned %v with %d allocations", err, standing())
 	}
 	if _, err := d.Carve(ctx, p); err != nil {
-		t.Errorf("told to fail once, it failed again: %v", err)
+		t.Errorf("Carve failed again after a single injected failure: %v", err)
 	}
 	d.SetProcesses(p.Owner, 1)
 	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrInUse) {
-		t.Errorf("with a process on it, a free returned %v", err)
+		t.Errorf("Free of a busy GPU returned %v", err)
 	}
 	d.SetProcesses(p.Owner, 0)
 	if err := d.Free(ctx, p.Host, p.Owner); err != nil || standing() != 0 {
-		t.Errorf("without, it returned %v with %d parts", err, standing())
+		t.Errorf("Free of an idle GPU returned %v with %d allocations", err, standing())
 	}
 
 	d.FailCarvesHalfway(1)
 	p = part(owner(2), d, migSlice, migSlice, migSlice, migSlice)
 	for range 2 { // until it is freed
 		if _, err := d.Carve(ctx, p); !is(err, driver.ErrUnclear) || standing() != 1 {
-			t.Errorf("half way, a carve returned %v with %d parts", err, standing())
+			t.Errorf("a partial Carve returned %v with %d allocations", err, standing())
 		}
 	}
 	d.FailFreesHalfway(1)
 	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrUnclear) || standing() != 1 {
-		t.Errorf("half way, a free returned %v with %d parts", err, standing())
+		t.Errorf("a partial Free returned %v with %d allocations", err, standing())
 	}
 	if err := d.Free(ctx, p.Host, p.Owner); err != nil || standing() != 0 {
-		t.Errorf("then it returned %v with %d parts", err, standing())
+		t.Errorf("the retried Free returned %v with %d allocations", err, standing())
 	}
 	if _, err := d.Carve(ctx, part(owner(3), d, migSlice, migSlice, migSlice, migSlice)); err != nil {
-		t.Errorf("what healed cannot be used: %v", err)
+		t.Errorf("the recovered GPUs cannot be allocated: %v", err)
 	}
 
 	inv, err := d.Observe(ctx)
@@ -346,38 +346,38 @@ func TestFaults(t *testing.T) {
 		t.Errorf("a lost GPU is sampled as %+v, %v: want it not known", use[0], err)
 	}
 	if _, err := d.Carve(ctx, part(owner(4), d, migSlice)); !is(err, driver.ErrLost) {
-		t.Errorf("a carve on it returned %v", err)
+		t.Errorf("Carve on a lost GPU returned %v", err)
 	}
 	if err := d.Free(ctx, inv.Hosts[0].Name, owner(3)); err != nil {
-		t.Errorf("freeing what was on it returned %v", err)
+		t.Errorf("Free on a lost GPU returned %v", err)
 	}
 	d.LoseGPU(lost, "")
 	if _, err := d.Carve(ctx, part(owner(5), d, wholeSlice)); err != nil {
-		t.Errorf("repaired, it returned %v", err)
+		t.Errorf("Carve on a repaired GPU returned %v", err)
 	}
 
 	name := inv.Hosts[0].Name
 	d.LoseHost(name, true)
 	if inv, err = d.Observe(ctx); err != nil || len(inv.Hosts) != 1 || len(inv.Parts) != 0 {
-		t.Errorf("without its host %d hosts and %d parts are shown, %v", len(inv.Hosts), len(inv.Parts), err)
+		t.Errorf("after a host was lost: %d hosts and %d allocations, %v", len(inv.Hosts), len(inv.Parts), err)
 	}
 	if err := d.Free(ctx, name, owner(5)); !is(err, driver.ErrNoDevice) {
-		t.Errorf("a free on it returned %v", err)
+		t.Errorf("Free on a lost host returned %v", err)
 	}
 	d.LoseHost(name, false)
 	if standing() != 1 {
-		t.Errorf("back again, %d parts stand", standing())
+		t.Errorf("got %d allocations after the host returned, want 1", standing())
 	}
 	d.Reboot(name)
 	if standing() != 0 {
-		t.Errorf("after a reboot %d parts stand", standing())
+		t.Errorf("got %d allocations after a reboot, want none", standing())
 	}
 	if _, err := d.Carve(ctx, part(owner(6), d, migSlice)); err != nil {
 		t.Errorf("after a reboot a carve returned %v", err)
 	}
 	d.Close() //nolint:errcheck // it holds nothing
 	if _, err := d.Observe(ctx); err == nil {
-		t.Error("a closed driver answers")
+		t.Error("Observe succeeded on a closed driver")
 	}
 }
 

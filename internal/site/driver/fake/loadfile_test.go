@@ -16,7 +16,7 @@ func TestLoadFile(t *testing.T) {
 	load := LoadFile(path, func(err error) { said = append(said, err.Error()) })
 	part := func(task work.TaskID) driver.Part { return driver.Part{Owner: work.Owner{Task: task, Epoch: 1}} }
 	if load(part(1)) != LoadOf(part(1)) {
-		t.Error("without a file a task has another load than its own")
+		t.Error("without a file, a task does not have its default load")
 	}
 	write := func(text string) {
 		t.Helper()
@@ -35,7 +35,7 @@ func TestLoadFile(t *testing.T) {
 		said = nil
 		write(bad)
 		if got := load(part(1)); got != (Load{0, 0.75}) || len(said) != 1 || !strings.Contains(said[0], "line 1: expected") {
-			t.Errorf("%q: load %+v, said %q; want the load of before, and one complaint", bad, got, said)
+			t.Errorf("%q: load %+v, logged %q; want the previous load and one warning", bad, got, said)
 		}
 	}
 }

@@ -47,7 +47,7 @@ func TestComputeRunsOut(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := b.CreateGI("1g", 6); !is(err, driver.ErrOverlap) {
-		t.Errorf("a third 1g of two at most: got %v", err)
+		t.Errorf("a third 1g instance with a limit of two: got %v", err)
 	}
 }
 
@@ -66,10 +66,10 @@ func TestModes(t *testing.T) {
 		{"MIG on whole", wholeSlice, migSlice, driver.ErrMode}, {"a share on whole", wholeSlice, shareOf(1, 0), driver.ErrOverlap},
 		{"MIG on a share", shareOf(1, 0), migSlice, driver.ErrMode}, {"whole on a share", shareOf(1, 0), wholeSlice, driver.ErrOverlap},
 		{"1001 milli", shareOf(400, 0), shareOf(601, 0), driver.ErrOverlap}, {"1000 milli", shareOf(400, 0), shareOf(600, 0), ""},
-		{"more milli than a number holds", shareOf(400, 0), shareOf(math.MaxInt, 0), driver.ErrOverlap},
+		{"milli overflow", shareOf(400, 0), shareOf(math.MaxInt, 0), driver.ErrOverlap},
 		{"all memory", shareOf(1, 1), shareOf(1, 81558), ""}, {"a MiB more", shareOf(1, 1), shareOf(1, 81559), driver.ErrOverlap},
-		{"more memory than a number holds", shareOf(1, 1), shareOf(1, math.MaxInt64), driver.ErrOverlap},
-		{"an empty share", shareOf(1, 1), shareOf(0, 1), driver.ErrIllegal}, {"less than no memory", shareOf(1, 1), shareOf(1, -1), driver.ErrIllegal},
+		{"memory overflow", shareOf(1, 1), shareOf(1, math.MaxInt64), driver.ErrOverlap},
+		{"an empty share", shareOf(1, 1), shareOf(0, 1), driver.ErrIllegal}, {"negative memory", shareOf(1, 1), shareOf(1, -1), driver.ErrIllegal},
 		{"a share without its size", shareOf(1, 1), work.Slice{Mode: gpu.ModeShared}, driver.ErrIllegal},
 		{"no mode", shareOf(1, 1), work.Slice{}, driver.ErrIllegal},
 	} {
@@ -89,7 +89,7 @@ func TestModes(t *testing.T) {
 			t.Errorf("%s: %v", x.what, err)
 		}
 		if _, err := d.Carve(ctx, part(owner(3), d, wholeSlice)); err != nil {
-			t.Errorf("%s: something is left: %v", x.what, err)
+			t.Errorf("%s: an allocation leaked: %v", x.what, err)
 		}
 	}
 }
@@ -143,13 +143,13 @@ func TestCarveAfterPartialFree(t *testing.T) {
 		t.Fatal(err)
 	}
 	if devices, err := d.Carve(ctx, p); !is(err, driver.ErrUnclear) {
-		t.Errorf("half freed, a carve gives %v, %v", devices, err)
+		t.Errorf("Carve after a partial Free returned %v, %v", devices, err)
 	}
 	if err := d.Free(ctx, p.Host, p.Owner); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := d.Carve(ctx, p); !is(err, driver.ErrFreed) {
-		t.Errorf("freed, a carve gives %v", err)
+		t.Errorf("Carve after Free returned %v", err)
 	}
 }
 
@@ -169,7 +169,7 @@ func TestLostGPUOfSeveral(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := d.Carve(ctx, part(owner(2), d, wholeSlice, wholeSlice)); err != nil {
-		t.Errorf("something is left: %v", err)
+		t.Errorf("an allocation leaked: %v", err)
 	}
 }
 
@@ -177,7 +177,7 @@ func TestLostGPUOfSeveral(t *testing.T) {
 func TestSuiteCatchesMore(t *testing.T) {
 	ctx := context.Background()
 	for name, b := range map[string]func() buggyDriver{
-		"names devices in its own order": func() buggyDriver {
+		"reorders devices": func() buggyDriver {
 			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				devices, err := d.Carve(ctx, p)
 				sorted := slices.Clone(devices)
@@ -185,7 +185,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 				return sorted, err
 			}}
 		},
-		"leaves the slice before the refused one": func() buggyDriver {
+		"leaks a slice when the next is rejected": func() buggyDriver {
 			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				devices, err := d.Carve(ctx, p)
 				if err != nil && len(p.Slices) > 1 {
@@ -196,7 +196,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 				return devices, err
 			}}
 		},
-		"forgets what it made": func() buggyDriver {
+		"is not idempotent": func() buggyDriver {
 			made := map[work.Owner]bool{}
 			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				if made[p.Owner] {
@@ -215,7 +215,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 				return d.Free(ctx, host, o)
 			}}
 		},
-		"keeps the first size for ever": func() buggyDriver {
+		"ignores resizes": func() buggyDriver {
 			made := map[work.Owner][]string{}
 			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				if devices := made[p.Owner]; devices != nil {
@@ -226,7 +226,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 				return devices, err
 			}}
 		},
-		"resizes by freeing and making again": func() buggyDriver {
+		"resizes by freeing and recreating": func() buggyDriver {
 			made := map[work.Owner]driver.Part{}
 			epochs := uint32(1)
 			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {

@@ -86,7 +86,7 @@ func TestFailedModeChange(t *testing.T) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if _, why := d.migMode(d.cards[d.gpuID(0)], time.Now().Add(maxMIGBackoff)); why != "" {
-		t.Errorf("the mode stays fixed for good: %s", why)
+		t.Errorf("the MIG mode is still locked after the backoff: %s", why)
 	}
 }
 

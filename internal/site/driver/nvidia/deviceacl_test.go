@@ -31,7 +31,7 @@ func TestDeviceACLs(t *testing.T) {
 			}
 		}
 	}
-	opens("before anyone has a GPU", ann)
+	opens("before any allocation", ann)
 
 	whole := func(task, gpu int, u *work.User) driver.Part {
 		p := simPart(d, task, driver.Slice{GPUID: d.host.GPUs[gpu].UUID, Slice: wholeSlice})
@@ -63,13 +63,13 @@ func TestDeviceACLs(t *testing.T) {
 	if err := d.Free(t.Context(), "one", hers.Owner); err != nil {
 		t.Fatal(err)
 	}
-	opens("once it is given back", ann)
+	opens("after the GPU is freed", ann)
 	if _, err := d.Carve(t.Context(), whole(3, 0, nil)); err != nil {
 		t.Fatal(err)
 	}
-	opens("as whom the tenant's tasks run", other, "nvidiactl", "nvidia-uvm", "nvidia0")
+	opens("as the tenant's Unix user", other, "nvidiactl", "nvidia-uvm", "nvidia0")
 	if b, err := os.ReadFile(hostPath(o.Root, modprobeConfig)); err != nil || !strings.Contains(string(b), "NVreg_DeviceFileMode=0660") {
-		t.Errorf("the driver will not make them so when it is loaded: %q, %v", b, err)
+		t.Errorf("the modprobe configuration does not set the device file mode: %q, %v", b, err)
 	}
 
 	mustClose(t, d)
@@ -77,7 +77,7 @@ func TestDeviceACLs(t *testing.T) {
 	openSim(t, s, o)
 	opens("without the setting", ann, "nvidiactl", "nvidia-uvm", "nvidia0", "nvidia1")
 	if _, err := os.Stat(hostPath(o.Root, modprobeConfig)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the driver's settings stay: %v", err)
+		t.Errorf("the modprobe configuration was not removed: %v", err)
 	}
 }
 

@@ -91,7 +91,7 @@ func TestDestroyInUse(t *testing.T) {
 		m.inject("fail " + call + " IN_USE 2")
 		wantCode(t, d.Free(t.Context(), "one", ownerOf(1)), driver.ErrInUse, driver.ErrUnclear)
 		if inv, err := d.Observe(t.Context()); err != nil || len(inv.Parts) != 1 {
-			t.Fatalf("half freed, the part must still be shown: %+v, %v", inv.Parts, err)
+			t.Fatalf("a partly freed allocation must still be listed: %+v, %v", inv.Parts, err)
 		}
 		if v := verdicts(t, d)[d.gpuID(0)]; v.Action != gpu.VerdictCordon || !strings.Contains(v.Why, "MIG instance") {
 			t.Errorf("the GPU's health does not show the cause: %+v", v)
@@ -184,7 +184,7 @@ func TestSharedProcessAttribution(t *testing.T) {
 	})
 	wantCode(t, d.Free(t.Context(), "one", ownerOf(1)), driver.ErrInUse)
 	if err := d.Free(t.Context(), "one", ownerOf(2)); err != nil {
-		t.Errorf("the other's share is kept: %v", err)
+		t.Errorf("the other task's share cannot be freed: %v", err)
 	}
 	if err := errors.Join(in.Close(), program.Wait()); err != nil {
 		t.Fatal(err)
@@ -304,7 +304,7 @@ func TestLostGPU(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(recordFiles(t, d.opts.Dir)) > 0 {
-		t.Error("the file of the part is left")
+		t.Error("the allocation's record file was not removed")
 	}
 }
 
@@ -323,7 +323,7 @@ func TestHangs(t *testing.T) {
 		t.Errorf("the helper was started again %d times", d.Restarts())
 	}
 	if l := rawState(t, d, d.gpuID(0)); len(l.GIs) != 0 {
-		t.Errorf("half of it is left: %+v", l.GIs)
+		t.Errorf("a partial allocation leaked instances: %+v", l.GIs)
 	}
 	m.clearFaults()
 	m.inject("hang nvmlDeviceGetMigMode 60 0 0")
@@ -332,7 +332,7 @@ func TestHangs(t *testing.T) {
 		t.Errorf("the other GPU is reported unhealthy: %+v", v)
 	}
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
-		t.Errorf("the neighbour's part cannot be freed: %v", err)
+		t.Errorf("the neighbouring allocation cannot be freed: %v", err)
 	}
 }
 
@@ -348,14 +348,14 @@ func TestForeignInstances(t *testing.T) {
 	wantCode(t, err, driver.ErrIllegal)
 	mustCarve(t, d, partOf(d, 2, d.mig(1, "1g.10gb", 0)))
 	m.inject("instance 1 9 4") // A foreign instance appears next to ours.
-	waitFor(t, "the other's instance is seen", func() bool { return verdicts(t, d)[d.gpuID(1)].Action == gpu.VerdictCordon })
+	waitFor(t, "the GPU with a foreign instance is cordoned", func() bool { return verdicts(t, d)[d.gpuID(1)].Action == gpu.VerdictCordon })
 	_, err = d.Carve(t.Context(), partOf(d, 3, d.mig(1, "3g.40gb", 4)))
 	wantCode(t, err, driver.ErrOverlap)
 	if err := d.Free(t.Context(), "one", ownerOf(2)); err != nil {
 		t.Fatal(err)
 	}
 	if l := rawState(t, d, d.gpuID(1)); len(l.GIs) != 1 {
-		t.Errorf("the other's instance is not alone: %+v", l.GIs)
+		t.Errorf("got %+v, want only the foreign instance", l.GIs)
 	}
 	mustClose(t, d)
 

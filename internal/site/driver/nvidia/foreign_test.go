@@ -58,7 +58,7 @@ func TestForeignProcessCordonsGPU(t *testing.T) {
 		return err == nil && len(l.Procs) > 0
 	})
 	if why := verdict(0); why != "" {
-		t.Errorf("a task's own program is taken for another's: %s", why)
+		t.Errorf("a task's own process is reported as foreign: %s", why)
 	}
 	other, endOther := startProcess(t, exec.Command("cat"), "CUDA_VISIBLE_DEVICES="+d.gpuID(0)+","+d.gpuID(1))
 	for i := range 2 {
@@ -71,7 +71,7 @@ func TestForeignProcessCordonsGPU(t *testing.T) {
 		t.Fatal(err)
 	}
 	if verdict(1) == "" {
-		t.Error("the GPU is given out at once, and the next run of the same loop finds it taken")
+		t.Error("the GPU was uncordoned immediately, so a foreign program run in a loop would lose it")
 	}
 	c := d.card(d.gpuID(1))
 	c.foreignUntil = time.Now()

@@ -110,7 +110,7 @@ func mpsLifecycle(t *testing.T, o Options) {
 		t.Errorf("Access returns %+v, %v", access, err)
 	}
 	if inv, err := d.Observe(t.Context()); err != nil || inv.Hosts[0].Sharing != gpu.SharingMPS {
-		t.Errorf("the host says %+v, %v", inv.Hosts, err)
+		t.Errorf("got hosts %+v, %v; want MPS sharing", inv.Hosts, err)
 	}
 
 	a.Slices = []driver.Slice{simShare(d, 0, 400, 10000)} // New processes get the new limits.
@@ -173,7 +173,7 @@ func TestMPSThatDoesNotStart(t *testing.T) {
 		t.Error(err)
 	}
 	if inv, err := d.Observe(t.Context()); err != nil || inv.Hosts[0].Sharing != "" {
-		t.Errorf("without MPS the host says %+v, %v", inv.Hosts, err)
+		t.Errorf("without MPS: got hosts %+v, %v", inv.Hosts, err)
 	}
 }
 

@@ -183,7 +183,7 @@ func TestForeignInstanceAtPlannedPlacement(t *testing.T) {
 	simCode(t, err, driver.ErrUnclear)
 	simCode(t, d.Free(t.Context(), "one", p.Owner), driver.ErrInUse)
 	if len(g.GIs) != 1 || len(g.GIs[0].CIs) != 1 {
-		t.Fatalf("the other's instance was touched: %+v", g.GIs)
+		t.Fatalf("the foreign instance was modified: %+v", g.GIs)
 	}
 
 	s = newSim("H100-80GB", 1)
@@ -199,7 +199,7 @@ func TestForeignInstanceAtPlannedPlacement(t *testing.T) {
 	_, err = d.Carve(t.Context(), simPart(d, 1, simMIG(d, 0, "1g.10gb", 0)))
 	simCode(t, err, driver.ErrOverlap)
 	if len(s.gpus[0].GIs) != 1 {
-		t.Error("an instance that was refused to us is gone")
+		t.Error("the conflicting foreign instance was destroyed")
 	}
 }
 
@@ -280,10 +280,10 @@ func TestModels(t *testing.T) {
 		"two sizes": func(p *protocol.Profile) {
 			p.Placements = []protocol.Placement{{Start: 0, Size: 1}, {Start: 2, Size: 2}}
 		},
-		"off the board":  func(p *protocol.Profile) { p.Placements = []protocol.Placement{{Start: 99, Size: 42}} },
-		"too much":       func(p *protocol.Profile) { p.MemoryMiB = 90000 },
-		"no slices":      func(p *protocol.Profile) { p.Compute = 0 },
-		"the same twice": func(p *protocol.Profile) { p.ID = 19 },
+		"out of range": func(p *protocol.Profile) { p.Placements = []protocol.Placement{{Start: 99, Size: 42}} },
+		"too much":     func(p *protocol.Profile) { p.MemoryMiB = 90000 },
+		"no slices":    func(p *protocol.Profile) { p.Compute = 0 },
+		"duplicate ID": func(p *protocol.Profile) { p.ID = 19 },
 	} {
 		bad := good
 		bad.ID, bad.MemoryMiB = 14, 20000
@@ -338,11 +338,11 @@ func TestXIDClearsAfterReset(t *testing.T) {
 	}
 	s.events = []protocol.Event{{GPU: s.gpus[0].UUID, XID: 48, GI: protocol.WholeGPU, At: time.Now().Add(-24 * time.Hour)}}
 	if inv, err = d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 0 {
-		t.Errorf("heard a day late, as by a server that leads from now on: %+v, %v", inv.Verdicts, err)
+		t.Errorf("a day-old XID, as a new leader sees it, must be ignored: %+v, %v", inv.Verdicts, err)
 	}
 	s.events = []protocol.Event{{GPU: s.gpus[1].UUID, XID: 79, GI: protocol.WholeGPU, At: time.Now()}}
 	if inv, err = d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 2 || inv.Verdicts[0].Action != gpu.VerdictCordon || inv.Verdicts[1].Action != gpu.VerdictBroken {
-		t.Errorf("XID 79 is the whole machine's: %+v, %v", inv.Verdicts, err)
+		t.Errorf("XID 79 must affect every GPU of the host: %+v, %v", inv.Verdicts, err)
 	}
 }
 
@@ -357,7 +357,7 @@ func TestTempFileCleanup(t *testing.T) {
 	}
 	openSim(t, newSim("H100-80GB", 1), o)
 	if _, err := os.Stat(filepath.Join(o.Dir, ".machine.json-1")); err == nil || len(recordFiles(t, o.Dir)) > 0 {
-		t.Errorf("left are %v, and what is beside: %v", recordFiles(t, o.Dir), err)
+		t.Errorf("leftover records: %v; stat of the temporary file: %v", recordFiles(t, o.Dir), err)
 	}
 }
 

@@ -48,14 +48,14 @@ func TestClaimTemplateIsReadOnce(t *testing.T) {
 		p, err := in.countClaims(t.Context(), pod(uid, "wire"))
 		kubetest.Must(t, err)
 		if r, err := in.requestFor([]*corev1.Pod{p}); err != nil || r.String() != "8 whole GPUs" {
-			t.Errorf("a pod with GPUs and a network card asks for %s: %v", r, err)
+			t.Errorf("a pod with GPUs and a network card requests %s: %v", r, err)
 		}
 		if in.assignGroup(t.Context(), pod("not "+uid, "missing")); !strings.Contains(in.lastEvent[types.UID("not "+uid)], "missing cannot be read") {
 			t.Errorf("event for a missing template: %q", in.lastEvent[types.UID("not "+uid)])
 		}
 	}
 	if asked != 2 {
-		t.Errorf("two templates were asked for %d times", asked)
+		t.Errorf("two templates were fetched %d times", asked)
 	}
 }
 
@@ -94,7 +94,7 @@ func TestRequestFollowsZonalVolume(t *testing.T) {
 	data := &corev1.PersistentVolumeClaim{ObjectMeta: metav1.ObjectMeta{Name: "data"}}
 	data.Spec.StorageClassName = new("disk")
 	in.Nodes.UpdateVolumeClaim(data, false)
-	hindered("the disk is being made", true)
+	hindered("the volume is being provisioned", true)
 	late := storagev1.VolumeBindingWaitForFirstConsumer
 	in.Nodes.UpdateStorageClass(&storagev1.StorageClass{ObjectMeta: metav1.ObjectMeta{Name: "disk"}, VolumeBindingMode: &late}, false)
 	hindered("the claim waits for its pod", false)
@@ -154,7 +154,7 @@ func TestKubeletRestarts(t *testing.T) {
 	in.Nodes.UpdateNode(kubetest.Node("a", "east"), false)
 	in.Nodes.UpdateNode(restarted, false)
 	if r, err := in.requestFor([]*corev1.Pod{p}); err != nil || r.String() != "1 whole GPU on host b" {
-		t.Errorf("it asks for %s: %v", r, err)
+		t.Errorf("the task requests %s: %v", r, err)
 	}
 }
 
@@ -168,7 +168,7 @@ func TestSharedNames(t *testing.T) {
 		in.Nodes.UpdateNode(n, false)
 		p.Spec.Containers[0].Resources.Limits = kubetest.Resources(map[corev1.ResourceName]int64{name: 1})
 		if r, err := in.requestFor([]*corev1.Pod{p}); err != nil || r.QuotaMilli != milli {
-			t.Errorf("%s: it asks for %s: %v", name, r, err)
+			t.Errorf("%s: the task requests %s: %v", name, r, err)
 		}
 		if seen := in.Nodes.Observe(); len(seen.Hosts) != 1 || len(seen.Hosts[0].GPUs) != 0 {
 			t.Errorf("%s: %+v", name, seen)

@@ -128,7 +128,7 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 	}
 	in.resync(t.Context())
 	if asked != 1 {
-		t.Errorf("an owner was asked %d times", asked)
+		t.Errorf("the owner was fetched %d times, want once", asked)
 	}
 	for _, m := range in.Pods.List() {
 		if m.Exit == nil {
@@ -149,11 +149,11 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 		in.resync(t.Context())
 	}
 	if q.submitted != tasksOfOne {
-		t.Errorf("those that were refused are tried again %d times at once", q.submitted-tasksOfOne)
+		t.Errorf("rejected pods were resubmitted %d times without backoff", q.submitted-tasksOfOne)
 	}
 	in.groups[name].rejectedAt = time.Now().Add(-tasksOfOne * retryPausePerPod)
 	if in.resync(t.Context()); q.submitted != 2*tasksOfOne {
-		t.Errorf("they are not tried again: %d", q.submitted)
+		t.Errorf("rejected pods were not retried after the backoff: %d submissions", q.submitted)
 	}
 }
 

@@ -59,7 +59,7 @@ func TestFreeCPU(t *testing.T) {
 			c.UpdatePod(podinfo.Summary(x.pod), work.Owner{}, false)
 		}
 		if free, pools := c.freeLoad(c.byName["n"]); free.CPUMilli != 1000*x.free || pools.CPUMilli != 1000*x.pools {
-			t.Errorf("step %d: %v are free and %v the pool's, wanted %d and %d CPUs", i, free, pools, x.free, x.pools)
+			t.Errorf("step %d: %v free and %v for the pool, want %d and %d CPUs", i, free, pools, x.free, x.pools)
 		}
 		if c.CheckFit(kubetest.Pod("", 1, x.free), "n") != nil || c.CheckFit(kubetest.Pod("", 1, x.free+1), "n") == nil {
 			t.Errorf("step %d: not exactly %d CPUs fit", i, x.free)
@@ -91,6 +91,6 @@ func TestNoEvictionForOthers(t *testing.T) {
 		}
 	}
 	if nodes := c.EligibleNodes(polite, false); !slices.Equal(nodes.Names, []string{"a"}) {
-		t.Errorf("it may go to %+v", nodes)
+		t.Errorf("the eligible nodes are %+v", nodes)
 	}
 }

@@ -49,11 +49,11 @@ func TestResourceSliceUpdates(t *testing.T) {
 		gone bool
 		want string // GPUs, and how many of them are offered
 	}{
-		{"two, in one slice", slice("a", 1, 1, "gpu 0", "gpu 1"), false, "2 2"},
+		{"two GPUs in one slice", slice("a", 1, 1, "gpu 0", "gpu 1"), false, "2 2"},
 		{"one of two new slices", slice("b", 2, 2, "gpu 0"), false, "2 2"},
-		{"both, of which one has instances", slice("a", 2, 2, "gpu 1 sick", "gpu 2", "mig of gpu 2", "mig of another"), false, "3 2"},
+		{"both new slices, one with MIG instances", slice("a", 2, 2, "gpu 1 sick", "gpu 2", "mig of gpu 2", "mig of another"), false, "3 2"},
 		{"one slice is gone", slice("a", 2, 2), true, "3 2"},
-		{"so is the other", slice("b", 2, 2), true, "3 0"},
+		{"both slices are gone", slice("b", 2, 2), true, "3 0"},
 		{"the driver is back", slice("c", 1, 1, "gpu 0"), false, "1 1"},
 	} {
 		c.UpdateResourceSlice(x.s, x.gone)
@@ -119,7 +119,7 @@ func TestModelOf(t *testing.T) {
 	}{
 		{"on demand", all, true, "H100-80GB-MIG"},
 		{"the scheduler may take it whole", all, false, "H100-80GB"},
-		{"not every place is offered", all[:5], true, "H100-80GB"},
+		{"not every placement is offered", all[:5], true, "H100-80GB"},
 		{"it cannot leave MIG mode", all[1:], true, "H100-80GB-MIG-only"},
 		{"overlapping instances are not static", all[1:3], false, ""},
 		{"two static instances", []device{stands, stands}, false, "H100-80GB-MIG-2x3g.40gb"},
@@ -154,7 +154,7 @@ func TestOverlappingDevicesAreNotAllocated(t *testing.T) {
 			t.Errorf("%s beside %s: %v", x.wants, x.has, err)
 		}
 		if err := c.CheckUnallocated("n", []string{x.wants}, "first"); err != nil {
-			t.Errorf("a pod is in its own way: %v", err)
+			t.Errorf("a pod conflicts with its own claim: %v", err)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func TestRestoreTwiceKeepsVacancy(t *testing.T) {
 		c.Restore([]site.Adopted{{Task: 1, Members: 1, Epoch: 1, Parts: []site.Part{{Host: "n", Ungated: true}}}})
 	}
 	if m := c.members[runner.ID{Task: 1, Epoch: 1}]; m == nil || m.podMissingSince.IsZero() {
-		t.Errorf("its place is %+v", m)
+		t.Errorf("got member %+v, want its pod marked as missing", m)
 	}
 }
 

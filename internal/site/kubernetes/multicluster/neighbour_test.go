@@ -48,7 +48,7 @@ func TestLeaseExpired(t *testing.T) {
 	j.Spec.Template.Spec.TerminationGracePeriodSeconds = &grace
 	v := &dispatch{job: j}
 	if !v.leaseExpired(heard) {
-		t.Error("a copy that was never resumed keeps the Job away")
+		t.Error("the lease of a copy that was never resumed has not expired")
 	}
 	v.resumed = true
 	if v.leaseExpired(heard.Add(24 * time.Hour)) {

@@ -36,7 +36,7 @@ func TestLateWatch(t *testing.T) {
 			nodes.UpdateResourceClaim(mine, false)
 		})
 		if _, err := NewBinder(nil, nodes, "", nil).allocateChecked(t.Context(), mine, &corev1.Pod{}, "n", []string{"gpu-0"}); err == nil || !strings.Contains(err.Error(), "theirs") {
-			t.Errorf("the device is another's: %v", err)
+			t.Errorf("device allocated to another claim: got %v", err)
 		}
 	})
 }
@@ -55,7 +55,7 @@ func TestForgedClaim(t *testing.T) {
 		})
 		of, _ := ParseDeferredClaim(deferredTemplatePrefix + "1.gpu")
 		if _, err := createClaim(t.Context(), a, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a"}}, 0, of); (err == nil) != taken {
-			t.Errorf("a claim for %d GPUs is there: %v", count, err)
+			t.Errorf("existing claim for %d GPUs: got %v", count, err)
 		}
 	}
 }

@@ -45,7 +45,7 @@ func TestWritesToPlainJob(t *testing.T) {
 		want               []string
 	}{
 		{"preempted and resumed", work.Preempted, false, false, []string{"train", "status", "train"}},
-		{"stopped for good", work.RunLimit, false, true, []string{"train", "status"}},
+		{"at its run limit", work.RunLimit, false, true, []string{"train", "status"}},
 		{"already evicted by a drain", work.Preempted, true, false, nil},
 		{"on a lost node", work.HostLost, false, false, []string{"eviction"}},
 		{"no longer part of a running task", "", false, false, []string{"eviction"}},

@@ -40,11 +40,11 @@ func TestUtilisationNeedsAFullWindow(t *testing.T) {
 		{"busy in one scrape", [][]dcgm.Usage{idle, use(0.9), idle, idle}, 0, 0, "[0.9]"},
 		{"busy before that", [][]dcgm.Usage{use(0.9), idle, idle, idle, idle}, 0, 0, "[0]"},
 		{"one scrape lacks it", [][]dcgm.Usage{idle, idle, {}, idle}, 0, 0, "[]"},
-		{"one scrape does not know", [][]dcgm.Usage{idle, use(-1), idle, idle}, 0, 0, "[-1]"},
-		{"one answer is missing", [][]dcgm.Usage{idle, idle, idle, nil, idle}, 0, 0, "[0]"},
-		{"it does not answer any more", [][]dcgm.Usage{idle, idle, idle, idle, nil, nil, nil}, 0, time.Second, "[]"},
-		{"it has more GPUs than it should", [][]dcgm.Usage{use(0, 0), use(0, 0), use(0, 0), use(0, 0)}, 0, 0, "[]"},
-		{"another pod had the name before", [][]dcgm.Usage{idle, idle, idle, idle}, 30 * time.Second, 0, "[]"},
+		{"one scrape has no value", [][]dcgm.Usage{idle, use(-1), idle, idle}, 0, 0, "[-1]"},
+		{"one scrape fails", [][]dcgm.Usage{idle, idle, idle, nil, idle}, 0, 0, "[0]"},
+		{"the exporter stops responding", [][]dcgm.Usage{idle, idle, idle, idle, nil, nil, nil}, 0, time.Second, "[]"},
+		{"more GPUs than allocated", [][]dcgm.Usage{use(0, 0), use(0, 0), use(0, 0), use(0, 0)}, 0, 0, "[]"},
+		{"the pod name was reused", [][]dcgm.Usage{idle, idle, idle, idle}, 30 * time.Second, 0, "[]"},
 	} {
 		var e exporter
 		now := start

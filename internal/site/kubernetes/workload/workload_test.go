@@ -101,7 +101,7 @@ func TestGangs(t *testing.T) {
 		"Job":                    {[]owner{job}, nil, "2 of 2 spec.suspend"},
 		"Job of a CronJob":       {[]owner{job, {"batch/v1", "CronJob", "403"}}, nil, "2 of 2 spec.suspend"},
 		"Job of another owner":   {[]owner{job, {"example.com/v1", "Sweep", ""}}, nil, "2 of 2 0"},
-		"Job that takes turns":   {[]owner{{"batch/v1", "Job", `"spec": {"parallelism": 4, "completions": 9}, "status": {"succeeded": 3, "failedIndexes": "1,3-5"}`}}, nil, "1 of 2"},
+		"Job that runs in waves": {[]owner{{"batch/v1", "Job", `"spec": {"parallelism": 4, "completions": 9}, "status": {"succeeded": 3, "failedIndexes": "1,3-5"}`}}, nil, "1 of 2"},
 		"JobSet":                 {[]owner{job, jobSet(jobs("first", 1, 1, 0, ""), jobs("node", 3, 2, 1, ""))}, node, "6 of 6 spec.suspend"},
 		"JobSet in stages":       {[]owner{job, jobSet(jobs("first", 1, 1, 1, ""), jobs("node", 1, 2, 1, after("Complete")))}, node, "2 of 2 stage1 spec.suspend"},
 		"TrainJob with launcher": {[]owner{job, jobSet(jobs("first", 1, 1, 1, ""), jobs("node", 1, 2, 1, after("Ready"))), {"trainer.kubeflow.org/v1alpha1", "TrainJob", ""}}, node, "3 of 3 staggered spec.suspend"},

@@ -231,7 +231,7 @@ func TestTenants(t *testing.T) {
 	s := volume(p.spec("cat /v/file || echo denied"), "volumes/a")
 	s.Tenant = "b"
 	if _, got := p.run(t, s); !strings.Contains(got, "denied") || strings.Contains(got, "of a") {
-		t.Errorf("b read what is a's: %q", got)
+		t.Errorf("tenant b read tenant a's file: %q", got)
 	}
 	s = volume(p.spec("cat /v/file; id -u; id -G"), "volumes/a")
 	s.User = &work.User{Name: "ann", UID: 2001, GID: 3001, Groups: []uint32{4001}} // The submitter takes precedence over the tenant's user.
@@ -246,7 +246,7 @@ func TestTenants(t *testing.T) {
 	s = volume(p.spec("echo no > /v/new"), "volumes/a")
 	s.Volumes[0].ReadOnly = true
 	if x, got := p.run(t, s); x.Code == 0 || !strings.Contains(got, "Read-only") {
-		t.Errorf("it wrote to a volume that is to be read: %+v %q", x, got)
+		t.Errorf("the task wrote to a read-only volume: %+v %q", x, got)
 	}
 	s = p.spec("true")
 	s.Image = "docker.io/library/miner"
@@ -305,7 +305,7 @@ func TestEnvironment(t *testing.T) {
 		return // the program may not have come as far as the gate
 	}
 	if <-seen {
-		t.Error("a value stands in a command line")
+		t.Error("a secret value appears in a command line")
 	}
 	s = p.spec("true")
 	s.Secrets = []string{"nothing"}
@@ -328,7 +328,7 @@ func TestMemory(t *testing.T) {
 	s = p.spec("i=0; while [ $i -lt 60 ]; do sleep 100 & i=$((i+1)); done; echo all")
 	p.Runner, _ = open(p.dir, podman.Options{Command: p.pod.Command, Pull: "never", Pids: 20})
 	if x, got := p.run(t, s); x.Code == 0 || strings.Contains(got, "all") {
-		t.Errorf("it started more processes than it may: %+v %q", x, got)
+		t.Errorf("the task exceeded its process limit: %+v %q", x, got)
 	}
 }
 

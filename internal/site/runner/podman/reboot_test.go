@@ -37,7 +37,7 @@ func TestReboot(t *testing.T) {
 	}
 	before := regexp.MustCompile(`"boot":"[^"]+"`).ReplaceAll(b, []byte(`"boot":"monday"`))
 	if string(before) == string(b) {
-		t.Skip("needs Linux: elsewhere it is not known when the machine was started")
+		t.Skip("needs Linux: the boot time is unavailable elsewhere")
 	}
 	if err := syscall.Kill(shim, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -55,7 +55,7 @@ func TestReboot(t *testing.T) {
 	}
 	st, err := p.Wait(ctx, s.ID)
 	if err != nil || st.Exit == nil || !st.Exit.KilledExternally {
-		t.Errorf("got %+v, %v; want it gone down with its machine", st.Exit, err)
+		t.Errorf("got %+v, %v; want it reported as killed externally", st.Exit, err)
 	}
 	p.expectCleanedUp(t)
 	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", stranger.Process.Pid)); err != nil || strings.Contains(string(b), ") Z ") {

@@ -29,7 +29,7 @@ func TestFullDisk(t *testing.T) {
 		return err == nil && info.Size() > 0
 	})
 	if err := os.WriteFile(filepath.Join(dir, "data"), make([]byte, 1<<20), 0o600); err == nil {
-		t.Fatal("the disk takes more than it has room for")
+		t.Fatal("a write larger than the disk succeeded")
 	}
 	if err := r.Stop(ctx, id, time.Hour, ""); err != nil {
 		t.Fatal(err)

@@ -72,7 +72,7 @@ func TestHome(t *testing.T) {
 		t.Errorf("it printed\n%s\nwanted\n%s", printed, want)
 	}
 	if printed := begin(packed, "id", "-u"); printed != "65534\n" {
-		t.Errorf("a program beside it printed %q", printed)
+		t.Errorf("the exec command printed %q", printed)
 	}
 	if printed := begin(packed, "no-such-program"); !strings.Contains(printed, "no-such-program: not found in PATH /usr/bin:/bin") {
 		t.Errorf("a program that is missing printed %q", printed)
@@ -99,7 +99,7 @@ func TestHome(t *testing.T) {
 	}
 	for what, s := range map[string]runner.Spec{"root": {User: &work.User{Name: "root"}}, "nobody known": {}} {
 		if _, err := o.Pack(s); err == nil {
-			t.Errorf("%s may run there", what)
+			t.Errorf("Pack accepted the user: %s", what)
 		}
 	}
 }

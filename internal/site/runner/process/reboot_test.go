@@ -47,7 +47,7 @@ func pidOf(t *testing.T, dir string, id runner.ID) (pid int) {
 // After a reboot, a member is reported as down. A process that has reused its pids is not signalled.
 func TestReboot(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
-		t.Skip("needs Linux: elsewhere it is not known when the machine was started")
+		t.Skip("needs Linux: the boot time is unavailable elsewhere")
 	}
 	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
 	if err := openAtBoot(t, dir, "monday").Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sleep", "1000"}}); err != nil {
@@ -78,12 +78,12 @@ func TestReboot(t *testing.T) {
 	}
 	st, err := r.Wait(ctx, id)
 	if err != nil || !st.Exit.KilledExternally || st.Exit.Lost == "" {
-		t.Errorf("got %+v, %v; want it gone down with its machine", st.Exit, err)
+		t.Errorf("got %+v, %v; want it reported as killed externally", st.Exit, err)
 	} else if !st.Exit.Ended.Equal(wrote) {
 		t.Errorf("it ended at %s, and last wrote something at %s", st.Exit.Ended, wrote)
 	}
 	if zombie(stranger.Process.Pid) {
-		t.Error("a process was killed that reuses the pid of a member from before")
+		t.Error("an unrelated process that reuses an old member's PID was killed")
 	}
 }
 
@@ -138,7 +138,7 @@ func reusePID(t *testing.T, dir string, id runner.ID, pid int) {
 // A pid in the lock file is not signalled unless it is really the member's shim.
 func TestReusedPIDIsNotSignalled(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
-		t.Skip("needs Linux: elsewhere it is not known whose a process id is")
+		t.Skip("needs Linux: PID reuse cannot be detected elsewhere")
 	}
 	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
 	r := open(t, dir)
@@ -160,7 +160,7 @@ func TestReusedPIDIsNotSignalled(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := r.Suspend(ctx, id); err == nil {
-		t.Error("a member was suspended whose shim is not known")
+		t.Error("a member with an unknown shim was suspended")
 	}
 	if zombie(stranger.Process.Pid) {
 		t.Error("an unrelated process was signalled")
@@ -200,7 +200,7 @@ func TestShutdown(t *testing.T) {
 			}
 		}
 		if st, err := r.Wait(ctx, id); err != nil || !st.Exit.KilledExternally || st.Exit.Signal != "SIGTERM" {
-			t.Errorf("the %s was signalled first: got %+v, %v; want it gone down with its machine", first, st.Exit, err)
+			t.Errorf("the %s was signalled first: got %+v, %v; want it reported as killed externally", first, st.Exit, err)
 		}
 	}
 	id := runner.ID{Task: 9, Epoch: 1}

@@ -134,7 +134,7 @@ func TestCheckpoint(t *testing.T) {
 	stop()
 	select {
 	case <-resumed:
-		t.Error("a restore was cut in the middle")
+		t.Error("a restore was interrupted")
 	case <-time.After(50 * time.Millisecond): // On a slow machine this can miss a bug, but cannot fail falsely.
 	}
 	os.Remove(filepath.Join(dir, "holds")) //nolint:errcheck // it is there

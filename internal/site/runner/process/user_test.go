@@ -69,10 +69,10 @@ func TestUsers(t *testing.T) {
 	lines := strings.Split(first, "\n")
 	theirs := lines[len(lines)-1]
 	if got := run("b", "id -u; cat "+theirs+"/file; ls "+theirs); !strings.HasPrefix(got, "2002\n") || strings.Contains(got, "mine") || strings.Count(got, "ermission denied") != 2 {
-		t.Errorf("b reads what is a's: %q", got)
+		t.Errorf("tenant b read tenant a's file: %q", got)
 	}
 	if got := run("b", "cat "+dir+"/1.1.0/spec.json; ls "+dir+"; kill -9 $PPID; echo alive"); strings.Count(got, "ermission denied") != 2 || !strings.HasSuffix(got, "alive") || !strings.Contains(got, "not permitted") {
-		t.Errorf("b reads what is the server's, or reaches its shim: %q", got)
+		t.Errorf("tenant b can read the server's files or kill its shim: %q", got)
 	}
 	if got := run("c", "id -un"); got != "nobody" {
 		t.Errorf("a tenant without a user of its own runs as %q", got)
@@ -84,7 +84,7 @@ func TestUsers(t *testing.T) {
 	}
 	left, _ := filepath.Glob(filepath.Join(open, "work", "*", "*"))
 	if len(left) != 1 || left[0] != theirs {
-		t.Errorf("left are %v, want %s alone, which has a file", left, theirs)
+		t.Errorf("got directories %v, want only the non-empty %s", left, theirs)
 	}
 }
 
@@ -155,13 +155,13 @@ func TestSubmitterShellIsInherited(t *testing.T) {
 		t.Errorf("it printed %q, code %d, want %q", got, code, want)
 	}
 	if got, code := run(mine, "sh", "-c", "echo out >/dev/stdout && echo err >/dev/stderr"); got != "out\nerr\n" || code != 0 {
-		t.Errorf("a script that opens its output by its name printed %q, code %d", got, code)
+		t.Errorf("a script that opens /dev/stdout printed %q, code %d", got, code)
 	}
 	if err := os.WriteFile(filepath.Join(mine, "plain"), []byte("echo read by a shell\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	if got, code := run(mine, "./plain"); got != "read by a shell\n" || code != 0 {
-		t.Errorf("a script without a first line that says what reads it printed %q, code %d", got, code)
+		t.Errorf("a script without a shebang printed %q, code %d", got, code)
 	}
 	for _, x := range []struct {
 		dir, program, says string
@@ -183,7 +183,7 @@ func TestSubmitterShellIsInherited(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := io.ReadAll(p.Out); string(got) != want || err != nil {
-			t.Errorf("beside it, typed: %t, it printed %q, %v", typed, got, err)
+			t.Errorf("exec (typed: %t) printed %q, %v", typed, got, err)
 		}
 		p.Close()
 	}
@@ -195,6 +195,6 @@ func TestSubmitterShellIsInherited(t *testing.T) {
 	}
 	gone := work.User{Name: "who-was-here", UID: nobody.UID, GID: nobody.GID}
 	if err := r.Start(ctx, runner.Spec{ID: runner.ID{Task: 99, Epoch: 1}, Tenant: "t", Command: []string{"true"}, User: &gone}); err == nil || !strings.Contains(err.Error(), "not on this machine") {
-		t.Errorf("the task of a user whose number is another's by now: %v", err)
+		t.Errorf("task of a user whose UID was reassigned: got %v", err)
 	}
 }
