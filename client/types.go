@@ -29,6 +29,6 @@ const (
 	StateParked    = string(work.Parked)   // suspended while idle
 	StateSucceeded = string(work.Succeeded)
 	StateFailed    = string(work.Failed)
-	StateCancelled = string(work.StateCancel)
+	StateCancelled = string(work.StateCancelled)
 	StateExpired   = string(work.Expired) // queued for longer than its TTL
 )

@@ -47,7 +47,7 @@ func (s TaskSpec) Work() (work.Spec, error) {
 		return out, err
 	}
 	out.Stdin = s.Stdin
-	out.Split = s.Split
+	out.SeparateStderr = s.Split
 	out.SignalLeaderOnly = s.SignalTo == "leader"
 	if !out.SignalLeaderOnly && s.SignalTo != "" && s.SignalTo != "all" {
 		return out, work.Errorf(work.CodeInvalid, "unknown signal target %q: use all or leader", s.SignalTo)
@@ -75,7 +75,7 @@ func (s TaskSpec) addScheduling(out work.Spec) (work.Spec, error) {
 	}{
 		{"max_runtime", s.MaxRuntime, &out.MaxRuntime},
 		{"estimate", s.Estimate, &out.Estimate},
-		{"checkpoint_every", s.Checkpoint, &out.Checkpoint},
+		{"checkpoint_every", s.Checkpoint, &out.CheckpointInterval},
 	} {
 		var err error
 		if *x.to, err = parseDuration(x.name, x.text); err != nil {

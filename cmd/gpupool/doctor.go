@@ -35,20 +35,20 @@ func hardwareProbe(cfg config.Config) func(context.Context) (doctor.Hardware, er
 		h = doctor.Hardware{Driver: p.Driver, Source: "NVML", Report: p.Report}
 		for _, g := range p.GPUs {
 			h.GPUs = append(h.GPUs, doctor.GPU{
-				Index:        g.Index,
-				Minor:        g.Minor,
-				Name:         g.Name,
-				UUID:         g.UUID,
-				Model:        g.Model.Key,
-				MemoryMiB:    g.Model.MemoryMiB,
-				MIG:          migState(g.HasMIG, g.MIG),
-				MIGPending:   migState(g.HasMIG, g.MIGPending),
-				Instances:    g.Instances,
-				Recovery:     g.Recovery,
-				Fabric:       g.Fabric,
-				Problem:      g.Problem,
-				Capabilities: g.Capabilities,
-				NVLinkPeers:  g.Peers,
+				Index:         g.Index,
+				Minor:         g.Minor,
+				Name:          g.Name,
+				UUID:          g.UUID,
+				Model:         g.Model.Key,
+				MemoryMiB:     g.Model.MemoryMiB,
+				MIG:           migState(g.HasMIG, g.MIG),
+				MIGPending:    migState(g.HasMIG, g.MIGPending),
+				Instances:     g.Instances,
+				Recovery:      g.Recovery,
+				FabricProblem: g.FabricProblem,
+				Problem:       g.Problem,
+				Capabilities:  g.Capabilities,
+				NVLinkPeers:   g.Peers,
 			})
 		}
 		return h, nil

@@ -63,19 +63,19 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 	c := cfg.NVIDIA
 	_, noCheckpointReason := probeCheckpoint(ctx, exe, cfg)
 	return nvidia.Options{
-		Dir:           nvidiaDir(cfg),
-		Helper:        []string{exe, nvmlCommand, c.Library},
-		Timeout:       time.Duration(c.Timeout),
-		Root:          nvidiaRoot(),
-		Log:           log,
-		Adopt:         c.Adopt,
-		Exclude:       c.Exclude,
-		Ignore:        c.Ignore,
-		DCGM:          c.DCGM,
-		Lock:          c.Lock,
-		NoCheckpoint:  noCheckpointReason,
-		OwnCheckpoint: len(cfg.Elastic.Checkpoint) > 0,
-		MPS:           nvidia.MPS{Off: c.Sharing == "time-slices", Dir: mpsDir(cfg.Server.Data), PrivateShm: cfg.Server.Runner == "podman"},
+		Dir:                  nvidiaDir(cfg),
+		Helper:               []string{exe, nvmlCommand, c.Library},
+		Timeout:              time.Duration(c.Timeout),
+		Root:                 nvidiaRoot(),
+		Log:                  log,
+		Adopt:                c.Adopt,
+		Exclude:              c.Exclude,
+		Ignore:               c.Ignore,
+		DCGM:                 c.DCGM,
+		Lock:                 c.Lock,
+		NoCheckpointReason:   noCheckpointReason,
+		HasCheckpointCommand: len(cfg.Elastic.Checkpoint) > 0,
+		MPS:                  nvidia.MPS{Off: c.Sharing == "time-slices", Dir: mpsDir(cfg.Server.Data), PrivateShm: cfg.Server.Runner == "podman"},
 	}, nil
 }
 

@@ -74,7 +74,7 @@ func runCLI(env *cmdenv.Env) int {
 		Serve:                   serve,
 		Journal:                 journaltool.Run,
 		Doctor:                  runDoctor,
-		Unlock:                  releaseMachine,
+		UnlockGPUDevices:        releaseMachine,
 		GPUsWithoutMIGInstances: gpusWithoutMIGInstances,
 		LeaveCluster:            kubernetes.ReleaseCluster,
 	}

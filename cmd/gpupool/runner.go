@@ -33,7 +33,7 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 	o := process.Options{
 		ShimCommand: []string{exe, shimCommand},
 		Log:         log,
-		Work:        c.Process.WorkDir,
+		WorkDirRoot: c.Process.WorkDir,
 		Secrets:     access.Secrets(c),
 		Dirs:        c.Tasks.Dirs,
 	}
@@ -78,16 +78,16 @@ func configureGPUs(ctx context.Context, o *process.Options, exe string, c config
 	o.UUIDs = c.Process.VisibleDevices == "uuids"
 	// The GPUs are fake if that was configured, or if the NVIDIA driver was not used and so stored no state.
 	if c.Server.Fake != "" || !hasDriverState(nvidiaDir(c)) {
-		o.Checkpoint = c.Elastic.Checkpoint
+		o.CheckpointCommand = c.Elastic.Checkpoint
 		o.UUIDs = o.UUIDs || kernelModuleLoaded("") // The index of a fake GPU would select a real one.
 		return
 	}
 	if c.Process.Fence && c.Server.Runner != "podman" {
 		o.Fence = &process.Fence{Root: nvidiaRoot()}
 	}
-	o.Checkpoint, o.NoSuspend = probeCheckpoint(ctx, exe, c)
-	if o.NoSuspend != "" { // It holds the reason why suspending is unavailable.
-		o.Log.Warn("tasks cannot be parked on this machine", "why", o.NoSuspend)
+	o.CheckpointCommand, o.NoSuspendReason = probeCheckpoint(ctx, exe, c)
+	if o.NoSuspendReason != "" { // It holds the reason why suspending is unavailable.
+		o.Log.Warn("tasks cannot be parked on this machine", "why", o.NoSuspendReason)
 	}
 }
 
@@ -104,7 +104,7 @@ func sharedHome(c config.Config) (*kubernetes.SharedHome, error) {
 	o := process.Options{Secrets: access.Secrets(c), Dirs: c.Tasks.Dirs}
 	o.Users, o.DefaultUser, err = resolveUsers(c.Process)
 	// Pack serializes a task's spec on the server, and Launcher reads it in the pod.
-	return &kubernetes.SharedHome{Launcher: []string{exe, shimCommand, shim.HomeCommand}, Pack: o.Pack}, err
+	return &kubernetes.SharedHome{Launcher: []string{exe, shimCommand, shim.HomeCommand}, Pack: o.EncodeSharedHomeEntry}, err
 }
 
 // resolveUsers resolves the configured Unix users, so that a mistake fails at start-up instead of in a task.

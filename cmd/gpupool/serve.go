@@ -159,10 +159,10 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 	}
 	for _, n := range k.Neighbours { // other clusters, to which queued jobs may overflow
 		o.Neighbours = append(o.Neighbours, multicluster.Neighbour{
-			Name:       n.Name,
-			Kubeconfig: n.Kubeconfig,
-			From:       n.Namespaces,
-			Lease:      time.Duration(n.Lease),
+			Name:             n.Name,
+			Kubeconfig:       n.Kubeconfig,
+			SourceNamespaces: n.Namespaces,
+			Lease:            time.Duration(n.Lease),
 		})
 	}
 	return kubernetes.Open(ctx, o)

@@ -69,7 +69,7 @@ func podWorkers(k config.Kubernetes) (w kubernetes.WorkerOptions, err error) {
 	if err != nil {
 		return w, err
 	}
-	w.Tenant = modelserving.Tenant
+	w.Tenant = modelserving.WorkerTenant
 	w.Command = []string{exe, workerCommand}
 	if k.PodTemplate != "" {
 		if w.Template, err = kubernetes.ReadPodTemplate(k.PodTemplate); err != nil {

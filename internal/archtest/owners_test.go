@@ -9,7 +9,7 @@ import (
 )
 
 // sharedState are the engine's types that several components can reach.
-var sharedState = []string{"Task", "pool", "taskStore", "leaseStore", "poolStore", "wakeups"}
+var sharedState = []string{"Task", "pool", "taskStore", "leaseStore", "poolStore", "passTriggers"}
 
 // checkOwners requires that each field of the engine's shared state is assigned by the methods of
 // one type (docs/adr/022-engine-components.md). The compiler cannot, as they are in one package.

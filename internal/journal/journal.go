@@ -51,10 +51,10 @@ type ImportMarker interface {
 // writes from any other server with ErrDeposed, including delayed writes from a former leader.
 // redis/shared_test.go tests this contract.
 type Shared interface {
-	// Lead blocks until this server is the leader, and advertises url to the others. The channel is closed as soon
-	// as leadership is lost or in doubt; call Lead again to regain it. Lead does not retry after ErrBehind or
-	// ErrSite.
-	Lead(ctx context.Context, url string) (lost <-chan struct{}, err error)
+	// Campaign blocks until this server is the leader, and advertises url to the others. The channel is closed as soon
+	// as leadership is lost or in doubt; call Campaign again to regain it. Campaign does not retry after ErrBehind or
+	// ErrWrongSite.
+	Campaign(ctx context.Context, url string) (lost <-chan struct{}, err error)
 
 	// Resign releases leadership, so that another server need not wait for the lease to expire.
 	Resign(ctx context.Context) error
@@ -99,17 +99,17 @@ type Code string
 
 // The codes of journal errors.
 const (
-	ErrLocked   Code = "journal_locked"   // another process has it open
-	ErrReadOnly Code = "journal_readonly" // the store is not writable
-	ErrCorrupt  Code = "journal_corrupt"  // the stored data is malformed or fails its checksum
-	ErrVersion  Code = "journal_version"  // written by a newer gpupool
-	ErrFull     Code = "journal_full"     // no space left
-	ErrClosed   Code = "journal_closed"   // used after Close
-	ErrSequence Code = "journal_sequence" // the sequence number does not match the stored records
-	ErrFailed   Code = "journal_failed"   // any other failure of the store
-	ErrDeposed  Code = "journal_deposed"  // this server is not the leader
-	ErrBehind   Code = "journal_behind"   // the store has lost records that were acknowledged
-	ErrSite     Code = "journal_site"     // the journal's tasks run on another host or cluster (site) than this server manages
+	ErrLocked    Code = "journal_locked"   // another process has it open
+	ErrReadOnly  Code = "journal_readonly" // the store is not writable
+	ErrCorrupt   Code = "journal_corrupt"  // the stored data is malformed or fails its checksum
+	ErrVersion   Code = "journal_version"  // written by a newer gpupool
+	ErrFull      Code = "journal_full"     // no space left
+	ErrClosed    Code = "journal_closed"   // used after Close
+	ErrSequence  Code = "journal_sequence" // the sequence number does not match the stored records
+	ErrFailed    Code = "journal_failed"   // any other failure of the store
+	ErrDeposed   Code = "journal_deposed"  // this server is not the leader
+	ErrBehind    Code = "journal_behind"   // the store has lost records that were acknowledged
+	ErrWrongSite Code = "journal_site"     // the journal's tasks run on another host or cluster (site) than this server manages
 )
 
 // Error is the error type of all journals. A write that failed while committing, or with ErrDeposed, may still

@@ -45,7 +45,7 @@ type Options struct {
 	Name             string
 	MinGPUs, MaxGPUs int    // minimum and maximum GPUs; MaxGPUs 0 = the pool's size
 	Slice            string // the default slice behind one Ray GPU; "" = a whole GPU
-	Idle             time.Duration
+	IdleTimeout      time.Duration
 	Grace            time.Duration
 	Worker           apitype.TaskSpec // tenant, pool, priority and class of its tasks
 }

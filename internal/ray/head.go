@@ -28,9 +28,9 @@ const (
 	environFile = "env"                 // for the user's shell; written once the head is ready
 )
 
-// Environment returns the path of the file that a shell sources to use a cluster, or "" if the cluster is not up.
+// ConnectionFile returns the path of the file that a shell sources to use a cluster, or "" if the cluster is not up.
 // The id comes from a task label and is untrusted, so the path must lie in the user's own directory.
-func Environment(id string) string {
+func ConnectionFile(id string) string {
 	path := filepath.Join(tempRoot(), id, environFile)
 	info, err := os.Lstat(tempRoot())
 	if err != nil || ownerUID(info) != os.Getuid() || filepath.Dir(filepath.Dir(path)) != tempRoot() {

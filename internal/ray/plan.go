@@ -61,7 +61,7 @@ type plan struct {
 // byTotal then places the cluster's minimum size on their total resources. Whatever does not fit becomes a new worker,
 // and a queued worker that neither packing uses is unneeded.
 func (l limits) plan(s State, ws []worker) (out plan) {
-	byFree := l.pack(s, ws, func(n node) resources { return n.free })
+	byFree := l.newPacking(s, ws, func(n node) resources { return n.free })
 	for _, d := range s.pending {
 		out.infeasible = append(out.infeasible, byFree.place(d)...)
 	}
@@ -84,7 +84,7 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 		out.launch = append(out.launch, shapes...)
 	}
 	// request_resources and minGPUs set a floor on total capacity, whether or not it is in use.
-	byTotal := l.pack(s, ws, func(n node) resources { return n.total })
+	byTotal := l.newPacking(s, ws, func(n node) resources { return n.total })
 	byTotal.gpuCount = byFree.gpuCount
 	for _, shape := range out.launch {
 		for range shape.members {
@@ -154,8 +154,8 @@ type bin struct {
 	used         bool            // a request or the cluster's minimum needs it
 }
 
-// pack starts a packing with a bin for each usable node, and one for each worker's node that has not joined yet.
-func (l limits) pack(s State, ws []worker, capacity func(node) resources) *packing {
+// newPacking starts a packing with a bin for each usable node, and one for each worker's node that has not joined yet.
+func (l limits) newPacking(s State, ws []worker, capacity func(node) resources) *packing {
 	p := &packing{limits: l}
 	for _, n := range s.nodes {
 		if n.usable() {

@@ -138,7 +138,7 @@ func TestEnvironment(t *testing.T) {
 		}
 	}
 	for label, want := range map[string]string{filepath.Base(f.path): path, "": "", "../.." + others: ""} {
-		if got := Environment(label); got != want {
+		if got := ConnectionFile(label); got != want {
 			t.Errorf("%q: got %q, want %q", label, got, want)
 		}
 	}

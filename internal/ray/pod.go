@@ -72,7 +72,7 @@ func (a *autoscaler) releaseIdlePods(ctx context.Context, s State) {
 	}
 	idleNodes := map[uint64][]node{}
 	for _, n := range s.nodes {
-		if id := n.task(); a.workers[id] != nil && n.status == idling && n.idle > a.Idle && !s.neededForMinimum(n, a.MinGPUs) {
+		if id := n.task(); a.workers[id] != nil && n.status == idling && n.idle > a.IdleTimeout && !s.neededForMinimum(n, a.MinGPUs) {
 			idleNodes[id] = append(idleNodes[id], n)
 		}
 	}

@@ -21,15 +21,15 @@ import (
 // Worker supervises one Ray node inside a task. Plain `ray start --block` is not enough: it keeps running after
 // its node is drained, and does not enforce a drain deadline.
 type Worker struct {
-	API     *client.Client
-	Address string        // of the head
-	Cluster uint64        // the cluster's task ID
-	Slice   string        // the MIG profile or GPU fraction; "" = whole GPUs
-	CPUs    int           // logical CPUs to advertise to Ray
-	MinGPUs int           // GPUs that the cluster keeps even when idle
-	Idle    time.Duration // idle time after which the node is drained
-	Grace   time.Duration // between SIGTERM and SIGKILL
-	Log     io.Writer
+	API         *client.Client
+	Address     string        // of the head
+	Cluster     uint64        // the cluster's task ID
+	Slice       string        // the MIG profile or GPU fraction; "" = whole GPUs
+	CPUs        int           // logical CPUs to advertise to Ray
+	MinGPUs     int           // GPUs that the cluster keeps even when idle
+	IdleTimeout time.Duration // idle time after which the node is drained
+	Grace       time.Duration // between SIGTERM and SIGKILL
+	Log         io.Writer
 }
 
 const (
@@ -156,7 +156,7 @@ func (ns *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signa
 				return ns.exit("its grace period is over")
 			case !ns.joined && time.Since(ns.startedAt) > startTimeout:
 				return 0, fmt.Errorf("ray has not joined its cluster within %s", startTimeout)
-			case releasable && n.idle > ns.Idle && ns.drainDeadline.IsZero():
+			case releasable && n.idle > ns.IdleTimeout && ns.drainDeadline.IsZero():
 				ns.drainIfIdle(ctx, n)
 			default: // A node that is starting or awaiting its first work reports itself busy.
 				ns.reportLoad(ctx, releasable && n.idle > idleSettleTime)

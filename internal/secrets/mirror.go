@@ -46,9 +46,9 @@ func (s Store) mirror(dir, name string, b []byte) error {
 	return nil
 }
 
-// unmirror removes a secret from the mirror. It leaves a tombstone, so that a server with a stale local file does not
+// unmirrorWithTombstone removes a secret from the mirror. It leaves a tombstone, so that a server with a stale local file does not
 // upload the secret again.
-func (s Store) unmirror(tenant, name string) error {
+func (s Store) unmirrorWithTombstone(tenant, name string) error {
 	if s.Mirror == nil {
 		return nil
 	}
@@ -58,9 +58,9 @@ func (s Store) unmirror(tenant, name string) error {
 	return nil
 }
 
-// removeReplica removes a Shell (a task's saved environment) or an upload from the mirror, without a tombstone. Errors
+// unmirrorBestEffort removes a Shell (a task's saved environment) or an upload from the mirror, without a tombstone. Errors
 // are ignored: a follower cannot write, and the next leader removes any leftovers.
-func (s Store) removeReplica(dir, name string) {
+func (s Store) unmirrorBestEffort(dir, name string) {
 	if s.Mirror != nil {
 		_ = s.Mirror.RemoveFile(context.Background(), mirrorPrefix+dir+"/"+name, false)
 	}

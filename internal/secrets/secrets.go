@@ -117,7 +117,7 @@ func (s Store) Remove(tenant, name string) error {
 	defer s.lockValues()()
 	file := filepath.Join(s.tenantDir(tenant), name)
 	if _, err := os.Lstat(file); err == nil {
-		if err := s.unmirror(tenant, name); err != nil {
+		if err := s.unmirrorWithTombstone(tenant, name); err != nil {
 			return err
 		}
 	}
@@ -141,7 +141,7 @@ func (s Store) RemoveAll(tenant string) error {
 	defer s.lockValues()()
 	entries, _ := os.ReadDir(s.tenantDir(tenant)) // A new tenant has none.
 	for _, e := range entries {
-		if err := s.unmirror(tenant, e.Name()); err != nil {
+		if err := s.unmirrorWithTombstone(tenant, e.Name()); err != nil {
 			return err
 		}
 	}

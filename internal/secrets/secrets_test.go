@@ -159,7 +159,7 @@ func TestUploads(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, there := range map[string]bool{"left": false, "wanted": true, "new": true} {
-		f, err := s.Upload(name)
+		f, err := s.OpenUpload(name)
 		if (err == nil) != there {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -195,8 +195,8 @@ func TestErrors(t *testing.T) {
 		{errorOf(s.Shell("a", ".shell-bad")), "cannot read"},
 		{s.WriteUpload("../x", 0, nil), "invalid upload ID"},
 		{s.WriteUpload("1.a", 5, nil), "this chunk begins at 5"},
-		{errorOf(s.Upload("../file")), "invalid upload ID"},
-		{errorOf(s.Upload("gone")), "no longer on this machine"},
+		{errorOf(s.OpenUpload("../file")), "invalid upload ID"},
+		{errorOf(s.OpenUpload("gone")), "no longer on this machine"},
 	} {
 		if !strings.Contains(fmt.Sprint(c.err), c.want) {
 			t.Errorf("got %v, want %q", c.err, c.want)

@@ -77,7 +77,7 @@ func (s Store) DeleteShell(tenant, name string) error {
 		return err
 	}
 	defer unlock()
-	s.removeReplica(tenant, name)
+	s.unmirrorBestEffort(tenant, name)
 	if shell, err := s.Shell(tenant, name); err == nil {
 		if err := s.dropUpload(shell.Upload); err != nil {
 			return err

@@ -50,8 +50,8 @@ func (s Store) WriteUpload(name string, offset int64, chunk []byte) error {
 	return nil
 }
 
-// Upload opens an upload for reading.
-func (s Store) Upload(name string) (*os.File, error) {
+// OpenUpload opens an upload for reading.
+func (s Store) OpenUpload(name string) (*os.File, error) {
 	if !work.ValidSecretName(name) {
 		return nil, fmt.Errorf("invalid upload ID %q", name)
 	}
@@ -67,7 +67,7 @@ func (s Store) dropUpload(name string) error {
 	if !work.ValidSecretName(name) {
 		return nil
 	}
-	s.removeReplica(uploadsDir, name)
+	s.unmirrorBestEffort(uploadsDir, name)
 	return ignoreMissing(os.Remove(filepath.Join(s.Dir, uploadsDir, name)))
 }
 

@@ -133,7 +133,7 @@ func ensureFirstTenant(ctx context.Context, l *loop.Loop) error {
 	if submitted, _ := l.Counts(); submitted > 0 || len(l.Auth().Tenants) > 0 {
 		return nil
 	}
-	_, err := l.Apply(ctx, engine.SetTenant{Tenant: work.Tenant{Name: api.FirstTenant}})
+	_, err := l.Apply(ctx, engine.SetTenant{Tenant: work.Tenant{Name: api.DefaultTenant}})
 	return err
 }
 

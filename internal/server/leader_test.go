@@ -70,7 +70,7 @@ func withLeader(t *testing.T, test func(*testing.T, leader)) {
 		s := leader{Server: server, journal: memory.New(), adopter: &fakeAdopter{}}
 		s.site = Site{Site: local.New(gpus, programs.New(), local.Options{}), Adopter: s.adopter}
 		s.loopConfig = loop.Config{
-			Engine: EngineConfig(c), Journal: s.journal, Sites: map[string]site.Site{"fake": s.site}, Watch: s.watchers, Pools: c.WorkPools(), Log: log,
+			Engine: EngineConfig(c), Journal: s.journal, Sites: map[string]site.Site{"fake": s.site}, Watcher: s.watchers, Pools: c.WorkPools(), Log: log,
 		}
 		if s.Reload(t.Context(), c) == nil {
 			t.Error("a reload succeeded before the start")
@@ -108,7 +108,7 @@ func exists(path string) bool {
 
 // adopt queues a held pod of a namespace.
 func (s leader) adopt(t *testing.T, namespace string) work.TaskID {
-	result := s.adopter.queue.Submit(t.Context(), []work.Spec{{Tenant: namespace, Adopted: "pod", Command: []string{"x"}, Hold: true, Request: work.Request{GPUs: 1}}})[0]
+	result := s.adopter.queue.Submit(t.Context(), []work.Spec{{Tenant: namespace, AdoptedWorkload: "pod", Command: []string{"x"}, Hold: true, Request: work.Request{GPUs: 1}}})[0]
 	must(t, result.Err)
 	return result.Task
 }
@@ -123,7 +123,7 @@ func TestTenantsOfNamespaces(t *testing.T) {
 			}
 		}
 		// A default tenant that an admin has removed does not come back.
-		_, err = s.loop.Apply(t.Context(), engine.RemoveTenant{Name: api.FirstTenant})
+		_, err = s.loop.Apply(t.Context(), engine.RemoveTenant{Name: api.DefaultTenant})
 		must(t, errors.Join(err, ensureFirstTenant(t.Context(), s.loop)))
 		if tenants := s.loop.Auth().Tenants; len(tenants) != 2 || tenants["team"].LimitGPUs != 2 || !s.adopter.recovered {
 			t.Errorf("got tenants %+v; the adopter was recovered: %v", tenants, s.adopter.recovered)

@@ -35,7 +35,7 @@ func (s *Server) machine() serving.Machine {
 	if c.Server.Runner != "process" {
 		m.DefaultImage = c.Podman.Image
 	}
-	if name := cmp.Or(c.Process.Users[serving.Tenant], c.Process.DefaultUser); name != "" {
+	if name := cmp.Or(c.Process.Users[serving.WorkerTenant], c.Process.DefaultUser); name != "" {
 		if user, err := people.Parse(name); err == nil { // Otherwise the runner refuses to start.
 			m.DefaultUser = &user
 		}

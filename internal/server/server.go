@@ -232,7 +232,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 		Engine:   EngineConfig(c),
 		Journal:  j,
 		Sites:    map[string]site.Site{served.Name: served.Site},
-		Watch:    s.watchers,
+		Watcher:  s.watchers,
 		Log:      s.opts.Log,
 		ScaleOut: scaleOut(c.Queue.ScaleOut),
 		Pools:    c.WorkPools(),
@@ -252,18 +252,18 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 		return s.runStandalone(ctx)
 	}
 	member := cluster.New(cluster.Config{
-		Journal:       shared,
-		URL:           cmp.Or(c.Journal.Advertise, s.address().URL),
-		CA:            c.Server.TLS.Cert,
-		Lease:         time.Duration(c.Journal.Lease),
-		Log:           s.opts.Log,
-		Open:          s.openLoop,
-		FetchSecrets:  s.access.TakeOver,
-		Reconcile:     s.reconcile,
-		StartServices: s.lead,
-		Handler:       s.handler,
-		ReportRole:    s.metrics.SetRole,
-		LeaderOnly:    served.LeaderOnly,
+		Journal:               shared,
+		URL:                   cmp.Or(c.Journal.Advertise, s.address().URL),
+		CA:                    c.Server.TLS.Cert,
+		Lease:                 time.Duration(c.Journal.Lease),
+		Log:                   s.opts.Log,
+		Open:                  s.openLoop,
+		FetchSecrets:          s.access.SyncSecretsAsLeader,
+		Reconcile:             s.reconcile,
+		StartServices:         s.lead,
+		Handler:               s.handler,
+		ReportRole:            s.metrics.SetRole,
+		OnlyLeaderWatchesSite: served.LeaderOnly,
 	})
 	return s.serveHTTP(ctx, s.access.InjectAdminToken(member), member.URL, member.Alive, member.Run)
 }

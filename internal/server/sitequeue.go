@@ -21,8 +21,8 @@ type siteQueue struct {
 }
 
 var (
-	_ site.Queue    = siteQueue{}
-	_ site.Follower = siteQueue{}
+	_ site.Queue   = siteQueue{}
+	_ site.PodSync = siteQueue{}
 )
 
 // siteActor is the actor that events about adopted workloads are attributed to.
@@ -64,7 +64,7 @@ func (q siteQueue) Hold(ctx context.Context, id work.TaskID, on bool) error {
 
 // Amend implements site.Queue.
 func (q siteQueue) Amend(ctx context.Context, id work.TaskID, r work.Request) error {
-	_, err := q.Apply(ctx, engine.Change{Task: id, Request: &r, By: siteActor})
+	_, err := q.Apply(ctx, engine.ChangeSpec{Task: id, Request: &r, By: siteActor})
 	return err
 }
 

@@ -47,12 +47,12 @@ type Queue interface {
 	// SetNodeSets defines named sets of hosts. Call it before submitting requests that refer to them.
 	SetNodeSets(ctx context.Context, sets map[string][]string) error
 
-	Follower
+	PodSync
 }
 
-// Follower is the part of Queue that keeps the scheduler in sync with the pods after their task is placed. It is
+// PodSync is the part of Queue that keeps the scheduler in sync with the pods after their task is placed. It is
 // unrelated to the followers of high availability.
-type Follower interface {
+type PodSync interface {
 	// Rebind reports members that are not on the host where they were placed, and returns their new allocations.
 	Rebind(ctx context.Context, bindings []Binding) map[work.Owner]Part
 	// Protect replaces the set of tasks whose pods cannot be evicted now.
@@ -78,10 +78,10 @@ type Binding struct {
 
 // Overdue identifies a task whose members did not all start in time.
 type Overdue struct {
-	Task   work.TaskID
-	Epoch  uint32
-	Reason string
-	Always bool // requeue it even if no other task is queued
+	Task             work.TaskID
+	Epoch            uint32
+	Reason           string
+	EvenIfQueueEmpty bool // requeue it even if no other task is queued
 }
 
 // Status describes a problem with a running task.
@@ -99,25 +99,25 @@ type Submitted struct {
 
 // Adopted is the task of an external workload.
 type Adopted struct {
-	Task    work.TaskID
-	Name    string // the backend's name for the task's pods
-	Members int    // the number of pods
-	Request work.Request
-	Queued  bool // queued or held
-	Held    bool // it may not start until it is released
-	Stopped bool // held because a time limit or an idle policy ended the workload's previous task
-	Loose   bool // its pods were grouped heuristically: they start together, but each may outlive the others
-	Tenant  string
-	Idle    bool   // its GPUs are idle, or are being reclaimed as idle
-	Epoch   uint32 // the current attempt
-	Parts   []Part // one for each member; empty while it is queued
+	Task           work.TaskID
+	Name           string // the backend's name for the task's pods
+	Members        int    // the number of pods
+	Request        work.Request
+	Queued         bool // queued or held
+	Held           bool // it may not start until it is released
+	HeldAfterLimit bool // held because a time limit or an idle policy ended the workload's previous task
+	Inferred       bool // its pods were grouped heuristically: they start together, but each may outlive the others
+	Tenant         string
+	Idle           bool   // its GPUs are idle, or are being reclaimed as idle
+	Epoch          uint32 // the current attempt
+	Parts          []Part // one for each member; empty while it is queued
 }
 
 // Part is the allocation of one member.
 type Part struct {
-	Host    string
-	Slices  []driver.Slice // none if it only counts against the quota and is not placed on GPUs
-	Request work.Request
-	Ungated bool // its scheduling gate was removed
-	Done    bool // it has succeeded while the rest of its gang is still running
+	Host           string
+	Slices         []driver.Slice // none if it only counts against the quota and is not placed on GPUs
+	Request        work.Request
+	Ungated        bool // its scheduling gate was removed
+	SucceededEarly bool // it has succeeded while the rest of its gang is still running
 }

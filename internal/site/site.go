@@ -22,10 +22,10 @@ type Site interface {
 	// site's goroutines to exit. Slices and programs outlive the watch.
 	Watch(ctx context.Context, reports Reports) (wait func())
 
-	// Want enqueues a change of the desired state. The result arrives through Reports. An error means that the
+	// EnqueueCommand enqueues a change of the desired state. The result arrives through Reports. An error means that the
 	// request is stale and must not be retried: a newer revision was accepted for the same slices or program, or
 	// it would recreate freed slices or restart a stopped program.
-	Want(w work.Command) error
+	EnqueueCommand(w work.Command) error
 
 	Programs
 }
@@ -68,7 +68,7 @@ type Reports interface {
 type ActivityReports interface {
 	// MayPark reports whether a program is a candidate for idle parking. Activity matters only then.
 	MayPark(o work.Owner) bool
-	// Active reports that a program is in use, even if its GPUs are idle. For a suspended program, waiting
+	// ReportActivity reports that a program is in use, even if its GPUs are idle. For a suspended program, waiting
 	// describes the pending request, and the report is repeated until the program is resumed.
-	Active(o work.Owner, waiting string)
+	ReportActivity(o work.Owner, wakeReason string)
 }

@@ -20,8 +20,8 @@ type Host struct {
 	Doctor func(ctx context.Context, o DoctorOptions) (doctor.Report, error)
 	// Journal performs an operation of the journal, backup or restore command.
 	Journal func(ctx context.Context, o JournalOptions) (JournalReport, error)
-	// Unlock reverts the server's changes outside its data directory, such as those of nvidia.lock.
-	Unlock func() error
+	// UnlockGPUDevices reverts the server's changes outside its data directory, such as those of nvidia.lock.
+	UnlockGPUDevices func() error
 	// GPUsWithoutMIGInstances lists the GPUs in MIG mode without an instance, which CUDA cannot use.
 	GPUsWithoutMIGInstances func(ctx context.Context) []string
 	// LeaveCluster ungates the pods and resumes the jobs that gpupool holds in a Kubernetes cluster.
@@ -42,7 +42,7 @@ func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	journal := a.journalCmd()
 	// The subcommands of earlier releases remain as hidden aliases. AliasOfParent runs the parent command with the
 	// named flag, so "config schema" means "config --schema". Renamed takes its group apart, so it gets a fresh one.
-	service.AddCommand(cmdenv.Hidden(cmdenv.Renamed(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
+	service.AddCommand(cmdenv.Hidden(cmdenv.DetachAs(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
 	config.AddCommand(preferExistingFile(cmdenv.Hidden(
 		cmdenv.AliasOfParent(config, "check FILE", cobra.ExactArgs(1)),
 		cmdenv.AliasOfParent(config, "example", cobra.NoArgs),

@@ -57,7 +57,7 @@ func (a *app) compactAlias() *cobra.Command {
 		Args:  cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			return a.runJournal(c.Context(), JournalOptions{Operation: JournalCompact}, args, c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
-				fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.Last, r.Records)
+				fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.LastSeq, r.Records)
 			})
 		},
 	}

@@ -46,16 +46,16 @@ type JournalOptions struct {
 
 // JournalReport is the result of an operation on a journal.
 type JournalReport struct {
-	Journal  string `json:"journal"`
-	Snapshot uint64 `json:"snapshot"` // the last record that the snapshot includes; 0 = no snapshot
-	Records  int    `json:"records"`  // after the snapshot
-	Last     uint64 `json:"last"`
-	Tasks    int    `json:"tasks"`           // after replay; 0 if the journal was not replayed
-	File     string `json:"file,omitempty"`  // the file that was written or read
-	Site     string `json:"site,omitempty"`  // the previous owner of an adopted journal
-	Ended    int    `json:"ended,omitempty"` // tasks that a restore has ended
-	Kept     string `json:"kept,omitempty"`  // the directory that holds the data replaced by a restore
-	Warning  string `json:"-"`               // goes to standard error
+	Journal    string `json:"journal"`
+	Snapshot   uint64 `json:"snapshot"` // the last record that the snapshot includes; 0 = no snapshot
+	Records    int    `json:"records"`  // after the snapshot
+	LastSeq    uint64 `json:"last"`
+	Tasks      int    `json:"tasks"`           // after replay; 0 if the journal was not replayed
+	File       string `json:"file,omitempty"`  // the file that was written or read
+	Site       string `json:"site,omitempty"`  // the previous owner of an adopted journal
+	EndedTasks int    `json:"ended,omitempty"` // tasks that a restore has ended
+	OldDataDir string `json:"kept,omitempty"`  // the directory that holds the data replaced by a restore
+	Warning    string `json:"-"`               // goes to standard error
 }
 
 func (a *app) journalCmd() *cobra.Command {
@@ -85,7 +85,7 @@ stop the server first. Tasks keep running.`,
 			}
 			return a.runJournal(c.Context(), JournalOptions{Operation: JournalVerify}, args, configFile, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s is intact: snapshot at %d, %d records after it, up to %d; %d tasks, all invariants hold\n",
-					r.Journal, r.Snapshot, r.Records, r.Last, r.Tasks)
+					r.Journal, r.Snapshot, r.Records, r.LastSeq, r.Tasks)
 			})
 		},
 	}
@@ -101,10 +101,10 @@ stop the server first. Tasks keep running.`,
 		})
 	}
 	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Operation: JournalExport}, 1, func(w io.Writer, r JournalReport) {
-		fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.Last, r.Journal)
+		fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.LastSeq, r.Journal)
 	})
 	add("import FILE [ADDRESS]", "Import an export into an empty journal", JournalOptions{Operation: JournalImport}, 1, func(w io.Writer, r JournalReport) {
-		fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.Last, r.File)
+		fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.LastSeq, r.File)
 	})
 	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone", JournalOptions{Operation: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
 		fmt.Fprintf(w, "%s: servers with this data directory can now become leader (previously %q). "+
@@ -179,7 +179,7 @@ Run it on the server's machine, as root or as the server's user.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if args[0] != "-" {
 				return a.runJournal(c.Context(), o, args, configFile, func(w io.Writer, r JournalReport) {
-					fmt.Fprintf(w, "%s holds %d tasks, and the journal up to record %d\n", r.File, r.Tasks, r.Last)
+					fmt.Fprintf(w, "%s holds %d tasks, and the journal up to record %d\n", r.File, r.Tasks, r.LastSeq)
 				})
 			}
 			if cmdenv.IsTerminal(a.Out) {
@@ -206,7 +206,7 @@ standard input.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			return a.runJournal(c.Context(), JournalOptions{Operation: JournalRestore}, args, configFile, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "restored %d tasks from %s, and ended %d that were running. The replaced data is in %s\n",
-					r.Tasks, r.File, r.Ended, r.Kept)
+					r.Tasks, r.File, r.EndedTasks, r.OldDataDir)
 			})
 		},
 	}

@@ -221,7 +221,7 @@ func (a *app) serviceRemoveCmd() *cobra.Command {
 			return err
 		}
 		if !dryRun {
-			if err := a.Unlock(); err != nil {
+			if err := a.UnlockGPUDevices(); err != nil {
 				return err
 			}
 		}

@@ -33,9 +33,9 @@ func Child(c *cobra.Command, path string) *cobra.Command {
 	return c
 }
 
-// Renamed removes the subcommand name from group and returns it under the name alias. Pass a freshly built group that
+// DetachAs removes the subcommand name from group and returns it under the name alias. Pass a freshly built group that
 // is not otherwise used.
-func Renamed(group *cobra.Command, name, alias string) *cobra.Command {
+func DetachAs(group *cobra.Command, name, alias string) *cobra.Command {
 	c := Child(group, name)
 	group.RemoveCommand(c)
 	c.Use = alias + strings.TrimPrefix(c.Use, name)
@@ -70,7 +70,7 @@ func CompleteFlagValues(c *cobra.Command, flag string, values ...string) {
 // CompleteSchedulingFlags completes --priority and --class, and --isolation if c has it.
 func CompleteSchedulingFlags(c *cobra.Command) {
 	var priorities []string
-	for p := range work.Priority(work.Priorities) { // Priorities is the number of levels.
+	for p := range work.Priority(work.NumPriorities) { // Priorities is the number of levels.
 		priorities = append(priorities, p.String())
 	}
 	CompleteFlagValues(c, "priority", priorities...)

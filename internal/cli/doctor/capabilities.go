@@ -8,11 +8,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// In gpu.Capabilities, a field such as NoWhole or NoMIGChange holds the reason why a feature is unavailable, and is
+// In gpu.Capabilities, a field such as NoWhole or NoMIGChangeReason holds the reason why a feature is unavailable, and is
 // empty if it is available. A "share" is a fractional GPU without MIG: it uses MPS or time-slicing.
 
-// hasCapabilities reports whether the GPUs' capabilities are known, which requires NVML.
-func (e *hostChecker) hasCapabilities() bool { return e.hardware.Source == "NVML" && len(e.gpus) > 0 }
+// nvmlListsGPUs reports whether the GPUs' capabilities are known, which requires NVML.
+func (e *hostChecker) nvmlListsGPUs() bool { return e.hardware.Source == "NVML" && len(e.gpus) > 0 }
 
 // usable reports whether a GPU can run a task: it responds, and is not stuck in MIG mode without instances.
 func (g GPU) usable() bool { return g.Problem == "" && g.Capabilities.Layout != gpu.NoInstances }
@@ -51,16 +51,16 @@ func (e *hostChecker) indicesWhere(separator string, match func(GPU) bool) strin
 
 // checkAllocation checks that GPUs can be allocated whole, and several to one task.
 func (e *hostChecker) checkAllocation() Result {
-	if !e.hasCapabilities() {
+	if !e.nvmlListsGPUs() {
 		return skip("only NVML reports how GPUs can be allocated")
 	}
 	limits := e.byGPU(func(g GPU) string {
 		switch caps := g.Capabilities; {
-		case caps.NoWhole != "":
-			return "not available whole: " + caps.NoWhole
-		case caps.NoMultiGPU != "" && len(e.gpus) > 1:
-			return "not available to multi-GPU tasks: " + caps.NoMultiGPU
-		case caps.MIG == gpu.MIGOn && caps.NoMIGChange != "":
+		case caps.NoWholeReason != "":
+			return "not available whole: " + caps.NoWholeReason
+		case caps.NoMultiGPUReason != "" && len(e.gpus) > 1:
+			return "not available to multi-GPU tasks: " + caps.NoMultiGPUReason
+		case caps.MIG == gpu.MIGOn && caps.NoMIGChangeReason != "":
 			return "MIG is on, so a whole GPU is its largest instance, on which NCCL is not supported"
 		}
 		return ""
@@ -79,15 +79,15 @@ func (e *hostChecker) checkAllocation() Result {
 
 // checkQueries checks the optional NVML queries.
 func (e *hostChecker) checkQueries() Result {
-	if !e.hasCapabilities() {
+	if !e.nvmlListsGPUs() {
 		return skip("NVML does not respond")
 	}
 	missing := e.byGPU(func(g GPU) string {
 		var effects []string
 		for _, q := range []struct{ reason, effect string }{
-			{g.Capabilities.NoMemoryQuery, fmt.Sprintf("no memory query, so %d MiB are assumed", g.MemoryMiB)},
-			{g.Capabilities.NoProcessQuery, "no process list, so use outside gpupool is not detected"},
-			{g.Capabilities.NoUtilization, "no utilization, so idle tasks are not detected"},
+			{g.Capabilities.NoMemoryQueryReason, fmt.Sprintf("no memory query, so %d MiB are assumed", g.MemoryMiB)},
+			{g.Capabilities.NoProcessQueryReason, "no process list, so use outside gpupool is not detected"},
+			{g.Capabilities.NoUtilizationReason, "no utilization, so idle tasks are not detected"},
 		} {
 			if q.reason != "" {
 				effects = append(effects, fmt.Sprintf("%s (%s)", q.effect, q.reason))
@@ -103,12 +103,12 @@ func (e *hostChecker) checkQueries() Result {
 
 // checkNVLink reports the NVLink domains.
 func (e *hostChecker) checkNVLink() Result {
-	if !e.hasCapabilities() || len(e.gpus) == 1 {
+	if !e.nvmlListsGPUs() || len(e.gpus) == 1 {
 		return skip("NVLink needs NVML and several GPUs")
 	}
 	return ok("%s", e.byGPU(func(g GPU) string {
 		if len(g.NVLinkPeers) == 0 {
-			return "no peers (" + g.Capabilities.NoNVLink + ")"
+			return "no peers (" + g.Capabilities.NoNVLinkReason + ")"
 		}
 		// Name each domain by its lowest GPU index, so that byGPU groups its members. The peers are in index order.
 		return fmt.Sprintf("in the NVLink domain of GPU %d", min(g.Index, g.NVLinkPeers[0]))
@@ -147,15 +147,15 @@ func (e *hostChecker) describeMIG(g GPU) string {
 		return "no MIG, so fractions are shares"
 	case g.migChangePending():
 		return fmt.Sprintf("MIG is %s, and will be %s after the next reset", g.MIG, g.MIGPending)
-	case !e.hasCapabilities():
+	case !e.nvmlListsGPUs():
 		return "MIG is " + g.MIG
-	case caps.NoMIGChange == "":
+	case caps.NoMIGChangeReason == "":
 		return "MIG is " + g.MIG + ", and gpupool changes that as tasks need it"
 	case caps.Layout != "":
-		return fmt.Sprintf("MIG stays on with the existing instances (%s), because %s", caps.Layout, caps.NoMIGChange)
+		return fmt.Sprintf("MIG stays on with the existing instances (%s), because %s", caps.Layout, caps.NoMIGChangeReason)
 	case g.MIG == "on":
-		return "MIG stays on, so fractions are MIG instances (" + caps.NoMIGChange + ")"
+		return "MIG stays on, so fractions are MIG instances (" + caps.NoMIGChangeReason + ")"
 	default:
-		return "MIG stays off, so fractions are shares (" + caps.NoMIGChange + ")"
+		return "MIG stays off, so fractions are shares (" + caps.NoMIGChangeReason + ")"
 	}
 }

@@ -40,14 +40,14 @@ const (
 
 // Result is the outcome of one check.
 type Result struct {
-	Group  string   `json:"group"`
-	Check  string   `json:"check"`
-	Level  Level    `json:"level"`
-	Text   string   `json:"text"`             // one sentence
-	Fix    []string `json:"fix,omitempty"`    // commands that fix it, in order
-	Detail []string `json:"detail,omitempty"` // shown with --verbose, such as a line for each GPU
-	Effect Effect   `json:"effect,omitempty"` // set for warn and fail
-	Public bool     `json:"-"`                // Text names no user, host or UUID, so Export includes it
+	Group        string   `json:"group"`
+	Check        string   `json:"check"`
+	Level        Level    `json:"level"`
+	Text         string   `json:"text"`             // one sentence
+	Fix          []string `json:"fix,omitempty"`    // commands that fix it, in order
+	Detail       []string `json:"detail,omitempty"` // shown with --verbose, such as a line for each GPU
+	Effect       Effect   `json:"effect,omitempty"` // set for warn and fail
+	SafeToExport bool     `json:"-"`                // Text names no user, host or UUID, so Export includes it
 }
 
 // Report holds the results of all checks.
@@ -73,18 +73,18 @@ type Hardware struct {
 
 // GPU describes one device. Unknown fields are empty.
 type GPU struct {
-	Index       int    `json:"index"`
-	Minor       int    `json:"minor"` // of /dev/nvidiaN
-	Name        string `json:"name"`  // such as NVIDIA H100 80GB HBM3
-	UUID        string `json:"uuid"`
-	MemoryMiB   int64  `json:"memory_mib"`       // 0: unknown
-	MIG         string `json:"mig"`              // "on", "off", or "none" where the board has no MIG
-	MIGPending  string `json:"mig_pending"`      // the mode after the next reset; same values as MIG
-	Instances   int    `json:"instances"`        // existing MIG GPU instances
-	Persistence string `json:"persistence"`      // "on", "off"
-	ECC         string `json:"ecc"`              // "on", "off", "none"
-	Fabric      string `json:"fabric,omitempty"` // why it has not joined its NVLink fabric
-	Recovery    string `json:"recovery"`         // the driver's recovery action: "none", "reset", "reboot", "drain_p2p", "drain_and_reset", ...
+	Index         int    `json:"index"`
+	Minor         int    `json:"minor"` // of /dev/nvidiaN
+	Name          string `json:"name"`  // such as NVIDIA H100 80GB HBM3
+	UUID          string `json:"uuid"`
+	MemoryMiB     int64  `json:"memory_mib"`       // 0: unknown
+	MIG           string `json:"mig"`              // "on", "off", or "none" where the board has no MIG
+	MIGPending    string `json:"mig_pending"`      // the mode after the next reset; same values as MIG
+	Instances     int    `json:"instances"`        // existing MIG GPU instances
+	Persistence   string `json:"persistence"`      // "on", "off"
+	ECC           string `json:"ecc"`              // "on", "off", "none"
+	FabricProblem string `json:"fabric,omitempty"` // why it has not joined its NVLink fabric
+	Recovery      string `json:"recovery"`         // the driver's recovery action: "none", "reset", "reboot", "drain_p2p", "drain_and_reset", ...
 
 	// These are known only from NVML.
 	Model        string           `json:"model,omitempty"`   // as gpupool names it, such as H100-80GB

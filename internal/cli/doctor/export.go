@@ -19,7 +19,7 @@ func (r Report) Export(version string) string {
 	fmt.Fprintf(&b, "# %s\n", r.Summary())
 	for _, x := range r.Results {
 		fmt.Fprintf(&b, "#   %-4s  %s\n", x.Level, x.Check)
-		if x.Public {
+		if x.SafeToExport {
 			fmt.Fprintf(&b, "#         %s\n", withoutPaths(format.Printable(x.Text)))
 		}
 	}
@@ -27,8 +27,8 @@ func (r Report) Export(version string) string {
 		fmt.Fprintf(&b, "#\n# GPU %d: %s, %d MiB, MIG %s\n", g.Index, format.Printable(g.Name), g.MemoryMiB, g.MIG)
 		caps := g.Capabilities
 		for _, c := range []struct{ name, unsupportedReason string }{
-			{"whole", caps.NoWhole}, {"multi-gpu", caps.NoMultiGPU}, {"mig-change", caps.NoMIGChange}, {"mps", caps.NoMPS}, {"checkpoint", caps.NoCheckpoint},
-			{"memory", caps.NoMemoryQuery}, {"processes", caps.NoProcessQuery}, {"utilization", caps.NoUtilization}, {"nvlink", caps.NoNVLink},
+			{"whole", caps.NoWholeReason}, {"multi-gpu", caps.NoMultiGPUReason}, {"mig-change", caps.NoMIGChangeReason}, {"mps", caps.NoMPSReason}, {"checkpoint", caps.NoCheckpointReason},
+			{"memory", caps.NoMemoryQueryReason}, {"processes", caps.NoProcessQueryReason}, {"utilization", caps.NoUtilizationReason}, {"nvlink", caps.NoNVLinkReason},
 		} {
 			switch {
 			case r.mockConfig == "" || g.Problem != "" || (c.name == "mig-change" && g.MIG == "none"):

@@ -21,7 +21,7 @@ func (e *hostChecker) checkKernelModule() Result {
 		return warn("an NVIDIA kernel module is loaded, but its version cannot be parsed: %q",
 			firstLine(e.readFile("proc/driver/nvidia/version"))).
 			withFix("cat /proc/driver/nvidia/version")
-	case e.hasCapabilities(): // NVML responds, and lists GPUs.
+	case e.nvmlListsGPUs(): // NVML responds, and lists GPUs.
 		return warn("NVML reports %s, but no NVIDIA kernel module is visible: this is a sandbox, or the library is a mock",
 			plural(len(e.gpus), "GPU"))
 	case len(e.pciAddresses) == 0:
@@ -218,15 +218,15 @@ func (e *hostChecker) canReadWrite(info fs.FileInfo) bool {
 	const dacOverride = 1 // CAP_DAC_OVERRIDE
 	perm := info.Mode().Perm()
 	if perm&0o006 == 0o006 || // Everyone may read and write it.
-		e.credentials.uid == 0 && e.hasCapability(dacOverride) {
+		e.credentials.uid == 0 && e.hasLinuxCapability(dacOverride) {
 		return true
 	}
 	st, hasOwner := info.Sys().(*syscall.Stat_t)
 	return hasOwner && int(st.Uid) == e.credentials.uid && perm&0o600 == 0o600
 }
 
-// hasCapability reports whether this process has a Linux capability.
-func (e *hostChecker) hasCapability(capability uint) bool {
+// hasLinuxCapability reports whether this process has a Linux capability.
+func (e *hostChecker) hasLinuxCapability(capability uint) bool {
 	return e.credentials.caps>>capability&1 == 1
 }
 
@@ -283,8 +283,8 @@ func resetFix(index int) string {
 // checkFabric checks for Fabric Manager, without which CUDA cannot initialize GPUs that are connected by NVSwitch.
 func (e *hostChecker) checkFabric() Result {
 	for _, g := range e.gpus { // Check the GPUs first: a rack-scale system has no local NVSwitch.
-		if g.Fabric != "" { // It says why the GPU has not joined its NVLink fabric.
-			return warn("GPU %d is cordoned, because %s", g.Index, g.Fabric).
+		if g.FabricProblem != "" { // It says why the GPU has not joined its NVLink fabric.
+			return warn("GPU %d is cordoned, because %s", g.Index, g.FabricProblem).
 				withFix("nvidia-smi -q | grep -A 4 Fabric", "systemctl status nvidia-fabricmanager")
 		}
 	}

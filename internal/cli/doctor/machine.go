@@ -28,7 +28,7 @@ func (e *hostChecker) checkPrivileges() Result {
 		bit  uint
 		name string
 	}{{capSysAdmin, "CAP_SYS_ADMIN"}, {capSetuid, "CAP_SETUID"}, {capSetgid, "CAP_SETGID"}, {capKill, "CAP_KILL"}, {capPtrace, "CAP_SYS_PTRACE"}, {capMknod, "CAP_MKNOD"}} {
-		if !e.hasCapability(c.bit) {
+		if !e.hasLinuxCapability(c.bit) {
 			missing = append(missing, c.name)
 		}
 	}
@@ -37,7 +37,7 @@ func (e *hostChecker) checkPrivileges() Result {
 		user = fmt.Sprintf("user %d", e.credentials.uid)
 	}
 	switch {
-	case !e.hasCapability(capSysAdmin):
+	case !e.hasLinuxCapability(capSysAdmin):
 		return warn("%s lacks CAP_SYS_ADMIN: it cannot manage MIG, and may be unable to fence tasks or run them as other users", user).withFix("sudo gpupool service install").withDetail("lacks " + strings.Join(missing, " "))
 	case len(missing) > 0:
 		return warn("%s lacks %s", user, strings.Join(missing, ", ")).withFix("sudo gpupool service install")
@@ -96,7 +96,7 @@ func (e *hostChecker) checkClock() Result {
 		return skip("cannot read the clock's status: %s", err)
 	case c.Step.Abs() > maxClockStep:
 		return warn("the clock stepped by %s within %s: timestamps jump with it",
-			c.Step.Round(time.Millisecond), c.Watched.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
+			c.Step.Round(time.Millisecond), c.SamplePeriod.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	case !c.Synced && service != "":
 		return warn("%s is running, but the clock is not synchronized yet (it may be off by %s)",
 			service, c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")

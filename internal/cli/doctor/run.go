@@ -86,7 +86,7 @@ func (x *SmokeTest) step(ctx context.Context, check func(context.Context) (Resul
 	case err != nil:
 		return fail(Degraded, "%s", err)
 	}
-	result.Public = true // Its text names no user or host, so Report.Export may include it.
+	result.SafeToExport = true // Its text names no user or host, so Report.Export may include it.
 	return result
 }
 

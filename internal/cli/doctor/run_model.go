@@ -46,7 +46,7 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 		if err != nil {
 			return fail(Degraded, "model %s: %s; see gpupool models logs %[1]q", m.ID, err)
 		}
-		result.Public = true // Its text names no user or host, so Report.Export may include it.
+		result.SafeToExport = true // Its text names no user or host, so Report.Export may include it.
 		return result
 	}
 	return skip("it needs the operator role, and an idle model of vLLM or SGLang that is not pinned")

@@ -60,7 +60,7 @@ func (e *hostChecker) checkMIGClients() Result {
 	fixes = slices.Compact(fixes)
 
 	caveat := ""
-	if !e.hasCapability(capPtrace) {
+	if !e.hasLinuxCapability(capPtrace) {
 		caveat = "; this user sees only its own processes"
 	}
 	hold := "hold"
@@ -68,7 +68,7 @@ func (e *hostChecker) checkMIGClients() Result {
 		hold = "holds"
 	}
 	mayChangeMode := slices.ContainsFunc(e.gpus, func(g GPU) bool {
-		return g.MIG == "off" && g.Capabilities.NoMIGChange == "" || // MIG is off, and nothing forbids turning it on.
+		return g.MIG == "off" && g.Capabilities.NoMIGChangeReason == "" || // MIG is off, and nothing forbids turning it on.
 			g.migChangePending()
 	})
 	switch {
@@ -121,12 +121,12 @@ func (e *hostChecker) capMinors() map[string]string {
 // checkMPS checks that MPS is available, and that no foreign MPS daemon is running.
 // Without MPS, shares (fractional GPUs outside MIG) are only time-sliced.
 func (e *hostChecker) checkMPS() Result {
-	if e.moduleVersion == "" && !e.hasCapabilities() { // NVML lists no GPU either.
+	if e.moduleVersion == "" && !e.nvmlListsGPUs() { // NVML lists no GPU either.
 		return skip("the kernel module is not loaded")
 	}
-	// NoMPS and NoMIGChange hold the reason why a GPU lacks that feature, and are empty if it has it.
-	whyNoMPS := e.byGPU(func(g GPU) string { return g.Capabilities.NoMPS })
-	canRunWithoutMIG := func(g GPU) bool { return g.Capabilities.MIG != gpu.MIGOn || g.Capabilities.NoMIGChange == "" }
+	// NoMPSReason and NoMIGChangeReason hold the reason why a GPU lacks that feature, and are empty if it has it.
+	whyNoMPS := e.byGPU(func(g GPU) string { return g.Capabilities.NoMPSReason })
+	canRunWithoutMIG := func(g GPU) bool { return g.Capabilities.MIG != gpu.MIGOn || g.Capabilities.NoMIGChangeReason == "" }
 	var stray []string
 	for _, p := range e.procs {
 		if strings.HasPrefix(p.name, "nvidia-cuda-mps") && !e.ownsMPSDaemon(p.pid) {
@@ -166,10 +166,10 @@ func (e *hostChecker) ownsMPSDaemon(pid int) bool {
 
 // checkParking checks that CUDA can checkpoint tasks, and that host memory can hold a checkpoint.
 func (e *hostChecker) checkParking() Result {
-	if !e.hasCapabilities() {
+	if !e.nvmlListsGPUs() {
 		return skip("NVML does not respond")
 	}
-	if why := e.byGPU(func(g GPU) string { return g.Capabilities.NoCheckpoint }); why != "" {
+	if why := e.byGPU(func(g GPU) string { return g.Capabilities.NoCheckpointReason }); why != "" {
 		return warn("tasks cannot be parked on %s", why)
 	}
 	driver := e.driverVersion()

@@ -29,10 +29,10 @@ type System struct {
 
 // Clock is the kernel's time synchronization status.
 type Clock struct {
-	Synced   bool          `json:"synced"`
-	MaxError time.Duration `json:"max_error"` // the kernel's error bound
-	Step     time.Duration `json:"step"`      // how far the wall clock jumped during Watched
-	Watched  time.Duration `json:"watched"`
+	Synced       bool          `json:"synced"`
+	MaxError     time.Duration `json:"max_error"` // the kernel's error bound
+	Step         time.Duration `json:"step"`      // how far the wall clock jumped during Watched
+	SamplePeriod time.Duration `json:"watched"`
 }
 
 // Disk describes a directory and its file system.

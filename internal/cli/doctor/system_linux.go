@@ -24,8 +24,8 @@ func readClock() (Clock, error) {
 		Synced:   state != unix.TIME_ERROR && x.Status&unix.STA_UNSYNC == 0,
 		MaxError: time.Duration(x.Maxerror) * time.Microsecond,
 		// Round(0) strips the monotonic reading, so this is wall-clock time minus monotonic time.
-		Step:    now.Round(0).Sub(began.Round(0)) - elapsed,
-		Watched: elapsed,
+		Step:         now.Round(0).Sub(began.Round(0)) - elapsed,
+		SamplePeriod: elapsed,
 	}, nil
 }
 

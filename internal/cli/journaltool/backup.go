@@ -58,7 +58,7 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 	}
 	write := func(w io.Writer) error {
 		m, err := backup.Write(ctx, w, source)
-		r.Last, r.Tasks = m.Last, m.Tasks // the number of the last record, and the task count
+		r.LastSeq, r.Tasks = m.LastSeq, m.Tasks // the number of the last record, and the task count
 		return err
 	}
 	var err error
@@ -112,7 +112,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		return r, err
 	}
 	defer staged.Discard()
-	r.Last, r.Tasks = staged.Last, staged.Tasks
+	r.LastSeq, r.Tasks = staged.LastSeq, staged.Tasks
 	r.Warning, err = staged.CarryOver(ctx, server.EngineConfig(o.Config), current)
 	if err := cmp.Or(err, staged.CheckMovable()); err != nil {
 		return r, err
@@ -138,7 +138,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		return r, err
 	}
 	runDir := filepath.Join(o.Data, "run")
-	if r.Ended, err = shim.Shutdown(ctx, runDir); err != nil {
+	if r.EndedTasks, err = shim.Shutdown(ctx, runDir); err != nil {
 		return r, err
 	}
 	// finish is step 7. Install calls it after moving the replaced files to oldDataDir.
@@ -149,7 +149,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		workDir := storage.WorkDirs(o.Config.Process.WorkDir, o.Data)
 		return errors.Join(staged.SetAside(workDir, workDir+"."+filepath.Base(oldDataDir)), replaceJournal(oldDataDir))
 	}
-	r.Kept, err = staged.Install([]string{storage.JournalFile, storage.WatermarkFile}, finish)
+	r.OldDataDir, err = staged.Install([]string{storage.JournalFile, storage.WatermarkFile}, finish)
 	if err == nil && o.Config.Audit.Enabled {
 		err = staged.Audit(o.File, audit.Options{MaxMiB: int(o.Config.Audit.Size), Files: o.Config.Audit.Files})
 	}

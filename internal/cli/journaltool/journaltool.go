@@ -73,7 +73,7 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	case admin.JournalExport:
 		err = retryRead(func() error {
 			return writePrivateFile(o.File, func(w io.Writer) (err error) {
-				r.Last, err = portable.Export(ctx, j, w, func(uint64) { o.Progress(1) })
+				r.LastSeq, err = portable.Export(ctx, j, w, func(uint64) { o.Progress(1) })
 				return err
 			})
 		})
@@ -84,7 +84,7 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 			return r, err
 		}
 		defer from.Close()
-		r.Last, err = portable.Import(ctx, from, j, func(uint64) { o.Progress(1) })
+		r.LastSeq, err = portable.Import(ctx, from, j, func(uint64) { o.Progress(1) })
 		return r, err
 	case admin.JournalVerify:
 		var x inspect.Summary
@@ -94,14 +94,14 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		})
 		r.Snapshot = x.Snapshot
 		r.Records = x.Records
-		r.Last = x.Last
+		r.LastSeq = x.Last
 		r.Tasks = x.Tasks
 		return r, err
 	case admin.JournalCompact:
 		x, err := inspect.Compact(ctx, server.EngineConfig(o.Config), j, o.Progress)
 		r.Snapshot = x.Snapshot
 		r.Records = x.Records
-		r.Last = x.Last
+		r.LastSeq = x.Last
 		r.Tasks = x.Tasks
 		return r, err
 	case admin.JournalInspect:
@@ -185,7 +185,7 @@ func acquireLeadership(ctx context.Context, j *redis.Journal) error {
 	}
 	leadCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	if _, err := j.Lead(leadCtx, "gpupool-journal"); err != nil {
+	if _, err := j.Campaign(leadCtx, "gpupool-journal"); err != nil {
 		if errors.Is(err, context.DeadlineExceeded) {
 			return errors.New("another server became leader of this journal in the meantime: stop all servers first")
 		}

@@ -67,7 +67,7 @@ func TestInterruptedImport(t *testing.T) {
 	server, err := redis.Open(t.Context(), redis.Options{URL: url})
 	harness.Must(t, err)
 	defer server.Close()
-	if _, err := server.Lead(t.Context(), "http://server"); err == nil {
+	if _, err := server.Campaign(t.Context(), "http://server"); err == nil {
 		t.Error("a server became leader with a partial journal")
 	}
 }

@@ -146,7 +146,7 @@ func migMixes() []string { return []string{"balanced", "small-heavy", "large-hea
 // sevenSliceModels returns the GPU models that have seven compute slices.
 func sevenSliceModels() (out []string) {
 	for _, m := range gpu.Builtin() {
-		if m.Slices == 7 {
+		if m.ComputeSlices == 7 {
 			out = append(out, m.Key)
 		}
 	}

@@ -53,7 +53,7 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 			return err
 		}
 		// The one-server and team scenarios have fixed model counts, so --models skips them unless --only is given.
-		o.NoOneServer = c.Flags().Changed("models") && o.Only == ""
+		o.SkipFixedSizeScenarios = c.Flags().Changed("models") && o.Only == ""
 		return a.measure("models", *report, &o.Progress, func() (result, error) {
 			if live {
 				return a.liveModels(c.Context(), liveOptions, rates, o.Progress)

@@ -30,7 +30,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	lease := a.leaseCmd()
 	// "lease exec" and "lease list" are hidden names from earlier releases.
 	// exec is the run subcommand of a second command tree, renamed.
-	exec := cmdenv.Renamed(a.leaseCmd(), "run", "exec")
+	exec := cmdenv.DetachAs(a.leaseCmd(), "run", "exec")
 	exec.Flags().SetInterspersed(true)
 	list := cmdenv.AliasOfParent(lease, "list", cobra.NoArgs)
 	list.Aliases = []string{"ls"}

@@ -182,7 +182,7 @@ func ResolvePaths(s *apitype.ModelSpec, dir string) {
 	switch {
 	case s.Dir != "": // Relative paths in the command refer to that directory.
 		return
-	case engine.IsOpaque(s.Command): // The paths in a script or container command cannot be rewritten.
+	case engine.IsScriptOrContainer(s.Command): // The paths in a script or container command cannot be rewritten.
 		if hasRelativePath(strings.Join(s.Command, " "), dir) {
 			s.Dir = dir
 		}

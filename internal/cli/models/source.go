@@ -237,7 +237,7 @@ func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, c
 	exceedsGPUs := capacityMiB > 0 && chosen.LoadedMiB > capacityMiB
 	// Such a model may still run on llama.cpp (GGUF), which offloads layers to host memory, or with flags that quantise
 	// or offload weights, which make the estimate Approximate.
-	if exceedsGPUs && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
+	if exceedsGPUs && !kind.GGUF && !kind.Options(s.spec.Command, nil).EstimateUnreliable {
 		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version",
 			s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(capacityMiB))
 	}

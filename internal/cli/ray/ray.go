@@ -53,7 +53,7 @@ func (r *rayFlags) register(c *cobra.Command) {
 	f.StringVar(&r.Name, "name", "ray", "name of the cluster")
 	f.IntVar(&r.MaxGPUs, "max", 0, "maximum number of GPUs (default: all of the pool)")
 	f.IntVar(&r.MinGPUs, "min", 0, "minimum number of GPUs, kept even when idle")
-	f.DurationVar(&r.Idle, "idle", time.Minute, "idle time after which a worker releases its GPU")
+	f.DurationVar(&r.IdleTimeout, "idle", time.Minute, "idle time after which a worker releases its GPU")
 	f.StringVar(&r.Slice, "slice", "", "slice that num_gpus=1 gets: 3g.40gb, 1/7, 20GiB (default: a whole GPU)")
 	f.DurationVar(&r.Grace, "grace", 30*time.Second, "time for Ray to drain a worker that is preempted")
 	f.StringVar(&r.Worker.Tenant, "tenant", "", "tenant to run as (needs an admin token)")
@@ -86,8 +86,8 @@ func (r *rayFlags) check() error {
 		return cmdenv.Usagef("a cluster needs a name")
 	case r.MinGPUs < 0 || r.MaxGPUs < 0 || r.MaxGPUs > 0 && r.MinGPUs > r.MaxGPUs:
 		return cmdenv.Usagef("invalid --min %d and --max %d: expected 0 <= min <= max", r.MinGPUs, r.MaxGPUs)
-	case r.Idle < time.Second || r.Grace < time.Second:
-		return cmdenv.Usagef("--idle %s and --grace %s: expected at least 1s for each", r.Idle, r.Grace)
+	case r.IdleTimeout < time.Second || r.Grace < time.Second:
+		return cmdenv.Usagef("--idle %s and --grace %s: expected at least 1s for each", r.IdleTimeout, r.Grace)
 	}
 	return nil
 }
@@ -272,7 +272,7 @@ func (a *app) waitForCluster(ctx context.Context, api *client.Client, t apitype.
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, t.Reason.Message)
 	}
 	// Environment returns the path of the cluster's connection file, once the head has written it.
-	for ray.Environment(t.Labels[ray.Label]) == "" {
+	for ray.ConnectionFile(t.Labels[ray.Label]) == "" {
 		if t, err = api.WaitTask(ctx, t.ID, 300*time.Millisecond); err != nil {
 			return err
 		}
@@ -286,7 +286,7 @@ func (a *app) waitForCluster(ctx context.Context, api *client.Client, t apitype.
 // writeCluster prints a cluster's state and how to connect to it.
 func writeCluster(w io.Writer, t apitype.Task) {
 	fmt.Fprintf(w, "%s: Ray in task %d, %s\n", format.Printable(t.Name), t.ID, t.State)
-	if path := ray.Environment(t.Labels[ray.Label]); path != "" {
+	if path := ray.ConnectionFile(t.Labels[ray.Label]); path != "" {
 		fmt.Fprintf(w, "to use it from a shell here: . %s\n", path)
 	}
 }
@@ -393,7 +393,7 @@ func (a *app) rayWorker() *cobra.Command {
 	f.Uint64Var(&x.Cluster, "cluster", 0, "task of its cluster")
 	f.IntVar(&x.CPUs, "cpus", 1, "CPU cores to advertise to Ray")
 	f.IntVar(&x.MinGPUs, "min", 0, "GPUs that the cluster keeps")
-	f.DurationVar(&x.Idle, "idle", time.Minute, "idle time after which the worker releases its GPU")
+	f.DurationVar(&x.IdleTimeout, "idle", time.Minute, "idle time after which the worker releases its GPU")
 	f.DurationVar(&x.Grace, "grace", 30*time.Second, "between SIGTERM and SIGKILL")
 	return c
 }

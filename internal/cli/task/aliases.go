@@ -34,7 +34,7 @@ func (a *app) taskActionAliases() (aliases []*cobra.Command) {
 // submitAlias returns the legacy command submit. It equals run -d, except that it prints "task 17 queued" instead of
 // only the task ID.
 func (a *app) submitAlias() *cobra.Command {
-	c := a.runCmd(&specFlags{asSubmit: true})
+	c := a.runCmd(&specFlags{legacySubmitOutput: true})
 	c.Use = "submit [flags] -- COMMAND [ARG...]"
 	c.Short = "The same as gpupool run -d"
 	c.Long = ""

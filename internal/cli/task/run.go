@@ -21,13 +21,13 @@ import (
 
 // specFlags holds the flags of gpupool run, which are also the keys of a job file.
 type specFlags struct {
-	file           string
-	fromFile       []*input.Node // scalar values taken from the job file, for error positions
-	idempotencyKey string
-	upload         string
-	retry          time.Duration
-	spec           apitype.TaskSpec
-	asSubmit       bool // use the output format of the legacy submit command
+	file               string
+	fromFile           []*input.Node // scalar values taken from the job file, for error positions
+	idempotencyKey     string
+	upload             string
+	retry              time.Duration
+	spec               apitype.TaskSpec
+	legacySubmitOutput bool // use the output format of the legacy submit command
 
 	after, afterAny         []string
 	afterFailure, afterEach []string

@@ -51,7 +51,7 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 }
 
 // runDetached submits a task and prints how to follow it.
-// If s.asSubmit is set, it uses the output format of the legacy submit command.
+// If s.legacySubmitOutput is set, it uses the output format of the legacy submit command.
 func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
 	t, err := a.submit(ctx, ctx, api, spec, s)
 	if err != nil {
@@ -59,7 +59,7 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	}
 	a.warnMissingProgram(api, spec)
 	return a.Print(t, func(w io.Writer, _ bool) {
-		if !cmdenv.IsTerminal(w) && !s.asSubmit { // for scripts, print only the ID to standard output
+		if !cmdenv.IsTerminal(w) && !s.legacySubmitOutput { // for scripts, print only the ID to standard output
 			fmt.Fprintln(w, t.ID)
 			w = a.Err
 		}
@@ -72,7 +72,7 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 			return
 		}
 		fmt.Fprintf(a.Err, "%s\n", format.LocalTimes(t.Reason.Message))
-		if t.WaitsUntil != nil && !s.asSubmit {
+		if t.WaitsUntil != nil && !s.legacySubmitOutput {
 			fmt.Fprintf(a.Err, "it expires at %s if it is still queued behind other tenants; --ttl none disables that\n",
 				format.Clock(*t.WaitsUntil, time.Now()))
 		}

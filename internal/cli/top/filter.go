@@ -134,7 +134,7 @@ func (m *model) refilter() {
 		c.row = at
 	}
 	m.gpus = matching(m.gpus[:0], m.snap.GPUs, m.filter.matchesGPU)
-	m.ledger = ledgerRows(m.snap, m.filter.text)
+	m.modelMemory = modelMemoryRows(m.snap, m.filter.text)
 }
 
 // matching appends the values for which keep returns true to buffer, which must be empty and is reused to avoid

@@ -154,7 +154,7 @@ func (m *model) openSelected() tea.Cmd {
 	case gpusTab:
 		m.openGPU(m.gpus[row])
 	case modelsTab:
-		if id := m.ledger[row].worker.Task; id != 0 {
+		if id := m.modelMemory[row].worker.Task; id != 0 {
 			return m.openTask(id)
 		}
 	}

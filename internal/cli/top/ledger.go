@@ -15,16 +15,16 @@ import (
 // number of seconds to wake it, and Displaces lists the models that this would evict. "Booked" memory is reserved
 // memory.
 
-// ledgerRow is a line of the Models tab, which shows the memory ledger (reserved memory by GPU and model). It holds
+// modelMemoryRow is a line of the Models tab, which shows the memory ledger (reserved memory by GPU and model). It holds
 // either the totals of a worker, the task that runs inference engines on a GPU, or one of its engines.
-type ledgerRow struct {
+type modelMemoryRow struct {
 	worker apitype.ModelGPU
 	label  string               // names the worker's GPUs and host
 	engine *apitype.ModelEngine // nil for the totals
 }
 
-// ledgerRows lists each GPU, followed by its engines that match search, the largest first.
-func ledgerRows(s Snapshot, search string) (rows []ledgerRow) {
+// modelMemoryRows lists each GPU, followed by its engines that match search, the largest first.
+func modelMemoryRows(s Snapshot, search string) (rows []modelMemoryRow) {
 	if len(s.ModelGPUs) == 0 {
 		return nil
 	}
@@ -42,9 +42,9 @@ func ledgerRows(s Snapshot, search string) (rows []ledgerRow) {
 			continue
 		}
 		slices.SortStableFunc(engines, func(a, b apitype.ModelEngine) int { return cmp.Compare(b.GPUMiB, a.GPUMiB) })
-		rows = append(rows, ledgerRow{worker: w, label: label})
+		rows = append(rows, modelMemoryRow{worker: w, label: label})
 		for i := range engines {
-			rows = append(rows, ledgerRow{worker: w, label: label, engine: &engines[i]})
+			rows = append(rows, modelMemoryRow{worker: w, label: label, engine: &engines[i]})
 		}
 	}
 	return rows
@@ -65,7 +65,7 @@ func workerLabel(w apitype.ModelGPU, numbers map[string]int) string {
 	return fmt.Sprintf("GPU %s on %s", strings.Join(known, ","), w.Host)
 }
 
-func ledgerTable(rows []ledgerRow, s styles) table {
+func modelMemoryTable(rows []modelMemoryRow, s styles) table {
 	byState := func(i int, cell string) string {
 		switch e := rows[i].engine; {
 		case e == nil:
@@ -108,8 +108,8 @@ func ledgerTable(rows []ledgerRow, s styles) table {
 	}
 }
 
-// ledgerHint explains an empty table, or repeats the selected row's switch cost, which may be truncated.
-func (m *model) ledgerHint() string {
+// modelMemoryHint explains an empty table, or repeats the selected row's switch cost, which may be truncated.
+func (m *model) modelMemoryHint() string {
 	at := m.cursors[modelsTab].row
 	switch {
 	case m.snap.modelsErr != nil:
@@ -118,10 +118,10 @@ func (m *model) ledgerHint() string {
 		return "loading models …"
 	case len(m.snap.ModelGPUs) == 0:
 		return "no GPU serves models now: gpupool models lists them"
-	case at >= len(m.ledger):
+	case at >= len(m.modelMemory):
 		return "no model matches: esc clears the search"
 	}
-	if e := m.ledger[at].engine; e != nil && e.SwitchS > 0 {
+	if e := m.modelMemory[at].engine; e != nil && e.SwitchS > 0 {
 		return fmt.Sprintf("waking %s takes %s", modelLabel(e.Model), switchCost(*e))
 	}
 	return ""

@@ -40,8 +40,8 @@ func testModelsView(t *testing.T) {
 	}
 
 	s.keys("/", "s", "q", "l", "enter")
-	if len(s.m.ledger) != 2 || s.m.ledger[1].engine.Model != "sql" {
-		t.Errorf("a search for sql shows %+v", s.m.ledger)
+	if len(s.m.modelMemory) != 2 || s.m.modelMemory[1].engine.Model != "sql" {
+		t.Errorf("a search for sql shows %+v", s.m.modelMemory)
 	}
 	s.keys("enter")
 	if s.m.detail == nil || s.m.detail.id != 2 {

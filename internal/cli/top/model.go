@@ -95,13 +95,13 @@ type model struct {
 	events  []apitype.Event
 	lastSeq uint64 // sequence number of the newest event
 
-	filter    filter
-	sort      sorting
-	input     textinput.Model
-	searching bool
-	tasks     []apitype.Task // snap.Tasks, filtered and sorted
-	gpus      []apitype.GPU
-	ledger    []ledgerRow
+	filter      filter
+	sort        sorting
+	input       textinput.Model
+	searching   bool
+	tasks       []apitype.Task // snap.Tasks, filtered and sorted
+	gpus        []apitype.GPU
+	modelMemory []modelMemoryRow
 
 	confirm  *confirmation
 	notice   string

@@ -161,7 +161,7 @@ func (m *model) rowHint() string {
 	case m.tab == gpusTab && m.snap.GPUs == nil:
 		return "loading GPUs …"
 	case m.tab == modelsTab:
-		return m.ledgerHint()
+		return m.modelMemoryHint()
 	}
 	return ""
 }
@@ -218,7 +218,7 @@ func (m *model) table() table {
 	case tenantsTab:
 		return tenantTable(m.snap.Tenants)
 	case modelsTab:
-		return ledgerTable(m.ledger, m.styles)
+		return modelMemoryTable(m.modelMemory, m.styles)
 	}
 	return m.eventTable()
 }
@@ -250,8 +250,8 @@ func PrintOnce(w io.Writer, s Snapshot, o Options, width, rows int) error {
 		{"pools", poolTable(s.Pools, st)}, {"GPUs", gpuTable(s.GPUs, st)},
 		{"unfinished tasks", taskTable(s.Tasks, o, st)}, {"tenants", tenantTable(s.Tenants)},
 	}
-	if ledger := ledgerRows(s, ""); len(ledger) > 0 {
-		sections = append(sections, section{"models", ledgerTable(ledger, st)})
+	if ledger := modelMemoryRows(s, ""); len(ledger) > 0 {
+		sections = append(sections, section{"models", modelMemoryTable(ledger, st)})
 	}
 	for _, x := range sections {
 		if x.rows == 0 {

@@ -19,8 +19,8 @@ const (
 	Hot     Kind = "hot"    // persistently above Thresholds.High
 )
 
-// Use is a task's classified GPU utilisation.
-type Use struct {
+// Utilisation is a task's classified GPU utilisation.
+type Utilisation struct {
 	Kind    Kind      `json:"kind,omitempty"`
 	Since   work.Time `json:"since,omitempty"`
 	Compute float64   `json:"compute,omitempty"`    // p95 over the window
@@ -28,22 +28,22 @@ type Use struct {
 }
 
 // IdleWithMemory reports whether an idle task still has GPU memory allocated.
-func (u Use) IdleWithMemory() bool { return u.Kind == Idle && u.MemMiB > 0 }
+func (u Utilisation) IdleWithMemory() bool { return u.Kind == Idle && u.MemMiB > 0 }
 
 // Thresholds are the utilisation thresholds between the classes, as fractions from 0 to 1. A task is idle below Idle,
 // light up to Low, and hot from High. Spare lies between Low and High, and is where a light or hot task becomes steady
 // again. See work.PoolElastic.
 type Thresholds struct {
-	Low, High, Spare, Idle float64
+	Low, High, TargetUtilisation, Idle float64
 }
 
 // ThresholdsOf returns a pool's thresholds, with defaults for the unset ones.
 func ThresholdsOf(p work.PoolElastic) Thresholds {
 	return Thresholds{
-		Low:   cmp.Or(p.LowUtilisation, 0.6),
-		High:  cmp.Or(p.HighUtilisation, 0.9),
-		Spare: cmp.Or(p.ShareBelow, 0.7),
-		Idle:  cmp.Or(p.IdleBelow, 0.05),
+		Low:               cmp.Or(p.LowUtilisation, 0.6),
+		High:              cmp.Or(p.HighUtilisation, 0.9),
+		TargetUtilisation: cmp.Or(p.TargetUtilisation, 0.7),
+		Idle:              cmp.Or(p.IdleBelow, 0.05),
 	}
 }
 
@@ -55,31 +55,31 @@ const (
 
 // Classify classifies a task, given its previous class. For hysteresis, a light or hot task keeps its class until it
 // crosses the Spare threshold.
-func (m Thresholds) Classify(w *Window, now work.Time, previous Use) Use {
+func (m Thresholds) Classify(w *Window, now work.Time, previous Utilisation) Utilisation {
 	if w.LastSampleAt() == 0 || w.unknown || w.LastSampleAt() < now-work.Time(time.Minute) { // no recent measurement
-		return Use{Kind: Unknown, Since: now}
+		return Utilisation{Kind: Unknown, Since: now}
 	}
 	if since := w.IdleSince(); since != 0 {
 		if now.Sub(since) >= minIdle {
-			return Use{Kind: Idle, Since: since, MemMiB: max(w.MemMiB(), 0)}
+			return Utilisation{Kind: Idle, Since: since, MemMiB: max(w.MemMiB(), 0)}
 		}
 		// This idle period is too short to count. If the task was idle before, it has been active in between.
 		if previous.Kind == Idle {
-			return Use{Kind: Steady, Since: since}
+			return Utilisation{Kind: Steady, Since: since}
 		}
 		return previous
 	}
 	p95, measured := w.Quantile(0.95, Horizon)
 	p50, _ := w.Quantile(0.5, minSustained)
-	u := Use{Kind: Steady, Since: now, Compute: p95, MemMiB: max(w.MemMiB(), 0)}
+	u := Utilisation{Kind: Steady, Since: now, Compute: p95, MemMiB: max(w.MemMiB(), 0)}
 	switch {
 	case measured < minSustained: // too few samples to become light or hot, or to stop being so
 		if previous.Kind == Light || previous.Kind == Hot {
 			u.Kind = previous.Kind
 		}
-	case p95 <= m.Low, previous.Kind == Light && p95 <= m.Spare:
+	case p95 <= m.Low, previous.Kind == Light && p95 <= m.TargetUtilisation:
 		u.Kind = Light
-	case p50 >= m.High, previous.Kind == Hot && p50 >= m.Spare:
+	case p50 >= m.High, previous.Kind == Hot && p50 >= m.TargetUtilisation:
 		u.Kind = Hot
 	}
 	if u.Kind == previous.Kind {
@@ -91,7 +91,7 @@ func (m Thresholds) Classify(w *Window, now work.Time, previous Use) Use {
 // Changed reports whether a classification differs enough from the previous one to affect a decision, and so must be
 // journaled. Memory use counts as changed once it has grown by more than 25 %, the headroom that the scheduler leaves
 // when it shrinks a task's GPU share.
-func (u Use) Changed(previous Use) bool {
+func (u Utilisation) Changed(previous Utilisation) bool {
 	const step = 0.1
 	return u.Kind != previous.Kind ||
 		u.Kind == Idle && u.Since != previous.Since || // a new idle period

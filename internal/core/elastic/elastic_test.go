@@ -84,13 +84,13 @@ func TestClassify(t *testing.T) {
 	} {
 		var w Window
 		now := feed(&w, start, x.use...)
-		if got := m.Classify(&w, now, Use{Kind: x.was, Since: start}); got.Kind != x.want {
+		if got := m.Classify(&w, now, Utilisation{Kind: x.was, Since: start}); got.Kind != x.want {
 			t.Errorf("%s: judged %q, want %q", x.what, got.Kind, x.want)
 		}
 	}
 	var w Window
 	now := feed(&w, start, 0.5, 0, 0)
-	if got := m.Classify(&w, now, Use{}); got.Since != start.Add(5*time.Second) || !got.IdleWithMemory() {
+	if got := m.Classify(&w, now, Utilisation{}); got.Since != start.Add(5*time.Second) || !got.IdleWithMemory() {
 		t.Errorf("idle since %d and loaded: %v, want since the end of the busy sample, and loaded", got.Since, got.IdleWithMemory())
 	}
 }

@@ -8,9 +8,9 @@ import (
 // Activity reports non-GPU activity of a task: CPU use, a network request or terminal input. It postpones parking
 // (suspending an idle task to lend its GPUs), or wakes a parked task. Like a utilisation sample, it is not journaled.
 type Activity struct {
-	Task    work.TaskID
-	Epoch   uint32 // the lease epoch in which the task's process was started
-	Waiting string // the request or input that is blocked until the task wakes; empty if the task was running
+	Task           work.TaskID
+	Epoch          uint32 // the lease epoch in which the task's process was started
+	PendingRequest string // the request or input that is blocked until the task wakes; empty if the task was running
 }
 
 func (ev Activity) apply(e *Engine) { e.idle.addActivity(ev) }
@@ -27,11 +27,11 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 		}
 	case t.WakeRequested: // It is already waking.
 	case t.State != work.Parked && t.lease.Parts[0].Phase != PhaseSuspending: // It is neither parked nor being parked.
-	case ev.Waiting != "":
-		ip.emit(Woken{Task: t.ID, By: ev.Waiting})
+	case ev.PendingRequest != "":
+		ip.emit(WakeRequested{Task: t.ID, By: ev.PendingRequest})
 	case t.window != nil && t.window.IdleSince() != 0 && ip.activityDefersIdle(t):
 		// Nothing is blocked, but the task counted as idle, which this activity would have prevented.
-		ip.emit(Woken{Task: t.ID, By: "its user, who returned while it was being parked"})
+		ip.emit(WakeRequested{Task: t.ID, By: "its user, who returned while it was being parked"})
 	}
 }
 
@@ -44,7 +44,7 @@ func (ip *idlePolicy) activityDefersIdle(t *Task) bool {
 		return false
 	}
 	detachedShell := t.DetachedAt != 0 // It has a terminal to which no one is attached.
-	return t.onIdle() == work.IdlePark || detachedShell && t.onIdle() != work.IdleStop
+	return t.idleAction() == work.IdlePark || detachedShell && t.idleAction() != work.IdleStop
 }
 
 // MayParkIdle reports whether an idle policy might act on a task: its GPUs are idle or not yet measured, and it could
@@ -55,7 +55,7 @@ func (e *Engine) MayParkIdle(id work.TaskID) bool {
 		t.window != nil && t.window.LastSampleAt() != 0 && t.window.GPUsIdleSince() == 0 { // sampled, and not idle
 		return false
 	}
-	policyParks := t.onIdle() == work.IdlePark || t.pool.timeLimit(t.Spec).MaxIdle > 0
+	policyParks := t.idleAction() == work.IdlePark || t.pool.timeLimit(t.Spec).MaxIdle > 0
 	detachedShell := t.DetachedAt != 0
 	return detachedShell || policyParks && (t.Suspended() || e.idle.parkable(t))
 }

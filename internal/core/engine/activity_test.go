@@ -58,12 +58,12 @@ func TestActivityDefersParking(t *testing.T) {
 			t.Fatalf("after %+v: state = %s", c, got)
 		}
 	}
-	s.step(t, Activity{Task: 1, Epoch: 2, Waiting: "a request to another attempt"})
+	s.step(t, Activity{Task: 1, Epoch: 2, PendingRequest: "a request to another attempt"})
 	if s.play("obey"); !s.e.Task(1).Suspended() {
 		t.Error("activity of another process woke the task")
 	}
 	for range 2 {
-		s.step(t, Activity{Task: 1, Epoch: 1, Waiting: "a request"})
+		s.step(t, Activity{Task: 1, Epoch: 1, PendingRequest: "a request"})
 	}
 	if s.play("obey"); s.e.Task(1).Suspended() {
 		t.Error("a request did not wake the task")
@@ -71,7 +71,7 @@ func TestActivityDefersParking(t *testing.T) {
 }
 
 func TestActivityDoesNotDeferLimits(t *testing.T) {
-	if got := newNotebookStory(t, work.IdleStop, 0).idle(2*time.Minute, true); got != work.StateCancel {
+	if got := newNotebookStory(t, work.IdleStop, 0).idle(2*time.Minute, true); got != work.StateCancelled {
 		t.Errorf("with on-idle stop: state = %s, want cancelled", got)
 	}
 	s := newNotebookStory(t, work.IdlePark, 5*time.Minute)

@@ -37,8 +37,8 @@ func validatePools(pools []work.Pool) error {
 		}
 		weight := (&pool{Pool: p}).priorityWeight()
 		inRange := weight >= 0 && weight <= 1 &&
-			p.BackPressure >= 0 && p.BackPressure <= 1 &&
-			p.Capacity >= 0 && p.BacklogThreshold >= 0 && p.ReserveGPUs >= 0
+			p.BackPressureFraction >= 0 && p.BackPressureFraction <= 1 &&
+			p.MaxQueueLength >= 0 && p.BacklogThreshold >= 0 && p.LatencyReserveGPUs >= 0
 		if !inRange {
 			return work.Errorf(work.CodeInvalid,
 				"pool %s: weight and back-pressure must be between 0 and 1, and limits must not be negative", p.Name)
@@ -61,14 +61,14 @@ func (am *admin) setPools(pools []work.Pool) error {
 	}
 	updated, configured := slices.Clone(pools), map[string]bool{}
 	for i := range updated {
-		updated[i].Position = i + 1
+		updated[i].ConfigPosition = i + 1
 		configured[updated[i].Name] = true
 	}
 	// Mark the unlisted pools as removed, and note which pools take over their hosts. An empty list removes none.
 	for _, p := range am.pools.all {
 		if len(pools) > 0 && !configured[p.Name] {
 			removed := p.Pool
-			removed.Position = work.PoolRemoved
+			removed.ConfigPosition = work.PoolRemoved
 			for _, h := range am.cluster.Hosts {
 				name := poolFor(pools, h.Info.Name)
 				inRemovedPool := !h.Removed() && h.Pool == p.Name
@@ -91,19 +91,19 @@ func (am *admin) setPools(pools []work.Pool) error {
 			continue
 		}
 		if oldPool, newPool := h.Pool, poolFor(pools, h.Info.Name); newPool != oldPool && newPool != "" {
-			am.emit(HostMoved{Host: h.Number, Pool: newPool})
+			am.emit(HostPoolChanged{Host: h.Number, Pool: newPool})
 			for _, l := range am.leases.leasesOnHost(h.Number) {
 				// Tasks move only out of a removed pool. Otherwise they stay in theirs, and borrow this host.
 				isCurrentLease := l.task.lease == l
 				if isCurrentLease && l.task.pool.Name == oldPool && !configured[oldPool] {
-					am.emit(baseChange(l.task, newPool)) // This changes only the task's pool.
+					am.emit(specChangeFromCurrent(l.task, newPool)) // This changes only the task's pool.
 				}
 			}
 		}
 	}
 	// A booking (advance reservation) in a removed pool moves to the pool of its first GPU.
 	for _, b := range am.bookings.All() {
-		if g := b.GPUs[0]; am.pools.byName[b.Pool].Position == work.PoolRemoved && g < len(am.cluster.GPUs) {
+		if g := b.GPUs[0]; am.pools.byName[b.Pool].ConfigPosition == work.PoolRemoved && g < len(am.cluster.GPUs) {
 			moved := b.Booking
 			moved.Pool = am.cluster.Hosts[am.cluster.GPUs[g].Host].Pool
 			if moved.Pool != b.Pool {
@@ -176,9 +176,9 @@ func (am *admin) removeToken(id string) error {
 	return nil
 }
 
-// setServedModel creates, replaces or removes the definition of a model that the gateway serves.
-func (am *admin) setServedModel(f ServedSet) error {
-	changed, err := am.registry.ValidateServed(f)
+// setModelDefinition creates, replaces or removes the definition of a model that the gateway serves.
+func (am *admin) setModelDefinition(f ModelDefinitionSet) error {
+	changed, err := am.registry.ValidateModelDefinition(f)
 	if changed {
 		am.emit(f)
 	}

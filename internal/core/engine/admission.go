@@ -28,10 +28,10 @@ const maxArrayBytes = 64 << 20
 // submit validates a submission and creates its tasks from a copy of s. For a rerun, rerunOf lists the ended task that
 // each new task replaces; otherwise it is empty.
 func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
-	if p := ad.pools.byName[s.Pool]; s.Adopted != "" && p != nil && p.checkPriority(s) != nil {
+	if p := ad.pools.byName[s.Pool]; s.AdoptedWorkload != "" && p != nil && p.checkPriority(s) != nil {
 		s.Priority = work.Normal // An adopted task's Kubernetes pods exist already; a rejection would leave them pending.
 	}
-	if s.Key != "" {
+	if s.IdempotencyKey != "" {
 		if id, ok := ad.taskStore.keys[idempotencyKey(s)]; ok {
 			return ad.handleDuplicate(ad.tasks[id], s)
 		}
@@ -89,7 +89,7 @@ func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
 	}
 	r := p.effectiveRequest(s, s.Request)
 	var models []string // the GPU models on which the task could run
-	for _, m := range ad.cluster.Candidates(p.Name, r) {
+	for _, m := range ad.cluster.CandidateModels(p.Name, r) {
 		singleModel := r
 		singleModel.Models = []string{ad.cluster.ModelAt(m).Key}
 		// Whole GPUs must all fit on this model, whereas the slices of a gang can be on several models.
@@ -134,10 +134,10 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 	// Copy the fields that may legitimately differ from s, so that the comparison ignores them.
 	original := *t.Spec
-	original.TTL, original.PoolTTL = s.TTL, s.PoolTTL // the pool's default is filled in
-	original.Trace = s.Trace                          // a retry may belong to another trace
-	original.Scripts = s.Scripts                      // they may have been edited since
-	if original.Begin != 0 && s.Begin != 0 {          // a client may compute it from the time of each try
+	original.TTL, original.TTLIsPoolDefault = s.TTL, s.TTLIsPoolDefault // the pool's default is filled in
+	original.Trace = s.Trace                                            // a retry may belong to another trace
+	original.Scripts = s.Scripts                                        // they may have been edited since
+	if original.Begin != 0 && s.Begin != 0 {                            // a client may compute it from the time of each try
 		original.Begin = s.Begin
 	}
 	if t.Amended { // The task was edited after it was submitted.
@@ -150,7 +150,7 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 	a, errA := json.Marshal(original) // compared as JSON, so that nil and empty lists are equal
 	b, errB := json.Marshal(*s)
 	if errA != nil || errB != nil || !bytes.Equal(a, b) {
-		return work.Errorf(work.CodeConflict, "idempotency key %q was already used for task %d, which has a different spec: use a new key", s.Key, t.ID)
+		return work.Errorf(work.CodeConflict, "idempotency key %q was already used for task %d, which has a different spec: use a new key", s.IdempotencyKey, t.ID)
 	}
 	ad.out.Task = t.ID
 	return nil
@@ -162,7 +162,7 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 	// In a submission, a queue TTL of 0 selects the pool's default and a negative one means none. Once stored, 0 means
 	// none.
 	stored.TTL = max(cmp.Or(s.TTL, p.TTL), 0)
-	stored.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0 // The TTL is the pool's default, not the user's.
+	stored.TTLIsPoolDefault = s.TTLIsPoolDefault || s.TTL == 0 && p.TTL > 0 // The TTL is the pool's default, not the user's.
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
 	f := Submitted{
@@ -178,7 +178,7 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 		}
 		// An external client, which runs its own program, requests an elastic size as an array. For 2 to 4 members, the
 		// first task is a gang of 2, and two more tasks have one member each. f keeps this spec for all later tasks.
-		if i == 1 && s.External() {
+		if i == 1 && s.IsExternalLease() {
 			singleMember := *stored
 			singleMember.Request.Members = 0 // 0 means a single member.
 			singleMember.TTL = max(s.TTL, 0)
@@ -212,7 +212,7 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	if s.Array != nil && s.Array.Limit > 0 {
 		n = min(n, s.Array.Limit)
 	}
-	others, _ := p.shares.Others(s.Tenant)
+	others, _ := p.shares.CountOtherTenants(s.Tenant)
 	tenants := others + 1 // this tenant, and the others that have queued tasks
 	tenantThrottled, allThrottled := ad.pools.throttledTasks(p, s.Tenant)
 	tenantQueued := p.shares.Waiting(s.Tenant) - tenantThrottled
@@ -225,19 +225,19 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 			p.Name, p.BacklogThreshold, s.Tenant, tenantQueued)
 	}
 	// Only high priority may fill the queue beyond the fraction BackPressure. A Capacity of 0 means no limit.
-	capacity := p.Capacity
-	if p.BackPressure > 0 && s.Priority != work.High {
-		capacity = int(float64(p.Capacity) * p.BackPressure)
+	capacity := p.MaxQueueLength
+	if p.BackPressureFraction > 0 && s.Priority != work.High {
+		capacity = int(float64(p.MaxQueueLength) * p.BackPressureFraction)
 	}
 	// Take the larger of the space in the whole queue and the space in the tenant's equal share.
 	free := max(capacity-waiting, capacity/tenants-tenantQueued)
-	if p.Capacity == 0 || n <= free {
+	if p.MaxQueueLength == 0 || n <= free {
 		return nil
 	}
-	message := fmt.Sprintf("the queue of pool %s is full: %d tasks are queued, and its capacity is %d", p.Name, waiting, p.Capacity)
-	if capacity < p.Capacity {
+	message := fmt.Sprintf("the queue of pool %s is full: %d tasks are queued, and its capacity is %d", p.Name, waiting, p.MaxQueueLength)
+	if capacity < p.MaxQueueLength {
 		message = fmt.Sprintf("pool %s accepts only high-priority tasks beyond %d queued tasks (%g %% of %d), and %d are queued",
-			p.Name, capacity, p.BackPressure*100, p.Capacity, waiting)
+			p.Name, capacity, p.BackPressureFraction*100, p.MaxQueueLength, waiting)
 	}
 	if tenants > 1 {
 		message += fmt.Sprintf("; a tenant below its share of the queue is still admitted: with %d tenants that share is %d, and %s has %d",

@@ -48,8 +48,8 @@ func (es *estimator) alternatives(t *Task) []string {
 // It halves the gang down to one member, and then that member's GPUs: 2 members of 4 GPUs give 1×4, 1×2 and 1×1. For a
 // request of one GPU or less, it lists the smaller MIG profiles.
 func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (out []work.Request) {
-	multiGPU := r.Count() > 1 || r.GPUs > 1 // no slice can replace several GPUs
-	for n := r.Count() / 2; n >= 1; n /= 2 {
+	multiGPU := r.MemberCount() > 1 || r.GPUs > 1 // no slice can replace several GPUs
+	for n := r.MemberCount() / 2; n >= 1; n /= 2 {
 		reduced := r
 		reduced.Members = n
 		out = append(out, reduced)
@@ -62,16 +62,16 @@ func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (ou
 	}
 	requestedMilli := es.cluster.MinMilli(p.Name, r) // in thousandths of a GPU
 	if multiGPU ||
-		!p.partitions(tenant) || // The pool does not slice GPUs for this tenant.
-		r.HostOnly() { // The task needs no GPU.
+		!p.slicesGPUsFor(tenant) || // The pool does not slice GPUs for this tenant.
+		r.NeedsNoGPU() { // The task needs no GPU.
 		return out
 	}
-	for _, m := range es.cluster.Candidates(p.Name, r) {
+	for _, m := range es.cluster.CandidateModels(p.Name, r) {
 		model := es.cluster.ModelAt(m)
 		var smaller []work.Request
 		for _, profile := range model.Profiles {
 			// Take the profiles below both the request and a whole GPU, except for variants such as +me (Attr).
-			if model.Milli(profile) < min(requestedMilli, 1000) && profile.Attr == "" {
+			if model.Milli(profile) < min(requestedMilli, 1000) && profile.Variant == "" {
 				smaller = append(smaller, work.Request{Profile: profile.Name, Models: r.Models, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB})
 			}
 		}

@@ -44,17 +44,17 @@ const (
 )
 
 // reserve makes or renews a reservation for t, which does not fit now. If another task has the pool's reservation, t
-// gets it only if takesOver allows. The caller must have suspended the existing reservation if t owns or overrides it.
+// gets it only if mayReplaceReservation allows. The caller must have suspended the existing reservation if t owns or overrides it.
 func (bf *backfill) reserve(p *pool, t *Task) {
 	existing := p.backfillReservation()
-	if existing != nil && existing.Task != t.ID && !bf.takesOver(t, existing) {
+	if existing != nil && existing.Task != t.ID && !bf.mayReplaceReservation(t, existing) {
 		return
 	}
 	unhideForbidden := bf.placer.hideForbidden(t) // The search must skip the GPUs that t may not use.
 	defer unhideForbidden()
 	isOwner := existing != nil && existing.Task == t.ID
 	valid := isOwner && bf.stillValid(existing)
-	waited := bf.now.Sub(t.Queued)
+	waited := bf.now.Sub(t.QueuedAt)
 	starving := waited >= starvingAfter
 	// Keep a valid reservation. Only a starving task looks for better GPUs, once searchInterval has passed.
 	if valid && (!starving || bf.now < existing.CreatedAt.Add(searchInterval)) {
@@ -66,7 +66,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 		return
 	}
 	// Find where and when t is expected to fit, without the GPUs that are kept for latency-sensitive tasks.
-	unhide := bf.hide(bf.latencyGPUs(t))
+	unhide := bf.hideFromPlacement(bf.latencyGPUs(t))
 	parts, at, ok := bf.predictor.earliestFit(t, bf.placer.query(t))
 	unhide()
 	if valid {
@@ -84,11 +84,11 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 		return
 	}
 	if existing != nil && !isOwner {
-		bf.emit(Reserved{Task: existing.Task}) // A record without parts cancels the reservation.
+		bf.emit(ReservationSet{Task: existing.Task}) // A record without parts cancels the reservation.
 	}
 	// The start time is uncertain if there is no evidence for when a blocking task will end.
 	guessed := func(l *Lease) bool { return !bf.predictor.timeLeft(l.task).HasEvidence() }
-	bf.emit(Reserved{Task: t.ID, At: at, Parts: parts, Uncertain: bf.anyBlockingLease(t, parts, guessed)})
+	bf.emit(ReservationSet{Task: t.ID, At: at, Parts: parts, Uncertain: bf.anyBlockingLease(t, parts, guessed)})
 }
 
 // retryLater sets timers for the next reservation search. Timers are needed because new tasks can start without a full
@@ -104,10 +104,10 @@ func (bf *backfill) retryLater(t *Task, withinHorizonAt work.Time) {
 	bf.timers.Add(t.pool.nextReserveAt, timer.Preempt, work.Owner{Task: t.ID})
 }
 
-// takesOver reports whether t, which does not fit, may replace r, another task's reservation.
-func (bf *backfill) takesOver(t *Task, r *Reservation) bool {
+// mayReplaceReservation reports whether t, which does not fit, may replace r, another task's reservation.
+func (bf *backfill) mayReplaceReservation(t *Task, r *Reservation) bool {
 	owner := bf.tasks[r.Task]
-	return !r.inForce && bf.pools.ranksBefore(t, owner) && !bf.pools.overrides(owner, t)
+	return !r.inForce && bf.pools.ranksBefore(t, owner) && !bf.pools.mayTakeReservationOf(owner, t)
 }
 
 // restoreOrCancel puts the suspended reservation r back in force after an attempt to start t. It cancels r instead if r
@@ -120,7 +120,7 @@ func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
 	own := t.reservation()                         // This may be r, which conflicts with itself.
 	if own != nil && r.conflictsWith(own.Parts) || // t has reserved some of r's resources.
 		started && r.conflictsWith(t.lease.heldParts()) { // t has started on some of them.
-		bf.emit(Reserved{Task: r.Task}) // A record without parts cancels the reservation.
+		bf.emit(ReservationSet{Task: r.Task}) // A record without parts cancels the reservation.
 		return
 	}
 	bf.enforceReservation(r)
@@ -129,7 +129,7 @@ func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
 // canStarve reports whether smaller tasks could keep taking the capacity that a task needs.
 func (bf *backfill) canStarve(p *pool, t *Task) bool {
 	r := p.requestOf(t)
-	return r.GPUs*r.Count() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.CanStarve(p.Name, r)
+	return r.GPUs*r.MemberCount() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.CanBeStarved(p.Name, r)
 }
 
 // anyBlockingLease reports whether predicate holds for any lease on the GPUs of parts that t must wait for. Leases that
@@ -163,5 +163,5 @@ func (bf *backfill) mayBackfill(t *Task, r *Reservation) bool {
 // hasIdleGPUs reports whether any of a reservation's GPUs is not fully allocated.
 func (bf *backfill) hasIdleGPUs(r *Reservation) bool {
 	// Milli is the allocated amount, in thousandths of a GPU.
-	return anyGPU(r.Parts, func(g int) bool { return bf.cluster.GPUs[g].Milli < 1000 })
+	return anyGPU(r.Parts, func(g int) bool { return bf.cluster.GPUs[g].AllocatedMilli < 1000 })
 }

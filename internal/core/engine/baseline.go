@@ -63,7 +63,7 @@ func (r Rules) install(e *Engine) {
 
 // attainedService is the GPU time that the task has received.
 func (t *Task) attainedService(now work.Time) time.Duration {
-	return time.Duration(float64(t.RunTime(now)) * gpus(nominalMilli(t.pool.requestOf(t))))
+	return time.Duration(float64(t.RunTime(now)) * milliToGPUs(nominalMilli(t.pool.requestOf(t))))
 }
 
 // strictOrder has head-of-line blocking: a task that does not fit blocks its GPU models for all tasks behind it.
@@ -72,9 +72,9 @@ type strictOrder struct{ *scheduler }
 func (so strictOrder) schedulePool(p *pool) {
 	so.tryPreemptors(p)
 	blocked := placement.ModelSet{}
-	modelCount := so.cluster.PoolModels(p.Name)
+	modelCount := so.cluster.PoolModelCount(p.Name)
 	// Walk the queue in order while some GPU model is not blocked, or some queued task needs no GPU.
-	for w := p.queue.Walk(so.pools.rank(p)); len(blocked) < modelCount || p.hostOnly > 0; {
+	for w := p.queue.Walk(so.pools.rank(p)); len(blocked) < modelCount || p.queuedWithoutGPU > 0; {
 		_, item, ok := w.Next()
 		if !ok {
 			return
@@ -82,13 +82,13 @@ func (so strictOrder) schedulePool(p *pool) {
 		t := so.tasks[item.ID]
 		switch so.attemptUnblocked(p, t, blocked) {
 		case placed:
-			w.Placed()
+			w.Advance()
 		case preempting, backingOff:
 			w.SkipTask()
 		default:
 			// Skip the tasks of the same kind too. Block t's GPU models only if it would fit once the usable GPUs are
 			// free.
-			w.SkipLine()
+			w.SkipSubQueue()
 			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Feasible(p.Name, r, true /* onlyUsable */) {
 				for _, m := range so.cluster.FeasibleModels(p.Name, r) {
 					blocked[m] = true
@@ -104,7 +104,7 @@ func (so strictOrder) attemptUnblocked(p *pool, t *Task, blocked placement.Model
 		return so.attempt(p, t)
 	}
 	q := so.placer.query(t)
-	q.Blocked = blocked
+	q.BlockedModels = blocked
 	parts, _ := so.placer.choose(t, q)
 	if parts == nil {
 		return noCapacity
@@ -130,22 +130,22 @@ func (la leastAttained) preemptFor(t *Task) bool {
 	// Evaluate this before the first search, which moves t.nextPreemptAt when it fails.
 	searchDue := t.State == work.Queued && la.now >= t.nextPreemptAt &&
 		t.reservation() == nil &&
-		!t.pool.requestOf(t).HostOnly() // It needs GPUs.
+		!t.pool.requestOf(t).NeedsNoGPU() // It needs GPUs.
 	if preempted := la.preemption.preemptFor(t); preempted || !searchDue || !la.mayClaimQuota(t) {
 		return preempted
 	}
-	x := &preemptor{pe: la.preemption, task: t, underQuota: true, retryAt: never}
+	x := &preemptor{preemption: la.preemption, task: t, withinGuarantee: true, retryAt: never}
 	candidateFor := func(o work.Owner) (recall.Candidate, bool) {
 		c, ok := x.candidate(o)
 		l := la.leaseAt(o.Task, o.Epoch)
-		if l == nil || !l.steady() || // The task is gone, or is starting, stopping, parking or resizing.
+		if l == nil || !l.runningSteadily() || // The task is gone, or is starting, stopping, parking or resizing.
 			l.task.nonPreemptible() ||
 			ok && c.Action != work.MovePreempt { // Its GPUs can be had without preempting it.
 			return c, ok
 		}
 		attained := l.task.attainedService(la.now)
 		c.Action = work.MovePreempt
-		c.OutsideQuota = true
+		c.UnprotectedByQuota = true
 		c.Cost = int64(1<<40 - attained/time.Second) // More attained service costs less; 1<<40 keeps it positive.
 		return c, la.shouldPreempt(attained, t.attainedService(la.now))
 	}
@@ -154,7 +154,7 @@ func (la leastAttained) preemptFor(t *Task) bool {
 		MaxVictimPriority: work.High,
 		CandidateFor:      candidateFor,
 	})
-	if ok && allLeaving(plan) { // This baseline does not reserve GPUs that are already being released.
+	if ok && allVictimsAlreadyReleasing(plan) { // This baseline does not reserve GPUs that are already being released.
 		return x.scheduleRetry(true) // true: capacity is being freed. The result is always false.
 	}
 	return x.executePlan(plan, ok)

@@ -32,7 +32,7 @@ func newTenantsWorld(gpus int, share float64, tenants int) *benchWorld {
 	for i := range tenants {
 		w.step(SetTenant{work.Tenant{Name: fmt.Sprint("t", i)}})
 	}
-	inv := Inventory{Driver: "bench"}
+	inv := Inventory{Site: "bench"}
 	for h := range gpus / 8 {
 		info := gpu.HostInfo{Name: fmt.Sprint("h", h), CPUMilli: 128_000, MemMiB: 1 << 20}
 		for g := range 8 {
@@ -63,7 +63,7 @@ func newTenantsWorld(gpus int, share float64, tenants int) *benchWorld {
 func (w *benchWorld) inUse() float64 {
 	used := 0
 	for _, g := range w.e.GPUs() {
-		if len(g.Held) > 0 {
+		if len(g.Allocations) > 0 {
 			used++
 		}
 	}
@@ -96,7 +96,7 @@ func (w *benchWorld) answer(commands []work.Command) {
 	for len(due) > 0 {
 		c := due[0]
 		due = due[1:]
-		ev := Done(c, c.GPUIDs)
+		ev := SuccessEvent(c, c.GPUIDs)
 		switch c.Action {
 		case work.Start:
 			w.running = append(w.running, c.Owner)

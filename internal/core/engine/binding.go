@@ -13,14 +13,14 @@ import (
 
 // On Kubernetes a placement may be only a proposal: kube-scheduler can bind the pod to another node, or leave it
 // unbound. This file updates the lease to match. A gang member whose pod is not on the proposed host releases its GPU
-// slices to other tasks and is charged work.Part.QuotaMilli instead, so its tenant's usage stays the same. Once the pod
+// slices to other tasks and is charged work.Part.QuotaOnlyMilli instead, so its tenant's usage stays the same. Once the pod
 // is bound, the member is allocated GPUs on that host as soon as any are free.
 //
 // A member's allocation (work.Part) is therefore in one of three states:
 //
 //	Slices set                 it holds GPUs on its host
-//	QuotaMilli set, not Bound  its pod has no node, and Host is only a placeholder
-//	QuotaMilli set, Bound      its pod is on Host, and allocateBound has yet to find GPUs there
+//	QuotaOnlyMilli set, not Bound  its pod has no node, and Host is only a placeholder
+//	QuotaOnlyMilli set, Bound      its pod is on Host, and allocateToBoundPods has yet to find GPUs there
 
 type (
 	// Rebind reports where the pods of started members are. It may be repeated.
@@ -29,7 +29,7 @@ type (
 	Binding struct {
 		Owner work.Owner
 		Host  string // "" = kube-scheduler has found none
-		// Request replaces a quota-only request (work.Request.QuotaMilli) once the Kubernetes integration knows which
+		// Request replaces a quota-only request (work.Request.QuotaOnlyMilli) once the Kubernetes integration knows which
 		// GPUs the pods need.
 		Request *work.Request
 		// KeepGPUs, if set, shrinks the member to this many whole GPUs, and Host is ignored. It is 0 for a member that
@@ -39,10 +39,10 @@ type (
 	// StartOverdue reports that a task's pods have not all started in time. The task is requeued with
 	// back-off if a queued task lacks only GPUs, or if Always is set.
 	StartOverdue struct {
-		Task   work.TaskID
-		Epoch  uint32
-		Reason string
-		Always bool
+		Task             work.TaskID
+		Epoch            uint32
+		Reason           string
+		EvenIfQueueEmpty bool
 	}
 	// Protect lists the tasks whose pods a PodDisruptionBudget currently protects from eviction, so that preemption
 	// chooses other victims. The list is not persisted, because the Kubernetes integration sends it repeatedly.
@@ -55,8 +55,8 @@ type (
 		Status string
 	}
 
-	// Rebound is the journal record (fact) that replaces a member's allocation to match where its pod is.
-	Rebound struct {
+	// PodBindingChanged is the journal record (fact) that replaces a member's allocation to match where its pod is.
+	PodBindingChanged struct {
 		Owner work.Owner `json:"owner"`
 		Part  work.Part  `json:"part"`
 	}
@@ -68,12 +68,12 @@ type (
 )
 
 // Kind names the fact in the journal and in the event stream.
-func (Rebound) Kind() string     { return "member.rebound" }
-func (StatusNoted) Kind() string { return "task.status" } // see Rebound.Kind
+func (PodBindingChanged) Kind() string { return "member.rebound" }
+func (StatusNoted) Kind() string       { return "task.status" } // see Rebound.Kind
 
 func (ev Rebind) apply(e *Engine)     { e.sites.rebind(ev.Bindings) }
 func (ev NoteStatus) apply(e *Engine) { e.sites.noteStatus(ev) }
-func (ev Protect) apply(e *Engine)    { e.protected = ev.Tasks }
+func (ev Protect) apply(e *Engine)    { e.pdbProtected = ev.Tasks }
 
 // rebind releases the slices of all misplaced members before any takes new ones, so that two pods
 // that were bound to each other's hosts can swap.
@@ -95,7 +95,7 @@ func (sr *siteReports) rebind(bindings []Binding) {
 		sr.replaceQuotaRequest(l.task, b.Request)
 		// The new allocation has the same quota charge (in thousandths of a GPU) and no slices. It is recorded only if
 		// the pod's host or binding has changed.
-		to := work.Part{Host: p.Host, QuotaMilli: p.Milli()}
+		to := work.Part{Host: p.Host, QuotaOnlyMilli: p.Milli()}
 		if h := sr.cluster.HostByName(b.Host); h != nil && h.Up {
 			r := l.task.Spec.Request
 			to.Host = h.Number
@@ -106,11 +106,11 @@ func (sr *siteReports) rebind(bindings []Binding) {
 		}
 		wasBound := p.Bound || len(p.Slices) > 0
 		if to.Host != p.Host || to.Bound != wasBound {
-			sr.emit(Rebound{b.Owner, to})
+			sr.emit(PodBindingChanged{b.Owner, to})
 		}
 	}
 	for _, h := range hosts {
-		sr.allocateBound(h)
+		sr.allocateToBoundPods(h)
 	}
 }
 
@@ -119,11 +119,11 @@ func (sr *siteReports) rebind(bindings []Binding) {
 func (sr *siteReports) trim(o work.Owner, p *Part, keep int) {
 	switch {
 	case p.Phase == PhaseEnded && p.Milli() > 0:
-		sr.emit(Rebound{o, work.Part{Host: p.Host}})
+		sr.emit(PodBindingChanged{o, work.Part{Host: p.Host}})
 	case (p.Phase == PhaseStarting || p.Phase == PhaseRunning) && keep > 0 && keep < len(p.Slices):
 		to := p.Part
 		to.Slices = slices.Clone(p.Slices[:keep])
-		sr.emit(Rebound{o, to})
+		sr.emit(PodBindingChanged{o, to})
 	}
 }
 
@@ -136,7 +136,7 @@ func (ev StartOverdue) apply(e *Engine) {
 	couldUse := func(o *Task) bool {
 		return e.placer.whyBlocked(o).Code == "" && e.cluster.AllowsHost(&o.Spec.Request, e.cluster.Hosts[t.lease.Parts[0].Host])
 	}
-	if ev.Always || slices.ContainsFunc(e.pools.queuedTasks(t.pool), couldUse) {
+	if ev.EvenIfQueueEmpty || slices.ContainsFunc(e.pools.queuedTasks(t.pool), couldUse) {
 		e.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.AllocTimeout, "%s; it is requeued with back-off", ev.Reason))
 	}
 }
@@ -145,20 +145,20 @@ func (ev StartOverdue) apply(e *Engine) {
 // members.
 func (sr *siteReports) replaceQuotaRequest(t *Task, r *work.Request) {
 	if r == nil ||
-		t.Spec.Request.QuotaMilli == 0 || // t already has a real request.
-		r.QuotaMilli > 0 || // r is quota-only too.
-		r.Count() != t.Spec.Request.Count() || r.Validate() != nil {
+		t.Spec.Request.QuotaOnlyMilli == 0 || // t already has a real request.
+		r.QuotaOnlyMilli > 0 || // r is quota-only too.
+		r.MemberCount() != t.Spec.Request.MemberCount() || r.Validate() != nil {
 		return
 	}
-	f := baseChange(t, "")
+	f := specChangeFromCurrent(t, "")
 	f.Request = r
 	f.By = "the site"
 	sr.emit(f)
 }
 
-// allocateBound gives GPUs to the members whose pods are bound to a host without holding any. It
+// allocateToBoundPods gives GPUs to the members whose pods are bound to a host without holding any. It
 // runs before the scheduling cycle, because those GPUs are in use whatever the engine decides.
-func (sr *siteReports) allocateBound(host int) {
+func (sr *siteReports) allocateToBoundPods(host int) {
 	if !sr.cluster.Hosts[host].Up {
 		return
 	}
@@ -172,7 +172,7 @@ func (sr *siteReports) allocateBound(host int) {
 				to.Slices = to.Slices[:keep]
 			}
 			if len(to.Slices) > 0 && to.Milli() <= p.Milli() { // Rebinding must not raise the tenant's usage.
-				sr.emit(Rebound{l.owner(i), to})
+				sr.emit(PodBindingChanged{l.owner(i), to})
 			}
 		}
 	}
@@ -189,7 +189,7 @@ func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 		r.NodeSet = ""
 		r.CPUMilli = 0
 		r.MemMiB = 0
-		if parts := sr.cluster.Find(placement.Query{Pool: h.Pool, Tenant: t.Spec.Tenant, Request: r, Host: 1 + host}); parts != nil {
+		if parts := sr.cluster.Find(placement.Query{Pool: h.Pool, Tenant: t.Spec.Tenant, Request: r, OnlyHostPlusOne: 1 + host}); parts != nil {
 			return parts[0].Slices
 		}
 		return nil
@@ -215,7 +215,7 @@ func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
 		return b.Tenant != t.Spec.Tenant && sr.now >= b.From && slices.Contains(b.GPUs, n)
 	})
 	healthy := g.Health == gpu.HealthOK || g.Health == gpu.HealthSuspect || g.Health == gpu.HealthCordoned
-	return len(g.Held) == 0 && healthy && !booked &&
+	return len(g.Allocations) == 0 && healthy && !booked &&
 		sr.cluster.Geometry(n).Model.ServesWhole(1, 0) // one whole GPU, with no minimum of memory
 }
 
@@ -224,12 +224,12 @@ func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
 func (hw *hardware) moveUnbound(from int) {
 	for _, l := range hw.leases.leasesOnHost(from) {
 		for i, p := range l.Parts {
-			unbound := p.QuotaMilli != 0 && !p.Bound
+			unbound := p.QuotaOnlyMilli != 0 && !p.Bound
 			if p.Host != from || !unbound || p.Phase == PhaseFreed {
 				continue
 			}
 			if to := hw.otherHost(from); to >= 0 {
-				hw.emit(Rebound{l.owner(i), work.Part{Host: to, QuotaMilli: p.QuotaMilli}})
+				hw.emit(PodBindingChanged{l.owner(i), work.Part{Host: to, QuotaOnlyMilli: p.QuotaOnlyMilli}})
 			}
 		}
 	}
@@ -260,7 +260,7 @@ func (sr *siteReports) noteStatus(ev NoteStatus) {
 	}
 }
 
-func (ls *leaseStore) applyRebound(f Rebound) {
+func (ls *leaseStore) applyPodBindingChanged(f PodBindingChanged) {
 	l, p := ls.mustPart(f.Owner)
 	ls.deallocate(l, f.Owner.Member)
 	ls.inventory.MarkDirtyIfOutOfService(p.Slices)
@@ -274,13 +274,13 @@ func (ls *leaseStore) applyRebound(f Rebound) {
 	ls.index(l)
 	ls.recordSharing(p)
 	if l == l.task.lease {
-		l.task.SoleGPU = 0 // The GPU is only a placeholder, so do not blame it for early failures.
+		l.task.SoleGPUPlusOne = 0 // The GPU is only a placeholder, so do not blame it for early failures.
 	}
 }
 
 // checkChargeKept verifies that rebinding never raises a tenant's usage, and never drops the quota charge of a member
 // that may still run.
-func (l *HistoryChecker) checkChargeKept(f Rebound) error {
+func (l *HistoryChecker) checkChargeKept(f PodBindingChanged) error {
 	_, p := l.replica.mustPart(f.Owner)
 	before, after := p.Milli(), f.Part.Milli()
 	droppedEarly := after == 0 && before > 0 && p.Phase != PhaseEnded
@@ -302,7 +302,7 @@ func (*taskStore) avoidFailedHosts(t *Task, code work.Code) {
 	}
 	avoid := slices.Clone(t.AvoidHosts) // snapshots share the old slice
 	for _, p := range t.lease.Parts {
-		failed := code == work.AllocTimeout || p.Exit != nil && p.Exit.Lost != ""
+		failed := code == work.AllocTimeout || p.Exit != nil && p.Exit.LostReason != ""
 		if failed && !slices.Contains(avoid, p.Host) {
 			avoid = append(avoid, p.Host)
 		}

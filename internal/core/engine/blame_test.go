@@ -15,12 +15,12 @@ func TestProbationAdmitsOneTask(t *testing.T) {
 	place := func(p mutator) error {
 		e, now := New(testConfig()), work.Time(time.Hour)
 		host := gpu.HostInfo{Name: "h", CPUMilli: 8000, MemMiB: 8 << 10, GPUs: []gpu.GPUInfo{{ID: "g", Model: "H100-80GB"}}}
-		for _, ev := range []Event{SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic}}}, SetTenant{work.Tenant{Name: "a"}}, Inventory{Driver: "d", Hosts: []gpu.HostInfo{host}}} {
+		for _, ev := range []Event{SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic}}}, SetTenant{work.Tenant{Name: "a"}}, Inventory{Site: "d", Hosts: []gpu.HostInfo{host}}} {
 			if out := e.Step(now, ev); out.Err != nil {
 				t.Fatal(out.Err)
 			}
 		}
-		e.emit(GPUChanged{GPU: 0, Health: gpu.HealthOK, Crashes: 1, Since: now}) // its pause is over
+		e.emit(GPUHealthChanged{GPU: 0, Health: gpu.HealthOK, Crashes: 1, Since: now}) // its pause is over
 		if p != nil {
 			e.tamper(p(e))
 		}
@@ -36,7 +36,7 @@ func TestProbationAdmitsOneTask(t *testing.T) {
 		t.Error(err)
 	}
 	err := place(drop(func(f Fact) bool {
-		x, ok := f.(GPUChanged)
+		x, ok := f.(GPUHealthChanged)
 		return ok && strings.Contains(x.QuarantineReason, "one task is testing it")
 	}))
 	if err == nil || !strings.Contains(err.Error(), "is schedulable during its probation") {
@@ -65,14 +65,14 @@ func TestBlameNeedsMostFailures(t *testing.T) {
 		}
 		start := func(program string) work.Owner {
 			allocate := step(Submit{work.Spec{Tenant: "a", Pool: "p", Command: []string{program}, Request: work.Request{GPUs: 1}}}).Commands[0]
-			run := step(Done(allocate, allocate.GPUIDs)).Commands[0]
-			step(Done(run, nil))
+			run := step(SuccessEvent(allocate, allocate.GPUIDs)).Commands[0]
+			step(SuccessEvent(run, nil))
 			return run.Owner
 		}
 		host := gpu.HostInfo{Name: "h", CPUMilli: 8000, MemMiB: 8 << 10, GPUs: []gpu.GPUInfo{{ID: "g0", Model: "H100-80GB"}, {ID: "g1", Model: "H100-80GB"}}}
 		step(SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic}}})
 		step(SetTenant{work.Tenant{Name: "a"}})
-		step(Inventory{Driver: "d", Hosts: []gpu.HostInfo{host}})
+		step(Inventory{Site: "d", Hosts: []gpu.HostInfo{host}})
 		start("good")
 		var last work.Owner
 		for _, program := range c.programs {

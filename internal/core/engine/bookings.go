@@ -49,7 +49,7 @@ func (bp *bookingPolicy) book(ev Book) error {
 	}
 	// Booked GPUs are "pinned": preemption cannot reclaim them, so they must not be needed for others' guaranteed
 	// quota.
-	if reason := bp.guarantees.pins().WhyCannotPin(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.ReserveGPUs*1000)); reason != "" {
+	if reason := bp.guarantees.nonPreemptibleUsage().WhyCannotAdd(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.LatencyReserveGPUs*1000)); reason != "" {
 		return work.Errorf(work.CodeLimit, "a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
 	}
 	bp.out.Task = work.TaskID(b.ID) // The reply carries the booking's ID in this field.
@@ -109,7 +109,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 			at, bookable := bp.availableAt(b, bp.cluster.GPUs[g])
 			// The tenant's quota must allow n GPUs of this model. Quota is counted in thousandths of a GPU.
 			if bookable && bp.quota.MayEverUse(b.Tenant, bp.cluster.GPUs[g].Model, 1000*n) {
-				if bp.quota.AnyGuarantee() && bp.guarantees.pins().Covers(b.Tenant, g) {
+				if bp.quota.AnyGuarantee() && bp.guarantees.nonPreemptibleUsage().Covers(b.Tenant, g) {
 					at = -1 // Sort it first: it is pinned already, so booking it affects no guaranteed quota.
 				}
 				candidates = append(candidates, candidate{g, at})
@@ -144,14 +144,14 @@ func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work
 		return 0, false
 	}
 	holders := bp.leasesOnGPU(g.Number)
-	for _, t := range bp.guarantees.leases.lendersByGPU[g.Number] { // parked tasks that may reclaim this GPU
+	for _, t := range bp.guarantees.leases.parkedTasksByGPU[g.Number] { // parked tasks that may reclaim this GPU
 		holders = append(holders, t.lease)
 	}
 	for _, l := range holders {
 		at = max(at, bp.predictor.expectedEnd(l))
 		// Another tenant's task blocks the booking unless its time limit ends first; a predicted end is not enough. The
 		// exception is a preemptible task on a GPU that b already has: it started subject to the booking.
-		mayOverlap := l.task.Spec.Tenant != b.Tenant && !l.Closing && bp.limitEnd(l.task) > b.From
+		mayOverlap := l.task.Spec.Tenant != b.Tenant && !l.Closing && bp.latestReleaseTime(l.task) > b.From
 		if mayOverlap && (l.task.nonPreemptible() || !slices.Contains(b.GPUs, g.Number)) {
 			return at, false
 		}
@@ -175,10 +175,10 @@ func (bp *bookingPolicy) end(b *booking.Entry, reason string) {
 // release emits f, which removes GPUs from a booking, and cancels the pending revocations (recalls) of external leases
 // on those GPUs.
 func (bp *bookingPolicy) release(b *booking.Entry, f Fact) {
-	recalled := bp.lifecycle.conflictingLeases(b)
+	conflicting := bp.lifecycle.conflictingLeases(b)
 	bp.emit(f)
-	for _, l := range recalled {
-		bp.lifecycle.cancelRecall(l, "the booking has ended")
+	for _, l := range conflicting {
+		bp.lifecycle.cancelReleaseRequest(l, "the booking has ended")
 	}
 }
 
@@ -188,7 +188,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	unusedTimeout := max(bp.pools.byName[b.Pool].Booking.UnusedTimeout, time.Minute)
 	used := b.Booking // a copy with only the GPUs on which the tenant has tasks
 	used.GPUs = slices.DeleteFunc(slices.Clone(bp.bookings.GPUs(b)), func(n int) bool {
-		return !slices.ContainsFunc(bp.cluster.GPUs[n].Held, func(h placement.Held) bool { return h.Tenant == b.Tenant })
+		return !slices.ContainsFunc(bp.cluster.GPUs[n].Allocations, func(h placement.Allocation) bool { return h.Tenant == b.Tenant })
 	})
 	f := BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}
 	unusedSince := max(b.UnusedSince, bp.recoveryGraceEnd) // server downtime is not held against the tenant
@@ -259,7 +259,7 @@ func (bp *bookingPolicy) evictConflictingTasks(b *booking.Entry) {
 		action := work.MovePreempt
 		// Parking (suspending) loses no work, so prefer it unless the last attempt to park, wake or resize the task
 		// failed.
-		if l.task.onIdle() == work.IdlePark && l.task.FailedMoves == 0 && bp.parkable(l.task) {
+		if l.task.idleAction() == work.IdlePark && l.task.FailedMoves == 0 && bp.parkable(l.task) {
 			action = work.MovePark
 		}
 		bp.lifecycle.evict(l, action, work.Reasonf(work.Preempted, "%s booked by %s until %s", gpusAre(b.GPUs), b.Tenant, b.To.Text()))

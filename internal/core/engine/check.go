@@ -20,7 +20,7 @@ import (
 func (e *Engine) Check() error {
 	for _, check := range []func() error{
 		e.cluster.Check, e.inventory.Check, e.bookings.Check, e.pools.check,
-		e.leases.checkParked, e.leases.checkMoves, e.leases.checkOwners, e.leases.checkTrust, e.leases.checkGangs,
+		e.leases.checkParked, e.leases.checkResizesAndRestarts, e.leases.checkOwners, e.leases.checkTrust, e.leases.checkGangs,
 		e.checkHealth, e.checkBookings, e.checkCounts, e.taskStore.check, e.checkFreeGPUCount,
 	} {
 		if err := check(); err != nil {
@@ -34,7 +34,7 @@ func (e *Engine) Check() error {
 func (ls *leaseStore) checkOwners() error {
 	allocated := map[work.Owner]int{}
 	for _, g := range ls.cluster.GPUs {
-		for _, h := range g.Held {
+		for _, h := range g.Allocations {
 			_, p := ls.part(h.Owner)
 			if p == nil || p.Phase == PhaseFreed {
 				return fmt.Errorf("GPU %d: %s is allocated to owner %v, which has no lease", g.Number, h.Slice, h.Owner)
@@ -61,7 +61,7 @@ func (ls *leaseStore) checkGangs() error {
 		if t == nil {
 			return fmt.Errorf("%s has no task", l)
 		}
-		if want := t.Spec.Request.Count(); len(l.Parts) != want {
+		if want := t.Spec.Request.MemberCount(); len(l.Parts) != want {
 			return fmt.Errorf("%s has %d parts for a gang of %d", l, len(l.Parts), want)
 		}
 		if t.lease != l && !l.Detached {
@@ -72,7 +72,7 @@ func (ls *leaseStore) checkGangs() error {
 			if !l.Closing && (p.Phase == PhaseFreeing || p.Phase == PhaseFreed) {
 				return fmt.Errorf("%s: member %d is %s while the gang is held", l, i, p.Phase)
 			}
-			if p.Phase != PhaseCarving && p.Phase != PhaseReady {
+			if p.Phase != PhaseCreatingSlices && p.Phase != PhaseReady {
 				started++
 			}
 		}
@@ -99,11 +99,11 @@ func (ls *leaseStore) checkParked() error {
 				continue
 			}
 			for _, s := range p.ParkedSlices {
-				for _, h := range ls.cluster.GPUs[s.GPU].Held {
+				for _, h := range ls.cluster.GPUs[s.GPU].Allocations {
 					// A borrower may be non-preemptible only if it was woken, and so has a claim of its own, or if its
 					// guaranteed quota let it take the GPU.
 					borrower := ls.leaseAt(h.Owner.Task, h.Owner.Epoch)
-					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.Guaranteed {
+					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.TookLentGPUsByGuarantee {
 						return fmt.Errorf("task %d is on GPU %d, which a parked task may reclaim, and cannot be preempted",
 							borrower.Task, s.GPU)
 					}
@@ -114,9 +114,9 @@ func (ls *leaseStore) checkParked() error {
 	return nil
 }
 
-// checkMoves verifies that only running tasks are resized, that they stay on the same GPUs, and that only tasks with
+// checkResizesAndRestarts verifies that only running tasks are resized, that they stay on the same GPUs, and that only tasks with
 // on-resize=restart are restarted.
-func (ls *leaseStore) checkMoves() error {
+func (ls *leaseStore) checkResizesAndRestarts() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
 			switch {
@@ -141,7 +141,7 @@ func (ls *leaseStore) checkMoves() error {
 	}
 	for _, t := range ls.sortedTasks() {
 		// Plan is a restart that has been announced.
-		if t.Plan != nil && (t.State != work.StateRunning || !t.hasOpenLease() || t.Spec.OnResize != work.ResizeRestart) {
+		if t.PlannedRestart != nil && (t.State != work.StateRunning || !t.hasOpenLease() || t.Spec.OnResize != work.ResizeRestart) {
 			return fmt.Errorf("task %d has a planned restart, but is %s with on-resize %q", t.ID, t.State, t.Spec.OnResize)
 		}
 		if len(t.Restarts) > 0 && t.Spec.OnResize != work.ResizeRestart {
@@ -158,8 +158,8 @@ func (ls *leaseStore) checkTrust() error {
 		if g.Mode == gpu.ModeMIG || ls.pools.trustsTenants(g.Host) {
 			continue
 		}
-		for _, x := range g.Held {
-			for _, y := range g.Held {
+		for _, x := range g.Allocations {
+			for _, y := range g.Allocations {
 				later, laterPart := ls.part(x.Owner)
 				earlier, earlierPart := ls.part(y.Owner)
 				if laterPart == nil || earlierPart == nil ||
@@ -201,7 +201,7 @@ func (e *Engine) checkHealth() error {
 		}
 	}
 	for _, l := range e.leases.sorted() {
-		if l.Recalled && !l.Closing && !e.lifecycle.recallNeeded(l) {
+		if l.ReleaseRequested && !l.Closing && !e.lifecycle.releaseStillNeeded(l) {
 			return fmt.Errorf("%s is being preempted, but none of its GPUs is being drained or booked, and it has no preemptor", l)
 		}
 		if l.Parts[0].Phase == PhaseParked && !l.Closing {
@@ -215,8 +215,8 @@ func (e *Engine) checkHealth() error {
 		if t.State == work.Queued && e.explainer.whyWaiting(t).Code == "" {
 			return fmt.Errorf("task %d waits without a reason", t.ID)
 		}
-		if t.Retried > t.Spec.Retries {
-			return fmt.Errorf("task %d was retried %d times, and its limit is %d", t.ID, t.Retried, t.Spec.Retries)
+		if t.RetryCount > t.Spec.Retries {
+			return fmt.Errorf("task %d was retried %d times, and its limit is %d", t.ID, t.RetryCount, t.Spec.Retries)
 		}
 		if t.GPUFailures >= e.cfg.AllocRetries && !t.State.Terminal() && (t.lease == nil || !t.lease.Closing) {
 			return fmt.Errorf("task %d is still active after %d consecutive GPU failures", t.ID, t.GPUFailures)
@@ -228,7 +228,7 @@ func (e *Engine) checkHealth() error {
 // vacating reports whether the lease is giving up its GPUs: it is being released, revoked or parked.
 func (l *Lease) vacating() bool {
 	p := l.Parts[0].Phase
-	return l.Closing || l.Recalled || p == PhaseSuspending || p == PhaseVacating
+	return l.Closing || l.ReleaseRequested || p == PhaseSuspending || p == PhaseVacating
 }
 
 // checkBookings verifies that no other tenant's task was placed on a GPU during its booking.
@@ -300,7 +300,7 @@ func (e *Engine) counters() (out []string) {
 	}
 	for _, p := range e.pools.all {
 		add("pool %s: %d queued, %d without GPUs; %d thousandths of training; %d borrowers of %d; %d parked; idle %v; movable %v",
-			p.Name, p.waiting, p.hostOnly, p.trainingMilli, p.borrowers, p.lentMilli, p.parked, taskIDs(p.idle), taskIDs(p.resizable))
+			p.Name, p.waiting, p.queuedWithoutGPU, p.trainingMilli, p.borrowers, p.lentMilli, p.parked, taskIDs(p.idle), taskIDs(p.resizable))
 	}
 	out = append(out, e.quota.Counters()...)
 	for _, id := range slices.Sorted(maps.Keys(e.arrays)) {
@@ -313,10 +313,10 @@ func (e *Engine) counters() (out []string) {
 		}
 	}
 	for _, h := range e.cluster.Hosts {
-		add("host %s has %d mCPU and %d MiB left", h.Info.Name, h.CPUMilli, h.MemMiB)
+		add("host %s has %d mCPU and %d MiB left", h.Info.Name, h.FreeCPUMilli, h.FreeMemMiB)
 	}
 	for _, g := range e.cluster.GPUs {
-		if lenders := e.leases.lendersByGPU[g.Number]; g.Reserved || len(lenders) > 0 {
+		if lenders := e.leases.parkedTasksByGPU[g.Number]; g.Reserved || len(lenders) > 0 {
 			lenderIDs := taskIDs(lenders)
 			slices.Sort(lenderIDs)
 			add("GPU %d is reserved: %v, parked tasks: %v", g.Number, g.Reserved, lenderIDs)

@@ -8,13 +8,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// clients handles the leases of external clients, which run their own programs. Renewals are not
+// externalLeases handles the leases of external clients, which run their own programs. Renewals are not
 // journaled: after a restart every lease lasts one more TTL. An elastic client requests an array
 // whose first lease is its minimum and whose others add one member each.
 //
 // Every placement of a task has a new epoch, which a client quotes as a fencing token. A lease is "recalled" when it is
 // being revoked, for a preemption, a drain or a booking: it can no longer be renewed, and its client must release it.
-type clients struct {
+type externalLeases struct {
 	*step
 	lifecycle *lifecycle
 	idle      *idlePolicy
@@ -27,7 +27,7 @@ type RenewalFailure struct {
 }
 
 // leaseHolder returns the task whose current lease is at epoch.
-func (cl *clients) leaseHolder(id work.TaskID, epoch uint32) (*Task, error) {
+func (cl *externalLeases) leaseHolder(id work.TaskID, epoch uint32) (*Task, error) {
 	t, err := cl.activeTask(id)
 	switch {
 	case err != nil:
@@ -40,7 +40,7 @@ func (cl *clients) leaseHolder(id work.TaskID, epoch uint32) (*Task, error) {
 	return t, nil
 }
 
-func (cl *clients) renew(r Renew) error {
+func (cl *externalLeases) renew(r Renew) error {
 	cl.recordStopNotice(r)
 	t, err := cl.leaseHolder(r.Task, r.Epoch)
 	if err != nil {
@@ -53,18 +53,18 @@ func (cl *clients) renew(r Renew) error {
 		cl.idle.addReportedLoad(t, *r.Load)
 	}
 	l := t.lease
-	if !t.Spec.External() || l.Closing { // the reported load may have closed it
+	if !t.Spec.IsExternalLease() || l.Closing { // the reported load may have closed it
 		return nil
 	}
-	cl.lifecycle.cancelRecall(l, "the preemption was cancelled") // This does nothing if the recall is still needed.
-	if l.Recalled {
+	cl.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled") // This does nothing if the recall is still needed.
+	if l.ReleaseRequested {
 		return work.Errorf(work.CodeConflict, "lease %d cannot be renewed: %s", l.Task, t.Reason.Msg)
 	}
 	l.renewedAt = cl.now // checked when its timer fires
 	return nil
 }
 
-func (cl *clients) renewAll(renewals []Renew) {
+func (cl *externalLeases) renewAll(renewals []Renew) {
 	for _, r := range renewals {
 		if err := cl.renew(r); err != nil {
 			cl.out.Refused = append(cl.out.Refused, RenewalFailure{r.Task, err})
@@ -74,25 +74,25 @@ func (cl *clients) renewAll(renewals []Renew) {
 
 // recordStopNotice records whether the reply to this renewal tells the task's process to stop. If so, a later exit with
 // code 0 does not mean that its work is done.
-func (cl *clients) recordStopNotice(r Renew) {
+func (cl *externalLeases) recordStopNotice(r Renew) {
 	if t := cl.tasks[r.Task]; t != nil && t.lease != nil && t.lease.MatchesEpoch(r.Epoch) {
-		t.lease.notice.toldByRenewal = t.lease.Closing || t.Plan != nil // Plan is an announced restart.
+		t.lease.notice.stopRequestedInRenewal = t.lease.Closing || t.PlannedRestart != nil // Plan is an announced restart.
 	}
 }
 
 // extend restarts a lease's TTL.
-func (cl *clients) extend(l *Lease) {
+func (cl *externalLeases) extend(l *Lease) {
 	l.renewedAt = cl.now
 	cl.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
 }
 
 // expire closes a lease whose timer has fired, unless it was renewed since.
-func (cl *clients) expire(l *Lease) {
-	cl.lifecycle.cancelRecall(l, "the preemption was cancelled") // This does nothing if the recall is still needed.
+func (cl *externalLeases) expire(l *Lease) {
+	cl.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled") // This does nothing if the recall is still needed.
 	switch t := l.task; {
 	case l.ExpiresAt() > cl.now:
 		cl.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
-	case l.Recalled:
+	case l.ReleaseRequested:
 		reason := strings.TrimSuffix(t.Reason.Msg, releaseHint(l.Expires))
 		cl.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", reason))
 	case l.renewedAt != 0: // otherwise the server has just started, and Resume renews it
@@ -100,21 +100,21 @@ func (cl *clients) expire(l *Lease) {
 	}
 }
 
-func (cl *clients) release(r Release) error {
+func (cl *externalLeases) release(r Release) error {
 	t, err := cl.leaseHolder(r.Task, r.Epoch)
 	switch {
 	case err != nil:
 		return err
-	case !t.Spec.External():
+	case !t.Spec.IsExternalLease():
 		return work.Errorf(work.CodeConflict, "task %d runs its own command: its lease ends when the command does", t.ID)
 	}
-	isRecalled := func(id work.TaskID) bool {
+	isReleaseRequested := func(id work.TaskID) bool {
 		l := cl.tasks[id].lease
-		return l != nil && l.Recalled
+		return l != nil && l.ReleaseRequested
 	}
 	// An elastic client that releases an extra member (Index > 0) while one of its leases is recalled wants that
 	// member back later, so requeue it.
-	if t.Index > 0 && slices.ContainsFunc(cl.arrays[t.Array].tasks, isRecalled) {
+	if t.Index > 0 && slices.ContainsFunc(cl.arrays[t.Array].tasks, isReleaseRequested) {
 		cl.lifecycle.close(t.lease, work.Queued,
 			work.Reasonf(work.LeaseReleased, "released on request; requeued until capacity is available"))
 		return nil

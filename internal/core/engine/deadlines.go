@@ -17,51 +17,51 @@ type deadlines struct {
 // enforced.
 const recoveryGrace = time.Minute
 
-// watchLease sets all timers of a task's current lease.
-func (dl *deadlines) watchLease(l *Lease) {
+// setLeaseTimers sets all timers of a task's current lease.
+func (dl *deadlines) setLeaseTimers(l *Lease) {
 	t := l.task
-	if t.Plan != nil {
-		dl.timers.Add(t.Plan.At, timer.PlannedRestart, t.owner())
+	if t.PlannedRestart != nil {
+		dl.timers.Add(t.PlannedRestart.At, timer.PlannedRestart, t.owner())
 	}
-	dl.watchRun(t)
-	dl.watchAllocation(l)
+	dl.setRunLimitTimer(t)
+	dl.setAllocationTimer(l)
 }
 
-// watchRun sets the timer for a running task's time limit, or for the warning before it.
+// setRunLimitTimer sets the timer for a running task's time limit, or for the warning before it.
 // t.Warnings.Run is the last deadline that the task was warned of.
-func (dl *deadlines) watchRun(t *Task) {
+func (dl *deadlines) setRunLimitTimer(t *Task) {
 	switch at, o := t.runDeadline(), t.owner(); {
 	case at == 0: // It has no deadline.
-	case t.hasPoolLimit() && at != t.Warnings.Run: // The pool set the limit, and the task has not been warned yet.
+	case t.hasPoolLimit() && at != t.AnnouncedDeadlines.RunDeadline: // The pool set the limit, and the task has not been warned yet.
 		dl.timers.Add(at.Add(-warningLead(t.runTimeLimit())), timer.Warn, o)
 	default:
 		dl.timers.Add(at, timer.RunLimit, o)
 	}
 }
 
-// watchPool resets the timers of a pool's running tasks after its limits changed.
-func (dl *deadlines) watchPool(p *pool) {
+// setPoolTimers resets the timers of a pool's running tasks after its limits changed.
+func (dl *deadlines) setPoolTimers(p *pool) {
 	for _, t := range dl.tasks { // map order is irrelevant: the timer heap sorts them
 		if t.pool != p {
 			continue
 		}
-		dl.watchRun(t)
-		if t.Use.Kind == elastic.Idle {
-			dl.watchIdle(t)
+		dl.setRunLimitTimer(t)
+		if t.Utilisation.Kind == elastic.Idle {
+			dl.setIdleTimers(t)
 		}
 	}
 }
 
-// watchIdle sets a timer for each time at which an action on an idle task may become due: parking, a warning, an idle
+// setIdleTimers sets a timer for each time at which an action on an idle task may become due: parking, a warning, an idle
 // limit, or the end of its cooldown.
-func (dl *deadlines) watchIdle(t *Task) {
+func (dl *deadlines) setIdleTimers(t *Task) {
 	o := t.owner()
-	times := []work.Time{t.Use.Since.Add(dl.parkCost(t).Total())}
+	times := []work.Time{t.Utilisation.Since.Add(dl.parkCost(t).Total())}
 	if until := t.idleDeadline(); until > 0 {
-		times = append(times, until, until.Add(-warningLead(until.Sub(t.Use.Since))))
+		times = append(times, until, until.Add(-warningLead(until.Sub(t.Utilisation.Since))))
 	}
 	if after := t.pool.Elastic.IdleTimeout[classOf(t)]; after > 0 {
-		times = append(times, t.Use.Since.Add(after), t.detachedDeadline())
+		times = append(times, t.Utilisation.Since.Add(after), t.detachedDeadline())
 	}
 	if t.LastMovedAt != 0 {
 		times = append(times, t.LastMovedAt.Add(t.cooldown()))
@@ -77,7 +77,7 @@ func (dl *deadlines) watchIdle(t *Task) {
 const idleRecheck = time.Minute
 
 func (dl *deadlines) recheckIdle(t *Task) {
-	action := t.onIdle()
+	action := t.idleAction()
 	releasesGPUs := action == work.IdlePark || action == work.IdleStop || action == work.IdleYield
 	if releasesGPUs || t.idleDeadline() > 0 || t.detachedDeadline() > 0 {
 		dl.timers.Add(dl.now.Add(idleRecheck), timer.Idle, t.owner())
@@ -87,15 +87,15 @@ func (dl *deadlines) recheckIdle(t *Task) {
 // resizeInterval is how often running tasks are considered for resizing.
 const resizeInterval = time.Minute
 
-func (dl *deadlines) watchResizable(p *pool) {
+func (dl *deadlines) setResizeTimer(p *pool) {
 	if len(p.resizable) > 0 && p.nextResizeAt <= dl.now {
 		p.nextResizeAt = dl.now.Add(resizeInterval)
 		dl.timers.Add(p.nextResizeAt, timer.Resize, work.Owner{Member: p.number}) // Member carries the pool's number.
 	}
 }
 
-// watchReservation sets the timers for a reservation's review and for its start, when backfilled tasks must leave.
-func (dl *deadlines) watchReservation(r *Reservation) {
+// setReservationTimers sets the timers for a reservation's review and for its start, when backfilled tasks must leave.
+func (dl *deadlines) setReservationTimers(r *Reservation) {
 	dl.timers.Add(r.reviewAt(), timer.ReservationReview, work.Owner{Task: r.Task})
 	// Only a backfill reservation needs the second timer, and only if its start (At) comes before its review.
 	if !r.preempts() && r.At > r.CreatedAt && r.At < r.reviewAt() {
@@ -103,13 +103,13 @@ func (dl *deadlines) watchReservation(r *Reservation) {
 	}
 }
 
-func (dl *deadlines) watchBackoff(t *Task) {
+func (dl *deadlines) setBackoffTimer(t *Task) {
 	if at := dl.backoffUntil(t); at > 0 {
 		dl.timers.Add(at, timer.Backoff, work.Owner{Task: t.ID})
 	}
 }
 
-func (dl *deadlines) watchAllocation(l *Lease) {
+func (dl *deadlines) setAllocationTimer(l *Lease) {
 	if dl.cfg.AllocTimeout > 0 {
 		dl.timers.Add(dl.allocDeadline(l), timer.Alloc, l.owner(0))
 	}
@@ -178,7 +178,7 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 		return b != nil && b.ReviewAt == t.At
 	case timer.RecoveryGraceEnd:
 		return t.At == e.recoveryGraceEnd
-	case timer.TTLClocks:
+	case timer.TTLStopwatches:
 		return e.ttl.stale && t.At == e.ttl.nextUpdate
 	}
 	task, l := e.tasks[t.Owner.Task], e.leaseAt(t.Owner.Task, t.Owner.Epoch)
@@ -197,11 +197,11 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 		return p != nil && p.Phase != PhaseFreed && p.RetryAt == t.At
 	case timer.RunLimit:
 		return task.Epoch == t.Owner.Epoch &&
-			(!task.hasPoolLimit() || task.Warnings.Run == t.At) && // A pool's limit is enforced only after a warning.
+			(!task.hasPoolLimit() || task.AnnouncedDeadlines.RunDeadline == t.At) && // A pool's limit is enforced only after a warning.
 			task.runDeadline() == t.At && !task.lease.Closing
 	case timer.Warn:
 		return task.runDeadline() != 0 && task.Epoch == t.Owner.Epoch &&
-			task.hasPoolLimit() && task.Warnings.Run != task.runDeadline() && // A warning is still owed.
+			task.hasPoolLimit() && task.AnnouncedDeadlines.RunDeadline != task.runDeadline() && // A warning is still owed.
 			task.runDeadline().Add(-warningLead(task.runTimeLimit())) == t.At && // The deadline has not moved.
 			!task.lease.Closing
 	case timer.ReservationReview:
@@ -210,9 +210,9 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 	case timer.Preempt:
 		return task.inQueue && (task.nextPreemptAt == t.At || task.nextReserveAt == t.At || task.pool.nextReserveAt == t.At)
 	case timer.Idle:
-		return task.Use.Kind == elastic.Idle && task.State == work.StateRunning && task.Use.Since < t.At
+		return task.Utilisation.Kind == elastic.Idle && task.State == work.StateRunning && task.Utilisation.Since < t.At
 	case timer.PlannedRestart:
-		return task.Plan != nil && task.Epoch == t.Owner.Epoch && task.Plan.At == t.At
+		return task.PlannedRestart != nil && task.Epoch == t.Owner.Epoch && task.PlannedRestart.At == t.At
 	case timer.Backoff:
 		return task.State == work.Queued && task.inQueue && e.backoffUntil(task) == t.At
 	case timer.Begin:
@@ -227,7 +227,7 @@ func (e *Engine) fire(t timer.Timer) {
 	switch t.Kind {
 	case timer.TTL:
 		e.ttl.checkTTL(task)
-	case timer.TTLClocks: // handled by updateTTLs at the end of this Step
+	case timer.TTLStopwatches: // handled by updateTTLs at the end of this Step
 	case timer.Alloc:
 		e.sites.allocTimedOut(l)
 	case timer.Lease:
@@ -237,7 +237,7 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.RunLimit:
 		e.taskControl.enforceTimeLimit(task)
 	case timer.Begin:
-		e.emit(BeginReached{task.ID})
+		e.emit(StartTimeReached{task.ID})
 	case timer.Warn:
 		e.taskControl.warnOfTimeLimit(task)
 	case timer.ReservationReview, timer.Backoff, timer.Preempt:
@@ -245,9 +245,9 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.Idle:
 		e.idle.handleIdle(task)
 	case timer.Resize:
-		e.elasticity.review(e.pools.all[t.Owner.Member])
+		e.elasticity.growOrRequestPass(e.pools.all[t.Owner.Member])
 	case timer.PlannedRestart:
-		e.elasticity.executePlan(task)
+		e.elasticity.executePlannedRestart(task)
 	case timer.QuarantineEnd:
 		e.quarantine.release(t.Owner.Member)
 	case timer.Booking:
@@ -255,7 +255,7 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.RecoveryGraceEnd:
 		for _, t := range e.tasks { // map order is irrelevant: the timer heap sorts them
 			if t.lease != nil {
-				e.deadlines.watchLease(t.lease)
+				e.deadlines.setLeaseTimers(t.lease)
 			}
 		}
 	}

@@ -16,8 +16,8 @@ type array struct {
 	waiting int // queued tasks; counted only if there is a limit
 }
 
-// slots is how many more tasks an array with a limit may start now.
-func (a *array) slots() int { return max(a.limit-a.running, 0) }
+// freeSlots is how many more tasks an array with a limit may start now.
+func (a *array) freeSlots() int { return max(a.limit-a.running, 0) }
 
 // dependencies lists the tasks that must end before t starts, with arrays expanded.
 func (ts *taskStore) dependencies(t *Task) (out []work.TaskID) {
@@ -82,17 +82,17 @@ func (ts *taskStore) registerDependencies(t *Task) {
 // notifyDependents updates the queued tasks that wait for t, which has ended, and marks those that can now never start.
 func (ts *taskStore) notifyDependents(t *Task) {
 	for _, id := range ts.dependents[t.ID] {
-		o := ts.tasks[id]
-		if o == nil || o.State != work.Queued {
+		dependent := ts.tasks[id]
+		if dependent == nil || dependent.State != work.Queued {
 			continue
 		}
 		succeeded := t.State == work.Succeeded
-		if !succeeded && ts.mustSucceed(o, t) || // o needed a success.
-			succeeded && slices.ContainsFunc(o.Spec.AfterFailure, ts.allSucceeded) { // o needed a failure.
+		if !succeeded && ts.mustSucceed(dependent, t) || // o needed a success.
+			succeeded && slices.ContainsFunc(dependent.Spec.AfterFailure, ts.allSucceeded) { // o needed a failure.
 			ts.unsatisfiable.add(id)
 		}
-		o.PendingDependencies--
-		ts.updateGate(o)
+		dependent.PendingDependencies--
+		ts.updateGate(dependent)
 	}
 	delete(ts.dependents, t.ID)
 }

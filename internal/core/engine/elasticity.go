@@ -28,9 +28,9 @@ type elasticity struct {
 	lifecycle *lifecycle
 }
 
-// review requests a scheduling pass if tasks are queued, and otherwise grows running tasks.
-func (el *elasticity) review(p *pool) {
-	el.deadlines.watchResizable(p)
+// growOrRequestPass requests a scheduling pass if tasks are queued, and otherwise grows running tasks.
+func (el *elasticity) growOrRequestPass(p *pool) {
+	el.deadlines.setResizeTimer(p)
 	if p.queue.Len() > 0 {
 		el.pools.requestPass(p)
 		return
@@ -39,7 +39,7 @@ func (el *elasticity) review(p *pool) {
 	for _, l := range el.leases.byKey { // map order is irrelevant: the result is a boolean
 		t := l.task
 		stoppingForResize := t.State == work.Yielding && t.Reason.Code == work.Resized
-		if t.pool == p && (t.Plan != nil || stoppingForResize) {
+		if t.pool == p && (t.PlannedRestart != nil || stoppingForResize) {
 			restartPending = true
 		}
 	}
@@ -53,7 +53,7 @@ func (el *elasticity) review(p *pool) {
 // grow enlarges a task if it can use more, and reports whether that takes a restart. Only one task restarts at a
 // time, because others may count on the same GPUs.
 func (el *elasticity) grow(t *Task, restartPending bool) bool {
-	if t.Plan != nil || !el.movable(t) {
+	if t.PlannedRestart != nil || !el.mayResizeOrMigrate(t) {
 		return false
 	}
 	if s, ok := t.onlySlice(); ok && s.Mode == gpu.ModeShared {
@@ -69,7 +69,7 @@ func (el *elasticity) grow(t *Task, restartPending bool) bool {
 		return false
 	}
 	el.lifecycle.announceRestart(t, RestartPlan{
-		Move:   work.MoveRestart,
+		Move:   work.MoveResizeByRestart,
 		Reason: work.Reasonf(work.Resized, "it can use more GPUs, and no queued task needs the free ones"),
 	})
 	return true
@@ -81,7 +81,7 @@ func (el *elasticity) canUseMore(t *Task) bool {
 	if t.Spec.Request.GPUs > 0 && held >= 1000 {
 		return held < el.maxMilli(t)
 	}
-	return t.Size != nil && t.Use.Kind == elastic.Hot && held < el.maxMilli(t) // it was shrunk and is busy now
+	return t.ResizedRequest != nil && t.Utilisation.Kind == elastic.Hot && held < el.maxMilli(t) // it was shrunk and is busy now
 }
 
 // maxMilli is the largest size that one member of a task can use, in thousandths of a GPU.
@@ -116,19 +116,19 @@ func (el *elasticity) fitsLarger(t *Task) bool {
 // growInPlace gives a busy task more of its shared GPU, or all of it if it requested a whole GPU and is alone.
 func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 	g := el.cluster.GPUs[s.GPU]
-	if t.Use.Kind != elastic.Hot || g.Reserved || g.Health.OutOfService() {
+	if t.Utilisation.Kind != elastic.Hot || g.Reserved || g.Health.OutOfService() {
 		return
 	}
 	reason := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity",
 		percent(elastic.ThresholdsOf(t.pool.Elastic).High))
-	if t.Spec.Request.GPUs == 1 && len(g.Held) == 1 && el.placer.mayGrow(t, 1000-s.Milli) {
+	if t.Spec.Request.GPUs == 1 && len(g.Allocations) == 1 && el.placer.mayGrow(t, 1000-s.Milli) {
 		s.Mode = gpu.ModeWhole
 		s.Share = nil
 		s.Milli = 1000
 		el.lifecycle.resizeInPlace(t, []work.Slice{s}, reason)
 		return
 	}
-	freeMilli := 1000 - g.Milli
+	freeMilli := 1000 - g.AllocatedMilli
 	size := min(el.maxMilli(t), 999, s.Milli+freeMilli)
 	if to, ok := el.resizedShare(t, size); ok && size > s.Milli && el.placer.mayGrow(t, size-s.Milli) {
 		el.lifecycle.resizeInPlace(t, to, reason)
@@ -147,10 +147,10 @@ func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 	mem := s.Share.MemMiB
 	if size > s.Milli { // memory grows in proportion, as far as it is free
 		proportional := el.requestedMem(t, g.Number) * int64(size) / int64(max(el.requestedMilli(t), 1))
-		free := el.cluster.Geometry(s.GPU).Model.MemoryMiB - g.MemMiB
+		free := el.cluster.Geometry(s.GPU).Model.MemoryMiB - g.SharesMemMiB
 		mem = max(mem, min(proportional, mem+free))
 	}
-	if g.Milli-s.Milli+size > 1000 || g.Reserved {
+	if g.AllocatedMilli-s.Milli+size > 1000 || g.Reserved {
 		return nil, false
 	}
 	s.Milli = size
@@ -180,12 +180,12 @@ func (el *elasticity) requestedMem(t *Task, g int) int64 {
 	return el.cluster.Geometry(g).Model.MemoryMiB * int64(min(el.requestedMilli(t), 1000)) / 1000
 }
 
-// executePlan makes an announced restart, or drops it if it is no longer useful.
+// executePlannedRestart makes an announced restart, or drops it if it is no longer useful.
 // The restart either makes space for plan.Preemptor or, if that is 0, grows the task.
-func (el *elasticity) executePlan(t *Task) {
-	plan := t.Plan
+func (el *elasticity) executePlannedRestart(t *Task) {
+	plan := t.PlannedRestart
 	switch {
-	case !el.movable(t) || !t.mayRestart(el.now):
+	case !el.mayResizeOrMigrate(t) || !t.mayRestart(el.now):
 		el.emit(RestartCancelled{t.ID, "it cannot be moved now"})
 		el.lifecycle.abandonPreemption(t)
 	case plan.Preemptor != 0 && el.pools.preemptorOf(t.ID) == nil:
@@ -202,7 +202,7 @@ func (el *elasticity) executePlan(t *Task) {
 // resizeOnRequest pins a task to a size, in place if possible and otherwise by a restart. Size 0 unpins it.
 func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 	if ev.Milli == 0 {
-		el.emit(SizeSet{Task: t.ID, Request: t.Size}) // Keep the size, but clear the user who pinned it.
+		el.emit(SizeSet{Task: t.ID, Request: t.ResizedRequest}) // Keep the size, but clear the user who pinned it.
 		return nil
 	}
 	to, err := t.Spec.Resized(ev.Milli)

@@ -68,13 +68,13 @@ type Engine struct {
 	taskStore *taskStore
 	predictor *predictor
 
-	// These derive timers, wakeups and answers from the stores. They cannot emit facts either.
-	deadlines  *deadlines
-	wakeups    *wakeups
-	guarantees *guarantees
-	placer     *placer
-	estimator  *estimator
-	explainer  *explainer
+	// These derive timers, scheduling passes and answers from the stores. They cannot emit facts either.
+	deadlines    *deadlines
+	passTriggers *passTriggers
+	guarantees   *guarantees
+	placer       *placer
+	estimator    *estimator
+	explainer    *explainer
 
 	// Policies and event handlers decide by emitting facts. They hold no durable state.
 	scheduler     *scheduler
@@ -88,7 +88,7 @@ type Engine struct {
 	lifecycle     *lifecycle
 	sites         *siteReports
 	hardware      *hardware
-	clients       *clients
+	clients       *externalLeases
 	admission     *admission
 	taskControl   *taskControl
 	admin         *admin
@@ -136,14 +136,14 @@ func New(cfg Config) *Engine {
 		throttled: map[*array]*Task{},
 	}
 	e.leases = &leaseStore{
-		env:          env,
-		inventory:    e.inventory,
-		quota:        e.quota,
-		deadlines:    e.deadlines,
-		pools:        e.pools,
-		byKey:        map[work.Owner]*Lease{},
-		onHost:       map[int][]*Lease{},
-		lendersByGPU: map[int][]*Task{},
+		env:              env,
+		inventory:        e.inventory,
+		quota:            e.quota,
+		deadlines:        e.deadlines,
+		pools:            e.pools,
+		byKey:            map[work.Owner]*Lease{},
+		onHost:           map[int][]*Lease{},
+		parkedTasksByGPU: map[int][]*Task{},
 	}
 	e.taskStore = &taskStore{
 		env:        env,
@@ -155,14 +155,14 @@ func New(cfg Config) *Engine {
 		dependents: map[work.TaskID][]work.TaskID{},
 		webhooks:   map[work.TaskID]bool{},
 	}
-	e.wakeups = &wakeups{env: env, quota: e.quota, pools: e.pools, leases: e.leases, generations: map[int]uint64{}}
+	e.passTriggers = &passTriggers{env: env, quota: e.quota, pools: e.pools, leases: e.leases, hostGenerations: map[int]uint64{}}
 	e.guarantees = &guarantees{env: env, quota: e.quota, bookings: e.bookings, leases: e.leases}
 	e.placer = &placer{env, e.quota, e.bookings, e.pools, e.leases, e.guarantees}
 	e.quarantine = &quarantine{st, e.inventory, e.taskStore}
 	e.lifecycle = &lifecycle{st, e.bookings, e.pools, e.quarantine}
 	e.idle = &idlePolicy{st, e.deadlines, e.pools, e.leases, e.lifecycle}
 	e.sites = &siteReports{st, e.pools, e.leases, e.quarantine, e.lifecycle}
-	e.clients = &clients{st, e.lifecycle, e.idle}
+	e.clients = &externalLeases{st, e.lifecycle, e.idle}
 	e.elasticity = &elasticity{st, e.predictor, e.deadlines, e.pools, e.leases, e.placer, e.lifecycle}
 	e.hardware = &hardware{st, e.inventory, e.pools, e.leases, e.quarantine, e.lifecycle}
 	e.bookingPolicy = &bookingPolicy{st, e.quota, e.bookings, e.predictor, e.pools, e.guarantees, e.lifecycle}
@@ -176,7 +176,7 @@ func New(cfg Config) *Engine {
 		lifecycle: e.lifecycle,
 	}
 	e.admin = &admin{st, e.quota, e.bookings, e.registry, e.pools, e.leases, e.taskStore, e.bookingPolicy}
-	e.preemption = &preemption{st, e.quota, e.predictor, e.pools, e.leases, e.wakeups, e.placer, e.lifecycle}
+	e.preemption = &preemption{st, e.quota, e.predictor, e.pools, e.leases, e.passTriggers, e.placer, e.lifecycle}
 	e.backfill = &backfill{step: st, predictor: e.predictor, pools: e.pools, placer: e.placer}
 	e.scheduler = &scheduler{
 		step:       st,
@@ -189,13 +189,13 @@ func New(cfg Config) *Engine {
 	e.estimator = &estimator{env, e.bookings, e.predictor, e.pools, e.leases, e.placer}
 	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.pools, e.leases, e.taskStore, e.placer, e.estimator}
 	e.ttl = &ttlPolicy{
-		step:      st,
-		bookings:  e.bookings,
-		pools:     e.pools,
-		leases:    e.leases,
-		placer:    e.placer,
-		explainer: e.explainer,
-		lines:     map[lineKey]*stopwatch{},
+		step:        st,
+		bookings:    e.bookings,
+		pools:       e.pools,
+		leases:      e.leases,
+		placer:      e.placer,
+		explainer:   e.explainer,
+		stopwatches: map[stopwatchKey]*stopwatch{},
 	}
 
 	e.pools.fairShareClassOf = queue.FairShareClass
@@ -229,7 +229,7 @@ func (e *Engine) Step(now work.Time, ev Event) Output {
 		e.admission.submitOnEnd()
 		e.scheduler.run()
 	}
-	e.lifecycle.cancelRecalls()
+	e.lifecycle.cancelReleaseRequests()
 	e.taskControl.enforceRetention()
 	e.ttl.updateTTLs()
 	return e.out
@@ -243,7 +243,7 @@ func (st *step) emit(f Fact) {
 
 // record applies a fact. Wakeups come first because they need the state before the change.
 func (e *Engine) record(f Fact) {
-	e.wakeups.observe(f)
+	e.passTriggers.observe(f)
 	e.apply(f)
 	e.factsApplied++
 	if e.onFact != nil {
@@ -264,16 +264,16 @@ func (e *Engine) apply(fact Fact) {
 		e.quota.Apply(fact)
 	case DefaultsSet:
 		e.quota.Apply(fact)
-	case TokenSet, TokenRemoved, ServedSet:
+	case TokenSet, TokenRemoved, ModelDefinitionSet:
 		e.registry.Apply(fact)
-	case Rebound:
-		e.leases.applyRebound(f)
+	case PodBindingChanged:
+		e.leases.applyPodBindingChanged(f)
 	case ModelLearned, HostSharingChanged, NodeSetChanged:
 		e.inventory.Apply(e.now, fact)
-	case HostJoined, HostSet:
+	case HostJoined, HostInfoReplaced:
 		e.inventory.Apply(e.now, fact)
 		e.pools.refreshPrepartitioned()
-	case HostChanged:
+	case HostAvailabilityChanged:
 		// A host that is down may never return, so what is held there does not count against quotas.
 		// Remove the charges under the host's old state (-1), and add them back under its new state (1).
 		upChanged := e.cluster.Hosts[f.Host].Up != f.Up
@@ -284,13 +284,13 @@ func (e *Engine) apply(fact Fact) {
 		if upChanged {
 			e.leases.chargeHost(f.Host, 1)
 		}
-	case HostMoved:
+	case HostPoolChanged:
 		e.pools.unreserveHost(f)
 		e.leases.chargeHost(f.Host, -1)
 		e.inventory.Apply(e.now, fact)
 		e.leases.chargeHost(f.Host, 1)
 		e.pools.refreshPrepartitioned()
-	case GPUChanged:
+	case GPUHealthChanged:
 		e.inventory.Apply(e.now, fact)
 		e.leases.recheckParked(f)
 	case Faulted:
@@ -298,16 +298,16 @@ func (e *Engine) apply(fact Fact) {
 		e.taskStore.applyFaulted(f)
 	case Booked, BookingReviewed, BookingEnded:
 		e.bookings.Apply(e.now, fact)
-	case PoolSet, ModeSet, Reserved, UseClassified, ScaleOutRequested:
+	case PoolSet, ModeSet, ReservationSet, UtilisationClassified, ScaleOutRequested:
 		e.pools.apply(fact)
-	case Submitted, StateChanged, Held, Checkpointed, SpecChanged, SizeSet, RestartPlanned, ShadowDecision, Warned, TerminalAttached, TasksPurged, BeginReached, Notified, StatusNoted:
+	case Submitted, StateChanged, HoldChanged, Checkpointed, SpecChanged, SizeSet, RestartPlanned, ShadowDecision, Warned, TerminalAttached, TasksPurged, StartTimeReached, WebhookFinished, StatusNoted:
 		e.taskStore.apply(fact)
-	case Suspended, Woken, Resuming, Resizing, Resized, MoveFailed:
-		e.leases.applyMove(fact)
+	case Suspended, WakeRequested, Resuming, Resizing, Resized, MoveFailed:
+		e.leases.applyParkOrResize(fact)
 	case Suspending, Resumed, RestartCancelled:
-		e.leases.applyMove(fact)
+		e.leases.applyParkOrResize(fact)
 		e.taskStore.apply(fact)
-	case Closing, Progressed, Recalled:
+	case LeaseClosing, StartProgressed, ReleaseRequested:
 		e.leases.apply(fact)
 		e.taskStore.apply(fact)
 	default:
@@ -315,8 +315,8 @@ func (e *Engine) apply(fact Fact) {
 	}
 }
 
-// resume repeats every command that may have been lost in a restart or a failover.
-func (e *Engine) resume() {
+// resendAfterRecovery repeats every command that may have been lost in a restart or a failover.
+func (e *Engine) resendAfterRecovery() {
 	for _, l := range e.leases.sorted() {
 		if l.Expires != 0 && !l.Closing {
 			e.clients.extend(l)
@@ -331,7 +331,7 @@ func (e *Engine) resume() {
 		for _, t := range p.idle {
 			e.deadlines.recheckIdle(t)
 		}
-		e.deadlines.watchResizable(p)
+		e.deadlines.setResizeTimer(p)
 	}
 	for _, g := range e.cluster.GPUs {
 		if g.Health.OutOfService() {

@@ -27,7 +27,7 @@ type env struct {
 	timers       timer.Heap
 	factsApplied uint64 // number of state changes (facts) so far; used to invalidate caches
 
-	protected map[work.TaskID]bool // tasks that a PodDisruptionBudget protects; see Protect
+	pdbProtected map[work.TaskID]bool // tasks that a PodDisruptionBudget protects; see Protect
 
 	copyRates map[string]elastic.CopyRate // by host, as measured while parking; maintained by leaseStore
 
@@ -121,7 +121,7 @@ func (en *env) partOfProcess(o work.Owner) (*Lease, *Part) {
 }
 
 func (en *env) leasesOnGPU(n int) (out []*Lease) {
-	for _, h := range en.cluster.GPUs[n].Held {
+	for _, h := range en.cluster.GPUs[n].Allocations {
 		if l := en.leaseAt(h.Owner.Task, h.Owner.Epoch); l != nil && !slices.Contains(out, l) {
 			out = append(out, l)
 		}
@@ -174,10 +174,10 @@ func (en *env) grace(t *Task) time.Duration {
 	return en.cfg.Grace
 }
 
-// limitEnd returns the latest time at which a task releases its resources, given its time limit and grace period. A
+// latestReleaseTime returns the latest time at which a task releases its resources, given its time limit and grace period. A
 // task that is not running is assumed to start now. Without a time limit it returns the sentinel never.
-func (en *env) limitEnd(t *Task) work.Time {
-	if t.runTimeLimit() == 0 || t.Spec.External() {
+func (en *env) latestReleaseTime(t *Task) work.Time {
+	if t.runTimeLimit() == 0 || t.Spec.IsExternalLease() {
 		return never
 	}
 	return cmp.Or(t.runDeadline(), en.now.Add(t.limitLeft())).Add(en.grace(t))
@@ -185,8 +185,8 @@ func (en *env) limitEnd(t *Task) work.Time {
 
 // gpuMemory is the GPU memory that a task was measured to use, or else all that it holds, in MiB.
 func (en *env) gpuMemory(t *Task) int64 {
-	if t.Use.MemMiB > 0 {
-		return t.Use.MemMiB
+	if t.Utilisation.MemMiB > 0 {
+		return t.Utilisation.MemMiB
 	}
 	mem := int64(0)
 	for _, p := range t.lease.Parts {
@@ -209,14 +209,14 @@ func (en *env) hostName(l *Lease) string { return en.cluster.Hosts[l.Parts[0].Ho
 // restart.
 func (en *env) restartCost(t *Task) (int64, elastic.Cost) {
 	x := elastic.RestartCost(en.gpuMemory(t))
-	lost := en.now.Sub(t.Started) - t.savedWork(en.now)
+	lost := en.now.Sub(t.StartedAt) - t.savedWork(en.now)
 	return t.gpuTime(x.Total() + lost), x
 }
 
 // parkable reports whether a running task can be suspended. Gangs cannot, because their members wait for each other.
 // Fractional GPUs cannot, because a process on a MIG instance or under MPS cannot be moved off it.
 func (en *env) parkable(t *Task) bool {
-	if t.State != work.StateRunning || !t.pool.CanPark() || t.Spec.External() || !t.hasOpenLease() || len(t.lease.Parts) != 1 {
+	if t.State != work.StateRunning || !t.pool.CanPark() || t.Spec.IsExternalLease() || !t.hasOpenLease() || len(t.lease.Parts) != 1 {
 		return false
 	}
 	p := t.lease.Parts[0]
@@ -226,14 +226,14 @@ func (en *env) parkable(t *Task) bool {
 	}
 	h := en.cluster.Hosts[p.Host]
 	// The GPU memory must fit in the free host memory (h.MemMiB), unless the host reports no total (h.Info.MemMiB).
-	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.MemMiB >= en.gpuMemory(t))
+	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.FreeMemMiB >= en.gpuMemory(t))
 }
 
 // whyNoCheckpoint is why the driver cannot checkpoint one of a task's GPUs, or "" if it can.
 func (en *env) whyNoCheckpoint(t *Task) (reason string) {
 	if t.lease != nil {
 		en.findGPU(t.lease, func(g *placement.GPU) bool {
-			reason = en.cluster.Info(g.Number).Capabilities.NoCheckpoint
+			reason = en.cluster.Info(g.Number).Capabilities.NoCheckpointReason
 			return reason != ""
 		})
 	}
@@ -242,15 +242,15 @@ func (en *env) whyNoCheckpoint(t *Task) (reason string) {
 
 // mayPark reports whether the pool's policy allows parking an idle task now.
 func (en *env) mayPark(t *Task) bool {
-	return t.mode() == work.Dynamic && t.onIdle() == work.IdlePark && !t.exempt() && en.parkable(t) &&
+	return t.mode() == work.Dynamic && t.idleAction() == work.IdlePark && !t.exemptFromReclaim() && en.parkable(t) &&
 		(t.LastMovedAt == 0 || en.now >= t.LastMovedAt.Add(t.cooldown()))
 }
 
-// movable reports whether a running task may be resized or moved now.
-func (en *env) movable(t *Task) bool {
-	if t.State != work.StateRunning || !t.pool.partitions(t.Spec.Tenant) || t.exempt() ||
+// mayResizeOrMigrate reports whether a running task may be resized or moved now.
+func (en *env) mayResizeOrMigrate(t *Task) bool {
+	if t.State != work.StateRunning || !t.pool.slicesGPUsFor(t.Spec.Tenant) || t.exemptFromReclaim() ||
 		!t.hasOpenLease() ||
-		t.SizedBy != "" || // A user has pinned its size.
+		t.SizePinnedBy != "" || // A user has pinned its size.
 		t.LastMovedAt != 0 && en.now < t.LastMovedAt.Add(t.cooldown()) { // It was moved too recently.
 		return false
 	}
@@ -262,28 +262,28 @@ func (en *env) movable(t *Task) bool {
 // backoffUntil is when a task whose allocations keep failing may be placed again, or 0.
 func (en *env) backoffUntil(t *Task) work.Time {
 	// A task adopted from Kubernetes backs off at once, because its pods already held GPUs for a whole start timeout.
-	if t.Spec.Adopted != "" && t.State == work.Queued && t.Reason.Code == work.AllocTimeout {
-		return t.Queued.Add(backoff(2 + t.AllocFailures))
+	if t.Spec.AdoptedWorkload != "" && t.State == work.Queued && t.Reason.Code == work.AllocTimeout {
+		return t.QueuedAt.Add(backoff(2 + t.AllocFailures))
 	}
 	if t.AllocFailures < en.cfg.AllocRetries {
 		return 0
 	}
-	return t.Queued.Add(backoff(1 + t.AllocFailures - en.cfg.AllocRetries))
+	return t.QueuedAt.Add(backoff(1 + t.AllocFailures - en.cfg.AllocRetries))
 }
 
 // awaitsOwnGPUs reports whether a task that restarts for a resize or a move still holds its old slices. It is placed
 // only when they are free, because it may need them again.
 func (en *env) awaitsOwnGPUs(t *Task) bool {
-	restarting := t.State == work.Queued && (t.Reason.Code == work.Resized || t.Reason.Code == work.Moved)
+	restarting := t.State == work.Queued && (t.Reason.Code == work.Resized || t.Reason.Code == work.Migrated)
 	if t.newestLease == nil || !restarting {
 		return false
 	}
 	// It stops waiting if a command has failed or a host is down, because the slices may then never be freed.
-	return !slices.ContainsFunc(t.newestLease.Parts, func(p *Part) bool { return p.Tries > 0 || !en.cluster.Hosts[p.Host].Up })
+	return !slices.ContainsFunc(t.newestLease.Parts, func(p *Part) bool { return p.FailedCommands > 0 || !en.cluster.Hosts[p.Host].Up })
 }
 
-// hide makes GPUs unavailable to placement searches until unhide is called.
-func (en *env) hide(gpus []int) (unhide func()) {
+// hideFromPlacement makes GPUs unavailable to placement searches until unhide is called.
+func (en *env) hideFromPlacement(gpus []int) (unhide func()) {
 	if len(gpus) == 0 {
 		return func() {}
 	}
@@ -359,10 +359,12 @@ func gpusOf(parts []work.Part) (gpus []int) {
 func milli(s []work.Slice) int { return work.Part{Slices: s}.Milli() }
 
 // nominalMilli is the size that a request states, in thousandths of a GPU. A pool may round it up; see minMilli.
-func nominalMilli(r work.Request) int { return r.Count() * (1000*r.GPUs + r.Milli + r.QuotaMilli) }
+func nominalMilli(r work.Request) int {
+	return r.MemberCount() * (1000*r.GPUs + r.Milli + r.QuotaOnlyMilli)
+}
 
-// gpus converts thousandths of a GPU to GPUs.
-func gpus(milli int) float64 { return float64(milli) / 1000 }
+// milliToGPUs converts thousandths of a GPU to GPUs.
+func milliToGPUs(milli int) float64 { return float64(milli) / 1000 }
 
 func formatSeconds(d time.Duration) string { return work.FormatDuration(d.Round(time.Second)) }
 

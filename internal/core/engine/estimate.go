@@ -89,18 +89,18 @@ func (a gpuRelease) compare(b gpuRelease) int {
 }
 
 type queuedTask struct {
-	*lineRequest
-	id          work.TaskID
-	runTime     work.Time   // 0 if unknown
-	start       work.Time   // 0 if unknown
-	latestStart []work.Time // by group: its latest start before another tenant's booking
+	*subQueueRequest
+	id                       work.TaskID
+	runTime                  work.Time   // 0 if unknown
+	start                    work.Time   // 0 if unknown
+	latestStartBeforeBooking []work.Time // by group: its latest start before another tenant's booking
 
-	notBefore  work.Time   // the start of its own reservation
-	backfillBy []work.Time // by group: its latest start on GPUs that are reserved for another task
+	notBefore           work.Time   // the start of its own reservation
+	latestBackfillStart []work.Time // by group: its latest start on GPUs that are reserved for another task
 }
 
-// lineRequest is the request shared by the tasks of one queue.Line, a sub-queue of equivalent tasks.
-type lineRequest struct {
+// subQueueRequest is the request shared by the tasks of one queue.Line, a sub-queue of equivalent tasks.
+type subQueueRequest struct {
 	models        []int // the GPU models on which it can run
 	milli         int   // its size, in thousandths of a GPU
 	unschedulable bool  // it needs no GPU or is blocked, and gets no estimate
@@ -115,7 +115,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	for _, g := range es.cluster.GPUs {
 		if es.cluster.Hosts[g.Host].Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) {
 			m := es.cluster.ModelOf(g.Number)
-			groups[groupOf[g.Number]].free[m] += 1000 - g.Milli
+			groups[groupOf[g.Number]].free[m] += 1000 - g.AllocatedMilli
 		}
 	}
 	for i, x := range groups {
@@ -181,7 +181,7 @@ func (es *estimator) timeToRelease(l *Lease) (median, p90 time.Duration) {
 	switch {
 	case l.Closing:
 		return es.grace(l.task), es.grace(l.task)
-	case l.task.Spec.External():
+	case l.task.Spec.IsExternalLease():
 		return 0, 0
 	}
 	median, p90 = es.runTimeOrLimit(l.task, es.predictor.timeLeft(l.task))
@@ -200,7 +200,7 @@ func (es *estimator) runTimeOrLimit(t *Task, f forecast.Forecast) (median, p90 t
 	if f.HasEvidence() {
 		return f.P50, f.P90
 	}
-	if end := es.limitEnd(t); end < never {
+	if end := es.latestReleaseTime(t); end < never {
 		return end.Sub(es.now), end.Sub(es.now)
 	}
 	return 0, 0
@@ -214,7 +214,7 @@ func (sim *simulation) addRelease(after time.Duration, model, milli, group int) 
 
 // addQueue adds the head of the queue to both simulations, in rank order.
 func (es *estimator) addQueue(p *pool, likely, late *simulation) {
-	requests := map[*queue.Line]*lineRequest{}
+	requests := map[*queue.SubQueue]*subQueueRequest{}
 	for w := p.queue.Walk(es.pools.rank(p)); len(likely.queue) < maxEstimates; w.SkipTask() {
 		l, item, ok := w.Next()
 		if !ok {
@@ -226,7 +226,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		// cache.
 		if request == nil || es.awaitsOwnGPUs(t) {
 			r := p.requestOf(t)
-			request = &lineRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.Candidates(p.Name, r)}
+			request = &subQueueRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.CandidateModels(p.Name, r)}
 			request.unschedulable = request.milli == 0 ||
 				es.blockedByLatencyReserve(t) ||
 				es.placer.whyBlocked(t).Code != "" ||
@@ -246,7 +246,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 				latest = append(latest, min(es.placer.latestStart(t, x.booking), x.booking.From-1))
 			}
 		}
-		x := queuedTask{lineRequest: request, id: t.ID, runTime: work.Time(median), latestStart: latest, backfillBy: backfillBy}
+		x := queuedTask{subQueueRequest: request, id: t.ID, runTime: work.Time(median), latestStartBeforeBooking: latest, latestBackfillStart: backfillBy}
 		if r := t.reservation(); r != nil {
 			x.notBefore = r.ExpectedAt(es.now)
 		}
@@ -260,7 +260,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 // nil. It is 0 if t must wait for the reservation's task.
 func (es *estimator) latestBackfill(t *Task, r *Reservation) work.Time {
 	switch {
-	case r == nil || r.Task == t.ID || !r.preempts() && es.pools.overrides(t, es.tasks[r.Task]):
+	case r == nil || r.Task == t.ID || !r.preempts() && es.pools.mayTakeReservationOf(t, es.tasks[r.Task]):
 		return never // There is no deadline.
 	case r.preempts(): // GPUs that are freed by preemption go only to the preemptor.
 		return 0
@@ -317,7 +317,7 @@ func (sim *simulation) releaseNext() (at work.Time, ok bool) {
 // fitsOwnBooking reports whether a task fits on its tenant's booking, where it waits for no other task.
 func (sim *simulation) fitsOwnBooking(x *queuedTask, at work.Time) bool {
 	for i, group := range sim.groups {
-		ownBooking := group.booking != nil && x.latestStart[i] == never // Another tenant's booking sets a latest start.
+		ownBooking := group.booking != nil && x.latestStartBeforeBooking[i] == never // Another tenant's booking sets a latest start.
 		if ownBooking && at >= group.booking.From && at < group.booking.To &&
 			slices.ContainsFunc(x.models, func(m int) bool { return group.free[m] >= x.milli }) {
 			return true
@@ -333,8 +333,8 @@ func (sim *simulation) tryStart(x *queuedTask, at work.Time) bool {
 	}
 	mayUseGroup := func(i int) bool {
 		// Without a booking, latestStart is never, so the nil booking is not read.
-		bookingAllows := at <= x.latestStart[i] || at >= sim.groups[i].booking.To
-		return bookingAllows && (sim.groups[i].reservation == nil || at <= x.backfillBy[i])
+		bookingAllows := at <= x.latestStartBeforeBooking[i] || at >= sim.groups[i].booking.To
+		return bookingAllows && (sim.groups[i].reservation == nil || at <= x.latestBackfillStart[i])
 	}
 	for _, m := range x.models {
 		free := 0

@@ -11,7 +11,7 @@ import (
 // processes). Reports may be delivered more than once. A "part" below is the allocation of one gang member, which a
 // work.Owner identifies, and to "carve" is to create its GPU slices.
 //
-// The events of a task's usual life (Submit, CarveDone, StartDone, ProcessExited,
+// The events of a task's usual life (Submit, CreateSlicesDone, StartDone, ProcessExited,
 // FreeDone) may also be given by pointer. Step keeps no pointer to an event, so the
 // simulator uses the same memory for the next ones.
 type Event interface{ apply(*Engine) }
@@ -40,13 +40,13 @@ type (
 		Caller string // the name of the user or token, if any; see work.Reason.By
 	}
 	// Hold holds or releases a queued task.
-	Hold Held
+	Hold HoldChanged
 	// Checkpoint reports that a running task has written a checkpoint.
 	Checkpoint struct{ Task work.TaskID }
-	// Finish reports that a task has done all of its work, so that it is not requeued if it is told to stop.
-	Finish struct{ Task work.TaskID }
-	// Preempt requeues a running task at a user's request.
-	Preempt taskRequest
+	// DeclareFinished reports that a task has done all of its work, so that it is not requeued if it is told to stop.
+	DeclareFinished struct{ Task work.TaskID }
+	// Requeue requeues a running task at a user's request.
+	Requeue taskRequest
 	// Renew extends an external client's lease by its TTL. Clients and tasks may also report their load with it.
 	Renew struct {
 		Task  work.TaskID
@@ -64,8 +64,8 @@ type (
 	SetToken struct{ Token work.Token }
 	// RemoveToken revokes a token.
 	RemoveToken struct{ ID string }
-	// SetServed creates or replaces a model definition, or removes it if Model is empty.
-	SetServed ServedSet
+	// SetModelDefinition creates or replaces a model definition, or removes it if Model is empty.
+	SetModelDefinition ModelDefinitionSet
 	// SetPools creates or updates pools. A pool that is not listed is marked as removed, but stays for its tasks
 	// and hosts.
 	SetPools struct{ Pools []work.Pool }
@@ -76,7 +76,7 @@ type (
 	// Inventory reports a site's hardware. Unless Partial is set, a known host of the site that is in neither Hosts nor
 	// Unreachable is treated as lost.
 	Inventory struct {
-		Driver      string   // the site
+		Site        string   // the site
 		Partial     bool     // hosts that are not listed stay as they are
 		Unreachable []string // host names
 		Models      []gpu.Model
@@ -86,10 +86,10 @@ type (
 		Verdicts []Verdict
 		Faults   []Fault // oldest first for each GPU
 	}
-	// CarveDone reports that the slices of a part were created.
-	CarveDone Carved
-	// CarveFailed reports that the driver could not create the slices of a part.
-	CarveFailed failure
+	// CreateSlicesDone reports that the slices of a part were created.
+	CreateSlicesDone SlicesCreated
+	// CreateSlicesFailed reports that the driver could not create the slices of a part.
+	CreateSlicesFailed failure
 	// FreeDone reports that an owner's slices no longer exist.
 	FreeDone struct{ Owner work.Owner }
 	// FreeFailed reports that slices may still exist; freeing is retried.
@@ -108,8 +108,8 @@ type (
 		Owner work.Owner
 		Exit  work.Exit
 	}
-	// ProcessUnclear reports that a runner could not report on a process or stop it. It may still run.
-	ProcessUnclear failure
+	// ProcessControlFailed reports that a runner could not report on a process or stop it. It may still run.
+	ProcessControlFailed failure
 	// ProcessesSeen lists the processes at a site, so that those without a lease are stopped.
 	ProcessesSeen struct {
 		Site   string
@@ -135,7 +135,7 @@ type (
 	// ResumeRefused reports that a member is still suspended, and can resume only on its previous GPUs.
 	ResumeRefused failure
 	// ResizeDone reports that the slices of a part have their new sizes.
-	ResizeDone Carved
+	ResizeDone SlicesCreated
 	// ResizeFailed reports that the slices of a part have kept their old sizes.
 	ResizeFailed failure
 	// Resize pins each member of a task to a size in thousandths of GPUs; 0 unpins it.
@@ -144,10 +144,10 @@ type (
 		Milli int
 		By    string
 	}
-	// Attend reports whether a task's terminal is attached.
-	Attend TerminalAttached
-	// Change changes a task's priority or limits; nil keeps a value. Once it has started, only MaxRuntime can change.
-	Change struct {
+	// SetTerminalAttached reports whether a task's terminal is attached.
+	SetTerminalAttached TerminalAttached
+	// ChangeSpec changes a task's priority or limits; nil keeps a value. Once it has started, only MaxRuntime can change.
+	ChangeSpec struct {
 		Task       work.TaskID
 		By         string
 		Priority   *work.Priority
@@ -190,8 +190,8 @@ type (
 		Host string // its name
 		By   string
 	}
-	// Resume is sent after recovery. The engine resends every command that may have been lost.
-	Resume struct{}
+	// ResendAfterRecovery is sent after recovery. The engine resends every command that may have been lost.
+	ResendAfterRecovery struct{}
 	// Tick only advances the engine's clock.
 	Tick struct{}
 )
@@ -206,19 +206,19 @@ type UsageSample struct {
 
 // Verdict is the action that a driver requests for an unhealthy GPU; see driver.Verdict.
 type Verdict struct {
-	ID     string      // the GPU's ID
-	Do     gpu.Verdict // the action, such as cordon or drain
-	Why    string
+	GPUID  string      // the GPU's ID
+	Action gpu.Verdict // the action, such as cordon or drain
+	Reason string
 	Remedy string
 }
 
 // Fault is a GPU error caused by a task's process; see driver.Fault.
 type Fault struct {
-	ID    string // the GPU's ID
-	At    work.Time
-	Owner work.Owner // zero = not known
-	Code  string
-	What  string // a description of Code
+	GPUID       string // the GPU's ID
+	At          work.Time
+	Owner       work.Owner // zero = not known
+	Code        string
+	Description string // a description of Code
 }
 
 // ObservedPart is a set of slices that exists on a host.
@@ -227,52 +227,58 @@ type ObservedPart struct {
 	Owner work.Owner
 }
 
-func (ev Submit) apply(e *Engine)         { e.out.Err = e.admission.submit(&ev.Spec, nil) }
-func (ev Cancel) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.cancel) }
-func (ev Hold) apply(e *Engine)           { onActiveTask(e, ev.Task, ev, e.taskControl.hold) }
-func (ev Checkpoint) apply(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.checkpoint) }
-func (ev Finish) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.declareFinished) }
-func (ev Preempt) apply(e *Engine)        { onActiveTask(e, ev.Task, ev, e.taskControl.requeue) }
-func (ev Renew) apply(e *Engine)          { e.out.Err = e.clients.renew(ev) }
-func (ev RenewAll) apply(e *Engine)       { e.clients.renewAll(ev.Leases) }
-func (ev Release) apply(e *Engine)        { e.out.Err = e.clients.release(ev) }
-func (ev SetToken) apply(e *Engine)       { e.out.Err = e.admin.setToken(ev.Token) }
-func (ev RemoveToken) apply(e *Engine)    { e.out.Err = e.admin.removeToken(ev.ID) }
-func (ev SetServed) apply(e *Engine)      { e.out.Err = e.admin.setServedModel(ServedSet(ev)) }
-func (ev SetPools) apply(e *Engine)       { e.out.Err = e.admin.setPools(ev.Pools) }
-func (ev SetTenant) apply(e *Engine)      { e.out.Err = e.admin.setTenant(ev.Tenant) }
-func (ev RemoveTenant) apply(e *Engine)   { e.out.Err = e.admin.removeTenant(ev.Name) }
-func (ev Inventory) apply(e *Engine)      { e.out.Err = e.hardware.sync(ev) }
-func (ev CarveDone) apply(e *Engine)      { e.sites.carveDone(ev) }
-func (ev CarveFailed) apply(e *Engine)    { e.sites.carveFailed(ev) }
-func (ev FreeDone) apply(e *Engine)       { e.sites.freeDone(ev.Owner) }
-func (ev FreeFailed) apply(e *Engine)     { e.sites.freeFailed(ev) }
-func (ev Progress) apply(e *Engine)       { e.sites.progress(ev) }
-func (ev StartDone) apply(e *Engine)      { e.sites.startDone(ev.Owner) }
-func (ev StartFailed) apply(e *Engine)    { e.sites.startFailed(ev) }
-func (ev ProcessExited) apply(e *Engine)  { e.sites.processExited(ev) }
-func (ev ProcessUnclear) apply(e *Engine) { e.sites.processStateUnknown(ev) }
-func (ev ProcessesSeen) apply(e *Engine)  { e.sites.processesSeen(ev) }
-func (ev Usage) apply(e *Engine)          { e.idle.addSamples(ev.Samples) }
-func (ev Wake) apply(e *Engine)           { onActiveTask(e, ev.Task, ev, e.idle.wakeOnRequest) }
-func (ev Park) apply(e *Engine)           { onActiveTask(e, ev.Task, ev, e.idle.parkOnRequest) }
-func (ev SuspendDone) apply(e *Engine)    { e.sites.suspendDone(ev) }
-func (ev SuspendFailed) apply(e *Engine)  { e.sites.suspendFailed(ev) }
-func (ev ResumeDone) apply(e *Engine)     { e.sites.resumeDone(ev.Owner) }
-func (ev ResumeFailed) apply(e *Engine)   { e.sites.resumeFailed(ev) }
-func (ev ResumeRefused) apply(e *Engine)  { e.sites.resumeRefused(ev) }
-func (ev ResizeDone) apply(e *Engine)     { e.sites.resizeDone(ev) }
-func (ev ResizeFailed) apply(e *Engine)   { e.sites.resizeFailed(ev) }
-func (ev Resize) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.elasticity.resizeOnRequest) }
-func (ev SetMode) apply(e *Engine)        { e.out.Err = e.admin.setMode(ev) }
-func (ev SetGPUVerdict) apply(e *Engine)  { e.out.Err = e.hardware.setOperatorVerdict(ev) }
-func (ev RemoveHost) apply(e *Engine)     { e.out.Err = e.hardware.removeHost(ev) }
-func (ev Attend) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.idle.setAttended) }
-func (ev Change) apply(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.amend) }
-func (ev Book) apply(e *Engine)           { e.out.Err = e.bookingPolicy.book(ev) }
-func (ev Unbook) apply(e *Engine)         { e.out.Err = e.bookingPolicy.unbook(ev) }
-func (Resume) apply(e *Engine)            { e.sites.assumeStopSignalsSent(); e.resume() }
-func (Tick) apply(*Engine)                {}
+func (ev Submit) apply(e *Engine)     { e.out.Err = e.admission.submit(&ev.Spec, nil) }
+func (ev Cancel) apply(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.cancel) }
+func (ev Hold) apply(e *Engine)       { onActiveTask(e, ev.Task, ev, e.taskControl.hold) }
+func (ev Checkpoint) apply(e *Engine) { onActiveTask(e, ev.Task, ev, e.taskControl.checkpoint) }
+func (ev DeclareFinished) apply(e *Engine) {
+	onActiveTask(e, ev.Task, ev, e.taskControl.declareFinished)
+}
+func (ev Requeue) apply(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.requeue) }
+func (ev Renew) apply(e *Engine)       { e.out.Err = e.clients.renew(ev) }
+func (ev RenewAll) apply(e *Engine)    { e.clients.renewAll(ev.Leases) }
+func (ev Release) apply(e *Engine)     { e.out.Err = e.clients.release(ev) }
+func (ev SetToken) apply(e *Engine)    { e.out.Err = e.admin.setToken(ev.Token) }
+func (ev RemoveToken) apply(e *Engine) { e.out.Err = e.admin.removeToken(ev.ID) }
+func (ev SetModelDefinition) apply(e *Engine) {
+	e.out.Err = e.admin.setModelDefinition(ModelDefinitionSet(ev))
+}
+func (ev SetPools) apply(e *Engine)             { e.out.Err = e.admin.setPools(ev.Pools) }
+func (ev SetTenant) apply(e *Engine)            { e.out.Err = e.admin.setTenant(ev.Tenant) }
+func (ev RemoveTenant) apply(e *Engine)         { e.out.Err = e.admin.removeTenant(ev.Name) }
+func (ev Inventory) apply(e *Engine)            { e.out.Err = e.hardware.sync(ev) }
+func (ev CreateSlicesDone) apply(e *Engine)     { e.sites.createSlicesDone(ev) }
+func (ev CreateSlicesFailed) apply(e *Engine)   { e.sites.createSlicesFailed(ev) }
+func (ev FreeDone) apply(e *Engine)             { e.sites.freeDone(ev.Owner) }
+func (ev FreeFailed) apply(e *Engine)           { e.sites.freeFailed(ev) }
+func (ev Progress) apply(e *Engine)             { e.sites.progress(ev) }
+func (ev StartDone) apply(e *Engine)            { e.sites.startDone(ev.Owner) }
+func (ev StartFailed) apply(e *Engine)          { e.sites.startFailed(ev) }
+func (ev ProcessExited) apply(e *Engine)        { e.sites.processExited(ev) }
+func (ev ProcessControlFailed) apply(e *Engine) { e.sites.processStateUnknown(ev) }
+func (ev ProcessesSeen) apply(e *Engine)        { e.sites.processesSeen(ev) }
+func (ev Usage) apply(e *Engine)                { e.idle.addSamples(ev.Samples) }
+func (ev Wake) apply(e *Engine)                 { onActiveTask(e, ev.Task, ev, e.idle.wakeOnRequest) }
+func (ev Park) apply(e *Engine)                 { onActiveTask(e, ev.Task, ev, e.idle.parkOnRequest) }
+func (ev SuspendDone) apply(e *Engine)          { e.sites.suspendDone(ev) }
+func (ev SuspendFailed) apply(e *Engine)        { e.sites.suspendFailed(ev) }
+func (ev ResumeDone) apply(e *Engine)           { e.sites.resumeDone(ev.Owner) }
+func (ev ResumeFailed) apply(e *Engine)         { e.sites.resumeFailed(ev) }
+func (ev ResumeRefused) apply(e *Engine)        { e.sites.resumeRefused(ev) }
+func (ev ResizeDone) apply(e *Engine)           { e.sites.resizeDone(ev) }
+func (ev ResizeFailed) apply(e *Engine)         { e.sites.resizeFailed(ev) }
+func (ev Resize) apply(e *Engine)               { onActiveTask(e, ev.Task, ev, e.elasticity.resizeOnRequest) }
+func (ev SetMode) apply(e *Engine)              { e.out.Err = e.admin.setMode(ev) }
+func (ev SetGPUVerdict) apply(e *Engine)        { e.out.Err = e.hardware.setOperatorVerdict(ev) }
+func (ev RemoveHost) apply(e *Engine)           { e.out.Err = e.hardware.removeHost(ev) }
+func (ev SetTerminalAttached) apply(e *Engine) {
+	onActiveTask(e, ev.Task, ev, e.idle.setTerminalAttached)
+}
+func (ev ChangeSpec) apply(e *Engine)       { onActiveTask(e, ev.Task, ev, e.taskControl.amend) }
+func (ev Book) apply(e *Engine)             { e.out.Err = e.bookingPolicy.book(ev) }
+func (ev Unbook) apply(e *Engine)           { e.out.Err = e.bookingPolicy.unbook(ev) }
+func (ResendAfterRecovery) apply(e *Engine) { e.sites.assumeStopSignalsSent(); e.resendAfterRecovery() }
+func (Tick) apply(*Engine)                  {}
 
 // onActiveTask passes a request to its handler, unless its task is unknown or has ended.
 func onActiveTask[E Event](e *Engine, id work.TaskID, ev E, handle func(*Task, E) error) {
@@ -283,12 +289,12 @@ func onActiveTask[E Event](e *Engine, id work.TaskID, ev E, handle func(*Task, E
 	e.out.Err = err
 }
 
-// Done returns the event that reports a command's success. It returns nil for Watch and Stop, which are answered by
+// SuccessEvent returns the event that reports a command's success. It returns nil for Watch and Stop, which are answered by
 // ProcessExited.
-func Done(w work.Command, devices []string) Event {
+func SuccessEvent(w work.Command, devices []string) Event {
 	switch w.Action {
-	case work.Carve:
-		return CarveDone{w.Owner, devices}
+	case work.CreateSlices:
+		return CreateSlicesDone{w.Owner, devices}
 	case work.Resize:
 		return ResizeDone{w.Owner, devices}
 	case work.Free:
@@ -304,11 +310,11 @@ func Done(w work.Command, devices []string) Event {
 	return nil
 }
 
-// Failed is the event for a command that failed.
-func Failed(w work.Command, reason string) Event {
+// FailureEvent is the event for a command that failed.
+func FailureEvent(w work.Command, reason string) Event {
 	switch w.Action {
-	case work.Carve:
-		return CarveFailed{w.Owner, reason}
+	case work.CreateSlices:
+		return CreateSlicesFailed{w.Owner, reason}
 	case work.Resize:
 		return ResizeFailed{w.Owner, reason}
 	case work.Free:
@@ -320,5 +326,5 @@ func Failed(w work.Command, reason string) Event {
 	case work.Resume:
 		return ResumeFailed{w.Owner, reason}
 	}
-	return ProcessUnclear{w.Owner, reason}
+	return ProcessControlFailed{w.Owner, reason}
 }

@@ -50,13 +50,13 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 	switch {
 	case t.State == work.Queued:
 		x.Reason = ex.whyWaiting(t)
-		if x.Reason.Code == work.WaitGPUs || x.Reason.Code == work.WaitReserved {
+		if x.Reason.Code == work.WaitGPUs || x.Reason.Code == work.WaitOwnReservation {
 			x.Reason.Msg += ex.suggestPreemption(t)
 		}
 		if t.inQueue {
 			x.Start = ex.estimator.estimateStarts(t.Spec.Pool)[id]
 			x.Suggestions = ex.estimator.alternatives(t)
-			x.Ahead = t.pool.queue.Ahead(t.pool.queue.Line(t.kind), t.item, ex.pools.rank(t.pool))
+			x.Ahead = t.pool.queue.Ahead(t.pool.queue.SubQueue(t.subQueueKey), t.item, ex.pools.rank(t.pool))
 		}
 		if t.Reason.Code != "" { // it has been placed before
 			x.Reason.Msg += "; previously: " + t.Reason.Msg
@@ -65,7 +65,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		x.Reason = ex.whyParked(t)
 	case t.State == work.StateRunning && !t.nonPreemptible() && ex.leases.onLentGPU(t):
 		x.Reason.Msg += "; its GPU is borrowed from a parked task, and it is preempted when that task wakes"
-	case t.State == work.StateRunning && ex.unavailableGPU(t) != nil && !t.lease.Closing && !t.lease.Recalled:
+	case t.State == work.StateRunning && ex.unavailableGPU(t) != nil && !t.lease.Closing && !t.lease.ReleaseRequested:
 		g := ex.unavailableGPU(t)
 		x.Reason.Msg += fmt.Sprintf("; its GPU %d is %s (%s), but it keeps running there",
 			g.Number, g.Health, ex.inventory.OutOfServiceReason(g.Number))
@@ -92,9 +92,9 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 		return reason
 	}
 	if ex.blockedByLatencyReserve(t) {
-		return work.Reasonf(work.WaitReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; "+
+		return work.Reasonf(work.WaitLatencyReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; "+
 			"other tasks use or have reserved %g, and this task needs %g more",
-			p.Name, p.ReserveGPUs, gpus(ex.trainingCapacity(p)+t.latencyReserve()), gpus(ex.trainingCommitted(t)), gpus(ex.minMilli(t)))
+			p.Name, p.LatencyReserveGPUs, milliToGPUs(ex.trainingCapacity(p)+t.latencyReserve()), milliToGPUs(ex.trainingCommitted(t)), milliToGPUs(ex.minMilli(t)))
 	}
 	if reason := ex.whyBooked(t); reason.Code != "" {
 		return reason
@@ -109,12 +109,12 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 		_, reason := ex.placer.choose(t, q)
 		return cmp.Or(reason, work.Reasonf(work.WaitTurn, "it fits now and is next in the queue"))
 	}
-	if reason := ex.whyWithheld(t, q); reason.Code != "" {
+	if reason := ex.whyModelLimitOrHostReserve(t, q); reason.Code != "" {
 		return reason
 	}
 	// Search again with the reservations lifted, to see whether another task's reservation is the obstacle.
-	suspended := ex.suspendAll(p.Reservations)
-	defer ex.reinstate(p, suspended)
+	suspended := ex.suspendReservations(p.Reservations)
+	defer ex.reinstateReservations(p, suspended)
 	if i := slices.IndexFunc(suspended, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
 		reservation := suspended[i]
 		owner := ex.tasks[reservation.Task]
@@ -124,38 +124,38 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	}
 	reason := ex.cluster.WhyNoFit(p.Name, t.Spec.Tenant, r)
 	if own := t.reservation(); own != nil {
-		reason.Code = work.WaitReserved
+		reason.Code = work.WaitOwnReservation
 		reason.Msg += "; GPUs are reserved for it as they become free, start " + ex.describeETA(own)
 	}
 	reason.Msg += ex.inventory.UnavailableNote(p.Name)
 	return reason
 }
 
-// whyWithheld explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU and memory that
+// whyModelLimitOrHostReserve explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU and memory that
 // are set aside for GPU tasks. Otherwise it returns the zero Reason.
-func (ex *explainer) whyWithheld(t *Task, q placement.Query) work.Reason {
+func (ex *explainer) whyModelLimitOrHostReserve(t *Task, q placement.Query) work.Reason {
 	unrestricted := placement.Query{Pool: q.Pool, Tenant: q.Tenant, Request: q.Request}
-	restricted := q.KeepFree != nil || len(q.Blocked) > 0 // CPU and memory are set aside, or GPU models are ruled out.
+	restricted := q.HostReserve != nil || len(q.BlockedModels) > 0 // CPU and memory are set aside, or GPU models are ruled out.
 	if !restricted || ex.cluster.Find(unrestricted) == nil {
 		return work.Reason{}
 	}
-	for _, m := range ex.cluster.Candidates(q.Pool, q.Request) {
-		if q.Blocked[m] {
+	for _, m := range ex.cluster.CandidateModels(q.Pool, q.Request) {
+		if q.BlockedModels[m] {
 			return ex.quota.WhyOverModelLimit(q.Tenant, ex.cluster.ModelAt(m).Key, ex.minMilli(t))
 		}
 	}
-	return work.Reasonf(work.WaitHost, "it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)",
+	return work.Reasonf(work.WaitCPUOrMemory, "it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)",
 		percent(t.pool.HostShare))
 }
 
 // whyGated explains why a task is kept out of the queue: a hold, a start time or a dependency. An adopted task stands
 // for Kubernetes pods that gpupool did not create.
 func (ex *explainer) whyGated(t *Task) work.Reason {
-	if t.Held {
-		if t.Spec.Adopted != "" && t.Spec.Hold {
+	if t.OnHold {
+		if t.Spec.AdoptedWorkload != "" && t.Spec.Hold {
 			return work.Reasonf(work.WaitHeld, "the pod before it was stopped at a time limit or for idling: to run again, delete this pod, or run gpupool task release %d", t.ID)
 		}
-		if t.Spec.Adopted != "" {
+		if t.Spec.AdoptedWorkload != "" {
 			return work.Reasonf(work.WaitHeld, "not all of its pods are here: some are gone and not yet replaced, or they run in another cluster")
 		}
 		return work.Reasonf(work.WaitHeld, "it is on hold: release it with gpupool task release %d", t.ID)
@@ -181,15 +181,15 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 		return work.Reason{}
 	}
 	// The task fits with the booked GPUs. The booking is the obstacle only if it does not fit without them.
-	defer ex.hide(ex.placer.bookedGPUs(t))()
+	defer ex.hideFromPlacement(ex.placer.bookedGPUs(t))()
 	if ex.cluster.Find(ex.placer.query(t)) != nil {
 		return work.Reason{}
 	}
 	b := ex.bookings.All()[first]
-	reason := work.Reasonf(work.WaitBooked, "%s booked by %s from %s to %s", gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
+	reason := work.Reasonf(work.WaitOtherTenantBooking, "%s booked by %s from %s to %s", gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
 	if ex.now < b.From {
 		remedy := "a --max-runtime that ends earlier, or --checkpoint-every,"
-		if t.Spec.External() {
+		if t.Spec.IsExternalLease() {
 			remedy = "--gives-back and an hour to spare,"
 		} else if t.Spec.NoPreempt {
 			remedy = "a --max-runtime that ends earlier,"
@@ -204,7 +204,7 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 	p := t.lease.Parts[0]
 	host := ex.cluster.Hosts[p.Host].Info.Name
 	switch {
-	case p.Phase == PhaseCarving || p.Phase == PhaseResuming:
+	case p.Phase == PhaseCreatingSlices || p.Phase == PhaseResuming:
 		reason = work.Reasonf(work.Woken, "it was woken, has GPUs on %s again, and is resuming", host)
 	case t.WakeRequested && ex.placer.whyWakeForbidden(t).Code != "":
 		reason = ex.placer.whyWakeForbidden(t)
@@ -214,7 +214,7 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 			where = "its original GPUs on " + host + ", because the driver cannot resume it on others"
 		}
 		reason = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %s; %s%s",
-			formatSeconds(ex.now.Sub(t.Queued)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
+			formatSeconds(ex.now.Sub(t.QueuedAt)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
 	default:
 		reason.Msg = "it is parked on " + host + ": " + reason.Msg
 	}
@@ -230,7 +230,7 @@ func (ex *explainer) wakeObstacle(t *Task) string {
 		return "the tasks on them are being preempted"
 	case anyGPU(original, func(g int) bool { return slices.Contains(ex.placer.bookedGPUs(t), g) }):
 		return "another tenant has booked them"
-	case anyGPU(original, func(g int) bool { return len(ex.cluster.GPUs[g].Held) > 0 }):
+	case anyGPU(original, func(g int) bool { return len(ex.cluster.GPUs[g].Allocations) > 0 }):
 		return "they are held by tasks that it cannot preempt now"
 	}
 	return "they are reserved or unavailable"
@@ -239,7 +239,7 @@ func (ex *explainer) wakeObstacle(t *Task) string {
 // unknownStateNote mentions a member whose state is unknown.
 func (ex *explainer) unknownStateNote(l *Lease) string {
 	for _, p := range l.Parts {
-		if l.mayRun(p) && p.Phase != PhaseVacating && p.RetryAt > ex.now {
+		if l.mayHaveProcess(p) && p.Phase != PhaseVacating && p.RetryAt > ex.now {
 			return fmt.Sprintf("; its process state is unknown (%s): it keeps its resources and is checked again in %s",
 				p.LastError, formatSeconds(p.RetryAt.Sub(ex.now)))
 		}
@@ -276,7 +276,7 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 		return fmt.Sprintf("; it would fit if %s migrated", taskList(tasksOf(m.Victims), ex.visibleTo(t)))
 	}
 	below := t.Spec.Priority + 1 // A larger number is a lower priority.
-	if below >= work.Priorities {
+	if below >= work.NumPriorities {
 		return ""
 	}
 	if y, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: below, CandidateFor: ex.asVictim}); ok && len(y.Victims) > 0 {
@@ -290,7 +290,7 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 // asVictim describes a running task as a preemption candidate, whose cost is the work that it would lose.
 func (ex *explainer) asVictim(o work.Owner) (recall.Candidate, bool) {
 	l := ex.leaseAt(o.Task, o.Epoch)
-	if l == nil || l.task.Spec.External() || !l.steady() {
+	if l == nil || l.task.Spec.IsExternalLease() || !l.runningSteadily() {
 		return recall.Candidate{}, false
 	}
 	return recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Cost: l.task.gpuTime(l.task.unsavedWork(ex.now))}, true
@@ -311,7 +311,7 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 	if l == nil || l.Closing || t.nonPreemptible() || l.milli() == 0 {
 		return ""
 	}
-	if o := ex.tasks[t.Backfill.For]; o != nil && o.State == work.Queued && ex.limitEnd(t) > t.Backfill.Until {
+	if o := ex.tasks[t.Backfill.For]; o != nil && o.State == work.Queued && ex.latestReleaseTime(t) > t.Backfill.Until {
 		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it may be preempted if it still runs at %s",
 			ex.nameFor(o, t), truncateToMinute(t.Backfill.Until).Text())
 	}
@@ -324,7 +324,7 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 	}
 	holds := func(gpu int) bool { return slices.Contains(ex.leasesOnGPU(gpu), l) }
 	for _, b := range ex.bookings.All() {
-		if b.Tenant != t.Spec.Tenant && ex.now < b.From && ex.limitEnd(t) > b.From && slices.ContainsFunc(b.GPUs, holds) {
+		if b.Tenant != t.Spec.Tenant && ex.now < b.From && ex.latestReleaseTime(t) > b.From && slices.ContainsFunc(b.GPUs, holds) {
 			return fmt.Sprintf("its GPU is borrowed until another tenant's booking begins: it is preempted if it still runs at %s",
 				b.From.Text())
 		}

@@ -21,28 +21,28 @@ type Fact interface{ Kind() string }
 //
 //nolint:revive // each is documented where it is defined
 type (
-	TenantSet          = quota.TenantSet
-	DefaultsSet        = quota.DefaultsSet
-	TenantRemoved      = quota.TenantRemoved
-	TokenSet           = registry.TokenSet
-	TokenRemoved       = registry.TokenRemoved
-	ServedSet          = registry.ServedSet
-	Booked             = booking.Booked
-	BookingReviewed    = booking.BookingReviewed
-	BookingEnded       = booking.BookingEnded
-	ModelLearned       = inventory.ModelLearned
-	HostJoined         = inventory.HostJoined
-	HostSet            = inventory.HostSet
-	HostChanged        = inventory.HostChanged
-	HostMoved          = inventory.HostMoved
-	HostSharingChanged = inventory.HostSharingChanged
-	NodeSetChanged     = inventory.NodeSetChanged
-	GPUChanged         = inventory.GPUChanged
-	Faulted            = inventory.Faulted
-	FaultRecord        = inventory.FaultRecord
-	GPUFaults          = inventory.GPUFaults
-	GPUHealth          = inventory.GPUHealth
-	VerdictRecord      = inventory.VerdictRecord
+	TenantSet               = quota.TenantSet
+	DefaultsSet             = quota.DefaultsSet
+	TenantRemoved           = quota.TenantRemoved
+	TokenSet                = registry.TokenSet
+	TokenRemoved            = registry.TokenRemoved
+	ModelDefinitionSet      = registry.ModelDefinitionSet
+	Booked                  = booking.Booked
+	BookingReviewed         = booking.BookingReviewed
+	BookingEnded            = booking.BookingEnded
+	ModelLearned            = inventory.ModelLearned
+	HostJoined              = inventory.HostJoined
+	HostInfoReplaced        = inventory.HostInfoReplaced
+	HostAvailabilityChanged = inventory.HostAvailabilityChanged
+	HostPoolChanged         = inventory.HostPoolChanged
+	HostSharingChanged      = inventory.HostSharingChanged
+	NodeSetChanged          = inventory.NodeSetChanged
+	GPUHealthChanged        = inventory.GPUHealthChanged
+	Faulted                 = inventory.Faulted
+	FaultRecord             = inventory.FaultRecord
+	GPUFaults               = inventory.GPUFaults
+	GPUHealth               = inventory.GPUHealth
+	VerdictRecord           = inventory.VerdictRecord
 )
 
 type (
@@ -50,9 +50,9 @@ type (
 	PoolSet struct {
 		Pool work.Pool `json:"pool"`
 	}
-	// Recalled states that an external client must return its lease. If Cancelled is set, the client may keep it after
+	// ReleaseRequested states that an external client must return its lease. If Cancelled is set, the client may keep it after
 	// all.
-	Recalled struct {
+	ReleaseRequested struct {
 		Task      work.TaskID `json:"task"`
 		Epoch     uint32      `json:"epoch"`
 		Cancelled bool        `json:"off,omitempty"`
@@ -70,17 +70,17 @@ type (
 		RerunOf work.TaskID `json:"rerun_of,omitempty"`  // the ended task that it replaces
 		OnEndOf work.TaskID `json:"on_end_of,omitempty"` // the ended task whose on-end command it runs
 	}
-	// BeginReached states that a queued task's start time has come.
-	BeginReached struct {
+	// StartTimeReached states that a queued task's start time has come.
+	StartTimeReached struct {
 		Task work.TaskID `json:"task"`
 	}
-	// Notified states that an ended task's webhook was delivered or, if Err is set, that delivery was abandoned.
-	Notified struct {
+	// WebhookFinished states that an ended task's webhook was delivered or, if Err is set, that delivery was abandoned.
+	WebhookFinished struct {
 		Task work.TaskID `json:"task"`
 		Err  string      `json:"error,omitempty"`
 	}
-	// Held states that a queued task was held or released.
-	Held struct {
+	// HoldChanged states that a queued task was held or released.
+	HoldChanged struct {
 		Task work.TaskID `json:"task"`
 		On   bool        `json:"on"`
 		By   string      `json:"by"`
@@ -90,15 +90,15 @@ type (
 		Task     work.TaskID `json:"task"`
 		Finished bool        `json:"finished,omitempty"` // the task also declared all of its work done
 	}
-	// Reserved reserves GPUs for a queued task until it is placed. Without parts it cancels the reservation.
-	Reserved struct {
-		Task         work.TaskID   `json:"task"`
-		At           work.Time     `json:"at,omitempty"` // when they are expected to be free; 0 = not known
-		Parts        []work.Part   `json:"parts,omitempty"`
-		Victims      []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
-		OtherVictims []work.TaskID `json:"givers,omitempty"`  // preempted for any other reason
-		Uncertain    bool          `json:"guess,omitempty"`   // see Reservation
-		Due          work.Time     `json:"due,omitempty"`     // only in formats up to 3
+	// ReservationSet reserves GPUs for a queued task until it is placed. Without parts it cancels the reservation.
+	ReservationSet struct {
+		Task           work.TaskID   `json:"task"`
+		At             work.Time     `json:"at,omitempty"` // when they are expected to be free; 0 = not known
+		Parts          []work.Part   `json:"parts,omitempty"`
+		ReclaimVictims []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
+		OtherVictims   []work.TaskID `json:"givers,omitempty"`  // preempted for any other reason
+		Uncertain      bool          `json:"guess,omitempty"`   // see Reservation
+		LegacyDue      work.Time     `json:"due,omitempty"`     // only in formats up to 3
 	}
 	// ScaleOutRequested states that a pool's scale-out hook is called.
 	ScaleOutRequested struct {
@@ -115,8 +115,8 @@ type (
 
 		Backfill Backfill `json:"backfill,omitzero"`
 	}
-	// Carved states that the GPU slices of a part were created.
-	Carved struct {
+	// SlicesCreated states that the GPU slices of a part were created.
+	SlicesCreated struct {
 		Owner   work.Owner `json:"owner"`
 		Devices []string   `json:"devices"`
 	}
@@ -135,8 +135,8 @@ type (
 		State  work.State  `json:"state"`
 		Reason work.Reason `json:"reason"`
 	}
-	// Closing states that a lease is being released. The task enters NextState once all of its members have stopped.
-	Closing struct {
+	// LeaseClosing states that a lease is being released. The task enters NextState once all of its members have stopped.
+	LeaseClosing struct {
 		Task      work.TaskID `json:"task"`
 		Epoch     uint32      `json:"epoch"`
 		NextState work.State  `json:"then"`
@@ -148,13 +148,13 @@ type (
 	FreeRetry ProcessStateUnknown
 	// ProcessStateUnknown states that a runner could not report on a member or stop it, and when it is asked again.
 	ProcessStateUnknown struct {
-		Owner   work.Owner `json:"owner"`
-		Tries   int        `json:"tries"`
-		RetryAt work.Time  `json:"until"`
-		Err     string     `json:"why"`
+		Owner          work.Owner `json:"owner"`
+		FailedCommands int        `json:"tries"`
+		RetryAt        work.Time  `json:"until"`
+		Err            string     `json:"why"`
 	}
-	// Progressed states that a slow start is making progress.
-	Progressed struct {
+	// StartProgressed states that a slow start is making progress.
+	StartProgressed struct {
 		Task    work.TaskID `json:"task"`
 		Epoch   uint32      `json:"epoch"`
 		Message string      `json:"what"`
@@ -169,10 +169,10 @@ type (
 		Epoch   uint32      `json:"epoch"`
 		Expires work.Time   `json:"expires"`
 	}
-	// UseClassified classifies how busy a task's GPUs are.
-	UseClassified struct {
-		Task work.TaskID `json:"task"`
-		Use  elastic.Use `json:"use"`
+	// UtilisationClassified classifies how busy a task's GPUs are.
+	UtilisationClassified struct {
+		Task        work.TaskID         `json:"task"`
+		Utilisation elastic.Utilisation `json:"use"`
 	}
 	// Suspending states that a member is being suspended, and why.
 	Suspending struct {
@@ -183,13 +183,13 @@ type (
 	}
 	// Suspended states that a member is suspended and its GPU memory is in host memory.
 	Suspended struct {
-		Owner    work.Owner       `json:"owner"`
-		MemMiB   int64            `json:"memory_mib,omitempty"`
-		Pinned   bool             `json:"pinned,omitempty"`         // it can resume only on the GPUs that it had
-		CopyRate elastic.CopyRate `json:"copy_mib_per_s,omitempty"` // the host's new measured rate; 0 if unchanged
+		Owner                work.Owner       `json:"owner"`
+		MemMiB               int64            `json:"memory_mib,omitempty"`
+		PinnedToOriginalGPUs bool             `json:"pinned,omitempty"`         // it can resume only on the GPUs that it had
+		CopyRate             elastic.CopyRate `json:"copy_mib_per_s,omitempty"` // the host's new measured rate; 0 if unchanged
 	}
-	// Woken states that a parked task should resume.
-	Woken struct {
+	// WakeRequested states that a parked task should resume.
+	WakeRequested struct {
 		Task work.TaskID `json:"task"`
 		By   string      `json:"by"`
 	}
@@ -228,8 +228,8 @@ type (
 	}
 	// TerminalAttached states whether a task's terminal is attached.
 	TerminalAttached struct {
-		Task work.TaskID `json:"task"`
-		On   bool        `json:"on,omitempty"`
+		Task     work.TaskID `json:"task"`
+		Attached bool        `json:"on,omitempty"`
 	}
 	// Warned states that a task was warned of a deadline.
 	Warned struct {
@@ -239,8 +239,8 @@ type (
 	}
 	// RestartPlanned announces a restart, which happens at Plan.At if it is still useful.
 	RestartPlanned struct {
-		Task work.TaskID `json:"task"`
-		Plan RestartPlan `json:"plan"`
+		Task           work.TaskID `json:"task"`
+		PlannedRestart RestartPlan `json:"plan"`
 	}
 	// RestartCancelled states that an announced restart will not take place.
 	RestartCancelled struct {
@@ -279,41 +279,41 @@ type (
 )
 
 // Kind names the fact in the journal and in the event stream.
-func (PoolSet) Kind() string             { return "pool.set" }
-func (Recalled) Kind() string            { return "lease.recalled" }  // see PoolSet.Kind
-func (Submitted) Kind() string           { return "task.submitted" }  // see PoolSet.Kind
-func (Held) Kind() string                { return "task.held" }       // see PoolSet.Kind
-func (BeginReached) Kind() string        { return "task.begin" }      // see PoolSet.Kind
-func (Notified) Kind() string            { return "task.notified" }   // see PoolSet.Kind
-func (Checkpointed) Kind() string        { return "task.checkpoint" } // see PoolSet.Kind
-func (Reserved) Kind() string            { return "task.reserved" }   // see PoolSet.Kind
-func (ScaleOutRequested) Kind() string   { return "pool.asked" }      // see PoolSet.Kind
-func (Placed) Kind() string              { return "task.placed" }     // see PoolSet.Kind
-func (Carved) Kind() string              { return "part.carved" }     // see PoolSet.Kind
-func (Started) Kind() string             { return "member.started" }  // see PoolSet.Kind
-func (Exited) Kind() string              { return "member.exited" }   // see PoolSet.Kind
-func (StateChanged) Kind() string        { return "task.state" }      // see PoolSet.Kind
-func (Closing) Kind() string             { return "lease.closing" }   // see PoolSet.Kind
-func (FreeRetry) Kind() string           { return "part.freeretry" }  // see PoolSet.Kind
-func (ProcessStateUnknown) Kind() string { return "member.unclear" }  // see PoolSet.Kind
-func (Progressed) Kind() string          { return "lease.progress" }  // see PoolSet.Kind
-func (Freed) Kind() string               { return "part.freed" }      // see PoolSet.Kind
-func (Renewed) Kind() string             { return "lease.renewed" }   // see PoolSet.Kind
-func (UseClassified) Kind() string       { return "task.use" }        // see PoolSet.Kind
-func (Suspending) Kind() string          { return "task.suspending" } // see PoolSet.Kind
-func (Suspended) Kind() string           { return "task.suspended" }  // see PoolSet.Kind
-func (Woken) Kind() string               { return "task.woken" }      // see PoolSet.Kind
-func (Resuming) Kind() string            { return "task.resuming" }   // see PoolSet.Kind
-func (Resumed) Kind() string             { return "task.resumed" }    // see PoolSet.Kind
-func (MoveFailed) Kind() string          { return "task.movefailed" } // see PoolSet.Kind
-func (SizeSet) Kind() string             { return "task.sized" }      // see PoolSet.Kind
-func (SpecChanged) Kind() string         { return "task.changed" }    // see PoolSet.Kind
-func (TerminalAttached) Kind() string    { return "task.attended" }   // see PoolSet.Kind
-func (Warned) Kind() string              { return "task.warned" }     // see PoolSet.Kind
-func (RestartPlanned) Kind() string      { return "task.planned" }    // see PoolSet.Kind
-func (RestartCancelled) Kind() string    { return "task.dropped" }    // see PoolSet.Kind
-func (Resizing) Kind() string            { return "part.resizing" }   // see PoolSet.Kind
-func (Resized) Kind() string             { return "part.resized" }    // see PoolSet.Kind
-func (ModeSet) Kind() string             { return "pool.mode" }       // see PoolSet.Kind
-func (ShadowDecision) Kind() string      { return "task.shadow" }     // see PoolSet.Kind
-func (TasksPurged) Kind() string         { return "task.forgotten" }  // see PoolSet.Kind
+func (PoolSet) Kind() string               { return "pool.set" }
+func (ReleaseRequested) Kind() string      { return "lease.recalled" }  // see PoolSet.Kind
+func (Submitted) Kind() string             { return "task.submitted" }  // see PoolSet.Kind
+func (HoldChanged) Kind() string           { return "task.held" }       // see PoolSet.Kind
+func (StartTimeReached) Kind() string      { return "task.begin" }      // see PoolSet.Kind
+func (WebhookFinished) Kind() string       { return "task.notified" }   // see PoolSet.Kind
+func (Checkpointed) Kind() string          { return "task.checkpoint" } // see PoolSet.Kind
+func (ReservationSet) Kind() string        { return "task.reserved" }   // see PoolSet.Kind
+func (ScaleOutRequested) Kind() string     { return "pool.asked" }      // see PoolSet.Kind
+func (Placed) Kind() string                { return "task.placed" }     // see PoolSet.Kind
+func (SlicesCreated) Kind() string         { return "part.carved" }     // see PoolSet.Kind
+func (Started) Kind() string               { return "member.started" }  // see PoolSet.Kind
+func (Exited) Kind() string                { return "member.exited" }   // see PoolSet.Kind
+func (StateChanged) Kind() string          { return "task.state" }      // see PoolSet.Kind
+func (LeaseClosing) Kind() string          { return "lease.closing" }   // see PoolSet.Kind
+func (FreeRetry) Kind() string             { return "part.freeretry" }  // see PoolSet.Kind
+func (ProcessStateUnknown) Kind() string   { return "member.unclear" }  // see PoolSet.Kind
+func (StartProgressed) Kind() string       { return "lease.progress" }  // see PoolSet.Kind
+func (Freed) Kind() string                 { return "part.freed" }      // see PoolSet.Kind
+func (Renewed) Kind() string               { return "lease.renewed" }   // see PoolSet.Kind
+func (UtilisationClassified) Kind() string { return "task.use" }        // see PoolSet.Kind
+func (Suspending) Kind() string            { return "task.suspending" } // see PoolSet.Kind
+func (Suspended) Kind() string             { return "task.suspended" }  // see PoolSet.Kind
+func (WakeRequested) Kind() string         { return "task.woken" }      // see PoolSet.Kind
+func (Resuming) Kind() string              { return "task.resuming" }   // see PoolSet.Kind
+func (Resumed) Kind() string               { return "task.resumed" }    // see PoolSet.Kind
+func (MoveFailed) Kind() string            { return "task.movefailed" } // see PoolSet.Kind
+func (SizeSet) Kind() string               { return "task.sized" }      // see PoolSet.Kind
+func (SpecChanged) Kind() string           { return "task.changed" }    // see PoolSet.Kind
+func (TerminalAttached) Kind() string      { return "task.attended" }   // see PoolSet.Kind
+func (Warned) Kind() string                { return "task.warned" }     // see PoolSet.Kind
+func (RestartPlanned) Kind() string        { return "task.planned" }    // see PoolSet.Kind
+func (RestartCancelled) Kind() string      { return "task.dropped" }    // see PoolSet.Kind
+func (Resizing) Kind() string              { return "part.resizing" }   // see PoolSet.Kind
+func (Resized) Kind() string               { return "part.resized" }    // see PoolSet.Kind
+func (ModeSet) Kind() string               { return "pool.mode" }       // see PoolSet.Kind
+func (ShadowDecision) Kind() string        { return "task.shadow" }     // see PoolSet.Kind
+func (TasksPurged) Kind() string           { return "task.forgotten" }  // see PoolSet.Kind

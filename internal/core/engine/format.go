@@ -70,12 +70,12 @@ func decodeStrictly(raw json.RawMessage, into any) error {
 // factTypes maps each kind of fact to its type. taskFields maps a type to the index of its Task or Owner.Task field.
 var factTypes, taskFields = indexFacts(
 	PoolSet{}, TenantSet{}, DefaultsSet{}, TenantRemoved{}, TokenSet{}, TokenRemoved{}, ModelLearned{},
-	HostJoined{}, HostSet{}, HostChanged{}, HostMoved{}, GPUChanged{}, HostSharingChanged{}, Faulted{}, Recalled{},
-	Submitted{}, Held{}, Checkpointed{}, Reserved{}, ScaleOutRequested{}, Placed{}, Carved{}, Started{}, Exited{},
-	StateChanged{}, Closing{}, FreeRetry{}, ProcessStateUnknown{}, Progressed{}, Freed{}, Renewed{}, UseClassified{}, Suspending{},
-	Suspended{}, Woken{}, Resuming{}, Resumed{}, MoveFailed{}, SizeSet{}, RestartPlanned{}, RestartCancelled{}, Resizing{},
+	HostJoined{}, HostInfoReplaced{}, HostAvailabilityChanged{}, HostPoolChanged{}, GPUHealthChanged{}, HostSharingChanged{}, Faulted{}, ReleaseRequested{},
+	Submitted{}, HoldChanged{}, Checkpointed{}, ReservationSet{}, ScaleOutRequested{}, Placed{}, SlicesCreated{}, Started{}, Exited{},
+	StateChanged{}, LeaseClosing{}, FreeRetry{}, ProcessStateUnknown{}, StartProgressed{}, Freed{}, Renewed{}, UtilisationClassified{}, Suspending{},
+	Suspended{}, WakeRequested{}, Resuming{}, Resumed{}, MoveFailed{}, SizeSet{}, RestartPlanned{}, RestartCancelled{}, Resizing{},
 	Resized{}, ModeSet{}, ShadowDecision{}, SpecChanged{}, Warned{}, TerminalAttached{}, TasksPurged{}, Booked{}, BookingReviewed{},
-	BookingEnded{}, ServedSet{}, BeginReached{}, Notified{}, Rebound{}, StatusNoted{}, NodeSetChanged{},
+	BookingEnded{}, ModelDefinitionSet{}, StartTimeReached{}, WebhookFinished{}, PodBindingChanged{}, StatusNoted{}, NodeSetChanged{},
 )
 
 func indexFacts(facts ...Fact) (map[string]reflect.Type, map[reflect.Type][]int) {
@@ -139,7 +139,7 @@ func isOpaque(kind string) bool {
 // decodeErr, the error from the current decoder.
 func decodeFormat1(r record, decodeErr error) (Fact, error) {
 	var f struct {
-		Reserved
+		ReservationSet
 		Moving bool `json:"moving"`
 	}
 	if r.Kind != f.Kind() {
@@ -148,9 +148,9 @@ func decodeFormat1(r record, decodeErr error) (Fact, error) {
 	err := decodeStrictly(r.Fact, &f)
 	// Format 1 had a single list of victims, and set Moving for those that are now OtherVictims.
 	if f.Moving {
-		f.Victims, f.OtherVictims = nil, f.Victims
+		f.ReclaimVictims, f.OtherVictims = nil, f.ReclaimVictims
 	}
-	return f.Reserved, err
+	return f.ReservationSet, err
 }
 
 // migrateFormat1 converts a snapshot of format 1, decoded from raw into s. It leaves one of format 2 unchanged.
@@ -181,7 +181,7 @@ func migrateFormat1(s *snapshot, raw []byte) error {
 	for i, l := range old.Lines[:min(len(old.Lines), len(s.PoolStates))] {
 		for k, r := range s.PoolStates[i].Reservations {
 			if r != nil && k < len(l.Kept) && l.Kept[k].Moving {
-				r.Victims, r.OtherVictims = nil, r.Victims
+				r.ReclaimVictims, r.OtherVictims = nil, r.ReclaimVictims
 			}
 		}
 	}

@@ -23,12 +23,12 @@ func TestNewerFormatIsRefused(t *testing.T) {
 // TestFormat1Moves: format 1 listed the tasks that agreed to move as victims, with a flag.
 func TestFormat1Moves(t *testing.T) {
 	_, f, err := Decode([]byte(`{"at":1,"k":"task.reserved","f":{"task":1,"victims":[2],"moving":true}}`))
-	if want := (Reserved{Task: 1, OtherVictims: []work.TaskID{2}}); err != nil || !reflect.DeepEqual(f, want) {
+	if want := (ReservationSet{Task: 1, OtherVictims: []work.TaskID{2}}); err != nil || !reflect.DeepEqual(f, want) {
 		t.Errorf("got %+v, %v, want %+v", f, err, want)
 	}
-	s := snapshot{smallState: smallState{PoolStates: []poolState{{Reservations: []*Reservation{{Victims: []work.TaskID{2}}, {Victims: []work.TaskID{3}}}}}}}
+	s := snapshot{smallState: smallState{PoolStates: []poolState{{Reservations: []*Reservation{{ReclaimVictims: []work.TaskID{2}}, {ReclaimVictims: []work.TaskID{3}}}}}}}
 	err = migrateFormat1(&s, []byte(`{"lines":[{"kept":[{"moving":true},{}]}]}`))
-	if want := []*Reservation{{OtherVictims: []work.TaskID{2}}, {Victims: []work.TaskID{3}}}; err != nil || !reflect.DeepEqual(s.PoolStates[0].Reservations, want) {
+	if want := []*Reservation{{OtherVictims: []work.TaskID{2}}, {ReclaimVictims: []work.TaskID{3}}}; err != nil || !reflect.DeepEqual(s.PoolStates[0].Reservations, want) {
 		t.Errorf("got %+v, %v", s.PoolStates[0].Reservations, err)
 	}
 }

@@ -15,11 +15,11 @@ import (
 // checkNoMissedPreemption detects missed wakeups: no queued task may be able to preempt without having done so.
 func checkNoMissedPreemption(e *Engine) error {
 	for _, p := range e.pools.all {
-		lifted := e.suspendAll(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).preempts))
-		for l := range p.queue.AllLines() { // map order is irrelevant: any violation may be reported
+		lifted := e.suspendReservations(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).preempts))
+		for l := range p.queue.AllSubQueues() { // map order is irrelevant: any violation may be reported
 			t := e.tasks[l.First().ID]
 			x := e.preemption.newPreemptor(t)
-			if x == nil || !x.underQuota || x.woken && e.now < t.nextPreemptAt || e.placer.whyBlocked(t).Code != "" {
+			if x == nil || !x.withinGuarantee || x.woken && e.now < t.nextPreemptAt || e.placer.whyBlocked(t).Code != "" {
 				continue
 			}
 			room, _ := x.chooseVictims()
@@ -27,7 +27,7 @@ func checkNoMissedPreemption(e *Engine) error {
 				return fmt.Errorf("task %d is within its tenant's guarantee, and nobody asked %v to yield", t.ID, room.Victims)
 			}
 		}
-		e.reinstate(p, lifted)
+		e.reinstateReservations(p, lifted)
 	}
 	return nil
 }
@@ -36,7 +36,7 @@ func checkNoMissedPreemption(e *Engine) error {
 func rights(seed uint64, p mutator) error {
 	m := newHarness(seed, testConfig(), p)
 	pools := []string{"p", "q", "r"}
-	inv, set := Inventory{Driver: "test"}, SetPools{}
+	inv, set := Inventory{Site: "test"}, SetPools{}
 	for _, name := range pools {
 		set.Pools = append(set.Pools, work.Pool{Name: name, Hosts: []string{name}, Mode: work.Dynamic})
 		h := gpu.HostInfo{Name: name, CPUMilli: 64000, MemMiB: 512 << 10}

@@ -19,7 +19,7 @@ type guarantees struct {
 	bookings *booking.Calendar
 	leases   *leaseStore
 
-	cached   *quota.Pins
+	cached   *quota.NonPreemptibleUsage
 	cachedAt uint64 // env.factsApplied when cached was computed
 }
 
@@ -29,20 +29,20 @@ func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	if !gu.quota.AnyGuarantee() || len(gu.cluster.Hosts) == 0 || !t.nonPreemptible() || t.State == work.Parked {
 		return work.Reason{}
 	}
-	reason := gu.pins().WhyCannotPin(t.Spec.Tenant, parts, t.latencyReserve())
+	reason := gu.nonPreemptibleUsage().WhyCannotAdd(t.Spec.Tenant, parts, t.latencyReserve())
 	if reason == "" {
 		return work.Reason{}
 	}
 	remedy := "without --no-preempt it could borrow them"
 	switch {
-	case t.Spec.External():
+	case t.Spec.IsExternalLease():
 		remedy = "with --gives-back it could borrow them"
-	case t.Spec.Adopted != "":
+	case t.Spec.AdoptedWorkload != "":
 		remedy = "pods that a controller recreates, such as a Job's, could borrow them"
 	}
 	return work.Reasonf(work.WaitGuarantee, "it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and "+
 		"GPUs that are guaranteed to no one; %s; %s",
-		gpus(gu.quota.Guarantee(t.Spec.Tenant)), reason, remedy)
+		milliToGPUs(gu.quota.Guarantee(t.Spec.Tenant)), reason, remedy)
 }
 
 // whyForbiddenBySize is whyForbidden for a task that has no placement yet, using only its size. It skips the check if
@@ -52,15 +52,15 @@ func (gu *guarantees) whyForbiddenBySize(t *Task) work.Reason {
 		slices.ContainsFunc(gu.bookings.All(), func(b *booking.Entry) bool { return b.Tenant == t.Spec.Tenant }) {
 		return work.Reason{}
 	}
-	return gu.whyForbidden(t, []work.Part{{QuotaMilli: gu.minMilli(t)}})
+	return gu.whyForbidden(t, []work.Part{{QuotaOnlyMilli: gu.minMilli(t)}})
 }
 
-// pins returns the GPUs that bookings and non-preemptible leases pin.
-func (gu *guarantees) pins() *quota.Pins {
+// nonPreemptibleUsage returns the GPUs that bookings and non-preemptible leases pin.
+func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 	if gu.cached != nil && gu.cachedAt == gu.factsApplied {
 		return gu.cached
 	}
-	pins := gu.quota.NewPins()
+	pins := gu.quota.NewNonPreemptibleUsage()
 	for _, b := range gu.bookings.All() {
 		for _, part := range gu.wholeParts(gu.bookings.GPUs(b)) {
 			pins.Add(b.Tenant, part)

@@ -29,10 +29,10 @@ const downHostRetention = 24 * time.Hour
 
 // sync updates the inventory from a driver's report. It continues past invalid hosts and returns the first error.
 func (hw *hardware) sync(ev Inventory) error {
-	if n := hw.hostsUp(ev.Driver); len(ev.Hosts)+len(ev.Unreachable) == 0 && n > 0 && !ev.Partial {
+	if n := hw.hostsUp(ev.Site); len(ev.Hosts)+len(ev.Unreachable) == 0 && n > 0 && !ev.Partial {
 		return work.Errorf(work.CodeUnavailable,
 			"driver %s reports no hosts but had %d: this is treated as a driver fault, and their tasks keep running",
-			ev.Driver, n)
+			ev.Site, n)
 	}
 	var firstErr error
 	for _, m := range ev.Models {
@@ -40,21 +40,21 @@ func (hw *hardware) sync(ev Inventory) error {
 	}
 	seen := map[string]bool{}
 	for _, info := range ev.Hosts {
-		info.Driver = ev.Driver
+		info.Driver = ev.Site
 		seen[info.Name] = true
 		if err := hw.syncHost(info); err != nil && firstErr == nil {
-			firstErr = work.Errorf(work.CodeInvalid, "driver %s: %s", ev.Driver, err.Error())
+			firstErr = work.Errorf(work.CodeInvalid, "driver %s: %s", ev.Site, err.Error())
 		}
 	}
 	for _, h := range hw.cluster.Hosts {
 		switch name := h.Info.Name; {
-		case h.Info.Driver != ev.Driver || seen[name] || h.Removed(): // The host is not missing from this report.
+		case h.Info.Driver != ev.Site || seen[name] || h.Removed(): // The host is not missing from this report.
 		case slices.Contains(ev.Unreachable, name):
 			if h.Up {
 				hw.markDown(h.Number, work.Reasonf(work.HostUnreachable, "host %s is unreachable: its tasks keep running", name))
 			}
 		case !ev.Partial:
-			hw.handleLostHost(h.Number, work.Reasonf(work.HostLost, "driver %s no longer reports host %s", ev.Driver, name))
+			hw.handleLostHost(h.Number, work.Reasonf(work.HostLost, "driver %s no longer reports host %s", ev.Site, name))
 			if p := hw.pools.byName[h.Pool]; p != nil && p.HasEphemeralHosts() && !hw.hasOperatorVerdict(h) {
 				hw.purgeHost(h.Number, "its node was deleted")
 			}
@@ -65,7 +65,7 @@ func (hw *hardware) sync(ev Inventory) error {
 	hw.syncFaults(ev)
 	for _, p := range ev.Parts { // free slices that belong to no lease
 		if l, part := hw.part(p.Owner); l == nil || part.Phase == PhaseFreed || part.Phase == PhaseParked {
-			hw.out.Commands = append(hw.out.Commands, work.Command{Action: work.Free, Site: ev.Driver, Host: p.Host, Owner: p.Owner})
+			hw.out.Commands = append(hw.out.Commands, work.Command{Action: work.Free, Site: ev.Site, Host: p.Host, Owner: p.Owner})
 		}
 	}
 	return firstErr
@@ -88,7 +88,7 @@ func (hw *hardware) syncModel(m gpu.Model) error {
 		return work.Errorf(work.CodeInvalid, "a driver reports an invalid GPU model: %s", err.Error())
 	}
 	for _, g := range hw.cluster.GPUs {
-		if g.Model == m.Key && len(g.Held) > 0 {
+		if g.Model == m.Key && len(g.Allocations) > 0 {
 			return work.Errorf(work.CodeConflict,
 				"a driver reports a different geometry for %s while tasks run on it: drain its hosts, then restart", m.Key)
 		}
@@ -126,8 +126,8 @@ func (hw *hardware) syncHost(info gpu.HostInfo) error {
 		hw.emit(HostSharingChanged{Host: h.Number, Sharing: info.Sharing})
 	}
 	if !h.Up {
-		hw.emit(HostChanged{Host: h.Number, Up: true, Reason: work.Reasonf("host_up", "reported by driver %s", info.Driver)})
-		hw.resendHost(h.Number)
+		hw.emit(HostAvailabilityChanged{Host: h.Number, Up: true, Reason: work.Reasonf("host_up", "reported by driver %s", info.Driver)})
+		hw.resendHostCommands(h.Number)
 	}
 	return movedErr
 }
@@ -162,7 +162,7 @@ func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 		hw.emit(HostJoined{Host: info, Pool: pool})
 		return
 	}
-	hw.emit(HostSet{Host: n, Info: info, Pool: pool, GPUs: gpus})
+	hw.emit(HostInfoReplaced{Host: n, Info: info, Pool: pool, GPUs: gpus})
 }
 
 // updateHost updates a known host. GPUs are matched by UUID. A missing GPU counts as broken and is removed once it is
@@ -183,7 +183,7 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 		case index >= 0: // The GPU is still reported.
 			updated.GPUs = append(updated.GPUs, info.GPUs[index])
 			gpus = append(gpus, k)
-		case hw.cluster.GPUs[k].Empty() && len(hw.leases.lendersByGPU[k]) == 0 && hw.inventory.Health(k).Operator == nil:
+		case hw.cluster.GPUs[k].Empty() && len(hw.leases.parkedTasksByGPU[k]) == 0 && hw.inventory.Health(k).OperatorVerdict == nil:
 			// It is missing, and no task, parked task or operator's verdict refers to it.
 			removed = append(removed, k)
 		default: // It is missing, but cannot be removed yet.
@@ -206,12 +206,12 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 		return err
 	}
 	gpus = append(gpus, hw.cluster.UnusedGPUNumbers(len(updated.GPUs)-len(gpus), removed)...)
-	hw.emit(HostSet{Host: n, Info: updated, Pool: h.Pool, GPUs: gpus})
+	hw.emit(HostInfoReplaced{Host: n, Info: updated, Pool: h.Pool, GPUs: gpus})
 	return nil
 }
 
-// resendHost repeats the commands for every allocation on a host that is up again.
-func (hw *hardware) resendHost(host int) {
+// resendHostCommands repeats the commands for every allocation on a host that is up again.
+func (hw *hardware) resendHostCommands(host int) {
 	for _, l := range hw.leases.leasesOnHost(host) {
 		for i, p := range l.Parts {
 			if p.Host == host {
@@ -224,7 +224,7 @@ func (hw *hardware) resendHost(host int) {
 // markDown marks a host as unreachable. Its tasks keep running, and its closing leases stop waiting for it.
 func (hw *hardware) markDown(n int, reason work.Reason) {
 	hw.moveUnbound(n)
-	hw.emit(HostChanged{Host: n, Reason: reason})
+	hw.emit(HostAvailabilityChanged{Host: n, Reason: reason})
 	for _, l := range hw.leases.leasesOnHost(n) {
 		if l.Closing {
 			hw.lifecycle.finishClose(l)
@@ -260,7 +260,7 @@ func (hw *hardware) retireMembers(l *Lease, lost, placeholder int) {
 		if p.Phase.live() {
 			hw.emit(Exited{Owner: l.owner(i)})
 		}
-		hw.emit(Rebound{l.owner(i), work.Part{Host: placeholder}})
+		hw.emit(PodBindingChanged{l.owner(i), work.Part{Host: placeholder}})
 	}
 }
 
@@ -276,7 +276,7 @@ func (hw *hardware) purgeDownHosts() {
 
 // hasOperatorVerdict reports whether an operator has cordoned or drained one of the host's GPUs.
 func (hw *hardware) hasOperatorVerdict(h *placement.Host) bool {
-	return slices.ContainsFunc(h.GPUs, func(k int) bool { return hw.inventory.Health(k).Operator != nil })
+	return slices.ContainsFunc(h.GPUs, func(k int) bool { return hw.inventory.Health(k).OperatorVerdict != nil })
 }
 
 // purgeHost removes a host and frees its allocations. If the host returns, it joins as a new host, and its leftover
@@ -289,13 +289,13 @@ func (hw *hardware) purgeHost(n int, reason string) {
 				continue
 			}
 			if p.Phase.live() {
-				hw.emit(Exited{l.owner(i), work.Exit{Lost: "its host is gone: " + reason}})
+				hw.emit(Exited{l.owner(i), work.Exit{LostReason: "its host is gone: " + reason}})
 			}
 			hw.emit(Freed{l.owner(i)})
 		}
 	}
 	if hw.cluster.HostEmpty(n) {
-		hw.emit(HostSet{Host: n, Reason: reason}) // A record without Info removes the host.
+		hw.emit(HostInfoReplaced{Host: n, Reason: reason}) // A record without Info removes the host.
 	}
 }
 

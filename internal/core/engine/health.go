@@ -21,19 +21,19 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	switch {
 	case ev.Action != gpu.VerdictNone && ev.Action != gpu.VerdictCordon && ev.Action != gpu.VerdictDrain:
 		return work.Errorf(work.CodeInvalid, "unknown GPU action %q: expected cordon, drain or uncordon", ev.Action)
-	case ev.Action == gpu.VerdictNone && health.Operator == nil && health.Driver != nil:
+	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil && health.Driver != nil:
 		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: "+
 			"it returns to service once the cause is fixed%s",
 			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.Driver.Reason, strings.TrimSuffix(": "+health.Driver.Remedy, ": "))
-	case ev.Action == gpu.VerdictNone && health.Operator == nil, // There is nothing to lift, or the verdict is a repeat.
-		health.Operator != nil && health.Operator.Action == ev.Action && health.Operator.Reason == ev.Reason:
+	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil, // There is nothing to lift, or the verdict is a repeat.
+		health.OperatorVerdict != nil && health.OperatorVerdict.Action == ev.Action && health.OperatorVerdict.Reason == ev.Reason:
 		return nil
 
 	}
-	hw.quarantine.updateHealth(ev.GPU, func(x *GPUChanged) {
-		x.Operator = nil
+	hw.quarantine.updateHealth(ev.GPU, func(x *GPUHealthChanged) {
+		x.OperatorVerdict = nil
 		if ev.Action != gpu.VerdictNone {
-			x.Operator = &VerdictRecord{Action: ev.Action, Reason: ev.Reason, By: ev.By, At: hw.now}
+			x.OperatorVerdict = &VerdictRecord{Action: ev.Action, Reason: ev.Reason, By: ev.By, At: hw.now}
 		}
 	})
 	return nil
@@ -43,19 +43,19 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 func (hw *hardware) syncVerdicts(ev Inventory) {
 	verdicts := map[string]Verdict{}
 	for _, v := range ev.Verdicts {
-		verdicts[v.ID] = v
+		verdicts[v.GPUID] = v
 	}
 	for _, info := range ev.Hosts {
 		h := hw.cluster.HostByName(info.Name)
-		if h == nil || h.Info.Driver != ev.Driver {
+		if h == nil || h.Info.Driver != ev.Site {
 			continue
 		}
 		for i, g := range h.Info.GPUs {
 			v := verdicts[g.ID]
 			if !info.Has(g) {
-				v = Verdict{Do: gpu.VerdictBroken, Why: "host " + info.Name + " no longer reports it"}
+				v = Verdict{Action: gpu.VerdictBroken, Reason: "host " + info.Name + " no longer reports it"}
 			}
-			hw.syncVerdict(h.GPUs[i], v, ev.Driver)
+			hw.syncVerdict(h.GPUs[i], v, ev.Site)
 		}
 	}
 }
@@ -66,26 +66,26 @@ func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 	if d := hw.inventory.Health(n).Driver; d != nil {
 		previous = *d
 	}
-	if previous.Action == v.Do && previous.Reason == v.Why && previous.Remedy == v.Remedy {
+	if previous.Action == v.Action && previous.Reason == v.Reason && previous.Remedy == v.Remedy {
 		return
 	}
-	hw.quarantine.updateHealth(n, func(x *GPUChanged) {
+	hw.quarantine.updateHealth(n, func(x *GPUHealthChanged) {
 		x.Driver = nil
-		if v.Do != gpu.VerdictNone {
-			x.Driver = &VerdictRecord{Action: v.Do, Reason: v.Why, By: driver, Remedy: v.Remedy, At: hw.now}
-			if v.Do == previous.Action {
+		if v.Action != gpu.VerdictNone {
+			x.Driver = &VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: hw.now}
+			if v.Action == previous.Action {
 				x.Driver.At = previous.At
 			}
 		}
-		if v.Do == gpu.VerdictBroken { // this supersedes a quarantine
+		if v.Action == gpu.VerdictBroken { // this supersedes a quarantine
 			x.AllocFailures = 0
 			x.Crashes = 0
 			x.QuarantinedUntil = 0
 			x.QuarantineReason = ""
 		}
 	})
-	if v.Do == gpu.VerdictBroken {
-		hw.handleBrokenGPU(n, v.Why)
+	if v.Action == gpu.VerdictBroken {
+		hw.handleBrokenGPU(n, v.Reason)
 	}
 }
 
@@ -121,15 +121,15 @@ func (hw *hardware) reconcileGPU(n int) {
 		for _, l := range hw.leasesOnGPU(n) {
 			hw.drainLease(l, n)
 		}
-		if len(g.Held) == 0 {
-			hw.quarantine.updateHealth(n, func(*GPUChanged) {}) // recomputes the state: draining becomes drained
+		if len(g.Allocations) == 0 {
+			hw.quarantine.updateHealth(n, func(*GPUHealthChanged) {}) // recomputes the state: draining becomes drained
 		}
 	case gpu.HealthOK, gpu.HealthSuspect, gpu.HealthCordoned:
 		for _, l := range hw.leasesOnGPU(n) {
-			hw.lifecycle.cancelRecall(l, "GPU "+strconv.Itoa(n)+" is no longer being drained")
+			hw.lifecycle.cancelReleaseRequest(l, "GPU "+strconv.Itoa(n)+" is no longer being drained")
 		}
 	}
-	for _, t := range slices.Clone(hw.leases.lendersByGPU[n]) {
+	for _, t := range slices.Clone(hw.leases.parkedTasksByGPU[n]) {
 		hw.requeueIfStranded(t, n)
 	}
 }
@@ -178,13 +178,13 @@ const (
 // syncFaults records the reported faults that are new.
 func (hw *hardware) syncFaults(ev Inventory) {
 	for _, f := range ev.Faults {
-		g := hw.cluster.GPUByID(f.ID)
-		if g == nil || hw.cluster.Hosts[g.Host].Info.Driver != ev.Driver || // The GPU is not this driver's.
+		g := hw.cluster.GPUByID(f.GPUID)
+		if g == nil || hw.cluster.Hosts[g.Host].Info.Driver != ev.Site || // The GPU is not this driver's.
 			f.At <= hw.inventory.Faults(g.Number).Last.At || // The fault is not new.
 			f.At > hw.now.Add(faultAfter) { // Its time is too far in the future.
 			continue
 		}
-		x := Faulted{GPU: g.Number, At: f.At, Code: f.Code, Description: f.What, Owner: hw.faultOwner(g.Number, f.Owner)}
+		x := Faulted{GPU: g.Number, At: f.At, Code: f.Code, Description: f.Description, Owner: hw.faultOwner(g.Number, f.Owner)}
 		// If the task's exit was reported first, add the attempt's first fault to the reason for its failure.
 		t := hw.tasks[x.Owner.Task]
 		alreadyFailed := t != nil && t.State == work.Failed && t.Epoch == x.Owner.Epoch && t.Exit != nil && !t.Exit.OK()

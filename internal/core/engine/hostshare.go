@@ -9,11 +9,11 @@ import (
 // Tasks without GPUs get the rest. They do not borrow what running GPU tasks leave unused, because nothing could take
 // it back for the next GPU task.
 
-// mustLeaveHostShare reports whether a task is barred from the CPU and memory set aside for GPUs. Adopted pods, which
+// mustLeaveCPUAndMemForGPUs reports whether a task is barred from the CPU and memory set aside for GPUs. Adopted pods, which
 // gpupool did not create, are exempt: kube-scheduler decides for them.
-func (p *pool) mustLeaveHostShare(s *work.Spec) bool {
+func (p *pool) mustLeaveCPUAndMemForGPUs(s *work.Spec) bool {
 	r := &s.Request
-	return p.HostShare > 0 && r.HostOnly() && r.QuotaMilli == 0 && (r.CPUMilli > 0 || r.MemMiB > 0) && s.Adopted == ""
+	return p.HostShare > 0 && r.NeedsNoGPU() && r.QuotaOnlyMilli == 0 && (r.CPUMilli > 0 || r.MemMiB > 0) && s.AdoptedWorkload == ""
 }
 
 // gpuShareOf is the CPU and memory of a host that belong to its GPUs. One CPU is always left for other tasks.
@@ -24,9 +24,9 @@ func (p *pool) gpuShareOf(h *placement.Host) (cpuMilli, memMiB int64) {
 	return min(int64(p.HostShare*float64(h.Info.CPUMilli)), max(h.Info.CPUMilli-1000, 0)), int64(p.HostShare * float64(h.Info.MemMiB))
 }
 
-// keptForGPUs is the CPU and memory that tasks without GPUs must leave free on a host: the GPUs' share, minus what GPU
+// cpuAndMemKeptForGPUs is the CPU and memory that tasks without GPUs must leave free on a host: the GPUs' share, minus what GPU
 // tasks already hold. Each GPU task counts only up to the share of its own GPUs.
-func (pl *placer) keptForGPUs(h *placement.Host) (cpuMilli, memMiB int64) {
+func (pl *placer) cpuAndMemKeptForGPUs(h *placement.Host) (cpuMilli, memMiB int64) {
 	shareCPU, shareMem := pl.pools.byName[h.Pool].gpuShareOf(h)
 	cpuMilli, memMiB = shareCPU, shareMem
 	totalMilli := int64(1000 * max(len(h.GPUs), 1)) // in thousandths of a GPU
@@ -43,7 +43,7 @@ func (pl *placer) keptForGPUs(h *placement.Host) (cpuMilli, memMiB int64) {
 
 // checkHostShare rejects a task without GPUs that would not fit beside the GPUs' share even on empty hosts.
 func (en *env) checkHostShare(p *pool, s *work.Spec) error {
-	if !p.mustLeaveHostShare(s) || !en.cluster.HasHosts(p.Name) {
+	if !p.mustLeaveCPUAndMemForGPUs(s) || !en.cluster.HasHosts(p.Name) {
 		return nil
 	}
 	r := s.Request
@@ -59,7 +59,7 @@ func (en *env) checkHostShare(p *pool, s *work.Spec) error {
 		maxCPU, maxMem = max(maxCPU, cpu), max(maxMem, mem)
 		members += min(membersThatFit(r.CPUMilli, cpu), membersThatFit(r.MemMiB, mem))
 	}
-	if members >= int64(r.Count()) {
+	if members >= int64(r.MemberCount()) {
 		return nil
 	}
 	return work.Errorf(work.CodeImpossible, "tasks without GPUs can have at most %g CPUs and %s of memory on a host of pool %s, "+

@@ -14,7 +14,7 @@ func fleet(hosts int) (*benchWorld, Inventory) {
 	w := &benchWorld{e: New(testConfig()), now: 1}
 	w.step(SetPools{[]work.Pool{{Name: "p", Mode: work.Static}}})
 	w.step(SetTenant{work.Tenant{Name: "t0"}})
-	inv := Inventory{Driver: "bench"}
+	inv := Inventory{Site: "bench"}
 	for h := range hosts {
 		info := gpu.HostInfo{Name: fmt.Sprint("h", h), CPUMilli: 8_000, MemMiB: 1 << 20}
 		for g := range 8 {
@@ -32,7 +32,7 @@ func fleet(hosts int) (*benchWorld, Inventory) {
 // TestNoHosts checks that an empty inventory counts as a driver fault, and stops no task.
 func TestNoHosts(t *testing.T) {
 	w, inv := fleet(2)
-	out := w.e.Step(w.now, Inventory{Driver: "bench"})
+	out := w.e.Step(w.now, Inventory{Site: "bench"})
 	if out.Err == nil || len(out.Facts) > 0 {
 		t.Errorf("got %v and %d facts, want an error and none", out.Err, len(out.Facts))
 	}

@@ -35,7 +35,7 @@ func (ip *idlePolicy) addSamples(samples []UsageSample) {
 	for _, p := range ip.pools.all {
 		for _, t := range slices.Clone(p.idle) {
 			if ip.now > t.usageWindow().LastSampleAt().Add(staleUsage) {
-				ip.setUse(t, elastic.Use{Kind: elastic.Unknown, Since: ip.now})
+				ip.setUtilisation(t, elastic.Utilisation{Kind: elastic.Unknown, Since: ip.now})
 			}
 		}
 	}
@@ -79,12 +79,12 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 	}
 	if compute >= 0 && period > 0 {
 		// Add the sample to the task's usage totals.
-		if t.sampled == nil {
-			t.sampled = new(work.Usage)
+		if t.unjournaledUsage == nil {
+			t.unjournaledUsage = new(work.Usage)
 		}
-		t.sampled.GPUSampled += period
-		t.sampled.GPUBusy += time.Duration(min(compute, 1) * float64(period))
-		t.sampled.GPUMemMiB = max(t.sampled.GPUMemMiB, mem)
+		t.unjournaledUsage.GPUSampled += period
+		t.unjournaledUsage.GPUBusy += time.Duration(min(compute, 1) * float64(period))
+		t.unjournaledUsage.GPUMemMiB = max(t.unjournaledUsage.GPUMemMiB, mem)
 	}
 	ip.reclassify(t, func(m elastic.Thresholds) {
 		// If any slice is busy, lower the idle threshold to the mean, so that this sample counts as busy.
@@ -112,23 +112,23 @@ func (t *Task) usageWindow() *elastic.Window {
 
 // canCompute reports whether the task runs and is not suspended.
 func (t *Task) canCompute() bool {
-	return t.State == work.StateRunning && t.lease != nil && !t.lease.Parts[0].Phase.Halted() && t.lease.Parts[0].Phase != PhaseResuming
+	return t.State == work.StateRunning && t.lease != nil && !t.lease.Parts[0].Phase.MayBeSuspended() && t.lease.Parts[0].Phase != PhaseResuming
 }
 
 // reclassify calls addSample to update the task's usage window, and records the new classification if it has changed.
 func (ip *idlePolicy) reclassify(t *Task, addSample func(elastic.Thresholds)) {
 	m := elastic.ThresholdsOf(t.pool.Elastic)
 	addSample(m)
-	if u := m.Classify(t.usageWindow(), ip.now, t.Use); u.Changed(t.Use) {
-		ip.setUse(t, u)
+	if u := m.Classify(t.usageWindow(), ip.now, t.Utilisation); u.Changed(t.Utilisation) {
+		ip.setUtilisation(t, u)
 	}
 }
 
-func (ip *idlePolicy) setUse(t *Task, u elastic.Use) {
+func (ip *idlePolicy) setUtilisation(t *Task, u elastic.Utilisation) {
 	if u.Kind != elastic.Idle {
 		ip.shadowWake(t)
 	}
-	ip.emit(UseClassified{t.ID, u})
+	ip.emit(UtilisationClassified{t.ID, u})
 	if u.Kind == elastic.Idle {
 		ip.handleIdle(t)
 	}
@@ -136,18 +136,18 @@ func (ip *idlePolicy) setUse(t *Task, u elastic.Use) {
 
 // handleIdle applies the idle limits and the idle action of a task.
 func (ip *idlePolicy) handleIdle(t *Task) {
-	if ip.enforceIdleLimit(t) || ip.reclaimUnattended(t) {
+	if ip.enforceIdleLimit(t) || ip.reclaimIfDetached(t) {
 		return
 	}
 	p := t.pool
 	ip.deadlines.recheckIdle(t)
-	idle := ip.now.Sub(t.Use.Since)
+	idle := ip.now.Sub(t.Utilisation.Since)
 	idleTimeout := p.Elastic.IdleTimeout[classOf(t)]
 	timedOut := idleTimeout > 0 && idle >= idleTimeout
-	switch t.onIdle() {
+	switch t.idleAction() {
 	case work.IdleStop:
-		if timedOut && t.mode() == work.Dynamic && !t.exempt() && !t.lease.Closing {
-			ip.lifecycle.close(t.lease, work.StateCancel, work.Reasonf(work.Idle,
+		if timedOut && t.mode() == work.Dynamic && !t.exemptFromReclaim() && !t.lease.Closing {
+			ip.lifecycle.close(t.lease, work.StateCancelled, work.Reasonf(work.Idle,
 				"stopped because its GPUs were idle for %s (on-idle stop)",
 				formatSeconds(idle)))
 		}
@@ -168,7 +168,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 // enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether it took the GPUs.
 func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	deadline, maxIdle := t.idleDeadline(), t.pool.timeLimit(t.Spec).MaxIdle
-	warned := deadline == t.Warnings.Idle // Warnings.Idle is the last deadline that the task was warned of.
+	warned := deadline == t.AnnouncedDeadlines.IdleDeadline // Warnings.Idle is the last deadline that the task was warned of.
 	switch {
 	case deadline == 0 || t.lease.Closing:
 		return false
@@ -186,27 +186,27 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 		return false
 	}
 	reason := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s",
-		formatSeconds(ip.now.Sub(t.Use.Since)), t.pool.Name)
+		formatSeconds(ip.now.Sub(t.Utilisation.Since)), t.pool.Name)
 	ip.lifecycle.parkOrEnd(t, reason, "")
 	return true
 }
 
-// reclaimUnattended takes the GPUs of an idle task whose terminal stays detached, and reports whether it did.
-func (ip *idlePolicy) reclaimUnattended(t *Task) bool {
+// reclaimIfDetached takes the GPUs of an idle task whose terminal stays detached, and reports whether it did.
+func (ip *idlePolicy) reclaimIfDetached(t *Task) bool {
 	at := t.detachedDeadline()
 	if at == 0 || ip.now < at || t.lease.Closing {
 		return false
 	}
 	reason := work.Reasonf(work.Idle, "its terminal was detached and its GPUs were idle for %s",
-		formatSeconds(ip.now.Sub(max(t.DetachedAt, t.Use.Since))))
+		formatSeconds(ip.now.Sub(max(t.DetachedAt, t.Utilisation.Since))))
 	ip.lifecycle.parkOrEnd(t, reason, "; resume it with gpupool attach")
 	return true
 }
 
-// setAttended records that a user has attached to a task's terminal, or detached from it.
-func (ip *idlePolicy) setAttended(t *Task, ev Attend) error {
+// setTerminalAttached records that a user has attached to a task's terminal, or detached from it.
+func (ip *idlePolicy) setTerminalAttached(t *Task, ev SetTerminalAttached) error {
 	hasTerminal := t.Spec.Terminal != (work.Terminal{})
-	if attached := t.DetachedAt == 0; hasTerminal && attached != ev.On {
+	if attached := t.DetachedAt == 0; hasTerminal && attached != ev.Attached {
 		ip.emit(TerminalAttached(ev))
 	}
 	return nil
@@ -223,15 +223,15 @@ func (ip *idlePolicy) detachTerminals() {
 
 // shadowPark records, in shadow (dry-run) mode, that a dynamic pool would park the task now.
 func (ip *idlePolicy) shadowPark(t *Task) {
-	if idle := ip.now.Sub(t.Use.Since); t.mode() == work.Shadow &&
+	if idle := ip.now.Sub(t.Utilisation.Since); t.mode() == work.Shadow &&
 		!t.Shadow.WouldPark &&
-		t.lendable() &&
+		t.parkableIfDynamic() &&
 		elastic.WorthParking(idle, ip.parkCost(t)) {
 		ip.emit(ShadowDecision{
 			t.ID,
 			work.MovePark,
 			work.Reasonf(work.Idle, "idle for %s%s: in dynamic mode a queued task could take its GPUs now",
-				formatSeconds(idle), memoryAllocatedNote(t.Use)),
+				formatSeconds(idle), memoryAllocatedNote(t.Utilisation)),
 		})
 	}
 }
@@ -278,14 +278,14 @@ func (ip *idlePolicy) wakeOnRequest(t *Task, ev Wake) error {
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a parked task can be woken", t.ID, t.State)
 	case t.WakeRequested: // It is already waking.
 	case t.State == work.Parked || t.lease.Parts[0].Phase == PhaseSuspending:
-		ip.emit(Woken{t.ID, ev.By})
-	case t.Use.Kind == elastic.Idle:
-		ip.setUse(t, elastic.Use{Kind: elastic.Steady, Since: ip.now})
+		ip.emit(WakeRequested{t.ID, ev.By})
+	case t.Utilisation.Kind == elastic.Idle:
+		ip.setUtilisation(t, elastic.Utilisation{Kind: elastic.Steady, Since: ip.now})
 	}
 	return nil
 }
 
-func memoryAllocatedNote(u elastic.Use) string {
+func memoryAllocatedNote(u elastic.Utilisation) string {
 	if u.IdleWithMemory() {
 		return " (GPU memory still allocated)"
 	}

@@ -128,12 +128,12 @@ func someFacts(t *testing.T, seed uint64) []string {
 	w.keep, w.skipComparison = true, true
 	model := testModels[0].Model
 	model.Key = "H100-of-its-own"
-	err := w.step(Inventory{Driver: "other", Models: []gpu.Model{model}})
+	err := w.step(Inventory{Site: "other", Models: []gpu.Model{model}})
 	if err == nil {
 		err = w.setUp()
 	}
 	if err == nil {
-		err = w.step(SetServed{"m", json.RawMessage(`{"gpus":"1"}`)})
+		err = w.step(SetModelDefinition{"m", json.RawMessage(`{"gpus":"1"}`)})
 	}
 	for range 250 {
 		if err == nil {
@@ -146,7 +146,7 @@ func someFacts(t *testing.T, seed uint64) []string {
 			err = w.step(w.ruleEvent())
 		}
 		if err == nil && len(w.tasks) > 0 && w.terminals.IntN(100) < 5 {
-			err = w.step(Attend{w.tasks[w.terminals.IntN(len(w.tasks))], w.terminals.IntN(2) == 0})
+			err = w.step(SetTerminalAttached{w.tasks[w.terminals.IntN(len(w.tasks))], w.terminals.IntN(2) == 0})
 		}
 	}
 	if err != nil {

@@ -15,13 +15,13 @@ func (t *Task) latencyReserve() int {
 	if t.Spec.Class.LatencySensitive() {
 		return 0
 	}
-	return int(t.pool.ReserveGPUs * 1000)
+	return int(t.pool.LatencyReserveGPUs * 1000)
 }
 
 // trainingCapacity is how much of a pool training may use, in thousandths of GPUs.
 func (en *env) trainingCapacity(p *pool) int {
 	total, _, _ := en.cluster.Capacity(p.Name)
-	return total - int(p.ReserveGPUs*1000)
+	return total - int(p.LatencyReserveGPUs*1000)
 }
 
 // blockedByLatencyReserve reports whether a queued training task could start only by using the latency reserve.
@@ -43,7 +43,7 @@ func (en *env) trainingCommitted(t *Task) int {
 			// A backfill reservation counts only what is idle on its GPUs. A preemptor's counts its whole request.
 			reserved := 0
 			for _, g := range gpusOf(r.Parts) {
-				reserved += 1000 - en.cluster.GPUs[g].Milli
+				reserved += 1000 - en.cluster.GPUs[g].AllocatedMilli
 			}
 			if r.preempts() {
 				reserved = en.minMilli(owner)
@@ -73,22 +73,22 @@ func (en *env) latencyGPUs(t *Task) (out []int) {
 
 // checkLatencyReserve rejects training that would need the latency reserve even if all hosts were up and empty.
 func (en *env) checkLatencyReserve(p *pool, s *work.Spec) error {
-	if p.ReserveGPUs == 0 || s.Class.LatencySensitive() {
+	if p.LatencyReserveGPUs == 0 || s.Class.LatencySensitive() {
 		return nil
 	}
 	total := 0 // Both total and need are in GPUs.
-	need := gpus(en.cluster.MinMilli(p.Name, p.effectiveRequest(s, s.Request)))
+	need := milliToGPUs(en.cluster.MinMilli(p.Name, p.effectiveRequest(s, s.Request)))
 	for _, h := range en.cluster.Hosts {
 		if h.Pool == p.Name {
 			total += len(h.GPUs)
 		}
 	}
-	if total == 0 || need <= max(float64(total)-p.ReserveGPUs, 0) {
+	if total == 0 || need <= max(float64(total)-p.LatencyReserveGPUs, 0) {
 		return nil
 	}
 	return work.Errorf(work.CodeImpossible, "pool %s reserves %g of its %d GPUs for inference and interactive work, "+
 		"and this task needs %g: request fewer, or ask an admin to lower reserve_gpus",
-		p.Name, p.ReserveGPUs, total, need)
+		p.Name, p.LatencyReserveGPUs, total, need)
 }
 
 // trainsIn reports whether a lease counts as training in a pool.
@@ -102,9 +102,9 @@ func (x *preemptor) respectsLatencyReserve(victims []recall.Victim, parts []work
 	for _, v := range victims {
 		// A victim that restarts elsewhere (RestartAs) is not counted as freeing capacity. One that shrinks keeps
 		// ShrinkTo.
-		if v.RestartAs == nil && x.pe.trainsIn(x.task.pool, x.pe.leaseAt(v.Task, v.Epoch)) {
+		if v.RestartAs == nil && x.preemption.trainsIn(x.task.pool, x.preemption.leaseAt(v.Task, v.Epoch)) {
 			netMilli -= work.TotalMilli(v.Parts) - milli(v.ShrinkTo)
 		}
 	}
-	return !x.pe.overLatencyReserve(x.task, netMilli)
+	return !x.preemption.overLatencyReserve(x.task, netMilli)
 }

@@ -16,14 +16,14 @@ type Phase string
 // The phases of a part, in order. A closing lease skips ahead to stopping or freeing. The driver manages GPU slices,
 // and the runner manages processes.
 const (
-	PhaseCarving  Phase = "carving"  // the driver creates the slices
-	PhaseReady    Phase = "ready"    // the slices exist; other members are not ready yet, or an external client uses them
-	PhaseStarting Phase = "starting" // the runner was asked to start the member
-	PhaseRunning  Phase = "running"
-	PhaseStopping Phase = "stopping" // the runner was asked to end the member
-	PhaseEnded    Phase = "ended"    // the member has exited; the slices still exist
-	PhaseFreeing  Phase = "freeing"  // the driver frees the slices
-	PhaseFreed    Phase = "freed"
+	PhaseCreatingSlices Phase = "carving"  // the driver creates the slices
+	PhaseReady          Phase = "ready"    // the slices exist; other members are not ready yet, or an external client uses them
+	PhaseStarting       Phase = "starting" // the runner was asked to start the member
+	PhaseRunning        Phase = "running"
+	PhaseStopping       Phase = "stopping" // the runner was asked to end the member
+	PhaseEnded          Phase = "ended"    // the member has exited; the slices still exist
+	PhaseFreeing        Phase = "freeing"  // the driver frees the slices
+	PhaseFreed          Phase = "freed"
 
 	PhaseSuspending Phase = "suspending" // the runner was asked to suspend the member
 	PhaseVacating   Phase = "vacating"   // it is suspended, the driver frees its slices
@@ -33,23 +33,23 @@ const (
 
 // live reports whether a process of the part may exist.
 func (p Phase) live() bool {
-	return p == PhaseStarting || p == PhaseRunning || p == PhaseStopping || p.Halted() || p == PhaseResuming
+	return p == PhaseStarting || p == PhaseRunning || p == PhaseStopping || p.MayBeSuspended() || p == PhaseResuming
 }
 
-// Halted reports whether the process of the part is suspended, or may be.
-func (p Phase) Halted() bool {
+// MayBeSuspended reports whether the process of the part is suspended, or may be.
+func (p Phase) MayBeSuspended() bool {
 	return p == PhaseSuspending || p == PhaseVacating || p == PhaseParked
 }
 
 // Part is what one member of a gang holds, and its phase.
 type Part struct {
 	work.Part
-	Phase     Phase      `json:"phase"`
-	Devices   []string   `json:"devices,omitempty"`
-	Exit      *work.Exit `json:"exit,omitempty"`
-	Tries     int        `json:"tries,omitempty"` // consecutive failed commands
-	RetryAt   work.Time  `json:"retry,omitempty"` // when the command is repeated, if Tries > 0
-	LastError string     `json:"why,omitempty"`   // of the last failed command
+	Phase          Phase      `json:"phase"`
+	Devices        []string   `json:"devices,omitempty"`
+	Exit           *work.Exit `json:"exit,omitempty"`
+	FailedCommands int        `json:"tries,omitempty"` // consecutive failed commands
+	RetryAt        work.Time  `json:"retry,omitempty"` // when the command is repeated, if Tries > 0
+	LastError      string     `json:"why,omitempty"`   // of the last failed command
 
 	ResizeTo     []work.Slice `json:"to,omitempty"`        // the slices after a resize in progress
 	ResizeFrom   []work.Slice `json:"back,omitempty"`      // the slices before that resize
@@ -74,29 +74,29 @@ type Lease struct {
 	NextState      work.State  `json:"then,omitempty"`    // the task's state after closing
 	Reason         work.Reason `json:"reason"`            // why it is closing
 	Exit           *work.Exit  `json:"exit,omitempty"`    // of the member that decides how the task ended
-	// Recalled is set when an external client must return the lease, which then cannot be renewed.
-	Recalled bool `json:"recalled,omitempty"`
+	// ReleaseRequested is set when an external client must return the lease, which then cannot be renewed.
+	ReleaseRequested bool `json:"recalled,omitempty"`
 
-	Preemptor        work.TaskID `json:"for,omitempty"`        // the task for which it was last suspended or recalled
-	ResumedFromEpoch uint32      `json:"runs,omitempty"`       // for a woken task, the epoch at which its processes started; otherwise 0
-	Guaranteed       bool        `json:"guaranteed,omitempty"` // it is non-preemptible, and its guaranteed quota let it take a parked task's GPUs
-	renewedAt        work.Time   // the last renewal by its external client; not stored
-	signalledAt      work.Time   // when its program was told to stop; not stored
-	notice           stopNotice
-	task             *Task
-	older            *Lease // the task's previous lease, while that still holds resources
+	Preemptor               work.TaskID `json:"for,omitempty"`        // the task for which it was last suspended or recalled
+	ResumedFromEpoch        uint32      `json:"runs,omitempty"`       // for a woken task, the epoch at which its processes started; otherwise 0
+	TookLentGPUsByGuarantee bool        `json:"guaranteed,omitempty"` // it is non-preemptible, and its guaranteed quota let it take a parked task's GPUs
+	renewedAt               work.Time   // the last renewal by its external client; not stored
+	signalledAt             work.Time   // when its program was told to stop; not stored
+	notice                  stopNotice
+	task                    *Task
+	older                   *Lease // the task's previous lease, while that still holds resources
 }
 
 // stopNotice tracks whether a lease's processes knew that they had to stop, which decides whether exit code 0 means
 // that the work is done. It is not journaled, so after a server restart the task is requeued: repeating finished work
 // is safer than dropping unfinished work.
 type stopNotice struct {
-	// unsignalledSince is when this engine closed the lease. It is reset to 0 as soon as a member exits that may have
+	// closedWithoutSignalAt is when this engine closed the lease. It is reset to 0 as soon as a member exits that may have
 	// received the stop signal.
-	unsignalledSince work.Time
-	// toldByRenewal is set while the last renewal told the program that it must stop. It may then
+	closedWithoutSignalAt work.Time
+	// stopRequestedInRenewal is set while the last renewal told the program that it must stop. It may then
 	// exit with 0 without having received a signal.
-	toldByRenewal bool
+	stopRequestedInRenewal bool
 }
 
 // newLease returns a lease with empty parts. The common case of a single part needs only one heap allocation.
@@ -164,9 +164,9 @@ func (l *Lease) heldParts() (out []work.Part) {
 	return out
 }
 
-// mayRun reports whether a part's process may exist, which includes a woken task that awaits slices.
-func (l *Lease) mayRun(p *Part) bool {
-	return p.Phase.live() || l.ResumedFromEpoch != 0 && p.Phase == PhaseCarving
+// mayHaveProcess reports whether a part's process may exist, which includes a woken task that awaits slices.
+func (l *Lease) mayHaveProcess(p *Part) bool {
+	return p.Phase.live() || l.ResumedFromEpoch != 0 && p.Phase == PhaseCreatingSlices
 }
 
 // mayBeSuspended reports whether a process that is recorded as running may in fact be suspended: parking it failed, but
@@ -178,7 +178,7 @@ func (l *Lease) mayBeSuspended(p *Part) bool {
 
 // activePhase is the phase of a part that is in use. An external client has no process to start.
 func (l *Lease) activePhase() Phase {
-	if l.task.Spec.External() {
+	if l.task.Spec.IsExternalLease() {
 		return PhaseReady
 	}
 	return PhaseRunning
@@ -190,7 +190,7 @@ func (l *Lease) allIn(phase Phase) bool {
 
 // startIfReady moves all parts to starting once all are ready: a gang starts whole or not at all.
 func (l *Lease) startIfReady() {
-	if l.task.Spec.External() || l.Closing || !l.allIn(PhaseReady) {
+	if l.task.Spec.IsExternalLease() || l.Closing || !l.allIn(PhaseReady) {
 		return
 	}
 	for _, p := range l.Parts {
@@ -205,15 +205,17 @@ func (l *Lease) backfills(t *Task) bool {
 
 // waking reports whether a woken task has GPUs again but does not run yet.
 func (l *Lease) waking() bool {
-	return l.ResumedFromEpoch != 0 && l.task.State == work.Parked && (l.Parts[0].Phase == PhaseCarving || l.Parts[0].Phase == PhaseResuming)
+	return l.ResumedFromEpoch != 0 && l.task.State == work.Parked && (l.Parts[0].Phase == PhaseCreatingSlices || l.Parts[0].Phase == PhaseResuming)
 }
 
 // external reports whether an external client uses the lease. It can be recalled but not signalled.
-func (l *Lease) external() bool { return l.task.Spec.External() && l.task.State == work.StateRunning }
+func (l *Lease) external() bool {
+	return l.task.Spec.IsExternalLease() && l.task.State == work.StateRunning
+}
 
 // ExpiresAt is when an external client's lease expires unless it is renewed.
 func (l *Lease) ExpiresAt() work.Time {
-	if l.Recalled || l.renewedAt == 0 {
+	if l.ReleaseRequested || l.renewedAt == 0 {
 		return l.Expires
 	}
 	return max(l.Expires, l.renewedAt.Add(l.task.Spec.LeaseTTL))
@@ -225,9 +227,9 @@ func (l *Lease) finished() (work.Reason, bool) {
 	switch {
 	case l.NextState != work.Queued || l.Reason.Code == work.Retried:
 		return work.Reason{}, false
-	case l.task.Finished:
+	case l.task.DeclaredFinished:
 		return work.Reasonf(work.Finished, "it was told to stop, and had declared itself finished"), true
-	case l.notice.unsignalledSince != 0 && !l.notice.toldByRenewal && !slices.ContainsFunc(l.Parts, unfinished):
+	case l.notice.closedWithoutSignalAt != 0 && !l.notice.stopRequestedInRenewal && !slices.ContainsFunc(l.Parts, unfinished):
 		return work.Reasonf(work.ExitZero, "exited with code 0 before it was told to stop"), true
 	}
 	return work.Reason{}, false
@@ -238,7 +240,7 @@ func (p *Part) heldBeforeParking(g int) bool {
 }
 
 func (p *Part) clearRetries() {
-	p.Tries = 0
+	p.FailedCommands = 0
 	p.RetryAt = 0
 	p.LastError = ""
 }

@@ -15,7 +15,7 @@ import (
 // leaseStore owns the leases, the phases of their parts (one allocation per gang member), and the allocations in the
 // placement index. It changes them by applying facts, the journaled state changes.
 //
-// A part normally goes through the facts Placed, Carved (its GPU slices were created), Started, Exited and Freed. Each
+// A part normally goes through the facts Placed, SlicesCreated (its GPU slices were created), Started, Exited and Freed. Each
 // placement makes a lease with a new epoch. So does waking a parked (suspended) task, and only such a lease has a
 // non-zero ResumedFromEpoch.
 type leaseStore struct {
@@ -25,17 +25,17 @@ type leaseStore struct {
 	deadlines *deadlines
 	pools     *poolStore
 
-	byKey        map[work.Owner]*Lease // by task and epoch; Member is always 0
-	onHost       map[int][]*Lease      // unordered
-	lendersByGPU map[int][]*Task       // the parked tasks that released each GPU and may reclaim it
-	zeroExit     work.Exit             // never modified; see internExit
+	byKey            map[work.Owner]*Lease // by task and epoch; Member is always 0
+	onHost           map[int][]*Lease      // unordered
+	parkedTasksByGPU map[int][]*Task       // the parked tasks that released each GPU and may reclaim it
+	zeroExit         work.Exit             // never modified; see internExit
 }
 
 func (ls *leaseStore) apply(f Fact) {
 	switch f := f.(type) {
 	case Placed:
 		ls.applyPlaced(f)
-	case Carved:
+	case SlicesCreated:
 		l, p := ls.mustPart(f.Owner)
 		p.Phase = PhaseReady
 		p.Devices = f.Devices
@@ -45,7 +45,7 @@ func (ls *leaseStore) apply(f Fact) {
 		ls.recordSharing(p)
 		if l.ResumedFromEpoch != 0 {
 			p.Phase = PhaseResuming
-			ls.deadlines.watchAllocation(l)
+			ls.deadlines.setAllocationTimer(l)
 		}
 		l.startIfReady()
 	case Started:
@@ -67,25 +67,25 @@ func (ls *leaseStore) apply(f Fact) {
 		if l.Closing {
 			p.Phase = PhaseFreeing
 		}
-	case Closing:
+	case LeaseClosing:
 		ls.applyClosing(f)
 	case FreeRetry:
 		ls.scheduleRetry(ProcessStateUnknown(f))
 	case ProcessStateUnknown:
 		ls.scheduleRetry(f)
-	case Progressed:
+	case StartProgressed:
 		l := ls.leaseAt(f.Task, f.Epoch)
 		l.LastProgressAt = ls.now
-		ls.deadlines.watchAllocation(l)
+		ls.deadlines.setAllocationTimer(l)
 	case Freed:
 		ls.applyFreed(f.Owner)
 	case Renewed:
 		l := ls.leaseAt(f.Task, f.Epoch)
 		l.Expires = f.Expires
 		ls.timers.Add(f.Expires, timer.Lease, l.owner(0))
-	case Recalled: // An external client must return its lease, or may keep it after all.
+	case ReleaseRequested: // An external client must return its lease, or may keep it after all.
 		l := ls.leaseAt(f.Task, f.Epoch)
-		l.Recalled = !f.Cancelled
+		l.ReleaseRequested = !f.Cancelled
 		l.Preemptor = f.Preemptor
 	default:
 		panic(fmt.Sprintf("fact %T has no apply", f))
@@ -115,12 +115,12 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		ls.retireParkedLease(t)
 	}
 	// Record whether guaranteed quota let a non-preemptible task take GPUs that a parked task has lent.
-	lentByParkedTask := func(g int) bool { return len(ls.lendersByGPU[g]) > 0 }
-	l.Guaranteed = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, lentByParkedTask)
+	lentByParkedTask := func(g int) bool { return len(ls.parkedTasksByGPU[g]) > 0 }
+	l.TookLentGPUsByGuarantee = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, lentByParkedTask)
 	for i, part := range f.Parts {
 		p := l.Parts[i]
 		p.Part = part
-		p.Phase = PhaseCarving
+		p.Phase = PhaseCreatingSlices
 		p.TimeSliced = ls.pools.trustsTenants(part.Host)
 		if len(part.Slices) == 0 {
 			p.Phase = PhaseReady
@@ -130,9 +130,9 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	ls.index(l)
 	t.lease = l
 	t.Epoch = f.Epoch
-	t.SoleGPU = 0
+	t.SoleGPUPlusOne = 0
 	if len(l.Parts) == 1 && len(l.Parts[0].Slices) == 1 {
-		t.SoleGPU = 1 + l.Parts[0].Slices[0].GPU // offset by 1, so that 0 means none
+		t.SoleGPUPlusOne = 1 + l.Parts[0].Slices[0].GPU // offset by 1, so that 0 means none
 	}
 	l.older = t.newestLease
 	t.newestLease = l
@@ -141,27 +141,27 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	if freshStart {
 		ls.pools.countRunning(t, 1)
 	}
-	if t.Queued < ls.now { // only tasks that waited count towards the queue's drain rate
+	if t.QueuedAt < ls.now { // only tasks that waited count towards the queue's drain rate
 		t.pool.departures.add(ls.now)
 	}
 	l.startIfReady()
-	ls.deadlines.watchAllocation(l)
+	ls.deadlines.setAllocationTimer(l)
 }
 
-func (ls *leaseStore) applyClosing(f Closing) {
+func (ls *leaseStore) applyClosing(f LeaseClosing) {
 	l := ls.leaseAt(f.Task, f.Epoch)
 	l.Closing = true
 	l.NextState = f.NextState
 	l.Reason = f.Reason
 	if f.Interrupted {
-		l.task.Interrupted++
+		l.task.InterruptedAttempts++
 	}
 	ls.countRestart(l)
 	ls.countGPUFailure(l)
 	ls.removeLender(l)
 	for _, p := range l.Parts {
 		switch p.Phase {
-		case PhaseCarving, PhaseReady, PhaseEnded:
+		case PhaseCreatingSlices, PhaseReady, PhaseEnded:
 			p.Phase = PhaseFreeing
 			if l.ResumedFromEpoch != 0 && p.Exit == nil { // its suspended process exists
 				p.Phase = PhaseStopping
@@ -179,7 +179,7 @@ func (ls *leaseStore) countRestart(l *Lease) {
 	for _, p := range l.Parts {
 		p.ResizeTo, p.ResizeFrom = nil, nil
 	}
-	if l.Reason.Code != work.Resized && l.Reason.Code != work.Moved {
+	if l.Reason.Code != work.Resized && l.Reason.Code != work.Migrated {
 		return
 	}
 	ls.pools.countRestart(t)
@@ -192,9 +192,9 @@ func (ls *leaseStore) countGPUFailure(l *Lease) {
 	switch l.Reason.Code {
 	case work.GPUFailed:
 		l.task.GPUFailures = l.task.gpuFailureStreak(ls.now)
-		l.task.Drained++
+		l.task.DrainedAttempts++
 	case work.Drained:
-		l.task.Drained++
+		l.task.DrainedAttempts++
 	}
 }
 
@@ -212,7 +212,7 @@ func (ls *leaseStore) applyFreed(o work.Owner) {
 
 func (ls *leaseStore) scheduleRetry(f ProcessStateUnknown) {
 	_, p := ls.mustPart(f.Owner)
-	p.Tries = f.Tries
+	p.FailedCommands = f.FailedCommands
 	p.RetryAt = f.RetryAt
 	p.LastError = f.Err
 	ls.timers.Add(f.RetryAt, timer.Retry, f.Owner)
@@ -272,7 +272,7 @@ func (ls *leaseStore) recordSharing(p *Part) {
 			p.Sharing = gpu.SharingReplicas
 		case s.Mode != gpu.ModeShared: // A whole GPU or a MIG instance needs none.
 		case p.TimeSliced || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
-			for _, h := range ls.cluster.GPUs[s.GPU].Held {
+			for _, h := range ls.cluster.GPUs[s.GPU].Allocations {
 				if _, q := ls.part(h.Owner); q != nil {
 					q.Sharing = ""
 				}
@@ -375,7 +375,7 @@ func (ls *leaseStore) restore(l *Lease) {
 		t.lease = l
 		ls.pools.countRunning(t, 1)
 		ls.pools.updateResizable(t, t.State == work.StateRunning)
-		ls.deadlines.watchLease(l)
+		ls.deadlines.setLeaseTimers(l)
 	}
 	for i, p := range l.Parts {
 		if p.Phase == PhaseFreed {
@@ -389,7 +389,7 @@ func (ls *leaseStore) restore(l *Lease) {
 			ls.pools.countWaiting(t, 1)
 			ls.pools.insert(t)
 		}
-		if p.Tries > 0 {
+		if p.FailedCommands > 0 {
 			ls.timers.Add(p.RetryAt, timer.Retry, l.owner(i))
 		}
 	}

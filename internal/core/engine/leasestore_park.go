@@ -16,8 +16,8 @@ import (
 // An in-place resize takes additional capacity at once and returns it on failure. Capacity that it
 // gives up is free only when the driver confirms it.
 
-// applyMove applies the journaled state changes (facts) for parking, waking and in-place resizing.
-func (ls *leaseStore) applyMove(f Fact) {
+// applyParkOrResize applies the journaled state changes (facts) for parking, waking and in-place resizing.
+func (ls *leaseStore) applyParkOrResize(f Fact) {
 	switch f := f.(type) {
 	case Suspending:
 		l, p := ls.mustPart(f.Owner)
@@ -26,16 +26,16 @@ func (ls *leaseStore) applyMove(f Fact) {
 		t := l.task
 		t.LastMovedAt = ls.now
 		t.Moves++
-		ls.pools.suspendUse(t)
+		ls.pools.clearUtilisationKeepMemory(t)
 	case Suspended:
 		l, p := ls.mustPart(f.Owner)
 		p.Phase = PhaseVacating
 		p.ParkedMemMiB = f.MemMiB
-		l.task.PinnedToOriginalGPUs = l.task.PinnedToOriginalGPUs || f.Pinned
+		l.task.PinnedToOriginalGPUs = l.task.PinnedToOriginalGPUs || f.PinnedToOriginalGPUs
 		if f.CopyRate != 0 {
 			ls.copyRates[ls.hostName(l)] = f.CopyRate
 		}
-	case Woken:
+	case WakeRequested:
 		t := ls.tasks[f.Task]
 		t.WakeRequested = true
 		if t.lease.Parts[0].Phase == PhaseParked {
@@ -51,7 +51,7 @@ func (ls *leaseStore) applyMove(f Fact) {
 		ls.inventory.MarkDirtyIfOutOfService(p.Slices)
 		l.task.WakeRequested = false
 		l.task.OriginalSlices = nil
-		ls.pools.clearUse(l.task)
+		ls.pools.clearUtilisation(l.task)
 		l.task.window = nil // discard the usage samples taken while it was suspended
 	case Resizing:
 		ls.applyResizing(f)
@@ -70,7 +70,7 @@ func (ls *leaseStore) applyMoveFailed(f MoveFailed) {
 	t.LastMovedAt = ls.now
 	// A task that failed to resume on other GPUs may from now on wake only on its original ones.
 	t.PinnedToOriginalGPUs = t.PinnedToOriginalGPUs || t.OriginalSlices != nil && t.lease.Parts[0].Phase == PhaseResuming
-	if f.Move == work.MoveResize {
+	if f.Move == work.MoveResizeInPlace {
 		ls.undoResize(t)
 	}
 }
@@ -106,7 +106,7 @@ func (ls *leaseStore) applyParked(l *Lease, p *Part) {
 // addLender records that the parked task t may reclaim the GPUs that it released.
 func (ls *leaseStore) addLender(t *Task, p *Part) {
 	for _, s := range p.ParkedSlices {
-		ls.lendersByGPU[s.GPU] = append(ls.lendersByGPU[s.GPU], t)
+		ls.parkedTasksByGPU[s.GPU] = append(ls.parkedTasksByGPU[s.GPU], t)
 	}
 	ls.pools.countParked(t, 1)
 }
@@ -119,13 +119,13 @@ func (ls *leaseStore) removeLender(l *Lease) {
 		return
 	}
 	for _, s := range p.ParkedSlices {
-		ls.lendersByGPU[s.GPU] = without(ls.lendersByGPU[s.GPU], t)
-		if len(ls.lendersByGPU[s.GPU]) == 0 {
-			delete(ls.lendersByGPU, s.GPU)
+		ls.parkedTasksByGPU[s.GPU] = without(ls.parkedTasksByGPU[s.GPU], t)
+		if len(ls.parkedTasksByGPU[s.GPU]) == 0 {
+			delete(ls.parkedTasksByGPU, s.GPU)
 		}
 	}
 	// Remove the claim from the tenant's charge for good: the undo function is discarded.
-	ls.quota.Assume(t.Spec.Tenant, gpusOnly(p.originalParts()), -1)
+	ls.quota.ChargeWithUndo(t.Spec.Tenant, gpusOnly(p.originalParts()), -1)
 	p.ParkedSlices = nil
 	ls.pools.countParked(t, -1)
 	if t.inQueue {
@@ -151,9 +151,9 @@ func (ls *leaseStore) retireParkedLease(t *Task) {
 }
 
 // recheckParked flags a host's lent GPUs when one of its GPUs fails: parked tasks may be unable to wake.
-func (ls *leaseStore) recheckParked(f GPUChanged) {
+func (ls *leaseStore) recheckParked(f GPUHealthChanged) {
 	for _, n := range ls.cluster.Hosts[ls.cluster.GPUs[f.GPU].Host].GPUs {
-		if f.Health.OutOfService() && len(ls.lendersByGPU[n]) > 0 {
+		if f.Health.OutOfService() && len(ls.parkedTasksByGPU[n]) > 0 {
 			ls.inventory.MarkDirty(n)
 		}
 	}
@@ -161,7 +161,7 @@ func (ls *leaseStore) recheckParked(f GPUChanged) {
 
 // onLentGPU reports whether a task holds a GPU that a parked task has a claim on.
 func (ls *leaseStore) onLentGPU(t *Task) bool {
-	return ls.findGPU(t.lease, func(g *placement.GPU) bool { return len(ls.lendersByGPU[g.Number]) > 0 }) != nil
+	return ls.findGPU(t.lease, func(g *placement.GPU) bool { return len(ls.parkedTasksByGPU[g.Number]) > 0 }) != nil
 }
 
 // wakeableGPUs counts the GPUs of its host on which a parked lease could wake.

@@ -84,18 +84,18 @@ func (l *HistoryChecker) checkFact(now work.Time, f Fact) error {
 		if begin := l.replica.tasks[f.Task].Spec.Begin; now < begin {
 			return fmt.Errorf("task %d is placed %s before its start time", f.Task, begin.Sub(now))
 		}
-		return cmp.Or(l.checkEligible(f), l.checkHealthyGPUs(f), l.checkReservedForPreemptor(f), l.checkQuotaLimit(f), l.checkPinned(f))
-	case Rebound:
+		return cmp.Or(l.checkEligible(f), l.checkHealthyGPUs(f), l.checkReservedForPreemptor(f), l.checkQuotaLimit(f), l.checkGuaranteesReclaimable(f))
+	case PodBindingChanged:
 		return l.checkChargeKept(f)
 	case Resizing:
 		return l.checkGrowsOnHealthyGPU(f)
 	case Faulted:
 		return l.checkFaultIsNew(f)
-	case Reserved:
+	case ReservationSet:
 		l.replica.now = max(l.replica.now, now)
 		return cmp.Or(l.checkPreemptor(f), l.checkVictims(f))
-	case Closing, Suspended:
-		return l.checkStillNeeded(f)
+	case LeaseClosing, Suspended:
+		return l.checkPreemptorStillWaits(f)
 	case Started:
 		if l.started[f.Owner] {
 			return fmt.Errorf("owner %v was started twice", f.Owner)
@@ -157,8 +157,8 @@ func (l *HistoryChecker) checkQuotaLimit(f Placed) error {
 	return nil
 }
 
-// checkPinned verifies that a non-preemptible task leaves the other tenants' guaranteed quotas reclaimable.
-func (l *HistoryChecker) checkPinned(f Placed) error {
+// checkGuaranteesReclaimable verifies that a non-preemptible task leaves the other tenants' guaranteed quotas reclaimable.
+func (l *HistoryChecker) checkGuaranteesReclaimable(f Placed) error {
 	if reason := l.replica.guarantees.whyForbidden(l.replica.tasks[f.Task], f.Parts); reason.Code != "" && f.ResumedFromEpoch == 0 {
 		return fmt.Errorf("task %d is placed on guaranteed GPUs: %s", f.Task, reason.Msg)
 	}
@@ -172,11 +172,11 @@ func (l *HistoryChecker) checkEligible(f Placed) error {
 	if t.gated() {
 		return fmt.Errorf("task %d is placed while it is held, or before its dependencies have ended", t.ID)
 	}
-	if x := l.replica.quota.Tenant(t.Spec.Tenant); x != nil &&
+	if tenant := l.replica.quota.Tenant(t.Spec.Tenant); tenant != nil &&
 		f.ResumedFromEpoch == 0 && // A woken task already counts as running.
-		x.MaxRunning > 0 && l.replica.quota.Usage(x.Name).Running >= x.MaxRunning {
+		tenant.MaxRunning > 0 && l.replica.quota.Usage(tenant.Name).Running >= tenant.MaxRunning {
 		return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d",
-			x.Name, l.replica.quota.Usage(x.Name).Running, x.MaxRunning)
+			tenant.Name, l.replica.quota.Usage(tenant.Name).Running, tenant.MaxRunning)
 	}
 	return nil
 }
@@ -226,7 +226,7 @@ func (l *HistoryChecker) checkFaultIsNew(f Faulted) error {
 
 // checkExpiry verifies that a task that has run never expires.
 func (l *HistoryChecker) checkExpiry(f StateChanged) error {
-	if t := l.replica.tasks[f.Task]; f.State == work.Expired && t != nil && t.Started != 0 {
+	if t := l.replica.tasks[f.Task]; f.State == work.Expired && t != nil && t.StartedAt != 0 {
 		return fmt.Errorf("task %d has run and is expired", t.ID)
 	}
 	return nil
@@ -234,13 +234,13 @@ func (l *HistoryChecker) checkExpiry(f StateChanged) error {
 
 // checkPreemptor verifies that a task does not preempt again while its earlier victims are stopping, and that it
 // reclaims quota only within its tenant's guarantee.
-func (l *HistoryChecker) checkPreemptor(f Reserved) error {
+func (l *HistoryChecker) checkPreemptor(f ReservationSet) error {
 	e, t := l.replica, l.replica.tasks[f.Task]
-	if len(f.Victims)+len(f.OtherVictims) == 0 {
+	if len(f.ReclaimVictims)+len(f.OtherVictims) == 0 {
 		return nil
 	}
 	if r := t.reservation(); r != nil && r.preempts() {
-		return fmt.Errorf("task %d preempts %v %v while its earlier victims are leaving", t.ID, f.Victims, f.OtherVictims)
+		return fmt.Errorf("task %d preempts %v %v while its earlier victims are leaving", t.ID, f.ReclaimVictims, f.OtherVictims)
 	}
 	if e.pools.quotaVictims(f) > 0 && !e.preemption.mayClaimQuota(t) {
 		return fmt.Errorf("task %d preempts by quota, but its tenant already has its guaranteed quota", t.ID)
@@ -249,8 +249,8 @@ func (l *HistoryChecker) checkPreemptor(f Reserved) error {
 }
 
 // checkVictims verifies the minimum run time, the hourly limit, and that each victim's tenant was above its guarantee.
-func (l *HistoryChecker) checkVictims(f Reserved) error {
-	if len(f.Victims) == 0 {
+func (l *HistoryChecker) checkVictims(f ReservationSet) error {
+	if len(f.ReclaimVictims) == 0 {
 		return nil
 	}
 	e := l.replica
@@ -258,17 +258,17 @@ func (l *HistoryChecker) checkVictims(f Reserved) error {
 	p := preemptingTask.pool
 	if !preemptingTask.mayPreemptMore(e.pools.quotaVictims(f), e.now) {
 		return fmt.Errorf("%d tasks are preempted after %d within the hour, and the limit is %d",
-			len(f.Victims), countLastHour(p.Preemptions, e.now), p.PreemptPerHour)
+			len(f.ReclaimVictims), countLastHour(p.Preemptions, e.now), p.PreemptPerHour)
 	}
 	var victims []recall.Victim
-	for _, id := range f.Victims {
+	for _, id := range f.ReclaimVictims {
 		t := e.tasks[id]
 		switch {
 		case t == nil || t.lease == nil || t.State != work.StateRunning && !t.lease.stillStarting() && !t.isParked():
 			return fmt.Errorf("task %d is preempted, but is not running", id)
-		case t.State == work.StateRunning && e.now < min(t.Started, preemptingTask.Queued).Add(p.MinRuntime):
+		case t.State == work.StateRunning && e.now < min(t.StartedAt, preemptingTask.QueuedAt).Add(p.MinRuntime):
 			// The victim is protected until it has run, or the preemptor has waited, for MinRuntime.
-			return fmt.Errorf("task %d is preempted after %s, within the minimum run time of %s", id, e.now.Sub(t.Started), p.MinRuntime)
+			return fmt.Errorf("task %d is preempted after %s, within the minimum run time of %s", id, e.now.Sub(t.StartedAt), p.MinRuntime)
 		case !e.borrows(t.lease): // Quota does not protect a task on another pool's hosts.
 			victims = append(victims, recall.Victim{Candidate: recall.Candidate{Tenant: t.Spec.Tenant, Parts: t.lease.heldParts()}})
 		}
@@ -276,30 +276,30 @@ func (l *HistoryChecker) checkVictims(f Reserved) error {
 	// Judge the quotas as they will be once the changes in progress have completed.
 	undo := e.preemption.assumePendingChanges()
 	defer undo()
-	if x := (preemptor{pe: e.preemption, task: preemptingTask, lastResort: true}); !x.quotasAllow(victims) {
-		return fmt.Errorf("a tenant loses tasks %v, and is guaranteed what they hold", f.Victims)
+	if x := (preemptor{preemption: e.preemption, task: preemptingTask, lastResort: true}); !x.quotasAllow(victims) {
+		return fmt.Errorf("a tenant loses tasks %v, and is guaranteed what they hold", f.ReclaimVictims)
 	}
 	return nil
 }
 
-// checkStillNeeded verifies that no task restarts or stays suspended for a preemptor that has gone.
-func (l *HistoryChecker) checkStillNeeded(f Fact) error {
+// checkPreemptorStillWaits verifies that no task restarts or stays suspended for a preemptor that has gone.
+func (l *HistoryChecker) checkPreemptorStillWaits(f Fact) error {
 	e := l.replica
 	t := e.tasks[TaskOf(f)]
 	switch f := f.(type) {
-	case Closing:
+	case LeaseClosing:
 		c := f.Reason.Code
-		restartsForPreemptor := (c == work.Moved || c == work.Resized) &&
-			t.Plan != nil && t.Plan.Preemptor != 0 && // The restart was announced for a preemptor.
-			t.SizedBy == "" // No user requested the resize.
+		restartsForPreemptor := (c == work.Migrated || c == work.Resized) &&
+			t.PlannedRestart != nil && t.PlannedRestart.Preemptor != 0 && // The restart was announced for a preemptor.
+			t.SizePinnedBy == "" // No user requested the resize.
 		if restartsForPreemptor && e.pools.preemptorOf(t.ID) == nil {
-			return fmt.Errorf("task %d starts again for task %d, which does not wait for it any more", t.ID, t.Plan.Preemptor)
+			return fmt.Errorf("task %d starts again for task %d, which does not wait for it any more", t.ID, t.PlannedRestart.Preemptor)
 		}
 	case Suspended:
-		if x := t.lease; x != nil && x.Preemptor != 0 && e.pools.preemptorOf(t.ID) == nil && // Its preemptor has gone.
-			t.pool.queue.Len() == 0 && !e.onDrainingGPU(x) && // Nothing else needs it to leave.
-			x.Parts[0].Phase == PhaseSuspending {
-			return fmt.Errorf("task %d stays suspended for task %d, which does not wait for it any more", t.ID, x.Preemptor)
+		if lease := t.lease; lease != nil && lease.Preemptor != 0 && e.pools.preemptorOf(t.ID) == nil && // Its preemptor has gone.
+			t.pool.queue.Len() == 0 && !e.onDrainingGPU(lease) && // Nothing else needs it to leave.
+			lease.Parts[0].Phase == PhaseSuspending {
+			return fmt.Errorf("task %d stays suspended for task %d, which does not wait for it any more", t.ID, lease.Preemptor)
 		}
 	}
 	return nil
@@ -347,7 +347,7 @@ func (l *HistoryChecker) CheckRecovery(e *Engine) error {
 // durableTimers lists the future timers that replay and restore must reproduce. The other kinds are set afresh after
 // a restart.
 func (e *Engine) durableTimers() []timer.Timer {
-	volatile := []timer.Kind{timer.TTL, timer.TTLClocks, timer.Preempt, timer.Lease, timer.Idle, timer.Resize, timer.RecoveryGraceEnd}
+	volatile := []timer.Kind{timer.TTL, timer.TTLStopwatches, timer.Preempt, timer.Lease, timer.Idle, timer.Resize, timer.RecoveryGraceEnd}
 	out := slices.DeleteFunc(slices.Clone(e.timers.All()), func(t timer.Timer) bool {
 		return t.At <= e.now || slices.Contains(volatile, t.Kind) || !e.isCurrent(t)
 	})

@@ -30,10 +30,10 @@ type lifecycle struct {
 func (lc *lifecycle) place(t *Task, parts []work.Part, b Backfill) {
 	epoch := t.Epoch + 1
 	lc.emit(Placed{Task: t.ID, Epoch: epoch, Parts: parts, Backfill: b})
-	lc.emit(StateChanged{t.ID, work.Starting, placedReason(lc.now.Sub(t.Queued))})
+	lc.emit(StateChanged{t.ID, work.Starting, placedReason(lc.now.Sub(t.QueuedAt))})
 	for i, p := range t.lease.Parts {
-		if p.Phase == PhaseCarving {
-			lc.send(t.lease, i, work.Carve)
+		if p.Phase == PhaseCreatingSlices {
+			lc.send(t.lease, i, work.CreateSlices)
 		}
 	}
 	lc.quarantine.startProbation(t.lease)
@@ -76,8 +76,8 @@ func (lc *lifecycle) advance(l *Lease) {
 	if slices.ContainsFunc(l.Parts, pending) {
 		return
 	}
-	lc.emit(StateChanged{t.ID, work.StateRunning, runningReason(l.Since.Sub(t.Queued), lc.now.Sub(l.Since))})
-	if t.Spec.External() {
+	lc.emit(StateChanged{t.ID, work.StateRunning, runningReason(l.Since.Sub(t.QueuedAt), lc.now.Sub(l.Since))})
+	if t.Spec.IsExternalLease() {
 		lc.emit(Renewed{t.ID, l.Epoch, lc.now.Add(t.Spec.LeaseTTL)})
 		l.renewedAt = lc.now
 	}
@@ -92,7 +92,7 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 		before = append(before, p.Phase)
 	}
 	if !l.Closing {
-		l.notice.unsignalledSince = lc.now
+		l.notice.closedWithoutSignalAt = lc.now
 	}
 	// A task that is past Starting may have run. If it is an on-end hook, it must not be requeued.
 	if nextState == work.Queued && t.OnEndOf != 0 && reason.Code == work.HostLost && t.State != work.Starting {
@@ -102,7 +102,7 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 	if nextState == work.Queued && t.State == work.StateRunning {
 		lc.emit(StateChanged{t.ID, work.Yielding, reason}) // Yielding means that it is stopping to be requeued.
 	}
-	lc.emit(Closing{l.Task, l.Epoch, nextState, reason, interrupted})
+	lc.emit(LeaseClosing{l.Task, l.Epoch, nextState, reason, interrupted})
 	// Emitting Closing has updated the phases. Send a command only for the parts whose phase changed.
 	for i, p := range l.Parts {
 		if p.Phase == before[i] {
@@ -120,7 +120,7 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 
 // closeLost closes a lease whose hardware is gone: a task is requeued, and an external lease fails.
 func (lc *lifecycle) closeLost(l *Lease, reason work.Reason) {
-	if l.task.Spec.External() {
+	if l.task.Spec.IsExternalLease() {
 		lc.close(l, work.Failed, reason)
 		return
 	}
@@ -157,13 +157,13 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 	command := work.Command{Action: action, Site: h.Driver, Host: h.Name, Owner: l.processOwner(member)}
 	// After a wake, slices belong to the new lease's epoch, while the process is still known by its original one.
 	switch {
-	case action.OfSlices():
+	case action.AppliesToSlices():
 		command.Owner = l.owner(member)
-	case !p.Phase.Halted() && p.Phase != PhaseCarving:
-		command.RunsOn = l.owner(member)
+	case !p.Phase.MayBeSuspended() && p.Phase != PhaseCreatingSlices:
+		command.SlicesOwner = l.owner(member)
 	}
 	switch action {
-	case work.Carve, work.Resize:
+	case work.CreateSlices, work.Resize:
 		command.Tenant = l.task.Spec.Tenant
 		command.User = l.task.Spec.User
 		command.TimeSlicing = p.TimeSliced
@@ -180,7 +180,7 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 		command.Devices = p.Devices
 		// If the task requests no host memory, its share of that is in proportion to its share of the host's GPUs.
 		if l.task.Spec.Request.MemMiB == 0 && len(h.GPUs) > 0 {
-			command.MemoryShare = h.MemMiB * int64(p.Milli()) / int64(1000*len(h.GPUs))
+			command.HostMemoryShareMiB = h.MemMiB * int64(p.Milli()) / int64(1000*len(h.GPUs))
 		}
 		if len(l.Parts) > 1 {
 			for _, peer := range l.Parts {
@@ -203,12 +203,12 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 // resend repeats the command that a part's phase is waiting on.
 func (lc *lifecycle) resend(l *Lease, i int) {
 	p := l.Parts[i]
-	if l.mayRun(p) && p.Phase != PhaseStarting && p.Phase != PhaseStopping { // those commands report the exit anyway
+	if l.mayHaveProcess(p) && p.Phase != PhaseStarting && p.Phase != PhaseStopping { // those commands report the exit anyway
 		lc.watchProcess(l, i)
 	}
 	switch p.Phase {
-	case PhaseCarving:
-		lc.send(l, i, work.Carve)
+	case PhaseCreatingSlices:
+		lc.send(l, i, work.CreateSlices)
 	case PhaseStarting:
 		lc.send(l, i, work.Start)
 	case PhaseRunning:
@@ -242,21 +242,21 @@ func (lc *lifecycle) preempt(r recall.Victim, reason work.Reason, preemptor work
 	v := lc.tasks[r.Task]
 	switch r.Action {
 	case alreadyLeaving:
-	case work.MoveResize:
+	case work.MoveResizeInPlace:
 		lc.resizeInPlace(v, r.ShrinkTo, reason)
 	case work.MovePark:
-		idle := v.Use.Kind == elastic.Idle
+		idle := v.Utilisation.Kind == elastic.Idle
 		lc.park(v, reason, preemptor)
 		if !idle { // A busy task needs GPUs again at once, so it queues for them when it has been parked.
-			lc.emit(Woken{v.ID, "the scheduler, because it was not idle"})
+			lc.emit(WakeRequested{v.ID, "the scheduler, because it was not idle"})
 		}
-	case work.MoveRestart:
+	case work.MoveResizeByRestart:
 		lc.announceRestart(v, RestartPlan{Move: r.Action, To: r.RestartAs, Preemptor: preemptor, Reason: reason})
 	case work.MoveMigrate:
-		lc.announceRestart(v, RestartPlan{Move: r.Action, To: v.Size, Preemptor: preemptor, Reason: reason})
+		lc.announceRestart(v, RestartPlan{Move: r.Action, To: v.ResizedRequest, Preemptor: preemptor, Reason: reason})
 	default:
 		if v.lease.external() {
-			lc.recallLease(v.lease, reason, preemptor)
+			lc.requestRelease(v.lease, reason, preemptor)
 			return
 		}
 		lc.close(v.lease, work.Queued, reason)
@@ -275,7 +275,7 @@ func (lc *lifecycle) evict(l *Lease, action work.MoveKind, reason work.Reason) {
 func (lc *lifecycle) abandonPreemption(v *Task) {
 	if t := lc.pools.preemptorOf(v.ID); t != nil {
 		t.nextPreemptAt = 0
-		lc.emit(Reserved{Task: t.ID}) // Without parts, this cancels the reservation.
+		lc.emit(ReservationSet{Task: t.ID}) // Without parts, this cancels the reservation.
 	}
 }
 
@@ -293,7 +293,7 @@ func (lc *lifecycle) parkOrEnd(t *Task, reason work.Reason, resumeHint string) {
 		return
 	}
 	reason.Msg = "stopped because " + reason.Msg
-	lc.close(t.lease, work.StateCancel, reason)
+	lc.close(t.lease, work.StateCancelled, reason)
 }
 
 // resumeInPlace resumes a suspended task on the slices that it still holds.
@@ -337,7 +337,7 @@ func (lc *lifecycle) announceRestart(t *Task, plan RestartPlan) {
 // fit, it stays queued.
 func (lc *lifecycle) restart(t *Task, move work.MoveKind, to *work.Request, reason work.Reason) {
 	if move != work.MoveMigrate {
-		lc.emit(SizeSet{t.ID, to, t.SizedBy})
+		lc.emit(SizeSet{t.ID, to, t.SizePinnedBy})
 	}
 	lc.close(t.lease, work.Queued, reason)
 }
@@ -347,21 +347,21 @@ func releaseHint(deadline work.Time) string {
 	return ": release it before " + deadline.Std().Format(time.TimeOnly) + " UTC, when it is revoked, and request a new lease"
 }
 
-// recallLease asks an external client to return its lease within its grace period.
-func (lc *lifecycle) recallLease(l *Lease, reason work.Reason, preemptor work.TaskID) {
-	if l.Recalled {
+// requestRelease asks an external client to return its lease within its grace period.
+func (lc *lifecycle) requestRelease(l *Lease, reason work.Reason, preemptor work.TaskID) {
+	if l.ReleaseRequested {
 		return
 	}
 	at := lc.now.Add(l.task.releaseGrace())
 	reason.Msg += releaseHint(at)
 	lc.emit(Renewed{l.Task, l.Epoch, at}) // This moves the lease's expiry to the deadline.
-	lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Reason: reason, Preemptor: preemptor})
+	lc.emit(ReleaseRequested{Task: l.Task, Epoch: l.Epoch, Reason: reason, Preemptor: preemptor})
 }
 
-// cancelRecall withdraws a recall that is no longer needed.
-func (lc *lifecycle) cancelRecall(l *Lease, reason string) {
-	if l.Recalled && !l.Closing && !lc.recallNeeded(l) {
-		lc.emit(Recalled{
+// cancelReleaseRequest withdraws a recall that is no longer needed.
+func (lc *lifecycle) cancelReleaseRequest(l *Lease, reason string) {
+	if l.ReleaseRequested && !l.Closing && !lc.releaseStillNeeded(l) {
+		lc.emit(ReleaseRequested{
 			Task:      l.Task,
 			Epoch:     l.Epoch,
 			Cancelled: true,
@@ -370,16 +370,16 @@ func (lc *lifecycle) cancelRecall(l *Lease, reason string) {
 	}
 }
 
-// cancelRecalls withdraws the recalls whose preemptors were placed elsewhere or left the queue.
-func (lc *lifecycle) cancelRecalls() {
+// cancelReleaseRequests withdraws the recalls whose preemptors were placed elsewhere or left the queue.
+func (lc *lifecycle) cancelReleaseRequests() {
 	for id := range lc.pools.releasedVictims.drain {
 		if t := lc.tasks[id]; t != nil && t.lease != nil {
-			lc.cancelRecall(t.lease, "the preemption was cancelled")
+			lc.cancelReleaseRequest(t.lease, "the preemption was cancelled")
 		}
 	}
 }
 
-func (lc *lifecycle) recallNeeded(l *Lease) bool {
+func (lc *lifecycle) releaseStillNeeded(l *Lease) bool {
 	return lc.mustVacate(l) || l.Preemptor != 0 && lc.pools.preemptorOf(l.Task) != nil
 }
 

@@ -59,7 +59,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	}
 	// One candidate model within its limit is enough.
 	var reason work.Reason
-	for _, m := range pl.cluster.Candidates(t.pool.Name, t.pool.requestOf(t)) {
+	for _, m := range pl.cluster.CandidateModels(t.pool.Name, t.pool.requestOf(t)) {
 		reason = pl.quota.WhyOverModelLimit(t.Spec.Tenant, pl.cluster.ModelAt(m).Key, need.Milli)
 		if reason.Code == "" {
 			break
@@ -79,7 +79,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 // is charged for more than it holds, as for parked tasks; otherwise the other checks suffice.
 func (pl *placer) overLimitGPUs(t *Task) ([]int, work.Reason) {
 	// Claimed is the charge and Milli is what the tenant holds, both in thousandths of a GPU.
-	if name := t.Spec.Tenant; pl.quota.HasLimits(name) && pl.quota.Charged(name).Claimed > pl.quota.Usage(name).Milli {
+	if name := t.Spec.Tenant; pl.quota.HasLimits(name) && pl.quota.Charged(name).BlockedOrLentMilli > pl.quota.Usage(name).Milli {
 		return pl.quota.OverLimitGPUs(name, pl.minMilli(t))
 	}
 	return nil, work.Reason{}
@@ -109,7 +109,7 @@ func (pl *placer) whyWakeForbidden(t *Task) work.Reason {
 func (pl *placer) mayGrow(t *Task, milli int) bool {
 	p := t.lease.Parts[0]
 	// Check the growth as an allocation of its own: on the task's first GPU, or as quota only if it has no slices.
-	extra := work.Part{Host: p.Host, QuotaMilli: milli}
+	extra := work.Part{Host: p.Host, QuotaOnlyMilli: milli}
 	if len(p.Slices) > 0 {
 		extra = work.Part{Host: p.Host, Slices: []work.Slice{{GPU: p.Slices[0].GPU, Milli: milli}}}
 	}
@@ -126,7 +126,7 @@ func (en *env) demandOf(t *Task) quota.Usage {
 }
 
 func demand(r work.Request, milli int) quota.Usage {
-	n := int64(r.Count())
+	n := int64(r.MemberCount())
 	return quota.Usage{Milli: milli, CPUMilli: n * r.CPUMilli, MemMiB: n * r.MemMiB, Running: 1}
 }
 

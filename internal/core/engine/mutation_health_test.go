@@ -10,7 +10,7 @@ import (
 
 // healthMutations has the bugs of the health of GPUs.
 var healthMutations = []mutation{
-	{"the most severe verdict sets GPU health", "a cordon does not reach placement", after(func(e *Engine, f GPUChanged) {
+	{"the most severe verdict sets GPU health", "a cordon does not reach placement", after(func(e *Engine, f GPUHealthChanged) {
 		if f.Health == gpu.HealthCordoned {
 			e.cluster.SetHealth(f.GPU, gpu.HealthOK, "")
 		}
@@ -18,7 +18,7 @@ var healthMutations = []mutation{
 	{"no task is placed on an unschedulable GPU", "placement ignores cordons on submission", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			for _, x := range e.inventory.SnapshotDevices().GPUs {
-				n, is := x.GPU, e.inventory.Updated(e.now, x.GPU, func(*GPUChanged) {})
+				n, is := x.GPU, e.inventory.Updated(e.now, x.GPU, func(*GPUHealthChanged) {})
 				health, why := is.Health, is.Reason
 				if _, looks := f.(Submitted); looks && health == gpu.HealthCordoned {
 					health, why = gpu.HealthOK, ""
@@ -29,34 +29,34 @@ var healthMutations = []mutation{
 		}
 	}, ", which is cordoned", true},
 	{"a drain evicts every task", "a task on a draining GPU is not stopped", drop(func(f Fact) bool {
-		x, ok := f.(Closing)
+		x, ok := f.(LeaseClosing)
 		return ok && strings.Contains(x.Reason.Msg, "is being drained")
 	}), ", which is being drained", true},
 	{"a drain evicts every task", "an external lease holder is not notified", drop(func(f Fact) bool {
-		x, ok := f.(Recalled)
+		x, ok := f.(ReleaseRequested)
 		return ok && !x.Cancelled
 	}), ", which is being drained", true},
 	{"a lease is preempted only while its GPU is draining", "the preemption is never cancelled", drop(func(f Fact) bool {
-		x, ok := f.(Recalled)
+		x, ok := f.(ReleaseRequested)
 		return ok && x.Cancelled
 	}), "is being preempted, but none of its GPUs", true},
-	{"a drained GPU has no tasks", "the GPU is marked drained before it is empty", after(func(e *Engine, f GPUChanged) {
+	{"a drained GPU has no tasks", "the GPU is marked drained before it is empty", after(func(e *Engine, f GPUHealthChanged) {
 		if f.Health == gpu.HealthDraining {
 			e.cluster.SetHealth(f.GPU, gpu.HealthDrained, f.Reason)
 		}
 	}), "its verdicts make it draining", true},
 	{"a suspended task can resume", "the task stays on a host with too few GPUs", drop(func(f Fact) bool {
-		x, ok := f.(Closing)
+		x, ok := f.(LeaseClosing)
 		return ok && strings.Contains(x.Reason.Msg, "too few GPUs remain")
 	}), "is suspended where", true},
 	{"retries stay within the limit", "one retry takes the count over the limit", after(func(e *Engine, f StateChanged) {
 		if t := e.tasks[f.Task]; f.Reason.Code == work.Retried && f.State == work.Queued {
-			t.Retried = t.Spec.Retries + 1
+			t.RetryCount = t.Spec.Retries + 1
 		}
 	}), "was retried", true},
 	{"consecutive GPU failures per task are bounded", "a task over the limit is requeued", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			x, ok := f.(Closing)
+			x, ok := f.(LeaseClosing)
 			if !ok || x.Reason.Code != work.GPUFailed || x.NextState != work.Queued {
 				return f
 			}
@@ -67,8 +67,8 @@ var healthMutations = []mutation{
 	}, "consecutive GPU failures", true},
 	{"only its source clears a verdict", "driver recovery clears an operator's cordon", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if x, ok := f.(GPUChanged); ok && x.Driver == nil && x.Operator != nil && x.Operator.At != x.Since {
-				x.Operator = nil
+			if x, ok := f.(GPUHealthChanged); ok && x.Driver == nil && x.OperatorVerdict != nil && x.OperatorVerdict.At != x.Since {
+				x.OperatorVerdict = nil
 				x.Health = gpu.HealthOK
 				x.Reason = ""
 				return x
@@ -78,7 +78,7 @@ var healthMutations = []mutation{
 	}, "operators said", true},
 	{"only its source clears a verdict", "an uncordon clears the driver's verdict", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if x, ok := f.(GPUChanged); ok && x.Operator == nil && x.Driver != nil && x.Driver.Action != gpu.VerdictBroken && x.Driver.At != x.Since {
+			if x, ok := f.(GPUHealthChanged); ok && x.OperatorVerdict == nil && x.Driver != nil && x.Driver.Action != gpu.VerdictBroken && x.Driver.At != x.Since {
 				x.Driver = nil
 				x.Health = gpu.HealthOK
 				x.Reason = ""
@@ -87,12 +87,12 @@ var healthMutations = []mutation{
 			return f
 		}
 	}, "the driver said", true},
-	{"host capacity = free + allocated + reserved", "free memory is wrong after a host update", after(func(e *Engine, f HostSet) {
-		e.cluster.Hosts[f.Host].MemMiB--
+	{"host capacity = free + allocated + reserved", "free memory is wrong after a host update", after(func(e *Engine, f HostInfoReplaced) {
+		e.cluster.Hosts[f.Host].FreeMemMiB--
 	}), "MiB left", true},
 	{"infrastructure errors do not fail a task", "a slice creation error fails the task", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if x, ok := f.(Closing); ok && x.Reason.Code == work.CarveFailed {
+			if x, ok := f.(LeaseClosing); ok && x.Reason.Code == work.CreateSlicesFailed {
 				x.NextState = work.Failed
 				return x
 			}

@@ -19,7 +19,7 @@ var resizeMutations = []mutation{
 	}), "holds only the smaller size", false},
 	{"only running tasks are resized", "a resize continues while the lease closes", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			x, ok := f.(Closing)
+			x, ok := f.(LeaseClosing)
 			if !ok {
 				return f
 			}
@@ -41,7 +41,7 @@ var resizeMutations = []mutation{
 	}), "has no-share and has a share", true},
 	{"restart on resize is opt-in", "a task is restarted without opting in", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if x, ok := f.(Closing); ok && x.Reason.Code == work.Preempted {
+			if x, ok := f.(LeaseClosing); ok && x.Reason.Code == work.Preempted {
 				x.Reason.Code = work.Resized
 				return x
 			}
@@ -51,12 +51,12 @@ var resizeMutations = []mutation{
 	{"only running tasks have a planned restart", "a plan outlives its lease", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			t := e.tasks[TaskOf(f)]
-			if t == nil || t.Plan == nil || f.Kind() != (Closing{}).Kind() && f.Kind() != (StateChanged{}).Kind() {
+			if t == nil || t.PlannedRestart == nil || f.Kind() != (LeaseClosing{}).Kind() && f.Kind() != (StateChanged{}).Kind() {
 				return f
 			}
-			plan := t.Plan
+			plan := t.PlannedRestart
 			e.record(f)
-			t.Plan = plan
+			t.PlannedRestart = plan
 			return nil
 		}
 	}, "has a planned restart", false},

@@ -14,7 +14,7 @@ import (
 var preemptionMutations = []mutation{
 	{"preempted capacity goes to the preemptor", "the capacity is not reserved", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if r, ok := f.(Reserved); ok && len(r.Victims)+len(r.OtherVictims) > 0 {
+			if r, ok := f.(ReservationSet); ok && len(r.ReclaimVictims)+len(r.OtherVictims) > 0 {
 				r.Parts = []work.Part{{Host: r.Parts[0].Host}}
 				return r
 			}
@@ -23,8 +23,8 @@ var preemptionMutations = []mutation{
 	}, "which was preempted for task", true},
 	{"a preemptor waits for its pending victims", "the reservation loses its victims", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if r, ok := f.(Reserved); ok {
-				r.Victims, r.OtherVictims = nil, nil
+			if r, ok := f.(ReservationSet); ok {
+				r.ReclaimVictims, r.OtherVictims = nil, nil
 				return r
 			}
 			return f
@@ -41,7 +41,7 @@ var preemptionMutations = []mutation{
 	}, "already has its guaranteed quota", true},
 	{"a victim search is skipped only if it would fail", "host changes do not invalidate the cache", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			clear(e.wakeups.generations)
+			clear(e.passTriggers.hostGenerations)
 			return f
 		}
 	}, "asks nobody, though", true},

@@ -36,35 +36,35 @@ func after[F Fact](do func(*Engine, F)) mutator {
 // queueMutations has the bugs of the queue: reservations, counts, arrays, dependencies,
 // quotas and restoring.
 var queueMutations = []mutation{
-	{"reservations belong to queued tasks", "a reservation names the wrong task", after(func(e *Engine, f Reserved) {
+	{"reservations belong to queued tasks", "a reservation names the wrong task", after(func(e *Engine, f ReservationSet) {
 		if r := e.Reservation(e.tasks[f.Task]); r != nil {
 			r.Task = 1
 		}
 	}), "which is not in its queue", false},
-	{"a GPU is reserved at most once", "a reservation is duplicated", after(func(e *Engine, f Reserved) {
+	{"a GPU is reserved at most once", "a reservation is duplicated", after(func(e *Engine, f ReservationSet) {
 		p := e.tasks[f.Task].pool
 		if r := e.Reservation(e.tasks[f.Task]); r != nil {
 			p.Reservations = append(p.Reservations, r)
 		}
 	}), "GPU", false},
-	{"reserved capacity is not allocatable", "a reserved GPU is released", after(func(e *Engine, f Reserved) {
+	{"reserved capacity is not allocatable", "a reserved GPU is released", after(func(e *Engine, f ReservationSet) {
 		if r := e.Reservation(e.tasks[f.Task]); r != nil && r.Parts[0].CPUMilli == 0 {
 			e.cluster.Unreserve(r.Parts[0])
 		}
 	}), "is reserved: true", true},
-	{"reserved capacity is not allocatable", "reserved CPU is released twice", after(func(e *Engine, f Reserved) {
+	{"reserved capacity is not allocatable", "reserved CPU is released twice", after(func(e *Engine, f ReservationSet) {
 		if r := e.Reservation(e.tasks[f.Task]); r != nil && r.Parts[0].CPUMilli > 0 {
 			e.cluster.Unreserve(work.Part{Host: r.Parts[0].Host, CPUMilli: r.Parts[0].CPUMilli})
 		}
 	}), "mCPU", false},
 	{"the lender index matches the parked tasks", "a resumed task stays in the index", after(func(e *Engine, f Placed) {
 		if f.ResumedFromEpoch != 0 {
-			e.leases.lendersByGPU[f.Parts[0].Slices[0].GPU] = append(e.leases.lendersByGPU[f.Parts[0].Slices[0].GPU], e.tasks[f.Task])
+			e.leases.parkedTasksByGPU[f.Parts[0].Slices[0].GPU] = append(e.leases.parkedTasksByGPU[f.Parts[0].Slices[0].GPU], e.tasks[f.Task])
 		}
 	}), "parked tasks:", false},
 	{"the lender index matches the parked tasks", "a parked task is missing", after(func(e *Engine, f Freed) {
 		if _, p := e.part(f.Owner); p != nil && p.Phase == PhaseParked {
-			delete(e.leases.lendersByGPU, p.ParkedSlices[0].GPU)
+			delete(e.leases.parkedTasksByGPU, p.ParkedSlices[0].GPU)
 		}
 	}), "parked tasks:", false},
 	{"borrowers are preemptible", "a non-preemptible task gets a parked task's GPU", func(e *Engine) func(Fact) Fact {
@@ -135,7 +135,7 @@ var queueMutations = []mutation{
 			a.running--
 		}
 	}), "array", false},
-	{"held tasks are not placed", "a held task is enqueued", after(func(e *Engine, f Held) {
+	{"held tasks are not placed", "a held task is enqueued", after(func(e *Engine, f HoldChanged) {
 		if t := e.tasks[f.Task]; f.On {
 			e.pools.enqueue(t)
 		}
@@ -177,7 +177,7 @@ var queueMutations = []mutation{
 	{"a task that has run never expires", "a requeue clears the start time", after(func(e *Engine, f StateChanged) {
 		if f.State == work.Queued {
 			t := e.tasks[f.Task]
-			t.Started = 0
+			t.StartedAt = 0
 			e.pools.startTTL(t)
 		}
 	}), "has run and is expired", true},
@@ -209,9 +209,9 @@ var queueMutations = []mutation{
 			if t := e.tasks[s.Task]; t.inQueue {
 				e.pools.dequeue(t)
 				e.pools.enqueue(t)
-				t.pool.queue.Remove(t.kind, t.item)
+				t.pool.queue.Remove(t.subQueueKey, t.item)
 				t.item.SortKey = -t.item.SortKey
-				t.pool.queue.Push(t.kind, t.item)
+				t.pool.queue.Push(t.subQueueKey, t.item)
 			}
 			return nil
 		}

@@ -78,7 +78,7 @@ var mutations = []mutation{
 		for _, g := range e.cluster.GPUs {
 			s := f.Parts[0].Slices
 			if len(s) == 1 && s[0].Mode == gpu.ModeShared && g.Mode == gpu.ModeShared && g.SharingKey != e.tasks[f.Task].Spec.Tenant && g.Host == f.Parts[0].Host &&
-				g.Milli+s[0].Milli <= 1000 && g.MemMiB+s[0].Share.MemMiB <= e.cluster.Geometry(g.Number).Model.MemoryMiB { // it fits
+				g.AllocatedMilli+s[0].Milli <= 1000 && g.SharesMemMiB+s[0].Share.MemMiB <= e.cluster.Geometry(g.Number).Model.MemoryMiB { // it fits
 				s[0].GPU = g.Number
 			}
 		}
@@ -88,7 +88,7 @@ var mutations = []mutation{
 		return func(f Fact) Fact {
 			if p, ok := f.(PoolSet); ok && !p.Pool.CrossTenantTimeSlicing {
 				e.record(f)
-				e.cluster.SetTrust(p.Pool.Name, true)
+				e.cluster.SetCrossTenantTimeSlicing(p.Pool.Name, true)
 				return nil
 			}
 			return f
@@ -98,7 +98,7 @@ var mutations = []mutation{
 		for _, b := range e.bookings.All() {
 			for _, n := range b.GPUs {
 				s := f.Parts[0].Slices
-				if g := e.cluster.GPUs[n]; e.now > b.From && b.Tenant != e.tasks[f.Task].Spec.Tenant && len(s) == 1 && s[0].Mode == gpu.ModeWhole && len(g.Held) == 0 && g.Host == f.Parts[0].Host {
+				if g := e.cluster.GPUs[n]; e.now > b.From && b.Tenant != e.tasks[f.Task].Spec.Tenant && len(s) == 1 && s[0].Mode == gpu.ModeWhole && len(g.Allocations) == 0 && g.Host == f.Parts[0].Host {
 					s[0].GPU = n
 				}
 			}
@@ -122,7 +122,7 @@ var mutations = []mutation{
 	}), "parts for a gang of", false},
 	{"a gang starts all or nothing", "a member starts before the others are ready", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if c, ok := f.(Carved); ok {
+			if c, ok := f.(SlicesCreated); ok {
 				if _, p := e.part(c.Owner); p != nil {
 					p.Phase = PhaseStarting
 					return nil
@@ -191,7 +191,7 @@ var mutations = []mutation{
 	}, "replaying the journal gives another state", false},
 	{"replaying the journal gives the same state", "something is changed without a fact", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if c, ok := f.(Carved); ok {
+			if c, ok := f.(SlicesCreated); ok {
 				e.tasks[c.Owner.Task].AllocFailures++
 			}
 			return f
@@ -201,7 +201,7 @@ var mutations = []mutation{
 		return func(f Fact) Fact {
 			if r, ok := f.(FreeRetry); ok {
 				_, p := e.part(r.Owner)
-				p.Tries = r.Tries
+				p.FailedCommands = r.FailedCommands
 				p.RetryAt = r.RetryAt
 				p.LastError = r.Err
 				return nil
@@ -336,7 +336,7 @@ func TestNondeterminismIsDetected(t *testing.T) {
 		return func(f Fact) Fact {
 			if s, ok := f.(Submitted); ok {
 				calls++
-				s.Spec.Priority = work.Priority(calls % work.Priorities)
+				s.Spec.Priority = work.Priority(calls % work.NumPriorities)
 				return s
 			}
 			return f

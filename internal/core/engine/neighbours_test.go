@@ -61,11 +61,11 @@ func (n *neighbourhood) greedySpec() work.Spec {
 	r := n.rng
 	s := work.Spec{Tenant: pickOf(r, "b", "c", "d"), Pool: "p", Name: pickOf(r, "", "smoke", "train"), Command: []string{pickOf(r, "true", "train")},
 		Priority: work.Priority(r.IntN(3)), Class: pickOf(r, work.Training, work.Training, work.Inference, work.Interactive), Grace: pickOf(r, time.Second, testGrace),
-		MaxRuntime: pickOf(r, 0, 0, n.minutes(40), 48*time.Hour), Estimate: pickOf(r, 0, time.Second, n.minutes(20)), Checkpoint: pickOf(r, 0, time.Minute),
+		MaxRuntime: pickOf(r, 0, 0, n.minutes(40), 48*time.Hour), Estimate: pickOf(r, 0, time.Second, n.minutes(20)), CheckpointInterval: pickOf(r, 0, time.Minute),
 		Deadline: pickOf(r, 0, 0, n.now)}
 	s.Request = pickOf(r, work.Request{GPUs: 1}, work.Request{GPUs: 1}, work.Request{GPUs: 2}, work.Request{GPUs: 5}, work.Request{GPUs: 8}, work.Request{GPUs: 1, Members: 3},
 		work.Request{Milli: 143}, work.Request{Milli: 143, Members: 9}, work.Request{Profile: "3g.40gb"}, work.Request{Milli: 200, Isolation: work.IsolationShared}, work.Request{})
-	if s.Request.Count() == 1 {
+	if s.Request.MemberCount() == 1 {
 		s.Request.CPUMilli, s.Request.MemMiB = pickOf[int64](r, 0, 0, 8000, 16000, 64000), pickOf[int64](r, 0, 0, 0, 100<<10, 500<<10)
 	}
 	s.NoPreempt = r.IntN(3) == 0
@@ -109,13 +109,13 @@ func (n *neighbourhood) misbehave() {
 			}
 		})
 	case what == 6:
-		n.try(func() { n.step(Change{Task: some(), MaxRuntime: new(pickOf(n.rng, 0, 48*time.Hour)), By: "them"}) })
+		n.try(func() { n.step(ChangeSpec{Task: some(), MaxRuntime: new(pickOf(n.rng, 0, 48*time.Hour)), By: "them"}) })
 	case what == 7 && n.booking:
 		n.try(func() {
 			n.step(Book{pickOf(n.rng, "b", "c", "d"), "p", 1 + n.rng.IntN(8), n.now.Add(n.minutes(150) - time.Minute), n.minutes(120), "them"})
 		})
 	case what == 8:
-		n.try(func() { n.step(pickOf[Event](n.rng, Cancel{Task: some(), By: "them"}, Preempt{some(), "them"})) })
+		n.try(func() { n.step(pickOf[Event](n.rng, Cancel{Task: some(), By: "them"}, Requeue{some(), "them"})) })
 	case n.parking:
 		n.try(func() { n.step(pickOf[Event](n.rng, Park{some(), "them"}, Wake{some(), "them"})) })
 	}
@@ -123,7 +123,7 @@ func (n *neighbourhood) misbehave() {
 
 func (n *neighbourhood) late(id work.TaskID, promise string) error {
 	x, _ := n.e.Explain(id)
-	return fmt.Errorf("task %d (%s) has waited %s, %s: %s", id, x.Task.Spec.Request, n.now.Sub(x.Task.Queued), promise, x.Reason.Msg)
+	return fmt.Errorf("task %d (%s) has waited %s, %s: %s", id, x.Task.Spec.Request, n.now.Sub(x.Task.QueuedAt), promise, x.Reason.Msg)
 }
 
 // playGuarantee checks that every task within a's guaranteed quota starts within the minimum run time and a grace period.
@@ -141,7 +141,7 @@ func playGuarantee(seed uint64, p mutator) (waited int, err error) {
 		for _, id := range mine {
 			t := n.e.tasks[id]
 			left -= t.Spec.Request.GPUs
-			if t.State == work.Queued && n.now.Sub(t.Queued) > testMinRuntime+restartNotice+testGrace {
+			if t.State == work.Queued && n.now.Sub(t.QueuedAt) > testMinRuntime+restartNotice+testGrace {
 				return 0, n.late(id, "though it is within its guarantee")
 			}
 		}
@@ -183,9 +183,9 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 			})
 		}
 		switch f := f.(type) {
-		case Reserved:
+		case ReservationSet:
 			given = n.noteReservation(given, f)
-		case Closing:
+		case LeaseClosing:
 			if strings.Contains(f.Reason.Msg, "overstayed") {
 				preempted++
 			}
@@ -198,7 +198,7 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 		}
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(120)) * time.Second))
 		if t := n.e.tasks[mine]; n.err == nil && (t == nil || t.State.Terminal()) {
-			mine = n.submit(work.Spec{Tenant: "a", TTL: 20 * time.Minute, PoolTTL: true, Request: work.Request{GPUs: 2 + n.rng.IntN(5)}}, n.minutes(5))
+			mine = n.submit(work.Spec{Tenant: "a", TTL: 20 * time.Minute, TTLIsPoolDefault: true, Request: work.Request{GPUs: 2 + n.rng.IntN(5)}}, n.minutes(5))
 		}
 		switch {
 		case given == nil:
@@ -216,8 +216,8 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 
 // noteReservation returns the promise that holds after a fact. Only earlier holders can void one: by overstaying, or by
 // waking from parking.
-func (n *neighbourhood) noteReservation(given *promise, f Reserved) *promise {
-	if n.e.tasks[f.Task].Spec.Tenant != "a" || len(f.Victims)+len(f.OtherVictims) > 0 {
+func (n *neighbourhood) noteReservation(given *promise, f ReservationSet) *promise {
+	if n.e.tasks[f.Task].Spec.Tenant != "a" || len(f.ReclaimVictims)+len(f.OtherVictims) > 0 {
 		return given
 	}
 	if given != nil && given.task == f.Task && (len(given.holders) == 0 || n.now < given.at && !n.parking) {
@@ -228,7 +228,7 @@ func (n *neighbourhood) noteReservation(given *promise, f Reserved) *promise {
 	}
 	given = &promise{task: f.Task, at: f.At}
 	for _, g := range gpusOf(f.Parts) {
-		holders := slices.Clone(n.e.leases.lendersByGPU[g])
+		holders := slices.Clone(n.e.leases.parkedTasksByGPU[g])
 		for _, l := range n.e.leasesOnGPU(g) {
 			holders = append(holders, l.task)
 		}

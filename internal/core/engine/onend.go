@@ -15,11 +15,11 @@ import (
 // the server, which reports the outcome; until then it is pending, also across restarts.
 
 // WebhookDone reports that a task's webhook was delivered or, if Err is set, that delivery was abandoned.
-type WebhookDone Notified
+type WebhookDone WebhookFinished
 
 func (ev WebhookDone) apply(e *Engine) {
 	if e.taskStore.webhooks[ev.Task] {
-		e.emit(Notified(ev))
+		e.emit(WebhookFinished(ev))
 	}
 }
 
@@ -30,7 +30,7 @@ func (t *Task) OnEndPending() bool {
 
 // WebhookPending reports whether the task has ended and its webhook has no outcome yet.
 func (t *Task) WebhookPending() bool {
-	return t.Spec.Webhook != "" && t.State.Terminal() && !t.Notified
+	return t.Spec.Webhook != "" && t.State.Terminal() && !t.WebhookFinished
 }
 
 // PendingWebhooks lists the ended tasks whose webhooks have no outcome yet, by ID.
@@ -48,10 +48,10 @@ func (ts *taskStore) trackEndHooks(t *Task) {
 	}
 }
 
-func (ts *taskStore) applyNotified(f Notified) {
+func (ts *taskStore) applyWebhookFinished(f WebhookFinished) {
 	t := ts.tasks[f.Task]
-	t.Notified = true
-	t.NotifyErr = f.Err
+	t.WebhookFinished = true
+	t.WebhookErr = f.Err
 	delete(ts.webhooks, t.ID)
 }
 
@@ -70,7 +70,7 @@ func (ad *admission) submitOnEnd() {
 func onEndSpec(t *Task) *work.Spec {
 	s, id := t.Spec, strconv.FormatUint(uint64(t.ID), 10)
 	code, index := "", ""
-	if t.Exit != nil && t.Exit.Lost == "" { // A process that was lost has no exit code.
+	if t.Exit != nil && t.Exit.LostReason == "" { // A process that was lost has no exit code.
 		code = strconv.Itoa(t.Exit.Code)
 	}
 	if t.Array != 0 {
@@ -81,20 +81,20 @@ func onEndSpec(t *Task) *work.Spec {
 		"GPUPOOL_ENDED_STATE=" + string(t.State), "GPUPOOL_ENDED_REASON=" + string(t.Reason.Code), "GPUPOOL_ENDED_EXIT_CODE=" + code,
 	})
 	return &work.Spec{
-		Name:      "on-end-" + id,
-		Tenant:    s.Tenant,
-		Pool:      s.Pool,
-		Priority:  s.Priority,
-		Class:     s.Class,
-		Request:   work.Request{Hosts: s.Request.Hosts},
-		Command:   s.OnEnd,
-		Dir:       s.Dir,
-		Env:       env,
-		Secrets:   s.Secrets,
-		Trace:     s.Trace,
-		User:      s.User,
-		Shell:     s.Shell,
-		Container: s.Container,
+		Name:         "on-end-" + id,
+		Tenant:       s.Tenant,
+		Pool:         s.Pool,
+		Priority:     s.Priority,
+		Class:        s.Class,
+		Request:      work.Request{Hosts: s.Request.Hosts},
+		Command:      s.OnEnd,
+		Dir:          s.Dir,
+		Env:          env,
+		Secrets:      s.Secrets,
+		Trace:        s.Trace,
+		User:         s.User,
+		ShellEnvName: s.ShellEnvName,
+		Container:    s.Container,
 	}
 }
 

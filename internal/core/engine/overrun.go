@@ -25,7 +25,7 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 	}
 	for _, n := range overrunGPUs {
 		for _, v := range elastic.Overruns(ip.cluster.Geometry(n).Model.MemoryMiB, ip.memoryShares(n, samples)) {
-			if t := ip.tasks[v.Task]; t.Preempted < maxOverrunRequeues {
+			if t := ip.tasks[v.Task]; t.PreemptionCount < maxOverrunRequeues {
 				ip.lifecycle.closeLost(t.lease, v.Reason) // This requeues a task, and fails an external lease.
 			} else {
 				ip.lifecycle.close(t.lease, work.Failed, v.Reason)
@@ -37,7 +37,7 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 // memoryShares lists each task's share of the memory of GPU n. Measured usage is filled in only for tasks that are
 // running normally (Lease.steady).
 func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elastic.MemoryShare) {
-	for _, held := range ip.cluster.GPUs[n].Held {
+	for _, held := range ip.cluster.GPUs[n].Allocations {
 		l, _ := ip.part(held.Owner)
 		if l == nil || l.Closing || held.Slice.Share == nil {
 			continue
@@ -46,7 +46,7 @@ func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elast
 		i := slices.IndexFunc(samples, func(s UsageSample) bool { return s.Owner == held.Owner })
 		// Several members of a gang may be on this GPU. Only the first with any usage is counted.
 		alreadyCounted := func(s elastic.MemoryShare) bool { return s.Task == l.Task && s.UsedMiB > 0 }
-		if i >= 0 && l.steady() && !slices.ContainsFunc(shares, alreadyCounted) {
+		if i >= 0 && l.runningSteadily() && !slices.ContainsFunc(shares, alreadyCounted) {
 			share.UsedMiB = samples[i].MemMiB
 		}
 		shares = append(shares, share)

@@ -17,7 +17,7 @@ import (
 // placer changes no durable state.
 //
 // GPUs are lent in two ways. A parked (suspended) task lends the GPUs that it freed, and keeps a claim to get them back
-// when it is woken (lendersByGPU). A pool lends free GPUs to a pool with a long queue (borrow). To keep a search off a
+// when it is woken (parkedTasksByGPU). A pool lends free GPUs to a pool with a long queue (borrow). To keep a search off a
 // GPU, placer hides it: "defer pl.hide(gpus)()" hides the GPUs until the function returns. Sizes named milli are in
 // thousandths of a GPU.
 type placer struct {
@@ -34,10 +34,10 @@ type placer struct {
 func (pl *placer) query(t *Task) placement.Query {
 	q := placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.pool.requestOf(t)}
 	if pl.quota.HasLimits(q.Tenant) {
-		q.Blocked = pl.quota.ExhaustedModels(q.Tenant, pl.minMilli(t))
+		q.BlockedModels = pl.quota.ExhaustedModels(q.Tenant, pl.minMilli(t))
 	}
-	if t.pool.mustLeaveHostShare(t.Spec) {
-		q.KeepFree = pl.keptForGPUs
+	if t.pool.mustLeaveCPUAndMemForGPUs(t.Spec) {
+		q.HostReserve = pl.cpuAndMemKeptForGPUs
 	}
 	return q
 }
@@ -61,11 +61,13 @@ func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) 
 	}
 	// Retry on fewer GPUs, which may satisfy the quota. Placement spreads a gang's slices, and does not know that using
 	// a pinned GPU (one that non-preemptible work already holds) takes nothing more from other tenants' guarantees.
-	alreadyPinned := func(g int) bool { return reason.Code == work.WaitGuarantee && pl.guarantees.pins().Pinned(g) }
-	spread := slices.DeleteFunc(gpusOf(gpusOnly(parts)), alreadyPinned)
+	alreadyNonPreemptible := func(g int) bool {
+		return reason.Code == work.WaitGuarantee && pl.guarantees.nonPreemptibleUsage().UsesGPU(g)
+	}
+	spread := slices.DeleteFunc(gpusOf(gpusOnly(parts)), alreadyNonPreemptible)
 	// Allow the pinned GPUs plus the first n others of the rejected placement, for n = 0, 1, 2 and so on.
 	for n := range min(len(spread), maxRepacks) {
-		if packed := pl.findAmong(t, q, func(g int) bool { return alreadyPinned(g) || slices.Contains(spread[:n], g) }); packed != nil {
+		if packed := pl.findAmong(t, q, func(g int) bool { return alreadyNonPreemptible(g) || slices.Contains(spread[:n], g) }); packed != nil {
 			return packed, work.Reason{}
 		}
 	}
@@ -83,7 +85,7 @@ func (pl *placer) findAmong(t *Task, q placement.Query, allowed func(gpu int) bo
 			excluded = append(excluded, g.Number)
 		}
 	}
-	defer pl.hide(excluded)()
+	defer pl.hideFromPlacement(excluded)()
 	if parts := pl.find(t, q); pl.whyPlacementForbidden(t, parts).Code == "" {
 		return parts
 	}
@@ -93,10 +95,10 @@ func (pl *placer) findAmong(t *Task, q placement.Query, allowed func(gpu int) bo
 // findLargest places an elastic task at its largest size if nothing else is queued, and otherwise at its requested
 // size. A request for quota only gets a placeholder host and no slices.
 func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
-	if q.Request.QuotaMilli > 0 {
+	if q.Request.QuotaOnlyMilli > 0 {
 		parts := pl.cluster.Find(q)
 		for i := range parts {
-			parts[i].QuotaMilli = q.Request.QuotaMilli
+			parts[i].QuotaOnlyMilli = q.Request.QuotaOnlyMilli
 		}
 		return parts
 	}
@@ -106,9 +108,9 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 		}
 	}
 	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && // It can use more whole GPUs.
-		t.SizedBy == "" && // No user has pinned its size.
+		t.SizePinnedBy == "" && // No user has pinned its size.
 		p.queue.Len() <= 1 && len(p.Reservations) == 0 && // No other task waits.
-		p.partitions(t.Spec.Tenant) { // The pool resizes tasks for this tenant.
+		p.slicesGPUsFor(t.Spec.Tenant) { // The pool resizes tasks for this tenant.
 		for n := maxGPUs; n > q.Request.GPUs; n-- {
 			larger := q
 			larger.Request.GPUs = n
@@ -145,24 +147,26 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 	if parts := pl.findBooked(t, q); parts != nil {
 		return parts
 	}
-	if len(pl.leases.lendersByGPU) == 0 {
+	if len(pl.leases.parkedTasksByGPU) == 0 {
 		return pl.cluster.Find(q)
 	}
 	var lent []int
-	for g := range pl.leases.lendersByGPU { // map order is irrelevant: sorted below
-		if x := pl.cluster.GPUs[g]; len(x.Held) == 0 && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
+	for g := range pl.leases.parkedTasksByGPU { // map order is irrelevant: sorted below
+		if x := pl.cluster.GPUs[g]; len(x.Allocations) == 0 && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
 			lent = append(lent, g)
 		}
 	}
-	slices.SortFunc(lent, func(a, b int) int { return cmp.Or(len(pl.leases.lendersByGPU[a])-len(pl.leases.lendersByGPU[b]), a-b) })
+	slices.SortFunc(lent, func(a, b int) int {
+		return cmp.Or(len(pl.leases.parkedTasksByGPU[a])-len(pl.leases.parkedTasksByGPU[b]), a-b)
+	})
 	// Search without the lent GPUs first. Then admit those that at most 1, 2, 4, ... parked tasks claim, until the task
 	// fits or all are admitted.
 	for maxClaims := 0; ; maxClaims = max(1, 2*maxClaims) {
 		eligible := 0
-		for eligible < len(lent) && len(pl.leases.lendersByGPU[lent[eligible]]) <= maxClaims {
+		for eligible < len(lent) && len(pl.leases.parkedTasksByGPU[lent[eligible]]) <= maxClaims {
 			eligible++
 		}
-		unhide := pl.hide(lent[eligible:])
+		unhide := pl.hideFromPlacement(lent[eligible:])
 		parts := pl.cluster.Find(q)
 		unhide()
 		if parts != nil || eligible == len(lent) {
@@ -173,13 +177,13 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 
 // borrow searches the pools that lend to a backlogged pool. A borrower must be preemptible.
 func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
-	if !p.backlogged() || t.nonPreemptible() || q.Request.QuotaMilli > 0 {
+	if !p.backlogged() || t.nonPreemptible() || q.Request.QuotaOnlyMilli > 0 {
 		return nil
 	}
 	for _, name := range p.BorrowFrom {
 		if lender := pl.pools.byName[name]; lender != nil && lender != p && lender.queue.Len() == 0 && len(lender.Reservations) == 0 {
 			q.Pool = name
-			q.Blocked = pl.query(t).Blocked
+			q.BlockedModels = pl.query(t).BlockedModels
 			q.Request = lender.requestOf(t)
 			parts := pl.find(t, q)
 			switch n := work.TotalMilli(parts); {
@@ -204,10 +208,10 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 	keepsClaim := func(lender *Task) bool {
 		name := lender.Spec.Tenant
 		return lender.nonPreemptible() ||
-			pl.quota.Charged(name).Touched <= pl.quota.Guarantee(name) || // The lender's tenant is within its guarantee.
+			pl.quota.Charged(name).WholeGPUMilli <= pl.quota.Guarantee(name) || // The lender's tenant is within its guarantee.
 			!pl.pools.withinGuarantee(t)
 	}
-	for g, lenders := range pl.leases.lendersByGPU { // map order is irrelevant: a set
+	for g, lenders := range pl.leases.parkedTasksByGPU { // map order is irrelevant: a set
 		if !slices.Contains(lenders, t) && slices.ContainsFunc(lenders, keepsClaim) {
 			gpus = append(gpus, g)
 		}
@@ -220,10 +224,10 @@ func (pl *placer) wakeQuery(t *Task) placement.Query {
 	p := t.lease.Parts[0]
 	// Query.Host is the host's number plus 1, because 0 means any host.
 	return placement.Query{
-		Pool:    pl.cluster.Hosts[p.Host].Pool,
-		Tenant:  t.Spec.Tenant,
-		Host:    1 + p.Host,
-		Request: work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.cluster.GPUs[p.ParkedSlices[0].GPU].Model}},
+		Pool:            pl.cluster.Hosts[p.Host].Pool,
+		Tenant:          t.Spec.Tenant,
+		OnlyHostPlusOne: 1 + p.Host,
+		Request:         work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.cluster.GPUs[p.ParkedSlices[0].GPU].Model}},
 	}
 }
 
@@ -237,7 +241,7 @@ func (pl *placer) hideForbidden(t *Task) (unhide func()) {
 		// Forbid all GPUs of its host except those that it had before.
 		forbidden = slices.DeleteFunc(slices.Clone(pl.cluster.Hosts[p.Host].GPUs), p.heldBeforeParking)
 	}
-	return pl.hide(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t)))
+	return pl.hideFromPlacement(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t)))
 }
 
 // needsOriginalGPUs reports whether a woken task must resume on the GPUs that it had before parking: either the driver
@@ -248,7 +252,7 @@ func (pl *placer) needsOriginalGPUs(t *Task) bool {
 	}
 	original := t.lease.Parts[0].originalParts()
 	// Drop the task's claim on its old GPUs until this returns, and check whether as many new ones fit the limit.
-	defer pl.quota.Assume(t.Spec.Tenant, gpusOnly(original), -1)()
+	defer pl.quota.ChargeWithUndo(t.Spec.Tenant, gpusOnly(original), -1)()
 	_, reason := pl.quota.OverLimitGPUs(t.Spec.Tenant, original[0].Milli())
 	return reason.Code != ""
 }
@@ -287,12 +291,12 @@ func (pl *placer) mayStartLate(t *Task, b *booking.Entry) bool {
 func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 	switch {
 	case t.nonPreemptible():
-		if end := pl.limitEnd(t); end < never {
+		if end := pl.latestReleaseTime(t); end < never {
 			// end - now is what is left of its time limit, plus its grace period.
 			return b.From - (end - pl.now)
 		}
 		return 0
-	case t.Spec.Checkpoint > 0 || t.Spec.OnResize == work.ResizeRestart:
+	case t.Spec.CheckpointInterval > 0 || t.Spec.OnResize == work.ResizeRestart:
 		return b.From
 	}
 	runTime := cmp.Or(t.runTimeLimit(), assumedRunTime)
@@ -331,21 +335,21 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 			var free []work.Slice
 			for _, n := range h.GPUs {
 				g, m := pl.cluster.GPUs[n], pl.cluster.Geometry(n).Model
-				available := slices.Contains(b.GPUs, n) && !q.Blocked[pl.cluster.ModelOf(n)] && len(g.Held) == 0 && pl.cluster.Usable(n)
+				available := slices.Contains(b.GPUs, n) && !q.BlockedModels[pl.cluster.ModelOf(n)] && len(g.Allocations) == 0 && pl.cluster.Usable(n)
 				if available && (len(r.Models) == 0 || slices.Contains(r.Models, m.Key)) && m.ServesWhole(r.GPUs, r.GPUMemMiB) {
 					free = append(free, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})
 				}
 			}
 			// Put as many gang members on this host as its free GPUs, CPUs and memory allow.
-			cpu, mem := h.CPUMilli, h.MemMiB
-			for len(free) >= r.GPUs && cpu >= r.CPUMilli && mem >= r.MemMiB && len(parts) < r.Count() {
+			cpu, mem := h.FreeCPUMilli, h.FreeMemMiB
+			for len(free) >= r.GPUs && cpu >= r.CPUMilli && mem >= r.MemMiB && len(parts) < r.MemberCount() {
 				parts = append(parts, work.Part{Host: h.Number, Slices: free[:r.GPUs:r.GPUs], CPUMilli: r.CPUMilli, MemMiB: r.MemMiB})
 				free = free[r.GPUs:]
 				cpu -= r.CPUMilli
 				mem -= r.MemMiB
 			}
 		}
-		if len(parts) == r.Count() {
+		if len(parts) == r.MemberCount() {
 			return parts
 		}
 	}

@@ -20,19 +20,19 @@ type pool struct {
 	work.Pool
 	poolState `json:"-"` // stored separately in snapshots, because its JSON keys clash with Pool's
 
-	queue         queue.Queue
-	waiting       int           // queued tasks, including held, deferred and dependent ones
-	hostOnly      int           // tasks in the queue that need no GPU
-	needsPass     bool          // the whole queue must be scheduled in this Step; see wakeups
-	arrivals      []work.TaskID // tasks enqueued since the last pass
-	scheduled     bool          // it was scheduled in this Step, so other pools may borrow
-	shares        *quota.Shares
-	trainingMilli int // thousandths of GPUs held by its tasks that are neither inference nor interactive
-	lentMilli     int // thousandths of its GPUs that borrowers hold
-	departures    departures
-	borrowers     int           // parts on its hosts that belong to other pools' tasks
-	backfillLines []*queue.Line // sub-queues whose first task did not fit in this pass
-	number        int           // index in poolStore.all
+	queue             queue.Queue
+	waiting           int           // queued tasks, including held, deferred and dependent ones
+	queuedWithoutGPU  int           // tasks in the queue that need no GPU
+	needsPass         bool          // the whole queue must be scheduled in this Step; see passTriggers
+	arrivals          []work.TaskID // tasks enqueued since the last pass
+	scheduled         bool          // it was scheduled in this Step, so other pools may borrow
+	shares            *quota.Shares
+	trainingMilli     int // thousandths of GPUs held by its tasks that are neither inference nor interactive
+	lentMilli         int // thousandths of its GPUs that borrowers hold
+	departures        departures
+	borrowers         int               // parts on its hosts that belong to other pools' tasks
+	backfillSubQueues []*queue.SubQueue // sub-queues whose first task did not fit in this pass
+	number            int               // index in poolStore.all
 
 	idle           taskSet
 	resizable      taskSet     // running tasks that may be resized or moved
@@ -75,8 +75,8 @@ type modeHistory struct {
 
 // priorityWeight is the weight of priority against fair share.
 func (p *pool) priorityWeight() float64 {
-	if p.Weight != nil {
-		return *p.Weight
+	if p.PriorityWeight != nil {
+		return *p.PriorityWeight
 	}
 	return queue.DefaultWeight
 }
@@ -124,27 +124,27 @@ func (p *pool) mode() work.PoolMode { return cmp.Or(p.Override, p.Mode) }
 
 func (p *pool) modeFor(tenant string) work.PoolMode { return cmp.Or(p.TenantModes[tenant], p.mode()) }
 
-// partitions reports whether the pool slices GPUs and resizes tasks for a tenant.
-func (p *pool) partitions(tenant string) bool {
+// slicesGPUsFor reports whether the pool slices GPUs and resizes tasks for a tenant.
+func (p *pool) slicesGPUsFor(tenant string) bool {
 	return p.modeFor(tenant) == work.Dynamic && p.CanPartition()
 }
 
 // requestOf returns a task's current request, adapted to the pool's mode.
 func (p *pool) requestOf(t *Task) work.Request {
-	return p.effectiveRequest(t.Spec, *cmp.Or(t.Size, &t.Spec.Request))
+	return p.effectiveRequest(t.Spec, *cmp.Or(t.ResizedRequest, &t.Spec.Request))
 }
 
 // effectiveRequest adapts a request to the pool's mode. A pool that does not partition rounds up to whole GPUs.
 func (p *pool) effectiveRequest(s *work.Spec, r work.Request) work.Request {
 	switch {
-	case p.partitions(s.Tenant):
+	case p.slicesGPUsFor(s.Tenant):
 		return dynamicRequest(s, r)
 	case r.IsFractional() && r.Isolation != work.IsolationShared:
 		// Prefer an existing MIG instance to a whole GPU. Adopted is set for a task that represents Kubernetes pods.
 		switch restricted := p.onPrepartitioned(r); {
 		case len(restricted.Models) > 0:
 			return restricted
-		case s.Adopted != "": // its pods request exactly that slice, so a whole GPU would not do
+		case s.AdoptedWorkload != "": // its pods request exactly that slice, so a whole GPU would not do
 			restricted.Models = []string{"cut-by-MIG"} // matches no model, so the request cannot be placed
 			return restricted
 		}
@@ -162,10 +162,10 @@ func (p *pool) onPrepartitioned(r work.Request) work.Request {
 	}
 	replicas := false
 	for _, m := range p.prepartitioned {
-		allowed := len(r.Models) == 0 || slices.Contains(r.Models, m.Key) || slices.Contains(r.Models, m.BaseKey)
+		allowed := len(r.Models) == 0 || slices.Contains(r.Models, m.Key) || slices.Contains(r.Models, m.MIGOnlyBaseKey)
 		if allowed && len(restricted.FractionalFits(m)) > 0 {
 			restricted.Models = append(restricted.Models, m.Key)
-			replicas = replicas || m.Replica
+			replicas = replicas || m.TimeSlicedReplica
 		}
 	}
 	if !replicas {
@@ -182,9 +182,9 @@ func dynamicRequest(s *work.Spec, r work.Request) work.Request {
 	return r
 }
 
-// ByGuard is the ModeChange.By of the thrashing guard in package accounting, which switches an unstable pool back to
+// ByThrashGuard is the ModeChange.By of the thrashing guard in package accounting, which switches an unstable pool back to
 // static mode.
-const ByGuard = "guard"
+const ByThrashGuard = "guard"
 
 // ModeChange is the latest override of a pool's mode.
 type ModeChange struct {
@@ -196,7 +196,7 @@ type ModeChange struct {
 
 // whyStatic explains a fallback to static mode while it lasts.
 func (p *pool) whyStatic() string {
-	if c := p.ModeHistory.Change; c != nil && c.By == ByGuard {
+	if c := p.ModeHistory.Change; c != nil && c.By == ByThrashGuard {
 		return fmt.Sprintf("pool %s fell back to static mode at %s: %s; re-enable it with gpupool pools set %s --mode dynamic",
 			p.Name, c.At.Text(), c.Reason, p.Name)
 	}
@@ -227,19 +227,19 @@ func (d *departures) interval(now work.Time) time.Duration {
 // Reservation is GPUs set aside for a queued task: by backfill scheduling, or because other tasks are being preempted
 // for it.
 type Reservation struct {
-	Task         work.TaskID   `json:"task"`
-	CreatedAt    work.Time     `json:"made"`
-	At           work.Time     `json:"at"` // when the GPUs are expected to be free
-	Parts        []work.Part   `json:"parts"`
-	Victims      []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
-	OtherVictims []work.TaskID `json:"givers,omitempty"`  // preempted for any other reason
-	Uncertain    bool          `json:"guess,omitempty"`   // At is a guess, so it is not shown to users
-	inForce      bool          // the parts are withheld from placement
+	Task           work.TaskID   `json:"task"`
+	CreatedAt      work.Time     `json:"made"`
+	At             work.Time     `json:"at"` // when the GPUs are expected to be free
+	Parts          []work.Part   `json:"parts"`
+	ReclaimVictims []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
+	OtherVictims   []work.TaskID `json:"givers,omitempty"`  // preempted for any other reason
+	Uncertain      bool          `json:"guess,omitempty"`   // At is a guess, so it is not shown to users
+	inForce        bool          // the parts are withheld from placement
 }
 
 // preempts reports whether tasks are preempted for the reservation. Its GPUs then go to no other task, not even one
 // that ranks higher.
-func (r *Reservation) preempts() bool { return len(r.Victims)+len(r.OtherVictims) > 0 }
+func (r *Reservation) preempts() bool { return len(r.ReclaimVictims)+len(r.OtherVictims) > 0 }
 
 // ExpectedAt is when the reservation's task is expected to start. It is 0 if that is unknown, or if the tasks on the
 // reserved GPUs have run past their predicted end.
@@ -293,16 +293,16 @@ func (en *env) suspendReservation(r *Reservation) {
 	r.inForce = false
 }
 
-// suspendAll suspends reservations and returns a copy of the list.
-func (en *env) suspendAll(all []*Reservation) []*Reservation {
+// suspendReservations suspends reservations and returns a copy of the list.
+func (en *env) suspendReservations(all []*Reservation) []*Reservation {
 	for _, r := range all {
 		en.suspendReservation(r)
 	}
 	return slices.Clone(all)
 }
 
-// reinstate enforces suspended reservations again, unless they were cancelled in the meantime.
-func (en *env) reinstate(p *pool, suspended []*Reservation) {
+// reinstateReservations enforces suspended reservations again, unless they were cancelled in the meantime.
+func (en *env) reinstateReservations(p *pool, suspended []*Reservation) {
 	for _, r := range suspended {
 		if !r.inForce && slices.Contains(p.Reservations, r) {
 			en.enforceReservation(r)

@@ -18,7 +18,7 @@ func TestTimeSlicedInstances(t *testing.T) {
 	if !ok {
 		t.Fatal("no layout")
 	}
-	cut[0].Replica = true
+	cut[0].TimeSlicedReplica = true
 	p := &pool{prepartitioned: cut}
 	for isolation, want := range map[work.Isolation]bool{work.IsolationDefault: true, work.IsolationAny: true, work.IsolationMIG: false} {
 		r := p.onPrepartitioned(work.Request{Profile: "1g.10gb", Isolation: isolation})

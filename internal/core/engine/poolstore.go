@@ -38,17 +38,17 @@ func (ps *poolStore) apply(f Fact) {
 		ps.applyPool(f.Pool)
 	case ModeSet:
 		ps.applyMode(f)
-	case Reserved:
+	case ReservationSet:
 		ps.applyReserved(f)
-	case UseClassified:
-		ps.setUse(f)
+	case UtilisationClassified:
+		ps.setUtilisation(f)
 	case ScaleOutRequested:
 		ps.byName[f.Pool].ScaleOutAt = ps.now
 	}
 }
 
 func (ps *poolStore) applyPool(p work.Pool) {
-	ps.cluster.SetTrust(p.Name, p.CrossTenantTimeSlicing)
+	ps.cluster.SetCrossTenantTimeSlicing(p.Name, p.CrossTenantTimeSlicing)
 	if existing := ps.byName[p.Name]; existing != nil {
 		before := *existing
 		defer ps.rebuildResizable(existing)
@@ -63,9 +63,9 @@ func (ps *poolStore) applyPool(p work.Pool) {
 			before.CanPartition() != existing.CanPartition() ||
 			len(before.TenantModes) != len(existing.TenantModes) ||
 			before.priorityWeight() != existing.priorityWeight() {
-			ps.requeueAll(existing)
+			ps.rebuildQueue(existing)
 		}
-		ps.deadlines.watchPool(existing)
+		ps.deadlines.setPoolTimers(existing)
 		return
 	}
 	ps.byName[p.Name] = &pool{Pool: p, shares: ps.quota.AddPool(p.Name), number: len(ps.all)}
@@ -76,7 +76,7 @@ func (ps *poolStore) applyPool(p work.Pool) {
 // Parked tasks stay parked.
 func (ps *poolStore) applyMode(f ModeSet) {
 	p := ps.byName[f.Pool]
-	defer ps.requeueAll(p)
+	defer ps.rebuildQueue(p)
 	if f.Tenant != "" {
 		modes := map[string]work.PoolMode{}
 		maps.Copy(modes, p.TenantModes)
@@ -90,7 +90,7 @@ func (ps *poolStore) applyMode(f ModeSet) {
 	p.Override = f.Mode
 	p.TenantModes = nil
 	p.ModeHistory.Change = &ModeChange{ps.now, f.By, f.Reason, f.Log}
-	if f.By == ByGuard {
+	if f.By == ByThrashGuard {
 		p.ModeHistory.Fallbacks++
 	}
 }
@@ -105,8 +105,8 @@ func (ps *poolStore) refreshPrepartitioned() {
 		p.prepartitioned = models
 		// The list matters only where the pool does not slice GPUs itself. The empty tenant asks for the pool-wide
 		// mode.
-		if !p.partitions("") || len(p.TenantModes) > 0 {
-			ps.requeueAll(p)
+		if !p.slicesGPUsFor("") || len(p.TenantModes) > 0 {
+			ps.rebuildQueue(p)
 		}
 	}
 }
@@ -114,11 +114,11 @@ func (ps *poolStore) refreshPrepartitioned() {
 // configured lists the pools that the configuration names, in its order.
 func (ps *poolStore) configured() (out []work.Pool) {
 	for _, p := range ps.all {
-		if p.Position > 0 {
+		if p.ConfigPosition > 0 {
 			out = append(out, p.Pool)
 		}
 	}
-	slices.SortFunc(out, func(a, b work.Pool) int { return a.Position - b.Position })
+	slices.SortFunc(out, func(a, b work.Pool) int { return a.ConfigPosition - b.ConfigPosition })
 	return out
 }
 
@@ -187,7 +187,7 @@ func (ps *poolStore) throttledTasks(p *pool, tenant string) (ofTenant, total int
 		if t.pool != p {
 			continue
 		}
-		n := max(a.waiting-a.slots(), 0)
+		n := max(a.waiting-a.freeSlots(), 0)
 		total += n
 		if t.Spec.Tenant == tenant {
 			ofTenant += n
@@ -197,7 +197,7 @@ func (ps *poolStore) throttledTasks(p *pool, tenant string) (ofTenant, total int
 }
 
 // applyReserved replaces a task's reservation. If f has no parts, it only cancels the old one.
-func (ps *poolStore) applyReserved(f Reserved) {
+func (ps *poolStore) applyReserved(f ReservationSet) {
 	t := ps.tasks[f.Task]
 	ps.unreserve(t)
 	if len(f.Parts) == 0 {
@@ -210,13 +210,13 @@ func (ps *poolStore) applyReserved(f Reserved) {
 		f.At = never
 	}
 	r := &Reservation{
-		Task:         f.Task,
-		CreatedAt:    ps.now,
-		At:           f.At,
-		Parts:        f.Parts,
-		Victims:      f.Victims,
-		OtherVictims: f.OtherVictims,
-		Uncertain:    f.Uncertain,
+		Task:           f.Task,
+		CreatedAt:      ps.now,
+		At:             f.At,
+		Parts:          f.Parts,
+		ReclaimVictims: f.ReclaimVictims,
+		OtherVictims:   f.OtherVictims,
+		Uncertain:      f.Uncertain,
 	}
 	for _, p := range ps.all { // needed for journal replay; a live scheduling pass has already suspended them
 		for _, o := range p.Reservations {
@@ -225,15 +225,15 @@ func (ps *poolStore) applyReserved(f Reserved) {
 			}
 		}
 	}
-	t.Due = max(t.Due, f.Due) // Only old journal formats set Due.
+	t.LegacyDue = max(t.LegacyDue, f.LegacyDue) // Only old journal formats set Due.
 	t.pool.Reservations = append(t.pool.Reservations, r)
 	ps.enforceReservation(r)
-	ps.deadlines.watchReservation(r)
+	ps.deadlines.setReservationTimers(r)
 }
 
 // quotaVictims counts the victims that are not borrowers from another pool.
-func (ps *poolStore) quotaVictims(f Reserved) (n int) {
-	for _, id := range f.Victims {
+func (ps *poolStore) quotaVictims(f ReservationSet) (n int) {
+	for _, id := range f.ReclaimVictims {
 		if v := ps.tasks[id]; v.lease != nil && !ps.borrows(v.lease) {
 			n++
 		}
@@ -247,7 +247,7 @@ func (ps *poolStore) unreserve(t *Task) {
 		return
 	}
 	ps.releasedVictims.add(r.OtherVictims...)
-	ps.releasedVictims.add(r.Victims...)
+	ps.releasedVictims.add(r.ReclaimVictims...)
 	if r.preempts() { // The tenant may now claim that quota elsewhere.
 		ps.requestPassForTenant(t.Spec.Tenant)
 	}
@@ -260,7 +260,7 @@ func (ps *poolStore) unreserve(t *Task) {
 }
 
 // unreserveHost drops the reservations on a host that moves to another pool.
-func (ps *poolStore) unreserveHost(f HostMoved) {
+func (ps *poolStore) unreserveHost(f HostPoolChanged) {
 	for _, p := range ps.all {
 		for _, r := range slices.Clone(p.Reservations) {
 			if slices.ContainsFunc(r.Parts, func(x work.Part) bool { return x.Host == f.Host }) {
@@ -274,7 +274,7 @@ func (ps *poolStore) unreserveHost(f HostMoved) {
 func (ps *poolStore) preemptorOf(v work.TaskID) *Task {
 	for _, p := range ps.all {
 		for _, r := range p.Reservations {
-			if slices.Contains(r.OtherVictims, v) || slices.Contains(r.Victims, v) {
+			if slices.Contains(r.OtherVictims, v) || slices.Contains(r.ReclaimVictims, v) {
 				return ps.tasks[r.Task]
 			}
 		}
@@ -282,36 +282,36 @@ func (ps *poolStore) preemptorOf(v work.TaskID) *Task {
 	return nil
 }
 
-// setUse records how busy a task's GPUs are, and updates its pool's lists of idle and resizable tasks.
-func (ps *poolStore) setUse(f UseClassified) {
+// setUtilisation records how busy a task's GPUs are, and updates its pool's lists of idle and resizable tasks.
+func (ps *poolStore) setUtilisation(f UtilisationClassified) {
 	t := ps.tasks[f.Task]
-	ps.clearUse(t)
-	t.Use = f.Use
-	if f.Use.Kind == elastic.Idle {
+	ps.clearUtilisation(t)
+	t.Utilisation = f.Utilisation
+	if f.Utilisation.Kind == elastic.Idle {
 		t.pool.idle.set(t, true)
-		ps.deadlines.watchIdle(t)
+		ps.deadlines.setIdleTimers(t)
 	}
 	ps.updateResizable(t, t.State == work.StateRunning)
 }
 
-func (ps *poolStore) clearUse(t *Task) {
+func (ps *poolStore) clearUtilisation(t *Task) {
 	t.pool.idle.set(t, false)
-	t.Use = elastic.Use{}
+	t.Utilisation = elastic.Utilisation{}
 	ps.updateResizable(t, t.State == work.StateRunning)
 }
 
-// suspendUse clears the measured usage of a task that is being parked. It keeps the GPU memory size, which is what gets
+// clearUtilisationKeepMemory clears the measured usage of a task that is being parked. It keeps the GPU memory size, which is what gets
 // copied to the host.
-func (ps *poolStore) suspendUse(t *Task) {
-	mem := t.Use.MemMiB
-	ps.clearUse(t)
-	t.Use.MemMiB = mem
+func (ps *poolStore) clearUtilisationKeepMemory(t *Task) {
+	mem := t.Utilisation.MemMiB
+	ps.clearUtilisation(t)
+	t.Utilisation.MemMiB = mem
 }
 
 // updateResizable keeps a task's membership in its pool's resizable list up to date.
 func (ps *poolStore) updateResizable(t *Task, running bool) {
 	if t.pool.resizable.set(t, running && t.resizable()) {
-		ps.deadlines.watchResizable(t.pool)
+		ps.deadlines.setResizeTimer(t.pool)
 	}
 }
 
@@ -366,8 +366,8 @@ func (ps *poolStore) restoreStates(s snapshot) {
 // restore restores idle lists, fair-share accounts and reservations. Call it after restoring tasks and leases.
 func (ps *poolStore) restore(s snapshot) {
 	for _, t := range s.Tasks {
-		if t.Use.Kind == elastic.Idle {
-			ps.setUse(UseClassified{t.ID, t.Use})
+		if t.Utilisation.Kind == elastic.Idle {
+			ps.setUtilisation(UtilisationClassified{t.ID, t.Utilisation})
 		}
 	}
 	for _, a := range s.Accounts {
@@ -376,7 +376,7 @@ func (ps *poolStore) restore(s snapshot) {
 	for _, p := range ps.all {
 		for _, r := range p.Reservations {
 			ps.enforceReservation(r)
-			ps.deadlines.watchReservation(r)
+			ps.deadlines.setReservationTimers(r)
 		}
 	}
 }

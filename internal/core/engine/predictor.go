@@ -15,7 +15,7 @@ type predictor struct {
 func (t *Task) forecastJob() forecast.Job { return forecastJob(t.Spec, t.Prediction.Command) }
 
 func forecastJob(s *work.Spec, command uint32) forecast.Job {
-	j := forecast.Job{Tenant: s.Tenant, Name: s.Name, Command: command, Request: s.Request, Estimate: s.Estimate, Max: s.MaxRuntime}
+	j := forecast.Job{Tenant: s.Tenant, Name: s.Name, Command: command, Request: s.Request, Estimate: s.Estimate, TimeLimit: s.MaxRuntime}
 	if len(s.Request.Models) == 1 {
 		j.Model = s.Request.Models[0]
 	}
@@ -34,7 +34,7 @@ func (pr *predictor) queuedRunTime(t *Task) forecast.Forecast {
 func (pr *predictor) timeLeft(t *Task) forecast.Forecast {
 	ran := t.SavedRunTime + t.RunTimeBeforePark
 	if t.State == work.StateRunning {
-		ran += pr.now.Sub(t.Started)
+		ran += pr.now.Sub(t.StartedAt)
 	}
 	return pr.forecast.Remaining(t.forecastJob(), ran)
 }
@@ -47,7 +47,7 @@ func (pr *predictor) expectedEnd(l *Lease) work.Time {
 	switch {
 	case l.Closing:
 		return pr.now.Add(pr.grace(t))
-	case t.Spec.External(): // An external client may renew its lease indefinitely.
+	case t.Spec.IsExternalLease(): // An external client may renew its lease indefinitely.
 		return never
 	}
 	cacheFor := t.expectedEnd.Sub(t.predictedAt) / 2
@@ -71,15 +71,15 @@ const minSamples = 8
 // by then, or is more urgent than r's task; it is preempted if it runs too long. The result is 0 if none of these
 // applies.
 func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time) {
-	if end := pr.limitEnd(t); end < never {
+	if end := pr.latestReleaseTime(t); end < never {
 		last = r.At - (end - pr.now) // end - now is what is left of t's time limit, plus its grace period.
 	}
 	switch predicted := pr.queuedRunTime(t); {
-	case t.Spec.MaxRuntime > 0 || t.nonPreemptible() || t.Spec.Request.HostOnly():
+	case t.Spec.MaxRuntime > 0 || t.nonPreemptible() || t.Spec.Request.NeedsNoGPU():
 		// For these tasks only the time limit counts.
 	case t.moreUrgentThan(pr.tasks[r.Task]):
 		return r.At - 1 // It may start at any time before the reservation does.
-	case !t.Spec.External() && predicted.HasEvidence() && (predicted.Samples >= minSamples || predicted.Basis == forecast.Estimate):
+	case !t.Spec.IsExternalLease() && predicted.HasEvidence() && (predicted.Samples >= minSamples || predicted.Basis == forecast.Estimate):
 		return max(last, r.At.Add(-predicted.P90))
 	}
 	return last

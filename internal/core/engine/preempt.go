@@ -14,18 +14,18 @@ import (
 // preemption frees capacity for a queued task. victims.go chooses the victims; this file reserves
 // their capacity for the preemptor, preempts them, and avoids repeating searches that failed.
 //
-// In this file, x is the state of one task's search (type preemptor). x.underQuota means that the task fits within its
+// In this file, x is the state of one task's search (type preemptor). x.withinGuarantee means that the task fits within its
 // tenant's guaranteed quota, and x.woken that it was parked (suspended, with its GPUs freed) and needs GPUs again. A
 // victim with the action alreadyLeaving is releasing its capacity anyway.
 type preemption struct {
 	*step
-	quota     *quota.Ledger
-	predictor *predictor
-	pools     *poolStore
-	leases    *leaseStore
-	wakeups   *wakeups
-	placer    *placer
-	lifecycle *lifecycle
+	quota        *quota.Ledger
+	predictor    *predictor
+	pools        *poolStore
+	leases       *leaseStore
+	passTriggers *passTriggers
+	placer       *placer
+	lifecycle    *lifecycle
 }
 
 const (
@@ -37,53 +37,53 @@ const (
 // preemptFor preempts other tasks for t if it may, and reports whether it did. While they leave, their capacity is
 // reserved for t and nothing else is preempted for it.
 func (pe *preemption) preemptFor(t *Task) bool {
-	x := pe.newPreemptor(t)
-	if x == nil {
+	search := pe.newPreemptor(t)
+	if search == nil {
 		return false
 	}
-	if x.searchWouldFail() {
-		return x.scheduleRetry(t.failedSearch.freeing)
+	if search.searchWouldFail() {
+		return search.scheduleRetry(t.failedSearch.capacityBeingFreed)
 	}
 	// There are up to four searches: the usual one, one without resizing if that failed or its restarts cost too much,
 	// one that adds the tenant's own lower priorities, and one with relaxed rules for a guaranteed quota.
-	plan, ok := x.chooseVictims()
-	if x.mayResize && (!ok || !pe.worthRestarts(t, plan)) {
-		x.mayResize = false
-		plan, ok = x.chooseVictims()
+	plan, ok := search.chooseVictims()
+	if search.mayResize && (!ok || !pe.worthRestarts(t, plan)) {
+		search.mayResize = false
+		plan, ok = search.chooseVictims()
 	}
-	if !ok && x.hasLowerPriority {
-		x.byPriority = true
-		plan, ok = x.chooseVictims()
+	if !ok && search.hasLowerPriorityVictims {
+		search.includeLowerPriority = true
+		plan, ok = search.chooseVictims()
 	}
-	if !ok && x.underQuota {
-		plan, ok = x.reclaimAsLastResort()
+	if !ok && search.withinGuarantee {
+		plan, ok = search.reclaimAsLastResort()
 	}
-	return x.executePlan(plan, ok)
+	return search.executePlan(plan, ok)
 }
 
 // executePlan reserves a plan's capacity, preempts its victims and returns true. If no plan was found, it schedules
 // another search. A plan that needs only capacity already being released is executed only for a task within its
 // guaranteed quota; other tasks get such capacity in queue order.
 func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
-	pe, t := x.pe, x.task
-	allAlreadyLeaving := allLeaving(plan)
-	claimsQuota := x.underQuota && len(plan.Victims) > 0
+	pe, t := x.preemption, x.task
+	allAlreadyLeaving := allVictimsAlreadyReleasing(plan)
+	claimsQuota := x.withinGuarantee && len(plan.Victims) > 0
 	if !found || (allAlreadyLeaving && !claimsQuota) {
-		if generation, known := x.generation(); known {
+		if hash, cacheable := x.hostStateHash(); cacheable {
 			// Here, found implies that the plan needs only capacity that is already being released.
-			t.failedSearch = failedSearch{generation, x.retryAt, found}
+			t.failedSearch = failedSearch{hash, x.retryAt, found}
 		}
 		return x.scheduleRetry(found)
 	}
-	reserved := Reserved{Task: t.ID, At: pe.now, Parts: gpusOnly(plan.Parts)}
+	reserved := ReservationSet{Task: t.ID, At: pe.now, Parts: gpusOnly(plan.Parts)}
 	reasons := make([]work.Reason, len(plan.Victims))
 	for i, victim := range plan.Victims {
 		v := pe.tasks[victim.Task]
 		switch {
-		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !x.byPriority:
+		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !x.includeLowerPriority:
 			// It is leaving anyway, and the other victims already mark the reservation as a preemption.
-		case x.reclaims(victim): // It is preempted for a guaranteed quota, or as a borrower from another pool.
-			reserved.Victims = append(reserved.Victims, v.ID)
+		case x.isQuotaOrLoanVictim(victim): // It is preempted for a guaranteed quota, or as a borrower from another pool.
+			reserved.ReclaimVictims = append(reserved.ReclaimVictims, v.ID)
 		default:
 			reserved.OtherVictims = append(reserved.OtherVictims, v.ID)
 		}
@@ -97,8 +97,8 @@ func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	return true
 }
 
-// allLeaving reports whether a plan needs only capacity that is being released anyway.
-func allLeaving(plan recall.Plan) bool {
+// allVictimsAlreadyReleasing reports whether a plan needs only capacity that is being released anyway.
+func allVictimsAlreadyReleasing(plan recall.Plan) bool {
 	return !slices.ContainsFunc(plan.Victims, func(r recall.Victim) bool { return r.Action != alreadyLeaving })
 }
 
@@ -121,19 +121,19 @@ func (pe *preemption) worthRestarts(t *Task, plan recall.Plan) bool {
 }
 
 // timeToVacate is how long a victim takes to release its capacity.
-func (pe *preemption) timeToVacate(v *Task, action work.MoveKind) time.Duration {
+func (pe *preemption) timeToVacate(victim *Task, action work.MoveKind) time.Duration {
 	switch action {
-	case work.MoveResize:
+	case work.MoveResizeInPlace:
 		return 0
 	case work.MovePark:
-		return pe.parkCost(v).Suspend
-	case work.MoveRestart, work.MoveMigrate:
-		return v.restartNotice() + pe.grace(v)
+		return pe.parkCost(victim).Suspend
+	case work.MoveResizeByRestart, work.MoveMigrate:
+		return victim.restartNotice() + pe.grace(victim)
 	}
-	if v.Spec.External() {
-		return v.releaseGrace()
+	if victim.Spec.IsExternalLease() {
+		return victim.releaseGrace()
 	}
-	return pe.grace(v)
+	return pe.grace(victim)
 }
 
 // gpusOnly reduces parts to what a reservation needs: each GPU once, without slice sizes.
@@ -154,70 +154,70 @@ func gpusOnly(parts []work.Part) []work.Part {
 }
 
 // reasonFor is the message that a victim gets.
-func (x *preemptor) reasonFor(r recall.Victim) work.Reason {
-	pe, v := x.pe, x.pe.tasks[r.Task]
-	preemptorName := pe.nameFor(x.task, v)
+func (x *preemptor) reasonFor(victim recall.Victim) work.Reason {
+	pe, victimTask := x.preemption, x.preemption.tasks[victim.Task]
+	preemptorName := pe.nameFor(x.task, victimTask)
 	switch {
-	case r.Action == alreadyLeaving:
+	case victim.Action == alreadyLeaving:
 		return work.Reason{}
-	case r.Action == work.MoveRequeueIdle:
-		reason := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it", formatSeconds(pe.now.Sub(v.Use.Since)), preemptorName)
-		if !v.Spec.External() {
+	case victim.Action == work.MoveRequeueIdle:
+		reason := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it", formatSeconds(pe.now.Sub(victimTask.Utilisation.Since)), preemptorName)
+		if !victimTask.Spec.IsExternalLease() {
 			reason.Msg += "; it is requeued and keeps its queue position"
 		}
 		return reason
-	case v.Spec.External():
+	case victimTask.Spec.IsExternalLease():
 		return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPU", preemptorName)
-	case r.Action == work.MovePreempt && x.overstays(v):
+	case victim.Action == work.MovePreempt && x.checkBackfillOverrun(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position",
 			preemptorName)
-	case r.Action == work.MovePreempt && x.preemptsUnconditionally(v):
+	case victim.Action == work.MovePreempt && x.preemptsUnconditionally(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, which has a higher priority; it is requeued and keeps its queue position",
 			preemptorName)
-	case r.Action == work.MovePark && v.Use.Kind == elastic.Idle && x.woken:
-		return v.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pe.now)
-	case r.Action == work.MovePark && v.Use.Kind == elastic.Idle:
-		return v.whyParkedIdle(" and "+preemptorName+" needs them", pe.now)
-	case x.woken && x.hasLentTo(v):
+	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle && x.woken:
+		return victimTask.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pe.now)
+	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle:
+		return victimTask.whyParkedIdle(" and "+preemptorName+" needs them", pe.now)
+	case x.woken && x.hasLentTo(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position",
 			preemptorName)
-	case r.Action == work.MoveMigrate:
-		return work.Reasonf(work.Moved, "it is migrated so that %s fits", preemptorName)
-	case r.Action == work.MoveRestart && r.RestartAs.GPUs > 0:
+	case victim.Action == work.MoveMigrate:
+		return work.Reasonf(work.Migrated, "it is migrated so that %s fits", preemptorName)
+	case victim.Action == work.MoveResizeByRestart && victim.RestartAs.GPUs > 0:
 		return work.Reasonf(work.Resized, "it can run on fewer GPUs, and %s needs the capacity", preemptorName)
-	case r.Action != work.MovePreempt:
-		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUse(v), preemptorName)
+	case victim.Action != work.MovePreempt:
+		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUse(victimTask), preemptorName)
 	}
 	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position",
 		preemptorName)
 }
 
 func (pe *preemption) describeUse(v *Task) string {
-	if v.Use.Kind == elastic.Idle {
-		return "it has been idle for " + formatSeconds(pe.now.Sub(v.Use.Since))
+	if v.Utilisation.Kind == elastic.Idle {
+		return "it has been idle for " + formatSeconds(pe.now.Sub(v.Utilisation.Since))
 	}
-	return "its GPU utilisation over the last ten minutes stayed under " + percent(v.Use.Compute)
+	return "its GPU utilisation over the last ten minutes stayed under " + percent(v.Utilisation.Compute)
 }
 
 // failedSearch remembers a search that found no victim, so that it is not repeated until the hosts that it covered
 // change or a victim becomes eligible.
 type failedSearch struct {
-	generation uint64
-	until      work.Time // when a victim may become eligible
-	freeing    bool      // capacity is already being released
+	hostStateHash      uint64
+	until              work.Time // when a victim may become eligible
+	capacityBeingFreed bool      // capacity is already being released
 }
 
-// generation hashes the state of the searched hosts. known is false if the search also depends on quotas or on other
+// hostStateHash hashes the state of the searched hosts. known is false if the search also depends on quotas or on other
 // hosts, and is repeated periodically instead.
-func (x *preemptor) generation() (n uint64, known bool) {
-	pe, hosts := x.pe, x.hosts
+func (x *preemptor) hostStateHash() (n uint64, cacheable bool) {
+	pe, hosts := x.preemption, x.hosts
 	if x.woken {
 		hosts = []int{x.task.lease.Parts[0].Host}
 	}
-	n = pe.wakeups.generations[-1] // the entry for cluster-wide changes
+	n = pe.passTriggers.hostGenerations[-1] // the entry for cluster-wide changes
 	for _, h := range hosts {
 		n = 31*n + uint64(h)
-		n = 31*n + pe.wakeups.generations[h]
+		n = 31*n + pe.passTriggers.hostGenerations[h]
 		for _, g := range pe.cluster.Hosts[h].GPUs {
 			n *= 31
 			if pe.cluster.GPUs[g].Reserved {
@@ -225,25 +225,25 @@ func (x *preemptor) generation() (n uint64, known bool) {
 			}
 		}
 	}
-	dependsOnOtherState := x.underQuota || x.reclaimsLoan || x.mayResize || x.hasLowerPriority || x.backfilled
+	dependsOnOtherState := x.withinGuarantee || x.reclaimsLoan || x.mayResize || x.hasLowerPriorityVictims || x.reservationOverstayed
 	return n, !dependsOnOtherState
 }
 
 // searchWouldFail reports whether nothing has changed since the task's last search failed.
 func (x *preemptor) searchWouldFail() bool {
-	generation, known := x.generation()
-	return known && x.pe.now < x.task.failedSearch.until && x.task.failedSearch.generation == generation
+	hash, cacheable := x.hostStateHash()
+	return cacheable && x.preemption.now < x.task.failedSearch.until && x.task.failedSearch.hostStateHash == hash
 }
 
 // scheduleRetry sets the time of the next search. freeing means that capacity is already being released. It always
 // returns false ("nothing was preempted"), for callers to return.
-func (x *preemptor) scheduleRetry(freeing bool) bool {
-	if pe, t := x.pe, x.task; pe.now >= t.nextPreemptAt {
+func (x *preemptor) scheduleRetry(capacityBeingFreed bool) bool {
+	if pe, t := x.preemption, x.task; pe.now >= t.nextPreemptAt {
 		t.nextPreemptAt = pe.now.Add(searchInterval)
-		if x.woken || freeing {
+		if x.woken || capacityBeingFreed {
 			t.nextPreemptAt = pe.now.Add(urgentSearchInterval)
 		}
-		if x.underQuota || x.backfilled || x.hasLowerPriority { // Retry as soon as a victim becomes eligible.
+		if x.withinGuarantee || x.reservationOverstayed || x.hasLowerPriorityVictims { // Retry as soon as a victim becomes eligible.
 			t.nextPreemptAt = min(t.nextPreemptAt, x.retryAt)
 		}
 		pe.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})

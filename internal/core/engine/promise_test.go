@@ -50,7 +50,7 @@ func (m *harness) step(ev Event) work.TaskID {
 	for len(due) > 0 {
 		c := due[0]
 		due = due[1:]
-		next := Done(c, c.GPUIDs)
+		next := SuccessEvent(c, c.GPUIDs)
 		switch c.Action {
 		case work.Start:
 			m.ends[c.Owner] = never
@@ -127,7 +127,7 @@ func (m *harness) setUp(pool work.Pool, hosts, gpus int, tenants ...work.Tenant)
 	for _, x := range tenants {
 		m.step(SetTenant{x})
 	}
-	inv := Inventory{Driver: "test"}
+	inv := Inventory{Site: "test"}
 	for h := range hosts {
 		info := gpu.HostInfo{Name: fmt.Sprint("h", h), CPUMilli: 64000, MemMiB: 512 << 10}
 		for g := range gpus {
@@ -146,7 +146,7 @@ func starving(seed uint64, rules Rules) error {
 	cfg.Rules = rules
 	m := newHarness(seed, cfg, nil)
 	weight := []float64{0, 0.3, queue.DefaultWeight, 1}[seed%4]
-	m.setUp(work.Pool{Weight: &weight}, 2, 2+int(seed%2), work.Tenant{Name: "poor", Weight: 0.1}, work.Tenant{Name: "s0", Weight: 5},
+	m.setUp(work.Pool{PriorityWeight: &weight}, 2, 2+int(seed%2), work.Tenant{Name: "poor", Weight: 0.1}, work.Tenant{Name: "s0", Weight: 5},
 		work.Tenant{Name: "s1", GuaranteeGPUs: 1}, work.Tenant{Name: "s2", GuaranteeGPUs: 0.5})
 	stream := func() {
 		r := pickOf(m.rng, work.Request{GPUs: 1}, work.Request{GPUs: 1}, work.Request{Milli: 143}, work.Request{Milli: 400}, work.Request{Profile: "3g.40gb"},
@@ -171,7 +171,7 @@ func starving(seed uint64, rules Rules) error {
 	for _, r := range []work.Request{{GPUs: 2 + int(seed%2)}, {GPUs: 1, Members: 4}, {Profile: "7g.80gb"}, {Profile: "3g.40gb", Members: 3}, {Milli: 143, CPUMilli: 30000}} {
 		targets = append(targets, m.submit(work.Spec{Tenant: "poor", Priority: work.Low, Request: r, Estimate: longest}, longest))
 	}
-	bound := time.Duration((2.5*weight + 1.5*(1-weight)) * float64(queue.Horizon))
+	bound := time.Duration((2.5*weight + 1.5*(1-weight)) * float64(queue.WaitPerScorePoint))
 	began, last := m.now, m.now.Add(bound+time.Duration(4*len(targets))*longest)
 	for m.now < last {
 		m.pass(m.now.Add(5 * time.Minute))
@@ -231,7 +231,7 @@ func playQuota(seed uint64, perHour int, p mutator) error {
 			m.submit(work.Spec{Tenant: "d", Priority: work.Priority(m.rng.IntN(3)), Request: pickOf(m.rng, work.Request{Milli: 143}, work.Request{Profile: "3g.40gb"}, work.Request{GPUs: 1})}, never.Sub(m.now))
 			continue
 		}
-		m.submit(work.Spec{Tenant: pickOf(m.rng, "b", "c"), Priority: work.Priority(m.rng.IntN(3)), Request: work.Request{GPUs: 1}, Checkpoint: pickOf(m.rng, 0, time.Minute)}, never.Sub(m.now))
+		m.submit(work.Spec{Tenant: pickOf(m.rng, "b", "c"), Priority: work.Priority(m.rng.IntN(3)), Request: work.Request{GPUs: 1}, CheckpointInterval: pickOf(m.rng, 0, time.Minute)}, never.Sub(m.now))
 	}
 	m.pass(m.now.Add(10*time.Minute + time.Second))
 	had := map[string]int{"b": m.e.quota.Usage("b").Milli, "c": m.e.quota.Usage("c").Milli}
@@ -326,7 +326,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	for i := range 8 {
 		tenants = append(tenants, work.Tenant{Name: fmt.Sprint("t", i)})
 	}
-	m.setUp(work.Pool{Weight: &weight}, 2, 4, append(tenants, work.Tenant{Name: "z"})...)
+	m.setUp(work.Pool{PriorityWeight: &weight}, 2, 4, append(tenants, work.Tenant{Name: "z"})...)
 	for i := range 8 {
 		if runs := time.Duration(10+m.rng.IntN(45)) * time.Minute; m.rng.IntN(4) > 0 { // within the reservation horizon
 			m.submit(work.Spec{Tenant: tenants[i].Name, Request: work.Request{GPUs: 1}, Estimate: runs, MaxRuntime: runs + time.Minute}, runs)
@@ -360,7 +360,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 // noWindow is a mutation: backfilled tasks may run two hours into the reservation.
 func noWindow(*Engine) func(Fact) Fact {
 	return func(f Fact) Fact {
-		if r, ok := f.(Reserved); ok && len(r.Parts) > 0 {
+		if r, ok := f.(ReservationSet); ok && len(r.Parts) > 0 {
 			r.At = r.At.Add(2 * time.Hour)
 			return r
 		}
@@ -420,13 +420,13 @@ func TestOnlyFactsChangeState(t *testing.T) {
 	m := newHarness(1, testConfig(), nil)
 	m.ledger = NewHistoryChecker(testConfig())
 	m.setUp(work.Pool{PreemptPerHour: 3}, 1, 2, work.Tenant{Name: "a", GuaranteeGPUs: 1}, work.Tenant{Name: "b"})
-	first := m.submit(work.Spec{Tenant: "b", Name: "n", Request: work.Request{GPUs: 2}, Checkpoint: time.Minute, Priority: work.Low}, 100*time.Hour)
+	first := m.submit(work.Spec{Tenant: "b", Name: "n", Request: work.Request{GPUs: 2}, CheckpointInterval: time.Minute, Priority: work.Low}, 100*time.Hour)
 	m.pass(m.now.Add(5 * time.Minute))
 	m.submit(work.Spec{Tenant: "b", Name: "n", Request: work.Request{GPUs: 1}}, 40*time.Minute)
 	m.submit(work.Spec{Tenant: "b", Name: "n", Request: work.Request{GPUs: 1}}, 50*time.Minute)
 	m.step(Hold{Task: first + 1, On: true})
 	m.step(Hold{Task: first + 2, On: true})
-	m.step(Preempt{Task: first}) // It restarts at once and is preempted again, now with checkpointed work.
+	m.step(Requeue{Task: first}) // It restarts at once and is preempted again, now with checkpointed work.
 	if err := m.same(); err != nil {
 		t.Error(err)
 	}

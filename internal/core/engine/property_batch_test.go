@@ -21,7 +21,7 @@ func newBatchWorld(seed uint64) *world {
 
 func (w *world) addBatchOptions(s *work.Spec) {
 	oneIn := func(n int) bool { return w.batch.IntN(n) == 0 }
-	if w.batch == nil || s.External() {
+	if w.batch == nil || s.IsExternalLease() {
 		return
 	}
 	if oneIn(4) {
@@ -33,7 +33,7 @@ func (w *world) addBatchOptions(s *work.Spec) {
 	if oneIn(3) {
 		s.Webhook = "https://hooks.example.org/x"
 	}
-	if oneIn(2) && !s.Attended() {
+	if oneIn(2) && !s.ReadsClientInput() {
 		s.MaxRuntime = 20 * time.Second
 		s.TimeoutRequeues = w.batch.IntN(3)
 		s.LimitPerAttempt = oneIn(2)
@@ -52,7 +52,7 @@ func (w *world) batchStep() error {
 	}
 	switch id := w.tasks[w.batch.IntN(len(w.tasks))]; w.batch.IntN(6) {
 	case 0:
-		return w.step(Change{Task: id, By: "ann", Begin: new(w.now.Add(time.Duration(w.batch.IntN(120)-60) * time.Second))})
+		return w.step(ChangeSpec{Task: id, By: "ann", Begin: new(w.now.Add(time.Duration(w.batch.IntN(120)-60) * time.Second))})
 	case 1:
 		return w.step(WebhookDone{Task: id})
 	}
@@ -91,10 +91,10 @@ func TestBatchMutations(t *testing.T) {
 	for _, x := range []mutation{
 		{bug: "the start time is ignored", want: "before its start time", mutator: after(func(e *Engine, f Submitted) {
 			if t := e.tasks[f.Task]; t.Deferred {
-				e.taskStore.apply(BeginReached{t.ID})
+				e.taskStore.apply(StartTimeReached{t.ID})
 			}
 		})},
-		{bug: "the start time never comes", want: "still deferred", mutator: after(func(e *Engine, f BeginReached) {
+		{bug: "the start time never comes", want: "still deferred", mutator: after(func(e *Engine, f StartTimeReached) {
 			t := e.tasks[f.Task]
 			t.Deferred = true
 			e.pools.withdraw(t)
@@ -149,7 +149,7 @@ func TestRecoveryFinishesAPartialStep(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		recovered.Step(begin, Resume{})
+		recovered.Step(begin, ResendAfterRecovery{})
 		if err := checkNothingOverdue(recovered); err != nil {
 			t.Errorf("after %d facts: %v", n, err)
 		}

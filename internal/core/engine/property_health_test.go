@@ -20,16 +20,16 @@ func (w *world) healthEvent() Event {
 		do := []gpu.Verdict{gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain, gpu.VerdictBroken}[w.health.IntN(6)]
 		return SetGPUVerdict{g.Number, do, []string{"", "a fan", "a cable"}[w.health.IntN(3)], "ann"}
 	case n < 7:
-		v := Verdict{ID: g.ID, Do: []gpu.Verdict{gpu.VerdictCordon, gpu.VerdictDrain}[w.health.IntN(2)], Why: "XID 48", Remedy: "a reset"}
+		v := Verdict{GPUID: g.ID, Action: []gpu.Verdict{gpu.VerdictCordon, gpu.VerdictDrain}[w.health.IntN(2)], Reason: "XID 48", Remedy: "a reset"}
 		if _, ails := w.driverVerdicts[g.ID]; ails {
 			delete(w.driverVerdicts, g.ID)
 		} else {
 			w.driverVerdicts[g.ID] = v
 		}
 	case n < 9:
-		f := Fault{ID: g.ID, At: w.now - work.Time(w.health.IntN(1e9)), Code: "XID 31", What: "page fault"}
-		if len(g.Held) > 0 && w.health.IntN(2) == 0 {
-			f.Owner = g.Held[w.health.IntN(len(g.Held))].Owner
+		f := Fault{GPUID: g.ID, At: w.now - work.Time(w.health.IntN(1e9)), Code: "XID 31", Description: "page fault"}
+		if len(g.Allocations) > 0 && w.health.IntN(2) == 0 {
+			f.Owner = g.Allocations[w.health.IntN(len(g.Allocations))].Owner
 		} else if len(w.tasks) > 0 && w.health.IntN(2) == 0 { // of a slice that is gone, or that never was
 			f.Owner = work.Owner{Task: w.tasks[w.health.IntN(len(w.tasks))] + work.TaskID(w.health.IntN(2)), Epoch: uint32(w.health.IntN(3))}
 		}
@@ -82,7 +82,7 @@ func (w *world) said() map[string]verdictPair {
 }
 
 func (w *world) wordOn(n int) (x verdictPair) {
-	if s := w.e.inventory.Health(n).Operator; s != nil {
+	if s := w.e.inventory.Health(n).OperatorVerdict; s != nil {
 		x.operator = *s
 	}
 	if s := w.e.inventory.Health(n).Driver; s != nil {

@@ -192,13 +192,13 @@ func (w *world) sameDecisions() error {
 		t.nextReserveAt = 0
 		t.failedSearch = failedSearch{}
 		// A restart gives every task its whole TTL again, by design, and reservations depend on what is left.
-		fresh.tasks[t.ID].ttl = ttlUse{offset: t.ttlUsed(w.now), queued: t.Queued}
+		fresh.tasks[t.ID].ttl = ttlUse{offset: t.ttlUsed(w.now), queuedAt: t.QueuedAt}
 	}
 	for _, p := range w.e.pools.all {
 		p.nextReserveAt = 0
 	}
 	var want []string
-	for _, f := range fresh.Step(w.now, Resume{}).Facts {
+	for _, f := range fresh.Step(w.now, ResendAfterRecovery{}).Facts {
 		b, err := Encode(w.now, f)
 		if err != nil {
 			return err
@@ -208,7 +208,7 @@ func (w *world) sameDecisions() error {
 	n := len(w.facts)
 	kept := w.keep
 	w.keep = true
-	err = w.step(Resume{})
+	err = w.step(ResendAfterRecovery{})
 	got := slices.Clone(w.facts[n:])
 	w.keep = kept
 	if !kept {
@@ -276,10 +276,10 @@ func (w *world) somePools() []work.Pool {
 		p := &pools[i]
 		if w.chance(30) {
 			x := pick(w, 0, 0.5, 1)
-			p.Weight = &x
+			p.PriorityWeight = &x
 		}
 		if w.limited && w.chance(30) {
-			p.Capacity, p.BackPressure = 3+w.rng.IntN(10), pick(w, 0.5, 0.8, 1)
+			p.MaxQueueLength, p.BackPressureFraction = 3+w.rng.IntN(10), pick(w, 0.5, 0.8, 1)
 		}
 		if w.chance(50) {
 			p.BacklogThreshold = 1 + w.rng.IntN(3)
@@ -287,7 +287,7 @@ func (w *world) somePools() []work.Pool {
 			p.ScaleOutEvery = pick(w, 0, time.Minute)
 		}
 		if w.limited && w.chance(30) {
-			p.ReserveGPUs = pick(w, 0.5, 1, 2)
+			p.LatencyReserveGPUs = pick(w, 0.5, 1, 2)
 		}
 		if w.chance(30) {
 			p.MinRuntime = pick(w, 30*time.Second, 2*time.Minute)
@@ -308,7 +308,7 @@ func (w *world) somePools() []work.Pool {
 			pools[i].Elastic.MaxTaskRestartsPerHour = 5
 			pools[i].Elastic.RestartNotice = pick(w, time.Second, 30*time.Second)
 			pools[i].TTL = 0
-			pools[i].ReserveGPUs = 0
+			pools[i].LatencyReserveGPUs = 0
 			pools[i].Elastic.OnIdle = nil
 		}
 	}
@@ -321,7 +321,7 @@ func (w *world) someHosts() []string {
 }
 
 func (w *world) inventory() Inventory {
-	inv := Inventory{Driver: "test", Partial: w.partly}
+	inv := Inventory{Site: "test", Partial: w.partly}
 	for i, h := range w.hosts {
 		if w.away[h.Name] {
 			if (w.mute+i)%3 == 0 {
@@ -336,13 +336,13 @@ func (w *world) inventory() Inventory {
 				inv.Verdicts = append(inv.Verdicts, v)
 			}
 			if w.broken[g.ID] {
-				inv.Verdicts = append(inv.Verdicts, Verdict{ID: g.ID, Do: gpu.VerdictBroken, Why: "XID 79"})
+				inv.Verdicts = append(inv.Verdicts, Verdict{GPUID: g.ID, Action: gpu.VerdictBroken, Reason: "XID 79"})
 			}
 		}
 	}
 	for _, f := range w.faults {
 		if slices.ContainsFunc(inv.Hosts, func(h gpu.HostInfo) bool {
-			return slices.ContainsFunc(h.GPUs, func(g gpu.GPUInfo) bool { return g.ID == f.ID })
+			return slices.ContainsFunc(h.GPUs, func(g gpu.GPUInfo) bool { return g.ID == f.GPUID })
 		}) {
 			inv.Faults = append(inv.Faults, f)
 		}
@@ -368,17 +368,17 @@ func (w *world) spec() work.Spec {
 		s.Command, s.LeaseTTL = nil, time.Minute
 	}
 	if w.chance(20) {
-		s.Key = fmt.Sprint("k", w.rng.IntN(5))
+		s.IdempotencyKey = fmt.Sprint("k", w.rng.IntN(5))
 	}
 	s.TTL = pick(w, 0, 0, 2*time.Minute, -1)
 	if w.withVerdicts && w.health.IntN(10) == 0 {
 		s.Command, s.LeaseTTL = nil, time.Minute
 	}
 	w.drawOptions(&s)
-	if !s.External() && s.Array == nil && w.terminals.IntN(5) == 0 {
+	if !s.IsExternalLease() && s.Array == nil && w.terminals.IntN(5) == 0 {
 		s.Terminal = work.Terminal{Cols: 80, Rows: 24}
 	}
-	s.Revocable = s.External() && len(w.tasks)%3 > 0
+	s.Revocable = s.IsExternalLease() && len(w.tasks)%3 > 0
 	if w.resizable {
 		w.drawElastic(&s)
 	}
@@ -420,7 +420,7 @@ func (w *world) drawOptions(s *work.Spec) {
 	s.Name = pick(w, "", "train-1", "train-2", "eval")
 	s.Class = pick(w, "", work.Training, work.Training, work.Inference, work.Interactive)
 	s.Hold = w.chance(5)
-	if !s.External() {
+	if !s.IsExternalLease() {
 		s.MaxRuntime = pick(w, 0, 0, time.Minute, 10*time.Minute)
 		if w.chance(10) {
 			s.Array = &work.Array{Last: w.rng.IntN(4), Limit: w.rng.IntN(3)}
@@ -437,12 +437,12 @@ func (w *world) drawOptions(s *work.Spec) {
 		s.MaxRuntime = 0
 		s.TTL = -1
 	}
-	if !s.External() && len(w.tasks)%4 == 0 {
+	if !s.IsExternalLease() && len(w.tasks)%4 == 0 {
 		s.Retries = 2
 	}
 	s.NoPreempt = w.chance(10)
 	s.Estimate = pick(w, 0, 0, 30*time.Second, 5*time.Minute)
-	s.Checkpoint = pick(w, 0, 0, 20*time.Second)
+	s.CheckpointInterval = pick(w, 0, 0, 20*time.Second)
 	if w.chance(10) {
 		s.Deadline = w.now.Add(time.Duration(w.rng.IntN(3600)-600) * time.Second)
 	}
@@ -508,12 +508,12 @@ func (w *world) randomEvent() Event {
 			}
 		case 10:
 			pools := w.somePools()
-			return pick[Event](w, Tick{}, Tick{}, SetMode{Pool: pick(w, "main", "rest"), Mode: w.orShadow(pick(w, work.Dynamic, work.Dynamic, work.Static)), By: "ann"}, Resume{}, ProcessesSeen{Owners: slices.Clone(w.procs)}, SetTenant{w.tenant("b")}, SetTenant{w.tenant("c")},
+			return pick[Event](w, Tick{}, Tick{}, SetMode{Pool: pick(w, "main", "rest"), Mode: w.orShadow(pick(w, work.Dynamic, work.Dynamic, work.Static)), By: "ann"}, ResendAfterRecovery{}, ProcessesSeen{Owners: slices.Clone(w.procs)}, SetTenant{w.tenant("b")}, SetTenant{w.tenant("c")},
 				SetPools{pools}, SetPools{pools[:1]}, RemoveTenant{"c"})
 		case 11, 12:
 			if len(w.tasks) > 0 {
 				id := pick(w, w.tasks...)
-				return pick[Event](w, Hold{id, true, "ann"}, Hold{id, false, "ann"}, Hold{id, false, "ann"}, Checkpoint{id}, Checkpoint{id}, Preempt{id, "ann"})
+				return pick[Event](w, Hold{id, true, "ann"}, Hold{id, false, "ann"}, Hold{id, false, "ann"}, Checkpoint{id}, Checkpoint{id}, Requeue{id, "ann"})
 			}
 		default:
 			if len(w.pending) > 0 {
@@ -601,7 +601,7 @@ func (w *world) answer() Event {
 		return ResumeRefused{c.Owner, "not on this GPU"}
 	}
 	if bad {
-		return Failed(c, "disk full")
+		return FailureEvent(c, "disk full")
 	}
 	switch known := slices.Index(w.procs, c.Owner); {
 	case c.Action == work.Start && known < 0:
@@ -612,9 +612,9 @@ func (w *world) answer() Event {
 		}
 		return w.exit(known, work.Exit{Code: 143, Signal: "SIGTERM"})
 	case (c.Action == work.Stop || c.Action == work.Watch) && known < 0:
-		return ProcessExited{c.Owner, work.Exit{Lost: "not known"}}
+		return ProcessExited{c.Owner, work.Exit{LostReason: "not known"}}
 	}
-	return Done(c, c.GPUIDs)
+	return SuccessEvent(c, c.GPUIDs)
 }
 
 // drain stops injecting faults, and checks that every accepted task ends.
@@ -638,12 +638,12 @@ func (w *world) drain() error {
 		w.now = w.now.Add(11 * time.Second)
 		evs := []Event{w.inventory(), Tick{}}
 		for _, id := range w.tasks {
-			if t := w.e.Task(id); t != nil && t.Held {
+			if t := w.e.Task(id); t != nil && t.OnHold {
 				evs = append(evs, Hold{id, false, "ann"})
 			}
 		}
 		if round%10 == 0 {
-			evs = append(evs, Resume{})
+			evs = append(evs, ResendAfterRecovery{})
 		}
 		for _, ev := range evs {
 			if err := w.step(ev); err != nil {
@@ -689,7 +689,7 @@ func (w *world) done() bool {
 			return false
 		}
 		switch w.e.explainer.whyWaiting(t).Code {
-		case work.WaitLimit, work.WaitCapacity, work.WaitReserve, work.WaitDependencies, work.WaitGuarantee, work.WaitHost:
+		case work.WaitLimit, work.WaitNoFeasibleHost, work.WaitLatencyReserve, work.WaitDependencies, work.WaitGuarantee, work.WaitCPUOrMemory:
 		default:
 			return false
 		}
@@ -740,7 +740,7 @@ func (w *world) play(tamper func(*Engine) func(Fact) Fact) error {
 			}
 		}
 		if len(w.tasks) > 0 && w.terminals.IntN(100) < 5 {
-			if err := w.step(Attend{w.tasks[w.terminals.IntN(len(w.tasks))], w.terminals.IntN(2) == 0}); err != nil {
+			if err := w.step(SetTerminalAttached{w.tasks[w.terminals.IntN(len(w.tasks))], w.terminals.IntN(2) == 0}); err != nil {
 				return err
 			}
 		}

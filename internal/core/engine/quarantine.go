@@ -15,7 +15,7 @@ import (
 // failure, one task at a time tries it again (docs/nvidia.md).
 //
 // There are two causes: a failed allocation (quarantinePart), and tasks that crash on one GPU but run on others
-// (blameGPU). Only tasks with a single GPU are evidence of the second. Task.SoleGPU is that GPU's number plus 1, or 0
+// (quarantineGPUIfAtFault). Only tasks with a single GPU are evidence of the second. Task.SoleGPUPlusOne is that GPU's number plus 1, or 0
 // for any other task. Throughout this file, n is a GPU number.
 type quarantine struct {
 	*step
@@ -31,7 +31,7 @@ const (
 	probation           = time.Minute      // how long one task has a quarantined GPU to itself
 )
 
-func (qu *quarantine) updateHealth(n int, update func(*GPUChanged)) {
+func (qu *quarantine) updateHealth(n int, update func(*GPUHealthChanged)) {
 	qu.emit(qu.inventory.Updated(qu.now, n, update))
 }
 
@@ -42,7 +42,7 @@ func (qu *quarantine) quarantinePart(p *Part, reason string) {
 		health := qu.inventory.Health(s.GPU)
 		alreadyQuarantined := health.AllocFailures != 0 && health.QuarantinedUntil > qu.now
 		if qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken && !alreadyQuarantined {
-			qu.updateHealth(s.GPU, func(x *GPUChanged) {
+			qu.updateHealth(s.GPU, func(x *GPUHealthChanged) {
 				x.AllocFailures++
 				x.QuarantinedUntil = qu.now.Add(backoff(x.AllocFailures))
 				x.QuarantineReason = reason
@@ -54,14 +54,14 @@ func (qu *quarantine) quarantinePart(p *Part, reason string) {
 // failedEarly reports whether a task failed so soon that its GPU may be at fault. Exit codes 126 and 127 are excluded:
 // the command could not be run.
 func failedEarly(ran time.Duration, exit *work.Exit) bool {
-	return exit != nil && !exit.OK() && !exit.OOM && exit.Lost == "" && exit.Code != 126 && exit.Code != 127 && ran <= earlyFailureWindow
+	return exit != nil && !exit.OK() && !exit.OOM && exit.LostReason == "" && exit.Code != 126 && exit.Code != 127 && ran <= earlyFailureWindow
 }
 
-// blameGPU reports whether a task's failure is its GPU's fault, and quarantines the GPU if so.
-func (qu *quarantine) blameGPU(l *Lease, exit *work.Exit) bool {
+// quarantineGPUIfAtFault reports whether a task's failure is its GPU's fault, and quarantines the GPU if so.
+func (qu *quarantine) quarantineGPUIfAtFault(l *Lease, exit *work.Exit) bool {
 	t := l.task
-	n := t.SoleGPU - 1
-	if n < 0 || l.ResumedFromEpoch != 0 || !failedEarly(qu.now.Sub(t.Started), exit) {
+	n := t.SoleGPUPlusOne - 1
+	if n < 0 || l.ResumedFromEpoch != 0 || !failedEarly(qu.now.Sub(t.StartedAt), exit) {
 		return false
 	}
 	if qu.inventory.Health(n).Crashes > 0 { // this task was testing the GPU after a quarantine
@@ -71,7 +71,7 @@ func (qu *quarantine) blameGPU(l *Lease, exit *work.Exit) bool {
 	} else if !qu.onlyFailsHere(t, n) {
 		return false
 	}
-	qu.updateHealth(n, func(x *GPUChanged) {
+	qu.updateHealth(n, func(x *GPUHealthChanged) {
 		x.Crashes++
 		// The pause starts at a minute and doubles each time, up to an hour.
 		x.QuarantinedUntil = qu.now.Add(min(time.Minute<<min(x.Crashes-1, 10), time.Hour))
@@ -86,7 +86,7 @@ func (qu *quarantine) blameGPU(l *Lease, exit *work.Exit) bool {
 func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 	failedHere := []*Task{t}
 	for _, o := range qu.recentlyEnded() {
-		if o.SoleGPU != n+1 {
+		if o.SoleGPUPlusOne != n+1 {
 			continue
 		}
 		if len(failedHere) == crashesToQuarantine || !failedEarly(o.lastRunTime(qu.now), o.Exit) {
@@ -125,9 +125,9 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failin
 	}
 	healthyByGPU := map[int]bool{} // true if no similar task failed early there
 	recordOutcome := func(o *Task, good bool) {
-		if o.SoleGPU > 0 && o.SoleGPU != n+1 && slices.ContainsFunc(failed, o.similarTo) {
-			wasGood, known := healthyByGPU[o.SoleGPU]
-			healthyByGPU[o.SoleGPU] = good && (wasGood || !known)
+		if o.SoleGPUPlusOne > 0 && o.SoleGPUPlusOne != n+1 && slices.ContainsFunc(failed, o.similarTo) {
+			wasGood, known := healthyByGPU[o.SoleGPUPlusOne]
+			healthyByGPU[o.SoleGPUPlusOne] = good && (wasGood || !known)
 		}
 	}
 	for _, o := range qu.recentlyEnded() {
@@ -137,7 +137,7 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failin
 	}
 	// A running task counts as healthy once it has lasted twice as long as the slowest of the failures.
 	for _, g := range qu.cluster.GPUs {
-		for _, h := range g.Held {
+		for _, h := range g.Allocations {
 			if o := qu.tasks[h.Owner.Task]; o.State == work.StateRunning && o.lastRunTime(qu.now) >= 2*longest {
 				recordOutcome(o, true)
 			}
@@ -169,7 +169,7 @@ func (t *Task) lastRunTime(now work.Time) time.Duration {
 	if t.State.Terminal() {
 		now = t.Ended
 	}
-	return now.Sub(t.Started)
+	return now.Sub(t.StartedAt)
 }
 
 // similarTo reports whether two tasks of one tenant share an array or a command.
@@ -183,7 +183,7 @@ func (qu *quarantine) startProbation(l *Lease) {
 	for _, p := range l.Parts {
 		for _, s := range p.Slices {
 			if x := qu.inventory.Health(s.GPU); x.Crashes > 0 && x.QuarantinedUntil == 0 {
-				qu.updateHealth(s.GPU, func(x *GPUChanged) {
+				qu.updateHealth(s.GPU, func(x *GPUHealthChanged) {
 					x.QuarantinedUntil = qu.now.Add(probation)
 					x.QuarantineReason = "tasks failed within seconds on this GPU; one task is testing it"
 				})
@@ -195,8 +195,8 @@ func (qu *quarantine) startProbation(l *Lease) {
 // clearCrashes clears the record of a GPU on which a task has succeeded. A task that started before the GPU's health
 // last changed proves nothing.
 func (qu *quarantine) clearCrashes(t *Task) {
-	if n := t.SoleGPU - 1; n >= 0 && qu.inventory.Health(n).Crashes > 0 && t.Started >= qu.inventory.Health(n).Since {
-		qu.updateHealth(n, func(x *GPUChanged) {
+	if n := t.SoleGPUPlusOne - 1; n >= 0 && qu.inventory.Health(n).Crashes > 0 && t.StartedAt >= qu.inventory.Health(n).Since {
+		qu.updateHealth(n, func(x *GPUHealthChanged) {
 			x.Crashes = 0
 			x.QuarantinedUntil = 0
 			x.QuarantineReason = ""
@@ -208,9 +208,9 @@ func (qu *quarantine) clearCrashes(t *Task) {
 func (qu *quarantine) release(n int) {
 	since := qu.inventory.Health(n).Since
 	healthy := slices.ContainsFunc(qu.leasesOnGPU(n), func(l *Lease) bool {
-		return l.task.State == work.StateRunning && l.task.Started >= since && l.task.lastRunTime(qu.now) > earlyFailureWindow
+		return l.task.State == work.StateRunning && l.task.StartedAt >= since && l.task.lastRunTime(qu.now) > earlyFailureWindow
 	})
-	qu.updateHealth(n, func(x *GPUChanged) {
+	qu.updateHealth(n, func(x *GPUHealthChanged) {
 		x.QuarantinedUntil = 0
 		x.QuarantineReason = ""
 		if healthy {

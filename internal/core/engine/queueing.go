@@ -20,28 +20,28 @@ func (ps *poolStore) enqueue(t *Task) {
 // insert adds a task to the queue with its existing sort key. The queue consists of lines: sub-queues of tasks with the
 // same queue.Kind.
 func (ps *poolStore) insert(t *Task) {
-	t.kind = queue.Kind{
-		Tenant:   t.Spec.Tenant,
-		Priority: t.Spec.Priority,
-		Rank:     t.Spec.Rank,
-		Latency:  t.Spec.Class.LatencySensitive(),
-		OnEnd:    t.OnEndOf != 0,
+	t.subQueueKey = queue.SubQueueKey{
+		Tenant:           t.Spec.Tenant,
+		Priority:         t.Spec.Priority,
+		SubPriority:      t.Spec.SubPriority,
+		LatencySensitive: t.Spec.Class.LatencySensitive(),
+		OnEnd:            t.OnEndOf != 0,
 	}
 	if t.State == work.Parked { // A woken task needs specific GPUs; a unique negative Host gives it its own line.
-		t.kind.Host = -int(t.ID)
+		t.subQueueKey.NegatedWokenTaskID = -int(t.ID)
 	} else {
-		t.kind.NonPreemptible = t.nonPreemptible()
-		t.kind.Request = queue.ShapeOf(t.pool.requestOf(t))
+		t.subQueueKey.NonPreemptible = t.nonPreemptible()
+		t.subQueueKey.Request = queue.ShapeOf(t.pool.requestOf(t))
 		if a := ps.arrays[t.Array]; a != nil && a.limit > 0 {
-			t.kind.Array = t.Array
+			t.subQueueKey.Array = t.Array
 		}
 	}
 	t.item = queue.Item{ID: t.ID, SortKey: t.SortKey}
 	t.inQueue = true
-	added := t.pool.queue.Push(t.kind, t.item)
-	// hostOnly counts the queued tasks that need no GPU. Host is 0 for all but woken tasks.
-	if added && t.kind.Host == 0 && t.Spec.Request.HostOnly() {
-		t.pool.hostOnly++
+	added := t.pool.queue.Push(t.subQueueKey, t.item)
+	// queuedWithoutGPU counts the queued tasks that need no GPU. Host is 0 for all but woken tasks.
+	if added && t.subQueueKey.NegatedWokenTaskID == 0 && t.Spec.Request.NeedsNoGPU() {
+		t.pool.queuedWithoutGPU++
 	}
 }
 
@@ -59,16 +59,16 @@ func (ps *poolStore) enqueueWoken(t *Task) {
 
 // requeue enqueues a task that has lost its lease.
 func (ps *poolStore) requeue(t *Task) {
-	t.Due = 0
+	t.LegacyDue = 0
 	ps.countWaiting(t, 1)
 	ps.beginWait(t)
 }
 
 func (ps *poolStore) beginWait(t *Task) {
-	t.Queued = ps.now
+	t.QueuedAt = ps.now
 	ps.enqueue(t)
 	ps.startTTL(t)
-	ps.deadlines.watchBackoff(t)
+	ps.deadlines.setBackoffTimer(t)
 }
 
 func (ps *poolStore) dequeue(t *Task) {
@@ -76,9 +76,9 @@ func (ps *poolStore) dequeue(t *Task) {
 		return
 	}
 	t.inQueue = false
-	removed := t.pool.queue.Remove(t.kind, t.item)
-	if removed && t.kind.Host == 0 && t.Spec.Request.HostOnly() {
-		t.pool.hostOnly--
+	removed := t.pool.queue.Remove(t.subQueueKey, t.item)
+	if removed && t.subQueueKey.NegatedWokenTaskID == 0 && t.Spec.Request.NeedsNoGPU() {
+		t.pool.queuedWithoutGPU--
 	}
 }
 
@@ -88,8 +88,8 @@ func (ps *poolStore) withdraw(t *Task) {
 	ps.unreserve(t)
 }
 
-// requeueAll recomputes the line and sort key of every queued task.
-func (ps *poolStore) requeueAll(p *pool) {
+// rebuildQueue recomputes the line and sort key of every queued task.
+func (ps *poolStore) rebuildQueue(p *pool) {
 	for _, t := range ps.queuedTasks(p) {
 		ps.dequeue(t)
 		ps.enqueue(t)
@@ -99,7 +99,7 @@ func (ps *poolStore) requeueAll(p *pool) {
 
 // queuedTasks lists the tasks in a pool's queue by ID.
 func (ps *poolStore) queuedTasks(p *pool) (all []*Task) {
-	for l := range p.queue.AllLines() { // map order is irrelevant: sorted below
+	for l := range p.queue.AllSubQueues() { // map order is irrelevant: sorted below
 		for _, x := range l.Items() {
 			all = append(all, ps.tasks[x.ID])
 		}
@@ -114,7 +114,7 @@ func (ps *poolStore) startTTL(t *Task) {
 	if ps.recoveryGraceEnd == never || !t.mayExpire() {
 		return
 	}
-	t.ttl = ttlUse{offset: t.ttlUsed(ps.now), queued: t.Queued}
+	t.ttl = ttlUse{offset: t.ttlUsed(ps.now), queuedAt: t.QueuedAt}
 	ps.ttlPending.add(t)
 }
 
@@ -122,11 +122,11 @@ func (ps *poolStore) startTTL(t *Task) {
 func (ps *poolStore) sortKey(t *Task) work.Time {
 	p, predicted := t.pool, ps.predictor.queuedRunTime(t)
 	j := queue.Job{
-		Since:    t.EligibleSince,
-		Priority: t.Spec.Priority,
-		Rank:     t.Spec.Rank,
-		Latency:  t.Spec.Class.LatencySensitive(),
-		RunTime:  predicted.Typical,
+		Since:            t.EligibleSince,
+		Priority:         t.Spec.Priority,
+		SubPriority:      t.Spec.SubPriority,
+		LatencySensitive: t.Spec.Class.LatencySensitive(),
+		RunTime:          predicted.Typical,
 	}
 	if t.Spec.Deadline != 0 && p.HighPriority.Allows(t.Spec.Tenant) { // a deadline raises a task to high priority
 		j.LatestStart = t.Spec.Deadline - work.Time(predicted.P90)
@@ -137,7 +137,7 @@ func (ps *poolStore) sortKey(t *Task) work.Time {
 // backOfQueueKey returns a sort key that puts t behind every task that is queued now.
 func (ps *poolStore) backOfQueueKey(p *pool, t *Task) work.Time {
 	key := t.SortKey
-	for l := range p.queue.AllLines() { // map order is irrelevant: it takes the maximum
+	for l := range p.queue.AllSubQueues() { // map order is irrelevant: it takes the maximum
 		for _, x := range l.Items() {
 			// Tasks are compared by sort key minus their tenant's head start, so convert x's key to t's tenant.
 			key = max(key, x.SortKey-ps.headStart(p, l.Tenant)+ps.headStart(p, t.Spec.Tenant)+1)
@@ -155,12 +155,12 @@ func (ps *poolStore) headStart(p *pool, tenant string) work.Time {
 // rank returns the function that orders a pool's tasks. Woken tasks, tasks within their guaranteed quota and restricted
 // high-priority tasks have classes of their own; the rest are classed by their tenant's fair-share usage. The sort key,
 // which users can influence, matters only within a class.
-func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
-	return func(l *queue.Line, x queue.Item) queue.Rank {
+func (ps *poolStore) rank(p *pool) func(*queue.SubQueue, queue.Item) queue.Rank {
+	return func(l *queue.SubQueue, x queue.Item) queue.Rank {
 		used, entitled, effective := p.shares.FairShare(ps.now, l.Tenant)
 		r := queue.Rank{SortKey: x.SortKey - ps.headStartOf(used, entitled, p.priorityWeight()), ID: x.ID}
 		switch {
-		case l.Host < 0: // the line of a woken task; see insert
+		case l.NegatedWokenTaskID < 0: // the line of a woken task; see insert
 			r.Class = queue.Woken
 		case ps.quota.Guarantee(l.Tenant) > 0 && ps.withinGuarantee(ps.tasks[x.ID]):
 			r.Class = queue.Guaranteed
@@ -175,19 +175,19 @@ func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 
 // withinGuarantee reports whether a task's tenant stays within its guaranteed quota if the task starts.
 func (ps *poolStore) withinGuarantee(t *Task) bool {
-	evictedAsIdle := t.Spec.Adopted != "" && t.Reason.Code == work.Idle // Its replacement pod would reclaim the GPUs only to idle again.
+	evictedAsIdle := t.Spec.AdoptedWorkload != "" && t.Reason.Code == work.Idle // Its replacement pod would reclaim the GPUs only to idle again.
 	return !evictedAsIdle && ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
 }
 
 // ranksBefore reports whether one task of a pool's queue is ahead of another.
 func (ps *poolStore) ranksBefore(t, o *Task) bool {
 	rank := ps.rank(t.pool)
-	return rank(t.pool.queue.Line(t.kind), t.item).Before(rank(t.pool.queue.Line(o.kind), o.item))
+	return rank(t.pool.queue.SubQueue(t.subQueueKey), t.item).Before(rank(t.pool.queue.SubQueue(o.subQueueKey), o.item))
 }
 
-// overrides reports whether t may take the GPUs of owner's backfill reservation. Being ahead in the queue is not
+// mayTakeReservationOf reports whether t may take the GPUs of owner's backfill reservation. Being ahead in the queue is not
 // enough, because any tenant can raise its tasks' positions.
-func (ps *poolStore) overrides(t, owner *Task) bool {
+func (ps *poolStore) mayTakeReservationOf(t, owner *Task) bool {
 	switch {
 	case t.State == work.Parked: // A parked task may reclaim GPUs that it lent, unless it was backfilling this reservation.
 		lentReservedGPUs := t.Backfill.For != owner.ID && anyGPU(owner.reservation().Parts, t.lease.Parts[0].heldBeforeParking)

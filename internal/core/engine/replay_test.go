@@ -21,10 +21,10 @@ func TestReplayDropsDeadlines(t *testing.T) {
 		}
 		for _, c := range append([]work.Command(nil), out.Commands...) {
 			switch c.Action {
-			case work.Carve, work.Free:
-				do(Done(c, c.GPUIDs))
+			case work.CreateSlices, work.Free:
+				do(SuccessEvent(c, c.GPUIDs))
 			case work.Start:
-				do(Done(c, nil))
+				do(SuccessEvent(c, nil))
 				do(ProcessExited{c.Owner, work.Exit{}})
 			}
 		}

@@ -32,7 +32,7 @@ func (ad *admission) rerun(ev Rerun) error {
 		return work.Errorf(work.CodeInvalid, "a rerun of %d tasks submits %d: the numbers must match", len(ev.Replaces), size)
 	}
 	for _, id := range ev.Replaces {
-		if t := ad.tasks[id]; t == nil || !t.State.Terminal() || ad.tasks[t.RerunAs] != nil {
+		if t := ad.tasks[id]; t == nil || !t.State.Terminal() || ad.tasks[t.RerunTask] != nil {
 			return work.Errorf(work.CodeConflict, "task %d was just rerun or is no longer retained: see gpupool show %d", id, id)
 		}
 	}
@@ -41,8 +41,8 @@ func (ad *admission) rerun(ev Rerun) error {
 
 // newestRerun is the last task that was submitted in place of t, or t itself.
 func (ad *admission) newestRerun(t *Task) *Task {
-	for ad.tasks[t.RerunAs] != nil {
-		t = ad.tasks[t.RerunAs]
+	for ad.tasks[t.RerunTask] != nil {
+		t = ad.tasks[t.RerunTask]
 	}
 	return t
 }
@@ -51,11 +51,11 @@ func (ad *admission) newestRerun(t *Task) *Task {
 // of its array, which keep their indices and their limit.
 func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	switch {
-	case t.Spec.External():
+	case t.Spec.IsExternalLease():
 		return Rerun{}, work.Errorf(work.CodeConflict, "task %d is a lease and has no command to rerun: request a new lease", t.ID)
-	case t.Spec.Adopted != "":
+	case t.Spec.AdoptedWorkload != "":
 		return Rerun{}, work.Errorf(work.CodeConflict, "task %d represents Kubernetes pods: recreate their Job or pod", t.ID)
-	case t.Spec.Attended():
+	case t.Spec.ReadsClientInput():
 		return Rerun{}, work.Errorf(work.CodeConflict,
 			"task %d read from a terminal or a pipe, and that input is not kept: start it again with gpupool run", t.ID)
 	}
@@ -80,7 +80,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 		ev.Replaces = append(ev.Replaces, x.ID)
 	}
 	// Clear what applied only to the original submission, such as its idempotency key.
-	s.Key = ""
+	s.IdempotencyKey = ""
 	s.Trace = ""
 	s.Hold = false
 	s.TTL = cmp.Or(s.TTL, -1) // A stored 0 means no TTL, but a submission says that with -1; 0 would get the pool's default.
@@ -123,7 +123,7 @@ func (ad *admission) rerunnable(t *Task, wholeArray bool) (out []*Task, err erro
 			t.ID, t.State)
 	}
 	for _, id := range ad.arrays[t.Array].tasks {
-		if x := ad.newestRerun(ad.tasks[id]); x.RerunAs == 0 && x.State.Rerunnable(x.Reason.Code) {
+		if x := ad.newestRerun(ad.tasks[id]); x.RerunTask == 0 && x.State.Rerunnable(x.Reason.Code) {
 			out = append(out, x)
 		}
 	}
@@ -156,7 +156,7 @@ func indexList(tasks []*Task) (list string, n int) {
 func (ad *admission) remapDependencies(after []work.TaskID) (out []work.TaskID, failed *Task) {
 	for _, id := range after {
 		ids := ad.arrays.members(id)
-		noneRerun := !slices.ContainsFunc(ids, func(id work.TaskID) bool { return ad.tasks[id] != nil && ad.tasks[id].RerunAs != 0 })
+		noneRerun := !slices.ContainsFunc(ids, func(id work.TaskID) bool { return ad.tasks[id] != nil && ad.tasks[id].RerunTask != 0 })
 		for _, member := range ids {
 			t := ad.tasks[member]
 			if t == nil {

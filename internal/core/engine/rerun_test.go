@@ -39,7 +39,7 @@ func TestRerunScatteredArray(t *testing.T) {
 			left = ev.Omitted
 		}
 		for x := range m.e.TasksAfter(last) {
-			if old := m.e.Task(x.RerunOf); old.Index != x.Index || old.RerunAs != x.ID {
+			if old := m.e.Task(x.RerunOf); old.Index != x.Index || old.RerunTask != x.ID {
 				t.Fatalf("seed %d: index %d is a rerun of index %d", seed, x.Index, old.Index)
 			}
 			got = append(got, x.Index)

@@ -15,20 +15,20 @@ import (
 
 // mayPreemptAt is when the pool's minimum run time stops protecting v from t. It counts from v's start or t's arrival,
 // whichever is earlier; otherwise a stream of short tasks could starve t.
-func (t *Task) mayPreemptAt(v *Task) work.Time {
-	return min(v.Started, t.Queued).Add(t.pool.MinRuntime)
+func (t *Task) mayPreemptAt(victim *Task) work.Time {
+	return min(victim.StartedAt, t.QueuedAt).Add(t.pool.MinRuntime)
 }
 
-// hourlyLimitEnds is when a task becomes exempt from the pool's hourly limit on preemptions. Without the exemption,
+// exemptFromHourlyLimitAt is when a task becomes exempt from the pool's hourly limit on preemptions. Without the exemption,
 // another tenant could defeat a guarantee by splitting its work into more tasks than the limit allows.
-func (t *Task) hourlyLimitEnds() work.Time {
-	return t.Queued.Add(cmp.Or(t.pool.MinRuntime, 10*time.Minute))
+func (t *Task) exemptFromHourlyLimitAt() work.Time {
+	return t.QueuedAt.Add(cmp.Or(t.pool.MinRuntime, 10*time.Minute))
 }
 
 // mayPreemptMore reports whether the pool's hourly limit allows a task n more victims.
 func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 	limit := t.pool.PreemptPerHour
-	return n == 0 || limit == 0 || countLastHour(t.pool.Preemptions, now)+n <= limit || now >= t.hourlyLimitEnds()
+	return n == 0 || limit == 0 || countLastHour(t.pool.Preemptions, now)+n <= limit || now >= t.exemptFromHourlyLimitAt()
 }
 
 // reclaimAsLastResort repeats the victim search with relaxed rules, for a task within its guaranteed quota that waiting
@@ -36,23 +36,23 @@ func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 // task, even a parked one, of a tenant that exceeds its guarantee by the wider measures of blockingUsage. It may also
 // take GPUs that are being freed for a task outside its guaranteed quota, whose reservation is then cancelled.
 func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
-	pe, t := x.pe, x.task
-	x.retryNoLaterThan(t.Queued.Add(t.pool.MinRuntime))
-	if x.sawProtected { // Waiting may help: a victim was spared only for its minimum run time.
+	pe, t := x.preemption, x.task
+	x.retryNoLaterThan(t.QueuedAt.Add(t.pool.MinRuntime))
+	if x.blockedByMinRuntime { // Waiting may help: a victim was spared only for its minimum run time.
 		return recall.Plan{}, false
 	}
 	// Lift the reservations of other tenants' preemptors that are outside their guaranteed quotas.
-	overridable := pe.suspendAll(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
+	overridable := pe.suspendReservations(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
 		owner := pe.tasks[r.Task]
 		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
 	}))
 	x.lastResort = true
 	plan, ok := x.chooseVictims()
 	ok = ok && len(plan.Victims) > 0
-	pe.reinstate(t.pool, overridable)
+	pe.reinstateReservations(t.pool, overridable)
 	for _, r := range overridable {
 		if ok && r.conflictsWith(plan.Parts) {
-			pe.emit(Reserved{Task: r.Task}) // Without parts, this cancels the reservation.
+			pe.emit(ReservationSet{Task: r.Task}) // Without parts, this cancels the reservation.
 		}
 	}
 	return plan, ok
@@ -62,12 +62,12 @@ func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 	byTenant := map[string][][]work.Part{}
 	for _, v := range victims {
-		if !v.OutsideQuota {
+		if !v.UnprotectedByQuota {
 			byTenant[v.Tenant] = append(byTenant[v.Tenant], v.Parts)
 		}
 	}
 	for tenant, lost := range byTenant { // map order is irrelevant: the result is a boolean
-		if !x.pe.quota.MayPreempt(tenant, lost, x.blockingUsage, x.lastResort) {
+		if !x.preemption.quota.MayPreempt(tenant, lost, x.blockingUsage, x.lastResort) {
 			return false
 		}
 	}
@@ -82,22 +82,22 @@ func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 // the tenant has any part (Charge.Touched) may count, and so do its CPU and memory if the preemptor needs those. For
 // example, two half-GPU MIG instances on two GPUs close about 1000, but block 2000 for a task that needs whole GPUs.
 func (x *preemptor) blockingUsage(charge quota.Charge, slack int) int {
-	usage, t := charge.Closed-slack, x.task
+	usage, t := charge.BlockedMilli-slack, x.task
 	if !x.lastResort {
 		return usage
 	}
 	r := t.pool.requestOf(t)
 	if r.GPUs > 0 { // The preemptor needs whole GPUs.
-		usage = charge.Touched
-	} else if x.pe.quota.Charged(t.Spec.Tenant).Touched < x.pe.quota.Guarantee(t.Spec.Tenant) {
+		usage = charge.WholeGPUMilli
+	} else if x.preemption.quota.Charged(t.Spec.Tenant).WholeGPUMilli < x.preemption.quota.Guarantee(t.Spec.Tenant) {
 		// It needs a fraction, and its own tenant is on fewer GPUs than it is guaranteed.
-		usage = charge.Touched - slack
+		usage = charge.WholeGPUMilli - slack
 	}
 	if r.CPUMilli > 0 {
-		usage = max(usage, charge.CPU)
+		usage = max(usage, charge.CPUAsGPUMilli)
 	}
 	if r.MemMiB > 0 {
-		usage = max(usage, charge.Memory)
+		usage = max(usage, charge.MemoryAsGPUMilli)
 	}
 	return usage
 }
@@ -108,12 +108,12 @@ func (pe *preemption) assumePendingChanges() (undo func()) {
 	adjust := func(sign int) {
 		for _, l := range pe.leases.byKey { // map order is irrelevant: sums of whole numbers
 			if l.Closing {
-				pe.quota.Assume(l.task.Spec.Tenant, l.heldParts(), -sign)
+				pe.quota.ChargeWithUndo(l.task.Spec.Tenant, l.heldParts(), -sign)
 			}
 		}
 		for _, b := range pe.placer.bookings.All() {
 			// gpusOnly drops the sizes of the slices, which makes the ledger count them as claims.
-			pe.quota.Assume(b.Tenant, gpusOnly(pe.placer.guarantees.wholeParts(pe.placer.bookings.GPUs(b))), sign)
+			pe.quota.ChargeWithUndo(b.Tenant, gpusOnly(pe.placer.guarantees.wholeParts(pe.placer.bookings.GPUs(b))), sign)
 		}
 	}
 	adjust(1)
@@ -123,27 +123,27 @@ func (pe *preemption) assumePendingChanges() (undo func()) {
 // preemptsUnconditionally reports whether v may be preempted regardless of quotas and the minimum run time: either v
 // backfilled the preemptor's reservation and has run past its start, or v has the same tenant and a lower priority.
 func (x *preemptor) preemptsUnconditionally(v *Task) bool {
-	return x.overstays(v) || x.byPriority && x.task.mayPreemptByPriority(v)
+	return x.checkBackfillOverrun(v) || x.includeLowerPriority && x.task.mayPreemptByPriority(v)
 }
 
-// overstays reports whether v backfilled the preemptor's reservation and has run past its start. If that start is still
+// checkBackfillOverrun reports whether v backfilled the preemptor's reservation and has run past its start. If that start is still
 // ahead, it also brings the next search forward to it.
-func (x *preemptor) overstays(v *Task) bool {
-	if !x.backfilled || !v.lease.backfills(x.task) {
+func (x *preemptor) checkBackfillOverrun(v *Task) bool {
+	if !x.reservationOverstayed || !v.lease.backfills(x.task) {
 		return false
 	}
 	x.retryNoLaterThan(v.Backfill.Until)
-	return x.pe.now >= v.Backfill.Until
+	return x.preemption.now >= v.Backfill.Until
 }
 
-// overstayingHosts lists the hosts of the preemptor's reservation if a task there has backfilled it and is overdue.
-func (x *preemptor) overstayingHosts() (hosts []int) {
+// hostsWithBackfillOverrun lists the hosts of the preemptor's reservation if a task there has backfilled it and is overdue.
+func (x *preemptor) hostsWithBackfillOverrun() (hosts []int) {
 	r := x.task.reservation()
 	if r == nil {
 		return nil
 	}
-	overdue := func(l *Lease) bool { return l.backfills(x.task) && x.pe.now >= l.task.Backfill.Until }
-	if !slices.ContainsFunc(r.Parts, func(p work.Part) bool { return slices.ContainsFunc(x.pe.leases.onHost[p.Host], overdue) }) {
+	overdue := func(l *Lease) bool { return l.backfills(x.task) && x.preemption.now >= l.task.Backfill.Until }
+	if !slices.ContainsFunc(r.Parts, func(p work.Part) bool { return slices.ContainsFunc(x.preemption.leases.onHost[p.Host], overdue) }) {
 		return nil
 	}
 	for _, p := range r.Parts {
@@ -154,11 +154,11 @@ func (x *preemptor) overstayingHosts() (hosts []int) {
 }
 
 // mayPreemptByPriority reports whether a task may preempt another by priority. Priority never preempts across tenants.
-func (t *Task) mayPreemptByPriority(v *Task) bool {
+func (t *Task) mayPreemptByPriority(victim *Task) bool {
 	// Kubernetes pods (Adopted) of a lower rank are evicted even if they are non-preemptible, as kube-scheduler would
 	// do.
-	evictable := !v.nonPreemptible() || (v.Spec.Adopted != "" && v.Spec.Rank < t.Spec.Rank)
-	return t.preemptsLower() && v.Spec.Tenant == t.Spec.Tenant && t.Spec.Outranks(v.Spec) && evictable
+	evictable := !victim.nonPreemptible() || (victim.Spec.AdoptedWorkload != "" && victim.Spec.SubPriority < t.Spec.SubPriority)
+	return t.preemptsLower() && victim.Spec.Tenant == t.Spec.Tenant && t.Spec.Outranks(victim.Spec) && evictable
 }
 
 func (t *Task) preemptsLower() bool {
@@ -178,29 +178,29 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 	slices.SortFunc(out, func(a, b *Lease) int {
 		x, y := a.task.Spec, b.task.Spec
 		// A larger Priority value is less urgent. Within one priority, a smaller Rank is less urgent.
-		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(x.Rank, y.Rank), cmp.Compare(b.Since, a.Since), b.compare(a))
+		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(x.SubPriority, y.SubPriority), cmp.Compare(b.Since, a.Since), b.compare(a))
 	})
 	return out
 }
 
-// preemptAtLimit preempts by priority for a task that its tenant's quota limit blocks, and reports whether it did. It
+// preemptForQuotaLimit preempts by priority for a task that its tenant's quota limit blocks, and reports whether it did. It
 // finds a place first, and then adds victims until the limit allows the task.
-func (pe *preemption) preemptAtLimit(t *Task) bool {
+func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
 	if !t.preemptsLower() || t.State != work.Queued || !pe.quota.HasLimits(t.Spec.Tenant) ||
 		pe.now < t.nextPreemptAt || // Its last search was too recent.
-		t.pool.requestOf(t).HostOnly() { // It needs no GPU.
+		t.pool.requestOf(t).NeedsNoGPU() { // It needs no GPU.
 		return false
 	}
 	lower := pe.lowerPriorityLeases(t)
 	if len(lower) == 0 {
 		return false
 	}
-	x := &preemptor{pe: pe, task: t, hasLowerPriority: true, byPriority: true, retryAt: never}
+	x := &preemptor{preemption: pe, task: t, hasLowerPriorityVictims: true, includeLowerPriority: true, retryAt: never}
 	q := pe.placer.query(t)
-	clear(q.Blocked) // Victims can free the quota for any model that the tenant may use at all.
-	for _, m := range pe.cluster.Candidates(q.Pool, q.Request) {
+	clear(q.BlockedModels) // Victims can free the quota for any model that the tenant may use at all.
+	for _, m := range pe.cluster.CandidateModels(q.Pool, q.Request) {
 		if !pe.quota.MayEverUse(q.Tenant, pe.cluster.ModelAt(m).Key, pe.minMilli(t)) {
-			q.Blocked[m] = true
+			q.BlockedModels[m] = true
 		}
 	}
 	plan, ok := x.search(q)
@@ -237,14 +237,14 @@ func (x *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficient
 
 // withinLimitsWithout reports whether quota limits would allow the preemptor to take parts once the victims are gone.
 func (x *preemptor) withinLimitsWithout(victims []recall.Victim, parts []work.Part) bool {
-	pe, t := x.pe, x.task
+	pe, t := x.preemption, x.task
 	for _, r := range victims {
 		// A victim that loses its current lease no longer counts as a running task. One that is parked still does.
 		if l := pe.leaseAt(r.Task, r.Epoch); l.task.lease == l && r.Action != work.MovePark {
 			pe.quota.AddUsage(r.Tenant, quota.Usage{Running: -1})
 			defer pe.quota.AddUsage(r.Tenant, quota.Usage{Running: 1}) //nolint:gocritic // All victims are gone until it returns.
 		}
-		defer pe.quota.Assume(r.Tenant, r.Parts, -1)() //nolint:gocritic // The same.
+		defer pe.quota.ChargeWithUndo(r.Tenant, r.Parts, -1)() //nolint:gocritic // The same.
 	}
 	return pe.placer.whyBlocked(t).Code == "" && pe.placer.whyPlacementForbidden(t, parts).Code == ""
 }

@@ -24,7 +24,7 @@ func waitingWorld(tb testing.TB, tasks int) (*Engine, Inventory) {
 	for i := range 8 {
 		step(SetTenant{work.Tenant{Name: fmt.Sprint("t", i)}})
 	}
-	inv := Inventory{Driver: "bench"}
+	inv := Inventory{Site: "bench"}
 	for h := range (tasks + 7) / 8 {
 		info := gpu.HostInfo{Name: fmt.Sprint("h", h), CPUMilli: 128_000, MemMiB: 1 << 20}
 		for g := range 8 {
@@ -33,7 +33,7 @@ func waitingWorld(tb testing.TB, tasks int) (*Engine, Inventory) {
 		inv.Hosts = append(inv.Hosts, info)
 	}
 	for i := range tasks {
-		step(Submit{work.Spec{Tenant: fmt.Sprint("t", i%8), Pool: "p", Priority: work.Priority(i / 8 % work.Priorities), Command: []string{"train"},
+		step(Submit{work.Spec{Tenant: fmt.Sprint("t", i%8), Pool: "p", Priority: work.Priority(i / 8 % work.NumPriorities), Command: []string{"train"},
 			Request: work.Request{GPUs: 1, CPUMilli: int64(1000 + i/24%3*1000)}}})
 	}
 	return e, inv

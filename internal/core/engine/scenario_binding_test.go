@@ -46,12 +46,12 @@ func (s *scenario) bindingEvent(t *testing.T, d *datadriven.TestData) Event {
 
 func (s *scenario) bindingFact(f Fact) string {
 	switch f := f.(type) {
-	case Rebound:
+	case PodBindingChanged:
 		line := fmt.Sprintf("%s is on %s", f.Owner, s.host(f.Part.Host))
 		if len(f.Part.Slices) > 0 {
 			return line + " " + sliceList(f.Part.Slices)
 		}
-		return line + fmt.Sprintf(" without GPUs, charged %g, bound %v", gpus(f.Part.QuotaMilli), f.Part.Bound)
+		return line + fmt.Sprintf(" without GPUs, charged %g, bound %v", milliToGPUs(f.Part.QuotaOnlyMilli), f.Part.Bound)
 	case NodeSetChanged:
 		return fmt.Sprintf("node set %s is %v", f.Name, f.Hosts)
 	}

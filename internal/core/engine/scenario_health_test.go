@@ -31,8 +31,8 @@ func (s *scenario) verdict(w []string) {
 				continue
 			}
 			delete(s.wants, g.ID)
-			if v := (Verdict{ID: g.ID, Do: gpu.Verdict(w[1]), Why: strings.Join(w[2:], " ")}); w[1] != "none" {
-				if v.Do == gpu.VerdictDrain {
+			if v := (Verdict{GPUID: g.ID, Action: gpu.Verdict(w[1]), Reason: strings.Join(w[2:], " ")}); w[1] != "none" {
+				if v.Action == gpu.VerdictDrain {
 					v.Remedy = "nvidia-smi --gpu-reset -i " + g.ID
 				}
 				s.wants[g.ID] = v
@@ -45,7 +45,7 @@ func (s *scenario) verdict(w []string) {
 func (s *scenario) fault(t *testing.T, d *datadriven.TestData) Fault {
 	var ago time.Duration
 	duration(t, d, "ago", &ago)
-	f := Fault{ID: d.CmdArgs[0].Key, At: s.now - work.Time(ago), Code: "XID 31", What: "GPU memory page fault"}
+	f := Fault{GPUID: d.CmdArgs[0].Key, At: s.now - work.Time(ago), Code: "XID 31", Description: "GPU memory page fault"}
 	task := 0
 	if d.MaybeScanArgs(t, "task", &task); task > 0 {
 		f.Owner = work.Owner{Task: work.TaskID(task), Epoch: s.e.Task(work.TaskID(task)).Epoch}
@@ -79,7 +79,7 @@ func (s *scenario) refit(t *testing.T, d *datadriven.TestData) {
 
 func (s *scenario) healthFact(f Fact) string {
 	switch f := f.(type) {
-	case HostSet:
+	case HostInfoReplaced:
 		if f.Info.Name == "" {
 			return fmt.Sprintf("host %d is forgotten: %s", f.Host, f.Reason)
 		}
@@ -90,7 +90,7 @@ func (s *scenario) healthFact(f Fact) string {
 		return line
 	case HostSharingChanged:
 		return fmt.Sprintf("host %s shares by %q", s.host(f.Host), f.Sharing)
-	case Recalled:
+	case ReleaseRequested:
 		return fmt.Sprintf("lease %d.%d recalled %v: %s", f.Task, f.Epoch, !f.Cancelled, f.Reason.Msg)
 	case Faulted:
 		line := fmt.Sprintf("GPU %d: %s", f.GPU, f.Record())
@@ -117,7 +117,7 @@ func (s *scenario) health() string {
 			fmt.Fprintf(&b, " for %s", s.now.Sub(h.Since))
 		}
 		if h.By != "" {
-			fmt.Fprintf(&b, " by %s: %s", h.By, h.Why)
+			fmt.Fprintf(&b, " by %s: %s", h.By, h.Reason)
 		}
 		if h.Remedy != "" {
 			fmt.Fprintf(&b, "; mend: %s", h.Remedy)

@@ -160,7 +160,7 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 			}
 			x := readTenant(t, &datadriven.TestData{CmdArgs: args})
 			if x.Name == "any" {
-				x.Name = work.AnyTenant
+				x.Name = work.TenantDefaultsName
 			}
 			ev.Tenants = append(ev.Tenants, x)
 		}
@@ -181,9 +181,9 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 	case "checkpoint": // TASK
 		return Checkpoint{work.TaskID(number(t, d, 0))}
 	case "finish": // TASK
-		return Finish{work.TaskID(number(t, d, 0))}
+		return DeclareFinished{work.TaskID(number(t, d, 0))}
 	case "preempt": // TASK
-		return Preempt{work.TaskID(number(t, d, 0)), "ann"}
+		return Requeue{work.TaskID(number(t, d, 0)), "ann"}
 	case "cancel": // TASK
 		return Cancel{Task: work.TaskID(number(t, d, 0)), By: "ann"}
 	case "renew", "renew-all", "release": // TASK [epoch=] [load=]
@@ -209,9 +209,9 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 	case "resize": // TASK THOUSANDTHS
 		return Resize{work.TaskID(number(t, d, 0)), number(t, d, 1), "ann"}
 	case "attend": // TASK [off]
-		return Attend{work.TaskID(number(t, d, 0)), !d.HasArg("off")}
+		return SetTerminalAttached{work.TaskID(number(t, d, 0)), !d.HasArg("off")}
 	case "change": // TASK [priority=] [max-runtime=] [ttl=] [hosts=] [begin=FROM-NOW] [operator]
-		ev := Change{Task: work.TaskID(number(t, d, 0)), By: "ann", Operator: d.HasArg("operator")}
+		ev := ChangeSpec{Task: work.TaskID(number(t, d, 0)), By: "ann", Operator: d.HasArg("operator")}
 		if a, is := d.Arg("hosts"); is { // of one GPU
 			ev.Request = &work.Request{GPUs: 1, Hosts: a.Vals}
 		}
@@ -247,7 +247,7 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 	case "used": // TASK COMPUTE… of each GPU [for=5s] [mem=MiB]
 		return s.used(t, d)
 	case "resume":
-		return Resume{}
+		return ResendAfterRecovery{}
 	case "seen": // lines: OWNER of a process
 		var owners []work.Owner
 		for line := range strings.Lines(d.Input) {
@@ -273,9 +273,9 @@ func (s *scenario) answer(t *testing.T, d *datadriven.TestData) Event {
 	var ev Event
 	switch d.Cmd {
 	case "carved":
-		ev = CarveDone{o, []string{fmt.Sprint("device-", o)}}
+		ev = CreateSlicesDone{o, []string{fmt.Sprint("device-", o)}}
 	case "carve-failed":
-		ev = CarveFailed{o, "the driver said no"}
+		ev = CreateSlicesFailed{o, "the driver said no"}
 	case "freed":
 		ev = FreeDone{o}
 	case "free-failed":
@@ -287,16 +287,16 @@ func (s *scenario) answer(t *testing.T, d *datadriven.TestData) Event {
 	case "start-failed":
 		ev = StartFailed{o, "no such program"}
 	case "exited": // [code=] [signal=] [rebooted] [shutdown] [unsignalled] [ago=]
-		x := work.Exit{KilledExternally: d.HasArg("rebooted") || d.HasArg("shutdown"), Unsignalled: d.HasArg("unsignalled")}
+		x := work.Exit{KilledExternally: d.HasArg("rebooted") || d.HasArg("shutdown"), BeforeStopSignal: d.HasArg("unsignalled")}
 		if d.HasArg("rebooted") {
-			x.Lost = "its machine was started anew"
+			x.LostReason = "its machine was started anew"
 		}
 		d.MaybeScanArgs(t, "code", &x.Code)
 		d.MaybeScanArgs(t, "signal", &x.Signal)
 		duration(t, d, "ago", &x.ReportDelay)
 		ev = ProcessExited{o, x}
 	case "unclear":
-		ev = ProcessUnclear{o, "no space left on device"}
+		ev = ProcessControlFailed{o, "no space left on device"}
 	case "resized":
 		ev = ResizeDone{Owner: o}
 	case "resize-failed":
@@ -327,7 +327,7 @@ func answers(ev Event, c work.Command) bool {
 		return c.Action == work.Resume
 	}
 	said := fmt.Sprintf("%T", ev)
-	return said == fmt.Sprintf("%T", Done(c, nil)) || said == fmt.Sprintf("%T", Failed(c, ""))
+	return said == fmt.Sprintf("%T", SuccessEvent(c, nil)) || said == fmt.Sprintf("%T", FailureEvent(c, ""))
 }
 
 func (s *scenario) used(t *testing.T, d *datadriven.TestData) Event {
@@ -354,7 +354,7 @@ func (s *scenario) obey(t *testing.T) string {
 	for len(s.due) > 0 {
 		c := s.due[0]
 		s.due = s.due[1:]
-		ev := Done(c, c.GPUIDs)
+		ev := SuccessEvent(c, c.GPUIDs)
 		if c.Action == work.Stop {
 			ev = ProcessExited{c.Owner, work.Exit{Code: 143, Signal: "SIGTERM"}}
 		}
@@ -401,12 +401,12 @@ func poolRule(p *work.Pool, a datadriven.CmdArg) (err error) {
 	}
 	switch a.Key {
 	case "weight":
-		p.Weight = new(float64)
-		*p.Weight, err = strconv.ParseFloat(a.Vals[0], 64)
+		p.PriorityWeight = new(float64)
+		*p.PriorityWeight, err = strconv.ParseFloat(a.Vals[0], 64)
 	case "capacity":
-		p.Capacity, err = strconv.Atoi(a.Vals[0])
+		p.MaxQueueLength, err = strconv.Atoi(a.Vals[0])
 	case "back-pressure":
-		p.BackPressure, err = strconv.ParseFloat(a.Vals[0], 64)
+		p.BackPressureFraction, err = strconv.ParseFloat(a.Vals[0], 64)
 	case "ask-at":
 		p.BacklogThreshold, err = strconv.Atoi(a.Vals[0])
 	case "borrow-from":
@@ -449,7 +449,7 @@ func poolRule(p *work.Pool, a datadriven.CmdArg) (err error) {
 	case "trust":
 		p.CrossTenantTimeSlicing, err = strconv.ParseBool(a.Vals[0])
 	case "reserve":
-		p.ReserveGPUs, err = strconv.ParseFloat(a.Vals[0], 64)
+		p.LatencyReserveGPUs, err = strconv.ParseFloat(a.Vals[0], 64)
 	case "min-runtime":
 		p.MinRuntime, err = time.ParseDuration(a.Vals[0])
 	case "preempt-per-hour":
@@ -522,7 +522,7 @@ func (s *scenario) inventory(t *testing.T, d *datadriven.TestData) Event {
 			s.hosts[i].Sharing = map[string]string{"mps": gpu.SharingMPS}[d.CmdArgs[0].Key]
 		}
 	}
-	inv := Inventory{Driver: "fake", Partial: d.Cmd == "part-of-it", Faults: s.faults}
+	inv := Inventory{Site: "fake", Partial: d.Cmd == "part-of-it", Faults: s.faults}
 	for _, h := range s.hosts {
 		if s.mute[h.Name] {
 			inv.Unreachable = append(inv.Unreachable, h.Name)
@@ -538,7 +538,7 @@ func (s *scenario) inventory(t *testing.T, d *datadriven.TestData) Event {
 			if v, ails := s.wants[g.ID]; ails {
 				inv.Verdicts = append(inv.Verdicts, v)
 			} else if why := s.broken[g.ID]; why != "" {
-				inv.Verdicts = append(inv.Verdicts, Verdict{ID: g.ID, Do: gpu.VerdictBroken, Why: why})
+				inv.Verdicts = append(inv.Verdicts, Verdict{GPUID: g.ID, Action: gpu.VerdictBroken, Reason: why})
 			}
 		}
 	}
@@ -561,7 +561,7 @@ func hostInfo(t *testing.T, line string) gpu.HostInfo {
 			}
 		case "no-checkpoint": // after gpus=
 			for i := range h.GPUs {
-				h.GPUs[i].Capabilities.NoCheckpoint = "driver 550 has no checkpoint API"
+				h.GPUs[i].Capabilities.NoCheckpointReason = "driver 550 has no checkpoint API"
 			}
 		case "gpus":
 			for x := range strings.SplitSeq(a.Vals[0], ",") {
@@ -624,7 +624,7 @@ func taskOption(s *work.Spec, key, v string, now work.Time) (err error) {
 	case "estimate":
 		s.Estimate, err = time.ParseDuration(v)
 	case "checkpoint":
-		s.Checkpoint, err = time.ParseDuration(v)
+		s.CheckpointInterval, err = time.ParseDuration(v)
 	case "grace":
 		s.Grace, err = time.ParseDuration(v)
 	case "deadline":
@@ -651,7 +651,7 @@ func taskOption(s *work.Spec, key, v string, now work.Time) (err error) {
 		s.Request.NodeSet = v
 	case "quota":
 		s.Request.GPUs = 0
-		s.Request.QuotaMilli, err = strconv.Atoi(v)
+		s.Request.QuotaOnlyMilli, err = strconv.Atoi(v)
 	case "min":
 		s.MinMilli, err = strconv.Atoi(v)
 	case "max":
@@ -698,11 +698,11 @@ func batchOption(s *work.Spec, key, v string, now work.Time) (err error) {
 	case "command":
 		s.Command = []string{v}
 	case "rank":
-		_, err = fmt.Sscan(v, &s.Rank)
+		_, err = fmt.Sscan(v, &s.SubPriority)
 	case "preempts":
 		s.Preempts = work.Preemption(v)
 	case "adopted":
-		s.Adopted = v
+		s.AdoptedWorkload = v
 	case "loose":
 		s.InferredGang, err = strconv.ParseBool(v)
 	default:
@@ -753,7 +753,7 @@ func readSpec(t *testing.T, d *datadriven.TestData, now work.Time) work.Spec {
 			s.Command = nil
 			s.LeaseTTL, err = time.ParseDuration(v)
 		case "key":
-			s.Key = v
+			s.IdempotencyKey = v
 		case "name":
 			s.Name = v
 		case "uid":

@@ -17,7 +17,7 @@ import (
 func (s *scenario) fact(f Fact) string {
 	switch f := f.(type) {
 	case PoolSet:
-		if f.Pool.Position == work.PoolRemoved {
+		if f.Pool.ConfigPosition == work.PoolRemoved {
 			return fmt.Sprintf("pool %s is gone", f.Pool.Name)
 		}
 		return fmt.Sprintf("pool %s %s %s", f.Pool.Name, f.Pool.Mode, strings.Join(f.Pool.Hosts, ","))
@@ -31,15 +31,15 @@ func (s *scenario) fact(f Fact) string {
 		return "tenant gone " + f.Name
 	case HostJoined:
 		return fmt.Sprintf("host %s joins %s with %d GPUs", f.Host.Name, f.Pool, len(f.Host.GPUs))
-	case HostChanged:
+	case HostAvailabilityChanged:
 		return fmt.Sprintf("host %s up %v: %s", s.host(f.Host), f.Up, f.Reason.Msg)
-	case HostMoved:
+	case HostPoolChanged:
 		return fmt.Sprintf("host %s moves to %s", s.host(f.Host), f.Pool)
-	case Rebound, StatusNoted, NodeSetChanged:
+	case PodBindingChanged, StatusNoted, NodeSetChanged:
 		return s.bindingFact(f)
-	case Faulted, HostSet, HostSharingChanged, Recalled:
+	case Faulted, HostInfoReplaced, HostSharingChanged, ReleaseRequested:
 		return s.healthFact(f)
-	case GPUChanged:
+	case GPUHealthChanged:
 		line := fmt.Sprintf("GPU %d %s", f.GPU, f.Health)
 		if f.QuarantinedUntil > 0 {
 			line += fmt.Sprintf(" for %s after %d failures", f.QuarantinedUntil.Sub(s.now), f.AllocFailures)
@@ -66,18 +66,18 @@ func (s *scenario) fact(f Fact) string {
 			line += fmt.Sprintf(", median %s, p90 %s (%s)", f.Prediction.P50.Round(time.Second), f.Prediction.P90.Round(time.Second), f.Prediction.Basis)
 		}
 		return line
-	case BeginReached:
+	case StartTimeReached:
 		return fmt.Sprintf("task %d has reached its start time", f.Task)
-	case Notified:
+	case WebhookFinished:
 		return fmt.Sprintf("the webhook of task %d is done: %s", f.Task, cmp.Or(f.Err, "delivered"))
-	case Held:
+	case HoldChanged:
 		return fmt.Sprintf("task %d held %v by %s", f.Task, f.On, f.By)
 	case Checkpointed:
 		if f.Finished {
 			return fmt.Sprintf("task %d declares itself finished", f.Task)
 		}
 		return fmt.Sprintf("task %d has checkpointed", f.Task)
-	case Reserved:
+	case ReservationSet:
 		return s.reserved(f)
 	case ScaleOutRequested:
 		return fmt.Sprintf("pool %s requests scale-out: %d tasks need %g GPUs", f.Pool, f.Waiting, f.GPUs)
@@ -93,13 +93,13 @@ func (s *scenario) fact(f Fact) string {
 			parts = append(parts, fmt.Sprintf("backfilled before task %d for %s", b.For, b.Until.Sub(s.now).Round(time.Second)))
 		}
 		return fmt.Sprintf("task %d holds, epoch %d: %s", f.Task, f.Epoch, strings.Join(parts, "; "))
-	case UseClassified:
-		return fmt.Sprintf("task %d uses its GPUs: %s since %s, p95 %.2f", f.Task, cmp.Or(string(f.Use.Kind), "unknown"), f.Use.Since.Std().Format("15:04:05"), f.Use.Compute)
+	case UtilisationClassified:
+		return fmt.Sprintf("task %d uses its GPUs: %s since %s, p95 %.2f", f.Task, cmp.Or(string(f.Utilisation.Kind), "unknown"), f.Utilisation.Since.Std().Format("15:04:05"), f.Utilisation.Compute)
 	case Suspending:
 		return fmt.Sprintf("suspending %s [%s]: %s", f.Owner, f.Reason.Code, f.Reason.Msg)
 	case Suspended:
 		return fmt.Sprintf("suspended %s, %d MiB to host memory", f.Owner, f.MemMiB)
-	case Woken:
+	case WakeRequested:
 		return fmt.Sprintf("task %d is woken by %s", f.Task, f.By)
 	case Resuming:
 		return fmt.Sprintf("resuming %s", f.Owner)
@@ -131,18 +131,18 @@ func (s *scenario) fact(f Fact) string {
 		}
 		return fmt.Sprintf("task %d has %s priority, may run %s and wait %s, as %s says", f.Task, f.Priority, f.MaxRuntime, f.TTL, cmp.Or(f.By, "a restart"))
 	case TerminalAttached:
-		if f.On {
+		if f.Attached {
 			return fmt.Sprintf("the terminal of task %d is attached", f.Task)
 		}
 		return fmt.Sprintf("the terminal of task %d is detached", f.Task)
 	case Warned:
 		return fmt.Sprintf("task %d is warned of what comes in %s [%s]: %s", f.Task, f.At.Sub(s.now), f.Reason.Code, f.Reason.Msg)
 	case RestartPlanned:
-		line := fmt.Sprintf("planned for task %d in %s: %s", f.Task, f.Plan.At.Sub(s.now), f.Plan.Move)
-		if f.Plan.To != nil {
-			line += " to " + f.Plan.To.String()
+		line := fmt.Sprintf("planned for task %d in %s: %s", f.Task, f.PlannedRestart.At.Sub(s.now), f.PlannedRestart.Move)
+		if f.PlannedRestart.To != nil {
+			line += " to " + f.PlannedRestart.To.String()
 		}
-		return line + fmt.Sprintf(", which takes %s [%s]: %s", f.Plan.Cost.Total().Round(time.Second), f.Plan.Reason.Code, f.Plan.Reason.Msg)
+		return line + fmt.Sprintf(", which takes %s [%s]: %s", f.PlannedRestart.Cost.Total().Round(time.Second), f.PlannedRestart.Reason.Code, f.PlannedRestart.Reason.Msg)
 	case RestartCancelled:
 		return fmt.Sprintf("the plan for task %d is dropped: %s", f.Task, f.Reason)
 	case Resizing:
@@ -153,7 +153,7 @@ func (s *scenario) fact(f Fact) string {
 		return modeLine(f)
 	case ShadowDecision:
 		return fmt.Sprintf("task %d in the shadow: %s [%s]: %s", f.Task, f.Move, f.Reason.Code, f.Reason.Msg)
-	case Carved:
+	case SlicesCreated:
 		return fmt.Sprintf("carved %s", f.Owner)
 	case Started:
 		return fmt.Sprintf("started %s", f.Owner)
@@ -161,13 +161,13 @@ func (s *scenario) fact(f Fact) string {
 		return fmt.Sprintf("exited %s: %s", f.Owner, f.Exit.Reason().Msg)
 	case StateChanged:
 		return fmt.Sprintf("task %d is %s [%s]: %s", f.Task, f.State, f.Reason.Code, f.Reason.Msg)
-	case Closing:
+	case LeaseClosing:
 		return fmt.Sprintf("lease %d.%d closes, then %s [%s]: %s", f.Task, f.Epoch, f.NextState, f.Reason.Code, f.Reason.Msg)
 	case FreeRetry:
-		return fmt.Sprintf("freeing %s failed %d times, again in %s: %s", f.Owner, f.Tries, f.RetryAt.Sub(s.now), f.Err)
+		return fmt.Sprintf("freeing %s failed %d times, again in %s: %s", f.Owner, f.FailedCommands, f.RetryAt.Sub(s.now), f.Err)
 	case ProcessStateUnknown:
-		return fmt.Sprintf("%s may still run, %d failed attempts, again in %s: %s", f.Owner, f.Tries, f.RetryAt.Sub(s.now), f.Err)
-	case Progressed:
+		return fmt.Sprintf("%s may still run, %d failed attempts, again in %s: %s", f.Owner, f.FailedCommands, f.RetryAt.Sub(s.now), f.Err)
+	case StartProgressed:
 		return fmt.Sprintf("lease %d.%d makes progress: %s", f.Task, f.Epoch, f.Message)
 	case Freed:
 		return fmt.Sprintf("freed %s", f.Owner)
@@ -181,7 +181,7 @@ func (s *scenario) fact(f Fact) string {
 	return fmt.Sprintf("%s %+v", f.Kind(), f)
 }
 
-func (s *scenario) reserved(f Reserved) string {
+func (s *scenario) reserved(f ReservationSet) string {
 	if len(f.Parts) == 0 {
 		return fmt.Sprintf("the reservation for task %d is dropped", f.Task)
 	}
@@ -201,8 +201,8 @@ func (s *scenario) reserved(f Reserved) string {
 	if len(f.OtherVictims) > 0 {
 		line += fmt.Sprintf(", waiting for %v to leave", f.OtherVictims)
 	}
-	if len(f.Victims) > 0 {
-		line += fmt.Sprintf(", preempting %v", f.Victims)
+	if len(f.ReclaimVictims) > 0 {
+		line += fmt.Sprintf(", preempting %v", f.ReclaimVictims)
 	}
 	return line
 }
@@ -234,7 +234,7 @@ func sliceList(all []work.Slice) string {
 
 func commandLine(c work.Command) string {
 	switch c.Action {
-	case work.Carve:
+	case work.CreateSlices:
 		return fmt.Sprintf("carve %s on %s %v", c.Owner, c.Host, c.GPUIDs)
 	case work.Free:
 		return fmt.Sprintf("free %s on %s", c.Owner, c.Host)
@@ -322,7 +322,7 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 	case "kept":
 		for _, p := range s.e.pools.all {
 			for _, r := range p.Reservations {
-				fmt.Fprintln(&b, s.reserved(Reserved{Task: r.Task, At: r.At, Parts: r.Parts, Victims: r.Victims, OtherVictims: r.OtherVictims, Uncertain: r.Uncertain}))
+				fmt.Fprintln(&b, s.reserved(ReservationSet{Task: r.Task, At: r.At, Parts: r.Parts, ReclaimVictims: r.ReclaimVictims, OtherVictims: r.OtherVictims, Uncertain: r.Uncertain}))
 			}
 		}
 	case "tenants":
@@ -335,7 +335,7 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 			if g.Health != gpu.HealthOK {
 				fmt.Fprintf(&b, " %s", g.Health)
 			}
-			for _, h := range g.Held {
+			for _, h := range g.Allocations {
 				fmt.Fprintf(&b, ", %s %s: %s", h.Owner, s.e.Task(h.Owner.Task).Spec.Tenant, strings.TrimSuffix(h.Slice.String(), fmt.Sprintf(" of GPU %d", g.Number)))
 			}
 			b.WriteString("\n")

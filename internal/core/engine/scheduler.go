@@ -29,7 +29,7 @@ type scheduler struct {
 type preemptionPolicy interface {
 	mayClaimQuota(*Task) bool
 	preemptFor(*Task) bool
-	preemptAtLimit(*Task) bool
+	preemptForQuotaLimit(*Task) bool
 	awaitsOwnQuota(*Reservation) bool
 }
 
@@ -48,7 +48,7 @@ const (
 // run schedules every pool that has new tasks or needs a full pass, then lets backlogged pools borrow.
 func (sc *scheduler) run() {
 	for _, p := range sc.pools.all {
-		if p.Position == work.PoolRemoved && (p.needsPass || len(p.arrivals) > 0) {
+		if p.ConfigPosition == work.PoolRemoved && (p.needsPass || len(p.arrivals) > 0) {
 			sc.migrateQueue(p)
 		}
 	}
@@ -94,7 +94,7 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 	}
 	result := sc.tryPlace(p, t, nil)
 	if result == overQuota {
-		sc.preemption.preemptAtLimit(t)
+		sc.preemption.preemptForQuotaLimit(t)
 	}
 	return result == noCapacity && sc.needsPassFor(p, t)
 }
@@ -103,7 +103,7 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 // done here instead.
 func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	r := p.backfillReservation()
-	if r != nil && sc.pools.overrides(t, sc.tasks[r.Task]) || // It may take the reserved GPUs.
+	if r != nil && sc.pools.mayTakeReservationOf(t, sc.tasks[r.Task]) || // It may take the reserved GPUs.
 		t.State == work.Parked && len(p.Reservations) > 0 || // It was woken, and its GPUs may be reserved.
 		sc.preemption.mayClaimQuota(t) || // It may preempt by quota.
 		p.borrowers > 0 { // It may reclaim GPUs that the pool has lent.
@@ -132,7 +132,7 @@ func (sc *scheduler) pass(p *pool) {
 
 // walk attempts to start the first task of each line. It reports false as soon as the backfill reservation has changed.
 func (sc *scheduler) walk(p *pool) (done bool) {
-	p.backfillLines = p.backfillLines[:0]
+	p.backfillSubQueues = p.backfillSubQueues[:0]
 	unvisited := p.backfillReservation() // set to nil once the walk reaches its task
 	for w := p.queue.Walk(sc.pools.rank(p)); ; {
 		line, item, ok := w.Next()
@@ -148,16 +148,16 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 			return false
 		}
 		// Note each line that does not fit, once, for backfillShortTasks.
-		if result == noCapacity && t.State != work.Parked && (item == line.First() || !slices.Contains(p.backfillLines, line)) {
-			p.backfillLines = append(p.backfillLines, line)
+		if result == noCapacity && t.State != work.Parked && (item == line.First() || !slices.Contains(p.backfillSubQueues, line)) {
+			p.backfillSubQueues = append(p.backfillSubQueues, line)
 		}
 		switch {
 		case result == placed:
-			w.Placed()
+			w.Advance()
 		case result == preempting || result == backingOff || sc.placer.tooLongForBooking(p, t):
 			w.SkipTask() // The next task of its line may still start, or preempt others.
 		default:
-			w.SkipLine()
+			w.SkipSubQueue()
 		}
 	}
 	if unvisited == nil {
@@ -178,7 +178,7 @@ func (sc *scheduler) attempt(p *pool, t *Task) outcome {
 	result, suspended := sc.tryPlaceOverriding(p, t)
 	switch {
 	case result == noCapacity && sc.preemption.preemptFor(t),
-		result == overQuota && sc.preemption.preemptAtLimit(t):
+		result == overQuota && sc.preemption.preemptForQuotaLimit(t):
 		result = preempting
 	case result == noCapacity && t.State != work.Parked:
 		sc.backfill.reserve(p, t)
@@ -188,7 +188,7 @@ func (sc *scheduler) attempt(p *pool, t *Task) outcome {
 			if sc.preemption.preemptFor(t) {
 				result = preempting
 			}
-			sc.reinstate(p, []*Reservation{r})
+			sc.reinstateReservations(p, []*Reservation{r})
 		}
 	}
 	sc.backfill.restoreOrCancel(suspended, t, result == placed)
@@ -205,7 +205,7 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 		if result == noCapacity && r.preempts() && owner.State == work.Queued &&
 			(sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && // t's quota claim is no weaker.
 			r.conflictsWith(t.lease.Parts[0].originalParts()) {
-			sc.emit(Reserved{Task: r.Task}) // Without parts, this cancels the reservation.
+			sc.emit(ReservationSet{Task: r.Task}) // Without parts, this cancels the reservation.
 		}
 	}
 	return result == placed
@@ -218,7 +218,7 @@ func (sc *scheduler) tryPlaceOverriding(p *pool, t *Task) (outcome, *Reservation
 	r := p.backfillReservation()
 	if r == nil || r.Task != t.ID {
 		result := sc.tryPlace(p, t, nil)
-		retryOnReserved := r != nil && result == noCapacity && sc.pools.overrides(t, sc.tasks[r.Task])
+		retryOnReserved := r != nil && result == noCapacity && sc.pools.mayTakeReservationOf(t, sc.tasks[r.Task])
 		if !retryOnReserved {
 			return result, nil
 		}
@@ -245,7 +245,7 @@ func (sc *scheduler) tryPreemptors(p *pool) {
 				sc.enforceReservation(suspended)
 			}
 		default:
-			sc.emit(Reserved{Task: r.Task}) // Without parts, this cancels the reservation.
+			sc.emit(ReservationSet{Task: r.Task}) // Without parts, this cancels the reservation.
 		}
 		sc.backfill.restoreOrCancel(suspended, t, result == placed)
 	}
@@ -260,7 +260,7 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 	}
 	sc.suspendReservation(r)
 	var buf [maxTries]queue.Item
-	for _, line := range p.backfillLines {
+	for _, line := range p.backfillSubQueues {
 		// Iterate over a copy, because placing a task removes it from the line.
 		for _, x := range append(buf[:0], line.Items()[:min(maxTries, line.Len())]...) {
 			if t := sc.tasks[x.ID]; sc.backfill.mayBackfill(t, r) && sc.tryPlace(p, t, r) == noCapacity {
@@ -316,13 +316,15 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 		return noCapacity
 	}
 	original := t.lease.Parts[0].ParkedSlices
-	unavailable := func(s work.Slice) bool { return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Held) > 0 }
+	unavailable := func(s work.Slice) bool {
+		return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Allocations) > 0
+	}
 	if !slices.ContainsFunc(original, unavailable) {
 		parts[0].Slices = original // prefer its own GPUs: other parked tasks have claims on the rest
 	}
 	parts[0].CPUMilli, parts[0].MemMiB = t.Spec.Request.CPUMilli, t.Spec.Request.MemMiB
 	sc.emit(Placed{Task: t.ID, Epoch: t.Epoch + 1, Parts: parts, ResumedFromEpoch: t.lease.processEpoch()})
-	sc.lifecycle.send(t.lease, 0, work.Carve)
+	sc.lifecycle.send(t.lease, 0, work.CreateSlices)
 	sc.lifecycle.quarantine.startProbation(t.lease)
 	return placed
 }
@@ -338,7 +340,7 @@ func (sc *scheduler) migrateQueue(removed *pool) {
 			return sc.cluster.Feasible(p.Name, sc.pools.byName[p.Name].effectiveRequest(t.Spec, t.Spec.Request), false)
 		})
 		if t.State == work.Queued && i >= 0 {
-			sc.emit(baseChange(t, pools[i].Name))
+			sc.emit(specChangeFromCurrent(t, pools[i].Name))
 		}
 	}
 }
@@ -350,17 +352,17 @@ func (sc *scheduler) requestScaleOut(p *pool) {
 		return
 	}
 	n, milli := 0, 0
-	for l := range p.queue.AllLines() { // map order is irrelevant: sums of whole numbers
+	for l := range p.queue.AllSubQueues() { // map order is irrelevant: sums of whole numbers
 		if t := sc.tasks[l.First().ID]; sc.placer.whyBlocked(t).Code != work.WaitLimit { // more GPUs do not help a tenant at its limit
 			runnable := l.Len()
 			if a := sc.arrays[l.Array]; a != nil {
-				runnable = min(runnable, a.slots())
+				runnable = min(runnable, a.freeSlots())
 			}
 			n += runnable
 			milli += runnable * sc.minMilli(t)
 		}
 	}
 	if n > p.BacklogThreshold {
-		sc.emit(ScaleOutRequested{Pool: p.Name, Waiting: n, GPUs: gpus(milli)})
+		sc.emit(ScaleOutRequested{Pool: p.Name, Waiting: n, GPUs: milliToGPUs(milli)})
 	}
 }

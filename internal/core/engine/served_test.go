@@ -15,19 +15,19 @@ func TestServed(t *testing.T) {
 		facts = append(facts, out.Facts...)
 		return out.Err
 	}
-	for _, m := range []SetServed{{"b", json.RawMessage(`{"x": "<1>"}`)}, {"a", json.RawMessage(`{}`)}, {"a", json.RawMessage(`{"gpus":"1"}`)}, {"c", json.RawMessage(`1`)}, {"c", nil}} {
+	for _, m := range []SetModelDefinition{{"b", json.RawMessage(`{"x": "<1>"}`)}, {"a", json.RawMessage(`{}`)}, {"a", json.RawMessage(`{"gpus":"1"}`)}, {"c", json.RawMessage(`1`)}, {"c", nil}} {
 		if err := do(m); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got := e.Served(); len(got) != 2 || got[0].Name != "a" || string(got[0].Model) != `{"gpus":"1"}` {
+	if got := e.ModelDefinitions(); len(got) != 2 || got[0].Name != "a" || string(got[0].Model) != `{"gpus":"1"}` {
 		t.Errorf("got %q", got)
 	}
 	n := len(facts)
-	if err := do(SetServed{"a", json.RawMessage(`{"gpus":"1"}`)}); err != nil || len(facts) != n {
+	if err := do(SetModelDefinition{"a", json.RawMessage(`{"gpus":"1"}`)}); err != nil || len(facts) != n {
 		t.Errorf("repeating the update: %v, %d new facts", err, len(facts)-n)
 	}
-	for _, bad := range []SetServed{{"", json.RawMessage(`1`)}, {"two\nlines", json.RawMessage(`1`)}, {"x", json.RawMessage(`{`)}, {"x", nil}, {"x", bytes.Repeat([]byte(" "), 1<<20)}} {
+	for _, bad := range []SetModelDefinition{{"", json.RawMessage(`1`)}, {"two\nlines", json.RawMessage(`1`)}, {"x", json.RawMessage(`{`)}, {"x", nil}, {"x", bytes.Repeat([]byte(" "), 1<<20)}} {
 		if err := do(bad); err == nil {
 			t.Errorf("%q is accepted", bad)
 		}

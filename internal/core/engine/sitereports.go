@@ -36,21 +36,21 @@ func backoff(tries int) time.Duration {
 // isAllocFailure reports whether c means that the site failed to start a task. Such a task is requeued, never failed. A
 // bad command is not an allocation failure: it is reported as a start followed by an exit.
 func isAllocFailure(c work.Code) bool {
-	return c == work.CarveFailed || c == work.StartFailed || c == work.AllocTimeout
+	return c == work.CreateSlicesFailed || c == work.StartFailed || c == work.AllocTimeout
 }
 
-func (sr *siteReports) carveDone(ev CarveDone) {
+func (sr *siteReports) createSlicesDone(ev CreateSlicesDone) {
 	l, p := sr.part(ev.Owner)
-	if l == nil || p.Phase != PhaseCarving {
+	if l == nil || p.Phase != PhaseCreatingSlices {
 		return // the lease is closing, or this is a duplicate
 	}
-	sr.emit(Carved(ev))
+	sr.emit(SlicesCreated(ev))
 	sr.lifecycle.advance(l)
 }
 
-func (sr *siteReports) carveFailed(ev CarveFailed) {
+func (sr *siteReports) createSlicesFailed(ev CreateSlicesFailed) {
 	l, p := sr.part(ev.Owner)
-	if l == nil || p.Phase != PhaseCarving {
+	if l == nil || p.Phase != PhaseCreatingSlices {
 		return
 	}
 	sr.quarantine.quarantinePart(p, ev.Err)
@@ -58,25 +58,25 @@ func (sr *siteReports) carveFailed(ev CarveFailed) {
 		sr.lifecycle.abortWake(l, "creating its slices failed: "+ev.Err)
 		return
 	}
-	sr.lifecycle.close(l, work.Queued, work.Reasonf(work.CarveFailed, "creating its slices failed: %s", ev.Err))
+	sr.lifecycle.close(l, work.Queued, work.Reasonf(work.CreateSlicesFailed, "creating its slices failed: %s", ev.Err))
 }
 
 // progress extends the timeout of a slow start, such as an image pull. It journals at most three extensions per
 // AllocTimeout.
 func (sr *siteReports) progress(ev Progress) {
 	l, p := sr.partOfProcess(ev.Owner)
-	if l == nil || l.Closing || (p.Phase != PhaseCarving && p.Phase != PhaseStarting && p.Phase != PhaseResuming) {
+	if l == nil || l.Closing || (p.Phase != PhaseCreatingSlices && p.Phase != PhaseStarting && p.Phase != PhaseResuming) {
 		return
 	}
 	if sr.now >= max(l.Since, l.LastProgressAt).Add(sr.cfg.AllocTimeout/3) {
-		sr.emit(Progressed{l.Task, l.Epoch, ev.Message})
+		sr.emit(StartProgressed{l.Task, l.Epoch, ev.Message})
 	}
 }
 
 func (sr *siteReports) allocTimedOut(l *Lease) {
 	for _, p := range l.Parts {
 		switch p.Phase {
-		case PhaseCarving:
+		case PhaseCreatingSlices:
 			sr.quarantine.quarantinePart(p, "slices were not created within "+sr.cfg.AllocTimeout.String())
 		case PhaseStarting: // so that the next attempt goes elsewhere
 			sr.quarantine.quarantinePart(p, "a task did not start on it within "+sr.cfg.AllocTimeout.String())
@@ -84,7 +84,7 @@ func (sr *siteReports) allocTimedOut(l *Lease) {
 	}
 	if l.ResumedFromEpoch != 0 {
 		reason := "not running " + sr.now.Sub(l.Since).String() + " after it was given GPUs again"
-		if l.Parts[0].Phase == PhaseCarving {
+		if l.Parts[0].Phase == PhaseCreatingSlices {
 			sr.lifecycle.abortWake(l, reason)
 		} else { // The process is in an unknown state.
 			sr.resumeFailed(ResumeFailed{l.processOwner(0), reason})
@@ -121,7 +121,7 @@ func (sr *siteReports) startFailed(ev StartFailed) {
 	if l == nil || !p.Phase.live() {
 		return
 	}
-	sr.memberEnded(l, ev.Owner.Member, work.Exit{Lost: "never started: " + ev.Err})
+	sr.memberEnded(l, ev.Owner.Member, work.Exit{LostReason: "never started: " + ev.Err})
 	if !l.Closing {
 		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.StartFailed, "could not be started: %s", ev.Err))
 	} else {
@@ -131,19 +131,19 @@ func (sr *siteReports) startFailed(ev StartFailed) {
 
 func (sr *siteReports) processExited(ev ProcessExited) {
 	l, p := sr.partOfProcess(ev.Owner)
-	if l == nil || !l.mayRun(p) {
+	if l == nil || !l.mayHaveProcess(p) {
 		return // a duplicate, or no lease owns it
 	}
 	if p.Phase == PhaseStarting { // the exit overtook the report of its start
 		sr.emit(Started{ev.Owner})
 		sr.advanceIfStarted(l)
 	}
-	unsignalled := ev.Exit.Unsignalled
-	ev.Exit.Unsignalled = false // it is not journaled
+	unsignalled := ev.Exit.BeforeStopSignal
+	ev.Exit.BeforeStopSignal = false // it is not journaled
 	sr.memberEnded(l, ev.Owner.Member, ev.Exit)
 	if l.Closing {
 		if !unsignalled { // It may have got the stop signal, so exit code 0 no longer proves that its work is done.
-			l.notice.unsignalledSince = 0
+			l.notice.closedWithoutSignalAt = 0
 		}
 		sr.lifecycle.finishClose(l)
 		return
@@ -160,7 +160,7 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 		return
 	}
 	// All members exited with 0, but a task that was told to stop has not necessarily finished.
-	if l.notice.toldByRenewal && !l.task.Finished {
+	if l.notice.stopRequestedInRenewal && !l.task.DeclaredFinished {
 		sr.requeueAfterStopNotice(l.task)
 		return
 	}
@@ -173,19 +173,19 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 func exitReason(l *Lease, x work.Exit) work.Reason {
 	reason := x.Reason()
 	switch {
-	case !l.task.pool.RunsPods() || x.Lost == "":
+	case !l.task.pool.RunsPods() || x.LostReason == "":
 	case x.KilledExternally || x.Code == 0:
-		reason.Msg = x.Lost
+		reason.Msg = x.LostReason
 	default:
-		reason = work.Reason{Code: work.ExitCode, Msg: x.Lost}
+		reason = work.Reason{Code: work.ExitCode, Msg: x.LostReason}
 	}
 	return reason
 }
 
 // memberEnded records the exit of member i, with the GPU usage that was sampled but not yet journaled.
 func (sr *siteReports) memberEnded(l *Lease, i int, exit work.Exit) {
-	exit.Used = exit.Used.Plus(l.task.sampled)
-	l.task.sampled = nil
+	exit.Used = exit.Used.Plus(l.task.unjournaledUsage)
+	l.task.unjournaledUsage = nil
 	sr.emit(Exited{l.owner(i), exit})
 	if l.Parts[i].Phase == PhaseFreeing {
 		sr.lifecycle.free(l, i)
@@ -205,16 +205,16 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 		}
 	}
 	r.Msg += l.task.faultBeforeExit(sr.now)
-	if sr.quarantine.blameGPU(l, &ev.Exit) &&
+	if sr.quarantine.quarantineGPUIfAtFault(l, &ev.Exit) &&
 		l.task.GPUFailures == 0 && // A task is not requeued for this twice in a row.
-		!l.task.Finished && // It has not declared its work done.
+		!l.task.DeclaredFinished && // It has not declared its work done.
 		l.task.Spec.Class != work.Interactive {
 		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.GPUFailed,
 			"%s on GPU %d, where tasks that run elsewhere fail within seconds: it is requeued for another GPU",
-			r.Msg, l.task.SoleGPU-1))
+			r.Msg, l.task.SoleGPUPlusOne-1))
 		return
 	}
-	if n := l.task.Retried + 1; n <= l.task.Spec.Retries {
+	if n := l.task.RetryCount + 1; n <= l.task.Spec.Retries {
 		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.Retried, "%s; it is requeued (retry %d of %d)", r.Msg, n, l.task.Spec.Retries))
 		return
 	}
@@ -224,7 +224,7 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 // requeueInterrupted requeues a task that an outage ended. An interactive session fails instead, unless a
 // controller recreates its pod.
 func (sr *siteReports) requeueInterrupted(l *Lease, reason work.Reason) {
-	if l.task.Spec.Class == work.Interactive && l.task.Spec.Adopted == "" {
+	if l.task.Spec.Class == work.Interactive && l.task.Spec.AdoptedWorkload == "" {
 		reason.Msg += "; interactive sessions are not requeued"
 		sr.lifecycle.close(l, work.Failed, reason)
 		return
@@ -236,7 +236,7 @@ func (sr *siteReports) requeueInterrupted(l *Lease, reason work.Reason) {
 // requeueAfterStopNotice requeues a task that exited because a renewal told it of a planned restart. If
 // that restart is not needed any more, the task keeps its size.
 func (sr *siteReports) requeueAfterStopNotice(t *Task) {
-	if plan := t.Plan; plan != nil && (plan.Preemptor == 0 || sr.pools.preemptorOf(t.ID) != nil) {
+	if plan := t.PlannedRestart; plan != nil && (plan.Preemptor == 0 || sr.pools.preemptorOf(t.ID) != nil) {
 		sr.lifecycle.restart(t, plan.Move, plan.To, plan.Reason)
 		return
 	}
@@ -248,8 +248,8 @@ func (sr *siteReports) requeueAfterStopNotice(t *Task) {
 // are already closing, so exit code 0 no longer proves that their work is done.
 func (sr *siteReports) assumeStopSignalsSent() {
 	for _, l := range sr.leases.byKey { // map order is irrelevant: the iterations are independent
-		if l.notice.unsignalledSince < sr.now {
-			l.notice.unsignalledSince = 0
+		if l.notice.closedWithoutSignalAt < sr.now {
+			l.notice.closedWithoutSignalAt = 0
 		}
 	}
 }
@@ -258,14 +258,14 @@ func (sr *siteReports) freeDone(o work.Owner) {
 	if l, p := sr.part(o); l != nil && (p.Phase == PhaseFreeing || p.Phase == PhaseVacating) {
 		sr.emit(Freed{o})
 		if l.task.pool.RunsPods() {
-			sr.allocateBound(p.Host) // Pods that are already bound to this host get the freed GPUs first.
+			sr.allocateToBoundPods(p.Host) // Pods that are already bound to this host get the freed GPUs first.
 		}
 	}
 }
 
 func (sr *siteReports) freeFailed(ev FreeFailed) {
 	if l, p := sr.part(ev.Owner); l != nil && (p.Phase == PhaseFreeing || p.Phase == PhaseVacating) {
-		sr.emit(FreeRetry{ev.Owner, p.Tries + 1, sr.now.Add(backoff(p.Tries + 1)), ev.Err})
+		sr.emit(FreeRetry{ev.Owner, p.FailedCommands + 1, sr.now.Add(backoff(p.FailedCommands + 1)), ev.Err})
 	}
 }
 
@@ -278,9 +278,9 @@ const (
 	maxResumes = 4
 )
 
-func (sr *siteReports) processStateUnknown(ev ProcessUnclear) {
+func (sr *siteReports) processStateUnknown(ev ProcessControlFailed) {
 	l, p := sr.partOfProcess(ev.Owner)
-	if l == nil || !l.mayRun(p) || p.RetryAt > sr.now { // a retry is already scheduled
+	if l == nil || !l.mayHaveProcess(p) || p.RetryAt > sr.now { // a retry is already scheduled
 		return
 	}
 	tries := sr.recentTries(p) + 1
@@ -293,7 +293,7 @@ func (sr *siteReports) retry(o work.Owner) {
 	switch {
 	case p.Phase == PhaseStopping:
 		sr.lifecycle.send(l, o.Member, work.Stop)
-	case l.mayRun(p):
+	case l.mayHaveProcess(p):
 		sr.lifecycle.watchProcess(l, o.Member)
 	}
 	if p.Phase == PhaseFreeing || p.Phase == PhaseVacating {
@@ -306,13 +306,13 @@ func (sr *siteReports) recentTries(p *Part) int {
 	if sr.now > p.RetryAt.Add(maxProcessRetryInterval) {
 		return 0
 	}
-	return p.Tries
+	return p.FailedCommands
 }
 
 // processesSeen stops processes that belong to no lease.
 func (sr *siteReports) processesSeen(ev ProcessesSeen) {
 	for _, o := range ev.Owners {
-		if l, p := sr.partOfProcess(o); l == nil || !l.mayRun(p) {
+		if l, p := sr.partOfProcess(o); l == nil || !l.mayHaveProcess(p) {
 			sr.out.Commands = append(sr.out.Commands, work.Command{Action: work.Stop, Site: ev.Site, Owner: o})
 		}
 	}
@@ -330,25 +330,25 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 	noLongerNeeded := l.Preemptor != 0 && sr.pools.preemptorOf(l.Task) == nil && l.task.pool.queue.Len() == 0
 	// Undo the suspension if nobody needs the GPUs any more, or if the task was woken meanwhile, unless a drain or a
 	// booking requires it to leave.
-	if (noLongerNeeded || (l.task.WakeRequested && !sr.claimedByWoken(l))) && !sr.lifecycle.mustVacate(l) {
+	if (noLongerNeeded || (l.task.WakeRequested && !sr.gpuNeededByWakingTask(l))) && !sr.lifecycle.mustVacate(l) {
 		sr.lifecycle.resumeInPlace(l)
 		return
 	}
-	f := Suspended{Pinned: ev.Pinned}
+	f := Suspended{PinnedToOriginalGPUs: ev.Pinned}
 	// Use the time that this suspension took to update the estimate of how fast the host copies GPU memory.
 	oldRate := sr.copyRates[sr.hostName(l)]
-	if rate := oldRate.WithSample(l.task.Use.MemMiB, sr.now.Sub(l.task.LastMovedAt)); rate != oldRate {
+	if rate := oldRate.WithSample(l.task.Utilisation.MemMiB, sr.now.Sub(l.task.LastMovedAt)); rate != oldRate {
 		f.CopyRate = rate
 	}
 	sr.lifecycle.vacate(l, f)
 }
 
-// claimedByWoken reports whether a queued, woken task has a claim on one of the lease's GPUs. The lease must then
+// gpuNeededByWakingTask reports whether a queued, woken task has a claim on one of the lease's GPUs. The lease must then
 // vacate it even if its own task is woken at once.
-func (sr *siteReports) claimedByWoken(l *Lease) bool {
+func (sr *siteReports) gpuNeededByWakingTask(l *Lease) bool {
 	queued := func(t *Task) bool { return t != l.task && t.inQueue }
 	return slices.ContainsFunc(l.Parts[0].Slices, func(s work.Slice) bool {
-		return slices.ContainsFunc(sr.leases.lendersByGPU[s.GPU], queued)
+		return slices.ContainsFunc(sr.leases.parkedTasksByGPU[s.GPU], queued)
 	})
 }
 
@@ -376,7 +376,7 @@ func (sr *siteReports) resumeDone(o work.Owner) {
 			t.ID,
 			work.StateRunning,
 			work.Reasonf(work.Woken, "resumed; it waited %s for a GPU, and resuming took %s",
-				formatMillis(l.Since.Sub(t.Queued)), formatMillis(sr.now.Sub(l.Since))),
+				formatMillis(l.Since.Sub(t.QueuedAt)), formatMillis(sr.now.Sub(l.Since))),
 		})
 	}
 }
@@ -386,7 +386,7 @@ func (sr *siteReports) resumeFailed(ev ResumeFailed) {
 	l, p := sr.partOfProcess(ev.Owner)
 	// If this was a precautionary resume after a failed park, only schedule another attempt.
 	if l != nil && l.mayBeSuspended(p) && sr.recentTries(p) < maxResumes {
-		sr.processStateUnknown(ProcessUnclear(ev))
+		sr.processStateUnknown(ProcessControlFailed(ev))
 	}
 	if l == nil || p.Phase != PhaseResuming || l.Closing {
 		return
@@ -413,7 +413,7 @@ func (sr *siteReports) resizeDone(ev ResizeDone) {
 
 func (sr *siteReports) resizeFailed(ev ResizeFailed) {
 	if l, p := sr.part(ev.Owner); l != nil && p.ResizeTo != nil {
-		sr.emit(MoveFailed{l.Task, work.MoveResize, ev.Err})
+		sr.emit(MoveFailed{l.Task, work.MoveResizeInPlace, ev.Err})
 		sr.lifecycle.abandonPreemption(l.task)
 	}
 }

@@ -15,7 +15,7 @@ const longRun = 12 * time.Hour
 func largeTaskWait(seed uint64) (time.Duration, error) {
 	m := newHarness(seed, testConfig(), nil)
 	weight := 0.5
-	m.setUp(work.Pool{Weight: &weight}, 1, 8, work.Tenant{Name: "big"}, work.Tenant{Name: "s0"}, work.Tenant{Name: "s1"}, work.Tenant{Name: "s2"})
+	m.setUp(work.Pool{PriorityWeight: &weight}, 1, 8, work.Tenant{Name: "big"}, work.Tenant{Name: "s0"}, work.Tenant{Name: "s1"}, work.Tenant{Name: "s2"})
 	busy := func() {
 		for m.e.pools.byName["p"].waiting < 6 {
 			runs := time.Duration(5+m.rng.IntN(5)) * time.Minute

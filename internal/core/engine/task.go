@@ -25,43 +25,43 @@ type Task struct {
 	Reason              work.Reason       `json:"reason"`
 	Submitted           work.Time         `json:"submitted"`
 	EligibleSince       work.Time         `json:"since,omitempty"`   // its age in the queue counts from here: submission, or the end of a hold or dependency
-	Started             work.Time         `json:"started,omitempty"` // when it last began to run
+	StartedAt           work.Time         `json:"started,omitempty"` // when it last began to run
 	Ended               work.Time         `json:"ended,omitempty"`
 	AllocFailures       int               `json:"failures,omitempty"` // consecutive failed allocations
-	Preempted           int               `json:"preempted,omitempty"`
+	PreemptionCount     int               `json:"preempted,omitempty"`
 	Prediction          forecast.Forecast `json:"said"`              // the run time predicted at submission
 	PriorRunTime        time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts, and in this one before it was last parked
 	SavedRunTime        time.Duration     `json:"saved,omitempty"`   // the part of PriorRunTime that checkpoints preserved
 	CheckpointedAt      work.Time         `json:"checked,omitempty"` // its last reported checkpoint
 	Array               work.TaskID       `json:"array,omitempty"`   // the first task of its array
 	Index               int               `json:"index,omitempty"`   // in its array
-	Held                bool              `json:"held,omitempty"`    // on hold
+	OnHold              bool              `json:"held,omitempty"`    // on hold
 	Amended             bool              `json:"amended,omitempty"` // it was changed since it was submitted
 	PendingDependencies int               `json:"awaits,omitempty"`  // how many have not ended yet
 
-	RerunOf  work.TaskID `json:"rerun_of,omitempty"` // the ended task that it replaces
-	RerunAs  work.TaskID `json:"rerun_as,omitempty"` // the task that replaces it
-	Finished bool        `json:"finished,omitempty"` // its current attempt declared that all its work is done
+	RerunOf          work.TaskID `json:"rerun_of,omitempty"` // the ended task that it replaces
+	RerunTask        work.TaskID `json:"rerun_as,omitempty"` // the task that replaces it
+	DeclaredFinished bool        `json:"finished,omitempty"` // its current attempt declared that all its work is done
 
-	Deferred         bool          `json:"deferred,omitempty"`   // its start time has not come
-	TimedOut         int           `json:"timed_out,omitempty"`  // how often it was requeued at its time limit
-	UncountedRunTime time.Duration `json:"limit_from,omitempty"` // the part of PriorRunTime that no longer counts against its time limit
-	OnEndOf          work.TaskID   `json:"on_end_of,omitempty"`  // the ended task whose on-end command it runs
-	OnEndTask        work.TaskID   `json:"on_end_as,omitempty"`  // the task that runs its on-end command
-	Notified         bool          `json:"notified,omitempty"`   // its webhook was delivered or given up
-	NotifyErr        string        `json:"notify_err,omitempty"` // why it was given up
+	Deferred            bool          `json:"deferred,omitempty"`   // its start time has not come
+	TimeoutRequeueCount int           `json:"timed_out,omitempty"`  // how often it was requeued at its time limit
+	UncountedRunTime    time.Duration `json:"limit_from,omitempty"` // the part of PriorRunTime that no longer counts against its time limit
+	OnEndOf             work.TaskID   `json:"on_end_of,omitempty"`  // the ended task whose on-end command it runs
+	OnEndTask           work.TaskID   `json:"on_end_as,omitempty"`  // the task that runs its on-end command
+	WebhookFinished     bool          `json:"notified,omitempty"`   // its webhook was delivered or given up
+	WebhookErr          string        `json:"notify_err,omitempty"` // why it was given up
 
-	RunTimeBeforePark time.Duration `json:"carried,omitempty"`  // run time of this attempt before it was last parked
-	Size              *work.Request `json:"size,omitempty"`     // what it was resized to; nil = as submitted
-	SizedBy           string        `json:"sized_by,omitempty"` // the user who pinned that size, if any
-	Plan              *RestartPlan  `json:"plan,omitempty"`     // an announced restart
-	Warnings          Warnings      `json:"told,omitzero"`
-	DetachedAt        work.Time     `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
-	Shadow            ShadowState   `json:"shade,omitzero"`
+	RunTimeBeforePark  time.Duration      `json:"carried,omitempty"`  // run time of this attempt before it was last parked
+	ResizedRequest     *work.Request      `json:"size,omitempty"`     // what it was resized to; nil = as submitted
+	SizePinnedBy       string             `json:"sized_by,omitempty"` // the user who pinned that size, if any
+	PlannedRestart     *RestartPlan       `json:"plan,omitempty"`     // an announced restart
+	AnnouncedDeadlines AnnouncedDeadlines `json:"told,omitzero"`
+	DetachedAt         work.Time          `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
+	Shadow             ShadowState        `json:"shade,omitzero"`
 
-	Retried int          `json:"retried,omitempty"` // retries after its own failures
-	Faults  int          `json:"faults,omitempty"`  // GPU faults reported on its slices
-	Fault   *FaultRecord `json:"fault,omitempty"`   // the last of them
+	RetryCount int          `json:"retried,omitempty"` // retries after its own failures
+	Faults     int          `json:"faults,omitempty"`  // GPU faults reported on its slices
+	Fault      *FaultRecord `json:"fault,omitempty"`   // the last of them
 
 	AvoidHosts []int `json:"avoid_hosts,omitempty"` // where its last attempts failed through no fault of its own
 
@@ -75,23 +75,23 @@ type Task struct {
 
 // queueState is the part of a task that poolStore owns, because it decides the task's place in its pool's lists.
 type queueState struct {
-	Queued  work.Time   `json:"queued"`         // when it was last queued
-	SortKey work.Time   `json:"turn,omitempty"` // its order in the queue, fixed when it was enqueued
-	Due     work.Time   `json:"due,omitempty"`  // only in formats up to 3
-	Use     elastic.Use `json:"use,omitzero"`   // how busy its GPUs are
+	QueuedAt    work.Time           `json:"queued"`         // when it was last queued
+	SortKey     work.Time           `json:"turn,omitempty"` // its order in the queue, fixed when it was enqueued
+	LegacyDue   work.Time           `json:"due,omitempty"`  // only in formats up to 3
+	Utilisation elastic.Utilisation `json:"use,omitzero"`   // how busy its GPUs are
 
-	kind    queue.Kind // identifies its sub-queue, while it is in the queue
-	item    queue.Item // its entry there
-	inQueue bool
+	subQueueKey queue.SubQueueKey // identifies its sub-queue, while it is in the queue
+	item        queue.Item        // its entry there
+	inQueue     bool
 }
 
 // leaseState is the part of a task that leaseStore owns: its leases, and what has happened to them.
 type leaseState struct {
-	Epoch    uint32      `json:"epoch,omitempty"` // of its newest lease
-	Exit     *work.Exit  `json:"exit,omitempty"`  // of the member that determined the task's result
-	Used     *work.Usage `json:"used,omitempty"`  // by the members that have ended
-	Backfill Backfill    `json:"backfill,omitzero"`
-	SoleGPU  int         `json:"only,omitempty"` // 1 + the number of the GPU of its last lease; 0 if that had none or several
+	Epoch          uint32      `json:"epoch,omitempty"` // of its newest lease
+	Exit           *work.Exit  `json:"exit,omitempty"`  // of the member that determined the task's result
+	Used           *work.Usage `json:"used,omitempty"`  // by the members that have ended
+	Backfill       Backfill    `json:"backfill,omitzero"`
+	SoleGPUPlusOne int         `json:"only,omitempty"` // 1 + the number of the GPU of its last lease; 0 if that had none or several
 
 	WakeRequested        bool         `json:"awake,omitempty"` // it is parked and has been woken
 	OriginalSlices       []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs
@@ -101,9 +101,9 @@ type leaseState struct {
 	FailedMoves          int          `json:"stuck,omitempty"` // consecutive failed moves
 	Restarts             []work.Time  `json:"again,omitempty"` // restarts for a resize or a move within the last hour
 
-	Drained     int `json:"drained,omitempty"`     // attempts that ended because a GPU was drained or broke
-	GPUFailures int `json:"struck,omitempty"`      // consecutive GPU failures soon after its start
-	Interrupted int `json:"interrupted,omitempty"` // attempts that ran until their host went down
+	DrainedAttempts     int `json:"drained,omitempty"`     // attempts that ended because a GPU was drained or broke
+	GPUFailures         int `json:"struck,omitempty"`      // consecutive GPU failures soon after its start
+	InterruptedAttempts int `json:"interrupted,omitempty"` // attempts that ran until their host went down
 
 	lease       *Lease // nil while queued and after the end
 	newestLease *Lease // its newest lease that still holds resources; see Lease.older
@@ -116,7 +116,7 @@ type taskCaches struct {
 	failedSearch             failedSearch
 	ttl                      ttlUse
 	window                   *elastic.Window // see usageWindow
-	sampled                  *work.Usage     // GPU samples that no exit has journaled yet
+	unjournaledUsage         *work.Usage     // GPU samples that no exit has journaled yet
 	expectedEnd, predictedAt work.Time       // see predictor.expectedEnd
 }
 
@@ -136,10 +136,10 @@ type RestartPlan struct {
 	Reason    work.Reason   `json:"reason"`
 }
 
-// Warnings holds the deadlines that were announced to a task. A limit is never enforced before its announced deadline.
-type Warnings struct {
-	Run  work.Time `json:"run,omitempty"`
-	Idle work.Time `json:"idle,omitempty"`
+// AnnouncedDeadlines holds the deadlines that were announced to a task. A limit is never enforced before its announced deadline.
+type AnnouncedDeadlines struct {
+	RunDeadline  work.Time `json:"run,omitempty"`
+	IdleDeadline work.Time `json:"idle,omitempty"`
 }
 
 // ShadowState is what has been reported about a task whose pool is in shadow (dry-run) mode.
@@ -150,7 +150,7 @@ type ShadowState struct {
 func (t *Task) compare(u *Task) int { return cmp.Compare(t.ID, u.ID) }
 
 // Consumed is what the task has used so far, or nil if nothing was measured.
-func (t *Task) Consumed() *work.Usage { return t.Used.Plus(t.sampled) }
+func (t *Task) Consumed() *work.Usage { return t.Used.Plus(t.unjournaledUsage) }
 
 // Lease is the task's current lease, or nil.
 func (t *Task) Lease() *Lease { return t.lease }
@@ -189,13 +189,13 @@ func (t *Task) onlySlice() (work.Slice, bool) {
 }
 
 // gated reports whether a queued task is held, or waits for dependencies or its start time.
-func (t *Task) gated() bool { return t.Held || t.PendingDependencies > 0 || t.Deferred }
+func (t *Task) gated() bool { return t.OnHold || t.PendingDependencies > 0 || t.Deferred }
 
 // Eligible reports whether the task is queued and waits only for resources.
 func (t *Task) Eligible() bool { return t.State == work.Queued && !t.gated() }
 
 func (t *Task) nonPreemptible() bool {
-	return t.Spec.NoPreempt || t.Spec.External() && !t.Spec.Revocable
+	return t.Spec.NoPreempt || t.Spec.IsExternalLease() && !t.Spec.Revocable
 }
 
 // mode is the mode in which the task's pool serves its tenant.
@@ -226,13 +226,13 @@ func (t *Task) isParked() bool {
 	return t.State == work.Parked && t.lease != nil && t.lease.Parts[0].Phase == PhaseParked
 }
 
-// onIdle is the task's idle action, or its pool's default for its class.
-func (t *Task) onIdle() work.IdleAction {
+// idleAction is the task's idle action, or its pool's default for its class.
+func (t *Task) idleAction() work.IdleAction {
 	return cmp.Or(t.Spec.OnIdle, t.pool.Elastic.OnIdle[classOf(t)])
 }
 
-// exempt reports whether the pool exempts the task's tenant or one of its labels from reclaiming.
-func (t *Task) exempt() bool {
+// exemptFromReclaim reports whether the pool exempts the task's tenant or one of its labels from reclaiming.
+func (t *Task) exemptFromReclaim() bool {
 	for k, v := range t.Spec.Labels { // map order is irrelevant: the result is a boolean
 		if len(t.pool.Elastic.Exempt) > 0 && slices.Contains(t.pool.Elastic.Exempt, k+"="+v) {
 			return true
@@ -241,21 +241,23 @@ func (t *Task) exempt() bool {
 	return slices.Contains(t.pool.Elastic.Exempt, t.Spec.Tenant)
 }
 
-// yieldsWhenIdle reports whether an idle task is preempted (requeued, or its external lease revoked) instead of parked.
-func (t *Task) yieldsWhenIdle() bool { return t.Spec.External() || t.onIdle() == work.IdleYield }
+// preemptedWhenIdle reports whether an idle task is preempted (requeued, or its external lease revoked) instead of parked.
+func (t *Task) preemptedWhenIdle() bool {
+	return t.Spec.IsExternalLease() || t.idleAction() == work.IdleYield
+}
 
 // resizable reports whether a running task is a candidate for resizing: it agreed to restarts, or it can share a GPU
 // and uses too much or too little of it.
 func (t *Task) resizable() bool {
 	switch {
-	case t.Spec.External():
+	case t.Spec.IsExternalLease():
 		return false
 	case t.Spec.OnResize == work.ResizeRestart:
 		return true
-	case t.Use.Kind == elastic.Unknown || t.Use.Kind == elastic.Steady:
+	case t.Utilisation.Kind == elastic.Unknown || t.Utilisation.Kind == elastic.Steady:
 		return false
 	}
-	return t.Spec.Request.IsFractional() || t.onIdle() == work.IdleShare
+	return t.Spec.Request.IsFractional() || t.idleAction() == work.IdleShare
 }
 
 // mayRestart reports whether the task agreed to restarts, and both it and its pool are within their hourly limits.
@@ -284,18 +286,18 @@ func (t *Task) releaseGrace() time.Duration {
 
 func (t *Task) whyParkedIdle(cause string, now work.Time) work.Reason {
 	return work.Reasonf(work.Idle, "parked because its GPUs were idle for %s%s%s; resume it with gpupool task wake %d",
-		formatSeconds(now.Sub(t.Use.Since)), memoryAllocatedNote(t.Use), cause, t.ID)
+		formatSeconds(now.Sub(t.Utilisation.Since)), memoryAllocatedNote(t.Utilisation), cause, t.ID)
 }
 
-// lendable reports whether the task would be parked if it were idle in a dynamic pool.
-func (t *Task) lendable() bool {
+// parkableIfDynamic reports whether the task would be parked if it were idle in a dynamic pool.
+func (t *Task) parkableIfDynamic() bool {
 	r := t.Spec.Request
-	return r.GPUs > 0 && r.Count() == 1 && !t.Spec.External() && t.onIdle() == work.IdlePark && !t.exempt()
+	return r.GPUs > 0 && r.MemberCount() == 1 && !t.Spec.IsExternalLease() && t.idleAction() == work.IdlePark && !t.exemptFromReclaim()
 }
 
 // gpuFailureStreak is how many GPUs in a row have failed soon after the task started, if one fails now.
 func (t *Task) gpuFailureStreak(now work.Time) int {
-	if t.State != work.Starting && now >= t.Started.Add(gpuFailureWindow) {
+	if t.State != work.Starting && now >= t.StartedAt.Add(gpuFailureWindow) {
 		return 0
 	}
 	return t.GPUFailures + 1

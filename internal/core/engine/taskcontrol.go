@@ -26,10 +26,10 @@ func (tc *taskControl) cancel(t *Task, c Cancel) error {
 	reason := work.Reason{Code: work.Cancelled, Msg: "cancelled by " + c.By, By: c.Caller}
 	switch {
 	case t.lease == nil:
-		tc.emit(StateChanged{t.ID, work.StateCancel, reason})
-	case t.lease.Closing && t.lease.NextState == work.StateCancel: // It is already being cancelled.
+		tc.emit(StateChanged{t.ID, work.StateCancelled, reason})
+	case t.lease.Closing && t.lease.NextState == work.StateCancelled: // It is already being cancelled.
 	default:
-		tc.lifecycle.close(t.lease, work.StateCancel, reason)
+		tc.lifecycle.close(t.lease, work.StateCancelled, reason)
 	}
 	return nil
 }
@@ -38,14 +38,14 @@ func (tc *taskControl) hold(t *Task, h Hold) error {
 	switch {
 	case t.State != work.Queued:
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a queued task can be held or released", t.ID, t.State)
-	case t.Held != h.On:
-		tc.emit(Held(h))
+	case t.OnHold != h.On:
+		tc.emit(HoldChanged(h))
 	}
 	return nil
 }
 
-func (tc *taskControl) requeue(t *Task, ev Preempt) error {
-	if t.Spec.External() || t.State != work.StateRunning || !t.hasOpenLease() {
+func (tc *taskControl) requeue(t *Task, ev Requeue) error {
+	if t.Spec.IsExternalLease() || t.State != work.StateRunning || !t.hasOpenLease() {
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a running task can be requeued", t.ID, t.State)
 	}
 	tc.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Requeued, "requeued by %s, at the back of the queue", ev.By))
@@ -62,14 +62,14 @@ func (tc *taskControl) checkpoint(t *Task, _ Checkpoint) error {
 
 // declareFinished records that the current attempt has done all of its work. A task that is told to stop is otherwise
 // requeued whatever its exit code, because many programs exit with 0 on SIGTERM.
-func (tc *taskControl) declareFinished(t *Task, _ Finish) error {
+func (tc *taskControl) declareFinished(t *Task, _ DeclareFinished) error {
 	switch {
-	case t.Spec.External():
+	case t.Spec.IsExternalLease():
 		return work.Errorf(work.CodeConflict, "task %d is a lease and runs no command: end it with gpupool lease release %d", t.ID, t.ID)
 	case t.lease == nil:
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a task that has started can be declared finished; gpupool cancel %d removes it from the queue",
 			t.ID, t.State, t.ID)
-	case !t.Finished:
+	case !t.DeclaredFinished:
 		tc.emit(Checkpointed{Task: t.ID, Finished: true})
 	}
 	return nil
@@ -77,16 +77,16 @@ func (tc *taskControl) declareFinished(t *Task, _ Finish) error {
 
 // amend changes a task's priority, limits or request. A user may extend a running task's time limit only if that
 // delays no reservation or booking; an operator always may.
-func (tc *taskControl) amend(t *Task, ev Change) error {
+func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	switch {
 	case t.State != work.Queued && (ev.Priority != nil || ev.TTL != nil || ev.Begin != nil):
 		return work.Errorf(work.CodeConflict, "task %d is %s: priority, TTL and start time can be changed only while it is queued; its time limit can be changed now",
 			t.ID, t.State)
-	case ev.Request != nil && (t.State != work.Queued || ev.Request.Count() != t.Spec.Request.Count()):
+	case ev.Request != nil && (t.State != work.Queued || ev.Request.MemberCount() != t.Spec.Request.MemberCount()):
 		return work.Errorf(work.CodeConflict, "task %d is %s: its request can be changed only while it is queued, and must keep its number of members",
 			t.ID, t.State)
 	}
-	amendment := baseChange(t, "")
+	amendment := specChangeFromCurrent(t, "")
 	original := amendment
 	amendment.Request = ev.Request
 	amendment.Begin = ev.Begin
@@ -116,9 +116,9 @@ func (tc *taskControl) amend(t *Task, ev Change) error {
 	return nil
 }
 
-// baseChange returns a change that keeps the task's current settings, for the caller to modify. If pool is not empty,
+// specChangeFromCurrent returns a change that keeps the task's current settings, for the caller to modify. If pool is not empty,
 // it moves the task to that pool.
-func baseChange(t *Task, pool string) SpecChanged {
+func specChangeFromCurrent(t *Task, pool string) SpecChanged {
 	return SpecChanged{
 		Task:               t.ID,
 		Pool:               pool,
@@ -166,8 +166,8 @@ func (tc *taskControl) checkExtension(t *Task) error {
 	}
 	for _, p := range tc.pools.all {
 		for _, r := range p.Reservations {
-			x := tc.tasks[r.Task].Spec
-			reservedByOtherTenant := x.Tenant != t.Spec.Tenant && anyGPU(r.Parts, holds)
+			reservingSpec := tc.tasks[r.Task].Spec
+			reservedByOtherTenant := reservingSpec.Tenant != t.Spec.Tenant && anyGPU(r.Parts, holds)
 			wouldDelay := (reservedByOtherTenant || t.Backfill.For == r.Task) && ends > r.At
 			if !wouldDelay {
 				continue
@@ -178,12 +178,12 @@ func (tc *taskControl) checkExtension(t *Task) error {
 			}
 			return work.Errorf(work.CodeConflict, "the GPUs of task %d are reserved for task %d of %s%s, "+
 				"and this extension would delay it: request less time, or ask an operator",
-				t.ID, r.Task, x.Tenant, when)
+				t.ID, r.Task, reservingSpec.Tenant, when)
 		}
 	}
 	for _, b := range tc.bookings.All() {
 		if b.Tenant != t.Spec.Tenant && tc.now < b.From && ends > b.From && // It would run into another tenant's booking.
-			tc.placer.latestStart(t, b) < t.Started && // With this limit it could not have started there.
+			tc.placer.latestStart(t, b) < t.StartedAt && // With this limit it could not have started there.
 			slices.ContainsFunc(b.GPUs, holds) {
 			return work.Errorf(work.CodeConflict,
 				"%s has booked GPUs of task %d from %s, and this extension would overlap the booking: request less time, or ask an operator",
@@ -195,9 +195,9 @@ func (tc *taskControl) checkExtension(t *Task) error {
 
 // enforceTimeLimit stops a task that has reached its time limit. It fails unless it has requeues left.
 func (tc *taskControl) enforceTimeLimit(t *Task) {
-	reason, nextState := work.Reasonf(work.RunLimit, "reached its time limit of %s", t.describeLimit()), work.Failed
-	if t.TimedOut < t.Spec.TimeoutRequeues {
-		reason.Msg += fmt.Sprintf("; it is requeued at the back of the queue (requeue %d of %d)", t.TimedOut+1, t.Spec.TimeoutRequeues)
+	reason, nextState := work.Reasonf(work.TimeLimitReached, "reached its time limit of %s", t.describeLimit()), work.Failed
+	if t.TimeoutRequeueCount < t.Spec.TimeoutRequeues {
+		reason.Msg += fmt.Sprintf("; it is requeued at the back of the queue (requeue %d of %d)", t.TimeoutRequeueCount+1, t.Spec.TimeoutRequeues)
 		nextState = work.Queued
 	}
 	tc.lifecycle.close(t.lease, nextState, reason)
@@ -207,7 +207,7 @@ func (tc *taskControl) warnOfTimeLimit(t *Task) {
 	tc.emit(Warned{
 		t.ID,
 		max(t.runDeadline(), tc.now.Add(warningLead(t.runTimeLimit()))),
-		work.Reasonf(work.RunLimit, "it will reach its time limit of %s", t.describeLimit()),
+		work.Reasonf(work.TimeLimitReached, "it will reach its time limit of %s", t.describeLimit()),
 	})
 }
 
@@ -219,7 +219,7 @@ func (tc *taskControl) cancelUnsatisfiable() {
 			continue
 		}
 		if reason, unmet := tc.taskStore.unmetDependency(t); unmet {
-			tc.emit(StateChanged{t.ID, work.StateCancel, reason})
+			tc.emit(StateChanged{t.ID, work.StateCancelled, reason})
 		}
 	}
 }

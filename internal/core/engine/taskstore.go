@@ -36,18 +36,18 @@ func (ts *taskStore) apply(f Fact) {
 		ts.applySubmitted(f)
 	case StateChanged:
 		ts.applyStateChanged(f)
-	case Held:
-		ts.tasks[f.Task].Held = f.On
+	case HoldChanged:
+		ts.tasks[f.Task].OnHold = f.On
 		ts.updateGate(ts.tasks[f.Task])
-	case BeginReached:
+	case StartTimeReached:
 		ts.tasks[f.Task].Deferred = false
 		ts.updateGate(ts.tasks[f.Task])
-	case Notified:
-		ts.applyNotified(f)
+	case WebhookFinished:
+		ts.applyWebhookFinished(f)
 	case Checkpointed:
 		t := ts.tasks[f.Task]
 		t.CheckpointedAt = ts.now
-		t.Finished = t.Finished || f.Finished
+		t.DeclaredFinished = t.DeclaredFinished || f.Finished
 	case SpecChanged:
 		ts.applyChanged(f)
 	case Warned:
@@ -62,17 +62,17 @@ func (ts *taskStore) apply(f Fact) {
 		t := ts.tasks[f.Task]
 		wasQueued := t.inQueue
 		ts.pools.dequeue(t)
-		t.Size = f.Request
-		t.SizedBy = f.By
+		t.ResizedRequest = f.Request
+		t.SizePinnedBy = f.By
 		if wasQueued {
 			ts.pools.enqueue(t)
 		}
 	case RestartPlanned:
 		t := ts.tasks[f.Task]
-		t.Plan = &f.Plan
-		ts.timers.Add(f.Plan.At, timer.PlannedRestart, t.owner())
-	case RestartCancelled, Closing:
-		ts.tasks[TaskOf(f)].Plan = nil
+		t.PlannedRestart = &f.PlannedRestart
+		ts.timers.Add(f.PlannedRestart.At, timer.PlannedRestart, t.owner())
+	case RestartCancelled, LeaseClosing:
+		ts.tasks[TaskOf(f)].PlannedRestart = nil
 	default:
 		ts.applyReason(f)
 	}
@@ -83,9 +83,9 @@ func (ts *taskStore) applyReason(fact Fact) {
 	switch f := fact.(type) {
 	case StatusNoted:
 		ts.tasks[f.Task].Reason.Msg = f.Status
-	case Progressed:
+	case StartProgressed:
 		ts.tasks[f.Task].Reason.Msg = f.Message
-	case Recalled:
+	case ReleaseRequested:
 		ts.tasks[f.Task].Reason = f.Reason
 	case Suspending:
 		ts.tasks[f.Owner.Task].Reason = f.Reason
@@ -109,15 +109,15 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 		Index:         f.Index,
 		RerunOf:       f.RerunOf,
 		OnEndOf:       f.OnEndOf,
-		Held:          f.Spec.Hold,
+		OnHold:        f.Spec.Hold,
 		pool:          p,
-		queueState:    queueState{Queued: ts.now},
+		queueState:    queueState{QueuedAt: ts.now},
 	}
 	if f.Spec.Terminal != (work.Terminal{}) {
 		t.DetachedAt = ts.now // until a user attaches
 	}
 	if f.RerunOf != 0 {
-		ts.tasks[f.RerunOf].RerunAs = t.ID
+		ts.tasks[f.RerunOf].RerunTask = t.ID
 	}
 	if f.OnEndOf != 0 { // an on-end task inherits the ended task's age, so that it does not wait behind later tasks
 		ended := ts.tasks[f.OnEndOf]
@@ -142,7 +142,7 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 func (ts *taskStore) index(t *Task) {
 	ts.tasks[t.ID] = t
 	ts.ids = append(ts.ids, t.ID)
-	if t.Spec.Key != "" && (t.Array == 0 || t.Array == t.ID) {
+	if t.Spec.IdempotencyKey != "" && (t.Array == 0 || t.Array == t.ID) {
 		ts.keys[idempotencyKey(t.Spec)] = t.ID
 		t.hasKey = true
 	}
@@ -157,7 +157,7 @@ func (ts *taskStore) index(t *Task) {
 	a.tasks = append(a.tasks, t.ID)
 }
 
-func idempotencyKey(s *work.Spec) string { return s.Tenant + "\x00" + s.Key }
+func idempotencyKey(s *work.Spec) string { return s.Tenant + "\x00" + s.IdempotencyKey }
 
 // applyStateChanged moves a task to a new state and updates its run times and indexes. A Yielding task is stopping in
 // order to be requeued, and a Parked task is suspended and gives up its GPUs.
@@ -168,10 +168,10 @@ func (ts *taskStore) applyStateChanged(f StateChanged) {
 		ts.finishRun(t, f)
 	}
 	if f.State != work.StateRunning && f.State != work.Parked {
-		ts.pools.clearUse(t)
+		ts.pools.clearUtilisation(t)
 	}
 	if f.State != work.StateRunning {
-		t.Plan = nil
+		t.PlannedRestart = nil
 		t.Shadow = ShadowState{}
 	}
 	ts.pools.updateResizable(t, f.State == work.StateRunning)
@@ -182,21 +182,21 @@ func (ts *taskStore) applyStateChanged(f StateChanged) {
 		ts.requeue(t, oldState, f.Reason.Code)
 	case f.State == work.StateRunning:
 		t.expectedEnd = 0
-		t.Started = ts.now
+		t.StartedAt = ts.now
 		t.AllocFailures = 0
 		ts.leases.resetFailedMoves(t)
-		ts.deadlines.watchRun(t)
+		ts.deadlines.setRunLimitTimer(t)
 	case f.State == work.Yielding:
 		t.SavedRunTime += t.savedWork(t.endOfRun(ts.now))
-		t.PriorRunTime += t.endOfRun(ts.now).Sub(t.Started)
+		t.PriorRunTime += t.endOfRun(ts.now).Sub(t.StartedAt)
 		t.RunTimeBeforePark = 0
 		if f.Reason.Code == work.Preempted || f.Reason.Code == work.Requeued {
-			t.Preempted++
+			t.PreemptionCount++
 		}
 	case f.State == work.Parked:
-		t.RunTimeBeforePark += ts.now.Sub(t.Started)
-		t.PriorRunTime += ts.now.Sub(t.Started)
-		ts.deadlines.watchRun(t)
+		t.RunTimeBeforePark += ts.now.Sub(t.StartedAt)
+		t.PriorRunTime += ts.now.Sub(t.StartedAt)
+		ts.deadlines.setRunLimitTimer(t)
 	case f.State.Terminal():
 		t.Ended = ts.now
 		t.window = nil
@@ -214,20 +214,20 @@ func (ts *taskStore) applyStateChanged(f StateChanged) {
 
 // requeue returns a task to the queue. It keeps its previous position unless Task.losesPosition says otherwise.
 func (ts *taskStore) requeue(t *Task, oldState work.State, code work.Code) {
-	if code != work.Resized && code != work.Moved && t.SizedBy == "" { // back to the submitted size
-		t.Size = nil
+	if code != work.Resized && code != work.Migrated && t.SizePinnedBy == "" { // back to the submitted size
+		t.ResizedRequest = nil
 	}
 	t.RunTimeBeforePark = 0
-	t.Finished = false
+	t.DeclaredFinished = false
 	ts.avoidFailedHosts(t, code)
 	if oldState == work.Starting && isAllocFailure(code) {
 		t.AllocFailures++
 	}
 	if code == work.Retried {
-		t.Retried++
+		t.RetryCount++
 	}
-	if code == work.RunLimit {
-		t.TimedOut++
+	if code == work.TimeLimitReached {
+		t.TimeoutRequeueCount++
 	}
 	if t.renewsLimit(code) {
 		t.UncountedRunTime = t.PriorRunTime
@@ -239,8 +239,8 @@ func (ts *taskStore) requeue(t *Task, oldState work.State, code work.Code) {
 
 // finishRun adds a finished run to the task's total and trains the run-time predictor.
 func (ts *taskStore) finishRun(t *Task, f StateChanged) {
-	ran := t.endOfRun(ts.now).Sub(t.Started)
-	if (f.State == work.Succeeded || f.State == work.Failed) && !t.Spec.External() && t.OnEndOf == 0 {
+	ran := t.endOfRun(ts.now).Sub(t.StartedAt)
+	if (f.State == work.Succeeded || f.State == work.Failed) && !t.Spec.IsExternalLease() && t.OnEndOf == 0 {
 		ts.predictor.forecast.Learn(t.forecastJob(), t.Prediction, t.SavedRunTime+t.RunTimeBeforePark+ran)
 	}
 	t.PriorRunTime += ran
@@ -249,22 +249,22 @@ func (ts *taskStore) finishRun(t *Task, f StateChanged) {
 func (ts *taskStore) applyWarned(f Warned) {
 	t := ts.tasks[f.Task]
 	if f.Reason.Code == work.Idle {
-		t.Warnings.Idle = f.At
+		t.AnnouncedDeadlines.IdleDeadline = f.At
 		ts.timers.Add(f.At, timer.Idle, t.owner())
 		return
 	}
-	t.Warnings.Run = f.At
+	t.AnnouncedDeadlines.RunDeadline = f.At
 	ts.timers.Add(f.At, timer.RunLimit, t.owner())
 }
 
 func (ts *taskStore) applyTerminalAttached(f TerminalAttached) {
 	t := ts.tasks[f.Task]
 	t.DetachedAt = ts.now
-	if f.On {
+	if f.Attached {
 		t.DetachedAt = 0
 	}
-	if t.Use.Kind == elastic.Idle {
-		ts.deadlines.watchIdle(t)
+	if t.Utilisation.Kind == elastic.Idle {
+		ts.deadlines.setIdleTimers(t)
 	}
 }
 
@@ -354,7 +354,7 @@ func (ts *taskStore) restore(s snapshot) {
 		if !t.gated() {
 			ts.pools.insert(t)
 			ts.pools.startTTL(t)
-			ts.deadlines.watchBackoff(t)
+			ts.deadlines.setBackoffTimer(t)
 		}
 	}
 }
@@ -363,7 +363,7 @@ func (ts *taskStore) restore(s snapshot) {
 func (ts *taskStore) check() error {
 	waiting := map[work.TaskID]bool{}
 	for _, p := range ts.pools.all {
-		for l := range p.queue.AllLines() { // map order is irrelevant: a set
+		for l := range p.queue.AllSubQueues() { // map order is irrelevant: a set
 			for _, x := range l.Items() {
 				waiting[x.ID] = true
 			}
@@ -380,8 +380,8 @@ func (ts *taskStore) check() error {
 			return fmt.Errorf("task %d is %s, with a lease: %v", t.ID, t.State, hasLease)
 		case t.WebhookPending() != ts.webhooks[t.ID]:
 			return fmt.Errorf("task %d is %s, and its webhook is listed as pending: %v", t.ID, t.State, ts.webhooks[t.ID])
-		case t.TimedOut > t.Spec.TimeoutRequeues:
-			return fmt.Errorf("task %d was requeued at its time limit %d times, of %d", t.ID, t.TimedOut, t.Spec.TimeoutRequeues)
+		case t.TimeoutRequeueCount > t.Spec.TimeoutRequeues:
+			return fmt.Errorf("task %d was requeued at its time limit %d times, of %d", t.ID, t.TimeoutRequeueCount, t.Spec.TimeoutRequeues)
 		case t.inQueue != waiting[t.ID]:
 			return fmt.Errorf("task %d says that it is queued: %v", t.ID, t.inQueue)
 		}

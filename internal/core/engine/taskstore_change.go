@@ -32,7 +32,7 @@ func (ts *taskStore) applyChanged(f SpecChanged) {
 		ts.deferStart(t)
 		ts.updateGate(t)
 	}
-	ts.deadlines.watchRun(t)
+	ts.deadlines.setRunLimitTimer(t)
 }
 
 // ApplyTo returns a copy of the spec with the change applied.
@@ -42,7 +42,7 @@ func (f SpecChanged) ApplyTo(s *work.Spec) *work.Spec {
 	out.MaxRuntime = f.MaxRuntime
 	out.TTL = f.TTL
 	out.RuntimeLimitExempt = f.RuntimeLimitExempt
-	out.PoolTTL = s.PoolTTL && f.TTL == s.TTL // A changed TTL is no longer the pool's default.
+	out.TTLIsPoolDefault = s.TTLIsPoolDefault && f.TTL == s.TTL // A changed TTL is no longer the pool's default.
 	out.Pool = cmp.Or(f.Pool, s.Pool)
 	out.Request = *cmp.Or(f.Request, &s.Request)
 	out.Begin = *cmp.Or(f.Begin, &s.Begin)
@@ -60,9 +60,9 @@ func onlyAddsHosts(old, updated work.Request) bool {
 
 // changePool moves a task and its accounting to another pool.
 func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
-	use := t.Use
+	use := t.Utilisation
 	ts.pools.unreserve(t)
-	ts.pools.clearUse(t)
+	ts.pools.clearUtilisation(t)
 	ts.pools.updateResizable(t, false) // Take it off the old pool's list, as if it were not running.
 	adjustCounters := func(sign int) {
 		if waiting {
@@ -82,5 +82,5 @@ func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
 	adjustCounters(-1)
 	t.pool = to
 	adjustCounters(1)
-	ts.pools.setUse(UseClassified{t.ID, use}) // This adds it to the new pool's idle and resizable lists, if it belongs there.
+	ts.pools.setUtilisation(UtilisationClassified{t.ID, use}) // This adds it to the new pool's idle and resizable lists, if it belongs there.
 }

@@ -19,7 +19,7 @@ func (t *Task) RunTime(now work.Time) time.Duration {
 	if t.State != work.StateRunning {
 		return t.PriorRunTime
 	}
-	return t.PriorRunTime + now.Sub(t.Started)
+	return t.PriorRunTime + now.Sub(t.StartedAt)
 }
 
 // endOfRun returns when the attempt that has just finished actually ended. That can be earlier than now, if the process
@@ -28,7 +28,7 @@ func (t *Task) endOfRun(now work.Time) work.Time {
 	stillRunning := func(p *Part) bool { return p.Exit == nil }
 	// A failed member ends the attempt. A successful one does so only if no other member is still running.
 	if exit := t.lease.Exit; exit != nil && !(exit.OK() && slices.ContainsFunc(t.lease.Parts, stillRunning)) {
-		return max(t.Started, now.Add(-exit.ReportDelay))
+		return max(t.StartedAt, now.Add(-exit.ReportDelay))
 	}
 	return now
 }
@@ -37,22 +37,22 @@ func (t *Task) endOfRun(now work.Time) work.Time {
 func (t *Task) savedWork(now work.Time) time.Duration {
 	ran := t.RunTimeBeforePark
 	if t.State != work.Parked {
-		ran += now.Sub(t.Started)
+		ran += now.Sub(t.StartedAt)
 	}
 	switch {
-	case t.Spec.OnResize == work.ResizeRestart || t.Spec.External(): // it checkpoints within its grace period
+	case t.Spec.OnResize == work.ResizeRestart || t.Spec.IsExternalLease(): // it checkpoints within its grace period
 		return ran
-	case t.CheckpointedAt > t.Started:
-		return t.RunTimeBeforePark + t.CheckpointedAt.Sub(t.Started)
-	case t.Spec.Checkpoint > 0: // Assume that it has checkpointed at its declared interval.
-		return ran - ran%t.Spec.Checkpoint
+	case t.CheckpointedAt > t.StartedAt:
+		return t.RunTimeBeforePark + t.CheckpointedAt.Sub(t.StartedAt)
+	case t.Spec.CheckpointInterval > 0: // Assume that it has checkpointed at its declared interval.
+		return ran - ran%t.Spec.CheckpointInterval
 	}
 	return 0
 }
 
 // unsavedWork is how much work the task would lose if it stopped now.
 func (t *Task) unsavedWork(now work.Time) time.Duration {
-	return now.Sub(t.Started) + t.RunTimeBeforePark - t.savedWork(now)
+	return now.Sub(t.StartedAt) + t.RunTimeBeforePark - t.savedWork(now)
 }
 
 // gpuTime converts a duration to GPU milliseconds on everything that the task holds.
@@ -81,14 +81,14 @@ func (t *Task) limitLeft() time.Duration {
 // A requeue at the time limit always does. With LimitPerAttempt so does any other, except for a resize or a move, which
 // continues the same attempt.
 func (t *Task) renewsLimit(code work.Code) bool {
-	return code == work.RunLimit || t.Spec.LimitPerAttempt && code != work.Resized && code != work.Moved
+	return code == work.TimeLimitReached || t.Spec.LimitPerAttempt && code != work.Resized && code != work.Migrated
 }
 
 // losesPosition reports whether a requeued task goes to the back of the queue. It does if a user requeued it, or if its
 // own timeout or retry reset its time limit; otherwise it could evade the pool's limit and keep the GPUs indefinitely.
 func (t *Task) losesPosition() bool {
 	code := t.Reason.Code
-	return code == work.Requeued || code == work.RunLimit || code == work.Retried && t.Spec.LimitPerAttempt
+	return code == work.Requeued || code == work.TimeLimitReached || code == work.Retried && t.Spec.LimitPerAttempt
 }
 
 // hasPoolLimit reports whether the time limit is the pool's. Only then is the task warned first.
@@ -97,7 +97,7 @@ func (t *Task) hasPoolLimit() bool { return t.runTimeLimit() != t.Spec.MaxRuntim
 // runDeadline is when a task reaches its time limit, or 0. A parked task has a deadline too, because it still holds
 // CPUs and memory: it must be woken within its remaining time.
 func (t *Task) runDeadline() work.Time {
-	since := t.Started
+	since := t.StartedAt
 	if t.State == work.Parked && !t.WakeRequested {
 		since = t.LastMovedAt // Parking counts as a move, so this is when it was parked.
 	} else if t.State != work.StateRunning {
@@ -107,7 +107,7 @@ func (t *Task) runDeadline() work.Time {
 	case t.runTimeLimit() == 0:
 		return 0
 	case t.hasPoolLimit(): // Never stop it before Warnings.Run, the deadline announced in its last warning.
-		return max(since.Add(t.limitLeft()), t.Warnings.Run)
+		return max(since.Add(t.limitLeft()), t.AnnouncedDeadlines.RunDeadline)
 	}
 	return since.Add(t.limitLeft())
 }
@@ -123,10 +123,10 @@ func (t *Task) describeLimit() string {
 // idleDeadline is when an idle task reaches its pool's idle limit, or 0.
 func (t *Task) idleDeadline() work.Time {
 	maxIdle := t.pool.timeLimit(t.Spec).MaxIdle
-	if maxIdle == 0 || t.Use.Kind != elastic.Idle {
+	if maxIdle == 0 || t.Utilisation.Kind != elastic.Idle {
 		return 0
 	}
-	return max(t.Use.Since.Add(maxIdle), t.Warnings.Idle)
+	return max(t.Utilisation.Since.Add(maxIdle), t.AnnouncedDeadlines.IdleDeadline)
 }
 
 // detachedDeadline is when an idle task with a detached terminal loses its GPUs, or 0.
@@ -134,12 +134,12 @@ func (t *Task) detachedDeadline() work.Time {
 	idleTimeout := t.pool.Elastic.IdleTimeout[classOf(t)]
 	if t.DetachedAt == 0 ||
 		idleTimeout == 0 ||
-		t.Use.Kind != elastic.Idle ||
+		t.Utilisation.Kind != elastic.Idle ||
 		t.Spec.OnIdle == work.IdleKeep ||
 		t.State != work.StateRunning {
 		return 0
 	}
-	return max(t.DetachedAt, t.Use.Since).Add(idleTimeout)
+	return max(t.DetachedAt, t.Utilisation.Since).Add(idleTimeout)
 }
 
 // warningLead is how long before a limit of d is reached the task is warned.

@@ -13,23 +13,23 @@ import (
 
 // drawPool draws the server's default pool, the examples of docs/scheduling.md on top of it, or random keys.
 func drawPool(r *rand.Rand) work.Pool {
-	p := work.Pool{TTL: time.Hour, MinRuntime: testMinRuntime, PreemptPerHour: 60, HostShare: 0.75, Capacity: 1000, BackPressure: 0.8, BacklogThreshold: 10,
+	p := work.Pool{TTL: time.Hour, MinRuntime: testMinRuntime, PreemptPerHour: 60, HostShare: 0.75, MaxQueueLength: 1000, BackPressureFraction: 0.8, BacklogThreshold: 10,
 		Booking: work.BookingRules{MaxDuration: 24 * time.Hour, MaxAdvance: 14 * 24 * time.Hour, MaxPerTenant: 3, UnusedTimeout: 15 * time.Minute}}
 	switch r.IntN(6) {
 	case 0:
 		p.HighPriority = work.HighPriorityRule{Restricted: true, Tenants: []string{"c"}}
 	case 1:
-		p.ReserveGPUs = 1
+		p.LatencyReserveGPUs = 1
 		p.TimeLimits = []work.TimeLimit{{Class: work.Interactive, MaxIdle: 2 * time.Hour}, {Tenants: []string{"c"}, MaxRun: 8 * time.Hour}, {MaxRun: 72 * time.Hour}}
 	case 2, 3:
 		p.Mode = pickOf(r, work.Dynamic, work.Dynamic, work.Dynamic, work.Static, work.Shadow)
 		p.OnKubernetes = r.IntN(10) == 0
-		p.Weight = new(pickOf(r, 0, 0.3, 1))
+		p.PriorityWeight = new(pickOf(r, 0, 0.3, 1))
 		p.TTL = pickOf(r, 0, 20*time.Minute)
 		p.MinRuntime = pickOf(r, 0, time.Minute, testMinRuntime)
 		p.PreemptPerHour = pickOf(r, 0, 3)
 		p.HostShare = pickOf(r, 0, 0.5, 0.75)
-		p.ReserveGPUs = pickOf(r, 0, 0, 0.5, 2)
+		p.LatencyReserveGPUs = pickOf(r, 0, 0, 0.5, 2)
 		p.CrossTenantTimeSlicing = r.IntN(3) == 0
 		p.PreemptLower = r.IntN(2) == 0
 		p.HighPriority.Restricted = r.IntN(4) == 0
@@ -48,7 +48,7 @@ func drawTenants(r *rand.Rand, p work.Pool, model string) []work.Tenant {
 	own := 1 + r.IntN(5)
 	all[0].GuaranteeGPUs = float64(own)
 	all[0].LimitGPUs = pickOf(r, 0, float64(own), 8)
-	all[1].GuaranteeGPUs = float64(r.IntN(int(8-p.ReserveGPUs) - own + 1))
+	all[1].GuaranteeGPUs = float64(r.IntN(int(8-p.LatencyReserveGPUs) - own + 1))
 	all[2].LimitGPUs = pickOf(r, 0, 0.5, 1, 2)
 	all[3].LimitModels = pickOf(r, nil, map[string]float64{model: 4})
 	all[3].Weight = pickOf(r, 0, 5.0)
@@ -64,7 +64,7 @@ func (n *neighbourhood) rarerOptions(s *work.Spec) {
 	case 1:
 		s.TTL = pickOf(r, -1, n.minutes(30))
 	case 2:
-		s.Rank, s.Preempts = r.Int32(), pickOf(r, work.PreemptLower, work.PreemptNever)
+		s.SubPriority, s.Preempts = r.Int32(), pickOf(r, work.PreemptLower, work.PreemptNever)
 	case 3:
 		s.Begin = n.now.Add(n.minutes(30))
 	case 4:
@@ -82,13 +82,13 @@ func (n *neighbourhood) rarerOptions(s *work.Spec) {
 func TestTenancyDrawsEveryOption(t *testing.T) {
 	notDrawn := strings.Fields(strings.Join([]string{
 		// These reach only the runner or the user.
-		"Spec.Dir Spec.Env Spec.Secrets Spec.Key Spec.Trace Spec.User Spec.Shell Spec.Webhook Spec.Scripts Spec.SignalLeaderOnly Spec.Container Spec.Streams Elastic.Signal",
+		"Spec.Dir Spec.Env Spec.Secrets Spec.IdempotencyKey Spec.Trace Spec.User Spec.ShellEnvName Spec.Webhook Spec.Scripts Spec.SignalLeaderOnly Spec.Container Spec.Streams Elastic.Signal",
 		// These keep a task out of the queue, as Begin and Hold do.
 		"Spec.After Spec.AfterAny Spec.AfterFailure Spec.AfterEach",
 		// A user cannot set these, or they have no effect without an admin's exemption.
-		"Spec.RuntimeLimitExempt Spec.PoolTTL Spec.Adopted Spec.InferredGang Request.QuotaMilli Elastic.Labels",
+		"Spec.RuntimeLimitExempt Spec.TTLIsPoolDefault Spec.AdoptedWorkload Spec.InferredGang Request.QuotaOnlyMilli Elastic.Labels",
 		// These choose among hosts, models and pools, and a guarantee promises none in particular.
-		"Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.Position Pool.Successors",
+		"Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.ConfigPosition Pool.Successors",
 	}, " "))
 	n, drawn := newTenancy(1, nil), map[string]bool{}
 	for range 2000 {

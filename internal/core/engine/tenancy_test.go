@@ -103,7 +103,7 @@ func (n *tenancy) checkWaits() {
 		}
 	}
 	for _, t := range n.mine {
-		switch waited := n.now.Sub(max(t.Queued, n.beyondAt)); {
+		switch waited := n.now.Sub(max(t.QueuedAt, n.beyondAt)); {
 		case t.State == work.Queued && t.Spec.Request.MemMiB > 0 && float64(memory) > guarantee*(64<<10):
 			n.beyondAt = n.now
 		case t.State == work.Queued && guarantee > 0:
@@ -117,7 +117,7 @@ func (n *tenancy) checkWaits() {
 		n.checkReason(t)
 		// A task that borrows has nothing to lend. Where there are guarantees, only tenant a never borrows them.
 		if !n.told[t.ID] && (guarantee == 0 || t.Spec.Tenant == "a") {
-			n.expect("wake", n.now.Sub(t.Queued) <= borrowerGrace+urgentSearchInterval+testGrace, t)
+			n.expect("wake", n.now.Sub(t.QueuedAt) <= borrowerGrace+urgentSearchInterval+testGrace, t)
 		}
 	}
 }
@@ -125,7 +125,7 @@ func (n *tenancy) checkWaits() {
 func (n *tenancy) observe(fact Fact) {
 	t := n.e.tasks[TaskOf(fact)]
 	switch f := fact.(type) {
-	case Reserved:
+	case ReservationSet:
 		n.promised[t.ID] = len(f.Parts) > 0
 	case Placed:
 		n.checkLimit(t)
@@ -140,7 +140,7 @@ func (n *tenancy) observe(fact Fact) {
 		if t == n.newcomer && f.State.Terminal() {
 			n.expect("first task", f.State != work.Expired, t)
 		}
-	case Closing:
+	case LeaseClosing:
 		byOwnTenant := strings.Contains(f.Reason.Msg, "preempted by task") // Other tenants' tasks are never named.
 		if f.Reason.Code == work.Preempted && !byOwnTenant && !n.e.quota.AnyGuarantee() {
 			n.expect("no restart", n.told[t.ID], t)
@@ -158,7 +158,7 @@ func (n *tenancy) checkLimit(t *Task) {
 	var cpu int64
 	for _, l := range n.e.Leases() {
 		for _, p := range l.Parts {
-			if l.task.Spec.Tenant != t.Spec.Tenant || p.Phase == PhaseFreed || l.task.Spec.Request.HostOnly() {
+			if l.task.Spec.Tenant != t.Spec.Tenant || p.Phase == PhaseFreed || l.task.Spec.Request.NeedsNoGPU() {
 				continue
 			}
 			cpu += p.CPUMilli
@@ -177,7 +177,7 @@ func (n *tenancy) checkLimit(t *Task) {
 	if x.LimitGPUs > 0 {
 		kept = max(kept, int(cpu/8))
 	}
-	n.expect("limit", gpus(kept) <= math.Ceil(x.LimitGPUs+x.LimitModels[n.model]), t)
+	n.expect("limit", milliToGPUs(kept) <= math.Ceil(x.LimitGPUs+x.LimitModels[n.model]), t)
 }
 
 // checkTurn verifies that a whole GPU goes past a waiting newcomer only by a right, or to a tenant that has used as little.
@@ -191,7 +191,7 @@ func (n *tenancy) checkTurn(t *Task, f Placed) {
 		return n.e.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g)
 	}) ||
 		slices.ContainsFunc(t.pool.Reservations, func(r *Reservation) bool { return !r.inForce })
-	byRule := n.e.quota.Guarantee(t.Spec.Tenant) > 0 || n.pool.HighPriority.Restricted && t.Spec.Priority == work.High || n.pool.ReserveGPUs > 0 && t.Spec.Class.LatencySensitive()
+	byRule := n.e.quota.Guarantee(t.Spec.Tenant) > 0 || n.pool.HighPriority.Restricted && t.Spec.Priority == work.High || n.pool.LatencyReserveGPUs > 0 && t.Spec.Class.LatencySensitive()
 	n.expect("turn", used < 0.001 || f.ResumedFromEpoch != 0 || n.promised[t.ID] || setAside || byRule, waits)
 }
 
@@ -214,11 +214,11 @@ func (n *tenancy) checkReason(t *Task) {
 		}
 	case work.WaitGuarantee:
 		holds = t.nonPreemptible() && n.e.quota.AnyGuarantee()
-	case work.WaitReserve:
-		holds = n.pool.ReserveGPUs > 0 && !t.Spec.Class.LatencySensitive()
-	case work.WaitReserved:
+	case work.WaitLatencyReserve:
+		holds = n.pool.LatencyReserveGPUs > 0 && !t.Spec.Class.LatencySensitive()
+	case work.WaitOwnReservation:
 		holds = n.promised[t.ID]
-	case work.WaitBooked:
+	case work.WaitOtherTenantBooking:
 		holds = slices.ContainsFunc(n.e.Bookings(), func(b work.Booking) bool { return b.Tenant != tenant.Name })
 	case work.WaitTurn:
 		holds = !strings.Contains(why.Msg, "is next in the queue") && (len(t.pool.Reservations) > 0 || t.HoldsResources())
@@ -261,9 +261,9 @@ func TestTenancyMutations(t *testing.T) {
 	for promise, mutation := range map[string]mutator{ // map order is irrelevant: the iterations are independent
 		"guarantee":   after(func(e *Engine, _ PoolSet) { e.pools.all[0].MinRuntime = time.Hour }),
 		"limit":       after(func(e *Engine, f TenantSet) { e.quota.Tenant(f.Tenant.Name).LimitGPUs *= 2 }),
-		"wake":        after(func(e *Engine, _ Woken) { clear(e.leases.lendersByGPU) }),
+		"wake":        after(func(e *Engine, _ WakeRequested) { clear(e.leases.parkedTasksByGPU) }),
 		"turn":        after(func(e *Engine, _ PoolSet) { e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare } }),
-		"first task":  after(func(_ *Engine, f Submitted) { f.Spec.PoolTTL = false }),
+		"first task":  after(func(_ *Engine, f Submitted) { f.Spec.TTLIsPoolDefault = false }),
 		"no restart":  after(func(e *Engine, f Booked) { e.bookings.Get(f.Booking.ID).GPUs = []int{0, 1, 2, 3, 4, 5, 6, 7} }),
 		"true reason": after(func(e *Engine, _ Submitted) { e.pools.markScheduled(e.pools.all[0]) }),
 	} {

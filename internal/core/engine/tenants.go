@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// ConfigureTenants atomically applies the tenants in the configuration file. The entry named work.AnyTenant holds the
+// ConfigureTenants atomically applies the tenants in the configuration file. The entry named work.TenantDefaultsName holds the
 // default quotas for new tenants. A tenant that is no longer listed reverts to the defaults. Unlisted tenants that were
 // set through the API are not changed.
 type ConfigureTenants struct {
@@ -27,7 +27,7 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 			return err
 		}
 		listed[t.Name] = true
-		if t.Name == work.AnyTenant {
+		if t.Name == work.TenantDefaultsName {
 			defaults = t
 		}
 	}
@@ -37,20 +37,20 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 	for _, old := range am.quota.Tenants() {
 		if !listed[old.Name] && (old.Source == work.FromConfig || old.Source == work.FromDefaults) {
 			var limit float64
-			if old.Owner != "" { // It is a Unix user's tenant.
+			if old.UnixAccount != "" { // It is a Unix user's tenant.
 				limit = ev.UserLimitGPUs
 			}
-			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, Owner: old.Owner, LimitGPUs: limit})
+			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, UnixAccount: old.UnixAccount, LimitGPUs: limit})
 			t.Source = work.FromDefaults
 			am.storeTenant(t)
 		}
 	}
 	for _, t := range ev.Tenants {
 		if old := am.quota.Tenant(t.Name); old != nil {
-			t.Owner = old.Owner
+			t.UnixAccount = old.UnixAccount
 		}
 		t.Source = work.FromConfig
-		if t.Name != work.AnyTenant {
+		if t.Name != work.TenantDefaultsName {
 			am.storeTenant(t)
 		}
 	}

@@ -21,21 +21,21 @@ import (
 // Its timer is set as if the stopwatch never stopped, and checkTTL looks at the actual reading when the timer fires.
 type ttlPolicy struct {
 	*step
-	bookings   *booking.Calendar
-	pools      *poolStore
-	leases     *leaseStore
-	placer     *placer
-	explainer  *explainer
-	lines      map[lineKey]*stopwatch // of the lines that have tasks with a TTL
-	stale      bool                   // something changed since the last update
-	nextUpdate work.Time              // earliest next update while updates are rate-limited
+	bookings    *booking.Calendar
+	pools       *poolStore
+	leases      *leaseStore
+	placer      *placer
+	explainer   *explainer
+	stopwatches map[stopwatchKey]*stopwatch // of the lines that have tasks with a TTL
+	stale       bool                        // something changed since the last update
+	nextUpdate  work.Time                   // earliest next update while updates are rate-limited
 }
 
-// While there are more than exactTTLUpTo leases and lines, the stopwatches are updated once per
+// While there are more than maxItemsForExactTTL leases and lines, the stopwatches are updated once per
 // ttlResolution instead of after every change, which keeps the cost of a Step independent of them.
 const (
-	exactTTLUpTo  = 256
-	ttlResolution = time.Second
+	maxItemsForExactTTL = 256
+	ttlResolution       = time.Second
 )
 
 // stopwatch measures how long the tasks of a line have been blocked by other tenants.
@@ -56,15 +56,15 @@ func (w *stopwatch) read(now work.Time) time.Duration {
 
 // ttlUse is how much of its TTL a queued task has used.
 type ttlUse struct {
-	watch  *stopwatch    // nil until the task is runnable: an array's limit may hold it back
-	offset time.Duration // the used time is watch's reading plus this
-	queued work.Time     // the Task.Queued of the wait that is being measured
-	due    work.Time     // when its timer fires
+	stopwatch *stopwatch    // nil until the task is runnable: an array's limit may hold it back
+	offset    time.Duration // the used time is watch's reading plus this
+	queuedAt  work.Time     // the Task.Queued of the wait that is being measured
+	due       work.Time     // when its timer fires
 }
 
-type lineKey struct {
-	pool *pool
-	kind queue.Kind
+type stopwatchKey struct {
+	pool        *pool
+	subQueueKey queue.SubQueueKey
 }
 
 // mayExpire reports whether a task is subject to a TTL. A task that has already run, or for which others are being
@@ -72,24 +72,24 @@ type lineKey struct {
 func (t *Task) mayExpire() bool {
 	r := t.reservation()
 	return t.State == work.Queued && t.inQueue && t.Spec.TTL > 0 &&
-		t.Started == 0 && // It has never run.
-		(r == nil || (!r.preempts() && !t.Spec.PoolTTL)) // No reservation suspends its TTL.
+		t.StartedAt == 0 && // It has never run.
+		(r == nil || (!r.preempts() && !t.Spec.TTLIsPoolDefault)) // No reservation suspends its TTL.
 }
 
 // ttlUsed is how long a task has waited for other tenants since it was last queued.
 func (t *Task) ttlUsed(now work.Time) time.Duration {
 	switch {
-	case t.ttl.queued != t.Queued: // The record is of an earlier wait.
+	case t.ttl.queuedAt != t.QueuedAt: // The record is of an earlier wait.
 		return 0
-	case t.ttl.watch == nil:
+	case t.ttl.stopwatch == nil:
 		return t.ttl.offset
 	}
-	return t.ttl.offset + t.ttl.watch.read(now)
+	return t.ttl.offset + t.ttl.stopwatch.read(now)
 }
 
-// Expires is when a task expires if it goes on waiting for other tenants. It is 0 while its TTL is not counting.
-func (t *Task) Expires() work.Time {
-	w := t.ttl.watch
+// QueueExpiresAt is when a task expires if it goes on waiting for other tenants. It is 0 while its TTL is not counting.
+func (t *Task) QueueExpiresAt() work.Time {
+	w := t.ttl.stopwatch
 	if !t.mayExpire() || w == nil || !w.running || w.isExempt(t) {
 		return 0
 	}
@@ -98,7 +98,7 @@ func (t *Task) Expires() work.Time {
 
 // restartTTLs gives every queued task its whole TTL after recovery.
 func (tt *ttlPolicy) restartTTLs() {
-	tt.lines = map[lineKey]*stopwatch{}
+	tt.stopwatches = map[stopwatchKey]*stopwatch{}
 	tt.stale = true
 	tt.nextUpdate = 0
 	tt.pools.ttlPending.reset()
@@ -115,16 +115,16 @@ func (tt *ttlPolicy) updateTTLs() {
 			tt.ensureStopwatch(t)
 		}
 	}
-	if len(tt.lines) == 0 {
+	if len(tt.stopwatches) == 0 {
 		return
 	}
 	changed := len(tt.out.Facts) > 0 || slices.ContainsFunc(tt.pools.all, func(p *pool) bool { return p.scheduled })
 	if !changed && !tt.stale {
 		return
 	}
-	if len(tt.leases.byKey)+len(tt.lines) > exactTTLUpTo && tt.now < tt.nextUpdate {
+	if len(tt.leases.byKey)+len(tt.stopwatches) > maxItemsForExactTTL && tt.now < tt.nextUpdate {
 		if !tt.stale {
-			tt.timers.Add(tt.nextUpdate, timer.TTLClocks, work.Owner{})
+			tt.timers.Add(tt.nextUpdate, timer.TTLStopwatches, work.Owner{})
 		}
 		tt.stale = true
 		return
@@ -132,11 +132,11 @@ func (tt *ttlPolicy) updateTTLs() {
 	tt.stale = false
 	tt.nextUpdate = tt.now.Add(ttlResolution)
 	byTenant := map[string][]*Task{}
-	for key := range tt.lines { // map order is irrelevant: each line is judged by itself
-		if l := key.pool.queue.Line(key.kind); l != nil {
+	for key := range tt.stopwatches { // map order is irrelevant: each line is judged by itself
+		if l := key.pool.queue.SubQueue(key.subQueueKey); l != nil {
 			byTenant[l.Tenant] = append(byTenant[l.Tenant], tt.tasks[l.First().ID])
 		} else {
-			delete(tt.lines, key)
+			delete(tt.stopwatches, key)
 		}
 	}
 	tt.findBlocked(byTenant, tt.setBlocked)
@@ -145,33 +145,33 @@ func (tt *ttlPolicy) updateTTLs() {
 // ensureStopwatch creates the stopwatch of t's line if necessary, and attaches t to it. Tasks of a throttled array are
 // attached later, by setBlocked, when the array may start them.
 func (tt *ttlPolicy) ensureStopwatch(t *Task) {
-	key := lineKey{t.pool, t.kind}
-	w := tt.lines[key]
+	key := stopwatchKey{t.pool, t.subQueueKey}
+	w := tt.stopwatches[key]
 	if w == nil {
 		w = &stopwatch{isExempt: tt.isExempt}
-		tt.lines[key] = w
+		tt.stopwatches[key] = w
 	}
-	if t.kind.Array == 0 {
+	if t.subQueueKey.Array == 0 {
 		tt.attach(w, t)
 	}
 }
 
 // attach starts measuring t's TTL with w.
 func (tt *ttlPolicy) attach(w *stopwatch, t *Task) {
-	if t.ttl.watch == nil && t.mayExpire() {
-		t.ttl = ttlUse{watch: w, offset: t.ttlUsed(tt.now) - w.read(tt.now), queued: t.Queued}
+	if t.ttl.stopwatch == nil && t.mayExpire() {
+		t.ttl = ttlUse{stopwatch: w, offset: t.ttlUsed(tt.now) - w.read(tt.now), queuedAt: t.QueuedAt}
 		tt.armTTL(t)
 	}
 }
 
 // setBlocked starts or stops the stopwatch of the line whose first task is given.
 func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
-	w := tt.lines[lineKey{first.pool, first.kind}]
+	w := tt.stopwatches[stopwatchKey{first.pool, first.subQueueKey}]
 	w.total = w.read(tt.now)
 	w.since = tt.now
 	w.running = blocked
-	line := first.pool.queue.Line(first.kind)
-	detached := func(t *Task) bool { return t.ttl.watch != w || !t.mayExpire() }
+	line := first.pool.queue.SubQueue(first.subQueueKey)
+	detached := func(t *Task) bool { return t.ttl.stopwatch != w || !t.mayExpire() }
 	if !blocked {
 		if len(w.dormant) > 2*line.Len() { // Most entries are stale, so compact the list.
 			w.dormant = slices.DeleteFunc(w.dormant, detached)
@@ -185,8 +185,8 @@ func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
 	}
 	w.dormant = nil
 	// In a throttled array, the TTL counts only for the tasks that the array's limit would let start.
-	if a := tt.arrays[first.kind.Array]; a != nil {
-		for _, x := range line.Items()[:min(line.Len(), a.slots())] {
+	if a := tt.arrays[first.subQueueKey.Array]; a != nil {
+		for _, x := range line.Items()[:min(line.Len(), a.freeSlots())] {
 			tt.attach(w, tt.tasks[x.ID])
 		}
 	}
@@ -202,7 +202,7 @@ func (tt *ttlPolicy) armTTL(t *Task) {
 // checkTTL expires a task whose timer has fired, if it has used up its TTL.
 func (tt *ttlPolicy) checkTTL(t *Task) {
 	t.ttl.due = 0
-	switch w := t.ttl.watch; {
+	switch w := t.ttl.stopwatch; {
 	case !w.running:
 		w.dormant = append(w.dormant, t)
 	case t.ttlUsed(tt.now) < t.Spec.TTL:
@@ -221,16 +221,16 @@ func (tt *ttlPolicy) checkTTL(t *Task) {
 // task is exempt if it is its tenant's first in the queue, or if it and the tenant's tasks ahead of it fit within the
 // tenant's fair share.
 func (tt *ttlPolicy) isExempt(t *Task) bool {
-	if !t.Spec.PoolTTL {
+	if !t.Spec.TTLIsPoolDefault {
 		return false
 	}
 	// A task's size is the largest of its GPUs (Closed), CPU and memory, each expressed in thousandths of a GPU.
 	size := func(t *Task) int {
 		need := tt.pools.quota.Demand(t.pool.Name, tt.demandOf(t))
-		return max(need.Closed, need.CPU, need.Memory, 1)
+		return max(need.BlockedMilli, need.CPUAsGPUMilli, need.MemoryAsGPUMilli, 1)
 	}
-	ahead := 0                               // the total size of the tenant's tasks that are ahead of t
-	for l := range t.pool.queue.AllLines() { // map order is irrelevant: a sum of whole numbers
+	ahead := 0                                   // the total size of the tenant's tasks that are ahead of t
+	for l := range t.pool.queue.AllSubQueues() { // map order is irrelevant: a sum of whole numbers
 		if l.Tenant == t.Spec.Tenant {
 			n, _ := slices.BinarySearchFunc(l.Items(), t.item, queue.Item.Compare)
 			ahead += n * size(tt.tasks[l.First().ID])
@@ -249,11 +249,11 @@ func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Tas
 	for tenant, tasks := range byTenant { // map order is irrelevant: each iteration undoes its changes
 		// First report and drop the tasks that other tenants cannot be blocking, which needs no search.
 		tasks = slices.DeleteFunc(tasks, func(t *Task) bool {
-			contends := tt.contends(t)
-			if !contends {
+			mayBeBlocked := tt.mayBeBlockedByOthers(t)
+			if !mayBeBlocked {
 				report(t, false)
 			}
-			return !contends
+			return !mayBeBlocked
 		})
 		if len(tasks) == 0 {
 			continue
@@ -269,8 +269,8 @@ func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Tas
 	}
 }
 
-// contends reports whether a task waits for something that another tenant could be holding.
-func (tt *ttlPolicy) contends(t *Task) bool {
+// mayBeBlockedByOthers reports whether a task waits for something that another tenant could be holding.
+func (tt *ttlPolicy) mayBeBlockedByOthers(t *Task) bool {
 	p := t.pool
 	if !tt.othersUse(p, t.Spec.Tenant) {
 		return false
@@ -282,7 +282,7 @@ func (tt *ttlPolicy) contends(t *Task) bool {
 
 // othersUse reports whether any other tenant holds, has reserved or has booked something in a pool.
 func (tt *ttlPolicy) othersUse(p *pool, tenant string) bool {
-	_, holding := p.shares.Others(tenant)
+	_, holding := p.shares.CountOtherTenants(tenant)
 	return holding > 0 || p.parked > 0 ||
 		slices.ContainsFunc(p.Reservations, func(r *Reservation) bool { return tt.tasks[r.Task].Spec.Tenant != tenant }) ||
 		slices.ContainsFunc(tt.bookings.All(), func(b *booking.Entry) bool { return b.Pool == p.Name && b.Tenant != tenant })
@@ -326,12 +326,12 @@ func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func())
 // fits reports whether t fits on the GPUs that other tenants neither hold nor have booked. For a non-preemptible task,
 // it also excludes the GPUs lent by their parked tasks.
 func (tt *ttlPolicy) fits(t *Task) bool {
-	defer tt.hide(tt.placer.bookedGPUs(t))()
+	defer tt.hideFromPlacement(tt.placer.bookedGPUs(t))()
 	ofOtherTenant := func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }
 	lentByOthers := slices.DeleteFunc(tt.placer.forbiddenLentGPUs(t), func(g int) bool {
-		return !slices.ContainsFunc(tt.leases.lendersByGPU[g], ofOtherTenant)
+		return !slices.ContainsFunc(tt.leases.parkedTasksByGPU[g], ofOtherTenant)
 	})
-	defer tt.hide(lentByOthers)()
+	defer tt.hideFromPlacement(lentByOthers)()
 	return tt.cluster.Find(tt.placer.query(t)) != nil
 }
 
@@ -364,17 +364,17 @@ type Expiry struct {
 // Expiring lists, in no order, the first task to expire of each line whose TTL is counting. It
 // costs a walk over those lines.
 func (e *Engine) Expiring() (out []Expiry) {
-	for key, w := range e.ttl.lines { // map order is irrelevant: callers are promised none
-		line := key.pool.queue.Line(key.kind)
+	for key, w := range e.ttl.stopwatches { // map order is irrelevant: callers are promised none
+		line := key.pool.queue.SubQueue(key.subQueueKey)
 		if line == nil || !w.running {
 			continue
 		}
 		first := Expiry{Pool: key.pool.Name, Priority: line.Priority, At: never}
 		for _, x := range line.Items() {
 			// Compare the times first, because Expires may have to walk all lines.
-			if t := e.tasks[x.ID]; e.now.Add(t.Spec.TTL-t.ttlUsed(e.now)) < first.At && t.Expires() != 0 {
+			if t := e.tasks[x.ID]; e.now.Add(t.Spec.TTL-t.ttlUsed(e.now)) < first.At && t.QueueExpiresAt() != 0 {
 				first.TTL = t.Spec.TTL
-				first.At = t.Expires()
+				first.At = t.QueueExpiresAt()
 			}
 		}
 		if first.At != never {

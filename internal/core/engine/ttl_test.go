@@ -26,8 +26,8 @@ func (o *ttlOracle) see(Fact) {
 	o.at, o.blocked = o.e.now, o.blocked[:0]
 	holders, free := map[string]bool{}, false
 	for _, g := range o.e.GPUs() {
-		free = free || len(g.Held) == 0
-		for _, h := range g.Held {
+		free = free || len(g.Allocations) == 0
+		for _, h := range g.Allocations {
 			holders[h.Tenant] = true
 		}
 	}
@@ -73,7 +73,7 @@ func playTTL(seed uint64, gpus int, tenants []string) (expired, spared int, err 
 			expired++
 		case t.State != work.Succeeded || waited > t.Spec.TTL:
 			return 0, 0, fmt.Errorf("task %d is %s after waiting %s for other tenants, with a TTL of %s", t.ID, t.State, waited, t.Spec.TTL)
-		case t.Started.Sub(t.Submitted) > t.Spec.TTL:
+		case t.StartedAt.Sub(t.Submitted) > t.Spec.TTL:
 			spared++
 		}
 	}
@@ -99,7 +99,7 @@ func TestTTLCountsOtherTenants(t *testing.T) {
 
 // TestTTLInLargePool: where stopwatches are updated once a second, a TTL is off by no more than that.
 func TestTTLInLargePool(t *testing.T) {
-	const hosts = exactTTLUpTo/8 + 1
+	const hosts = maxItemsForExactTTL/8 + 1
 	m := newHarness(1, Config{Models: testModels}, nil)
 	m.setUp(work.Pool{TTL: time.Hour}, hosts, 8, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 	one := func(tenant string) work.Spec { return work.Spec{Tenant: tenant, Request: work.Request{GPUs: 1}} }
@@ -111,15 +111,15 @@ func TestTTLInLargePool(t *testing.T) {
 	own, other := m.submit(one("a"), time.Minute), m.submit(impatient, time.Minute)
 	start := m.now
 	m.pass(start.Add(time.Minute))
-	if x := m.e.Expiring(); len(x) != 1 || x[0].At != m.e.Task(other).Expires() || x[0].TTL != time.Hour {
+	if x := m.e.Expiring(); len(x) != 1 || x[0].At != m.e.Task(other).QueueExpiresAt() || x[0].TTL != time.Hour {
 		t.Errorf("got %+v, want only the task behind another tenant to be expiring", x)
 	}
 	m.pass(start.Add(4 * time.Hour))
 	if x := m.e.Task(other); x.State != work.Expired || x.Ended.Sub(start) < time.Hour || x.Ended.Sub(start) > time.Hour+ttlResolution {
 		t.Errorf("the task behind another tenant is %s after %s", x.State, x.Ended.Sub(start))
 	}
-	if x := m.e.Task(own); x.State != work.Queued || x.Expires() != 0 {
-		t.Errorf("the task behind its own tenant is %s and expires at %s", x.State, x.Expires().Text())
+	if x := m.e.Task(own); x.State != work.Queued || x.QueueExpiresAt() != 0 {
+		t.Errorf("the task behind its own tenant is %s and expires at %s", x.State, x.QueueExpiresAt().Text())
 	}
 }
 

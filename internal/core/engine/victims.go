@@ -20,16 +20,16 @@ import (
 // Entitlement decides who may be a victim; cost only chooses among those.
 //
 //	preemptor                      victim                           action               rule
-//	any                            an idle task                     park or requeue      ifIdle
-//	needs a share of a GPU         its tenant's lightly used task   shrink in place      ifShrinkable
-//	any, in a dynamic pool         a task that agreed to restarts   restart or move      ifRestartable
-//	within its guaranteed quota    a tenant above its own           requeue              ifEntitled
-//	its pool has lent GPUs         a borrower from another pool     requeue              ifEntitled
-//	its reservation is due         a task that backfilled it        requeue              ifEntitled
-//	may preempt by priority        its tenant's lower priorities    requeue              ifEntitled
-//	a parked task that was woken   a borrower on its host           park or requeue      ifEntitled
+//	any                            an idle task                     park or requeue      considerIdle
+//	needs a share of a GPU         its tenant's lightly used task   shrink in place      considerShrink
+//	any, in a dynamic pool         a task that agreed to restarts   restart or move      considerRestart
+//	within its guaranteed quota    a tenant above its own           requeue              considerByEntitlement
+//	its pool has lent GPUs         a borrower from another pool     requeue              considerByEntitlement
+//	its reservation is due         a task that backfilled it        requeue              considerByEntitlement
+//	may preempt by priority        its tenant's lower priorities    requeue              considerByEntitlement
+//	a parked task that was woken   a borrower on its host           park or requeue      considerByEntitlement
 //
-// A victim of ifEntitled that is not running yet costs nothing (ifStarting). rights.go has the searches that
+// A victim of considerByEntitlement that is not running yet costs nothing (considerStarting). rights.go has the searches that
 // follow when these rules find no victims.
 //
 // A candidate is a recall.Candidate. Its Cost is in GPU milliseconds, mostly of work that would be lost. "Milli" means
@@ -37,19 +37,19 @@ import (
 
 // preemptor is a queued task that is searching for victims.
 type preemptor struct {
-	pe               *preemption
-	task             *Task
-	woken            bool      // it was parked, and has a claim on GPUs of its host
-	underQuota       bool      // it may reclaim its tenant's guaranteed quota
-	reclaimsLoan     bool      // tasks of other pools run on its pool's GPUs
-	mayResize        bool      // running tasks may be shrunk or restarted for it
-	backfilled       bool      // tasks have backfilled its reservation
-	hasLowerPriority bool      // its tenant has lower-priority tasks that it may preempt
-	byPriority       bool      // the current search includes those tasks
-	lastResort       bool      // this search goes further to honour the guarantee; see reclaimAsLastResort
-	sawProtected     bool      // a victim was rejected only for its minimum run time
-	hosts            []int     // where to search; nil means the whole pool
-	retryAt          work.Time // the earliest time at which a rejected candidate becomes eligible
+	preemption              *preemption
+	task                    *Task
+	woken                   bool      // it was parked, and has a claim on GPUs of its host
+	withinGuarantee         bool      // it may reclaim its tenant's guaranteed quota
+	reclaimsLoan            bool      // tasks of other pools run on its pool's GPUs
+	mayResize               bool      // running tasks may be shrunk or restarted for it
+	reservationOverstayed   bool      // tasks have backfilled its reservation
+	hasLowerPriorityVictims bool      // its tenant has lower-priority tasks that it may preempt
+	includeLowerPriority    bool      // the current search includes those tasks
+	lastResort              bool      // this search goes further to honour the guarantee; see reclaimAsLastResort
+	blockedByMinRuntime     bool      // a victim was rejected only for its minimum run time
+	hosts                   []int     // where to search; nil means the whole pool
+	retryAt                 work.Time // the earliest time at which a rejected candidate becomes eligible
 }
 
 const (
@@ -73,23 +73,23 @@ const (
 // no candidates. Searches by quota, loan or resizing are costly, so they wait for nextPreemptAt.
 func (pe *preemption) newPreemptor(t *Task) *preemptor {
 	p := t.pool
-	if r := t.reservation(); r != nil && r.preempts() || p.requestOf(t).HostOnly() {
+	if r := t.reservation(); r != nil && r.preempts() || p.requestOf(t).NeedsNoGPU() {
 		return nil
 	}
-	x := preemptor{pe: pe, task: t, woken: t.State == work.Parked, retryAt: never}
+	x := preemptor{preemption: pe, task: t, woken: t.State == work.Parked, retryAt: never}
 	switch {
 	case x.woken:
-		x.underQuota = pe.mayClaimQuota(t)
+		x.withinGuarantee = pe.mayClaimQuota(t)
 		return new(x)
 	case pe.now >= t.nextPreemptAt:
-		x.underQuota = pe.mayClaimQuota(t)
+		x.withinGuarantee = pe.mayClaimQuota(t)
 		x.reclaimsLoan = p.borrowers > 0
-		x.mayResize = p.partitions(t.Spec.Tenant) && len(p.resizable) > 0
-		x.hasLowerPriority = len(pe.lowerPriorityLeases(t)) > 0
+		x.mayResize = p.slicesGPUsFor(t.Spec.Tenant) && len(p.resizable) > 0
+		x.hasLowerPriorityVictims = len(pe.lowerPriorityLeases(t)) > 0
 	}
-	overstaying := x.overstayingHosts()
-	x.backfilled = len(overstaying) > 0
-	if x.underQuota || x.reclaimsLoan || x.hasLowerPriority {
+	overstaying := x.hostsWithBackfillOverrun()
+	x.reservationOverstayed = len(overstaying) > 0
+	if x.withinGuarantee || x.reclaimsLoan || x.hasLowerPriorityVictims {
 		return new(x)
 	}
 	x.hosts = x.candidateHosts(overstaying)
@@ -109,38 +109,38 @@ func (pe *preemption) mayClaimQuota(t *Task) bool {
 // chooseVictims returns the cheapest victims and the capacity that they free. It fails if there are none, if the task
 // may not hold that capacity, or if they would exceed the pool's hourly limit on preemptions by quota.
 func (x *preemptor) chooseVictims() (recall.Plan, bool) {
-	pe, t := x.pe, x.task
+	pe, t := x.preemption, x.task
 	plan, ok := x.search(pe.placer.query(t))
 	if !ok || pe.placer.guarantees.whyForbidden(t, plan.Parts).Code != "" {
 		return recall.Plan{}, false
 	}
 	byQuota := 0
 	for _, r := range plan.Victims {
-		if v := pe.tasks[r.Task]; x.reclaims(r) && !pe.borrows(v.lease) {
+		if v := pe.tasks[r.Task]; x.isQuotaOrLoanVictim(r) && !pe.borrows(v.lease) {
 			byQuota++
 		}
 	}
 	if !t.mayPreemptMore(byQuota, pe.now) {
-		x.retryNoLaterThan(t.hourlyLimitEnds())
+		x.retryNoLaterThan(t.exemptFromHourlyLimitAt())
 		return recall.Plan{}, false
 	}
 	return plan, true
 }
 
-// reclaims reports whether a victim is preempted for a guaranteed quota or as a borrower from another pool.
-func (x *preemptor) reclaims(r recall.Victim) bool {
-	return r.Action == work.MovePreempt && !x.woken && !x.preemptsUnconditionally(x.pe.tasks[r.Task])
+// isQuotaOrLoanVictim reports whether a victim is preempted for a guaranteed quota or as a borrower from another pool.
+func (x *preemptor) isQuotaOrLoanVictim(r recall.Victim) bool {
+	return r.Action == work.MovePreempt && !x.woken && !x.preemptsUnconditionally(x.preemption.tasks[r.Task])
 }
 
 // search finds the cheapest victims that make q fit. For a woken task it searches only the host of that task.
 func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
-	pe, t := x.pe, x.task
+	pe, t := x.preemption, x.task
 	defer pe.placer.hideForbidden(t)()
 	params := recall.SearchParams{Query: q, Hosts: x.hosts, MaxVictimPriority: work.High, CandidateFor: x.candidate} // any priority
 	if x.woken {
 		params.Query = pe.placer.wakeQuery(t)
 	}
-	if x.underQuota {
+	if x.withinGuarantee {
 		defer pe.assumePendingChanges()()
 		params.Allows = x.quotasAllow
 	}
@@ -164,13 +164,13 @@ func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 
 // candidate reports whether a lease may be preempted, and the cheapest action that the rules allow.
 func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
-	pe := x.pe
+	pe := x.preemption
 	l := pe.leaseAt(o.Task, o.Epoch)
-	if l == nil || pe.protected[o.Task] && !l.Closing {
+	if l == nil || pe.pdbProtected[o.Task] && !l.Closing {
 		return recall.Candidate{}, false
 	}
-	// OutsideQuota means that the guaranteed quota of the victim's tenant does not protect it. Rules may clear it.
-	c := recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, OutsideQuota: true}
+	// UnprotectedByQuota means that the guaranteed quota of the victim's tenant does not protect it. Rules may clear it.
+	c := recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, UnprotectedByQuota: true}
 	switch releasing, suspended := l.releasing(); {
 	case releasing:
 		c.Cost = x.crowdingCost(l)
@@ -178,14 +178,14 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 			excludeHostResources(c.Parts)
 		}
 		// Any preemptor may count on GPUs that parking frees. For other releases it needs an entitlement.
-		return c, suspended || x.woken || x.underQuota || x.reclaimsLoan || x.backfilled || x.byPriority
+		return c, suspended || x.woken || x.withinGuarantee || x.reclaimsLoan || x.reservationOverstayed || x.includeLowerPriority
 	case x.lastResort && l.task.isParked() && l.task.lease == l: // A parked task still holds CPU and memory.
-		eligible := x.ifEntitled(l.task, &c)
+		eligible := x.considerByEntitlement(l.task, &c)
 		return c, eligible
 	case l.stillStarting():
-		eligible := x.ifStarting(l.task, &c)
+		eligible := x.considerStarting(l.task, &c)
 		return c, eligible
-	case !l.steady():
+	case !l.runningSteadily():
 		if !l.Closing && (x.hasClaimOn(l.task) || x.preemptsUnconditionally(l.task)) { // It will be running soon.
 			x.retryNoLaterThan(pe.now.Add(urgentSearchInterval))
 		}
@@ -193,7 +193,7 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 	}
 	// Each rule fills in its own copy of the candidate, and the cheapest that applies wins.
 	base, eligible := c, false
-	for _, rule := range []func(*Task, *recall.Candidate) bool{x.ifIdle, x.ifShrinkable, x.ifRestartable, x.ifEntitled} {
+	for _, rule := range []func(*Task, *recall.Candidate) bool{x.considerIdle, x.considerShrink, x.considerRestart, x.considerByEntitlement} {
 		option := base
 		if rule(l.task, &option) && (!eligible || option.Cost < c.Cost) {
 			c, eligible = option, true
@@ -203,7 +203,7 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 	if c.Action == work.MovePark {
 		excludeHostResources(c.Parts)
 	}
-	if l.task.Spec.External() && l.task.Array == l.Task { // preempt an elastic client's extra leases before its base lease
+	if l.task.Spec.IsExternalLease() && l.task.Array == l.Task { // preempt an elastic client's extra leases before its base lease
 		c.Cost += l.task.gpuTime(idleOwnerPenalty)
 	}
 	return c, eligible
@@ -212,19 +212,19 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 // excludeHostResources takes CPU and memory out of what a victim releases, because a parked task keeps them.
 func excludeHostResources(parts []work.Part) { parts[0].CPUMilli, parts[0].MemMiB = 0, 0 }
 
-// ifIdle accepts a task that has been idle long enough to justify the cost of parking and waking it. The longer it has
+// considerIdle accepts a task that has been idle long enough to justify the cost of parking and waking it. The longer it has
 // been idle, the lower its cost as a victim.
-func (x *preemptor) ifIdle(v *Task, c *recall.Candidate) bool {
-	pe, idleFor := x.pe, x.pe.now.Sub(v.Use.Since)
+func (x *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
+	pe, idleFor := x.preemption, x.preemption.now.Sub(v.Utilisation.Since)
 	// Note the times at which a rejection below could turn into an acceptance.
 	x.retryNoLaterThan(v.LastMovedAt.Add(v.cooldown()))
-	x.retryNoLaterThan(v.Use.Since.Add(minIdleForWake))
+	x.retryNoLaterThan(v.Utilisation.Since.Add(minIdleForWake))
 	x.retryNoLaterThan(pe.recoveryGraceEnd)
 	if pe.now < pe.recoveryGraceEnd || !x.mayReclaimIdle(v) {
 		return false
 	}
 	parkCost := pe.parkCost(v)
-	x.retryNoLaterThan(v.Use.Since.Add(parkCost.Total()))
+	x.retryNoLaterThan(v.Utilisation.Since.Add(parkCost.Total()))
 	if (x.woken && idleFor < minIdleForWake) || (!x.woken && !elastic.WorthParking(idleFor, parkCost)) {
 		return false
 	}
@@ -235,7 +235,7 @@ func (x *preemptor) ifIdle(v *Task, c *recall.Candidate) bool {
 	}
 	c.Action = work.MovePark
 	c.Cost = v.gpuTime(cost)
-	if v.yieldsWhenIdle() {
+	if v.preemptedWhenIdle() {
 		c.Action = work.MoveRequeueIdle
 	}
 	return true
@@ -243,21 +243,21 @@ func (x *preemptor) ifIdle(v *Task, c *recall.Candidate) bool {
 
 // mayReclaimIdle reports whether a task is idle and its idle action gives up its GPUs.
 func (x *preemptor) mayReclaimIdle(v *Task) bool {
-	pe := x.pe
+	pe := x.preemption
 	switch {
-	case v.Use.Kind != elastic.Idle:
+	case v.Utilisation.Kind != elastic.Idle:
 		return false
-	case v.yieldsWhenIdle():
-		optedIn := v.Spec.Adopted != "" && v.Spec.OnIdle == work.IdleYield // Even a pod without a controller may opt in.
-		return (optedIn || !v.nonPreemptible()) && v.mode() == work.Dynamic && !v.exempt()
+	case v.preemptedWhenIdle():
+		optedIn := v.Spec.AdoptedWorkload != "" && v.Spec.OnIdle == work.IdleYield // Even a pod without a controller may opt in.
+		return (optedIn || !v.nonPreemptible()) && v.mode() == work.Dynamic && !v.exemptFromReclaim()
 	}
 	return pe.mayPark(v) && !x.lastResort && !x.task.nonPreemptible() // the victim must be able to reclaim its GPUs when it wakes
 }
 
-// ifEntitled accepts a busy task that holds capacity to which the preemptor has a claim. The cost is its work since
+// considerByEntitlement accepts a busy task that holds capacity to which the preemptor has a claim. The cost is its work since
 // the last checkpoint.
-func (x *preemptor) ifEntitled(v *Task, c *recall.Candidate) bool {
-	pe, l := x.pe, v.lease
+func (x *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
+	pe, l := x.preemption, v.lease
 	if v.nonPreemptible() && !x.preemptsUnconditionally(v) {
 		return false
 	}
@@ -267,14 +267,14 @@ func (x *preemptor) ifEntitled(v *Task, c *recall.Candidate) bool {
 	case x.preemptsUnconditionally(v):
 		return true
 	case x.woken && x.hasLentTo(v):
-		return x.ifBorrower(v, c)
+		return x.considerBorrower(v, c)
 	case !x.hasClaimOn(v):
 		return false
 	}
-	c.OutsideQuota = pe.borrows(l) && x.reclaimsLoan
+	c.UnprotectedByQuota = pe.borrows(l) && x.reclaimsLoan
 	until := x.task.mayPreemptAt(v)
 	x.retryNoLaterThan(until)
-	x.sawProtected = x.sawProtected || pe.now < until
+	x.blockedByMinRuntime = x.blockedByMinRuntime || pe.now < until
 	return pe.now >= until
 }
 
@@ -282,54 +282,54 @@ func (x *preemptor) ifEntitled(v *Task, c *recall.Candidate) bool {
 // its guaranteed quota and was preempted before is exempt, unless the preemptor is within its own guarantee. Otherwise
 // a notebook that wakes repeatedly could keep v from ever finishing.
 func (x *preemptor) hasLentTo(v *Task) bool {
-	pe, l := x.pe, v.lease
-	if v.Preempted > 0 && v.Spec.Tenant != x.task.Spec.Tenant && !x.underQuota && pe.quota.Headroom(v.Spec.Tenant) >= 0 {
+	pe, l := x.preemption, v.lease
+	if v.PreemptionCount > 0 && v.Spec.Tenant != x.task.Spec.Tenant && !x.withinGuarantee && pe.quota.Headroom(v.Spec.Tenant) >= 0 {
 		return false
 	}
-	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.lendersByGPU[g.Number], x.task) }
+	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.parkedTasksByGPU[g.Number], x.task) }
 	return pe.findGPU(l, claimed) != nil || // v is on a GPU that the preemptor had before parking.
 		(pe.borrows(l) && pe.cluster.Hosts[l.Parts[0].Host].Pool == x.task.pool.Name) // v borrows from the preemptor's pool.
 }
 
-// ifBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle action is
+// considerBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle action is
 // to park first gets borrowerGrace to become idle.
-func (x *preemptor) ifBorrower(v *Task, c *recall.Candidate) bool {
-	pe := x.pe
-	if v.onIdle() != work.IdlePark {
+func (x *preemptor) considerBorrower(v *Task, c *recall.Candidate) bool {
+	pe := x.preemption
+	if v.idleAction() != work.IdlePark {
 		return true
 	}
 	c.Cost += v.gpuTime(idleOwnerPenalty)
 	if v.FailedMoves == 0 && pe.parkable(v) {
 		c.Action = work.MovePark // parking loses no work
 	}
-	x.retryNoLaterThan(x.task.Queued.Add(borrowerGrace))
+	x.retryNoLaterThan(x.task.QueuedAt.Add(borrowerGrace))
 	x.retryNoLaterThan(pe.protectedAfterWakeUntil(v.lease))
-	return pe.now >= x.task.Queued.Add(borrowerGrace) &&
+	return pe.now >= x.task.QueuedAt.Add(borrowerGrace) &&
 		// If the preemptor was itself parked by a preemption, a woken borrower also gets its minimum time to run.
 		(x.task.Reason.Code != work.Preempted || pe.now >= pe.protectedAfterWakeUntil(v.lease))
 }
 
-// ifStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled. It
+// considerStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled. It
 // loses no work, so it costs nothing and the minimum run time does not protect it.
-func (x *preemptor) ifStarting(v *Task, c *recall.Candidate) bool {
+func (x *preemptor) considerStarting(v *Task, c *recall.Candidate) bool {
 	c.Action = work.MovePreempt
-	c.OutsideQuota = x.pe.borrows(v.lease) && x.reclaimsLoan || x.preemptsUnconditionally(v)
+	c.UnprotectedByQuota = x.preemption.borrows(v.lease) && x.reclaimsLoan || x.preemptsUnconditionally(v)
 	return x.preemptsUnconditionally(v) || !v.nonPreemptible() && x.hasClaimOn(v)
 }
 
 // hasClaimOn reports whether the preemptor's guaranteed quota or its pool's loan entitles it to a task's GPUs.
 func (x *preemptor) hasClaimOn(v *Task) bool {
-	return (x.reclaimsLoan && x.pe.borrows(v.lease)) || (x.underQuota && v.Spec.Tenant != x.task.Spec.Tenant)
+	return (x.reclaimsLoan && x.preemption.borrows(v.lease)) || (x.withinGuarantee && v.Spec.Tenant != x.task.Spec.Tenant)
 }
 
 // crowdingCost steers a parkable preemptor away from hosts that already have many parkable tasks. A parked task can
 // wake only on its own host, so they would compete for its GPUs.
 func (x *preemptor) crowdingCost(l *Lease) int64 {
-	if x.woken || x.task.onIdle() != work.IdlePark {
+	if x.woken || x.task.idleAction() != work.IdlePark {
 		return 0
 	}
 	h := l.Parts[0].Host
-	return int64(x.pe.parkingTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) / int64(len(x.pe.cluster.Hosts[h].GPUs))
+	return int64(x.preemption.parkedOrParkableTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) / int64(len(x.preemption.cluster.Hosts[h].GPUs))
 }
 
 // candidateHosts adds the hosts with idle or movable tasks to out, for a preemptor that has no claim on the whole pool.
@@ -344,7 +344,7 @@ func (x *preemptor) candidateHosts(out []int) []int {
 	}
 	if x.mayResize {
 		for _, v := range x.task.pool.resizable {
-			add(v, v.Plan == nil && x.pe.movable(v))
+			add(v, v.PlannedRestart == nil && x.preemption.mayResizeOrMigrate(v))
 		}
 	}
 	return out
@@ -352,7 +352,7 @@ func (x *preemptor) candidateHosts(out []int) []int {
 
 // retryNoLaterThan notes a time at which a rejected candidate may become eligible. Times that have passed are ignored.
 func (x *preemptor) retryNoLaterThan(at work.Time) {
-	if at > x.pe.now {
+	if at > x.preemption.now {
 		x.retryAt = min(x.retryAt, at)
 	}
 }
@@ -366,16 +366,16 @@ func (pe *preemption) protectedAfterWakeUntil(l *Lease) work.Time {
 	return l.Since.Add(minRunAfterWakeFactor * pe.parkCost(l.task).Total())
 }
 
-// parkingTasksOn counts the tasks that are parked on a host or may be parked there.
-func (pe *preemption) parkingTasksOn(host int) (n int) {
+// parkedOrParkableTasksOn counts the tasks that are parked on a host or may be parked there.
+func (pe *preemption) parkedOrParkableTasksOn(host int) (n int) {
 	for _, g := range pe.cluster.Hosts[host].GPUs {
-		for _, t := range pe.leases.lendersByGPU[g] {
+		for _, t := range pe.leases.parkedTasksByGPU[g] {
 			if t.lease.Parts[0].ParkedSlices[0].GPU == g { // Count each task once, at its first GPU.
 				n++
 			}
 		}
-		for _, held := range pe.cluster.GPUs[g].Held {
-			if t := pe.tasks[held.Owner.Task]; t != nil && t.onIdle() == work.IdlePark {
+		for _, held := range pe.cluster.GPUs[g].Allocations {
+			if t := pe.tasks[held.Owner.Task]; t != nil && t.idleAction() == work.IdlePark {
 				n++
 			}
 		}
@@ -387,19 +387,19 @@ func (pe *preemption) parkingTasksOn(host int) (n int) {
 func (l *Lease) releasing() (releasing, suspended bool) {
 	p := l.Parts[0]
 	suspended = !l.Closing && (p.Phase == PhaseSuspending || p.Phase == PhaseVacating)
-	failing := slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Tries > 0 })
-	return (l.Closing || suspended || l.Recalled) && !failing, suspended
+	failing := slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.FailedCommands > 0 })
+	return (l.Closing || suspended || l.ReleaseRequested) && !failing, suspended
 }
 
 // stillStarting reports whether a task is starting and may take indefinitely: it runs in pods, or its backend has
 // reported a slow start. Any other task runs or times out within Config.AllocTimeout.
 func (l *Lease) stillStarting() bool {
 	t := l.task
-	return t.State == work.Starting && t.lease == l && !l.Closing && !t.Spec.External() && (t.pool.RunsPods() || l.LastProgressAt != 0)
+	return t.State == work.Starting && t.lease == l && !l.Closing && !t.Spec.IsExternalLease() && (t.pool.RunsPods() || l.LastProgressAt != 0)
 }
 
-// steady reports whether a task is running, with no start, stop, suspension or resize in progress.
-func (l *Lease) steady() bool {
+// runningSteadily reports whether a task is running, with no start, stop, suspension or resize in progress.
+func (l *Lease) runningSteadily() bool {
 	return l.task.State == work.StateRunning && l.task.lease == l &&
 		!slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != l.activePhase() || p.ResizeTo != nil })
 }

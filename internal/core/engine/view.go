@@ -83,8 +83,8 @@ func (e *Engine) Token(id string) (work.Token, bool) { return e.registry.Token(i
 // Tokens lists all tokens, oldest first.
 func (e *Engine) Tokens() []work.Token { return e.registry.Tokens() }
 
-// Served lists the definitions of the models that the gateway serves, by name.
-func (e *Engine) Served() []ServedSet { return e.registry.Served() }
+// ModelDefinitions lists the definitions of the models that the gateway serves, by name.
+func (e *Engine) ModelDefinitions() []ModelDefinitionSet { return e.registry.ModelDefinitions() }
 
 // HealthOf is the health of a GPU.
 func (e *Engine) HealthOf(n int) GPUHealth { return e.inventory.Report(n) }
@@ -95,8 +95,8 @@ func (e *Engine) FaultsOf(n int) GPUFaults { return e.inventory.Faults(n) }
 // VerdictsOn returns the actions (cordon, drain or broken) that an operator and the driver have requested for a GPU.
 func (e *Engine) VerdictsOn(n int) (operator, driver gpu.Verdict) {
 	x := e.inventory.Health(n)
-	if x.Operator != nil {
-		operator = x.Operator.Action
+	if x.OperatorVerdict != nil {
+		operator = x.OperatorVerdict.Action
 	}
 	if x.Driver != nil {
 		driver = x.Driver.Action
@@ -234,10 +234,10 @@ func (e *Engine) PreemptionNotice(l *Lease) (deadline work.Time, reason work.Rea
 	switch t := l.task; {
 	case l.Closing:
 		return l.signalledAt.Add(e.grace(t)), l.Reason, true
-	case l.Recalled:
+	case l.ReleaseRequested:
 		return l.ExpiresAt(), t.Reason, true
-	case t.Plan != nil:
-		return t.Plan.At.Add(e.grace(t)), t.Plan.Reason, true
+	case t.PlannedRestart != nil:
+		return t.PlannedRestart.At.Add(e.grace(t)), t.PlannedRestart.Reason, true
 	}
 	return 0, work.Reason{}, false
 }
@@ -245,13 +245,13 @@ func (e *Engine) PreemptionNotice(l *Lease) (deadline work.Time, reason work.Rea
 // ParkCost estimates how long it takes to suspend and resume a task.
 func (e *Engine) ParkCost(t *Task) elastic.Cost { return e.parkCost(t) }
 
-// MayLend reports whether a task would be parked if it were idle in a dynamic pool.
-func (e *Engine) MayLend(t *Task) bool { return t.lendable() }
+// ParkableIfDynamic reports whether a task would be parked if it were idle in a dynamic pool.
+func (e *Engine) ParkableIfDynamic(t *Task) bool { return t.parkableIfDynamic() }
 
 // MilliIfDynamic is what a task would hold in a dynamic pool, in thousandths of GPUs.
 func (e *Engine) MilliIfDynamic(t *Task) int {
-	return e.cluster.MinMilli(t.pool.Name, dynamicRequest(t.Spec, *cmp.Or(t.Size, &t.Spec.Request)))
+	return e.cluster.MinMilli(t.pool.Name, dynamicRequest(t.Spec, *cmp.Or(t.ResizedRequest, &t.Spec.Request)))
 }
 
-// Coverage counts the finished tasks that had a run-time prediction, and those that ended within its p90.
-func (e *Engine) Coverage() (within, total int) { return e.predictor.forecast.Coverage() }
+// ForecastCoverage counts the finished tasks that had a run-time prediction, and those that ended within its p90.
+func (e *Engine) ForecastCoverage() (within, total int) { return e.predictor.forecast.Coverage() }

@@ -35,10 +35,10 @@ func (b Basis) taskSpecific() bool { return b == TenantTaskModel || b == TenantT
 // last 8 and the last 128 samples. The raw p90 covers only 87 % of tasks (78 % on a short trace), because long
 // tasks are observed late; with the adaptive margin it covers 89 to 90 %.
 const (
-	defaultMaxKinds   = 4096
-	defaultMinSamples = 2
-	defaultMemory     = 128
-	maxMemory         = 256
+	defaultMaxKinds     = 4096
+	defaultMinSamples   = 2
+	defaultDecaySamples = 128
+	maxDecaySamples     = 256
 
 	medianQuantile = 5_000 // in ten-thousandths
 	targetQuantile = 9_000
@@ -51,9 +51,9 @@ const (
 
 // Config configures a Forecaster. Zero values select the defaults.
 type Config struct {
-	MaxKinds   int // maximum number of kinds of tasks that are tracked; default 4096
-	MinSamples int // samples that a kind needs before it is used; default 2
-	Memory     int // effective number of samples in the exponential decay; default 128, at most 256
+	MaxKinds     int // maximum number of kinds of tasks that are tracked; default 4096
+	MinSamples   int // samples that a kind needs before it is used; default 2
+	DecaySamples int // effective number of samples in the exponential decay; default 128, at most 256
 }
 
 // Job holds the features of a task from which its run time is predicted.
@@ -63,7 +63,7 @@ type Job struct {
 	Request      work.Request
 	Model        string        // the GPU model, if known
 	Estimate     time.Duration // the user's estimate, or 0
-	Max          time.Duration // its time limit, or 0
+	TimeLimit    time.Duration // its time limit, or 0
 }
 
 // Forecast is a predicted run time, total or remaining. Without any data the times are the job's time limit, or 0.
@@ -104,10 +104,10 @@ func New(c Config) *Forecaster {
 	if c.MinSamples <= 0 {
 		c.MinSamples = defaultMinSamples
 	}
-	if c.Memory <= 0 {
-		c.Memory = defaultMemory
+	if c.DecaySamples <= 0 {
+		c.DecaySamples = defaultDecaySamples
 	}
-	c.Memory = min(c.Memory, maxMemory)
+	c.DecaySamples = min(c.DecaySamples, maxDecaySamples)
 	c.MaxKinds = max(c.MaxKinds, 4*levels) // All kinds of one task must fit into the store's probationary quarter.
 	return &Forecaster{config: c, store: store{capacity: c.MaxKinds, entries: map[key]*entry{}}}
 }
@@ -115,8 +115,8 @@ func New(c Config) *Forecaster {
 // Predict predicts a task's run time. It changes nothing.
 func (f *Forecaster) Predict(j Job) Forecast {
 	x := f.predict(&j)
-	if j.Max > 0 {
-		x = x.cappedAt(j.Max)
+	if j.TimeLimit > 0 {
+		x = x.cappedAt(j.TimeLimit)
 	}
 	x.Command = j.Command
 	return x
@@ -125,7 +125,7 @@ func (f *Forecaster) Predict(j Job) Forecast {
 func (f *Forecaster) predict(j *Job) Forecast {
 	k := featuresOf(j)
 	e := f.history(&k)
-	ratios := f.ratios(j, &k)
+	ratios := f.estimateRatios(j, &k)
 	switch {
 	case f.prefersEstimate(j, e, ratios):
 		return f.fromEstimate(j, ratios, 0)
@@ -144,22 +144,22 @@ func (f *Forecaster) Remaining(j Job, ran time.Duration) Forecast {
 		return f.Predict(j)
 	}
 	ran = min(ran, maxRunTime)
-	x := f.predictGiven(&j, ran)
+	x := f.predictGivenElapsed(&j, ran)
 	x.P50 = max(x.P50-ran, 0)
 	x.P90 = max(x.P90-ran, 0)
 	x.Typical = x.P50
-	if j.Max > 0 {
-		left, typical := max(j.Max-ran, 0), x.P50
+	if j.TimeLimit > 0 {
+		left, typical := max(j.TimeLimit-ran, 0), x.P50
 		x = x.cappedAt(left)
 		x.Typical = min(typical, left) // Keep this formula stable: journal replay recomputes queue positions from it.
 	}
 	return x
 }
 
-// predictGiven predicts the total run time of a task, given the time that it has already run.
-func (f *Forecaster) predictGiven(j *Job, ran time.Duration) Forecast {
+// predictGivenElapsed predicts the total run time of a task, given the time that it has already run.
+func (f *Forecaster) predictGivenElapsed(j *Job, ran time.Duration) Forecast {
 	k := featuresOf(j)
-	ratios := f.ratios(j, &k)
+	ratios := f.estimateRatios(j, &k)
 	if f.prefersEstimate(j, f.history(&k), ratios) {
 		switch {
 		case f.hasLongerSamples(ratios, toLogTime(ratio(ran, j.Estimate))):
@@ -192,7 +192,7 @@ func (f *Forecaster) Learn(j Job, predicted Forecast, ran time.Duration) {
 	last := key{}
 	for i := range levels {
 		if kindKey := k.keyAt(i); kindKey != last { // Adjacent levels can have the same key.
-			f.store.touch(kindKey).addSample(logRan, f.config.Memory)
+			f.store.touch(kindKey).addSample(logRan, f.config.DecaySamples)
 			last = kindKey
 		}
 	}
@@ -206,7 +206,7 @@ func (f *Forecaster) learnRatio(j *Job, k *features, logRan logTime) {
 	if ratios.samples > 0 {
 		estimateError = logRan - toLogTime(applyRatio(ratios.typical().duration(), j.Estimate))
 	}
-	ratios.addSample(toLogTime(ratio(logRan.duration(), j.Estimate)), f.config.Memory)
+	ratios.addSample(toLogTime(ratio(logRan.duration(), j.Estimate)), f.config.DecaySamples)
 	if history != nil {
 		ratios.recordErrors(estimateError, logRan-history.typical())
 	}
@@ -257,7 +257,7 @@ func (f *Forecaster) hasLongerSamples(e *entry, p logTime) bool {
 // fromHistory predicts the total run time from an entry's samples that are longer than floor. skip is the weight of the
 // shorter ones.
 func (f *Forecaster) fromHistory(e *entry, skip uint32, floor logTime) Forecast {
-	samples := min(e.samples, f.config.Memory)
+	samples := min(e.samples, f.config.DecaySamples)
 	p50 := max(e.runTimes.quantile(skip, medianQuantile), floor)
 	// The quantile is raised by 1/n, the finite-sample correction for n samples.
 	p90 := e.runTimes.quantile(skip, min(targetQuantile+targetQuantile/samples, maxQuantile)) + f.margin

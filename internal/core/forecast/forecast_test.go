@@ -74,7 +74,7 @@ func TestThinHistory(t *testing.T) {
 
 func TestMax(t *testing.T) {
 	f := New(Config{})
-	j := Job{Tenant: "a", Max: hour}
+	j := Job{Tenant: "a", TimeLimit: hour}
 	if x := f.Predict(j); x.P50 != hour || x.P90 != hour || x.Basis != None {
 		t.Errorf("with only a time limit: got %+v", x)
 	}
@@ -229,12 +229,12 @@ func TestCalibrated(t *testing.T) {
 func jobs() *rapid.Generator[Job] {
 	return rapid.Custom(func(t *rapid.T) Job {
 		return Job{
-			Tenant:   rapid.SampledFrom([]string{"a", "b", "", "\xff"}).Draw(t, "tenant"),
-			Name:     rapid.OneOf(rapid.SampledFrom([]string{"", "train-1", "train-2", "eval"}), rapid.String()).Draw(t, "name"),
-			Request:  work.Request{GPUs: rapid.IntRange(0, 2).Draw(t, "gpus"), CPUMilli: rapid.Int64().Draw(t, "cpu"), Members: rapid.IntRange(-1, 2).Draw(t, "members")},
-			Model:    rapid.SampledFrom([]string{"", "H100-80GB", "<&\u2028>"}).Draw(t, "model"),
-			Estimate: rapid.OneOf(rapid.Just(time.Duration(0)), runTime(), anyTime()).Draw(t, "estimate"),
-			Max:      rapid.OneOf(rapid.Just(time.Duration(0)), anyTime()).Draw(t, "max"),
+			Tenant:    rapid.SampledFrom([]string{"a", "b", "", "\xff"}).Draw(t, "tenant"),
+			Name:      rapid.OneOf(rapid.SampledFrom([]string{"", "train-1", "train-2", "eval"}), rapid.String()).Draw(t, "name"),
+			Request:   work.Request{GPUs: rapid.IntRange(0, 2).Draw(t, "gpus"), CPUMilli: rapid.Int64().Draw(t, "cpu"), Members: rapid.IntRange(-1, 2).Draw(t, "members")},
+			Model:     rapid.SampledFrom([]string{"", "H100-80GB", "<&\u2028>"}).Draw(t, "model"),
+			Estimate:  rapid.OneOf(rapid.Just(time.Duration(0)), runTime(), anyTime()).Draw(t, "estimate"),
+			TimeLimit: rapid.OneOf(rapid.Just(time.Duration(0)), anyTime()).Draw(t, "max"),
 		}
 	})
 }
@@ -246,7 +246,7 @@ func anyTime() *rapid.Generator[time.Duration] {
 // TestHistories checks that forecasts are plausible and deterministic, including across a restore at any point.
 func TestHistories(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		c := Config{MaxKinds: 24, Memory: rapid.IntRange(0, 300).Draw(t, "memory")}
+		c := Config{MaxKinds: 24, DecaySamples: rapid.IntRange(0, 300).Draw(t, "memory")}
 		a, b := New(c), New(c)
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			j := jobs().Draw(t, "job")
@@ -274,7 +274,7 @@ func TestHistories(t *testing.T) {
 }
 
 func sane(t *rapid.T, j Job, x Forecast) {
-	if x.P50 < 0 || x.P90 < x.P50 || x.Typical < 0 || x.Basis == "" || j.Max > 0 && (x.P90 > j.Max || x.Typical > j.Max) {
+	if x.P50 < 0 || x.P90 < x.P50 || x.Typical < 0 || x.Basis == "" || j.TimeLimit > 0 && (x.P90 > j.TimeLimit || x.Typical > j.TimeLimit) {
 		t.Fatalf("invalid forecast for %+v: %+v", j, x)
 	}
 }
@@ -451,8 +451,8 @@ func TestEvidence(t *testing.T) {
 	if x := f.Predict(train); x.HasEvidence() {
 		t.Errorf("another command: %+v", x)
 	}
-	train.Max = 48 * time.Hour
-	if x := f.Predict(train); !x.HasEvidence() || x.P50 != train.Max || x.Typical != train.Max {
+	train.TimeLimit = 48 * time.Hour
+	if x := f.Predict(train); !x.HasEvidence() || x.P50 != train.TimeLimit || x.Typical != train.TimeLimit {
 		t.Errorf("another command with a limit: %+v", x)
 	}
 }

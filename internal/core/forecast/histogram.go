@@ -24,7 +24,7 @@ const (
 	unitWeight = 1 << 10
 	minWeight  = unitWeight / 64
 	// maxWeight is an upper bound on a bucket's weight, for validating snapshots.
-	maxWeight = 4 * unitWeight * maxMemory
+	maxWeight = 4 * unitWeight * maxDecaySamples
 )
 
 // logTime is a run time on the histogram's scale, a piecewise-linear approximation of its logarithm. The mean of

@@ -78,7 +78,7 @@ func (n *naive) share(d, least time.Duration) float64 {
 // TestQuantile: a quantile is within a bucket of that of the samples themselves.
 func TestQuantile(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		n := naive{memory: rapid.IntRange(4, maxMemory).Draw(t, "memory")}
+		n := naive{memory: rapid.IntRange(4, maxDecaySamples).Draw(t, "memory")}
 		n.samples = rapid.SliceOfN(runTime(), 1, 400).Draw(t, "samples")
 		var h histogram
 		for _, s := range n.samples {

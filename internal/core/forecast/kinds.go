@@ -27,8 +27,8 @@ func shapeOf(r *work.Request) shape {
 	if r.Milli > 0 {
 		s.Milli = (min(r.Milli, 999) + 9) / 10 * 10
 	}
-	if r.Count() > 1 {
-		s.Members = r.Count()
+	if r.MemberCount() > 1 {
+		s.Members = r.MemberCount()
 	}
 	if r.GPUs == 0 && !r.IsFractional() {
 		s.CPU = r.CPUMilli

@@ -185,7 +185,7 @@ func TestTraces(t *testing.T) {
 				return
 			}
 			for _, m := range []int{16, 32, 64, 128, 256} {
-				t.Logf("memory of %-3d   %s", m, replay(read, forecast.New(forecast.Config{Memory: m}), byAll))
+				t.Logf("memory of %-3d   %s", m, replay(read, forecast.New(forecast.Config{DecaySamples: m}), byAll))
 			}
 			for _, m := range []int{1, 4, 8, 16} {
 				t.Logf("trusted at %-3d  %s", m, replay(read, forecast.New(forecast.Config{MinSamples: m}), byAll))

@@ -28,49 +28,49 @@ var (
 
 // All seven-slice boards have these profiles. Only their names and sizes differ.
 var (
-	mig1g       = Profile{ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7}
-	mig1gMedia  = Profile{ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, Attr: "me"}
-	mig1gDouble = Profile{ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4}
-	mig2g       = Profile{ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3}
-	mig3g       = Profile{ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2}
-	mig4g       = Profile{ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1}
-	mig7g       = Profile{ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1}
+	mig1g       = Profile{ID: 19, ComputeSlices: 1, MemoryUnits: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, MaxPerGPU: 7}
+	mig1gMedia  = Profile{ID: 20, ComputeSlices: 1, MemoryUnits: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, MaxPerGPU: 1, Variant: "me"}
+	mig1gDouble = Profile{ID: 15, ComputeSlices: 1, MemoryUnits: 2, Starts: []int{0, 2, 4, 6}, MaxPerGPU: 4}
+	mig2g       = Profile{ID: 14, ComputeSlices: 2, MemoryUnits: 2, Starts: []int{0, 2, 4}, MaxPerGPU: 3}
+	mig3g       = Profile{ID: 9, ComputeSlices: 3, MemoryUnits: 4, Starts: []int{0, 4}, MaxPerGPU: 2}
+	mig4g       = Profile{ID: 5, ComputeSlices: 4, MemoryUnits: 4, Starts: []int{0}, MaxPerGPU: 1}
+	mig7g       = Profile{ID: 0, ComputeSlices: 7, MemoryUnits: 8, Starts: []int{0}, MaxPerGPU: 1}
 )
 
 // The plain profiles of the RTX PRO 6000, which has four compute slices.
 var (
 	rtx1g = Profile{
-		Name:       "1g.24gb",
-		ID:         14,
-		Compute:    1,
-		Units:      3,
-		Starts:     []int{0, 3, 6, 9},
-		Max:        4,
-		SMs:        46,
-		MemoryMiB:  24186,
-		Confidence: singleCapture,
+		Name:          "1g.24gb",
+		ID:            14,
+		ComputeSlices: 1,
+		MemoryUnits:   3,
+		Starts:        []int{0, 3, 6, 9},
+		MaxPerGPU:     4,
+		SMs:           46,
+		MemoryMiB:     24186,
+		Confidence:    singleCapture,
 	}
 	rtx2g = Profile{
-		Name:       "2g.48gb",
-		ID:         5,
-		Compute:    2,
-		Units:      6,
-		Starts:     []int{0, 6},
-		Max:        2,
-		SMs:        94,
-		MemoryMiB:  48517,
-		Confidence: singleCapture,
+		Name:          "2g.48gb",
+		ID:            5,
+		ComputeSlices: 2,
+		MemoryUnits:   6,
+		Starts:        []int{0, 6},
+		MaxPerGPU:     2,
+		SMs:           94,
+		MemoryMiB:     48517,
+		Confidence:    singleCapture,
 	}
 	rtx4g = Profile{
-		Name:       "4g.96gb",
-		ID:         0,
-		Compute:    4,
-		Units:      12,
-		Starts:     []int{0},
-		Max:        1,
-		SMs:        188,
-		MemoryMiB:  97280,
-		Confidence: singleCapture,
+		Name:          "4g.96gb",
+		ID:            0,
+		ComputeSlices: 4,
+		MemoryUnits:   12,
+		Starts:        []int{0},
+		MaxPerGPU:     1,
+		SMs:           188,
+		MemoryMiB:     97280,
+		Confidence:    singleCapture,
 	}
 )
 
@@ -87,9 +87,9 @@ func (p Profile) sized(name string, sms int, memoryMiB int64, c Confidence) Prof
 // variant returns a profile of the same size with other media or graphics engines.
 func (p Profile) variant(name, attr string, id, maxInstances int) Profile {
 	p.Name = name
-	p.Attr = attr
+	p.Variant = attr
 	p.ID = id
-	p.Max = maxInstances
+	p.MaxPerGPU = maxInstances
 	return p
 }
 
@@ -112,8 +112,8 @@ func ampereBoards() []Model {
 			Arch:                "Ampere",
 			MemoryMiB:           40960,
 			SMs:                 108,
-			Units:               8,
-			Slices:              7,
+			MemoryUnits:         8,
+			ComputeSlices:       7,
 			MinDriver:           "450.80.02 (R450)",
 			MIGChangeNeedsReset: true,
 			Profiles: []Profile{
@@ -131,8 +131,8 @@ func ampereBoards() []Model {
 			Arch:                "Ampere",
 			MemoryMiB:           81920,
 			SMs:                 108,
-			Units:               8,
-			Slices:              7,
+			MemoryUnits:         8,
+			ComputeSlices:       7,
 			MinDriver:           "450.80.02 (R450)",
 			MIGChangeNeedsReset: true,
 			Profiles: []Profile{
@@ -151,13 +151,13 @@ func ampereBoards() []Model {
 func hopperBoards() []Model {
 	return []Model{
 		{
-			Key:       "H100-80GB",
-			Arch:      "Hopper",
-			MemoryMiB: 81559,
-			SMs:       132,
-			Units:     8,
-			Slices:    7,
-			MinDriver: "525.85.12 (R525)",
+			Key:           "H100-80GB",
+			Arch:          "Hopper",
+			MemoryMiB:     81559,
+			SMs:           132,
+			MemoryUnits:   8,
+			ComputeSlices: 7,
+			MinDriver:     "525.85.12 (R525)",
 			Profiles: []Profile{
 				mig1g.sized("1g.10gb", 16, 9984, captured),
 				mig1gMedia.sized("1g.10gb+me", 16, 9984, captured),
@@ -169,13 +169,13 @@ func hopperBoards() []Model {
 			},
 		},
 		{
-			Key:       "H100-94GB",
-			Arch:      "Hopper",
-			MemoryMiB: 95830,
-			SMs:       132,
-			Units:     8,
-			Slices:    7,
-			MinDriver: "525.85.12 (R525)",
+			Key:           "H100-94GB",
+			Arch:          "Hopper",
+			MemoryMiB:     95830,
+			SMs:           132,
+			MemoryUnits:   8,
+			ComputeSlices: 7,
+			MinDriver:     "525.85.12 (R525)",
 			Profiles: []Profile{
 				mig1g.sized("1g.12gb", 16, 11008, derived),
 				mig1gMedia.sized("1g.12gb+me", 16, 11008, derived),
@@ -187,13 +187,13 @@ func hopperBoards() []Model {
 			},
 		},
 		{
-			Key:       "GH200-96GB",
-			Arch:      "Hopper",
-			MemoryMiB: 94208,
-			SMs:       132,
-			Units:     8,
-			Slices:    7,
-			MinDriver: "GH200: R535 (recalled); H20: 535.161.07",
+			Key:           "GH200-96GB",
+			Arch:          "Hopper",
+			MemoryMiB:     94208,
+			SMs:           132,
+			MemoryUnits:   8,
+			ComputeSlices: 7,
+			MinDriver:     "GH200: R535 (recalled); H20: 535.161.07",
 			Profiles: []Profile{
 				mig1g.sized("1g.12gb", 16, 11264, derived),
 				mig1gMedia.sized("1g.12gb+me", 16, 11264, derived),
@@ -205,13 +205,13 @@ func hopperBoards() []Model {
 			},
 		},
 		{
-			Key:       "H200-141GB",
-			Arch:      "Hopper",
-			MemoryMiB: 143360,
-			SMs:       132,
-			Units:     8,
-			Slices:    7,
-			MinDriver: "550.90.07 (R550)",
+			Key:           "H200-141GB",
+			Arch:          "Hopper",
+			MemoryMiB:     143360,
+			SMs:           132,
+			MemoryUnits:   8,
+			ComputeSlices: 7,
+			MinDriver:     "550.90.07 (R550)",
 			Profiles: []Profile{
 				mig1g.sized("1g.18gb", 16, 16384, derived),
 				mig1gMedia.sized("1g.18gb+me", 16, 16384, derived),
@@ -228,13 +228,13 @@ func hopperBoards() []Model {
 func blackwellBoards() []Model {
 	return []Model{
 		{
-			Key:       "B200-180GB",
-			Arch:      "Blackwell",
-			MemoryMiB: 183359,
-			SMs:       148,
-			Units:     8,
-			Slices:    7,
-			MinDriver: "570.133.20 (R570)",
+			Key:           "B200-180GB",
+			Arch:          "Blackwell",
+			MemoryMiB:     183359,
+			SMs:           148,
+			MemoryUnits:   8,
+			ComputeSlices: 7,
+			MinDriver:     "570.133.20 (R570)",
 			Profiles: []Profile{
 				mig1g.sized("1g.23gb", 18, 22528, derived),
 				mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
@@ -245,7 +245,7 @@ func blackwellBoards() []Model {
 				mig7g.sized("7g.180gb", 148, 181248, doubledAssumedID),
 			},
 		},
-		{Key: "GB200-186GB", Arch: "Blackwell", MemoryMiB: 189471, Units: 8, Slices: 7, MinDriver: "570.133.20 (R570)", Profiles: []Profile{
+		{Key: "GB200-186GB", Arch: "Blackwell", MemoryMiB: 189471, MemoryUnits: 8, ComputeSlices: 7, MinDriver: "570.133.20 (R570)", Profiles: []Profile{
 			mig1g.sized("1g.23gb", 18, 22528, derived),
 			mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
 			mig1gDouble.sized("1g.47gb", 32, 46592, derived),
@@ -255,13 +255,13 @@ func blackwellBoards() []Model {
 			mig7g.sized("7g.186gb", 0, 186368, doubledUnknownSMs),
 		}},
 		{
-			Key:       "RTX-PRO-6000-Blackwell",
-			Arch:      "Blackwell",
-			MemoryMiB: 97280,
-			SMs:       188,
-			Units:     12,
-			Slices:    4,
-			MinDriver: "575.51.03 (R575)",
+			Key:           "RTX-PRO-6000-Blackwell",
+			Arch:          "Blackwell",
+			MemoryMiB:     97280,
+			SMs:           188,
+			MemoryUnits:   12,
+			ComputeSlices: 4,
+			MinDriver:     "575.51.03 (R575)",
 			Profiles: []Profile{
 				rtx1g,
 				rtx1g.variant("1g.24gb+me", "me", 21, 1),
@@ -282,7 +282,7 @@ func blackwellBoards() []Model {
 // assumedBoards are the boards for which only the names of the profiles are published.
 func assumedBoards() []Model {
 	return []Model{
-		{Key: "B300", Arch: "Blackwell", MemoryMiB: 256538, Units: 8, Slices: 7, MinDriver: "580.82.07 (R580)", Profiles: []Profile{
+		{Key: "B300", Arch: "Blackwell", MemoryMiB: 256538, MemoryUnits: 8, ComputeSlices: 7, MinDriver: "580.82.07 (R580)", Profiles: []Profile{
 			mig1g.sized("1g.34gb", 0, 32424, assumed),
 			mig1gDouble.sized("1g.67gb", 0, 63896, assumed),
 			mig2g.sized("2g.67gb", 0, 63896, assumed),
@@ -291,12 +291,12 @@ func assumedBoards() []Model {
 			mig7g.sized("7g.269gb", 0, 256538, assumed),
 		}},
 		{
-			Key:       "GB300",
-			Arch:      "Blackwell",
-			MemoryMiB: 284208,
-			Units:     8,
-			Slices:    7,
-			MinDriver: "595.58.03 (R595, DGX Station row)",
+			Key:           "GB300",
+			Arch:          "Blackwell",
+			MemoryMiB:     284208,
+			MemoryUnits:   8,
+			ComputeSlices: 7,
+			MinDriver:     "595.58.03 (R595, DGX Station row)",
 			Profiles: []Profile{
 				mig1g.sized("1g.35gb", 0, 33378, assumed),
 				mig1gDouble.sized("1g.70gb", 0, 66757, assumed),
@@ -306,7 +306,7 @@ func assumedBoards() []Model {
 				mig7g.sized("7g.278gb", 0, 265121, assumed),
 			},
 		},
-		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, Units: 8, Slices: 7, MinDriver: "unknown", Profiles: []Profile{
+		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, MemoryUnits: 8, ComputeSlices: 7, MinDriver: "unknown", Profiles: []Profile{
 			mig1g.sized("1g.18gb", 0, 17166, assumed),
 			mig1gDouble.sized("1g.36gb", 0, 34332, assumed),
 			mig2g.sized("2g.36gb", 0, 34332, assumed),

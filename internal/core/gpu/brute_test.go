@@ -71,7 +71,7 @@ func TestBoardsHaveNoMore(t *testing.T) {
 			if want.GiB != nil && math.Abs(float64(p.MemoryMiB)-*want.GiB*1024) > 1 {
 				t.Errorf("%s %s: %d MiB, want %g GiB", g.Key, want.Name, p.MemoryMiB, *want.GiB)
 			}
-			if attr := strings.Join(want.Attrs, ","); p.Attr != attr || p.Confidence.ID != want.Status["profile_id"] ||
+			if attr := strings.Join(want.Attrs, ","); p.Variant != attr || p.Confidence.ID != want.Status["profile_id"] ||
 				!strings.HasPrefix(p.Confidence.Size, want.Status["sm_mem"]) {
 				t.Errorf("%s %s: got %+v, want attributes %q and status %v", g.Key, want.Name, p, attr, want.Status)
 			}
@@ -86,7 +86,7 @@ func TestBoardsHaveNoMore(t *testing.T) {
 			name, most := row[0].(string), int(row[1].(float64))
 			names[g.Key] = append(names[g.Key], name)
 			p, _ := m.Profile(name)
-			if p.Max != most || !strings.HasPrefix(p.Confidence.ID, "assumed") || !strings.HasPrefix(p.Confidence.Placement, "assumed") {
+			if p.MaxPerGPU != most || !strings.HasPrefix(p.Confidence.ID, "assumed") || !strings.HasPrefix(p.Confidence.Placement, "assumed") {
 				t.Errorf("%s %s: got %+v, want %d at most and all of it assumed", g.Key, name, p, most)
 			}
 		}
@@ -105,10 +105,12 @@ func TestBoardsHaveNoMore(t *testing.T) {
 // TestLayoutCountsOfTable counts the layouts of every board as the table has them.
 func TestLayoutCountsOfTable(t *testing.T) {
 	kinds := map[string]func(Profile) bool{
-		"classic_1g_2g_3g_4g_7g": func(p Profile) bool { return p.Attr == "" && p.Units >= p.Compute && (p.Compute > 1 || p.Units == 1) },
-		"plus_double_memory_1g":  func(p Profile) bool { return p.Attr == "" },
-		"plus_me":                func(p Profile) bool { return p.Attr == "" || p.Attr == "me" },
-		"plain_1g_2g_4g":         func(p Profile) bool { return p.Attr == "" },
+		"classic_1g_2g_3g_4g_7g": func(p Profile) bool {
+			return p.Variant == "" && p.MemoryUnits >= p.ComputeSlices && (p.ComputeSlices > 1 || p.MemoryUnits == 1)
+		},
+		"plus_double_memory_1g": func(p Profile) bool { return p.Variant == "" },
+		"plus_me":               func(p Profile) bool { return p.Variant == "" || p.Variant == "me" },
+		"plain_1g_2g_4g":        func(p Profile) bool { return p.Variant == "" },
 	}
 	checked := 0
 	for _, g := range readRest(t).GPUs {
@@ -139,26 +141,26 @@ func referenceLegal(m Model, ps []MIGInstance) bool {
 		if !ok || !slices.Contains(p.Starts, pl.Start) {
 			return false
 		}
-		for u := pl.Start; u < pl.Start+p.Units; u++ {
+		for u := pl.Start; u < pl.Start+p.MemoryUnits; u++ {
 			if units[u] {
 				return false
 			}
 			units[u] = true
 		}
-		compute += p.Compute
+		compute += p.ComputeSlices
 		count[p.Name]++
-		if count[p.Name] > p.Max {
+		if count[p.Name] > p.MaxPerGPU {
 			return false
 		}
 	}
-	return compute <= m.Slices
+	return compute <= m.ComputeSlices
 }
 
 // scarce is a board on which compute slices run out before memory units.
 func scarce() Model {
-	return Model{Key: "scarce", Units: 16, Slices: 5, Profiles: []Profile{
-		{Name: "1g", Compute: 1, Units: 1, Starts: []int{0, 3, 9, 15}, Max: 3}, {Name: "2g", Compute: 2, Units: 3, Starts: []int{0, 1, 6, 13}, Max: 2},
-		{Name: "5g", Compute: 5, Units: 16, Starts: []int{0}, Max: 1},
+	return Model{Key: "scarce", MemoryUnits: 16, ComputeSlices: 5, Profiles: []Profile{
+		{Name: "1g", ComputeSlices: 1, MemoryUnits: 1, Starts: []int{0, 3, 9, 15}, MaxPerGPU: 3}, {Name: "2g", ComputeSlices: 2, MemoryUnits: 3, Starts: []int{0, 1, 6, 13}, MaxPerGPU: 2},
+		{Name: "5g", ComputeSlices: 5, MemoryUnits: 16, Starts: []int{0}, MaxPerGPU: 1},
 	}}
 }
 
@@ -176,7 +178,7 @@ func TestLegalBrute(t *testing.T) {
 				p := m.Profiles[rng.IntN(len(m.Profiles))]
 				start := p.Starts[rng.IntN(len(p.Starts))]
 				if rng.IntN(20) == 0 {
-					start = rng.IntN(m.Units+2) - 1
+					start = rng.IntN(m.MemoryUnits+2) - 1
 				}
 				ps = append(ps, MIGInstance{p.Name, start})
 			}
@@ -204,13 +206,13 @@ func TestMaskDecides(t *testing.T) {
 		walk = func(ps []MIGInstance, taken Mask, from int) {
 			room, at := 0, 0
 			for i, p := range m.Profiles {
-				if p.Attr != "" {
+				if p.Variant != "" {
 					continue
 				}
 				for _, s := range p.Starts {
-					free := g.Starts(i, taken)&(1<<s) != 0
+					free := g.FreeStartsMask(i, taken)&(1<<s) != 0
 					if free {
-						room += p.Units
+						room += p.MemoryUnits
 					}
 					next := append(slices.Clone(ps), MIGInstance{p.Name, s})
 					if may := referenceLegal(m, next); may != free {
@@ -233,10 +235,10 @@ func TestMaskDecides(t *testing.T) {
 // TestValidateOverflow: a start near the largest number is outside the board too.
 func TestValidateOverflow(t *testing.T) {
 	for _, p := range []Profile{
-		{Name: "a", Compute: 1, Units: 1, Starts: []int{math.MaxInt}, Max: 1}, {Name: "a", Compute: 1, Units: math.MaxInt, Starts: []int{0}, Max: 1},
-		{Name: "a", Compute: 1, Units: math.MaxInt, Starts: []int{1}, Max: 1},
+		{Name: "a", ComputeSlices: 1, MemoryUnits: 1, Starts: []int{math.MaxInt}, MaxPerGPU: 1}, {Name: "a", ComputeSlices: 1, MemoryUnits: math.MaxInt, Starts: []int{0}, MaxPerGPU: 1},
+		{Name: "a", ComputeSlices: 1, MemoryUnits: math.MaxInt, Starts: []int{1}, MaxPerGPU: 1},
 	} {
-		if err := (Model{Key: "X", Units: 8, Slices: 7, Profiles: []Profile{p}}).Validate(); err == nil {
+		if err := (Model{Key: "X", MemoryUnits: 8, ComputeSlices: 7, Profiles: []Profile{p}}).Validate(); err == nil {
 			t.Errorf("profile %+v is valid on a board of 8 units", p)
 		}
 	}

@@ -23,29 +23,29 @@ const (
 // and the simulator describe.
 type Capabilities struct {
 	MIG MIGMode `json:"mig,omitempty"`
-	// NoMIGChange is why the MIG mode cannot be changed now. The GPU is then scheduled in the mode
+	// NoMIGChangeReason is why the MIG mode cannot be changed now. The GPU is then scheduled in the mode
 	// that it is in: with MIG off, fractions are shares; with MIG on, they are instances, and a
 	// whole GPU is the largest instance.
-	NoMIGChange string `json:"no_mig_change,omitempty"`
+	NoMIGChangeReason string `json:"no_mig_change,omitempty"`
 	// Layout lists the MIG instances that an administrator created. They are used as they are, and
 	// no others are created.
 	Layout Layout `json:"layout,omitempty"`
-	// NoWhole is why the GPU serves no request for a whole GPU.
-	NoWhole string `json:"no_whole,omitempty"`
-	// NoMultiGPU is why it cannot be one of several GPUs of a process.
-	NoMultiGPU string `json:"no_multi_gpu,omitempty"`
-	// NoMPS is why MPS is unavailable. Shares of the GPU are then time-sliced, without limits on memory or compute.
-	NoMPS string `json:"no_mps,omitempty"`
-	// NoCheckpoint is why GPU memory cannot be moved to the host, so that its tasks cannot be parked.
-	NoCheckpoint string `json:"no_checkpoint,omitempty"`
-	// NoMemoryQuery is why the memory in use is not reported for the GPU as a whole.
-	NoMemoryQuery string `json:"no_memory_query,omitempty"`
-	// NoProcessQuery is why the processes on it are not reported.
-	NoProcessQuery string `json:"no_process_query,omitempty"`
-	// NoUtilization is why its compute utilization is not reported, so that tasks never count as idle.
-	NoUtilization string `json:"no_utilization,omitempty"`
-	// NoNVLink is why it has no NVLink peers. The peers are the GPUs of its GPUInfo.NVLink domain.
-	NoNVLink string `json:"no_nvlink,omitempty"`
+	// NoWholeReason is why the GPU serves no request for a whole GPU.
+	NoWholeReason string `json:"no_whole,omitempty"`
+	// NoMultiGPUReason is why it cannot be one of several GPUs of a process.
+	NoMultiGPUReason string `json:"no_multi_gpu,omitempty"`
+	// NoMPSReason is why MPS is unavailable. Shares of the GPU are then time-sliced, without limits on memory or compute.
+	NoMPSReason string `json:"no_mps,omitempty"`
+	// NoCheckpointReason is why GPU memory cannot be moved to the host, so that its tasks cannot be parked.
+	NoCheckpointReason string `json:"no_checkpoint,omitempty"`
+	// NoMemoryQueryReason is why the memory in use is not reported for the GPU as a whole.
+	NoMemoryQueryReason string `json:"no_memory_query,omitempty"`
+	// NoProcessQueryReason is why the processes on it are not reported.
+	NoProcessQueryReason string `json:"no_process_query,omitempty"`
+	// NoUtilizationReason is why its compute utilization is not reported, so that tasks never count as idle.
+	NoUtilizationReason string `json:"no_utilization,omitempty"`
+	// NoNVLinkReason is why it has no NVLink peers. The peers are the GPUs of its GPUInfo.NVLink domain.
+	NoNVLinkReason string `json:"no_nvlink,omitempty"`
 }
 
 // Layout is a list of MIG instances, such as "3g.40gb@0,1g.10gb@4": profile and first memory unit.
@@ -83,8 +83,8 @@ type Limits struct {
 
 // Limits returns the limits that the capabilities put on a GPU of a model.
 func (c Capabilities) Limits(m Model) Limits {
-	l := Limits{NoWhole: c.NoWhole != "", NoMultiGPU: c.NoMultiGPU != ""}
-	if c.NoMIGChange != "" && (m.HasMIG() || c.MIG == MIGOn) {
+	l := Limits{NoWhole: c.NoWholeReason != "", NoMultiGPU: c.NoMultiGPUReason != ""}
+	if c.NoMIGChangeReason != "" && (m.HasMIG() || c.MIG == MIGOn) {
 		l.MIG = c.MIG
 	}
 	if l.MIG == MIGOn {
@@ -112,7 +112,7 @@ func (m Model) WithLimits(l Limits) Model {
 	if l.MIG != MIGOn {
 		return m
 	}
-	m.BaseKey = m.Key // This marks the model as always partitioned, so it offers no MPS or time-sliced shares.
+	m.MIGOnlyBaseKey = m.Key // This marks the model as always partitioned, so it offers no MPS or time-sliced shares.
 	if l.Layout != "" {
 		m.Profiles = m.profilesIn(l.Layout)
 	}
@@ -127,7 +127,7 @@ func (m Model) profilesIn(l Layout) (profiles []Profile) {
 	for _, p := range m.Profiles {
 		p.Starts = slices.DeleteFunc(slices.Clone(p.Starts), func(start int) bool { return !l.Has(p.Name, start) })
 		if len(p.Starts) > 0 {
-			p.Max = len(p.Starts)
+			p.MaxPerGPU = len(p.Starts)
 			profiles = append(profiles, p)
 		}
 	}
@@ -141,7 +141,7 @@ func (m Model) Largest() (Profile, bool) {
 		return Profile{}, false
 	}
 	return slices.MaxFunc(m.Profiles, func(a, b Profile) int {
-		return cmp.Or(a.Units-b.Units, a.Compute-b.Compute, len(b.Attr)-len(a.Attr))
+		return cmp.Or(a.MemoryUnits-b.MemoryUnits, a.ComputeSlices-b.ComputeSlices, len(b.Variant)-len(a.Variant))
 	}), true
 }
 
@@ -153,7 +153,7 @@ func (m Model) ServesWhole(n int, memMiB int64) bool {
 	case m.Limits.MIG == MIGOn:
 		return len(m.Profiles) > 0
 	}
-	return m.BaseKey == "" // Any other model with a BaseKey offers only MIG instances.
+	return m.MIGOnlyBaseKey == "" // Any other model with a MIGOnlyBaseKey offers only MIG instances.
 }
 
 // Label names the model in messages, with the MIG mode that it is limited to.

@@ -20,7 +20,7 @@ func NewGeometry(m Model) *Geometry {
 	if !m.HasMIG() {
 		return g
 	}
-	n := 1 << m.Units
+	n := 1 << m.MemoryUnits
 	g.freeScore = make([]int16, n)
 	for _, p := range m.Profiles {
 		starts, count := make([]Mask, n), make([]int8, n)
@@ -31,8 +31,8 @@ func NewGeometry(m Model) *Geometry {
 				}
 			}
 			count[state] = int8(p.maxInstances(state))
-			if p.Attr == "" {
-				g.freeScore[state] += int16(p.Units * bits.OnesCount16(uint16(starts[state])))
+			if p.Variant == "" {
+				g.freeScore[state] += int16(p.MemoryUnits * bits.OnesCount16(uint16(starts[state])))
 			}
 		}
 		g.starts = append(g.starts, starts)
@@ -41,8 +41,8 @@ func NewGeometry(m Model) *Geometry {
 	return g
 }
 
-// Starts returns a bit set of the memory units at which profile i can be placed in a state.
-func (g *Geometry) Starts(i int, state Mask) Mask {
+// FreeStartsMask returns a bit set of the memory units at which profile i can be placed in a state.
+func (g *Geometry) FreeStartsMask(i int, state Mask) Mask {
 	return g.starts[i][state]
 }
 
@@ -63,7 +63,7 @@ func (g *Geometry) Count(i int, state Mask) int { return int(g.count[i][state]) 
 func (p Profile) maxInstances(state Mask) int {
 	n := 0
 	for _, s := range slices.Sorted(slices.Values(p.Starts)) {
-		if state&p.Mask(s) == 0 && n < p.Max {
+		if state&p.Mask(s) == 0 && n < p.MaxPerGPU {
 			state |= p.Mask(s)
 			n++
 		}
@@ -71,8 +71,8 @@ func (p Profile) maxInstances(state Mask) int {
 	return n
 }
 
-// Index returns the number of a profile by name, or -1.
-func (g *Geometry) Index(profile string) int {
+// ProfileIndex returns the number of a profile by name, or -1.
+func (g *Geometry) ProfileIndex(profile string) int {
 	return slices.IndexFunc(g.Model.Profiles, func(p Profile) bool { return p.Name == profile })
 }
 
@@ -84,7 +84,7 @@ type MIGInstance struct {
 
 // Mask is the memory units that a profile takes at a start.
 func (g *Geometry) Mask(profile string, start int) Mask {
-	if i := g.Index(profile); i >= 0 {
+	if i := g.ProfileIndex(profile); i >= 0 {
 		return g.Model.Profiles[i].Mask(start)
 	}
 	return 0
@@ -96,7 +96,7 @@ func (g *Geometry) LayoutViolation(instances []MIGInstance) string {
 	compute := 0
 	count := make([]int, len(g.Model.Profiles))
 	for _, pl := range instances {
-		i := g.Index(pl.Profile)
+		i := g.ProfileIndex(pl.Profile)
 		if i < 0 {
 			return "no profile " + pl.Profile + " on " + g.Model.Key
 		}
@@ -108,13 +108,13 @@ func (g *Geometry) LayoutViolation(instances []MIGInstance) string {
 			return p.Name + " overlaps another slice"
 		}
 		taken |= p.Mask(pl.Start)
-		compute += p.Compute
+		compute += p.ComputeSlices
 		count[i]++
-		if count[i] > p.Max {
+		if count[i] > p.MaxPerGPU {
 			return "too many of " + p.Name
 		}
 	}
-	if compute > g.Model.Slices {
+	if compute > g.Model.ComputeSlices {
 		return "more compute slices than the board has"
 	}
 	return ""

@@ -67,20 +67,20 @@ type Confidence struct {
 
 // Profile is one kind of MIG partition of a model.
 type Profile struct {
-	Name       string     `json:"name"`           // "3g.40gb"
-	ID         int        `json:"id"`             // NVML profile id (info.id), not the enum
-	Compute    int        `json:"compute"`        // compute slices it takes
-	Units      int        `json:"units"`          // memory units it takes, from its start
-	Starts     []int      `json:"starts"`         // the memory units at which it may be placed on an empty GPU
-	Max        int        `json:"max"`            // maximum number of instances on one GPU
-	SMs        int        `json:"sms"`            // 0 = not known
-	MemoryMiB  int64      `json:"memory_mib"`     // as the driver reports it, where known
-	Attr       string     `json:"attr,omitempty"` // "" for plain profiles, else "me", "gfx", "me.all", "no_me"
-	Confidence Confidence `json:"confidence"`
+	Name          string     `json:"name"`           // "3g.40gb"
+	ID            int        `json:"id"`             // NVML profile id (info.id), not the enum
+	ComputeSlices int        `json:"compute"`        // compute slices it takes
+	MemoryUnits   int        `json:"units"`          // memory units it takes, from its start
+	Starts        []int      `json:"starts"`         // the memory units at which it may be placed on an empty GPU
+	MaxPerGPU     int        `json:"max"`            // maximum number of instances on one GPU
+	SMs           int        `json:"sms"`            // 0 = not known
+	MemoryMiB     int64      `json:"memory_mib"`     // as the driver reports it, where known
+	Variant       string     `json:"attr,omitempty"` // "" for plain profiles, else "me", "gfx", "me.all", "no_me"
+	Confidence    Confidence `json:"confidence"`
 }
 
 // Mask returns the units that the profile takes when it starts at start.
-func (p Profile) Mask(start int) Mask { return Mask((1<<p.Units - 1) << start) }
+func (p Profile) Mask(start int) Mask { return Mask((1<<p.MemoryUnits - 1) << start) }
 
 // Model describes a GPU model. MIG geometry is absent (Units 0) where the
 // hardware has none.
@@ -89,38 +89,38 @@ type Model struct {
 	Arch                string    `json:"arch"`
 	MemoryMiB           int64     `json:"memory_mib"` // total frame buffer; 0 = not known
 	SMs                 int       `json:"sms"`        // 0 = not known
-	Units               int       `json:"units"`      // memory units; 0 = no MIG
-	Slices              int       `json:"slices"`     // compute slices; 0 = no MIG
+	MemoryUnits         int       `json:"units"`      // memory units; 0 = no MIG
+	ComputeSlices       int       `json:"slices"`     // compute slices; 0 = no MIG
 	MinDriver           string    `json:"min_driver,omitempty"`
 	MIGChangeNeedsReset bool      `json:"slow_mode,omitempty"` // true for Ampere
 	Profiles            []Profile `json:"profiles,omitempty"`
-	// BaseKey is the key of the base model if this one is a GPU with a fixed MIG layout (see StaticLayouts). Such a GPU is
+	// MIGOnlyBaseKey is the key of the base model if this one is a GPU with a fixed MIG layout (see StaticLayouts). Such a GPU is
 	// never allocated whole or shared.
-	BaseKey string `json:"cut,omitempty"`
+	MIGOnlyBaseKey string `json:"cut,omitempty"`
 	// OnDemand is set if an external driver creates MIG instances on demand (see PartitionedOnDemand).
 	OnDemand bool `json:"on_demand,omitempty"`
-	// Replica is set if each MIG instance is time-sliced, and so not isolated.
-	Replica bool `json:"replica,omitempty"`
+	// TimeSlicedReplica is set if each MIG instance is time-sliced, and so not isolated.
+	TimeSlicedReplica bool `json:"replica,omitempty"`
 	// Limits is set only on the variants that WithLimits derives, which are never reported or stored.
 	Limits Limits `json:"-"`
 }
 
 // ExternallyPartitioned reports whether the model has MIG instances that gpupool does not create.
 func (m Model) ExternallyPartitioned() bool {
-	// WithLimits also sets BaseKey, for a GPU that must stay in MIG mode. The check of Limits.MIG excludes that case.
-	return m.BaseKey != "" && m.Limits.MIG == "" || m.OnDemand
+	// WithLimits also sets MIGOnlyBaseKey, for a GPU that must stay in MIG mode. The check of Limits.MIG excludes that case.
+	return m.MIGOnlyBaseKey != "" && m.Limits.MIG == "" || m.OnDemand
 }
 
 // HasMIG reports whether the model can be partitioned in hardware.
-func (m Model) HasMIG() bool { return m.Units > 0 && m.Limits.MIG != MIGOff }
+func (m Model) HasMIG() bool { return m.MemoryUnits > 0 && m.Limits.MIG != MIGOff }
 
 // Milli returns the compute of a profile in thousandths of the GPU, rounded up
 // so that a request for 1/7 is met by one slice of seven.
 func (m Model) Milli(p Profile) int {
-	if m.Slices == 0 {
+	if m.ComputeSlices == 0 {
 		return 1000
 	}
-	return (p.Compute*1000 + m.Slices - 1) / m.Slices
+	return (p.ComputeSlices*1000 + m.ComputeSlices - 1) / m.ComputeSlices
 }
 
 // Profile finds a profile by name.
@@ -140,8 +140,8 @@ func (m Model) Smallest(milli int, memMiB int64) int {
 	best := -1
 	for i := range m.Profiles {
 		p := &m.Profiles[i]
-		smaller := best < 0 || cmp.Or(p.Units-m.Profiles[best].Units, p.Compute-m.Profiles[best].Compute) < 0
-		if smaller && p.Attr == "" && p.MemoryMiB >= memMiB && m.Milli(*p) >= milli {
+		smaller := best < 0 || cmp.Or(p.MemoryUnits-m.Profiles[best].MemoryUnits, p.ComputeSlices-m.Profiles[best].ComputeSlices) < 0
+		if smaller && p.Variant == "" && p.MemoryMiB >= memMiB && m.Milli(*p) >= milli {
 			best = i
 		}
 	}
@@ -154,19 +154,19 @@ func (m Model) Validate() error {
 	if m.Key == "" {
 		return fmt.Errorf("a GPU model has no key")
 	}
-	if m.Units < 0 || m.Units > 16 || (m.Units == 0) != (len(m.Profiles) == 0) || (m.Units == 0) != (m.Slices == 0) {
+	if m.MemoryUnits < 0 || m.MemoryUnits > 16 || (m.MemoryUnits == 0) != (len(m.Profiles) == 0) || (m.MemoryUnits == 0) != (m.ComputeSlices == 0) {
 		return fmt.Errorf("model %s: expected 0 to 16 memory units, with profiles and compute slices exactly when there are some, "+
 			"got %d units, %d slices, %d profiles",
-			m.Key, m.Units, m.Slices, len(m.Profiles))
+			m.Key, m.MemoryUnits, m.ComputeSlices, len(m.Profiles))
 	}
 	for _, p := range m.Profiles {
-		if p.Name == "" || p.Units < 1 || p.Compute < 1 || p.Compute > m.Slices || p.Max < 1 || len(p.Starts) == 0 {
+		if p.Name == "" || p.MemoryUnits < 1 || p.ComputeSlices < 1 || p.ComputeSlices > m.ComputeSlices || p.MaxPerGPU < 1 || len(p.Starts) == 0 {
 			return fmt.Errorf("model %s: profile %q needs a name, units, compute slices up to %d, a maximum and starts",
-				m.Key, p.Name, m.Slices)
+				m.Key, p.Name, m.ComputeSlices)
 		}
 		for _, s := range p.Starts {
-			if s < 0 || s > m.Units-p.Units {
-				return fmt.Errorf("model %s: profile %s at start %d lies outside the %d units of the board", m.Key, p.Name, s, m.Units)
+			if s < 0 || s > m.MemoryUnits-p.MemoryUnits {
+				return fmt.Errorf("model %s: profile %s at start %d lies outside the %d units of the board", m.Key, p.Name, s, m.MemoryUnits)
 			}
 		}
 	}

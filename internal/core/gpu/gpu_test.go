@@ -67,7 +67,7 @@ func TestBoardsAgree(t *testing.T) {
 			continue
 		}
 		m := Builtin()[i]
-		if m.Arch != g.Arch || m.HasMIG() && (m.Units != g.Units || m.Slices != g.Slices) {
+		if m.Arch != g.Arch || m.HasMIG() && (m.MemoryUnits != g.Units || m.ComputeSlices != g.Slices) {
 			t.Errorf("%s: got %+v", g.Key, m)
 		}
 		for _, want := range g.Profiles {
@@ -79,8 +79,8 @@ func TestBoardsAgree(t *testing.T) {
 				continue
 			}
 			checked++
-			if want.ID != nil && p.ID != *want.ID || p.Compute != want.Compute || p.Units != want.Size || !slices.Equal(p.Starts, want.Starts) ||
-				p.Max != want.Max || want.SM != nil && p.SMs != *want.SM {
+			if want.ID != nil && p.ID != *want.ID || p.ComputeSlices != want.Compute || p.MemoryUnits != want.Size || !slices.Equal(p.Starts, want.Starts) ||
+				p.MaxPerGPU != want.Max || want.SM != nil && p.SMs != *want.SM {
 				t.Errorf("%s %s: got %+v, want %+v", g.Key, want.Name, p, want)
 			}
 			if p.Confidence.Placement != want.Status["placement"] {
@@ -105,7 +105,7 @@ func layouts(m Model, allowed func(Profile) bool) (maximal, nonempty int) {
 		}
 	}
 	fits := func(p Profile, start int, taken Mask, compute int, count []int, i int) bool {
-		return taken&p.Mask(start) == 0 && compute+p.Compute <= m.Slices && count[i] < p.Max
+		return taken&p.Mask(start) == 0 && compute+p.ComputeSlices <= m.ComputeSlices && count[i] < p.MaxPerGPU
 	}
 	count := make([]int, len(profiles))
 	var walk func(from int, taken Mask, compute int)
@@ -128,7 +128,7 @@ func layouts(m Model, allowed func(Profile) bool) (maximal, nonempty int) {
 				at++
 				if at > from && fits(p, s, taken, compute, count, i) {
 					count[i]++
-					walk(at, taken|p.Mask(s), compute+p.Compute)
+					walk(at, taken|p.Mask(s), compute+p.ComputeSlices)
 					count[i]--
 				}
 			}
@@ -140,7 +140,7 @@ func layouts(m Model, allowed func(Profile) bool) (maximal, nonempty int) {
 
 func TestLayoutCounts(t *testing.T) {
 	classic := func(p Profile) bool {
-		return p.Attr == "" && !strings.HasPrefix(p.Name, "1g.") || p.Attr == "" && p.Units == 1
+		return p.Variant == "" && !strings.HasPrefix(p.Name, "1g.") || p.Variant == "" && p.MemoryUnits == 1
 	}
 	for _, x := range []struct {
 		key               string
@@ -148,10 +148,10 @@ func TestLayoutCounts(t *testing.T) {
 		maximal, nonempty int
 	}{
 		{"A100-40GB", classic, 19, 297},
-		{"A100-40GB", func(p Profile) bool { return p.Attr == "" }, 78, 722},
-		{"A100-40GB", func(p Profile) bool { return p.Attr == "" || p.Attr == "me" }, 239, 2318},
+		{"A100-40GB", func(p Profile) bool { return p.Variant == "" }, 78, 722},
+		{"A100-40GB", func(p Profile) bool { return p.Variant == "" || p.Variant == "me" }, 239, 2318},
 		{"H100-80GB", classic, 19, 297},
-		{"H100-80GB", func(p Profile) bool { return p.Attr == "" }, 78, 722},
+		{"H100-80GB", func(p Profile) bool { return p.Variant == "" }, 78, 722},
 	} {
 		if maximal, nonempty := layouts(builtin(t, x.key), x.allowed); maximal != x.maximal || nonempty != x.nonempty {
 			t.Errorf("%s: %d maximal and %d layouts in all, want %d and %d", x.key, maximal, nonempty, x.maximal, x.nonempty)
@@ -167,20 +167,20 @@ func TestGeometry(t *testing.T) {
 		}
 		g := NewGeometry(m)
 		for i, p := range m.Profiles {
-			if g.Index(p.Name) != i {
-				t.Errorf("%s: profile %s is number %d, the table says %d", m.Key, p.Name, i, g.Index(p.Name))
+			if g.ProfileIndex(p.Name) != i {
+				t.Errorf("%s: profile %s is number %d, the table says %d", m.Key, p.Name, i, g.ProfileIndex(p.Name))
 			}
-			for state := range Mask(1 << m.Units) {
+			for state := range Mask(1 << m.MemoryUnits) {
 				var starts Mask
 				for _, s := range p.Starts {
 					if state&p.Mask(s) == 0 {
 						starts |= 1 << s
 					}
 				}
-				if g.Starts(i, state) != starts {
-					t.Fatalf("%s %s in state %b: starts %b, want %b", m.Key, p.Name, state, g.Starts(i, state), starts)
+				if g.FreeStartsMask(i, state) != starts {
+					t.Fatalf("%s %s in state %b: starts %b, want %b", m.Key, p.Name, state, g.FreeStartsMask(i, state), starts)
 				}
-				if got, want := g.Count(i, state), mostOf(p, state, p.Max); got != want {
+				if got, want := g.Count(i, state), mostOf(p, state, p.MaxPerGPU); got != want {
 					t.Fatalf("%s %s in state %b: %d fit, want %d", m.Key, p.Name, state, got, want)
 				}
 			}
@@ -205,8 +205,8 @@ func TestSmallest(t *testing.T) {
 			for mem := int64(0); mem <= m.MemoryMiB+5000; mem += m.MemoryMiB/9 + 1 {
 				got, want := m.Smallest(milli, mem), -1
 				for i, p := range m.Profiles {
-					meets := p.Attr == "" && m.Milli(p) >= milli && p.MemoryMiB >= mem
-					if meets && (want < 0 || p.Units < m.Profiles[want].Units || p.Units == m.Profiles[want].Units && p.Compute < m.Profiles[want].Compute) {
+					meets := p.Variant == "" && m.Milli(p) >= milli && p.MemoryMiB >= mem
+					if meets && (want < 0 || p.MemoryUnits < m.Profiles[want].MemoryUnits || p.MemoryUnits == m.Profiles[want].MemoryUnits && p.ComputeSlices < m.Profiles[want].ComputeSlices) {
 						want = i
 					}
 				}
@@ -244,17 +244,17 @@ func TestLegal(t *testing.T) {
 
 func TestValidate(t *testing.T) {
 	good := func() Model {
-		return Model{Key: "X", Units: 8, Slices: 7, Profiles: []Profile{{Name: "a", Compute: 1, Units: 1, Starts: []int{0}, Max: 1}}}
+		return Model{Key: "X", MemoryUnits: 8, ComputeSlices: 7, Profiles: []Profile{{Name: "a", ComputeSlices: 1, MemoryUnits: 1, Starts: []int{0}, MaxPerGPU: 1}}}
 	}
 	if err := good().Validate(); err != nil {
 		t.Fatal(err)
 	}
 	for name, spoil := range map[string]func(m *Model){
-		"no key": func(m *Model) { m.Key = "" }, "too many units": func(m *Model) { m.Units = 17 }, "negative units": func(m *Model) { m.Units = -1 },
-		"no slices": func(m *Model) { m.Slices = 0 }, "no profiles": func(m *Model) { m.Profiles = nil }, "no name": func(m *Model) { m.Profiles[0].Name = "" },
-		"no compute": func(m *Model) { m.Profiles[0].Compute = 0 }, "more compute than there is": func(m *Model) { m.Profiles[0].Compute = 8 },
-		"no units": func(m *Model) { m.Profiles[0].Units = 0 }, "no starts": func(m *Model) { m.Profiles[0].Starts = nil },
-		"no maximum": func(m *Model) { m.Profiles[0].Max = 0 }, "outside": func(m *Model) { m.Profiles[0].Starts = []int{8} }, "before": func(m *Model) { m.Profiles[0].Starts = []int{-1} },
+		"no key": func(m *Model) { m.Key = "" }, "too many units": func(m *Model) { m.MemoryUnits = 17 }, "negative units": func(m *Model) { m.MemoryUnits = -1 },
+		"no slices": func(m *Model) { m.ComputeSlices = 0 }, "no profiles": func(m *Model) { m.Profiles = nil }, "no name": func(m *Model) { m.Profiles[0].Name = "" },
+		"no compute": func(m *Model) { m.Profiles[0].ComputeSlices = 0 }, "more compute than there is": func(m *Model) { m.Profiles[0].ComputeSlices = 8 },
+		"no units": func(m *Model) { m.Profiles[0].MemoryUnits = 0 }, "no starts": func(m *Model) { m.Profiles[0].Starts = nil },
+		"no maximum": func(m *Model) { m.Profiles[0].MaxPerGPU = 0 }, "outside": func(m *Model) { m.Profiles[0].Starts = []int{8} }, "before": func(m *Model) { m.Profiles[0].Starts = []int{-1} },
 	} {
 		m := good()
 		spoil(&m)

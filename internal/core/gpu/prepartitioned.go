@@ -51,7 +51,7 @@ func (m Model) StaticLayouts(instances map[string]int, gpus int) ([]Model, bool)
 // PartitionedOnDemand returns the model of a GPU on which an external driver creates MIG instances on demand. It reports
 // false unless every plain profile is offered at every position. whole is set if the whole GPU is offered too.
 func (m Model) PartitionedOnDemand(whole bool, offers func(profile string, start int) bool) (Model, bool) {
-	m.Profiles = slices.DeleteFunc(slices.Clone(m.Profiles), func(p Profile) bool { return p.Attr != "" })
+	m.Profiles = slices.DeleteFunc(slices.Clone(m.Profiles), func(p Profile) bool { return p.Variant != "" })
 	for _, p := range m.Profiles {
 		if slices.ContainsFunc(p.Starts, func(start int) bool { return !offers(p.Name, start) }) {
 			return Model{}, false
@@ -61,7 +61,7 @@ func (m Model) PartitionedOnDemand(whole bool, offers func(profile string, start
 	if whole {
 		m.Key += "-MIG"
 	} else {
-		m.BaseKey = m.Key
+		m.MIGOnlyBaseKey = m.Key
 		m.Key += "-MIG-only"
 	}
 	return m, m.HasMIG()
@@ -87,7 +87,9 @@ func (m Model) Arrange(instances []Profile) []int {
 }
 
 // largerFirst orders profiles by descending memory units, and then by descending compute slices.
-func largerFirst(a, b Profile) int { return b.Units*100 + b.Compute - a.Units*100 - a.Compute }
+func largerFirst(a, b Profile) int {
+	return b.MemoryUnits*100 + b.ComputeSlices - a.MemoryUnits*100 - a.ComputeSlices
+}
 
 // layoutBuilder collects the MIG instances of one GPU.
 type layoutBuilder struct {
@@ -100,7 +102,7 @@ type layoutBuilder struct {
 func (b *layoutBuilder) add(m Model, p Profile) bool {
 	best, bestScore := -1, -1
 	for _, start := range p.Starts {
-		if b.mask&p.Mask(start) != 0 || b.compute+p.Compute > m.Slices {
+		if b.mask&p.Mask(start) != 0 || b.compute+p.ComputeSlices > m.ComputeSlices {
 			continue
 		}
 		if score := m.freePlacements(b.mask | p.Mask(start)); score > bestScore {
@@ -111,7 +113,7 @@ func (b *layoutBuilder) add(m Model, p Profile) bool {
 		return false
 	}
 	b.mask |= p.Mask(best)
-	b.compute += p.Compute
+	b.compute += p.ComputeSlices
 	i := slices.IndexFunc(b.profiles, func(q Profile) bool { return q.Name == p.Name })
 	if i < 0 {
 		i = len(b.profiles)
@@ -119,7 +121,7 @@ func (b *layoutBuilder) add(m Model, p Profile) bool {
 		b.profiles = append(b.profiles, p)
 	}
 	b.profiles[i].Starts = append(b.profiles[i].Starts, best)
-	b.profiles[i].Max = len(b.profiles[i].Starts)
+	b.profiles[i].MaxPerGPU = len(b.profiles[i].Starts)
 	return true
 }
 
@@ -140,11 +142,11 @@ func (b *layoutBuilder) model(base Model) Model {
 	names := make([]string, len(b.profiles))
 	for i, p := range b.profiles {
 		slices.Sort(p.Starts)
-		names[i] = fmt.Sprintf("%dx%s", p.Max, p.Name)
+		names[i] = fmt.Sprintf("%dx%s", p.MaxPerGPU, p.Name)
 	}
 	m := base
 	m.Key = base.Key + "-MIG-" + strings.Join(names, "-")
-	m.BaseKey = base.Key
+	m.MIGOnlyBaseKey = base.Key
 	m.Profiles = b.profiles
 	return m
 }

@@ -28,12 +28,12 @@ func TestCutAs(t *testing.T) {
 		}
 		left := maps.Clone(x.has)
 		for i, c := range out {
-			if c.Key != "H100-80GB-MIG-"+x.want[i] || c.BaseKey != m.Key || c.Validate() != nil {
+			if c.Key != "H100-80GB-MIG-"+x.want[i] || c.MIGOnlyBaseKey != m.Key || c.Validate() != nil {
 				t.Errorf("%v: GPU %d is %+v, wanted %s", x.has, i, c, x.want[i])
 			}
 			var all []MIGInstance
 			for _, p := range c.Profiles {
-				left[p.Name] -= p.Max
+				left[p.Name] -= p.MaxPerGPU
 				for _, start := range p.Starts {
 					all = append(all, MIGInstance{p.Name, start})
 				}

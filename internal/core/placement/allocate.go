@@ -9,7 +9,7 @@ import (
 
 // This file allocates and releases slices. A slice is an allocation on one GPU: all of it, a MIG instance or a share.
 //
-// The search index files each GPU under its state, so a GPU is removed from the index before it changes (indexGPU with
+// The search index files each GPU under its state, so a GPU is removed from the index before it changes (updateIndexForGPU with
 // -1) and added again afterwards (1). Its device group, the host's GPUs of the same model, is then reindexed too.
 
 // Take allocates a part, the resources of one gang member on one host, to a holder. The part must come from Find on the
@@ -18,7 +18,7 @@ func (c *Cluster) Take(holder Holder, p work.Part) {
 	c.chargeHost(c.Hosts[p.Host], p.CPUMilli, p.MemMiB)
 	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.addSlice(g, len(g.Held), Held{holder, *s})
+		c.addSlice(g, len(g.Allocations), Allocation{holder, *s})
 	})
 }
 
@@ -45,15 +45,15 @@ func (c *Cluster) updateSlices(p work.Part, update func(*work.Slice)) {
 func (c *Cluster) Free(o work.Owner, p work.Part) {
 	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.removeSlice(g, g.heldIndex(o, s))
+		c.removeSlice(g, g.sliceIndex(o, s))
 	})
 	c.chargeHost(c.Hosts[p.Host], -p.CPUMilli, -p.MemMiB)
 }
 
-// heldIndex returns the position of an owner's slice in Held, or -1.
-func (g *GPU) heldIndex(o work.Owner, s *work.Slice) int {
-	for i := range g.Held {
-		if x := &g.Held[i]; x.Owner == o && x.Slice.Start == s.Start {
+// sliceIndex returns the position of an owner's slice in Held, or -1.
+func (g *GPU) sliceIndex(o work.Owner, s *work.Slice) int {
+	for i := range g.Allocations {
+		if x := &g.Allocations[i]; x.Owner == o && x.Slice.Start == s.Start {
 			return i
 		}
 	}
@@ -61,18 +61,18 @@ func (g *GPU) heldIndex(o work.Owner, s *work.Slice) int {
 }
 
 // addSlice inserts a slice into Held at the given position. Call reindexGroup afterwards.
-func (c *Cluster) addSlice(g *GPU, at int, held Held) {
-	c.indexGPU(g, -1)
-	g.Mode = held.Slice.Mode
-	g.Milli += held.Slice.Milli
-	switch held.Slice.Mode {
+func (c *Cluster) addSlice(g *GPU, at int, allocated Allocation) {
+	c.updateIndexForGPU(g, -1)
+	g.Mode = allocated.Slice.Mode
+	g.AllocatedMilli += allocated.Slice.Milli
+	switch allocated.Slice.Mode {
 	case gpu.ModeMIG:
-		g.Mask |= c.sliceMask(held.Slice)
+		g.Mask |= c.sliceMask(allocated.Slice)
 	case gpu.ModeShared:
-		g.MemMiB += held.Slice.Share.MemMiB
+		g.SharesMemMiB += allocated.Slice.Share.MemMiB
 	}
-	g.Held = slices.Insert(g.Held, at, held)
-	c.indexGPU(g, 1)
+	g.Allocations = slices.Insert(g.Allocations, at, allocated)
+	c.updateIndexForGPU(g, 1)
 }
 
 // removeSlice undoes addSlice.
@@ -80,20 +80,20 @@ func (c *Cluster) removeSlice(g *GPU, at int) {
 	if at < 0 {
 		return
 	}
-	c.indexGPU(g, -1)
-	s := g.Held[at].Slice
-	g.Held = slices.Delete(g.Held, at, at+1)
-	g.Milli -= s.Milli
+	c.updateIndexForGPU(g, -1)
+	s := g.Allocations[at].Slice
+	g.Allocations = slices.Delete(g.Allocations, at, at+1)
+	g.AllocatedMilli -= s.Milli
 	switch s.Mode {
 	case gpu.ModeMIG:
 		g.Mask &^= c.sliceMask(s)
 	case gpu.ModeShared:
-		g.MemMiB -= s.Share.MemMiB
+		g.SharesMemMiB -= s.Share.MemMiB
 	}
-	if len(g.Held) == 0 {
+	if len(g.Allocations) == 0 {
 		g.Mode = gpu.ModeFree
 	}
-	c.indexGPU(g, 1)
+	c.updateIndexForGPU(g, 1)
 }
 
 func (c *Cluster) sliceMask(s work.Slice) gpu.Mask {

@@ -15,8 +15,8 @@ import (
 // Capabilities can change while slices are allocated. Slices are always measured with the unlimited
 // model, so they stay valid under any variant.
 
-// variant returns the model number under which a GPU is indexed.
-func (c *Cluster) variant(info gpu.GPUInfo) int {
+// ensureModelVariant returns the model number under which a GPU is indexed.
+func (c *Cluster) ensureModelVariant(info gpu.GPUInfo) int {
 	n, base := c.Model(info.Model)
 	limits := info.Capabilities.Limits(base.Model)
 	if limits == (gpu.Limits{}) {
@@ -57,9 +57,9 @@ func (c *Cluster) Info(n int) gpu.GPUInfo {
 	return gpu.GPUInfo{}
 }
 
-// WhyLimited explains which capability keeps a request off the GPUs of a pool. It returns "" if no
+// MissingCapability explains which capability keeps a request off the GPUs of a pool. It returns "" if no
 // GPU lacks a capability that the request needs. It looks at every GPU, so it is meant for messages.
-func (c *Cluster) WhyLimited(pool string, r work.Request) string {
+func (c *Cluster) MissingCapability(pool string, r work.Request) string {
 	for _, g := range c.GPUs {
 		if g.Removed() || g.model == g.baseModel || c.Hosts[g.Host].Pool != pool || !c.AllowsHost(&r, c.Hosts[g.Host]) {
 			continue
@@ -77,15 +77,15 @@ func (c *Cluster) WhyLimited(pool string, r work.Request) string {
 func whyLimited(m gpu.Model, caps gpu.Capabilities, r work.Request) string {
 	switch {
 	case r.GPUs > 0 && m.Limits.NoWhole:
-		return "is not available as a whole GPU: " + caps.NoWhole
+		return "is not available as a whole GPU: " + caps.NoWholeReason
 	case r.GPUs > 1 && m.Limits.NoMultiGPU:
-		return "cannot be combined with other GPUs: " + caps.NoMultiGPU
+		return "cannot be combined with other GPUs: " + caps.NoMultiGPUReason
 	case serves(m, r) || m.Limits.MIG == "":
 		return ""
 	case m.Limits.Layout == gpu.NoInstances:
-		return "has MIG on and no usable instance: " + caps.NoMIGChange
+		return "has MIG on and no usable instance: " + caps.NoMIGChangeReason
 	case m.Limits.Layout != "":
-		return fmt.Sprintf("has only the MIG instances %s: %s", m.Limits.Layout, caps.NoMIGChange)
+		return fmt.Sprintf("has only the MIG instances %s: %s", m.Limits.Layout, caps.NoMIGChangeReason)
 	}
-	return fmt.Sprintf("has MIG %s: %s", m.Limits.MIG, caps.NoMIGChange)
+	return fmt.Sprintf("has MIG %s: %s", m.Limits.MIG, caps.NoMIGChangeReason)
 }

@@ -13,11 +13,11 @@ import (
 )
 
 var (
-	fixedOff = gpu.Capabilities{MIG: gpu.MIGOff, NoMIGChange: "needs a reset"}
-	fixedOn  = gpu.Capabilities{MIG: gpu.MIGOn, NoMIGChange: "needs a reset"}
-	single   = gpu.Capabilities{MIG: gpu.MIGOn, NoMIGChange: "needs a reset", NoMultiGPU: "old driver"}
-	static   = gpu.Capabilities{MIG: gpu.MIGOn, NoMIGChange: "made by others", Layout: "1g.10gb@1,3g.40gb@4"}
-	noWhole  = gpu.Capabilities{MIG: gpu.MIGOn, NoMIGChange: "made by others", Layout: "1g.10gb@1", NoWhole: "too small"}
+	fixedOff = gpu.Capabilities{MIG: gpu.MIGOff, NoMIGChangeReason: "needs a reset"}
+	fixedOn  = gpu.Capabilities{MIG: gpu.MIGOn, NoMIGChangeReason: "needs a reset"}
+	single   = gpu.Capabilities{MIG: gpu.MIGOn, NoMIGChangeReason: "needs a reset", NoMultiGPUReason: "old driver"}
+	static   = gpu.Capabilities{MIG: gpu.MIGOn, NoMIGChangeReason: "made by others", Layout: "1g.10gb@1,3g.40gb@4"}
+	noWhole  = gpu.Capabilities{MIG: gpu.MIGOn, NoMIGChangeReason: "made by others", Layout: "1g.10gb@1", NoWholeReason: "too small"}
 )
 
 func hostWith(caps ...gpu.Capabilities) gpu.HostInfo {
@@ -58,7 +58,7 @@ func TestCapabilitiesLimitPlacement(t *testing.T) {
 			if possible := c.Feasible("p", tc.request, false); possible != (parts != nil) {
 				t.Errorf("Possible = %v, Find = %v", possible, parts)
 			}
-			got := c.WhyLimited("p", tc.request)
+			got := c.MissingCapability("p", tc.request)
 			if parts != nil {
 				var words []string
 				for _, s := range parts[0].Slices {
@@ -116,7 +116,7 @@ func checkRespectsCapabilities(t *rapid.T, c *Cluster, p work.Part) {
 		can := c.Info(s.GPU).Capabilities
 		wrongMode := can.MIG == gpu.MIGOff && s.Mode == gpu.ModeMIG || can.MIG == gpu.MIGOn && s.Mode == gpu.ModeShared
 		notInLayout := can.Layout != "" && s.Mode == gpu.ModeMIG && !can.Layout.Has(s.Profile, s.Start)
-		if wrongMode || notInLayout || can.NoWhole != "" && s.Mode == gpu.ModeWhole || can.NoMultiGPU != "" && len(p.Slices) > 1 {
+		if wrongMode || notInLayout || can.NoWholeReason != "" && s.Mode == gpu.ModeWhole || can.NoMultiGPUReason != "" && len(p.Slices) > 1 {
 			t.Fatalf("%+v was placed on a GPU with %+v", s, can)
 		}
 	}

@@ -17,7 +17,7 @@ import (
 // leaves out hosts that are not schedulable and GPUs that are out of service.
 func (c *Cluster) Feasible(pool string, r work.Request, onlyUsable bool) bool {
 	p := c.lookupPool(pool)
-	models := p.appendCandidates(make([]int, 0, 8), &r) // This stays on the stack.
+	models := p.appendCandidateModels(make([]int, 0, 8), &r) // This stays on the stack.
 	if r.GPUs == 0 {
 		return c.fitsEmptyHosts(p, models, r, onlyUsable)
 	}
@@ -47,12 +47,12 @@ func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onl
 		}
 	}
 	if namesHosts(&r) {
-		return members >= r.Count()
+		return members >= r.MemberCount()
 	}
 	for _, s := range p.shapes {
 		if hosts := s.hosts(onlyUsable); hosts > 0 {
 			members += hosts * c.membersPerHost(s, models, r)
-			if members >= r.Count() {
+			if members >= r.MemberCount() {
 				return true
 			}
 		}
@@ -64,7 +64,7 @@ func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onl
 // block only these models for the tasks behind it. Unlike Candidates, it omits a model if no host has enough GPUs of
 // it, or enough CPU to go with them.
 func (c *Cluster) FeasibleModels(pool string, r work.Request) []int {
-	return slices.DeleteFunc(c.Candidates(pool, r), func(m int) bool {
+	return slices.DeleteFunc(c.CandidateModels(pool, r), func(m int) bool {
 		probe := r
 		if r.GPUs == 0 {
 			probe.Members = 1 // Fractional members may get different models.
@@ -76,12 +76,12 @@ func (c *Cluster) FeasibleModels(pool string, r work.Request) []int {
 // membersPerHost returns how many members fit on an empty host of a shape.
 func (c *Cluster) membersPerHost(s *hostShape, models []int, r work.Request) int {
 	n := 0
-	if r.HostOnly() {
-		n = r.Count()
+	if r.NeedsNoGPU() {
+		n = r.MemberCount()
 	}
 	for i, m := range s.models {
 		if slices.Contains(models, m) {
-			n += c.membersPerGroup(m, s.counts[i], r)
+			n += c.membersPerGroup(m, s.gpusByModel[i], r)
 		}
 	}
 	if r.CPUMilli > 0 {
@@ -102,7 +102,7 @@ func (c *Cluster) membersPerGroup(model, gpus int, r work.Request) int {
 	m := c.models[model].Model
 	f := r.FractionalFits(m)[0]
 	if f.Profile >= 0 { // a MIG instance
-		return gpus * m.Profiles[f.Profile].Max
+		return gpus * m.Profiles[f.Profile].MaxPerGPU
 	}
 	n := min(1000/max(f.Milli, 1), c.MaxSharers)
 	if f.Share.MemMiB > 0 {
@@ -113,16 +113,16 @@ func (c *Cluster) membersPerGroup(model, gpus int, r work.Request) int {
 
 // HasHosts reports whether a pool has any host, schedulable or not.
 func (c *Cluster) HasHosts(pool string) bool {
-	return slices.ContainsFunc(c.lookupPool(pool).shapes, func(s *hostShape) bool { return s.known > 0 })
+	return slices.ContainsFunc(c.lookupPool(pool).shapes, func(s *hostShape) bool { return s.hostCount > 0 })
 }
 
 // Capacity returns the totals of a pool's schedulable hosts: thousandths of GPUs that are in service,
 // thousandths of CPU cores, and MiB of host memory.
 func (c *Cluster) Capacity(pool string) (milli int, cpu, mem int64) {
 	for _, s := range c.lookupPool(pool).shapes {
-		milli += s.usable * s.gpusPerHost() * 1000
-		cpu += int64(s.usable) * s.cpu
-		mem += int64(s.usable) * s.mem
+		milli += s.usableHostCount * s.gpusPerHost() * 1000
+		cpu += int64(s.usableHostCount) * s.cpu
+		mem += int64(s.usableHostCount) * s.mem
 	}
 	return milli, cpu, mem
 }
@@ -130,25 +130,25 @@ func (c *Cluster) Capacity(pool string) (milli int, cpu, mem int64) {
 // MinMilli returns the fewest thousandths of GPUs that a request can take, over all of its members.
 func (c *Cluster) MinMilli(pool string, r work.Request) int {
 	if !r.IsFractional() {
-		// QuotaMilli replaces GPUs for pods whose devices kube-scheduler chooses.
-		return (1000*r.GPUs + r.QuotaMilli) * r.Count()
+		// QuotaOnlyMilli replaces GPUs for pods whose devices kube-scheduler chooses.
+		return (1000*r.GPUs + r.QuotaOnlyMilli) * r.MemberCount()
 	}
 	smallest := 0
-	for i, m := range c.Candidates(pool, r) {
+	for i, m := range c.CandidateModels(pool, r) {
 		if milli := r.FractionalFits(c.models[m].Model)[0].Milli; i == 0 || milli < smallest { // The preferred form is the smallest.
 			smallest = milli
 		}
 	}
-	return smallest * r.Count()
+	return smallest * r.MemberCount()
 }
 
 // MinSharedGPUs returns the minimum number of GPUs that a request's non-MIG shares make unavailable to other tenants.
 // It is 0 if the request needs no such shares, or if the pool lets tenants share GPUs.
 func (c *Cluster) MinSharedGPUs(pool string, r work.Request) int {
 	perGPU := 0
-	for _, m := range c.Candidates(pool, r) {
+	for _, m := range c.CandidateModels(pool, r) {
 		if !r.IsFractional() ||
-			c.Trusted(pool) || // Tenants may share a GPU.
+			c.AllowsCrossTenantSharing(pool) || // Tenants may share a GPU.
 			r.FractionalFits(c.models[m].Model)[0].Profile >= 0 { // The preferred form is a MIG instance.
 			return 0
 		}
@@ -157,11 +157,11 @@ func (c *Cluster) MinSharedGPUs(pool string, r work.Request) int {
 	if perGPU == 0 {
 		return 0
 	}
-	return (r.Count() + perGPU - 1) / perGPU
+	return (r.MemberCount() + perGPU - 1) / perGPU
 }
 
-// PoolModels returns the number of GPU models in a pool.
-func (c *Cluster) PoolModels(pool string) (n int) {
+// PoolModelCount returns the number of GPU models in a pool.
+func (c *Cluster) PoolModelCount(pool string) (n int) {
 	for _, mi := range c.lookupPool(pool).byModel {
 		if mi != nil && mi.hostCount > 0 {
 			n++
@@ -193,7 +193,7 @@ func (c *Cluster) GPUEquivalent(pool string, cpu, mem int64) (forCPU, forMem int
 	totalMilli, totalCPU, totalMem := c.Capacity(pool)
 	forCPU, forMem = convert(cpu, totalCPU, totalMilli), convert(mem, totalMem, totalMilli)
 	for _, s := range c.lookupPool(pool).shapes {
-		if milli := 1000 * s.gpusPerHost(); s.known > 0 && milli > 0 {
+		if milli := 1000 * s.gpusPerHost(); s.hostCount > 0 && milli > 0 {
 			forCPU = min(forCPU, convert(cpu, s.cpu, milli))
 			forMem = min(forMem, convert(mem, s.mem, milli))
 		}

@@ -24,7 +24,7 @@ func (c *Cluster) Check() error {
 		}
 	}
 	for _, h := range c.Hosts {
-		cpu, mem := h.CPUMilli+h.reserved.cpu, h.MemMiB+h.reserved.mem
+		cpu, mem := h.FreeCPUMilli+h.reserved.cpu, h.FreeMemMiB+h.reserved.mem
 		if cpu > h.Info.CPUMilli || mem > h.Info.MemMiB || h.reserved.cpu < 0 || h.reserved.mem < 0 {
 			return fmt.Errorf("host %s has %d mCPU and %d MiB free of %d and %d", h.Info.Name, cpu, mem, h.Info.CPUMilli, h.Info.MemMiB)
 		}
@@ -67,7 +67,7 @@ func (c *Cluster) checkSums() error {
 		// Exactly the schedulable hosts have a usableShape, and it omits GPUs that are out of service.
 		schedulable := h.schedulable()
 		if schedulable != (h.usableShape != nil) ||
-			schedulable && h.usableShape != c.pools[h.Pool].shapeOf(c, h, false) {
+			schedulable && h.usableShape != c.pools[h.Pool].ensureShape(c, h, false) {
 			return fmt.Errorf("host %s is indexed under the wrong shape", h.Info.Name)
 		}
 	}
@@ -82,9 +82,9 @@ func (c *Cluster) checkSums() error {
 			}
 		}
 		for _, s := range p.shapes {
-			if s.known != knownByShape[s] || s.usable != usableByShape[s] {
+			if s.hostCount != knownByShape[s] || s.usableHostCount != usableByShape[s] {
 				return fmt.Errorf("pool %s has %d hosts of a shape, %d usable; the index counts %d and %d",
-					name, knownByShape[s], usableByShape[s], s.known, s.usable)
+					name, knownByShape[s], usableByShape[s], s.hostCount, s.usableHostCount)
 			}
 		}
 	}
@@ -96,7 +96,7 @@ func (c *Cluster) checkGPU(g *GPU) error {
 	var placed []gpu.MIGInstance
 	var mask gpu.Mask
 	milli, mem := 0, int64(0)
-	for _, h := range g.Held {
+	for _, h := range g.Allocations {
 		if h.Slice.Mode != g.Mode || h.Slice.GPU != g.Number {
 			return fmt.Errorf("a slice of mode %s is on a GPU of mode %s", h.Slice.Mode, g.Mode)
 		}
@@ -113,14 +113,14 @@ func (c *Cluster) checkGPU(g *GPU) error {
 		return fmt.Errorf("illegal MIG layout %v: %s", placed, violation)
 	}
 	switch {
-	case mask != g.Mask || milli != g.Milli || mem != g.MemMiB:
-		return fmt.Errorf("cached sums are wrong: mask %b/%b, milli %d/%d, memory %d/%d", g.Mask, mask, g.Milli, milli, g.MemMiB, mem)
-	case (len(g.Held) == 0) != (g.Mode == gpu.ModeFree):
-		return fmt.Errorf("mode %s with %d slices", g.Mode, len(g.Held))
-	case g.Mode == gpu.ModeWhole && len(g.Held) != 1:
-		return fmt.Errorf("%d tasks on a whole GPU", len(g.Held))
-	case g.Mode == gpu.ModeShared && (len(g.Held) > c.MaxSharers || g.Milli > 1000 || mem > geo.Model.MemoryMiB):
-		return fmt.Errorf("%d tasks share %d thousandths and %d MiB", len(g.Held), g.Milli, mem)
+	case mask != g.Mask || milli != g.AllocatedMilli || mem != g.SharesMemMiB:
+		return fmt.Errorf("cached sums are wrong: mask %b/%b, milli %d/%d, memory %d/%d", g.Mask, mask, g.AllocatedMilli, milli, g.SharesMemMiB, mem)
+	case (len(g.Allocations) == 0) != (g.Mode == gpu.ModeFree):
+		return fmt.Errorf("mode %s with %d slices", g.Mode, len(g.Allocations))
+	case g.Mode == gpu.ModeWhole && len(g.Allocations) != 1:
+		return fmt.Errorf("%d tasks on a whole GPU", len(g.Allocations))
+	case g.Mode == gpu.ModeShared && (len(g.Allocations) > c.MaxSharers || g.AllocatedMilli > 1000 || mem > geo.Model.MemoryMiB):
+		return fmt.Errorf("%d tasks share %d thousandths and %d MiB", len(g.Allocations), g.AllocatedMilli, mem)
 	}
 	return c.checkGPUIndex(g)
 }
@@ -138,12 +138,12 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 			return fmt.Errorf("state %b: %w", mask, err)
 		}
 	}
-	for tenant, shares := range mi.byTenant { // map order is irrelevant: any violation will do
+	for tenant, shares := range mi.bySharingKey { // map order is irrelevant: any violation will do
 		for free, b := range shares.buckets { // map order is irrelevant: any violation will do
 			want := usable &&
 				g.Mode == gpu.ModeShared &&
 				tenant == g.SharingKey &&
-				len(g.Held) < c.MaxSharers &&
+				len(g.Allocations) < c.MaxSharers &&
 				mi.shareableMilli(g) == free
 			if err := c.checkMembership(b, g.Number, want); err != nil {
 				return fmt.Errorf("shared by %s with %d left: %w", tenant, free, err)
@@ -155,22 +155,22 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 
 func (c *Cluster) checkHostBuckets(h *Host) error {
 	schedulable := h.schedulable()
-	if h.cpuLevel != cpuLevelOf(h.CPUMilli) {
-		return fmt.Errorf("at level %d with %d mCPU", h.cpuLevel, h.CPUMilli)
+	if h.cpuLevel != cpuLevelOf(h.FreeCPUMilli) {
+		return fmt.Errorf("at level %d with %d mCPU", h.cpuLevel, h.FreeCPUMilli)
 	}
 	if err := c.checkMembership(&c.pools[h.Pool].cpuOnly, h.Number, schedulable && len(h.GPUs) == 0); err != nil {
 		return fmt.Errorf("hosts without GPUs: %w", err)
 	}
-	idleMilli := int64(0)
+	unallocatedMilli := int64(0)
 	usable := make([]int, len(h.groups))
 	for _, n := range h.GPUs {
 		if g := c.GPUs[n]; c.usable(g) {
-			idleMilli += c.pools[h.Pool].byModel[g.model].idleMilli(g)
+			unallocatedMilli += c.pools[h.Pool].byModel[g.model].unallocatedMilli(g)
 			usable[g.group]++
 		}
 	}
-	if schedulable && idleMilli != h.idleMilli {
-		return fmt.Errorf("%d thousandths idle, counted %d", idleMilli, h.idleMilli)
+	if schedulable && unallocatedMilli != h.unallocatedMilli {
+		return fmt.Errorf("%d thousandths idle, counted %d", unallocatedMilli, h.unallocatedMilli)
 	}
 	for i := range h.groups {
 		dg := &h.groups[i]
@@ -237,7 +237,7 @@ func (c *Cluster) checkBuckets() error {
 				continue
 			}
 			buckets = append(buckets, mi.byLayout...)
-			for _, shares := range mi.byTenant { // map order is irrelevant: any violation will do
+			for _, shares := range mi.bySharingKey { // map order is irrelevant: any violation will do
 				for free, b := range shares.buckets { // map order is irrelevant: any violation will do
 					buckets = append(buckets, b)
 					if shares.freeMilli.has(free) != (b.size > 0) {

@@ -50,24 +50,24 @@ func TestCheckDetectsMutations(t *testing.T) {
 		mutate func(*Cluster)
 		want   string
 	}{
-		{"overlap", func(c *Cluster) { c.GPUs[1].Held[1].Slice.Start = c.GPUs[1].Held[0].Slice.Start }, "overlaps another slice"},
-		{"illegal start", func(c *Cluster) { c.GPUs[1].Held[0].Slice.Start = 1 }, "3g.40gb may not start there"},
-		{"foreign profile", func(c *Cluster) { c.GPUs[1].Held[0].Slice.Profile = "2g.48gb" }, "no profile 2g.48gb on H100-80GB"},
+		{"overlap", func(c *Cluster) { c.GPUs[1].Allocations[1].Slice.Start = c.GPUs[1].Allocations[0].Slice.Start }, "overlaps another slice"},
+		{"illegal start", func(c *Cluster) { c.GPUs[1].Allocations[0].Slice.Start = 1 }, "3g.40gb may not start there"},
+		{"foreign profile", func(c *Cluster) { c.GPUs[1].Allocations[0].Slice.Profile = "2g.48gb" }, "no profile 2g.48gb on H100-80GB"},
 		{"mask", func(c *Cluster) { c.GPUs[1].Mask ^= 1 }, "cached sums are wrong: mask"},
-		{"milli", func(c *Cluster) { c.GPUs[0].Milli-- }, "cached sums are wrong"},
-		{"memory", func(c *Cluster) { c.GPUs[3].MemMiB++ }, "cached sums are wrong"},
+		{"milli", func(c *Cluster) { c.GPUs[0].AllocatedMilli-- }, "cached sums are wrong"},
+		{"memory", func(c *Cluster) { c.GPUs[3].SharesMemMiB++ }, "cached sums are wrong"},
 		{"mixed modes", func(c *Cluster) { c.GPUs[1].Mode = gpu.ModeShared }, "a slice of mode mig is on a GPU of mode shared"},
-		{"wrong GPU", func(c *Cluster) { c.GPUs[0].Held[0].Slice.GPU = 2 }, "a slice of mode whole is on"},
-		{"lost slice", func(c *Cluster) { c.GPUs[0].Held, c.GPUs[0].Milli = nil, 0 }, "mode whole with 0 slices"},
+		{"wrong GPU", func(c *Cluster) { c.GPUs[0].Allocations[0].Slice.GPU = 2 }, "a slice of mode whole is on"},
+		{"lost slice", func(c *Cluster) { c.GPUs[0].Allocations, c.GPUs[0].AllocatedMilli = nil, 0 }, "mode whole with 0 slices"},
 		{"two on a whole GPU", func(c *Cluster) {
-			c.GPUs[0].Held = append(c.GPUs[0].Held, c.GPUs[0].Held[0])
-			c.GPUs[0].Milli = 2000
+			c.GPUs[0].Allocations = append(c.GPUs[0].Allocations, c.GPUs[0].Allocations[0])
+			c.GPUs[0].AllocatedMilli = 2000
 		}, "2 tasks on a whole GPU"},
 		{"too many sharers", func(c *Cluster) { c.MaxSharers = 0 }, "1 tasks share"},
-		{"compute oversubscribed", func(c *Cluster) { c.GPUs[3].Held[0].Slice.Milli, c.GPUs[3].Milli = 1001, 1001 }, "share 1001 thousandths"},
+		{"compute oversubscribed", func(c *Cluster) { c.GPUs[3].Allocations[0].Slice.Milli, c.GPUs[3].AllocatedMilli = 1001, 1001 }, "share 1001 thousandths"},
 		{"memory oversubscribed", func(c *Cluster) {
-			c.GPUs[3].Held[0].Slice.Share = &work.Share{Milli: 300, MemMiB: 20000}
-			c.GPUs[3].MemMiB = 20000
+			c.GPUs[3].Allocations[0].Slice.Share = &work.Share{Milli: 300, MemMiB: 20000}
+			c.GPUs[3].SharesMemMiB = 20000
 		}, "and 20000 MiB"},
 		{"free bit", func(c *Cluster) { c.Hosts[0].groups[0].freeMask = 0 }, "free bit is false"},
 		{"free bit of a taken GPU", func(c *Cluster) { c.Hosts[0].groups[0].freeMask |= 1 }, "free bit is true"},
@@ -76,15 +76,15 @@ func TestCheckDetectsMutations(t *testing.T) {
 			h100 := index(c, "H100-80GB")
 			h100.byLayout[c.GPUs[1].Mask].remove(c.Hosts[0].cpuLevel, 1)
 		}, "1 is missing from bin"},
-		{"shared bucket", func(c *Cluster) { index(c, "T4").byTenant["b"] = index(c, "T4").byTenant["a"] }, "shared by b with 700 left"},
-		{"shared level", func(c *Cluster) { index(c, "T4").byTenant["a"].freeMilli.remove(700) }, "the share index has false"},
+		{"shared bucket", func(c *Cluster) { index(c, "T4").bySharingKey["b"] = index(c, "T4").bySharingKey["a"] }, "shared by b with 700 left"},
+		{"shared level", func(c *Cluster) { index(c, "T4").bySharingKey["a"].freeMilli.remove(700) }, "the share index has false"},
 		{"host bucket", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].buckets[1][1].remove(c.Hosts[0].cpuLevel, 0) }, "bucket of 1 free GPUs, 1 linked"},
 		{"CPU-only bucket", func(c *Cluster) { c.pools["p"].cpuOnly.remove(c.Hosts[2].cpuLevel, 2) }, "hosts without GPUs: 2 is missing"},
-		{"bin of a bucket", func(c *Cluster) { c.Hosts[2].CPUMilli = 100 }, "at level"},
+		{"bin of a bucket", func(c *Cluster) { c.Hosts[2].FreeCPUMilli = 100 }, "at level"},
 		{"bit of a bin", func(c *Cluster) { c.pools["p"].cpuOnly.nonEmpty |= 1 }, "contradicts its occupancy bit"},
 		{"bound of a word", func(c *Cluster) { c.pools["p"].cpuOnly.bins[c.Hosts[2].cpuLevel].wordBound[0].mem = 7 }, "is too low for member"},
 		{"bound of a block", func(c *Cluster) { c.pools["p"].cpuOnly.bins[c.Hosts[2].cpuLevel].blockBound[0].cpu = 7 }, "is too low for member"},
-		{"idle", func(c *Cluster) { c.Hosts[0].idleMilli++ }, "thousandths idle, counted"},
+		{"idle", func(c *Cluster) { c.Hosts[0].unallocatedMilli++ }, "thousandths idle, counted"},
 		{"hosts by free GPUs", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].counts[1] = 0 }, "1 hosts with 1 free GPUs, counted 0"},
 		{"free GPUs of a rack", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].domain.free = 2 }, "a topology domain has 1 free GPUs, counted 2"},
 		{"reserved GPU marked free", func(c *Cluster) { c.GPUs[2].Reserved = true }, "free bit is true"},
@@ -98,13 +98,13 @@ func TestCheckDetectsMutations(t *testing.T) {
 		}, "free bit is false"},
 		{"reserved CPU", func(c *Cluster) { c.Hosts[0].reserved.cpu++ }, "has 8001 mCPU"},
 		{"negative reserved CPU", func(c *Cluster) { c.Hosts[2].reserved.cpu-- }, "has 7999 mCPU"},
-		{"CPU", func(c *Cluster) { c.Hosts[1].CPUMilli = -1 }, "with -1 mCPU"},
-		{"memory of a host", func(c *Cluster) { c.Hosts[2].MemMiB = 2000 }, "2000 MiB free"},
+		{"CPU", func(c *Cluster) { c.Hosts[1].FreeCPUMilli = -1 }, "with -1 mCPU"},
+		{"memory of a host", func(c *Cluster) { c.Hosts[2].FreeMemMiB = 2000 }, "2000 MiB free"},
 		{"count of free GPUs", func(c *Cluster) { index(c, "H100-80GB").free++ }, "the index counts 2, 1 and 3"},
 		{"count of usable GPUs", func(c *Cluster) { index(c, "T4").usable-- }, "the index counts 0, 0 and 0"},
 		{"count of partitioned GPUs", func(c *Cluster) { index(c, "H100-80GB").partitioned = 0 }, "the index counts 1, 0 and 3"},
 		{"count of hosts with a model", func(c *Cluster) { index(c, "T4").hostCount++ }, "has 1 hosts with T4, counted 2"},
-		{"count of hosts", func(c *Cluster) { c.Hosts[0].usableShape.usable-- }, "has 1 hosts of a shape, 1 usable; the index counts 1 and 0"},
+		{"count of hosts", func(c *Cluster) { c.Hosts[0].usableShape.usableHostCount-- }, "has 1 hosts of a shape, 1 usable; the index counts 1 and 0"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c := inUse(t)
@@ -133,11 +133,11 @@ func TestWhySentences(t *testing.T) {
 			"needs 0.3 GPU of model T4; T4: it takes 30% and 4.5GiB, and it fits on none of the 1 GPUs (0 free) alongside this tenant's tasks, and without MIG a GPU is not shared between tenants"},
 		{"gang of slices", "a", work.Request{Profile: "3g.40gb", Members: 4}, work.WaitGPUs,
 			"needs 4 members of 3g.40gb; H100-80GB: it takes 3g.40gb, and its 3 GPUs (1 free, 1 partitioned) cannot fit all 4 members"},
-		{"CPU beside the tenant's own share", "a", work.Request{Milli: 300, Models: []string{"T4"}, CPUMilli: 7500}, work.WaitHost,
+		{"CPU beside the tenant's own share", "a", work.Request{Milli: 300, Models: []string{"T4"}, CPUMilli: 7500}, work.WaitCPUOrMemory,
 			"needs 0.3 GPU of model T4 with 7.5 CPUs on one host; GPUs are free, but no host with them has that much free CPU and memory"},
-		{"exceeds every host", "a", work.Request{GPUs: 1, CPUMilli: 9000}, work.WaitCapacity,
+		{"exceeds every host", "a", work.Request{GPUs: 1, CPUMilli: 9000}, work.WaitNoFeasibleHost,
 			"needs 1 whole GPU with 9 CPUs; that would not fit on the usable hosts of pool p even if they were empty: they are 1 host(s) of 3 × H100-80GB, 8 CPUs, 1GiB; 1 host(s) of 1 × T4, 8 CPUs, 1GiB; 1 host(s) of no GPU, 8 CPUs, 1GiB"},
-		{"no such model", "a", work.Request{GPUs: 1, Models: []string{"B200"}}, work.WaitCapacity, "needs 1 whole GPU of model B200; pool p has only H100-80GB, T4"},
+		{"no such model", "a", work.Request{GPUs: 1, Models: []string{"B200"}}, work.WaitNoFeasibleHost, "needs 1 whole GPU of model B200; pool p has only H100-80GB, T4"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c := inUse(t)

@@ -116,7 +116,7 @@ func TestGangOnFewestHosts(t *testing.T) {
 func TestOnOneHost(t *testing.T) {
 	c := hosts(t, 2, 3, nil)
 	at := func(gpus int) []work.Part {
-		return c.Find(Query{Pool: "p", Tenant: "a", Host: 1, Request: work.Request{GPUs: gpus}})
+		return c.Find(Query{Pool: "p", Tenant: "a", OnlyHostPlusOne: 1, Request: work.Request{GPUs: gpus}})
 	}
 	c.Reserve(work.Part{Host: 0, Slices: []work.Slice{{GPU: 0}}})
 	if parts := at(3); parts != nil {
@@ -197,9 +197,9 @@ func TestDemandRestored(t *testing.T) {
 		for id := range rapid.IntRange(0, 60).Draw(t, "tasks") {
 			q := Query{Pool: "p", Tenant: "a", Request: drawRequest(t)}
 			c.RecordDemand("p", q.Request)
-			if q.Request.HostOnly() {
+			if q.Request.NeedsNoGPU() {
 				// Their CPU reaches the scores only at the next rebuild, and a restore is one (see ./DESIGN.md).
-				c.pool("p").demand.invalidate()
+				c.ensurePool("p").demand.invalidate()
 			}
 			for i, p := range c.Find(q) {
 				h := held{Holder{Owner: work.Owner{Task: work.TaskID(id + 1), Epoch: 1, Member: i}, Tenant: "a"}, p}

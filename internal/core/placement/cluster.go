@@ -27,8 +27,8 @@ type Holder struct {
 	Priority work.Priority
 }
 
-// Held is an allocated slice and its holder.
-type Held struct {
+// Allocation is an allocated slice and its holder.
+type Allocation struct {
 	Holder
 	Slice work.Slice
 }
@@ -36,30 +36,30 @@ type Held struct {
 // Host is a machine and its free resources. The fields that a decision reads come first, because
 // cache misses dominate its cost on large clusters.
 type Host struct {
-	Number       int
-	CPUMilli     int64 // free
-	MemMiB       int64 // free
-	Up           bool
-	Cordoned     bool
-	boundLowered bool   // a search may have lowered the index's upper bound on its free resources; see cpuBin
-	generation   uint32 // incremented by every change that invalidates score
-	cpuLevel     int    // selects its cpuBin in each bucket
-	idleMilli    int64  // unallocated capacity of its usable GPUs, in thousandths of a GPU
-	pool         *poolIndex
-	groups       []deviceGroup // its GPUs, by model
-	total        resources
-	reserved     resources // already subtracted from CPUMilli and MemMiB, which can become negative
-	score        hostScore
-	GPUs         []int // GPU numbers
-	Pool         string
-	Info         gpu.HostInfo
-	shape        *hostShape // counts all of its GPUs
-	usableShape  *hostShape // omits GPUs that are out of service; nil while the host is not schedulable
+	Number           int
+	FreeCPUMilli     int64 // free
+	FreeMemMiB       int64 // free
+	Up               bool
+	Cordoned         bool
+	boundLowered     bool   // a search may have lowered the index's upper bound on its free resources; see cpuBin
+	generation       uint32 // incremented by every change that invalidates score
+	cpuLevel         int    // selects its cpuBin in each bucket
+	unallocatedMilli int64  // unallocated capacity of its usable GPUs, in thousandths of a GPU
+	pool             *poolIndex
+	groups           []deviceGroup // its GPUs, by model
+	total            resources
+	reserved         resources // already subtracted from CPUMilli and MemMiB, which can become negative
+	score            hostScore
+	GPUs             []int // GPU numbers
+	Pool             string
+	Info             gpu.HostInfo
+	shape            *hostShape // counts all of its GPUs
+	usableShape      *hostShape // omits GPUs that are out of service; nil while the host is not schedulable
 }
 
 func (h *Host) schedulable() bool { return h.Up && !h.Cordoned }
 
-func (h *Host) available() resources { return resources{h.CPUMilli, h.MemMiB} }
+func (h *Host) available() resources { return resources{h.FreeCPUMilli, h.FreeMemMiB} }
 
 // deviceGroup is the GPUs of one model in one host.
 type deviceGroup struct {
@@ -95,17 +95,17 @@ type GPU struct {
 	group, slot int // it is Host.groups[group].gpus[slot]
 	baseModel   int // number of its model without capability limits
 
-	Health       gpu.Health
-	Reserved     bool // reserved for a queued task, and hidden from searches
-	Mode         gpu.Mode
-	Mask         gpu.Mask
-	Milli        int   // allocated compute, in thousandths of the GPU
-	MemMiB       int64 // allocated to shares
-	Held         []Held
-	SharingKey   string // in ModeShared, who may get another share; see sharingKeyOf
-	ID           string
-	Model        string
-	HealthReason string // the reason for any health other than ok
+	Health         gpu.Health
+	Reserved       bool // reserved for a queued task, and hidden from searches
+	Mode           gpu.Mode
+	Mask           gpu.Mask
+	AllocatedMilli int   // allocated compute, in thousandths of the GPU
+	SharesMemMiB   int64 // allocated to shares
+	Allocations    []Allocation
+	SharingKey     string // in ModeShared, who may get another share; see sharingKeyOf
+	ID             string
+	Model          string
+	HealthReason   string // the reason for any health other than ok
 }
 
 // Cluster holds all hosts and GPUs, and an index for each pool. It is not safe for concurrent use.
@@ -132,48 +132,48 @@ type Cluster struct {
 
 // poolIndex is the index of one pool.
 type poolIndex struct {
-	byModel  []*modelIndex // by model number; nil for models that the pool never had
-	bySize   []int         // the numbers of its models, by ascending memory
-	cpuOnly  bucket        // hosts without GPUs
-	shapes   []*hostShape
-	demand   demand
-	topology []topologyLevel // parallel to Cluster.Topology
-	trust    bool            // different tenants may share a GPU
+	byModel            []*modelIndex // by model number; nil for models that the pool never had
+	modelsByMemory     []int         // the numbers of its models, by ascending memory
+	cpuOnly            bucket        // hosts without GPUs
+	shapes             []*hostShape
+	demand             demand
+	topology           []topologyLevel // parallel to Cluster.Topology
+	crossTenantSharing bool            // different tenants may share a GPU
 }
 
 // modelIndex indexes the usable GPUs of one model in one pool.
 type modelIndex struct {
-	geo         *gpu.Geometry
-	free        int // GPUs without slices
-	usable      int // GPUs in any mode
-	hostCount   int // hosts that have this model, schedulable or not
-	hosts       hostIndex
-	partitioned int                    // GPUs with MIG instances
-	sharedCount int                    // GPUs with shares
-	byLayout    []*bucket              // partitioned GPUs by mask; nil for masks that never occurred
-	layouts     bitset                 // the masks whose buckets are not empty
-	byTenant    map[string]*shareIndex // shared GPUs by sharing key
-	scores      scoreTable
+	geo          *gpu.Geometry
+	free         int // GPUs without slices
+	usable       int // GPUs in any mode
+	hostCount    int // hosts that have this model, schedulable or not
+	hosts        hostIndex
+	partitioned  int                    // GPUs with MIG instances
+	sharedCount  int                    // GPUs with shares
+	byLayout     []*bucket              // partitioned GPUs by mask; nil for masks that never occurred
+	layouts      bitset                 // the masks whose buckets are not empty
+	bySharingKey map[string]*shareIndex // shared GPUs by sharing key
+	scores       scoreTable
 }
 
 // hostShape counts identical hosts, so that feasibility checks need not visit each of them.
 type hostShape struct {
-	cpu, mem int64
-	models   []int
-	counts   []int // GPUs of each of models
-	known    int   // hosts with this as their shape
-	usable   int   // hosts with this as their usableShape
+	cpu, mem        int64
+	models          []int
+	gpusByModel     []int // GPUs of each of models
+	hostCount       int   // hosts with this as their shape
+	usableHostCount int   // hosts with this as their usableShape
 }
 
 func (s *hostShape) hosts(onlyUsable bool) int {
 	if onlyUsable {
-		return s.usable
+		return s.usableHostCount
 	}
-	return s.known
+	return s.hostCount
 }
 
 func (s *hostShape) gpusPerHost() (n int) {
-	for _, count := range s.counts {
+	for _, count := range s.gpusByModel {
 		n += count
 	}
 	return n
@@ -207,7 +207,7 @@ func (c *Cluster) SetModel(m gpu.Model) {
 		for _, p := range c.pools { // map order is irrelevant: the pools are independent
 			if i < len(p.byModel) && p.byModel[i] != nil {
 				p.byModel[i].geo = c.models[i]
-				p.demand.ready = false // The next search recomputes the score tables.
+				p.demand.scoreTablesValid = false // The next search recomputes the score tables.
 			}
 		}
 	}
@@ -227,7 +227,7 @@ func (c *Cluster) Model(key string) (int, *gpu.Geometry) {
 // ExternallyPartitioned returns the models of a pool whose MIG instances gpupool does not create itself.
 func (c *Cluster) ExternallyPartitioned(pool string) (out []gpu.Model) {
 	p := c.lookupPool(pool)
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		if p.byModel[m].hostCount > 0 && c.models[m].Model.ExternallyPartitioned() {
 			out = append(out, c.models[m].Model)
 		}
@@ -272,7 +272,7 @@ func nvlinkMasks(domains []string) []uint64 {
 
 // linkIndexes points a host's device groups at the indexes of its pool and its topology domains.
 func (c *Cluster) linkIndexes(h *Host) {
-	p := c.pool(h.Pool)
+	p := c.ensurePool(h.Pool)
 	h.pool = p
 	for i := range h.groups {
 		dg := &h.groups[i]
@@ -290,8 +290,8 @@ func (c *Cluster) lookupPool(name string) *poolIndex {
 	return &poolIndex{}
 }
 
-// pool returns the index of a pool, and creates it if necessary.
-func (c *Cluster) pool(name string) *poolIndex {
+// ensurePool returns the index of a pool, and creates it if necessary.
+func (c *Cluster) ensurePool(name string) *poolIndex {
 	p := c.pools[name]
 	if p == nil {
 		p = &poolIndex{}
@@ -306,15 +306,15 @@ func (p *poolIndex) addModel(c *Cluster, model int) {
 		p.byModel = append(p.byModel, nil)
 	}
 	if p.byModel[model] == nil {
-		p.byModel[model] = &modelIndex{geo: c.models[model], byTenant: map[string]*shareIndex{}}
-		p.bySize = append(p.bySize, model)
-		slices.SortFunc(p.bySize, c.compareModels)
+		p.byModel[model] = &modelIndex{geo: c.models[model], bySharingKey: map[string]*shareIndex{}}
+		p.modelsByMemory = append(p.modelsByMemory, model)
+		slices.SortFunc(p.modelsByMemory, c.compareModels)
 	}
 }
 
-// shapeOf returns the shape of a host, and creates it if it is new. GPUs that are out of service count only if
+// ensureShape returns the shape of a host, and creates it if it is new. GPUs that are out of service count only if
 // includeOutOfService is set.
-func (p *poolIndex) shapeOf(c *Cluster, h *Host, includeOutOfService bool) *hostShape {
+func (p *poolIndex) ensureShape(c *Cluster, h *Host, includeOutOfService bool) *hostShape {
 	s := &hostShape{cpu: h.Info.CPUMilli, mem: h.Info.MemMiB}
 	for _, dg := range h.groups {
 		n := 0
@@ -324,10 +324,10 @@ func (p *poolIndex) shapeOf(c *Cluster, h *Host, includeOutOfService bool) *host
 			}
 		}
 		s.models = append(s.models, dg.model)
-		s.counts = append(s.counts, n)
+		s.gpusByModel = append(s.gpusByModel, n)
 	}
 	for _, o := range p.shapes {
-		if o.cpu == s.cpu && o.mem == s.mem && slices.Equal(o.models, s.models) && slices.Equal(o.counts, s.counts) {
+		if o.cpu == s.cpu && o.mem == s.mem && slices.Equal(o.models, s.models) && slices.Equal(o.gpusByModel, s.gpusByModel) {
 			return o
 		}
 	}

@@ -42,32 +42,32 @@ type Demand struct {
 // demand is a Demand with the values that scoring derives from it.
 type demand struct {
 	Demand
-	epoch         uint32        // counts refreshes
-	ready         bool          // the pool's score tables are up to date
-	weight        int64         // expected members
-	cpuMilli      float64       // total expected CPU, in thousandths of a core
-	gpuMilli      float64       // total expected GPU capacity, in thousandths of a GPU
-	hostBound     bool          // some expected requests can exhaust a host's CPU or memory before its GPUs
-	gpuPerCPU     float64       // gpuMilli divided by the CPU of the members that use GPUs
-	packingWeight float64       // how much it is worth to keep hosts entirely free
-	classes       []classWeight // parallel to Expected
+	epoch            uint32        // counts refreshes
+	scoreTablesValid bool          // the pool's score tables are up to date
+	weight           int64         // expected members
+	cpuMilli         float64       // total expected CPU, in thousandths of a core
+	gpuMilli         float64       // total expected GPU capacity, in thousandths of a GPU
+	hostBound        bool          // some expected requests can exhaust a host's CPU or memory before its GPUs
+	gpuPerCPU        float64       // gpuMilli divided by the CPU of the members that use GPUs
+	packingWeight    float64       // how much it is worth to keep hosts entirely free
+	classes          []classWeight // parallel to Expected
 }
 
 // classWeight is an expected class in the form that scoring uses.
 type classWeight struct {
-	weight    int64   // members
-	gpus      int     // whole GPUs of each member; 0 for a fraction
-	usesHost  bool    // it requests CPU or memory
-	gpuPerCPU float64 // thousandths of a GPU used with each thousandth of a core, up to unboundedRatio
-	gpuPerMem float64 // the same for each MiB
+	weight           int64   // members
+	gpus             int     // whole GPUs of each member; 0 for a fraction
+	needsCPUOrMemory bool    // it requests CPU or memory
+	gpuPerCPU        float64 // thousandths of a GPU used with each thousandth of a core, up to unboundedRatio
+	gpuPerMem        float64 // the same for each MiB
 }
 
 // RecordDemand adds a request to a pool's demand, whether it fits or not, so that later placements leave room
 // for more like it. It looks at up to maxClasses classes.
 func (c *Cluster) RecordDemand(pool string, r work.Request) {
-	d := &c.pool(pool).demand
-	n := min(int64(r.Count()), maxWeight)
-	if r.HostOnly() {
+	d := &c.ensurePool(pool).demand
+	n := min(int64(r.MemberCount()), maxWeight)
+	if r.NeedsNoGPU() {
 		d.HostOnlyCPUMilli += n * r.CPUMilli
 		return
 	}
@@ -151,7 +151,7 @@ func (d *demand) decay() {
 // invalidate makes the next decision recompute the score tables and the hosts' scores.
 func (d *demand) invalidate() {
 	d.epoch++
-	d.ready = false
+	d.scoreTablesValid = false
 }
 
 // computeWeights derives the scoring values from the expected classes. memberMilli returns the size of one member of a
@@ -166,11 +166,11 @@ func (d *demand) computeWeights(memberMilli func(class int) int, minCPUPerGPU, m
 	for i, class := range d.Expected {
 		gpuMilli := float64(class.Members) * float64(memberMilli(i))
 		weighted := classWeight{
-			weight:    class.Members,
-			gpus:      class.Request.GPUs,
-			usesHost:  class.CPUMilli > 0 || class.MemMiB > 0,
-			gpuPerCPU: ratio(gpuMilli, class.CPUMilli),
-			gpuPerMem: ratio(gpuMilli, class.MemMiB),
+			weight:           class.Members,
+			gpus:             class.Request.GPUs,
+			needsCPUOrMemory: class.CPUMilli > 0 || class.MemMiB > 0,
+			gpuPerCPU:        ratio(gpuMilli, class.CPUMilli),
+			gpuPerMem:        ratio(gpuMilli, class.MemMiB),
 		}
 		d.classes = append(d.classes, weighted)
 		d.weight += class.Members
@@ -198,7 +198,7 @@ func (c *Cluster) Demand(pool string) Demand { return c.lookupPool(pool).demand.
 
 // SetDemand restores what Demand returned.
 func (c *Cluster) SetDemand(pool string, d Demand) {
-	p := c.pool(pool)
+	p := c.ensurePool(pool)
 	p.demand.Demand = d
 	p.demand.invalidate()
 }

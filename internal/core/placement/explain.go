@@ -12,17 +12,17 @@ import (
 // text, so do not call it for every decision.
 func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 	if !c.HasHosts(pool) {
-		return work.Reasonf(work.WaitCapacity, "pool %s has no hosts yet", pool)
+		return work.Reasonf(work.WaitNoFeasibleHost, "pool %s has no hosts yet", pool)
 	}
-	models := c.Candidates(pool, r)
+	models := c.CandidateModels(pool, r)
 	// capabilityNote returns "; " and the missing GPU capability that blocks the request, or "" if there is none.
-	capabilityNote := func() string { return strings.TrimSuffix("; "+c.WhyLimited(pool, r), "; ") }
-	if len(models) == 0 && !r.HostOnly() {
-		return work.Reasonf(work.WaitCapacity, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), capabilityNote())
+	capabilityNote := func() string { return strings.TrimSuffix("; "+c.MissingCapability(pool, r), "; ") }
+	if len(models) == 0 && !r.NeedsNoGPU() {
+		return work.Reasonf(work.WaitNoFeasibleHost, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), capabilityNote())
 	}
 	const onlyUsable = true
 	if !c.Feasible(pool, r, onlyUsable) {
-		return work.Reasonf(work.WaitCapacity, "needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
+		return work.Reasonf(work.WaitNoFeasibleHost, "needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
 			r, describeHostNeed(r), pool, c.describeShapes(pool, onlyUsable), capabilityNote())
 	}
 	// If the request fits without its CPU and memory, those are what it is waiting for.
@@ -30,10 +30,10 @@ func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 	gpusOnly.CPUMilli, gpusOnly.MemMiB = 0, 0
 	if (r.CPUMilli > 0 || r.MemMiB > 0) && c.Find(Query{Pool: pool, Tenant: tenant, Request: gpusOnly}) != nil {
 		subject := "GPUs are free, but no host with them"
-		if r.HostOnly() {
+		if r.NeedsNoGPU() {
 			subject = "no host"
 		}
-		return work.Reasonf(work.WaitHost, "needs %s%s on one host; %s has that much free CPU and memory", r, describeHostNeed(r), subject)
+		return work.Reasonf(work.WaitCPUOrMemory, "needs %s%s on one host; %s has that much free CPU and memory", r, describeHostNeed(r), subject)
 	}
 	return work.Reasonf(work.WaitGPUs, "needs %s; %s", r, c.describeFree(pool, models, r))
 }
@@ -56,7 +56,7 @@ func describeHostNeed(r work.Request) string {
 func (c *Cluster) describeFree(pool string, models []int, r work.Request) string {
 	p := c.pools[pool]
 	sharingNote := " alongside this tenant's tasks, and without MIG a GPU is not shared between tenants"
-	if p.trust {
+	if p.crossTenantSharing {
 		sharingNote = " alongside other tasks"
 	}
 	var out []string
@@ -77,8 +77,8 @@ func (c *Cluster) describeFree(pool string, models []int, r work.Request) string
 			suffix = sharingNote
 		}
 		shortage := fmt.Sprintf("it fits on none of the %d GPUs (%s)", mi.usable, counts)
-		if r.Count() > 1 {
-			shortage = fmt.Sprintf("its %d GPUs (%s) cannot fit all %d members", mi.usable, counts, r.Count())
+		if r.MemberCount() > 1 {
+			shortage = fmt.Sprintf("its %d GPUs (%s) cannot fit all %d members", mi.usable, counts, r.MemberCount())
 		}
 		out = append(out, fmt.Sprintf("%s: it takes %s, and %s%s", mi.geo.Model.Label(), size, shortage, suffix))
 	}
@@ -111,7 +111,7 @@ func (c *Cluster) describeShapes(pool string, onlyUsable bool) string {
 		}
 		var gpus []string
 		for i, m := range s.models {
-			gpus = append(gpus, fmt.Sprintf("%d × %s", s.counts[i], c.models[m].Model.Label()))
+			gpus = append(gpus, fmt.Sprintf("%d × %s", s.gpusByModel[i], c.models[m].Model.Label()))
 		}
 		if len(gpus) == 0 {
 			gpus = []string{"no GPU"}
@@ -133,26 +133,26 @@ func (c *Cluster) InfeasibleError(pool string, r work.Request) error {
 	maxPerHost, total := 0, 0 // GPUs in one host, and in the pool
 	for _, s := range c.lookupPool(pool).shapes {
 		maxPerHost = max(maxPerHost, s.gpusPerHost())
-		total += s.known * s.gpusPerHost() // known is the number of hosts of this shape.
+		total += s.hostCount * s.gpusPerHost() // known is the number of hosts of this shape.
 	}
 	advice := "request less, or use another pool"
 	description := r.String()
-	if r.HostOnly() {
+	if r.NeedsNoGPU() {
 		description = strings.Replace(description, "no GPU", "CPU-only work", 1)
 	}
 	maxGPUMemMiB := int64(0)
-	for _, m := range c.Candidates(pool, work.Request{GPUs: 1, Models: r.Models}) {
+	for _, m := range c.CandidateModels(pool, work.Request{GPUs: 1, Models: r.Models}) {
 		maxGPUMemMiB = max(maxGPUMemMiB, c.models[m].Model.MemoryMiB)
 	}
 	switch {
 	case maxGPUMemMiB > 0 && r.GPUMemMiB > maxGPUMemMiB:
 		advice = "the largest such GPU has " + work.FormatMiB(maxGPUMemMiB) + "; request less, or a whole GPU with --gpus 1"
 	case r.GPUs <= maxPerHost: // The number of GPUs is not the problem.
-	case r.GPUs <= total && r.Count() == 1:
+	case r.GPUs <= total && r.MemberCount() == 1:
 		advice = "request fewer GPUs on each host, or spread them over hosts with --members"
 	default:
 		advice = "request fewer GPUs, or use another pool"
 	}
 	return work.Errorf(work.CodeImpossible, "%s%s can never fit in pool %s, which has %s: %s",
-		description, describeHostNeed(r), pool, c.describeShapes(pool, false), cmp.Or(c.WhyLimited(pool, r), advice))
+		description, describeHostNeed(r), pool, c.describeShapes(pool, false), cmp.Or(c.MissingCapability(pool, r), advice))
 }

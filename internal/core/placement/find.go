@@ -13,42 +13,42 @@ type ModelSet map[int]bool
 
 // Query is a request to be placed, with the constraints of this attempt.
 type Query struct {
-	Pool    string
-	Tenant  string
-	Request work.Request
-	Blocked ModelSet // models that may not be used, because another task has priority for them
-	Host    int      // 1 + the number of the only acceptable host; 0 for any host
+	Pool            string
+	Tenant          string
+	Request         work.Request
+	BlockedModels   ModelSet // models that may not be used, because another task has priority for them
+	OnlyHostPlusOne int      // 1 + the number of the only acceptable host; 0 for any host
 
-	// KeepFree is the CPU and memory that a request without GPUs must leave free on a host. It may be nil.
-	KeepFree func(*Host) (cpuMilli, memMiB int64)
+	// HostReserve is the CPU and memory that a request without GPUs must leave free on a host. It may be nil.
+	HostReserve func(*Host) (cpuMilli, memMiB int64)
 }
 
 // allows reports whether the query may be placed on a model, given by its number and geometry.
 func (q *Query) allows(model int, geo *gpu.Geometry) bool {
-	return !q.Blocked[model] && serves(geo.Model, q.Request)
+	return !q.BlockedModels[model] && serves(geo.Model, q.Request)
 }
 
-// leavesEnough reports whether the host would still have the CPU and memory that KeepFree requires after one more
+// leavesHostHeadroom reports whether the host would still have the CPU and memory that HostReserve requires after one more
 // member is placed.
-func (q *Query) leavesEnough(h *Host) bool {
-	if q.KeepFree == nil {
+func (q *Query) leavesHostHeadroom(h *Host) bool {
+	if q.HostReserve == nil {
 		return true
 	}
-	cpu, mem := q.KeepFree(h)
-	return resources{h.CPUMilli - cpu, h.MemMiB - mem}.covers(resources{q.Request.CPUMilli, q.Request.MemMiB})
+	cpu, mem := q.HostReserve(h)
+	return resources{h.FreeCPUMilli - cpu, h.FreeMemMiB - mem}.covers(resources{q.Request.CPUMilli, q.Request.MemMiB})
 }
 
-// Candidates returns the models of a pool that can serve a request, smallest first. A request
+// CandidateModels returns the models of a pool that can serve a request, smallest first. A request
 // without GPUs has none.
-func (c *Cluster) Candidates(pool string, r work.Request) []int {
-	return c.lookupPool(pool).appendCandidates(nil, &r)
+func (c *Cluster) CandidateModels(pool string, r work.Request) []int {
+	return c.lookupPool(pool).appendCandidateModels(nil, &r)
 }
 
-func (p *poolIndex) appendCandidates(models []int, r *work.Request) []int {
-	if r.HostOnly() {
+func (p *poolIndex) appendCandidateModels(models []int, r *work.Request) []int {
+	if r.NeedsNoGPU() {
 		return models
 	}
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		if p.byModel[m].hostCount > 0 && serves(p.byModel[m].geo.Model, *r) {
 			models = append(models, m)
 		}
@@ -75,7 +75,7 @@ func (c *Cluster) Find(q Query) []work.Part {
 		return nil
 	}
 	c.refreshScores(p)
-	if q.Request.Count() > 1 {
+	if q.Request.MemberCount() > 1 {
 		return c.spreadGang(p, q, c.findGang(p, q))
 	}
 	part, ok := c.findOne(p, q)
@@ -87,13 +87,13 @@ func (c *Cluster) Find(q Query) []work.Part {
 
 // findOne finds the best placement for one member.
 func (c *Cluster) findOne(p *poolIndex, q Query) (work.Part, bool) {
-	if q.Host > 0 {
-		return c.findOnHost(p, q, c.Hosts[q.Host-1])
+	if q.OnlyHostPlusOne > 0 {
+		return c.findOnHost(p, q, c.Hosts[q.OnlyHostPlusOne-1])
 	}
 	s := c.newSearch(p, q)
 	switch {
-	case q.Request.HostOnly():
-		s.findHostOnly()
+	case q.Request.NeedsNoGPU():
+		s.findCPUOnly()
 	case q.Request.IsFractional():
 		s.findFraction()
 	default:
@@ -112,9 +112,9 @@ func (c *Cluster) findOne(p *poolIndex, q Query) (work.Part, bool) {
 // idle GPU capacity that the expected requests, grouped into classes, could not use: because it is fragmented, or
 // because it is stranded on a host without enough CPU or memory. DESIGN.md has the formulas.
 type search struct {
-	c            *Cluster
-	p            *poolIndex
-	q            Query
+	cluster      *Cluster
+	pool         *poolIndex
+	query        Query
 	need         resources
 	gpuBound     bool // GPUs run out before CPU and memory do, so the score can ignore those
 	found        bool
@@ -146,11 +146,11 @@ type candidate struct {
 func (c *Cluster) newSearch(p *poolIndex, q Query) *search {
 	s := &c.scratch
 	*s = search{
-		c:            c,
-		p:            p,
-		q:            q,
+		cluster:      c,
+		pool:         p,
+		query:        q,
 		need:         resources{q.Request.CPUMilli, q.Request.MemMiB},
-		gpuBound:     !p.demand.hostBound && !q.Request.HostOnly(),
+		gpuBound:     !p.demand.hostBound && !q.Request.NeedsNoGPU(),
 		capacityLoss: s.capacityLoss[:0],
 	}
 	return s
@@ -173,9 +173,9 @@ func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
 	for used := b.nonEmpty >> low << low; used != 0; used &= used - 1 {
 		bin := b.bins[bits.TrailingZeros32(used)]
 		left := samplesPerBin
-		for n := s.c.nextFit(bin, 0, s.need); n >= 0; n = s.c.nextFit(bin, n+1, s.need) {
+		for n := s.cluster.nextFit(bin, 0, s.need); n >= 0; n = s.cluster.nextFit(bin, n+1, s.need) {
 			if fits != nil && !fits(n) ||
-				namesHosts(&s.q.Request) && !s.c.AllowsHost(&s.q.Request, s.c.hostOf(n, b.ofGPUs)) {
+				namesHosts(&s.query.Request) && !s.cluster.AllowsHost(&s.query.Request, s.cluster.hostOf(n, b.ofGPUs)) {
 				continue
 			}
 			s.consider(o, n, b.ofGPUs)
@@ -188,20 +188,20 @@ func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
 }
 
 // consider scores an option on one host or GPU, and keeps it if it is the best so far.
-func (s *search) consider(o *option, member int, isGPU bool) {
-	h := s.c.hostOf(member, isGPU)
+func (s *search) consider(o *option, hostOrGPU int, isGPU bool) {
+	h := s.cluster.hostOf(hostOrGPU, isGPU)
 	gpuNumber := -1 // any free GPU
 	if isGPU {
-		gpuNumber = member
+		gpuNumber = hostOrGPU
 	}
-	loss := o.loss + s.p.demand.packingCost(h, o.milli)
+	loss := o.loss + s.pool.demand.packingCost(h, o.milli)
 	if !s.gpuBound {
-		before := s.c.scoreHost(s.p, h)
-		after := resources{h.CPUMilli - s.need.cpu, h.MemMiB - s.need.mem}
-		loss += s.p.demand.strandedLoss(after, h.idleMilli-o.milli, before.capacity, o.capacityLoss) - before.stranded
+		before := s.cluster.scoreHost(s.pool, h)
+		after := resources{h.FreeCPUMilli - s.need.cpu, h.FreeMemMiB - s.need.mem}
+		loss += s.pool.demand.strandedLoss(after, h.unallocatedMilli-o.milli, before.capacity, o.capacityLoss) - before.stranded
 	}
-	if !s.found || s.better(loss, h.idleMilli, o) {
-		s.best = candidate{*o, loss, h.idleMilli, h.Number, gpuNumber}
+	if !s.found || s.better(loss, h.unallocatedMilli, o) {
+		s.best = candidate{*o, loss, h.unallocatedMilli, h.Number, gpuNumber}
 		s.found = true
 	}
 }
@@ -227,7 +227,7 @@ func (s *search) result() (work.Part, bool) {
 		return work.Part{}, false
 	}
 	best := &s.best
-	h := s.c.Hosts[best.host]
+	h := s.cluster.Hosts[best.host]
 	out := work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}
 	switch {
 	case best.model == nil: // The member needs no GPU.
@@ -290,17 +290,17 @@ func (mi *modelIndex) newSlice(n int, fit work.Fit, start int) work.Slice {
 	return work.Slice{GPU: n, Mode: gpu.ModeMIG, Profile: mi.geo.Model.Profiles[fit.Profile].Name, Start: start, Milli: fit.Milli}
 }
 
-// findHostOnly places a member that needs no GPU. It prefers a host without GPUs, and then the host
+// findCPUOnly places a member that needs no GPU. It prefers a host without GPUs, and then the host
 // where it strands the fewest GPUs.
-func (s *search) findHostOnly() {
-	s.scanBucket(&s.p.cpuOnly, &option{}, nil)
+func (s *search) findCPUOnly() {
+	s.scanBucket(&s.pool.cpuOnly, &option{}, nil)
 	if s.found {
 		return
 	}
-	for _, m := range s.p.bySize {
-		for free, buckets := range s.p.byModel[m].hosts.buckets {
+	for _, m := range s.pool.modelsByMemory {
+		for free, buckets := range s.pool.byModel[m].hosts.buckets {
 			for _, b := range buckets {
-				s.scanBucket(b, &option{spare: int64(free)}, func(n int) bool { return s.q.leavesEnough(s.c.Hosts[n]) })
+				s.scanBucket(b, &option{spare: int64(free)}, func(n int) bool { return s.query.leavesHostHeadroom(s.cluster.Hosts[n]) })
 			}
 		}
 	}
@@ -308,11 +308,11 @@ func (s *search) findHostOnly() {
 
 // findWhole searches the free GPUs of every model. A GPU that is fixed in MIG mode comes last, because
 // its largest instance has fewer SMs than the GPU and cannot be checkpointed.
-func (s *search) findWhole(linked bool) {
+func (s *search) findWhole(sameNVLinkDomain bool) {
 	for _, migOnly := range [...]bool{false, true} {
-		for _, m := range s.p.bySize {
-			if mi := s.p.byModel[m]; (mi.geo.Model.Limits.MIG == gpu.MIGOn) == migOnly && s.q.allows(m, mi.geo) {
-				s.scanWhole(mi, &mi.hosts, s.q.Request.GPUs, linked)
+		for _, m := range s.pool.modelsByMemory {
+			if mi := s.pool.byModel[m]; (mi.geo.Model.Limits.MIG == gpu.MIGOn) == migOnly && s.query.allows(m, mi.geo) {
+				s.scanWhole(mi, &mi.hosts, s.query.Request.GPUs, sameNVLinkDomain)
 			}
 		}
 		if s.found {
@@ -323,14 +323,14 @@ func (s *search) findWhole(linked bool) {
 
 // scanWhole searches for n free GPUs in one host. It visits the hosts that have them in one NVLink
 // domain if linked is set, and the other hosts if not.
-func (s *search) scanWhole(mi *modelIndex, index *hostIndex, n int, linked bool) {
+func (s *search) scanWhole(mi *modelIndex, index *hostIndex, n int, sameNVLinkDomain bool) {
 	o := option{model: mi, gpus: n, milli: int64(n) * 1000}
 	for free := n; free < len(index.buckets); free++ {
 		if index.counts[free] == 0 {
 			continue
 		}
 		for maxLinked, b := range index.buckets[free] {
-			if b == nil || b.size == 0 || (maxLinked >= n) != linked {
+			if b == nil || b.size == 0 || (maxLinked >= n) != sameNVLinkDomain {
 				continue
 			}
 			o.spare = int64(free - n)
@@ -351,7 +351,7 @@ func (s *search) computeLoss(o *option, free, n int, from, to gpuState) {
 		return
 	}
 	s.capacityLoss = s.capacityLoss[:0]
-	for k := range s.p.demand.classes {
+	for k := range s.pool.demand.classes {
 		lost := mi.classCapacity(k, from) - mi.classCapacity(k, to)
 		if n > 0 {
 			lost += t.classFits[k].onFreeGPUs(free) - t.classFits[k].onFreeGPUs(free-n)

@@ -15,12 +15,12 @@ import (
 // findFraction places a fractional GPU. A fraction can take two forms (work.Fit): a MIG instance, or a share if Profile
 // is negative. On partitioned and shared GPUs it tries every form, and on free GPUs only the model's preferred form.
 func (s *search) findFraction() {
-	for _, m := range s.p.bySize { // the pool's GPU models, smallest memory first
-		mi := s.p.byModel[m]
-		if s.q.Blocked[m] || len(s.q.Request.Models) > 0 && !serves(mi.geo.Model, s.q.Request) {
+	for _, m := range s.pool.modelsByMemory { // the pool's GPU models, smallest memory first
+		mi := s.pool.byModel[m]
+		if s.query.BlockedModels[m] || len(s.query.Request.Models) > 0 && !serves(mi.geo.Model, s.query.Request) {
 			continue
 		}
-		for i, fit := range s.q.Request.FractionalFits(mi.geo.Model) {
+		for i, fit := range s.query.Request.FractionalFits(mi.geo.Model) {
 			if fit.Profile >= 0 {
 				s.scanPartitioned(mi, fit)
 			} else {
@@ -40,8 +40,8 @@ func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
 	}
 	p := &mi.geo.Model.Profiles[fit.Profile]
 	var belowLimit func(int) bool // Checked per GPU: the mask does not show limits such as one +me instance.
-	if p.Attr != "" {
-		belowLimit = func(n int) bool { return mi.belowMax(s.c.GPUs[n], p) }
+	if p.Variant != "" {
+		belowLimit = func(n int) bool { return mi.belowInstanceLimit(s.cluster.GPUs[n], p) }
 	}
 	scan := func(from gpu.Mask) {
 		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeMIG, mask: from}, 0)
@@ -74,27 +74,27 @@ func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
 func (mi *modelIndex) eachLayout(fit work.Fit, visit func(from gpu.Mask, loss int64)) {
 	p := &mi.geo.Model.Profiles[fit.Profile]
 	for m := mi.layouts.next(0); m >= 0; m = mi.layouts.next(m + 1) {
-		if from := gpu.Mask(m); mi.geo.Starts(fit.Profile, from) != 0 {
+		if from := gpu.Mask(m); mi.geo.FreeStartsMask(fit.Profile, from) != 0 {
 			to := from | p.Mask(mi.scores.bestStart(mi.geo, fit.Profile, from))
 			visit(from, mi.scores.migLoss[to]-mi.scores.migLoss[from])
 		}
 	}
 }
 
-// belowMax reports whether a GPU has fewer instances of a profile than the profile allows.
-func (mi *modelIndex) belowMax(g *GPU, p *gpu.Profile) bool {
+// belowInstanceLimit reports whether a GPU has fewer instances of a profile than the profile allows.
+func (mi *modelIndex) belowInstanceLimit(g *GPU, p *gpu.Profile) bool {
 	n := 0
-	for i := range g.Held {
-		if g.Held[i].Slice.Profile == p.Name {
+	for i := range g.Allocations {
+		if g.Allocations[i].Slice.Profile == p.Name {
 			n++
 		}
 	}
-	return n < p.Max
+	return n < p.MaxPerGPU
 }
 
 // scanShared searches the shared GPUs that the tenant may join, by their free capacity.
 func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
-	shares := mi.byTenant[s.p.sharingKey(s.q.Tenant)]
+	shares := mi.bySharingKey[s.pool.sharingKey(s.query.Tenant)]
 	if shares == nil {
 		return
 	}
@@ -102,15 +102,15 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
 	if m := mi.geo.Model.MemoryMiB; m > 0 {
 		minFree = max(minFree, int(fit.Share.MemMiB*1000/m)) // Rounds down like shareableMilli; fits does the exact check.
 	}
-	fits := func(n int) bool { return mi.shareFits(s.c.GPUs[n], fit, s.c.MaxSharers) }
+	fits := func(n int) bool { return mi.shareFits(s.cluster.GPUs[n], fit, s.cluster.MaxSharers) }
 	for freeMilli := shares.freeMilli.next(minFree); freeMilli >= 0; freeMilli = shares.freeMilli.next(freeMilli + 1) {
-		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, idleMilli: freeMilli}, 0)
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, unallocatedMilli: freeMilli}, 0)
 		s.scanBucket(shares.buckets[freeMilli], &o, fits)
 	}
 }
 
 func (mi *modelIndex) shareFits(g *GPU, fit work.Fit, maxSharers int) bool {
-	return g.Milli+fit.Milli <= 1000 && g.MemMiB+fit.Share.MemMiB <= mi.geo.Model.MemoryMiB && len(g.Held) < maxSharers
+	return g.AllocatedMilli+fit.Milli <= 1000 && g.SharesMemMiB+fit.Share.MemMiB <= mi.geo.Model.MemoryMiB && len(g.Allocations) < maxSharers
 }
 
 // scanFree searches the free GPUs, by how many their host has.
@@ -119,7 +119,7 @@ func (s *search) scanFree(mi *modelIndex, fit work.Fit) {
 		if mi.hosts.counts[free] == 0 {
 			continue
 		}
-		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeFree, idleMilli: 1000}, free)
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeFree, unallocatedMilli: 1000}, free)
 		for _, b := range mi.hosts.buckets[free] {
 			s.scanBucket(b, &o, nil)
 		}
@@ -137,9 +137,9 @@ func (s *search) fractionOption(mi *modelIndex, fit work.Fit, from gpuState, hos
 		o.milli = mi.scores.migIdleMilli[from.mask] - mi.scores.migIdleMilli[to.mask]
 		o.spare = mi.scores.migIdleMilli[to.mask]
 	} else {
-		to = gpuState{mode: gpu.ModeShared, idleMilli: from.idleMilli - fit.Milli}
+		to = gpuState{mode: gpu.ModeShared, unallocatedMilli: from.unallocatedMilli - fit.Milli}
 		o.milli = int64(fit.Milli)
-		o.spare = int64(to.idleMilli)
+		o.spare = int64(to.unallocatedMilli)
 	}
 	freeGPUsTaken := min(hostFreeGPUs, 1)
 	s.computeLoss(&o, hostFreeGPUs, freeGPUsTaken, from, to)

@@ -12,12 +12,12 @@ func (c *Cluster) findGang(p *poolIndex, q Query) []work.Part {
 	t := c.Try() // Members are allocated tentatively, so that each search sees the earlier members.
 	defer t.Undo()
 	memberQuery := q
-	n := q.Request.Count()
+	n := q.Request.MemberCount()
 	memberQuery.Request.Members = 0
 	if q.Request.GPUs == 0 {
 		return c.gangOfFractions(t, p, memberQuery, n)
 	}
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		mi := p.byModel[m]
 		if !q.allows(m, mi.geo) || mi.hosts.maxMembers(memberQuery.Request.GPUs) < n {
 			continue
@@ -101,8 +101,8 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 	if !c.AllowsHost(&q.Request, h) || needsCPUOrMemory && !h.available().covers(s.need) {
 		return work.Part{}, false
 	}
-	if q.Request.HostOnly() {
-		return work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}, q.leavesEnough(h)
+	if q.Request.NeedsNoGPU() {
+		return work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}, q.leavesHostHeadroom(h)
 	}
 	for i := range h.groups {
 		dg := &h.groups[i]
@@ -131,7 +131,7 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 // optionOnGPU returns the option of placing a fraction on one GPU, if it fits there. A free GPU is used only if fit is
 // the request's preferred form (MIG instance or share).
 func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred bool, dg *deviceGroup) (option, bool) {
-	if !s.c.usable(g) {
+	if !s.cluster.usable(g) {
 		return option{}, false
 	}
 	from := stateOf(g)
@@ -139,11 +139,11 @@ func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred boo
 	switch {
 	case g.Mode == gpu.ModeFree && preferred:
 		free = dg.freeCount()
-	case g.Mode == gpu.ModeMIG && fit.Profile >= 0 && mi.geo.Starts(fit.Profile, g.Mask) != 0 &&
-		mi.belowMax(g, &mi.geo.Model.Profiles[fit.Profile]):
+	case g.Mode == gpu.ModeMIG && fit.Profile >= 0 && mi.geo.FreeStartsMask(fit.Profile, g.Mask) != 0 &&
+		mi.belowInstanceLimit(g, &mi.geo.Model.Profiles[fit.Profile]):
 		// The partitioned GPU has a free position for one more instance of the profile.
-	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == s.p.sharingKey(s.q.Tenant) &&
-		mi.shareFits(g, fit, s.c.MaxSharers):
+	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == s.pool.sharingKey(s.query.Tenant) &&
+		mi.shareFits(g, fit, s.cluster.MaxSharers):
 		// The tenant may join the shared GPU, and its share fits.
 	default:
 		return option{}, false
@@ -171,7 +171,7 @@ func (c *Cluster) spreadGang(p *poolIndex, q Query, parts []work.Part) []work.Pa
 		for m := range p.byModel {
 			otherModels[m] = m != first.model
 		}
-		q.Blocked = otherModels
+		q.BlockedModels = otherModels
 	}
 	for i := 0; i < len(c.Hosts) && len(toMove) > 0; i++ {
 		h := c.Hosts[(parts[0].Host+i)%len(c.Hosts)]

@@ -56,7 +56,7 @@ func (c *Cluster) SetPool(n int, pool string) {
 // The numbers of removed hosts and GPUs can be reused.
 func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 	for len(c.Hosts) <= n {
-		h := &Host{Number: len(c.Hosts), pool: c.pool("")}
+		h := &Host{Number: len(c.Hosts), pool: c.ensurePool("")}
 		c.Hosts = append(c.Hosts, h)
 	}
 	h := c.Hosts[n]
@@ -64,7 +64,7 @@ func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 		// The pool counts its hosts by shape (CPU, memory and GPUs) and by GPU model. Subtract the old inventory from
 		// those counts, and add the new one below.
 		if h.shape != nil {
-			h.shape.known--
+			h.shape.hostCount--
 		}
 		for i := range h.groups {
 			h.pool.byModel[h.groups[i].model].hostCount--
@@ -72,10 +72,10 @@ func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 		h.Pool = pool
 		c.setInventory(h, info, gpus)
 		c.linkIndexes(h)
-		h.shape = h.pool.shapeOf(c, h, true) // true: include GPUs that are out of service
-		h.shape.known++
+		h.shape = h.pool.ensureShape(c, h, true) // true: include GPUs that are out of service
+		h.shape.hostCount++
 	})
-	h.pool.shapes = slices.DeleteFunc(h.pool.shapes, func(s *hostShape) bool { return s.known+s.usable == 0 })
+	h.pool.shapes = slices.DeleteFunc(h.pool.shapes, func(s *hostShape) bool { return s.hostCount+s.usableHostCount == 0 })
 }
 
 // setInventory sets the CPU, memory and GPUs of a host that is not indexed.
@@ -84,10 +84,10 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	if info.Name != "" {
 		c.byName[info.Name] = h
 	}
-	h.CPUMilli += info.CPUMilli - h.total.cpu // It becomes negative if the host shrinks below its allocations.
-	h.MemMiB += info.MemMiB - h.total.mem
+	h.FreeCPUMilli += info.CPUMilli - h.total.cpu // It becomes negative if the host shrinks below its allocations.
+	h.FreeMemMiB += info.MemMiB - h.total.mem
 	h.total = resources{info.CPUMilli, info.MemMiB}
-	h.cpuLevel = cpuLevelOf(h.CPUMilli)
+	h.cpuLevel = cpuLevelOf(h.FreeCPUMilli)
 	h.generation++
 	// Remove each old GPU whose number is no longer listed, or now belongs to a different device.
 	for _, k := range h.GPUs {
@@ -103,7 +103,7 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	h.groups = nil
 	var domains [][]string // each GPU's NVLink domain, by device group
 	for i, gi := range info.GPUs {
-		m := c.variant(gi)
+		m := c.ensureModelVariant(gi)
 		groupIndex := slices.IndexFunc(h.groups, func(dg deviceGroup) bool { return dg.model == m })
 		if groupIndex < 0 {
 			groupIndex = len(h.groups)
@@ -158,4 +158,4 @@ func (c *Cluster) HostEmpty(n int) bool {
 }
 
 // Empty reports whether the GPU is neither allocated nor reserved.
-func (g *GPU) Empty() bool { return len(g.Held) == 0 && !g.Reserved }
+func (g *GPU) Empty() bool { return len(g.Allocations) == 0 && !g.Reserved }

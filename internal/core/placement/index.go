@@ -15,53 +15,53 @@ import (
 //
 // Each bucket is divided into bins by the host's free CPU (its cpuLevel). A change of state takes three steps: remove
 // the host or GPU from the index (sign -1), change it, and add it again (sign 1). So Host.index, deviceGroup.index,
-// indexGPU and indexGPUs all remove as well as add.
+// updateIndexForGPU and updateIndexForGPUs all remove as well as add.
 
 // changeHost removes a host from the index, applies a change, and indexes the host again. The order matters: Host.index
 // uses the bucket for no free GPUs, so the GPUs are removed before the host and added after it.
 func (c *Cluster) changeHost(h *Host, change func()) {
-	c.indexGPUs(h, -1)
+	c.updateIndexForGPUs(h, -1)
 	if h.schedulable() {
-		h.index(-1)
+		h.updateIndex(-1)
 	}
 	// A pool's score tables depend on its supply of GPUs. The change may move the host to another pool, so the tables
 	// are invalidated both before and after it.
-	h.pool.demand.ready = false
+	h.pool.demand.scoreTablesValid = false
 	change()
-	h.pool.demand.ready = false
+	h.pool.demand.scoreTablesValid = false
 	// Feasibility checks count hosts by shape: CPU, memory and GPUs per model. Move the host from the count of its old
 	// shape to that of its new one. usableShape is nil while the host is not schedulable.
 	if h.usableShape != nil {
-		h.usableShape.usable--
+		h.usableShape.usableHostCount--
 		h.usableShape = nil
 	}
 	if h.schedulable() {
-		h.usableShape = c.pool(h.Pool).shapeOf(c, h, false) // false: omit GPUs that are out of service
-		h.usableShape.usable++
-		h.index(1)
+		h.usableShape = c.ensurePool(h.Pool).ensureShape(c, h, false) // false: omit GPUs that are out of service
+		h.usableShape.usableHostCount++
+		h.updateIndex(1)
 	}
-	c.indexGPUs(h, 1)
+	c.updateIndexForGPUs(h, 1)
 }
 
-// indexGPUs adds a host's GPUs to the index (sign 1) or removes them (-1), and reindexes each device group afterwards.
-func (c *Cluster) indexGPUs(h *Host, sign int) {
+// updateIndexForGPUs adds a host's GPUs to the index (sign 1) or removes them (-1), and reindexes each device group afterwards.
+func (c *Cluster) updateIndexForGPUs(h *Host, sign int) {
 	for i := range h.groups {
 		dg := &h.groups[i]
 		oldKey := dg.key()
 		for _, n := range dg.gpus {
-			c.indexGPU(c.GPUs[n], sign)
+			c.updateIndexForGPU(c.GPUs[n], sign)
 		}
 		h.reindexGroup(dg, oldKey)
 	}
 }
 
-// index adds a host to the index (sign 1) or removes it (-1). None of its GPUs may be indexed.
-func (h *Host) index(sign int) {
+// updateIndex adds a host to the index (sign 1) or removes it (-1). None of its GPUs may be indexed.
+func (h *Host) updateIndex(sign int) {
 	if len(h.GPUs) == 0 {
 		h.pool.cpuOnly.update(h, h.Number, sign)
 	}
 	for i := range h.groups {
-		h.groups[i].index(h, bucketKey{}, sign) // With no GPU indexed, the host counts as having none free.
+		h.groups[i].updateIndex(h, bucketKey{}, sign) // With no GPU indexed, the host counts as having none free.
 	}
 }
 
@@ -75,13 +75,13 @@ func (dg *deviceGroup) key() bucketKey { return bucketKey{dg.freeCount(), dg.max
 // reindexGroup moves a host to another bucket if the key of its device group has changed.
 func (h *Host) reindexGroup(dg *deviceGroup, oldKey bucketKey) {
 	if newKey := dg.key(); newKey != oldKey && h.schedulable() {
-		dg.index(h, oldKey, -1)
-		dg.index(h, newKey, 1)
+		dg.updateIndex(h, oldKey, -1)
+		dg.updateIndex(h, newKey, 1)
 	}
 }
 
-// index adds the host to the given bucket of each of the group's indexes (sign 1), or removes it (-1).
-func (dg *deviceGroup) index(h *Host, key bucketKey, sign int) {
+// updateIndex adds the host to the given bucket of each of the group's indexes (sign 1), or removes it (-1).
+func (dg *deviceGroup) updateIndex(h *Host, key bucketKey, sign int) {
 	for _, s := range dg.indexes {
 		s.bucketFor(key.free, key.linked).update(h, h.Number, sign)
 		s.counts[key.free] += sign
@@ -97,9 +97,9 @@ func (c *Cluster) usable(g *GPU) bool {
 	return g.schedulable() && h.schedulable()
 }
 
-// indexGPU removes a usable GPU from the bucket of its state before it changes (sign -1), or adds it afterwards (1).
+// updateIndexForGPU removes a usable GPU from the bucket of its state before it changes (sign -1), or adds it afterwards (1).
 // The caller must then call reindexGroup.
-func (c *Cluster) indexGPU(g *GPU, sign int) {
+func (c *Cluster) updateIndexForGPU(g *GPU, sign int) {
 	h := c.Hosts[g.Host]
 	h.generation++
 	if sign > 0 {
@@ -110,7 +110,7 @@ func (c *Cluster) indexGPU(g *GPU, sign int) {
 	}
 	mi := h.pool.byModel[g.model]
 	mi.usable += sign
-	h.idleMilli += int64(sign) * mi.idleMilli(g)
+	h.unallocatedMilli += int64(sign) * mi.unallocatedMilli(g)
 	dg := &h.groups[g.group]
 	dg.usable += sign
 	switch g.Mode {
@@ -124,7 +124,7 @@ func (c *Cluster) indexGPU(g *GPU, sign int) {
 		mi.layouts.set(int(g.Mask), b.size > 0)
 	case gpu.ModeShared:
 		mi.sharedCount += sign
-		if len(g.Held) < c.MaxSharers {
+		if len(g.Allocations) < c.MaxSharers {
 			free := mi.shareableMilli(g)
 			shares := mi.shareIndexOf(g.SharingKey)
 			b := shares.bucketFor(free)
@@ -137,36 +137,36 @@ func (c *Cluster) indexGPU(g *GPU, sign int) {
 // shareableMilli returns the largest share, in thousandths, that still fits on a shared GPU: the
 // lesser of its free compute and its free memory.
 func (mi *modelIndex) shareableMilli(g *GPU) int {
-	free := 1000 - g.Milli
+	free := 1000 - g.AllocatedMilli
 	if m := mi.geo.Model.MemoryMiB; m > 0 {
-		free = min(free, int((m-g.MemMiB)*1000/m))
+		free = min(free, int((m-g.SharesMemMiB)*1000/m))
 	}
 	return max(free, 0) // The GPU may have been limited to less memory after its shares were placed.
 }
 
-// idleMilli returns the unallocated thousandths of a GPU.
-func (mi *modelIndex) idleMilli(g *GPU) int64 {
+// unallocatedMilli returns the unallocated thousandths of a GPU.
+func (mi *modelIndex) unallocatedMilli(g *GPU) int64 {
 	switch g.Mode {
 	case gpu.ModeFree:
 		return 1000
 	case gpu.ModeMIG:
-		return mi.idleMIG(g.Mask)
+		return mi.unallocatedMIGMilli(g.Mask)
 	case gpu.ModeShared:
-		return int64(1000 - g.Milli)
+		return int64(1000 - g.AllocatedMilli)
 	case gpu.ModeWhole:
 	}
 	return 0
 }
 
-// idleMIG returns the thousandths of a GPU's memory units that a layout leaves free.
-func (mi *modelIndex) idleMIG(state gpu.Mask) int64 {
-	units := mi.geo.Model.Units
+// unallocatedMIGMilli returns the thousandths of a GPU's memory units that a layout leaves free.
+func (mi *modelIndex) unallocatedMIGMilli(state gpu.Mask) int64 {
+	units := mi.geo.Model.MemoryUnits
 	return int64((units - bits.OnesCount16(uint16(state))) * 1000 / units)
 }
 
 func (mi *modelIndex) layoutBucket(m gpu.Mask) *bucket {
 	if mi.byLayout == nil {
-		mi.byLayout = make([]*bucket, 1<<mi.geo.Model.Units)
+		mi.byLayout = make([]*bucket, 1<<mi.geo.Model.MemoryUnits)
 	}
 	if mi.byLayout[m] == nil {
 		mi.byLayout[m] = &bucket{ofGPUs: true}
@@ -175,10 +175,10 @@ func (mi *modelIndex) layoutBucket(m gpu.Mask) *bucket {
 }
 
 func (mi *modelIndex) shareIndexOf(tenant string) *shareIndex {
-	if mi.byTenant[tenant] == nil {
-		mi.byTenant[tenant] = &shareIndex{buckets: map[int]*bucket{}}
+	if mi.bySharingKey[tenant] == nil {
+		mi.bySharingKey[tenant] = &shareIndex{buckets: map[int]*bucket{}}
 	}
-	return mi.byTenant[tenant]
+	return mi.bySharingKey[tenant]
 }
 
 // chargeHost subtracts CPU and memory from a host, or returns them if they are negative. It moves the
@@ -189,9 +189,9 @@ func (c *Cluster) chargeHost(h *Host, cpuMilli, memMiB int64) {
 	}
 	h.generation++
 	oldLevel := h.cpuLevel
-	h.CPUMilli -= cpuMilli
-	h.MemMiB -= memMiB
-	h.cpuLevel = cpuLevelOf(h.CPUMilli)
+	h.FreeCPUMilli -= cpuMilli
+	h.FreeMemMiB -= memMiB
+	h.cpuLevel = cpuLevelOf(h.FreeCPUMilli)
 	// A bin keeps upper bounds on its hosts' free CPU and memory, which searches tighten. If one was tightened and
 	// the host now gets resources back, that bound must be raised again.
 	boundsStillHold := !h.boundLowered || cpuMilli >= 0 && memMiB >= 0
@@ -231,8 +231,8 @@ func (c *Cluster) eachBucket(h *Host, visit func(b *bucket, i int)) {
 		switch {
 		case g.Mode == gpu.ModeMIG:
 			visit(mi.byLayout[g.Mask], n)
-		case g.Mode == gpu.ModeShared && len(g.Held) < c.MaxSharers:
-			visit(mi.byTenant[g.SharingKey].buckets[mi.shareableMilli(g)], n)
+		case g.Mode == gpu.ModeShared && len(g.Allocations) < c.MaxSharers:
+			visit(mi.bySharingKey[g.SharingKey].buckets[mi.shareableMilli(g)], n)
 		}
 	}
 }

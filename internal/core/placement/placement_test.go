@@ -83,16 +83,16 @@ func (c *Cluster) fits(n int, tenant string, fit work.Fit) (starts []int, ok boo
 	}
 	if fit.Profile < 0 {
 		milli, mem := fit.Milli, fit.Share.MemMiB
-		for _, h := range g.Held {
+		for _, h := range g.Allocations {
 			if h.Slice.Mode != gpu.ModeShared || g.SharingKey != tenant {
 				return nil, false
 			}
 			milli, mem = milli+h.Slice.Milli, mem+h.Slice.Share.MemMiB
 		}
-		return []int{0}, milli <= 1000 && mem <= geo.Model.MemoryMiB && len(g.Held) < c.MaxSharers
+		return []int{0}, milli <= 1000 && mem <= geo.Model.MemoryMiB && len(g.Allocations) < c.MaxSharers
 	}
 	var stand []gpu.MIGInstance
-	for _, h := range g.Held {
+	for _, h := range g.Allocations {
 		if h.Slice.Mode != gpu.ModeMIG {
 			return nil, false
 		}
@@ -114,10 +114,10 @@ func (c *Cluster) room(h *Host, q Query) (whole map[int][]int, parts map[int][]w
 	for _, n := range h.GPUs {
 		m := c.GPUs[n].model
 		model := c.models[m].Model
-		if q.Blocked[m] || len(r.Models) > 0 && !slices.Contains(r.Models, model.Key) {
+		if q.BlockedModels[m] || len(r.Models) > 0 && !slices.Contains(r.Models, model.Key) {
 			continue
 		}
-		if r.GPUs > 0 && len(c.GPUs[n].Held) == 0 && c.GPUs[n].Health == gpu.HealthOK && !c.GPUs[n].Reserved && r.GPUMemMiB <= model.MemoryMiB {
+		if r.GPUs > 0 && len(c.GPUs[n].Allocations) == 0 && c.GPUs[n].Health == gpu.HealthOK && !c.GPUs[n].Reserved && r.GPUMemMiB <= model.MemoryMiB {
 			whole[m] = append(whole[m], n)
 		}
 		if r.IsFractional() {
@@ -140,12 +140,12 @@ func (c *Cluster) capacity(q Query) int {
 		if h.Pool != q.Pool || !h.Up || h.Cordoned || r.Hosts != nil && !slices.Contains(r.Hosts, h.Info.Name) {
 			continue
 		}
-		byHost := r.Count()
+		byHost := r.MemberCount()
 		if r.CPUMilli > 0 {
-			byHost = min(byHost, int(max(h.CPUMilli, 0)/r.CPUMilli))
+			byHost = min(byHost, int(max(h.FreeCPUMilli, 0)/r.CPUMilli))
 		}
 		if r.MemMiB > 0 {
-			byHost = min(byHost, int(max(h.MemMiB, 0)/r.MemMiB))
+			byHost = min(byHost, int(max(h.FreeMemMiB, 0)/r.MemMiB))
 		}
 		whole, parts := c.room(h, q)
 		for m, free := range whole {
@@ -155,7 +155,7 @@ func (c *Cluster) capacity(q Query) int {
 		for g, fits := range parts {
 			n += c.capacityOf(g, q.Tenant, fits)
 		}
-		if r.HostOnly() {
+		if r.NeedsNoGPU() {
 			n = byHost
 		}
 		total += min(n, byHost)
@@ -194,7 +194,7 @@ func (c *Cluster) checkPart(q Query, p work.Part) string {
 	if r.Hosts != nil && !slices.Contains(r.Hosts, h.Info.Name) {
 		return "the host is none of those named"
 	}
-	if h.Pool != q.Pool || !h.Up || h.Cordoned || p.CPUMilli != r.CPUMilli || p.MemMiB != r.MemMiB || max(h.CPUMilli, 0) < r.CPUMilli || max(h.MemMiB, 0) < r.MemMiB {
+	if h.Pool != q.Pool || !h.Up || h.Cordoned || p.CPUMilli != r.CPUMilli || p.MemMiB != r.MemMiB || max(h.FreeCPUMilli, 0) < r.CPUMilli || max(h.FreeMemMiB, 0) < r.MemMiB {
 		return "the host is wrong"
 	}
 	whole, parts := c.room(h, q)
@@ -231,10 +231,10 @@ func (c *Cluster) checkPart(q Query, p work.Part) string {
 func (c *Cluster) dump() string {
 	var b strings.Builder
 	for _, h := range c.Hosts {
-		fmt.Fprintln(&b, h.Number, h.Pool, h.Up, h.Cordoned, h.CPUMilli, h.MemMiB)
+		fmt.Fprintln(&b, h.Number, h.Pool, h.Up, h.Cordoned, h.FreeCPUMilli, h.FreeMemMiB)
 	}
 	for _, g := range c.GPUs {
-		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.SharingKey, g.Milli, g.MemMiB, g.Held)
+		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.SharingKey, g.AllocatedMilli, g.SharesMemMiB, g.Allocations)
 	}
 	return b.String()
 }
@@ -257,7 +257,7 @@ func TestAgainstBruteForce(t *testing.T) {
 				q.Request.Members = rapid.IntRange(2, 6).Draw(t, "members")
 			}
 			if rapid.IntRange(0, 4).Draw(t, "block") == 0 {
-				q.Blocked = ModelSet{rapid.IntRange(0, len(testModels)-1).Draw(t, "blocked"): true}
+				q.BlockedModels = ModelSet{rapid.IntRange(0, len(testModels)-1).Draw(t, "blocked"): true}
 			}
 			if rapid.Bool().Draw(t, "asked") {
 				c.RecordDemand("p", q.Request)
@@ -268,17 +268,17 @@ func TestAgainstBruteForce(t *testing.T) {
 				t.Fatalf("Find changed the cluster:\n%s\n%s", before, after)
 			}
 			c.test(t, "Find")
-			if n := c.capacity(q); (parts != nil) != (n >= q.Request.Count()) {
+			if n := c.capacity(q); (parts != nil) != (n >= q.Request.MemberCount()) {
 				t.Fatalf("Find(%+v) = %+v, by brute force %d members fit\n%s", q, parts, n, before)
 			}
 			if parts == nil {
-				if q.Blocked == nil {
+				if q.BlockedModels == nil {
 					c.testWhy(t, q)
 				}
 				return
 			}
-			if len(parts) != q.Request.Count() {
-				t.Fatalf("%d parts for a gang of %d", len(parts), q.Request.Count())
+			if len(parts) != q.Request.MemberCount() {
+				t.Fatalf("%d parts for a gang of %d", len(parts), q.Request.MemberCount())
 			}
 			task++
 			for i, p := range parts { // one after the other: none may use what an earlier one took
@@ -357,12 +357,12 @@ func TestAgainstBruteForce(t *testing.T) {
 		}
 		c.test(t, "releasing all reservations")
 		for _, h := range c.Hosts {
-			if h.CPUMilli != h.Info.CPUMilli || h.MemMiB != h.Info.MemMiB {
-				t.Fatalf("all is freed, but host %s has %d mCPU and %d MiB", h.Info.Name, h.CPUMilli, h.MemMiB)
+			if h.FreeCPUMilli != h.Info.CPUMilli || h.FreeMemMiB != h.Info.MemMiB {
+				t.Fatalf("all is freed, but host %s has %d mCPU and %d MiB", h.Info.Name, h.FreeCPUMilli, h.FreeMemMiB)
 			}
 		}
 		for _, g := range c.GPUs {
-			if g.Reserved || g.Mode != gpu.ModeFree || g.Mask != 0 || g.Milli != 0 || g.MemMiB != 0 || g.SharingKey != "" {
+			if g.Reserved || g.Mode != gpu.ModeFree || g.Mask != 0 || g.AllocatedMilli != 0 || g.SharesMemMiB != 0 || g.SharingKey != "" {
 				t.Fatalf("all is freed, but GPU %+v is not empty", g)
 			}
 		}
@@ -395,24 +395,24 @@ func (c *Cluster) testWhy(t *rapid.T, q Query) {
 	want := work.WaitGPUs
 	switch {
 	case !c.Feasible(q.Pool, q.Request, true):
-		want = work.WaitCapacity
-	case c.capacity(noHost) >= q.Request.Count():
-		want = work.WaitHost
+		want = work.WaitNoFeasibleHost
+	case c.capacity(noHost) >= q.Request.MemberCount():
+		want = work.WaitCPUOrMemory
 	}
 	if why.Code != want {
 		t.Fatalf("Why(%+v) = %+v, wanted %s\n%s", q, why, want, c.dump())
 	}
-	if want != work.WaitGPUs || q.Request.HostOnly() {
+	if want != work.WaitGPUs || q.Request.NeedsNoGPU() {
 		return
 	}
-	for _, m := range c.Candidates(q.Pool, q.Request) {
+	for _, m := range c.CandidateModels(q.Pool, q.Request) {
 		var free, cut, usable, most int
 		for _, h := range c.Hosts {
 			here := 0
 			for _, n := range h.GPUs {
 				if g := c.GPUs[n]; g.model == m && h.Pool == q.Pool && h.Up && !h.Cordoned && g.Health == gpu.HealthOK && !g.Reserved {
 					usable++
-					if len(g.Held) == 0 {
+					if len(g.Allocations) == 0 {
 						here++
 					}
 					if g.Mode == gpu.ModeMIG {
@@ -442,7 +442,7 @@ func TestPossible(t *testing.T) {
 		q := Query{Pool: "p", Tenant: "a", Request: drawRequest(t)}
 		q.Request.Members = rapid.IntRange(1, 14).Draw(t, "members")
 		possible := c.Feasible("p", q.Request, false)
-		if n := c.capacity(q); possible != (n >= q.Request.Count()) {
+		if n := c.capacity(q); possible != (n >= q.Request.MemberCount()) {
 			t.Fatalf("Possible(%+v) = %v, %d members fit the empty hosts\n%s", q, possible, n, c.dump())
 		}
 		if found := c.Find(q) != nil; found != possible {
@@ -451,7 +451,7 @@ func TestPossible(t *testing.T) {
 		for _, h := range c.Hosts {
 			c.SetUsable(h.Number, rapid.Bool().Draw(t, "up"), rapid.IntRange(0, 3).Draw(t, "cordoned") == 0)
 		}
-		if now, n := c.Feasible("p", q.Request, true), c.capacity(q); now != (n >= q.Request.Count()) {
+		if now, n := c.Feasible("p", q.Request, true), c.capacity(q); now != (n >= q.Request.MemberCount()) {
 			t.Fatalf("Possible(%+v) on usable hosts = %v, %d members fit them\n%s", q, now, n, c.dump())
 		}
 		if c.Feasible("p", q.Request, false) != possible {
@@ -460,12 +460,12 @@ func TestPossible(t *testing.T) {
 		wanted := c.FeasibleModels("p", q.Request)
 		for m, geo := range c.models { // each model alone
 			one := q
-			one.Blocked = ModelSet{0: true, 1: true, 2: true, 3: true}
-			delete(one.Blocked, m)
+			one.BlockedModels = ModelSet{0: true, 1: true, 2: true, 3: true}
+			delete(one.BlockedModels, m)
 			if q.Request.GPUs == 0 {
 				one.Request.Members = 1
 			}
-			can := !q.Request.HostOnly() && c.capacity(one) >= one.Request.Count()
+			can := !q.Request.NeedsNoGPU() && c.capacity(one) >= one.Request.MemberCount()
 			if slices.Contains(wanted, m) != can {
 				t.Fatalf("FeasibleModels(%+v) = %v, it could be placed on %s: %v\n%s", q, wanted, geo.Model.Key, can, c.dump())
 			}

@@ -37,7 +37,7 @@ func (c *Cluster) EachPreemptionTarget(q Query, visit func(DeviceGroup) bool) {
 		group *deviceGroup
 		rank  int // lower is visited first: the GPUs to be freed, or the free GPUs if there are more than enough
 	}
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		if !q.allows(m, c.models[m]) {
 			continue
 		}

@@ -29,9 +29,9 @@ func (c *Cluster) setReserved(p work.Part, on bool) {
 	c.chargeHost(h, cpu, mem)
 	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.indexGPU(g, -1) // Take the GPU out of the search index while it changes.
+		c.updateIndexForGPU(g, -1) // Take the GPU out of the search index while it changes.
 		g.Reserved = on
-		c.indexGPU(g, 1)
+		c.updateIndexForGPU(g, 1)
 	})
 }
 
@@ -39,14 +39,14 @@ func (c *Cluster) setReserved(p work.Part, on bool) {
 // allocated.
 func (c *Cluster) Usable(n int) bool { return c.usable(c.GPUs[n]) }
 
-// CanStarve reports whether smaller fractional requests could starve this one by taking whatever becomes
+// CanBeStarved reports whether smaller fractional requests could starve this one by taking whatever becomes
 // free. That holds for a fraction above the smallest, and for whole GPUs while some GPUs of a suitable
 // model are partitioned or shared.
-func (c *Cluster) CanStarve(pool string, r work.Request) bool {
+func (c *Cluster) CanBeStarved(pool string, r work.Request) bool {
 	if r.IsFractional() {
-		return c.MinMilli(pool, r)/r.Count() > smallestMilli
+		return c.MinMilli(pool, r)/r.MemberCount() > smallestMilli
 	}
-	for _, m := range c.Candidates(pool, r) {
+	for _, m := range c.CandidateModels(pool, r) {
 		if mi := c.pools[pool].byModel[m]; mi.partitioned+mi.sharedCount > 0 {
 			return true
 		}
@@ -72,8 +72,8 @@ type Holders interface {
 // the task at the head of the queue, not for every decision.
 func (c *Cluster) EarliestFit(q Query, now work.Time, h Holders) (parts []work.Part, at work.Time, ok bool) {
 	rs := &reservationSearch{c: c, q: q, now: now, holders: h}
-	for _, m := range c.Candidates(q.Pool, q.Request) {
-		if q.Blocked[m] {
+	for _, m := range c.CandidateModels(q.Pool, q.Request) {
+		if q.BlockedModels[m] {
 			continue
 		}
 		if p, t, found := rs.searchModel(m); found && (!ok || t < at) {
@@ -109,7 +109,7 @@ type opening struct {
 // searchModel picks the earliest openings on one GPU model, one for each member. It returns their parts and the time
 // when the last is free, or false if there are too few.
 func (rs *reservationSearch) searchModel(model int) ([]work.Part, work.Time, bool) {
-	n := rs.q.Request.Count()
+	n := rs.q.Request.MemberCount()
 	var openings []opening
 	for _, h := range rs.candidateHosts(model, max(maxReservationHosts, n)) {
 		openings = rs.appendOpenings(h, h.groupOf(h.pool.byModel[model]), openings)
@@ -169,7 +169,7 @@ func (rs *reservationSearch) appendOpenings(h *Host, group *deviceGroup, opening
 	rs.ends = ends
 	slices.SortFunc(ends, func(a, b gpuRelease) int { return cmp.Or(cmp.Compare(a.at, b.at), a.gpu-b.gpu) })
 	gpusPerMember := max(rs.q.Request.GPUs, 1)
-	for member := 1; member*gpusPerMember <= len(ends) && member <= rs.q.Request.Count(); member++ {
+	for member := 1; member*gpusPerMember <= len(ends) && member <= rs.q.Request.MemberCount(); member++ {
 		memberGPUs := ends[(member-1)*gpusPerMember : member*gpusPerMember]
 		o := opening{
 			at:   memberGPUs[gpusPerMember-1].at,
@@ -194,9 +194,9 @@ func (rs *reservationSearch) appendOpenings(h *Host, group *deviceGroup, opening
 // gpuReadyAt returns when a GPU will have room for a member: all of it, or the requested fraction.
 func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 	best := rs.now
-	ends := make([]work.Time, len(g.Held))
-	for i := range g.Held {
-		ends[i] = max(rs.holders.ExpectedEnd(g.Held[i].Owner), rs.now)
+	ends := make([]work.Time, len(g.Allocations))
+	for i := range g.Allocations {
+		ends[i] = max(rs.holders.ExpectedEnd(g.Allocations[i].Owner), rs.now)
 		best = max(best, ends[i])
 	}
 	if rs.q.Request.GPUs > 0 {
@@ -211,9 +211,9 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 			p := &m.Profiles[fit.Profile]
 			for _, start := range p.Starts {
 				at := rs.now
-				for i, h := range g.Held {
+				for i, h := range g.Allocations {
 					// A profile with a single instance conflicts with itself at any position.
-					if rs.c.sliceMask(h.Slice)&p.Mask(start) != 0 || p.Max == 1 && h.Slice.Profile == p.Name {
+					if rs.c.sliceMask(h.Slice)&p.Mask(start) != 0 || p.MaxPerGPU == 1 && h.Slice.Profile == p.Name {
 						at = max(at, ends[i])
 					}
 				}
@@ -233,16 +233,16 @@ func (rs *reservationSearch) shareReadyAt(g *GPU, ends []work.Time, fit work.Fit
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return cmp.Or(cmp.Compare(ends[a], ends[b]), a-b) })
-	milli := g.Milli
-	mem := g.MemMiB
-	n := len(g.Held)
+	milli := g.AllocatedMilli
+	mem := g.SharesMemMiB
+	n := len(g.Allocations)
 	at := rs.now
 	for _, i := range order {
 		if milli+fit.Milli <= 1000 && mem+fit.Share.MemMiB <= memMiB && n < rs.c.MaxSharers {
 			break
 		}
-		milli -= g.Held[i].Slice.Milli
-		mem -= g.Held[i].Slice.Share.MemMiB
+		milli -= g.Allocations[i].Slice.Milli
+		mem -= g.Allocations[i].Slice.Share.MemMiB
 		n--
 		at = ends[i]
 	}
@@ -266,8 +266,8 @@ func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bo
 	var ends []release
 	seen := map[work.Owner]bool{}
 	for _, n := range h.GPUs {
-		for i := range rs.c.GPUs[n].Held {
-			o := rs.c.GPUs[n].Held[i].Owner
+		for i := range rs.c.GPUs[n].Allocations {
+			o := rs.c.GPUs[n].Allocations[i].Owner
 			if seen[o] {
 				continue
 			}

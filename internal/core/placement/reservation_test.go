@@ -114,7 +114,7 @@ func TestEarliestFit(t *testing.T) {
 		if q.Request.GPUs > 0 && rapid.Bool().Draw(t, "gang") {
 			q.Request.Members = rapid.IntRange(2, 4).Draw(t, "members")
 		}
-		if q.Request.HostOnly() {
+		if q.Request.NeedsNoGPU() {
 			q.Request.GPUs = 1
 		}
 		usesHost := q.Request.CPUMilli > 0 || q.Request.MemMiB > 0
@@ -162,8 +162,8 @@ func (b *allocations) testKept(t *rapid.T, q Query, parts []work.Part, at work.T
 			seen[s.GPU] = true
 		}
 	}
-	if len(parts) != q.Request.Count() {
-		t.Fatalf("%d parts for %d members", len(parts), q.Request.Count())
+	if len(parts) != q.Request.MemberCount() {
+		t.Fatalf("%d parts for %d members", len(parts), q.Request.MemberCount())
 	}
 	for _, o := range b.owners() {
 		if ends[o] <= at {

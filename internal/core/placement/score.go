@@ -62,10 +62,10 @@ const priorWeight = 1
 // refreshScores recomputes a pool's score tables if its demand or its supply has changed.
 func (c *Cluster) refreshScores(p *poolIndex) {
 	d := &p.demand
-	if d.ready {
+	if d.scoreTablesValid {
 		return
 	}
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		mi := p.byModel[m]
 		mi.scores.classFits = mi.scores.classFits[:0]
 		for i := range d.Expected {
@@ -74,18 +74,18 @@ func (c *Cluster) refreshScores(p *poolIndex) {
 	}
 	cpu, mem := p.minHostSupply()
 	d.computeWeights(p.classMilli, cpu, mem)
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		p.byModel[m].buildScores(d)
 	}
 	p.computeScarcity()
 	d.packingWeight = p.packingWeight()
-	d.ready = true
+	d.scoreTablesValid = true
 }
 
 // classMilli returns the thousandths of a GPU that one member of a class takes, maximized over the pool's models.
 func (p *poolIndex) classMilli(class int) int {
 	n := p.demand.Expected[class].Request.GPUs * 1000
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		f := &p.byModel[m].scores.classFits[class]
 		n = max(n, f.profileMilli, f.shareMilli)
 	}
@@ -96,7 +96,7 @@ func (p *poolIndex) classMilli(class int) int {
 func (p *poolIndex) minHostSupply() (cpu, mem float64) {
 	cpu, mem = math.Inf(1), math.Inf(1)
 	for _, s := range p.shapes {
-		if gpuMilli := s.gpusPerHost() * 1000; s.usable > 0 && gpuMilli > 0 {
+		if gpuMilli := s.gpusPerHost() * 1000; s.usableHostCount > 0 && gpuMilli > 0 {
 			cpu = min(cpu, float64(s.cpu)/float64(gpuMilli))
 			mem = min(mem, float64(s.mem)/float64(gpuMilli))
 		}
@@ -122,13 +122,13 @@ func (mi *modelIndex) buildScores(d *demand) {
 	t.sharedLoss = t.sharedLoss[:0]
 	t.starts = t.starts[:0]
 	if mi.geo.Model.HasMIG() {
-		for state := range gpu.Mask(1) << mi.geo.Model.Units {
+		for state := range gpu.Mask(1) << mi.geo.Model.MemoryUnits {
 			t.migLoss = append(t.migLoss, mi.lossMIG(d, state))
-			t.migIdleMilli = append(t.migIdleMilli, mi.idleMIG(state))
+			t.migIdleMilli = append(t.migIdleMilli, mi.unallocatedMIGMilli(state))
 		}
 	}
-	for idleMilli := range 1001 {
-		t.sharedLoss = append(t.sharedLoss, mi.lossShare(d, idleMilli))
+	for unallocatedMilli := range 1001 {
+		t.sharedLoss = append(t.sharedLoss, mi.lossShare(d, unallocatedMilli))
 	}
 }
 
@@ -183,25 +183,25 @@ func (mi *modelIndex) lossMIG(d *demand, state gpu.Mask) int64 {
 	}
 	lostUnits := 0
 	for _, p := range profiles {
-		lostUnits += mi.geo.Model.Profiles[p].Units * (mi.geo.Count(p, 0) - mi.geo.Count(p, state))
+		lostUnits += mi.geo.Model.Profiles[p].MemoryUnits * (mi.geo.Count(p, 0) - mi.geo.Count(p, state))
 	}
-	loss := nonMIGWeight * wastedMilli(mi.idleMIG(state), 1000)
+	loss := nonMIGWeight * wastedMilli(mi.unallocatedMIGMilli(state), 1000)
 	if len(profiles) > 0 {
 		// Average the lost memory units over the profiles, and convert them to milli-GPUs.
-		loss += int64(lostUnits) * 1000 * migWeight / int64(mi.geo.Model.Units*len(profiles))
+		loss += int64(lostUnits) * 1000 * migWeight / int64(mi.geo.Model.MemoryUnits*len(profiles))
 	}
 	return loss
 }
 
 // lossShare returns the fragmentation loss of a shared GPU.
-func (mi *modelIndex) lossShare(d *demand, idleMilli int) int64 {
+func (mi *modelIndex) lossShare(d *demand, unallocatedMilli int) int64 {
 	unservedWeight := int64(priorWeight)
 	for i, f := range mi.scores.classFits {
-		if f.servable && (f.shareMilli == 0 || f.shareMilli > idleMilli) {
+		if f.servable && (f.shareMilli == 0 || f.shareMilli > unallocatedMilli) {
 			unservedWeight += d.classes[i].weight
 		}
 	}
-	return unservedWeight * wastedMilli(int64(idleMilli), 1000)
+	return unservedWeight * wastedMilli(int64(unallocatedMilli), 1000)
 }
 
 // computeScarcity raises the cost of the models on which restricted requests depend. The demand of each
@@ -212,12 +212,12 @@ func (p *poolIndex) computeScarcity() {
 	for i := range p.demand.classes {
 		need := float64(p.demand.Expected[i].Members) * float64(p.classMilli(i))
 		supply := 0.0
-		for _, m := range p.bySize {
+		for _, m := range p.modelsByMemory {
 			if p.byModel[m].scores.classFits[i].servable {
 				supply += float64(p.byModel[m].usable)
 			}
 		}
-		for _, m := range p.bySize {
+		for _, m := range p.modelsByMemory {
 			if p.byModel[m].scores.classFits[i].servable && supply > 0 {
 				pressure[m] += need / supply
 			}
@@ -225,13 +225,13 @@ func (p *poolIndex) computeScarcity() {
 		total += need
 	}
 	totalGPUs, minPressure := 0.0, math.Inf(1)
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		if usable := p.byModel[m].usable; usable > 0 {
 			totalGPUs += float64(usable)
 			minPressure = min(minPressure, pressure[m])
 		}
 	}
-	for _, m := range p.bySize {
+	for _, m := range p.modelsByMemory {
 		t := &p.byModel[m].scores
 		t.scarcity = 0
 		if total > 0 && totalGPUs > 0 {
@@ -257,9 +257,9 @@ const wholeHostWeight = 0.8
 func (p *poolIndex) packingWeight() float64 {
 	poolCPUMilli, poolGPUMilli := 0.0, 0.0
 	for _, s := range p.shapes {
-		poolGPUMilli += float64(s.usable*s.gpusPerHost()) * 1000
-		if len(s.counts) > 0 { // Hosts of this shape have GPUs.
-			poolCPUMilli += float64(s.usable) * float64(s.cpu)
+		poolGPUMilli += float64(s.usableHostCount*s.gpusPerHost()) * 1000
+		if len(s.gpusByModel) > 0 { // Hosts of this shape have GPUs.
+			poolCPUMilli += float64(s.usableHostCount) * float64(s.cpu)
 		}
 	}
 	d := &p.demand
@@ -283,19 +283,19 @@ func (d *demand) packingCost(h *Host, milli int64) int64 {
 	if milli == 0 {
 		return 0
 	}
-	idle, taken := float64(h.idleMilli), float64(milli)
+	idle, taken := float64(h.unallocatedMilli), float64(milli)
 	// The host's worth falls by (idle² − (idle−taken)²) / (2·size).
 	return int64(d.packingWeight * (2*idle - taken) * taken / float64(2*1000*len(h.GPUs)))
 }
 
 // gpuState is what the score needs to know about one GPU.
 type gpuState struct {
-	mode      gpu.Mode // free, mig or shared
-	mask      gpu.Mask
-	idleMilli int // unallocated capacity, if it is shared
+	mode             gpu.Mode // free, mig or shared
+	mask             gpu.Mask
+	unallocatedMilli int // unallocated capacity, if it is shared
 }
 
-func stateOf(g *GPU) gpuState { return gpuState{g.Mode, g.Mask, 1000 - g.Milli} }
+func stateOf(g *GPU) gpuState { return gpuState{g.Mode, g.Mask, 1000 - g.AllocatedMilli} }
 
 // loss returns the fragmentation loss of a partitioned or shared GPU.
 func (t *scoreTable) loss(x gpuState) int64 {
@@ -303,7 +303,7 @@ func (t *scoreTable) loss(x gpuState) int64 {
 	case gpu.ModeMIG:
 		return t.migLoss[x.mask]
 	case gpu.ModeShared:
-		return t.sharedLoss[max(x.idleMilli, 0)]
+		return t.sharedLoss[max(x.unallocatedMilli, 0)]
 	case gpu.ModeFree, gpu.ModeWhole:
 	}
 	return 0
@@ -319,7 +319,7 @@ func (mi *modelIndex) classCapacity(class int, x gpuState) int64 {
 		}
 	case gpu.ModeShared:
 		if f.shareMilli > 0 {
-			return int64(x.idleMilli / f.shareMilli * f.shareMilli)
+			return int64(x.unallocatedMilli / f.shareMilli * f.shareMilli)
 		}
 	case gpu.ModeFree, gpu.ModeWhole:
 	}
@@ -358,18 +358,18 @@ func (c *Cluster) scoreHost(p *poolIndex, h *Host) *hostScore {
 			}
 		}
 	}
-	score.stranded = p.demand.strandedLoss(h.available(), h.idleMilli, score.capacity, nil)
+	score.stranded = p.demand.strandedLoss(h.available(), h.unallocatedMilli, score.capacity, nil)
 	return score
 }
 
 // strandedLoss returns the loss from GPUs that a host cannot use for lack of CPU or memory. It
 // subtracts capacityLoss, if that is not nil, from the capacity for each class.
-func (d *demand) strandedLoss(free resources, idleMilli int64, capacity, capacityLoss []int64) int64 {
+func (d *demand) strandedLoss(free resources, unallocatedMilli int64, capacity, capacityLoss []int64) int64 {
 	cpu, mem := float64(free.cpu), float64(free.mem)
 	sum := int64(0)
 	for k := range d.classes {
 		class := &d.classes[k]
-		if !class.usesHost {
+		if !class.needsCPUOrMemory {
 			continue
 		}
 		// Compare the GPU capacity that the class could fill with the amount that the free CPU and memory support.
@@ -382,8 +382,8 @@ func (d *demand) strandedLoss(free resources, idleMilli int64, capacity, capacit
 		}
 	}
 	// Make the same comparison for the average request, by CPU alone.
-	if supported := int64(cpu * d.gpuPerCPU); idleMilli > supported {
-		sum += strandedWeight * d.weight * (idleMilli - supported)
+	if supported := int64(cpu * d.gpuPerCPU); unallocatedMilli > supported {
+		sum += strandedWeight * d.weight * (unallocatedMilli - supported)
 	}
 	return sum
 }

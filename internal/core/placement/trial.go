@@ -22,8 +22,8 @@ type step struct {
 
 // freed is a released slice and its former position in GPU.Held.
 type freed struct {
-	held  Held
-	index int
+	allocation Allocation
+	index      int
 }
 
 // Try starts a trial.
@@ -40,11 +40,11 @@ func (t *Trial) Free(o work.Owner, p work.Part) {
 	x := step{owner: o, part: p, freed: make([]freed, 0, len(p.Slices))}
 	t.c.updateSlices(p, func(s *work.Slice) {
 		g := t.c.GPUs[s.GPU]
-		at := g.heldIndex(o, s)
+		at := g.sliceIndex(o, s)
 		if at < 0 {
 			return
 		}
-		x.freed = append(x.freed, freed{g.Held[at], at})
+		x.freed = append(x.freed, freed{g.Allocations[at], at})
 		t.c.removeSlice(g, at)
 	})
 	t.c.chargeHost(t.c.Hosts[p.Host], -p.CPUMilli, -p.MemMiB)
@@ -72,7 +72,7 @@ func (t *Trial) UndoTo(mark int) {
 			last--
 			if last >= 0 {
 				f := &x.freed[last]
-				t.c.addSlice(t.c.GPUs[f.held.Slice.GPU], f.index, f.held)
+				t.c.addSlice(t.c.GPUs[f.allocation.Slice.GPU], f.index, f.allocation)
 			}
 		})
 	}

@@ -13,13 +13,13 @@ const (
 	noTenant   = "/nobody" // several tenants share the GPU, but the pool is no longer trusted
 )
 
-// SetTrust sets whether different tenants of a pool may share a GPU. Existing shares are not affected.
-func (c *Cluster) SetTrust(pool string, trust bool) {
-	p := c.pool(pool)
-	if p.trust == trust {
+// SetCrossTenantTimeSlicing sets whether different tenants of a pool may share a GPU. Existing shares are not affected.
+func (c *Cluster) SetCrossTenantTimeSlicing(pool string, trust bool) {
+	p := c.ensurePool(pool)
+	if p.crossTenantSharing == trust {
 		return
 	}
-	p.trust = trust
+	p.crossTenantSharing = trust
 	for _, h := range c.Hosts {
 		if h.pool == p {
 			c.changeHost(h, func() {}) // reindexes the host under the new sharing keys
@@ -29,7 +29,7 @@ func (c *Cluster) SetTrust(pool string, trust bool) {
 
 // sharingKey returns the key of the shared GPUs that a tenant may join.
 func (p *poolIndex) sharingKey(tenant string) string {
-	if p.trust {
+	if p.crossTenantSharing {
 		return allTenants
 	}
 	return tenant
@@ -37,7 +37,7 @@ func (p *poolIndex) sharingKey(tenant string) string {
 
 // CanShare reports whether a tenant may share a GPU with its current holders.
 func (c *Cluster) CanShare(g *GPU, tenant string) bool {
-	return c.Hosts[g.Host].pool.trust || !slices.ContainsFunc(g.Held, func(h Held) bool { return h.Tenant != tenant })
+	return c.Hosts[g.Host].pool.crossTenantSharing || !slices.ContainsFunc(g.Allocations, func(h Allocation) bool { return h.Tenant != tenant })
 }
 
 // sharingKeyOf returns the sharing key of a GPU, or "" if it is not shared.
@@ -45,14 +45,16 @@ func (p *poolIndex) sharingKeyOf(g *GPU) string {
 	if g.Mode != gpu.ModeShared {
 		return ""
 	}
-	first := g.Held[0].Tenant
-	for i := range g.Held {
-		if g.Held[i].Tenant != first && !p.trust {
+	first := g.Allocations[0].Tenant
+	for i := range g.Allocations {
+		if g.Allocations[i].Tenant != first && !p.crossTenantSharing {
 			return noTenant
 		}
 	}
 	return p.sharingKey(first)
 }
 
-// Trusted reports whether different tenants of a pool may share a GPU.
-func (c *Cluster) Trusted(pool string) bool { return c.lookupPool(pool).trust }
+// AllowsCrossTenantSharing reports whether different tenants of a pool may share a GPU.
+func (c *Cluster) AllowsCrossTenantSharing(pool string) bool {
+	return c.lookupPool(pool).crossTenantSharing
+}

@@ -26,17 +26,17 @@ func (a Item) Compare(b Item) int {
 	return cmp.Or(cmp.Compare(a.SortKey, b.SortKey), cmp.Compare(a.ID, b.ID))
 }
 
-// Kind is the key of a line: the attributes that its tasks have in common.
-type Kind struct {
-	Tenant         string
-	Priority       work.Priority
-	Rank           int32 // finer priority within Priority; not the type Rank below
-	Latency        bool  // inference and interactive work
-	OnEnd          bool  // commands run after a task ends, which have their own concurrency limit
-	Request        Shape
-	Array          work.TaskID // set for an array with a limit, whose tasks block only each other
-	NonPreemptible bool        // such tasks cannot borrow GPUs
-	Host           int         // normally 0; a suspended task that waits to resume has its negated ID here, to get its own line
+// SubQueueKey is the key of a line: the attributes that its tasks have in common.
+type SubQueueKey struct {
+	Tenant             string
+	Priority           work.Priority
+	SubPriority        int32 // finer priority within Priority; not the type Rank below
+	LatencySensitive   bool  // inference and interactive work
+	OnEnd              bool  // commands run after a task ends, which have their own concurrency limit
+	Request            Shape
+	Array              work.TaskID // set for an array with a limit, whose tasks block only each other
+	NonPreemptible     bool        // such tasks cannot borrow GPUs
+	NegatedWokenTaskID int         // normally 0; a suspended task that waits to resume has its negated ID here, to get its own line
 }
 
 // Shape is a comparable form of work.Request.
@@ -48,22 +48,22 @@ type Shape struct {
 	Models, Hosts        string // names joined, each terminated by a zero byte
 	Isolation            work.Isolation
 	NodeSet              string
-	QuotaMilli           int
+	QuotaOnlyMilli       int
 }
 
 // ShapeOf makes a request comparable.
 func ShapeOf(r work.Request) Shape {
 	s := Shape{
-		GPUs:       r.GPUs,
-		Milli:      r.Milli,
-		Members:    r.Count(),
-		GPUMemMiB:  r.GPUMemMiB,
-		CPUMilli:   r.CPUMilli,
-		MemMiB:     r.MemMiB,
-		Profile:    r.Profile,
-		Isolation:  r.Isolation,
-		NodeSet:    r.NodeSet,
-		QuotaMilli: r.QuotaMilli,
+		GPUs:           r.GPUs,
+		Milli:          r.Milli,
+		Members:        r.MemberCount(),
+		GPUMemMiB:      r.GPUMemMiB,
+		CPUMilli:       r.CPUMilli,
+		MemMiB:         r.MemMiB,
+		Profile:        r.Profile,
+		Isolation:      r.Isolation,
+		NodeSet:        r.NodeSet,
+		QuotaOnlyMilli: r.QuotaOnlyMilli,
 	}
 	for _, m := range r.Models {
 		s.Models += m + "\x00"
@@ -74,35 +74,35 @@ func ShapeOf(r work.Request) Shape {
 	return s
 }
 
-// Line is a sub-queue of tasks of one Kind, ordered by sort key.
-type Line struct {
-	Kind
+// SubQueue is a sub-queue of tasks of one Kind, ordered by sort key.
+type SubQueue struct {
+	SubQueueKey
 	items []Item
 	start int // index of the head, so that removing it copies nothing
 }
 
 // Len is the number of tasks in the line.
-func (l *Line) Len() int { return len(l.items) - l.start }
+func (l *SubQueue) Len() int { return len(l.items) - l.start }
 
 // Items lists the line in order. It is valid until the queue changes.
-func (l *Line) Items() []Item { return l.items[l.start:] }
+func (l *SubQueue) Items() []Item { return l.items[l.start:] }
 
 // First is the line's first task; there must be one.
-func (l *Line) First() Item { return l.items[l.start] }
+func (l *SubQueue) First() Item { return l.items[l.start] }
 
 // Queue is the waiting tasks of one pool. The zero value is empty.
 type Queue struct {
-	lines map[Kind]*Line
-	spare []*Line // empty lines, to be used again
-	n     int
-	walk  Walk // reused, to avoid allocations
+	subQueues map[SubQueueKey]*SubQueue
+	spare     []*SubQueue // empty lines, to be used again
+	n         int
+	walk      Walk // reused, to avoid allocations
 }
 
 // Push adds a task and reports whether it was absent.
-func (q *Queue) Push(k Kind, x Item) bool {
-	l := q.lines[k]
+func (q *Queue) Push(k SubQueueKey, x Item) bool {
+	l := q.subQueues[k]
 	if l == nil {
-		l = q.addLine(k)
+		l = q.addSubQueue(k)
 	}
 	i, found := slices.BinarySearchFunc(l.Items(), x, Item.Compare)
 	if !found {
@@ -112,25 +112,25 @@ func (q *Queue) Push(k Kind, x Item) bool {
 	return !found
 }
 
-func (q *Queue) addLine(k Kind) *Line {
-	var l *Line
+func (q *Queue) addSubQueue(k SubQueueKey) *SubQueue {
+	var l *SubQueue
 	if last := len(q.spare) - 1; last >= 0 {
 		l = q.spare[last]
 		q.spare = q.spare[:last]
 	} else {
-		l = &Line{}
+		l = &SubQueue{}
 	}
-	l.Kind = k
-	if q.lines == nil {
-		q.lines = map[Kind]*Line{}
+	l.SubQueueKey = k
+	if q.subQueues == nil {
+		q.subQueues = map[SubQueueKey]*SubQueue{}
 	}
-	q.lines[k] = l
+	q.subQueues[k] = l
 	return l
 }
 
 // Remove takes a task out and reports whether it was there.
-func (q *Queue) Remove(k Kind, x Item) bool {
-	l := q.lines[k]
+func (q *Queue) Remove(k SubQueueKey, x Item) bool {
+	l := q.subQueues[k]
 	if l == nil {
 		return false
 	}
@@ -145,7 +145,7 @@ func (q *Queue) Remove(k Kind, x Item) bool {
 	}
 	l.start++
 	if l.start == len(l.items) {
-		delete(q.lines, k)
+		delete(q.subQueues, k)
 		l.items = l.items[:0]
 		l.start = 0
 		q.spare = append(q.spare, l)
@@ -159,13 +159,13 @@ func (q *Queue) Remove(k Kind, x Item) bool {
 // Len is the number of waiting tasks.
 func (q *Queue) Len() int { return q.n }
 
-// AllLines yields the lines in no particular order. The queue must not change meanwhile.
-func (q *Queue) AllLines() iter.Seq[*Line] {
-	return maps.Values(q.lines) // map order is irrelevant: callers are promised none
+// AllSubQueues yields the lines in no particular order. The queue must not change meanwhile.
+func (q *Queue) AllSubQueues() iter.Seq[*SubQueue] {
+	return maps.Values(q.subQueues) // map order is irrelevant: callers are promised none
 }
 
-// Line returns the line of a kind, or nil.
-func (q *Queue) Line(k Kind) *Line { return q.lines[k] }
+// SubQueue returns the line of a kind, or nil.
+func (q *Queue) SubQueue(k SubQueueKey) *SubQueue { return q.subQueues[k] }
 
 // Rank orders tasks of different lines: by class, then by sort key, then by ID.
 type Rank struct {
@@ -187,24 +187,24 @@ func (a Rank) Before(b Rank) bool {
 
 // Walk iterates over a queue in rank order by merging its lines.
 type Walk struct {
-	rank func(*Line, Item) Rank
+	rank func(*SubQueue, Item) Rank
 	heap []cursor
 }
 
 // cursor is a walk's position in one line.
 type cursor struct {
-	line    *Line
-	skipped int // items of the line that were visited and left in the queue
-	rank    Rank
+	subQueue *SubQueue
+	skipped  int // items of the line that were visited and left in the queue
+	rank     Rank
 }
 
 // Walk starts an iteration; only one may be active. A task's rank may move back during the iteration, but not
 // forward. Only the task that Next last returned may be removed from the queue meanwhile.
-func (q *Queue) Walk(rank func(*Line, Item) Rank) *Walk {
+func (q *Queue) Walk(rank func(*SubQueue, Item) Rank) *Walk {
 	w := &q.walk
 	w.rank = rank
 	w.heap = w.heap[:0]
-	for _, l := range q.lines { // map order is irrelevant: ranks are all different, the heap puts them in order
+	for _, l := range q.subQueues { // map order is irrelevant: ranks are all different, the heap puts them in order
 		w.heap = append(w.heap, cursor{l, 0, rank(l, l.First())})
 	}
 	for i := len(w.heap)/2 - 1; i >= 0; i-- {
@@ -214,27 +214,27 @@ func (q *Queue) Walk(rank func(*Line, Item) Rank) *Walk {
 }
 
 // Next returns the first remaining task, or false at the end.
-func (w *Walk) Next() (*Line, Item, bool) {
+func (w *Walk) Next() (*SubQueue, Item, bool) {
 	for len(w.heap) > 0 {
 		s := &w.heap[0]
-		x := s.line.items[s.line.start+s.skipped]
+		x := s.subQueue.items[s.subQueue.start+s.skipped]
 		// The task's rank may have moved back since it was cached. If so, restore the heap order and look again.
-		if current := w.rank(s.line, x); s.rank.Before(current) {
+		if current := w.rank(s.subQueue, x); s.rank.Before(current) {
 			s.rank = current
 			w.down(0)
 			continue
 		}
-		return s.line, x, true
+		return s.subQueue, x, true
 	}
 	return nil, Item{}, false
 }
 
-// Placed advances the walk after the caller has removed the current task from the queue.
-func (w *Walk) Placed() {
-	if s := &w.heap[0]; s.skipped >= s.line.Len() {
-		w.SkipLine()
+// Advance advances the walk after the caller has removed the current task from the queue.
+func (w *Walk) Advance() {
+	if s := &w.heap[0]; s.skipped >= s.subQueue.Len() {
+		w.SkipSubQueue()
 	} else {
-		s.rank = w.rank(s.line, s.line.items[s.line.start+s.skipped])
+		s.rank = w.rank(s.subQueue, s.subQueue.items[s.subQueue.start+s.skipped])
 		w.down(0)
 	}
 }
@@ -242,11 +242,11 @@ func (w *Walk) Placed() {
 // SkipTask advances past the current task, which stays in the queue.
 func (w *Walk) SkipTask() {
 	w.heap[0].skipped++
-	w.Placed()
+	w.Advance()
 }
 
-// SkipLine skips the current task and the rest of its line.
-func (w *Walk) SkipLine() {
+// SkipSubQueue skips the current task and the rest of its line.
+func (w *Walk) SkipSubQueue() {
 	last := len(w.heap) - 1
 	w.heap[0] = w.heap[last]
 	w.heap[last] = cursor{}
@@ -273,9 +273,9 @@ func (w *Walk) down(i int) {
 }
 
 // Ahead counts the tasks that rank before a task of a line. It costs a search in each line.
-func (q *Queue) Ahead(l *Line, x Item, rank func(*Line, Item) Rank) int {
+func (q *Queue) Ahead(l *SubQueue, x Item, rank func(*SubQueue, Item) Rank) int {
 	n, target := 0, rank(l, x)
-	for _, o := range q.lines { // map order is irrelevant: it only counts
+	for _, o := range q.subQueues { // map order is irrelevant: it only counts
 		n += sort.Search(o.Len(), func(i int) bool { return !rank(o, o.Items()[i]).Before(target) })
 	}
 	return n

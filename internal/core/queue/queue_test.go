@@ -13,7 +13,7 @@ import (
 
 // waiting is a task in the reference model.
 type waiting struct {
-	kind Kind
+	kind SubQueueKey
 	item Item
 }
 
@@ -22,10 +22,10 @@ type waiting struct {
 type model struct {
 	all  []waiting
 	late map[string]work.Time
-	lost map[Kind]bool
+	lost map[SubQueueKey]bool
 }
 
-func (m *model) rankOf(k Kind, x Item) Rank {
+func (m *model) rankOf(k SubQueueKey, x Item) Rank {
 	r := Rank{SortKey: x.SortKey + m.late[k.Tenant], ID: x.ID}
 	if m.lost[k] {
 		r.Class = 1
@@ -33,7 +33,7 @@ func (m *model) rankOf(k Kind, x Item) Rank {
 	return r
 }
 
-func (m *model) rank(l *Line, x Item) Rank { return m.rankOf(l.Kind, x) }
+func (m *model) rank(l *SubQueue, x Item) Rank { return m.rankOf(l.SubQueueKey, x) }
 
 func (m *model) sorted() []waiting {
 	s := slices.Clone(m.all)
@@ -51,11 +51,11 @@ func (m *model) find(id work.TaskID) int {
 }
 
 // kinds are few, so that lines get long.
-func kindOf(n int) Kind {
-	return Kind{Tenant: string(rune('a' + n%3)), Priority: work.Priority(n / 3 % 2), Request: Shape{GPUs: 1 + n/6%2}}
+func kindOf(n int) SubQueueKey {
+	return SubQueueKey{Tenant: string(rune('a' + n%3)), Priority: work.Priority(n / 3 % 2), Request: Shape{GPUs: 1 + n/6%2}}
 }
 
-func order(q *Queue, rank func(*Line, Item) Rank) (ids []work.TaskID) {
+func order(q *Queue, rank func(*SubQueue, Item) Rank) (ids []work.TaskID) {
 	for w := q.Walk(rank); ; w.SkipTask() {
 		_, x, ok := w.Next()
 		if !ok {
@@ -68,7 +68,7 @@ func order(q *Queue, rank func(*Line, Item) Rank) (ids []work.TaskID) {
 func TestAgainstNaiveModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var q Queue
-		m := &model{late: map[string]work.Time{}, lost: map[Kind]bool{}}
+		m := &model{late: map[string]work.Time{}, lost: map[SubQueueKey]bool{}}
 		gone := map[work.TaskID]waiting{}
 		next := work.TaskID(1)
 		t.Repeat(map[string]func(*rapid.T){
@@ -115,7 +115,7 @@ func TestAgainstNaiveModel(t *testing.T) {
 			},
 			"shares": func(t *rapid.T) { // ranks change in any way between walks
 				m.late = map[string]work.Time{"a": work.Time(rapid.IntRange(-5, 5).Draw(t, "a"))}
-				m.lost = map[Kind]bool{kindOf(rapid.IntRange(0, 11).Draw(t, "lost")): true}
+				m.lost = map[SubQueueKey]bool{kindOf(rapid.IntRange(0, 11).Draw(t, "lost")): true}
 			},
 			"serve": func(t *rapid.T) { m.serve(t, &q, gone) },
 			"": func(t *rapid.T) {
@@ -123,7 +123,7 @@ func TestAgainstNaiveModel(t *testing.T) {
 				var ids []work.TaskID
 				for i, w := range want {
 					ids = append(ids, w.item.ID)
-					if got := q.Ahead(q.Line(w.kind), w.item, m.rank); got != i {
+					if got := q.Ahead(q.SubQueue(w.kind), w.item, m.rank); got != i {
 						t.Fatalf("%d tasks ahead of %v, wanted %d", got, w, i)
 					}
 				}
@@ -138,17 +138,17 @@ func TestAgainstNaiveModel(t *testing.T) {
 
 // testLines: each kind that waits has one line, its tasks in order, and no other has one.
 func (m *model) testLines(t *rapid.T, q *Queue) {
-	want := map[Kind][]Item{}
+	want := map[SubQueueKey][]Item{}
 	for _, w := range m.all {
 		want[w.kind] = append(want[w.kind], w.item)
 	}
-	if n := len(slices.Collect(q.AllLines())); n != len(want) {
+	if n := len(slices.Collect(q.AllSubQueues())); n != len(want) {
 		t.Fatalf("%d lines, wanted %d", n, len(want))
 	}
 	for k, items := range want { // testLines checks that exactly the queued kinds have lines, each sorted.
 		slices.SortFunc(items, func(a, b Item) int { return cmp.Or(cmp.Compare(a.SortKey, b.SortKey), cmp.Compare(a.ID, b.ID)) })
-		l := q.Line(k)
-		if l == nil || l.Kind != k || !slices.Equal(l.Items(), items) || l.Len() != len(items) || l.First() != items[0] {
+		l := q.SubQueue(k)
+		if l == nil || l.SubQueueKey != k || !slices.Equal(l.Items(), items) || l.Len() != len(items) || l.First() != items[0] {
 			t.Fatalf("line %v is %v, wanted %v", k, l, items)
 		}
 	}
@@ -158,7 +158,7 @@ func (m *model) testLines(t *rapid.T, q *Queue) {
 // kind may rank later from then on), passed, or its line is dropped.
 func (m *model) serve(t *rapid.T, q *Queue, gone map[work.TaskID]waiting) {
 	done := map[work.TaskID]bool{}
-	dropped := map[Kind]bool{}
+	dropped := map[SubQueueKey]bool{}
 	w := q.Walk(m.rank)
 	for range rapid.IntRange(0, 30).Draw(t, "steps") {
 		var want *waiting
@@ -169,7 +169,7 @@ func (m *model) serve(t *rapid.T, q *Queue, gone map[work.TaskID]waiting) {
 			}
 		}
 		l, x, ok := w.Next()
-		if ok != (want != nil) || ok && (x != want.item || l.Kind != want.kind) {
+		if ok != (want != nil) || ok && (x != want.item || l.SubQueueKey != want.kind) {
 			t.Fatalf("Next() = %v %v %v, want %v", l, x, ok, want)
 		}
 		if !ok {
@@ -180,7 +180,7 @@ func (m *model) serve(t *rapid.T, q *Queue, gone map[work.TaskID]waiting) {
 		}
 		switch rapid.IntRange(0, 3).Draw(t, "what") {
 		case 0, 1:
-			if !q.Remove(l.Kind, x) {
+			if !q.Remove(l.SubQueueKey, x) {
 				t.Fatalf("task %v from the iterator is not in the queue", x)
 			}
 			gone[x.ID] = *want
@@ -189,13 +189,13 @@ func (m *model) serve(t *rapid.T, q *Queue, gone map[work.TaskID]waiting) {
 			if rapid.IntRange(0, 5).Draw(t, "loses") == 0 {
 				m.lost[want.kind] = true
 			}
-			w.Placed()
+			w.Advance()
 		case 2:
 			done[x.ID] = true
 			w.SkipTask()
 		case 3:
 			dropped[want.kind] = true
-			w.SkipLine()
+			w.SkipSubQueue()
 		}
 	}
 }
@@ -204,8 +204,8 @@ func (m *model) serve(t *rapid.T, q *Queue, gone map[work.TaskID]waiting) {
 func TestLongLine(t *testing.T) {
 	var q Queue
 	const n = 5000
-	k := Kind{Tenant: "a"}
-	byTurn := func(_ *Line, x Item) Rank { return Rank{SortKey: x.SortKey, ID: x.ID} }
+	k := SubQueueKey{Tenant: "a"}
+	byTurn := func(_ *SubQueue, x Item) Rank { return Rank{SortKey: x.SortKey, ID: x.ID} }
 	for id := range work.TaskID(n) {
 		q.Push(k, Item{ID: id})
 	}
@@ -216,13 +216,13 @@ func TestLongLine(t *testing.T) {
 			t.Fatalf("task %d is served, wanted %d", x.ID, served)
 		}
 		q.Remove(k, x)
-		w.Placed()
+		w.Advance()
 	}
 	q.Push(k, Item{ID: 7}) // it was served, and comes back
 	if got := order(&q, byTurn); q.Len() != 12 || got[0] != 7 || got[1] != n-11 || got[11] != n-1 {
 		t.Errorf("line of %d: %v", q.Len(), got)
 	}
-	if spare := len(q.lines[k].items); spare > 2100 {
+	if spare := len(q.subQueues[k].items); spare > 2100 {
 		t.Errorf("%d slots are retained for a queue of 12", spare)
 	}
 }

@@ -44,8 +44,8 @@ func FairShareClass(usageRatio float64) int {
 // scheduler orders by SortKey minus HeadStart, lower first. The formula omits two adjustments that SortKey makes, for
 // Job.Rank and Job.LatestStart.
 const (
-	// Horizon is how long a task waits for one point of score.
-	Horizon = 4 * 24 * time.Hour
+	// WaitPerScorePoint is how long a task waits for one point of score.
+	WaitPerScorePoint = 4 * 24 * time.Hour
 	// DefaultWeight is w, the weight of priority.
 	DefaultWeight = 0.7
 	// MaxScoredRunTime caps the predicted run time in the score.
@@ -54,23 +54,23 @@ const (
 
 // Job holds the inputs of SortKey.
 type Job struct {
-	Since       work.Time // when it began to wait for the first time
-	Priority    work.Priority
-	Rank        int32         // finer priority within Priority (not the type Rank); higher goes first
-	Latency     bool          // inference or interactive
-	RunTime     time.Duration // predicted
-	LatestStart work.Time     // when it must start to meet its deadline; 0 = none
+	Since            work.Time // when it began to wait for the first time
+	Priority         work.Priority
+	SubPriority      int32         // finer priority within Priority (not the type Rank); higher goes first
+	LatencySensitive bool          // inference or interactive
+	RunTime          time.Duration // predicted
+	LatestStart      work.Time     // when it must start to meet its deadline; 0 = none
 }
 
 // SortKey returns a task's sort key before fair share is applied; lower goes first. An approaching deadline moves the
 // task forward, at most to the position of a new high-priority task.
 func SortKey(j Job, weight float64) work.Time {
 	priority := float64(work.Normal - j.Priority) // as in the formula: 1 for high, 0 for normal, -1 for low
-	if j.Latency {
+	if j.LatencySensitive {
 		priority += 0.5
 	}
-	if j.Rank != 0 { // Job.Rank spans nine orders of magnitude; the log scale keeps its effect within half a priority level.
-		priority += math.Copysign(math.Log2(1+math.Abs(float64(j.Rank)))/64, float64(j.Rank))
+	if j.SubPriority != 0 { // Job.Rank spans nine orders of magnitude; the log scale keeps its effect within half a priority level.
+		priority += math.Copysign(math.Log2(1+math.Abs(float64(j.SubPriority)))/64, float64(j.SubPriority))
 	}
 	length := float64(min(j.RunTime, MaxScoredRunTime)) / float64(MaxScoredRunTime)
 	key := j.Since - scoreToTime(weight*priority-(1-weight)/2*length)
@@ -81,7 +81,7 @@ func SortKey(j Job, weight float64) work.Time {
 }
 
 // scoreToTime converts a score to the equivalent waiting time.
-func scoreToTime(score float64) work.Time { return work.Time(score * float64(Horizon)) }
+func scoreToTime(score float64) work.Time { return work.Time(score * float64(WaitPerScorePoint)) }
 
 // HeadStart is how far fair share moves a tenant's tasks forward. used is its decayed usage and entitled its fair
 // share, both as fractions of the pool. The penalty stops growing at twice the fair share.

@@ -13,11 +13,11 @@ import (
 // forward and 1 backward. Fair share moves a task by at most (1-weight)·Horizon either way, and length by half of
 // that.
 func bound(weight float64) time.Duration {
-	return time.Duration((2.5*weight+2.5*(1-weight))*float64(Horizon)) + time.Second
+	return time.Duration((2.5*weight+2.5*(1-weight))*float64(WaitPerScorePoint)) + time.Second
 }
 
 func drawJob(t *rapid.T, since work.Time) Job {
-	j := Job{Since: since, Priority: work.Priority(rapid.IntRange(0, 2).Draw(t, "priority")), Latency: rapid.Bool().Draw(t, "latency"),
+	j := Job{Since: since, Priority: work.Priority(rapid.IntRange(0, 2).Draw(t, "priority")), LatencySensitive: rapid.Bool().Draw(t, "latency"),
 		RunTime: time.Duration(rapid.OneOf(rapid.Int64Range(0, 1<<40), rapid.Int64Range(0, 1<<61)).Draw(t, "length"))}
 	if rapid.Bool().Draw(t, "deadline") { // to come or long past
 		j.LatestStart = rapid.OneOf(rapid.Just(work.Time(1)), rapid.Just(work.Time(-1<<60)), rapid.Custom(func(t *rapid.T) work.Time {
@@ -53,7 +53,7 @@ func TestPriorityFirst(t *testing.T) {
 		a, b := drawJob(t, at), drawJob(t, at)
 		a.LatestStart = 0
 		b.LatestStart = 0
-		b.Latency = a.Latency
+		b.LatencySensitive = a.LatencySensitive
 		if a.Priority == b.Priority {
 			t.Skip("alike")
 		}
@@ -68,8 +68,8 @@ func TestTurn(t *testing.T) {
 	const at = work.Time(1 << 60)
 	base := Job{Since: at, Priority: work.Normal}
 	w := DefaultWeight
-	step := time.Duration(w * float64(Horizon))
-	most := time.Duration((1 - w) / 2 * float64(Horizon))
+	step := time.Duration(w * float64(WaitPerScorePoint))
+	most := time.Duration((1 - w) / 2 * float64(WaitPerScorePoint))
 	turn := func(change func(*Job)) time.Duration {
 		j := base
 		change(&j)
@@ -83,7 +83,7 @@ func TestTurn(t *testing.T) {
 		{"normal", func(*Job) {}, 0},
 		{"high", func(j *Job) { j.Priority = work.High }, -step},
 		{"low", func(j *Job) { j.Priority = work.Low }, step},
-		{"inference", func(j *Job) { j.Latency = true }, -step / 2},
+		{"inference", func(j *Job) { j.LatencySensitive = true }, -step / 2},
 		{"longer than the bound", func(j *Job) { j.RunTime = 1000 * time.Hour }, most},
 		{"deadline far away", func(j *Job) { j.LatestStart = at.Add(365 * 24 * time.Hour) }, 0},
 		{"deadline a step away", func(j *Job) { j.LatestStart = at.Add(step) }, 0},
@@ -108,12 +108,12 @@ func TestHeadStart(t *testing.T) {
 		had, entitled, weight float64
 		want                  time.Duration
 	}{
-		{0, 0.5, 0, Horizon},
+		{0, 0.5, 0, WaitPerScorePoint},
 		{0.5, 0.5, 0, 0},
-		{1, 0.5, 0, -Horizon},
-		{1, 0.1, 0, -Horizon},
-		{0, 0.5, 0.75, Horizon / 4},
-		{0.25, 0.5, 0.5, Horizon / 4},
+		{1, 0.5, 0, -WaitPerScorePoint},
+		{1, 0.1, 0, -WaitPerScorePoint},
+		{0, 0.5, 0.75, WaitPerScorePoint / 4},
+		{0.25, 0.5, 0.5, WaitPerScorePoint / 4},
 		{0, 0.5, 1, 0},
 		{1, 0, 0, 0},
 	} {

@@ -25,7 +25,7 @@ func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query)
 		for _, fit := range q.Request.FractionalFits(group.Model.Model) {
 			for _, n := range group.GPUs {
 				for _, victims := range x.victimSetsOnGPU(group, x.cluster.GPUs[n], fit, q.Tenant) {
-					if c, allowed := x.cost(victims); allowed && (!ok || c.compare(best) < 0) {
+					if c, allowed := x.buildVictimSet(victims); allowed && (!ok || c.compare(best) < 0) {
 						best, ok = c, true
 					}
 				}
@@ -38,13 +38,13 @@ func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query)
 	return x.addForHostResources(group.Host, best, q.Request)
 }
 
-// cost builds a victim set from leases and totals their costs. It reports false if a lease is not a candidate, or if
+// buildVictimSet builds a victim set from leases and totals their costs. It reports false if a lease is not a candidate, or if
 // quotas do not allow preempting them in addition to the victims already chosen.
-func (x *search) cost(leases []work.Owner) (victimSet, bool) {
+func (x *search) buildVictimSet(leases []work.Owner) (victimSet, bool) {
 	set := victimSet{leases: make([]work.Owner, 0, len(leases))}
 	for _, o := range leases {
 		c := x.candidates[o]
-		if !c.ok {
+		if !c.preemptible {
 			return set, false
 		}
 		if !slices.Contains(set.leases, o) {
@@ -62,18 +62,18 @@ func (x *search) cost(leases []work.Owner) (victimSet, bool) {
 	return set, x.params.Allows(all)
 }
 
-// evictionCost is like cost, but also reports false if a lease would only shrink instead of leaving its GPU.
-func (x *search) evictionCost(leases []work.Owner) (victimSet, bool) {
+// buildEvictionSet is like cost, but also reports false if a lease would only shrink instead of leaving its GPU.
+func (x *search) buildEvictionSet(leases []work.Owner) (victimSet, bool) {
 	if slices.ContainsFunc(leases, func(o work.Owner) bool { return x.candidates[o].ShrinkTo != nil }) {
 		return victimSet{}, false
 	}
-	return x.cost(leases)
+	return x.buildVictimSet(leases)
 }
 
 // leasesOn returns the lease of each slice on a GPU.
 func (x *search) leasesOn(n int) (leases []work.Owner) {
-	for _, h := range x.cluster.GPUs[n].Held {
-		leases = append(leases, x.lookUp(h.Holder))
+	for _, h := range x.cluster.GPUs[n].Allocations {
+		leases = append(leases, x.cacheCandidate(h.Holder))
 	}
 	return leases
 }
@@ -84,7 +84,7 @@ func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, 
 		return nil
 	}
 	leases := x.leasesOn(g.Number)
-	if _, ok := x.evictionCost(leases); ok {
+	if _, ok := x.buildEvictionSet(leases); ok {
 		out = append(out, leases) // One option is to empty the GPU.
 	}
 	switch {
@@ -94,19 +94,19 @@ func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, 
 		for _, start := range p.Starts {
 			var overlapping []work.Owner
 			sameProfile := 0
-			for i := range g.Held {
-				s := g.Held[i].Slice
+			for i := range g.Allocations {
+				s := g.Allocations[i].Slice
 				if group.Model.Mask(s.Profile, s.Start)&p.Mask(start) != 0 {
 					overlapping = append(overlapping, leases[i])
 				} else if s.Profile == p.Name {
 					sameProfile++
 				}
 			}
-			if sameProfile < p.Max {
+			if sameProfile < p.MaxPerGPU {
 				out = append(out, overlapping)
 			}
 		}
-	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Held) > 0 && x.cluster.CanShare(g, tenant):
+	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Allocations) > 0 && x.cluster.CanShare(g, tenant):
 		// The request is for a share, so some of the GPU's current leases may be able to stay.
 		if victims, ok := x.victimsAmongSharers(group, g, fit); ok {
 			out = append(out, victims)
@@ -129,8 +129,8 @@ func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.G
 			mem += int64(sign) * s.Share.MemMiB
 		}
 	}
-	held := slices.Clone(g.Held)
-	slices.SortStableFunc(held, func(a, b placement.Held) int {
+	held := slices.Clone(g.Allocations)
+	slices.SortStableFunc(held, func(a, b placement.Allocation) int {
 		return x.compareCandidates(leaseOf(a.Owner), leaseOf(b.Owner))
 	})
 	for _, sharer := range held {
@@ -143,7 +143,7 @@ func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.G
 		if fits() {
 			break
 		}
-		if candidate := x.candidates[leaseOf(sharer.Owner)]; candidate.ok {
+		if candidate := x.candidates[leaseOf(sharer.Owner)]; candidate.preemptible {
 			victims = append(victims, leaseOf(sharer.Owner))
 			count(sharer.Slice, -1)
 			for _, s := range candidate.ShrinkTo {
@@ -158,7 +158,7 @@ func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.G
 // For example, if lease A holds GPUs 0 and 1, and B and C share GPU 2, the bundles are {2, [A]} and {1, [B, C]}.
 type bundle struct {
 	gpus   int
-	owners []work.Owner
+	leases []work.Owner
 }
 
 // bundles counts a device group's free GPUs, and groups the allocated ones by their leases.
@@ -174,20 +174,20 @@ func (x *search) bundles(group placement.DeviceGroup) (free int, out []bundle) {
 			continue
 		}
 		last := len(out) - 1
-		extendsLastBundle := last >= 0 && len(g.Held) == 1 &&
-			len(out[last].owners) == 1 && out[last].owners[0] == leaseOf(g.Held[0].Owner)
+		extendsLastBundle := last >= 0 && len(g.Allocations) == 1 &&
+			len(out[last].leases) == 1 && out[last].leases[0] == leaseOf(g.Allocations[0].Owner)
 		if extendsLastBundle {
 			out[last].gpus++ // the usual case: GPUs of one task side by side
 			continue
 		}
 		// Start a bundle for this GPU, and merge into it every earlier bundle that has a lease in common with it.
-		current := bundle{gpus: 1, owners: x.leasesOn(n)}
+		current := bundle{gpus: 1, leases: x.leasesOn(n)}
 		out = slices.DeleteFunc(out, func(o bundle) bool {
-			if !slices.ContainsFunc(o.owners, func(w work.Owner) bool { return slices.Contains(current.owners, w) }) {
+			if !slices.ContainsFunc(o.leases, func(w work.Owner) bool { return slices.Contains(current.leases, w) }) {
 				return false
 			}
 			current.gpus += o.gpus
-			current.owners = append(current.owners, o.owners...)
+			current.leases = append(current.leases, o.leases...)
 			return true
 		})
 		out = append(out, current)
@@ -204,23 +204,23 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 		return victimSet{}, true // only CPU or memory is short
 	}
 	type choice struct {
-		bundles uint64 // bit i is set if bundle i is chosen
-		owners  int    // the number of victims
-		cost    int64
-		ok      bool
+		bundles     uint64 // bit i is set if bundle i is chosen
+		victimCount int    // the number of victims
+		cost        int64
+		ok          bool
 	}
 	best := make([]choice, need+1) // [n] the cheapest way to free n GPUs or more
 	best[0].ok = true
 	for i, current := range all {
-		set, allowed := x.evictionCost(current.owners)
+		set, allowed := x.buildEvictionSet(current.leases)
 		if !allowed {
 			continue
 		}
 		for n := need; n > 0; n-- { // Counting down uses each bundle at most once.
 			previous := best[max(n-current.gpus, 0)]
 			cost := previous.cost + set.cost
-			owners := previous.owners + len(set.leases)
-			cheaper := cost < best[n].cost || cost == best[n].cost && owners < best[n].owners
+			owners := previous.victimCount + len(set.leases)
+			cheaper := cost < best[n].cost || cost == best[n].cost && owners < best[n].victimCount
 			if previous.ok && (!best[n].ok || cheaper) {
 				best[n] = choice{previous.bundles | 1<<i, owners, cost, true}
 			}
@@ -229,13 +229,13 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 	if !best[need].ok {
 		return victimSet{}, false
 	}
-	victims := make([]work.Owner, 0, best[need].owners)
+	victims := make([]work.Owner, 0, best[need].victimCount)
 	for i, current := range all {
 		if best[need].bundles&(1<<i) != 0 {
-			victims = append(victims, current.owners...)
+			victims = append(victims, current.leases...)
 		}
 	}
-	return x.cost(victims) // recheck quotas for the combined set
+	return x.buildVictimSet(victims) // recheck quotas for the combined set
 }
 
 // freeGPUsGreedy frees one GPU after another, each time the cheapest. It finds sets that freeGPUsKnapsack misses: when
@@ -245,14 +245,14 @@ func (x *search) freeGPUsGreedy(group placement.DeviceGroup, gpus int) (chosen v
 	var rest [][]work.Owner // the leases on each GPU that can be freed and is not chosen yet
 	for _, n := range group.GPUs {
 		owners := x.leasesOn(n)
-		if x.cluster.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !x.candidates[o].ok }) {
+		if x.cluster.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !x.candidates[o].preemptible }) {
 			rest = append(rest, owners)
 		}
 	}
 	for ; gpus > 0 && gpus <= len(rest); gpus-- {
 		best, bestIndex := victimSet{}, -1
 		for i, owners := range rest {
-			extended, allowed := x.evictionCost(slices.Concat(chosen.leases, owners))
+			extended, allowed := x.buildEvictionSet(slices.Concat(chosen.leases, owners))
 			if allowed && (bestIndex < 0 || extended.compare(best) < 0) {
 				best, bestIndex = extended, i
 			}
@@ -269,7 +269,7 @@ func (x *search) freeGPUsGreedy(group placement.DeviceGroup, gpus int) (chosen v
 // addForHostResources adds the host's cheapest leases until its CPU and memory suffice too.
 func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Request) (victimSet, bool) {
 	// cpu and mem are what the host would have left after placing the request. A negative value is a shortfall.
-	cpu, mem := h.CPUMilli-r.CPUMilli, h.MemMiB-r.MemMiB
+	cpu, mem := h.FreeCPUMilli-r.CPUMilli, h.FreeMemMiB-r.MemMiB
 	enough := func() bool { return (r.CPUMilli == 0 || cpu >= 0) && (r.MemMiB == 0 || mem >= 0) }
 	addFreed := func(o work.Owner) {
 		k := x.candidates[o]
@@ -292,7 +292,7 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 	}
 	if x.params.LeasesOnHost != nil {
 		for _, o := range x.params.LeasesOnHost(h.Number) {
-			others = append(others, x.lookUp(placement.Holder{Owner: o}))
+			others = append(others, x.cacheCandidate(placement.Holder{Owner: o}))
 		}
 	}
 	// Skip the leases that are victims already, and those that would only shrink, which frees no CPU or memory.
@@ -309,7 +309,7 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 			freesNeededMemory := mem < 0 && r.MemMiB > 0 && p.MemMiB > 0
 			return p.Host == h.Number && (freesNeededCPU || freesNeededMemory)
 		})
-		if extended, allowed := x.cost(append(slices.Clone(set.leases), o)); helps && allowed {
+		if extended, allowed := x.buildVictimSet(append(slices.Clone(set.leases), o)); helps && allowed {
 			set = extended
 			addFreed(o)
 		}
@@ -317,5 +317,5 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 	if !enough() {
 		return set, false
 	}
-	return x.cost(set.leases)
+	return x.buildVictimSet(set.leases)
 }

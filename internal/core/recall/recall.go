@@ -17,13 +17,13 @@ import (
 
 // Candidate is a possible victim: a lease, and the cheapest way to preempt it.
 type Candidate struct {
-	Action       work.MoveKind // how it is preempted; empty if it is being released already
-	Tenant       string
-	OutsideQuota bool          // it may be preempted regardless of its tenant's guaranteed quota
-	Cost         int64         // the cost of preempting it, in GPU milliseconds
-	Parts        []work.Part   // by member; a gang is preempted whole
-	ShrinkTo     []work.Slice  // the slices that it keeps; nil if it leaves
-	RestartAs    *work.Request // if set, it restarts at once and this request must fit too
+	Action             work.MoveKind // how it is preempted; empty if it is being released already
+	Tenant             string
+	UnprotectedByQuota bool          // it may be preempted regardless of its tenant's guaranteed quota
+	Cost               int64         // the cost of preempting it, in GPU milliseconds
+	Parts              []work.Part   // by member; a gang is preempted whole
+	ShrinkTo           []work.Slice  // the slices that it keeps; nil if it leaves
+	RestartAs          *work.Request // if set, it restarts at once and this request must fit too
 }
 
 func (o Candidate) milli() int { return work.TotalMilli(o.Parts) }
@@ -59,21 +59,21 @@ type Plan struct {
 // For each gang member, the search stops after maxHosts device groups (a host's GPUs of one model) if it has found a
 // victim set by then. It tries the maxTries cheapest sets.
 const (
-	maxHosts = 512 // A host with two GPU models can count twice.
-	maxTries = 16
+	maxDeviceGroups = 512 // A host with two GPU models can count twice.
+	maxTries        = 16
 )
 
 // Find returns the victims with the lowest total cost, and on a tie the fewest, or false if the request cannot fit. It
 // places the members of a gang one after another, and leaves the cluster unchanged.
 func Find(c *placement.Cluster, params SearchParams) (Plan, bool) {
-	if params.Request.HostOnly() || params.MaxVictimPriority < 0 || params.MaxVictimPriority >= work.Priorities {
+	if params.Request.NeedsNoGPU() || params.MaxVictimPriority < 0 || params.MaxVictimPriority >= work.NumPriorities {
 		return Plan{}, false
 	}
 	x := &search{cluster: c, params: params, trial: c.Try(), candidates: map[work.Owner]*cachedCandidate{}}
 	defer x.trial.Undo()
 	memberQuery := params.Query
 	memberQuery.Request.Members = 0
-	for m := range params.Request.Count() {
+	for m := range params.Request.MemberCount() {
 		holder := placement.Holder{Owner: work.Owner{Member: m}, Tenant: params.Tenant}
 		if parts := c.Find(memberQuery); parts != nil {
 			x.trial.Take(holder, parts[0])
@@ -83,7 +83,7 @@ func Find(c *placement.Cluster, params SearchParams) (Plan, bool) {
 	}
 	plan, ok := x.minimize()
 	// The members were placed independently, so they may have freed GPUs of different models.
-	if !ok && params.Request.GPUs > 0 && params.Request.Count() > 1 {
+	if !ok && params.Request.GPUs > 0 && params.Request.MemberCount() > 1 {
 		x.trial.Undo()
 		return findOnOneModel(c, params)
 	}
@@ -92,16 +92,16 @@ func Find(c *placement.Cluster, params SearchParams) (Plan, bool) {
 
 // findOnOneModel searches each GPU model separately, since a gang cannot mix models.
 func findOnOneModel(c *placement.Cluster, params SearchParams) (best Plan, found bool) {
-	models := c.Candidates(params.Pool, params.Request)
-	allowed := slices.DeleteFunc(slices.Clone(models), func(m int) bool { return params.Blocked[m] })
+	models := c.CandidateModels(params.Pool, params.Request)
+	allowed := slices.DeleteFunc(slices.Clone(models), func(m int) bool { return params.BlockedModels[m] })
 	if len(allowed) < 2 {
 		return Plan{}, false
 	}
 	for _, m := range allowed {
 		// Request.Models cannot select one model, because variants with different capabilities share a key.
-		params.Blocked = placement.ModelSet{}
+		params.BlockedModels = placement.ModelSet{}
 		for _, other := range models {
-			params.Blocked[other] = other != m
+			params.BlockedModels[other] = other != m
 		}
 		if plan, ok := Find(c, params); ok && (!found || plan.Cost < best.Cost) {
 			best, found = plan, true
@@ -125,22 +125,22 @@ type search struct {
 
 type cachedCandidate struct {
 	Candidate
-	ok bool // false if the lease may not be preempted
+	preemptible bool // false if the lease may not be preempted
 }
 
 // leaseOf returns the key of the lease that a gang member belongs to: its task and its epoch, which distinguishes the
 // successive leases of a task.
 func leaseOf(o work.Owner) work.Owner { return work.Owner{Task: o.Task, Epoch: o.Epoch} }
 
-// lookUp returns the key of a holder's lease, and caches the result of SearchParams.CandidateFor for it.
-func (x *search) lookUp(holder placement.Holder) work.Owner {
+// cacheCandidate returns the key of a holder's lease, and caches the result of SearchParams.CandidateFor for it.
+func (x *search) cacheCandidate(holder placement.Holder) work.Owner {
 	lease := leaseOf(holder.Owner)
 	if _, known := x.candidates[lease]; !known {
 		candidate := &cachedCandidate{}
 		realLease := lease.Epoch > 0                                       // Epoch 0 marks this search's own trial allocations.
 		priorityLowEnough := holder.Priority >= x.params.MaxVictimPriority // A larger value is a lower priority.
 		if realLease && priorityLowEnough {
-			candidate.Candidate, candidate.ok = x.params.CandidateFor(lease)
+			candidate.Candidate, candidate.preemptible = x.params.CandidateFor(lease)
 		}
 		x.candidates[lease] = candidate
 	}
@@ -180,11 +180,11 @@ func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 		if found, ok := x.cheapestInGroup(group, q); ok {
 			all = append(all, found)
 		}
-		return len(all) == 0 || groupsSeen < maxHosts
+		return len(all) == 0 || groupsSeen < maxDeviceGroups
 	}
 	switch {
-	case q.Host > 0: // Pinned to one host. q.Host is one-based so that 0 can mean any; host numbers are zero-based.
-		x.cluster.EachDeviceGroup(q.Host-1, q, visit)
+	case q.OnlyHostPlusOne > 0: // Pinned to one host. q.Host is one-based so that 0 can mean any; host numbers are zero-based.
+		x.cluster.EachDeviceGroup(q.OnlyHostPlusOne-1, q, visit)
 	case x.params.Hosts == nil:
 		x.cluster.EachPreemptionTarget(q, visit)
 	}

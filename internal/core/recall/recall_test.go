@@ -137,7 +137,7 @@ func TestFind(t *testing.T) {
 			t.Fatalf("Find changed the cluster:\n%s\n%s", before, after)
 		}
 		lost, tasks, can := b.cheapest(r)
-		if r.Request.HostOnly() {
+		if r.Request.NeedsNoGPU() {
 			can = false // out of scope
 		}
 		if ok {
@@ -374,7 +374,7 @@ func TestGangOfOneModel(t *testing.T) {
 func TestGangOnVariantsOfOneModel(t *testing.T) {
 	c := placement.NewCluster(testModels)
 	b := newBook(c)
-	for h, capabilities := range []gpu.Capabilities{{}, {NoMultiGPU: "no peer access"}} {
+	for h, capabilities := range []gpu.Capabilities{{}, {NoMultiGPUReason: "no peer access"}} {
 		name := fmt.Sprint("h", h)
 		c.AddHost(gpu.HostInfo{Name: name, GPUs: []gpu.GPUInfo{{ID: name, Model: "H100-80GB", Capabilities: capabilities}}}, "p")
 		c.SetUsable(h, true, false)
@@ -432,10 +432,10 @@ func drawRequest(t *rapid.T) work.Request {
 func dump(c *placement.Cluster) string {
 	var b strings.Builder
 	for _, h := range c.Hosts {
-		fmt.Fprintln(&b, h.Number, h.Pool, h.Up, h.CPUMilli, h.MemMiB)
+		fmt.Fprintln(&b, h.Number, h.Pool, h.Up, h.FreeCPUMilli, h.FreeMemMiB)
 	}
 	for _, g := range c.GPUs {
-		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.SharingKey, g.Milli, g.MemMiB, g.Held)
+		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.SharingKey, g.AllocatedMilli, g.SharesMemMiB, g.Allocations)
 	}
 	return b.String()
 }

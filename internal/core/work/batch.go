@@ -36,7 +36,7 @@ func (s *Spec) validateBatch() error {
 	case s.TimeoutRequeues < 0 || s.TimeoutRequeues > MaxTimeoutRequeues:
 		return Errorf(CodeInvalid, "%d requeues at the time limit are out of range: expected 0 to %d",
 			s.TimeoutRequeues, MaxTimeoutRequeues)
-	case s.TimeoutRequeues > 0 && s.Attended():
+	case s.TimeoutRequeues > 0 && s.ReadsClientInput():
 		return Errorf(CodeInvalid, "a task that reads a terminal or a pipe cannot be requeued at its time limit: submit it with -d, or with </dev/null")
 	case len(s.Scripts) > MaxScripts:
 		return Errorf(CodeInvalid, "%d scripts are named: expected at most %d", len(s.Scripts), MaxScripts)

@@ -15,8 +15,8 @@ type Command struct {
 	// Owner identifies the slices. For a program it identifies the slices on which the program started, even if it has
 	// since been resumed on others.
 	Owner Owner
-	// Program distinguishes the programs of one owner. The task's main program is 0.
-	Program int
+	// ProgramIndex distinguishes the programs of one owner. The task's main program is 0.
+	ProgramIndex int
 	// Revision increases with each command. A site rejects one that is older than the newest it has seen for the
 	// same slices or program.
 	Revision uint64
@@ -27,9 +27,9 @@ type Command struct {
 	TimeSlicing bool     // carve, resize: use time-slicing even if the host has MPS
 	User        *User    // carve, resize: the user that may open the devices; nil means the tenant's default user
 
-	// RunsOn identifies the slices that the program uses now, which must not be freed while it runs. It is zero for a
+	// SlicesOwner identifies the slices that the program uses now, which must not be freed while it runs. It is zero for a
 	// suspended program.
-	RunsOn Owner
+	SlicesOwner Owner
 
 	Spec         *Spec    // start; read-only
 	Env          []string // start: added to Spec.Env
@@ -39,10 +39,10 @@ type Command struct {
 	Devices      []string // start, resume: the device of each slice
 	PreviousGPUs []string // resume: the GPUs on which it was suspended, in the same order; nil if unchanged
 
-	// MemoryShare (start) is the member's share of host memory in MiB, in proportion to its share of the host's GPUs.
+	// HostMemoryShareMiB (start) is the member's share of host memory in MiB, in proportion to its share of the host's GPUs.
 	// It is not a hard limit, but memory pressure on the host affects members above their share first. It is 0 if the
 	// task requests memory explicitly.
-	MemoryShare int64
+	HostMemoryShareMiB int64
 
 	Grace  time.Duration // stop: the time until SIGKILL
 	Signal string        // stop: the first signal; default TERM
@@ -53,9 +53,9 @@ type Action string
 
 // The actions on slices.
 const (
-	Carve  Action = "carve"  // create all of them or none; freed slices are never recreated
-	Resize Action = "resize" // resize them in place
-	Free   Action = "free"   // destroy them
+	CreateSlices Action = "carve"  // create all of them or none; freed slices are never recreated
+	Resize       Action = "resize" // resize them in place
+	Free         Action = "free"   // destroy them
 )
 
 // The actions on programs.
@@ -67,5 +67,5 @@ const (
 	Stop    Action = "stop"    // terminate it, and report its exit
 )
 
-// OfSlices reports whether the action applies to slices rather than to a program.
-func (d Action) OfSlices() bool { return d == Carve || d == Resize || d == Free }
+// AppliesToSlices reports whether the action applies to slices rather than to a program.
+func (d Action) AppliesToSlices() bool { return d == CreateSlices || d == Resize || d == Free }

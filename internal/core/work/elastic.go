@@ -141,20 +141,20 @@ type MoveKind string
 
 // The kinds of moves.
 const (
-	MovePark        MoveKind = "park"
-	MoveWake        MoveKind = "wake"
-	MoveResize      MoveKind = "resize"  // resize in place
-	MoveRestart     MoveKind = "restart" // resize by a restart
-	MoveMigrate     MoveKind = "move"    // migrate by a restart
-	MovePreempt     MoveKind = "yield"   // preempt and requeue
-	MoveRequeueIdle MoveKind = "back"    // requeue an idle task, or revoke an idle external lease
+	MovePark            MoveKind = "park"
+	MoveWake            MoveKind = "wake"
+	MoveResizeInPlace   MoveKind = "resize"  // resize in place
+	MoveResizeByRestart MoveKind = "restart" // resize by a restart
+	MoveMigrate         MoveKind = "move"    // migrate by a restart
+	MovePreempt         MoveKind = "yield"   // preempt and requeue
+	MoveRequeueIdle     MoveKind = "back"    // requeue an idle task, or revoke an idle external lease
 )
 
 // PoolElastic is a pool's policy for idle and underused GPUs. Zero values select the defaults.
 type PoolElastic struct {
 	LowUtilisation         float64                 `json:"low,omitempty"`        // utilisation, from 0 to 1, below which a task is lightly loaded; default 0.6
 	HighUtilisation        float64                 `json:"high,omitempty"`       // utilisation above which a task may grow; default 0.9
-	ShareBelow             float64                 `json:"spare,omitempty"`      // utilisation below which a GPU has capacity to share; default 0.7
+	TargetUtilisation      float64                 `json:"spare,omitempty"`      // utilisation below which a GPU has capacity to share; default 0.7
 	IdleBelow              float64                 `json:"idle_below,omitempty"` // utilisation below which a task is idle; default 0.05
 	OnIdle                 map[Class]IdleAction    `json:"on_idle,omitempty"`    // for tasks without their own idle action; default keep
 	IdleTimeout            map[Class]time.Duration `json:"after,omitempty"`      // idle time after which the action applies even if no task is queued

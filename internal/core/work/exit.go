@@ -9,7 +9,7 @@ type Exit struct {
 	Code             int    `json:"code"`
 	Signal           string `json:"signal,omitempty"` // "SIGKILL"; Code is then 128 + its number
 	OOM              bool   `json:"oom,omitempty"`    // killed for lack of memory
-	Lost             string `json:"lost,omitempty"`   // why the real exit status is unknown
+	LostReason       string `json:"lost,omitempty"`   // why the real exit status is unknown
 	KilledExternally bool   `json:"down,omitempty"`   // killed from outside gpupool, for example by a host shutdown
 
 	ReportDelay time.Duration `json:"ago,omitempty"` // the delay between the exit and its report, if over a minute
@@ -20,23 +20,23 @@ type Exit struct {
 	// when it applies the exit, whose journal record already identifies the member.
 	FailedMember int `json:"failed_member,omitempty"`
 
-	// Unsignalled is true if the member exited before the execution backend had signalled it to stop. It is not
+	// BeforeStopSignal is true if the member exited before the execution backend had signalled it to stop. It is not
 	// persisted.
-	Unsignalled bool `json:"-"`
+	BeforeStopSignal bool `json:"-"`
 }
 
 // OK reports whether the member succeeded.
-func (e Exit) OK() bool { return e.Code == 0 && e.Signal == "" && e.Lost == "" }
+func (e Exit) OK() bool { return e.Code == 0 && e.Signal == "" && e.LostReason == "" }
 
 // Reason describes the exit for users.
 func (e Exit) Reason() Reason {
 	switch {
-	case e.KilledExternally && e.Lost != "":
+	case e.KilledExternally && e.LostReason != "":
 		return Reasonf(HostLost, "ended as its machine went down")
 	case e.KilledExternally:
 		return Reasonf(HostLost, "ended from outside gpupool, as when its machine goes down")
-	case e.Lost != "":
-		return Reasonf(ExitLost, "ended, but how is not known: %s", e.Lost)
+	case e.LostReason != "":
+		return Reasonf(ExitLost, "ended, but how is not known: %s", e.LostReason)
 	case e.OOM:
 		return Reasonf(ExitSignal, "killed for lack of memory: it used more than its limit, or the host ran out")
 	case e.Signal != "":

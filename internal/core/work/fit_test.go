@@ -16,8 +16,8 @@ import (
 func smallest(m gpu.Model, milli int, mem int64) int {
 	best := -1
 	for i, p := range m.Profiles {
-		enough := p.Attr == "" && float64(p.Compute)/float64(m.Slices) >= float64(milli)/1000-0.001 && p.MemoryMiB >= mem
-		if enough && (best < 0 || p.Units < m.Profiles[best].Units || p.Units == m.Profiles[best].Units && p.Compute < m.Profiles[best].Compute) {
+		enough := p.Variant == "" && float64(p.ComputeSlices)/float64(m.ComputeSlices) >= float64(milli)/1000-0.001 && p.MemoryMiB >= mem
+		if enough && (best < 0 || p.MemoryUnits < m.Profiles[best].MemoryUnits || p.MemoryUnits == m.Profiles[best].MemoryUnits && p.ComputeSlices < m.Profiles[best].ComputeSlices) {
 			best = i
 		}
 	}

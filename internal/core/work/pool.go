@@ -28,16 +28,16 @@ type Pool struct {
 	OnKubernetes bool          `json:"as_cut,omitempty"` // its hosts are Kubernetes nodes; use the methods below
 	TTL          time.Duration `json:"ttl,omitempty"`    // default queue TTL; 0 means none
 
-	Weight       *float64 `json:"weight,omitempty"`        // weight of priority against fair share, from 0 to 1; nil selects the default
-	Capacity     int      `json:"capacity,omitempty"`      // maximum queue length; 0 means unlimited
-	BackPressure float64  `json:"back_pressure,omitempty"` // fraction of Capacity above which only high priority is admitted
+	PriorityWeight       *float64 `json:"weight,omitempty"`        // weight of priority against fair share, from 0 to 1; nil selects the default
+	MaxQueueLength       int      `json:"capacity,omitempty"`      // maximum queue length; 0 means unlimited
+	BackPressureFraction float64  `json:"back_pressure,omitempty"` // fraction of Capacity above which only high priority is admitted
 	// BacklogThreshold is the queue length above which the pool borrows GPUs and scales out. A tenant with this many
 	// queued tasks also has its low-priority submissions rejected. 0 disables both.
 	BacklogThreshold       int           `json:"ask_at,omitempty"`
 	BorrowFrom             []string      `json:"borrow_from,omitempty"`      // pools whose free GPUs it may use while its queue exceeds BacklogThreshold
 	LendGPUs               float64       `json:"lend_gpus,omitempty"`        // limit on the GPUs lent to other pools; 0 means all but ReserveGPUs
 	ScaleOutEvery          time.Duration `json:"scale_out_every,omitempty"`  // cooldown of the scale-out hook; 0 means no hook
-	ReserveGPUs            float64       `json:"reserve_gpus,omitempty"`     // GPUs reserved for inference and interactive work
+	LatencyReserveGPUs     float64       `json:"reserve_gpus,omitempty"`     // GPUs reserved for inference and interactive work
 	MinRuntime             time.Duration `json:"min_runtime,omitempty"`      // how long a new task is protected from preemption by quota
 	CrossTenantTimeSlicing bool          `json:"trust,omitempty"`            // different tenants may time-slice one GPU
 	PreemptPerHour         int           `json:"preempt_per_hour,omitempty"` // limit on preemptions in any hour; 0 means unlimited
@@ -51,8 +51,8 @@ type Pool struct {
 	Elastic    PoolElastic  `json:"elastic,omitzero"`
 	TimeLimits []TimeLimit  `json:"time_limits,omitempty"` // each limit comes from the first matching entry that sets it
 
-	Position   int      `json:"place,omitempty"` // position in the configuration, from 1, or PoolRemoved
-	Successors []string `json:"into,omitempty"`  // for a removed pool, the pools that took over its hosts
+	ConfigPosition int      `json:"place,omitempty"` // position in the configuration, from 1, or PoolRemoved
+	Successors     []string `json:"into,omitempty"`  // for a removed pool, the pools that took over its hosts
 }
 
 // CanPartition reports whether gpupool creates the pool's MIG instances and shares, and enforces their sizes.

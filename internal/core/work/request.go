@@ -43,9 +43,9 @@ type Request struct {
 	// NodeSet names a set of acceptable hosts that the execution backend maintains. Unlike Hosts, the set can have any
 	// size and can change without an update to the tasks that refer to it.
 	NodeSet string `json:"node_set,omitempty"`
-	// QuotaMilli is charged to the tenant for each member, in thousandths of GPUs, in place of
+	// QuotaOnlyMilli is charged to the tenant for each member, in thousandths of GPUs, in place of
 	// allocating any. It is for pods whose GPUs only kube-scheduler can choose.
-	QuotaMilli int `json:"quota_milli,omitempty"`
+	QuotaOnlyMilli int `json:"quota_milli,omitempty"`
 }
 
 // Limits of a request, far above anything real, so that sums cannot overflow.
@@ -56,8 +56,8 @@ const (
 	maxAmount        = 1 << 40
 )
 
-// Count is the number of members, at least 1.
-func (r Request) Count() int { return max(r.Members, 1) }
+// MemberCount is the number of members, at least 1.
+func (r Request) MemberCount() int { return max(r.Members, 1) }
 
 // IsFractional reports whether the request is for a fractional GPU.
 func (r Request) IsFractional() bool {
@@ -68,8 +68,8 @@ func (r Request) IsFractional() bool {
 // accounted in proportion to that memory, but may use all compute that its neighbours leave.
 func (r Request) CapsCompute() bool { return r.Milli > 0 }
 
-// HostOnly reports whether the request is for CPU and memory alone.
-func (r Request) HostOnly() bool { return r.GPUs == 0 && !r.IsFractional() }
+// NeedsNoGPU reports whether the request is for CPU and memory alone.
+func (r Request) NeedsNoGPU() bool { return r.GPUs == 0 && !r.IsFractional() }
 
 // WholeGPUs rounds a fractional request up to a whole GPU, as a static pool does. The memory requirement stays.
 func (r Request) WholeGPUs() Request {
@@ -85,7 +85,7 @@ func (r Request) WholeGPUs() Request {
 // Validate checks that a request is consistent and within range.
 func (r Request) Validate() error {
 	forms := 0
-	for _, used := range []bool{r.GPUs != 0, r.Profile != "", r.Milli != 0, r.QuotaMilli != 0} {
+	for _, used := range []bool{r.GPUs != 0, r.Profile != "", r.Milli != 0, r.QuotaOnlyMilli != 0} {
 		if used {
 			forms++
 		}
@@ -104,7 +104,7 @@ func (r Request) Validate() error {
 		return Errorf(CodeInvalid, "%d hosts are named: expected at most %d", len(r.Hosts), MaxHosts)
 	case r.Profile != "" && r.GPUMemMiB > 0:
 		return Errorf(CodeInvalid, "profile %s already sets the memory: leave out the GPU memory", r.Profile)
-	case r.GPUMemMiB < 0 || r.CPUMilli < 0 || r.MemMiB < 0 || r.QuotaMilli < 0:
+	case r.GPUMemMiB < 0 || r.CPUMilli < 0 || r.MemMiB < 0 || r.QuotaOnlyMilli < 0:
 		return Errorf(CodeInvalid, "amounts of CPU and memory must not be negative")
 	case r.GPUMemMiB > maxAmount || r.CPUMilli > maxAmount || r.MemMiB > maxAmount:
 		return Errorf(CodeInvalid, "an amount of CPU or memory is too large for any machine")
@@ -135,8 +135,8 @@ func (r Request) String() string {
 		text = r.Profile
 	case r.Milli > 0:
 		text = formatFraction(r.Milli) + " GPU"
-	case r.QuotaMilli > 0:
-		text = "quota for " + strconv.FormatFloat(float64(r.QuotaMilli)/1000, 'f', -1, 64) + " GPU(s)"
+	case r.QuotaOnlyMilli > 0:
+		text = "quota for " + strconv.FormatFloat(float64(r.QuotaOnlyMilli)/1000, 'f', -1, 64) + " GPU(s)"
 	case r.GPUMemMiB > 0:
 		return describeConstraints(r, FormatMiB(r.GPUMemMiB)+" of a GPU")
 	default:
@@ -163,8 +163,8 @@ func describeConstraints(r Request, text string) string {
 	if len(r.Models) > 0 {
 		text += " of model " + strings.Join(r.Models, " or ")
 	}
-	if r.Count() > 1 {
-		text = fmt.Sprintf("%d members of %s", r.Count(), text)
+	if r.MemberCount() > 1 {
+		text = fmt.Sprintf("%d members of %s", r.MemberCount(), text)
 	}
 	switch n := len(r.Hosts); {
 	case r.NodeSet != "":
@@ -201,7 +201,7 @@ func (r Request) FractionalFits(m gpu.Model) []Fit { return r.appendFits(make([]
 // appendFits is separate so that FractionalFits is inlined, and its result can stay on the caller's stack.
 func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
 	// A Replica model time-slices its MIG instances, so they do not give hardware isolation.
-	isolatedEnough := !m.Replica || r.Isolation != IsolationMIG
+	isolatedEnough := !m.TimeSlicedReplica || r.Isolation != IsolationMIG
 	if m.HasMIG() && r.Isolation != IsolationShared && isolatedEnough {
 		i := -1 // the index of the profile, or -1 if none fits
 		if r.Profile == "" {
@@ -218,7 +218,7 @@ func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
 		}
 	}
 	shareAllowed := r.Isolation == IsolationShared || r.Isolation == IsolationAny || r.Isolation == IsolationDefault && !m.HasMIG()
-	fixedMIGLayout := m.BaseKey != ""
+	fixedMIGLayout := m.MIGOnlyBaseKey != ""
 	if shareAllowed && !fixedMIGLayout && r.Profile == "" && r.GPUMemMiB <= m.MemoryMiB {
 		fits = append(fits, r.share(m))
 		if len(fits) == 2 && fits[1].Milli < fits[0].Milli {

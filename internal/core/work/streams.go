@@ -8,9 +8,9 @@ import (
 // Streams configures the standard streams of a task's first member. The zero value means no input, with stdout and
 // stderr merged.
 type Streams struct {
-	Stdin    bool     `json:"stdin,omitempty"`   // forward the client's stdin
-	Split    bool     `json:"split,omitempty"`   // keep stderr separate from stdout
-	Terminal Terminal `json:"terminal,omitzero"` // allocate a terminal of this initial size
+	Stdin          bool     `json:"stdin,omitempty"`   // forward the client's stdin
+	SeparateStderr bool     `json:"split,omitempty"`   // keep stderr separate from stdout
+	Terminal       Terminal `json:"terminal,omitzero"` // allocate a terminal of this initial size
 
 	// These redirect the output of every member. They are patterns; see OutputNames.
 	OutputFile   string `json:"output_file,omitempty"`
@@ -21,8 +21,8 @@ type Streams struct {
 // Redirected reports whether any output goes to a file.
 func (s Streams) Redirected() bool { return s.OutputFile != "" || s.ErrorFile != "" }
 
-// Attended reports whether the task reads input from a client, which a restart would lose.
-func (s Streams) Attended() bool { return s.Stdin || s.Terminal != Terminal{} }
+// ReadsClientInput reports whether the task reads input from a client, which a restart would lose.
+func (s Streams) ReadsClientInput() bool { return s.Stdin || s.Terminal != Terminal{} }
 
 // Terminal is the size of a terminal in characters. The zero value is none.
 type Terminal struct {

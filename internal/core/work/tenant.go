@@ -11,7 +11,7 @@ type Tenant struct {
 	MaxRunning    int      `json:"max_running,omitempty"`    // tasks that hold resources
 	Weight        float64  `json:"weight,omitempty"`         // in fair sharing; 0 means 1
 	Tokens        []string `json:"tokens,omitempty"`         // hashes, in older journals: see Token
-	Owner         string   `json:"owner,omitempty"`          // the account that the tenant was created for, "uid 1001" or "gid 1001"; names can be reused
+	UnixAccount   string   `json:"owner,omitempty"`          // the account that the tenant was created for, "uid 1001" or "gid 1001"; names can be reused
 
 	// LimitModels limits GPUs by model; see MatchesModel. Here zero is a limit, which forbids the model.
 	LimitModels   map[string]float64 `json:"limit_models,omitempty"`
@@ -32,8 +32,8 @@ const (
 	FromServer   TenantSource = "server"   // an internal tenant created by the server; the defaults do not apply
 )
 
-// AnyTenant is the name of the configuration's entry that holds the defaults for new tenants.
-const AnyTenant = "*"
+// TenantDefaultsName is the name of the configuration's entry that holds the defaults for new tenants.
+const TenantDefaultsName = "*"
 
 // MatchesModel reports whether a name stands for the GPU model with this key: it is the key or its family, in any letter
 // case. "H100" stands for H100-80GB and for its MIG layouts, but "A10" does not stand for A100-40GB.

@@ -71,13 +71,13 @@ const (
 	High Priority = iota
 	Normal
 	Low
-	Priorities = 3 // the number of priorities
+	NumPriorities = 3 // the number of priorities
 )
 
-var priorityNames = [Priorities]string{"high", "normal", "low"}
+var priorityNames = [NumPriorities]string{"high", "normal", "low"}
 
 func (p Priority) String() string {
-	if p < 0 || int(p) >= Priorities {
+	if p < 0 || int(p) >= NumPriorities {
 		return fmt.Sprintf("priority(%d)", int8(p))
 	}
 	return priorityNames[p]
@@ -125,27 +125,27 @@ func (c Class) LatencySensitive() bool { return c == Inference || c == Interacti
 // local host or a Kubernetes cluster.
 // An external lease is a task without a command, which holds GPUs for a client, much like salloc.
 type Spec struct {
-	Name     string        `json:"name,omitempty"`
-	Tenant   string        `json:"tenant"`
-	Pool     string        `json:"pool"`
-	Priority Priority      `json:"priority"`
-	Class    Class         `json:"class,omitempty"`
-	Request  Request       `json:"request"`
-	Command  []string      `json:"command,omitempty"`   // empty for an external lease
-	Dir      string        `json:"dir,omitempty"`       // working directory; "" = the server chooses
-	Env      []string      `json:"env,omitempty"`       // KEY=VALUE
-	Secrets  []string      `json:"secrets,omitempty"`   // VARIABLE=NAME; values are resolved at the start and never journaled
-	Grace    time.Duration `json:"grace,omitempty"`     // between SIGTERM and SIGKILL
-	TTL      time.Duration `json:"ttl,omitempty"`       // longest wait in the queue; 0 = the pool's default, negative = none
-	PoolTTL  bool          `json:"pool_ttl,omitempty"`  // TTL is the pool's default, not the user's, so it applies only while the queue is backlogged
-	LeaseTTL time.Duration `json:"lease_ttl,omitempty"` // how long an external lease lasts without renewal; see External
-	Key      string        `json:"key,omitempty"`       // idempotency key, unique per tenant
+	Name             string        `json:"name,omitempty"`
+	Tenant           string        `json:"tenant"`
+	Pool             string        `json:"pool"`
+	Priority         Priority      `json:"priority"`
+	Class            Class         `json:"class,omitempty"`
+	Request          Request       `json:"request"`
+	Command          []string      `json:"command,omitempty"`   // empty for an external lease
+	Dir              string        `json:"dir,omitempty"`       // working directory; "" = the server chooses
+	Env              []string      `json:"env,omitempty"`       // KEY=VALUE
+	Secrets          []string      `json:"secrets,omitempty"`   // VARIABLE=NAME; values are resolved at the start and never journaled
+	Grace            time.Duration `json:"grace,omitempty"`     // between SIGTERM and SIGKILL
+	TTL              time.Duration `json:"ttl,omitempty"`       // longest wait in the queue; 0 = the pool's default, negative = none
+	TTLIsPoolDefault bool          `json:"pool_ttl,omitempty"`  // TTL is the pool's default, not the user's, so it applies only while the queue is backlogged
+	LeaseTTL         time.Duration `json:"lease_ttl,omitempty"` // how long an external lease lasts without renewal; see External
+	IdempotencyKey   string        `json:"key,omitempty"`       // idempotency key, unique per tenant
 
 	MaxRuntime         time.Duration `json:"max_runtime,omitempty"` // time limit over all attempts; 0 = none
 	RuntimeLimitExempt bool          `json:"granted,omitempty"`     // an operator has exempted MaxRuntime from the pool's limit
 	Retries            int           `json:"retries,omitempty"`     // how many times it is requeued after its command fails
 	Estimate           time.Duration `json:"estimate,omitempty"`    // the user's estimate of the run time; 0 = none
-	Checkpoint         time.Duration `json:"checkpoint,omitempty"`  // checkpoint interval; 0 = none
+	CheckpointInterval time.Duration `json:"checkpoint,omitempty"`  // checkpoint interval; 0 = none
 	Deadline           Time          `json:"deadline,omitempty"`    // when it should have finished; 0 = none
 	After              []TaskID      `json:"after,omitempty"`       // starts once these have succeeded
 	AfterAny           []TaskID      `json:"after_any,omitempty"`   // starts once these have ended in any state
@@ -153,11 +153,11 @@ type Spec struct {
 	Array              *Array        `json:"array,omitempty"`       // one task for each index
 	Trace              string        `json:"trace,omitempty"`       // the client's trace context; opaque to the core
 	User               *User         `json:"user,omitempty"`        // nil = the configured user
-	Adopted            string        `json:"adopted,omitempty"`     // the site's name for the task's existing pods; starting the task removes their scheduling gate
+	AdoptedWorkload    string        `json:"adopted,omitempty"`     // the site's name for the task's existing pods; starting the task removes their scheduling gate
 	// InferredGang marks adopted pods that were grouped into a gang heuristically. They start together, but each may
 	// outlive the others.
 	InferredGang bool   `json:"loose,omitempty"`
-	Shell        string `json:"shell,omitempty"` // the site's name for the saved context of the submitting shell, if any
+	ShellEnvName string `json:"shell,omitempty"` // the site's name for the saved context of the submitting shell, if any
 
 	Begin           Time     `json:"begin,omitempty"`             // earliest start; 0 = at once
 	AfterFailure    []TaskID `json:"after_failure,omitempty"`     // starts once these have ended without success
@@ -168,9 +168,9 @@ type Spec struct {
 	Webhook         string   `json:"webhook,omitempty"`           // a URL that the server calls when this task ends
 	Scripts         []Script `json:"scripts,omitempty"`           // checked at the start, with a warning if one has changed since submission
 
-	// Rank refines Priority, higher first. On Kubernetes it is the value of the pod's PriorityClass.
-	Rank     int32      `json:"rank,omitempty"`
-	Preempts Preemption `json:"preempts,omitempty"`
+	// SubPriority refines Priority, higher first. On Kubernetes it is the value of the pod's PriorityClass.
+	SubPriority int32      `json:"rank,omitempty"`
+	Preempts    Preemption `json:"preempts,omitempty"`
 
 	// SignalLeaderOnly sends the stop signal only to the task's main process, which must stop the other processes. All
 	// are killed at the end of the grace period.
@@ -192,11 +192,11 @@ const (
 
 // Outranks reports whether the task has a higher priority than another.
 func (s *Spec) Outranks(o *Spec) bool {
-	return s.Priority < o.Priority || s.Priority == o.Priority && s.Rank > o.Rank
+	return s.Priority < o.Priority || s.Priority == o.Priority && s.SubPriority > o.SubPriority
 }
 
-// External reports whether the task is a lease without a command. A client uses its slices and renews it.
-func (s Spec) External() bool { return s.LeaseTTL > 0 }
+// IsExternalLease reports whether the task is a lease without a command. A client uses its slices and renews it.
+func (s Spec) IsExternalLease() bool { return s.LeaseTTL > 0 }
 
 // MaxRetries is the upper limit of Spec.Retries.
 const MaxRetries = 100
@@ -209,30 +209,30 @@ func (s Spec) Validate() error {
 	switch {
 	case s.Tenant == "":
 		return Errorf(CodeInvalid, "a task needs a tenant")
-	case s.Revocable && !s.External():
+	case s.Revocable && !s.IsExternalLease():
 		return Errorf(CodeInvalid, "only a lease can be given back on request: a task is preempted by a signal")
-	case s.External() && len(s.Command) > 0:
+	case s.IsExternalLease() && len(s.Command) > 0:
 		return Errorf(CodeInvalid, "a lease has no command: submit a task to run %q", s.Command[0])
-	case !s.External() && len(s.Command) == 0:
+	case !s.IsExternalLease() && len(s.Command) == 0:
 		return Errorf(CodeInvalid, "a task needs a command, for example: gpupool run --gpus 1 python3 train.py")
-	case s.Priority < 0 || s.Priority >= Priorities:
+	case s.Priority < 0 || s.Priority >= NumPriorities:
 		return Errorf(CodeInvalid, "priority %d is not known: use high, normal or low", s.Priority)
 	case s.Grace < 0:
 		return Errorf(CodeInvalid, "grace %s is negative: give 0 or more", s.Grace)
-	case s.MaxRuntime < 0 || s.Estimate < 0 || s.Checkpoint < 0:
+	case s.MaxRuntime < 0 || s.Estimate < 0 || s.CheckpointInterval < 0:
 		return Errorf(CodeInvalid, "the time limit, the estimate and the checkpoint interval must not be negative")
-	case max(s.MaxRuntime, s.Estimate, s.Checkpoint) > maxDuration:
+	case max(s.MaxRuntime, s.Estimate, s.CheckpointInterval) > maxDuration:
 		return Errorf(CodeInvalid, "the time limit, the estimate and the checkpoint interval must not be over ten years: omit one for no limit")
 	case s.Deadline < 0:
 		return Errorf(CodeInvalid, "the deadline is before 1970: give a time in the future")
-	case s.External() && s.MaxRuntime > 0:
+	case s.IsExternalLease() && s.MaxRuntime > 0:
 		return Errorf(CodeInvalid, "a lease has no time limit: it lasts as long as it is renewed")
-	case s.Retries < 0 || s.Retries > MaxRetries || s.Retries > 0 && s.External():
+	case s.Retries < 0 || s.Retries > MaxRetries || s.Retries > 0 && s.IsExternalLease():
 		return Errorf(CodeInvalid, "%d retries are out of range: expected 0 to %d, and none for a lease", s.Retries, MaxRetries)
 	case len(s.Dependencies()) > MaxDependencies:
 		return Errorf(CodeInvalid, "a task may wait for at most %d others, got %d", MaxDependencies, len(s.Dependencies()))
 	}
-	if s.Attended() && (s.Array != nil || s.External()) {
+	if s.ReadsClientInput() && (s.Array != nil || s.IsExternalLease()) {
 		return Errorf(CodeInvalid, "input and a terminal are for one task that runs a command: leave them out, or the array")
 	}
 	if s.Array != nil {
@@ -245,7 +245,7 @@ func (s Spec) Validate() error {
 	default:
 		return Errorf(CodeInvalid, "class %q is not known: use training, inference or interactive", s.Class)
 	}
-	if !s.External() {
+	if !s.IsExternalLease() {
 		if err := ValidateCommand(s.Command, s.Env); err != nil {
 			return err
 		}
@@ -333,15 +333,15 @@ type Part struct {
 	CPUMilli int64   `json:"cpu_milli,omitempty"`
 	MemMiB   int64   `json:"memory_mib,omitempty"`
 
-	// QuotaMilli is charged in place of slices while a pod's GPUs are not known. Host is then only a
+	// QuotaOnlyMilli is charged in place of slices while a pod's GPUs are not known. Host is then only a
 	// placeholder, unless Bound says that kube-scheduler has bound the pod there.
-	QuotaMilli int  `json:"quota_milli,omitempty"`
-	Bound      bool `json:"bound,omitempty"`
+	QuotaOnlyMilli int  `json:"quota_milli,omitempty"`
+	Bound          bool `json:"bound,omitempty"`
 }
 
 // Milli returns the part's size in thousandths of GPUs.
 func (p Part) Milli() int {
-	n := p.QuotaMilli
+	n := p.QuotaOnlyMilli
 	for _, s := range p.Slices {
 		n += s.Milli
 	}

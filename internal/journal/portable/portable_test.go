@@ -81,7 +81,7 @@ func TestRoundTrip(t *testing.T) {
 			middle, err := redis.Open(ctx, redis.Options{URL: s.URL() + "?name=" + x.name})
 			must(t, err)
 			defer middle.Close()
-			_, err = middle.Lead(ctx, "http://here")
+			_, err = middle.Campaign(ctx, "http://here")
 			must(t, err)
 			must(t, importFrom(t, path, middle))
 			path, got := export(t, middle)

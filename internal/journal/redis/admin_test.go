@@ -70,7 +70,7 @@ func TestClearBlocksOtherLeaders(t *testing.T) {
 	next := lead(t, o)
 	must(t, next.Clear(ctx))
 	must(t, next.Resign(ctx))
-	_, err := j.Lead(ctx, "http://a")
+	_, err := j.Campaign(ctx, "http://a")
 	expectError(t, err, journal.ErrCorrupt, "import was interrupted")
 }
 
@@ -87,13 +87,13 @@ func TestAdopt(t *testing.T) {
 	expectError(t, err, journal.ErrLocked, "there is a leader")
 	must(t, north.Resign(ctx))
 	expectStatus(t, south, journal.Status{SiteMismatch: true})
-	_, err = south.Lead(ctx, "http://south")
-	expectError(t, err, journal.ErrSite, `run at "north"`)
+	_, err = south.Campaign(ctx, "http://south")
+	expectError(t, err, journal.ErrWrongSite, `run at "north"`)
 
 	if previous, err := south.Adopt(ctx); previous != "north" {
 		t.Fatalf("got %q, %v", previous, err)
 	}
-	if _, err := south.Lead(ctx, "http://a b"); err == nil {
+	if _, err := south.Campaign(ctx, "http://a b"); err == nil {
 		t.Error("an address with a space was advertised")
 	}
 	becomeLeader(t, south)

@@ -313,7 +313,7 @@ func TestRollback(t *testing.T) {
 	}
 	restore(t, s, older)
 	fresh := open(t, o)
-	_, err := fresh.Lead(ctx, "http://fresh")
+	_, err := fresh.Campaign(ctx, "http://fresh")
 	if journal.CodeOf(err) != journal.ErrBehind || !strings.Contains(err.Error(), seen) {
 		t.Fatalf("got %v, want %s and the file to remove", err, journal.ErrBehind)
 	}
@@ -345,7 +345,7 @@ func TestDivergedLog(t *testing.T) {
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.Lead(ctx, "http://a"); journal.CodeOf(err) != journal.ErrBehind {
+	if _, err := a.Campaign(ctx, "http://a"); journal.CodeOf(err) != journal.ErrBehind {
 		t.Fatalf("got %v, want %s", err, journal.ErrBehind)
 	}
 }
@@ -359,8 +359,8 @@ func TestReplicas(t *testing.T) {
 	j := open(t, o)
 	callCtx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if _, err := j.Lead(callCtx, "http://alone"); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("without a replica Lead got %v, want it to wait", err)
+	if _, err := j.Campaign(callCtx, "http://alone"); !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("without a replica Campaign got %v, want it to wait", err)
 	}
 	r := redistest.Start(t, "replicaof", fmt.Sprintf("127.0.0.1 %d", s.Port))
 	waitForReplica(r)

@@ -133,7 +133,7 @@ func (j *Journal) Clear(ctx context.Context) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	t.tail = position{}
-	j.acked = position{}
+	j.watermark = position{}
 	j.cache.reset(t.tail)
 	return nil
 }

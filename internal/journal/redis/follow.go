@@ -35,7 +35,7 @@ func (j *Journal) readStatus(ctx context.Context) (s journal.Status, m metadata,
 	if err != nil && !errors.Is(err, redis.Nil) {
 		return s, m, err
 	}
-	s.Last = m.last
+	s.Last = m.lastSeq
 	s.SiteMismatch = m.site != "" && j.opts.Site != "" && m.site != j.opts.Site
 	if f := strings.SplitN(text, " ", 3); len(f) == 3 { // The lease is "SERVER_ID FENCING_TOKEN URL".
 		s.Leader = f[2]
@@ -142,17 +142,17 @@ func (f *follower) checkLog(ctx context.Context) error {
 	}
 	f.j.mu.Lock()
 	// Redis stores only the watermark's sequence number, so its chain hash must come from this server's cache.
-	if chain, known := f.j.cache.hashAt(m.acked); known && m.acked <= m.last && m.acked > f.j.acked.seq {
-		f.j.acked = position{m.acked, chain}
+	if chain, known := f.j.cache.hashAt(m.ackedSeq); known && m.ackedSeq <= m.lastSeq && m.ackedSeq > f.j.watermark.seq {
+		f.j.watermark = position{m.ackedSeq, chain}
 	}
 	f.j.mu.Unlock()
 	f.j.saveWatermark()
 	switch {
-	case m.snap > f.pos.seq: // The next record was compacted.
+	case m.snapshotSeq > f.pos.seq: // The next record was compacted.
 		f.needsReload = true
-	case m.last == f.pos.seq && m.chain != f.pos.chain: // The log has the same length, but different records.
+	case m.lastSeq == f.pos.seq && m.chain != f.pos.chain: // The log has the same length, but different records.
 		f.needsReload = true
-	case m.last < f.pos.seq && s.Leader != "": // The log has lost records, and the leader has not restored them.
+	case m.lastSeq < f.pos.seq && s.Leader != "": // The log has lost records, and the leader has not restored them.
 		return f.handleRollback(ctx, m)
 	}
 	f.behindSince = time.Time{}
@@ -162,7 +162,7 @@ func (f *follower) checkLog(ctx context.Context) error {
 // handleRollback handles a log that now ends before the follower's position. If acknowledged records are missing, the
 // leader gets a few lease periods to notice and to restore them.
 func (f *follower) handleRollback(ctx context.Context, m metadata) error {
-	err := f.j.checkWatermark(ctx, position{m.last, m.chain})
+	err := f.j.checkWatermark(ctx, position{m.lastSeq, m.chain})
 	switch {
 	case err == nil: // None of the lost records is known to have been acknowledged.
 		f.needsReload = true

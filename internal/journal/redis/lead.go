@@ -67,8 +67,8 @@ func (j *Journal) endTerm(t *term) {
 	}
 }
 
-// Lead implements journal.Shared.
-func (j *Journal) Lead(ctx context.Context, url string) (<-chan struct{}, error) {
+// Campaign implements journal.Shared.
+func (j *Journal) Campaign(ctx context.Context, url string) (<-chan struct{}, error) {
 	if strings.ContainsAny(url, " \n") {
 		return nil, fmt.Errorf("cannot advertise the address %q: it contains white space", url)
 	}
@@ -130,7 +130,7 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 		// Retry just after the lease expires, but poll often enough to notice a resignation.
 		return min(max(time.Duration(ms+1)*time.Millisecond, 5*time.Millisecond), j.opts.Lease/6), nil
 	case "site": // The journal's tasks run on another host or cluster, which reply[1] names.
-		return 0, journal.Errorf(journal.ErrSite,
+		return 0, journal.Errorf(journal.ErrWrongSite,
 			"the tasks of journal %s run at %q, and this server is at %q: it can follow, but must not become leader, because it "+
 				"cannot see them. Start it on that machine with the same --data; or, once that machine is certainly off, move the "+
 				"journal here: gpupool journal adopt", j.name, reply[1], j.opts.Site)
@@ -163,7 +163,7 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 	j.term = t
 	missing, tailInCache := j.cache.after(t.tail) // the cached records beyond the end of the stored log
 	j.mu.Unlock()
-	go j.renewLoop(t)        //nolint:gosec // A term outlives the context of Lead.
+	go j.renewLoop(t)        //nolint:gosec // A term outlives the context of Campaign.
 	err := j.loadWatermark() // Other servers that share the watermark file may have advanced it.
 	// Append the missing records again, one page at a time.
 	for n := 0; tailInCache && n < len(missing) && err == nil; n += pageRecords {
@@ -200,9 +200,9 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	j.mu.Lock()
 	// Take the later of the watermark in memory (acked) and the one in the watermark file (saved).
-	watermark := j.acked
-	if j.saved.seq > watermark.seq {
-		watermark = j.saved
+	watermark := j.watermark
+	if j.savedWatermark.seq > watermark.seq {
+		watermark = j.savedWatermark
 	}
 	j.mu.Unlock()
 	if watermark.seq == 0 {
@@ -216,9 +216,9 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 			return err
 		}
 		switch {
-		case m.snap > watermark.seq:
+		case m.snapshotSeq > watermark.seq:
 			return nil // The record was compacted, so its hash is gone.
-		case m.snap == watermark.seq:
+		case m.snapshotSeq == watermark.seq:
 			storedHash = m.snapChain
 		default:
 			page, err := j.readPage(ctx, position{seq: watermark.seq - 1}, streamID(watermark.seq), 1)
@@ -286,7 +286,7 @@ func (j *Journal) renewLoop(t *term) {
 
 func (j *Journal) renew(ctx context.Context, t *term) ([]string, error) {
 	j.mu.Lock()
-	acked := j.acked.seq
+	acked := j.watermark.seq
 	j.mu.Unlock()
 	return j.eval(ctx, renewScript, []string{j.keys.meta, j.keys.lease}, t.holder, t.leaseValue, j.opts.Lease.Milliseconds(),
 		formatSeq(acked))

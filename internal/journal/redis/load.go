@@ -129,11 +129,11 @@ func checksum(b []byte) string {
 
 // metadata is the parsed Redis hash that describes the journal. A chain hash covers a record and all records before it.
 type metadata struct {
-	version, site     string    // the format version, and the host or cluster that runs the journal's tasks
-	snapKey, snapSum  string    // the snapshot's Redis key ("" if there is none) and its checksum
-	last, snap, acked uint64    // sequence numbers of the last record, the snapshot and the last acknowledged record
-	chain, snapChain  chainHash // the chain hashes at last and at snap
-	snapChunks        uint64
+	version, site                  string    // the format version, and the host or cluster that runs the journal's tasks
+	snapKey, snapSum               string    // the snapshot's Redis key ("" if there is none) and its checksum
+	lastSeq, snapshotSeq, ackedSeq uint64    // sequence numbers of the last record, the snapshot and the last acknowledged record
+	chain, snapChain               chainHash // the chain hashes at last and at snap
+	snapChunks                     uint64
 }
 
 func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
@@ -162,7 +162,7 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 	for _, x := range []struct {
 		name string
 		into *uint64
-	}{{"last", &m.last}, {"snap", &m.snap}, {"acked", &m.acked}, {"snap_parts", &m.snapChunks}} {
+	}{{"last", &m.lastSeq}, {"snap", &m.snapshotSeq}, {"acked", &m.ackedSeq}, {"snap_parts", &m.snapChunks}} {
 		if s := h[x.name]; s != "" {
 			if *x.into, err = strconv.ParseUint(s, 10, 64); err != nil {
 				return m, j.corrupt("its %s is %q, which is not a number", x.name, s)
@@ -198,27 +198,27 @@ func (j *Journal) Load(ctx context.Context, snapshot, record func(uint64, []byte
 }
 
 func (j *Journal) load(ctx context.Context, m metadata, snapshot, record func(uint64, []byte) error) error {
-	pos := position{m.snap, m.snapChain}
+	pos := position{m.snapshotSeq, m.snapChain}
 	if m.snapKey != "" {
 		state, err := j.readSnapshot(ctx, m)
 		if err != nil {
 			return err
 		}
-		if err := snapshot(m.snap, state); err != nil {
+		if err := snapshot(m.snapshotSeq, state); err != nil {
 			return err
 		}
 	}
 	j.cacheRecord(pos, nil, true /* isStart */)
-	for pos.seq < m.last {
+	for pos.seq < m.lastSeq {
 		page, err := j.readPage(ctx, pos, "+", pageRecords) // "+" is the end of the stream.
 		if err != nil {
 			return j.translate("read", err)
 		}
 		if len(page) == 0 {
-			return j.corrupt("it ends at record %d, and %d was written", pos.seq, m.last)
+			return j.corrupt("it ends at record %d, and %d was written", pos.seq, m.lastSeq)
 		}
 		for _, e := range page {
-			if e.seq > m.last {
+			if e.seq > m.lastSeq {
 				return nil // The record was appended after Load began.
 			}
 			if e.seq != pos.seq+1 {
@@ -262,7 +262,7 @@ func (j *Journal) readSnapshot(ctx context.Context, m metadata) ([]byte, error) 
 		}
 	}
 	if checksum(state) != m.snapSum {
-		return nil, j.corrupt("the snapshot at record %d does not match its checksum", m.snap)
+		return nil, j.corrupt("the snapshot at record %d does not match its checksum", m.snapshotSeq)
 	}
 	return state, nil
 }

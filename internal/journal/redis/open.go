@@ -43,7 +43,7 @@ func IsURL(address string) bool {
 	return ok && (scheme == "unix" || strings.HasPrefix(scheme, "redis"))
 }
 
-// Open connects to Redis and reads the journal's metadata. Nothing is written before Lead.
+// Open connects to Redis and reads the journal's metadata. Nothing is written before Campaign.
 func Open(ctx context.Context, o Options) (*Journal, error) {
 	o.Lease = cmp.Or(o.Lease, DefaultLease)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
@@ -90,7 +90,7 @@ func (j *Journal) connect(ctx context.Context) error {
 		m, err := j.readMetadata(callCtx)
 		if err == nil {
 			j.mu.Lock()
-			j.cache.reset(position{m.last, m.chain})
+			j.cache.reset(position{m.lastSeq, m.chain})
 			j.mu.Unlock()
 			return j.checkFsyncSupport(callCtx)
 		}

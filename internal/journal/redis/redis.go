@@ -34,12 +34,12 @@ type Journal struct {
 
 	writeMu sync.Mutex // serializes appends and snapshots
 
-	mu     sync.Mutex
-	closed bool
-	term   *term // the current period of leadership; nil unless this server is the leader
-	cache  recordCache
-	acked  position // the watermark: the last record known to be acknowledged
-	saved  position // the watermark as stored on disk
+	mu             sync.Mutex
+	closed         bool
+	term           *term // the current period of leadership; nil unless this server is the leader
+	cache          recordCache
+	watermark      position // the watermark: the last record known to be acknowledged
+	savedWatermark position // the watermark as stored on disk
 }
 
 // keys holds the names of a journal's Redis keys; snap and file are prefixes. See scripts.go and files.go.
@@ -139,7 +139,7 @@ func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) 
 		j.cache.push(chains[i], r)
 	}
 	t.tail = position{t.tail.seq + uint64(len(records)), c}
-	j.acked = t.tail
+	j.watermark = t.tail
 	return nil
 }
 

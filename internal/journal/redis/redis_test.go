@@ -41,7 +41,7 @@ func becomeLeader(t testing.TB, j *redis.Journal) <-chan struct{} {
 	t.Helper()
 	callCtx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	lost, err := j.Lead(callCtx, "http://leader")
+	lost, err := j.Campaign(callCtx, "http://leader")
 	if err != nil {
 		t.Fatal(err)
 	}

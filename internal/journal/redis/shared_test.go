@@ -57,7 +57,7 @@ func becomeLeaderAt(t *testing.T, j *redis.Journal, url string) <-chan struct{} 
 	t.Helper()
 	callCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	lost, err := j.Lead(callCtx, url)
+	lost, err := j.Campaign(callCtx, url)
 	must(t, err)
 	return lost
 }
@@ -99,7 +99,7 @@ func testSingleLeader(t *testing.T, p store) {
 	expectStatus(t, b, journal.Status{Leader: "http://a", Last: 1})
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
-	if _, err := b.Lead(short, "http://b"); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := b.Campaign(short, "http://b"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("a second server became leader (%v)", err)
 	}
 	must(t, a.Resign(ctx))
@@ -279,7 +279,7 @@ func testCloseResigns(t *testing.T, p store) {
 	must(t, a.Close())
 	expectClosed(t, lost)
 	becomeLeaderAt(t, b, "http://b")
-	if _, err := a.Lead(ctx, "http://a"); journal.CodeOf(err) != journal.ErrClosed {
+	if _, err := a.Campaign(ctx, "http://a"); journal.CodeOf(err) != journal.ErrClosed {
 		t.Fatalf("got %v, want %s", err, journal.ErrClosed)
 	}
 	must(t, b.Close())
@@ -291,3 +291,11 @@ func must(t *testing.T, err error) {
 		t.Fatal(err)
 	}
 }
+
+// Callers detect these interfaces by type assertion, so a mismatch would silently disable failover.
+var (
+	_ journal.Shared       = (*Journal)(nil)
+	_ journal.Files        = (*Journal)(nil)
+	_ journal.ImportMarker = (*Journal)(nil)
+	_ journal.Restorer     = (*Journal)(nil)
+)

@@ -38,8 +38,8 @@ func (j *Journal) loadWatermark() error {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if f.Acknowledged >= j.saved.seq { // A slower server may have overwritten a newer value.
-		j.saved = position{f.Acknowledged, chainHash(c)}
+	if f.Acknowledged >= j.savedWatermark.seq { // A slower server may have overwritten a newer value.
+		j.savedWatermark = position{f.Acknowledged, chainHash(c)}
 	}
 	return nil
 }
@@ -47,9 +47,9 @@ func (j *Journal) loadWatermark() error {
 // saveWatermark writes the watermark file if the watermark has advanced.
 func (j *Journal) saveWatermark() {
 	j.mu.Lock()
-	acked, saved := j.acked, j.saved
+	acked, saved := j.watermark, j.savedWatermark
 	if acked.seq > saved.seq {
-		j.saved = acked
+		j.savedWatermark = acked
 	}
 	j.mu.Unlock()
 	if j.opts.WatermarkFile == "" || acked.seq <= saved.seq {

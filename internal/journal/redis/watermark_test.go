@@ -22,7 +22,7 @@ func TestWatermarkAcrossRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// acquire makes a single attempt, because Lead would retry for several lease periods.
+	// acquire makes a single attempt, because Campaign would retry for several lease periods.
 	acquire := func(name, watermark string) (*Journal, error) {
 		j, err := Open(t.Context(), Options{URL: s.URL() + "?name=" + name, Lease: time.Hour, WatermarkFile: watermark})
 		must(err)

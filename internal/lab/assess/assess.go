@@ -67,9 +67,9 @@ func (o *Options) window() (window, error) {
 
 // window is the assessed period as n equal steps. Step i covers (at(i), at(i+1)].
 type window struct {
-	from time.Time
-	step time.Duration
-	n    int
+	from      time.Time
+	step      time.Duration
+	stepCount int
 }
 
 func (w window) at(i int) time.Time { return w.from.Add(time.Duration(i) * w.step) }

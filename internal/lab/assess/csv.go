@@ -55,7 +55,7 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 		return nil, err
 	}
 	// The second pass reduces the samples to a record: the history of each device in equal time steps.
-	r := newRecord(w, o.IdleBelow)
+	r := newUsageHistory(w, o.IdleBelow)
 	if err := r.fill(ctx, path, seeker, s); err != nil {
 		return nil, err
 	}
@@ -82,12 +82,12 @@ type runningReading struct {
 }
 
 // fill reads all samples into the record. Each GPU's rows must be in time order.
-func (r *record) fill(ctx context.Context, path string, from io.Reader, s *survey) error {
+func (r *usageHistory) fill(ctx context.Context, path string, from io.Reader, s *survey) error {
 	var accumulators []*stepAccumulator // by device
 	_, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
 		s.normalize(&x)
 		step := r.index(x.time)
-		if step < 0 || step >= r.n {
+		if step < 0 || step >= r.stepCount {
 			return nil
 		}
 		dev := r.device(x.deviceInfo)
@@ -133,7 +133,7 @@ func (acc *stepAccumulator) add(pod int, x csvRow) {
 }
 
 // closeStep adds a completed step to the record.
-func (r *record) closeStep(dev int, acc *stepAccumulator) {
+func (r *usageHistory) closeStep(dev int, acc *stepAccumulator) {
 	pod := r.devices[dev].choosePod(slices.Collect(maps.Keys(acc.byPod))) // map order is irrelevant: choosePod sorts them
 	r.put(dev, acc.step, pod, acc.byPod[pod].reading)
 	clear(acc.byPod)

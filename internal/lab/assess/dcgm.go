@@ -75,7 +75,7 @@ var metricQueries = []metricQuery{
 // source is a Prometheus that has dcgm-exporter's metrics.
 type source struct {
 	*prometheus
-	record   *record
+	history  *usageHistory
 	queries  []metricQuery
 	podLabel string // exported_pod or pod
 	rows     map[rowKey]*row
@@ -114,12 +114,12 @@ func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done
 	if err != nil {
 		return nil, err
 	}
-	s.record = newRecord(w, o.IdleBelow)
+	s.history = newUsageHistory(w, o.IdleBelow)
 	if err := s.read(ctx); err != nil {
 		return nil, err
 	}
 	from := "Prometheus at " + p.base.Redacted()
-	return analyse(ctx, s.record, o, from, metricsOf(s.queries), note)
+	return analyse(ctx, s.history, o, from, metricsOf(s.queries), note)
 }
 
 // discover finds the available metrics and the label that names pods.
@@ -203,10 +203,10 @@ const (
 
 // read fetches the period in chunks, and adapts their size to the number of series and the server's limits.
 func (s *source) read(ctx context.Context) error {
-	size := max(1, int(firstChunk/s.record.step))
-	for at := 0; at < s.record.n; {
+	size := max(1, int(firstChunk/s.history.step))
+	for at := 0; at < s.history.stepCount; {
 		s.rows = map[rowKey]*row{}
-		end := min(at+min(size, maxPoints), s.record.n)
+		end := min(at+min(size, maxPoints), s.history.stepCount)
 		err := s.fetchChunk(ctx, at, end)
 		if errors.Is(err, errTooManySamples) && size > 1 {
 			size /= 2
@@ -220,20 +220,20 @@ func (s *source) read(ctx context.Context) error {
 		size = max(1, min(2*size, chunkCells/max(1, len(s.rows))))
 		at = end
 		if s.progress != nil {
-			s.progress(at, s.record.n)
+			s.progress(at, s.history.stepCount)
 		}
 	}
-	if len(s.record.devices) == 0 {
+	if len(s.history.devices) == 0 {
 		return fmt.Errorf("the Prometheus at %s knows the metrics but has no sample of them between %s and %s: "+
 			"check the time range, and that dcgm-exporter is still scraped",
-			s.base.Redacted(), formatTime(s.record.from), formatTime(s.record.at(s.record.n)))
+			s.base.Redacted(), formatTime(s.history.from), formatTime(s.history.at(s.history.stepCount)))
 	}
 	return nil
 }
 
 // fetchChunk runs every query for the steps in [from, to).
 func (s *source) fetchChunk(ctx context.Context, from, to int) error {
-	r := s.record
+	r := s.history
 	for _, q := range s.queries {
 		// The range is a millisecond shorter than the step, so that no sample is counted in two steps.
 		query := fmt.Sprintf("%s(%s[%s])", q.function, q.metric, promTime(r.step-time.Millisecond))
@@ -286,7 +286,7 @@ func (s *source) row(m map[string]string) (*row, bool) {
 	}
 	k.pod = s.holder(m)
 	if s.rows[k] == nil {
-		s.rows[k] = &row{device: s.record.device(deviceInfo{k.device, host, m["modelName"], m["GPU_I_PROFILE"]}), pod: s.record.pod(k.pod)}
+		s.rows[k] = &row{device: s.history.device(deviceInfo{k.device, host, m["modelName"], m["GPU_I_PROFILE"]}), pod: s.history.pod(k.pod)}
 	}
 	return s.rows[k], true
 }
@@ -307,13 +307,13 @@ func (s *source) holder(m map[string]string) podKey {
 
 // recordChunk adds the fetched chunk to the record.
 func (s *source) recordChunk(from, to int) {
-	byDevice := make([][]*row, len(s.record.devices))
+	byDevice := make([][]*row, len(s.history.devices))
 	for _, x := range s.rows { // map order is irrelevant: choosePod sorts the pods, and each pod has one row
 		byDevice[x.device] = append(byDevice[x.device], x)
 	}
 	var pods []int
 	for dev, rows := range byDevice {
-		d := s.record.devices[dev]
+		d := s.history.devices[dev]
 		for i := range to - from {
 			pods = pods[:0]
 			for _, x := range rows {
@@ -324,7 +324,7 @@ func (s *source) recordChunk(from, to int) {
 			if len(pods) > 0 {
 				pod := d.choosePod(pods)
 				at := slices.IndexFunc(rows, func(x *row) bool { return x.pod == pod })
-				s.record.put(dev, from+i, pod, s.reading(d, rows[at], i))
+				s.history.put(dev, from+i, pod, s.reading(d, rows[at], i))
 			}
 		}
 	}
@@ -356,7 +356,7 @@ func (s *source) reading(d *device, r *row, i int) reading {
 		x.smPeak = x.peak
 	}
 	if freeMiB := r.get(memFree, i); freeMiB >= 0 && x.memMiB >= 0 && d.instance == "" {
-		b := s.record.boards[d.board]
+		b := s.history.boards[d.board]
 		b.memMiB = max(b.memMiB, freeMiB+x.memMiB)
 	}
 	return x

@@ -12,7 +12,7 @@ const maxListedHolders = 10
 // addHolders attributes idle time to namespaces, and lists the GPU holders (pods or jobs) that were idle longest.
 // It reads each device's spans: the ranges of time steps in which its pod and state are constant.
 func (x *Result) addHolders() {
-	r := x.record
+	r := x.history
 	byNamespace := map[string]*Namespace{}
 	longest := map[int32]span{} // each pod's longest idle span
 	for _, d := range r.devices {

@@ -28,7 +28,7 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 			h.UsedUnallocated)
 	}
 	shared, unprofiled := 0, 0
-	for _, d := range x.record.devices {
+	for _, d := range x.history.devices {
 		if d.sharedSteps > 0 {
 			shared++
 		}

@@ -36,7 +36,7 @@ type segment struct {
 }
 
 // pools groups the GPUs by model, and builds each group's allocations.
-func (r *record) pools() []*pool {
+func (r *usageHistory) pools() []*pool {
 	var list []*pool
 	byName := map[string]*pool{}
 	hosts := map[*pool]map[string]int{}
@@ -48,7 +48,7 @@ func (r *record) pools() []*pool {
 		}
 		p := byName[name]
 		if p == nil {
-			p = &pool{name: name, gpuModel: b.gpuModel, held: make([]int32, r.n)}
+			p = &pool{name: name, gpuModel: b.gpuModel, held: make([]int32, r.stepCount)}
 			byName[name] = p
 			hosts[p] = map[string]int{} // GPUs by host name
 			list = append(list, p)
@@ -65,7 +65,7 @@ func (r *record) pools() []*pool {
 }
 
 // buildAllocations groups all devices' spans by holder, and counts each pool's allocated GPUs per step.
-func (r *record) buildAllocations() {
+func (r *usageHistory) buildAllocations() {
 	// A pod's whole GPUs in one pool have one holder. Each MIG instance, and each GPU used without a pod, has its own.
 	type holder struct {
 		pool   *pool
@@ -185,7 +185,7 @@ func timeline(spans []span) []segment {
 }
 
 // dropShortIdleSpans reclassifies idle spans shorter than minSteps as busy.
-func (r *record) dropShortIdleSpans(minSteps int) {
+func (r *usageHistory) dropShortIdleSpans(minSteps int) {
 	for _, d := range r.devices {
 		var out []span
 		for _, s := range d.spans {

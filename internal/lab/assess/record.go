@@ -107,8 +107,8 @@ func quantile(bins []uint32, q float64) float64 {
 	return float64(len(bins) - 1)
 }
 
-// record is a cluster's monitoring history in compact form.
-type record struct {
+// usageHistory is a cluster's monitoring history in compact form.
+type usageHistory struct {
 	window
 	idleBelow   float64
 	boards      []*board
@@ -131,8 +131,8 @@ type deviceKey struct{ gpu, instance string }
 // podKey names a holder. Clusters may have pods of the same name.
 type podKey struct{ cluster, namespace, name string }
 
-func newRecord(w window, idleBelow float64) *record {
-	return &record{
+func newUsageHistory(w window, idleBelow float64) *usageHistory {
+	return &usageHistory{
 		window:    w,
 		idleBelow: idleBelow,
 		models:    gpu.Builtin(),
@@ -149,7 +149,7 @@ type deviceInfo struct {
 }
 
 // device returns a device's index, and registers the device if it is new.
-func (r *record) device(a deviceInfo) int {
+func (r *usageHistory) device(a deviceInfo) int {
 	b, ok := r.boardOf[a.gpu]
 	if !ok {
 		b = len(r.boards)
@@ -174,7 +174,7 @@ func (r *record) device(a deviceInfo) int {
 }
 
 // pod returns a pod's index, and registers the pod if it is new. It returns -1 for a key without a name.
-func (r *record) pod(k podKey) int {
+func (r *usageHistory) pod(k podKey) int {
 	if k.name == "" {
 		return -1
 	}
@@ -208,7 +208,7 @@ func (d *device) choosePod(pods []int) int {
 }
 
 // put adds a device's reading for a step. Steps must be added in order.
-func (r *record) put(dev, step, pod int, x reading) {
+func (r *usageHistory) put(dev, step, pod int, x reading) {
 	d := r.devices[dev]
 	s := r.stateOf(pod, x)
 	if x.peak >= 0 {
@@ -249,7 +249,7 @@ func appendSpan(spans []span, s span) []span {
 	return append(spans, s)
 }
 
-func (r *record) stateOf(pod int, x reading) state {
+func (r *usageHistory) stateOf(pod int, x reading) state {
 	switch {
 	case pod < 0 && x.peak < 0:
 		return freeUnmeasured
@@ -267,7 +267,7 @@ func (r *record) stateOf(pod int, x reading) state {
 
 // finalize drops whole-GPU data that MIG instances duplicate, and reports whether the data names any pod. If it
 // does not, each device becomes its own permanent holder.
-func (r *record) finalize() bool {
+func (r *usageHistory) finalize() bool {
 	partitioned := map[int]bool{}
 	for _, d := range r.devices {
 		if d.instance != "" {

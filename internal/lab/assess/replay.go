@@ -47,7 +47,7 @@ func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) 
 	baseline := &x.Strategies[1]
 	parking := &x.Strategies[2]
 	slicing := &x.Strategies[3]
-	x.held = make([]int32, x.record.n)
+	x.held = make([]int32, x.history.stepCount)
 	for _, p := range pools {
 		held := Capacity{GPUs: int(slices.Max(p.held))}
 		for i, n := range p.held {
@@ -56,10 +56,10 @@ func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) 
 		}
 		baseline.Optimistic.add(held)
 		baseline.Conservative.add(held)
-		if err := x.record.addPoolCapacity(ctx, p, eagerIdleTimeout, held, &parking.Optimistic, &slicing.Optimistic); err != nil {
+		if err := x.history.addPoolCapacity(ctx, p, eagerIdleTimeout, held, &parking.Optimistic, &slicing.Optimistic); err != nil {
 			return err
 		}
-		if err := x.record.addPoolCapacity(ctx, p, max(o.IdleAfter, eagerIdleTimeout), held, &parking.Conservative, &slicing.Conservative); err != nil {
+		if err := x.history.addPoolCapacity(ctx, p, max(o.IdleAfter, eagerIdleTimeout), held, &parking.Conservative, &slicing.Conservative); err != nil {
 			return err
 		}
 	}
@@ -71,7 +71,7 @@ func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) 
 
 // addPoolCapacity sizes a pool with parking alone and with slices as well, and adds the results to the totals.
 // held is the recorded peak allocation, which bounds the search.
-func (r *record) addPoolCapacity(ctx context.Context, p *pool, parkAfter time.Duration, held Capacity, parking, slicing *Capacity) error {
+func (r *usageHistory) addPoolCapacity(ctx context.Context, p *pool, parkAfter time.Duration, held Capacity, parking, slicing *Capacity) error {
 	parked, err := r.findMinGPUs(ctx, p, false /* withSlices */, parkAfter, held)
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (n *Capacity) add(x Capacity) {
 
 // findMinGPUs bisects for the fewest GPUs, at most upperBound.GPUs, on which a simulated replay finishes all work
 // within maxLateFraction. It returns upperBound if no size does.
-func (r *record) findMinGPUs(ctx context.Context, p *pool, withSlices bool, parkAfter time.Duration, upperBound Capacity) (Capacity, error) {
+func (r *usageHistory) findMinGPUs(ctx context.Context, p *pool, withSlices bool, parkAfter time.Duration, upperBound Capacity) (Capacity, error) {
 	t, pods := r.trace(p, withSlices)
 	if len(t.Tasks) == 0 {
 		return upperBound, nil
@@ -119,12 +119,12 @@ func (r *record) findMinGPUs(ctx context.Context, p *pool, withSlices bool, park
 		switch {
 		case err != nil:
 			return best, fmt.Errorf("%s cannot be replayed: %w", p.name, err)
-		case o.Stopped || o.Finished < len(t.Tasks): // Too many busy periods started late, or some work did not finish.
+		case o.Aborted || o.Finished < len(t.Tasks): // Too many busy periods started late, or some work did not finish.
 			low = mid + 1
 		default:
 			high = mid - 1
 			best = Capacity{GPUs: mid, Pods: pods, parks: o.Parks, wakes: o.Wakes, resuming: o.Resuming}
-			best.Mean = o.HoursHeld / max(o.Virtual, time.Second).Hours()
+			best.Mean = o.HoursHeld / max(o.SimulatedTime, time.Second).Hours()
 		}
 	}
 	return best, nil
@@ -147,7 +147,7 @@ func (p *pool) hosts(gpus int) (out []gpu.HostInfo) {
 
 // trace converts a pool's allocations to a workload. It also returns the number of pods that can be parked or, if
 // withSlices is set, that get a slice.
-func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
+func (r *usageHistory) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 	t := &workload.Trace{Name: p.name}
 	pods := map[*pod]bool{}
 	for i := range p.allocations {
@@ -172,7 +172,7 @@ func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 }
 
 // task converts an allocation to a task whose requests are its busy periods.
-func (r *record) task(x *allocation) workload.Task {
+func (r *usageHistory) task(x *allocation) workload.Task {
 	at := func(step int32) time.Duration { return warmUp + r.duration(int(step)) }
 	first, last := x.segments[0], x.segments[len(x.segments)-1]
 	// A Utilisation of -1 means unknown.
@@ -208,7 +208,7 @@ func (r *record) task(x *allocation) workload.Task {
 
 // sliceFor returns the slice that a pod needs, in thousandths of a GPU and MiB. It returns 0 if the pod needs a
 // whole GPU, has too little data, or saves more by parking, which slices do not support.
-func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
+func (r *usageHistory) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 	if x.pod == nil {
 		return 0, 0
 	}
@@ -249,4 +249,4 @@ func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 }
 
 // targetUtilisation returns the highest utilisation that a pod may have on its slice.
-func targetUtilisation() float64 { return elastic.ThresholdsOf(work.PoolElastic{}).Spare }
+func targetUtilisation() float64 { return elastic.ThresholdsOf(work.PoolElastic{}).TargetUtilisation }

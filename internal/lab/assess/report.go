@@ -26,7 +26,7 @@ func (x *Result) Page(bool) htmlreport.Page {
 func (x *Result) overTime() htmlreport.Section {
 	var held []htmlreport.Point
 	for i, n := range x.held {
-		if at := x.record.at(i); i == 0 || n != x.held[i-1] {
+		if at := x.history.at(i); i == 0 || n != x.held[i-1] {
 			held = append(held, htmlreport.Point{X: float64(at.Unix()), Y: float64(n)})
 		}
 	}

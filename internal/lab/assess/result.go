@@ -32,8 +32,8 @@ type Result struct {
 	Cost        *Cost       `json:"money,omitempty"`
 	Notes       []string    `json:"notes"`
 
-	record *record
-	held   []int32 // allocated GPUs by step
+	history *usageHistory
+	held    []int32 // allocated GPUs by step
 }
 
 // Model is the GPUs of one model.
@@ -140,16 +140,16 @@ type Cost struct {
 var idleSpanBuckets = []time.Duration{0, 5 * time.Minute, 30 * time.Minute, 2 * time.Hour, 8 * time.Hour}
 
 // analyse computes the result from a complete record.
-func analyse(ctx context.Context, r *record, o Options, source string, metrics []string, note string) (*Result, error) {
+func analyse(ctx context.Context, r *usageHistory, o Options, source string, metrics []string, note string) (*Result, error) {
 	x := &Result{
 		Source:    source,
 		From:      r.from.UTC(),
-		To:        r.at(r.n).UTC(),
+		To:        r.at(r.stepCount).UTC(),
 		Step:      formatDuration(r.step),
 		IdleBelow: o.IdleBelow,
 		IdleFor:   formatDuration(max(o.IdleFor, r.step)),
 		Metrics:   metrics,
-		record:    r,
+		history:   r,
 		GPUs:      len(r.boards), // A board is a physical GPU.
 		Notes:     []string{},
 	}
@@ -189,14 +189,14 @@ func quantiles(bins [101]uint32) *Quantiles {
 }
 
 // weight returns a device's fraction of its GPU's compute. An unknown MIG profile counts as 1/7.
-func (r *record) weight(d *device) float64 {
+func (r *usageHistory) weight(d *device) float64 {
 	b := r.boards[d.board]
 	if d.instance == "" {
 		return 1
 	}
 	if b.gpuModel != nil {
 		if p, ok := b.gpuModel.Profile(d.profile); ok {
-			return float64(p.Compute) / float64(b.gpuModel.Slices)
+			return float64(p.ComputeSlices) / float64(b.gpuModel.ComputeSlices)
 		}
 	}
 	return 1.0 / 7
@@ -204,7 +204,7 @@ func (r *record) weight(d *device) float64 {
 
 // addHours sets Hours, IdleSpans and Hosts.
 func (x *Result) addHours() {
-	r := x.record
+	r := x.history
 	x.IdleSpans = make([]IdleSpan, len(idleSpanBuckets))
 	for i, minLength := range idleSpanBuckets {
 		x.IdleSpans[i] = IdleSpan{MinLength: formatDuration(max(minLength, r.step)), minLength: minLength}
@@ -237,7 +237,7 @@ func (x *Result) addHours() {
 		}
 	}
 	x.Hours.Allocated = x.Hours.Idle + x.Hours.Busy + x.Hours.Unknown
-	x.Hours.All = r.hours(r.n * len(r.boards))
+	x.Hours.All = r.hours(r.stepCount * len(r.boards))
 	x.Hours.NoData = max(0, x.Hours.All-known)
 }
 
@@ -254,8 +254,8 @@ func (x *Result) addIdleSpan(length time.Duration, hours float64) {
 func (x *Result) addModels(pools []*pool) {
 	for _, p := range pools {
 		profiled := map[int]bool{}
-		for _, d := range x.record.devices {
-			if d.profiledSteps > 0 && x.record.boards[d.board].pool == p {
+		for _, d := range x.history.devices {
+			if d.profiledSteps > 0 && x.history.boards[d.board].pool == p {
 				profiled[d.board] = true
 			}
 		}

@@ -26,9 +26,9 @@ type survey struct {
 
 	// Utilisation is parsed as a percentage and divided by 100, so a 1 in the file is 0.01 here. A file that gives
 	// fractions therefore never exceeds 0.01.
-	maxUtilisation float64
-	inPercent      bool // some utilisation has a percent unit
-	fractional     bool // some utilisation, as written in the file, lies strictly between 0 and 1
+	maxUtilisation       float64
+	inPercent            bool // some utilisation has a percent unit
+	sawValueBetween0And1 bool // some utilisation, as written in the file, lies strictly between 0 and 1
 
 	notes []string
 }
@@ -84,14 +84,16 @@ func (s *survey) add(x csvRow) {
 	}
 	s.maxUtilisation = max(s.maxUtilisation, x.utilisation)
 	s.inPercent = s.inPercent || x.inPercent
-	s.fractional = s.fractional || x.utilisation > 0 && x.utilisation < 0.01
+	s.sawValueBetween0And1 = s.sawValueBetween0And1 || x.utilisation > 0 && x.utilisation < 0.01
 }
 
 // isUUID reports whether a GPU name is a UUID, such as GPU-5a3c1f2e-…, rather than an index, such as GPU-0.
 func isUUID(name string) bool { return strings.Count(name, "-") >= 4 }
 
 // isFraction reports whether the file gives utilisation from 0 to 1 instead of in percent.
-func (s *survey) isFraction() bool { return !s.inPercent && s.fractional && s.maxUtilisation <= 0.01 }
+func (s *survey) isFraction() bool {
+	return !s.inPercent && s.sawValueBetween0And1 && s.maxUtilisation <= 0.01
+}
 
 func (s *survey) warnings() (notes []string) {
 	switch {

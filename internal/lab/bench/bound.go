@@ -50,7 +50,7 @@ const (
 func packingBound(hosts []published.Host, tasks []published.Task) float64 {
 	p := newBoundProblem(hosts, tasks)
 	p.countForced()
-	return p.percent()
+	return p.solvePercent()
 }
 
 // boundProblem is the linear program.
@@ -106,7 +106,7 @@ func newBoundProblem(hosts []published.Host, tasks []published.Task) *boundProbl
 	for s := range p.shapes {
 		fits := make([][]int, len(p.sizes))
 		for i := range p.kinds {
-			if sizeIndex := p.sizeOf(i); p.shapes[s].canHost(&p.kinds[i].Task) {
+			if sizeIndex := p.sizeIndexOf(i); p.shapes[s].canHost(&p.kinds[i].Task) {
 				fits[sizeIndex] = append(fits[sizeIndex], i)
 			}
 		}
@@ -156,8 +156,8 @@ func (s *boundShape) canHost(t *published.Task) bool {
 		(len(t.Models) == 0 || slices.Contains(t.Models, s.Model))
 }
 
-// sizeOf returns the index of the size of a kind.
-func (p *boundProblem) sizeOf(kind int) int {
+// sizeIndexOf returns the index of the size of a kind.
+func (p *boundProblem) sizeIndexOf(kind int) int {
 	sizeIndex, _ := slices.BinarySearch(p.sizes, p.kinds[kind].size)
 	return sizeIndex
 }
@@ -194,7 +194,7 @@ func (p *boundProblem) countForced() {
 				sum += max(cpuWeight*float64(t.CPUMilli), memWeight*float64(t.MemMiB),
 					float64(t.GPUs)*min(1, float64(t.Milli)/milliToFillGPU), 0)
 			}
-			for i, cost := range p.costs(sizeIndex, cpuWeight, memWeight) {
+			for i, cost := range p.blockingCosts(sizeIndex, cpuWeight, memWeight) {
 				// Find the first position at which the earlier tasks have paid enough to block every eligible host.
 				firstRejection[i] = max(firstRejection[i], sort.SearchFloat64s(paid, cost/boundMargin))
 			}
@@ -207,9 +207,9 @@ func (p *boundProblem) countForced() {
 	}
 }
 
-// costs returns the total blocking cost of the eligible hosts for each kind of the given size, and 0 for other
+// blockingCosts returns the total blocking cost of the eligible hosts for each kind of the given size, and 0 for other
 // kinds.
-func (p *boundProblem) costs(sizeIndex int, cpuWeight, memWeight float64) []float64 {
+func (p *boundProblem) blockingCosts(sizeIndex int, cpuWeight, memWeight float64) []float64 {
 	costs := make([]float64, len(p.kinds))
 	for _, s := range p.shapes {
 		for _, i := range s.fits[sizeIndex] {
@@ -221,9 +221,9 @@ func (p *boundProblem) costs(sizeIndex int, cpuWeight, memWeight float64) []floa
 	return costs
 }
 
-// percent minimises the dual in two stages. The first uses one price per size, which suffices unless CPU, memory
+// solvePercent minimises the dual in two stages. The first uses one price per size, which suffices unless CPU, memory
 // or GPU models are scarce. The second refines that with one price per kind.
-func (p *boundProblem) percent() float64 {
+func (p *boundProblem) solvePercent() float64 {
 	bestBound := 0.0 // Total demand is a trivial bound.
 	for _, k := range p.kinds {
 		bestBound += k.offered * k.milli
@@ -242,7 +242,7 @@ func (p *boundProblem) percent() float64 {
 	for j := range prices {
 		byKind[j] = j
 		if j < len(p.kinds) {
-			bySize[j] = p.sizeOf(j)
+			bySize[j] = p.sizeIndexOf(j)
 		} else {
 			bySize[j] = len(p.sizes) + j - len(p.kinds)
 		}
@@ -265,23 +265,23 @@ func (p *boundProblem) percent() float64 {
 // shape (per millicore and per MiB). Prices are in thousandths of a GPU.
 type boundDual struct {
 	*boundProblem
-	scale            []float64 // each price's unit in the search
-	prices, gradient []float64 // gradient is a subgradient of the bound at prices
-	best             []int     // by size: the kind whose items gain most
-	maxGain          []float64 // by capacity in grid units: the best pattern's gain
-	last             []int     // by capacity: a size index in that pattern; -1 = use a smaller capacity
+	scale              []float64 // each price's unit in the search
+	prices, gradient   []float64 // gradient is a subgradient of the bound at prices
+	bestKindBySize     []int     // by size: the kind whose items gain most
+	maxGain            []float64 // by capacity in grid units: the best pattern's gain
+	lastSizeByCapacity []int     // by capacity: a size index in that pattern; -1 = use a smaller capacity
 }
 
 func newBoundDual(p *boundProblem) *boundDual {
 	n := len(p.kinds) + 2*len(p.shapes)
 	d := &boundDual{
-		boundProblem: p,
-		scale:        slices.Repeat([]float64{boundMilliPerGPU}, len(p.kinds)),
-		prices:       make([]float64, n),
-		gradient:     make([]float64, n),
-		best:         make([]int, len(p.sizes)),
-		maxGain:      make([]float64, p.slots+1),
-		last:         make([]int, p.slots+1),
+		boundProblem:       p,
+		scale:              slices.Repeat([]float64{boundMilliPerGPU}, len(p.kinds)),
+		prices:             make([]float64, n),
+		gradient:           make([]float64, n),
+		bestKindBySize:     make([]int, len(p.sizes)),
+		maxGain:            make([]float64, p.slots+1),
+		lastSizeByCapacity: make([]int, p.slots+1),
 	}
 	for _, s := range p.shapes {
 		gpus := boundMilliPerGPU * float64(s.GPUs)
@@ -337,13 +337,13 @@ func (d *boundDual) bound() float64 {
 		bound += gpus * d.bestPatternGain(shape, d.prices[cpuIndex], d.prices[memIndex])
 		// The gradient is supply minus use. Walk back through the best pattern, and subtract what its items use.
 		for capacity := d.slots; capacity > 0; {
-			sizeIndex := d.last[capacity]
+			sizeIndex := d.lastSizeByCapacity[capacity]
 			if sizeIndex < 0 {
 				capacity--
 				continue
 			}
-			k := &d.kinds[d.best[sizeIndex]]
-			d.gradient[d.best[sizeIndex]] -= gpus
+			k := &d.kinds[d.bestKindBySize[sizeIndex]]
+			d.gradient[d.bestKindBySize[sizeIndex]] -= gpus
 			d.gradient[cpuIndex] -= gpus * k.cpu
 			d.gradient[memIndex] -= gpus * k.mem
 			capacity -= k.size
@@ -356,7 +356,7 @@ func (d *boundDual) bound() float64 {
 func (d *boundDual) bestPatternGain(shape *boundShape, cpuPrice, memPrice float64) float64 {
 	for capacity := range d.maxGain {
 		d.maxGain[capacity] = 0
-		d.last[capacity] = -1
+		d.lastSizeByCapacity[capacity] = -1
 	}
 	bestGain := 0.0
 	for sizeIndex, fits := range shape.fits {
@@ -365,7 +365,7 @@ func (d *boundDual) bestPatternGain(shape *boundShape, cpuPrice, memPrice float6
 			k := &d.kinds[i]
 			if g := k.milli - d.prices[i] - cpuPrice*k.cpu - memPrice*k.mem; g > gain {
 				gain = g
-				d.best[sizeIndex] = i
+				d.bestKindBySize[sizeIndex] = i
 			}
 		}
 		if gain == bestGain {
@@ -377,7 +377,7 @@ func (d *boundDual) bestPatternGain(shape *boundShape, cpuPrice, memPrice float6
 		for capacity := size; capacity <= d.slots; capacity++ {
 			if with := d.maxGain[capacity-size] + gain; with > d.maxGain[capacity] {
 				d.maxGain[capacity] = with
-				d.last[capacity] = sizeIndex
+				d.lastSizeByCapacity[capacity] = sizeIndex
 			}
 		}
 	}

@@ -132,7 +132,7 @@ func TestBoundAboveBest(t *testing.T) {
 		for _, h := range hosts {
 			total += h.GPUs * 1000
 		}
-		for i, bound := range []float64{packingBound(hosts, tasks), newBoundProblem(hosts, tasks).percent()} {
+		for i, bound := range []float64{packingBound(hosts, tasks), newBoundProblem(hosts, tasks).solvePercent()} {
 			best := 0.0
 			if total > 0 {
 				best = float64(bruteForceBest(hosts, tasks, i == 1)) / float64(total) * 100
@@ -281,7 +281,7 @@ func TestBoundOpenb(t *testing.T) {
 		start := time.Now()
 		bound := packingBound(hosts, offered)
 		t.Logf("%s: bound %.2f %%, in %v; %.2f %% where tasks may be skipped", workload, bound, time.Since(start).Round(time.Millisecond),
-			newBoundProblem(hosts, offered).percent())
+			newBoundProblem(hosts, offered).solvePercent())
 		gpus := 0
 		for _, h := range hosts {
 			gpus += h.GPUs

@@ -52,43 +52,43 @@ type ElasticResult struct {
 // allocation stays static. Slowdown is the time from arrival to completion divided by the uncontended time.
 // A comment that starts with the name of a scenario, such as "silos:", applies only to that scenario.
 type ElasticScenario struct {
-	Name                   string           `json:"name"`
-	Synthetic              string           `json:"synthetic,omitempty"` // describes the generated parts of the trace
-	Skipped                string           `json:"skipped,omitempty"`   // why it did not run
-	Tasks                  int              `json:"tasks"`
-	Requests               int              `json:"requests,omitempty"`
-	GPUsStatic             int              `json:"gpus_static"`
-	GPUsPooled             int              `json:"gpus_pooled"`
-	GPUsShadow             int              `json:"gpus_shadow,omitempty"` // the static run's estimate of GPUsPooled
-	GPUsSinglePool         int              `json:"gpus_common,omitempty"` // silos: with a single shared pool
-	Bound                  int              `json:"bound"`                 // in GPUs; BoundDescription explains it
-	BoundDescription       string           `json:"bound_is"`
-	Saving                 *float64         `json:"saving"`       // 1 - pooled/static
-	ShadowError            *float64         `json:"shadow_error"` // gpus_shadow/gpus_pooled - 1; notebooks: without the training
-	OverSinglePool         *float64         `json:"over_common"`  // silos: GPUsPooled/GPUsSinglePool
-	IdleStatic             *float64         `json:"idle_static"`  // fraction of allocated GPUs; notebooks: of all GPUs
-	IdlePooled             *float64         `json:"idle_pooled"`
-	UnusedStatic           *float64         `json:"unused_static"` // 1 - mean utilisation of the GPU time held
-	UnusedPooled           *float64         `json:"unused_pooled"`
-	IdleWaiting            *float64         `json:"idle_while_waiting"`   // pooled, while any task waits
-	UnusedWaiting          *float64         `json:"unused_while_waiting"` // pooled, while any task waits
-	WaitMeanRatio          *float64         `json:"wait_mean_ratio"`      // pooled/static, of requests, or of tasks where there are none
-	WaitP99S               *float64         `json:"wait_p99_s"`           // pooled
-	SlowdownP95            *float64         `json:"slowdown_p95"`         // pooled; of requests, or else of tasks
-	SlowdownStatic         *float64         `json:"slowdown_p95_static"`
-	SlowdownRatio          *float64         `json:"slowdown_p95_ratio"` // pooled/static
-	SlowdownMoves          *float64         `json:"slowdown_p95_moves"` // with one GPU per task, which isolates the cost of parking
-	SlowdownTasks          *float64         `json:"slowdown_tasks_p95"` // pooled; requests summed per task
-	MovesPerTask           *float64         `json:"moves_per_task"`     // parks, wakes, resizes and migrations
-	StartedWithin10sStatic *float64         `json:"started_within_10s_static"`
-	StartedWithin10s       *float64         `json:"started_within_10s"`
-	Training               *ElasticTraining `json:"beside,omitempty"`    // training on the same GPUs
-	GPUsNoResize           int              `json:"gpus_kept,omitempty"` // training: pooled without resizing
-	Targets                []ElasticTarget  `json:"targets"`
-	Runs                   int              `json:"runs"`
-	WallS                  float64          `json:"wall_s"`
-	Static                 *sim.Column      `json:"static,omitempty"`
-	Pooled                 *sim.Column      `json:"pooled,omitempty"`
+	Name                   string            `json:"name"`
+	Synthetic              string            `json:"synthetic,omitempty"` // describes the generated parts of the trace
+	Skipped                string            `json:"skipped,omitempty"`   // why it did not run
+	Tasks                  int               `json:"tasks"`
+	Requests               int               `json:"requests,omitempty"`
+	GPUsStatic             int               `json:"gpus_static"`
+	GPUsPooled             int               `json:"gpus_pooled"`
+	GPUsShadow             int               `json:"gpus_shadow,omitempty"` // the static run's estimate of GPUsPooled
+	GPUsSinglePool         int               `json:"gpus_common,omitempty"` // silos: with a single shared pool
+	Bound                  int               `json:"bound"`                 // in GPUs; BoundDescription explains it
+	BoundDescription       string            `json:"bound_is"`
+	Saving                 *float64          `json:"saving"`       // 1 - pooled/static
+	ShadowError            *float64          `json:"shadow_error"` // gpus_shadow/gpus_pooled - 1; notebooks: without the training
+	RatioToSinglePool      *float64          `json:"over_common"`  // silos: GPUsPooled/GPUsSinglePool
+	IdleStatic             *float64          `json:"idle_static"`  // fraction of allocated GPUs; notebooks: of all GPUs
+	IdlePooled             *float64          `json:"idle_pooled"`
+	UnusedStatic           *float64          `json:"unused_static"` // 1 - mean utilisation of the GPU time held
+	UnusedPooled           *float64          `json:"unused_pooled"`
+	IdleWhileQueued        *float64          `json:"idle_while_waiting"`   // pooled, while any task waits
+	UnusedWhileQueued      *float64          `json:"unused_while_waiting"` // pooled, while any task waits
+	WaitMeanRatio          *float64          `json:"wait_mean_ratio"`      // pooled/static, of requests, or of tasks where there are none
+	WaitP99S               *float64          `json:"wait_p99_s"`           // pooled
+	SlowdownP95            *float64          `json:"slowdown_p95"`         // pooled; of requests, or else of tasks
+	SlowdownStatic         *float64          `json:"slowdown_p95_static"`
+	SlowdownRatio          *float64          `json:"slowdown_p95_ratio"` // pooled/static
+	SlowdownParkingOnly    *float64          `json:"slowdown_p95_moves"` // with one GPU per task, which isolates the cost of parking
+	SlowdownPerTask        *float64          `json:"slowdown_tasks_p95"` // pooled; requests summed per task
+	MovesPerTask           *float64          `json:"moves_per_task"`     // parks, wakes, resizes and migrations
+	StartedWithin10sStatic *float64          `json:"started_within_10s_static"`
+	StartedWithin10s       *float64          `json:"started_within_10s"`
+	Training               *ElasticTraining  `json:"beside,omitempty"`    // training on the same GPUs
+	GPUsNoResize           int               `json:"gpus_kept,omitempty"` // training: pooled without resizing
+	Targets                []ElasticTarget   `json:"targets"`
+	Runs                   int               `json:"runs"`
+	WallS                  float64           `json:"wall_s"`
+	Static                 *sim.PolicyResult `json:"static,omitempty"`
+	Pooled                 *sim.PolicyResult `json:"pooled,omitempty"`
 	notes                  []string
 	busyFraction           float64 // training: the fraction of allocated GPU time that is not idle
 	multiGPUFraction       float64 // training: the fraction held by multi-GPU tasks

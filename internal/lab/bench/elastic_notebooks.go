@@ -65,11 +65,11 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	}
 	s.setCommonFigures(static, pooled)
 	s.setRequestFigures(static, pooled)
-	s.IdleStatic = new(static.IdleAll)
-	s.IdlePooled = new(pooled.IdleAll)
+	s.IdleStatic = new(static.IdleOfAll)
+	s.IdlePooled = new(pooled.IdleOfAll)
 	// Some training is always queued, so the "while waiting" figures would be redundant.
-	s.IdleWaiting = nil
-	s.UnusedWaiting = nil
+	s.IdleWhileQueued = nil
+	s.UnusedWhileQueued = nil
 	s.MovesPerTask = ratio(float64(pooled.Moves), float64(len(w.notebooks.Tasks)))
 	s.Training = &ElasticTraining{
 		GPUs:        w.trainingGPUs,
@@ -95,7 +95,7 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	s.notes = append(s.notes, fmt.Sprintf("the idle share depends on the amount of training, "+
 		"assumed to have %d times the notebooks' GPUs, because awake notebooks idle equally long in any pool. "+
 		"With equal GPUs for both: %d static, %d pooled, %.1f %% idle, p95 slowdown %.2f",
-		trainingGPURatio, static.GPUs, pooled.GPUs, 100*pooled.IdleAll, pooled.RequestSlowdownP95))
+		trainingGPURatio, static.GPUs, pooled.GPUs, 100*pooled.IdleOfAll, pooled.RequestSlowdownP95))
 	return s, w.addNotebookOnlyFigures(ctx, s)
 }
 
@@ -114,9 +114,9 @@ func (w *mixedWorkload) findMinPool(ctx context.Context, maxIdle float64) (stati
 	_, pooled, err = sim.Fewest(low, high, pooled, func(gpus int) (*sim.Outcome, bool, error) {
 		x, err := w.run(ctx, gpus, 0)
 		meetsTargets := err == nil &&
-			x.Within10s >= 1-maxLateFraction && // Enough cells start within 10 s.
+			x.StartedWithin10s >= 1-maxLateFraction && // Enough cells start within 10 s.
 			x.RequestSlowdownP95 <= maxSlowdown &&
-			x.IdleAll <= maxIdle &&
+			x.IdleOfAll <= maxIdle &&
 			x.WorkHours >= static.WorkHours
 		return x, meetsTargets, err
 	})
@@ -125,7 +125,7 @@ func (w *mixedWorkload) findMinPool(ctx context.Context, maxIdle float64) (stati
 
 // addNotebookOnlyFigures sizes a pool for the notebooks without training, and adds the result to s.
 func (w *mixedWorkload) addNotebookOnlyFigures(ctx context.Context, s *ElasticScenario) error {
-	meetsStartSLO := func(o *sim.Outcome) bool { return o.Within10s >= 1-maxLateFraction }
+	meetsStartSLO := func(o *sim.Outcome) bool { return o.StartedWithin10s >= 1-maxLateFraction }
 	forStartSLO, err := sizeServices(ctx, w.notebooks, w.notebookGPUs, shortIdleTimeout, meetsStartSLO)
 	if err != nil {
 		return err
@@ -202,7 +202,7 @@ func (o *ElasticOptions) backlog(hours float64) (out []workload.Task, descriptio
 			GPUs:        1,
 			Utilisation: -1, // unknown
 			Pool:        trainingPool,
-			Load:        backlogLoadTime,
+			LoadTime:    backlogLoadTime,
 			UsedMiB:     backlogMiB,
 			Phases:      []workload.Phase{{For: time.Hour, Compute: 1}},
 		})

@@ -21,8 +21,8 @@ func TestNotebooksAreServedFirst(t *testing.T) {
 	if static.GPUs != w.notebookGPUs+w.trainingGPUs || pooled.GPUs >= static.GPUs || pooled.Preemptions == 0 {
 		t.Errorf("static %d GPUs, pooled %d, preempted %d times", static.GPUs, pooled.GPUs, pooled.Preemptions)
 	}
-	if pooled.RequestSlowdownP95 > maxSlowdown || pooled.Within10s < 1-maxLateFraction || pooled.WorkHours < static.WorkHours || pooled.IdleAll > maxIdleFraction {
-		t.Errorf("got %+v", pooled.Column)
+	if pooled.RequestSlowdownP95 > maxSlowdown || pooled.StartedWithin10s < 1-maxLateFraction || pooled.WorkHours < static.WorkHours || pooled.IdleOfAll > maxIdleFraction {
+		t.Errorf("got %+v", pooled.PolicyResult)
 	}
 	// Total work cannot exceed the pool's capacity.
 	if all := float64(pooled.GPUs) * w.end.Hours(); pooled.WorkHours+w.notebooks.RequestTime().Hours() > all {

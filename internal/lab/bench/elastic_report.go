@@ -71,12 +71,12 @@ func (s *ElasticScenario) checkTargets() {
 		if s.Training != nil {
 			atLeast("work_done", 1, ratio(s.Training.Hours, s.Training.HoursStatic), "training completes less work than on dedicated GPUs")
 		}
-	case s.OverSinglePool != nil: // the silos scenarios, in which per-tenant pools borrow from each other
-		atMost("over_common", 1.10, s.OverSinglePool,
+	case s.RatioToSinglePool != nil: // the silos scenarios, in which per-tenant pools borrow from each other
+		atMost("over_common", 1.10, s.RatioToSinglePool,
 			"a pool borrows only when it has more than one task queued and the lender has none, and a gang never spans pools")
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "tasks queue: the clusters are sized for a wait target, not for slowdown")
 	default: // the training scenarios
-		atMost("idle_while_waiting", 0.05, s.IdleWaiting, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, "+
+		atMost("idle_while_waiting", 0.05, s.IdleWhileQueued, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, "+
 			"%.2g of the time; multi-GPU tasks, with %.2g of the GPU time, never share",
 			1-s.busyFraction, s.multiGPUFraction))
 		s.setLastBound(new(max(0, 1-maxSharers*s.busyFraction)), fmt.Sprintf("on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g",
@@ -154,15 +154,15 @@ func (s *ElasticScenario) cells(wide bool) []htmlreport.Cell {
 		figure("idle apart", s.IdleStatic, htmlreport.Percent),
 		figure("idle pooled", s.IdlePooled, htmlreport.Percent),
 		figure("unused pooled", s.UnusedPooled, htmlreport.Percent).If(wide),
-		figure("idle, some wait", s.IdleWaiting, htmlreport.Percent).If(wide),
-		figure("unused, some wait", s.UnusedWaiting, htmlreport.Percent).If(wide),
+		figure("idle, some wait", s.IdleWhileQueued, htmlreport.Percent).If(wide),
+		figure("unused, some wait", s.UnusedWhileQueued, htmlreport.Percent).If(wide),
 		figure("in 10 s apart", s.StartedWithin10sStatic, htmlreport.Percent),
 		figure("in 10 s", s.StartedWithin10s, htmlreport.Percent),
 		figure("mean wait ratio", s.WaitMeanRatio, threeDigits).If(wide),
 		figure("p99 wait", s.WaitP99S, sim.Seconds).If(wide),
 		figure("slowdown p95", s.SlowdownP95, threeDigits),
 		figure("apart", s.SlowdownStatic, threeDigits).If(wide),
-		figure("of a task", s.SlowdownTasks, threeDigits).If(wide),
+		figure("of a task", s.SlowdownPerTask, threeDigits).If(wide),
 		figure("moves/task", s.MovesPerTask, threeDigits),
 		htmlreport.Col("ran", "%.1f s", s.WallS).If(wide),
 	}

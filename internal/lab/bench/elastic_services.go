@@ -34,7 +34,7 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 	// Models are listed by popularity. Shuffle them, or the popular ones would all land on the first hosts.
 	rng := rand.New(rand.NewPCG(o.Seed, 0x5a0f))
 	rng.Shuffle(len(t.Tasks), func(i, j int) { t.Tasks[i], t.Tasks[j] = t.Tasks[j], t.Tasks[i] })
-	s, err := sizeServices(ctx, t, len(t.Tasks), serviceIdleTimeout, func(o *sim.Outcome) bool { return o.Within10s >= 1-maxLateFraction })
+	s, err := sizeServices(ctx, t, len(t.Tasks), serviceIdleTimeout, func(o *sim.Outcome) bool { return o.StartedWithin10s >= 1-maxLateFraction })
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +44,7 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 		return nil, err
 	}
 	s.Runs++
-	s.SlowdownMoves = new(uncontended.RequestSlowdownP95)
+	s.SlowdownParkingOnly = new(uncontended.RequestSlowdownP95)
 	s.notes = append(s.notes, fmt.Sprintf("p95 slowdown is %.2f with one GPU per service (bursts exceed the concurrency of %d), "+
 		"%.2f with parking added, and %.2f on %d GPUs. The first increase is the cost of parking, the second of waiting for GPUs",
 		*s.SlowdownStatic, sim.InferenceConcurrency, uncontended.RequestSlowdownP95, *s.SlowdownP95, s.GPUsPooled))
@@ -65,12 +65,12 @@ func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTi
 		return nil, err
 	}
 	// The GPU hours in which the static run served at least one request.
-	busyHours := static.HoursHeld * (1 - static.Unused)
-	s.Bound = max(1, int(math.Ceil(busyHours/static.Virtual.Hours()-1e-9)))
+	busyHours := static.HoursHeld * (1 - static.UnusedOfAllocated)
+	s.Bound = max(1, int(math.Ceil(busyHours/static.SimulatedTime.Hours()-1e-9)))
 	s.BoundDescription = "the mean number of busy GPUs with one GPU per task; fewer cannot do the same work at the same concurrency"
 	pooledGPUs, pooled, err := sim.Fewest(s.Bound, staticGPUs, nil, func(gpus int) (*sim.Outcome, bool, error) {
 		x, err := run(gpus, work.Dynamic, maxLateFraction)
-		return x, err == nil && !x.Stopped && meetsSLO(x), err
+		return x, err == nil && !x.Aborted && meetsSLO(x), err
 	})
 	if err == nil && pooled == nil { // No smaller pool passed, so report the static size even if it fails.
 		pooled, err = run(pooledGPUs, work.Dynamic, 0)
@@ -83,7 +83,7 @@ func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTi
 	s.GPUsShadow = static.Shadow.GPUs
 	s.ShadowError = ratio(float64(static.Shadow.GPUs-pooledGPUs), float64(pooledGPUs))
 	s.setCommonFigures(static, pooled)
-	s.WaitMeanRatio = ratio(pooled.RequestMean, static.RequestMean)
+	s.WaitMeanRatio = ratio(pooled.RequestWaitMean, static.RequestWaitMean)
 	s.setRequestFigures(static, pooled)
 	return s, nil
 }
@@ -92,11 +92,11 @@ func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTi
 func (s *ElasticScenario) setRequestFigures(static, pooled *sim.Outcome) {
 	s.SlowdownP95 = new(pooled.RequestSlowdownP95)
 	s.SlowdownStatic = new(static.RequestSlowdownP95)
-	s.SlowdownTasks = new(pooled.PerTaskRequestSlowdownP95)
+	s.SlowdownPerTask = new(pooled.PerTaskRequestSlowdownP95)
 	s.SlowdownRatio = ratio(pooled.RequestSlowdownP95, static.RequestSlowdownP95)
-	s.WaitP99S = new(pooled.RequestP99)
-	s.StartedWithin10sStatic = new(static.Within10s)
-	s.StartedWithin10s = new(pooled.Within10s)
+	s.WaitP99S = new(pooled.RequestWaitP99)
+	s.StartedWithin10sStatic = new(static.StartedWithin10s)
+	s.StartedWithin10s = new(pooled.StartedWithin10s)
 	s.Requests = pooled.Requests
 }
 
@@ -112,15 +112,15 @@ func (s *ElasticScenario) setTaskFigures(static, pooled *sim.Outcome) {
 // setCommonFigures fills in the figures that all scenarios have.
 func (s *ElasticScenario) setCommonFigures(static, pooled *sim.Outcome) {
 	s.Saving = new(1 - float64(s.GPUsPooled)/float64(s.GPUsStatic))
-	s.IdleStatic = new(static.Idle)
-	s.IdlePooled = new(pooled.Idle)
-	s.UnusedStatic = new(static.Unused)
-	s.UnusedPooled = new(pooled.Unused)
+	s.IdleStatic = new(static.IdleOfAllocated)
+	s.IdlePooled = new(pooled.IdleOfAllocated)
+	s.UnusedStatic = new(static.UnusedOfAllocated)
+	s.UnusedPooled = new(pooled.UnusedOfAllocated)
 	if pooled.WaitingHours > 0 { // Otherwise the figures are undefined.
-		s.IdleWaiting = new(pooled.IdleWaiting)
-		s.UnusedWaiting = new(pooled.UnusedWaiting)
+		s.IdleWhileQueued = new(pooled.IdleWaiting)
+		s.UnusedWhileQueued = new(pooled.UnusedWaiting)
 	}
 	s.MovesPerTask = new(pooled.MovesPerTask)
-	s.Static = &static.Column
-	s.Pooled = &pooled.Column
+	s.Static = &static.PolicyResult
+	s.Pooled = &pooled.PolicyResult
 }

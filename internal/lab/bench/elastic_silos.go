@@ -84,7 +84,7 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 	s.UnusedStatic = nil
 	s.UnusedPooled = nil
 	s.MovesPerTask = nil
-	s.OverSinglePool = ratio(float64(lendingHosts), float64(singlePoolHosts))
+	s.RatioToSinglePool = ratio(float64(lendingHosts), float64(singlePoolHosts))
 	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace, tasks of up to %d GPUs (%d larger ones, "+
 		"with %.1f %% of the GPU hours, are left out), %d silos; apart needs %.2f times what one pool does, lending %.2f times; "+
 		"the one pool waits %.0f s at the 99th percentile, lending %.0f s",

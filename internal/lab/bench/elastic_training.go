@@ -38,7 +38,7 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	if err != nil {
 		return nil, err
 	}
-	if t, err = t.Utilise(file, o.Seed); err != nil {
+	if t, err = t.WithUtilisationFromFile(file, o.Seed); err != nil {
 		return nil, err
 	}
 	plan, err := newQueuePlan(t, trainingDemand)
@@ -103,7 +103,7 @@ func (w *trainingSearch) findMinCluster(ctx context.Context, t *workload.Trace, 
 	try := func(hosts int) (*sim.Outcome, bool, error) {
 		w.runs++
 		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: w.hosts[:hosts], Elastic: policy, MaxSlowdownP95: maxSlowdown}, mode)
-		return o, err == nil && o.Rejected == 0 && !o.Stopped && o.SlowdownP95 <= maxSlowdown, err
+		return o, err == nil && o.Rejected == 0 && !o.Aborted && o.SlowdownP95 <= maxSlowdown, err
 	}
 	best, ok, err := try(len(w.hosts))
 	if err != nil || !ok {

@@ -99,7 +99,7 @@ func (s *stepper) step(first engine.Event) {
 			if c.Action == work.Start {
 				s.running = append(s.running, c.Owner)
 			}
-			if answer := engine.Done(c, c.GPUIDs); answer != nil {
+			if answer := engine.SuccessEvent(c, c.GPUIDs); answer != nil {
 				s.pending = append(s.pending, answer)
 			}
 		}
@@ -109,7 +109,7 @@ func (s *stepper) step(first engine.Event) {
 // stepRate measures complete task lifecycles on a half-full cluster. It returns engine steps and tasks per second.
 func stepRate(gpus int) (steps, tasks float64, err error) {
 	s := &stepper{e: engine.New(engine.Config{Models: sim.Geometries("H100-80GB"), KeepEnded: 1000}), now: 1}
-	inv := engine.Inventory{Driver: "fake"}
+	inv := engine.Inventory{Site: "fake"}
 	for h := range gpus / 8 {
 		inv.Hosts = append(inv.Hosts, engineHost(h))
 	}

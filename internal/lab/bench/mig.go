@@ -204,7 +204,7 @@ func (m migMix) profileIndices(model gpu.Model) []int {
 	var profiles []int
 	for _, size := range [5][2]int{{1, 1}, {2, 2}, {3, 4}, {4, 4}, {7, 8}} { // compute slices, memory units
 		i := slices.IndexFunc(model.Profiles, func(p gpu.Profile) bool {
-			return p.Attr == "" && p.Compute == size[0] && p.Units == size[1]
+			return p.Variant == "" && p.ComputeSlices == size[0] && p.MemoryUnits == size[1]
 		})
 		if i < 0 {
 			return nil
@@ -255,10 +255,10 @@ func (a *migWorkload) stream(seed uint64, load float64, gpus, requests int) migS
 	totalWeight := stats.Sum(a.mix.weights[:])
 	weightedUnits := 0
 	for i, w := range a.mix.weights {
-		weightedUnits += w * a.geo.Model.Profiles[a.profiles[i]].Units
+		weightedUnits += w * a.geo.Model.Profiles[a.profiles[i]].MemoryUnits
 	}
 	// The arrivals per mean run time are the memory units to keep busy, divided by the mean size of a request.
-	rate := load * float64(gpus*a.geo.Model.Units) * float64(totalWeight) / float64(weightedUnits)
+	rate := load * float64(gpus*a.geo.Model.MemoryUnits) * float64(totalWeight) / float64(weightedUnits)
 	warm := int(math.Ceil(migWarmUp * rate))
 	r := rand.New(rand.NewPCG(seed, 0x6d6967))
 	out := make(migStream, 0, warm+requests)
@@ -270,7 +270,7 @@ func (a *migWorkload) stream(seed uint64, load float64, gpus, requests int) migS
 			at:       at,
 			duration: r.ExpFloat64(),
 			profile:  profile,
-			units:    a.geo.Model.Profiles[profile].Units,
+			units:    a.geo.Model.Profiles[profile].MemoryUnits,
 			counted:  i >= warm,
 		})
 	}

@@ -111,7 +111,7 @@ type migChoice func(g migGPU, profile int, starts uint16) (start, score int)
 func (f *migBaselinePool) take(_, profile int) (migPosition, bool) {
 	best, bestScore := migPosition{gpu: -1}, math.MinInt
 	for i, g := range f.gpus {
-		if starts := uint16(f.geo.Starts(profile, g.taken)); starts != 0 {
+		if starts := uint16(f.geo.FreeStartsMask(profile, g.taken)); starts != 0 {
 			if start, score := f.choose(g, profile, starts); start >= 0 && score > bestScore {
 				best, bestScore = migPosition{i, start}, score
 			}
@@ -144,7 +144,7 @@ func migFirstFit(_ migGPU, _ int, starts uint16) (start, score int) {
 // low end. Sign +1 prefers the fullest GPU (binpack), and -1 the emptiest (spread, HAMi's default).
 func (a *migWorkload) fixedOrder(sign int) migChoice {
 	return func(g migGPU, profile int, starts uint16) (start, score int) {
-		if c := a.geo.Model.Profiles[profile].Compute; c == 1 || c == 3 {
+		if c := a.geo.Model.Profiles[profile].ComputeSlices; c == 1 || c == 3 {
 			return bits.Len16(starts) - 1, sign * g.score
 		}
 		return bits.TrailingZeros16(starts), sign * g.score
@@ -158,7 +158,7 @@ const migHAMISlots = 10
 // memory, over a common denominator.
 func hamiScore(m *gpu.Model, profile int) int {
 	p := m.Profiles[profile]
-	return m.Slices*m.Units + p.Compute*migHAMISlots*m.Units + p.Units*migHAMISlots*m.Slices
+	return m.ComputeSlices*m.MemoryUnits + p.ComputeSlices*migHAMISlots*m.MemoryUnits + p.MemoryUnits*migHAMISlots*m.ComputeSlices
 }
 
 // templateLocked is the rule of Volcano, and of HAMi up to v2.9. A GPU's first instance fixes its template until
@@ -212,7 +212,7 @@ func migLayouts(geo *gpu.Geometry, profiles []int) [][]migSlot {
 	fill = func(taken gpu.Mask, from int, t []migSlot) {
 		full := true
 		for _, k := range profiles {
-			starts := geo.Starts(k, taken)
+			starts := geo.FreeStartsMask(k, taken)
 			full = full && starts == 0
 			// The two shifts clear the bits below from.
 			laterStarts := starts >> from << from      // Adding instances in ascending order visits each layout once.

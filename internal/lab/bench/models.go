@@ -26,7 +26,7 @@ type ModelsOptions struct {
 	Seeds  int    // number of seeds, starting at Seed, for the scenarios in models_oneserver.go; default 5
 	Only   string // run only the scenarios whose key begins with this
 
-	NoOneServer bool // skip the one-server and team scenarios, whose number of models is fixed
+	SkipFixedSizeScenarios bool // skip the one-server and team scenarios, whose number of models is fixed
 
 	// Progress, if not nil, receives the numbers of finished and total scenarios.
 	Progress func(done, total int)
@@ -49,9 +49,9 @@ type ModelsScenario struct {
 	Baselines  map[string]ModelsRun `json:"baselines"`
 	TargetGPUs int                  `json:"target_gpus,omitempty"`
 
-	TTFTLimitS     float64 `json:"ttft_limit_s,omitempty"`     // of the one-server scenarios
-	TargetGoodGPUs int     `json:"target_good_gpus,omitempty"` // target for ModelsRun.GoodGPUs
-	TargetGood     float64 `json:"target_good,omitempty"`      // target share of good requests in the team scenarios (models_team.go)
+	TTFTLimitS           float64 `json:"ttft_limit_s,omitempty"`     // of the one-server scenarios
+	TargetGPUsForGoodput int     `json:"target_good_gpus,omitempty"` // target for ModelsRun.GPUsForGoodput
+	TargetGoodput        float64 `json:"target_good,omitempty"`      // target share of good requests in the team scenarios (models_team.go)
 }
 
 // ModelsRun is one policy's result.
@@ -71,14 +71,14 @@ type ModelsRun struct {
 	Seeds   []ModelsSeed `json:"seeds,omitempty"`      // each seed's own result
 	Failed  int          `json:"failed"`               // requests without a complete response
 
-	// In the one-server scenarios, GoodGPUs is the fewest GPUs on which 95 % of requests after the warm-up are good
+	// In the one-server scenarios, GPUsForGoodput is the fewest GPUs on which 95 % of requests after the warm-up are good
 	// (answered in full within the latency SLOs) and no request ever fails. Clients is the client-side latency summary
 	// at that size.
-	GoodGPUs          int          `json:"good_gpus,omitempty"`
-	Clients           *slo.Summary `json:"clients,omitempty"`
+	GPUsForGoodput    int          `json:"good_gpus,omitempty"`
+	ClientLatency     *slo.Summary `json:"clients,omitempty"`
 	RecomputedHistory float64      `json:"reread,omitempty"` // fraction of conversation history that was prefilled again
 
-	*ModelsGood // in the team scenarios
+	*ModelsGoodput // in the team scenarios
 }
 
 // Keys of ModelsScenario.Baselines.
@@ -94,7 +94,7 @@ const (
 // Parameters that the scenarios share. The attainment goal and modelsObjectives are those of the Aegaeon paper.
 const (
 	attainmentGoal     = 0.90
-	modelsRate         = serving.Rate // requests per second for each model
+	modelsRate         = serving.DefaultRatePerModel // requests per second for each model
 	modelsHour         = time.Hour
 	modelsMarketLength = 6 * time.Hour
 )
@@ -152,7 +152,7 @@ type modelsRunner struct {
 // with a model swap that takes MS milliseconds.
 func (o *ModelsOptions) runners() []modelsRunner {
 	var all []modelsRunner
-	if !o.NoOneServer {
+	if !o.SkipFixedSizeScenarios {
 		all = o.oneServerRunners()
 		for _, d := range serving.Teams() {
 			all = append(all, modelsRunner{d.Name, func() ([]ModelsScenario, []string, error) { return o.runTeam(d) }})
@@ -188,8 +188,8 @@ func (o *ModelsOptions) marketplaceLog(models int, length time.Duration, seed ui
 }
 
 // modelsCosts returns the costs outside the one-server scenarios: hosts have 2 TiB, and engines start warm.
-func modelsCosts(switchTime time.Duration) serving.Costs {
-	return serving.Costs{Switch: switchTime, HostMiB: hostMiB, Warm: true}
+func modelsCosts(switchTime time.Duration) serving.ClusterConfig {
+	return serving.ClusterConfig{Switch: switchTime, HostMiB: hostMiB, Warm: true}
 }
 
 func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) ModelsRun {
@@ -292,7 +292,7 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 		out = append(out, compare(name, func(s serving.Score) bool {
 			// Windows holds the time windows' attainments in ascending order, so q % are at least as good as this one.
 			// An overcommit is a moment at which a GPU or a host would have run out of memory.
-			return s.Overcommits == 0 && s.Windows[len(s.Windows)*(100-q)/100] >= attainmentGoal
+			return s.Overcommits == 0 && s.SortedWindowAttainments[len(s.SortedWindowAttainments)*(100-q)/100] >= attainmentGoal
 		}))
 	}
 	return out, []string{"the market: " + x.Provenance}, nil
@@ -318,7 +318,7 @@ func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 
 // comparePolicies returns a function that finds the fewest GPUs for gpupool and for each baseline. Simulation results
 // are cached across calls of that function.
-func comparePolicies(t *serving.Traffic, c serving.Costs, objectives serving.Objectives) func(name string, meetsGoal func(serving.Score) bool) ModelsScenario {
+func comparePolicies(t *serving.Traffic, c serving.ClusterConfig, objectives serving.Objectives) func(name string, meetsGoal func(serving.Score) bool) ModelsScenario {
 	lowerBound := serving.MinGPUs(t, modelsObjectives)
 	betweenRequests := serving.NewSearch(serving.BetweenRequests, t, c, objectives)
 	aegaeon := serving.NewSearch(serving.Aegaeon, t, c, objectives)

@@ -29,8 +29,8 @@ type ModelsSeed struct {
 	GPUs       int     `json:"gpus"`       // the fewest GPUs that meet the attainment goal
 	Attainment float64 `json:"attainment"` // attainment on that many GPUs
 
-	GoodGPUs int     `json:"good_gpus,omitempty"` // the fewest GPUs for 95 % good requests
-	Good     float64 `json:"good,omitempty"`      // share of good requests on GoodGPUs
+	GPUsForGoodput int     `json:"good_gpus,omitempty"` // the fewest GPUs for 95 % good requests
+	Good           float64 `json:"good,omitempty"`      // share of good requests on GPUsForGoodput
 }
 
 // oneServerLoad is one seed's traffic. merged is the same traffic with each LoRA adapter merged into a full model, for
@@ -105,7 +105,7 @@ const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, " +
 // runOneServer finds the fewest GPUs for each policy.
 func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error) {
 	objectives := serving.Objectives{TTFT: cmp.Or(s.ttft, modelsObjectives.TTFT), ITL: modelsObjectives.ITL, WarmUp: oneServerWarmUp}
-	costs := serving.Costs{Switch: s.switchTime, Pods: s.pods, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
+	costs := serving.ClusterConfig{Switch: s.switchTime, Pods: s.pods, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
 	runs := map[string]ModelsRun{} // by baseline key; "" is gpupool
 	for seed := o.Seed; seed < o.Seed+uint64(o.Seeds); seed++ {
 		l, err := s.load(seed)
@@ -122,10 +122,10 @@ func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error
 		}
 		// The theoretical lower bound is reported as a baseline, and is also the basis of most guesses.
 		bound := modelsRun(s.name, l.traffic, serving.MinGPUs(l.traffic, objectives), serving.Score{Attainment: 1})
-		bound.GoodGPUs = serving.MinGPUs(l.traffic, serving.Objectives{
-			TTFT:     objectives.TTFT,
-			ITL:      objectives.ITL,
-			GoodGoal: serving.GoodGoal,
+		bound.GPUsForGoodput = serving.MinGPUs(l.traffic, serving.Objectives{
+			TTFT:        objectives.TTFT,
+			ITL:         objectives.ITL,
+			GoodputGoal: serving.GoodputGoal,
 		})
 		const bothGoals, attainmentOnly = true, false
 		sizePolicy(keyLRU, serving.LRU, l.traffic, bound.GPUs+2, bothGoals)
@@ -139,29 +139,29 @@ func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error
 	ours := runs[""]
 	delete(runs, "")
 	return ModelsScenario{
-		ModelsRun:      ours,
-		Baselines:      runs,
-		TargetGPUs:     s.targetGPUs,
-		TargetGoodGPUs: s.targetGoodGPUs,
-		TTFTLimitS:     objectives.TTFT.Seconds(),
+		ModelsRun:            ours,
+		Baselines:            runs,
+		TargetGPUs:           s.targetGPUs,
+		TargetGPUsForGoodput: s.targetGoodGPUs,
+		TTFTLimitS:           objectives.TTFT.Seconds(),
 	}, nil
 }
 
 // fewestForGoals finds the fewest GPUs for the attainment goal and, if withGoodGoal is set, for the good-request goal.
-func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, objectives serving.Objectives, guess int, withGoodGoal bool) ModelsRun {
+func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.ClusterConfig, objectives serving.Objectives, guess int, withGoodGoal bool) ModelsRun {
 	objectives.AttainmentGoal = attainmentGoal
 	if withGoodGoal {
-		objectives.GoodGoal = serving.GoodGoal
+		objectives.GoodputGoal = serving.GoodputGoal
 	}
 	search := serving.NewSearch(p, t, c, objectives)
 	// Both goals also forbid overcommits: moments at which a GPU or a host would have run out of memory.
 	gpus, score := search(guess, 1 /* minGPUs */, func(x serving.Score) bool { return x.Overcommits == 0 && meetsAttainmentGoal(x) })
 	r := modelsRun("", t, gpus, score)
 	if withGoodGoal {
-		r.GoodGPUs, score = search(gpus, 1 /* minGPUs */, func(x serving.Score) bool {
-			return x.Overcommits == 0 && x.Failed == 0 && x.Clients.Good >= serving.GoodGoal
+		r.GPUsForGoodput, score = search(gpus, 1 /* minGPUs */, func(x serving.Score) bool {
+			return x.Overcommits == 0 && x.Failed == 0 && x.ClientSLO.Good >= serving.GoodputGoal
 		})
-		r.Clients = &score.Clients
+		r.ClientLatency = &score.ClientSLO
 		r.RecomputedHistory = score.RecomputedHistory
 	}
 	return r
@@ -170,17 +170,17 @@ func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, objec
 // mergeWorstRun merges one seed's run into the earlier ones. For each goal it keeps the figures of the worst seed.
 // That is the seed that needs the most GPUs or, among those, has the lowest score.
 func mergeWorstRun(previous, r ModelsRun, seed uint64) ModelsRun {
-	goodShare := func(r ModelsRun) float64 { return cmp.Or(r.Clients, &slo.Summary{}).Good }
+	goodShare := func(r ModelsRun) float64 { return cmp.Or(r.ClientLatency, &slo.Summary{}).Good }
 	worst, worstForGood := r, r
 	if previous.GPUs > r.GPUs || previous.GPUs == r.GPUs && previous.Attainment < r.Attainment {
 		worst = previous
 	}
-	if previous.GoodGPUs > r.GoodGPUs || previous.GoodGPUs == r.GoodGPUs && goodShare(previous) < goodShare(r) {
+	if previous.GPUsForGoodput > r.GPUsForGoodput || previous.GPUsForGoodput == r.GPUsForGoodput && goodShare(previous) < goodShare(r) {
 		worstForGood = previous
 	}
-	worst.GoodGPUs = worstForGood.GoodGPUs
-	worst.Clients = worstForGood.Clients
+	worst.GPUsForGoodput = worstForGood.GPUsForGoodput
+	worst.ClientLatency = worstForGood.ClientLatency
 	worst.RecomputedHistory = worstForGood.RecomputedHistory
-	worst.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{seed, r.GPUs, r.Attainment, r.GoodGPUs, goodShare(r)})
+	worst.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{seed, r.GPUs, r.Attainment, r.GPUsForGoodput, goodShare(r)})
 	return worst
 }

@@ -38,7 +38,7 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 	}
 	s := htmlreport.Section{Head: []string{"scenario", "policy", "gpus", "saving", "attainment", "TTFT p50", "TTFT p99", "gap p99", "switches"}}
 	for _, x := range r.Scenarios {
-		if x.ModelsGood != nil { // Only the team scenarios set this, and they have their own section.
+		if x.ModelsGoodput != nil { // Only the team scenarios set this, and they have their own section.
 			continue
 		}
 		add := func(name, policy string, r ModelsRun) {
@@ -75,13 +75,13 @@ func (r *ModelsResult) goodRequestsSection() htmlreport.Section {
 	}
 	add := func(name, policy string, r ModelsRun) {
 		cells := make([]string, len(slo.Columns()))
-		if r.Clients != nil {
-			cells = r.Clients.Cells()
+		if r.ClientLatency != nil {
+			cells = r.ClientLatency.Cells()
 		}
-		s.Rows = append(s.Rows, append([]string{name, policy, fmt.Sprint(r.GoodGPUs)}, cells...))
+		s.Rows = append(s.Rows, append([]string{name, policy, fmt.Sprint(r.GPUsForGoodput)}, cells...))
 	}
 	for _, x := range r.Scenarios {
-		if x.GoodGPUs == 0 { // The scenario was not sized for this goal.
+		if x.GPUsForGoodput == 0 { // The scenario was not sized for this goal.
 			continue
 		}
 		add(x.Name, "gpupool", x.ModelsRun)

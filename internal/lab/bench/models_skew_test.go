@@ -21,9 +21,9 @@ func TestHotModels(t *testing.T) {
 				t.Fatal(err)
 			}
 			aim := serving.Objectives{TTFT: modelsObjectives.TTFT, ITL: modelsObjectives.ITL, WarmUp: oneServerWarmUp}
-			s := serving.Gpupool(serving.FromLog(asked, seed).WithOneServerMix(seed), models, serving.Costs{HostMiB: 3 << 20}, aim)
-			if s.Failed > 0 || s.Clients.Good < serving.GoodGoal {
-				t.Errorf("%d requests failed, and %.1f %% are good", s.Failed, 100*s.Clients.Good)
+			s := serving.Gpupool(serving.FromLog(asked, seed).WithOneServerMix(seed), models, serving.ClusterConfig{HostMiB: 3 << 20}, aim)
+			if s.Failed > 0 || s.ClientSLO.Good < serving.GoodputGoal {
+				t.Errorf("%d requests failed, and %.1f %% are good", s.Failed, 100*s.ClientSLO.Good)
 			}
 		})
 	}

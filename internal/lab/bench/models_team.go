@@ -18,9 +18,9 @@ const (
 		"Each figure is that of the worst seed"
 )
 
-// ModelsGood holds a policy's share of good requests (answered in full within the latency SLOs) in a team scenario,
+// ModelsGoodput holds a policy's share of good requests (answered in full within the latency SLOs) in a team scenario,
 // which serves a typical team's mix of models on a fixed number of GPUs. Each figure is that of the worst seed.
-type ModelsGood struct {
+type ModelsGoodput struct {
 	Good            float64            `json:"good"` // share of the requests; 0 if the models do not fit
 	GoodByKind      map[string]float64 `json:"good_by_kind,omitempty"`
 	RequestsPerHour int                `json:"requests_per_hour"` // lower on a slow server, because agents wait for each response
@@ -41,14 +41,14 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 			s := serve(t, team.GPUs, costs, objectives)
 			r := modelsRun(team.Name, t, team.GPUs, s)
 			previous := runs[name] // the merged result of the earlier seeds
-			r.Clients = &s.Clients
+			r.ClientLatency = &s.ClientSLO
 			// The measured period is one hour, so its request count is also RequestsPerHour.
-			worst := &ModelsGood{s.Clients.Good, map[string]float64{}, s.Clients.Requests}
+			worst := &ModelsGoodput{s.ClientSLO.Good, map[string]float64{}, s.ClientSLO.Requests}
 			for kind, x := range s.ByModel { // map order is irrelevant: copies into a map
 				worst.GoodByKind[kind] = x.Good
 			}
-			// Keep the run with the lowest share of good requests, and the minimum of each figure in ModelsGood.
-			if previous.ModelsGood != nil {
+			// Keep the run with the lowest share of good requests, and the minimum of each figure in ModelsGoodput.
+			if previous.ModelsGoodput != nil {
 				if previous.Good < worst.Good {
 					r = previous
 					worst.Good = previous.Good
@@ -58,19 +58,19 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 					worst.GoodByKind[kind] = min(good, previous.GoodByKind[kind])
 				}
 			}
-			r.ModelsGood = worst
+			r.ModelsGoodput = worst
 			r.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{
 				Seed:       seed,
 				GPUs:       team.GPUs,
 				Attainment: s.Attainment,
-				Good:       s.Clients.Good,
+				Good:       s.ClientSLO.Good,
 			})
 			runs[name] = r
 		}
 	}
 	ours := runs[""]
 	delete(runs, "")
-	return []ModelsScenario{{ModelsRun: ours, Baselines: runs, TargetGood: team.Target}}, []string{teamNote}, nil
+	return []ModelsScenario{{ModelsRun: ours, Baselines: runs, TargetGoodput: team.Target}}, []string{teamNote}, nil
 }
 
 func (r *ModelsResult) teamSection() htmlreport.Section {
@@ -80,7 +80,7 @@ func (r *ModelsResult) teamSection() htmlreport.Section {
 	}
 	percent := htmlreport.Percent
 	for _, x := range r.Scenarios {
-		if x.ModelsGood == nil {
+		if x.ModelsGoodput == nil {
 			continue
 		}
 		worstKind := slices.Min(slices.Collect(maps.Values(x.GoodByKind)))

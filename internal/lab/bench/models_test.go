@@ -65,12 +65,12 @@ func TestOneServer(t *testing.T) {
 		all = append(all, r.Scenarios...)
 	}
 	for _, x := range all {
-		most := x.Baselines[keyLRU].GoodGPUs
+		most := x.Baselines[keyLRU].GPUsForGoodput
 		if x.Name == "one-server-slow-market" { // A known loss on this seed, to an LRU that knows the loads: see docs/numbers.md.
 			most++
 		}
-		if c := x.Clients; c.Good < serving.GoodGoal || c.Failed > 0 || x.TargetGoodGPUs > 0 && x.GoodGPUs > x.TargetGoodGPUs || x.GoodGPUs > most {
-			t.Errorf("%s: %d GPUs give %+v; the target is %d, and LRU needs %d", x.Name, x.GoodGPUs, c, x.TargetGoodGPUs, x.Baselines[keyLRU].GoodGPUs)
+		if c := x.ClientLatency; c.Good < serving.GoodputGoal || c.Failed > 0 || x.TargetGPUsForGoodput > 0 && x.GPUsForGoodput > x.TargetGPUsForGoodput || x.GPUsForGoodput > most {
+			t.Errorf("%s: %d GPUs give %+v; the target is %d, and LRU needs %d", x.Name, x.GPUsForGoodput, c, x.TargetGPUsForGoodput, x.Baselines[keyLRU].GPUsForGoodput)
 		}
 		if x.Attainment < attainmentGoal || x.TargetGPUs > 0 && x.GPUs > x.TargetGPUs {
 			t.Errorf("%s: %d GPUs attain %.3f, and the target is %d", x.Name, x.GPUs, x.Attainment, x.TargetGPUs)
@@ -101,11 +101,11 @@ func TestTeams(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, x := range r.Scenarios {
-		if x.Good < x.TargetGood || slices.ContainsFunc(x.Seeds, func(s ModelsSeed) bool { return s.Good < x.Good }) {
-			t.Errorf("%s: %.3f of the requests are good, and the target is %.2f; seeds: %v", x.Name, x.Good, x.TargetGood, x.Seeds)
+		if x.Good < x.TargetGoodput || slices.ContainsFunc(x.Seeds, func(s ModelsSeed) bool { return s.Good < x.Good }) {
+			t.Errorf("%s: %.3f of the requests are good, and the target is %.2f; seeds: %v", x.Name, x.Good, x.TargetGoodput, x.Seeds)
 		}
 		for kind, good := range x.GoodByKind {
-			if good < 0.85 && x.TargetGood > 0 {
+			if good < 0.85 && x.TargetGoodput > 0 {
 				t.Errorf("%s: only %.3f of the requests to %s are good", x.Name, good, kind)
 			}
 		}

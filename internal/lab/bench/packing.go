@@ -309,7 +309,7 @@ func requestOf(t *published.Task) work.Request {
 // Allocated returns how much of the GPUs is taken, in thousandths of one.
 func (c *packingCluster) Allocated() (milli int64) {
 	for _, g := range c.GPUs {
-		milli += int64(g.Milli)
+		milli += int64(g.AllocatedMilli)
 	}
 	return milli
 }

@@ -112,7 +112,7 @@ func TestPackingLegal(t *testing.T) {
 		}
 		held := map[int]int{} // by task
 		for _, g := range c.GPUs {
-			for _, h := range g.Held {
+			for _, h := range g.Allocations {
 				i := int(h.Task) - 1
 				if want := pods[i].Models; len(want) > 0 && !slices.Contains(want, g.Model) {
 					t.Fatalf("pod %+v was placed on a %s", pods[i], g.Model)

@@ -65,7 +65,7 @@ func queuePolicies() []queuePolicy {
 		{name: policyBackfill, rules: engine.Rules{SortKey: byArrival},
 			description: "fifo order with gpupool's forecasts, reservations and EASY backfill; " +
 				"it separates the gain of backfill from that of ordering"},
-		{name: policyFair, rules: engine.Rules{SortKey: byArrival, HeadStart: byShare, Backfill: engine.BackfillAny},
+		{name: policyFair, rules: engine.Rules{SortKey: byArrival, HeadStart: fairShareHeadStart, Backfill: engine.BackfillAny},
 			description: "the tenant with the least usage goes first; any task that fits starts"},
 		{
 			name:               policyLAS,
@@ -74,7 +74,7 @@ func queuePolicies() []queuePolicy {
 			description: "tasks with less than one GPU hour of service go first and preempt (as in Tiresias); " +
 				"any task that fits starts; it is favoured with a free checkpoint every second",
 		},
-		{name: policyOracle, rules: engine.Rules{SortKey: byLength, Backfill: engine.BackfillAny}, exactEstimates: true,
+		{name: policyOracle, rules: engine.Rules{SortKey: byShortestRunTime, Backfill: engine.BackfillAny}, exactEstimates: true,
 			description: "shortest job first, with exact run times; any task that fits starts"},
 		{name: policyGpupool, description: "gpupool's score, reservations and backfill; run times are predicted from finished tasks only"},
 	}
@@ -93,27 +93,27 @@ type QueueResult struct {
 
 // QueueRun holds the results for one trace at one demand.
 type QueueRun struct {
-	Trace     string        `json:"trace"`
-	Synthetic string        `json:"synthetic,omitempty"`
-	Demand    float64       `json:"demand"`  // requested load
-	Offered   float64       `json:"offered"` // actual load, after rounding to whole hosts
-	GPUs      int           `json:"gpus"`
-	Hosts     int           `json:"hosts"`
-	Tasks     int           `json:"tasks"`
-	Policies  []QueuePolicy `json:"policies"`
-	Fairness  *Fairness     `json:"fairness,omitempty"` // absent for a trace with one tenant
+	Trace      string              `json:"trace"`
+	Synthetic  string              `json:"synthetic,omitempty"`
+	TargetLoad float64             `json:"demand"`  // requested load
+	ActualLoad float64             `json:"offered"` // actual load, after rounding to whole hosts
+	GPUs       int                 `json:"gpus"`
+	Hosts      int                 `json:"hosts"`
+	Tasks      int                 `json:"tasks"`
+	Policies   []QueuePolicyResult `json:"policies"`
+	Fairness   *Fairness           `json:"fairness,omitempty"` // absent for a trace with one tenant
 
 	// These ratios are nil if their denominator is not positive.
 	MeanBelowFIFO     *float64        `json:"mean_below_fifo"`          // 1 - gpupool's mean wait / fifo's
 	MeanBelowBackfill *float64        `json:"mean_below_fifo_backfill"` // the same against fifo-backfill, which isolates the ordering
 	OracleGapClosed   *float64        `json:"way_to_oracle"`            // the fraction of the gap in mean wait from fifo to sjf-oracle that gpupool closes
 	P99OverFIFO       *float64        `json:"p99_over_fifo"`            // gpupool's 99th percentile of waits / fifo's
-	Met               map[string]bool `json:"met"`                      // by target name; omits targets without a value
+	MetByTarget       map[string]bool `json:"met"`                      // by target name; omits targets without a value
 }
 
-// QueuePolicy is one policy's result, in seconds. A wait is all time queued, including after a preemption, plus
+// QueuePolicyResult is one policy's result, in seconds. A wait is all time queued, including after a preemption, plus
 // the run time that preemptions lose.
-type QueuePolicy struct {
+type QueuePolicyResult struct {
 	Name         string   `json:"name"`
 	Finished     int      `json:"finished"`
 	Rejected     int      `json:"rejected"`
@@ -125,7 +125,7 @@ type QueuePolicy struct {
 	SlowdownP99  float64  `json:"slowdown_p99"`
 	JCTMean      float64  `json:"jct_mean_s"`   // from submission to the end
 	Starved      int      `json:"starved"`      // waited more than ten times fifo's 99th percentile
-	Coverage     *float64 `json:"p90_coverage"` // the fraction of predicted tasks that finished within their p90; nil without predictions
+	P90Coverage  *float64 `json:"p90_coverage"` // the fraction of predicted tasks that finished within their p90; nil without predictions
 	Preemptions  int      `json:"preemptions"`
 	WallS        float64  `json:"wall_s"`
 
@@ -223,14 +223,14 @@ func newQueuePlan(t *workload.Trace, demand float64) (*queuePlan, error) {
 		trace: t,
 		hosts: hosts,
 		run: QueueRun{
-			Trace:     t.Name,
-			Synthetic: t.Synthetic,
-			Demand:    demand,
-			Offered:   meanGPUs / float64(gpus),
-			GPUs:      gpus,
-			Hosts:     len(hosts),
-			Tasks:     len(t.Tasks),
-			Policies:  make([]QueuePolicy, len(queuePolicies())),
+			Trace:      t.Name,
+			Synthetic:  t.Synthetic,
+			TargetLoad: demand,
+			ActualLoad: meanGPUs / float64(gpus),
+			GPUs:       gpus,
+			Hosts:      len(hosts),
+			Tasks:      len(t.Tasks),
+			Policies:   make([]QueuePolicyResult, len(queuePolicies())),
 		},
 	}, nil
 }
@@ -284,21 +284,21 @@ func (o *QueueOptions) replay(ctx context.Context, plans []*queuePlan) error {
 	return err
 }
 
-func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress func(done, total int)) (QueuePolicy, error) {
+func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress func(done, total int)) (QueuePolicyResult, error) {
 	began := time.Now()
 	o, err := sim.Run(ctx, sim.Setup{
-		Trace:              p.trace,
-		Hosts:              p.hosts,
-		Rules:              policy.rules,
-		ExactEstimates:     policy.exactEstimates,
-		CheckpointInterval: policy.checkpointInterval,
-		ChargeLost:         true, // Run time lost to a preemption counts as waiting.
-		Progress:           progress,
+		Trace:               p.trace,
+		Hosts:               p.hosts,
+		Rules:               policy.rules,
+		ExactEstimates:      policy.exactEstimates,
+		CheckpointInterval:  policy.checkpointInterval,
+		CountLostWorkAsWait: true, // Run time lost to a preemption counts as waiting.
+		Progress:            progress,
 	}, work.Dynamic)
 	if err != nil {
-		return QueuePolicy{}, err
+		return QueuePolicyResult{}, err
 	}
-	out := QueuePolicy{
+	out := QueuePolicyResult{
 		Name:         policy.name,
 		Finished:     o.Finished,
 		Rejected:     o.Rejected,
@@ -313,7 +313,7 @@ func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress fun
 		waits:        o.Waits,
 	}
 	out.WaitMax = stats.Quantile(o.Waits, 1)
-	out.Coverage = ratio(float64(o.WithinP90), float64(o.Predicted))
+	out.P90Coverage = ratio(float64(o.WithinP90), float64(o.Predicted))
 	return out, nil
 }
 
@@ -323,13 +323,13 @@ func (p *queuePlan) check() error {
 		if x.Finished != p.run.Tasks {
 			return fmt.Errorf("%s at a demand of %g under %s: of %d tasks %d finished and %d were rejected, "+
 				"so its waits cannot be compared: all must finish",
-				p.run.Trace, p.run.Demand, x.Name, p.run.Tasks, x.Finished, x.Rejected)
+				p.run.Trace, p.run.TargetLoad, x.Name, p.run.Tasks, x.Finished, x.Rejected)
 		}
 	}
 	return nil
 }
 
 // policy returns the result of the named policy.
-func (r *QueueRun) policy(name string) *QueuePolicy {
-	return &r.Policies[slices.IndexFunc(r.Policies, func(p QueuePolicy) bool { return p.Name == name })]
+func (r *QueueRun) policy(name string) *QueuePolicyResult {
+	return &r.Policies[slices.IndexFunc(r.Policies, func(p QueuePolicyResult) bool { return p.Name == name })]
 }

@@ -57,12 +57,12 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 	for _, name := range slices.Sorted(maps.Keys(byTenant)) {
 		tenantTrace := *p.trace
 		tenantTrace.Tasks = byTenant[name]
-		hosts, _, err := hostsFor(&tenantTrace, span, p.run.Demand)
+		hosts, _, err := hostsFor(&tenantTrace, span, p.run.TargetLoad)
 		if err != nil {
 			return nil, err
 		}
-		// ChargeLost counts the run time lost to a preemption as waiting.
-		private, err := sim.Run(ctx, sim.Setup{Trace: &tenantTrace, Hosts: hosts, ChargeLost: true}, work.Dynamic)
+		// CountLostWorkAsWait counts the run time lost to a preemption as waiting.
+		private, err := sim.Run(ctx, sim.Setup{Trace: &tenantTrace, Hosts: hosts, CountLostWorkAsWait: true}, work.Dynamic)
 		if err != nil {
 			return nil, err
 		}
@@ -81,11 +81,11 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 	}
 	pool := work.Pool{Name: "all", MinRuntime: fairMinRuntime, PreemptPerHour: fairPreemptionsPerHour}
 	pooled, err := sim.Run(ctx, sim.Setup{
-		Trace:      p.trace,
-		Hosts:      hosts,
-		Pools:      []work.Pool{pool},
-		Guarantees: guarantees,
-		ChargeLost: true,
+		Trace:               p.trace,
+		Hosts:               hosts,
+		Pools:               []work.Pool{pool},
+		Guarantees:          guarantees,
+		CountLostWorkAsWait: true,
 	}, work.Dynamic)
 	if err != nil {
 		return nil, err
@@ -105,7 +105,7 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 
 func (f *Fairness) section(run *QueueRun) htmlreport.Section {
 	s := htmlreport.Section{Title: fmt.Sprintf("%s at demand %g, by tenant: %d GPUs apart or pooled with guarantees (%d preemptions)",
-		run.Trace, run.Demand, f.GPUs, f.Preemptions),
+		run.Trace, run.TargetLoad, f.GPUs, f.Preemptions),
 		Head: []string{"tenant", "GPUs", "tasks", "p99 private", "p99 pooled", "worse by at most " + sim.Seconds(f.AllowedS)}}
 	for _, t := range f.Tenants {
 		verdict := "met"

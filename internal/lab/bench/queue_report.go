@@ -25,7 +25,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 	var missed, orderingGains []string
 	for i := range r.Runs {
 		run := &r.Runs[i]
-		row := []string{run.Trace, fmt.Sprintf("%g", run.Demand), fmt.Sprint(run.GPUs)}
+		row := []string{run.Trace, fmt.Sprintf("%g", run.TargetLoad), fmt.Sprint(run.GPUs)}
 		for _, g := range goals {
 			x := g.value(run)
 			cell := orDash(x, g.format)
@@ -38,9 +38,9 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		missed = append(missed, run.misses()...)
 		// fifo-backfill differs from gpupool only in queue order, so this reduction in mean wait is due to the order.
 		if x := run.MeanBelowBackfill; x != nil {
-			orderingGains = append(orderingGains, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.Demand, 100*(*x)))
+			orderingGains = append(orderingGains, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.TargetLoad, 100*(*x)))
 		}
-		total += len(run.Met) // Met has an entry for every measured target, whether met or missed.
+		total += len(run.MetByTarget) // Met has an entry for every measured target, whether met or missed.
 		p.Sections = append(p.Sections, run.section(wide))
 		if run.Fairness != nil {
 			p.Sections = append(p.Sections, run.Fairness.section(run))
@@ -60,9 +60,9 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 // section shows one trace at one demand, with a row for each policy. "its p99" is the p99 slowdown, "mean to end" is
 // the mean job completion time, and "ran" is the wall time of the simulation. queueNotes defines the other terms.
 func (r *QueueRun) section(wide bool) htmlreport.Section {
-	demand := fmt.Sprintf("%g", r.Demand)
-	if math.Abs(r.Offered-r.Demand) > 0.005 {
-		demand += fmt.Sprintf(" (%.3f with whole hosts)", r.Offered)
+	demand := fmt.Sprintf("%g", r.TargetLoad)
+	if math.Abs(r.ActualLoad-r.TargetLoad) > 0.005 {
+		demand += fmt.Sprintf(" (%.3f with whole hosts)", r.ActualLoad)
 	}
 	s := htmlreport.Section{Title: fmt.Sprintf("%s at demand %s: %d GPUs, %d hosts of %s, %d tasks",
 		r.Trace, demand, r.GPUs, r.Hosts, queueHostType, r.Tasks)}
@@ -78,7 +78,7 @@ func (r *QueueRun) section(wide bool) htmlreport.Section {
 			htmlreport.Col("its p99", "%.1f", p.SlowdownP99).If(wide),
 			htmlreport.Col("mean to end", "%s", sim.Seconds(p.JCTMean)).If(wide),
 			htmlreport.Col("starved", "%d", p.Starved),
-			htmlreport.Col("within p90", "%s", orDash(p.Coverage, htmlreport.Percent)),
+			htmlreport.Col("within p90", "%s", orDash(p.P90Coverage, htmlreport.Percent)),
 			htmlreport.Col("preempted", "%d", p.Preemptions),
 			htmlreport.Col("ran", "%.1f s", p.WallS).If(wide),
 		)

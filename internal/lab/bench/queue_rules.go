@@ -9,24 +9,24 @@ import (
 )
 
 // These functions configure the engine as the baseline schedulers of the queue benchmark. The engine orders its queue
-// by a sort key of type work.Time, lowest first, and moves a tenant's tasks forward by its head start. byShare is a head
+// by a sort key of type work.Time, lowest first, and moves a tenant's tasks forward by its head start. fairShareHeadStart is a head
 // start, and the other "by" functions are sort keys. length is a task's predicted run time, and attained is the GPU
 // time that it has received.
 
 // byArrival is first come, first served.
 func byArrival(t *engine.Task, _, _ time.Duration) work.Time { return t.EligibleSince }
 
-// byShare favours the tenant with the lowest usage relative to its entitlement.
-func byShare(usage, entitled float64) work.Time {
+// fairShareHeadStart favours the tenant with the lowest usage relative to its entitlement.
+func fairShareHeadStart(usage, entitled float64) work.Time {
 	if entitled <= 0 {
 		return 0
 	}
 	// The negative head start is scaled up so that usage outweighs arrival time, and capped to avoid overflow.
-	return -work.Time(min(usage/entitled, 1000) * float64(10*queue.Horizon))
+	return -work.Time(min(usage/entitled, 1000) * float64(10*queue.WaitPerScorePoint))
 }
 
-// byLength is shortest job first, by the task's own estimate or else by the prediction.
-func byLength(t *engine.Task, length, _ time.Duration) work.Time {
+// byShortestRunTime is shortest job first, by the task's own estimate or else by the prediction.
+func byShortestRunTime(t *engine.Task, length, _ time.Duration) work.Time {
 	if t.Spec.Estimate > 0 {
 		length = t.Spec.Estimate
 	}

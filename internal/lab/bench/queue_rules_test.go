@@ -47,8 +47,8 @@ func TestRules(t *testing.T) {
 	}{
 		{"strict FIFO: 1-GPU tasks wait behind the 2-GPU task", engine.Rules{SortKey: byArrival, Backfill: engine.BackfillNone}, false, 99 + 118 + 118},
 		{"backfill: 1-GPU tasks finish before the reservation", engine.Rules{SortKey: byArrival}, true, 99 + 3 + 13},
-		{"by length: the shorter 1-GPU task starts first", engine.Rules{SortKey: byLength, Backfill: engine.BackfillAny}, true, 99 + 8 + 3},
-		{"by share: any task that fits", engine.Rules{SortKey: byArrival, HeadStart: byShare, Backfill: engine.BackfillAny}, false, 99 + 3 + 13},
+		{"by length: the shorter 1-GPU task starts first", engine.Rules{SortKey: byShortestRunTime, Backfill: engine.BackfillAny}, true, 99 + 8 + 3},
+		{"by share: any task that fits", engine.Rules{SortKey: byArrival, HeadStart: fairShareHeadStart, Backfill: engine.BackfillAny}, false, 99 + 3 + 13},
 	} {
 		o := replay(t, "2xH100-80GB", sim.Setup{Rules: x.rules, ExactEstimates: x.exact}, pair...)
 		if o.Finished != 5 {
@@ -63,7 +63,7 @@ func TestPreempted(t *testing.T) {
 	las := sim.Setup{Rules: engine.Rules{SortKey: byAttained, ShouldPreempt: lasPreempts, Backfill: engine.BackfillAny}, CheckpointInterval: time.Second}
 	o := replay(t, "1xH100-80GB", las, queueTask(0, 10800, 1, 0), queueTask(7200, 600, 1, 0))
 	if o.Preemptions != 1 || o.Finished != 2 {
-		t.Fatalf("got %+v", o.Column)
+		t.Fatalf("got %+v", o.PolicyResult)
 	}
 	near(t, "longest wait", o.Waits[1], 600)
 	near(t, "shortest wait", o.Waits[0], 0)

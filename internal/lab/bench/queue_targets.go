@@ -34,7 +34,7 @@ func queueGoals() []queueGoal {
 		{Target{"way_to_oracle", new(0.5), nil}, "way to oracle", func(r *QueueRun) *float64 { return r.OracleGapClosed }, htmlreport.Percent},
 		// Between 85 and 95 % of the tasks with a prediction finish within their predicted p90 run time.
 		{Target{"p90_coverage", new(0.85), new(0.95)}, "within p90", func(r *QueueRun) *float64 {
-			return r.policy(policyGpupool).Coverage
+			return r.policy(policyGpupool).P90Coverage
 		}, htmlreport.Percent},
 	}
 }
@@ -54,10 +54,10 @@ func (r *QueueRun) computeSummary() {
 	r.MeanBelowBackfill = ratio(r.policy(policyBackfill).WaitMean-ours.WaitMean, r.policy(policyBackfill).WaitMean)
 	r.OracleGapClosed = ratio(fifo.WaitMean-ours.WaitMean, fifo.WaitMean-oracle.WaitMean)
 	r.P99OverFIFO = ratio(ours.WaitP99, fifo.WaitP99)
-	r.Met = map[string]bool{}
+	r.MetByTarget = map[string]bool{}
 	for _, g := range queueGoals() {
 		if x := g.value(r); x != nil {
-			r.Met[g.Name] = g.missedBy(*x) == 0
+			r.MetByTarget[g.Name] = g.missedBy(*x) == 0
 		}
 	}
 }
@@ -68,7 +68,7 @@ func (r *QueueRun) misses() (out []string) {
 		if x := g.value(r); x != nil {
 			if shortfall := g.missedBy(*x); shortfall > 0 {
 				out = append(out, fmt.Sprintf("missed: %s at %g: %s %s, wanted %s: off by %s",
-					r.Trace, r.Demand, g.head, g.format(*x), g.describe(g.format),
+					r.Trace, r.TargetLoad, g.head, g.format(*x), g.describe(g.format),
 					strings.Replace(g.format(shortfall), "%", "points", 1)))
 			}
 		}

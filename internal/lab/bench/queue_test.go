@@ -50,8 +50,8 @@ func TestQueueSize(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", x.name, err)
 		}
-		if p.run.Hosts != x.hosts || p.run.GPUs != 8*x.hosts || len(p.hosts) != x.hosts || math.Abs(p.run.Offered-x.offered) > 1e-9 || p.run.Tasks != len(x.tasks) {
-			t.Errorf("%s: %d hosts, %d GPUs, offered %g; want %d hosts and %g", x.name, p.run.Hosts, p.run.GPUs, p.run.Offered, x.hosts, x.offered)
+		if p.run.Hosts != x.hosts || p.run.GPUs != 8*x.hosts || len(p.hosts) != x.hosts || math.Abs(p.run.ActualLoad-x.offered) > 1e-9 || p.run.Tasks != len(x.tasks) {
+			t.Errorf("%s: %d hosts, %d GPUs, offered %g; want %d hosts and %g", x.name, p.run.Hosts, p.run.GPUs, p.run.ActualLoad, x.hosts, x.offered)
 		}
 	}
 	for _, x := range []struct {
@@ -68,14 +68,14 @@ func TestQueueSize(t *testing.T) {
 
 // queueRun is a run whose policies have these waits.
 func queueRun(waits map[string][]float64) *QueueRun {
-	r := &QueueRun{Trace: "t", Demand: 0.5}
+	r := &QueueRun{Trace: "t", TargetLoad: 0.5}
 	for _, p := range queuePolicies() {
 		w := waits[p.name]
 		sum := 0.0
 		for _, x := range w {
 			sum += x
 		}
-		r.Policies = append(r.Policies, QueuePolicy{Name: p.name, WaitMean: sum / float64(len(w)), WaitP99: w[len(w)-1], waits: w})
+		r.Policies = append(r.Policies, QueuePolicyResult{Name: p.name, WaitMean: sum / float64(len(w)), WaitP99: w[len(w)-1], waits: w})
 	}
 	r.computeSummary()
 	return r
@@ -95,8 +95,8 @@ func TestQueueDerived(t *testing.T) {
 			t.Errorf("%s: %d starved, want %d", name, got, want)
 		}
 	}
-	if r.Met["mean_below_fifo"] || r.Met["p99_over_fifo"] || r.Met["way_to_oracle"] || !r.Met["starved"] || len(r.Met) != 4 {
-		t.Errorf("met: %v", r.Met)
+	if r.MetByTarget["mean_below_fifo"] || r.MetByTarget["p99_over_fifo"] || r.MetByTarget["way_to_oracle"] || !r.MetByTarget["starved"] || len(r.MetByTarget) != 4 {
+		t.Errorf("met: %v", r.MetByTarget)
 	}
 	want := []string{
 		"missed: t at 0.5: mean below fifo 10.0 %, wanted at least 50.0 %: off by 40.0 points",
@@ -111,12 +111,12 @@ func TestQueueDerived(t *testing.T) {
 		none[p.name] = []float64{0, 0}
 	}
 	r = queueRun(none)
-	if r.MeanBelowFIFO != nil || r.MeanBelowBackfill != nil || r.OracleGapClosed != nil || r.P99OverFIFO != nil || len(r.Met) != 1 || !r.Met["starved"] {
+	if r.MeanBelowFIFO != nil || r.MeanBelowBackfill != nil || r.OracleGapClosed != nil || r.P99OverFIFO != nil || len(r.MetByTarget) != 1 || !r.MetByTarget["starved"] {
 		t.Errorf("nothing waits: got %+v", r)
 	}
 	none[policyGpupool] = []float64{0, 1}
 	r = queueRun(none)
-	if r.Met["starved"] {
+	if r.MetByTarget["starved"] {
 		t.Errorf("tasks wait only under gpupool, but the starvation target is met: %+v", r)
 	}
 	if _, err := json.Marshal(r); err != nil {
@@ -164,7 +164,7 @@ func TestQueueTraces(t *testing.T) {
 
 // A policy that drops tasks must fail the comparison.
 func TestQueueDropped(t *testing.T) {
-	p := queuePlan{run: QueueRun{Trace: "t", Demand: 0.5, Tasks: 3, Policies: []QueuePolicy{{Name: policyFIFO, Finished: 3}, {Name: policyGpupool, Finished: 2, Rejected: 1}}}}
+	p := queuePlan{run: QueueRun{Trace: "t", TargetLoad: 0.5, Tasks: 3, Policies: []QueuePolicyResult{{Name: policyFIFO, Finished: 3}, {Name: policyGpupool, Finished: 2, Rejected: 1}}}}
 	if err := p.check(); err == nil || !strings.Contains(err.Error(), "t at a demand of 0.5 under gpupool: of 3 tasks 2 finished and 1 were rejected") {
 		t.Errorf("got %v", err)
 	}
@@ -194,8 +194,8 @@ func TestQueueGolden(t *testing.T) {
 			for _, missed := range run.misses() {
 				t.Error(missed)
 			}
-			if len(run.Met) != len(r.Targets) {
-				t.Errorf("%d of %d targets have a value: %v", len(run.Met), len(r.Targets), run.Met)
+			if len(run.MetByTarget) != len(r.Targets) {
+				t.Errorf("%d of %d targets have a value: %v", len(run.MetByTarget), len(r.Targets), run.MetByTarget)
 			}
 		}
 		r.WallS = 0

@@ -117,9 +117,9 @@ func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 		r.Succeeded += out.Finished
 		r.WaitMean += out.WaitMean * float64(out.Tasks)
 		r.WaitP99 = max(r.WaitP99, out.WaitP99)
-		r.VirtualDays = max(r.VirtualDays, out.Virtual.Hours()/24)
+		r.VirtualDays = max(r.VirtualDays, out.SimulatedTime.Hours()/24)
 		used += out.HoursUsed
-		available += float64(r.GPUs) * out.Virtual.Hours()
+		available += float64(r.GPUs) * out.SimulatedTime.Hours()
 	}
 	r.Failed = r.Tasks - r.Succeeded
 	r.WaitMean /= float64(r.Tasks)

@@ -54,7 +54,7 @@ func streamChat(ctx context.Context, api ModelAPI, o ModelOptions, due time.Time
 		return sample{}, err
 	}
 	defer body.Close()
-	return readStream(body, due, slo.Stream{TTFT: o.TTFT, ITL: o.TPOT})
+	return readStream(body, due, slo.Stream{TTFTLimit: o.TTFT, ITLLimit: o.TPOT})
 }
 
 // readStream times a response. An engine that reports no usage is taken to send one token in each chunk.

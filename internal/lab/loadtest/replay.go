@@ -42,7 +42,7 @@ type ReplayResult struct {
 
 // Passed reports whether the server met the benchmark's goal.
 func (r *ReplayResult) Passed() bool {
-	return r.Measured.Failed == 0 && r.Measured.Good >= serving.GoodGoal
+	return r.Measured.Failed == 0 && r.Measured.Good >= serving.GoodputGoal
 }
 
 // Replay starts a server's models, times each alone, and then sends them the benchmark's requests.
@@ -52,7 +52,7 @@ func Replay(ctx context.Context, api ReplayAPI, o ReplayOptions) (*ReplayResult,
 	if err != nil {
 		return nil, err
 	}
-	r.QPS = cmp.Or(o.QPS, serving.Rate*float64(len(models)))
+	r.QPS = cmp.Or(o.QPS, serving.DefaultRatePerModel*float64(len(models)))
 	if r.QPS*o.Duration.Seconds() > maxReplayed {
 		return nil, fmt.Errorf("%g requests/s for %s are more than %d requests: lower --qps or --duration", r.QPS, o.Duration, maxReplayed)
 	}
@@ -74,7 +74,7 @@ func Replay(ctx context.Context, api ReplayAPI, o ReplayOptions) (*ReplayResult,
 	if score, err := serving.Predict(t, list.GPUs); err != nil {
 		r.Notes = append(r.Notes, "there is no prediction: "+err.Error())
 	} else {
-		r.Predicted = &score.Clients
+		r.Predicted = &score.ClientSLO
 	}
 	return r, nil
 }

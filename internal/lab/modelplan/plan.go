@@ -32,12 +32,12 @@ const (
 
 // Plan is the capacity that each placement needs to serve a request log.
 type Plan struct {
-	Summary    []string        `json:"summary"`
-	GPUs       map[string]*int `json:"gpus"`       // by placement; nil where the hosts do not suffice
-	Placements map[string]*Run `json:"placements"` // runs that reach the goal, with extra hosts if necessary
-	OnHosts    *Run            `json:"on_hosts"`   // gpupool with all GPUs of the hosts; nil if a model does not fit
+	Summary     []string        `json:"summary"`
+	GPUs        map[string]*int `json:"gpus"`       // by placement; nil where the hosts do not suffice
+	Placements  map[string]*Run `json:"placements"` // runs that reach the goal, with extra hosts if necessary
+	AllHostsRun *Run            `json:"on_hosts"`   // gpupool with all GPUs of the hosts; nil if a model does not fit
 
-	// HostMiB and Models describe gpupool's smallest run that meets the goal, or OnHosts if there is none.
+	// HostMiB and Models describe gpupool's smallest run that meets the goal, or AllHostsRun if there is none.
 	HostMiB int64   `json:"host_memory_mib"`
 	Models  []Model `json:"models"`
 
@@ -62,7 +62,7 @@ type Model struct {
 type planner struct {
 	Plan
 	traffic  serving.Traffic
-	costs    serving.Costs
+	costs    serving.ClusterConfig
 	progress io.Writer
 
 	gpus          int // of all hosts
@@ -92,7 +92,7 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 	p := planner{
 		progress: progress,
 		gpus:     len(hosts) * len(gpus),
-		costs:    serving.Costs{GPU: serving.KnownGPU(gpus[0].Model), HostMiB: hostMiB, HostGPUs: len(gpus)},
+		costs:    serving.ClusterConfig{GPU: serving.KnownGPU(gpus[0].Model), HostMiB: hostMiB, HostGPUs: len(gpus)},
 	}
 	p.GPUs = map[string]*int{pooled: nil, static: nil, dedicated: nil}
 	p.Placements = map[string]*Run{}
@@ -103,7 +103,7 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 	}
 	replayed := sample(log.Requests)
 	// Notef formats the count into the note, and adds nothing if the count is 0.
-	log.Notef(len(log.Requests)-len(replayed), "The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
+	log.NoteCountIfAny(len(log.Requests)-len(replayed), "The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
 	p.Assumptions = slices.Concat(log.Notes, strings.Split(assumptions, "\n"))
 	p.traffic.Requests = withWarmUp(replayed, len(p.Models))
 	p.traffic.Timeout = serving.ClientTimeout
@@ -134,12 +134,12 @@ func (p *planner) addModel(m serving.Model, adapter bool) {
 }
 
 func meetsGoal(s serving.Score) bool {
-	return !s.Stopped && s.Overcommits == 0 && s.Clients.Good >= serving.GoodGoal
+	return !s.EndedEarly && s.Overcommits == 0 && s.ClientSLO.Good >= serving.GoodputGoal
 }
 
 // record reports a run's progress, and stores the run if it is the placement's smallest so far that meets the goal.
 func (p *planner) record(name string, gpus int, s serving.Score) *Run {
-	r := &Run{gpus, s.Clients, s}
+	r := &Run{gpus, s.ClientSLO, s}
 	verdict := "not enough"
 	if meetsGoal(s) {
 		verdict = "enough"
@@ -163,7 +163,7 @@ func (p *planner) compare(ctx context.Context) {
 	go func() { onHosts <- serving.Gpupool(t, p.gpus, p.costs, fullRun) }()
 
 	earlyStop := fullRun
-	earlyStop.GoodGoal = serving.GoodGoal // These runs stop once they cannot reach the goal.
+	earlyStop.GoodputGoal = serving.GoodputGoal // These runs stop once they cannot reach the goal.
 	// search returns the fewest GPUs on which a placement meets the goal, or dedicatedGPUs+1 if even dedicatedGPUs are
 	// too few. It tries guess first, and records every run.
 	search := func(name string, policy serving.Policy, guess int) int {
@@ -174,7 +174,7 @@ func (p *planner) compare(ctx context.Context) {
 	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, earlyStop))
 	staticGPUs := search(static, serving.Static, 1)
 	search(pooled, serving.Gpupool, staticGPUs/3)
-	p.OnHosts = p.record(pooled, p.gpus, <-onHosts)
+	p.AllHostsRun = p.record(pooled, p.gpus, <-onHosts)
 	if r := p.Placements[pooled]; r != nil && r.GPUs <= staticGPUs {
 		return
 	}

@@ -34,7 +34,7 @@ func (p *planner) summarize() {
 	default:
 		p.addSummaryf("gpupool saves %d of the %d GPUs that static placement needs.", staticRun.GPUs-pooledRun.GPUs, staticRun.GPUs)
 	}
-	score := cmp.Or(pooledRun, p.OnHosts).score
+	score := cmp.Or(pooledRun, p.AllHostsRun).score
 	p.HostMiB = score.HostMiB
 	p.addSummaryf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.",
 		gib(p.HostMiB), gib(p.asleepMiB))
@@ -54,7 +54,7 @@ func (p *planner) summarize() {
 // Page shows the placements and the models.
 func (p *Plan) Page(bool) htmlreport.Page {
 	page := htmlreport.Page{Title: "GPUs for 95 % good requests", Intro: p.Summary, Notes: p.Assumptions}
-	if p.OnHosts == nil {
+	if p.AllHostsRun == nil {
 		return page
 	}
 	placements := htmlreport.Section{Head: append([]string{"placement", "gpus"}, slo.Columns()...)}
@@ -68,7 +68,7 @@ func (p *Plan) Page(bool) htmlreport.Page {
 		}
 		placements.Rows = append(placements.Rows, row)
 	}
-	placements.Rows = append(placements.Rows, p.OnHosts.row("gpupool, all hosts"))
+	placements.Rows = append(placements.Rows, p.AllHostsRun.row("gpupool, all hosts"))
 	models := htmlreport.Section{Title: "With gpupool", Head: append([]string{"model", "weights", "gpus", "requests"}, slo.Columns()...)}
 	for _, m := range p.Models {
 		models.Rows = append(models.Rows, append([]string{m.Name, gib(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)},

@@ -49,7 +49,7 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 	configured := len(specs)
 	specs = slices.DeleteFunc(specs, func(s apitype.ModelSpec) bool { return !used[s.Name] && !bases[s.Name] && !s.Pinned })
 	// Notef formats the count into the note, and adds nothing if the count is 0.
-	log.Notef(configured-len(specs), "%d configured models have no request in the log, and count in no placement.")
+	log.NoteCountIfAny(configured-len(specs), "%d configured models have no request in the log, and count in no placement.")
 	for i, s := range specs {
 		fmt.Fprintln(p.progress, "sizing", s.Name)
 		base := findModel(specs, cmp.Or(s.Base, s.Name))
@@ -80,7 +80,7 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 			truncated++
 		}
 	}
-	log.Notef(truncated, "%d requests exceed their model's context and were shortened. A real engine would refuse them.")
+	log.NoteCountIfAny(truncated, "%d requests exceed their model's context and were shortened. A real engine would refuse them.")
 	return nil
 }
 

@@ -52,9 +52,9 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	}()
 	// Prefer the Kubernetes version that is built from source. If it is not installed, use the newest packaged one,
 	// which is older and has no admission policies.
-	version := controlplane.Source
+	version := controlplane.SourceBuiltVersion
 	if _, err := controlplane.Binaries(version); err != nil {
-		version = controlplane.Newest
+		version = controlplane.NewestPackagedVersion
 	}
 	if c.Plane, err = controlplane.StartWith(ctx, c.dir, controlplane.Options{Version: version}); err != nil {
 		return nil, err
@@ -123,7 +123,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 }
 
 // hasPolicies reports whether the cluster has MutatingAdmissionPolicies.
-func (c *cluster) hasPolicies() bool { return c.Version == controlplane.Source }
+func (c *cluster) hasPolicies() bool { return c.Version == controlplane.SourceBuiltVersion }
 
 func (c *cluster) noteOnAdmission() string {
 	if !c.hasPolicies() {

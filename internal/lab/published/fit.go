@@ -31,8 +31,8 @@ const (
 // Sizes are normalised by the largest host of the published experiment. A larger host scores outside 0 to 100, but
 // still ranks correctly.
 const (
-	maxCPU = 128_000 // thousandths of a core
-	maxGPU = 8 * milliGPU
+	maxCPU          = 128_000 // thousandths of a core
+	maxHostMilliGPU = 8 * milliGPU
 )
 
 // tightest puts a fractional task on the fullest GPU that fits. Ties go to the first.
@@ -72,7 +72,7 @@ type bestFit struct{ tightest }
 // rounding would differ between platforms.
 func (bestFit) score(h *host, t *Task) int {
 	cpu := float64(h.cpu-t.CPUMilli) / maxCPU
-	gpu := float64(h.totalFree-t.TotalMilli()) / maxGPU
+	gpu := float64(h.totalFree-t.TotalMilli()) / maxHostMilliGPU
 	return int((1 - (float64(cpu*0.5) + float64(gpu*0.5))) * 100)
 }
 
@@ -80,6 +80,6 @@ type dotProduct struct{ tightest }
 
 func (dotProduct) score(h *host, t *Task) int {
 	cpu := float64(h.cpu) / maxCPU * (float64(t.CPUMilli) / maxCPU)
-	gpu := float64(h.totalFree) / maxGPU * (float64(t.TotalMilli()) / maxGPU)
+	gpu := float64(h.totalFree) / maxHostMilliGPU * (float64(t.TotalMilli()) / maxHostMilliGPU)
 	return int(max((1-(float64(cpu)+float64(gpu))/2)*100, math.MinInt32)) // clamped, because huge sizes could overflow int
 }

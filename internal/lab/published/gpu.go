@@ -58,7 +58,7 @@ func (clustering) score(h *host, t *Task) int {
 			kinds++
 		}
 	}
-	full := 25 * (maxGPU - h.totalFree) / maxGPU
+	full := 25 * (maxHostMilliGPU - h.totalFree) / maxHostMilliGPU
 	switch {
 	case kinds == 0:
 		return 25 + full

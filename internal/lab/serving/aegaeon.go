@@ -40,27 +40,27 @@ type group struct {
 // decodeGPU gives each of its batches one turn per round.
 type decodeGPU struct {
 	batcher
-	batches []*batch  // the first is running
-	turns   int       // remaining in this round
-	end     work.Time // of the current turn
-	last    *Model    // the loaded model
-	active  bool      // the first batch is decoding; false during a model switch
+	batches     []*batch  // the first is running
+	turns       int       // remaining in this round
+	turnEnd     work.Time // of the current turn
+	loadedModel *Model    // the loaded model
+	active      bool      // the first batch is decoding; false during a model switch
 }
 
 // batch is one model's requests on a decode GPU, and the length of its turn.
 type batch struct {
-	model    int
-	requests []*request
-	quota    time.Duration
+	model      int
+	requests   []*request
+	turnLength time.Duration
 }
 
 // Aegaeon serves traffic with Aegaeon's policy.
-func Aegaeon(t *Traffic, gpus int, c Costs, o Objectives) Score {
+func Aegaeon(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 	prefillGPUs := max(1, (gpus*prefillGPUsPer8+4)/8) // rounded to the nearest
 	return runAegaeon(t, prefillGPUs, max(1, gpus-prefillGPUs), c, o)
 }
 
-func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c Costs, o Objectives) Score {
+func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c ClusterConfig, o Objectives) Score {
 	p := &aegaeon{simulation: newSimulation(t, c, o)}
 	for range prefillGPUs {
 		p.prefillGPUs = append(p.prefillGPUs, &prefillGPU{})
@@ -183,12 +183,12 @@ func (p *aegaeon) startTurn(gpu int) {
 	b := decoder.batches[0]
 	m := &p.traffic.Models[b.model]
 	at := p.now
-	if decoder.last != m {
-		decoder.last = m
+	if decoder.loadedModel != m {
+		decoder.loadedModel = m
 		at = at.Add(p.costs.switchTime(m))
 		p.countSwitch(p.now)
 	}
-	decoder.end = at.Add(b.quota)
+	decoder.turnEnd = at.Add(b.turnLength)
 	decoder.active = false
 	decoder.generation++
 	p.events.add(event{at: at, gpu: gpu, decode: true, generation: decoder.generation})
@@ -218,7 +218,7 @@ func (p *aegaeon) planRound(decoder *decodeGPU) {
 	}
 	alpha := max(switchSeconds*maxShare/maxTurnSeconds+totalShare, minAlpha)
 	for i, b := range decoder.batches {
-		b.quota = seconds(switchSeconds * shares[i] / (alpha - totalShare))
+		b.turnLength = seconds(switchSeconds * shares[i] / (alpha - totalShare))
 	}
 	decoder.turns = len(decoder.batches)
 }
@@ -239,7 +239,7 @@ func (p *aegaeon) onDecodeEvent(x event) {
 	}
 	decoder.runUntil(p.now)
 	p.ended = p.ended[:0] // This policy has no scheduler to report finished requests to.
-	if len(decoder.running) > 0 && p.now < decoder.end {
+	if len(decoder.running) > 0 && p.now < decoder.turnEnd {
 		p.scheduleNext(x.gpu)
 		return
 	}
@@ -257,7 +257,7 @@ func (p *aegaeon) onDecodeEvent(x event) {
 // sooner.
 func (p *aegaeon) scheduleNext(gpu int) {
 	decoder := p.decodeGPUs[gpu]
-	at := decoder.end
+	at := decoder.turnEnd
 	if next := decoder.next(); next != 0 {
 		at = min(at, next)
 	}
@@ -266,6 +266,6 @@ func (p *aegaeon) scheduleNext(gpu int) {
 }
 
 // AegaeonDecodeOnly measures Aegaeon's policy on one decode GPU. Each model gets a free prefill GPU.
-func AegaeonDecodeOnly(t *Traffic, c Costs, o Objectives) Score {
+func AegaeonDecodeOnly(t *Traffic, c ClusterConfig, o Objectives) Score {
 	return runAegaeon(t, len(t.Models), 1, c, o)
 }

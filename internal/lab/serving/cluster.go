@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// Costs describe the simulated hardware and engines. All else comes from package cost.
-type Costs struct {
+// ClusterConfig describe the simulated hardware and engines. All else comes from package cost.
+type ClusterConfig struct {
 	GPU      GPU           // the zero value is an H100
 	Switch   time.Duration // one sleep plus one wake, for a model of switchMiB; 0 leaves them to package cost
 	HostMiB  int64         // memory of each host
@@ -35,17 +35,17 @@ const (
 	switchMiB   = 17285 // the mean weights of the models for which Aegaeon's switch time is given
 )
 
-func (c Costs) hostGPUs() int { return cmp.Or(c.HostGPUs, gpusPerHost) }
+func (c ClusterConfig) hostGPUs() int { return cmp.Or(c.HostGPUs, gpusPerHost) }
 
-func (c Costs) deviceMiB() int64 { return cmp.Or(c.GPU.MiB, h100MiB) }
+func (c ClusterConfig) deviceMiB() int64 { return cmp.Or(c.GPU.MiB, h100MiB) }
 
 // scaleTransfer scales a host-to-GPU transfer time from an H100's PCIe link to this GPU's.
-func (c Costs) scaleTransfer(d time.Duration) time.Duration {
+func (c ClusterConfig) scaleTransfer(d time.Duration) time.Duration {
 	return time.Duration(float64(d) * max(c.GPU.Link, 1))
 }
 
 // times returns a model's start, sleep and wake times.
-func (c Costs) times(m *Model) cost.Times {
+func (c ClusterConfig) times(m *Model) cost.Times {
 	if m.times != nil {
 		return *m.times
 	}
@@ -60,7 +60,7 @@ func (c Costs) times(m *Model) cost.Times {
 }
 
 // switchTime is the time that a policy with one reusable engine on each GPU needs to change to a model.
-func (c Costs) switchTime(m *Model) time.Duration {
+func (c ClusterConfig) switchTime(m *Model) time.Duration {
 	return 2 * c.times(m).Wake
 }
 
@@ -96,7 +96,7 @@ type workerProvider interface {
 }
 
 // Gpupool serves traffic with gpupool's scheduler, on at most the given number of GPUs.
-func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
+func Gpupool(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 	if !c.Warm {
 		return newQuotaCluster(t, gpus, c, o, schedule.New(schedule.Config{})).run()
 	}
@@ -110,7 +110,7 @@ func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
 
 // newCluster returns a cluster whose models are registered with the scheduler as the real model endpoint would register
 // them. A worker class is named after its number of GPUs per worker.
-func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
+func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster {
 	p := &cluster{
 		simulation: newSimulation(t, c, o),
 		sched:      s,
@@ -123,7 +123,7 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 		x := schedule.Model{
 			Name:               engineName(i),
 			Memory:             m.Memory,
-			Times:              Costs{}.times(&m),
+			Times:              ClusterConfig{}.times(&m),
 			MaxReplicas:        m.MaxReplicas,
 			Pinned:             m.Pinned,
 			Parallel:           cmp.Or(m.slots, maxSeqs),
@@ -139,7 +139,7 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 			x.FallbackClasses = append(x.FallbackClasses, strconv.Itoa(n))
 		}
 		if c.WholeGPU {
-			x.Memory.Share = 1
+			x.Memory.DeclaredShare = 1
 		}
 		if t.base(i) == i { // A LoRA adapter is not registered: its requests go to its base model.
 			all = append(all, x)
@@ -152,7 +152,7 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 
 func engineName(model int) string { return fmt.Sprintf("%05d", model) }
 
-func engineIndex(name string) int {
+func parseNumericName(name string) int {
 	i, _ := strconv.Atoi(schedule.ModelOf(name)) // It comes from engineName.
 	return i
 }
@@ -167,14 +167,14 @@ func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWor
 	w := &simWorker{
 		engines: map[string]*simEngine{},
 		WorkerUpdated: schedule.WorkerUpdated{
-			ID:        id,
-			Class:     strconv.Itoa(gpus),
-			Devices:   gpus,
-			Host:      host,
-			HostMiB:   p.costs.HostMiB,
-			DeviceMiB: mib,
-			GPUMiB:    cost.Usable(mib),
-			Suspends:  true,
+			ID:              id,
+			Class:           strconv.Itoa(gpus),
+			Devices:         gpus,
+			Host:            host,
+			HostMiB:         p.costs.HostMiB,
+			DeviceMiB:       mib,
+			UsableGPUMiB:    cost.Usable(mib),
+			CanSuspendStart: true,
 		},
 	}
 	if p.costs.Pods {
@@ -236,7 +236,7 @@ func (p *cluster) arrivalEvent(req *request) schedule.RequestArrived {
 		Request:      schedule.RequestID(req.id),
 		Model:        engineName(p.traffic.base(req.Model)),
 		PromptTokens: req.Prompt,
-		Affinity:     req.session(),
+		AffinityKey:  req.session(),
 	}
 }
 
@@ -301,7 +301,7 @@ func (p *cluster) flush() {
 				req.engine = e
 				p.advance(e)
 			case schedule.SetBuffering:
-				p.hold(p.requests[c.Request], c.Enabled)
+				p.setBuffering(p.requests[c.Request], c.Enabled)
 			case schedule.RejectRequest:
 				p.finish(p.requests[c.Request], false)
 			case schedule.SetDesiredWorkers:

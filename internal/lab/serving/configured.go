@@ -45,8 +45,8 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model,
 	m.timeouts, _ = spec.Timeouts()
 	if spec.GPUs != "" {
 		// Milli is a fractional request in thousandths of a GPU. Any other declared size has a share of 1.
-		m.Memory.Share = cmp.Or(float64(size.Milli)/1000, 1)
-		m.Memory.LimitMiB = size.GPUMemMiB
+		m.Memory.DeclaredShare = cmp.Or(float64(size.Milli)/1000, 1)
+		m.Memory.DeclaredLimitMiB = size.GPUMemMiB
 	}
 	if in.Kind.QuickStart { // The engine compiles nothing, so a start takes little more than reading the weights.
 		m.times = new(m.Memory.ExpectedTimes())

@@ -52,18 +52,18 @@ func (d Definition) SizeFor(g GPU, gpus int) Model {
 	in.Kind, _ = engine.Find("vllm") // It is built in.
 	in.Files.WeightsMiB = int64(d.GiB * 1024)
 	recipe := in.Choose(engine.Recipe{Program: "vllm", Path: "model", GPUs: max(d.GPUs, 1)}, g.MiB, gpus)
-	in.Options = in.Kind.Options(in.Kind.Serve(recipe), nil)
+	in.Options = in.Kind.Options(in.Kind.ServeCommand(recipe), nil)
 	return d.model(in, g)
 }
 
 // model sizes an engine, and derives its step times.
 func (d Definition) model(in sizing.Input, g GPU) Model {
-	m := Model{Memory: in.Estimate(g.MiB), MaxBatch: in.Options.Slots}
+	m := Model{Memory: in.Estimate(g.MiB), MaxBatch: in.Options.MaxConcurrency}
 	if in.Kind.KVSetup != nil {
-		// For vLLM, InFlight is the tokens of two batches, and a prefill chunk is one batch.
-		m.chunk = in.Kind.KVSetup(in.Options, g.MiB).InFlight / 2
+		// For vLLM, InFlightTokens is the tokens of two batches, and a prefill chunk is one batch.
+		m.chunk = in.Kind.KVSetup(in.Options, g.MiB).InFlightTokens / 2
 	}
-	speedup := max(tensorEfficiency*float64(in.Options.Tensor), 1)
+	speedup := max(tensorEfficiency*float64(in.Options.TensorParallel), 1)
 	computeSlowdown := g.Compute / speedup
 	memorySlowdown := g.Bandwidth / speedup
 	// This is the KV cache size of one token, averaged over a context of 2^20 tokens.
@@ -109,8 +109,8 @@ type Deployment struct {
 // Group is Count identical models with the same kind of traffic.
 type Group struct {
 	Count       int
-	Shape       string // which model: the key of its Definition in catalogue.json, such as "8b"
-	Clients     workload.Clients
+	ModelKey    string // which model: the key of its Definition in catalogue.json, such as "8b"
+	Clients     workload.TrafficKind
 	Load        float64 // of each model; see workload.Clients.Draw
 	MaxReplicas int
 }
@@ -120,17 +120,17 @@ const ClientTimeout = 10 * time.Minute
 
 // Generate returns random traffic of the given length for the deployment, and its hardware. Requests are truncated to
 // their model's context length.
-func (d Deployment) Generate(seed uint64, length time.Duration) (*Traffic, Costs, error) {
+func (d Deployment) Generate(seed uint64, length time.Duration) (*Traffic, ClusterConfig, error) {
 	known := readCatalogue()
-	c := Costs{GPU: known.GPUs[d.GPU], HostMiB: d.HostGiB << 10}
+	c := ClusterConfig{GPU: known.GPUs[d.GPU], HostMiB: d.HostGiB << 10}
 	t := &Traffic{From: leadIn, FollowUpsUntil: leadIn + length, Timeout: ClientTimeout}
 	rng := rand.New(rand.NewPCG(seed, 7))
 	for _, g := range d.Groups {
-		m := known.Models[g.Shape].SizeFor(c.GPU, min(d.GPUs, gpusPerHost))
+		m := known.Models[g.ModelKey].SizeFor(c.GPU, min(d.GPUs, gpusPerHost))
 		if m.Memory.WeightsMiB == 0 || !m.Memory.Fits(c.GPU.MiB) || m.devices() > d.GPUs {
-			return nil, c, fmt.Errorf("expected a known model that fits %d GPUs of kind %q, got %q", d.GPUs, d.GPU, g.Shape)
+			return nil, c, fmt.Errorf("expected a known model that fits %d GPUs of kind %q, got %q", d.GPUs, d.GPU, g.ModelKey)
 		}
-		m.Name = g.Shape + ":" + string(g.Clients)
+		m.Name = g.ModelKey + ":" + string(g.Clients)
 		m.MaxReplicas = g.MaxReplicas
 		for range g.Count {
 			for _, first := range g.Clients.Draw(rng, g.Load, length) {

@@ -23,8 +23,8 @@ func drawDeployment(rng *rand.Rand, models int) Deployment {
 	d.HostGiB = int64(d.GPUs) * oneOf[int64](rng, 64, 128, 256)
 	for models > 0 {
 		g := Group{Count: 1 + rng.IntN(min(models, 8)), MaxReplicas: oneOf(rng, 1, 1, 1, 1, 1, 2, 4),
-			Shape:   oneOf(rng, "embed", "4b", "8b", "8bq", "llama8b", "14b", "32b", "27b", "moe", "oss20b", "70b2", "70b4"),
-			Clients: oneOf(rng, workload.Short, workload.Chat, workload.Code, workload.Reasoning, workload.Documents, workload.Agents)}
+			ModelKey: oneOf(rng, "embed", "4b", "8b", "8bq", "llama8b", "14b", "32b", "27b", "moe", "oss20b", "70b2", "70b4"),
+			Clients:  oneOf(rng, workload.Short, workload.Chat, workload.Code, workload.Reasoning, workload.Documents, workload.Agents)}
 		g.Load = 0.003 * math.Pow(1000/float64(g.Count), rng.Float64())
 		if g.Clients == workload.Agents {
 			g.Load = math.Floor(math.Pow(24/float64(g.Count), rng.Float64()))
@@ -43,7 +43,7 @@ func drawServable(seed uint64) (Deployment, Score) {
 	for {
 		d := drawDeployment(rng, models)
 		if t, c, err := d.Generate(seed, TeamLength); err == nil && len(t.Requests) > 0 {
-			if s := Static(t, d.GPUs, c, teamObjectives); s.Clients.Good >= GoodGoal && s.Overcommits == 0 {
+			if s := Static(t, d.GPUs, c, teamObjectives); s.ClientSLO.Good >= GoodputGoal && s.Overcommits == 0 {
 				return d, s
 			}
 		}
@@ -63,10 +63,10 @@ func TestNeverWorseThanStatic(t *testing.T) {
 	for seed := first; len(losses) < n; seed++ {
 		d, static := drawServable(seed)
 		s := serve(t, d, seed)
-		loss := static.Clients.Good - s.Clients.Good
+		loss := static.ClientSLO.Good - s.ClientSLO.Good
 		losses = append(losses, loss)
 		if loss > 0.02 {
-			t.Logf("seed %d: %.1f %% good, and %.1f %% with static placement: %v", seed, 100*s.Clients.Good, 100*static.Clients.Good, d)
+			t.Logf("seed %d: %.1f %% good, and %.1f %% with static placement: %v", seed, 100*s.ClientSLO.Good, 100*static.ClientSLO.Good, d)
 		}
 	}
 	slices.Sort(losses)
@@ -85,8 +85,8 @@ func serve(t *testing.T, d Deployment, seed uint64) Score {
 		t.Fatal(err)
 	}
 	s := Gpupool(traffic, d.GPUs, costs, teamObjectives)
-	if s.Stopped || s.Overcommits > 0 {
-		t.Errorf("seed %d: stuck: %t; out of memory %d times: %v", seed, s.Stopped, s.Overcommits, d)
+	if s.EndedEarly || s.Overcommits > 0 {
+		t.Errorf("seed %d: stuck: %t; out of memory %d times: %v", seed, s.EndedEarly, s.Overcommits, d)
 	}
 	return s
 }
@@ -96,10 +96,10 @@ func TestOverload(t *testing.T) {
 	hosttest.Long(t)
 	const warmUp, length = 10 * time.Minute, 20 * time.Minute
 	for _, g := range []Group{{1, "8b", workload.Reasoning, 1, 1}, {1, "32b", workload.Chat, 3, 1}, {1, "32b", workload.Code, 3, 1}, {1, "8b", workload.Documents, 0.7, 1}} {
-		goodput := func(policy func(*Traffic, int, Costs, Objectives) Score, rate float64) float64 {
+		goodput := func(policy func(*Traffic, int, ClusterConfig, Objectives) Score, rate float64) float64 {
 			g.Load = rate
 			traffic, costs, _ := Deployment{"H100-80GB", 1, 256, []Group{g}}.Generate(1, length)
-			s := policy(traffic, 1, costs, Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL, WarmUp: warmUp}).Clients
+			s := policy(traffic, 1, costs, Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL, WarmUp: warmUp}).ClientSLO
 			return s.Good * float64(s.Requests) / (length - warmUp).Seconds()
 		}
 		var peak float64
@@ -107,7 +107,7 @@ func TestOverload(t *testing.T) {
 			peak = max(peak, goodput(Gpupool, rate), goodput(Static, rate))
 		}
 		ours := goodput(Gpupool, 3*peak)
-		t.Logf("%s, %s: %.2f good requests/s at the peak, and %.2f at three times that rate (%.0f %%); plain vLLM %.2f", g.Shape, g.Clients, peak, ours, 100*ours/peak, goodput(Static, 3*peak))
+		t.Logf("%s, %s: %.2f good requests/s at the peak, and %.2f at three times that rate (%.0f %%); plain vLLM %.2f", g.ModelKey, g.Clients, peak, ours, 100*ours/peak, goodput(Static, 3*peak))
 		if ours < 0.7*peak {
 			t.Error("want 70 % of the peak")
 		}

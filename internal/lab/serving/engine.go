@@ -65,7 +65,7 @@ const (
 
 // addEngine creates the process that a command starts.
 func (p *cluster) addEngine(c schedule.SetEngineState) *simEngine {
-	w, m := p.workers[c.Worker], &p.traffic.Models[engineIndex(c.Model)]
+	w, m := p.workers[c.Worker], &p.traffic.Models[parseNumericName(c.EngineName)]
 	cache := &kvCache{
 		memory:     m.Memory,
 		tokens:     cmp.Or(m.Memory.Tokens(c.KVMiB), math.MaxInt32),
@@ -75,12 +75,12 @@ func (p *cluster) addEngine(c schedule.SetEngineState) *simEngine {
 		batcher:  batcher{sim: &p.simulation, cache: cache},
 		startCmd: c,
 		worker:   w,
-		gpus:     w.gpus[c.Device:][:m.devices()],
+		gpus:     w.gpus[c.FirstDevice:][:m.devices()],
 		spec:     m,
 		state:    schedule.Cold,
 		hostMiB:  m.Memory.ProcessMiB() + c.OffloadMiB,
 	}
-	w.engines[c.Model] = e
+	w.engines[c.EngineName] = e
 	p.engines = append(p.engines, e)
 	for _, g := range e.gpus {
 		g.engines = append(g.engines, e)
@@ -108,7 +108,7 @@ func (e *simEngine) asleepGPUMiB() int64 {
 // otherwise.
 func (p *cluster) removeEngine(e *simEngine) {
 	p.pause(e)
-	delete(e.worker.engines, e.startCmd.Model)
+	delete(e.worker.engines, e.startCmd.EngineName)
 	e.transitionSeq = 0
 	p.engines = without(p.engines, e)
 	for _, g := range e.gpus {
@@ -131,8 +131,8 @@ func without[T comparable](list []T, x T) []T {
 // startTransition starts, wakes, sleeps or stops an engine. Reloading an engine with the weights of another model of
 // the same family is not simulated.
 func (p *cluster) startTransition(c schedule.SetEngineState) {
-	times := p.costs.times(&p.traffic.Models[engineIndex(c.Model)])
-	e := p.workers[c.Worker].engines[c.Model]
+	times := p.costs.times(&p.traffic.Models[parseNumericName(c.EngineName)])
+	e := p.workers[c.Worker].engines[c.EngineName]
 	transfer := time.Duration(0) // time to copy the weights over PCIe
 	switch {
 	case e == nil:
@@ -198,7 +198,7 @@ func (p *cluster) checkMemory(e *simEngine) {
 		free = min(inPod, free-e.worker.HostMiB+e.worker.MachineMiB)
 	}
 	for _, g := range e.gpus {
-		left := e.worker.GPUMiB
+		left := e.worker.UsableGPUMiB
 		for _, x := range g.engines {
 			left -= x.gpuMiB
 		}
@@ -221,7 +221,7 @@ func (p *cluster) pause(e *simEngine) {
 	}
 	e.cache.gpu = (prefixCache{})
 	if e.cache.hostTokens == 0 {
-		e.cache.shared = 0
+		e.cache.sharedPrefixTokens = 0
 	}
 	e.backlog = slices.Concat(running, e.backlog)
 	p.shareCompute(e)
@@ -256,17 +256,17 @@ func (p *cluster) handleEvent(x event) {
 func (p *cluster) status(e *simEngine) schedule.EngineObserved {
 	c := e.startCmd
 	return schedule.EngineObserved{
-		Worker:     c.Worker,
-		Model:      c.Model,
-		Device:     c.Device,
-		KVMiB:      c.KVMiB,
-		OffloadMiB: c.OffloadMiB,
-		State:      e.state,
-		Took:       e.transitionEnd.Sub(e.transitionStart),
-		Suspended:  e.state == schedule.Asleep && e.startupLeft > 0,
-		GPUMiB:     e.gpuMiB,
-		HostMiB:    e.hostMiB,
-		Abilities:  schedule.Abilities{Sleeps: e.spec.Memory.Sleeps, Pauses: e.spec.Memory.Sleeps && !p.costs.NoPause},
+		Worker:      c.Worker,
+		EngineName:  c.EngineName,
+		FirstDevice: c.FirstDevice,
+		KVMiB:       c.KVMiB,
+		OffloadMiB:  c.OffloadMiB,
+		State:       e.state,
+		Took:        e.transitionEnd.Sub(e.transitionStart),
+		Suspended:   e.state == schedule.Asleep && e.startupLeft > 0,
+		GPUMiB:      e.gpuMiB,
+		HostMiB:     e.hostMiB,
+		Abilities:   schedule.Abilities{CanSleep: e.spec.Memory.CanSleep, CanSleepMidRequest: e.spec.Memory.CanSleep && !p.costs.NoPause},
 	}
 }
 
@@ -277,7 +277,7 @@ func (p *cluster) advance(e *simEngine) {
 	p.report(e.running)
 	// size and free are in tokens of KV cache. The prefix that all requests share is counted once.
 	size := func(req *request) int { return e.cache.size(req, p.contextLength(req)) }
-	free := e.cache.tokens - e.cache.memory.CacheTokens(e.cache.shared)
+	free := e.cache.tokens - e.cache.memory.CacheTokens(e.cache.sharedPrefixTokens)
 	for _, req := range e.running {
 		free -= size(req)
 	}
@@ -297,13 +297,13 @@ func (p *cluster) advance(e *simEngine) {
 	if p.now >= e.lastPolled.Add(time.Second) {
 		e.lastPolled = p.now
 		usage := schedule.EngineUsage{
-			Worker:  e.worker.ID,
-			Model:   e.startCmd.Model,
-			KV:      1 - float64(free)/float64(e.cache.tokens),
-			Waiting: len(e.backlog),
+			Worker:         e.worker.ID,
+			EngineName:     e.startCmd.EngineName,
+			KVCacheUsage:   1 - float64(free)/float64(e.cache.tokens),
+			QueuedInEngine: len(e.backlog),
 		}
 		if i := slices.Index(e.running, e.prefilling()); i >= 0 { // Requests behind a prefill are still in vLLM's queue.
-			usage.Waiting += len(e.running) - i - 1
+			usage.QueuedInEngine += len(e.running) - i - 1
 		}
 		p.inbox = append(p.inbox, usage)
 	}
@@ -332,8 +332,8 @@ func (p *cluster) admit(e *simEngine) {
 	e.add(p.now, req)
 }
 
-// hold sets whether the gateway buffers a request's tokens from now on.
-func (p *cluster) hold(req *request, hold bool) {
+// setBuffering sets whether the gateway buffers a request's tokens from now on.
+func (p *cluster) setBuffering(req *request, hold bool) {
 	e := req.engine
 	awake := e != nil && e.model != nil
 	if awake {
@@ -405,7 +405,7 @@ func (p *cluster) scheduleNext(e *simEngine) {
 }
 
 // useAdapter returns the time to load an adapter, if it is not loaded. As in the real gateway, an adapter is
-// evicted after cost.AdapterTTL without use, or once cost.LoadedAdapters others have been used more recently.
+// evicted after cost.AdapterTTL without use, or once cost.MaxLoadedAdapters others have been used more recently.
 func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 	if e.adapters == nil {
 		e.adapters = map[int]work.Time{}
@@ -418,7 +418,7 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 		}
 	}
 	e.adapters[adapter] = now
-	if wasLoaded && usedMoreRecently < cost.LoadedAdapters && now.Sub(lastUsed) < cost.AdapterTTL {
+	if wasLoaded && usedMoreRecently < cost.MaxLoadedAdapters && now.Sub(lastUsed) < cost.AdapterTTL {
 		return 0
 	}
 	return adapterLoad

@@ -18,7 +18,7 @@ type kvCache struct {
 	memory             cost.Model
 	tokens, hostTokens int // the capacity on the GPU, and in host memory
 	gpu, host          prefixCache
-	shared             int // tokens of the prefix that all requests have in common, once it is computed
+	sharedPrefixTokens int // tokens of the prefix that all requests have in common, once it is computed
 }
 
 // prefixCache holds the cached history of each conversation. Eviction trims the least recently used history from its
@@ -87,9 +87,9 @@ func (c *kvCache) size(req *request, tokens int) int {
 // in host memory.
 func (c *kvCache) acquire(req *request, context int) time.Duration {
 	// The last token of the context is always computed, because that step produces the next token.
-	onGPU := min(max(c.gpu.take(req.session()), c.shared), context-1)
+	onGPU := min(max(c.gpu.take(req.session()), c.sharedPrefixTokens), context-1)
 	req.cached = min(max(onGPU, c.host.take(req.session())), context-1)
-	c.shared = req.Shared
+	c.sharedPrefixTokens = req.Shared
 	return seconds(float64(c.memory.TokensMiB(c.memory.CacheTokens(req.cached-onGPU))<<20) / hostKVRate)
 }
 

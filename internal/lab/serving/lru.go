@@ -45,19 +45,19 @@ type lruEngine struct {
 }
 
 // LRU serves traffic by least-recently-used swapping. Engines get the memory that gpupool gives to lightly loaded ones.
-func LRU(t *Traffic, gpus int, c Costs, o Objectives) Score {
+func LRU(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 	return runFixedPlacement(t, gpus, c, o, true)
 }
 
 // Static serves traffic with every engine always awake, packed as tightly as their smallest KV caches allow. With a GPU
 // for each model, this is plain vLLM.
-func Static(t *Traffic, gpus int, c Costs, o Objectives) Score {
+func Static(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 	return runFixedPlacement(t, gpus, c, o, false)
 }
 
 // runFixedPlacement simulates a fixed assignment of engines to GPUs, with as many replicas as fit. It tries a
 // load-balanced placement first, then one that relies on swapping (if allowed), and finally first-fit packing.
-func runFixedPlacement(t *Traffic, gpus int, c Costs, o Objectives, allowSwap bool) Score {
+func runFixedPlacement(t *Traffic, gpus int, c ClusterConfig, o Objectives, allowSwap bool) Score {
 	mostReplicated := slices.MaxFunc(t.Models, func(a, b Model) int { return a.MaxReplicas - b.MaxReplicas })
 	for replicas := max(mostReplicated.MaxReplicas, 1); replicas > 0; replicas-- {
 		l := newLRU(t, c, replicas, allowSwap)
@@ -67,11 +67,11 @@ func runFixedPlacement(t *Traffic, gpus int, c Costs, o Objectives, allowSwap bo
 			return l.start(newCluster(t, c, o, l), allowSwap).run()
 		}
 	}
-	return Score{Stopped: true}
+	return Score{EndedEarly: true}
 }
 
 // newLRU sizes the engines, and sorts them with the largest first.
-func newLRU(t *Traffic, c Costs, maxReplicas int, allowSwap bool) *lru {
+func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
 	const (
 		agentLoad = 0.3 // Fraction of time that an agent has a request in flight; otherwise it waits for tools or its user.
 		hotLoad   = 8   // A model with this many requests in flight gets dedicated GPUs.
@@ -103,10 +103,10 @@ func newLRU(t *Traffic, c Costs, maxReplicas int, allowSwap bool) *lru {
 				actualState:  schedule.Cold,
 				evictedState: schedule.Cold,
 				SetEngineState: schedule.SetEngineState{
-					Model:   schedule.EngineName(name, k),
-					State:   schedule.Cold,
-					Devices: m.devices(),
-					KVMiB:   m.Memory.RequiredKVMiB(),
+					EngineName:  schedule.EngineName(name, k),
+					State:       schedule.Cold,
+					DeviceCount: m.devices(),
+					KVMiB:       m.Memory.RequiredKVMiB(),
 				},
 			}
 			if allowSwap && e.load >= hotLoad {
@@ -120,7 +120,7 @@ func newLRU(t *Traffic, c Costs, maxReplicas int, allowSwap bool) *lru {
 		}
 	}
 	slices.SortStableFunc(l.engines, func(a, b *lruEngine) int {
-		return cmp.Or(b.Devices-a.Devices, cmp.Compare(b.GPUMiB, a.GPUMiB), cmp.Compare(b.load, a.load))
+		return cmp.Or(b.DeviceCount-a.DeviceCount, cmp.Compare(b.GPUMiB, a.GPUMiB), cmp.Compare(b.load, a.load))
 	})
 	return l
 }
@@ -132,14 +132,14 @@ func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 	for _, e := range l.engines {
 		bestScore := math.Inf(1)
 		asleepMiB := e.memory.AsleepMiB()
-		for i := 0; i+e.Devices <= gpus; i++ {
+		for i := 0; i+e.DeviceCount <= gpus; i++ {
 			device := i % l.hostGPUs
 			// An engine takes an aligned block of GPUs on one host.
-			if device%e.Devices != 0 || device+e.Devices > l.hostGPUs {
+			if device%e.DeviceCount != 0 || device+e.DeviceCount > l.hostGPUs {
 				continue
 			}
 			score := 0.0 // of the block's busiest GPU; the lowest wins, and infinity means no fit
-			for _, g := range l.gpus[i:][:e.Devices] {
+			for _, g := range l.gpus[i:][:e.DeviceCount] {
 				// Memory counts as load too: a GPU's whole memory weighs as much as 0.3 requests in flight.
 				score = max(score, balance*(g.load+0.3*float64(g.awakeMiB)/float64(l.usableMiB)))
 				allAwakeMiB := g.awakeMiB + e.GPUMiB
@@ -151,9 +151,9 @@ func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 			}
 			if score < bestScore {
 				bestScore = score
-				e.gpus = l.gpus[i:][:e.Devices]
+				e.gpus = l.gpus[i:][:e.DeviceCount]
 				e.Worker = schedule.WorkerID(i/l.hostGPUs + 1)
-				e.Device = device
+				e.FirstDevice = device
 			}
 		}
 		if math.IsInf(bestScore, 1) {
@@ -214,9 +214,9 @@ func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 		leastBusy := slices.MinFunc(all, func(a, b *lruEngine) int {
 			return cmp.Or(a.requests-b.requests, cmp.Compare(a.lastUsed, b.lastUsed))
 		})
-		e = cmp.Or(l.sessions[ev.Affinity], leastBusy)
+		e = cmp.Or(l.sessions[ev.AffinityKey], leastBusy)
 		l.requests[ev.Request] = e
-		l.sessions[ev.Affinity] = e
+		l.sessions[ev.AffinityKey] = e
 		e.requests++
 		e.queue = append(e.queue, ev.Request)
 	case schedule.RequestFinished:
@@ -226,14 +226,14 @@ func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 		e.lastUsed = now
 		delete(l.requests, ev.Request)
 	case schedule.EngineObserved:
-		e = l.engines[slices.IndexFunc(l.engines, func(e *lruEngine) bool { return e.Model == ev.Model })]
+		e = l.engines[slices.IndexFunc(l.engines, func(e *lruEngine) bool { return e.EngineName == ev.EngineName })]
 		e.actualState = ev.State
 	default:
 		return nil
 	}
 	if e.actualState == schedule.Awake && e.State == schedule.Awake {
 		for _, id := range e.queue {
-			l.out = append(l.out, schedule.DispatchRequest{Request: id, Worker: e.Worker, Engine: e.Model})
+			l.out = append(l.out, schedule.DispatchRequest{Request: id, Worker: e.Worker, Engine: e.EngineName})
 		}
 		e.queue = nil
 	}

@@ -13,31 +13,31 @@ type Objectives struct {
 	TTFT, ITL time.Duration
 	WarmUp    time.Duration // requests in this initial period count for attainment, but not for the share of good requests
 
-	// AttainmentGoal is the target SLO attainment (see meter). GoodGoal is the target share of good requests: those
+	// AttainmentGoal is the target SLO attainment (see meter). GoodputGoal is the target share of good requests: those
 	// answered in full within the SLOs. A run ends early once it can reach neither. Zero disables a goal; with both
 	// disabled the run always completes.
-	AttainmentGoal, GoodGoal float64
+	AttainmentGoal, GoodputGoal float64
 
 	Cancelled func() error // ends a run early; may be nil
 }
 
 // Score summarises a run from the clients' point of view.
 type Score struct {
-	Attainment        float64 // mean over requests; see meter
-	TTFTP50           float64 // seconds
-	TTFTP95           float64
-	TTFTP99           float64
-	ITLP99            float64 // inter-token latency, in seconds
-	Switches          int
-	Requests          int
-	Windows           []float64              // attainment per ten minutes of arrivals, worst first
-	Overcommits       int                    // moments at which a GPU or a host would have been out of memory
-	Failed            int                    // requests that were rejected or aborted, including during the warm-up
-	Clients           slo.Summary            // client-side SLO summary of the requests after the warm-up
-	RecomputedHistory float64                // fraction of conversation history that was prefilled again
-	ByModel           map[string]slo.Summary // the same summary as Clients, for each Model.Name
-	HostMiB           int64                  // peak on the fullest host, excluding offloaded prefix caches
-	Stopped           bool                   // the run ended early, so the figures are partial
+	Attainment              float64 // mean over requests; see meter
+	TTFTP50                 float64 // seconds
+	TTFTP95                 float64
+	TTFTP99                 float64
+	ITLP99                  float64 // inter-token latency, in seconds
+	Switches                int
+	Requests                int
+	SortedWindowAttainments []float64              // attainment per ten minutes of arrivals, worst first
+	Overcommits             int                    // moments at which a GPU or a host would have been out of memory
+	Failed                  int                    // requests that were rejected or aborted, including during the warm-up
+	ClientSLO               slo.Summary            // client-side SLO summary of the requests after the warm-up
+	RecomputedHistory       float64                // fraction of conversation history that was prefilled again
+	ByModel                 map[string]slo.Summary // the same summary as Clients, for each Model.Name
+	HostMiB                 int64                  // peak on the fullest host, excluding offloaded prefix caches
+	EndedEarly              bool                   // the run ended early, so the figures are partial
 }
 
 // meter computes one request's SLO attainment as Aegaeon defines it (SOSP '25). The client reads one token per
@@ -105,17 +105,17 @@ func (m *meter) attained() float64 {
 
 // scoreboard accumulates the results of all requests.
 type scoreboard struct {
-	ttfts         []time.Duration
-	gaps          []int // histogram of inter-token latency, by millisecond
-	gapCount      int
-	byModel       map[string]*slo.Tally // by Model.Name
-	attainmentSum float64
-	recorded      int
-	switches      int
-	sloTally      slo.Tally
-	bad           int // requests in sloTally that failed or missed an SLO
-	failed        int
-	windows       []window // by arrival time
+	ttfts             []time.Duration
+	gaps              []int // histogram of inter-token latency, by millisecond
+	gapCount          int
+	byModel           map[string]*slo.Tally // by Model.Name
+	attainmentSum     float64
+	recorded          int
+	switches          int
+	sloTally          slo.Tally
+	failedOrMissedSLO int // requests in sloTally that failed or missed an SLO
+	failed            int
+	windows           []window // by arrival time
 }
 
 // window sums the attainment of the requests that arrived in one windowLength.
@@ -144,14 +144,14 @@ func (b *scoreboard) score() Score {
 		Switches:   b.switches,
 		Requests:   b.recorded,
 		Failed:     b.failed,
-		Clients:    b.sloTally.Summary(),
+		ClientSLO:  b.sloTally.Summary(),
 	}
 	for _, w := range b.windows {
 		if w.n > 0 {
-			s.Windows = append(s.Windows, w.sum/float64(w.n))
+			s.SortedWindowAttainments = append(s.SortedWindowAttainments, w.sum/float64(w.n))
 		}
 	}
-	slices.Sort(s.Windows)
+	slices.Sort(s.SortedWindowAttainments)
 	slices.Sort(b.ttfts)
 	if n := len(b.ttfts); n > 0 {
 		s.TTFTP50 = b.ttfts[(n-1)/2].Seconds()

@@ -90,7 +90,7 @@ type poolEvent struct {
 
 // Overnight simulates serving and training in one pool. Serving has a guaranteed quota of all GPUs, and releases
 // the ones that it does not need. Training borrows them until it is preempted.
-func Overnight(t *Traffic, c Costs, o Objectives) (*OvernightResult, error) {
+func Overnight(t *Traffic, c ClusterConfig, o Objectives) (*OvernightResult, error) {
 	l := &sharedPool{
 		writer:      loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}),
 		tasks:       map[work.TaskID]*poolTask{},
@@ -102,20 +102,20 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*OvernightResult, error) {
 	hosts, _ := fake.ParseHosts("2x8xH100-80GB") // nightGPUs in total
 	evs := []engine.Event{
 		engine.SetPools{Pools: []work.Pool{{Name: "all", Mode: work.Static}}},
-		engine.Inventory{Driver: "fake", Hosts: hosts},
+		engine.Inventory{Site: "fake", Hosts: hosts},
 		engine.SetTenant{Tenant: work.Tenant{Name: "endpoint", GuaranteeGPUs: nightGPUs}},
 		engine.SetTenant{Tenant: work.Tenant{Name: "research"}},
 	}
 	// Queue about twice as much training as the pool can finish, so that the backlog never runs out.
 	for range 2 * nightGPUs * int(nightLength/trainingDuration) {
 		evs = append(evs, engine.Submit{Spec: work.Spec{
-			Tenant:     "research",
-			Pool:       "all",
-			Class:      work.Training,
-			Command:    []string{"train"},
-			Request:    work.Request{GPUs: 1},
-			Checkpoint: time.Minute,
-			Grace:      time.Minute,
+			Tenant:             "research",
+			Pool:               "all",
+			Class:              work.Training,
+			Command:            []string{"train"},
+			Request:            work.Request{GPUs: 1},
+			CheckpointInterval: time.Minute,
+			Grace:              time.Minute,
 		}})
 	}
 	l.apply(epoch, evs...)
@@ -235,11 +235,11 @@ func (p *sharedPool) execute(now work.Time, c work.Command) {
 	id := c.Owner.Task
 	x := p.tasks[id]
 	switch c.Action {
-	case work.Carve, work.Free: // create or destroy the task's GPU slices
+	case work.CreateSlices, work.Free: // create or destroy the task's GPU slices
 		if c.Action == work.Free && x != nil && x.owner == c.Owner { // A training task has completed.
 			p.removeTask(now, id)
 		}
-		p.scheduleEvent(now, time.Second, engine.Done(c, nil))
+		p.scheduleEvent(now, time.Second, engine.SuccessEvent(c, nil))
 	case work.Start:
 		p.accountGPUTime(now)
 		if x == nil {
@@ -251,7 +251,7 @@ func (p *sharedPool) execute(now work.Time, c work.Command) {
 		}
 		x.owner = c.Owner
 		x.running = true
-		p.scheduleEvent(now, 0, engine.Done(c, nil))
+		p.scheduleEvent(now, 0, engine.SuccessEvent(c, nil))
 		if x.worker {
 			p.serving.joinWorker(id, c.Host, 1)
 		}

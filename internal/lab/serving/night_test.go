@@ -12,7 +12,7 @@ import (
 func TestOvernight(t *testing.T) {
 	hosttest.Long(t)
 	o := Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond}
-	c := Costs{Switch: 1758 * time.Millisecond, HostMiB: 2 << 20}
+	c := ClusterConfig{Switch: 1758 * time.Millisecond, HostMiB: 2 << 20}
 	n, err := Overnight(OvernightTraffic(1, 60, 0.037), c, o)
 	if err != nil {
 		t.Fatal(err)

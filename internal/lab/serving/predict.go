@@ -28,7 +28,7 @@ func MeasuredModel(name string, o Objectives, prefill time.Duration, promptToken
 func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	const kvMiB = 256 // Arbitrary: the server reports the KV cache in tokens, and KVBytesPerToken is scaled to match.
 	byName := map[string]int{}
-	costs := Costs{NoPause: true} // It is cleared below if any real engine can pause its requests to sleep.
+	costs := ClusterConfig{NoPause: true} // It is cleared below if any real engine can pause its requests to sleep.
 	for i, m := range t.Models {
 		byName[m.Name] = i
 	}
@@ -42,12 +42,12 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 			}
 			m := &t.Models[i]
 			m.Memory = cost.Model{
-				Sizable:  true,
-				Sleeps:   true,
-				Devices:  cmp.Or(e.Devices, len(worker.Devices), 1),
-				LimitMiB: cmp.Or(e.AwakeMiB, worker.CapacityMiB*2/3), // If its size is unknown, assume that only one fits.
+				CanSetKVSize:     true,
+				CanSleep:         true,
+				Devices:          cmp.Or(e.Devices, len(worker.Devices), 1),
+				DeclaredLimitMiB: cmp.Or(e.AwakeMiB, worker.CapacityMiB*2/3), // If its size is unknown, assume that only one fits.
 			}
-			m.Memory.MeasuredMiB = max(m.Memory.LimitMiB-kvMiB, 1)
+			m.Memory.MeasuredMiB = max(m.Memory.DeclaredLimitMiB-kvMiB, 1)
 			m.Memory.KVBytesPerToken = max(int64(m.devices()*kvMiB<<20/cmp.Or(e.KVTokens, 1<<30)), 1) // unknown counts as unlimited
 			m.asleepGPUMiB = max(e.AsleepMiB, 1)
 			m.times = &cost.Times{
@@ -57,11 +57,11 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 				Wake:       seconds(e.WakeS),
 			}
 			command := schedule.SetEngineState{
-				Worker:     schedule.WorkerID(workerIndex + 1),
-				Model:      schedule.EngineName(engineName(i), len(engines[workerIndex])),
-				Device:     e.Device,
-				KVMiB:      kvMiB,
-				OffloadMiB: e.OffloadMiB,
+				Worker:      schedule.WorkerID(workerIndex + 1),
+				EngineName:  schedule.EngineName(engineName(i), len(engines[workerIndex])),
+				FirstDevice: e.Device,
+				KVMiB:       kvMiB,
+				OffloadMiB:  e.OffloadMiB,
 			}
 			engines[workerIndex] = append(engines[workerIndex], command)
 			costs.NoPause = costs.NoPause && !e.Pauses
@@ -79,7 +79,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 		w := p.addWorker(schedule.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
 		w.HostMiB = worker.HostCapacityMiB
 		w.DeviceMiB = worker.CapacityMiB
-		w.GPUMiB = worker.CapacityMiB
+		w.UsableGPUMiB = worker.CapacityMiB
 		for _, command := range engines[workerIndex] {
 			w.Engines = append(w.Engines, p.addSleepingEngine(command))
 		}

@@ -25,7 +25,7 @@ type quotaProvider struct {
 const grantTime = time.Second
 
 // newQuotaCluster returns a cluster that begins without workers.
-func newQuotaCluster(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *cluster {
+func newQuotaCluster(t *Traffic, gpus int, c ClusterConfig, o Objectives, s scheduler) *cluster {
 	q := &quotaProvider{cluster: newCluster(t, c, o, s)}
 	for ; gpus > 0; gpus -= c.hostGPUs() {
 		q.free = append(q.free, min(gpus, c.hostGPUs()))
@@ -37,7 +37,7 @@ func newQuotaCluster(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *
 func (q *quotaProvider) next() work.Time { return q.nextAt }
 
 func (q *quotaProvider) setDemand(n schedule.SetDesiredWorkers) {
-	q.desired[engineIndex(n.Class)] = n.Workers // a class name is its workers' GPU count; engineIndex only parses the number
+	q.desired[parseNumericName(n.Class)] = n.Workers // a class name is its workers' GPU count; parseNumericName only parses the number
 	q.nextAt = earliest(q.nextAt, q.now.Add(grantTime))
 }
 
@@ -51,7 +51,7 @@ func (q *quotaProvider) advanceTo(now work.Time) {
 	q.nextAt = 0
 	for ; len(q.released) > 0; q.released = q.released[1:] {
 		w := q.workers[q.released[0]]
-		q.free[engineIndex(w.Host)] += w.Devices // a host's name is its index
+		q.free[parseNumericName(w.Host)] += w.Devices // a host's name is its index
 		q.removeWorker(w.ID)
 	}
 	missing := q.desired          // a copy, since it is an array

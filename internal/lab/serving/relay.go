@@ -73,6 +73,6 @@ func (sim *simulation) recordSLO(req *request, complete bool) {
 	sim.byModel[modelName].Add(&req.client.Stream, complete)
 	sim.sloTally.Add(&req.client.Stream, complete)
 	if !complete || !req.client.Good() {
-		sim.bad++
+		sim.failedOrMissedSLO++
 	}
 }

@@ -22,16 +22,16 @@ type requestLevelGPU struct {
 }
 
 // BetweenRequests serves traffic with request-level switching, as ServerlessLLM does.
-func BetweenRequests(t *Traffic, gpus int, c Costs, o Objectives) Score {
+func BetweenRequests(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 	return runRequestLevel(t, gpus, c, o, false)
 }
 
 // Dedicated serves traffic with one GPU per model.
 func Dedicated(t *Traffic, o Objectives) Score {
-	return runRequestLevel(t, len(t.Models), Costs{}, o, true)
+	return runRequestLevel(t, len(t.Models), ClusterConfig{}, o, true)
 }
 
-func runRequestLevel(t *Traffic, gpus int, c Costs, o Objectives, dedicated bool) Score {
+func runRequestLevel(t *Traffic, gpus int, c ClusterConfig, o Objectives, dedicated bool) Score {
 	p := &requestLevel{simulation: newSimulation(t, c, o)}
 	var batchers []*batcher
 	for i := range gpus {

@@ -1,21 +1,21 @@
 package serving
 
 // Policy simulates serving traffic on a given number of GPUs.
-type Policy func(*Traffic, int, Costs, Objectives) Score
+type Policy func(*Traffic, int, ClusterConfig, Objectives) Score
 
 // Search finds the fewest GPUs, at least minGPUs, on which a run completes and satisfies meetsGoal. If no number does,
 // it returns Traffic.DedicatedGPUs and the score on that many.
 type Search func(guess, minGPUs int, meetsGoal func(Score) bool) (int, Score)
 
 // NewSearch returns a Search for a policy, which caches its runs across calls.
-func NewSearch(p Policy, t *Traffic, c Costs, objectives Objectives) Search {
+func NewSearch(p Policy, t *Traffic, c ClusterConfig, objectives Objectives) Search {
 	cache := map[int]Score{}
 	return func(guess, minGPUs int, meetsGoal func(Score) bool) (int, Score) {
 		try := func(n int) bool {
 			if _, ok := cache[n]; !ok {
 				cache[n] = p(t, n, c, objectives)
 			}
-			return !cache[n].Stopped && meetsGoal(cache[n])
+			return !cache[n].EndedEarly && meetsGoal(cache[n])
 		}
 		n := FewestGPUs(guess, minGPUs, t.DedicatedGPUs(), try)
 		try(n) // FewestGPUs may return the maximum without running it.

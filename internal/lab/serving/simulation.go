@@ -33,7 +33,7 @@ type request struct {
 // simulation is the policy-independent state of a run: clock, arrivals and results.
 type simulation struct {
 	scoreboard
-	costs          Costs
+	costs          ClusterConfig
 	events         eventQueue
 	now            work.Time
 	traffic        *Traffic
@@ -47,7 +47,7 @@ type simulation struct {
 	aborted        bool // the run ended early
 }
 
-func newSimulation(t *Traffic, c Costs, o Objectives) simulation {
+func newSimulation(t *Traffic, c ClusterConfig, o Objectives) simulation {
 	warmUpRequests := sort.Search(len(t.Requests), func(i int) bool { return t.Requests[i].At >= t.From+o.WarmUp })
 	return simulation{
 		scoreboard:     scoreboard{byModel: map[string]*slo.Tally{}},
@@ -119,8 +119,8 @@ func (sim *simulation) takeArrival(now work.Time) *request {
 		sim.sent++
 	}
 	m := &sim.traffic.Models[req.Model]
-	req.client.TTFT = cmp.Or(m.ttft, sim.objectives.TTFT)
-	req.client.ITL = cmp.Or(m.itl, sim.objectives.ITL)
+	req.client.TTFTLimit = cmp.Or(m.ttft, sim.objectives.TTFT)
+	req.client.ITLLimit = cmp.Or(m.itl, sim.objectives.ITL)
 	sim.requests = append(sim.requests, req)
 	return req
 }
@@ -131,10 +131,10 @@ func (sim *simulation) shouldContinue(at work.Time) bool {
 	n := len(sim.traffic.Requests)
 	o := sim.objectives
 	// A goal is within reach while the shortfall so far is no more than the whole run may have. For example, a
-	// GoodGoal of 0.95 allows 50 of 1,000 requests to fail or miss an SLO. A goal of 0 is disabled.
+	// GoodputGoal of 0.95 allows 50 of 1,000 requests to fail or miss an SLO. A goal of 0 is disabled.
 	canMeetAttainment := o.AttainmentGoal > 0 && float64(sim.scoreboard.recorded)-sim.attainmentSum <= (1-o.AttainmentGoal)*float64(n)
-	canMeetGoodGoal := o.GoodGoal > 0 && float64(sim.bad) <= (1-o.GoodGoal)*float64(sim.scoredRequests)
-	missedAllGoals := o.AttainmentGoal+o.GoodGoal > 0 && !canMeetAttainment && !canMeetGoodGoal
+	canMeetGoodGoal := o.GoodputGoal > 0 && float64(sim.failedOrMissedSLO) <= (1-o.GoodputGoal)*float64(sim.scoredRequests)
+	missedAllGoals := o.AttainmentGoal+o.GoodputGoal > 0 && !canMeetAttainment && !canMeetGoodGoal
 	sim.aborted = missedAllGoals ||
 		// A run without a fixed end gets an hour to finish its last requests.
 		sim.traffic.Until == 0 && at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.FollowUpsUntil)+time.Hour)
@@ -151,7 +151,7 @@ func (sim *simulation) shouldContinue(at work.Time) bool {
 func (sim *simulation) result(batchers []*batcher) Score {
 	if sim.unfinished == 0 || sim.aborted {
 		s := sim.score()
-		s.Stopped = sim.aborted
+		s.EndedEarly = sim.aborted
 		return s
 	}
 	end := epoch.Add(sim.traffic.Until)

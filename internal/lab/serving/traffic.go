@@ -63,8 +63,8 @@ type Traffic struct {
 
 // The load and the goal of the main model-serving benchmark.
 const (
-	Rate     = 0.037 // requests per second per model, as in Aegaeon's evaluation
-	GoodGoal = 0.95  // target share of good requests: those answered in full within the latency SLOs
+	DefaultRatePerModel = 0.037 // requests per second per model, as in Aegaeon's evaluation
+	GoodputGoal         = 0.95  // target share of good requests: those answered in full within the latency SLOs
 )
 
 // leadIn is how long before the first request the endpoint was started.
@@ -87,9 +87,9 @@ func profile(i int) Model {
 			WeightsMiB:      weightsMiB,
 			KVBytesPerToken: kvKiB << 10,
 			ContextTokens:   context,
-			Sizable:         true,
-			Sleeps:          true,
-			Offloads:        true,
+			CanSetKVSize:    true,
+			CanSleep:        true,
+			CanOffloadKV:    true,
 		}
 	}
 	return [...]Model{

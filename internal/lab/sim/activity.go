@@ -111,7 +111,7 @@ func (s *simulation) trackActivity(now work.Time, id work.TaskID, x *workload.Ta
 
 func (s *simulation) scheduleNextRequest(now work.Time, act *activity) {
 	if act.arrived < len(act.trace.Requests) {
-		at := max(epoch.Add(act.trace.Requests[act.arrived].At), now)
+		at := max(simStart.Add(act.trace.Requests[act.arrived].At), now)
 		s.events.add(now, at.Sub(now), requestArrived, work.Owner{Task: act.task})
 	}
 }
@@ -133,7 +133,7 @@ func (s *simulation) startActivity(now work.Time, o work.Owner) bool {
 		act.state = loading
 		act.sampledAt = now
 		act.phase = -1
-		s.events.add(now, act.trace.Load+s.restoreTime(o.Task), loaded, act.eventOwner())
+		s.events.add(now, act.trace.LoadTime+s.restoreTime(o.Task), loaded, act.eventOwner())
 	}
 	if len(act.trace.Requests) == 0 {
 		return false
@@ -243,13 +243,13 @@ func (s *simulation) serve(now work.Time, act *activity, evs *eventBatch) {
 	for len(act.inFlight) < concurrency && act.next < act.arrived {
 		r := act.trace.Requests[act.next]
 		act.next++
-		act.inFlight = append(act.inFlight, request{arrival: epoch.Add(r.At), end: now.Add(r.Duration), serviceTime: r.Duration})
+		act.inFlight = append(act.inFlight, request{arrival: simStart.Add(r.At), end: now.Add(r.Duration), serviceTime: r.Duration})
 		s.events.add(now, r.Duration, requestServed, act.eventOwner())
-		s.rec.usage.recordStart(now.Sub(epoch.Add(r.At)))
+		s.rec.usage.recordStart(now.Sub(simStart.Add(r.At)))
 	}
 	// Utilisation is 1 while any request is in flight, and otherwise 0. reportUsage sends the engine the value since
 	// the last sample, and setBusy gives the recorder the value from now on.
-	wasBusy := s.rec.rows[act.task-1].busy > 0
+	wasBusy := s.rec.rows[act.task-1].utilisation > 0
 	switch {
 	case len(act.inFlight) > 0 && !wasBusy:
 		// Drop the preceding idle period: reporting it now could park the task just as it gets work.
@@ -275,7 +275,7 @@ func (s *simulation) nextPhase(now work.Time, act *activity, evs *eventBatch) {
 	}
 	p.advance(now)
 	if act.phase >= 0 {
-		s.reportUsage(now, act, s.rec.rows[act.task-1].busy, evs)
+		s.reportUsage(now, act, s.rec.rows[act.task-1].utilisation, evs)
 	}
 	act.phase = (act.phase + 1) % len(act.trace.Phases)
 	p.phaseRemaining = max(act.trace.Phases[act.phase].For, time.Second)
@@ -292,7 +292,7 @@ func (s *simulation) freeze(now work.Time, act *activity, to processState) {
 			act.inFlight[i].remaining = max(0, act.inFlight[i].end.Sub(now))
 		}
 	}
-	if s.rec.rows[act.task-1].busy > 0 {
+	if s.rec.rows[act.task-1].utilisation > 0 {
 		s.rec.setBusy(now, act.task, 0)
 	}
 	act.state = to
@@ -363,7 +363,7 @@ func (s *simulation) onLifetimeEnd(now work.Time, act *activity, evs *eventBatch
 // recordUnstartedRequests records the wait so far of each request that never started.
 func (s *simulation) recordUnstartedRequests(now work.Time, act *activity) {
 	for ; act.next < act.arrived; act.next++ {
-		s.rec.usage.recordWait(now.Sub(epoch.Add(act.trace.Requests[act.next].At)))
+		s.rec.usage.recordWait(now.Sub(simStart.Add(act.trace.Requests[act.next].At)))
 	}
 }
 

@@ -24,12 +24,12 @@ func TestMarketActivity(t *testing.T) {
 	}{{work.Static, "2x8xH100-80GB"}, {work.Dynamic, "4xH100-80GB"}} {
 		s := Setup{Trace: x, Hosts: hosts(t, c.shape)}
 		o, again := run(t, s, c.mode), run(t, s, c.mode)
-		if o.Column != again.Column {
+		if o.PolicyResult != again.PolicyResult {
 			t.Errorf("%s: the same seed gave different results", c.mode)
 		}
 		// Every request of the trace arrives, but some may never start.
-		if o.Requests != want || o.RequestsStarted > want || o.Finished != len(x.Tasks) || o.Idle < 0 || o.Idle > 1 {
-			t.Errorf("%s: %d requests in the trace, got %+v", c.mode, want, o.Column)
+		if o.Requests != want || o.RequestsStarted > want || o.Finished != len(x.Tasks) || o.IdleOfAllocated < 0 || o.IdleOfAllocated > 1 {
+			t.Errorf("%s: %d requests in the trace, got %+v", c.mode, want, o.PolicyResult)
 		}
 		if parked := o.Moves > 0; parked != (c.mode == work.Dynamic) {
 			t.Errorf("%s: %d moves", c.mode, o.Moves)
@@ -41,12 +41,12 @@ func TestMarketActivity(t *testing.T) {
 func TestSingleRequest(t *testing.T) {
 	x := task(0, 100, 1, 0)
 	x.Class = workload.Inference
-	x.Load = 10 * time.Second
+	x.LoadTime = 10 * time.Second
 	x.UsedMiB = 1
 	x.Requests = []workload.Request{{At: 5 * time.Second, Duration: 20 * time.Second}}
 	o := run(t, setup(t, "1xH100-80GB", x), work.Static)
-	near(t, "wait", o.RequestMean, 5)
+	near(t, "wait", o.RequestWaitMean, 5)
 	near(t, "slowdown", o.RequestSlowdownP95, 1.25)
-	near(t, "idle", o.Idle, 0.8)
-	near(t, "within", o.Within10s, 1)
+	near(t, "idle", o.IdleOfAllocated, 0.8)
+	near(t, "within", o.StartedWithin10s, 1)
 }

@@ -12,17 +12,17 @@ import (
 
 // Comparison is the result of replaying one trace with static and with pooled allocation on the same cluster.
 type Comparison struct {
-	Trace         string   `json:"trace"`
-	Synthetic     string   `json:"synthetic,omitempty"` // describes the generated parts of the trace
-	Seed          uint64   `json:"seed"`
-	Cluster       string   `json:"cluster"`
-	VirtualS      float64  `json:"virtual_s"`       // the longer of the two runs
-	WallS         float64  `json:"wall_s"`          // both runs together
-	DecisionsPerS float64  `json:"decisions_per_s"` // over both runs, by wall time
-	Static        Column   `json:"static"`
-	Pooled        Column   `json:"pooled"`
-	Saved         Saved    `json:"saved"` // from the pooled run's usage accounting
-	Notes         []string `json:"notes,omitempty"`
+	Trace         string       `json:"trace"`
+	Synthetic     string       `json:"synthetic,omitempty"` // describes the generated parts of the trace
+	Seed          uint64       `json:"seed"`
+	Cluster       string       `json:"cluster"`
+	VirtualS      float64      `json:"virtual_s"`       // the longer of the two runs
+	WallS         float64      `json:"wall_s"`          // both runs together
+	DecisionsPerS float64      `json:"decisions_per_s"` // over both runs, by wall time
+	Static        PolicyResult `json:"static"`
+	Pooled        PolicyResult `json:"pooled"`
+	Savings       Savings      `json:"saved"` // from the pooled run's usage accounting
+	Notes         []string     `json:"notes,omitempty"`
 
 	static, pooled *Outcome
 }
@@ -46,11 +46,11 @@ func Compare(ctx context.Context, s Setup, cluster string) (*Comparison, error) 
 		Synthetic: s.Trace.Synthetic,
 		Seed:      s.Seed,
 		Cluster:   cluster,
-		VirtualS:  max(static.Virtual, pooled.Virtual).Seconds(),
+		VirtualS:  max(static.SimulatedTime, pooled.SimulatedTime).Seconds(),
 		WallS:     time.Since(began).Seconds(),
-		Static:    static.Column,
-		Pooled:    pooled.Column,
-		Saved:     pooled.Saved,
+		Static:    static.PolicyResult,
+		Pooled:    pooled.PolicyResult,
+		Savings:   pooled.Savings,
 		Notes:     notes(s),
 		static:    static,
 		pooled:    pooled,

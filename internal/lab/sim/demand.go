@@ -100,7 +100,7 @@ func requestedMilli(r work.Request, memMiB int64) int64 {
 	if memberMilli == 0 && r.GPUMemMiB > 0 && memMiB > 0 {
 		memberMilli = min((r.GPUMemMiB*1000+memMiB-1)/memMiB, 1000)
 	}
-	return memberMilli * int64(r.Count())
+	return memberMilli * int64(r.MemberCount())
 }
 
 // GPUSeconds returns the total GPU time that a trace requests. A memory-only request counts as its fraction of the

@@ -27,7 +27,7 @@ type timedEvent struct {
 type eventKind uint8
 
 const (
-	carved eventKind = iota // the GPU slices were created
+	slicesCreated eventKind = iota // the GPU slices were created
 	started
 	exited  // the process succeeded
 	stopped // the process exited on a stop signal

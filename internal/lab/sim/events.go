@@ -8,18 +8,18 @@ import (
 // eventBatch holds the engine events of one instant. The engine retains no event, so the buffers are reused.
 // Boxing each event would account for a quarter of a run's garbage.
 type eventBatch struct {
-	list   []engine.Event
-	submit []engine.Submit
-	carve  []engine.CarveDone
-	start  []engine.StartDone
-	exit   []engine.ProcessExited
-	free   []engine.FreeDone
+	list          []engine.Event
+	submit        []engine.Submit
+	slicesCreated []engine.CreateSlicesDone
+	start         []engine.StartDone
+	exit          []engine.ProcessExited
+	free          []engine.FreeDone
 }
 
 func (e *eventBatch) clear() {
 	e.list = e.list[:0]
 	e.submit = e.submit[:0]
-	e.carve = e.carve[:0]
+	e.slicesCreated = e.slicesCreated[:0]
 	e.start = e.start[:0]
 	e.exit = e.exit[:0]
 	e.free = e.free[:0]
@@ -40,8 +40,8 @@ func addEvent[E any, P interface {
 // addReport adds the engine event with which a driver would report the given kind of completion.
 func (e *eventBatch) addReport(kind eventKind, o work.Owner) {
 	switch kind {
-	case carved:
-		addEvent(e, &e.carve, engine.CarveDone{Owner: o})
+	case slicesCreated:
+		addEvent(e, &e.slicesCreated, engine.CreateSlicesDone{Owner: o})
 	case started:
 		addEvent(e, &e.start, engine.StartDone{Owner: o})
 	case exited:

@@ -13,22 +13,22 @@ import (
 // targets are the queue waits of static allocation on the given cluster. Saving compares the smallest cluster of each
 // kind that meets those targets, so an oversized cluster does not inflate it.
 type Plan struct {
-	Trace         string   `json:"trace"`
-	Synthetic     string   `json:"synthetic,omitempty"`
-	Seed          uint64   `json:"seed"`
-	Cluster       string   `json:"cluster"`
-	GPUsInCluster int      `json:"gpus_cluster"`     // the given cluster
-	GPUsStatic    int      `json:"gpus_static"`      // the fewest that meet the wait targets when static
-	GPUsPooled    int      `json:"gpus_pooled"`      // the fewest that meet them when pooled
-	LowerBound    int      `json:"gpus_lower_bound"` // for any scheduler
-	Saving        float64  `json:"saving"`           // 1 - pooled/static
-	WaitMean      float64  `json:"wait_mean_s"`      // the wait targets
-	WaitP99       float64  `json:"wait_p99_s"`
-	Runs          int      `json:"runs"` // simulations run
-	WallS         float64  `json:"wall_s"`
-	Static        Column   `json:"static"` // on gpus_static
-	Pooled        Column   `json:"pooled"` // on gpus_pooled
-	Notes         []string `json:"notes,omitempty"`
+	Trace         string       `json:"trace"`
+	Synthetic     string       `json:"synthetic,omitempty"`
+	Seed          uint64       `json:"seed"`
+	Cluster       string       `json:"cluster"`
+	GPUsInCluster int          `json:"gpus_cluster"`     // the given cluster
+	GPUsStatic    int          `json:"gpus_static"`      // the fewest that meet the wait targets when static
+	GPUsPooled    int          `json:"gpus_pooled"`      // the fewest that meet them when pooled
+	LowerBound    int          `json:"gpus_lower_bound"` // for any scheduler
+	Saving        float64      `json:"saving"`           // 1 - pooled/static
+	WaitMean      float64      `json:"wait_mean_s"`      // the wait targets
+	WaitP99       float64      `json:"wait_p99_s"`
+	Runs          int          `json:"runs"` // simulations run
+	WallS         float64      `json:"wall_s"`
+	Static        PolicyResult `json:"static"` // on gpus_static
+	Pooled        PolicyResult `json:"pooled"` // on gpus_pooled
+	Notes         []string     `json:"notes,omitempty"`
 }
 
 // Page renders the plan.
@@ -39,7 +39,7 @@ func (p *Plan) Page(bool) htmlreport.Page {
 	}
 	out.Intro = append(out.Intro, fmt.Sprintf("wait targets: mean %s, 99th percentile %s (static on all %d GPUs)",
 		Seconds(p.WaitMean), Seconds(p.WaitP99), p.GPUsInCluster))
-	row := func(name string, gpus int, c Column) []string {
+	row := func(name string, gpus int, c PolicyResult) []string {
 		return []string{name, fmt.Sprint(gpus), fmt.Sprintf("%.1f", c.GPUsMean), htmlreport.Percent(c.IdleFraction)}
 	}
 	out.Sections = []htmlreport.Section{{
@@ -113,8 +113,8 @@ func MakePlan(ctx context.Context, s Setup, cluster string, report func(string))
 		WaitP99:       target.WaitP99,
 		Runs:          p.runs,
 		WallS:         time.Since(began).Seconds(),
-		Static:        staticOutcome.Column,
-		Pooled:        pooledOutcome.Column,
+		Static:        staticOutcome.PolicyResult,
+		Pooled:        pooledOutcome.PolicyResult,
 		Notes:         notes(s),
 	}
 	return plan, nil
@@ -171,6 +171,6 @@ func (p *planner) meetsTarget(ctx context.Context, mode work.PoolMode, hosts int
 		return nil, false, err
 	}
 	p.runs++
-	return o, !o.Stopped && o.Finished >= p.target.Finished &&
+	return o, !o.Aborted && o.Finished >= p.target.Finished &&
 		o.WaitMean <= p.target.WaitMean*(1+1e-9) && o.WaitP99 <= p.target.WaitP99, nil
 }

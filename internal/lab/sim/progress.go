@@ -28,7 +28,7 @@ type taskProgress struct {
 	rate           float64       // work per unit of time; 1 = full speed
 	remaining      time.Duration // work until the task ends
 	phaseRemaining time.Duration // work until the phase ends
-	load           time.Duration // this process's start-up work; repeated after each restart
+	startupWork    time.Duration // this process's start-up work; repeated after each restart
 	done           time.Duration // work done by this process
 	checkpointed   time.Duration // work saved by earlier processes
 	updatedAt      work.Time
@@ -47,7 +47,7 @@ type gpuSlot struct {
 
 // loadTime returns a task's start-up time, which is part of its duration.
 func (s *simulation) loadTime(id work.TaskID) time.Duration {
-	return min(s.traceTask(id).Load, s.duration(id))
+	return min(s.traceTask(id).LoadTime, s.duration(id))
 }
 
 // restoreTime returns the extra time to read a task's checkpoint, assumed equal to the time to write it.
@@ -88,7 +88,7 @@ func (s *simulation) startProgress(now work.Time, o work.Owner) bool {
 	p.gpus = float64(s.rec.rows[o.Task-1].requestedMilli) / 1000
 	p.gpusPerSlot = p.gpus / float64(max(len(slots), 1))
 	restore := s.restoreTime(o.Task)
-	p.load = s.loadTime(o.Task) + restore
+	p.startupWork = s.loadTime(o.Task) + restore
 	p.remaining = s.duration(o.Task) - p.checkpointed + restore
 	p.phaseRemaining = 0
 	p.done = 0
@@ -296,11 +296,11 @@ func (s *simulation) checkpointOnStop(now work.Time, o work.Owner, grace time.Du
 		return stopTime
 	}
 	p.advance(now)
-	progress := max(0, p.done-p.load)
+	progress := max(0, p.done-p.startupWork)
 	switch {
 	case savesAll: // No work is lost.
-	case spec.Checkpoint > 0:
-		progress -= progress % spec.Checkpoint
+	case spec.CheckpointInterval > 0:
+		progress -= progress % spec.CheckpointInterval
 	default:
 		progress = 0
 	}

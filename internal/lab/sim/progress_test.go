@@ -25,7 +25,7 @@ func simulationWithSlots(t *testing.T, tasks ...taskProgress) (*simulation, []*t
 		p.members = 1
 		p.active = true
 		p.rate = 1
-		p.updatedAt = epoch
+		p.updatedAt = simStart
 		s.rec.rows = append(s.rec.rows, taskRow{requestedMilli: 1000})
 		s.traceIndex = append(s.traceIndex, 0)
 		s.activities = append(s.activities, nil)
@@ -38,8 +38,8 @@ func simulationWithSlots(t *testing.T, tasks ...taskProgress) (*simulation, []*t
 		out = append(out, p)
 	}
 	for _, p := range out {
-		s.updateRates(epoch, p)
-		s.scheduleCompletion(epoch, p)
+		s.updateRates(simStart, p)
+		s.scheduleCompletion(simStart, p)
 	}
 	return s, out
 }
@@ -53,7 +53,7 @@ func finishTimes(s *simulation, n int) map[work.TaskID]float64 {
 		evs.clear()
 		s.onWorkDone(x.at, x, &evs)
 		if len(evs.exit) > 0 {
-			out[x.owner.Task] = x.at.Sub(epoch).Seconds()
+			out[x.owner.Task] = x.at.Sub(simStart).Seconds()
 		}
 	}
 	return out
@@ -99,7 +99,7 @@ func TestContentionSlowsTasks(t *testing.T) {
 func TestSuspensionPausesProgress(t *testing.T) {
 	on := []gpuSlot{{gpu: 0, shared: true, maxShare: 1}}
 	s, all := simulationWithSlots(t, taskProgress{slots: on, gpusPerSlot: 1, demand: 1, remaining: 100 * time.Second}, taskProgress{slots: on, gpusPerSlot: 1, demand: 1, remaining: 100 * time.Second})
-	at := func(sec int) work.Time { return epoch.Add(time.Duration(sec) * time.Second) }
+	at := func(sec int) work.Time { return simStart.Add(time.Duration(sec) * time.Second) }
 	s.pauseProgress(at(20), 1, false) // both have done 10 s
 	all[0].active, all[0].updatedAt = true, at(50)
 	s.updateRates(at(50), all[0]) // the other has done 40 s
@@ -117,7 +117,7 @@ func TestRestartKeepsWork(t *testing.T) {
 	notebook.Requests = []workload.Request{{At: 100 * time.Second, Duration: 200 * time.Second}}
 	borrower := task(1, 400, 1, 0)
 	// A checkpoint of 2 GiB takes 2 s to write and 2 s to read.
-	borrower.Load = 10 * time.Second
+	borrower.LoadTime = 10 * time.Second
 	borrower.UsedMiB = 2048
 	run := func(grace time.Duration) *Outcome {
 		borrower.Grace = grace
@@ -128,7 +128,7 @@ func TestRestartKeepsWork(t *testing.T) {
 	}
 	o := run(time.Minute)
 	if o.Preemptions != 1 || o.Finished != 2 {
-		t.Fatalf("got %+v", o.Column)
+		t.Fatalf("got %+v", o.PolicyResult)
 	}
 	// The borrower is queued, so the notebook is parked at its first idle sample (5 s), which takes 1.0001 s. It
 	// wakes at 100 s, when the borrower has run for 94 s, 10 of them loading. The borrower checkpoints for 2 s and
@@ -139,7 +139,7 @@ func TestRestartKeepsWork(t *testing.T) {
 	cell := wake + 3 + price // begins
 	again := cell + 200 + 5 + price
 	ends := again + 400 + 2 - (wake - borrowerBegan - 10)
-	near(t, "first wait of a cell", o.RequestMean, cell-wake)
+	near(t, "first wait of a cell", o.RequestWaitMean, cell-wake)
 	near(t, "completion", o.JCTMean, (1000+ends-1)/2)
 	if lost := run(time.Second); lost.JCTMean < o.JCTMean+39 {
 		t.Errorf("a 1 s grace period is too short to checkpoint: completion %g s, with a minute %g s", lost.JCTMean, o.JCTMean)
@@ -151,9 +151,9 @@ func TestIdleAndUnused(t *testing.T) {
 	x := task(0, 100, 1, 0)
 	x.Phases = []workload.Phase{{For: 30 * time.Second, Compute: 0.3}, {For: 20 * time.Second}}
 	o := run(t, setup(t, "2xH100-80GB", x), work.Static)
-	near(t, "idle", o.Idle, 0.4)
-	near(t, "overall idle fraction", o.IdleAll, 0.7)
-	near(t, "unused", o.Unused, 1-0.6*0.3)
+	near(t, "idle", o.IdleOfAllocated, 0.4)
+	near(t, "overall idle fraction", o.IdleOfAll, 0.7)
+	near(t, "unused", o.UnusedOfAllocated, 1-0.6*0.3)
 	near(t, "IdleWaiting with an empty queue", o.IdleWaiting, 0)
 
 	y := task(10, 50, 2, 0) // waits until both are free
@@ -170,8 +170,8 @@ func TestResizeIsAnswered(t *testing.T) {
 		return work.Command{Action: do, Owner: work.Owner{Task: 1, Epoch: 1}, Host: s.setup.Hosts[0].Name, GPUIDs: []string{s.setup.Hosts[0].GPUs[0].ID},
 			Slices: []work.Slice{{Mode: gpu.ModeShared, Milli: milli, Share: &work.Share{Milli: milli, MemMiB: 1000}}}}
 	}
-	for _, c := range []work.Command{want(work.Carve, 500), want(work.Resize, 250)} {
-		if err := s.execute(epoch, c); err != nil {
+	for _, c := range []work.Command{want(work.CreateSlices, 500), want(work.Resize, 250)} {
+		if err := s.execute(simStart, c); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -179,7 +179,7 @@ func TestResizeIsAnswered(t *testing.T) {
 	for s.events.pending() {
 		if x := s.events.pop(); x.kind == resized {
 			s.handleActivityEvent(x.at, x, &evs)
-			near(t, "answer", x.at.Sub(epoch).Seconds(), resizeTime.Seconds())
+			near(t, "answer", x.at.Sub(simStart).Seconds(), resizeTime.Seconds())
 		}
 	}
 	if len(evs.list) != 1 {
@@ -194,8 +194,8 @@ func TestSlowRunIsAborted(t *testing.T) {
 	s := setup(t, "1xH100-80GB", task(0, 100, 1, 0), task(0, 100, 1, 0), task(0, 100, 1, 0))
 	for limit, want := range map[float64]bool{0: false, 1.1: true, 10: false} {
 		s.MaxSlowdownP95 = limit
-		if o := run(t, s, work.Static); o.Stopped != want {
-			t.Errorf("slowdowns of up to %g: ended early: %v", limit, o.Stopped)
+		if o := run(t, s, work.Static); o.Aborted != want {
+			t.Errorf("slowdowns of up to %g: ended early: %v", limit, o.Aborted)
 		}
 	}
 }
@@ -205,7 +205,7 @@ func TestResizedTaskIsSlowedByNeighbour(t *testing.T) {
 	whole := []gpuSlot{{gpu: 0, maxShare: 1}}
 	shared := []gpuSlot{{gpu: 0, shared: true, maxShare: 1}}
 	s, all := simulationWithSlots(t, taskProgress{slots: whole, gpusPerSlot: 1, demand: 1, remaining: 100 * time.Second}, taskProgress{slots: shared, gpusPerSlot: 1, demand: 1, remaining: 30 * time.Second})
-	now := epoch.Add(10 * time.Second)
+	now := simStart.Add(10 * time.Second)
 	s.setSlots(all[0], shared)
 	s.updateRates(now, all[0])
 	got := finishTimes(s, 2)

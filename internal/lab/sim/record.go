@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
-// Column holds one policy's results on a trace. Times are in seconds.
-type Column struct {
+// PolicyResult holds one policy's results on a trace. Times are in seconds.
+type PolicyResult struct {
 	Tasks        int     `json:"tasks"`          // submitted
 	Finished     int     `json:"finished"`       // succeeded
 	Expired      int     `json:"expired"`        // waited past a TTL (off in experiments)
@@ -48,19 +48,19 @@ type Point struct {
 
 // Outcome is a run's results and the series for its plots.
 type Outcome struct {
-	Column
-	Virtual      time.Duration // simulated time
-	InUse        []Point       // GPUs with an allocation
-	QueueLength  []Point
-	Waits        []float64          // seconds, sorted
-	Slowdowns    []float64          // sorted
-	Predicted    int                // finished tasks that had a run-time prediction at submission
-	WithinP90    int                // predicted tasks that finished within their p90
-	Shadow       *accounting.Shadow // a static run's estimate for dynamic mode; may be nil
-	Parks, Wakes int
-	Resuming     time.Duration // total time spent resuming parked tasks
-	Saved        Saved         // savings as computed by the usage ledger
-	Stopped      bool          // the run was aborted, so its figures are incomplete
+	PolicyResult
+	SimulatedTime time.Duration // simulated time
+	InUse         []Point       // GPUs with an allocation
+	QueueLength   []Point
+	Waits         []float64          // seconds, sorted
+	Slowdowns     []float64          // sorted
+	Predicted     int                // finished tasks that had a run-time prediction at submission
+	WithinP90     int                // predicted tasks that finished within their p90
+	Shadow        *accounting.Shadow // a static run's estimate for dynamic mode; may be nil
+	Parks, Wakes  int
+	Resuming      time.Duration // total time spent resuming parked tasks
+	Savings       Savings       // savings as computed by the usage ledger
+	Aborted       bool          // the run was aborted, so its figures are incomplete
 
 	tenantWaits map[string][]float64 // seconds
 }
@@ -82,41 +82,41 @@ type taskRow struct {
 	placedAt, runningSince work.Time // 0 = not yet
 	waited                 time.Duration
 	requestedMilli         int32
-	busy                   float64       // the fraction of the request in use
+	utilisation            float64       // the fraction of the request in use
 	computing              bool          // busy is at least idleThreshold
 	waiting                bool          // queued or requeued
-	parked, woken          bool          // parked: suspended; woken: asked to resume, and waiting for GPUs
+	parked, wakePending    bool          // parked: suspended; woken: asked to resume, and waiting for GPUs
 	leases                 []leaseRecord // not yet freed, oldest first
 }
 
 // recorder computes a run's metrics from the state changes (facts) that the engine emits.
 type recorder struct {
-	sim       *simulation
-	rows      []taskRow   // by task number - 1
-	onGPU     sliceCounts // slices on each GPU
-	busyOn    sliceCounts // computing slices on each GPU
-	busyGPUs  int         // GPUs with a computing slice
-	memMiB    int64       // of the cluster's first GPU model
-	updatedAt work.Time
-	gpusInUse int
-	heldMilli int64 // allocated now, in thousandths of a GPU
-	queued    int
-	slowTasks int // tasks whose slowdown exceeded Setup.MaxSlowdownP95
-	out       Outcome
+	sim                  *simulation
+	rows                 []taskRow   // by task number - 1
+	slicesByGPU          sliceCounts // slices on each GPU
+	computingSlicesByGPU sliceCounts // computing slices on each GPU
+	busyGPUs             int         // GPUs with a computing slice
+	memMiB               int64       // of the cluster's first GPU model
+	updatedAt            work.Time
+	gpusInUse            int
+	heldMilli            int64 // allocated now, in thousandths of a GPU
+	queued               int
+	slowTasks            int // tasks whose slowdown exceeded Setup.MaxSlowdownP95
+	out                  Outcome
 
-	allocatedGPUSeconds, heldTime, usedTime float64 // allocatedGPUSeconds integrates gpusInUse; the others are in milli-GPU-seconds
-	waitSum, startupSum, starts, jctSum     float64
+	allocatedGPUSeconds, heldMilliGPUSeconds, requestedMilliGPUSeconds float64 // allocatedGPUSeconds integrates gpusInUse; the others are in milli-GPU-seconds
+	waitSum, startupSum, starts, jctSum                                float64
 
 	usage usageTotals
 }
 
 func newRecorder(s *simulation) *recorder {
-	r := &recorder{sim: s, updatedAt: epoch}
+	r := &recorder{sim: s, updatedAt: simStart}
 	r.rows = make([]taskRow, 0, s.total())
 	r.out.Waits = make([]float64, 0, s.total())
-	r.onGPU = make(sliceCounts, GPUCount(s.setup.Hosts))
-	r.busyOn = make(sliceCounts, len(r.onGPU))
-	r.out.GPUs = len(r.onGPU)
+	r.slicesByGPU = make(sliceCounts, GPUCount(s.setup.Hosts))
+	r.computingSlicesByGPU = make(sliceCounts, len(r.slicesByGPU))
+	r.out.GPUs = len(r.slicesByGPU)
 	if gpus := s.writer.Engine.GPUs(); len(gpus) > 0 {
 		if _, m := s.writer.Engine.Cluster().Model(gpus[0].Model); m != nil {
 			r.memMiB = m.Model.MemoryMiB
@@ -142,15 +142,15 @@ func (r *recorder) record(now work.Time, facts []engine.Fact) {
 	for _, f := range facts {
 		switch f := f.(type) {
 		case engine.Submitted:
-			at := epoch.Add(r.sim.traceTask(f.Task).Submit)
+			at := simStart.Add(r.sim.traceTask(f.Task).Submit)
 			r.rows = append(r.rows, taskRow{
 				submittedAt:    at,
 				queuedAt:       at,
 				requestedMilli: int32(requestedMilli(f.Spec.Request, r.memMiB)),
 			})
 			r.out.Tasks++
-			// setFlag also updates the count of tasks that have the flag set, here r.queued.
-			setFlag(&r.rows[len(r.rows)-1].waiting, true, &r.queued)
+			// setFlagAndCount also updates the count of tasks that have the flag set, here r.queued.
+			setFlagAndCount(&r.rows[len(r.rows)-1].waiting, true, &r.queued)
 		case engine.Placed:
 			r.recordPlacement(now, f)
 		case engine.Freed:
@@ -161,7 +161,7 @@ func (r *recorder) record(now work.Time, facts []engine.Fact) {
 			r.recordMove(f)
 		}
 	}
-	at := now.Sub(epoch)
+	at := now.Sub(simStart)
 	if r.gpusInUse != inUseBefore || len(r.out.InUse) == 0 {
 		r.out.InUse = append(r.out.InUse, Point{at, float64(r.gpusInUse)})
 	}
@@ -175,8 +175,8 @@ func (r *recorder) record(now work.Time, facts []engine.Fact) {
 func (r *recorder) advance(now work.Time) {
 	dt := now.Sub(r.updatedAt).Seconds()
 	r.allocatedGPUSeconds += float64(r.gpusInUse) * dt
-	r.heldTime += float64(r.heldMilli) * dt
-	r.usage.advance(dt, len(r.onGPU), r.busyGPUs, r.queued > 0)
+	r.heldMilliGPUSeconds += float64(r.heldMilli) * dt
+	r.usage.advance(dt, len(r.slicesByGPU), r.busyGPUs, r.queued > 0)
 	r.updatedAt = now
 }
 
@@ -185,9 +185,9 @@ func (r *recorder) recordPlacement(now work.Time, f engine.Placed) {
 	if f.ResumedFromEpoch != 0 { // A parked task resumes.
 		r.usage.moves++
 		row.resumeStartedAt = now
-		setFlag(&row.woken, false, &r.usage.woken)
+		setFlagAndCount(&row.wakePending, false, &r.usage.pendingWakes)
 	} else {
-		setFlag(&row.waiting, false, &r.queued)
+		setFlagAndCount(&row.waiting, false, &r.queued)
 		r.out.Decisions++
 		row.placedAt = now
 		row.waited += now.Sub(row.queuedAt)
@@ -196,7 +196,7 @@ func (r *recorder) recordPlacement(now work.Time, f engine.Placed) {
 	row.leases = append(row.leases, leaseRecord{f.Parts, f.Epoch, len(f.Parts)})
 	for _, p := range f.Parts {
 		r.heldMilli += int64(p.Milli())
-		r.gpusInUse += r.onGPU.add(p, 1)
+		r.gpusInUse += r.slicesByGPU.add(p, 1)
 	}
 }
 
@@ -228,7 +228,7 @@ func (r *recorder) recordRelease(o work.Owner) {
 	}
 	lease := &row.leases[i]
 	r.heldMilli -= int64(lease.parts[o.Member].Milli())
-	r.gpusInUse += r.onGPU.add(lease.parts[o.Member], -1)
+	r.gpusInUse += r.slicesByGPU.add(lease.parts[o.Member], -1)
 	lease.unfreedParts--
 	if lease.unfreedParts == 0 {
 		row.leases = slices.Concat(row.leases[:i], row.leases[i+1:]) // unlike Delete, it frees the array of a finished task
@@ -245,7 +245,7 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 	wasParked := row.parked
 	r.setParked(row, f.State == work.Parked)
 	if f.State != work.Parked {
-		setFlag(&row.woken, false, &r.usage.woken)
+		setFlagAndCount(&row.wakePending, false, &r.usage.pendingWakes)
 	}
 	switch f.State {
 	case work.StateRunning:
@@ -260,10 +260,10 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 		r.starts++
 	case work.Queued:
 		row.queuedAt = now
-		setFlag(&row.waiting, true, &r.queued)
+		setFlagAndCount(&row.waiting, true, &r.queued)
 	case work.Yielding: // The task is being stopped, for a preemption, a resize or a migration.
 		r.out.Decisions++
-		if f.Reason.Code == work.Resized || f.Reason.Code == work.Moved {
+		if f.Reason.Code == work.Resized || f.Reason.Code == work.Migrated {
 			r.out.Resizes++
 			r.usage.moves++
 			break
@@ -272,11 +272,11 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 	case work.Succeeded:
 		r.recordCompletion(now, row, f.Task)
 	case work.Expired:
-		setFlag(&row.waiting, false, &r.queued)
+		setFlagAndCount(&row.waiting, false, &r.queued)
 		r.out.Expired++
 		r.out.Decisions++
-	case work.StateCancel:
-		setFlag(&row.waiting, false, &r.queued)
+	case work.StateCancelled:
+		setFlagAndCount(&row.waiting, false, &r.queued)
 		if act := r.sim.activities[f.Task-1]; act != nil && act.expired { // Its lifetime ended while it was parked or queued.
 			r.recordCompletion(now, row, f.Task)
 			break
@@ -288,9 +288,9 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 	}
 }
 
-// chargeLostWork counts the run time since a preempted task's last checkpoint as waiting, if ChargeLost is set.
+// chargeLostWork counts the run time since a preempted task's last checkpoint as waiting, if CountLostWorkAsWait is set.
 func (r *recorder) chargeLostWork(row *taskRow, now work.Time, reason work.Reason) {
-	if !r.sim.setup.ChargeLost || reason.Code != work.Preempted {
+	if !r.sim.setup.CountLostWorkAsWait || reason.Code != work.Preempted {
 		return
 	}
 	lost := now.Sub(row.runningSince)
@@ -313,7 +313,7 @@ func (r *recorder) recordCompletion(now work.Time, row *taskRow, id work.TaskID)
 
 // recordRunTime closes a running period and adds its requested GPU time.
 func (r *recorder) recordRunTime(row *taskRow, now work.Time) {
-	r.usedTime += float64(row.requestedMilli) * now.Sub(row.runningSince).Seconds()
+	r.requestedMilliGPUSeconds += float64(row.requestedMilli) * now.Sub(row.runningSince).Seconds()
 	row.runningSince = 0
 }
 
@@ -342,17 +342,17 @@ func (r *recorder) outcome() *Outcome {
 			o.tenantWaits[tenant] = append(o.tenantWaits[tenant], row.waited.Seconds())
 		}
 	}
-	o.Virtual = r.updatedAt.Sub(epoch)
-	o.Saved = savedOf(r.sim.writer.Ledger, o.Virtual)
+	o.SimulatedTime = r.updatedAt.Sub(simStart)
+	o.Savings = savingsOf(r.sim.writer.Ledger, o.SimulatedTime)
 	r.fillUsage(o)
-	o.WithinP90, o.Predicted = r.sim.writer.Engine.Coverage()
+	o.WithinP90, o.Predicted = r.sim.writer.Engine.ForecastCoverage()
 	o.Waiting = r.queued
 	o.Running = o.Tasks - o.Waiting - r.endedTasks()
-	if s := o.Virtual.Seconds(); s > 0 {
+	if s := o.SimulatedTime.Seconds(); s > 0 {
 		o.GPUsMean = r.allocatedGPUSeconds / s
 	}
-	o.HoursHeld = r.heldTime / 1000 / 3600
-	o.HoursUsed = r.usedTime / 1000 / 3600
+	o.HoursHeld = r.heldMilliGPUSeconds / 1000 / 3600
+	o.HoursUsed = r.requestedMilliGPUSeconds / 1000 / 3600
 	if o.HoursHeld > 0 {
 		o.IdleFraction = 1 - o.HoursUsed/o.HoursHeld
 	}

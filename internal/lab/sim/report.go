@@ -17,7 +17,7 @@ func (c *Comparison) Page(bool) htmlreport.Page {
 	}
 	p.Sections = []htmlreport.Section{
 		{Head: []string{"", "static", "pooled"}, Rows: c.rows(),
-			Conclusions: []string{c.Saved.String(), fmt.Sprintf("%s of virtual time in %.1f s, %.0f decisions per second",
+			Conclusions: []string{c.Savings.String(), fmt.Sprintf("%s of virtual time in %.1f s, %.0f decisions per second",
 				Seconds(c.VirtualS), c.WallS, c.DecisionsPerS)},
 			Definitions: "Static: whole GPUs, exclusive, rounded up, for a task's whole life. " +
 				"Pooled: the smallest slice or share that fits. Wait: from submission to placement. Start-up: from placement to running. " +

@@ -35,8 +35,8 @@ type Setup struct {
 
 	// Guarantees are tenants' guaranteed quotas, in GPUs.
 	Guarantees map[string]int
-	// ChargeLost counts the run time that a preempted task loses as waiting time.
-	ChargeLost bool
+	// CountLostWorkAsWait counts the run time that a preempted task loses as waiting time.
+	CountLostWorkAsWait bool
 
 	// Pools are the cluster's pools. The first is the default. If there are none, one pool spans all hosts and
 	// uses Elastic as its idle policy.
@@ -77,8 +77,8 @@ type simulation struct {
 	rec               *recorder
 }
 
-// epoch is the start of virtual time. It is not 0, which means "never" to the engine.
-const epoch = work.Time(time.Second)
+// simStart is the start of virtual time. It is not 0, which means "never" to the engine.
+const simStart = work.Time(time.Second)
 
 // Run replays the trace once in the given pool mode.
 func Run(ctx context.Context, s Setup, mode work.PoolMode) (*Outcome, error) {
@@ -119,12 +119,12 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 	sim.traceIndex = make([]int32, 0, len(s.Trace.Tasks))
 	evs := []engine.Event{
 		engine.SetPools{Pools: pools},
-		engine.Inventory{Driver: "fake", Hosts: s.Hosts},
+		engine.Inventory{Site: "fake", Hosts: s.Hosts},
 	}
 	for _, t := range tenantsOf(s.Trace) {
 		evs = append(evs, engine.SetTenant{Tenant: work.Tenant{Name: t, GuaranteeGPUs: float64(s.Guarantees[t])}})
 	}
-	b, err := sim.writer.Apply(ctx, epoch, evs...)
+	b, err := sim.writer.Apply(ctx, simStart, evs...)
 	if err != nil {
 		return nil, err
 	}
@@ -152,14 +152,14 @@ func (s *simulation) loop(ctx context.Context) error {
 			progress(s.rec.endedTasks(), s.total())
 		}
 		now, ok := s.nextInstant()
-		if !ok || s.setup.Until > 0 && now > epoch.Add(s.setup.Until) {
+		if !ok || s.setup.Until > 0 && now > simStart.Add(s.setup.Until) {
 			break
 		}
 		if err := s.step(ctx, now, &evs); err != nil {
 			return err
 		}
 		if s.rec.shouldAbort() {
-			s.rec.out.Stopped = true
+			s.rec.out.Aborted = true
 			break
 		}
 	}
@@ -168,7 +168,7 @@ func (s *simulation) loop(ctx context.Context) error {
 			s.recordUnstartedRequests(s.rec.updatedAt, act)
 		}
 	}
-	if end := epoch.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.updatedAt {
+	if end := simStart.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.updatedAt {
 		s.rec.advance(end)
 	}
 	progress(s.rec.endedTasks(), s.total())
@@ -190,7 +190,7 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 	for ; s.nextTask < s.total() && s.submitAt(s.nextTask) <= now; s.nextTask++ {
 		spec := &addEvent(evs, &evs.submit, engine.Submit{}).Spec
 		s.specs.spec(s.nextTask, spec)
-		spec.Checkpoint = s.setup.CheckpointInterval
+		spec.CheckpointInterval = s.setup.CheckpointInterval
 		if s.setup.ExactEstimates {
 			spec.Estimate = s.setup.Trace.Tasks[s.nextTask].Duration
 		}
@@ -216,7 +216,7 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 
 func (s *simulation) total() int { return len(s.setup.Trace.Tasks) }
 
-func (s *simulation) submitAt(i int) work.Time { return epoch.Add(s.setup.Trace.Tasks[i].Submit) }
+func (s *simulation) submitAt(i int) work.Time { return simStart.Add(s.setup.Trace.Tasks[i].Submit) }
 
 // nextInstant returns the time of the next submission, queued event or engine timer.
 func (s *simulation) nextInstant() (work.Time, bool) {
@@ -271,15 +271,15 @@ func (s *simulation) driverPart(c work.Command) driver.Part {
 // execute applies a command to the fake hardware and schedules its completion event.
 func (s *simulation) execute(now work.Time, c work.Command) error {
 	switch c.Action {
-	case work.Carve, work.Resize:
-		took, err := s.hw.Carve(s.driverPart(c)) // Carve creates the GPU slices, or resizes existing ones.
-		if err != nil {                          // No faults are injected, so this is an engine bug.
+	case work.CreateSlices, work.Resize:
+		took, err := s.hw.CreateSlices(s.driverPart(c)) // CreateSlices creates the GPU slices, or resizes existing ones.
+		if err != nil {                                 // No faults are injected, so this is an engine bug.
 			return fmt.Errorf("the fake hardware rejected the placement of %s: %w", c.Owner, err)
 		}
 		if c.Action == work.Resize {
 			s.events.add(now, took+resizeTime, resized, c.Owner)
 		} else {
-			s.events.add(now, took, carved, c.Owner)
+			s.events.add(now, took, slicesCreated, c.Owner)
 		}
 	case work.Free:
 		took, err := s.hw.Free(c.Host, c.Owner)

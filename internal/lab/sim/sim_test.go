@@ -63,7 +63,7 @@ func near(t *testing.T, what string, got, want float64) {
 func TestTwoTasksOneGPU(t *testing.T) {
 	o := run(t, setup(t, "1xH100-80GB", task(0, 100, 1, 0), task(10, 50, 1, 0)), work.Static)
 	if o.Tasks != 2 || o.Finished != 2 || o.GPUs != 1 || o.GPUsPeak != 1 || o.Decisions != 2 {
-		t.Errorf("got %+v", o.Column)
+		t.Errorf("got %+v", o.PolicyResult)
 	}
 	near(t, "mean wait", o.WaitMean, 45)
 	near(t, "p50", o.WaitP50, 0)
@@ -73,7 +73,7 @@ func TestTwoTasksOneGPU(t *testing.T) {
 	near(t, "hours used", o.HoursUsed, 150./3600)
 	near(t, "idle", o.IdleFraction, 0)
 	near(t, "mean completion", o.JCTMean, (100+140)/2.)
-	near(t, "virtual time", o.Virtual.Seconds(), 150)
+	near(t, "virtual time", o.SimulatedTime.Seconds(), 150)
 }
 
 func TestQuarters(t *testing.T) {
@@ -92,7 +92,7 @@ func TestQuarters(t *testing.T) {
 func TestGangAndTooLarge(t *testing.T) {
 	o := run(t, setup(t, "2x8xH100-80GB", task(0, 10, 16, 0), task(0, 10, 17, 0)), work.Dynamic)
 	if o.Finished != 1 || o.Rejected != 1 || o.GPUsPeak != 16 || o.Tasks != 2 {
-		t.Errorf("got %+v, want the gang of 16 on both hosts and the one of 17 rejected", o.Column)
+		t.Errorf("got %+v, want the gang of 16 on both hosts and the one of 17 rejected", o.PolicyResult)
 	}
 }
 
@@ -111,9 +111,9 @@ func TestUntil(t *testing.T) {
 	s.Until = 60 * time.Second
 	o := run(t, s, work.Static)
 	if o.Tasks != 2 || o.Running != 1 || o.Waiting != 1 || o.Finished != 0 {
-		t.Errorf("got %+v", o.Column)
+		t.Errorf("got %+v", o.PolicyResult)
 	}
-	near(t, "virtual time", o.Virtual.Seconds(), 60)
+	near(t, "virtual time", o.SimulatedTime.Seconds(), 60)
 	near(t, "hours used", o.HoursUsed, 60./3600)
 }
 
@@ -162,13 +162,13 @@ func TestConservation(t *testing.T) {
 		for _, mode := range []work.PoolMode{work.Static, work.Dynamic} {
 			o := run(t, s, mode)
 			if o.Tasks != o.Finished+o.Expired+o.Rejected+o.Failed+o.Waiting+o.Running || o.Failed > 0 || o.Expired > 0 {
-				t.Fatalf("seed %d, %s: the tasks do not add up: %+v", seed, mode, o.Column)
+				t.Fatalf("seed %d, %s: the tasks do not add up: %+v", seed, mode, o.PolicyResult)
 			}
 			if s.Until == 0 && (o.Waiting > 0 || o.Running > 0) {
-				t.Fatalf("seed %d, %s: not all ended: %+v", seed, mode, o.Column)
+				t.Fatalf("seed %d, %s: not all ended: %+v", seed, mode, o.PolicyResult)
 			}
 			if o.HoursUsed > o.HoursHeld*(1+1e-9) || o.GPUsPeak > o.GPUs || o.GPUsMean > float64(o.GPUsPeak) {
-				t.Fatalf("seed %d, %s: impossible numbers: %+v", seed, mode, o.Column)
+				t.Fatalf("seed %d, %s: impossible numbers: %+v", seed, mode, o.PolicyResult)
 			}
 		}
 	}
@@ -233,7 +233,7 @@ func TestKeys(t *testing.T) {
 	for _, x := range []struct {
 		v    any
 		want string
-	}{{Column{}, column}, {Comparison{}, "trace seed virtual_s wall_s decisions_per_s static pooled"}, {Plan{}, "gpus_static gpus_pooled gpus_lower_bound saving"}} {
+	}{{PolicyResult{}, column}, {Comparison{}, "trace seed virtual_s wall_s decisions_per_s static pooled"}, {Plan{}, "gpus_static gpus_pooled gpus_lower_bound saving"}} {
 		have := keys(x.v)
 		for want := range strings.FieldsSeq(x.want) {
 			if _, ok := have[want]; !ok {

@@ -19,11 +19,11 @@ import (
 type Usage struct {
 	Requests                  int     `json:"requests,omitempty"`           // arrived
 	RequestsStarted           int     `json:"requests_begun,omitempty"`     // started before their task or the run ended
-	Within10s                 float64 `json:"started_within_10s,omitempty"` // fraction of all requests
-	RequestMean               float64 `json:"request_wait_mean_s,omitempty"`
-	RequestP50                float64 `json:"request_wait_p50_s,omitempty"` // a request that never started waits until its task ends
-	RequestP95                float64 `json:"request_wait_p95_s,omitempty"`
-	RequestP99                float64 `json:"request_wait_p99_s,omitempty"`
+	StartedWithin10s          float64 `json:"started_within_10s,omitempty"` // fraction of all requests
+	RequestWaitMean           float64 `json:"request_wait_mean_s,omitempty"`
+	RequestWaitP50            float64 `json:"request_wait_p50_s,omitempty"` // a request that never started waits until its task ends
+	RequestWaitP95            float64 `json:"request_wait_p95_s,omitempty"`
+	RequestWaitP99            float64 `json:"request_wait_p99_s,omitempty"`
 	RequestSlowdownP95        float64 `json:"request_slowdown_p95,omitempty"` // latency / max(service time, 10 s), of completed requests
 	SlowdownP95               float64 `json:"slowdown_p95,omitempty"`         // of tasks, as slowdown_p99
 	Moves                     int     `json:"moves,omitempty"`                // parks, wakes, resizes and migrations
@@ -31,13 +31,13 @@ type Usage struct {
 	ParkedHours               float64 `json:"parked_gpu_hours,omitempty"`              // GPU time released by parking
 	PerTaskRequestSlowdownP95 float64 `json:"requests_of_task_slowdown_p95,omitempty"` // like RequestSlowdownP95, but summed per task
 
-	Idle          float64 `json:"idle_of_held,omitempty"`         // idle fraction of GPUs with an allocation
-	IdleAll       float64 `json:"idle_of_all,omitempty"`          // idle fraction of all GPUs
-	Unused        float64 `json:"unused_of_held,omitempty"`       // unused fraction of allocated GPU time
-	IdleWaiting   float64 `json:"idle_while_waiting,omitempty"`   // IdleAll, while any task waits for a GPU
-	UnusedWaiting float64 `json:"unused_while_waiting,omitempty"` // unused fraction of all GPUs during that time
-	WorkHours     float64 `json:"work_gpu_hours,omitempty"`       // GPU hours of work not lost to restarts, excluding start-up; see taskProgress
-	WaitingHours  float64 `json:"waiting_gpu_hours,omitempty"`    // cluster size × the time that any task waited
+	IdleOfAllocated   float64 `json:"idle_of_held,omitempty"`         // idle fraction of GPUs with an allocation
+	IdleOfAll         float64 `json:"idle_of_all,omitempty"`          // idle fraction of all GPUs
+	UnusedOfAllocated float64 `json:"unused_of_held,omitempty"`       // unused fraction of allocated GPU time
+	IdleWaiting       float64 `json:"idle_while_waiting,omitempty"`   // IdleOfAll, while any task waits for a GPU
+	UnusedWaiting     float64 `json:"unused_while_waiting,omitempty"` // unused fraction of all GPUs during that time
+	WorkHours         float64 `json:"work_gpu_hours,omitempty"`       // GPU hours of work not lost to restarts, excluding start-up; see taskProgress
+	WaitingHours      float64 `json:"waiting_gpu_hours,omitempty"`    // cluster size × the time that any task waited
 }
 
 // startSLO is the longest acceptable wait before a request starts.
@@ -53,24 +53,24 @@ type usageTotals struct {
 	waits          []float64
 	slowdowns      []float64
 	busyMilli      float64 // compute in use now, in thousandths of a GPU
-	woken          int     // woken tasks that wait for a GPU
+	pendingWakes   int     // woken tasks that wait for a GPU
 	workGPUSeconds float64 // GPU-seconds; see Usage.WorkHours
 	parkedMilli    int64   // requested by the tasks that are parked (suspended) now, in thousandths of a GPU
 
-	busyTime, parkedTime                 float64 // milli-GPU-seconds
-	computeTime                          float64 // non-idle GPU-seconds
-	waitTime, waitComputing, waitWorking float64 // GPU-seconds while any task waits: total, non-idle, and weighted by utilisation
+	busyMilliGPUSeconds, parkedMilliGPUSeconds                             float64 // milli-GPU-seconds
+	nonIdleGPUSeconds                                                      float64 // non-idle GPU-seconds
+	backlogGPUSeconds, backlogNonIdleGPUSeconds, backlogUtilisedGPUSeconds float64 // GPU-seconds while any task waits: total, non-idle, and weighted by utilisation
 }
 
 // advance integrates over dt seconds, given the numbers of all GPUs and of non-idle GPUs.
 func (u *usageTotals) advance(dt float64, gpus, computing int, anyQueued bool) {
-	u.busyTime += u.busyMilli * dt
-	u.parkedTime += float64(u.parkedMilli) * dt
-	u.computeTime += float64(computing) * dt
-	if anyQueued || u.woken > 0 {
-		u.waitTime += float64(gpus) * dt
-		u.waitComputing += float64(computing) * dt
-		u.waitWorking += u.busyMilli / 1000 * dt
+	u.busyMilliGPUSeconds += u.busyMilli * dt
+	u.parkedMilliGPUSeconds += float64(u.parkedMilli) * dt
+	u.nonIdleGPUSeconds += float64(computing) * dt
+	if anyQueued || u.pendingWakes > 0 {
+		u.backlogGPUSeconds += float64(gpus) * dt
+		u.backlogNonIdleGPUSeconds += float64(computing) * dt
+		u.backlogUtilisedGPUSeconds += u.busyMilli / 1000 * dt
 	}
 }
 
@@ -94,8 +94,8 @@ func (u *usageTotals) recordCompletion(latency, serviceTime time.Duration) {
 func (r *recorder) setBusy(now work.Time, id work.TaskID, share float64) {
 	r.advance(now)
 	row := &r.rows[id-1]
-	r.usage.busyMilli += (share - row.busy) * float64(row.requestedMilli)
-	row.busy = share
+	r.usage.busyMilli += (share - row.utilisation) * float64(row.requestedMilli)
+	row.utilisation = share
 	computing := share >= idleThreshold
 	if computing == row.computing || len(row.leases) == 0 {
 		return
@@ -107,7 +107,7 @@ func (r *recorder) setBusy(now work.Time, id work.TaskID, share float64) {
 		delta = 1
 	}
 	for _, p := range row.leases[len(row.leases)-1].parts {
-		r.busyGPUs += r.busyOn.add(p, delta)
+		r.busyGPUs += r.computingSlicesByGPU.add(p, delta)
 	}
 }
 
@@ -129,8 +129,8 @@ func (r *recorder) recordResize(f engine.Resizing) {
 	r.usage.moves++
 }
 
-// setFlag sets a task's flag, and keeps count of the tasks that have it set.
-func setFlag(flag *bool, on bool, count *int) {
+// setFlagAndCount sets a task's flag, and keeps count of the tasks that have it set.
+func setFlagAndCount(flag *bool, on bool, count *int) {
 	switch {
 	case on && !*flag:
 		*count++
@@ -150,23 +150,23 @@ func (r *recorder) recordMove(f engine.Fact) {
 	case engine.Suspending:
 		r.out.Parks++
 		r.usage.moves++
-	case engine.Woken:
-		setFlag(&r.rows[f.Task-1].woken, true, &r.usage.woken)
+	case engine.WakeRequested:
+		setFlagAndCount(&r.rows[f.Task-1].wakePending, true, &r.usage.pendingWakes)
 	case engine.Resuming:
 		r.rows[f.Owner.Task-1].resumeStartedAt = r.updatedAt
 		r.usage.moves++
-		setFlag(&r.rows[f.Owner.Task-1].woken, false, &r.usage.woken)
+		setFlagAndCount(&r.rows[f.Owner.Task-1].wakePending, false, &r.usage.pendingWakes)
 	case engine.Resumed:
 		r.out.Wakes++
 		r.out.Resuming += r.updatedAt.Sub(r.rows[f.Owner.Task-1].resumeStartedAt)
-		setFlag(&r.rows[f.Owner.Task-1].woken, false, &r.usage.woken)
+		setFlagAndCount(&r.rows[f.Owner.Task-1].wakePending, false, &r.usage.pendingWakes)
 	}
 }
 
 // setParked records whether a task is parked, and counts the GPUs that parking released.
 func (r *recorder) setParked(row *taskRow, parked bool) {
-	change := 0 // setFlag makes it 1 if the task has just been parked, and -1 if it no longer is.
-	setFlag(&row.parked, parked, &change)
+	change := 0 // setFlagAndCount makes it 1 if the task has just been parked, and -1 if it no longer is.
+	setFlagAndCount(&row.parked, parked, &change)
 	r.usage.parkedMilli += int64(change) * int64(row.requestedMilli)
 }
 
@@ -181,11 +181,11 @@ func (r *recorder) fillUsage(o *Outcome) {
 	o.Requests = u.requests
 	o.RequestsStarted = u.started
 	o.Moves = u.moves
-	o.Within10s = float64(u.withinSLO) / float64(max(u.requests, 1))
-	o.RequestP50 = stats.Quantile(u.waits, 0.50)
-	o.RequestP95 = stats.Quantile(u.waits, 0.95)
-	o.RequestP99 = stats.Quantile(u.waits, 0.99)
-	o.RequestMean = stats.Mean(u.waits)
+	o.StartedWithin10s = float64(u.withinSLO) / float64(max(u.requests, 1))
+	o.RequestWaitP50 = stats.Quantile(u.waits, 0.50)
+	o.RequestWaitP95 = stats.Quantile(u.waits, 0.95)
+	o.RequestWaitP99 = stats.Quantile(u.waits, 0.99)
+	o.RequestWaitMean = stats.Mean(u.waits)
 	o.RequestSlowdownP95 = stats.Quantile(u.slowdowns, 0.95)
 	var taskSlowdowns []float64
 	for _, act := range r.sim.activities {
@@ -196,24 +196,24 @@ func (r *recorder) fillUsage(o *Outcome) {
 	slices.Sort(taskSlowdowns)
 	o.PerTaskRequestSlowdownP95 = stats.Quantile(taskSlowdowns, 0.95)
 	o.MovesPerTask = float64(u.moves) / float64(max(o.Tasks, 1))
-	o.ParkedHours = u.parkedTime / 1000 / 3600
+	o.ParkedHours = u.parkedMilliGPUSeconds / 1000 / 3600
 	// Add the work of unfinished tasks: what they have checkpointed, and what the current process did after loading.
 	for _, id := range slices.Sorted(maps.Keys(r.sim.progress)) {
 		p := r.sim.progress[id]
 		p.advance(r.updatedAt)
-		u.workGPUSeconds += p.gpus * (p.checkpointed + max(0, p.done-p.load)).Seconds()
+		u.workGPUSeconds += p.gpus * (p.checkpointed + max(0, p.done-p.startupWork)).Seconds()
 	}
 	o.WorkHours = u.workGPUSeconds / 3600
-	if r.heldTime > 0 {
-		o.Unused = 1 - u.busyTime/r.heldTime
-		o.Idle = 1 - u.computeTime/r.allocatedGPUSeconds
+	if r.heldMilliGPUSeconds > 0 {
+		o.UnusedOfAllocated = 1 - u.busyMilliGPUSeconds/r.heldMilliGPUSeconds
+		o.IdleOfAllocated = 1 - u.nonIdleGPUSeconds/r.allocatedGPUSeconds
 	}
-	if all := float64(len(r.onGPU)) * o.Virtual.Seconds(); all > 0 {
-		o.IdleAll = 1 - u.computeTime/all
+	if all := float64(len(r.slicesByGPU)) * o.SimulatedTime.Seconds(); all > 0 {
+		o.IdleOfAll = 1 - u.nonIdleGPUSeconds/all
 	}
-	o.WaitingHours = u.waitTime / 3600
-	if u.waitTime > 0 {
-		o.IdleWaiting = 1 - u.waitComputing/u.waitTime
-		o.UnusedWaiting = 1 - u.waitWorking/u.waitTime
+	o.WaitingHours = u.backlogGPUSeconds / 3600
+	if u.backlogGPUSeconds > 0 {
+		o.IdleWaiting = 1 - u.backlogNonIdleGPUSeconds/u.backlogGPUSeconds
+		o.UnusedWaiting = 1 - u.backlogUtilisedGPUSeconds/u.backlogGPUSeconds
 	}
 }

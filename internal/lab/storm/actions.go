@@ -54,21 +54,21 @@ func (w *world) perform(a action) {
 		w.deliver()
 	case actObserve:
 		if !w.partitioned[driverLink] {
-			w.post("observe", w.observe())
+			w.enqueueEvent("observe", w.observe())
 		}
 	case actSampleUsage:
-		w.send(w.randomUsage())
+		w.applyEventNow(w.randomUsage())
 	case actTick:
 		if at, ok := w.engine().NextDeadline(); ok && w.chance(50) { // Jump ahead as if the server's timer fired.
 			w.now = w.now.Add(max(min(at.Sub(w.clock()), 10*time.Minute), 0))
 		}
-		w.send(engine.Tick{})
+		w.applyEventNow(engine.Tick{})
 	case actDelay:
 		if len(w.srv.inbox)+len(w.srv.queues) > 0 {
 			w.recordFault("delay")
 		}
 		w.now = w.now.Add(pick(w, 20*time.Second, 40*time.Second, 3*time.Minute))
-		w.send(engine.Tick{})
+		w.applyEventNow(engine.Tick{})
 	case actFlush:
 		w.flush()
 	case actCrash:
@@ -165,7 +165,7 @@ func (w *world) reboot(name string) {
 	w.recordFault("host_rebooted")
 	w.driver.Reboot(name)
 	for _, m := range w.runner.filter(func(m *member) bool { return m.running() && m.host == name }) {
-		w.runner.end(m, runner.Exit{Lost: "its host was restarted", KilledExternally: true})
+		w.runner.end(m, runner.Exit{LostReason: "its host was restarted", KilledExternally: true})
 	}
 	w.reportExits()
 }
@@ -215,7 +215,7 @@ func (w *world) gpuFault() {
 		w.driver.SetVerdict(driver.Verdict{
 			GPUID:  id,
 			Action: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
-			Why:    "XID 48",
+			Reason: "XID 48",
 		})
 	default:
 		w.recordFault("program_fault")
@@ -327,8 +327,8 @@ func (w *world) advanceQueue(queue *commandQueue) {
 		queue.result = w.execute(s, c)
 		queue.done = true
 		// Disarm any fault that the command did not trigger. A carve creates a task's GPU slices.
-		w.driver.FailCarves(0, "")
-		w.driver.FailCarvesHalfway(0)
+		w.driver.FailCreateSlices(0, "")
+		w.driver.FailCreateSlicesHalfway(0)
 		w.driver.FailFreesHalfway(0)
 		w.runner.failNext = false
 		if !w.partitioned[driverLink] && !w.partitioned[runnerLink] && w.faultsEnabled() && w.chance(3) {
@@ -352,7 +352,7 @@ func (w *world) postResult(queue *commandQueue) {
 	}
 	if queue.result != nil {
 		// Each queue ("lane") is a sender of its own, so its results stay in order.
-		w.post("lane "+queue.owner.String(), queue.result)
+		w.enqueueEvent("lane "+queue.owner.String(), queue.result)
 	}
 	queue.pending = queue.pending[1:]
 	queue.result = nil
@@ -373,20 +373,20 @@ func (w *world) execute(s *server, c work.Command) engine.Event {
 		w.recordFault("resume_refused")
 		return engine.ResumeRefused{Owner: c.Owner, Err: err.Error()}
 	case err != nil:
-		return engine.Failed(c, err.Error())
+		return engine.FailureEvent(c, err.Error())
 	}
 	switch c.Action {
 	case work.Start:
 		w.watch(c.Owner)
 	case work.Resume: // The process is now on other slices.
-		w.runner.attach(w.runner.lookup(local.IDOf(c)), c.RunsOn)
+		w.runner.attach(w.runner.lookup(local.IDOf(c)), c.SlicesOwner)
 	}
-	return engine.Done(c, devices)
+	return engine.SuccessEvent(c, devices)
 }
 
 // linkOf returns the link that a command travels over.
 func (w *world) linkOf(c work.Command) int {
-	if c.Action.OfSlices() {
+	if c.Action.AppliesToSlices() {
 		return driverLink
 	}
 	return runnerLink
@@ -408,14 +408,14 @@ func (w *world) maybeFailNext(c work.Command) {
 		return
 	}
 	switch c.Action {
-	case work.Carve:
+	case work.CreateSlices:
 		if w.chance(50) {
 			w.recordFault("carve_half")
-			w.driver.FailCarvesHalfway(1)
+			w.driver.FailCreateSlicesHalfway(1)
 			return
 		}
 		w.recordFault("carve_failed")
-		w.driver.FailCarves(1, driver.ErrHardware)
+		w.driver.FailCreateSlices(1, driver.ErrHardware)
 	case work.Free:
 		w.recordFault("free_half")
 		w.driver.FailFreesHalfway(1)
@@ -430,7 +430,7 @@ func (w *world) maybeFailNext(c work.Command) {
 func (w *world) randomUsage() engine.Event {
 	var u engine.Usage
 	interval := 20 * time.Second
-	if w.plan.profile.resizable {
+	if w.plan.profile.resizableTasks {
 		w.now = w.now.Add(pick(w, time.Minute, 10*time.Minute))
 		interval = 10 * time.Minute
 	}
@@ -445,7 +445,7 @@ func (w *world) randomUsage() engine.Event {
 				Compute: pick(w, 0, 0, 0, 0.5, 1, -1), // -1 means unknown, here and below.
 				MemMiB:  pick[int64](w, -1, 0, 20_000),
 			}
-			if w.plan.profile.resizable && w.chance(80) {
+			if w.plan.profile.resizableTasks && w.chance(80) {
 				// Keep a lease's utilisation steady, to give the engine a reason to resize it.
 				x.Compute = []float64{0, 0.2, 0.4, 1}[(int(l.Task)+int(l.Epoch))%4]
 				x.MemMiB = 1000

@@ -55,7 +55,7 @@ func (w *world) recordSubmitReply(r *request, reply loop.Reply) {
 		return
 	case r.firstTask != 0 && !r.forgotten:
 		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d",
-			r.marker, r.spec.Key, r.firstTask, reply.Task)
+			r.marker, r.spec.IdempotencyKey, r.firstTask, reply.Task)
 	}
 	r.firstTask = reply.Task
 	r.outcomeUnknown = false
@@ -82,7 +82,7 @@ func (w *world) newRequest() *request {
 func (w *world) retry() {
 	var retryable, unanswered []*request
 	for _, r := range w.clients.requests {
-		if r.spec.Key == "" || r.refused || r.forgotten {
+		if r.spec.IdempotencyKey == "" || r.refused || r.forgotten {
 			continue
 		}
 		retryable = append(retryable, r)
@@ -132,13 +132,13 @@ func (w *world) renewOrRelease() {
 		return
 	}
 	for _, x := range slices.Backward(w.clients.tasks) { // Prefer a task that is an external lease.
-		if w.clients.byTask[x].spec.External() && w.chance(70) {
+		if w.clients.byTask[x].spec.IsExternalLease() && w.chance(70) {
 			id = x
 			break
 		}
 	}
 	epoch := uint32(w.rng.IntN(3))
-	w.send(pick[engine.Event](w, engine.Renew{Task: id, Epoch: 1}, engine.Renew{Task: id, Epoch: epoch},
+	w.applyEventNow(pick[engine.Event](w, engine.Renew{Task: id, Epoch: 1}, engine.Renew{Task: id, Epoch: epoch},
 		engine.Release{Task: id, Epoch: epoch}))
 }
 
@@ -146,10 +146,10 @@ func (w *world) renewOrRelease() {
 func (w *world) controlTask() {
 	// pick chooses uniformly, so repeating an operation makes it more likely.
 	ops := []int{opHold, opRelease, opCheckpoint, opPreempt, opWake, opPark}
-	if w.plan.profile.idle {
+	if w.plan.profile.idleTasks {
 		ops = []int{opRelease, opCheckpoint, opWake, opWake, opPark, opPark, opPark}
 	}
-	if w.plan.profile.resizable {
+	if w.plan.profile.resizableTasks {
 		ops = append(ops, opResize, opResize, opResize, opResize)
 	}
 	op := pick(w, ops...)
@@ -164,12 +164,12 @@ func (w *world) controlTask() {
 		opHold:       engine.Hold{Task: id, On: true, By: "ann"},
 		opRelease:    engine.Hold{Task: id, By: "ann"},
 		opCheckpoint: engine.Checkpoint{Task: id},
-		opPreempt:    engine.Preempt{Task: id, By: "ann"},
+		opPreempt:    engine.Requeue{Task: id, By: "ann"},
 		opWake:       engine.Wake{Task: id, By: "ann"},
 		opPark:       engine.Park{Task: id, By: "ann"},
 		opResize:     engine.Resize{Task: id, Milli: pick(w, 0, 400, 500, 1000, 2000, 3000), By: "ann"},
 	}[op]
-	w.send(ev)
+	w.applyEventNow(ev)
 }
 
 // The operations of controlTask.
@@ -189,9 +189,9 @@ func (w *world) eligibleTasks(op int) (out []work.TaskID) {
 		eligible := t.State == work.StateRunning
 		switch op {
 		case opHold:
-			eligible = t.State == work.Queued && !t.Held
+			eligible = t.State == work.Queued && !t.OnHold
 		case opRelease:
-			eligible = t.Held
+			eligible = t.OnHold
 		case opWake: // A task can be woken once it is parked, or while it is still being suspended.
 			eligible = t.State == work.Parked || eligible && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseSuspending
 		}
@@ -207,7 +207,7 @@ func (w *world) reconfigure() {
 	if w.chance(20) { // An operator cordons, drains or uncordons a GPU.
 		es := w.engine()
 		if n := len(es.GPUs()); n > 0 {
-			w.send(engine.SetGPUVerdict{
+			w.applyEventNow(engine.SetGPUVerdict{
 				GPU:    w.rng.IntN(n),
 				Action: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
 				Reason: "looks odd",
@@ -218,7 +218,7 @@ func (w *world) reconfigure() {
 	}
 	w.recordFault("config_change")
 	pools := w.randomPools()
-	w.send(pick[engine.Event](w,
+	w.applyEventNow(pick[engine.Event](w,
 		engine.SetPools{Pools: pools},
 		engine.SetPools{Pools: pools[:1]},
 		engine.SetTenant{Tenant: w.randomTenant("b")},

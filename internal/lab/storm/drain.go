@@ -34,10 +34,10 @@ func (w *world) drain() {
 		t.LimitGPUs = 0
 		t.MaxRunning = 0
 		t.GuaranteeGPUs = 0
-		w.send(engine.SetTenant{Tenant: t})
+		w.applyEventNow(engine.SetTenant{Tenant: t})
 	}
 	for _, g := range w.engine().GPUs() { // Uncordon every GPU. The error for those that no operator cordoned is ignored.
-		w.send(engine.SetGPUVerdict{GPU: g.Number, Action: gpu.VerdictNone, By: "storm"})
+		w.applyEventNow(engine.SetGPUVerdict{GPU: g.Number, Action: gpu.VerdictNone, By: "storm"})
 	}
 	for round := range drainRounds {
 		w.healed = round > 2 // In-flight messages have arrived by then.
@@ -52,7 +52,7 @@ func (w *world) drain() {
 	}
 	for _, t := range w.engine().Tasks() { // Cancel the tasks that this cluster can never place.
 		if !t.State.Terminal() {
-			w.send(engine.Cancel{Task: t.ID, By: "storm"})
+			w.applyEventNow(engine.Cancel{Task: t.ID, By: "storm"})
 		}
 	}
 	w.checkNoLeaks()
@@ -86,17 +86,17 @@ func (w *world) runRound(n int) {
 	if n%8 == 7 { // Every eighth round jumps further, so that long timeouts expire too.
 		w.now = w.now.Add(2 * time.Minute)
 	}
-	w.post("observe", w.observe())
+	w.enqueueEvent("observe", w.observe())
 	w.flush()
 	for _, t := range w.engine().Tasks() {
 		switch {
-		case t.Held && t.State == work.Queued:
-			w.send(engine.Hold{Task: t.ID, On: false, By: "storm"})
+		case t.OnHold && t.State == work.Queued:
+			w.applyEventNow(engine.Hold{Task: t.ID, On: false, By: "storm"})
 		case t.State == work.Parked && !t.WakeRequested:
-			w.send(engine.Wake{Task: t.ID, By: "storm"})
+			w.applyEventNow(engine.Wake{Task: t.ID, By: "storm"})
 		}
 	}
-	w.send(engine.Tick{})
+	w.applyEventNow(engine.Tick{})
 	w.flush()
 	for _, m := range w.runner.filter(func(m *member) bool { return m.running() && !m.suspended }) {
 		w.runner.end(m, runner.Exit{})
@@ -131,8 +131,8 @@ func (w *world) flush() {
 func (w *world) unfinished() *violation {
 	e := w.engine()
 	for _, t := range w.activeTasks() {
-		if reason := e.StateReason(t); reason.Code != work.WaitCapacity &&
-			reason.Code != work.WaitReserve &&
+		if reason := e.StateReason(t); reason.Code != work.WaitNoFeasibleHost &&
+			reason.Code != work.WaitLatencyReserve &&
 			reason.Code != work.WaitDependencies {
 			return &violation{"stuck", fmt.Sprintf("task %d is %s for ever: %s %s", t.ID, t.State, reason.Code, reason.Msg)}
 		}
@@ -175,15 +175,15 @@ func (w *world) checkNoLeaks() {
 		fail("leaked", "slices of %s remain on %s without a lease", parts[0].Owner, parts[0].Host)
 	}
 	// The runner forgets a process once its exit is journaled, so it should list only those that failed to start.
-	if ms := w.runner.filter(func(m *member) bool { return !m.refused }); len(ms) > 0 {
+	if ms := w.runner.filter(func(m *member) bool { return !m.startFailed }); len(ms) > 0 {
 		if ms[0].running() {
 			fail("leaked", "%s is running without a lease", ms[0].owner())
 		}
 		fail("leaked", "%s exited, but the exit was never recorded", ms[0].owner())
 	}
 	for _, g := range e.GPUs() {
-		if len(g.Held) > 0 {
-			fail("leaked", "GPU %d is held by %s without a lease", g.Number, g.Held[0].Owner)
+		if len(g.Allocations) > 0 {
+			fail("leaked", "GPU %d is held by %s without a lease", g.Number, g.Allocations[0].Owner)
 		}
 	}
 	w.checkReplay()

@@ -28,7 +28,7 @@ func (w *world) randomSpec(marker string) work.Spec {
 	if s.Request.CPUMilli == 0 {
 		s.Request.CPUMilli = pick[int64](w, 0, 1000, 6000)
 	}
-	if w.plan.profile.idle && w.chance(80) {
+	if w.plan.profile.idleTasks && w.chance(80) {
 		s.Request = work.Request{GPUs: 1 + w.rng.IntN(2), CPUMilli: s.Request.CPUMilli}
 	}
 	if w.chance(12) { // Without a command, the task is an external lease: its client runs the process.
@@ -37,11 +37,11 @@ func (w *world) randomSpec(marker string) work.Spec {
 		s.Name = marker
 	}
 	if w.chance(75) {
-		s.Key = "k" + marker // the idempotency key
+		s.IdempotencyKey = "k" + marker // the idempotency key
 	}
 	s.TTL = pick(w, 0, 0, 2*time.Minute, -1) // the longest wait in the queue: 0 is the pool's default, and -1 is unlimited
 	w.randomizeOptions(&s)
-	if w.plan.profile.resizable {
+	if w.plan.profile.resizableTasks {
 		w.makeResizable(&s)
 	}
 	return s
@@ -51,7 +51,7 @@ func (w *world) randomSpec(marker string) work.Spec {
 func (w *world) randomizeOptions(s *work.Spec) {
 	s.Class = pick(w, "", work.Training, work.Training, work.Inference, work.Interactive)
 	s.Hold = w.chance(5)
-	if !s.External() {
+	if !s.IsExternalLease() {
 		s.Name = pick(w, "", "train-1", "train-2", "eval")
 		s.MaxRuntime = pick(w, 0, 0, time.Minute, 10*time.Minute)
 		if w.chance(10) {
@@ -59,14 +59,14 @@ func (w *world) randomizeOptions(s *work.Spec) {
 		}
 	}
 	s.OnIdle = pick(w, "", "", work.IdleKeep, work.IdlePark, work.IdleStop)
-	if w.plan.profile.idle && w.chance(70) {
+	if w.plan.profile.idleTasks && w.chance(70) {
 		s.OnIdle = work.IdlePark
 		s.MaxRuntime = 0
 		s.TTL = -1
 	}
 	s.NoPreempt = w.chance(10)
 	s.Estimate = pick(w, 0, 0, 30*time.Second, 5*time.Minute)
-	s.Checkpoint = pick(w, 0, 0, 20*time.Second)
+	s.CheckpointInterval = pick(w, 0, 0, 20*time.Second)
 	if w.chance(10) {
 		// Some deadlines are already in the past.
 		s.Deadline = w.now.Add(time.Duration(w.rng.IntN(3600)-600) * time.Second)
@@ -115,7 +115,7 @@ func (w *world) randomTenant(name string) work.Tenant {
 	if w.chance(40) {
 		x.GuaranteeGPUs = pick(w, 0.5, 1, 2, 4)
 	}
-	if !w.plan.profile.limited || name == "a" {
+	if !w.plan.profile.quotaLimits || name == "a" {
 		return x
 	}
 	if w.chance(50) {
@@ -133,7 +133,7 @@ func (w *world) randomTenant(name string) work.Tenant {
 // randomPools returns two pools with random policies, which may borrow from each other.
 func (w *world) randomPools() []work.Pool {
 	mode := pick(w, work.Dynamic, work.Dynamic, work.Dynamic, work.Static)
-	if w.plan.profile.resizable {
+	if w.plan.profile.resizableTasks {
 		mode = work.Dynamic
 	}
 	pools := []work.Pool{{
@@ -153,19 +153,19 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 	bias := w.plan.profile
 	if w.chance(30) {
 		x := pick(w, 0, 0.5, 1)
-		p.Weight = &x
+		p.PriorityWeight = &x
 	}
-	if bias.limited && w.chance(30) {
-		p.Capacity = 3 + w.rng.IntN(10)
-		p.BackPressure = pick(w, 0.5, 0.8, 1)
+	if bias.quotaLimits && w.chance(30) {
+		p.MaxQueueLength = 3 + w.rng.IntN(10)
+		p.BackPressureFraction = pick(w, 0.5, 0.8, 1)
 	}
 	if w.chance(50) {
 		p.BacklogThreshold = 1 + w.rng.IntN(3)
 		p.BorrowFrom = []string{"nowhere", other} // The first pool does not exist.
 		p.ScaleOutEvery = pick(w, 0, time.Minute)
 	}
-	if bias.limited && w.chance(30) {
-		p.ReserveGPUs = pick(w, 0.5, 1, 2)
+	if bias.quotaLimits && w.chance(30) {
+		p.LatencyReserveGPUs = pick(w, 0.5, 1, 2)
 	}
 	if w.chance(30) {
 		p.MinRuntime = pick(w, 30*time.Second, 2*time.Minute)
@@ -173,28 +173,28 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 	if w.chance(50) {
 		p.PreemptPerHour = pick(w, 1, 1, 1, 3)
 	}
-	if w.chance(50) || bias.idle {
+	if w.chance(50) || bias.idleTasks {
 		p.Elastic = work.PoolElastic{
 			Cooldown:    10 * time.Second,
 			OnIdle:      map[work.Class]work.IdleAction{work.Training: work.IdlePark, work.Interactive: work.IdlePark},
 			IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute},
 		}
 	}
-	if bias.resizable {
+	if bias.resizableTasks {
 		p.Elastic.Cooldown = 10 * time.Second
 		p.Elastic.MaxTaskRestartsPerHour = 5
 		p.Elastic.RestartNotice = pick(w, time.Second, 30*time.Second)
 		p.TTL = 0
-		p.ReserveGPUs = 0
+		p.LatencyReserveGPUs = 0
 		p.Elastic.OnIdle = nil
 	}
 	if w.chance(30) {
 		// The guard makes a thrashing pool fall back to static mode. A threshold of -1 is disabled.
 		p.Elastic.Guard = work.Guard{
-			Window:        2 * time.Minute,
-			Moves:         pick(w, -1.0, 2),
-			FailedMoves:   pick(w, -1, 0.3),
-			SliceFailures: pick(w, -1, 3),
+			Window:              2 * time.Minute,
+			MaxMovesPerTaskHour: pick(w, -1.0, 2),
+			MaxFailedMoveRatio:  pick(w, -1, 0.3),
+			MaxSliceFailures:    pick(w, -1, 3),
 		}
 	} else if w.chance(50) {
 		p.Elastic.Guard = work.NoGuard()

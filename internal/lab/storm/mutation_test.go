@@ -102,7 +102,7 @@ func (j *buggyJournal) Load(ctx context.Context, snapshot, record func(uint64, [
 type restartingRunner struct{ *fakeRunner }
 
 func (r restartingRunner) Start(ctx context.Context, s runner.Spec) error {
-	if m := r.lookup(s.ID); m != nil && !m.refused {
+	if m := r.lookup(s.ID); m != nil && !m.startFailed {
 		m.forgotten = true
 	}
 	return r.fakeRunner.Start(ctx, s)
@@ -178,14 +178,14 @@ func anyEpoch(w *world, ev engine.Event) engine.Event {
 
 func neverSignalled(_ *world, ev engine.Event) engine.Event {
 	if x, ok := ev.(engine.ProcessExited); ok {
-		x.Exit.Unsignalled = true
+		x.Exit.BeforeStopSignal = true
 		return x
 	}
 	return ev
 }
 
 func dropSomeCarveResults(w *world, ev engine.Event) engine.Event {
-	if _, ok := ev.(engine.CarveDone); ok && w.rng.IntN(10) == 0 {
+	if _, ok := ev.(engine.CreateSlicesDone); ok && w.rng.IntN(10) == 0 {
 		return nil
 	}
 	return ev
@@ -200,14 +200,14 @@ func ignoreAwayHosts(_ *world, ev engine.Event) engine.Event {
 }
 
 func unclearAsExit(_ *world, ev engine.Event) engine.Event {
-	if x, ok := ev.(engine.ProcessUnclear); ok {
-		return engine.ProcessExited{Owner: x.Owner, Exit: work.Exit{Lost: x.Err}}
+	if x, ok := ev.(engine.ProcessControlFailed); ok {
+		return engine.ProcessExited{Owner: x.Owner, Exit: work.Exit{LostReason: x.Err}}
 	}
 	return ev
 }
 
 func dropUnclear(_ *world, ev engine.Event) engine.Event {
-	if _, ok := ev.(engine.ProcessUnclear); ok {
+	if _, ok := ev.(engine.ProcessControlFailed); ok {
 		return nil
 	}
 	return ev
@@ -216,7 +216,7 @@ func dropUnclear(_ *world, ev engine.Event) engine.Event {
 // dropAfterRestart drops commands that are given again after a restart.
 func dropAfterRestart(do work.Action) func([]engine.Event, work.Command) bool {
 	return func(batch []engine.Event, c work.Command) bool {
-		return c.Action != do || !hasEvent[engine.Resume](batch)
+		return c.Action != do || !hasEvent[engine.ResendAfterRecovery](batch)
 	}
 }
 

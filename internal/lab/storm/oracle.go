@@ -22,7 +22,7 @@ import (
 //   - "stuck": work still fails after all faults have healed.
 type oracle struct {
 	processEpoch    map[leaseKey]uint32    // the epoch at which a resumed lease's processes started
-	forgotten       map[work.TaskID]bool   // tasks that retention has dropped
+	purged          map[work.TaskID]bool   // tasks that retention has dropped
 	placedAfterHeal map[leaseKey]bool      // leases placed after all faults healed
 	latestEpoch     map[work.TaskID]uint32 // each task's latest epoch
 	queued          map[work.TaskID]bool
@@ -38,7 +38,7 @@ type leaseKey struct {
 func newOracle() oracle {
 	return oracle{
 		processEpoch:    map[leaseKey]uint32{},
-		forgotten:       map[work.TaskID]bool{},
+		purged:          map[work.TaskID]bool{},
 		placedAfterHeal: map[leaseKey]bool{},
 		latestEpoch:     map[work.TaskID]uint32{},
 		queued:          map[work.TaskID]bool{},
@@ -60,12 +60,12 @@ func (w *world) checkFact(f engine.Fact) {
 	switch f := f.(type) {
 	case engine.HostJoined:
 		w.oracle.hosts = append(w.oracle.hosts, f.Host.Name)
-	case engine.HostSet:
+	case engine.HostInfoReplaced:
 		for len(w.oracle.hosts) <= f.Host {
 			w.oracle.hosts = append(w.oracle.hosts, "")
 		}
 		w.oracle.hosts[f.Host] = f.Info.Name
-	case engine.HostChanged:
+	case engine.HostAvailabilityChanged:
 		w.oracle.hostUp[w.oracle.hosts[f.Host]] = f.Up
 	case engine.Placed:
 		w.oracle.latestEpoch[f.Task] = f.Epoch
@@ -76,7 +76,7 @@ func (w *world) checkFact(f engine.Fact) {
 			w.oracle.placedAfterHeal[leaseKey{f.Task, f.Epoch}] = true
 		}
 	case engine.Started:
-		if m := w.memberOf(f.Owner); m == nil || m.refused {
+		if m := w.memberOf(f.Owner); m == nil || m.startFailed {
 			fail("untrue", "member %s is recorded as running, but was never started", f.Owner)
 		}
 	case engine.Exited:
@@ -85,14 +85,14 @@ func (w *world) checkFact(f engine.Fact) {
 		if slices.ContainsFunc(w.observe().Parts, func(p engine.ObservedPart) bool { return p.Owner == f.Owner }) {
 			fail("untrue", "%s is recorded as freed, but its slices exist", f.Owner)
 		}
-	case engine.Closing:
+	case engine.LeaseClosing:
 		if f.Reason.Code == work.HostLost && w.hostOnlyUnreachable(f) {
 			fail("untrue", "the lease of task %d at epoch %d was closed although its host is only unresponsive: %s",
 				f.Task, f.Epoch, f.Reason.Msg)
 		}
 		if w.oracle.placedAfterHeal[leaseKey{f.Task, f.Epoch}] {
 			switch f.Reason.Code {
-			case work.CarveFailed, work.AllocTimeout, work.StartFailed, work.HostLost, work.MoveFailed:
+			case work.CreateSlicesFailed, work.AllocTimeout, work.StartFailed, work.HostLost, work.MoveFailed:
 				fail("stuck", "all faults are healed, but the lease of task %d at epoch %d closes: %s", f.Task, f.Epoch, f.Reason.Msg)
 			}
 		}
@@ -104,7 +104,7 @@ func (w *world) checkFact(f engine.Fact) {
 		}
 	case engine.TasksPurged:
 		for _, id := range f.Tasks {
-			w.oracle.forgotten[id] = true
+			w.oracle.purged[id] = true
 			if r := w.clients.byTask[id]; r != nil && r.firstTask == id {
 				r.forgotten = true
 			}
@@ -114,7 +114,7 @@ func (w *world) checkFact(f engine.Fact) {
 
 // hostOnlyUnreachable reports whether the inventory being delivered lists one of the lease's hosts as unresponsive
 // and none as gone. It returns false if a member failed, which ends the lease anyway.
-func (w *world) hostOnlyUnreachable(f engine.Closing) bool {
+func (w *world) hostOnlyUnreachable(f engine.LeaseClosing) bool {
 	anyUnreachable := false
 	for _, l := range w.engine().Leases() {
 		if w.inventoryInFlight == nil || l.Task != f.Task || l.Epoch != f.Epoch {
@@ -147,9 +147,9 @@ func (w *world) memberOf(o work.Owner) *member {
 func (w *world) checkExit(f engine.Exited) {
 	m := w.memberOf(f.Owner)
 	switch {
-	case strings.HasPrefix(f.Exit.Lost, "never started") && m != nil && !m.refused:
-		fail("doubled", "member %s ran, but is recorded as %s", f.Owner, f.Exit.Lost)
-	case f.Exit.Lost != "" && (m == nil || m.refused || m.exit != nil): // The fact claims no exit status.
+	case strings.HasPrefix(f.Exit.LostReason, "never started") && m != nil && !m.startFailed:
+		fail("doubled", "member %s ran, but is recorded as %s", f.Owner, f.Exit.LostReason)
+	case f.Exit.LostReason != "" && (m == nil || m.startFailed || m.exit != nil): // The fact claims no exit status.
 	case m == nil:
 		fail("untrue", "member %s is recorded as exited, but never ran", f.Owner)
 	case m.exit == nil:
@@ -182,12 +182,12 @@ func (w *world) checkAcknowledged(e *engine.Engine) {
 	for _, id := range w.clients.tasks {
 		r := w.clients.byTask[id]
 		switch t := e.Task(id); {
-		case t == nil && w.oracle.forgotten[id]:
+		case t == nil && w.oracle.purged[id]:
 		case t == nil:
 			fail("lost", "task %d was acknowledged, and is not known", id)
 		case markerOf(t.Spec) != r.marker:
 			fail("lost", "task %d was acknowledged for request %s, and is that of %s", id, r.marker, markerOf(t.Spec))
-		case t.State.Terminal() && r.cancelled[id] && t.State != work.StateCancel:
+		case t.State.Terminal() && r.cancelled[id] && t.State != work.StateCancelled:
 			fail("lost", "the cancellation of task %d was acknowledged, and it is %s", id, t.State)
 		}
 	}
@@ -202,8 +202,8 @@ func (w *world) checkRecovery() {
 		tasks[markerOf(t.Spec)]++
 	}
 	for _, r := range w.clients.requests {
-		if n := tasks[r.marker]; n > r.size && r.spec.Key != "" {
-			fail("doubled", "request %s with key %s became %d tasks, expected %d", r.marker, r.spec.Key, n, r.size)
+		if n := tasks[r.marker]; n > r.size && r.spec.IdempotencyKey != "" {
+			fail("doubled", "request %s with key %s became %d tasks, expected %d", r.marker, r.spec.IdempotencyKey, n, r.size)
 		}
 	}
 }

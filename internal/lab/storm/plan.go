@@ -70,11 +70,11 @@ type step struct {
 
 // profile biases a history towards certain features.
 type profile struct {
-	idle       bool // tasks have whole GPUs and leave them idle: they are parked, lent and woken
-	resizable  bool // tasks may be resized and moved
-	limited    bool // tenants and pools have limits
-	noFaults   bool
-	manyFaults bool // faults are three times as likely
+	idleTasks      bool // tasks have whole GPUs and leave them idle: they are parked, lent and woken
+	resizableTasks bool // tasks may be resized and moved
+	quotaLimits    bool // tenants and pools have limits
+	noFaults       bool
+	manyFaults     bool // faults are three times as likely
 }
 
 // plan is the input of one simulated history.
@@ -89,8 +89,8 @@ type plan struct {
 func planOf(seed uint64, n int) plan {
 	rng := rand.New(rand.NewPCG(seed, 3))
 	oneIn := func(in int) bool { return rng.IntN(in) == 0 }
-	p := plan{seed: seed, profile: profile{idle: oneIn(3), limited: oneIn(2), noFaults: oneIn(12), manyFaults: oneIn(4)}}
-	p.profile.resizable = !p.profile.idle && oneIn(3)
+	p := plan{seed: seed, profile: profile{idleTasks: oneIn(3), quotaLimits: oneIn(2), noFaults: oneIn(12), manyFaults: oneIn(4)}}
+	p.profile.resizableTasks = !p.profile.idleTasks && oneIn(3)
 	w := weights
 	for a := actCrash; a < actionCount; a++ {
 		switch {
@@ -100,7 +100,7 @@ func planOf(seed uint64, n int) plan {
 			w[a] *= 3
 		}
 	}
-	if p.profile.idle || p.profile.resizable {
+	if p.profile.idleTasks || p.profile.resizableTasks {
 		w[actControlTask] *= 3
 		w[actSampleUsage] *= 2
 		w[actSubmit] /= 2

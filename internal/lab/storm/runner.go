@@ -31,7 +31,7 @@ type member struct {
 	host        string
 	sliceOwners []work.Owner // the owners of all slices that it has used
 	exit        *runner.Exit // nil until it exits
-	refused     bool         // its start failed permanently
+	startFailed bool         // its start failed permanently
 	suspended   bool
 	stopping    bool // it has been sent a stop signal
 	forgotten   bool // Forget was called, so lookup and filter skip it
@@ -39,7 +39,7 @@ type member struct {
 
 func (m *member) owner() work.Owner { return local.OwnerOf(m.id) }
 
-func (m *member) running() bool { return m.exit == nil && !m.refused }
+func (m *member) running() bool { return m.exit == nil && !m.startFailed }
 
 func (r *fakeRunner) injectedError() error {
 	if r.failNext {
@@ -60,7 +60,7 @@ func (r *fakeRunner) lookup(id runner.ID) *member {
 func (r *fakeRunner) Start(_ context.Context, s runner.Spec) error {
 	m := r.lookup(s.ID)
 	switch {
-	case m != nil && m.refused:
+	case m != nil && m.startFailed:
 		return errors.New("it was refused before")
 	case m != nil:
 		return nil
@@ -72,7 +72,7 @@ func (r *fakeRunner) Start(_ context.Context, s runner.Spec) error {
 	r.members[s.ID] = m
 	r.order = append(r.order, m)
 	if err := r.injectedError(); err != nil {
-		m.refused = true
+		m.startFailed = true
 		return err
 	}
 	r.attach(m, m.owner())
@@ -113,9 +113,9 @@ func (r *fakeRunner) Wait(_ context.Context, id runner.ID) (runner.Status, error
 	m := r.lookup(id)
 	switch {
 	case m == nil:
-		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "not known"}}, nil
-	case m.refused:
-		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "never started"}}, nil
+		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{LostReason: "not known"}}, nil
+	case m.startFailed:
+		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{LostReason: "never started"}}, nil
 	case m.exit == nil:
 		return runner.Status{}, fmt.Errorf("%s is still running, and Wait cannot block in a simulation", id)
 	}
@@ -132,7 +132,7 @@ func (r *fakeRunner) Status(id runner.ID) (runner.Status, error) {
 
 // List implements runner.Runner.
 func (r *fakeRunner) List(context.Context) (out []runner.Status, _ error) {
-	for _, m := range r.filter(func(m *member) bool { return !m.refused }) {
+	for _, m := range r.filter(func(m *member) bool { return !m.startFailed }) {
 		out = append(out, runner.Status{ID: m.id, State: runner.Running, Exit: m.exit})
 	}
 	return out, nil

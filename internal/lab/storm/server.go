@@ -75,22 +75,22 @@ func (w *world) restart() {
 	}
 	w.executor.Reset()
 	w.srv = &server{writer: writer, replica: replica, watching: map[work.Owner]bool{}, executor: w.executor}
-	check("replay", w.ledger.Add(writer.Engine, nil)) // This sets the ledger's clock.
+	check("replay", w.historyChecker.Add(writer.Engine, nil)) // This sets the ledger's clock.
 	w.checkReplay()
 	var owners []work.Owner
 	seen, _ := w.runner.List(ctx)
 	for _, st := range seen {
 		owners = append(owners, local.OwnerOf(st.ID))
 	}
-	w.post("start", engine.Resume{})
-	w.post("start", engine.ProcessesSeen{Site: "fake", Owners: owners})
+	w.enqueueEvent("start", engine.ResendAfterRecovery{})
+	w.enqueueEvent("start", engine.ProcessesSeen{Site: "fake", Owners: owners})
 	w.checkRecovery()
 }
 
 // checkReplay checks that replaying the journal reproduces the engine's state byte for byte.
 func (w *world) checkReplay() {
 	if !w.hooks.skipCompare {
-		check("replay", w.ledger.CheckRecovery(w.engine()))
+		check("replay", w.historyChecker.CheckRecovery(w.engine()))
 	}
 }
 
@@ -112,18 +112,18 @@ func (w *world) crash() {
 	}
 }
 
-func (w *world) post(from string, ev engine.Event) {
+func (w *world) enqueueEvent(from string, ev engine.Event) {
 	w.srv.inbox = append(w.srv.inbox, message{from, ev, w.now})
 }
 
-// watch registers a member for one exit report, or posts ProcessUnclear if the runner fails.
+// watch registers a member for one exit report, or posts ProcessControlFailed if the runner fails.
 func (w *world) watch(o work.Owner) {
 	if w.srv == nil {
 		return
 	}
 	if !w.srv.watching[o] {
 		if err := w.runner.injectedError(); err != nil {
-			w.post("watch "+o.String(), engine.ProcessUnclear{Owner: o, Err: err.Error()})
+			w.enqueueEvent("watch "+o.String(), engine.ProcessControlFailed{Owner: o, Err: err.Error()})
 			return
 		}
 	}
@@ -147,12 +147,12 @@ func (w *world) reportExits() {
 		}
 		delete(w.srv.watching, o)
 		w.srv.executor.MarkExited(id)
-		w.post("watch "+o.String(), engine.ProcessExited{Owner: o, Exit: w.srv.executor.ExitOf(id, st)})
+		w.enqueueEvent("watch "+o.String(), engine.ProcessExited{Owner: o, Exit: w.srv.executor.ExitOf(id, st)})
 	}
 }
 
-// send applies one event whose reply is not needed.
-func (w *world) send(ev engine.Event) { w.apply(call{ev: ev}) }
+// applyEventNow applies one event whose reply is not needed.
+func (w *world) applyEventNow(ev engine.Event) { w.apply(call{ev: ev}) }
 
 // apply gives events to the writer as one batch, checks the result, and sends the replies and commands.
 func (w *world) apply(calls ...call) {
@@ -228,7 +228,7 @@ func (w *world) checkAppend(s *server, evs []engine.Event) {
 	w.disk.unchecked = nil
 	w.facts += len(facts)
 	w.checkDeterminism(s, evs)
-	check("doubled", w.ledger.Add(s.writer.Engine, facts))
+	check("doubled", w.historyChecker.Add(s.writer.Engine, facts))
 	if err := s.writer.Check(); err != nil {
 		fail("invariant", "after %T: %v", evs[0], err)
 	}

@@ -50,13 +50,13 @@ type world struct {
 	brokenGPUs       map[string]bool
 	partitioned      [2]bool // indexed by driverLink and runnerLink
 
-	srv      *server  // nil while the server is down
-	executor executor // of the last server
-	clients  clients
-	oracle   oracle
-	ledger   *engine.HistoryChecker // replays the journal independently, to check the engine
-	log      *strings.Builder       // may be nil
-	hooks    hooks
+	srv            *server  // nil while the server is down
+	executor       executor // of the last server
+	clients        clients
+	oracle         oracle
+	historyChecker *engine.HistoryChecker // replays the journal independently, to check the engine
+	log            *strings.Builder       // may be nil
+	hooks          hooks
 
 	inventoryInFlight *engine.Inventory // the inventory being delivered, if any
 
@@ -125,7 +125,7 @@ func (w *world) setUp() {
 			CPUMilli:  16000,
 			MemoryMiB: 64 << 10,
 		}
-		if w.plan.profile.idle {
+		if w.plan.profile.idleTasks {
 			h.CPUMilli = 64000
 			h.MemoryMiB = 512 << 10
 		}
@@ -142,7 +142,7 @@ func (w *world) setUp() {
 	w.newExecutor = func() executor { return &local.Executor{GPUs: w.driver, Programs: w.runner} }
 	w.disk = &disk{Journal: memory.New()}
 	w.journal = w.disk
-	w.ledger = engine.NewHistoryChecker(w.cfg)
+	w.historyChecker = engine.NewHistoryChecker(w.cfg)
 	w.clients = clients{byTask: map[work.TaskID]*request{}}
 	w.oracle = newOracle()
 	if w.plan.mutate != nil {
@@ -176,7 +176,7 @@ func simulate(p plan, log *strings.Builder) (out outcome) {
 	w.restart()
 	for _, ev := range []engine.Event{engine.SetPools{Pools: w.randomPools()}, engine.SetTenant{Tenant: w.randomTenant("a")}, engine.SetTenant{Tenant: w.randomTenant("b")},
 		engine.SetTenant{Tenant: w.randomTenant("c")}, w.observe()} {
-		w.send(ev)
+		w.applyEventNow(ev)
 	}
 	for _, s := range p.steps {
 		w.pcg.Seed(s.seed, 5)

@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// window is the interval over which a client's request rate is constant.
-const window = 10 * time.Minute
+// rateInterval is the interval over which a client's request rate is constant.
+const rateInterval = 10 * time.Minute
 
 // maxCV caps the burstiness of arrivals. In ServeGen's m-small, 4 % of windows exceed it because of one long gap.
 // Scaled to a quiet model's rate, they would put a whole day's requests into one instant.
@@ -26,22 +26,22 @@ type arrivalPattern struct {
 func (c *arrivalPattern) mean() float64 { return stats.Mean(c.rate) }
 
 // days returns the number of whole days in the pattern, at least 1.
-func (c *arrivalPattern) days() int { return max(1, len(c.rate)/int(24*time.Hour/window)) }
+func (c *arrivalPattern) days() int { return max(1, len(c.rate)/int(24*time.Hour/rateInterval)) }
 
 // fromDay returns the windows that cover length from the start of a day, wrapping around at the end. It returns
 // false if they have no requests.
 func (c *arrivalPattern) fromDay(day int, length time.Duration) (arrivalPattern, bool) {
-	n := int((length + window - 1) / window)
+	n := int((length + rateInterval - 1) / rateInterval)
 	out := arrivalPattern{make([]float64, n), make([]float64, n)}
-	first, active := day*int(24*time.Hour/window), false
+	first, active := day*int(24*time.Hour/rateInterval), false
 	for i := range n {
 		k := (first + i) % len(c.rate)
 		out.rate[i] = c.rate[k]
 		out.cv[i] = c.cv[k]
 		active = active || c.rate[k] > 0
 	}
-	if rest := length % window; rest > 0 {
-		out.rate[n-1] *= float64(rest) / float64(window)
+	if rest := length % rateInterval; rest > 0 {
+		out.rate[n-1] *= float64(rest) / float64(rateInterval)
 	}
 	return out, active
 }
@@ -102,8 +102,8 @@ func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) [
 		x := wrap(offset + share*axisLength)
 		k := windowAt(x)
 		fractionOfWindow := 1 - (cumulative[k]-x)/max(c.rate[k], 1e-300)
-		size := min(window, length-time.Duration(k)*window) // The last window may be partial.
-		out[i] = min(time.Duration(k)*window+time.Duration(min(max(fractionOfWindow, 0), 1)*float64(size)), length-1)
+		size := min(rateInterval, length-time.Duration(k)*rateInterval) // The last window may be partial.
+		out[i] = min(time.Duration(k)*rateInterval+time.Duration(min(max(fractionOfWindow, 0), 1)*float64(size)), length-1)
 	}
 	slices.Sort(out)
 	return out

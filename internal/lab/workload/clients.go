@@ -6,22 +6,22 @@ import (
 	"time"
 )
 
-// Clients is a kind of traffic to a language model.
-type Clients string
+// TrafficKind is a kind of traffic to a language model.
+type TrafficKind string
 
 // The kinds of traffic. For all but Agents, prompt and output lengths are sampled from the quantiles of a public trace.
 const (
-	Short     Clients = "share" // Aegaeon's artifact (Apache-2.0), as in the main serving benchmark
-	Chat      Clients = "conv"  // Azure's LLM inference trace of 2023, conversations (CC BY 4.0)
-	Code      Clients = "code"  // the same, code completion
-	Reasoning Clients = "r1"    // ServeGen's clients of DeepSeek-R1 (Apache-2.0)
-	Documents Clients = "moon"  // Mooncake's conversations (Apache-2.0), with their prefixes
-	Agents    Clients = "agent" // closed-loop coding agents; assumed, not measured
+	Short     TrafficKind = "share" // Aegaeon's artifact (Apache-2.0), as in the main serving benchmark
+	Chat      TrafficKind = "conv"  // Azure's LLM inference trace of 2023, conversations (CC BY 4.0)
+	Code      TrafficKind = "code"  // the same, code completion
+	Reasoning TrafficKind = "r1"    // ServeGen's clients of DeepSeek-R1 (Apache-2.0)
+	Documents TrafficKind = "moon"  // Mooncake's conversations (Apache-2.0), with their prefixes
+	Agents    TrafficKind = "agent" // closed-loop coding agents; assumed, not measured
 )
 
 // Draw generates one model's requests for a period of the given length, unsorted. For Agents, load is the number of
 // agents. For the other kinds, it is requests per second.
-func (c Clients) Draw(rng *rand.Rand, load float64, length time.Duration) (all []LLMRequest) {
+func (c TrafficKind) Draw(rng *rand.Rand, load float64, length time.Duration) (all []LLMRequest) {
 	if c == Agents {
 		for range int(load) {
 			all = append(all, agent(rng, length))

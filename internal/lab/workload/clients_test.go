@@ -10,7 +10,7 @@ import (
 // The expected means are those of the whole traces.
 func TestClientsMatchTheirTraces(t *testing.T) {
 	const requests = 50_000
-	for kind, want := range map[Clients][2]float64{Chat: {1155, 211}, Code: {2048, 28}, Documents: {12035, 343}} {
+	for kind, want := range map[TrafficKind][2]float64{Chat: {1155, 211}, Code: {2048, 28}, Documents: {12035, 343}} {
 		all := kind.Draw(rand.New(rand.NewPCG(1, 2)), 1, requests*time.Second)
 		var prompt, answer float64
 		n := float64(len(all))

@@ -44,7 +44,7 @@ func TestArrivals(t *testing.T) {
 	at := c.arrivals(seededRand(), 80_000, time.Hour)
 	var in [6]int
 	for _, x := range at {
-		in[x/window]++
+		in[x/rateInterval]++
 	}
 	for i, want := range []int{10_000, 0, 30_000, 0, 0, 40_000} {
 		if d := in[i] - want; d*d > 600*600 {
@@ -59,7 +59,7 @@ func TestArrivals(t *testing.T) {
 	}
 	for seed := range uint64(300) { // few calls, wild CVs, lengths that end within a window
 		rng := rand.New(rand.NewPCG(seed, 9))
-		length := window + time.Duration(rng.Int64N(int64(30*time.Hour)))
+		length := rateInterval + time.Duration(rng.Int64N(int64(30*time.Hour)))
 		c := fittedClient(rng, rng.Float64())
 		for i := range c.cv {
 			c.cv[i] = []float64{minCV, 1, maxCV}[rng.IntN(3)]
@@ -71,7 +71,7 @@ func TestArrivals(t *testing.T) {
 			t.Fatalf("seed %d: %d calls within %s: %v", seed, n, length, at)
 		}
 		for _, x := range at {
-			if w.rate[x/window] == 0 {
+			if w.rate[x/rateInterval] == 0 {
 				t.Fatalf("seed %d: a call at %s, in a window without any", seed, x)
 			}
 		}
@@ -87,7 +87,7 @@ func TestNotebooks(t *testing.T) {
 			t.Errorf("%+v: cells run for %.4f of the sessions, want %g", o, d, want)
 		}
 		for i, task := range x.Tasks {
-			if task.Class != Interactive || task.GPUs != 1 || task.Load <= 0 || task.UsedMiB <= 0 {
+			if task.Class != Interactive || task.GPUs != 1 || task.LoadTime <= 0 || task.UsedMiB <= 0 {
 				t.Fatalf("%+v", task)
 			}
 			free := time.Duration(0)

@@ -18,14 +18,14 @@ type MarketOptions struct {
 
 // marketParams are the distributions from which Market generates a workload of many inference services (a market).
 type marketParams struct {
-	counts          []float64        // requests per model, most popular first; nil = use a Zipf law
-	zipf            float64          // exponent of popularity
-	clients         []arrivalPattern // request rates over time of individual API clients, the busiest first
-	serviceTime     dist             // GPU seconds per request
-	meanServiceTime float64
-	loadTime        dist    // seconds until a model can serve
-	memory          dist    // MiB in use
-	duty            float64 // mean duty cycle: the fraction of time that a GPU is busy
+	requestsPerModel []float64        // requests per model, most popular first; nil = use a Zipf law
+	zipf             float64          // exponent of popularity
+	clients          []arrivalPattern // request rates over time of individual API clients, the busiest first
+	serviceTime      dist             // GPU seconds per request
+	meanServiceTime  float64
+	loadTime         dist    // seconds until a model can serve
+	memory           dist    // MiB in use
+	duty             float64 // mean duty cycle: the fraction of time that a GPU is busy
 }
 
 // Parameters of generated workloads. A model gets more replicas once each would be busier than maxDuty.
@@ -96,20 +96,20 @@ func (o *MarketOptions) check() error {
 	switch {
 	case o.Models < 1 || o.Models > maxModels:
 		return fmt.Errorf("models: expected 1 to %d, got %d", maxModels, o.Models)
-	case o.Length < window || o.Length > maxLength: // window is the time step of an arrivalPattern.
-		return fmt.Errorf("length: expected %s to %s, got %s", window, maxLength, o.Length)
+	case o.Length < rateInterval || o.Length > maxLength: // window is the time step of an arrivalPattern.
+		return fmt.Errorf("length: expected %s to %s, got %s", rateInterval, maxLength, o.Length)
 	}
 	return nil
 }
 
 // popularity returns each of n models' share of the requests, and a description of where the shares come from.
 func (s *marketParams) popularity(n int) (shares []float64, source string) {
-	if n <= len(s.counts) {
-		return normalize(slices.Clone(s.counts[:n])), fmt.Sprintf("of the first %d of %d models as counted", n, len(s.counts))
+	if n <= len(s.requestsPerModel) {
+		return normalize(slices.Clone(s.requestsPerModel[:n])), fmt.Sprintf("of the first %d of %d models as counted", n, len(s.requestsPerModel))
 	}
 	source = fmt.Sprintf("as a Zipf law of exponent %.2f", s.zipf)
-	if s.counts != nil {
-		source += fmt.Sprintf(" fitted to %d models", len(s.counts))
+	if s.requestsPerModel != nil {
+		source += fmt.Sprintf(" fitted to %d models", len(s.requestsPerModel))
 	}
 	return Zipf(n, s.zipf), source
 }
@@ -147,7 +147,7 @@ func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 		Class:    Inference,
 		GPUs:     1,
 		Duration: o.Length,
-		Load:     seconds(s.loadTime(rng)),
+		LoadTime: seconds(s.loadTime(rng)),
 		UsedMiB:  int64(s.memory(rng)),
 	}
 	expectedRequests := w * o.Length.Seconds() / s.meanServiceTime

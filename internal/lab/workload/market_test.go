@@ -83,7 +83,7 @@ func TestReplicas(t *testing.T) {
 			first++
 			most, least = max(most, len(task.Requests)), min(least, len(task.Requests))
 		}
-		if task.Class != Inference || task.GPUs != 1 || task.Load <= 0 || task.UsedMiB <= 0 || task.Duration != 24*time.Hour {
+		if task.Class != Inference || task.GPUs != 1 || task.LoadTime <= 0 || task.UsedMiB <= 0 || task.Duration != 24*time.Hour {
 			t.Fatalf("%+v", task)
 		}
 	}
@@ -140,7 +140,7 @@ func cv(at []time.Duration) float64 {
 func waits(x *Trace) string {
 	var list []float64
 	for _, task := range x.Tasks {
-		free := task.Load
+		free := task.LoadTime
 		for _, r := range task.Requests {
 			free = max(free, r.At)
 			list = append(list, (free - r.At).Seconds())
@@ -164,7 +164,7 @@ func describe(t *testing.T, x *Trace) (loads []float64) {
 			takes = append(takes, r.Duration.Seconds())
 		}
 		n += len(task.Requests)
-		loads = append(loads, task.Load.Seconds())
+		loads = append(loads, task.LoadTime.Seconds())
 		memory = append(memory, float64(task.UsedMiB))
 		busy = append(busy, task.Utilisation)
 	}

@@ -149,9 +149,9 @@ func parseClient(file string, r io.Reader) (arrivalPattern, error) {
 	tab := newTable(file, r, input.TableOptions{Columns: []string{"start", "rate", "cv", "family", "first", "second"}})
 	err := tab.eachRow(func() {
 		start := tab.number("start", maxSeconds)
-		if want := window.Seconds() * float64(len(c.rate)); start != want || len(c.rate) == maxWindows {
+		if want := rateInterval.Seconds() * float64(len(c.rate)); start != want || len(c.rate) == maxWindows {
 			tab.reject("expected windows of %g s, the next at %g and at most %d of them, got one at %g",
-				window.Seconds(), want, maxWindows, start)
+				rateInterval.Seconds(), want, maxWindows, start)
 		}
 		rate, cv := tab.number("rate", 1e6), tab.number("cv", 1e6)
 		if cv == 0 || tab.Text("family") == "" {
@@ -205,10 +205,10 @@ func readMarketParams(dir string) (*marketParams, error) {
 	pathOf := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
 	s := &marketParams{}
 	var err error
-	if s.counts, err = parseFile(pathOf(popularityFile), readPopularity); err != nil {
+	if s.requestsPerModel, err = parseFile(pathOf(popularityFile), readPopularity); err != nil {
 		return nil, err
 	}
-	s.zipf = fitZipf(s.counts)
+	s.zipf = fitZipf(s.requestsPerModel)
 	if s.clients, err = readClients(pathOf(clientsFile)); err != nil {
 		return nil, err
 	}

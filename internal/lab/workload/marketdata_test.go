@@ -76,8 +76,8 @@ func TestServing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !slices.Equal(s.counts, []float64{3, 2, 1}) || s.meanServiceTime != 3 || s.loadTime(seededRand()) != 7 || s.duty != 0.05 {
-		t.Errorf("got counts %v, mean service time %g s, load time %g, duty %g", s.counts, s.meanServiceTime, s.loadTime(seededRand()), s.duty)
+	if !slices.Equal(s.requestsPerModel, []float64{3, 2, 1}) || s.meanServiceTime != 3 || s.loadTime(seededRand()) != 7 || s.duty != 0.05 {
+		t.Errorf("got counts %v, mean service time %g s, load time %g, duty %g", s.requestsPerModel, s.meanServiceTime, s.loadTime(seededRand()), s.duty)
 	}
 	if len(s.clients) != 2 || s.clients[0].rate[0] != 3.5 || s.clients[0].cv[0] != 1.5 || s.clients[1].cv[200] != minCV || s.clients[1].cv[0] != 1 {
 		t.Errorf("clients: %+v", s.clients)
@@ -91,7 +91,7 @@ func TestServing(t *testing.T) {
 	for _, o := range []MarketOptions{{Models: 3}, {Models: 2, Seed: 3}, {Models: 9, Length: 25 * time.Hour}} {
 		x, err := Market(dir, o)
 		for _, task := range mustDraw(t, x, err).Tasks {
-			if task.Load != 7*time.Second || task.UsedMiB < 2 || task.UsedMiB > 3 {
+			if task.LoadTime != 7*time.Second || task.UsedMiB < 2 || task.UsedMiB > 3 {
 				t.Fatalf("%+v: %+v", o, task)
 			}
 		}

@@ -88,7 +88,7 @@ func (o NotebookOptions) sessions() []Task {
 				GPUs:     1,
 				Submit:   time.Duration(d)*24*time.Hour + seconds(max(0, opened)),
 				Duration: seconds(min(max(duration, sessionLow), sessionHigh)),
-				Load:     seconds(load),
+				LoadTime: seconds(load),
 				UsedMiB:  used,
 			})
 		}
@@ -119,7 +119,7 @@ func (x *Task) addCells(seed uint64, i int, minPause float64) {
 	end := (x.Submit + x.Duration).Seconds()
 	busy := 0.0
 	// The first burst comes some minutes after the session begins, at a random place in a pause.
-	at := (x.Submit + x.Load).Seconds() + pareto(rng, minPause, pauseTail)*rng.Float64()
+	at := (x.Submit + x.LoadTime).Seconds() + pareto(rng, minPause, pauseTail)*rng.Float64()
 	for at < end {
 		// Generate one burst of cells, and then pause.
 		for more := true; more && at < end; more = rng.Float64() < nextCellChance {

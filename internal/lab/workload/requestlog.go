@@ -86,15 +86,15 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 	}
 	out.Models = len(modelIndex)
 	out.Notes = append(out.Notes, t.Notes()...)
-	out.Notef(skipped, "%d rows were skipped, because they name no model or were answered from a cache.")
+	out.NoteCountIfAny(skipped, "%d rows were skipped, because they name no model or were answered from a cache.")
 	if err := out.normalize(); err != nil {
 		return nil, t.HeaderError("%s", err)
 	}
 	return out, nil
 }
 
-// Notef formats count into a note and adds it to Notes. It does nothing if count is 0.
-func (a *RequestLog) Notef(count int, format string) {
+// NoteCountIfAny formats count into a note and adds it to Notes. It does nothing if count is 0.
+func (a *RequestLog) NoteCountIfAny(count int, format string) {
 	if count > 0 {
 		a.Notes = append(a.Notes, fmt.Sprintf(format, count))
 	}
@@ -131,8 +131,8 @@ func (a *RequestLog) normalize() error {
 		previous[r.Model] = r
 		a.Requests[i] = LLMRequest{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Output: max(r.Output, 1)}
 	}
-	a.Notef(withoutTokens, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
-	a.Notef(wholeMinuteCount, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
+	a.NoteCountIfAny(withoutTokens, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
+	a.NoteCountIfAny(wholeMinuteCount, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
 	return nil
 }
 

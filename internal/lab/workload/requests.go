@@ -77,7 +77,7 @@ func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 	if dir != "" {
 		counts, err := parseFile(filepath.Join(dir, popularityFile), readPopularity)
 		if err == nil {
-			s.counts = counts
+			s.requestsPerModel = counts
 			s.zipf = fitZipf(counts)
 			popularitySource = "measured popularity (genai2026)"
 		} else if !errors.Is(err, fs.ErrNotExist) {

@@ -64,7 +64,7 @@ func (t *Trace) BusyFraction(threshold float64) float64 {
 			}
 		}
 		if cycle > 0 {
-			busyGPUSeconds += gpus * max(0, x.Duration-x.Load).Seconds() * float64(busy) / float64(cycle)
+			busyGPUSeconds += gpus * max(0, x.Duration-x.LoadTime).Seconds() * float64(busy) / float64(cycle)
 		}
 	}
 	return busyGPUSeconds / max(totalGPUSeconds, 1e-9)

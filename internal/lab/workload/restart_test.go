@@ -22,8 +22,8 @@ func TestRestartable(t *testing.T) {
 
 func TestBusyFraction(t *testing.T) {
 	x := Trace{Tasks: []Task{
-		{GPUs: 3, Duration: 100, Load: 10, Phases: []Phase{{For: 6, Compute: 0.3}, {For: 3}}}, // 60 of 100
-		{Milli: 1000, Duration: 100, Phases: []Phase{{For: 1, Compute: 0.01}}},                // too little
+		{GPUs: 3, Duration: 100, LoadTime: 10, Phases: []Phase{{For: 6, Compute: 0.3}, {For: 3}}}, // 60 of 100
+		{Milli: 1000, Duration: 100, Phases: []Phase{{For: 1, Compute: 0.01}}},                    // too little
 	}}
 	if got, want := x.BusyFraction(0.05), 180./400; got < want-1e-9 || got > want+1e-9 {
 		t.Errorf("got %g, want %g", got, want)

@@ -64,7 +64,7 @@ type Task struct {
 
 	Class    string        // training, inference or interactive; "" = training
 	Pool     string        // pool that it is submitted to; "" = the only one
-	Load     time.Duration // from its start until it can serve or compute: a model's cold load
+	LoadTime time.Duration // from its start until it can serve or compute: a model's cold load
 	UsedMiB  int64         // GPU memory in use while it runs; 0 = not known
 	Grace    time.Duration // time allowed to checkpoint on a stop signal; 0 = it does not checkpoint
 	Requests []Request     // sorted by At; a service or notebook computes only while serving a request

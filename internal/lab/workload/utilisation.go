@@ -78,21 +78,21 @@ const (
 	maxLoadDivisor = 10 // start-up takes at most 1/maxLoadDivisor of a task's duration
 )
 
-// Utilise reads a utilisation CDF from cdfFile and applies it with UtiliseBy.
-func (t *Trace) Utilise(cdfFile string, seed uint64) (*Trace, error) {
+// WithUtilisationFromFile reads a utilisation CDF from cdfFile and applies it with WithUtilisation.
+func (t *Trace) WithUtilisationFromFile(cdfFile string, seed uint64) (*Trace, error) {
 	c, err := parseFile(cdfFile, parseCDF)
 	if err != nil {
 		return nil, err
 	}
-	return t.UtiliseBy(c, seed), nil
+	return t.WithUtilisation(c, seed), nil
 }
 
-// UtiliseBy returns a copy of the trace in which each training task has a mean utilisation sampled from c, and a
+// WithUtilisation returns a copy of the trace in which each training task has a mean utilisation sampled from c, and a
 // load time and phases that produce this mean. Recorded utilisations, requests and phases are kept.
 //
 // Published distributions are of instantaneous samples, but we use them as per-task means. That overstates the
 // spread between tasks. The overall mean is right if utilisation is independent of a task's GPU time.
-func (t *Trace) UtiliseBy(c *CDF, seed uint64) *Trace {
+func (t *Trace) WithUtilisation(c *CDF, seed uint64) *Trace {
 	out := *t
 	out.Tasks = slices.Clone(t.Tasks)
 	rng := rand.New(rand.NewPCG(seed, 0x0711))
@@ -120,10 +120,10 @@ func (x *Task) generatePhases(c *CDF, rng *rand.Rand) {
 	if x.Utilisation >= 0 { // A recorded utilisation overrides the sample. Negative means unknown.
 		m = x.Utilisation
 	}
-	if x.Load == 0 {
-		x.Load = min(seconds(loadSeconds), x.Duration/maxLoadDivisor)
+	if x.LoadTime == 0 {
+		x.LoadTime = min(seconds(loadSeconds), x.Duration/maxLoadDivisor)
 	}
-	timeAfterLoad := x.Duration - min(x.Load, x.Duration)
+	timeAfterLoad := x.Duration - min(x.LoadTime, x.Duration)
 	if timeAfterLoad <= 0 {
 		x.Utilisation = 0
 		return

@@ -48,7 +48,7 @@ func TestCDF(t *testing.T) {
 
 // meanUtilisation integrates a task's phases over its duration, as the simulator does.
 func meanUtilisation(x Task) float64 {
-	used, at := 0.0, x.Load
+	used, at := 0.0, x.LoadTime
 	for at < x.Duration {
 		for _, p := range x.Phases {
 			d := min(p.For, x.Duration-at)
@@ -70,7 +70,7 @@ func TestUtilise(t *testing.T) {
 	x.Tasks[2].Utilisation = 0.25
 	x.Tasks[3].Duration = 1
 	x.Tasks[4].Class = Inference
-	got, sum := x.UtiliseBy(c, 7), 0.0
+	got, sum := x.WithUtilisation(c, 7), 0.0
 	for i, task := range got.Tasks {
 		if i < 2 || i == 4 {
 			if !reflect.DeepEqual(task, x.Tasks[i]) {
@@ -81,7 +81,7 @@ func TestUtilise(t *testing.T) {
 		if i == 2 && math.Abs(task.Utilisation-0.25) > 1e-6 {
 			t.Errorf("the trace's own utilisation of 0.25 became %g", task.Utilisation)
 		}
-		if task.Load < 0 || task.Load > task.Duration/10 || len(task.Phases) == 0 || task.Utilisation < 0 || task.Utilisation > 1 {
+		if task.LoadTime < 0 || task.LoadTime > task.Duration/10 || len(task.Phases) == 0 || task.Utilisation < 0 || task.Utilisation > 1 {
 			t.Fatalf("task %d: %+v", i, task)
 		}
 		for _, p := range task.Phases {
@@ -98,7 +98,7 @@ func TestUtilise(t *testing.T) {
 	if m := sum / float64(len(got.Tasks)); m < 0.35 || m > 0.39 {
 		t.Errorf("mean utilisation %.3f, want about 0.375", m)
 	}
-	if !reflect.DeepEqual(got, x.UtiliseBy(c, 7)) || reflect.DeepEqual(got.Tasks, x.UtiliseBy(c, 8).Tasks) {
+	if !reflect.DeepEqual(got, x.WithUtilisation(c, 7)) || reflect.DeepEqual(got.Tasks, x.WithUtilisation(c, 8).Tasks) {
 		t.Error("want equal traces for the same seed, and different ones otherwise")
 	}
 	if x.Tasks[5].Phases != nil || got.Synthetic == "" {
@@ -110,7 +110,7 @@ func TestUtiliseFromRealData(t *testing.T) {
 	hosttest.RequireDataset(t, shared)
 	x := mustRead(t, shipped+"/itp", Options{})
 	for file, want := range map[string]float64{"pai_gpu_util_cdf.csv": 0.16, "philly_gpu_util_cdf.csv": 0.47} {
-		got, err := x.Utilise(filepath.Join(shared, "utilisation", file), 1)
+		got, err := x.WithUtilisationFromFile(filepath.Join(shared, "utilisation", file), 1)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,7 +126,7 @@ func TestUtiliseFromRealData(t *testing.T) {
 			t.Errorf("%s: mean utilisation %.3f, published is %g", file, sum, want)
 		}
 	}
-	if _, err := x.Utilise(filepath.Join(shared, "none.csv"), 1); err == nil {
+	if _, err := x.WithUtilisationFromFile(filepath.Join(shared, "none.csv"), 1); err == nil {
 		t.Error("reading a missing file succeeded")
 	}
 }

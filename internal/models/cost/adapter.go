@@ -4,9 +4,9 @@ import "time"
 
 // Limits on the LoRA adapters in one inference engine.
 const (
-	AdapterSlots   = 8                // distinct adapters in one batch
-	LoadedAdapters = 32               // unused adapters are unloaded while more than this many are loaded
-	AdapterTTL     = 10 * time.Minute // after which an unused adapter is unloaded
+	AdapterSlots      = 8                // distinct adapters in one batch
+	MaxLoadedAdapters = 32               // unused adapters are unloaded while more than this many are loaded
+	AdapterTTL        = 10 * time.Minute // after which an unused adapter is unloaded
 )
 
 // AdapterSlotsMiB estimates the GPU memory that an engine reserves for adapters of the given LoRA rank. An adapter of

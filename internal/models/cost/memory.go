@@ -8,9 +8,9 @@ import "cmp"
 
 // Memory that an engine needs beyond its weights and KV cache.
 const (
-	// ResidueMiB is the memory that a sleeping engine still holds on each GPU (its residue): the CUDA context and
+	// AsleepOverheadMiB is the memory that a sleeping engine still holds on each GPU (its residue): the CUDA context and
 	// graphs. It was measured for an 8B model in llm-d-benchmark's pull request 399.
-	ResidueMiB = 1792
+	AsleepOverheadMiB = 1792
 	// WorkspaceMiB is what an awake engine uses for activations and sampling. Published vLLM logs of
 	// 14-15 GiB models show peaks of 1.4-2.0 GiB.
 	WorkspaceMiB = 2048
@@ -30,9 +30,9 @@ const (
 	unknownKVMiB  = 8 << 10 // The KV cache of a model whose files cannot be read yet.
 )
 
-// RequestTokens is the length of a typical request. Model.KVBytesPerToken is computed at this length, and this many
+// TypicalRequestTokens is the length of a typical request. Model.KVBytesPerToken is computed at this length, and this many
 // tokens of KV cache are reserved for each of Model.Parallel concurrent requests.
-const RequestTokens = 2 << 10
+const TypicalRequestTokens = 2 << 10
 
 // Model is what a model's files and its command say about its memory. Zero means unknown or unset.
 type Model struct {
@@ -45,30 +45,30 @@ type Model struct {
 	Devices         int   `json:"devices,omitempty"`            // GPUs that it is split over; 0 means 1
 	Parallel        int   `json:"parallel,omitempty"`           // concurrent requests that it is meant for
 
-	Sizable bool `json:"sizable,omitempty"` // gpupool can set the size of its KV cache
-	NoKV    bool `json:"no_kv,omitempty"`   // it is an encoder, which needs no KV cache
-	Sleeps  bool `json:"sleeps,omitempty"`  // it keeps its weights in host memory while it is off the GPU
+	CanSetKVSize bool `json:"sizable,omitempty"` // gpupool can set the size of its KV cache
+	NoKV         bool `json:"no_kv,omitempty"`   // it is an encoder, which needs no KV cache
+	CanSleep     bool `json:"sleeps,omitempty"`  // it keeps its weights in host memory while it is off the GPU
 
-	Offloads bool `json:"offloads,omitempty"` // gpupool may give it a prefix cache in host memory
+	CanOffloadKV bool `json:"offloads,omitempty"` // gpupool may give it a prefix cache in host memory
 
-	OverheadMiB int64 `json:"overhead_mib,omitempty"` // per device, excluding weights and KV cache; 0 = assume vLLM's
-	AutoContext bool  `json:"auto_context,omitempty"` // the engine picks a context length that fits its memory budget
-	Overflows   bool  `json:"overflows,omitempty"`    // when its KV cache is full, all its running requests fail
+	OverheadMiB     int64 `json:"overhead_mib,omitempty"` // per device, excluding weights and KV cache; 0 = assume vLLM's
+	AutoContext     bool  `json:"auto_context,omitempty"` // the engine picks a context length that fits its memory budget
+	FailsWhenKVFull bool  `json:"overflows,omitempty"`    // when its KV cache is full, all its running requests fail
 
 	// The user's own engine flags. They win over gpupool's sizing.
-	UserShare      float64 `json:"user_share,omitempty"` // of each device, as in --gpu-memory-utilization
-	UserKVMiB      int64   `json:"user_kv_mib,omitempty"`
-	UserOffloadMiB int64   `json:"user_offload_mib,omitempty"` // KV cache in host memory
+	UserGPUMemoryFraction float64 `json:"user_share,omitempty"` // of each device, as in --gpu-memory-utilization
+	UserKVMiB             int64   `json:"user_kv_mib,omitempty"`
+	UserOffloadMiB        int64   `json:"user_offload_mib,omitempty"` // KV cache in host memory
 
 	// The size declared with --gpus: a share of a GPU (1 for whole GPUs) or an amount of memory.
-	Share    float64 `json:"share,omitempty"`
-	LimitMiB int64   `json:"limit_mib,omitempty"`
+	DeclaredShare    float64 `json:"share,omitempty"`
+	DeclaredLimitMiB int64   `json:"limit_mib,omitempty"`
 
 	// Corrections learned from observing this model's engines.
-	MeasuredMiB int64 `json:"-"` // awake on each device, without the KV cache that gpupool set
-	MinKVMiB    int64 `json:"-"` // the engine refused to start with less
-	MaxKVMiB    int64 `json:"-"` // it ran out of memory with more
-	BusyTokens  int   `json:"-"` // KV cache demand of its requests and their conversation histories
+	MeasuredMiB    int64 `json:"-"` // awake on each device, without the KV cache that gpupool set
+	MinKVMiB       int64 `json:"-"` // the engine refused to start with less
+	MaxKVMiB       int64 `json:"-"` // it ran out of memory with more
+	KVDemandTokens int   `json:"-"` // KV cache demand of its requests and their conversation histories
 }
 
 // Footprint is an engine's memory. GPU figures are for each device.
@@ -88,16 +88,16 @@ func Usable(deviceMiB int64) int64 { return deviceMiB - min(deviceMiB/40, 2048) 
 // load and to the other engines on the GPU.
 func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 	f := Footprint{AsleepMiB: m.AsleepMiB(), HostMiB: m.ProcessMiB()}
-	if m.Sleeps {
+	if m.CanSleep {
 		f.HostMiB += m.WeightsMiB
 	}
 	base, declared := m.BaseMiB(), m.declaredMiB(deviceMiB)
 	switch {
 	// Where gpupool does not set the KV cache, MeasuredMiB includes it, and so is the whole footprint.
-	case !m.Sizable: // gpupool has no control over this engine's memory.
+	case !m.CanSetKVSize: // gpupool has no control over this engine's memory.
 		f.AwakeMiB = cmp.Or(m.MeasuredMiB, declared)
-	case m.UserShare > 0 && m.UserKVMiB == 0: // The user's flags fix the total.
-		f.AwakeMiB = cmp.Or(m.MeasuredMiB, int64(m.UserShare*float64(deviceMiB)))
+	case m.UserGPUMemoryFraction > 0 && m.UserKVMiB == 0: // The user's flags fix the total.
+		f.AwakeMiB = cmp.Or(m.MeasuredMiB, int64(m.UserGPUMemoryFraction*float64(deviceMiB)))
 	// The user's flags fix the KV cache. Use the best figure available: measured, estimated or declared.
 	case m.UserKVMiB > 0 && m.MeasuredMiB > 0:
 		f.AwakeMiB = m.MeasuredMiB
@@ -106,7 +106,7 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 	case m.UserKVMiB > 0:
 		f.AwakeMiB = declared
 	// The full context exceeds the declared size, so the engine will shorten it to fit.
-	case m.AutoContext && m.Share < 1 && declared > 0 && base+m.ContextMiB() > declared:
+	case m.AutoContext && m.DeclaredShare < 1 && declared > 0 && base+m.FullContextKVMiB() > declared:
 		f.AwakeMiB = declared
 	case base == 0: // The size of the weights is not known yet.
 		f.AwakeMiB = declared
@@ -117,8 +117,8 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 		f.KVMiB = m.kvMiB(deviceMiB, capacityMiB)
 		f.AwakeMiB = base + f.KVMiB
 	}
-	if m.MeasuredMiB == 0 && m.UserShare == 0 && f.AwakeMiB > 0 { // Trust the declared size until there is a measurement.
-		f.AwakeMiB = max(f.AwakeMiB, min(declared, wholeMiB(capacityMiB)))
+	if m.MeasuredMiB == 0 && m.UserGPUMemoryFraction == 0 && f.AwakeMiB > 0 { // Trust the declared size until there is a measurement.
+		f.AwakeMiB = max(f.AwakeMiB, min(declared, wholeGPUBudgetMiB(capacityMiB)))
 	}
 	f.AwakeMiB = min(f.AwakeMiB, capacityMiB)
 	return f
@@ -136,43 +136,45 @@ func (m Model) BaseMiB() int64 {
 	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + cmp.Or(m.OverheadMiB, m.AsleepMiB()+workspace)
 }
 
-// LeftToEngine reports whether the engine should size its own KV cache, because kvMiB cannot hold the full context. The
+// EngineSizesKVCache reports whether the engine should size its own KV cache, because kvMiB cannot hold the full context. The
 // engine is then given only a total memory budget, since it knows its own overhead better than an estimate does.
-func (m Model) LeftToEngine(kvMiB int64) bool { return m.AutoContext && kvMiB < m.ContextMiB() }
+func (m Model) EngineSizesKVCache(kvMiB int64) bool {
+	return m.AutoContext && kvMiB < m.FullContextKVMiB()
+}
 
 // AsleepMiB is the memory that the sleeping engine holds on each device.
 // It includes ncclMiB once if the engine has more than one device.
-func (m Model) AsleepMiB() int64 { return ResidueMiB + min(m.devices()-1, 1)*ncclMiB }
+func (m Model) AsleepMiB() int64 { return AsleepOverheadMiB + min(m.devices()-1, 1)*ncclMiB }
 
-// Elastic reports whether gpupool may resize the KV cache to serve more or fewer requests: the engine supports it, and
+// HasResizableKVCache reports whether gpupool may resize the KV cache to serve more or fewer requests: the engine supports it, and
 // the user has not fixed the size.
-func (m Model) Elastic() bool {
-	return m.Sizable && m.KVBytesPerToken > 0 &&
-		m.UserShare == 0 && m.UserKVMiB == 0 && // No engine flag fixes the size.
-		m.LimitMiB == 0 && (m.Share == 0 || m.Share == 1) // --gpus is absent, or asks for whole GPUs.
+func (m Model) HasResizableKVCache() bool {
+	return m.CanSetKVSize && m.KVBytesPerToken > 0 &&
+		m.UserGPUMemoryFraction == 0 && m.UserKVMiB == 0 && // No engine flag fixes the size.
+		m.DeclaredLimitMiB == 0 && (m.DeclaredShare == 0 || m.DeclaredShare == 1) // --gpus is absent, or asks for whole GPUs.
 }
 
 // CacheTokens returns how many tokens of KV cache capacity (see Tokens) a request of the given length occupies. This is
 // less than its length for models with sliding-window or recurrent layers.
 func (m Model) CacheTokens(length int) int {
-	if length <= RequestTokens || m.ContextTokens <= RequestTokens || m.ContextBytes == 0 || m.KVBytesPerToken == 0 {
+	if length <= TypicalRequestTokens || m.ContextTokens <= TypicalRequestTokens || m.ContextBytes == 0 || m.KVBytesPerToken == 0 {
 		return length
 	}
 	// Interpolate linearly between a typical request and one of the full context length.
 	atFullContext := int(m.ContextBytes / m.KVBytesPerToken)
-	return RequestTokens + (length-RequestTokens)*max(atFullContext-RequestTokens, 0)/(m.ContextTokens-RequestTokens)
+	return TypicalRequestTokens + (length-TypicalRequestTokens)*max(atFullContext-TypicalRequestTokens, 0)/(m.ContextTokens-TypicalRequestTokens)
 }
 
 // Fits reports whether the model is expected to start on a GPU or slice with deviceMiB of memory.
 func (m Model) Fits(deviceMiB int64) bool {
-	if m.UserShare > 0 && m.UserKVMiB == 0 {
-		deviceMiB = int64(m.UserShare * float64(deviceMiB))
+	if m.UserGPUMemoryFraction > 0 && m.UserKVMiB == 0 {
+		deviceMiB = int64(m.UserGPUMemoryFraction * float64(deviceMiB))
 	}
 	return m.BaseMiB()+cmp.Or(m.UserKVMiB, m.RequiredKVMiB()) <= Usable(deviceMiB)
 }
 
-// ContextMiB is the KV cache on each device that one request of the full context length needs.
-func (m Model) ContextMiB() int64 {
+// FullContextKVMiB is the KV cache on each device that one request of the full context length needs.
+func (m Model) FullContextKVMiB() int64 {
 	if m.ContextBytes > 0 {
 		return (m.ContextBytes/m.devices() + 1<<20 - 1) >> 20 // bytes to MiB, rounded up
 	}
@@ -183,13 +185,13 @@ func (m Model) ContextMiB() int64 {
 // start and capped by the worker's capacity.
 func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	base := m.BaseMiB()
-	wanted := m.TokensMiB(max(minKVTokens, m.Parallel*RequestTokens))
+	wanted := m.TokensMiB(max(minKVTokens, m.Parallel*TypicalRequestTokens))
 	switch declared := m.declaredMiB(deviceMiB); {
 	case m.NoKV:
 		wanted = 0
 	case declared > 0:
 		// Fill the declared size up to wholeShare of the capacity. Use more of it only if the requests need that.
-		wanted = max(min(wanted, declared-base), min(declared, wholeMiB(capacityMiB))-base)
+		wanted = max(min(wanted, declared-base), min(declared, wholeGPUBudgetMiB(capacityMiB))-base)
 	case m.KVBytesPerToken == 0:
 		wanted = min(unknownKVMiB, capacityMiB/4)
 	default:
@@ -202,8 +204,8 @@ func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	return max(min(m.boundKV(wanted), capacityMiB-base), smallestKVMiB)
 }
 
-// wholeMiB is the memory that an engine normally gets if it declared whole GPUs.
-func wholeMiB(capacityMiB int64) int64 { return int64(wholeShare * float64(capacityMiB)) }
+// wholeGPUBudgetMiB is the memory that an engine normally gets if it declared whole GPUs.
+func wholeGPUBudgetMiB(capacityMiB int64) int64 { return int64(wholeShare * float64(capacityMiB)) }
 
 // boundKV caps a KV cache size at MaxKVMiB, if that is set, and then raises it to at least RequiredKVMiB.
 func (m Model) boundKV(mib int64) int64 {
@@ -212,7 +214,9 @@ func (m Model) boundKV(mib int64) int64 {
 
 // RequiredKVMiB is the smallest KV cache that the engine starts with. Engines round the cache down to
 // whole blocks, so an exact fit for the context would be refused. It therefore adds 2 %.
-func (m Model) RequiredKVMiB() int64 { return max(m.ContextMiB()*51/50, m.MinKVMiB, smallestKVMiB) }
+func (m Model) RequiredKVMiB() int64 {
+	return max(m.FullContextKVMiB()*51/50, m.MinKVMiB, smallestKVMiB)
+}
 
 // Tokens returns how many tokens fit in a KV cache of kvMiB per device, or 0 if that is unknown.
 func (m Model) Tokens(kvMiB int64) int {
@@ -224,7 +228,7 @@ func (m Model) Tokens(kvMiB int64) int {
 
 // ProcessMiB is the host memory of an engine that has not slept yet.
 func (m Model) ProcessMiB() int64 {
-	if m.Sleeps {
+	if m.CanSleep {
 		return pythonMiB + m.UserOffloadMiB
 	}
 	return nativeMiB
@@ -232,7 +236,7 @@ func (m Model) ProcessMiB() int64 {
 
 // declaredMiB is the size given with --gpus on each device, or 0.
 func (m Model) declaredMiB(deviceMiB int64) int64 {
-	return cmp.Or(m.LimitMiB, int64(m.Share*float64(deviceMiB)))
+	return cmp.Or(m.DeclaredLimitMiB, int64(m.DeclaredShare*float64(deviceMiB)))
 }
 
 // TokensMiB returns the KV cache size per device that holds the given number of tokens.

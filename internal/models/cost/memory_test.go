@@ -9,7 +9,7 @@ const h100MiB = 81559
 
 func TestSize(t *testing.T) {
 	// Qwen3-8B: 36 layers of 8 KV heads of 128 dimensions, so 144 KiB a token.
-	qwen := Model{WeightsMiB: 15667, KVBytesPerToken: 144 << 10, ContextTokens: 40960, Sizable: true, Sleeps: true}
+	qwen := Model{WeightsMiB: 15667, KVBytesPerToken: 144 << 10, ContextTokens: 40960, CanSetKVSize: true, CanSleep: true}
 	for _, c := range []struct {
 		name      string
 		change    func(*Model)
@@ -18,13 +18,13 @@ func TestSize(t *testing.T) {
 		{"the full context sets the floor", func(*Model) {}, 25382, 5875},
 		{"a short context leaves a quarter of the GPU", func(m *Model) { m.ContextTokens, m.WeightsMiB = 4096, 14000 }, 20389, 2549},
 		{"parallel requests get room", func(m *Model) { m.Parallel = 64 }, 37939, 18432},
-		{"a whole GPU leaves room for sleepers", func(m *Model) { m.Share = 1 }, 55664, 36157},
-		{"a declared size is filled", func(m *Model) { m.LimitMiB = 30 << 10 }, 30720, 11213},
-		{"the user's share wins", func(m *Model) { m.UserShare = 0.9 }, 73403, 0},
+		{"a whole GPU leaves room for sleepers", func(m *Model) { m.DeclaredShare = 1 }, 55664, 36157},
+		{"a declared size is filled", func(m *Model) { m.DeclaredLimitMiB = 30 << 10 }, 30720, 11213},
+		{"the user's share wins", func(m *Model) { m.UserGPUMemoryFraction = 0.9 }, 73403, 0},
 		{"the user's KV cache wins", func(m *Model) { m.UserKVMiB = 10 << 10 }, 29747, 0},
 		{"a measurement replaces the estimate", func(m *Model) { m.MeasuredMiB = 17000 }, 22875, 5875},
 		{"two GPUs halve weights and cache, and add NCCL", func(m *Model) { m.Devices, m.ContextTokens = 2, 256<<10 }, 31497, 18800},
-		{"unknown files need the GPU alone", func(m *Model) { *m = Model{Sizable: true} }, 0, 8192},
+		{"unknown files need the GPU alone", func(m *Model) { *m = Model{CanSetKVSize: true} }, 0, 8192},
 		{"an opaque command is not sized", func(m *Model) { *m = Model{MeasuredMiB: 900} }, 900, 0},
 	} {
 		m := qwen
@@ -41,21 +41,21 @@ func TestSizeProperties(t *testing.T) {
 	for range 10_000 {
 		device := 4096 + rng.Int64N(200<<10)
 		m := Model{WeightsMiB: 1 + rng.Int64N(150<<10), KVBytesPerToken: rng.Int64N(1 << 20), ContextTokens: rng.IntN(200_000), Devices: rng.IntN(5),
-			Parallel: rng.IntN(3) * 50, Share: float64(rng.IntN(3)) / 2, BusyTokens: rng.IntN(2) << 20, Sizable: true}
+			Parallel: rng.IntN(3) * 50, DeclaredShare: float64(rng.IntN(3)) / 2, KVDemandTokens: rng.IntN(2) << 20, CanSetKVSize: true}
 		capacity := Usable(device)
 		got := m.Size(device, capacity)
 		if got.AwakeMiB > capacity || got.KVMiB <= 0 {
 			t.Fatalf("%+v on %d MiB: %+v", m, device, got)
 		}
-		if m.BaseMiB()+m.RequiredKVMiB() <= capacity && (got.KVMiB < m.ContextMiB() || got.AwakeMiB < m.BaseMiB()+got.KVMiB) {
+		if m.BaseMiB()+m.RequiredKVMiB() <= capacity && (got.KVMiB < m.FullContextKVMiB() || got.AwakeMiB < m.BaseMiB()+got.KVMiB) {
 			t.Fatalf("%+v on %d MiB cannot hold its context: %+v", m, device, got)
 		}
 	}
 }
 
 func TestCacheTokens(t *testing.T) {
-	windowed := Model{KVBytesPerToken: 100, ContextTokens: 5 * RequestTokens, ContextBytes: 3 * RequestTokens * 100}
-	for length, want := range map[int]int{100: 100, 3 * RequestTokens: 2 * RequestTokens, 5 * RequestTokens: 3 * RequestTokens} {
+	windowed := Model{KVBytesPerToken: 100, ContextTokens: 5 * TypicalRequestTokens, ContextBytes: 3 * TypicalRequestTokens * 100}
+	for length, want := range map[int]int{100: 100, 3 * TypicalRequestTokens: 2 * TypicalRequestTokens, 5 * TypicalRequestTokens: 3 * TypicalRequestTokens} {
 		if got := windowed.CacheTokens(length); got != want {
 			t.Errorf("a request of %d tokens takes %d of the cache, want %d", length, got, want)
 		}

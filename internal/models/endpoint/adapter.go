@@ -37,7 +37,7 @@ func (s *engineSlot) wantedAdapters(revision uint64) (all []engine.Adapter) {
 func (s *engineSlot) evictAdapters() bool {
 	all := slices.SortedFunc(maps.Values(s.adapters), func(a, b *loadedAdapter) int { return a.lastUsed.Compare(b.lastUsed) })
 	for _, a := range all {
-		if a.activeRequests == 0 && (len(s.adapters) > cost.LoadedAdapters || time.Since(a.lastUsed) >= cost.AdapterTTL) {
+		if a.activeRequests == 0 && (len(s.adapters) > cost.MaxLoadedAdapters || time.Since(a.lastUsed) >= cost.AdapterTTL) {
 			delete(s.adapters, a.Name)
 		}
 	}
@@ -52,7 +52,7 @@ func (s *engineSlot) evictAdapters() bool {
 func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.LoadedAdapter, error) {
 	link := t.worker
 	want := t.Model.AsAdapter()
-	if link.report.Protocol == 0 { // Adapters need version 1 of the worker protocol.
+	if link.report.ProtocolVersion == 0 { // Adapters need version 1 of the worker protocol.
 		return nil, work.Errorf(work.CodeUnavailable,
 			"adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image",
 			t.Model.Name, link.ID.Task)
@@ -64,7 +64,7 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 	if loaded != nil && loaded.Failure != "" {
 		delete(slot.adapters, want.Name) // The worker retries only after a desired state has omitted the adapter.
 		link.e.dirty[link] = true
-		link.e.failures[t.Model.Name] = loaded.Failure
+		link.e.failureByModel[t.Model.Name] = loaded.Failure
 		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded: %s", t.Model.Name, loaded.Failure)
 	}
 	// Count the request against the adapter once, or again if the slot's entry has been dropped or replaced since.
@@ -82,7 +82,7 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 		link.report.Revision < t.adapter.firstRevision { // An older report may list a copy that is about to be unloaded.
 		return nil, nil // it is still being loaded
 	}
-	delete(link.e.failures, t.Model.Name)
+	delete(link.e.failureByModel, t.Model.Name)
 	return loaded, nil
 }
 

@@ -14,8 +14,8 @@ func (e *Endpoint) AwakeEngines(name string) (all []Engine) {
 	e.runInLoopAndWait(func() {
 		for _, l := range e.workers { // map order is irrelevant: sorted below
 			for _, status := range l.report.Engines {
-				s := l.slots[status.Model]
-				if s.isAwake(status) && (name == "" || name == schedule.ModelOf(s.Model)) {
+				s := l.slots[status.ReplicaName]
+				if s.isAwake(status) && (name == "" || name == schedule.ModelOf(s.ReplicaName)) {
 					all = append(all, l.address(s, l.conn.HTTP))
 				}
 			}

@@ -51,11 +51,11 @@ type Task struct {
 	DeviceMiB int64    // memory of each; 0 means unknown
 	SliceMiB  int64    // how much of that is the worker's
 
-	// Dedicated marks a worker that an earlier release submitted. It can only run engines whose secrets and Unix user
+	// NoEngineIsolation marks a worker that an earlier release submitted. It can only run engines whose secrets and Unix user
 	// are Secrets and RunAs.
-	Dedicated bool
-	Secrets   []string
-	RunAs     *people.Account
+	NoEngineIsolation bool
+	Secrets           []string
+	RunAs             *people.Account
 }
 
 // Options configure an Endpoint.
@@ -65,8 +65,8 @@ type Options struct {
 	Scheduler *schedule.Scheduler
 	Log       *slog.Logger
 
-	// HostMiB overrides the host memory that workers report for their engines, if it is not 0.
-	HostMiB int64
+	// HostMiBOverride overrides the host memory that workers report for their engines, if it is not 0.
+	HostMiBOverride int64
 	// OnDownloaded is called when a model of unknown size is awake, so that its files can be read now. It
 	// must not block, and may be nil.
 	OnDownloaded func(model string)
@@ -88,31 +88,31 @@ type Endpoint struct {
 	catalogue   atomic.Pointer[Catalogue]
 
 	// Only the loop goroutine accesses the remaining fields.
-	ctx      context.Context   // of Run
-	models   map[string]*Model // base models (no adapters) by name; nil until the first Serve
-	failures map[string]string // the last failure of each model, until it runs again
-	loading  map[string]bool   // models for which Load is under way
-	workers  map[work.TaskID]*workerLink
-	dirty    map[*workerLink]bool // workers whose desired state must be sent again
-	tickets  map[schedule.RequestID]*Ticket
-	hostMiB  map[string]int64 // by host name, the last reliable figure of host memory for engines
-	switches uint64           // number of engine starts and wakes
+	ctx              context.Context   // of Run
+	models           map[string]*Model // base models (no adapters) by name; nil until the first Serve
+	failureByModel   map[string]string // the last failure of each model, until it runs again
+	loading          map[string]bool   // models for which Load is under way
+	workers          map[work.TaskID]*workerLink
+	dirty            map[*workerLink]bool // workers whose desired state must be sent again
+	tickets          map[schedule.RequestID]*Ticket
+	cachedMachineMiB map[string]int64 // by host name, the last reliable figure of host memory for engines
+	switches         uint64           // number of engine starts and wakes
 	provisioning
 }
 
 // New returns an endpoint without models. It serves once Run is called.
 func New(o Options) *Endpoint {
 	e := &Endpoint{
-		Options:      o,
-		inbox:        make(chan func(), 256),
-		ended:        make(chan struct{}),
-		failures:     map[string]string{},
-		workers:      map[work.TaskID]*workerLink{},
-		dirty:        map[*workerLink]bool{},
-		tickets:      map[schedule.RequestID]*Ticket{},
-		hostMiB:      map[string]int64{},
-		loading:      map[string]bool{},
-		provisioning: newProvisioning(),
+		Options:          o,
+		inbox:            make(chan func(), 256),
+		ended:            make(chan struct{}),
+		failureByModel:   map[string]string{},
+		workers:          map[work.TaskID]*workerLink{},
+		dirty:            map[*workerLink]bool{},
+		tickets:          map[schedule.RequestID]*Ticket{},
+		cachedMachineMiB: map[string]int64{},
+		loading:          map[string]bool{},
+		provisioning:     newProvisioning(),
 	}
 	e.catalogue.Store(&Catalogue{})
 	return e
@@ -146,7 +146,7 @@ func (e *Endpoint) Run(ctx context.Context) {
 		case <-sweep.C:
 			e.sweep()
 		case <-watch.C:
-			e.watchSilence()
+			e.reportStallTimes()
 			e.reclaimIdleWorker()
 		}
 		e.flush()
@@ -204,15 +204,15 @@ func (e *Endpoint) runInLoopAndWait(f func()) {
 	}
 }
 
-// Serve replaces the set of models. Calls must not overlap.
-func (e *Endpoint) Serve(all []Model) {
+// ReplaceModels replaces the set of models. Calls must not overlap.
+func (e *Endpoint) ReplaceModels(all []Model) {
 	c := newCatalogue(all)
 	before := e.Catalogue()
 	// Publish the catalogue only after the update below is queued, so that the loop knows a model before its first request.
 	defer e.catalogue.Store(c)
 	e.runInLoop(func() {
 		// Forget the failures of models that were removed or added, or whose launch settings or adapter changed.
-		maps.DeleteFunc(e.failures, func(name, _ string) bool {
+		maps.DeleteFunc(e.failureByModel, func(name, _ string) bool {
 			m, previous := c.byNameOrAlias[name], before.byNameOrAlias[name]
 			return m == nil || previous == nil ||
 				previous.launchFingerprint() != m.launchFingerprint() ||
@@ -245,7 +245,7 @@ func (e *Endpoint) setModels(all []*Model) {
 		}
 	}
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
-		if l.registered && l.isDedicated() {
+		if l.registered && l.lacksEngineIsolation() {
 			l.announce(nil) // The list of models that this worker can run may have changed.
 		}
 	}

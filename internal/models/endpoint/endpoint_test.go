@@ -30,7 +30,7 @@ type fixture struct {
 }
 
 func testModel(name string) Model {
-	return Model{ModelSpec: apitype.ModelSpec{Name: name, Command: []string{"serve", name}}, Key: "key of " + name}
+	return Model{ModelSpec: apitype.ModelSpec{Name: name, Command: []string{"serve", name}}, EngineAPIKey: "key of " + name}
 }
 
 func newFixture(t *testing.T, models ...Model) *fixture {
@@ -44,7 +44,7 @@ func newFixture(t *testing.T, models ...Model) *fixture {
 		Pool: f.pool, Programs: singleWorker{written: f.input}, Scheduler: schedule.New(schedule.Config{NoPrewarm: true}), Log: slog.New(slog.DiscardHandler),
 	})
 	go f.Run(t.Context())
-	f.Serve(models)
+	f.ReplaceModels(models)
 	synctest.Wait()
 	return f
 }
@@ -85,7 +85,7 @@ func (f *fixture) desired() protocol.DesiredState {
 
 // report delivers a report of worker 1 that acknowledges the last desired state.
 func (f *fixture) report(engines ...protocol.Status) {
-	r := protocol.Report{Protocol: protocol.Version, Revision: f.desired().Revision, GPUMiB: 80000, HostMiB: 1 << 20, HostFreeMiB: 1 << 16, Engines: engines}
+	r := protocol.Report{ProtocolVersion: protocol.Version, Revision: f.desired().Revision, GPUMiB: 80000, HostMiB: 1 << 20, HostFreeMiB: 1 << 16, Engines: engines}
 	r.PublicKey = protocol.NewKey().PublicKey().Bytes()
 	for i := range engines {
 		engines[i].StateRevision = r.Revision
@@ -95,7 +95,7 @@ func (f *fixture) report(engines ...protocol.Status) {
 }
 
 func awake(adapters ...engine.LoadedAdapter) protocol.Status {
-	return protocol.Status{Model: "m", State: schedule.Awake, Port: 1, HostMiB: 100, Adapters: adapters}
+	return protocol.Status{ReplicaName: "m", State: schedule.Awake, Port: 1, HostMiB: 100, Adapters: adapters}
 }
 
 // serveOne starts the model "m" for a request, which is then running.
@@ -125,8 +125,8 @@ func TestColdStartAndUnload(t *testing.T) {
 		f.report()
 		unittest.Equal(t, "limit", f.desired().LimitMiB, 40000)
 		unittest.Equal(t, "command", f.desired().Engines[0].Command, m.Command)
-		unittest.Equal(t, "has secrets", len(f.desired().Engines[0].Sealed) > 0, true)
-		f.report(protocol.Status{Model: "m", State: schedule.Cold, ChangingTo: schedule.Awake})
+		unittest.Equal(t, "has secrets", len(f.desired().Engines[0].SealedSecrets) > 0, true)
+		f.report(protocol.Status{ReplicaName: "m", State: schedule.Cold, ChangingTo: schedule.Awake})
 		unittest.Contains(t, "while it starts", f.status("m").Reason, "health check")
 		unittest.Equal(t, "ledger", f.Ledgers()[0].Engines[0].Changes, "awake")
 		unittest.Equal(t, "has an engine", ticket.HasEngine(), true)
@@ -150,7 +150,7 @@ func TestWorkerOfRemovedModelFinishesItsRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, testModel("m"))
 		ticket := f.serveOne()
-		f.Serve(nil)
+		f.ReplaceModels(nil)
 		unittest.Equal(t, "ends during the request", f.desired().Exit, false)
 		ticket.Finish()
 		f.report()
@@ -196,7 +196,7 @@ func TestAdoptedEngineKeepsKeyOfItsFirstModel(t *testing.T) {
 		f.request("m")
 		reloaded := awake()
 		reloaded.StartedAs = "first"
-		f.report(reloaded, protocol.Status{Model: "first", State: schedule.Cold})
+		f.report(reloaded, protocol.Status{ReplicaName: "first", State: schedule.Cold})
 		unittest.Equal(t, "key", f.AwakeEngines("m")[0].Key, "key of first")
 		unittest.Equal(t, "slots", len(f.workers[1].slots), 1)
 	})
@@ -208,14 +208,14 @@ func TestRunCommandsBecomeDesiredState(t *testing.T) {
 	next.Memory = cost.Model{KVBytesPerToken: 1 << 20, ContextTokens: 100, AutoContext: true}
 	l := &workerLink{e: &Endpoint{models: map[string]*Model{"m": new(testModel("m")), "next": &next}}, slots: map[string]*engineSlot{}}
 	l.Devices = []string{"a", "b"}
-	l.report = protocol.Report{Protocol: protocol.Version, GPUMiB: 500}
-	l.applyCommand(schedule.SetEngineState{Model: "m", State: schedule.Awake})
-	l.applyCommand(schedule.SetEngineState{Model: "next", State: schedule.Awake, ReloadFrom: "m", Device: 1, Devices: 1, KVMiB: 200})
+	l.report = protocol.Report{ProtocolVersion: protocol.Version, GPUMiB: 500}
+	l.applyCommand(schedule.SetEngineState{EngineName: "m", State: schedule.Awake})
+	l.applyCommand(schedule.SetEngineState{EngineName: "next", State: schedule.Awake, ReloadFrom: "m", FirstDevice: 1, DeviceCount: 1, KVMiB: 200})
 	unittest.Equal(t, "reload", l.slots["next"].Engine, protocol.Engine{
-		Model: "next", Command: next.Command, State: schedule.Awake, ReloadFrom: "m", Weights: "/next", Key: "key of m",
-		KVMiB: 200, KVTokens: 200, Placement: protocol.Placement{Device: 1, Devices: 1},
+		ReplicaName: "next", Command: next.Command, State: schedule.Awake, ReloadFrom: "m", Weights: "/next", APIKey: "key of m",
+		KVMiB: 200, KVTokens: 200, Placement: protocol.Placement{FirstDevice: 1, DeviceCount: 1},
 	})
-	l.applyCommand(schedule.SetEngineState{Model: "next", State: schedule.Awake, KVMiB: 50})
+	l.applyCommand(schedule.SetEngineState{EngineName: "next", State: schedule.Awake, KVMiB: 50})
 	unittest.Equal(t, "a cache that is too small to set", []int64{l.slots["next"].KVMiB, l.slots["next"].GPUMiB}, []int64{0, 500})
 }
 
@@ -284,7 +284,7 @@ func TestSilenceIsReportedToTheWorker(t *testing.T) {
 			f.serveOne()
 			body, stream := io.Pipe()
 			defer stream.Close()
-			m := f.workers[1].slots["m"].meter
+			m := f.workers[1].slots["m"].transport
 			m.next = streamingEngine{body}
 			resp, err := m.RoundTrip(&http.Request{Method: c.method})
 			unittest.Contains(t, "RoundTrip", err, "")
@@ -294,7 +294,7 @@ func TestSilenceIsReportedToTheWorker(t *testing.T) {
 				fmt.Fprint(stream, c.chunk)
 				time.Sleep(5 * time.Second)
 			}
-			unittest.Equal(t, c.method+" "+c.chunk, f.desired().Engines[0].Silence, c.want)
+			unittest.Equal(t, c.method+" "+c.chunk, f.desired().Engines[0].WaitSinceOutput, c.want)
 		})
 	}
 }
@@ -327,6 +327,6 @@ func TestNextModelIsPrefetched(t *testing.T) {
 		f.request("next")
 		time.Sleep(10 * time.Second)
 		next := f.desired().Engines[1]
-		unittest.Equal(t, "desired state", next.Model+" "+string(next.State), "next cold")
+		unittest.Equal(t, "desired state", next.ReplicaName+" "+string(next.State), "next cold")
 	})
 }

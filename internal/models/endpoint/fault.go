@@ -33,7 +33,7 @@ func (e *Endpoint) diagnose(t Task) {
 	e.runInLoop(func() {
 		// Reading the log took time. The fault is out of date if the backoff has ended or a newer worker has reported.
 		if e.backoff[t.Class] != nil && work.TaskID(t.ID.Task) > e.lastHealthyWorker[t.Class] {
-			e.faults[t.Class] = fault{reason: reason}
+			e.faultByClass[t.Class] = fault{reason: reason}
 		}
 	})
 }
@@ -64,5 +64,5 @@ func (e *Endpoint) retryNow(class string) {
 			e.lastHealthyWorker[class] = max(e.lastHealthyWorker[class], work.TaskID(t.ID.Task))
 		}
 	}
-	e.endBackoff(class)
+	e.allowNextSubmission(class)
 }

@@ -4,28 +4,28 @@ import "github.com/gpupool/gpupool/internal/models/schedule"
 
 // LearnedMemory holds the memory figures that were learned from a model's engines, for each GPU. Zero means unknown.
 type LearnedMemory struct {
-	MeasuredMiB int64 `json:"measured_mib,omitempty"`  // in use while awake, without the KV cache that gpupool set
-	MinKVMiB    int64 `json:"min_kv_mib,omitempty"`    // the engine refused to start with a smaller KV cache
-	MaxKVMiB    int64 `json:"max_kv_mib,omitempty"`    // it ran out of memory with a larger KV cache
-	TooSmallMiB int64 `json:"too_small_mib,omitempty"` // it ran out of memory on a GPU or slice of this size, whatever was tried
-	BusyTokens  int   `json:"busy_tokens,omitempty"`   // KV cache demand of its requests and their conversation histories
+	MeasuredMiB    int64 `json:"measured_mib,omitempty"`  // in use while awake, without the KV cache that gpupool set
+	MinKVMiB       int64 `json:"min_kv_mib,omitempty"`    // the engine refused to start with a smaller KV cache
+	MaxKVMiB       int64 `json:"max_kv_mib,omitempty"`    // it ran out of memory with a larger KV cache
+	OOMDeviceMiB   int64 `json:"too_small_mib,omitempty"` // it ran out of memory on a GPU or slice of this size, whatever was tried
+	KVDemandTokens int   `json:"busy_tokens,omitempty"`   // KV cache demand of its requests and their conversation histories
 }
 
 // publishLearnedMemory passes the scheduler's current memory figures for a model to Model.OnMemoryLearned.
 func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
-	m := l.e.modelOf(ev.Model)
+	m := l.e.modelOf(ev.EngineName)
 	if m == nil || m.OnMemoryLearned == nil {
 		return
 	}
-	memory, failing := l.e.Scheduler.Memory(m.Name)
+	memory, noRemedyLeft := l.e.Scheduler.Memory(m.Name)
 	learned := LearnedMemory{
-		MeasuredMiB: memory.MeasuredMiB,
-		MinKVMiB:    memory.MinKVMiB,
-		MaxKVMiB:    memory.MaxKVMiB,
-		BusyTokens:  memory.BusyTokens,
+		MeasuredMiB:    memory.MeasuredMiB,
+		MinKVMiB:       memory.MinKVMiB,
+		MaxKVMiB:       memory.MaxKVMiB,
+		KVDemandTokens: memory.KVDemandTokens,
 	}
-	if ev.OutOfMemory && failing { // failing means that the scheduler has no remedy left, such as a smaller KV cache.
-		learned.TooSmallMiB = l.SliceMiB
+	if ev.OutOfMemory && noRemedyLeft { // failing means that the scheduler has no remedy left, such as a smaller KV cache.
+		learned.OOMDeviceMiB = l.SliceMiB
 	}
 	m.OnMemoryLearned(learned)
 }

@@ -15,9 +15,9 @@ func (e *Endpoint) Load(m *Model) {
 		if e.loading[m.Name] {
 			return
 		}
-		t := e.NewTicket(m, schedule.RequestArrived{Load: true})
+		t := e.NewTicket(m, schedule.RequestArrived{IsLoadCommand: true})
 		e.loading[m.Name] = true
-		delete(e.failures, m.Name)
+		delete(e.failureByModel, m.Name)
 		e.retryNow(m.Class.String())
 		t.queue()
 		go e.awaitLoad(e.ctx, t)
@@ -29,8 +29,8 @@ func (e *Endpoint) awaitLoad(ctx context.Context, t *Ticket) {
 	t.Finish()
 	e.runInLoop(func() {
 		delete(e.loading, t.Model.Name)
-		if err != nil && e.failures[t.Model.Name] == "" {
-			e.failures[t.Model.Name] = err.Error()
+		if err != nil && e.failureByModel[t.Model.Name] == "" {
+			e.failureByModel[t.Model.Name] = err.Error()
 		}
 	})
 }
@@ -69,7 +69,7 @@ func (l *workerLink) drain() {
 
 // refuseUnservable refuses the queued requests of classes that have no worker and cannot get one.
 func (e *Endpoint) refuseUnservable() {
-	for class, f := range e.faults { // map order is irrelevant: the iterations are independent
+	for class, f := range e.faultByClass { // map order is irrelevant: the iterations are independent
 		if e.hasWorker(class) {
 			continue
 		}

@@ -38,12 +38,12 @@ type engineSlot struct {
 	// Engine keeps the command that the engine was started with, so that a change of the model does not restart it
 	// under running requests. Its StateRevision is 0 until the current State has been sent to the worker.
 	protocol.Engine
-	observed schedule.EngineObserved // as the scheduler was last told
-	usage    protocol.Usage
-	port     int                       // of the present instance
-	meter    *meter                    // its HTTP client
-	instance string                    // random ID that changes with the engine's process or weights
-	adapters map[string]*loadedAdapter // by the engine's name for each
+	observed  schedule.EngineObserved // as the scheduler was last told
+	usage     protocol.Usage
+	port      int                       // of the present instance
+	transport *stallTransport           // its HTTP client
+	instance  string                    // random ID that changes with the engine's process or weights
+	adapters  map[string]*loadedAdapter // by the engine's name for each
 }
 
 func (e *Endpoint) newLink(t Task) *workerLink {
@@ -59,9 +59,11 @@ func (l *workerLink) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task
 // modelOf returns the model of an engine, or nil if that has been removed.
 func (e *Endpoint) modelOf(engine string) *Model { return e.models[schedule.ModelOf(engine)] }
 
-// isDedicated reports whether the worker, being from an earlier release, cannot give each engine separate GPUs, secrets
+// lacksEngineIsolation reports whether the worker, being from an earlier release, cannot give each engine separate GPUs, secrets
 // and a Unix user. All its engines then inherit the worker's.
-func (l *workerLink) isDedicated() bool { return l.Dedicated || l.report.Protocol < 2 }
+func (l *workerLink) lacksEngineIsolation() bool {
+	return l.NoEngineIsolation || l.report.ProtocolVersion < 2
+}
 
 // canRun reports whether the worker can run m, which may be nil. A dedicated worker must have exactly m's secrets and
 // Unix user, and no more GPUs than m requests.
@@ -69,7 +71,7 @@ func (l *workerLink) canRun(m *Model) bool {
 	if m == nil {
 		return false
 	}
-	if !l.isDedicated() {
+	if !l.lacksEngineIsolation() {
 		return true
 	}
 	return m.Identity() == fmt.Sprint(l.Secrets, l.RunAs) &&
@@ -88,37 +90,37 @@ func (l *workerLink) newSlot(name string) *engineSlot {
 	if m := l.e.modelOf(name); l.canRun(m) {
 		s.Engine = m.engineSpec()
 		if values, err := m.SecretEnv(); err == nil && len(values) > 0 { // Without them, the worker refuses to start it.
-			s.Sealed = protocol.Seal(l.report.PublicKey, values)
+			s.SealedSecrets = protocol.Seal(l.report.PublicKey, values)
 		}
 	}
-	s.Model = name
+	s.ReplicaName = name
 	l.slots[name] = s
 	return s
 }
 
 // applyCommand applies a command of the scheduler to the desired state.
 func (l *workerLink) applyCommand(c schedule.SetEngineState) {
-	s := l.slots[c.Model]
+	s := l.slots[c.EngineName]
 	switch {
 	case s == nil && c.State == schedule.Cold: // There is nothing to stop.
 		return
 	case s == nil || s.State == schedule.Cold && c.State != schedule.Cold: // A new engine starts.
-		s = l.newSlot(c.Model)
+		s = l.newSlot(c.EngineName)
 		s.OffloadMiB = c.OffloadMiB
-		if c.Devices < len(l.Devices) { // Without a placement, the engine gets all the worker's GPUs.
-			s.Placement = protocol.Placement{Device: c.Device, Devices: c.Devices}
+		if c.DeviceCount < len(l.Devices) { // Without a placement, the engine gets all the worker's GPUs.
+			s.Placement = protocol.Placement{FirstDevice: c.FirstDevice, DeviceCount: c.DeviceCount}
 		}
 	}
-	m := l.e.modelOf(c.Model)
+	m := l.e.modelOf(c.EngineName)
 	// In a reload, this model takes over another model's process, and with it that process's API key.
 	if from := l.slots[c.ReloadFrom]; from != nil && m != nil {
 		s.ReloadFrom = c.ReloadFrom
 		s.Weights = m.Weights
-		s.Key = from.Key
+		s.APIKey = from.APIKey
 		delete(l.slots, c.ReloadFrom)
 	}
 	if m != nil {
-		if m.Memory.LeftToEngine(c.KVMiB) {
+		if m.Memory.EngineSizesKVCache(c.KVMiB) {
 			// Give only a total budget, within which the engine sizes its own KV cache.
 			c.KVMiB = 0
 			c.GPUMiB = cmp.Or(c.GPUMiB, l.report.GPUMiB)

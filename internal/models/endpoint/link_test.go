@@ -52,13 +52,13 @@ func (o singleWorker) Write(b []byte) (int, error) {
 func (o singleWorker) start(t *testing.T) *Endpoint {
 	e := New(Options{Pool: o, Programs: o, Scheduler: schedule.New(schedule.Config{}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
-	e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+	e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
 	synctest.Wait()
 	return e
 }
 
 func (e *Endpoint) reportEngine(s protocol.Status) {
-	s.Model = "m"
+	s.ReplicaName = "m"
 	e.runInLoopAndWait(func() {
 		e.workers[1].applyReport(protocol.Report{Revision: e.workers[1].revision, Engines: []protocol.Status{s}})
 	})
@@ -98,7 +98,7 @@ func TestNoDesiredStateBeforeFirstReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := singleWorker{written: make(chan string, 100)}
 		e := o.start(t)
-		e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}, {ModelSpec: apitype.ModelSpec{Name: "another"}}})
+		e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}, {ModelSpec: apitype.ModelSpec{Name: "another"}}})
 		synctest.Wait()
 		for len(o.written) > 0 {
 			if said := <-o.written; said != "\n" {

@@ -32,8 +32,8 @@ type Model struct {
 	// AdapterID is the engines' name for an adapter. An adapter has none of the fields below.
 	AdapterID string
 
-	Key  string // the API key of its engines
-	LoRA engine.LoRA
+	EngineAPIKey string // the API key of its engines
+	LoRA         engine.LoRA
 
 	RunAs       *people.Account                        // its engines' Unix user; nil is the worker's
 	ReadSecrets func(names []string) ([]string, error) // as VARIABLE=VALUE; may be nil
@@ -46,8 +46,8 @@ type Model struct {
 	// be nil.
 	OnMemoryLearned func(LearnedMemory)
 
-	Slots  int   // its engine's own limit of concurrent requests; 0 means unknown
-	Demand int64 // requests in earlier runs of the server; popular models are prewarmed first
+	EngineConcurrency int   // its engine's own limit of concurrent requests; 0 means unknown
+	PastRequests      int64 // requests in earlier runs of the server; popular models are prewarmed first
 
 	GPUKinds []string // the GPU models that workers of its class can get
 
@@ -139,10 +139,10 @@ func (m *Model) schedulerModel() schedule.Model {
 		Family:            m.Family,
 		Memory:            m.Memory,
 		Times:             m.Memory.ExpectedTimes(),
-		PastRequests:      m.Demand,
+		PastRequests:      m.PastRequests,
 		// An engine queues excess requests in FIFO order, so keep them in the scheduler's fair queue instead.
-		Parallel:           cmp.Or(m.Parallel, m.Slots),
-		ParallelFromEngine: m.Parallel == 0 && m.Slots > 0,
+		Parallel:           cmp.Or(m.Parallel, m.EngineConcurrency),
+		ParallelFromEngine: m.Parallel == 0 && m.EngineConcurrency > 0,
 		Pinned:             m.Pinned,
 		MaxReplicas:        m.Copies,
 		TTFT:               m.TTFTLimit,
@@ -150,7 +150,7 @@ func (m *Model) schedulerModel() schedule.Model {
 		TTL:                t.TTL,
 		StartTimeout:       t.Start,
 		QueueTimeout:       t.Wait,
-		External:           m.engineSpec().External(),
+		RunByDaemon:        m.engineSpec().External(),
 	}
 	if kind, _ := engine.Find(m.Engine); kind.QuickStart { // An unknown kind is refused when it starts.
 		// This engine compiles nothing, so a start takes little longer than reading the weights.
@@ -165,7 +165,7 @@ func (m *Model) launchFingerprint() string {
 	if m.cachedModel != nil {
 		return m.cachedModel.LaunchFingerprint
 	}
-	return fmt.Sprintf("%q %q %q %q %q %q %q %v %s", m.Engine, m.Command, m.Env, m.Health, m.Key, m.Dir,
+	return fmt.Sprintf("%q %q %q %q %q %q %q %v %s", m.Engine, m.Command, m.Env, m.Health, m.EngineAPIKey, m.Dir,
 		m.StopCommand, m.LoRA, m.Identity())
 }
 
@@ -184,12 +184,12 @@ func (m *Model) SecretEnv() ([]string, error) {
 func (m *Model) engineSpec() protocol.Engine {
 	t, _ := m.Timeouts() // The server has checked them.
 	return protocol.Engine{
-		Model:        m.Name,
+		ReplicaName:  m.Name,
 		Kind:         m.Engine,
 		Command:      m.Command,
 		Env:          m.Env,
-		Health:       m.Health,
-		Key:          m.Key,
+		HealthPath:   m.Health,
+		APIKey:       m.EngineAPIKey,
 		LoRA:         m.LoRA,
 		Dir:          m.Dir,
 		StopCommand:  m.StopCommand,

@@ -39,7 +39,7 @@ func TestOldWorkerRunsOnlyWhatItWasStartedFor(t *testing.T) {
 	l := &workerLink{e: &Endpoint{}, Task: Task{Class: own.Class.String(), Devices: []string{"a", "b"}}}
 	l.e.fallbackClasses = map[string][]string{narrow.Class.String(): {l.Class}}
 	for _, version := range []int{1, 2} {
-		l.report.Protocol = version
+		l.report.ProtocolVersion = version
 		for _, m := range []*Model{&own, &narrow, &secret, &user} {
 			if got := l.canRun(m); got != (version == 2 || m == &own) {
 				t.Errorf("protocol %d, %s %s: got %t", version, m.Class, m.Identity(), got)

@@ -19,25 +19,25 @@ type provisioning struct {
 	desiredWorkers    map[string]int
 	submitting        map[string]bool        // a submission or its backoff is under way
 	lastHealthyWorker map[string]work.TaskID // the newest worker that has reported; older failures are ignored
-	outdated          map[string]bool        // the last worker to connect was of release 0.4.0 or earlier
+	hasLegacyWorker   map[string]bool        // the last worker to connect was of release 0.4.0 or earlier
 	shortageReason    map[string]work.Reason // why it has fewer workers than it needs
 	forecasts         map[string]forecast
 	backoff           map[string]*time.Timer // until the next submission
-	faults            map[string]fault       // they last until the backoff ends
+	faultByClass      map[string]fault       // they last until the backoff ends
 
 	blocked, reportedBlocked map[string]bool // whether it waits for GPUs, and what the scheduler was last told
 }
 
 func newProvisioning() provisioning {
 	return provisioning{
-		outdated:          map[string]bool{},
+		hasLegacyWorker:   map[string]bool{},
 		desiredWorkers:    map[string]int{},
 		submitting:        map[string]bool{},
 		lastHealthyWorker: map[string]work.TaskID{},
 		shortageReason:    map[string]work.Reason{},
 		forecasts:         map[string]forecast{},
 		backoff:           map[string]*time.Timer{},
-		faults:            map[string]fault{},
+		faultByClass:      map[string]fault{},
 		blocked:           map[string]bool{},
 		reportedBlocked:   map[string]bool{},
 	}
@@ -109,7 +109,7 @@ func (e *Endpoint) removeWorker(l *workerLink) {
 // it. The name "" stands for all engines of the worker.
 func (e *Endpoint) requeue(l *workerLink, engine string) {
 	for _, t := range e.tickets { // map order is irrelevant: the scheduler keeps its own
-		if t.worker == l && !t.delivered && (engine == "" || t.engine == engine) {
+		if t.worker == l && !t.engineDelivered && (engine == "" || t.engine == engine) {
 			t.queue()
 		}
 	}
@@ -129,7 +129,7 @@ func (e *Endpoint) provision(class string) {
 	if !used {
 		desired = 0
 	}
-	count, pending, failed := e.countWorkers(class)
+	count, pending, failed := e.countWorkersAndRecordShortage(class)
 	if len(pending) == 0 && count >= desired {
 		delete(e.shortageReason, class)
 	}
@@ -170,7 +170,7 @@ func (e *Endpoint) provision(class string) {
 // each engine is sent its own. If the image has an older gpupool that cannot do that, the worker gets the secrets of
 // the model that has waited longest.
 func (e *Endpoint) workerSecrets(c Class) []string {
-	if !e.outdated[c.String()] || c.Image == "" {
+	if !e.hasLegacyWorker[c.String()] || c.Image == "" {
 		return nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(e.tickets)) {
@@ -181,9 +181,9 @@ func (e *Endpoint) workerSecrets(c Class) []string {
 	return nil
 }
 
-// countWorkers counts a class's workers that are pending, or running and not shutting down. It also returns the pending
+// countWorkersAndRecordShortage counts a class's workers that are pending, or running and not shutting down. It also returns the pending
 // workers and the failed ones newer than lastHealthyWorker, and updates shortageReason.
-func (e *Endpoint) countWorkers(class string) (count int, pending, failed []Task) {
+func (e *Endpoint) countWorkersAndRecordShortage(class string) (count int, pending, failed []Task) {
 	tasks, _ := e.Pool.Tasks()
 	for _, t := range tasks {
 		id := work.TaskID(t.ID.Task)
@@ -209,7 +209,7 @@ func (e *Endpoint) submit(c Class) {
 	class := c.String()
 	err := e.Pool.Submit(e.ctx, c)
 	if err == nil {
-		e.runInLoop(func() { e.endBackoff(class) })
+		e.runInLoop(func() { e.allowNextSubmission(class) })
 		return
 	}
 	reason := work.Reason{Code: work.CodeUnavailable, Msg: err.Error()}
@@ -221,7 +221,7 @@ func (e *Endpoint) submit(c Class) {
 	e.runInLoop(func() {
 		e.provisionAfter(class, backoff)
 		if isPermanent(reason.Code) {
-			e.faults[class] = fault{reason: reason.Msg, refused: true}
+			e.faultByClass[class] = fault{reason: reason.Msg, refused: true}
 		}
 		if e.shortageReason[class] != reason {
 			e.Log.Warn("the pool refused a model worker", "gpus", c.Request.String(), "err", err)
@@ -236,17 +236,17 @@ func (e *Endpoint) provisionAfter(class string, wait time.Duration) {
 	timer = time.AfterFunc(wait, func() {
 		e.runInLoop(func() {
 			if e.backoff[class] == timer { // Otherwise retryNow has ended this backoff.
-				e.endBackoff(class)
+				e.allowNextSubmission(class)
 			}
 		})
 	})
 	e.backoff[class] = timer
 }
 
-// endBackoff allows the class's next submission. It is called after a backoff, and also after a successful submission.
-func (e *Endpoint) endBackoff(class string) {
+// allowNextSubmission allows the class's next submission. It is called after a backoff, and also after a successful submission.
+func (e *Endpoint) allowNextSubmission(class string) {
 	delete(e.backoff, class)
-	delete(e.faults, class)
+	delete(e.faultByClass, class)
 	delete(e.submitting, class)
 	e.provision(class)
 }
@@ -274,7 +274,7 @@ func (e *Endpoint) retryAfter(class string, guess time.Duration) time.Duration {
 	f, now := e.forecasts[class], now()
 	if f.madeAt == 0 || now.Sub(f.madeAt) > submitBackoff {
 		f = forecast{madeAt: now}
-		_, pending, _ := e.countWorkers(class)
+		_, pending, _ := e.countWorkersAndRecordShortage(class)
 		for _, t := range pending {
 			if at := e.Pool.ExpectedStart(work.TaskID(t.ID.Task)); at != 0 && (f.start == 0 || at < f.start) {
 				f.start = at

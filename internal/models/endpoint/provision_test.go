@@ -35,7 +35,7 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 			}
 			e := New(Options{Pool: pool, Scheduler: schedule.New(schedule.Config{})})
 			go e.Run(t.Context())
-			e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+			e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
 			_, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context())
 			if refused, is := errors.AsType[*work.Error](err); !is || refused.Code != work.CodeQueueFull || refused.Retry.Round(time.Second) != x.after {
 				t.Errorf("got %v, want a queue-full error with a retry after %s", err, x.after)
@@ -86,7 +86,7 @@ func (c *scriptedPool) after(t *testing.T, d time.Duration) (asked int, why stri
 	c.changed = make(chan struct{})
 	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{QueueTimeout: -1}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
-	e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+	e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
 	go e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context()) //nolint:errcheck // it waits
 	time.Sleep(d)
 	all, _ := e.Statuses()
@@ -128,7 +128,7 @@ func TestReaddedModelGetsWorker(t *testing.T) {
 		e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{}), Log: slog.New(slog.DiscardHandler)})
 		go e.Run(t.Context())
 		for _, all := range [][]Model{{{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}, nil, {{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}} {
-			e.Serve(all)
+			e.ReplaceModels(all)
 			time.Sleep(time.Second)
 			if tasks, _ := c.Tasks(); len(tasks) != len(all) {
 				t.Errorf("%d workers for %d models", len(tasks), len(all))
@@ -144,7 +144,7 @@ func TestWorkersOfOldImagesGetTheirModelsSecrets(t *testing.T) {
 	e.models = map[string]*Model{"m": m}
 	e.tickets[1] = e.NewTicket(m, schedule.RequestArrived{})
 	for _, outdated := range []bool{false, true} {
-		e.outdated[class] = outdated
+		e.hasLegacyWorker[class] = outdated
 		if got := e.workerSecrets(m.Class); len(got) > 0 != outdated {
 			t.Errorf("outdated is %t, and the worker gets the secrets %v", outdated, got)
 		}

@@ -31,16 +31,16 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	if first {
 		existing = l.adoptEngines()
 		if existing != nil {
-			delete(l.e.hostMiB, l.Host) // The cached capacity omits these engines' memory.
+			delete(l.e.cachedMachineMiB, l.Host) // The cached capacity omits these engines' memory.
 		}
-		l.e.outdated[l.Class] = r.Protocol < 2 // Before protocol version 2, engines cannot have separate secrets.
+		l.e.hasLegacyWorker[l.Class] = r.ProtocolVersion < 2 // Before protocol version 2, engines cannot have separate secrets.
 		l.e.lastHealthyWorker[l.Class] = max(l.e.lastHealthyWorker[l.Class], l.workerID())
 	}
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.
-		if s := l.slots[status.Model]; s != nil && (s.port != status.Port || s.meter == nil) { // a new engine instance
+		if s := l.slots[status.ReplicaName]; s != nil && (s.port != status.Port || s.transport == nil) { // a new engine instance
 			s.port = status.Port
 			s.instance = rand.Text()
-			s.meter = &meter{next: l.conn.HTTP}
+			s.transport = &stallTransport{next: l.conn.HTTP}
 		}
 	}
 	if c := l.measureCapacity(); first || c != l.capacity {
@@ -52,12 +52,12 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.slots)) {
 		if s := l.slots[name]; s != nil { // An earlier event may have handed it to another model.
-			l.observe(s)
+			l.forwardEngineState(s)
 		}
 	}
 	for _, s := range r.Engines {
-		if s.Stalled != statusOf(before, s.Model).Stalled {
-			l.e.step(schedule.StartStalled{Worker: l.workerID(), Model: s.Model, Stalled: s.Stalled})
+		if s.Stalled != statusOf(before, s.ReplicaName).Stalled {
+			l.e.step(schedule.StartStalled{Worker: l.workerID(), EngineName: s.ReplicaName, Stalled: s.Stalled})
 		}
 	}
 	if !r.ExitDeadline.IsZero() && !r.ExitDeadline.Equal(before.ExitDeadline) {
@@ -74,7 +74,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 func (l *workerLink) applyUsage(u protocol.Usage) {
 	if s := l.slots[u.Engine]; s != nil && s.State == schedule.Awake && l.e.workers[l.workerID()] == l {
 		s.usage = u
-		l.e.step(schedule.EngineUsage{Worker: l.workerID(), Model: u.Engine, KV: u.KV, Waiting: u.Waiting})
+		l.e.step(schedule.EngineUsage{Worker: l.workerID(), EngineName: u.Engine, KVCacheUsage: u.KV, QueuedInEngine: u.Waiting})
 	}
 }
 
@@ -82,25 +82,25 @@ func (l *workerLink) applyUsage(u protocol.Usage) {
 func (l *workerLink) announce(existing []schedule.EngineObserved) {
 	c := l.capacity
 	w := schedule.WorkerUpdated{
-		ID:             l.workerID(),
-		Class:          l.Class,
-		Host:           l.Host,
-		MemoryLimitKey: l.memoryLimitKey(),
-		HostMiB:        c.hostMiB,
-		MachineMiB:     c.machineMiB,
-		Devices:        len(l.Devices),
-		DeviceMiB:      c.deviceMiB,
-		GPUMiB:         c.gpuMiB,
-		Fake:           l.report.FakeGPUs,
-		Suspends:       l.report.Protocol > 0,
-		Engines:        existing,
+		ID:              l.workerID(),
+		Class:           l.Class,
+		Host:            l.Host,
+		MemoryLimitKey:  l.memoryLimitKey(),
+		HostMiB:         c.hostMiB,
+		MachineMiB:      c.machineMiB,
+		Devices:         len(l.Devices),
+		DeviceMiB:       c.deviceMiB,
+		UsableGPUMiB:    c.gpuMiB,
+		Fake:            l.report.FakeGPUs,
+		CanSuspendStart: l.report.ProtocolVersion > 0,
+		Engines:         existing,
 	}
-	if l.isDedicated() {
+	if l.lacksEngineIsolation() {
 		// A worker from an earlier release can run only some models. A nil list would mean no restriction.
-		w.Models = []string{}
+		w.OnlyModels = []string{}
 		for _, name := range slices.Sorted(maps.Keys(l.e.models)) {
 			if l.canRun(l.e.models[name]) {
-				w.Models = append(w.Models, name)
+				w.OnlyModels = append(w.OnlyModels, name)
 			}
 		}
 	}
@@ -113,7 +113,7 @@ func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 		if status.State == schedule.Cold && status.ChangingTo == "" {
 			continue
 		}
-		s := l.newSlot(status.Model)
+		s := l.newSlot(status.ReplicaName)
 		s.State = cmp.Or(status.ChangingTo, status.State)
 		s.KVMiB = status.KVMiB
 		s.observed = l.engineEvent(status)
@@ -121,25 +121,25 @@ func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 		s.OffloadMiB = status.OffloadMiB
 		// A process that has reloaded other weights still requires the API key of the model that it started with.
 		if origin := l.e.models[status.StartedAs]; origin != nil {
-			s.Key = origin.Key
+			s.APIKey = origin.EngineAPIKey
 		}
 		all = append(all, s.observed)
 	}
 	return all
 }
 
-// observe tells the scheduler an engine's state, once the worker has acted on the last command for it.
+// forwardEngineState tells the scheduler an engine's state, once the worker has acted on the last command for it.
 //
 // It compares three states: s.State is desired, status and ev are what the worker reports now, and s.observed is what
 // the scheduler was last told. s.StateRevision is the revision in which s.State was sent, or 0 if it is unsent.
-func (l *workerLink) observe(s *engineSlot) {
-	status := statusOf(l.report, s.Model)
+func (l *workerLink) forwardEngineState(s *engineSlot) {
+	status := statusOf(l.report, s.ReplicaName)
 	if status.Port != 0 && status.StateRevision >= s.StateRevision && s.StateRevision != 0 {
 		s.ReloadFrom = "" // The process was taken over. A later restart must not repeat the takeover.
 	}
 	acknowledged := s.StateRevision != 0 && l.report.Revision >= s.StateRevision
 	// A failure is stale if it predates the current request to wake the engine.
-	staleFailure := l.report.Protocol > 0 && status.Failure != "" &&
+	staleFailure := l.report.ProtocolVersion > 0 && status.Failure != "" &&
 		status.StateRevision < s.StateRevision && s.State == schedule.Awake
 	ev := l.engineEvent(status)
 	alreadyReported := ev == s.observed && ev.State != schedule.Cold
@@ -151,26 +151,26 @@ func (l *workerLink) observe(s *engineSlot) {
 		return // Its start has not begun.
 	}
 	s.observed = ev
-	model := schedule.ModelOf(s.Model)
+	model := schedule.ModelOf(s.ReplicaName)
 	switch {
 	case ev.Failure != "" && s.State != schedule.Cold:
-		l.e.failures[model] = ev.Failure
+		l.e.failureByModel[model] = ev.Failure
 	case ev.State == schedule.Awake:
-		delete(l.e.failures, model)
+		delete(l.e.failureByModel, model)
 		// If the size of the weights was unknown, the engine has downloaded them by now.
-		if m := l.e.models[model]; m != nil && m.Memory.Sizable && m.Memory.WeightsMiB == 0 && l.e.OnDownloaded != nil {
+		if m := l.e.models[model]; m != nil && m.Memory.CanSetKVSize && m.Memory.WeightsMiB == 0 && l.e.OnDownloaded != nil {
 			l.e.OnDownloaded(m.Name)
 		}
 	}
 	// Drop the slot of an engine that has failed, or that has stopped and is not meant to be awake.
 	if ev.State == schedule.Cold && (ev.Failure != "" || s.State != schedule.Awake) {
-		delete(l.slots, s.Model)
+		delete(l.slots, s.ReplicaName)
 		l.e.dirty[l] = true
 	}
 	l.e.step(ev)
 	l.publishLearnedMemory(ev)
 	if ev.State == schedule.Cold {
-		l.e.requeue(l, s.Model)
+		l.e.requeue(l, s.ReplicaName)
 	}
 }
 
@@ -179,24 +179,24 @@ func (l *workerLink) observe(s *engineSlot) {
 func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 	ev := schedule.EngineObserved{
 		Worker:      l.workerID(),
-		Model:       s.Model,
+		EngineName:  s.ReplicaName,
 		State:       s.State,
 		ChangingTo:  s.ChangingTo,
 		Took:        s.Took,
-		Suspended:   s.Suspended,
-		Device:      s.Device,
+		Suspended:   s.StartSuspended,
+		FirstDevice: s.FirstDevice,
 		OffloadMiB:  s.OffloadMiB,
-		Abilities:   schedule.Abilities{Sleeps: s.Sleeps, Pauses: s.Pauses, Reloads: s.Reloads, RoundsPinned: s.RoundsPinned},
+		Abilities:   schedule.Abilities{CanSleep: s.CanSleep, CanSleepMidRequest: s.CanSleepMidRequest, CanReloadWeights: s.CanReloadWeights, RoundsUpPinnedMemory: s.RoundsUpPinnedMemory},
 		GPUMiB:      s.GPUMiB,
 		HostMiB:     s.HostMiB,
 		KVMiB:       s.KVMiB,
 		Failure:     s.Failure,
-		Permanent:   s.Permanent,
+		Permanent:   s.FailureIsPermanent,
 		OutOfMemory: s.OutOfMemory,
 		NeedKVMiB:   s.NeedKVMiB,
 	}
-	if m := l.e.models[s.Model]; l.report.Protocol == 0 && m != nil {
-		ev.Sleeps = m.Memory.Sleeps
+	if m := l.e.models[s.ReplicaName]; l.report.ProtocolVersion == 0 && m != nil {
+		ev.CanSleep = m.Memory.CanSleep
 	}
 	return ev
 }
@@ -204,11 +204,11 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 // statusOf returns the status of an engine. One that is not reported is cold.
 func statusOf(r protocol.Report, model string) protocol.Status {
 	for _, s := range r.Engines {
-		if s.Model == model {
+		if s.ReplicaName == model {
 			return s
 		}
 	}
-	return protocol.Status{Model: model, State: schedule.Cold}
+	return protocol.Status{ReplicaName: model, State: schedule.Cold}
 }
 
 // capacity is the memory that the scheduler may allocate to a worker's engines.
@@ -221,11 +221,11 @@ type capacity struct {
 
 func (l *workerLink) measureCapacity() capacity {
 	r := l.report
-	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB), machineMiB: l.e.machineCapacity(l)}
+	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB), machineMiB: l.e.refreshMachineCapacity(l)}
 	// The configured override wins. Otherwise use the worker's own limit, capped by the machine's capacity if that is known.
-	c.hostMiB = cmp.Or(l.e.HostMiB, min(c.machineMiB, r.HostMiB), r.HostMiB)
+	c.hostMiB = cmp.Or(l.e.HostMiBOverride, min(c.machineMiB, r.HostMiB), r.HostMiB)
 	switch {
-	case r.Protocol == 0: // A worker this old cannot size engines, so one is awake at a time.
+	case r.ProtocolVersion == 0: // A worker this old cannot size engines, so one is awake at a time.
 	case r.FakeGPUs:
 		c.gpuMiB = cost.Usable(l.SliceMiB)
 	case r.GPUMiB > 0: // On a shared GPU the driver also reports the neighbours' free memory.
@@ -236,16 +236,16 @@ func (l *workerLink) measureCapacity() capacity {
 
 // memoryLimitKey returns a key that is the same for all workers under one host memory limit.
 func (l *workerLink) memoryLimitKey() string {
-	if l.e.HostMiB > 0 {
+	if l.e.HostMiBOverride > 0 {
 		return l.Host
 	}
-	return l.Host + " " + l.report.MemoryLimit
+	return l.Host + " " + l.report.MemoryLimitID
 }
 
-// machineCapacity is the host memory that engines may use on a worker's machine: what is available plus what they hold
+// refreshMachineCapacity is the host memory that engines may use on a worker's machine: what is available plus what they hold
 // already. While any engine there is changing state its report is too low, so the cached value is returned. 0 means
 // unknown.
-func (e *Endpoint) machineCapacity(l *workerLink) int64 {
+func (e *Endpoint) refreshMachineCapacity(l *workerLink) int64 {
 	sum := l.report.HostFreeMiB
 	if sum == 0 {
 		return 0
@@ -256,11 +256,11 @@ func (e *Endpoint) machineCapacity(l *workerLink) int64 {
 		}
 		for _, s := range other.report.Engines {
 			if s.ChangingTo != "" {
-				return e.hostMiB[l.Host]
+				return e.cachedMachineMiB[l.Host]
 			}
 			sum += s.HostMiB
 		}
 	}
-	e.hostMiB[l.Host] = sum
+	e.cachedMachineMiB[l.Host] = sum
 	return sum
 }

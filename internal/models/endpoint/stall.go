@@ -14,20 +14,20 @@ import (
 // watchInterval is how often the loop checks for stalled engines and for queued tasks that need an idle worker's GPUs.
 const watchInterval = time.Second
 
-// meter is the HTTP transport of one engine, instrumented to detect stalls. It tracks whether inference requests are
+// stallTransport is the HTTP transport of one engine, instrumented to detect stalls. It tracks whether inference requests are
 // blocked on the engine, and whether any output arrives. Time in which the gateway does not read, as for a slow client,
 // does not count.
-type meter struct {
+type stallTransport struct {
 	next      http.RoundTripper
 	waiting   atomic.Int64
-	sawOutput atomic.Bool // since the last watchSilence
+	sawOutput atomic.Bool // since the last reportStallTimes
 
 	silence time.Duration // spent waiting since the last output; it belongs to the loop
 }
 
 // RoundTrip implements http.RoundTripper. Only successful POSTs count as output, because a hung engine still answers
 // GET requests and rejects invalid ones.
-func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
+func (m *stallTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method != http.MethodPost {
 		return m.next.RoundTrip(r)
 	}
@@ -45,22 +45,22 @@ func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 
 type meteredBody struct {
 	io.ReadCloser
-	meter *meter
+	transport *stallTransport
 }
 
 func (b *meteredBody) Read(p []byte) (int, error) {
-	b.meter.waiting.Add(1)
+	b.transport.waiting.Add(1)
 	n, err := b.ReadCloser.Read(p)
-	b.meter.waiting.Add(-1)
+	b.transport.waiting.Add(-1)
 	if n > 0 && p[0] != ':' { // An SSE comment only keeps the connection open.
-		b.meter.sawOutput.Store(true)
+		b.transport.sawOutput.Store(true)
 	}
 	return n, err
 }
 
-// watchSilence tells workers how long their engines have kept requests waiting without any output. The
+// reportStallTimes tells workers how long their engines have kept requests waiting without any output. The
 // time adds up over requests whose clients gave up. The worker decides whether the engine is stuck.
-func (e *Endpoint) watchSilence() {
+func (e *Endpoint) reportStallTimes() {
 	const updatesPerTimeout = 6   // limits how often the worker is notified
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 		for name, s := range l.slots { // map order is irrelevant: as above
@@ -68,17 +68,17 @@ func (e *Endpoint) watchSilence() {
 				s.StallTimeout = m.engineSpec().StallTimeout
 			}
 			switch {
-			case s.meter == nil || s.StallTimeout < 0: // A negative timeout disables stall detection.
+			case s.transport == nil || s.StallTimeout < 0: // A negative timeout disables stall detection.
 				continue
-			case s.meter.sawOutput.Swap(false):
-				s.meter.silence = 0
-			case s.meter.waiting.Load() > 0 && s.State == schedule.Awake && s.observed.State == schedule.Awake:
-				s.meter.silence += watchInterval
+			case s.transport.sawOutput.Swap(false):
+				s.transport.silence = 0
+			case s.transport.waiting.Load() > 0 && s.State == schedule.Awake && s.observed.State == schedule.Awake:
+				s.transport.silence += watchInterval
 			}
 			// s.Silence is the value sent to the worker. Round it down, so that it changes only once per step.
 			step := cmp.Or(s.StallTimeout, protocol.DefaultStallTimeout) / updatesPerTimeout
-			if silence := s.meter.silence.Truncate(step); silence != s.Silence {
-				s.Silence = silence
+			if silence := s.transport.silence.Truncate(step); silence != s.WaitSinceOutput {
+				s.WaitSinceOutput = silence
 				e.dirty[l] = true
 			}
 		}

@@ -19,7 +19,7 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 		for _, t := range e.tickets { // map order is irrelevant: a sum
 			s := all[t.Model.Name]
 			s.State = string(schedule.Cold)
-			if t.delivered { // The request has been given its engine.
+			if t.engineDelivered { // The request has been given its engine.
 				s.Running++
 			} else {
 				s.Waiting++
@@ -57,7 +57,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 		return s
 	}
 	// Report a failure if there is one. Otherwise explain why requests are waiting, if any are.
-	s.Reason = cmp.Or(s.Reason, e.faults[class].reason, e.failures[m.Name], e.failures[m.Base])
+	s.Reason = cmp.Or(s.Reason, e.faultByClass[class].reason, e.failureByModel[m.Name], e.failureByModel[m.Base])
 	switch {
 	case s.Reason != "" || s.Waiting == 0:
 	case starting:
@@ -74,15 +74,15 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 	for _, l := range e.workers { // map order is irrelevant: sorted below
 		for _, x := range l.report.Engines {
-			if schedule.ModelOf(x.Model) != m.engineName() {
+			if schedule.ModelOf(x.ReplicaName) != m.engineName() {
 				continue
 			}
-			if x.Suspended { // It was paused partway through its start, so show it as still starting.
+			if x.StartSuspended { // It was paused partway through its start, so show it as still starting.
 				x.State, x.ChangingTo = schedule.Cold, schedule.Awake
 			}
 			liveOrFailed := x.State != schedule.Cold || x.ChangingTo != "" || x.Failure != ""
 			if liveOrFailed && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
-				spent, expected := e.Scheduler.Starting(now(), l.workerID(), x.Model)
+				spent, expected := e.Scheduler.StartProgress(now(), l.workerID(), x.ReplicaName)
 				all = append(all, apitype.ModelCopy{
 					Task:      l.ID.Task,
 					Host:      l.Host,
@@ -130,10 +130,10 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 				Host:            w.Host,
 				Devices:         append([]string{}, w.Devices...),
 				CapacityMiB:     l.CapacityMiB,
-				BookedMiB:       l.BookedMiB,
+				BookedMiB:       l.ReservedMiB,
 				HostCapacityMiB: l.HostCapacityMiB,
-				HostBookedMiB:   l.HostBookedMiB,
-				DeviceBookedMiB: l.DeviceBookedMiB,
+				HostBookedMiB:   l.HostReservedMiB,
+				DeviceBookedMiB: l.DeviceReservedMiB,
 				Engines:         []apitype.ModelEngine{},
 			}
 			for _, entry := range l.Engines {
@@ -149,14 +149,14 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 					KVTokens:   entry.KVTokens,
 					SleepS:     entry.Times.Sleep.Seconds(),
 					WakeS:      entry.Times.Wake.Seconds(),
-					Pauses:     entry.Pauses,
-					Device:     entry.Device,
-					Devices:    entry.Devices,
+					Pauses:     entry.CanSleepMidRequest,
+					Device:     entry.FirstDevice,
+					Devices:    entry.DeviceCount,
 					OffloadMiB: entry.OffloadMiB,
 				}
 				// Want is the desired state. An engine that should be cold and is still listed is stopping.
-				if entry.Want != entry.State || entry.Want == schedule.Cold {
-					x.Changes = string(entry.Want)
+				if entry.Desired != entry.State || entry.Desired == schedule.Cold {
+					x.Changes = string(entry.Desired)
 				}
 				g.Engines = append(g.Engines, x)
 			}

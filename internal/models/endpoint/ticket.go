@@ -21,10 +21,10 @@ type Ticket struct {
 	buffering atomic.Bool
 
 	// Only the endpoint's loop goroutine accesses these fields.
-	worker    *workerLink // where it was dispatched; nil while it is queued
-	engine    string      // the engine's name on that worker
-	adapter   *loadedAdapter
-	delivered bool // the dispatch has been passed on to the caller of WaitForEngine
+	worker          *workerLink // where it was dispatched; nil while it is queued
+	engine          string      // the engine's name on that worker
+	adapter         *loadedAdapter
+	engineDelivered bool // the dispatch has been passed on to the caller of WaitForEngine
 }
 
 type reply struct {
@@ -81,20 +81,20 @@ var errStopping = work.Errorf(work.CodeUnavailable, "the server is stopping: try
 func (t *Ticket) queue() {
 	if m := t.e.models[t.arrival.Model]; m != nil && len(m.Secrets) > 0 && !t.e.hasEngine(m.Name) {
 		if _, err := m.SecretEnv(); err != nil { // Fail now, before another model is evicted for a start that cannot succeed.
-			t.e.failures[m.Name] = err.Error()
+			t.e.failureByModel[m.Name] = err.Error()
 			t.refuseStart(err.Error())
 			return
 		}
 	}
 	// If the pool rejected the last worker submitted for this model's class, try again without waiting for the backoff.
-	if len(t.e.faults) > 0 && t.e.faults[t.Model.Class.String()].refused {
+	if len(t.e.faultByClass) > 0 && t.e.faultByClass[t.Model.Class.String()].refused {
 		t.e.retryNow(t.Model.Class.String())
 	}
 	t.releaseAdapter()
 	t.buffering.Store(false)
 	t.e.tickets[t.arrival.Request] = t
 	t.worker = nil
-	t.delivered = false
+	t.engineDelivered = false
 	t.e.step(t.arrival)
 }
 
@@ -102,17 +102,17 @@ func (t *Ticket) queue() {
 func (t *Ticket) deliver() {
 	l := t.worker
 	s, status := l.slots[t.engine], statusOf(l.report, t.engine)
-	if t.delivered || !s.isAwake(status) {
+	if t.engineDelivered || !s.isAwake(status) {
 		return
 	}
-	r := reply{engine: l.address(s, s.meter)}
+	r := reply{engine: l.address(s, s.transport)}
 	if t.Model.Base != "" { // The model is a LoRA adapter.
 		r.engine.Adapter, r.err = t.loadAdapter(s, status)
 		if r.engine.Adapter == nil && r.err == nil {
 			return // It is still loading. deliver is called again after the worker's next report.
 		}
 	}
-	t.delivered = true
+	t.engineDelivered = true
 	t.respond(r)
 }
 
@@ -121,10 +121,10 @@ func (l *workerLink) address(s *engineSlot, client http.RoundTripper) Engine {
 	return Engine{
 		URL:      "http://127.0.0.1:" + strconv.Itoa(s.port),
 		Worker:   l.ID.Task,
-		Name:     s.Model,
+		Name:     s.ReplicaName,
 		Instance: s.instance,
 		Kind:     s.Kind,
-		Key:      s.Key,
+		Key:      s.APIKey,
 		Client:   client,
 		LoRA:     s.LoRA,
 	}

@@ -34,7 +34,7 @@ func (k Kind) SetTarget(fields map[string]json.RawMessage, servedName string, ad
 // SelectsAdapter reports whether SetTarget works for the API at a path. Where it does not, as with llama.cpp's
 // embeddings or SGLang's /v1/responses, the base model would answer, so a request for an adapter must be refused.
 func (k Kind) SelectsAdapter(path string) bool {
-	return k.Adapters && (k.adapterPaths == nil || slices.Contains(k.adapterPaths, strings.TrimSuffix(path, "/")))
+	return k.SupportsLoRA && (k.adapterPaths == nil || slices.Contains(k.adapterPaths, strings.TrimSuffix(path, "/")))
 }
 
 func jsonString(s string) json.RawMessage {

@@ -67,7 +67,7 @@ func (k Kind) Prepare(c Command, s Setup) (Command, error) {
 	c.userFlags = parseFlags(c.Args, k.isProgram)
 	c.setup = s
 	c.Args, c.Env = slices.Clone(c.Args), slices.Clone(c.Env)
-	c.dropGuesses() // Remove generated options that an earlier start rejected.
+	c.dropRejectedGuessedOptions() // Remove generated options that an earlier start rejected.
 	c.extendPath()
 	err := k.prepare(&c, s)
 	return c, err

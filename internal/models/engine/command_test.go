@@ -96,7 +96,7 @@ func TestRejected(t *testing.T) {
 func TestPrepareExtendsTheUsersVariables(t *testing.T) {
 	for _, c := range []struct{ kind, given, want string }{
 		{"vllm", "PYTHONPATH=/own", "PYTHONPATH=/dir:/own"},
-		{"vllm", "PYTORCH_ALLOC_CONF=a:1", "PYTORCH_ALLOC_CONF=a:1," + ExactPinning},
+		{"vllm", "PYTORCH_ALLOC_CONF=a:1", "PYTORCH_ALLOC_CONF=a:1," + PinnedMemoryRoundingOption},
 		{"llama.cpp", "PORT=7", "LLAMA_ARG_PORT=7"},
 	} {
 		got, err := kindOf(t, c.kind).Prepare(Command{Args: []string{"program"}, Env: []string{c.given}, Dir: "/dir"}, Setup{})

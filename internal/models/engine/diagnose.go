@@ -65,7 +65,7 @@ func Rejected(line string, optional []string) (rejected []string) {
 			// This version does not know the option.
 			strings.Contains(line, "invalid argument:") && strings.HasPrefix(entry, "--") && slices.Contains(strings.Fields(line), entry),
 			strings.Contains(line, "failed to load lora adapter '"+entry+"'"),
-			entry == ExactPinning && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry), // PyTorch before 2.13
+			entry == PinnedMemoryRoundingOption && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry), // PyTorch before 2.13
 			// Models, attention backends and a full /dev/shm each refuse a connector in their own words, or only by a traceback.
 			entry == vllmConnector && containsAny(line, "Error", "ERROR", " error") &&
 				containsAny(line, entry, "KV connector", "KV offload", "KV transfer", "kv_connector", "kv_offload", "/dev/shm"),

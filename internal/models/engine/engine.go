@@ -26,18 +26,18 @@ type Kind struct {
 	HealthPath string // path that answers 200 once the engine is ready
 
 	// Static capabilities, assumed before an engine has run. Abilities holds what a running engine reports.
-	Sizable         bool // gpupool can set the size of its KV cache
-	CanSleep        bool // it can free its GPU memory without exiting
-	Adapters        bool // it serves LoRA adapters
-	AdaptersAtStart bool // but only those in LoRA.All when it started
-	GGUF            bool // its models and adapters are GGUF files, not Hugging Face directories
-	FP8             bool // it takes --quantization fp8
-	SharedContext   bool // all requests share one context, which is its KV cache
-	SplitsExperts   bool // its data-parallel replicas hold one copy of the experts together
-	QuickStart      bool // it compiles nothing, so start time is the time to read the weights
+	CanSetKVSize     bool // gpupool can set the size of its KV cache
+	CanSleep         bool // it can free its GPU memory without exiting
+	SupportsLoRA     bool // it serves LoRA adapters
+	LoRAFixedAtStart bool // but only those in LoRA.All when it started
+	GGUF             bool // its models and adapters are GGUF files, not Hugging Face directories
+	FP8              bool // it takes --quantization fp8
+	SharedContext    bool // all requests share one context, which is its KV cache
+	SplitsExperts    bool // its data-parallel replicas hold one copy of the experts together
+	QuickStart       bool // it compiles nothing, so start time is the time to read the weights
 
 	// The options that error messages suggest for using more GPUs and for shortening the context.
-	SplitOption, ContextOption string
+	TensorParallelOption, ContextOption string
 
 	// SplitRatioOptions divide a model among whichever GPUs the engine gets, without saying how many.
 	SplitRatioOptions []string
@@ -109,11 +109,11 @@ func DialectOf(kind, ownedBy string) Dialect {
 
 // Abilities is what a running engine was found to be able to do.
 type Abilities struct {
-	Version string
-	Sleeps  bool
-	Pauses  bool // it sleeps with requests in flight, and finishes them after it wakes
-	Reloads bool
-	Models  []string // model and adapter names that it already serves
+	Version            string
+	CanSleep           bool
+	CanSleepMidRequest bool // it sleeps with requests in flight, and finishes them after it wakes
+	CanReloadWeights   bool
+	Models             []string // model and adapter names that it already serves
 }
 
 // kinds is the one list of engines. Where several could serve a model, the first that is installed does.

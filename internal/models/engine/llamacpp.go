@@ -17,22 +17,22 @@ import (
 // llamaCPP describes llama.cpp's llama-server. Its API key protects every endpoint except health and the model list.
 func llamaCPP() Kind {
 	return Kind{
-		Name:              "llama.cpp",
-		Program:           "llama-server",
-		Install:           "conda install -c conda-forge llama.cpp",
-		HealthPath:        "/health",
-		Sizable:           true,
-		Adapters:          true,
-		AdaptersAtStart:   true,
-		GGUF:              true,
-		SharedContext:     true,
-		QuickStart:        true,
-		SplitOption:       "--gpus",
-		ContextOption:     "-c",
-		SplitRatioOptions: []string{"-ts", "--tensor-split"},
-		Dialect:           Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
+		Name:                 "llama.cpp",
+		Program:              "llama-server",
+		Install:              "conda install -c conda-forge llama.cpp",
+		HealthPath:           "/health",
+		CanSetKVSize:         true,
+		SupportsLoRA:         true,
+		LoRAFixedAtStart:     true,
+		GGUF:                 true,
+		SharedContext:        true,
+		QuickStart:           true,
+		TensorParallelOption: "--gpus",
+		ContextOption:        "-c",
+		SplitRatioOptions:    []string{"-ts", "--tensor-split"},
+		Dialect:              Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
 		// It caches one sliding window per slot, plus one batch.
-		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{InFlight: 4096} },
+		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{InFlightTokens: 4096} },
 		compose: composeLlamaCPP,
 		SlotsEnv: func(n int) []string { // 256 is LLAMA_MAX_SEQ.
 			return []string{"LLAMA_ARG_N_PARALLEL=" + strconv.Itoa(min(n, 256)), "LLAMA_ARG_KV_UNIFIED=1"}
@@ -165,10 +165,10 @@ func llamaOptions(f flags, env []string) Options {
 	o := Options{
 		Source:          cmp.Or(f.value("-m", "--model"), f.value("-hf", "-hfr", "--hf-repo"), f.value("-mu", "--model-url")),
 		KVTokens:        int(parseCount(f.value("-c", "--ctx-size"))),
-		Slots:           f.maxConcurrency(defaultLlamaSlots, "-np", "--parallel"),
+		MaxConcurrency:  f.maxConcurrency(defaultLlamaSlots, "-np", "--parallel"),
 		FullWindows:     f.has("--swa-full"),
 		CPUExpertLayers: int(min(parseCount(f.value("-ncmoe", "--n-cpu-moe")), 1<<10)),
-		Approximate: partlyOnCPU ||
+		EstimateUnreliable: partlyOnCPU ||
 			f.has("-cmoe", "--cpu-moe", "-ncmoe", "--n-cpu-moe", "-ot", "--override-tensor", "-nkvo", "--no-kv-offload", "-mm", "--mmproj",
 				"-md", "--model-draft", "--spec-draft-model", "-hfd", "-hfrd", "--hf-repo-draft", "--spec-draft-hf"),
 	}

@@ -44,8 +44,8 @@ func (o *Options) readVLLMOffload(f flags) {
 	if size := regexp.MustCompile(`cpu.bytes.to.use\W+([\d.e+]+)`).FindStringSubmatch(fmt.Sprint(f.options)); size != nil {
 		o.HostKVMiB = cmp.Or(o.HostKVMiB, parseCount(size[1])>>20)
 	}
-	o.HostKVMiB = min(o.HostKVMiB, 1<<40) * int64(max(o.Replicas, 1))
-	o.CanOffloadKV = o.Replicas == 0 && // no data parallelism
+	o.HostKVMiB = min(o.HostKVMiB, 1<<40) * int64(max(o.DataParallel, 1))
+	o.CanOffloadKV = o.DataParallel == 0 && // no data parallelism
 		f.value("--runner") != "pooling" && // A pooling model generates no tokens.
 		!f.has("--kv-offloading-s|ize", "--kv-tr|ansfer-config", // The user has set up a connector.
 			"--config", // gpupool does not read this file, which could set any of these.
@@ -96,18 +96,18 @@ func installedVLLM(c *Command) string {
 	return strings.TrimSuffix(strings.TrimPrefix(filepath.Base(found[0]), "vllm-"), ".dist-info")
 }
 
-// sleepVLLM puts the engine to sleep; the argument true tells switchVLLM that it should end up asleep. The host cache
+// sleepVLLM puts the engine to sleep; the argument true tells sleepOrWakeVLLM that it should end up asleep. The host cache
 // is kept, whether gpupool or the user configured it. Releases that lack reset_connector ignore it.
 //
 // A request that loads from that cache asynchronously holds blocks that a sleep cannot free. The sleep then fails, and
 // leaves the engine paused on its GPU (reset_prefix_cache in v1/core/sched/scheduler.py). Resuming lets the load finish.
 // Each failure makes the running requests load again, so the wait must grow.
 func sleepVLLM(ctx context.Context, c *Client, abilities Abilities) error {
-	if !abilities.Pauses {
-		return switchVLLM(ctx, c, "/sleep?level=1", true)
+	if !abilities.CanSleepMidRequest {
+		return sleepOrWakeVLLM(ctx, c, "/sleep?level=1", true)
 	}
 	for wait := 200 * time.Millisecond; ; wait *= 2 {
-		err := switchVLLM(ctx, c, "/sleep?level=1&reset_connector=false&mode=keep", true)
+		err := sleepOrWakeVLLM(ctx, c, "/sleep?level=1&reset_connector=false&mode=keep", true)
 		if err == nil || !strings.Contains(err.Error(), "Failed to reset KV cache") {
 			return err
 		}

@@ -112,7 +112,7 @@ func TestSleepResumesAnUnfinishedLoad(t *testing.T) {
 			}
 			fmt.Fprint(w, `{"is_sleeping":true}`)
 		}))
-		err := sleepVLLM(t.Context(), &Client{BaseURL: server.URL}, Abilities{Pauses: true})
+		err := sleepVLLM(t.Context(), &Client{BaseURL: server.URL}, Abilities{CanSleepMidRequest: true})
 		server.Close()
 		var got strings.Builder
 		for len(calls) > 0 {

@@ -18,31 +18,31 @@ type Options struct {
 	Source   string // model path or Hugging Face id, as given
 	Revision string
 
-	Share         float64 // --gpu-memory-utilization or --mem-fraction-static
-	KVMiB         int64   // --kv-cache-memory-bytes, for each device
-	KVTokens      int     // llama.cpp's -c, SGLang's --max-total-tokens
-	ContextTokens int     // --max-model-len or --context-length
-	Devices       int     // tensor × pipeline × data parallel; 0 for kinds that use whatever they are given
+	GPUMemoryFraction float64 // --gpu-memory-utilization or --mem-fraction-static
+	KVMiB             int64   // --kv-cache-memory-bytes, for each device
+	KVTokens          int     // llama.cpp's -c, SGLang's --max-total-tokens
+	ContextTokens     int     // --max-model-len or --context-length
+	Devices           int     // tensor × pipeline × data parallel; 0 for kinds that use whatever they are given
 
-	Tensor, Replicas int  // the tensor- and data-parallel factors of Devices, if they are above 1
-	AutoContext      bool // it shortens its context to fit
-	BatchTokens      int  // --max-num-batched-tokens, or llama.cpp's -ub
-	SplitContext     bool // each of llama.cpp's slots has its own part of KVTokens
-	Slots            int  // requests that it runs at a time, by its command or by default; the others wait inside it
+	TensorParallel, DataParallel int  // the tensor- and data-parallel factors of Devices, if they are above 1
+	AutoContext                  bool // it shortens its context to fit
+	BatchTokens                  int  // --max-num-batched-tokens, or llama.cpp's -ub
+	SplitContext                 bool // each of llama.cpp's slots has its own part of KVTokens
+	MaxConcurrency               int  // requests that it runs at a time, by its command or by default; the others wait inside it
 
 	WeightBits, KVBits float64 // bits per value after conversion from 16 bits
 	FullWindows        bool    // sliding-window layers keep all tokens
-	OffloadMiB         int64   // of weights in host memory, for each device
+	WeightsOffloadMiB  int64   // of weights in host memory, for each device
 	GPULayers          *int    // llama.cpp's -ngl; nil means all
 	CPUExpertLayers    int     // llama.cpp's --n-cpu-moe
 
-	// Approximate is set if flags make the memory estimate too unreliable to reject a model on: quantization,
+	// EstimateUnreliable is set if flags make the memory estimate too unreliable to reject a model on: quantization,
 	// offloading, a draft model, or a configuration file that gpupool does not read.
-	Approximate bool
+	EstimateUnreliable bool
 
-	// Template is the command without the source and the served name. Models with equal templates may share an engine
+	// EngineSharingKey is the command without the source and the served name. Models with equal templates may share an engine
 	// by reloading weights. It is "" if the kind or the command cannot reload.
-	Template string
+	EngineSharingKey string
 
 	StaticAdapters []Adapter // named in the command
 }
@@ -51,7 +51,7 @@ type Options struct {
 // gpupool cannot add options to it.
 func Detect(command []string) string {
 	name, earliest := "command", len(command)
-	if IsOpaque(command) {
+	if IsScriptOrContainer(command) {
 		return name
 	}
 	for _, k := range kinds() {
@@ -62,9 +62,9 @@ func Detect(command []string) string {
 	return name
 }
 
-// IsOpaque reports whether a command is a script, or starts its engine in another file system. Its paths can then be
+// IsScriptOrContainer reports whether a command is a script, or starts its engine in another file system. Its paths can then be
 // neither checked nor rewritten, and no option can be added.
-func IsOpaque(command []string) bool {
+func IsScriptOrContainer(command []string) bool {
 	launchers := []string{"docker", "podman", "nerdctl", "ssh", "srun", "apptainer", "singularity"}
 	return IsScript(command) || FindContainer(command) != nil || slices.Contains(launchers, filepath.Base(first(command)))
 }
@@ -98,11 +98,11 @@ func (o *Options) readPrecision(f flags) {
 	case strings.HasPrefix(kind, "fp8") || strings.HasPrefix(kind, "int8"):
 		o.KVBits = 8
 	case !slices.Contains([]string{"", "auto", "bfloat16", "bf16", "float16"}, kind):
-		o.Approximate = true
+		o.EstimateUnreliable = true
 	}
 	if gib, err := strconv.ParseFloat(f.value("--cpu-offload|-gb"), 64); err == nil && gib > 0 {
-		o.OffloadMiB = int64(min(gib, 1<<20) * 1024)
-		o.Approximate = true
+		o.WeightsOffloadMiB = int64(min(gib, 1<<20) * 1024)
+		o.EstimateUnreliable = true
 	}
 }
 

@@ -45,23 +45,23 @@ func TestOptions(t *testing.T) {
 	}{
 		{command: "vllm serve Qwen/Qwen3-8B", want: Options{Source: "Qwen/Qwen3-8B", Devices: 1}},
 		{command: "uv run --with vllm vllm serve m --gpu_memory_utilization=0.4 -tp 2 --pipeline-parallel-size=2 --max-model-len 32k --revision v2",
-			want: Options{Source: "m", Revision: "v2", Share: 0.4, Devices: 4, Tensor: 2, ContextTokens: 32000}},
+			want: Options{Source: "m", Revision: "v2", GPUMemoryFraction: 0.4, Devices: 4, TensorParallel: 2, ContextTokens: 32000}},
 		{command: "vllm serve --port 1 --enforce-eager --max-model-len 8K m", want: Options{Source: "m", Devices: 1, ContextTokens: 8192}},
 		{command: "python -m vllm.entrypoints.openai.api_server --model=m --kv-cache-memory 1.5G --gpu-mem .3 --max-model-len -1 --dtype auto",
-			want: Options{Source: "m", KVMiB: 1536, Share: 0.3, Devices: 1, AutoContext: true}},
+			want: Options{Source: "m", KVMiB: 1536, GPUMemoryFraction: 0.3, Devices: 1, AutoContext: true}},
 		{command: `vllm serve m --speculative-config.model d --lora-modules a=/a {"name":"b","path":"/b"}`,
-			want: Options{Source: "m", Devices: 1, Approximate: true, StaticAdapters: []Adapter{{"a", "/a"}, {"b", "/b"}}}},
+			want: Options{Source: "m", Devices: 1, EstimateUnreliable: true, StaticAdapters: []Adapter{{"a", "/a"}, {"b", "/b"}}}},
 		{command: "python -m sglang.launch_server --model m --tp 2 --dp-size 2 --mem-fraction-static 0.5 --max-total-tokens 1M --context-length 8Ki --lora-paths a=/a /b",
-			want: Options{Source: "m", Devices: 4, Tensor: 2, Replicas: 2, Share: 0.5, KVTokens: 1e6, ContextTokens: 8192, StaticAdapters: []Adapter{{"a", "/a"}, {"/b", "/b"}}}},
-		{command: "sglang serve m --tp 8 --dp 8 --enable-dp-attention --kv-cache-dtype fp8_e5m2", want: Options{Source: "m", Devices: 8, Tensor: 8, KVBits: 8, Approximate: true}},
+			want: Options{Source: "m", Devices: 4, TensorParallel: 2, DataParallel: 2, GPUMemoryFraction: 0.5, KVTokens: 1e6, ContextTokens: 8192, StaticAdapters: []Adapter{{"a", "/a"}, {"/b", "/b"}}}},
+		{command: "sglang serve m --tp 8 --dp 8 --enable-dp-attention --kv-cache-dtype fp8_e5m2", want: Options{Source: "m", Devices: 8, TensorParallel: 8, KVBits: 8, EstimateUnreliable: true}},
 		{command: "llama-server -c 2048 -ngl 99 --lora /x/sql.gguf,/x/chat.gguf --lora-scaled /y/law.gguf:0.5", env: "LLAMA_ARG_MODEL=m.gguf LLAMA_ARG_CTX_SIZE=512",
 			want: Options{Source: "m.gguf", KVTokens: 2048, StaticAdapters: []Adapter{{"sql", "/x/sql.gguf"}, {"chat", "/x/chat.gguf"}, {"law", "/y/law.gguf"}}}},
-		{command: "llama-server -hf org/m:Q4_K_M", env: "LLAMA_ARG_N_GPU_LAYERS=20", want: Options{Source: "org/m:Q4_K_M", GPULayers: new(20), Approximate: true}},
+		{command: "llama-server -hf org/m:Q4_K_M", env: "LLAMA_ARG_N_GPU_LAYERS=20", want: Options{Source: "org/m:Q4_K_M", GPULayers: new(20), EstimateUnreliable: true}},
 		{command: "python server.py --model m"},
 	} {
 		command := strings.Fields(c.command)
 		got := kindOf(t, Detect(command)).Options(command, strings.Fields(c.env))
-		got.Template, got.Slots = "", 0
+		got.EngineSharingKey, got.MaxConcurrency = "", 0
 		got.CanOffloadKV = false
 		if !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s:\n got %+v\nwant %+v", c.command, got, c.want)
@@ -74,7 +74,7 @@ func TestSlots(t *testing.T) {
 		"vllm serve m": 256, "vllm serve m --max-num-seqs 8 -dp 2": 16, "vllm serve m --config c.yaml": 0,
 		"sglang serve m --max-running-requests 5": 5, "llama-server -np -1": 4, "llama-server -np 2": 2, "python server.py": 0,
 	} {
-		if got := kindOf(t, Detect(strings.Fields(command))).Options(strings.Fields(command), nil).Slots; got != want {
+		if got := kindOf(t, Detect(strings.Fields(command))).Options(strings.Fields(command), nil).MaxConcurrency; got != want {
 			t.Errorf("%s: got %d, want %d", command, got, want)
 		}
 	}
@@ -82,7 +82,7 @@ func TestSlots(t *testing.T) {
 
 func TestTemplate(t *testing.T) {
 	template := func(command string) string {
-		return kindOf(t, Detect(strings.Fields(command))).Options(strings.Fields(command), nil).Template
+		return kindOf(t, Detect(strings.Fields(command))).Options(strings.Fields(command), nil).EngineSharingKey
 	}
 	want := template("vllm serve a --served-model-name x y --max-model-len 4096 --enforce-eager")
 	for _, same := range []string{"vllm serve --model b --enforce-eager --max_model_len=4096", "vllm serve --enforce-eager b --max-model-len 4096"} {
@@ -105,7 +105,7 @@ func FuzzOptions(f *testing.F) {
 	f.Add("llama-server --lora-scaled : --lora")
 	f.Fuzz(func(t *testing.T, command string) {
 		for _, k := range kinds() {
-			if o := k.Options(strings.Split(command, " "), nil); o.Devices < 0 || o.KVMiB < 0 || o.HostKVMiB < 0 || o.KVTokens < 0 || o.ContextTokens < 0 || o.Share < 0 || o.Share > 1 {
+			if o := k.Options(strings.Split(command, " "), nil); o.Devices < 0 || o.KVMiB < 0 || o.HostKVMiB < 0 || o.KVTokens < 0 || o.ContextTokens < 0 || o.GPUMemoryFraction < 0 || o.GPUMemoryFraction > 1 {
 				t.Errorf("%s: %+v is out of range", k.Name, o)
 			}
 		}
@@ -152,8 +152,8 @@ func TestSelectsAdapter(t *testing.T) {
 
 func TestMemoryOptions(t *testing.T) {
 	o := vLLM().Options(strings.Fields("vllm serve m --dtype float32 --cpu-offload-gb 2"), nil)
-	unittest.Equal(t, "bits and offloaded MiB", fmt.Sprint(o.WeightBits, o.KVBits, o.OffloadMiB), "32 32 2048")
-	unittest.Equal(t, "tokens in flight on a large GPU", vLLM().KVSetup(o, 180<<10).InFlight, 32768)
+	unittest.Equal(t, "bits and offloaded MiB", fmt.Sprint(o.WeightBits, o.KVBits, o.WeightsOffloadMiB), "32 32 2048")
+	unittest.Equal(t, "tokens in flight on a large GPU", vLLM().KVSetup(o, 180<<10).InFlightTokens, 32768)
 	o = llamaCPP().Options(strings.Fields("llama-server -dev none -cmoe -ctk q8_0"), nil)
 	unittest.Equal(t, "GPU layers, CPU expert layers and KV bits", fmt.Sprint(*o.GPULayers, o.CPUExpertLayers, o.KVBits), "0 1024 12.25")
 }

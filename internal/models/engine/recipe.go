@@ -20,8 +20,8 @@ type Recipe struct {
 	Flags               []string // the user's flags, which override the generated ones
 }
 
-// Serve returns a command that serves a model, with tool calls and reasoning parsed where it has them.
-func (k Kind) Serve(r Recipe) []string { return k.Compose(r).Args }
+// ServeCommand returns a command that serves a model, with tool calls and reasoning parsed where it has them.
+func (k Kind) ServeCommand(r Recipe) []string { return k.Compose(r).Args }
 
 // Compose is Serve with the environment that belongs to the command.
 func (k Kind) Compose(r Recipe) Command {
@@ -51,8 +51,8 @@ func (c *Command) addGuess(option, value string) {
 	}
 }
 
-// dropGuesses removes the guesses that an earlier start rejected, and marks the others as optional.
-func (c *Command) dropGuesses() {
+// dropRejectedGuessedOptions removes the guesses that an earlier start rejected, and marks the others as optional.
+func (c *Command) dropRejectedGuessedOptions() {
 	guesses := " " + program.Getenv(c.Env, guessesVariable) + " "
 	// Look at each pair of an option and its value. Going backwards keeps the indexes valid after a deletion.
 	for i := len(c.Args) - 2; i > 0; i-- {

@@ -28,7 +28,7 @@ func TestServeParsesToolCalls(t *testing.T) {
 		{"any", "<tool_call>", "llama.cpp", "--jinja"},
 	} {
 		k := kindOf(t, c.kind)
-		command := k.Serve(Recipe{Program: map[string]string{"vllm": "vllm", "sglang": "sglang", "llama.cpp": "llama-server"}[c.kind], Path: "/m", Name: "m", ChatTemplate: c.template, Files: modelfile.Info{Architecture: c.family}})
+		command := k.ServeCommand(Recipe{Program: map[string]string{"vllm": "vllm", "sglang": "sglang", "llama.cpp": "llama-server"}[c.kind], Path: "/m", Name: "m", ChatTemplate: c.template, Files: modelfile.Info{Architecture: c.family}})
 		if !strings.HasSuffix(strings.Join(command, " "), c.want) || Detect(command) != c.kind || k.Options(command, nil).Source != "/m" {
 			t.Errorf("%s: got %q, want it to end in %s", c.family, command, c.want)
 		}
@@ -49,7 +49,7 @@ func TestServeByTaskAndFlags(t *testing.T) {
 		{"sglang", modelfile.Info{Task: modelfile.Embed}, "--tp 4", "$PORT --context-length 8192 --is-embedding --tp 4"},
 		{"vllm", modelfile.Info{}, "-tp 4 --max_model_len=99 --tool-call-parser x", "$PORT --enable-auto-tool-choice -tp 4 --max_model_len=99 --tool-call-parser x"},
 	} {
-		command := kindOf(t, c.kind).Serve(Recipe{Program: "p", Path: "/m", ChatTemplate: "t", GPUs: 2, ContextTokens: 8192, Files: c.files, Flags: strings.Fields(c.flags)})
+		command := kindOf(t, c.kind).ServeCommand(Recipe{Program: "p", Path: "/m", ChatTemplate: "t", GPUs: 2, ContextTokens: 8192, Files: c.files, Flags: strings.Fields(c.flags)})
 		if !strings.HasSuffix(strings.Join(command, " "), c.want) {
 			t.Errorf("got %q, want it to end in %s", command, c.want)
 		}
@@ -80,5 +80,5 @@ func TestRejectedGuessesAreDropped(t *testing.T) {
 
 func TestServeLargeReranker(t *testing.T) {
 	files := modelfile.Info{Task: modelfile.Rerank, Architecture: "Qwen3ForCausalLM"}
-	unittest.Contains(t, "command", vLLM().Serve(Recipe{GPUs: 2, ContextMayNotFit: true, Files: files}), "--tensor-parallel-size 2 --max-model-len -1 --hf-overrides")
+	unittest.Contains(t, "command", vLLM().ServeCommand(Recipe{GPUs: 2, ContextMayNotFit: true, Files: files}), "--tensor-parallel-size 2 --max-model-len -1 --hf-overrides")
 }

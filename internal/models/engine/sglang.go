@@ -22,16 +22,16 @@ const (
 // sgLang describes SGLang. Its API key protects every endpoint except health and metrics.
 func sgLang() Kind {
 	return Kind{
-		Name:          "sglang",
-		Program:       "sglang",
-		Install:       "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
-		HealthPath:    "/health", // generates a token, and takes at least a second
-		Sizable:       true,
-		CanSleep:      true,
-		Adapters:      true,
-		FP8:           true,
-		SplitOption:   "--tp",
-		ContextOption: "--context-length",
+		Name:                 "sglang",
+		Program:              "sglang",
+		Install:              "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
+		HealthPath:           "/health", // generates a token, and takes at least a second
+		CanSetKVSize:         true,
+		CanSleep:             true,
+		SupportsLoRA:         true,
+		FP8:                  true,
+		TensorParallelOption: "--tp",
+		ContextOption:        "--context-length",
 		// By default its sliding-window KV pool holds 80 % as many tokens as the full-attention pool, so count it as
 		// full.
 		KVSetup:       func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },
@@ -140,13 +140,13 @@ func inspectSGLang(ctx context.Context, c *Client, started Command) Abilities {
 	}
 	f := parseFlags(started.Args, sgLang().isProgram)
 	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
-	abilities.Sleeps = f.has("--enable-memory-saver") && f.has("--enable-weights-cpu-backup")
-	abilities.Pauses = abilities.Sleeps && versionAtLeast(info.Version, 1, 0)
+	abilities.CanSleep = f.has("--enable-memory-saver") && f.has("--enable-weights-cpu-backup")
+	abilities.CanSleepMidRequest = abilities.CanSleep && versionAtLeast(info.Version, 1, 0)
 	return abilities
 }
 
 func sleepSGLang(ctx context.Context, c *Client, abilities Abilities) error {
-	if abilities.Pauses {
+	if abilities.CanSleepMidRequest {
 		if err := c.post(ctx, "/pause_generation", map[string]string{"mode": "retract"}, nil); err != nil {
 			return err
 		}
@@ -158,7 +158,7 @@ func wakeSGLang(ctx context.Context, c *Client, abilities Abilities) error {
 	if err := c.post(ctx, "/resume_memory_occupation", struct{}{}, nil); err != nil {
 		return err
 	}
-	if abilities.Pauses {
+	if abilities.CanSleepMidRequest {
 		return c.post(ctx, "/continue_generation", struct{}{}, nil)
 	}
 	return Poll(ctx, func() (bool, error) { // old versions respond before they are awake
@@ -194,19 +194,19 @@ func sglangOptions(f flags, _ []string) Options {
 		dataParallel = nil
 	}
 	o := Options{
-		Source:        cmp.Or(f.value("--model|-path"), first(f.positional)),
-		Revision:      f.value("--rev|ision"),
-		Share:         parseShare(f.value(sglangMemFractionFlag)),
-		KVTokens:      int(parseSICount(f.value(sglangMaxTokensFlag))),
-		ContextTokens: int(parseSICount(f.value("--context-l|ength"))),
+		Source:            cmp.Or(f.value("--model|-path"), first(f.positional)),
+		Revision:          f.value("--rev|ision"),
+		GPUMemoryFraction: parseShare(f.value(sglangMemFractionFlag)),
+		KVTokens:          int(parseSICount(f.value(sglangMaxTokensFlag))),
+		ContextTokens:     int(parseSICount(f.value("--context-l|ength"))),
 		Devices: f.product([]string{"--tp|-size", "--tensor-p|arallel-size"},
 			[]string{"--pp-s|ize", "--pp", "--pipeline|-parallel-size"}, dataParallel),
-		Approximate: f.has("--quantization", "--torchao-config", "--speculative-algo|rithm", "--speculative-draft-model|-path", "--config",
+		EstimateUnreliable: f.has("--quantization", "--torchao-config", "--speculative-algo|rithm", "--speculative-draft-model|-path", "--config",
 			"--json-model-override-args") || f.has("--enable-dp-attention"),
-		Tensor:   f.valueIfAboveOne("--tp|-size", "--tensor-p|arallel-size"),
-		Replicas: f.valueIfAboveOne(dataParallel...),
+		TensorParallel: f.valueIfAboveOne("--tp|-size", "--tensor-p|arallel-size"),
+		DataParallel:   f.valueIfAboveOne(dataParallel...),
 	}
-	o.Slots = f.maxConcurrency(defaultPythonSlots, "--max-running|-requests") * max(o.Replicas, 1)
+	o.MaxConcurrency = f.maxConcurrency(defaultPythonSlots, "--max-running|-requests") * max(o.DataParallel, 1)
 	o.readPrecision(f)
 	for _, path := range f.last("--lora-path|s") {
 		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(path, "lora_name", "lora_path"))

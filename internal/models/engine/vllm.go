@@ -30,24 +30,26 @@ const (
 // memory and its KV cache is discarded, except for what it has offloaded (see offload.go).
 func vLLM() Kind {
 	return Kind{
-		Name:          "vllm",
-		Program:       "vllm",
-		Install:       "python3 -m venv ~/vllm && . ~/vllm/bin/activate && pip install vllm",
-		HealthPath:    "/health", // also answers 200 while it sleeps
-		Sizable:       true,
-		CanSleep:      true,
-		Adapters:      true,
-		FP8:           true,
-		SplitsExperts: true,
-		SplitOption:   "--tensor-parallel-size",
-		ContextOption: "--max-model-len",
-		KVSetup:       vllmKVSetup,
-		compose:       composeVLLM,
-		Layout:        modelfile.Mistral, // vLLM uses Mistral's tokenizer only with weights in this layout (tokenizers/registry.py).
-		Inspect:       inspectVLLM,
-		Usage:         vllmUsage,
-		Sleep:         sleepVLLM,
-		Wake:          func(ctx context.Context, c *Client, _ Abilities) error { return switchVLLM(ctx, c, "/wake_up", false) },
+		Name:                 "vllm",
+		Program:              "vllm",
+		Install:              "python3 -m venv ~/vllm && . ~/vllm/bin/activate && pip install vllm",
+		HealthPath:           "/health", // also answers 200 while it sleeps
+		CanSetKVSize:         true,
+		CanSleep:             true,
+		SupportsLoRA:         true,
+		FP8:                  true,
+		SplitsExperts:        true,
+		TensorParallelOption: "--tensor-parallel-size",
+		ContextOption:        "--max-model-len",
+		KVSetup:              vllmKVSetup,
+		compose:              composeVLLM,
+		Layout:               modelfile.Mistral, // vLLM uses Mistral's tokenizer only with weights in this layout (tokenizers/registry.py).
+		Inspect:              inspectVLLM,
+		Usage:                vllmUsage,
+		Sleep:                sleepVLLM,
+		Wake: func(ctx context.Context, c *Client, _ Abilities) error {
+			return sleepOrWakeVLLM(ctx, c, "/wake_up", false)
+		},
 		CountRequests: func(ctx context.Context, c *Client) (int, error) {
 			return c.sumMetrics(ctx, "vllm:num_requests_running", "vllm:num_requests_waiting")
 		},
@@ -74,7 +76,7 @@ func vllmKVSetup(o Options, deviceMiB int64) modelfile.KVSetup {
 	} else if deviceMiB > 0 && deviceMiB < 70<<10 {
 		batch = 2048
 	}
-	return modelfile.KVSetup{Grouped: true, InFlight: 2 * cmp.Or(o.BatchTokens, batch)}
+	return modelfile.KVSetup{HybridKVManager: true, InFlightTokens: 2 * cmp.Or(o.BatchTokens, batch)}
 }
 
 func composeVLLM(c *Command, r Recipe) {
@@ -120,10 +122,10 @@ func prepareVLLM(c *Command, s Setup) error {
 	return nil
 }
 
-// ExactPinning is the option of PyTorch's allocator, since 2.13, that stops it from rounding each pinned block up to a
+// PinnedMemoryRoundingOption is the option of PyTorch's allocator, since 2.13, that stops it from rounding each pinned block up to a
 // power of two. vLLM before 0.35 would otherwise take up to twice its weights in host memory. It is listed in
 // Command.Optional, because an older PyTorch refuses to start with it.
-const ExactPinning = "pinned_max_round_threshold_mb"
+const PinnedMemoryRoundingOption = "pinned_max_round_threshold_mb"
 
 // prepareVLLMSleep makes a sleep cheaper, and safe for requests in flight.
 func prepareVLLMSleep(c *Command) {
@@ -138,10 +140,10 @@ func prepareVLLMSleep(c *Command) {
 	if program.Getenv(c.Env, name) == "" && program.Getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
 		name = "PYTORCH_ALLOC_CONF"
 	}
-	if given := program.Getenv(c.Env, name); !strings.Contains(given, ExactPinning) &&
-		!slices.Contains(c.setup.RejectedOptions, ExactPinning) {
-		c.Env = append(c.Env, name+"="+strings.TrimPrefix(given+","+ExactPinning+":1", ","))
-		c.Optional = append(c.Optional, ExactPinning)
+	if given := program.Getenv(c.Env, name); !strings.Contains(given, PinnedMemoryRoundingOption) &&
+		!slices.Contains(c.setup.RejectedOptions, PinnedMemoryRoundingOption) {
+		c.Env = append(c.Env, name+"="+strings.TrimPrefix(given+","+PinnedMemoryRoundingOption+":1", ","))
+		c.Optional = append(c.Optional, PinnedMemoryRoundingOption)
 	}
 }
 
@@ -195,10 +197,10 @@ func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	_, err := isVLLMAsleep(ctx, c)    // Probe for the development-mode endpoints.
 	modern := versionAtLeast(info.Version, 0, 17)
 	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
-	abilities.Sleeps = err == nil && !started.userFlags.has("--no-enable-sleep|-mode")
-	abilities.Pauses = abilities.Sleeps && modern
-	abilities.Reloads = err == nil && modern &&
-		vllmOptions(started.userFlags, nil).Template != "" && // The user's flags allow a reload.
+	abilities.CanSleep = err == nil && !started.userFlags.has("--no-enable-sleep|-mode")
+	abilities.CanSleepMidRequest = abilities.CanSleep && modern
+	abilities.CanReloadWeights = err == nil && modern &&
+		vllmOptions(started.userFlags, nil).EngineSharingKey != "" && // The user's flags allow a reload.
 		!parseFlags(started.Args, vLLM().isProgram).has("--enable-lora")
 	return abilities
 }
@@ -216,8 +218,8 @@ func isVLLMAsleep(ctx context.Context, c *Client) (bool, error) {
 	return *state.Asleep, nil
 }
 
-// switchVLLM posts a sleep or wake request and polls until it has taken effect, because old versions respond early.
-func switchVLLM(ctx context.Context, c *Client, path string, wantAsleep bool) error {
+// sleepOrWakeVLLM posts a sleep or wake request and polls until it has taken effect, because old versions respond early.
+func sleepOrWakeVLLM(ctx context.Context, c *Client, path string, wantAsleep bool) error {
 	if err := c.post(ctx, path, nil, nil); err != nil {
 		return err
 	}
@@ -267,23 +269,23 @@ func withVLLMModel(f flags) flags {
 func vllmOptions(f flags, _ []string) Options {
 	f = withVLLMModel(f)
 	o := Options{
-		Source:        cmp.Or(f.value("--model"), first(f.positional)),
-		Revision:      f.value("--rev|ision"),
-		Share:         parseShare(f.value(vllmMemFractionFlag)),
-		KVMiB:         (parseCount(f.value(vllmKVBytesFlag)) + 1<<20 - 1) >> 20, // bytes to MiB, rounded up
-		ContextTokens: int(parseCount(f.value("--max-model|-len"))),
+		Source:            cmp.Or(f.value("--model"), first(f.positional)),
+		Revision:          f.value("--rev|ision"),
+		GPUMemoryFraction: parseShare(f.value(vllmMemFractionFlag)),
+		KVMiB:             (parseCount(f.value(vllmKVBytesFlag)) + 1<<20 - 1) >> 20, // bytes to MiB, rounded up
+		ContextTokens:     int(parseCount(f.value("--max-model|-len"))),
 		Devices: f.product([]string{"-tp", "--tensor-p|arallel-size"}, []string{"-pp", "--pipeline|-parallel-size"},
 			[]string{"-dp", "--data-parallel-size"}, []string{"-pcp", "--prefill-context-parallel-size"}),
-		Approximate: f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
+		EstimateUnreliable: f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
 			"--num-gpu-blocks|-override", "--hf-overrides", "--offload-group-size") ||
 			f.has("-dcp", "--decode-context-parallel-size", "--kv-transfer-config", "--disable-sliding-window"),
-		Tensor:      f.valueIfAboveOne("-tp", "--tensor-p|arallel-size"),
-		Replicas:    f.valueIfAboveOne("-dp", "--data-parallel-size"),
-		AutoContext: slices.Contains([]string{"auto", "-1"}, f.value("--max-model|-len")),
-		BatchTokens: int(min(parseCount(f.value("--max-num-b|atched-tokens")), 1<<30)),
-		FullWindows: f.has("--disable-hybrid|-kv-cache-manager"),
+		TensorParallel: f.valueIfAboveOne("-tp", "--tensor-p|arallel-size"),
+		DataParallel:   f.valueIfAboveOne("-dp", "--data-parallel-size"),
+		AutoContext:    slices.Contains([]string{"auto", "-1"}, f.value("--max-model|-len")),
+		BatchTokens:    int(min(parseCount(f.value("--max-num-b|atched-tokens")), 1<<30)),
+		FullWindows:    f.has("--disable-hybrid|-kv-cache-manager"),
 	}
-	o.Slots = f.maxConcurrency(defaultPythonSlots, "--max-num-s|eqs") * max(o.Replicas, 1)
+	o.MaxConcurrency = f.maxConcurrency(defaultPythonSlots, "--max-num-s|eqs") * max(o.DataParallel, 1)
 	o.readPrecision(f)
 	o.readVLLMOffload(f)
 	for _, module := range f.last("--lora-mod|ules") {
@@ -295,13 +297,13 @@ func vllmOptions(f flags, _ []string) Options {
 		!f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
 			"--rev|ision", "--lora-mod|ules", "--load-format") &&
 		!strings.HasSuffix(o.Source, ".gguf") {
-		o.Template = vllmTemplate(f)
+		o.EngineSharingKey = vllmEngineSharingKey(f)
 	}
 	return o
 }
 
-// vllmTemplate writes a command without its source and served name, with its options in order.
-func vllmTemplate(f flags) string {
+// vllmEngineSharingKey writes a command without its source and served name, with its options in order.
+func vllmEngineSharingKey(f flags) string {
 	options := slices.DeleteFunc(slices.Clone(f.options), func(o flag) bool { return o.matches("--model", servedNameFlag) })
 	slices.SortStableFunc(options, func(a, b flag) int { return strings.Compare(a.name, b.name) })
 	words := slices.Clone(f.program)

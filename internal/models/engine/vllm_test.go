@@ -16,7 +16,7 @@ func TestRealVLLMAcceptsOptions(t *testing.T) {
 	if install == "" {
 		t.Skip("make test-vllm runs it")
 	}
-	serve, err := vLLM().WithFP8(vLLM().Serve(Recipe{Program: install + "/bin/vllm", Path: "m", Name: "m", ChatTemplate: "enable_thinking <think>"}))
+	serve, err := vLLM().WithFP8(vLLM().ServeCommand(Recipe{Program: install + "/bin/vllm", Path: "m", Name: "m", ChatTemplate: "enable_thinking <think>"}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -109,8 +109,8 @@ func (r *Repo) path(f File) string {
 	return "/" + r.ID + "/resolve/" + r.Commit + "/" + (&url.URL{Path: f.Name}).EscapedPath()
 }
 
-// Head returns at most the first n bytes of a file, and stores nothing.
-func (r *Repo) Head(ctx context.Context, f File, n int64) ([]byte, error) {
+// ReadPrefix returns at most the first n bytes of a file, and stores nothing.
+func (r *Repo) ReadPrefix(ctx context.Context, f File, n int64) ([]byte, error) {
 	var head bytes.Buffer
 	_, err := r.get(ctx, r.path(f), &head, 0, min(f.Size, n))
 	return head.Bytes(), err

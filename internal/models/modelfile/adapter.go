@@ -39,7 +39,7 @@ func readPEFT(dir string, base Info) (AdapterInfo, error) {
 	if err != nil {
 		return AdapterInfo{}, err
 	}
-	if kind := c.text("peft_type"); (kind != "" && kind != "LORA") || c.count("r") == 0 {
+	if kind := c.text("peft_type"); (kind != "" && kind != "LORA") || c.firstPositiveInt("r") == 0 {
 		return AdapterInfo{}, fmt.Errorf("%s: expected peft_type LORA and a rank r, got %q and %v", configPath, kind, c["r"])
 	}
 	if base.Format == GGUF {
@@ -50,10 +50,10 @@ func readPEFT(dir string, base Info) (AdapterInfo, error) {
 	if strings.HasSuffix(class, "ForCausalLM") && strings.HasSuffix(base.Architecture, "ForCausalLM") && class != base.Architecture {
 		return AdapterInfo{}, wrongBase(configPath, base, fmt.Errorf("expected the architecture %s, got %s", base.Architecture, class))
 	}
-	info := AdapterInfo{Format: Safetensors, Rank: int(c.count("r")), Warning: peftWarning(c, base)}
+	info := AdapterInfo{Format: Safetensors, Rank: int(c.firstPositiveInt("r")), Warning: peftWarning(c, base)}
 	patterns := c.child("rank_pattern")
 	for module := range patterns {
-		info.Rank = max(info.Rank, int(patterns.count(module)))
+		info.Rank = max(info.Rank, int(patterns.firstPositiveInt(module)))
 	}
 	weights := filepath.Join(dir, "adapter_model.safetensors")
 	if pickled := filepath.Join(dir, "adapter_model.bin"); !exists(weights) && exists(pickled) {

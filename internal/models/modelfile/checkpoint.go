@@ -28,8 +28,8 @@ func Describe(config map[string]any) Info {
 		Heads:         int(c.heads()),
 		Quantized:     c.quantized(),
 		KV:            c.kvCache(),
-		Experts:       c.textModel.count("num_experts", "num_local_experts", "n_routed_experts"),
-		ActiveExperts: c.textModel.count("num_experts_per_tok"),
+		Experts:       c.textModel.firstPositiveInt("num_experts", "num_local_experts", "n_routed_experts"),
+		ActiveExperts: c.textModel.firstPositiveInt("num_experts_per_tok"),
 		EightBit:      eightBit().MatchString(fmt.Sprint(c.root["quantization_config"])),
 	}
 }
@@ -57,7 +57,7 @@ func readCheckpoint(dir, format string, files []string) (Info, error) {
 	if err != nil {
 		return Info{}, err
 	}
-	info.ContextTokens = cmp.Or(int(sentence.count("max_seq_length")), info.ContextTokens)
+	info.ContextTokens = cmp.Or(int(sentence.firstPositiveInt("max_seq_length")), info.ContextTokens)
 
 	var bytes int64
 	if format == PyTorch {

@@ -40,7 +40,7 @@ func (c config) architecture() string {
 }
 
 func (c config) layers() int64 {
-	return c.textModel.count("decoder_layers", "num_hidden_layers", "n_layer", "n_layers", "num_layers")
+	return c.textModel.firstPositiveInt("decoder_layers", "num_hidden_layers", "n_layer", "n_layers", "num_layers")
 }
 
 func (c config) dtype() string {
@@ -70,20 +70,20 @@ func (c config) contextTokens() int {
 		"max_position_embeddings", "n_positions", "max_seq_len", "seq_length", "max_target_positions",
 		"max_sequence_length", "max_seq_length", "seq_len",
 	} {
-		if n := c.textModel.count(key); n > 0 && (tokens == 0 || n < tokens) {
+		if n := c.textModel.firstPositiveInt(key); n > 0 && (tokens == 0 || n < tokens) {
 			tokens = n
 		}
 	}
-	tokens = cmp.Or(c.textModel.count("model_max_length"), tokens)
+	tokens = cmp.Or(c.textModel.firstPositiveInt("model_max_length"), tokens)
 	// RoPE scaling multiplies the length by its factor, except for the types that return early.
 	rope := c.textModel.child("rope_scaling", "rope_parameters")
 	switch cmp.Or(rope.text("rope_type"), rope.text("type")) {
 	case "su", "longrope":
-		return int(cmp.Or(c.textModel.count("original_max_position_embeddings"), tokens))
+		return int(cmp.Or(c.textModel.firstPositiveInt("original_max_position_embeddings"), tokens))
 	case "llama3":
 		return int(tokens)
 	case "yarn":
-		tokens = cmp.Or(rope.count("original_max_position_embeddings"), tokens)
+		tokens = cmp.Or(rope.firstPositiveInt("original_max_position_embeddings"), tokens)
 	}
 	// Gemma 3 states a length that is already scaled.
 	if factor, _ := rope["factor"].(float64); factor > 0 && !strings.Contains(c.root.text("model_type"), "gemma3") {

@@ -69,5 +69,5 @@ func TestLayerKinds(t *testing.T) {
 func TestGroupedLayersArePadded(t *testing.T) {
 	cache := KVCache{Layers: map[cacheLayer]int64{{heads: 1, width: 1}: 5, {stateBytes: 100, snapshots: 1}: 4}}
 	unittest.Equal(t, "plain", cache.Bytes(KVSetup{}, 10), 5*20+4*100)
-	unittest.Equal(t, "grouped", cache.Bytes(KVSetup{Grouped: true}, 10), 5*20+5*230)
+	unittest.Equal(t, "grouped", cache.Bytes(KVSetup{HybridKVManager: true}, 10), 5*20+5*230)
 }

@@ -122,8 +122,8 @@ func readOptionalObject(path string) (object, error) {
 	return readObject(path)
 }
 
-// count returns the value of the first key that holds a plausible positive number, or 0.
-func (o object) count(keys ...string) int64 {
+// firstPositiveInt returns the value of the first key that holds a plausible positive number, or 0.
+func (o object) firstPositiveInt(keys ...string) int64 {
 	for _, key := range keys {
 		if n, _ := o[key].(float64); n >= 1 && n <= maxDimension {
 			return int64(n)

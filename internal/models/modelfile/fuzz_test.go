@@ -57,7 +57,7 @@ func FuzzConfig(f *testing.F) {
 			return
 		}
 		c := newConfig(o)
-		if kv := c.kvCache().Bytes(KVSetup{Grouped: true}, c.contextTokens()); kv < 0 || c.contextTokens() < 0 || c.contextTokens() > maxDimension {
+		if kv := c.kvCache().Bytes(KVSetup{HybridKVManager: true}, c.contextTokens()); kv < 0 || c.contextTokens() < 0 || c.contextTokens() > maxDimension {
 			t.Errorf("got %d bytes a token and %d tokens", kv, c.contextTokens())
 		}
 	})

@@ -19,7 +19,7 @@ func readGGUFModel(path string) (Info, error) {
 	if h.metadata.text("general.type") == "adapter" {
 		return Info{}, fmt.Errorf("%s: expected a model, got a LoRA adapter; add it with --base and --adapter", path)
 	}
-	if n := h.metadata.count("split.count"); n > int64(len(paths)) {
+	if n := h.metadata.firstPositiveInt("split.count"); n > int64(len(paths)) {
 		return Info{}, fmt.Errorf("%s: missing shard: expected %d files named NAME-00001-of-%05d.gguf and so on, got %d",
 			path, n, n, len(paths))
 	}
@@ -77,7 +77,9 @@ func (h ggufHeader) task() Task {
 func (h ggufHeader) architecture() string { return h.metadata.text("general.architecture") }
 
 // count returns a setting of the model's architecture.
-func (h ggufHeader) count(key string) int64 { return h.metadata.count(h.architecture() + "." + key) }
+func (h ggufHeader) count(key string) int64 {
+	return h.metadata.firstPositiveInt(h.architecture() + "." + key)
+}
 
 // layerSetting returns a setting that may be given for each layer.
 // listed is true if the value comes from such a list, and false if it applies to the whole model.

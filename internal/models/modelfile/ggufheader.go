@@ -51,13 +51,13 @@ func parseGGUF(file *io.SectionReader) (ggufHeader, error) {
 	}
 	r := &ggufReader{r: bufio.NewReaderSize(file, 64<<10), size: file.Size()}
 	r.skip(4) // "GGUF"
-	if version := r.number(4); r.err == nil && version != 2 && version != 3 {
+	if version := r.readUint(4); r.err == nil && version != 2 && version != 3 {
 		return ggufHeader{}, fmt.Errorf("expected GGUF version 2 or 3, got %d; convert the model again", version)
 	}
 	const maxKeys = 1 << 14
 	h := ggufHeader{metadata: object{}, perLayer: map[string][]int64{}, tensors: map[string]tensor{}}
-	tensors := r.count(8, maxTensors, "tensors")
-	keys := r.count(8, maxKeys, "metadata keys")
+	tensors := r.readBoundedUint(8, maxTensors, "tensors")
+	keys := r.readBoundedUint(8, maxKeys, "metadata keys")
 	for ; keys > 0 && r.err == nil; keys-- {
 		r.readKey(&h)
 	}
@@ -70,7 +70,7 @@ func parseGGUF(file *io.SectionReader) (ggufHeader, error) {
 	if r.err != nil {
 		return ggufHeader{}, r.err
 	}
-	alignment := cmp.Or(h.metadata.count("general.alignment"), 32)
+	alignment := cmp.Or(h.metadata.firstPositiveInt("general.alignment"), 32)
 	dataStart := (r.offset + alignment - 1) / alignment * alignment
 	if len(h.tensors) > 0 && dataStart+dataEnd > r.size {
 		return ggufHeader{}, truncated(dataStart+dataEnd, r.size)
@@ -81,19 +81,19 @@ func parseGGUF(file *io.SectionReader) (ggufHeader, error) {
 
 // readKey reads one metadata entry into h. It skips arrays, except for attention settings with a value for each layer.
 func (r *ggufReader) readKey(h *ggufHeader) {
-	key, kind := r.text(), r.number(4)
+	key, kind := r.readString(), r.readUint(4)
 	if kind != ggufArray {
-		h.metadata[key] = r.value(kind)
+		h.metadata[key] = r.readValue(kind)
 		return
 	}
 	const maxElements = 1 << 22 // ten times the largest vocabulary
-	kind = r.number(4)
-	n := r.count(8, maxElements, "array elements")
+	kind = r.readUint(4)
+	n := r.readBoundedUint(8, maxElements, "array elements")
 	const maxPerLayerKeys = 16
 	switch width := ggufWidth(kind); {
 	case kind == ggufString:
 		for ; n > 0 && r.err == nil; n-- {
-			r.skip(r.count(8, maxFileBytes, "bytes in a string"))
+			r.skip(r.readBoundedUint(8, maxFileBytes, "bytes in a string"))
 		}
 	case width == 0:
 		r.fail("expected a known type of array, got %d", kind)
@@ -102,7 +102,7 @@ func (r *ggufReader) readKey(h *ggufHeader) {
 	default:
 		list := make([]int64, n)
 		for i := range list {
-			list[i] = int64(min(r.number(width), maxDimension))
+			list[i] = int64(min(r.readUint(width), maxDimension))
 		}
 		h.perLayer[key] = list
 		h.metadata[key] = float64(slices.Max(list))
@@ -117,17 +117,17 @@ func ggufWidth(kind uint64) int {
 	return 0
 }
 
-// value returns nil for floats, which no estimate needs.
-func (r *ggufReader) value(kind uint64) any {
+// readValue returns nil for floats, which no estimate needs.
+func (r *ggufReader) readValue(kind uint64) any {
 	switch kind {
 	case 0, 1, 2, 3, 4, 5: // unsigned and signed integers of 1, 2 and 4 bytes
-		return float64(r.number(ggufWidth(kind)))
+		return float64(r.readUint(ggufWidth(kind)))
 	case ggufUint64, ggufInt64:
-		return float64(r.number(8))
+		return float64(r.readUint(8))
 	case ggufString:
-		return r.text()
+		return r.readString()
 	case ggufBool:
-		return r.number(1) != 0
+		return r.readUint(1) != 0
 	case ggufFloat32:
 		r.skip(4)
 	case ggufFloat64:
@@ -140,17 +140,17 @@ func (r *ggufReader) value(kind uint64) any {
 
 // readTensor also returns the offset at which the tensor's data ends.
 func (r *ggufReader) readTensor() (name string, t tensor, end int64) {
-	name = r.text()
-	for n := r.count(4, 4, "dimensions"); n > 0; n-- {
-		t.shape = append(t.shape, r.count(8, maxFileBytes, "elements"))
+	name = r.readString()
+	for n := r.readBoundedUint(4, 4, "dimensions"); n > 0; n-- {
+		t.shape = append(t.shape, r.readBoundedUint(8, maxFileBytes, "elements"))
 	}
 	slices.Reverse(t.shape) // ggml lists the innermost dimension first
 	elements, ok := product(t.shape...)
 	if !ok {
 		r.fail("tensor %q has the impossible shape %v", name, t.shape)
 	}
-	t.bytes = elements * ggmlBytesPer256(r.number(4)) / 256
-	return name, t, r.count(8, maxFileBytes, "bytes before a tensor") + t.bytes
+	t.bytes = elements * ggmlBytesPer256(r.readUint(4)) / 256
+	return name, t, r.readBoundedUint(8, maxFileBytes, "bytes before a tensor") + t.bytes
 }
 
 // ggmlBytesPer256 is the size of 256 elements of a ggml type (GGML_QUANT_SIZES in gguf-py), or 0 for
@@ -163,10 +163,10 @@ func ggmlBytesPer256(kind uint64) int64 {
 	}[kind]
 }
 
-// text reads a string. A long one, such as a chat template, is skipped and returned as "".
-func (r *ggufReader) text() string {
+// readString reads a string. A long one, such as a chat template, is skipped and returned as "".
+func (r *ggufReader) readString() string {
 	const longest = 256
-	n := r.count(8, maxFileBytes, "bytes in a string")
+	n := r.readBoundedUint(8, maxFileBytes, "bytes in a string")
 	if n > longest {
 		r.skip(n)
 		return ""
@@ -174,9 +174,9 @@ func (r *ggufReader) text() string {
 	return string(r.take(int(n)))
 }
 
-// count reads an unsigned integer of width bytes, and fails if it exceeds limit. what names it in the error.
-func (r *ggufReader) count(width int, limit uint64, what string) int64 {
-	n := r.number(width)
+// readBoundedUint reads an unsigned integer of width bytes, and fails if it exceeds limit. what names it in the error.
+func (r *ggufReader) readBoundedUint(width int, limit uint64, what string) int64 {
+	n := r.readUint(width)
 	if n > limit {
 		r.fail("expected at most %d %s, got %d", limit, what, n)
 		return 0
@@ -184,8 +184,8 @@ func (r *ggufReader) count(width int, limit uint64, what string) int64 {
 	return int64(n)
 }
 
-// number reads an unsigned integer of width bytes.
-func (r *ggufReader) number(width int) uint64 {
+// readUint reads an unsigned integer of width bytes.
+func (r *ggufReader) readUint(width int) uint64 {
 	var b [8]byte
 	copy(b[:], r.take(width))
 	return binary.LittleEndian.Uint64(b[:])

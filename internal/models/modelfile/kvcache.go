@@ -56,11 +56,11 @@ func (c KVCache) None() bool { return c.Unknown == "" && len(c.Layers) == 0 }
 
 // KVSetup is how an engine keeps its KV cache. The zero value is 16 bits on one GPU, with no overhead.
 type KVSetup struct {
-	Bits           float64 // of an element
-	TensorParallel int
-	InFlight       int  // tokens that a window keeps beyond its length, because they are being computed
-	FullWindows    bool // layers with a window keep all tokens too
-	Grouped        bool // vLLM's hybrid KV cache manager
+	Bits            float64 // of an element
+	TensorParallel  int
+	InFlightTokens  int  // tokens that a window keeps beyond its length, because they are being computed
+	FullWindows     bool // layers with a window keep all tokens too
+	HybridKVManager bool // vLLM's hybrid KV cache manager
 }
 
 // Bytes is the KV cache that one request of the given length needs, summed over the GPUs of a replica. A GPU holds at
@@ -73,9 +73,9 @@ func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
 		kept := int64(tokens) // how many tokens the layer caches
 		state := l.stateBytes
 		if l.window > 0 && !s.FullWindows {
-			kept = min(kept, l.window+int64(s.InFlight))
+			kept = min(kept, l.window+int64(s.InFlightTokens))
 		}
-		if s.Grouped { // Add 15 % for rounding up to pages of hundreds of tokens.
+		if s.HybridKVManager { // Add 15 % for rounding up to pages of hundreds of tokens.
 			state = state * (1 + l.snapshots) * 23 / 20
 		}
 		heads := (l.heads + ranks - 1) / ranks * ranks // rounded up to a multiple of the GPUs
@@ -94,7 +94,7 @@ func (l cacheLayer) group() cacheLayer { return cacheLayer{window: l.window, sta
 // The group size is the smallest count of any kind, or the largest if that is less than 1.5 times as much. Each count
 // is rounded up to a multiple of it. For example, with 10 full and 52 sliding-window layers, the 52 are padded to 60.
 func (c KVCache) padding(s KVSetup) map[cacheLayer]float64 {
-	if !s.Grouped || s.FullWindows || len(c.Layers) < 2 {
+	if !s.HybridKVManager || s.FullWindows || len(c.Layers) < 2 {
 		return nil
 	}
 	counts := map[cacheLayer]int64{}

@@ -25,22 +25,22 @@ func (c config) kvCache() (cache KVCache) {
 	kindOf, unknown := c.layerKinds()
 	cache.Unknown = unknown
 	// The last num_kv_shared_layers layers reuse the cache of earlier ones, so they add nothing.
-	layers := min(c.layers()-c.textModel.count("num_kv_shared_layers"), maxLayers)
+	layers := min(c.layers()-c.textModel.firstPositiveInt("num_kv_shared_layers"), maxLayers)
 	for i := range layers {
 		l := c.attention(i)
 		switch kind := kindOf(i); kind {
 		case fullAttention, "attention":
-			if head := c.textModel.count("global_head_dim"); head > 0 { // Gemma 4
-				l.heads = cmp.Or(c.textModel.count("num_global_key_value_heads"), l.heads)
+			if head := c.textModel.firstPositiveInt("global_head_dim"); head > 0 { // Gemma 4
+				l.heads = cmp.Or(c.textModel.firstPositiveInt("num_global_key_value_heads"), l.heads)
 				l.width = 2 * head // a key and a value
 			}
 		case slidingAttention:
-			l.window = c.textModel.count("sliding_window")
+			l.window = c.textModel.firstPositiveInt("sliding_window")
 		case chunkedAttention:
-			l.window = c.textModel.count("attention_chunk_size")
+			l.window = c.textModel.firstPositiveInt("attention_chunk_size")
 		case linearAttention, "mamba", "conv":
 			l = cacheLayer{stateBytes: c.stateBytes(), snapshots: 1}
-			if c.textModel.count("mamba_num_heads", "mamba_n_heads") > 0 { // Mamba-2 also keeps a snapshot of its state from the prefill.
+			if c.textModel.firstPositiveInt("mamba_num_heads", "mamba_n_heads") > 0 { // Mamba-2 also keeps a snapshot of its state from the prefill.
 				l.snapshots++
 			}
 		case noAttention, "moe":
@@ -50,7 +50,7 @@ func (c config) kvCache() (cache KVCache) {
 		}
 		cache.add(l)
 		if c.root["is_encoder_decoder"] == true { // Cross-attention keeps the encoder's whole output.
-			state, _ := product(c.textModel.count("max_source_positions"), l.heads, l.width)
+			state, _ := product(c.textModel.firstPositiveInt("max_source_positions"), l.heads, l.width)
 			cache.add(cacheLayer{stateBytes: 2 * state}) // 2 bytes per element
 		}
 	}
@@ -78,18 +78,18 @@ func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
 	case pattern != "": // Nemotron-H has one character for each layer.
 		kinds := map[byte]string{'*': fullAttention, 'M': linearAttention, '-': noAttention, 'E': noAttention}
 		return func(i int64) string { return kinds[pattern[i%int64(len(pattern))]] }, ""
-	case t.count("full_attention_interval") > 0: // Qwen3-Next
-		return fullEvery(t.count("full_attention_interval"), t.count("full_attention_interval")-1, linearAttention), ""
-	case t.count("attn_layer_period") > 0: // Jamba
-		return fullEvery(t.count("attn_layer_period"), t.count("attn_layer_offset"), linearAttention), ""
+	case t.firstPositiveInt("full_attention_interval") > 0: // Qwen3-Next
+		return fullEvery(t.firstPositiveInt("full_attention_interval"), t.firstPositiveInt("full_attention_interval")-1, linearAttention), ""
+	case t.firstPositiveInt("attn_layer_period") > 0: // Jamba
+		return fullEvery(t.firstPositiveInt("attn_layer_period"), t.firstPositiveInt("attn_layer_offset"), linearAttention), ""
 	case t["full_attn_idxs"] != nil: // LFM2
 		return func(i int64) string {
 			return pick(slices.Contains(t.list("full_attn_idxs"), any(float64(i))), fullAttention, noAttention)
 		}, ""
-	case t.count("attention_chunk_size") > 0: // Llama 4
+	case t.firstPositiveInt("attention_chunk_size") > 0: // Llama 4
 		return fullEvery(4, 3, chunkedAttention), ""
-	case t.count("sliding_window_pattern") > 0:
-		return fullEvery(t.count("sliding_window_pattern"), t.count("sliding_window_pattern")-1, slidingAttention), ""
+	case t.firstPositiveInt("sliding_window_pattern") > 0:
+		return fullEvery(t.firstPositiveInt("sliding_window_pattern"), t.firstPositiveInt("sliding_window_pattern")-1, slidingAttention), ""
 	}
 	// No known setting applies. If another one suggests a hybrid model, assume full attention and name that setting.
 	hints := []string{"mamba", "ssm", "linear_att", "attn_layer", "attn_type", "hybrid", "swa_", "window_pattern", "block_types", "cla_share", "state_size"}
@@ -99,12 +99,12 @@ func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
 		}
 	}
 	// In an ordinary model, a sliding window applies from layer max_window_layers on, or to all if that is unset.
-	sliding := t.count("sliding_window") > 0 && t["use_sliding_window"] != false
+	sliding := t.firstPositiveInt("sliding_window") > 0 && t["use_sliding_window"] != false
 	if t.list("num_key_value_heads") != nil {
 		unknown = "num_key_value_heads for each layer"
 	}
 	return func(i int64) string {
-		return pick(sliding && i >= t.count("max_window_layers"), slidingAttention, fullAttention)
+		return pick(sliding && i >= t.firstPositiveInt("max_window_layers"), slidingAttention, fullAttention)
 	}, unknown
 }
 
@@ -116,22 +116,22 @@ func pick(condition bool, yes, no string) string {
 }
 
 func (c config) heads() int64 {
-	return c.textModel.count("num_attention_heads", "n_head", "n_heads", "num_heads", "decoder_attention_heads")
+	return c.textModel.firstPositiveInt("num_attention_heads", "n_head", "n_heads", "num_heads", "decoder_attention_heads")
 }
 
 // attention returns the per-token KV cache shape of a layer, assuming that it has attention.
 func (c config) attention(layer int64) cacheLayer {
 	t := c.textModel
 	heads := c.heads()
-	if rank := t.count("kv_lora_rank"); rank > 0 {
+	if rank := t.firstPositiveInt("kv_lora_rank"); rank > 0 {
 		// Latent attention caches one vector for all heads. DeepSeek's indexer adds 8-bit keys, which count half.
-		return cacheLayer{heads: 1, width: rank + t.count("qk_rope_head_dim") + t.count("index_head_dim")/2}
+		return cacheLayer{heads: 1, width: rank + t.firstPositiveInt("qk_rope_head_dim") + t.firstPositiveInt("index_head_dim")/2}
 	}
 	if heads == 0 {
 		return cacheLayer{}
 	}
-	kvHeads := cmp.Or(t.count("n_head_kv", "num_kv_heads", "num_key_value_heads", "multi_query_group_num", "n_kv_heads"),
-		t.child("attn_config").count("kv_n_heads"), heads)
+	kvHeads := cmp.Or(t.firstPositiveInt("n_head_kv", "num_kv_heads", "num_key_value_heads", "multi_query_group_num", "n_kv_heads"),
+		t.child("attn_config").firstPositiveInt("kv_n_heads"), heads)
 	if t["multi_query"] == true && t["new_decoder_architecture"] != true {
 		kvHeads = 1
 	}
@@ -141,12 +141,12 @@ func (c config) attention(layer int64) cacheLayer {
 		if a["no_op"] == true || a["replace_with_linear"] == true {
 			return cacheLayer{}
 		}
-		headsPerKVHead := cmp.Or(a.count("n_heads_in_group"), max(heads/kvHeads, 1))
-		kvHeads = cmp.Or(a.count("num_key_value_heads"), heads/headsPerKVHead)
+		headsPerKVHead := cmp.Or(a.firstPositiveInt("n_heads_in_group"), max(heads/kvHeads, 1))
+		kvHeads = cmp.Or(a.firstPositiveInt("num_key_value_heads"), heads/headsPerKVHead)
 	}
-	headDim := cmp.Or(t.count("head_dim", "kv_channels", "d_kv", "attention_head_dim"),
-		t.count("hidden_size", "n_embd", "d_model", "dim")/heads)
-	return cacheLayer{heads: kvHeads, width: headDim + cmp.Or(t.count("v_head_dim"), headDim)}
+	headDim := cmp.Or(t.firstPositiveInt("head_dim", "kv_channels", "d_kv", "attention_head_dim"),
+		t.firstPositiveInt("hidden_size", "n_embd", "d_model", "dim")/heads)
+	return cacheLayer{heads: kvHeads, width: headDim + cmp.Or(t.firstPositiveInt("v_head_dim"), headDim)}
 }
 
 // stateBytes is the recurrent state of a Gated DeltaNet or Mamba layer, without its small convolution.
@@ -157,10 +157,10 @@ func (c config) stateBytes() int64 {
 		elementBytes = 4
 	}
 	inner := cmp.Or(
-		t.count("linear_num_value_heads")*t.count("linear_value_head_dim"),                    // Gated DeltaNet
-		t.count("mamba_num_heads", "mamba_n_heads")*t.count("mamba_head_dim", "mamba_d_head"), // Mamba-2
-		t.count("mamba_expand")*t.count("hidden_size"),                                        // Mamba
+		t.firstPositiveInt("linear_num_value_heads")*t.firstPositiveInt("linear_value_head_dim"),                    // Gated DeltaNet
+		t.firstPositiveInt("mamba_num_heads", "mamba_n_heads")*t.firstPositiveInt("mamba_head_dim", "mamba_d_head"), // Mamba-2
+		t.firstPositiveInt("mamba_expand")*t.firstPositiveInt("hidden_size"),                                        // Mamba
 	)
-	bytes, _ := product(inner, t.count("linear_key_head_dim", "ssm_state_size", "mamba_d_state"), elementBytes)
+	bytes, _ := product(inner, t.firstPositiveInt("linear_key_head_dim", "ssm_state_size", "mamba_d_state"), elementBytes)
 	return bytes
 }

@@ -37,7 +37,7 @@ func ReadLocalOrRemote(ctx context.Context, source, revision string, env []strin
 	if metadataFile.Name == "" {
 		return info, errors.New(id + " has no config.json")
 	}
-	head, err := repo.Head(ctx, metadataFile, 32<<20) // A GGUF header holds the tokenizer.
+	head, err := repo.ReadPrefix(ctx, metadataFile, 32<<20) // A GGUF header holds the tokenizer.
 	if err != nil {
 		return info, err
 	}
@@ -138,7 +138,7 @@ func checkpointFiles(ctx context.Context, repo *hub.Repo, repoFiles map[string]h
 		return weights, nil
 	}
 	var index object
-	data, err := repo.Head(ctx, repoFiles[weights[0]], maxJSONBytes)
+	data, err := repo.ReadPrefix(ctx, repoFiles[weights[0]], maxJSONBytes)
 	if err := cmp.Or(err, json.Unmarshal(data, &index)); err != nil {
 		return nil, fmt.Errorf("cannot read %s: %w", weights[0], err)
 	}

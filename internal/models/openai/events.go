@@ -13,7 +13,7 @@ import (
 // On the way from the engine to the client it counts tokens, rewrites the model's name, drops a usage event that the
 // client did not request, and tracks whether the stream reached its final event.
 type eventFilter struct {
-	x              *exchange // the request and its response
+	exchange       *exchange // the request and its response
 	closeDelimited bool      // the response ends with its connection, so a crash looks like its end
 
 	partial        []byte   // the incomplete line that is held back
@@ -91,11 +91,11 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 			f.dropBlank = true
 			return out
 		}
-		if f.x.dialect.UnnumberedEvents && isResponsesPath(f.x.path) { // This engine omits the sequence numbers and indexes.
+		if f.exchange.engineDialect.UnnumberedEvents && isResponsesPath(f.exchange.path) { // This engine omits the sequence numbers and indexes.
 			line = f.numbering.add(line)
 		}
 		f.pos = afterData
-		line = f.x.rename.apply(line, 1) // Only the first occurrence is renamed.
+		line = f.exchange.rename.apply(line, 1) // Only the first occurrence is renamed.
 	case bytes.HasPrefix(line, []byte("event:")):
 		f.ended = f.ended || string(bytes.TrimSpace(text[len("event:"):])) == "error"
 		f.pos = max(f.pos, beforeData) // Only betweenEvents changes: a name may also follow the data.
@@ -156,7 +156,7 @@ func (e *event) hasToken() bool {
 // An event with content counts as one token. x.usage is for accounting, and is corrected by any counts that the engine
 // sends. x.unreportedTokens is the progress that the scheduler has not been told about yet.
 func (f *eventFilter) observe(data []byte) bool {
-	x := f.x
+	x := f.exchange
 	var e event
 	if err := json.Unmarshal(data, &e); err != nil {
 		if _, wrongType := errors.AsType[*json.UnmarshalTypeError](err); !wrongType { // Otherwise the other fields were read.
@@ -206,10 +206,10 @@ func (f *eventFilter) trackEnd(e *event) {
 		f.ended = c.FinishReason != ""
 	}
 	if e.Error != nil || e.Type == "error" {
-		f.x.usage.Error = typeServer
+		f.exchange.usage.Error = typeServer
 		// Anthropic's SDKs ignore an event that is not named error. Unless one was seen, leave their stream
 		// incomplete, so that the gateway appends its own.
 		f.expectsEnd = true
-		f.ended = f.ended || f.x.client.dialect != anthropic
+		f.ended = f.ended || f.exchange.client.dialect != anthropic
 	}
 }

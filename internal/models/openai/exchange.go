@@ -19,11 +19,11 @@ import (
 
 // exchange is one request and its response.
 type exchange struct {
-	g             *Gateway
+	gateway       *Gateway
 	r             *http.Request
 	caller        Caller
 	model         *endpoint.Model // nil until the body is read, unless pathName is set
-	pathName      string          // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
+	modelInPath   string          // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
 	path          string          // the escaped URL path to request from the engine
 	req           request
 	reservedBytes int64  // the request body's part of the gateway's memory budget
@@ -33,9 +33,9 @@ type exchange struct {
 	ticket        *endpoint.Ticket // the request's handle in the model scheduler
 
 	// These depend on the engine that has the request.
-	dialect   engine.Dialect
-	rename    renamer // rewrites the model's name in the response
-	hideUsage bool    // the stream's usage event was requested by us, not by the client
+	engineDialect engine.Dialect
+	rename        renamer // rewrites the model's name in the response
+	hideUsage     bool    // the stream's usage event was requested by us, not by the client
 
 	usage            Usage
 	reservedTokens   int // counted against rate limits until the usage is known
@@ -53,9 +53,9 @@ var errEngineLost = errors.New("the engine is gone")
 // is incomplete and has no way to say so.
 func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived) error {
 	m := x.model
-	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: time.Now(), stream: slo.Stream{TTFT: m.TTFTLimit, ITL: m.ITLLimit}}
-	x.ticket = x.g.Endpoint.NewTicket(m, arrival)
-	x.client = newClient(w, x.r, &x.g.memory.unread)
+	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: time.Now(), stream: slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit}}
+	x.ticket = x.gateway.Endpoint.NewTicket(m, arrival)
+	x.client = newClient(w, x.r, &x.gateway.memory.unread)
 	defer x.client.close()
 	defer x.release() // in case of a panic
 	if x.req.stream && generatesText(x.path) {
@@ -98,7 +98,7 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 		if !errors.Is(err, errEngineLost) || ctx.Err() != nil {
 			return err
 		}
-		x.g.Log.Warn("an engine was lost before it responded", "model", x.model.Name, "at", e.URL, "err", err)
+		x.gateway.Log.Warn("an engine was lost before it responded", "model", x.model.Name, "at", e.URL, "err", err)
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -110,9 +110,9 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 // forward sends the request to an engine, and relays its response.
 func (x *exchange) forward(ctx context.Context, e endpoint.Engine) error {
 	// The engine's /v1/models listing gives its own name for the model, and identifies its dialect of the API.
-	list := x.g.listings.get(ctx, e, cmp.Or(x.g.baseOf(x.model.Name), x.model))
+	list := x.gateway.listings.get(ctx, e, cmp.Or(x.gateway.baseOf(x.model.Name), x.model))
 	x.worker, x.replica = e.Worker, e.Name
-	x.dialect = list.dialect
+	x.engineDialect = list.dialect
 	body, err := x.rewrite(e, list)
 	if err != nil {
 		return err

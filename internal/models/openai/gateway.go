@@ -72,12 +72,12 @@ func (g *Gateway) ServeInference(w http.ResponseWriter, r *http.Request, c Calle
 	if strings.HasPrefix(path, versionless) {
 		path = path[len(versionless)-1:] // Strip the prefix, but keep its final slash.
 	}
-	g.serve(w, &exchange{g: g, r: r, caller: c, path: path})
+	g.serve(w, &exchange{gateway: g, r: r, caller: c, path: path})
 }
 
 // ServeUpstream serves /models/NAME/PATH and /upstream/NAME/PATH, which reach PATH on an engine of that model.
 func (g *Gateway) ServeUpstream(w http.ResponseWriter, r *http.Request, c Caller) {
-	x := &exchange{g: g, r: r, caller: c}
+	x := &exchange{gateway: g, r: r, caller: c}
 	if err := x.routeByPath(); err != nil {
 		reject(w, r, err)
 		return
@@ -92,13 +92,13 @@ func (x *exchange) routeByPath() error {
 	// /models/org/m/tokenize, first "org" and then "org/m".
 	parts := strings.SplitN(x.r.URL.EscapedPath(), "/", 2+maxSegments+1)[2:]
 	for n := 1; n <= min(len(parts), maxSegments) && x.model == nil; n++ {
-		x.pathName, _ = url.PathUnescape(strings.Join(parts[:n], "/")) // net/http has checked the escapes.
-		x.model = x.g.visibleModel(x.pathName, x.caller)
+		x.modelInPath, _ = url.PathUnescape(strings.Join(parts[:n], "/")) // net/http has checked the escapes.
+		x.model = x.gateway.visibleModel(x.modelInPath, x.caller)
 		x.path = "/" + strings.Join(parts[n:], "/")
 	}
 	if x.model == nil {
 		name, _ := url.PathUnescape(parts[0])
-		return x.g.unknownModel(name, x.caller)
+		return x.gateway.unknownModel(name, x.caller)
 	}
 	// Metrics reveal all tenants' activity, so they need access to all models.
 	if !exposed(x.model.Engine, x.r.Method, x.path) && !(x.path == "/metrics" && x.isPoll() && x.caller.AllModels) {
@@ -167,12 +167,12 @@ func (x *exchange) route() error {
 	}
 	if x.model == nil {
 		x.req.model = cmp.Or(x.req.model, stored.Model, x.r.URL.Query().Get("model"))
-		if x.model, err = x.g.findModel(x.req.model, x.caller); err != nil {
+		if x.model, err = x.gateway.findModel(x.req.model, x.caller); err != nil {
 			return err
 		}
 	}
 	// Another model's engine may have issued the same ID to another tenant.
-	if stored.ID != "" && x.g.baseOf(stored.Model) != x.g.baseOf(x.model.Name) {
+	if stored.ID != "" && x.gateway.baseOf(stored.Model) != x.gateway.baseOf(x.model.Name) {
 		return responseNotFound(stored.ID, "model "+x.model.Name)
 	}
 	x.worker, x.replica = stored.Worker, stored.Engine

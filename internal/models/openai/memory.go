@@ -27,8 +27,8 @@ type bodyMemory struct {
 // reserveMemory reserves memory for a body of n bytes and its rewritten copy, until the request ends. It reports false
 // if that would exceed maxTotalHeld.
 func (x *exchange) reserveMemory(n int64) bool {
-	if x.g.memory.held.Add(2*n) > maxTotalHeld {
-		x.g.memory.held.Add(-2 * n)
+	if x.gateway.memory.held.Add(2*n) > maxTotalHeld {
+		x.gateway.memory.held.Add(-2 * n)
 		return false
 	}
 	x.reservedBytes += 2 * n
@@ -53,7 +53,7 @@ func (x *exchange) readJSON(body io.Reader) (err error) {
 			return err
 		}
 	}
-	if x.req.spool, err = newUpload(x.g.Dir); err == nil {
+	if x.req.spool, err = newSpoolFile(x.gateway.Dir); err == nil {
 		_, err = io.Copy(x.req.spool, io.MultiReader(head, body))
 	}
 	return x.uploadError(err)
@@ -76,7 +76,7 @@ func (x *exchange) spill() (err error) {
 		q.raw = nil
 		return nil
 	case q.spool == nil: // The body is short, but has too many fields.
-		if q.spool, err = newUpload(x.g.Dir); err != nil {
+		if q.spool, err = newSpoolFile(x.gateway.Dir); err != nil {
 			return x.uploadError(err)
 		}
 	}
@@ -101,7 +101,7 @@ func (x *exchange) spill() (err error) {
 }
 
 // joined returns a JSON object with the fields that spill wrote, followed by those of another object.
-func (u *upload) joined(other []byte) payload {
+func (u *spoolFile) joined(other []byte) payload {
 	head, tail := u.size-1, other[1:] // without the braces between them
 	if head > 1 && len(tail) > 1 {    // Both objects have fields.
 		tail = append([]byte(","), tail...)

@@ -19,8 +19,8 @@ const maxHeldBytes = 256 << 10
 // send the next one, and its StallsAt says when the client would see a stall. Both count from the arrival of the
 // request, x.usage.Began.
 type pacer struct {
-	x    *exchange
-	resp *http.Response
+	exchange *exchange
+	resp     *http.Response
 
 	mu             sync.Mutex // also guards the times in x.usage, which are those at which the client got its tokens
 	held           []piece
@@ -69,7 +69,7 @@ func (p *pacer) release(all bool) {
 		p.timer.Stop()
 	}
 	for len(p.held) > 0 {
-		next, u := p.held[0], &p.x.usage
+		next, u := p.held[0], &p.exchange.usage
 		wait := u.stream.ReleaseAt(max(p.heldWithTokens, 1)) - time.Since(u.Began)
 		mayHold := next.tokens > 0 && !all && p.heldBytes <= maxHeldBytes
 		if wait > 0 && mayHold {
@@ -90,16 +90,16 @@ func (p *pacer) release(all bool) {
 
 func (p *pacer) send(next piece) {
 	for now := time.Now(); next.tokens > 0; next.tokens-- {
-		p.x.usage.timeToken(now)
+		p.exchange.usage.timeToken(now)
 	}
 	if p.err == nil {
-		p.err = p.x.client.send(p.resp, next.data, next.pos)
+		p.err = p.exchange.client.send(p.resp, next.data, next.pos)
 	}
 }
 
 // report tells the scheduler how many tokens were generated, and how long the buffer would last.
 func (p *pacer) report() {
-	x := p.x
+	x := p.exchange
 	if x.unreportedTokens == 0 || time.Since(x.lastReport) < schedule.ReportEvery {
 		return
 	}

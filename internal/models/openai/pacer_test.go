@@ -24,7 +24,7 @@ type pacedStream struct {
 func newPacedStream(t *testing.T) *pacedStream {
 	s := &pacedStream{t: t, got: httptest.NewRecorder()}
 	s.resp = &http.Response{StatusCode: http.StatusOK}
-	s.x = &exchange{usage: Usage{Began: time.Now(), stream: slo.Stream{TTFT: 3 * time.Second, ITL: 100 * time.Millisecond}},
+	s.exchange = &exchange{usage: Usage{Began: time.Now(), stream: slo.Stream{TTFTLimit: 3 * time.Second, ITLLimit: 100 * time.Millisecond}},
 		client: newClient(s.got, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/completions", nil), new(atomic.Int64))}
 	return s
 }
@@ -65,7 +65,7 @@ func TestPacerBridgesPause(t *testing.T) {
 		if s.generate(1, false); s.behind() {
 			t.Errorf("the client got %q, and the engine wrote %q", s.got.Body, &s.written)
 		}
-		if u := &s.x.usage; !u.Good() || !u.CountsTowardSLO() {
+		if u := &s.exchange.usage; !u.MetSLOs() || !u.CountsTowardSLO() {
 			t.Errorf("the paused stream does not count as meeting its SLO: %+v", u.stream)
 		}
 	})
@@ -76,8 +76,8 @@ func TestPacerWithoutReserveStalls(t *testing.T) {
 		s := newPacedStream(t)
 		s.generate(100, false)
 		time.Sleep(2 * time.Second)
-		if s.generate(1, false); s.x.usage.Good() || !s.x.usage.CountsTowardSLO() {
-			t.Errorf("a gap of 2 s counts as good: %+v", s.x.usage.stream)
+		if s.generate(1, false); s.exchange.usage.MetSLOs() || !s.exchange.usage.CountsTowardSLO() {
+			t.Errorf("a gap of 2 s counts as good: %+v", s.exchange.usage.stream)
 		}
 	})
 }

@@ -43,14 +43,14 @@ func (x *exchange) poll(w http.ResponseWriter) {
 	if x.r.URL.RawQuery != "" {
 		target += "?" + x.r.URL.RawQuery
 	}
-	if awake := x.g.Endpoint.AwakeEngines(cmp.Or(x.model.Base, x.model.Name)); len(awake) > 0 {
+	if awake := x.gateway.Endpoint.AwakeEngines(cmp.Or(x.model.Base, x.model.Name)); len(awake) > 0 {
 		resp, err := roundTrip(ctx, awake[0], x.r.Method, target, forwardedHeader(x.r.Header), payload{})
 		if err != nil {
 			writeError(w, x.r, asError(fmt.Errorf("the engine of model %s does not answer: %w", x.model.Name, err)))
 			return
 		}
 		defer resp.Body.Close()
-		c := newClient(w, x.r, &x.g.memory.unread)
+		c := newClient(w, x.r, &x.gateway.memory.unread)
 		defer c.close()
 		c.pos = notEvents
 		c.begin(resp.StatusCode, resp.Header)

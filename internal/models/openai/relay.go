@@ -29,7 +29,7 @@ func (x *exchange) relay(resp *http.Response) error {
 	if readable && mediaType == "text/event-stream" && resp.StatusCode < http.StatusMultipleChoices {
 		x.client.keepAlive(nil) // With nil, keep-alives do not wait for an engine: there is one already.
 		return x.relayStream(resp, &eventFilter{
-			x:              x,
+			exchange:       x,
 			closeDelimited: resp.ContentLength < 0 && len(resp.TransferEncoding) == 0,
 		})
 	}
@@ -51,7 +51,7 @@ func (x *exchange) relay(resp *http.Response) error {
 	if x.rename.from != nil { // Replacing the model's name changes the length.
 		resp.Header.Del("Content-Length")
 	}
-	return x.relayStream(resp, &chunkFilter{x: x, isJSON: isJSON})
+	return x.relayStream(resp, &chunkFilter{exchange: x, isJSON: isJSON})
 }
 
 // relayDocument relays a response in one piece. If keep-alives have begun a stream, it becomes an event.
@@ -114,7 +114,7 @@ func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
 	in := make([]byte, minRead)
 	out := []byte(nil)
 	sent := false
-	p := &pacer{x: x, resp: resp}
+	p := &pacer{exchange: x, resp: resp}
 	defer p.flush() //nolint:errcheck // What is held goes before the error that ends the response.
 	for {
 		n, err := resp.Body.Read(in)
@@ -151,7 +151,7 @@ func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
 
 // chunkFilter observes a response that is not an event stream: audio, NDJSON, or a document of unknown length.
 type chunkFilter struct {
-	x         *exchange
+	exchange  *exchange
 	isJSON    bool
 	held      []byte // the possible start of a model field
 	tail      []byte // the end of the response, where its usage is
@@ -162,7 +162,7 @@ const tailBytes = 64 << 10
 
 func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	if len(piece) > 0 {
-		f.x.unreportedTokens++
+		f.exchange.unreportedTokens++
 		// f.tail is nil at the first piece, whose first byte shows whether the body can be JSON.
 		f.isJSON = f.isJSON && (f.tail != nil || bytes.ContainsAny(piece[:1], "{[ \t\r\n"))
 	}
@@ -175,12 +175,12 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	}
 	f.tail = append(f.tail, piece...)
 	if !f.truncated {
-		f.x.indexResponse(f.tail)
+		f.exchange.indexResponse(f.tail)
 	}
 	// Replace the engine's name for the model with the requested one, everywhere (-1). A name may be split between two
 	// pieces, so an ending that could begin one is held back for the next call.
-	out = f.x.rename.apply(append(append(out, f.held...), piece...), -1)
-	ready := len(out) - f.x.rename.partialMatch(out)
+	out = f.exchange.rename.apply(append(append(out, f.held...), piece...), -1)
+	ready := len(out) - f.exchange.rename.partialMatch(out)
 	f.held = append(f.held[:0], out[ready:]...)
 	return out[:ready], notEvents
 }
@@ -188,8 +188,8 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 func (*chunkFilter) takeTokens() int { return 0 }
 
 func (f *chunkFilter) finish(out []byte) ([]byte, bool) {
-	if f.isJSON && (f.truncated || !f.x.usage.countDocument(f.tail)) {
-		f.x.usage.countTail(f.tail)
+	if f.isJSON && (f.truncated || !f.exchange.usage.countDocument(f.tail)) {
+		f.exchange.usage.countTail(f.tail)
 	}
 	return append(out, f.held...), true
 }

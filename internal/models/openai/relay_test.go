@@ -34,7 +34,7 @@ func TestDocumentAfterKeepAlives(t *testing.T) {
 }
 
 func TestEventsWithoutNewline(t *testing.T) {
-	f := &eventFilter{x: &exchange{}}
+	f := &eventFilter{exchange: &exchange{}}
 	out, _ := f.filter(nil, []byte("data: 1\r\r"))
 	unittest.Equal(t, "bare CRs", string(out), "data: 1\r\r")
 	out, _ = f.filter(nil, []byte("data: [DONE]"))
@@ -43,12 +43,12 @@ func TestEventsWithoutNewline(t *testing.T) {
 }
 
 func TestUsageAtTheEndOfALongResponse(t *testing.T) {
-	f := &chunkFilter{x: &exchange{}, isJSON: true}
+	f := &chunkFilter{exchange: &exchange{}, isJSON: true}
 	for _, piece := range []string{`{"data":"` + strings.Repeat("x", 3*tailBytes), `","usage":{"prompt_tokens":7}}`} {
 		f.filter(nil, []byte(piece))
 	}
 	f.finish(nil)
-	unittest.Equal(t, "prompt tokens", f.x.usage.PromptTokens, 7)
+	unittest.Equal(t, "prompt tokens", f.exchange.usage.PromptTokens, 7)
 	unittest.Equal(t, "memory is bounded", len(f.tail) < 2*tailBytes, true)
 }
 
@@ -71,7 +71,7 @@ func TestUnavailableEngineIsListedAgain(t *testing.T) {
 }
 
 func TestStatusOfInternalErrors(t *testing.T) {
-	x := &exchange{g: &Gateway{Log: slog.New(slog.DiscardHandler)}}
+	x := &exchange{gateway: &Gateway{Log: slog.New(slog.DiscardHandler)}}
 	unittest.Equal(t, "busy", asError(work.Errorf(work.CodeQueueFull, "busy")).Status, http.StatusTooManyRequests)
 	unittest.Equal(t, "full disk", asError(x.uploadError(&fs.PathError{Err: syscall.ENOSPC})).Status, http.StatusServiceUnavailable)
 }

@@ -32,9 +32,9 @@ type request struct {
 	stream bool
 
 	raw    []byte
-	json   object  // fields is nil unless raw is a JSON object
-	upload *upload // a body that is not JSON
-	spool  *upload // a JSON body that is too large for memory; see spill
+	json   object     // fields is nil unless raw is a JSON object
+	upload *spoolFile // a body that is not JSON
+	spool  *spoolFile // a JSON body that is too large for memory; see spill
 }
 
 func (q *request) close() {
@@ -103,7 +103,7 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 	body := &bodyReader{body: x.r.Body, conn: http.NewResponseController(w), admitted: admitted, onDisk: mediaType == "multipart/form-data"}
 	isForm := body.onDisk
 	// If the URL names the model, the body may be raw data such as audio. Its first byte tells it from a JSON object.
-	if !isForm && x.namesModel() {
+	if !isForm && x.urlNamesModel() {
 		peek := bufio.NewReaderSize(body.body, 16)
 		first, _ := peek.Peek(1) // The next read repeats an error.
 		body.body, body.onDisk = peek, !bytes.ContainsAny(first, "{ \t\r\n")
@@ -123,16 +123,16 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 	return err
 }
 
-// namesModel reports whether the URL names the model. The body may then be anything that the engine
+// urlNamesModel reports whether the URL names the model. The body may then be anything that the engine
 // understands.
-func (x *exchange) namesModel() bool { return x.pathName != "" || x.r.URL.Query().Has("model") }
+func (x *exchange) urlNamesModel() bool { return x.modelInPath != "" || x.r.URL.Query().Has("model") }
 
 // prepare parses and routes a request that has been read, and returns what the scheduler needs to know of it.
 func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 	q := &x.req
 	if q.spool != nil {
-		x.g.memory.parsing.Lock()
-		defer x.g.memory.parsing.Unlock()
+		x.gateway.memory.parsing.Lock()
+		defer x.gateway.memory.parsing.Unlock()
 		q.raw = make([]byte, q.spool.size)
 		if _, err := q.spool.file.ReadAt(q.raw, 0); err != nil {
 			return arrival, x.uploadError(err)
@@ -143,7 +143,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		parseErr = q.parse()
 	}
 	if parseErr != nil {
-		if !x.namesModel() || isResponsesPath(x.path) {
+		if !x.urlNamesModel() || isResponsesPath(x.path) {
 			return arrival, parseErr
 		}
 		*q = request{raw: q.raw, spool: q.spool} // Discard the partial parse, and forward the body unchanged.
@@ -156,10 +156,10 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 	}
 	m := x.model
 	// A model that cannot start is still served by an engine that it already has, unless it is a LoRA adapter (m.Base).
-	if m.UnreadyReason != "" && (m.Base != "" || !x.g.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {
+	if m.UnreadyReason != "" && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {
 		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.UnreadyReason, time.Second)
 	}
-	q.applyPresets(m, x.pathName)
+	q.applyPresets(m, x.modelInPath)
 	arrival = schedule.RequestArrived{
 		PromptTokens: q.promptTokens(),
 		Worker:       schedule.WorkerID(x.worker),
@@ -173,7 +173,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		const defaultMaxTokens = 1024
 		maxPerChoice := q.maxNumber("max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict")
 		choices := max(q.maxNumber("n", "n_cmpl"), 1)
-		arrival.Affinity = q.affinityKey(x.caller.Tenant)
+		arrival.AffinityKey = q.affinityKey(x.caller.Tenant)
 		arrival.MaxTokens = maxPerChoice * choices
 		x.reservedTokens += cmp.Or(maxPerChoice, defaultMaxTokens) * choices
 	}

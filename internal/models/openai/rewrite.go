@@ -39,7 +39,7 @@ func (x *exchange) checkPresets(parseErr error) error {
 	if q.json.fields != nil || q.upload == nil && len(q.raw) == 0 { // The body is a JSON object, or there is none.
 		return nil
 	}
-	paths := slices.Concat(m.StripParams, slices.Sorted(maps.Keys(m.SetParams)), slices.Sorted(maps.Keys(q.preset(m, x.pathName))))
+	paths := slices.Concat(m.StripParams, slices.Sorted(maps.Keys(m.SetParams)), slices.Sorted(maps.Keys(q.preset(m, x.modelInPath))))
 	for _, path := range paths {
 		name, _, _ := strings.Cut(path, ".")
 		switch {
@@ -104,7 +104,7 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		return payloadOf(body.encode()), nil
 	}
 	// The body is not a JSON object. The most that can be rewritten is the model field of a multipart form.
-	formSelectsAdapter := q.upload != nil && q.upload.modelAt != 0 && // The form has a model field.
+	formSelectsAdapter := q.upload != nil && q.upload.modelFieldOffset != 0 && // The form has a model field.
 		!q.upload.hasLoRA && // No other field could select an adapter.
 		len(body.fields) == 1 && body.text("model") != "" // The engine needs nothing but the name.
 	hasBody := len(q.raw) > 0 || q.upload != nil

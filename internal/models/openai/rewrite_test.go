@@ -13,9 +13,9 @@ import (
 )
 
 func TestSpilledBodyIsRewritten(t *testing.T) {
-	x := &exchange{g: &Gateway{Dir: t.TempDir()}, r: &http.Request{ContentLength: -1}, model: &endpoint.Model{}}
+	x := &exchange{gateway: &Gateway{Dir: t.TempDir()}, r: &http.Request{ContentLength: -1}, model: &endpoint.Model{}}
 	defer x.req.close()
-	x.g.memory.held.Store(maxTotalHeld)
+	x.gateway.memory.held.Store(maxTotalHeld)
 	unittest.Contains(t, "read", x.readJSON(strings.NewReader("{}")), "")
 	unittest.Equal(t, "on disk because memory is full", x.req.spool != nil, true)
 	x.req.raw = []byte(`{"model":"m","prompt":"hi"}`)

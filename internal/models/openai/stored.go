@@ -176,9 +176,9 @@ func responseNotFound(id, owner string) *Error {
 }
 
 func (x *exchange) findStored(id string) *storedResponse {
-	r, err := x.g.stored.find(x.g.Dir, id)
+	r, err := x.gateway.stored.find(x.gateway.Dir, id)
 	if err != nil {
-		x.g.Log.Error("cannot read the index of stored responses, so earlier ones are unreachable", "err", err)
+		x.gateway.Log.Error("cannot read the index of stored responses, so earlier ones are unreachable", "err", err)
 	}
 	return r
 }
@@ -208,7 +208,7 @@ func (x *exchange) indexResponseID(id string) {
 	if slices.Contains(x.model.Aliases, x.req.model) {
 		name = x.req.model
 	}
-	if err := x.g.stored.add(x.g.Dir, &storedResponse{ID: id, Tenant: x.caller.Tenant, Model: name, Worker: x.worker, Engine: x.replica}); err != nil {
-		x.g.Log.Warn("cannot save the index of stored responses, so this one is unreachable after a restart", "err", err)
+	if err := x.gateway.stored.add(x.gateway.Dir, &storedResponse{ID: id, Tenant: x.caller.Tenant, Model: name, Worker: x.worker, Engine: x.replica}); err != nil {
+		x.gateway.Log.Warn("cannot save the index of stored responses, so this one is unreachable after a restart", "err", err)
 	}
 }

@@ -12,22 +12,22 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// upload is a body in an unlinked file. The value of a form's model field is left out, so that each
+// spoolFile is a body in an unlinked file. The value of a form's model field is left out, so that each
 // engine can be sent its own name for the model.
-type upload struct {
-	file    *os.File
-	size    int64
-	modelAt int64           // the offset of the model's name; 0 if the body has none
-	hasLoRA bool            // a form field could select a LoRA adapter
-	fields  map[string]bool // the names of a form's fields; nil for another body
+type spoolFile struct {
+	file             *os.File
+	size             int64
+	modelFieldOffset int64           // the offset of the model's name; 0 if the body has none
+	hasLoRA          bool            // a form field could select a LoRA adapter
+	fields           map[string]bool // the names of a form's fields; nil for another body
 }
 
-func newUpload(dir string) (*upload, error) {
+func newSpoolFile(dir string) (*spoolFile, error) {
 	file, err := os.CreateTemp(dir, ".upload-*")
 	if err != nil {
 		return nil, err
 	}
-	return &upload{file: file}, os.Remove(file.Name())
+	return &spoolFile{file: file}, os.Remove(file.Name())
 }
 
 // Uploads share a disk with the server's journal, so they must leave diskReserve bytes free. Free space is checked once
@@ -37,7 +37,7 @@ const (
 	checkDiskEvery = 4 << 20
 )
 
-func (u *upload) Write(p []byte) (int, error) {
+func (u *spoolFile) Write(p []byte) (int, error) {
 	var disk syscall.Statfs_t
 	// Check when this write takes the size to or past a multiple of checkDiskEvery.
 	checkDue := (u.size+int64(len(p)))/checkDiskEvery > u.size/checkDiskEvery
@@ -50,20 +50,20 @@ func (u *upload) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (u *upload) close() {
+func (u *spoolFile) close() {
 	if u != nil {
 		_ = u.file.Close() // Its contents are no longer needed.
 	}
 }
 
 // payload returns the body with a name in its model field.
-func (u *upload) payload(model string) payload {
-	if u.modelAt == 0 {
+func (u *spoolFile) payload(model string) payload {
+	if u.modelFieldOffset == 0 {
 		model = ""
 	}
 	return payload{size: u.size + int64(len(model)), open: func() io.Reader {
-		return io.MultiReader(io.NewSectionReader(u.file, 0, u.modelAt), strings.NewReader(model),
-			io.NewSectionReader(u.file, u.modelAt, u.size-u.modelAt))
+		return io.MultiReader(io.NewSectionReader(u.file, 0, u.modelFieldOffset), strings.NewReader(model),
+			io.NewSectionReader(u.file, u.modelFieldOffset, u.size-u.modelFieldOffset))
 	}}
 }
 
@@ -72,7 +72,7 @@ func (x *exchange) readUpload(body io.Reader, isForm bool, boundary string) (err
 	if isResponsesPath(x.path) {
 		return invalid("expected a JSON object as the body of %s", truncate(x.path))
 	}
-	x.req.upload, err = newUpload(x.g.Dir)
+	x.req.upload, err = newSpoolFile(x.gateway.Dir)
 	switch {
 	case err != nil:
 	case isForm:
@@ -132,13 +132,13 @@ func (x *exchange) copyPart(out *multipart.Writer, part *multipart.Part) error {
 	switch {
 	case err != nil:
 		return err
-	case u.modelAt != 0 || len(name) > maxName:
+	case u.modelFieldOffset != 0 || len(name) > maxName:
 		return invalid("expected one model field of at most %d bytes in the form", maxName)
 	}
-	u.modelAt = u.size
+	u.modelFieldOffset = u.size
 	x.req.model = string(name)
 	if x.model == nil { // Reject an unknown model now, before the file is uploaded.
-		_, err = x.g.findModel(x.req.model, x.caller)
+		_, err = x.gateway.findModel(x.req.model, x.caller)
 	}
 	return err
 }
@@ -149,7 +149,7 @@ func (x *exchange) uploadError(err error) error {
 		return err
 	}
 	if _, isDiskError := errors.AsType[*fs.PathError](err); isDiskError {
-		x.g.Log.Error("cannot store an upload for a model", "err", err)
+		x.gateway.Log.Error("cannot store an upload for a model", "err", err)
 		return Refusal(work.CodeUnavailable, "the server cannot store the upload: see its log", 0)
 	}
 	return invalid("the multipart form is malformed or incomplete: %s", err)

@@ -30,10 +30,10 @@ type Usage struct {
 	// overdue tokens, and OnTime is the rest.
 	OnTime, Late time.Duration
 
-	native       map[int][2]int // prompt and output tokens by choice, as the engines' own routes report them
-	stream       slo.Stream     // with the model's SLOs
-	nextTokenDue time.Time
-	lastTokenAt  time.Time
+	countsByChoice map[int][2]int // prompt and output tokens by choice, as the engines' own routes report them
+	stream         slo.Stream     // with the model's SLOs
+	nextTokenDue   time.Time
+	lastTokenAt    time.Time
 }
 
 // CountsTowardSLO reports whether the request enters SLO attainment: it is a stream that its client read to the end, or
@@ -43,8 +43,8 @@ func (u *Usage) CountsTowardSLO() bool {
 	return !u.Disconnected && (u.TTFT > 0 || slices.Contains(serverFaults, u.Error))
 }
 
-// Good reports whether the request was answered in full, within the model's SLOs and without a stall.
-func (u *Usage) Good() bool { return !u.Disconnected && u.Error == "" && u.stream.Good() }
+// MetSLOs reports whether the request was answered in full, within the model's SLOs and without a stall.
+func (u *Usage) MetSLOs() bool { return !u.Disconnected && u.Error == "" && u.stream.Good() }
 
 // timeToken records when a token of a stream went to the client.
 //
@@ -53,8 +53,8 @@ func (u *Usage) timeToken(now time.Time) {
 	u.stream.Add(now.Sub(u.Began), 0, 1) // Add one token; the interval 0 matters only for several.
 	if u.TTFT == 0 {
 		u.TTFT = max(now.Sub(u.Began), 1) // At least 1 ns, since 0 means that no token came.
-		u.nextTokenDue = u.Began.Add(u.stream.TTFT)
-		u.OnTime = min(now.Sub(u.Began), u.stream.TTFT)
+		u.nextTokenDue = u.Began.Add(u.stream.TTFTLimit)
+		u.OnTime = min(now.Sub(u.Began), u.stream.TTFTLimit)
 	} else {
 		u.Gaps = append(u.Gaps, now.Sub(u.lastTokenAt))
 	}
@@ -63,8 +63,8 @@ func (u *Usage) timeToken(now time.Time) {
 		u.Late += late
 		u.nextTokenDue = now
 	}
-	u.nextTokenDue = u.nextTokenDue.Add(u.stream.ITL)
-	u.OnTime += u.stream.ITL
+	u.nextTokenDue = u.nextTokenDue.Add(u.stream.ITLLimit)
+	u.OnTime += u.stream.ITLLimit
 }
 
 // tokenCounts decodes token counts in all the forms in which engines report them.
@@ -106,12 +106,12 @@ func (u *Usage) count(c tokenCounts) {
 			u.OutputTokens = output
 		}
 	case native != [2]int{}: // These are running totals for one choice, so add only the increase.
-		if u.native == nil {
-			u.native = map[int][2]int{}
+		if u.countsByChoice == nil {
+			u.countsByChoice = map[int][2]int{}
 		}
-		u.PromptTokens += native[0] - u.native[c.Index][0]
-		u.OutputTokens += native[1] - u.native[c.Index][1]
-		u.native[c.Index] = native
+		u.PromptTokens += native[0] - u.countsByChoice[c.Index][0]
+		u.OutputTokens += native[1] - u.countsByChoice[c.Index][1]
+		u.countsByChoice[c.Index] = native
 	default:
 		u.PromptTokens = max(u.PromptTokens, c.Timings.Cached+c.Timings.Prompt)
 		u.OutputTokens = max(u.OutputTokens, c.Timings.Predicted)

@@ -25,7 +25,7 @@ func TestCounts(t *testing.T) {
 		var u Usage
 		u.countDocument([]byte(c.whole))
 		x := exchange{}
-		f := eventFilter{x: &x}
+		f := eventFilter{exchange: &x}
 		for event := range strings.SplitSeq(c.stream, " ") {
 			if !f.observe([]byte(event)) {
 				t.Errorf("%s: the client does not get %s", c.name, event)

@@ -66,7 +66,7 @@ func (w *world) serve(models ...endpoint.Model) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() { defer close(ended); e.Run(ctx) }()
-	e.Serve(models)
+	e.ReplaceModels(models)
 	g := &openai.Gateway{Endpoint: e, Limits: w.limits, Recorder: w, Log: log, Dir: w.dir}
 	w.gateway = g
 	mux := http.NewServeMux()
@@ -89,7 +89,7 @@ func callerOf(r *http.Request) openai.Caller {
 // model defines a model that the mock engine serves.
 func model(name string) endpoint.Model {
 	spec := apitype.ModelSpec{Name: name, Engine: "command", Command: []string{os.Args[0]}, Env: []string{"ENGINE_DOUBLE=" + name}}
-	return endpoint.Model{ModelSpec: spec, Key: "k", Class: endpoint.Class{Request: work.Request{GPUs: 1}}, TTFTLimit: time.Minute, ITLLimit: time.Second}
+	return endpoint.Model{ModelSpec: spec, EngineAPIKey: "k", Class: endpoint.Class{Request: work.Request{GPUs: 1}}, TTFTLimit: time.Minute, ITLLimit: time.Second}
 }
 
 // ask makes a request, and returns the status and the body.
@@ -270,8 +270,8 @@ type output struct {
 	follow   bool
 }
 
-func (o *output) Close() error        { return nil }
-func (o *output) Last() (int64, bool) { return o.last, false }
+func (o *output) Close() error                    { return nil }
+func (o *output) LastReadPosition() (int64, bool) { return o.last, false }
 
 func (o *output) Read(b []byte) (int, error) {
 	for {

@@ -14,14 +14,16 @@ import (
 // kvTokens is the size of the engine's KV cache in tokens. An unknown size counts as unlimited.
 func (e *engine) kvTokens() int {
 	m := &e.model.Memory
-	if m.LeftToEngine(e.kvMiB) { // The engine chose its own cache size, to fit a memory budget.
+	if m.EngineSizesKVCache(e.kvMiB) { // The engine chose its own cache size, to fit a memory budget.
 		return max(m.Tokens(e.kvMiB), 4096) // llama.cpp's --fit-ctx
 	}
 	return cmp.Or(m.Tokens(cmp.Or(e.kvMiB, m.UserKVMiB)), math.MaxInt32)
 }
 
 // cacheTokens estimates the KV cache that the request holds for its prompt and its output so far (r.tokens).
-func (r *request) cacheTokens() int { return r.model.Memory.CacheTokens(r.PromptTokens + r.tokens) }
+func (r *request) cacheTokens() int {
+	return r.model.Memory.CacheTokens(r.PromptTokens + r.outputTokens)
+}
 
 // usedKVTokens estimates the KV cache that the engine's requests hold.
 func (e *engine) usedKVTokens() (sum int) {
@@ -42,12 +44,12 @@ func (e *engine) cacheFull() bool {
 // agents set it far above what they generate.
 func (e *engine) wouldOverflow(next *request) bool {
 	const defaultOutputTokens, maxOutputTokens = 512, 4096
-	if !e.model.Memory.Overflows || e.idle() {
+	if !e.model.Memory.FailsWhenKVFull || e.idle() {
 		return false
 	}
 	sum := 0
 	for _, r := range append(slices.Clip(e.requests), next) {
-		sum += r.PromptTokens*3/2 + max(r.tokens, min(cmp.Or(r.MaxTokens, defaultOutputTokens), maxOutputTokens))
+		sum += r.PromptTokens*3/2 + max(r.outputTokens, min(cmp.Or(r.MaxTokens, defaultOutputTokens), maxOutputTokens))
 	}
 	return sum > e.kvTokens()
 }
@@ -68,40 +70,40 @@ func (e *engine) canAdmit() bool {
 // ev.KV is the share of the KV cache in use, and ev.Waiting is the number of requests queued inside the engine.
 func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	const smallBatch = 8
-	e := s.engine(ev.Worker, ev.Model)
+	e := s.engine(ev.Worker, ev.EngineName)
 	if e == nil || !e.isServing() {
 		return false
 	}
-	m, running := e.model, max(len(e.requests)-ev.Waiting, 0)
+	m, running := e.model, max(len(e.requests)-ev.QueuedInEngine, 0)
 	usedTokens := e.usedKVTokens()
-	measurable := e.kvMiB > 0 && ev.KV > 0.25 && usedTokens > 0 && running > 0
+	measurable := e.kvMiB > 0 && ev.KVCacheUsage > 0.25 && usedTokens > 0 && running > 0
 	if m.Memory.KVBytesPerToken == 0 && measurable {
 		// The model's files are unreadable, so infer the bytes per token: the cache in use on all the engine's GPUs,
 		// divided by the running requests' share of usedTokens.
-		m.kvBytesPerToken = int64(ev.KV*float64(e.kvMiB<<20)) * int64(e.width*len(e.requests)) / int64(usedTokens*running)
+		m.kvBytesPerToken = int64(ev.KVCacheUsage*float64(e.kvMiB<<20)) * int64(e.gpuCount*len(e.requests)) / int64(usedTokens*running)
 		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // This size is known to hold the model's context.
 		m.restoreLearned()
 	}
-	e.reportsFull = ev.KV > 0.8 && ev.Waiting > 0
-	if ev.Waiting == 0 && ev.KV > 0 && usedTokens > e.kvTokens()/4 {
+	e.reportsFull = ev.KVCacheUsage > 0.8 && ev.QueuedInEngine > 0
+	if ev.QueuedInEngine == 0 && ev.KVCacheUsage > 0 && usedTokens > e.kvTokens()/4 {
 		// Compare the reported usage with the estimate, and fold the error into a moving average.
-		relativeError := min(ev.KV*float64(e.kvTokens())/float64(usedTokens), 2) - 1
+		relativeError := min(ev.KVCacheUsage*float64(e.kvTokens())/float64(usedTokens), 2) - 1
 		m.kvError += (relativeError - m.kvError) / 4
 	}
 	// Set the limit on requests in flight. e.finished counts those that finished since the previous report, and
-	// computeShare is the time per token divided by the inter-token SLO.
+	// requiredAwakeFraction is the time per token divided by the inter-token SLO.
 	switch {
 	// The model has been fast enough for its inter-token SLO, and is too slow with this batch. Shrink the batch.
-	case m.canOutpaceSLO && m.computeShare() > 1 && running > 2*smallBatch && m.QueueTimeout == 0:
+	case m.canOutpaceSLO && m.requiredAwakeFraction() > 1 && running > 2*smallBatch && m.QueueTimeout == 0:
 		e.admissionLimit = running - running/16
-	case ev.Waiting > 0: // Let the engine queue only enough to last until its next reports.
-		e.admissionLimit = running + max(2*e.finished, smallBatch)
+	case ev.QueuedInEngine > 0: // Let the engine queue only enough to last until its next reports.
+		e.admissionLimit = running + max(2*e.finishedSinceReport, smallBatch)
 	case len(m.queue) > 0 && e.admissionLimit > 0: // The engine keeps up, so allow a larger margin.
-		e.admissionLimit = running + max(3*e.finished, smallBatch)
+		e.admissionLimit = running + max(3*e.finishedSinceReport, smallBatch)
 	default:
 		e.admissionLimit = 0 // No limit.
 	}
-	e.finished = 0
+	e.finishedSinceReport = 0
 	e.reportsUsage = true
 	return len(m.queue) > 0
 }
@@ -119,16 +121,16 @@ func (s *Scheduler) shedLoad(m *model) {
 	var warmedUpAt work.Time
 	waitBeforeShedding := m.TTFT
 	// m.requests counts both queued and running requests.
-	if 2*len(m.queue) < m.requests { // A queue that is shorter than the batch may be a burst that passes.
+	if 2*len(m.queue) < m.outstandingRequests { // A queue that is shorter than the batch may be a burst that passes.
 		waitBeforeShedding *= 3
 	}
 	for _, e := range m.engines {
-		if !e.ready || e.isServing() && !e.reportsUsage {
+		if !e.startComplete || e.isServing() && !e.reportsUsage {
 			return
 		}
 		start := m.timesOn(e.worker).Start
 		warmedUpAt = max(warmedUpAt, e.readyAt.Add(start/2))
-		if m.Memory.Elastic() && e.awakeFootprint() < e.worker.capacity()*2/3 {
+		if m.Memory.HasResizableKVCache() && e.awakeFootprint() < e.worker.capacity()*2/3 {
 			waitBeforeShedding = max(waitBeforeShedding, m.TTFT+2*start) // The engine may still be restarted with a larger cache.
 		}
 	}
@@ -141,7 +143,7 @@ func (s *Scheduler) shedLoad(m *model) {
 		}
 		// Neither an operator's request to load the model nor requests that piled up during a cold start indicate
 		// overload.
-		if r.Load || r.arrived < warmedUpAt {
+		if r.IsLoadCommand || r.arrived < warmedUpAt {
 			return
 		}
 		if !s.dueOrSetTimer(r.arrived.Add(wait)) {
@@ -150,6 +152,6 @@ func (s *Scheduler) shedLoad(m *model) {
 		m.shedsUntil = s.now.Add(m.TTFT)
 		s.refuse(r, work.Reasonf(work.CodeQueueFull, "model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
 			"try again later, raise --copies, or set --wait-timeout to queue instead",
-			m.Name, m.requests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
+			m.Name, m.outstandingRequests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
 	}
 }

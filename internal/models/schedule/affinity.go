@@ -25,21 +25,21 @@ const (
 //
 // r.Affinity is a hash that all turns of a conversation share, or 0 if the request has none.
 func (m *model) recordTurn(r *request, now work.Time) {
-	previous := m.conversations[r.Affinity]
-	if r.Affinity == 0 || previous == nil && len(m.conversations) >= maxConversations {
+	previous := m.conversations[r.AffinityKey]
+	if r.AffinityKey == 0 || previous == nil && len(m.conversations) >= maxConversations {
 		return
 	}
 	c := &conversation{r.engine, r.cacheTokens(), now, previous != nil}
-	m.conversations[r.Affinity] = c
+	m.conversations[r.AffinityKey] = c
 	if c.multiTurn {
 		previous.engine.historyTokens = max(previous.engine.historyTokens-previous.tokens, 0)
 		c.engine.historyTokens += c.tokens
 	}
 }
 
-// countHistoryTokens forgets old conversations, recomputes each engine's historyTokens from those that are likely to
+// refreshHistoryTokens forgets old conversations, recomputes each engine's historyTokens from those that are likely to
 // continue, and returns the total.
-func (m *model) countHistoryTokens(now work.Time) (sum int) {
+func (m *model) refreshHistoryTokens(now work.Time) (sum int) {
 	for _, e := range m.engines {
 		e.historyTokens = 0
 	}
@@ -72,7 +72,7 @@ func (m *model) chooseReplica(r *request, available []*engine) *engine {
 		return cmp.Or(cmp.Compare(cacheUse(a, 0), cacheUse(b, 0)), len(a.requests)-len(b.requests))
 	})
 	// Move the conversation only if the best replica, with the conversation added, is 30 percentage points less full.
-	c := m.conversations[r.Affinity]
+	c := m.conversations[r.AffinityKey]
 	if c != nil && slices.Contains(available, c.engine) && cacheUse(c.engine, 0) < 0.3+cacheUse(best, c.tokens) {
 		return c.engine
 	}
@@ -83,7 +83,7 @@ func (m *model) chooseReplica(r *request, available []*engine) *engine {
 func (r *request) boundTo(e *engine) bool {
 	// An empty r.Engine matches any engine of the worker.
 	namesEngine := r.Worker == e.worker.ID && cmp.Or(r.Engine, e.name) == e.name
-	return namesEngine && e.ready && e.usable() && (e.desired == Awake || !e.blockedByPinned())
+	return namesEngine && e.startComplete && e.usable() && (e.desired == Awake || !e.blockedByPinned())
 }
 
 // hasBoundRequests reports whether queued requests need this replica rather than any of the model's.

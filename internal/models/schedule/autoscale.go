@@ -14,15 +14,15 @@ import (
 // fallback class with more GPUs provides several.
 type class struct {
 	Class
-	workers   []*worker
-	startTime time.Duration // moving average over its models, for those that have not started yet
+	workers           []*worker
+	meanStartDuration time.Duration // moving average over its models, for those that have not started yet
 
-	models           []*model
-	meanPromptTokens int // moving average
-	fallbackClasses  []string
-	rateSkew         float64 // how far its models' request rates differ beyond chance, from 0 to 1
-	coldDuty         float64 // total dutyCycle of its models that have no engine
-	inFlight         float64 // total mean requests in flight of its models
+	models              []*model
+	meanPromptTokens    int // moving average
+	fallbackClasses     []string
+	rateSkew            float64 // how far its models' request rates differ beyond chance, from 0 to 1
+	coldModelsDutyCycle float64 // total dutyCycle of its models that have no engine
+	meanInFlight        float64 // total mean requests in flight of its models
 
 	// contentionFloor is a minimum number of slots, learned when engines last interfered with each other, with the load
 	// and the time of that observation.
@@ -34,20 +34,20 @@ type class struct {
 	boundsValid            bool // false after new load estimates, or when a model comes into use
 	lowerBound, upperBound int  // on slots; see updateSlotBounds
 
-	desiredWorkers int       // as last sent in SetDesiredWorkers
-	blockedSince   work.Time // since when the pool has had no GPU for another worker; 0 if not waiting
-	load           movingMean
-	peak           windowMax // recent maximum of the slots that load justified; delays scale-down
-	desiredSlots   int       // as of the last cycle
+	desiredWorkers    int       // as last sent in SetDesiredWorkers
+	awaitingGPUsSince work.Time // since when the pool has had no GPU for another worker; 0 if not waiting
+	load              movingMean
+	peak              windowMax // recent maximum of the slots that load justified; delays scale-down
+	desiredSlots      int       // as of the last cycle
 
 	// Set by each cycle.
-	backlog       float64 // slots needed by waiting models that will be late or cannot be placed
-	startDeferred bool    // a cold start waits for another worker
-	starved       bool    // a waiting model has no worker that could serve it
+	slotShortfall       float64 // slots needed by waiting models that will be late or cannot be placed
+	startDeferred       bool    // a cold start waits for another worker
+	hasUnplaceableModel bool    // a waiting model has no worker that could serve it
 
-	nextClaimAt   work.Time // backoff after failing to take other classes' GPUs; see claim
-	failedClaims  int
-	abortedStarts int // times in a row that a worker was drained before its first request
+	nextDisplacementAt  work.Time // backoff after failing to take other classes' GPUs; see claim
+	failedDisplacements int
+	abortedStarts       int // times in a row that a worker was drained before its first request
 }
 
 func (s *Scheduler) class(name string) *class {
@@ -59,23 +59,23 @@ func (s *Scheduler) class(name string) *class {
 }
 
 func (c *class) setBlocked(blocked bool, now work.Time) {
-	c.blockedSince = cmp.Or(c.blockedSince, now)
+	c.awaitingGPUsSince = cmp.Or(c.awaitingGPUsSince, now)
 	if !blocked {
-		c.blockedSince = 0
+		c.awaitingGPUsSince = 0
 	}
 }
 
-// width is the number of GPUs of each of the class's workers and engines.
+// gpuCount is the number of GPUs of each of the class's workers and engines.
 //
 // c.Milli is that number in thousandths of a GPU. A fraction of a GPU counts as one.
-func (c *class) width() int { return max(c.Milli/1000, 1) }
+func (c *class) gpuCount() int { return max(c.Milli/1000, 1) }
 
-// uses reports whether a worker's slots count as the class's own.
-func (c *class) uses(w *worker) bool {
+// ownsOrBorrows reports whether a worker's slots count as the class's own.
+func (c *class) ownsOrBorrows(w *worker) bool {
 	return w.class == c ||
 		c.Milli >= 1000 && // A class of whole GPUs also borrows any worker that
-			len(w.devices) > c.width() && // has more GPUs than its own,
-			w.Models == nil && // is not restricted to certain models, and is of a fallback class.
+			len(w.devices) > c.gpuCount() && // has more GPUs than its own,
+			w.OnlyModels == nil && // is not restricted to certain models, and is of a fallback class.
 			slices.Contains(c.fallbackClasses, w.Class)
 }
 
@@ -99,7 +99,7 @@ func (c *class) resetLoad(now work.Time) {
 
 // gpuShare is the part of a slot that the model takes while it is awake.
 func (s *Scheduler) gpuShare(m *model) float64 {
-	i := slices.IndexFunc(s.workers, m.class.uses)
+	i := slices.IndexFunc(s.workers, m.class.ownsOrBorrows)
 	if i < 0 {
 		return 1 / float64(max(m.class.desiredWorkers, 1)+2) // Worker size is still unknown, so start by requesting one.
 	}
@@ -124,10 +124,10 @@ func (s *Scheduler) scale(c *class) {
 	for _, w := range s.workers {
 		// Release a draining or preempted worker once it has no requests, or just before its preemption deadline.
 		if w.class == c && !w.schedulable() &&
-			(w.inFlight == 0 || w.deadline != 0 && s.dueOrSetTimer(w.deadline.Add(-releaseLeadTime))) {
+			(w.inFlight == 0 || w.exitDeadline != 0 && s.dueOrSetTimer(w.exitDeadline.Add(-releaseLeadTime))) {
 			s.release(w)
 		}
-		if !w.schedulable() || !c.uses(w) {
+		if !w.schedulable() || !c.ownsOrBorrows(w) {
 			continue
 		}
 		slots := w.slots(c)
@@ -138,19 +138,19 @@ func (s *Scheduler) scale(c *class) {
 			borrowed += len(slots)
 		}
 		busy += count(slots, func(gpus slot) bool {
-			modelWaits := w.class == c && c.width() == 1 && gpus.contended()
-			return modelWaits || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.width >= gpus.width && e.busy() })
+			modelWaits := w.class == c && c.gpuCount() == 1 && gpus.contended()
+			return modelWaits || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.gpuCount >= gpus.gpuCount && e.busy() })
 		})
 	}
-	c.load.add(s.now, float64(busy)+c.backlog)
+	c.load.add(s.now, float64(busy)+c.slotShortfall)
 	if !c.boundsValid {
 		s.updateSlotBounds(c, currentSlots)
 	}
 	// Scale up to the slots that keep the mean load under maxUtilisation. An excess of up to 0.2 slots is tolerated.
 	slots := max(c.lowerBound, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
-	saturated := busy >= currentSlots && 4*c.backlog >= float64(currentSlots)
+	saturated := busy >= currentSlots && 4*c.slotShortfall >= float64(currentSlots)
 	allGranted := currentSlots >= c.desiredSlots
-	if c.backlog > 0 && allGranted && (saturated || c.starved || c.startDeferred) {
+	if c.slotShortfall > 0 && allGranted && (saturated || c.hasUnplaceableModel || c.startDeferred) {
 		slots = max(slots, currentSlots+1) // The backlog is too large to wait for the mean.
 	}
 	// Scale down only as far as the recent peak, which is computed with the lower threshold. For example, a mean load
@@ -159,8 +159,8 @@ func (s *Scheduler) scale(c *class) {
 	retained := min(c.desiredSlots, c.peak.max())
 	c.desiredSlots = min(max(slots, retained), borrowed+c.upperBound)
 	desired := max(c.desiredSlots-borrowed, 0)
-	if s.claim != nil && s.claim.caps(c) { // Workers are being drained for another class.
-		desired = min(desired, s.claim.maxWorkers[c])
+	if s.displacement != nil && s.displacement.caps(c) { // Workers are being drained for another class.
+		desired = min(desired, s.displacement.maxWorkers[c])
 	}
 	if desired != c.desiredWorkers {
 		c.desiredWorkers = desired
@@ -181,8 +181,8 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	var late, requests float64
 	for _, w := range s.workers {
 		for _, d := range w.devices {
-			if c.uses(w) {
-				late += d.late.recent(s.now)
+			if c.ownsOrBorrows(w) {
+				late += d.sloMisses.recent(s.now)
 				requests += d.requests.recent(s.now)
 			}
 		}
@@ -202,9 +202,9 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 			if needsLargerCache || e.replaces != nil {
 				resizeSlots = 1
 			}
-			if e.resident() {
+			if e.staysOnGPUs() {
 				// Sleeping engines may together keep 1/sleepMemoryDivisor of a GPU's memory.
-				slotsForSleeping += float64(max(e.asleepMiB*sleepMemoryDivisor, 1)) / float64(max(e.worker.GPUMiB, 1<<10))
+				slotsForSleeping += float64(max(e.asleepMiB*sleepMemoryDivisor, 1)) / float64(max(e.worker.UsableGPUMiB, 1<<10))
 				// A GPU that misses SLOs counts as overcrowded only if the whole class misses them too.
 				overcrowded = overcrowded ||
 					e.overcrowded(s.now) && (classMissesSLO || !e.missesSLO(s.now, maxMissRate)) ||
@@ -214,8 +214,8 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	}
 	c.upperBound += resizeSlots
 	hasEmptySlot := slices.ContainsFunc(s.workers, func(w *worker) bool {
-		return w.schedulable() && c.uses(w) && slices.ContainsFunc(w.slots(c), func(gpus slot) bool {
-			return !slices.ContainsFunc(gpus.occupants(), (*engine).established)
+		return w.schedulable() && c.ownsOrBorrows(w) && slices.ContainsFunc(w.slots(c), func(gpus slot) bool {
+			return !slices.ContainsFunc(gpus.occupants(), (*engine).readyAndResident)
 		})
 	})
 	// While engines are overcrowded, keep all slots, and add one unless one is still empty. Forget this floor once the
@@ -225,8 +225,8 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 		if !hasEmptySlot {
 			c.contentionFloor.slots++
 		}
-		c.contentionFloor.inFlight, c.contentionFloor.at = c.inFlight, s.now
-	} else if c.inFlight < c.contentionFloor.inFlight/2 || s.now > c.contentionFloor.at.Add(time.Hour) {
+		c.contentionFloor.inFlight, c.contentionFloor.at = c.meanInFlight, s.now
+	} else if c.meanInFlight < c.contentionFloor.inFlight/2 || s.now > c.contentionFloor.at.Add(time.Hour) {
 		c.contentionFloor.slots = 0
 	}
 	c.lowerBound = max(int(math.Ceil(slotsForSleeping)), c.contentionFloor.slots)
@@ -262,7 +262,7 @@ func (s *Scheduler) shrink(c *class, excess int) {
 		var leastLoaded *worker
 		for _, w := range c.workers {
 			removable := w.schedulable() && w.surplusSince == 0 && !w.hasPinned() &&
-				s.dueOrSetTimer(w.joined.Add(s.cfg.WorkerIdleTimeout))
+				s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout))
 			if removable && (leastLoaded == nil || w.pressure() <= leastLoaded.pressure()) {
 				leastLoaded = w
 			}
@@ -279,9 +279,9 @@ func (s *Scheduler) shrink(c *class, excess int) {
 		// A multi-GPU worker with an unused GPU is drained after a timeout, even if its engines could not be moved
 		// because the pool is full. Restarting them is better than holding idle GPUs.
 		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool {
-			return !slices.ContainsFunc(d.engines, indispensable(s.now))
+			return !slices.ContainsFunc(d.engines, isLastReplicaInUse(s.now))
 		})
-		if !w.busy() && !slices.ContainsFunc(w.engines, indispensable(s.now)) {
+		if !w.busy() && !slices.ContainsFunc(w.engines, isLastReplicaInUse(s.now)) {
 			s.release(w)
 		} else if hasUnusedGPU && len(w.devices) > 1 && s.dueOrSetTimer(w.surplusSince.Add(s.cfg.WorkerIdleTimeout)) {
 			w.draining = true
@@ -289,12 +289,12 @@ func (s *Scheduler) shrink(c *class, excess int) {
 	}
 }
 
-// indispensable returns a predicate for engines whose model is in use and has no other ready engine on a worker that
+// isLastReplicaInUse returns a predicate for engines whose model is in use and has no other ready engine on a worker that
 // will be kept.
-func indispensable(now work.Time) func(*engine) bool {
+func isLastReplicaInUse(now work.Time) func(*engine) bool {
 	return func(e *engine) bool {
 		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool {
-			return x != e && x.ready && x.usable() && x.worker.surplusSince == 0
+			return x != e && x.startComplete && x.usable() && x.worker.surplusSince == 0
 		})
 	}
 }

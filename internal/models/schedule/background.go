@@ -22,38 +22,38 @@ const (
 func (s *Scheduler) startInBackground() {
 	if s.now >= s.lastBackgroundRound.Add(backgroundInterval) {
 		s.lastBackgroundRound = s.now
-		s.planned = nil
+		s.plannedStarts = nil
 		s.estimateLoads()
 		s.planBackground()
 		s.restartInPlace()
 	}
 	for _, w := range s.workers {
 		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval))
-		if len(s.planned) == 0 && s.prewarmsEarly(w) {
+		if len(s.plannedStarts) == 0 && s.prewarmsEarly(w) {
 			s.planBackground()
-			if len(s.planned) == 0 {
-				w.prewarmed = w.quietAt() // Nothing is left to prewarm, so prewarmsEarly is false until w is used again.
+			if len(s.plannedStarts) == 0 {
+				w.prewarmDoneAt = w.mayPrewarmAt() // Nothing is left to prewarm, so prewarmsEarly is false until w is used again.
 			}
 		}
 	}
-	s.planned = slices.DeleteFunc(s.planned, func(e *engine) bool { return !s.advanceBackground(e) })
+	s.plannedStarts = slices.DeleteFunc(s.plannedStarts, func(e *engine) bool { return !s.advanceBackground(e) })
 }
 
-// quietAt is when an idle worker may begin to prewarm models that nobody has requested. It first waits
+// mayPrewarmAt is when an idle worker may begin to prewarm models that nobody has requested. It first waits
 // for as long as a start takes, so that a start is rarely in the way of the next request.
-func (w *worker) quietAt() work.Time {
-	return w.lastUsed.Add(min(cmp.Or(w.class.startTime, backgroundInterval), backgroundInterval))
+func (w *worker) mayPrewarmAt() work.Time {
+	return w.lastUsed.Add(min(cmp.Or(w.class.meanStartDuration, backgroundInterval), backgroundInterval))
 }
 
 // prewarmsEarly reports whether a worker should prewarm now instead of at the next backgroundInterval. Engines that
 // start faster than that interval, as llama.cpp's do, are prewarmed back to back.
 func (s *Scheduler) prewarmsEarly(w *worker) bool {
-	fast := w.class.startTime != 0 && w.class.startTime < backgroundInterval
-	return fast && w.prewarmed < w.lastUsed && !w.busy() && s.dueOrSetTimer(w.quietAt()) &&
-		!slices.ContainsFunc(w.engines, func(e *engine) bool { return !e.settled() })
+	fast := w.class.meanStartDuration != 0 && w.class.meanStartDuration < backgroundInterval
+	return fast && w.prewarmDoneAt < w.lastUsed && !w.busy() && s.dueOrSetTimer(w.mayPrewarmAt()) &&
+		!slices.ContainsFunc(w.engines, func(e *engine) bool { return !e.inDesiredState() })
 }
 
-func (w *worker) quiet(now work.Time) bool { return !w.busy() && w.quietAt() <= now }
+func (w *worker) mayPrewarm(now work.Time) bool { return !w.busy() && w.mayPrewarmAt() <= now }
 
 // candidate is a background start, and how useful it would be.
 type candidate struct {
@@ -65,7 +65,7 @@ type candidate struct {
 func (s *Scheduler) planBackground() {
 	var all []candidate
 	for _, m := range s.sortedModels {
-		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.ready })
+		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.startComplete })
 		if i < 0 {
 			all = append(all, s.candidates(m)...)
 			continue
@@ -75,13 +75,13 @@ func (s *Scheduler) planBackground() {
 		if e.replaces != nil && !e.replaces.usable() {
 			e.replaces = nil
 		}
-		overdue := e.replaces != nil && s.now > e.created.Add(4*m.timesOn(e.worker).Start)
-		if overdue && e.settled() { // Give up a replacement whose start keeps being suspended.
+		overdue := e.replaces != nil && s.now > e.backgroundStartedAt.Add(4*m.timesOn(e.worker).Start)
+		if overdue && e.inDesiredState() { // Give up a replacement whose start keeps being suspended.
 			e.retired = true
-		} else if e.settled() && (e.worker.quiet(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
+		} else if e.inDesiredState() && (e.worker.mayPrewarm(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
 			// Resume the start: the worker is quiet, the engine is a replacement, or the rest of it fits in free
 			// memory.
-			s.planned = append(s.planned, e)
+			s.plannedStarts = append(s.plannedStarts, e)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b candidate) int { return cmp.Compare(b.gain, a.gain) })
@@ -89,19 +89,19 @@ func (s *Scheduler) planBackground() {
 	var toColdMove *engine
 	for _, c := range all {
 		// Skip a candidate that shares its model, its GPUs or the GPUs that it vacates with a planned start.
-		if slices.ContainsFunc(s.planned, func(x *engine) bool {
+		if slices.ContainsFunc(s.plannedStarts, func(x *engine) bool {
 			return x.model == c.model || x.overlaps(c.slot) ||
 				x.replaces != nil && c.replaces != nil && x.replaces.overlaps(c.replaces.slot)
 		}) {
 			continue
 		}
-		if e := s.newEngine(c.slot, c.model, c.replaces); s.fitsSpare(e) {
-			s.planned = append(s.planned, e)
-		} else if old := c.replaces; toColdMove == nil && old != nil && old.slot != c.slot && old.worthColdMove(s.now, e) {
+		if e := s.newEngine(c.slot, c.model, c.replaces); s.fitsInSpareMemory(e) {
+			s.plannedStarts = append(s.plannedStarts, e)
+		} else if old := c.replaces; toColdMove == nil && old != nil && old.slot != c.slot && old.worthRestartingElsewhere(s.now, e) {
 			toColdMove = old
 		}
 	}
-	if toColdMove != nil && len(s.planned) == 0 {
+	if toColdMove != nil && len(s.plannedStarts) == 0 {
 		toColdMove.retired = true
 		toColdMove.noteReplacement(s.now)
 	}
@@ -118,33 +118,33 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 			existing = append(existing, candidate{e, e.interference()})
 		}
 	}
-	recent := m.rate.recent(s.now)
+	recent := m.arrivals.recent(s.now)
 	if m.brokenUntil > s.now {
 		return nil
 	}
 	skipPrewarm := existing == nil && (s.cfg.NoPrewarm ||
-		m.requests > 0 || // Its requests start an engine anyway.
+		m.outstandingRequests > 0 || // Its requests start an engine anyway.
 		m.unloaded || m.TTL > 0 || // It is meant to be cold while unused.
 		recent < minPopularRequests && s.familyIsWarm(m)) // It can load its weights into another model's engine.
 	if skipPrewarm {
 		return nil
 	}
 	for _, w := range s.workers {
-		if !m.class.uses(w) || !s.accepts(w, m) {
+		if !m.class.ownsOrBorrows(w) || !s.accepts(w, m) {
 			continue
 		}
 		for _, gpus := range w.slots(m.class) {
-			if gpus.contended() || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.ready }) {
+			if gpus.contended() || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.startComplete }) {
 				continue
 			}
 			e := defaultEngine(gpus, m)
 			interference := e.interference()
 			switch {
 			case w.surplusSince != 0 || m.runsOn(gpus, nil): // The worker is being scaled down, or the model runs here already.
-			case existing == nil && (recent >= minPopularRequests || w.quiet(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
+			case existing == nil && (recent >= minPopularRequests || w.mayPrewarm(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
 				// Request counts from earlier runs only break ties.
 				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000})
-			case m.wantsReplica(s.now) && e.hasRoom(s.now):
+			case m.wantsReplica(s.now) && e.interferesLittle(s.now):
 				all = append(all, candidate{e, 10 - interference})
 			}
 			for _, old := range existing {
@@ -161,7 +161,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 // cache or is busy and missing its SLOs.
 func (m *model) wantsReplica(now work.Time) bool {
 	n := count(m.engines, (*engine).usable)
-	return n > 0 && n < m.MaxReplicas && m.requests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
+	return n > 0 && n < m.MaxReplicas && m.outstandingRequests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
 		return e.usable() &&
 			(m.calibrateKV(m.historyTokens) > e.kvTokens()*3/4 || m.dutyCycle > busyDutyCycle && e.missesSLO(now, maxMissRate))
 	})
@@ -170,20 +170,22 @@ func (m *model) wantsReplica(now work.Time) bool {
 func (s *Scheduler) familyIsWarm(m *model) bool {
 	for _, w := range s.workers {
 		if m.Family != "" &&
-			slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Family == m.Family && e.usable() && (e.Reloads || !e.ready) }) {
+			slices.ContainsFunc(w.engines, func(e *engine) bool {
+				return e.model.Family == m.Family && e.usable() && (e.CanReloadWeights || !e.startComplete)
+			}) {
 			return true
 		}
 	}
 	return false
 }
 
-// fitsSpare reports whether a new engine could stay without any other being stopped for it, and could start beside the
+// fitsInSpareMemory reports whether a new engine could stay without any other being stopped for it, and could start beside the
 // engines that are hardly ever idle.
-func (s *Scheduler) fitsSpare(e *engine) bool {
+func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 	w, m := e.worker, e.model
 	e.hostMiB = e.startHostMiB()
-	if fits := e.awakeFootprint() <= e.freeMiB(); !m.Memory.Sleeps && !w.Fake { // It cannot sleep, so it must fit while awake.
-		return fits && e.hostMiB <= w.host.spareMiB()
+	if fits := e.awakeFootprint() <= e.freeMiB(); !m.Memory.CanSleep && !w.Fake { // It cannot sleep, so it must fit while awake.
+		return fits && e.hostMiB <= w.hostMemory.freeMiBIfAllAsleep()
 	}
 	for _, d := range e.devices() {
 		asleepMiB, ownWakeMiB := e.asleepMiB, max(e.awakeMiB-e.asleepMiB, 0)
@@ -196,7 +198,7 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 			largestWakeMiB = max(largestWakeMiB, size)
 			if x.model.dutyCycle > 0.5 || x.model.Pinned {
 				busyMiB += size
-			} else if e.replaces != nil && x.model.perSecond*m.timesOn(w).Start.Seconds() > 0.3 { // A request for x is likely during the start.
+			} else if e.replaces != nil && x.model.requestsPerSecond*m.timesOn(w).Start.Seconds() > 0.3 { // A request for x is likely during the start.
 				interruptingMiB = max(interruptingMiB, size)
 			}
 		}
@@ -206,11 +208,11 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 		}
 	}
 	// It needs host memory for sleeping too, unless it can stay awake or replaces an engine on the same host.
-	free, _ := w.host.freeMiB()
-	if e.awakeFootprint() <= e.freeMiB() || e.replaces != nil && e.replaces.worker.host == w.host {
+	free, _ := w.hostMemory.freeMiB()
+	if e.awakeFootprint() <= e.freeMiB() || e.replaces != nil && e.replaces.worker.hostMemory == w.hostMemory {
 		return e.hostMiB <= free
 	}
-	return e.sleepHostMiB() <= w.host.spareMiB()
+	return e.sleepHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()
 }
 
 // advanceBackground puts idle engines to sleep to free memory for a planned engine, and starts it once it fits. It
@@ -218,7 +220,7 @@ func (s *Scheduler) fitsSpare(e *engine) bool {
 func (s *Scheduler) advanceBackground(e *engine) bool {
 	m := e.model
 	old := e.replaces
-	isNew := e.changedAt == 0 // Otherwise it is a suspended start.
+	isNew := e.stateChangedAt == 0 // Otherwise it is a suspended start.
 	if e.contended() || m.unloaded || !e.worker.schedulable() || !isNew && e.desired != Asleep {
 		return false
 	}
@@ -228,20 +230,20 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	if obsolete {
 		return false
 	}
-	d := demand{model: m, due: s.now.Add(time.Hour), background: true}
+	d := waitingModel{model: m, due: s.now.Add(time.Hour), background: true}
 	p := s.planFor(d, e, isNew)
-	if p == nil || slices.ContainsFunc(p.victims, func(v victim) bool { return v.stops }) {
+	if p == nil || slices.ContainsFunc(p.victims, func(v victim) bool { return v.mustStop }) {
 		return false
 	}
 	// Keep waiting until all the engines that must sleep (the victims) are ready and idle.
-	if p.awaitsEvent || slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() || !v.ready }) {
+	if p.awaitsEvent || slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() || !v.startComplete }) {
 		return true
 	}
 	started := s.execute(d, p)
 	m.reservedSlot = slot{} // execute may have reserved the GPUs, but a background start gets no priority.
 	if started && isNew && old != nil {
 		old.successor = e
-		e.created = s.now
+		e.backgroundStartedAt = s.now
 		old.noteReplacement(s.now)
 	}
 	return !started

@@ -35,7 +35,7 @@ func (s *Scheduler) updateAllBuffering() {
 
 // mayBePaused reports whether the engine can be paused, and a waiting model plans a pause on one of its GPUs.
 func (e *engine) mayBePaused() bool {
-	return e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })
+	return e.CanSleepMidRequest && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausePlanned })
 }
 
 // stallsOften reports whether the engine's streams keep stalling on a shared GPU, as they do when another engine slows
@@ -43,7 +43,7 @@ func (e *engine) mayBePaused() bool {
 func (e *engine) stallsOften(now work.Time) bool {
 	// Tolerate two recent stalls, plus half of the SLO misses that the model is allowed. stalls.count is a cheap upper
 	// bound on stalls.recent.
-	return e.stalls.count > 2 && len(e.occupants()) > 1 && e.stalls.recent(now) > 2+maxMissRate/2*e.model.rate.recent(now)
+	return e.stalls.count > 2 && len(e.occupants()) > 1 && e.stalls.recent(now) > 2+maxMissRate/2*e.model.arrivals.recent(now)
 }
 
 func (s *Scheduler) updateBuffering(r *request) {
@@ -62,18 +62,18 @@ func (r *request) neededBy() work.Time {
 	return min(r.deadline, r.stallsAt).Add(-r.prefill)
 }
 
-// bufferedAt estimates when all streams of an awake engine will have buffered enough to hide a pause of the given
+// buffersCoverPauseAt estimates when all streams of an awake engine will have buffered enough to hide a pause of the given
 // length. A request without a token yet gets a moment to produce one. Responses that cannot be paced are not waited
 // for.
-func (e *engine) bufferedAt(now work.Time, pause time.Duration) work.Time {
+func (e *engine) buffersCoverPauseAt(now work.Time, pause time.Duration) work.Time {
 	at := now
 	for _, r := range e.requests {
 		coveredUntil := r.neededBy()
-		if r.late || e.model.computeShare() >= 1 { // It cannot keep its SLO anyway, so only a stall counts.
+		if r.late || e.model.requiredAwakeFraction() >= 1 { // It cannot keep its SLO anyway, so only a stall counts.
 			coveredUntil = r.stallsAt.Add(-r.prefill)
 		}
-		if r.tokens == 0 {
-			at = max(at, min(r.dispatchedAt.Add(prefillSlice), now.Add(3*ReportEvery)))
+		if r.outputTokens == 0 {
+			at = max(at, min(r.dispatchedAt.Add(prefillTimeSlice), now.Add(3*ReportEvery)))
 		} else if shortfall := now.Add(pause).Sub(coveredUntil); r.stallsAt != 0 && shortfall > 0 {
 			// Look again after one to three reports, the later the more is missing.
 			at = max(at, now.Add(min(ReportEvery+shortfall/20, 3*ReportEvery)))
@@ -83,7 +83,7 @@ func (e *engine) bufferedAt(now work.Time, pause time.Duration) work.Time {
 }
 
 // canBeOnTime reports whether a request that waits for the demand has met its SLOs so far.
-func (d demand) canBeOnTime(now work.Time) bool {
+func (d waitingModel) canBeOnTime(now work.Time) bool {
 	onTime := func(r *request) bool { return !r.late && r.neededBy() > now }
-	return slices.ContainsFunc(d.model.queue, onTime) || d.paused != nil && slices.ContainsFunc(d.paused.requests, onTime)
+	return slices.ContainsFunc(d.model.queue, onTime) || d.pausedEngine != nil && slices.ContainsFunc(d.pausedEngine.requests, onTime)
 }

@@ -15,7 +15,7 @@ import (
 // defaultEngine returns an engine of a model's default size for a slot, without entering it in the ledgers.
 func defaultEngine(gpus slot, m *model) *engine {
 	e := &engine{model: m, slot: gpus, state: Cold, desired: Cold}
-	e.setSize(0)
+	e.setKVCacheSize(0)
 	return e
 }
 
@@ -23,43 +23,43 @@ func defaultEngine(gpus slot, m *model) *engine {
 func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	e := defaultEngine(gpus, m)
 	e.replaces = replaces
-	if !m.Memory.Elastic() || e.awakeMiB == 0 { // Its cache size is fixed, or its footprint is unknown.
+	if !m.Memory.HasResizableKVCache() || e.awakeMiB == 0 { // Its cache size is fixed, or its footprint is unknown.
 		return e
 	}
 	reservedMiB, spareHostMiB := s.reserveForOthers(e)
 	// Memory.Share is the share of a GPU declared with --gpus: 1 for whole GPUs, and 0 if none was declared.
-	if m.Memory.Share == 1 && len(s.sortedModels) > 1 {
+	if m.Memory.DeclaredShare == 1 && len(s.sortedModels) > 1 {
 		reservedMiB = gpus.worker.capacity() // The user declared its size, so reserve the rest for other models.
 	}
 	// The footprint is the smallest of its shares of its GPUs. swaps says that it may have to sleep for other models.
-	size, swaps := e.pinnedLimit(s.sortedModels), reservedMiB > 0
+	footprintMiB, swaps := e.maxFootprintMiB(s.sortedModels), reservedMiB > 0
 	for _, d := range gpus.devices() {
 		share, fits := e.shareOf(e.neighbours(d), reservedMiB)
-		size = min(size, share)
+		footprintMiB = min(footprintMiB, share)
 		swaps = swaps || !fits
 	}
 	memory := m.memory()
-	if size == gpus.worker.capacity() { // A low estimate would hurt no other engine, so it needs no margin.
-		size += min(e.awakeMiB-e.kvMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
+	if footprintMiB == gpus.worker.capacity() { // A low estimate would hurt no other engine, so it needs no margin.
+		footprintMiB += min(e.awakeMiB-e.kvMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
 	}
 	_, neededFootprintMiB := e.footprints()
 	neededKVMiB := neededFootprintMiB - (e.awakeMiB - e.kvMiB)
-	e.setSize(min(
-		size-e.awakeMiB+e.kvMiB,                                        // the KV cache that fills the footprint
-		cmp.Or(m.maxKVMiB, size),                                       // the limit learned from running out of memory, if any
-		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), size), e.kvMiB), // the most that the engine would use, if known
+	e.setKVCacheSize(min(
+		footprintMiB-e.awakeMiB+e.kvMiB,                                        // the KV cache that fills the footprint
+		cmp.Or(m.maxKVMiB, footprintMiB),                                       // the limit learned from running out of memory, if any
+		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), footprintMiB), e.kvMiB), // the most that the engine would use, if known
 	))
 	// A host cache is of use only if it holds much of what a sleep discards.
-	totalKVMiB := max(neededKVMiB, memory.TokensMiB(4*cost.RequestTokens)) * int64(e.width)
-	if swaps && m.Memory.Offloads && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
+	totalKVMiB := max(neededKVMiB, memory.TokensMiB(4*cost.TypicalRequestTokens)) * int64(e.gpuCount)
+	if swaps && m.Memory.CanOffloadKV && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
 		e.offloadMiB = min(spareHostMiB, 3*totalKVMiB)
 	}
 	return e
 }
 
-// pinnedLimit is the largest footprint that the engine may have. A pinned engine never sleeps, so it must leave room
+// maxFootprintMiB is the largest footprint that the engine may have. A pinned engine never sleeps, so it must leave room
 // for the largest of the given models that fits beside its minimum size. Other engines may fill the GPU.
-func (e *engine) pinnedLimit(models []*model) int64 {
+func (e *engine) maxFootprintMiB(models []*model) int64 {
 	minMiB, _ := e.footprints()
 	limit := e.worker.capacity()
 	for _, m := range models {
@@ -72,27 +72,27 @@ func (e *engine) pinnedLimit(models []*model) int64 {
 	return limit
 }
 
-// setSize sets the engine's footprints for a KV cache, or for the default one if that is 0.
+// setKVCacheSize sets the engine's footprints for a KV cache, or for the default one if that is 0.
 //
 // e.awakeMiB is the footprint while awake, and includes the KV cache, e.kvMiB. e.asleepMiB is the footprint while
 // asleep.
-func (e *engine) setSize(kvMiB int64) {
+func (e *engine) setKVCacheSize(kvMiB int64) {
 	w, m := e.worker, e.model
-	if w.GPUMiB == 0 {
+	if w.UsableGPUMiB == 0 {
 		return
 	}
-	size := m.memory().Size(w.DeviceMiB, w.GPUMiB)
+	size := m.memory().Size(w.DeviceMiB, w.UsableGPUMiB)
 	e.kvMiB, e.minKVMiB = cmp.Or(kvMiB, size.KVMiB), size.KVMiB
-	if m.Memory.Elastic() && m.Memory.Share == 0 && m.Memory.Parallel == 0 {
+	if m.Memory.HasResizableKVCache() && m.Memory.DeclaredShare == 0 && m.Memory.Parallel == 0 {
 		e.minKVMiB = min(size.KVMiB, m.memory().RequiredKVMiB())
 	}
 	// Without an estimate that fits, awakeMiB stays 0, which means that the engine needs all others asleep.
-	if size.AwakeMiB > 0 && size.AwakeMiB < w.GPUMiB && !m.sleepOthers {
+	if size.AwakeMiB > 0 && size.AwakeMiB < w.UsableGPUMiB && !m.startWithOthersAsleep {
 		e.awakeMiB = size.AwakeMiB + e.kvMiB - size.KVMiB + m.marginMiB
-		if m.measuredMiB == 0 && m.Memory.Sizable && !w.Fake {
+		if m.measuredMiB == 0 && m.Memory.CanSetKVSize && !w.Fake {
 			e.awakeMiB += marginStepMiB // The estimate may be low.
 		}
-		e.awakeMiB = min(e.awakeMiB, w.GPUMiB)
+		e.awakeMiB = min(e.awakeMiB, w.UsableGPUMiB)
 	}
 	if !w.Fake {
 		e.asleepMiB = cmp.Or(m.asleepGPUMiB, size.AsleepMiB)
@@ -102,7 +102,7 @@ func (e *engine) setSize(kvMiB int64) {
 // footprints returns the engine's footprint with the smallest KV cache, and with the one that its load needs.
 func (e *engine) footprints() (minMiB, neededMiB int64) {
 	m, size := e.model, e.awakeFootprint()
-	if !m.Memory.Elastic() || e.awakeMiB == 0 {
+	if !m.Memory.HasResizableKVCache() || e.awakeMiB == 0 {
 		return size, size
 	}
 	base := size - e.kvMiB
@@ -119,32 +119,32 @@ func (e *engine) footprints() (minMiB, neededMiB int64) {
 func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) {
 	minMiB, needed := e.footprints()
 	capacity := e.worker.capacity()
-	spare := capacity - needed - reservedMiB // left if every engine gets what its load needs
-	unused := capacity                       // left by the neighbours at their current sizes
-	headroom := capacity - minMiB            // left with e at its minimum and all neighbours asleep
+	leftAtNeededSizes := capacity - needed - reservedMiB // left if every engine gets what its load needs
+	leftAtCurrentSizes := capacity                       // left by the neighbours at their current sizes
+	leftAtMinSizes := capacity - minMiB                  // left with e at its minimum and all neighbours asleep
 	// An engine's weight is the KV cache that its traffic needs, plus four typical requests.
-	weight := func(x *engine) int64 { return x.model.Memory.TokensMiB(x.model.kvTokens + 4*cost.RequestTokens) }
+	weight := func(x *engine) int64 { return x.model.Memory.TokensMiB(x.model.kvTokens + 4*cost.TypicalRequestTokens) }
 	totalWeight, fitTogether := weight(e)+reservedMiB/8, true
 	for _, x := range neighbours {
 		otherMin, otherNeeded := x.footprints()
-		headroom -= x.asleepMiB
+		leftAtMinSizes -= x.asleepMiB
 		if otherMin+minMiB > capacity { // The two can never be awake together.
 			asleepMiB := max(x.asleepMiB, x.model.Memory.AsleepMiB()) // The estimate applies again if x's command changes.
-			spare -= asleepMiB
-			unused -= asleepMiB
+			leftAtNeededSizes -= asleepMiB
+			leftAtCurrentSizes -= asleepMiB
 			fitTogether = false
 			continue
 		}
-		spare -= otherNeeded
-		unused -= x.awakeFootprint()
+		leftAtNeededSizes -= otherNeeded
+		leftAtCurrentSizes -= x.awakeFootprint()
 		totalWeight += weight(x)
 	}
-	// cost.ResidueMiB is the GPU memory that a sleeping engine keeps.
-	if spare > 16*cost.ResidueMiB { // It costs little to let a model that is added later sleep here.
-		spare -= cost.ResidueMiB
+	// cost.AsleepOverheadMiB is the GPU memory that a sleeping engine keeps.
+	if leftAtNeededSizes > 16*cost.AsleepOverheadMiB { // It costs little to let a model that is added later sleep here.
+		leftAtNeededSizes -= cost.AsleepOverheadMiB
 	}
-	if spare >= 0 {
-		return max(needed, min(needed+spare*weight(e)/totalWeight, unused)), fitTogether
+	if leftAtNeededSizes >= 0 {
+		return max(needed, min(needed+leftAtNeededSizes*weight(e)/totalWeight, leftAtCurrentSizes)), fitTogether
 	}
 
 	// Not all fit, so the engines will be swapped. Leave room for all busy neighbours, and for one rarely used
@@ -154,26 +154,26 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 		eightPromptsMiB := m.Memory.TokensMiB(m.Memory.CacheTokens(m.class.meanPromptTokens) * 8)
 		wantedExtra = max(wantedExtra, min(eightPromptsMiB-e.minKVMiB, e.minKVMiB*3/5))
 	}
-	if e.model.inFlight > 4*alwaysBusyInFlight { // Its neighbours will move away, and a second resize would be costly.
-		wantedExtra = max(wantedExtra, headroom/2)
+	if e.model.meanInFlight > 4*alwaysBusyInFlight { // Its neighbours will move away, and a second resize would be costly.
+		wantedExtra = max(wantedExtra, leftAtMinSizes/2)
 	}
-	totalWantedExtra, largestQuiet := wantedExtra, int64(0)
-	headroomBesideBusy := headroom // with busy neighbours awake at their current sizes
+	totalWantedExtra, largestQuietNeighbourMiB := wantedExtra, int64(0)
+	headroomBesideBusy := leftAtMinSizes // with busy neighbours awake at their current sizes
 	for _, x := range neighbours {
 		switch otherMin, otherNeeded := x.footprints(); {
-		case otherMin-x.asleepMiB > headroom: // It cannot be awake beside e anyway.
+		case otherMin-x.asleepMiB > leftAtMinSizes: // It cannot be awake beside e anyway.
 		case x.model.dutyCycle > busyDutyCycle:
-			headroom -= otherMin - x.asleepMiB
+			leftAtMinSizes -= otherMin - x.asleepMiB
 			totalWantedExtra += otherNeeded - otherMin
 			headroomBesideBusy -= x.awakeFootprint() - x.asleepMiB
 		default:
-			largestQuiet = max(largestQuiet, otherMin-x.asleepMiB)
+			largestQuietNeighbourMiB = max(largestQuietNeighbourMiB, otherMin-x.asleepMiB)
 		}
 	}
-	if largestQuiet+wantedExtra <= headroom {
-		headroom -= largestQuiet
+	if largestQuietNeighbourMiB+wantedExtra <= leftAtMinSizes {
+		leftAtMinSizes -= largestQuietNeighbourMiB
 	}
-	share := min(wantedExtra, max(headroom, 0)*wantedExtra/max(totalWantedExtra, 1))
+	share := min(wantedExtra, max(leftAtMinSizes, 0)*wantedExtra/max(totalWantedExtra, 1))
 	if headroomBesideBusy >= share/4 { // Swapping hurts busy engines more than a smaller cache does.
 		share = min(share, headroomBesideBusy)
 	}
@@ -200,19 +200,19 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 		if m == e.model || slices.ContainsFunc(m.engines, (*engine).usable) {
 			continue
 		}
-		size := m.Memory.Size(w.DeviceMiB, w.GPUMiB)
+		size := m.Memory.Size(w.DeviceMiB, w.UsableGPUMiB)
 		hostMiB += size.HostMiB
 		coldModels++
 		if w.canRun(m) && !m.unloaded {
-			neededMiB := cmp.Or(size.AwakeMiB, w.GPUMiB/2)
-			if neededMiB+e.awakeMiB > w.GPUMiB {
+			neededMiB := cmp.Or(size.AwakeMiB, w.UsableGPUMiB/2)
+			if neededMiB+e.awakeMiB > w.UsableGPUMiB {
 				neededMiB = size.AsleepMiB
 			}
-			gpuMiB += neededMiB * int64(m.class.width())
+			gpuMiB += neededMiB * int64(m.class.gpuCount())
 		}
 	}
 	// Cold models are assumed to spread evenly over the GPUs, so a host gets hostGPUs/gpus of them.
-	hostShare := func(h *host) int64 {
+	hostShare := func(h *hostMemoryLedger) int64 {
 		var hostGPUs, engines, offloadMiB int64
 		for _, x := range h.workers {
 			hostGPUs = min(hostGPUs+int64(len(x.devices)), gpus)
@@ -221,13 +221,13 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 			engines++
 			offloadMiB += x.offloadMiB
 		}
-		spare := h.spareMiB() - e.startHostMiB() - e.model.Memory.WeightsMiB - hostMiB*hostGPUs/gpus
+		spare := h.freeMiBIfAllAsleep() - e.startHostMiB() - e.model.Memory.WeightsMiB - hostMiB*hostGPUs/gpus
 		expectedEngines := 1 + engines + coldModels*hostGPUs/gpus
 		return min(spare, (spare+offloadMiB)*5/6/expectedEngines)
 	}
-	spareHostMiB = hostShare(w.host)
-	if w.host.sharesMachine() {
-		spareHostMiB = min(spareHostMiB, hostShare(w.host.machine))
+	spareHostMiB = hostShare(w.hostMemory)
+	if w.hostMemory.sharesMachine() {
+		spareHostMiB = min(spareHostMiB, hostShare(w.hostMemory.machine))
 	}
 	return gpuMiB/gpus + incomingMiB, spareHostMiB
 }
@@ -235,7 +235,7 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 // kvStarved reports whether more than the given share of the model's recent requests had to wait for this engine's KV
 // cache.
 func (e *engine) kvStarved(now work.Time, share float64) bool {
-	return e.overflows.recent(now) > 3+share*e.model.rate.recent(now)
+	return e.kvCacheWaits.recent(now) > 3+share*e.model.arrivals.recent(now)
 }
 
 // movableMiB returns the footprint of the largest engine on another GPU, d, that could move next to e. It returns 0 if

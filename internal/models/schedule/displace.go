@@ -8,10 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// claim is an attempt by a class (a set of interchangeable workers) to get GPUs by draining other classes' workers,
+// displacement is an attempt by a class (a set of interchangeable workers) to get GPUs by draining other classes' workers,
 // when the pool has none free. Usually several small workers are replaced by one larger worker, which can run their
 // models too. Classes that cannot share workers, as with different images, hold the GPUs alternately.
-type claim struct {
+type displacement struct {
 	class      *class
 	maxWorkers map[*class]int // Other classes may not grow meanwhile, or they would take the GPUs back.
 	victims    []*worker      // on one host, in the order in which they are drained
@@ -19,7 +19,7 @@ type claim struct {
 }
 
 // caps reports whether maxWorkers applies to a class.
-func (c *claim) caps(other *class) bool { return other != c.class && other.Pool == c.class.Pool }
+func (c *displacement) caps(other *class) bool { return other != c.class && other.Pool == c.class.Pool }
 
 const (
 	blockedGrace    = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
@@ -28,22 +28,22 @@ const (
 	firstStartGrace = 2 * time.Minute  // It may spend this long on its first start, doubled each time it was cut short.
 )
 
-// advanceClaim advances the current claim, or opens one. Victims are drained one at a time, since the pool may have
+// advanceDisplacement advances the current claim, or opens one. Victims are drained one at a time, since the pool may have
 // some of the GPUs free already.
-func (s *Scheduler) advanceClaim() {
+func (s *Scheduler) advanceDisplacement() {
 	// End the claim if its class no longer waits for GPUs, or no longer needs any.
-	if c := s.claim; c != nil && (c.class.blockedSince == 0 || s.minSlots(c.class) == 0) {
+	if c := s.displacement; c != nil && (c.class.awaitingGPUsSince == 0 || s.minSlots(c.class) == 0) {
 		if len(c.victims) > 0 {
 			c.victims[0].draining = false
 			s.dueOrSetTimer(s.now + 1) // Run another cycle at once.
 		}
-		c.class.failedClaims = 0
-		s.claim = nil
+		c.class.failedDisplacements = 0
+		s.displacement = nil
 	}
-	if s.claim == nil && !s.openClaim() {
+	if s.displacement == nil && !s.beginDisplacement() {
 		return
 	}
-	c := s.claim
+	c := s.displacement
 	for _, w := range s.workers {
 		overCap := c.caps(w.class) && w.class.size() > c.maxWorkers[w.class]
 		if w.schedulable() && overCap && w == w.class.workers[len(w.class.workers)-1] {
@@ -60,54 +60,54 @@ func (s *Scheduler) advanceClaim() {
 			s.drain(c.victims[0])
 		}
 	} else if s.dueOrSetTimer(c.freedAt.Add(grantTimeout)) { // Tasks took the GPUs, or they were of no use.
-		c.class.nextClaimAt = s.now.Add(grantTimeout << min(c.class.failedClaims, 5))
-		c.class.failedClaims++
-		s.claim = nil
-		s.dueOrSetTimer(c.class.nextClaimAt)
+		c.class.nextDisplacementAt = s.now.Add(grantTimeout << min(c.class.failedDisplacements, 5))
+		c.class.failedDisplacements++
+		s.displacement = nil
+		s.dueOrSetTimer(c.class.nextDisplacementAt)
 	}
 }
 
-// openClaim opens a claim for the class that has waited longest for GPUs, and reports whether it did.
-func (s *Scheduler) openClaim() bool {
+// beginDisplacement opens a claim for the class that has waited longest for GPUs, and reports whether it did.
+func (s *Scheduler) beginDisplacement() bool {
 	for _, c := range s.classes {
-		// The pool has no GPU for another worker of c (blockedSince), and models of c are waiting for one (backlog).
-		needsGPUs := c.blockedSince != 0 && c.backlog != 0
-		otherWaitedLonger := s.claim != nil && s.claim.class.blockedSince <= c.blockedSince
-		if !needsGPUs || !s.dueOrSetTimer(max(c.blockedSince.Add(blockedGrace), c.nextClaimAt)) || otherWaitedLonger {
+		// The pool has no GPU for another worker of c (awaitingGPUsSince), and models of c are waiting for one (backlog).
+		needsGPUs := c.awaitingGPUsSince != 0 && c.slotShortfall != 0
+		otherWaitedLonger := s.displacement != nil && s.displacement.class.awaitingGPUsSince <= c.awaitingGPUsSince
+		if !needsGPUs || !s.dueOrSetTimer(max(c.awaitingGPUsSince.Add(blockedGrace), c.nextDisplacementAt)) || otherWaitedLonger {
 			continue
 		}
-		if victims := s.chooseWorkers(c); victims != nil {
-			s.claim = &claim{class: c, victims: victims, maxWorkers: map[*class]int{}}
+		if victims := s.chooseWorkersToDrain(c); victims != nil {
+			s.displacement = &displacement{class: c, victims: victims, maxWorkers: map[*class]int{}}
 			for _, other := range s.classes {
-				s.claim.maxWorkers[other] = other.size()
+				s.displacement.maxWorkers[other] = other.size()
 			}
 		}
 	}
-	return s.claim != nil
+	return s.displacement != nil
 }
 
-// chooseWorkers picks the cheapest workers to drain for class c, all on one host, or nil. If c has a model that cannot
+// chooseWorkersToDrain picks the cheapest workers to drain for class c, all on one host, or nil. If c has a model that cannot
 // be placed at all, any worker that has served its minimum time is eligible. If c is only slow, workers with engines in
 // use are spared, unless their models can also run on c's larger workers and c misses many SLOs or lacks host memory.
-func (s *Scheduler) chooseWorkers(c *class) (best []*worker) {
-	lacksMemory := c.lacksHostMemory(s.now)
+func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
+	lacksMemory := needy.lacksHostMemory(s.now)
 	// The function returns true for a worker that is spared. c.starved means that a model of c cannot be placed at all.
 	candidates := slices.DeleteFunc(slices.Clone(s.workers), func(w *worker) bool {
 		// w.Models, unless nil, restricts the worker to certain models.
-		alreadyServesClass := c.uses(w) && (w.Models == nil || !c.starved)
-		if w.class.Pool != c.Pool || !w.schedulable() || alreadyServesClass {
+		alreadyServesClass := needy.ownsOrBorrows(w) && (w.OnlyModels == nil || !needy.hasUnplaceableModel)
+		if w.class.Pool != needy.Pool || !w.schedulable() || alreadyServesClass {
 			return true
 		}
 		// c lacks host memory, or one of its workers misses over 10 % of its SLOs with more than twice the load of w.
-		failing := lacksMemory || slices.ContainsFunc(c.workers, func(x *worker) bool {
+		failing := lacksMemory || slices.ContainsFunc(needy.workers, func(x *worker) bool {
 			return x.allGPUs().missesSLO(s.now, 0.1) && x.pressure() > 2*w.pressure()
 		})
-		modelsCanMove := slices.Contains(w.class.fallbackClasses, c.Name)
-		if modelsCanMove && (c.starved || failing && c.width() > w.class.width()) {
+		modelsCanMove := slices.Contains(w.class.fallbackClasses, needy.Name)
+		if modelsCanMove && (needy.hasUnplaceableModel || failing && needy.gpuCount() > w.class.gpuCount()) {
 			return false
 		}
 		return w.hasPinned() || !s.servedMinTime(w) ||
-			!c.starved && (w.busy() || slices.ContainsFunc(w.engines, indispensable(s.now)))
+			!needy.hasUnplaceableModel && (w.busy() || slices.ContainsFunc(w.engines, isLastReplicaInUse(s.now)))
 	})
 	slices.SortStableFunc(candidates, func(a, b *worker) int {
 		return cmp.Or(
@@ -122,10 +122,10 @@ func (s *Scheduler) chooseWorkers(c *class) (best []*worker) {
 	for _, w := range candidates {
 		milli[w.Host] += w.class.Milli
 		onHost[w.Host] = append(onHost[w.Host], w)
-		if milli[w.Host] >= c.Milli {
+		if milli[w.Host] >= needy.Milli {
 			return onHost[w.Host]
 		}
-		if c.starved && (len(best) == 0 || milli[w.Host] >= milli[best[0].Host]) {
+		if needy.hasUnplaceableModel && (len(best) == 0 || milli[w.Host] >= milli[best[0].Host]) {
 			best = onHost[w.Host]
 		}
 	}
@@ -137,26 +137,26 @@ func (s *Scheduler) servedMinTime(w *worker) bool {
 	switch {
 	case !w.busy():
 		return true
-	case w.firstServed == 0:
-		return s.dueOrSetTimer(w.joined.Add(firstStartGrace << min(w.class.abortedStarts, 4)))
+	case w.firstServedAt == 0:
+		return s.dueOrSetTimer(w.joinedAt.Add(firstStartGrace << min(w.class.abortedStarts, 4)))
 	}
-	return s.dueOrSetTimer(w.firstServed.Add(minServeTime + min(w.firstServed.Sub(w.joined), slowStartTime)))
+	return s.dueOrSetTimer(w.firstServedAt.Add(minServeTime + min(w.firstServedAt.Sub(w.joinedAt), slowStartTime)))
 }
 
 // drain makes a worker finish its requests, after which scale releases it.
 func (s *Scheduler) drain(w *worker) {
 	c := w.class
 	c.abortedStarts++
-	if w.firstServed != 0 {
+	if w.firstServedAt != 0 {
 		c.abortedStarts = 0
 	}
 	s.retireWorker(w)
-	s.claim.maxWorkers[c] = c.size()
+	s.displacement.maxWorkers[c] = c.size()
 }
 
 // lacksHostMemory reports whether a class's models in use cannot all sleep on the hosts of its workers.
 func (c *class) lacksHostMemory(now work.Time) bool {
-	var hosts []*host
+	var hosts []*hostMemoryLedger
 	var shortfallMiB int64
 	for _, m := range c.models {
 		if m.inUse(now) {
@@ -164,9 +164,9 @@ func (c *class) lacksHostMemory(now work.Time) bool {
 		}
 	}
 	for _, w := range c.workers {
-		if !slices.Contains(hosts, w.host) {
-			hosts = append(hosts, w.host)
-			shortfallMiB -= w.host.capacityMiB
+		if !slices.Contains(hosts, w.hostMemory) {
+			hosts = append(hosts, w.hostMemory)
+			shortfallMiB -= w.hostMemory.capacityMiB
 		}
 	}
 	return shortfallMiB > 0 && len(c.models) > len(c.workers)

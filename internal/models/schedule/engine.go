@@ -25,21 +25,21 @@ type engine struct {
 	name  string // the model's name, with a suffix for its further engines on one worker
 	slot
 	Abilities
-	state     State     // as last reported
-	desired   State     // as last commanded
-	changedAt work.Time // when it was last commanded, or completed that change
-	created   work.Time // when it was started in the background
-	readyAt   work.Time // when its start was complete
-	requests  []*request
+	state               State     // as last reported
+	desired             State     // as last commanded
+	stateChangedAt      work.Time // when it was last commanded, or completed that change
+	backgroundStartedAt work.Time // when it was started in the background
+	readyAt             work.Time // when its start was complete
+	requests            []*request
 
-	ready          bool          // its start is complete
-	startElapsed   time.Duration // spent on the start before it was last suspended
-	lastSuspension time.Duration // length of the last suspension of its start
-	loadedMiB      int64         // GPU memory held at that suspension
-	stalled        bool          // its start makes no progress
-	reloading      bool
-	coldStart      bool // requests waited for its start
-	hasSlept       bool
+	startComplete     bool          // its start is complete
+	startElapsed      time.Duration // spent on the start before it was last suspended
+	lastSuspension    time.Duration // length of the last suspension of its start
+	suspendedStartMiB int64         // GPU memory held at that suspension
+	stalled           bool          // its start makes no progress
+	reloading         bool
+	coldStart         bool // requests waited for its start
+	hasSlept          bool
 
 	// The memory accounted to the engine. During a state change, gpuMiB covers the larger of the two states.
 	gpuMiB, hostMiB int64
@@ -49,15 +49,15 @@ type engine struct {
 	minKVMiB   int64 // the smallest KV cache that a replacement could have
 	offloadMiB int64 // its prefix cache in host memory
 
-	clock                     clock
-	historyTokens             int  // KV tokens of cached conversations that are likely to continue
-	stalls                    rate // streams that stalled although it stayed awake
-	overflows                 rate // requests that waited long for its KV cache
-	missizedRounds            int  // consecutive background rounds in which its KV cache needed a resize
+	busySeconds               busySeconds
+	historyTokens             int          // KV tokens of cached conversations that are likely to continue
+	stalls                    decayedCount // streams that stalled although it stayed awake
+	kvCacheWaits              decayedCount // requests that waited long for its KV cache
+	missizedRounds            int          // consecutive background rounds in which its KV cache needed a resize
 	reportsUsage, reportsFull bool
 	nextWouldOverflow         bool // the next request would overflow its KV cache
 	admissionLimit            int  // on requests in flight, derived from its last EngineUsage; 0 means none
-	finished                  int  // requests finished since that report
+	finishedSinceReport       int  // requests finished since that report
 
 	successor *engine // was started to take over from this one
 	replaces  *engine // it is starting in the background to take over from this engine
@@ -66,12 +66,12 @@ type engine struct {
 	bufferingSince work.Time // since when the gateway buffers its streams for a pause; 0 if it does not
 
 	// Set by each cycle's plan.
-	claimed  bool // the plan for a waiting model depends on this engine or its memory
-	draining bool // it takes no new requests until that model is served
+	neededByWaitingModel bool // the plan for a waiting model depends on this engine or its memory
+	draining             bool // it takes no new requests until that model is served
 }
 
-// settled reports whether the engine is running and has reached its desired state.
-func (e *engine) settled() bool { return e.state == e.desired && e.desired != Cold }
+// inDesiredState reports whether the engine is running and has reached its desired state.
+func (e *engine) inDesiredState() bool { return e.state == e.desired && e.desired != Cold }
 
 func (e *engine) idle() bool { return len(e.requests) == 0 }
 
@@ -80,11 +80,11 @@ func (e *engine) usable() bool { return e.desired != Cold && !e.retired && e.wor
 
 // busy reports whether the engine serves requests, is getting ready for some, or is pinned.
 func (e *engine) busy() bool {
-	return !e.idle() || e.desired == Awake && (e.model.Pinned || e.state != Awake && e.awaited())
+	return !e.idle() || e.desired == Awake && (e.model.Pinned || e.state != Awake && e.neededAwake())
 }
 
-// awaited reports whether requests depend on this engine becoming awake.
-func (e *engine) awaited() bool {
+// neededAwake reports whether requests depend on this engine becoming awake.
+func (e *engine) neededAwake() bool {
 	return !e.idle() || e.replaces == nil && !e.retired && (len(e.model.queue) > 0 || e.model.Pinned)
 }
 
@@ -128,29 +128,29 @@ func (s *Scheduler) removeEngine(e *engine) {
 // command tells the worker to bring an engine to a state. reloadFrom names the engine whose process it takes over by
 // reloading weights, or is empty.
 func (s *Scheduler) command(e *engine, desired State, reloadFrom string) {
-	e.worker.advanceClocks(s.now)
-	e.desired, e.changedAt = desired, s.now
+	e.worker.advanceBusySeconds(s.now)
+	e.desired, e.stateChangedAt = desired, s.now
 	e.draining = false
 	e.admissionLimit = 0
 	s.dueOrSetTimer(e.changeDeadline())
 	s.emit(SetEngineState{
-		Worker:     e.worker.ID,
-		Model:      e.name,
-		State:      desired,
-		Busy:       !e.idle(),
-		ReloadFrom: reloadFrom,
-		Device:     e.first,
-		Devices:    e.width,
-		GPUMiB:     e.awakeMiB,
-		KVMiB:      e.kvMiB,
-		OffloadMiB: e.offloadMiB,
+		Worker:      e.worker.ID,
+		EngineName:  e.name,
+		State:       desired,
+		Busy:        !e.idle(),
+		ReloadFrom:  reloadFrom,
+		FirstDevice: e.firstDevice,
+		DeviceCount: e.gpuCount,
+		GPUMiB:      e.awakeMiB,
+		KVMiB:       e.kvMiB,
+		OffloadMiB:  e.offloadMiB,
 	})
 }
 
 // wake starts, resumes or wakes an engine. The memory must be free.
 func (s *Scheduler) wake(e *engine, reloadFrom string) {
-	if !e.ready && e.state == Asleep { // Resume a suspended start.
-		e.lastSuspension = max(s.now.Sub(e.changedAt), time.Second)
+	if !e.startComplete && e.state == Asleep { // Resume a suspended start.
+		e.lastSuspension = max(s.now.Sub(e.stateChangedAt), time.Second)
 		e.state = Cold
 	}
 	e.gpuMiB = max(e.gpuMiB, e.awakeFootprint())
@@ -160,16 +160,16 @@ func (s *Scheduler) wake(e *engine, reloadFrom string) {
 
 // sleep takes an engine off the GPU, or suspends its start. The host memory must be free.
 func (s *Scheduler) sleep(e *engine) {
-	if e.ready {
+	if e.startComplete {
 		e.hostMiB = e.sleepHostMiB()
 		for _, r := range e.requests {
-			r.slicesWithoutToken++
-			if r.lastToken > e.changedAt {
-				r.slicesWithoutToken = 0
+			r.timeSlicesWithoutToken++
+			if r.lastToken > e.stateChangedAt {
+				r.timeSlicesWithoutToken = 0
 			}
 		}
 	} else {
-		e.startElapsed += s.now.Sub(e.changedAt)
+		e.startElapsed += s.now.Sub(e.stateChangedAt)
 		if e.startProgressing() {
 			e.worker.startProgressAt = s.now
 		}
@@ -201,7 +201,7 @@ func (s *Scheduler) reload(e *engine, m *model) {
 func (s *Scheduler) stopRetired() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			startsOnLeavingWorker := !e.ready && !w.schedulable() && !w.released
+			startsOnLeavingWorker := !e.startComplete && !w.schedulable() && !w.released
 			if (e.retired || startsOnLeavingWorker) && e.idle() {
 				s.stop(e)
 			}
@@ -215,8 +215,8 @@ func (s *Scheduler) observe(ev EngineObserved) {
 	if w == nil {
 		return
 	}
-	w.advanceClocks(s.now)
-	e := w.engineOf(ev.Model)
+	w.advanceBusySeconds(s.now)
+	e := w.engineOf(ev.EngineName)
 	switch {
 	case e == nil:
 		s.adopt(w, ev)
@@ -224,9 +224,9 @@ func (s *Scheduler) observe(ev EngineObserved) {
 		s.fail(e, ev)
 	case ev.State == Cold && e.desired == Awake: // The worker restarts it, because its command changed.
 		e.state = Cold
-		e.ready = false
+		e.startComplete = false
 		e.hasSlept = false
-		e.changedAt = s.now
+		e.stateChangedAt = s.now
 	case ev.State == Cold: // It was told to stop, or to sleep and could not.
 		s.stop(e)
 		s.removeEngine(e)
@@ -240,9 +240,9 @@ func (s *Scheduler) observe(ev EngineObserved) {
 
 // completeChange records that an engine has reached its desired state, and how long that took.
 func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
-	m, started := e.model, !e.ready && !ev.Suspended
+	m, started := e.model, !e.startComplete && !ev.Suspended
 	if started || e.reloading {
-		e.coldStart = e.awaited()
+		e.coldStart = e.neededAwake()
 		m.lastUsed = s.now
 		e.worker.startProgressAt = s.now
 		e.stalled = false
@@ -253,7 +253,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	case ev.Suspended || e.retired: // Its duration does not predict future changes.
 	case started && ev.State == Awake:
 		updateAverage(&m.times.Start, e.startElapsed+ev.Took)
-		updateAverage(&m.class.startTime, e.startElapsed+ev.Took)
+		updateAverage(&m.class.meanStartDuration, e.startElapsed+ev.Took)
 	case e.reloading:
 		updateAverage(&m.times.Reload, ev.Took)
 	case ev.State == Awake:
@@ -264,23 +264,23 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		updateAverage(&m.times.FirstSleep, ev.Took)
 	}
 	e.state = ev.State
-	e.changedAt = s.now
+	e.stateChangedAt = s.now
 	e.reloading = false
 	if ev.Suspended {
 		return
 	}
-	e.ready = true
+	e.startComplete = true
 	e.hasSlept = e.hasSlept || ev.State == Asleep
 	e.Abilities = ev.Abilities
 	if e.worker.Fake {
-		e.Sleeps, e.Pauses = true, true
+		e.CanSleep, e.CanSleepMidRequest = true, true
 	}
 	if ev.State == Awake && !e.retired { // The model works, so reset its failure and out-of-memory retry state.
 		m.failures = 0
 		m.abandonedStarts = 0
-		m.attempts = 0
-		m.sleepOthers = false
-		m.stopOthers = false
+		m.oomRetries = 0
+		m.startWithOthersAsleep = false
+		m.startWithOthersStopped = false
 		delete(e.worker.backoff, m.Name)
 	}
 	if old := e.replaces; old != nil {
@@ -295,14 +295,14 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 	if e.retired {
 		learned = new(e.model.learned) // Update a throwaway copy: the model's command may have changed.
 	}
-	if w.GPUMiB == 0 {
+	if w.UsableGPUMiB == 0 {
 		ev.GPUMiB = 0
 	}
 	w.reportsGPUMemory = w.reportsGPUMemory || ev.GPUMiB > 0
 	switch {
-	case !e.ready:
+	case !e.startComplete:
 		e.gpuMiB = ev.GPUMiB
-		e.loadedMiB = ev.GPUMiB
+		e.suspendedStartMiB = ev.GPUMiB
 		return
 	case e.state == Asleep && ev.GPUMiB > 0:
 		e.asleepMiB, learned.asleepGPUMiB = ev.GPUMiB, ev.GPUMiB
@@ -310,7 +310,7 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 		e.asleepMiB = 0
 	case ev.GPUMiB > 0:
 		e.awakeMiB = ev.GPUMiB + learned.marginMiB
-		if !e.model.Memory.LeftToEngine(e.kvMiB) { // Otherwise it has filled its budget with a KV cache of unknown size.
+		if !e.model.Memory.EngineSizesKVCache(e.kvMiB) { // Otherwise it has filled its budget with a KV cache of unknown size.
 			learned.measuredMiB = max(ev.GPUMiB-e.kvMiB, 1)
 		}
 		// A margin that has grown since the wake was planned is booked from the next wake on.
@@ -332,30 +332,30 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 
 // adopt registers an engine that was started before the server restarted.
 func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
-	m, desired := s.models[ModelOf(ev.Model)], cmp.Or(ev.ChangingTo, ev.State)
+	m, desired := s.models[ModelOf(ev.EngineName)], cmp.Or(ev.ChangingTo, ev.State)
 	if desired == Cold && ev.State == Cold {
 		return
 	}
 	unwanted := m == nil || !w.canRun(m)
 	if m == nil { // It holds memory until it has stopped.
-		m = &model{Model: Model{Name: ev.Model}, class: w.class}
+		m = &model{Model: Model{Name: ev.EngineName}, class: w.class}
 	}
 	e := &engine{
-		model:      m,
-		name:       ev.Model,
-		slot:       w.allGPUs(),
-		state:      Cold,
-		desired:    ev.State,
-		changedAt:  s.now,
-		retired:    unwanted,
-		offloadMiB: ev.OffloadMiB,
+		model:          m,
+		name:           ev.EngineName,
+		slot:           w.allGPUs(),
+		state:          Cold,
+		desired:        ev.State,
+		stateChangedAt: s.now,
+		retired:        unwanted,
+		offloadMiB:     ev.OffloadMiB,
 	}
 	for _, gpus := range w.slots(m.class) {
-		if gpus.first == ev.Device && !unwanted {
+		if gpus.firstDevice == ev.FirstDevice && !unwanted {
 			e.slot = gpus
 		}
 	}
-	e.setSize(ev.KVMiB)
+	e.setKVCacheSize(ev.KVMiB)
 	e.kvMiB = ev.KVMiB
 	m.usedUntil = max(m.usedUntil, s.now.Add(s.cfg.WorkerIdleTimeout))
 	e.register()
@@ -387,10 +387,10 @@ func (e *engine) sleepHostMiB() int64 {
 		return e.hostMiB
 	case m.asleepHostMiB > 0:
 		return max(e.hostMiB, m.asleepHostMiB+e.offloadMiB)
-	case m.Memory.WeightsMiB > 0 && e.RoundsPinned: // PyTorch rounds up its page-locked buffers.
+	case m.Memory.WeightsMiB > 0 && e.RoundsUpPinnedMemory: // PyTorch rounds up its page-locked buffers.
 		return e.hostMiB + 2*m.Memory.WeightsMiB
 	case m.Memory.WeightsMiB > 0:
 		return e.hostMiB + m.Memory.WeightsMiB
 	}
-	return e.hostMiB + max(m.measuredMiB-cost.ResidueMiB, 0)*int64(max(m.Memory.Devices, 1))
+	return e.hostMiB + max(m.measuredMiB-cost.AsleepOverheadMiB, 0)*int64(max(m.Memory.Devices, 1))
 }

@@ -78,17 +78,17 @@ type Model struct {
 
 	PastRequests int64 // requests in earlier runs of the server, which order prewarming
 
-	// External says that a daemon runs its engines, as with docker run, so a start cannot be suspended.
-	External bool
+	// RunByDaemon says that a daemon runs its engines, as with docker run, so a start cannot be suspended.
+	RunByDaemon bool
 }
 
 // Abilities is what a running engine was found to be able to do.
 type Abilities struct {
-	Sleeps  bool // it can free its GPU memory without exiting
-	Pauses  bool // it can sleep with requests in flight
-	Reloads bool // it can load the weights of another model of its family
+	CanSleep           bool // it can free its GPU memory without exiting
+	CanSleepMidRequest bool // it can sleep with requests in flight
+	CanReloadWeights   bool // it can load the weights of another model of its family
 
-	RoundsPinned bool // PyTorch rounds up its pinned buffers, so sleeping takes up to twice its weights in host memory
+	RoundsUpPinnedMemory bool // PyTorch rounds up its pinned buffers, so sleeping takes up to twice its weights in host memory
 }
 
 // Event is an input of the scheduler.
@@ -105,20 +105,20 @@ type (
 		Class string
 		Host  string
 
-		// Models restricts a worker of an earlier release to the models that it was started for; nil means any.
-		Models []string
+		// OnlyModels restricts a worker of an earlier release to the models that it was started for; nil means any.
+		OnlyModels []string
 
 		// MemoryLimitKey is the same for the workers of a host that share one host memory limit. Each pod has its own.
 		MemoryLimitKey string
 		MachineMiB     int64 // host memory for the engines under all limits of its Host; 0 if unknown
 
-		Devices   int   // its GPUs; 0 means 1
-		HostMiB   int64 // host memory for all engines with this MemoryLimitKey
-		DeviceMiB int64 // total memory of each GPU or slice, which engines' share flags refer to
-		GPUMiB    int64 // the part that engines may use; 0 means unknown, so one is awake at a time
+		Devices      int   // its GPUs; 0 means 1
+		HostMiB      int64 // host memory for all engines with this MemoryLimitKey
+		DeviceMiB    int64 // total memory of each GPU or slice, which engines' share flags refer to
+		UsableGPUMiB int64 // the part that engines may use; 0 means unknown, so one is awake at a time
 
-		Fake     bool // its GPUs are emulated: any engine can be paused, and then holds no GPU memory
-		Suspends bool // it can suspend a start
+		Fake            bool // its GPUs are emulated: any engine can be paused, and then holds no GPU memory
+		CanSuspendStart bool // it can suspend a start
 
 		Engines []EngineObserved // on a new worker, the engines that an earlier scheduler left there
 	}
@@ -148,7 +148,7 @@ type (
 	// EngineObserved carries the state of an engine as its worker reported it. Zero measurements mean unknown.
 	EngineObserved struct {
 		Worker     WorkerID
-		Model      string
+		EngineName string
 		State      State
 		ChangingTo State         // set only in WorkerUpdated.Engines
 		Took       time.Duration // duration of the change that led here
@@ -160,8 +160,8 @@ type (
 		HostMiB int64
 		KVMiB   int64 // as it was sized
 
-		Device     int   // as in the SetEngineState that started it
-		OffloadMiB int64 // how much of SetEngineState.OffloadMiB it got; 0 if its version cannot offload safely
+		FirstDevice int   // as in the SetEngineState that started it
+		OffloadMiB  int64 // how much of SetEngineState.OffloadMiB it got; 0 if its version cannot offload safely
 
 		Failure     string // why it failed; "" if it did not
 		Permanent   bool   // trying again will not help
@@ -181,13 +181,13 @@ type (
 		Key    string  // a tenant's share is divided equally among its API keys
 		Weight float64 // the tenant's; 0 means 1
 
-		Affinity uint64   // equal for requests that share a prefix, which a replica may have cached; 0 means none
-		Worker   WorkerID // binds it to the replica that stores its state, while that exists; 0 means any
-		Engine   string   // the name of that replica; "" means any on the worker
+		AffinityKey uint64   // equal for requests that share a prefix, which a replica may have cached; 0 means none
+		Worker      WorkerID // binds it to the replica that stores its state, while that exists; 0 means any
+		Engine      string   // the name of that replica; "" means any on the worker
 
-		// Load marks an operator's request to load the model. It ends any backoff, waits for as long as a
+		// IsLoadCommand marks an operator's request to load the model. It ends any backoff, waits for as long as a
 		// start may take, and is refused at the first failure.
-		Load bool
+		IsLoadCommand bool
 	}
 	// TokensGenerated reports the tokens that a request has produced since the last report.
 	TokensGenerated struct {
@@ -200,16 +200,16 @@ type (
 	}
 	// StartStalled says whether an engine that is starting has stopped making progress.
 	StartStalled struct {
-		Worker  WorkerID
-		Model   string
-		Stalled bool
+		Worker     WorkerID
+		EngineName string
+		Stalled    bool
 	}
 	// EngineUsage carries an awake engine's load metrics. It arrives about once a second while they change.
 	EngineUsage struct {
-		Worker  WorkerID
-		Model   string
-		KV      float64 // share of its KV cache that running requests hold, 0 to 1
-		Waiting int     // requests that it has queued
+		Worker         WorkerID
+		EngineName     string
+		KVCacheUsage   float64 // share of its KV cache that running requests hold, 0 to 1
+		QueuedInEngine int     // requests that it has queued
 	}
 	// RequestFinished ends a request: it was answered, it failed, or its client left.
 	RequestFinished struct{ Request RequestID }
@@ -242,15 +242,15 @@ type (
 	// SetEngineState sets the desired state of an engine. Awake is only asked for once its memory is free.
 	SetEngineState struct {
 		Worker     WorkerID
-		Model      string
+		EngineName string
 		State      State
 		GPUMiB     int64  // its awake footprint on each device; 0 means that it has the GPU to itself
 		KVMiB      int64  // the KV cache to start it with; 0 leaves that to the engine
 		Busy       bool   // it has requests in flight
 		ReloadFrom string // the engine that it takes over by reloading weights
 
-		Device, Devices int   // index of its first GPU on the worker, and its number of GPUs
-		OffloadMiB      int64 // host memory to start it with for a prefix cache that outlives sleeps, for all its GPUs together
+		FirstDevice, DeviceCount int   // index of its first GPU on the worker, and its number of GPUs
+		OffloadMiB               int64 // host memory to start it with for a prefix cache that outlives sleeps, for all its GPUs together
 	}
 	// Prefetch says that a cold model starts next on a worker, so its files may be read ahead.
 	Prefetch struct {

@@ -50,11 +50,11 @@ func (m *model) brokenReason() work.Reason {
 
 // oomRemedy holds the adjustments to a model's next engine after one ran out of GPU memory.
 type oomRemedy struct {
-	minKVMiB, maxKVMiB int64
-	marginMiB          int64 // reserved beyond the measured size, for peaks while serving
-	sleepOthers        bool  // it starts with all other engines asleep, and is measured
-	stopOthers         bool  // it starts with all other engines stopped
-	attempts           int
+	minKVMiB, maxKVMiB     int64
+	marginMiB              int64 // reserved beyond the measured size, for peaks while serving
+	startWithOthersAsleep  bool  // it starts with all other engines asleep, and is measured
+	startWithOthersStopped bool  // it starts with all other engines stopped
+	oomRetries             int
 }
 
 const (
@@ -65,8 +65,8 @@ const (
 // adjustAfterOOM chooses a remedy for an engine that ran out of GPU memory. It reports false if none is
 // left, so that the failure counts.
 func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
-	m.attempts++
-	if m.attempts > maxOOMRetries {
+	m.oomRetries++
+	if m.oomRetries > maxOOMRetries {
 		return false
 	}
 	switch {
@@ -76,9 +76,9 @@ func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 	case e.state == Awake: // It failed while serving.
 		m.marginMiB += marginStepMiB
 	case e.awakeMiB > 0: // It failed to start or wake with its estimated size.
-		m.sleepOthers = true
-	case !m.stopOthers && len(e.occupants()) > 1: // It failed even with the other engines asleep.
-		m.sleepOthers, m.stopOthers = true, true
+		m.startWithOthersAsleep = true
+	case !m.startWithOthersStopped && len(e.occupants()) > 1: // It failed even with the other engines asleep.
+		m.startWithOthersAsleep, m.startWithOthersStopped = true, true
 	case e.kvMiB > m.memory().RequiredKVMiB(): // It failed even with the GPU to itself.
 		m.maxKVMiB = e.kvMiB / 2
 	default:
@@ -95,10 +95,10 @@ const changeTimeout = 3 * time.Minute
 
 // changeDeadline is when the worker should have reported on the engine's present change.
 func (e *engine) changeDeadline() work.Time {
-	if e.desired != Cold && (!e.ready || e.reloading) {
-		return e.changedAt.Add(cmp.Or(e.model.StartTimeout, DefaultStartTimeout) + changeTimeout)
+	if e.desired != Cold && (!e.startComplete || e.reloading) {
+		return e.stateChangedAt.Add(cmp.Or(e.model.StartTimeout, DefaultStartTimeout) + changeTimeout)
 	}
-	return e.changedAt.Add(changeTimeout)
+	return e.stateChangedAt.Add(changeTimeout)
 }
 
 // expireChanges handles state changes that a worker has not confirmed in time. The engine is marked as failed and told
@@ -107,11 +107,11 @@ func (s *Scheduler) expireChanges() {
 	for _, w := range s.workers {
 		for _, e := range slices.Backward(w.engines) {
 			switch {
-			case e.settled() || w.released || !s.dueOrSetTimer(e.changeDeadline()):
+			case e.inDesiredState() || w.released || !s.dueOrSetTimer(e.changeDeadline()):
 			case e.desired == Cold:
 				s.release(w)
 			default:
-				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.desired, s.now.Sub(e.changedAt))})
+				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.desired, s.now.Sub(e.stateChangedAt))})
 			}
 		}
 	}

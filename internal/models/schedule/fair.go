@@ -22,9 +22,9 @@ type fairQueue struct {
 // Virtual time is seconds of engine time divided by weight. For example, a request of 2 s advances nextStart by 2 for a
 // tenant of weight 1, and by 1 for a tenant of weight 2. The child with the earliest start goes next.
 type fairNode struct {
-	weight    float64
-	nextStart float64 // earliest start of its next request, in its parent's virtual time
-	lastStart uint64  // sequence number of its last request; breaks ties
+	weight       float64
+	nextStart    float64 // earliest start of its next request, in its parent's virtual time
+	lastSequence uint64  // sequence number of its last request; breaks ties
 
 	children    map[string]*fairNode
 	virtualTime float64 // the virtual time at which the last request of its children started
@@ -45,14 +45,14 @@ func (t *fairNode) child(name string, weight float64) *fairNode {
 func (t *fairNode) before(x, y *fairNode) bool {
 	return x != y && cmp.Or(
 		cmp.Compare(max(x.nextStart, t.virtualTime), max(y.nextStart, t.virtualTime)), // Idle time earns no credit.
-		cmp.Compare(x.lastStart, y.lastStart),
+		cmp.Compare(x.lastSequence, y.lastSequence),
 	) < 0
 }
 
 func (t *fairNode) start(child *fairNode, seconds float64, sequence uint64) {
 	t.virtualTime = max(child.nextStart, t.virtualTime)
 	child.nextStart = t.virtualTime + seconds/child.weight
-	child.lastStart = sequence
+	child.lastSequence = sequence
 }
 
 // fairEntry is a request's state in a fairQueue.

@@ -73,9 +73,9 @@ func (w *world) randomStep(rng *rand.Rand, request RequestID) {
 		w.step(WorkerPreempted{id, w.now.Add(time.Duration(rng.IntN(60)) * time.Second)})
 	case k < 66 && hasWorker:
 		if name, ok := oneOf(rng, w.workers[id].engines); ok {
-			w.report(EngineObserved{Worker: id, Model: name, State: Cold, Failure: "killed", OutOfMemory: rng.IntN(3) == 0})
+			w.report(EngineObserved{Worker: id, EngineName: name, State: Cold, Failure: "killed", OutOfMemory: rng.IntN(3) == 0})
 		}
-	case k < 67 && len(w.pending) > 0 && w.pending[0].Model != "": // A change hangs.
+	case k < 67 && len(w.pending) > 0 && w.pending[0].EngineName != "": // A change hangs.
 		w.pending = w.pending[1:]
 	case k < 68:
 		w.setModels(randomModels(rng))
@@ -123,7 +123,7 @@ func (w *world) randomWorker(rng *rand.Rand) {
 	w.lastID++
 	class := []string{"a", "a", "a", "b", "two", "four"}[rng.IntN(6)]
 	w.addWorker(WorkerUpdated{ID: w.lastID, Class: class, Devices: map[string]int{"two": 2, "four": 4}[class], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
-		GPUMiB: []int64{0, 42 << 10, 42 << 10, 78 << 10}[rng.IntN(4)], Fake: rng.IntN(4) == 0, Suspends: rng.IntN(4) > 0})
+		UsableGPUMiB: []int64{0, 42 << 10, 42 << 10, 78 << 10}[rng.IntN(4)], Fake: rng.IntN(4) == 0, CanSuspendStart: rng.IntN(4) > 0})
 }
 
 // progress lets some requests on awake engines produce tokens or end.
@@ -192,12 +192,12 @@ func TestMutations(t *testing.T) {
 	}{
 		{"awake engines are not booked", "out of GPU memory", engines(func(_ *world, e *engine) bool { e.gpuMiB = 0; return false })},
 		{"memory is booked twice", "worker", engines(func(_ *world, e *engine) bool { e.gpuMiB += e.worker.capacity() + 1; return true })},
-		{"an engine that cannot pause is paused", "cannot sleep", engines(func(_ *world, e *engine) bool { e.Pauses = true; return false })},
+		{"an engine that cannot pause is paused", "cannot sleep", engines(func(_ *world, e *engine) bool { e.CanSleepMidRequest = true; return false })},
 		{"host memory is overbooked", "host", engines(func(w *world, e *engine) bool {
 			if e.state != Asleep || !e.evictable() {
 				return false
 			}
-			e.hostMiB = e.worker.host.capacityMiB + 1
+			e.hostMiB = e.worker.hostMemory.capacityMiB + 1
 			w.err = w.s.check()
 			return true
 		})},

@@ -7,24 +7,24 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// host is the host memory ledger of the workers that share one limit.
+// hostMemoryLedger is the host memory ledger of the workers that share one limit.
 //
 // There are two levels of ledgers, both of this type. For example, two worker pods on one Kubernetes node each have a
 // host for the pod's memory limit, and both point to one machine ledger for the node's memory. An engine must fit in
 // both.
-type host struct {
+type hostMemoryLedger struct {
 	capacityMiB int64
 	workers     []*worker
-	machine     *host // the ledger of all workers on its machine; nil in that ledger itself
+	machine     *hostMemoryLedger // the ledger of all workers on its machine; nil in that ledger itself
 }
 
 // sharesMachine reports whether workers with other limits use the same machine. Pods' limits may add up to more than it has.
-func (h *host) sharesMachine() bool {
+func (h *hostMemoryLedger) sharesMachine() bool {
 	return h.machine != nil && h.machine.capacityMiB > 0 && len(h.machine.workers) > len(h.workers)
 }
 
 // engines yields the engines of all workers on the host.
-func (h *host) engines(yield func(*engine) bool) {
+func (h *hostMemoryLedger) engines(yield func(*engine) bool) {
 	for _, w := range h.workers {
 		for _, e := range w.engines {
 			if !yield(e) {
@@ -35,7 +35,7 @@ func (h *host) engines(yield func(*engine) bool) {
 }
 
 // freeMiB returns the host memory that is free now, and what will be free once stopping engines have exited.
-func (h *host) freeMiB() (freeNow, freeSoon int64) {
+func (h *hostMemoryLedger) freeMiB() (freeNow, freeSoon int64) {
 	freeNow, freeSoon = h.capacityMiB, h.capacityMiB
 	for e := range h.engines {
 		freeNow -= e.hostMiB
@@ -50,18 +50,18 @@ func (h *host) freeMiB() (freeNow, freeSoon int64) {
 	return freeNow, freeSoon
 }
 
-// spareMiB is the host memory that is left if every engine that can sleep does.
-func (h *host) spareMiB() int64 {
+// freeMiBIfAllAsleep is the host memory that is left if every engine that can sleep does.
+func (h *hostMemoryLedger) freeMiBIfAllAsleep() int64 {
 	spare := h.capacityMiB
 	for e := range h.engines {
-		if e.Sleeps || !e.ready && e.model.Memory.Sleeps {
+		if e.CanSleep || !e.startComplete && e.model.Memory.CanSleep {
 			spare -= e.sleepHostMiB()
 		} else {
 			spare -= e.hostMiB
 		}
 	}
 	if h.sharesMachine() {
-		return min(spare, h.machine.spareMiB())
+		return min(spare, h.machine.freeMiBIfAllAsleep())
 	}
 	return spare
 }
@@ -69,8 +69,8 @@ func (h *host) spareMiB() int64 {
 // keepPriority ranks engines for eviction by how often their model is requested. A second replica is worth
 // far less than any model's only one.
 func (e *engine) keepPriority(now work.Time) float64 {
-	priority := e.model.rate.recent(now) + 0.1
-	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.ready }) {
+	priority := e.model.arrivals.recent(now) + 0.1
+	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.startComplete }) {
 		priority /= 1e6
 	}
 	return priority
@@ -78,12 +78,12 @@ func (e *engine) keepPriority(now work.Time) float64 {
 
 // evictable reports whether an engine can be stopped without failing or delaying a request.
 func (e *engine) evictable() bool {
-	return e.settled() && !e.awaited() && !e.claimed
+	return e.inDesiredState() && !e.neededAwake() && !e.neededByWaitingModel
 }
 
 // evictions chooses the engines to stop so that mib more host memory is free, among the eligible
 // ones. It reports whether they suffice.
-func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) ([]*engine, bool) {
+func (h *hostMemoryLedger) evictions(mib int64, now work.Time, eligible func(*engine) bool) ([]*engine, bool) {
 	_, free := h.freeMiB()
 	// free is negative on an overcommitted host. Asking for 0 then evicts until the host is within its limit.
 	if mib <= max(free, 0) && (mib > 0 || free >= 0) {
@@ -114,34 +114,34 @@ func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) 
 type hostMemoryResult int
 
 const (
-	hostFree    hostMemoryResult = iota
-	hostFreeing                  // it will be free when some engines have stopped
-	hostFull
+	hostMemoryAvailable  hostMemoryResult = iota
+	hostMemoryBeingFreed                  // it will be free when some engines have stopped
+	hostMemoryFull
 )
 
 // obtainHostMemory stops eligible engines until mib of host memory is free.
-func (s *Scheduler) obtainHostMemory(h *host, mib int64, eligible func(*engine) bool) hostMemoryResult {
+func (s *Scheduler) obtainHostMemory(h *hostMemoryLedger, mib int64, eligible func(*engine) bool) hostMemoryResult {
 	if free, _ := h.freeMiB(); mib <= max(free, 0) {
-		return hostFree
+		return hostMemoryAvailable
 	}
 	victims, enough := h.evictions(mib, s.now, eligible)
 	if !enough {
-		return hostFull
+		return hostMemoryFull
 	}
 	for _, e := range victims {
 		s.stop(e)
 	}
-	return hostFreeing
+	return hostMemoryBeingFreed
 }
 
 // trimHosts stops sleeping engines on hosts that are overcommitted, because an engine turned out larger than estimated
 // or other programs took memory.
 func (s *Scheduler) trimHosts() {
 	for _, w := range s.workers {
-		if w.host.workers[0] != w { // Visit each host only once.
+		if w.hostMemory.workers[0] != w { // Visit each host only once.
 			continue
 		}
-		victims, _ := w.host.evictions(0, s.now, func(e *engine) bool { return e.state == Asleep })
+		victims, _ := w.hostMemory.evictions(0, s.now, func(e *engine) bool { return e.state == Asleep })
 		for _, e := range victims {
 			s.stop(e)
 		}

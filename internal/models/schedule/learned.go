@@ -21,14 +21,14 @@ func (s *Scheduler) Memory(name string) (memory cost.Model, failing bool) {
 func (m *model) restoreLearned() {
 	m.measuredMiB = cmp.Or(m.measuredMiB, m.Memory.MeasuredMiB)
 	m.Memory.KVBytesPerToken = cmp.Or(m.Memory.KVBytesPerToken, m.kvBytesPerToken)
-	m.kvTokens = cmp.Or(m.kvTokens, m.Memory.BusyTokens)
+	m.kvTokens = cmp.Or(m.kvTokens, m.Memory.KVDemandTokens)
 	m.minKVMiB = max(m.minKVMiB, m.Memory.MinKVMiB)
 	m.maxKVMiB = cmp.Or(m.maxKVMiB, m.Memory.MaxKVMiB)
 	for _, e := range m.engines {
 		base := m.memory().BaseMiB() // GPU memory without the KV cache
 		onlyKVSizeKnown := e.awakeMiB == 0 && e.kvMiB > 0
-		if e.ready && onlyKVSizeKnown && base > 0 && !e.retired {
-			e.awakeMiB = min(base+e.kvMiB, e.worker.GPUMiB)
+		if e.startComplete && onlyKVSizeKnown && base > 0 && !e.retired {
+			e.awakeMiB = min(base+e.kvMiB, e.worker.UsableGPUMiB)
 			e.gpuMiB = min(e.gpuMiB, e.awakeMiB)
 		}
 	}

@@ -11,21 +11,21 @@ import (
 // Ledger is a snapshot of one worker's memory accounting. GPU figures are per device. BookedMiB is the memory allocated
 // on the fullest device.
 type Ledger struct {
-	Worker                         WorkerID
-	CapacityMiB, BookedMiB         int64 // both 0 if the worker's memory is unknown
-	HostCapacityMiB, HostBookedMiB int64
-	DeviceBookedMiB                []int64
-	Engines                        []Entry
+	Worker                           WorkerID
+	CapacityMiB, ReservedMiB         int64 // both 0 if the worker's memory is unknown
+	HostCapacityMiB, HostReservedMiB int64
+	DeviceReservedMiB                []int64
+	Engines                          []Entry
 }
 
 // Entry is one engine in a Ledger.
 type Entry struct {
-	Model           string
-	Name            string // see ModelOf
-	Device, Devices int    // see SetEngineState
-	OffloadMiB      int64
-	State, Want     State // the reported and the desired state
-	GPUMiB, HostMiB int64
+	Model                    string
+	Name                     string // see ModelOf
+	FirstDevice, DeviceCount int    // see SetEngineState
+	OffloadMiB               int64
+	State, Desired           State // the reported and the desired state
+	GPUMiB, HostMiB          int64
 
 	// Measured values, or estimates where nothing has been measured yet.
 	Abilities
@@ -44,46 +44,46 @@ func (s *Scheduler) Ledgers() []Ledger {
 	defer func(next work.Time) { s.nextTick = next }(s.nextTick) // Undo the ticks that planFor requests.
 	var all []Ledger
 	for _, w := range s.workers {
-		l := Ledger{Worker: w.ID, CapacityMiB: w.GPUMiB, HostCapacityMiB: w.host.capacityMiB}
-		for e := range w.host.engines {
-			l.HostBookedMiB += e.hostMiB
+		l := Ledger{Worker: w.ID, CapacityMiB: w.UsableGPUMiB, HostCapacityMiB: w.hostMemory.capacityMiB}
+		for e := range w.hostMemory.engines {
+			l.HostReservedMiB += e.hostMiB
 		}
-		l.DeviceBookedMiB = make([]int64, len(w.devices))
+		l.DeviceReservedMiB = make([]int64, len(w.devices))
 		for _, e := range w.engines {
 			x := Entry{
-				Model:      e.model.Name,
-				Name:       e.name,
-				Device:     e.first,
-				Devices:    e.width,
-				OffloadMiB: e.offloadMiB,
-				State:      e.state,
-				Want:       e.desired,
-				HostMiB:    e.hostMiB,
-				Abilities:  e.Abilities,
-				Times:      e.model.timesOn(w),
-				AwakeMiB:   e.awakeMiB,
-				AsleepMiB:  e.asleepMiB,
-				KVTokens:   e.model.Memory.Tokens(e.kvMiB),
+				Model:       e.model.Name,
+				Name:        e.name,
+				FirstDevice: e.firstDevice,
+				DeviceCount: e.gpuCount,
+				OffloadMiB:  e.offloadMiB,
+				State:       e.state,
+				Desired:     e.desired,
+				HostMiB:     e.hostMiB,
+				Abilities:   e.Abilities,
+				Times:       e.model.timesOn(w),
+				AwakeMiB:    e.awakeMiB,
+				AsleepMiB:   e.asleepMiB,
+				KVTokens:    e.model.Memory.Tokens(e.kvMiB),
 			}
-			if w.GPUMiB > 0 {
+			if w.UsableGPUMiB > 0 {
 				x.GPUMiB = e.gpuMiB
 			}
 			if e.desired == Asleep {
 				// Plan a wake for an imaginary request, without executing it. false says that the engine is not a new
 				// one.
-				if p := s.planFor(demand{model: e.model, due: s.now.Add(e.model.TTFT)}, e, false); p != nil {
+				if p := s.planFor(waitingModel{model: e.model, due: s.now.Add(e.model.TTFT)}, e, false); p != nil {
 					x.Switch = p.readyAt().Sub(s.now)
 					for _, v := range p.victims {
 						x.Displaces = append(x.Displaces, v.model.Name)
 					}
 				}
 			}
-			for i := range e.width {
-				l.DeviceBookedMiB[e.first+i] += x.GPUMiB
+			for i := range e.gpuCount {
+				l.DeviceReservedMiB[e.firstDevice+i] += x.GPUMiB
 			}
 			l.Engines = append(l.Engines, x)
 		}
-		l.BookedMiB = slices.Max(l.DeviceBookedMiB)
+		l.ReservedMiB = slices.Max(l.DeviceReservedMiB)
 		all = append(all, l)
 	}
 	return all

@@ -15,7 +15,7 @@ func (s *Scheduler) unload(m *model) {
 	s.refuseLoads(m, work.Reasonf(work.CodeConflict, "model %s was unloaded before it was ready", m.Name))
 	for _, e := range m.engines {
 		e.retired = true
-		e.worker.vacated = true // See releaseVacated.
+		e.worker.releaseIfEmpty = true // See releaseEmptiedWorkers.
 	}
 }
 
@@ -23,8 +23,8 @@ func (s *Scheduler) unload(m *model) {
 // some.
 func (s *Scheduler) sleepIdle(m *model) {
 	for _, e := range m.engines {
-		free, _ := e.worker.host.freeMiB()
-		if e.Sleeps && e.state == Awake && e.settled() && e.idle() && e.sleepHostMiB()-e.hostMiB <= free {
+		free, _ := e.worker.hostMemory.freeMiB()
+		if e.CanSleep && e.state == Awake && e.inDesiredState() && e.idle() && e.sleepHostMiB()-e.hostMiB <= free {
 			s.sleep(e)
 		}
 	}
@@ -38,7 +38,7 @@ func (s *Scheduler) Retiring(name string) bool {
 
 func (s *Scheduler) refuseLoads(m *model, reason work.Reason) {
 	for _, r := range slices.Clone(m.queue) {
-		if r.Load {
+		if r.IsLoadCommand {
 			s.refuse(r, reason, 0)
 		}
 	}
@@ -57,20 +57,20 @@ func (s *Scheduler) expireIdle() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			m := e.model
-			if m.TTL > 0 && m.requests == 0 && !m.Pinned && e.ready && !e.retired && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
+			if m.TTL > 0 && m.outstandingRequests == 0 && !m.Pinned && e.startComplete && !e.retired && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
 				s.unload(m)
 			}
 		}
 	}
 }
 
-// releaseVacated releases workers whose last engine was unloaded, without waiting for Config.WorkerIdleTimeout.
-func (s *Scheduler) releaseVacated() {
+// releaseEmptiedWorkers releases workers whose last engine was unloaded, without waiting for Config.WorkerIdleTimeout.
+func (s *Scheduler) releaseEmptiedWorkers() {
 	for _, w := range s.workers {
-		if !w.vacated || slices.ContainsFunc(w.engines, func(e *engine) bool { return e.retired }) {
+		if !w.releaseIfEmpty || slices.ContainsFunc(w.engines, func(e *engine) bool { return e.retired }) {
 			continue
 		}
-		w.vacated = false
+		w.releaseIfEmpty = false
 		if len(w.engines) == 0 && !s.hasQueue(w.class) {
 			s.retireWorker(w)
 		}
@@ -89,7 +89,7 @@ func (s *Scheduler) hasQueue(c *class) bool {
 func (s *Scheduler) retireWorker(w *worker) {
 	w.draining = true
 	for _, c := range s.classes {
-		if c.uses(w) {
+		if c.ownsOrBorrows(w) {
 			c.resetLoad(s.now)
 		}
 	}

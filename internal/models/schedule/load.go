@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// rate counts requests with exponential decay.
-type rate struct {
+// decayedCount counts requests with exponential decay.
+type decayedCount struct {
 	count float64
 	last  work.Time
 }
@@ -17,90 +17,90 @@ type rate struct {
 const halfLife = 10 * time.Minute
 
 // recent is the decayed number of requests.
-func (r rate) recent(now work.Time) float64 {
+func (r decayedCount) recent(now work.Time) float64 {
 	return r.count * math.Exp2(-float64(now-r.last)/float64(halfLife))
 }
 
-func (r *rate) add(now work.Time) { r.count, r.last = r.recent(now)+1, now }
+func (r *decayedCount) add(now work.Time) { r.count, r.last = r.recent(now)+1, now }
 
 // load holds a model's traffic statistics.
 type load struct {
-	rate       rate
-	total      int       // requests ever
-	firstUsed  work.Time // start of its current period of use
-	sinceFirst int       // requests since then
-	usedUntil  work.Time // it counts as in use until then
+	arrivals              decayedCount
+	totalRequests         int       // requests ever
+	firstUsed             work.Time // start of its current period of use
+	requestsSinceFirstUse int       // requests since then
+	usedUntil             work.Time // it counts as in use until then
 
-	// served counts finished requests. The other fields are moving averages per request: seconds on an awake engine,
+	// finishedRequests counts finished requests. The other fields are moving averages per request: seconds on an awake engine,
 	// the same if the engine had not shared its GPUs, and KV tokens times seconds.
-	served                             int
-	seconds, soloSeconds, tokenSeconds float64
+	finishedRequests                                      int
+	meanRequestSeconds, meanSoloSeconds, meanTokenSeconds float64
 
 	// Set by estimateLoads, for each replica.
-	perSecond     float64
-	inFlight      float64 // mean concurrent requests if it did not share its GPUs
-	dutyCycle     float64 // share of the time for which it must be awake
-	historyTokens int     // KV tokens of cached conversations that are likely to continue
+	requestsPerSecond float64
+	meanInFlight      float64 // mean concurrent requests if it did not share its GPUs
+	dutyCycle         float64 // share of the time for which it must be awake
+	historyTokens     int     // KV tokens of cached conversations that are likely to continue
 }
 
 // inUse reports whether the model has requests, had some recently, or is pinned.
 func (m *model) inUse(now work.Time) bool {
-	return m.requests > 0 || m.Pinned || now < m.usedUntil && !m.unloaded
+	return m.outstandingRequests > 0 || m.Pinned || now < m.usedUntil && !m.unloaded
 }
 
 // recordArrival counts a request.
 func (m *model) recordArrival(now work.Time) {
-	if !m.inUse(now) || m.total == 0 {
-		m.firstUsed, m.sinceFirst = now, 0
+	if !m.inUse(now) || m.totalRequests == 0 {
+		m.firstUsed, m.requestsSinceFirstUse = now, 0
 		m.class.boundsValid = false
 	}
-	m.rate.add(now)
-	m.total++
-	m.sinceFirst++
+	m.arrivals.add(now)
+	m.totalRequests++
+	m.requestsSinceFirstUse++
 }
 
 // recordEnd counts a request that an engine has finished with.
 func (r *request) recordEnd(now work.Time) {
 	const window = 200
 	m, e := r.model, r.engine
-	m.served++
-	weight := 1 / float64(min(m.served, window))
-	seconds := e.clock.awake - r.clock.awake // r.clock is the engine's clock at dispatch.
-	m.seconds += weight * (seconds - m.seconds)
-	m.soloSeconds += weight * (e.clock.alone - r.clock.alone - m.soloSeconds)
-	m.tokenSeconds += weight * (seconds*float64(m.Memory.CacheTokens(r.PromptTokens+r.tokens/2)) - m.tokenSeconds)
+	m.finishedRequests++
+	weight := 1 / float64(min(m.finishedRequests, window))
+	seconds := e.busySeconds.wall - r.engineClockAtDispatch.wall // r.clock is the engine's clock at dispatch.
+	m.meanRequestSeconds += weight * (seconds - m.meanRequestSeconds)
+	m.meanSoloSeconds += weight * (e.busySeconds.solo - r.engineClockAtDispatch.solo - m.meanSoloSeconds)
+	m.meanTokenSeconds += weight * (seconds*float64(m.Memory.CacheTokens(r.PromptTokens+r.outputTokens/2)) - m.meanTokenSeconds)
 	// An SLO miss does not count if a cold start on the same GPUs explains it: one that requests still wait for, or one
 	// that ended less than two TTFT limits before this request arrived.
 	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool {
-		return !x.ready && x.awaited() || x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
+		return !x.startComplete && x.neededAwake() || x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
 	})
 	// Count the request against the size of the KV cache if the cache was full, the engine was past its warm-up, and
 	// the request suffered for a reason other than a sleep or wake.
-	missedWhileAwake := missed && e.changedAt < r.arrived
-	queuedLong := r.dispatchedAt > max(r.arrived, e.changedAt).Add(m.TTFT/2)
-	if r.overflows && r.arrived > e.readyAt.Add(m.TTFT) && (missedWhileAwake || queuedLong) {
-		e.overflows.add(now)
+	missedWhileAwake := missed && e.stateChangedAt < r.arrived
+	queuedLong := r.dispatchedAt > max(r.arrived, e.stateChangedAt).Add(m.TTFT/2)
+	if r.exceedsKVCache && r.arrived > e.readyAt.Add(m.TTFT) && (missedWhileAwake || queuedLong) {
+		e.kvCacheWaits.add(now)
 	}
-	if r.stalled && e.changedAt < r.dispatchedAt {
+	if r.stalled && e.stateChangedAt < r.dispatchedAt {
 		e.stalls.add(now)
 	}
 	for _, d := range e.devices() {
 		d.requests.add(now)
 		if missed {
-			d.late.add(now)
+			d.sloMisses.add(now)
 		}
 	}
 }
 
-// clock counts an engine's busy seconds. awake is wall time, and alone is that time divided by the number of engines
+// busySeconds counts an engine's busy seconds. awake is wall time, and alone is that time divided by the number of engines
 // computing on the same GPU.
-type clock struct{ awake, alone float64 }
+type busySeconds struct{ wall, solo float64 }
 
 func (e *engine) isComputing() bool { return e.state == Awake && e.desired == Awake && !e.idle() }
 
-// advanceClocks brings the clocks of a worker's engines up to now. Call it before any of them starts or stops
+// advanceBusySeconds brings the clocks of a worker's engines up to now. Call it before any of them starts or stops
 // computing.
-func (w *worker) advanceClocks(now work.Time) {
+func (w *worker) advanceBusySeconds(now work.Time) {
 	seconds := now.Sub(w.clocksAdvancedAt).Seconds()
 	w.clocksAdvancedAt = now
 	for _, e := range w.engines {
@@ -109,7 +109,7 @@ func (w *worker) advanceClocks(now work.Time) {
 			for _, d := range e.devices() {
 				sharing = max(sharing, count(d.engines, (*engine).isComputing))
 			}
-			e.clock = clock{e.clock.awake + seconds, e.clock.alone + seconds/float64(sharing)}
+			e.busySeconds = busySeconds{e.busySeconds.wall + seconds, e.busySeconds.solo + seconds/float64(sharing)}
 		}
 	}
 }
@@ -122,47 +122,47 @@ func (s *Scheduler) estimateLoads() {
 	const maxNoise = 0.9  // A model's own rate always counts a little.
 	for _, c := range s.classes {
 		c.models = slices.DeleteFunc(slices.Clone(s.sortedModels), func(m *model) bool { return m.class != c })
-		var mean, meanSquare, meanRate, meanSoloSeconds, modelsServed float64
+		var mean, meanSquare, meanRate, classSoloSeconds, modelsServed float64
 		n := float64(len(c.models))
 		for _, m := range c.models {
-			recent := m.rate.recent(s.now)
+			recent := m.arrivals.recent(s.now)
 			// At a steady rate, the decayed count approaches rate * halfLife / ln 2. windowCovered is the share of that
 			// which it can have reached since the model's first use. Note that -Expm1(-x) is 1 - exp(-x).
 			windowCovered := -math.Expm1(-math.Ln2 * float64(s.now.Sub(m.firstUsed)+time.Minute) / float64(halfLife))
-			m.perSecond = recent * math.Ln2 / halfLife.Seconds() / windowCovered
-			if longTermRate := float64(m.sinceFirst) / (s.now.Sub(m.firstUsed) + time.Minute).Seconds(); recent > 0 {
+			m.requestsPerSecond = recent * math.Ln2 / halfLife.Seconds() / windowCovered
+			if longTermRate := float64(m.requestsSinceFirstUse) / (s.now.Sub(m.firstUsed) + time.Minute).Seconds(); recent > 0 {
 				// The mean since its first use is more precise, as long as the recent rate differs from it only by chance.
-				zSquared := (longTermRate/m.perSecond - 1) * (longTermRate/m.perSecond - 1) * recent
-				m.perSecond += (longTermRate - m.perSecond) / (1 + zSquared/10)
+				zSquared := (longTermRate/m.requestsPerSecond - 1) * (longTermRate/m.requestsPerSecond - 1) * recent
+				m.requestsPerSecond += (longTermRate - m.requestsPerSecond) / (1 + zSquared/10)
 			}
 			mean += recent / n
 			meanSquare += recent * recent / n
-			meanRate += m.perSecond / n
-			meanSoloSeconds += m.soloSeconds
-			modelsServed += float64(min(m.served, 1))
+			meanRate += m.requestsPerSecond / n
+			classSoloSeconds += m.meanSoloSeconds
+			modelsServed += float64(min(m.finishedRequests, 1))
 		}
-		meanSoloSeconds = (meanSoloSeconds + typicalRequestTime.Seconds()) / (modelsServed + 1)
+		classSoloSeconds = (classSoloSeconds + typicalRequestTime.Seconds()) / (modelsServed + 1)
 		noise := 0.0 // the share of the variance between the models' counts that chance explains
 		if n >= 4 {  // A decayed Poisson count has 0.5 to 1 times its mean as variance.
 			noise = min(0.7*mean/max(meanSquare-mean*mean, 1e-9), maxNoise)
 		}
 		c.rateSkew = 1 - noise/maxNoise
-		c.inFlight = 0
-		c.coldDuty = 0
+		c.meanInFlight = 0
+		c.coldModelsDutyCycle = 0
 		c.boundsValid = false
 		for _, m := range c.models {
-			replicas := max(count(m.engines, (*engine).resident), 1)
-			m.perSecond = (m.perSecond + noise*(meanRate-m.perSecond)) / float64(replicas)
+			replicas := max(count(m.engines, (*engine).staysOnGPUs), 1)
+			m.requestsPerSecond = (m.requestsPerSecond + noise*(meanRate-m.requestsPerSecond)) / float64(replicas)
 			// Apply Little's law. The class's mean request time weighs as much as ten of the model's own requests.
-			requestSeconds := m.soloSeconds + (meanSoloSeconds-m.soloSeconds)*10/float64(10+m.served)
-			m.inFlight = m.perSecond * requestSeconds
+			requestSeconds := m.meanSoloSeconds + (classSoloSeconds-m.meanSoloSeconds)*10/float64(10+m.finishedRequests)
+			m.meanInFlight = m.requestsPerSecond * requestSeconds
 			// With Poisson arrivals, an engine has requests for 1 - exp(-inFlight) of the time. Here each request
 			// counts as 1.5 times its length plus half a second.
-			m.dutyCycle = baseDuty - math.Expm1(-1.5*m.inFlight-m.perSecond/2)
-			m.historyTokens = m.countHistoryTokens(s.now) / replicas
-			c.inFlight += m.inFlight * float64(replicas)
-			if len(m.engines) == 0 && (m.inUse(s.now) || m.total == 0) {
-				c.coldDuty += m.dutyCycle
+			m.dutyCycle = baseDuty - math.Expm1(-1.5*m.meanInFlight-m.requestsPerSecond/2)
+			m.historyTokens = m.refreshHistoryTokens(s.now) / replicas
+			c.meanInFlight += m.meanInFlight * float64(replicas)
+			if len(m.engines) == 0 && (m.inUse(s.now) || m.totalRequests == 0) {
+				c.coldModelsDutyCycle += m.dutyCycle
 			}
 			m.estimateCache(s.now)
 		}
@@ -173,9 +173,9 @@ func (s *Scheduler) estimateLoads() {
 // with its mean from Little's law. Five standard deviations are added, since request lengths vary too. The result rises
 // at once, and halves in 40 minutes of lighter use.
 func (m *model) estimateCache(now work.Time) {
-	if m.served >= 10 && m.seconds > 0 && m.inUse(now) {
-		n := m.perSecond * m.seconds
-		running := int((n + 5*math.Sqrt(n)) * m.tokenSeconds / m.seconds)
+	if m.finishedRequests >= 10 && m.meanRequestSeconds > 0 && m.inUse(now) {
+		n := m.requestsPerSecond * m.meanRequestSeconds
+		running := int((n + 5*math.Sqrt(n)) * m.meanTokenSeconds / m.meanRequestSeconds)
 		// This runs about every 10 s, so 0.3 % per call gives that half-life. Cached conversations get a 25 % margin.
 		m.kvTokens = max(m.kvTokens*997/1000, m.calibrateKV(max(running, m.historyTokens*5/4)))
 	}

@@ -6,42 +6,42 @@ import (
 
 // device is one GPU of a worker, with its memory ledger.
 type device struct {
-	engines        []*engine
-	requests, late rate      // requests that finished here, and those that missed an SLO
-	scratch        []*engine // see neighbours
+	engines             []*engine
+	requests, sloMisses decayedCount // requests that finished here, and those that missed an SLO
+	scratch             []*engine    // see neighbours
 
 	// GPU memory left in this cycle's plan: right now, and once the state changes under way are complete. The memory
 	// for models that wait for this GPU is subtracted, which reserves it for them.
 	freeNow, freeSoon int64
 	contended         bool // a model is waiting for this GPU
-	pausing           bool // a waiting model plans to pause a busy engine here
+	pausePlanned      bool // a waiting model plans to pause a busy engine here
 }
 
 // slot is the range of a worker's GPUs on which an engine runs: width GPUs from index first. The engine holds the same
 // memory on each.
 type slot struct {
-	worker       *worker
-	first, width int
+	worker                *worker
+	firstDevice, gpuCount int
 }
 
 // slots divides the worker into slots for a class's engines.
 func (w *worker) slots(c *class) (all []slot) {
-	width := min(c.width(), len(w.devices))
+	width := min(c.gpuCount(), len(w.devices))
 	for first := 0; first+width <= len(w.devices); first += width {
 		all = append(all, slot{w, first, width})
 	}
 	return all
 }
 
-func (sl slot) devices() []*device { return sl.worker.devices[sl.first:][:sl.width] }
+func (sl slot) devices() []*device { return sl.worker.devices[sl.firstDevice:][:sl.gpuCount] }
 
 func (sl slot) overlaps(other slot) bool {
-	return sl.worker == other.worker && sl.first < other.first+other.width && other.first < sl.first+sl.width
+	return sl.worker == other.worker && sl.firstDevice < other.firstDevice+other.gpuCount && other.firstDevice < sl.firstDevice+sl.gpuCount
 }
 
 // occupants returns the engines on any of the slot's GPUs.
 func (sl slot) occupants() []*engine {
-	if sl.width == 1 {
+	if sl.gpuCount == 1 {
 		return sl.devices()[0].engines
 	}
 	return slices.DeleteFunc(slices.Clone(sl.worker.engines), func(e *engine) bool { return !e.overlaps(sl) })
@@ -64,20 +64,20 @@ func (sl slot) contended() bool {
 // wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep.
 func (sl slot) transferring(to State) bool {
 	return !sl.worker.Fake &&
-		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.ready && e.desired == to && e.state != to })
+		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.startComplete && e.desired == to && e.state != to })
 }
 
 // capacity is the memory of each of the worker's GPUs. If that is unknown, it is a single unit, which only an awake
 // engine takes.
-func (w *worker) capacity() int64 { return max(w.GPUMiB, 1) }
+func (w *worker) capacity() int64 { return max(w.UsableGPUMiB, 1) }
 
 // resetPlan starts a cycle's plan from the ledgers.
 func (w *worker) resetPlan() {
 	for _, d := range w.devices {
 		d.freeNow, d.freeSoon = w.capacity(), w.capacity()
-		d.contended, d.pausing = false, false
+		d.contended, d.pausePlanned = false, false
 		for _, e := range d.engines {
-			e.claimed, e.draining = false, false
+			e.neededByWaitingModel, e.draining = false, false
 			d.freeNow -= e.gpuMiB
 			d.freeSoon -= e.targetMiB()
 		}
@@ -97,8 +97,8 @@ func (e *engine) targetMiB() int64 {
 
 // afterSleepMiB is the GPU memory that the engine is expected to keep if it is told to sleep.
 func (e *engine) afterSleepMiB() int64 {
-	if !e.ready {
-		return e.loadedMiB
+	if !e.startComplete {
+		return e.suspendedStartMiB
 	}
 	return min(e.asleepMiB, e.gpuMiB)
 }
@@ -125,7 +125,7 @@ func (e *engine) awakeFootprint() int64 {
 		return min(e.awakeMiB, e.worker.capacity())
 	}
 	left := e.availableMiB(func(x *engine) int64 {
-		if (x.Sleeps || !x.ready) && !e.model.stopOthers {
+		if (x.CanSleep || !x.startComplete) && !e.model.startWithOthersStopped {
 			return x.afterSleepMiB()
 		}
 		return 0

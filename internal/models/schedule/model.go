@@ -13,10 +13,10 @@ import (
 type model struct {
 	Model
 	learned
-	class    *class
-	queue    []*request // not dispatched yet, in order of arrival
-	requests int        // queued and in flight
-	engines  []*engine
+	class               *class
+	queue               []*request // not dispatched yet, in order of arrival
+	outstandingRequests int        // queued and in flight
+	engines             []*engine
 	load
 	conversations map[uint64]*conversation // by RequestArrived.Affinity
 	shedsUntil    work.Time                // it counts as overloaded until then; see shedLoad
@@ -24,8 +24,8 @@ type model struct {
 	lastUsed      work.Time // when a request last ended, or an engine completed its start
 	unloaded      bool      // by an operator or by its TTL, and not requested since
 
-	reservedSlot slot  // engines there were displaced for this model, so it is served first
-	prefetchedOn *host // where its files were read ahead for its next start; nil if nowhere
+	reservedSlot slot              // engines there were displaced for this model, so it is served first
+	prefetchedOn *hostMemoryLedger // where its files were read ahead for its next start; nil if nowhere
 }
 
 // learned is what has been measured from a model's engines. It is reset when the model's LaunchFingerprint or class
@@ -94,7 +94,7 @@ func (s *Scheduler) setModels(all []Model) {
 		s.updateActive(s.models[x.Name])
 	}
 	slices.SortFunc(s.sortedModels, func(a, b *model) int { return cmp.Compare(a.Name, b.Name) })
-	s.planned = nil // The planned starts were sized for the old definitions.
+	s.plannedStarts = nil // The planned starts were sized for the old definitions.
 	s.estimateLoads()
 }
 
@@ -113,7 +113,7 @@ func (s *Scheduler) removeModel(m *model) {
 // updateActive keeps a model in s.active exactly while it has requests or is pinned.
 func (s *Scheduler) updateActive(m *model) {
 	isActive := slices.Contains(s.active, m)
-	shouldBeActive := m.requests > 0 || m.Pinned
+	shouldBeActive := m.outstandingRequests > 0 || m.Pinned
 	switch {
 	case shouldBeActive && !isActive:
 		s.active = append(s.active, m)
@@ -129,7 +129,7 @@ func (m *model) memory() cost.Model {
 	x.MeasuredMiB = m.measuredMiB
 	x.MinKVMiB = m.minKVMiB
 	x.MaxKVMiB = m.maxKVMiB
-	x.BusyTokens = m.kvTokens
+	x.KVDemandTokens = m.kvTokens
 	return x
 }
 
@@ -139,12 +139,12 @@ const fakeSwitchTime = 20 * time.Millisecond
 // timesOn returns the expected start, sleep, wake and reload times of the model on a worker.
 func (m *model) timesOn(w *worker) cost.Times {
 	guess := m.Times
-	if w.Fake && !m.Memory.Sleeps {
+	if w.Fake && !m.Memory.CanSleep {
 		guess.FirstSleep = fakeSwitchTime
 		guess.Sleep = fakeSwitchTime
 		guess.Wake = fakeSwitchTime
 	}
-	start := cmp.Or(m.times.Start, m.class.startTime, guess.Start, cost.ColdStart)
+	start := cmp.Or(m.times.Start, m.class.meanStartDuration, guess.Start, cost.ColdStart)
 	return cost.Times{
 		Start:      start,
 		FirstSleep: cmp.Or(m.times.FirstSleep, guess.FirstSleep, guess.Sleep),

@@ -24,44 +24,44 @@ const (
 	tolerableInterference = 0.5 // Below this score an engine need not move.
 )
 
-// resident reports whether the engine is to stay on its GPUs.
-func (e *engine) resident() bool {
+// staysOnGPUs reports whether the engine is to stay on its GPUs.
+func (e *engine) staysOnGPUs() bool {
 	return e.usable() && (e.successor == nil || e.successor.desired == Cold)
 }
 
-// established reports whether the engine has completed its start and is to stay on its GPUs.
-func (e *engine) established() bool { return e.ready && e.resident() }
+// readyAndResident reports whether the engine has completed its start and is to stay on its GPUs.
+func (e *engine) readyAndResident() bool { return e.startComplete && e.staysOnGPUs() }
 
 // neighbours returns the other models' engines that stay on one of an engine's GPUs. The list is valid until the next call.
 func (e *engine) neighbours(d *device) []*engine {
 	d.scratch = d.scratch[:0]
 	for _, x := range d.engines {
-		if x.model != e.model && x.resident() {
+		if x.model != e.model && x.staysOnGPUs() {
 			d.scratch = append(d.scratch, x)
 		}
 	}
 	return d.scratch
 }
 
-// sensitivity is how much a replica suffers from sharing a GPU. It is the duty cycle, plus a term that keeps growing
+// contentionSensitivity is how much a replica suffers from sharing a GPU. It is the duty cycle, plus a term that keeps growing
 // with concurrency once the replica is always busy, since a pause or a busy neighbour stalls all its streams.
-func (m *model) sensitivity() float64 {
-	return m.dutyCycle + 3*max(m.inFlight-alwaysBusyInFlight, 0)
+func (m *model) contentionSensitivity() float64 {
+	return m.dutyCycle + 3*max(m.meanInFlight-alwaysBusyInFlight, 0)
 }
 
 // pressure measures a worker's load, as the total sensitivity of its resident engines.
 func (w *worker) pressure() (sum float64) {
 	for _, e := range w.engines {
-		if e.resident() {
-			sum += e.model.sensitivity()
+		if e.staysOnGPUs() {
+			sum += e.model.contentionSensitivity()
 		}
 	}
 	return sum
 }
 
-// room returns the memory that a GPU has free with an engine and its neighbours asleep, and how much of it they need to
+// wakeHeadroom returns the memory that a GPU has free with an engine and its neighbours asleep, and how much of it they need to
 // be awake together. mustStop reports that one of them cannot wake at all unless another is stopped.
-func (e *engine) room(neighbours []*engine) (room, needed int64, mustStop bool) {
+func (e *engine) wakeHeadroom(neighbours []*engine) (room, needed int64, mustStop bool) {
 	var largest int64
 	room = e.worker.capacity()
 	for _, x := range append(neighbours, e) {
@@ -79,13 +79,13 @@ func (e *engine) room(neighbours []*engine) (room, needed int64, mustStop bool) 
 func (e *engine) interference() (sum float64) {
 	m := e.model
 	_, size := e.footprints()
-	hostFull := e.changedAt == 0 && // The engine is only planned,
-		m.Memory.Sleeps && e.worker.host.spareMiB() < m.Memory.WeightsMiB && // has no host memory to sleep in,
+	hostFull := e.stateChangedAt == 0 && // The engine is only planned,
+		m.Memory.CanSleep && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB && // has no host memory to sleep in,
 		// and would be the model's first on this host.
-		!slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.host == e.worker.host })
+		!slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.hostMemory == e.worker.hostMemory })
 	for _, d := range e.devices() {
 		others := e.neighbours(d)
-		headroom, needed, mustStop := e.room(others)
+		headroom, needed, mustStop := e.wakeHeadroom(others)
 		for _, x := range others {
 			_, otherSize := x.footprints()
 			// pairShare is the share of the headroom that the two need to be awake together.
@@ -99,24 +99,24 @@ func (e *engine) interference() (sum float64) {
 			} else if mustStop || hostFull {
 				conflict = coldWeight
 			}
-			if x.width != e.width {
+			if x.gpuCount != e.gpuCount {
 				conflict *= widthWeight
 			}
-			mutualExposure := m.sensitivity()*x.model.dutyCycle + x.model.sensitivity()*m.dutyCycle
-			sum += (computeWeight + conflict) * mutualExposure / float64(min(e.width, x.width))
+			mutualExposure := m.contentionSensitivity()*x.model.dutyCycle + x.model.contentionSensitivity()*m.dutyCycle
+			sum += (computeWeight + conflict) * mutualExposure / float64(min(e.gpuCount, x.gpuCount))
 		}
 	}
 	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) {
 		// Penalise borrowing: the worker's own cold models will need it.
-		sum += 2 * m.dutyCycle * c.coldDuty * memoryWeight * widthWeight / float64(len(c.workers))
+		sum += 2 * m.dutyCycle * c.coldModelsDutyCycle * memoryWeight * widthWeight / float64(len(c.workers))
 	}
 	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.
-	return sum / (m.dutyCycle + m.sensitivity())
+	return sum / (m.dutyCycle + m.contentionSensitivity())
 }
 
 // missesSLO reports whether more than the given share of recent requests on one of the slot's GPUs missed an SLO.
 func (sl slot) missesSLO(now work.Time, share float64) bool {
-	return slices.ContainsFunc(sl.devices(), func(d *device) bool { return d.late.recent(now) > 1+share*d.requests.recent(now) })
+	return slices.ContainsFunc(sl.devices(), func(d *device) bool { return d.sloMisses.recent(now) > 1+share*d.requests.recent(now) })
 }
 
 // overcrowded reports whether an engine and its neighbours would be served better on separate GPUs.
@@ -126,28 +126,28 @@ func (e *engine) overcrowded(now work.Time) bool {
 		if !slices.ContainsFunc(others, func(x *engine) bool { return x.model.inUse(now) }) {
 			return false
 		}
-		_, _, mustStop := e.room(others)
+		_, _, mustStop := e.wakeHeadroom(others)
 		return e.missesSLO(now, maxMissRate) || mustStop ||
-			slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.inFlight > alwaysBusyInFlight })
+			slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.meanInFlight > alwaysBusyInFlight })
 	})
 }
 
-// hasRoom reports whether a further replica would take little from other models.
-func (e *engine) hasRoom(now work.Time) bool {
+// interferesLittle reports whether a further replica would take little from other models.
+func (e *engine) interferesLittle(now work.Time) bool {
 	return e.interference() < tolerableInterference && !e.overcrowded(now)
 }
 
-// coldStarts returns the candidate new engines for a waiting model. Moving an engine later is expensive, so for a
+// coldStartCandidates returns the candidate new engines for a waiting model. Moving an engine later is expensive, so for a
 // limited time it leaves out GPUs with high interference, and waits for better ones or for a worker that the pool is
 // about to grant.
-func (s *Scheduler) coldStarts(d demand) (all []*engine) {
+func (s *Scheduler) coldStartCandidates(d waitingModel) (all []*engine) {
 	m, minInterference := d.model, math.Inf(1)
 	for _, w := range s.workers {
 		for _, gpus := range w.slots(m.class) {
 			if !s.accepts(w, m) || m.runsOn(gpus, nil) {
 				continue
 			}
-			if e := defaultEngine(gpus, m); !e.blockedByPinned() && (!d.extraReplica || e.hasRoom(s.now)) {
+			if e := defaultEngine(gpus, m); !e.blockedByPinned() && (!d.extraReplica || e.interferesLittle(s.now)) {
 				all = append(all, e)
 				minInterference = min(minInterference, e.interference())
 			}
@@ -159,7 +159,7 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 	start := m.timesOn(all[0].worker).Start
 	// If every slot is crowded and the pool may still grant a worker, wait up to 5 s for it. d.due less the TTFT limit
 	// is about when the first request arrived.
-	if minInterference > tolerableInterference && m.class.blockedSince == 0 &&
+	if minInterference > tolerableInterference && m.class.awaitingGPUsSince == 0 &&
 		!s.dueOrSetTimer(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
 		m.class.startDeferred = true
 		return nil
@@ -175,6 +175,6 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 // borrower's models need less host memory than multi-GPU models do.
 func (w *worker) isPackingTarget(borrower *class) bool {
 	all := w.class.workers
-	return len(all) > 2 && len(borrower.workers) == 0 && borrower.blockedSince != 0 &&
-		w == slices.MaxFunc(all, func(a, b *worker) int { return len(a.host.workers) - len(b.host.workers) })
+	return len(all) > 2 && len(borrower.workers) == 0 && borrower.awaitingGPUsSince != 0 &&
+		w == slices.MaxFunc(all, func(a, b *worker) int { return len(a.hostMemory.workers) - len(b.hostMemory.workers) })
 }

@@ -14,32 +14,32 @@ import (
 // memory, and puts the engines in the way (the victims) to sleep or stops them (execute). Plans are not stored: the
 // next cycle computes them again.
 
-// demand is a model that needs an engine to become awake.
-type demand struct {
-	model  *model
-	paused *engine // the engine whose paused requests wait; nil if any engine will do
-	due    work.Time
-	rank   work.Time // sort key; see Scheduler.rank
+// waitingModel is a model that needs an engine to become awake.
+type waitingModel struct {
+	model        *model
+	pausedEngine *engine // the engine whose paused requests wait; nil if any engine will do
+	due          work.Time
+	rank         work.Time // sort key; see Scheduler.rank
 
 	extraReplica bool // the model has an awake engine already
 	background   bool // no request waits for it
 }
 
 // wantsFirstToken reports whether a queued request waits, and not only paused ones.
-func (d demand) wantsFirstToken() bool { return d.paused == nil || len(d.model.queue) > 0 }
+func (d waitingModel) wantsFirstToken() bool { return d.pausedEngine == nil || len(d.model.queue) > 0 }
 
 // collectDemands lists the demands, earliest deadline first. Those for which engines were already
 // displaced go before the others, so that a victim cannot take its own memory back.
-func (s *Scheduler) collectDemands() []demand {
+func (s *Scheduler) collectDemands() []waitingModel {
 	all := s.demands[:0]
 	for _, m := range s.active {
 		replicas, wakePending := 0, false
 		for _, e := range m.engines {
 			paused := e.desired == Asleep && !e.idle()
 			if paused {
-				all = append(all, demand{model: m, paused: e, due: min(e.deadline(), m.queueDeadline())})
+				all = append(all, waitingModel{model: m, pausedEngine: e, due: min(e.deadline(), m.queueDeadline())})
 			} else if e.desired == Asleep && e.hasBoundRequests() {
-				all = append(all, demand{model: m, paused: e, due: m.queueDeadline()})
+				all = append(all, waitingModel{model: m, pausedEngine: e, due: m.queueDeadline()})
 				paused = true
 			}
 			if e.usable() && e.replaces == nil && (paused || e.desired == Awake) {
@@ -50,15 +50,15 @@ func (s *Scheduler) collectDemands() []demand {
 		switch {
 		case wakePending || replicas >= m.MaxReplicas || m.brokenUntil > s.now && len(m.queue) > 0: // Ask for no further engine.
 		case len(m.queue) > 0:
-			all = append(all, demand{model: m, due: m.queueDeadline(), extraReplica: replicas > 0})
+			all = append(all, waitingModel{model: m, due: m.queueDeadline(), extraReplica: replicas > 0})
 		case m.Pinned && replicas == 0:
-			all = append(all, demand{model: m, due: s.now})
+			all = append(all, waitingModel{model: m, due: s.now})
 		}
 	}
 	for i, d := range all {
 		all[i].rank = s.rank(d)
 	}
-	slices.SortStableFunc(all, func(a, b demand) int {
+	slices.SortStableFunc(all, func(a, b waitingModel) int {
 		return cmp.Or(trueFirst(a.model.reservedSlot.worker != nil, b.model.reservedSlot.worker != nil), cmp.Compare(a.rank, b.rank))
 	})
 	s.demands = all
@@ -68,13 +68,13 @@ func (s *Scheduler) collectDemands() []demand {
 // rank is a demand's sort key: its deadline, with two exceptions. A demand that is already late is pushed back by
 // lateYieldTime, or each late demand would make the next one late too. Late cold models are ordered by the total
 // waiting time of their requests.
-func (s *Scheduler) rank(d demand) work.Time {
+func (s *Scheduler) rank(d waitingModel) work.Time {
 	if d.canBeOnTime(s.now) {
 		return d.due
 	}
 	rank := d.due.Add(lateYieldTime)
-	if d.paused != nil {
-		for _, r := range d.paused.requests {
+	if d.pausedEngine != nil {
+		for _, r := range d.pausedEngine.requests {
 			if r.stallsAt > s.now { // The stream is late, but a visible stall can still be avoided.
 				rank = min(rank, r.stallsAt)
 			}
@@ -127,35 +127,35 @@ func (p *plan) readyAt() work.Time { return p.startAt.Add(p.duration) }
 
 // serve carries out as much of the best plan for a demand as is possible now, and records for the
 // autoscaler whether the demand is served in time.
-func (s *Scheduler) serve(d demand) {
+func (s *Scheduler) serve(d waitingModel) {
 	m := d.model
 	p := s.bestPlan(d)
 	if p == nil {
 		m.reservedSlot = slot{}
-		m.class.starved = m.class.starved || !s.isPlaceable(m)
+		m.class.hasUnplaceableModel = m.class.hasUnplaceableModel || !s.isPlaceable(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.
-			m.class.backlog += s.gpuShare(m)
+			m.class.slotShortfall += s.gpuShare(m)
 		}
 		return
 	}
 	deferred := !s.execute(d, p) && (p.awaitsEvent || p.startAt > s.now)
 	if deferred && (p.readyAt() > d.due || p.worthAnotherWorker(m)) {
-		m.class.backlog += s.gpuShare(m)
+		m.class.slotShortfall += s.gpuShare(m)
 	}
 }
 
 // worthAnotherWorker reports whether to ask for another worker although the demand will meet its deadline. That pays if
 // the plan waits for a busy engine, and a cold start elsewhere takes no longer than that engine's time slice.
 func (p *plan) worthAnotherWorker(m *model) bool {
-	return m.class.blockedSince == 0 && m.timesOn(p.engine.worker).Start <= 2*prefillSlice &&
+	return m.class.awaitingGPUsSince == 0 && m.timesOn(p.engine.worker).Start <= 2*prefillTimeSlice &&
 		slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() })
 }
 
 // bestPlan compares all ways to serve a demand. It returns nil if there is none.
-func (s *Scheduler) bestPlan(d demand) (best *plan) {
+func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 	m := d.model
-	if d.paused != nil {
-		return s.planFor(d, d.paused, false /* isNew */)
+	if d.pausedEngine != nil {
+		return s.planFor(d, d.pausedEngine, false /* isNew */)
 	}
 	consider := func(p *plan) {
 		if p != nil && p.engine.slot == m.reservedSlot {
@@ -169,14 +169,14 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 	for _, e := range m.engines {
 		if e.usable() && e.desired == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
 			// Prefer waking: a slow cold start would hold other models' memory for longer than this demand has to wait.
-			skipColdStart = skipColdStart || !e.ready || m.timesOn(e.worker).Start > m.TTFT/2
+			skipColdStart = skipColdStart || !e.startComplete || m.timesOn(e.worker).Start > m.TTFT/2
 			consider(s.planFor(d, e, false /* isNew */))
 		}
 	}
 	if skipColdStart {
 		return best
 	}
-	for _, e := range s.coldStarts(d) {
+	for _, e := range s.coldStartCandidates(d) {
 		consider(s.planFor(d, e, true /* isNew */))
 	}
 	for _, w := range s.workers {
@@ -205,7 +205,7 @@ func (s *Scheduler) isPlaceable(m *model) bool {
 // A fallback worker that its class does not normally use qualifies once the class has waited blockedGrace for a GPU.
 func (s *Scheduler) isEligible(w *worker, m *model) bool {
 	c := m.class
-	return w.schedulable() && w.canRun(m) && (c.uses(w) || c.blockedSince != 0 && s.dueOrSetTimer(c.blockedSince.Add(blockedGrace)))
+	return w.schedulable() && w.canRun(m) && (c.ownsOrBorrows(w) || c.awaitingGPUsSince != 0 && s.dueOrSetTimer(c.awaitingGPUsSince.Add(blockedGrace)))
 }
 
 // runsOn reports whether the model has a replica on any GPU of a slot, apart from one engine.
@@ -218,21 +218,21 @@ func (s *Scheduler) accepts(w *worker, m *model) bool {
 	// Allow no second engine of a model if it runs in a container, whose name could clash, or on a worker of an older
 	// release, which supports only one.
 	e := w.engineOf(m.Name)
-	mayAddEngine := e == nil || (e.desired != Cold || e.retired) && w.Models == nil && !m.External
+	mayAddEngine := e == nil || (e.desired != Cold || e.retired) && w.OnlyModels == nil && !m.RunByDaemon
 	return s.isEligible(w, m) && mayAddEngine && s.dueOrSetTimer(w.backoff[m.Name].until)
 }
 
 // canReload reports whether another model's engine may load the demanded model's weights, now or when it has finished
 // its requests. The demand waits for a busy engine for at most a quarter of the cold start time.
-func (s *Scheduler) canReload(e *engine, d demand) bool {
+func (s *Scheduler) canReload(e *engine, d waitingModel) bool {
 	m := d.model
-	compatible := m.Family != "" && e.model.Family == m.Family && e.Reloads
-	available := e.usable() && !e.claimed && !e.model.Pinned
-	needsOwnEngine := m.sleepOthers || m.Pinned
+	compatible := m.Family != "" && e.model.Family == m.Family && e.CanReloadWeights
+	available := e.usable() && !e.neededByWaitingModel && !e.model.Pinned
+	needsOwnEngine := m.startWithOthersAsleep || m.Pinned
 	if !compatible || !available || needsOwnEngine {
 		return false
 	}
-	if e.settled() && !e.awaited() {
+	if e.inDesiredState() && !e.neededAwake() {
 		return true
 	}
 	return e.desired == Awake && !s.dueOrSetTimer(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
@@ -246,7 +246,7 @@ const (
 
 // planFor plans to make one engine awake for a demand. It returns nil if there is no memory for it.
 // isNew says that e has no process yet, so the plan is a cold start.
-func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
+func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 	w, m := e.worker, d.model
 	times := m.timesOn(w)
 	p := &plan{engine: e, isNew: isNew, needMiB: max(e.awakeFootprint()-e.targetMiB(), 0), startAt: s.now}
@@ -255,7 +255,7 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 		// A start holds its memory for long without serving, so it counts double.
 		p.duration = times.Start
 		p.score = times.Start + time.Duration(e.interference()*interferenceCost*float64(times.Start))
-		if w.surplusSince != 0 || !m.class.uses(w) {
+		if w.surplusSince != 0 || !m.class.ownsOrBorrows(w) {
 			p.score += times.Start
 		}
 	case e.model != m: // Load the weights into another model's engine.
@@ -265,17 +265,17 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 		if e.desired == Asleep {
 			p.duration += times.Wake
 		}
-		if e.awaited() {
+		if e.neededAwake() {
 			p.startAt, p.awaitsEvent = s.now.Add(typicalRequestTime), true
 		}
-	case !e.ready: // Resume a suspended start.
+	case !e.startComplete: // Resume a suspended start.
 		p.duration = max(times.Start-e.startElapsed, times.Start/10)
-		d.due = max(d.due, e.changedAt.Add(m.TTFT)) // An overdue start must still share the GPU with other demands.
+		d.due = max(d.due, e.stateChangedAt.Add(m.TTFT)) // An overdue start must still share the GPU with other demands.
 	default:
 		p.duration = times.Wake
 	}
-	if !isNew && !e.settled() {
-		p.startAt, p.awaitsEvent = max(p.startAt, e.changedAt.Add(times.Sleep)), true
+	if !isNew && !e.inDesiredState() {
+		p.startAt, p.awaitsEvent = max(p.startAt, e.stateChangedAt.Add(times.Sleep)), true
 	}
 	if !s.chooseVictims(d, p) {
 		return nil
@@ -291,36 +291,36 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 
 // execute reserves a plan's memory and issues the commands that are due. It reports whether the
 // engine was told to be awake.
-func (s *Scheduler) execute(d demand, p *plan) bool {
+func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 	e := p.engine
 	w := p.engine.worker
 	m := d.model
 	// A wake must not overlap with another engine going to sleep on the same GPUs.
 	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep)
-	e.claimed = true // Later demands in this cycle must leave a claimed engine alone.
-	due := !p.awaitsEvent && s.dueOrSetTimer(p.startAt)
+	e.neededByWaitingModel = true // Later demands in this cycle must leave a claimed engine alone.
+	canDisplaceNow := !p.awaitsEvent && s.dueOrSetTimer(p.startAt)
 	for _, v := range p.victims {
-		v.claimed = true
+		v.neededByWaitingModel = true
 		for _, gpu := range v.devices() {
 			gpu.freeSoon += v.freesMiB
-			gpu.pausing = gpu.pausing || !v.idle() && !v.drains
+			gpu.pausePlanned = gpu.pausePlanned || !v.idle() && !v.mustDrain
 		}
-		if due {
+		if canDisplaceNow {
 			m.reservedSlot = e.slot
 			s.displaceEngine(v)
 		} else if v.drainAt != 0 && s.dueOrSetTimer(v.drainAt) {
 			v.draining = true
 		}
 	}
-	mustWait := !due || !fits || p.isNew && !s.admitToHost(e)
+	mustWait := !canDisplaceNow || !fits || p.isNew && !s.admitToHost(e)
 	for _, gpu := range e.devices() {
 		gpu.freeNow -= p.needMiB
 		gpu.freeSoon -= p.needMiB
 		gpu.contended = gpu.contended || mustWait && !d.background
 	}
 	if mustWait {
-		if p.isNew && m.prefetchedOn != w.host {
-			m.prefetchedOn = w.host
+		if p.isNew && m.prefetchedOn != w.hostMemory {
+			m.prefetchedOn = w.hostMemory
 			s.emit(Prefetch{w.ID, m.Name})
 		}
 		return false
@@ -333,16 +333,16 @@ func (s *Scheduler) execute(d demand, p *plan) bool {
 	} else {
 		s.wake(e, "")
 	}
-	e.claimed = false // Later demands may plan to displace it when its time slice ends.
+	e.neededByWaitingModel = false // Later demands may plan to displace it when its time slice ends.
 	return true
 }
 
 // admitToHost reports whether a host has memory for one more engine's processes, and frees some if not.
 func (s *Scheduler) admitToHost(added *engine) bool {
-	h := added.worker.host
+	h := added.worker.hostMemory
 	result := s.obtainHostMemory(h, added.startHostMiB(), func(*engine) bool { return true })
-	if result != hostFull {
-		return result == hostFree
+	if result != hostMemoryFull {
+		return result == hostMemoryAvailable
 	}
 	// All engines are in use, so the least requested one finishes its requests and stops. An estimate
 	// never keeps the only engine on a host from starting.
@@ -355,7 +355,7 @@ func (s *Scheduler) admitToHost(added *engine) bool {
 			leastUsed = e
 		}
 	}
-	if leastUsed != nil && leastUsed.ready && s.dueOrSetTimer(leastUsed.changedAt.Add(typicalRequestTime)) {
+	if leastUsed != nil && leastUsed.startComplete && s.dueOrSetTimer(leastUsed.stateChangedAt.Add(typicalRequestTime)) {
 		leastUsed.retired = true
 		if leastUsed.idle() {
 			s.stop(leastUsed)

@@ -12,28 +12,28 @@ import (
 // restartMissRate is the SLO miss rate above which restarting an engine does less harm than keeping it.
 const restartMissRate = 0.04
 
-// replacementGain scores the benefit of replacing engine old by e; 0 means that it is not worthwhile. oldScore and
-// newScore are their engine.interference scores.
-func (s *Scheduler) replacementGain(old, e *engine, oldScore, newScore float64) float64 {
-	m := e.model
-	if m.runsOn(e.slot, old) || // Another replica is on those GPUs.
+// replacementGain scores the benefit of replacing engine old by e; 0 means that it is not worthwhile. oldInterference and
+// newInterference are their engine.interference scores.
+func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, newInterference float64) float64 {
+	m := replacement.model
+	if m.runsOn(replacement.slot, old) || // Another replica is on those GPUs.
 		s.now < m.replaceBackoff.until ||
-		e.worker.surplusSince != 0 && e.slot != old.slot { // It would move to a worker that is being scaled down.
+		replacement.worker.surplusSince != 0 && replacement.slot != old.slot { // It would move to a worker that is being scaled down.
 		return 0
 	}
 	// A move costs a start and a first sleep, so the gain must be clear, and more so where rates differ and drift.
 	// The interference must fall by 15 to 70 %: more for a busy model, and more after each recent replacement. The
 	// coefficients were tuned in simulation.
-	baseMargin := min(0.1*m.dutyCycle+0.02+m.class.rateSkew*(0.6*m.dutyCycle+0.08), oldScore/3)
-	margin := 2*baseMargin*float64(1+m.replaceBackoff.count) + 0.15*oldScore
-	margin = min(margin, 0.7*oldScore)
+	baseMargin := min(0.1*m.dutyCycle+0.02+m.class.rateSkew*(0.6*m.dutyCycle+0.08), oldInterference/3)
+	margin := 2*baseMargin*float64(1+m.replaceBackoff.count) + 0.15*oldInterference
+	margin = min(margin, 0.7*oldInterference)
 	switch {
-	case old.worker.surplusSince != 0 && e.worker != old.worker && m.inUse(s.now) && !e.overcrowded(s.now):
-		return 5 + 1/(1+newScore) // Move off a worker that is being scaled down.
-	case oldScore-newScore > margin && e.slot != old.slot && (oldScore > tolerableInterference || old.overcrowded(s.now)):
-		return (m.dutyCycle + m.sensitivity()) * (oldScore - newScore) // Move to less crowded GPUs.
-	case newScore <= oldScore+margin && s.needsResize(old, e.slot):
-		return 1 / (1 + newScore) // Resize, on GPUs that are not clearly worse.
+	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now) && !replacement.overcrowded(s.now):
+		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.
+	case oldInterference-newInterference > margin && replacement.slot != old.slot && (oldInterference > tolerableInterference || old.overcrowded(s.now)):
+		return (m.dutyCycle + m.contentionSensitivity()) * (oldInterference - newInterference) // Move to less crowded GPUs.
+	case newInterference <= oldInterference+margin && s.needsResize(old, replacement.slot):
+		return 1 / (1 + newInterference) // Resize, on GPUs that are not clearly worse.
 	}
 	return 0
 }
@@ -42,7 +42,7 @@ func (s *Scheduler) replacementGain(old, e *engine, oldScore, newScore float64) 
 // replacement on a slot would differ enough to be worth a start.
 func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 	_, needed := e.footprints()
-	if !e.model.Memory.Elastic() || e.awakeMiB == 0 {
+	if !e.model.Memory.HasResizableKVCache() || e.awakeMiB == 0 {
 		return false
 	}
 	// needed and e.awakeMiB are memory per GPU, including the KV cache (e.kvMiB). The cache is too small if requests
@@ -60,7 +60,7 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 func (s *Scheduler) excessMiB(e *engine) int64 {
 	// roomBesideAll is the GPU memory left for e if all neighbours in use are awake with the caches that they need.
 	roomBesideAll := e.availableMiB(func(x *engine) int64 {
-		if _, needed := x.footprints(); x.resident() && x.model.inUse(s.now) {
+		if _, needed := x.footprints(); x.staysOnGPUs() && x.model.inUse(s.now) {
 			return max(needed, x.awakeMiB)
 		}
 		return 0
@@ -95,21 +95,21 @@ func (s *Scheduler) restartInPlace() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			m := e.model
-			if e.established() && s.shouldRetire(e, unplaced) {
+			if e.readyAndResident() && s.shouldRetire(e, unplaced) {
 				e.retired = true
 			}
 			if e.kvStarved(s.now, restartMissRate) {
 				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
 			}
-			if !e.established() || s.now < m.replaceBackoff.until || !s.needsResize(e, e.slot) {
+			if !e.readyAndResident() || s.now < m.replaceBackoff.until || !s.needsResize(e, e.slot) {
 				e.missizedRounds = 0
 				continue
 			}
 			e.missizedRounds++
 			excess := s.excessMiB(e)
-			// stopsSleepers says that the engine could wake only if sleeping neighbours were stopped.
-			stopsSleepers := e.state == Asleep && e.idle() && e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
-			oversized := excess > 0 && (stopsSleepers || e.missesSLO(s.now, restartMissRate) || !m.inUse(s.now)) ||
+			// wakeWouldStopNeighbours says that the engine could wake only if sleeping neighbours were stopped.
+			wakeWouldStopNeighbours := e.state == Asleep && e.idle() && e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
+			oversized := excess > 0 && (wakeWouldStopNeighbours || e.missesSLO(s.now, restartMissRate) || !m.inUse(s.now)) ||
 				excess > w.capacity()/4 && e.idle()
 			// Wait a few rounds for another worker, unless the restart is quick.
 			waitedEnough := e.missizedRounds > 3 || m.timesOn(w).Start < m.TTFT/2
@@ -126,12 +126,12 @@ func (s *Scheduler) restartInPlace() {
 // large that one of the unplaced models cannot fit.
 func (s *Scheduler) shouldRetire(e *engine, unplaced []*model) bool {
 	m := e.model
-	replicas := float64(count(m.engines, (*engine).established))
-	oneFewerSuffices := m.inFlight*replicas < alwaysBusyInFlight*(replicas-1)
+	replicas := float64(count(m.engines, (*engine).readyAndResident))
+	oneFewerSuffices := m.meanInFlight*replicas < alwaysBusyInFlight*(replicas-1)
 	if oneFewerSuffices && e.overcrowded(s.now) {
 		return true
 	}
-	return m.Pinned && e.awakeMiB > e.pinnedLimit(unplaced) && e.awakeMiB > s.newEngine(e.slot, m, e).awakeMiB
+	return m.Pinned && e.awakeMiB > e.maxFootprintMiB(unplaced) && e.awakeMiB > s.newEngine(e.slot, m, e).awakeMiB
 }
 
 // noteReplacement doubles the backoff until the model's next replacement, so that resizing cannot thrash. It also
@@ -144,26 +144,26 @@ func (e *engine) noteReplacement(now work.Time) {
 	b.until = now.Add(time.Minute << min(b.count, 5))
 	b.count++
 	for _, d := range e.devices() {
-		d.late.count /= 2
+		d.sloMisses.count /= 2
 	}
 }
 
-// worthColdMove reports whether an engine should stop and start elsewhere, because its replacement has no room to start
+// worthRestartingElsewhere reports whether an engine should stop and start elsewhere, because its replacement has no room to start
 // in the background. That pays if it would soon save more requests than have to wait for the start.
-func (e *engine) worthColdMove(now work.Time, next *engine) bool {
+func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 	var late, totalSensitivity float64
 	for _, d := range e.devices() {
-		late = max(late, d.late.recent(now))
+		late = max(late, d.sloMisses.recent(now))
 	}
 	for _, x := range e.occupants() {
-		totalSensitivity += x.model.sensitivity()
-		if !x.ready || x.retired {
+		totalSensitivity += x.model.contentionSensitivity()
+		if !x.startComplete || x.retired {
 			return false
 		}
 	}
 	m := e.model
 	// Multiply the recent late requests by the share that involves this model, and by the drop in interference.
-	saved := late * min(2*m.sensitivity()/totalSensitivity, 1) * (1 - next.interference()/e.interference())
-	delayed := 0.5 * m.perSecond * (m.timesOn(next.worker).Start.Seconds() + m.seconds)
+	saved := late * min(2*m.contentionSensitivity()/totalSensitivity, 1) * (1 - next.interference()/e.interference())
+	delayed := 0.5 * m.requestsPerSecond * (m.timesOn(next.worker).Start.Seconds() + m.meanRequestSeconds)
 	return saved > 1+delayed
 }

@@ -12,11 +12,11 @@ import (
 // the caller retries or finishes it.
 type request struct {
 	RequestArrived
-	model   *model
-	engine  *engine
-	queued  bool
-	arrived work.Time
-	share   fairEntry // its state in the model's fair queue
+	model          *model
+	engine         *engine
+	queued         bool
+	arrived        work.Time
+	fairQueueEntry fairEntry // its state in the model's fair queue
 
 	// deadline is when the next token is due. It starts at the TTFT SLO, and each token adds the
 	// inter-token SLO, so a stream that is ahead of its reader can be paused for that long.
@@ -29,13 +29,13 @@ type request struct {
 	late         bool          // it has missed a deadline
 	stalled      bool          // its client has waited too long between two tokens
 
-	clock     clock // of its engine, when it was sent
-	overflows bool  // the KV cache had no room for it, or for its history
+	engineClockAtDispatch busySeconds // of its engine, when it was sent
+	exceedsKVCache        bool        // the KV cache had no room for it, or for its history
 
-	tokens             int
-	lastToken          work.Time
-	slicesWithoutToken int // consecutive time slices of its engine without a token
-	lostEngines        int // engines that ended while they had it
+	outputTokens           int
+	lastToken              work.Time
+	timeSlicesWithoutToken int // consecutive time slices of its engine without a token
+	lostEngines            int // engines that ended while they had it
 }
 
 // After its last request, a model counts as in use for (1 + requests so far) times Config.WorkerIdleTimeout.
@@ -73,20 +73,20 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	}
 	r.deadline = r.arrived.Add(m.TTFT)
 	s.requests[ev.Request] = r
-	r.share = m.fair.join(ev.Tenant, ev.Key, ev.Weight)
+	r.fairQueueEntry = m.fair.join(ev.Tenant, ev.Key, ev.Weight)
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
 	m.recordArrival(s.now)
 	m.class.meanPromptTokens = (15*cmp.Or(m.class.meanPromptTokens, ev.PromptTokens) + ev.PromptTokens) / 16
 	m.unloaded = false
-	if ev.Load && previous == nil {
+	if ev.IsLoadCommand && previous == nil {
 		s.clearFailures(m)
 	}
-	m.requests++
-	if m.requests == 1 {
+	m.outstandingRequests++
+	if m.outstandingRequests == 1 {
 		s.updateActive(m)
 	}
-	r.overflows = slices.ContainsFunc(m.engines, (*engine).cacheFull)
+	r.exceedsKVCache = slices.ContainsFunc(m.engines, (*engine).cacheFull)
 	s.dispatch(m)
 	// Replan if the request is still queued, has made an idle engine busy, or is a retry.
 	return r.engine == nil || len(r.engine.requests) == 1 || previous != nil
@@ -104,19 +104,19 @@ func (s *Scheduler) dispatch(m *model) {
 			continue
 		}
 		w := e.worker
-		w.advanceClocks(s.now)
+		w.advanceBusySeconds(s.now)
 		m.queue = without(m.queue, r)
-		m.fair.start(&r.share, s.now)
+		m.fair.start(&r.fairQueueEntry, s.now)
 		r.queued = false
 		r.engine = e
-		r.dispatchedAt, r.clock = s.now, e.clock
+		r.dispatchedAt, r.engineClockAtDispatch = s.now, e.busySeconds
 		r.late = r.deadline < s.now
 		e.requests = append(e.requests, r)
-		r.overflows = r.overflows ||
+		r.exceedsKVCache = r.exceedsKVCache ||
 			(e.reportsFull || e.cacheFull()) && len(e.requests) > 1 || // Running requests fill the KV cache.
 			m.calibrateKV(e.historyTokens) > e.kvTokens() // Cached conversations exceed it.
 		w.inFlight++
-		w.firstServed = cmp.Or(w.firstServed, s.now)
+		w.firstServedAt = cmp.Or(w.firstServedAt, s.now)
 		m.recordTurn(r, s.now)
 		s.emit(DispatchRequest{r.Request, w.ID, e.name})
 		s.updateBuffering(r)
@@ -128,7 +128,7 @@ func (s *Scheduler) dispatch(m *model) {
 func (m *model) nextRequest() (next *request, target *engine) {
 	available := slices.DeleteFunc(slices.Clone(m.engines), func(e *engine) bool { return !e.canAdmit() })
 	for _, r := range m.queue {
-		if next != nil && !m.fair.before(r.share, next.share) {
+		if next != nil && !m.fair.before(r.fairQueueEntry, next.fairQueueEntry) {
 			continue
 		}
 		if e := m.chooseReplica(r, available); e != nil {
@@ -146,15 +146,15 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 		return
 	}
 	// Sample the time per token only if the engine has not slept since the previous report.
-	if e, m := r.engine, r.model; e != nil && r.tokens > 0 && r.lastToken >= e.changedAt {
+	if e, m := r.engine, r.model; e != nil && r.outputTokens > 0 && r.lastToken >= e.stateChangedAt {
 		m.tokenTime = (7*cmp.Or(m.tokenTime, defaultTokenTime) + s.now.Sub(r.lastToken)/time.Duration(ev.Tokens)) / 8
-		m.canOutpaceSLO = m.canOutpaceSLO || m.served > 0 && m.computeShare() < 0.5
+		m.canOutpaceSLO = m.canOutpaceSLO || m.finishedRequests > 0 && m.requiredAwakeFraction() < 0.5
 	}
-	if r.tokens == 0 && r.engine != nil && r.engine.claimed {
+	if r.outputTokens == 0 && r.engine != nil && r.engine.neededByWaitingModel {
 		s.dueOrSetTimer(s.now + 1) // Replan: a pause of the engine may have been waiting for this token.
 	}
-	if r.tokens == 0 && r.engine != nil {
-		r.prefill = min(s.now.Sub(max(r.dispatchedAt, r.engine.changedAt)), r.model.TTFT/2)
+	if r.outputTokens == 0 && r.engine != nil {
+		r.prefill = min(s.now.Sub(max(r.dispatchedAt, r.engine.stateChangedAt)), r.model.TTFT/2)
 		if m := r.model; ev.Buffered > 0 { // Only a stream shows its first token.
 			m.prefill += (r.prefill - m.prefill) / 8
 			m.promptTokens += (float64(r.PromptTokens) - m.promptTokens) / 8
@@ -170,7 +170,7 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 		r.stallsAt = s.now.Add(ev.Buffered)
 	}
 	r.late = r.late || due < s.now
-	r.tokens += ev.Tokens
+	r.outputTokens += ev.Tokens
 	r.lastToken = s.now
 	r.deadline = max(r.deadline, s.now).Add(time.Duration(ev.Tokens) * r.model.ITL)
 }
@@ -190,8 +190,8 @@ func (s *Scheduler) finish(id RequestID) bool {
 func (s *Scheduler) forget(r *request) {
 	m := r.model
 	m.lastUsed = s.now
-	m.usedUntil = s.now.Add(s.cfg.WorkerIdleTimeout * time.Duration(min(1+m.total, maxIdleTimeouts)))
-	m.fair.leave(r.share, s.now)
+	m.usedUntil = s.now.Add(s.cfg.WorkerIdleTimeout * time.Duration(min(1+m.totalRequests, maxIdleTimeouts)))
+	m.fair.leave(r.fairQueueEntry, s.now)
 	for _, e := range m.engines {
 		e.nextWouldOverflow = false
 	}
@@ -199,19 +199,19 @@ func (s *Scheduler) forget(r *request) {
 		m.queue = without(m.queue, r)
 	}
 	if e := r.engine; e != nil {
-		e.worker.advanceClocks(s.now)
+		e.worker.advanceBusySeconds(s.now)
 		r.recordEnd(s.now)
 		e.requests = without(e.requests, r)
 		if e.idle() {
 			e.admissionLimit = 0
 		}
-		e.finished++
+		e.finishedSinceReport++
 		e.worker.inFlight--
 		e.worker.lastUsed = s.now
 	}
 	delete(s.requests, r.Request)
-	m.requests--
-	if m.requests == 0 {
+	m.outstandingRequests--
+	if m.outstandingRequests == 0 {
 		s.updateActive(m)
 	}
 }
@@ -237,14 +237,14 @@ func (s *Scheduler) rejectStale(m *model) {
 	}
 	for i := 0; timeout > 0 && i < len(m.queue); {
 		r, limit := m.queue[i], timeout
-		if r.Load {
+		if r.IsLoadCommand {
 			limit += m.StartTimeout
 		}
 		switch {
 		// The wait counts from the last progress of an engine start, but that adds at most StartTimeout.
 		case s.dueOrSetTimer(min(max(r.arrived, countFrom), r.arrived.Add(m.StartTimeout)).Add(limit)):
 			s.refuse(r, m.timeoutReason(s.now.Sub(r.arrived).Round(time.Second)), timeout)
-		case r.Load:
+		case r.IsLoadCommand:
 			i++
 		default: // The others arrived later.
 			return
@@ -254,7 +254,7 @@ func (s *Scheduler) rejectStale(m *model) {
 
 func (m *model) timeoutReason(waited time.Duration) work.Reason {
 	switch {
-	case slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.ready && e.desired != Cold }):
+	case slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.startComplete && e.desired != Cold }):
 		return work.Reasonf(work.CodeUnavailable,
 			"model %s has not been ready in %s, and is still starting: try again later, or see its log",
 			m.Name, waited)

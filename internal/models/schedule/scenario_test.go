@@ -73,15 +73,15 @@ func (w *world) directive(d *datadriven.TestData) error {
 		w.setModels(all)
 	case "worker": // ID [class=] [host=] [ram=GiB] [pod=] [gpus=] [gpu=GiB] [only=MODEL] [fake] [old] [asleep=MODEL] [awake=MODEL]
 		x := WorkerUpdated{ID: WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
-			GPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimitKey: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake"), Suspends: !o.has("old")}
+			UsableGPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimitKey: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake"), CanSuspendStart: !o.has("old")}
 		if m, ok := w.models[o["awake"]]; ok {
-			x.Engines = append(x.Engines, EngineObserved{Model: m.Name, State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
+			x.Engines = append(x.Engines, EngineObserved{EngineName: m.Name, State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
 		}
 		if m, ok := w.models[o["asleep"]]; ok {
-			x.Engines = append(x.Engines, EngineObserved{Model: m.Name, State: Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
+			x.Engines = append(x.Engines, EngineObserved{EngineName: m.Name, State: Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
 		}
 		if o.has("only") {
-			x.Models = []string{o["only"]}
+			x.OnlyModels = []string{o["only"]}
 		}
 		w.addWorker(x)
 	case "leave": // ID in=
@@ -99,8 +99,8 @@ func (w *world) directive(d *datadriven.TestData) error {
 	case "ask", "load": // MODEL ID... [prompt=] [conversation=] [worker=] [then=DURATION]
 		for i := 1; i < len(args) && id(i) != 0; i++ {
 			w.clients[RequestID(id(i))] = &client{model: args[0], queued: w.now, patient: d.Cmd == "load"}
-			w.step(RequestArrived{Request: RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), Load: d.Cmd == "load",
-				Affinity: uint64(o.number("conversation", 0)), Worker: WorkerID(o.number("worker", 0))})
+			w.step(RequestArrived{Request: RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), IsLoadCommand: d.Cmd == "load",
+				AffinityKey: uint64(o.number("conversation", 0)), Worker: WorkerID(o.number("worker", 0))})
 		}
 	case "tokens": // ID COUNT [reserve=DURATION]
 		r := w.clients[RequestID(id(0))]
@@ -117,7 +117,7 @@ func (w *world) directive(d *datadriven.TestData) error {
 			w.over(RequestID(id(i)))
 		}
 	case "fail": // WORKER MODEL [oom] [kv=GiB] [permanent]
-		w.report(EngineObserved{Worker: WorkerID(id(0)), Model: args[1], State: Cold, Failure: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
+		w.report(EngineObserved{Worker: WorkerID(id(0)), EngineName: args[1], State: Cold, Failure: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
 	case "hang": // No change that is under way is ever reported.
 		w.pending = nil
 	case "ledger":
@@ -132,7 +132,7 @@ func (w *world) directive(d *datadriven.TestData) error {
 
 func (w *world) logLedgers() {
 	for _, l := range w.s.Ledgers() {
-		w.logf("worker %d: GPU %d of %d MiB, host %d of %d MiB", l.Worker, l.BookedMiB, l.CapacityMiB, l.HostBookedMiB, l.HostCapacityMiB)
+		w.logf("worker %d: GPU %d of %d MiB, host %d of %d MiB", l.Worker, l.ReservedMiB, l.CapacityMiB, l.HostReservedMiB, l.HostCapacityMiB)
 		for _, e := range l.Engines {
 			line := fmt.Sprintf("  %s is %s with %d MiB", e.Model, e.State, e.GPUMiB)
 			if e.OffloadMiB > 0 {
@@ -154,20 +154,20 @@ func parseModel(words []string) truth {
 	o := parseOptions(words[1:])
 	m := truth{gpuMiB: o.number("gpu", 30) << 10, residueMiB: 1536, sleeperMiB: o.number("ram", 16) << 10, loadedMiB: o.number("loaded", 0) << 10,
 		start: o.duration("start", 10*time.Second), transfer: o.duration("transfer", time.Second),
-		Abilities: Abilities{Sleeps: o.has("sleeps") || o.has("pauses"), Pauses: o.has("pauses"), Reloads: o.has("family")}}
+		Abilities: Abilities{CanSleep: o.has("sleeps") || o.has("pauses"), CanSleepMidRequest: o.has("pauses"), CanReloadWeights: o.has("family")}}
 	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, FallbackClasses: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], LaunchFingerprint: o["program"],
 		Parallel: int(o.number("parallel", 0)), MaxReplicas: int(o.number("copies", 0)), Pinned: o.has("pinned"),
-		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), External: o.has("external"), PastRequests: o.number("demand", 0),
-		Memory: cost.Model{Sleeps: m.Sleeps, LimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
+		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), RunByDaemon: o.has("external"), PastRequests: o.number("demand", 0),
+		Memory: cost.Model{CanSleep: m.CanSleep, DeclaredLimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
 		Times:  cost.Times{Start: cost.ColdStart, Sleep: m.transfer, Wake: m.transfer, Reload: 5 * time.Second}}
 	switch {
 	case o.has("unknown"):
-		m.Memory.LimitMiB = 0
+		m.Memory.DeclaredLimitMiB = 0
 	case o.has("unread"):
-		m.Memory = cost.Model{Sleeps: m.Sleeps, Sizable: true}
+		m.Memory = cost.Model{CanSleep: m.CanSleep, CanSetKVSize: true}
 	case o.has("sized"):
-		m.Memory = cost.Model{Sleeps: m.Sleeps, Sizable: true, WeightsMiB: m.gpuMiB - cost.ResidueMiB - cost.WorkspaceMiB, KVBytesPerToken: 256 << 10, ContextTokens: 8192,
-			Offloads: o.has("offloads"), Overflows: o.has("overflows"), BusyTokens: int(o.number("busy", 0))}
+		m.Memory = cost.Model{CanSleep: m.CanSleep, CanSetKVSize: true, WeightsMiB: m.gpuMiB - cost.AsleepOverheadMiB - cost.WorkspaceMiB, KVBytesPerToken: 256 << 10, ContextTokens: 8192,
+			CanOffloadKV: o.has("offloads"), FailsWhenKVFull: o.has("overflows"), KVDemandTokens: int(o.number("busy", 0))}
 	}
 	return m
 }

@@ -38,10 +38,10 @@ type Scheduler struct {
 	active       []*model // those that have requests or are pinned
 	requests     map[RequestID]*request
 
-	claim               *claim    // the class for which other classes' workers are being drained
-	lastBackgroundRound work.Time // when background starts were last considered
-	planned             []*engine // background starts for which room is being made
-	demands             []demand  // scratch space
+	displacement        *displacement  // the class for which other classes' workers are being drained
+	lastBackgroundRound work.Time      // when background starts were last considered
+	plannedStarts       []*engine      // background starts for which room is being made
+	demands             []waitingModel // scratch space
 }
 
 // New returns an empty scheduler.
@@ -62,7 +62,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		s.setWorker(ev)
 	case WorkerPreempted:
 		if w := s.worker(ev.Worker); w != nil {
-			w.deadline = max(ev.Deadline, 1)
+			w.exitDeadline = max(ev.Deadline, 1)
 		}
 	case WorkerExited:
 		s.removeWorker(ev.Worker)
@@ -114,13 +114,13 @@ func (s *Scheduler) schedule() {
 	}
 	s.expireIdle()
 	s.stopRetired()
-	s.releaseVacated()
+	s.releaseEmptiedWorkers()
 	for _, w := range s.workers {
 		w.resetPlan()
 	}
 	for _, c := range s.classes {
-		c.backlog = 0
-		c.starved, c.startDeferred = false, false
+		c.slotShortfall = 0
+		c.hasUnplaceableModel, c.startDeferred = false, false
 	}
 	for _, d := range s.collectDemands() {
 		s.serve(d)
@@ -132,7 +132,7 @@ func (s *Scheduler) schedule() {
 	}
 	s.trimHosts()
 	s.startInBackground()
-	s.advanceClaim()
+	s.advanceDisplacement()
 	s.updateAllBuffering()
 	for _, c := range s.classes {
 		s.scale(c)

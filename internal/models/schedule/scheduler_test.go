@@ -14,7 +14,7 @@ import (
 func startedWorld() *world {
 	w := newWorld(Config{NoPrewarm: true})
 	w.setModels([]truth{parseModel([]string{"m", "sleeps"})})
-	w.addWorker(WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, GPUMiB: 78 << 10})
+	w.addWorker(WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10})
 	w.ask(1, "m", 0)
 	return w
 }
@@ -22,7 +22,7 @@ func startedWorld() *world {
 func TestLateAndRepeatedEventsAreIgnored(t *testing.T) {
 	w := startedWorld()
 	again := RequestArrived{Request: 1, Model: "m"}
-	for _, ev := range []Event{again, again, again, TokensGenerated{Request: 9, Tokens: 1}, RequestFinished{9}, WorkerExited{9}, EngineObserved{Worker: 9}, EngineObserved{Worker: 1, Model: "x", State: Cold}} {
+	for _, ev := range []Event{again, again, again, TokensGenerated{Request: 9, Tokens: 1}, RequestFinished{9}, WorkerExited{9}, EngineObserved{Worker: 9}, EngineObserved{Worker: 1, EngineName: "x", State: Cold}} {
 		unittest.Equal(t, fmt.Sprintf("commands after %#v", ev), len(w.s.Step(w.now, ev)), 0)
 	}
 	memory, _ := w.s.Memory("removed")
@@ -31,20 +31,20 @@ func TestLateAndRepeatedEventsAreIgnored(t *testing.T) {
 
 func TestSleepOnRequestSparesBusyEngines(t *testing.T) {
 	w := startedWorld()
-	spent, _ := w.s.Starting(w.now.Add(time.Second), 1, "m")
+	spent, _ := w.s.StartProgress(w.now.Add(time.Second), 1, "m")
 	unittest.Equal(t, "time spent starting", spent, time.Second)
 	w.wait(time.Minute)
 	w.step(SleepModel{"m"})
-	unittest.Equal(t, "busy", w.s.Ledgers()[0].Engines[0].Want, Awake)
+	unittest.Equal(t, "busy", w.s.Ledgers()[0].Engines[0].Desired, Awake)
 	w.over(1)
 	w.step(SleepModel{"m"})
-	unittest.Equal(t, "idle", w.s.Ledgers()[0].Engines[0].Want, Asleep)
+	unittest.Equal(t, "idle", w.s.Ledgers()[0].Engines[0].Desired, Asleep)
 	unittest.Contains(t, "invariants", w.err, "")
 }
 
 func TestAdoptedEngineOfRemovedModelIsStopped(t *testing.T) {
 	for _, changes := range []State{"", Cold} {
-		commands := New(Config{}).Step(epoch, WorkerUpdated{ID: 1, Engines: []EngineObserved{{Model: "removed", State: Awake, ChangingTo: changes}}})
-		unittest.Equal(t, "stopped", slices.Contains(commands, Command(SetEngineState{Worker: 1, Model: "removed", State: Cold, Devices: 1})), true)
+		commands := New(Config{}).Step(epoch, WorkerUpdated{ID: 1, Engines: []EngineObserved{{EngineName: "removed", State: Awake, ChangingTo: changes}}})
+		unittest.Equal(t, "stopped", slices.Contains(commands, Command(SetEngineState{Worker: 1, EngineName: "removed", State: Cold, DeviceCount: 1})), true)
 	}
 }

@@ -8,14 +8,14 @@ import (
 )
 
 func (m *model) hasReadyEngine() bool {
-	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.ready && e.desired != Cold })
+	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.startComplete && e.desired != Cold })
 }
 
 // startProgressing reports whether the engine is starting, and neither suspended nor stalled.
-func (e *engine) startProgressing() bool { return !e.ready && e.desired == Awake && !e.stalled }
+func (e *engine) startProgressing() bool { return !e.startComplete && e.desired == Awake && !e.stalled }
 
 func (s *Scheduler) setStalled(ev StartStalled) {
-	if e := s.engine(ev.Worker, ev.Model); e != nil {
+	if e := s.engine(ev.Worker, ev.EngineName); e != nil {
 		if e.startProgressing() {
 			e.worker.startProgressAt = s.now
 		}
@@ -26,7 +26,7 @@ func (s *Scheduler) setStalled(ev StartStalled) {
 // lastStartProgress returns the last time of progress among the engine starts that a model's queue depends on: the
 // model's own, and those that hold memory which it needs.
 func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
-	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.ready && e.desired == Awake && e.stalled })
+	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.startComplete && e.desired == Awake && e.stalled })
 	for _, w := range s.workers {
 		// A model without engines depends on every worker that can run it. Otherwise it depends only on those where one
 		// of its engines is not awake.
@@ -48,10 +48,10 @@ func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
 func (s *Scheduler) mayAbandon(e *engine) bool {
 	m := e.model
 	allowed := max(m.timesOn(e.worker).Start*3/2, m.TTFT) << min(m.abandonedStarts, 10)
-	if !e.awaited() || e.stalled && e.startElapsed >= allowed {
+	if !e.neededAwake() || e.stalled && e.startElapsed >= allowed {
 		return true
 	}
-	return e.stalled && e.desired == Awake && s.dueOrSetTimer(e.changedAt.Add(allowed-e.startElapsed))
+	return e.stalled && e.desired == Awake && s.dueOrSetTimer(e.stateChangedAt.Add(allowed-e.startElapsed))
 }
 
 // startsWillFree reports whether the memory that a plan lacks is held by starts that requests wait for and that should
@@ -59,14 +59,14 @@ func (s *Scheduler) mayAbandon(e *engine) bool {
 func (s *Scheduler) startsWillFree(gpu *device, p *plan, shortfallMiB int64, victims []victim) bool {
 	// Subtract what the victims that have completed their start can free.
 	for _, v := range victims {
-		if v.ready {
+		if v.startComplete {
 			shortfallMiB -= v.freesMiB
 		}
 	}
 	for _, e := range gpu.engines {
-		spent, expected := e.startTimes(s.now) // Both are 0 unless e is starting.
+		spent, expected := e.startProgress(s.now) // Both are 0 unless e is starting.
 		endsSoon := !e.stalled && spent < 2*expected
-		if e != p.engine && e.desired != Cold && e.awaited() && endsSoon {
+		if e != p.engine && e.desired != Cold && e.neededAwake() && endsSoon {
 			shortfallMiB -= e.targetMiB() - e.asleepMiB // It can free this much by sleeping once it has started.
 		}
 	}
@@ -76,22 +76,22 @@ func (s *Scheduler) startsWillFree(gpu *device, p *plan, shortfallMiB int64, vic
 // slowStartTime is how long a start runs before other starts may interrupt it.
 const slowStartTime = 90 * time.Second
 
-// Starting returns how long an engine on a worker has been starting, and how long a start is expected
+// StartProgress returns how long an engine on a worker has been starting, and how long a start is expected
 // to take. Both are 0 unless it is starting.
-func (s *Scheduler) Starting(now work.Time, id WorkerID, name string) (spent, expected time.Duration) {
+func (s *Scheduler) StartProgress(now work.Time, id WorkerID, name string) (spent, expected time.Duration) {
 	if e := s.engine(id, name); e != nil {
-		return e.startTimes(now)
+		return e.startProgress(now)
 	}
 	return 0, 0
 }
 
-func (e *engine) startTimes(now work.Time) (spent, expected time.Duration) {
-	if e.ready || e.desired == Cold {
+func (e *engine) startProgress(now work.Time) (spent, expected time.Duration) {
+	if e.startComplete || e.desired == Cold {
 		return 0, 0
 	}
 	spent = e.startElapsed
 	if e.desired == Awake {
-		spent += now.Sub(e.changedAt)
+		spent += now.Sub(e.stateChangedAt)
 	}
 	return spent, e.model.timesOn(e.worker).Start
 }

@@ -13,45 +13,45 @@ import (
 // engine's sleep plus the next one's wake. The first two constants are those of Aegaeon (SOSP '25).
 const (
 	usualSliceSeconds = 4.0  // normal upper bound on the slowest model's slice
-	minAlpha          = 0.5  // lower bound on alpha; see exclusiveSlice
+	minAlpha          = 0.5  // lower bound on alpha; see exclusiveTimeSlice
 	maxSliceSeconds   = 30.0 // the bound used when usual slices would miss the inter-token SLO
 
 	shortSlice        = 500 * time.Millisecond // used when other engines keep the GPU busy during a switch
-	prefillSlice      = time.Second            // An engine gets this long for first tokens, however cheap a switch is.
+	prefillTimeSlice  = time.Second            // An engine gets this long for first tokens, however cheap a switch is.
 	amortizedSwitches = 20                     // After this many switch times awake, an engine may be paused early.
 )
 
-// sliceEnd is the earliest time at which a busy engine may be displaced.
+// timeSliceEnd is the earliest time at which a busy engine may be displaced.
 //
 // d is the model that waits for the engine's memory, and e.changedAt is when the engine woke.
-func (e *engine) sliceEnd(now work.Time, d demand, switchTime time.Duration) work.Time {
+func (e *engine) timeSliceEnd(now work.Time, waiting waitingModel, switchTime time.Duration) work.Time {
 	slice := max(shortSlice, 3*(switchTime-time.Second)) // Slow switches would otherwise saturate the PCIe link.
-	if awake, _ := e.countEngines(); awake <= 1 || !e.Pauses {
-		slice = exclusiveSlice(e, d, switchTime)
+	if awake, _ := e.countEngines(); awake <= 1 || !e.CanSleepMidRequest {
+		slice = exclusiveTimeSlice(e, waiting, switchTime)
 	}
-	return e.changedAt.Add(max(slice, e.recomputeSlice(now)))
+	return e.stateChangedAt.Add(max(slice, e.minTimeSliceForPrefill(now)))
 }
 
-// exclusiveSlice is the time slice of an engine whose GPU would sit idle during a switch. It is sized so that each of
+// exclusiveTimeSlice is the time slice of an engine whose GPU would sit idle during a switch. It is sized so that each of
 // the swapped models generates enough tokens in its slice to supply its clients until its next slice.
 //
 // For example, two models each generate five times as fast as their SLO (a compute share of 0.2), and each takes 1 s to
 // sleep and wake. Slices of 4 s make a round of 10 s, and yield tokens for 20 s, so alpha below is 0.5.
-func exclusiveSlice(e *engine, d demand, switchTime time.Duration) time.Duration {
+func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duration) time.Duration {
 	var totalShare, maxShare, switchSeconds float64
 	add := func(m *model) {
 		times := m.timesOn(e.worker)
-		totalShare += m.computeShare()
-		maxShare = max(maxShare, m.computeShare())
+		totalShare += m.requiredAwakeFraction()
+		maxShare = max(maxShare, m.requiredAwakeFraction())
 		switchSeconds += (times.Sleep + times.Wake).Seconds()
 	}
 	for _, x := range e.occupants() {
-		if x.desired == Asleep && !x.idle() && x.model != d.model {
+		if x.desired == Asleep && !x.idle() && x.model != waiting.model {
 			add(x.model)
 		}
 	}
 	add(e.model)
-	add(d.model)
+	add(waiting.model)
 	// alpha is the length of one round of slices, divided by how long the tokens generated in it last at the SLO's
 	// pace. Above 1, streams fall behind.
 	// Aim for a longest slice of usualSliceSeconds, and allow up to maxSliceSeconds if streams would fall behind.
@@ -60,29 +60,29 @@ func exclusiveSlice(e *engine, d demand, switchTime time.Duration) time.Duration
 		alpha = max(switchSeconds*maxShare/maxSliceSeconds+totalShare, 1)
 	}
 	slice := switchTime * 3 / 2 // Shorter slices would be mostly switching.
-	if alpha > totalShare && !d.wantsFirstToken() {
-		balancedSlice := time.Duration(switchSeconds * e.model.computeShare() / (alpha - totalShare) * float64(time.Second))
+	if alpha > totalShare && !waiting.wantsFirstToken() {
+		balancedSlice := time.Duration(switchSeconds * e.model.requiredAwakeFraction() / (alpha - totalShare) * float64(time.Second))
 		slice = max(slice, min(amortizedSwitches*switchTime, balancedSlice))
 	}
-	if !d.wantsFirstToken() || slices.ContainsFunc(e.requests, func(r *request) bool { return r.tokens == 0 }) {
-		slice = max(slice, prefillSlice)
+	if !waiting.wantsFirstToken() || slices.ContainsFunc(e.requests, func(r *request) bool { return r.outputTokens == 0 }) {
+		slice = max(slice, prefillTimeSlice)
 	}
 	return slice
 }
 
-// recomputeSlice is the minimum slice that amortizes repeating the prefill of the engine's requests after a pause.
+// minTimeSliceForPrefill is the minimum slice that amortizes repeating the prefill of the engine's requests after a pause.
 // Without it, long conversations could spend every slice on prefill and generate nothing.
-func (e *engine) recomputeSlice(now work.Time) time.Duration {
+func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
 	const tokensPerStep = 100 // About 400 tokens are prefilled per decode step, so prefill takes a quarter of the slice.
 	tokens := 0
 	hasStreams := false
 	hasGenerated := false
 	emptySlices := 0
 	for _, r := range e.requests {
-		emptySlices = max(emptySlices, r.slicesWithoutToken)
-		tokens += r.PromptTokens + r.tokens
+		emptySlices = max(emptySlices, r.timeSlicesWithoutToken)
+		tokens += r.PromptTokens + r.outputTokens
 		hasStreams = hasStreams || r.stallsAt != 0 // Only a stream has a stallsAt.
-		hasGenerated = hasGenerated || r.lastToken > e.changedAt
+		hasGenerated = hasGenerated || r.lastToken > e.stateChangedAt
 	}
 	slice := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
 	if e.offloadMiB > 0 && hasGenerated { // It restores the KV cache from host memory instead.
@@ -91,13 +91,13 @@ func (e *engine) recomputeSlice(now work.Time) time.Duration {
 	stretch := time.Duration(min(1+emptySlices, 16)) // Attention over a long prompt can take far longer.
 	slice *= stretch                                 //nolint:durationcheck // stretch is a count.
 	if hasStreams && !hasGenerated {                 // It is still in prefill, so extend the slice to the next report.
-		slice = now.Sub(e.changedAt) + ReportEvery
+		slice = now.Sub(e.stateChangedAt) + ReportEvery
 	}
 	return min(slice, stretch*maxSliceSeconds*time.Second) //nolint:durationcheck // as above
 }
 
-// computeShare is the share of the time that the model must be awake to meet its inter-token SLO.
-func (m *model) computeShare() float64 {
+// requiredAwakeFraction is the share of the time that the model must be awake to meet its inter-token SLO.
+func (m *model) requiredAwakeFraction() float64 {
 	return float64(cmp.Or(m.tokenTime, defaultTokenTime)) / float64(m.ITL)
 }
 
@@ -118,42 +118,42 @@ const (
 //   - early is when a pause does little harm, because the buffers are ample.
 //   - latest is the last moment at which d can meet its SLO. It is put off until the buffers cover shortestPause.
 //   - forced is when latest stops waiting for the buffers.
-func (v *victim) schedulePause(now work.Time, d demand, switchTime, delay time.Duration) {
+func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, delay time.Duration) {
 	e := v.engine
 	awake, paused := e.countEngines()
 	otherSwitches := time.Duration(paused) * switchTime // Engines that are already paused need the PCIe link too.
 
-	margin := d.model.TTFT / 4
-	if d.paused != nil {
+	margin := waiting.model.TTFT / 4
+	if waiting.pausedEngine != nil {
 		margin = max(margin, slo.MaxGap*3/4+otherSwitches)
 	}
-	latest, forced := d.due.Add(-delay-margin), d.due.Add(lateYieldTime)
+	lastPauseForSLO, forcedPauseAt := waiting.due.Add(-delay-margin), waiting.due.Add(lateYieldTime)
 	shortestPause := 3*switchTime + otherSwitches/2 + time.Second
-	v.drainAt = max(v.sliceEndsAt, forced.Add(-2*prefillSlice)) // New requests would have no buffered tokens.
-	if delay > d.model.TTFT {                                   // The SLO is lost anyway, and the pause may be long.
-		latest = d.due.Add(-d.model.TTFT / 2)
+	v.drainAt = max(v.timeSliceEndsAt, forcedPauseAt.Add(-2*prefillTimeSlice)) // New requests would have no buffered tokens.
+	if delay > waiting.model.TTFT {                                            // The SLO is lost anyway, and the pause may be long.
+		lastPauseForSLO = waiting.due.Add(-waiting.model.TTFT / 2)
 		if awake == 1 && !e.worker.Fake { // Once the start has taken its memory, nothing can end the pause.
 			shortestPause = max(shortestPause, delay)
-			forced = max(forced, d.due.Add(delay/3))
+			forcedPauseAt = max(forcedPauseAt, waiting.due.Add(delay/3))
 		}
 	}
 
-	early := e.changedAt.Add(amortizedSwitches * switchTime)
-	if !d.wantsFirstToken() { // Wait until the victim's streams are as far ahead of their deadlines as d's are.
-		behind := max(d.due-e.deadline(), 0)
-		early = max(early, now.Add(time.Duration(float64(behind)*e.model.computeShare())))
-	} else if delay < d.model.TTFT && switchTime <= typicalRequestTime/2 {
-		early = now
+	harmlessPauseAt := e.stateChangedAt.Add(amortizedSwitches * switchTime)
+	if !waiting.wantsFirstToken() { // Wait until the victim's streams are as far ahead of their deadlines as d's are.
+		behind := max(waiting.due-e.deadline(), 0)
+		harmlessPauseAt = max(harmlessPauseAt, now.Add(time.Duration(float64(behind)*e.model.requiredAwakeFraction())))
+	} else if delay < waiting.model.TTFT && switchTime <= typicalRequestTime/2 {
+		harmlessPauseAt = now
 	}
-	early = max(early, e.bufferedAt(now, max(ampleBuffer, shortestPause)))
-	latest = max(latest, min(e.bufferedAt(now, shortestPause), forced))
-	v.availableAt = max(now, v.sliceEndsAt, min(early, latest))
+	harmlessPauseAt = max(harmlessPauseAt, e.buffersCoverPauseAt(now, max(ampleBuffer, shortestPause)))
+	lastPauseForSLO = max(lastPauseForSLO, min(e.buffersCoverPauseAt(now, shortestPause), forcedPauseAt))
+	v.availableAt = max(now, v.timeSliceEndsAt, min(harmlessPauseAt, lastPauseForSLO))
 }
 
 // countEngines returns how many of the slot's engines are awake, and how many are paused.
 func (sl slot) countEngines() (awake, paused int) {
 	for _, e := range sl.occupants() {
-		if e.desired == Awake && e.ready {
+		if e.desired == Awake && e.startComplete {
 			awake++
 		} else if e.desired == Asleep && !e.idle() {
 			paused++

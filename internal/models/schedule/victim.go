@@ -15,13 +15,13 @@ import (
 type victim struct {
 	*engine
 	freesMiB int64
-	stops    bool // it is stopped, not put to sleep
+	mustStop bool // it is stopped, not put to sleep
 
-	availableAt work.Time // when it may be displaced; an estimate if awaitsEvent is set
-	awaitsEvent bool      // it is in the middle of a change, or has requests that it cannot pause
-	drains      bool      // it cannot pause requests, and has to finish them
-	sliceEndsAt work.Time // end of its guaranteed time slice
-	drainAt     work.Time // it takes no new requests from then on; 0 means never
+	availableAt     work.Time // when it may be displaced; an estimate if awaitsEvent is set
+	awaitsEvent     bool      // it is in the middle of a change, or has requests that it cannot pause
+	mustDrain       bool      // it cannot pause requests, and has to finish them
+	timeSliceEndsAt work.Time // end of its guaranteed time slice
+	drainAt         work.Time // it takes no new requests from then on; 0 means never
 
 	evictionTime time.Duration // to sleep or exit
 	delayCost    time.Duration // expected delay to its own requests
@@ -29,7 +29,7 @@ type victim struct {
 
 // chooseVictims adds to a plan the engines that must give up memory for it, GPU by GPU. It reports whether enough
 // can be freed.
-func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
+func (s *Scheduler) chooseVictims(d waitingModel, p *plan) bool {
 	var longest time.Duration // Eviction times add up on one GPU, and the slowest GPU decides.
 	for _, gpu := range p.engine.devices() {
 		shortfallMiB := p.needMiB - gpu.freeSoon
@@ -65,21 +65,21 @@ func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
 
 // victimsOn chooses further victims on one GPU, or returns nil. It first tries to spare starting engines that requests
 // wait for, and stops engines only if putting every awake one to sleep is not enough.
-func (s *Scheduler) victimsOn(gpu *device, d demand, p *plan, shortfallMiB int64) []victim {
-	var all, starts []victim
+func (s *Scheduler) victimsOn(gpu *device, d waitingModel, p *plan, shortfallMiB int64) []victim {
+	var all, startingEngines []victim
 	for _, e := range gpu.engines {
 		switch v, ok := s.asVictim(e, d, p); {
 		case !ok || p.displaces(e):
-		case !e.ready && (e.awaited() || e.replaces != nil):
-			starts = append(starts, v)
+		case !e.startComplete && (e.neededAwake() || e.replaces != nil):
+			startingEngines = append(startingEngines, v)
 		default:
 			all = append(all, v)
 		}
 	}
 	chosen := cheapest(all, shortfallMiB)
 	noneInTime := len(chosen) == 0 || chosen[len(chosen)-1].availableAt > max(d.due, s.now.Add(2*typicalRequestTime))
-	if len(starts) > 0 && noneInTime {
-		all = append(all, starts...)
+	if len(startingEngines) > 0 && noneInTime {
+		all = append(all, startingEngines...)
 		chosen = cheapest(all, shortfallMiB)
 	}
 	// Do not stop engines for a temporary shortage: another waiting model has reserved memory on this GPU (contended),
@@ -125,19 +125,19 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 		shortfallMiB -= v.freesMiB
 	}
 	for _, v := range p.victims { // A victim put to sleep for another GPU may have to stop for this one.
-		if !v.stops && slices.Contains(v.devices(), gpu) {
+		if !v.mustStop && slices.Contains(v.devices(), gpu) {
 			candidates = append(candidates, v)
 		}
 	}
 	for _, e := range gpu.engines {
-		if e != p.engine && e.desired == Asleep && !e.claimed && e.idle() && !p.displaces(e) {
+		if e != p.engine && e.desired == Asleep && !e.neededByWaitingModel && e.idle() && !p.displaces(e) {
 			candidates = append(candidates, victim{engine: e, freesMiB: e.gpuMiB - e.targetMiB(), availableAt: s.now})
 		}
 	}
 	slices.SortStableFunc(candidates, func(a, b victim) int {
 		return cmp.Or(
-			trueFirst(!a.awaited(), !b.awaited()), // first those that no request waits for
-			trueFirst(!a.ready, !b.ready),         // then unfinished starts
+			trueFirst(!a.neededAwake(), !b.neededAwake()), // first those that no request waits for
+			trueFirst(!a.startComplete, !b.startComplete), // then unfinished starts
 			cmp.Compare(a.keepPriority(s.now), b.keepPriority(s.now)),
 		)
 	})
@@ -147,13 +147,13 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 			v.freesMiB = 0 // The shortfall already allows for its sleep.
 		}
 		keptAsleepMiB := v.targetMiB() - v.freesMiB
-		if shortfallMiB > 0 && keptAsleepMiB > 0 && (v.ready || s.mayAbandon(v.engine)) {
+		if shortfallMiB > 0 && keptAsleepMiB > 0 && (v.startComplete || s.mayAbandon(v.engine)) {
 			shortfallMiB -= keptAsleepMiB
 			v.freesMiB += keptAsleepMiB
-			v.stops = true
+			v.mustStop = true
 			v.delayCost += time.Duration(v.model.dutyCycle * float64(v.model.timesOn(v.worker).Start) * 4)
-			v.drains = true
-			v.drainAt = max(v.sliceEndsAt, 1) // At least 1, since 0 means never.
+			v.mustDrain = true
+			v.drainAt = max(v.timeSliceEndsAt, 1) // At least 1, since 0 means never.
 			v.awaitsEvent = v.awaitsEvent || !v.idle()
 		}
 	}
@@ -168,14 +168,14 @@ const stopTime = 2 * time.Second
 
 // asVictim computes when and at what cost an awake engine could be displaced for a demand. It reports false if it
 // cannot be.
-func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
+func (s *Scheduler) asVictim(e *engine, d waitingModel, p *plan) (victim, bool) {
 	// A pinned model yields only to requests that were paused on its worker, which cannot move.
-	protected := e.model.Pinned && !e.retired && d.paused == nil
-	if e == p.engine || e.desired != Awake || e.claimed || protected {
+	protected := e.model.Pinned && !e.retired && d.pausedEngine == nil
+	if e == p.engine || e.desired != Awake || e.neededByWaitingModel || protected {
 		return victim{}, false
 	}
-	if !e.ready {
-		return s.startAsVictim(e, d, p)
+	if !e.startComplete {
+		return s.startingEngineAsVictim(e, d, p)
 	}
 	times := e.model.timesOn(e.worker)
 	v := victim{engine: e, freesMiB: e.gpuMiB - e.afterSleepMiB(), availableAt: s.now, evictionTime: times.Sleep}
@@ -183,37 +183,37 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	if !e.hasSlept {
 		v.evictionTime = times.FirstSleep
 	}
-	v.stops = !e.Sleeps || !e.hostCanHold(s.now)
-	if v.stops {
+	v.mustStop = !e.CanSleep || !e.hostCanHold(s.now)
+	if v.mustStop {
 		v.freesMiB = e.gpuMiB
 		v.evictionTime = min(stopTime, times.Start/10)
 		resumeTime = times.Start
 	}
 	// The chance that the model is requested again soon, times the delay that it then suffers.
 	v.delayCost = time.Duration(e.model.dutyCycle * float64(v.evictionTime+resumeTime))
-	v.drains = v.stops || !e.Pauses ||
+	v.mustDrain = v.mustStop || !e.CanSleepMidRequest ||
 		d.model.Pinned || // A pinned model keeps the memory, so the pause would have no natural end.
 		e.model == d.model ||
-		e.model.Pinned && d.paused == nil
+		e.model.Pinned && d.pausedEngine == nil
 	switchTime := min(v.evictionTime, times.Sleep) + min(p.duration, d.model.TTFT/2)
-	if p.isNew && !v.drains && p.duration < d.model.TTFT/2 {
+	if p.isNew && !v.mustDrain && p.duration < d.model.TTFT/2 {
 		switchTime = times.Sleep + times.Wake // The start is unavoidable, so count only the pause.
 	}
-	v.sliceEndsAt = e.sliceEnd(s.now, d, switchTime)
-	if v.drains {
-		v.drainAt = v.sliceEndsAt
+	v.timeSliceEndsAt = e.timeSliceEnd(s.now, d, switchTime)
+	if v.mustDrain {
+		v.drainAt = v.timeSliceEndsAt
 	}
-	if e.idle() && e.settled() {
+	if e.idle() && e.inDesiredState() {
 		return v, true
 	}
 	v.delayCost += typicalRequestTime + resumeTime
-	v.awaitsEvent = !e.settled()
+	v.awaitsEvent = !e.inDesiredState()
 	if v.awaitsEvent {
-		v.availableAt = max(v.sliceEndsAt, s.now).Add(times.Wake)
+		v.availableAt = max(v.timeSliceEndsAt, s.now).Add(times.Wake)
 		return v, true
 	}
-	if v.drains {
-		v.availableAt, v.awaitsEvent = max(v.sliceEndsAt, s.now).Add(typicalRequestTime), true
+	if v.mustDrain {
+		v.availableAt, v.awaitsEvent = max(v.timeSliceEndsAt, s.now).Add(typicalRequestTime), true
 		return v, true
 	}
 	v.schedulePause(s.now, d, switchTime, v.evictionTime+p.duration)
@@ -221,36 +221,36 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	return v, true
 }
 
-// startAsVictim is asVictim for an engine that is starting. The start is suspended where the worker
+// startingEngineAsVictim is asVictim for an engine that is starting. The start is suspended where the worker
 // can do that, and continues later. Otherwise it is abandoned.
-func (s *Scheduler) startAsVictim(e *engine, d demand, p *plan) (victim, bool) {
+func (s *Scheduler) startingEngineAsVictim(e *engine, d waitingModel, p *plan) (victim, bool) {
 	w := e.worker
-	v := victim{engine: e, freesMiB: e.gpuMiB - e.loadedMiB, availableAt: s.now, delayCost: typicalRequestTime}
+	v := victim{engine: e, freesMiB: e.gpuMiB - e.suspendedStartMiB, availableAt: s.now, delayCost: typicalRequestTime}
 	// A suspended start keeps what it has loaded, which only a measurement can tell.
-	memoryUnmeasured := !w.Fake && !w.reportsGPUMemory && w.GPUMiB > 0
-	v.stops = !w.Suspends || e.model.External || memoryUnmeasured
-	if v.stops {
+	memoryUnmeasured := !w.Fake && !w.reportsGPUMemory && w.UsableGPUMiB > 0
+	v.mustStop = !w.CanSuspendStart || e.model.RunByDaemon || memoryUnmeasured
+	if v.mustStop {
 		v.freesMiB = e.gpuMiB
 	}
-	if !e.awaited() {
+	if !e.neededAwake() {
 		return v, true
 	}
-	if v.stops {
+	if v.mustStop {
 		v.awaitsEvent = !s.mayAbandon(e)
 		if v.awaitsEvent {
-			v.availableAt = max(e.changedAt.Add(e.model.timesOn(w).Start), s.now.Add(typicalRequestTime))
+			v.availableAt = max(e.stateChangedAt.Add(e.model.timesOn(w).Start), s.now.Add(typicalRequestTime))
 		}
 		return v, true
 	}
 	// Requests wait for this start, so it runs for a time slice before it is suspended.
 	slice := min(max(e.lastSuspension, time.Second), d.model.TTFT/2)
-	if d.paused != nil { // These requests were probably paused for this start.
+	if d.pausedEngine != nil { // These requests were probably paused for this start.
 		slice = d.model.TTFT / 2
 	}
-	if !p.engine.ready { // Two starts gain nothing by alternating, unless this one is unusually slow.
+	if !p.engine.startComplete { // Two starts gain nothing by alternating, unless this one is unusually slow.
 		slice = min(3*p.duration, slowStartTime)
 	}
-	v.availableAt = max(s.now, e.changedAt.Add(slice))
+	v.availableAt = max(s.now, e.stateChangedAt.Add(slice))
 	return v, true
 }
 
@@ -260,34 +260,34 @@ func (e *engine) hostCanHold(now work.Time) bool {
 	if extra == 0 {
 		return true
 	}
-	_, enough := e.worker.host.evictions(extra, now, e.cheaperToStop(now))
+	_, enough := e.worker.hostMemory.evictions(extra, now, e.cheaperToStop(now))
 	return enough
 }
 
 // cheaperToStop selects the engines that may be stopped so that this one can sleep.
 func (e *engine) cheaperToStop(now work.Time) func(*engine) bool {
-	return func(x *engine) bool { return x != e && (e.awaited() || x.keepPriority(now) < e.keepPriority(now)) }
+	return func(x *engine) bool { return x != e && (e.neededAwake() || x.keepPriority(now) < e.keepPriority(now)) }
 }
 
 // displaceEngine puts a victim to sleep or stops it. If that must wait for host memory or for another engine's wake, a
 // later cycle retries.
 func (s *Scheduler) displaceEngine(v victim) {
-	result := hostFree
-	if v.ready && !v.stops {
+	result := hostMemoryAvailable
+	if v.startComplete && !v.mustStop {
 		if v.transferring(Awake) {
 			return
 		}
-		result = s.obtainHostMemory(v.worker.host, v.sleepHostMiB()-v.hostMiB, v.engine.cheaperToStop(s.now))
+		result = s.obtainHostMemory(v.worker.hostMemory, v.sleepHostMiB()-v.hostMiB, v.engine.cheaperToStop(s.now))
 	}
 	switch {
-	case v.stops || result == hostFull && v.idle():
-		if !v.ready && v.awaited() {
+	case v.mustStop || result == hostMemoryFull && v.idle():
+		if !v.startComplete && v.neededAwake() {
 			v.model.abandonedStarts++
 		}
 		s.stop(v.engine)
-	case result == hostFree:
+	case result == hostMemoryAvailable:
 		s.sleep(v.engine)
-	case result == hostFull: // Another victim took the memory.
+	case result == hostMemoryFull: // Another victim took the memory.
 		v.draining = true
 	}
 }

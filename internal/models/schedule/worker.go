@@ -14,28 +14,28 @@ import (
 type worker struct {
 	WorkerUpdated    // its ID and capacity, as last reported
 	class            *class
-	host             *host
+	hostMemory       *hostMemoryLedger
 	devices          []*device
 	engines          []*engine
 	inFlight         int                // requests on all its engines
 	reportsGPUMemory bool               // it can measure GPU memory, so a reported 0 means none rather than unknown
 	backoff          map[string]backoff // by model
 
-	joined, firstServed, lastUsed work.Time
-	clocksAdvancedAt              work.Time // see advanceClocks
-	startProgressAt               work.Time // when a start here was last known to make progress
+	joinedAt, firstServedAt, lastUsed work.Time
+	clocksAdvancedAt                  work.Time // see advanceBusySeconds
+	startProgressAt                   work.Time // when a start here was last known to make progress
 
-	deadline     work.Time // when it must exit after a preemption; 0 if it is not preempted
-	surplusSince work.Time // when the autoscaler chose it for scale-down; 0 if it has not
-	draining     bool      // it is released once its requests have finished
-	released     bool
-	vacated      bool // an engine here was unloaded, so the worker is released if that was its last
+	exitDeadline   work.Time // when it must exit after a preemption; 0 if it is not preempted
+	surplusSince   work.Time // when the autoscaler chose it for scale-down; 0 if it has not
+	draining       bool      // it is released once its requests have finished
+	released       bool
+	releaseIfEmpty bool // an engine here was unloaded, so the worker is released if that was its last
 
-	prewarmed work.Time // set to quietAt when nothing is left to prewarm; see prewarmsEarly
+	prewarmDoneAt work.Time // set to mayPrewarmAt when nothing is left to prewarm; see prewarmsEarly
 }
 
 // schedulable reports whether a worker may be given new requests and engines.
-func (w *worker) schedulable() bool { return w.deadline == 0 && !w.draining && !w.released }
+func (w *worker) schedulable() bool { return w.exitDeadline == 0 && !w.draining && !w.released }
 
 func (w *worker) allGPUs() slot { return slot{w, 0, len(w.devices)} }
 
@@ -79,15 +79,15 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	if !known {
 		// Share the ledger of a worker under the same memory limit. Otherwise open a new one, which shares only the
 		// machine ledger with the other workers on that machine.
-		h := &host{machine: &host{}}
+		h := &hostMemoryLedger{machine: &hostMemoryLedger{}}
 		for _, w := range s.workers {
 			if w.Host == ev.Host && w.MemoryLimitKey == ev.MemoryLimitKey {
-				h = w.host
+				h = w.hostMemory
 			} else if w.Host == ev.Host {
-				h.machine = w.host.machine
+				h.machine = w.hostMemory.machine
 			}
 		}
-		w := &worker{class: s.class(ev.Class), host: h, joined: s.now, lastUsed: s.now, backoff: map[string]backoff{}}
+		w := &worker{class: s.class(ev.Class), hostMemory: h, joinedAt: s.now, lastUsed: s.now, backoff: map[string]backoff{}}
 		for range max(ev.Devices, 1) {
 			w.devices = append(w.devices, &device{})
 		}
@@ -101,13 +101,13 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 		ev.Class, ev.Host = w.Class, w.Host // An update cannot change these.
 	}
 	w.WorkerUpdated = ev
-	w.host.capacityMiB = ev.HostMiB
-	w.host.machine.capacityMiB = ev.MachineMiB
+	w.hostMemory.capacityMiB = ev.HostMiB
+	w.hostMemory.machine.capacityMiB = ev.MachineMiB
 	// ev.Engines lists the engines that survived a server restart. adopt adds them to w.engines, so the list is not
 	// kept.
 	w.Engines = nil
 	for _, x := range ev.Engines {
-		if w.engineOf(x.Model) == nil {
+		if w.engineOf(x.EngineName) == nil {
 			s.adopt(w, x)
 		}
 	}
@@ -125,10 +125,10 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	w.released = true
 	s.workers = without(s.workers, w)
 	c.workers = without(c.workers, w)
-	w.host.workers = without(w.host.workers, w)
-	w.host.machine.workers = without(w.host.machine.workers, w)
+	w.hostMemory.workers = without(w.hostMemory.workers, w)
+	w.hostMemory.machine.workers = without(w.hostMemory.machine.workers, w)
 	for _, c := range s.classes {
-		if c.uses(w) && s.minSlots(c) == 0 {
+		if c.ownsOrBorrows(w) && s.minSlots(c) == 0 {
 			c.resetLoad(s.now) // A worker that is lost while idle is not replaced until a request comes.
 		}
 	}
@@ -152,5 +152,5 @@ func (s *Scheduler) engine(id WorkerID, name string) *engine {
 // canRun reports whether the worker is of the model's class or of a fallback class, and is not restricted to other
 // models.
 func (w *worker) canRun(m *model) bool {
-	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class)) && (w.Models == nil || slices.Contains(w.Models, m.Name))
+	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class)) && (w.OnlyModels == nil || slices.Contains(w.OnlyModels, m.Name))
 }

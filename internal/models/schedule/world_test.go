@@ -100,7 +100,7 @@ func (w *world) addWorker(x WorkerUpdated) {
 	}
 	w.workers[x.ID].WorkerUpdated = x
 	for _, e := range x.Engines {
-		w.workers[x.ID].engines[e.Model] = &testEngine{truth: w.models[e.Model], state: e.State, want: e.State, held: e.GPUMiB, at: slot{width: min(max(w.models[e.Model].Class.Milli/1000, 1), max(x.Devices, 1))}}
+		w.workers[x.ID].engines[e.EngineName] = &testEngine{truth: w.models[e.EngineName], state: e.State, want: e.State, held: e.GPUMiB, at: slot{gpuCount: min(max(w.models[e.EngineName].Class.Milli/1000, 1), max(x.Devices, 1))}}
 	}
 	w.step(x)
 }
@@ -171,23 +171,23 @@ func (w *world) apply(c Command) {
 func (w *world) run(c SetEngineState) {
 	on := w.workers[c.Worker]
 	if c.ReloadFrom != "" {
-		if from := on.engines[c.ReloadFrom]; from == nil || w.busy(c.Worker, c.ReloadFrom) || from.Family != w.models[ModelOf(c.Model)].Family {
-			w.violate("%s took the engine of %s, which is not an idle one of its family", c.Model, c.ReloadFrom)
+		if from := on.engines[c.ReloadFrom]; from == nil || w.busy(c.Worker, c.ReloadFrom) || from.Family != w.models[ModelOf(c.EngineName)].Family {
+			w.violate("%s took the engine of %s, which is not an idle one of its family", c.EngineName, c.ReloadFrom)
 			return
 		}
-		on.engines[c.Model], on.engines[c.ReloadFrom].truth = on.engines[c.ReloadFrom], w.models[ModelOf(c.Model)]
+		on.engines[c.EngineName], on.engines[c.ReloadFrom].truth = on.engines[c.ReloadFrom], w.models[ModelOf(c.EngineName)]
 		delete(on.engines, c.ReloadFrom)
 	}
-	e := on.engines[c.Model]
+	e := on.engines[c.EngineName]
 	if e == nil || e.want == Cold && e.state == Cold {
-		e = &testEngine{truth: w.models[ModelOf(c.Model)], state: Cold, startLeft: w.models[ModelOf(c.Model)].start, hostMiB: processMiB,
-			kvMiB: c.KVMiB, offloadMiB: c.OffloadMiB, at: slot{first: c.Device, width: c.Devices}}
-		on.engines[c.Model] = e
+		e = &testEngine{truth: w.models[ModelOf(c.EngineName)], state: Cold, startLeft: w.models[ModelOf(c.EngineName)].start, hostMiB: processMiB,
+			kvMiB: c.KVMiB, offloadMiB: c.OffloadMiB, at: slot{firstDevice: c.FirstDevice, gpuCount: c.DeviceCount}}
+		on.engines[c.EngineName] = e
 	} else if e.startLeft > 0 && e.want == Awake {
 		e.startLeft = max(e.ends.Sub(w.now), 1)
 	}
 	takes, verb := e.transfer, map[State]string{Awake: "wake", Asleep: "sleep", Cold: "stop"}[c.State]
-	switch busy := w.busy(c.Worker, c.Model); {
+	switch busy := w.busy(c.Worker, c.EngineName); {
 	case c.State == Cold:
 		takes = 100 * time.Millisecond
 	case c.ReloadFrom != "":
@@ -196,8 +196,8 @@ func (w *world) run(c SetEngineState) {
 		takes, verb = e.startLeft, "start"
 	case c.State == Asleep && e.startLeft > 0:
 		takes, verb = 0, "suspend"
-	case c.State == Asleep && (busy != c.Busy || busy && !e.Pauses && !on.Fake):
-		w.violate("%s cannot sleep on worker %d: busy is %t, and was said to be %t", c.Model, c.Worker, busy, c.Busy)
+	case c.State == Asleep && (busy != c.Busy || busy && !e.CanSleepMidRequest && !on.Fake):
+		w.violate("%s cannot sleep on worker %d: busy is %t, and was said to be %t", c.EngineName, c.Worker, busy, c.Busy)
 	case c.State == Asleep:
 		if e.hostMiB = e.sleeperMiB; busy {
 			verb = "pause"
@@ -206,27 +206,27 @@ func (w *world) run(c SetEngineState) {
 	for name, other := range on.engines { // map order is irrelevant: any violation will do
 		if moving := other.state != other.want && other.startLeft == 0; moving && other != e && other.at.overlaps(e.at) && !on.Fake && e.startLeft == 0 &&
 			other.want != Cold && c.State != Cold && other.want != c.State {
-			w.violate("%s is to be %s on worker %d while %s is changing the other way", c.Model, c.State, c.Worker, name)
+			w.violate("%s is to be %s on worker %d while %s is changing the other way", c.EngineName, c.State, c.Worker, name)
 		}
 	}
 	where := ""
 	if on.Devices > 1 {
-		where = fmt.Sprintf(", GPUs %d-%d", c.Device, c.Device+c.Devices-1)
+		where = fmt.Sprintf(", GPUs %d-%d", c.FirstDevice, c.FirstDevice+c.DeviceCount-1)
 	}
-	w.logf("> %s %s on %d%s", verb, c.Model, c.Worker, where)
+	w.logf("> %s %s on %d%s", verb, c.EngineName, c.Worker, where)
 	e.want, e.ends = c.State, w.now.Add(takes)
 	if c.State == Awake {
 		e.held = e.gpuMiB + e.kvMiB
-		for i := range c.Devices {
-			w.checkGPU(on, slot{first: c.Device + i, width: 1})
+		for i := range c.DeviceCount {
+			w.checkGPU(on, slot{firstDevice: c.FirstDevice + i, gpuCount: 1})
 		}
 	}
-	w.cancel(c.Worker, c.Model)
-	w.pending = append(w.pending, change{e.ends, EngineObserved{Worker: c.Worker, Model: c.Model, State: c.State, Took: takes}})
+	w.cancel(c.Worker, c.EngineName)
+	w.pending = append(w.pending, change{e.ends, EngineObserved{Worker: c.Worker, EngineName: c.EngineName, State: c.State, Took: takes}})
 }
 
 func (w *world) cancel(id WorkerID, model string) {
-	w.pending = slices.DeleteFunc(w.pending, func(x change) bool { return x.Worker == id && x.Model == model })
+	w.pending = slices.DeleteFunc(w.pending, func(x change) bool { return x.Worker == id && x.EngineName == model })
 }
 
 func (w *world) busy(id WorkerID, model string) bool {
@@ -249,8 +249,8 @@ func (w *world) checkGPU(on *testWorker, gpu slot) {
 			awake++
 		}
 	}
-	if on.GPUMiB > 0 && sum > on.GPUMiB || on.GPUMiB == 0 && awake > 1 {
-		w.violate("worker %d is out of GPU memory: %d awake engines and the sleepers hold %d MiB of %d", on.ID, awake, sum, on.GPUMiB)
+	if on.UsableGPUMiB > 0 && sum > on.UsableGPUMiB || on.UsableGPUMiB == 0 && awake > 1 {
+		w.violate("worker %d is out of GPU memory: %d awake engines and the sleepers hold %d MiB of %d", on.ID, awake, sum, on.UsableGPUMiB)
 	}
 }
 
@@ -272,7 +272,7 @@ func (w *world) wait(d time.Duration) {
 		}
 		x := w.pending[0]
 		w.pending, w.now = w.pending[1:], max(w.now, x.at)
-		if on := w.workers[x.Worker]; on != nil && x.Model == "" {
+		if on := w.workers[x.Worker]; on != nil && x.EngineName == "" {
 			w.removeWorker(x.Worker)
 		} else if on != nil {
 			w.report(x.EngineObserved)
@@ -284,11 +284,11 @@ func (w *world) wait(d time.Duration) {
 // report completes a change, or makes an engine fail.
 func (w *world) report(ev EngineObserved) {
 	on := w.workers[ev.Worker]
-	e := on.engines[ev.Model]
+	e := on.engines[ev.EngineName]
 	switch e.state = ev.State; {
 	case ev.State == Cold:
-		w.cancel(ev.Worker, ev.Model)
-		delete(on.engines, ev.Model)
+		w.cancel(ev.Worker, ev.EngineName)
+		delete(on.engines, ev.EngineName)
 		e.held, e.hostMiB = 0, 0
 	case ev.State == Awake:
 		e.startLeft = 0
@@ -302,11 +302,11 @@ func (w *world) report(ev EngineObserved) {
 	ev.Abilities, ev.GPUMiB, ev.HostMiB = e.Abilities, e.held, e.hostMiB+e.offloadMiB
 	ev.OffloadMiB = e.offloadMiB
 	if ev.Failure != "" || ev.State == Awake {
-		w.logf("%s", strings.TrimSuffix(fmt.Sprintf("%s is %s on %d: %s", ev.Model, ev.State, ev.Worker, ev.Failure), ": "))
+		w.logf("%s", strings.TrimSuffix(fmt.Sprintf("%s is %s on %d: %s", ev.EngineName, ev.State, ev.Worker, ev.Failure), ": "))
 	}
 	var lost []RequestID
 	if ev.State == Cold {
-		lost = w.requestsOn(ev.Worker, ev.Model)
+		lost = w.requestsOn(ev.Worker, ev.EngineName)
 	}
 	w.step(ev)
 	w.lose(lost)

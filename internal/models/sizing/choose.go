@@ -9,7 +9,7 @@ import (
 
 // sleepHeadroomMiB is the GPU memory that the chosen context length leaves free: what four sleeping engines keep, plus
 // a margin for estimation error.
-const sleepHeadroomMiB = 5 * cost.ResidueMiB
+const sleepHeadroomMiB = 5 * cost.AsleepOverheadMiB
 
 // Choose completes a recipe with the fewest GPUs, up to maxGPUs, on which the model is expected to fit with a useful
 // context, and the longest context that leaves other models room to sleep there. Of in.Options only WeightBits is used.
@@ -18,7 +18,7 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 	// Double the GPUs until the model fits or cannot be split further. If their size is unknown (0), r stays as it is.
 	for ; deviceMiB > 0; r.GPUs *= 2 {
 		// Estimate the memory for the command that the recipe would generate.
-		o := in.Kind.Options(in.Kind.Serve(r), nil)
+		o := in.Kind.Options(in.Kind.ServeCommand(r), nil)
 		o.AutoContext = o.ContextTokens == 0
 		o.WeightBits = cmp.Or(o.WeightBits, bits)
 		in.Options, in.GPUs = o, r.GPUs

@@ -38,10 +38,10 @@ func TestContextIsUsefulOrLeftToTheEngine(t *testing.T) {
 		for in.Files.WeightsMiB = 1000; in.Files.WeightsMiB < 60000; in.Files.WeightsMiB += 250 {
 			for _, most := range []int{1, 4} {
 				r, served := in.Choose(engine.Recipe{Program: in.Kind.Program, Path: "m", GPUs: 1}, deviceMiB, most), in
-				served.Options, served.GPUs = in.Kind.Options(in.Kind.Serve(r), nil), r.GPUs
+				served.Options, served.GPUs = in.Kind.Options(in.Kind.ServeCommand(r), nil), r.GPUs
 				m := served.Estimate(deviceMiB)
 				kv := m.Size(deviceMiB, cost.Usable(deviceMiB)).KVMiB
-				if !m.LeftToEngine(kv) && min(m.Tokens(kv), m.ContextTokens) < 8192 || r.ContextMayNotFit && most == 4 {
+				if !m.EngineSizesKVCache(kv) && min(m.Tokens(kv), m.ContextTokens) < 8192 || r.ContextMayNotFit && most == 4 {
 					t.Fatalf("%s, %d MiB on %d of %d GPUs: got %d tokens", name, in.Files.WeightsMiB, r.GPUs, most, m.Tokens(kv))
 				}
 			}

@@ -35,25 +35,25 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	kv := in.Files.KV
 	setup := in.kvSetup(deviceMiB)
 	m := cost.Model{
-		Sizable:   in.Kind.Sizable,
-		Sleeps:    in.Kind.CanSleep,
-		Parallel:  in.Parallel,
-		Devices:   cmp.Or(o.Devices, in.GPUs),
-		UserShare: o.Share,
-		UserKVMiB: o.KVMiB,
+		CanSetKVSize:          in.Kind.CanSetKVSize,
+		CanSleep:              in.Kind.CanSleep,
+		Parallel:              in.Parallel,
+		Devices:               cmp.Or(o.Devices, in.GPUs),
+		UserGPUMemoryFraction: o.GPUMemoryFraction,
+		UserKVMiB:             o.KVMiB,
 	}
-	m.Offloads = o.CanOffloadKV
+	m.CanOffloadKV = o.CanOffloadKV
 	m.UserOffloadMiB = o.HostKVMiB
 	if in.Files.WeightsMiB > 0 {
 		m.WeightsMiB = in.weightsMiB()
 		m.NoKV = kv.None()
-		m.KVBytesPerToken = in.kvBytes(setup, cost.RequestTokens) / cost.RequestTokens
+		m.KVBytesPerToken = in.kvBytes(setup, cost.TypicalRequestTokens) / cost.TypicalRequestTokens
 		m.ContextTokens = cmp.Or(o.ContextTokens, in.Files.ContextTokens)
 	}
 	switch {
 	case o.KVTokens > 0 && m.UserKVMiB == 0: // The command gives the size of the cache in tokens.
 		m.ContextTokens, m.ContextBytes = o.KVTokens, in.kvBytes(setup, o.KVTokens)
-		m.UserKVMiB = max(m.ContextMiB(), 1)
+		m.UserKVMiB = max(m.FullContextKVMiB(), 1)
 	case in.Kind.SharedContext: // llama.cpp: a cache beyond one full context per request is useless.
 		// Take the cost of one more token at a length beyond any sliding window.
 		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
@@ -75,7 +75,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	m.AutoContext = (o.AutoContext || in.Kind.SharedContext) && m.UserKVMiB == 0
 	if in.Kind.SharedContext { // An assumption: a CUDA context, and buffers that grow with the batch and the context.
 		m.OverheadMiB = 1024 + int64(o.BatchTokens/4+min(cmp.Or(o.KVTokens, in.Files.ContextTokens)/128, 2048))
-		m.Overflows = !o.SplitContext // A full cache fails all running requests, unless each has its own part.
+		m.FailsWhenKVFull = !o.SplitContext // A full cache fails all running requests, unless each has its own part.
 	}
 	return m
 }
@@ -86,7 +86,7 @@ func (in Input) LeastKVMiB() int64 {
 	if in.Files.KV.Unknown != "" || o.AutoContext || !in.Kind.CanSleep {
 		return 0
 	}
-	least := in.kvBytes(modelfile.KVSetup{Bits: o.KVBits, TensorParallel: o.Tensor}, cmp.Or(o.ContextTokens, in.Files.ContextTokens))
+	least := in.kvBytes(modelfile.KVSetup{Bits: o.KVBits, TensorParallel: o.TensorParallel}, cmp.Or(o.ContextTokens, in.Files.ContextTokens))
 	return least / int64(max(cmp.Or(o.Devices, in.GPUs), 1)) >> 20
 }
 
@@ -96,14 +96,14 @@ func (in Input) kvSetup(deviceMiB int64) (s modelfile.KVSetup) {
 		s = in.Kind.KVSetup(o, deviceMiB)
 	}
 	s.Bits = o.KVBits
-	s.TensorParallel = o.Tensor
+	s.TensorParallel = o.TensorParallel
 	s.FullWindows = s.FullWindows || o.FullWindows
 	return s
 }
 
 // kvBytes is summed over all GPUs. Each data-parallel replica must hold a whole request.
 func (in Input) kvBytes(s modelfile.KVSetup, tokens int) int64 {
-	return int64(float64(in.Files.KV.Bytes(s, tokens)) * float64(max(in.Options.Replicas, 1)) * in.gpuLayerShare())
+	return int64(float64(in.Files.KV.Bytes(s, tokens)) * float64(max(in.Options.DataParallel, 1)) * in.gpuLayerShare())
 }
 
 // gpuLayerShare is the share of the layers that llama.cpp keeps on the GPU.
@@ -132,6 +132,6 @@ func (in Input) weightsMiB() int64 {
 	if !in.Kind.SplitsExperts {
 		experts = 0
 	}
-	total = (total-experts)*float64(max(o.Replicas, 1)) + experts
-	return max(int64(total*in.gpuLayerShare())-o.OffloadMiB*int64(max(o.Devices, 1)), 1)
+	total = (total-experts)*float64(max(o.DataParallel, 1)) + experts
+	return max(int64(total*in.gpuLayerShare())-o.WeightsOffloadMiB*int64(max(o.Devices, 1)), 1)
 }

@@ -84,8 +84,8 @@ func TestKVCacheMatchesVLLM(t *testing.T) {
 
 func TestLatentCacheIsReplicated(t *testing.T) {
 	dir := withConfig(t, []byte(`{"num_hidden_layers": 61, "num_attention_heads": 128, "kv_lora_rank": 512, "qk_rope_head_dim": 64, "max_position_embeddings": 163840}`))
-	if one, eight := input(t, dir, "vllm serve m").Estimate(h100MiB), input(t, dir, "vllm serve m -tp 8").Estimate(h100MiB); one.ContextMiB() != eight.ContextMiB() {
-		t.Errorf("each of 8 GPUs needs %d MiB, and one GPU %d", eight.ContextMiB(), one.ContextMiB())
+	if one, eight := input(t, dir, "vllm serve m").Estimate(h100MiB), input(t, dir, "vllm serve m -tp 8").Estimate(h100MiB); one.FullContextKVMiB() != eight.FullContextKVMiB() {
+		t.Errorf("each of 8 GPUs needs %d MiB, and one GPU %d", eight.FullContextKVMiB(), one.FullContextKVMiB())
 	}
 }
 
@@ -111,7 +111,7 @@ func TestOptionsChangeMemory(t *testing.T) {
 		{gguf, "llama-server -ctk q8_0 -ctv q8_0", 1, 0.53},
 	} {
 		plain, got := input(t, c.path, strings.Fields(c.command)[0]+" serve m").Estimate(h100MiB), input(t, c.path, c.command).Estimate(h100MiB)
-		weights, kv := float64(got.WeightsMiB)/float64(max(got.Devices, 1))/float64(plain.WeightsMiB), float64(got.ContextMiB())/float64(plain.ContextMiB())
+		weights, kv := float64(got.WeightsMiB)/float64(max(got.Devices, 1))/float64(plain.WeightsMiB), float64(got.FullContextKVMiB())/float64(plain.FullContextKVMiB())
 		if math.Abs(weights-c.weights) > 0.01 || math.Abs(kv-c.kv) > 0.01 {
 			t.Errorf("%s: got %.3f of the weights and %.3f of the KV cache, want %g and %g", c.command, weights, kv, c.weights, c.kv)
 		}

@@ -9,7 +9,7 @@ const MaxGap = time.Second
 
 // Stream follows the tokens that reach one client. Its times count from the arrival of the request.
 type Stream struct {
-	TTFT, ITL time.Duration // the limits
+	TTFTLimit, ITLLimit time.Duration // the limits
 
 	Tokens      int
 	First, Last time.Duration
@@ -25,13 +25,13 @@ func (s *Stream) Add(at, interval time.Duration, n int) {
 	// The tokens are evenly spaced, so only the first and the last need to be checked against their deadlines. interval
 	// counts as a gap only if there is more than one token.
 	rest := time.Duration(n - 1)
-	s.late = s.late || at > s.due() || at+rest*interval > s.due()+rest*s.ITL //nolint:durationcheck // rest is a count.
-	s.LongestGap = max(s.LongestGap, at-s.Last, min(rest, 1)*interval)       //nolint:durationcheck // rest is a count.
-	s.Tokens, s.Last = s.Tokens+n, at+rest*interval                          //nolint:durationcheck // rest is a count.
+	s.late = s.late || at > s.due() || at+rest*interval > s.due()+rest*s.ITLLimit //nolint:durationcheck // rest is a count.
+	s.LongestGap = max(s.LongestGap, at-s.Last, min(rest, 1)*interval)            //nolint:durationcheck // rest is a count.
+	s.Tokens, s.Last = s.Tokens+n, at+rest*interval                               //nolint:durationcheck // rest is a count.
 }
 
 // due is when the next token must have reached the client.
-func (s *Stream) due() time.Duration { return s.TTFT + time.Duration(s.Tokens)*s.ITL }
+func (s *Stream) due() time.Duration { return s.TTFTLimit + time.Duration(s.Tokens)*s.ITLLimit }
 
 // Good reports whether every token came when it was due, and none after a gap over MaxGap. The request
 // is good if it was also answered in full.
@@ -54,7 +54,7 @@ func (s *Stream) ReleaseAt(held int) time.Duration {
 	if s.Tokens == 0 || held > MaxHeld {
 		return s.Last
 	}
-	at := s.Last + min(max(horizon/time.Duration(held), s.ITL), MaxGap-margin)
+	at := s.Last + min(max(horizon/time.Duration(held), s.ITLLimit), MaxGap-margin)
 	if s.late { // The SLO is already missed, so only avoid a stall.
 		return at
 	}
@@ -65,9 +65,9 @@ func (s *Stream) ReleaseAt(held int) time.Duration {
 func (s *Stream) StallsAt(held int) time.Duration {
 	future := *s
 	// The tokens beyond those that fill the horizon are sent one ITL apart, so add them in one step.
-	steady := held - int(horizon/max(s.ITL, 1))
-	if s.Tokens > 0 && steady > 0 && s.ITL < MaxGap-margin {
-		future.Add(future.ReleaseAt(held), s.ITL, steady)
+	steady := held - int(horizon/max(s.ITLLimit, 1))
+	if s.Tokens > 0 && steady > 0 && s.ITLLimit < MaxGap-margin {
+		future.Add(future.ReleaseAt(held), s.ITLLimit, steady)
 		held -= steady
 	}
 	for ; held > 0; held-- {

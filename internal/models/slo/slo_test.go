@@ -27,7 +27,7 @@ func TestGood(t *testing.T) {
 		"late, and then catching up":  {[]run{{3000 * ms, 0, 1}, {3200 * ms, 0, 100}}, false},
 		"gaps within one run of them": {[]run{{0, 1100 * ms, 2}}, false},
 	} {
-		s := Stream{TTFT: 3 * time.Second, ITL: 100 * ms}
+		s := Stream{TTFTLimit: 3 * time.Second, ITLLimit: 100 * ms}
 		for _, r := range c.runs {
 			s.Add(r.at, r.interval, r.n)
 		}
@@ -41,8 +41,8 @@ func TestGood(t *testing.T) {
 func TestReserveKeepsStreamGood(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
-		s := Stream{TTFT: time.Duration(1+rng.IntN(10_000)) * ms, ITL: time.Duration(1+rng.IntN(1500)) * ms}
-		s.Add(time.Duration(rng.Int64N(int64(s.TTFT))), 0, 1+rng.IntN(50))
+		s := Stream{TTFTLimit: time.Duration(1+rng.IntN(10_000)) * ms, ITLLimit: time.Duration(1+rng.IntN(1500)) * ms}
+		s.Add(time.Duration(rng.Int64N(int64(s.TTFTLimit))), 0, 1+rng.IntN(50))
 		held := rng.IntN(MaxHeld + 1)
 		before, predicted := s, s.StallsAt(held)
 		for left := held; left > 0; left-- {
@@ -57,7 +57,7 @@ func TestReserveKeepsStreamGood(t *testing.T) {
 func TestSummary(t *testing.T) {
 	var tally Tally
 	for i := range 100 {
-		s := Stream{TTFT: 90 * time.Second, ITL: time.Second}
+		s := Stream{TTFTLimit: 90 * time.Second, ITLLimit: time.Second}
 		s.Add(time.Duration(i+1)*time.Second, 500*ms, 3)
 		tally.Add(&s, true)
 	}

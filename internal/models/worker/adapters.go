@@ -98,7 +98,7 @@ func (w *worker) syncAdapters(r *replica) {
 				Adapter: a,
 				Failure: fmt.Sprintf("engine %q serves no adapters: use vLLM, SGLang or llama.cpp", p.kind.Name),
 			}
-		case static && !p.kind.AdaptersAtStart:
+		case static && !p.kind.LoRAFixedAtStart:
 			set.loaded[a.Name] = engine.LoadedAdapter{Adapter: a, ID: name}
 		default:
 			w.loadAdapter(r, engine.LoadedAdapter{Adapter: a, ID: set.idFor(a)})
@@ -115,7 +115,7 @@ func (w *worker) loadAdapter(r *replica, l engine.LoadedAdapter) {
 		ctx, cancel := context.WithTimeout(context.Background(), switchTimeout)
 		defer cancel()
 		id, err := p.kind.LoadAdapter(ctx, p.client, l)
-		w.post(func() {
+		w.runInLoop(func() {
 			if err != nil {
 				set.pathOf[l.ID] = "" // the engine may have it after all
 				id, l.Failure = "", fmt.Sprintf("cannot load the adapter %s: %s", l.Path, err)
@@ -130,13 +130,13 @@ func (w *worker) loadAdapter(r *replica, l engine.LoadedAdapter) {
 func (w *worker) unloadAdapter(r *replica, l engine.LoadedAdapter) {
 	set := r.adapters
 	p := r.process
-	model := r.Model
+	model := r.ReplicaName
 	set.pending[l.Name] = true
 	set.calls.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), switchTimeout)
 		defer cancel()
 		err := p.kind.UnloadAdapter(ctx, p.client, l.ID)
-		w.post(func() {
+		w.runInLoop(func() {
 			if err != nil {
 				set.pathOf[l.ID] = "" // the engine may still have it
 				w.o.logf("%s: cannot unload the adapter %s: %s", model, l.Name, err)

@@ -13,21 +13,21 @@ const visibleDevices = "CUDA_VISIBLE_DEVICES"
 
 // selectDevices takes a list with one entry per GPU of the worker, and returns the entries for the GPUs in p.
 func selectDevices[T any](all []T, p protocol.Placement) []T {
-	if p.Devices == 0 || p.Device+p.Devices > len(all) {
+	if p.DeviceCount == 0 || p.FirstDevice+p.DeviceCount > len(all) {
 		return all
 	}
-	return all[p.Device:][:p.Devices]
+	return all[p.FirstDevice:][:p.DeviceCount]
 }
 
 // deviceEnv returns the variables that confine an engine to its GPUs.
 func deviceEnv(p protocol.Placement) (env []string) {
-	if p.Devices == 0 {
+	if p.DeviceCount == 0 {
 		return nil
 	}
 	if os.Getenv(visibleDevices) == "" { // A pod sees only its own GPUs, and NVML lists them in the order of the bus.
 		var numbers []string
-		for i := range p.Devices {
-			numbers = append(numbers, strconv.Itoa(p.Device+i))
+		for i := range p.DeviceCount {
+			numbers = append(numbers, strconv.Itoa(p.FirstDevice+i))
 		}
 		return []string{"CUDA_DEVICE_ORDER=PCI_BUS_ID", visibleDevices + "=" + strings.Join(numbers, ",")}
 	}

@@ -15,7 +15,7 @@ func TestDeviceEnv(t *testing.T) {
 		"":        "CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=2,3",
 	} {
 		t.Setenv(visibleDevices, visible)
-		if got := strings.Join(deviceEnv(protocol.Placement{Device: 2, Devices: 2}), " "); got != want {
+		if got := strings.Join(deviceEnv(protocol.Placement{FirstDevice: 2, DeviceCount: 2}), " "); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 		if got := deviceEnv(protocol.Placement{}); got != nil {
@@ -26,9 +26,9 @@ func TestDeviceEnv(t *testing.T) {
 
 func TestEngineIsJudgedByItsOwnGPUs(t *testing.T) {
 	w := worker{o: Options{Checkpoint: []string{"true"}}, lastSample: sample{devices: []Device{{TotalMiB: 100, UsedMiB: 90}, {TotalMiB: 100, UsedMiB: 20}}}}
-	for p, free := range map[protocol.Placement]int64{{}: 10, {Device: 1, Devices: 1}: 80} {
+	for p, free := range map[protocol.Placement]int64{{}: 10, {FirstDevice: 1, DeviceCount: 1}: 80} {
 		r := &replica{Status: protocol.Status{GPUMiB: 1}, processState: processState{process: &process{}, spec: protocol.Engine{Placement: p}}}
-		if got := w.memoryFor(r.spec, false).FreeMiB; got != free || w.canCheckpoint(r) != (p.Devices == 1) {
+		if got := w.memoryFor(r.spec, false).FreeMiB; got != free || w.canCheckpoint(r) != (p.DeviceCount == 1) {
 			t.Errorf("%+v: %d MiB are free, want %d; checkpoints: %t", p, got, free, w.canCheckpoint(r))
 		}
 	}

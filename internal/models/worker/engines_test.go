@@ -26,7 +26,7 @@ import (
 // llama is llama.cpp with SmolLM2-135M.
 func llama(t *testing.T, name string) protocol.Engine {
 	server, model := hosttest.LanguageModel(t)
-	return protocol.Engine{Model: name, Kind: "llama.cpp", Key: "key of " + name, KVTokens: 1024, Command: []string{server, "-m", model, "--port", "$PORT", "--alias", name, "-t", "1"}}
+	return protocol.Engine{ReplicaName: name, Kind: "llama.cpp", APIKey: "key of " + name, KVTokens: 1024, Command: []string{server, "-m", model, "--port", "$PORT", "--alias", name, "-t", "1"}}
 }
 
 // vllm is vLLM on a CPU, with one of the models that scripts/vllm.sh prepares. In float32, recomputing a paused
@@ -38,7 +38,7 @@ func vllm(t *testing.T, name string) (e protocol.Engine, models string) {
 	}
 	models = filepath.Join(dir, "models")
 	return protocol.Engine{
-		Model: name, Kind: "vllm", Key: "secret", KVMiB: 256, Env: []string{"OMP_NUM_THREADS=1", "VLLM_CPU_OMP_THREADS_BIND=nobind"},
+		ReplicaName: name, Kind: "vllm", APIKey: "secret", KVMiB: 256, Env: []string{"OMP_NUM_THREADS=1", "VLLM_CPU_OMP_THREADS_BIND=nobind"},
 		Command: []string{dir + "/bin/python", "-m", "vllm.entrypoints.openai.api_server", "--model", filepath.Join(models, name),
 			"--served-model-name", name, "--max-model-len", "512", "--dtype", "float32", "--enforce-eager"},
 	}, models
@@ -51,7 +51,7 @@ func checkPause(h *harness, e protocol.Engine, adapter *engine.LoadedAdapter, to
 	fields := h.prompt(e, s, adapter, tokens)
 	fields["stream"], fields["cache_prompt"] = []byte("true"), []byte("false")
 	stream := func(afterFirstToken func()) (text string) {
-		resp, err := request(h.t.Context(), s, e.Key, "/v1/completions", fields)
+		resp, err := request(h.t.Context(), s, e.APIKey, "/v1/completions", fields)
 		if err != nil {
 			h.t.Fatal(err)
 		}
@@ -123,7 +123,7 @@ func TestLlamaCPP(t *testing.T) {
 	hosttest.Long(t)
 	h, e := newHarness(t, Options{FakeGPUs: true}), llama(t, "small")
 	s := h.move(e, awake)
-	if !s.Sleeps || !s.Pauses || s.Reloads || s.Version == "" {
+	if !s.CanSleep || !s.CanSleepMidRequest || s.CanReloadWeights || s.Version == "" {
 		t.Errorf("got %+v, want a version, and a pause on fake GPUs", s)
 	}
 	checkKeyRequired(h, s, "/v1/completions")
@@ -144,7 +144,7 @@ func TestLlamaCPPAdapters(t *testing.T) {
 	e.LoRA = engine.LoRA{Slots: 2, Rank: 4, All: []engine.Adapter{e.Adapters[1], broken, e.Adapters[0]}}
 	s := checkAdapters(h, e)
 	got := h.complete(e, s, nil, 6)
-	defaults, err := (&engine.Client{BaseURL: fmt.Sprint("http://127.0.0.1:", s.Port), Key: e.Key}).Get(t.Context(), "/lora-adapters")
+	defaults, err := (&engine.Client{BaseURL: fmt.Sprint("http://127.0.0.1:", s.Port), Key: e.APIKey}).Get(t.Context(), "/lora-adapters")
 	if err != nil || bytes.Count(defaults, []byte(`"scale":0`)) != 2 {
 		t.Errorf("got %s, %v; want no adapter applied by default, as it would be to embeddings", defaults, err)
 	}
@@ -202,14 +202,14 @@ func TestRealVLLMPauseAndAdapters(t *testing.T) {
 	e.LoRA = engine.LoRA{Slots: 2, Rank: 4}
 	e.Adapters = []engine.Adapter{{Name: "one", Path: models + "/adapter1"}, {Name: "two", Path: models + "/adapter2"}}
 	s := checkAdapters(h, e)
-	if !s.Pauses || s.Reloads || s.Version == "" {
+	if !s.CanSleepMidRequest || s.CanReloadWeights || s.Version == "" {
 		t.Errorf("got %+v, want a version, a pause, and no reloading with adapters", s)
 	}
 	checkKeyRequired(h, s, "/sleep")
 	kind, _ := engine.Find("vllm")
 	for _, adapter := range []*engine.LoadedAdapter{nil, &s.Adapters[0]} {
 		checkPause(h, e, adapter, 100, func() {
-			n, err := kind.CountRequests(t.Context(), &engine.Client{BaseURL: fmt.Sprint("http://127.0.0.1:", s.Port), Key: e.Key})
+			n, err := kind.CountRequests(t.Context(), &engine.Client{BaseURL: fmt.Sprint("http://127.0.0.1:", s.Port), Key: e.APIKey})
 			t.Logf("requests in the sleeping engine: %d, %v", n, err)
 		})
 	}
@@ -228,7 +228,7 @@ func TestRealVLLMReload(t *testing.T) {
 	first := h.move(a, awake)
 	wantA := h.complete(a, first, nil, 16)
 
-	b.ReloadFrom, b.Weights = a.Model, filepath.Join(models, b.Model)
+	b.ReloadFrom, b.Weights = a.ReplicaName, filepath.Join(models, b.ReplicaName)
 	s := h.move(b, awake)
 	wantB := h.complete(b, s, nil, 16)
 	t.Logf("started in %s: %q; reloaded in %s: %q", first.Took, wantA, s.Took, wantB)
@@ -241,7 +241,7 @@ func TestRealVLLMReload(t *testing.T) {
 	}
 
 	h.move(b, asleep)
-	a.ReloadFrom, a.Weights = b.Model, filepath.Join(models, a.Model)
+	a.ReloadFrom, a.Weights = b.ReplicaName, filepath.Join(models, a.ReplicaName)
 	s = h.move(a, awake)
 	if got := h.complete(a, s, nil, 16); got != wantA || s.Port != first.Port {
 		t.Errorf("reloaded while asleep: got %q on port %d, want %q on %d", got, s.Port, wantA, first.Port)

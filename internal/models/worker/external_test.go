@@ -37,13 +37,13 @@ func TestStopCommandRunsBeforeTheSignal(t *testing.T) {
 func TestDefinitionMistakesArePermanent(t *testing.T) {
 	for want, change := range map[string]func(*protocol.Engine){
 		"exit status 127":            func(e *protocol.Engine) { e.Command = []string{"sh", "-c", "exit 127"} },
-		"/absent returns status 404": func(e *protocol.Engine) { e.Health = "/absent" },
+		"/absent returns status 404": func(e *protocol.Engine) { e.HealthPath = "/absent" },
 	} {
 		h, e := newHarness(t, Options{HealthInterval: 100 * time.Millisecond}), mock("command", "m")
 		change(&e)
 		h.want(as(e, awake))
 		s := h.await("m", failed)
 		unittest.Contains(t, "reason", s.Failure, want)
-		unittest.Equal(t, "permanent", s.Permanent, true)
+		unittest.Equal(t, "permanent", s.FailureIsPermanent, true)
 	}
 }

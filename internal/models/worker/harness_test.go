@@ -126,7 +126,7 @@ func (h *harness) await(model string, wanted func(protocol.Status) bool) (s prot
 	h.t.Helper()
 	h.eventually("model "+model, func() bool {
 		r := h.report()
-		i := slices.IndexFunc(r.Engines, func(s protocol.Status) bool { return s.Model == model })
+		i := slices.IndexFunc(r.Engines, func(s protocol.Status) bool { return s.ReplicaName == model })
 		if i < 0 || r.Revision < h.revision {
 			return false
 		}
@@ -143,7 +143,7 @@ func (h *harness) await(model string, wanted func(protocol.Status) bool) (s prot
 func (h *harness) move(e protocol.Engine, state schedule.State) protocol.Status {
 	h.t.Helper()
 	h.want(as(e, state))
-	return h.await(e.Model, at(state))
+	return h.await(e.ReplicaName, at(state))
 }
 
 // withAdapters wants these adapters in an awake engine, and waits for their outcome.
@@ -151,7 +151,7 @@ func (h *harness) withAdapters(e protocol.Engine, adapters ...engine.Adapter) pr
 	h.t.Helper()
 	e.Adapters = adapters
 	h.want(as(e, schedule.Awake))
-	return h.await(e.Model, func(s protocol.Status) bool { return at(schedule.Awake)(s) && len(s.Adapters) == len(adapters) })
+	return h.await(e.ReplicaName, func(s protocol.Status) bool { return at(schedule.Awake)(s) && len(s.Adapters) == len(adapters) })
 }
 
 func as(e protocol.Engine, state schedule.State) protocol.Engine {
@@ -205,7 +205,7 @@ func (h *harness) prompt(e protocol.Engine, s protocol.Status, adapter *engine.L
 		"prompt":     []byte(`"It was late in the evening when the old lighthouse keeper climbed the stairs for the last time, and what he saw was"`),
 		"max_tokens": fmt.Append(nil, tokens), "temperature": []byte("0"), "ignore_eos": []byte("true"),
 	}
-	served := e.Model
+	served := e.ReplicaName
 	if s.StartedAs != "" {
 		served = s.StartedAs
 	}
@@ -215,14 +215,14 @@ func (h *harness) prompt(e protocol.Engine, s protocol.Status, adapter *engine.L
 
 func (h *harness) complete(e protocol.Engine, s protocol.Status, adapter *engine.LoadedAdapter, tokens int) string {
 	h.t.Helper()
-	resp, err := request(h.t.Context(), s, e.Key, "/v1/completions", h.prompt(e, s, adapter, tokens))
+	resp, err := request(h.t.Context(), s, e.APIKey, "/v1/completions", h.prompt(e, s, adapter, tokens))
 	if err != nil {
 		h.t.Fatal(err)
 	}
 	defer resp.Body.Close()
 	var c completion
 	if b, err := io.ReadAll(resp.Body); err != nil || json.Unmarshal(b, &c) != nil || len(c.Choices) != 1 {
-		h.t.Fatalf("%s: got %s: %s, %v", e.Model, resp.Status, b, err)
+		h.t.Fatalf("%s: got %s: %s, %v", e.ReplicaName, resp.Status, b, err)
 	}
 	return c.Choices[0].Text
 }

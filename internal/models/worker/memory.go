@@ -98,14 +98,14 @@ func (w *worker) measureInBackground() {
 		return
 	}
 	w.measuring = true
-	processes, changes := w.processes(), w.changes
+	processes, changes := w.processes(), w.stateChangeCount
 	reusePIDs := w.isSettled() && time.Since(w.lastFullScan) < rescanEvery
 	if !reusePIDs {
 		w.lastFullScan = time.Now()
 	}
 	go func() {
 		s := w.o.takeSample(context.Background(), reusePIDs, processes)
-		w.post(func() {
+		w.runInLoop(func() {
 			w.measuring = false
 			w.record(s)
 			for _, r := range w.replicas { // map order is irrelevant: the iterations are independent
@@ -119,7 +119,7 @@ func (w *worker) measureInBackground() {
 					r.GPUMiB, r.HostMiB = u.gpuMiB, ignoreJitter(r.HostMiB, u.hostMiB)
 				}
 			}
-			if changes == w.changes { // No state change began or ended during the measurement.
+			if changes == w.stateChangeCount { // No state change began or ended during the measurement.
 				w.updateCapacity(s)
 			} else if w.isSettled() {
 				w.measureInBackground()

@@ -38,7 +38,7 @@ func TestSleep(t *testing.T) {
 			}
 			h, e := newHarness(t, o), mock(c.kind, "m", gpu, c.env)
 			s := h.move(e, awake)
-			if s.Sleeps != c.sleeps || s.Pauses != c.pauses || s.GPUMiB < 4000 || s.HostMiB == 0 {
+			if s.CanSleep != c.sleeps || s.CanSleepMidRequest != c.pauses || s.GPUMiB < 4000 || s.HostMiB == 0 {
 				t.Errorf("got %+v, want %+v and its memory", s, c)
 			}
 			if e.Busy = c.busy; c.busy {

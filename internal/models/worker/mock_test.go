@@ -53,7 +53,7 @@ type mockEngine struct {
 
 // mock is the desired state of a mock engine.
 func mock(kind, model string, env ...string) protocol.Engine {
-	return protocol.Engine{Model: model, Kind: kind, Key: "secret", Command: []string{os.Args[0], "--model", model, "--port", "$PORT"}, Env: append(env, "MOCK_KIND="+kind)}
+	return protocol.Engine{ReplicaName: model, Kind: kind, APIKey: "secret", Command: []string{os.Args[0], "--model", model, "--port", "$PORT"}, Env: append(env, "MOCK_KIND="+kind)}
 }
 
 // mockGPU is a GPU that shows what mock engines hold. It returns the variable that puts an engine on it. With a

@@ -43,11 +43,11 @@ type output struct {
 	lines    int // without those that log health checks
 
 	// Engines also log errors that they recover from, so clues are forgotten after two signs of health.
-	recent, earlier clues
+	recent, earlier failureLines
 }
 
-// clues are lines that may explain a failure.
-type clues struct {
+// failureLines are lines that may explain a failure.
+type failureLines struct {
 	exception   string   // the first Python exception
 	errors      []string // the first and the last lines that report an error
 	outOfMemory string
@@ -162,19 +162,19 @@ func (o *output) rename(model string) {
 func (o *output) noteHealthy() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.recent, o.earlier = clues{}, o.recent
+	o.recent, o.earlier = failureLines{}, o.recent
 }
 
-// clearClues drops the clues, once the engine has shown that it got past them.
-func (o *output) clearClues() {
+// clearFailureLines drops the clues, once the engine has shown that it got past them.
+func (o *output) clearFailureLines() {
 	o.noteHealthy()
 	o.noteHealthy()
 }
 
-func (o *output) clues() clues {
+func (o *output) failureLines() failureLines {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return clues{
+	return failureLines{
 		exception:   cmp.Or(o.earlier.exception, o.recent.exception),
 		errors:      keepEnds(slices.Clone(o.earlier.errors), o.recent.errors...),
 		outOfMemory: cmp.Or(o.earlier.outOfMemory, o.recent.outOfMemory),
@@ -184,7 +184,7 @@ func (o *output) clues() clues {
 
 // summary quotes the lines that explain a failure, and the last line.
 func (o *output) summary() string {
-	c := o.clues()
+	c := o.failureLines()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.last == "" {

@@ -62,7 +62,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 		return nil, err
 	case len(e.Command) == 0:
 		return nil, errors.New("the model has no command")
-	case e.Key == "":
+	case e.APIKey == "":
 		return nil, errors.New("the model has no API key, so every user of the host could reach its engine")
 	}
 	user, env, err := resolveUser(e)
@@ -70,7 +70,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 		return nil, err
 	}
 	if len(e.Secrets) > 0 {
-		secrets, err := protocol.Open(w.key, e.Sealed)
+		secrets, err := protocol.Open(w.key, e.SealedSecrets)
 		if err != nil {
 			return nil, fmt.Errorf("one of its secrets %s is not set: gpupool secrets set NAME --tenant models", e.Secrets)
 		}
@@ -83,11 +83,11 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	dir := filepath.Join(scratchDir(user), "gpupool-engine-"+rand.Text())
 	p := &process{
 		kind:            kind,
-		healthPath:      cmp.Or(e.Health, kind.HealthPath),
+		healthPath:      cmp.Or(e.HealthPath, kind.HealthPath),
 		port:            port,
 		portReservation: reservation,
 		exited:          make(chan struct{}),
-		client:          &engine.Client{BaseURL: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.Key},
+		client:          &engine.Client{BaseURL: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.APIKey},
 		dir:             e.Dir,
 		user:            user,
 		stopCommand:     e.StopCommand,
@@ -98,7 +98,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	}
 	env = slices.Concat(env, expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
 	p.command = engine.Command{Args: e.Command, Env: env, Dir: dir}
-	p.output = &output{log: w.o.Log, model: e.Model}
+	p.output = &output{log: w.o.Log, model: e.ReplicaName}
 	// people.As runs p.run as the engine's Unix user. started receives either the error of a failed start, or nil from
 	// p.run itself. In the second case the goroutine sends again when the engine exits, into the buffer.
 	started := make(chan error, 1)

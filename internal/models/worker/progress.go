@@ -32,8 +32,8 @@ func (r *replica) watchStart(u usage, now time.Time) {
 	}
 	w, lines := &r.attempt.watch, r.process.output.lineCount()
 	computes := float64(u.cpu-w.last.cpu) > minProgressCPUShare*float64(now.Sub(w.sampled))
-	if w.sampled.Before(r.attempt.resumed) {
-		w.sampled = r.attempt.resumed
+	if w.sampled.Before(r.attempt.resumedAt) {
+		w.sampled = r.attempt.resumedAt
 	}
 	w.idle += now.Sub(w.sampled)
 	if computes || u.waitsForDisk || lines != w.lines || u.gpuMiB > w.last.gpuMiB || u.hostMiB > w.last.hostMiB+minProgressMiB {

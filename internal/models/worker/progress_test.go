@@ -25,7 +25,7 @@ func TestStartStallsOnlyWithoutProgress(t *testing.T) {
 		"fills the GPU": {func(u *usage, _ io.Writer) { u.gpuMiB += 100 }, false},
 	} {
 		now := time.Now()
-		r := &replica{Status: protocol.Status{ChangingTo: schedule.Awake}, processState: processState{process: &process{output: &output{log: io.Discard}}}, attempt: attempt{resumed: now}}
+		r := &replica{Status: protocol.Status{ChangingTo: schedule.Awake}, processState: processState{process: &process{output: &output{log: io.Discard}}}, attempt: attempt{resumedAt: now}}
 		var u usage
 		for range 20 {
 			now = now.Add(5 * time.Second)

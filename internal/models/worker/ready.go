@@ -51,7 +51,7 @@ func (p *process) checkListener() error {
 		return nil
 	}
 	// The Sizable kinds (vLLM, SGLang and llama.cpp) must hold the port themselves, so no daemon is accepted for them.
-	if len(owners) == 0 || p.kind.Sizable {
+	if len(owners) == 0 || p.kind.CanSetKVSize {
 		return fmt.Errorf("it does not listen on port %d ($PORT)", p.port)
 	}
 	for _, uid := range owners {
@@ -138,7 +138,7 @@ func (p *process) detectMisconfiguration(ctx context.Context, healthErr error) e
 	}
 	// Look for an engine that answers on the wrong port, unless it is vLLM, SGLang or llama.cpp (the Sizable kinds) or
 	// its command mentions PORT.
-	if p.kind.Sizable || slices.ContainsFunc(p.command.Args, func(arg string) bool { return strings.Contains(arg, "PORT") }) {
+	if p.kind.CanSetKVSize || slices.ContainsFunc(p.command.Args, func(arg string) bool { return strings.Contains(arg, "PORT") }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)

@@ -11,18 +11,18 @@ import (
 // canTakeOver reports whether the donor's running engine could serve e by loading e's weights. The scheduler has
 // already checked that the two models have the same architecture and tokenizer.
 func canTakeOver(e protocol.Engine, donor *replica) bool {
-	if !donor.ready || !donor.abilities.Reloads {
+	if !donor.ready || !donor.abilities.CanReloadWeights {
 		return false
 	}
 	donorSpec, kind := donor.spec, donor.process.kind
 	return sameProcess(donorSpec, e) && e.LoRA.IsZero() &&
-		kind.Options(donorSpec.Command, donorSpec.Env).Template == kind.Options(e.Command, e.Env).Template
+		kind.Options(donorSpec.Command, donorSpec.Env).EngineSharingKey == kind.Options(e.Command, e.Env).EngineSharingKey
 }
 
 // hasPendingTakeover reports whether another replica is about to take over this one's engine, which must be left as it is.
 func (w *worker) hasPendingTakeover(donor *replica) bool {
 	for _, r := range w.replicas { // map order is irrelevant: any match will do
-		if r.needsStart() && r.want.ReloadFrom == donor.Model && canTakeOver(r.want, donor) {
+		if r.needsStart() && r.want.ReloadFrom == donor.ReplicaName && canTakeOver(r.want, donor) {
 			return true
 		}
 	}
@@ -43,18 +43,18 @@ func (w *worker) takeOver(r, donor *replica) {
 	r.Port = donor.Port
 	r.KVMiB = donor.KVMiB
 	// The process requires the API key of its original model, even after several takeovers.
-	r.StartedAs = cmp.Or(donor.StartedAs, schedule.ModelOf(donor.Model))
-	donor.Status = protocol.Status{Model: donor.Model, State: schedule.Cold, StateRevision: donor.want.StateRevision}
+	r.StartedAs = cmp.Or(donor.StartedAs, schedule.ModelOf(donor.ReplicaName))
+	donor.Status = protocol.Status{ReplicaName: donor.ReplicaName, State: schedule.Cold, StateRevision: donor.want.StateRevision}
 	donor.processState = processState{}
 
 	// Record the new model. r.want is the server's desired state; r.spec is what the process serves, so far the donor's model.
 	p := r.process
-	clear(r.heldMiB) // Other weights may take other memory.
+	clear(r.gpuMiBByState) // Other weights may take other memory.
 	r.spec = r.want
 	r.frozen = false
 	r.stall = stallWatch{}
 	r.spec.Weights = cmp.Or(r.want.Weights, p.kind.Options(r.want.Command, r.want.Env).Source)
-	p.output.rename(r.Model)
+	p.output.rename(r.ReplicaName)
 
 	// Wake the engine and load the weights, outside the worker's loop.
 	weights := r.spec.Weights
@@ -66,9 +66,9 @@ func (w *worker) takeOver(r, donor *replica) {
 			}
 			return p.kind.Reload(ctx, p.client, weights)
 		},
-		done: p.output.clearClues, // The engine works, so errors that it logged earlier must not explain a later failure.
+		done: p.output.clearFailureLines, // The engine works, so errors that it logged earlier must not explain a later failure.
 		failed: func(err error) {
-			w.o.logf("%s: cannot load %s into the engine of %s, so it starts cold: %s", r.Model, weights, donor.Model, err)
+			w.o.logf("%s: cannot load %s into the engine of %s, so it starts cold: %s", r.ReplicaName, weights, donor.ReplicaName, err)
 			w.stop(r, nil)
 		},
 	})

@@ -19,13 +19,13 @@ type replica struct {
 	want protocol.Engine // the zero value once it is no longer wanted awake or asleep
 	processState
 
-	failedAt   uint64 // the revision of the server's desired state at which it failed; 0 if it did not
-	load       usageWatch
-	attempt    attempt
-	cancel     context.CancelFunc // of the change under way
-	onFailure  func(error)        // of that change; see operation
-	generation int                // counts state changes, so that the result of a superseded one is dropped
-	changedAt  time.Time          // when the last one ended
+	failedRevision uint64 // the revision of the server's desired state at which it failed; 0 if it did not
+	load           usageWatch
+	attempt        attempt
+	cancel         context.CancelFunc // of the change under way
+	onFailure      func(error)        // of that change; see operation
+	generation     int                // counts state changes, so that the result of a superseded one is dropped
+	changedAt      time.Time          // when the last one ended
 }
 
 // processState is the state that belongs to an engine's process, and moves with it when another model takes it over.
@@ -35,28 +35,28 @@ type processState struct {
 	ready     bool            // its start is complete
 	abilities engine.Abilities
 
-	frozen       bool // by SIGSTOP
-	checkpointed bool // frozen, with its GPU memory moved to host memory
-	weightsMiB   int64
-	roundsPinned bool                     // see schedule.Abilities.RoundsPinned
-	heldMiB      map[schedule.State]int64 // its GPU memory when it last left each state
-	missedChecks int
-	stall        stallWatch
+	frozen               bool // by SIGSTOP
+	checkpointed         bool // frozen, with its GPU memory moved to host memory
+	weightsMiB           int64
+	roundsUpPinnedMemory bool                     // see schedule.Abilities.RoundsUpPinnedMemory
+	gpuMiBByState        map[schedule.State]int64 // its GPU memory when it last left each state
+	missedChecks         int
+	stall                stallWatch
 
 	adapters adapterSet
 }
 
 // attempt is the state of an engine start that persists across suspensions and retries.
 type attempt struct {
-	spent           time.Duration // before the last suspension
-	resumed         time.Time
-	wasSuspended    bool
-	useMaxBudget    bool      // it ran out of memory with the default budget
-	noOffload       bool      // it failed with a prefix cache in host memory
-	rejectedOptions []string  // see engine.Setup
-	dueAt           time.Time // when it began to wait for a measurement of free memory
-	watch           startWatch
-	stalled         bool
+	elapsedBeforeSuspend time.Duration // before the last suspension
+	resumedAt            time.Time
+	wasSuspended         bool
+	useMaxBudget         bool      // it ran out of memory with the default budget
+	noOffload            bool      // it failed with a prefix cache in host memory
+	rejectedOptions      []string  // see engine.Setup
+	memoryWaitSince      time.Time // when it began to wait for a measurement of free memory
+	watch                startWatch
+	stalled              bool
 }
 
 // satisfies reports whether a running engine can stay when e is wanted. Sizes, adapters and the origin of its weights
@@ -67,12 +67,12 @@ func (r *processState) satisfies(e protocol.Engine) bool {
 	// An engine that has reloaded other weights also matches the command that it was started with.
 	sameCommand := slices.Equal(s.Command, e.Command) ||
 		r.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
-	return sameCommand && sameProcess(s, e) && s.Health == e.Health && r.servesLoRA(e.LoRA)
+	return sameCommand && sameProcess(s, e) && s.HealthPath == e.HealthPath && r.servesLoRA(e.LoRA)
 }
 
 // sameProcess reports whether two engines agree in what is fixed when a process starts, apart from the command.
 func sameProcess(a, b protocol.Engine) bool {
-	return a.Kind == b.Kind && a.Key == b.Key && a.Dir == b.Dir && slices.Equal(a.Env, b.Env) && a.Placement == b.Placement &&
+	return a.Kind == b.Kind && a.APIKey == b.APIKey && a.Dir == b.Dir && slices.Equal(a.Env, b.Env) && a.Placement == b.Placement &&
 		slices.Equal(a.Secrets, b.Secrets) && reflect.DeepEqual(a.RunAs, b.RunAs)
 }
 
@@ -82,9 +82,9 @@ func (r *processState) reloaded() bool { return r.spec.Weights != "" }
 func (r *processState) servesLoRA(lora engine.LoRA) bool {
 	started := r.spec.LoRA
 	switch {
-	case !r.process.kind.Adapters || reflect.DeepEqual(started, lora):
+	case !r.process.kind.SupportsLoRA || reflect.DeepEqual(started, lora):
 		return true
-	case r.process.kind.AdaptersAtStart: // With no adapters wanted, restart so that those in the user's command apply again.
+	case r.process.kind.LoRAFixedAtStart: // With no adapters wanted, restart so that those in the user's command apply again.
 		// Every wanted adapter must be among those that it was started with.
 		return !lora.IsZero() && !slices.ContainsFunc(lora.All, func(a engine.Adapter) bool {
 			return !slices.ContainsFunc(started.All, func(b engine.Adapter) bool { return a.Path == b.Path })
@@ -95,7 +95,7 @@ func (r *processState) servesLoRA(lora engine.LoRA) bool {
 
 // needsStart reports whether the replica needs an engine now.
 func (r *replica) needsStart() bool {
-	return r.process == nil && r.want.State == schedule.Awake && (r.failedAt == 0 || r.want.StateRevision > r.failedAt)
+	return r.process == nil && r.want.State == schedule.Awake && (r.failedRevision == 0 || r.want.StateRevision > r.failedRevision)
 }
 
 // reconcile begins the change that brings a replica closer to its desired state.
@@ -118,10 +118,10 @@ func (w *worker) reconcile(r *replica) {
 		w.stop(r, nil)
 		return
 	case starting && want == schedule.Asleep && r.ChangingTo == schedule.Awake:
-		w.suspend(r)
+		w.suspendStart(r)
 	case r.ChangingTo != "": // Let the change under way finish.
 	case starting && want == schedule.Awake:
-		w.resume(r)
+		w.resumeAndAwaitReady(r)
 	case want == schedule.Awake && r.State == schedule.Asleep:
 		w.wake(r)
 	case want == schedule.Asleep && r.State == schedule.Awake:
@@ -139,12 +139,12 @@ func (w *worker) reconcile(r *replica) {
 
 // operation is a change of state that runs beside the worker's loop.
 type operation struct {
-	to      schedule.State
-	routine bool // a repeated sleep or wake, whose memory need not be measured again
-	timeout time.Duration
-	do      func(ctx context.Context) error // must not touch the replica
-	done    func()                          // in the loop, after success
-	failed  func(err error)                 // in the loop; nil stops the engine and reports the failure
+	to              schedule.State
+	skipMemoryCheck bool // a repeated sleep or wake, whose memory need not be measured again
+	timeout         time.Duration
+	do              func(ctx context.Context) error // must not touch the replica
+	done            func()                          // in the loop, after success
+	failed          func(err error)                 // in the loop; nil stops the engine and reports the failure
 }
 
 // begin starts an operation, and supersedes the one under way.
@@ -155,7 +155,7 @@ func (w *worker) begin(r *replica, op operation) {
 	ctx, cancel := context.WithTimeout(context.Background(), op.timeout)
 	r.generation++
 	r.load = usageWatch{}
-	w.changes++
+	w.stateChangeCount++
 	r.ChangingTo = op.to
 	r.cancel = cancel
 	r.onFailure = op.failed
@@ -166,10 +166,10 @@ func (w *worker) begin(r *replica, op operation) {
 		defer cancel()
 		err := op.do(ctx)
 		took, s := time.Since(began), sample{}
-		if !op.routine {
+		if !op.skipMemoryCheck {
 			s = w.o.measure(context.Background(), p)
 		}
-		w.post(func() {
+		w.runInLoop(func() {
 			w.record(s)
 			switch {
 			case r.generation != generation: // A later operation has superseded this one.
@@ -185,16 +185,16 @@ func (w *worker) begin(r *replica, op operation) {
 // complete records that an operation has succeeded.
 func (w *worker) complete(r *replica, op operation, took time.Duration, u usage) {
 	if r.ready {
-		r.heldMiB[r.State] = r.GPUMiB
+		r.gpuMiBByState[r.State] = r.GPUMiB
 	}
 	r.State = op.to
 	r.ChangingTo = ""
 	r.Took = took
 	r.changedAt = time.Now()
-	w.changes++
-	if op.routine {
-		r.GPUMiB = r.heldMiB[op.to]
-		w.switchedAt = r.changedAt
+	w.stateChangeCount++
+	if op.skipMemoryCheck {
+		r.GPUMiB = r.gpuMiBByState[op.to]
+		w.lastUnmeasuredSwitchAt = r.changedAt
 		op.done()
 		return
 	}
@@ -203,10 +203,10 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 	w.measureInBackground()
 }
 
-// isRoutine reports whether the engine has slept and woken before. Checkpoints are always measured, because each takes
+// canSkipMemoryCheck reports whether the engine has slept and woken before. Checkpoints are always measured, because each takes
 // host memory anew.
-func (r *replica) isRoutine() bool {
-	_, hasWoken := r.heldMiB[schedule.Asleep]
+func (r *replica) canSkipMemoryCheck() bool {
+	_, hasWoken := r.gpuMiBByState[schedule.Asleep]
 	return hasWoken && !r.checkpointed
 }
 
@@ -232,12 +232,12 @@ func (w *worker) stop(r *replica, cause error) {
 		},
 		done: func() {
 			spec := r.spec
-			r.Status = protocol.Status{Model: r.Model, State: schedule.Cold, StateRevision: r.StateRevision, Took: r.Took}
+			r.Status = protocol.Status{ReplicaName: r.ReplicaName, State: schedule.Cold, StateRevision: r.StateRevision, Took: r.Took}
 			r.processState = processState{}
 			if cause == nil {
 				r.attempt = attempt{}
 			} else if ready || !w.retryStart(r, spec, p) {
-				r.fail(cause, p.output.clues(), revision)
+				r.fail(cause, p.output.failureLines(), revision)
 				p.output.note("%s", cause)
 			}
 		},
@@ -246,11 +246,11 @@ func (w *worker) stop(r *replica, cause error) {
 
 // fail records why a replica is cold. c holds the error lines from the engine's output. Collect them only after its
 // processes have ended, because an engine may log the cause after it has returned an error.
-func (r *replica) fail(cause error, c clues, revision uint64) {
+func (r *replica) fail(cause error, c failureLines, revision uint64) {
 	r.Failure = cause.Error()
-	r.failedAt = revision
+	r.failedRevision = revision
 	r.attempt = attempt{}
-	_, r.Permanent = errors.AsType[permanentError](cause)
+	_, r.FailureIsPermanent = errors.AsType[permanentError](cause)
 	causeIsOOM, need := engine.OutOfMemory(r.Failure)
 	r.OutOfMemory = causeIsOOM || c.outOfMemory != ""
 	r.NeedKVMiB = cmp.Or(c.needKVMiB, need)
@@ -268,10 +268,10 @@ func (w *worker) status(r *replica) protocol.Status {
 		s.OffloadMiB = r.process.command.OffloadMiB
 	}
 	if r.ready {
-		s.Version, s.Reloads = r.abilities.Version, r.abilities.Reloads
-		s.RoundsPinned = r.roundsPinned
-		s.Sleeps = w.o.FakeGPUs || r.abilities.Sleeps || w.canCheckpoint(r)
-		s.Pauses = w.o.FakeGPUs || r.abilities.Pauses
+		s.Version, s.CanReloadWeights = r.abilities.Version, r.abilities.CanReloadWeights
+		s.RoundsUpPinnedMemory = r.roundsUpPinnedMemory
+		s.CanSleep = w.o.FakeGPUs || r.abilities.CanSleep || w.canCheckpoint(r)
+		s.CanSleepMidRequest = w.o.FakeGPUs || r.abilities.CanSleepMidRequest
 		s.Adapters = r.adapters.report(r.want.Adapters)
 	}
 	return s

@@ -28,13 +28,13 @@ func (w *worker) sleep(r *replica) {
 	var freeGPU func(context.Context) error
 	p := r.process
 	abilities := r.abilities
-	routine := r.isRoutine()
+	skipMemoryCheck := r.canSkipMemoryCheck()
 	switch {
 	case w.o.FakeGPUs:
 		r.frozen = true
 		freeGPU = w.freezer(r).Freeze
-	case abilities.Sleeps:
-		freeGPU = func(ctx context.Context) error { return w.o.sleepThroughEngine(ctx, p, abilities, routine) }
+	case abilities.CanSleep:
+		freeGPU = func(ctx context.Context) error { return w.o.sleepThroughEngine(ctx, p, abilities, skipMemoryCheck) }
 	case w.canCheckpoint(r) && !r.want.Busy:
 		r.frozen, r.checkpointed = true, true
 		freeGPU = w.freezer(r).Freeze
@@ -48,18 +48,18 @@ func (w *worker) sleep(r *replica) {
 func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 	adapterCalls := r.adapters.calls
 	w.begin(r, operation{
-		to:      schedule.Asleep,
-		routine: r.isRoutine(),
-		timeout: switchTimeout,
+		to:              schedule.Asleep,
+		skipMemoryCheck: r.canSkipMemoryCheck(),
+		timeout:         switchTimeout,
 		do: func(ctx context.Context) error {
 			if adapterCalls != nil { // loading an adapter writes to GPU memory
 				adapterCalls.Wait()
 			}
 			return freeGPU(ctx)
 		},
-		done: func() { r.Suspended = !r.ready },
+		done: func() { r.StartSuspended = !r.ready },
 		failed: func(err error) { // stopping frees its memory too, so this is not a failure of the model
-			w.o.logf("%s: the engine cannot sleep, so it is stopped: %s", r.Model, err)
+			w.o.logf("%s: the engine cannot sleep, so it is stopped: %s", r.ReplicaName, err)
 			w.stop(r, nil)
 		},
 	})
@@ -69,7 +69,7 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 // but not for a KV cache, which takes many seconds each way and as much host memory. vLLM, SGLang and llama.cpp all
 // preallocate a KV cache, so they are excluded.
 func (w *worker) canCheckpoint(r *replica) bool {
-	if w.o.Checkpoint == nil || w.limitMiB() > 0 || r.process.kind.Sizable || r.process.isExternal() {
+	if w.o.Checkpoint == nil || w.limitMiB() > 0 || r.process.kind.CanSetKVSize || r.process.isExternal() {
 		return false
 	}
 	if len(selectDevices(w.lastSample.devices, r.spec.Placement)) > 1 { // The driver does not checkpoint memory that GPUs share.
@@ -85,7 +85,7 @@ func (w *worker) canCheckpoint(r *replica) bool {
 func (w *worker) freezer(r *replica) freeze.Processes {
 	f := freeze.Processes{List: r.process.pids}
 	if r.checkpointed {
-		f.Checkpoint = w.o.Checkpoint
+		f.CheckpointCommand = w.o.Checkpoint
 	} else if r.ready {
 		f.List = r.process.quickPIDs
 	}
@@ -95,13 +95,13 @@ func (w *worker) freezer(r *replica) freeze.Processes {
 // sleepThroughEngine asks an engine to sleep, and checks the first time that it has freed its memory.
 //
 // routine says that the engine has slept and woken before, so the check is skipped.
-func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities engine.Abilities, routine bool) error {
-	if !abilities.Pauses {
+func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities engine.Abilities, skipMemoryCheck bool) error {
+	if !abilities.CanSleepMidRequest {
 		if err := drain(ctx, p); err != nil {
 			return err
 		}
 	}
-	if routine {
+	if skipMemoryCheck {
 		return p.kind.Sleep(ctx, p.client, abilities)
 	}
 	before := o.measure(ctx, p).usage[p].gpuMiB
@@ -136,15 +136,15 @@ func drain(ctx context.Context, p *process) error {
 
 func (w *worker) wake(r *replica) {
 	w.begin(r, operation{
-		to:      schedule.Awake,
-		routine: r.isRoutine(),
-		timeout: switchTimeout,
-		do:      w.waker(r),
+		to:              schedule.Awake,
+		skipMemoryCheck: r.canSkipMemoryCheck(),
+		timeout:         switchTimeout,
+		do:              w.waker(r),
 		done: func() {
 			r.frozen = false
 			r.checkpointed = false
 			r.missedChecks = 0
-			r.process.output.clearClues()
+			r.process.output.clearFailureLines()
 		},
 	})
 }

@@ -22,7 +22,7 @@ const (
 
 // activity is a sample of what an engine is doing.
 type activity struct {
-	silence           time.Duration // Engine.Silence when it was taken
+	waitSinceOutput   time.Duration // Engine.Silence when it was taken
 	progress          float64       // changes as the engine processes tokens
 	hasProgressMetric bool
 	cpu               time.Duration
@@ -41,46 +41,46 @@ type stallWatch struct {
 func (s *stallWatch) observe(a activity, timeout time.Duration) bool {
 	last := s.last
 	s.last = a
-	if last.silence == 0 { // There is nothing to compare it with yet.
+	if last.waitSinceOutput == 0 { // There is nothing to compare it with yet.
 		return false
 	}
 	if a.hasProgressMetric != last.hasProgressMetric || a.progress != last.progress {
-		s.progressAt = a.silence
+		s.progressAt = a.waitSinceOutput
 	}
-	if !a.knowsCPU || float64((a.cpu-last.cpu).Abs()) > minBusyCPUShare*float64(a.silence-last.silence) {
-		s.cpuActiveAt = a.silence
+	if !a.knowsCPU || float64((a.cpu-last.cpu).Abs()) > minBusyCPUShare*float64(a.waitSinceOutput-last.waitSinceOutput) {
+		s.cpuActiveAt = a.waitSinceOutput
 	}
-	stuckFor := a.silence - s.progressAt
+	stuckFor := a.waitSinceOutput - s.progressAt
 	if timeout > 0 {
 		return stuckFor >= timeout
 	}
-	stuckAndIdleFor := min(stuckFor, a.silence-s.cpuActiveAt)
+	stuckAndIdleFor := min(stuckFor, a.waitSinceOutput-s.cpuActiveAt)
 	return stuckAndIdleFor >= protocol.DefaultStallTimeout ||
 		a.hasProgressMetric && stuckFor >= busyStallFactor*protocol.DefaultStallTimeout
 }
 
 // checkProgress restarts an engine that passes its health checks and serves nothing.
 func (w *worker) checkProgress(r *replica) {
-	silence := r.want.Silence
+	waitSinceOutput := r.want.WaitSinceOutput
 	p := r.process
 	generation := r.generation
-	if silence < r.stall.probedAt { // The engine has produced output since the last probe.
+	if waitSinceOutput < r.stall.probedAt { // The engine has produced output since the last probe.
 		r.stall = stallWatch{}
 	}
-	if silence == r.stall.probedAt { // The server raises Silence in steps, and each step is probed once.
+	if waitSinceOutput == r.stall.probedAt { // The server raises Silence in steps, and each step is probed once.
 		return
 	}
-	r.stall.probedAt = silence
+	r.stall.probedAt = waitSinceOutput
 	timeout := min(cmp.Or(r.want.StallTimeout, protocol.DefaultStallTimeout)/12, probeTimeout)
 	go func() {
 		a := p.sampleActivity(max(timeout, time.Second))
-		a.silence = silence
-		w.post(func() {
+		a.waitSinceOutput = waitSinceOutput
+		w.runInLoop(func() {
 			stillValid := r.process == p && r.generation == generation && r.State == schedule.Awake &&
-				silence <= r.stall.probedAt && // No output has reset the watch.
-				silence > r.stall.last.silence // No later probe has finished first.
+				waitSinceOutput <= r.stall.probedAt && // No output has reset the watch.
+				waitSinceOutput > r.stall.last.waitSinceOutput // No later probe has finished first.
 			if stillValid && r.stall.observe(a, r.want.StallTimeout) {
-				w.stop(r, fmt.Errorf("the engine passed its health checks but made no progress on its requests for %s (--stall-timeout)", silence))
+				w.stop(r, fmt.Errorf("the engine passed its health checks but made no progress on its requests for %s (--stall-timeout)", waitSinceOutput))
 			}
 		})
 	}()

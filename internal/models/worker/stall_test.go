@@ -26,8 +26,8 @@ func TestStallWatch(t *testing.T) {
 		"with its own timeout":      {computes: true, timeout: 30 * time.Second, want: 30 * time.Second},
 	} {
 		var watch stallWatch
-		a := activity{silence: step, hasProgressMetric: c.hasWork, knowsCPU: true}
-		for ; a.silence < never && !watch.observe(a, c.timeout); a.silence += step {
+		a := activity{waitSinceOutput: step, hasProgressMetric: c.hasWork, knowsCPU: true}
+		for ; a.waitSinceOutput < never && !watch.observe(a, c.timeout); a.waitSinceOutput += step {
 			if c.computes {
 				a.cpu += step
 			}
@@ -35,8 +35,8 @@ func TestStallWatch(t *testing.T) {
 				a.progress++
 			}
 		}
-		if a.silence != c.want {
-			t.Errorf("%s: stuck after %s, want %s", name, a.silence, c.want)
+		if a.waitSinceOutput != c.want {
+			t.Errorf("%s: stuck after %s, want %s", name, a.waitSinceOutput, c.want)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func TestSummaryQuotesTheCause(t *testing.T) {
 // A daemon holds the port of a command such as docker run -p.
 func TestDaemonHoldsThePort(t *testing.T) {
 	hosttest.RequirePrograms(t, "sleep")
-	p, err := (&worker{o: Options{Log: t.Output()}}).launch(protocol.Engine{Kind: "command", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{})
+	p, err := (&worker{o: Options{Log: t.Output()}}).launch(protocol.Engine{Kind: "command", APIKey: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{})
 	if err != nil {
 		t.Fatal(err)
 	}

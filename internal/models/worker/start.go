@@ -16,10 +16,10 @@ import (
 // starts a new one.
 func (w *worker) bringUp(r *replica) {
 	r.Failure = ""
-	r.Permanent = false
+	r.FailureIsPermanent = false
 	r.OutOfMemory = false
 	r.NeedKVMiB = 0
-	r.failedAt = 0
+	r.failedRevision = 0
 	donor := w.replicas[r.want.ReloadFrom]
 	switch {
 	case donor == nil || donor.process == nil || donor.want.State == schedule.Awake:
@@ -35,9 +35,9 @@ func (w *worker) bringUp(r *replica) {
 }
 
 func (w *worker) start(r *replica) {
-	r.attempt.dueAt = cmp.Or(r.attempt.dueAt, time.Now())
+	r.attempt.memoryWaitSince = cmp.Or(r.attempt.memoryWaitSince, time.Now())
 	// The memory sample is stale if it predates both the last unmeasured sleep or wake and the request for this start.
-	sampleIsStale := w.lastSample.began.Before(w.switchedAt) && w.lastSample.began.Before(r.attempt.dueAt)
+	sampleIsStale := w.lastSample.began.Before(w.lastUnmeasuredSwitchAt) && w.lastSample.began.Before(r.attempt.memoryWaitSince)
 	if sampleIsStale {
 		r.ChangingTo = schedule.Awake // Measure first: sizing needs the free memory, which a sleep or wake has changed.
 		w.measureInBackground()
@@ -49,7 +49,7 @@ func (w *worker) start(r *replica) {
 	}
 	rejected := slices.Concat(w.unsupported[commandKey(e)], r.attempt.rejectedOptions)
 	p, err := w.launch(e, engine.Setup{
-		Key:             e.Key,
+		Key:             e.APIKey,
 		Memory:          w.memoryFor(e, r.attempt.useMaxBudget),
 		LoRA:            e.LoRA,
 		FakeGPU:         w.o.FakeGPUs,
@@ -58,30 +58,30 @@ func (w *worker) start(r *replica) {
 		Version:         w.versions[commandKey(e)],
 	})
 	if err != nil {
-		r.fail(err, clues{}, max(w.want.Revision, 1))
-		w.o.logf("%s: gpupool: %s", e.Model, err)
+		r.fail(err, failureLines{}, max(w.want.Revision, 1))
+		w.o.logf("%s: gpupool: %s", e.ReplicaName, err)
 		return
 	}
 	e.Weights = "" // In r.spec, Weights is set only after a reload.
-	r.processState = processState{process: p, spec: e, heldMiB: map[schedule.State]int64{}}
+	r.processState = processState{process: p, spec: e, gpuMiBByState: map[schedule.State]int64{}}
 	r.Port = p.port
 	r.KVMiB = e.KVMiB
-	r.roundsPinned = slices.Contains(rejected, engine.ExactPinning)
-	if r.roundsPinned {
+	r.roundsUpPinnedMemory = slices.Contains(rejected, engine.PinnedMemoryRoundingOption)
+	if r.roundsUpPinnedMemory {
 		p.output.note("warning: PyTorch before 2.13 rounds up pinned memory, so twice the weights are booked in host memory: " +
 			"upgrade vLLM to keep more models asleep")
 	}
-	model := schedule.ModelOf(e.Model)
+	model := schedule.ModelOf(e.ReplicaName)
 	// If the API key belongs to another model, this engine was meant to take over that model's process. It still
 	// requires that key, and StartedAs tells the server so.
-	if owner := w.keyOwners[e.Key]; owner != "" && owner != model {
+	if owner := w.keyOwners[e.APIKey]; owner != "" && owner != model {
 		r.StartedAs = owner
 	} else {
-		w.keyOwners[e.Key] = model
+		w.keyOwners[e.APIKey] = model
 	}
 	go func() {
 		<-p.exited
-		w.post(func() {
+		w.runInLoop(func() {
 			for _, owner := range w.replicas { // map order is irrelevant: one owns it
 				if owner.process == p && owner.ChangingTo != schedule.Cold {
 					w.handleFailure(owner, p.exitError())
@@ -89,22 +89,22 @@ func (w *worker) start(r *replica) {
 			}
 		})
 	}()
-	w.resume(r)
+	w.resumeAndAwaitReady(r)
 }
 
-// resume thaws a suspended start if needed, and waits for the engine to become ready within the rest of its start
+// resumeAndAwaitReady thaws a suspended start if needed, and waits for the engine to become ready within the rest of its start
 // timeout.
-func (w *worker) resume(r *replica) {
+func (w *worker) resumeAndAwaitReady(r *replica) {
 	p, e := r.process, r.spec
 	if r.frozen { // Thaw synchronously, or it could race with the next suspension.
 		w.freezer(r).Thaw(context.Background(), nil, nil) //nolint:errcheck // only restoring a checkpoint can fail
 	}
-	r.attempt.resumed = time.Now()
+	r.attempt.resumedAt = time.Now()
 	r.frozen = false
 	var abilities engine.Abilities
 	var weightsMiB int64
 	w.begin(r, operation{
-		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.spent,
+		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.elapsedBeforeSuspend,
 		do: func(ctx context.Context) (err error) {
 			abilities, err = p.awaitReady(ctx, w.o.HealthInterval/2)
 			if w.o.Checkpoint != nil {
@@ -113,23 +113,23 @@ func (w *worker) resume(r *replica) {
 			return err
 		},
 		done: func() {
-			r.Took += r.attempt.spent
+			r.Took += r.attempt.elapsedBeforeSuspend
 			r.Port = p.servingPort()
 			r.ready = true
 			r.abilities = abilities
 			r.weightsMiB = weightsMiB
-			r.Suspended = false
+			r.StartSuspended = false
 			r.attempt = attempt{}
 			r.adapters = newAdapterSet(abilities.Models, p.kind.Options(e.Command, e.Env).StaticAdapters)
 			w.versions[commandKey(e)] = abilities.Version
-			p.output.clearClues()
+			p.output.clearFailureLines()
 		},
 	})
 }
 
-// suspend freezes an engine that is starting. It keeps the GPU memory that it has taken so far.
-func (w *worker) suspend(r *replica) {
-	r.attempt.spent += time.Since(r.attempt.resumed)
+// suspendStart freezes an engine that is starting. It keeps the GPU memory that it has taken so far.
+func (w *worker) suspendStart(r *replica) {
+	r.attempt.elapsedBeforeSuspend += time.Since(r.attempt.resumedAt)
 	r.attempt.wasSuspended, r.frozen = true, true
 	w.beginSleep(r, w.freezer(r).Freeze)
 }
@@ -138,12 +138,12 @@ func (w *worker) suspend(r *replica) {
 func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 	next := attempt{useMaxBudget: r.attempt.useMaxBudget, rejectedOptions: r.attempt.rejectedOptions, noOffload: r.attempt.noOffload}
 	rejected := p.output.rejectedOptions()
-	outOfMemory := p.output.clues().outOfMemory != ""
+	outOfMemory := p.output.failureLines().outOfMemory != ""
 	switch {
 	case len(rejected) > 0 && !outOfMemory:
 		p.output.note("the engine rejected %s; starting it without", strings.Join(slices.Compact(rejected), " and "))
 		for _, entry := range rejected {
-			if strings.HasPrefix(entry, "--") || entry == engine.ExactPinning {
+			if strings.HasPrefix(entry, "--") || entry == engine.PinnedMemoryRoundingOption {
 				w.unsupported[commandKey(e)] = append(w.unsupported[commandKey(e)], entry)
 			} else { // an adapter's file may be repaired before the next start
 				next.rejectedOptions = append(next.rejectedOptions, entry)
@@ -154,10 +154,10 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 		next.noOffload = true
 	// Neither the server nor the user sized the engine, and the worker's default budget was too small.
 	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 && !next.useMaxBudget && w.usableMiB() > 0 && isSizedByWorker(p.kind, e):
-		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%", e.Model, defaultBudgetPercent, maxBudgetPercent)
+		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%", e.ReplicaName, defaultBudgetPercent, maxBudgetPercent)
 		next.useMaxBudget = true
 	case r.attempt.wasSuspended && !outOfMemory: // the engine's own timeouts kept running
-		w.o.logf("%s: the engine failed after its start was suspended; starting it again", e.Model)
+		w.o.logf("%s: the engine failed after its start was suspended; starting it again", e.ReplicaName)
 	default:
 		return false
 	}
@@ -167,7 +167,7 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 
 func isSizedByWorker(kind engine.Kind, e protocol.Engine) bool {
 	o := kind.Options(e.Command, e.Env)
-	return kind.Sizable && o.Share == 0 && o.KVMiB == 0 && o.KVTokens == 0
+	return kind.CanSetKVSize && o.GPUMemoryFraction == 0 && o.KVMiB == 0 && o.KVTokens == 0
 }
 
 func commandKey(e protocol.Engine) string {

@@ -44,10 +44,10 @@ func (w *worker) pollUsage(r *replica, out io.Writer) {
 		ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 		defer cancel()
 		u, err := p.kind.Usage(ctx, p.client)
-		w.post(func() {
+		w.runInLoop(func() {
 			r.load.polling = false
 			latest := protocol.Usage{
-				Engine:  r.Model,
+				Engine:  r.ReplicaName,
 				KV:      math.Round(u.KV*1000) / 1000,
 				Waiting: u.Waiting,
 				Queries: u.PrefixQueries,

@@ -15,7 +15,7 @@ import (
 
 // shellEngine runs a script and exits, so that the script's last line ends Status.Why.
 func shellEngine(model, script string) protocol.Engine {
-	return protocol.Engine{Model: model, Kind: "command", Key: "k", State: schedule.Awake, Command: []string{"/bin/sh", "-c", script}}
+	return protocol.Engine{ReplicaName: model, Kind: "command", APIKey: "k", State: schedule.Awake, Command: []string{"/bin/sh", "-c", script}}
 }
 
 func (h *harness) wantFailure(model, why string) {
@@ -31,7 +31,7 @@ func TestEngineGetsOnlyItsOwnSecrets(t *testing.T) {
 	const script = `echo "<$A$B>"`
 	with, missing := shellEngine("with", script), shellEngine("missing", script)
 	with.Secrets, missing.Secrets = []string{"A", "B"}, []string{"A"}
-	with.Sealed = protocol.Seal(h.report().PublicKey, []string{"A=$PORT", "B=b"})
+	with.SealedSecrets = protocol.Seal(h.report().PublicKey, []string{"A=$PORT", "B=b"})
 	h.want(with, missing, shellEngine("without", script))
 	h.wantFailure("with", "<$PORTb>")
 	h.wantFailure("without", "<>")

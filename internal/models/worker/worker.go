@@ -80,11 +80,11 @@ type worker struct {
 	versions    map[string]string   // by commandKey: see engine.Setup
 	keyOwners   map[string]string   // by API key: the model that it belongs to
 
-	lastSample  sample
-	capacityMiB int64
-	measuring   bool
-	switchedAt  time.Time // end of the last sleep or wake after which memory was not measured
-	changes     int       // counts starts and ends of state changes, to detect overlap with a measurement
+	lastSample             sample
+	capacityMiB            int64
+	measuring              bool
+	lastUnmeasuredSwitchAt time.Time // end of the last sleep or wake after which memory was not measured
+	stateChangeCount       int       // counts starts and ends of state changes, to detect overlap with a measurement
 
 	results chan func()
 	exited  chan struct{}
@@ -157,7 +157,7 @@ func (w *worker) read(in io.Reader) {
 	for lines := bufio.NewReader(in); ; {
 		line, err := lines.ReadBytes('\n')
 		if err != nil {
-			w.post(func() { w.want.Exit = true })
+			w.runInLoop(func() { w.want.Exit = true })
 			return
 		}
 		var want protocol.DesiredState
@@ -165,7 +165,7 @@ func (w *worker) read(in io.Reader) {
 			w.o.logf("ignoring a line of input that is not a desired state: %.100q", line)
 			continue
 		}
-		w.post(func() {
+		w.runInLoop(func() {
 			if want.Revision == 0 { // a request for a report
 				w.lastReport = protocol.Report{}
 				for _, r := range w.replicas { // map order is irrelevant: each is reset alone
@@ -178,8 +178,8 @@ func (w *worker) read(in io.Reader) {
 	}
 }
 
-// post runs f in the loop, unless that has ended.
-func (w *worker) post(f func()) {
+// runInLoop runs f in the loop, unless that has ended.
+func (w *worker) runInLoop(f func()) {
 	select {
 	case w.results <- f:
 	case <-w.exited:
@@ -193,21 +193,21 @@ func (w *worker) step() {
 		switch {
 		case w.want.Exit:
 		case e.State == schedule.Cold: // It starts next, so read its files into the page cache.
-			cold[e.Model] = true
-			if !w.readAhead[e.Model] {
+			cold[e.ReplicaName] = true
+			if !w.readAhead[e.ReplicaName] {
 				go readAhead(e, cmp.Or(w.lastSample.hostFreeMiB, w.o.HostMiB))
 			}
 		default:
-			wanted[e.Model] = e
-			if w.replicas[e.Model] == nil {
-				w.replicas[e.Model] = &replica{Status: protocol.Status{Model: e.Model, State: schedule.Cold}}
+			wanted[e.ReplicaName] = e
+			if w.replicas[e.ReplicaName] == nil {
+				w.replicas[e.ReplicaName] = &replica{Status: protocol.Status{ReplicaName: e.ReplicaName, State: schedule.Cold}}
 			}
 		}
 	}
 	w.readAhead = cold
 	replicas := w.sortedReplicas()
 	for _, r := range replicas {
-		r.want = wanted[r.Model]
+		r.want = wanted[r.ReplicaName]
 		r.adapters.forgetFailures(r.want.Adapters)
 	}
 	for _, r := range replicas {
@@ -217,7 +217,7 @@ func (w *worker) step() {
 }
 
 func (w *worker) sortedReplicas() []*replica {
-	return slices.SortedFunc(maps.Values(w.replicas), func(a, b *replica) int { return cmp.Compare(a.Model, b.Model) })
+	return slices.SortedFunc(maps.Values(w.replicas), func(a, b *replica) int { return cmp.Compare(a.ReplicaName, b.ReplicaName) })
 }
 
 func (w *worker) processes() (all []*process) {
@@ -242,7 +242,7 @@ func (w *worker) checkHealth() {
 		p, generation := r.process, r.generation
 		go func() {
 			err := p.checkHealth(context.Background(), w.o.HealthInterval)
-			w.post(func() {
+			w.runInLoop(func() {
 				switch {
 				case r.generation != generation || r.process != p: // The engine changed during the check.
 				case err == nil:
@@ -261,15 +261,15 @@ func (w *worker) checkHealth() {
 // report writes the observed state, if it is new.
 func (w *worker) report(out io.Writer) {
 	report := protocol.Report{
-		Revision:     w.want.Revision,
-		Protocol:     protocol.Version,
-		ExitDeadline: w.exitDeadline,
-		FakeGPUs:     w.o.FakeGPUs,
-		HostMiB:      w.o.HostMiB,
-		HostFreeMiB:  w.lastSample.hostFreeMiB,
-		GPUMiB:       w.usableMiB(),
-		MemoryLimit:  w.o.MemoryLimit,
-		PublicKey:    w.key.PublicKey().Bytes(),
+		Revision:        w.want.Revision,
+		ProtocolVersion: protocol.Version,
+		ExitDeadline:    w.exitDeadline,
+		FakeGPUs:        w.o.FakeGPUs,
+		HostMiB:         w.o.HostMiB,
+		HostFreeMiB:     w.lastSample.hostFreeMiB,
+		GPUMiB:          w.usableMiB(),
+		MemoryLimitID:   w.o.MemoryLimit,
+		PublicKey:       w.key.PublicKey().Bytes(),
 	}
 	for _, r := range w.sortedReplicas() {
 		report.Engines = append(report.Engines, w.status(r))

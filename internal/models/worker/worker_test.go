@@ -34,13 +34,13 @@ func TestSlowStart(t *testing.T) {
 	}
 	suspended := h.move(slow, asleep)
 	h.eventually("the other engine to stop", func() bool { return len(h.report().Engines) == 1 })
-	if pids := proc.ScanDescendants(os.Getpid()); !suspended.Suspended || suspended.Sleeps || len(pids) != 1 || proc.Stat(pids[0])[0] != "T" {
+	if pids := proc.ScanDescendants(os.Getpid()); !suspended.StartSuspended || suspended.CanSleep || len(pids) != 1 || proc.Stat(pids[0])[0] != "T" {
 		t.Errorf("got %+v and processes %v, want one frozen process that is not ready", suspended, pids)
 	}
 	if err := os.WriteFile(ready, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if s := h.move(slow, awake); s.Suspended || s.Port != suspended.Port || !s.Sleeps {
+	if s := h.move(slow, awake); s.StartSuspended || s.Port != suspended.Port || !s.CanSleep {
 		t.Errorf("after resuming: got %+v, want a ready engine on port %d", s, suspended.Port)
 	}
 }
@@ -264,7 +264,7 @@ func TestReconnect(t *testing.T) {
 	if _, err := io.WriteString(h.in, `{"revision":99,"eng`+"\n\n"); err != nil {
 		t.Fatal(err)
 	}
-	if h.await("m", at(awake)); h.report().Protocol != protocol.Version {
+	if h.await("m", at(awake)); h.report().ProtocolVersion != protocol.Version {
 		t.Errorf("got %+v, want protocol %d", h.report(), protocol.Version)
 	}
 }
@@ -274,7 +274,7 @@ func TestStolenPort(t *testing.T) {
 	if proc.Stat(os.Getpid()) == nil {
 		t.Skip("the owner of a port is unknown without /proc")
 	}
-	p, err := (&worker{o: Options{Log: t.Output()}}).launch(protocol.Engine{Kind: "llama.cpp", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{})
+	p, err := (&worker{o: Options{Log: t.Output()}}).launch(protocol.Engine{Kind: "llama.cpp", APIKey: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -106,7 +106,7 @@ func (a *Access) ConfigureAPI(c api.Config) api.Config {
 		Concurrent:        cfg.Limits.Concurrent,
 		FailuresPerMinute: cfg.Limits.AuthFailuresPerMinute,
 	}
-	c.Dirs = cfg.Tasks.Dirs
+	c.AllowedWorkDirs = cfg.Tasks.Dirs
 	c.UploadMiB = int64(cfg.Tasks.MaxUpload)
 	c.CheckWebhook = endhook.Policy(cfg.Tasks.Webhooks).Check
 	c.PrivateQueue = cfg.Queue.Private

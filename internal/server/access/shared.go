@@ -111,9 +111,9 @@ func (a *Access) publishAdminHash(ctx context.Context, hash string) error {
 	return a.secrets.Mirror.PutFile(ctx, sharedAdminFile, b, 0)
 }
 
-// TakeOver runs when this server becomes leader. It synchronizes the secret store with the mirror in both
+// SyncSecretsAsLeader runs when this server becomes leader. It synchronizes the secret store with the mirror in both
 // directions, and publishes the hash of this server's admin token.
-func (a *Access) TakeOver(ctx context.Context) error {
+func (a *Access) SyncSecretsAsLeader(ctx context.Context) error {
 	if a.secrets.Mirror == nil {
 		return nil
 	}

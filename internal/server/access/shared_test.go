@@ -19,7 +19,7 @@ func sharedJournal(t *testing.T) *redis.Journal {
 	j, err := redis.Open(t.Context(), redis.Options{URL: redistest.Start(t, "appendonly", "no").URL(), Lease: time.Hour})
 	must(t, err)
 	t.Cleanup(func() { _ = j.Close() })
-	_, err = j.Lead(t.Context(), "http://leader")
+	_, err = j.Campaign(t.Context(), "http://leader")
 	must(t, err)
 	return j
 }
@@ -48,7 +48,7 @@ func TestEncryptedFailover(t *testing.T) {
 			j := sharedJournal(t)
 			first := openAccess(t, keyYAML(t, c.first))
 			must(t, first.secrets.Set("a", "KEY", "hunter2"))
-			must(t, errors.Join(first.EnableMirror(j), first.TakeOver(t.Context())))
+			must(t, errors.Join(first.EnableMirror(j), first.SyncSecretsAsLeader(t.Context())))
 			stored, err := j.File(t.Context(), "secrets/a/KEY")
 			must(t, err)
 			if bytes.Contains(stored, []byte("hunter2")) != (c.first == "") {
@@ -56,7 +56,7 @@ func TestEncryptedFailover(t *testing.T) {
 			}
 
 			next := openAccess(t, keyYAML(t, c.next))
-			err = errors.Join(next.EnableMirror(j), next.TakeOver(t.Context()))
+			err = errors.Join(next.EnableMirror(j), next.SyncSecretsAsLeader(t.Context()))
 			if !c.readable {
 				if !strings.Contains(fmt.Sprint(err), "a key that this server lacks") {
 					t.Errorf("got %v", err)
@@ -76,7 +76,7 @@ func TestEncryptedFailover(t *testing.T) {
 
 func TestShortEncryptionKey(t *testing.T) {
 	a := openAccess(t, keyYAML(t, "short"))
-	must(t, errors.Join(a.EnableMirror(memory.New()), a.TakeOver(t.Context()))) // A local journal does not use the key.
+	must(t, errors.Join(a.EnableMirror(memory.New()), a.SyncSecretsAsLeader(t.Context()))) // A local journal does not use the key.
 	if err := a.EnableMirror(sharedJournal(t)); !strings.Contains(fmt.Sprint(err), "at least 32 characters") {
 		t.Errorf("got %v", err)
 	}

@@ -52,7 +52,7 @@ func (s *SubmitEnvs) Seed(e *engine.Engine) {
 		switch {
 		case !t.State.Terminal() || t.OnEndPending(): // The task or its on-end command still needs the shell.
 			s.add(t.ID, t.Spec)
-		case t.Spec.Shell != "" && t.RerunAs == 0 && t.State.Rerunnable(t.Reason.Code) && e.Now() < t.Ended.Add(rerunRetention):
+		case t.Spec.ShellEnvName != "" && t.RerunTask == 0 && t.State.Rerunnable(t.Reason.Code) && e.Now() < t.Ended.Add(rerunRetention):
 			// The task has not been rerun, and still can be.
 			s.add(t.ID, t.Spec)
 			s.ended = append(s.ended, endedTask{t.ID, t.Ended})
@@ -63,7 +63,7 @@ func (s *SubmitEnvs) Seed(e *engine.Engine) {
 }
 
 func (s *SubmitEnvs) add(id work.TaskID, spec *work.Spec) {
-	if key := (shellKey{spec.Tenant, spec.Shell}); key.name != "" && s.byTask[id] != key {
+	if key := (shellKey{spec.Tenant, spec.ShellEnvName}); key.name != "" && s.byTask[id] != key {
 		s.byTask[id] = key
 		s.refCounts[key]++
 	}

@@ -20,7 +20,7 @@ func TestShellKeptForRerun(t *testing.T) {
 		kept  bool
 	}{
 		"succeeded":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.Succeeded}}},
-		"cancelled":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.StateCancel}}},
+		"cancelled":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.StateCancelled}}},
 		"expired":              {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.Expired}}, kept: true},
 		"failed yesterday":     {facts: []engine.Fact{failed}, later: 24 * time.Hour, kept: true},
 		"failed a week ago":    {facts: []engine.Fact{failed}, later: rerunRetention},
@@ -33,7 +33,7 @@ func TestShellKeptForRerun(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := newShells(store, slog.New(slog.DiscardHandler))
-		events := []loop.Event{{Fact: engine.Submitted{Task: 1, Spec: &work.Spec{Tenant: "a", Shell: stored}}}}
+		events := []loop.Event{{Fact: engine.Submitted{Task: 1, Spec: &work.Spec{Tenant: "a", ShellEnvName: stored}}}}
 		for _, f := range tc.facts {
 			events = append(events, loop.Event{Fact: f})
 		}

@@ -17,14 +17,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Kind classifies GPU time by utilization.
-type Kind uint8
+// Utilisation classifies GPU time by utilization.
+type Utilisation uint8
 
 // The kinds of GPU time.
 const (
-	Unknown Kind = iota // not measured
-	Idle                // measured as idle, or suspended
-	Busy                // measured, and not idle
+	Unknown Utilisation = iota // not measured
+	Idle                       // measured as idle, or suspended
+	Busy                       // measured, and not idle
 )
 
 // Amounts has a value for each Kind: milli-GPUs for an allocation, or GPU microseconds for a period.
@@ -35,8 +35,8 @@ func (a Amounts) Sum() int64 { return a[Unknown] + a[Idle] + a[Busy] }
 
 // allocation is a task's allocation in milli-GPUs.
 type allocation struct {
-	Static int64 // under static allocation, which rounds up to whole GPUs
-	Held   int64 // actually allocated
+	StaticBaseline int64 // under static allocation, which rounds up to whole GPUs
+	Allocated      int64 // actually allocated
 }
 
 // isZero reports whether both amounts are zero.
@@ -44,16 +44,16 @@ func (a allocation) isZero() bool { return a == allocation{} }
 
 // Day is the usage of one UTC day, or the sum of several.
 type Day struct {
-	Day    int     `json:"day"`    // days since 1970-01-01
-	Static Amounts `json:"static"` // GPU microseconds under static allocation
-	Held   Amounts `json:"held"`   // GPU microseconds actually allocated
+	Day            int     `json:"day"`    // days since 1970-01-01
+	StaticBaseline Amounts `json:"static"` // GPU microseconds under static allocation
+	Allocated      Amounts `json:"held"`   // GPU microseconds actually allocated
 
 	PeakStatic int64 `json:"peak_static,omitempty"` // peak GPUs under static allocation
 
-	// InUse and PeakInUse count GPUs that have at least one slice. They are set only for a whole pool, because
+	// OccupiedGPUMicros and PeakInUse count GPUs that have at least one slice. They are set only for a whole pool, because
 	// tenants may share a GPU.
-	InUse     int64 `json:"in_use,omitempty"`      // GPU microseconds
-	PeakInUse int64 `json:"peak_in_use,omitempty"` // GPUs
+	OccupiedGPUMicros int64 `json:"in_use,omitempty"`      // GPU microseconds
+	PeakInUse         int64 `json:"peak_in_use,omitempty"` // GPUs
 
 	Counts
 }
@@ -63,7 +63,7 @@ type Counts struct {
 	Placed     int   `json:"placed,omitempty"`    // placements from the queue, including after a requeue
 	WaitedMs   int64 `json:"waited_ms,omitempty"` // total queue wait of these placements
 	Woken      int   `json:"woken,omitempty"`     // placements of parked (suspended) tasks
-	WokenMs    int64 `json:"woken_ms,omitempty"`  // total wait of these placements
+	WakeWaitMs int64 `json:"woken_ms,omitempty"`  // total wait of these placements
 	Succeeded  int   `json:"succeeded,omitempty"`
 	Failed     int   `json:"failed,omitempty"`
 	Cancelled  int   `json:"cancelled,omitempty"`
@@ -77,7 +77,7 @@ func (c *Counts) add(o Counts) {
 	c.Placed += o.Placed
 	c.WaitedMs += o.WaitedMs
 	c.Woken += o.Woken
-	c.WokenMs += o.WokenMs
+	c.WakeWaitMs += o.WakeWaitMs
 	c.Succeeded += o.Succeeded
 	c.Failed += o.Failed
 	c.Cancelled += o.Cancelled
@@ -89,11 +89,11 @@ func (c *Counts) add(o Counts) {
 
 // Add adds another day of the same account. It sums amounts and counts, and keeps the higher peaks.
 func (d *Day) Add(o Day) {
-	for k := range d.Static {
-		d.Static[k] += o.Static[k]
-		d.Held[k] += o.Held[k]
+	for k := range d.StaticBaseline {
+		d.StaticBaseline[k] += o.StaticBaseline[k]
+		d.Allocated[k] += o.Allocated[k]
 	}
-	d.InUse += o.InUse
+	d.OccupiedGPUMicros += o.OccupiedGPUMicros
 	d.PeakStatic = max(d.PeakStatic, o.PeakStatic)
 	d.PeakInUse = max(d.PeakInUse, o.PeakInUse)
 	d.add(o.Counts)
@@ -132,15 +132,15 @@ func DayOf(t work.Time) int { return int(toMillis(t) / dayMs) }
 // Account is the current allocation and the usage history of a pool, or of one tenant in it. The current
 // allocation is not persisted, because it is rebuilt from the leases.
 type Account struct {
-	Static, Held Amounts // current allocation in milli-GPUs
-	InUse        int64   // GPUs that have a slice now; only for a whole pool
-	At           work.Time
-	Days         []Day // usage up to At, oldest first
+	StaticBaseline, Allocated Amounts // current allocation in milli-GPUs
+	OccupiedGPUs              int64   // GPUs that have a slice now; only for a whole pool
+	At                        work.Time
+	Days                      []Day // usage up to At, oldest first
 }
 
 // isEmpty reports whether the account has no history and no allocation.
 func (a *Account) isEmpty() bool {
-	return len(a.Days) == 0 && a.Static == Amounts{} && a.Held == Amounts{} && a.InUse == 0
+	return len(a.Days) == 0 && a.StaticBaseline == Amounts{} && a.Allocated == Amounts{} && a.OccupiedGPUs == 0
 }
 
 // advance accrues usage at the current allocation up to now.
@@ -150,20 +150,20 @@ func (a *Account) advance(now work.Time) {
 		return
 	}
 	a.At = now
-	if a.Static == (Amounts{}) && a.Held == (Amounts{}) && a.InUse == 0 {
+	if a.StaticBaseline == (Amounts{}) && a.Allocated == (Amounts{}) && a.OccupiedGPUs == 0 {
 		return
 	}
 	// Split the interval at each midnight, and add each piece to its day.
 	for from = max(from, to-RetentionDays*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
 		d := a.ensureDay(int(from / dayMs))
-		for k := range d.Static {
-			d.Static[k] += a.Static[k] * (end - from)
-			d.Held[k] += a.Held[k] * (end - from)
+		for k := range d.StaticBaseline {
+			d.StaticBaseline[k] += a.StaticBaseline[k] * (end - from)
+			d.Allocated[k] += a.Allocated[k] * (end - from)
 		}
-		d.InUse += 1000 * a.InUse * (end - from)
-		d.PeakStatic = max(d.PeakStatic, a.Static.Sum()/1000)
-		d.PeakInUse = max(d.PeakInUse, a.InUse)
+		d.OccupiedGPUMicros += 1000 * a.OccupiedGPUs * (end - from)
+		d.PeakStatic = max(d.PeakStatic, a.StaticBaseline.Sum()/1000)
+		d.PeakInUse = max(d.PeakInUse, a.OccupiedGPUs)
 		from = end
 	}
 }
@@ -191,26 +191,26 @@ func (a *Account) today(now work.Time) *Counts {
 }
 
 // adjust adds delta, which may be negative, to the current allocation.
-func (a *Account) adjust(k Kind, delta allocation, now work.Time) {
+func (a *Account) adjust(k Utilisation, delta allocation, now work.Time) {
 	a.advance(now)
-	a.Static[k] += delta.Static
-	a.Held[k] += delta.Held
+	a.StaticBaseline[k] += delta.StaticBaseline
+	a.Allocated[k] += delta.Allocated
 }
 
 // reclassify moves alloc from one kind to another. The change is backdated to since, because idleness is detected only
 // after a delay.
-func (a *Account) reclassify(alloc allocation, oldKind, newKind Kind, since, now work.Time) {
-	a.adjust(oldKind, allocation{-alloc.Static, -alloc.Held}, now)
+func (a *Account) reclassify(alloc allocation, oldKind, newKind Utilisation, since, now work.Time) {
+	a.adjust(oldKind, allocation{-alloc.StaticBaseline, -alloc.Allocated}, now)
 	a.adjust(newKind, alloc, now)
 	to := toMillis(now)
 	for from := max(toMillis(since), to-RetentionDays*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
 		if i, found := slices.BinarySearchFunc(a.Days, int(from/dayMs), func(d Day, day int) int { return d.Day - day }); found {
 			d := &a.Days[i]
-			d.Static[oldKind] -= alloc.Static * (end - from)
-			d.Static[newKind] += alloc.Static * (end - from)
-			d.Held[oldKind] -= alloc.Held * (end - from)
-			d.Held[newKind] += alloc.Held * (end - from)
+			d.StaticBaseline[oldKind] -= alloc.StaticBaseline * (end - from)
+			d.StaticBaseline[newKind] += alloc.StaticBaseline * (end - from)
+			d.Allocated[oldKind] -= alloc.Allocated * (end - from)
+			d.Allocated[newKind] += alloc.Allocated * (end - from)
 		}
 		from = end
 	}

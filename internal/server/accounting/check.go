@@ -19,26 +19,26 @@ func (lg *Ledger) Check() error {
 	for name, p := range lg.pools { // map order is irrelevant: any violation may be reported
 		wantPool := recount.pools[name]
 		for _, tenant := range slices.Sorted(maps.Keys(p.Tenants)) {
-			if got, want := p.tenant(tenant), wantPool.tenant(tenant); got.Static != want.Static || got.Held != want.Held {
+			if got, want := p.tenant(tenant), wantPool.tenant(tenant); got.StaticBaseline != want.StaticBaseline || got.Allocated != want.Allocated {
 				return fmt.Errorf("pool %s: tenant %s holds %v and static would hold %v; a recount gives %v and %v",
-					name, tenant, got.Held, got.Static, want.Held, want.Static)
+					name, tenant, got.Allocated, got.StaticBaseline, want.Allocated, want.StaticBaseline)
 			}
 		}
-		if got, want := &p.Total, &wantPool.Total; got.Static != want.Static || got.Held != want.Held || got.InUse != want.InUse {
+		if got, want := &p.Total, &wantPool.Total; got.StaticBaseline != want.StaticBaseline || got.Allocated != want.Allocated || got.OccupiedGPUs != want.OccupiedGPUs {
 			return fmt.Errorf("pool %s: %v on %d GPUs is held and static would hold %v; a recount gives %v on %d and %v",
-				name, got.Held, got.InUse, got.Static, want.Held, want.InUse, want.Static)
+				name, got.Allocated, got.OccupiedGPUs, got.StaticBaseline, want.Allocated, want.OccupiedGPUs, want.StaticBaseline)
 		}
-		for borrower, d := range p.debts { // map order is irrelevant: any violation may be reported
-			if want := recount.debt(name, borrower); d.Milli != want.Milli {
+		for borrower, d := range p.loanBalances { // map order is irrelevant: any violation may be reported
+			if want := recount.loanBalance(name, borrower); d.Milli != want.Milli {
 				return fmt.Errorf("pool %s has lent %d thousandths to %s; a recount gives %d", name, d.Milli, borrower, want.Milli)
 			}
 		}
 		// The thrash guard counts the tasks that have a lease (Active), and those resumed after a suspension (Woken).
-		if got, want := &p.guard.Detector, &wantPool.guard.Detector; got.Active != want.Active ||
+		if got, want := &p.guard.Detector, &wantPool.guard.Detector; got.LeasedTasks != want.LeasedTasks ||
 			got.Woken != want.Woken ||
 			len(p.guard.Log) > maxMoveRecords {
 			return fmt.Errorf("the guard of pool %s counts %d tasks, %d of them woken; a recount gives %d and %d",
-				name, got.Active, got.Woken, want.Active, want.Woken)
+				name, got.LeasedTasks, got.Woken, want.LeasedTasks, want.Woken)
 		}
 		if err := lg.checkShadow(name, p); err != nil {
 			return fmt.Errorf("the shadow of pool %s: %w", name, err)
@@ -64,18 +64,18 @@ func (lg *Ledger) checkShadow(name string, p *pool) error {
 		if t.Spec.Pool != name {
 			continue
 		}
-		if ent.shadow.Milli > 0 && (t.Lease() == nil || t.State == work.Parked || p.mode == work.Dynamic) {
+		if ent.shadow.DynamicMilli > 0 && (t.Lease() == nil || t.State == work.Parked || p.mode == work.Dynamic) {
 			return fmt.Errorf("task %d is %s in a pool that is %s, and is counted", id, t.State, p.mode)
 		}
-		want.held += ent.shadow.Held
+		want.held += ent.shadow.AllocatedMilli
 		if ent.shadow.ParkAt == 0 { // The task is not idle.
-			want.busy += ent.shadow.Milli
+			want.busy += ent.shadow.DynamicMilli
 		}
 		if !p.shadow.isParked(&ent.shadow) {
-			want.need += ent.shadow.Milli
+			want.need += ent.shadow.DynamicMilli
 		}
 	}
-	if got := (sums{p.shadow.HeldNow, p.shadow.BusyNow, p.shadow.NeedNow}); got != want {
+	if got := (sums{p.shadow.AllocatedMilli, p.shadow.BusyMilli, p.shadow.DynamicMilli}); got != want {
 		return fmt.Errorf("it has %+v, but its tasks add up to %+v", got, want)
 	}
 	return nil
@@ -100,7 +100,7 @@ func (p *pool) checkDays(now work.Time) error {
 		}
 		tenantSum := sums[d.Day]
 		delete(sums, d.Day)
-		if d.Static != tenantSum.Static || d.Held != tenantSum.Held || d.Counts != tenantSum.Counts {
+		if d.StaticBaseline != tenantSum.StaticBaseline || d.Allocated != tenantSum.Allocated || d.Counts != tenantSum.Counts {
 			return fmt.Errorf("day %d: the tenants add up to %+v, but the pool has %+v", d.Day, tenantSum, d)
 		}
 		if d.Day <= previous {
@@ -120,15 +120,15 @@ func (p *pool) checkDays(now work.Time) error {
 // checkDay verifies that a day's figures are consistent with each other.
 func (p *pool) checkDay(d Day) error {
 	lengthMs := DayLength.Milliseconds()
-	if d.Static.Sum() > 1000*d.PeakStatic*lengthMs || d.InUse > 1000*d.PeakInUse*lengthMs {
+	if d.StaticBaseline.Sum() > 1000*d.PeakStatic*lengthMs || d.OccupiedGPUMicros > 1000*d.PeakInUse*lengthMs {
 		return fmt.Errorf("%+v exceeds its peak held for a whole day", d)
 	}
-	if d.Held.Sum() > d.InUse+d.InUse/100 { // Allow for rounding: seven sevenths are 1001 milli-GPUs.
-		return fmt.Errorf("%v was held on GPUs that were in use for %d", d.Held, d.InUse)
+	if d.Allocated.Sum() > d.OccupiedGPUMicros+d.OccupiedGPUMicros/100 { // Allow for rounding: seven sevenths are 1001 milli-GPUs.
+		return fmt.Errorf("%v was held on GPUs that were in use for %d", d.Allocated, d.OccupiedGPUMicros)
 	}
-	for k := range d.Static {
-		if d.Static[k] < 0 || d.Held[k] < 0 || d.Held[k] > d.Static[k] && !p.ExceededStatic {
-			return fmt.Errorf("kind %d: %d was held, but static allocation would have held only %d", k, d.Held[k], d.Static[k])
+	for k := range d.StaticBaseline {
+		if d.StaticBaseline[k] < 0 || d.Allocated[k] < 0 || d.Allocated[k] > d.StaticBaseline[k] && !p.ExceededStatic {
+			return fmt.Errorf("kind %d: %d was held, but static allocation would have held only %d", k, d.Allocated[k], d.StaticBaseline[k])
 		}
 	}
 	return nil

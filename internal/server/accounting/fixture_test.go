@@ -54,7 +54,7 @@ func newFixture(t testing.TB, pools ...work.Pool) *fixture {
 
 // hosts replaces the inventory.
 func (d *fixture) hosts(hosts ...gpu.HostInfo) *fixture {
-	d.do(engine.Inventory{Driver: "test", Hosts: hosts})
+	d.do(engine.Inventory{Site: "test", Hosts: hosts})
 	return d
 }
 
@@ -74,13 +74,13 @@ func (d *fixture) do(ev engine.Event) work.TaskID {
 		d.t.Fatalf("%T: %v", ev, out.Err)
 	}
 	due := append([]work.Command(nil), out.Commands...)
-	for _, fall := range d.b.Fallbacks() {
+	for _, fall := range d.b.TakeStaticFallbacks() {
 		d.do(fall)
 	}
 	for _, c := range due {
 		if c.Action == d.fails {
-			d.do(engine.Failed(c, "it cannot be done"))
-		} else if ev := engine.Done(c, c.GPUIDs); ev != nil {
+			d.do(engine.FailureEvent(c, "it cannot be done"))
+		} else if ev := engine.SuccessEvent(c, c.GPUIDs); ev != nil {
 			d.do(ev)
 		} else if c.Action == work.Stop {
 			d.do(engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
@@ -163,7 +163,7 @@ func (d *fixture) randomEvent(r *rand.Rand) {
 	case 11:
 		d.do(engine.Cancel{Task: id, By: "ann"})
 	case 12:
-		d.do(engine.Preempt{Task: id, By: "ann"})
+		d.do(engine.Requeue{Task: id, By: "ann"})
 	case 13:
 		d.do(engine.SetMode{Pool: "main", Mode: work.Modes()[r.IntN(3)], By: "ann"})
 	case 14:
@@ -174,7 +174,7 @@ func (d *fixture) randomEvent(r *rand.Rand) {
 		all := []gpu.HostInfo{host("h0", "0", "1", "2"), host("h1", "3", "4"), host("h2", "5")}
 		d.hosts(all[:1+r.IntN(3)]...)
 	case 16:
-		d.fails = []work.Action{"", "", work.Carve, work.Free, work.Suspend}[r.IntN(5)]
+		d.fails = []work.Action{"", "", work.CreateSlices, work.Free, work.Suspend}[r.IntN(5)]
 	case 17:
 		d.do(engine.SetPools{Pools: []work.Pool{{Name: []string{"main", "lab"}[r.IntN(2)], Hosts: []string{"h0", "h1"}, Mode: work.Dynamic},
 			{Name: "rest", Mode: work.Shadow, BacklogThreshold: 1, BorrowFrom: []string{"main"}}}})

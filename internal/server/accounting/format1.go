@@ -5,15 +5,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// format1 decodes the accounting data of a snapshot. Data format 1 stored some of that data with the engine's pools,
+// anyFormatSnapshot decodes the accounting data of a snapshot. Data format 1 stored some of that data with the engine's pools,
 // tasks and leases; later formats store all of it in Ledger. The JSON keys are persisted; do not rename them.
 // The Shadow fields hold the estimated usage of a pool or task if the pool were in dynamic mode.
-type format1 struct {
+type anyFormatSnapshot struct {
 	Ledger State `json:"books"`
 	Pools  []struct {
-		Loans  []*Debt      `json:"debts"`
-		Shadow *Tally       `json:"shadow"`
-		Guard  *thrashGuard `json:"guard"`
+		Loans  []*LoanBalance `json:"debts"`
+		Shadow *Tally         `json:"shadow"`
+		Guard  *thrashGuard   `json:"guard"`
 	} `json:"lines"`
 	Tasks []struct {
 		ID     work.TaskID `json:"id"`
@@ -26,7 +26,7 @@ type format1 struct {
 }
 
 // migrate moves format 1's per-pool, per-task and per-lease data into old.Ledger. It does nothing for a later format.
-func (old *format1) migrate(e *engine.Engine) {
+func (old *anyFormatSnapshot) migrate(e *engine.Engine) {
 	if len(old.Pools) == 0 || old.Pools[0].Shadow == nil {
 		return
 	}

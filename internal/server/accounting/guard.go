@@ -54,7 +54,7 @@ func (p *pool) updateTaskCounts(t *engine.Task, ent *entry, now work.Time) {
 	}
 	if detector := &p.guard.Detector; active != ent.active || woken != ent.woken {
 		detector.advance(now, p.guardLimits().Window)
-		detector.Active += active - ent.active
+		detector.LeasedTasks += active - ent.active
 		detector.Woken += woken - ent.woken
 		ent.active = active
 		ent.woken = woken
@@ -83,7 +83,7 @@ func (ent *entry) trackUserPark(t *engine.Task, f engine.Fact) bool {
 // running again while its entry does not count it as woken yet.
 //
 // A lease has one part for each gang member. The part's phase is the step that is under way: creating its GPU slices
-// (PhaseCarving), resuming its processes (PhaseResuming) or freeing its slices (PhaseFreeing).
+// (PhaseCreatingSlices), resuming its processes (PhaseResuming) or freeing its slices (PhaseFreeing).
 func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 	if ent := lg.tasks[t.ID]; ent != nil && ent.trackUserPark(t, f) {
 		return
@@ -107,23 +107,23 @@ func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 		if resumingOnOtherGPUs {
 			counts.Failed = 0 // Expected: a woken task tries other GPUs once, then waits for its original ones.
 		}
-		if t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseCarving {
+		if t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseCreatingSlices {
 			counts.SliceFailures = 1
 		}
 		lg.recordMove(t, counts, string(f.Move)+" failed", f.Err)
-	case engine.Closing:
+	case engine.LeaseClosing:
 		// A member that has an exit status did get its slices.
 		notCreated := func(p *engine.Part) bool { return p.Phase == engine.PhaseFreeing && p.Exit == nil }
 		creationTimedOut := f.Reason.Code == work.AllocTimeout && slices.ContainsFunc(t.Lease().Parts, notCreated)
-		if f.Reason.Code == work.CarveFailed || creationTimedOut {
+		if f.Reason.Code == work.CreateSlicesFailed || creationTimedOut {
 			lg.recordMove(t, bucket{SliceFailures: 1}, "could not be given its slices", f.Reason.Msg)
 		}
 	case engine.StateChanged:
 		switch ent := lg.tasks[t.ID]; {
-		case f.State == work.Yielding && (f.Reason.Code == work.Resized || f.Reason.Code == work.Moved):
+		case f.State == work.Yielding && (f.Reason.Code == work.Resized || f.Reason.Code == work.Migrated):
 			lg.recordMove(t, move, "is restarted", f.Reason.Msg)
 		case isResumed(t) && ent != nil && ent.woken == 0: // A wake is complete. Count its wait, without a log entry.
-			lg.recordMove(t, bucket{Wakes: 1, WaitTime: lg.e.Now().Sub(t.Queued)}, "", "")
+			lg.recordMove(t, bucket{Wakes: 1, WaitTime: lg.e.Now().Sub(t.QueuedAt)}, "", "")
 		}
 	}
 }
@@ -143,9 +143,9 @@ func (lg *Ledger) recordMove(t *engine.Task, counts bucket, action, reason strin
 	g.Log = append(g.Log, moveRecord{lg.e.Now(), t.ID, action, reason})
 }
 
-// Fallbacks returns an event that sets static mode for each dynamic pool that exceeds a limit. It checks only if a
+// TakeStaticFallbacks returns an event that sets static mode for each dynamic pool that exceeds a limit. It checks only if a
 // task has moved since the last call.
-func (lg *Ledger) Fallbacks() (out []engine.Event) {
+func (lg *Ledger) TakeStaticFallbacks() (out []engine.Event) {
 	if !lg.movedSinceCheck {
 		return nil
 	}
@@ -156,7 +156,7 @@ func (lg *Ledger) Fallbacks() (out []engine.Event) {
 			continue
 		}
 		if reason := p.guard.Detector.exceededLimit(p.elastic.Guard, lg.e.Now()); reason != "" {
-			fallback := engine.SetMode{Pool: v.Name, Mode: work.Static, By: engine.ByGuard, Reason: reason}
+			fallback := engine.SetMode{Pool: v.Name, Mode: work.Static, By: engine.ByThrashGuard, Reason: reason}
 			for _, record := range p.guard.Log {
 				fallback.Log = append(fallback.Log, record.String())
 			}

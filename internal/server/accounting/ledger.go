@@ -33,7 +33,7 @@ type Ledger struct {
 type entry struct {
 	allocation
 	pool        string // the pool that is charged
-	kind        Kind
+	utilisation Utilisation
 	since       work.Time      // when the allocation or the kind last changed
 	gpus        []int          // the GPU of each of its slices
 	borrowed    map[string]int // milli-GPUs borrowed, by lending pool
@@ -64,13 +64,13 @@ func scanEngine(e *engine.Engine) *Ledger {
 // observe updates the ledger after the engine has applied f.
 func (lg *Ledger) observe(f engine.Fact) {
 	switch f := f.(type) {
-	case engine.Submitted, engine.Carved, engine.Started, engine.Exited, engine.Reserved, engine.Renewed, engine.Checkpointed:
+	case engine.Submitted, engine.SlicesCreated, engine.Started, engine.Exited, engine.ReservationSet, engine.Renewed, engine.Checkpointed:
 		return // These facts are frequent and change no allocation.
 	case engine.PoolSet, engine.ModeSet:
 		lg.syncPools()
-	case engine.HostChanged:
+	case engine.HostAvailabilityChanged:
 		lg.syncHost(f.Host, f)
-	case engine.HostMoved:
+	case engine.HostPoolChanged:
 		lg.syncHost(f.Host, f)
 	}
 	if t := lg.e.Task(engine.TaskOf(f)); t != nil {
@@ -133,7 +133,7 @@ func (lg *Ledger) syncTask(t *engine.Task, f engine.Fact) {
 		lg.tasks[t.ID] = ent
 	}
 	lg.updateAllocation(t, p, ent, f)
-	lg.updateKind(t, p, ent, f)
+	lg.updateUtilisation(t, p, ent, f)
 	lg.updateShadow(t, p, ent)
 	p.updateTaskCounts(t, ent, lg.e.Now())
 	if t.Lease() == nil && ent.isZero() {
@@ -144,17 +144,17 @@ func (lg *Ledger) syncTask(t *engine.Task, f engine.Fact) {
 // removeFromPool removes a task's allocation from the pool that it was charged to.
 func (lg *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 	p, now := lg.pools[ent.pool], lg.e.Now()
-	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.kind, allocation{-ent.Static, -ent.Held}, now) })
+	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.utilisation, allocation{-ent.StaticBaseline, -ent.Allocated}, now) })
 	p.updateOccupancy(ent.gpus, nil)
 	for lender, milli := range ent.borrowed { // map order is irrelevant: the lenders are independent
-		lg.debt(lender, ent.pool).Milli -= milli
+		lg.loanBalance(lender, ent.pool).Milli -= milli
 	}
-	if ent.shadow.Milli > 0 {
+	if ent.shadow.DynamicMilli > 0 {
 		p.shadow.advance(now)
 		p.shadow.remove(t.ID, &ent.shadow)
 	}
 	p.guard.Detector.advance(now, p.guardLimits().Window)
-	p.guard.Detector.Active -= ent.active
+	p.guard.Detector.LeasedTasks -= ent.active
 	p.guard.Detector.Woken -= ent.woken
 }
 
@@ -169,8 +169,8 @@ func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine
 			if part.Phase == engine.PhaseFreed || !host.Up {
 				continue
 			}
-			alloc.Static += staticMilli(t)
-			alloc.Held += int64(part.Milli())
+			alloc.StaticBaseline += staticMilli(t)
+			alloc.Allocated += int64(part.Milli())
 			for _, s := range part.Slices {
 				lg.scratchGPUs = append(lg.scratchGPUs, s.GPU)
 			}
@@ -183,19 +183,19 @@ func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine
 		}
 	}
 	if len(borrowed)+len(ent.borrowed) > 0 {
-		lg.updateDebts(t, ent, borrowed, f)
+		lg.updateLoanBalances(t, ent, borrowed, f)
 	}
 	if alloc == ent.allocation && slices.Equal(lg.scratchGPUs, ent.gpus) {
 		return
 	}
 	if ent.isZero() {
-		ent.kind = kindOf(t)
+		ent.utilisation = utilisationOf(t)
 	}
 	now := lg.e.Now()
-	delta := allocation{alloc.Static - ent.Static, alloc.Held - ent.Held}
-	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.kind, delta, now) })
+	delta := allocation{alloc.StaticBaseline - ent.StaticBaseline, alloc.Allocated - ent.Allocated}
+	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.utilisation, delta, now) })
 	p.updateOccupancy(ent.gpus, lg.scratchGPUs)
-	p.ExceededStatic = p.ExceededStatic || alloc.Held > alloc.Static
+	p.ExceededStatic = p.ExceededStatic || alloc.Allocated > alloc.StaticBaseline
 	ent.allocation = alloc
 	ent.gpus = append(ent.gpus[:0], lg.scratchGPUs...)
 	ent.since = now
@@ -204,35 +204,35 @@ func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine
 // staticMilli returns the milli-GPUs of each member of a task under static allocation.
 func staticMilli(t *engine.Task) int64 { return 1000 * int64(t.Spec.Request.WholeGPUs().GPUs) }
 
-// kindOf classifies a task's current GPU time. A suspended task would be idle under static allocation. From a wake
+// utilisationOf classifies a task's current GPU time. A suspended task would be idle under static allocation. From a wake
 // request until it runs, its utilization is unknown.
-func kindOf(t *engine.Task) Kind {
+func utilisationOf(t *engine.Task) Utilisation {
 	// The first gang member stands for the task. Halted means that its process is suspended, or being suspended.
 	switch l := t.Lease(); {
-	case l == nil || t.WakeRequested && l.Parts[0].Phase.Halted():
+	case l == nil || t.WakeRequested && l.Parts[0].Phase.MayBeSuspended():
 		return Unknown
-	case l.Parts[0].Phase.Halted() || t.Use.Kind == elastic.Idle:
+	case l.Parts[0].Phase.MayBeSuspended() || t.Utilisation.Kind == elastic.Idle:
 		return Idle
-	case t.Use.Kind == elastic.Unknown:
+	case t.Utilisation.Kind == elastic.Unknown:
 		return Unknown
 	}
 	return Busy
 }
 
-// updateKind reclassifies a task's GPU time as idle, busy or unknown. Idleness is backdated to its start, but not past
+// updateUtilisation reclassifies a task's GPU time as idle, busy or unknown. Idleness is backdated to its start, but not past
 // the last change of allocation. Other changes apply from now, so the time before a task is first measured as busy
 // stays unknown.
-func (lg *Ledger) updateKind(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
-	kind, now := kindOf(t), lg.e.Now()
-	if ent.isZero() || kind == ent.kind {
+func (lg *Ledger) updateUtilisation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
+	kind, now := utilisationOf(t), lg.e.Now()
+	if ent.isZero() || kind == ent.utilisation {
 		return
 	}
 	since := now
-	if classified, ok := f.(engine.UseClassified); ok && kind == Idle {
-		since = min(max(classified.Use.Since, ent.since), now)
+	if classified, ok := f.(engine.UtilisationClassified); ok && kind == Idle {
+		since = min(max(classified.Utilisation.Since, ent.since), now)
 	}
-	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.reclassify(ent.allocation, ent.kind, kind, since, now) })
-	ent.kind = kind
+	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.reclassify(ent.allocation, ent.utilisation, kind, since, now) })
+	ent.utilisation = kind
 	ent.since = since
 }
 
@@ -242,9 +242,9 @@ func (lg *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 	now := lg.e.Now()
 	switch f := f.(type) {
 	case engine.Placed:
-		waited := max(now.Sub(t.Queued).Milliseconds(), 0)
+		waited := max(now.Sub(t.QueuedAt).Milliseconds(), 0)
 		if f.ResumedFromEpoch != 0 { // A parked task gets GPUs again.
-			c = Counts{Woken: 1, WokenMs: waited}
+			c = Counts{Woken: 1, WakeWaitMs: waited}
 		} else {
 			c = Counts{Placed: 1, WaitedMs: waited}
 		}
@@ -252,8 +252,8 @@ func (lg *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 		c.Moves = 1
 	case engine.MoveFailed:
 		c.MoveFailed = 1
-	case engine.Closing:
-		if f.Reason.Code == work.Resized || f.Reason.Code == work.Moved {
+	case engine.LeaseClosing:
+		if f.Reason.Code == work.Resized || f.Reason.Code == work.Migrated {
 			c.Moves = 1
 		}
 	case engine.StateChanged:
@@ -274,7 +274,7 @@ func countState(f engine.StateChanged) (c Counts) {
 		c.Succeeded = 1
 	case work.Failed:
 		c.Failed = 1
-	case work.StateCancel:
+	case work.StateCancelled:
 		c.Cancelled = 1
 	case work.Expired:
 		c.Expired = 1
@@ -326,7 +326,7 @@ func (s State) AddTo(snapshot []byte) ([]byte, error) {
 // Restore rebuilds the ledger from the snapshot that e was restored from. If the snapshot has no accounting data,
 // the ledger starts empty.
 func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
-	var s format1 // This type decodes the later formats too.
+	var s anyFormatSnapshot // This type decodes the later formats too.
 	if err := json.Unmarshal(snapshot, &s); err != nil {
 		return nil, fmt.Errorf("cannot read the accounting data in the snapshot: %w", err)
 	}
@@ -350,7 +350,7 @@ func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
 		ent.parkedByUser = saved.ParkedByUser
 	}
 	for id, ent := range lg.tasks { // map order is irrelevant: the sums commute, and the pending list is sorted
-		if ent.shadow.Milli > 0 {
+		if ent.shadow.DynamicMilli > 0 {
 			lg.pools[e.Task(id).Spec.Pool].shadow.add(id, &ent.shadow)
 		}
 	}

@@ -28,10 +28,10 @@ func TestParkedTask(t *testing.T) {
 	d.after(6 * time.Minute).do(engine.Wake{Task: id, By: "ann"})
 	d.after(2 * time.Minute).do(engine.Cancel{Task: id, By: "ann"})
 	d.after(time.Hour).want(Day{
-		Day:    20_000,
-		Static: Amounts{Unknown: minutes(1000, 3), Idle: minutes(1000, 10)},
-		Held:   Amounts{Unknown: minutes(1000, 3)},
-		InUse:  minutes(1000, 3), PeakStatic: 1, PeakInUse: 1,
+		Day:               20_000,
+		StaticBaseline:    Amounts{Unknown: minutes(1000, 3), Idle: minutes(1000, 10)},
+		Allocated:         Amounts{Unknown: minutes(1000, 3)},
+		OccupiedGPUMicros: minutes(1000, 3), PeakStatic: 1, PeakInUse: 1,
 		Counts: Counts{Placed: 1, Woken: 1, Cancelled: 1, Moves: 1},
 	})
 }
@@ -44,12 +44,12 @@ func TestFractionalTasks(t *testing.T) {
 	d.submit("b", work.Request{GPUs: 2})
 	d.after(10 * time.Minute)
 	d.want(Day{
-		Day: 20_000, Static: Amounts{minutes(4000, 10)}, Held: Amounts{minutes(143+286+2000, 10)},
-		InUse: minutes(3000, 10), PeakStatic: 4, PeakInUse: 3, Counts: Counts{Placed: 3},
+		Day: 20_000, StaticBaseline: Amounts{minutes(4000, 10)}, Allocated: Amounts{minutes(143+286+2000, 10)},
+		OccupiedGPUMicros: minutes(3000, 10), PeakStatic: 4, PeakInUse: 3, Counts: Counts{Placed: 3},
 	})
 	pool := d.b.Days(0, 1<<30)[0]
-	if len(pool.Tenants) != 2 || pool.Tenants[0].Tenant != "a" || pool.Tenants[0].Days[0].Held.Sum() != minutes(143, 10) ||
-		pool.Tenants[1].Days[0].Static.Sum() != minutes(3000, 10) || pool.Tenants[0].Days[0].InUse != 0 {
+	if len(pool.Tenants) != 2 || pool.Tenants[0].Tenant != "a" || pool.Tenants[0].Days[0].Allocated.Sum() != minutes(143, 10) ||
+		pool.Tenants[1].Days[0].StaticBaseline.Sum() != minutes(3000, 10) || pool.Tenants[0].Days[0].OccupiedGPUMicros != 0 {
 		t.Errorf("tenants: %+v", pool.Tenants)
 	}
 }
@@ -62,7 +62,7 @@ func TestUsageAcrossMidnight(t *testing.T) {
 	d.after(12*time.Hour + 5*time.Minute)
 	unknown := func(day int, n int64) Day {
 		x := Amounts{minutes(1000, n)}
-		return Day{Day: day, Static: x, Held: x, InUse: minutes(1000, n), PeakStatic: 1, PeakInUse: 1}
+		return Day{Day: day, StaticBaseline: x, Allocated: x, OccupiedGPUMicros: minutes(1000, n), PeakStatic: 1, PeakInUse: 1}
 	}
 	first := unknown(20_000, 12*60)
 	first.Placed = 1
@@ -109,8 +109,8 @@ func TestIdleTime(t *testing.T) {
 		return out
 	}
 	one, two := static(30, 10, 20), static(0, 100, 60)
-	d.want(Day{Day: 20_000, Static: one, Held: held(one), InUse: one.Sum(), PeakStatic: 1, PeakInUse: 1, Counts: Counts{Placed: 1}},
-		Day{Day: 20_001, Static: two, Held: held(two), InUse: two.Sum(), PeakStatic: 1, PeakInUse: 1})
+	d.want(Day{Day: 20_000, StaticBaseline: one, Allocated: held(one), OccupiedGPUMicros: one.Sum(), PeakStatic: 1, PeakInUse: 1, Counts: Counts{Placed: 1}},
+		Day{Day: 20_001, StaticBaseline: two, Allocated: held(two), OccupiedGPUMicros: two.Sum(), PeakStatic: 1, PeakInUse: 1})
 }
 
 // testdata holds a snapshot of each version, and each later one must read its ledger. Before a release,
@@ -157,7 +157,7 @@ func TestOlderSnapshots(t *testing.T) {
 			d := &fixture{t: t}
 			d.restore(line)
 			for _, p := range d.b.Days(0, 1<<30) {
-				held += Sum(p.Total).Held.Sum()
+				held += Sum(p.Total).Allocated.Sum()
 			}
 		}
 	}
@@ -174,7 +174,7 @@ func TestOlderSnapshots(t *testing.T) {
 	d.restore(b)
 	d.after(time.Minute)
 	x := Amounts{minutes(1000, 1)}
-	d.want(Day{Day: 20_000, Static: x, Held: x, InUse: minutes(1000, 1), PeakStatic: 1, PeakInUse: 1})
+	d.want(Day{Day: 20_000, StaticBaseline: x, Allocated: x, OccupiedGPUMicros: minutes(1000, 1), PeakStatic: 1, PeakInUse: 1})
 	if got := d.b.Days(0, 1<<30)[0].Began; got != noon.Add(time.Hour) {
 		t.Errorf("accounting began at %v", got.Std())
 	}
@@ -222,11 +222,11 @@ func TestRenamedPool(t *testing.T) {
 	d.submit("a", work.Request{GPUs: 1})
 	d.after(time.Minute).do(engine.SetPools{Pools: []work.Pool{{Name: "lab", Mode: work.Dynamic}}})
 	d.after(time.Minute).do(engine.Tick{})
-	if debts := d.b.Debts(); len(debts) > 0 {
+	if debts := d.b.LoanBalances(); len(debts) > 0 {
 		t.Errorf("unexpected debts: %+v", debts)
 	}
 	for _, p := range d.b.Days(0, 1<<30) {
-		if got := p.Total[0].Held.Sum(); got != minutes(1000, 1) {
+		if got := p.Total[0].Allocated.Sum(); got != minutes(1000, 1) {
 			t.Errorf("pool %s held %d, expected a minute of a GPU", p.Pool, got)
 		}
 	}
@@ -239,23 +239,23 @@ func TestDebts(t *testing.T) {
 	for range 3 {
 		d.submit("a", work.Request{GPUs: 1})
 	}
-	want := func(want Debt) {
+	want := func(want LoanBalance) {
 		t.Helper()
 		want.Lender = "rest"
 		want.Borrower = "main"
 		want.At = d.now
 		d.do(engine.Tick{})
-		if diff := cmp.Diff([]Debt{want}, d.b.Debts()); diff != "" {
+		if diff := cmp.Diff([]LoanBalance{want}, d.b.LoanBalances()); diff != "" {
 			t.Errorf("-want +got:\n%s", diff)
 		}
 	}
 	d.after(30 * time.Second)
-	want(Debt{Milli: 1000, GPUMs: 30_000, Loans: 1})
+	want(LoanBalance{Milli: 1000, GPUMs: 30_000, Loans: 1})
 	d.do(engine.Submit{Spec: work.Spec{Tenant: "b", Pool: "rest", Request: work.Request{GPUs: 1}, Command: []string{"x"}}})
 	d.restart()
 	d.after(time.Minute).do(engine.Tick{})
 	d.after(time.Minute)
-	want(Debt{GPUMs: 90_000, Loans: 1, Reclaims: 1})
+	want(LoanBalance{GPUMs: 90_000, Loans: 1, Reclaims: 1})
 }
 
 func TestInactiveTenantIsPruned(t *testing.T) {
@@ -278,8 +278,8 @@ func TestCheckFindsImpossibleDays(t *testing.T) {
 	for want, c := range map[string]struct{ pool, tenant []Day }{
 		"is kept after day 2":    {pool: []Day{{Day: 2}, {Day: 1}}},
 		"days missing":           {tenant: []Day{{Day: 1}}},
-		"were in use for 0":      {[]Day{{Held: Amounts{5}}}, []Day{{Held: Amounts{5}}}},
-		"would have held only 0": {[]Day{{Held: Amounts{5}, InUse: 5, PeakInUse: 1}}, []Day{{Held: Amounts{5}}}},
+		"were in use for 0":      {[]Day{{Allocated: Amounts{5}}}, []Day{{Allocated: Amounts{5}}}},
+		"would have held only 0": {[]Day{{Allocated: Amounts{5}, OccupiedGPUMicros: 5, PeakInUse: 1}}, []Day{{Allocated: Amounts{5}}}},
 	} {
 		p := newPool(0)
 		p.Total.Days, p.tenant("a").Days = c.pool, c.tenant

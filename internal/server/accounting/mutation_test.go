@@ -17,14 +17,14 @@ var mutations = []struct {
 	want           string
 }{
 	{"allocations match the engine", "a parked task is not held by a static site any more", "task.suspended", func(b *Ledger, p *pool, x *entry) {
-		p.Total.adjust(x.kind, allocation{Static: -1000}, b.e.Now())
+		p.Total.adjust(x.utilisation, allocation{StaticBaseline: -1000}, b.e.Now())
 	}, "is held and static would hold"},
 	{"allocations match the engine", "a placement is booked for the tenant twice", "task.placed", func(b *Ledger, p *pool, x *entry) {
-		p.tenant("a").adjust(x.kind, allocation{Held: 1}, b.e.Now())
+		p.tenant("a").adjust(x.utilisation, allocation{Allocated: 1}, b.e.Now())
 	}, "tenant a holds"},
-	{"allocations match the engine", "a freed GPU is taken to be in use", "part.freed", func(_ *Ledger, p *pool, _ *entry) { p.Total.InUse++ }, "GPUs is held"},
+	{"allocations match the engine", "a freed GPU is taken to be in use", "part.freed", func(_ *Ledger, p *pool, _ *entry) { p.Total.OccupiedGPUs++ }, "GPUs is held"},
 	{"kinds match the engine", "an idle task counts as busy", "task.use", func(b *Ledger, p *pool, x *entry) {
-		if x.kind == Idle {
+		if x.utilisation == Idle {
 			p.updateAccounts("a", b.e.Now(), func(a *Account) { a.reclassify(x.allocation, Idle, Busy, b.e.Now(), b.e.Now()) })
 		}
 	}, "static would hold"},
@@ -41,21 +41,21 @@ var mutations = []struct {
 	}, "exceeds its peak"},
 	{"debts match the leases", "a borrower is counted twice", "task.placed", func(b *Ledger, p *pool, x *entry) {
 		if x.borrowed["main"] > 0 {
-			b.debt("main", "rest").Milli += 1000
+			b.loanBalance("main", "rest").Milli += 1000
 		}
 	}, "has lent"},
 	{"shadow totals match the tasks", "an idle task is parked too early", "task.use", func(_ *Ledger, p *pool, _ *entry) {
 		for _, x := range p.shadow.pending {
-			p.shadow.NeedNow -= x.usage.Milli
+			p.shadow.DynamicMilli -= x.usage.DynamicMilli
 		}
 	}, "the shadow of pool"},
 	{"shadow totals match the tasks", "a removed task is still counted", "task.state", func(_ *Ledger, p *pool, x *entry) {
-		if x.shadow.Milli == 0 {
-			p.shadow.HeldNow += 1000
+		if x.shadow.DynamicMilli == 0 {
+			p.shadow.AllocatedMilli += 1000
 		}
 	}, "the shadow of pool"},
 	{"a guard knows how many tasks its pool has", "one that is placed is counted twice", "task.placed", func(_ *Ledger, p *pool, _ *entry) {
-		p.guard.Detector.Active++
+		p.guard.Detector.LeasedTasks++
 	}, "the guard of pool"},
 	{"a guard knows how many tasks were woken", "one that is woken is not counted", "task.resumed", func(_ *Ledger, p *pool, _ *entry) {
 		p.guard.Detector.Woken--

@@ -12,10 +12,10 @@ type pool struct {
 	Began          work.Time // when accounting started
 	Total          Account
 	Tenants        map[string]*Account
-	ExceededStatic bool             // a task has held more than its static allocation
-	slicesOnGPU    map[int]int      // number of this pool's slices on each GPU
-	debts          map[string]*Debt // by borrower
-	shadow         shadow           // estimates the pool's needs in dynamic mode
+	ExceededStatic bool                    // a task has held more than its static allocation
+	slicesOnGPU    map[int]int             // number of this pool's slices on each GPU
+	loanBalances   map[string]*LoanBalance // by borrower
+	shadow         shadow                  // estimates the pool's needs in dynamic mode
 	guard          thrashGuard
 
 	mode        work.PoolMode // the effective mode
@@ -24,7 +24,7 @@ type pool struct {
 }
 
 func newPool(began work.Time) *pool {
-	return &pool{Began: began, Tenants: map[string]*Account{}, slicesOnGPU: map[int]int{}, debts: map[string]*Debt{}}
+	return &pool{Began: began, Tenants: map[string]*Account{}, slicesOnGPU: map[int]int{}, loanBalances: map[string]*LoanBalance{}}
 }
 
 // tenant returns a tenant's account, and creates it if necessary.
@@ -69,19 +69,19 @@ func (p *pool) updateOccupancy(before, after []int) {
 			delete(p.slicesOnGPU, n)
 		}
 	}
-	p.Total.InUse = int64(len(p.slicesOnGPU))
+	p.Total.OccupiedGPUs = int64(len(p.slicesOnGPU))
 }
 
 // poolState is a pool's part of a snapshot.
 type poolState struct {
-	Began          work.Time     `json:"began"`
-	At             work.Time     `json:"at,omitempty"`
-	ExceededStatic bool          `json:"grown,omitempty"`
-	Days           []Day         `json:"days,omitempty"`
-	Tenants        []tenantState `json:"tenants,omitempty"` // by name
-	Loans          []*Debt       `json:"debts,omitempty"`   // by borrower
-	Shadow         *Tally        `json:"shadow,omitempty"`
-	Guard          *thrashGuard  `json:"guard,omitempty"`
+	Began          work.Time      `json:"began"`
+	At             work.Time      `json:"at,omitempty"`
+	ExceededStatic bool           `json:"grown,omitempty"`
+	Days           []Day          `json:"days,omitempty"`
+	Tenants        []tenantState  `json:"tenants,omitempty"` // by name
+	Loans          []*LoanBalance `json:"debts,omitempty"`   // by borrower
+	Shadow         *Tally         `json:"shadow,omitempty"`
+	Guard          *thrashGuard   `json:"guard,omitempty"`
 }
 
 // tenantState is a tenant account's part of a snapshot.
@@ -94,7 +94,7 @@ type tenantState struct {
 // state returns a deep copy of the persistent state.
 func (p *pool) state() poolState {
 	tally := p.shadow.Tally
-	tally.Wakes = slices.Clone(tally.Wakes)
+	tally.WakesByDemand = slices.Clone(tally.WakesByDemand)
 	guardCopy := thrashGuard{p.guard.Detector, slices.Clone(p.guard.Log)}
 	guardCopy.Detector.Buckets = slices.Clone(guardCopy.Detector.Buckets)
 	guardCopy.Detector.SliceFailureTimes = slices.Clone(guardCopy.Detector.SliceFailureTimes)
@@ -111,8 +111,8 @@ func (p *pool) state() poolState {
 			s.Tenants = append(s.Tenants, tenantState{name, a.At, slices.Clone(a.Days)})
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(p.debts)) {
-		d := *p.debts[name]
+	for _, name := range slices.Sorted(maps.Keys(p.loanBalances)) {
+		d := *p.loanBalances[name]
 		s.Loans = append(s.Loans, &d)
 	}
 	return s
@@ -133,13 +133,13 @@ func (p *pool) restore(s poolState) {
 		a.Days = x.Days
 	}
 	for _, d := range s.Loans {
-		p.debts[d.Borrower] = d
+		p.loanBalances[d.Borrower] = d
 	}
 	if s.Shadow != nil {
 		p.shadow = shadow{Tally: *s.Shadow}
 	}
 	if s.Guard != nil {
-		s.Guard.Detector.Active = p.guard.Detector.Active
+		s.Guard.Detector.LeasedTasks = p.guard.Detector.LeasedTasks
 		s.Guard.Detector.Woken = p.guard.Detector.Woken
 		p.guard = *s.Guard
 	}

@@ -26,7 +26,7 @@ type interval struct {
 	pool, tenant string
 	from, to     work.Time // for a current allocation, from is its last change
 	static, held int64
-	kind         Kind
+	kind         Utilisation
 }
 
 func newRecount(e *engine.Engine) *recount {
@@ -43,8 +43,8 @@ func (r *recount) add(f engine.Fact) {
 		if known && was.static == x.static && was.held == x.held && was.kind == x.kind && was.pool == x.pool {
 			x.from = was.from
 		}
-		if j, is := f.(engine.UseClassified); is && j.Task == id && x.kind == Idle && was.kind != Idle {
-			x.from = max(j.Use.Since, was.from)
+		if j, is := f.(engine.UtilisationClassified); is && j.Task == id && x.kind == Idle && was.kind != Idle {
+			x.from = max(j.Utilisation.Since, was.from)
 			r.backdateIdle(id, x.from)
 		}
 		held[id] = x
@@ -122,7 +122,7 @@ func (r *recount) held() map[work.TaskID]interval {
 	return out
 }
 
-func plainKind(t *engine.Task) Kind {
+func plainKind(t *engine.Task) Utilisation {
 	if l := t.Lease(); l != nil {
 		switch l.Parts[0].Phase {
 		case engine.PhaseSuspending, engine.PhaseVacating, engine.PhaseParked:
@@ -131,7 +131,7 @@ func plainKind(t *engine.Task) Kind {
 			}
 			return Idle
 		}
-		switch t.Use.Kind {
+		switch t.Utilisation.Kind {
 		case elastic.Idle:
 			return Idle
 		case elastic.Light, elastic.Steady, elastic.Hot:
@@ -151,8 +151,8 @@ func (r *recount) compare(b *Ledger) error {
 		for _, tenant := range []string{"", x.tenant} {
 			key := fmt.Sprint(x.pool, "/", tenant, " ", n)
 			d := want[key]
-			d.Static[x.kind] += x.static * ms
-			d.Held[x.kind] += x.held * ms
+			d.StaticBaseline[x.kind] += x.static * ms
+			d.Allocated[x.kind] += x.held * ms
 			want[key] = d
 		}
 	}
@@ -167,14 +167,14 @@ func (r *recount) compare(b *Ledger) error {
 				w := want[key]
 				delete(want, key)
 				pool := fmt.Sprint(name, " ", d.Day)
-				if d.Static != w.Static || d.Held != w.Held || tenant == "" && (d.InUse != r.inUse[pool] || [2]int64{d.PeakStatic, d.PeakInUse} != r.peaks[pool]) {
+				if d.StaticBaseline != w.StaticBaseline || d.Allocated != w.Allocated || tenant == "" && (d.OccupiedGPUMicros != r.inUse[pool] || [2]int64{d.PeakStatic, d.PeakInUse} != r.peaks[pool]) {
 					return fmt.Errorf("%s: the ledger has %+v; from the facts it is %+v, in use %d, peaks %v", key, d, w, r.inUse[pool], r.peaks[pool])
 				}
 			}
 		}
 	}
 	for key, d := range want {
-		if (d.Static != Amounts{}) {
+		if (d.StaticBaseline != Amounts{}) {
 			return fmt.Errorf("%s: the ledger has nothing; from the facts it is %+v", key, d)
 		}
 	}

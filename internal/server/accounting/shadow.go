@@ -18,9 +18,9 @@ import (
 //
 // Each task is in one of three simulated states, which decides the rates of the Tally that it adds to:
 //
-//	active  ParkAt is 0              HeldNow, NeedNow, BusyNow
-//	idle    ParkAt is in the future  HeldNow, NeedNow
-//	parked  ParkAt has passed        HeldNow
+//	active  ParkAt is 0              AllocatedMilli, DynamicMilli, BusyMilli
+//	idle    ParkAt is in the future  AllocatedMilli, DynamicMilli
+//	parked  ParkAt has passed        AllocatedMilli
 type shadow struct {
 	Tally
 	pending []pendingPark // sorted by time
@@ -28,10 +28,10 @@ type shadow struct {
 
 // shadowUsage is a task's contribution to the shadow estimate.
 type shadowUsage struct {
-	Milli  int       `json:"milli,omitempty"` // milli-GPUs in dynamic mode; 0 if the task is not counted
-	Held   int       `json:"held,omitempty"`  // milli-GPUs actually held
-	ParkAt work.Time `json:"until,omitempty"` // when it would be parked; 0 unless it is idle
-	Woken  bool      `json:"woken,omitempty"` // it would have been parked during its last idle period
+	DynamicMilli   int       `json:"milli,omitempty"` // milli-GPUs in dynamic mode; 0 if the task is not counted
+	AllocatedMilli int       `json:"held,omitempty"`  // milli-GPUs actually held
+	ParkAt         work.Time `json:"until,omitempty"` // when it would be parked; 0 unless it is idle
+	WasParked      bool      `json:"woken,omitempty"` // it would have been parked during its last idle period
 }
 
 // pendingPark is an idle task that would be parked at a future time.
@@ -48,12 +48,12 @@ func (a pendingPark) compare(b pendingPark) int {
 // updateShadow updates a task's contribution to its pool's shadow estimate.
 func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	counted := t.Lease() != nil && t.State != work.Parked && p.mode != work.Dynamic
-	if !counted && ent.shadow.Milli == 0 {
+	if !counted && ent.shadow.DynamicMilli == 0 {
 		return
 	}
 	s, now := &p.shadow, lg.e.Now()
 	s.advance(now)
-	switch tracked := ent.shadow.Milli > 0; {
+	switch tracked := ent.shadow.DynamicMilli > 0; {
 	case !counted: // The task leaves the estimate.
 		s.remove(t.ID, &ent.shadow)
 		return
@@ -62,23 +62,23 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 		if milli == 0 { // The task requests no GPU.
 			return
 		}
-		ent.shadow = shadowUsage{Milli: milli}
+		ent.shadow = shadowUsage{DynamicMilli: milli}
 		for _, part := range t.Lease().Parts {
-			ent.shadow.Held += part.Milli()
+			ent.shadow.AllocatedMilli += part.Milli()
 		}
 		s.add(t.ID, &ent.shadow)
 	}
-	idle := t.Use.Kind == elastic.Idle && lg.e.MayLend(t) // A task whose GPUs may not be lent counts as active.
+	idle := t.Utilisation.Kind == elastic.Idle && lg.e.ParkableIfDynamic(t) // A task whose GPUs may not be lent counts as active.
 	switch {
 	case !idle && ent.shadow.ParkAt == 0: // It stays active.
 	case idle && s.isParked(&ent.shadow): // It stays parked.
 	case !idle:
-		s.markActive(t.ID, &ent.shadow, t.Use.Kind != elastic.Unknown)
+		s.markActive(t.ID, &ent.shadow, t.Utilisation.Kind != elastic.Unknown)
 	default:
 		cost := lg.e.ParkCost(t)
 		// Use.Since is when the task became idle, and cost.Total is the time of a park and a wake.
-		parkAt := t.Use.Since.Add(cost.Total() + cost.Suspend)
-		if ent.shadow.Woken {
+		parkAt := t.Utilisation.Since.Add(cost.Total() + cost.Suspend)
+		if ent.shadow.WasParked {
 			parkAt = parkAt.Add(cost.Resume)
 		}
 		s.markIdle(t.ID, &ent.shadow, max(parkAt, now+1)) // The park must be in the future, so that advance applies it.
@@ -91,7 +91,7 @@ func (s *shadow) advance(now work.Time) {
 	for ; n < len(s.pending) && s.pending[n].at <= now; n++ {
 		park := s.pending[n]
 		s.Tally.accrue(park.at)
-		s.NeedNow -= park.usage.Milli
+		s.DynamicMilli -= park.usage.DynamicMilli
 		s.Parks++
 	}
 	s.pending = slices.Delete(s.pending, 0, n)
@@ -103,12 +103,12 @@ func (s *shadow) isParked(u *shadowUsage) bool { return u.ParkAt != 0 && u.ParkA
 
 // add adds a task that was just placed, or restored from a snapshot.
 func (s *shadow) add(id work.TaskID, u *shadowUsage) {
-	s.HeldNow += u.Held
+	s.AllocatedMilli += u.AllocatedMilli
 	if u.ParkAt == 0 {
-		s.BusyNow += u.Milli
+		s.BusyMilli += u.DynamicMilli
 	}
 	if !s.isParked(u) {
-		s.NeedNow += u.Milli
+		s.DynamicMilli += u.DynamicMilli
 		if u.ParkAt != 0 {
 			s.schedulePark(id, u)
 		}
@@ -117,12 +117,12 @@ func (s *shadow) add(id work.TaskID, u *shadowUsage) {
 
 // remove removes a task from the estimate.
 func (s *shadow) remove(id work.TaskID, u *shadowUsage) {
-	s.HeldNow -= u.Held
+	s.AllocatedMilli -= u.AllocatedMilli
 	if !s.isParked(u) {
-		s.NeedNow -= u.Milli
+		s.DynamicMilli -= u.DynamicMilli
 	}
 	if u.ParkAt == 0 {
-		s.BusyNow -= u.Milli
+		s.BusyMilli -= u.DynamicMilli
 	}
 	s.cancelPark(id, u)
 	*u = shadowUsage{}
@@ -131,7 +131,7 @@ func (s *shadow) remove(id work.TaskID, u *shadowUsage) {
 // markIdle schedules an idle task's park.
 func (s *shadow) markIdle(id work.TaskID, u *shadowUsage, parkAt work.Time) {
 	if u.ParkAt == 0 {
-		s.BusyNow -= u.Milli
+		s.BusyMilli -= u.DynamicMilli
 	}
 	s.cancelPark(id, u)
 	u.ParkAt = parkAt
@@ -143,11 +143,11 @@ func (s *shadow) markIdle(id work.TaskID, u *shadowUsage, parkAt work.Time) {
 func (s *shadow) markActive(id work.TaskID, u *shadowUsage, measured bool) {
 	parked := s.isParked(u)
 	s.cancelPark(id, u)
-	s.BusyNow += u.Milli
+	s.BusyMilli += u.DynamicMilli
 	u.ParkAt = 0
-	u.Woken = parked
+	u.WasParked = parked
 	if parked {
-		s.NeedNow += u.Milli
+		s.DynamicMilli += u.DynamicMilli
 		if measured {
 			s.recordWake()
 		}

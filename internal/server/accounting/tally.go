@@ -11,20 +11,20 @@ import (
 // Tally accumulates the shadow estimate (the GPUs that a pool would need if it suspended idle tasks) for about a week,
 // in bounded memory. A park is a simulated suspension, and a wake a simulated resumption.
 type Tally struct {
-	Since work.Time `json:"since"` // start of this tally
-	At    work.Time `json:"at"`    // usage is accrued up to here
-	Held  float64   `json:"held"`  // GPU seconds actually held
-	Need  float64   `json:"need"`  // GPU seconds in dynamic mode
-	Busy  float64   `json:"busy"`  // GPU seconds of tasks that were not idle
-	Parks int       `json:"parks"`
-	Wakes []int     `json:"wakes,omitempty"` // histogram of the pool's demand at each wake; see bin
-	Peak  float64   `json:"most"`            // peak GPUs in dynamic mode
+	Since               work.Time `json:"since"` // start of this tally
+	At                  work.Time `json:"at"`    // usage is accrued up to here
+	AllocatedGPUSeconds float64   `json:"held"`  // GPU seconds actually held
+	DynamicGPUSeconds   float64   `json:"need"`  // GPU seconds in dynamic mode
+	BusyGPUSeconds      float64   `json:"busy"`  // GPU seconds of tasks that were not idle
+	Parks               int       `json:"parks"`
+	WakesByDemand       []int     `json:"wakes,omitempty"` // histogram of the pool's demand at each wake; see bin
+	Peak                float64   `json:"most"`            // peak GPUs in dynamic mode
 
 	Previous *Tally `json:"before,omitempty"` // the previous week
 
-	HeldNow int `json:"-"` // current rates, in milli-GPUs
-	NeedNow int `json:"-"`
-	BusyNow int `json:"-"`
+	AllocatedMilli int `json:"-"` // current rates, in milli-GPUs
+	DynamicMilli   int `json:"-"`
+	BusyMilli      int `json:"-"`
 }
 
 // reset clears the tally.
@@ -38,26 +38,26 @@ func (t *Tally) accrue(now work.Time) {
 	if t.At.Sub(t.Since) > tallyPeriod {
 		previous := *t
 		previous.Previous = nil
-		*t = Tally{Since: t.At, At: t.At, Previous: &previous, HeldNow: t.HeldNow, NeedNow: t.NeedNow, BusyNow: t.BusyNow}
+		*t = Tally{Since: t.At, At: t.At, Previous: &previous, AllocatedMilli: t.AllocatedMilli, DynamicMilli: t.DynamicMilli, BusyMilli: t.BusyMilli}
 	}
 	gpuSecondsPerMilli := now.Sub(t.At).Seconds() / 1000
-	t.Held += gpuSecondsPerMilli * float64(t.HeldNow)
-	t.Need += gpuSecondsPerMilli * float64(t.NeedNow)
-	t.Busy += gpuSecondsPerMilli * float64(t.BusyNow)
-	t.Peak = max(t.Peak, float64(t.NeedNow)/1000)
+	t.AllocatedGPUSeconds += gpuSecondsPerMilli * float64(t.AllocatedMilli)
+	t.DynamicGPUSeconds += gpuSecondsPerMilli * float64(t.DynamicMilli)
+	t.BusyGPUSeconds += gpuSecondsPerMilli * float64(t.BusyMilli)
+	t.Peak = max(t.Peak, float64(t.DynamicMilli)/1000)
 	t.At = now
 }
 
 // tallyPeriod is the age at which a tally is rotated. An estimate covers the current and the previous one.
 const tallyPeriod = 7 * 24 * time.Hour
 
-// recordWake records a wake. NeedNow must already include the woken task.
+// recordWake records a wake. DynamicMilli must already include the woken task.
 func (t *Tally) recordWake() {
-	b := bin((t.NeedNow + 999) / 1000)
-	for len(t.Wakes) <= b {
-		t.Wakes = append(t.Wakes, 0)
+	b := bin((t.DynamicMilli + 999) / 1000)
+	for len(t.WakesByDemand) <= b {
+		t.WakesByDemand = append(t.WakesByDemand, 0)
 	}
-	t.Wakes[b]++
+	t.WakesByDemand[b]++
 }
 
 // binsPerDoubling is the histogram's resolution. Below twice this value, each GPU count has its own bin.
@@ -105,21 +105,21 @@ type Estimate struct {
 // must resume on the same host.
 func (t *Tally) Estimate(now work.Time, hostSize int) Estimate {
 	merged := *t
-	merged.Wakes = slices.Clone(t.Wakes)
+	merged.WakesByDemand = slices.Clone(t.WakesByDemand)
 	merged.accrue(now)
 	merged.mergePrevious()
 	e := Estimate{For: now.Sub(merged.Since), Peak: merged.Peak, Parks: merged.Parks}
 	if s := e.For.Seconds(); s > 0 {
-		e.Static = merged.Held / s
-		e.Mean = merged.Need / s
+		e.Static = merged.AllocatedGPUSeconds / s
+		e.Mean = merged.DynamicGPUSeconds / s
 	}
-	e.Idle = 1 - merged.Busy/max(merged.Held, 1e-9)
-	e.IdleIfDynamic = 1 - merged.Busy/max(merged.Need, 1e-9)
-	if merged.Held == 0 {
+	e.Idle = 1 - merged.BusyGPUSeconds/max(merged.AllocatedGPUSeconds, 1e-9)
+	e.IdleIfDynamic = 1 - merged.BusyGPUSeconds/max(merged.DynamicGPUSeconds, 1e-9)
+	if merged.AllocatedGPUSeconds == 0 {
 		e.Idle = 0
 		e.IdleIfDynamic = 0
 	}
-	for _, n := range merged.Wakes {
+	for _, n := range merged.WakesByDemand {
 		e.Wakes += n
 	}
 	e.GPUs = int(math.Ceil(merged.Peak - 1e-9)) // A rounding error must not add a GPU.
@@ -136,16 +136,16 @@ func (t *Tally) mergePrevious() {
 		return
 	}
 	t.Since = prev.Since
-	t.Held += prev.Held
-	t.Need += prev.Need
-	t.Busy += prev.Busy
+	t.AllocatedGPUSeconds += prev.AllocatedGPUSeconds
+	t.DynamicGPUSeconds += prev.DynamicGPUSeconds
+	t.BusyGPUSeconds += prev.BusyGPUSeconds
 	t.Parks += prev.Parks
 	t.Peak = max(t.Peak, prev.Peak)
-	for i, n := range prev.Wakes {
-		if i >= len(t.Wakes) {
-			t.Wakes = append(t.Wakes, 0)
+	for i, n := range prev.WakesByDemand {
+		if i >= len(t.WakesByDemand) {
+			t.WakesByDemand = append(t.WakesByDemand, 0)
 		}
-		t.Wakes[i] += n
+		t.WakesByDemand[i] += n
 	}
 }
 
@@ -170,7 +170,7 @@ func (t *Tally) minPoolSize(hostSize, wakes int) int {
 // expectedMisses returns the expected number of wakes that find their host full, in a pool of equal hosts and one smaller
 // host for the remainder. It assumes that every task is on a random host, chosen in proportion to its size.
 func (t *Tally) expectedMisses(gpus, hostSize int) (sum float64) {
-	for b, n := range t.Wakes {
+	for b, n := range t.WakesByDemand {
 		if n == 0 {
 			continue
 		}

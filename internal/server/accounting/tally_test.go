@@ -29,7 +29,7 @@ func TestBins(t *testing.T) {
 func TestExpectedMisses(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for _, x := range []struct{ gpus, host, need int }{{8, 8, 8}, {8, 8, 9}, {16, 8, 12}, {44, 8, 25}, {44, 8, 35}, {20, 8, 12}, {5, 1, 3}, {100, 16, 80}} {
-		tally := Tally{NeedNow: 1000 * x.need}
+		tally := Tally{DynamicMilli: 1000 * x.need}
 		tally.recordWake()
 		got := tally.expectedMisses(x.gpus, x.host)
 		misses := 0
@@ -59,9 +59,9 @@ func TestEstimate(t *testing.T) {
 	if e := tally.Estimate(now, 8); e != (Estimate{}) {
 		t.Errorf("of nothing: %+v", e)
 	}
-	tally.HeldNow = 10_000
-	tally.NeedNow = 3000
-	tally.BusyNow = 2000
+	tally.AllocatedMilli = 10_000
+	tally.DynamicMilli = 3000
+	tally.BusyMilli = 2000
 	for range 3 * 7 { // three weeks, of which the first expires
 		for range 24 {
 			now = now.Add(time.Hour)
@@ -86,12 +86,12 @@ func TestEstimate(t *testing.T) {
 func TestRecommendedSizeIgnoresRarePeaks(t *testing.T) {
 	var tally Tally
 	for gpus, wakes := range map[int]int{3: 10, 7: 9, 20: 1} {
-		tally.NeedNow = 1000 * gpus
+		tally.DynamicMilli = 1000 * gpus
 		for range wakes {
 			tally.recordWake()
 		}
 	}
-	tally.NeedNow = 20_000
+	tally.DynamicMilli = 20_000
 	tally.accrue(8 * day)
 	if e := tally.Estimate(9*day, 32); e.GPUs != 7 || e.Wakes != 20 {
 		t.Errorf("got %+v, want 7 GPUs for 20 wakes", e)

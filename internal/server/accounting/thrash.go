@@ -37,8 +37,8 @@ type thrashDetector struct {
 	Buckets           []bucket    `json:"parts,omitempty"`
 	SliceFailureTimes []work.Time `json:"carves,omitempty"` // times of failed slice creations
 
-	Active int `json:"-"` // tasks that have a lease, including parked ones
-	Woken  int `json:"-"` // running tasks that had been parked
+	LeasedTasks int `json:"-"` // tasks that have a lease, including parked ones
+	Woken       int `json:"-"` // running tasks that had been parked
 }
 
 const (
@@ -54,17 +54,17 @@ const (
 // A negative value disables a limit.
 func guardWithDefaults(g work.Guard) work.Guard {
 	return work.Guard{
-		Window:        cmp.Or(g.Window, 30*time.Minute),
-		Moves:         cmp.Or(g.Moves, 30),         // per task and hour
-		FailedMoves:   cmp.Or(g.FailedMoves, 0.2),  // fraction of all moves
-		SliceFailures: cmp.Or(g.SliceFailures, 10), // per sliceFailureWindow
-		Slowdown:      cmp.Or(g.Slowdown, 0.5),     // woken tasks' wait divided by their run time
+		Window:              cmp.Or(g.Window, 30*time.Minute),
+		MaxMovesPerTaskHour: cmp.Or(g.MaxMovesPerTaskHour, 30), // per task and hour
+		MaxFailedMoveRatio:  cmp.Or(g.MaxFailedMoveRatio, 0.2), // fraction of all moves
+		MaxSliceFailures:    cmp.Or(g.MaxSliceFailures, 10),    // per sliceFailureWindow
+		MaxWaitToRunRatio:   cmp.Or(g.MaxWaitToRunRatio, 0.5),  // woken tasks' wait divided by their run time
 	}
 }
 
 // reset clears the history and keeps the task counts.
 func (d *thrashDetector) reset(now work.Time) {
-	*d = thrashDetector{Since: now, At: now, Active: d.Active, Woken: d.Woken}
+	*d = thrashDetector{Since: now, At: now, LeasedTasks: d.LeasedTasks, Woken: d.Woken}
 }
 
 // advance accrues task time up to now. Call it before changing Active or Woken.
@@ -74,7 +74,7 @@ func (d *thrashDetector) advance(now work.Time, window time.Duration) {
 	for from < now {
 		c := d.bucketAt(int64(from) / int64(width))
 		to := min(now, work.Time((c.Index+1)*int64(width)))
-		c.TaskTime += time.Duration(d.Active) * to.Sub(from)
+		c.TaskTime += time.Duration(d.LeasedTasks) * to.Sub(from)
 		c.RunTime += time.Duration(d.Woken) * to.Sub(from)
 		from = to
 	}
@@ -118,7 +118,7 @@ func (d *thrashDetector) sum(now work.Time, window time.Duration) (out bucket) {
 		}
 	}
 	unaccrued := now.Sub(max(d.At, now.Add(-window)))
-	out.TaskTime += time.Duration(d.Active) * unaccrued
+	out.TaskTime += time.Duration(d.LeasedTasks) * unaccrued
 	out.RunTime += time.Duration(d.Woken) * unaccrued
 	return out
 }
@@ -138,18 +138,18 @@ func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
 	rate := float64(s.Moves) / max(meanTasks, 1) / g.Window.Hours()
 	within := " in " + work.FormatDuration(g.Window)
 	switch {
-	case g.SliceFailures > 0 && sliceFailures > g.SliceFailures:
+	case g.MaxSliceFailures > 0 && sliceFailures > g.MaxSliceFailures:
 		return fmt.Sprintf("%d slice creations failed in %s, the limit is %d",
-			sliceFailures, work.FormatDuration(sliceFailureWindow), g.SliceFailures)
-	case g.FailedMoves > 0 && s.Moves >= minMovesForFailures && float64(s.Failed) > g.FailedMoves*float64(s.Moves):
-		return fmt.Sprintf("%d of %d moves failed%s, the limit is %.3g %%", s.Failed, s.Moves, within, 100*g.FailedMoves)
-	case g.Moves > 0 && s.Moves >= minMoves && rate > g.Moves:
+			sliceFailures, work.FormatDuration(sliceFailureWindow), g.MaxSliceFailures)
+	case g.MaxFailedMoveRatio > 0 && s.Moves >= minMovesForFailures && float64(s.Failed) > g.MaxFailedMoveRatio*float64(s.Moves):
+		return fmt.Sprintf("%d of %d moves failed%s, the limit is %.3g %%", s.Failed, s.Moves, within, 100*g.MaxFailedMoveRatio)
+	case g.MaxMovesPerTaskHour > 0 && s.Moves >= minMoves && rate > g.MaxMovesPerTaskHour:
 		return fmt.Sprintf("%.3g moves per task per hour, the limit is %.3g: %d moves of %.3g tasks%s",
-			rate, g.Moves, s.Moves, meanTasks, within)
-	case g.Slowdown > 0 && s.Wakes >= minWakes && float64(s.WaitTime) > g.Slowdown*float64(s.RunTime):
+			rate, g.MaxMovesPerTaskHour, s.Moves, meanTasks, within)
+	case g.MaxWaitToRunRatio > 0 && s.Wakes >= minWakes && float64(s.WaitTime) > g.MaxWaitToRunRatio*float64(s.RunTime):
 		return fmt.Sprintf("woken tasks waited %s to resume and then ran for %s%s: a ratio of %.3g, the limit is %.3g",
 			work.FormatDuration(s.WaitTime.Round(time.Second)), work.FormatDuration(s.RunTime.Round(time.Second)), within,
-			float64(s.WaitTime)/max(float64(s.RunTime), 1), g.Slowdown)
+			float64(s.WaitTime)/max(float64(s.RunTime), 1), g.MaxWaitToRunRatio)
 	}
 	return ""
 }

@@ -52,7 +52,7 @@ func TestGuardLimits(t *testing.T) {
 		"woken tasks run":                   {2, 2, work.Guard{}, every(20, 20*time.Second, bucket{Wakes: 1, WaitTime: 11 * time.Second}), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			j := thrashDetector{Active: x.active, Woken: x.woken}
+			j := thrashDetector{LeasedTasks: x.active, Woken: x.woken}
 			j.reset(begin)
 			now := x.do(&j)
 			if got := j.exceededLimit(x.bounds, now); x.want == "" && got != "" || !strings.Contains(got, x.want) {
@@ -68,7 +68,7 @@ func TestGuardLimits(t *testing.T) {
 // Accrued task time does not depend on how often the detector is advanced.
 func TestAccruedTaskTime(t *testing.T) {
 	const window = 12 * time.Minute
-	once, often := thrashDetector{Active: 3, Woken: 2}, thrashDetector{Active: 3, Woken: 2}
+	once, often := thrashDetector{LeasedTasks: 3, Woken: 2}, thrashDetector{LeasedTasks: 3, Woken: 2}
 	once.reset(begin)
 	often.reset(begin)
 	now := begin
@@ -89,7 +89,7 @@ func TestAccruedTaskTime(t *testing.T) {
 // A pool whose moves fail falls back to static mode and logs the moves. It stays static across a restart, and the
 // counters start from zero when an operator makes it dynamic again.
 func TestGuard(t *testing.T) {
-	d := newFixture(t, work.Pool{Name: "main", Mode: work.Dynamic, TTL: -1, Elastic: work.PoolElastic{Cooldown: time.Second, Guard: work.Guard{FailedMoves: 0.3}}}).hosts(host("h0", "GPU-0"))
+	d := newFixture(t, work.Pool{Name: "main", Mode: work.Dynamic, TTL: -1, Elastic: work.PoolElastic{Cooldown: time.Second, Guard: work.Guard{MaxFailedMoveRatio: 0.3}}}).hosts(host("h0", "GPU-0"))
 	id := d.submit("a", work.Request{GPUs: 1})
 	d.fails = work.Suspend
 	park := func(times int) engine.PoolView {

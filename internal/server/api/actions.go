@@ -42,11 +42,11 @@ func (s *taskAPI) actionRoutes(tag string) {
 		{"checkpoint", "Record that a running task has written a checkpoint",
 			func(id work.TaskID, _ string) engine.Event { return engine.Checkpoint{Task: id} }},
 		{"finish", "Record that a running task is complete: if preempted, it succeeds instead of being requeued",
-			func(id work.TaskID, _ string) engine.Event { return engine.Finish{Task: id} }},
+			func(id work.TaskID, _ string) engine.Event { return engine.DeclareFinished{Task: id} }},
 		{"park", "Suspend a running task and lend its GPUs, until it is woken", func(id work.TaskID, by string) engine.Event { return engine.Park{Task: id, By: by} }},
 		{"wake", "Resume a parked task as soon as its host has GPUs, or reset a running task's idle timer",
 			func(id work.TaskID, by string) engine.Event { return engine.Wake{Task: id, By: by} }},
-		{"preempt", "Preempt a running task and requeue it", func(id work.TaskID, by string) engine.Event { return engine.Preempt{Task: id, By: by} }},
+		{"preempt", "Preempt a running task and requeue it", func(id work.TaskID, by string) engine.Event { return engine.Requeue{Task: id, By: by} }},
 	} {
 		register(s.server, op{id: a.name + "-task", method: post, path: taskPath + "/" + a.name, summary: a.summary, tag: tag},
 			func(ctx context.Context, in *IDPath) (*response[apitype.Task], error) {
@@ -73,7 +73,7 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 		begin = new(work.TimeOf(at))
 	}
 	id, by := work.TaskID(in.ID), callerFrom(ctx)
-	return s.applyToTask(ctx, id, engine.Change{
+	return s.applyToTask(ctx, id, engine.ChangeSpec{
 		Task:       id,
 		By:         by.String(),
 		Priority:   priority,

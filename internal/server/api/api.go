@@ -46,16 +46,16 @@ type Config struct {
 
 	MetricsToken string // hash of the token that can only read /metrics; optional
 
-	Admin          AdminFile
-	OIDC           Verifier                                       // optional
-	Certificate    func(*x509.Certificate) (auth.Identity, error) // identifies a verified client certificate; optional
-	Limits         Limits
-	Audit          *audit.Log // optional
-	Secrets        secrets.Store
-	UploadMiB      int64                      // size limit of an uploaded working directory
-	Dirs           []string                   // allowed roots of working directories; empty allows any
-	CheckContainer func(work.Container) error // rejects container options that the runner does not allow
-	Now            func() time.Time           // optional; defaults to time.Now
+	Admin           AdminFile
+	OIDC            Verifier                                       // optional
+	Certificate     func(*x509.Certificate) (auth.Identity, error) // identifies a verified client certificate; optional
+	Limits          Limits
+	Audit           *audit.Log // optional
+	Secrets         secrets.Store
+	UploadMiB       int64                      // size limit of an uploaded working directory
+	AllowedWorkDirs []string                   // allowed roots of working directories; empty allows any
+	CheckContainer  func(work.Container) error // rejects container options that the runner does not allow
+	Now             func() time.Time           // optional; defaults to time.Now
 
 	Slurm      apitype.SlurmSite // only the alias fields are set; slurmSite fills in the rest
 	SharedHome bool              // tasks run on hosts that share their users and home directories

@@ -121,7 +121,7 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
 	}
-	input := in.Input && in.Member == 0 && t.Spec.Attended() // Attended tasks have stdin or a terminal.
+	input := in.Input && in.Member == 0 && t.Spec.ReadsClientInput() // Attended tasks have stdin or a terminal.
 	if input || in.Foreground {
 		if err := cmp.Or(authorizeWrite(ctx, "exec-task"), s.checkTaskAccess(callerFrom(ctx), t)); err != nil {
 			return nil, err
@@ -142,7 +142,7 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 			a.forwardInput(ctx)
 		}()
 		if a.terminal && lr.tailBytes > 0 {
-			if err := a.replay(ctx, t.Attempt); err != nil {
+			if err := a.replay(ctx, t.ProcessEpoch); err != nil {
 				return err
 			}
 		}
@@ -178,7 +178,7 @@ func (p *terminalUsers) attach(lp *loop.Loop, id work.TaskID) (detach func()) {
 		if before == 0 || before+delta == 0 {
 			ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
 			defer cancel()
-			lp.Apply(ctx, engine.Attend{Task: id, On: delta > 0}) //nolint:errcheck // The task has ended, or the server is stopping.
+			lp.Apply(ctx, engine.SetTerminalAttached{Task: id, Attached: delta > 0}) //nolint:errcheck // The task has ended, or the server is stopping.
 		}
 	}
 	adjust(1)
@@ -207,8 +207,8 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 		restarted := a.stdin != nil
 		a.mu.Unlock()
 		if restarted { // Input in flight was meant for the previous attempt, so make the client reconnect.
-			a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.epoch}}) //nolint:errcheck // The client reconnects anyway.
-			a.conn.Close(websocket.StatusServiceRestart, "")                       //nolint:errcheck // as above
+			a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.lastOpenedAttempt}}) //nolint:errcheck // The client reconnects anyway.
+			a.conn.Close(websocket.StatusServiceRestart, "")                                   //nolint:errcheck // as above
 			return errors.New("the program was restarted")
 		}
 		ctx, cancel := context.WithCancel(ctx)
@@ -235,7 +235,7 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 func (a *attachment) sendOffset(next, at int64) error {
 	if next < 0 {
 		next = 0
-		if a.resumeAt.Epoch == a.epoch {
+		if a.resumeAt.Epoch == a.lastOpenedAttempt {
 			next = a.resumeAt.At
 		}
 	}
@@ -247,14 +247,14 @@ func (a *attachment) sendOffset(next, at int64) error {
 	lost := next > 0 && at > next || reportGap && a.foreground
 	if reportGap {
 		// The client adds the notice's length to its offset, so move the offset back by that length first.
-		if err := a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
+		if err := a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.lastOpenedAttempt, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
 			return err
 		}
 		if err := a.conn.send(apitype.StreamErr, []byte(notice)); err != nil {
 			return err
 		}
 	}
-	return a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: at}, Lost: lost})
+	return a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.lastOpenedAttempt, At: at}, Lost: lost})
 }
 
 // connectInput opens an attempt's input once it runs, and sends the client the offset at which to resume.
@@ -362,12 +362,12 @@ func (s *streamAPI) runningAttempt(ctx context.Context, task uint64, allowParked
 	switch {
 	case err != nil:
 		return id, 0, err
-	case t.Spec.External():
+	case t.Spec.IsExternalLease():
 		return id, 0, work.Errorf(work.CodeConflict, "task %d is a lease: gpupool does not run its program", task)
 	case t.State != work.StateRunning && (t.State != work.Parked || !allowParked):
 		return id, 0, work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
 	}
-	return runner.ID{Task: task, Epoch: t.Attempt}, t.Spec.Request.Count(), s.checkTaskAccess(callerFrom(ctx), t)
+	return runner.ID{Task: task, Epoch: t.ProcessEpoch}, t.Spec.Request.MemberCount(), s.checkTaskAccess(callerFrom(ctx), t)
 }
 
 // runnerError converts a runner's error to an API error.

@@ -199,7 +199,7 @@ func TestSecretsNowhere(t *testing.T) {
 
 // A working directory outside tasks.dirs is rejected before anything is stored.
 func TestDirs(t *testing.T) {
-	w := start(t, options{change: func(c *api.Config) { c.Dirs = []string{"/home", "/data/shared"} }})
+	w := start(t, options{change: func(c *api.Config) { c.AllowedWorkDirs = []string{"/home", "/data/shared"} }})
 	for dir, good := range map[string]bool{"": true, "/home": true, "/home/ann/x": true, "/data/shared": true, "/data": false, "/data/sharedx": false, "/home/../etc": false, "home": false, "/": false, "/homes": false} {
 		_, err := w.alice.Submit(t.Context(), apitype.TaskSpec{Command: []string{"x"}, Dir: dir}, "")
 		if good {

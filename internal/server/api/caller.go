@@ -17,12 +17,12 @@ import (
 // caller is the authenticated sender of a request. The zero value has no permissions.
 type caller struct {
 	auth.Identity
-	readOnly bool
-	token    string // hash of its token, so that streams can detect revocation
+	readOnly  bool
+	tokenHash string // hash of its token, so that streams can detect revocation
 
-	session   string    // hash of its browser session token, if any
-	viaLink   bool      // it presented a single-use sign-in link
-	maxExpiry time.Time // latest expiry of any session derived from this one
+	sessionHash string    // hash of its browser session token, if any
+	viaLink     bool      // it presented a single-use sign-in link
+	maxExpiry   time.Time // latest expiry of any session derived from this one
 }
 
 func (c caller) String() string {
@@ -48,7 +48,7 @@ func (c caller) String() string {
 
 // isLocalShell reports whether the caller is a local user's process that is free to use sudo. That excludes browser
 // sessions, and processes with no_new_privs such as tasks that were submitted with a token.
-func (c caller) isLocalShell() bool { return c.User != nil && c.session == "" && !c.Peer.Confined }
+func (c caller) isLocalShell() bool { return c.User != nil && c.sessionHash == "" && !c.Peer.Confined }
 
 // key identifies the caller for rate and session limits.
 func (c caller) key() string { return string(c.Kind) + " " + c.ID + " " + c.Tenant }
@@ -195,13 +195,13 @@ func (s *authenticator) externalCaller(id auth.Identity) (caller, error) {
 
 // stillValid reports whether a caller's token, session and tenant still exist and have not expired.
 func (s *authenticator) stillValid(c caller) bool {
-	if c.session != "" {
-		if _, valid := s.sessions.find(c.session, s.now()); !valid {
+	if c.sessionHash != "" {
+		if _, valid := s.sessions.findOrConsumeLink(c.sessionHash, s.now()); !valid {
 			return false
 		}
 	}
-	if c.token != "" {
-		current, err := s.tokenCaller(c.ID, c.token)
+	if c.tokenHash != "" {
+		current, err := s.tokenCaller(c.ID, c.tokenHash)
 		return err == nil && current.Role == c.Role
 	}
 	if !c.Expires.IsZero() && !s.now().Before(c.Expires) {

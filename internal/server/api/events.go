@@ -166,17 +166,17 @@ func redactFact(f engine.Fact, c caller) engine.Fact {
 		return f
 	}
 	switch f := f.(type) {
-	case engine.Reserved:
-		f.Victims, f.OtherVictims = nil, nil
+	case engine.ReservationSet:
+		f.ReclaimVictims, f.OtherVictims = nil, nil
 		return f
 	case engine.Suspending:
 		f.Preemptor = 0
 		return f
-	case engine.Recalled: // An external client must return its lease.
+	case engine.ReleaseRequested: // An external client must return its lease.
 		f.Preemptor = 0
 		return f
 	case engine.RestartPlanned:
-		f.Plan.Preemptor = 0
+		f.PlannedRestart.Preemptor = 0
 		return f
 	default:
 		return f

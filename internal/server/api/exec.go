@@ -210,7 +210,7 @@ func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.St
 // wakeFor resumes a task if it is parked, and otherwise resets its idle timer. Port forwarding does not call it: the
 // task's host already watches incoming connections, and can distinguish polling from real use.
 func (s *streamAPI) wakeFor(ctx context.Context, id runner.ID, cause string) error {
-	_, err := s.loop.Apply(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, Waiting: cause})
+	_, err := s.loop.Apply(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, PendingRequest: cause})
 	return err
 }
 

@@ -73,7 +73,7 @@ func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	r, err := s.cfg.Logs.OutputFiles(ctx, runner.ID{Task: in.ID, Epoch: t.Attempt, Member: in.Member})
+	r, err := s.cfg.Logs.OutputFiles(ctx, runner.ID{Task: in.ID, Epoch: t.ProcessEpoch, Member: in.Member})
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, work.Errorf(work.CodeNotFound, "task %d has no files on the server: only tasks submitted with --upload or without a "+
 			"working directory do; others write to their user's directory", in.ID)

@@ -77,7 +77,7 @@ func TestOldestSessionIsEvicted(t *testing.T) {
 		tokens = append(tokens, store.add(session{caller: tenantCaller("a"), expires: now.Add(time.Hour + time.Duration(i))}, now))
 	}
 	for i, token := range tokens {
-		if _, valid := store.find(HashToken(token), now); valid != (i != 1) {
+		if _, valid := store.findOrConsumeLink(HashToken(token), now); valid != (i != 1) {
 			t.Errorf("session %d is valid: %v", i, valid)
 		}
 	}
@@ -86,7 +86,7 @@ func TestOldestSessionIsEvicted(t *testing.T) {
 func TestStreamsEndWithTheCredential(t *testing.T) {
 	s := &authenticator{server: &server{}}
 	for name, c := range map[string]caller{
-		"ended session":    {session: "unknown"},
+		"ended session":    {sessionHash: "unknown"},
 		"expired ID token": {Identity: auth.Identity{Expires: time.Unix(1, 0)}},
 	} {
 		if s.stillValid(c) {

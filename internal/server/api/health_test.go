@@ -58,7 +58,7 @@ func TestDriverVerdict(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})
 	ctx := t.Context()
 	id := w.gpus(ctx)[0].ID
-	w.drv.SetVerdict(driver.Verdict{GPUID: id, Action: gpu.VerdictDrain, Why: "XID 48", Remedy: "nvidia-smi --gpu-reset -i 0"})
+	w.drv.SetVerdict(driver.Verdict{GPUID: id, Action: gpu.VerdictDrain, Reason: "XID 48", Remedy: "nvidia-smi --gpu-reset -i 0"})
 	w.health(ctx, "drained")
 	g := w.gpus(ctx)[0]
 	if g.HealthBy != "driver fake" || g.Mend != "nvidia-smi --gpu-reset -i 0" || g.Driver == nil || g.Driver.Do != "drain" {

@@ -70,10 +70,10 @@ func FuzzTokenID(f *testing.F) {
 // TestRedactFact checks that events do not reveal other tenants' victims and preemptors.
 func TestRedactFact(t *testing.T) {
 	for _, tc := range []struct{ full, redacted engine.Fact }{
-		{engine.Reserved{Task: 1, Victims: []work.TaskID{2}}, engine.Reserved{Task: 1}},
-		{engine.RestartPlanned{Task: 1, Plan: engine.RestartPlan{Preemptor: 2}}, engine.RestartPlanned{Task: 1}},
+		{engine.ReservationSet{Task: 1, ReclaimVictims: []work.TaskID{2}}, engine.ReservationSet{Task: 1}},
+		{engine.RestartPlanned{Task: 1, PlannedRestart: engine.RestartPlan{Preemptor: 2}}, engine.RestartPlanned{Task: 1}},
 		{engine.Suspending{Preemptor: 2}, engine.Suspending{}},
-		{engine.Recalled{Preemptor: 2}, engine.Recalled{}},
+		{engine.ReleaseRequested{Preemptor: 2}, engine.ReleaseRequested{}},
 	} {
 		if got := redactFact(tc.full, tenantCaller("a")); !reflect.DeepEqual(got, tc.redacted) {
 			t.Errorf("a tenant sees %+v, want %+v", got, tc.redacted)

@@ -71,7 +71,7 @@ func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 // leaseStatus is taskStatus for an external lease.
 func (s *leaseAPI) leaseStatus(ctx context.Context, id work.TaskID) (query.TaskStatus, error) {
 	t, err := s.taskStatus(ctx, id)
-	if err != nil || !t.Spec.External() {
+	if err != nil || !t.Spec.IsExternalLease() {
 		return t, query.LeaseNotFound(id)
 	}
 	return t, nil
@@ -148,7 +148,7 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	switch t, err := s.leaseStatus(ctx, id); {
 	case err != nil:
 		return nil, err
-	case in.Epoch > 0 && t.Leased:
+	case in.Epoch > 0 && t.HoldsResources:
 		ev = engine.Release{Task: id, Epoch: in.Epoch}
 	case in.Epoch > 0 || t.Pending() || t.State.Terminal(): // The engine rejects this if the lease has ended.
 		ev = cancelEvent(ctx, id)

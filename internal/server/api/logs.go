@@ -28,15 +28,15 @@ type logQuery struct {
 	Follow bool `query:"follow" doc:"Wait for the task to start, and stream until it ends, across restarts"`
 	Tail   int  `query:"tail" minimum:"0" doc:"Only this many of the last lines; 0 = all"`
 
-	Attempt uint32 `query:"attempt" doc:"Attempt number (its epoch), starting at 1; default: the latest"`
+	RequestedAttempt uint32 `query:"attempt" doc:"Attempt number (its epoch), starting at 1; default: the latest"`
 }
 
 // logReader reads the log of one gang member across the attempts of its task.
 type logReader struct {
 	s *server
 	logQuery
-	epoch     uint32 // the attempt opened last, or 0
-	reportGap bool   // report a gap at the start of the log
+	lastOpenedAttempt uint32 // the attempt opened last, or 0
+	reportGap         bool   // report a gap at the start of the log
 
 	resumeAt  apitype.Place // the attempt and offset at which to continue; unset if its epoch is 0
 	tailBytes int64         // 0 = all
@@ -46,7 +46,7 @@ type logReader struct {
 
 func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
 	lr := &logReader{s: s.server, logQuery: *in, reportGap: in.Tail == 0}
-	lr.Follow = in.Follow && in.Attempt == 0 // A specific attempt is never followed.
+	lr.Follow = in.Follow && in.RequestedAttempt == 0 // A specific attempt is never followed.
 	t, err := lr.status(ctx)
 	if err != nil {
 		return nil, err
@@ -55,15 +55,15 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	r, err := lr.open(streamCtx, t)
 	switch {
 	case err != nil || r != nil: // The other cases explain why there is no log.
-	case in.Attempt > 0:
-		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d", in.Attempt, in.ID, t.Attempt)
-	case t.State.Terminal() && t.HasRun && t.Spec.Adopted != "": // The task is a pod that gpupool did not create.
+	case in.RequestedAttempt > 0:
+		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d", in.RequestedAttempt, in.ID, t.ProcessEpoch)
+	case t.State.Terminal() && t.HasRun && t.Spec.AdoptedWorkload != "": // The task is a pod that gpupool did not create.
 		err = work.Errorf(work.CodeNotFound, "the output of task %d was deleted with its pod", in.ID)
 	case t.State.Terminal() && t.HasRun:
 		err = work.Errorf(work.CodeNotFound, "the output of task %d is no longer retained", in.ID)
 	case t.State.Terminal():
 		err = work.Errorf(work.CodeNotFound, "task %d has no output: it ended before it ran", in.ID)
-	case !in.Follow && t.Members == nil: // A starting task gets an empty log instead.
+	case !in.Follow && t.MemberPhases == nil: // A starting task gets an empty log instead.
 		err = work.Errorf(work.CodeNotFound, "task %d has not started and has no output yet: follow it to wait", in.ID)
 	}
 	if err != nil {
@@ -96,10 +96,10 @@ func (lr *logReader) status(ctx context.Context) (query.TaskStatus, error) {
 	if err != nil {
 		return t, err
 	}
-	if t.Spec.External() {
+	if t.Spec.IsExternalLease() {
 		return t, work.Errorf(work.CodeNotFound, "task %d is a lease: gpupool does not run its program and has no output for it", lr.ID)
 	}
-	return t, checkMember(lr.ID, lr.Member, t.Spec.Request.Count())
+	return t, checkMember(lr.ID, lr.Member, t.Spec.Request.MemberCount())
 }
 
 func checkMember(task uint64, member, members int) error {
@@ -116,29 +116,29 @@ func checkMember(task uint64, member, members int) error {
 // the latest), and lr.epoch is the one opened last. A client that reconnects first gets the rest of its previous log,
 // and a foreground reader gets every log in order.
 func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, error) {
-	if at := lr.resumeAt; at.Epoch > 0 && lr.epoch == 0 { // Finish the log that the client was reading.
-		lr.epoch = at.Epoch
+	if at := lr.resumeAt; at.Epoch > 0 && lr.lastOpenedAttempt == 0 { // Finish the log that the client was reading.
+		lr.lastOpenedAttempt = at.Epoch
 		r, err := lr.s.cfg.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: lr.Follow, From: at.At, Foreground: lr.foreground})
 		if !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
 	}
-	for lr.foreground && lr.epoch+1 < t.Attempt { // These attempts ended while the reader was behind.
-		lr.epoch++
+	for lr.foreground && lr.lastOpenedAttempt+1 < t.ProcessEpoch { // These attempts ended while the reader was behind.
+		lr.lastOpenedAttempt++
 		if r, err := lr.s.cfg.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: true, Foreground: true}); !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
 	}
-	newest := t.Attempt
+	newest := t.ProcessEpoch
 	switch {
-	case lr.Attempt > newest:
+	case lr.RequestedAttempt > newest:
 		return nil, nil
-	case lr.Attempt > 0:
-		newest = lr.Attempt
-		lr.epoch = max(lr.epoch, newest-1) // Do not fall back to earlier attempts.
+	case lr.RequestedAttempt > 0:
+		newest = lr.RequestedAttempt
+		lr.lastOpenedAttempt = max(lr.lastOpenedAttempt, newest-1) // Do not fall back to earlier attempts.
 	}
 	// Try the attempts from the newest back, down to the first that has not been opened yet.
-	for epoch := newest; epoch > lr.epoch; epoch-- {
+	for epoch := newest; epoch > lr.lastOpenedAttempt; epoch-- {
 		id := runner.ID{Task: lr.ID, Epoch: epoch, Member: lr.Member}
 		r, err := lr.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{
 			Follow:     lr.Follow,
@@ -148,7 +148,7 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 		})
 		switch {
 		case err == nil:
-			lr.epoch = epoch
+			lr.lastOpenedAttempt = epoch
 			lr.Tail = 0
 			lr.tailBytes = 0
 			return r, nil
@@ -163,7 +163,7 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 
 // member identifies the log that was opened last.
 func (lr *logReader) member() runner.ID {
-	return runner.ID{Task: lr.ID, Epoch: lr.epoch, Member: lr.Member}
+	return runner.ID{Task: lr.ID, Epoch: lr.lastOpenedAttempt, Member: lr.Member}
 }
 
 // forEachLog calls send with r, unless it is nil, and when following, with the log of each later attempt.
@@ -184,8 +184,8 @@ func (lr *logReader) forEachLog(ctx context.Context, r runner.Log, send func(run
 			if r, err = lr.open(ctx, t); r != nil || err != nil {
 				return r != nil, err
 			}
-			memberExited := lr.Member < len(t.Members) && t.Members[lr.Member] == engine.PhaseEnded
-			return t.State.Terminal() || memberExited && t.Attempt == lr.epoch, nil
+			memberExited := lr.Member < len(t.MemberPhases) && t.MemberPhases[lr.Member] == engine.PhaseEnded
+			return t.State.Terminal() || memberExited && t.ProcessEpoch == lr.lastOpenedAttempt, nil
 		})
 		if err != nil || r == nil {
 			return err
@@ -227,7 +227,7 @@ func eachChunk(l runner.Log, size int, f func(b []byte, at int64, stderr bool) e
 	for next := int64(0); err == nil; {
 		var n int
 		n, err = l.Read(buf)
-		if at, stderr := l.Last(); n > 0 || at > next {
+		if at, stderr := l.LastReadPosition(); n > 0 || at > next {
 			next = at + int64(n)
 			if err := f(buf[:n], at, stderr); err != nil {
 				return err

@@ -166,7 +166,7 @@ func TestLogsMoved(t *testing.T) {
 		ok(t, err)
 		return now.State == "running" && now.Epoch == 2
 	})
-	w.runs.end(runner.ID{Task: x.ID, Epoch: 1}, runner.Exit{Lost: "host lost"})
+	w.runs.end(runner.ID{Task: x.ID, Epoch: 1}, runner.Exit{LostReason: "host lost"})
 	expect(t, r, "moved\n")
 	expect(t, r, fmt.Sprintf("started %d.2.0\n", x.ID))
 	if got := readAll(t, w.logs(x, client.LogQuery{})); got != fmt.Sprintf("moved\nstarted %d.2.0\n", x.ID) {

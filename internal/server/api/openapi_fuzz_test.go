@@ -276,7 +276,7 @@ type fuzzWorld struct {
 const marker = "m4rker-of-alice"
 
 func newFuzzWorld(t testing.TB) *fuzzWorld {
-	w := &fuzzWorld{world: start(t, options{shape: "2x8xH100-80GB", pools: []work.Pool{{Name: "main", Mode: work.Dynamic, Capacity: 200, BackPressure: 0.8}}}), doc: readDocument(t), seen: map[string]map[int]int{}}
+	w := &fuzzWorld{world: start(t, options{shape: "2x8xH100-80GB", pools: []work.Pool{{Name: "main", Mode: work.Dynamic, MaxQueueLength: 200, BackPressureFraction: 0.8}}}), doc: readDocument(t), seen: map[string]map[int]int{}}
 	w.restore()
 	return w
 }
@@ -327,7 +327,7 @@ func (w *fuzzWorld) look() {
 			if !t.State.Terminal() && len(w.doc.ids) < 12 {
 				w.doc.ids = append(w.doc.ids, uint64(t.ID))
 			}
-			if t.Spec.External() {
+			if t.Spec.IsExternalLease() {
 				w.doc.ids = append(w.doc.ids, uint64(t.ID), uint64(t.ID))
 			}
 		}

@@ -13,7 +13,7 @@ import (
 
 func TestInferenceKey(t *testing.T) {
 	w := start(t, options{})
-	_, err := w.admin.PutTenant(t.Context(), api.FirstTenant, apitype.TenantSpec{})
+	_, err := w.admin.PutTenant(t.Context(), api.DefaultTenant, apitype.TenantSpec{})
 	ok(t, err)
 	for _, name := range []string{"allowed", "other"} {
 		_, err := w.admin.PutModel(t.Context(), apitype.ModelSpec{Name: name, Command: []string{"sh"}})
@@ -22,7 +22,7 @@ func TestInferenceKey(t *testing.T) {
 	limits := &apitype.TokenLimits{Models: []string{"allowed"}, RequestsPerMinute: 5}
 	key, err := w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "inference", Limits: limits})
 	ok(t, err)
-	if key.Tenant != api.FirstTenant || !reflect.DeepEqual(key.Limits, limits) {
+	if key.Tenant != api.DefaultTenant || !reflect.DeepEqual(key.Limits, limits) {
 		t.Errorf("got %+v", key.TokenInfo)
 	}
 	w.expect(key.Token, "GET /v1/models/allowed", 200, "allowed")

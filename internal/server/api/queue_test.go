@@ -14,7 +14,7 @@ import (
 
 // full is a pool of one GPU with a queue capacity of four. It admits normal priority up to three queued tasks, and
 // low up to two.
-var full = options{shape: "1xH100-80GB", pools: []work.Pool{{Name: "main", Mode: work.Dynamic, TTL: time.Hour, Capacity: 4, BackPressure: 0.75, BacklogThreshold: 2}}}
+var full = options{shape: "1xH100-80GB", pools: []work.Pool{{Name: "main", Mode: work.Dynamic, TTL: time.Hour, MaxQueueLength: 4, BackPressureFraction: 0.75, BacklogThreshold: 2}}}
 
 func TestQueueFull(t *testing.T) {
 	w := start(t, full)

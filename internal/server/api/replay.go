@@ -29,7 +29,7 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	buf := make([]byte, 32<<10)
 	for len(history) < 2*maxReplay { // The program may write faster than this reads.
 		n, err := l.Read(buf)
-		if at, _ := l.Last(); n > 0 && begin < 0 {
+		if at, _ := l.LastReadPosition(); n > 0 && begin < 0 {
 			begin = at
 		}
 		history = append(history, buf[:n]...)

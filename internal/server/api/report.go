@@ -188,18 +188,18 @@ func newReportRow(d accounting.Day, period time.Duration, wholePools bool) apity
 	}
 	out := apitype.ReportRow{
 		Hours:         period.Hours(),
-		StaticHours:   hours(d.Static.Sum()),
-		StaticIdle:    hours(d.Static[accounting.Idle]),
-		StaticUnknown: hours(d.Static[accounting.Unknown]),
-		HeldHours:     hours(d.Held.Sum()),
-		HeldIdle:      hours(d.Held[accounting.Idle]),
-		HeldUnknown:   hours(d.Held[accounting.Unknown]),
+		StaticHours:   hours(d.StaticBaseline.Sum()),
+		StaticIdle:    hours(d.StaticBaseline[accounting.Idle]),
+		StaticUnknown: hours(d.StaticBaseline[accounting.Unknown]),
+		HeldHours:     hours(d.Allocated.Sum()),
+		HeldIdle:      hours(d.Allocated[accounting.Idle]),
+		HeldUnknown:   hours(d.Allocated[accounting.Unknown]),
 		StaticPeak:    int(d.PeakStatic),
-		StaticMean:    mean(d.Static.Sum()),
+		StaticMean:    mean(d.StaticBaseline.Sum()),
 		Placed:        d.Placed,
 		WaitedS:       float64(d.WaitedMs) / 1000,
 		Woken:         d.Woken,
-		WokenS:        float64(d.WokenMs) / 1000,
+		WokenS:        float64(d.WakeWaitMs) / 1000,
 		Succeeded:     d.Succeeded,
 		Failed:        d.Failed,
 		Cancelled:     d.Cancelled,
@@ -210,7 +210,7 @@ func newReportRow(d accounting.Day, period time.Duration, wholePools bool) apity
 	}
 	if wholePools {
 		out.InUsePeak = new(int(d.PeakInUse))
-		out.InUseMean = new(mean(d.InUse))
+		out.InUseMean = new(mean(d.OccupiedGPUMicros))
 	}
 	return out
 }

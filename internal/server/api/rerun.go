@@ -33,7 +33,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		Left: ev.Omitted,             // how many tasks of the array did not fit into this rerun
 	}
 	// If the saved working directory and environment (the shell) are gone, the task's owner may supply new ones.
-	if _, readErr := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.Shell); readErr != nil {
+	if _, readErr := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.ShellEnvName); readErr != nil {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(callerFrom(ctx), &ev.Spec) {
 			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: "+
 				"its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)

@@ -18,7 +18,7 @@ func TestRerunShell(t *testing.T) {
 		w.poll("it runs", func() bool { now, _ := w.alice.Task(t.Context(), x.ID); x = now; return now.State == "running" })
 		w.finish(x, 0, 1)
 		w.poll("it has failed", func() bool { now, _ := w.alice.Task(t.Context(), x.ID); return now.State == "failed" })
-		w.host.Inspect(func(e *engine.Engine) { shell = e.Task(work.TaskID(x.ID)).Spec.Shell })
+		w.host.Inspect(func(e *engine.Engine) { shell = e.Task(work.TaskID(x.ID)).Spec.ShellEnvName })
 		return shell
 	}
 	first := w.submit(w.alice, apitype.TaskSpec{Shell: &apitype.Shell{Dir: "/old"}})

@@ -81,7 +81,7 @@ func (s *tenantAPI) deleteSecret(ctx context.Context, in *SecretPath) (*struct{}
 // ensureModelsTenant creates the model gateway's own tenant, so that an operator can store secrets for it before adding
 // the first model. It does nothing for other tenants or callers.
 func (s *tenantAPI) ensureModelsTenant(ctx context.Context, tenant string) error {
-	if tenant != serving.Tenant || s.loop.Auth().HasTenant(tenant) {
+	if tenant != serving.WorkerTenant || s.loop.Auth().HasTenant(tenant) {
 		return nil
 	}
 	if mayAddModels := ruleOf("put-model").permits(callerFrom(ctx), true) == nil; !mayAddModels {

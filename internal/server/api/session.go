@@ -81,7 +81,7 @@ func (s *authenticator) newSession(ctx context.Context, sess session) (string, e
 	if sharedJournal == nil {
 		return token, nil
 	}
-	b, err := json.Marshal(sharedSession{sess.Identity, sess.token, sess.isLink, sess.expires, sess.maxExpiry})
+	b, err := json.Marshal(sharedSession{sess.Identity, sess.tokenHash, sess.isLink, sess.expires, sess.maxExpiry})
 	if err == nil {
 		err = sharedJournal.PutFile(ctx, sharedSessionName(HashToken(token)), b, max(time.Second, sess.expires.Sub(now)))
 	}
@@ -91,9 +91,9 @@ func (s *authenticator) newSession(ctx context.Context, sess session) (string, e
 	return token, nil
 }
 
-// findSession finds a session in memory or in the shared journal. It consumes a single-use link.
-func (s *authenticator) findSession(ctx context.Context, hash string) (sess session, valid bool, err error) {
-	sess, valid = s.sessions.find(hash, s.now())
+// findSessionOrConsumeLink finds a session in memory or in the shared journal. It consumes a single-use link.
+func (s *authenticator) findSessionOrConsumeLink(ctx context.Context, hash string) (sess session, valid bool, err error) {
+	sess, valid = s.sessions.findOrConsumeLink(hash, s.now())
 	sharedJournal := s.cfg.Secrets.Mirror
 	// A link that is in memory is checked in the shared journal too, because another server may have consumed it.
 	if sharedJournal == nil || valid && !sess.isLink {
@@ -127,8 +127,8 @@ func (s *authenticator) findSession(ctx context.Context, hash string) (sess sess
 	return sess, s.now().Before(sess.expires), nil
 }
 
-// find returns a session and whether it is valid. It consumes a single-use link.
-func (store *sessions) find(hash string, now time.Time) (session, bool) {
+// findOrConsumeLink returns a session and whether it is valid. It consumes a single-use link.
+func (store *sessions) findOrConsumeLink(hash string, now time.Time) (session, bool) {
 	store.mu.Lock()
 	defer store.mu.Unlock()
 	s, known := store.byHash[hash]
@@ -141,7 +141,7 @@ func (store *sessions) find(hash string, now time.Time) (session, bool) {
 // sessionCaller finds the caller by a session token. A sign-in link can only be exchanged for a session.
 func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, error) {
 	hash := HashToken(token)
-	sess, valid, err := s.findSession(r.Context(), hash)
+	sess, valid, err := s.findSessionOrConsumeLink(r.Context(), hash)
 	if err != nil {
 		return caller{}, err
 	}
@@ -150,9 +150,9 @@ func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, er
 	if !valid || misusedLink || !s.stillValid(c) {
 		return caller{}, unauthenticated("this link or session has expired: run gpupool open for a new one")
 	}
-	c.session = hash
+	c.sessionHash = hash
 	if sess.isLink {
-		c.session = ""
+		c.sessionHash = ""
 	}
 	c.viaLink = sess.isLink
 	c.maxExpiry = sess.maxExpiry
@@ -198,7 +198,7 @@ func (s *authenticator) issueLinkOrSession(ctx context.Context, c caller) (apity
 		sess.expires = now.Add(linkTTL)
 	}
 	// These fields of the embedded caller describe the current request, and must not carry over.
-	sess.session, sess.viaLink = "", false
+	sess.sessionHash, sess.viaLink = "", false
 	token, err := s.newSession(ctx, sess)
 	return apitype.Session{Token: token, Expires: sess.expires.UTC(), URL: s.cfg.URL}, err
 }

@@ -19,7 +19,7 @@ import (
 // signInProvider is implemented by a Verifier that supports interactive sign-in.
 type signInProvider interface {
 	Provider(ctx context.Context) (apitype.LoginProvider, error)
-	Browser(ctx context.Context, redirect string) (*oauth2.Config, error)
+	AuthCodeConfig(ctx context.Context, redirect string) (*oauth2.Config, error)
 	Redeem(ctx context.Context, redirect, code, verifier string) (auth.Identity, error)
 }
 
@@ -80,7 +80,7 @@ func beginSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error
 	if secure {
 		redirect.Scheme = "https"
 	}
-	client, err := p.Browser(r.Context(), redirect.String())
+	client, err := p.AuthCodeConfig(r.Context(), redirect.String())
 	if err != nil {
 		return err
 	}

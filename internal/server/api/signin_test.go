@@ -26,7 +26,7 @@ func (fakeIssuer) Provider(context.Context) (apitype.LoginProvider, error) {
 	return apitype.LoginProvider{DeviceURL: "https://issuer.invalid/device"}, nil
 }
 
-func (fakeIssuer) Browser(_ context.Context, redirect string) (*oauth2.Config, error) {
+func (fakeIssuer) AuthCodeConfig(_ context.Context, redirect string) (*oauth2.Config, error) {
 	return &oauth2.Config{RedirectURL: redirect, Endpoint: oauth2.Endpoint{AuthURL: "https://issuer.invalid/auth"}}, nil
 }
 

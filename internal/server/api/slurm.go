@@ -18,7 +18,7 @@ func (s *poolAPI) slurmSite(context.Context, *struct{}) (*response[apitype.Slurm
 		switch {
 		case p.Name == s.cfg.DefaultPool:
 			out.Pools = slices.Insert(out.Pools, 0, p.Name)
-		case p.Position != work.PoolRemoved:
+		case p.ConfigPosition != work.PoolRemoved:
 			out.Pools = append(out.Pools, p.Name)
 		}
 	}

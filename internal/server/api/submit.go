@@ -20,8 +20,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// FirstTenant is the tenant that a new installation has. Root's tasks belong to it.
-const FirstTenant = "default"
+// DefaultTenant is the tenant that a new installation has. Root's tasks belong to it.
+const DefaultTenant = "default"
 
 // submitter validates submissions and fills in their tenant, pool, user and environment.
 type submitter struct{ *server }
@@ -39,7 +39,7 @@ func (s *submitter) addHostDefaults(r *work.Request) {
 
 // submitSpec completes and checks a spec, and submits it.
 func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, idempotencyKey string, shell *apitype.Shell) (out query.Submitted, err error) {
-	spec.Key = idempotencyKey
+	spec.IdempotencyKey = idempotencyKey
 	if err := s.resolveTenant(ctx, &spec); err != nil {
 		return out, err
 	}
@@ -80,8 +80,8 @@ func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Even
 	apiErr, ok := errors.AsType[*work.Error](err)
 	rejected := ok && apiErr.Code != work.CodeUnavailable // After CodeUnavailable, the task may have been stored.
 	ended := work.State(out.Task.State).Terminal()        // An idempotent retry can return a task that has ended.
-	if spec.Shell != "" && (rejected || ended) {
-		s.cfg.ReleaseShell(spec.Tenant, spec.Shell)
+	if spec.ShellEnvName != "" && (rejected || ended) {
+		s.cfg.ReleaseShell(spec.Tenant, spec.ShellEnvName)
 	}
 	return out, err
 }
@@ -112,8 +112,8 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	// On Kubernetes every namespace becomes a tenant, so there are usually several.
-	if s.loop.OnKubernetes() && s.loop.Auth().HasTenant(FirstTenant) {
-		spec.Tenant = FirstTenant
+	if s.loop.OnKubernetes() && s.loop.Auth().HasTenant(DefaultTenant) {
+		spec.Tenant = DefaultTenant
 		return nil
 	}
 	tenants := slices.Collect(maps.Keys(s.loop.Auth().Tenants))
@@ -133,7 +133,7 @@ func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	var uid uint32
-	if n, err := fmt.Sscanf(s.loop.Auth().Tenants[spec.Tenant].Owner, auth.OwnerFormat, &uid); n != 1 || err != nil {
+	if n, err := fmt.Sscanf(s.loop.Auth().Tenants[spec.Tenant].UnixAccount, auth.OwnerFormat, &uid); n != 1 || err != nil {
 		return nil //nolint:nilerr // The tenant belongs to a group, or has no owner.
 	}
 	p, err := people.ByID(uid)
@@ -166,7 +166,7 @@ func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, request
 			return work.Errorf(work.CodeConflict, "%s", err)
 		}
 	}
-	spec.Shell, err = s.cfg.Secrets.SaveShell(spec.Tenant, spec.Key, shell)
+	spec.ShellEnvName, err = s.cfg.Secrets.SaveShell(spec.Tenant, spec.IdempotencyKey, shell)
 	return err
 }
 
@@ -184,16 +184,16 @@ func (s *submitter) checkReferences(spec *work.Spec) error {
 	if spec.Redirected() && s.cfg.HasDefaultImage {
 		return work.ErrOutputFileInContainer()
 	}
-	if spec.Dir == "" || spec.Image != "" || len(s.cfg.Dirs) == 0 {
+	if spec.Dir == "" || spec.Image != "" || len(s.cfg.AllowedWorkDirs) == 0 {
 		return nil // A directory inside an image is not a host path.
 	}
-	for _, d := range s.cfg.Dirs {
+	for _, d := range s.cfg.AllowedWorkDirs {
 		if rel, err := filepath.Rel(d, spec.Dir); err == nil && filepath.IsAbs(spec.Dir) && filepath.IsLocal(rel) {
 			return nil
 		}
 	}
 	return work.Errorf(work.CodeForbidden, "the working directory %s is not allowed (tasks.dirs): expected it in or below %s",
-		spec.Dir, strings.Join(s.cfg.Dirs, ", "))
+		spec.Dir, strings.Join(s.cfg.AllowedWorkDirs, ", "))
 }
 
 // submitsAs reports whether the caller's own submissions would have the same tenant and Unix user as spec. Only then

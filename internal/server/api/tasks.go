@@ -121,7 +121,7 @@ func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*response[apityp
 func (s *taskAPI) workerNamer() func(*apitype.Task) {
 	awake := sync.OnceValue(s.cfg.Models.AwakeByWorker)
 	return func(t *apitype.Task) {
-		if !t.Redacted && t.Tenant == serving.Tenant && t.State == string(work.StateRunning) && len(awake()[t.ID]) > 0 {
+		if !t.Redacted && t.Tenant == serving.WorkerTenant && t.State == string(work.StateRunning) && len(awake()[t.ID]) > 0 {
 			t.Name += ": " + strings.Join(awake()[t.ID], ", ")
 		}
 	}

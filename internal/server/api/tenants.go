@@ -91,7 +91,7 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		MaxWaiting:    b.MaxWaiting,
 		MaxRunning:    b.MaxRunning,
 		Weight:        b.Weight,
-		Owner:         old.Owner,
+		UnixAccount:   old.UnixAccount,
 	}
 	if b.Limits != nil {
 		t.LimitModels = b.Limits.Models
@@ -136,7 +136,7 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 					t.Name, name, abbreviate(models)))
 			}
 		}
-		if t.Name != work.AnyTenant && !onKubernetes && !slices.Contains(known, t.Name) && !people.Exists(t.Name) {
+		if t.Name != work.TenantDefaultsName && !onKubernetes && !slices.Contains(known, t.Name) && !people.Exists(t.Name) {
 			out = append(out, fmt.Sprintf("this machine has no user or group named %s, so only tokens can use that tenant; known tenants: %s; local users: %s",
 				t.Name, abbreviate(known), abbreviate(people.Logins())))
 		}

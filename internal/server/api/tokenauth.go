@@ -65,7 +65,7 @@ var errUnknownToken = unauthenticated("the token is not known: it may have been 
 
 // tokenCaller finds the caller by a token's ID and hash.
 func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
-	c := caller{Identity: auth.Identity{Kind: auth.KindToken, ID: id}, token: hash}
+	c := caller{Identity: auth.Identity{Kind: auth.KindToken, ID: id}, tokenHash: hash}
 	if id == adminID {
 		if containsHash(s.cfg.Admin.Hashes(s.now()), hash) {
 			c.Role = asAdmin

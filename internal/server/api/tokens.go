@@ -128,7 +128,7 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (issu
 		t.TokensPerMinute = l.TokensPerMinute
 	}
 	if t.Role == work.RoleInference && t.Tenant == "" {
-		t.Tenant = FirstTenant
+		t.Tenant = DefaultTenant
 	}
 	if err := s.prune(ctx, work.TimeOf(now)); err != nil {
 		return issued, err

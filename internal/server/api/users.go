@@ -13,7 +13,7 @@ import (
 // ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
 // admin created has no owner yet, and becomes theirs.
 func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
-	if s.loop.Auth().Tenants[id.DefaultTenant].Owner == id.Owner {
+	if s.loop.Auth().Tenants[id.DefaultTenant].UnixAccount == id.Owner {
 		return nil
 	}
 	s.tenantMu.Lock()
@@ -24,21 +24,21 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	} else if t.Source == work.FromDefaults && s.cfg.UserTenantLimit > 0 { // The tenant was removed from the configuration before its user's first request.
 		t.LimitGPUs = max(s.cfg.UserTenantLimit, t.GuaranteeGPUs)
 	}
-	switch t.Owner {
+	switch t.UnixAccount {
 	case id.Owner: // A concurrent request has created it.
 		return nil
 	case "": // The tenant is new, or has no owner yet.
 	default:
 		return work.Errorf(work.CodeForbidden, "tenant %s belongs to %s, a previous user with your name (you are %s): "+
 			"an admin must remove it first (gpupool tenants remove %s)",
-			t.Name, t.Owner, id.Owner, t.Name)
+			t.Name, t.UnixAccount, id.Owner, t.Name)
 	}
 	if !exists {
 		if err := s.cfg.Secrets.RemoveAll(t.Name); err != nil { // An interrupted removal may have left secrets under this name.
 			return err
 		}
 	}
-	t.Owner = id.Owner
+	t.UnixAccount = id.Owner
 	_, err := s.loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
@@ -56,14 +56,14 @@ func (s *server) accessibleTask(ctx context.Context, id uint64) (query.TaskStatu
 // to a task. Owning the task's tenant is not enough, because a Unix group may share one tenant.
 func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	u := t.Spec.User
-	isRootWorker := u != nil && u.UID == 0 && t.Spec.Tenant == serving.Tenant
+	isRootWorker := u != nil && u.UID == 0 && t.Spec.Tenant == serving.WorkerTenant
 	if isRootWorker && (c.User == nil || c.User.UID != 0) { // The operator role must not give root access.
 		return work.Errorf(work.CodeForbidden, "task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
 	}
 	if u == nil || // the task has no Unix user of its own
 		c.Role.AtLeast(asOperator) ||
 		c.User != nil && c.User.UID == u.UID || // the caller is that user
-		c.User == nil && s.loop.Auth().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) { // the caller's tenant is that user's own
+		c.User == nil && s.loop.Auth().Tenants[c.Tenant].UnixAccount == auth.OwnerOf(u.UID) { // the caller's tenant is that user's own
 		return nil
 	}
 	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)
@@ -71,8 +71,8 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 
 // defaultTenant is the tenant of a caller's submissions that name none, or "" if it has none.
 func (s *server) defaultTenant(c caller) string {
-	if c.DefaultTenant == "" && c.Kind == auth.KindUser && s.loop.Auth().HasTenant(FirstTenant) {
-		return FirstTenant
+	if c.DefaultTenant == "" && c.Kind == auth.KindUser && s.loop.Auth().HasTenant(DefaultTenant) {
+		return DefaultTenant
 	}
 	return c.DefaultTenant
 }

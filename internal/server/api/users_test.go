@@ -75,14 +75,14 @@ func TestPeople(t *testing.T) {
 
 	const task = `{"command":["work"],"gpus":"1/7"`
 	s := submit("ann", task+`,"shell":{"dir":"/here","environ":"S0VZPWtlcHQtc2VjcmV0","umask":"027"}}`)
-	if s.Tenant != "ann" || s.User == nil || s.User.UID != 1001 || s.Shell == "" {
+	if s.Tenant != "ann" || s.User == nil || s.User.UID != 1001 || s.ShellEnvName == "" {
 		t.Errorf("ann's task is %+v", s)
 	}
-	shell, err := w.secrets.Shell("ann", s.Shell)
+	shell, err := w.secrets.Shell("ann", s.ShellEnvName)
 	if ok(t, err); shell.Dir != "/here" || *shell.Umask != 0o027 || !slices.Equal(shell.Env(), []string{"KEY=kept-secret"}) || len(shell.Limits) == 0 {
 		t.Errorf("its shell is %+v", shell)
 	}
-	if one := call("ann", "GET", "/v1/tasks/1", "", 200, `"tenant":"ann"`); strings.Contains(one.body, "kept-secret") || strings.Contains(one.body, s.Shell) {
+	if one := call("ann", "GET", "/v1/tasks/1", "", 200, `"tenant":"ann"`); strings.Contains(one.body, "kept-secret") || strings.Contains(one.body, s.ShellEnvName) {
 		t.Errorf("the task shows its shell: %s", one.body)
 	}
 	call("bob", "GET", "/v1/tasks/1", "", 404, "not found")
@@ -133,7 +133,7 @@ func TestPeople(t *testing.T) {
 	for what, header := range map[string][]string{"a page": {"Authorization", page}, "a task of a token": {"Peer", "ann confined"}} {
 		a := w.call("", "POST", "/v1/tasks", task+`,"shell":{"dir":"/here"}}`, header...)
 		w.host.Inspect(func(e *engine.Engine) { s = e.Task(e.LastTask()).Spec })
-		if shell, err := w.secrets.Shell("ann", s.Shell); a.status != 201 || err != nil || shell.Dir != "/here" || shell.Limits != nil {
+		if shell, err := w.secrets.Shell("ann", s.ShellEnvName); a.status != 201 || err != nil || shell.Dir != "/here" || shell.Limits != nil {
 			t.Errorf("a submission by %s is treated as coming from the user's shell: %d %+v, %v", what, a.status, shell, err)
 		}
 	}

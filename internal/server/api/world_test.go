@@ -397,7 +397,7 @@ func (r *members) Wait(ctx context.Context, id runner.ID) (runner.Status, error)
 	for {
 		_, exit, known, changed := r.see(id)
 		if !known {
-			exit = &runner.Exit{Lost: "not known"}
+			exit = &runner.Exit{LostReason: "not known"}
 		}
 		if exit != nil {
 			return runner.Status{ID: id, State: runner.Exited, Exit: exit}, nil
@@ -478,7 +478,7 @@ func (l *logReader) Read(b []byte) (int, error) {
 
 func (l *logReader) Close() error { return nil }
 
-func (l *logReader) Last() (int64, bool) { return int64(l.last), false }
+func (l *logReader) LastReadPosition() (int64, bool) { return int64(l.last), false }
 
 func (r *members) Status(id runner.ID) (runner.Status, error) {
 	return runner.Status{ID: id, State: runner.Running}, nil

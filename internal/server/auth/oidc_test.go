@@ -310,7 +310,7 @@ func TestSignIn(t *testing.T) {
 	if p, err := o.Provider(t.Context()); p.TokenURL != i.srv.URL+"/token" || len(p.Scopes) != 2 {
 		t.Errorf("the CLI gets %+v, %v", p, err)
 	}
-	if c, err := o.Browser(t.Context(), "/done"); err != nil || !slices.Equal(c.Scopes, []string{"openid"}) {
+	if c, err := o.AuthCodeConfig(t.Context(), "/done"); err != nil || !slices.Equal(c.Scopes, []string{"openid"}) {
 		t.Errorf("the browser gets %+v, %v", c, err)
 	}
 	token := i.sign(i.keys[0], i.claims(map[string]any{"exp": time.Now().Add(time.Hour).Unix()}))

@@ -34,9 +34,9 @@ func (o *OIDC) scopes() []string {
 	return []string{"openid", "profile", "email", "offline_access"}
 }
 
-// Browser returns the OAuth2 configuration for the authorization code flow. The client is public (it has no secret) and
+// AuthCodeConfig returns the OAuth2 configuration for the authorization code flow. The client is public (it has no secret) and
 // relies on PKCE.
-func (o *OIDC) Browser(ctx context.Context, redirect string) (*oauth2.Config, error) {
+func (o *OIDC) AuthCodeConfig(ctx context.Context, redirect string) (*oauth2.Config, error) {
 	if _, err := o.discover(ctx); err != nil {
 		return nil, err
 	}
@@ -48,7 +48,7 @@ func (o *OIDC) Browser(ctx context.Context, redirect string) (*oauth2.Config, er
 
 // Redeem exchanges an authorization code for an ID token, and returns its identity.
 func (o *OIDC) Redeem(ctx context.Context, redirect, code, verifier string) (Identity, error) {
-	client, err := o.Browser(ctx, redirect)
+	client, err := o.AuthCodeConfig(ctx, redirect)
 	if err != nil {
 		return Identity{}, err
 	}

@@ -32,10 +32,10 @@ const (
 
 // Manifest describes an archive.
 type Manifest struct {
-	Format int       `json:"format"`
-	Time   time.Time `json:"time"`
-	Last   uint64    `json:"last"` // the journal's newest record
-	Tasks  int       `json:"tasks"`
+	Format  int       `json:"format"`
+	Time    time.Time `json:"time"`
+	LastSeq uint64    `json:"last"` // the journal's newest record
+	Tasks   int       `json:"tasks"`
 }
 
 const (

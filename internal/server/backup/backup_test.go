@@ -58,11 +58,11 @@ func newInstallation(t *testing.T) *installation {
 	in.apply(engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}})
 	in.apply(engine.SetTenant{Tenant: work.Tenant{Name: "ann"}})
 	in.apply(engine.SetToken{Token: work.Token{ID: "1", Role: work.RoleTenant, Tenant: "ann", Hash: "h"}})
-	in.apply(engine.Inventory{Driver: "fake", Hosts: []gpu.HostInfo{{
+	in.apply(engine.Inventory{Site: "fake", Hosts: []gpu.HostInfo{{
 		Name: "h", Driver: "fake", CPUMilli: 8000, MemMiB: 1 << 20, GPUs: []gpu.GPUInfo{{ID: "a", Model: model.Key}, {ID: "b", Model: model.Key}},
 	}}})
 	for commands := in.submit(); len(commands) > 0; {
-		commands = in.apply(engine.Done(commands[0], []string{"a"}))
+		commands = in.apply(engine.SuccessEvent(commands[0], []string{"a"}))
 	}
 	in.submit()
 	return in
@@ -169,7 +169,7 @@ func TestCarryOverKeepsAnUpToDateJournal(t *testing.T) {
 		before := readFile(staged.Dir, JournalName)
 		warning, err := staged.CarryOver(t.Context(), in.config, []byte(before))
 		if err != nil || warning != "" || readFile(staged.Dir, JournalName) != before {
-			t.Errorf("a journal of %d records was rewritten, or gave %q, %v", staged.Last, warning, err)
+			t.Errorf("a journal of %d records was rewritten, or gave %q, %v", staged.LastSeq, warning, err)
 		}
 	}
 }
@@ -284,7 +284,7 @@ func TestSocket(t *testing.T) {
 	must(t, err)
 	var m Manifest
 	_, err = replay(t.Context(), in.config, export, &m)
-	if err != nil || m.Tasks != 3 || m.Last != in.writer.Last() || !flushed.Load() {
+	if err != nil || m.Tasks != 3 || m.LastSeq != in.writer.Last() || !flushed.Load() {
 		t.Errorf("got %+v, %v; flushed: %v", m, err, flushed.Load())
 	}
 }

@@ -171,7 +171,7 @@ func replay(ctx context.Context, c engine.Config, export []byte, m *Manifest) (*
 	if err != nil {
 		return nil, err
 	}
-	m.Last = w.Last()
+	m.LastSeq = w.Last()
 	m.Tasks = len(w.Engine.Tasks())
 	return w.Engine, nil
 }

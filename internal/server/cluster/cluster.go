@@ -25,9 +25,9 @@ type Config struct {
 	Lease   time.Duration // duration of the leader lease
 	Log     *slog.Logger
 
-	// LeaderOnly is set if only the leader watches the site (the machine or Kubernetes cluster that runs the tasks).
+	// OnlyLeaderWatchesSite is set if only the leader watches the site (the machine or Kubernetes cluster that runs the tasks).
 	// Followers then forward log requests, and a server exits when it loses leadership.
-	LeaderOnly bool
+	OnlyLeaderWatchesSite bool
 
 	Open          func(context.Context) (*loop.Loop, error)                     // recovers the state from the journal
 	FetchSecrets  func(context.Context) error                                   // runs first after an election; on error, the server steps down
@@ -97,7 +97,7 @@ func (m *Member) Run(ctx context.Context) error {
 		if fatal, ok := errors.AsType[*fatalError](leadErr); ok {
 			return fatal.error
 		}
-		if m.LeaderOnly {
+		if m.OnlyLeaderWatchesSite {
 			return errors.New("this server lost leadership and is exiting: restart it, and it joins as a follower")
 		}
 	}
@@ -112,13 +112,13 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		lost <-chan struct{}
 		err  error
 	}
-	// Campaign in the background: Lead blocks until this server holds the leader lease. It is retried only after
-	// ErrSite, which means that the journal's tasks run on a machine or cluster that this server does not manage.
+	// Campaign in the background: Campaign blocks until this server holds the leader lease. It is retried only after
+	// ErrWrongSite, which means that the journal's tasks run on a machine or cluster that this server does not manage.
 	election := make(chan result, 1)
 	go func() {
 		for logged := false; ; logged = true {
-			lost, err := m.Journal.Lead(ctx, m.URL)
-			if e, ok := errors.AsType[*journal.Error](err); !ok || e.Code != journal.ErrSite {
+			lost, err := m.Journal.Campaign(ctx, m.URL)
+			if e, ok := errors.AsType[*journal.Error](err); !ok || e.Code != journal.ErrWrongSite {
 				election <- result{lost, err}
 				return
 			}

@@ -25,7 +25,7 @@ import (
 // scriptedJournal is a journal.Shared whose elections and replication the test controls.
 type scriptedJournal struct {
 	*memory.Journal
-	elect     chan error // the result of the next Lead
+	elect     chan error // the result of the next Campaign
 	lost      chan struct{}
 	followErr chan error
 	records   chan []byte
@@ -33,7 +33,7 @@ type scriptedJournal struct {
 	resigned  atomic.Int32
 }
 
-func (j *scriptedJournal) Lead(ctx context.Context, _ string) (<-chan struct{}, error) {
+func (j *scriptedJournal) Campaign(ctx context.Context, _ string) (<-chan struct{}, error) {
 	select {
 	case err := <-j.elect:
 		return j.lost, err
@@ -152,7 +152,7 @@ func TestRoleChanges(t *testing.T) {
 			}
 		}
 	}
-	leaderOnly := func(c *Config) { c.LeaderOnly = true }
+	leaderOnly := func(c *Config) { c.OnlyLeaderWatchesSite = true }
 	for _, tc := range []struct {
 		name           string
 		configure      func(*Config)
@@ -166,7 +166,7 @@ func TestRoleChanges(t *testing.T) {
 		{"follower stops", nil, func(m *testMember) { m.stop() }, "exit: <nil>", 1, 0},
 		{"leader stops", leaderOnly, func(m *testMember) { elect(m); settle(); m.stop() }, "exit: <nil>", 2, 1},
 		{"election fails", nil, func(m *testMember) { m.journal.elect <- injected }, "exit: injected", 1, 0},
-		{"other site", nil, func(m *testMember) { m.journal.elect <- &journal.Error{Code: journal.ErrSite} }, "follower", 1, 0},
+		{"other site", nil, func(m *testMember) { m.journal.elect <- &journal.Error{Code: journal.ErrWrongSite} }, "follower", 1, 0},
 		{"far behind", nil, func(m *testMember) { m.journal.followErr <- loop.ErrFarBehind }, "follower", 2, 0},
 		{"replication fails", nil, func(m *testMember) { m.journal.followErr <- injected }, "exit: injected", 1, 0},
 		{"secrets unavailable", func(c *Config) { c.FetchSecrets = func(context.Context) error { return injected } }, elect, "follower", 3, 1},

@@ -66,7 +66,7 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 				staleFor.Round(time.Second))).ServeHTTP(w, r)
 			return
 		}
-		canReadLogs := !m.LeaderOnly && !m.remoteSite.Load()
+		canReadLogs := !m.OnlyLeaderWatchesSite && !m.remoteSite.Load()
 		if followerCanServe(r) && (canReadLogs || !strings.HasSuffix(r.URL.Path, "/logs")) {
 			local.ServeHTTP(w, r)
 			return

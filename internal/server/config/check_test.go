@@ -50,7 +50,7 @@ func TestMissingFile(t *testing.T) {
 func TestKubernetesPoolsHaveNoQueueLimits(t *testing.T) {
 	c := Default()
 	c.Kubernetes.Serve = true
-	if p := c.WorkPools()[0]; p.Capacity != 0 || p.BacklogThreshold != 0 {
+	if p := c.WorkPools()[0]; p.MaxQueueLength != 0 || p.BacklogThreshold != 0 {
 		t.Errorf("got %+v", p)
 	}
 }

@@ -183,19 +183,19 @@ pools:
 		t.Fatal(err)
 	}
 	none, half := 0.0, 0.5
-	idle := work.PoolElastic{LowUtilisation: 0.6, HighUtilisation: 0.9, ShareBelow: 0.7, IdleBelow: 0.05, Cooldown: 2 * time.Minute, RestartNotice: 30 * time.Second, MaxPoolRestartsPerHour: 60, MaxTaskRestartsPerHour: 2, MinSliceMilli: 143, MaxSliceMilli: 500,
+	idle := work.PoolElastic{LowUtilisation: 0.6, HighUtilisation: 0.9, TargetUtilisation: 0.7, IdleBelow: 0.05, Cooldown: 2 * time.Minute, RestartNotice: 30 * time.Second, MaxPoolRestartsPerHour: 60, MaxTaskRestartsPerHour: 2, MinSliceMilli: 143, MaxSliceMilli: 500,
 		OnIdle:      map[work.Class]work.IdleAction{work.Training: work.IdleKeep, work.Inference: work.IdleKeep, work.Interactive: work.IdleKeep},
 		IdleTimeout: map[work.Class]time.Duration{work.Training: 30 * time.Minute, work.Inference: 30 * time.Minute, work.Interactive: 30 * time.Minute},
-		Guard:       work.Guard{Window: 30 * time.Minute, Moves: 30, FailedMoves: 0.2, SliceFailures: 10, Slowdown: 0.5}}
+		Guard:       work.Guard{Window: 30 * time.Minute, MaxMovesPerTaskHour: 30, MaxFailedMoveRatio: 0.2, MaxSliceFailures: 10, MaxWaitToRunRatio: 0.5}}
 	book := work.BookingRules{MaxDuration: 24 * time.Hour, MaxAdvance: 14 * 24 * time.Hour, MaxPerTenant: 3, UnusedTimeout: 15 * time.Minute}
 	want := []work.Pool{
-		{Name: "a", Mode: work.Dynamic, TTL: time.Hour, Weight: &none, BorrowFrom: []string{"b"}, ReserveGPUs: 1.5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
-		{Name: "b", Mode: work.Dynamic, TTL: time.Hour, Weight: &half, Capacity: 50, BackPressure: 0.6, BacklogThreshold: 5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
+		{Name: "a", Mode: work.Dynamic, TTL: time.Hour, PriorityWeight: &none, BorrowFrom: []string{"b"}, LatencyReserveGPUs: 1.5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
+		{Name: "b", Mode: work.Dynamic, TTL: time.Hour, PriorityWeight: &half, MaxQueueLength: 50, BackPressureFraction: 0.6, BacklogThreshold: 5, ScaleOutEvery: 2 * time.Minute, MinRuntime: time.Minute, PreemptPerHour: 6, HostShare: 0.75, Booking: book, Elastic: idle},
 	}
 	if got := c.WorkPools(); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
-	if got := Default().WorkPools(); len(got) != 1 || got[0].Capacity != 1000 || got[0].BackPressure != 0.8 || got[0].ScaleOutEvery != 0 {
+	if got := Default().WorkPools(); len(got) != 1 || got[0].MaxQueueLength != 1000 || got[0].BackPressureFraction != 0.8 || got[0].ScaleOutEvery != 0 {
 		t.Errorf("an empty file gives %+v", got)
 	}
 }
@@ -242,8 +242,8 @@ func TestElastic(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := work.PoolElastic{
-		LowUtilisation: 0.6, HighUtilisation: 0.9, ShareBelow: 0.7, IdleBelow: 0.05, Cooldown: 2 * time.Minute, RestartNotice: time.Minute, MaxPoolRestartsPerHour: 5, MaxTaskRestartsPerHour: 1, Exempt: []string{"ann", "team=oncall"}, MinSliceMilli: 143, MaxSliceMilli: 500,
-		Guard:       work.Guard{Window: 30 * time.Minute, Moves: 30, FailedMoves: 0.2, SliceFailures: 10, Slowdown: 0.5},
+		LowUtilisation: 0.6, HighUtilisation: 0.9, TargetUtilisation: 0.7, IdleBelow: 0.05, Cooldown: 2 * time.Minute, RestartNotice: time.Minute, MaxPoolRestartsPerHour: 5, MaxTaskRestartsPerHour: 1, Exempt: []string{"ann", "team=oncall"}, MinSliceMilli: 143, MaxSliceMilli: 500,
+		Guard:       work.Guard{Window: 30 * time.Minute, MaxMovesPerTaskHour: 30, MaxFailedMoveRatio: 0.2, MaxSliceFailures: 10, MaxWaitToRunRatio: 0.5},
 		OnIdle:      map[work.Class]work.IdleAction{work.Training: work.IdleShare, work.Inference: work.IdleKeep, work.Interactive: work.IdlePark},
 		IdleTimeout: map[work.Class]time.Duration{work.Training: 30 * time.Minute, work.Inference: 3 * time.Minute, work.Interactive: 30 * time.Minute},
 	}

@@ -48,11 +48,11 @@ func (g Guard) workGuard() work.Guard {
 		return x
 	}
 	return work.Guard{
-		Window:        time.Duration(g.Window),
-		Moves:         zeroToDisabled(g.MovesPerHour),
-		FailedMoves:   zeroToDisabled(float64(g.FailedMoves)),
-		SliceFailures: int(zeroToDisabled(float64(g.SliceFailures))),
-		Slowdown:      zeroToDisabled(float64(g.Slowdown)),
+		Window:              time.Duration(g.Window),
+		MaxMovesPerTaskHour: zeroToDisabled(g.MovesPerHour),
+		MaxFailedMoveRatio:  zeroToDisabled(float64(g.FailedMoves)),
+		MaxSliceFailures:    int(zeroToDisabled(float64(g.SliceFailures))),
+		MaxWaitToRunRatio:   zeroToDisabled(float64(g.Slowdown)),
 	}
 }
 
@@ -97,7 +97,7 @@ func (x Elastic) workElastic() work.PoolElastic {
 	return work.PoolElastic{
 		LowUtilisation:         float64(x.LowMark),
 		HighUtilisation:        float64(x.HighMark),
-		ShareBelow:             float64(x.HysteresisMark),
+		TargetUtilisation:      float64(x.HysteresisMark),
 		IdleBelow:              float64(x.IdleBelow),
 		Cooldown:               time.Duration(x.Cooldown),
 		Exempt:                 x.Exempt,

@@ -13,7 +13,7 @@ func TestLenientSyntax(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p := c.WorkPools(); p[0].TTL != 0 || p[0].Mode != "static" || p[1].TTL != 90*time.Minute || p[1].BackPressure != 0.6 {
+	if p := c.WorkPools(); p[0].TTL != 0 || p[0].Mode != "static" || p[1].TTL != 90*time.Minute || p[1].BackPressureFraction != 0.6 {
 		t.Errorf("got pools %+v", p)
 	}
 	m := c.Models[0]

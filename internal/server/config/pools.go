@@ -27,13 +27,13 @@ func (c Config) workPool(p Pool) work.Pool {
 		Hosts:                  p.Hosts,
 		Mode:                   work.PoolMode(p.Mode),
 		TTL:                    time.Duration(q.TTL),
-		Weight:                 &weight,
-		Capacity:               valueOr(p.Capacity, q.Capacity),
-		BackPressure:           float64(valueOr(p.BackPressure, q.BackPressure)),
+		PriorityWeight:         &weight,
+		MaxQueueLength:         valueOr(p.Capacity, q.Capacity),
+		BackPressureFraction:   float64(valueOr(p.BackPressure, q.BackPressure)),
 		BacklogThreshold:       valueOr(p.BacklogThreshold, q.BacklogThreshold),
 		BorrowFrom:             p.BorrowFrom,
 		CrossTenantTimeSlicing: p.Trust,
-		ReserveGPUs:            p.ReserveGPUs,
+		LatencyReserveGPUs:     p.ReserveGPUs,
 		LendGPUs:               p.LendGPUs,
 		MinRuntime:             time.Duration(q.MinRuntime),
 		PreemptPerHour:         q.PreemptionsPerHour,
@@ -60,7 +60,7 @@ func (c Config) workPool(p Pool) work.Pool {
 	}
 	if c.Kubernetes.Serve { // Use the cluster's own GPU partitions, and no queue limits: a rejected pod would still exist.
 		out.OnKubernetes = true
-		out.Capacity = 0
+		out.MaxQueueLength = 0
 		out.BacklogThreshold = 0
 	}
 	// A pool without a TTL inherits queue.ttl. "none" is parsed as -1, and becomes the engine's 0 for no limit.

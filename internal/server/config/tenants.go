@@ -77,7 +77,7 @@ func (c Config) checkTenants() error {
 			return keyErrorf(keyPrefix+"name", "tenant %s is named twice", t.Name)
 		case t.LimitGPUs > 0 && t.Guarantee > t.LimitGPUs:
 			return keyErrorf(keyPrefix+"guarantee_gpus", "expected at most limit_gpus (%g), got %g", t.LimitGPUs, t.Guarantee)
-		case t.Name == work.AnyTenant && len(t.Namespaces) > 0:
+		case t.Name == work.TenantDefaultsName && len(t.Namespaces) > 0:
 			return keyErrorf(keyPrefix+"namespaces", "the defaults cannot have namespaces: give them to a named tenant")
 		}
 		names[t.Name] = true

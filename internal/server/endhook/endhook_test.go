@@ -123,7 +123,7 @@ func endTask(t *testing.T, h *loop.Loop, url string) {
 // outcome waits until the first task's webhook has an outcome, and returns its error.
 func outcome(h *loop.Loop) (failure string) {
 	_ = h.Await(context.Background(), func(loop.Event) (done bool, _ error) {
-		h.Inspect(func(e *engine.Engine) { done, failure = e.Task(1).Notified, e.Task(1).NotifyErr })
+		h.Inspect(func(e *engine.Engine) { done, failure = e.Task(1).WebhookFinished, e.Task(1).WebhookErr })
 		return done, nil
 	})
 	return failure

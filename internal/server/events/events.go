@@ -33,7 +33,7 @@ func Of(seq uint64, at work.Time, f engine.Fact, tenant string) apitype.Event {
 		x.Token.Hash = ""
 		x.Token.PreviousHash = ""
 		f = x
-	case engine.ServedSet: // A model's environment may contain secrets.
+	case engine.ModelDefinitionSet: // A model's environment may contain secrets.
 		x.Model = x.Model[:0]
 		return apitype.Event{Seq: seq, At: at.Std(), Kind: f.Kind(), Text: Text(f), Fact: x}
 	}
@@ -45,14 +45,14 @@ func Text(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.Submitted:
 		return describeSubmission(f)
-	case engine.Held:
+	case engine.HoldChanged:
 		if f.On {
 			return "held by " + f.By
 		}
 		return "released by " + f.By
-	case engine.BeginReached:
+	case engine.StartTimeReached:
 		return "has reached its start time"
-	case engine.Notified:
+	case engine.WebhookFinished:
 		if f.Err != "" {
 			return "its webhook failed: " + f.Err
 		}
@@ -62,7 +62,7 @@ func Text(f engine.Fact) string {
 			return "has declared itself finished"
 		}
 		return "checkpointed"
-	case engine.Reserved:
+	case engine.ReservationSet:
 		return describeReservation(f)
 	case engine.StateChanged:
 		return withReason("is "+string(f.State), f.Reason)
@@ -96,7 +96,7 @@ func describeSubmission(f engine.Submitted) string {
 	return text + ": " + strings.Join(s.Command, " ")
 }
 
-func describeReservation(f engine.Reserved) string {
+func describeReservation(f engine.ReservationSet) string {
 	if len(f.Parts) == 0 {
 		return "its reservation is released"
 	}
@@ -104,7 +104,7 @@ func describeReservation(f engine.Reserved) string {
 	if f.At > 0 && f.At < math.MaxInt64 && !f.Uncertain { // Show the time only if it is known, finite and not a guess.
 		text += ", free about " + formatMinute(f.At)
 	}
-	if victims := append(append([]work.TaskID{}, f.Victims...), f.OtherVictims...); len(victims) > 0 {
+	if victims := append(append([]work.TaskID{}, f.ReclaimVictims...), f.OtherVictims...); len(victims) > 0 {
 		ids := strings.Trim(fmt.Sprint(victims), "[]")
 		text += "; preempting task " + strings.ReplaceAll(ids, " ", ", ")
 	}
@@ -122,27 +122,27 @@ func describeLease(f engine.Fact) string {
 			return "backfilled on " + formatParts(f.Parts) + "; it may be preempted if it still runs at " + formatMinute(f.Backfill.Until)
 		}
 		return "placed on " + formatParts(f.Parts)
-	case engine.Carved:
+	case engine.SlicesCreated:
 		return memberPrefix(f.Owner) + "slices are ready"
 	case engine.Started:
 		return memberPrefix(f.Owner) + "runs"
 	case engine.Exited:
 		return memberPrefix(f.Owner) + f.Exit.Reason().Msg
-	case engine.Closing:
+	case engine.LeaseClosing:
 		return withReason("is stopping and will be "+string(f.NextState), f.Reason)
 	case engine.FreeRetry:
 		return memberPrefix(f.Owner) + "its slices could not be freed: " + f.Err + "; retrying at " + f.RetryAt.Text()
 	case engine.ProcessStateUnknown:
 		return memberPrefix(f.Owner) + "its state is unknown: " + f.Err + "; checking again at " + f.RetryAt.Text()
-	case engine.Rebound:
+	case engine.PodBindingChanged:
 		return memberPrefix(f.Owner) + describeBinding(f.Part)
 	case engine.StatusNoted:
 		return f.Status
-	case engine.Progressed:
+	case engine.StartProgressed:
 		return "is not running yet: " + f.Message
 	case engine.Freed:
 		return memberPrefix(f.Owner) + "its slices are free"
-	case engine.Recalled:
+	case engine.ReleaseRequested:
 		return f.Reason.Msg
 	case engine.Renewed:
 		return "renewed until " + f.Expires.Text()
@@ -154,7 +154,7 @@ func describeLease(f engine.Fact) string {
 func describeCluster(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.PoolSet:
-		if f.Pool.Position == work.PoolRemoved {
+		if f.Pool.ConfigPosition == work.PoolRemoved {
 			return fmt.Sprintf("pool %s was removed from the configuration", f.Pool.Name)
 		}
 		return fmt.Sprintf("pool %s is configured, mode %s", f.Pool.Name, f.Pool.Mode)
@@ -182,7 +182,7 @@ func describeCluster(f engine.Fact) string {
 		return describeToken(f.Token)
 	case engine.TokenRemoved:
 		return "token " + f.ID + " is revoked"
-	case engine.ServedSet:
+	case engine.ModelDefinitionSet:
 		if len(f.Model) == 0 {
 			return "model " + f.Name + " is removed"
 		}
@@ -191,22 +191,22 @@ func describeCluster(f engine.Fact) string {
 		return "discovered GPU model " + f.Model.Key
 	case engine.HostJoined:
 		return fmt.Sprintf("host %s with %d GPUs joined pool %s", f.Host.Name, len(f.Host.GPUs), f.Pool)
-	case engine.HostSet:
+	case engine.HostInfoReplaced:
 		if f.Info.Name == "" {
 			return withReason(fmt.Sprintf("host %d is removed", f.Host), work.Reason{Msg: f.Reason})
 		}
 		return fmt.Sprintf("host %s has %d GPUs, %g CPUs and %s for tasks",
 			f.Info.Name, len(f.Info.GPUs), float64(f.Info.CPUMilli)/1000, work.FormatMiB(f.Info.MemMiB))
-	case engine.HostChanged:
+	case engine.HostAvailabilityChanged:
 		return withReason(fmt.Sprintf("host %d %s be used", f.Host, map[bool]string{true: "can", false: "cannot"}[f.Up]), f.Reason)
-	case engine.HostMoved:
+	case engine.HostPoolChanged:
 		return fmt.Sprintf("host %d belongs to pool %s", f.Host, f.Pool)
 	case engine.NodeSetChanged:
 		return fmt.Sprintf("node set %s has %d nodes", f.Name, len(f.Hosts))
 	case engine.HostSharingChanged:
 		return fmt.Sprintf("GPUs of host %d are shared by %s from now on",
 			f.Host, map[bool]string{true: "MPS", false: "time-slicing"}[f.Sharing == gpu.SharingMPS])
-	case engine.GPUChanged:
+	case engine.GPUHealthChanged:
 		return describeHealth(f)
 	case engine.Faulted:
 		text := fmt.Sprintf("GPU %d reported %s at %s", f.GPU, f.Code, f.At.Text())
@@ -239,7 +239,7 @@ func describeMode(f engine.ModeSet) string {
 		text += " for tenant " + f.Tenant
 	}
 	text += " is " + cmp.Or(string(f.Mode), "back in its previous mode")
-	if f.By == engine.ByGuard {
+	if f.By == engine.ByThrashGuard {
 		text += ": automatic fallback"
 	} else {
 		text += ", set by " + f.By
@@ -251,13 +251,13 @@ func describeMode(f engine.ModeSet) string {
 	return text
 }
 
-func describeHealth(f engine.GPUChanged) string {
+func describeHealth(f engine.GPUHealthChanged) string {
 	text := fmt.Sprintf("GPU %d is %s", f.GPU, f.Health)
 	if f.QuarantinedUntil > 0 && f.Health == gpu.HealthSuspect {
 		text += " until " + f.QuarantinedUntil.Text()
 	}
 	text = withReason(text, work.Reason{Msg: f.Reason})
-	if s := f.Operator; s != nil {
+	if s := f.OperatorVerdict; s != nil {
 		text += fmt.Sprintf(" (%s, by %s)", s.Action, s.By)
 	}
 	if s := f.Driver; s != nil {

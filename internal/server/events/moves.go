@@ -14,8 +14,8 @@ import (
 // returns "" for other facts.
 func describeMove(f engine.Fact) string {
 	switch f := f.(type) {
-	case engine.UseClassified:
-		return DescribeUse(f.Use)
+	case engine.UtilisationClassified:
+		return DescribeUse(f.Utilisation)
 	case engine.Suspending:
 		return withReason("is being suspended", f.Reason)
 	case engine.Suspended:
@@ -24,7 +24,7 @@ func describeMove(f engine.Fact) string {
 			text += ", and it held " + work.FormatMiB(f.MemMiB) + " of GPU memory"
 		}
 		return text
-	case engine.Woken:
+	case engine.WakeRequested:
 		return "woken by " + f.By
 	case engine.Resuming:
 		return "is resuming in place"
@@ -32,7 +32,7 @@ func describeMove(f engine.Fact) string {
 		return "runs again"
 	case engine.MoveFailed:
 		text := string(f.Move) + " failed: " + f.Err
-		if f.Move == work.MovePark || f.Move == work.MoveResize {
+		if f.Move == work.MovePark || f.Move == work.MoveResizeInPlace {
 			text += "; it keeps running unchanged"
 		}
 		return text
@@ -64,7 +64,7 @@ func describeMove(f engine.Fact) string {
 		}
 		return "has " + text + ", set by " + f.By
 	case engine.TerminalAttached:
-		if f.On {
+		if f.Attached {
 			return "a client attached to its terminal"
 		}
 		return "no client is attached to its terminal"
@@ -72,13 +72,13 @@ func describeMove(f engine.Fact) string {
 		return "will be preempted at " + f.At.Text() + ": " + f.Reason.Msg
 	case engine.RestartPlanned:
 		p := apitype.Plan{
-			Move:   string(f.Plan.Move),
-			At:     f.Plan.At.Std(),
-			For:    uint64(f.Plan.Preemptor),
-			Reason: apitype.Reason{Message: f.Plan.Reason.Msg},
+			Move:   string(f.PlannedRestart.Move),
+			At:     f.PlannedRestart.At.Std(),
+			For:    uint64(f.PlannedRestart.Preemptor),
+			Reason: apitype.Reason{Message: f.PlannedRestart.Reason.Msg},
 		}
-		if f.Plan.To != nil {
-			p.To = f.Plan.To.String()
+		if f.PlannedRestart.To != nil {
+			p.To = f.PlannedRestart.To.String()
 		}
 		return DescribePlan(p)
 	case engine.RestartCancelled:
@@ -94,7 +94,7 @@ func describeMove(f engine.Fact) string {
 }
 
 // DescribeUse describes a task's GPU utilisation.
-func DescribeUse(u elastic.Use) string {
+func DescribeUse(u elastic.Utilisation) string {
 	since := " since " + formatMinute(u.Since)
 	switch u.Kind {
 	case elastic.Idle:

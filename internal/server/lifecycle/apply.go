@@ -11,10 +11,10 @@ import (
 
 // This file updates the tracker's copy of a task for each of the engine's facts. Typical sequences are:
 //
-//   - Start: Placed creates a lease, and Carved reports that a member's GPU slices exist.
+//   - Start: Placed creates a lease, and SlicesCreated reports that a member's GPU slices exist.
 //   - Stop: Closing begins to end the lease, and then each member has Exited and is Freed.
 //   - Park (suspend the task and lend its GPUs): Suspending, Suspended, Freed. The lease stays open.
-//   - Wake: Woken, then Placed and Carved for a new lease, and Resumed.
+//   - Wake: Woken, then Placed and SlicesCreated for a new lease, and Resumed.
 //
 // Parks, wakes, resizes, restarts and migrations are called moves, and are timed for the metrics.
 //
@@ -28,28 +28,28 @@ const defaultGrace = 10 * time.Second
 func (c *Change) applyToTask() {
 	t := c.Task
 	switch f := c.Fact.(type) {
-	case engine.Held:
+	case engine.HoldChanged:
 		t.Held = f.On
 		if !f.On && t.PendingDeps == 0 { // The hold was released, so the queue wait begins now.
-			t.Queued = c.At
+			t.QueuedAt = c.At
 		}
 	case engine.SpecChanged:
 		t.Spec = f.ApplyTo(t.Spec)
 	case engine.RestartPlanned:
-		t.PlannedMove = f.Plan.Move
-	case engine.Woken:
+		t.PlannedMove = f.PlannedRestart.Move
+	case engine.WakeRequested:
 		t.WakeRequested = true
 		if t.Waiting() {
-			t.Queued = c.At
+			t.QueuedAt = c.At
 		}
 		c.beginMove(work.MoveWake)
 	case engine.MoveFailed:
-		if f.Move == work.MoveResize && t.Lease != nil {
+		if f.Move == work.MoveResizeInPlace && t.Lease != nil {
 			t.Lease.Resizing = false
 		}
 	case engine.Placed:
 		c.applyPlaced(f)
-	case engine.Closing:
+	case engine.LeaseClosing:
 		c.applyClosing(f)
 	case engine.StateChanged:
 		c.applyState(f.State)
@@ -60,7 +60,7 @@ func (c *Change) applyPlaced(f engine.Placed) {
 	t := c.Task
 	c.Lease = &Lease{Epoch: f.Epoch, Since: c.At, Resumes: f.ResumedFromEpoch != 0, Parts: make([]Part, len(f.Parts))}
 	for i, p := range f.Parts {
-		c.Lease.Parts[i] = Part{Slices: p.Slices, Phase: engine.PhaseCarving} // Its slices are being created.
+		c.Lease.Parts[i] = Part{Slices: p.Slices, Phase: engine.PhaseCreatingSlices} // Its slices are being created.
 		if len(p.Slices) == 0 {
 			c.Lease.Parts[i].Phase = engine.PhaseReady
 		}
@@ -71,7 +71,7 @@ func (c *Change) applyPlaced(f engine.Placed) {
 	t.Leases = append(t.Leases, c.Lease)
 }
 
-func (c *Change) applyClosing(f engine.Closing) {
+func (c *Change) applyClosing(f engine.LeaseClosing) {
 	t := c.Task
 	c.Lease = t.leaseAt(f.Epoch)
 	if c.Lease == nil {
@@ -86,9 +86,9 @@ func (c *Change) applyClosing(f engine.Closing) {
 	switch f.Reason.Code {
 	case work.Resized:
 		delete(t.moveStarts, work.MoveMigrate)
-		c.beginMove(work.MoveRestart)
-	case work.Moved:
-		delete(t.moveStarts, work.MoveRestart)
+		c.beginMove(work.MoveResizeByRestart)
+	case work.Migrated:
+		delete(t.moveStarts, work.MoveResizeByRestart)
 		c.beginMove(work.MoveMigrate)
 	}
 }
@@ -103,11 +103,11 @@ func (c *Change) applyState(state work.State) {
 	case state == work.StateRunning:
 		t.Started = c.At
 		if c.Before.State == work.Starting {
-			c.endMove(work.MoveRestart)
+			c.endMove(work.MoveResizeByRestart)
 			c.endMove(work.MoveMigrate)
 		}
 	case state == work.Queued:
-		t.Queued = c.At
+		t.QueuedAt = c.At
 		t.WakeRequested = false
 		c.detachLease()
 	case state.Terminal():
@@ -130,23 +130,23 @@ func (c *Change) detachLease() {
 func (c *Change) applyToPart() {
 	t := c.Task
 	switch f := c.Fact.(type) {
-	case engine.Carved:
+	case engine.SlicesCreated:
 		if c.setPhase(f.Owner, engine.PhaseReady) && c.Lease.Resumes {
 			c.Part.Phase = engine.PhaseResuming
 		}
 	case engine.Exited:
-		if c.findPart(f.Owner) {
+		if c.selectPart(f.Owner) {
 			c.Part.FreeDeadline = min(c.Part.FreeDeadline, c.At) // The process has exited, so its grace period is over.
 		}
 	case engine.FreeRetry:
-		c.findPart(f.Owner) // No state changes, but observers need c.Part.
+		c.selectPart(f.Owner) // No state changes, but observers need c.Part.
 	case engine.Freed:
-		if c.findPart(f.Owner) {
+		if c.selectPart(f.Owner) {
 			c.applyFreed()
 		}
 	case engine.Suspending:
 		c.setPhase(f.Owner, engine.PhaseSuspending)
-		t.Moved = c.At
+		t.LastMovedAt = c.At
 		c.beginMove(work.MovePark)
 	case engine.Suspended:
 		if c.setPhase(f.Owner, engine.PhaseVacating) { // Its slices are being freed.
@@ -161,15 +161,15 @@ func (c *Change) applyToPart() {
 		delete(t.moveStarts, work.MovePark)
 		c.endMove(work.MoveWake)
 	case engine.Resizing:
-		if c.findPart(f.Owner) {
+		if c.selectPart(f.Owner) {
 			c.Lease.Resizing = true
-			t.Moved = c.At
-			c.beginMove(work.MoveResize)
+			t.LastMovedAt = c.At
+			c.beginMove(work.MoveResizeInPlace)
 		}
 	case engine.Resized:
-		if c.findPart(f.Owner) {
+		if c.selectPart(f.Owner) {
 			c.Lease.Resizing = false
-			c.endMove(work.MoveResize)
+			c.endMove(work.MoveResizeInPlace)
 		}
 	}
 }
@@ -183,7 +183,7 @@ func (c *Change) applyFreed() {
 		c.Part.Phase = engine.PhaseParked
 		c.endMove(work.MovePark)
 		if t.WakeRequested {
-			t.Queued = c.At
+			t.QueuedAt = c.At
 		}
 		return
 	}
@@ -193,8 +193,8 @@ func (c *Change) applyFreed() {
 	}
 }
 
-// findPart sets Lease and Part for an owner, and reports whether they exist.
-func (c *Change) findPart(o work.Owner) bool {
+// selectPart sets Lease and Part for an owner, and reports whether they exist.
+func (c *Change) selectPart(o work.Owner) bool {
 	if l := c.Task.leaseAt(o.Epoch); l != nil && o.Member < len(l.Parts) {
 		c.Lease = l
 		c.Part = &l.Parts[o.Member]
@@ -202,9 +202,9 @@ func (c *Change) findPart(o work.Owner) bool {
 	return c.Part != nil
 }
 
-// setPhase is like findPart, and also sets the part's phase.
+// setPhase is like selectPart, and also sets the part's phase.
 func (c *Change) setPhase(o work.Owner, phase engine.Phase) bool {
-	if c.findPart(o) {
+	if c.selectPart(o) {
 		c.Part.Phase = phase
 	}
 	return c.Part != nil

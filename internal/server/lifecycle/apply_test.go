@@ -14,7 +14,7 @@ func TestProjection(t *testing.T) {
 	gpus := []work.Part{{Slices: []work.Slice{{Milli: 1000}}}}
 	placed := engine.Placed{Epoch: 1, Parts: gpus}
 	running := engine.StateChanged{State: work.StateRunning}
-	closing := engine.Closing{Epoch: 1}
+	closing := engine.LeaseClosing{Epoch: 1}
 	suspended := engine.Suspended{Owner: owner}
 	freed := engine.Freed{Owner: owner}
 
@@ -30,17 +30,17 @@ func TestProjection(t *testing.T) {
 		get   func(*Task) any
 		want  any
 	}{
-		"released":             {facts{engine.Held{On: true}, engine.Held{}}, queuedAt, work.Time(2)},
-		"woken when parked":    {facts{placed, suspended, freed, engine.Woken{}}, queuedAt, work.Time(4)},
-		"woken while parking":  {facts{placed, suspended, engine.Woken{}, freed}, queuedAt, work.Time(4)},
+		"released":             {facts{engine.HoldChanged{On: true}, engine.HoldChanged{}}, queuedAt, work.Time(2)},
+		"woken when parked":    {facts{placed, suspended, freed, engine.WakeRequested{}}, queuedAt, work.Time(4)},
+		"woken while parking":  {facts{placed, suspended, engine.WakeRequested{}, freed}, queuedAt, work.Time(4)},
 		"placed without GPUs":  {facts{engine.Placed{Parts: []work.Part{{}}}}, phase, engine.PhaseReady},
-		"slices created":       {facts{placed, engine.Carved{Owner: owner}}, phase, engine.PhaseReady},
-		"slices for a resume":  {facts{engine.Placed{Epoch: 1, ResumedFromEpoch: 1, Parts: gpus}, engine.Carved{Owner: owner}}, phase, engine.PhaseResuming},
+		"slices created":       {facts{placed, engine.SlicesCreated{Owner: owner}}, phase, engine.PhaseReady},
+		"slices for a resume":  {facts{engine.Placed{Epoch: 1, ResumedFromEpoch: 1, Parts: gpus}, engine.SlicesCreated{Owner: owner}}, phase, engine.PhaseResuming},
 		"suspended":            {facts{placed, suspended}, due, work.Time(2)},
 		"closing":              {facts{placed, closing}, due, work.Time(2).Add(defaultGrace)},
 		"exited within grace":  {facts{placed, closing, engine.Exited{Owner: owner}}, due, work.Time(3)},
-		"unknown epoch":        {facts{placed, engine.Closing{Epoch: 9}}, due, work.Time(0)},
-		"resize failed":        {facts{placed, engine.Resizing{Owner: owner}, engine.MoveFailed{Move: work.MoveResize}}, resizing, false},
+		"unknown epoch":        {facts{placed, engine.LeaseClosing{Epoch: 9}}, due, work.Time(0)},
+		"resize failed":        {facts{placed, engine.Resizing{Owner: owner}, engine.MoveFailed{Move: work.MoveResizeInPlace}}, resizing, false},
 		"run time":             {facts{placed, running, closing, engine.StateChanged{State: work.Queued}}, ran, time.Duration(2)},
 		"freed before it ends": {facts{placed, closing, freed, engine.StateChanged{State: work.Failed}}, done, true},
 	} {

@@ -31,9 +31,9 @@ type Task struct {
 	PlannedMove   work.MoveKind // the resize or migration that was last announced
 
 	Submitted, Ended work.Time
-	Queued           work.Time     // when it was last queued, released or woken
+	QueuedAt         work.Time     // when it was last queued, released or woken
 	Started          work.Time     // when it last began to run
-	Moved            work.Time     // when it was last suspended or resized
+	LastMovedAt      work.Time     // when it was last suspended or resized
 	PriorRunTime     time.Duration // before Started
 
 	moveStarts map[work.MoveKind]work.Time // of moves in progress; lacks those that began before Tracker.Seed
@@ -67,7 +67,7 @@ func (t *Task) Gated(now work.Time) bool {
 }
 
 // EligibleSince is when a waiting task became eligible to start.
-func (t *Task) EligibleSince() work.Time { return max(t.Queued, t.Spec.Begin) }
+func (t *Task) EligibleSince() work.Time { return max(t.QueuedAt, t.Spec.Begin) }
 
 // Done reports whether the task has ended and holds nothing. The tracker then forgets it.
 func (t *Task) Done() bool { return t.State.Terminal() && len(t.Leases) == 0 }
@@ -91,17 +91,17 @@ func taskOf(t *engine.Task, now work.Time) *Task {
 		Index:         t.Index,
 		State:         t.State,
 		Epoch:         t.Epoch,
-		Held:          t.Held,
+		Held:          t.OnHold,
 		WakeRequested: t.WakeRequested,
 		Submitted:     t.Submitted,
 		Ended:         t.Ended,
-		Queued:        t.Queued,
-		Started:       t.Started,
-		Moved:         t.LastMovedAt,
+		QueuedAt:      t.QueuedAt,
+		Started:       t.StartedAt,
+		LastMovedAt:   t.LastMovedAt,
 		PriorRunTime:  t.PriorRunTime,
 	}
-	if t.Plan != nil {
-		out.PlannedMove = t.Plan.Move
+	if t.PlannedRestart != nil {
+		out.PlannedMove = t.PlannedRestart.Move
 	}
 	for l := range t.Leases() {
 		lease := &Lease{

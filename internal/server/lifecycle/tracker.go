@@ -84,7 +84,7 @@ func (tr *Tracker) Commit(commit loop.Commit) {
 				State:     work.Queued,
 				Held:      f.Spec.Hold,
 				Submitted: ev.At,
-				Queued:    ev.At,
+				QueuedAt:  ev.At,
 			})
 		}
 		c := &tr.change
@@ -154,7 +154,7 @@ func (tr *Tracker) onTaskEnded(t *Task) {
 	for _, dependent := range tr.dependents[t.ID] {
 		dependent.PendingDeps--
 		if dependent.PendingDeps == 0 && !dependent.Held {
-			dependent.Queued = t.Ended
+			dependent.QueuedAt = t.Ended
 		}
 	}
 	delete(tr.dependents, t.ID)

@@ -36,11 +36,11 @@ func TestMoves(t *testing.T) {
 	at(11, engine.Resized{Owner: owner(1)})
 	at(20, engine.Suspending{Owner: owner(1)})
 	at(22, engine.Suspended{Owner: owner(1)}, became(work.Parked), engine.Freed{Owner: owner(1)})
-	at(30, engine.Woken{Task: 1})
+	at(30, engine.WakeRequested{Task: 1})
 	at(33, placed(2, 1), engine.Resumed{Owner: owner(2)}, became(work.StateRunning))
-	at(40, engine.Closing{Task: 1, Epoch: 2, Reason: work.Reason{Code: work.Resized}}, became(work.Queued))
+	at(40, engine.LeaseClosing{Task: 1, Epoch: 2, Reason: work.Reason{Code: work.Resized}}, became(work.Queued))
 	at(44, placed(3, 0), became(work.Starting), engine.Freed{Owner: owner(2)}, became(work.StateRunning))
-	at(50, engine.Closing{Task: 1, Epoch: 3}, became(work.Succeeded))
+	at(50, engine.LeaseClosing{Task: 1, Epoch: 3}, became(work.Succeeded))
 	if want := []string{"resize 1s", "park 2s", "wake 3s", "restart 4s"}; !slices.Equal(got, want) {
 		t.Errorf("moves %q, want %q", got, want)
 	}

@@ -67,7 +67,7 @@ func TestStopFails(t *testing.T) {
 		}
 		w.runner.SetFault(nil)
 		after(time.Minute)
-		if s := l.state(id); s != work.StateCancel {
+		if s := l.state(id); s != work.StateCancelled {
 			t.Errorf("the task is %s a minute after stopping became possible, want cancelled", s)
 		}
 		if !w.runner.Program(stray).Stopped {

@@ -34,7 +34,7 @@ type Config struct {
 	Sites         map[string]site.Site // by the driver name that their hosts report
 	Pools         []work.Pool          // set before the sites report their hosts; nil keeps the stored pools
 	ScaleOut      ScaleOut             // optional
-	Watch         Watcher              // optional
+	Watcher       Watcher              // optional
 	SnapshotEvery int                  // facts between snapshots; default 20,000
 	Log           *slog.Logger
 
@@ -127,12 +127,12 @@ func (l *Loop) Err() error {
 func (l *Loop) run(ctx context.Context) error {
 	l.started = time.Now()
 	l.clock = newClock(l.writer.Engine.Now(), work.TimeOf(l.wall()))
-	l.post(ctx, engine.Resume{}) // The engine resends the commands that a restart may have lost.
+	l.post(ctx, engine.ResendAfterRecovery{}) // The engine resends the commands that a restart may have lost.
 	if l.cfg.Pools != nil {
 		l.post(ctx, engine.SetPools{Pools: l.cfg.Pools})
 	}
 	for name, hosts := range l.orphanedHosts() { // Their site is no longer configured.
-		l.post(ctx, engine.Inventory{Driver: name, Partial: true, Unreachable: hosts})
+		l.post(ctx, engine.Inventory{Site: name, Partial: true, Unreachable: hosts})
 	}
 	for name, s := range l.cfg.Sites {
 		l.background.Go(s.Watch(ctx, siteReporter{l, ctx, name})) // Watch returns the function to run.
@@ -236,7 +236,7 @@ func (l *Loop) dispatch(ctx context.Context, out Batch) {
 		case engine.ScaleOutRequested:
 			l.scaleOut(ctx, x)
 		case engine.ModeSet:
-			if x.By == engine.ByGuard {
+			if x.By == engine.ByThrashGuard {
 				l.cfg.Log.Warn("a pool fell back to static: it stays so until its mode is set again",
 					"pool", x.Pool, "why", x.Reason, "log", x.Log)
 			}

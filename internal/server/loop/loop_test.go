@@ -126,9 +126,9 @@ type slowSite struct {
 	gate chan struct{}
 }
 
-func (s slowSite) Want(w work.Command) error {
+func (s slowSite) EnqueueCommand(w work.Command) error {
 	<-s.gate
-	return s.Site.Want(w)
+	return s.Site.EnqueueCommand(w)
 }
 
 // TestPublishedBeforeReply: a caller that follows events from now on must not be sent those of its own earlier call.
@@ -253,7 +253,7 @@ func crashAt(t *testing.T, n int) (died bool) {
 	specs[3].Request.Members = 3
 	acked := map[work.TaskID]work.Spec{}
 	for i, s := range specs {
-		s.Key = fmt.Sprint(i)
+		s.IdempotencyKey = fmt.Sprint(i)
 		if id, err := l.Apply(t.Context(), engine.Submit{Spec: s}); err == nil {
 			acked[id] = s
 		}
@@ -273,13 +273,13 @@ func crashAt(t *testing.T, n int) (died bool) {
 	w.journal.FailWith(nil)
 	l = w.start()
 	for i, s := range specs { // Clients retry with the same idempotency keys.
-		s.Key = fmt.Sprint(i)
+		s.IdempotencyKey = fmt.Sprint(i)
 		id, err := l.Apply(t.Context(), engine.Submit{Spec: s})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if before, known := acked[id]; known && before.Key != s.Key {
-			t.Errorf("task %d was acknowledged for keys %s and %s", id, before.Key, s.Key)
+		if before, known := acked[id]; known && before.IdempotencyKey != s.IdempotencyKey {
+			t.Errorf("task %d was acknowledged for keys %s and %s", id, before.IdempotencyKey, s.IdempotencyKey)
 		}
 		acked[id] = s
 	}
@@ -289,7 +289,7 @@ func crashAt(t *testing.T, n int) (died bool) {
 		if len(s.Command) > 1 {
 			want = work.Failed
 		}
-		if got := l.state(id); got != want && got != work.StateCancel {
+		if got := l.state(id); got != want && got != work.StateCancelled {
 			t.Errorf("task %d is %s, want %s", id, got, want)
 		}
 	}
@@ -343,8 +343,8 @@ func TestDriverFaults(t *testing.T) {
 		heal    func(w *world)
 		failing int // minimum number of failed allocations
 	}{
-		{"Carve fails", func(w *world) { w.driver.FailCarves(2, driver.ErrHardware) }, nil, 1}, // Both failures may hit the same attempt.
-		{"Carve fails halfway", func(w *world) { w.driver.FailCarvesHalfway(1) }, nil, 1},
+		{"CreateSlices fails", func(w *world) { w.driver.FailCreateSlices(2, driver.ErrHardware) }, nil, 1}, // Both failures may hit the same attempt.
+		{"CreateSlices fails halfway", func(w *world) { w.driver.FailCreateSlicesHalfway(1) }, nil, 1},
 		{"Free fails halfway", func(w *world) { w.driver.FailFreesHalfway(2) }, nil, 0},
 		{"the driver hangs", func(w *world) { w.driver.SetDelay(-1) }, func(w *world) { w.driver.SetDelay(0) }, 1},
 		{"the driver is slow", func(w *world) { w.driver.SetDelay(3 * time.Second) }, nil, 0},
@@ -469,7 +469,7 @@ func TestSnapshotFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "8xH100-80GB")
 		heard := &recordingWatcher{}
-		w.cfg.SnapshotEvery, w.cfg.Watch = 40, heard
+		w.cfg.SnapshotEvery, w.cfg.Watcher = 40, heard
 		tries := 0
 		w.journal.FailWith(func(op string) error {
 			if op == "snapshot" {
@@ -523,7 +523,7 @@ func TestIdempotency(t *testing.T) {
 		l := w.start()
 		l.setUp()
 		s := spec("1/7", "1s")
-		s.Key = "once"
+		s.IdempotencyKey = "once"
 		ids := make(chan work.TaskID, 10)
 		var all sync.WaitGroup
 		for range 10 {

@@ -103,7 +103,7 @@ var (
 	// failed starts, and the wording of a reason.
 	recomputed = regexp.MustCompile(movedPaths + `|^\.(now$|books\.|lines\.(shadow|debts|guard\.(jitter|notes))\.|tasks\.(failures|reason))`)
 	// Where the back of the queue is depends on this release's weight of fair share.
-	toBackOfQueue      = regexp.MustCompile(`"state":"queued","reason":\{"code":"(` + string(work.Requeued+"|"+work.RunLimit) + `)"`)
+	toBackOfQueue      = regexp.MustCompile(`"state":"queued","reason":\{"code":"(` + string(work.Requeued+"|"+work.TimeLimitReached) + `)"`)
 	recomputedWithTurn = regexp.MustCompile(recomputed.String() + `|^\.tasks\.turn$`)
 )
 
@@ -144,7 +144,7 @@ func recoverAs(t *testing.T, cfg engine.Config, snapshot []byte, facts [][]byte,
 	if lost := lostValues("", before, asFormat1(after), ignore); len(lost) > 0 {
 		return fmt.Errorf("values differ:\n%s", strings.Join(lost, "\n"))
 	}
-	w.Decide(w.Engine.Now().Add(time.Minute), engine.Resume{})
+	w.Decide(w.Engine.Now().Add(time.Minute), engine.ResendAfterRecovery{})
 	w.Decide(w.Engine.Now().Add(time.Hour), engine.Tick{})
 	return check()
 }

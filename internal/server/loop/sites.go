@@ -22,7 +22,7 @@ func (l *Loop) sendCommand(ctx context.Context, command work.Command) {
 	s := l.cfg.Sites[command.Site]
 	// After a change of driver, as from fake to real GPUs, a command may name a site that no longer exists. That site's
 	// processes still run on this machine, so commands about processes go to the only site that there is.
-	if s == nil && !command.Action.OfSlices() && len(l.cfg.Sites) == 1 {
+	if s == nil && !command.Action.AppliesToSlices() && len(l.cfg.Sites) == 1 {
 		for _, s = range l.cfg.Sites { // Select the only site.
 		}
 	}
@@ -35,7 +35,7 @@ func (l *Loop) sendCommand(ctx context.Context, command work.Command) {
 	if command.Action == work.Start {
 		command.Env = l.traceEnv(command)
 	}
-	if err := s.Want(command); err != nil { // The command is stale, so the engine needs no reply.
+	if err := s.EnqueueCommand(command); err != nil { // The command is stale, so the engine needs no reply.
 		l.cfg.Log.Warn("a site rejected a command", "site", command.Site, "err", err)
 	}
 }
@@ -98,10 +98,10 @@ func (r siteReporter) MayPark(o work.Owner) (may bool) {
 	return may
 }
 
-// Active implements site.ActivityReports.
+// ReportActivity implements site.ActivityReports.
 // The program is in use even if its GPUs are idle. If it is suspended, waiting describes the pending request.
-func (r siteReporter) Active(o work.Owner, waiting string) {
-	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, Waiting: waiting})
+func (r siteReporter) ReportActivity(o work.Owner, waiting string) {
+	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, PendingRequest: waiting})
 }
 
 // ReportPrograms implements site.Reports.
@@ -111,7 +111,7 @@ func (r siteReporter) ReportPrograms(owners []work.Owner) {
 
 // Done implements site.Reports.
 func (r siteReporter) Done(command work.Command, devices []string) {
-	if ev := engine.Done(command, devices); ev != nil {
+	if ev := engine.SuccessEvent(command, devices); ev != nil {
 		r.loop.post(r.ctx, ev)
 	}
 }
@@ -131,7 +131,7 @@ func (r siteReporter) Failed(command work.Command, err error) {
 		r.loop.post(r.ctx, engine.ResumeRefused{Owner: command.Owner, Err: validUTF8(err.Error())})
 		return
 	}
-	r.loop.post(r.ctx, engine.Failed(command, validUTF8(err.Error())))
+	r.loop.post(r.ctx, engine.FailureEvent(command, validUTF8(err.Error())))
 }
 
 // applyReport applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would fill
@@ -165,17 +165,17 @@ func usageEvent(samples []driver.Sample, interval time.Duration) engine.Usage {
 
 // Inventory converts a site's inventory to an event.
 func Inventory(site string, inv driver.Inventory) engine.Inventory {
-	ev := engine.Inventory{Driver: site, Partial: inv.Partial, Unreachable: inv.Unreachable, Models: inv.Models, Hosts: inv.Hosts}
+	ev := engine.Inventory{Site: site, Partial: inv.Partial, Unreachable: inv.Unreachable, Models: inv.Models, Hosts: inv.Hosts}
 	for _, v := range inv.Verdicts { // GPUs that the driver wants cordoned, drained or marked as broken
-		ev.Verdicts = append(ev.Verdicts, engine.Verdict{ID: v.GPUID, Do: v.Action, Why: validUTF8(v.Why), Remedy: validUTF8(v.Remedy)})
+		ev.Verdicts = append(ev.Verdicts, engine.Verdict{GPUID: v.GPUID, Action: v.Action, Reason: validUTF8(v.Reason), Remedy: validUTF8(v.Remedy)})
 	}
 	for _, f := range inv.Faults {
 		ev.Faults = append(ev.Faults, engine.Fault{
-			ID:    f.GPUID,
-			At:    work.TimeOf(f.At),
-			Owner: f.Owner,
-			Code:  validUTF8(f.Code),
-			What:  validUTF8(f.Description),
+			GPUID:       f.GPUID,
+			At:          work.TimeOf(f.At),
+			Owner:       f.Owner,
+			Code:        validUTF8(f.Code),
+			Description: validUTF8(f.Description),
 		})
 	}
 	for _, p := range inv.Parts { // the gang members' allocations that exist on the hosts

@@ -20,7 +20,7 @@ type recordingSite struct {
 	last work.Command
 }
 
-func (s *recordingSite) Want(w work.Command) error {
+func (s *recordingSite) EnqueueCommand(w work.Command) error {
 	s.last = w
 	return nil
 }
@@ -53,7 +53,7 @@ func TestFailureReports(t *testing.T) {
 	command := work.Command{Site: "gone", Action: work.Start}
 	l.sendCommand(t.Context(), command)
 	l.background.Wait()
-	if got, want := (<-l.inbox).ev, engine.Failed(command, "site gone is not served here"); !reflect.DeepEqual(got, want) {
+	if got, want := (<-l.inbox).ev, engine.FailureEvent(command, "site gone is not served here"); !reflect.DeepEqual(got, want) {
 		t.Errorf("an unknown site gave %+v, want %+v", got, want)
 	}
 	ctx, cancel := context.WithCancel(t.Context())

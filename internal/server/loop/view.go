@@ -21,7 +21,7 @@ type View struct {
 	Pools         []engine.PoolView
 	QueueExpiries []engine.Expiry
 	Tenants       []TenantView
-	Loans         []accounting.Debt // GPUs lent between pools
+	Loans         []accounting.LoanBalance // GPUs lent between pools
 	Models        map[string]*gpu.Geometry
 	Samples       [][]driver.Sample // the latest utilisation samples, by backend
 }
@@ -40,8 +40,8 @@ type GPUView struct {
 	Mode                   gpu.Mode
 	MIGUnits               gpu.Mask    // the occupied MIG memory slices
 	Milli                  int         // allocated thousandths of the GPU
-	Operator               gpu.Verdict // set by an operator
-	Driver                 gpu.Verdict // reported by the driver
+	OperatorVerdict        gpu.Verdict // set by an operator
+	DriverVerdict          gpu.Verdict // reported by the driver
 	FirstSlice, SliceCount int         // the range of View.Slices that holds its slices
 }
 
@@ -86,8 +86,8 @@ func (l *Loop) publishViews(ctx context.Context) {
 func (l *Loop) publishView() {
 	v := l.takeView()
 	l.view.Store(v)
-	if l.cfg.Watch != nil {
-		l.cfg.Watch.Published(v)
+	if l.cfg.Watcher != nil {
+		l.cfg.Watcher.Published(v)
 	}
 }
 
@@ -103,7 +103,7 @@ func (l *Loop) takeView() *View {
 		Models: map[string]*gpu.Geometry{},
 	}
 	l.state.Lock()
-	v.Loans = l.state.Ledger.Debts()
+	v.Loans = l.state.Ledger.LoanBalances()
 	v.copyFrom(l.state.Engine)
 	l.state.Unlock()
 	v.Samples = l.latestSamples()
@@ -128,16 +128,16 @@ func (v *View) copyFrom(e *engine.Engine) {
 			Health:     g.Health,
 			Mode:       g.Mode,
 			MIGUnits:   g.Mask,
-			Milli:      g.Milli,
+			Milli:      g.AllocatedMilli,
 			FirstSlice: len(v.Slices),
-			SliceCount: len(g.Held),
+			SliceCount: len(g.Allocations),
 		}
 		if g.Health.OutOfService() {
-			view.Operator, view.Driver = e.VerdictsOn(g.Number)
+			view.OperatorVerdict, view.DriverVerdict = e.VerdictsOn(g.Number)
 		}
 		v.GPUs = append(v.GPUs, view)
-		for i := range g.Held {
-			held := &g.Held[i]
+		for i := range g.Allocations {
+			held := &g.Allocations[i]
 			v.Slices = append(v.Slices, SliceView{held.Owner, held.Slice.Mode, held.Slice.Profile, held.Slice.Milli})
 		}
 	}

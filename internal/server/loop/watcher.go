@@ -101,7 +101,7 @@ func (l *Loop) notifyWatcher(at work.Time, batch []request, out Batch, events []
 	if len(out.Facts) > 0 {
 		l.viewStale.Store(true)
 	}
-	if l.cfg.Watch == nil {
+	if l.cfg.Watcher == nil {
 		return
 	}
 	c := Commit{
@@ -117,5 +117,5 @@ func (l *Loop) notifyWatcher(at work.Time, batch []request, out Batch, events []
 			c.Refused = append(c.Refused, Refusal{batch[i].ev, r.Err})
 		}
 	}
-	l.cfg.Watch.Commit(c)
+	l.cfg.Watcher.Commit(c)
 }

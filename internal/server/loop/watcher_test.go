@@ -62,7 +62,7 @@ func (l *recordingWatcher) count() int {
 func TestWatcher(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, heard := newWorld(t, "2xH100-80GB"), &recordingWatcher{}
-		w.cfg.Watch, w.cfg.Sites["fake"] = heard, local.New(w.driver, w.runner, local.Options{PollInterval: time.Hour})
+		w.cfg.Watcher, w.cfg.Sites["fake"] = heard, local.New(w.driver, w.runner, local.Options{PollInterval: time.Hour})
 		l := w.start()
 		for _, ev := range []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: "p", Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "a", LimitGPUs: 3}}} {
 			if _, err := l.Apply(t.Context(), ev); err != nil {
@@ -110,7 +110,7 @@ func BenchmarkView(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	inv := engine.Inventory{Driver: "fake"}
+	inv := engine.Inventory{Site: "fake"}
 	for i := range 1250 {
 		info := gpu.HostInfo{Name: fmt.Sprint("h", i), Driver: "fake", CPUMilli: 128_000, MemMiB: 1 << 20}
 		for g := range 8 {

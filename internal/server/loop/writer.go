@@ -142,7 +142,7 @@ func (w *Writer) Decide(now work.Time, evs ...engine.Event) *Batch {
 	b.Replies = b.Replies[:0]
 	for _, ev := range evs {
 		b.Replies = append(b.Replies, w.handle(now, ev))
-		for _, fallback := range w.Ledger.Fallbacks() { // Switch thrashing pools to static mode.
+		for _, fallback := range w.Ledger.TakeStaticFallbacks() { // Switch thrashing pools to static mode.
 			w.handle(now, fallback)
 		}
 	}

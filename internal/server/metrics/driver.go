@@ -41,10 +41,10 @@ func (w instrumentedDriver) Observe(ctx context.Context) (inv driver.Inventory, 
 	return w.Driver.Observe(ctx)
 }
 
-// Carve implements driver.Driver. It creates GPU slices.
-func (w instrumentedDriver) Carve(ctx context.Context, p driver.Part) (devices []string, err error) {
+// CreateSlices implements driver.Driver. It creates GPU slices.
+func (w instrumentedDriver) CreateSlices(ctx context.Context, p driver.Part) (devices []string, err error) {
 	defer func(start time.Time) { w.record("carve", start, err) }(time.Now())
-	return w.Driver.Carve(ctx, p)
+	return w.Driver.CreateSlices(ctx, p)
 }
 
 // Free implements driver.Driver.

@@ -69,19 +69,19 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 		for _, g := range f.Host.GPUs {
 			m.initGPU(len(m.gpuModels), f.Pool, g.Model) // New GPUs get the next numbers.
 		}
-	case engine.HostSet:
+	case engine.HostInfoReplaced:
 		for i, n := range f.GPUs {
 			m.initGPU(n, f.Pool, f.Info.GPUs[i].Model)
 		}
-	case engine.HostMoved:
+	case engine.HostPoolChanged:
 		for _, g := range m.view.GPUs {
 			if g.Host == f.Host {
 				v.sliceFailures.WithLabelValues(f.Pool, g.Model) // Export the new pool's series as 0.
 			}
 		}
-	case engine.GPUChanged:
-		if f.AllocFailures > 0 && f.QuarantinedUntil > m.suspectUntil[f.GPU] { // Only a new failure extends the suspect period.
-			m.suspectUntil[f.GPU] = f.QuarantinedUntil
+	case engine.GPUHealthChanged:
+		if f.AllocFailures > 0 && f.QuarantinedUntil > m.quarantinedUntil[f.GPU] { // Only a new failure extends the suspect period.
+			m.quarantinedUntil[f.GPU] = f.QuarantinedUntil
 			v.sliceFailures.WithLabelValues(m.poolOfGPU(f.GPU), m.modelOfGPU(f.GPU)).Inc()
 		}
 	case engine.Faulted:
@@ -90,7 +90,7 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 		v.scaleOuts.WithLabelValues(f.Pool).Inc()
 	case engine.ModeSet:
 		v.modeChanges.WithLabelValues(f.Pool, string(f.Mode)).Inc()
-		if f.By == engine.ByGuard { // the automatic fallback to static mode
+		if f.By == engine.ByThrashGuard { // the automatic fallback to static mode
 			v.fallbacks.WithLabelValues(f.Pool).Inc()
 		}
 	}
@@ -102,7 +102,7 @@ func (m *Metrics) initPool(pool string) {
 	m.vecs.fallbacks.WithLabelValues(pool)
 	m.vecs.freeRetries.WithLabelValues(pool)
 	m.vecs.scaleOuts.WithLabelValues(pool)
-	for _, move := range []work.MoveKind{work.MovePark, work.MoveWake, work.MoveResize, work.MoveRestart, work.MoveMigrate} {
+	for _, move := range []work.MoveKind{work.MovePark, work.MoveWake, work.MoveResizeInPlace, work.MoveResizeByRestart, work.MoveMigrate} {
 		m.vecs.moveFailed.WithLabelValues(pool, string(move))
 		m.vecs.moveDropped.WithLabelValues(pool, string(move))
 	}
@@ -156,7 +156,7 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 			v.tenantPlaced.WithLabelValues(tenant).Inc()
 			v.tenantWaited.WithLabelValues(tenant).Add(max(0, waited.Seconds()))
 		}
-	case engine.Carved: // A gang member's GPU slices were created.
+	case engine.SlicesCreated: // A gang member's GPU slices were created.
 		if c.Part != nil && len(c.Part.Slices) > 0 {
 			s := c.Part.Slices[0]
 			v.sliceCreation.WithLabelValues(m.modelOfGPU(s.GPU), profileOf(s.Mode, s.Profile)).Observe(c.At.Sub(c.Lease.Since).Seconds())
@@ -221,6 +221,6 @@ func (m *Metrics) addStatic(t *lifecycle.Task, sign int, at work.Time) {
 		p := m.ensurePool(t.Spec.Pool)
 		whole := t.Spec.Request.WholeGPUs()
 		p.accrue(at)
-		p.gpus += sign * whole.GPUs * whole.Count()
+		p.gpus += sign * whole.GPUs * whole.MemberCount()
 	}
 }

@@ -170,8 +170,8 @@ func sumGroups(v *loop.View, byGPU []reading) map[gpuGroup]*groupSums {
 		}
 		state := stateOf(v, g)
 		sums.states[state]++
-		sums.verdicts[verdictKey{"operator", g.Operator}]++
-		sums.verdicts[verdictKey{"driver", g.Driver}]++
+		sums.verdicts[verdictKey{"operator", g.OperatorVerdict}]++
+		sums.verdicts[verdictKey{"driver", g.DriverVerdict}]++
 		sums.heldMilli += g.Milli
 		for _, slice := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
 			sums.profiles[profileOf(slice.Mode, slice.Profile)]++

@@ -60,10 +60,10 @@ type Metrics struct {
 	gpuTime gpuTimeTotals
 	gpus    gpuCache
 
-	committed    work.Time             // the engine's clock at the newest commit
-	pools        map[string]*staticUse // what each pool would use under static allocation
-	gpuModels    []string              // by GPU
-	suspectUntil map[int]work.Time     // by GPU, after its last failed slice creation
+	committed        work.Time             // the engine's clock at the newest commit
+	pools            map[string]*staticUse // what each pool would use under static allocation
+	gpuModels        []string              // by GPU
+	quarantinedUntil map[int]work.Time     // by GPU, after its last failed slice creation
 }
 
 // New returns metrics that observe a tracker. Register both with a loop.AsyncWatcher, the Metrics first, and seed
@@ -79,7 +79,7 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 		tenants:          labelLimiter{limit: o.MaxTenants},
 		view:             &loop.View{},
 		pools:            map[string]*staticUse{},
-		suspectUntil:     map[int]work.Time{},
+		quarantinedUntil: map[int]work.Time{},
 	}
 	tasks.Observe(m.countFact)
 	m.vecs = m.newVecs()
@@ -119,7 +119,7 @@ func (m *Metrics) Seed(v *loop.View) {
 		m.committed = v.At
 		m.gpuModels = make([]string, len(v.GPUs))
 		clear(m.pools)
-		clear(m.suspectUntil)
+		clear(m.quarantinedUntil)
 		for _, t := range v.Tenants {
 			m.tenants.value(t.Name) // Reserve label values for the existing tenants.
 		}

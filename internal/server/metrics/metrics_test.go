@@ -128,7 +128,7 @@ func TestDroppedMove(t *testing.T) {
 	w.show(0)
 	w.has(`gpupool_moves_dropped_total{move="resize",pool="p0"} 0`)
 	w.f.Commit(loop.Commit{At: w.now, Events: []loop.Event{
-		{Fact: engine.RestartPlanned{Task: id, Plan: engine.RestartPlan{Move: work.MoveResize}}, Task: id}, {Fact: engine.RestartCancelled{Task: id}, Task: id}}})
+		{Fact: engine.RestartPlanned{Task: id, PlannedRestart: engine.RestartPlan{Move: work.MoveResizeInPlace}}, Task: id}, {Fact: engine.RestartCancelled{Task: id}, Task: id}}})
 	w.has(`gpupool_moves_dropped_total{move="resize",pool="p0"} 1`)
 }
 
@@ -149,7 +149,7 @@ func TestCarveFails(t *testing.T) {
 	w := newWorld(t, 8, 8, 1)
 	w.show(0)
 	id := w.submit(spec(0, "1"))
-	w.tell(engine.CarveFailed{Owner: work.Owner{Task: id, Epoch: 1}, Err: "no"})
+	w.tell(engine.CreateSlicesFailed{Owner: work.Owner{Task: id, Epoch: 1}, Err: "no"})
 	w.show(0)
 	w.tell(engine.SetGPUVerdict{GPU: 0, Action: gpu.VerdictCordon, By: "ann"}) // This is not a failed allocation.
 	w.tell(engine.SetGPUVerdict{GPU: 0, By: "ann"})
@@ -164,12 +164,12 @@ func TestHealth(t *testing.T) {
 	host := w.e.Hosts()[g.Host].Info
 	at := w.now
 	see := func(v ...engine.Verdict) {
-		w.tell(engine.Inventory{Driver: host.Driver, Hosts: hostsOf(w.e), Verdicts: v, Faults: []engine.Fault{{ID: g.ID, At: at, Code: "XID 31", What: "page fault"}}})
+		w.tell(engine.Inventory{Site: host.Driver, Hosts: hostsOf(w.e), Verdicts: v, Faults: []engine.Fault{{GPUID: g.ID, At: at, Code: "XID 31", Description: "page fault"}}})
 	}
 	see()
 	see() // the same fault
 	w.tell(engine.SetGPUVerdict{GPU: 1, Action: gpu.VerdictCordon, By: "ann"})
-	see(engine.Verdict{ID: w.e.GPUs()[2].ID, Do: gpu.VerdictDrain, Why: "XID 48"}, engine.Verdict{ID: w.e.GPUs()[1].ID, Do: gpu.VerdictCordon, Why: "XID 63"})
+	see(engine.Verdict{GPUID: w.e.GPUs()[2].ID, Action: gpu.VerdictDrain, Reason: "XID 48"}, engine.Verdict{GPUID: w.e.GPUs()[1].ID, Action: gpu.VerdictCordon, Reason: "XID 63"})
 	w.show(0)
 	of := func(by, verdict string) string {
 		return `gpupool_gpu_verdicts{by="` + by + `",model="H100-80GB",pool="p0",verdict="` + verdict + `"} `
@@ -256,7 +256,7 @@ func TestChanged(t *testing.T) {
 	w.submit(s)
 	s.TTL = time.Minute
 	ttl := time.Hour
-	w.tell(engine.Change{Task: w.submit(s), TTL: &ttl, By: "ann"})
+	w.tell(engine.ChangeSpec{Task: w.submit(s), TTL: &ttl, By: "ann"})
 	w.tell(engine.SetPools{Pools: []work.Pool{{Name: "lab", Mode: work.Dynamic}}})
 	w.now += 30 * 60 * second
 	w.agrees(w.m, 0)
@@ -294,7 +294,7 @@ func (w *world) anything(r *rand.Rand) {
 	case 10:
 		w.tell(engine.Wake{Task: id, By: "ann"})
 	case 11:
-		w.tell(engine.Preempt{Task: id, By: "ann"})
+		w.tell(engine.Requeue{Task: id, By: "ann"})
 	}
 }
 
@@ -316,10 +316,10 @@ func (w *world) agrees(m *Metrics, seed uint64) {
 		}
 		var want work.Time
 		for _, t := range w.e.Tasks() {
-			inLine := t.Spec.Pool == p.Name && (t.State == work.Queued && !t.Held && t.PendingDependencies == 0 ||
+			inLine := t.Spec.Pool == p.Name && (t.State == work.Queued && !t.OnHold && t.PendingDependencies == 0 ||
 				t.State == work.Parked && t.WakeRequested && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseParked && !t.Lease().Closing)
-			if inLine && (want == 0 || t.Queued < want) {
-				want = t.Queued
+			if inLine && (want == 0 || t.QueuedAt < want) {
+				want = t.QueuedAt
 			}
 		}
 		if n != p.Waiting || oldest != want {

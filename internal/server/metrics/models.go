@@ -63,7 +63,7 @@ func (m *Metrics) RecordUsage(u openai.Usage) {
 	x.requests.WithLabelValues(model, tenant, result).Inc()
 	x.tokens.WithLabelValues(model, tenant, "prompt").Add(float64(u.PromptTokens))
 	x.tokens.WithLabelValues(model, tenant, "answer").Add(float64(u.OutputTokens))
-	if u.Good() {
+	if u.MetSLOs() {
 		x.sloVerdicts.WithLabelValues(model, "good").Inc()
 	} else if u.CountsTowardSLO() {
 		x.sloVerdicts.WithLabelValues(model, "bad").Inc()

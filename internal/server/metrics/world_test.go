@@ -46,7 +46,7 @@ func newWorld(t testing.TB, gpus, perPool, tenants int) *world {
 	w := &world{t: t, m: New(Options{Version: "test"}, lifecycle.NewTracker()), cfg: cfg, e: engine.New(cfg), now: work.TimeOf(time.Now().Add(-time.Hour))}
 	w.f, w.books = loop.NewAsyncWatcher(w.m, w.m.tasks), accounting.NewLedger(w.e)
 	var pools []work.Pool
-	inv := engine.Inventory{Driver: "fake"}
+	inv := engine.Inventory{Site: "fake"}
 	for h := range gpus / 8 {
 		pool := h * 8 / perPool
 		if pool == len(pools) {
@@ -107,7 +107,7 @@ func (w *world) answer(pick func(work.Command) bool) {
 				continue
 			}
 			again = true
-			if ev := engine.Done(c, c.GPUIDs); ev != nil {
+			if ev := engine.SuccessEvent(c, c.GPUIDs); ev != nil {
 				w.tell(ev)
 			} else if c.Action == work.Stop {
 				w.tell(engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
@@ -120,7 +120,7 @@ func all(work.Command) bool { return true }
 
 // show publishes a view in which every slice has the given utilisation.
 func (w *world) show(compute float64) {
-	v := &loop.View{At: w.e.Now(), Pools: w.e.Pools(), Loans: w.books.Debts(), Models: map[string]*gpu.Geometry{}}
+	v := &loop.View{At: w.e.Now(), Pools: w.e.Pools(), Loans: w.books.LoanBalances(), Models: map[string]*gpu.Geometry{}}
 	for _, h := range w.e.Hosts() {
 		v.Hosts = append(v.Hosts, loop.HostView{Name: h.Info.Name, Pool: h.Pool, Up: h.Up})
 	}
@@ -128,8 +128,8 @@ func (w *world) show(compute float64) {
 	for _, g := range w.e.GPUs() {
 		v.Models[g.Model] = w.e.Cluster().Geometry(g.Number)
 		operator, own := w.e.VerdictsOn(g.Number)
-		v.GPUs = append(v.GPUs, loop.GPUView{ID: g.ID, Model: g.Model, Host: g.Host, Health: g.Health, Mode: g.Mode, MIGUnits: g.Mask, Milli: g.Milli, Operator: operator, Driver: own, FirstSlice: len(v.Slices), SliceCount: len(g.Held)})
-		for _, x := range g.Held {
+		v.GPUs = append(v.GPUs, loop.GPUView{ID: g.ID, Model: g.Model, Host: g.Host, Health: g.Health, Mode: g.Mode, MIGUnits: g.Mask, Milli: g.AllocatedMilli, OperatorVerdict: operator, DriverVerdict: own, FirstSlice: len(v.Slices), SliceCount: len(g.Allocations)})
+		for _, x := range g.Allocations {
 			v.Slices = append(v.Slices, loop.SliceView{Owner: x.Owner, Mode: x.Slice.Mode, Profile: x.Slice.Profile, Milli: x.Slice.Milli})
 			samples = append(samples, driver.Sample{GPUID: g.ID, Owner: x.Owner, Compute: compute, MemMiB: 1024})
 		}

@@ -21,7 +21,7 @@ import (
 
 func report(h *History, model string, state, changes schedule.State) {
 	h.Observe(endpoint.Task{ID: runner.ID{Task: 7}, Devices: []string{"x", "y"}},
-		[]protocol.Status{{Model: model, State: state, ChangingTo: changes, Placement: protocol.Placement{Device: 1, Devices: 1}}})
+		[]protocol.Status{{ReplicaName: model, State: state, ChangingTo: changes, Placement: protocol.Placement{FirstDevice: 1, DeviceCount: 1}}})
 }
 
 func TestLatencyBreakdown(t *testing.T) {

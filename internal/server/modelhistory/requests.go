@@ -76,7 +76,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 		r.Verdict = "bad"
 		day.Judged++
 	}
-	if u.Good() {
+	if u.MetSLOs() {
 		r.Verdict = "good"
 		day.Good++
 	}

@@ -55,7 +55,7 @@ func stateOf(s protocol.Status) string {
 		return ""
 	case s.ChangingTo != schedule.Awake: // It is in a steady state, or going to sleep.
 		return string(cmp.Or(s.ChangingTo, s.State))
-	case s.State == schedule.Asleep && !s.Suspended: // A suspended engine has yet to finish its start.
+	case s.State == schedule.Asleep && !s.StartSuspended: // A suspended engine has yet to finish its start.
 		return waking
 	}
 	return starting
@@ -67,20 +67,20 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 	defer h.mu.Unlock()
 	now := time.Now()
 	for id, s := range h.openSpans { // map order is irrelevant: the spans are independent
-		unchanged := func(e protocol.Status) bool { return e.Model == id.name && stateOf(e) == s.State }
+		unchanged := func(e protocol.Status) bool { return e.ReplicaName == id.name && stateOf(e) == s.State }
 		if id.worker == worker.ID.Task && !slices.ContainsFunc(engines, unchanged) {
 			s.To = now
 			delete(h.openSpans, id)
 		}
 	}
 	for _, e := range engines {
-		s := &span{apitype.ModelSpan{Model: schedule.ModelOf(e.Model), State: stateOf(e), From: now}, engineID{worker.ID.Task, e.Model}}
+		s := &span{apitype.ModelSpan{Model: schedule.ModelOf(e.ReplicaName), State: stateOf(e), From: now}, engineID{worker.ID.Task, e.ReplicaName}}
 		if s.State == "" || h.openSpans[s.engine] != nil {
 			continue
 		}
 		for i, id := range worker.Devices {
 			// The engine uses e.Devices of the worker's GPUs from index e.Device on, or all of them if that count is 0.
-			if e.Devices == 0 || e.Device <= i && i < e.Device+e.Devices {
+			if e.DeviceCount == 0 || e.FirstDevice <= i && i < e.FirstDevice+e.DeviceCount {
 				s.Devices = append(s.Devices, id)
 			}
 		}

@@ -160,7 +160,7 @@ func (r *Rollout) externalModeChange(e *engine.Engine, ev engine.Event) (pool, r
 	for i, s := range r.Steps {
 		switch ev := ev.(type) {
 		case engine.SetMode:
-			if ev.Pool == s.Pool && ev.By == engine.ByGuard {
+			if ev.Pool == s.Pool && ev.By == engine.ByThrashGuard {
 				return s.Pool, fmt.Sprintf("the guard of pool %s: %s", s.Pool, ev.Reason)
 			}
 			if ev.Pool == s.Pool {
@@ -243,7 +243,7 @@ func (r *Rollout) withQueued(e *engine.Engine, s Step, sample Sample) Sample {
 // make every period look worse than the one before.
 func (r *Rollout) waitInPeriod(t *engine.Task, now work.Time) time.Duration {
 	periodStart := r.Until.Add(-r.Period)
-	return min(now.Sub(max(t.Queued, periodStart)), r.Period)
+	return min(now.Sub(max(t.QueuedAt, periodStart)), r.Period)
 }
 
 func (s Step) covers(t *engine.Task) bool {

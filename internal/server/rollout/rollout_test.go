@@ -43,7 +43,7 @@ func newCluster(t *testing.T) *cluster {
 		}
 	}
 	c.w = c.recovered()
-	c.must(engine.SetPools{Pools: c.pools}, engine.Inventory{Driver: "fake", Hosts: hosts},
+	c.must(engine.SetPools{Pools: c.pools}, engine.Inventory{Site: "fake", Hosts: hosts},
 		engine.SetTenant{Tenant: work.Tenant{Name: "a"}}, engine.SetTenant{Tenant: work.Tenant{Name: "b"}})
 	return c
 }
@@ -70,7 +70,7 @@ func (c *cluster) do(ev engine.Event) loop.Reply {
 	}
 	reply := b.Replies[0]
 	for _, want := range append([]work.Command(nil), b.Commands...) {
-		if done := engine.Done(want, want.GPUIDs); done != nil {
+		if done := engine.SuccessEvent(want, want.GPUIDs); done != nil {
 			c.do(done)
 		}
 	}
@@ -192,7 +192,7 @@ func TestEndsEarly(t *testing.T) {
 		"rolled back: stopped by bob":               {rollout.Stop{By: "bob"}, work.Static, work.Static},
 		"pool q: kept":                              {rollout.Stop{By: "bob", Keep: true}, work.Dynamic, work.Dynamic},
 		"rolled back: bob set pool q to dynamic":    {engine.SetMode{Pool: "q", Mode: work.Dynamic, By: "bob"}, work.Static, work.Dynamic},
-		"rolled back: the guard of pool p: unwell":  {engine.SetMode{Pool: "p", Mode: work.Static, By: engine.ByGuard, Reason: "unwell"}, work.Static, work.Static},
+		"rolled back: the guard of pool p: unwell":  {engine.SetMode{Pool: "p", Mode: work.Static, By: engine.ByThrashGuard, Reason: "unwell"}, work.Static, work.Static},
 		"rolled back: the configuration of pool q ": {engine.SetPools{Pools: reconfigured}, work.Static, work.Shadow},
 	} {
 		c := onTrial(t)

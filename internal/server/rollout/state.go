@@ -148,7 +148,7 @@ func (r *Rollout) count(e *engine.Engine, at work.Time, f engine.Fact) {
 			s = Sample{WaitCount: 1, TotalWait: r.waitInPeriod(t, at)}
 		}
 	case engine.StateChanged:
-		if f.State.Terminal() && f.State != work.StateCancel {
+		if f.State.Terminal() && f.State != work.StateCancelled {
 			s.Ended = 1
 		}
 		if f.State == work.Failed || f.State == work.Expired {

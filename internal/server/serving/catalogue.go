@@ -17,10 +17,10 @@ import (
 // catalogue caches each model's decoded definition and its description (the properties derived from it, such as its
 // memory needs), so that changing one model does not reprocess the others. The values that it returns are immutable.
 type catalogue struct {
-	mu        sync.Mutex
-	stored    []storedModel // sorted by name
-	described map[string]*cacheEntry
-	pass      int // counts the calls of describeAll
+	mu       sync.Mutex
+	stored   []storedModel // sorted by name
+	resolved map[string]*cacheEntry
+	pass     int // counts the calls of resolveAll
 }
 
 // cacheEntry is a model's description, with the inputs that it was derived from.
@@ -31,9 +31,9 @@ type cacheEntry struct {
 	partial *resolvedModel // the result of Serving.describe
 	err     error
 
-	// complete extends partial with the parts that depend on other models and on the pool. The fields after it are the
+	// sized extends partial with the parts that depend on other models and on the pool. The fields after it are the
 	// inputs that it was computed from.
-	complete     *resolvedModel
+	sized        *resolvedModel
 	completeBase *resolvedModel
 	lora         engine.LoRA
 	fleet        string // fingerprint of the pools' GPU models
@@ -69,13 +69,13 @@ func (s *Serving) storedModels() []storedModel {
 	return c.stored
 }
 
-// describeAll describes the usable models, and returns an error for each of the others. It does not wait for
+// resolveAll describes the usable models, and returns an error for each of the others. It does not wait for
 // files.
 //
 // A LoRA adapter depends on its base model, and the base model's memory depends on its adapters. So there are two
 // stages, each of which is cached. The first makes a partial description of each model, and collects the LoRA settings
 // that each base model needs. The second completes the descriptions with those settings and the pool's GPUs.
-func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusable map[string]error) {
+func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusable map[string]error) {
 	c := &s.catalogue
 	fleet := s.Loop.FleetFingerprint()
 	c.mu.Lock()
@@ -92,12 +92,12 @@ func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusa
 			}
 			var base *resolvedModel
 			// The base must be among the models of this call, be usable, and not be an adapter itself.
-			if b := c.described[def.Base]; b != nil && b.pass == c.pass && b.err == nil && b.partial.Base == "" {
+			if b := c.resolved[def.Base]; b != nil && b.pass == c.pass && b.err == nil && b.partial.Base == "" {
 				base = b.partial
 			}
-			entry := s.refresh(c.described[def.Name], def, base)
+			entry := s.refresh(c.resolved[def.Name], def, base)
 			entry.pass = c.pass
-			c.described[def.Name] = entry
+			c.resolved[def.Name] = entry
 			if entry.err != nil {
 				unusable[def.Name] = entry.err
 				continue
@@ -113,17 +113,17 @@ func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusa
 	for i, entry := range usable {
 		var base *resolvedModel
 		if entry.base != nil {
-			base = c.described[entry.base.Name].complete
+			base = c.resolved[entry.base.Name].sized
 		}
 		lora := loras[entry.partial.Name]
 		adaptersChanged := entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All)
-		if entry.complete == nil || entry.fleet != fleet || entry.completeBase != base || adaptersChanged {
-			entry.complete = s.complete(*entry.partial, base, lora)
+		if entry.sized == nil || entry.fleet != fleet || entry.completeBase != base || adaptersChanged {
+			entry.sized = s.sizeForPool(*entry.partial, base, lora)
 			entry.completeBase = base
 			entry.lora = lora
 			entry.fleet = fleet
 		}
-		models[i] = entry.complete
+		models[i] = entry.sized
 	}
 	return models, unusable
 }
@@ -132,8 +132,8 @@ func (s *Serving) describeAll(all []storedModel) (models []*resolvedModel, unusa
 func (c *catalogue) prune() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.described) > len(c.stored) {
-		maps.DeleteFunc(c.described, func(name string, _ *cacheEntry) bool {
+	if len(c.resolved) > len(c.stored) {
+		maps.DeleteFunc(c.resolved, func(name string, _ *cacheEntry) bool {
 			_, found := slices.BinarySearchFunc(c.stored, name, func(def storedModel, name string) int {
 				return strings.Compare(def.Name, name)
 			})
@@ -146,21 +146,21 @@ func (c *catalogue) prune() {
 // description.
 func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedModel) *cacheEntry {
 	if entry != nil && def.raw != nil && bytes.Equal(entry.raw, def.raw) && entry.base == base {
-		// filesRead is the read of the model files that the description used. Without one, there is nothing to go
+		// fileReadUsed is the read of the model files that the description used. Without one, there is nothing to go
 		// stale.
-		if entry.partial == nil || entry.partial.filesRead == nil {
+		if entry.partial == nil || entry.partial.fileReadUsed == nil {
 			return entry
 		}
 		r := s.files.current(entry.partial.filesKey)
 		// Files are read in the background, and the result is errReading until that is done.
-		if r == entry.partial.filesRead && // no newer read has replaced it, and
+		if r == entry.partial.fileReadUsed && // no newer read has replaced it, and
 			(!errors.Is(entry.partial.files.err, errReading) || // the entry has its result already, or
 				errors.Is(r.result().err, errReading)) { // there is still no result
 			return entry
 		}
 	}
 	entry = &cacheEntry{raw: def.raw, base: base}
-	entry.partial, entry.err = s.describe(*def, base)
+	entry.partial, entry.err = s.resolve(*def, base)
 	return entry
 }
 
@@ -169,7 +169,7 @@ func withAdapter(lora engine.LoRA, adapter, base *resolvedModel) engine.LoRA {
 	rank := adapter.files.Adapter.Rank
 	if errors.Is(adapter.files.err, errReading) { // Until its files are read, do not raise the rank or load it at engine start.
 		rank = 1
-	} else if base.kind.AdaptersAtStart { // The engine must be given all its adapters when it starts.
+	} else if base.kind.LoRAFixedAtStart { // The engine must be given all its adapters when it starts.
 		lora.All = append(lora.All, adapter.AsAdapter())
 	}
 	// Allow at least rank 32, because raising the rank later restarts the engines. An unknown rank counts as 64.

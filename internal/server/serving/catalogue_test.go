@@ -58,7 +58,7 @@ func TestModelsKeepOffGPUsThatAreTooSmall(t *testing.T) {
 		"a learned KV cache size": {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.LearnedMemory{MinKVMiB: 30 << 10}, []string{"L40S", "H100"}},
 		"an unknown size":         {remote, endpoint.LearnedMemory{}, []string{"H100"}},
 		"any command":             {opaque, endpoint.LearnedMemory{}, nil},
-		"after out of memory":     {opaque, endpoint.LearnedMemory{TooSmallMiB: 23034}, []string{"L40S", "H100"}},
+		"after out of memory":     {opaque, endpoint.LearnedMemory{OOMDeviceMiB: 23034}, []string{"L40S", "H100"}},
 	} {
 		must(t, s.Put(t.Context(), c.spec, nil))
 		d := *s.described("m")
@@ -73,18 +73,18 @@ func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	o := host(t)
 	s, spec := New(o), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Put(t.Context(), spec, nil))
-	s.described("m").OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, BusyTokens: 200_000})
+	s.described("m").OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, KVDemandTokens: 200_000})
 	s.storeLearned(t.Context(), <-s.memoryUpdates)
 
 	s = New(o)
 	d := s.described("m")
-	if d.Memory.MinKVMiB != 20<<10 || d.Memory.BusyTokens != 200_000 || !strings.Contains(learnedText(d.learnedMemory), "a KV cache of 20.0 GiB") {
+	if d.Memory.MinKVMiB != 20<<10 || d.Memory.KVDemandTokens != 200_000 || !strings.Contains(learnedText(d.learnedMemory), "a KV cache of 20.0 GiB") {
 		t.Errorf("after a restart: got %+v", d.Memory)
 	}
-	if d.OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, BusyTokens: 150_000}); len(s.memoryUpdates) > 0 {
+	if d.OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, KVDemandTokens: 150_000}); len(s.memoryUpdates) > 0 {
 		t.Error("a measurement that hardly differs would be stored")
 	}
-	if d.OnMemoryLearned(endpoint.LearnedMemory{BusyTokens: 50_000}); len(s.memoryUpdates) == 0 {
+	if d.OnMemoryLearned(endpoint.LearnedMemory{KVDemandTokens: 50_000}); len(s.memoryUpdates) == 0 {
 		t.Error("a load that has fallen to a quarter would not be stored")
 	}
 	spec.Command = append(spec.Command, "--max-model-len", "64")
@@ -102,7 +102,7 @@ func TestEngineKeysAreNotInTheJournal(t *testing.T) {
 		return dir
 	}
 	o.Machine.DataDir = dataDir("shared")
-	_, err := o.Loop.Apply(t.Context(), engine.SetServed{Name: "old", Model: json.RawMessage(`{"name":"old","command":["sleep"],"key":"CLEARTEXT"}`)})
+	_, err := o.Loop.Apply(t.Context(), engine.SetModelDefinition{Name: "old", Model: json.RawMessage(`{"name":"old","command":["sleep"],"key":"CLEARTEXT"}`)})
 	must(t, err)
 	s := New(o)
 	must(t, s.applyConfigured(t.Context()))

@@ -21,7 +21,7 @@ type proposal struct {
 }
 
 func (s *Serving) propose(all, affected []storedModel) proposal {
-	models, unusable := s.describeAll(affected)
+	models, unusable := s.resolveAll(affected)
 	p := proposal{all, make(map[string]*resolvedModel, len(models)), unusable}
 	for _, d := range models {
 		p.models[d.Name] = d
@@ -52,7 +52,7 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 		stillReadingFiles := d.UnreadyReason != ""
 		if stillReadingFiles && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
-			if !d.filesRead.wait(ctx) {
+			if !d.fileReadUsed.wait(ctx) {
 				return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, errReading)
 			}
 		}
@@ -134,7 +134,7 @@ func (p proposal) checkAdapters(m *resolvedModel) error {
 		}
 	}
 	for _, a := range m.options.StaticAdapters {
-		if m.kind.AdaptersAtStart && slices.Contains(m.Aliases, a.Name) {
+		if m.kind.LoRAFixedAtStart && slices.Contains(m.Aliases, a.Name) {
 			return work.Errorf(work.CodeInvalid,
 				"the alias %s does not select the adapter %s in %s: add it with gpupool models add %s --base %s --adapter %s",
 				a.Name, a.Path, m.Engine, a.Name, m.Name, a.Path)

@@ -11,7 +11,7 @@ import (
 // Warnings reports the pools that lack the memory to keep their models asleep (weights offloaded to host memory), so
 // that swaps become cold starts.
 func (s *Serving) Warnings() (warnings []string) {
-	all, _ := s.describeAll(s.storedModels())
+	all, _ := s.resolveAll(s.storedModels())
 	var pools []string
 	for _, d := range all {
 		if !slices.Contains(pools, d.Class.Pool) {
@@ -33,7 +33,7 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 	counted := map[string]bool{} // Models that differ only in their weights (a family) share one engine.
 	for _, d := range all {
 		if d.Class.Pool != pool ||
-			!d.Memory.Sleeps ||
+			!d.Memory.CanSleep ||
 			d.Memory.BaseMiB() == 0 || // its size is unknown
 			d.largestDevice.sliceMiB == 0 || // no suitable GPU is known
 			counted[cmp.Or(d.Family, d.Name)] {
@@ -60,11 +60,11 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 			pool, gib(neededHostMiB), gib(availableHostMiB)))
 	}
 	// An engine has one shard on each of its GPUs. With 9 shards spread over 2 GPUs, the fuller GPU has 5: one awake,
-	// and 4 asleep that each keep ResidueMiB of GPU memory.
-	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*cost.ResidueMiB > leastFreeMiB {
+	// and 4 asleep that each keep AsleepOverheadMiB of GPU memory.
+	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*cost.AsleepOverheadMiB > leastFreeMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: model %s leaves %s of its GPU, "+
 			"and the models that sleep there keep %d × %s. Shorten its context (%s), use quantised weights (--fp8) or add GPUs",
-			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(cost.ResidueMiB), tightest.kind.ContextOption))
+			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(cost.AsleepOverheadMiB), tightest.kind.ContextOption))
 	}
 	return warnings
 }

@@ -87,7 +87,7 @@ func (s *Serving) sealKeys(ctx context.Context) error {
 // warnUnstartable logs which models of the configuration file will probably not start. They are kept, because the cause
 // may be fixed outside gpupool, for example by mounting a disk.
 func (s *Serving) warnUnstartable(ctx context.Context) {
-	models, _ := s.describeAll(s.storedModels())
+	models, _ := s.resolveAll(s.storedModels())
 	for _, d := range models {
 		if !d.stored.FromConfig {
 			continue

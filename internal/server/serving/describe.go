@@ -36,60 +36,60 @@ type resolvedModel struct {
 	learnedMemory endpoint.LearnedMemory
 	largestDevice device // the largest GPU or slice that its workers can get
 
-	files     fileMetadata
-	filesKey  string    // the key of filesRead in the cache Serving.files
-	filesRead *fileRead // nil if the files cannot be read here
+	files        fileMetadata
+	filesKey     string    // the key of fileReadUsed in the cache Serving.files
+	fileReadUsed *fileRead // nil if the files cannot be read here
 }
 
 func digest(parts ...any) string {
 	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%#v", parts)))
 }
 
-// describe derives the properties that depend on neither other models nor the pool. base is nil except for an
+// resolve derives the properties that depend on neither other models nor the pool. base is nil except for an
 // adapter.
-func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedModel, err error) {
-	d = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec}}
-	if d.TTFTLimit, d.ITLLimit, err = def.Objectives(); err != nil {
+func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resolvedModel, err error) {
+	resolved = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec}}
+	if resolved.TTFTLimit, resolved.ITLLimit, err = def.Objectives(); err != nil {
 		return nil, err
 	}
 	if err := def.CheckForm(); err != nil {
 		return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
 	}
 	if def.Base != "" {
-		return d, s.describeAdapter(d, base)
+		return resolved, s.resolveAdapter(resolved, base)
 	}
-	d.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
-	d.Key = def.Key // the API key of its engines
+	resolved.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
+	resolved.EngineAPIKey = def.Key // the API key of its engines
 	// A model without a revision was stored by a release that did not detect the kind of engine. Its engines may still
 	// be running, so it keeps the generic kind "command".
 	if def.Revision == "" {
-		d.Engine = cmp.Or(def.Engine, "command")
+		resolved.Engine = cmp.Or(def.Engine, "command")
 	}
-	if d.kind, err = engine.Find(d.Engine); err != nil {
+	if resolved.kind, err = engine.Find(resolved.Engine); err != nil {
 		return nil, work.Errorf(work.CodeInvalid, "%s", err)
 	}
 	if def.FP8 {
-		if d.Command, err = d.kind.WithFP8(def.Command); err != nil {
+		if resolved.Command, err = resolved.kind.WithFP8(def.Command); err != nil {
 			return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
 		}
 	}
-	d.options = d.kind.Options(d.Command, def.Env)
+	resolved.options = resolved.kind.Options(resolved.Command, def.Env)
 	// Raise the engine's number of concurrent requests (slots) to def.Parallel, unless its context would be divided
 	// among them.
-	if def.Parallel > d.options.Slots && d.kind.SlotsEnv != nil && !d.options.SplitContext {
-		d.Env = append(d.kind.SlotsEnv(def.Parallel), def.Env...)
+	if def.Parallel > resolved.options.MaxConcurrency && resolved.kind.SlotsEnv != nil && !resolved.options.SplitContext {
+		resolved.Env = append(resolved.kind.SlotsEnv(def.Parallel), def.Env...)
 	}
-	d.Slots = d.options.Slots
-	d.Demand = s.usage.requests(def.Name)
+	resolved.EngineConcurrency = resolved.options.MaxConcurrency
+	resolved.PastRequests = s.usage.requests(def.Name)
 	// Parse the GPU request as for a task. It defaults to the number of GPUs that the engine's command uses.
-	task, err := apitype.TaskSpec{GPUs: cmp.Or(def.GPUs, fmt.Sprint(max(d.options.Devices, 1))), Command: def.Command, Env: def.Env}.Work()
+	task, err := apitype.TaskSpec{GPUs: cmp.Or(def.GPUs, fmt.Sprint(max(resolved.options.Devices, 1))), Command: def.Command, Env: def.Env}.Work()
 	if err != nil {
 		return nil, err
 	}
-	d.user = def.User
-	d.ReadSecrets = s.Machine.secretEnv
+	resolved.user = def.User
+	resolved.ReadSecrets = s.Machine.secretEnv
 	// Models of the same class can share workers, which are the tasks that hold GPUs and run engines.
-	d.Class, d.RunAs = s.sharedClass(endpoint.Class{
+	resolved.Class, resolved.RunAs = s.sharedClass(endpoint.Class{
 		Pool:    cmp.Or(def.Pool, s.DefaultPool),
 		Image:   def.Image,
 		Request: task.Request,
@@ -98,24 +98,24 @@ func (s *Serving) describe(def storedModel, base *resolvedModel) (d *resolvedMod
 	})
 	for _, text := range def.Volumes {
 		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
-		d.Class.Volumes = append(d.Class.Volumes, volume)
+		resolved.Class.Volumes = append(resolved.Class.Volumes, volume)
 	}
-	if err := containerOf(d.Class).Validate(); err != nil {
+	if err := containerOf(resolved.Class).Validate(); err != nil {
 		return nil, err
 	}
-	d.files.err = modelfile.ErrNotLocal
-	if d.options.Source != "" && s.canReadFiles(d.Class) {
-		s.loadFileMetadata(d, d) // It is its own base.
+	resolved.files.err = modelfile.ErrNotLocal
+	if resolved.options.Source != "" && s.runsDirectlyOnServerHost(resolved.Class) {
+		s.loadFileMetadata(resolved, resolved) // It is its own base.
 	}
-	d.ContextLength = cmp.Or(def.ContextLength, d.contextTokens())
-	return d, nil
+	resolved.ContextLength = cmp.Or(def.ContextLength, resolved.contextTokens())
+	return resolved, nil
 }
 
 // loadFileMetadata fills in a model's file metadata. If that is not cached, it starts a background read and marks the model as
 // unready. base is the model whose engines serve it.
 func (s *Serving) loadFileMetadata(d, base *resolvedModel) {
 	d.filesKey = fmt.Sprint(d.Name, "\x00", d.stored.Revision, base.stored.Revision, base.user)
-	d.filesRead = s.files.get(d.filesKey, func() (f fileMetadata) {
+	d.fileReadUsed = s.files.get(d.filesKey, func() (f fileMetadata) {
 		q := inspect.Request{
 			User:     s.Machine.userOf(base.user),
 			Dir:      base.Dir,
@@ -131,14 +131,14 @@ func (s *Serving) loadFileMetadata(d, base *resolvedModel) {
 		}
 		return f
 	})
-	d.files = d.filesRead.result()
+	d.files = d.fileReadUsed.result()
 	if errors.Is(d.files.err, errReading) {
 		d.UnreadyReason = errReading.Error()
 	}
 }
 
-// complete adds the properties that depend on the pool's GPUs, and on the model's adapters or base.
-func (s *Serving) complete(d resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
+// sizeForPool adds the properties that depend on the pool's GPUs, and on the model's adapters or base.
+func (s *Serving) sizeForPool(d resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
 	if base != nil {
 		d.Class = base.Class
 		d.Finalize()
@@ -150,18 +150,18 @@ func (s *Serving) complete(d resolvedModel, base *resolvedModel, lora engine.LoR
 	// Models of one family differ only in their weights, so one engine can switch between them by reloading weights.
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
 	hasNoAdapters := d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0
-	if d.files.Family != "" && d.options.Template != "" && hasNoAdapters {
-		d.Family = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(),
-			d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB)
+	if d.files.Family != "" && d.options.EngineSharingKey != "" && hasNoAdapters {
+		d.Family = digest(d.files.Family, d.options.EngineSharingKey, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(),
+			d.Class.String(), d.Parallel, d.Memory.DeclaredShare, d.Memory.DeclaredLimitMiB)
 		d.Weights = d.files.Path
 	}
 	d.Finalize()
 	return &d
 }
 
-// canReadFiles reports whether the engines of a worker class (a pool, image and GPU request) see the same files as this
+// runsDirectlyOnServerHost reports whether the engines of a worker class (a pool, image and GPU request) see the same files as this
 // server.
-func (o *Options) canReadFiles(c endpoint.Class) bool {
+func (o *Options) runsDirectlyOnServerHost(c endpoint.Class) bool {
 	return !o.Remote && cmp.Or(c.Image, o.Machine.DefaultImage) == ""
 }
 
@@ -191,33 +191,33 @@ func (d *resolvedModel) estimate(v device) cost.Model {
 	m.MeasuredMiB = d.learnedMemory.MeasuredMiB
 	m.MinKVMiB = d.learnedMemory.MinKVMiB
 	m.MaxKVMiB = d.learnedMemory.MaxKVMiB
-	m.BusyTokens = d.learnedMemory.BusyTokens
+	m.KVDemandTokens = d.learnedMemory.KVDemandTokens
 	switch {
 	case d.stored.GPUs == "": // The user declared no size.
 	case r.Milli > 0: // a fraction, in thousandths of a GPU
-		m.Share = float64(r.Milli) / 1000
+		m.DeclaredShare = float64(r.Milli) / 1000
 	case r.GPUs == 0 && r.GPUMemMiB > 0: // an amount of GPU memory
-		m.LimitMiB = r.GPUMemMiB
+		m.DeclaredLimitMiB = r.GPUMemMiB
 	default: // whole GPUs, or all of a MIG instance
-		m.Share = 1
+		m.DeclaredShare = 1
 	}
 	return m
 }
 
-// describeAdapter fills in an adapter.
-func (s *Serving) describeAdapter(d, base *resolvedModel) error {
+// resolveAdapter fills in an adapter.
+func (s *Serving) resolveAdapter(d, base *resolvedModel) error {
 	def := d.stored
 	switch {
 	case base == nil:
 		return work.Errorf(work.CodeNotFound, "adapter %s needs the base model %q, and there is no model of that name with an engine: add it first",
 			def.Name, def.Base)
-	case !base.kind.Adapters:
-		supported := engine.NamesWhere(func(k engine.Kind) bool { return k.Adapters })
+	case !base.kind.SupportsLoRA:
+		supported := engine.NamesWhere(func(k engine.Kind) bool { return k.SupportsLoRA })
 		return work.Errorf(work.CodeInvalid, "adapter %s needs an engine that loads LoRA adapters (%s or %s), and %s has engine %s",
 			def.Name, strings.Join(supported[:len(supported)-1], ", "), supported[len(supported)-1], base.Name, base.Engine)
 	}
 	d.files.err = modelfile.ErrNotLocal
-	if s.canReadFiles(base.Class) {
+	if s.runsDirectlyOnServerHost(base.Class) {
 		s.loadFileMetadata(d, base)
 	}
 	// The adapter's name inside the engine must not be guessable by other tenants, and changes when the adapter is
@@ -232,7 +232,7 @@ func (s *Serving) describeAdapter(d, base *resolvedModel) error {
 	if len(d.Tenants) == 0 {
 		d.Tenants = base.Tenants
 	}
-	if err := d.files.fatalErr(); err != nil && base.kind.AdaptersAtStart {
+	if err := d.files.fatalErr(); err != nil && base.kind.LoRAFixedAtStart {
 		return work.Errorf(work.CodeInvalid, "adapter %s: %s", def.Name, err) // It would keep the base from starting.
 	}
 	return nil

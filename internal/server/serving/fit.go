@@ -15,8 +15,8 @@ import (
 )
 
 // This file checks whether a model fits the pool's GPUs, and explains the result to the user. An awake model holds its
-// weights and KV cache on the GPU. A sleeping one has its weights in host memory, and keeps only cost.ResidueMiB on the
-// GPU. gpupool sizes the KV cache unless the engine's command has its own memory flag: UserShare is a fraction such as
+// weights and KV cache on the GPU. A sleeping one has its weights in host memory, and keeps only cost.AsleepOverheadMiB on the
+// GPU. gpupool sizes the KV cache unless the engine's command has its own memory flag: UserGPUMemoryFraction is a fraction such as
 // vLLM's --gpu-memory-utilization, and UserKVMiB a fixed cache size.
 
 // device is a kind of GPU or GPU slice that a model's workers can be allocated. It is zero if none is known.
@@ -48,14 +48,14 @@ func (d *resolvedModel) chooseGPUs(all []device) {
 	d.Memory = d.estimate(biggest)
 	d.largestDevice = biggest
 	var fitting []string
-	for _, v := range all {
-		m := d.estimate(v)
+	for _, dev := range all {
+		m := d.estimate(dev)
 		m.MeasuredMiB = 0 // Ignore measurements, so that they never exclude a GPU that the engine has run on.
 		// An engine that gpupool cannot size may use small GPUs until it has run out of memory on one.
-		if v.sliceMiB == biggest.sliceMiB ||
-			v.sliceMiB > d.learnedMemory.TooSmallMiB && // larger than any that proved too small
-				(!m.Sizable || m.WeightsMiB > 0 && m.Fits(v.sliceMiB)) { // not sizable, or known to fit
-			fitting = append(fitting, v.name)
+		if dev.sliceMiB == biggest.sliceMiB ||
+			dev.sliceMiB > d.learnedMemory.OOMDeviceMiB && // larger than any that proved too small
+				(!m.CanSetKVSize || m.WeightsMiB > 0 && m.Fits(dev.sliceMiB)) { // not sizable, or known to fit
+			fitting = append(fitting, dev.name)
 		}
 	}
 	if len(fitting) < len(all) {
@@ -105,15 +105,15 @@ func (s *Serving) checkFit(d *resolvedModel) error {
 		return work.Errorf(work.CodeInvalid, "model %s is split over %d GPUs by its command, and --gpus gives it %s: leave out --gpus",
 			d.Name, d.options.Devices, r)
 	}
-	if o := d.options; o.Tensor > 0 && d.files.Heads%o.Tensor != 0 && !o.Approximate {
+	if o := d.options; o.TensorParallel > 0 && d.files.Heads%o.TensorParallel != 0 && !o.EstimateUnreliable {
 		return work.Errorf(work.CodeInvalid, "model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them",
-			d.Name, d.files.Heads, o.Tensor)
+			d.Name, d.files.Heads, o.TensorParallel)
 	}
-	v := d.largestDevice
+	dev := d.largestDevice
 	// Reject only if the estimate is certain: llama.cpp offloads what does not fit to host memory, and flags such as
 	// --quantization shrink a model (Approximate). CanSleep selects the engines that, like vLLM, do not offload.
-	estimateIsCertain := d.kind.CanSleep && !d.options.Approximate
-	reason := d.explainTooLarge(v, v.sliceMiB, "the most it can get is "+v.String())
+	estimateIsCertain := d.kind.CanSleep && !d.options.EstimateUnreliable
+	reason := d.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String())
 	if reason != "" && estimateIsCertain {
 		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", d.Name, reason)
 	}
@@ -122,7 +122,7 @@ func (s *Serving) checkFit(d *resolvedModel) error {
 
 // explainTooLarge returns a breakdown of the model's memory if it needs more than haveMiB on each device, and otherwise
 // "". limitText describes haveMiB to the user.
-func (d *resolvedModel) explainTooLarge(v device, haveMiB int64, limitText string) string {
+func (d *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText string) string {
 	m := d.Memory
 	weights := m.WeightsMiB / int64(max(m.Devices, 1))
 	kv := m.UserKVMiB
@@ -130,16 +130,16 @@ func (d *resolvedModel) explainTooLarge(v device, haveMiB int64, limitText strin
 		kv = d.sizing().LeastKVMiB()
 	}
 	neededMiB := weights + kv + cudaContextMiB
-	if v.sliceMiB == 0 || weights == 0 || neededMiB <= haveMiB {
+	if dev.sliceMiB == 0 || weights == 0 || neededMiB <= haveMiB {
 		return ""
 	}
-	advice := "split it over more GPUs (" + cmp.Or(d.kind.SplitOption, "--gpus") + ") or use a quantised version"
+	advice := "split it over more GPUs (" + cmp.Or(d.kind.TensorParallelOption, "--gpus") + ") or use a quantised version"
 	switch {
-	case neededMiB <= v.sliceMiB: // Only the engine's memory flag is too low.
+	case neededMiB <= dev.sliceMiB: // Only the engine's memory flag is too low.
 		advice = "raise that flag or leave it out"
-	case neededMiB <= v.totalMiB: // It would fit a whole GPU.
+	case neededMiB <= dev.totalMiB: // It would fit a whole GPU.
 		advice = "leave out --gpus, or give a larger size"
-	case weights+cost.ResidueMiB+cost.WorkspaceMiB < haveMiB && d.kind.ContextOption != "": // It would fit with less KV cache.
+	case weights+cost.AsleepOverheadMiB+cost.WorkspaceMiB < haveMiB && d.kind.ContextOption != "": // It would fit with less KV cache.
 		advice = "shorten its context (" + d.kind.ContextOption + ") or " + advice
 	}
 	return fmt.Sprintf("each GPU needs %s of weights + %s of KV cache for %d tokens + %s for CUDA = %s, and %s: %s",
@@ -157,31 +157,31 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 		return fit
 	}
 	fit.Warnings = append(d.warnings(d.largestDevice, d.largestDevice.size(d.Memory)), s.coldStartWarnings(d.Class.Pool, all)...)
-	v := cmp.Or(s.devices(d.Class)...) // The first is the smallest, which the pool prefers.
-	size := v.size(d.Memory)
-	if v.sliceMiB == 0 || // no suitable GPU is known
+	dev := cmp.Or(s.devices(d.Class)...) // The first is the smallest, which the pool prefers.
+	size := dev.size(d.Memory)
+	if dev.sliceMiB == 0 || // no suitable GPU is known
 		size.AwakeMiB == 0 ||
-		d.Memory.BaseMiB() == 0 && d.Memory.UserShare == 0 { // neither files, measurements nor a flag give its size
+		d.Memory.BaseMiB() == 0 && d.Memory.UserGPUMemoryFraction == 0 { // neither files, measurements nor a flag give its size
 		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + learnedText(d.learnedMemory)
 		return fit
 	}
 	fit.AwakeMiB = size.AwakeMiB
 	fit.KVMiB = cmp.Or(size.KVMiB, d.Memory.UserKVMiB)
 	fit.WeightsMiB = d.Memory.WeightsMiB
-	fit.Summary = fmt.Sprintf("Awake it takes %s of %s", gib(size.AwakeMiB), v)
+	fit.Summary = fmt.Sprintf("Awake it takes %s of %s", gib(size.AwakeMiB), dev)
 	if d.Memory.Devices > 1 {
-		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)", gib(size.AwakeMiB), d.Memory.Devices, v.name)
+		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)", gib(size.AwakeMiB), d.Memory.Devices, dev.name)
 	}
 	fit.Summary += d.kvText(fit.KVMiB, size.AwakeMiB) + "."
-	if d.Memory.Elastic() { // gpupool may resize its KV cache.
+	if d.Memory.HasResizableKVCache() { // gpupool may resize its KV cache.
 		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
 	}
-	if d.Memory.Sleeps {
+	if d.Memory.CanSleep {
 		fit.AsleepMiB = size.AsleepMiB
 		fit.HostMiB = size.HostMiB
 		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(size.AsleepMiB), gib(size.HostMiB))
 	}
-	d.addColocation(fit, v, all)
+	d.addColocation(fit, dev, all)
 	if why := d.files.KV.Unknown; why != "" && d.learnedMemory.MinKVMiB == 0 {
 		fit.Summary += fmt.Sprintf(" The KV cache that it needs is unknown (its configuration has %s): its engine will say if this is too little.", why)
 	}
@@ -193,13 +193,13 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 func (d *resolvedModel) kvText(kvMiB, awakeMiB int64) string {
 	tokens := d.Memory.Tokens(kvMiB)
 	switch {
-	case d.Memory.LeftToEngine(kvMiB):
+	case d.Memory.EngineSizesKVCache(kvMiB):
 		return ", within which its engine chooses the context"
 	case tokens == 0 || kvMiB > awakeMiB: // The model has no KV cache, or part of it is in host memory.
 		return ""
 	case d.files.KV.Unknown != "" || d.learnedMemory.MinKVMiB > 0:
 		return fmt.Sprintf(", including %s of KV cache", gib(kvMiB))
-	case kvMiB >= d.Memory.ContextMiB(): // With sliding-window attention, one long request needs less cache than many short ones.
+	case kvMiB >= d.Memory.FullContextKVMiB(): // With sliding-window attention, one long request needs less cache than many short ones.
 		tokens = max(tokens, d.Memory.ContextTokens)
 	}
 	return fmt.Sprintf(", including %s of KV cache for %d tokens", gib(kvMiB), tokens)
@@ -208,12 +208,12 @@ func (d *resolvedModel) kvText(kvMiB, awakeMiB int64) string {
 // addColocation partitions the other models by whether they fit on one GPU together with this one.
 // Those that do go into fit.Beside, and the rest into fit.NotBeside. fit.Family gets the models that differ from this
 // one only in their weights.
-func (d *resolvedModel) addColocation(fit *apitype.ModelFit, v device, all []*resolvedModel) {
+func (d *resolvedModel) addColocation(fit *apitype.ModelFit, dev device, all []*resolvedModel) {
 	for _, other := range all {
-		switch size := v.size(other.Memory).AwakeMiB; {
+		switch size := dev.size(other.Memory).AwakeMiB; {
 		case other == d || other.Base != "": // Skip the model itself, and LoRA adapters.
 		case (d.CanRunOnWorkersOf(&other.Model) || other.CanRunOnWorkersOf(&d.Model)) && // they can share a worker
-			size > 0 && size+fit.AwakeMiB <= cost.Usable(v.sliceMiB):
+			size > 0 && size+fit.AwakeMiB <= cost.Usable(dev.sliceMiB):
 			fit.Beside = append(fit.Beside, other.Name)
 		default:
 			fit.NotBeside = append(fit.NotBeside, other.Name)
@@ -222,35 +222,35 @@ func (d *resolvedModel) addColocation(fit *apitype.ModelFit, v device, all []*re
 			fit.Family = append(fit.Family, other.Name)
 		}
 	}
-	if n := cost.Usable(v.sliceMiB) / fit.AwakeMiB; n > 1 {
+	if n := cost.Usable(dev.sliceMiB) / fit.AwakeMiB; n > 1 {
 		fit.Summary += fmt.Sprintf(" %d models of this size can be awake there together.", n)
 	}
 }
 
 // warnings lists likely problems caused by the user's engine flags.
-func (d *resolvedModel) warnings(v device, size cost.Footprint) (all []string) {
-	m, usable := d.Memory, cost.Usable(v.sliceMiB)
+func (d *resolvedModel) warnings(dev device, size cost.Footprint) (all []string) {
+	m, usable := d.Memory, cost.Usable(dev.sliceMiB)
 	if d.files.fatalErr() != nil || d.UnreadyReason != "" {
 		all = append(all, d.files.err.Error())
 	}
-	if why := d.explainTooLarge(v, v.sliceMiB, "the most it can get is "+v.String()); why != "" {
+	if why := d.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String()); why != "" {
 		all = append(all, "by its files it does not fit: "+why)
-	} else if have := int64(m.UserShare * float64(v.sliceMiB)); have > 0 && m.UserKVMiB == 0 {
-		if why := d.explainTooLarge(v, have, fmt.Sprintf("its memory flag (%g) allows %s", m.UserShare, gib(have))); why != "" {
+	} else if have := int64(m.UserGPUMemoryFraction * float64(dev.sliceMiB)); have > 0 && m.UserKVMiB == 0 {
+		if why := d.explainTooLarge(dev, have, fmt.Sprintf("its memory flag (%g) allows %s", m.UserGPUMemoryFraction, gib(have))); why != "" {
 			all = append(all, "it will not start: "+why)
 		}
 	}
 	if d.options.KVMiB > 0 && m.UserKVMiB < d.sizing().LeastKVMiB() {
 		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s",
-			gib(m.UserKVMiB), m.ContextTokens, gib(m.ContextMiB())))
+			gib(m.UserKVMiB), m.ContextTokens, gib(m.FullContextKVMiB())))
 	}
-	taken := max(size.AwakeMiB, int64(m.UserShare*float64(v.sliceMiB)))
-	hasMemoryFlag := m.UserShare > 0 || m.UserKVMiB > 0
+	taken := max(size.AwakeMiB, int64(m.UserGPUMemoryFraction*float64(dev.sliceMiB)))
+	hasMemoryFlag := m.UserGPUMemoryFraction > 0 || m.UserKVMiB > 0
 	if hasMemoryFlag && usable > 0 && taken > usable*3/4 {
-		sleepers := max(usable-taken, 0) / cost.ResidueMiB
+		sleepers := max(usable-taken, 0) / cost.AsleepOverheadMiB
 		all = append(all, fmt.Sprintf("its own memory flag takes %s of %s, which leaves room for %d sleeping models; "+
 			"others on its GPU are stopped and start cold. Leave the flag out to let gpupool size it",
-			gib(taken), gib(v.sliceMiB), sleepers))
+			gib(taken), gib(dev.sliceMiB), sleepers))
 	}
 	if d.Class.Request.GPUs < 2 &&
 		slices.ContainsFunc(d.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(d.Command, o) }) {

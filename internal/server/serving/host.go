@@ -15,7 +15,7 @@ import (
 func (s *Serving) EngineHost(pool string, caller *work.User) apitype.ModelHost {
 	class := endpoint.Class{Pool: cmp.Or(pool, s.DefaultPool), Request: work.Request{GPUs: 1}}
 	h := apitype.ModelHost{URL: s.Machine.URL, UID: os.Geteuid(), GPUMiB: largest(s.devices(class)).sliceMiB}
-	if !s.canReadFiles(class) {
+	if !s.runsDirectlyOnServerHost(class) {
 		return h
 	}
 	user, _ := s.Machine.resolveUser("", caller) // It cannot fail with an empty name.

@@ -12,8 +12,8 @@ import (
 //
 //   - MeasuredMiB is the memory in use on each GPU, without the KV cache that gpupool set.
 //   - MinKVMiB and MaxKVMiB bound the KV cache: the engine refused to start with less, or ran out of memory with more.
-//   - TooSmallMiB is the size of a GPU or slice on which it ran out of memory, whatever its KV cache.
-//   - BusyTokens is the demand for KV cache under load.
+//   - OOMDeviceMiB is the size of a GPU or slice on which it ran out of memory, whatever its KV cache.
+//   - KVDemandTokens is the demand for KV cache under load.
 
 // learnedRecord is the stored form of the memory figures that a model's engines have reported.
 type learnedRecord struct {
@@ -39,13 +39,13 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	}
 	// The load fluctuates constantly, so only a rise by a quarter or a fall by half is stored.
 	const slackTokens = 8 << 10
-	if next.BusyTokens > l.BusyTokens*5/4+slackTokens || next.BusyTokens < l.BusyTokens/2-slackTokens {
-		l.BusyTokens = next.BusyTokens
+	if next.KVDemandTokens > l.KVDemandTokens*5/4+slackTokens || next.KVDemandTokens < l.KVDemandTokens/2-slackTokens {
+		l.KVDemandTokens = next.KVDemandTokens
 	}
 	l.MinKVMiB = max(l.MinKVMiB, next.MinKVMiB)
 	l.MaxKVMiB = next.MaxKVMiB
-	l.TooSmallMiB = max(l.TooSmallMiB, next.TooSmallMiB)
-	if next.TooSmallMiB > 0 { // The model moves to a larger GPU, where the KV cache needs no cap.
+	l.OOMDeviceMiB = max(l.OOMDeviceMiB, next.OOMDeviceMiB)
+	if next.OOMDeviceMiB > 0 { // The model moves to a larger GPU, where the KV cache needs no cap.
 		l.MaxKVMiB = 0
 	}
 	return l
@@ -97,7 +97,7 @@ func learnedText(l endpoint.LearnedMemory) string {
 		format string
 	}{
 		{l.MeasuredMiB, "it takes %s beside the KV cache that gpupool sets"}, {l.MinKVMiB, "it needs a KV cache of %s"},
-		{l.MaxKVMiB, "it has room for a KV cache of at most %s"}, {l.TooSmallMiB, "%s of GPU memory is too little"},
+		{l.MaxKVMiB, "it has room for a KV cache of at most %s"}, {l.OOMDeviceMiB, "%s of GPU memory is too little"},
 	} {
 		if part.mib > 0 {
 			parts = append(parts, fmt.Sprintf(part.format, gib(part.mib)))

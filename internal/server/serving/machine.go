@@ -70,8 +70,8 @@ func (o *Options) sharedClass(c endpoint.Class) (_ endpoint.Class, runAs *people
 	if o.Remote && c.Image != "" { // A pod runs as the user of its image.
 		c.User = nil
 	}
-	// A worker can switch users only on this machine and outside a container, which is what canReadFiles tests.
-	if !o.Machine.SwitchesUsers || !o.canReadFiles(c) {
+	// A worker can switch users only on this machine and outside a container, which is what runsDirectlyOnServerHost tests.
+	if !o.Machine.SwitchesUsers || !o.runsDirectlyOnServerHost(c) {
 		return c, nil
 	}
 	if u := o.Machine.userOf(c.User); u != nil {
@@ -144,11 +144,11 @@ func ownUser() string {
 // secretEnv reads secrets, as VARIABLE=VALUE.
 func (m Machine) secretEnv(names []string) ([]string, error) {
 	for _, secret := range names {
-		if _, name := work.SplitSecret(secret); !m.Secrets.Has(Tenant, name) {
-			return nil, work.Errorf(work.CodeInvalid, "the secret %s is not set: gpupool secrets set %s --tenant %s", name, name, Tenant)
+		if _, name := work.SplitSecret(secret); !m.Secrets.Has(WorkerTenant, name) {
+			return nil, work.Errorf(work.CodeInvalid, "the secret %s is not set: gpupool secrets set %s --tenant %s", name, name, WorkerTenant)
 		}
 	}
-	return m.Secrets.Env(Tenant, names)
+	return m.Secrets.Env(WorkerTenant, names)
 }
 
 // checkStart refuses a model whose engine could not start.
@@ -178,7 +178,7 @@ func checkCommand(d *resolvedModel) error {
 
 // checkPaths checks that the engine's user can run its program and read its inputs.
 func (s *Serving) checkPaths(ctx context.Context, d *resolvedModel) error {
-	if !s.canReadFiles(d.Class) {
+	if !s.runsDirectlyOnServerHost(d.Class) {
 		return nil
 	}
 	paths, err := inputFiles(d)
@@ -195,7 +195,7 @@ func (s *Serving) checkPaths(ctx context.Context, d *resolvedModel) error {
 
 // inputFiles lists the files that a command names. Other paths may be outputs, or belong to a container.
 func inputFiles(d *resolvedModel) (paths []string, _ error) {
-	if engine.IsOpaque(d.Command) {
+	if engine.IsScriptOrContainer(d.Command) {
 		return nil, nil
 	}
 	for _, word := range d.Command[1:] {

@@ -149,9 +149,9 @@ func (p *workerPool) recentWorkers() (ids []runner.ID) {
 		}
 	}
 	limit := len(ids) + maxEndedWorkers
-	for _, t := range p.opts.Loop.RecentTasks(Tenant, maxTasksScanned) {
+	for _, t := range p.opts.Loop.RecentTasks(WorkerTenant, maxTasksScanned) {
 		if len(ids) < limit && isWorker(t.Spec) && t.State.Terminal() {
-			ids = append(ids, runner.ID{Task: uint64(t.ID), Epoch: t.Attempt})
+			ids = append(ids, runner.ID{Task: uint64(t.ID), Epoch: t.ProcessEpoch})
 		}
 	}
 	slices.SortFunc(ids, func(a, b runner.ID) int { return cmp.Compare(a.Task, b.Task) })

@@ -23,7 +23,7 @@ import (
 // that holds GPUs and runs inference engines on them.
 const classLabel = "worker"
 
-func isWorker(s *work.Spec) bool { return s.Tenant == Tenant && s.Labels[classLabel] != "" }
+func isWorker(s *work.Spec) bool { return s.Tenant == WorkerTenant && s.Labels[classLabel] != "" }
 
 // workerGracePeriod is the time in which a preempted worker finishes its requests and stops its engines.
 const workerGracePeriod = 30 * time.Second
@@ -47,14 +47,14 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 		case nil: // the first call, or events were missed
 			p.resync()
 			reloadModels()
-		case engine.ServedSet, engine.HostJoined, engine.HostSet, engine.HostMoved, engine.HostChanged:
+		case engine.ModelDefinitionSet, engine.HostJoined, engine.HostInfoReplaced, engine.HostPoolChanged, engine.HostAvailabilityChanged:
 			reloadModels()
 		case engine.Submitted:
 			if isWorker(f.Spec) {
 				p.add(f.Task)
 			}
 		default:
-			if ev.Tenant == Tenant {
+			if ev.Tenant == WorkerTenant {
 				p.update(func() {}) // Only wake the waiters.
 			}
 		}
@@ -65,7 +65,7 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 // resync rebuilds the list of workers from the state.
 func (p *workerPool) resync() {
 	var ids []work.TaskID
-	for _, t := range slices.Backward(p.opts.Loop.RecentTasks(Tenant, math.MaxInt)) {
+	for _, t := range slices.Backward(p.opts.Loop.RecentTasks(WorkerTenant, math.MaxInt)) {
 		if isWorker(t.Spec) && !t.State.Terminal() {
 			ids = append(ids, t.ID)
 		}
@@ -104,9 +104,9 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 			continue
 		}
 		task := endpoint.Task{
-			ID:       runner.ID{Task: uint64(w.ID), Epoch: w.Attempt},
+			ID:       runner.ID{Task: uint64(w.ID), Epoch: w.ProcessEpoch},
 			Running:  w.State == work.StateRunning,
-			Starting: w.Leased,
+			Starting: w.HoldsResources,
 		}
 		p.classify(&task, w.Spec)
 		locate(&task, w)
@@ -131,7 +131,7 @@ func (p *workerPool) classify(t *endpoint.Task, s *work.Spec) {
 	t.Class = c.String()
 	t.Secrets = s.Secrets
 	// A worker of such an earlier release can run only engines that have its secrets and its user.
-	t.Dedicated = t.Class != s.Labels[classLabel] || len(s.Secrets) > 0
+	t.NoEngineIsolation = t.Class != s.Labels[classLabel] || len(s.Secrets) > 0
 }
 
 // locate fills in where a worker runs, and how much GPU memory it has there.
@@ -153,7 +153,7 @@ func locate(t *endpoint.Task, w query.Worker) {
 func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	s := work.Spec{
 		Name:    "models",
-		Tenant:  Tenant,
+		Tenant:  WorkerTenant,
 		Pool:    c.Pool,
 		Class:   work.Inference, // the scheduler's workload class, which is unrelated to the worker class c
 		Request: c.Request,
@@ -167,15 +167,15 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	if c.AnyUser && p.opts.Machine.DefaultUser != nil { // Without a default user, the task runs as root anyway.
 		s.User = &work.User{Name: "root"}
 	}
-	if p.opts.canReadFiles(c) {
+	if p.opts.runsDirectlyOnServerHost(c) {
 		s.Env = hub.Inherited(os.Environ())
 	}
 	if p.opts.Remote {
-		s.Env = append(s.Env, fmt.Sprint(runner.HostMiBPerGPU, c.HostMiB))
+		s.Env = append(s.Env, fmt.Sprint(runner.HostMiBPerGPUEnvPrefix, c.HostMiB))
 	}
 	s.Container = containerOf(c)
 	s.Stdin = true
-	s.Split = true // Keep stderr separate from stdout.
+	s.SeparateStderr = true // Keep stderr separate from stdout.
 	s.Labels = map[string]string{classLabel: c.String()}
 	s.OnIdle = work.IdleKeep // The endpoint releases idle workers itself.
 	return s
@@ -210,5 +210,5 @@ func (p *workerPool) ExpectedStart(id work.TaskID) work.Time {
 
 // workerToRelease returns an idle worker whose GPUs a queued task needs, and that task.
 func (p *workerPool) workerToRelease(idle []work.TaskID) (worker, task work.TaskID) {
-	return p.opts.Loop.WorkerToRelease(Tenant, idle)
+	return p.opts.Loop.WorkerToRelease(WorkerTenant, idle)
 }

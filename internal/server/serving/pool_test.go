@@ -49,13 +49,13 @@ func TestWorkersOfEarlierReleasesGetThePresentClass(t *testing.T) {
 		var spec work.Spec
 		spec.Labels = map[string]string{classLabel: old}
 		p.classify(&task, &spec)
-		if task.Class != class.String() || !task.Dedicated || task.RunAs.UID != uid {
+		if task.Class != class.String() || !task.NoEngineIsolation || task.RunAs.UID != uid {
 			t.Errorf("%s: got %+v", old, task)
 		}
 	}
 	spec := p.spec(class)
 	p.classify(&task, &spec)
-	if task.Class != class.String() || task.Dedicated || spec.User.UID != 0 {
+	if task.Class != class.String() || task.NoEngineIsolation || spec.User.UID != 0 {
 		t.Errorf("a new worker: got %+v, run by %+v", task, spec.User)
 	}
 }
@@ -72,7 +72,7 @@ func (c cannedLogs) Logs(context.Context, runner.ID, runner.LogOptions) (runner.
 
 type cannedLog struct{ io.ReadCloser }
 
-func (cannedLog) Last() (at int64, stderr bool) { return 0, true }
+func (cannedLog) LastReadPosition() (at int64, stderr bool) { return 0, true }
 
 func TestRunningWorker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -124,5 +124,5 @@ func TestWorkerEnvironment(t *testing.T) {
 	t.Setenv("HF_HOME", "/cache")
 	class := endpoint.Class{HostMiB: 7}
 	unittest.Contains(t, "local", newPool(Options{}).spec(class).Env, "HF_HOME=/cache")
-	unittest.Equal(t, "pod", newPool(Options{Remote: true}).spec(class).Env, []string{runner.HostMiBPerGPU + "7"})
+	unittest.Equal(t, "pod", newPool(Options{Remote: true}).spec(class).Env, []string{runner.HostMiBPerGPUEnvPrefix + "7"})
 }

@@ -40,7 +40,7 @@ func Runner(next local.Runner, m Machine, workerCommand []string) local.Runner {
 
 // Start implements runner.Runner.
 func (r workerRunner) Start(ctx context.Context, s runner.Spec) error {
-	if s.Tenant != Tenant || !slices.Equal(s.Command, r.workerCommand) {
+	if s.Tenant != WorkerTenant || !slices.Equal(s.Command, r.workerCommand) {
 		return r.Runner.Start(ctx, s)
 	}
 	containers, hasPodman := r.Runner.(*podman.Runner)

@@ -27,7 +27,7 @@ func TestOnlyWorkersWithoutHomeGetOne(t *testing.T) {
 	for _, c := range []struct {
 		tenant, home string
 		want         []string
-	}{{Tenant, "", []string{"HOME=" + dir + "/models/home"}}, {Tenant, dir, nil}, {"team", "", nil}} {
+	}{{WorkerTenant, "", []string{"HOME=" + dir + "/models/home"}}, {WorkerTenant, dir, nil}, {"team", "", nil}} {
 		t.Setenv("HOME", c.home)
 		next := &envRecorder{}
 		spec := runner.Spec{Tenant: c.tenant, Command: command, User: &work.User{UID: uint32(os.Geteuid())}}

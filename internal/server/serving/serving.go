@@ -23,8 +23,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 )
 
-// Tenant owns the workers. Its quotas and secrets are those of the endpoint.
-const Tenant = "models"
+// WorkerTenant owns the workers. Its quotas and secrets are those of the endpoint.
+const WorkerTenant = "models"
 
 // tenantOwner prevents a Unix user named "models" from claiming the tenant.
 const tenantOwner = "the endpoint for models"
@@ -84,7 +84,7 @@ func New(o Options) *Serving {
 		memoryUpdates: make(chan memoryUpdate, 256),
 		ready:         make(chan struct{}),
 	}
-	s.catalogue.described = map[string]*cacheEntry{}
+	s.catalogue.resolved = map[string]*cacheEntry{}
 	s.files = newFileReader(s.requestSync)
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
 	s.endpoint = endpoint.New(endpoint.Options{
@@ -92,7 +92,7 @@ func New(o Options) *Serving {
 		Programs:        o.Programs,
 		Scheduler:       schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm}),
 		Log:             o.Log,
-		HostMiB:         o.HostMiB,
+		HostMiBOverride: o.HostMiB,
 		OnDownloaded:    s.onDownloaded,
 		FindReclaimable: s.pool.workerToRelease,
 		OnReport:        s.History.Observe,
@@ -157,9 +157,9 @@ func (s *Serving) AwaitReady(ctx context.Context) {
 func (s *Serving) awaitFiles(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	models, _ := s.describeAll(s.storedModels())
+	models, _ := s.resolveAll(s.storedModels())
 	for _, d := range models {
-		if d.filesRead != nil && !d.filesRead.wait(ctx) {
+		if d.fileReadUsed != nil && !d.fileReadUsed.wait(ctx) {
 			return
 		}
 	}
@@ -176,7 +176,7 @@ func (s *Serving) Close() {
 func (s *Serving) syncEndpoint() {
 	s.loadedMu.Lock()
 	defer s.loadedMu.Unlock()
-	all, unusable := s.describeAll(s.storedModels())
+	all, unusable := s.resolveAll(s.storedModels())
 	if s.Loop.Err() != nil { // A failed commit has emptied the state. Passing that on would stop all engines.
 		return
 	}
@@ -200,7 +200,7 @@ func (s *Serving) syncEndpoint() {
 	for i, d := range all {
 		models[i] = d.Model
 	}
-	s.endpoint.Serve(models)
+	s.endpoint.ReplaceModels(models)
 }
 
 func (s *Serving) requestSync() {
@@ -216,8 +216,8 @@ func (s *Serving) onDownloaded(name string) {
 		return
 	}
 	go func() {
-		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.filesRead != nil {
-			s.files.refresh(d.filesKey, d.filesRead)
+		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.fileReadUsed != nil {
+			s.files.refresh(d.filesKey, d.fileReadUsed)
 			s.requestSync()
 		}
 	}()

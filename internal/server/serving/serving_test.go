@@ -47,7 +47,7 @@ func host(t testing.TB) Options {
 	})
 	// The site reports its GPU in the background, and every model is described again when a kind of GPU joins.
 	must(h.Await(ctx, func(loop.Event) (joined bool, _ error) {
-		h.Inspect(func(e *engine.Engine) { joined = len(e.Cluster().Candidates("main", work.Request{GPUs: 1})) > 0 })
+		h.Inspect(func(e *engine.Engine) { joined = len(e.Cluster().CandidateModels("main", work.Request{GPUs: 1})) > 0 })
 		return joined, nil
 	}))
 	return Options{Loop: h, Programs: runs, Log: log}

@@ -85,7 +85,7 @@ func visibleTo(tenant string, all []storedModel) map[string]bool {
 
 // Fit says how a model fits the pool's GPUs. It is nil for a model that cannot be served.
 func (s *Serving) Fit(name string) *apitype.ModelFit {
-	all, _ := s.describeAll(s.storedModels())
+	all, _ := s.resolveAll(s.storedModels())
 	for _, d := range all {
 		if d.Name == name {
 			return s.fit(d, all)

@@ -148,16 +148,16 @@ func (s *Serving) change(ctx context.Context, name string, next func(old *stored
 		if err != nil {
 			return err
 		}
-		if upToDate, err := s.commit(ctx, old, def); upToDate {
+		if upToDate, err := s.compareAndSave(ctx, old, def); upToDate {
 			s.syncEndpoint()
 			return err
 		}
 	}
 }
 
-// commit validates and saves a model, like a compare-and-swap: if old is no longer the stored version, it does nothing
+// compareAndSave validates and saves a model, like a compare-and-swap: if old is no longer the stored version, it does nothing
 // and upToDate is false.
-func (s *Serving) commit(ctx context.Context, old *storedModel, def storedModel) (upToDate bool, err error) {
+func (s *Serving) compareAndSave(ctx context.Context, old *storedModel, def storedModel) (upToDate bool, err error) {
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
 	all := s.storedModels()
@@ -186,26 +186,26 @@ func (s *Serving) save(ctx context.Context, def storedModel) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.Loop.Apply(ctx, engine.SetServed{Name: def.Name, Model: b})
+	_, err = s.Loop.Apply(ctx, engine.SetModelDefinition{Name: def.Name, Model: b})
 	return err
 }
 
 // EnsureTenant creates the tenant that owns the workers and their secrets, unless it exists.
 func (s *Serving) EnsureTenant(ctx context.Context) error {
-	t, exists := s.Loop.Auth().Tenants[Tenant]
+	t, exists := s.Loop.Auth().Tenants[WorkerTenant]
 	if !exists {
-		t = work.Tenant{Name: Tenant, Source: work.FromServer}
+		t = work.Tenant{Name: WorkerTenant, Source: work.FromServer}
 	}
-	switch t.Owner {
+	switch t.UnixAccount {
 	case tenantOwner:
 		return nil
 	case "": // The tenant is new or has no owner, so it is claimed below.
 	default:
 		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): "+
 			"remove that tenant, or assign tenants by group (auth.users.tenant)",
-			Tenant, t.Owner)
+			WorkerTenant, t.UnixAccount)
 	}
-	t.Owner = tenantOwner
+	t.UnixAccount = tenantOwner
 	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
@@ -227,7 +227,7 @@ func (s *Serving) Remove(ctx context.Context, name string) error {
 }
 
 func (s *Serving) deleteModel(ctx context.Context, name string) error {
-	_, err := s.Loop.Apply(ctx, engine.SetServed{Name: name}) // Without a definition, this deletes the model.
+	_, err := s.Loop.Apply(ctx, engine.SetModelDefinition{Name: name}) // Without a definition, this deletes the model.
 	if err == nil {
 		s.usage.archiveModel(name)
 	}

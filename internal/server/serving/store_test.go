@@ -101,7 +101,7 @@ func TestChangesKeepTheEngineKey(t *testing.T) {
 	unittest.Contains(t, "unknown model", s.Update(t.Context(), "absent", update, nil), "not found")
 	must(t, s.Update(t.Context(), "m", update, nil))
 	unittest.Equal(t, "a new command gets a new revision", s.storedModels()[0].Revision != first.Revision, true)
-	current, err := s.commit(t.Context(), &first, first)
+	current, err := s.compareAndSave(t.Context(), &first, first)
 	must(t, err)
 	unittest.Equal(t, "a change of a stale version is stored", current, false)
 	must(t, s.Put(t.Context(), commandModel("m"), nil))
@@ -130,9 +130,9 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 
 func TestMeasurementsAccumulate(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
-	for _, l := range []endpoint.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, TooSmallMiB: 900}} {
+	for _, l := range []endpoint.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, OOMDeviceMiB: 900}} {
 		s.storeLearned(t.Context(), memoryUpdate{"removed", learnedRecord{LearnedMemory: l}})
 		s.storeLearned(t.Context(), memoryUpdate{"m", learnedRecord{LearnedMemory: l}})
 	}
-	unittest.Equal(t, "stored", s.storedModels()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, TooSmallMiB: 900})
+	unittest.Equal(t, "stored", s.storedModels()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, OOMDeviceMiB: 900})
 }

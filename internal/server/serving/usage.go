@@ -73,7 +73,7 @@ func (u *usage) add(c openai.Caller, x openai.Usage) {
 	if x.CountsTowardSLO() {
 		delta.Judged = 1
 	}
-	if x.Good() {
+	if x.MetSLOs() {
 		delta.Good = 1
 	}
 	u.mu.Lock()

@@ -47,9 +47,9 @@ func (tt *taskTrace) onLeaseFact(c *lifecycle.Change) {
 	switch f := c.Fact.(type) {
 	case engine.Placed:
 		tt.onPlaced(at, f)
-	case engine.Carved:
+	case engine.SlicesCreated:
 		tt.addEvent(at, "slices made", intAttr("gpupool.member", int64(f.Owner.Member)))
-		tt.endCarving(at)
+		tt.endCreatingSlices(at)
 	case engine.Started:
 		tt.addEvent(at, "started", intAttr("gpupool.member", int64(f.Owner.Member)))
 	case engine.Exited:
@@ -61,7 +61,7 @@ func (tt *taskTrace) onLeaseFact(c *lifecycle.Change) {
 		}
 	case engine.StateChanged:
 		tt.onStateChange(at, f, c.Lease)
-	case engine.Closing:
+	case engine.LeaseClosing:
 		tt.onLeaseClosing(at, f)
 	case engine.FreeRetry:
 		tt.addEvent(at, "slices could not be freed", stringAttr("gpupool.reason", f.Err))
@@ -90,16 +90,16 @@ func (tt *taskTrace) onPlaced(at work.Time, f engine.Placed) {
 	// Placement takes no engine time. It still gets a span, so that users can search by slice and epoch.
 	tt.begin(at, "placement", stringAttr("gpupool.slices", strings.Join(slices, ", ")), intAttr("gpupool.parts", int64(len(f.Parts))))
 	tt.begin(at, "carve")
-	tt.endCarving(at)
+	tt.endCreatingSlices(at)
 }
 
-// endCarving ends the "carve" span, which covers the creation of GPU slices, once all of them exist.
-func (tt *taskTrace) endCarving(at work.Time) {
+// endCreatingSlices ends the "carve" span, which covers the creation of GPU slices, once all of them exist.
+func (tt *taskTrace) endCreatingSlices(at work.Time) {
 	switch lease := tt.task.Lease; {
-	case !tt.inPhase("carve") || lease.HasPartIn(engine.PhaseCarving): // No slices are being created, or some are still missing.
+	case !tt.inPhase("carve") || lease.HasPartIn(engine.PhaseCreatingSlices): // No slices are being created, or some are still missing.
 	case lease.Resumes: // The slices are for a parked task.
 		tt.begin(at, "resume")
-	case !tt.spec.External(): // An external task only holds GPUs for a client, and has no command to start.
+	case !tt.spec.IsExternalLease(): // An external task only holds GPUs for a client, and has no command to start.
 		tt.begin(at, "start")
 	}
 }
@@ -128,8 +128,8 @@ func (tt *taskTrace) onStateChange(at work.Time, f engine.StateChanged, released
 }
 
 // onLeaseClosing opens the stop span, and marks the current span as failed if it was cut short.
-func (tt *taskTrace) onLeaseClosing(at work.Time, f engine.Closing) {
-	if tt.inPhase("carve", "start", "resume") && f.NextState != work.StateCancel {
+func (tt *taskTrace) onLeaseClosing(at work.Time, f engine.LeaseClosing) {
+	if tt.inPhase("carve", "start", "resume") && f.NextState != work.StateCancelled {
 		tt.current.err = f.Reason.Msg
 	}
 	if tt.inPhase("run") && f.NextState == work.Failed {
@@ -164,7 +164,7 @@ func (tt *taskTrace) onMoveFact(at work.Time, fact engine.Fact) {
 		tt.begin(at, "suspend", reasonAttrs(f.Reason)...)
 	case engine.Suspended:
 		tt.beginParked(at, intAttr("gpupool.gpu_memory_mib", f.MemMiB))
-	case engine.Woken:
+	case engine.WakeRequested:
 		if tt.inPhase("parked") {
 			tt.begin(at, "wake")
 		}
@@ -202,7 +202,7 @@ func (tt *taskTrace) beginParked(at work.Time, attrs ...*commonpb.KeyValue) {
 
 func (tt *taskTrace) onMoveFailed(at work.Time, f engine.MoveFailed) {
 	tt.addEvent(at, "move failed", stringAttr("gpupool.move", string(f.Move)), stringAttr("gpupool.reason", f.Err))
-	if f.Move == work.MoveResize {
+	if f.Move == work.MoveResizeInPlace {
 		tt.endResize(at, f.Err)
 	} else if tt.inPhase("suspend", "resume", "carve") {
 		tt.current.err = f.Err
@@ -221,14 +221,14 @@ func (tt *taskTrace) endResize(at work.Time, errMsg string) {
 // annotate records facts that are span events, and change no phase.
 func (tt *taskTrace) annotate(at work.Time, fact engine.Fact) {
 	switch f := fact.(type) {
-	case engine.Held:
+	case engine.HoldChanged:
 		tt.addEvent(at, map[bool]string{true: "held", false: "released"}[f.On], stringAttr("gpupool.by", f.By))
 	case engine.Checkpointed:
 		tt.addEvent(at, "checkpoint")
-	case engine.Reserved:
-		tt.addEvent(at, "reserved", intAttr("gpupool.parts", int64(len(f.Parts))), intAttr("gpupool.victims", int64(len(f.Victims))))
-	case engine.UseClassified:
-		tt.addEvent(at, "use", stringAttr("gpupool.use", string(f.Use.Kind)))
+	case engine.ReservationSet:
+		tt.addEvent(at, "reserved", intAttr("gpupool.parts", int64(len(f.Parts))), intAttr("gpupool.victims", int64(len(f.ReclaimVictims))))
+	case engine.UtilisationClassified:
+		tt.addEvent(at, "use", stringAttr("gpupool.use", string(f.Utilisation.Kind)))
 	case engine.SizeSet:
 		size := tt.spec.Request.String()
 		if f.Request != nil {
@@ -236,7 +236,7 @@ func (tt *taskTrace) annotate(at work.Time, fact engine.Fact) {
 		}
 		tt.addEvent(at, "sized", stringAttr("gpupool.request", size), stringAttr("gpupool.by", f.By))
 	case engine.RestartPlanned:
-		tt.addEvent(at, "planned", append(reasonAttrs(f.Plan.Reason), stringAttr("gpupool.move", string(f.Plan.Move)))...)
+		tt.addEvent(at, "planned", append(reasonAttrs(f.PlannedRestart.Reason), stringAttr("gpupool.move", string(f.PlannedRestart.Move)))...)
 	case engine.RestartCancelled:
 		tt.addEvent(at, "plan dropped", stringAttr("gpupool.reason", f.Reason))
 	case engine.ShadowDecision:

@@ -34,11 +34,11 @@ func (tt *taskTrace) reopen(now work.Time) {
 	// A lease is a GPU allocation, with one part for each gang member. Any lease but the current one is being released.
 	for _, lease := range t.Leases {
 		if lease != t.Lease {
-			tt.beginFreeing(cmp.Or(t.Ended, t.Queued), lease)
+			tt.beginFreeing(cmp.Or(t.Ended, t.QueuedAt), lease)
 		}
 	}
 	if t.State == work.Queued {
-		tt.begin(t.Queued, "queue")
+		tt.begin(t.QueuedAt, "queue")
 	}
 	lease := t.Lease
 	if lease == nil {
@@ -47,32 +47,32 @@ func (tt *taskTrace) reopen(now work.Time) {
 	// The first run span of each epoch (placement) has a fixed ID, which the task's process got in its traceparent. If
 	// the task has started under this lease, that ID is taken.
 	tt.hasRunSpan[t.Epoch] = t.Started >= lease.Since
-	earliestStart := cmp.Or(max(t.Moved, lease.Since), now)
+	earliestStart := cmp.Or(max(t.LastMovedAt, lease.Since), now)
 	lowerBoundAttr := stringAttr("gpupool.begun", "not before")
 	switch {
 	case lease.Closing && t.State != work.Yielding:
 		tt.begin(earliestStart, "stop", lowerBoundAttr)
 	case lease.Closing:
 		tt.begin(earliestStart, "yield", lowerBoundAttr)
-	case lease.HasPartIn(engine.PhaseCarving):
+	case lease.HasPartIn(engine.PhaseCreatingSlices):
 		tt.begin(lease.Since, "carve")
 	case lease.HasPartIn(engine.PhaseSuspending):
-		tt.begin(t.Moved, "suspend")
+		tt.begin(t.LastMovedAt, "suspend")
 	case t.State == work.Parked && lease.HasPartIn(engine.PhaseResuming):
 		tt.begin(lease.Since, "resume", lowerBoundAttr)
 	case t.State == work.Parked && t.WakeRequested:
-		tt.begin(t.Queued, "wake")
+		tt.begin(t.QueuedAt, "wake")
 	case t.State == work.Parked:
 		tt.begin(earliestStart, "parked", lowerBoundAttr)
 	case t.State == work.StateRunning:
 		tt.hasRunSpan[t.Epoch] = false // Reopen the span under the fixed ID.
 		tt.begin(t.Started, "run")
-	case tt.spec.External(): // It only holds GPUs for a client, so it has no start phase.
+	case tt.spec.IsExternalLease(): // It only holds GPUs for a client, so it has no start phase.
 		tt.begin(lease.Since, "carve")
 	default:
 		tt.begin(lease.Since, "start", lowerBoundAttr)
 	}
 	if lease.Resizing {
-		tt.resize = tt.newPhase(t.Moved, "resize", t.Moved, nil)
+		tt.resize = tt.newPhase(t.LastMovedAt, "resize", t.LastMovedAt, nil)
 	}
 }

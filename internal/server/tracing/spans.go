@@ -71,7 +71,7 @@ func (t *Tracer) newTaskTrace(task *lifecycle.Task) *taskTrace {
 			stringAttr("gpupool.request", spec.Request.String()),
 			stringAttr("gpupool.priority", spec.Priority.String()),
 			stringAttr("gpupool.class", string(spec.Class)),
-			intAttr("gpupool.members", int64(spec.Request.Count())),
+			intAttr("gpupool.members", int64(spec.Request.MemberCount())),
 		},
 	}
 	if task.Array != 0 {

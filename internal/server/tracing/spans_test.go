@@ -28,7 +28,7 @@ func TestSpansReopenAfterRestart(t *testing.T) {
 	for want, task := range map[string]*lifecycle.Task{
 		"queue 1":         {State: work.Queued},
 		"queue 1, free 1": {State: work.Queued, Leases: []*lifecycle.Lease{{}}},
-		"carve 2":         {State: work.Starting, Lease: &lifecycle.Lease{Parts: in(engine.PhaseCarving)}},
+		"carve 2":         {State: work.Starting, Lease: &lifecycle.Lease{Parts: in(engine.PhaseCreatingSlices)}},
 		"start 2":         {State: work.Starting, Lease: &lifecycle.Lease{}},
 		"run 3":           {State: work.StateRunning, Lease: &lifecycle.Lease{}},
 		"run 3, resize 4": {State: work.StateRunning, Lease: &lifecycle.Lease{Resizing: true}},
@@ -39,9 +39,9 @@ func TestSpansReopenAfterRestart(t *testing.T) {
 		"stop 4":          {State: work.StateRunning, Lease: &lifecycle.Lease{Closing: true}},
 		"yield 4":         {State: work.Yielding, Lease: &lifecycle.Lease{Closing: true}},
 	} {
-		task.Queued = 1
+		task.QueuedAt = 1
 		task.Started = 3
-		task.Moved = 4
+		task.LastMovedAt = 4
 		if task.Lease != nil {
 			task.Lease.Since = 2
 		}
@@ -79,7 +79,7 @@ func TestRootSpanOfArrayTask(t *testing.T) {
 func TestFailedResizeMarksItsSpan(t *testing.T) {
 	tt := newOfflineTrace(&lifecycle.Task{})
 	tt.onMoveFact(1, engine.Resizing{})
-	tt.onMoveFact(2, engine.MoveFailed{Move: work.MoveResize, Err: "busy"})
+	tt.onMoveFact(2, engine.MoveFailed{Move: work.MoveResizeInPlace, Err: "busy"})
 	tt.finish(3, work.Succeeded, work.Reason{})
 	if span := <-tt.tracer.spans; span.GetName() != "resize" || span.GetStatus().GetMessage() != "busy" {
 		t.Errorf("got %v", span)

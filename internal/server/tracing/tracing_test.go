@@ -182,30 +182,30 @@ func TestLife(t *testing.T) {
 	o := func(epoch uint32) work.Owner { return work.Owner{Task: 1, Epoch: epoch} }
 	bad := work.Exit{Code: 3}
 	f.say(100, engine.Submitted{Task: 1, Spec: spec("train", "")})
-	f.say(101, engine.Reserved{Task: 1})
+	f.say(101, engine.ReservationSet{Task: 1})
 	f.say(110, placed(1, 0), became(work.Starting, "placed"))
-	f.say(111, engine.Closing{Task: 1, Epoch: 1, NextState: work.Queued, Reason: why("carve_failed", "broken")}, became(work.Queued, "carve_failed"))
+	f.say(111, engine.LeaseClosing{Task: 1, Epoch: 1, NextState: work.Queued, Reason: why("carve_failed", "broken")}, became(work.Queued, "carve_failed"))
 	f.say(113, engine.Freed{Owner: o(1)})
 	f.say(120, placed(2, 0), became(work.Starting, "placed"))
-	f.say(122, engine.Carved{Owner: o(2)})
+	f.say(122, engine.SlicesCreated{Owner: o(2)})
 	f.say(125, engine.Started{Owner: o(2)}, became(work.StateRunning, "running"))
 	f.say(126, engine.Resizing{Owner: o(2), Reason: why("hot", "it is hot")})
 	f.say(127, engine.Resized{Owner: o(2)})
 	f.say(130, engine.Suspending{Owner: o(2), Reason: why("idle", "not used")})
 	f.say(131, engine.Suspended{Owner: o(2)}, became(work.Parked, "idle"))
 	f.say(132, engine.Freed{Owner: o(2)})
-	f.say(140, engine.Woken{Task: 1, By: "its user"})
+	f.say(140, engine.WakeRequested{Task: 1, By: "its user"})
 	f.say(145, placed(3, 2))
-	f.say(146, engine.Carved{Owner: o(3)})
+	f.say(146, engine.SlicesCreated{Owner: o(3)})
 	f.say(147, engine.Resumed{Owner: o(3)}, became(work.StateRunning, "woken"))
-	f.say(150, became(work.Yielding, "preempted"), engine.Closing{Task: 1, Epoch: 3, NextState: work.Queued, Reason: why("preempted", "others first")})
+	f.say(150, became(work.Yielding, "preempted"), engine.LeaseClosing{Task: 1, Epoch: 3, NextState: work.Queued, Reason: why("preempted", "others first")})
 	f.say(152, engine.Exited{Owner: o(3), Exit: bad}, became(work.Queued, "preempted"))
 	f.say(153, engine.Freed{Owner: o(3)})
-	f.say(160, placed(4, 0), became(work.Starting, "placed"), engine.Carved{Owner: o(4)})
+	f.say(160, placed(4, 0), became(work.Starting, "placed"), engine.SlicesCreated{Owner: o(4)})
 	f.say(161, engine.Started{Owner: o(4)}, became(work.StateRunning, "running"))
 	f.say(162, engine.Suspending{Owner: o(4)})
 	f.say(163, engine.MoveFailed{Task: 1, Move: work.MovePark, Err: "it would not stop"}, engine.Resumed{Owner: o(4)})
-	f.say(170, engine.Exited{Owner: o(4), Exit: bad}, engine.Closing{Task: 1, Epoch: 4, NextState: work.Failed, Reason: why("exited", "exited with code 3")}, became(work.Failed, "exited"))
+	f.say(170, engine.Exited{Owner: o(4), Exit: bad}, engine.LeaseClosing{Task: 1, Epoch: 4, NextState: work.Failed, Reason: why("exited", "exited with code 3")}, became(work.Failed, "exited"))
 	f.say(172, engine.Freed{Owner: o(4)})
 	tr.Close(t.Context())
 	want := []string{
@@ -271,8 +271,8 @@ func TestParent(t *testing.T) {
 	tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces", Sample: 1e-9})
 	s := spec("x", "00-"+trace+"-"+parent+"-01")
 	s.Env = []string{"KEY=SECRET"}
-	f.say(1, engine.Submitted{Task: 1, Spec: s}, placed(1, 0), engine.Carved{Owner: work.Owner{Task: 1, Epoch: 1}}, engine.Started{Owner: work.Owner{Task: 1, Epoch: 1}}, became(work.StateRunning, "running"))
-	f.say(2, engine.Closing{Task: 1, Epoch: 1, NextState: work.Succeeded}, became(work.Succeeded, "exited"))
+	f.say(1, engine.Submitted{Task: 1, Spec: s}, placed(1, 0), engine.SlicesCreated{Owner: work.Owner{Task: 1, Epoch: 1}}, engine.Started{Owner: work.Owner{Task: 1, Epoch: 1}}, became(work.StateRunning, "running"))
+	f.say(2, engine.LeaseClosing{Task: 1, Epoch: 1, NextState: work.Succeeded}, became(work.Succeeded, "exited"))
 	f.say(3, engine.Submitted{Task: 2, Spec: spec("not sampled", "00-"+trace+"-"+parent+"-00")}, engine.Submitted{Task: 3, Spec: spec("not drawn", "")}, engine.TasksPurged{Tasks: []work.TaskID{1, 2, 3}})
 	tr.Close(t.Context())
 	c.oneTrace(t)
@@ -341,7 +341,7 @@ func TestHangingCollector(t *testing.T) {
 	c.hang = make(chan struct{})
 	tr, f, said := follow(t, Options{Endpoint: c.URL + "/v1/traces", queueSize: 10, timeout: time.Second, retryPeriod: 100 * time.Millisecond})
 	for id := range work.TaskID(1000) {
-		f.say(1, engine.Submitted{Task: id, Spec: spec("x", "")}, engine.StateChanged{Task: id, State: work.StateCancel})
+		f.say(1, engine.Submitted{Task: id, Spec: spec("x", "")}, engine.StateChanged{Task: id, State: work.StateCancelled})
 	}
 	until(t, "a batch is dropped", func() bool { return tr.Dropped() > 1000 && said.count("dropping spans") > 0 })
 	if n := said.count("dropping spans"); n != 1 {
@@ -352,7 +352,7 @@ func TestHangingCollector(t *testing.T) {
 	c.hang = nil
 	c.mu.Unlock()
 	until(t, "the exporter recovers", func() bool {
-		f.say(2, engine.Submitted{Task: 5000, Spec: spec("x", "")}, engine.StateChanged{Task: 5000, State: work.StateCancel})
+		f.say(2, engine.Submitted{Task: 5000, Spec: spec("x", "")}, engine.StateChanged{Task: 5000, State: work.StateCancelled})
 		return said.count("has recovered") == 1
 	})
 	tr.Close(t.Context())
@@ -369,7 +369,7 @@ func TestClose(t *testing.T) {
 	c.hang = make(chan struct{})
 	defer close(c.hang)
 	tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces", timeout: time.Hour, retryPeriod: time.Hour})
-	f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, became(work.StateCancel, "cancelled"))
+	f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, became(work.StateCancelled, "cancelled"))
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	tr.Close(ctx)
@@ -385,7 +385,7 @@ func TestRefused(t *testing.T) {
 		c.answers = []int{status}
 		tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces"})
 		tr.opts.batchDelay = time.Second // both in one request
-		f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, became(work.StateCancel, "cancelled"))
+		f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, became(work.StateCancelled, "cancelled"))
 		tr.Close(t.Context())
 		if c.asked != want.asked || len(c.spans) != want.spans || int(tr.Dropped()) != 2-want.spans {
 			t.Errorf("status %d: %d requests, %d spans arrived, %d were dropped", status, c.asked, len(c.spans), tr.Dropped())
@@ -422,10 +422,10 @@ func TestParkedAfterCancelledParking(t *testing.T) {
 	c := collect(t)
 	tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces"})
 	o := work.Owner{Task: 1, Epoch: 1}
-	f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, placed(1, 0), engine.Carved{Owner: o}, became(work.StateRunning, "running"))
-	f.say(2, engine.Suspending{Owner: o}, engine.Woken{Task: 1}, engine.Resuming{Owner: o}, engine.Resumed{Owner: o})
+	f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, placed(1, 0), engine.SlicesCreated{Owner: o}, became(work.StateRunning, "running"))
+	f.say(2, engine.Suspending{Owner: o}, engine.WakeRequested{Task: 1}, engine.Resuming{Owner: o}, engine.Resumed{Owner: o})
 	f.say(3, engine.Suspending{Owner: o}, engine.Suspended{Owner: o}, became(work.Parked, "idle"))
-	f.say(9, engine.Closing{Task: 1, Epoch: 1, NextState: work.StateCancel})
+	f.say(9, engine.LeaseClosing{Task: 1, Epoch: 1, NextState: work.StateCancelled})
 	tr.Close(t.Context())
 	if got := c.lines(); !slices.Contains(got, "parked 3-9 epoch 1") {
 		t.Errorf("no span for the second parking in %q", got)

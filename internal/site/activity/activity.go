@@ -35,9 +35,9 @@ type Target struct {
 	Locate func() (root int, file string)
 	// MayPark reports whether the program is a candidate for idle parking.
 	MayPark func() bool
-	// Active is called when the program is in use. If it is parked, waiting describes the pending request.
+	// OnActivity is called when the program is in use. If it is parked, waiting describes the pending request.
 	// Otherwise waiting is empty.
-	Active func(waiting string)
+	OnActivity func(wakeReason string)
 }
 
 // Watcher watches the programs of one machine.
@@ -104,7 +104,7 @@ func (w *Watcher) withPaused(id runner.ID, f func(*program)) {
 		f(nil)
 		return
 	}
-	p.paused.Store(true)
+	p.samplingPaused.Store(true)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f(p)
@@ -117,11 +117,11 @@ func (w *Watcher) Suspend(id runner.ID, suspend func() error) (err error) {
 			err = suspend()
 			return
 		}
-		defer p.paused.Store(false)
+		defer p.samplingPaused.Store(false)
 		if p.parkedAt.IsZero() && // it is not parked yet
 			p.locate() && p.scan() && // it has processes on this machine
-			p.inUse(time.Now(), w.sockets(socketCache{}, p)) {
-			p.Active("") // Report activity that began after the engine decided to park the program.
+			p.sampleUse(time.Now(), w.sockets(socketCache{}, p)) {
+			p.OnActivity("") // Report activity that began after the engine decided to park the program.
 		}
 		err = suspend()
 		switch {
@@ -153,7 +153,7 @@ func (w *Watcher) Resume(id runner.ID, resume func() error) (err error) {
 		if p == nil {
 			return
 		}
-		defer p.paused.Store(false)
+		defer p.samplingPaused.Store(false)
 		if err == nil {
 			p.markRunning()
 		}
@@ -194,7 +194,7 @@ func (w *Watcher) run() {
 func (w *Watcher) sample(p *program, cache socketCache, due bool) {
 	var polledPIDs []int
 	switch {
-	case p.paused.Load():
+	case p.samplingPaused.Load():
 	case p.parkedAt.IsZero(): // It is running.
 		if due {
 			w.sampleRunning(p, cache)
@@ -206,7 +206,7 @@ func (w *Watcher) sample(p *program, cache socketCache, due bool) {
 		defer p.mu.Unlock()
 		if p.wakeReason != "" && time.Since(p.reportedAt) >= repeatInterval {
 			p.reportedAt = time.Now()
-			p.Active(p.wakeReason)
+			p.OnActivity(p.wakeReason)
 		}
 	}
 	if len(polledPIDs) == 0 || p.wakeReason != "" {
@@ -224,8 +224,8 @@ func (w *Watcher) sampleRunning(p *program, cache socketCache) {
 	case !p.locate():
 	case !p.MayPark():
 		p.reset()
-	case p.scan() && p.inUse(time.Now(), w.sockets(cache, p)):
-		p.Active("")
+	case p.scan() && p.sampleUse(time.Now(), w.sockets(cache, p)):
+		p.OnActivity("")
 	}
 }
 

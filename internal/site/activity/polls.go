@@ -26,18 +26,18 @@ const (
 	maxSeries      = 256
 	unknownSize    = 0 // the size of a request of which only the connection was seen
 
-	newConnections = 0 // the Size of the series that counts a port's new connections
+	connectionSeriesSize = 0 // the Size of the series that counts a port's new connections
 )
 
 // series is the history of requests of one size to one port. A special series, whose Size is newConnections, records
 // all new connections to the port, because a running program closes most of them before they can be sampled.
 type series struct {
-	Port    uint16          `json:"port"`
-	Size    int             `json:"size"`
-	Last    time.Time       `json:"last"`
-	Gaps    []time.Duration `json:"gaps,omitempty"`    // the most recent intervals between requests
-	Period  time.Duration   `json:"period,omitempty"`  // 0 until a gap has repeated
-	Adopted bool            `json:"adopted,omitempty"` // assumed to be a poll, because the port's new connections are periodic
+	Port        uint16          `json:"port"`
+	Size        int             `json:"size"`
+	Last        time.Time       `json:"last"`
+	Gaps        []time.Duration `json:"gaps,omitempty"`    // the most recent intervals between requests
+	Period      time.Duration   `json:"period,omitempty"`  // 0 until a gap has repeated
+	AssumedPoll bool            `json:"adopted,omitempty"` // assumed to be a poll, because the port's new connections are periodic
 }
 
 // periodic reports whether the series has a period, and had a request within about the last three periods.
@@ -59,7 +59,7 @@ func (s *series) add(now time.Time) {
 		s.Period = max(s.Period, gap)
 	}
 	keep := 1
-	if s.Size == newConnections { // This series mixes all clients' polls, so it needs a longer history.
+	if s.Size == connectionSeriesSize { // This series mixes all clients' polls, so it needs a longer history.
 		keep = 4
 	}
 	s.Gaps = append(s.Gaps, gap)
@@ -80,7 +80,7 @@ func (p polls) find(port uint16, size int) *series {
 		tolerance = 0
 	}
 	for _, s := range p {
-		if s.Port == port && (s.Size == newConnections) == (size == newConnections) && distance(s.Size, size) <= tolerance {
+		if s.Port == port && (s.Size == connectionSeriesSize) == (size == connectionSeriesSize) && distance(s.Size, size) <= tolerance {
 			return s
 		}
 	}
@@ -103,11 +103,11 @@ func (p *polls) record(now time.Time, r request, wakes bool) {
 			s.add(now)
 		}
 	}
-	if r.first { // It is the first request on its connection.
-		add(newConnections)
+	if r.firstOnConnection { // It is the first request on its connection.
+		add(connectionSeriesSize)
 	}
-	if r.size > 0 {
-		add(r.size)
+	if r.bytesPerSegment > 0 {
+		add(r.bytesPerSegment)
 	}
 }
 
@@ -122,22 +122,22 @@ func (p *polls) insert(s *series) {
 
 // hasPoll reports whether a port is polled with a size for which match holds.
 func (p polls) hasPoll(now time.Time, port uint16, match func(size int) bool) bool {
-	periodicConnections := p.find(port, newConnections).periodic(now)
+	periodicConnections := p.find(port, connectionSeriesSize).periodic(now)
 	return slices.ContainsFunc(p, func(s *series) bool {
 		return s.Port == port &&
 			s.Size > 0 && match(s.Size) && // not the newConnections series
-			(s.periodic(now) || s.Adopted && periodicConnections) // a learned or an assumed poll
+			(s.periodic(now) || s.AssumedPoll && periodicConnections) // a learned or an assumed poll
 	})
 }
 
 // isPoll reports whether a request matches a known poll.
 func (p polls) isPoll(now time.Time, r request) bool {
-	if r.size == unknownSize {
-		return p.find(r.port, newConnections).periodic(now)
+	if r.bytesPerSegment == unknownSize {
+		return p.find(r.port, connectionSeriesSize).periodic(now)
 	}
 	return r.pong || p.hasPoll(now, r.port, func(size int) bool {
-		largerThanPings := min(size, r.size) > 2*pingSize
-		return distance(size, r.size) <= sameSizeTolerance || largerThanPings && distance(size, r.size) <= similarSizeTolerance
+		largerThanPings := min(size, r.bytesPerSegment) > 2*pingSize
+		return distance(size, r.bytesPerSegment) <= sameSizeTolerance || largerThanPings && distance(size, r.bytesPerSegment) <= similarSizeTolerance
 	})
 }
 
@@ -145,35 +145,37 @@ func (p polls) isPoll(now time.Time, r request) bool {
 // An idle JupyterLab tab also saves its layout, and has polls that are too rare to be learned. All of a tab's requests
 // carry the same headers, so none is much shorter than a known poll.
 func (p polls) fromBrowserTab(now time.Time, r request) bool {
-	return p.hasPoll(now, r.port, func(size int) bool { return size >= minBrowserSize && (r.size == unknownSize || r.bytes >= size*3/4) })
+	return p.hasPoll(now, r.port, func(size int) bool {
+		return size >= minBrowserSize && (r.bytesPerSegment == unknownSize || r.totalBytes >= size*3/4)
+	})
 }
 
-// isUse reports whether a request to a running program shows that a user is present. It errs towards false,
+// isUserActivity reports whether a request to a running program shows that a user is present. It errs towards false,
 // because one false positive in each idle period would prevent parking forever.
-func (p polls) isUse(now time.Time, r request) bool {
+func (p polls) isUserActivity(now time.Time, r request) bool {
 	tabOpen := p.hasPoll(now, r.port, func(size int) bool { return size >= minBrowserSize })
-	keepalive := !r.first && r.size <= pingSize
+	keepalive := !r.firstOnConnection && r.bytesPerSegment <= pingSize
 	mayBeBackground := tabOpen || keepalive || p.isPoll(now, r) ||
-		r.first && p.find(r.port, newConnections).periodic(now) // a client that reconnects for each poll
+		r.firstOnConnection && p.find(r.port, connectionSeriesSize).periodic(now) // a client that reconnects for each poll
 	return !mayBeBackground
 }
 
-// adopt marks a request to a parked program as a poll if the port gets new connections periodically, and reports
+// learnIfPeriodic marks a request to a parked program as a poll if the port gets new connections periodically, and reports
 // whether it did. While the program ran, those connections closed before their sizes could be sampled, so the sizes are
 // learned now. Any size is accepted during the first period after parking, and later only sizes seen before.
-func (p *polls) adopt(now, parkedAt time.Time, r request) bool {
-	connections := p.find(r.port, newConnections)
-	s := p.find(r.port, r.size)
-	if !r.first || // not a new connection
+func (p *polls) learnIfPeriodic(now, parkedAt time.Time, r request) bool {
+	connections := p.find(r.port, connectionSeriesSize)
+	s := p.find(r.port, r.bytesPerSegment)
+	if !r.firstOnConnection || // not a new connection
 		!connections.periodic(now) ||
 		s == nil && now.Sub(parkedAt) > connections.Period+jitter { // an unknown size after the first period
 		return false
 	}
 	if s == nil {
-		s = &series{Port: r.port, Size: r.size, Last: now}
+		s = &series{Port: r.port, Size: r.bytesPerSegment, Last: now}
 		p.insert(s)
 	}
-	s.Adopted = true
+	s.AssumedPoll = true
 	return true
 }
 

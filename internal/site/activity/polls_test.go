@@ -48,7 +48,7 @@ func (b *simulation) tick() bool {
 		s.tcp = append(s.tcp, *c)
 	}
 	if b.parkedAt.IsZero() {
-		return b.inUse(b.now, s)
+		return b.sampleUse(b.now, s)
 	}
 	b.wakeReason = ""
 	b.sampleParked(b.now, s)

@@ -30,8 +30,8 @@ const (
 // request wakes the task.
 type program struct {
 	Target
-	paused atomic.Bool // it is being suspended, resumed or stopped, and must be left alone
-	remote atomic.Bool // it does not run on this machine
+	samplingPaused atomic.Bool // it is being suspended, resumed or stopped, and must be left alone
+	remote         atomic.Bool // it does not run on this machine
 
 	mu             sync.Mutex // held during a sample, and while processes are thawed
 	rootPID        int
@@ -82,8 +82,8 @@ func (p *program) reset() {
 	p.sampledAt = time.Time{}
 }
 
-// inUse samples a running program, and reports whether it was used since the last sample.
-func (p *program) inUse(now time.Time, s *sockets) bool {
+// sampleUse samples a running program, and reports whether it was used since the last sample.
+func (p *program) sampleUse(now time.Time, s *sockets) bool {
 	used := p.cpu.busy(now, p.pids)
 	hasBaseline := !p.sampledAt.IsZero() // The first sample cannot tell old activity from new.
 	p.sampledAt = now
@@ -94,11 +94,11 @@ func (p *program) inUse(now time.Time, s *sockets) bool {
 		}
 	}
 	for _, r := range p.traffic.update(now, s.tcp, p.holders, false /* parked */) {
-		use := hasBaseline && p.polls.isUse(now, r)
+		use := hasBaseline && p.polls.isUserActivity(now, r)
 		if !use {
 			r.conn.pendingSince = time.Time{} // An unanswered poll must not count as use.
 		}
-		if use && r.size >= minBrowserSize {
+		if use && r.bytesPerSegment >= minBrowserSize {
 			p.lastBrowserUse = now
 		}
 		used = used || use
@@ -115,7 +115,7 @@ func (p *program) sampleParked(now time.Time, s *sockets) (polled []int) {
 	p.sampledAt = now
 	for _, r := range p.traffic.update(now, s.tcp, p.holders, true /* parked */) {
 		background := p.polls.isPoll(now, r) || // a known poll
-			p.polls.adopt(now, p.parkedAt, r) || // a periodic connection, which is now learned as a poll
+			p.polls.learnIfPeriodic(now, p.parkedAt, r) || // a periodic connection, which is now learned as a poll
 			p.polls.fromBrowserTab(now, r) && !slices.ContainsFunc(r.holders, usesCUDA) // a tab's request that needs no GPU
 		p.polls.record(now, r, !background /* wakes */)
 		if !background {
@@ -125,7 +125,7 @@ func (p *program) sampleParked(now time.Time, s *sockets) (polled []int) {
 		polled = append(polled, r.holders...)
 		// traffic.update expects no answer to a short message, which may be a keepalive. But if a process that holds
 		// the socket uses CUDA, it may be blocked in a CUDA call, so track the request as unanswered.
-		shortAndUnanswered := r.pending && !r.pong && r.size < minRequestSize
+		shortAndUnanswered := r.pending && !r.pong && r.bytesPerSegment < minRequestSize
 		if shortAndUnanswered && slices.ContainsFunc(r.holders, usesCUDA) {
 			r.conn.pendingSince = now
 		}
@@ -174,7 +174,7 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 	}
 	var cpu cpuMeter
 	cpu.busy(began, p.pids) // Take the baseline reading.
-	for p.wakeReason == "" && !p.paused.Load() && ctx.Err() == nil {
+	for p.wakeReason == "" && !p.samplingPaused.Load() && ctx.Err() == nil {
 		for _, pid := range polled {
 			delete(frozen, pid)
 		}

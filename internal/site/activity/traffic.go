@@ -20,21 +20,21 @@ const (
 
 // request is the data that arrived on one connection between two samples.
 type request struct {
-	port    uint16
-	size    int   // mean bytes per TCP segment, so that two polls in one sample still match; 0 = none or unknown
-	bytes   int   // total size
-	first   bool  // the first request on its connection
-	pong    bool  // the answer to a ping that the program sent
-	pending bool  // nothing was sent in return yet
-	holders []int // the processes that can read it
-	conn    *connection
+	port              uint16
+	bytesPerSegment   int   // mean bytes per TCP segment, so that two polls in one sample still match; 0 = none or unknown
+	totalBytes        int   // total size
+	firstOnConnection bool  // the first request on its connection
+	pong              bool  // the answer to a ping that the program sent
+	pending           bool  // nothing was sent in return yet
+	holders           []int // the processes that can read it
+	conn              *connection
 }
 
 // connection tracks an inbound TCP connection.
 type connection struct {
 	firstSeen, lastSeen      time.Time
 	received, segments, sent int64 // counter values that were already turned into requests
-	counted                  bool  // its first request was reported
+	firstRequestReported     bool  // its first request was reported
 	closed                   bool
 	pinged                   bool      // the program has sent a ping, so a pong is expected
 	pendingSince             time.Time // arrival time of the unanswered request; zero if there is none
@@ -83,13 +83,13 @@ func (t *traffic) update(now time.Time, all []tcpSocket, holders map[uint32][]in
 // update advances the connection's counters, and returns the request that has arrived since the last sample, if any.
 func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request, arrived bool) {
 	c.lastSeen = now
-	r.first = !c.counted
+	r.firstOnConnection = !c.firstRequestReported
 	if s.state == tcpClosed {
-		c.counted = true
+		c.firstRequestReported = true
 		c.closed = true
 		c.pendingSince = time.Time{}
 		// A closed socket has no counters. If it was never reported, it counts as one request of size 0.
-		return r, r.first
+		return r, r.firstOnConnection
 	}
 	bytesIn := s.received - c.received
 	bytesOut := s.sent - c.sent
@@ -105,23 +105,23 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 	if bytesIn == 0 {
 		c.segments = s.segments // Skip retransmitted segments, which carry no new bytes.
 		// A new connection without data counts as a request once its client has closed it or waits for a greeting.
-		arrived = r.first && (s.state == tcpPeerClosed || now.Sub(c.firstSeen) >= greetingWait)
-		c.counted = c.counted || arrived
+		arrived = r.firstOnConnection && (s.state == tcpPeerClosed || now.Sub(c.firstSeen) >= greetingWait)
+		c.firstRequestReported = c.firstRequestReported || arrived
 		return r, arrived
 	}
-	r.bytes = int(bytesIn)
-	r.size = int(bytesIn / max(s.segments-c.segments, 1))
+	r.totalBytes = int(bytesIn)
+	r.bytesPerSegment = int(bytesIn / max(s.segments-c.segments, 1))
 	r.pong = bytesIn <= pingSize && (c.pinged || bytesOut > 0)
 	c.received = s.received
 	c.segments = s.segments
-	c.counted = true
+	c.firstRequestReported = true
 	c.pinged = false
 	r.pending = bytesOut == 0 || s.unread > 0
-	expectsAnswer := r.first || bytesIn >= minRequestSize
+	expectsAnswer := r.firstOnConnection || bytesIn >= minRequestSize
 	if r.pending && expectsAnswer {
 		c.pendingSince = now
 	}
-	closing := s.state == tcpPeerClosed && !r.first && bytesIn <= pingSize // such as the close frame of a WebSocket
+	closing := s.state == tcpPeerClosed && !r.firstOnConnection && bytesIn <= pingSize // such as the close frame of a WebSocket
 	return r, !closing
 }
 
@@ -184,11 +184,11 @@ func (t *traffic) resetToUnread(now time.Time, all []tcpSocket, holders map[uint
 	for key, s := range inbound(all, holders) {
 		if s.inode != 0 { // A connection that is not accepted yet has no inode, and will count as new.
 			t.connections[key] = &connection{
-				lastSeen: now,
-				counted:  true,
-				received: s.received - s.unread,
-				segments: s.segments,
-				sent:     s.sent,
+				lastSeen:             now,
+				firstRequestReported: true,
+				received:             s.received - s.unread,
+				segments:             s.segments,
+				sent:                 s.sent,
 			}
 		}
 	}

@@ -32,7 +32,7 @@ func TestRequestsFromCounters(t *testing.T) {
 				all = append(all, *sample)
 			}
 			for _, r := range tr.update(start.Add(time.Duration(i)*time.Second), all, map[uint32][]int{1: {-1}}, false) {
-				got = append(got, r.bytes)
+				got = append(got, r.totalBytes)
 			}
 		}
 		if unanswered := tr.unansweredSince(start); !slices.Equal(got, c.want) || unanswered != c.unanswered {
@@ -49,7 +49,7 @@ func TestOnlyUnreadDataIsNewAfterRestart(t *testing.T) {
 	holders := map[uint32][]int{1: {-1}}
 	var tr traffic
 	tr.resetToUnread(time.Unix(1, 0), all, holders)
-	if got := tr.update(time.Unix(2, 0), all, holders, true); len(got) != 1 || got[0].bytes != 80 {
+	if got := tr.update(time.Unix(2, 0), all, holders, true); len(got) != 1 || got[0].totalBytes != 80 {
 		t.Errorf("got %+v, want one request of 80 bytes", got)
 	}
 }
@@ -79,7 +79,7 @@ func TestPeriod(t *testing.T) {
 func TestSeriesAreBounded(t *testing.T) {
 	var p polls
 	for port := range uint16(1000) {
-		p.record(time.Unix(int64(port), 0), request{port: port, size: 100}, false)
+		p.record(time.Unix(int64(port), 0), request{port: port, bytesPerSegment: 100}, false)
 	}
 	if len(p) > maxSeries || p.find(900, 100) == nil {
 		t.Errorf("got %d series, want the latest ones and at most %d", len(p), maxSeries)

@@ -86,9 +86,9 @@ func (f *fixture) restart() {
 	f.watcher = NewWatcher(f.t.Context(), slog.New(slog.DiscardHandler))
 	f.watcher.sampling = true // The test takes the samples.
 	f.watcher.Add(runner.ID{}, Target{
-		Locate:  func() (int, string) { return os.Getpid(), f.stateFile },
-		MayPark: func() bool { return true },
-		Active:  func(reason string) { f.reports = append(f.reports, reason) },
+		Locate:     func() (int, string) { return os.Getpid(), f.stateFile },
+		MayPark:    func() bool { return true },
+		OnActivity: func(reason string) { f.reports = append(f.reports, reason) },
 	}, true)
 }
 
@@ -164,7 +164,7 @@ func TestRestartKeepsPollsAndRefreezes(t *testing.T) {
 	proc.Signal(syscall.SIGCONT, f.pid) // The server dies while the process is thawed.
 	f.restart()
 	eventually(t, "the program is frozen again", func() bool { return proc.Stopped(f.pid) })
-	if !f.program().polls.isPoll(time.Now(), request{port: 1, size: 90}) {
+	if !f.program().polls.isPoll(time.Now(), request{port: 1, bytesPerSegment: 90}) {
 		t.Error("the learned poll was lost")
 	}
 }
@@ -198,7 +198,7 @@ func TestOnlyTerminalsHaveKeystrokes(t *testing.T) {
 		cmd.Stdin = stdin
 		must(t, cmd.Start())
 		p := program{pids: []int{cmd.Process.Pid}, sampledAt: time.Now()}
-		if used, unread := p.inUse(time.Now(), &sockets{}), unreadInput(cmd.Process.Pid); used != want || unread != 0 {
+		if used, unread := p.sampleUse(time.Now(), &sockets{}), unreadInput(cmd.Process.Pid); used != want || unread != 0 {
 			t.Errorf("%s: in use %t with %d unread bytes, want %t and 0", stdin.Name(), used, unread, want)
 		}
 		_ = cmd.Process.Kill()

@@ -23,8 +23,8 @@ type Driver interface {
 	// Observe reports the current hosts, GPU health and allocations.
 	Observe(ctx context.Context) (Inventory, error)
 
-	// Carve atomically allocates the slices of a part, and returns the CUDA_VISIBLE_DEVICES entry of each, in
-	// order. Repeating it returns the same devices. Owners are never reused, so a Carve after Free fails with
+	// CreateSlices atomically allocates the slices of a part, and returns the CUDA_VISIBLE_DEVICES entry of each, in
+	// order. Repeating it returns the same devices. Owners are never reused, so a CreateSlices after Free fails with
 	// ErrFreed. Errors are of type *Error. Isolating tenants is the caller's responsibility.
 	//
 	// Calling it for an existing owner with the same GPUs and different sizes resizes the part in place: a share
@@ -32,9 +32,9 @@ type Driver interface {
 	// running processes may exceed the new size until they adapt. A resize fails with ErrOverlap if it does not
 	// fit, and with ErrIllegal if the GPUs or their order differ, a size is invalid, or a MIG instance would
 	// change. A failed resize changes nothing.
-	Carve(ctx context.Context, p Part) ([]string, error)
+	CreateSlices(ctx context.Context, p Part) ([]string, error)
 
-	// Free releases an owner's slices, including those of an interrupted Carve. It succeeds if there are none, and
+	// Free releases an owner's slices, including those of an interrupted CreateSlices. It succeeds if there are none, and
 	// fails with ErrInUse while a process uses one.
 	Free(ctx context.Context, host string, o work.Owner) error
 
@@ -51,9 +51,9 @@ type Driver interface {
 
 // Access is the minimal setup with which a process can use the slices of its part.
 type Access struct {
-	Env    []string // KEY=VALUE, in addition to CUDA_VISIBLE_DEVICES
-	Nodes  []string // device nodes, such as /dev/nvidia0
-	Mounts []string // host paths to mount at the same path, such as the pipes of an MPS daemon
+	Env         []string // KEY=VALUE, in addition to CUDA_VISIBLE_DEVICES
+	DeviceNodes []string // device nodes, such as /dev/nvidia0
+	Mounts      []string // host paths to mount at the same path, such as the pipes of an MPS daemon
 	// GPUs are the physical GPUs of the part, one for each slice, in order.
 	GPUs []Device
 	// MPS is set if the part's processes are clients of an MPS daemon.
@@ -114,7 +114,7 @@ type Inventory struct {
 type Verdict struct {
 	GPUID  string
 	Action gpu.Verdict // cordon, drain or broken
-	Why    string      // the cause, such as "XID 48 (double-bit ECC error)"
+	Reason string      // the cause, such as "XID 48 (double-bit ECC error)"
 	Remedy string      // how to repair it once drained, such as "nvidia-smi --gpu-reset -i 3"; may be empty
 }
 
@@ -173,16 +173,16 @@ type Code string
 
 // The codes of driver errors.
 const (
-	ErrOverlap   Code = "overlap"           // the placement is occupied, or the slice does not fit
-	ErrIllegal   Code = "illegal_placement" // unknown profile, or invalid placement or size
-	ErrMode      Code = "mode"              // the GPU is in the wrong MIG mode
-	ErrInUse     Code = "in_use"            // a process or a child instance is on it
-	ErrFreed     Code = "freed"             // the owner was freed already
-	ErrNoDevice  Code = "no_device"         // no such host or GPU
-	ErrLost      Code = "device_lost"       // the GPU no longer responds
-	ErrHardware  Code = "hardware"          // any other failure of the hardware or its driver
-	ErrUnclear   Code = "unclear"           // partially applied; the caller must retry Free
-	ErrForbidden Code = "forbidden"         // gpupool may not use this GPU
+	ErrOverlap          Code = "overlap"           // the placement is occupied, or the slice does not fit
+	ErrIllegal          Code = "illegal_placement" // unknown profile, or invalid placement or size
+	ErrMode             Code = "mode"              // the GPU is in the wrong MIG mode
+	ErrInUse            Code = "in_use"            // a process or a child instance is on it
+	ErrFreed            Code = "freed"             // the owner was freed already
+	ErrNoDevice         Code = "no_device"         // no such host or GPU
+	ErrLost             Code = "device_lost"       // the GPU no longer responds
+	ErrHardware         Code = "hardware"          // any other failure of the hardware or its driver
+	ErrPartiallyApplied Code = "unclear"           // partially applied; the caller must retry Free
+	ErrForbidden        Code = "forbidden"         // gpupool may not use this GPU
 )
 
 // Error is a failed driver call.

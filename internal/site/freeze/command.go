@@ -54,12 +54,12 @@ func (p Processes) run(ctx context.Context, deadline time.Duration, args ...stri
 	if p.Deadline > 0 {
 		deadline = p.Deadline
 	}
-	cmd := exec.Command(p.Checkpoint[0], slices.Concat(p.Checkpoint[1:], args)...) //nolint:noctx // await ends it
+	cmd := exec.Command(p.CheckpointCommand[0], slices.Concat(p.CheckpointCommand[1:], args)...) //nolint:noctx // await ends it
 	var out bytes.Buffer
 	cmd.Stdout = &out
 	cmd.Stderr = &out
 	cmd.WaitDelay = time.Second
-	name := p.Checkpoint[0] + " " + strings.Join(args, " ")
+	name := p.CheckpointCommand[0] + " " + strings.Join(args, " ")
 	err := context.Cause(ctx)
 	if err == nil {
 		err = cmd.Start()

@@ -14,7 +14,7 @@ import (
 // task is being stopped.
 func TestHungDriver(t *testing.T) {
 	started := filepath.Join(t.TempDir(), "started")
-	p := Processes{List: func() []int { return []int{1 << 30} }, Checkpoint: []string{"sh", "-c", `: >"$0"; exec sleep 1000`, started}}
+	p := Processes{List: func() []int { return []int{1 << 30} }, CheckpointCommand: []string{"sh", "-c", `: >"$0"; exec sleep 1000`, started}}
 
 	p.Deadline = time.Hour
 	ctx, cancel := context.WithCancelCause(t.Context())
@@ -30,7 +30,7 @@ func TestHungDriver(t *testing.T) {
 	}
 
 	// A killed command is not awaited, so these must not write to the directory that the test removes.
-	p.Checkpoint = []string{"sh", "-c", "exec sleep 1000"}
+	p.CheckpointCommand = []string{"sh", "-c", "exec sleep 1000"}
 	p.Deadline = time.Millisecond
 	for name, err := range map[string]error{"freeze": p.Freeze(t.Context()), "restore": p.restore(t.Context(), nil)} {
 		if err == nil || !strings.Contains(err.Error(), "did not answer within 1ms") {

@@ -17,11 +17,11 @@ import (
 type Processes struct {
 	List func() []int // returns the live pids, parents before their children
 
-	// Checkpoint is the command that moves a process's GPU memory to host memory. It takes the arguments of
+	// CheckpointCommand is the command that moves a process's GPU memory to host memory. It takes the arguments of
 	// NVIDIA's cuda-checkpoint. If it is empty, the memory stays on the GPU.
-	Checkpoint []string
-	GPUs       int           // number of GPUs that the processes hold
-	Deadline   time.Duration // replaces the deadlines of the checkpoint command; for tests
+	CheckpointCommand []string
+	GPUs              int           // number of GPUs that the processes hold
+	Deadline          time.Duration // replaces the deadlines of the checkpoint command; for tests
 }
 
 // ErrNoProcesses means that there was no process to freeze.

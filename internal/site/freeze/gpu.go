@@ -19,7 +19,7 @@ const gpuNone = ""
 // checkpoint moves the GPU memory of the processes to host memory. All are locked before the first is copied, so
 // that most failures come before any copy. On an error it rolls back.
 func (p Processes) checkpoint(ctx context.Context) error {
-	if len(p.Checkpoint) == 0 {
+	if len(p.CheckpointCommand) == 0 {
 		return nil
 	}
 	running, locked, err := p.cudaProcesses(ctx)
@@ -75,7 +75,7 @@ func unexpectedStateError(pid int, state string) error {
 // and a retry does not help (NVIDIA/cuda-checkpoint issue 44). If the driver refuses to remap the first process,
 // nothing has changed yet, so all processes are stopped again and ErrCannotMove is returned.
 func (p Processes) restore(ctx context.Context, remapArgs []string) (err error) {
-	if len(p.Checkpoint) == 0 {
+	if len(p.CheckpointCommand) == 0 {
 		return nil
 	}
 	noneResumed := true
@@ -126,7 +126,7 @@ func deviceMap(oldDevices, devices []string) []string {
 // stopped process does not answer the driver.
 func (p Processes) Movable(ctx context.Context) bool {
 	all := p.List()
-	if len(p.Checkpoint) == 0 || len(all) != 1 {
+	if len(p.CheckpointCommand) == 0 || len(all) != 1 {
 		return false
 	}
 	state, err := p.stateOf(ctx, all[0])

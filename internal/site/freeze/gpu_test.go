@@ -40,7 +40,7 @@ func mockProcesses(t *testing.T, states, failing string) (p Processes, calls fun
 			t.Fatal(err)
 		}
 	}
-	p = Processes{List: func() []int { return slices.Clone(pids) }, Checkpoint: []string{"sh", "-c", mockCheckpoint, failing, dir}}
+	p = Processes{List: func() []int { return slices.Clone(pids) }, CheckpointCommand: []string{"sh", "-c", mockCheckpoint, failing, dir}}
 	return p, func() string {
 		b, _ := os.ReadFile(filepath.Join(dir, "calls"))
 		return strings.ReplaceAll(strings.TrimSpace(string(b)), "\n", ", ")

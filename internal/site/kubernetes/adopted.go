@@ -32,11 +32,11 @@ const ungateWait = 5 * time.Second
 // and continues in the background. Returning a timeout would be unsafe: the pod might have been ungated anyway, and
 // would then be evicted because it has no lease (GPU allocation).
 func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
-	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s)
+	c.nodes.SetCPUAndMemoryBudget(members.OwnerOfMember(s.ID), s)
 	// In a staggered gang, some pods are created only once others run, so the wait for the pod is part of the
 	// background work. Any other pod is awaited here.
 	start := func() error { return c.startWhenPodCreated(s) }
-	if !podinfo.IsStaggered(s.Adopted) {
+	if !podinfo.IsStaggered(s.AdoptedWorkload) {
 		pod, err := c.awaitPlacedPod(ctx, s)
 		if pod == nil {
 			return err
@@ -137,7 +137,7 @@ func (c *Cluster) steeringFor(ctx context.Context, p *corev1.Pod, s runner.Spec)
 func (c *Cluster) detachFromTask(ctx context.Context, p *corev1.Pod) error {
 	updated := p.DeepCopy()
 	removed := kubeapi.MergePatch{}
-	for _, key := range []string{podinfo.AnnotationProgram, podinfo.AnnotationAdopted, podinfo.AnnotationGPUNumbers} {
+	for _, key := range []string{podinfo.AnnotationMemberID, podinfo.AnnotationAdopted, podinfo.AnnotationGPUNumbers} {
 		removed[key] = nil
 		delete(updated.Annotations, key)
 	}
@@ -162,8 +162,8 @@ func (c *Cluster) awaitPlacedPod(ctx context.Context, s runner.Spec) (*corev1.Po
 	}
 	if err := c.checkPlacement(pod, s); err != nil {
 		owner, _ := c.owners.WorkloadOf(ctx, pod, time.Time{})
-		inLooseGang := s.Members > 1 && owner.Gang.Loose()
-		if inLooseGang && !c.binder.MustPin(pod, s) && !c.nodes.MayPreemptOtherNamespace(pod) {
+		inInferredGang := s.Members > 1 && owner.Gang.Inferred()
+		if inInferredGang && !c.binder.MustPin(pod, s) && !c.nodes.MayPreemptOtherNamespace(pod) {
 			return pod, err
 		}
 		time.AfterFunc(time.Second, func() { c.pods.RequestReconcile(pod) }) // The delay lets the engine requeue the task first.
@@ -178,7 +178,7 @@ func (c *Cluster) checkPlacement(p *corev1.Pod, s runner.Spec) error {
 		// A member without devices is admitted by quota only, and has no node to check.
 		return err
 	}
-	if l := podinfo.LoadOf(p); l.CPUMilli > s.CPUMilli || l.Bytes > s.MemoryMiB*podinfo.MiB {
+	if l := podinfo.HostRequestsOf(p); l.CPUMilli > s.CPUMilli || l.MemoryBytes > s.MemoryMiB*podinfo.MiB {
 		return fmt.Errorf("pod %s needs more CPU or memory than the pod that it replaces", p.Name)
 	}
 	return c.nodes.CheckFit(p, s.Host)
@@ -200,7 +200,7 @@ func (c *Cluster) startReplacement(ctx context.Context, s runner.Spec) {
 			// The replacement was deleted too. Keep the allocation for the next pod.
 			return
 		}
-		c.pods.Release(s.ID, &runner.Exit{KilledExternally: true, Lost: err.Error()})
+		c.pods.EndMemberWithoutPod(s.ID, &runner.Exit{KilledExternally: true, LostReason: err.Error()})
 	})
 }
 
@@ -221,7 +221,7 @@ func (c *Cluster) Recover(all []site.Adopted) { c.pods.Restore(all) }
 func (c *Cluster) Intake(ctx context.Context, q site.Queue) { c.intake(q).Run(ctx, &c.wg) }
 
 func (c *Cluster) intake(q site.Queue) *intake.Intake {
-	return intake.New(intake.Parts{
+	return intake.New(intake.Deps{
 		API:            c.api,
 		Nodes:          c.nodes,
 		Pods:           c.pods,

@@ -86,7 +86,7 @@ func TestKeepsUsersSuspension(t *testing.T) {
 
 // adopt makes a gated pod the fixture's member. Once ungated, the pod is bound at once.
 func (f *fixture) adopt(b kubetest.PodBuilder) {
-	f.spec.Adopted = "group"
+	f.spec.AdoptedWorkload = "group"
 	f.updatePod(b.Gated().Pod.DeepCopy(), false)
 	f.pods.Add(members.NewTaskPods(site.Adopted{Task: 1, Epoch: 1, Members: 1}, []*corev1.Pod{b.Pod}))
 	f.stub.Reply("PATCH pods/p", b.BoundTo("n").Pod)
@@ -116,7 +116,7 @@ func TestAdoptedPodIsSteered(t *testing.T) {
 				f.spec.Members = 2
 			}
 			if c.staggered {
-				f.spec.Adopted += podinfo.MarkStaggered
+				f.spec.AdoptedWorkload += podinfo.MarkStaggered
 			}
 			f.opts.Image = ""
 			unittest.Contains(f.t, "Start", f.start(), c.err)
@@ -164,7 +164,7 @@ func TestAdoptedPodLifecycle(t *testing.T) {
 		f.stub.Reply("PATCH pods/p", http.StatusBadRequest)
 		status, err := f.Wait(f.t.Context(), f.spec.ID)
 		kubetest.Must(f.t, err)
-		unittest.Contains(f.t, "exit", status.Exit.Lost, "cannot ungate pod team/p")
+		unittest.Contains(f.t, "exit", status.Exit.LostReason, "cannot ungate pod team/p")
 	})
 	for _, status := range []int{http.StatusOK, http.StatusNotFound, http.StatusBadRequest} {
 		scenario(t, fmt.Sprint("ungating its replacement returns ", status), func(f *fixture) {

@@ -88,9 +88,9 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 	c := &Cluster{opts: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
 	c.nodes = inventory.New(o.Namespace, o.Tolerate, o.ExactDevices)
 	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Callbacks{
-		TaskEnded:   c.resumeJob,
-		NodeFault:   c.markDisrupted,
-		Replacement: c.startReplacement,
+		TaskEnded:        c.resumeJob,
+		NodeFault:        c.markDisrupted,
+		StartReplacement: c.startReplacement,
 	})
 	c.binder = podctl.NewBinder(a, c.nodes, o.Installation, o.Log)
 	c.evictor = podctl.NewEvictor(a, c.owners, o.Log)
@@ -174,7 +174,7 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 func (c *Cluster) updatePod(p *corev1.Pod, gone bool) {
 	var o work.Owner
 	if id, ours := c.pods.MemberIDOf(p); ours {
-		o = members.OwnerOfProgram(id)
+		o = members.OwnerOfMember(id)
 		c.recorders.Observe(id, p, gone)
 	}
 	c.nodes.UpdatePod(p, o, gone)
@@ -271,8 +271,8 @@ func trimObject(x any) (any, error) {
 		if utilisation.IsExporter(x) && podinfo.GPUsOf(x) == nil {
 			return utilisation.TrimPod(x), nil
 		}
-		// AnnotationProgram marks the pods of tasks. Of an unrelated pod, only the node and the requests matter.
-		if podinfo.GPUsOf(x) == nil && !podinfo.IsGated(x) && x.Annotations[podinfo.AnnotationProgram] == "" {
+		// AnnotationMemberID marks the pods of tasks. Of an unrelated pod, only the node and the requests matter.
+		if podinfo.GPUsOf(x) == nil && !podinfo.IsGated(x) && x.Annotations[podinfo.AnnotationMemberID] == "" {
 			return podinfo.Summary(x), nil
 		}
 		var kept []corev1.Volume

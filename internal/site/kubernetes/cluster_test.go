@@ -60,7 +60,7 @@ func TestSlowUngate(t *testing.T) {
 		p.Name, p.Namespace, p.Spec.SchedulingGates = "p", "a", []corev1.PodSchedulingGate{{Name: podinfo.Gate}}
 		c.updatePod(p, false)
 		c.pods.Add(members.NewTaskPods(site.Adopted{Task: 1, Members: 1}, []*corev1.Pod{p}))
-		s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Adopted: "a"}
+		s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, AdoptedWorkload: "a"}
 		kubetest.Must(t, c.Start(t.Context(), s))
 		time.Sleep(time.Hour)
 		if st, err := c.Status(s.ID); err != nil || st.State != runner.Starting {
@@ -115,7 +115,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 		node.Status.Conditions = up.Conditions
 		c.nodes.UpdateNode(node, false)
 		c.nodes.Assign(o, inventory.Assignment{Host: "one", GPUs: []string{"one/3"}})
-		notebook.Annotations = map[string]string{podinfo.AnnotationProgram: "/7.1.0"}
+		notebook.Annotations = map[string]string{podinfo.AnnotationMemberID: "/7.1.0"}
 		c.pods.Observe(notebook, false)
 		looks := func(what, want, lacks string) {
 			t.Helper()
@@ -125,7 +125,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 			for _, s := range got {
 				line += fmt.Sprint(s.Owner, " ", s.GPUID, " ", s.Compute, " ", s.MemMiB)
 			}
-			if why := c.exporters.Unmeasured(); err != nil || line != want || !strings.Contains(why, lacks) || lacks == "" && why != "" {
+			if why := c.exporters.WhyUnmeasured(); err != nil || line != want || !strings.Contains(why, lacks) || lacks == "" && why != "" {
 				t.Errorf("%s: %q, %v, want %q; it says %q, want %q", what, line, err, want, why, lacks)
 			}
 		}

@@ -10,8 +10,8 @@ import (
 // Observe implements driver.Driver.
 func (c *Cluster) Observe(context.Context) (driver.Inventory, error) { return c.nodes.Observe(), nil }
 
-// Carve implements driver.Driver. It records which GPUs are assigned to a task's member, and partitions nothing.
-func (c *Cluster) Carve(_ context.Context, p driver.Part) ([]string, error) {
+// CreateSlices implements driver.Driver. It records which GPUs are assigned to a task's member, and partitions nothing.
+func (c *Cluster) CreateSlices(_ context.Context, p driver.Part) ([]string, error) {
 	return c.nodes.AssignDevices(p)
 }
 

@@ -45,12 +45,12 @@ func (h *SharedHome) chrootCommand(script string, command ...string) []string {
 
 // usesHostFS reports whether a task runs in its node's file system.
 func (c *Cluster) usesHostFS(s runner.Spec) bool {
-	return c.opts.SharedHome != nil && s.Image == "" && s.Adopted == ""
+	return c.opts.SharedHome != nil && s.Image == "" && s.AdoptedWorkload == ""
 }
 
 // applyHostFS changes a pod to run in its node's file system.
 func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
-	p.Annotations[podinfo.AnnotationHome] = "true"
+	p.Annotations[podinfo.AnnotationSharedHome] = "true"
 	p.Spec.HostPID = true
 	p.Spec.HostNetwork = true
 	p.Spec.HostIPC = true
@@ -110,12 +110,12 @@ func (c *Cluster) deleteSecret(ctx context.Context, p *corev1.Pod) error {
 	err := c.api.Delete().Namespace(p.Namespace).Resource("secrets").Name(p.Name).Do(ctx).Error()
 	// A Secret that the server may not delete is garbage-collected with its pod. That is an error only for a
 	// shared-home pod.
-	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) && p.Annotations[podinfo.AnnotationHome] == "" {
+	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) && p.Annotations[podinfo.AnnotationSharedHome] == "" {
 		return nil
 	}
 	return err
 }
 
 func hasSecret(p *corev1.Pod) bool {
-	return p.Annotations[podinfo.AnnotationHome]+p.Annotations[podinfo.AnnotationSecrets] != ""
+	return p.Annotations[podinfo.AnnotationSharedHome]+p.Annotations[podinfo.AnnotationSecrets] != ""
 }

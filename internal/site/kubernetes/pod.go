@@ -33,7 +33,7 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 		Image:        cmp.Or(s.Image, c.opts.Image),
 		WorkingDir:   s.Dir,
 		Resources:    corev1.ResourceRequirements{Limits: limits},
-		Stdin:        streams.Attended(),
+		Stdin:        streams.ReadsClientInput(),
 		StdinOnce:    streams.Stdin && streams.Terminal == work.Terminal{},
 		TTY:          streams.Terminal != work.Terminal{},
 		VolumeMounts: []corev1.VolumeMount{{Name: "shm", MountPath: "/dev/shm"}},
@@ -59,7 +59,7 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 			Namespace: c.opts.Namespace,
 			Labels:    map[string]string{podinfo.LabelManaged: "true"},
 			Annotations: map[string]string{
-				podinfo.AnnotationProgram:    c.opts.Installation + "/" + s.ID.String(),
+				podinfo.AnnotationMemberID:   c.opts.Installation + "/" + s.ID.String(),
 				podinfo.AnnotationGPUNumbers: inventory.NumbersOf(s.Devices),
 				"gpupool.dev/tenant":         s.Tenant,
 				"gpupool.dev/name":           s.Name,
@@ -114,7 +114,7 @@ const defaultRendezvousPort = 29500
 // setRendezvous sets a gang's rendezvous port and, with host networking, its peer addresses. Pods with their own
 // network have no addresses yet, and get those of their peers later from the startup script (package wrapper).
 func (c *Cluster) setRendezvous(s *runner.Spec) {
-	if len(s.Gang.Hosts) < 2 || s.Adopted != "" {
+	if len(s.Gang.Hosts) < 2 || s.AdoptedWorkload != "" {
 		return
 	}
 	s.Gang.Port = defaultRendezvousPort

@@ -58,7 +58,7 @@ func (c *Cluster) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runne
 		x.Command = append(append([]string{"env"}, x.Env...), x.Command...)
 	}
 	x.Command = c.recorders.WrapWithPeerEnv(id, pod, x.Command)
-	if pod.Annotations[podinfo.AnnotationHome] != "" {
+	if pod.Annotations[podinfo.AnnotationSharedHome] != "" {
 		if c.opts.SharedHome == nil { // The command would run as root on the node.
 			return nil, errors.New("it runs in the node's file system, which the configuration no longer allows (kubernetes.shared_home)")
 		}

@@ -46,7 +46,7 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	if pod, known := c.pods.Register(s); known {
 		// Start was called before. Work may remain only for a pending pod that gpupool created, and that needs a Secret
 		// or ResourceClaims.
-		if pod == nil || s.Adopted != "" || pod.Status.Phase != corev1.PodPending ||
+		if pod == nil || s.AdoptedWorkload != "" || pod.Status.Phase != corev1.PodPending ||
 			!hasSecret(pod) && !podinfo.HasClaimTemplate(pod) {
 			return nil
 		}
@@ -64,7 +64,7 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	ctx, done := context.WithTimeout(ctx, podinfo.BindTimeout)
 	defer done()
 	var err error
-	if s.Adopted != "" {
+	if s.AdoptedWorkload != "" {
 		err = c.startAdopted(ctx, s)
 	} else {
 		err = c.createAndStartPod(ctx, s, secret)
@@ -132,7 +132,7 @@ func (c *Cluster) provision(ctx context.Context, pod *corev1.Pod, s runner.Spec,
 // secretData returns the content of a pod's Secret, or nil if it needs none. An error means that
 // the task cannot run.
 func (c *Cluster) secretData(s runner.Spec) (map[string][]byte, error) {
-	if s.Adopted != "" {
+	if s.AdoptedWorkload != "" {
 		return nil, nil
 	}
 	if err := c.ValidateContainer(s.Container); err != nil {
@@ -161,7 +161,7 @@ func (c *Cluster) secretData(s runner.Spec) (map[string][]byte, error) {
 // the task is placed again. An adopted pod that no controller would recreate is left pending instead.
 func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.Pod) error {
 	c.pods.NoteStarted(s.ID, pod)
-	if s.Adopted != "" {
+	if s.AdoptedWorkload != "" {
 		if !podinfo.IsPinned(pod) {
 			return nil
 		}
@@ -170,14 +170,14 @@ func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.P
 		}
 	}
 	if c.waitUntilBound(ctx, s) ||
-		s.Adopted != "" && ctx.Err() != nil { // A server that is shutting down evicts nothing.
+		s.AdoptedWorkload != "" && ctx.Err() != nil { // A server that is shutting down evicts nothing.
 		return nil
 	}
 	reason := c.pods.AbortBinding(s.ID)
 	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), deleteTimeout)
 	defer done()
 	remove := c.api.DeletePod
-	if s.Adopted != "" {
+	if s.AdoptedWorkload != "" {
 		remove = c.evictor.Evict
 	}
 	err := remove(ctx, pod, 0)
@@ -241,7 +241,7 @@ func (c *Cluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, _
 			Grace:      seconds,
 			Reason:     reason,
 			SoleMember: soleMember,
-			Final:      final,
+			NoRestart:  final,
 		})
 		if reason.Code == work.Preempted && apierrors.HasStatusCause(err, "DisruptionBudget") && c.pods.IsManaged(pod.Namespace) {
 			return c.detachFromTask(ctx, pod) // This cancels the preemption, and the scheduler looks for another victim.

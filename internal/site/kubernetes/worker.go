@@ -107,12 +107,12 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 	if r := &p.Spec.Containers[0].Resources; r.Limits.Memory().IsZero() && r.Requests.Memory().IsZero() {
 		var mibPerGPU int64
 		for _, entry := range s.Env {
-			fmt.Sscanf(entry, runner.HostMiBPerGPU+"%d", &mibPerGPU) //nolint:errcheck // other entries do not match
+			fmt.Sscanf(entry, runner.HostMiBPerGPUEnvPrefix+"%d", &mibPerGPU) //nolint:errcheck // other entries do not match
 		}
 		c.nodes.ReserveMemory(r, s.Host, mibPerGPU)
 	}
 	// Whatever the pod requests beyond its task's budget is subtracted from the node's capacity.
-	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s)
+	c.nodes.SetCPUAndMemoryBudget(members.OwnerOfMember(s.ID), s)
 	return nil
 }
 

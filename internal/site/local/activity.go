@@ -34,13 +34,13 @@ func (w *watch) executeTracked(ctx context.Context, request work.Command) (devic
 // earlier server may have parked (suspended) the task.
 func (w *watch) watchActivity(request work.Command) {
 	reporter, ok := w.reports.(site.ActivityReports)
-	isAuxiliary := request.Program != 0 // Program 0 is the task's own command.
+	isAuxiliary := request.ProgramIndex != 0 // Program 0 is the task's own command.
 	if !ok || isAuxiliary || request.Action == work.Stop {
 		return
 	}
 	id := IDOf(request)
 	owner := request.Owner
-	maybeParked := request.RunsOn == work.Owner{}
+	maybeParked := request.SlicesOwner == work.Owner{}
 	w.activity.Add(id, activity.Target{
 		Locate: func() (int, string) {
 			st, err := w.executor.Programs.Status(id)
@@ -51,6 +51,6 @@ func (w *watch) watchActivity(request work.Command) {
 		},
 		MayPark: func() bool { return reporter.MayPark(owner) },
 		// For a parked task, waiting describes the incoming request for which it should be resumed.
-		Active: func(waiting string) { reporter.Active(owner, waiting) },
+		OnActivity: func(wakeReason string) { reporter.ReportActivity(owner, wakeReason) },
 	}, maybeParked)
 }

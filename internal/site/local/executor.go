@@ -29,8 +29,8 @@ type Runner interface {
 // member of a task in one allocation, its slices are its GPUs or GPU fractions, and a program is a command that runs on
 // them: number 0 is the task's own, and the others are auxiliary.
 //
-// A request names two owners. Owner identifies the program, and RunsOn the slices that it uses now. They can differ once
-// the program has been suspended and resumed in a new allocation. RunsOn is zero while it is suspended.
+// A request names two owners. Owner identifies the program, and SlicesOwner the slices that it uses now. They can differ once
+// the program has been suspended and resumed in a new allocation. SlicesOwner is zero while it is suspended.
 //
 // The caller must serialize the requests of each owner. Executor starts no goroutines, so the fault simulation (package
 // storm) can drive it in virtual time.
@@ -38,9 +38,9 @@ type Executor struct {
 	GPUs     driver.Driver
 	Programs Runner
 
-	mu        sync.Mutex
-	revisions revisionTracker
-	slicesOf  map[runner.ID]work.Owner // for each running program, the owner of the slices that it uses
+	mu           sync.Mutex
+	revisions    revisionTracker
+	sliceOwnerOf map[runner.ID]work.Owner // for each running program, the owner of the slices that it uses
 
 	signalled map[runner.ID]bool // programs that may have been running when they were stopped
 }
@@ -53,9 +53,9 @@ func (e *Executor) Accept(req work.Command) error {
 		return err
 	}
 	// Mark the slices as in use now, so that they cannot be freed while the request is queued.
-	usesSlices := req.RunsOn != work.Owner{}
-	if usesSlices && !e.revisions.latest[target{req.Owner, req.Program}].exited {
-		e.bindSlices(IDOf(req), req.RunsOn)
+	usesSlices := req.SlicesOwner != work.Owner{}
+	if usesSlices && !e.revisions.latest[target{req.Owner, req.ProgramIndex}].exited {
+		e.bindSlices(IDOf(req), req.SlicesOwner)
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func (e *Executor) Accept(req work.Command) error {
 func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, err error) {
 	id := IDOf(req)
 	switch req.Action {
-	case work.Carve, work.Resize: // The driver's Carve both creates and resizes slices.
+	case work.CreateSlices, work.Resize: // The driver's CreateSlices both creates and resizes slices.
 		p := driver.Part{
 			Owner:      req.Owner,
 			Tenant:     req.Tenant,
@@ -77,7 +77,7 @@ func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, 
 		for i, s := range req.Slices {
 			p.Slices[i] = driver.Slice{GPUID: req.GPUIDs[i], Slice: s}
 		}
-		return e.GPUs.Carve(ctx, p)
+		return e.GPUs.CreateSlices(ctx, p)
 	case work.Free:
 		if err := e.stopAuxiliaries(ctx, req.Owner); err != nil {
 			return nil, err
@@ -109,7 +109,7 @@ func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, 
 // noteSignal records that a program is about to get its stop signal, unless it has already exited with a known
 // status (Exit.Lost is empty).
 func (e *Executor) noteSignal(id runner.ID) {
-	if st, err := e.Programs.Status(id); err == nil && st.Exit != nil && st.Exit.Lost == "" {
+	if st, err := e.Programs.Status(id); err == nil && st.Exit != nil && st.Exit.LostReason == "" {
 		return
 	}
 	e.mu.Lock()
@@ -125,7 +125,7 @@ func (e *Executor) noteSignal(id runner.ID) {
 func (e *Executor) Reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.slicesOf = nil
+	e.sliceOwnerOf = nil
 }
 
 // hasExited reports whether a request's program has exited. A duplicate request can stay queued until the runner
@@ -133,7 +133,7 @@ func (e *Executor) Reset() {
 func (e *Executor) hasExited(req work.Command) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.revisions.latest[target{req.Owner, req.Program}].exited
+	return e.revisions.latest[target{req.Owner, req.ProgramIndex}].exited
 }
 
 // MarkExited records that a program has exited. Later requests cannot mark its slices as in use again.
@@ -144,7 +144,7 @@ func (e *Executor) MarkExited(id runner.ID) {
 	state := e.revisions.latest[key]
 	state.exited = true
 	e.revisions.set(key, state)
-	delete(e.slicesOf, id)
+	delete(e.sliceOwnerOf, id)
 }
 
 // Forget discards the state of a program whose exit has been stored.
@@ -158,17 +158,17 @@ func (e *Executor) Forget(ctx context.Context, id runner.ID) error {
 
 // bindSlices records that a program uses an owner's slices. The caller must hold e.mu.
 func (e *Executor) bindSlices(id runner.ID, o work.Owner) {
-	if e.slicesOf == nil {
-		e.slicesOf = map[runner.ID]work.Owner{}
+	if e.sliceOwnerOf == nil {
+		e.sliceOwnerOf = map[runner.ID]work.Owner{}
 	}
-	e.slicesOf[id] = o
+	e.sliceOwnerOf[id] = o
 }
 
 // unbindSlices records that a suspended program no longer uses any slices.
 func (e *Executor) unbindSlices(id runner.ID) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	delete(e.slicesOf, id)
+	delete(e.sliceOwnerOf, id)
 }
 
 // adoptAuxiliary tracks an auxiliary program that an earlier server started, so that it is stopped when its
@@ -184,7 +184,7 @@ func (e *Executor) adoptAuxiliary(id runner.ID) {
 func (e *Executor) stopAuxiliaries(ctx context.Context, o work.Owner) error {
 	e.mu.Lock()
 	var running []runner.ID
-	for id, owner := range e.slicesOf {
+	for id, owner := range e.sliceOwnerOf {
 		if owner == o {
 			running = append(running, id)
 		}
@@ -214,7 +214,7 @@ func (e *Executor) stopAuxiliaries(ctx context.Context, o work.Owner) error {
 func (e *Executor) start(ctx context.Context, req work.Command) error {
 	s := specOf(req)
 	if len(req.Slices) > 0 {
-		a, err := e.GPUs.Access(ctx, req.Host, req.RunsOn)
+		a, err := e.GPUs.Access(ctx, req.Host, req.SlicesOwner)
 		if err != nil {
 			return e.errUnlessStarted(ctx, s.ID, fmt.Errorf("cannot determine the task's devices: %w", err))
 		}
@@ -222,7 +222,7 @@ func (e *Executor) start(ctx context.Context, req work.Command) error {
 			a.Env = program.Unsetenv(a.Env, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE")
 		}
 		s.Env = append(slices.Clip(s.Env), a.Env...)
-		s.DeviceNodes = a.Nodes
+		s.DeviceNodes = a.DeviceNodes
 		s.HostMounts = a.Mounts
 		s.GPUs = a.GPUs
 		s.MPS = a.MPS
@@ -242,29 +242,29 @@ func (e *Executor) errUnlessStarted(ctx context.Context, id runner.ID, cause err
 
 func specOf(req work.Command) runner.Spec {
 	s := runner.Spec{
-		ID:               IDOf(req),
-		Tenant:           req.Spec.Tenant,
-		Name:             req.Spec.Name,
-		Pool:             req.Spec.Pool,
-		Host:             req.Host,
-		Command:          req.Spec.Command,
-		Dir:              req.Spec.Dir,
-		Env:              append(slices.Clip(req.Spec.Env), req.Env...),
-		Secrets:          req.Spec.Secrets,
-		User:             req.Spec.User,
-		Adopted:          req.Spec.Adopted,
-		Shell:            req.Spec.Shell,
-		Devices:          req.Devices,
-		Members:          req.Spec.Request.Count(),
-		CPUMilli:         req.Spec.Request.CPUMilli,
-		MemoryMiB:        req.Spec.Request.MemMiB,
-		SignalLeaderOnly: req.Spec.SignalLeaderOnly,
-		Scripts:          req.Spec.Scripts,
-		Container:        req.Spec.Container,
-		Streams:          req.Spec.Streams,
-		MemoryShare:      req.MemoryShare,
-		Grace:            req.Spec.Grace,
-		Signal:           req.Spec.Signal,
+		ID:                 IDOf(req),
+		Tenant:             req.Spec.Tenant,
+		Name:               req.Spec.Name,
+		Pool:               req.Spec.Pool,
+		Host:               req.Host,
+		Command:            req.Spec.Command,
+		Dir:                req.Spec.Dir,
+		Env:                append(slices.Clip(req.Spec.Env), req.Env...),
+		Secrets:            req.Spec.Secrets,
+		User:               req.Spec.User,
+		AdoptedWorkload:    req.Spec.AdoptedWorkload,
+		ShellEnvName:       req.Spec.ShellEnvName,
+		Devices:            req.Devices,
+		Members:            req.Spec.Request.MemberCount(),
+		CPUMilli:           req.Spec.Request.CPUMilli,
+		MemoryMiB:          req.Spec.Request.MemMiB,
+		SignalLeaderOnly:   req.Spec.SignalLeaderOnly,
+		Scripts:            req.Spec.Scripts,
+		Container:          req.Spec.Container,
+		Streams:            req.Spec.Streams,
+		HostMemoryShareMiB: req.HostMemoryShareMiB,
+		Grace:              req.Spec.Grace,
+		Signal:             req.Spec.Signal,
 	}
 	s.Gang.Hosts = req.Hosts
 	if req.Array != 0 {
@@ -281,7 +281,7 @@ func specOf(req work.Command) runner.Spec {
 
 // IDOf returns the runner's ID for the program of a request.
 func IDOf(req work.Command) runner.ID {
-	return runner.ID{Task: uint64(req.Owner.Task), Epoch: req.Owner.Epoch, Member: req.Owner.Member, Program: req.Program}
+	return runner.ID{Task: uint64(req.Owner.Task), Epoch: req.Owner.Epoch, Member: req.Owner.Member, Program: req.ProgramIndex}
 }
 
 // OwnerOf returns the owner of a program.
@@ -298,11 +298,11 @@ func (e *Executor) ExitOf(id runner.ID, st runner.Status) work.Exit {
 			Code:             x.Code,
 			Signal:           x.Signal,
 			OOM:              x.OOM,
-			Lost:             x.Lost,
+			LostReason:       x.LostReason,
 			KilledExternally: x.KilledExternally,
 			Used:             x.Used,
-			Unsignalled:      !e.signalled[id],
+			BeforeStopSignal: !e.signalled[id],
 		}
 	}
-	return work.Exit{Lost: "the runner does not know it"}
+	return work.Exit{LostReason: "the runner does not know it"}
 }

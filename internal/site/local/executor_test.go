@@ -18,8 +18,8 @@ func TestStaleRequests(t *testing.T) {
 		first, second work.Command
 		stale         bool
 	}{
-		"older revision":   {work.Command{Action: work.Resize, Revision: 2}, work.Command{Action: work.Carve, Revision: 1}, true},
-		"carve after free": {work.Command{Action: work.Free}, work.Command{Action: work.Carve, Revision: 1}, true},
+		"older revision":   {work.Command{Action: work.Resize, Revision: 2}, work.Command{Action: work.CreateSlices, Revision: 1}, true},
+		"carve after free": {work.Command{Action: work.Free}, work.Command{Action: work.CreateSlices, Revision: 1}, true},
 		"start after stop": {work.Command{Action: work.Stop}, work.Command{Action: work.Start, Revision: 1}, true},
 		"watch after stop": {work.Command{Action: work.Stop}, work.Command{Action: work.Watch}, false},
 		"free after stop":  {work.Command{Action: work.Stop, Revision: 2}, work.Command{Action: work.Free, Revision: 1}, false},
@@ -42,7 +42,7 @@ func TestTombstonesAreBounded(t *testing.T) {
 }
 
 func TestWantBeforeWatch(t *testing.T) {
-	if err := New(nil, emptyRunner{}, Options{}).Want(work.Command{}); err == nil {
+	if err := New(nil, emptyRunner{}, Options{}).EnqueueCommand(work.Command{}); err == nil {
 		t.Error("the request was accepted")
 	}
 }
@@ -51,7 +51,7 @@ func TestFailedStartReleasesSlices(t *testing.T) {
 	d, host := fakeHost(t)
 	h := Executor{GPUs: accessDriver{d, errInjected}, Programs: emptyRunner{}}
 	o := work.Owner{Task: 1, Epoch: 1}
-	start := work.Command{Action: work.Start, Owner: o, RunsOn: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
+	start := work.Command{Action: work.Start, Owner: o, SlicesOwner: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
 	if err := h.Accept(start); err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestStopAfterExitIsNotASignal(t *testing.T) {
 	for unsignalled, atStop := range map[bool]runner.Status{true: exited, false: {State: runner.Running}} {
 		h := Executor{Programs: fixedRunner{status: atStop}}
 		_, err := h.Do(t.Context(), work.Command{Action: work.Stop})
-		if got := h.ExitOf(runner.ID{}, exited); err != nil || got.Unsignalled != unsignalled {
+		if got := h.ExitOf(runner.ID{}, exited); err != nil || got.BeforeStopSignal != unsignalled {
 			t.Errorf("stopped in state %+v: got %+v, %v", atStop, got, err)
 		}
 	}
@@ -110,7 +110,7 @@ func TestExitWhileNoServerRan(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		wait := s.Watch(ctx, got)
-		err := s.Want(w)
+		err := s.EnqueueCommand(w)
 		wait()
 		if err != nil || got.exit.ReportDelay != time.Hour || !slices.Equal(got.owners, []work.Owner{w.Owner}) {
 			t.Errorf("got %+v, %v; want its owner, and an exit an hour ago", got, err)
@@ -120,8 +120,8 @@ func TestExitWhileNoServerRan(t *testing.T) {
 
 func TestWarningsFollowAWokenProgram(t *testing.T) {
 	var h Executor
-	resume := work.Command{Action: work.Resume, Owner: work.Owner{Task: 1, Epoch: 1}, RunsOn: work.Owner{Task: 1, Epoch: 2}}
-	if err := h.Accept(resume); err != nil || h.mainProgramOn(resume.RunsOn) != IDOf(resume) {
-		t.Errorf("got %s, %v; want %s", h.mainProgramOn(resume.RunsOn), err, IDOf(resume))
+	resume := work.Command{Action: work.Resume, Owner: work.Owner{Task: 1, Epoch: 1}, SlicesOwner: work.Owner{Task: 1, Epoch: 2}}
+	if err := h.Accept(resume); err != nil || h.mainProgramOn(resume.SlicesOwner) != IDOf(resume) {
+		t.Errorf("got %s, %v; want %s", h.mainProgramOn(resume.SlicesOwner), err, IDOf(resume))
 	}
 }

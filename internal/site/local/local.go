@@ -57,7 +57,7 @@ type watch struct {
 	mu          sync.Mutex
 	queues      map[work.Owner][]work.Command // pending requests; an owner has an entry while its goroutine runs
 	transitions map[work.Owner]transition     // the suspend or resume in progress for each owner
-	awaited     map[runner.ID]bool            // programs for which awaitExit has a goroutine
+	exitWatched map[runner.ID]bool            // programs for which awaitExit has a goroutine
 	closed      bool                          // no new goroutine may start
 }
 
@@ -69,7 +69,7 @@ func (s *Site) Watch(ctx context.Context, reports site.Reports) (wait func()) {
 		reports:     reports,
 		queues:      map[work.Owner][]work.Command{},
 		transitions: map[work.Owner]transition{},
-		awaited:     map[runner.ID]bool{},
+		exitWatched: map[runner.ID]bool{},
 	}
 	w.activity = activity.NewWatcher(ctx, s.opts.Log)
 	s.executor.Reset()
@@ -86,9 +86,9 @@ func (s *Site) Watch(ctx context.Context, reports site.Reports) (wait func()) {
 	}
 }
 
-// Want implements site.Site. It queues a request, whose result is reported later. Once the watch has ended, requests
+// EnqueueCommand implements site.Site. It queues a request, whose result is reported later. Once the watch has ended, requests
 // are dropped.
-func (s *Site) Want(req work.Command) error {
+func (s *Site) EnqueueCommand(req work.Command) error {
 	w := s.current.Load()
 	if w == nil {
 		return errors.New("the site has not been started")
@@ -132,7 +132,7 @@ func (w *watch) execute(req work.Command) {
 	}
 	// An earlier server may have started the program, in which case nothing waits for its exit yet.
 	if req.Action == work.Watch || req.Action == work.Resume || req.Action == work.Stop {
-		w.awaitExit(req)
+		w.watchExit(req)
 	}
 	ctx, done := w.beginTransition(req)
 	devices, err := w.executeTracked(ctx, req)
@@ -143,7 +143,7 @@ func (w *watch) execute(req work.Command) {
 		w.reports.Failed(req, err)
 	case req.Action == work.Start:
 		w.wg.Go(func() { w.awaitStart(req) }) // Do not block the queue: the next request may be a stop.
-		w.awaitExit(req)
+		w.watchExit(req)
 	default:
 		w.reports.Done(req, devices)
 	}
@@ -173,20 +173,20 @@ func (w *watch) awaitStart(req work.Command) {
 	w.reports.Done(req, nil)
 }
 
-// awaitExit reports a program's exit in the background. Repeated calls share one goroutine.
-func (w *watch) awaitExit(req work.Command) {
+// watchExit reports a program's exit in the background. Repeated calls share one goroutine.
+func (w *watch) watchExit(req work.Command) {
 	id := IDOf(req)
 	w.watchActivity(req)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.awaited[id] {
+	if w.exitWatched[id] {
 		return
 	}
-	w.awaited[id] = true
+	w.exitWatched[id] = true
 	w.wg.Go(func() {
 		st, err := w.executor.Programs.Wait(w.ctx, id)
 		w.mu.Lock()
-		delete(w.awaited, id)
+		delete(w.exitWatched, id)
 		w.mu.Unlock()
 		switch {
 		case w.ctx.Err() != nil:
@@ -203,7 +203,7 @@ func (w *watch) awaitExit(req work.Command) {
 			exit.ReportDelay = time.Since(e.Ended)
 		}
 		// If the exit cannot be stored, keep the program's state, so that it can be reported again.
-		if w.reports.Ended(req.Owner, req.Program, exit) != nil {
+		if w.reports.Ended(req.Owner, req.ProgramIndex, exit) != nil {
 			return
 		}
 		if err := w.executor.Forget(w.ctx, id); err != nil {

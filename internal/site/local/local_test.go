@@ -40,7 +40,7 @@ type accessDriver struct {
 }
 
 func (d accessDriver) Access(_ context.Context, host string, o work.Owner) (driver.Access, error) {
-	return driver.Access{Env: []string{"PIPE=/run/" + host}, Nodes: []string{"/dev/nvidia0"}, Mounts: []string{"/run/" + o.String()}}, d.err
+	return driver.Access{Env: []string{"PIPE=/run/" + host}, DeviceNodes: []string{"/dev/nvidia0"}, Mounts: []string{"/run/" + o.String()}}, d.err
 }
 
 // specRecorder records the specs that are started.
@@ -80,7 +80,7 @@ func TestAccess(t *testing.T) {
 	seen := &specRecorder{}
 	h := Executor{GPUs: accessDriver{}, Programs: seen}
 	o := work.Owner{Task: 1, Epoch: 2}
-	w := work.Command{Action: work.Start, Host: "one", Owner: o, RunsOn: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
+	w := work.Command{Action: work.Start, Host: "one", Owner: o, SlicesOwner: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
 	if _, err := h.Do(t.Context(), w); err != nil || len(seen.seen) != 1 {
 		t.Fatalf("%d programs were started: %v", len(seen.seen), err)
 	}
@@ -111,8 +111,8 @@ func TestInOrder(t *testing.T) {
 			return work.Command{Action: do, Owner: work.Owner{Task: 1, Epoch: 1}, Tenant: "a", Host: host.Name, GPUIDs: []string{host.GPUs[0].ID},
 				Slices: []work.Slice{{Mode: gpu.ModeShared, Share: &work.Share{Milli: milli, MemMiB: 1000}, Milli: milli}}}
 		}
-		for _, w := range []work.Command{share(work.Carve, 500), share(work.Resize, 200), share(work.Free, 0)} {
-			if err := s.Want(w); err != nil {
+		for _, w := range []work.Command{share(work.CreateSlices, 500), share(work.Resize, 200), share(work.Free, 0)} {
+			if err := s.EnqueueCommand(w); err != nil {
 				t.Error(err)
 			}
 		}
@@ -121,9 +121,9 @@ func TestInOrder(t *testing.T) {
 			t.Errorf("answers came in the order %q", got)
 		}
 		d.SetDelay(-1) // it hangs from now on
-		next := share(work.Carve, 500)
+		next := share(work.CreateSlices, 500)
 		next.Owner.Epoch++
-		if err := s.Want(next); err != nil {
+		if err := s.EnqueueCommand(next); err != nil {
 			t.Error(err)
 		}
 		time.Sleep(time.Minute)
@@ -171,14 +171,14 @@ func TestExitUnderAnotherLeader(t *testing.T) {
 	d, host := fakeHost(t)
 	s := New(d, emptyRunner{}, Options{})
 	o := work.Owner{Task: 1, Epoch: 1}
-	if err := s.executor.Accept(work.Command{Action: work.Start, Owner: o, RunsOn: o}); err != nil {
+	if err := s.executor.Accept(work.Command{Action: work.Start, Owner: o, SlicesOwner: o}); err != nil {
 		t.Fatal(err)
 	}
 	to := recorder{make(chan string, 10)}
 	ctx, stop := context.WithCancel(t.Context())
 	defer s.Watch(ctx, to)()
 	defer stop()
-	if err := s.Want(work.Command{Action: work.Free, Owner: o, Host: host.Name}); err != nil {
+	if err := s.EnqueueCommand(work.Command{Action: work.Free, Owner: o, Host: host.Name}); err != nil {
 		t.Fatal(err)
 	}
 	if got := <-to.results; got != "free" {
@@ -206,8 +206,8 @@ func TestWakeRefused(t *testing.T) {
 	defer s.Watch(ctx, to)()
 	defer stop()
 	program, slices := work.Owner{Task: 1, Epoch: 1}, work.Owner{Task: 1, Epoch: 2}
-	for _, w := range []work.Command{{Action: work.Resume, Owner: program, RunsOn: slices}, {Action: work.Free, Owner: slices, Host: host.Name}} {
-		if err := s.Want(w); err != nil {
+	for _, w := range []work.Command{{Action: work.Resume, Owner: program, SlicesOwner: slices}, {Action: work.Free, Owner: slices, Host: host.Name}} {
+		if err := s.EnqueueCommand(w); err != nil {
 			t.Fatal(err)
 		}
 		if got := <-to.results; got != "free" && got != "resume failed: "+freeze.ErrCannotMove.Error() {
@@ -230,7 +230,7 @@ func TestRequestDuringShutdown(t *testing.T) {
 		stop()
 		for epoch := range uint32(100) {
 			o := work.Owner{Task: 1, Epoch: epoch}
-			if err := s.Want(work.Command{Action: work.Free, Owner: o, Host: host.Name, GPUIDs: []string{host.GPUs[0].ID}}); err != nil {
+			if err := s.EnqueueCommand(work.Command{Action: work.Free, Owner: o, Host: host.Name, GPUIDs: []string{host.GPUs[0].ID}}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -32,9 +32,9 @@ const maxTombstones = 1 << 14
 
 // accept records a request, or returns an error if it is stale.
 func (t *revisionTracker) accept(req work.Command) error {
-	key := target{req.Owner, req.Program}
+	key := target{req.Owner, req.ProgramIndex}
 	final := req.Action == work.Stop
-	if req.Action.OfSlices() {
+	if req.Action.AppliesToSlices() {
 		key.program = -1
 		final = req.Action == work.Free
 	}

@@ -131,11 +131,11 @@ type mutantSite struct {
 	reports mutantReports
 }
 
-func (s mutantSite) Want(w work.Command) error {
+func (s mutantSite) EnqueueCommand(w work.Command) error {
 	if s.want != nil {
 		return s.want(s.Site.(*Site), w)
 	}
-	return s.Site.Want(w)
+	return s.Site.EnqueueCommand(w)
 }
 
 func (s mutantSite) Watch(ctx context.Context, to site.Reports) func() {
@@ -183,7 +183,7 @@ func acceptStale(s *Site, w work.Command) error {
 	s.executor.mu.Lock()
 	s.executor.revisions = revisionTracker{}
 	s.executor.mu.Unlock()
-	return s.Want(w)
+	return s.EnqueueCommand(w)
 }
 
 // Each conformance check catches a mutation.
@@ -200,23 +200,23 @@ func TestSuiteCatches(t *testing.T) {
 				w.Owner.Epoch += uint32(w.Revision)
 				w.Revision++
 			}
-			return s.Want(w)
+			return s.EnqueueCommand(w)
 		}},
 		"an unstored exit is reported again": {want: func(s *Site, w work.Command) error {
 			if s.executor.hasExited(w) {
 				s.executor.Programs.Forget(context.Background(), IDOf(w)) //nolint:errcheck // it has ended
 			}
-			return s.Want(w)
+			return s.EnqueueCommand(w)
 		}},
 		"stale requests are rejected":    {want: acceptStale},
 		"a stopped program never starts": {want: acceptStale},
 		"a failed stop frees no slices": {reports: mutantReports{failed: func(to site.Reports, w work.Command) bool {
-			return w.Action == work.Stop && to.Ended(w.Owner, 0, work.Exit{Lost: "it does not answer"}) == nil
+			return w.Action == work.Stop && to.Ended(w.Owner, 0, work.Exit{LostReason: "it does not answer"}) == nil
 		}}},
 		"slices are held until they are freed":                {reports: mutantReports{failed: freed}},
 		"an unreachable host keeps its programs":              {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Unreachable = nil }}},
 		"a partial inventory is marked":                       {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Partial = false }}},
-		"a missing program is reported as lost":               {reports: mutantReports{ended: func(_ *work.Owner, _ *int, x *work.Exit) { x.Lost = "" }}},
+		"a missing program is reported as lost":               {reports: mutantReports{ended: func(_ *work.Owner, _ *int, x *work.Exit) { x.LostReason = "" }}},
 		"a program keeps its identity when its slices change": {reports: mutantReports{ended: func(o *work.Owner, _ *int, _ *work.Exit) { o.Epoch++ }}},
 		"auxiliary programs share a lease":                    {reports: mutantReports{ended: func(_ *work.Owner, n *int, _ *work.Exit) { *n = 0 }}},
 		"a slow start reports progress":                       {reports: mutantReports{progress: func() {}}},

@@ -37,12 +37,12 @@ const (
 // missed them or they initialized CUDA afterwards. Such GPUs can neither be lent nor be used to wake the program.
 func (e *Executor) checkReleased(ctx context.Context, req work.Command) error {
 	e.mu.Lock()
-	owner, holdsGPUs := e.slicesOf[IDOf(req)] // owner identifies the GPU allocation that the program uses.
+	owner, holdsGPUs := e.sliceOwnerOf[IDOf(req)] // owner identifies the GPU allocation that the program uses.
 	e.mu.Unlock()
 	if !holdsGPUs || e.supervisor(IDOf(req)) == nil {
 		return nil
 	}
-	if a, _ := e.GPUs.Access(ctx, req.Host, owner); len(a.Nodes) == 0 { // Without device nodes, the GPUs are fake or unknown.
+	if a, _ := e.GPUs.Access(ctx, req.Host, owner); len(a.DeviceNodes) == 0 { // Without device nodes, the GPUs are fake or unknown.
 		return nil
 	}
 	for attempt := 1; ; attempt++ {
@@ -96,7 +96,7 @@ func (w *watch) beginTransition(req work.Command) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(w.ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.transitions[req.Owner] = transition{req.Program, cancel}
+	w.transitions[req.Owner] = transition{req.ProgramIndex, cancel}
 	w.interruptTransition(req.Owner)
 	return ctx, func() {
 		cancel(nil)
@@ -111,7 +111,7 @@ func (w *watch) beginTransition(req work.Command) (context.Context, func()) {
 func (w *watch) interruptTransition(o work.Owner) {
 	t, inProgress := w.transitions[o]
 	if inProgress &&
-		slices.ContainsFunc(w.queues[o], func(req work.Command) bool { return req.Action == work.Stop && req.Program == t.program }) {
+		slices.ContainsFunc(w.queues[o], func(req work.Command) bool { return req.Action == work.Stop && req.ProgramIndex == t.program }) {
 		t.cancel(freeze.ErrStopping)
 	}
 }

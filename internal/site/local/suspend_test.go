@@ -40,7 +40,7 @@ func TestStopInterruptsMoves(t *testing.T) {
 		defer s.Watch(ctx, to)()
 		defer stop()
 		for _, do := range []work.Action{work.Suspend, work.Resume, work.Stop} {
-			if err := s.Want(work.Command{Action: do, Owner: work.Owner{Task: 1, Epoch: 1}}); err != nil {
+			if err := s.EnqueueCommand(work.Command{Action: do, Owner: work.Owner{Task: 1, Epoch: 1}}); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
@@ -88,7 +88,7 @@ func TestSuspendThatKeepsTheGPU(t *testing.T) {
 		o := work.Owner{Task: 1, Epoch: 1}
 		for procs, refused := range map[int]bool{1: true, 0: false, -1: false} {
 			h := Executor{GPUs: sampled{accessDriver{}, []driver.Sample{{Owner: o, Procs: procs}}}, Programs: pinning{}}
-			if err := h.Accept(work.Command{Action: work.Watch, Owner: o, RunsOn: o}); err != nil {
+			if err := h.Accept(work.Command{Action: work.Watch, Owner: o, SlicesOwner: o}); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := h.Do(t.Context(), work.Command{Action: work.Suspend, Owner: o}); (err != nil) != refused {

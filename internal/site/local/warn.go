@@ -97,7 +97,7 @@ func (w *watch) deliver(x warning) error {
 func (e *Executor) mainProgramOn(o work.Owner) runner.ID {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for id, owner := range e.slicesOf {
+	for id, owner := range e.sliceOwnerOf {
 		if owner == o && id.Program == 0 {
 			return id
 		}

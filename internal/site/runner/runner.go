@@ -55,23 +55,23 @@ func IDsIn(dir string) (ids []ID, err error) {
 // Spec describes a program and its devices. The runner adds the task's GPUPOOL_ variables and the ones from
 // program.DeviceEnv, which hide every GPU if Devices is empty.
 type Spec struct {
-	ID          ID         `json:"id"`
-	Tenant      string     `json:"tenant"`
-	Name        string     `json:"name,omitempty"`
-	Pool        string     `json:"pool"`
-	Host        string     `json:"host"`
-	Command     []string   `json:"command"`
-	Dir         string     `json:"dir,omitempty"`     // working directory; if empty, the runner creates one
-	Env         []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
-	Secrets     []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
-	User        *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
-	Adopted     string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
-	Shell       string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
-	Devices     []string   `json:"devices,omitempty"` // device IDs of its GPUs or MIG instances
-	DeviceNodes []string   `json:"nodes,omitempty"`   // device nodes that it may open; a container sees no others
-	HostMounts  []string   `json:"shared,omitempty"`  // host paths to mount at the same location
-	Slices      string     `json:"slices,omitempty"`  // human-readable description of its slices
-	Fractional  bool       `json:"parts,omitempty"`   // the slices are fractional: MIG instances or shares
+	ID              ID         `json:"id"`
+	Tenant          string     `json:"tenant"`
+	Name            string     `json:"name,omitempty"`
+	Pool            string     `json:"pool"`
+	Host            string     `json:"host"`
+	Command         []string   `json:"command"`
+	Dir             string     `json:"dir,omitempty"`     // working directory; if empty, the runner creates one
+	Env             []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
+	Secrets         []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
+	User            *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
+	AdoptedWorkload string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
+	ShellEnvName    string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
+	Devices         []string   `json:"devices,omitempty"` // device IDs of its GPUs or MIG instances
+	DeviceNodes     []string   `json:"nodes,omitempty"`   // device nodes that it may open; a container sees no others
+	HostMounts      []string   `json:"shared,omitempty"`  // host paths to mount at the same location
+	Slices          string     `json:"slices,omitempty"`  // human-readable description of its slices
+	Fractional      bool       `json:"parts,omitempty"`   // the slices are fractional: MIG instances or shares
 
 	GPUs []driver.Device `json:"gpus,omitempty"` // the physical GPU of each device; empty if unknown
 	MPS  *driver.MPS     `json:"mps,omitempty"`  // the MPS daemon that its processes connect to
@@ -89,7 +89,7 @@ type Spec struct {
 	CPUMilli  int64 `json:"cpu_milli,omitempty"`  // limit, thousandths of a core; 0 = none
 	MemoryMiB int64 `json:"memory_mib,omitempty"` // limit, swap included; 0 = none
 
-	MemoryShare int64 `json:"memory_share_mib,omitempty"` // its share of the host's memory, in MiB; see work.Command
+	HostMemoryShareMiB int64 `json:"memory_share_mib,omitempty"` // its share of the host's memory, in MiB; see work.Command
 
 	// Grace and Signal are used to preempt the member at machine shutdown, when no server is running.
 	Grace  time.Duration `json:"grace,omitempty"`  // 0 = the runner's default
@@ -126,7 +126,7 @@ type Exit struct {
 	Code             int       `json:"code"`             // of the program; 128 + the signal's number when Signal is set
 	Signal           string    `json:"signal,omitempty"` // "SIGKILL"
 	OOM              bool      `json:"oom,omitempty"`    // killed for its memory limit
-	Lost             string    `json:"lost,omitempty"`   // if set, why the real exit status is unknown
+	LostReason       string    `json:"lost,omitempty"`   // if set, why the real exit status is unknown
 	KilledExternally bool      `json:"down,omitempty"`   // ended by a machine shutdown or crash, or by a pod disruption
 	Ended            time.Time `json:"ended"`
 
@@ -225,10 +225,10 @@ const UnknownOffset = 1 << 50
 // Log reads a member's output. One Read never mixes standard output and standard error.
 type Log interface {
 	io.ReadCloser
-	// Last returns the offset of the last Read in the whole output, and whether it was standard error. Dropped
+	// LastReadPosition returns the offset of the last Read in the whole output, and whether it was standard error. Dropped
 	// output shows as a gap in the offsets. After io.EOF, an offset beyond the bytes read means that the output
 	// ends with a gap.
-	Last() (offset int64, stderr bool)
+	LastReadPosition() (offset int64, stderr bool)
 }
 
 // TaskAccess is implemented by runners that support attach, exec and port forwarding. Its methods return

@@ -1,5 +1,5 @@
 package runner
 
-// HostMiBPerGPU is the prefix of the environment entry that gives a model worker its host memory budget for each
+// HostMiBPerGPUEnvPrefix is the prefix of the environment entry that gives a model worker its host memory budget for each
 // GPU. The budget is not part of the task's request, because a worker can also run with less.
-const HostMiBPerGPU = "GPUPOOL_HOST_MIB_PER_GPU="
+const HostMiBPerGPUEnvPrefix = "GPUPOOL_HOST_MIB_PER_GPU="

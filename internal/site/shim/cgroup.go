@@ -84,7 +84,7 @@ func (s *shim) setUpFence() *fence.Group {
 // which changes how CUDA numbers them.
 func deviceEnv(l protocol.Launch, fenced bool) []string {
 	s := l.Spec
-	if l.UUIDs {
+	if l.UseDeviceUUIDs {
 		return program.DeviceEnv(s.Devices, nil)
 	}
 	return program.DeviceEnv(s.CUDADevices(fenced))

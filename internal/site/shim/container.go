@@ -94,7 +94,7 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 	}
 	init := s.containerInit()
 	switch {
-	case init == 0 && sig != syscall.SIGKILL && !s.reaped && syscall.Kill(recorded, 0) == nil:
+	case init == 0 && sig != syscall.SIGKILL && !s.childReaped && syscall.Kill(recorded, 0) == nil:
 		// The runtime and the recorded pid both exist (signal 0 only probes). So the init is being reparented, and is
 		// not a descendant for a moment.
 		return false
@@ -117,8 +117,8 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 }
 
 func (s *shim) signalRuntime(sig syscall.Signal) {
-	if !s.reaped {
-		proc.Signal(sig, s.pid)
+	if !s.childReaped {
+		proc.Signal(sig, s.childPID)
 	}
 }
 
@@ -133,7 +133,7 @@ func (s *shim) finishContainer(exit *runner.Exit, stderr string) {
 	case !created && exit.Code == program.NotExecutable && strings.Contains(stderr, "workdir "):
 		s.log.Printf("the working directory %s does not exist in the image: give another --dir", s.launch.Spec.Dir)
 	case created && exit.Signal != "":
-		exit.Lost = "its container runtime was killed by " + exit.Signal
+		exit.LostReason = "its container runtime was killed by " + exit.Signal
 	case created:
 		s.decodeExitCode(exit, stderr)
 	}

@@ -21,8 +21,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// entry describes how to set up and execute a task's program. It is a local type so that it can have methods.
-type entry protocol.Entry
+// execSpec describes how to set up and execute a task's program. It is a local type so that it can have methods.
+type execSpec protocol.ExecSpec
 
 // enterCommand is the shim's subcommand that sets up a task's program and executes it. It cannot be confused with the
 // shim's usual argument, the path of a state directory.
@@ -37,7 +37,7 @@ const setupWait = 10 * time.Second
 //
 // The child reads e as JSON from descriptor 3, sets itself up and executes the program. If it fails, it writes the
 // reason to descriptor 4. That descriptor is close-on-exec, so EOF without data means that the program has started.
-func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
+func (e execSpec) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	entryR, entryW, err1 := os.Pipe()
 	failureR, failureW, err2 := os.Pipe() // It is closed without data when the program is executed.
 	defer closeAll(entryR, entryW, failureR, failureW)
@@ -70,7 +70,7 @@ func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 // enterMain is the subcommand "enter". It returns only if it fails, and writes the reason to descriptor 4.
 func enterMain() int {
 	debug.SetGCPercent(-1) // The process is short-lived, and its limits may allow no more threads.
-	e, err := readEntry()
+	e, err := readExecSpec()
 	if err == nil {
 		err = e.enter(true /* underShim */)
 	}
@@ -81,8 +81,8 @@ func enterMain() int {
 	return failure.Code
 }
 
-// readEntry decodes the entry from descriptor 3, and marks all descriptors from 3 up close-on-exec.
-func readEntry() (e entry, err error) {
+// readExecSpec decodes the entry from descriptor 3, and marks all descriptors from 3 up close-on-exec.
+func readExecSpec() (e execSpec, err error) {
 	closeOnExec()
 	err = json.NewDecoder(os.NewFile(3, "entry")).Decode(&e)
 	return e, err
@@ -91,8 +91,8 @@ func readEntry() (e entry, err error) {
 // enter confines this process, switches to the task's user and executes the program. It returns only on an error.
 // underShim is false in a pod, where the parent is not a shim. e.LocalUser means that the user submitted the task on
 // this machine; such a task may use sudo, and keeps its HOME.
-func (e entry) enter(underShim bool) error {
-	if err := e.enterFence(); err != nil {
+func (e execSpec) enter(underShim bool) error {
+	if err := e.restrictDevices(); err != nil {
 		return fmt.Errorf("cannot enter the task's device cgroup: %w", err)
 	}
 	pinThread(e.Cores)
@@ -106,7 +106,7 @@ func (e entry) enter(underShim bool) error {
 		if err := dropPrivileges(*e.User); err != nil {
 			return err
 		}
-		if !e.LocalUser {
+		if !e.SubmittedLocally {
 			noNewPrivileges()
 		}
 		if underShim {
@@ -119,7 +119,7 @@ func (e entry) enter(underShim bool) error {
 	if err := e.changeDir(); err != nil {
 		return err
 	}
-	usesAccountHome := e.User != nil && !e.LocalUser && program.Getenv(e.Env, "HOME") == e.User.Home
+	usesAccountHome := e.User != nil && !e.SubmittedLocally && program.Getenv(e.Env, "HOME") == e.User.Home
 	if usesAccountHome && isMissing(e.User.Home) {
 		e.Env = protocol.DedupEnv(append(e.Env, "HOME="+e.Dir)) // A system account often has no home.
 	}
@@ -152,9 +152,9 @@ func isMissing(dir string) bool {
 	}
 }
 
-// enterFence restricts the GPUs that this thread, and so the program that it executes, can use. It drops CAP_SYS_ADMIN
+// restrictDevices restricts the GPUs that this thread, and so the program that it executes, can use. It drops CAP_SYS_ADMIN
 // if requested, and joins the task's v1 device cgroup (the fence) if there is one.
-func (e entry) enterFence() error {
+func (e execSpec) restrictDevices() error {
 	if e.NoSysAdmin {
 		if err := dropSysAdmin(); err != nil {
 			return err
@@ -181,7 +181,7 @@ func dropPrivileges(u people.Account) error {
 
 // changeDir enters the working directory. It checks the directory against the allowed roots only afterwards, so that it
 // cannot be swapped between the check and its use.
-func (e entry) changeDir() error {
+func (e execSpec) changeDir() error {
 	sendsMail := slices.Index(e.Command, program.MailCommand) == 2 // The command is "gpupool slurm _mail".
 	switch err := os.Chdir(e.Dir); {
 	case err != nil && sendsMail: // A job's final mail is sent even if its directory is gone.

@@ -55,7 +55,7 @@ func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 	defer p.close()
 	defer p.envFile.Close()
 	if err != nil {
-		protocol.Respond(c, protocol.Response{Refused: err.Error(), Exit: &runner.Exit{Code: exitCodeOf(err)}})
+		protocol.Respond(c, protocol.Response{RefusalReason: err.Error(), Exit: &runner.Exit{Code: exitCodeOf(err)}})
 		return nil
 	}
 	files := []*os.File{p.in}
@@ -95,19 +95,19 @@ func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
 // startExec starts a command with the user, directory, environment and cgroup or container of the member's
 // program. The loop in wait reaps it.
 func (s *shim) startExec(p *execProcess) (pid int, err error) {
-	stat := proc.Stat(s.pid)
+	stat := proc.Stat(s.childPID)
 	suspended := len(stat) > 0 && stat[0] == "T" // The state T means stopped by a signal.
-	if s.reaped || suspended {
+	if s.childReaped || suspended {
 		return 0, errors.New("the task is parked or stopping: try again when it runs")
 	}
 	env := slices.Concat(s.env, p.Env, []string{execVariable + "=" + p.marker})
 	c := s.launch.Container
 	if c == nil {
-		e := s.entry
+		e := s.execSpec
 		e.Command = p.Command
 		e.Env = protocol.DedupEnv(env)
 		// The command may use sudo only if both the submitter and this caller are the local Unix user.
-		e.LocalUser = e.LocalUser && p.LocalUser
+		e.SubmittedLocally = e.SubmittedLocally && p.LocalUser
 		return e.launchViaEnter(p.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}))
 	}
 	if err := p.writeEnvFile(string(s.dir), env); err != nil {

@@ -196,7 +196,7 @@ func (m *member) call(req protocol.Request) *protocol.Conn {
 func (m *member) setShell(shell secrets.Shell) {
 	m.t.Helper()
 	var err error
-	m.Spec.Shell, err = m.Secrets.SaveShell(m.Spec.Tenant, "", shell)
+	m.Spec.ShellEnvName, err = m.Secrets.SaveShell(m.Spec.Tenant, "", shell)
 	must(m.t, err)
 }
 

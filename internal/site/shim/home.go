@@ -24,7 +24,7 @@ func homeMain(command []string) int {
 // enterHome reads the entry, adapts it to this node and executes the program as the task's user. It returns only on an
 // error.
 func enterHome(command []string) error {
-	e, err := readEntry()
+	e, err := readExecSpec()
 	if err != nil {
 		return err
 	}

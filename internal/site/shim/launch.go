@@ -20,15 +20,15 @@ import (
 // shim.wait, reaps it.
 func (s *shim) launchProgram(std *streams) (err error) {
 	if s.launch.Container != nil {
-		s.pid, err = s.launchContainer(std)
+		s.childPID, err = s.launchContainer(std)
 	} else {
-		s.pid, err = s.launchProcess(std)
+		s.childPID, err = s.launchProcess(std)
 	}
 	std.closeProgramEnds()
 	if err != nil {
 		return err
 	}
-	state := protocol.ProgramState{PID: s.pid, StartTicks: proc.StartTime(s.pid), Started: time.Now(), Container: s.launch.Container != nil}
+	state := protocol.ProgramState{PID: s.childPID, StartTicks: proc.StartTime(s.childPID), Started: time.Now(), Container: s.launch.Container != nil}
 	if err := s.dir.WriteVolatile(protocol.FileState, state); err != nil {
 		fmt.Fprintln(os.Stderr, "state:", err) // Not fatal: the program runs, but its pid cannot be shown.
 	}
@@ -50,21 +50,21 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	l := s.launch
 	spec := s.launch.Spec
 	// Read the secrets at the last moment, so that they are copied only into the program's environment.
-	shell, err1 := l.Secrets.Shell(spec.Tenant, spec.Shell)
+	shell, err1 := l.Secrets.Shell(spec.Tenant, spec.ShellEnvName)
 	secretEnv, err2 := l.Secrets.Env(spec.Tenant, spec.Secrets)
 	if err := cmp.Or(err1, err2); err != nil {
 		return 0, err
 	}
-	e := entry{
-		Command:     spec.Command,
-		Dir:         cmp.Or(spec.Dir, shell.Dir),
-		AllowedDirs: l.AllowedDirs,
-		User:        l.User,
-		Umask:       shell.Umask,
-		Limits:      shell.Limits,
-		LocalUser:   shell.Limits != nil, // Limits are recorded only for a submitter on this machine.
-		Cores:       l.Cores,
-		OOMScoreAdj: l.OOMScoreAdj,
+	e := execSpec{
+		Command:          spec.Command,
+		Dir:              cmp.Or(spec.Dir, shell.Dir),
+		AllowedDirs:      l.AllowedDirs,
+		User:             l.User,
+		Umask:            shell.Umask,
+		Limits:           shell.Limits,
+		SubmittedLocally: shell.Limits != nil, // Limits are recorded only for a submitter on this machine.
+		Cores:            l.Cores,
+		OOMScoreAdj:      l.OOMScoreAdj,
 	}
 	if e.Dir == "" {
 		e.AllowedDirs = nil // The allowlist does not apply to a directory that gpupool creates.
@@ -83,7 +83,7 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	e.Env = protocol.ProgramEnv(spec, inherited, append(secretEnv, deviceEnv(l, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
 	// Save the setup for gpupool exec before adding the output redirection, which is only for the main program.
 	s.env = e.Env
-	s.entry = e
+	s.execSpec = e
 	e.Batch = protocol.BatchSetupOf(spec)
 	return e.launchViaEnter(std.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}))
 }

@@ -41,7 +41,7 @@ func TestLaunch(t *testing.T) {
 		"no runtime directory":      {script: "test ! -e $GPUPOOL_DIR/task.run"},
 		"daemons are killed":        {script: "echo $(setsid sh -c 'echo up; exec sleep 1000 >&-' &)", output: "up\n"},
 		"GPUs by number":            {script: "echo $CUDA_VISIBLE_DEVICES", setUp: oneGPU, output: "3\n"},
-		"GPUs by UUID":              {script: "echo $CUDA_VISIBLE_DEVICES", setUp: func(m *member) { oneGPU(m); m.UUIDs = true }, output: "GPU-a\n"},
+		"GPUs by UUID":              {script: "echo $CUDA_VISIBLE_DEVICES", setUp: func(m *member) { oneGPU(m); m.UseDeviceUUIDs = true }, output: "GPU-a\n"},
 		"OOM score":                 {script: "cat /proc/self/oom_score_adj", setUp: func(m *member) { m.OOMScoreAdj = 1000 }, output: "1000\n"},
 		"pacing is not exported":    {script: "echo [$GPUPOOL_OUTPUT]", setUp: func(m *member) { m.Spec.Env = []string{program.Foreground} }, output: "[]\n"},
 		"unread input gets no hint": {setUp: func(m *member) { m.Spec.Env = []string{program.TerminalNotForwarded} }},
@@ -169,7 +169,7 @@ func TestUploadAndPack(t *testing.T) {
 	m.upload("input", "data")
 	m.start().expectExit(0, "data")
 
-	transfer, err := json.Marshal(protocol.Transfer{Dir: m.dir.Path(protocol.DirWork), Time: time.Now()})
+	transfer, err := json.Marshal(protocol.Transfer{Dir: m.dir.Path(protocol.DirWork), ModTimeCutoff: time.Now()})
 	must(t, err)
 	archive, err := shimCommand(protocol.PackCommand, string(transfer)).Output()
 	must(t, err)
@@ -215,7 +215,7 @@ func TestHomeCommand(t *testing.T) {
 			r, w, err := os.Pipe()
 			must(t, err)
 			defer r.Close()
-			e := protocol.Entry{Command: []string{"false"}, Dir: "/", Env: []string{"PATH=/usr/bin:/bin"}, User: &people.Account{User: c.user}}
+			e := protocol.ExecSpec{Command: []string{"false"}, Dir: "/", Env: []string{"PATH=/usr/bin:/bin"}, User: &people.Account{User: c.user}}
 			must(t, json.NewEncoder(w).Encode(e), w.Close())
 			cmd := shimCommand(HomeCommand, "sh", "-c", "echo $(id -u) $CUDA_VISIBLE_DEVICES")
 			cmd.Env = append(cmd.Env, "NVIDIA_VISIBLE_DEVICES=GPU-a")

@@ -50,7 +50,7 @@ func (s *shim) stopRecipients(sig syscall.Signal) []int {
 	case !s.leaderOnly(sig):
 		return proc.ScanDescendants(os.Getpid())
 	case s.launch.Container == nil:
-		return []int{s.pid}
+		return []int{s.childPID}
 	}
 	first, _, _ := protocol.ContainerPID(s.launch.Container.PIDFile)
 	return []int{first}
@@ -63,7 +63,7 @@ func (s *shim) signalRecipients(sig syscall.Signal) []int {
 	}
 	return slices.DeleteFunc(proc.ScanDescendants(os.Getpid()), func(pid int) bool {
 		group, err := syscall.Getpgid(pid)
-		return err != nil || group != s.pid
+		return err != nil || group != s.childPID
 	})
 }
 

@@ -8,9 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// hintOnRead prints a hint about -it if a task that was submitted from a terminal reads its unconnected standard
+// hintOnStdinRead prints a hint about -it if a task that was submitted from a terminal reads its unconnected standard
 // input. To detect the read, it replaces /dev/null with an empty file. Call done after the program has exited.
-func (s *shim) hintOnRead(std *streams) (done func()) {
+func (s *shim) hintOnStdinRead(std *streams) (done func()) {
 	hasStdin := std.programEnds[0] != nil
 	if hasStdin || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
 		return func() {}

@@ -75,10 +75,10 @@ type shim struct {
 	stdin  *inputSink // nil if the program has no input
 
 	// These are set when the program is launched.
-	pid    int      // of the program or the container's runtime; also its process group
-	env    []string // the program's environment
-	entry  entry    // how it was set up, unless it runs in a container
-	cgroup *cgroup.Group
+	childPID int      // of the program or the container's runtime; also its process group
+	env      []string // the program's environment
+	execSpec execSpec // how it was set up, unless it runs in a container
+	cgroup   *cgroup.Group
 
 	// The fields below are owned by the main loop, shim.wait. Other goroutines access them through inLoop.
 	calls           chan func()
@@ -87,7 +87,7 @@ type shim struct {
 	lastSignal      syscall.Signal             // the stop signal that was sent last
 	killTimer       <-chan time.Time
 	signalTimer     <-chan time.Time // fires when the stop signal is to be tried again
-	reaped          bool             // pid has exited, and may have been reused
+	childReaped     bool             // pid has exited, and may have been reused
 	shuttingDown    bool             // SIGTERM came from outside gpupool, as when the machine shuts down
 	overEntitlement bool             // the member uses more host memory than it is entitled to
 	mpsTerminated   bool             // its MPS clients were terminated for SIGKILL
@@ -130,7 +130,7 @@ func (s *shim) run() error {
 	if spec := &s.launch.Spec; slices.Contains(spec.Env, program.Foreground) {
 		spec.Env = slices.DeleteFunc(spec.Env, func(kv string) bool { return kv == program.Foreground })
 		// The submitter is reading the output, so throttle the first member's output to that reader's speed.
-		s.log.Pace(spec.ID.Member == 0)
+		s.log.SetBackpressure(spec.ID.Member == 0)
 	}
 	s.calls = make(chan func())
 	s.execs = map[int]chan<- runner.Exit{}
@@ -158,7 +158,7 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	defer s.launch.CleanUp(s.dir)
 	defer s.cgroup.Destroy()
 	spec := s.launch.Spec
-	std, err := newStreams(spec.Stdin, spec.Split, spec.Terminal, s.launch.User)
+	std, err := newStreams(spec.Stdin, spec.SeparateStderr, spec.Terminal, s.launch.User)
 	if err != nil {
 		return exit, err
 	}
@@ -169,7 +169,7 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	if err := s.listen(); err != nil {
 		fmt.Fprintln(os.Stderr, "socket:", err) // Not fatal: the program runs, but cannot be attached to.
 	}
-	stopWatchingStdin := s.hintOnRead(std)
+	stopWatchingStdin := s.hintOnStdinRead(std)
 	defer stopWatchingStdin()
 	if err := s.launchProgram(std); err != nil {
 		return exit, err

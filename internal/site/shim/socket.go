@@ -38,7 +38,7 @@ func (s *shim) listen() error {
 			go func() {
 				defer c.Close()
 				if err := s.serve(c); err != nil {
-					protocol.Respond(c, protocol.Response{Refused: err.Error()})
+					protocol.Respond(c, protocol.Response{RefusalReason: err.Error()})
 				}
 			}()
 		}
@@ -138,7 +138,7 @@ func (s *shim) signal(name string) error {
 			if s.launch.Container != nil {
 				sent = s.signalContainer(sig)
 			} else {
-				err = syscall.Kill(-s.pid, sig)
+				err = syscall.Kill(-s.childPID, sig)
 			}
 		})
 		if sent {

@@ -32,12 +32,12 @@ func TestRefusedRequests(t *testing.T) {
 		"/no/such: not found":                                    execRequest("/no/such"),
 		`the task's shim is from another release and does not support "new": restart the task`: {Op: "new"},
 	} {
-		expect(t, req.Op, m.call(req).Response.Refused, want)
+		expect(t, req.Op, m.call(req).Response.RefusalReason, want)
 	}
 
 	must(t, syscall.Kill(m.programPID(), syscall.SIGSTOP))
 	eventually(t, "the program stops", func() bool { return proc.Stopped(m.programPID()) })
-	expect(t, "exec while parked", m.call(execRequest("true")).Response.Refused, "the task is parked or stopping: try again when it runs")
+	expect(t, "exec while parked", m.call(execRequest("true")).Response.RefusalReason, "the task is parked or stopping: try again when it runs")
 }
 
 func TestInputResumes(t *testing.T) {
@@ -69,14 +69,14 @@ func TestTerminal(t *testing.T) {
 func TestSeparateStderr(t *testing.T) {
 	t.Parallel()
 	m := newMember(t, "echo oops >&2")
-	m.Spec.Split = true
+	m.Spec.SeparateStderr = true
 	m.start().expectExit(0, "oops\n")
 	log, err := tasklog.Open(t.Context(), string(m.dir), runner.LogOptions{}, func(context.Context) error { return io.EOF })
 	must(t, err)
 	defer log.Close()
 	_, err = log.Read(make([]byte, 1))
 	must(t, err)
-	_, stderr := log.Last()
+	_, stderr := log.LastReadPosition()
 	expect(t, "is standard error", stderr, true)
 }
 
@@ -91,7 +91,7 @@ func TestExec(t *testing.T) {
 	expect(t, "stdout", readAll(t, conn.Files[1]), "task 7\n")
 	expect(t, "stderr", readAll(t, conn.Files[2]), "oops\n")
 	var last protocol.Response
-	must(t, conn.Rest.Decode(&last))
+	must(t, conn.Decoder.Decode(&last))
 	expect(t, "exit code", last.Exit.Code, 5)
 
 	// A disconnect must reach both a process that cleared its environment and one that left the process group.
@@ -119,6 +119,6 @@ func TestDial(t *testing.T) {
 		return len(conn.Files) == 1 && readAll(t, conn.Files[0]) == "hello"
 	})
 	eventually(t, "the shim names the right port", func() bool {
-		return m.call(protocol.Request{Op: protocol.OpDial}).Response.Refused == fmt.Sprint("it does not listen on port 0, but on ", port)
+		return m.call(protocol.Request{Op: protocol.OpDial}).Response.RefusalReason == fmt.Sprint("it does not listen on port 0, but on ", port)
 	})
 }

@@ -147,7 +147,7 @@ func TestStopWhileContainerIsCreated(t *testing.T) {
 	m := newMember(t, "").inContainer()
 	m.Container.Run = []string{"sh", "-c", "echo pulling; exec sleep 1000"}
 	m.start().awaitOutput("pulling")
-	expect(t, "dial", m.call(protocol.Request{Op: protocol.OpDial}).Response.Refused, "its container is not running")
+	expect(t, "dial", m.call(protocol.Request{Op: protocol.OpDial}).Response.RefusalReason, "its container is not running")
 	m.stop(time.Hour, "USR1")
 	expect(t, "signal", m.wait().Signal, "SIGTERM")
 }
@@ -179,7 +179,7 @@ func TestContainerExit(t *testing.T) {
 	}{
 		"failure":        {exit: runner.Exit{Code: 1}, want: runner.Exit{Code: 1}},
 		"signal":         {exit: runner.Exit{Code: 139}, want: runner.Exit{Code: 139, Signal: "SIGSEGV"}},
-		"runtime killed": {exit: runner.Exit{Code: 129, Signal: "SIGHUP"}, want: runner.Exit{Code: 129, Signal: "SIGHUP", Lost: "its container runtime was killed by SIGHUP"}},
+		"runtime killed": {exit: runner.Exit{Code: 129, Signal: "SIGHUP"}, want: runner.Exit{Code: 129, Signal: "SIGHUP", LostReason: "its container runtime was killed by SIGHUP"}},
 		"not found":      {exit: runner.Exit{Code: 1}, stderr: initError + "No such file", want: runner.Exit{Code: 127}, log: "gpupool: sh: not found in the image\n"},
 		"not executable": {exit: runner.Exit{Code: 1}, stderr: initError + "Permission denied", want: runner.Exit{Code: 126}, log: "gpupool: sh: not executable in the image\n"},
 		"out of memory": {

@@ -138,7 +138,7 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 			// Turn off the back-pressure from an attached client: the little that remains in the pipes fits into the log.
 			// The call is repeated because it also blocks while a write is in progress, so that a slow disk does not
 			// use up the 2 s that this loop allows.
-			s.log.Pace(false)
+			s.log.SetBackpressure(false)
 			select {
 			case <-done:
 				return tail.String()

@@ -34,12 +34,12 @@ func runTransfer(subcommand, argument string) error {
 	if subcommand == protocol.UnpackCommand {
 		archive, err := gzip.NewReader(os.Stdin)
 		if err == nil {
-			_, _, err = parcel.UnpackOptions{MaxModTime: t.Time}.Unpack(archive, t.Dir)
+			_, _, err = parcel.UnpackOptions{MaxModTime: t.ModTimeCutoff}.Unpack(archive, t.Dir)
 		}
 		return err
 	}
 	written, err := parcel.ListFiles(t.Dir, func(path string, info fs.FileInfo) bool {
-		if info.ModTime().After(t.Time) { // t.Time is the start of the task's first attempt.
+		if info.ModTime().After(t.ModTimeCutoff) { // t.Time is the start of the task's first attempt.
 			return true
 		}
 		// A file that the task copied may have kept an older mtime, so its ctime counts too.
@@ -59,14 +59,14 @@ func (s *shim) unpack(upload, dir string) error {
 	if upload == "" {
 		return nil
 	}
-	f, err := s.launch.Secrets.Upload(upload)
+	f, err := s.launch.Secrets.OpenUpload(upload)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	// Reuse the shim's command line without its last argument, the state directory.
 	shimCommand := append([]string{selfPath()}, os.Args[1:len(os.Args)-1]...)
-	transfer := protocol.Transfer{Dir: dir, User: s.launch.User, Time: time.Now().Add(-uploadBackdate)}
+	transfer := protocol.Transfer{Dir: dir, User: s.launch.User, ModTimeCutoff: time.Now().Add(-uploadBackdate)}
 	if err := transfer.Run(context.Background(), shimCommand, protocol.UnpackCommand, f, nil); err != nil {
 		return fmt.Errorf("cannot unpack the uploaded directory: %w", err)
 	}

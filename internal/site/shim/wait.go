@@ -64,7 +64,7 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 			if !more {
 				return exit
 			}
-			if child.pid == s.pid && !s.reaped {
+			if child.pid == s.childPID && !s.childReaped {
 				exit = s.programExited(child.status)
 			} else if exited := s.execs[child.pid]; exited != nil { // A command of gpupool exec has ended.
 				delete(s.execs, child.pid)
@@ -87,7 +87,7 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 
 // programExited returns the program's exit, and kills the processes that it has left behind.
 func (s *shim) programExited(status unix.WaitStatus) runner.Exit {
-	s.reaped = true
+	s.childReaped = true
 	exit := exitOf(status)
 	// If the container runtime exited before the program did, its exit code is not the program's.
 	if s.launch.Container != nil && s.runtimeExitedEarly(exit) {
@@ -148,10 +148,10 @@ func (s *shim) signalAll(sig syscall.Signal) bool {
 		return s.signalContainer(sig)
 	}
 	if s.leaderOnly(sig) {
-		proc.Signal(sig, s.pid)
+		proc.Signal(sig, s.childPID)
 		return true
 	}
-	proc.Signal(sig, -s.pid)
+	proc.Signal(sig, -s.childPID)
 	if !hasChildren() { // The common case: skip the scan of /proc.
 		return true
 	}
@@ -160,7 +160,7 @@ func (s *shim) signalAll(sig syscall.Signal) bool {
 		find = s.descendants
 	}
 	for _, pid := range find(os.Getpid()) {
-		if group, err := syscall.Getpgid(pid); err == nil && group != s.pid {
+		if group, err := syscall.Getpgid(pid); err == nil && group != s.childPID {
 			proc.Signal(sig, pid)
 		}
 	}

@@ -19,9 +19,9 @@ func TestEndingChildrenCauseNoSearch(t *testing.T) {
 	defer program.Wait() //nolint:errcheck // The shim kills it.
 	synctest.Test(t, func(t *testing.T) {
 		searches := 0
-		s := &shim{dir: protocol.Dir(t.TempDir()), pid: program.Process.Pid, descendants: func(int) []int { searches++; return nil }}
+		s := &shim{dir: protocol.Dir(t.TempDir()), childPID: program.Process.Pid, descendants: func(int) []int { searches++; return nil }}
 		deaths := make(chan childExit, 401)
-		deaths <- childExit{pid: s.pid}
+		deaths <- childExit{pid: s.childPID}
 		for child := range 400 {
 			deaths <- childExit{pid: -1 - child}
 		}

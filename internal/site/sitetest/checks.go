@@ -9,7 +9,7 @@ import (
 )
 
 // These checks send the scheduler's requests to a site (an execution backend). An owner is one member of a task.
-// work.Carve allocates its slices (GPUs or GPU fractions), and work.Free releases them. Sizes such as 500 are
+// work.CreateSlices allocates its slices (GPUs or GPU fractions), and work.Free releases them. Sizes such as 500 are
 // thousandths of a GPU, and all owners share one GPU. In awaitExit, program 0 is the task's own command.
 //
 // A request gets its revision when it is built, not when it is sent. It is stale once the site has accepted a later
@@ -18,9 +18,9 @@ import (
 // checkIdempotence sends each request several times.
 func checkIdempotence(h *harness) {
 	o := h.newOwner()
-	carve := h.sliceRequest(work.Carve, o, 500)
+	createSlices := h.sliceRequest(work.CreateSlices, o, 500)
 	start := h.programRequest(work.Start, o, h.RunCommand)
-	h.expectDone(carve, carve, start, start, start)
+	h.expectDone(createSlices, createSlices, start, start, start)
 	h.stop(o)
 }
 
@@ -31,16 +31,16 @@ func checkStaleRequests(h *harness) {
 		return
 	}
 	o, other := h.newOwner(), h.newOwner()
-	carve := h.sliceRequest(work.Carve, o, 500)
+	createSlices := h.sliceRequest(work.CreateSlices, o, 500)
 	start := h.programRequest(work.Start, o, h.RunCommand)
 	large, small := h.sliceRequest(work.Resize, o, 600), h.sliceRequest(work.Resize, o, 200)
 	pause := h.programRequest(work.Suspend, o, nil)
 	resume := h.programRequest(work.Resume, o, nil)
-	h.expectDone(carve, start, large, small, pause, resume)
+	h.expectDone(createSlices, start, large, small, pause, resume)
 	h.expectStale(large, pause, start)
 	h.expectCapacity(other, 800) // The stale resize to 600 had no effect.
 	h.stop(o)
-	h.expectStale(carve, start, large, small, resume)
+	h.expectStale(createSlices, start, large, small, resume)
 	h.expectSlices(o, false, "after they were freed")
 }
 
@@ -48,14 +48,14 @@ func checkStaleRequests(h *harness) {
 // must fail harmlessly.
 func checkStaleRequestsWholeGPUs(h *harness) {
 	o := h.newOwner()
-	carve := h.sliceRequest(work.Carve, o, 0)
+	createSlices := h.sliceRequest(work.CreateSlices, o, 0)
 	start := h.programRequest(work.Start, o, h.RunCommand)
 	pause := h.programRequest(work.Suspend, o, nil)
-	h.expectDone(carve, start)
+	h.expectDone(createSlices, start)
 	h.expectFailed("it cannot be suspended", pause)
 	h.expectStale(start)
 	h.stop(o)
-	h.expectStale(carve, start, pause)
+	h.expectStale(createSlices, start, pause)
 	h.expectSlices(o, false, "after they were freed")
 }
 
@@ -63,9 +63,9 @@ func checkStaleRequestsWholeGPUs(h *harness) {
 func checkStopBeforeStart(h *harness) {
 	o := h.newOwner()
 	start := h.programRequest(work.Start, o, h.RunCommand)
-	h.expectDone(h.sliceRequest(work.Carve, o, 500), h.programRequest(work.Stop, o, nil))
+	h.expectDone(h.sliceRequest(work.CreateSlices, o, 500), h.programRequest(work.Stop, o, nil))
 	x := h.awaitExit(o, 0)
-	h.require(x.Lost != "", "a program that never started ended with %+v; want it lost", x)
+	h.require(x.LostReason != "", "a program that never started ended with %+v; want it lost", x)
 	h.expectStale(start)
 	h.free(o)
 }
@@ -75,7 +75,7 @@ func checkErrorsFreeNothing(h *harness) {
 	h.SetRunnerBroken(true)
 	h.expectFailed("the runner is broken", h.programRequest(work.Stop, o, nil))
 	h.expectFailed("its program may run", h.sliceRequest(work.Free, o, 0))
-	h.expectFailed("the GPU is in use", h.sliceRequest(work.Carve, h.newOwner(), 700))
+	h.expectFailed("the GPU is in use", h.sliceRequest(work.CreateSlices, h.newOwner(), 700))
 	h.SetRunnerBroken(false)
 	h.expectNoExit("and runs")
 	h.stop(o)
@@ -85,7 +85,7 @@ func checkErrorsFreeNothing(h *harness) {
 func checkSlicesHeldUntilFreed(h *harness) {
 	o := h.launch(700, h.RunCommand)
 	h.expectDone(h.programRequest(work.Suspend, o, nil))
-	h.expectFailed("the slices are not freed yet", h.sliceRequest(work.Carve, h.newOwner(), 700))
+	h.expectFailed("the slices are not freed yet", h.sliceRequest(work.CreateSlices, h.newOwner(), 700))
 	h.expectDone(h.programRequest(work.Resume, o, nil))
 	h.expectFailed("its program runs again", h.sliceRequest(work.Free, o, 0))
 	h.expectSlices(o, true, "while they are in use")
@@ -126,7 +126,7 @@ func checkLostProgram(h *harness) {
 	h.watch()
 	h.expectDone(h.programRequest(work.Watch, o, nil))
 	x := h.awaitExit(o, 0)
-	h.require(x.Lost != "", "a program that vanished ended with %+v; want it lost", x)
+	h.require(x.LostReason != "", "a program that vanished ended with %+v; want it lost", x)
 	h.free(o)
 }
 
@@ -150,16 +150,16 @@ func checkResumeOnNewSlices(h *harness) {
 	o := h.launch(500, h.RunCommand)
 	later := o
 	later.Epoch++
-	h.expectDone(h.programRequest(work.Suspend, o, nil), h.sliceRequest(work.Free, o, 0), h.sliceRequest(work.Carve, later, 300))
+	h.expectDone(h.programRequest(work.Suspend, o, nil), h.sliceRequest(work.Free, o, 0), h.sliceRequest(work.CreateSlices, later, 300))
 	resume := h.programRequest(work.Resume, o, nil)
 	stop := h.programRequest(work.Stop, o, nil)
-	resume.RunsOn = later
-	stop.RunsOn = later
+	resume.SlicesOwner = later
+	stop.SlicesOwner = later
 	h.expectDone(resume)
 	h.expectFailed("the program uses it now", h.sliceRequest(work.Free, later, 0))
 	h.expectDone(stop)
 	x := h.awaitExit(o, 0)
-	h.require(x.Lost == "", "it ended with %+v", x)
+	h.require(x.LostReason == "", "it ended with %+v", x)
 	h.free(later)
 }
 
@@ -168,9 +168,9 @@ func checkAuxiliaryPrograms(h *harness) {
 	o := h.newOwner()
 	failing := h.programRequest(work.Start, o, h.FailCommand)
 	longRunning := h.programRequest(work.Start, o, h.RunCommand)
-	failing.Program = 1
-	longRunning.Program = 2
-	h.expectDone(h.sliceRequest(work.Carve, o, 500))
+	failing.ProgramIndex = 1
+	longRunning.ProgramIndex = 2
+	h.expectDone(h.sliceRequest(work.CreateSlices, o, 500))
 	if !h.WholeGPUsOnly { // Two programs cannot use one whole GPU at the same time.
 		h.expectDone(longRunning)
 	}
@@ -178,7 +178,7 @@ func checkAuxiliaryPrograms(h *harness) {
 	x := h.awaitExit(o, 1)
 	h.require(x.Code == 3, "the first ended with %+v; want code 3", x)
 	for _, x := range h.recorder.snapshot() {
-		h.require(x.kind != "ended" || x.want.Program == 1, "the second ended with the first")
+		h.require(x.kind != "ended" || x.command.ProgramIndex == 1, "the second ended with the first")
 	}
 	if h.WholeGPUsOnly {
 		h.expectDone(longRunning)
@@ -194,11 +194,11 @@ func checkSlowStart(h *harness) {
 	defer h.SetStartDelay(0)
 	o := h.newOwner()
 	start := h.programRequest(work.Start, o, h.RunCommand)
-	h.expectDone(h.sliceRequest(work.Carve, o, 500))
+	h.expectDone(h.sliceRequest(work.CreateSlices, o, 500))
 	last := time.Now()
 	h.expectDone(start)
 	for _, x := range h.recorder.snapshot() {
-		if x.want.Action == work.Start {
+		if x.command.Action == work.Start {
 			h.require(x.at.Sub(last) <= 10*time.Second, "its start was silent for %s", x.at.Sub(last))
 			last = x.at
 		}

@@ -14,12 +14,12 @@ import (
 
 // report records one call of site.Reports, through which a site (an execution backend) reports to the server.
 type report struct {
-	kind string // inventory, done, failed, progress, ended
-	at   time.Time
-	want work.Command // the request that the report is about; for "ended", only Owner and Program are set
-	err  error
-	exit work.Exit
-	inv  driver.Inventory
+	kind    string // inventory, done, failed, progress, ended
+	at      time.Time
+	command work.Command // the request that the report is about; for "ended", only Owner and Program are set
+	err     error
+	exit    work.Exit
+	inv     driver.Inventory
 }
 
 // recorder implements site.Reports, and records the calls in order.
@@ -80,19 +80,19 @@ func (r *recorder) ReportUsage([]driver.Sample, time.Duration) {}
 func (r *recorder) ReportPrograms([]work.Owner) {}
 
 // Done implements site.Reports.
-func (r *recorder) Done(w work.Command, _ []string) { r.add(report{kind: "done", want: w}) }
+func (r *recorder) Done(w work.Command, _ []string) { r.add(report{kind: "done", command: w}) }
 
 // Progress implements site.Reports.
-func (r *recorder) Progress(w work.Command, _ string) { r.add(report{kind: "progress", want: w}) }
+func (r *recorder) Progress(w work.Command, _ string) { r.add(report{kind: "progress", command: w}) }
 
 // Failed implements site.Reports.
 func (r *recorder) Failed(w work.Command, err error) {
-	r.add(report{kind: "failed", want: w, err: err})
+	r.add(report{kind: "failed", command: w, err: err})
 }
 
 // Ended implements site.Reports.
 func (r *recorder) Ended(o work.Owner, program int, x work.Exit) error {
-	r.add(report{kind: "ended", want: work.Command{Owner: o, Program: program}, exit: x})
+	r.add(report{kind: "ended", command: work.Command{Owner: o, ProgramIndex: program}, exit: x})
 	if r.rejectExits.Load() {
 		return errors.New("the journal is unavailable")
 	}

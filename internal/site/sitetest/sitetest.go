@@ -1,7 +1,7 @@
 // Package sitetest is the conformance suite for sites: the backends, local or Kubernetes, that allocate GPU slices and
 // run tasks' programs on the scheduler's requests (work.Command).
 //
-// An owner is one member of a task. work.Carve allocates its slices (GPUs or GPU fractions), which an inventory lists
+// An owner is one member of a task. work.CreateSlices allocates its slices (GPUs or GPU fractions), which an inventory lists
 // as Parts, and work.Free releases them. Site.Want only accepts or rejects a request; the result arrives later, as a
 // report. The checks run in real time or in a synctest bubble; their own cost does not matter.
 package sitetest
@@ -166,7 +166,7 @@ func (h *harness) sliceRequest(do work.Action, o work.Owner, milli int) work.Com
 // programRequest builds a request for a program on an owner's slices.
 func (h *harness) programRequest(do work.Action, o work.Owner, command []string) work.Command {
 	w := h.sliceRequest(do, o, 500)
-	w.RunsOn = o
+	w.SlicesOwner = o
 	w.Devices = []string{h.hosts[0].GPUs[0].ID}
 	w.Spec = &work.Spec{Tenant: "a", Pool: "p", Command: command}
 	return w
@@ -189,23 +189,23 @@ func (h *harness) expectFailed(reason string, w work.Command) {
 // expectStale sends requests that must be rejected as stale.
 func (h *harness) expectStale(all ...work.Command) {
 	for _, w := range all {
-		h.require(h.Site.Want(w) != nil, "%s %s of revision %d was accepted, want it rejected as stale", w.Action, w.Owner, w.Revision)
+		h.require(h.Site.EnqueueCommand(w) != nil, "%s %s of revision %d was accepted, want it rejected as stale", w.Action, w.Owner, w.Revision)
 	}
 }
 
 func (h *harness) send(w work.Command) report {
 	from := h.recorder.count()
-	err := h.Site.Want(w)
+	err := h.Site.EnqueueCommand(w)
 	h.require(err == nil, "%s %s was rejected: %v", w.Action, w.Owner, err)
 	return h.awaitReport(from, fmt.Sprintf("answer to %s %s", w.Action, w.Owner), func(x report) bool {
-		return x.kind != "progress" && x.want.Action == w.Action && x.want.Owner == w.Owner && x.want.Program == w.Program
+		return x.kind != "progress" && x.command.Action == w.Action && x.command.Owner == w.Owner && x.command.ProgramIndex == w.ProgramIndex
 	})
 }
 
 // launch starts a program on the slices of a new owner.
 func (h *harness) launch(milli int, command []string) work.Owner {
 	o := h.newOwner()
-	h.expectDone(h.sliceRequest(work.Carve, o, milli), h.programRequest(work.Start, o, command))
+	h.expectDone(h.sliceRequest(work.CreateSlices, o, milli), h.programRequest(work.Start, o, command))
 	return o
 }
 
@@ -215,7 +215,7 @@ func (h *harness) free(o work.Owner) { h.expectDone(h.sliceRequest(work.Free, o,
 // Program 0 is the task's own command.
 func (h *harness) awaitExit(o work.Owner, program int) work.Exit {
 	return h.awaitReport(0, "end of "+o.String(), func(x report) bool {
-		return x.kind == "ended" && x.want.Owner == o && x.want.Program == program
+		return x.kind == "ended" && x.command.Owner == o && x.command.ProgramIndex == program
 	}).exit
 }
 
@@ -223,7 +223,7 @@ func (h *harness) awaitExit(o work.Owner, program int) work.Exit {
 func (h *harness) stop(o work.Owner) {
 	h.expectDone(h.programRequest(work.Stop, o, nil))
 	x := h.awaitExit(o, 0)
-	h.require(x.Lost == "", "%s was stopped, and exited with %+v", o, x)
+	h.require(x.LostReason == "", "%s was stopped, and exited with %+v", o, x)
 	h.free(o)
 }
 
@@ -241,12 +241,12 @@ func (h *harness) expectSlices(o work.Owner, want bool, when string) {
 
 // expectCapacity requires that a share of that size is free.
 func (h *harness) expectCapacity(o work.Owner, milli int) {
-	h.expectDone(h.sliceRequest(work.Carve, o, milli), h.sliceRequest(work.Free, o, 0))
+	h.expectDone(h.sliceRequest(work.CreateSlices, o, milli), h.sliceRequest(work.Free, o, 0))
 }
 
 // expectNoExit requires that no program has been reported as ended.
 func (h *harness) expectNoExit(detail string) {
 	for _, x := range h.recorder.snapshot() {
-		h.require(x.kind != "ended", "%s is reported as exited, %s", x.want.Owner, detail)
+		h.require(x.kind != "ended", "%s is reported as exited, %s", x.command.Owner, detail)
 	}
 }

@@ -107,8 +107,8 @@ func (r *Recording) StartAt(offset int64) {
 	r.out.offset = offset
 }
 
-// Pace sets whether writes wait for a foreground reader; see Writer.Pace.
-func (r *Recording) Pace(on bool) { r.out.Pace(on) }
+// SetBackpressure sets whether writes wait for a foreground reader; see Writer.Pace.
+func (r *Recording) SetBackpressure(on bool) { r.out.SetBackpressure(on) }
 
 // MarkGap records that an unknown amount of output is missing, as a gap of one byte.
 func (r *Recording) MarkGap() {
@@ -143,7 +143,7 @@ func (a *Archive) measure(id runner.ID) (end int64) {
 			a.sizes[id] += info.Size()
 			end = p.begin + info.Size()
 		}
-		if info, err := os.Stat(p.marks); err == nil {
+		if info, err := os.Stat(p.stderrRangesPath); err == nil {
 			a.sizes[id] += info.Size()
 		}
 	}

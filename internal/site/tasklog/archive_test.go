@@ -53,7 +53,7 @@ func TestArchiveContinues(t *testing.T) {
 		r.Close(true)
 	}()
 	text, err := io.ReadAll(l)
-	if at, stderr := l.Last(); string(text) != "e\r\ntwo" || err != nil || at != 5 || !stderr {
+	if at, stderr := l.LastReadPosition(); string(text) != "e\r\ntwo" || err != nil || at != 5 || !stderr {
 		t.Errorf("read %q, %v; the last bytes are at %d, stderr %t", text, err, at, stderr)
 	}
 	if _, complete := a.Has(id); !complete {
@@ -94,7 +94,7 @@ func TestArchiveIsBounded(t *testing.T) {
 	}
 	defer l.Close()
 	_, err = l.Read(make([]byte, 1))
-	if at, _ := l.Last(); at == 0 || err != nil {
+	if at, _ := l.LastReadPosition(); at == 0 || err != nil {
 		t.Errorf("a running member's output starts at %d, %v; want a gap before it", at, err)
 	}
 }
@@ -111,7 +111,7 @@ func TestGapOfUnknownSizeOutlivesRestart(t *testing.T) {
 	}
 	defer l.Close()
 	text, err := io.ReadAll(l)
-	if at, _ := l.Last(); string(text) != "one" || err != nil || at != 4 {
+	if at, _ := l.LastReadPosition(); string(text) != "one" || err != nil || at != 4 {
 		t.Errorf("read %q, %v, and ended at %d; want a gap before offset 4", text, err, at)
 	}
 }

@@ -19,18 +19,18 @@ import (
 // readerTimeout is how long a paced writer waits for a foreground reader to connect or reconnect.
 const readerTimeout = 30 * time.Second
 
-// Pace sets whether writes to a Stream wait for a foreground reader, as they would on a pipe.
-func (w *Writer) Pace(on bool) {
+// SetBackpressure sets whether writes to a Stream wait for a foreground reader, as they would on a pipe.
+func (w *Writer) SetBackpressure(on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.paced = on
+	w.backpressure = on
 }
 
 // mustWait reports whether the next write would begin a segment of a paced log.
 func (w *Writer) mustWait() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.paced && !w.lastWriteFailed && w.offset-w.begin >= w.segmentSize
+	return w.backpressure && !w.lastWriteFailed && w.offset-w.begin >= w.segmentSize
 }
 
 // awaitReader returns when the next write cannot delete output that a foreground reader needs, or there is no such reader.

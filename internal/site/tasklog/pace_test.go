@@ -25,7 +25,7 @@ func openAll(t *testing.T, dir string, foreground bool) runner.Log {
 func writePaced(dir string) <-chan struct{} {
 	done := make(chan struct{})
 	w := NewWriter(dir, 1, 2)
-	w.Pace(true)
+	w.SetBackpressure(true)
 	go func() {
 		defer close(done)
 		defer w.Close()
@@ -78,7 +78,7 @@ func pieces(t *testing.T, dir string) (text string) {
 	l, b := openAll(t, dir, false), make([]byte, 100)
 	for {
 		n, err := l.Read(b)
-		at, _ := l.Last()
+		at, _ := l.LastReadPosition()
 		if text += fmt.Sprintf("%d:%s ", at, b[:n]); err != nil {
 			return text
 		}

@@ -55,18 +55,18 @@ type reader struct {
 
 	foreground bool // the writer waits for this reader; see Writer.Pace
 
-	mu     sync.Mutex // guards the files
-	offset int64      // of the next byte
-	file   *os.File
-	marks  *os.File // lists the segment's standard error ranges; nil if there is no such file
-	begin  int64    // the offset of file's first byte
+	mu           sync.Mutex // guards the files
+	offset       int64      // of the next byte
+	file         *os.File
+	stderrRanges *os.File // lists the segment's standard error ranges; nil if there is no such file
+	begin        int64    // the offset of file's first byte
 
 	last   int64 // the offset of the bytes that were read last
 	stderr bool  // whether those are standard error
 }
 
-// Last implements runner.Log.
-func (l *reader) Last() (at int64, stderr bool) { return l.last, l.stderr }
+// LastReadPosition implements runner.Log.
+func (l *reader) LastReadPosition() (at int64, stderr bool) { return l.last, l.stderr }
 
 // Close implements io.Closer. It interrupts a Read that waits.
 func (l *reader) Close() error {
@@ -96,8 +96,8 @@ func (l *reader) release() {
 }
 
 func (l *reader) closeFiles() {
-	_, _ = l.file.Close(), l.marks.Close() // They were only read, and may be nil.
-	l.file, l.marks = nil, nil
+	_, _ = l.file.Close(), l.stderrRanges.Close() // They were only read, and may be nil.
+	l.file, l.stderrRanges = nil, nil
 }
 
 // readAvailable reads bytes of one stream without waiting. It returns none at the end of the log.
@@ -159,7 +159,7 @@ func (l *reader) openNext() (bool, error) {
 		l.last = p.begin
 	}
 	l.closeFiles()
-	l.marks, _ = os.Open(p.marks) // Without marks, all is standard output.
+	l.stderrRanges, _ = os.Open(p.stderrRangesPath) // Without marks, all is standard output.
 	l.file = file
 	l.begin = p.begin
 	l.offset = max(l.offset, p.begin) // This skips what was deleted.
@@ -168,29 +168,29 @@ func (l *reader) openNext() (bool, error) {
 
 // sameStream returns how many of the next n bytes belong to one stream, and whether that is standard error.
 func (l *reader) sameStream(n int) (int, bool) {
-	info, err := l.marks.Stat() // It fails if there are no marks.
+	info, err := l.stderrRanges.Stat() // It fails if there are no marks.
 	if err != nil {
 		return n, false
 	}
-	count := int(info.Size() / markSize)
+	count := int(info.Size() / stderrRangeSize)
 	// Find the range of standard error that contains the offset, or else the next one.
-	i := sort.Search(count, func(i int) bool { return l.readMark(i).To > l.offset })
+	i := sort.Search(count, func(i int) bool { return l.readStderrRange(i).To > l.offset })
 	if i == count {
 		return n, false
 	}
-	m := l.readMark(i)
+	m := l.readStderrRange(i)
 	if m.From <= l.offset {
 		return int(min(int64(n), m.To-l.offset)), true
 	}
 	return int(min(int64(n), m.From-l.offset)), false
 }
 
-func (l *reader) readMark(i int) mark {
-	var b [markSize]byte
-	if _, err := l.marks.ReadAt(b[:], int64(i)*markSize); err != nil {
-		return mark{}
+func (l *reader) readStderrRange(i int) stderrRange {
+	var b [stderrRangeSize]byte
+	if _, err := l.stderrRanges.ReadAt(b[:], int64(i)*stderrRangeSize); err != nil {
+		return stderrRange{}
 	}
-	return mark{int64(binary.LittleEndian.Uint64(b[:8])), int64(binary.LittleEndian.Uint64(b[8:]))}
+	return stderrRange{int64(binary.LittleEndian.Uint64(b[:8])), int64(binary.LittleEndian.Uint64(b[8:]))}
 }
 
 // tail returns the offset of the last lines of a log. It reads backwards, and only as far as it must.

@@ -22,17 +22,17 @@ const fileSpare = ".spare"
 
 // segment is one file of output. Its marks file lists the byte ranges that are standard error.
 type segment struct {
-	path, marks string
-	begin       int64       // the offset of its first byte
-	legacyInfo  fs.FileInfo // set only for a file in the format of release 0.1.0
+	path, stderrRangesPath string
+	begin                  int64       // the offset of its first byte
+	legacyInfo             fs.FileInfo // set only for a file in the format of release 0.1.0
 }
 
 func segmentAt(dir string, offset int64) segment {
 	suffix := "-" + strconv.FormatInt(offset, 10)
-	return segment{path: filepath.Join(dir, fileLog+suffix), marks: filepath.Join(dir, fileMarks+suffix), begin: offset}
+	return segment{path: filepath.Join(dir, fileLog+suffix), stderrRangesPath: filepath.Join(dir, fileMarks+suffix), begin: offset}
 }
 
-func (s segment) remove() error { return errors.Join(os.Remove(s.path), os.Remove(s.marks)) }
+func (s segment) remove() error { return errors.Join(os.Remove(s.path), os.Remove(s.stderrRangesPath)) }
 
 // size returns the bytes in a segment, or 0 if it has been deleted.
 func (s segment) size() int64 {

@@ -24,15 +24,15 @@ type Writer struct {
 	pacing     sync.Mutex // held by a Stream while it waits for the reader and writes
 	readerGone bool       // the last wait for a reader timed out; guarded by pacing
 
-	mu              sync.Mutex
-	subscribers     map[chan struct{}]bool
-	log, marks      *os.File // of the current segment; nil before the first write, and after one that failed
-	begin           int64    // the offset of the current segment
-	offset          int64    // the offset of the next byte
-	lastMark        mark
-	markCount       int64 // in the current segment
-	lastWriteFailed bool  // the last write was not stored in full
-	paced           bool  // writes wait for an attached client to catch up; see Pace
+	mu                sync.Mutex
+	subscribers       map[chan struct{}]bool
+	log, stderrRanges *os.File // of the current segment; nil before the first write, and after one that failed
+	begin             int64    // the offset of the current segment
+	offset            int64    // the offset of the next byte
+	lastStderrRange   stderrRange
+	stderrRangeCount  int64 // in the current segment
+	lastWriteFailed   bool  // the last write was not stored in full
+	backpressure      bool  // writes wait for an attached client to catch up; see Pace
 }
 
 // NewWriter returns a Writer that starts a new segment every size bytes, and retains keep full segments besides the
@@ -42,10 +42,10 @@ func NewWriter(dir string, size int64, keep int) *Writer {
 	return &Writer{dir: dir, segmentSize: size, keepSegments: keep, subscribers: map[chan struct{}]bool{}}
 }
 
-// mark is a range of offsets that is standard error. It is stored as two little-endian 64-bit numbers.
-type mark struct{ From, To int64 }
+// stderrRange is a range of offsets that is standard error. It is stored as two little-endian 64-bit numbers.
+type stderrRange struct{ From, To int64 }
 
-const markSize = 16
+const stderrRangeSize = 16
 
 // Stream returns a writer for standard output or standard error. It never fails: what cannot be stored,
 // as on a full disk, becomes a gap in the offsets, so that the program goes on.
@@ -90,11 +90,11 @@ func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 // store appends to the current segment, and returns how many bytes fitted.
 func (w *Writer) store(b []byte, stderr bool) int {
 	if stderr { // The mark comes first, so that no reader takes the bytes for standard output.
-		if w.markCount == 0 || w.lastMark.To != w.offset { // Start a new mark, unless these bytes continue the last one.
-			w.lastMark.From = w.offset
-			w.markCount++
+		if w.stderrRangeCount == 0 || w.lastStderrRange.To != w.offset { // Start a new mark, unless these bytes continue the last one.
+			w.lastStderrRange.From = w.offset
+			w.stderrRangeCount++
 		}
-		if w.endMark(w.offset+int64(len(b))) != nil {
+		if w.endStderrRange(w.offset+int64(len(b))) != nil {
 			return 0
 		}
 	}
@@ -124,13 +124,13 @@ func (w *Writer) Subscribe() (more <-chan struct{}, stop func()) {
 	}
 }
 
-// endMark sets the end of the last mark, and stores it.
-func (w *Writer) endMark(to int64) error {
-	w.lastMark.To = to
-	var b [markSize]byte
-	binary.LittleEndian.PutUint64(b[:8], uint64(w.lastMark.From))
+// endStderrRange sets the end of the last mark, and stores it.
+func (w *Writer) endStderrRange(to int64) error {
+	w.lastStderrRange.To = to
+	var b [stderrRangeSize]byte
+	binary.LittleEndian.PutUint64(b[:8], uint64(w.lastStderrRange.From))
 	binary.LittleEndian.PutUint64(b[8:], uint64(to))
-	_, err := w.marks.WriteAt(b[:], (w.markCount-1)*markSize)
+	_, err := w.stderrRanges.WriteAt(b[:], (w.stderrRangeCount-1)*stderrRangeSize)
 	return err
 }
 
@@ -138,26 +138,26 @@ func (w *Writer) endMark(to int64) error {
 // file is created first, because a reader looks for it only once.
 func (w *Writer) rotate() {
 	next := segmentAt(w.dir, w.offset)
-	marks, err := os.OpenFile(next.marks, os.O_CREATE|os.O_WRONLY, 0o600)
+	stderrRanges, err := os.OpenFile(next.stderrRangesPath, os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return
 	}
 	log, err := os.OpenFile(next.path, os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
-		_, _ = marks.Close(), os.Remove(next.marks)
+		_, _ = stderrRanges.Close(), os.Remove(next.stderrRangesPath)
 		return
 	}
 	w.closeFiles()
-	w.log, w.marks = log, marks
+	w.log, w.stderrRanges = log, stderrRanges
 	w.begin = w.offset
-	w.markCount = 0
+	w.stderrRangeCount = 0
 	all, _ := segments(w.dir) // What is not deleted now is deleted at the next rotation.
 	for _, old := range all[:max(0, len(all)-1-w.keepSegments)] {
 		_ = old.remove()
 	}
 }
 
-func (w *Writer) closeFiles() { _, _ = w.log.Close(), w.marks.Close() }
+func (w *Writer) closeFiles() { _, _ = w.log.Close(), w.stderrRanges.Close() }
 
 // Close closes the current segment. If the last write failed, it leaves an empty segment at the final offset, so that
 // readers can tell that output is missing.

@@ -60,11 +60,11 @@ func (j record) state() jobState {
 		code = "S"
 	case state == work.Succeeded:
 		code = "CD"
-	case state == work.StateCancel:
+	case state == work.StateCancelled:
 		code = "CA"
 	case state == work.Expired:
 		code = "DL"
-	case reason == work.RunLimit:
+	case reason == work.TimeLimitReached:
 		code = "TO"
 	case reason == work.HostLost || reason == work.GPUFailed:
 		code = "NF"
@@ -95,9 +95,9 @@ func (j record) reason() string {
 		return "JobArrayTaskLimit"
 	case code == work.WaitLimit:
 		return "AssocGrpGRES"
-	case code == work.WaitCapacity:
+	case code == work.WaitNoFeasibleHost:
 		return "ReqNodeNotAvail"
-	case code == work.WaitBooked:
+	case code == work.WaitOtherTenantBooking:
 		return "Reservation"
 	case j.Position > 1:
 		return "Priority"

@@ -47,7 +47,7 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 	} else if opts.Has("exclusive") && c.takeWholeNodes(s, &layout, memoryMiB) {
 		// The layout has grown, so --mem-per-cpu or --mem-per-gpu now gives more memory. Cap that growth at the job's
 		// share of the host, in proportion to its CPUs.
-		host := s.nodes[0]
+		host := s.nodeTypes[0]
 		hostShareMiB := host.MemoryMiB * int64(layout.CPUs) / int64(max(host.CPUs, layout.CPUs))
 		memoryMiB = max(memoryMiB, min(layout.MemoryMiB(memory), hostShareMiB))
 	}
@@ -71,7 +71,7 @@ func (s *submission) requestLayout() (err error) {
 	gpuType := request.GPUType
 	if gpuType == "" && s.filteredByGPU {
 		var models []string
-		for _, n := range s.nodes {
+		for _, n := range s.nodeTypes {
 			models = append(models, n.Model)
 		}
 		slices.Sort(models)
@@ -121,7 +121,7 @@ func (s *submission) chooseLayout(opts job.Options, memory job.Option) job.Layou
 	}
 	for request.Nodes = smallest.Nodes; request.Nodes <= min(maxNodes, job.MaxCount); request.Nodes++ {
 		layout := layoutOf()
-		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return fits(layout, n, layout.MemoryMiB(memory)) }) {
+		if slices.ContainsFunc(s.nodeTypes, func(n apitype.NodeType) bool { return fits(layout, n, layout.MemoryMiB(memory)) }) {
 			return layout
 		}
 	}
@@ -136,7 +136,7 @@ func fits(layout job.Layout, n apitype.NodeType, memoryMiB int64) bool {
 // the job, and reports whether it did. If there are fewer such hosts than the job has nodes, several of its nodes share
 // a host equally.
 func (c *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB int64) bool {
-	usable := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
+	usable := slices.DeleteFunc(slices.Clone(s.nodeTypes), func(n apitype.NodeType) bool {
 		tooSmall := layout.GPUs > n.GPUs || memoryMiB > n.MemoryMiB
 		fewerGPUsThanNodes := n.GPUs > 0 && n.GPUs*len(n.Hosts) < layout.Nodes
 		return tooSmall || fewerGPUsThanNodes
@@ -154,7 +154,7 @@ func (c *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB
 	}
 	node := slices.MaxFunc(usable, func(a, b apitype.NodeType) int { return slices.Compare(rank(a), rank(b)) })
 	nodesPerHost := job.CeilDiv(layout.Nodes, len(node.Hosts))
-	s.nodes = []apitype.NodeType{node}
+	s.nodeTypes = []apitype.NodeType{node}
 	s.filteredByGPU = true
 	s.job.StepGPUs = layout.GPUs // Steps still default to the GPUs that the job asked for.
 	layout.GPUs = max(layout.GPUs, node.GPUs/nodesPerHost)

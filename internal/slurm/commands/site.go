@@ -73,7 +73,7 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 		return nil
 	}
 	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
-	s.nodes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
+	s.nodeTypes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
 	if r.GPUType == "" && partition.Model != "" {
 		if matched := s.filterByGPU(partition.Model); !matched {
 			return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks",
@@ -148,7 +148,7 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 		switch term := strings.Join(features, "|"); {
 		case models == nil:
 			c.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
-		case slices.Contains(models, "") || len(s.nodes) == 0:
+		case slices.Contains(models, "") || len(s.nodeTypes) == 0:
 		// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
 		case !s.filterByGPU(models...): // This narrows s.nodes, and fails if no node type would be left.
 			return fmt.Errorf("%sno node has the feature %s and also meets the job's other constraints; %s",
@@ -161,11 +161,11 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 // filterByGPU keeps the node types whose GPU matches one of the names. If none matches, it changes nothing and returns
 // false.
 func (s *submission) filterByGPU(names ...string) bool {
-	kept := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
+	kept := slices.DeleteFunc(slices.Clone(s.nodeTypes), func(n apitype.NodeType) bool {
 		return !slices.ContainsFunc(names, func(name string) bool { return matchesGPU(name, n) })
 	})
 	if len(kept) > 0 {
-		s.nodes = kept
+		s.nodeTypes = kept
 		s.filteredByGPU = true
 	}
 	return len(kept) > 0
@@ -216,7 +216,7 @@ func (c *invocation) warnIgnoredHosts(s *submission, opts job.Options) {
 	wanted, _ := hostlist.Expand(opts.Get("nodelist"))
 	excluded, _ := hostlist.Expand(opts.Get("exclude"))
 	var hosts []string
-	for _, n := range s.nodes {
+	for _, n := range s.nodeTypes {
 		hosts = append(hosts, n.Hosts...)
 	}
 	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return !slices.Contains(wanted, host) }) {

@@ -34,7 +34,7 @@ type submission struct {
 	job  job.Job
 
 	site          apitype.SlurmSite  // the cluster's pools, node types and aliases
-	nodes         []apitype.NodeType // node types that the job may run on; nil if unknown
+	nodeTypes     []apitype.NodeType // node types that the job may run on; nil if unknown
 	filteredByGPU bool               // nodes has been filtered by GPU model
 }
 
@@ -60,7 +60,7 @@ func (c *invocation) prepare(ctx context.Context, opts job.Options, defaultName 
 }
 
 func (s *submission) hostCount() (n int) {
-	for _, nodes := range s.nodes {
+	for _, nodes := range s.nodeTypes {
 		n += len(nodes.Hosts)
 	}
 	return n
@@ -72,7 +72,7 @@ func (c *invocation) newSubmission(site apitype.SlurmSite, opts job.Options, def
 	if err != nil {
 		return nil, err
 	}
-	s := &submission{site: site, job: job.Job{Allocation: c.Name == "salloc"}}
+	s := &submission{site: site, job: job.Job{FromSalloc: c.Name == "salloc"}}
 	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(o job.Option) bool { return o.Name == "wrap" })
 	s.spec = apitype.TaskSpec{
 		Name:     cmp.Or(opts.Get("job-name"), defaultName),
@@ -87,7 +87,7 @@ func (c *invocation) newSubmission(site apitype.SlurmSite, opts job.Options, def
 			s.spec.Labels[labelPrefix+name] = value
 		}
 	}
-	if s.job.Allocation {
+	if s.job.FromSalloc {
 		s.spec.Labels[labelPrefix+"salloc"] = "1"
 	}
 	for _, translate := range []func(*submission, job.Options) error{c.setResources, setPriority, setTimes, c.setDirectory, c.setMail} {
@@ -165,7 +165,7 @@ func (s *submission) attachEnvironment(script []byte) error {
 	// It may be too long for one variable.
 	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" })
 	// Record which torch.distributed variables the user has set, so that the job can tell them from gpupool's defaults.
-	s.job.Exported = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return program.Getenv(env, name) == "" })
+	s.job.UserGangVariables = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return program.Getenv(env, name) == "" })
 	encoded, err := s.job.Encode(script)
 	if err != nil {
 		return err

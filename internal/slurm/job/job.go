@@ -43,14 +43,14 @@ const (
 
 // Job is the description that a submission passes to its supervisor.
 type Job struct {
-	Options    Options   `json:"options"`
-	Request    Resources `json:"request"`
-	Layout     Layout    `json:"layout"`
-	SubmitDir  string    `json:"submit_dir"`
-	SubmitHost string    `json:"submit_host"`
-	Exported   []string  `json:"exported,omitempty"`  // the GangVariables that the user set
-	Allocation bool      `json:"salloc,omitempty"`    // the job comes from salloc
-	StepGPUs   int       `json:"step_gpus,omitempty"` // per node, as requested before --exclusive added the rest
+	Options           Options   `json:"options"`
+	Request           Resources `json:"request"`
+	Layout            Layout    `json:"layout"`
+	SubmitDir         string    `json:"submit_dir"`
+	SubmitHost        string    `json:"submit_host"`
+	UserGangVariables []string  `json:"exported,omitempty"`  // the GangVariables that the user set
+	FromSalloc        bool      `json:"salloc,omitempty"`    // the job comes from salloc
+	StepGPUs          int       `json:"step_gpus,omitempty"` // per node, as requested before --exclusive added the rest
 }
 
 // Encode returns the variables that carry a job and its script.

@@ -18,10 +18,10 @@ func TestStoredForm(t *testing.T) {
 		Options: Options{{Name: "time", Value: "5"}, {Name: "hold"}},
 		Request: Resources{Nodes: 1, Tasks: 2, TasksPerNode: 3, TasksPerGPU: 4, CPUsPerTask: 5, CPUsPerGPU: 6, MinCPUs: 7,
 			GPUs: 8, GPUsPerNode: 9, GPUsPerTask: 10, GPUType: "a100"},
-		Layout: Layout{Nodes: 1, Tasks: 2, GPUs: 3, CPUs: 4}, SubmitDir: "/d", SubmitHost: "h", Exported: []string{"RANK"},
+		Layout: Layout{Nodes: 1, Tasks: 2, GPUs: 3, CPUs: 4}, SubmitDir: "/d", SubmitHost: "h", UserGangVariables: []string{"RANK"},
 	}
 	current := old
-	current.Allocation, current.StepGPUs = true, 2
+	current.FromSalloc, current.StepGPUs = true, 2
 	for stored, j := range map[string]Job{keysOf030 + "}": old, keysOf030 + `,"salloc":true,"step_gpus":2}`: current} {
 		want := []string{"GPUPOOL_SLURM_JOB=" + stored, "GPUPOOL_SLURM_SCRIPT_1=IyEvYmluL3NoCg=="}
 		if got, err := j.Encode([]byte("#!/bin/sh\n")); err != nil || !slices.Equal(got, want) {

@@ -66,7 +66,7 @@ func (a *allocation) environment() []string {
 	env = slices.DeleteFunc(env, func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
 		setByRunner := name == "PET_NPROC_PER_NODE" || (a.Layout.Nodes > 1 && slices.Contains(gangVariables, name))
-		return strings.HasPrefix(name, job.ScriptVariable) || (setByRunner && !slices.Contains(a.Exported, name))
+		return strings.HasPrefix(name, job.ScriptVariable) || (setByRunner && !slices.Contains(a.UserGangVariables, name))
 	})
 	// set skips empty and zero values, which stand for options that were not given.
 	set := func(value any, names ...string) {

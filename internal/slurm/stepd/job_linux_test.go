@@ -42,7 +42,7 @@ type jobCase struct {
 
 func (tc jobCase) run(t *testing.T) {
 	dir := t.TempDir()
-	j := job.Job{Options: stepd.ParseOptions(tc.options), Allocation: tc.salloc}
+	j := job.Job{Options: stepd.ParseOptions(tc.options), FromSalloc: tc.salloc}
 	request, err1 := job.ParseResources(j.Options)
 	j.Request = request
 	j.Layout = request.Layout()

@@ -46,14 +46,14 @@ type nodeStep struct {
 
 // stepTask is one process of a step. An empty path stands for srun's own stream.
 type stepTask struct {
-	Rank    int    `json:"rank"`
-	Local   int    `json:"local"`    // its rank within its node
-	Node    int    `json:"node"`     // its node's position within the step
-	OwnGPUs bool   `json:"own_gpus"` // restrict CUDA_VISIBLE_DEVICES to the GPUs below
-	GPUs    []int  `json:"gpus"`     // positions among the node's GPUs
-	Stdin   string `json:"stdin"`
-	Stdout  string `json:"stdout"`
-	Stderr  string `json:"stderr"`
+	Rank         int    `json:"rank"`
+	Local        int    `json:"local"`    // its rank within its node
+	Node         int    `json:"node"`     // its node's position within the step
+	RestrictGPUs bool   `json:"own_gpus"` // restrict CUDA_VISIBLE_DEVICES to the GPUs below
+	GPUs         []int  `json:"gpus"`     // positions among the node's GPUs
+	Stdin        string `json:"stdin"`
+	Stdout       string `json:"stdout"`
+	Stderr       string `json:"stderr"`
 }
 
 // runStep runs a step on all of its nodes, and returns the status with the highest code.
@@ -63,7 +63,7 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 	}
 	steps := s.nodeSteps()
 	// srun's own option (s.opts) overrides the job's (s.Options).
-	if cmp.Or(s.opts.Get("open-mode"), s.Options.Get("open-mode")) != "append" {
+	if cmp.Or(s.srunOptions.Get("open-mode"), s.Options.Get("open-mode")) != "append" {
 		if err := truncateOutputs(steps); err != nil {
 			return status{}, err
 		}
@@ -77,7 +77,7 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 		defer cancel()
 	}
 	// Every node gets a copy of srun's input. With --pty, only the first node gets it.
-	inputs, err := broadcast(c.In, len(steps), s.opts.Has("pty"))
+	inputs, err := broadcast(c.In, len(steps), s.srunOptions.Has("pty"))
 	if err != nil {
 		return status{}, err
 	}
@@ -255,7 +255,7 @@ func (s nodeStep) taskEnvironment(task stepTask) []string {
 		"SLURM_GTIDS=" + strings.Join(ranks, ","), "SLURMD_NODENAME=" + s.Host, "PWD=" + s.Dir,
 	})
 	devices := cmp.Or(program.Getenv(s.Env, job.DevicesVariable), program.Getenv(s.Env, "CUDA_VISIBLE_DEVICES"))
-	if task.OwnGPUs {
+	if task.RestrictGPUs {
 		all := strings.Split(devices, ",")
 		var own []string
 		for _, position := range task.GPUs {

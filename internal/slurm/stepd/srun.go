@@ -48,7 +48,7 @@ func (c *Program) srunStep(ctx context.Context, a *allocation, opts job.Options,
 func (c *Program) forwardSignals(ctx context.Context, s *step, signals <-chan os.Signal) {
 	for received := range signals {
 		sig, _ := received.(syscall.Signal)
-		if s.opts.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
+		if s.srunOptions.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
 			continue // The terminal has sent it to the program as well.
 		}
 		proc.Signal(sig, proc.ScanDescendants(os.Getpid())...)

@@ -24,11 +24,11 @@ import (
 // job; opts and stepLayout describe the step. A layout has the node and task counts, and the CPUs and GPUs per node.
 type step struct {
 	*allocation
-	opts    job.Options
-	command []string
-	env     []string
-	dir     string
-	limit   time.Duration // 0 = none
+	srunOptions job.Options
+	command     []string
+	env         []string
+	dir         string
+	limit       time.Duration // 0 = none
 
 	stepLayout  job.Layout // GPUs is 0 unless the step gets GPUs of its own
 	gpusPerTask int
@@ -52,7 +52,7 @@ func (a *allocation) planStep(opts job.Options, command, env []string) (*step, e
 	if err != nil {
 		return nil, err
 	}
-	s := &step{allocation: a, opts: opts, command: command, env: env}
+	s := &step{allocation: a, srunOptions: opts, command: command, env: env}
 	s.limit, err = job.TimeLimit(opts)
 	if err != nil {
 		return nil, err
@@ -206,7 +206,7 @@ func (s *step) idleFirst() []int {
 func (s *step) lockSlots(p *nodeReservation, kind string, count, total int) (slots []int, ok bool, err error) {
 	// An overlapping step takes no locks. A step inside a step must overlap, or it would wait for its own parent.
 	insideStep := program.Getenv(s.env, "SLURM_STEP_ID") != "" && job.InsideJob()
-	overlap := s.opts.Has("overlap") || insideStep
+	overlap := s.srunOptions.Has("overlap") || insideStep
 	for slot := 0; slot < total && len(slots) < count; slot++ {
 		if !overlap {
 			lock, err := fsutil.Lock(filepath.Join(s.stateDir, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)),
@@ -254,14 +254,14 @@ func (s *step) nodeSteps() []nodeStep {
 	set(s.stepLayout.Nodes, "STEP_NUM_NODES")
 	set(s.stepLayout.Tasks, "STEP_NUM_TASKS")
 	set(s.stepLayout.TasksPerNode(), "STEP_TASKS_PER_NODE")
-	if !s.opts.Has("preserve-env") {
+	if !s.srunOptions.Has("preserve-env") {
 		set(s.stepLayout.Nodes, "NNODES")
 		set(s.stepLayout.Tasks, "NTASKS", "NPROCS")
 		set(s.stepLayout.TasksPerNode(), "TASKS_PER_NODE")
 	}
 	for _, name := range []string{"cpus-per-task", "job-name"} {
-		if s.opts.Has(name) {
-			set(s.opts.Get(name), variableOf(name))
+		if s.srunOptions.Has(name) {
+			set(s.srunOptions.Get(name), variableOf(name))
 		}
 	}
 	steps := make([]nodeStep, len(s.reserved))
@@ -272,7 +272,7 @@ func (s *step) nodeSteps() []nodeStep {
 			Command:       s.command,
 			Dir:           s.dir,
 			Host:          hosts[i],
-			Label:         s.opts.Has("label"),
+			Label:         s.srunOptions.Has("label"),
 			KillOnBadExit: s.killOnBadExit(),
 			Env:           env,
 		}
@@ -285,13 +285,13 @@ func (s *step) nodeSteps() []nodeStep {
 }
 
 func (s *step) killOnBadExit() bool {
-	return s.opts.Has("kill-on-bad-exit") && s.opts.Get("kill-on-bad-exit") != "0"
+	return s.srunOptions.Has("kill-on-bad-exit") && s.srunOptions.Get("kill-on-bad-exit") != "0"
 }
 
 // task describes one process of the step. index is its node's position within the step.
 func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
-	// With OwnGPUs, the task sees only t.GPUs. That list is empty for --gres=none.
-	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.stepLayout.GPUs > 0 || s.opts.Has("gres")}
+	// With RestrictGPUs, the task sees only t.GPUs. That list is empty for --gres=none.
+	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, RestrictGPUs: s.stepLayout.GPUs > 0 || s.srunOptions.Has("gres")}
 	if s.gpusPerTask > 0 {
 		t.GPUs = p.gpus[local*s.gpusPerTask : (local+1)*s.gpusPerTask]
 	}
@@ -303,7 +303,7 @@ func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
 	values['J'] += "." + values['s']
 	// path returns the file for --input, --output or --error, or "" for srun's own stream.
 	path := func(option string) string {
-		pattern := s.opts.Get(option)
+		pattern := s.srunOptions.Get(option)
 		// A task's rank in place of a file selects the only task that keeps the stream.
 		only, err := strconv.Atoi(pattern)
 		switch {
@@ -317,10 +317,10 @@ func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
 	t.Stdin = path("input")
 	t.Stdout = path("output")
 	t.Stderr = path("error")
-	if !s.opts.Has("error") {
+	if !s.srunOptions.Has("error") {
 		t.Stderr = t.Stdout
 	}
-	if s.opts.Has("pty") && rank > 0 {
+	if s.srunOptions.Has("pty") && rank > 0 {
 		t.Stdin = os.DevNull
 		t.Stdout = os.DevNull
 		t.Stderr = os.DevNull

@@ -40,9 +40,9 @@ type Program struct {
 type supervisor struct {
 	*Program
 	*allocation
-	batch bool // the job comes from sbatch
-	env   []string
-	began time.Time // with a monotonic reading
+	fromSbatch bool // the job comes from sbatch
+	env        []string
+	began      time.Time // with a monotonic reading
 }
 
 // status is how a program ended. After a signal, code is 128 plus its number.
@@ -70,7 +70,7 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 	if err != nil || len(args) == 0 {
 		return errors.New("the job is damaged: submit it again")
 	}
-	s := &supervisor{Program: c, allocation: a, batch: script != nil, began: time.Now()}
+	s := &supervisor{Program: c, allocation: a, fromSbatch: script != nil, began: time.Now()}
 	cleanUp, err := a.makeStateDir()
 	if err != nil {
 		return err
@@ -81,13 +81,13 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 	switch {
 	case a.node > 0: // Only the first node runs the job's command.
 		run = func(ctx context.Context) (status, error) { return status{}, s.awaitFirstNode(ctx) }
-	case s.batch: // sbatch
+	case s.fromSbatch: // sbatch
 		run, err = s.prepareScript(ctx, script, args[1:]) // args[0] only records the script's origin.
-	case s.Allocation && s.countRestarts(ctx) > 0:
+	case s.FromSalloc && s.countRestarts(ctx) > 0:
 		err = errors.New("the allocation was interrupted, and is not granted again: run salloc again")
-	case s.Allocation: // salloc
+	case s.FromSalloc: // salloc
 		s.mailStart(ctx, 0)
-		run = s.prepareAllocation(args)
+		run = s.prepareSalloc(args)
 	default: // srun
 		s.mailStart(ctx, 0)
 		name = launcherName
@@ -223,7 +223,7 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 				}
 			case s.Options.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT):
 				// The terminal has sent it to the program as well.
-			case s.batch || s.Allocation:
+			case s.fromSbatch || s.FromSalloc:
 				proc.Signal(sig, processes(job.ToShell)...)
 			default:
 				proc.Signal(sig, processes(job.ToSteps)...)
@@ -234,7 +234,7 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 
 // terminate notes in the job's output why it is stopped, and returns the processes that it sent SIGTERM.
 func (s *supervisor) terminate(ctx context.Context) []int {
-	if s.batch && s.node == 0 {
+	if s.fromSbatch && s.node == 0 {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		var x apitype.Explanation
@@ -249,14 +249,14 @@ func (s *supervisor) terminate(ctx context.Context) []int {
 			cause = " DUE TO JOB REQUEUE"
 		case task.State == string(work.Yielding):
 			cause = " DUE TO PREEMPTION"
-		case task.Reason.Code == string(work.RunLimit) || x.RunLeft == "0s":
+		case task.Reason.Code == string(work.TimeLimitReached) || x.RunLeft == "0s":
 			cause = " DUE TO TIME LIMIT"
 		}
 		s.Errorf("*** JOB %d ON %s CANCELLED AT %s%s ***", s.id, s.hosts[0], now.Format(job.TimeLayout), cause)
 	}
 	pids := processes(job.ToAll)
 	proc.Signal(syscall.SIGTERM, pids...)
-	if s.Allocation {
+	if s.FromSalloc {
 		proc.Signal(syscall.SIGHUP, processes(job.ToShell)...) // An interactive shell ignores SIGTERM.
 	}
 	return pids
@@ -314,8 +314,8 @@ func (s *supervisor) task(ctx context.Context) (apitype.Task, error) {
 	return api.Task(ctx, s.id)
 }
 
-// prepareAllocation sets up a job of salloc.
-func (s *supervisor) prepareAllocation(command []string) func(context.Context) (status, error) {
+// prepareSalloc sets up a job of salloc.
+func (s *supervisor) prepareSalloc(command []string) func(context.Context) (status, error) {
 	s.Name = "salloc"
 	announce := func(what string) {
 		if !s.Options.Has("quiet") {

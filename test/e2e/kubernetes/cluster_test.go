@@ -40,7 +40,7 @@ func newCluster(t *testing.T, nodes int) *realCluster {
 func newClusterOf(t *testing.T, version string, nodes int) *realCluster {
 	t.Helper()
 	hosttest.Long(t)
-	if version == controlplane.Source && controlplane.DefaultVersion() != version {
+	if version == controlplane.SourceBuiltVersion && controlplane.DefaultVersion() != version {
 		hosttest.SkipOptional(t, "Kubernetes "+version+", which make test-kubernetes-source builds")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)

@@ -155,7 +155,7 @@ func TestKubernetesDevicesBeside(t *testing.T) {
 	c.awaitBoundTo("large", "two")
 
 	counted := "requests.nvidia.com/gpu"
-	if c.Version != controlplane.Source { // Kubernetes 1.34 does not count claims under that name
+	if c.Version != controlplane.SourceBuiltVersion { // Kubernetes 1.34 does not count claims under that name
 		counted = "gpu.nvidia.com.deviceclass.resource.k8s.io/devices"
 	}
 	c.create("v1", "ResourceQuota", "research/gpus", object{"spec": object{"hard": object{counted: "7"}}})
@@ -232,13 +232,13 @@ func (c *realCluster) draNode(name string, gpus ...map[int]string) {
 			for _, start := range p.Starts {
 				if stand == nil || stand[start] == p.Name {
 					device := fmt.Sprintf("%s-mig-%s-%d-%d", id, strings.NewReplacer(".", "", "+", "-").Replace(p.Name), p.ID, start)
-					add(device, object{"type": text("mig"), "parentUUID": uuid, "profile": text(p.Name)}, p.MemoryMiB, units(start, p.Units))
+					add(device, object{"type": text("mig"), "parentUUID": uuid, "profile": text(p.Name)}, p.MemoryMiB, units(start, p.MemoryUnits))
 				}
 			}
 		}
 		specs, counters = append(specs, object{"devices": devices}), append(counters, object{"name": id, "counters": units(0, 8)})
 	}
-	if c.Version == controlplane.Source {
+	if c.Version == controlplane.SourceBuiltVersion {
 		specs = append(specs, object{"sharedCounters": counters})
 	} else {
 		specs = packSlices(specs, counters, slices.ContainsFunc(gpus, func(stand map[int]string) bool { return stand == nil }))

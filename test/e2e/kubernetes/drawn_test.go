@@ -337,7 +337,7 @@ func (s *side) placesOn(i int, w drawnWorkload) int {
 			continue
 		}
 		gpus -= podinfo.GPUsOf(p)[podinfo.ResourceGPU]
-		cpus -= int(podinfo.LoadOf(p).CPUMilli / 1000)
+		cpus -= int(podinfo.HostRequestsOf(p).CPUMilli / 1000)
 		if p.Labels["app"] == w.Name {
 			own++
 		}

@@ -164,7 +164,7 @@ files: {admin.token: gpa_0123456789abcdef0123456789abcdef}
 // TestKubernetesKustomize does the same with kubectl, on the newest version.
 func TestKubernetesKustomize(t *testing.T) {
 	t.Parallel()
-	c := newGuideCluster(t, controlplane.Newest)
+	c := newGuideCluster(t, controlplane.NewestPackagedVersion)
 	c.real.AddVolume(c.real.Nodes[0])
 	c.kubectl("apply", "-k", deployDir)
 	pool := c.connect()

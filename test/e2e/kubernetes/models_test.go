@@ -64,7 +64,7 @@ func TestKubernetesModels(t *testing.T) {
 	if _, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: "one", Command: []string{"python3", script, "one", "$PORT"}}); err == nil || !strings.Contains(err.Error(), "--image") {
 		t.Errorf("a model without an image was not rejected: %v", err)
 	}
-	harness.Must(t, pool.PutSecret(c.ctx, modelserving.Tenant, "NAME", "two"))
+	harness.Must(t, pool.PutSecret(c.ctx, modelserving.WorkerTenant, "NAME", "two"))
 	for name, secrets := range map[string][]string{"one": nil, "two": {"NAME"}} { // Only the secret tells their engines apart.
 		command := []string{"sh", "-c", "exec python3 " + script + " ${NAME:-one} $PORT"}
 		_, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: name, Image: nodetest.Python, Health: "/health", Secrets: secrets, Command: command})
@@ -129,9 +129,9 @@ func TestUpstreamLlamaServer(t *testing.T) {
 	pool := c.install("kubernetes: {pod_template: " + template + "}")
 	c.awaitGPUs(pool, 1)
 	c.kubectl("-n", "gpupool", "create", "secret", "generic", "registry", "--from-literal=FIRST=one")
-	_, err = pool.PutTenant(c.ctx, modelserving.Tenant, apitype.TenantSpec{})
+	_, err = pool.PutTenant(c.ctx, modelserving.WorkerTenant, apitype.TenantSpec{})
 	harness.Must(t, err)
-	harness.Must(t, pool.PutSecret(c.ctx, modelserving.Tenant, "SECOND", "two"))
+	harness.Must(t, pool.PutSecret(c.ctx, modelserving.WorkerTenant, "SECOND", "two"))
 	python, err := exec.LookPath("python3")
 	harness.Must(t, err)
 	_, err = pool.PutModel(c.ctx, apitype.ModelSpec{

@@ -86,7 +86,7 @@ func TestAdapterForAnotherBaseIsRefused(t *testing.T) {
 func TestUnusedAdaptersAreEvicted(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	const adapters = cost.LoadedAdapters + 3
+	const adapters = cost.MaxLoadedAdapters + 3
 	s, spec := newModelServer(t, 1, vllmTakesAll), modelfiletest.Qwen7B()
 	s.addModel("llama", spec)
 	admin := s.server.Client(s.api.url) // quicker than as many commands
@@ -100,7 +100,7 @@ func TestUnusedAdaptersAreEvicted(t *testing.T) {
 		s.askAdapter(fmt.Sprint("adapter-", i%adapters), "llama")
 	}
 	s.waitFor("the adapters beyond the limit are unloaded", func() bool {
-		return len(s.events("load-adapter", ""))-len(s.events("unload-adapter", "")) <= cost.LoadedAdapters
+		return len(s.events("load-adapter", ""))-len(s.events("unload-adapter", "")) <= cost.MaxLoadedAdapters
 	})
 
 	// All at once: none may be unloaded while a request needs it.

@@ -41,13 +41,13 @@ func (s *modelServer) planLast(requests, gpus int) (p modelplan.Plan, csv string
 func (s *modelServer) wantRoundTrip(measured slo.Summary, gpus int) {
 	s.t.Helper()
 	p, csv := s.planLast(measured.Requests, gpus)
-	s.t.Logf("the log has %d good requests\nplanned   %v\n%s\n%s", strings.Count(csv, ",ok,good,"), p.OnHosts.Cells(), strings.Join(p.Summary, "\n"), s.mustRun("report"))
+	s.t.Logf("the log has %d good requests\nplanned   %v\n%s\n%s", strings.Count(csv, ",ok,good,"), p.AllHostsRun.Cells(), strings.Join(p.Summary, "\n"), s.mustRun("report"))
 	for line := range strings.Lines(csv) {
 		if !strings.Contains(line, ",ok,good,") {
 			s.t.Log(strings.TrimSpace(line))
 		}
 	}
-	if math.Abs(measured.Good-p.OnHosts.Good) > 0.03 {
+	if math.Abs(measured.Good-p.AllHostsRun.Good) > 0.03 {
 		s.t.Error("want good requests within 3 points of the plan")
 	}
 }
@@ -89,7 +89,7 @@ func TestRequestLogAndSavings(t *testing.T) {
 	if m := report.Models; m.HeldHours == 0 || m.DedicatedHours == 0 || m.DedicatedHours > 2.001*m.Hours {
 		t.Errorf("want the hours of two models, got %+v", m)
 	}
-	if p, csv := s.planLast(2, 1); !strings.Contains(csv, `,"'=1+""<b>"",x",default,`) || strings.Contains(csv, "#0") || p.OnHosts.Requests != 2 {
+	if p, csv := s.planLast(2, 1); !strings.Contains(csv, `,"'=1+""<b>"",x",default,`) || strings.Contains(csv, "#0") || p.AllHostsRun.Requests != 2 {
 		t.Errorf("the log is\n%s\nand its plan %+v", csv, p)
 	}
 }

@@ -31,7 +31,7 @@ func (s *modelServer) playHeadline() (stop func()) {
 	}
 	clients.Wait()
 	clients.Go(func() {
-		traffic, began := serving.Poisson(1, len(models), serving.Rate, time.Hour), time.Now()
+		traffic, began := serving.Poisson(1, len(models), serving.DefaultRatePerModel, time.Hour), time.Now()
 		for _, r := range traffic.Requests {
 			select {
 			case <-time.After(r.At - traffic.From - time.Since(began)):

@@ -177,7 +177,7 @@ func TestStandInKeepsItsHostCacheOnlyIfAsked(t *testing.T) {
 	wakeAndAsk(engine.Usage{PrefixQueries: 8})
 	e.post("/sleep", nil)
 	wakeAndAsk(engine.Usage{PrefixQueries: 16})
-	harness.Must(t, vllm.Sleep(h.ctx, client, engine.Abilities{Pauses: true}))
+	harness.Must(t, vllm.Sleep(h.ctx, client, engine.Abilities{CanSleepMidRequest: true}))
 	wakeAndAsk(engine.Usage{PrefixQueries: 24, PrefixHits: 8})
 
 	tuned := h.writeModel("tuned", spec)

@@ -24,21 +24,21 @@ type VerdictRecord struct {
 }
 
 // Verdict is the more severe of the operator's and the driver's verdicts, or nil.
-func (x GPUChanged) Verdict() *VerdictRecord {
+func (x GPUHealthChanged) Verdict() *VerdictRecord {
 	severity := func(s *VerdictRecord) int {
 		if s == nil {
 			return 0
 		}
 		return slices.Index(gpu.Verdicts(), s.Action)
 	}
-	if severity(x.Operator) > severity(x.Driver) {
-		return x.Operator
+	if severity(x.OperatorVerdict) > severity(x.Driver) {
+		return x.OperatorVerdict
 	}
 	return x.Driver
 }
 
 // health derives the health of a GPU and its reason. empty says that the GPU has no slices.
-func (x GPUChanged) health(empty bool) (gpu.Health, string) {
+func (x GPUHealthChanged) health(empty bool) (gpu.Health, string) {
 	if v := x.Verdict(); v != nil {
 		switch {
 		case v.Action == gpu.VerdictBroken:
@@ -57,22 +57,22 @@ func (x GPUChanged) health(empty bool) (gpu.Health, string) {
 }
 
 // Health returns a GPU's latest health record, or the zero value if it has no problems.
-func (inv *Inventory) Health(n int) GPUChanged { return inv.health[n] }
+func (inv *Inventory) Health(n int) GPUHealthChanged { return inv.health[n] }
 
 // Updated applies update to a copy of a GPU's health record and recomputes its health. It stores nothing: the caller
 // emits the result as a state change.
-func (inv *Inventory) Updated(now work.Time, n int, update func(*GPUChanged)) GPUChanged {
+func (inv *Inventory) Updated(now work.Time, n int, update func(*GPUHealthChanged)) GPUHealthChanged {
 	x, g := inv.health[n], inv.cluster.GPUs[n]
 	update(&x)
 	x.GPU = n
-	x.Health, x.Reason = x.health(len(g.Held) == 0)
+	x.Health, x.Reason = x.health(len(g.Allocations) == 0)
 	if x.Health != g.Health {
 		x.Since = now
 	}
 	return x
 }
 
-func (inv *Inventory) applyHealth(f GPUChanged) {
+func (inv *Inventory) applyHealth(f GPUHealthChanged) {
 	if f.Health == gpu.HealthSuspect {
 		f.QuarantineReason = f.Reason
 	}
@@ -85,8 +85,8 @@ func (inv *Inventory) applyHealth(f GPUChanged) {
 }
 
 // storeHealth keeps an entry only for a GPU that has something wrong with it.
-func (inv *Inventory) storeHealth(x GPUChanged) {
-	if x == (GPUChanged{GPU: x.GPU, Health: gpu.HealthOK, Since: x.Since}) {
+func (inv *Inventory) storeHealth(x GPUHealthChanged) {
+	if x == (GPUHealthChanged{GPU: x.GPU, Health: gpu.HealthOK, Since: x.Since}) {
 		delete(inv.health, x.GPU)
 	} else {
 		inv.health[x.GPU] = x
@@ -123,19 +123,19 @@ func (inv *Inventory) TakeDirty() []int {
 
 // GPUHealth is the health of a GPU and its source.
 type GPUHealth struct {
-	Health   gpu.Health
-	Why      string
-	By       string         // the operator or "driver NAME"; empty if healthy or quarantined
-	Remedy   string         // the command that fixes the GPU once it is empty
-	Since    work.Time      // 0 if unknown
-	Operator *VerdictRecord // nil if there is no such verdict
-	Driver   *VerdictRecord
+	Health          gpu.Health
+	Reason          string
+	By              string         // the operator or "driver NAME"; empty if healthy or quarantined
+	Remedy          string         // the command that fixes the GPU once it is empty
+	Since           work.Time      // 0 if unknown
+	OperatorVerdict *VerdictRecord // nil if there is no such verdict
+	Driver          *VerdictRecord
 }
 
 // Report describes the health of a GPU for users.
 func (inv *Inventory) Report(n int) GPUHealth {
 	g, x := inv.cluster.GPUs[n], inv.health[n]
-	h := GPUHealth{Health: g.Health, Why: g.HealthReason, Since: x.Since, Operator: x.Operator, Driver: x.Driver}
+	h := GPUHealth{Health: g.Health, Reason: g.HealthReason, Since: x.Since, OperatorVerdict: x.OperatorVerdict, Driver: x.Driver}
 	if x.Driver != nil {
 		h.By = "driver " + x.Driver.By
 		h.Remedy = x.Driver.Remedy
@@ -153,7 +153,7 @@ func (inv *Inventory) OutOfServiceReason(n int) string {
 		return "no reason recorded"
 	}
 	by := "its driver"
-	if v == inv.health[n].Operator {
+	if v == inv.health[n].OperatorVerdict {
 		by = v.By
 	}
 	if v.Reason == "" {
@@ -187,7 +187,7 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 // Check verifies that each GPU's health is what its sources imply.
 func (inv *Inventory) Check() error {
 	for _, g := range inv.cluster.GPUs {
-		if health, reason := inv.health[g.Number].health(len(g.Held) == 0); !g.Removed() && (g.Health != health || g.HealthReason != reason) {
+		if health, reason := inv.health[g.Number].health(len(g.Allocations) == 0); !g.Removed() && (g.Health != health || g.HealthReason != reason) {
 			return fmt.Errorf("GPU %d is %s (%s), and its verdicts make it %s (%s)", g.Number, g.Health, g.HealthReason, health, reason)
 		}
 	}

@@ -18,7 +18,7 @@ type Inventory struct {
 	cluster   *placement.Cluster
 	timers    *timer.Heap
 	models    []gpu.Model // reported by drivers
-	health    map[int]GPUChanged
+	health    map[int]GPUHealthChanged
 	faults    map[int]GPUFaults
 	downSince map[int]work.Time // by host; only hosts that are down
 	dirty     []int             // see MarkDirty
@@ -26,7 +26,7 @@ type Inventory struct {
 
 // New returns an empty inventory that maintains the hosts and GPUs of c.
 func New(c *placement.Cluster, timers *timer.Heap) *Inventory {
-	return &Inventory{cluster: c, timers: timers, health: map[int]GPUChanged{}, faults: map[int]GPUFaults{}, downSince: map[int]work.Time{}}
+	return &Inventory{cluster: c, timers: timers, health: map[int]GPUHealthChanged{}, faults: map[int]GPUFaults{}, downSince: map[int]work.Time{}}
 }
 
 // Apply applies one of this package's facts.
@@ -37,15 +37,15 @@ func (inv *Inventory) Apply(now work.Time, f any) {
 		inv.models = append(slices.DeleteFunc(inv.models, func(m gpu.Model) bool { return m.Key == f.Model.Key }), f.Model)
 	case HostJoined:
 		inv.cluster.AddHost(f.Host, f.Pool)
-	case HostSet:
-		inv.applyHostSet(f)
-	case HostChanged:
+	case HostInfoReplaced:
+		inv.applyHostInfoReplaced(f)
+	case HostAvailabilityChanged:
 		inv.cluster.SetUsable(f.Host, f.Up, false) // false: it is not cordoned
 		delete(inv.downSince, f.Host)
 		if !f.Up {
 			inv.downSince[f.Host] = now
 		}
-	case HostMoved:
+	case HostPoolChanged:
 		inv.cluster.SetPool(f.Host, f.Pool)
 	case HostSharingChanged:
 		inv.cluster.Hosts[f.Host].Info.Sharing = f.Sharing
@@ -54,14 +54,14 @@ func (inv *Inventory) Apply(now work.Time, f any) {
 		if len(f.Hosts) == 0 {
 			delete(inv.cluster.NodeSets, f.Name)
 		}
-	case GPUChanged:
+	case GPUHealthChanged:
 		inv.applyHealth(f)
 	case Faulted:
 		inv.faults[f.GPU] = GPUFaults{f.GPU, inv.faults[f.GPU].Count + 1, f.Record()}
 	}
 }
 
-func (inv *Inventory) applyHostSet(f HostSet) {
+func (inv *Inventory) applyHostInfoReplaced(f HostInfoReplaced) {
 	if n := f.Host; n < len(inv.cluster.Hosts) {
 		h := inv.cluster.Hosts[n]
 		// Forget the health and faults of GPUs that were removed or replaced.
@@ -89,9 +89,9 @@ func (inv *Inventory) DownSince(host int) (work.Time, bool) {
 
 // Devices is the part of a snapshot that describes GPU models, unhealthy GPUs, faults and node sets.
 type Devices struct {
-	Models []gpu.Model  `json:"models"`
-	GPUs   []GPUChanged `json:"gpus"`
-	Faults []GPUFaults  `json:"faults,omitempty"`
+	Models []gpu.Model        `json:"models"`
+	GPUs   []GPUHealthChanged `json:"gpus"`
+	Faults []GPUFaults        `json:"faults,omitempty"`
 
 	NodeSets map[string][]string `json:"node_sets,omitempty"`
 }
@@ -157,8 +157,8 @@ type (
 		Pool string       `json:"pool"`
 	}
 
-	// HostSet replaces a host's description and GPU numbers. An empty name removes the host.
-	HostSet struct {
+	// HostInfoReplaced replaces a host's description and GPU numbers. An empty name removes the host.
+	HostInfoReplaced struct {
 		Host   int          `json:"host"`
 		Info   gpu.HostInfo `json:"info"`
 		Pool   string       `json:"pool,omitempty"`
@@ -166,21 +166,21 @@ type (
 		Reason string       `json:"why,omitempty"`
 	}
 
-	// HostChanged states whether a host can be used.
-	HostChanged struct {
+	// HostAvailabilityChanged states whether a host can be used.
+	HostAvailabilityChanged struct {
 		Host   int         `json:"host"`
 		Up     bool        `json:"up"`
 		Reason work.Reason `json:"reason"`
 	}
 
-	// HostMoved states that a host belongs to another pool.
-	HostMoved struct {
+	// HostPoolChanged states that a host belongs to another pool.
+	HostPoolChanged struct {
 		Host int    `json:"host"`
 		Pool string `json:"pool"`
 	}
 
-	// GPUChanged states the health of a GPU.
-	GPUChanged struct {
+	// GPUHealthChanged states the health of a GPU.
+	GPUHealthChanged struct {
 		GPU              int        `json:"gpu"`
 		Health           gpu.Health `json:"health"`
 		AllocFailures    int        `json:"strikes,omitempty"` // consecutive failures to create slices
@@ -189,7 +189,7 @@ type (
 		Reason           string     `json:"why,omitempty"`     // explains Health
 
 		QuarantineReason string         `json:"doubt,omitempty"` // kept even while a verdict overrides Reason
-		Operator         *VerdictRecord `json:"operator,omitempty"`
+		OperatorVerdict  *VerdictRecord `json:"operator,omitempty"`
 		Driver           *VerdictRecord `json:"driver,omitempty"`
 		Since            work.Time      `json:"since,omitempty"` // when Health last changed; 0 if unknown
 	}
@@ -218,15 +218,15 @@ type (
 )
 
 // Kind names the fact in the journal and in the event stream.
-func (ModelLearned) Kind() string       { return "model.learned" }
-func (HostJoined) Kind() string         { return "host.joined" }  // see ModelLearned.Kind
-func (HostSet) Kind() string            { return "host.set" }     // see ModelLearned.Kind
-func (HostChanged) Kind() string        { return "host.changed" } // see ModelLearned.Kind
-func (HostMoved) Kind() string          { return "host.moved" }   // see ModelLearned.Kind
-func (GPUChanged) Kind() string         { return "gpu.changed" }  // see ModelLearned.Kind
-func (HostSharingChanged) Kind() string { return "host.shares" }  // see ModelLearned.Kind
-func (NodeSetChanged) Kind() string     { return "host.nodeset" } // see ModelLearned.Kind
-func (Faulted) Kind() string            { return "gpu.faulted" }  // see ModelLearned.Kind
+func (ModelLearned) Kind() string            { return "model.learned" }
+func (HostJoined) Kind() string              { return "host.joined" }  // see ModelLearned.Kind
+func (HostInfoReplaced) Kind() string        { return "host.set" }     // see ModelLearned.Kind
+func (HostAvailabilityChanged) Kind() string { return "host.changed" } // see ModelLearned.Kind
+func (HostPoolChanged) Kind() string         { return "host.moved" }   // see ModelLearned.Kind
+func (GPUHealthChanged) Kind() string        { return "gpu.changed" }  // see ModelLearned.Kind
+func (HostSharingChanged) Kind() string      { return "host.shares" }  // see ModelLearned.Kind
+func (NodeSetChanged) Kind() string          { return "host.nodeset" } // see ModelLearned.Kind
+func (Faulted) Kind() string                 { return "gpu.faulted" }  // see ModelLearned.Kind
 
 // FaultRecord is a stored GPU error that a task's process caused.
 type FaultRecord struct {

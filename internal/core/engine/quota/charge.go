@@ -17,11 +17,11 @@ import (
 // A parked task is suspended, and lends its GPUs until it resumes. A pool is trusted if different tenants may share a
 // GPU without MIG.
 type Charge struct {
-	Closed  int // unavailable to any request: its slices, and all of a GPU that it shares without MIG in an untrusted pool
-	Claimed int // unavailable to non-preemptible work: Closed, plus the GPUs that its parked tasks have lent
-	Touched int // unavailable as whole GPUs: every GPU of which it holds or claims any part
+	BlockedMilli       int // unavailable to any request: its slices, and all of a GPU that it shares without MIG in an untrusted pool
+	BlockedOrLentMilli int // unavailable to non-preemptible work: Closed, plus the GPUs that its parked tasks have lent
+	WholeGPUMilli      int // unavailable as whole GPUs: every GPU of which it holds or claims any part
 
-	CPU, Memory int // its CPU and memory, converted to GPUs at the hosts' ratio
+	CPUAsGPUMilli, MemoryAsGPUMilli int // its CPU and memory, converted to GPUs at the hosts' ratio
 }
 
 // holding is a tenant's allocations in one pool.
@@ -36,7 +36,7 @@ type holding struct {
 
 // gpuUse is a tenant's allocations on one GPU: their total size, and the number of non-MIG shares and of claims. A
 // claim is a booking, or a parked task's right to get the GPU back.
-type gpuUse struct{ milli, shares, claims int }
+type gpuUse struct{ milli, shares, parkedClaims int }
 
 // add counts a slice (sign 1) or removes it (sign -1). A slice without a size is a claim on the whole GPU.
 func (h *holding) add(s work.Slice, sign int) {
@@ -46,7 +46,7 @@ func (h *holding) add(s work.Slice, sign int) {
 	if s.Mode == gpu.ModeShared {
 		use.shares += sign
 	} else if s.Milli == 0 {
-		use.claims += sign
+		use.parkedClaims += sign
 	}
 	h.countRemainder(use, 1)
 	if use == (gpuUse{}) {
@@ -60,7 +60,7 @@ func (h *holding) add(s work.Slice, sign int) {
 func (h *holding) countRemainder(use gpuUse, sign int) {
 	if rest := sign * max(1000-use.milli, 0); use.shares > 0 {
 		h.sharedRemainder += rest
-	} else if use.claims > 0 {
+	} else if use.parkedClaims > 0 {
 		h.claimedRemainder += rest
 	}
 }
@@ -73,23 +73,23 @@ func (q *Ledger) Charged(tenant string) (sum Charge) {
 	}
 	for pool, h := range u.pools { // map order is irrelevant: sums of whole numbers
 		cpu, memory := q.cluster.GPUEquivalent(pool, h.cpu, h.mem)
-		sum.Closed += int(h.milli)
-		if h.sharedRemainder > 0 && !q.cluster.Trusted(pool) {
-			sum.Closed += h.sharedRemainder
+		sum.BlockedMilli += int(h.milli)
+		if h.sharedRemainder > 0 && !q.cluster.AllowsCrossTenantSharing(pool) {
+			sum.BlockedMilli += h.sharedRemainder
 		}
-		sum.Claimed += h.claimedRemainder
-		sum.Touched += 1000 * len(h.gpus)
-		sum.CPU += cpu
-		sum.Memory += memory
+		sum.BlockedOrLentMilli += h.claimedRemainder
+		sum.WholeGPUMilli += 1000 * len(h.gpus)
+		sum.CPUAsGPUMilli += cpu
+		sum.MemoryAsGPUMilli += memory
 	}
-	sum.Claimed += sum.Closed
+	sum.BlockedOrLentMilli += sum.BlockedMilli
 	return sum
 }
 
 // Demand returns the minimum charge for a task's resources in a pool.
 func (q *Ledger) Demand(pool string, need Usage) Charge {
 	cpu, memory := q.cluster.GPUEquivalent(pool, need.CPUMilli, need.MemMiB)
-	return Charge{Closed: need.Milli, CPU: cpu, Memory: memory}
+	return Charge{BlockedMilli: need.Milli, CPUAsGPUMilli: cpu, MemoryAsGPUMilli: memory}
 }
 
 // WithinGuarantee reports whether a tenant stays within its guaranteed quota after adding need. Only the resources
@@ -98,9 +98,9 @@ func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
 	current := q.Charged(tenant)
 	added := q.Demand(pool, need)
 	guarantee := q.Guarantee(tenant)
-	return added.Closed > 0 && current.Closed+added.Closed <= guarantee &&
-		!exceeds(current.CPU, added.CPU, guarantee) &&
-		!exceeds(current.Memory, added.Memory, guarantee)
+	return added.BlockedMilli > 0 && current.BlockedMilli+added.BlockedMilli <= guarantee &&
+		!exceeds(current.CPUAsGPUMilli, added.CPUAsGPUMilli, guarantee) &&
+		!exceeds(current.MemoryAsGPUMilli, added.MemoryAsGPUMilli, guarantee)
 }
 
 // MayPreempt reports whether a tenant's guaranteed quota allows preempting all of these victims, each given as its
@@ -113,21 +113,21 @@ func (q *Ledger) MayPreempt(tenant string, victims [][]work.Part, measure func(c
 		return max(q.Usage(tenant).Milli, measure(q.Charged(tenant), roundUp(guarantee)-guarantee)) - guarantee
 	}
 	// Take all victims away. Then look for one that, if put back, lifts the tenant above its guarantee: it can go last.
-	defer q.Assume(tenant, slices.Concat(victims...), -1)()
+	defer q.ChargeWithUndo(tenant, slices.Concat(victims...), -1)()
 	return (allowBelow || excess() >= 0) && slices.ContainsFunc(victims, func(last []work.Part) bool {
-		defer q.Assume(tenant, last, 1)()
+		defer q.ChargeWithUndo(tenant, last, 1)()
 		return excess() > 0
 	})
 }
 
-// Assume temporarily adds parts to a tenant's usage (sign 1) or removes them (sign -1), until undo is called.
-func (q *Ledger) Assume(tenant string, parts []work.Part, sign int) (undo func()) {
+// ChargeWithUndo temporarily adds parts to a tenant's usage (sign 1) or removes them (sign -1), until undo is called.
+func (q *Ledger) ChargeWithUndo(tenant string, parts []work.Part, sign int) (undo func()) {
 	for _, p := range parts {
 		if q.cluster.Hosts[p.Host].Up {
 			q.Charge(tenant, p, sign)
 		}
 	}
-	return func() { q.Assume(tenant, parts, -sign) }
+	return func() { q.ChargeWithUndo(tenant, parts, -sign) }
 }
 
 // roundUp rounds a quota up to whole GPUs, because even the smallest share makes a whole GPU unavailable to other

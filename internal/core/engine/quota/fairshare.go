@@ -14,18 +14,18 @@ const halfLife = 6 * time.Hour
 
 // Shares is the fair-share accounting of one pool, by dominant resource.
 type Shares struct {
-	ledger           *Ledger
-	pool             string
-	accounts         map[string]*account
-	weights          int64   // the sum over active tenants, in thousandths
-	waiting, holding int     // the tenants with queued tasks, and those with resources
-	total            account // the sum of all accounts' usage
+	ledger                           *Ledger
+	pool                             string
+	accounts                         map[string]*account
+	weights                          int64   // the sum over active tenants, in thousandths
+	waitingTenants, allocatedTenants int     // the tenants with queued tasks, and those with resources
+	total                            account // the sum of all accounts' usage
 }
 
 // account is one tenant's current and past usage of a pool.
 type account struct {
 	weight          int64 // caches Shares.weight
-	held            resources
+	allocated       resources
 	sharedRemainder int       // thousandths of its shared GPUs that it does not hold itself
 	waiting         int       // queued tasks, including held ones
 	dominantShare   float64   // the largest fraction of any resource that it holds
@@ -36,7 +36,7 @@ type account struct {
 // resources are thousandths of GPUs, thousandths of cores, and MiB.
 type resources struct{ milli, cpu, mem int64 }
 
-func (a *account) active() bool { return a.waiting > 0 || a.held != resources{} }
+func (a *account) active() bool { return a.waiting > 0 || a.allocated != resources{} }
 
 // decayedAt is the decayed usage at now, provided that dominantShare has not changed since at.
 func (a *account) decayedAt(now work.Time) float64 {
@@ -79,20 +79,20 @@ func (s *Shares) update(tenant string, change func(*account)) {
 		a = &account{weight: s.weight(tenant)}
 		s.accounts[tenant] = a
 	}
-	s.count(a, -1)
+	s.addToTotals(a, -1)
 	change(a)
-	s.count(a, 1)
+	s.addToTotals(a, 1)
 }
 
-// count adds an account to the pool's sums (sign 1) or removes it (sign -1).
-func (s *Shares) count(a *account, sign int) {
+// addToTotals adds an account to the pool's sums (sign 1) or removes it (sign -1).
+func (s *Shares) addToTotals(a *account, sign int) {
 	if a == nil || !a.active() {
 		return
 	}
 	s.weights += int64(sign) * a.weight
-	s.waiting += sign * min(a.waiting, 1) // This counts tenants, not tasks.
-	if a.held != (resources{}) {
-		s.holding += sign
+	s.waitingTenants += sign * min(a.waiting, 1) // This counts tenants, not tasks.
+	if a.allocated != (resources{}) {
+		s.allocatedTenants += sign
 	}
 }
 
@@ -106,7 +106,7 @@ func (s *Shares) AddWaiting(tenant string, n int) {
 func (s *Shares) Refresh(now work.Time, tenant string) {
 	s.update(tenant, func(a *account) {
 		h := s.ledger.usage[tenant].pools[s.pool]
-		a.held = h.resources
+		a.allocated = h.resources
 		a.sharedRemainder = h.sharedRemainder
 		milli, cpu, mem := s.ledger.cluster.Capacity(s.pool)
 		share := max(fraction(h.milli, int64(milli)), fraction(h.cpu, cpu), fraction(h.mem, mem))
@@ -137,9 +137,9 @@ func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, effect
 	used = a.decayedAt(now)
 	effective = max(a.dominantShare, used/max(s.total.decayedAt(now), epsilon))
 	// Where tenants may not share a GPU with each other, a share occupies its whole GPU.
-	if a.sharedRemainder > 0 && !s.ledger.cluster.Trusted(s.pool) {
+	if a.sharedRemainder > 0 && !s.ledger.cluster.AllowsCrossTenantSharing(s.pool) {
 		capacity, _, _ := s.ledger.cluster.Capacity(s.pool)
-		effective = max(effective, fraction(a.held.milli+int64(a.sharedRemainder), int64(capacity)))
+		effective = max(effective, fraction(a.allocated.milli+int64(a.sharedRemainder), int64(capacity)))
 	}
 	return used, fraction(a.weight, s.weights), effective
 }
@@ -152,17 +152,17 @@ func (s *Shares) Waiting(tenant string) int {
 	return 0
 }
 
-// Others counts the other tenants that have queued tasks, and those that hold resources.
-func (s *Shares) Others(tenant string) (waiting, holding int) {
+// CountOtherTenants counts the other tenants that have queued tasks, and those that hold resources.
+func (s *Shares) CountOtherTenants(tenant string) (waiting, holding int) {
 	rest := *s
-	rest.count(s.accounts[tenant], -1)
-	return rest.waiting, rest.holding
+	rest.addToTotals(s.accounts[tenant], -1)
+	return rest.waitingTenants, rest.allocatedTenants
 }
 
 // HeldMilli is how much of the pool's GPUs all tenants hold.
 func (s *Shares) HeldMilli() (milli int) {
 	for _, a := range s.accounts { // map order is irrelevant: a sum of whole numbers
-		milli += int(a.held.milli)
+		milli += int(a.allocated.milli)
 	}
 	return milli
 }

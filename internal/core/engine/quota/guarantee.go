@@ -36,7 +36,9 @@ func (q *Ledger) capacity() (sum int) {
 func (q *Ledger) InvalidateGuarantees() { q.scaleValid = false }
 
 // Headroom is how much more a tenant can take within its guaranteed quota. It is negative if the tenant is borrowing.
-func (q *Ledger) Headroom(tenant string) int { return q.Guarantee(tenant) - q.Charged(tenant).Closed }
+func (q *Ledger) Headroom(tenant string) int {
+	return q.Guarantee(tenant) - q.Charged(tenant).BlockedMilli
+}
 
 // UnusedGuarantees is how much the tenants together could still claim by their guaranteed quotas.
 func (q *Ledger) UnusedGuarantees() (milli int) {
@@ -53,56 +55,56 @@ const (
 	resourceMemory
 )
 
-// Pins tracks pinned capacity, which is capacity that preemption cannot reclaim: bookings and the allocations of
+// NonPreemptibleUsage tracks pinned capacity, which is capacity that preemption cannot reclaim: bookings and the allocations of
 // non-preemptible tasks.
-type Pins struct {
-	ledger    *Ledger
-	held      [3]map[string]int // GPUs, CPU and memory, each by tenant, in the units of Charge
-	gpus      map[string]int    // by tenant: the number of GPUs of which it pins any part
-	tenantsOn map[int][]string  // by GPU: the tenants that pin a part of it
-	whole     map[int]string    // by GPU: the tenant that pins all of it
+type NonPreemptibleUsage struct {
+	ledger        *Ledger
+	held          [3]map[string]int // GPUs, CPU and memory, each by tenant, in the units of Charge
+	gpus          map[string]int    // by tenant: the number of GPUs of which it pins any part
+	tenantsOn     map[int][]string  // by GPU: the tenants that pin a part of it
+	wholeGPUOwner map[int]string    // by GPU: the tenant that pins all of it
 
 	unplaced int // thousandths of a GPU charged to pods whose GPUs are not known
 }
 
-// NewPins returns an empty set of pins.
-func (q *Ledger) NewPins() *Pins {
-	return &Pins{
-		ledger:    q,
-		held:      [3]map[string]int{{}, {}, {}},
-		gpus:      map[string]int{},
-		tenantsOn: map[int][]string{},
-		whole:     map[int]string{},
+// NewNonPreemptibleUsage returns an empty set of pins.
+func (q *Ledger) NewNonPreemptibleUsage() *NonPreemptibleUsage {
+	return &NonPreemptibleUsage{
+		ledger:        q,
+		held:          [3]map[string]int{{}, {}, {}},
+		gpus:          map[string]int{},
+		tenantsOn:     map[int][]string{},
+		wholeGPUOwner: map[int]string{},
 	}
 }
 
 // Add pins an allocation for a tenant. Add bookings first, so that a task running on booked GPUs is not counted twice.
-func (p *Pins) Add(tenant string, part work.Part) {
+func (p *NonPreemptibleUsage) Add(tenant string, part work.Part) {
 	adds, part := p.uncovered(tenant, part)
 	for resource, milli := range adds {
 		p.held[resource][tenant] += milli
 	}
-	p.unplaced += part.QuotaMilli
+	p.unplaced += part.QuotaOnlyMilli
 	for _, s := range part.Slices {
 		if !slices.Contains(p.tenantsOn[s.GPU], tenant) {
 			p.tenantsOn[s.GPU] = append(p.tenantsOn[s.GPU], tenant)
 			p.gpus[tenant]++
 		}
 		if s.Milli == 1000 {
-			p.whole[s.GPU] = tenant
+			p.wholeGPUOwner[s.GPU] = tenant
 		}
 	}
 }
 
 // Covers reports whether a tenant can pin a GPU without affecting any guarantee, because the whole GPU is already
 // pinned by that tenant or by a tenant that has no guaranteed quota.
-func (p *Pins) Covers(tenant string, gpu int) bool {
-	owner, pinned := p.whole[gpu]
-	return pinned && (owner == tenant || p.ledger.Guarantee(owner) == 0)
+func (p *NonPreemptibleUsage) Covers(tenant string, gpu int) bool {
+	owner, hasOwner := p.wholeGPUOwner[gpu]
+	return hasOwner && (owner == tenant || p.ledger.Guarantee(owner) == 0)
 }
 
 // uncovered returns what pinning a part adds to each resource, and the part without its covered slices.
-func (p *Pins) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Part) {
+func (p *NonPreemptibleUsage) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Part) {
 	part.Slices = slices.DeleteFunc(slices.Clone(part.Slices), func(s work.Slice) bool { return p.Covers(tenant, s.GPU) })
 	adds[resourceGPU] = part.Milli()
 	if h := p.ledger.cluster.Hosts[part.Host]; len(h.GPUs) > 0 {
@@ -111,14 +113,14 @@ func (p *Pins) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Par
 	return adds, part
 }
 
-// Pinned reports whether any part of a GPU is pinned.
-func (p *Pins) Pinned(gpu int) bool { return len(p.tenantsOn[gpu]) > 0 }
+// UsesGPU reports whether any part of a GPU is pinned.
+func (p *NonPreemptibleUsage) UsesGPU(gpu int) bool { return len(p.tenantsOn[gpu]) > 0 }
 
-// WhyCannotPin explains why a tenant may not pin these parts too, or returns "". For each resource, a tenant may pin
+// WhyCannotAdd explains why a tenant may not pin these parts too, or returns "". For each resource, a tenant may pin
 // its own guaranteed quota plus the unguaranteed capacity. unavailable is GPU capacity that cannot serve guarantees.
 //
 // For example, with 8 GPUs, of which 2 are guaranteed to this tenant and 4 to others, the tenant may pin 4.
-func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) string {
+func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, unavailable int) string {
 	var needs [3]int
 	newGPUs := map[int]bool{}
 	for _, part := range parts {
@@ -139,19 +141,19 @@ func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) s
 			p.guaranteedToOthers(tenant, nil, 1) == 0 { // No other tenant has a guarantee.
 			continue
 		}
-		total, pinned := capacity, 0
+		total, nonPreemptible := capacity, 0
 		if resource == resourceGPU {
 			total -= unavailable
 		}
 		for _, milli := range held { // map order is irrelevant: a sum of whole numbers
-			pinned += milli
+			nonPreemptible += milli
 		}
 		// owed is the part of their guarantees that other tenants have not pinned, which must stay reclaimable. The
 		// unit of 1 means no rounding.
-		if owed := p.guaranteedToOthers(tenant, held, 1); pinned+need+owed > total {
+		if owed := p.guaranteedToOthers(tenant, held, 1); nonPreemptible+need+owed > total {
 			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: "+
 				"%g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
-				label, gpus(need), gpus(max(total-pinned-owed, 0)), gpus(total), gpus(pinned), gpus(owed))
+				label, gpus(need), gpus(max(total-nonPreemptible-owed, 0)), gpus(total), gpus(nonPreemptible), gpus(owed))
 		}
 	}
 	// No more checks are needed if the guarantee covers every GPU that the tenant would pin a part of.
@@ -162,16 +164,16 @@ func (p *Pins) WhyCannotPin(tenant string, parts []work.Part, unavailable int) s
 }
 
 // whyTooFewWholeGPUs repeats the check in whole GPUs, because even a small pinned slice keeps its GPU from being
-// reclaimed whole. pinnedGPUs holds the GPUs to be pinned, and is extended with those that are pinned already.
-func (p *Pins) whyTooFewWholeGPUs(tenant string, pinnedGPUs map[int]bool, total int) string {
+// reclaimed whole. nonPreemptibleGPUs holds the GPUs to be pinned, and is extended with those that are pinned already.
+func (p *NonPreemptibleUsage) whyTooFewWholeGPUs(tenant string, nonPreemptibleGPUs map[int]bool, total int) string {
 	// whole is what each tenant pins as whole GPUs, in thousandths. A GPU that is pinned only in slices may have
 	// several tenants, so it is credited to the empty name, which is no tenant.
-	whole := map[string]int{}
+	wholeMilliByTenant := map[string]int{}
 	for gpu := range p.tenantsOn { // map order is irrelevant: a set, and sums of whole numbers
-		pinnedGPUs[gpu] = true
-		whole[p.whole[gpu]] += 1000
+		nonPreemptibleGPUs[gpu] = true
+		wholeMilliByTenant[p.wholeGPUOwner[gpu]] += 1000
 	}
-	left, owed := max(total-1000*len(pinnedGPUs)-p.unplaced, 0), p.guaranteedToOthers(tenant, whole, 1000)
+	left, owed := max(total-1000*len(nonPreemptibleGPUs)-p.unplaced, 0), p.guaranteedToOthers(tenant, wholeMilliByTenant, 1000)
 	if left >= owed {
 		return ""
 	}
@@ -181,7 +183,7 @@ func (p *Pins) whyTooFewWholeGPUs(tenant string, pinnedGPUs map[int]bool, total 
 
 // guaranteedToOthers sums the other tenants' guaranteed quotas less their pinned capacity, each rounded down to a multiple of
 // unit.
-func (p *Pins) guaranteedToOthers(except string, held map[string]int, unit int) (sum int) {
+func (p *NonPreemptibleUsage) guaranteedToOthers(except string, held map[string]int, unit int) (sum int) {
 	for name := range p.ledger.tenants { // map order is irrelevant: a sum of whole numbers
 		if name != except {
 			sum += max(p.ledger.Guarantee(name)-held[name], 0) / unit * unit

@@ -118,16 +118,16 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 		return work.Reason{}
 	}
 	reason := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)})
-	before := q.Charged(tenant).Claimed
+	before := q.Charged(tenant).BlockedOrLentMilli
 	for i, p := range parts {
 		if reason.Code == "" && len(p.Slices) > 0 { // A member's GPUs are of one model.
 			reason = q.WhyOverModelLimit(tenant, q.cluster.GPUs[p.Slices[0].GPU].Model, p.Milli())
 		}
-		defer q.Assume(tenant, parts[i:i+1], 1)() //nolint:gocritic // It counts until all parts are checked.
+		defer q.ChargeWithUndo(tenant, parts[i:i+1], 1)() //nolint:gocritic // It counts until all parts are checked.
 	}
 	// If the parts raise the charge, and it is more than the tenant holds, check the charge against the limits too. The
 	// parts are already counted, so nothing is added.
-	if after := q.Charged(tenant).Claimed; reason.Code == "" && after > max(before, q.Usage(tenant).Milli) {
+	if after := q.Charged(tenant).BlockedOrLentMilli; reason.Code == "" && after > max(before, q.Usage(tenant).Milli) {
 		_, reason = q.OverLimitGPUs(tenant, 0)
 	}
 	return reason
@@ -145,7 +145,7 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 			}
 			use := q.useOf(tenant, g.Number)
 			// A GPU counts whole if the tenant may reclaim it, or has a share of it that keeps other tenants off.
-			if use.claims > 0 || (use.shares > 0 && !q.cluster.Trusted(q.cluster.Hosts[g.Host].Pool)) {
+			if use.parkedClaims > 0 || (use.shares > 0 && !q.cluster.AllowsCrossTenantSharing(q.cluster.Hosts[g.Host].Pool)) {
 				claimed += 1000
 			} else {
 				claimed += use.milli
@@ -192,32 +192,32 @@ func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason
 		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs",
 			tenant, limits.LimitGPUs, resource, gpus(used+need))
 	}
-	if need.Closed == 0 { // The task needs no GPU.
+	if need.BlockedMilli == 0 { // The task needs no GPU.
 		return work.Reason{}
 	}
-	return cmp.Or(check("CPUs", current.CPU, need.CPU, limits.LimitCPUMilli),
-		check("host memory", current.Memory, need.Memory, limits.LimitMemMiB))
+	return cmp.Or(check("CPUs", current.CPUAsGPUMilli, need.CPUAsGPUMilli, limits.LimitCPUMilli),
+		check("host memory", current.MemoryAsGPUMilli, need.MemoryAsGPUMilli, limits.LimitMemMiB))
 }
 
 // CheckSize rejects a task that would exceed a limit even if its tenant held nothing else. models are the keys of the
 // GPU models that could serve it. sharedGPUs is how many GPUs its shares make unavailable to other tenants
 // (placement.Cluster.MinSharedGPUs).
 func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, models []string) error {
-	x := q.tenants[tenant]
+	tenantLimits := q.tenants[tenant]
 	refuse := func(limit, needs string) error {
 		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %s, and this task needs %s: request fewer, or ask an admin to raise the limit",
 			tenant, limit, needs)
 	}
 	switch {
-	case x.LimitGPUs > 0 && float64(need.Milli) > x.LimitGPUs*1000:
-		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs), fmt.Sprint(gpus(need.Milli)))
-	case exceeds(0, 1000*sharedGPUs, roundUp(int(x.LimitGPUs*1000))):
-		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs),
+	case tenantLimits.LimitGPUs > 0 && float64(need.Milli) > tenantLimits.LimitGPUs*1000:
+		return refuse(fmt.Sprintf("%g GPUs", tenantLimits.LimitGPUs), fmt.Sprint(gpus(need.Milli)))
+	case exceeds(0, 1000*sharedGPUs, roundUp(int(tenantLimits.LimitGPUs*1000))):
+		return refuse(fmt.Sprintf("%g GPUs", tenantLimits.LimitGPUs),
 			fmt.Sprint(sharedGPUs, ", because a GPU that is shared without MIG counts whole"))
-	case exceeds(0, need.CPUMilli, x.LimitCPUMilli):
-		return refuse(fmt.Sprintf("%g CPUs", cores(x.LimitCPUMilli)), fmt.Sprint(cores(need.CPUMilli)))
-	case exceeds(0, need.MemMiB, x.LimitMemMiB):
-		return refuse(work.FormatMiB(x.LimitMemMiB)+" of memory", work.FormatMiB(need.MemMiB))
+	case exceeds(0, need.CPUMilli, tenantLimits.LimitCPUMilli):
+		return refuse(fmt.Sprintf("%g CPUs", cores(tenantLimits.LimitCPUMilli)), fmt.Sprint(cores(need.CPUMilli)))
+	case exceeds(0, need.MemMiB, tenantLimits.LimitMemMiB):
+		return refuse(work.FormatMiB(tenantLimits.LimitMemMiB)+" of memory", work.FormatMiB(need.MemMiB))
 	}
 	if reason := q.WhyStrandsGPUs(tenant, Charge{}, q.Demand(pool, need)); reason.Code != "" {
 		return work.Errorf(work.CodeLimit, "%s: request less, or ask an admin to raise the limit or to set one for CPUs and memory", reason.Msg)
@@ -230,7 +230,7 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 		if name == "" {
 			return nil
 		}
-		limits = append(limits, fmt.Sprintf("%g %s GPUs", x.LimitModels[name], name))
+		limits = append(limits, fmt.Sprintf("%g %s GPUs", tenantLimits.LimitModels[name], name))
 	}
 	if len(limits) > 0 {
 		return refuse(strings.Join(slices.Compact(limits), " and "), fmt.Sprint(gpus(max(need.Milli, 1000*sharedGPUs))))

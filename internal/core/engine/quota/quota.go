@@ -136,7 +136,7 @@ func (q *Ledger) WithDefaults(t work.Tenant) work.Tenant {
 	if t.Source != "" || d.Name == "" { // The origin of its quotas is already set, or there are no defaults.
 		return t
 	}
-	if reflect.DeepEqual(t, work.Tenant{Name: t.Name, Owner: t.Owner}) {
+	if reflect.DeepEqual(t, work.Tenant{Name: t.Name, UnixAccount: t.UnixAccount}) {
 		t.Source = work.FromDefaults
 	}
 	if t.LimitGPUs == 0 && d.LimitGPUs > 0 {
@@ -228,10 +228,10 @@ func (q *Ledger) HeldOfModel(tenant, name string) (milli int) {
 // Counters describes every running total, for comparison with a ledger that was rebuilt from scratch.
 func (q *Ledger) Counters() (out []string) {
 	for _, s := range q.pools {
-		out = append(out, fmt.Sprintf("pool %s: weights %d, %d tenants wait, %d hold", s.pool, s.weights, s.waiting, s.holding))
+		out = append(out, fmt.Sprintf("pool %s: weights %d, %d tenants wait, %d hold", s.pool, s.weights, s.waitingTenants, s.allocatedTenants))
 		for _, name := range slices.Sorted(maps.Keys(s.accounts)) {
 			if a := s.accounts[name]; a.active() {
-				out = append(out, fmt.Sprintf("pool %s: tenant %s has %+v, %d wait", s.pool, name, a.held, a.waiting))
+				out = append(out, fmt.Sprintf("pool %s: tenant %s has %+v, %d wait", s.pool, name, a.allocated, a.waiting))
 			}
 		}
 	}

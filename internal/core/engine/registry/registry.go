@@ -22,29 +22,29 @@ type (
 		ID     string `json:"id"`
 		Tenant string `json:"tenant,omitempty"`
 	}
-	// ServedSet creates or replaces a model definition, or removes it if Model is empty.
-	ServedSet struct {
+	// ModelDefinitionSet creates or replaces a model definition, or removes it if Model is empty.
+	ModelDefinitionSet struct {
 		Name  string          `json:"name"`
 		Model json.RawMessage `json:"model,omitempty"` // only the model gateway interprets it
 	}
 )
 
 // Kind names the fact (state change) in the journal and in the event stream.
-func (TokenSet) Kind() string     { return "token.set" }
-func (TokenRemoved) Kind() string { return "token.removed" } // see TokenSet.Kind
-func (ServedSet) Kind() string    { return "served.set" }    // see TokenSet.Kind
+func (TokenSet) Kind() string           { return "token.set" }
+func (TokenRemoved) Kind() string       { return "token.removed" } // see TokenSet.Kind
+func (ModelDefinitionSet) Kind() string { return "served.set" }    // see TokenSet.Kind
 
 // The registry is bounded because all of it is written to every snapshot.
 const (
-	MaxTokens     = 100_000
-	maxServed     = 10_000
-	maxServedSize = 64 << 10
+	MaxTokens               = 100_000
+	maxModelDefinitions     = 10_000
+	maxModelDefinitionBytes = 64 << 10
 )
 
 // Registry holds the tokens by ID and the model definitions by name.
 type Registry struct {
-	tokens map[string]work.Token
-	served map[string]json.RawMessage
+	tokens           map[string]work.Token
+	modelDefinitions map[string]json.RawMessage
 }
 
 // New returns an empty registry.
@@ -57,10 +57,10 @@ func (r *Registry) Apply(f any) {
 		r.tokens[f.Token.ID] = f.Token
 	case TokenRemoved:
 		delete(r.tokens, f.ID)
-	case ServedSet:
-		r.served[f.Name] = f.Model
+	case ModelDefinitionSet:
+		r.modelDefinitions[f.Name] = f.Model
 		if len(f.Model) == 0 {
-			delete(r.served, f.Name)
+			delete(r.modelDefinitions, f.Name)
 		}
 	}
 }
@@ -91,19 +91,19 @@ func (r *Registry) ValidateToken(t work.Token, tenantExists bool) error {
 	return nil
 }
 
-// ValidateServed reports whether f is valid and would change anything.
-func (r *Registry) ValidateServed(f ServedSet) (changes bool, err error) {
-	old, known := r.served[f.Name]
+// ValidateModelDefinition reports whether f is valid and would change anything.
+func (r *Registry) ValidateModelDefinition(f ModelDefinitionSet) (changes bool, err error) {
+	old, known := r.modelDefinitions[f.Name]
 	switch {
 	case len(f.Model) == 0 && !known:
 		return false, work.Errorf(work.CodeNotFound, "model %q not found", f.Name)
 	case f.Name == "" || strings.ContainsFunc(f.Name, func(r rune) bool { return r < ' ' || r == 0x7f }):
 		return false, work.Errorf(work.CodeInvalid, "invalid model name %q: expected a name without control characters", f.Name)
-	case len(f.Model) > 0 && !json.Valid(f.Model) || len(f.Model) > maxServedSize:
+	case len(f.Model) > 0 && !json.Valid(f.Model) || len(f.Model) > maxModelDefinitionBytes:
 		return false, work.Errorf(work.CodeInvalid, "invalid model %s: expected JSON of at most %d bytes, got %d",
-			f.Name, maxServedSize, len(f.Model))
-	case !known && len(r.served) >= maxServed:
-		return false, work.Errorf(work.CodeConflict, "the limit of %d models is reached: remove some", maxServed)
+			f.Name, maxModelDefinitionBytes, len(f.Model))
+	case !known && len(r.modelDefinitions) >= maxModelDefinitions:
+		return false, work.Errorf(work.CodeConflict, "the limit of %d models is reached: remove some", maxModelDefinitions)
 	}
 	return string(old) != string(f.Model), nil
 }
@@ -121,28 +121,28 @@ func (r *Registry) Tokens() []work.Token {
 	})
 }
 
-// Served lists the model definitions by name. The caller must not modify them.
-func (r *Registry) Served() []ServedSet {
-	out := make([]ServedSet, 0, len(r.served))
-	for _, name := range slices.Sorted(maps.Keys(r.served)) {
-		out = append(out, ServedSet{name, r.served[name]})
+// ModelDefinitions lists the model definitions by name. The caller must not modify them.
+func (r *Registry) ModelDefinitions() []ModelDefinitionSet {
+	out := make([]ModelDefinitionSet, 0, len(r.modelDefinitions))
+	for _, name := range slices.Sorted(maps.Keys(r.modelDefinitions)) {
+		out = append(out, ModelDefinitionSet{name, r.modelDefinitions[name]})
 	}
 	return out
 }
 
 // Contents is the registry's part of a snapshot.
 type Contents struct {
-	Tokens []work.Token               `json:"tokens,omitempty"`
-	Served map[string]json.RawMessage `json:"served,omitempty"`
+	Tokens           []work.Token               `json:"tokens,omitempty"`
+	ModelDefinitions map[string]json.RawMessage `json:"served,omitempty"`
 }
 
 // Snapshot returns the contents, which are valid until the next Apply.
-func (r *Registry) Snapshot() Contents { return Contents{r.Tokens(), r.served} }
+func (r *Registry) Snapshot() Contents { return Contents{r.Tokens(), r.modelDefinitions} }
 
 // Restore adds the contents of a snapshot.
 func (r *Registry) Restore(c Contents) {
 	for _, t := range c.Tokens {
 		r.tokens[t.ID] = t
 	}
-	maps.Copy(r.served, c.Served)
+	maps.Copy(r.modelDefinitions, c.ModelDefinitions)
 }

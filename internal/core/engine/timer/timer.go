@@ -30,7 +30,7 @@ const (
 	Booking                       // a booking is reviewed; Owner.Task is its ID
 	Backoff                       // a task whose allocations failed may be placed again
 	RecoveryGraceEnd              // deadlines are enforced again after a server restart
-	TTLClocks                     // the TTL stopwatches are updated
+	TTLStopwatches                // the TTL stopwatches are updated
 	Begin                         // a task's start time has come
 )
 

@@ -140,7 +140,7 @@ func ScanLines(ctx context.Context, p Programs, id runner.ID, o runner.LogOption
 		if err != nil {
 			return next, err
 		}
-		at, stderr := output.Last()
+		at, stderr := output.LastReadPosition()
 		text := slices.Concat(partial[stderr], buffer[:n])
 		end := bytes.LastIndexByte(text, '\n') + 1
 		for line := range bytes.Lines(text[:end]) {

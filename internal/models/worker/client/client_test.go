@@ -26,8 +26,8 @@ type piece struct {
 func (o *output) Logs(context.Context, runner.ID, runner.LogOptions) (runner.Log, error) {
 	return o, nil
 }
-func (o *output) Last() (at int64, stderr bool) { return o.at, o.last.stderr }
-func (o *output) Close() error                  { return nil }
+func (o *output) LastReadPosition() (at int64, stderr bool) { return o.at, o.last.stderr }
+func (o *output) Close() error                              { return nil }
 
 func (o *output) Read(b []byte) (int, error) {
 	if len(o.pieces) == 0 {

@@ -45,12 +45,12 @@ type DesiredState struct {
 
 // Engine is the desired state of one replica of a model.
 type Engine struct {
-	Model   string   `json:"model"`   // the name of the replica; see schedule.ModelOf
-	Kind    string   `json:"kind"`    // see package engine
-	Command []string `json:"command"` // it must listen on 127.0.0.1:$PORT
-	Env     []string `json:"env,omitempty"`
-	Health  string   `json:"health,omitempty"` // path that answers 200 once it is ready, or "none"; "" is the kind's default
-	Key     string   `json:"key,omitempty"`    // API key that the engine is to require
+	ReplicaName string   `json:"model"`   // the name of the replica; see schedule.ModelOf
+	Kind        string   `json:"kind"`    // see package engine
+	Command     []string `json:"command"` // it must listen on 127.0.0.1:$PORT
+	Env         []string `json:"env,omitempty"`
+	HealthPath  string   `json:"health,omitempty"` // path that answers 200 once it is ready, or "none"; "" is the kind's default
+	APIKey      string   `json:"key,omitempty"`    // API key that the engine is to require
 
 	Dir         string   `json:"dir,omitempty"`          // working directory; "" is the worker's
 	StopCommand []string `json:"stop_command,omitempty"` // runs before the engine is signalled
@@ -86,11 +86,11 @@ type Engine struct {
 
 	StartTimeout time.Duration `json:"start,omitempty"` // excludes suspensions; 0 is schedule.DefaultStartTimeout
 
-	// Silence is how long requests have waited for the engine since its last output. It grows in steps, and at each
+	// WaitSinceOutput is how long requests have waited for the engine since its last output. It grows in steps, and at each
 	// step the worker looks for other signs of progress. StallTimeout is how long the engine may show none; 0 is
 	// DefaultStallTimeout, extended for an engine that is using the CPU.
-	Silence      time.Duration `json:"silence,omitempty"`
-	StallTimeout time.Duration `json:"stall,omitempty"`
+	WaitSinceOutput time.Duration `json:"silence,omitempty"`
+	StallTimeout    time.Duration `json:"stall,omitempty"`
 
 	// StateRevision is the revision in which State was last requested. A failed engine stays cold until this increases, so
 	// that a broken model is not restarted in a loop.
@@ -102,8 +102,8 @@ type Engine struct {
 	OffloadMiB int64 `json:"offload_mib,omitempty"`
 
 	// Secrets names the engine's secrets, and Sealed holds their values (see Seal). New values do not restart it.
-	Secrets []string `json:"secrets,omitempty"`
-	Sealed  []byte   `json:"sealed,omitempty"`
+	Secrets       []string `json:"secrets,omitempty"`
+	SealedSecrets []byte   `json:"sealed,omitempty"`
 
 	// RunAs is its Unix user; nil is the worker's. Its Home is created and used only if the user has none.
 	RunAs *people.Account `json:"run_as,omitempty"`
@@ -111,8 +111,8 @@ type Engine struct {
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
 type Placement struct {
-	Device  int `json:"device,omitempty"` // index of the first
-	Devices int `json:"devices,omitempty"`
+	FirstDevice int `json:"device,omitempty"` // index of the first
+	DeviceCount int `json:"devices,omitempty"`
 }
 
 // External reports whether the engine probably runs outside the worker's processes, under a daemon.
@@ -123,10 +123,10 @@ func (e Engine) External() bool {
 // Report is the observed state of a worker. It is written whenever something changed, and in answer
 // to an empty line. Revision must stay the first field: readers find reports by it.
 type Report struct {
-	Revision     uint64    `json:"revision"` // of the newest DesiredState that was applied
-	Protocol     int       `json:"protocol,omitempty"`
-	Engines      []Status  `json:"engines"`
-	ExitDeadline time.Time `json:"leave,omitzero"` // set if the worker was preempted
+	Revision        uint64    `json:"revision"` // of the newest DesiredState that was applied
+	ProtocolVersion int       `json:"protocol,omitempty"`
+	Engines         []Status  `json:"engines"`
+	ExitDeadline    time.Time `json:"leave,omitzero"` // set if the worker was preempted
 
 	// HostMiB is the host memory that all engines under MemoryLimit may use together. It does not shrink as
 	// engines use it. HostFreeMiB is what is available right now; 0 means unknown.
@@ -140,9 +140,9 @@ type Report struct {
 	// FakeGPUs says that the GPUs are emulated, so any engine is paused by SIGSTOP.
 	FakeGPUs bool `json:"freezes"`
 
-	// MemoryLimit identifies the cgroup whose limit HostMiB is; "" is the host's own memory.
-	MemoryLimit string `json:"memory_limit,omitempty"`
-	PublicKey   []byte `json:"public_key,omitempty"` // see Seal
+	// MemoryLimitID identifies the cgroup whose limit HostMiB is; "" is the host's own memory.
+	MemoryLimitID string `json:"memory_limit,omitempty"`
+	PublicKey     []byte `json:"public_key,omitempty"` // see Seal
 }
 
 // Usage is the load of an awake engine. It changes every second, so it has a short line of its own: a Report each time
@@ -169,7 +169,7 @@ func ParseReport(line []byte) (r Report, ok bool) {
 
 // Status is the observed state of one engine.
 type Status struct {
-	Model         string         `json:"model"`
+	ReplicaName   string         `json:"model"`
 	State         schedule.State `json:"state"`            // during a change, the state that it left
 	ChangingTo    schedule.State `json:"changes,omitzero"` // "" if no change is under way
 	StateRevision uint64         `json:"asked,omitempty"`  // the Engine.StateRevision that the worker last acted on
@@ -181,24 +181,24 @@ type Status struct {
 	GPUMiB  int64 `json:"gpu_mib,omitempty"` // on the device where it holds most
 	HostMiB int64 `json:"main_mib,omitempty"`
 
-	KVMiB     int64 `json:"kv_mib,omitempty"`    // Engine.KVMiB as it was started
-	Suspended bool  `json:"suspended,omitempty"` // State is asleep, but its start is not complete
-	Stalled   bool  `json:"stalled,omitempty"`   // its start has shown no sign of progress for a while
+	KVMiB          int64 `json:"kv_mib,omitempty"`    // Engine.KVMiB as it was started
+	StartSuspended bool  `json:"suspended,omitempty"` // State is asleep, but its start is not complete
+	Stalled        bool  `json:"stalled,omitempty"`   // its start has shown no sign of progress for a while
 
 	// The capabilities of the running engine, which are detected once it is ready.
-	Version string `json:"version,omitempty"`
-	Sleeps  bool   `json:"sleeps,omitempty"`  // it can free its GPU memory without exiting
-	Pauses  bool   `json:"pauses,omitempty"`  // it can sleep with requests in flight, and finish them later
-	Reloads bool   `json:"reloads,omitempty"` // it can load other weights (Engine.ReloadFrom)
+	Version            string `json:"version,omitempty"`
+	CanSleep           bool   `json:"sleeps,omitempty"`  // it can free its GPU memory without exiting
+	CanSleepMidRequest bool   `json:"pauses,omitempty"`  // it can sleep with requests in flight, and finish them later
+	CanReloadWeights   bool   `json:"reloads,omitempty"` // it can load other weights (Engine.ReloadFrom)
 
-	RoundsPinned bool `json:"rounds_pinned,omitempty"` // see schedule.Abilities
+	RoundsUpPinnedMemory bool `json:"rounds_pinned,omitempty"` // see schedule.Abilities
 
 	// StartedAs is the model that the process was started for, if it has been reloaded since. It is also set if a
 	// reload became a cold start, because the engine then requires that model's key all the same.
 	StartedAs string `json:"started_as,omitempty"`
 
-	// Permanent says that the failure is caused by the model's definition, so a retry would not help.
-	Permanent bool `json:"permanent,omitempty"`
+	// FailureIsPermanent says that the failure is caused by the model's definition, so a retry would not help.
+	FailureIsPermanent bool `json:"permanent,omitempty"`
 
 	// OutOfMemory says that the engine failed for lack of GPU memory. NeedKVMiB is set if the engine said how large a
 	// KV cache it needs.

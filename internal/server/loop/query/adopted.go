@@ -20,22 +20,22 @@ func (r Reader) Adopted() (out []site.Adopted) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, t := range st.Tasks() {
-		if t.Spec.Adopted == "" || t.State.Terminal() {
+		if t.Spec.AdoptedWorkload == "" || t.State.Terminal() {
 			continue
 		}
 		a := site.Adopted{
 			Task:    t.ID,
-			Name:    t.Spec.Adopted,
-			Members: t.Spec.Request.Count(),
+			Name:    t.Spec.AdoptedWorkload,
+			Members: t.Spec.Request.MemberCount(),
 			Queued:  t.State == work.Queued,
-			Held:    t.Held,
-			Idle:    t.Use.Kind == elastic.Idle,
+			Held:    t.OnHold,
+			Idle:    t.Utilisation.Kind == elastic.Idle,
 			Epoch:   t.Epoch,
 		}
 		a.Request = t.Spec.Request
 		a.Tenant = t.Spec.Tenant
-		a.Loose = t.Spec.InferredGang     // Its pods were grouped heuristically, and may outlive each other.
-		a.Stopped = t.Held && t.Spec.Hold // A time limit or an idle policy ended the workload's previous task.
+		a.Inferred = t.Spec.InferredGang           // Its pods were grouped heuristically, and may outlive each other.
+		a.HeldAfterLimit = t.OnHold && t.Spec.Hold // A time limit or an idle policy ended the workload's previous task.
 		if lease := t.Lease(); lease != nil {
 			a.Idle = a.Idle || lease.Reason.Code == work.Idle // It also counts as idle while being stopped for idleness.
 			for _, p := range lease.Parts {
@@ -51,7 +51,7 @@ func (r Reader) Adopted() (out []site.Adopted) {
 func (st *State) sitePart(t *engine.Task, p *engine.Part) site.Part {
 	out := site.Part{Host: st.Hosts()[p.Host].Info.Name, Request: t.Spec.Request, Ungated: p.Phase == engine.PhaseRunning}
 	// A member is done if it has succeeded while the rest of its gang is still running.
-	out.Done = p.Phase == engine.PhaseEnded && p.Exit != nil && p.Exit.OK() && !t.Lease().Closing
+	out.SucceededEarly = p.Phase == engine.PhaseEnded && p.Exit != nil && p.Exit.OK() && !t.Lease().Closing
 	for _, s := range p.Slices {
 		out.Slices = append(out.Slices, driver.Slice{GPUID: st.GPUs()[s.GPU].ID, Slice: s})
 	}
@@ -64,7 +64,7 @@ func (r Reader) StopReason(id work.TaskID) (why work.Reason, final bool) {
 	defer st.Unlock()
 	if t := st.Task(id); t != nil && t.Lease() != nil {
 		why = t.Lease().Reason
-		final = t.Lease().NextState.Terminal() && (why.Code == work.RunLimit || why.Code == work.Idle)
+		final = t.Lease().NextState.Terminal() && (why.Code == work.TimeLimitReached || why.Code == work.Idle)
 	}
 	return why, final
 }
@@ -128,6 +128,6 @@ func (r Reader) TenantOf(namespace string) string {
 
 // NeedsCapacity reports whether a task is queued for a reason that more hosts would resolve.
 func (r Reader) NeedsCapacity(id work.TaskID) bool {
-	capacityCodes := []work.Code{work.WaitGPUs, work.WaitHost, work.WaitTurn, work.WaitCapacity, work.WaitReserved, work.WaitGuarantee}
+	capacityCodes := []work.Code{work.WaitGPUs, work.WaitCPUOrMemory, work.WaitTurn, work.WaitNoFeasibleHost, work.WaitOwnReservation, work.WaitGuarantee}
 	return slices.Contains(capacityCodes, r.whyQueued(id).Code)
 }

@@ -20,12 +20,12 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	case caps.MIG != "": // The driver has reported the mode.
 	case !c.BaseGeometry(n).Model.HasMIG():
 		out.MIGMode = "none"
-		caps.NoMIGChange = "this model has no MIG"
-	case c.BaseGeometry(n).Model.BaseKey != "": // The cluster advertises this GPU as fixed MIG instances.
+		caps.NoMIGChangeReason = "this model has no MIG"
+	case c.BaseGeometry(n).Model.MIGOnlyBaseKey != "": // The cluster advertises this GPU as fixed MIG instances.
 		out.MIGMode = "on"
-		caps.NoMIGChange = "the cluster manages its MIG layout"
-		caps.NoWhole = "the cluster has partitioned it"
-		caps.NoMultiGPU = caps.NoWhole
+		caps.NoMIGChangeReason = "the cluster manages its MIG layout"
+		caps.NoWholeReason = "the cluster has partitioned it"
+		caps.NoMultiGPUReason = caps.NoWholeReason
 	case c.GPUs[n].Mode == gpu.ModeMIG:
 		out.MIGMode = "on"
 	default:
@@ -38,7 +38,7 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 		}
 	}
 	if host.Info.Sharing != gpu.SharingMPS {
-		caps.NoMPS = cmp.Or(caps.NoMPS, "its driver does not use MPS")
+		caps.NoMPSReason = cmp.Or(caps.NoMPSReason, "its driver does not use MPS")
 	}
 	for i, other := range host.Info.GPUs {
 		if info.NVLink != "" && other.NVLink == info.NVLink && other.ID != info.ID {
@@ -47,19 +47,19 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	}
 	noNVLink := ""
 	if len(out.NVLinkPeers) == 0 {
-		noNVLink = cmp.Or(caps.NoNVLink, "its driver reports no peers")
+		noNVLink = cmp.Or(caps.NoNVLinkReason, "its driver reports no peers")
 	}
 	capability := func(unavailableReason string) apitype.Capability {
 		return apitype.Capability{Available: unavailableReason == "", Why: unavailableReason}
 	}
-	out.MIGChange = capability(caps.NoMIGChange)
-	out.Whole = capability(caps.NoWhole)
-	out.MultiGPU = capability(caps.NoMultiGPU)
-	out.MPS = capability(caps.NoMPS)
-	out.Checkpoint = capability(caps.NoCheckpoint)
+	out.MIGChange = capability(caps.NoMIGChangeReason)
+	out.Whole = capability(caps.NoWholeReason)
+	out.MultiGPU = capability(caps.NoMultiGPUReason)
+	out.MPS = capability(caps.NoMPSReason)
+	out.Checkpoint = capability(caps.NoCheckpointReason)
 	out.NVLink = capability(noNVLink)
-	out.MemoryQuery = capability(caps.NoMemoryQuery)
-	out.ProcessQuery = capability(caps.NoProcessQuery)
-	out.Utilization = capability(caps.NoUtilization)
+	out.MemoryQuery = capability(caps.NoMemoryQueryReason)
+	out.ProcessQuery = capability(caps.NoProcessQueryReason)
+	out.Utilization = capability(caps.NoUtilizationReason)
 	return out
 }

@@ -36,14 +36,14 @@ func (st *State) taskToAPI(t *engine.Task) apitype.Task {
 		State:      string(t.State),
 		Reason:     reasonToAPI(t.Reason),
 		Submitted:  t.Submitted.Std(),
-		Started:    OptionalTime(t.Started),
+		Started:    OptionalTime(t.StartedAt),
 		Ended:      OptionalTime(t.Ended),
 		Epoch:      t.Epoch,
 		Failures:   t.AllocFailures,
-		Preempted:  t.Preempted,
+		Preempted:  t.PreemptionCount,
 		Exit:       exitToAPI(t.Exit),
-		Retried:    t.Retried,
-		Drained:    t.Drained,
+		Retried:    t.RetryCount,
+		Drained:    t.DrainedAttempts,
 		Faults:     t.Faults,
 		LastFault:  st.faultToAPI(t.Fault, Scope{All: true}),
 	}
@@ -101,7 +101,7 @@ func (st *State) sliceToAPI(o work.Owner, s work.Slice, device string) apitype.S
 	switch s.Mode {
 	case gpu.ModeMIG:
 		p, _ := model.Profile(s.Profile)
-		out.Units = p.Units
+		out.Units = p.MemoryUnits
 		out.MemoryMiB = p.MemoryMiB
 	case gpu.ModeShared:
 		out.MemoryMiB = s.Share.MemMiB
@@ -121,7 +121,7 @@ func exitToAPI(e *work.Exit) *apitype.Exit {
 	if e == nil {
 		return nil
 	}
-	return &apitype.Exit{Code: e.Code, Signal: e.Signal, OOM: e.OOM, Lost: e.Lost, FailedMember: e.FailedMember}
+	return &apitype.Exit{Code: e.Code, Signal: e.Signal, OOM: e.OOM, Lost: e.LostReason, FailedMember: e.FailedMember}
 }
 
 // OptionalTime converts a time, or returns nil if it is unset.
@@ -155,27 +155,27 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 		out.Size = s.Array.Size()
 		out.ArraySpec = s.Array.String()
 	}
-	out.Held = t.Held && t.State == work.Queued
+	out.Held = t.OnHold && t.State == work.Queued
 	out.After = IDs(s.After)
 	out.AfterAny = IDs(s.AfterAny)
 	out.MaxRuntime = formatDuration(st.MaxRun(t))
 	out.Estimate = formatDuration(s.Estimate)
-	out.Checkpoint = formatDuration(s.Checkpoint)
+	out.Checkpoint = formatDuration(s.CheckpointInterval)
 	out.Deadline = knownTime(s.Deadline)
-	if !s.External() { // An external lease has no program that gpupool runs.
+	if !s.IsExternalLease() { // An external lease has no program that gpupool runs.
 		out.Forecast = forecastOf(t)
 	}
-	out.WaitsUntil = knownTime(t.Expires()) // when its queue TTL expires
+	out.WaitsUntil = knownTime(t.QueueExpiresAt()) // when its queue TTL expires
 	out.RerunOf = uint64(t.RerunOf)
-	out.RerunAs = uint64(t.RerunAs) // the task that reruns this one
+	out.RerunAs = uint64(t.RerunTask) // the task that reruns this one
 	out.RunsUntil = knownTime(st.RunsUntil(t))
 	out.Begin = knownTime(s.Begin)
 	out.AfterFailure = IDs(s.AfterFailure)
 	out.AfterEach = IDs(s.AfterEach)
 	out.LimitPerAttempt = s.LimitPerAttempt
 	out.TimeoutRequeues = s.TimeoutRequeues
-	out.TimedOut = t.TimedOut
-	out.Restarts = t.Preempted + t.Retried + t.TimedOut + t.Drained + t.Interrupted
+	out.TimedOut = t.TimeoutRequeueCount
+	out.Restarts = t.PreemptionCount + t.RetryCount + t.TimeoutRequeueCount + t.DrainedAttempts + t.InterruptedAttempts
 	out.Consumed = consumedToAPI(t.Consumed())
 	out.RunSeconds = t.RunTime(st.wallClock()).Round(time.Millisecond).Seconds()
 	out.OutputFile = s.OutputFile
@@ -214,16 +214,16 @@ func webhookOf(t *engine.Task) *apitype.Webhook {
 	if t.Spec.Webhook == "" {
 		return nil
 	}
-	out := &apitype.Webhook{State: "waiting", Error: t.NotifyErr} // waiting for the task to end
+	out := &apitype.Webhook{State: "waiting", Error: t.WebhookErr} // waiting for the task to end
 	if u, err := url.Parse(t.Spec.Webhook); err == nil {
 		out.Host = u.Host
 	}
 	switch {
 	case t.WebhookPending():
 		out.State = "pending"
-	case t.NotifyErr != "":
+	case t.WebhookErr != "":
 		out.State = "failed"
-	case t.Notified:
+	case t.WebhookFinished:
 		out.State = "delivered"
 	}
 	return out
@@ -279,27 +279,27 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 	if t.State.Terminal() {
 		return
 	}
-	if t.Size != nil {
-		out.Resized = t.Size.String()
+	if t.ResizedRequest != nil {
+		out.Resized = t.ResizedRequest.String()
 	}
-	out.ResizedBy = t.SizedBy
-	if t.State == work.StateRunning && t.Use.Kind != "" {
+	out.ResizedBy = t.SizePinnedBy
+	if t.State == work.StateRunning && t.Utilisation.Kind != "" {
 		out.Usage = &apitype.Judged{ // the utilisation class, such as idle, with its measurements
-			Kind:      string(t.Use.Kind),
-			Since:     t.Use.Since.Std(),
-			Compute:   t.Use.Compute,
-			MemoryMiB: t.Use.MemMiB,
-			Text:      events.DescribeUse(t.Use),
+			Kind:      string(t.Utilisation.Kind),
+			Since:     t.Utilisation.Since.Std(),
+			Compute:   t.Utilisation.Compute,
+			MemoryMiB: t.Utilisation.MemMiB,
+			Text:      events.DescribeUse(t.Utilisation),
 		}
 	}
-	if t.Plan != nil {
+	if t.PlannedRestart != nil {
 		out.Plan = st.planToAPI(t)
 	}
 }
 
 // planToAPI describes a planned resize or migration. It names the preemptor only if that belongs to the same tenant.
 func (st *State) planToAPI(t *engine.Task) *apitype.Plan {
-	p := t.Plan
+	p := t.PlannedRestart
 	out := &apitype.Plan{Move: string(p.Move), At: p.At.Std(), Reason: reasonToAPI(p.Reason)}
 	switch {
 	case p.Move == work.MoveMigrate: // The size does not change.

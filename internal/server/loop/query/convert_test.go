@@ -34,15 +34,15 @@ func TestPlanShown(t *testing.T) {
 		to   string
 		own  bool
 	}{
-		{engine.RestartPlan{Move: work.MoveRestart, To: &work.Request{GPUs: 1}, Preemptor: waits[0]}, "1 whole GPU", true},
-		{engine.RestartPlan{Move: work.MoveRestart, To: &work.Request{GPUs: 1}, Preemptor: waits[1]}, "1 whole GPU", false},
-		{engine.RestartPlan{Move: work.MoveRestart}, "2 to 8 whole GPUs", false},
+		{engine.RestartPlan{Move: work.MoveResizeByRestart, To: &work.Request{GPUs: 1}, Preemptor: waits[0]}, "1 whole GPU", true},
+		{engine.RestartPlan{Move: work.MoveResizeByRestart, To: &work.Request{GPUs: 1}, Preemptor: waits[1]}, "1 whole GPU", false},
+		{engine.RestartPlan{Move: work.MoveResizeByRestart}, "2 to 8 whole GPUs", false},
 		{engine.RestartPlan{Move: work.MoveMigrate, To: &work.Request{GPUs: 1}, Preemptor: waits[1]}, "", false},
 	} {
 		x.plan.At, x.plan.Reason = now, work.Reasonf(work.Resized, "why")
 		task := *e.Task(waits[0]) // A copy keeps the link to its pool.
-		task.ID, task.Spec, task.State, task.Plan = 9, &spec, work.StateRunning, &x.plan
-		task.Use = elastic.Use{Kind: elastic.Light, Since: now, Compute: 0.3, MemMiB: 5}
+		task.ID, task.Spec, task.State, task.PlannedRestart = 9, &spec, work.StateRunning, &x.plan
+		task.Utilisation = elastic.Utilisation{Kind: elastic.Light, Since: now, Compute: 0.3, MemMiB: 5}
 		got := (&State{Engine: e}).taskToAPI(&task)
 		p := got.Plan
 		if p == nil || p.Move != string(x.plan.Move) || !p.At.Equal(now.Std()) || p.To != x.to || (p.For != 0) != x.own || p.Reason.Message != "why" {
@@ -53,7 +53,7 @@ func TestPlanShown(t *testing.T) {
 		}
 	}
 	ended := *e.Task(waits[0])
-	ended.Spec, ended.State, ended.Size, ended.Use = &spec, work.Succeeded, &work.Request{GPUs: 1}, elastic.Use{Kind: elastic.Hot}
+	ended.Spec, ended.State, ended.ResizedRequest, ended.Utilisation = &spec, work.Succeeded, &work.Request{GPUs: 1}, elastic.Utilisation{Kind: elastic.Hot}
 	if got := (&State{Engine: e}).taskToAPI(&ended); got.Usage != nil || got.Resized != "" {
 		t.Errorf("an ended task is shown as %+v", got)
 	}
@@ -77,8 +77,8 @@ func TestAdmissionLimits(t *testing.T) {
 		pool        work.Pool
 		normal, low int // -1: any number
 	}{
-		{work.Pool{}, -1, -1}, {work.Pool{BacklogThreshold: 10}, -1, 10}, {work.Pool{Capacity: 1000, BackPressure: 0.8, BacklogThreshold: 10}, 800, 10},
-		{work.Pool{Capacity: 10, BackPressure: 0.8, BacklogThreshold: 10}, 8, 8}, {work.Pool{Capacity: 5, BackPressure: 0}, 0, 0},
+		{work.Pool{}, -1, -1}, {work.Pool{BacklogThreshold: 10}, -1, 10}, {work.Pool{MaxQueueLength: 1000, BackPressureFraction: 0.8, BacklogThreshold: 10}, 800, 10},
+		{work.Pool{MaxQueueLength: 10, BackPressureFraction: 0.8, BacklogThreshold: 10}, 8, 8}, {work.Pool{MaxQueueLength: 5, BackPressureFraction: 0}, 0, 0},
 	} {
 		normal, low := admissionLimits(x.pool)
 		number := func(n *int) int {

@@ -32,13 +32,13 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	out.Task.Borrowed = st.DescribeBorrowing(explained.Task)
 	if l := explained.Task.Lease(); l != nil {
 		for i, m := range out.Task.Members {
-			if p := l.Parts[i]; p.QuotaMilli > 0 { // kube-scheduler places this member; gpupool charges its quota, in milli-GPUs.
+			if p := l.Parts[i]; p.QuotaOnlyMilli > 0 { // kube-scheduler places this member; gpupool charges its quota, in milli-GPUs.
 				where := "kube-scheduler has not bound its pod yet"
 				if p.Bound {
 					where = "its pod is on host " + m.Host
 				}
 				out.Detail = append(out.Detail, fmt.Sprintf("member %d counts as %g GPUs against the quota; %s",
-					i, float64(p.QuotaMilli)/1000, where))
+					i, float64(p.QuotaOnlyMilli)/1000, where))
 				continue
 			}
 			sliceList := events.FormatSlices(l.Parts[i].Slices)
@@ -63,7 +63,7 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	if explained.Faults != "" {
 		out.Detail = append(out.Detail, explained.Faults)
 	}
-	if n := explained.Task.Drained; n > 0 {
+	if n := explained.Task.DrainedAttempts; n > 0 {
 		out.Detail = append(out.Detail, fmt.Sprintf("%d attempt(s) ended because a GPU was drained or failed", n))
 	}
 	if explained.Task.AllocFailures > 0 {
@@ -83,7 +83,7 @@ func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Expl
 		out.Reservation = &apitype.Reservation{
 			At:       knownTime(r.ExpectedAt(st.Now())),
 			GPUs:     []int{},
-			Yielding: len(r.Victims) + len(r.OtherVictims), // tasks that are being preempted for it
+			Yielding: len(r.ReclaimVictims) + len(r.OtherVictims), // tasks that are being preempted for it
 		}
 		for _, p := range r.Parts {
 			for _, s := range p.Slices {
@@ -106,7 +106,7 @@ func (st *State) arrayProgress(t *engine.Task) *apitype.Progress {
 		case element.State == work.Expired:
 			out.Failed++
 			out.Expired++
-		case element.State == work.StateCancel:
+		case element.State == work.StateCancelled:
 			out.Failed++
 			out.Cancelled++
 		case element.State.Terminal():

@@ -44,7 +44,7 @@ func newFixture(t *testing.T, hosts ...gpu.HostInfo) *fixture {
 	f.setPools(work.Pool{Name: "p", Mode: work.Dynamic})
 	f.apply(engine.SetTenant{Tenant: work.Tenant{Name: "ann"}})
 	f.apply(engine.SetTenant{Tenant: work.Tenant{Name: "bob"}})
-	f.apply(engine.Inventory{Driver: "fake", Hosts: hosts})
+	f.apply(engine.Inventory{Site: "fake", Hosts: hosts})
 	return f
 }
 
@@ -69,7 +69,7 @@ func (f *fixture) apply(ev engine.Event) work.TaskID {
 		f.t.Fatalf("%+v: %v", ev, out.Err)
 	}
 	for _, command := range slices.Clone(out.Commands) {
-		if done := engine.Done(command, slices.Repeat([]string{"device"}, len(command.Slices))); done != nil {
+		if done := engine.SuccessEvent(command, slices.Repeat([]string{"device"}, len(command.Slices))); done != nil {
 			f.apply(done)
 		}
 	}
@@ -85,7 +85,7 @@ func (f *fixture) submit(gpus string, spec work.Spec) work.TaskID {
 	spec.Tenant = cmp.Or(spec.Tenant, "ann")
 	spec.Pool = cmp.Or(spec.Pool, "p")
 	spec.Priority = work.Normal
-	if !spec.External() {
+	if !spec.IsExternalLease() {
 		spec.Command = []string{"x"}
 	}
 	return f.apply(engine.Submit{Spec: spec})

@@ -92,13 +92,13 @@ func (st *State) hostToAPI(n int) apitype.Host {
 		Pool:          h.Pool,
 		Up:            h.Up,
 		CPUs:          fromMilli(h.Info.CPUMilli),
-		FreeCPUs:      fromMilli(max(h.CPUMilli, 0)),
+		FreeCPUs:      fromMilli(max(h.FreeCPUMilli, 0)),
 		MemoryMiB:     h.Info.MemMiB,
-		FreeMemoryMiB: max(h.MemMiB, 0),
+		FreeMemoryMiB: max(h.FreeMemMiB, 0),
 		GPUs:          append([]int{}, h.GPUs...),
 	}
 	for _, n := range h.GPUs {
-		if len(st.GPUs()[n].Held) == 0 {
+		if len(st.GPUs()[n].Allocations) == 0 {
 			out.FreeGPUs++
 		}
 	}
@@ -122,15 +122,15 @@ func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 		Health:    string(g.Health),
 		Why:       g.HealthReason,
 		Mode:      string(g.Mode),
-		Units:     model.Units,
+		Units:     model.MemoryUnits,
 		Taken:     []int{},
-		Milli:     g.Milli,
+		Milli:     g.AllocatedMilli,
 		MemoryMiB: model.MemoryMiB,
 		Holders:   []apitype.Holding{},
 	}
 	// A unit is a MIG memory slice, and Mask has a bit for each occupied one. A whole-GPU allocation occupies them
 	// all.
-	for u := range model.Units {
+	for u := range model.MemoryUnits {
 		if g.Mode == gpu.ModeWhole || g.Mask&(1<<u) != 0 {
 			out.Taken = append(out.Taken, u)
 		}
@@ -138,7 +138,7 @@ func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 	out.Capabilities = capabilities(st.Cluster(), n)
 	out.Replica = h.Info.Sharing == gpu.SharingReplicas // a device plugin's time-sliced replica of a physical GPU
 	st.addHealth(&out, n, scope)
-	for _, held := range g.Held {
+	for _, held := range g.Allocations {
 		out.Holders = append(out.Holders, st.holdingToAPI(held.Owner, held.Slice, scope))
 	}
 	return out
@@ -173,13 +173,13 @@ func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 	h := st.HealthOf(n)
 	out.HealthBy = h.By
 	out.Mend = h.Remedy // the command that fixes the GPU
-	if !scope.All && h.Operator != nil && h.By == h.Operator.By {
+	if !scope.All && h.OperatorVerdict != nil && h.By == h.OperatorVerdict.By {
 		out.HealthBy = redactedOperator
 	}
 	if h.Health != gpu.HealthOK {
 		out.HealthSince = OptionalTime(h.Since)
 	}
-	out.Operator = verdictToAPI(h.Operator)
+	out.Operator = verdictToAPI(h.OperatorVerdict)
 	out.Driver = verdictToAPI(h.Driver)
 	if out.Operator != nil && !scope.All {
 		out.Operator.By = redactedOperator

@@ -16,7 +16,7 @@ func TestInventory(t *testing.T) {
 	hosts := []gpu.HostInfo{newHost("a", 1), newHost("b", 2), newHost("c", 2), newHost("d", 0)}
 	hosts[1].Labels = map[string]string{"rack": "1"}
 	f := newFixture(t, hosts...)
-	f.apply(engine.Inventory{Driver: "fake", Hosts: hosts[1:]})
+	f.apply(engine.Inventory{Site: "fake", Hosts: hosts[1:]})
 	f.apply(engine.RemoveHost{Host: "a", By: "root"})
 
 	page, last := f.Hosts(0, 1)
@@ -37,8 +37,8 @@ func TestGPUVisibility(t *testing.T) {
 	owner := work.Owner{Task: f.submit("1g.10gb", work.Spec{User: &work.User{Name: "ann", UID: 1000}}), Epoch: 1}
 	f.state.SetSamples([][]driver.Sample{{{Owner: owner, GPUID: "a0", Compute: 0.5}}})
 	f.apply(engine.Inventory{
-		Driver: "fake", Hosts: []gpu.HostInfo{host}, Parts: []engine.ObservedPart{{Host: "a", Owner: owner}},
-		Faults: []engine.Fault{{ID: "a0", At: f.now, Owner: owner, Code: "xid-13"}},
+		Site: "fake", Hosts: []gpu.HostInfo{host}, Parts: []engine.ObservedPart{{Host: "a", Owner: owner}},
+		Faults: []engine.Fault{{GPUID: "a0", At: f.now, Owner: owner, Code: "xid-13"}},
 	})
 	f.apply(engine.SetGPUVerdict{Action: gpu.VerdictCordon, By: "root"})
 	for scope, want := range map[Scope]string{
@@ -84,7 +84,7 @@ func TestPools(t *testing.T) {
 	f.expect(`"root","","static"`, f.Pools(admin)[0].ModeBy, f.Pools(ann)[0].ModeBy, must(f.Shadow("p")).Mode)
 
 	addModes(&p, engine.PoolView{TenantModes: map[string]work.PoolMode{"ann": work.Static, "bob": work.Static}}, ann)
-	f.expect(`{"ann":"static"},2`, p.TenantModes, loanToAPI(accounting.Debt{Reclaims: 2, ReclaimTime: 4 * time.Second}).MeanS)
+	f.expect(`{"ann":"static"},2`, p.TenantModes, loanToAPI(accounting.LoanBalance{Reclaims: 2, ReclaimTime: 4 * time.Second}).MeanS)
 }
 
 func TestTenantsAndBookings(t *testing.T) {

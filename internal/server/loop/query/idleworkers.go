@@ -50,7 +50,9 @@ func (r Reader) WorkerToRelease(tenant string, idle []work.TaskID) (worker, task
 	return 0, 0
 }
 
-func waitsForGPUs(code work.Code) bool { return code == work.WaitGPUs || code == work.WaitReserved }
+func waitsForGPUs(code work.Code) bool {
+	return code == work.WaitGPUs || code == work.WaitOwnReservation
+}
 
 // idleWorker is a worker that could be released, with its allocation.
 type idleWorker struct {
@@ -78,7 +80,7 @@ func (st *State) idleWorkers(ids []work.TaskID, spareMilli int) (all []idleWorke
 func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskID {
 	request := t.Spec.Request
 	cluster := st.Cluster()
-	gpuModels := cluster.Candidates(t.Spec.Pool, request)
+	gpuModels := cluster.CandidateModels(t.Spec.Pool, request)
 	gpusPerMember := max(request.GPUs, 1)
 	suitable := func(n int) bool {
 		host := st.Hosts()[st.GPUs()[n].Host]
@@ -93,7 +95,7 @@ func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskI
 	}
 	// A fraction may fit where only some of a GPU's slices are idle.
 	wouldBeFree := func(n int) bool {
-		return len(st.GPUs()[n].Held) == idleSlices[n] || request.IsFractional() && idleSlices[n] > 0
+		return len(st.GPUs()[n].Allocations) == idleSlices[n] || request.IsFractional() && idleSlices[n] > 0
 	}
 	// Count the gang members that would fit. Each needs all its GPUs on one host: with 2 GPUs per member, hosts with 3
 	// and 5 free GPUs fit 1 + 2 members.
@@ -109,7 +111,7 @@ func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskI
 	}
 	for _, w := range workers {
 		blocks := slices.ContainsFunc(w.part.Slices, func(s work.Slice) bool { return wouldBeFree(s.GPU) && suitable(s.GPU) })
-		if blocks && placeableMembers >= request.Count() && freeByHost[w.part.Host] >= gpusPerMember {
+		if blocks && placeableMembers >= request.MemberCount() && freeByHost[w.part.Host] >= gpusPerMember {
 			return w.id
 		}
 	}

@@ -13,7 +13,7 @@ func (r Reader) Lease(scope Scope, id work.TaskID) (apitype.Lease, error) {
 	st := r.lock()
 	defer st.Unlock()
 	t, err := st.findTask(scope, id)
-	if err != nil || !t.Spec.External() {
+	if err != nil || !t.Spec.IsExternalLease() {
 		return apitype.Lease{}, LeaseNotFound(id)
 	}
 	out := st.leaseToAPI(t)
@@ -35,7 +35,7 @@ func (r Reader) Leases(scope Scope, states []string, first uint64, limit int) (l
 	st := r.lock()
 	defer st.Unlock()
 	for t := range st.TasksAfter(idBefore(first)) {
-		if t.Spec.External() && scope.Includes(t.Spec.Tenant) && wanted[t.State] {
+		if t.Spec.IsExternalLease() && scope.Includes(t.Spec.Tenant) && wanted[t.State] {
 			leases = append(leases, st.leaseToAPI(t))
 		}
 		if len(leases) > limit {
@@ -67,7 +67,7 @@ func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 	}
 	out.Members = st.membersToAPI(l)
 	out.Enforcement = string(l.Enforcement())
-	out.Recalled = l.Recalled // It is being preempted, and cannot be renewed.
+	out.Recalled = l.ReleaseRequested // It is being preempted, and cannot be renewed.
 	if t.State == work.StateRunning && !l.Closing {
 		out.Expires = OptionalTime(l.ExpiresAt())
 		for _, p := range l.Parts {
@@ -108,7 +108,7 @@ func (st *State) renewalResult(scope Scope, h apitype.Held, renewErr error) apit
 	t, lookupErr := st.findTask(scope, work.TaskID(h.ID))
 	isCurrent := lookupErr == nil && t.Lease() != nil && t.Lease().MatchesEpoch(h.Epoch)
 	// A task that gpupool runs still gets its deadline while it is being stopped. An external lease does not.
-	if isCurrent && (!t.Lease().Closing || !t.Spec.External()) {
+	if isCurrent && (!t.Lease().Closing || !t.Spec.IsExternalLease()) {
 		l := t.Lease()
 		out.Expires = OptionalTime(l.ExpiresAt())
 		if deadline, cause, preempted := st.PreemptionNotice(l); preempted {

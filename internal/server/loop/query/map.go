@@ -45,7 +45,7 @@ func (r Reader) Map(scope Scope) apitype.Map {
 		if g.Health != gpu.HealthOK {
 			x.Health = string(g.Health)
 		}
-		for _, held := range g.Held {
+		for _, held := range g.Allocations {
 			x.Slices = append(x.Slices, b.encodeSlice(g.ID, held.Owner, held.Slice))
 		}
 		b.out.GPUs = append(b.out.GPUs, x)
@@ -59,9 +59,9 @@ func (b *mapBuilder) modelIndex(number int, name string) int {
 		return i
 	}
 	m := b.Cluster().BaseGeometry(number).Model
-	x := apitype.MapModel{Name: name, Units: m.Units, MemoryMiB: m.MemoryMiB, Profiles: []apitype.MapProfile{}}
+	x := apitype.MapModel{Name: name, Units: m.MemoryUnits, MemoryMiB: m.MemoryMiB, Profiles: []apitype.MapProfile{}}
 	for _, p := range m.Profiles {
-		x.Profiles = append(x.Profiles, apitype.MapProfile{Name: p.Name, Units: p.Units})
+		x.Profiles = append(x.Profiles, apitype.MapProfile{Name: p.Name, Units: p.MemoryUnits})
 	}
 	b.models[name] = len(b.out.Models)
 	b.out.Models = append(b.out.Models, x)
@@ -92,7 +92,7 @@ func (b *mapBuilder) migUnits(s work.Slice) int {
 		return 0
 	}
 	p, _ := b.Cluster().BaseGeometry(s.GPU).Model.Profile(s.Profile)
-	return p.Units
+	return p.MemoryUnits
 }
 
 // intern returns the index of a name in a list, appending the name if it is new.

@@ -10,10 +10,10 @@ import (
 )
 
 // ServedModels lists the stored model definitions by name.
-func (r Reader) ServedModels() []engine.ServedSet {
+func (r Reader) ServedModels() []engine.ModelDefinitionSet {
 	st := r.lock()
 	defer st.Unlock()
-	return st.Served()
+	return st.ModelDefinitions()
 }
 
 // CheckFeasible fails if a spec could not run even in an empty pool.
@@ -34,7 +34,7 @@ func (r Reader) Capacity(pool string) (gpuMilli int, cpuMilli, memMiB int64) {
 func (r Reader) CandidateModels(pool string, request work.Request) (models []gpu.Model) {
 	st := r.lock()
 	defer st.Unlock()
-	for _, n := range st.Cluster().Candidates(pool, request) {
+	for _, n := range st.Cluster().CandidateModels(pool, request) {
 		models = append(models, st.Cluster().Models()[n].Model)
 	}
 	return models
@@ -45,8 +45,8 @@ func (r Reader) FleetFingerprint() (fingerprint string) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, p := range st.Pools() {
-		fingerprint += fmt.Sprint(p.Name, st.Cluster().Candidates(p.Name, work.Request{GPUs: 1}),
-			st.Cluster().Candidates(p.Name, work.Request{Milli: 1}))
+		fingerprint += fmt.Sprint(p.Name, st.Cluster().CandidateModels(p.Name, work.Request{GPUs: 1}),
+			st.Cluster().CandidateModels(p.Name, work.Request{Milli: 1}))
 	}
 	return fingerprint
 }

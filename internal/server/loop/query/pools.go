@@ -21,16 +21,16 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 	removed := map[string]bool{}
 	for i, p := range st.Pools() {
 		index[p.Name] = i
-		removed[p.Name] = p.Position == work.PoolRemoved
+		removed[p.Name] = p.ConfigPosition == work.PoolRemoved
 		x := apitype.Pool{
 			Name:       p.Name,
 			Mode:       string(p.EffectiveMode),
 			Waiting:    p.Waiting,
 			Idle:       p.Idle,
 			Parked:     p.Parked,
-			Capacity:   p.Capacity,
+			Capacity:   p.MaxQueueLength,
 			BorrowFrom: slices.Clone(p.BorrowFrom),
-			Reserve:    p.ReserveGPUs,
+			Reserve:    p.LatencyReserveGPUs,
 			LendGPUs:   p.LendGPUs,
 		}
 		x.Throttled = st.Throttled(p.Name) // queued tasks that their arrays' limits hold back
@@ -42,7 +42,7 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 		x.Shadow, _ = st.shadow(p.Name) // A dynamic pool has none.
 		out = append(out, x)
 	}
-	for _, d := range st.Ledger.Debts() { // A debt sums up the GPUs that one pool has lent to another.
+	for _, d := range st.Ledger.LoanBalances() { // A debt sums up the GPUs that one pool has lent to another.
 		if i, ok := index[d.Lender]; ok {
 			out[i].Lent = append(out[i].Lent, loanToAPI(d))
 		}
@@ -58,14 +58,14 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 			g := st.GPUs()[n]
 			usable := h.Up && !h.Cordoned && g.Health == gpu.HealthOK
 			out[i].GPUs++
-			allocatedMilliGPUs[i] += g.Milli
+			allocatedMilliGPUs[i] += g.AllocatedMilli
 			switch {
 			case !usable:
 				out[i].Unusable++
 				if g.Health.OutOfService() && g.Health != gpu.HealthBroken {
 					out[i].Cordoned++
 				}
-			case len(g.Held) == 0:
+			case len(g.Allocations) == 0:
 				out[i].FreeGPUs++
 			}
 		}
@@ -93,8 +93,8 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 
 // admissionLimits returns the queue lengths up to which a pool admits normal and low priority. Nil means unlimited.
 func admissionLimits(p work.Pool) (normal, low *int) {
-	if p.Capacity > 0 {
-		n := int(float64(p.Capacity) * p.BackPressure)
+	if p.MaxQueueLength > 0 {
+		n := int(float64(p.MaxQueueLength) * p.BackPressureFraction)
 		normal, low = &n, &n
 	}
 	if p.BacklogThreshold > 0 && (low == nil || p.BacklogThreshold < *low) {
@@ -103,7 +103,7 @@ func admissionLimits(p work.Pool) (normal, low *int) {
 	return normal, low
 }
 
-func loanToAPI(d accounting.Debt) apitype.Loan {
+func loanToAPI(d accounting.LoanBalance) apitype.Loan {
 	x := apitype.Loan{
 		Borrower: d.Borrower,
 		GPUs:     float64(d.Milli) / 1000,

@@ -101,7 +101,7 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
 			}
 		case t.State != work.Queued: // It keeps its stored reason.
-		case t.Held || t.Deferred || i < maxExplained: // A hold or a future start time is cheap to explain.
+		case t.OnHold || t.Deferred || i < maxExplained: // A hold or a future start time is cheap to explain.
 			out[i].Reason = reasonToAPI(st.StateReason(t))
 		default: // Listing its dependencies would cost a scan of them.
 			out[i].Reason = apitype.Reason{

@@ -10,16 +10,16 @@ import (
 
 // TaskStatus is a summary of a task that is cheap to query.
 type TaskStatus struct {
-	ID        work.TaskID
-	Spec      *work.Spec // immutable; nil if the task is unknown
-	Purged    bool       // it has ended and is no longer retained
-	State     work.State
-	Epoch     uint32 // increases with each new allocation
-	Attempt   uint32 // the epoch at which its processes started; waking a parked task changes only Epoch
-	HasRun    bool
-	Suspended bool
-	Leased    bool           // it holds resources
-	Members   []engine.Phase // nil unless it holds resources and is not being stopped
+	ID             work.TaskID
+	Spec           *work.Spec // immutable; nil if the task is unknown
+	Purged         bool       // it has ended and is no longer retained
+	State          work.State
+	Epoch          uint32 // increases with each new allocation
+	ProcessEpoch   uint32 // the epoch at which its processes started; waking a parked task changes only Epoch
+	HasRun         bool
+	Suspended      bool
+	HoldsResources bool           // it holds resources
+	MemberPhases   []engine.Phase // nil unless it holds resources and is not being stopped
 }
 
 // Pending reports whether the task is queued or starting.
@@ -38,18 +38,18 @@ func (r Reader) Status(id work.TaskID) TaskStatus {
 func statusOf(t *engine.Task) TaskStatus {
 	l := t.Lease()
 	out := TaskStatus{
-		ID:        t.ID,
-		Spec:      t.Spec,
-		State:     t.State,
-		Epoch:     t.Epoch,
-		Attempt:   t.ProcessEpoch(),
-		HasRun:    t.Started != 0,
-		Suspended: t.Suspended(),
-		Leased:    l != nil,
+		ID:             t.ID,
+		Spec:           t.Spec,
+		State:          t.State,
+		Epoch:          t.Epoch,
+		ProcessEpoch:   t.ProcessEpoch(),
+		HasRun:         t.StartedAt != 0,
+		Suspended:      t.Suspended(),
+		HoldsResources: l != nil,
 	}
 	if l != nil && !l.Closing {
 		for _, p := range l.Parts {
-			out.Members = append(out.Members, p.Phase)
+			out.MemberPhases = append(out.MemberPhases, p.Phase)
 		}
 	}
 	return out
@@ -96,7 +96,7 @@ func (st *State) Submitted(id work.TaskID) Submitted {
 		return Submitted{Err: TaskNotFound(id)}
 	}
 	out := Submitted{Task: st.submittedTask(t)}
-	if t.Spec.External() {
+	if t.Spec.IsExternalLease() {
 		out.Lease = st.leaseToAPI(t)
 		out.Lease.Reason = out.Task.Reason
 	}

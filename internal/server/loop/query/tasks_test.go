@@ -25,7 +25,7 @@ func TestTaskLifecycle(t *testing.T) {
 	f.expect(`"running","ann","1h","1h",null,null,""`, running.State, running.User, running.MaxRuntime, running.Forecast.P50, running.Ended, running.Webhook, running.Checkpoint)
 	slice := running.Members[0].Slices[0]
 	f.expect(`"a0","device",0.5`, slice.GPUID, slice.Device, slice.Use.Compute)
-	f.expect(`true,["running"],false`, f.Status(first).Leased, f.Status(first).Members, f.Status(first).Pending())
+	f.expect(`true,["running"],false`, f.Status(first).HoldsResources, f.Status(first).MemberPhases, f.Status(first).Pending())
 	queued := must(f.Task(ann, second))
 	f.expect(`true,true,null`, queued.Reason.Code == string(work.WaitGPUs), queued.ExpectedStart != nil, queued.Forecast)
 	f.expect(`"not_found","not_found","not_found"`, code(f.Task(bob, first)), code(f.Explain(bob, first)), code(f.PlanRerun(9, false)))
@@ -106,7 +106,7 @@ func TestExplain(t *testing.T) {
 	f.expect(`2`, len(must(f.Explain(ann, queued)).Reservation.GPUs))
 
 	task := f.state.Task(running)
-	task.Drained = 1
+	task.DrainedAttempts = 1
 	task.AllocFailures = 2
 	part := task.Lease().Parts[0]
 	part.LastError = "busy"
@@ -121,7 +121,7 @@ func TestExplain(t *testing.T) {
 		}
 	}
 	expectDetails("on host a since", "could not be freed yet: busy", "1 attempt(s) ended", "failed 2 time(s)")
-	part.QuotaMilli = 1000
+	part.QuotaOnlyMilli = 1000
 	expectDetails("has not bound its pod")
 	part.Bound = true
 	expectDetails("its pod is on host a")
@@ -162,8 +162,8 @@ func TestWebhook(t *testing.T) {
 
 func TestAdopted(t *testing.T) {
 	f := newFixture(t, newHost("a", 1))
-	running := f.submit("1", work.Spec{Adopted: "pod-1", MaxRuntime: time.Hour, Estimate: time.Hour})
-	queued := f.submit("1", work.Spec{Adopted: "pod-2"})
+	running := f.submit("1", work.Spec{AdoptedWorkload: "pod-1", MaxRuntime: time.Hour, Estimate: time.Hour})
+	queued := f.submit("1", work.Spec{AdoptedWorkload: "pod-2"})
 	f.submit("1", work.Spec{Hold: true})
 	all := f.Adopted()
 	f.expect(`2,"a","pod-2"`, len(all), all[0].Parts[0].Host, all[1].Name)
@@ -180,7 +180,7 @@ func TestAdopted(t *testing.T) {
 	f.now = f.now.Add(time.Hour)
 	f.apply(engine.Tick{})
 	reason, final := f.StopReason(running)
-	f.expect(`true,true`, reason.Code == work.RunLimit, final)
+	f.expect(`true,true`, reason.Code == work.TimeLimitReached, final)
 }
 
 func TestWorkers(t *testing.T) {

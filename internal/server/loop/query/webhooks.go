@@ -38,7 +38,7 @@ func (r Reader) Webhook(id work.TaskID) (url string, out apitype.TaskEnded) {
 	if t.Array != 0 {
 		out.Index = new(t.Index)
 	}
-	if t.Exit != nil && t.Exit.Lost == "" {
+	if t.Exit != nil && t.Exit.LostReason == "" {
 		out.ExitCode = new(t.Exit.Code)
 	}
 	name := ""

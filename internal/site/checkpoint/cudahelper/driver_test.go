@@ -220,7 +220,7 @@ type member struct {
 func newMember(t *testing.T, spec runner.Spec) *member {
 	m := &member{machine: newMachine(t), id: runner.ID{Task: 1, Epoch: 1}}
 	var err error
-	m.r, err = process.New(t.TempDir(), process.Options{ShimCommand: []string{m.exe, "__shim"}, Checkpoint: []string{m.exe, "__checkpoint"}})
+	m.r, err = process.New(t.TempDir(), process.Options{ShimCommand: []string{m.exe, "__shim"}, CheckpointCommand: []string{m.exe, "__checkpoint"}})
 	if err != nil {
 		t.Fatal(err)
 	}

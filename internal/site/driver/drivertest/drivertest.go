@@ -35,10 +35,10 @@ type Check struct {
 // Checks lists the rules.
 func Checks() []Check {
 	return []Check{
-		{"carves whole GPUs, instances and shares", withFixture(checkCarve)},
-		{"Carve and Free are idempotent", withFixture(checkIdempotence)},
+		{"carves whole GPUs, instances and shares", withFixture(checkCreateSlices)},
+		{"CreateSlices and Free are idempotent", withFixture(checkIdempotence)},
 		{"rejects overlapping and invalid slices", withFixture(checkInvalidRequests)},
-		{"Carve is atomic", withFixture(checkAtomicCarve)},
+		{"CreateSlices is atomic", withFixture(checkAtomicCreateSlices)},
 		{"names devices in the order of the slices", withFixture(checkDeviceOrder)},
 		{"several slices on one GPU", withFixture(checkSlicesOnOneGPU)},
 		{"an owner is never used twice", withFixture(checkOwnerReuse)},
@@ -60,14 +60,14 @@ func Checks() []Check {
 //	fx.smallMIG(n)              the smallest MIG instance, at placement n
 //	fx.carve(part)              allocates the part, or resizes it if its owner has one
 
-func checkCarve(fx *fixture) {
+func checkCreateSlices(fx *fixture) {
 	parts := []driver.Part{
 		fx.part(fx.newOwner(), 0, whole(), fx.smallMIG(0)), fx.part(fx.newOwner(), 1, share(300, 1000), whole()),
 		fx.part(fx.newOwner(), 1, share(700, 1000)), // on the same GPU as the first share
 	}
 	seen := map[string]bool{}
 	for _, p := range parts {
-		for i, dev := range fx.carve(p) {
+		for i, dev := range fx.createSlices(p) {
 			fx.require(dev != "" && (p.Slices[i].Mode == gpu.ModeShared || !seen[dev]), "device %q is empty or was given before", dev)
 			seen[dev] = true
 		}
@@ -77,11 +77,11 @@ func checkCarve(fx *fixture) {
 
 func checkIdempotence(fx *fixture) {
 	p := fx.part(fx.newOwner(), 0, fx.smallMIG(0), fx.smallMIG(0))
-	fx.expectDevices(p, fx.carve(p))
+	fx.expectDevices(p, fx.createSlices(p))
 	fx.free(p, p)
 	fx.expectObserved()
 	q := fx.part(fx.newOwner(), 0, whole(), whole()) // The GPUs are free again.
-	fx.carve(q)
+	fx.createSlices(q)
 	fx.free(q)
 }
 
@@ -91,9 +91,9 @@ func checkInvalidRequests(fx *fixture) {
 	partitioned := fx.partOnGPU(0, 0, fx.smallMIG(0))
 	busy := fx.partOnGPU(1, 0, whole())
 	shared := fx.partOnGPU(1, 1, share(600, 1000))
-	fx.carve(partitioned)
-	fx.carve(busy)
-	fx.carve(shared)
+	fx.createSlices(partitioned)
+	fx.createSlices(busy)
+	fx.createSlices(shared)
 	wrongHost := fx.partOnGPU(0, 1, whole())
 	wrongHost.Host = fx.hosts[1].Name
 	unknownGPU := fx.partOnGPU(0, 1, whole())
@@ -105,7 +105,7 @@ func checkInvalidRequests(fx *fixture) {
 	}
 	refused("the same place twice", fx.partOnGPU(0, 0, fx.smallMIG(0)), driver.ErrOverlap)
 	refused("a larger profile over it", fx.partOnGPU(0, 0, mig(last.Name, last.Starts[0])), driver.ErrOverlap)
-	refused("a start beyond the GPU", fx.partOnGPU(0, 0, mig(small.Name, fx.model.Units)), driver.ErrIllegal)
+	refused("a start beyond the GPU", fx.partOnGPU(0, 0, mig(small.Name, fx.model.MemoryUnits)), driver.ErrIllegal)
 	refused("a negative start", fx.partOnGPU(0, 0, mig(small.Name, -1)), driver.ErrIllegal)
 	refused("an unknown profile", fx.partOnGPU(0, 0, mig("9g.900gb", 0)), driver.ErrIllegal)
 	refused("an instance on a GPU in use", fx.partOnGPU(1, 0, fx.smallMIG(0)), driver.ErrMode, driver.ErrOverlap)
@@ -118,14 +118,14 @@ func checkInvalidRequests(fx *fixture) {
 	refused("an unknown GPU", unknownGPU, driver.ErrNoDevice)
 }
 
-// checkAtomicCarve requests two slices, of which the second overlaps another part.
-func checkAtomicCarve(fx *fixture) {
+// checkAtomicCreateSlices requests two slices, of which the second overlaps another part.
+func checkAtomicCreateSlices(fx *fixture) {
 	blocker := fx.partOnGPU(0, 1, fx.smallMIG(0))
-	fx.carve(blocker)
+	fx.createSlices(blocker)
 	fx.expectRefusal(fx.part(fx.newOwner(), 0, fx.smallMIG(0), fx.smallMIG(0)), driver.ErrOverlap)
 	fx.expectObserved(blocker)
 	first := fx.partOnGPU(0, 0, fx.smallMIG(0)) // where the first slice would have been
-	fx.carve(first)
+	fx.createSlices(first)
 	fx.free(first, blocker)
 }
 
@@ -134,7 +134,7 @@ func checkDeviceOrder(fx *fixture) {
 	var devices []string
 	for i := range 2 {
 		p := fx.partOnGPU(0, i, whole())
-		devices = append(devices, fx.carve(p)...)
+		devices = append(devices, fx.createSlices(p)...)
 		fx.free(p)
 	}
 	p := fx.part(fx.newOwner(), 0, whole(), whole())
@@ -149,17 +149,17 @@ func checkSlicesOnOneGPU(fx *fixture) {
 	fx.expectRefusal(fx.partOnGPU(0, 0, fx.smallMIG(1), fx.smallMIG(0), fx.smallMIG(0)), driver.ErrOverlap)
 	fx.expectObserved()
 	p := fx.partOnGPU(0, 0, fx.smallMIG(0), fx.smallMIG(1))
-	devices := fx.carve(p)
+	devices := fx.createSlices(p)
 	fx.require(devices[0] != devices[1], "two slices of one part on one GPU are devices %v", devices)
 	fx.free(p)
 }
 
 func checkOwnerReuse(fx *fixture) {
 	p := fx.partOnGPU(0, 0, whole())
-	fx.free(p) // Free overtakes a delayed Carve.
+	fx.free(p) // Free overtakes a delayed CreateSlices.
 	fx.expectRefusal(p, driver.ErrFreed)
 	p = fx.partOnGPU(0, 0, whole())
-	fx.carve(p)
+	fx.createSlices(p)
 	fx.free(p)
 	fx.expectRefusal(p, driver.ErrFreed)
 }
@@ -167,8 +167,8 @@ func checkOwnerReuse(fx *fixture) {
 func checkObserve(fx *fixture) {
 	p := fx.part(fx.newOwner(), 0, whole(), whole())
 	q := fx.partOnGPU(1, 0, fx.smallMIG(0))
-	fx.carve(p)
-	fx.carve(q)
+	fx.createSlices(p)
+	fx.createSlices(q)
 	fx.expectObserved(p, q)
 	fx.free(p)
 	fx.expectObserved(q)
@@ -177,7 +177,7 @@ func checkObserve(fx *fixture) {
 
 func checkUsage(fx *fixture) {
 	p := fx.part(fx.newOwner(), 0, fx.smallMIG(0), whole())
-	fx.carve(p)
+	fx.createSlices(p)
 	for _, s := range fx.expectSamples(2) {
 		fx.require(s.Owner == p.Owner &&
 			s.Compute <= 1 &&
@@ -194,11 +194,11 @@ func checkCancellation(fx *fixture) {
 	ctx, cancel := context.WithCancel(fx.ctx)
 	cancel()
 	p := fx.partOnGPU(0, 0, whole())
-	_, carveErr := fx.d.Carve(ctx, p)
+	_, createErr := fx.d.CreateSlices(ctx, p)
 	freeErr := fx.d.Free(ctx, p.Host, fx.newOwner())
 	_, observeErr := fx.d.Observe(ctx)
 	_, usageErr := fx.d.Usage(ctx)
-	for call, err := range map[string]error{"carve": carveErr, "free": freeErr, "observe": observeErr, "usage": usageErr} {
+	for call, err := range map[string]error{"carve": createErr, "free": freeErr, "observe": observeErr, "usage": usageErr} {
 		fx.require(errors.Is(err, context.Canceled), "a cancelled %s returned %v", call, err)
 	}
 	fx.free(p)

@@ -93,9 +93,9 @@ func (fx *fixture) partOnGPU(host, index int, slices ...work.Slice) driver.Part 
 	return p
 }
 
-// carve allocates p's slices, requires success, and returns one device for each slice.
-func (fx *fixture) carve(p driver.Part) []string {
-	devices, err := fx.d.Carve(fx.ctx, p)
+// createSlices allocates p's slices, requires success, and returns one device for each slice.
+func (fx *fixture) createSlices(p driver.Part) []string {
+	devices, err := fx.d.CreateSlices(fx.ctx, p)
 	fx.require(err == nil && len(devices) == len(p.Slices), "carving %+v gave %v, %v", p, devices, err)
 	return slices.Clone(devices)
 }
@@ -114,12 +114,12 @@ func (fx *fixture) observe() driver.Inventory {
 }
 
 func (fx *fixture) expectDevices(p driver.Part, want []string) {
-	got := fx.carve(p)
+	got := fx.createSlices(p)
 	fx.require(slices.Equal(got, want), "%+v has the devices %v, want %v", p, got, want)
 }
 
 func (fx *fixture) expectRefusal(p driver.Part, want ...driver.Code) {
-	_, err := fx.d.Carve(fx.ctx, p)
+	_, err := fx.d.CreateSlices(fx.ctx, p)
 	e, ok := errors.AsType[*driver.Error](err)
 	fx.require(ok && slices.Contains(want, e.Code), "carving %+v: got %v, want an error of %v", p, err, want)
 }

@@ -28,7 +28,7 @@ func HealthChecks(inject Injector) []Check {
 // checkVerdict makes one GPU of four unhealthy, and repairs it.
 func (inject Injector) checkVerdict(fx *fixture, want gpu.Verdict) {
 	p := fx.partOnGPU(1, 0, whole())
-	fx.carve(p)
+	fx.createSlices(p)
 	id := p.Slices[0].GPUID
 	expect := func(v gpu.Verdict) {
 		inject.Verdict(id, v)
@@ -46,7 +46,7 @@ func (inject Injector) checkVerdict(fx *fixture, want gpu.Verdict) {
 // checkFaults injects two faults on one GPU. The report of the first must not change after the second is injected.
 func (inject Injector) checkFaults(fx *fixture) {
 	p := fx.partOnGPU(0, 0, whole())
-	fx.carve(p)
+	fx.createSlices(p)
 	id := p.Slices[0].GPUID
 	expect := func(n int) driver.Fault {
 		inject.Fault(id, p.Owner)
@@ -78,7 +78,7 @@ func (fx *fixture) observeHealth() (map[string]gpu.Verdict, map[string][]driver.
 	for _, v := range inv.Verdicts {
 		fx.require(listed[v.GPUID] &&
 			verdicts[v.GPUID] == gpu.VerdictNone &&
-			v.Why != "" &&
+			v.Reason != "" &&
 			v.Action != gpu.VerdictNone &&
 			slices.Contains(gpu.Verdicts(), v.Action),
 			"verdict %+v: want at most one for each listed GPU, with a valid action and a reason", v)

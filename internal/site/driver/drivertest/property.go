@@ -68,7 +68,7 @@ func (fx *fixture) randomPart(rng *rand.Rand) driver.Part {
 		case 1, 2:
 			s = share(1+rng.IntN(600), rng.Int64N(fx.model.MemoryMiB))
 		default:
-			s = mig(fx.model.Profiles[rng.IntN(len(fx.model.Profiles))].Name, rng.IntN(fx.model.Units+1)-1) // The start may be invalid.
+			s = mig(fx.model.Profiles[rng.IntN(len(fx.model.Profiles))].Name, rng.IntN(fx.model.MemoryUnits+1)-1) // The start may be invalid.
 		}
 		p.Slices = append(p.Slices, driver.Slice{GPUID: host.GPUs[rng.IntN(2)].ID, Slice: s})
 	}
@@ -116,7 +116,7 @@ func (fx *fixture) step(rng *rand.Rand, l *ledger) {
 	default:
 		if p := fx.randomPart(rng); l.legal(p) {
 			l.parts = append(l.parts, p)
-			l.devices[p.Owner] = fx.carve(p)
+			l.devices[p.Owner] = fx.createSlices(p)
 		} else {
 			fx.expectRefusal(p, driver.ErrOverlap, driver.ErrIllegal, driver.ErrMode)
 		}

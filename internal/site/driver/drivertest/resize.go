@@ -18,7 +18,7 @@ import (
 // expectFits requires that a slice can be allocated on the first GPU of the second host, and frees it again.
 func (fx *fixture) expectFits(s work.Slice) {
 	p := fx.partOnGPU(1, 0, s)
-	fx.carve(p)
+	fx.createSlices(p)
 	fx.free(p)
 }
 
@@ -34,8 +34,8 @@ func checkResize(fx *fixture) {
 	totalMiB := fx.model.MemoryMiB
 	mine := fx.partOnGPU(1, 0, share(200, 2000))
 	other := fx.partOnGPU(1, 0, share(300, 1000))
-	devices := fx.carve(mine)
-	fx.carve(other)
+	devices := fx.createSlices(mine)
+	fx.createSlices(other)
 	resize := func(s work.Slice) {
 		fx.caseName = fmt.Sprintf("resized to %d/1000", s.Milli)
 		for range 2 { // A resize is idempotent.
@@ -62,7 +62,7 @@ func checkInvalidResize(fx *fixture) {
 	other := fx.partOnGPU(1, 0, share(400, 1000))
 	partitioned := fx.partOnGPU(0, 0, fx.smallMIG(0))
 	parts := []driver.Part{mine, other, partitioned}
-	devices := [][]string{fx.carve(mine), fx.carve(other), fx.carve(partitioned)}
+	devices := [][]string{fx.createSlices(mine), fx.createSlices(other), fx.createSlices(partitioned)}
 	refused := func(what string, p driver.Part, want driver.Code) {
 		fx.caseName = what
 		fx.expectRefusal(p, want)
@@ -90,11 +90,11 @@ func checkInvalidResize(fx *fixture) {
 func checkAtomicResize(fx *fixture) {
 	p := fx.part(fx.newOwner(), 1, share(300, 1000), share(300, 1000))
 	blocker := fx.part(fx.newOwner(), 1, share(100, 1000), share(600, 1000))
-	fx.carve(p)
-	fx.carve(blocker)
+	fx.createSlices(p)
+	fx.createSlices(blocker)
 	fx.expectRefusal(fx.part(p.Owner, 1, share(800, 2000), share(800, 2000)), driver.ErrOverlap)
 	fx.expectFree(600, fx.model.MemoryMiB-2000)
-	fx.carve(fx.part(p.Owner, 1, share(800, 2000), share(400, 1000)))
+	fx.createSlices(fx.part(p.Owner, 1, share(800, 2000), share(400, 1000)))
 	fx.expectFree(100, fx.model.MemoryMiB-3000)
 	fx.expectSamples(4)
 	fx.free(p, blocker)

@@ -73,27 +73,27 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 	if !b.mig {
 		return 0, driver.Errorf(driver.ErrMode, "a GPU instance needs MIG mode, which is off")
 	}
-	i := b.geo.Index(profile)
+	i := b.geo.ProfileIndex(profile)
 	if i < 0 {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s has no profile %s", b.geo.Model.Key, profile)
 	}
 	p := b.geo.Model.Profiles[i]
 	// Starts(i, 0) is a bit mask of the memory units at which the profile may start on an empty GPU.
-	if start < 0 || start >= b.geo.Model.Units || b.geo.Starts(i, 0)&(1<<start) == 0 {
+	if start < 0 || start >= b.geo.Model.MemoryUnits || b.geo.FreeStartsMask(i, 0)&(1<<start) == 0 {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
 	}
-	compute, sameProfile := p.Compute, 1
+	compute, sameProfile := p.ComputeSlices, 1
 	for _, g := range b.gis {
 		q := b.geo.Model.Profiles[g.profile]
 		if q.Mask(g.start)&p.Mask(start) != 0 {
 			return 0, driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", profile, start, q.Name, g.start)
 		}
-		compute += q.Compute
+		compute += q.ComputeSlices
 		if g.profile == i {
 			sameProfile++
 		}
 	}
-	if compute > b.geo.Model.Slices || sameProfile > p.Max {
+	if compute > b.geo.Model.ComputeSlices || sameProfile > p.MaxPerGPU {
 		return 0, driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", profile, start)
 	}
 	b.nextGI++

@@ -47,17 +47,17 @@ type Driver struct {
 
 // faults holds the injected faults.
 type faults struct {
-	carveErr             driver.Code
-	carveFails           int             // how many more allocations fail with carveErr
-	partialCarveFailures int             // how many more allocations fail halfway
-	partialFreeFailures  int             // how many more Free calls fail halfway
-	removed              map[string]bool // by host
-	unreachable          map[string]bool // by host
-	partial              bool            // Observe returns only the first host
-	delay                time.Duration   // added to each call; if negative, calls hang until their context ends
-	verdicts             map[string]driver.Verdict
-	reported             map[string][]driver.Fault // by GPU, the oldest first
-	sharing              string                    // the sharing mode of every host
+	createErr             driver.Code
+	createFailures        int             // how many more allocations fail with createErr
+	partialCreateFailures int             // how many more allocations fail halfway
+	partialFreeFailures   int             // how many more Free calls fail halfway
+	removed               map[string]bool // by host
+	unreachable           map[string]bool // by host
+	partialInventory      bool            // Observe returns only the first host
+	delay                 time.Duration   // added to each call; if negative, calls hang until their context ends
+	verdicts              map[string]driver.Verdict
+	reported              map[string][]driver.Fault // by GPU, the oldest first
+	sharing               string                    // the sharing mode of every host
 }
 
 // New returns a driver with no allocations.
@@ -119,13 +119,13 @@ func (d *Driver) beginCall(ctx context.Context, host string) error {
 	return nil
 }
 
-// Carve implements driver.Driver.
-func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
+// CreateSlices implements driver.Driver.
+func (d *Driver) CreateSlices(ctx context.Context, p driver.Part) ([]string, error) {
 	if err := d.beginCall(ctx, p.Host); err != nil {
 		return nil, err
 	}
 	d.mu.Lock()
-	devices, took, err := d.carve(p)
+	devices, took, err := d.createSlices(p)
 	d.mu.Unlock()
 	if err != nil {
 		return nil, err
@@ -133,39 +133,39 @@ func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 	return devices, d.sleep(ctx, took)
 }
 
-// carve allocates or resizes a part, and returns its device names and the simulated latency. Injected failures affect
+// createSlices allocates or resizes a part, and returns its device names and the simulated latency. Injected failures affect
 // only new parts. d.mu is held.
-func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
+func (d *Driver) createSlices(p driver.Part) ([]string, time.Duration, error) {
 	existing := d.hw.parts[p.Owner]
-	if existing == nil && d.faults.carveFails > 0 {
-		d.faults.carveFails--
-		return nil, 0, driver.Errorf(d.faults.carveErr, "injected failure")
+	if existing == nil && d.faults.createFailures > 0 {
+		d.faults.createFailures--
+		return nil, 0, driver.Errorf(d.faults.createErr, "injected failure")
 	}
-	failHalfway := existing == nil && d.faults.partialCarveFailures > 0 && len(p.Slices) > 0
+	failHalfway := existing == nil && d.faults.partialCreateFailures > 0 && len(p.Slices) > 0
 	if failHalfway {
-		d.faults.partialCarveFailures--
+		d.faults.partialCreateFailures--
 		p.Slices = p.Slices[:(len(p.Slices)+1)/2]
 	}
-	took, err := d.hw.Carve(p)
+	took, err := d.hw.CreateSlices(p)
 	if err != nil {
 		return nil, 0, err
 	}
 	x := d.hw.parts[p.Owner]
 	// Keep the request and its device names, for Observe, Usage, Access and repeated calls.
-	if x.carved == nil {
-		x.carved = &carved{Part: p}
+	if x.created == nil {
+		x.created = &createdPart{Part: p}
 	}
-	x.carved.Slices = slices.Clone(p.Slices) // A resize changes them.
+	x.created.Slices = slices.Clone(p.Slices) // A resize changes them.
 	if failHalfway {
 		x.partiallyApplied = true
-		return nil, 0, driver.Errorf(driver.ErrUnclear, "%d slices of %s were made, then the driver failed", len(p.Slices), p.Owner)
+		return nil, 0, driver.Errorf(driver.ErrPartiallyApplied, "%d slices of %s were made, then the driver failed", len(p.Slices), p.Owner)
 	}
-	if x.carved.devices == nil {
+	if x.created.devices == nil {
 		for _, s := range p.Slices {
-			x.carved.devices = append(x.carved.devices, device(p.Owner, s))
+			x.created.devices = append(x.created.devices, device(p.Owner, s))
 		}
 	}
-	return x.carved.devices, took, nil
+	return x.created.devices, took, nil
 }
 
 // device names a slice as CUDA_VISIBLE_DEVICES does.
@@ -197,7 +197,7 @@ func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 	p := d.hw.parts[o]
 	if p != nil && d.faults.partialFreeFailures > 0 {
 		d.faults.partialFreeFailures--
-		p.partiallyApplied = true // A repeated Carve must not report success.
+		p.partiallyApplied = true // A repeated CreateSlices must not report success.
 		for _, b := range p.boards {
 			for _, g := range b.gis {
 				if g.owner == o && g.procs == 0 {
@@ -205,7 +205,7 @@ func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 				}
 			}
 		}
-		return 0, driver.Errorf(driver.ErrUnclear, "the compute instances of %s were destroyed, then the driver failed", o)
+		return 0, driver.Errorf(driver.ErrPartiallyApplied, "the compute instances of %s were destroyed, then the driver failed", o)
 	}
 	return d.hw.Free(host, o)
 }
@@ -221,10 +221,10 @@ func (d *Driver) Access(_ context.Context, _ string, o work.Owner) (driver.Acces
 		return a, nil
 	}
 	for _, h := range d.hw.hosts {
-		if h.Name != p.carved.Host {
+		if h.Name != p.created.Host {
 			continue
 		}
-		for _, s := range p.carved.Slices {
+		for _, s := range p.created.Slices {
 			index := slices.IndexFunc(h.GPUs, func(g gpu.GPUInfo) bool { return g.ID == s.GPUID })
 			a.GPUs = append(a.GPUs, driver.Device{UUID: s.GPUID, Index: index, Minor: -1, MIG: s.Mode == gpu.ModeMIG})
 		}
@@ -239,12 +239,12 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	inv := driver.Inventory{Models: slices.Clone(d.hw.models), Partial: d.faults.partial}
+	inv := driver.Inventory{Models: slices.Clone(d.hw.models), Partial: d.faults.partialInventory}
 	for i, h := range d.hw.hosts {
 		if d.faults.unreachable[h.Name] {
 			inv.Unreachable = append(inv.Unreachable, h.Name)
 		}
-		if !d.reachable(h.Name) || d.faults.partial && i > 0 {
+		if !d.reachable(h.Name) || d.faults.partialInventory && i > 0 {
 			continue
 		}
 		h.Sharing = d.faults.sharing
@@ -254,8 +254,8 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 		}
 	}
 	for _, o := range d.owners() {
-		if p := d.hw.parts[o]; d.reachable(p.carved.Host) {
-			inv.Parts = append(inv.Parts, driver.ObservedPart{Host: p.carved.Host, Owner: o})
+		if p := d.hw.parts[o]; d.reachable(p.created.Host) {
+			inv.Parts = append(inv.Parts, driver.ObservedPart{Host: p.created.Host, Owner: o})
 		}
 	}
 	return inv, nil
@@ -280,11 +280,11 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 	var out []driver.Sample
 	for _, o := range d.owners() {
 		p := d.hw.parts[o]
-		if !d.reachable(p.carved.Host) {
+		if !d.reachable(p.created.Host) {
 			continue
 		}
-		load := d.load(p.carved.Part)
-		for _, s := range p.carved.Slices {
+		load := d.load(p.created.Part)
+		for _, s := range p.created.Slices {
 			x := driver.Sample{At: now, GPUID: s.GPUID, Owner: o, Compute: -1, MemMiB: -1, Procs: -1}
 			if s.Share != nil {
 				x.ShareMiB = s.Share.MemMiB

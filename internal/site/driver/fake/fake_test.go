@@ -47,11 +47,11 @@ type buggyDriver struct {
 	usage  func(s []driver.Sample) []driver.Sample
 }
 
-func (b buggyDriver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
+func (b buggyDriver) CreateSlices(ctx context.Context, p driver.Part) ([]string, error) {
 	if b.carve != nil && ctx.Err() == nil {
 		return b.carve(b.Driver, p)
 	}
-	return b.Driver.Carve(ctx, p)
+	return b.Driver.CreateSlices(ctx, p)
 }
 
 func (b buggyDriver) Free(ctx context.Context, host string, o work.Owner) error {
@@ -87,7 +87,7 @@ func TestSuiteCatches(t *testing.T) {
 	ctx := context.Background()
 	say := func(code driver.Code) func(driver.Driver, driver.Part) ([]string, error) { // reports success instead of this error
 		return func(d driver.Driver, p driver.Part) ([]string, error) {
-			devices, err := d.Carve(ctx, p)
+			devices, err := d.CreateSlices(ctx, p)
 			if is(err, code) {
 				return make([]string, len(p.Slices)), nil
 			}
@@ -102,15 +102,15 @@ func TestSuiteCatches(t *testing.T) {
 		"accepts a missing device":   {carve: say(driver.ErrNoDevice)},
 		"reuses a freed owner":       {carve: say(driver.ErrFreed)},
 		"leaks a partial allocation": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
-			devices, err := d.Carve(ctx, p)
+			devices, err := d.CreateSlices(ctx, p)
 			if err != nil && len(p.Slices) > 1 {
 				p.Slices = p.Slices[:1]
-				d.Carve(ctx, p) //nolint:errcheck // the fault
+				d.CreateSlices(ctx, p) //nolint:errcheck // the fault
 			}
 			return devices, err
 		}},
 		"changes devices on a retry": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
-			devices, err := d.Carve(ctx, p)
+			devices, err := d.CreateSlices(ctx, p)
 			n++
 			for i := range devices {
 				devices = append([]string(nil), devices...)
@@ -119,7 +119,7 @@ func TestSuiteCatches(t *testing.T) {
 			return devices, err
 		}},
 		"returns too few devices": {carve: func(d driver.Driver, p driver.Part) ([]string, error) {
-			devices, err := d.Carve(ctx, p)
+			devices, err := d.CreateSlices(ctx, p)
 			return devices[:max(0, len(devices)-1)], err
 		}},
 		"frees nothing":         {free: func(driver.Driver, string, work.Owner) error { return nil }},
@@ -260,7 +260,7 @@ func TestTimes(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			d := open(t, x.shape, fake.Times{})
 			p := part(owner(1), d, x.slice)
-			if got := took(func() { d.Carve(t.Context(), p) }); got != x.carve { //nolint:errcheck // its time counts
+			if got := took(func() { d.CreateSlices(t.Context(), p) }); got != x.carve { //nolint:errcheck // its time counts
 				t.Errorf("%s %s: carving took %s, want %s", x.shape, x.slice, got, x.carve)
 			}
 			if got := took(func() { d.Free(t.Context(), p.Host, p.Owner) }); got != x.free { //nolint:errcheck // its time counts
@@ -275,7 +275,7 @@ func TestTimes(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		if got := took(func() {
-			if _, err := d.Carve(ctx, p); !errors.Is(err, context.DeadlineExceeded) {
+			if _, err := d.CreateSlices(ctx, p); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("a hanging carve returned %v", err)
 			}
 		}); got != time.Hour {
@@ -298,13 +298,13 @@ func TestFaults(t *testing.T) {
 		}
 		return len(inv.Parts)
 	}
-	d.FailCarves(1, driver.ErrHardware)
+	d.FailCreateSlices(1, driver.ErrHardware)
 	p := part(owner(1), d, wholeSlice)
-	if _, err := d.Carve(ctx, p); !is(err, driver.ErrHardware) || standing() != 0 {
-		t.Errorf("injected failure: Carve returned %v with %d allocations", err, standing())
+	if _, err := d.CreateSlices(ctx, p); !is(err, driver.ErrHardware) || standing() != 0 {
+		t.Errorf("injected failure: CreateSlices returned %v with %d allocations", err, standing())
 	}
-	if _, err := d.Carve(ctx, p); err != nil {
-		t.Errorf("Carve failed again after a single injected failure: %v", err)
+	if _, err := d.CreateSlices(ctx, p); err != nil {
+		t.Errorf("CreateSlices failed again after a single injected failure: %v", err)
 	}
 	d.SetProcesses(p.Owner, 1)
 	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrInUse) {
@@ -315,21 +315,21 @@ func TestFaults(t *testing.T) {
 		t.Errorf("Free of an idle GPU returned %v with %d allocations", err, standing())
 	}
 
-	d.FailCarvesHalfway(1)
+	d.FailCreateSlicesHalfway(1)
 	p = part(owner(2), d, migSlice, migSlice, migSlice, migSlice)
 	for range 2 { // until it is freed
-		if _, err := d.Carve(ctx, p); !is(err, driver.ErrUnclear) || standing() != 1 {
-			t.Errorf("a partial Carve returned %v with %d allocations", err, standing())
+		if _, err := d.CreateSlices(ctx, p); !is(err, driver.ErrPartiallyApplied) || standing() != 1 {
+			t.Errorf("a partial CreateSlices returned %v with %d allocations", err, standing())
 		}
 	}
 	d.FailFreesHalfway(1)
-	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrUnclear) || standing() != 1 {
+	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrPartiallyApplied) || standing() != 1 {
 		t.Errorf("a partial Free returned %v with %d allocations", err, standing())
 	}
 	if err := d.Free(ctx, p.Host, p.Owner); err != nil || standing() != 0 {
 		t.Errorf("the retried Free returned %v with %d allocations", err, standing())
 	}
-	if _, err := d.Carve(ctx, part(owner(3), d, migSlice, migSlice, migSlice, migSlice)); err != nil {
+	if _, err := d.CreateSlices(ctx, part(owner(3), d, migSlice, migSlice, migSlice, migSlice)); err != nil {
 		t.Errorf("the recovered GPUs cannot be allocated: %v", err)
 	}
 
@@ -339,21 +339,21 @@ func TestFaults(t *testing.T) {
 	}
 	lost := inv.Hosts[0].GPUs[0].ID
 	d.LoseGPU(lost, "XID 79")
-	if inv, err = d.Observe(ctx); err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0] != (driver.Verdict{GPUID: lost, Action: gpu.VerdictBroken, Why: "XID 79"}) {
+	if inv, err = d.Observe(ctx); err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0] != (driver.Verdict{GPUID: lost, Action: gpu.VerdictBroken, Reason: "XID 79"}) {
 		t.Errorf("a lost GPU is shown as %+v, %v", inv.Verdicts, err)
 	}
 	if use, err := d.Usage(ctx); err != nil || use[0].Compute >= 0 {
 		t.Errorf("a lost GPU is sampled as %+v, %v: want it not known", use[0], err)
 	}
-	if _, err := d.Carve(ctx, part(owner(4), d, migSlice)); !is(err, driver.ErrLost) {
-		t.Errorf("Carve on a lost GPU returned %v", err)
+	if _, err := d.CreateSlices(ctx, part(owner(4), d, migSlice)); !is(err, driver.ErrLost) {
+		t.Errorf("CreateSlices on a lost GPU returned %v", err)
 	}
 	if err := d.Free(ctx, inv.Hosts[0].Name, owner(3)); err != nil {
 		t.Errorf("Free on a lost GPU returned %v", err)
 	}
 	d.LoseGPU(lost, "")
-	if _, err := d.Carve(ctx, part(owner(5), d, wholeSlice)); err != nil {
-		t.Errorf("Carve on a repaired GPU returned %v", err)
+	if _, err := d.CreateSlices(ctx, part(owner(5), d, wholeSlice)); err != nil {
+		t.Errorf("CreateSlices on a repaired GPU returned %v", err)
 	}
 
 	name := inv.Hosts[0].Name
@@ -372,7 +372,7 @@ func TestFaults(t *testing.T) {
 	if standing() != 0 {
 		t.Errorf("got %d allocations after a reboot, want none", standing())
 	}
-	if _, err := d.Carve(ctx, part(owner(6), d, migSlice)); err != nil {
+	if _, err := d.CreateSlices(ctx, part(owner(6), d, migSlice)); err != nil {
 		t.Errorf("after a reboot a carve returned %v", err)
 	}
 	d.Close() //nolint:errcheck // it holds nothing
@@ -433,7 +433,7 @@ func BenchmarkCarveFree(b *testing.B) {
 	for b.Loop() {
 		n++
 		p.Owner = owner(n)
-		if _, err := hw.Carve(p); err != nil {
+		if _, err := hw.CreateSlices(p); err != nil {
 			b.Fatal(err)
 		}
 		if _, err := hw.Free(p.Host, p.Owner); err != nil {

@@ -21,7 +21,7 @@ import (
 // WithFaultFile wraps a driver so that a text file injects faults, for demos and tests. Each line applies for as
 // long as it is in the file:
 //
-//	carve               allocating GPU slices (Carve) fails
+//	carve               allocating GPU slices (CreateSlices) fails
 //	free                releasing them (Free) fails
 //	lose GPU-ID         the GPU is lost; it comes back without its allocations
 //	cordon GPU-ID WHY   the GPU is cordoned
@@ -47,10 +47,10 @@ type faultFileDriver struct {
 
 // faultConfig is a parsed fault file.
 type faultConfig struct {
-	failCarve, failFree, mps bool
-	lose                     []string
-	verdicts                 []driver.Verdict
-	xids                     []xidLine
+	failCreateSlices, failFree, mps bool
+	lose                            []string
+	verdicts                        []driver.Verdict
+	xids                            []xidLine
 }
 
 // xidLine is a parsed "xid GPU-ID CODE" line.
@@ -158,7 +158,7 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 		switch words := strings.Fields(text); {
 		case len(words) == 0:
 		case len(words) == 1 && words[0] == "carve":
-			config.failCarve = true
+			config.failCreateSlices = true
 		case len(words) == 1 && words[0] == "free":
 			config.failFree = true
 		case len(words) == 2 && words[0] == "lose" && f.hasGPU(words[1]):
@@ -180,9 +180,9 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 
 // parseVerdict parses the words of a cordon or drain line.
 func (f *faultFileDriver) parseVerdict(words []string) driver.Verdict {
-	v := driver.Verdict{GPUID: words[1], Action: gpu.Verdict(words[0]), Why: strings.Join(words[2:], " ")}
-	if v.Why == "" {
-		v.Why = "as the file " + f.path + " says"
+	v := driver.Verdict{GPUID: words[1], Action: gpu.Verdict(words[0]), Reason: strings.Join(words[2:], " ")}
+	if v.Reason == "" {
+		v.Reason = "as the file " + f.path + " says"
 	}
 	if v.Action == gpu.VerdictDrain {
 		v.Remedy = "nvidia-smi --gpu-reset -i " + v.GPUID
@@ -211,12 +211,12 @@ func (f *faultFileDriver) Observe(ctx context.Context) (driver.Inventory, error)
 	return f.Driver.Observe(ctx)
 }
 
-// Carve implements driver.Driver.
-func (f *faultFileDriver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
-	if f.reload().failCarve {
+// CreateSlices implements driver.Driver.
+func (f *faultFileDriver) CreateSlices(ctx context.Context, p driver.Part) ([]string, error) {
+	if f.reload().failCreateSlices {
 		return nil, f.injectedError("made")
 	}
-	return f.Driver.Carve(ctx, p)
+	return f.Driver.CreateSlices(ctx, p)
 }
 
 // Free implements driver.Driver.

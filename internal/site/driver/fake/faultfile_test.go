@@ -40,11 +40,11 @@ func TestFaultFile(t *testing.T) {
 	}
 	var fault *driver.Error
 	say("carve # for a while\n")
-	if _, err := d.Carve(t.Context(), part(1)); !errors.As(err, &fault) || fault.Code != driver.ErrHardware {
+	if _, err := d.CreateSlices(t.Context(), part(1)); !errors.As(err, &fault) || fault.Code != driver.ErrHardware {
 		t.Errorf("a carve that should fail: %v", err)
 	}
 	say("free\n")
-	if _, err := d.Carve(t.Context(), part(2)); err != nil {
+	if _, err := d.CreateSlices(t.Context(), part(2)); err != nil {
 		t.Error(err)
 	}
 	if err := d.Free(t.Context(), host, part(2).Owner); !errors.As(err, &fault) {
@@ -83,7 +83,7 @@ func testHealthDirectives(t *testing.T, d driver.Driver, say func(string), id st
 	}
 	say("drain " + id + " XID 48\nxid " + id + " 31\nmps\n")
 	first := see()
-	if want := (driver.Verdict{GPUID: id, Action: gpu.VerdictDrain, Why: "XID 48", Remedy: "nvidia-smi --gpu-reset -i " + id}); len(first.Verdicts) != 1 || first.Verdicts[0] != want {
+	if want := (driver.Verdict{GPUID: id, Action: gpu.VerdictDrain, Reason: "XID 48", Remedy: "nvidia-smi --gpu-reset -i " + id}); len(first.Verdicts) != 1 || first.Verdicts[0] != want {
 		t.Errorf("verdicts %+v, want %+v", first.Verdicts, want)
 	}
 	if first.Hosts[0].Sharing != gpu.SharingMPS {
@@ -97,7 +97,7 @@ func testHealthDirectives(t *testing.T, d driver.Driver, say func(string), id st
 	}
 	say("cordon " + id + "\nxid " + id + " 31\nxid " + id + " 31\n")
 	now := see()
-	if len(now.Verdicts) != 1 || now.Verdicts[0].Action != gpu.VerdictCordon || now.Verdicts[0].Why == "" || now.Verdicts[0].Remedy != "" {
+	if len(now.Verdicts) != 1 || now.Verdicts[0].Action != gpu.VerdictCordon || now.Verdicts[0].Reason == "" || now.Verdicts[0].Remedy != "" {
 		t.Errorf("verdicts %+v", now.Verdicts)
 	}
 	if len(now.Faults) != 2 || !now.Faults[1].At.After(now.Faults[0].At) {

@@ -8,22 +8,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// FailCarves makes the next n new allocations (Carve calls) fail with code, without side effects.
-func (d *Driver) FailCarves(n int, code driver.Code) {
+// FailCreateSlices makes the next n new allocations (CreateSlices calls) fail with code, without side effects.
+func (d *Driver) FailCreateSlices(n int, code driver.Code) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.carveFails = n
-	d.faults.carveErr = code
+	d.faults.createFailures = n
+	d.faults.createErr = code
 }
 
-// FailCarvesHalfway makes the next n Carve calls fail halfway with ErrUnclear. Some slices remain until Free.
-func (d *Driver) FailCarvesHalfway(n int) {
+// FailCreateSlicesHalfway makes the next n CreateSlices calls fail halfway with ErrPartiallyApplied. Some slices remain until Free.
+func (d *Driver) FailCreateSlicesHalfway(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.partialCarveFailures = n
+	d.faults.partialCreateFailures = n
 }
 
-// FailFreesHalfway makes the next n Free calls fail with ErrUnclear after destroying only the compute instances.
+// FailFreesHalfway makes the next n Free calls fail with ErrPartiallyApplied after destroying only the compute instances.
 func (d *Driver) FailFreesHalfway(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -66,7 +66,7 @@ func (d *Driver) SetUnreachable(name string, unreachable bool) {
 func (d *Driver) SetPartial(on bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.faults.partial = on
+	d.faults.partialInventory = on
 }
 
 // LoseHost removes a host from the inventory, or restores it with its allocations.
@@ -85,7 +85,7 @@ func (d *Driver) Reboot(name string) {
 			*b = Board{geo: b.geo, host: b.host}
 		}
 	}
-	d.forgetParts(func(p *part) bool { return p.carved.Host == name })
+	d.forgetParts(func(p *part) bool { return p.created.Host == name })
 }
 
 // SetDelay adds a delay to every call. If it is negative, calls hang until their context ends.

@@ -1,7 +1,7 @@
 // Package fake simulates any number of GPU hosts, and enforces the constraints of real hardware.
 //
 // Hardware is the bare state machine, without clock or lock, for the simulator. Driver adds latency, load and
-// fault injection, for the server and for tests. The cost of Carve and Free is linear in a part's slices; Observe
+// fault injection, for the server and for tests. The cost of CreateSlices and Free is linear in a part's slices; Observe
 // and Usage visit everything.
 package fake
 
@@ -50,14 +50,14 @@ type Hardware struct {
 // part records the GPUs of one task member's allocation, which consists of slices: whole GPUs, shares or MIG instances.
 // It is small because the simulator creates millions.
 type part struct {
-	boards           []*Board  // the GPU of each slice, in order
-	inline           [1]*Board // backs boards for a single slice, to avoid an allocation
-	partiallyApplied bool      // a Carve or Free failed halfway
-	carved           *carved   // set by Driver; nil in the simulator
+	boards           []*Board     // the GPU of each slice, in order
+	inline           [1]*Board    // backs boards for a single slice, to avoid an allocation
+	partiallyApplied bool         // a CreateSlices or Free failed halfway
+	created          *createdPart // set by Driver; nil in the simulator
 }
 
-// carved is the request and the result of Driver.Carve.
-type carved struct {
+// createdPart is the request and the result of Driver.CreateSlices.
+type createdPart struct {
 	driver.Part
 	devices []string
 }
@@ -91,11 +91,11 @@ func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, 
 	return h, nil
 }
 
-// Carve allocates or resizes a part as driver.Driver specifies, and returns the simulated latency.
-func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
+// CreateSlices allocates or resizes a part as driver.Driver specifies, and returns the simulated latency.
+func (h *Hardware) CreateSlices(p driver.Part) (time.Duration, error) {
 	if old := h.parts[p.Owner]; old != nil {
 		if old.partiallyApplied {
-			return 0, driver.Errorf(driver.ErrUnclear, "an earlier call for %s failed halfway: free it first", p.Owner)
+			return 0, driver.Errorf(driver.ErrPartiallyApplied, "an earlier call for %s failed halfway: free it first", p.Owner)
 		}
 		return h.resize(old, &p)
 	}
@@ -110,7 +110,7 @@ func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 		b, err := h.boardOf(p.Host, s.GPUID)
 		var d time.Duration
 		if err == nil {
-			d, err = h.carve(b, p.Owner, s)
+			d, err = h.createSlice(b, p.Owner, s)
 		}
 		if err != nil {
 			for _, b := range created.boards {
@@ -133,8 +133,8 @@ func (h *Hardware) boardOf(host, id string) (*Board, error) {
 	return b, nil
 }
 
-// carve allocates one slice, switching the MIG mode of an empty GPU if necessary.
-func (h *Hardware) carve(b *Board, o work.Owner, s *driver.Slice) (time.Duration, error) {
+// createSlice allocates one slice, switching the MIG mode of an empty GPU if necessary.
+func (h *Hardware) createSlice(b *Board, o work.Owner, s *driver.Slice) (time.Duration, error) {
 	var took time.Duration
 	if wantMIG := s.Mode == gpu.ModeMIG; wantMIG != b.mig && b.empty() && b.geo.Model.HasMIG() {
 		if err := b.SetMIG(wantMIG); err != nil {

@@ -30,7 +30,7 @@ func (d *Driver) SetSharing(mode string) {
 // appendHealth adds a GPU's verdict and faults to an inventory.
 func (d *Driver) appendHealth(inv *driver.Inventory, id string) {
 	if reason := d.hw.boards[id].lostReason; reason != "" {
-		inv.Verdicts = append(inv.Verdicts, driver.Verdict{GPUID: id, Action: gpu.VerdictBroken, Why: reason})
+		inv.Verdicts = append(inv.Verdicts, driver.Verdict{GPUID: id, Action: gpu.VerdictBroken, Reason: reason})
 	} else if v := d.faults.verdicts[id]; v.Action != gpu.VerdictNone {
 		inv.Verdicts = append(inv.Verdicts, v)
 	}

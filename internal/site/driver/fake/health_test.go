@@ -21,7 +21,7 @@ func healthCheck(t *testing.T, name string, tamper func(*driver.Inventory)) erro
 				d.LoseGPU(id, "for a test")
 				return
 			}
-			d.SetVerdict(driver.Verdict{GPUID: id, Action: do, Why: "for a test"})
+			d.SetVerdict(driver.Verdict{GPUID: id, Action: do, Reason: "for a test"})
 			if do == gpu.VerdictNone {
 				d.LoseGPU(id, "")
 			}

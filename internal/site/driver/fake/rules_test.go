@@ -16,9 +16,9 @@ import (
 
 // odd is a model whose compute slices run out before its memory units, unlike on any known GPU. Its instance limit
 // is reached before either.
-var odd = gpu.Model{Key: "odd", Units: 8, Slices: 3, MemoryMiB: 8000, Profiles: []gpu.Profile{
-	{Name: "2g", Compute: 2, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, MemoryMiB: 2000},
-	{Name: "1g", Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6, 7}, Max: 2, MemoryMiB: 1000},
+var odd = gpu.Model{Key: "odd", MemoryUnits: 8, ComputeSlices: 3, MemoryMiB: 8000, Profiles: []gpu.Profile{
+	{Name: "2g", ComputeSlices: 2, MemoryUnits: 2, Starts: []int{0, 2, 4, 6}, MaxPerGPU: 4, MemoryMiB: 2000},
+	{Name: "1g", ComputeSlices: 1, MemoryUnits: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6, 7}, MaxPerGPU: 2, MemoryMiB: 1000},
 }}
 
 // TestComputeRunsOut: free memory units are not enough.
@@ -74,10 +74,10 @@ func TestModes(t *testing.T) {
 		{"no mode", shareOf(1, 1), work.Slice{}, driver.ErrIllegal},
 	} {
 		d := open(t, "1xH100-80GB", noTime)
-		if _, err := d.Carve(ctx, part(owner(1), d, x.first)); err != nil {
+		if _, err := d.CreateSlices(ctx, part(owner(1), d, x.first)); err != nil {
 			t.Fatal(err)
 		}
-		_, err := d.Carve(ctx, part(owner(2), d, x.other))
+		_, err := d.CreateSlices(ctx, part(owner(2), d, x.other))
 		if (err == nil) != (x.want == "") || err != nil && !is(err, x.want) {
 			t.Errorf("%s: got %v, want %q", x.what, err, x.want)
 		}
@@ -88,7 +88,7 @@ func TestModes(t *testing.T) {
 		if err := d.Free(ctx, p.Host, owner(2)); err != nil {
 			t.Errorf("%s: %v", x.what, err)
 		}
-		if _, err := d.Carve(ctx, part(owner(3), d, wholeSlice)); err != nil {
+		if _, err := d.CreateSlices(ctx, part(owner(3), d, wholeSlice)); err != nil {
 			t.Errorf("%s: an allocation leaked: %v", x.what, err)
 		}
 	}
@@ -107,7 +107,7 @@ func TestBoardInUse(t *testing.T) {
 			t.Fatal(err)
 		}
 		id := hosts[0].GPUs[0].ID
-		if _, err := hw.Carve(driver.Part{Owner: owner(1), Host: hosts[0].Name, Slices: []driver.Slice{{GPUID: id, Slice: s}}}); err != nil {
+		if _, err := hw.CreateSlices(driver.Part{Owner: owner(1), Host: hosts[0].Name, Slices: []driver.Slice{{GPUID: id, Slice: s}}}); err != nil {
 			t.Fatal(err)
 		}
 		if err := hw.Board(id).SetMIG(true); !is(err, driver.ErrInUse) {
@@ -116,7 +116,7 @@ func TestBoardInUse(t *testing.T) {
 	}
 	d := open(t, "1xH100-80GB", noTime)
 	p := part(owner(1), d, migSlice)
-	if _, err := d.Carve(t.Context(), p); err != nil {
+	if _, err := d.CreateSlices(t.Context(), p); err != nil {
 		t.Fatal(err)
 	}
 	d.SetProcesses(p.Owner, 2)
@@ -124,32 +124,32 @@ func TestBoardInUse(t *testing.T) {
 		if err := d.Free(t.Context(), p.Host, p.Owner); !is(err, driver.ErrInUse) {
 			t.Errorf("destroying a compute instance in use: got %v", err)
 		}
-		if devices, err := d.Carve(t.Context(), p); err != nil || len(devices) != 1 {
-			t.Errorf("a repeated Carve returns %v, %v", devices, err)
+		if devices, err := d.CreateSlices(t.Context(), p); err != nil || len(devices) != 1 {
+			t.Errorf("a repeated CreateSlices returns %v, %v", devices, err)
 		}
 	}
 }
 
-// TestCarveAfterPartialFree checks that Carve does not report success for a partially freed part.
+// TestCarveAfterPartialFree checks that CreateSlices does not report success for a partially freed part.
 func TestCarveAfterPartialFree(t *testing.T) {
 	ctx := t.Context()
 	d := open(t, "1xH100-80GB", noTime)
 	p := part(owner(1), d, migSlice)
-	if _, err := d.Carve(ctx, p); err != nil {
+	if _, err := d.CreateSlices(ctx, p); err != nil {
 		t.Fatal(err)
 	}
 	d.FailFreesHalfway(1)
-	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrUnclear) {
+	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrPartiallyApplied) {
 		t.Fatal(err)
 	}
-	if devices, err := d.Carve(ctx, p); !is(err, driver.ErrUnclear) {
-		t.Errorf("Carve after a partial Free returned %v, %v", devices, err)
+	if devices, err := d.CreateSlices(ctx, p); !is(err, driver.ErrPartiallyApplied) {
+		t.Errorf("CreateSlices after a partial Free returned %v, %v", devices, err)
 	}
 	if err := d.Free(ctx, p.Host, p.Owner); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.Carve(ctx, p); !is(err, driver.ErrFreed) {
-		t.Errorf("Carve after Free returned %v", err)
+	if _, err := d.CreateSlices(ctx, p); !is(err, driver.ErrFreed) {
+		t.Errorf("CreateSlices after Free returned %v", err)
 	}
 }
 
@@ -159,7 +159,7 @@ func TestLostGPUOfSeveral(t *testing.T) {
 	ctx := t.Context()
 	d := open(t, "2xH100-80GB", noTime)
 	p := part(owner(1), d, wholeSlice, migSlice)
-	if _, err := d.Carve(ctx, p); err != nil {
+	if _, err := d.CreateSlices(ctx, p); err != nil {
 		t.Fatal(err)
 	}
 	d.SetProcesses(p.Owner, 1)
@@ -168,7 +168,7 @@ func TestLostGPUOfSeveral(t *testing.T) {
 	if err := d.Free(ctx, p.Host, p.Owner); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.Carve(ctx, part(owner(2), d, wholeSlice, wholeSlice)); err != nil {
+	if _, err := d.CreateSlices(ctx, part(owner(2), d, wholeSlice, wholeSlice)); err != nil {
 		t.Errorf("an allocation leaked: %v", err)
 	}
 }
@@ -179,7 +179,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 	for name, b := range map[string]func() buggyDriver{
 		"reorders devices": func() buggyDriver {
 			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
-				devices, err := d.Carve(ctx, p)
+				devices, err := d.CreateSlices(ctx, p)
 				sorted := slices.Clone(devices)
 				slices.Sort(sorted)
 				return sorted, err
@@ -187,11 +187,11 @@ func TestSuiteCatchesMore(t *testing.T) {
 		},
 		"leaks a slice when the next is rejected": func() buggyDriver {
 			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
-				devices, err := d.Carve(ctx, p)
+				devices, err := d.CreateSlices(ctx, p)
 				if err != nil && len(p.Slices) > 1 {
 					hidden := p
 					hidden.Owner.Epoch, hidden.Slices = 99, p.Slices[:1]
-					d.Carve(ctx, hidden) //nolint:errcheck // the fault
+					d.CreateSlices(ctx, hidden) //nolint:errcheck // the fault
 				}
 				return devices, err
 			}}
@@ -202,7 +202,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 				if made[p.Owner] {
 					return nil, &driver.Error{Code: driver.ErrOverlap, Msg: "the place is taken"}
 				}
-				devices, err := d.Carve(ctx, p)
+				devices, err := d.CreateSlices(ctx, p)
 				made[p.Owner] = err == nil
 				return devices, err
 			}}
@@ -221,7 +221,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 				if devices := made[p.Owner]; devices != nil {
 					return devices, nil
 				}
-				devices, err := d.Carve(ctx, p)
+				devices, err := d.CreateSlices(ctx, p)
 				made[p.Owner] = devices
 				return devices, err
 			}}
@@ -232,7 +232,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 			return buggyDriver{carve: func(d driver.Driver, p driver.Part) ([]string, error) {
 				old, stood := made[p.Owner]
 				if !stood || len(old.Slices) != len(p.Slices) || slices.EqualFunc(old.Slices, p.Slices, func(a, b driver.Slice) bool { return a.Milli == b.Milli }) {
-					devices, err := d.Carve(ctx, p)
+					devices, err := d.CreateSlices(ctx, p)
 					if err == nil {
 						made[p.Owner] = p
 					}
@@ -243,7 +243,7 @@ func TestSuiteCatchesMore(t *testing.T) {
 				}
 				epochs++
 				p.Owner.Epoch = epochs
-				return d.Carve(ctx, p)
+				return d.CreateSlices(ctx, p)
 			}}
 		},
 		"samples a slice twice": func() buggyDriver {
@@ -270,12 +270,12 @@ func TestResizeKeepsProcesses(t *testing.T) {
 	ctx := t.Context()
 	d := open(t, "1xH100-80GB", noTime)
 	p := part(owner(1), d, wholeSlice)
-	if _, err := d.Carve(ctx, p); err != nil {
+	if _, err := d.CreateSlices(ctx, p); err != nil {
 		t.Fatal(err)
 	}
 	d.SetProcesses(p.Owner, 3)
 	p.Slices[0].Slice = work.Slice{Mode: gpu.ModeShared, Share: &work.Share{Milli: 300, MemMiB: 1000}, Milli: 300}
-	if _, err := d.Carve(ctx, p); err != nil {
+	if _, err := d.CreateSlices(ctx, p); err != nil {
 		t.Fatal(err)
 	}
 	if err := d.Free(ctx, p.Host, p.Owner); !is(err, driver.ErrInUse) {
@@ -285,11 +285,11 @@ func TestResizeKeepsProcesses(t *testing.T) {
 		t.Errorf("a share of 1000 MiB is sampled as %+v, %v", use, err)
 	}
 	d.LoseGPU(p.Slices[0].GPUID, "XID 79")
-	if _, err := d.Carve(ctx, p); err != nil {
+	if _, err := d.CreateSlices(ctx, p); err != nil {
 		t.Errorf("a repeated carve on a lost GPU returned %v", err)
 	}
 	p.Slices[0].Slice = wholeSlice
-	if _, err := d.Carve(ctx, p); !is(err, driver.ErrLost) {
+	if _, err := d.CreateSlices(ctx, p); !is(err, driver.ErrLost) {
 		t.Errorf("a resize on a lost GPU returned %v", err)
 	}
 
@@ -310,7 +310,7 @@ func TestResizeKeepsProcesses(t *testing.T) {
 		want time.Duration
 	}{{wholeSlice, shareOf(10), max(times.Whole, times.Share)}, {wholeSlice, shareOf(10), 0}, {shareOf(10), shareOf(10), times.Share},
 		{wholeSlice, shareOf(10), times.Whole}, {shareOf(10), wholeSlice, max(times.Whole, times.Share)}} {
-		took, err := hw.Carve(driver.Part{Owner: owner(1), Host: hosts[0].Name, Slices: []driver.Slice{
+		took, err := hw.CreateSlices(driver.Part{Owner: owner(1), Host: hosts[0].Name, Slices: []driver.Slice{
 			{GPUID: hosts[0].GPUs[0].ID, Slice: x.a}, {GPUID: hosts[0].GPUs[1].ID, Slice: x.b}}})
 		if err != nil || took != x.want {
 			t.Errorf("%s and %s took %s, %v, want %s", x.a, x.b, took, err, x.want)
@@ -328,7 +328,7 @@ func TestGPUsArePreparedInParallel(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	took, err := hw.Carve(driver.Part{Owner: owner(1), Host: hosts[0].Name, Slices: []driver.Slice{
+	took, err := hw.CreateSlices(driver.Part{Owner: owner(1), Host: hosts[0].Name, Slices: []driver.Slice{
 		{GPUID: hosts[0].GPUs[0].ID, Slice: migSlice}, {GPUID: hosts[0].GPUs[1].ID, Slice: wholeSlice}}})
 	if want := fake.DefaultTimes().SetMIG + fake.DefaultTimes().Create; err != nil || took != want {
 		t.Errorf("took %s, %v, want %s", took, err, want)
@@ -353,7 +353,7 @@ func TestFreedAreForgotten(t *testing.T) {
 	}
 	for n, want := range map[work.TaskID]driver.Code{1: "", 2: driver.ErrFreed, kept + 1: driver.ErrFreed} {
 		p := driver.Part{Owner: owner(n), Host: hosts[0].Name, Slices: []driver.Slice{{GPUID: hosts[0].GPUs[0].ID, Slice: wholeSlice}}}
-		if _, err := hw.Carve(p); (err == nil) != (want == "") || err != nil && !is(err, want) {
+		if _, err := hw.CreateSlices(p); (err == nil) != (want == "") || err != nil && !is(err, want) {
 			t.Errorf("owner %d: got %v, want %q", n, err, want)
 		}
 	}
@@ -363,7 +363,7 @@ func TestFreedAreForgotten(t *testing.T) {
 func TestLostHostIsSilent(t *testing.T) {
 	d := open(t, "2x1xH100-80GB", noTime)
 	p := part(owner(1), d, wholeSlice)
-	if _, err := d.Carve(t.Context(), p); err != nil {
+	if _, err := d.CreateSlices(t.Context(), p); err != nil {
 		t.Fatal(err)
 	}
 	for _, lost := range []bool{true, false} {

@@ -51,8 +51,8 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 		nodes = []deviceNode{{path: wslNode}}
 	}
 	for _, n := range nodes {
-		if !slices.Contains(a.Nodes, n.path) && d.ensureNode(ctx, n) {
-			a.Nodes = append(a.Nodes, n.path)
+		if !slices.Contains(a.DeviceNodes, n.path) && d.ensureNode(ctx, n) {
+			a.DeviceNodes = append(a.DeviceNodes, n.path)
 		}
 	}
 	a.Env = []string{partVar + "=" + o.String()}
@@ -62,22 +62,22 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 
 // device identifies the GPU of a slice. It queries NVML again, because a change of MIG mode can change the minor
 // number.
-func (d *Driver) device(ctx context.Context, r *partRecord, p *sliceRecord) (driver.Device, error) {
-	c := d.card(p.GPUID)
+func (d *Driver) device(ctx context.Context, part *partRecord, slice *sliceRecord) (driver.Device, error) {
+	c := d.card(slice.GPUID)
 	if c == nil {
-		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "there is no GPU %s", p.GPUID)
+		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "there is no GPU %s", slice.GPUID)
 	}
 	state, err := d.queryState(ctx, c)
 	if err != nil {
-		return driver.Device{}, asQueryError(driverError("cannot query GPU "+p.GPUID, err))
+		return driver.Device{}, asQueryError(driverError("cannot query GPU "+slice.GPUID, err))
 	}
-	if p.isMIG() && r.findInstance(p, state) == nil {
-		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "the MIG instance of %s on GPU %s no longer exists", r.Owner, p.GPUID)
+	if slice.isMIG() && part.findInstance(slice, state) == nil {
+		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "the MIG instance of %s on GPU %s no longer exists", part.Owner, slice.GPUID)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	c.state = state
-	device := driver.Device{UUID: c.UUID, Index: d.pciIndex(c), Minor: c.minor(), MIG: p.isMIG(), PCI: c.info.PCI}
+	device := driver.Device{UUID: c.UUID, Index: d.pciIndex(c), Minor: c.minor(), MIG: slice.isMIG(), PCI: c.info.PCI}
 	if d.wsl {
 		device.Minor = -1
 	}
@@ -113,19 +113,19 @@ type deviceNode struct {
 
 // nodesOf lists the device nodes of one slice: the GPU's, and for a MIG instance the two capabilities
 // that grant access to it.
-func (d *Driver) nodesOf(p *sliceRecord, minor int) []deviceNode {
+func (d *Driver) nodesOf(slice *sliceRecord, minor int) []deviceNode {
 	if minor < 0 {
 		return nil
 	}
 	nodes := []deviceNode{{fmt.Sprintf("/dev/nvidia%d", minor), []string{"-c", strconv.Itoa(minor)}}}
-	if !p.isMIG() {
+	if !slice.isMIG() {
 		return nodes
 	}
-	for _, name := range []string{fmt.Sprintf("gi%d/access", p.GI), fmt.Sprintf("gi%d/ci%d/access", p.GI, p.CI)} {
+	for _, name := range []string{fmt.Sprintf("gi%d/access", slice.GI), fmt.Sprintf("gi%d/ci%d/access", slice.GI, slice.CI)} {
 		n, err := capabilityMinor(d.opts.Root, minor, name)
 		if err != nil {
 			d.opts.Log.Warn("cannot find the device node of a MIG instance; a container cannot use it",
-				"gpu", p.GPUID, "capability", name, "err", err)
+				"gpu", slice.GPUID, "capability", name, "err", err)
 			continue
 		}
 		nodes = append(nodes, deviceNode{fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", n), []string{"-f", fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, name)}})

@@ -22,17 +22,17 @@ func TestAccess(t *testing.T) {
 	_, err := d.Access(t.Context(), "one", cut.Owner)
 	simCode(t, err, driver.ErrNoDevice)
 	for _, p := range []driver.Part{cut, whole} {
-		if _, err := d.Carve(t.Context(), p); err != nil {
+		if _, err := d.CreateSlices(t.Context(), p); err != nil {
 			t.Fatal(err)
 		}
 	}
 	common := []string{"/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools"}
 	minors := []int{capMinor(1, 1, false), capMinor(1, 1, true)}
 	want := append(slices.Clone(common), "/dev/nvidia1", fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", minors[0]), fmt.Sprintf("/dev/nvidia-caps/nvidia-cap%d", minors[1]))
-	if a, err := d.Access(t.Context(), "one", cut.Owner); err != nil || !slices.Equal(a.Nodes, want) || !slices.Equal(a.Env, []string{"GPUPOOL_PART=1.1.0"}) {
+	if a, err := d.Access(t.Context(), "one", cut.Owner); err != nil || !slices.Equal(a.DeviceNodes, want) || !slices.Equal(a.Env, []string{"GPUPOOL_PART=1.1.0"}) {
 		t.Errorf("an instance needs %+v, want %v, %v", a, want, err)
 	}
-	if a, err := d.Access(t.Context(), "one", whole.Owner); err != nil || !slices.Equal(a.Nodes, append(slices.Clone(common), "/dev/nvidia0")) {
+	if a, err := d.Access(t.Context(), "one", whole.Owner); err != nil || !slices.Equal(a.DeviceNodes, append(slices.Clone(common), "/dev/nvidia0")) {
 		t.Errorf("a whole GPU needs %+v, %v", a, err)
 	}
 	// An instance's own file in /proc takes precedence over the mig-minors table.
@@ -40,14 +40,14 @@ func TestAccess(t *testing.T) {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(own), 0o755), os.WriteFile(own, []byte("DeviceFileMinor: 3\nDeviceFileMode: 256\nDeviceFileModify: 1\n"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if a, err := d.Access(t.Context(), "one", cut.Owner); err != nil || !slices.Contains(a.Nodes, "/dev/nvidia-caps/nvidia-cap3") {
+	if a, err := d.Access(t.Context(), "one", cut.Owner); err != nil || !slices.Contains(a.DeviceNodes, "/dev/nvidia-caps/nvidia-cap3") {
 		t.Errorf("got %+v, %v", a, err)
 	}
 	// CUDA creates a missing node itself, so that must not keep a task from starting.
 	if err := os.Remove(hostPath(o.Root, "/dev/nvidia-uvm")); err != nil {
 		t.Fatal(err)
 	}
-	if a, err := d.Access(t.Context(), "one", whole.Owner); err != nil || slices.Contains(a.Nodes, "/dev/nvidia-uvm") {
+	if a, err := d.Access(t.Context(), "one", whole.Owner); err != nil || slices.Contains(a.DeviceNodes, "/dev/nvidia-uvm") {
 		t.Errorf("without /dev/nvidia-uvm: got %+v, %v", a, err)
 	}
 }

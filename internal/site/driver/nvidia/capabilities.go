@@ -13,7 +13,7 @@ import (
 
 // This file tells the scheduler what each GPU can do. The fields of gpu.Capabilities whose names start with No are
 // strings, not booleans. Each holds the reason that a feature is unavailable, and is "" if the feature works. For
-// example, NoMPS may be "WSL2 does not support it".
+// example, NoMPSReason may be "WSL2 does not support it".
 //
 // A GPU has a static layout if gpupool must use its existing MIG instances, and creates none itself.
 
@@ -35,26 +35,26 @@ const (
 
 // capabilities derives a GPU's capabilities from the last known state of all GPUs. d.mu is held.
 func (d *Driver) capabilities(c *card, now time.Time) gpu.Capabilities {
-	caps := gpu.Capabilities{NoMPS: d.mps.unavailableReason, NoMemoryQuery: c.info.MemoryError}
+	caps := gpu.Capabilities{NoMPSReason: d.mps.unavailableReason, NoMemoryQueryReason: c.info.MemoryError}
 	if state := c.state; state != nil {
-		caps.NoMemoryQuery = state.MemoryUsageError
-		caps.NoProcessQuery = state.ProcsError
-		caps.NoUtilization = state.UtilizationError
+		caps.NoMemoryQueryReason = state.MemoryUsageError
+		caps.NoProcessQueryReason = state.ProcsError
+		caps.NoUtilizationReason = state.UtilizationError
 	}
 	if d.opts.DCGM != "" { // dcgm-exporter supplies the utilization that NVML lacks.
-		caps.NoUtilization = ""
+		caps.NoUtilizationReason = ""
 	}
 	if d.wsl {
-		caps.NoMPS = whyWSL
+		caps.NoMPSReason = whyWSL
 	}
 	if len(c.peers) == 0 {
-		caps.NoNVLink = c.noNVLink
+		caps.NoNVLinkReason = c.noNVLinkReason
 	}
-	caps.MIG, caps.NoMIGChange = d.migMode(c, now)
-	if caps.MIG == gpu.MIGOn && caps.NoMIGChange != "" {
+	caps.MIG, caps.NoMIGChangeReason = d.migMode(c, now)
+	if caps.MIG == gpu.MIGOn && caps.NoMIGChangeReason != "" {
 		d.limitToInstances(c, &caps, now)
 	}
-	caps.NoCheckpoint = d.whyNoCheckpoint(c, caps)
+	caps.NoCheckpointReason = d.whyNoCheckpoint(c, caps)
 	return caps
 }
 
@@ -86,7 +86,7 @@ func (d *Driver) migMode(c *card, now time.Time) (gpu.MIGMode, string) {
 		return mode, "the driver lists no usable MIG profiles while MIG is off"
 	case !now.Before(failure.until): // No MIG call has failed, or the backoff has ended.
 		return mode, ""
-	case failure.create && len(c.state.GIs) == 0:
+	case failure.onInstanceCreate && len(c.state.GIs) == 0:
 		// The GPU has no instances, and none can be created. Report MIG as off, so that the next task disables it.
 		return gpu.MIGOff, failure.reason
 	}
@@ -109,7 +109,7 @@ func (d *Driver) fixedInMIG(c *card, now time.Time) bool {
 // seventh of a GPU. Likewise, since NCCL does not support MIG, full-size instances serve multi-GPU tasks only if fewer
 // than two GPUs can run without MIG. d.mu is held.
 func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time) {
-	caps.NoMPS = "MIG is on, so fractions are MIG instances"
+	caps.NoMPSReason = "MIG is on, so fractions are MIG instances"
 	if d.usesStaticLayout(c) {
 		caps.Layout = c.layout()
 	}
@@ -128,17 +128,17 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 	largest, usable := c.Model.WithLimits(caps.Limits(c.Model)).Largest()
 	switch {
 	case !usable:
-		caps.NoWhole = "MIG is on and it has no usable instance; " + caps.NoMIGChange
+		caps.NoWholeReason = "MIG is on and it has no usable instance; " + caps.NoMIGChangeReason
 	case !d.hasFullSize(c) && undivided+fullSize > 0:
-		caps.NoWhole = "its largest MIG instance is " + largest.Name + ", and this machine has whole GPUs"
+		caps.NoWholeReason = "its largest MIG instance is " + largest.Name + ", and this machine has whole GPUs"
 	}
 	switch {
 	case !d.hasFullSize(c):
-		caps.NoMultiGPU = "MIG is on, and its instances are smaller than the GPU"
+		caps.NoMultiGPUReason = "MIG is on, and its instances are smaller than the GPU"
 	case d.driverBefore(minMultiInstanceDriver):
-		caps.NoMultiGPU = fmt.Sprintf("MIG is on, and before driver %d a process can use only one MIG instance", minMultiInstanceDriver)
+		caps.NoMultiGPUReason = fmt.Sprintf("MIG is on, and before driver %d a process can use only one MIG instance", minMultiInstanceDriver)
 	case undivided > 1:
-		caps.NoMultiGPU = "MIG is on, NCCL does not support MIG, and this machine has GPUs without it"
+		caps.NoMultiGPUReason = "MIG is on, NCCL does not support MIG, and this machine has GPUs without it"
 	}
 }
 
@@ -151,16 +151,16 @@ func (d *Driver) hasFullSize(c *card) bool {
 // whyNoCheckpoint returns the reason that CUDA cannot move a GPU's memory to host memory, or "" if it can.
 func (d *Driver) whyNoCheckpoint(c *card, caps gpu.Capabilities) string {
 	switch {
-	case caps.MIG == gpu.MIGOn && caps.NoMIGChange != "": // NVIDIA/cuda-checkpoint, issue 42
+	case caps.MIG == gpu.MIGOn && caps.NoMIGChangeReason != "": // NVIDIA/cuda-checkpoint, issue 42
 		return "MIG is on, and CUDA cannot checkpoint a process on a MIG instance"
 	case c.info.Unified:
 		return "its memory is the host's, so a checkpoint would free none"
 	case d.wsl:
 		return whyWSL
-	case !d.opts.OwnCheckpoint && d.driverBefore(minCheckpointDriver):
+	case !d.opts.HasCheckpointCommand && d.driverBefore(minCheckpointDriver):
 		return fmt.Sprintf("CUDA checkpointing needs driver %d or later, and this is %s", minCheckpointDriver, d.version.Driver)
 	}
-	return d.opts.NoCheckpoint
+	return d.opts.NoCheckpointReason
 }
 
 // driverBefore reports whether the driver is known to be older than a branch.
@@ -174,10 +174,10 @@ func (d *Driver) driverBefore(branch int) bool {
 // machine-wide (a monitoring daemon, a hypervisor), and GPUs with different capabilities cannot serve one task
 // together.
 type migFailure struct {
-	reason  string
-	create  bool // an instance could not be created; otherwise the mode could not be changed
-	until   time.Time
-	backoff time.Duration
+	reason           string
+	onInstanceCreate bool // an instance could not be created; otherwise the mode could not be changed
+	until            time.Time
+	backoff          time.Duration
 }
 
 // After a failure, the MIG mode is treated as unchangeable for a period that backs off exponentially between these

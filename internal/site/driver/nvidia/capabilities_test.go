@@ -76,10 +76,10 @@ func TestOptionalQueries(t *testing.T) {
 func TestFailedModeChange(t *testing.T) {
 	m := newMock(t, "gpu 2 H100-80GB", "fail nvmlDeviceSetMigMode IN_USE")
 	d := m.open(m.options("one"))
-	_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0)))
+	_, err := d.CreateSlices(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0)))
 	wantCode(t, err, driver.ErrMode)
 	for _, g := range observed(t, d) {
-		if can := g.Capabilities; can.MIG != gpu.MIGOff || !strings.Contains(can.NoMIGChange, "another program has the GPU open") {
+		if can := g.Capabilities; can.MIG != gpu.MIGOff || !strings.Contains(can.NoMIGChangeReason, "another program has the GPU open") {
 			t.Errorf("got %+v", can)
 		}
 	}
@@ -97,11 +97,11 @@ func TestStaticLayout(t *testing.T) {
 			m := newMock(t, "gpu 1 A100-80GB", "mig all on", "instance 0 9 4", "instance 0 14 0", root)
 			o := m.options("one")
 			d := m.open(o)
-			if can := observed(t, d)[0].Capabilities; can.Layout != "2g.20gb@0,3g.40gb@4" || can.NoWhole != "" {
+			if can := observed(t, d)[0].Capabilities; can.Layout != "2g.20gb@0,3g.40gb@4" || can.NoWholeReason != "" {
 				t.Fatalf("got %+v", can)
 			}
 			small := mustCarve(t, d, partOf(d, 1, d.mig(0, "2g.20gb", 0)))
-			_, err := d.Carve(t.Context(), partOf(d, 2, d.mig(0, "2g.20gb", 0)))
+			_, err := d.CreateSlices(t.Context(), partOf(d, 2, d.mig(0, "2g.20gb", 0)))
 			wantCode(t, err, driver.ErrOverlap)
 			mustClose(t, d)
 			d = m.open(o)
@@ -127,7 +127,7 @@ func TestInstancesStandInOnlyAsLastResort(t *testing.T) {
 	m := newMock(t, "gpu 4 A100-80GB", "mig 0 on", "instance 0 19 0", "mig 1 on")
 	var got []string
 	for _, g := range observed(t, m.open(m.options("one"))) {
-		got = append(got, fmt.Sprint(g.Capabilities.NoWhole == "", g.Capabilities.NoMultiGPU == ""))
+		got = append(got, fmt.Sprint(g.Capabilities.NoWholeReason == "", g.Capabilities.NoMultiGPUReason == ""))
 	}
 	if want := []string{"false false", "true false", "true true", "true true"}; !slices.Equal(got, want) {
 		t.Errorf("whole and multi-GPU: got %q, want %q", got, want)
@@ -141,7 +141,7 @@ func TestModeChangedByAdministrator(t *testing.T) {
 	d := m.open(m.options("one"))
 	observed(t, d)
 	m.inject("mig 0 on")
-	if can := observed(t, d)[0].Capabilities; can.MIG != gpu.MIGOn || can.NoMIGChange == "" || can.Layout != "" {
+	if can := observed(t, d)[0].Capabilities; can.MIG != gpu.MIGOn || can.NoMIGChangeReason == "" || can.Layout != "" {
 		t.Errorf("got %+v", can)
 	}
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.6gb", 3)))
@@ -150,19 +150,19 @@ func TestModeChangedByAdministrator(t *testing.T) {
 // TestDefaultPlacements derives the placements of every seven-slice board in the table.
 func TestDefaultPlacements(t *testing.T) {
 	for _, want := range gpu.Builtin() {
-		if want.Slices != 7 {
+		if want.ComputeSlices != 7 {
 			continue
 		}
 		var ps []protocol.Profile
 		for _, p := range want.Profiles {
-			ps = append(ps, protocol.Profile{Compute: p.Compute, MemoryMiB: p.MemoryMiB})
+			ps = append(ps, protocol.Profile{Compute: p.ComputeSlices, MemoryMiB: p.MemoryMiB})
 		}
 		for i, got := range withDefaultPlacements(ps) {
 			p := want.Profiles[i]
 			if !slices.EqualFunc(got.Placements, p.Starts, func(at protocol.Placement, start int) bool {
-				return at == protocol.Placement{Start: start, Size: p.Units}
+				return at == protocol.Placement{Start: start, Size: p.MemoryUnits}
 			}) {
-				t.Errorf("%s %s: got %v, want size %d at %v", want.Key, p.Name, got.Placements, p.Units, p.Starts)
+				t.Errorf("%s %s: got %v, want size %d at %v", want.Key, p.Name, got.Placements, p.MemoryUnits, p.Starts)
 			}
 		}
 	}
@@ -221,7 +221,7 @@ func TestIgnoredPrograms(t *testing.T) {
 // TestXID109 is an application's fault, also on a driver that reports no recovery action.
 func TestXID109(t *testing.T) {
 	s := newSim("H100-80GB", 1)
-	s.gpus[0].Recovery = -1
+	s.gpus[0].RecoveryAction = -1
 	d := openSim(t, s, options(t, "one"))
 	s.events = []protocol.Event{{GPU: s.gpus[0].UUID, XID: 109, GI: protocol.WholeGPU, At: time.Now()}}
 	if inv, err := d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 0 || len(inv.Faults) != 1 {

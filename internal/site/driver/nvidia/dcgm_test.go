@@ -39,7 +39,7 @@ func TestDCGMFillsIn(t *testing.T) {
 		d := openSim(t, s, o)
 		p := simPart(d, 1, simMIG(d, 0, "1g.5gb", 0))
 		s.gpus[0].nextGI = 0
-		if _, err := d.Carve(t.Context(), p); err != nil {
+		if _, err := d.CreateSlices(t.Context(), p); err != nil {
 			t.Fatal(err)
 		}
 		got, err := d.Usage(t.Context())

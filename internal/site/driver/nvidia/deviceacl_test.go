@@ -40,7 +40,7 @@ func TestDeviceACLs(t *testing.T) {
 	}
 	hers, his := whole(1, 0, &ann), whole(2, 1, &bob)
 	for _, p := range []driver.Part{hers, his} {
-		if _, err := d.Carve(t.Context(), p); err != nil {
+		if _, err := d.CreateSlices(t.Context(), p); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -64,7 +64,7 @@ func TestDeviceACLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	opens("after the GPU is freed", ann)
-	if _, err := d.Carve(t.Context(), whole(3, 0, nil)); err != nil {
+	if _, err := d.CreateSlices(t.Context(), whole(3, 0, nil)); err != nil {
 		t.Fatal(err)
 	}
 	opens("as the tenant's Unix user", other, "nvidiactl", "nvidia-uvm", "nvidia0")

@@ -163,17 +163,17 @@ func (d *Driver) learnPeers(ctx context.Context, c *card) {
 	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpPeers, GPU: c.UUID})
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	c.noNVLink = "NVML reports no NVLink connection to another GPU"
+	c.noNVLinkReason = "NVML reports no NVLink connection to another GPU"
 	if err != nil {
-		c.noNVLink = err.Error()
+		c.noNVLinkReason = err.Error()
 	}
 	c.peers = slices.Compact(slices.Sorted(slices.Values(append(c.peers, resp.Peers...))))
 }
 
 func sameGeometry(a, b gpu.Model) bool {
-	return a.Units == b.Units && a.Slices == b.Slices && slices.EqualFunc(a.Profiles, b.Profiles, func(p, q gpu.Profile) bool {
-		return p.Name == q.Name && p.ID == q.ID && p.Units == q.Units && p.Compute == q.Compute &&
-			p.Max == q.Max && p.MemoryMiB == q.MemoryMiB && slices.Equal(p.Starts, q.Starts)
+	return a.MemoryUnits == b.MemoryUnits && a.ComputeSlices == b.ComputeSlices && slices.EqualFunc(a.Profiles, b.Profiles, func(p, q gpu.Profile) bool {
+		return p.Name == q.Name && p.ID == q.ID && p.MemoryUnits == q.MemoryUnits && p.ComputeSlices == q.ComputeSlices &&
+			p.MaxPerGPU == q.MaxPerGPU && p.MemoryMiB == q.MemoryMiB && slices.Equal(p.Starts, q.Starts)
 	})
 }
 

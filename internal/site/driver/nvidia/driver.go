@@ -35,12 +35,12 @@ type Options struct {
 	RunsAs  func(tenant string) *work.User // a tenant's default Unix user; nil means root
 	Root    string                         // prefix of /dev and of the machine-wide files in /proc, for tests
 	Log     *slog.Logger
-	// NoCheckpoint is why CUDA checkpointing does not work on this machine; empty if it does. The
+	// NoCheckpointReason is why CUDA checkpointing does not work on this machine; empty if it does. The
 	// caller probes that, and the driver reports it as a capability of each GPU.
-	NoCheckpoint string
-	// OwnCheckpoint is set if the administrator has configured a checkpoint command, which may work on drivers
+	NoCheckpointReason string
+	// HasCheckpointCommand is set if the administrator has configured a checkpoint command, which may work on drivers
 	// that are too old for the built-in one.
-	OwnCheckpoint bool
+	HasCheckpointCommand bool
 	// Ignore lists programs, as patterns of path.Match, that do not count as users of a GPU.
 	// A desktop's programs need not be listed.
 	Ignore []string
@@ -94,24 +94,24 @@ type gpuRecord struct {
 // card is the runtime state of a physical GPU.
 type card struct {
 	gpuRecord
-	info           protocol.GPUInfo // zero if the GPU is absent
-	disabledReason string           // why the GPU must not be used; empty if it may
-	absent         bool             // NVML no longer lists it
-	staticLayout   bool             // it had only foreign MIG instances at start-up, and still has some (layout.go)
-	peers          []string         // UUIDs of its NVLink peers
-	noNVLink       string           // why it has no peers
-	geometry       *gpu.Geometry
-	state          *protocol.GPUState
-	queryFailures  int // consecutive failures
-	nextQuery      time.Time
-	queryError     string    // error of the last poll, if it failed
-	lost           bool      // that error is NVML_ERROR_GPU_IS_LOST
-	cordonReason   string    // from the last reconcile
-	foreignUse     string    // describes the processes that gpupool did not start
-	foreignUntil   time.Time // when the cordon for these processes ends
-	loggedVerdict  gpu.Verdict
-	migLastUsed    time.Time // when it last had a slice, if gpupool enabled MIG; guarded by the GPU's lock
-	slowdownSince  time.Time // start of the current hardware slowdown
+	info              protocol.GPUInfo // zero if the GPU is absent
+	disabledReason    string           // why the GPU must not be used; empty if it may
+	absent            bool             // NVML no longer lists it
+	staticLayout      bool             // it had only foreign MIG instances at start-up, and still has some (layout.go)
+	peers             []string         // UUIDs of its NVLink peers
+	noNVLinkReason    string           // why it has no peers
+	geometry          *gpu.Geometry
+	state             *protocol.GPUState
+	queryFailures     int // consecutive failures
+	queryBackoffUntil time.Time
+	queryError        string    // error of the last poll, if it failed
+	lost              bool      // that error is NVML_ERROR_GPU_IS_LOST
+	cordonReason      string    // from the last reconcile
+	foreignUse        string    // describes the processes that gpupool did not start
+	foreignUntil      time.Time // when the cordon for these processes ends
+	loggedVerdict     gpu.Verdict
+	migLastUsed       time.Time // when it last had a slice, if gpupool enabled MIG; guarded by the GPU's lock
+	slowdownSince     time.Time // start of the current hardware slowdown
 }
 
 // New discovers the machine's GPUs and recovers existing allocations. It returns ErrNoGPU if there is no GPU.

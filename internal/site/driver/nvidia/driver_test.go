@@ -63,7 +63,7 @@ func TestHostDefaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := inv.Hosts[0]
-	if h.Name != hostname || h.MemMiB != 2064 || h.GPUs[0].NVLink != "" || h.GPUs[0].Capabilities.NoNVLink == "" {
+	if h.Name != hostname || h.MemMiB != 2064 || h.GPUs[0].NVLink != "" || h.GPUs[0].Capabilities.NoNVLinkReason == "" {
 		t.Errorf("got %+v", h)
 	}
 }
@@ -75,11 +75,11 @@ func TestWSL(t *testing.T) {
 	}
 	s := newSim("H100-80GB", 1)
 	d := openSim(t, s, o)
-	if caps := observed(t, d)[0].Capabilities; caps.NoMPS != whyWSL || caps.NoProcessQuery != whyWSL || caps.NoCheckpoint != whyWSL {
+	if caps := observed(t, d)[0].Capabilities; caps.NoMPSReason != whyWSL || caps.NoProcessQueryReason != whyWSL || caps.NoCheckpointReason != whyWSL {
 		t.Errorf("got %+v", caps)
 	}
 	mustCarve(t, d, partOf(d, 1, d.whole(0)))
-	if a, err := d.Access(t.Context(), "one", ownerOf(1)); err != nil || !slices.Equal(a.Nodes, []string{wslNode}) || a.GPUs[0].Minor != -1 {
+	if a, err := d.Access(t.Context(), "one", ownerOf(1)); err != nil || !slices.Equal(a.DeviceNodes, []string{wslNode}) || a.GPUs[0].Minor != -1 {
 		t.Errorf("got %+v, %v", a, err)
 	}
 }
@@ -91,7 +91,7 @@ func TestGPUMissingAfterRestart(t *testing.T) {
 	mustCarve(t, d, partOf(d, 2, d.whole(1)))
 	s.gpus[0].lost = true
 	d = openSim(t, s, d.opts)
-	if v := verdicts(t, d)[d.gpuID(0)]; v.Action != gpu.VerdictBroken || v.Why != "NVML no longer lists it" {
+	if v := verdicts(t, d)[d.gpuID(0)]; v.Action != gpu.VerdictBroken || v.Reason != "NVML no longer lists it" {
 		t.Errorf("got %+v", v)
 	}
 	if got := d.card(d.gpuID(0)).Model.Key; got != "H100-80GB" {
@@ -110,7 +110,7 @@ func TestUnresponsiveGPUBacksOff(t *testing.T) {
 		s := newSim("H100-80GB", 1)
 		d := openSim(t, s, options(t, "one"))
 		s.failOp(protocol.OpState, &noResponseError{hung: true})
-		_, err := d.Carve(t.Context(), partOf(d, 1, d.whole(0)))
+		_, err := d.CreateSlices(t.Context(), partOf(d, 1, d.whole(0)))
 		wantCode(t, err, driver.ErrHardware)
 		for i := 1; i <= maxQueryFailures; i++ {
 			if cordoned := len(verdicts(t, d)) > 0; cordoned != (i == maxQueryFailures) {
@@ -134,8 +134,8 @@ func TestCarveAfterInstancesDisappear(t *testing.T) {
 	s.gpus[0].GIs = s.gpus[0].GIs[:1]
 	_, err := d.Access(t.Context(), "one", p.Owner)
 	wantCode(t, err, driver.ErrNoDevice)
-	_, err = d.Carve(t.Context(), p)
-	wantCode(t, err, driver.ErrUnclear)
+	_, err = d.CreateSlices(t.Context(), p)
+	wantCode(t, err, driver.ErrPartiallyApplied)
 	s.gpus[0].GIs = nil
 	mustCarve(t, d, p)
 	if got := s.gpus[0].GIs; len(got) != 2 {
@@ -147,9 +147,9 @@ func TestUnsupportedInstancesDisableMIG(t *testing.T) {
 	s := newSim("H100-80GB", 1)
 	d := openSim(t, s, options(t, "one"))
 	s.failOp(protocol.OpCreateGI, nvmlError("create", protocol.NotSupported))
-	_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0)))
+	_, err := d.CreateSlices(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0)))
 	wantCode(t, err, driver.ErrHardware)
-	if caps := observed(t, d)[0].Capabilities; caps.MIG != gpu.MIGOff || !strings.HasPrefix(caps.NoMIGChange, "creating a MIG instance failed") {
+	if caps := observed(t, d)[0].Capabilities; caps.MIG != gpu.MIGOff || !strings.HasPrefix(caps.NoMIGChangeReason, "creating a MIG instance failed") {
 		t.Errorf("got %+v", caps)
 	}
 }
@@ -165,10 +165,10 @@ func TestCordonReasons(t *testing.T) {
 		s := newSim("H100-80GB", 2)
 		change(s.gpus[1])
 		d := openSim(t, s, withNewDir(t, base))
-		if v := verdicts(t, d); len(v) != 1 || !strings.Contains(v[d.gpuID(1)].Why, want) {
+		if v := verdicts(t, d); len(v) != 1 || !strings.Contains(v[d.gpuID(1)].Reason, want) {
 			t.Errorf("got %+v, want %q", v, want)
 		}
-		if _, err := d.Carve(t.Context(), partOf(d, 1, d.whole(1))); err == nil && !s.gpus[1].Unprivileged {
+		if _, err := d.CreateSlices(t.Context(), partOf(d, 1, d.whole(1))); err == nil && !s.gpus[1].Unprivileged {
 			t.Errorf("%s: the GPU was allocated", want)
 		}
 	}

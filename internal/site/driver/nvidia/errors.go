@@ -18,7 +18,7 @@ func driverError(prefix string, err error) error {
 		return nil
 	}
 	if noResponse, ok := errors.AsType[*noResponseError](err); ok {
-		return driver.Errorf(driver.ErrUnclear, "%s: %s", prefix, noResponse)
+		return driver.Errorf(driver.ErrPartiallyApplied, "%s: %s", prefix, noResponse)
 	}
 	nvmlErr, ok := errors.AsType[*protocol.Error](err)
 	if !ok {

@@ -42,7 +42,7 @@ func (d *Driver) whole(i int) driver.Slice {
 
 func mustCarve(t testing.TB, d *Driver, p driver.Part) []string {
 	t.Helper()
-	devices, err := d.Carve(t.Context(), p)
+	devices, err := d.CreateSlices(t.Context(), p)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,15 +89,15 @@ func TestDestroyInUse(t *testing.T) {
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(0, "2g.20gb", 2)))
 	for _, call := range []string{"nvmlComputeInstanceDestroy", "nvmlGpuInstanceDestroy"} {
 		m.inject("fail " + call + " IN_USE 2")
-		wantCode(t, d.Free(t.Context(), "one", ownerOf(1)), driver.ErrInUse, driver.ErrUnclear)
+		wantCode(t, d.Free(t.Context(), "one", ownerOf(1)), driver.ErrInUse, driver.ErrPartiallyApplied)
 		if inv, err := d.Observe(t.Context()); err != nil || len(inv.Parts) != 1 {
 			t.Fatalf("a partly freed allocation must still be listed: %+v, %v", inv.Parts, err)
 		}
-		if v := verdicts(t, d)[d.gpuID(0)]; v.Action != gpu.VerdictCordon || !strings.Contains(v.Why, "MIG instance") {
+		if v := verdicts(t, d)[d.gpuID(0)]; v.Action != gpu.VerdictCordon || !strings.Contains(v.Reason, "MIG instance") {
 			t.Errorf("the GPU's health does not show the cause: %+v", v)
 		}
-		_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(0, "2g.20gb", 2)))
-		wantCode(t, err, driver.ErrUnclear)
+		_, err := d.CreateSlices(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(0, "2g.20gb", 2)))
+		wantCode(t, err, driver.ErrPartiallyApplied)
 		m.clearFaults()
 	}
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
@@ -222,7 +222,7 @@ func TestOldDriver(t *testing.T) {
 func TestModeNeedsReset(t *testing.T) {
 	m := newMock(t, "gpu 1 A100-80GB")
 	d := m.open(m.options("one"))
-	_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0)))
+	_, err := d.CreateSlices(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0)))
 	wantCode(t, err, driver.ErrMode)
 	if !strings.Contains(err.Error(), "nvidia-smi") {
 		t.Errorf("the error does not say what to do: %v", err)
@@ -298,7 +298,7 @@ func TestLostGPU(t *testing.T) {
 	d := m.open(m.options("one"))
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(1, "1g.10gb", 0)))
 	m.inject("lost 0")
-	_, err := d.Carve(t.Context(), partOf(d, 2, d.mig(0, "1g.10gb", 1)))
+	_, err := d.CreateSlices(t.Context(), partOf(d, 2, d.mig(0, "1g.10gb", 1)))
 	wantCode(t, err, driver.ErrLost)
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
 		t.Fatal(err)
@@ -317,7 +317,7 @@ func TestHangs(t *testing.T) {
 	d := m.open(o)
 	mustCarve(t, d, partOf(d, 1, d.mig(1, "1g.10gb", 0)))
 	m.inject("hang nvmlGpuInstanceCreateComputeInstance 60 1")
-	_, err := d.Carve(t.Context(), partOf(d, 2, d.mig(0, "1g.10gb", 0)))
+	_, err := d.CreateSlices(t.Context(), partOf(d, 2, d.mig(0, "1g.10gb", 0)))
 	wantCode(t, err, driver.ErrHardware)
 	if d.Restarts() < 1 {
 		t.Errorf("the helper was started again %d times", d.Restarts())
@@ -344,12 +344,12 @@ func TestForeignInstances(t *testing.T) {
 	if v := verdicts(t, d); len(v) != 0 {
 		t.Errorf("the verdicts are %+v", v)
 	}
-	_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 4)))
+	_, err := d.CreateSlices(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 4)))
 	wantCode(t, err, driver.ErrIllegal)
 	mustCarve(t, d, partOf(d, 2, d.mig(1, "1g.10gb", 0)))
 	m.inject("instance 1 9 4") // A foreign instance appears next to ours.
 	waitFor(t, "the GPU with a foreign instance is cordoned", func() bool { return verdicts(t, d)[d.gpuID(1)].Action == gpu.VerdictCordon })
-	_, err = d.Carve(t.Context(), partOf(d, 3, d.mig(1, "3g.40gb", 4)))
+	_, err = d.CreateSlices(t.Context(), partOf(d, 3, d.mig(1, "3g.40gb", 4)))
 	wantCode(t, err, driver.ErrOverlap)
 	if err := d.Free(t.Context(), "one", ownerOf(2)); err != nil {
 		t.Fatal(err)
@@ -369,7 +369,7 @@ func TestForeignInstances(t *testing.T) {
 
 	o.Adopt, o.Exclude = nil, []string{"1"}
 	d = m.open(o)
-	if v := verdicts(t, d); v[d.gpuID(1)].Action != gpu.VerdictCordon || !strings.Contains(v[d.gpuID(1)].Why, "exclude") {
+	if v := verdicts(t, d); v[d.gpuID(1)].Action != gpu.VerdictCordon || !strings.Contains(v[d.gpuID(1)].Reason, "exclude") {
 		t.Errorf("an excluded GPU has the verdict %+v", v)
 	}
 }
@@ -447,7 +447,7 @@ func TestHelperKilled(t *testing.T) {
 		all.Go(func() {
 			for n, made := 1, 0; made < 5 && ctx.Err() == nil; n++ {
 				p := partOf(d, w*100000+n, d.mig(w%2, "1g.10gb", w))
-				if _, err := d.Carve(ctx, p); err == nil {
+				if _, err := d.CreateSlices(ctx, p); err == nil {
 					made++
 					step()
 				}
@@ -505,7 +505,7 @@ func TestXIDWithoutRecoveryAction(t *testing.T) {
 	if err := writeJSON(file, d.health); err != nil {
 		t.Fatal(err)
 	}
-	c := &card{gpuRecord: gpuRecord{UUID: "a"}, state: &protocol.GPUState{Recovery: -1}}
+	c := &card{gpuRecord: gpuRecord{UUID: "a"}, state: &protocol.GPUState{RecoveryAction: -1}}
 	for boot, mend := range map[string]string{"a": "reboot the machine", "b": ""} {
 		d.health = health{}
 		if err := d.health.load(file, boot); err != nil {

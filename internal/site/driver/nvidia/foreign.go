@@ -91,8 +91,8 @@ func isStray(strays []driver.Stray, p protocol.Process) bool {
 	return slices.ContainsFunc(strays, func(s driver.Stray) bool { return s.PID == p.PID })
 }
 
-// withoutStrays drops the processes of tasks other than o's: they must not keep o from releasing its slice.
-func withoutStrays(o work.Owner, procs []protocol.Process) []protocol.Process {
+// withoutOtherTasks drops the processes of tasks other than o's: they must not keep o from releasing its slice.
+func withoutOtherTasks(o work.Owner, procs []protocol.Process) []protocol.Process {
 	return slices.DeleteFunc(slices.Clone(procs), func(p protocol.Process) bool {
 		owner, ours := ownerOfProcess(p.PID)
 		return ours && owner.Task != o.Task

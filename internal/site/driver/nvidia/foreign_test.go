@@ -41,7 +41,7 @@ func TestForeignProcessCordonsGPU(t *testing.T) {
 		}
 		for _, v := range inv.Verdicts {
 			if v.GPUID == d.gpuID(i) && v.Action == gpu.VerdictCordon {
-				return v.Why
+				return v.Reason
 			}
 		}
 		return ""
@@ -104,7 +104,7 @@ func TestStray(t *testing.T) {
 		t.Fatal(err)
 	}
 	inv, err := d.Observe(t.Context())
-	if err != nil || len(inv.Verdicts) != 1 || !strings.HasPrefix(inv.Verdicts[0].Why, "task 2 runs cat on it") {
+	if err != nil || len(inv.Verdicts) != 1 || !strings.HasPrefix(inv.Verdicts[0].Reason, "task 2 runs cat on it") {
 		t.Errorf("once it is released: got %+v, %v", inv.Verdicts, err)
 	}
 	if samples, err = d.Usage(t.Context()); err != nil || !slices.Equal(samples[0].Strays, want) {

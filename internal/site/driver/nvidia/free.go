@@ -85,7 +85,7 @@ func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 	// A borrowed instance was not created by gpupool, and stays.
 	for i := range slices.Backward(r.Slices) {
 		p := &r.Slices[i]
-		if state := states[p.GPUID]; state != nil && p.isMIG() && !p.Borrowed {
+		if state := states[p.GPUID]; state != nil && p.isMIG() && !p.StaticInstance {
 			if g := r.findInstance(p, state); g != nil {
 				if err := d.destroyInstance(ctx, p.GPUID, *g); err != nil {
 					stuck := r.clone()
@@ -112,7 +112,7 @@ func (d *Driver) checkUnused(r *partRecord, p *sliceRecord, state *protocol.GPUS
 		procs = d.parts.onGPU(p.GPUID).procsOf(r.Owner, state.Procs)
 	case gpu.ModeFree:
 	}
-	procs = withoutStrays(r.Owner, procs)
+	procs = withoutOtherTasks(r.Owner, procs)
 	if len(procs) > 0 {
 		return driver.Errorf(driver.ErrInUse, "%d processes still use the slice of %s on GPU %s (%s)",
 			len(procs), r.Owner, p.GPUID, formatPIDs(procs))
@@ -133,7 +133,7 @@ func (d *Driver) destroyInstance(ctx context.Context, gpuID string, g protocol.G
 		case isNVMLError(err, protocol.NotFound):
 			return nil
 		case isNVMLError(err, protocol.InUse) && destroyedAny:
-			return driver.Errorf(driver.ErrUnclear,
+			return driver.Errorf(driver.ErrPartiallyApplied,
 				"%s of GPU %s is still in use after its compute instances were destroyed: %s; free it again",
 				what, gpuID, err)
 		}

@@ -109,7 +109,7 @@ type diagnosis struct {
 func (a *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
 	if severity(verdict) > severity(a.Action) {
 		a.Action = verdict
-		a.Why = reason
+		a.Reason = reason
 		a.Remedy = repair
 	}
 }
@@ -131,11 +131,11 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 	}
 	if active, ok := h.Active[c.UUID]; ok {
 		policy := xids[active.XID]
-		if policy.remedy == remedyReset && c.state != nil && c.state.Recovery < 0 {
+		if policy.remedy == remedyReset && c.state != nil && c.state.RecoveryAction < 0 {
 			policy.remedy = remedyReboot // Drivers before 565 do not report whether a reset has cleared the error.
 		}
 		// An XID that needs a GPU reset is resolved once NVML no longer asks for recovery. Others last until a reboot.
-		resolved = c.state != nil && c.queryError == "" && c.state.Recovery == 0 &&
+		resolved = c.state != nil && c.queryError == "" && c.state.RecoveryAction == 0 &&
 			now.Sub(active.At) > xidSettleTime && policy.remedy == remedyReset
 		if !resolved {
 			diag.escalate(policy.verdict, fmt.Sprintf("XID %d (%s)", active.XID, policy.description), c.repairAdvice(policy.remedy))
@@ -152,7 +152,7 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 			"check nvidia-smi; after a driver upgrade, reboot once the running tasks have ended")
 	}
 	if state := c.state; state != nil {
-		if policy := recoveryActions[state.Recovery]; policy.verdict != gpu.VerdictNone {
+		if policy := recoveryActions[state.RecoveryAction]; policy.verdict != gpu.VerdictNone {
 			diag.escalate(policy.verdict, policy.description, c.repairAdvice(policy.remedy))
 			diag.hostWide = diag.hostWide || policy.hostWide
 		}
@@ -161,11 +161,11 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 			diag.escalate(gpu.VerdictCordon, "memory row remapping failed", c.repairAdvice(remedyReplace))
 		case state.RemapPending:
 			diag.escalate(gpu.VerdictCordon, "a memory row remapping is pending", c.repairAdvice(remedyReset))
-		case state.Recovery < 0 && state.ECC > 0: // The driver is too old to report a recovery action.
-			diag.escalate(gpu.VerdictCordon, fmt.Sprintf("%d uncorrected ECC errors", state.ECC), c.repairAdvice(remedyReset))
+		case state.RecoveryAction < 0 && state.UncorrectedECCErrors > 0: // The driver is too old to report a recovery action.
+			diag.escalate(gpu.VerdictCordon, fmt.Sprintf("%d uncorrected ECC errors", state.UncorrectedECCErrors), c.repairAdvice(remedyReset))
 		}
-		if state.Fabric != "" {
-			diag.escalate(gpu.VerdictCordon, state.Fabric, "check Fabric Manager, and the Fabric section of nvidia-smi -q")
+		if state.FabricProblem != "" {
+			diag.escalate(gpu.VerdictCordon, state.FabricProblem, "check Fabric Manager, and the Fabric section of nvidia-smi -q")
 		}
 		if !c.slowdownSince.IsZero() && now.Sub(c.slowdownSince) >= slowdownThreshold {
 			diag.escalate(gpu.VerdictCordon, "hardware slowdown (thermal or power brake)",

@@ -54,14 +54,14 @@ func locateInstances(m gpu.Model, gis []protocol.GPUInstance) {
 		if g := located[i]; start >= 0 {
 			g.Profile = profiles[i].ID
 			g.Start = start
-			g.Size = profiles[i].Units
+			g.Size = profiles[i].MemoryUnits
 		}
 	}
 }
 
 // profileOfSize returns the plain profile with that many compute slices and the closest memory.
 func profileOfSize(m gpu.Model, compute int, memMiB int64) (gpu.Profile, bool) {
-	matches := slices.DeleteFunc(slices.Clone(m.Profiles), func(p gpu.Profile) bool { return p.Attr != "" || p.Compute != compute })
+	matches := slices.DeleteFunc(slices.Clone(m.Profiles), func(p gpu.Profile) bool { return p.Variant != "" || p.ComputeSlices != compute })
 	if len(matches) == 0 {
 		return gpu.Profile{}, false
 	}
@@ -81,20 +81,20 @@ func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 		p.Mode = gpu.ModeMIG
 		p.Profile = largest.Name
 		p.Start = largest.Starts[0]
-		p.Whole = true // Remember that the request was for a whole GPU.
+		p.WholeGPURequested = true // Remember that the request was for a whole GPU.
 	}
 	if p.isMIG() {
 		profile, _ := plan.card.Model.Profile(p.Profile)
 		p.ProfileID = profile.ID
-		p.Size = profile.Units
+		p.Size = profile.MemoryUnits
 		p.CI = -1 // It has no compute instance yet.
-		p.Borrowed = limits.Layout != ""
+		p.StaticInstance = limits.Layout != ""
 	}
 	return p
 }
 
-// borrow assigns an existing instance to a slice.
-func (plan *gpuPlan) borrow(p *sliceRecord) error {
+// claimStaticInstance assigns an existing instance to a slice.
+func (plan *gpuPlan) claimStaticInstance(p *sliceRecord) error {
 	i := slices.IndexFunc(plan.state.GIs, func(g protocol.GPUInstance) bool {
 		return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable()
 	})
@@ -105,14 +105,14 @@ func (plan *gpuPlan) borrow(p *sliceRecord) error {
 	}
 	g := &plan.state.GIs[i]
 	switch {
-	case slices.Contains(plan.borrowed, g.ID):
+	case slices.Contains(plan.claimedStaticGIs, g.ID):
 		return driver.Errorf(driver.ErrOverlap, "instance %s at %d of GPU %s belongs to another task", p.Profile, p.Start, p.GPUID)
 	case len(g.Procs) > 0:
 		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them",
 			p.Profile, p.GPUID, formatPIDs(g.Procs))
 	}
-	plan.borrowed = append(plan.borrowed, g.ID)
-	p.Resolved = true // The IDs of its GPU instance (GI) and compute instance (CI) are now known.
+	plan.claimedStaticGIs = append(plan.claimedStaticGIs, g.ID)
+	p.GIKnown = true // The IDs of its GPU instance (GI) and compute instance (CI) are now known.
 	p.GI = g.ID
 	p.CI = g.CIs[0].ID
 	p.UUID = g.CIs[0].UUID

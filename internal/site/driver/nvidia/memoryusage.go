@@ -49,7 +49,7 @@ func (h *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 			continue
 		}
 		// On asks for the GPU's MIG state too: its GPU instances (GIs) and their compute instances (CIs).
-		r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpState, GPU: g.UUID, On: g.HasMIG})
+		r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpState, GPU: g.UUID, MIG: g.HasMIG})
 		if err != nil {
 			return nil, err
 		}

@@ -81,7 +81,7 @@ func (m *mock) open(o Options) *Driver {
 // rawState queries a GPU without the driver's filtering.
 func rawState(t testing.TB, d *Driver, gpuID string) *protocol.GPUState {
 	t.Helper()
-	got, err := d.nvml.call(t.Context(), protocol.Request{Op: protocol.OpState, GPU: gpuID, On: true})
+	got, err := d.nvml.call(t.Context(), protocol.Request{Op: protocol.OpState, GPU: gpuID, MIG: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -52,10 +52,10 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 // migLinger is how long MIG stays on after the last slice, so that a series of small tasks changes the mode once.
 const migLinger = time.Minute
 
-// restoreMode disables MIG on a GPU where gpupool enabled it, once the GPU has been empty for migLinger, and returns
+// disableMIGIfUnused disables MIG on a GPU where gpupool enabled it, once the GPU has been empty for migLinger, and returns
 // the GPU's state. It does not wait until a task needs that: by then a monitoring agent may have opened the GPU, which
 // prevents the change and so blocks multi-GPU tasks.
-func (d *Driver) restoreMode(ctx context.Context, c *card, state *protocol.GPUState) *protocol.GPUState {
+func (d *Driver) disableMIGIfUnused(ctx context.Context, c *card, state *protocol.GPUState) *protocol.GPUState {
 	plan := &gpuPlan{card: c, state: state}
 	switch {
 	case c.migLastUsed.IsZero(): // gpupool has not enabled MIG on it.
@@ -72,9 +72,9 @@ var errModeUnchanged = errors.New("the driver accepted the new mode but did not 
 
 func (d *Driver) switchMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 	id := plan.card.UUID
-	_, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: mig})
+	_, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, MIG: mig})
 	if isNVMLError(err, protocol.InUse, protocol.ResetRequired) { // the mode is now pending, and would change at the next reset
-		if _, revertErr := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: plan.state.MIG}); revertErr != nil {
+		if _, revertErr := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, MIG: plan.state.MIG}); revertErr != nil {
 			d.opts.Log.Warn("cannot revert a pending MIG mode", "gpu", id, "err", revertErr)
 		}
 	}
@@ -117,7 +117,7 @@ func (plan *gpuPlan) checkProfile(p *sliceRecord) error {
 		return nil
 	}
 	q, ok := profileByID(plan.card.Model, p.ProfileID)
-	if ok && q.Name == p.Profile && q.Units == p.Size && slices.Contains(q.Starts, p.Start) {
+	if ok && q.Name == p.Profile && q.MemoryUnits == p.Size && slices.Contains(q.Starts, p.Start) {
 		return nil
 	}
 	return driver.Errorf(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on",

@@ -38,8 +38,8 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 	}
 	fromNVML = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Placements) > 0 })
 	if !fromNVML && (known.HasMIG() || len(ps) == 0) { // Use the built-in geometry, which is empty for an unknown model.
-		m.Units = known.Units
-		m.Slices = known.Slices
+		m.MemoryUnits = known.MemoryUnits
+		m.ComputeSlices = known.ComputeSlices
 		m.Profiles = known.Profiles
 		return m, false, m.Validate()
 	}
@@ -52,11 +52,13 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 			return m, true, fmt.Errorf("%s: %w", g.Name, err)
 		}
 		m.Profiles = append(m.Profiles, q)
-		m.Slices = max(m.Slices, q.Compute)
-		m.Units = max(m.Units, slices.Max(q.Starts)+q.Units)
+		m.ComputeSlices = max(m.ComputeSlices, q.ComputeSlices)
+		m.MemoryUnits = max(m.MemoryUnits, slices.Max(q.Starts)+q.MemoryUnits)
 	}
 	// Sort by memory units, and then by compute slices.
-	slices.SortStableFunc(m.Profiles, func(a, b gpu.Profile) int { return a.Units*100 + a.Compute - b.Units*100 - b.Compute })
+	slices.SortStableFunc(m.Profiles, func(a, b gpu.Profile) int {
+		return a.MemoryUnits*100 + a.ComputeSlices - b.MemoryUnits*100 - b.ComputeSlices
+	})
 	for i, p := range m.Profiles {
 		if slices.ContainsFunc(m.Profiles[:i], func(q gpu.Profile) bool { return q.Name == p.Name || q.ID == p.ID }) {
 			return m, true, fmt.Errorf("%s: the driver lists profile %s (%d) twice", g.Name, p.Name, p.ID)
@@ -84,23 +86,23 @@ func withDefaultPlacements(ps []protocol.Profile) []protocol.Profile {
 
 func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 	q := gpu.Profile{
-		Name:       profileName(g, p),
-		ID:         p.ID,
-		Compute:    p.Compute,
-		Max:        p.MaxInstances,
-		SMs:        p.SMs,
-		MemoryMiB:  p.MemoryMiB,
-		Attr:       p.Attr,
-		Confidence: reported,
+		Name:          profileName(g, p),
+		ID:            p.ID,
+		ComputeSlices: p.Compute,
+		MaxPerGPU:     p.MaxInstances,
+		SMs:           p.SMs,
+		MemoryMiB:     p.MemoryMiB,
+		Variant:       p.Attr,
+		Confidence:    reported,
 	}
 	if len(p.Placements) == 0 {
 		return q, fmt.Errorf("the driver lists no placement for profile %s, unlike for others", q.Name)
 	}
-	q.Units = p.Placements[0].Size
+	q.MemoryUnits = p.Placements[0].Size
 	for _, x := range p.Placements {
-		if x.Size != q.Units {
+		if x.Size != q.MemoryUnits {
 			return q, fmt.Errorf("the driver reports that profile %s takes %d memory units at one placement and %d at another",
-				q.Name, q.Units, x.Size)
+				q.Name, q.MemoryUnits, x.Size)
 		}
 		if x.Start < 0 || x.Size < 1 || x.Start+x.Size > maxUnits {
 			return q, fmt.Errorf("the driver places profile %s at %d with %d memory units: expected them within %d",
@@ -112,8 +114,8 @@ func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 	}
 	slices.Sort(q.Starts)
 	switch {
-	case q.Compute < 1 || q.Max < 1:
-		return q, fmt.Errorf("the driver reports that profile %s has %d compute slices and fits %d times", q.Name, q.Compute, q.Max)
+	case q.ComputeSlices < 1 || q.MaxPerGPU < 1:
+		return q, fmt.Errorf("the driver reports that profile %s has %d compute slices and fits %d times", q.Name, q.ComputeSlices, q.MaxPerGPU)
 	case q.MemoryMiB > g.MemoryMiB:
 		return q, fmt.Errorf("the driver reports that profile %s has %d MiB, and the whole GPU %d", q.Name, q.MemoryMiB, g.MemoryMiB)
 	}
@@ -218,8 +220,8 @@ func diffFromBuiltin(m gpu.Model) string {
 		if b.Key != m.Key || !b.HasMIG() || !m.HasMIG() {
 			continue
 		}
-		if b.Units != m.Units || b.Slices != m.Slices {
-			return fmt.Sprintf("%d memory units and %d compute slices, the table says %d and %d", m.Units, m.Slices, b.Units, b.Slices)
+		if b.MemoryUnits != m.MemoryUnits || b.ComputeSlices != m.ComputeSlices {
+			return fmt.Sprintf("%d memory units and %d compute slices, the table says %d and %d", m.MemoryUnits, m.ComputeSlices, b.MemoryUnits, b.ComputeSlices)
 		}
 		var out []string
 		for _, p := range m.Profiles {
@@ -227,10 +229,10 @@ func diffFromBuiltin(m gpu.Model) string {
 			switch {
 			case !ok:
 				out = append(out, p.Name+" is not in the table")
-			case q.Name != p.Name || q.Units != p.Units || q.Compute != p.Compute || q.Max != p.Max || !slices.Equal(q.Starts, p.Starts):
+			case q.Name != p.Name || q.MemoryUnits != p.MemoryUnits || q.ComputeSlices != p.ComputeSlices || q.MaxPerGPU != p.MaxPerGPU || !slices.Equal(q.Starts, p.Starts):
 				out = append(out, fmt.Sprintf("%s takes %d units at %v, at most %d of it; the table's %s takes %d at %v, at most %d",
-					p.Name, p.Units, p.Starts, p.Max,
-					q.Name, q.Units, q.Starts, q.Max))
+					p.Name, p.MemoryUnits, p.Starts, p.MaxPerGPU,
+					q.Name, q.MemoryUnits, q.Starts, q.MaxPerGPU))
 			}
 		}
 		for _, q := range b.Profiles {

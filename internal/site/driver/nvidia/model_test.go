@@ -35,7 +35,7 @@ func TestUnknownModelWithoutPlacements(t *testing.T) {
 func TestDiffFromBuiltin(t *testing.T) {
 	for want, change := range map[string]func(*gpu.Model){
 		"":                                func(*gpu.Model) {},
-		"4 memory units and 7 compute":    func(m *gpu.Model) { m.Units = 4 },
+		"4 memory units and 7 compute":    func(m *gpu.Model) { m.MemoryUnits = 4 },
 		"1g.10gb of the table is missing": func(m *gpu.Model) { m.Profiles = m.Profiles[1:] },
 		"1g.10gb is not in the table":     func(m *gpu.Model) { m.Profiles[0].ID = 99 },
 		"1g.10gb takes 1 units at [0],":   func(m *gpu.Model) { m.Profiles[0].Starts = []int{0} },

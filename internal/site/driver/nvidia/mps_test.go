@@ -70,7 +70,7 @@ func TestMPSPrivateShm(t *testing.T) {
 	o.Root, o.MPS.PrivateShm = fakeTree(t), true
 	d := openSim(t, newSim("H100-80GB", 1), o)
 	p := simPart(d, 1, simShare(d, 0, 300, 20000))
-	if _, err := d.Carve(t.Context(), p); err != nil {
+	if _, err := d.CreateSlices(t.Context(), p); err != nil {
 		t.Fatal(err)
 	}
 	var granted driver.Access
@@ -93,7 +93,7 @@ func mpsLifecycle(t *testing.T, o Options) {
 	id := d.host.GPUs[0].UUID
 	a, b := simPart(d, 1, simShare(d, 0, 300, 20000)), simPart(d, 2, simShare(d, 0, 500, 30000))
 	for _, p := range []driver.Part{a, b} {
-		if _, err := d.Carve(t.Context(), p); err != nil {
+		if _, err := d.CreateSlices(t.Context(), p); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -114,7 +114,7 @@ func mpsLifecycle(t *testing.T, o Options) {
 	}
 
 	a.Slices = []driver.Slice{simShare(d, 0, 400, 10000)} // New processes get the new limits.
-	if _, err := d.Carve(t.Context(), a); err != nil {
+	if _, err := d.CreateSlices(t.Context(), a); err != nil {
 		t.Fatal(err)
 	}
 	if access, err = d.Access(t.Context(), "one", a.Owner); err != nil || !slices.Contains(access.Env, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE=40") {
@@ -162,14 +162,14 @@ func TestMPSThatDoesNotStart(t *testing.T) {
 	}
 	o.MPS.Program = program
 	d := openSim(t, newSim("H100-80GB", 1), o)
-	_, err := d.Carve(t.Context(), simPart(d, 1, simShare(d, 0, 300, 20000)))
+	_, err := d.CreateSlices(t.Context(), simPart(d, 1, simShare(d, 0, 300, 20000)))
 	simCode(t, err, driver.ErrHardware)
 	if got := recordFiles(t, d.opts.Dir); len(got) != 0 {
 		t.Errorf("left: %v", got)
 	}
 	o.MPS.Program = "no-such-program" // time slices
 	d = openSim(t, newSim("H100-80GB", 1), o)
-	if _, err := d.Carve(t.Context(), simPart(d, 1, simShare(d, 0, 300, 20000))); err != nil {
+	if _, err := d.CreateSlices(t.Context(), simPart(d, 1, simShare(d, 0, 300, 20000))); err != nil {
 		t.Error(err)
 	}
 	if inv, err := d.Observe(t.Context()); err != nil || inv.Hosts[0].Sharing != "" {
@@ -183,7 +183,7 @@ func TestManyGPUsNoMPS(t *testing.T) {
 	o.Root = fakeTree(t)
 	d := openSim(t, newSim("H100-80GB", 2), o)
 	p := simPart(d, 1, simShare(d, 0, 300, 20000), simShare(d, 1, 300, 20000))
-	if _, err := d.Carve(t.Context(), p); err != nil {
+	if _, err := d.CreateSlices(t.Context(), p); err != nil {
 		t.Fatal(err)
 	}
 	if a, err := d.Access(t.Context(), "one", p.Owner); err != nil || len(a.Mounts) != 0 {
@@ -204,7 +204,7 @@ func TestTimeSlicingAlongsideMPS(t *testing.T) {
 	theirs.TimeSliced = true
 	carve := func(p driver.Part) {
 		t.Helper()
-		if _, err := d.Carve(t.Context(), p); err != nil {
+		if _, err := d.CreateSlices(t.Context(), p); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -54,7 +54,7 @@ func (d *Driver) pollGPU(ctx context.Context, c *card) {
 		return
 	}
 	defer release()
-	if time.Now().Before(c.nextQuery) {
+	if time.Now().Before(c.queryBackoffUntil) {
 		return
 	}
 	state, err := d.queryState(ctx, c)
@@ -68,7 +68,7 @@ func (d *Driver) pollGPU(ctx context.Context, c *card) {
 				d.opts.Log.Error("cannot follow a change of MIG mode", "gpu", c.UUID, "err", err)
 			}
 		}
-		state = d.restoreMode(ctx, c, state)
+		state = d.disableMIGIfUnused(ctx, c, state)
 		cordonReason = d.reconcile(ctx, c, state)
 	}
 	d.mu.Lock()
@@ -81,16 +81,16 @@ func (d *Driver) pollGPU(ctx context.Context, c *card) {
 		if c.lost { // Queries of a lost GPU fail immediately, so there is no need to back off.
 			c.queryFailures = max(c.queryFailures, maxQueryFailures)
 		} else if c.queryFailures >= maxQueryFailures {
-			c.nextQuery = now.Add(queryBackoff)
+			c.queryBackoffUntil = now.Add(queryBackoff)
 		}
 		return
 	}
 	c.queryFailures = 0
 	c.queryError = ""
-	c.nextQuery = time.Time{}
+	c.queryBackoffUntil = time.Time{}
 	c.state = state
 	c.cordonReason = cordonReason
-	if state.Clocks&slowdownMask == 0 {
+	if state.ThrottleReasons&slowdownMask == 0 {
 		c.slowdownSince = time.Time{}
 	} else if c.slowdownSince.IsZero() {
 		c.slowdownSince = now
@@ -170,14 +170,14 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 			diag.escalate(gpu.VerdictCordon, c.cordonReason, "")
 		}
 		if caps.Layout == gpu.NoInstances { // It is stuck in MIG mode without a usable instance. NoWhole explains why.
-			diag.escalate(gpu.VerdictCordon, caps.NoWhole, fmt.Sprintf("sudo nvidia-smi -i %d -mig 0", c.info.Index))
+			diag.escalate(gpu.VerdictCordon, caps.NoWholeReason, fmt.Sprintf("sudo nvidia-smi -i %d -mig 0", c.info.Index))
 		}
 		if resolved {
 			delete(d.health.Active, k.UUID)
 			healthChanged = true
 		}
 		if diag.hostWide {
-			hostProblem = fmt.Sprintf("GPU %d of this machine: %s", c.info.Index, diag.Why)
+			hostProblem = fmt.Sprintf("GPU %d of this machine: %s", c.info.Index, diag.Reason)
 		}
 		verdicts[k.UUID] = diag
 	}
@@ -244,7 +244,7 @@ func (d *Driver) logVerdict(c *card, v driver.Verdict) {
 	case gpu.VerdictNone:
 		d.opts.Log.Info("a GPU is healthy again", "gpu", c.UUID)
 	default:
-		d.opts.Log.Warn("a GPU is unhealthy", "gpu", c.UUID, "action", v.Action, "why", v.Why)
+		d.opts.Log.Warn("a GPU is unhealthy", "gpu", c.UUID, "action", v.Action, "why", v.Reason)
 	}
 	c.loggedVerdict = v.Action
 }

@@ -24,8 +24,8 @@ func (p pair) of(host string) driver.Driver {
 	return p.a
 }
 
-func (p pair) Carve(ctx context.Context, x driver.Part) ([]string, error) {
-	return p.of(x.Host).Carve(ctx, x)
+func (p pair) CreateSlices(ctx context.Context, x driver.Part) ([]string, error) {
+	return p.of(x.Host).CreateSlices(ctx, x)
 }
 
 func (p pair) Free(ctx context.Context, host string, o work.Owner) error {

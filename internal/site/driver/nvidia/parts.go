@@ -130,7 +130,7 @@ func (o occupancy) sliceOf(g *protocol.GPUInstance, state *protocol.GPUState) *s
 func (o occupancy) countForeign(state *protocol.GPUState) (n int) {
 	for i := range state.GIs {
 		// A borrowed instance is held by a task, but existed before it.
-		if p := o.sliceOf(&state.GIs[i], state); p == nil || p.Borrowed {
+		if p := o.sliceOf(&state.GIs[i], state); p == nil || p.StaticInstance {
 			n++
 		}
 	}
@@ -139,7 +139,7 @@ func (o occupancy) countForeign(state *protocol.GPUState) (n int) {
 
 // hasOwnInstance reports whether gpupool has created one of the MIG instances.
 func (o occupancy) hasOwnInstance() bool {
-	return slices.ContainsFunc(o.slices, func(p ownedSlice) bool { return p.isMIG() && !p.Borrowed })
+	return slices.ContainsFunc(o.slices, func(p ownedSlice) bool { return p.isMIG() && !p.StaticInstance })
 }
 
 func (p ownedSlice) usesMPS() bool { return p.Mode == gpu.ModeShared && !p.part.TimeSliced }
@@ -162,7 +162,7 @@ func (o occupancy) affectedOwner(e protocol.Event) work.Owner {
 	var hit []work.Owner
 	for _, p := range o.slices {
 		// The XID names the whole GPU or one MIG GPU instance (GI). p.GI is valid only if p is Resolved.
-		if e.GI == protocol.WholeGPU || p.isMIG() && p.Resolved && p.GI == e.GI {
+		if e.GI == protocol.WholeGPU || p.isMIG() && p.GIKnown && p.GI == e.GI {
 			hit = append(hit, p.part.Owner)
 		}
 	}

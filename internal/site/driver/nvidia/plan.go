@@ -27,7 +27,7 @@ type gpuPlan struct {
 	planned     []gpu.MIGInstance      // this part's instances
 	existing    []protocol.GPUInstance // all other instances, including those that gpupool did not create
 
-	borrowed []int // IDs of the pre-existing instances (see layout.go) that tasks hold
+	claimedStaticGIs []int // IDs of the pre-existing instances (see layout.go) that tasks hold
 }
 
 // newGPUPlans queries the GPUs of a part and returns their plans by UUID. The owner's current slices count as free.
@@ -72,9 +72,9 @@ func (d *Driver) newGPUPlans(ctx context.Context, p driver.Part, own *partRecord
 	return out, nil
 }
 
-// asQueryError downgrades ErrUnclear for a read-only call, which cannot have left partial state.
+// asQueryError downgrades ErrPartiallyApplied for a read-only call, which cannot have left partial state.
 func asQueryError(err error) error {
-	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrUnclear {
+	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrPartiallyApplied {
 		return driver.Errorf(driver.ErrHardware, "%s; nothing was changed", e.Msg)
 	}
 	return err
@@ -89,8 +89,8 @@ func (plan *gpuPlan) addExisting(p *sliceRecord) {
 	case gpu.ModeShared:
 		plan.addShare(p.Slice.Slice)
 	case gpu.ModeMIG, gpu.ModeFree: // Instances are counted from NVML's state.
-		if p.Borrowed {
-			plan.borrowed = append(plan.borrowed, p.GI)
+		if p.StaticInstance {
+			plan.claimedStaticGIs = append(plan.claimedStaticGIs, p.GI)
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (plan *gpuPlan) add(s work.Slice) error {
 // within its compute slices and within the profile's maximum number of instances.
 func (plan *gpuPlan) addMIG(s work.Slice) error {
 	m := plan.card.Model
-	i := plan.card.geometry.Index(s.Profile)
+	i := plan.card.geometry.ProfileIndex(s.Profile)
 	switch {
 	case i < 0:
 		return driver.Errorf(driver.ErrIllegal, "%s has no profile %s", m.Key, s.Profile)
@@ -152,13 +152,13 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 	p := m.Profiles[i]
 	// Both totals start with the new instance. addNeighbor adds another instance to them, or fails if their memory
 	// ranges overlap. Starts and units are in MIG memory slices.
-	compute, sameProfile := p.Compute, 1
+	compute, sameProfile := p.ComputeSlices, 1
 	addNeighbor := func(name string, profileID, start, units int) error {
-		if start < s.Start+p.Units && s.Start < start+units {
+		if start < s.Start+p.MemoryUnits && s.Start < start+units {
 			return driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
 		}
 		if q, known := profileByID(m, profileID); known {
-			compute += q.Compute
+			compute += q.ComputeSlices
 		}
 		if profileID == p.ID {
 			sameProfile++
@@ -172,11 +172,11 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 	}
 	for _, x := range plan.planned {
 		q, _ := m.Profile(x.Profile)
-		if err := addNeighbor(q.Name, q.ID, x.Start, q.Units); err != nil {
+		if err := addNeighbor(q.Name, q.ID, x.Start, q.MemoryUnits); err != nil {
 			return err
 		}
 	}
-	if compute > m.Slices || sameProfile > p.Max {
+	if compute > m.ComputeSlices || sameProfile > p.MaxPerGPU {
 		return driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", p.Name, s.Start)
 	}
 	plan.planned = append(plan.planned, gpu.MIGInstance{Profile: p.Name, Start: s.Start})
@@ -208,8 +208,8 @@ func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, er
 		plan := plans[s.GPUID]
 		slice := d.resolveSlice(s, plan)
 		var err error
-		if slice.Borrowed {
-			err = plan.borrow(&slice)
+		if slice.StaticInstance {
+			err = plan.claimStaticInstance(&slice)
 		} else {
 			err = plan.add(slice.Slice.Slice)
 		}

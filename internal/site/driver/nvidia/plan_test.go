@@ -31,7 +31,7 @@ func simCode(t testing.TB, err error, code driver.Code) {
 	}
 }
 
-// TestStepsFail fails each step of a Carve, by an NVML error or a lost response, before or after it takes effect.
+// TestStepsFail fails each step of a CreateSlices, by an NVML error or a lost response, before or after it takes effect.
 // Everything must be rolled back.
 func TestStepsFail(t *testing.T) {
 	for _, lost := range []bool{false, true} {
@@ -57,7 +57,7 @@ func TestStepsFail(t *testing.T) {
 				}
 				name := fmt.Sprintf("step %d, lost %t, before %t", at, lost, before)
 				p := simPart(d, 1, simMIG(d, 0, "1g.10gb", 0), simMIG(d, 0, "2g.20gb", 2))
-				if _, err := d.Carve(t.Context(), p); err == nil {
+				if _, err := d.CreateSlices(t.Context(), p); err == nil {
 					t.Fatalf("%s: no error", name)
 				}
 				if g := s.gpus[0]; len(g.GIs) > 0 || len(recordFiles(t, d.opts.Dir)) > 0 {
@@ -71,7 +71,7 @@ func TestStepsFail(t *testing.T) {
 	}
 }
 
-// TestRollbackFails checks that a failed rollback cordons the GPU, blocks Carve, and is cleared by Free.
+// TestRollbackFails checks that a failed rollback cordons the GPU, blocks CreateSlices, and is cleared by Free.
 func TestRollbackFails(t *testing.T) {
 	s := newSim("H100-80GB", 1)
 	d := openSim(t, s, options(t, "one"))
@@ -83,12 +83,12 @@ func TestRollbackFails(t *testing.T) {
 		return false, nil
 	}
 	p := simPart(d, 1, simMIG(d, 0, "1g.10gb", 0))
-	_, err := d.Carve(t.Context(), p)
-	simCode(t, err, driver.ErrUnclear)
-	_, err = d.Carve(t.Context(), p)
-	simCode(t, err, driver.ErrUnclear)
+	_, err := d.CreateSlices(t.Context(), p)
+	simCode(t, err, driver.ErrPartiallyApplied)
+	_, err = d.CreateSlices(t.Context(), p)
+	simCode(t, err, driver.ErrPartiallyApplied)
 	inv, err := d.Observe(t.Context())
-	if err != nil || len(inv.Parts) != 1 || len(inv.Verdicts) != 1 || !strings.Contains(inv.Verdicts[0].Why, "unclear state") {
+	if err != nil || len(inv.Parts) != 1 || len(inv.Verdicts) != 1 || !strings.Contains(inv.Verdicts[0].Reason, "unclear state") {
 		t.Errorf("it must be shown, and its GPU cordoned: %+v, %v", inv, err)
 	}
 	if d = openSim(t, s, d.opts); len(d.parts.all()) != 1 {
@@ -126,7 +126,7 @@ func crash(t *testing.T, s *sim, o Options, at int, do func(d *Driver)) (after *
 	return openSim(t, s, o), crashed
 }
 
-// TestCrashAtEachStep interrupts Carve and Free at each step. After the restart, the part can be completed or
+// TestCrashAtEachStep interrupts CreateSlices and Free at each step. After the restart, the part can be completed or
 // freed without leaks.
 func TestCrashAtEachStep(t *testing.T) {
 	for _, again := range []bool{true, false} {
@@ -136,12 +136,12 @@ func TestCrashAtEachStep(t *testing.T) {
 			var p driver.Part
 			d, crashed := crash(t, s, o, at, func(d *Driver) {
 				p = simPart(d, 1, simMIG(d, 0, "1g.10gb", 0), simMIG(d, 1, "2g.20gb", 2), simMIG(d, 0, "1g.10gb", 1))
-				if _, err := d.Carve(t.Context(), p); err == nil {
+				if _, err := d.CreateSlices(t.Context(), p); err == nil {
 					d.Free(t.Context(), "one", p.Owner) //nolint:errcheck // it crashes
 				}
 			})
 			if again && at < 7 {
-				if devices, err := d.Carve(t.Context(), p); err != nil || len(devices) != 3 || devices[0] == devices[2] {
+				if devices, err := d.CreateSlices(t.Context(), p); err != nil || len(devices) != 3 || devices[0] == devices[2] {
 					t.Errorf("crash after %d steps: the same carve gives %v, %v", at, devices, err)
 				}
 			}
@@ -175,12 +175,12 @@ func TestForeignInstanceAtPlannedPlacement(t *testing.T) {
 	var p driver.Part
 	d, _ := crash(t, s, o, 1, func(d *Driver) {
 		p = simPart(d, 1, simMIG(d, 0, "1g.10gb", 0))
-		d.Carve(t.Context(), p) //nolint:errcheck // it crashes
+		d.CreateSlices(t.Context(), p) //nolint:errcheck // it crashes
 	})
 	g := s.gpus[0]
 	g.GIs = []protocol.GPUInstance{{ID: 9, Profile: 19, Start: 0, Size: 1, CIs: []protocol.ComputeInstance{{ID: 0, UUID: "MIG-other"}}, Procs: []protocol.Process{{PID: 77}}}}
-	_, err := d.Carve(t.Context(), p)
-	simCode(t, err, driver.ErrUnclear)
+	_, err := d.CreateSlices(t.Context(), p)
+	simCode(t, err, driver.ErrPartiallyApplied)
 	simCode(t, d.Free(t.Context(), "one", p.Owner), driver.ErrInUse)
 	if len(g.GIs) != 1 || len(g.GIs[0].CIs) != 1 {
 		t.Fatalf("the foreign instance was modified: %+v", g.GIs)
@@ -196,7 +196,7 @@ func TestForeignInstanceAtPlannedPlacement(t *testing.T) {
 		}
 		return false, nil
 	}
-	_, err = d.Carve(t.Context(), simPart(d, 1, simMIG(d, 0, "1g.10gb", 0)))
+	_, err = d.CreateSlices(t.Context(), simPart(d, 1, simMIG(d, 0, "1g.10gb", 0)))
 	simCode(t, err, driver.ErrOverlap)
 	if len(s.gpus[0].GIs) != 1 {
 		t.Error("the conflicting foreign instance was destroyed")
@@ -209,13 +209,13 @@ func TestModeNotInForce(t *testing.T) {
 		s := newSim("H100-80GB", 1)
 		s.gpus[0].setMIGError, s.gpus[0].ignoreSetMIG = code, code == 0
 		d := openSim(t, s, options(t, "one"))
-		_, err := d.Carve(t.Context(), simPart(d, 1, simMIG(d, 0, "1g.10gb", 0)))
+		_, err := d.CreateSlices(t.Context(), simPart(d, 1, simMIG(d, 0, "1g.10gb", 0)))
 		simCode(t, err, driver.ErrMode)
 	}
 }
 
 // TestGeometryOnlyWithMIG covers a driver that lists placements only in MIG mode. If they differ from the built-in
-// table, the first Carve fails and the driver's geometry is adopted.
+// table, the first CreateSlices fails and the driver's geometry is adopted.
 func TestGeometryOnlyWithMIG(t *testing.T) {
 	for _, same := range []bool{true, false} {
 		s := newSim("H100-80GB", 1)
@@ -230,7 +230,7 @@ func TestGeometryOnlyWithMIG(t *testing.T) {
 			}
 		}
 		d := openSim(t, s, options(t, "one"))
-		_, err := d.Carve(t.Context(), simPart(d, 1, simMIG(d, 0, "1g.20gb", 6)))
+		_, err := d.CreateSlices(t.Context(), simPart(d, 1, simMIG(d, 0, "1g.20gb", 6)))
 		if same != (err == nil) {
 			t.Fatalf("same %t: %v", same, err)
 		}
@@ -305,7 +305,7 @@ func TestInconsistentProfiles(t *testing.T) {
 		t.Errorf("got %+v, %v", inv, err)
 	}
 	for i := range 2 {
-		if _, err := d.Carve(t.Context(), simPart(d, i+1, simMIG(d, i, "1g.10gb", 0))); err != nil {
+		if _, err := d.CreateSlices(t.Context(), simPart(d, i+1, simMIG(d, i, "1g.10gb", 0))); err != nil {
 			t.Error(err)
 		}
 	}
@@ -313,7 +313,7 @@ func TestInconsistentProfiles(t *testing.T) {
 
 func TestOnlySustainedSlowdownCordons(t *testing.T) {
 	s := newSim("H100-80GB", 1)
-	s.gpus[0].Clocks = 0x40
+	s.gpus[0].ThrottleReasons = 0x40
 	d := openSim(t, s, options(t, "one"))
 	inv, err := d.Observe(t.Context())
 	if err != nil || len(inv.Verdicts) != 0 {

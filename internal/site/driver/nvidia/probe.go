@@ -25,7 +25,7 @@ type ProbedGPU struct {
 	MIG, MIGPending bool   // the current MIG mode, and the mode after the next reset
 	Instances       int    // GPU instances that exist
 	Recovery        string // NVML's recovery action, such as none or drain_and_reset; empty if not reported
-	Fabric          string // why it has not joined its NVLink fabric; "" if it has, or has none
+	FabricProblem   string // why it has not joined its NVLink fabric; "" if it has, or has none
 	Problem         string // why the GPU could not be queried; the fields below are then empty
 	Capabilities    gpu.Capabilities
 	Peers           []int // indices of the other GPUs in its NVLink domain
@@ -92,8 +92,8 @@ func (d *Driver) addCapabilities(gpus []ProbedGPU) {
 		g.MIGPending = c.state.MIGPending
 		g.Instances = len(c.state.GIs)
 		g.Capabilities = d.capabilities(c, time.Now())
-		g.Fabric = c.state.Fabric
-		if r := c.state.Recovery; r >= 0 && r < len(recoveryActionNames) {
+		g.FabricProblem = c.state.FabricProblem
+		if r := c.state.RecoveryAction; r >= 0 && r < len(recoveryActionNames) {
 			g.Recovery = recoveryActionNames[r]
 		}
 		for k, other := range gpus {

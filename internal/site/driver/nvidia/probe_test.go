@@ -12,7 +12,7 @@ import (
 // TestProbe probes one healthy GPU, and one in MIG mode that needs a reset.
 func TestProbe(t *testing.T) {
 	s := newSim("H100-80GB", 2)
-	s.gpus[1].MIG, s.gpus[1].MIGPending, s.gpus[1].GPUState.GIs, s.gpus[1].Recovery = true, true, []protocol.GPUInstance{{ID: 1}, {ID: 2}}, 4
+	s.gpus[1].MIG, s.gpus[1].MIGPending, s.gpus[1].GPUState.GIs, s.gpus[1].RecoveryAction = true, true, []protocol.GPUInstance{{ID: 1}, {ID: 2}}, 4
 	p, err := probe(t.Context(), options(t, "one"), s)
 	if err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ import (
 // queryState reads the state of a GPU from NVML, without the processes that the driver ignores.
 func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, error) {
 	// For OpState, On asks the helper to read the MIG state too.
-	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpState, GPU: c.UUID, On: c.info.HasMIG})
+	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpState, GPU: c.UUID, MIG: c.info.HasMIG})
 	if err != nil {
 		return nil, err
 	}
@@ -31,23 +31,23 @@ func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, e
 
 // findInstance returns the MIG instance of a slice, or nil. If the instance's IDs were never recorded, as after a
 // crash, it returns the instance at the planned placement, unless that existed before the plan was made.
-func (r *partRecord) findInstance(p *sliceRecord, state *protocol.GPUState) *protocol.GPUInstance {
+func (r *partRecord) findInstance(slice *sliceRecord, state *protocol.GPUState) *protocol.GPUInstance {
 	for i := range state.GIs {
-		g := &state.GIs[i]
+		instance := &state.GIs[i]
 		// The placement and the profile must match. The placement of a borrowed instance, which gpupool did not create,
 		// is not compared, because locateInstances may have guessed it.
-		if !p.Borrowed && g.Start != p.Start || g.Profile != p.ProfileID {
+		if !slice.StaticInstance && instance.Start != slice.Start || instance.Profile != slice.ProfileID {
 			continue
 		}
 		// If the IDs were recorded (Resolved), they must match. NVML reuses GPU instance IDs, so the compute instance's
 		// UUID is compared too, where both sides have one.
-		if p.Resolved && g.ID == p.GI && (p.UUID == "" || len(g.CIs) == 0 ||
-			slices.ContainsFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == p.UUID })) {
-			return g
+		if slice.GIKnown && instance.ID == slice.GI && (slice.UUID == "" || len(instance.CIs) == 0 ||
+			slices.ContainsFunc(instance.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == slice.UUID })) {
+			return instance
 		}
 		// The IDs were never recorded, so accept an instance that has appeared since the plan was made.
-		if !p.Resolved && r.State != partActive && !slices.Contains(r.Preexisting[p.GPUID], g.ID) {
-			return g
+		if !slice.GIKnown && r.State != partActive && !slices.Contains(r.Preexisting[slice.GPUID], instance.ID) {
+			return instance
 		}
 	}
 	return nil

@@ -23,7 +23,7 @@ func (d *Driver) report(ctx context.Context, gpus []ProbedGPU) string {
 	if d.wsl {
 		b.WriteString("# This is WSL2: use the mock's root-wsl as GPUPOOL_NVIDIA_ROOT.\n")
 	}
-	if slices.ContainsFunc(gpus, func(g ProbedGPU) bool { return g.Capabilities.NoMIGChange == whyUnprivileged }) {
+	if slices.ContainsFunc(gpus, func(g ProbedGPU) bool { return g.Capabilities.NoMIGChangeReason == whyUnprivileged }) {
 		b.WriteString("root no\n")
 	}
 	var boards []string
@@ -54,7 +54,7 @@ func (d *Driver) report(ctx context.Context, gpus []ProbedGPU) string {
 func writeBoard(b *strings.Builder, key string, c *card) {
 	units := 0
 	if c.info.HasMIG {
-		units = max(c.Model.Units, 1)
+		units = max(c.Model.MemoryUnits, 1)
 	}
 	fmt.Fprintf(b, "board %s %s %d %d %s\n", key, cmp.Or(c.info.Arch, "-"), c.info.MemoryMiB, units, cmp.Or(c.Name, "GPU"))
 	if c.info.HasMIG && !c.GeometryFromNVML {
@@ -66,7 +66,7 @@ func writeBoard(b *strings.Builder, key string, c *card) {
 			starts |= 1 << s
 		}
 		fmt.Fprintf(b, "profile %s %d %d %s %d %d %d %d %d %#x\n",
-			key, profileEnum(c.Model, p), p.ID, p.Name, p.Compute, p.Units, p.Max, p.SMs, p.MemoryMiB, starts)
+			key, profileEnum(c.Model, p), p.ID, p.Name, p.ComputeSlices, p.MemoryUnits, p.MaxPerGPU, p.SMs, p.MemoryMiB, starts)
 	}
 }
 
@@ -83,10 +83,10 @@ var profileEnums = map[string]map[int]int{
 // H100, has its own.
 func profileEnum(m gpu.Model, p gpu.Profile) int {
 	const doubleMemory = 9 // 1_SLICE_REV2
-	if p.Attr == "" && p.Compute == 1 && slices.ContainsFunc(m.Profiles, func(q gpu.Profile) bool { return q.Units < p.Units }) {
+	if p.Variant == "" && p.ComputeSlices == 1 && slices.ContainsFunc(m.Profiles, func(q gpu.Profile) bool { return q.MemoryUnits < p.MemoryUnits }) {
 		return doubleMemory
 	}
-	return profileEnums[p.Attr][p.Compute]
+	return profileEnums[p.Variant][p.ComputeSlices]
 }
 
 // writeState writes the lines that reproduce a GPU's NVLink domain, MIG state and health.
@@ -107,12 +107,12 @@ func writeState(b *strings.Builder, g ProbedGPU, c *card) {
 			fmt.Fprintf(b, "instance %d %d %d\n", g.Index, gi.Profile, gi.Start)
 		}
 	}
-	if state.Recovery > 0 {
-		fmt.Fprintf(b, "recovery %d %d\n", g.Index, state.Recovery)
+	if state.RecoveryAction > 0 {
+		fmt.Fprintf(b, "recovery %d %d\n", g.Index, state.RecoveryAction)
 	}
-	if state.ECC > 0 {
+	if state.UncorrectedECCErrors > 0 {
 		// The format is: ecc GPU CORRECTED UNCORRECTED.
-		fmt.Fprintf(b, "ecc %d 0 %d\n", g.Index, state.ECC)
+		fmt.Fprintf(b, "ecc %d 0 %d\n", g.Index, state.UncorrectedECCErrors)
 	}
 	if state.RemapPending || state.RemapFailed {
 		bit := map[bool]int{true: 1}

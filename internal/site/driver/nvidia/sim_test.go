@@ -43,7 +43,7 @@ func newSim(model string, n int) *sim {
 		for i := range n {
 			id := fmt.Sprintf("GPU-%08d-0000-4000-8000-%012d", i, i)
 			s.gpus = append(s.gpus, &simGPU{GPUInfo: protocol.GPUInfo{Index: i, UUID: id, Minor: i, Name: "NVIDIA " + strings.ReplaceAll(m.Key, "-", " "), Arch: m.Arch, MemoryMiB: m.MemoryMiB, HasMIG: m.HasMIG()},
-				model: m, alwaysListPlacements: true, GPUState: protocol.GPUState{Minor: i, ECC: 0, Recovery: 0}})
+				model: m, alwaysListPlacements: true, GPUState: protocol.GPUState{Minor: i, UncorrectedECCErrors: 0, RecoveryAction: 0}})
 		}
 	}
 	return s
@@ -125,10 +125,10 @@ func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 		return out, nil
 	case protocol.OpProfiles:
 		for _, p := range g.model.Profiles {
-			x := protocol.Profile{Name: "MIG " + p.Name, ID: p.ID, Compute: p.Compute, MaxInstances: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr}
+			x := protocol.Profile{Name: "MIG " + p.Name, ID: p.ID, Compute: p.ComputeSlices, MaxInstances: p.MaxPerGPU, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Variant}
 			for _, st := range p.Starts {
 				if g.alwaysListPlacements || g.MIG {
-					x.Placements = append(x.Placements, protocol.Placement{Start: st, Size: p.Units})
+					x.Placements = append(x.Placements, protocol.Placement{Start: st, Size: p.MemoryUnits})
 				}
 			}
 			out.Profiles = append(out.Profiles, x)
@@ -163,13 +163,13 @@ func (g *simGPU) change(r protocol.Request) (out protocol.Response, err error) {
 		if len(g.GIs) > 0 || len(g.Procs) > 0 {
 			return out, nvmlError(r.Op, protocol.InUse)
 		}
-		g.MIG, g.MIGPending = r.On != g.ignoreSetMIG, r.On
+		g.MIG, g.MIGPending = r.MIG != g.ignoreSetMIG, r.MIG
 	case protocol.OpCreateGI:
 		i := slices.IndexFunc(g.model.Profiles, func(p gpu.Profile) bool { return p.ID == r.Profile })
 		switch {
 		case !g.MIG:
 			return out, nvmlError(r.Op, protocol.NotSupported)
-		case i < 0 || g.model.Profiles[i].Units != r.Size || !slices.Contains(g.model.Profiles[i].Starts, r.Start):
+		case i < 0 || g.model.Profiles[i].MemoryUnits != r.Size || !slices.Contains(g.model.Profiles[i].Starts, r.Start):
 			return out, nvmlError(r.Op, protocol.InvalidArgument)
 		}
 		var placed []gpu.MIGInstance

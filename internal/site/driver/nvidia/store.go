@@ -45,20 +45,20 @@ type partRecord struct {
 // sliceRecord is a slice and, in MIG mode, its instance.
 type sliceRecord struct {
 	driver.Slice
-	ProfileID int    `json:"profile_id,omitempty"`
-	Size      int    `json:"size,omitempty"`
-	Resolved  bool   `json:"made,omitempty"` // the IDs below are valid; GI is -1 if no instance was created
-	GI        int    `json:"gi,omitempty"`
-	CI        int    `json:"ci,omitempty"`
-	UUID      string `json:"uuid,omitempty"`
-	Whole     bool   `json:"whole,omitempty"`    // a whole GPU was requested, and this is its largest instance
-	Borrowed  bool   `json:"borrowed,omitempty"` // the instance already existed (see layout.go), and Free leaves it
+	ProfileID         int    `json:"profile_id,omitempty"`
+	Size              int    `json:"size,omitempty"`
+	GIKnown           bool   `json:"made,omitempty"` // the IDs below are valid; GI is -1 if no instance was created
+	GI                int    `json:"gi,omitempty"`
+	CI                int    `json:"ci,omitempty"`
+	UUID              string `json:"uuid,omitempty"`
+	WholeGPURequested bool   `json:"whole,omitempty"`    // a whole GPU was requested, and this is its largest instance
+	StaticInstance    bool   `json:"borrowed,omitempty"` // the instance already existed (see layout.go), and Free leaves it
 }
 
-// requested returns the slice as it was passed to Carve.
+// requested returns the slice as it was passed to CreateSlices.
 func (p sliceRecord) requested() driver.Slice {
 	s := p.Slice
-	if p.Whole {
+	if p.WholeGPURequested {
 		s.Mode = gpu.ModeWhole
 		s.Profile = ""
 		s.Start = 0

@@ -44,18 +44,18 @@ func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilizatio
 		return nil
 	}
 	defer release()
-	held := d.parts.onGPU(id)
-	if len(held.parts) == 0 {
-		return held.sampleUnallocated(c)
+	occupants := d.parts.onGPU(id)
+	if len(occupants.parts) == 0 {
+		return occupants.sampleUnallocated(c)
 	}
 	var state *protocol.GPUState
-	if !c.absent && !time.Now().Before(c.nextQuery) { // nextQuery is the end of the backoff after a failed query.
+	if !c.absent && !time.Now().Before(c.queryBackoffUntil) { // queryBackoffUntil is the end of the backoff after a failed query.
 		state, _ = d.queryState(ctx, c) // Observe reports the error. The samples stay unknown.
 	}
 	fromNVML := map[int]float64{} // utilization from 0 to 1, by MIG GPU instance ID or protocol.WholeGPU
 	if state != nil {
 		var gis []int
-		for _, p := range held.slices {
+		for _, p := range occupants.slices {
 			if g := p.part.findInstance(p.sliceRecord, state); p.isMIG() && g != nil {
 				gis = append(gis, g.ID)
 			}
@@ -68,10 +68,10 @@ func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilizatio
 	}
 	now := time.Now()
 	var out []driver.Sample
-	for _, p := range held.slices {
+	for _, p := range occupants.slices {
 		s := driver.Sample{At: now, GPUID: id, Owner: p.part.Owner, Compute: -1, MemMiB: -1, Procs: -1}
 		if state != nil {
-			held.measure(&s, p, state, fromNVML, fromDCGM)
+			occupants.measure(&s, p, state, fromNVML, fromDCGM)
 		}
 		s.MemMiB = min(s.MemMiB, c.Model.MemoryMiB)
 		out = append(out, s)
@@ -137,7 +137,7 @@ func (o occupancy) measure(s *driver.Sample, p ownedSlice, state *protocol.GPUSt
 func (o occupancy) discountStrays(s *driver.Sample, procs []protocol.Process) {
 	s.Strays = o.strays(procs)
 	if len(s.Strays) > 0 {
-		own := withoutStrays(s.Owner, procs)
+		own := withoutOtherTasks(s.Owner, procs)
 		s.Compute = -1
 		s.MemMiB = totalUsedMiB(own)
 		s.Procs = len(own)
@@ -178,7 +178,7 @@ func totalUsedMiB(procs []protocol.Process) (sum int64) {
 // gpupool did not start count too, because an external program that leases GPUs starts its own processes.
 func (o occupancy) procsOf(holder work.Owner, all []protocol.Process) (out []protocol.Process) {
 	if len(o.parts) <= 1 {
-		return withoutStrays(holder, all)
+		return withoutOtherTasks(holder, all)
 	}
 	for _, p := range all {
 		if owner, ours := ownerOfProcess(p.PID); ours && owner.Task == holder.Task && owner.Member == holder.Member {

@@ -10,13 +10,13 @@ import (
 
 // The Kubernetes versions that scripts/controlplane.sh installs.
 const (
-	Oldest = "1.32.3" // the oldest minor version that gpupool supports
-	Newest = "1.34.3" // the newest that conda-forge packages
-	Source = "1.37"   // built from source on request, without a kubelet
+	Oldest                = "1.32.3" // the oldest minor version that gpupool supports
+	NewestPackagedVersion = "1.34.3" // the newest that conda-forge packages
+	SourceBuiltVersion    = "1.37"   // built from source on request, without a kubelet
 )
 
 // DefaultVersion is the version in $GPUPOOL_KUBERNETES, or else Newest.
-func DefaultVersion() string { return cmp.Or(os.Getenv("GPUPOOL_KUBERNETES"), Newest) }
+func DefaultVersion() string { return cmp.Or(os.Getenv("GPUPOOL_KUBERNETES"), NewestPackagedVersion) }
 
 // ErrNotBuilt means that a program of the control plane is not installed.
 var ErrNotBuilt = errors.New("the Kubernetes control plane is not installed: make test-kubernetes does that, once")
@@ -40,10 +40,10 @@ func InstallDir(dir, file string) (string, error) {
 // Binaries returns the directory of kube-apiserver and the other programs of a version.
 func Binaries(version string) (string, error) {
 	switch version {
-	case Source:
+	case SourceBuiltVersion:
 		return InstallDir("controlplane", Controller)
-	case Oldest, Newest:
+	case Oldest, NewestPackagedVersion:
 		return InstallDir(filepath.Join("kubernetes", version, "bin"), Controller)
 	}
-	return "", fmt.Errorf("there is no control plane of version %q: use %s, %s or %s", version, Oldest, Newest, Source)
+	return "", fmt.Errorf("there is no control plane of version %q: use %s, %s or %s", version, Oldest, NewestPackagedVersion, SourceBuiltVersion)
 }

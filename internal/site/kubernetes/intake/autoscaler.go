@@ -79,9 +79,9 @@ type queuedGang struct {
 func (in *Intake) queuedGangs() (all []queuedGang) {
 	for _, name := range slices.Sorted(maps.Keys(in.groups)) {
 		g := in.groups[name]
-		for _, k := range g.tasks {
-			if pods, _ := in.Pods.GatedPodsOf(k.TaskPods); k.Queued && k.incompleteSince.IsZero() && len(pods) > 0 {
-				all = append(all, queuedGang{g, k.Task, pods})
+		for _, task := range g.tasks {
+			if pods, _ := in.Pods.GatedPodsOf(task.TaskPods); task.Queued && task.incompleteSince.IsZero() && len(pods) > 0 {
+				all = append(all, queuedGang{g, task.Task, pods})
 			}
 		}
 		if !g.rejectedAt.IsZero() {

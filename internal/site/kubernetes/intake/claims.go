@@ -35,9 +35,9 @@ func (in *Intake) countClaims(ctx context.Context, p *corev1.Pod) (*corev1.Pod, 
 		for r, n := range claimed.GPUs { // map order is irrelevant: sums
 			all.GPUs[r] += n
 		}
-		all.Opaque = all.Opaque || claimed.Opaque
+		all.KubeSchedulerChooses = all.KubeSchedulerChooses || claimed.KubeSchedulerChooses
 	}
-	return in.Pods.SetClaimed(p, all), nil
+	return in.Pods.SetResourceClaimGPUs(p, all), nil
 }
 
 // readClaim reads a claim or a template, once for all pods that name it. A named claim may be shared
@@ -61,7 +61,7 @@ func (in *Intake) readClaim(ctx context.Context, namespace string, podClaim core
 			err = in.resolveClasses(ctx, x.Spec.Devices.Requests)
 		}
 		out = in.Nodes.GPUsOfClaim(x.Spec.Devices)
-		out.Opaque = len(out.GPUs) > 0
+		out.KubeSchedulerChooses = len(out.GPUs) > 0
 	case deferred: // The template does not exist: its name encodes the request.
 		out = in.Nodes.GPUsOfClaim(deviceClaim)
 	default:

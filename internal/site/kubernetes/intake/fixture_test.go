@@ -49,7 +49,7 @@ func (q *recordingQueue) Submit(_ context.Context, specs []work.Spec) (out []sit
 		q.specs = append(q.specs, s)
 		id := work.TaskID(len(q.specs))
 		q.tasks = append(q.tasks, site.Adopted{
-			Task: id, Name: s.Adopted, Members: s.Request.Members, Request: s.Request, Queued: true, Loose: s.InferredGang, Tenant: s.Tenant,
+			Task: id, Name: s.AdoptedWorkload, Members: s.Request.Members, Request: s.Request, Queued: true, Inferred: s.InferredGang, Tenant: s.Tenant,
 		})
 		out = append(out, site.Submitted{Task: id})
 	}
@@ -170,7 +170,7 @@ func (f *fixture) pod(name string) kubetest.PodBuilder {
 
 // member builds the ungated pod of a member of task 1.
 func (f *fixture) member(name string, i int) kubetest.PodBuilder {
-	return f.pod(name).Member(i).Annotation(podinfo.AnnotationAdopted, f.queue.specs[0].Adopted)
+	return f.pod(name).Member(i).Annotation(podinfo.AnnotationAdopted, f.queue.specs[0].AdoptedWorkload)
 }
 
 // observe reports pods, and handles the changes as Run does.
@@ -180,7 +180,7 @@ func (f *fixture) observe(pods ...kubetest.PodBuilder) {
 	}
 	changes := f.Pods.TakeChanges()
 	f.admitArrivals(f.t.Context(), changes.Arrived)
-	f.handleDepartures(f.t.Context(), changes.Departed)
+	f.handleDepartures(f.t.Context(), changes.ToReconcile)
 }
 
 func (f *fixture) create(names ...string) {
@@ -200,7 +200,7 @@ func (f *fixture) start(names ...string) {
 	task := &f.queue.tasks[0]
 	task.Queued, task.Epoch = false, 1
 	for i, name := range names {
-		f.Pods.Register(runner.Spec{ID: runner.ID{Task: 1, Epoch: 1, Member: i}, Adopted: task.Name, Host: "n", Devices: []string{"n/0"}})
+		f.Pods.Register(runner.Spec{ID: runner.ID{Task: 1, Epoch: 1, Member: i}, AdoptedWorkload: task.Name, Host: "n", Devices: []string{"n/0"}})
 		f.observe(f.member(name, i).RunningOn("n"))
 	}
 	f.resyncAfter(0)

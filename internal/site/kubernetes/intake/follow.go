@@ -54,10 +54,10 @@ func (in *Intake) reportStatus(ctx context.Context) {
 	}
 }
 
-// endStranded ends the task members whose pods are stuck terminating on unreachable nodes, where no kubelet will
+// endMembersOnUnreachableNodes ends the task members whose pods are stuck terminating on unreachable nodes, where no kubelet will
 // confirm the deletion.
-func (in *Intake) endStranded(ctx context.Context) {
-	pods := in.Pods.Stranded()
+func (in *Intake) endMembersOnUnreachableNodes(ctx context.Context) {
+	pods := in.Pods.TerminatingOnUnreachableNodes()
 	for _, p := range pods {
 		o, err := in.Owners.WorkloadOf(ctx, p, time.Time{})
 		switch {

@@ -7,17 +7,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
-// resizeFraction evicts a gated fractional-GPU pod that waits for one device size while another sufficient size is
+// recreatePodForFreeDevice evicts a gated fractional-GPU pod that waits for one device size while another sufficient size is
 // free. Only admission can change a pod's resources, so the pod must be recreated to request the free device. At most
 // one pod is evicted per call, because only one device may be free.
-func (in *Intake) resizeFraction(ctx context.Context, queued []queuedGang) {
+func (in *Intake) recreatePodForFreeDevice(ctx context.Context, queued []queuedGang) {
 	for _, gang := range queued {
 		p := gang.pods[0]
 		// Consider only single pods that accept any sufficient size, and whose recreation does not count as a failure.
 		if len(gang.pods) > 1 || !gang.group.Replaceable || p.Annotations[webhook.AnnotationAnySize] == "" {
 			continue
 		}
-		device, free := webhook.DeviceFor(p, in.annotations) // The annotations list the free devices (see publish).
+		device, free := webhook.DeviceFor(p, in.publishedAnnotations) // The annotations list the free devices (see publish).
 		otherSizeIsFree := free && podinfo.GPUsOf(p)[device] == 0
 		rejected := gang.task == 0 // The scheduler did not accept the submission.
 		if otherSizeIsFree && (rejected || in.q.NeedsCapacity(gang.task)) {

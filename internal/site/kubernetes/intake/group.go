@@ -54,8 +54,8 @@ type group struct {
 const (
 	// ownerMaxAge is how old an owner's spec may be when it is applied to a new pod.
 	ownerMaxAge = 2 * time.Second
-	// cohortWait is how long after its latest pod a cohort, a gang of unknown size, is considered complete.
-	cohortWait = 2 * time.Second
+	// unknownSizeGangWait is how long after its latest pod a cohort, a gang of unknown size, is considered complete.
+	unknownSizeGangWait = 2 * time.Second
 )
 
 // group returns the group with a name, and creates it if necessary.
@@ -68,9 +68,11 @@ func (in *Intake) group(name string) *group {
 	return in.groups[name]
 }
 
-// scope returns a key for the set of pods that workload.Gang.Wanted counts. During a rollout, that set spans several
+// replicaGroupKey returns a key for the set of pods that workload.Gang.Wanted counts. During a rollout, that set spans several
 // groups.
-func scope(w workload.Workload) string { return fmt.Sprint(w.UID, "/", w.Gang.Unit, "/", w.Gang.Name) }
+func replicaGroupKey(w workload.Workload) string {
+	return fmt.Sprint(w.UID, "/", w.Gang.Unit, "/", w.Gang.Name)
+}
 
 // groupName identifies a pod's group. A replacement pod with another request or policy gets a new group, and so
 // queues again.
@@ -80,13 +82,13 @@ func scope(w workload.Workload) string { return fmt.Sprint(w.UID, "/", w.Gang.Un
 func groupName(w workload.Workload, p *corev1.Pod) string {
 	g := w.Gang
 	requestKey := podinfo.RequestKey(p)
-	if g.Uneven() {
+	if g.HasMixedGPUCounts() {
 		requestKey = "uneven"
 	}
 	if part := g.Unit + g.Name; part != "" {
 		requestKey += "/" + part
 	}
-	if w.Unreadable != "" && !g.Declared || p.Spec.NodeName != "" {
+	if w.UnreadableOwner != "" && !g.SizeFromAnnotation || p.Spec.NodeName != "" {
 		// gpupool may not read the pod's owner, or the pod already runs. It gets a group of its own, because the
 		// owner's next pod may be unrelated, and must queue normally.
 		requestKey += "/" + string(p.UID)
@@ -109,7 +111,7 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 			}
 		}
 	}
-	if g.Declared && len(g.Roles) > 1 {
+	if g.SizeFromAnnotation && len(g.Roles) > 1 {
 		fmt.Fprint(&policy, g.Size)
 	}
 	if policy.Len() > 0 {
@@ -132,7 +134,7 @@ func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
 	}
 	for _, k := range g.tasks {
 		fromJournal := k.submitted.IsZero()
-		if _, vacant := in.Pods.Slots(k.TaskPods); vacant && fromJournal && k.Queued && k.Members == w.Gang.Size {
+		if _, vacant := in.Pods.UnfinishedMembers(k.TaskPods); vacant && fromJournal && k.Queued && k.Members == w.Gang.Size {
 			slots += k.Members
 		}
 	}
@@ -146,8 +148,8 @@ func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
 func (in *Intake) workloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (workload.Workload, error) {
 	w, err := in.Owners.WorkloadOf(ctx, p, since)
 	// An uneven gang that was rejected as too large becomes one gang per pod size (see recordSubmission).
-	if len(in.splitScopes) > 0 && in.splitScopes[scope(w)] {
-		w.Gang = w.Gang.Split()
+	if len(in.splitReplicaGroups) > 0 && in.splitReplicaGroups[replicaGroupKey(w)] {
+		w.Gang = w.Gang.WithSameGPUCount()
 	}
 	return w, err
 }
@@ -177,8 +179,8 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		in.recordEvent(p, "is not queued yet: "+err.Error())
 		return ""
 	}
-	if w.Unreadable != "" {
-		in.recordEvent(p, "is never preempted, and no GPUs are held for its replacement, because gpupool may not read its owner "+w.Unreadable+
+	if w.UnreadableOwner != "" {
+		in.recordEvent(p, "is never preempted, and no GPUs are held for its replacement, because gpupool may not read its owner "+w.UnreadableOwner+
 			": allow get in the ClusterRole gpupool. If it needs other pods to run, set the annotation "+workload.AnnotationGang)
 	}
 	name := in.legacyGroupName(w, p)
@@ -195,7 +197,7 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 	g.lastArrival = time.Now()
 	g.unassigned = append(g.unassigned, p)
 	in.groupOf[p.UID] = name
-	in.scopeOf[p.UID] = scope(w)
+	in.replicaGroupOf[p.UID] = replicaGroupKey(w)
 	return name
 }
 
@@ -209,11 +211,11 @@ func (in *Intake) nextSize(name string, g *group) int {
 		g.Gang.MaybeIndependent && len(g.tasks) > 0, // A plain Job's later pods start one by one.
 		g.unassigned[0].Spec.NodeName != "":         // The pod already runs.
 		return 1
-	case g.Gang.Cohort && time.Since(g.lastArrival) < cohortWait: // More pods may still arrive.
+	case g.Gang.SizeUnknown && time.Since(g.lastArrival) < unknownSizeGangWait: // More pods may still arrive.
 		return 0
-	case g.Gang.Cohort:
+	case g.Gang.SizeUnknown:
 		return unassigned
-	case g.Gang.Elastic, !g.Gang.Declared && size > 1 && len(g.tasks) > 0: // Pods that the existing tasks cover do not count again.
+	case g.Gang.Elastic, !g.Gang.SizeFromAnnotation && size > 1 && len(g.tasks) > 0: // Pods that the existing tasks cover do not count again.
 		size = max(1, size-in.countSlots(g))
 	}
 	switch {
@@ -229,7 +231,7 @@ func (in *Intake) nextSize(name string, g *group) int {
 // countSlots counts the members of a group's tasks that have not succeeded yet, with or without a pod.
 func (in *Intake) countSlots(g *group) (n int) {
 	for _, k := range g.tasks {
-		slots, _ := in.Pods.Slots(k.TaskPods)
+		slots, _ := in.Pods.UnfinishedMembers(k.TaskPods)
 		n += slots
 	}
 	return n
@@ -250,16 +252,16 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 			continue
 		}
 		for {
-			k, s := in.nextTask(name, g)
-			if k == nil {
+			task, s := in.nextTask(name, g)
+			if task == nil {
 				break
 			}
-			created = append(created, k)
+			created = append(created, task)
 			specs = append(specs, s)
-			g.tasks = append(g.tasks, k)
+			g.tasks = append(g.tasks, task)
 		}
 		g.submitSingly, g.submitUndersized = false, false
-		if g.Gang.Cohort && len(g.unassigned) > 0 {
+		if g.Gang.SizeUnknown && len(g.unassigned) > 0 {
 			in.submitNextTick[name] = true
 		}
 	}
@@ -281,9 +283,9 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 	}
 	created = slices.DeleteFunc(created, func(k *podTask) bool { return k.Task == 0 })
 	// Tell the newest tasks' pods why they are queued, within this tick's budget of events.
-	eventBudget := maxExplainedPerTick - in.explainedNew
+	eventBudget := maxExplainedPerTick - in.explainedSinceTick
 	created = created[max(0, len(created)-eventBudget):]
-	in.explainedNew += len(created)
+	in.explainedSinceTick += len(created)
 	in.explain(created)
 }
 
@@ -304,19 +306,19 @@ func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 	}
 	// If the owner's previous task was stopped permanently, as by a time limit, its recreated pods must not start.
 	s.Hold = in.Evictor.TakeStopped(g.UID)
-	k := &podTask{
+	task := &podTask{
 		TaskPods: members.NewTaskPods(site.Adopted{
-			Name:    name,
-			Members: size,
-			Request: s.Request,
-			Queued:  true,
-			Loose:   s.InferredGang,
+			Name:     name,
+			Members:  size,
+			Request:  s.Request,
+			Queued:   true,
+			Inferred: s.InferredGang,
 		}, pods),
 		requestInputs: inputs,
 		submitted:     time.Now(),
 	}
 	g.unassigned = g.unassigned[len(pods):]
-	return k, s
+	return task, s
 }
 
 // recordSubmission registers an accepted task. If the task was rejected, it splits the gang or records the error on the
@@ -334,13 +336,13 @@ func (in *Intake) recordSubmission(task *podTask, err error) {
 	}
 	pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
 	switch {
-	case tooLarge && g.Gang.Uneven(): // Every member was sized as the largest pod. Retry with one gang per pod size.
-		in.splitScopes[scope(g.Workload)] = true
+	case tooLarge && g.Gang.HasMixedGPUCounts(): // Every member was sized as the largest pod. Retry with one gang per pod size.
+		in.splitReplicaGroups[replicaGroupKey(g.Workload)] = true
 		for _, p := range pods {
 			delete(in.groupOf, p.UID)
 			in.Pods.Regroup(p)
 		}
-	case tooLarge && g.Gang.Loose(): // The pods may be independent. Retry them one by one.
+	case tooLarge && g.Gang.Inferred(): // The pods may be independent. Retry them one by one.
 		g.unassigned = append(g.unassigned, pods...)
 		g.submitSingly = true
 		in.submitNextTick[task.Name] = true
@@ -369,13 +371,13 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	}
 	var complete []*podTask // These tasks no longer lack pods, so their holds are released below.
 	for _, k := range tasks {
-		if len(g.unassigned) > 0 || k.Loose {
-			g.unassigned = in.Pods.Fill(ctx, k.TaskPods, g.unassigned)
+		if len(g.unassigned) > 0 || k.Inferred {
+			g.unassigned = in.Pods.FillVacancies(ctx, k.TaskPods, g.unassigned)
 		}
 		if k.incompleteSince.IsZero() {
 			continue
 		}
-		_, vacant := in.Pods.Slots(k.TaskPods)
+		_, vacant := in.Pods.UnfinishedMembers(k.TaskPods)
 		if _, enough := in.Pods.GatedPodsOf(k.TaskPods); enough || !vacant {
 			complete = append(complete, k)
 		}
@@ -387,7 +389,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 		in.refreshRequest(ctx, g.Gang, k)
 		if in.q.Hold(ctx, k.Task, false /* hold */) == nil || !k.Queued {
 			k.incompleteSince = time.Time{}
-			k.held = false
+			k.heldByIntake = false
 		}
 	}
 }

@@ -26,7 +26,7 @@ func TestGangFormation(t *testing.T) {
 	})
 	scenario(t, "a plain Job stops waiting", job(3), func(f *fixture) {
 		f.create("a", "b")
-		f.resyncAfter(looseGangWait + 1)
+		f.resyncAfter(inferredGangWait + 1)
 		f.expect("submit 2 pods")
 	})
 	scenario(t, "the rest has completed", job(2).with(`"status": {"succeeded": 1}`), func(f *fixture) {
@@ -59,7 +59,7 @@ func TestGangFormation(t *testing.T) {
 	})
 	scenario(t, "a plain Job that can never fit together is broken up", job(2), func(f *fixture) {
 		f.observe(f.pod("a").Requests(8, 0).Gated(), f.pod("b").Requests(8, 0).Gated())
-		f.resyncAfter(looseGangWait + 1)
+		f.resyncAfter(inferredGangWait + 1)
 		f.expect("submit 2 pods", "cancel", "submit 1 pods", "submit 1 pods")
 	})
 	scenario(t, "a declared gang shrinks to its owner's replicas", replicaSet(1), func(f *fixture) {
@@ -95,7 +95,7 @@ func TestPodsThatAreNotQueued(t *testing.T) {
 func TestTaskOfPod(t *testing.T) {
 	scenario(t, "notebook", owner{"kubeflow.org/v1", "Notebook", `"spec": {}`}, func(f *fixture) {
 		f.observe(f.pod("a").Gated().With(func(p *corev1.Pod) { p.Spec.TerminationGracePeriodSeconds = new(int64(3600)) }))
-		f.resyncAfter(cohortWait)
+		f.resyncAfter(unknownSizeGangWait)
 		unittest.Equal(f.t, "class", f.queue.specs[0].Class, work.Interactive)
 		unittest.Equal(f.t, "grace period", f.queue.specs[0].Grace, maxGracePeriod)
 	})
@@ -112,7 +112,7 @@ func TestTaskOfPod(t *testing.T) {
 			{"exactly": {"deviceClassName": "big", "count": 2}}, {"exactly": {"deviceClassName": "gpu.nvidia.com", "count": 1}}]}}}}`)
 		f.api.Reply("GET big", `{"spec": {"selectors": [{"cel": {"expression": "device.driver == 'gpu.nvidia.com'"}}]}}`)
 		f.observe(f.pod("a").Requests(0, 0).ClaimTemplate("t").Annotation(podinfo.AnnotationOnIdle, "stop").Gated())
-		unittest.Equal(f.t, "request", f.queue.specs[0].Request, work.Request{QuotaMilli: 3000, Members: 1})
+		unittest.Equal(f.t, "request", f.queue.specs[0].Request, work.Request{QuotaOnlyMilli: 3000, Members: 1})
 		unittest.Equal(f.t, "idle action", f.queue.specs[0].OnIdle, "")
 	})
 }

@@ -33,7 +33,7 @@ import (
 type podTask struct {
 	*members.TaskPods
 	incompleteSince time.Time // zero unless a pod is missing
-	held            bool      // the intake has put the task on hold
+	heldByIntake    bool      // the intake has put the task on hold
 	explainedAt     time.Time // when the reason for queueing was last recorded on its pods
 	submitted       time.Time // zero if it was recovered from the journal
 
@@ -43,8 +43,8 @@ type podTask struct {
 	dispatchBackoff time.Duration // the interval between offers
 }
 
-// Parts are the intake's dependencies and options.
-type Parts struct {
+// Deps are the intake's dependencies and options.
+type Deps struct {
 	API            *kubeapi.Client
 	Nodes          *inventory.Inventory
 	Pods           *members.Table
@@ -66,45 +66,45 @@ type Parts struct {
 // Intake submits tasks for gated pods, and keeps tasks and pods in step. It runs in one goroutine, which
 // alone uses its fields.
 type Intake struct {
-	Parts
-	q                  site.Queue
-	groups             map[string]*group    // sets of interchangeable pods, by name
-	groupOf            map[types.UID]string // each gated pod's group name
-	scopeOf            map[types.UID]string // the replica count that each pod belongs to; see scope
-	submitNextTick     map[string]bool      // groups to submit at the next tick, such as gangs that may still grow
-	splitScopes        map[string]bool      // gangs with mixed pod sizes that are queued as one task per size
-	lastEvent          map[types.UID]string // the text of each gated pod's last event
-	events             chan podEvent        // waiting to be sent
-	explainedNew       int                  // tasks that were explained on arrival since the last tick
-	annotations        map[string]string    // what was last written on the server's ServiceAccount, by annotation
-	placeholdersSynced bool                 // no placeholder pod is left
-	retryPause         time.Duration        // between two submissions of a rejected group
-	resyncCount        int                  // spreads periodic work over several resyncs
-	ownerReadsLeft     int                  // this resync's remaining budget; see readsPerResync
+	Deps
+	q                    site.Queue
+	groups               map[string]*group    // sets of interchangeable pods, by name
+	groupOf              map[types.UID]string // each gated pod's group name
+	replicaGroupOf       map[types.UID]string // the replica count that each pod belongs to; see scope
+	submitNextTick       map[string]bool      // groups to submit at the next tick, such as gangs that may still grow
+	splitReplicaGroups   map[string]bool      // gangs with mixed pod sizes that are queued as one task per size
+	lastEvent            map[types.UID]string // the text of each gated pod's last event
+	events               chan podEvent        // waiting to be sent
+	explainedSinceTick   int                  // tasks that were explained on arrival since the last tick
+	publishedAnnotations map[string]string    // what was last written on the server's ServiceAccount, by annotation
+	placeholdersSynced   bool                 // no placeholder pod is left
+	retryPause           time.Duration        // between two submissions of a rejected group
+	resyncCount          int                  // spreads periodic work over several resyncs
+	ownerReadsLeft       int                  // this resync's remaining budget; see readsPerResync
 
-	claimCache map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
-	nodeSets   map[string][]string            // node lists not yet sent to the engine; see defineNodeSets
-	pdbsReadAt time.Time
-	unlabelled map[string]bool             // namespaces that were managed, and whether they have lost their label
-	stalled    map[work.TaskID]site.Status // as last reported
+	claimCache       map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
+	nodeSets         map[string][]string            // node lists not yet sent to the engine; see defineNodeSets
+	pdbsReadAt       time.Time
+	lostManagedLabel map[string]bool             // namespaces that were managed, and whether they have lost their label
+	stalled          map[work.TaskID]site.Status // as last reported
 }
 
 // New returns an intake that submits to a queue.
-func New(parts Parts, q site.Queue) *Intake {
+func New(parts Deps, q site.Queue) *Intake {
 	return &Intake{
-		Parts:          parts,
-		q:              q,
-		groups:         map[string]*group{},
-		groupOf:        map[types.UID]string{},
-		lastEvent:      map[types.UID]string{},
-		scopeOf:        map[types.UID]string{},
-		submitNextTick: map[string]bool{},
-		splitScopes:    map[string]bool{},
-		unlabelled:     map[string]bool{},
-		events:         make(chan podEvent, maxPendingEvents),
-		annotations:    map[string]string{},
-		claimCache:     map[string]podinfo.ClaimedGPUs{},
-		nodeSets:       map[string][]string{},
+		Deps:                 parts,
+		q:                    q,
+		groups:               map[string]*group{},
+		groupOf:              map[types.UID]string{},
+		lastEvent:            map[types.UID]string{},
+		replicaGroupOf:       map[types.UID]string{},
+		submitNextTick:       map[string]bool{},
+		splitReplicaGroups:   map[string]bool{},
+		lostManagedLabel:     map[string]bool{},
+		events:               make(chan podEvent, maxPendingEvents),
+		publishedAnnotations: map[string]string{},
+		claimCache:           map[string]podinfo.ClaimedGPUs{},
+		nodeSets:             map[string][]string{},
 	}
 }
 
@@ -130,7 +130,7 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	for _, pods := range in.Pods.StartTracking(in.q) {
 		g := in.group(pods.Name)
 		k := &podTask{TaskPods: pods}
-		if k.Queued && !k.Stopped { // The previous server may have put it on hold.
+		if k.Queued && !k.HeldAfterLimit { // The previous server may have put it on hold.
 			k.incompleteSince = time.Now()
 		}
 		g.tasks = append(g.tasks, k)
@@ -152,8 +152,8 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 			in.syncBindings(ctx)
 		}
 		in.admitArrivals(ctx, changes.Arrived)
-		in.handleDepartures(ctx, changes.Departed)
-		if len(changes.Arrived)+len(changes.Departed) > 0 {
+		in.handleDepartures(ctx, changes.ToReconcile)
+		if len(changes.Arrived)+len(changes.ToReconcile) > 0 {
 			continue
 		}
 		select {
@@ -165,11 +165,11 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 				in.resync(ctx)
 				queued := in.queuedGangs()
 				in.syncPlaceholders(ctx, queued)
-				in.resizeFraction(ctx, queued)
+				in.recreatePodForFreeDevice(ctx, queued)
 				in.dispatchToNeighbours(ctx)
 				resynced = time.Now()
 			}
-			in.explainedNew = 0
+			in.explainedSinceTick = 0
 			in.submitGroups(ctx, slices.Sorted(maps.Keys(in.submitNextTick)))
 			if !in.Binder.IsBusy() { // in a burst, the API server's time is better spent on pods that can start
 				in.explain(in.dueForExplanation())

@@ -32,7 +32,7 @@ func TestRun(t *testing.T) {
 	scenario(t, "pods of an unknown owner that appear together", owner{"example.com/v1", "Trainer", `"spec": {}`}, func(f *fixture) {
 		f.create("a", "b")
 		f.expect()
-		f.runFor(cohortWait)
+		f.runFor(unknownSizeGangWait)
 		f.expect("submit 2 pods")
 	})
 	scenario(t, "a recovered task keeps its queue position", job(1), func(f *fixture) {
@@ -79,9 +79,9 @@ func TestPlaceholdersForRejectedPods(t *testing.T) {
 func TestFractionIsRecreatedForFreeDevice(t *testing.T) {
 	for o, want := range map[owner]string{replicaSet(1): "POST pods/a/eviction", job(1): ""} {
 		scenario(t, o.kind, o, func(f *fixture) {
-			f.annotations = map[string]string{webhook.AnnotationInstances: "1g.10gb 143 9984", webhook.AnnotationFree: "nvidia.com/mig-1g.10gb"}
+			f.publishedAnnotations = map[string]string{webhook.AnnotationMIGProfiles: "1g.10gb 143 9984", webhook.AnnotationFreeResources: "nvidia.com/mig-1g.10gb"}
 			f.observe(f.pod("a").Gated().Annotation(podinfo.AnnotationGPUs, "1/7").Annotation(webhook.AnnotationAnySize, "true"))
-			f.resizeFraction(f.t.Context(), f.queuedGangs())
+			f.recreatePodForFreeDevice(f.t.Context(), f.queuedGangs())
 			f.expectWrites(want)
 		})
 	}
@@ -91,7 +91,7 @@ func TestDispatchToNeighbour(t *testing.T) {
 	kubeconfig := kubetest.Kubeconfig(t, http.NotFound)
 	for from, want := range map[string][]string{"team": {"hold true"}, "other": nil} {
 		scenario(t, "for Jobs of "+from, job(1), func(f *fixture) {
-			kubetest.Must(f.t, f.RemoteJobs.AddNeighbour(multicluster.Neighbour{Name: "east", Kubeconfig: kubeconfig, From: []string{from}}))
+			kubetest.Must(f.t, f.RemoteJobs.AddNeighbour(multicluster.Neighbour{Name: "east", Kubeconfig: kubeconfig, SourceNamespaces: []string{from}}))
 			f.create("a")
 			f.dispatchToNeighbours(f.t.Context())
 			f.expect("submit 1 pods")

@@ -23,9 +23,9 @@ import (
 // run.
 const rolloutWait = 10 * time.Second
 
-// looseGangWait applies to loose gangs, whose pods may be independent. It is how long such a gang waits for pods that a
+// inferredGangWait applies to loose gangs, whose pods may be independent. It is how long such a gang waits for pods that a
 // ResourceQuota blocks, or for GPUs that no finishing pod will free. Its pods then start as they would without gpupool.
-const looseGangWait = 20 * time.Second
+const inferredGangWait = 20 * time.Second
 
 // ownerStatus predicts whether a group's owner will create more pods.
 type ownerStatus struct {
@@ -36,9 +36,9 @@ type ownerStatus struct {
 
 func (o *ownerStatus) hasAllPods() bool { return o.hasDesiredCount && o.surplus >= 0 }
 
-// ownerStatusOf reads a group's owners, and caches the result for all its tasks, which may be thousands. It also
+// syncOwner reads a group's owners, and caches the result for all its tasks, which may be thousands. It also
 // resumes an owner that gpupool has suspended. An owner that cannot be read is assumed to be active.
-func (in *Intake) ownerStatusOf(ctx context.Context, g *group) *ownerStatus {
+func (in *Intake) syncOwner(ctx context.Context, g *group) *ownerStatus {
 	if g.ownerStatus != nil {
 		return g.ownerStatus
 	}
@@ -58,7 +58,7 @@ func (in *Intake) ownerStatusOf(ctx context.Context, g *group) *ownerStatus {
 		return o
 	}
 	if field := top.ResumeField(); field != nil {
-		if err := in.Evictor.Suspend(ctx, g.Path, field, false /* suspend */); err != nil {
+		if err := in.Evictor.SetSuspended(ctx, g.Path, field, false /* suspend */); err != nil {
 			in.Log.Warn("cannot resume a preempted job yet", "job", g.Path, "err", err)
 		}
 		return o
@@ -68,8 +68,8 @@ func (in *Intake) ownerStatusOf(ctx context.Context, g *group) *ownerStatus {
 	}
 	if w, err := in.workloadOf(ctx, g.samplePod, began); err == nil && w.UID == g.UID {
 		g.Workload = w
-		o.hasDesiredCount = w.Gang.Wanted != workload.Unknown
-		o.surplus = in.countPods(ctx, g) - w.Gang.Wanted
+		o.hasDesiredCount = w.Gang.DesiredPods != workload.DesiredPodsUnknown
+		o.surplus = in.countPods(ctx, g) - w.Gang.DesiredPods
 	}
 	if !o.hasDesiredCount || o.surplus != 0 {
 		g.atDesiredCountSince = time.Time{}
@@ -82,35 +82,35 @@ func (in *Intake) ownerStatusOf(ctx context.Context, g *group) *ownerStatus {
 // countPods counts the pods that count towards the owner's desired number (see scope). A gated pod is counted only once
 // it has been assigned to a group, and so has had the chance to fill a vacancy.
 func (in *Intake) countPods(ctx context.Context, g *group) (n int) {
-	if g.Gang.Wanted == workload.Unknown {
+	if g.Gang.DesiredPods == workload.DesiredPodsUnknown {
 		return 0
 	}
-	groupScope := scope(g.Workload)
-	for _, p := range in.Pods.PresentIn(g.samplePod.Namespace) {
+	replicaGroup := replicaGroupKey(g.Workload)
+	for _, p := range in.Pods.ControllerPodsIn(g.samplePod.Namespace) {
 		if podinfo.IsTerminal(p) && !g.Gang.CountsSucceeded {
 			continue
 		}
-		if in.scopeOf[p.UID] == "" && !podinfo.IsGated(p) { // it started before this server did
+		if in.replicaGroupOf[p.UID] == "" && !podinfo.IsGated(p) { // it started before this server did
 			if w, err := in.workloadOf(ctx, p, time.Time{}); err == nil {
-				in.scopeOf[p.UID] = scope(w)
+				in.replicaGroupOf[p.UID] = replicaGroupKey(w)
 			}
 		}
-		if in.scopeOf[p.UID] == groupScope {
+		if in.replicaGroupOf[p.UID] == replicaGroup {
 			n++
 		}
 	}
 	return n
 }
 
-// pruneScopes forgets pods and gangs that are gone.
-func (in *Intake) pruneScopes() {
-	present := in.Pods.AllPresent()
+// pruneReplicaGroups forgets pods and gangs that are gone.
+func (in *Intake) pruneReplicaGroups() {
+	present := in.Pods.AllControllerPods()
 	owners := map[string]bool{}
 	for _, g := range in.groups { // map order is irrelevant: a set
 		owners[string(g.UID)] = true
 	}
-	maps.DeleteFunc(in.scopeOf, func(uid types.UID, _ string) bool { return !present[uid] })
-	maps.DeleteFunc(in.splitScopes, func(s string, _ bool) bool {
+	maps.DeleteFunc(in.replicaGroupOf, func(uid types.UID, _ string) bool { return !present[uid] })
+	maps.DeleteFunc(in.splitReplicaGroups, func(s string, _ bool) bool {
 		uid, _, _ := strings.Cut(s, "/")
 		return !owners[uid]
 	})
@@ -120,14 +120,14 @@ func (in *Intake) pruneScopes() {
 // gets the longer timeout if its owner has a desired pod count, or may be resuming from a suspension.
 // A Job always gets the longer timeout, because it backs off before it replaces a pod.
 func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.Time, queued bool) bool {
-	o := in.ownerStatusOf(ctx, g)
+	o := in.syncOwner(ctx, g)
 	timeout := replacementWait
 	if g.BacksOff() || queued && (o.hasDesiredCount || g.SuspendField != nil) {
 		timeout = jobReplacementWait
 	}
 	return o.state != workload.Active ||
 		o.hasAllPods() ||
-		g.Unreadable != "" && !g.Gang.Declared || // gpupool may not read the owner, and no annotation gives the gang size.
+		g.UnreadableOwner != "" && !g.Gang.SizeFromAnnotation || // gpupool may not read the owner, and no annotation gives the gang size.
 		time.Since(missingSince) > timeout
 }
 
@@ -142,8 +142,8 @@ func (in *Intake) submitUndersizedGangs(ctx context.Context) {
 			continue
 		}
 		in.ownerReadsLeft--
-		plainJobTimedOut := g.Gang.MaybeIndependent && time.Since(g.lastArrival) > looseGangWait
-		if plainJobTimedOut || in.ownerReadsLeft >= 0 && in.ownerStatusOf(ctx, g).hasAllPods() {
+		plainJobTimedOut := g.Gang.MaybeIndependent && time.Since(g.lastArrival) > inferredGangWait
+		if plainJobTimedOut || in.ownerReadsLeft >= 0 && in.syncOwner(ctx, g).hasAllPods() {
 			g.submitUndersized = true
 			names = append(names, name)
 		} else if g.rejectedAt.IsZero() {
@@ -155,13 +155,13 @@ func (in *Intake) submitUndersizedGangs(ctx context.Context) {
 	in.submitGroups(ctx, names)
 }
 
-// holdIfIncomplete puts a queued task on hold while it lacks pods, and ends it if they will not come. Only a queued
+// reconcileQueuedTask puts a queued task on hold while it lacks pods, and ends it if they will not come. Only a queued
 // task can be held, so one that has just started is left alone.
-func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, task *podTask) {
+func (in *Intake) reconcileQueuedTask(ctx context.Context, g *group, task *podTask) {
 	pods, enough := in.Pods.GatedPodsOf(task.TaskPods)
 	if enough {
 		// No pod is missing, but the gang may have to be split if only some of its pods can get GPUs.
-		if task.Loose && !task.Held && time.Since(g.lastArrival) > looseGangWait && in.Nodes.FitsPartially(pods[0], task.Members) {
+		if task.Inferred && !task.Held && time.Since(g.lastArrival) > inferredGangWait && in.Nodes.FitsPartially(pods[0], task.Members) {
 			in.breakUp(ctx, g, task, true /* singly */)
 		} else {
 			in.unblockRollout(ctx, g, task, len(pods))
@@ -169,16 +169,16 @@ func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, task *podTask)
 		return
 	}
 	// task.held records a hold that this package has placed, whereas task.Held above is the scheduler's state.
-	if !task.held && in.q.Hold(ctx, task.Task, true /* hold */) != nil {
+	if !task.heldByIntake && in.q.Hold(ctx, task.Task, true /* hold */) != nil {
 		return
 	}
-	task.held = true
+	task.heldByIntake = true
 	in.Pods.VacateUngated(task.TaskPods)
 	if task.incompleteSince.IsZero() {
 		task.incompleteSince = time.Now()
 	}
-	looseGangTimedOut := task.Loose && len(pods) > 0 && time.Since(g.lastArrival) > looseGangWait
-	if looseGangTimedOut || in.isAbandoned(ctx, g, task.incompleteSince, true /* queued */) {
+	inferredGangTimedOut := task.Inferred && len(pods) > 0 && time.Since(g.lastArrival) > inferredGangWait
+	if inferredGangTimedOut || in.isAbandoned(ctx, g, task.incompleteSince, true /* queued */) {
 		in.cancelAbandoned(ctx, task)
 	}
 }
@@ -190,11 +190,11 @@ func (in *Intake) unblockRollout(ctx context.Context, g *group, task *podTask, p
 	if !podinfo.IsStaggered(task.Name) || // Only a gang whose pods are created one after another can block a rollout.
 		task.Members == 1 ||
 		time.Since(task.submitted) < rolloutWait ||
-		podCount == task.Members && !g.Gang.Declared { // The gang is complete, and no annotation set its size.
+		podCount == task.Members && !g.Gang.SizeFromAnnotation { // The gang is complete, and no annotation set its size.
 		return
 	}
 	// The owner will create no more pods, yet the gang is incomplete, or old pods remain as a surplus.
-	if o := in.ownerStatusOf(ctx, g); o.hasAllPods() && (podCount < task.Members || o.surplus > 0) {
+	if o := in.syncOwner(ctx, g); o.hasAllPods() && (podCount < task.Members || o.surplus > 0) {
 		in.breakUp(ctx, g, task, o.surplus > 0 /* singly */)
 	}
 }
@@ -215,30 +215,30 @@ func (in *Intake) breakUp(ctx context.Context, g *group, task *podTask, singly b
 // Pods.Release ends one member. An empty runner.Exit ends it as a success, which leaves the rest of its gang running.
 // With nil, the exit status of its last pod is used.
 func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask) {
-	vacant, anyMemberHasPod, sample := in.Pods.VacanciesOf(ctx, task.TaskPods)
+	vacant, anyMemberHasPod, sample := in.Pods.ReconcileVacancies(ctx, task.TaskPods)
 	g.samplePod = cmp.Or(g.samplePod, sample)
-	for id, v := range vacant { // map order is irrelevant: the iterations are independent
+	for id, vacancy := range vacant { // map order is irrelevant: the iterations are independent
 		switch {
-		case v.AwaitingCreation && anyMemberHasPod: // The pod was never created. Release the member once the owner has all its pods.
-			in.ownerStatusOf(ctx, g) // This updates g.atDesiredCountSince.
+		case vacancy.AwaitingCreation && anyMemberHasPod: // The pod was never created. Release the member once the owner has all its pods.
+			in.syncOwner(ctx, g) // This updates g.atDesiredCountSince.
 			if !g.atDesiredCountSince.IsZero() && time.Since(g.atDesiredCountSince) >= resyncEvery {
-				in.Pods.Release(id, &runner.Exit{})
+				in.Pods.EndMemberWithoutPod(id, &runner.Exit{})
 			}
-		case v.Crashed && g.BacksOff() && (task.Loose || !anyMemberHasPod) && // No other pod depends on the crashed one.
-			(in.Pods.CountGated() > 0 || time.Since(v.Since) > replacementWait):
-			in.Pods.Release(id, nil) // A Job's backoff grows to minutes, so let other tasks use the GPUs.
-		case !in.isAbandoned(ctx, g, v.Since, false /* queued */): // Keep waiting for a replacement.
+		case vacancy.Crashed && g.BacksOff() && (task.Inferred || !anyMemberHasPod) && // No other pod depends on the crashed one.
+			(in.Pods.CountGated() > 0 || time.Since(vacancy.Since) > replacementWait):
+			in.Pods.EndMemberWithoutPod(id, nil) // A Job's backoff grows to minutes, so let other tasks use the GPUs.
+		case !in.isAbandoned(ctx, g, vacancy.Since, false /* queued */): // Keep waiting for a replacement.
 		// From here on no replacement is expected, and isAbandoned has set g.ownerStatus. Cancel the whole task if the
 		// member never had a pod, or if all pods are gone because the owner was suspended or scaled down.
-		case v.Unstarted,
-			!anyMemberHasPod && !v.Failed && (g.ownerStatus.state == workload.Suspended || g.ownerStatus.hasAllPods()):
+		case vacancy.NeverHadPod,
+			!anyMemberHasPod && !vacancy.Failed && (g.ownerStatus.state == workload.Suspended || g.ownerStatus.hasAllPods()):
 			in.Pods.Abandon(task.TaskPods)
 			in.cancelAbandoned(ctx, task)
 			return
-		case g.ownerStatus.state == workload.Succeeded, anyMemberHasPod && g.continuesWithout(v):
-			in.Pods.Release(id, &runner.Exit{})
+		case g.ownerStatus.state == workload.Succeeded, anyMemberHasPod && g.continuesWithout(vacancy):
+			in.Pods.EndMemberWithoutPod(id, &runner.Exit{})
 		default:
-			in.Pods.Release(id, nil)
+			in.Pods.EndMemberWithoutPod(id, nil)
 		}
 	}
 }
@@ -247,7 +247,7 @@ func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask)
 // if the owner has ended and that member failed, or if a fixed-size gang still needs the missing pod.
 func (g *group) continuesWithout(v members.Vacancy) bool {
 	if g.ownerStatus.state == workload.Active {
-		return g.ownerStatus.hasAllPods() || g.Gang.Elastic || g.Gang.Cohort
+		return g.ownerStatus.hasAllPods() || g.Gang.Elastic || g.Gang.SizeUnknown
 	}
 	return !v.Failed
 }

@@ -23,16 +23,16 @@ func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 		var next *podTask
 		for _, g := range in.groups { // map order is irrelevant: the oldest task is taken
 			// Only Jobs that can be suspended are sent, and only from the namespaces configured for this neighbour.
-			if g.SuspendField == nil || !slices.ContainsFunc(n.From, func(namespace string) bool {
+			if g.SuspendField == nil || !slices.ContainsFunc(n.SourceNamespaces, func(namespace string) bool {
 				return strings.HasPrefix(g.Path, "/apis/batch/v1/namespaces/"+namespace+"/jobs/")
 			}) {
 				continue
 			}
-			for _, k := range g.tasks {
-				hasAllPods := k.incompleteSince.IsZero()
-				eligible := k.Queued && !k.Held && hasAllPods && time.Now().After(k.nextDispatch)
-				if eligible && (next == nil || k.Task < next.Task) { // A lower ID means an older task.
-					next = k
+			for _, task := range g.tasks {
+				hasAllPods := task.incompleteSince.IsZero()
+				eligible := task.Queued && !task.Held && hasAllPods && time.Now().After(task.nextDispatch)
+				if eligible && (next == nil || task.Task < next.Task) { // A lower ID means an older task.
+					next = task
 				}
 			}
 		}
@@ -51,7 +51,7 @@ func (in *Intake) dispatch(ctx context.Context, to multicluster.Neighbour, task 
 		if in.q.Hold(ctx, task.Task, true) != nil { // The task has just started locally.
 			return false
 		}
-		task.held = true
+		task.heldByIntake = true
 		task.incompleteSince = time.Now() // This lets fillVacancies release the hold if the Job comes back.
 		return true
 	})

@@ -20,17 +20,17 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 	}
 	managed, tenants := map[string]bool{}, map[string]string{}
 	// Mark every namespace that was ever managed as unlabelled, and then clear the mark of those that are listed.
-	for name := range in.unlabelled { // map order is irrelevant: a set
-		in.unlabelled[name] = true
+	for name := range in.lostManagedLabel { // map order is irrelevant: a set
+		in.lostManagedLabel[name] = true
 	}
 	for _, n := range list.Items {
 		managed[n.Name] = true
-		in.unlabelled[n.Name] = false
+		in.lostManagedLabel[n.Name] = false
 		tenants[n.Name] = in.q.TenantOf(n.Name)
 	}
 	in.Pods.SetManaged(managed)
 	for _, p := range gated {
-		if in.unlabelled[p.Namespace] {
+		if in.lostManagedLabel[p.Namespace] {
 			in.ungateUnqueued(ctx, p, "was left to kube-scheduler, because its namespace has lost the label "+podinfo.LabelManaged)
 		}
 	}
@@ -42,7 +42,7 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 			}
 			namespace := g.samplePod.Namespace
 			tenantChanged := managed[namespace] && tenants[namespace] != k.Tenant
-			if in.unlabelled[namespace] || tenantChanged {
+			if in.lostManagedLabel[namespace] || tenantChanged {
 				in.cancelKeepingPods(ctx, k, running)
 			}
 		}
@@ -59,7 +59,7 @@ func (in *Intake) cancelKeepingPods(ctx context.Context, task *podTask, running 
 				return
 			}
 		}
-		if _, anyMemberHasPod, _ := in.Pods.VacanciesOf(ctx, task.TaskPods); anyMemberHasPod || task.Queued {
+		if _, anyMemberHasPod, _ := in.Pods.ReconcileVacancies(ctx, task.TaskPods); anyMemberHasPod || task.Queued {
 			return
 		}
 	}

@@ -17,13 +17,13 @@ func (in *Intake) requeueOverdue(ctx context.Context) {
 	var all []site.Overdue
 	unplaced := in.unitsWithUnplacedGang()
 	for _, g := range in.groups { // map order is irrelevant: the iterations are independent
-		for _, k := range g.tasks {
-			if k.Queued || !g.RecreatesPods() {
+		for _, task := range g.tasks {
+			if task.Queued || !g.RecreatesPods() {
 				continue
 			}
 			waitsForOtherGang := g.Gang.NeedsOtherGang && unplaced[g.unit()]
-			if x := in.Pods.Overdue(k.TaskPods, in.StartTimeout, waitsForOtherGang); x.Reason != "" { // No reason means not overdue.
-				all = append(all, x)
+			if overdue := in.Pods.Overdue(task.TaskPods, in.StartTimeout, waitsForOtherGang); overdue.Reason != "" { // No reason means not overdue.
+				all = append(all, overdue)
 			}
 		}
 	}

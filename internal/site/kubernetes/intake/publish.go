@@ -19,17 +19,17 @@ const annotationUnmeasured = "gpupool.dev/unmeasured"
 // resources that become DRA claims. The admission webhook or policy needs them, because a pod's requests cannot be
 // changed after its creation.
 func (in *Intake) publish(ctx context.Context) {
-	text := in.Nodes.ClaimedResources()
-	if err := in.annotate(ctx, webhook.AnnotationClaimed, text); err != nil && text != "" {
+	text := in.Nodes.DRAClaimResources()
+	if err := in.annotate(ctx, webhook.AnnotationDRAClaimResources, text); err != nil && text != "" {
 		in.Log.Warn("cannot publish gpupool's device choices to the admission policy", "err", err)
 	}
 	text = in.Nodes.MIGProfiles()
-	if err := in.annotate(ctx, webhook.AnnotationInstances, text); err != nil && text != "" {
+	if err := in.annotate(ctx, webhook.AnnotationMIGProfiles, text); err != nil && text != "" {
 		in.Log.Warn("cannot publish the cluster's MIG profiles to the admission policy: fractional requests get a whole GPU", "err", err)
 	}
-	in.annotate(ctx, webhook.AnnotationFree, in.Nodes.FreeResources()) //nolint:errcheck // it fails as the above does
-	text = in.Exporters.Unmeasured()
-	if reason, _, _ := strings.Cut(text, "\n"); reason != "" && text != in.annotations[annotationUnmeasured] {
+	in.annotate(ctx, webhook.AnnotationFreeResources, in.Nodes.FreeResources()) //nolint:errcheck // it fails as the above does
+	text = in.Exporters.WhyUnmeasured()
+	if reason, _, _ := strings.Cut(text, "\n"); reason != "" && text != in.publishedAnnotations[annotationUnmeasured] {
 		in.Log.Warn("GPU utilisation is unknown for some GPUs", "why", reason)
 	}
 	in.annotate(ctx, annotationUnmeasured, text) //nolint:errcheck // the log has it, too
@@ -37,13 +37,13 @@ func (in *Intake) publish(ctx context.Context) {
 
 // annotate sets an annotation of the server's ServiceAccount, unless it has that value already.
 func (in *Intake) annotate(ctx context.Context, annotation, text string) error {
-	if previous, ok := in.annotations[annotation]; ok && previous == text {
+	if previous, ok := in.publishedAnnotations[annotation]; ok && previous == text {
 		return nil
 	}
 	body := fmt.Sprintf(`{"metadata":{"annotations":{%q:%q}}}`, annotation, text)
 	err := in.API.Patch(types.MergePatchType).Namespace("gpupool").Resource("serviceaccounts").Name("gpupool").Body([]byte(body)).Do(ctx).Error()
 	if err == nil || !kubeapi.IsTransient(err) {
-		in.annotations[annotation] = text
+		in.publishedAnnotations[annotation] = text
 	}
 	return err
 }

@@ -19,7 +19,7 @@ import (
 
 // Every GPU pod becomes a member of a task. The task's request specifies the GPUs and the eligible nodes. Where gpupool
 // cannot express those, the request is for quota only: the pod is ungated once its tenant's limit allows, and
-// kube-scheduler chooses its node and its devices. Only such a request sets QuotaMilli, in thousandths of a GPU.
+// kube-scheduler chooses its node and its devices. Only such a request sets QuotaOnlyMilli, in thousandths of a GPU.
 
 // maxGracePeriod is the longest grace period that a preemptor waits for.
 const maxGracePeriod = 10 * time.Minute
@@ -37,14 +37,14 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 		return value
 	}
 	s = work.Spec{
-		Name:         w.Name,
-		Command:      []string{w.Name},
-		Adopted:      name,
-		Tenant:       p.Namespace,
-		Pool:         annotation(podinfo.AnnotationPool),
-		Class:        work.Class(annotation(podinfo.AnnotationClass)),
-		TTL:          -1, // The task may wait in the queue indefinitely.
-		InferredGang: size > 1 && w.Gang.Loose(),
+		Name:            w.Name,
+		Command:         []string{w.Name},
+		AdoptedWorkload: name,
+		Tenant:          p.Namespace,
+		Pool:            annotation(podinfo.AnnotationPool),
+		Class:           work.Class(annotation(podinfo.AnnotationClass)),
+		TTL:             -1, // The task may wait in the queue indefinitely.
+		InferredGang:    size > 1 && w.Gang.Inferred(),
 	}
 	if s.Request, err = in.gangRequest(w.Gang, size, pods); err != nil {
 		return s, err
@@ -54,11 +54,11 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 	}
 	s.OnIdle = work.IdleAction(annotation(podinfo.AnnotationOnIdle))
 	s.Image = p.Spec.Containers[0].Image
-	if s.Request.QuotaMilli > 0 && p.Spec.NodeName == "" { // A quota-only task may have no GPUs on which to measure idleness.
+	if s.Request.QuotaOnlyMilli > 0 && p.Spec.NodeName == "" { // A quota-only task may have no GPUs on which to measure idleness.
 		s.OnIdle = ""
 	}
-	s.Rank = podinfo.PriorityOf(p) // It orders the tasks that have the same s.Priority.
-	s.Preempts = in.Nodes.PreemptionPolicy(p)
+	s.SubPriority = podinfo.PriorityOf(p) // It orders the tasks that have the same s.Priority.
+	s.Preempts = in.Nodes.RecordPriorityAndChoosePreemption(p)
 	s.NoPreempt = !w.RecreatesPods() || annotation(podinfo.AnnotationPreemptible) == "false"
 	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
 		s.Grace = min(time.Duration(*seconds)*time.Second, maxGracePeriod)
@@ -76,7 +76,7 @@ func (in *Intake) gangRequest(g workload.Gang, size int, pods []*corev1.Pod) (wo
 	})
 	r, err := in.requestFor(pods)
 	r.Members = size
-	if err != nil || len(pods) == size || r.QuotaMilli > 0 {
+	if err != nil || len(pods) == size || r.QuotaOnlyMilli > 0 {
 		return r, err
 	}
 	for _, role := range g.Roles {
@@ -98,7 +98,7 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	usesClaims := false
 	for _, p := range pods {
 		_, claims := in.Pods.GatedPod(p.UID)
-		quotaOnly = quotaOnly || claims.Opaque // Only kube-scheduler can choose the devices of an opaque claim.
+		quotaOnly = quotaOnly || claims.KubeSchedulerChooses // Only kube-scheduler can choose the devices of an opaque claim.
 		usesClaims = usesClaims || len(claims.GPUs) > 0
 		nodes = nodes.Intersect(in.Nodes.EligibleNodes(p, len(claims.GPUs) > 0))
 	}
@@ -115,7 +115,7 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 		pods[0].Spec.NodeName != "" || // The pod already runs.
 		len(pods) == 1 && in.Nodes.NodeForPreemption(pods[0]) != "" // It fits only if kube-scheduler preempts pods without GPUs.
 	if !placeable || quotaOnly || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
-		return work.Request{QuotaMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
+		return work.Request{QuotaOnlyMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}
 	r.Members = len(pods)
 	r.Hosts = nodes.Names
@@ -168,7 +168,7 @@ func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, task *pod
 		return
 	}
 	// Do not fall back to quota only while a device plugin restarts, because the node's devices may be back soon.
-	if r.QuotaMilli > 0 && task.Request.QuotaMilli == 0 && in.Nodes.AnyAwaitsPlugin(pods[0]) {
+	if r.QuotaOnlyMilli > 0 && task.Request.QuotaOnlyMilli == 0 && in.Nodes.AnyAwaitsPlugin(pods[0]) {
 		return
 	}
 	if in.defineNodeSets(ctx) != nil {

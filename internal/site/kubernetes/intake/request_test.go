@@ -167,7 +167,7 @@ func TestSharedNames(t *testing.T) {
 		n.Status.Allocatable, n.Status.Conditions = n.Status.Capacity, []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}
 		in.Nodes.UpdateNode(n, false)
 		p.Spec.Containers[0].Resources.Limits = kubetest.Resources(map[corev1.ResourceName]int64{name: 1})
-		if r, err := in.requestFor([]*corev1.Pod{p}); err != nil || r.QuotaMilli != milli {
+		if r, err := in.requestFor([]*corev1.Pod{p}); err != nil || r.QuotaOnlyMilli != milli {
 			t.Errorf("%s: the task requests %s: %v", name, r, err)
 		}
 		if seen := in.Nodes.Observe(); len(seen.Hosts) != 1 || len(seen.Hosts[0].GPUs) != 0 {
@@ -186,7 +186,7 @@ func TestGangIntersectsNodeSelectors(t *testing.T) {
 	if r, err := in.requestFor([]*corev1.Pod{free, east, free}); err != nil || !slices.Equal(r.Hosts, []string{"a"}) || r.CPUMilli != 4000 {
 		t.Errorf("%#v, %v", r, err)
 	}
-	if r, err := in.requestFor([]*corev1.Pod{free, east, west}); err != nil || r.QuotaMilli != 1000 || r.Members != 3 {
+	if r, err := in.requestFor([]*corev1.Pod{free, east, west}); err != nil || r.QuotaOnlyMilli != 1000 || r.Members != 3 {
 		t.Errorf("pods for two zones: %#v, %v", r, err)
 	}
 }

@@ -25,7 +25,7 @@ func (in *Intake) resync(ctx context.Context) {
 	in.syncNamespaces(ctx)
 	in.syncDisruptionBudgets(ctx)
 	in.detectMissedDeletions(ctx)
-	in.endStranded(ctx)
+	in.endMembersOnUnreachableNodes(ctx)
 	in.evictExcess(ctx)
 	in.syncBindings(ctx)
 	in.reportStatus(ctx)
@@ -51,7 +51,7 @@ func (in *Intake) resync(ctx context.Context) {
 	if in.resyncCount%int(repeatEventsEvery/resyncEvery) == 0 {
 		clear(in.lastEvent)
 	}
-	in.pruneScopes()
+	in.pruneReplicaGroups()
 }
 
 // detectMissedDeletions fetches the pods that the watch has not delivered since they were created or ungated. If such a
@@ -85,7 +85,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 		if in.RemoteJobs.IsDispatched(g.UID) {
 			continue
 		}
-		if len(g.unassigned) > 0 || g.Gang.Loose() {
+		if len(g.unassigned) > 0 || g.Gang.Inferred() {
 			in.fillVacancies(ctx, g)
 		}
 		// Reconcile each task, and drop those that have ended or were split.
@@ -98,7 +98,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 			in.Pods.Update(k.TaskPods, latest)
 			if latest.Queued {
 				in.refreshRequest(ctx, g.Gang, k)
-				in.holdIfIncomplete(ctx, g, k)
+				in.reconcileQueuedTask(ctx, g, k)
 			} else {
 				in.reconcileMembers(ctx, g, k)
 				in.trimGang(ctx, k)

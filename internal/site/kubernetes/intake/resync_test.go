@@ -69,10 +69,10 @@ func TestBarePodDeletedAfterPlacement(t *testing.T) {
 }
 
 func TestPodDeletedWhileWatchIsBroken(t *testing.T) {
-	s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Adopted: "u 1 "}
+	s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, AdoptedWorkload: "u 1 "}
 	in := newTestIntake(kubetest.NewClient(t, http.NotFound), startingQueue{})
 	in.Pods.Register(s)
-	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a", Name: "b", UID: "c", Annotations: map[string]string{podinfo.AnnotationProgram: "/1.1.0"}}}
+	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a", Name: "b", UID: "c", Annotations: map[string]string{podinfo.AnnotationMemberID: "/1.1.0"}}}
 	in.Pods.NoteStarted(s.ID, p)
 	for range 2 {
 		in.resync(t.Context())
@@ -161,7 +161,7 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 func newTestIntake(a *kubeapi.Client, q site.Queue) *Intake {
 	log, nodes, owners := slog.New(slog.DiscardHandler), inventory.New("gpupool", nil, false), workload.NewOwners(a.GetJSON)
 	pods := members.NewTable("", "gpupool", nodes, members.Callbacks{TaskEnded: func(work.TaskID) {}})
-	return New(Parts{
+	return New(Deps{
 		API: a, Nodes: nodes, Pods: pods, Binder: podctl.NewBinder(a, nodes, "", log), Evictor: podctl.NewEvictor(a, owners, log), Owners: owners,
 		RemoteJobs: multicluster.New(a, pods, "", log), UpdatePod: pods.Observe, Log: log, Namespace: "gpupool", StartTimeout: time.Hour,
 	}, q)

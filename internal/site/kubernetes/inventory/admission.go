@@ -13,10 +13,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// ClaimedResources is the value of webhook.AnnotationClaimed: the resources whose devices gpupool
+// DRAClaimResources is the value of webhook.AnnotationDRAClaimResources: the resources whose devices gpupool
 // chooses through DRA. A profile that a device plugin offers too is left to the plugin, since a pod
 // cannot request it both ways.
-func (inv *Inventory) ClaimedResources() string {
+func (inv *Inventory) DRAClaimResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	leftToPlugin := map[string]bool{}
@@ -27,11 +27,11 @@ func (inv *Inventory) ClaimedResources() string {
 		}
 	}
 	// gpupool chooses whole GPUs only with kubernetes.exact_devices.
-	leftToPlugin[string(podinfo.ResourceGPU)] = !inv.exactDevices
+	leftToPlugin[string(podinfo.ResourceGPU)] = !inv.poolChoosesDevices
 	return strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(leftToPlugin)), func(r string) bool { return leftToPlugin[r] }), ",")
 }
 
-// MIGProfiles is the value of webhook.AnnotationInstances: the profiles that nodes offer as
+// MIGProfiles is the value of webhook.AnnotationMIGProfiles: the profiles that nodes offer as
 // resources of their own, smallest first, each as "NAME MILLI MIB". MILLI is the size in thousandths of a GPU. If
 // nodes disagree about a profile, the smallest values are used.
 func (inv *Inventory) MIGProfiles() string {

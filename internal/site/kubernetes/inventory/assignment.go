@@ -16,8 +16,8 @@ import (
 // identifies the member.
 type Assignment struct {
 	Host   string
-	GPUs   []string      // empty if the member is admitted by quota only
-	budget *podinfo.Load // the allocated CPU and memory; an in-place resize may exceed it
+	GPUs   []string              // empty if the member is admitted by quota only
+	budget *podinfo.HostRequests // the allocated CPU and memory; an in-place resize may exceed it
 }
 
 // AssignDevices validates and records the GPUs of a member, and returns their device IDs. kube-scheduler counts them
@@ -90,13 +90,13 @@ func (inv *Inventory) unassignLocked(o work.Owner) {
 	delete(inv.assignments, o)
 }
 
-// SetBudget records the CPU and memory that the engine has given to an adopted member.
-func (inv *Inventory) SetBudget(o work.Owner, s runner.Spec) {
+// SetCPUAndMemoryBudget records the CPU and memory that the engine has given to an adopted member.
+func (inv *Inventory) SetCPUAndMemoryBudget(o work.Owner, s runner.Spec) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	assignment := inv.assignments[o]
 	assignment.Host = s.Host
-	assignment.budget = &podinfo.Load{CPUMilli: s.CPUMilli, Bytes: s.MemoryMiB * podinfo.MiB}
+	assignment.budget = &podinfo.HostRequests{CPUMilli: s.CPUMilli, MemoryBytes: s.MemoryMiB * podinfo.MiB}
 	inv.assignments[o] = assignment
 }
 

@@ -77,19 +77,19 @@ func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 // run to completion have ended.
 func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
 	resource, gpusPerPod := podinfo.GPUsOf(p).Only()
-	needs := podinfo.LoadOf(p)
+	needs := podinfo.HostRequestsOf(p)
 	podsThatFit := 0
 	inv.forEachCandidateNode(p, func(n *node) {
 		gpus := inv.freeGPUs(n, resource)
-		free, _ := inv.freeLoad(n)
+		free, _ := inv.freeCPUAndMemory(n)
 		for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
 			if r.gpus != nil && !podinfo.RunsIndefinitely(r.pod) {
 				gpus += r.gpus[resource]
 				free.CPUMilli += r.CPUMilli
-				free.Bytes += r.Bytes
+				free.MemoryBytes += r.MemoryBytes
 			}
 		}
-		podsThatFit += min(gpus/max(gpusPerPod, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)), int(free.Bytes/max(needs.Bytes, 1)))
+		podsThatFit += min(gpus/max(gpusPerPod, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)), int(free.MemoryBytes/max(needs.MemoryBytes, 1)))
 	})
 	return podsThatFit < pods && (podsThatFit > 0 || inv.NodeForPreemption(p) != "")
 }
@@ -102,21 +102,21 @@ func (inv *Inventory) NodeForPreemption(p *corev1.Pod) (name string) {
 		return ""
 	}
 	resource, gpus := podinfo.GPUsOf(p).Only()
-	needs := podinfo.LoadOf(p)
+	needs := podinfo.HostRequestsOf(p)
 	fitsWithoutPreemption := false
 	inv.forEachCandidateNode(p, func(n *node) {
 		if inv.freeGPUs(n, resource) < gpus {
 			return
 		}
-		free, _ := inv.freeLoad(n)
-		enough := func() bool { return needs.CPUMilli <= free.CPUMilli && needs.Bytes <= free.Bytes }
+		free, _ := inv.freeCPUAndMemory(n)
+		enough := func() bool { return needs.CPUMilli <= free.CPUMilli && needs.MemoryBytes <= free.MemoryBytes }
 		fitsWithoutPreemption = fitsWithoutPreemption || enough()
 		for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
 			switch {
 			case r.priority >= podinfo.PriorityOf(p): // This pod cannot be preempted.
 			case r.gpus == nil: // Preempting this pod frees its CPU and memory.
 				free.CPUMilli += r.CPUMilli
-				free.Bytes += r.Bytes
+				free.MemoryBytes += r.MemoryBytes
 			case r.pod.Namespace != p.Namespace: // Another namespace's GPU pod could be preempted, so skip the node.
 				return
 			}

@@ -61,13 +61,13 @@ func gfdLabelsOf(n *corev1.Node, r corev1.ResourceName) gfdLabels {
 // For example, a node with gpu.count=8, 6 nvidia.com/gpu and 14 nvidia.com/mig-1g.10gb has 6 whole GPUs. The other 2
 // are partitioned, and are assumed to have 7 instances each.
 func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
-	a := gfdLabelsOf(n, podinfo.ResourceGPU)
+	gpuLabels := gfdLabelsOf(n, podinfo.ResourceGPU)
 	advertised := max(podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU), podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU))
-	if a.profile != "" { // the device plugin's MIG strategy "single"
-		board := withProfiles(boardOfInstance(a.board, a.profile), map[string]int64{a.profile: a.memMiB})
-		return nil, inferLayouts(board, map[string]int{a.profile: advertised}, 0, a.replicas > 1)
+	if gpuLabels.profile != "" { // the device plugin's MIG strategy "single"
+		board := withProfiles(boardOfInstance(gpuLabels.board, gpuLabels.profile), map[string]int64{gpuLabels.profile: gpuLabels.memMiB})
+		return nil, inferLayouts(board, map[string]int{gpuLabels.profile: advertised}, 0, gpuLabels.replicas > 1)
 	}
-	m := nvidia.ModelNamed(a.board, podinfo.ParseCount(n.Labels[labelMemory]))
+	m := nvidia.ModelNamed(gpuLabels.board, podinfo.ParseCount(n.Labels[labelMemory]))
 	memory := map[string]int64{}                          // MiB per instance, by MIG profile
 	instances := map[string]int{}                         // the number of exclusive instances, by profile
 	replicated := map[string]int{}                        // the number of replicas of shared instances, by profile
@@ -76,9 +76,9 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 		if profile == "" || strings.HasSuffix(string(r), ".shared") { // Pods that request a .shared resource are admitted by quota alone.
 			continue
 		}
-		x := gfdLabelsOf(n, r)
-		memory[profile] = x.memMiB
-		if x.replicas > 1 {
+		migLabels := gfdLabelsOf(n, r)
+		memory[profile] = migLabels.memMiB
+		if migLabels.replicas > 1 {
 			replicated[profile] = k
 		} else {
 			instances[profile] = k
@@ -87,14 +87,14 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 	if len(memory) > 0 {
 		board := withProfiles(m, memory)
 		// The physical GPUs that are not offered whole are the partitioned ones.
-		boards := int(podinfo.ParseCount(n.Labels[labelCount])) - advertised/max(a.replicas, 1)
+		boards := int(podinfo.ParseCount(n.Labels[labelCount])) - advertised/max(gpuLabels.replicas, 1)
 		mig = append(
 			inferLayouts(board, instances, min(boards, maxBoards), false /* replicated */),
 			inferLayouts(board, replicated, 0, true /* replicated */)...,
 		)
 	}
-	if a.mps && a.replicas > 1 {
-		m = gpu.Model{Key: fmt.Sprintf("%s-MPS-%d", m.Key, a.replicas), Arch: m.Arch, MemoryMiB: a.memMiB}
+	if gpuLabels.mps && gpuLabels.replicas > 1 {
+		m = gpu.Model{Key: fmt.Sprintf("%s-MPS-%d", m.Key, gpuLabels.replicas), Arch: m.Arch, MemoryMiB: gpuLabels.memMiB}
 	}
 	return slices.Repeat([]gpu.Model{m}, advertised), mig
 }
@@ -107,7 +107,7 @@ const maxBoards = 64
 func inferLayouts(board gpu.Model, instances map[string]int, boards int, replicated bool) []gpu.Model {
 	layouts, _ := board.StaticLayouts(instances, boards) // An unknown profile yields no boards.
 	for i := range layouts {
-		layouts[i].Replica = replicated
+		layouts[i].TimeSlicedReplica = replicated
 		if replicated {
 			layouts[i].Key += "-SHARED"
 		}
@@ -147,32 +147,34 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 		slicesOfBoard = 4
 	}
 	m.Key = strings.TrimSuffix(m.Key, "-0GB") // The key has this suffix if the memory is unknown.
-	m.Slices = cmp.Or(m.Slices, slicesOfBoard)
+	m.ComputeSlices = cmp.Or(m.ComputeSlices, slicesOfBoard)
 	m.Profiles = nil
-	m.Units = m.Slices // Assume as many memory slices (Units) as compute slices.
+	m.MemoryUnits = m.ComputeSlices // Assume as many memory slices (Units) as compute slices.
 	for i, name := range names {
 		p := gpu.Profile{Name: name, ID: i}
 		var gb, parent int
 		// The name is that of a GPU instance, such as 3g.40gb, or of a compute instance within one, such as 1c.3g.40gb.
-		if n, _ := fmt.Sscanf(name, "%dg.%dgb", &p.Compute, &gb); n < 2 {
-			fmt.Sscanf(name, "%dc.%dg.%dgb", &p.Compute, &parent, &gb) //nolint:errcheck // then Compute stays out of range
+		if n, _ := fmt.Sscanf(name, "%dg.%dgb", &p.ComputeSlices, &gb); n < 2 {
+			fmt.Sscanf(name, "%dc.%dg.%dgb", &p.ComputeSlices, &parent, &gb) //nolint:errcheck // then Compute stays out of range
 		}
-		if p.Compute < 1 || p.Compute > m.Slices || gb < 1 {
+		if p.ComputeSlices < 1 || p.ComputeSlices > m.ComputeSlices || gb < 1 {
 			continue
 		}
-		p.Units = p.Compute
-		p.Max = m.Slices / p.Compute
+		p.MemoryUnits = p.ComputeSlices
+		p.MaxPerGPU = m.ComputeSlices / p.ComputeSlices
 		p.MemoryMiB = int64(gb) * 850 // This is a low estimate, because names round up by as much as 13 %.
-		_, p.Attr, _ = strings.Cut(name, "+")
-		for start := 0; start+p.Units <= m.Units; start++ {
+		_, p.Variant, _ = strings.Cut(name, "+")
+		for start := 0; start+p.MemoryUnits <= m.MemoryUnits; start++ {
 			p.Starts = append(p.Starts, start)
 		}
 		m.Profiles = append(m.Profiles, p)
 	}
 	if len(m.Profiles) == 0 {
-		m.Units, m.Slices = 0, 0
+		m.MemoryUnits, m.ComputeSlices = 0, 0
 	}
-	slices.SortStableFunc(m.Profiles, func(a, b gpu.Profile) int { return cmp.Or(a.Compute-b.Compute, int(a.MemoryMiB-b.MemoryMiB)) })
+	slices.SortStableFunc(m.Profiles, func(a, b gpu.Profile) int {
+		return cmp.Or(a.ComputeSlices-b.ComputeSlices, int(a.MemoryMiB-b.MemoryMiB))
+	})
 	return m
 }
 
@@ -184,23 +186,23 @@ func withPlacements(m gpu.Model, devices []device) gpu.Model {
 		devices[len(devices)-1].start < 0 { // The instances are static, and so have no published placements.
 		return m
 	}
-	m.Units = 0
+	m.MemoryUnits = 0
 	for i := range m.Profiles {
 		p := &m.Profiles[i]
 		p.Starts = nil
 		for _, d := range devices {
 			if d.profile == p.Name {
 				p.Starts = append(p.Starts, d.start)
-				p.Units = d.units
-				m.Units = max(m.Units, d.start+d.units)
+				p.MemoryUnits = d.units
+				m.MemoryUnits = max(m.MemoryUnits, d.start+d.units)
 			}
 		}
 		slices.Sort(p.Starts)
-		p.Max = min(p.Max, len(p.Starts))
+		p.MaxPerGPU = min(p.MaxPerGPU, len(p.Starts))
 	}
 	if m.Validate() != nil {
-		m.Units = 0
-		m.Slices = 0
+		m.MemoryUnits = 0
+		m.ComputeSlices = 0
 		m.Profiles = nil
 	}
 	return m
@@ -209,7 +211,7 @@ func withPlacements(m gpu.Model, devices []device) gpu.Model {
 // podCapabilities disables parking (suspending a task to host memory) and MIG repartitioning, which gpupool does not
 // support on Kubernetes.
 func podCapabilities() gpu.Capabilities {
-	return gpu.Capabilities{NoCheckpoint: "pods cannot be parked", NoMIGChange: "the cluster manages its MIG layout"}
+	return gpu.Capabilities{NoCheckpointReason: "pods cannot be parked", NoMIGChangeReason: "the cluster manages its MIG layout"}
 }
 
 // hasOnlyReplicas reports whether some nodes offer nvidia.com/gpu, and all of them as replicas.
@@ -220,7 +222,7 @@ func (inv *Inventory) hasOnlyReplicas(nodes Eligibility) (found bool) {
 		if !nodes.allows(name) || podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) == 0 || len(n.host.GPUs) == 0 {
 			continue
 		}
-		if n.host.GPUs[0].Capabilities.NoMultiGPU == "" { // Only replicas have this restriction.
+		if n.host.GPUs[0].Capabilities.NoMultiGPUReason == "" { // Only replicas have this restriction.
 			return false
 		}
 		found = true

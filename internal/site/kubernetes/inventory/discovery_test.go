@@ -80,14 +80,14 @@ func describeNode(t *testing.T, n *node) string {
 	m := n.models[n.host.GPUs[len(n.host.GPUs)-1].Model]
 	kubetest.Must(t, m.Validate())
 	memory := m.MemoryMiB
-	if m.BaseKey != "" {
+	if m.MIGOnlyBaseKey != "" {
 		memory = m.Profiles[0].MemoryMiB
 	}
 	words := []string{fmt.Sprintf("%d x %s of %d MiB", len(n.host.GPUs), m.Key, memory)}
 	if n.host.Sharing == gpu.SharingReplicas {
 		words = append(words, "replicas")
 	}
-	if len(work.Request{Milli: 1, Isolation: work.IsolationMIG}.FractionalFits(m)) > 0 && m.BaseKey != "" {
+	if len(work.Request{Milli: 1, Isolation: work.IsolationMIG}.FractionalFits(m)) > 0 && m.MIGOnlyBaseKey != "" {
 		words = append(words, "isolated")
 	}
 	return strings.Join(words, ", ")

@@ -32,7 +32,7 @@ func (inv *Inventory) UpdateResourceClaim(claim *resourcev1.ResourceClaim, gone 
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	name := claim.Namespace + "/" + claim.Name
-	inv.claimsSeen.Store(max(inv.claimsSeen.Load(), podinfo.ParseCount(claim.ResourceVersion)))
+	inv.latestClaimVersion.Store(max(inv.latestClaimVersion.Load(), podinfo.ParseCount(claim.ResourceVersion)))
 	for _, nodeClaims := range inv.allocated { // map order is irrelevant: the iterations are independent
 		delete(nodeClaims, name)
 	}
@@ -61,7 +61,7 @@ func (inv *Inventory) UpdateResourceClaim(claim *resourcev1.ResourceClaim, gone 
 
 // HasSeen reports whether the watch has delivered a claim's version, and so all changes of claims before it.
 func (inv *Inventory) HasSeen(claim *resourcev1.ResourceClaim) bool {
-	return inv.claimsSeen.Load() >= podinfo.ParseCount(claim.ResourceVersion)
+	return inv.latestClaimVersion.Load() >= podinfo.ParseCount(claim.ResourceVersion)
 }
 
 // UsesDRA reports whether a node's GPUs are in ResourceSlices.
@@ -75,7 +75,7 @@ func (inv *Inventory) UsesDRA(node string) bool {
 // claims of managed pods that are gated or have just ended.
 func (inv *Inventory) isAccounted(a *allocation, node string) bool {
 	return slices.ContainsFunc(a.pods, func(r resourcev1.ResourceClaimConsumerReference) bool {
-		o, managed := inv.managed[r.UID] // o is zero while the pod is gated, or once it has ended.
+		o, managed := inv.memberByPod[r.UID] // o is zero while the pod is gated, or once it has ended.
 		return managed && (o == work.Owner{} || inv.holdsDevices(o, node))
 	})
 }
@@ -88,7 +88,7 @@ func (inv *Inventory) GPUsOfClaim(claim resourcev1.DeviceClaim) podinfo.ClaimedG
 	for _, r := range claim.Requests {
 		if resource := ResourceFor(r); resource != "" {
 			out.GPUs[resource] += int(min(r.Exactly.Count, work.MaxGPUsPerMember))
-			out.Opaque = out.Opaque || len(claim.Constraints) > 0
+			out.KubeSchedulerChooses = out.KubeSchedulerChooses || len(claim.Constraints) > 0
 			continue
 		}
 		choices, maxCount := r.FirstAvailable, 0
@@ -106,7 +106,7 @@ func (inv *Inventory) GPUsOfClaim(claim resourcev1.DeviceClaim) podinfo.ClaimedG
 		}
 		if maxCount > 0 {
 			out.GPUs[podinfo.ResourceGPU] += maxCount
-			out.Opaque = true
+			out.KubeSchedulerChooses = true
 		}
 	}
 	return out

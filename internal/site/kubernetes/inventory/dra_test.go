@@ -63,7 +63,7 @@ func TestChosenDevices(t *testing.T) {
 	inv.UpdateNode(n, false)
 	s.Devices = []string{"n/mig-0/3g.40gb/0", "n/mig-0/3g.40gb/4"}
 	unittest.Equal(t, "static instances", slices.Sorted(slices.Values(inv.ChosenDevices(s))), []string{"gpu-0-mig-0", "gpu-0-mig-1"})
-	unittest.Equal(t, "claimed resources", inv.ClaimedResources(), "nvidia.com/mig-3g.40gb")
+	unittest.Equal(t, "claimed resources", inv.DRAClaimResources(), "nvidia.com/mig-3g.40gb")
 }
 
 func TestDevicesInSlice(t *testing.T) {

@@ -129,8 +129,8 @@ func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 	if matches, _ := nodeaffinity.GetRequiredNodeAffinity(p).Match(n.Node); !matches || !inv.volumes.reachableFrom(localVolumes, n.Node) {
 		return fmt.Errorf("pod %s or its volumes cannot be placed on node %s", p.Name, node)
 	}
-	needs := podinfo.LoadOf(p)
-	if free, _ := inv.freeLoad(n); needs.CPUMilli > free.CPUMilli || needs.Bytes > free.Bytes {
+	needs := podinfo.HostRequestsOf(p)
+	if free, _ := inv.freeCPUAndMemory(n); needs.CPUMilli > free.CPUMilli || needs.MemoryBytes > free.MemoryBytes {
 		return fmt.Errorf("other pods are using the CPU or memory that pod %s needs on node %s", p.Name, node)
 	}
 	for r, wanted := range podinfo.GPUsOf(p) { // map order is irrelevant: any one is enough
@@ -195,7 +195,7 @@ func (inv *Inventory) checkOtherResources(p *corev1.Pod, node string) error {
 	}
 	exhausted := insufficientResource(podinfo.OtherRequests(p), n.Node, residents)
 	for _, r := range residents { // map order is irrelevant: any one is enough
-		if exhausted != "" && r.other[exhausted] > 0 && r.owner != (work.Owner{}) && !strings.HasPrefix(r.name, p.Namespace+"/") {
+		if exhausted != "" && r.otherRequests[exhausted] > 0 && r.owner != (work.Owner{}) && !strings.HasPrefix(r.name, p.Namespace+"/") {
 			return fmt.Errorf("pods of another namespace are using the %s that pod %s needs on node %s", exhausted, p.Name, node)
 		}
 	}

@@ -28,7 +28,7 @@ func TestCordonedNodesAndUnhealthyGPUsDoNotFit(t *testing.T) {
 	n = n.DeepCopy()
 	n.Status.Allocatable = kubetest.Resources(map[corev1.ResourceName]int64{podinfo.ResourceGPU: 7})
 	c.UpdateNode(n, false)
-	if v := c.cordonVerdicts(c.byName["n"]); len(v) != 1 || !strings.Contains(v[0].Why, "offers 7 of 8") {
+	if v := c.cordonVerdicts(c.byName["n"]); len(v) != 1 || !strings.Contains(v[0].Reason, "offers 7 of 8") {
 		t.Errorf("with a dead GPU under a pod: %+v", v)
 	}
 	c.UpdatePod(running, owner, true)
@@ -44,7 +44,7 @@ func TestCordonedNodesAndUnhealthyGPUsDoNotFit(t *testing.T) {
 func TestFreeCPU(t *testing.T) {
 	c := New("", nil, false)
 	owner := work.Owner{Task: 1, Epoch: 1}
-	c.SetBudget(owner, runner.Spec{Host: "n", CPUMilli: 8000})
+	c.SetCPUAndMemoryBudget(owner, runner.Spec{Host: "n", CPUMilli: 8000})
 	c.UpdateNode(kubetest.Node("n", ""), false)
 	ours, grown, placeholder, ended := kubetest.Pod("ours", 1, 8), kubetest.Pod("ours", 1, 10), kubetest.Pod("room", 0, 30), kubetest.Pod("web", 0, 4)
 	placeholder.Spec.Priority, ended.Status.Phase = new(int32(-1)), corev1.PodFailed
@@ -58,7 +58,7 @@ func TestFreeCPU(t *testing.T) {
 		} else {
 			c.UpdatePod(podinfo.Summary(x.pod), work.Owner{}, false)
 		}
-		if free, pools := c.freeLoad(c.byName["n"]); free.CPUMilli != 1000*x.free || pools.CPUMilli != 1000*x.pools {
+		if free, pools := c.freeCPUAndMemory(c.byName["n"]); free.CPUMilli != 1000*x.free || pools.CPUMilli != 1000*x.pools {
 			t.Errorf("step %d: %v free and %v for the pool, want %d and %d CPUs", i, free, pools, x.free, x.pools)
 		}
 		if c.CheckFit(kubetest.Pod("", 1, x.free), "n") != nil || c.CheckFit(kubetest.Pod("", 1, x.free+1), "n") == nil {

@@ -23,11 +23,11 @@ import (
 
 // Inventory is the cache. It is safe for concurrent use, and calls no other component.
 type Inventory struct {
-	namespace    string   // gpupool's own
-	tolerate     []string // keys of the taints that managed pods tolerate
-	exactDevices bool     // with DRA, gpupool chooses whole GPUs as well as MIG instances
+	namespace          string   // gpupool's own
+	tolerate           []string // keys of the taints that managed pods tolerate
+	poolChoosesDevices bool     // with DRA, gpupool chooses whole GPUs as well as MIG instances
 
-	claimsSeen atomic.Int64 // the newest resource version that the watch of claims has delivered
+	latestClaimVersion atomic.Int64 // the newest resource version that the watch of claims has delivered
 
 	mu                sync.Mutex
 	byName            map[string]*node
@@ -38,7 +38,7 @@ type Inventory struct {
 	draPools          map[string]*draPool               // GPUs in ResourceSlices, by node
 	allocated         map[string]map[string]*allocation // allocated ResourceClaims, by node and claim
 	boundPods         map[string]map[types.UID]boundPod // pods that use resources, by node
-	managed           map[types.UID]work.Owner          // each managed pod's task member; zero while the pod is gated, or has ended
+	memberByPod       map[types.UID]work.Owner          // each managed pod's task member; zero while the pod is gated, or has ended
 	customTolerations map[types.UID][]corev1.Toleration // of managed pods with non-default tolerations
 	assignments       map[work.Owner]Assignment         // the engine's assignments
 	holder            map[string]work.Owner             // the member that each device ID is assigned to
@@ -48,24 +48,24 @@ type Inventory struct {
 
 // New returns an empty inventory. namespace is gpupool's own, and tolerate lists the keys of the taints that managed
 // pods tolerate. With exactDevices gpupool also chooses the whole GPUs that DRA offers.
-func New(namespace string, tolerate []string, exactDevices bool) *Inventory {
+func New(namespace string, tolerate []string, poolChoosesDevices bool) *Inventory {
 	return &Inventory{
-		namespace:         namespace,
-		tolerate:          tolerate,
-		exactDevices:      exactDevices,
-		byName:            map[string]*node{},
-		draPools:          map[string]*draPool{},
-		allocated:         map[string]map[string]*allocation{},
-		boundPods:         map[string]map[types.UID]boundPod{},
-		managed:           map[types.UID]work.Owner{},
-		assignments:       map[work.Owner]Assignment{},
-		holder:            map[string]work.Owner{},
-		customTolerations: map[types.UID][]corev1.Toleration{},
+		namespace:          namespace,
+		tolerate:           tolerate,
+		poolChoosesDevices: poolChoosesDevices,
+		byName:             map[string]*node{},
+		draPools:           map[string]*draPool{},
+		allocated:          map[string]map[string]*allocation{},
+		boundPods:          map[string]map[types.UID]boundPod{},
+		memberByPod:        map[types.UID]work.Owner{},
+		assignments:        map[work.Owner]Assignment{},
+		holder:             map[string]work.Owner{},
+		customTolerations:  map[types.UID][]corev1.Toleration{},
 	}
 }
 
 // ChoosesDevices reports whether gpupool also chooses the whole GPUs that DRA offers.
-func (inv *Inventory) ChoosesDevices() bool { return inv.exactDevices }
+func (inv *Inventory) ChoosesDevices() bool { return inv.poolChoosesDevices }
 
 // node is a Kubernetes node together with its description as a host for the engine.
 type node struct {
@@ -99,15 +99,15 @@ func (inv *Inventory) Observe() driver.Inventory {
 			continue
 		}
 		h := n.host
-		_, capacity := inv.freeLoad(n)
-		h.CPUMilli, h.MemMiB = capacity.CPUMilli, capacity.Bytes/podinfo.MiB
+		_, capacity := inv.freeCPUAndMemory(n)
+		h.CPUMilli, h.MemMiB = capacity.CPUMilli, capacity.MemoryBytes/podinfo.MiB
 		out.Hosts = append(out.Hosts, h)
 		for _, key := range slices.Sorted(maps.Keys(n.models)) {
 			m := n.models[key]
 			if i := slices.IndexFunc(out.Models, func(m gpu.Model) bool { return m.Key == key }); i < 0 {
 				out.Models = append(out.Models, m)
-			} else if m.BaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB {
-				// BaseKey marks a GPU with a fixed MIG layout. A profile's memory varies by driver version, and the
+			} else if m.MIGOnlyBaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB {
+				// MIGOnlyBaseKey marks a GPU with a fixed MIG layout. A profile's memory varies by driver version, and the
 				// smallest is safe.
 				out.Models[i] = m
 			}
@@ -178,9 +178,9 @@ func nodeOf(n *corev1.Node) *node {
 	capabilities := podCapabilities()
 	if gfdLabelsOf(n, podinfo.ResourceGPU).replicas > 1 {
 		h.Sharing = gpu.SharingReplicas
-		capabilities.NoMultiGPU = replicaNoMultiGPUReason
+		capabilities.NoMultiGPUReason = replicaNoMultiGPUReason
 	}
-	if slices.ContainsFunc(mig, func(m gpu.Model) bool { return m.Replica }) {
+	if slices.ContainsFunc(mig, func(m gpu.Model) bool { return m.TimeSlicedReplica }) {
 		h.Sharing = gpu.SharingReplicas
 	}
 	x := &node{Node: n, models: map[string]gpu.Model{}, hasMIG: len(mig) > 0}
@@ -243,25 +243,25 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 // a GPU whose DRA devices gpupool chooses itself (an exact GPU): its state is known, so it is judged individually.
 func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 	nodeReason := inv.whyUnschedulable(n.Node)
-	deviceReasons := inv.exactGPUs(n)
+	deviceReasons := inv.poolChosenGPUProblems(n)
 	missing, missingReason := inv.unavailable(n)
 	var busy []string
 	for _, g := range slices.Backward(n.host.GPUs) {
-		reason, exact := deviceReasons[g.ID]
+		reason, poolChoosesDevices := deviceReasons[g.ID]
 		reason = cmp.Or(nodeReason, reason)
 		if reason != "" {
-			out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Why: reason})
+			out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Reason: reason})
 		}
-		if reason != "" || exact {
+		if reason != "" || poolChoosesDevices {
 			continue
 		}
 		if inv.isAssigned(g.ID) {
 			busy = append(busy, g.ID)
 		}
 		for _, r := range resourcesOf(n, n.models[g.Model]) {
-			if free := inv.countIdle(g.ID, n.models[g.Model], r); missing[r] > 0 && free > 0 {
+			if free := inv.countUnassigned(g.ID, n.models[g.Model], r); missing[r] > 0 && free > 0 {
 				missing[r] -= free
-				out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Why: missingReason})
+				out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Reason: missingReason})
 				break
 			}
 		}
@@ -270,7 +270,7 @@ func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 	// So if too few GPUs were idle to cover the unhealthy ones, busy GPUs are cordoned for the rest.
 	unhealthy := podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) - podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU)
 	for _, id := range busy[:max(0, min(unhealthy, missing[podinfo.ResourceGPU], len(busy)))] {
-		out = append(out, driver.Verdict{GPUID: id, Action: gpu.VerdictCordon, Why: missingReason})
+		out = append(out, driver.Verdict{GPUID: id, Action: gpu.VerdictCordon, Reason: missingReason})
 	}
 	return out
 }
@@ -304,14 +304,14 @@ func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, reason st
 		reason = cmp.Or(reason, slices.Min(podReasons))
 	}
 	// Add the devices of ResourceClaims that neither the loop above nor the engine has counted. GPUs whose devices
-	// gpupool chooses are left to exactGPUs.
+	// gpupool chooses are left to poolChosenGPUProblems.
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a, p := inv.allocated[n.Name][name], inv.draPools[n.Name]
 		if p == nil || a.fromExtendedResource || inv.isAccounted(a, n.Name) {
 			continue
 		}
 		for _, d := range a.devices {
-			if fp, known := p.footprints[d]; known && (!fp.exact || n.rawDRANode == nil) {
+			if fp, known := p.footprints[d]; known && (!fp.poolChoosesDevices || n.rawDRANode == nil) {
 				missing[podinfo.ResourceGPU]++
 				reason = cmp.Or(reason, "the ResourceClaim "+name+" uses it, and belongs to no pod that gpupool has placed")
 			}

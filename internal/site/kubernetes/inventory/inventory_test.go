@@ -49,7 +49,7 @@ func limitedTo(r corev1.ResourceName, n int64) kubetest.PodBuilder {
 
 func cordons(inv *Inventory) (out []string) {
 	for _, v := range inv.Observe().Verdicts {
-		out = append(out, v.GPUID+": "+v.Why)
+		out = append(out, v.GPUID+": "+v.Reason)
 	}
 	return out
 }

@@ -22,7 +22,7 @@ func insufficientResource(wanted podinfo.Amounts, n *corev1.Node, pods map[types
 			free = 1 // Only one pod on a node can use a given host port.
 		}
 		for _, x := range pods { // map order is irrelevant: a sum
-			free -= x.other[r]
+			free -= x.otherRequests[r]
 		}
 		if wanted[r] > free {
 			return r
@@ -33,13 +33,13 @@ func insufficientResource(wanted podinfo.Amounts, n *corev1.Node, pods map[types
 
 // boundPod is the resource usage of a pod that is bound to a node.
 type boundPod struct {
-	podinfo.Load
-	gpus     podinfo.GPUCounts
-	other    podinfo.Amounts // its other requests
-	priority int32
-	pod      *corev1.Pod // only a summary, unless it has GPUs
-	name     string      // with its namespace
-	owner    work.Owner  // zero: it is not gpupool's
+	podinfo.HostRequests
+	gpus          podinfo.GPUCounts
+	otherRequests podinfo.Amounts // its other requests
+	priority      int32
+	pod           *corev1.Pod // only a summary, unless it has GPUs
+	name          string      // with its namespace
+	owner         work.Owner  // zero: it is not gpupool's
 }
 
 // UpdatePod records a pod's resource usage on its node. o identifies the task member that the pod runs, and is zero if
@@ -51,14 +51,14 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	isMember := o != work.Owner{}
 	switch {
 	case gone || !isMember && !podinfo.IsGated(p):
-		delete(inv.managed, p.UID)
+		delete(inv.memberByPod, p.UID)
 	case podinfo.IsTerminal(p): // its claims are about to be released
-		inv.managed[p.UID] = work.Owner{}
+		inv.memberByPod[p.UID] = work.Owner{}
 	default:
-		inv.managed[p.UID] = o
+		inv.memberByPod[p.UID] = o
 	}
 	delete(inv.customTolerations, p.UID)
-	if _, managed := inv.managed[p.UID]; managed &&
+	if _, managed := inv.memberByPod[p.UID]; managed &&
 		!podinfo.IsTerminal(p) &&
 		slices.ContainsFunc(p.Spec.Tolerations, inv.isCustomToleration) {
 		inv.customTolerations[p.UID] = p.Spec.Tolerations
@@ -68,21 +68,21 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 		return
 	}
 	r := boundPod{
-		Load:     podinfo.LoadOf(p),
-		gpus:     podinfo.GPUsOf(p),
-		other:    podinfo.OtherRequests(p),
-		priority: podinfo.PriorityOf(p),
-		owner:    o,
-		pod:      p,
+		HostRequests:  podinfo.HostRequestsOf(p),
+		gpus:          podinfo.GPUsOf(p),
+		otherRequests: podinfo.OtherRequests(p),
+		priority:      podinfo.PriorityOf(p),
+		owner:         o,
+		pod:           p,
 	}
 	if isMember {
 		inv.lowestPriority = min(inv.lowestPriority, r.priority)
 	}
 	if !isMember && p.Spec.Priority != nil && *p.Spec.Priority < 0 {
 		// kube-scheduler preempts such a pod for any ordinary one, so its CPU and memory count as free.
-		r.Load = podinfo.Load{}
+		r.HostRequests = podinfo.HostRequests{}
 	}
-	usesNothing := r.Load == (podinfo.Load{}) && r.gpus == nil && r.other == nil
+	usesNothing := r.HostRequests == (podinfo.HostRequests{}) && r.gpus == nil && r.otherRequests == nil
 	if gone || podinfo.IsTerminal(p) || usesNothing {
 		delete(inv.boundPods[node], p.UID)
 		if len(inv.boundPods[node]) == 0 {
@@ -99,26 +99,26 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.boundPods[node][p.UID] = r
 }
 
-// freeLoad returns a node's free CPU and memory, and the capacity to report to the scheduling engine. That capacity is
+// freeCPUAndMemory returns a node's free CPU and memory, and the capacity to report to the scheduling engine. That capacity is
 // the free amount plus the usage of the engine's own tasks. The caller holds the lock.
-func (inv *Inventory) freeLoad(n *node) (free, capacity podinfo.Load) {
-	free = podinfo.Load{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), Bytes: n.Status.Allocatable.Memory().Value()}
-	var leased podinfo.Load
+func (inv *Inventory) freeCPUAndMemory(n *node) (free, capacity podinfo.HostRequests) {
+	free = podinfo.HostRequests{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), MemoryBytes: n.Status.Allocatable.Memory().Value()}
+	var leased podinfo.HostRequests
 	for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
 		free.CPUMilli -= r.CPUMilli
-		free.Bytes -= r.Bytes
+		free.MemoryBytes -= r.MemoryBytes
 		p, assigned := inv.assignments[r.owner]
 		if !assigned || p.Host != n.Name {
 			continue
 		}
 		if p.budget != nil { // Count no more than the engine allocated (the budget), even if the pod requests more.
-			r.Load = podinfo.Load{CPUMilli: min(r.CPUMilli, p.budget.CPUMilli), Bytes: min(r.Bytes, p.budget.Bytes)}
+			r.HostRequests = podinfo.HostRequests{CPUMilli: min(r.CPUMilli, p.budget.CPUMilli), MemoryBytes: min(r.MemoryBytes, p.budget.MemoryBytes)}
 		}
 		leased.CPUMilli += r.CPUMilli
-		leased.Bytes += r.Bytes
+		leased.MemoryBytes += r.MemoryBytes
 	}
-	return podinfo.Load{CPUMilli: max(0, free.CPUMilli), Bytes: max(0, free.Bytes)},
-		podinfo.Load{CPUMilli: max(0, free.CPUMilli+leased.CPUMilli), Bytes: max(0, free.Bytes+leased.Bytes)}
+	return podinfo.HostRequests{CPUMilli: max(0, free.CPUMilli), MemoryBytes: max(0, free.MemoryBytes)},
+		podinfo.HostRequests{CPUMilli: max(0, free.CPUMilli+leased.CPUMilli), MemoryBytes: max(0, free.MemoryBytes+leased.MemoryBytes)}
 }
 
 // workerMemoryPercent is how much a model worker requests of its share of the node's memory, which is proportional to
@@ -140,11 +140,11 @@ func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string,
 	}
 	nodeMiB := n.Status.Allocatable.Memory().Value() / podinfo.MiB
 	share := nodeMiB * milli / 1000 / int64(len(n.host.GPUs)) * workerMemoryPercent / 100
-	free, _ := inv.freeLoad(n)
+	free, _ := inv.freeCPUAndMemory(n)
 	if share > 0 {
 		limitMiB := min(max(share, mibPerGPU*milli/1000), nodeMiB)
 		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(limitMiB*podinfo.MiB, resource.BinarySI)
-		requestMiB := min(share, free.Bytes/podinfo.MiB)
+		requestMiB := min(share, free.MemoryBytes/podinfo.MiB)
 		requests := corev1.ResourceList{corev1.ResourceMemory: *resource.NewQuantity(requestMiB*podinfo.MiB, resource.BinarySI)}
 		maps.Copy(requests, r.Requests)
 		r.Requests = requests

@@ -16,7 +16,7 @@ import (
 
 // A node offers MIG instances either under one resource per profile, such as nvidia.com/mig-1g.10gb, or, with the
 // device plugin's strategy "single", as nvidia.com/gpu. A GPU with a fixed MIG layout has a gpu.Model of its own, whose
-// BaseKey names the physical model. An empty BaseKey therefore means that the GPU has no fixed layout.
+// MIGOnlyBaseKey names the physical model. An empty MIGOnlyBaseKey therefore means that the GPU has no fixed layout.
 //
 // The device ID of a whole GPU is NODE/GPU, such as node1/3. That of a MIG instance has four parts,
 // NODE/GPU/PROFILE/START, such as node1/mig-0/1g.10gb/4.
@@ -30,7 +30,7 @@ func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
 	if !m.ExternallyPartitioned() || n.rawDRANode == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
 		return []corev1.ResourceName{podinfo.ResourceGPU}
 	}
-	if m.BaseKey == "" { // The GPU has no fixed MIG layout, so it is also available whole.
+	if m.MIGOnlyBaseKey == "" { // The GPU has no fixed MIG layout, so it is also available whole.
 		out = append(out, podinfo.ResourceGPU)
 	}
 	for _, p := range m.Profiles {
@@ -42,7 +42,7 @@ func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
 // sliceExists reports whether a GPU of model m offers slice s, which is the whole GPU or a MIG instance.
 func sliceExists(m gpu.Model, s work.Slice) bool {
 	if s.Mode == gpu.ModeWhole {
-		return m.BaseKey == ""
+		return m.MIGOnlyBaseKey == ""
 	}
 	p, known := m.Profile(s.Profile)
 	return s.Mode == gpu.ModeMIG && m.ExternallyPartitioned() && known && slices.Contains(p.Starts, s.Start)
@@ -56,9 +56,9 @@ func deviceOf(s driver.Slice) string {
 	return fmt.Sprintf("%s/%s/%d", s.GPUID, s.Profile, s.Start)
 }
 
-// countIdle counts the unassigned devices of a resource on one GPU.
-func (inv *Inventory) countIdle(id string, m gpu.Model, r corev1.ResourceName) (n int) {
-	if m.BaseKey == "" {
+// countUnassigned counts the unassigned devices of a resource on one GPU.
+func (inv *Inventory) countUnassigned(id string, m gpu.Model, r corev1.ResourceName) (n int) {
+	if m.MIGOnlyBaseKey == "" {
 		if inv.isAssigned(id) {
 			return 0
 		}
@@ -126,7 +126,7 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 		for _, m := range n.models {
 			switch {
 			case !slices.Contains(resourcesOf(n, m), r): // This model is not offered as r.
-			case m.BaseKey == "" && r == podinfo.ResourceGPU:
+			case m.MIGOnlyBaseKey == "" && r == podinfo.ResourceGPU:
 				whole = true
 			case !slices.ContainsFunc(mig, func(o gpu.Model) bool { return o.Key == m.Key }):
 				mig = append(mig, m)
@@ -139,7 +139,7 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 	return whole, mig
 }
 
-// FreeResources lists the GPU resources that are free on some node, as the value of webhook.AnnotationFree. Without MIG
+// FreeResources lists the GPU resources that are free on some node, as the value of webhook.AnnotationFreeResources. Without MIG
 // it is empty, since admission has no device size to choose.
 func (inv *Inventory) FreeResources() string {
 	inv.mu.Lock()

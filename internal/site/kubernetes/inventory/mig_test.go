@@ -72,7 +72,7 @@ func TestUnavailableInstancesCordonTheirGPUs(t *testing.T) {
 	clear(c.boundPods)
 	n.Status.Allocatable = maps.Clone(all)
 	n.Status.Allocatable[kind] = resource.MustParse("13")
-	if v := c.cordonVerdicts(n); len(v) != 1 || !strings.Contains(v[0].Why, "offers 13 of 14") {
+	if v := c.cordonVerdicts(n); len(v) != 1 || !strings.Contains(v[0].Reason, "offers 13 of 14") {
 		t.Errorf("with an unhealthy instance: %+v", v)
 	}
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// PreemptionPolicy lets a pod preempt lower-priority tasks of its tenant, as it could without gpupool. For a pod with
+// RecordPriorityAndChoosePreemption lets a pod preempt lower-priority tasks of its tenant, as it could without gpupool. For a pod with
 // the lowest priority seen so far it returns "", which selects the pool's policy.
-func (inv *Inventory) PreemptionPolicy(p *corev1.Pod) work.Preemption {
+func (inv *Inventory) RecordPriorityAndChoosePreemption(p *corev1.Pod) work.Preemption {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	inv.lowestPriority = min(inv.lowestPriority, podinfo.PriorityOf(p))

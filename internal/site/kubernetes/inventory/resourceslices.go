@@ -92,11 +92,11 @@ type resourceSlice struct {
 
 // draGPU is a GPU in a ResourceSlice.
 type draGPU struct {
-	id                string
-	model             gpu.Model
-	isReplica         bool   // it is one of several replicas of a GPU
-	exact             bool   // gpupool chooses its devices; otherwise kube-scheduler does, and gpupool only counts
-	unavailableReason string // "" if all its devices are available
+	id                 string
+	model              gpu.Model
+	isReplica          bool   // it is one of several replicas of a GPU
+	poolChoosesDevices bool   // gpupool chooses its devices; otherwise kube-scheduler does, and gpupool only counts
+	unavailableReason  string // "" if all its devices are available
 }
 
 // footprint is the part of a GPU that a device occupies.
@@ -127,7 +127,7 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 		delete(p.slices, s.Name)
 	}
 	s.Spec.Devices, s.Spec.SharedCounters = nil, nil // The informer caches it, and only its deletion needs the cached copy.
-	p.rebuild(name, inv.exactDevices)
+	p.rebuild(name, inv.poolChoosesDevices)
 	if n := inv.byName[name]; n != nil {
 		// Rebuild the node from the Node object as it was before addTo added GPUs to it.
 		inv.setNode(cmp.Or(n.rawDRANode, n.Node), false /* gone */)
@@ -139,7 +139,7 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 // rebuild derives a node's GPUs from its slices. An incomplete generation changes nothing. If all
 // slices are gone, as during an upgrade of the driver, the node keeps its GPUs but offers none.
 // exact is true if gpupool, and not kube-scheduler, chooses whole GPUs.
-func (p *draPool) rebuild(node string, exact bool) {
+func (p *draPool) rebuild(node string, poolChoosesDevices bool) {
 	// Collect the devices of the pool's newest generation, which may span several ResourceSlices.
 	var newest resourcev1.ResourcePool
 	var devices []device
@@ -188,18 +188,18 @@ func (p *draPool) rebuild(node string, exact bool) {
 		number, _, _ := strings.Cut(strings.TrimPrefix(d.name, "gpu-"), "-mig-")
 		if d.profile != "" {
 			number = "mig-" + number
-		} else if !exact {
+		} else if !poolChoosesDevices {
 			number = strconv.Itoa(nextIndex)
 			nextIndex++
 		}
-		p.add(&draGPU{id: DeviceID(node, number), exact: exact || d.profile != ""}, byGPU[d.gpu])
+		p.add(&draGPU{id: DeviceID(node, number), poolChoosesDevices: poolChoosesDevices || d.profile != ""}, byGPU[d.gpu])
 	}
 }
 
 // add records a GPU with its devices, of which the whole GPU, if offered, is the first. A GPU whose
 // instances are not understood is left to kube-scheduler.
 func (p *draPool) add(g *draGPU, devices []device) {
-	g.model = modelOf(devices, g.exact)
+	g.model = modelOf(devices, g.poolChoosesDevices)
 	if g.model.Key == "" {
 		return
 	}
@@ -208,7 +208,7 @@ func (p *draPool) add(g *draGPU, devices []device) {
 	for _, d := range devices {
 		fp := footprint{draGPU: g, mask: wholeMask, whole: d.profile == ""}
 		switch profile, known := g.model.Profile(d.profile); {
-		case d.profile == "" && g.exact:
+		case d.profile == "" && g.poolChoosesDevices:
 			fp.deviceID = g.id
 		case known && g.model.ExternallyPartitioned():
 			if !g.model.OnDemand { // Static instances never overlap, so any placement will do.
@@ -233,7 +233,7 @@ func (p *draPool) add(g *draGPU, devices []device) {
 //
 // It tries three kinds of GPU in order: one that is partitioned on demand, which requires that gpupool chooses its
 // devices (exact), a whole GPU, and one with a static MIG layout.
-func modelOf(devices []device, exact bool) gpu.Model {
+func modelOf(devices []device, poolChoosesDevices bool) gpu.Model {
 	first := devices[0]
 	m, whole := nvidia.ModelNamed(first.product, first.memMiB), first.profile == ""
 	memory := map[string]int64{}
@@ -252,7 +252,7 @@ func modelOf(devices []device, exact bool) gpu.Model {
 		return slices.ContainsFunc(devices, func(d device) bool { return d.profile == profile && d.start == start })
 	})
 	switch {
-	case ok && exact && len(onDemand.Profiles) > 0:
+	case ok && poolChoosesDevices && len(onDemand.Profiles) > 0:
 		return onDemand
 	case whole:
 		return nvidia.ModelNamed(first.product, first.memMiB)
@@ -276,13 +276,13 @@ func (p *draPool) addTo(n *node) {
 	for _, g := range p.gpus {
 		capabilities := podCapabilities()
 		if g.isReplica {
-			n.host.Sharing, capabilities.NoMultiGPU = gpu.SharingReplicas, replicaNoMultiGPUReason
+			n.host.Sharing, capabilities.NoMultiGPUReason = gpu.SharingReplicas, replicaNoMultiGPUReason
 		}
 		n.host.GPUs = append(n.host.GPUs, gpu.GPUInfo{ID: g.id, Model: g.model.Key, Capabilities: capabilities})
 		n.models[g.model.Key] = g.model
 		for _, r := range resourcesOf(n, g.model) {
 			capacity[r]++
-			if g.exact || g.unavailableReason == "" { // An unavailable exact GPU is reported by exactGPUs instead.
+			if g.poolChoosesDevices || g.unavailableReason == "" { // An unavailable exact GPU is reported by poolChosenGPUProblems instead.
 				allocatable[r]++
 			}
 		}
@@ -291,16 +291,16 @@ func (p *draPool) addTo(n *node) {
 	augmented.Status.Allocatable = allocatable.AddedTo(augmented.Status.Allocatable)
 }
 
-// exactGPUs maps each GPU of a node whose devices gpupool chooses to the reason that it is
+// poolChosenGPUProblems maps each GPU of a node whose devices gpupool chooses to the reason that it is
 // unavailable, or to "". The caller holds the lock.
-func (inv *Inventory) exactGPUs(n *node) map[string]string {
+func (inv *Inventory) poolChosenGPUProblems(n *node) map[string]string {
 	p := inv.draPools[n.Name]
 	if n.rawDRANode == nil || len(p.names) == 0 {
 		return nil
 	}
 	out := map[string]string{}
 	for _, g := range p.gpus {
-		if g.exact {
+		if g.poolChoosesDevices {
 			out[g.id] = g.unavailableReason
 		}
 	}
@@ -309,7 +309,7 @@ func (inv *Inventory) exactGPUs(n *node) map[string]string {
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a := inv.allocated[n.Name][name]
 		for _, d := range a.devices {
-			if fp, known := p.footprints[d]; known && fp.exact && (!inv.isAccounted(a, n.Name) || !inv.isAssigned(fp.deviceID)) {
+			if fp, known := p.footprints[d]; known && fp.poolChoosesDevices && (!inv.isAccounted(a, n.Name) || !inv.isAssigned(fp.deviceID)) {
 				out[fp.id] = "the ResourceClaim " + name + " has " + d + ", which gpupool did not assign to it"
 			}
 		}

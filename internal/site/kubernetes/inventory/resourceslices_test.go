@@ -90,7 +90,7 @@ func TestGPUsOfClaim(t *testing.T) {
 		}}, 4, true},
 	} {
 		got := c.GPUsOfClaim(resourcev1.DeviceClaim{Requests: []resourcev1.DeviceRequest{x.request}})
-		if got.GPUs[podinfo.ResourceGPU] != x.gpus || got.Opaque != x.opaque {
+		if got.GPUs[podinfo.ResourceGPU] != x.gpus || got.KubeSchedulerChooses != x.opaque {
 			t.Errorf("%s: got %+v, want %d GPUs and opaque %t", name, got, x.gpus, x.opaque)
 		}
 	}

@@ -76,7 +76,7 @@ func Owner(version, kind, fields string) string {
 // Member annotates the pod as a member of gpupool task 1, in its first allocation (epoch 1), with an empty installation
 // ID.
 func (b PodBuilder) Member(index int) PodBuilder {
-	return b.Annotation(podinfo.AnnotationProgram, fmt.Sprint("/1.1.", index))
+	return b.Annotation(podinfo.AnnotationMemberID, fmt.Sprint("/1.1.", index))
 }
 
 // Adopted is Member for a pod that another controller has created.

@@ -18,17 +18,17 @@ import (
 // gated, so that it gets a task. t.live holds the pods that are gated or members, and not deleted.
 func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	wasGated := t.gated[p.UID] != nil
-	delete(t.foreign, p.UID)
-	if !gone && podinfo.IsForeign(p) {
-		t.foreign[p.UID] = p
+	delete(t.boundPodsWithoutTask, p.UID)
+	if !gone && podinfo.IsBoundWithoutTask(p) {
+		t.boundPodsWithoutTask[p.UID] = p
 	}
-	foreignPodNeedsTask := t.foreign[p.UID] != nil && t.managedNamespaces[p.Namespace]
+	foreignPodNeedsTask := t.boundPodsWithoutTask[p.UID] != nil && t.managedNamespaces[p.Namespace]
 	if !gone && podinfo.IsGated(p) || foreignPodNeedsTask {
-		if t.live[p.UID] && !wasGated { // This watch event predates the patch that ungated the pod.
+		if t.gatedOrMemberPods[p.UID] && !wasGated { // This watch event predates the patch that ungated the pod.
 			return true
 		}
-		t.live[p.UID] = true
-		t.gated[p.UID] = podinfo.WithGPUs(p, t.claimed[p.UID].GPUs)
+		t.gatedOrMemberPods[p.UID] = true
+		t.gated[p.UID] = podinfo.WithGPUs(p, t.resourceClaimGPUs[p.UID].GPUs)
 		if !wasGated {
 			t.noteArrived(t.gated[p.UID])
 		}
@@ -36,15 +36,15 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	}
 	ungatedWithoutTask := !member && len(p.Spec.SchedulingGates) == 0
 	if gone || ungatedWithoutTask {
-		delete(t.live, p.UID)
+		delete(t.gatedOrMemberPods, p.UID)
 	} else if member {
-		t.live[p.UID] = true
+		t.gatedOrMemberPods[p.UID] = true
 	}
 	if wasGated && (gone || p.DeletionTimestamp != nil) {
-		t.noteDeparted(p)
+		t.enqueueReconcile(p)
 	}
 	delete(t.gated, p.UID)
-	delete(t.claimed, p.UID)
+	delete(t.resourceClaimGPUs, p.UID)
 	return false
 }
 
@@ -54,7 +54,7 @@ func (t *Table) SetManaged(namespaces map[string]bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.managedNamespaces = namespaces
-	for _, p := range slices.Collect(maps.Values(t.foreign)) {
+	for _, p := range slices.Collect(maps.Values(t.boundPodsWithoutTask)) {
 		t.update(p, false /* gone */)
 	}
 }
@@ -66,19 +66,19 @@ func (t *Table) IsManaged(namespace string) bool {
 	return t.managedNamespaces[namespace]
 }
 
-// updatePresence tracks the live pods of controllers. The intake compares their number with the desired replicas.
-func (t *Table) updatePresence(p *corev1.Pod, gone bool) {
+// updateControllerPods tracks the live pods of controllers. The intake compares their number with the desired replicas.
+func (t *Table) updateControllerPods(p *corev1.Pod, gone bool) {
 	if gone || p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodFailed || len(p.OwnerReferences) == 0 {
-		delete(t.present[p.Namespace], p.UID)
-		if len(t.present[p.Namespace]) == 0 {
-			delete(t.present, p.Namespace)
+		delete(t.controllerPods[p.Namespace], p.UID)
+		if len(t.controllerPods[p.Namespace]) == 0 {
+			delete(t.controllerPods, p.Namespace)
 		}
 		return
 	}
-	if t.present[p.Namespace] == nil {
-		t.present[p.Namespace] = map[types.UID]*corev1.Pod{}
+	if t.controllerPods[p.Namespace] == nil {
+		t.controllerPods[p.Namespace] = map[types.UID]*corev1.Pod{}
 	}
-	t.present[p.Namespace][p.UID] = p
+	t.controllerPods[p.Namespace][p.UID] = p
 }
 
 func (t *Table) noteArrived(p *corev1.Pod) {
@@ -88,9 +88,9 @@ func (t *Table) noteArrived(p *corev1.Pod) {
 	}
 }
 
-func (t *Table) noteDeparted(p *corev1.Pod) {
+func (t *Table) enqueueReconcile(p *corev1.Pod) {
 	if t.queue != nil {
-		t.pending.Departed = append(t.pending.Departed, p)
+		t.pending.ToReconcile = append(t.pending.ToReconcile, p)
 		t.notify()
 	}
 }
@@ -103,10 +103,10 @@ func (t *Table) notify() {
 
 // Changes holds the pod events since the last TakeChanges.
 type Changes struct {
-	Arrived   []*corev1.Pod   // newly gated
-	Departed  []*corev1.Pod   // deleted or failed, so their tasks need reconciling
-	Misplaced bool            // a pod was bound to another node than its member's
-	Next      <-chan struct{} // closed at the next change
+	Arrived     []*corev1.Pod   // newly gated
+	ToReconcile []*corev1.Pod   // deleted or failed, so their tasks need reconciling
+	Misplaced   bool            // a pod was bound to another node than its member's
+	Next        <-chan struct{} // closed at the next change
 }
 
 // StartTracking starts to collect changes for the intake, with all gated pods as arrivals. It returns the recovered tasks.
@@ -138,14 +138,14 @@ func (t *Table) Regroup(p *corev1.Pod) {
 func (t *Table) RequestReconcile(p *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.noteDeparted(p)
+	t.enqueueReconcile(p)
 }
 
 // GatedPod returns a gated pod and the GPUs of its ResourceClaims. The pod is nil if it is not gated.
 func (t *Table) GatedPod(uid types.UID) (p *corev1.Pod, claimed podinfo.ClaimedGPUs) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.gated[uid], t.claimed[uid]
+	return t.gated[uid], t.resourceClaimGPUs[uid]
 }
 
 // IsGated reports whether a pod is gated.
@@ -168,32 +168,32 @@ func (t *Table) CountGated() int {
 	return len(t.gated)
 }
 
-// SetClaimed records the GPUs of a gated pod's ResourceClaims, and returns a copy of the pod that has them as
+// SetResourceClaimGPUs records the GPUs of a gated pod's ResourceClaims, and returns a copy of the pod that has them as
 // limits.
-func (t *Table) SetClaimed(p *corev1.Pod, claimed podinfo.ClaimedGPUs) *corev1.Pod {
+func (t *Table) SetResourceClaimGPUs(p *corev1.Pod, claimed podinfo.ClaimedGPUs) *corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p = podinfo.WithGPUs(p, claimed.GPUs)
 	if t.gated[p.UID] != nil {
-		t.claimed[p.UID] = claimed
+		t.resourceClaimGPUs[p.UID] = claimed
 		t.gated[p.UID] = p
 	}
 	return p
 }
 
-// PresentIn returns the GPU pods of a namespace that have an owner, and have neither failed nor been deleted.
-func (t *Table) PresentIn(namespace string) []*corev1.Pod {
+// ControllerPodsIn returns the GPU pods of a namespace that have an owner, and have neither failed nor been deleted.
+func (t *Table) ControllerPodsIn(namespace string) []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.Collect(maps.Values(t.present[namespace]))
+	return slices.Collect(maps.Values(t.controllerPods[namespace]))
 }
 
-// AllPresent is PresentIn for all namespaces, as a set of UIDs.
-func (t *Table) AllPresent() map[types.UID]bool {
+// AllControllerPods is ControllerPodsIn for all namespaces, as a set of UIDs.
+func (t *Table) AllControllerPods() map[types.UID]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all := map[types.UID]bool{}
-	for _, pods := range t.present { // map order is irrelevant: a set
+	for _, pods := range t.controllerPods { // map order is irrelevant: a set
 		for uid := range pods { // map order is irrelevant: as above
 			all[uid] = true
 		}

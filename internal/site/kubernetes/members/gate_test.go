@@ -18,15 +18,15 @@ func TestGateReportsArrivalsAndDepartures(t *testing.T) {
 	f.see(gated, gated)
 	only := []*corev1.Pod{gated.Pod}
 	unittest.Equal(t, "arrived", f.TakeChanges().Arrived, only)
-	unittest.Equal(t, "present", f.PresentIn("team"), only)
+	unittest.Equal(t, "present", f.ControllerPodsIn("team"), only)
 
-	f.SetClaimed(gated.Pod, podinfo.ClaimedGPUs{GPUs: podinfo.GPUCounts{podinfo.ResourceGPU: 2}})
+	f.SetResourceClaimGPUs(gated.Pod, podinfo.ClaimedGPUs{GPUs: podinfo.GPUCounts{podinfo.ResourceGPU: 2}})
 	p, _ := f.see(gated).GatedPod("p")
 	unittest.Equal(t, "GPUs with its claims", podinfo.GPUsOf(p)[podinfo.ResourceGPU], 3)
 
 	f.Observe(gated.Pod, true)
-	unittest.Equal(t, "departed", f.TakeChanges().Departed, only)
-	unittest.Equal(t, "entries left", f.CountGated()+len(f.present)+len(f.live)+len(f.claimed), 0)
+	unittest.Equal(t, "departed", f.TakeChanges().ToReconcile, only)
+	unittest.Equal(t, "entries left", f.CountGated()+len(f.controllerPods)+len(f.gatedOrMemberPods)+len(f.resourceClaimGPUs), 0)
 }
 
 func TestRunningPodIsQueuedOnceItsNamespaceIsManaged(t *testing.T) {
@@ -37,14 +37,14 @@ func TestRunningPodIsQueuedOnceItsNamespaceIsManaged(t *testing.T) {
 }
 
 func TestPodOfAnotherInstallationIsIgnored(t *testing.T) {
-	f := newFixture(1).see(ownPod().Annotation(podinfo.AnnotationProgram, "other/1.1.0").Exited(1))
+	f := newFixture(1).see(ownPod().Annotation(podinfo.AnnotationMemberID, "other/1.1.0").Exited(1))
 	unittest.Equal(t, "exit", f.exit(0), nil)
 }
 
 func TestAwaitGated(t *testing.T) {
 	f := newFixture(3)
 	p := kubetest.MakePod("p").Gated()
-	f.see(p).Fill(t.Context(), f.task, []*corev1.Pod{p.Pod})
+	f.see(p).FillVacancies(t.Context(), f.task, []*corev1.Pod{p.Pod})
 	f.FailWithoutPod(memberID(2), errors.New("refused"))
 	for i, want := range []string{"", "has not created a replacement", "was stopped"} {
 		_, err := f.AwaitGated(cancelled(t), memberID(i))

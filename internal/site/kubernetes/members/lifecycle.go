@@ -52,7 +52,7 @@ func (t *Table) Drop(id runner.ID) {
 func (t *Table) FailStart(id runner.ID, err error) {
 	t.withMember(id, func(m *member) {
 		if m.exit == nil {
-			t.end(id, m, &runner.Exit{KilledExternally: true, Lost: err.Error(), Ended: time.Now()})
+			t.end(id, m, &runner.Exit{KilledExternally: true, LostReason: err.Error(), Ended: time.Now()})
 		}
 	})
 }
@@ -80,7 +80,7 @@ func (t *Table) AbortBinding(id runner.ID) (reason string) {
 
 // markStopped records a stop request, and frees the pod's slot in its task. The caller holds the lock.
 func (t *Table) markStopped(id runner.ID, m *member) {
-	m.stopped = true
+	m.stopRequested = true
 	if m.pod != nil {
 		t.vacate(work.TaskID(id.Task), id.Member, m.pod.UID)
 	}
@@ -137,7 +137,7 @@ func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, containerCreated bool, po
 	if m == nil || m.pod == nil {
 		// Without a pod, an ended member is dropped only if it is adopted, meaning that another controller creates its
 		// pods. Any other member is kept, because its start failure is shown instead of the logs.
-		if m != nil && m.exit != nil && m.spec.Adopted != "" {
+		if m != nil && m.exit != nil && m.spec.AdoptedWorkload != "" {
 			delete(t.members, id)
 		}
 		return nil, false, "", nil
@@ -160,7 +160,7 @@ func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, containerCreated bool, po
 func (t *Table) Free(o work.Owner) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[programOfOwner(o)]; m != nil && m.exit == nil && m.pod != nil {
+	if m := t.members[memberIDOfOwner(o)]; m != nil && m.exit == nil && m.pod != nil {
 		return &driver.Error{Code: driver.ErrInUse, Msg: "pod " + m.pod.Name + " still has the GPUs"}
 	}
 	t.nodes.Unassign(o)

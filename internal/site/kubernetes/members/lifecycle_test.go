@@ -32,15 +32,15 @@ func memberID(i int) runner.ID { return runner.ID{Task: 1, Epoch: 1, Member: i} 
 func newFixture(size int) *fixture {
 	f := &fixture{task: NewTaskPods(site.Adopted{Task: 1, Epoch: 1, Members: size}, nil)}
 	f.Table = NewTable("", "team", inventory.New("team", nil, false), Callbacks{
-		TaskEnded:   func(work.TaskID) { f.reactions = append(f.reactions, "task ended") },
-		NodeFault:   func(*corev1.Pod, string) { f.reactions = append(f.reactions, "node fault") },
-		Replacement: func(context.Context, runner.Spec) { f.reactions = append(f.reactions, "replacement") },
+		TaskEnded:        func(work.TaskID) { f.reactions = append(f.reactions, "task ended") },
+		NodeFault:        func(*corev1.Pod, string) { f.reactions = append(f.reactions, "node fault") },
+		StartReplacement: func(context.Context, runner.Spec) { f.reactions = append(f.reactions, "replacement") },
 	})
 	f.nodes.UpdateNode(kubetest.ReadyNode("n"), false)
 	f.StartTracking(struct{ site.Queue }{})
 	f.Add(f.task)
 	for i := range size {
-		f.Register(runner.Spec{ID: memberID(i), Adopted: "group", Host: "n", Devices: []string{fmt.Sprint("n/", i)}, Members: size})
+		f.Register(runner.Spec{ID: memberID(i), AdoptedWorkload: "group", Host: "n", Devices: []string{fmt.Sprint("n/", i)}, Members: size})
 	}
 	return f
 }
@@ -82,7 +82,7 @@ func cancelled(t *testing.T) context.Context {
 
 func TestFreeRefusesWhilePodRuns(t *testing.T) {
 	f := newFixture(1).see(ownPod().RunningOn("n").Annotation(podinfo.AnnotationGPUNumbers, "2,3"))
-	owner := OwnerOfProgram(memberID(0))
+	owner := OwnerOfMember(memberID(0))
 	unittest.Contains(t, "Free", f.Free(owner), "pod p0 still has the GPUs")
 	unittest.Equal(t, "GPUs while it runs", f.nodes.Assignments()[owner].GPUs, []string{"n/2", "n/3"})
 	f.see(ownPod().Exited(0))
@@ -102,12 +102,12 @@ func TestExits(t *testing.T) {
 		want             *runner.Exit
 	}{
 		"own, failed":      {pod: ownPod().Exited(3), want: &runner.Exit{Code: 3}},
-		"own, init failed": {pod: ownPod().Exited(3).With(failInit), want: &runner.Exit{Code: 3, Lost: "its init container task exited with code 3"}},
+		"own, init failed": {pod: ownPod().Exited(3).With(failInit), want: &runner.Exit{Code: 3, LostReason: "its init container task exited with code 3"}},
 		"own, no image":    {pod: ownPod().Waiting("ImagePullBackOff", ""), want: &runner.Exit{Code: 125}},
-		"own, rejected":    {pod: ownPod().Failed("OutOfcpu"), want: &runner.Exit{KilledExternally: true, Lost: rejected}},
-		"own, deleted":     {pod: ownPod(), deleted: true, want: &runner.Exit{Lost: "its pod was deleted"}},
+		"own, rejected":    {pod: ownPod().Failed("OutOfcpu"), want: &runner.Exit{KilledExternally: true, LostReason: rejected}},
+		"own, deleted":     {pod: ownPod(), deleted: true, want: &runner.Exit{LostReason: "its pod was deleted"}},
 		"own, stopped":     {pod: ownPod(), stopped: true, deleted: true, want: terminated},
-		"bare, rejected":   {pod: ownPod().Adopted(0).Failed("OutOfcpu"), want: &runner.Exit{Lost: rejected}},
+		"bare, rejected":   {pod: ownPod().Adopted(0).Failed("OutOfcpu"), want: &runner.Exit{LostReason: rejected}},
 		"Job, succeeded":   {pod: jobPod(0).Exited(0), want: &runner.Exit{}},
 		"Job, stopped":     {pod: jobPod(0).Exited(1), stopped: true, want: terminated},
 		"Job, failed":      {pod: jobPod(0).Exited(1)},
@@ -126,11 +126,11 @@ func TestExits(t *testing.T) {
 
 func TestGangEndsWithItsLastMember(t *testing.T) {
 	f := newFixture(2).see(jobPod(0).Exited(0))
-	places, _ := f.Slots(f.task)
+	places, _ := f.UnfinishedMembers(f.task)
 	unittest.Equal(t, "places", places, 1)
 	unittest.Equal(t, "after one exit", f.reactions, nil)
 	f.FailStart(memberID(1), errors.New("timeout"))
-	unittest.Equal(t, "exit", f.exit(1), &runner.Exit{KilledExternally: true, Lost: "timeout"})
+	unittest.Equal(t, "exit", f.exit(1), &runner.Exit{KilledExternally: true, LostReason: "timeout"})
 	unittest.Equal(t, "after both", f.reactions, []string{"task ended"})
 }
 
@@ -146,7 +146,7 @@ func TestStop(t *testing.T) {
 		{exit: &runner.Exit{Code: 7}},
 		{err: "its pod is being created"},
 		{exit: &runner.Exit{Code: 143, Signal: "SIGTERM"}},
-		{exit: &runner.Exit{Lost: "its pod does not exist"}},
+		{exit: &runner.Exit{LostReason: "its pod does not exist"}},
 	} {
 		name := fmt.Sprint("member ", i)
 		pod, _, err := f.Stop(memberID(i))

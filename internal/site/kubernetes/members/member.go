@@ -21,7 +21,7 @@ import (
 type member struct {
 	pod               *corev1.Pod   // nil while it is being created, or if there never was one
 	exit              *runner.Exit  // nil while it may still run
-	stopped           bool          // Stop was called
+	stopRequested     bool          // Stop was called
 	resyncsUnobserved int           // 1 + the resyncs since its pod was started; 0 once the informer has delivered the pod
 	startFailure      string        // why there never was a pod
 	updated           chan struct{} // closed and replaced at each change
@@ -77,11 +77,11 @@ func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
 		return &exit
 	case corev1.PodFailed:
 		if reason := podinfo.NodeFault(p); reason != "" {
-			exit.KilledExternally, exit.Lost = true, reason
+			exit.KilledExternally, exit.LostReason = true, reason
 		} else if code, message := podinfo.FailedInit(p); code != 0 && !exit.KilledExternally {
-			exit.Code, exit.Lost = code, message
+			exit.Code, exit.LostReason = code, message
 		} else if exit.Code == 0 {
-			exit.Lost = strings.TrimSpace("the cluster terminated its pod: " + p.Status.Reason + " " + p.Status.Message)
+			exit.LostReason = strings.TrimSpace("the cluster terminated its pod: " + p.Status.Reason + " " + p.Status.Message)
 		}
 		return &exit
 	case corev1.PodPending, corev1.PodRunning, corev1.PodUnknown:
@@ -146,12 +146,12 @@ func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 	case podExit == nil && !gone: // The pod has not ended.
 		return nil
 	// The pod completed its work, as opposed to exiting with code 0 because it was stopped.
-	case podExit != nil && podExit.Code == 0 && podExit.Lost == "" && // It exited cleanly.
+	case podExit != nil && podExit.Code == 0 && podExit.LostReason == "" && // It exited cleanly.
 		!gone && owner != nil && // It still exists, and has a controller.
 		m.pod.Spec.RestartPolicy != corev1.RestartPolicyAlways && // It is meant to run to completion.
-		!(m.stopped && podinfo.DeletedBefore(m.pod, podExit.Ended)): // gpupool did not stop it before it exited.
+		!(m.stopRequested && podinfo.DeletedBefore(m.pod, podExit.Ended)): // gpupool did not stop it before it exited.
 		return podExit
-	case m.stopped: // Exit code 0 after SIGTERM is a clean shutdown, not a success.
+	case m.stopRequested: // Exit code 0 after SIGTERM is a clean shutdown, not a success.
 		// A pod that was never bound has not run, so it counts as disrupted.
 		return &runner.Exit{Code: 143, Signal: "SIGTERM", KilledExternally: m.pod.Spec.NodeName == "", Ended: time.Now()}
 	case owner == nil:
@@ -167,8 +167,8 @@ func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 
 // isMisplaced reports whether an adopted pod's binding differs from its GPU allocation, which must then be moved.
 func (m *member) isMisplaced() bool {
-	hasActivePod := m.pod != nil && m.exit == nil && !m.stopped && m.podMissingSince.IsZero()
-	if m.spec.Adopted == "" || !hasActivePod || podinfo.IsPinned(m.pod) {
+	hasActivePod := m.pod != nil && m.exit == nil && !m.stopRequested && m.podMissingSince.IsZero()
+	if m.spec.AdoptedWorkload == "" || !hasActivePod || podinfo.IsPinned(m.pod) {
 		return false
 	}
 	if node := m.pod.Spec.NodeName; node != "" {

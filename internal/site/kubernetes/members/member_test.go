@@ -31,7 +31,7 @@ func TestExitZeroOfDeletedPod(t *testing.T) {
 		c.members[id] = &member{updated: make(chan struct{})}
 		p := &corev1.Pod{
 			ObjectMeta: metav1.ObjectMeta{
-				Name: "a", Namespace: "gpupool", Annotations: map[string]string{podinfo.AnnotationProgram: "x/1.1.0"},
+				Name: "a", Namespace: "gpupool", Annotations: map[string]string{podinfo.AnnotationMemberID: "x/1.1.0"},
 				DeletionTimestamp: new(metav1.NewTime(exited.Add(tc.deleted + 30*time.Second))), DeletionGracePeriodSeconds: new(int64(30)),
 			},
 			Status: corev1.PodStatus{Phase: corev1.PodSucceeded, ContainerStatuses: []corev1.ContainerStatus{
@@ -42,7 +42,7 @@ func TestExitZeroOfDeletedPod(t *testing.T) {
 			p.Status.Conditions = []corev1.PodCondition{{Type: corev1.DisruptionTarget, Status: corev1.ConditionTrue}}
 		}
 		c.update(p, false)
-		if x := c.members[id].exit; x == nil || (x.Lost != "") != tc.lost || x.KilledExternally != tc.down {
+		if x := c.members[id].exit; x == nil || (x.LostReason != "") != tc.lost || x.KilledExternally != tc.down {
 			t.Errorf("%s: got exit %+v, want lost %v and down %v", name, x, tc.lost, tc.down)
 		}
 	}

@@ -19,7 +19,7 @@ import (
 // resync, and passes the results to the scheduling engine. A member has ended if its exit is set, and is waiting for a
 // replacement pod if its podMissingSince is set.
 //
-// A task with Request.QuotaMilli > 0 is admitted by quota alone: it is charged that many thousandths of a GPU for each
+// A task with Request.QuotaOnlyMilli > 0 is admitted by quota alone: it is charged that many thousandths of a GPU for each
 // member, and kube-scheduler chooses its nodes and GPUs.
 
 // UnobservedPods returns up to limit pods that were created or ungated at least two resyncs ago, and that the informer
@@ -48,9 +48,9 @@ func (t *Table) ReleaseMisplaced() (bindings []site.Binding, pods []*corev1.Pod)
 		if !m.isMisplaced() {
 			continue
 		}
-		b := site.Binding{Owner: OwnerOfProgram(id), Host: m.pod.Spec.NodeName}
-		if k := t.tasks[b.Owner.Task]; k != nil && k.Request.QuotaMilli > 0 && b.Host != "" {
-			b.Request = t.nodes.RequestOnNode(m.pod, k.Members)
+		b := site.Binding{Owner: OwnerOfMember(id), Host: m.pod.Spec.NodeName}
+		if task := t.tasks[b.Owner.Task]; task != nil && task.Request.QuotaOnlyMilli > 0 && b.Host != "" {
+			b.Request = t.nodes.RequestOnNode(m.pod, task.Members)
 		}
 		bindings = append(bindings, b)
 		pods = append(pods, m.pod)
@@ -65,13 +65,13 @@ func (t *Table) Rebind(parts map[work.Owner]site.Part) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for o, p := range parts { // map order is irrelevant: the iterations are independent
-		if m := t.members[programOfOwner(o)]; m != nil && m.exit == nil {
+		if m := t.members[memberIDOfOwner(o)]; m != nil && m.exit == nil {
 			m.spec.Host = p.Host
 			m.spec.Devices = inventory.DevicesOf(p.Slices)
 			m.spec.CPUMilli = p.Request.CPUMilli
 			m.spec.MemoryMiB = p.Request.MemMiB
 			t.nodes.Assign(o, inventory.Assignment{Host: p.Host, GPUs: m.spec.Devices})
-			t.nodes.SetBudget(o, m.spec)
+			t.nodes.SetCPUAndMemoryBudget(o, m.spec)
 		}
 	}
 }
@@ -85,8 +85,8 @@ func (t *Table) Trim(task *TaskPods) []site.Binding {
 	for i, p := range task.Parts {
 		o := work.Owner{Task: task.Task, Epoch: task.Epoch, Member: i}
 		keep := len(p.Slices)
-		m := t.members[programOfOwner(o)]
-		if p.Done { // The member has succeeded, while the rest of its gang still runs.
+		m := t.members[memberIDOfOwner(o)]
+		if p.SucceededEarly { // The member has succeeded, while the rest of its gang still runs.
 			keep = 0
 		} else if m != nil && m.exit == nil && m.pod != nil && m.pod.Spec.NodeName == p.Host && len(m.pod.Spec.ResourceClaims) == 0 {
 			// Every member was sized for the gang's largest pod. Once bound, it keeps only what its own pod requests.
@@ -110,7 +110,7 @@ func (t *Table) StallReasons() map[work.TaskID]site.Status {
 		task := work.TaskID(id.Task)
 		lowest, known := lowestMember[task]
 		lowerMemberStalled := known && lowest < id.Member
-		if m.exit != nil || m.stopped || m.pod == nil || lowerMemberStalled {
+		if m.exit != nil || m.stopRequested || m.pod == nil || lowerMemberStalled {
 			continue
 		}
 		if text := t.stallReasonOf(m); text != "" {
@@ -125,8 +125,8 @@ func (t *Table) StallReasons() map[work.TaskID]site.Status {
 func (t *Table) stallReasonOf(m *member) string {
 	p := m.pod
 	switch {
-	case !m.podMissingSince.IsZero() && m.lastExit != nil && m.lastExit.Lost != "":
-		return m.lastExit.Lost + "; its GPUs are held for a replacement"
+	case !m.podMissingSince.IsZero() && m.lastExit != nil && m.lastExit.LostReason != "":
+		return m.lastExit.LostReason + "; its GPUs are held for a replacement"
 	case !m.podMissingSince.IsZero() && m.lastExit != nil:
 		return fmt.Sprintf("it exited with code %d; its GPUs are held for a replacement", m.lastExit.Code)
 	case !m.podMissingSince.IsZero():
@@ -141,8 +141,8 @@ func (t *Table) stallReasonOf(m *member) string {
 	return ""
 }
 
-// Stranded returns the members' pods that are terminating on unreachable nodes.
-func (t *Table) Stranded() []*corev1.Pod {
+// TerminatingOnUnreachableNodes returns the members' pods that are terminating on unreachable nodes.
+func (t *Table) TerminatingOnUnreachableNodes() []*corev1.Pod {
 	var pods []*corev1.Pod
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -163,11 +163,11 @@ func (t *Table) OverAllocated(heldMilli map[types.UID]int) []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, m := range t.members { // map order is irrelevant: the iterations are independent
-		k, p := t.tasks[work.TaskID(id.Task)], m.pod
-		if k == nil || p == nil || m.exit != nil || p.DeletionTimestamp != nil || len(p.Spec.ResourceClaims) == 0 {
+		task, p := t.tasks[work.TaskID(id.Task)], m.pod
+		if task == nil || p == nil || m.exit != nil || p.DeletionTimestamp != nil || len(p.Spec.ResourceClaims) == 0 {
 			continue
 		}
-		admittedMilli := max(k.Request.QuotaMilli, 1000*k.Request.GPUs, 1000)
+		admittedMilli := max(task.Request.QuotaOnlyMilli, 1000*task.Request.GPUs, 1000)
 		if heldMilli[p.UID] > admittedMilli {
 			pods = append(pods, p)
 		}
@@ -188,7 +188,7 @@ const (
 //
 // With a timeout of 5 minutes, a pending pod gets 5 minutes at the task's first placement (epoch 1), 10 at the second,
 // and at most 80. A pod that is stuck, as in ImagePullBackOff, gets 30 seconds.
-func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) site.Overdue {
+func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang bool) site.Overdue {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	result := site.Overdue{Task: task.Task, Epoch: task.Epoch}
@@ -196,20 +196,20 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) 
 	backedOffTimeout := timeout << min(max(task.Epoch, 1)-1, maxDoublings)
 	for i := range task.pods {
 		m := t.members[task.memberID(i)]
-		if m == nil || m.exit != nil || m.stopped {
+		if m == nil || m.exit != nil || m.stopRequested {
 			continue
 		}
-		if task.Loose && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning {
+		if task.Inferred && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning {
 			// A loose gang's pods may be independent, so one running pod is enough.
 			return site.Overdue{}
 		}
-		singlePlacedPod := task.Members == 1 && task.Request.QuotaMilli == 0
+		singlePlacedPod := task.Members == 1 && task.Request.QuotaOnlyMilli == 0
 		if singlePlacedPod && m.isRejected() && t.nodes.NeedsAnotherNode(m.pod, m.spec.Host) {
 			return site.Overdue{
-				Task:   task.Task,
-				Epoch:  task.Epoch,
-				Always: true,
-				Reason: "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes",
+				Task:             task.Task,
+				Epoch:            task.Epoch,
+				EvenIfQueueEmpty: true,
+				Reason:           "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes",
 			}
 		}
 		holdsGPUs = holdsGPUs || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
@@ -219,15 +219,15 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) 
 		case pending && waited > limit && podinfo.IsStuck(m.pod):
 			result.Reason = fmt.Sprintf("pod %s cannot start after %s: %s",
 				m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
-			result.Always = task.Members > 1
+			result.EvenIfQueueEmpty = task.Members > 1
 		case result.Reason != "": // Only a stuck pod overrides an earlier member's reason.
 		case pending && waited > backedOffTimeout:
 			result.Reason = fmt.Sprintf("pod %s has not started after %s", m.pod.Name, work.FormatDuration(backedOffTimeout))
 		case m.awaitingCreation && waited > backedOffTimeout:
 			result.Reason = "not all pods of its gang exist after " + work.FormatDuration(backedOffTimeout)
-		case incomplete && !m.startedAt.IsZero() && waited > timeout:
+		case waitsForOtherGang && !m.startedAt.IsZero() && waited > timeout:
 			result.Reason = "its other pods are still queued after " + work.FormatDuration(timeout)
-			result.Always = true
+			result.EvenIfQueueEmpty = true
 		}
 	}
 	if !holdsGPUs { // Requeueing the task would free no GPUs.
@@ -236,11 +236,11 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, incomplete bool) 
 	return result
 }
 
-// OwnerOfProgram converts a member's runner.ID to the work.Owner by which the scheduling engine identifies it.
-func OwnerOfProgram(id runner.ID) work.Owner {
+// OwnerOfMember converts a member's runner.ID to the work.Owner by which the scheduling engine identifies it.
+func OwnerOfMember(id runner.ID) work.Owner {
 	return work.Owner{Task: work.TaskID(id.Task), Epoch: id.Epoch, Member: id.Member}
 }
 
-func programOfOwner(o work.Owner) runner.ID {
+func memberIDOfOwner(o work.Owner) runner.ID {
 	return runner.ID{Task: uint64(o.Task), Epoch: o.Epoch, Member: o.Member}
 }

@@ -27,8 +27,8 @@ func TestUnseen(t *testing.T) {
 
 func TestLeaseFollowsMisplacedPod(t *testing.T) {
 	f := newFixture(4).see(jobPod(0).BoundTo("other"), jobPod(1).BoundTo("n"), jobPod(2))
-	f.task.Request.QuotaMilli = 1000
-	owner := OwnerOfProgram(memberID(0))
+	f.task.Request.QuotaOnlyMilli = 1000
+	owner := OwnerOfMember(memberID(0))
 	unittest.Equal(t, "the intake is notified", f.TakeChanges().Misplaced, true)
 	bindings, _ := f.ReleaseMisplaced()
 	unittest.Equal(t, "bindings", bindings, []site.Binding{{Owner: owner, Host: "other", Request: &work.Request{GPUs: 1, Members: 4}}})
@@ -40,10 +40,10 @@ func TestLeaseFollowsMisplacedPod(t *testing.T) {
 func TestTrim(t *testing.T) {
 	f := newFixture(3).see(jobPod(0).Requests(2, 0).BoundTo("n"), jobPod(1).BoundTo("n"))
 	two := make([]driver.Slice, 2)
-	f.task.Parts = []site.Part{{Host: "n", Slices: two}, {Host: "n", Slices: two}, {Host: "n", Slices: two, Done: true}}
+	f.task.Parts = []site.Part{{Host: "n", Slices: two}, {Host: "n", Slices: two}, {Host: "n", Slices: two, SucceededEarly: true}}
 	unittest.Equal(t, "bindings", f.Trim(f.task), []site.Binding{
-		{Owner: OwnerOfProgram(memberID(1)), KeepGPUs: new(1)},
-		{Owner: OwnerOfProgram(memberID(2)), KeepGPUs: new(0)},
+		{Owner: OwnerOfMember(memberID(1)), KeepGPUs: new(1)},
+		{Owner: OwnerOfMember(memberID(2)), KeepGPUs: new(0)},
 	})
 }
 
@@ -69,7 +69,7 @@ func TestTroubles(t *testing.T) {
 func TestStranded(t *testing.T) {
 	stranded := jobPod(0).RunningOn("lost").Terminating()
 	f := newFixture(3).see(stranded, jobPod(1).RunningOn("lost"), jobPod(2).RunningOn("n").Terminating())
-	unittest.Equal(t, "stranded", f.Stranded(), []*corev1.Pod{stranded.Pod})
+	unittest.Equal(t, "stranded", f.TerminatingOnUnreachableNodes(), []*corev1.Pod{stranded.Pod})
 }
 
 func TestExceeding(t *testing.T) {
@@ -90,9 +90,9 @@ func TestOverdue(t *testing.T) {
 		"slow":                 {pod: jobPod(0), wait: timeout + 1, want: "pod p0 has not started after 10m"},
 		"stuck":                {pod: jobPod(0).Unschedulable(), wait: 2 * time.Minute, want: "no node fits"},
 		"stopped":              {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.AbortBinding(memberID(0)) }},
-		"loose gang that runs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.see(jobPod(1).RunningOn("n")).task.Loose = true }},
+		"loose gang that runs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.see(jobPod(1).RunningOn("n")).task.Inferred = true }},
 		"holds no GPUs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) {
-			f.Rebind(map[work.Owner]site.Part{OwnerOfProgram(memberID(0)): {}, OwnerOfProgram(memberID(1)): {}})
+			f.Rebind(map[work.Owner]site.Part{OwnerOfMember(memberID(0)): {}, OwnerOfMember(memberID(1)): {}})
 		}},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -141,7 +141,7 @@ func (t *Table) List() []runner.Status {
 
 func statusOf(id runner.ID, m *member) runner.Status {
 	if m == nil {
-		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "its pod does not exist"}}
+		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{LostReason: "its pod does not exist"}}
 	}
 	st := runner.Status{ID: id, State: m.state(), Exit: m.exit, WaitReason: m.waitReason()}
 	if m.pod != nil && m.pod.Status.StartTime != nil {
@@ -167,7 +167,7 @@ func (t *Table) Started() map[work.Owner]*corev1.Pod {
 	out := map[work.Owner]*corev1.Pod{}
 	for id, m := range t.members { // map order is irrelevant: the result is a map
 		if m.exit == nil && m.pod != nil && m.podMissingSince.IsZero() && m.pod.Status.StartTime != nil {
-			out[OwnerOfProgram(id)] = m.pod
+			out[OwnerOfMember(id)] = m.pod
 		}
 	}
 	return out

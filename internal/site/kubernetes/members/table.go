@@ -31,17 +31,17 @@ type Table struct {
 	nodes                   *inventory.Inventory
 	callbacks               Callbacks
 
-	mu                sync.Mutex
-	listed            bool                                 // the first list of pods is complete
-	gated             map[types.UID]*corev1.Pod            // waiting to be placed
-	claimed           map[types.UID]podinfo.ClaimedGPUs    // the GPUs of gated pods' ResourceClaims
-	live              map[types.UID]bool                   // pods that are gated or members, and not deleted
-	present           map[string]map[types.UID]*corev1.Pod // by namespace: GPU pods that have neither failed nor been deleted
-	foreign           map[types.UID]*corev1.Pod            // GPU pods that are bound to a node, and are in no task
-	managedNamespaces map[string]bool                      // see SetManaged
-	tasks             map[work.TaskID]*TaskPods
-	members           map[runner.ID]*member
-	ended             []string // ended pods that are kept for their output, the oldest first
+	mu                   sync.Mutex
+	initialListDone      bool                                 // the first list of pods is complete
+	gated                map[types.UID]*corev1.Pod            // waiting to be placed
+	resourceClaimGPUs    map[types.UID]podinfo.ClaimedGPUs    // the GPUs of gated pods' ResourceClaims
+	gatedOrMemberPods    map[types.UID]bool                   // pods that are gated or members, and not deleted
+	controllerPods       map[string]map[types.UID]*corev1.Pod // by namespace: GPU pods that have neither failed nor been deleted
+	boundPodsWithoutTask map[types.UID]*corev1.Pod            // GPU pods that are bound to a node, and are in no task
+	managedNamespaces    map[string]bool                      // see SetManaged
+	tasks                map[work.TaskID]*TaskPods
+	members              map[runner.ID]*member
+	ended                []string // ended pods that are kept for their output, the oldest first
 
 	queue   site.Queue // nil until the intake runs
 	pending Changes
@@ -50,26 +50,26 @@ type Table struct {
 
 // Callbacks are the table's callbacks. They are called with its lock held, and must not block.
 type Callbacks struct {
-	TaskEnded   func(work.TaskID)                  // none of the task's members runs any more
-	NodeFault   func(p *corev1.Pod, why string)    // an adopted pod has failed because of its node
-	Replacement func(context.Context, runner.Spec) // a gated pod should start as the replacement of a member's failed pod
+	TaskEnded        func(work.TaskID)                  // none of the task's members runs any more
+	NodeFault        func(p *corev1.Pod, why string)    // an adopted pod has failed because of its node
+	StartReplacement func(context.Context, runner.Spec) // a gated pod should start as the replacement of a member's failed pod
 }
 
 // NewTable returns an empty table. namespace is where this gpupool installation creates its own pods.
 func NewTable(installation, namespace string, nodes *inventory.Inventory, callbacks Callbacks) *Table {
 	return &Table{
-		installation: installation,
-		namespace:    namespace,
-		nodes:        nodes,
-		callbacks:    callbacks,
-		changed:      make(chan struct{}),
-		foreign:      map[types.UID]*corev1.Pod{},
-		gated:        map[types.UID]*corev1.Pod{},
-		claimed:      map[types.UID]podinfo.ClaimedGPUs{},
-		live:         map[types.UID]bool{},
-		present:      map[string]map[types.UID]*corev1.Pod{},
-		tasks:        map[work.TaskID]*TaskPods{},
-		members:      map[runner.ID]*member{},
+		installation:         installation,
+		namespace:            namespace,
+		nodes:                nodes,
+		callbacks:            callbacks,
+		changed:              make(chan struct{}),
+		boundPodsWithoutTask: map[types.UID]*corev1.Pod{},
+		gated:                map[types.UID]*corev1.Pod{},
+		resourceClaimGPUs:    map[types.UID]podinfo.ClaimedGPUs{},
+		gatedOrMemberPods:    map[types.UID]bool{},
+		controllerPods:       map[string]map[types.UID]*corev1.Pod{},
+		tasks:                map[work.TaskID]*TaskPods{},
+		members:              map[runner.ID]*member{},
 	}
 }
 
@@ -77,14 +77,14 @@ func NewTable(installation, namespace string, nodes *inventory.Inventory, callba
 func (t *Table) MarkListed() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.listed = true
+	t.initialListDone = true
 }
 
 // Observe records the latest state of a pod.
 func (t *Table) Observe(p *corev1.Pod, gone bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.updatePresence(p, gone)
+	t.updateControllerPods(p, gone)
 	t.update(p, gone)
 }
 
@@ -117,7 +117,7 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	adopted := p.Annotations[podinfo.AnnotationAdopted] != ""
 	m, exit := t.members[id], exitOf(p, adopted)
 	switch {
-	case m == nil && (gone || exit != nil && t.listed):
+	case m == nil && (gone || exit != nil && t.initialListDone):
 		// This is a late event for a member that Forget has dropped. An ended pod in the first list is not ignored,
 		// because it may have ended while the server was down.
 		return
@@ -137,8 +137,8 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	m.pod = p
 	m.resyncsUnobserved = 0 // The pod has been observed.
 	exitedCleanly := exit != nil && exit.Code == 0 && !exit.KilledExternally
-	if exitedCleanly && !m.stopped && podinfo.DeletedBefore(p, exit.Ended) {
-		exit.Lost = cmp.Or(exit.Lost, "its pod was deleted") // Exit code 0 after SIGTERM is not a success, and Lost says why.
+	if exitedCleanly && !m.stopRequested && podinfo.DeletedBefore(p, exit.Ended) {
+		exit.LostReason = cmp.Or(exit.LostReason, "its pod was deleted") // Exit code 0 after SIGTERM is not a success, and Lost says why.
 	}
 	if adopted {
 		exit = t.updateAdoptedMember(id, m, exit, gone)
@@ -146,8 +146,8 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	m.exit = exit
 	// A pod that was deleted without an exit status ends its member, unless a replacement is expected.
 	if exit == nil && gone && (!adopted || m.podMissingSince.IsZero()) {
-		m.exit = &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}
-		if m.stopped {
+		m.exit = &runner.Exit{LostReason: "its pod was deleted", Ended: time.Now()}
+		if m.stopRequested {
 			m.exit = &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()}
 		}
 	}
@@ -155,7 +155,7 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		t.memberEnded(id, m)
 	}
 	if m.exit == nil && p.Spec.NodeName != "" {
-		t.nodes.AssignIfUnknown(OwnerOfProgram(id), inventory.Assignment{Host: p.Spec.NodeName, GPUs: deviceIDs(p)})
+		t.nodes.AssignIfUnknown(OwnerOfMember(id), inventory.Assignment{Host: p.Spec.NodeName, GPUs: deviceIDs(p)})
 	}
 	m.notify()
 }
@@ -177,7 +177,7 @@ func (t *Table) updateAdoptedMember(id runner.ID, m *member, exit *runner.Exit, 
 			t.callbacks.NodeFault(p, reason)
 		}
 		t.vacate(work.TaskID(id.Task), id.Member, p.UID)
-		t.noteDeparted(p)
+		t.enqueueReconcile(p)
 	case exit == nil && m.isMisplaced():
 		t.pending.Misplaced = true
 		t.notify()
@@ -187,7 +187,7 @@ func (t *Table) updateAdoptedMember(id runner.ID, m *member, exit *runner.Exit, 
 
 // MemberIDOf returns the member that a pod runs, if the pod belongs to this installation.
 func (t *Table) MemberIDOf(p *corev1.Pod) (id runner.ID, ours bool) {
-	installation, text, _ := strings.Cut(p.Annotations[podinfo.AnnotationProgram], "/")
+	installation, text, _ := strings.Cut(p.Annotations[podinfo.AnnotationMemberID], "/")
 	if installation != t.installation || text == "" {
 		return id, false
 	}
@@ -198,13 +198,13 @@ func (t *Table) MemberIDOf(p *corev1.Pod) (id runner.ID, ours bool) {
 // endIfPodMissing ends a member that is waiting for a replacement pod. The caller holds the lock.
 func (t *Table) endIfPodMissing(id runner.ID, m *member) {
 	if m.exit == nil && !m.podMissingSince.IsZero() {
-		t.end(id, m, cmp.Or(m.lastExit, &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}))
+		t.end(id, m, cmp.Or(m.lastExit, &runner.Exit{LostReason: "its pod was deleted", Ended: time.Now()}))
 	}
 }
 
 // end sets the exit of a member that has no pod. The caller holds the lock.
 func (t *Table) end(id runner.ID, m *member, exit *runner.Exit) {
-	if !m.stopped && t.gangContinuesWithout(id) { // Report success, because a failure would end or requeue the whole task.
+	if !m.stopRequested && t.gangContinuesWithout(id) { // Report success, because a failure would end or requeue the whole task.
 		exit = &runner.Exit{Ended: time.Now()}
 	}
 	m.exit = exit
@@ -216,7 +216,7 @@ func (t *Table) end(id runner.ID, m *member, exit *runner.Exit) {
 // pod.
 func (t *Table) gangContinuesWithout(id runner.ID) bool {
 	k := t.tasks[work.TaskID(id.Task)]
-	if k == nil || !k.Loose {
+	if k == nil || !k.Inferred {
 		return false
 	}
 	other := id
@@ -233,7 +233,7 @@ func (t *Table) gangContinuesWithout(id runner.ID) bool {
 // memberEnded marks a member that has succeeded as needing no replacement pod, and calls TaskEnded once all members
 // have ended. The caller holds the lock.
 func (t *Table) memberEnded(id runner.ID, m *member) {
-	if x := m.exit; x.Code == 0 && x.Lost == "" && !x.KilledExternally {
+	if x := m.exit; x.Code == 0 && x.LostReason == "" && !x.KilledExternally {
 		t.markSucceeded(id)
 	}
 	task := work.TaskID(id.Task)

@@ -20,7 +20,7 @@ func TestEndedLabelIsIgnoredInOtherNamespaces(t *testing.T) {
 	c := newTable("x")
 	c.members[id] = &member{updated: make(chan struct{})}
 	c.update(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{
-		Name: "a", Namespace: "research", Labels: map[string]string{podinfo.LabelEnded: "true"}, Annotations: map[string]string{podinfo.AnnotationProgram: "x/1.1.0", podinfo.AnnotationAdopted: "a"},
+		Name: "a", Namespace: "research", Labels: map[string]string{podinfo.LabelEnded: "true"}, Annotations: map[string]string{podinfo.AnnotationMemberID: "x/1.1.0", podinfo.AnnotationAdopted: "a"},
 	}}, false)
 	if c.members[id] == nil {
 		t.Error("the running member was dropped")
@@ -56,10 +56,10 @@ func TestUnschedulableKeepsGPUs(t *testing.T) {
 	for nominated, wait := range map[string]time.Duration{"": unschedulableWait, "n": nominatedWait} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newTable("")
-			m := &member{spec: runner.Spec{Adopted: "a", Host: "n", Devices: []string{"n/0"}}, updated: make(chan struct{})}
+			m := &member{spec: runner.Spec{AdoptedWorkload: "a", Host: "n", Devices: []string{"n/0"}}, updated: make(chan struct{})}
 			c.members[runner.ID{Task: 1, Epoch: 1}] = m
 			p := kubetest.Pod("p", 1, 0)
-			p.Annotations, p.Status.NominatedNodeName = map[string]string{podinfo.AnnotationProgram: "/1.1.0", podinfo.AnnotationAdopted: "a"}, nominated
+			p.Annotations, p.Status.NominatedNodeName = map[string]string{podinfo.AnnotationMemberID: "/1.1.0", podinfo.AnnotationAdopted: "a"}, nominated
 			p.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodScheduled, Status: corev1.ConditionFalse, Reason: corev1.PodReasonUnschedulable}}
 			c.Observe(p, false)
 			time.Sleep(wait)
@@ -98,7 +98,7 @@ func TestNodeFault(t *testing.T) {
 
 func TestStaleEventDoesNotGateAgain(t *testing.T) {
 	c := newTable("")
-	c.live["a"] = true
+	c.gatedOrMemberPods["a"] = true
 	c.update(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: "a"}, Spec: corev1.PodSpec{SchedulingGates: []corev1.PodSchedulingGate{{Name: podinfo.Gate}}}}, false)
 	if len(c.gated) > 0 {
 		t.Error("an ungated pod is gated again")

@@ -50,15 +50,15 @@ func (t *Table) Restore(all []site.Adopted) {
 		k := NewTaskPods(a, nil)
 		t.tasks[a.Task] = k
 		for i, p := range a.Parts { // A part is one member's allocation.
-			s := runner.Spec{ID: k.memberID(i), Host: p.Host, Devices: inventory.DevicesOf(p.Slices), Adopted: a.Name}
+			s := runner.Spec{ID: k.memberID(i), Host: p.Host, Devices: inventory.DevicesOf(p.Slices), AdoptedWorkload: a.Name}
 			s.CPUMilli = a.Request.CPUMilli
 			s.MemoryMiB = a.Request.MemMiB
 			s.Members = a.Members
-			if p.Done {
+			if p.SucceededEarly {
 				t.markSucceeded(s.ID)
 			}
-			t.nodes.Assign(OwnerOfProgram(s.ID), inventory.Assignment{Host: p.Host, GPUs: s.Devices})
-			t.nodes.SetBudget(OwnerOfProgram(s.ID), s)
+			t.nodes.Assign(OwnerOfMember(s.ID), inventory.Assignment{Host: p.Host, GPUs: s.Devices})
+			t.nodes.SetCPUAndMemoryBudget(OwnerOfMember(s.ID), s)
 			if m := t.members[s.ID]; m != nil && m.pod != nil {
 				k.pods[i] = m.pod.UID
 				m.spec = s
@@ -120,8 +120,8 @@ func (t *Table) gatedPodsLocked(k *TaskPods) (pods []*corev1.Pod, enough bool) {
 	return pods, len(pods) == len(k.pods) || len(pods) > 0 && podinfo.IsStaggered(k.Name)
 }
 
-// Slots counts the members of a task that have not succeeded, and reports whether any member lacks a pod.
-func (t *Table) Slots(k *TaskPods) (n int, vacant bool) {
+// UnfinishedMembers counts the members of a task that have not succeeded, and reports whether any member lacks a pod.
+func (t *Table) UnfinishedMembers(k *TaskPods) (n int, vacant bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return k.Members - len(k.succeeded), slices.Contains(k.pods, "")
@@ -144,7 +144,7 @@ func (t *Table) HasTerminatingPod(k *TaskPods) bool {
 	defer t.mu.Unlock()
 	for i := range k.pods {
 		m := t.members[k.memberID(i)]
-		hasActivePod := m != nil && m.exit == nil && !m.stopped && m.podMissingSince.IsZero() && m.pod != nil
+		hasActivePod := m != nil && m.exit == nil && !m.stopRequested && m.podMissingSince.IsZero() && m.pod != nil
 		if k.Members > 1 && hasActivePod && m.pod.DeletionTimestamp != nil {
 			return true
 		}
@@ -152,8 +152,8 @@ func (t *Table) HasTerminatingPod(k *TaskPods) bool {
 	return false
 }
 
-// Fill gives gated pods to the members of a task that lack one, and returns the pods that are left.
-func (t *Table) Fill(ctx context.Context, task *TaskPods, unassigned []*corev1.Pod) []*corev1.Pod {
+// FillVacancies gives gated pods to the members of a task that lack one, and returns the pods that are left.
+func (t *Table) FillVacancies(ctx context.Context, task *TaskPods, unassigned []*corev1.Pod) []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range task.pods {
@@ -175,12 +175,12 @@ func (t *Table) Fill(ctx context.Context, task *TaskPods, unassigned []*corev1.P
 
 // podForVacancy returns the index of the unassigned pod that should fill slot i, or -1. The caller holds the lock.
 func (t *Table) podForVacancy(task *TaskPods, i int, unassigned []*corev1.Pod) int {
-	if _, succeeded := task.succeeded[i]; succeeded || len(unassigned) == 0 || t.live[task.pods[i]] {
+	if _, succeeded := task.succeeded[i]; succeeded || len(unassigned) == 0 || t.gatedOrMemberPods[task.pods[i]] {
 		// t.live is false for an empty slot and for a deleted pod.
 		return -1
 	}
 	m := t.members[task.memberID(i)]
-	if m == nil || m.exit != nil || m.stopped || m.pod == nil || len(m.pod.Spec.ResourceClaims) > 0 {
+	if m == nil || m.exit != nil || m.stopRequested || m.pod == nil || len(m.pod.Spec.ResourceClaims) > 0 {
 		// There is no earlier GPU limit to match, so the first pod will do.
 		return 0
 	}
@@ -199,18 +199,18 @@ func (t *Table) startReplacement(ctx context.Context, task *TaskPods, i int) {
 	}
 	m.replacement = task.pods[i]
 	if reason := t.whyLeaseNotReusable(task, m); reason != "" {
-		m.lastExit = &runner.Exit{KilledExternally: true, Lost: reason, Ended: time.Now()}
+		m.lastExit = &runner.Exit{KilledExternally: true, LostReason: reason, Ended: time.Now()}
 		t.endIfPodMissing(id, m)
 		return
 	}
-	t.callbacks.Replacement(ctx, m.spec)
+	t.callbacks.StartReplacement(ctx, m.spec)
 }
 
 // whyLeaseNotReusable returns the reason that a replacement pod cannot reuse its member's lease (GPU allocation), or
 // "".
 func (t *Table) whyLeaseNotReusable(task *TaskPods, m *member) string {
-	// QuotaMilli is set for a task that is admitted by quota alone, and whose GPUs kube-scheduler chooses.
-	placedByGpupool := task.Request.QuotaMilli == 0
+	// QuotaOnlyMilli is set for a task that is admitted by quota alone, and whose GPUs kube-scheduler chooses.
+	placedByGpupool := task.Request.QuotaOnlyMilli == 0
 	switch {
 	case m.pod != nil && podinfo.NodeFault(m.pod) != "":
 		return podinfo.NodeFault(m.pod)
@@ -242,17 +242,17 @@ func (t *Table) markSucceeded(id runner.ID) {
 // Vacancy is a member of a placed task that has no pod.
 type Vacancy struct {
 	Since            time.Time
-	Unstarted        bool // the member has had no pod since the task was placed
+	NeverHadPod      bool // the member has had no pod since the task was placed
 	AwaitingCreation bool // its pod is created only once others run
 	Crashed          bool // Failed, and the node was not the cause
 	Failed           bool // its last pod failed, and was not deleted
 }
 
-// VacanciesOf lists the vacancies of a placed task, and reports whether any member has a pod. sample is one of
+// ReconcileVacancies lists the vacancies of a placed task, and reports whether any member has a pod. sample is one of
 // the pods that its members have or had.
 //
 // It also changes state: it starts the replacement pods that are waiting, and empties the slots of the vacancies.
-func (t *Table) VacanciesOf(ctx context.Context, task *TaskPods) (vacant map[runner.ID]Vacancy, anyMemberHasPod bool, sample *corev1.Pod) {
+func (t *Table) ReconcileVacancies(ctx context.Context, task *TaskPods) (vacant map[runner.ID]Vacancy, anyMemberHasPod bool, sample *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range task.pods {
@@ -269,9 +269,9 @@ func (t *Table) VacanciesOf(ctx context.Context, task *TaskPods) (vacant map[run
 			anyMemberHasPod = true
 			continue
 		}
-		v := Vacancy{Since: m.podMissingSince, Unstarted: m.podMissingSince.IsZero(), AwaitingCreation: m.awaitingCreation}
+		v := Vacancy{Since: m.podMissingSince, NeverHadPod: m.podMissingSince.IsZero(), AwaitingCreation: m.awaitingCreation}
 		v.Failed = m.lastExit != nil && m.pod != nil && !podinfo.DeletedBefore(m.pod, m.lastExit.Ended)
-		if v.Unstarted {
+		if v.NeverHadPod {
 			v.Since = m.startedAt
 		}
 		v.Crashed = v.Failed && !m.lastExit.KilledExternally
@@ -284,8 +284,8 @@ func (t *Table) VacanciesOf(ctx context.Context, task *TaskPods) (vacant map[run
 	return vacant, anyMemberHasPod, sample
 }
 
-// Release ends a member that has no pod. If exit is nil, the exit of the member's last pod is used.
-func (t *Table) Release(id runner.ID, exit *runner.Exit) {
+// EndMemberWithoutPod ends a member that has no pod. If exit is nil, the exit of the member's last pod is used.
+func (t *Table) EndMemberWithoutPod(id runner.ID, exit *runner.Exit) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[id]

@@ -28,10 +28,10 @@ import (
 
 // Neighbour is another cluster that may run this cluster's queued Jobs.
 type Neighbour struct {
-	Name       string
-	Kubeconfig string        // also names the namespace of the copies
-	From       []string      // local namespaces whose Jobs may be sent to this neighbour
-	Lease      time.Duration // how long a copy keeps running without contact
+	Name             string
+	Kubeconfig       string        // also names the namespace of the copies
+	SourceNamespaces []string      // local namespaces whose Jobs may be sent to this neighbour
+	Lease            time.Duration // how long a copy keeps running without contact
 }
 
 const (
@@ -44,17 +44,17 @@ const (
 // dispatch tracks a Job that was sent to a neighbour, from the decision to send it until none of its pods can still be
 // running there.
 type dispatch struct {
-	neighbour string
-	job       *batchv1.Job
-	labelled  atomic.Bool // the patch that sets LabelNeighbour has been sent
-	admitted  atomic.Bool // all pods of the copy have started
+	neighbour      string
+	job            *batchv1.Job
+	labelled       atomic.Bool // the patch that sets LabelNeighbour has been sent
+	allPodsStarted atomic.Bool // all pods of the copy have started
 
 	// Only the neighbour's goroutine uses the following fields.
 
 	dispatchedAt  time.Time
 	remoteUID     types.UID // of the copy
-	resumed       bool      // the patch that resumes the copy may have arrived
-	started       bool      // the copy has a start time
+	resumeSent    bool      // the patch that resumes the copy may have arrived
+	hasStartTime  bool      // the copy has a start time
 	leaseEnd      time.Time // the copy has ended by then, unless its lease is extended
 	endReason     string    // why the dispatch is ending; "" while it continues
 	resultsCopied bool      // the copy's result is on the local pods
@@ -107,7 +107,7 @@ func (t clockReader) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // reconcile compares the dispatched Jobs with the copies that exist in the neighbour.
 func (n *neighbour) reconcile(ctx context.Context) {
-	dispatches := n.activeDispatches(ctx)
+	dispatches := n.refreshDispatches(ctx)
 	all, err := n.remote.ListJobs(ctx, n.namespace, labelOrigin+"="+n.local.installation)
 	if ctx.Err() != nil {
 		return
@@ -146,8 +146,8 @@ func (n *neighbour) reconcile(ctx context.Context) {
 	}
 }
 
-// activeDispatches returns the dispatches to this neighbour, and marks those whose local Job no longer needs to run.
-func (n *neighbour) activeDispatches(ctx context.Context) map[types.UID]*dispatch {
+// refreshDispatches returns the dispatches to this neighbour, and marks those whose local Job no longer needs to run.
+func (n *neighbour) refreshDispatches(ctx context.Context) map[types.UID]*dispatch {
 	out := n.local.sentTo(n.Name)
 	localJobs, err := n.local.api.ListJobs(ctx, "", LabelNeighbour+"="+n.Name)
 	if err != nil { // Their state is unknown, so they continue.
@@ -172,8 +172,8 @@ func (n *neighbour) activeDispatches(ctx context.Context) map[types.UID]*dispatc
 
 // leaseExpired reports whether it is certain that no pod of the Job still runs in an unreachable neighbour.
 func (d *dispatch) leaseExpired(now time.Time) bool {
-	if !d.started { // The patch that resumes it may still arrive.
-		return !d.resumed
+	if !d.hasStartTime { // The patch that resumes it may still arrive.
+		return !d.resumeSent
 	}
 	grace := 30 * time.Second // Kubernetes' default
 	if s := d.job.Spec.Template.Spec.TerminationGracePeriodSeconds; s != nil {
@@ -189,9 +189,9 @@ func (d *dispatch) leaseExpired(now time.Time) bool {
 // copy its results back. If endReason is set before that, they delete the copy and wait until its pods are gone.
 func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1.Job) (finished bool, err error) {
 	switch {
-	case remoteJob == nil && d.remoteUID == "" && !d.started && d.endReason == "": // The copy has not been created yet.
+	case remoteJob == nil && d.remoteUID == "" && !d.hasStartTime && d.endReason == "": // The copy has not been created yet.
 		if remoteJob, err = n.remote.CreateJob(ctx, n.buildRemoteJob(d.job)); err == nil {
-			d.remoteUID, d.resumed = remoteJob.UID, false
+			d.remoteUID, d.resumeSent = remoteJob.UID, false
 		} else if c := kubeapi.StatusCode(err); c >= http.StatusBadRequest &&
 			c < http.StatusInternalServerError &&
 			c != http.StatusConflict {
@@ -202,7 +202,7 @@ func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1
 	case remoteJob == nil: // Its pods may still be terminating.
 		pods, err := n.remote.PodsOfJob(ctx, n.namespace, remoteJobName(d.job))
 		return err == nil && len(pods) == 0, err
-	case !d.started && remoteJob.UID != d.remoteUID: // left over from an earlier dispatch
+	case !d.hasStartTime && remoteJob.UID != d.remoteUID: // left over from an earlier dispatch
 		return false, n.remote.DeleteJob(ctx, remoteJob)
 	case finalCondition(remoteJob) != nil: // The copy has completed or failed.
 		if d.endReason == "" {
@@ -217,11 +217,11 @@ func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1
 		return false, n.remote.DeleteJob(ctx, remoteJob)
 	case !suspended(remoteJob):
 		return false, errors.Join(n.extendLease(ctx, d, remoteJob), n.checkAdmission(ctx, d))
-	case d.resumed: // The copy is suspended, although the patch that resumes it was sent.
+	case d.resumeSent: // The copy is suspended, although the patch that resumes it was sent.
 		d.endReason = "it was suspended there"
 		return false, nil
 	}
-	d.resumed = true // Set first, since the response may be lost. A delayed patch can only resume this copy.
+	d.resumeSent = true // Set first, since the response may be lost. A delayed patch can only resume this copy.
 	return false, n.remote.PatchJob(ctx, remoteJob, kubeapi.MergePatch{"spec": kubeapi.MergePatch{"suspend": false}})
 }
 
@@ -230,7 +230,7 @@ func (n *neighbour) extendLease(ctx context.Context, d *dispatch, remoteJob *bat
 	if remoteJob.Status.StartTime == nil {
 		return nil
 	}
-	d.started = true
+	d.hasStartTime = true
 	d.leaseEnd = n.listedAt.Add(n.Lease)
 	if d.job.Annotations[annotationCopyStarted] == "" {
 		err = n.local.api.PatchJob(ctx, d.job, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"annotations": kubeapi.MergePatch{annotationCopyStarted: "true"}}})
@@ -249,7 +249,7 @@ func (n *neighbour) extendLease(ctx context.Context, d *dispatch, remoteJob *bat
 // checkAdmission checks whether a copy's pods have started. If the neighbour has no capacity, the dispatch ends so that
 // another Job can be tried.
 func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
-	if d.admitted.Load() {
+	if d.allPodsStarted.Load() {
 		return nil
 	}
 	pods, err := n.remote.PodsOfJob(ctx, n.namespace, remoteJobName(d.job))
@@ -276,7 +276,7 @@ func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
 	switch {
 	case bound >= wantedPods && !started: // Its images are being pulled.
 	case bound >= wantedPods:
-		d.admitted.Store(true)
+		d.allPodsStarted.Store(true)
 		n.local.setStatus(ctx, d.job, "RunsIn-"+n.Name,
 			"runs in the cluster "+n.Name+", as job "+remoteJobName(d.job)+" of its namespace "+n.namespace)
 	case n.listedAt.Sub(d.dispatchedAt) > admissionTimeout:

@@ -50,11 +50,11 @@ func TestLeaseExpired(t *testing.T) {
 	if !v.leaseExpired(heard) {
 		t.Error("the lease of a copy that was never resumed has not expired")
 	}
-	v.resumed = true
+	v.resumeSent = true
 	if v.leaseExpired(heard.Add(24 * time.Hour)) {
 		t.Error("the Job returned although a delayed patch could resume its copy")
 	}
-	v.started, v.leaseEnd = true, heard.Add(time.Minute)
+	v.hasStartTime, v.leaseEnd = true, heard.Add(time.Minute)
 	if v.leaseExpired(heard.Add(2 * time.Minute)) {
 		t.Error("the Job returned during its copy's grace period")
 	}

@@ -83,10 +83,10 @@ func (r *RemoteJobs) restore(ctx context.Context) error {
 	for _, j := range jobs {
 		// A dispatched Job runs as a copy in the neighbour, which is created suspended. The previous server may have
 		// resumed the copy and just extended its lease, so assume both.
-		d := &dispatch{neighbour: j.Labels[LabelNeighbour], job: j, resumed: true, dispatchedAt: time.Now()}
+		d := &dispatch{neighbour: j.Labels[LabelNeighbour], job: j, resumeSent: true, dispatchedAt: time.Now()}
 		d.labelled.Store(true)
 		if j.Annotations[annotationCopyStarted] != "" {
-			d.started = true
+			d.hasStartTime = true
 		} else {
 			d.endReason = "it had not started there"
 		}
@@ -115,7 +115,7 @@ func (r *RemoteJobs) Available() (all []Neighbour) {
 	for _, n := range r.neighbours {
 		busy := n.unreachable.Load()
 		for _, d := range r.dispatched { // map order is irrelevant: any match will do
-			busy = busy || d.neighbour == n.Name && !d.admitted.Load()
+			busy = busy || d.neighbour == n.Name && !d.allPodsStarted.Load()
 		}
 		if !busy {
 			all = append(all, n.Neighbour)

@@ -115,8 +115,8 @@ func Start(t testing.TB, o Options) *Cluster {
 func requireHost(t testing.TB, version string) map[string]string {
 	t.Helper()
 	hosttest.Long(t)
-	if version == controlplane.Source { // a kubelet may be three minor versions older than the apiserver
-		version = controlplane.Newest
+	if version == controlplane.SourceBuiltVersion { // a kubelet may be three minor versions older than the apiserver
+		version = controlplane.NewestPackagedVersion
 	}
 	kubernetes, err := controlplane.Binaries(version)
 	SkipUnlessInstalled(t, err)

@@ -46,7 +46,7 @@ type Eviction struct {
 	Grace      int64 // in seconds
 	Reason     work.Reason
 	SoleMember bool // the task has no other member
-	Final      bool // the workload must not restart automatically, as after a time limit
+	NoRestart  bool // the workload must not restart automatically, as after a time limit
 }
 
 // Preempt ends a pod and records why. A job is suspended as a whole if it can be, because its
@@ -62,16 +62,16 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	evictPodOnly := eviction.SoleMember && (job.Gang.Elastic || job.Gang.MaybeIndependent && job.IgnoresDisruptions)
 	// A loose gang is only inferred, so its pods may be independent. If the scheduler gives no reason for the stop, or
 	// a node was lost, only this pod is affected.
-	if job.Gang.Loose() && (eviction.Reason.Code == "" || eviction.Reason.Code == work.HostLost) {
+	if job.Gang.Inferred() && (eviction.Reason.Code == "" || eviction.Reason.Code == work.HostLost) {
 		evictPodOnly = true
 	}
-	if job.Gang.MaybeIndependent && p.DeletionTimestamp != nil && !eviction.Final { // A suspension would only hit its Job's healthy pods.
+	if job.Gang.MaybeIndependent && p.DeletionTimestamp != nil && !eviction.NoRestart { // A suspension would only hit its Job's healthy pods.
 		return nil
 	}
 	suspends := job.SuspendField != nil && !evictPodOnly
 	switch {
 	case err != nil: // The pod's owners could not be read, which is handled below.
-	case suspends && eviction.Final: // Without gpupool's annotation, only its user resumes it.
+	case suspends && eviction.NoRestart: // Without gpupool's annotation, only its user resumes it.
 		action, err = "suspended", e.patch(ctx, job.Path,
 			workload.SuspendPatch(job.SuspendField, true /* suspend */, false /* autoResume */))
 		if err == nil {
@@ -79,7 +79,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 		}
 	case suspends && job.State == workload.Active: // If the user has suspended the job, gpupool must not resume it later.
 		firstForTask = e.noteSuspended(eviction.Task, job)
-		action, err = "suspended", e.Suspend(ctx, job.Path, job.SuspendField, true /* suspend */)
+		action, err = "suspended", e.SetSuspended(ctx, job.Path, job.SuspendField, true /* suspend */)
 		e.noteSuspended(eviction.Task, job) // Resume may have run for this task while the request was in flight.
 	case job.IsNotebook() && eviction.Reason.Code == work.Idle:
 		eviction.Reason.Msg = "its GPUs were idle and other workloads are queued for them: restart the notebook when you need it"
@@ -94,7 +94,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	}
 	if err != nil || action == "" {
 		action = "evicted"
-		if eviction.Final && job.RecreatesPods() {
+		if eviction.NoRestart && job.RecreatesPods() {
 			e.mu.Lock()
 			e.stopped[eviction.Task] = job.UID
 			e.mu.Unlock()
@@ -148,7 +148,7 @@ func (e *Evictor) Resume(ctx context.Context, task work.TaskID) {
 	current, err := e.owners.Read(ctx, job)
 	// The job may have been deleted since, or resumed and then suspended by its user.
 	if err == nil && current.State() == workload.Active && current.ResumeField() != nil {
-		err = e.Suspend(ctx, job.Path, job.SuspendField, false /* suspend */)
+		err = e.SetSuspended(ctx, job.Path, job.SuspendField, false /* suspend */)
 	}
 	if err != nil {
 		e.log.Warn("cannot resume a preempted job yet; will retry", "job", job.Path, "err", err)
@@ -169,9 +169,9 @@ func (e *Evictor) TakeStopped(owner types.UID) bool {
 	return false
 }
 
-// Suspend suspends a whole job, or resumes it. Its controller ends its pods, with their own grace
+// SetSuspended suspends a whole job, or resumes it. Its controller ends its pods, with their own grace
 // period, and counts no failure.
-func (e *Evictor) Suspend(ctx context.Context, path string, field []string, suspend bool) error {
+func (e *Evictor) SetSuspended(ctx context.Context, path string, field []string, suspend bool) error {
 	if !suspend {
 		if err := e.clearStartTime(ctx, path); err != nil {
 			return err
@@ -277,7 +277,7 @@ func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]
 		if m.Annotations[workload.AnnotationSuspended] == "" || except[job] {
 			continue
 		}
-		switch resumeErr := e.Suspend(ctx, job, field, false /* suspend */); {
+		switch resumeErr := e.SetSuspended(ctx, job, field, false /* suspend */); {
 		case resumeErr == nil:
 			n++
 		case kubeapi.StatusCode(resumeErr) != http.StatusNotFound: // Keep the error, and continue with the other jobs.

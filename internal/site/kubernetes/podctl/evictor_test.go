@@ -45,7 +45,7 @@ func TestWritesToPlainJob(t *testing.T) {
 		want               []string
 	}{
 		{"preempted and resumed", work.Preempted, false, false, []string{"train", "status", "train"}},
-		{"at its run limit", work.RunLimit, false, true, []string{"train", "status"}},
+		{"at its run limit", work.TimeLimitReached, false, true, []string{"train", "status"}},
 		{"already evicted by a drain", work.Preempted, true, false, nil},
 		{"on a lost node", work.HostLost, false, false, []string{"eviction"}},
 		{"no longer part of a running task", "", false, false, []string{"eviction"}},
@@ -70,7 +70,7 @@ func TestWritesToPlainJob(t *testing.T) {
 				p.DeletionTimestamp = new(metav1.Now())
 			}
 			e := NewEvictor(api, workload.NewOwners(api.GetJSON), slog.New(slog.DiscardHandler))
-			kubetest.Must(t, e.Preempt(t.Context(), p, Eviction{Task: 1, Reason: work.Reason{Code: c.why}, Final: c.final}))
+			kubetest.Must(t, e.Preempt(t.Context(), p, Eviction{Task: 1, Reason: work.Reason{Code: c.why}, NoRestart: c.final}))
 			e.Resume(t.Context(), 1)
 			var got []string
 			for len(writes) > 0 {

@@ -20,7 +20,7 @@ func TestPreemptFallsBackToEviction(t *testing.T) {
 		api.Reply("GET jobs/owner", kubetest.Owner("batch/v1", "Job", `"spec": {"completions": 1}`))
 		api.Reply("PATCH jobs/owner", status)
 		e := NewEvictor(api.Client, workload.NewOwners(api.GetJSON), slog.New(slog.DiscardHandler))
-		err := e.Preempt(t.Context(), kubetest.MakePod("p").OfJob().Pod, Eviction{Task: 1, Final: true, Reason: work.Reason{Msg: "time limit"}})
+		err := e.Preempt(t.Context(), kubetest.MakePod("p").OfJob().Pod, Eviction{Task: 1, NoRestart: true, Reason: work.Reason{Msg: "time limit"}})
 		evicted := status == http.StatusForbidden
 		unittest.Equal(t, "writes", api.TakeWrites(), want)
 		unittest.Equal(t, "succeeded", err == nil, evicted)

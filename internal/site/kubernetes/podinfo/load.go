@@ -8,18 +8,18 @@ import (
 	"k8s.io/component-helpers/resource"
 )
 
-// Load is the CPU and memory that pods request. Every node also has pods that gpupool does not
+// HostRequests is the CPU and memory that pods request. Every node also has pods that gpupool does not
 // manage, and kube-scheduler counts those too.
-type Load struct{ CPUMilli, Bytes int64 }
+type HostRequests struct{ CPUMilli, MemoryBytes int64 }
 
 // MiB is in bytes.
 const MiB = 1 << 20
 
-// LoadOf returns a pod's CPU and memory requests as kube-scheduler counts them: with init containers, sidecars and
+// HostRequestsOf returns a pod's CPU and memory requests as kube-scheduler counts them: with init containers, sidecars and
 // overhead.
-func LoadOf(p *corev1.Pod) Load {
+func HostRequestsOf(p *corev1.Pod) HostRequests {
 	r := resource.PodRequests(p, resource.PodResourcesOptions{})
-	return Load{r.Cpu().MilliValue(), r.Memory().Value()}
+	return HostRequests{r.Cpu().MilliValue(), r.Memory().Value()}
 }
 
 // Amounts holds quantities of resources other than CPU, memory and GPUs. Each host port is modelled as a resource with
@@ -56,8 +56,8 @@ func OtherRequests(p *corev1.Pod) (out Amounts) {
 // become any member.
 func MaxRequests(pods []*corev1.Pod) (cpuMilli, memMiB int64) {
 	for _, p := range pods {
-		l := LoadOf(p)
-		cpuMilli, memMiB = max(cpuMilli, l.CPUMilli), max(memMiB, (l.Bytes+MiB-1)/MiB)
+		l := HostRequestsOf(p)
+		cpuMilli, memMiB = max(cpuMilli, l.CPUMilli), max(memMiB, (l.MemoryBytes+MiB-1)/MiB)
 	}
 	return cpuMilli, memMiB
 }

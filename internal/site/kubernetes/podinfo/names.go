@@ -20,10 +20,10 @@ const (
 const (
 	LabelManaged         = "gpupool.dev/managed" // also the key of the taint that reserves nodes for gpupool
 	LabelEnded           = "gpupool.dev/over"    // the pod's exit is recorded, and it is kept only for its logs
-	AnnotationProgram    = "gpupool.dev/program" // the task member that the pod runs: INSTALLATION/TASK.EPOCH.MEMBER[.PROGRAM]
+	AnnotationMemberID   = "gpupool.dev/program" // the task member that the pod runs: INSTALLATION/TASK.EPOCH.MEMBER[.PROGRAM]
 	AnnotationGPUNumbers = "gpupool.dev/numbers" // on a pod that is pinned to a node: gpupool's node-local numbers of its GPUs
 	AnnotationAdopted    = "gpupool.dev/adopted" // on a pod that another controller created: its task's work.Spec.Adopted
-	AnnotationHome       = "gpupool.dev/home"    // the pod runs in its node's file system (kubernetes.shared_home)
+	AnnotationSharedHome = "gpupool.dev/home"    // the pod runs in its node's file system (kubernetes.shared_home)
 	AnnotationSecrets    = "gpupool.dev/secrets" //nolint:gosec // This is no credential. It marks a pod that reads variables from a Secret with the pod's name.
 )
 

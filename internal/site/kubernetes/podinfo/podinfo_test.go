@@ -41,7 +41,7 @@ func TestRequests(t *testing.T) {
 	c.Resources.Requests = podinfo.Quantities(500, 2)
 	c.Resources.Requests["rdma/hca"] = resource.MustParse("2")
 	c.Ports = []corev1.ContainerPort{{HostPort: 80, Protocol: "TCP"}, {ContainerPort: 81}}
-	unittest.Equal(t, "load", podinfo.LoadOf(p), podinfo.Load{CPUMilli: 500, Bytes: 2 << 20})
+	unittest.Equal(t, "load", podinfo.HostRequestsOf(p), podinfo.HostRequests{CPUMilli: 500, MemoryBytes: 2 << 20})
 	unittest.Equal(t, "other requests", podinfo.OtherRequests(p), podinfo.Amounts{"rdma/hca": 2, "host port 80/TCP": 1})
 
 	mixed := podinfo.WithGPUs(p, podinfo.GPUCounts{"nvidia.com/mig-1g.10gb.me": 2})

@@ -22,9 +22,9 @@ func HasClaimTemplate(p *corev1.Pod) bool {
 
 // ClaimedGPUs counts the GPUs of a pod's ResourceClaims.
 type ClaimedGPUs struct {
-	GPUs   GPUCounts // an upper bound
-	Opaque bool      // only kube-scheduler can choose the devices
-	Err    error     // why a claim or a template cannot be read
+	GPUs                 GPUCounts // an upper bound
+	KubeSchedulerChooses bool      // only kube-scheduler can choose the devices
+	Err                  error     // why a claim or a template cannot be read
 }
 
 // WithGPUs returns a pod whose first container has these additional limits. It does not change p.

@@ -102,10 +102,10 @@ func IsStuck(p *corev1.Pod) bool {
 	})
 }
 
-// IsForeign reports whether a pod uses GPUs of a node without belonging to any task.
-func IsForeign(p *corev1.Pod) bool {
+// IsBoundWithoutTask reports whether a pod uses GPUs of a node without belonging to any task.
+func IsBoundWithoutTask(p *corev1.Pod) bool {
 	return p.Spec.NodeName != "" &&
-		p.Annotations[AnnotationProgram] == "" && // It is not a member of a task.
+		p.Annotations[AnnotationMemberID] == "" && // It is not a member of a task.
 		p.Labels[LabelPlaceholder] == "" && // It is not a placeholder for the cluster autoscaler.
 		p.DeletionTimestamp == nil && !IsTerminal(p) && GPUsOf(p) != nil
 }

@@ -80,9 +80,9 @@ func (rs *Recorders) Input(ctx context.Context, id runner.ID) (runner.Input, err
 		return nil, err
 	}
 	select {
-	case <-r.started.c:
+	case <-r.commandStarted.c:
 		return r.input, nil
-	case <-r.done.c:
+	case <-r.recordingDone.c:
 		return nil, runner.ErrNotRunning
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -103,7 +103,7 @@ func (rs *Recorders) recorderWithInput(id runner.ID) (*recorder, error) {
 	defer rs.mu.Unlock()
 	r := rs.active[id]
 	switch {
-	case r == nil || r.ended.fired():
+	case r == nil || r.containerEnded.fired():
 		return nil, runner.ErrNotRunning
 	case !r.pod.Load().Spec.Containers[0].Stdin:
 		return nil, errors.New("it has no input")

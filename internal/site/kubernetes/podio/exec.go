@@ -132,7 +132,7 @@ func exitFromError(err error) (runner.Exit, error) {
 func Signal(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, name string) error {
 	signalName := strings.TrimPrefix(name, "SIG")
 	command := []string{"kill", "-s", signalName, "1"}
-	if pod.Annotations[podinfo.AnnotationHome] != "" {
+	if pod.Annotations[podinfo.AnnotationSharedHome] != "" {
 		// With kubernetes.shared_home, PID 1 is the node's init. The pod has written the program's PID to /tmp/pid.
 		command = []string{"sh", "-c", `kill -s "$0" "$(cat /tmp/pid)"`, signalName}
 	} else if wrapper.IsWrapped(pod) {

@@ -148,7 +148,7 @@ func (r *recorder) recordedLines(ctx context.Context) (*lineHashes, error) {
 		if err != nil {
 			return nil, err
 		}
-		at, stderr := in.Last()
+		at, stderr := in.LastReadPosition()
 		l.fromStart = l.fromStart && at == next // A jump in the offsets means that output is missing.
 		next = at + int64(n)
 		l.add(buf[:n], stderr)
@@ -179,10 +179,10 @@ func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
 		endedCleanly:  endedCleanly,
 		streamEndedAt: time.Now(),
 		// Only a recording that began on an attach stream loses quality by switching to the log.
-		needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumed || r.fromStart),
+		needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumedAfterRestart || r.beganBeforeContainer),
 	}
 	for failures := 0; ; {
-		ended := r.ended.fired()
+		ended := r.containerEnded.fired()
 		err := c.copyOnce(ctx, !ended /* follow */)
 		r.caughtUp.fire()
 		if ended && err != nil {
@@ -199,10 +199,10 @@ func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
 			r.out.MarkGap()
 			return
 		case ended: // Pause, and read the log again.
-			r.done.await(ctx, retryPause)
+			r.recordingDone.await(ctx, retryPause)
 		default: // The stream has ended before the pod. The report of the container's exit may only be late.
-			r.ended.await(ctx, exitReportWait)
-			c.endedCleanly = c.endedCleanly && (r.ended.fired() || time.Since(c.streamEndedAt) < maxExitReportWait)
+			r.containerEnded.await(ctx, exitReportWait)
+			c.endedCleanly = c.endedCleanly && (r.containerEnded.fired() || time.Since(c.streamEndedAt) < maxExitReportWait)
 		}
 	}
 }
@@ -225,7 +225,7 @@ type logCopy struct {
 // It reads the log twice: first to compare its lines with the recording, and then to copy the new ones.
 //
 // It uses three flags of the recorder. fromStart means that the recorder began before the container, resumed that an
-// earlier run of the server began the recording, and startSent that this recorder let the pod start its command.
+// earlier run of the server began the recording, and sentStartToWrapper that this recorder let the pod start its command.
 func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	log, err := c.loggedLines(ctx)
 	if err != nil {
@@ -240,10 +240,10 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	// A pod without the startup script logs no handshake, so whether its log was rotated must be guessed.
 	if empty && !wrapper.IsWrapped(c.pod.Load()) {
 		// The kubelet rotates at 10 MiB, so assume that a short log is complete.
-		log.fromStart = c.fromStart || len(log.hashes) < recentLines
+		log.fromStart = c.beganBeforeContainer || len(log.hashes) < recentLines
 	}
 	skip, certain := recording.resumePosition(log)
-	if empty && !certain && !c.resumed {
+	if empty && !certain && !c.resumedAfterRestart {
 		// After a failover, a client may resume at an offset into another server replica's recording. Start beyond any
 		// such offset, so that the client skips nothing.
 		// The offset grows by 4 KiB per millisecond, so that a later failover starts higher still.
@@ -251,7 +251,7 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	}
 	if !certain {
 		c.note(noteGap)
-		if !empty || c.resumed || c.startSent { // Otherwise only a client that has read another replica's recording lacks output.
+		if !empty || c.resumedAfterRestart || c.sentStartToWrapper { // Otherwise only a client that has read another replica's recording lacks output.
 			c.out.MarkGap()
 		}
 		recording.unfinished = [2][]byte{}

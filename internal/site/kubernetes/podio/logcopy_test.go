@@ -82,7 +82,7 @@ func readRecording(ctx context.Context, t *testing.T, rs *Recorders, id runner.I
 		if err != nil {
 			return stdout, stderr
 		}
-		if _, isStderr := l.Last(); isStderr {
+		if _, isStderr := l.LastReadPosition(); isStderr {
 			stderr += string(buf[:n])
 		} else {
 			stdout += string(buf[:n])
@@ -97,7 +97,7 @@ func TestOtherReplicasOffset(t *testing.T) {
 	kubetest.Must(t, rs.EnableRecording(t.Context(), &wait, t.TempDir()))
 	id := runner.ID{Task: 1, Epoch: 1}
 	rs.Observe(id, podOfTask(corev1.PodSucceeded, map[string]string{wrapper.Annotation: "0"}), false)
-	rs.lookup(id)
+	rs.ensureRecording(id)
 	wait.Wait()
 	l, err := rs.archive.Logs(t.Context(), id, runner.LogOptions{From: 20 << 20})
 	kubetest.Must(t, err)

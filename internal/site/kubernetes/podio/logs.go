@@ -25,7 +25,7 @@ import (
 // other controllers' pods from the kubelet. startFailure is set if the container never started, and is then returned as
 // the output.
 func (rs *Recorders) Logs(ctx context.Context, id runner.ID, startFailure string, o runner.LogOptions) (runner.Log, error) {
-	pod, recorded, caughtUp := rs.lookup(id)
+	pod, recorded, caughtUp := rs.ensureRecording(id)
 	switch {
 	// A pod whose image lacks a shell is the exception: its recording explains that the task is restarted.
 	case startFailure != "" && (pod == nil || !wrapper.LacksShell(pod)):
@@ -145,8 +145,8 @@ func (l *logReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Last implements runner.Log.
-func (l *logReader) Last() (at int64, stderr bool) { return l.at, l.stderr }
+// LastReadPosition implements runner.Log.
+func (l *logReader) LastReadPosition() (at int64, stderr bool) { return l.at, l.stderr }
 
 // Close implements runner.Log.
 func (l *logReader) Close() error { return l.in.Close() }

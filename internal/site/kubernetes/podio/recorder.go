@@ -38,22 +38,22 @@ const (
 // recorder copies the output of one pod into the archive: from an attach stream that was there
 // before the command started, or else from the kubelet's log (logcopy.go).
 type recorder struct {
-	parent    *Recorders
-	id        runner.ID
-	out       *tasklog.Recording
-	fromStart bool // the container had not started when this recorder did
-	resumed   bool // an earlier run of the server began this recording
-	startSent bool // this recorder has told the wrapper to start the command
+	parent               *Recorders
+	id                   runner.ID
+	out                  *tasklog.Recording
+	beganBeforeContainer bool // the container had not started when this recorder did
+	resumedAfterRestart  bool // an earlier run of the server began this recording
+	sentStartToWrapper   bool // this recorder has told the wrapper to start the command
 
-	pod        atomic.Pointer[corev1.Pod]
-	running    event
-	ended      event
-	started    event // the handshake is over, so stdin goes to the task's command
-	caughtUp   event // the output from before this recorder started has been recorded
-	done       event
-	input      *input
-	lastOutput atomic.Int64 // Unix nanoseconds
-	midLine    atomic.Bool  // standard error does not end with a newline
+	pod              atomic.Pointer[corev1.Pod]
+	containerStarted event
+	containerEnded   event
+	commandStarted   event // the handshake is over, so stdin goes to the task's command
+	caughtUp         event // the output from before this recorder started has been recorded
+	recordingDone    event
+	input            *input
+	lastOutput       atomic.Int64 // Unix nanoseconds
+	midLine          atomic.Bool  // standard error does not end with a newline
 }
 
 // event is a channel that is closed at most once.
@@ -88,19 +88,19 @@ func (e event) await(ctx context.Context, limit time.Duration) bool {
 
 func newRecorder(parent *Recorders, id runner.ID, p *corev1.Pod, out *tasklog.Recording, resumed bool) *recorder {
 	r := &recorder{
-		parent:    parent,
-		id:        id,
-		out:       out,
-		fromStart: p.Status.Phase == corev1.PodPending && out.Offset() == 0,
-		resumed:   resumed,
-		running:   newEvent(),
-		ended:     newEvent(),
-		started:   newEvent(),
-		caughtUp:  newEvent(),
-		done:      newEvent(),
-		input:     newInput(),
+		parent:               parent,
+		id:                   id,
+		out:                  out,
+		beganBeforeContainer: p.Status.Phase == corev1.PodPending && out.Offset() == 0,
+		resumedAfterRestart:  resumed,
+		containerStarted:     newEvent(),
+		containerEnded:       newEvent(),
+		commandStarted:       newEvent(),
+		caughtUp:             newEvent(),
+		recordingDone:        newEvent(),
+		input:                newInput(),
 	}
-	if r.fromStart {
+	if r.beganBeforeContainer {
 		r.caughtUp.fire()
 	}
 	r.update(p, hasEnded(p))
@@ -110,22 +110,22 @@ func newRecorder(parent *Recorders, id runner.ID, p *corev1.Pod, out *tasklog.Re
 func (r *recorder) update(p *corev1.Pod, ended bool) {
 	r.pod.Store(p)
 	if ended {
-		r.ended.fire()
+		r.containerEnded.fire()
 	}
 	// containerd reports an exit only once the output has been read, so a stalled reader would keep a stopped pod's GPUs
 	// allocated. After an exit, only the sockets' buffers are left to record.
 	if ended || p.DeletionTimestamp != nil {
-		r.out.Pace(false) // Stop throttling the output to the reader's speed.
+		r.out.SetBackpressure(false) // Stop throttling the output to the reader's speed.
 	}
 	if ended || p.Status.Phase == corev1.PodRunning {
-		r.running.fire()
+		r.containerStarted.fire()
 	}
 }
 
 // upToDate returns a channel that is closed once the recording has all output so far.
 func (r *recorder) upToDate() <-chan struct{} {
-	if r.ended.fired() {
-		return r.done.c
+	if r.containerEnded.fired() {
+		return r.recordingDone.c
 	}
 	return r.caughtUp.c
 }
@@ -169,26 +169,26 @@ func (r *recorder) note(text string) {
 // records all of the output. What is left comes from new attach streams for a terminal, and otherwise from the
 // kubelet's log.
 func (r *recorder) run(ctx context.Context) {
-	defer r.done.fire()
+	defer r.recordingDone.fire()
 	defer r.caughtUp.fire()
 	defer r.input.broken.fire()
 	select {
-	case <-r.running.c:
+	case <-r.containerStarted.c:
 	case <-ctx.Done():
 		return
 	}
 	pod := r.pod.Load()
 	endedCleanly := false
-	attached := wrapper.IsWrapped(pod) && r.waitsForServer(ctx)
+	attached := wrapper.IsWrapped(pod) && r.wrapperIsWaiting(ctx)
 	if attached {
-		endedCleanly = r.startCommand(ctx)
+		endedCleanly = r.startAndRecordCommand(ctx)
 	}
-	r.started.fire()
+	r.commandStarted.fire()
 	container := pod.Spec.Containers[0]
 	switch {
 	case ctx.Err() != nil || r.explainFailedStart(): // There is nothing more to record.
 	// A terminal that has ended with nothing recorded is read from the log instead.
-	case container.TTY && (!r.ended.fired() || r.out.Offset() > 0):
+	case container.TTY && (!r.containerEnded.fired() || r.out.Offset() > 0):
 		r.followTerminal(ctx, attached, endedCleanly)
 	default:
 		if container.Stdin && (!wrapper.IsWrapped(pod) || !container.StdinOnce) {
@@ -208,7 +208,7 @@ func (r *recorder) explainFailedStart() bool {
 	pod := r.pod.Load()
 	reason := wrapper.StartFailure(pod)
 	switch {
-	case reason == "" || !r.ended.fired():
+	case reason == "" || !r.containerEnded.fired():
 		return false
 	case r.out.Offset() > 0:
 	case wrapper.LacksShell(pod):
@@ -219,16 +219,16 @@ func (r *recorder) explainFailedStart() bool {
 	return true
 }
 
-// waitsForServer reports whether the wrapper has not started the command yet.
-func (r *recorder) waitsForServer(ctx context.Context) bool {
-	if r.fromStart {
+// wrapperIsWaiting reports whether the wrapper has not started the command yet.
+func (r *recorder) wrapperIsWaiting(ctx context.Context) bool {
+	if r.beganBeforeContainer {
 		return true
 	}
 	if r.out.Offset() > 0 { // The command has already written output.
 		return false
 	}
 	// Ask the kubelet's log. While the wrapper waits, it prints nothing but wrapper.LineAttached.
-	for !r.ended.fired() {
+	for !r.containerEnded.fired() {
 		in, err := openLog(ctx, r.parent.api, r.pod.Load(), &corev1.PodLogOptions{LimitBytes: new(int64(64 << 10))})
 		if err == nil {
 			var text []byte
@@ -238,31 +238,31 @@ func (r *recorder) waitsForServer(ctx context.Context) bool {
 				return strings.TrimSpace(strings.ReplaceAll(string(text), wrapper.LineAttached, "")) == ""
 			}
 		}
-		if !r.ended.await(ctx, retryPause) {
+		if !r.containerEnded.await(ctx, retryPause) {
 			break
 		}
 	}
 	return false
 }
 
-// startCommand attaches, lets the wrapper start the command, and records until the stream ends. It reports whether the
+// startAndRecordCommand attaches, lets the wrapper start the command, and records until the stream ends. It reports whether the
 // stream ended without an error, as it does when the container exits.
-func (r *recorder) startCommand(ctx context.Context) (endedCleanly bool) {
+func (r *recorder) startAndRecordCommand(ctx context.Context) (endedCleanly bool) {
 	r.caughtUp.fire()
 	// The command needs the IP addresses of its gang's pods, so wait until they are known.
 	size := wrapper.PeersNeeded(r.pod.Load())
 	peers, known := r.parent.peers(r.id, size)
 	for ; !known; peers, known = r.parent.peers(r.id, size) {
-		if !r.ended.await(ctx, retryPause/10) || r.ended.fired() {
+		if !r.containerEnded.await(ctx, retryPause/10) || r.containerEnded.fired() {
 			return true
 		}
 	}
-	for since := time.Now(); !r.ended.fired(); {
+	for since := time.Now(); !r.containerEnded.fired(); {
 		sent, err := r.attach(ctx, wrapper.StartCommands(peers))
-		r.startSent = r.startSent || sent
-		if sent && (r.started.fired() || !r.stillWaits(ctx)) {
+		r.sentStartToWrapper = r.sentStartToWrapper || sent
+		if sent && (r.commandStarted.fired() || !r.recheckWrapperIsWaiting(ctx)) {
 			// The command has started, and its stream has ended. Give the API server time to report the exit.
-			return err == nil && r.ended.await(ctx, exitReportWait)
+			return err == nil && r.containerEnded.await(ctx, exitReportWait)
 		}
 		if pod := r.pod.Load(); err != nil && (forbidden(err) || time.Since(since) > attachTimeout) {
 			// Give up attaching, and evict the pod so that its task runs again without the wrapper.
@@ -274,17 +274,17 @@ func (r *recorder) startCommand(ctx context.Context) (endedCleanly bool) {
 				"application/json").
 				Body(fmt.Appendf(nil, `{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"name":%q}}`, pod.Name)).Do(ctx).Error() // the next round tries again
 		}
-		if !r.ended.await(ctx, retryPause) {
+		if !r.containerEnded.await(ctx, retryPause) {
 			return false
 		}
 	}
 	return true
 }
 
-// stillWaits checks whether the wrapper is still waiting, after a stream broke during the handshake.
-func (r *recorder) stillWaits(ctx context.Context) bool {
-	r.fromStart = false // The command may have started, so waitsForServer must check.
-	return r.waitsForServer(ctx)
+// recheckWrapperIsWaiting checks whether the wrapper is still waiting, after a stream broke during the handshake.
+func (r *recorder) recheckWrapperIsWaiting(ctx context.Context) bool {
+	r.beganBeforeContainer = false // The command may have started, so wrapperIsWaiting must check.
+	return r.wrapperIsWaiting(ctx)
 }
 
 // attach records one attach stream. If startLine is not empty, it first performs the handshake with the wrapper. sent
@@ -320,8 +320,8 @@ func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err
 	}
 	// Throttle a foreground task to its reader's speed. This works because the runtime blocks a container's writes
 	// while its attach stream is not read.
-	r.out.Pace(r.id.Member == 0 && slices.ContainsFunc(pod.Spec.Containers[0].Env, IsForeground))
-	defer r.out.Pace(false)
+	r.out.SetBackpressure(r.id.Member == 0 && slices.ContainsFunc(pod.Spec.Containers[0].Env, IsForeground))
+	defer r.out.SetBackpressure(false)
 	var wasSent atomic.Bool
 	go func() {
 		if h == nil || r.runHandshake(ctx, h, toStdin, startLine, &wasSent) {
@@ -331,7 +331,7 @@ func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err
 	err = e.StreamWithContext(ctx, o)
 	toStdin.Close() //nolint:errcheck // never fails
 	if h != nil && h.started.fired() {
-		r.started.fire()
+		r.commandStarted.fire()
 	}
 	return wasSent.Load(), err
 }
@@ -352,7 +352,7 @@ func (r *recorder) runHandshake(ctx context.Context, h *handshake, stdin io.Writ
 	}
 	select {
 	case <-h.started.c:
-		r.started.fire()
+		r.commandStarted.fire()
 		return true
 	case <-ctx.Done():
 		return false
@@ -363,7 +363,7 @@ func (r *recorder) runHandshake(ctx context.Context, h *handshake, stdin io.Writ
 // that lacks prompts.
 func (r *recorder) followTerminal(ctx context.Context, wasAttached, endedCleanly bool) {
 	r.caughtUp.fire()
-	if endedCleanly && r.ended.fired() {
+	if endedCleanly && r.containerEnded.fired() {
 		return
 	}
 	if wasAttached || r.out.Offset() > 0 {
@@ -371,9 +371,9 @@ func (r *recorder) followTerminal(ctx context.Context, wasAttached, endedCleanly
 	} else {
 		r.note("if you see no prompt, press Enter")
 	}
-	for !r.ended.fired() && ctx.Err() == nil {
+	for !r.containerEnded.fired() && ctx.Err() == nil {
 		_, _ = r.attach(ctx, "") // it is tried again
-		r.ended.await(ctx, retryPause)
+		r.containerEnded.await(ctx, retryPause)
 	}
 }
 
@@ -381,7 +381,7 @@ func (r *recorder) followTerminal(ctx context.Context, wasAttached, endedCleanly
 // when the first stream ends.
 func (r *recorder) attachInput(ctx context.Context, stdinOnce bool) {
 	defer r.input.broken.fire()
-	for again := true; again; again = !stdinOnce && r.done.await(ctx, retryPause) {
+	for again := true; again; again = !stdinOnce && r.recordingDone.await(ctx, retryPause) {
 		attempt, stop := context.WithCancel(ctx)
 		stdin, toStdin := io.Pipe()
 		go r.input.forward(attempt, toStdin)
@@ -400,13 +400,13 @@ func (r *recorder) cancelWhenDrained(ctx context.Context) (context.Context, cont
 	go func() {
 		defer cancel()
 		select {
-		case <-r.ended.c:
+		case <-r.containerEnded.c:
 		case <-ctx.Done():
 		}
 		// Wait until one logSyncTimeout passes without output. Starting at -1 forces the first wait.
 		for seen := int64(-1); seen != r.lastOutput.Load(); {
 			seen = r.lastOutput.Load()
-			if !r.done.await(ctx, logSyncTimeout) {
+			if !r.recordingDone.await(ctx, logSyncTimeout) {
 				return
 			}
 		}

@@ -127,9 +127,9 @@ func TestSignalRunsKill(t *testing.T) {
 		}
 	})
 	for annotation, command := range map[string]string{
-		"none":                 "kill -s USR1 1",
-		wrapper.Annotation:     `/bin/sh -c kill -s "$0" -1 USR1`,
-		podinfo.AnnotationHome: `sh -c kill -s "$0" "$(cat /tmp/pid)" USR1`,
+		"none":                       "kill -s USR1 1",
+		wrapper.Annotation:           `/bin/sh -c kill -s "$0" -1 USR1`,
+		podinfo.AnnotationSharedHome: `sh -c kill -s "$0" "$(cat /tmp/pid)" USR1`,
 	} {
 		err := Signal(t.Context(), api, kubetest.MakePod("p").Annotation(annotation, "0").Pod, "SIGUSR1")
 		unittest.Contains(t, annotation, err, "code 2: ["+command+"]")

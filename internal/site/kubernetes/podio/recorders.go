@@ -121,9 +121,9 @@ func (rs *Recorders) start(id runner.ID, p *corev1.Pod) {
 	})
 }
 
-// lookup returns the pod of a member, which is nil if it is gone, and whether its output is recorded.
+// ensureRecording returns the pod of a member, which is nil if it is gone, and whether its output is recorded.
 // caughtUp is closed once the recording has all output so far. It is nil if there is nothing to wait for.
-func (rs *Recorders) lookup(id runner.ID) (pod *corev1.Pod, recorded bool, caughtUp <-chan struct{}) {
+func (rs *Recorders) ensureRecording(id runner.ID) (pod *corev1.Pod, recorded bool, caughtUp <-chan struct{}) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	pod = rs.pods[id]

@@ -231,9 +231,9 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 	return out
 }
 
-// Unmeasured says on which nodes the utilisation is unknown, and on a second line the command that
+// WhyUnmeasured says on which nodes the utilisation is unknown, and on a second line the command that
 // fixes it. It returns "" if it is known everywhere, or soon will be.
-func (e *Exporters) Unmeasured() string {
+func (e *Exporters) WhyUnmeasured() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	exporterByNode, busy := e.byNode(), e.busyNodes()

@@ -84,12 +84,12 @@ func TestNewestExporterOfNodeIsUsed(t *testing.T) {
 			current.record(time.Now(), []dcgm.Usage{{Pod: "team/p", Compute: 0.5}}, nil)
 		}
 		unittest.Equal(t, "utilisation", e.Usage()[0].Compute, 0.5)
-		unittest.Equal(t, "advice", e.Unmeasured(), "")
+		unittest.Equal(t, "advice", e.WhyUnmeasured(), "")
 
 		current.record(time.Now(), []dcgm.Usage{{}}, nil)
-		unittest.Equal(t, "without pod labels", e.Unmeasured(), "dcgm-exporter on n does not report pod labels\n"+
+		unittest.Equal(t, "without pod labels", e.WhyUnmeasured(), "dcgm-exporter on n does not report pod labels\n"+
 			"kubectl -n team set env daemonset/owner DCGM_EXPORTER_KUBERNETES=true KUBERNETES_ENABLE_DRA=true")
 		current.record(time.Now(), nil, &net.OpError{Op: "dial", Err: errors.New("refused")})
-		unittest.Contains(t, "unreachable", e.Unmeasured(), "/metrics: refused\n")
+		unittest.Contains(t, "unreachable", e.WhyUnmeasured(), "/metrics: refused\n")
 	})
 }

@@ -153,7 +153,7 @@ func (c *cluster) admitAll(all []input) map[string]string {
 		{profiles, "nvidia.com/gpu,nvidia.com/mig-1g.10gb,nvidia.com/mig-2g.20gb", "", "held-by-gpupool.1.mig-1g.10gb"},
 		{"", "", "", `"nvidia.com/gpu":"1"`},
 	} {
-		annotations := object{webhook.AnnotationInstances: state.instances, webhook.AnnotationClaimed: state.claimed, webhook.AnnotationFree: state.free}
+		annotations := object{webhook.AnnotationMIGProfiles: state.instances, webhook.AnnotationDRAClaimResources: state.claimed, webhook.AnnotationFreeResources: state.free}
 		c.call(http.MethodPatch, "/api/v1/namespaces/gpupool/serviceaccounts/gpupool", object{"metadata": object{"annotations": annotations}})
 		c.await(gate)
 		c.await(state.shows)
@@ -189,9 +189,9 @@ func startCluster(t *testing.T) (c *cluster, policy string) {
 	c.must(err)
 	policy = string(text)
 	o := controlplane.Options{NoKwok: true}
-	if controlplane.DefaultVersion() != controlplane.Source {
+	if controlplane.DefaultVersion() != controlplane.SourceBuiltVersion {
 		policy = strings.ReplaceAll(policy, "admissionregistration.k8s.io/v1\n", "admissionregistration.k8s.io/v1beta1\n")
-		o.Version, o.Flags = controlplane.Newest, map[string][]string{controlplane.APIServer: {
+		o.Version, o.Flags = controlplane.NewestPackagedVersion, map[string][]string{controlplane.APIServer: {
 			"--feature-gates=MutatingAdmissionPolicy=true", "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
 		}}
 	}

@@ -21,13 +21,13 @@ import (
 // Annotations of gpupool's ServiceAccount, in which the leader publishes what admission needs to
 // know about the cluster's GPUs.
 const (
-	// AnnotationInstances lists the MIG profiles, smallest first, separated by commas. Each is "NAME SIZE MEMORY",
+	// AnnotationMIGProfiles lists the MIG profiles, smallest first, separated by commas. Each is "NAME SIZE MEMORY",
 	// with the size in thousandths of a GPU and the memory in MiB.
-	AnnotationInstances = "gpupool.dev/instances"
-	// AnnotationClaimed lists the resources that become DRA claims, so that gpupool picks the device.
-	AnnotationClaimed = "gpupool.dev/claimed"
-	// AnnotationFree lists the GPU resources of which some node has one free.
-	AnnotationFree = "gpupool.dev/free"
+	AnnotationMIGProfiles = "gpupool.dev/instances"
+	// AnnotationDRAClaimResources lists the resources that become DRA claims, so that gpupool picks the device.
+	AnnotationDRAClaimResources = "gpupool.dev/claimed"
+	// AnnotationFreeResources lists the GPU resources of which some node has one free.
+	AnnotationFreeResources = "gpupool.dev/free"
 )
 
 // AnnotationAnySize marks a fractional-GPU pod whose device size was chosen at admission from the sizes that were free.
@@ -81,7 +81,7 @@ func mutatePod(pod *corev1.Pod, published map[string]string) patch {
 	p.forgetPlacement(pod)
 	p.addGate(pod)
 	p.requestInstance(pod, published)
-	p.requestClaims(pod, strings.Split(published[AnnotationClaimed], ","))
+	p.requestClaims(pod, strings.Split(published[AnnotationDRAClaimResources], ","))
 	return p
 }
 
@@ -90,7 +90,7 @@ func (p *patch) forgetPlacement(pod *corev1.Pod) {
 	if pod.Annotations[podinfo.AnnotationAdopted] == "" {
 		return
 	}
-	for _, key := range []string{podinfo.AnnotationProgram, podinfo.AnnotationAdopted, podinfo.AnnotationGPUNumbers} {
+	for _, key := range []string{podinfo.AnnotationMemberID, podinfo.AnnotationAdopted, podinfo.AnnotationGPUNumbers} {
 		if _, has := pod.Annotations[key]; has {
 			p.remove("/metadata/annotations/" + escape(key))
 		}
@@ -190,7 +190,7 @@ func DeviceFor(pod *corev1.Pod, published map[string]string) (device corev1.Reso
 	request := strings.ReplaceAll(pod.Annotations[podinfo.AnnotationGPUs], " ", "")
 	milli, memory := parseFraction(request)
 	var candidates []corev1.ResourceName
-	for instance := range strings.SplitSeq(published[AnnotationInstances], ",") {
+	for instance := range strings.SplitSeq(published[AnnotationMIGProfiles], ",") {
 		var name string
 		var profileMilli, profileMiB int64
 		if _, err := fmt.Sscan(instance, &name, &profileMilli, &profileMiB); err != nil {
@@ -207,7 +207,7 @@ func DeviceFor(pod *corev1.Pod, published map[string]string) (device corev1.Reso
 		candidates = append(candidates, podinfo.ResourceGPU)
 	}
 	for _, r := range candidates {
-		if runsAnywhere(pod) && slices.Contains(strings.Split(published[AnnotationFree], ","), string(r)) {
+		if runsAnywhere(pod) && slices.Contains(strings.Split(published[AnnotationFreeResources], ","), string(r)) {
 			return r, true
 		}
 	}

@@ -24,7 +24,7 @@ func TestDeviceFor(t *testing.T) {
 		{"6/7", "", "gpu"},
 	} {
 		pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Annotations: map[string]string{podinfo.AnnotationGPUs: c.request}}}
-		got, _ := DeviceFor(pod, map[string]string{AnnotationInstances: "1g.10gb 143 9984,3g.40gb 429 40448", AnnotationFree: c.free})
+		got, _ := DeviceFor(pod, map[string]string{AnnotationMIGProfiles: "1g.10gb 143 9984,3g.40gb 429 40448", AnnotationFreeResources: c.free})
 		unittest.Equal(t, fmt.Sprint(c), string(got), "nvidia.com/"+c.want)
 	}
 }
@@ -50,7 +50,7 @@ func TestMutatePod(t *testing.T) {
 		manifest := fmt.Appendf(nil, `{"metadata": {"annotations": {%s}}, "spec": {"containers": %s}}`, c.annotations, c.containers)
 		unittest.Contains(t, name, json.Unmarshal(manifest, &pod), "")
 		var got []string
-		for _, op := range mutatePod(&pod, map[string]string{AnnotationInstances: "1g.10gb 143 9984", AnnotationClaimed: c.claimed}) {
+		for _, op := range mutatePod(&pod, map[string]string{AnnotationMIGProfiles: "1g.10gb 143 9984", AnnotationDRAClaimResources: c.claimed}) {
 			sign := map[string]string{"add": "+", "remove": "-"}[op.Op]
 			got = append(got, sign+filepath.Base(strings.ReplaceAll(op.Path, "~1", "/")))
 		}

@@ -17,7 +17,7 @@ func TestLeaderRegistersOnlyWhatDiffers(t *testing.T) {
 	api := kubetest.NewStub(t)
 	api.Reply("GET zz-gpupool", `{"webhooks": [{}]}`)
 	ctx, stop := context.WithCancel(t.Context())
-	stop() // This ends the periodic registration, so that only Lead writes.
+	stop() // This ends the periodic registration, so that only Campaign writes.
 	s, err := webhook.Start(ctx, webhook.Options{Client: api.RESTClient, Address: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler)})
 	kubetest.Must(t, err)
 	s.Close()

@@ -42,7 +42,7 @@ func (s *Server) handleReview(w http.ResponseWriter, r *http.Request) {
 	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxReviewBytes)).Decode(&in)
 	var response *reviewResponse
 	if err == nil {
-		response, err = respond(in.Request, s.published())
+		response, err = respond(in.Request, s.serviceAccountAnnotations())
 	}
 	if err != nil {
 		http.Error(w, "expected an AdmissionReview of a Pod or a Job: "+err.Error(), http.StatusBadRequest)

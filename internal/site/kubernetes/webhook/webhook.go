@@ -207,8 +207,8 @@ func (s *Server) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, e
 	return certificate, nil
 }
 
-// published returns the annotations of gpupool's ServiceAccount.
-func (s *Server) published() map[string]string {
+// serviceAccountAnnotations returns the annotations of gpupool's ServiceAccount.
+func (s *Server) serviceAccountAnnotations() map[string]string {
 	item, _, _ := s.account.GetByKey(namespace + "/" + name) // An in-memory store cannot fail.
 	if account, found := item.(*corev1.ServiceAccount); found {
 		return account.Annotations

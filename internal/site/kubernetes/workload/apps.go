@@ -11,7 +11,7 @@ type replicaSet struct {
 // ready. An ordered StatefulSet always does so.
 // Size is 1 because each pod is scheduled alone, and Wanted is the desired number of pods.
 func (x *replicaSet) Gang(*corev1.Pod, Gang) Gang {
-	return Gang{Size: 1, Wanted: valueOr(x.Spec.Replicas, 1), Staggered: true}
+	return Gang{Size: 1, DesiredPods: valueOr(x.Spec.Replicas, 1), Staggered: true}
 }
 
 // SuspendField implements Kind.

@@ -13,8 +13,8 @@ import (
 	"k8s.io/component-helpers/resource"
 )
 
-// Unknown is the value of Gang.Wanted for an owner without a replica count.
-const Unknown = -1
+// DesiredPodsUnknown is the value of Gang.Wanted for an owner without a replica count.
+const DesiredPodsUnknown = -1
 
 // AnnotationGang on a pod overrides the gang size that is derived from its owner.
 const AnnotationGang = "gpupool.dev/gang"
@@ -25,19 +25,19 @@ const AnnotationGang = "gpupool.dev/gang"
 // For example, a PyTorchJob with a master and three workers, all on whole GPUs, has one gang with two Roles, and Size
 // and Wanted are 4. If its elastic policy allows a single worker, Size is 2 and Elastic is set.
 type Gang struct {
-	Unit   string // the part of the workload that runs at one time, such as a group or a stage; "" = all of it
-	Name   string // unique within the unit; Unit and Name contain no spaces
-	Size   int    // pods that start together; 0 for a Cohort
-	Wanted int    // pods that the owner wants now under this Name, or Unknown
+	Unit        string // the part of the workload that runs at one time, such as a group or a stage; "" = all of it
+	Name        string // unique within the unit; Unit and Name contain no spaces
+	Size        int    // pods that start together; 0 for a Cohort
+	DesiredPods int    // pods that the owner wants now under this Name, or Unknown
 
-	Essential        bool // the workload cannot run without this gang, so preemption suspends the workload
-	Elastic          bool // Size is a minimum, and further pods are scheduled one by one
-	Declared         bool // Size is from AnnotationGang, and further pods form further gangs
-	Staggered        bool // some of its pods are created only once others run
-	Cohort           bool // its size is unknown, so pods that are created together form the gang
-	MaybeIndependent bool // the owner is a plain Job, whose pods may not need each other
-	CountsSucceeded  bool // a pod that has succeeded still counts as one of Wanted
-	NeedsOtherGang   bool // another gang of the same Unit must run at the same time
+	Essential          bool // the workload cannot run without this gang, so preemption suspends the workload
+	Elastic            bool // Size is a minimum, and further pods are scheduled one by one
+	SizeFromAnnotation bool // Size is from AnnotationGang, and further pods form further gangs
+	Staggered          bool // some of its pods are created only once others run
+	SizeUnknown        bool // its size is unknown, so pods that are created together form the gang
+	MaybeIndependent   bool // the owner is a plain Job, whose pods may not need each other
+	CountsSucceeded    bool // a pod that has succeeded still counts as one of Wanted
+	NeedsOtherGang     bool // another gang of the same Unit must run at the same time
 
 	Roles []Role // its pod templates, if the owner has several
 	Role  string // the role of the pod for which this Gang was computed
@@ -45,13 +45,13 @@ type Gang struct {
 
 // Role is one pod template of a workload.
 type Role struct {
-	Name        string
-	Min, Wanted int // minimum and desired pod counts
-	Stage       int // roles of a later stage start once those of an earlier one have finished
-	Template    *corev1.PodTemplateSpec
+	Name                 string
+	MinPods, DesiredPods int // minimum and desired pod counts
+	Stage                int // roles of a later stage start once those of an earlier one have finished
+	Template             *corev1.PodTemplateSpec
 }
 
-func singlePodGang() Gang { return Gang{Size: 1, Wanted: Unknown} }
+func singlePodGang() Gang { return Gang{Size: 1, DesiredPods: DesiredPodsUnknown} }
 
 // Pod returns a pod of the role with its requests filled in. The API server defaults requests to limits in pods,
 // but not in templates.
@@ -119,9 +119,9 @@ func gangOf(roles []Role, podRole string) Gang {
 		sameGPUKind := ownUsesGPUs && roleKind == kind
 		switch {
 		case r.Name == podRole,
-			usesGPUsInSameStage && sameGPUKind && r.Wanted > 0:
+			usesGPUsInSameStage && sameGPUKind && r.DesiredPods > 0:
 			g.Roles = append(g.Roles, r)
-		case usesGPUsInSameStage && r.Min > 0: // The role must run at the same time, but cannot join this gang.
+		case usesGPUsInSameStage && r.MinPods > 0: // The role must run at the same time, but cannot join this gang.
 			g.NeedsOtherGang = true
 		}
 	}
@@ -130,25 +130,25 @@ func gangOf(roles []Role, podRole string) Gang {
 
 // withRoleTotals recomputes Size and Wanted from the gang's roles.
 func (g Gang) withRoleTotals() Gang {
-	g.Size, g.Wanted = 0, 0
+	g.Size, g.DesiredPods = 0, 0
 	for _, r := range g.Roles {
-		g.Size += r.Min
-		g.Wanted += r.Wanted
+		g.Size += r.MinPods
+		g.DesiredPods += r.DesiredPods
 	}
 	g.Size = max(g.Size, 1)
 	return g
 }
 
-// Loose reports whether the gang is only inferred, so that its pods may in fact be independent.
-func (g Gang) Loose() bool { return g.MaybeIndependent || g.Cohort }
+// Inferred reports whether the gang is only inferred, so that its pods may in fact be independent.
+func (g Gang) Inferred() bool { return g.MaybeIndependent || g.SizeUnknown }
 
-// Uneven reports whether its pods differ in their number of GPUs.
-func (g Gang) Uneven() bool {
-	return len(g.Roles) > 1 && len(g.Split().Roles) < len(g.Roles)
+// HasMixedGPUCounts reports whether its pods differ in their number of GPUs.
+func (g Gang) HasMixedGPUCounts() bool {
+	return len(g.Roles) > 1 && len(g.WithSameGPUCount().Roles) < len(g.Roles)
 }
 
-// Split is the part of a gang whose pods have as many GPUs as the pod's own role.
-func (g Gang) Split() Gang {
+// WithSameGPUCount is the part of a gang whose pods have as many GPUs as the pod's own role.
+func (g Gang) WithSameGPUCount() Gang {
 	i := slices.IndexFunc(g.Roles, func(r Role) bool { return r.Name == g.Role })
 	if i < 0 {
 		return g
@@ -168,10 +168,10 @@ func (g Gang) withDeclaredSize(p *corev1.Pod) Gang {
 	n, err := strconv.Atoi(p.Annotations[AnnotationGang])
 	if err == nil && n > 0 && n != g.Size {
 		g.Size = n
-		g.Declared = true
+		g.SizeFromAnnotation = true
 		g.Essential = false
 		g.Elastic = false
-		g.Cohort = false
+		g.SizeUnknown = false
 	}
 	// Any declared size confirms that the pods need each other. Without the annotation, n is 0.
 	g.MaybeIndependent = g.MaybeIndependent && n <= 0

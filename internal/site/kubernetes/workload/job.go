@@ -32,20 +32,20 @@ type job struct {
 // Gang implements Kind. Size is the number of pods that must start together: all completions if parallelism covers
 // them, and otherwise 1. Wanted is parallelism, capped at the completions that remain.
 func (x *job) Gang(p *corev1.Pod, _ Gang) Gang {
-	g := Gang{Size: 1, Wanted: valueOr(x.Spec.Parallelism, 1)}
+	g := Gang{Size: 1, DesiredPods: valueOr(x.Spec.Parallelism, 1)}
 	if x.Spec.Completions == nil { // a work queue creates no pod after the first has succeeded
 		if x.Status.Succeeded > 0 {
-			g.Wanted = 0
+			g.DesiredPods = 0
 		}
 		return g
 	}
 	completions := *x.Spec.Completions
-	if g.Wanted >= completions {
+	if g.DesiredPods >= completions {
 		g.Size, g.Essential = max(1, completions), true
 		// Only an Indexed Job with a subdomain, by which its pods find each other, is certain to be a gang.
 		g.MaybeIndependent = g.Size > 1 && (x.Spec.CompletionMode != batchv1.IndexedCompletion || p.Spec.Subdomain == "")
 	}
-	g.Wanted = max(0, min(g.Wanted, completions-x.Status.Succeeded-countIndexes(x.Status.FailedIndexes)))
+	g.DesiredPods = max(0, min(g.DesiredPods, completions-x.Status.Succeeded-countIndexes(x.Status.FailedIndexes)))
 	return g
 }
 

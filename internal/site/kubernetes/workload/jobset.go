@@ -60,8 +60,8 @@ func (x *jobSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 		parallelism := valueOr(j.Template.Spec.Parallelism, 1)
 		completions := valueOr(j.Template.Spec.Completions, parallelism)
 		if completions <= parallelism { // All its pods run at once.
-			r.Min = completions * valueOr(j.Replicas, 1)
-			r.Wanted = r.Min
+			r.MinPods = completions * valueOr(j.Replicas, 1)
+			r.DesiredPods = r.MinPods
 			roles = append(roles, r)
 		} else if j.Name == podRole { // Its pods do not all run at once, so each Job is its own unit.
 			childGang.Unit = p.Labels["batch.kubernetes.io/job-name"]
@@ -81,7 +81,7 @@ func (*jobSet) SuspendField() []string { return []string{"spec", "suspend"} }
 func (x *jobSet) State() State { return x.Status.Conditions.state(x.Spec.Suspend) }
 
 // trainJob is a TrainJob of Kubeflow Trainer, which runs as a JobSet.
-type trainJob struct{ unknown }
+type trainJob struct{ unknownOwner }
 
 // Gang implements Kind.
 func (*trainJob) Gang(_ *corev1.Pod, childGang Gang) Gang { return childGang }

@@ -53,9 +53,9 @@ func (s *kubeflowSpec) UnmarshalJSON(text []byte) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(specs)) {
 		n := valueOr(specs[name].Replicas, 1)
-		r := Role{Name: strings.ToLower(name), Min: n, Wanted: n, Template: new(specs[name].Template)}
+		r := Role{Name: strings.ToLower(name), MinPods: n, DesiredPods: n, Template: new(specs[name].Template)}
 		if r.Name == "worker" {
-			r.Min = min(n, valueOr(s.ElasticPolicy.MinReplicas, n))
+			r.MinPods = min(n, valueOr(s.ElasticPolicy.MinReplicas, n))
 		}
 		s.roles = append(s.roles, r)
 	}
@@ -67,13 +67,13 @@ func (x *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
 	g := gangOf(x.Spec.roles, strings.ToLower(cmp.Or(p.Labels[labelReplicaType], p.Labels[labelJobRole])))
 	totalPods := 0
 	for _, r := range x.Spec.roles {
-		totalPods += r.Wanted
+		totalPods += r.DesiredPods
 	}
 	// minAvailable also counts pods without GPUs, which are never gated. So all pods that it makes optional are
 	// subtracted from the GPU gang.
 	optionalPods := totalPods - valueOr(x.Spec.RunPolicy.SchedulingPolicy.MinAvailable, totalPods)
-	g.Size = max(1, min(g.Size, g.Wanted-optionalPods))
-	g.Elastic = g.Size < g.Wanted
+	g.Size = max(1, min(g.Size, g.DesiredPods-optionalPods))
+	g.Elastic = g.Size < g.DesiredPods
 	g.CountsSucceeded = true
 	// An MPI launcher may be created only once the workers are ready.
 	g.Staggered = x.Kind == "MPIJob" && slices.ContainsFunc(g.Roles, func(r Role) bool { return r.Name == "launcher" })

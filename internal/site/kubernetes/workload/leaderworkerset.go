@@ -34,16 +34,16 @@ func (x *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 		podRole = "leader"
 	}
 	g := gangOf([]Role{
-		{Name: "leader", Min: 1, Wanted: 1, Template: cmp.Or(t.LeaderTemplate, &t.WorkerTemplate)},
-		{Name: "worker", Min: workers, Wanted: workers, Template: &t.WorkerTemplate},
+		{Name: "leader", MinPods: 1, DesiredPods: 1, Template: cmp.Or(t.LeaderTemplate, &t.WorkerTemplate)},
+		{Name: "worker", MinPods: workers, DesiredPods: workers, Template: &t.WorkerTemplate},
 	}, podRole)
 	g.Unit = "group" + p.Labels[labelGroupIndex]
 	g.Essential = false // The other groups can run without this one.
 	g.Staggered = true
 	// A group whose index is beyond the replica count is being scaled down, and wants no pods.
 	// childGang comes from the leaders' StatefulSet, which has more replicas than the spec during a surge.
-	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(x.Spec.Replicas, 1), childGang.Wanted) {
-		g.Wanted = 0
+	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(x.Spec.Replicas, 1), childGang.DesiredPods) {
+		g.DesiredPods = 0
 	}
 	return g
 }

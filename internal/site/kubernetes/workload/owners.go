@@ -90,7 +90,7 @@ func Decode(text []byte) (*Object, error) {
 	x.kind = newKind(x.TypeMeta)
 	x.known = x.kind != nil && json.Unmarshal(text, x.kind) == nil
 	if !x.known {
-		x.kind = &unknown{}
+		x.kind = &unknownOwner{}
 		json.Unmarshal(text, x.kind) //nolint:errcheck // fields of another type are left out
 	}
 	return x, nil
@@ -168,7 +168,7 @@ func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time)
 // noteController sets the fields that depend only on the pod's direct controller, x.
 func (w *Workload) noteController(x *Object, ref *metav1.OwnerReference) {
 	if x.forbidden {
-		w.Unreadable = ref.Kind + "/" + ref.Name
+		w.UnreadableOwner = ref.Kind + "/" + ref.Name
 	}
 	switch k := x.kind.(type) {
 	case *job:
@@ -199,7 +199,7 @@ func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.Owner
 	}
 	resource, err := c.resource(ctx, ref.APIVersion, ref.Kind)
 	if apierrors.IsNotFound(err) { // The cluster does not serve that version.
-		return &Object{kind: &unknown{}, forbidden: true}, nil
+		return &Object{kind: &unknownOwner{}, forbidden: true}, nil
 	}
 	if err != nil {
 		return nil, err
@@ -234,10 +234,10 @@ func (c *Owners) read(ctx context.Context, namespace, apiPath string, uid types.
 	}
 	switch {
 	case apierrors.IsForbidden(err):
-		x = &Object{kind: &unknown{}, forbidden: true}
+		x = &Object{kind: &unknownOwner{}, forbidden: true}
 	case apierrors.IsNotFound(err), err == nil && x.Metadata.UID != uid:
 		// The owner was deleted or replaced. Mark a copy, because other goroutines may be reading the cached object.
-		x = new(*cmp.Or(c.cached(namespace, uid), &Object{kind: &unknown{}}))
+		x = new(*cmp.Or(c.cached(namespace, uid), &Object{kind: &unknownOwner{}}))
 		x.gone = true
 	case err != nil:
 		return nil, err

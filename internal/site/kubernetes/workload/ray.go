@@ -27,7 +27,7 @@ type rayCluster struct {
 
 // Gang implements Kind. It counts as KubeRay's GetWorkerGroupDesiredReplicas does.
 func (x *rayCluster) Gang(p *corev1.Pod, _ Gang) Gang {
-	roles := []Role{{Name: rayHeadGroup, Min: 1, Wanted: 1, Template: &x.Spec.HeadGroupSpec.Template}}
+	roles := []Role{{Name: rayHeadGroup, MinPods: 1, DesiredPods: 1, Template: &x.Spec.HeadGroupSpec.Template}}
 	for i := range x.Spec.WorkerGroupSpecs {
 		w := &x.Spec.WorkerGroupSpecs[i]
 		hosts, maxReplicas := valueOr(w.NumOfHosts, 1), valueOr(w.MaxReplicas, math.MaxInt32)
@@ -36,7 +36,7 @@ func (x *rayCluster) Gang(p *corev1.Pod, _ Gang) Gang {
 		}
 		minReplicas := min(valueOr(w.MinReplicas, 0), maxReplicas)
 		wanted := min(max(valueOr(w.Replicas, 0), minReplicas), maxReplicas)
-		roles = append(roles, Role{Name: w.GroupName, Min: minReplicas * hosts, Wanted: wanted * hosts, Template: &w.Template})
+		roles = append(roles, Role{Name: w.GroupName, MinPods: minReplicas * hosts, DesiredPods: wanted * hosts, Template: &w.Template})
 	}
 	g := gangOf(roles, p.Labels[labelRayGroup])
 	g.Elastic = true
@@ -63,7 +63,7 @@ type rayJob struct {
 func (x *rayJob) Gang(_ *corev1.Pod, childGang Gang) Gang {
 	if !x.Spec.RayClusterSpec.EnableInTreeAutoscaling && len(childGang.Roles) > 0 {
 		for i := range childGang.Roles {
-			childGang.Roles[i].Min = childGang.Roles[i].Wanted
+			childGang.Roles[i].MinPods = childGang.Roles[i].DesiredPods
 		}
 		childGang.Elastic = false
 		return childGang.withRoleTotals()

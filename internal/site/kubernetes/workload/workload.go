@@ -57,8 +57,8 @@ type Workload struct {
 
 	// SuspendField is set if the workload is preempted by suspending it.
 	SuspendField []string
-	// Unreadable names the pod's controller if gpupool may not read it, and so cannot know whether it recreates pods.
-	Unreadable string
+	// UnreadableOwner names the pod's controller if gpupool may not read it, and so cannot know whether it recreates pods.
+	UnreadableOwner string
 	// IgnoresDisruptions says that the pod's Job has the podFailurePolicy that gpupool adds.
 	IgnoresDisruptions bool
 	// Replaceable is true if the pod can be evicted before it starts without a failure being counted; its controller
@@ -67,7 +67,7 @@ type Workload struct {
 }
 
 // RecreatesPods reports whether an evicted pod is known to be created again.
-func (w Workload) RecreatesPods() bool { return w.Path != "" && w.Unreadable == "" }
+func (w Workload) RecreatesPods() bool { return w.Path != "" && w.UnreadableOwner == "" }
 
 // IsNotebook reports whether it is a Kubeflow notebook.
 func (w Workload) IsNotebook() bool {
@@ -113,24 +113,26 @@ func (all conditions) state(suspended bool) State {
 	return Active
 }
 
-// unknown is an owner whose kind is not listed in kinds.go. Only the conventional spec.suspend and status.conditions
+// unknownOwner is an owner whose kind is not listed in kinds.go. Only the conventional spec.suspend and status.conditions
 // are read.
-type unknown struct {
+type unknownOwner struct {
 	Spec   struct{ Suspend bool }
 	Status struct{ Conditions conditions }
 }
 
 // Gang implements Kind. Its pods may need each other, so those that appear together are kept together.
-func (*unknown) Gang(*corev1.Pod, Gang) Gang { return Gang{Wanted: Unknown, Cohort: true} }
+func (*unknownOwner) Gang(*corev1.Pod, Gang) Gang {
+	return Gang{DesiredPods: DesiredPodsUnknown, SizeUnknown: true}
+}
 
 // SuspendField implements Kind.
-func (*unknown) SuspendField() []string { return nil }
+func (*unknownOwner) SuspendField() []string { return nil }
 
 // State implements Kind.
-func (x *unknown) State() State { return x.Status.Conditions.state(x.Spec.Suspend) }
+func (x *unknownOwner) State() State { return x.Status.Conditions.state(x.Spec.Suspend) }
 
 // independent is an owner whose pods do not depend on each other.
-type independent struct{ unknown }
+type independent struct{ unknownOwner }
 
 // Gang implements Kind.
 func (*independent) Gang(*corev1.Pod, Gang) Gang { return singlePodGang() }

@@ -69,8 +69,8 @@ func jobs(name string, n, parallelism, gpus int, more string) string {
 
 func describe(w Workload) string {
 	g := w.Gang
-	words := []string{fmt.Sprintf("%d of %d", g.Size, g.Wanted), g.Unit + g.Name}
-	for i, is := range []bool{g.Elastic, g.Declared, g.Staggered, g.Cohort, g.NeedsOtherGang, g.Uneven(), !w.RecreatesPods()} {
+	words := []string{fmt.Sprintf("%d of %d", g.Size, g.DesiredPods), g.Unit + g.Name}
+	for i, is := range []bool{g.Elastic, g.SizeFromAnnotation, g.Staggered, g.SizeUnknown, g.NeedsOtherGang, g.HasMixedGPUCounts(), !w.RecreatesPods()} {
 		if is {
 			words = append(words, []string{"elastic", "declared", "staggered", "cohort", "partial", "uneven", "unreadable"}[i])
 		}
@@ -151,7 +151,7 @@ func TestStates(t *testing.T) {
 // TestOwnersInCircle: two objects that own each other do not keep the server busy for ever.
 func TestOwnersInCircle(t *testing.T) {
 	owners, p := cluster([]owner{{"batch/v1", "Job", ""}}, nil)
-	owners.objects["a/0"] = &Object{kind: &unknown{}, Metadata: p.ObjectMeta}
+	owners.objects["a/0"] = &Object{kind: &unknownOwner{}, Metadata: p.ObjectMeta}
 	if _, err := owners.WorkloadOf(t.Context(), p, time.Time{}); err != nil {
 		t.Error(err)
 	}
@@ -169,7 +169,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		x.State()
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Labels: map[string]string{labelReplicaType: "worker", labelRayGroup: rayHeadGroup}}}
-		if g := x.kind.Gang(p, singlePodGang()).Split(); g.Size < 1 && !g.Cohort {
+		if g := x.kind.Gang(p, singlePodGang()).WithSameGPUCount(); g.Size < 1 && !g.SizeUnknown {
 			t.Errorf("a gang of %d", g.Size)
 		}
 	})
@@ -199,7 +199,7 @@ func TestOwnerLookup(t *testing.T) {
 	owners := NewOwners(api.GetJSON)
 	lookup := func(since time.Time) string {
 		w, err := owners.WorkloadOf(t.Context(), p, since)
-		return fmt.Sprint(w.Path, w.Unreadable, err)
+		return fmt.Sprint(w.Path, w.UnreadableOwner, err)
 	}
 	uncached := time.Now().Add(time.Hour)
 	unittest.Contains(t, "version not served", lookup(uncached), "Study/owner<nil>")

@@ -150,7 +150,7 @@ func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) 
 	case err != nil:
 		return st, err
 	case p == nil:
-		st.Exit = &runner.Exit{Lost: "it is not known"}
+		st.Exit = &runner.Exit{LostReason: "it is not known"}
 		return st, nil
 	}
 	select {

@@ -436,7 +436,7 @@ func TestShimKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	st, err := p.Wait(ctx, s.ID)
-	if err != nil || st.Exit == nil || !strings.Contains(st.Exit.Lost, "shim") {
+	if err != nil || st.Exit == nil || !strings.Contains(st.Exit.LostReason, "shim") {
 		t.Fatalf("got %+v, %v; want it lost", st, err)
 	}
 	if err := syscall.Kill(child, 0); err == nil {
@@ -445,7 +445,7 @@ func TestShimKilled(t *testing.T) {
 	if err := p.Start(ctx, s); err != nil {
 		t.Fatal(err)
 	}
-	if st, err = p.Wait(ctx, s.ID); err != nil || st.Exit.Lost == "" {
+	if st, err = p.Wait(ctx, s.ID); err != nil || st.Exit.LostReason == "" {
 		t.Fatalf("a lost member was started again: %+v, %v", st, err)
 	}
 	p.expectCleanedUp(t)

@@ -34,7 +34,7 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 		stop := context.AfterFunc(ctx, func() { _ = c.Close() })
 		defer stop()
 		conn, err = protocol.Call(c, req)
-		if err != nil || conn.Response.Refused != "" {
+		if err != nil || conn.Response.RefusalReason != "" {
 			_ = c.Close()
 		}
 	}
@@ -44,10 +44,10 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 	case err != nil:
 		r.opts.Log.Debug("a shim does not answer", "member", id.String(), "op", req.Op, "err", err)
 		return nil, fmt.Errorf("member %s cannot be reached: %w", id, runner.ErrNotRunning)
-	case conn.Response.Refused != "" && conn.Response.Exit != nil: // The command of an exec request could not be run.
-		return nil, &runner.NotExecutedError{Code: conn.Response.Exit.Code, Reason: conn.Response.Refused}
-	case conn.Response.Refused != "":
-		return nil, errors.New(conn.Response.Refused)
+	case conn.Response.RefusalReason != "" && conn.Response.Exit != nil: // The command of an exec request could not be run.
+		return nil, &runner.NotExecutedError{Code: conn.Response.Exit.Code, Reason: conn.Response.RefusalReason}
+	case conn.Response.RefusalReason != "":
+		return nil, errors.New(conn.Response.RefusalReason)
 	}
 	return conn, nil
 }
@@ -185,7 +185,7 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 	// A second response on the same connection carries the exit status.
 	s.Wait = func() (runner.Exit, error) {
 		var response protocol.Response
-		if err := conn.Rest.Decode(&response); err != nil || response.Exit == nil {
+		if err := conn.Decoder.Decode(&response); err != nil || response.Exit == nil {
 			return runner.Exit{}, fmt.Errorf("the command's exit status is unknown, because the task ended or the connection broke: %w",
 				errors.Join(err, io.ErrUnexpectedEOF))
 		}
@@ -207,5 +207,5 @@ var errFormat1Shim = errors.New("it was started by an earlier release, which can
 // open their socket before they write the state file, and their spec has a boot ID.
 func hasFormat1Shim(dir protocol.Dir) bool {
 	var l protocol.Launch
-	return dir.Read(protocol.FileSpec, &l) == nil && l.Boot == "" && dir.Has(protocol.FileState) && !dir.Has(protocol.FileSocket)
+	return dir.Read(protocol.FileSpec, &l) == nil && l.BootID == "" && dir.Has(protocol.FileState) && !dir.Has(protocol.FileSocket)
 }

@@ -56,7 +56,7 @@ func TestTasksGetCoresOfTheirOwn(t *testing.T) {
 
 func TestManyProcessesOverTheShareGoFirst(t *testing.T) {
 	hosttest.Long(t)
-	r, s := open(t, t.TempDir()), runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, MemoryShare: 256}
+	r, s := open(t, t.TempDir()), runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, HostMemoryShareMiB: 256}
 	printed := startScript(t, r, s, `adj=$(cat /proc/self/oom_score_adj)
 		for i in 1 2 3 4; do dd if=/dev/zero bs=80M count=1 2>/dev/null | sleep 600 & done; echo $$ $adj; wait`)()
 	var pid, adj int

@@ -35,7 +35,7 @@ func (r *Runner) OutputFiles(ctx context.Context, id runner.ID) (io.ReadCloser, 
 	// so walk from this attempt back to the first.
 	for attempt := id; attempt.Epoch > 0; attempt.Epoch-- {
 		if info, err := os.Stat(r.dir(attempt).Path(protocol.FileStarted)); err == nil {
-			transfer.Time = info.ModTime() // An earlier attempt overwrites this.
+			transfer.ModTimeCutoff = info.ModTime() // An earlier attempt overwrites this.
 		}
 		if info, err := os.Stat(r.dir(attempt).Path(protocol.FileWorkDirCreated)); err == nil && transfer.UnpackedAt.IsZero() {
 			transfer.UnpackedAt = info.ModTime()

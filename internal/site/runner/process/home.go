@@ -10,9 +10,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// Pack returns the input of shim.HomeCommand, which starts a task on another machine that shares the users' home
+// EncodeSharedHomeEntry returns the input of shim.HomeCommand, which starts a task on another machine that shares the users' home
 // directories. The result includes the submitter's shell environment and the task's secrets.
-func (o Options) Pack(s runner.Spec) ([]byte, error) {
+func (o Options) EncodeSharedHomeEntry(s runner.Spec) ([]byte, error) {
 	u, err := o.userFor(s)
 	switch {
 	case err != nil:
@@ -22,7 +22,7 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	case u.UID == 0:
 		return nil, protocol.ErrNoRoot
 	}
-	shell, err := o.Secrets.Shell(s.Tenant, s.Shell)
+	shell, err := o.Secrets.Shell(s.Tenant, s.ShellEnvName)
 	if err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := protocol.Entry{
+	e := protocol.ExecSpec{
 		Command:     s.Command,
 		Dir:         cmp.Or(s.Dir, shell.Dir, u.Home),
 		AllowedDirs: o.Dirs,

@@ -35,7 +35,7 @@ func TestHome(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	spec := runner.Spec{ID: runner.ID{Task: 3, Epoch: 1}, Tenant: "a", User: &nobody.User, Shell: shell, Devices: []string{"node/0"}, Command: []string{"sh", "-c", `
+	spec := runner.Spec{ID: runner.ID{Task: 3, Epoch: 1}, Tenant: "a", User: &nobody.User, ShellEnvName: shell, Devices: []string{"node/0"}, Command: []string{"sh", "-c", `
 		id -u; id -G; pwd; umask; echo "$MINE $CUDA_VISIBLE_DEVICES $GPUPOOL_TASK"; grep -E '^(Cap(Prm|Eff|Inh|Amb)|NoNewPrivs)' /proc/self/status | tr -s '\t\n' ' '`}}
 	begin := func(packed []byte, instead ...string) string {
 		t.Helper()
@@ -62,7 +62,7 @@ func TestHome(t *testing.T) {
 		cmd.Wait() //nolint:errcheck // the output is checked
 		return printed.String()
 	}
-	packed, err := o.Pack(spec)
+	packed, err := o.EncodeSharedHomeEntry(spec)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +79,7 @@ func TestHome(t *testing.T) {
 	}
 
 	spec.Devices = nil
-	if packed, err = o.Pack(spec); err != nil {
+	if packed, err = o.EncodeSharedHomeEntry(spec); err != nil {
 		t.Fatal(err)
 	}
 	var e map[string]any
@@ -98,7 +98,7 @@ func TestHome(t *testing.T) {
 		}
 	}
 	for what, s := range map[string]runner.Spec{"root": {User: &work.User{Name: "root"}}, "nobody known": {}} {
-		if _, err := o.Pack(s); err == nil {
+		if _, err := o.EncodeSharedHomeEntry(s); err == nil {
 			t.Errorf("Pack accepted the user: %s", what)
 		}
 	}

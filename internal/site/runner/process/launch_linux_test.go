@@ -96,18 +96,18 @@ func TestInteractiveTaskIsPinned(t *testing.T) {
 func TestPack(t *testing.T) {
 	o := Options{DefaultUser: &people.Account{User: work.User{UID: 2001}}, Secrets: secrets.Store{Dir: t.TempDir()}}
 	s := runner.Spec{Tenant: "a", Env: []string{"CUDA_VISIBLE_DEVICES=3"}}
-	packed, err := o.Pack(s)
+	packed, err := o.EncodeSharedHomeEntry(s)
 	check(t, err)
-	var e protocol.Entry
+	var e protocol.ExecSpec
 	check(t, json.Unmarshal(packed, &e))
 	if !slices.Contains(e.Env, "CUDA_VISIBLE_DEVICES=") || slices.Contains(e.Env, s.Env[0]) {
 		t.Errorf("a task without GPUs got %q", e.Env)
 	}
 
 	check(t, o.Secrets.WriteUpload("upload1", 0, nil))
-	s.Shell, err = o.Secrets.SaveShell("a", "", secrets.Shell{Upload: "upload1"})
+	s.ShellEnvName, err = o.Secrets.SaveShell("a", "", secrets.Shell{Upload: "upload1"})
 	check(t, err)
-	if _, err := o.Pack(s); err == nil || !strings.Contains(err.Error(), "leave --upload out") {
+	if _, err := o.EncodeSharedHomeEntry(s); err == nil || !strings.Contains(err.Error(), "leave --upload out") {
 		t.Errorf("with an upload: got %v", err)
 	}
 }

@@ -16,9 +16,9 @@ func TestTaskOverItsShareIsTheFirstVictim(t *testing.T) {
 	badness := func(s runner.Spec, usedGiB int64) int64 { // as oom_badness in mm/oom_kill.c
 		return usedGiB<<10 + int64(oomScoreAdj(s, hostMiB))*hostMiB/1000
 	}
-	hog := badness(runner.Spec{MemoryShare: 125 << 10}, 130)
+	hog := badness(runner.Spec{HostMemoryShareMiB: 125 << 10}, 130)
 	for what, other := range map[string]int64{
-		"a larger task within its share": badness(runner.Spec{MemoryShare: 500 << 10}, 499),
+		"a larger task within its share": badness(runner.Spec{HostMemoryShareMiB: 500 << 10}, 499),
 		"a larger task within its limit": badness(runner.Spec{MemoryMiB: 300 << 10}, 300),
 		"a model's engine":               badness(runner.Spec{ID: runner.ID{Program: 1}}, 600),
 	} {
@@ -26,7 +26,7 @@ func TestTaskOverItsShareIsTheFirstVictim(t *testing.T) {
 			t.Errorf("%s has badness %d, and the task over its share only %d", what, other, hog)
 		}
 	}
-	if fake, modest := badness(runner.Spec{MemoryShare: 2 * hostMiB}, 70), badness(runner.Spec{MemoryMiB: 300 << 10}, 300); fake <= modest {
+	if fake, modest := badness(runner.Spec{HostMemoryShareMiB: 2 * hostMiB}, 70), badness(runner.Spec{MemoryMiB: 300 << 10}, 300); fake <= modest {
 		t.Errorf("a hog on fake GPUs has badness %d, and a task within its limit %d", fake, modest)
 	}
 }

@@ -70,7 +70,7 @@ func (r *Runner) recordLostExit(dir protocol.Dir) (bool, error) {
 
 // cleanUpAfterShim removes what a killed shim has left behind, and returns the member's exit.
 func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
-	exit := runner.Exit{Lost: "its shim was killed, and with it the program", Ended: time.Now(), KilledExternally: r.lostAtStartup[dir]}
+	exit := runner.Exit{LostReason: "its shim was killed, and with it the program", Ended: time.Now(), KilledExternally: r.lostAtStartup[dir]}
 	var l protocol.Launch
 	if err := dir.Read(protocol.FileSpec, &l); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return exit, err
@@ -81,9 +81,9 @@ func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
 			r.opts.Log.Warn("a container cannot be removed", "member", filepath.Base(string(dir)), "err", err, "output", out)
 		}
 	}
-	rebooted := l.Boot != "" && r.opts.Boot != "" && l.Boot != r.opts.Boot
+	rebooted := l.BootID != "" && r.opts.Boot != "" && l.BootID != r.opts.Boot
 	if rebooted { // Its pids now belong to other processes.
-		return runner.Exit{Lost: "its machine was rebooted", Ended: lastSeenAlive(dir), KilledExternally: true}, nil
+		return runner.Exit{LostReason: "its machine was rebooted", Ended: lastSeenAlive(dir), KilledExternally: true}, nil
 	}
 	if l.Cgroup != "" {
 		cgroup.Kill(l.Cgroup)

@@ -184,14 +184,14 @@ func TestShimKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	st, err := r.Wait(ctx, id)
-	if err != nil || st.Exit == nil || !strings.Contains(st.Exit.Lost, "shim") {
+	if err != nil || st.Exit == nil || !strings.Contains(st.Exit.LostReason, "shim") {
 		t.Fatalf("got %+v, %v; want it lost", st, err)
 	}
 	eventually(ctx, t, "its child is gone", func() bool { return syscall.Kill(pid, 0) == syscall.ESRCH || zombie(pid) })
 	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sh", "-c", "echo again >> " + child}}); err != nil {
 		t.Fatal(err)
 	}
-	if st, err = r.Wait(ctx, id); err != nil || st.Exit.Lost == "" {
+	if st, err = r.Wait(ctx, id); err != nil || st.Exit.LostReason == "" {
 		t.Fatalf("a lost member was started again: %+v, %v", st, err)
 	}
 }

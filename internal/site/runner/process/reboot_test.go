@@ -77,7 +77,7 @@ func TestReboot(t *testing.T) {
 		t.Fatal(err)
 	}
 	st, err := r.Wait(ctx, id)
-	if err != nil || !st.Exit.KilledExternally || st.Exit.Lost == "" {
+	if err != nil || !st.Exit.KilledExternally || st.Exit.LostReason == "" {
 		t.Errorf("got %+v, %v; want it reported as killed externally", st.Exit, err)
 	} else if !st.Exit.Ended.Equal(wrote) {
 		t.Errorf("it ended at %s, and last wrote something at %s", st.Exit.Ended, wrote)
@@ -107,7 +107,7 @@ func TestAllKilled(t *testing.T) {
 		if x.serverToo {
 			r = openAtBoot(t, dir, "monday")
 		}
-		if st, err := r.Wait(ctx, id); err != nil || st.Exit.Lost == "" || st.Exit.KilledExternally != x.down {
+		if st, err := r.Wait(ctx, id); err != nil || st.Exit.LostReason == "" || st.Exit.KilledExternally != x.down {
 			t.Errorf("with the server %v: got %+v, %v", x.serverToo, st.Exit, err)
 		}
 	}

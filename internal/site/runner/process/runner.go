@@ -42,22 +42,22 @@ import (
 
 // Options of a Runner. Zero values mean the defaults.
 type Options struct {
-	ShimCommand []string // calls shim.Main with the arguments that are appended to it; required
-	Log         *slog.Logger
-	LogMaxMiB   int                       // size at which a log is rotated; default 16
-	LogFiles    int                       // rotated logs kept beside the current one; default 3
-	Checkpoint  []string                  // command that moves GPU memory to host memory and back; see Suspend
-	Secrets     secrets.Store             // holds the tasks' secrets, shells and uploads
-	Dirs        []string                  // allowed roots of working directories; empty = any
-	Users       map[string]people.Account // the user of each tenant's processes; the server must be root
-	DefaultUser *people.Account           // the user for other tenants; nil = the server's own
-	Work        string                    // holds the working directories of other users; default /var/lib/gpupool-work
-	Boot        string                    // replaces proc.BootID, for tests
-	Cgroup      string                    // the parent of the members' cgroups (v2); default cgroup.DefaultParent
-	Fence       *Fence                    // GPU isolation by device cgroup; nil = processes can open every GPU
-	UUIDs       bool                      // CUDA_VISIBLE_DEVICES always has UUIDs, never numbers
-	Grace       time.Duration             // grace period at host shutdown, unless the task sets one; default 10 s
-	NoSuspend   string                    // why suspending is unavailable; empty if it is available
+	ShimCommand       []string // calls shim.Main with the arguments that are appended to it; required
+	Log               *slog.Logger
+	LogMaxMiB         int                       // size at which a log is rotated; default 16
+	LogFiles          int                       // rotated logs kept beside the current one; default 3
+	CheckpointCommand []string                  // command that moves GPU memory to host memory and back; see Suspend
+	Secrets           secrets.Store             // holds the tasks' secrets, shells and uploads
+	Dirs              []string                  // allowed roots of working directories; empty = any
+	Users             map[string]people.Account // the user of each tenant's processes; the server must be root
+	DefaultUser       *people.Account           // the user for other tenants; nil = the server's own
+	WorkDirRoot       string                    // holds the working directories of other users; default /var/lib/gpupool-work
+	Boot              string                    // replaces proc.BootID, for tests
+	Cgroup            string                    // the parent of the members' cgroups (v2); default cgroup.DefaultParent
+	Fence             *Fence                    // GPU isolation by device cgroup; nil = processes can open every GPU
+	UUIDs             bool                      // CUDA_VISIBLE_DEVICES always has UUIDs, never numbers
+	Grace             time.Duration             // grace period at host shutdown, unless the task sets one; default 10 s
+	NoSuspendReason   string                    // why suspending is unavailable; empty if it is available
 }
 
 // Runner implements runner.Runner and all of its optional interfaces. Its state is in a directory.
@@ -80,7 +80,7 @@ func New(root string, o Options) (*Runner, error) {
 	o.LogMaxMiB = cmp.Or(o.LogMaxMiB, 16)
 	o.LogFiles = cmp.Or(o.LogFiles, 3)
 	o.Boot = cmp.Or(o.Boot, proc.BootID())
-	o.Work = cmp.Or(o.Work, defaultWork)
+	o.WorkDirRoot = cmp.Or(o.WorkDirRoot, defaultWorkDirRoot)
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create the task state directory: %w", err)
 	}
@@ -136,15 +136,15 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 		s.Terminal = work.Terminal{}
 	}
 	l := protocol.Launch{
-		Spec:        s,
-		Confinement: confinement,
-		Container:   c,
-		LogMaxMiB:   r.opts.LogMaxMiB,
-		LogFiles:    r.opts.LogFiles,
-		Secrets:     r.opts.Secrets,
-		AllowedDirs: r.opts.Dirs,
-		Boot:        r.opts.Boot,
-		UUIDs:       r.opts.UUIDs,
+		Spec:           s,
+		Confinement:    confinement,
+		Container:      c,
+		LogMaxMiB:      r.opts.LogMaxMiB,
+		LogFiles:       r.opts.LogFiles,
+		Secrets:        r.opts.Secrets,
+		AllowedDirs:    r.opts.Dirs,
+		BootID:         r.opts.Boot,
+		UseDeviceUUIDs: r.opts.UUIDs,
 	}
 	if c == nil {
 		if err := r.setUser(&l); err != nil {
@@ -313,7 +313,7 @@ func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) 
 			return runner.Status{
 				ID:    id,
 				State: runner.Exited,
-				Exit:  &runner.Exit{Lost: "the runner does not know it", Ended: time.Now()},
+				Exit:  &runner.Exit{LostReason: "the runner does not know it", Ended: time.Now()},
 			}, nil
 		case st.State == runner.Exited:
 			return st, nil

@@ -89,7 +89,7 @@ func (r *Runner) Resume(ctx context.Context, id runner.ID, oldDevices, devices [
 // processes returns the processes of a running member: the descendants of rootPID.
 func (r *Runner) processes(id runner.ID) (protocol.Dir, freeze.Processes, error) {
 	dir := r.dir(id)
-	procs := freeze.Processes{Checkpoint: r.opts.Checkpoint}
+	procs := freeze.Processes{CheckpointCommand: r.opts.CheckpointCommand}
 	st, known, err := r.status(id)
 	switch {
 	case err != nil:
@@ -120,9 +120,9 @@ func rootPID(dir protocol.Dir) int {
 func (r *Runner) checkSuspendable(s runner.Spec) error {
 	mig := slices.IndexFunc(s.Devices, func(d string) bool { return strings.HasPrefix(d, "MIG-") })
 	switch {
-	case r.opts.NoSuspend != "":
-		return errors.New(r.opts.NoSuspend)
-	case len(r.opts.Checkpoint) == 0:
+	case r.opts.NoSuspendReason != "":
+		return errors.New(r.opts.NoSuspendReason)
+	case len(r.opts.CheckpointCommand) == 0:
 		return nil
 	case mig >= 0:
 		return fmt.Errorf("it has the MIG instance %s, and the driver checkpoints only whole GPUs", s.Devices[mig])

@@ -42,7 +42,7 @@ func TestCheckpoint(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := New(t.TempDir(), Options{ShimCommand: []string{exe, "__shim"}, Checkpoint: []string{tool}})
+	r, err := New(t.TempDir(), Options{ShimCommand: []string{exe, "__shim"}, CheckpointCommand: []string{tool}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -29,9 +29,9 @@ func (o Options) userFor(s runner.Spec) (*people.Account, error) {
 	return &people.Account{User: *s.User, Home: local.Home}, err
 }
 
-// defaultWork is the parent of the working directories of members that run as other users. It is outside the server's
+// defaultWorkDirRoot is the parent of the working directories of members that run as other users. It is outside the server's
 // directories, which those users have no permission to traverse.
-const defaultWork = "/var/lib/gpupool-work"
+const defaultWorkDirRoot = "/var/lib/gpupool-work"
 
 // setUser fills in a member's user and working directory, unless it runs as the server's user.
 func (r *Runner) setUser(l *protocol.Launch) error {
@@ -52,7 +52,7 @@ func (r *Runner) setUser(l *protocol.Launch) error {
 
 // workDirOf returns the working directory of a member that runs as another user. No two servers share one.
 func (r *Runner) workDirOf(id runner.ID) string {
-	return filepath.Join(r.opts.Work, Instance(r.root), id.String())
+	return filepath.Join(r.opts.WorkDirRoot, Instance(r.root), id.String())
 }
 
 // Instance returns a short hash of a runner's directory, for names that must be unique on the machine.

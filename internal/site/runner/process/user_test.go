@@ -34,7 +34,7 @@ func TestUsers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := process.New(dir, process.Options{ShimCommand: []string{exe, "__shim"}, Work: filepath.Join(open, "work"),
+	r, err := process.New(dir, process.Options{ShimCommand: []string{exe, "__shim"}, WorkDirRoot: filepath.Join(open, "work"),
 		Users: map[string]people.Account{"a": {User: work.User{UID: 2001, GID: 3001}}, "b": {User: work.User{UID: 2002, GID: 3002}}}, DefaultUser: &nobody})
 	if err != nil {
 		t.Fatal(err)
@@ -47,7 +47,7 @@ func TestUsers(t *testing.T) {
 		if err := r.Start(ctx, runner.Spec{ID: id, Tenant: tenant, Command: []string{"/bin/sh", "-c", script}}); err != nil {
 			t.Fatal(err)
 		}
-		if st, err := r.Wait(ctx, id); err != nil || st.Exit.Lost != "" {
+		if st, err := r.Wait(ctx, id); err != nil || st.Exit.LostReason != "" {
 			t.Fatalf("%+v, %v", st, err)
 		}
 		l, err := r.Logs(ctx, id, runner.LogOptions{})
@@ -113,7 +113,7 @@ func TestSubmitterShellIsInherited(t *testing.T) {
 		t.Fatal(err)
 	}
 	kept := secrets.Store{Dir: filepath.Join(open, "secrets")}
-	r, err := process.New(filepath.Join(open, "run"), process.Options{ShimCommand: []string{exe, "__shim"}, Work: filepath.Join(open, "work"), Secrets: kept})
+	r, err := process.New(filepath.Join(open, "run"), process.Options{ShimCommand: []string{exe, "__shim"}, WorkDirRoot: filepath.Join(open, "work"), Secrets: kept})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func TestSubmitterShellIsInherited(t *testing.T) {
 		next++
 		id := runner.ID{Task: next, Epoch: 1}
 		user := work.User{Name: nobody.Name, UID: nobody.UID, GID: nobody.GID, Groups: []uint32{4001, 4002}}
-		if err := r.Start(ctx, runner.Spec{ID: id, Tenant: "t", Command: command, User: &user, Shell: shell}); err != nil {
+		if err := r.Start(ctx, runner.Spec{ID: id, Tenant: "t", Command: command, User: &user, ShellEnvName: shell}); err != nil {
 			t.Fatal(err)
 		}
 		return id

@@ -164,7 +164,7 @@ func (s *suite) wait(id runner.ID) runner.Exit {
 
 func (s *suite) expectExit(id runner.ID, code int, signal string) {
 	s.Helper()
-	if x := s.wait(id); x.Code != code || x.Signal != signal || x.Lost != "" || x.Ended.IsZero() {
+	if x := s.wait(id); x.Code != code || x.Signal != signal || x.LostReason != "" || x.Ended.IsZero() {
 		s.Fatalf("member %s ended with %+v, want code %d and signal %q", id, x, code, signal)
 	}
 }
@@ -427,14 +427,14 @@ func testForget(s *suite) {
 	if all := s.list(); len(all) != 0 {
 		s.Fatalf("after forgetting the list is %+v", all)
 	}
-	if x := s.wait(id); x.Lost == "" {
+	if x := s.wait(id); x.LostReason == "" {
 		s.Fatalf("a forgotten member is known: %+v", x)
 	}
 }
 
 func testUnknownMember(s *suite) {
 	id := runner.ID{Task: 12345, Epoch: 6}
-	if x := s.wait(id); x.Lost == "" {
+	if x := s.wait(id); x.LostReason == "" {
 		s.Fatalf("got %+v, want it lost", x)
 	}
 	s.must(s.r.Forget(s.ctx, id))

@@ -22,18 +22,18 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
 )
 
-// Entry describes how to set up and execute a task's program. The shim's subcommands "enter" (local processes) and
+// ExecSpec describes how to set up and execute a task's program. The shim's subcommands "enter" (local processes) and
 // "home" (pods) read it from descriptor 3. They drop privileges before resolving any path: root could reveal files that
 // are hidden from the user, and NFS with root squashing may deny root the user's own files.
-type Entry struct {
-	Command     []string              `json:"command"`
-	Dir         string                `json:"dir"`
-	AllowedDirs []string              `json:"dirs,omitempty"` // allowed roots of Dir; empty = any
-	Env         Environ               `json:"env"`
-	LocalUser   bool                  `json:"typed,omitempty"` // the user submitted it on this machine, so sudo and the like may work
-	User        *people.Account       `json:"user,omitempty"`  // nil = the shim's own
-	Umask       *int                  `json:"umask,omitempty"`
-	Limits      map[int]secrets.Limit `json:"limits,omitempty"`
+type ExecSpec struct {
+	Command          []string              `json:"command"`
+	Dir              string                `json:"dir"`
+	AllowedDirs      []string              `json:"dirs,omitempty"` // allowed roots of Dir; empty = any
+	Env              Environ               `json:"env"`
+	SubmittedLocally bool                  `json:"typed,omitempty"` // the user submitted it on this machine, so sudo and the like may work
+	User             *people.Account       `json:"user,omitempty"`  // nil = the shim's own
+	Umask            *int                  `json:"umask,omitempty"`
+	Limits           map[int]secrets.Limit `json:"limits,omitempty"`
 
 	Batch BatchSetup `json:"batch,omitzero"` // empty for a command of gpupool exec
 
@@ -119,10 +119,10 @@ const (
 // Transfer describes the unpacking of an upload into a task's working directory, or the packing of the task's
 // output files.
 type Transfer struct {
-	Dir        string          `json:"dir"`
-	User       *people.Account `json:"user,omitempty"` // nil = the caller
-	Time       time.Time       `json:"time"`           // unpacked files are no newer than this, and packed ones are newer
-	UnpackedAt time.Time       `json:"made,omitzero"`  // when the upload was unpacked; zero = not known
+	Dir           string          `json:"dir"`
+	User          *people.Account `json:"user,omitempty"` // nil = the caller
+	ModTimeCutoff time.Time       `json:"time"`           // unpacked files are no newer than this, and packed ones are newer
+	UnpackedAt    time.Time       `json:"made,omitzero"`  // when the upload was unpacked; zero = not known
 }
 
 // Run runs PackCommand or UnpackCommand of the shim, which writes the archive to out or reads it from in.

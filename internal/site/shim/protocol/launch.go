@@ -31,14 +31,14 @@ type Launch struct {
 
 	Confinement
 
-	Container   *Container      `json:"container,omitempty"` // nil = it runs as a process
-	User        *people.Account `json:"user,omitempty"`      // nil = the server's own
-	WorkDir     string          `json:"work,omitempty"`      // the default working directory, if User is set
-	Secrets     secrets.Store   `json:"secrets"`             // paths only, never secret values
-	AllowedDirs []string        `json:"dirs,omitempty"`      // allowed roots of the working directory; empty = any
-	Boot        string          `json:"boot,omitempty"`      // proc.BootID at the launch; 0.1.0 wrote none
-	Fence       *DeviceFence    `json:"fence,omitempty"`     // nil = it can open every GPU
-	UUIDs       bool            `json:"uuids,omitempty"`     // CUDA_VISIBLE_DEVICES has UUIDs, and never numbers
+	Container      *Container      `json:"container,omitempty"` // nil = it runs as a process
+	User           *people.Account `json:"user,omitempty"`      // nil = the server's own
+	WorkDir        string          `json:"work,omitempty"`      // the default working directory, if User is set
+	Secrets        secrets.Store   `json:"secrets"`             // paths only, never secret values
+	AllowedDirs    []string        `json:"dirs,omitempty"`      // allowed roots of the working directory; empty = any
+	BootID         string          `json:"boot,omitempty"`      // proc.BootID at the launch; 0.1.0 wrote none
+	Fence          *DeviceFence    `json:"fence,omitempty"`     // nil = it can open every GPU
+	UseDeviceUUIDs bool            `json:"uuids,omitempty"`     // CUDA_VISIBLE_DEVICES has UUIDs, and never numbers
 }
 
 // Confinement is what limits a member to its share of the host.
@@ -149,10 +149,10 @@ const MaxOOMScoreAdj = 1000
 // share larger than the machine's memory is ignored; it occurs with fake GPUs, whose simulated host reports more memory
 // than exists.
 func EntitledMiB(s runner.Spec, hostMiB int64) int64 {
-	if s.MemoryShare > hostMiB {
+	if s.HostMemoryShareMiB > hostMiB {
 		return s.MemoryMiB
 	}
-	return cmp.Or(s.MemoryShare, s.MemoryMiB)
+	return cmp.Or(s.HostMemoryShareMiB, s.MemoryMiB)
 }
 
 // ProgramState is the content of FileState.

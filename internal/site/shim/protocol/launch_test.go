@@ -40,7 +40,7 @@ func TestParseSignal(t *testing.T) {
 
 func TestEntitledMiB(t *testing.T) {
 	for share, want := range map[int64]int64{0: 10, 500: 500, 1001: 10} {
-		if got := EntitledMiB(runner.Spec{MemoryShare: share, MemoryMiB: 10}, 1000); got != want {
+		if got := EntitledMiB(runner.Spec{HostMemoryShareMiB: share, MemoryMiB: 10}, 1000); got != want {
 			t.Errorf("share %d: got %d, want %d", share, got, want)
 		}
 	}

@@ -29,12 +29,12 @@ func TestEncoding(t *testing.T) {
 	const userJSON = `{"name":"ann","uid":1,"gid":2,"groups":[3],"home":"/h"}`
 	spec := runner.Spec{
 		ID: runner.ID{Task: 7, Epoch: 2, Member: 1, Program: 3}, Tenant: "a", Name: "n", Pool: "p", Host: "h", Command: []string{"true"},
-		Dir: "/d", Env: []string{"A=1"}, Secrets: []string{"K=k"}, User: &user.User, Shell: ".shell-1", Devices: []string{"GPU-1"},
+		Dir: "/d", Env: []string{"A=1"}, Secrets: []string{"K=k"}, User: &user.User, ShellEnvName: ".shell-1", Devices: []string{"GPU-1"},
 		DeviceNodes: []string{"/dev/nvidia1"}, HostMounts: []string{"/s"}, Slices: "1g", Fractional: true, SignalLeaderOnly: true, Members: 2, CPUMilli: 500, MemoryMiB: 64,
 		GPUs: []driver.Device{{UUID: "GPU-1", Index: 1, Minor: 1, MIG: true}}, MPS: &driver.MPS{Control: "c", Pipe: "p", Shm: "s"},
 		Gang:    runner.Gang{Hosts: []string{"h"}, Peers: []string{"::1"}, Port: 9},
-		Streams: work.Streams{Stdin: true, Split: true, Terminal: size}, Container: work.Container{Image: "i", Network: "none"},
-		MemoryShare: 32, Grace: time.Second, Signal: "USR1",
+		Streams: work.Streams{Stdin: true, SeparateStderr: true, Terminal: size}, Container: work.Container{Image: "i", Network: "none"},
+		HostMemoryShareMiB: 32, Grace: time.Second, Signal: "USR1",
 	}
 	for _, c := range []struct {
 		value any
@@ -47,7 +47,7 @@ func TestEncoding(t *testing.T) {
 			"stdin":true,"split":true,"terminal":{"cols":80,"rows":24},"image":"i","network":"none",
 			"members":2,"cpu_milli":500,"memory_mib":64,"memory_share_mib":32,"grace":1000000000,"signal":"USR1"}`},
 		{Launch{LogMaxMiB: 16, LogFiles: 3, Confinement: Confinement{Cgroup: "/c", Cores: Cores{1}, OOMScoreAdj: 9}, User: user, WorkDir: "/w",
-			Secrets: secrets.Store{Dir: "/s", Credentials: "/r"}, AllowedDirs: []string{"/d"}, Boot: "b", UUIDs: true,
+			Secrets: secrets.Store{Dir: "/s", Credentials: "/r"}, AllowedDirs: []string{"/d"}, BootID: "b", UseDeviceUUIDs: true,
 			Fence: &DeviceFence{Group: fence.Group{Dir: "/f", V1: true}, Root: "/r"}, Container: &Container{
 				RejectReason: "no", Run: []string{"run"}, PIDFile: "/p", Name: "n", Exec: []string{"exec"}, Remove: []string{"rm"},
 				InspectOOM: []string{"inspect"}, CDI: "/c", Devices: cdi.Spec{Version: "0.5.0", Kind: "a/b"}, Home: "/tmp"}},
@@ -58,20 +58,20 @@ func TestEncoding(t *testing.T) {
 			"secrets":{"Dir":"/s","Credentials":"/r"},"dirs":["/d"],"boot":"b","fence":{"dir":"/f","v1":true,"root":"/r"},"uuids":true}`},
 		{ProgramState{PID: 5, StartTicks: 6, Started: at, Container: true}, `{"pid":5,"since":6,"started":"2026-12-01T08:00:00Z","container":true}`},
 		{StopRequest{KillAt: at, Signal: "USR1"}, `{"kill":"2026-12-01T08:00:00Z","signal":"USR1"}`},
-		{runner.Exit{Code: 137, Signal: "SIGKILL", OOM: true, Lost: "l", KilledExternally: true, Ended: at, Used: &work.Usage{UserCPU: 1, SystemCPU: 2, MaxRSSKiB: 3}},
+		{runner.Exit{Code: 137, Signal: "SIGKILL", OOM: true, LostReason: "l", KilledExternally: true, Ended: at, Used: &work.Usage{UserCPU: 1, SystemCPU: 2, MaxRSSKiB: 3}},
 			`{"code":137,"signal":"SIGKILL","oom":true,"lost":"l","down":true,"ended":"2026-12-01T08:00:00Z","used":{"user_cpu":1,"system_cpu":2,"max_rss_kib":3}}`},
 		{Request{Op: OpExec, Signal: "INT", Terminal: size, Port: 80, Text: "t", Exec: runner.Exec{Command: []string{"sh"}, Env: []string{"A=1"}, Terminal: size, LocalUser: true}},
 			`{"do":"exec","signal":"INT","terminal":{"cols":80,"rows":24},
 			"exec":{"command":["sh"],"env":["A=1"],"terminal":{"cols":80,"rows":24},"typed":true},"port":80,"text":"t"}`},
-		{Response{Refused: "no", BytesReceived: 4, Closed: true, Exit: &runner.Exit{Code: 1, Ended: at}},
+		{Response{RefusalReason: "no", BytesReceived: 4, Closed: true, Exit: &runner.Exit{Code: 1, Ended: at}},
 			`{"refused":"no","taken":4,"closed":true,"exit":{"code":1,"ended":"2026-12-01T08:00:00Z"}}`},
-		{Entry{Command: []string{"sh"}, Dir: "/d", AllowedDirs: []string{"/"}, Env: Environ{"A=\xff", "B=2"}, LocalUser: true, User: user, Umask: new(0o22),
+		{ExecSpec{Command: []string{"sh"}, Dir: "/d", AllowedDirs: []string{"/"}, Env: Environ{"A=\xff", "B=2"}, SubmittedLocally: true, User: user, Umask: new(0o22),
 			Limits: map[int]secrets.Limit{7: {Soft: 1, Hard: 2}}, Batch: BatchSetup{Output: "o", Error: "e", Append: true, Gang: true, InArray: true},
 			Cores: Cores{1}, OOMScoreAdj: 9, Fence: &fence.Group{Dir: "/f"}, NoSysAdmin: true},
 			`{"command":["sh"],"dir":"/d","dirs":["/"],"env":"QT3/AEI9Mg==","typed":true,"user":` + userJSON + `,"umask":18,
 			"limits":{"7":{"now":1,"most":2}},"batch":{"output":"o","error":"e","append":true,"gang":true,"in_array":true},
 			"cores":[1],"oom_score_adj":9,"fence":{"dir":"/f"},"no_sys_admin":true}`},
-		{Transfer{Dir: "/d", User: user, Time: at, UnpackedAt: at}, `{"dir":"/d","user":` + userJSON + `,"time":"2026-12-01T08:00:00Z","made":"2026-12-01T08:00:00Z"}`},
+		{Transfer{Dir: "/d", User: user, ModTimeCutoff: at, UnpackedAt: at}, `{"dir":"/d","user":` + userJSON + `,"time":"2026-12-01T08:00:00Z","made":"2026-12-01T08:00:00Z"}`},
 	} {
 		var want bytes.Buffer
 		if err := json.Compact(&want, []byte(c.want)); err != nil {

@@ -45,7 +45,7 @@ const (
 
 // Response is a line of JSON with which a shim answers a Request.
 type Response struct {
-	Refused       string       `json:"refused,omitempty"` // an error
+	RefusalReason string       `json:"refused,omitempty"` // an error
 	BytesReceived int64        `json:"taken,omitempty"`   // OpInput: the bytes that the program has received so far
 	Closed        bool         `json:"closed,omitempty"`  // OpInput: its input is closed
 	Exit          *runner.Exit `json:"exit,omitempty"`    // OpExec
@@ -92,7 +92,7 @@ type Conn struct {
 	*net.UnixConn
 	Response Response
 	Files    []*os.File    // the descriptors that came with Response
-	Rest     *json.Decoder // for a later Response
+	Decoder  *json.Decoder // for a later Response
 }
 
 // Call sends a request and reads the first response.
@@ -107,10 +107,10 @@ func Call(c *net.UnixConn, req Request) (*Conn, error) {
 	if err != nil || n == 0 {
 		return nil, cmp.Or(err, io.EOF)
 	}
-	conn := &Conn{UnixConn: c, Rest: json.NewDecoder(io.MultiReader(bytes.NewReader(first), c))}
+	conn := &Conn{UnixConn: c, Decoder: json.NewDecoder(io.MultiReader(bytes.NewReader(first), c))}
 	conn.Files, err = receivedFiles(rights[:rightsLen])
 	if err == nil {
-		err = conn.Rest.Decode(&conn.Response)
+		err = conn.Decoder.Decode(&conn.Response)
 	}
 	return conn, err
 }

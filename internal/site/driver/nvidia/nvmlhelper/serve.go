@@ -92,7 +92,7 @@ func (s *server) dispatch(r protocol.Request) protocol.Response {
 	}
 	switch r.Op {
 	case protocol.OpState:
-		out.State, out.Err = s.state(d, r.On /* hasMIG */)
+		out.State, out.Err = s.state(d, r.MIG /* hasMIG */)
 	case protocol.OpProfiles:
 		out.Profiles, out.Unprivileged, out.Err = s.profiles(d)
 	case protocol.OpPeers:
@@ -100,7 +100,7 @@ func (s *server) dispatch(r protocol.Request) protocol.Response {
 	case protocol.OpRawQueries:
 		out.Queries = s.rawQueries(d)
 	case protocol.OpSetMIG:
-		out.Err = s.setMIG(d, r.On)
+		out.Err = s.setMIG(d, r.MIG)
 	case protocol.OpCreateGI:
 		out.GI, out.Err = s.createGI(d, r)
 	case protocol.OpCreateCI:

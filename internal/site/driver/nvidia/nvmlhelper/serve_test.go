@@ -81,7 +81,7 @@ func newMachine(t *testing.T, library, config string) machine {
 
 // call sends a request for GPU 0, with arguments that are valid under the mig configuration.
 func (m machine) call(op string) protocol.Response {
-	return m.dispatch(protocol.Request{Op: op, GPU: m.uuid, On: true, GI: 7, Profile: 19, Start: 1, Size: 1})
+	return m.dispatch(protocol.Request{Op: op, GPU: m.uuid, MIG: true, GI: 7, Profile: 19, Start: 1, Size: 1})
 }
 
 func wantEqual[T any](t *testing.T, got, want T, opts ...cmp.Option) {
@@ -159,8 +159,8 @@ func TestState(t *testing.T) {
 	for config, want := range map[string]protocol.GPUState{
 		h100 + "process 70 0 - - 500 1 graphics": {UsedMiB: 500, Procs: []protocol.Process{{PID: 70, UsedMiB: 500, Graphics: true}}},
 		h100 + "ecc 0 1 2;remapped 0 0 1 1 1;recovery 0 4;clocks 0 0x40;fabric 0 2 0;mig-pending 0": {
-			ECC: 2, RemapPending: true, RemapFailed: true, Recovery: 4, Clocks: 0x40, MIGPending: true,
-			Fabric: "its registration with the NVLink fabric is in progress",
+			UncorrectedECCErrors: 2, RemapPending: true, RemapFailed: true, RecoveryAction: 4, ThrottleReasons: 0x40, MIGPending: true,
+			FabricProblem: "its registration with the NVLink fabric is in progress",
 		},
 		h100 + "fail nvmlDeviceGetMemoryInfo 3;fail nvmlDeviceGetComputeRunningProcesses 3;fail nvmlDeviceGetUtilizationRates 3": {
 			UsedMiB: -1, MemoryUsageError: unsupported("nvmlDeviceGetMemoryInfo"),

@@ -14,7 +14,7 @@ import (
 // state reads everything about a GPU that can change. It fails if the MIG state cannot be read,
 // because instances would seem to be gone. The other queries are optional, and an unknown number is -1.
 func (s *server) state(d nvml.Device, hasMIG bool) (*protocol.GPUState, *protocol.Error) {
-	state := &protocol.GPUState{Minor: -1, UsedMiB: -1, ECC: -1, Recovery: -1}
+	state := &protocol.GPUState{Minor: -1, UsedMiB: -1, UncorrectedECCErrors: -1, RecoveryAction: -1}
 	if minor, ret := d.GetMinorNumber(); ret == nvml.SUCCESS {
 		state.Minor = minor
 	}
@@ -147,7 +147,7 @@ func (s *server) processes(d nvml.Device) (out []protocol.Process, failure *prot
 func (s *server) readHealth(d nvml.Device, state *protocol.GPUState) {
 	if s.hasSymbol("nvmlDeviceGetTotalEccErrors") {
 		if n, ret := d.GetTotalEccErrors(nvml.MEMORY_ERROR_TYPE_UNCORRECTED, nvml.VOLATILE_ECC); ret == nvml.SUCCESS {
-			state.ECC = int64(n)
+			state.UncorrectedECCErrors = int64(n)
 		}
 	}
 	if s.hasSymbol("nvmlDeviceGetRemappedRows") {
@@ -158,22 +158,22 @@ func (s *server) readHealth(d nvml.Device, state *protocol.GPUState) {
 	}
 	if s.hasSymbol("nvmlDeviceGetFieldValues") {
 		if action, ret := recoveryAction(d); ret == nvml.SUCCESS {
-			state.Recovery = action
+			state.RecoveryAction = action
 		}
 	}
 	if s.hasSymbol("nvmlDeviceGetGpuFabricInfo") {
 		if info, ret := d.GetGpuFabricInfo(); ret == nvml.SUCCESS {
-			state.Fabric = fabricProblem(info)
+			state.FabricProblem = fabricProblem(info)
 		}
 	}
 	switch {
 	case s.hasSymbol("nvmlDeviceGetCurrentClocksEventReasons"):
 		if bits, ret := d.GetCurrentClocksEventReasons(); ret == nvml.SUCCESS {
-			state.Clocks = bits
+			state.ThrottleReasons = bits
 		}
 	case s.hasSymbol("nvmlDeviceGetCurrentClocksThrottleReasons"):
 		if bits, ret := d.GetCurrentClocksThrottleReasons(); ret == nvml.SUCCESS { // the name in older drivers
-			state.Clocks = bits
+			state.ThrottleReasons = bits
 		}
 	}
 }

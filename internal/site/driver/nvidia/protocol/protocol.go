@@ -49,7 +49,7 @@ type Request struct {
 	Op      string `json:"op"`
 	Index   int    `json:"index,omitempty"`
 	GPU     string `json:"gpu,omitempty"` // UUID
-	On      bool   `json:"on,omitempty"`
+	MIG     bool   `json:"on,omitempty"`
 	Profile int    `json:"profile,omitempty"` // NVML's profile id
 	Start   int    `json:"start,omitempty"`
 	Size    int    `json:"size,omitempty"`
@@ -124,12 +124,12 @@ type GPUState struct {
 	// Unprivileged is set if NVML refused to list the GPU instances, so GIs comes from MIG devices.
 	Unprivileged bool `json:"unprivileged,omitempty"`
 
-	ECC          int64  `json:"ecc"` // uncorrected errors since the driver was loaded
-	RemapPending bool   `json:"remap_waits,omitempty"`
-	RemapFailed  bool   `json:"remap_failed,omitempty"`
-	Recovery     int    `json:"recovery"`         // the GPU recovery action, NVML's field 230
-	Fabric       string `json:"fabric,omitempty"` // why the GPU has not joined its NVLink fabric
-	Clocks       uint64 `json:"clocks"`           // bitmask of clock event (throttle) reasons
+	UncorrectedECCErrors int64  `json:"ecc"` // uncorrected errors since the driver was loaded
+	RemapPending         bool   `json:"remap_waits,omitempty"`
+	RemapFailed          bool   `json:"remap_failed,omitempty"`
+	RecoveryAction       int    `json:"recovery"`         // the GPU recovery action, NVML's field 230
+	FabricProblem        string `json:"fabric,omitempty"` // why the GPU has not joined its NVLink fabric
+	ThrottleReasons      uint64 `json:"clocks"`           // bitmask of clock event (throttle) reasons
 }
 
 // GPUInstance is a MIG GPU instance with its compute instances.

@@ -8,31 +8,31 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// wakeups decides which facts (state changes) require another scheduling pass over a pool, which this file calls waking
+// passTriggers decides which facts (state changes) require another scheduling pass over a pool, which this file calls waking
 // the pool, and which make a failed search for preemption victims worth repeating.
 //
 // Waking a pool is unrelated to the fact Woken, which asks to resume a parked (suspended) task.
-type wakeups struct {
+type passTriggers struct {
 	*env
-	quota       *quota.Ledger
-	pools       *poolStore
-	leases      *leaseStore
-	generations map[int]uint64 // by host: counts changes that may create a victim there; -1 is every host
+	quota           *quota.Ledger
+	pools           *poolStore
+	leases          *leaseStore
+	hostGenerations map[int]uint64 // by host: counts changes that may create a victim there; -1 is every host
 }
 
 // observe requests a pass in each pool where a fact frees capacity or unblocks a task. It runs before the fact is
 // applied. A fact that is not listed wakes every pool.
-func (wk *wakeups) observe(f Fact) {
+func (wk *passTriggers) observe(f Fact) {
 	wk.bumpGenerations(f)
 	switch f := f.(type) {
-	case Submitted, Woken, BeginReached, // tryArrivals handles new tasks
-		Carved, Started, Exited, ProcessStateUnknown, Progressed, Suspending, Suspended, Resuming, Resumed, Resizing,
-		Renewed, Recalled, Warned, Checkpointed, UseClassified, RestartPlanned, RestartCancelled, ShadowDecision,
-		StatusNoted, Faulted, HostSharingChanged, ScaleOutRequested, TokenSet, TokenRemoved, ServedSet, TasksPurged, Notified:
+	case Submitted, WakeRequested, StartTimeReached, // tryArrivals handles new tasks
+		SlicesCreated, Started, Exited, ProcessStateUnknown, StartProgressed, Suspending, Suspended, Resuming, Resumed, Resizing,
+		Renewed, ReleaseRequested, Warned, Checkpointed, UtilisationClassified, RestartPlanned, RestartCancelled, ShadowDecision,
+		StatusNoted, Faulted, HostSharingChanged, ScaleOutRequested, TokenSet, TokenRemoved, ModelDefinitionSet, TasksPurged, WebhookFinished:
 		// None of these needs a full pass.
 	case StateChanged:
-		wk.wakeForState(f)
-	case Held, Reserved, SizeSet: // its queue position or reservation changes
+		wk.requestPassForState(f)
+	case HoldChanged, ReservationSet, SizeSet: // its queue position or reservation changes
 		wk.pools.requestPass(wk.tasks[TaskOf(f)].pool)
 	case SpecChanged:
 		p := wk.tasks[f.Task].pool
@@ -40,22 +40,22 @@ func (wk *wakeups) observe(f Fact) {
 		wk.pools.requestPass(cmp.Or(wk.pools.byName[f.Pool], p))
 	case Placed:
 		if f.ResumedFromEpoch != 0 {
-			wk.wakeHost(f.Parts[0].Host) // its parked lease releases host memory
+			wk.requestPassForHost(f.Parts[0].Host) // its parked lease releases host memory
 		}
-	case Closing:
+	case LeaseClosing:
 		if l := wk.leaseAt(f.Task, f.Epoch); l.Parts[0].Phase == PhaseParked {
-			wk.wakeHost(l.Parts[0].Host) // non-preemptible tasks may use its old GPUs now
+			wk.requestPassForHost(l.Parts[0].Host) // non-preemptible tasks may use its old GPUs now
 		}
 	case FreeRetry:
-		wk.wakeIfQueued(wk.tasks[f.Owner.Task]) // it no longer waits for its old slices
+		wk.requestPassIfQueued(wk.tasks[f.Owner.Task]) // it no longer waits for its old slices
 	case Freed:
-		wk.wakeForPart(f.Owner)
+		wk.requestPassForPart(f.Owner)
 	case Resized:
-		wk.wakeForPart(f.Owner)
+		wk.requestPassForPart(f.Owner)
 	case MoveFailed: // its preemptor must choose again
 		if l := wk.tasks[f.Task].lease; l != nil {
 			for i := range l.Parts {
-				wk.wakeForPart(l.owner(i))
+				wk.requestPassForPart(l.owner(i))
 			}
 		}
 	default:
@@ -65,33 +65,33 @@ func (wk *wakeups) observe(f Fact) {
 
 // bumpGenerations invalidates the failed victim searches that f may affect: those on the hosts of f's task, or all of
 // them if f has no task. The facts that return early leave those searches valid.
-func (wk *wakeups) bumpGenerations(f Fact) {
+func (wk *passTriggers) bumpGenerations(f Fact) {
 	switch f := f.(type) {
-	case Submitted, Woken, Placed, Carved, Started, Exited, ProcessStateUnknown, Progressed, Suspended, Renewed,
-		Warned, Checkpointed, ShadowDecision, Faulted, Reserved, BeginReached, Notified:
+	case Submitted, WakeRequested, Placed, SlicesCreated, Started, Exited, ProcessStateUnknown, StartProgressed, Suspended, Renewed,
+		Warned, Checkpointed, ShadowDecision, Faulted, ReservationSet, StartTimeReached, WebhookFinished:
 		return
-	case UseClassified:
-		if f.Use.Kind != elastic.Idle {
+	case UtilisationClassified:
+		if f.Utilisation.Kind != elastic.Idle {
 			return
 		}
 	}
 	t := wk.tasks[TaskOf(f)]
 	if t == nil {
-		wk.generations[-1]++
+		wk.hostGenerations[-1]++
 		return
 	}
 	for l := range t.Leases() {
 		for _, p := range l.Parts {
-			wk.generations[p.Host]++
+			wk.hostGenerations[p.Host]++
 		}
 	}
 }
 
-// wakeForState handles a task that leaves the queue, returns to it, or ends.
-func (wk *wakeups) wakeForState(f StateChanged) {
+// requestPassForState handles a task that leaves the queue, returns to it, or ends.
+func (wk *passTriggers) requestPassForState(f StateChanged) {
 	t := wk.tasks[f.Task]
 	if f.State != work.Queued && !f.State.Terminal() {
-		if f.State == work.StateRunning && t.pool.hostOnly > 0 && t.pool.HostShare > 0 {
+		if f.State == work.StateRunning && t.pool.queuedWithoutGPU > 0 && t.pool.HostShare > 0 {
 			wk.pools.requestPass(t.pool) // The CPU and memory that this task holds no longer need to be kept free for GPUs.
 		}
 		return
@@ -108,12 +108,12 @@ func (wk *wakeups) wakeForState(f StateChanged) {
 	}
 }
 
-// wakeForPart handles a gang member that releases resources.
-func (wk *wakeups) wakeForPart(o work.Owner) {
+// requestPassForPart handles a gang member that releases resources.
+func (wk *passTriggers) requestPassForPart(o work.Owner) {
 	_, p := wk.mustPart(o)
 	t := wk.tasks[o.Task]
-	wk.wakeHost(p.Host) // not the task's pool: the host may have moved since
-	wk.wakeIfQueued(t)
+	wk.requestPassForHost(p.Host) // not the task's pool: the host may have moved since
+	wk.requestPassIfQueued(t)
 	if t.nonPreemptible() && wk.quota.AnyGuarantee() { // Non-preemptible tasks of any tenant may now fit within the guarantees.
 		wk.pools.requestPassInAllPools()
 	}
@@ -122,23 +122,23 @@ func (wk *wakeups) wakeForPart(o work.Owner) {
 	}
 }
 
-// wakeHost wakes a host's pool and the tasks parked there, which may be queued in another pool.
-func (wk *wakeups) wakeHost(n int) {
+// requestPassForHost wakes a host's pool and the tasks parked there, which may be queued in another pool.
+func (wk *passTriggers) requestPassForHost(n int) {
 	h := wk.cluster.Hosts[n]
 	if p := wk.pools.byName[h.Pool]; p != nil {
 		wk.pools.requestPass(p)
 	}
-	if len(wk.leases.lendersByGPU) == 0 {
+	if len(wk.leases.parkedTasksByGPU) == 0 {
 		return
 	}
 	for _, g := range h.GPUs {
-		for _, t := range wk.leases.lendersByGPU[g] {
-			wk.wakeIfQueued(t)
+		for _, t := range wk.leases.parkedTasksByGPU[g] {
+			wk.requestPassIfQueued(t)
 		}
 	}
 }
 
-func (wk *wakeups) wakeIfQueued(t *Task) {
+func (wk *passTriggers) requestPassIfQueued(t *Task) {
 	if t.inQueue {
 		wk.pools.requestPass(t.pool)
 	}

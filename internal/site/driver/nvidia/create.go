@@ -17,7 +17,7 @@ import (
 // is all the slices of one task member, which is called its owner.
 //
 // Allocation has three steps, so that a retry after a crash can complete it: store the part's record as partCreating,
-// create the slices, and store the record as partActive. driver.ErrUnclear means that the hardware may be partly
+// create the slices, and store the record as partActive. driver.ErrPartiallyApplied means that the hardware may be partly
 // changed, so the caller must free the part. GI and CI are MIG's GPU instance and compute instance. A slice's
 // record is Resolved once it is known which GI, if any, belongs to it.
 
@@ -46,10 +46,10 @@ func (d *Driver) lockPart(ctx context.Context, host string, o work.Owner, reques
 	return func() { unlockGPUs(); unlockOwner() }, nil
 }
 
-// Carve implements driver.Driver: it allocates p's slices. It writes the plan to disk before touching the hardware, and
+// CreateSlices implements driver.Driver: it allocates p's slices. It writes the plan to disk before touching the hardware, and
 // rolls back if a step fails.
-func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
-	devices, err := d.carvePart(ctx, p)
+func (d *Driver) CreateSlices(ctx context.Context, p driver.Part) ([]string, error) {
+	devices, err := d.createOrUpdatePart(ctx, p)
 	if err == nil {
 		err = d.syncDeviceACLs()
 	}
@@ -59,7 +59,7 @@ func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 	return devices, nil
 }
 
-func (d *Driver) carvePart(ctx context.Context, p driver.Part) ([]string, error) {
+func (d *Driver) createOrUpdatePart(ctx context.Context, p driver.Part) ([]string, error) {
 	release, err := d.lockPart(ctx, p.Host, p.Owner, p.Slices)
 	if err != nil {
 		return nil, err
@@ -69,18 +69,18 @@ func (d *Driver) carvePart(ctx context.Context, p driver.Part) ([]string, error)
 	r := d.parts.get(p.Owner)
 	switch {
 	case r != nil && (r.Failure != "" || r.State == partFreeing):
-		return nil, driver.Errorf(driver.ErrUnclear, "the state of %s is unclear (%s): free it first",
+		return nil, driver.Errorf(driver.ErrPartiallyApplied, "the state of %s is unclear (%s): free it first",
 			p.Owner, cmp.Or(r.Failure, "it is partly freed"))
 	case r != nil:
-		return d.carveExisting(ctx, p, r.clone())
+		return d.updateExistingPart(ctx, p, r.clone())
 	case d.parts.wasFreed(p.Owner):
 		return nil, driver.Errorf(driver.ErrFreed, "%s was already freed, and an owner is never reused", p.Owner)
 	}
-	return d.carveNew(ctx, p)
+	return d.createNewPart(ctx, p)
 }
 
-// carveNew plans and creates a part that has no record yet.
-func (d *Driver) carveNew(ctx context.Context, p driver.Part) ([]string, error) {
+// createNewPart plans and creates a part that has no record yet.
+func (d *Driver) createNewPart(ctx context.Context, p driver.Part) ([]string, error) {
 	plans, err := d.newGPUPlans(ctx, p, nil)
 	if err != nil {
 		return nil, err
@@ -95,11 +95,11 @@ func (d *Driver) carveNew(ctx context.Context, p driver.Part) ([]string, error) 
 	return d.applyPlan(ctx, r, plans)
 }
 
-// carveExisting handles a Carve for an owner that has a record: a retry, a resize, a plan interrupted by a crash, or
+// updateExistingPart handles a CreateSlices for an owner that has a record: a retry, a resize, a plan interrupted by a crash, or
 // instances lost in a GPU reset.
-func (d *Driver) carveExisting(ctx context.Context, p driver.Part, r *partRecord) ([]string, error) {
+func (d *Driver) updateExistingPart(ctx context.Context, p driver.Part, r *partRecord) ([]string, error) {
 	if r.State == partCreating && !r.matches(p) {
-		return nil, driver.Errorf(driver.ErrUnclear, "%s was partly created with other slices: free it first", p.Owner)
+		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s was partly created with other slices: free it first", p.Owner)
 	}
 	if r.State == partActive && !r.anyMIG() {
 		return d.resize(ctx, p, r)
@@ -118,18 +118,18 @@ func (d *Driver) carveExisting(ctx context.Context, p driver.Part, r *partRecord
 		}
 	}
 	switch {
-	case r.State == partCreating: // An earlier Carve was interrupted.
+	case r.State == partCreating: // An earlier CreateSlices was interrupted.
 		return d.applyPlan(ctx, r, plans)
 	case found == migs: // The part is intact.
 		return d.resize(ctx, p, r)
 	case found > 0 || migs < len(r.Slices): // Some of its slices remain, so it cannot be created from scratch.
-		return nil, driver.Errorf(driver.ErrUnclear, "only %d of the %d MIG instances of %s exist: free it first", found, migs, p.Owner)
+		return nil, driver.Errorf(driver.ErrPartiallyApplied, "only %d of the %d MIG instances of %s exist: free it first", found, migs, p.Owner)
 	}
 	d.opts.Log.Warn("recreating MIG instances that have disappeared", "part", p.Owner.String())
 	if err := d.parts.remove(p.Owner); err != nil {
 		return nil, err
 	}
-	return d.carveNew(ctx, p)
+	return d.createNewPart(ctx, p)
 }
 
 func (r *partRecord) slices() (out []driver.Slice) {
@@ -154,7 +154,7 @@ func sameSlice(a, b driver.Slice) bool {
 
 // applyPlan carries out the remaining steps of a plan, and rolls all of it back on failure.
 func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]*gpuPlan) ([]string, error) {
-	err := d.createSlices(ctx, r, plans)
+	err := d.createMissingSlices(ctx, r, plans)
 	if err == nil {
 		r.State = partActive
 		r.Preexisting = nil
@@ -170,22 +170,22 @@ func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]
 		if e := d.parts.put(r); e != nil {
 			d.opts.Log.Error("cannot record that a part was partly created", "part", r.Owner.String(), "err", e)
 		}
-		return nil, driver.Errorf(driver.ErrUnclear, "%s", r.Failure)
+		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s", r.Failure)
 	}
 	if e := d.parts.remove(r.Owner); e != nil {
 		return nil, errors.Join(err, e)
 	}
 	d.stopUnusedMPS(r)
 	// After a successful rollback, the state of the hardware is known again.
-	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrUnclear {
+	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrPartiallyApplied {
 		return nil, driver.Errorf(driver.ErrHardware, "%s; rolled back", e.Msg)
 	}
 	return nil, err
 }
 
-// createSlices creates the missing slices. On failure it marks the ones that certainly have no instance, so that the
+// createMissingSlices creates the missing slices. On failure it marks the ones that certainly have no instance, so that the
 // rollback does not destroy a foreign instance at the same placement.
-func (d *Driver) createSlices(ctx context.Context, r *partRecord, plans map[string]*gpuPlan) error {
+func (d *Driver) createMissingSlices(ctx context.Context, r *partRecord, plans map[string]*gpuPlan) error {
 	for i := range r.Slices {
 		p := &r.Slices[i]
 		err := d.setMode(ctx, plans[p.GPUID], p.isMIG())
@@ -198,12 +198,12 @@ func (d *Driver) createSlices(ctx context.Context, r *partRecord, plans map[stri
 		if err != nil {
 			// Resolved with a GI of -1 means that no instance was created. The failed slice is not marked if NVML did
 			// not answer, because the call may have taken effect.
-			if _, outcomeUnknown := errors.AsType[*noResponseError](err); !outcomeUnknown && !p.Resolved {
-				p.GI, p.Resolved = -1, true
+			if _, outcomeUnknown := errors.AsType[*noResponseError](err); !outcomeUnknown && !p.GIKnown {
+				p.GI, p.GIKnown = -1, true
 			}
 			for j := i + 1; j < len(r.Slices); j++ { // This call did not reach the later slices.
-				if q := &r.Slices[j]; q.isMIG() && !q.Resolved && r.findInstance(q, plans[q.GPUID].state) == nil {
-					q.GI, q.Resolved = -1, true
+				if q := &r.Slices[j]; q.isMIG() && !q.GIKnown && r.findInstance(q, plans[q.GPUID].state) == nil {
+					q.GI, q.GIKnown = -1, true
 				}
 			}
 			return driverError(fmt.Sprintf("cannot prepare %s (%s)", p.Slice.Slice, p.GPUID), err)
@@ -217,7 +217,7 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 	if p.Mode == gpu.ModeShared && !r.TimeSliced {
 		return d.mps.ensureRunning(ctx, p.GPUID)
 	}
-	if !p.isMIG() || p.Borrowed { // A borrowed instance is one that already existed.
+	if !p.isMIG() || p.StaticInstance { // A borrowed instance is one that already existed.
 		return nil
 	}
 	if g := r.findInstance(p, plan.state); g != nil { // Resume a plan that a crash interrupted.
@@ -229,7 +229,7 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 				reason: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID),
 			}
 		}
-		p.GI, p.Resolved = g.ID, true
+		p.GI, p.GIKnown = g.ID, true
 		if len(g.CIs) == 1 {
 			p.CI, p.UUID = g.CIs[0].ID, g.CIs[0].UUID
 			return nil
@@ -243,12 +243,12 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 			Size:    p.Size,
 		})
 		if isNVMLError(err, protocol.NoPermission, protocol.NotSupported, protocol.FunctionNotFound) {
-			d.noteMIGFailure(plan.card, migFailure{reason: "creating a MIG instance failed: " + err.Error(), create: true}, err)
+			d.noteMIGFailure(plan.card, migFailure{reason: "creating a MIG instance failed: " + err.Error(), onInstanceCreate: true}, err)
 		}
 		if err != nil {
 			return err
 		}
-		p.GI, p.Resolved = resp.GI, true
+		p.GI, p.GIKnown = resp.GI, true
 	}
 	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpCreateCI, GPU: p.GPUID, GI: p.GI})
 	if err != nil {

@@ -9,10 +9,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Debt records the GPUs that one pool has lent to another. A lender reclaims them when one of its own tasks is waiting.
+// LoanBalance records the GPUs that one pool has lent to another. A lender reclaims them when one of its own tasks is waiting.
 // The reclaim waits for the lender's minimum run time, the borrowing task's grace period and the release of its GPUs.
 // The preemption budget does not apply. The JSON keys are persisted; do not rename them.
-type Debt struct {
+type LoanBalance struct {
 	Lender         string        `json:"lender"`
 	Borrower       string        `json:"borrower"`
 	Milli          int           `json:"milli,omitempty"`  // milli-GPUs on loan now
@@ -25,29 +25,29 @@ type Debt struct {
 }
 
 // asOf returns the debt with GPU time accrued up to now.
-func (d Debt) asOf(now work.Time) Debt {
+func (d LoanBalance) asOf(now work.Time) LoanBalance {
 	d.GPUMs += int64(d.Milli) * now.Sub(d.At).Milliseconds() / 1000
 	d.At = now
 	return d
 }
 
-// debt returns the up-to-date record for a pair of pools, and creates it if necessary.
-func (lg *Ledger) debt(lender, borrower string) *Debt {
+// loanBalance returns the up-to-date record for a pair of pools, and creates it if necessary.
+func (lg *Ledger) loanBalance(lender, borrower string) *LoanBalance {
 	p := lg.pools[lender]
-	d := p.debts[borrower]
+	d := p.loanBalances[borrower]
 	if d == nil {
-		d = &Debt{Lender: lender, Borrower: borrower, At: lg.e.Now()}
-		p.debts[borrower] = d
+		d = &LoanBalance{Lender: lender, Borrower: borrower, At: lg.e.Now()}
+		p.loanBalances[borrower] = d
 	}
 	*d = d.asOf(lg.e.Now())
 	return d
 }
 
-// updateDebts updates the debts, given the milli-GPUs that a task now borrows from each pool.
+// updateLoanBalances updates the debts, given the milli-GPUs that a task now borrows from each pool.
 // The state change f marks the steps of a loan: Placed begins it, Closing for a preemption begins its reclaim, and
 // Freed completes that.
-func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]int, f engine.Fact) {
-	closing, _ := f.(engine.Closing) // the zero value for any other fact
+func (lg *Ledger) updateLoanBalances(t *engine.Task, ent *entry, borrowed map[string]int, f engine.Fact) {
+	closing, _ := f.(engine.LeaseClosing) // the zero value for any other fact
 	_, placed := f.(engine.Placed)
 	_, freed := f.(engine.Freed)
 	for name := range lg.pools { // map order is irrelevant: the lenders are independent
@@ -57,7 +57,7 @@ func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]in
 		if before == after && (after == 0 || !reclaimed) { // The loan from this pool, if any, neither changes nor is reclaimed.
 			continue
 		}
-		d := lg.debt(name, t.Spec.Pool)
+		d := lg.loanBalance(name, t.Spec.Pool)
 		d.Milli += after - before
 		switch {
 		case reclaimed:
@@ -74,17 +74,17 @@ func (lg *Ledger) updateDebts(t *engine.Task, ent *entry, borrowed map[string]in
 	ent.borrowed = borrowed
 }
 
-// Debts returns all loans as of now, sorted by lender and borrower.
-func (lg *Ledger) Debts() []Debt {
-	var out []Debt
+// LoanBalances returns all loans as of now, sorted by lender and borrower.
+func (lg *Ledger) LoanBalances() []LoanBalance {
+	var out []LoanBalance
 	for _, p := range lg.pools { // map order is irrelevant: sorted below
-		for _, d := range p.debts { // map order is irrelevant: sorted below
+		for _, d := range p.loanBalances { // map order is irrelevant: sorted below
 			if d := d.asOf(lg.e.Now()); d.Milli+d.Loans > 0 || d.GPUMs > 0 {
 				out = append(out, d)
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b Debt) int {
+	slices.SortFunc(out, func(a, b LoanBalance) int {
 		return cmp.Or(cmp.Compare(a.Lender, b.Lender), cmp.Compare(a.Borrower, b.Borrower))
 	})
 	return out
