@@ -75,7 +75,11 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 		Lock:                 c.Lock,
 		NoCheckpointReason:   noCheckpointReason,
 		HasCheckpointCommand: len(cfg.Elastic.Checkpoint) > 0,
-		MPS:                  nvidia.MPS{Off: c.Sharing == "time-slices", Dir: mpsDir(cfg.Server.Data), PrivateShm: cfg.Server.Runner == "podman"},
+		MPS: nvidia.MPS{
+			Off:        c.Sharing == "time-slices",
+			Dir:        mpsDir(cfg.Server.Data),
+			PrivateShm: cfg.Server.Runner == "podman",
+		},
 	}, nil
 }
 

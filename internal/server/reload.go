@@ -47,7 +47,8 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 		s.opts.Log.Warn(warning)
 	}
 	for _, t := range tenants {
-		if t.Name != work.TenantDefaultsName && !l.Auth().HasTenant(t.Name) { // An interrupted removal may have left secrets under this name.
+		if t.Name != work.TenantDefaultsName && !l.Auth().HasTenant(t.Name) {
+			// An interrupted removal may have left secrets under this name.
 			if err := access.Secrets(s.opts.Config).RemoveAll(t.Name); err != nil {
 				return err
 			}

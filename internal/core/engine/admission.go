@@ -150,7 +150,8 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 	a, errA := json.Marshal(original) // compared as JSON, so that nil and empty lists are equal
 	b, errB := json.Marshal(*s)
 	if errA != nil || errB != nil || !bytes.Equal(a, b) {
-		return work.Errorf(work.CodeConflict, "idempotency key %q was already used for task %d, which has a different spec: use a new key", s.IdempotencyKey, t.ID)
+		return work.Errorf(work.CodeConflict, "idempotency key %q was already used for task %d, which has a different spec: use a new key",
+			s.IdempotencyKey, t.ID)
 	}
 	ad.out.Task = t.ID
 	return nil

@@ -300,7 +300,8 @@ func (e *Engine) counters() (out []string) {
 	}
 	for _, p := range e.pools.all {
 		add("pool %s: %d queued, %d without GPUs; %d thousandths of training; %d borrowers of %d; %d parked; idle %v; movable %v",
-			p.Name, p.waiting, p.queuedWithoutGPU, p.trainingMilli, p.borrowers, p.lentMilli, p.parked, taskIDs(p.idle), taskIDs(p.resizable))
+			p.Name, p.waiting, p.queuedWithoutGPU, p.trainingMilli, p.borrowers, p.lentMilli, p.parked,
+			taskIDs(p.idle), taskIDs(p.resizable))
 	}
 	out = append(out, e.quota.Counters()...)
 	for _, id := range slices.Sorted(maps.Keys(e.arrays)) {

@@ -246,7 +246,13 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 				latest = append(latest, min(es.placer.latestStart(t, x.booking), x.booking.From-1))
 			}
 		}
-		x := queuedTask{subQueueRequest: request, id: t.ID, runTime: work.Time(median), latestStartBeforeBooking: latest, latestBackfillStart: backfillBy}
+		x := queuedTask{
+			subQueueRequest:          request,
+			id:                       t.ID,
+			runTime:                  work.Time(median),
+			latestStartBeforeBooking: latest,
+			latestBackfillStart:      backfillBy,
+		}
 		if r := t.reservation(); r != nil {
 			x.notBefore = r.ExpectedAt(es.now)
 		}

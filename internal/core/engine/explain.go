@@ -94,7 +94,8 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if ex.blockedByLatencyReserve(t) {
 		return work.Reasonf(work.WaitLatencyReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; "+
 			"other tasks use or have reserved %g, and this task needs %g more",
-			p.Name, p.LatencyReserveGPUs, milliToGPUs(ex.trainingCapacity(p)+t.latencyReserve()), milliToGPUs(ex.trainingCommitted(t)), milliToGPUs(ex.minMilli(t)))
+			p.Name, p.LatencyReserveGPUs, milliToGPUs(ex.trainingCapacity(p)+t.latencyReserve()),
+			milliToGPUs(ex.trainingCommitted(t)), milliToGPUs(ex.minMilli(t)))
 	}
 	if reason := ex.whyBooked(t); reason.Code != "" {
 		return reason
@@ -186,7 +187,8 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 		return work.Reason{}
 	}
 	b := ex.bookings.All()[first]
-	reason := work.Reasonf(work.WaitOtherTenantBooking, "%s booked by %s from %s to %s", gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
+	reason := work.Reasonf(work.WaitOtherTenantBooking, "%s booked by %s from %s to %s",
+		gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
 	if ex.now < b.From {
 		remedy := "a --max-runtime that ends earlier, or --checkpoint-every,"
 		if t.Spec.IsExternalLease() {

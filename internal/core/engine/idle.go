@@ -112,7 +112,10 @@ func (t *Task) usageWindow() *elastic.Window {
 
 // canCompute reports whether the task runs and is not suspended.
 func (t *Task) canCompute() bool {
-	return t.State == work.StateRunning && t.lease != nil && !t.lease.Parts[0].Phase.MayBeSuspended() && t.lease.Parts[0].Phase != PhaseResuming
+	return t.State == work.StateRunning &&
+		t.lease != nil &&
+		!t.lease.Parts[0].Phase.MayBeSuspended() &&
+		t.lease.Parts[0].Phase != PhaseResuming
 }
 
 // reclassify calls addSample to update the task's usage window, and records the new classification if it has changed.

@@ -205,7 +205,9 @@ func (l *Lease) backfills(t *Task) bool {
 
 // waking reports whether a woken task has GPUs again but does not run yet.
 func (l *Lease) waking() bool {
-	return l.ResumedFromEpoch != 0 && l.task.State == work.Parked && (l.Parts[0].Phase == PhaseCreatingSlices || l.Parts[0].Phase == PhaseResuming)
+	return l.ResumedFromEpoch != 0 &&
+		l.task.State == work.Parked &&
+		(l.Parts[0].Phase == PhaseCreatingSlices || l.Parts[0].Phase == PhaseResuming)
 }
 
 // external reports whether an external client uses the lease. It can be recalled but not signalled.

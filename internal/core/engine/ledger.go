@@ -84,7 +84,8 @@ func (l *HistoryChecker) checkFact(now work.Time, f Fact) error {
 		if begin := l.replica.tasks[f.Task].Spec.Begin; now < begin {
 			return fmt.Errorf("task %d is placed %s before its start time", f.Task, begin.Sub(now))
 		}
-		return cmp.Or(l.checkEligible(f), l.checkHealthyGPUs(f), l.checkReservedForPreemptor(f), l.checkQuotaLimit(f), l.checkGuaranteesReclaimable(f))
+		return cmp.Or(l.checkEligible(f), l.checkHealthyGPUs(f), l.checkReservedForPreemptor(f),
+			l.checkQuotaLimit(f), l.checkGuaranteesReclaimable(f))
 	case PodBindingChanged:
 		return l.checkChargeKept(f)
 	case Resizing:

@@ -335,7 +335,10 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 			var free []work.Slice
 			for _, n := range h.GPUs {
 				g, m := pl.cluster.GPUs[n], pl.cluster.Geometry(n).Model
-				available := slices.Contains(b.GPUs, n) && !q.BlockedModels[pl.cluster.ModelOf(n)] && len(g.Allocations) == 0 && pl.cluster.Usable(n)
+				available := slices.Contains(b.GPUs, n) &&
+					!q.BlockedModels[pl.cluster.ModelOf(n)] &&
+					len(g.Allocations) == 0 &&
+					pl.cluster.Usable(n)
 				if available && (len(r.Models) == 0 || slices.Contains(r.Models, m.Key)) && m.ServesWhole(r.GPUs, r.GPUMemMiB) {
 					free = append(free, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})
 				}

@@ -161,7 +161,8 @@ func (x *preemptor) reasonFor(victim recall.Victim) work.Reason {
 	case victim.Action == alreadyLeaving:
 		return work.Reason{}
 	case victim.Action == work.MoveRequeueIdle:
-		reason := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it", formatSeconds(pe.now.Sub(victimTask.Utilisation.Since)), preemptorName)
+		reason := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it",
+			formatSeconds(pe.now.Sub(victimTask.Utilisation.Since)), preemptorName)
 		if !victimTask.Spec.IsExternalLease() {
 			reason.Msg += "; it is requeued and keeps its queue position"
 		}

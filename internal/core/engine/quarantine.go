@@ -54,7 +54,8 @@ func (qu *quarantine) quarantinePart(p *Part, reason string) {
 // failedEarly reports whether a task failed so soon that its GPU may be at fault. Exit codes 126 and 127 are excluded:
 // the command could not be run.
 func failedEarly(ran time.Duration, exit *work.Exit) bool {
-	return exit != nil && !exit.OK() && !exit.OOM && exit.LostReason == "" && exit.Code != 126 && exit.Code != 127 && ran <= earlyFailureWindow
+	return exit != nil && !exit.OK() && !exit.OOM &&
+		exit.LostReason == "" && exit.Code != 126 && exit.Code != 127 && ran <= earlyFailureWindow
 }
 
 // quarantineGPUIfAtFault reports whether a task's failure is its GPU's fault, and quarantines the GPU if so.

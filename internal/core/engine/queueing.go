@@ -175,7 +175,8 @@ func (ps *poolStore) rank(p *pool) func(*queue.SubQueue, queue.Item) queue.Rank 
 
 // withinGuarantee reports whether a task's tenant stays within its guaranteed quota if the task starts.
 func (ps *poolStore) withinGuarantee(t *Task) bool {
-	evictedAsIdle := t.Spec.AdoptedWorkload != "" && t.Reason.Code == work.Idle // Its replacement pod would reclaim the GPUs only to idle again.
+	// Its replacement pod would reclaim the GPUs only to idle again.
+	evictedAsIdle := t.Spec.AdoptedWorkload != "" && t.Reason.Code == work.Idle
 	return !evictedAsIdle && ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
 }
 

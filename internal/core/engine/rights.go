@@ -178,7 +178,8 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 	slices.SortFunc(out, func(a, b *Lease) int {
 		x, y := a.task.Spec, b.task.Spec
 		// A larger Priority value is less urgent. Within one priority, a smaller Rank is less urgent.
-		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(x.SubPriority, y.SubPriority), cmp.Compare(b.Since, a.Since), b.compare(a))
+		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(x.SubPriority, y.SubPriority),
+			cmp.Compare(b.Since, a.Since), b.compare(a))
 	})
 	return out
 }

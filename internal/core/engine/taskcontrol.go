@@ -197,7 +197,8 @@ func (tc *taskControl) checkExtension(t *Task) error {
 func (tc *taskControl) enforceTimeLimit(t *Task) {
 	reason, nextState := work.Reasonf(work.TimeLimitReached, "reached its time limit of %s", t.describeLimit()), work.Failed
 	if t.TimeoutRequeueCount < t.Spec.TimeoutRequeues {
-		reason.Msg += fmt.Sprintf("; it is requeued at the back of the queue (requeue %d of %d)", t.TimeoutRequeueCount+1, t.Spec.TimeoutRequeues)
+		reason.Msg += fmt.Sprintf("; it is requeued at the back of the queue (requeue %d of %d)",
+			t.TimeoutRequeueCount+1, t.Spec.TimeoutRequeues)
 		nextState = work.Queued
 	}
 	tc.lifecycle.close(t.lease, nextState, reason)

@@ -82,5 +82,6 @@ func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
 	adjustCounters(-1)
 	t.pool = to
 	adjustCounters(1)
-	ts.pools.setUtilisation(UtilisationClassified{t.ID, use}) // This adds it to the new pool's idle and resizable lists, if it belongs there.
+	// This adds it to the new pool's idle and resizable lists, if it belongs there.
+	ts.pools.setUtilisation(UtilisationClassified{t.ID, use})
 }

@@ -395,7 +395,11 @@ func (l *Lease) releasing() (releasing, suspended bool) {
 // reported a slow start. Any other task runs or times out within Config.AllocTimeout.
 func (l *Lease) stillStarting() bool {
 	t := l.task
-	return t.State == work.Starting && t.lease == l && !l.Closing && !t.Spec.IsExternalLease() && (t.pool.RunsPods() || l.LastProgressAt != 0)
+	return t.State == work.Starting &&
+		t.lease == l &&
+		!l.Closing &&
+		!t.Spec.IsExternalLease() &&
+		(t.pool.RunsPods() || l.LastProgressAt != 0)
 }
 
 // runningSteadily reports whether a task is running, with no start, stop, suspension or resize in progress.

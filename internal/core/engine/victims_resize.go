@@ -60,7 +60,11 @@ func (x *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bo
 // considerRestart accepts a task that agreed to restarts. It restarts smaller if it can, and otherwise elsewhere.
 func (x *preemptor) considerRestart(victim *Task, candidate *recall.Candidate) bool {
 	pe := x.preemption
-	if !x.mayResize || victim.pool != x.task.pool || victim.PlannedRestart != nil || !pe.mayResizeOrMigrate(victim) || !victim.mayRestart(pe.now) {
+	if !x.mayResize ||
+		victim.pool != x.task.pool ||
+		victim.PlannedRestart != nil ||
+		!pe.mayResizeOrMigrate(victim) ||
+		!victim.mayRestart(pe.now) {
 		return false
 	}
 	candidate.Action = work.MoveMigrate
@@ -86,7 +90,11 @@ func (pe *preemption) smallerRequest(victim *Task, preemptorRequest work.Request
 		}
 	}
 	s, ok := victim.onlySlice()
-	if !ok || victim.Utilisation.Kind != elastic.Light || victim.Utilisation.MemMiB <= 0 || victim.Spec.NoShare || s.Mode == gpu.ModeShared {
+	if !ok ||
+		victim.Utilisation.Kind != elastic.Light ||
+		victim.Utilisation.MemMiB <= 0 ||
+		victim.Spec.NoShare ||
+		s.Mode == gpu.ModeShared {
 		return nil
 	}
 	policy := victim.pool.Elastic

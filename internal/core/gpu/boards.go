@@ -245,15 +245,23 @@ func blackwellBoards() []Model {
 				mig7g.sized("7g.180gb", 148, 181248, doubledAssumedID),
 			},
 		},
-		{Key: "GB200-186GB", Arch: "Blackwell", MemoryMiB: 189471, MemoryUnits: 8, ComputeSlices: 7, MinDriver: "570.133.20 (R570)", Profiles: []Profile{
-			mig1g.sized("1g.23gb", 18, 22528, derived),
-			mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
-			mig1gDouble.sized("1g.47gb", 32, 46592, derived),
-			mig2g.sized("2g.47gb", 38, 46592, derived),
-			mig3g.sized("3g.93gb", 0, 93184, doubledUnknownSMs),
-			mig4g.sized("4g.93gb", 0, 93184, doubledUnknownSMs),
-			mig7g.sized("7g.186gb", 0, 186368, doubledUnknownSMs),
-		}},
+		{
+			Key:           "GB200-186GB",
+			Arch:          "Blackwell",
+			MemoryMiB:     189471,
+			MemoryUnits:   8,
+			ComputeSlices: 7,
+			MinDriver:     "570.133.20 (R570)",
+			Profiles: []Profile{
+				mig1g.sized("1g.23gb", 18, 22528, derived),
+				mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
+				mig1gDouble.sized("1g.47gb", 32, 46592, derived),
+				mig2g.sized("2g.47gb", 38, 46592, derived),
+				mig3g.sized("3g.93gb", 0, 93184, doubledUnknownSMs),
+				mig4g.sized("4g.93gb", 0, 93184, doubledUnknownSMs),
+				mig7g.sized("7g.186gb", 0, 186368, doubledUnknownSMs),
+			},
+		},
 		{
 			Key:           "RTX-PRO-6000-Blackwell",
 			Arch:          "Blackwell",
@@ -282,14 +290,22 @@ func blackwellBoards() []Model {
 // assumedBoards are the boards for which only the names of the profiles are published.
 func assumedBoards() []Model {
 	return []Model{
-		{Key: "B300", Arch: "Blackwell", MemoryMiB: 256538, MemoryUnits: 8, ComputeSlices: 7, MinDriver: "580.82.07 (R580)", Profiles: []Profile{
-			mig1g.sized("1g.34gb", 0, 32424, assumed),
-			mig1gDouble.sized("1g.67gb", 0, 63896, assumed),
-			mig2g.sized("2g.67gb", 0, 63896, assumed),
-			mig3g.sized("3g.135gb", 0, 128746, assumed),
-			mig4g.sized("4g.135gb", 0, 128746, assumed),
-			mig7g.sized("7g.269gb", 0, 256538, assumed),
-		}},
+		{
+			Key:           "B300",
+			Arch:          "Blackwell",
+			MemoryMiB:     256538,
+			MemoryUnits:   8,
+			ComputeSlices: 7,
+			MinDriver:     "580.82.07 (R580)",
+			Profiles: []Profile{
+				mig1g.sized("1g.34gb", 0, 32424, assumed),
+				mig1gDouble.sized("1g.67gb", 0, 63896, assumed),
+				mig2g.sized("2g.67gb", 0, 63896, assumed),
+				mig3g.sized("3g.135gb", 0, 128746, assumed),
+				mig4g.sized("4g.135gb", 0, 128746, assumed),
+				mig7g.sized("7g.269gb", 0, 256538, assumed),
+			},
+		},
 		{
 			Key:           "GB300",
 			Arch:          "Blackwell",

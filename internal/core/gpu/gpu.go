@@ -154,19 +154,24 @@ func (m Model) Validate() error {
 	if m.Key == "" {
 		return fmt.Errorf("a GPU model has no key")
 	}
-	if m.MemoryUnits < 0 || m.MemoryUnits > 16 || (m.MemoryUnits == 0) != (len(m.Profiles) == 0) || (m.MemoryUnits == 0) != (m.ComputeSlices == 0) {
+	if m.MemoryUnits < 0 ||
+		m.MemoryUnits > 16 ||
+		(m.MemoryUnits == 0) != (len(m.Profiles) == 0) ||
+		(m.MemoryUnits == 0) != (m.ComputeSlices == 0) {
 		return fmt.Errorf("model %s: expected 0 to 16 memory units, with profiles and compute slices exactly when there are some, "+
 			"got %d units, %d slices, %d profiles",
 			m.Key, m.MemoryUnits, m.ComputeSlices, len(m.Profiles))
 	}
 	for _, p := range m.Profiles {
-		if p.Name == "" || p.MemoryUnits < 1 || p.ComputeSlices < 1 || p.ComputeSlices > m.ComputeSlices || p.MaxPerGPU < 1 || len(p.Starts) == 0 {
+		if p.Name == "" || p.MemoryUnits < 1 || p.ComputeSlices < 1 ||
+			p.ComputeSlices > m.ComputeSlices || p.MaxPerGPU < 1 || len(p.Starts) == 0 {
 			return fmt.Errorf("model %s: profile %q needs a name, units, compute slices up to %d, a maximum and starts",
 				m.Key, p.Name, m.ComputeSlices)
 		}
 		for _, s := range p.Starts {
 			if s < 0 || s > m.MemoryUnits-p.MemoryUnits {
-				return fmt.Errorf("model %s: profile %s at start %d lies outside the %d units of the board", m.Key, p.Name, s, m.MemoryUnits)
+				return fmt.Errorf("model %s: profile %s at start %d lies outside the %d units of the board",
+					m.Key, p.Name, s, m.MemoryUnits)
 			}
 		}
 	}

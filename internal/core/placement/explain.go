@@ -22,7 +22,8 @@ func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 	}
 	const onlyUsable = true
 	if !c.Feasible(pool, r, onlyUsable) {
-		return work.Reasonf(work.WaitNoFeasibleHost, "needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
+		return work.Reasonf(work.WaitNoFeasibleHost,
+			"needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
 			r, describeHostNeed(r), pool, c.describeShapes(pool, onlyUsable), capabilityNote())
 	}
 	// If the request fits without its CPU and memory, those are what it is waiting for.
@@ -33,7 +34,8 @@ func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 		if r.NeedsNoGPU() {
 			subject = "no host"
 		}
-		return work.Reasonf(work.WaitCPUOrMemory, "needs %s%s on one host; %s has that much free CPU and memory", r, describeHostNeed(r), subject)
+		return work.Reasonf(work.WaitCPUOrMemory, "needs %s%s on one host; %s has that much free CPU and memory",
+			r, describeHostNeed(r), subject)
 	}
 	return work.Reasonf(work.WaitGPUs, "needs %s; %s", r, c.describeFree(pool, models, r))
 }

@@ -110,7 +110,9 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
 }
 
 func (mi *modelIndex) shareFits(g *GPU, fit work.Fit, maxSharers int) bool {
-	return g.AllocatedMilli+fit.Milli <= 1000 && g.SharesMemMiB+fit.Share.MemMiB <= mi.geo.Model.MemoryMiB && len(g.Allocations) < maxSharers
+	return g.AllocatedMilli+fit.Milli <= 1000 &&
+		g.SharesMemMiB+fit.Share.MemMiB <= mi.geo.Model.MemoryMiB &&
+		len(g.Allocations) < maxSharers
 }
 
 // scanFree searches the free GPUs, by how many their host has.

@@ -37,7 +37,8 @@ func (p *poolIndex) sharingKey(tenant string) string {
 
 // CanShare reports whether a tenant may share a GPU with its current holders.
 func (c *Cluster) CanShare(g *GPU, tenant string) bool {
-	return c.Hosts[g.Host].pool.crossTenantSharing || !slices.ContainsFunc(g.Allocations, func(h Allocation) bool { return h.Tenant != tenant })
+	return c.Hosts[g.Host].pool.crossTenantSharing ||
+		!slices.ContainsFunc(g.Allocations, func(h Allocation) bool { return h.Tenant != tenant })
 }
 
 // sharingKeyOf returns the sharing key of a GPU, or "" if it is not shared.

@@ -286,7 +286,10 @@ func (s *source) row(m map[string]string) (*row, bool) {
 	}
 	k.pod = s.holder(m)
 	if s.rows[k] == nil {
-		s.rows[k] = &row{device: s.history.device(deviceInfo{k.device, host, m["modelName"], m["GPU_I_PROFILE"]}), pod: s.history.pod(k.pod)}
+		s.rows[k] = &row{
+			device: s.history.device(deviceInfo{k.device, host, m["modelName"], m["GPU_I_PROFILE"]}),
+			pod:    s.history.pod(k.pod),
+		}
 	}
 	return s.rows[k], true
 }

@@ -34,7 +34,9 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 	// Models are listed by popularity. Shuffle them, or the popular ones would all land on the first hosts.
 	rng := rand.New(rand.NewPCG(o.Seed, 0x5a0f))
 	rng.Shuffle(len(t.Tasks), func(i, j int) { t.Tasks[i], t.Tasks[j] = t.Tasks[j], t.Tasks[i] })
-	s, err := sizeServices(ctx, t, len(t.Tasks), serviceIdleTimeout, func(o *sim.Outcome) bool { return o.StartedWithin10s >= 1-maxLateFraction })
+	s, err := sizeServices(ctx, t, len(t.Tasks), serviceIdleTimeout, func(o *sim.Outcome) bool {
+		return o.StartedWithin10s >= 1-maxLateFraction
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -103,7 +103,8 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 	}
 	replayed := sample(log.Requests)
 	// Notef formats the count into the note, and adds nothing if the count is 0.
-	log.NoteCountIfAny(len(log.Requests)-len(replayed), "The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
+	log.NoteCountIfAny(len(log.Requests)-len(replayed),
+		"The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
 	p.Assumptions = slices.Concat(log.Notes, strings.Split(assumptions, "\n"))
 	p.traffic.Requests = withWarmUp(replayed, len(p.Models))
 	p.traffic.Timeout = serving.ClientTimeout

@@ -43,7 +43,9 @@ func Teams() []Team {
 		}},
 		{"team-production", 0.98, h100(16, 2000, production...)},
 		{"team-production-12", 0, h100(12, 2000, production...)},
-		{"team-long-prompts", 0.94, h100(7, 1900, Group{32, "8b", "moon", DefaultRatePerModel, 1}, Group{8, "14b", "moon", DefaultRatePerModel, 1})},
-		{"team-long-answers", 0.94, h100(10, 1900, Group{32, "8b", "r1", DefaultRatePerModel, 1}, Group{8, "14b", "r1", DefaultRatePerModel, 1})},
+		{"team-long-prompts", 0.94, h100(7, 1900, Group{32, "8b", "moon", DefaultRatePerModel, 1},
+			Group{8, "14b", "moon", DefaultRatePerModel, 1})},
+		{"team-long-answers", 0.94, h100(10, 1900, Group{32, "8b", "r1", DefaultRatePerModel, 1},
+			Group{8, "14b", "r1", DefaultRatePerModel, 1})},
 	}
 }

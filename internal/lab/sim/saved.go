@@ -69,5 +69,6 @@ func (s Savings) String() string {
 	}
 	return fmt.Sprintf("gpupool report for the pooled run: static would have held %.0f GPU hours with a peak of %d GPUs; "+
 		"%.0f were held (%.1f %% saved) with a peak of %d GPUs; idle share of static %s, of held %s, not measured %.1f %%",
-		s.StaticHours, s.StaticPeak, s.HeldHours, 100*s.SavedFraction, s.InUsePeak, share(s.StaticIdle), share(s.HeldIdle), 100*s.UnmeasuredFraction)
+		s.StaticHours, s.StaticPeak, s.HeldHours, 100*s.SavedFraction, s.InUsePeak, share(s.StaticIdle),
+		share(s.HeldIdle), 100*s.UnmeasuredFraction)
 }

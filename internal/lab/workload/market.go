@@ -105,7 +105,8 @@ func (o *MarketOptions) check() error {
 // popularity returns each of n models' share of the requests, and a description of where the shares come from.
 func (s *marketParams) popularity(n int) (shares []float64, source string) {
 	if n <= len(s.requestsPerModel) {
-		return normalize(slices.Clone(s.requestsPerModel[:n])), fmt.Sprintf("of the first %d of %d models as counted", n, len(s.requestsPerModel))
+		return normalize(slices.Clone(s.requestsPerModel[:n])), fmt.Sprintf("of the first %d of %d models as counted",
+			n, len(s.requestsPerModel))
 	}
 	source = fmt.Sprintf("as a Zipf law of exponent %.2f", s.zipf)
 	if s.requestsPerModel != nil {

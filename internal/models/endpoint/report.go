@@ -186,7 +186,12 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 		Suspended:   s.StartSuspended,
 		FirstDevice: s.FirstDevice,
 		OffloadMiB:  s.OffloadMiB,
-		Abilities:   schedule.Abilities{CanSleep: s.CanSleep, CanSleepMidRequest: s.CanSleepMidRequest, CanReloadWeights: s.CanReloadWeights, RoundsUpPinnedMemory: s.RoundsUpPinnedMemory},
+		Abilities: schedule.Abilities{
+			CanSleep:             s.CanSleep,
+			CanSleepMidRequest:   s.CanSleepMidRequest,
+			CanReloadWeights:     s.CanReloadWeights,
+			RoundsUpPinnedMemory: s.RoundsUpPinnedMemory,
+		},
 		GPUMiB:      s.GPUMiB,
 		HostMiB:     s.HostMiB,
 		KVMiB:       s.KVMiB,

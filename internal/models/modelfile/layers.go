@@ -40,7 +40,8 @@ func (c config) kvCache() (cache KVCache) {
 			l.window = c.textModel.firstPositiveInt("attention_chunk_size")
 		case linearAttention, "mamba", "conv":
 			l = cacheLayer{stateBytes: c.stateBytes(), snapshots: 1}
-			if c.textModel.firstPositiveInt("mamba_num_heads", "mamba_n_heads") > 0 { // Mamba-2 also keeps a snapshot of its state from the prefill.
+			if c.textModel.firstPositiveInt("mamba_num_heads", "mamba_n_heads") > 0 {
+				// Mamba-2 also keeps a snapshot of its state from the prefill.
 				l.snapshots++
 			}
 		case noAttention, "moe":
@@ -79,7 +80,8 @@ func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
 		kinds := map[byte]string{'*': fullAttention, 'M': linearAttention, '-': noAttention, 'E': noAttention}
 		return func(i int64) string { return kinds[pattern[i%int64(len(pattern))]] }, ""
 	case t.firstPositiveInt("full_attention_interval") > 0: // Qwen3-Next
-		return fullEvery(t.firstPositiveInt("full_attention_interval"), t.firstPositiveInt("full_attention_interval")-1, linearAttention), ""
+		return fullEvery(t.firstPositiveInt("full_attention_interval"),
+			t.firstPositiveInt("full_attention_interval")-1, linearAttention), ""
 	case t.firstPositiveInt("attn_layer_period") > 0: // Jamba
 		return fullEvery(t.firstPositiveInt("attn_layer_period"), t.firstPositiveInt("attn_layer_offset"), linearAttention), ""
 	case t["full_attn_idxs"] != nil: // LFM2

@@ -91,7 +91,8 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 			f.dropBlank = true
 			return out
 		}
-		if f.exchange.engineDialect.UnnumberedEvents && isResponsesPath(f.exchange.path) { // This engine omits the sequence numbers and indexes.
+		if f.exchange.engineDialect.UnnumberedEvents && isResponsesPath(f.exchange.path) {
+			// This engine omits the sequence numbers and indexes.
 			line = f.numbering.add(line)
 		}
 		f.pos = afterData

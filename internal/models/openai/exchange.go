@@ -53,7 +53,12 @@ var errEngineLost = errors.New("the engine is gone")
 // is incomplete and has no way to say so.
 func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived) error {
 	m := x.model
-	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: time.Now(), stream: slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit}}
+	x.usage = Usage{
+		Model:  m.Name,
+		Tenant: x.caller.Tenant,
+		Began:  time.Now(),
+		stream: slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit},
+	}
 	x.ticket = x.gateway.Endpoint.NewTicket(m, arrival)
 	x.client = newClient(w, x.r, &x.gateway.memory.unread)
 	defer x.client.close()

@@ -139,7 +139,8 @@ func (s *Scheduler) scale(c *class) {
 		}
 		busy += count(slots, func(gpus slot) bool {
 			modelWaits := w.class == c && c.gpuCount() == 1 && gpus.contended()
-			return modelWaits || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.gpuCount >= gpus.gpuCount && e.busy() })
+			return modelWaits ||
+				slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.gpuCount >= gpus.gpuCount && e.busy() })
 		})
 	}
 	c.load.add(s.now, float64(busy)+c.slotShortfall)

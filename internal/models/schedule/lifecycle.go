@@ -57,7 +57,8 @@ func (s *Scheduler) expireIdle() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			m := e.model
-			if m.TTL > 0 && m.outstandingRequests == 0 && !m.Pinned && e.startComplete && !e.retired && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
+			if m.TTL > 0 && m.outstandingRequests == 0 && !m.Pinned &&
+				e.startComplete && !e.retired && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
 				s.unload(m)
 			}
 		}

@@ -205,7 +205,9 @@ func (s *Scheduler) isPlaceable(m *model) bool {
 // A fallback worker that its class does not normally use qualifies once the class has waited blockedGrace for a GPU.
 func (s *Scheduler) isEligible(w *worker, m *model) bool {
 	c := m.class
-	return w.schedulable() && w.canRun(m) && (c.ownsOrBorrows(w) || c.awaitingGPUsSince != 0 && s.dueOrSetTimer(c.awaitingGPUsSince.Add(blockedGrace)))
+	return w.schedulable() &&
+		w.canRun(m) &&
+		(c.ownsOrBorrows(w) || c.awaitingGPUsSince != 0 && s.dueOrSetTimer(c.awaitingGPUsSince.Add(blockedGrace)))
 }
 
 // runsOn reports whether the model has a replica on any GPU of a slot, apart from one engine.

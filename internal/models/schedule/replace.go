@@ -30,7 +30,9 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 	switch {
 	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now) && !replacement.overcrowded(s.now):
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.
-	case oldInterference-newInterference > margin && replacement.slot != old.slot && (oldInterference > tolerableInterference || old.overcrowded(s.now)):
+	case oldInterference-newInterference > margin &&
+		replacement.slot != old.slot &&
+		(oldInterference > tolerableInterference || old.overcrowded(s.now)):
 		return (m.dutyCycle + m.contentionSensitivity()) * (oldInterference - newInterference) // Move to less crowded GPUs.
 	case newInterference <= oldInterference+margin && s.needsResize(old, replacement.slot):
 		return 1 / (1 + newInterference) // Resize, on GPUs that are not clearly worse.
@@ -108,7 +110,9 @@ func (s *Scheduler) restartInPlace() {
 			e.missizedRounds++
 			excess := s.excessMiB(e)
 			// wakeWouldStopNeighbours says that the engine could wake only if sleeping neighbours were stopped.
-			wakeWouldStopNeighbours := e.state == Asleep && e.idle() && e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
+			wakeWouldStopNeighbours := e.state == Asleep &&
+				e.idle() &&
+				e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
 			oversized := excess > 0 && (wakeWouldStopNeighbours || e.missesSLO(s.now, restartMissRate) || !m.inUse(s.now)) ||
 				excess > w.capacity()/4 && e.idle()
 			// Wait a few rounds for another worker, unless the restart is quick.

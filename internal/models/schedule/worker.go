@@ -152,5 +152,6 @@ func (s *Scheduler) engine(id WorkerID, name string) *engine {
 // canRun reports whether the worker is of the model's class or of a fallback class, and is not restricted to other
 // models.
 func (w *worker) canRun(m *model) bool {
-	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class)) && (w.OnlyModels == nil || slices.Contains(w.OnlyModels, m.Name))
+	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class)) &&
+		(w.OnlyModels == nil || slices.Contains(w.OnlyModels, m.Name))
 }

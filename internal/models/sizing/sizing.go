@@ -86,7 +86,8 @@ func (in Input) LeastKVMiB() int64 {
 	if in.Files.KV.Unknown != "" || o.AutoContext || !in.Kind.CanSleep {
 		return 0
 	}
-	least := in.kvBytes(modelfile.KVSetup{Bits: o.KVBits, TensorParallel: o.TensorParallel}, cmp.Or(o.ContextTokens, in.Files.ContextTokens))
+	least := in.kvBytes(modelfile.KVSetup{Bits: o.KVBits, TensorParallel: o.TensorParallel},
+		cmp.Or(o.ContextTokens, in.Files.ContextTokens))
 	return least / int64(max(cmp.Or(o.Devices, in.GPUs), 1)) >> 20
 }
 

@@ -80,7 +80,8 @@ func (w *worker) checkProgress(r *replica) {
 				waitSinceOutput <= r.stall.probedAt && // No output has reset the watch.
 				waitSinceOutput > r.stall.last.waitSinceOutput // No later probe has finished first.
 			if stillValid && r.stall.observe(a, r.want.StallTimeout) {
-				w.stop(r, fmt.Errorf("the engine passed its health checks but made no progress on its requests for %s (--stall-timeout)", waitSinceOutput))
+				w.stop(r, fmt.Errorf("the engine passed its health checks but made no progress on its requests for %s (--stall-timeout)",
+					waitSinceOutput))
 			}
 		})
 	}()

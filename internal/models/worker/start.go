@@ -154,7 +154,8 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 		next.noOffload = true
 	// Neither the server nor the user sized the engine, and the worker's default budget was too small.
 	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 && !next.useMaxBudget && w.usableMiB() > 0 && isSizedByWorker(p.kind, e):
-		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%", e.ReplicaName, defaultBudgetPercent, maxBudgetPercent)
+		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%",
+			e.ReplicaName, defaultBudgetPercent, maxBudgetPercent)
 		next.useMaxBudget = true
 	case r.attempt.wasSuspended && !outOfMemory: // the engine's own timeouts kept running
 		w.o.logf("%s: the engine failed after its start was suspended; starting it again", e.ReplicaName)

@@ -24,7 +24,9 @@ func (lg *Ledger) Check() error {
 					name, tenant, got.Allocated, got.StaticBaseline, want.Allocated, want.StaticBaseline)
 			}
 		}
-		if got, want := &p.Total, &wantPool.Total; got.StaticBaseline != want.StaticBaseline || got.Allocated != want.Allocated || got.OccupiedGPUs != want.OccupiedGPUs {
+		if got, want := &p.Total, &wantPool.Total; got.StaticBaseline != want.StaticBaseline ||
+			got.Allocated != want.Allocated ||
+			got.OccupiedGPUs != want.OccupiedGPUs {
 			return fmt.Errorf("pool %s: %v on %d GPUs is held and static would hold %v; a recount gives %v on %d and %v",
 				name, got.Allocated, got.OccupiedGPUs, got.StaticBaseline, want.Allocated, want.OccupiedGPUs, want.StaticBaseline)
 		}

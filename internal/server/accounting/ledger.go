@@ -144,7 +144,9 @@ func (lg *Ledger) syncTask(t *engine.Task, f engine.Fact) {
 // removeFromPool removes a task's allocation from the pool that it was charged to.
 func (lg *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 	p, now := lg.pools[ent.pool], lg.e.Now()
-	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.utilisation, allocation{-ent.StaticBaseline, -ent.Allocated}, now) })
+	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) {
+		a.adjust(ent.utilisation, allocation{-ent.StaticBaseline, -ent.Allocated}, now)
+	})
 	p.updateOccupancy(ent.gpus, nil)
 	for lender, milli := range ent.borrowed { // map order is irrelevant: the lenders are independent
 		lg.loanBalance(lender, ent.pool).Milli -= milli

@@ -38,7 +38,14 @@ func (t *Tally) accrue(now work.Time) {
 	if t.At.Sub(t.Since) > tallyPeriod {
 		previous := *t
 		previous.Previous = nil
-		*t = Tally{Since: t.At, At: t.At, Previous: &previous, AllocatedMilli: t.AllocatedMilli, DynamicMilli: t.DynamicMilli, BusyMilli: t.BusyMilli}
+		*t = Tally{
+			Since:          t.At,
+			At:             t.At,
+			Previous:       &previous,
+			AllocatedMilli: t.AllocatedMilli,
+			DynamicMilli:   t.DynamicMilli,
+			BusyMilli:      t.BusyMilli,
+		}
 	}
 	gpuSecondsPerMilli := now.Sub(t.At).Seconds() / 1000
 	t.AllocatedGPUSeconds += gpuSecondsPerMilli * float64(t.AllocatedMilli)

@@ -35,7 +35,12 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 // gatewayCaller converts c for the model gateway, adding its tenant's fair-share weight and its API key's limits.
 func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
 	authState := s.loop.Auth()
-	out := openai.Caller{Tenant: cmp.Or(c.Tenant, c.DefaultTenant, DefaultTenant), AllModels: c.seesAllTenants(), Key: c.ID, KeyName: c.Name}
+	out := openai.Caller{
+		Tenant:    cmp.Or(c.Tenant, c.DefaultTenant, DefaultTenant),
+		AllModels: c.seesAllTenants(),
+		Key:       c.ID,
+		KeyName:   c.Name,
+	}
 	out.Weight = authState.Tenants[out.Tenant].Weight
 	if c.Role == work.RoleInference {
 		t, valid := authState.Tokens[c.ID]

@@ -56,7 +56,8 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	switch {
 	case err != nil || r != nil: // The other cases explain why there is no log.
 	case in.RequestedAttempt > 0:
-		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d", in.RequestedAttempt, in.ID, t.ProcessEpoch)
+		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d",
+			in.RequestedAttempt, in.ID, t.ProcessEpoch)
 	case t.State.Terminal() && t.HasRun && t.Spec.AdoptedWorkload != "": // The task is a pod that gpupool did not create.
 		err = work.Errorf(work.CodeNotFound, "the output of task %d was deleted with its pod", in.ID)
 	case t.State.Terminal() && t.HasRun:

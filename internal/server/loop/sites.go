@@ -167,7 +167,12 @@ func usageEvent(samples []driver.Sample, interval time.Duration) engine.Usage {
 func Inventory(site string, inv driver.Inventory) engine.Inventory {
 	ev := engine.Inventory{Site: site, Partial: inv.Partial, Unreachable: inv.Unreachable, Models: inv.Models, Hosts: inv.Hosts}
 	for _, v := range inv.Verdicts { // GPUs that the driver wants cordoned, drained or marked as broken
-		ev.Verdicts = append(ev.Verdicts, engine.Verdict{GPUID: v.GPUID, Action: v.Action, Reason: validUTF8(v.Reason), Remedy: validUTF8(v.Remedy)})
+		ev.Verdicts = append(ev.Verdicts, engine.Verdict{
+			GPUID:  v.GPUID,
+			Action: v.Action,
+			Reason: validUTF8(v.Reason),
+			Remedy: validUTF8(v.Remedy),
+		})
 	}
 	for _, f := range inv.Faults {
 		ev.Faults = append(ev.Faults, engine.Fault{

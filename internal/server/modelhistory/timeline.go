@@ -74,7 +74,10 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 		}
 	}
 	for _, e := range engines {
-		s := &span{apitype.ModelSpan{Model: schedule.ModelOf(e.ReplicaName), State: stateOf(e), From: now}, engineID{worker.ID.Task, e.ReplicaName}}
+		s := &span{
+			apitype.ModelSpan{Model: schedule.ModelOf(e.ReplicaName), State: stateOf(e), From: now},
+			engineID{worker.ID.Task, e.ReplicaName},
+		}
 		if s.State == "" || h.openSpans[s.engine] != nil {
 			continue
 		}

@@ -82,7 +82,11 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	resolved.EngineConcurrency = resolved.options.MaxConcurrency
 	resolved.PastRequests = s.usage.requests(def.Name)
 	// Parse the GPU request as for a task. It defaults to the number of GPUs that the engine's command uses.
-	task, err := apitype.TaskSpec{GPUs: cmp.Or(def.GPUs, fmt.Sprint(max(resolved.options.Devices, 1))), Command: def.Command, Env: def.Env}.Work()
+	task, err := apitype.TaskSpec{
+		GPUs:    cmp.Or(def.GPUs, fmt.Sprint(max(resolved.options.Devices, 1))),
+		Command: def.Command,
+		Env:     def.Env,
+	}.Work()
 	if err != nil {
 		return nil, err
 	}

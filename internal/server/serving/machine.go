@@ -145,7 +145,8 @@ func ownUser() string {
 func (m Machine) secretEnv(names []string) ([]string, error) {
 	for _, secret := range names {
 		if _, name := work.SplitSecret(secret); !m.Secrets.Has(WorkerTenant, name) {
-			return nil, work.Errorf(work.CodeInvalid, "the secret %s is not set: gpupool secrets set %s --tenant %s", name, name, WorkerTenant)
+			return nil, work.Errorf(work.CodeInvalid, "the secret %s is not set: gpupool secrets set %s --tenant %s",
+				name, name, WorkerTenant)
 		}
 	}
 	return m.Secrets.Env(WorkerTenant, names)

@@ -236,7 +236,8 @@ func (tt *taskTrace) annotate(at work.Time, fact engine.Fact) {
 		}
 		tt.addEvent(at, "sized", stringAttr("gpupool.request", size), stringAttr("gpupool.by", f.By))
 	case engine.RestartPlanned:
-		tt.addEvent(at, "planned", append(reasonAttrs(f.PlannedRestart.Reason), stringAttr("gpupool.move", string(f.PlannedRestart.Move)))...)
+		tt.addEvent(at, "planned", append(reasonAttrs(f.PlannedRestart.Reason),
+			stringAttr("gpupool.move", string(f.PlannedRestart.Move)))...)
 	case engine.RestartCancelled:
 		tt.addEvent(at, "plan dropped", stringAttr("gpupool.reason", f.Reason))
 	case engine.ShadowDecision:

@@ -137,7 +137,8 @@ func (p polls) isPoll(now time.Time, r request) bool {
 	}
 	return r.pong || p.hasPoll(now, r.port, func(size int) bool {
 		largerThanPings := min(size, r.bytesPerSegment) > 2*pingSize
-		return distance(size, r.bytesPerSegment) <= sameSizeTolerance || largerThanPings && distance(size, r.bytesPerSegment) <= similarSizeTolerance
+		return distance(size, r.bytesPerSegment) <= sameSizeTolerance ||
+			largerThanPings && distance(size, r.bytesPerSegment) <= similarSizeTolerance
 	})
 }
 

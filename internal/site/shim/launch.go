@@ -28,7 +28,12 @@ func (s *shim) launchProgram(std *streams) (err error) {
 	if err != nil {
 		return err
 	}
-	state := protocol.ProgramState{PID: s.childPID, StartTicks: proc.StartTime(s.childPID), Started: time.Now(), Container: s.launch.Container != nil}
+	state := protocol.ProgramState{
+		PID:        s.childPID,
+		StartTicks: proc.StartTime(s.childPID),
+		Started:    time.Now(),
+		Container:  s.launch.Container != nil,
+	}
 	if err := s.dir.WriteVolatile(protocol.FileState, state); err != nil {
 		fmt.Fprintln(os.Stderr, "state:", err) // Not fatal: the program runs, but its pid cannot be shown.
 	}

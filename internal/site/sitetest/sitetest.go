@@ -189,7 +189,8 @@ func (h *harness) expectFailed(reason string, w work.Command) {
 // expectStale sends requests that must be rejected as stale.
 func (h *harness) expectStale(all ...work.Command) {
 	for _, w := range all {
-		h.require(h.Site.EnqueueCommand(w) != nil, "%s %s of revision %d was accepted, want it rejected as stale", w.Action, w.Owner, w.Revision)
+		h.require(h.Site.EnqueueCommand(w) != nil, "%s %s of revision %d was accepted, want it rejected as stale",
+			w.Action, w.Owner, w.Revision)
 	}
 }
 
@@ -198,7 +199,10 @@ func (h *harness) send(w work.Command) report {
 	err := h.Site.EnqueueCommand(w)
 	h.require(err == nil, "%s %s was rejected: %v", w.Action, w.Owner, err)
 	return h.awaitReport(from, fmt.Sprintf("answer to %s %s", w.Action, w.Owner), func(x report) bool {
-		return x.kind != "progress" && x.command.Action == w.Action && x.command.Owner == w.Owner && x.command.ProgramIndex == w.ProgramIndex
+		return x.kind != "progress" &&
+			x.command.Action == w.Action &&
+			x.command.Owner == w.Owner &&
+			x.command.ProgramIndex == w.ProgramIndex
 	})
 }
 

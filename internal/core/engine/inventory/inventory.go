@@ -26,7 +26,13 @@ type Inventory struct {
 
 // New returns an empty inventory that maintains the hosts and GPUs of c.
 func New(c *placement.Cluster, timers *timer.Heap) *Inventory {
-	return &Inventory{cluster: c, timers: timers, health: map[int]GPUHealthChanged{}, faults: map[int]GPUFaults{}, downSince: map[int]work.Time{}}
+	return &Inventory{
+		cluster:   c,
+		timers:    timers,
+		health:    map[int]GPUHealthChanged{},
+		faults:    map[int]GPUFaults{},
+		downSince: map[int]work.Time{},
+	}
 }
 
 // Apply applies one of this package's facts.

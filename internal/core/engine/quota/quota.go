@@ -228,7 +228,8 @@ func (q *Ledger) HeldOfModel(tenant, name string) (milli int) {
 // Counters describes every running total, for comparison with a ledger that was rebuilt from scratch.
 func (q *Ledger) Counters() (out []string) {
 	for _, s := range q.pools {
-		out = append(out, fmt.Sprintf("pool %s: weights %d, %d tenants wait, %d hold", s.pool, s.weights, s.waitingTenants, s.allocatedTenants))
+		out = append(out, fmt.Sprintf("pool %s: weights %d, %d tenants wait, %d hold",
+			s.pool, s.weights, s.waitingTenants, s.allocatedTenants))
 		for _, name := range slices.Sorted(maps.Keys(s.accounts)) {
 			if a := s.accounts[name]; a.active() {
 				out = append(out, fmt.Sprintf("pool %s: tenant %s has %+v, %d wait", s.pool, name, a.allocated, a.waiting))

@@ -128,6 +128,13 @@ func (r Reader) TenantOf(namespace string) string {
 
 // NeedsCapacity reports whether a task is queued for a reason that more hosts would resolve.
 func (r Reader) NeedsCapacity(id work.TaskID) bool {
-	capacityCodes := []work.Code{work.WaitGPUs, work.WaitCPUOrMemory, work.WaitTurn, work.WaitNoFeasibleHost, work.WaitOwnReservation, work.WaitGuarantee}
+	capacityCodes := []work.Code{
+		work.WaitGPUs,
+		work.WaitCPUOrMemory,
+		work.WaitTurn,
+		work.WaitNoFeasibleHost,
+		work.WaitOwnReservation,
+		work.WaitGuarantee,
+	}
 	return slices.Contains(capacityCodes, r.whyQueued(id).Code)
 }

@@ -68,7 +68,8 @@ func (fx *fixture) randomPart(rng *rand.Rand) driver.Part {
 		case 1, 2:
 			s = share(1+rng.IntN(600), rng.Int64N(fx.model.MemoryMiB))
 		default:
-			s = mig(fx.model.Profiles[rng.IntN(len(fx.model.Profiles))].Name, rng.IntN(fx.model.MemoryUnits+1)-1) // The start may be invalid.
+			// The start may be invalid.
+			s = mig(fx.model.Profiles[rng.IntN(len(fx.model.Profiles))].Name, rng.IntN(fx.model.MemoryUnits+1)-1)
 		}
 		p.Slices = append(p.Slices, driver.Slice{GPUID: host.GPUs[rng.IntN(2)].ID, Slice: s})
 	}

@@ -158,7 +158,8 @@ func (d *Driver) createSlices(p driver.Part) ([]string, time.Duration, error) {
 	x.created.Slices = slices.Clone(p.Slices) // A resize changes them.
 	if failHalfway {
 		x.partiallyApplied = true
-		return nil, 0, driver.Errorf(driver.ErrPartiallyApplied, "%d slices of %s were made, then the driver failed", len(p.Slices), p.Owner)
+		return nil, 0, driver.Errorf(driver.ErrPartiallyApplied, "%d slices of %s were made, then the driver failed",
+			len(p.Slices), p.Owner)
 	}
 	if x.created.devices == nil {
 		for _, s := range p.Slices {

@@ -89,7 +89,8 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 	case b.lostReason != "":
 		return nil, b.checkAlive()
 	case len(held) != len(want): // The board was modified directly.
-		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s holds %d slices of the GPU where %d were made: free it", o, len(held), len(want))
+		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s holds %d slices of the GPU where %d were made: free it",
+			o, len(held), len(want))
 	case hasMIG || slices.ContainsFunc(want, func(s *driver.Slice) bool { return s.Mode == gpu.ModeMIG }):
 		return nil, driver.Errorf(driver.ErrIllegal, "a MIG instance cannot be resized: free %s and allocate for a new owner", o)
 	}

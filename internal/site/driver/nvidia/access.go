@@ -72,7 +72,8 @@ func (d *Driver) device(ctx context.Context, part *partRecord, slice *sliceRecor
 		return driver.Device{}, asQueryError(driverError("cannot query GPU "+slice.GPUID, err))
 	}
 	if slice.isMIG() && part.findInstance(slice, state) == nil {
-		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "the MIG instance of %s on GPU %s no longer exists", part.Owner, slice.GPUID)
+		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "the MIG instance of %s on GPU %s no longer exists",
+			part.Owner, slice.GPUID)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()

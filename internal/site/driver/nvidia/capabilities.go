@@ -136,7 +136,8 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 	case !d.hasFullSize(c):
 		caps.NoMultiGPUReason = "MIG is on, and its instances are smaller than the GPU"
 	case d.driverBefore(minMultiInstanceDriver):
-		caps.NoMultiGPUReason = fmt.Sprintf("MIG is on, and before driver %d a process can use only one MIG instance", minMultiInstanceDriver)
+		caps.NoMultiGPUReason = fmt.Sprintf("MIG is on, and before driver %d a process can use only one MIG instance",
+			minMultiInstanceDriver)
 	case undivided > 1:
 		caps.NoMultiGPUReason = "MIG is on, NCCL does not support MIG, and this machine has GPUs without it"
 	}

@@ -123,7 +123,8 @@ func (d *Driver) updateExistingPart(ctx context.Context, p driver.Part, r *partR
 	case found == migs: // The part is intact.
 		return d.resize(ctx, p, r)
 	case found > 0 || migs < len(r.Slices): // Some of its slices remain, so it cannot be created from scratch.
-		return nil, driver.Errorf(driver.ErrPartiallyApplied, "only %d of the %d MIG instances of %s exist: free it first", found, migs, p.Owner)
+		return nil, driver.Errorf(driver.ErrPartiallyApplied, "only %d of the %d MIG instances of %s exist: free it first",
+			found, migs, p.Owner)
 	}
 	d.opts.Log.Warn("recreating MIG instances that have disappeared", "part", p.Owner.String())
 	if err := d.parts.remove(p.Owner); err != nil {

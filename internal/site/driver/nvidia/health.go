@@ -162,7 +162,8 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 		case state.RemapPending:
 			diag.escalate(gpu.VerdictCordon, "a memory row remapping is pending", c.repairAdvice(remedyReset))
 		case state.RecoveryAction < 0 && state.UncorrectedECCErrors > 0: // The driver is too old to report a recovery action.
-			diag.escalate(gpu.VerdictCordon, fmt.Sprintf("%d uncorrected ECC errors", state.UncorrectedECCErrors), c.repairAdvice(remedyReset))
+			diag.escalate(gpu.VerdictCordon, fmt.Sprintf("%d uncorrected ECC errors", state.UncorrectedECCErrors),
+				c.repairAdvice(remedyReset))
 		}
 		if state.FabricProblem != "" {
 			diag.escalate(gpu.VerdictCordon, state.FabricProblem, "check Fabric Manager, and the Fabric section of nvidia-smi -q")

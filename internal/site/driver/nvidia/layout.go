@@ -61,7 +61,9 @@ func locateInstances(m gpu.Model, gis []protocol.GPUInstance) {
 
 // profileOfSize returns the plain profile with that many compute slices and the closest memory.
 func profileOfSize(m gpu.Model, compute int, memMiB int64) (gpu.Profile, bool) {
-	matches := slices.DeleteFunc(slices.Clone(m.Profiles), func(p gpu.Profile) bool { return p.Variant != "" || p.ComputeSlices != compute })
+	matches := slices.DeleteFunc(slices.Clone(m.Profiles), func(p gpu.Profile) bool {
+		return p.Variant != "" || p.ComputeSlices != compute
+	})
 	if len(matches) == 0 {
 		return gpu.Profile{}, false
 	}

@@ -115,7 +115,8 @@ func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 	slices.Sort(q.Starts)
 	switch {
 	case q.ComputeSlices < 1 || q.MaxPerGPU < 1:
-		return q, fmt.Errorf("the driver reports that profile %s has %d compute slices and fits %d times", q.Name, q.ComputeSlices, q.MaxPerGPU)
+		return q, fmt.Errorf("the driver reports that profile %s has %d compute slices and fits %d times",
+			q.Name, q.ComputeSlices, q.MaxPerGPU)
 	case q.MemoryMiB > g.MemoryMiB:
 		return q, fmt.Errorf("the driver reports that profile %s has %d MiB, and the whole GPU %d", q.Name, q.MemoryMiB, g.MemoryMiB)
 	}
@@ -221,7 +222,8 @@ func diffFromBuiltin(m gpu.Model) string {
 			continue
 		}
 		if b.MemoryUnits != m.MemoryUnits || b.ComputeSlices != m.ComputeSlices {
-			return fmt.Sprintf("%d memory units and %d compute slices, the table says %d and %d", m.MemoryUnits, m.ComputeSlices, b.MemoryUnits, b.ComputeSlices)
+			return fmt.Sprintf("%d memory units and %d compute slices, the table says %d and %d",
+				m.MemoryUnits, m.ComputeSlices, b.MemoryUnits, b.ComputeSlices)
 		}
 		var out []string
 		for _, p := range m.Profiles {
@@ -229,7 +231,11 @@ func diffFromBuiltin(m gpu.Model) string {
 			switch {
 			case !ok:
 				out = append(out, p.Name+" is not in the table")
-			case q.Name != p.Name || q.MemoryUnits != p.MemoryUnits || q.ComputeSlices != p.ComputeSlices || q.MaxPerGPU != p.MaxPerGPU || !slices.Equal(q.Starts, p.Starts):
+			case q.Name != p.Name ||
+				q.MemoryUnits != p.MemoryUnits ||
+				q.ComputeSlices != p.ComputeSlices ||
+				q.MaxPerGPU != p.MaxPerGPU ||
+				!slices.Equal(q.Starts, p.Starts):
 				out = append(out, fmt.Sprintf("%s takes %d units at %v, at most %d of it; the table's %s takes %d at %v, at most %d",
 					p.Name, p.MemoryUnits, p.Starts, p.MaxPerGPU,
 					q.Name, q.MemoryUnits, q.Starts, q.MaxPerGPU))

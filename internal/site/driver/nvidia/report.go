@@ -83,7 +83,9 @@ var profileEnums = map[string]map[int]int{
 // H100, has its own.
 func profileEnum(m gpu.Model, p gpu.Profile) int {
 	const doubleMemory = 9 // 1_SLICE_REV2
-	if p.Variant == "" && p.ComputeSlices == 1 && slices.ContainsFunc(m.Profiles, func(q gpu.Profile) bool { return q.MemoryUnits < p.MemoryUnits }) {
+	if p.Variant == "" &&
+		p.ComputeSlices == 1 &&
+		slices.ContainsFunc(m.Profiles, func(q gpu.Profile) bool { return q.MemoryUnits < p.MemoryUnits }) {
 		return doubleMemory
 	}
 	return profileEnums[p.Variant][p.ComputeSlices]

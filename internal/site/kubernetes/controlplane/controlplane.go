@@ -170,7 +170,8 @@ func (p *Plane) StartComponent(ctx context.Context, name string) error {
 	program, args := filepath.Join(p.bin, name), append(p.args(name), p.options.Flags[name]...)
 	if strings.HasPrefix(name, "kube-") {
 		program = filepath.Join(p.kubeBin, name)
-		if p.Version == NewestPackagedVersion && !p.options.NoKwok { // Later versions enable these by default. Clusters with real nodes stay stock.
+		if p.Version == NewestPackagedVersion && !p.options.NoKwok {
+			// Later versions enable these by default. Clusters with real nodes stay stock.
 			args = append(args, "--feature-gates=DRAPartitionableDevices=true,DRAExtendedResource=true")
 		}
 	}

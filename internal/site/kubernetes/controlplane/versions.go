@@ -45,5 +45,6 @@ func Binaries(version string) (string, error) {
 	case Oldest, NewestPackagedVersion:
 		return InstallDir(filepath.Join("kubernetes", version, "bin"), Controller)
 	}
-	return "", fmt.Errorf("there is no control plane of version %q: use %s, %s or %s", version, Oldest, NewestPackagedVersion, SourceBuiltVersion)
+	return "", fmt.Errorf("there is no control plane of version %q: use %s, %s or %s",
+		version, Oldest, NewestPackagedVersion, SourceBuiltVersion)
 }

@@ -215,7 +215,8 @@ func (in *Intake) nextSize(name string, g *group) int {
 		return 0
 	case g.Gang.SizeUnknown:
 		return unassigned
-	case g.Gang.Elastic, !g.Gang.SizeFromAnnotation && size > 1 && len(g.tasks) > 0: // Pods that the existing tasks cover do not count again.
+	case g.Gang.Elastic, !g.Gang.SizeFromAnnotation && size > 1 && len(g.tasks) > 0:
+		// Pods that the existing tasks cover do not count again.
 		size = max(1, size-in.countSlots(g))
 	}
 	switch {

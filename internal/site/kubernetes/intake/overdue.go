@@ -22,7 +22,8 @@ func (in *Intake) requeueOverdue(ctx context.Context) {
 				continue
 			}
 			waitsForOtherGang := g.Gang.NeedsOtherGang && unplaced[g.unit()]
-			if overdue := in.Pods.Overdue(task.TaskPods, in.StartTimeout, waitsForOtherGang); overdue.Reason != "" { // No reason means not overdue.
+			if overdue := in.Pods.Overdue(task.TaskPods, in.StartTimeout, waitsForOtherGang); overdue.Reason != "" {
+				// No reason means not overdue.
 				all = append(all, overdue)
 			}
 		}

@@ -89,7 +89,8 @@ func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
 				free.MemoryBytes += r.MemoryBytes
 			}
 		}
-		podsThatFit += min(gpus/max(gpusPerPod, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)), int(free.MemoryBytes/max(needs.MemoryBytes, 1)))
+		podsThatFit += min(gpus/max(gpusPerPod, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)),
+			int(free.MemoryBytes/max(needs.MemoryBytes, 1)))
 	})
 	return podsThatFit < pods && (podsThatFit > 0 || inv.NodeForPreemption(p) != "")
 }

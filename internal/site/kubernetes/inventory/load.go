@@ -112,7 +112,10 @@ func (inv *Inventory) freeCPUAndMemory(n *node) (free, capacity podinfo.HostRequ
 			continue
 		}
 		if p.budget != nil { // Count no more than the engine allocated (the budget), even if the pod requests more.
-			r.HostRequests = podinfo.HostRequests{CPUMilli: min(r.CPUMilli, p.budget.CPUMilli), MemoryBytes: min(r.MemoryBytes, p.budget.MemoryBytes)}
+			r.HostRequests = podinfo.HostRequests{
+				CPUMilli:    min(r.CPUMilli, p.budget.CPUMilli),
+				MemoryBytes: min(r.MemoryBytes, p.budget.MemoryBytes),
+			}
 		}
 		leased.CPUMilli += r.CPUMilli
 		leased.MemoryBytes += r.MemoryBytes

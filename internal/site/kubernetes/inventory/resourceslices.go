@@ -309,7 +309,9 @@ func (inv *Inventory) poolChosenGPUProblems(n *node) map[string]string {
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a := inv.allocated[n.Name][name]
 		for _, d := range a.devices {
-			if fp, known := p.footprints[d]; known && fp.poolChoosesDevices && (!inv.isAccounted(a, n.Name) || !inv.isAssigned(fp.deviceID)) {
+			if fp, known := p.footprints[d]; known &&
+				fp.poolChoosesDevices &&
+				(!inv.isAccounted(a, n.Name) || !inv.isAssigned(fp.deviceID)) {
 				out[fp.id] = "the ResourceClaim " + name + " has " + d + ", which gpupool did not assign to it"
 			}
 		}

@@ -92,7 +92,10 @@ func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, steer
 		return nil, err
 	}
 	spec := b.ungatePatch(p)
-	annotations := map[string]string{podinfo.AnnotationMemberID: b.installation + "/" + s.ID.String(), podinfo.AnnotationAdopted: s.AdoptedWorkload}
+	annotations := map[string]string{
+		podinfo.AnnotationMemberID: b.installation + "/" + s.ID.String(),
+		podinfo.AnnotationAdopted:  s.AdoptedWorkload,
+	}
 	if steering == PinNode {
 		spec["affinity"] = narrowToNode(p.Spec.Affinity, s.Host)
 		annotations[podinfo.AnnotationGPUNumbers] = inventory.NumbersOf(s.Devices)

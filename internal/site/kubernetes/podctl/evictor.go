@@ -65,7 +65,8 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	if job.Gang.Inferred() && (eviction.Reason.Code == "" || eviction.Reason.Code == work.HostLost) {
 		evictPodOnly = true
 	}
-	if job.Gang.MaybeIndependent && p.DeletionTimestamp != nil && !eviction.NoRestart { // A suspension would only hit its Job's healthy pods.
+	if job.Gang.MaybeIndependent && p.DeletionTimestamp != nil && !eviction.NoRestart {
+		// A suspension would only hit its Job's healthy pods.
 		return nil
 	}
 	suspends := job.SuspendField != nil && !evictPodOnly

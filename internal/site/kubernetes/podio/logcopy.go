@@ -251,7 +251,8 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	}
 	if !certain {
 		c.note(noteGap)
-		if !empty || c.resumedAfterRestart || c.sentStartToWrapper { // Otherwise only a client that has read another replica's recording lacks output.
+		if !empty || c.resumedAfterRestart || c.sentStartToWrapper {
+			// Otherwise only a client that has read another replica's recording lacks output.
 			c.out.MarkGap()
 		}
 		recording.unfinished = [2][]byte{}

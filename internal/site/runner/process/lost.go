@@ -70,7 +70,11 @@ func (r *Runner) recordLostExit(dir protocol.Dir) (bool, error) {
 
 // cleanUpAfterShim removes what a killed shim has left behind, and returns the member's exit.
 func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
-	exit := runner.Exit{LostReason: "its shim was killed, and with it the program", Ended: time.Now(), KilledExternally: r.lostAtStartup[dir]}
+	exit := runner.Exit{
+		LostReason:       "its shim was killed, and with it the program",
+		Ended:            time.Now(),
+		KilledExternally: r.lostAtStartup[dir],
+	}
 	var l protocol.Launch
 	if err := dir.Read(protocol.FileSpec, &l); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return exit, err

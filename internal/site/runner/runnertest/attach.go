@@ -69,7 +69,8 @@ func (s *suite) streams(id runner.ID, o runner.LogOptions) (out, errOut string) 
 
 // Standard output and standard error stay separate, from any starting offset.
 func testSeparateStderr(s *suite) {
-	id := s.start("for i in 1 2 3; do echo out $i; sleep 0.02; echo err $i >&2; sleep 0.02; done", func(x *runner.Spec) { x.SeparateStderr = true })
+	id := s.start("for i in 1 2 3; do echo out $i; sleep 0.02; echo err $i >&2; sleep 0.02; done",
+		func(x *runner.Spec) { x.SeparateStderr = true })
 	out, errOut := s.streams(id, runner.LogOptions{Follow: true})
 	if out != "out 1\nout 2\nout 3\n" || errOut != "err 1\nerr 2\nerr 3\n" {
 		s.Errorf("got %q and %q", out, errOut)
