@@ -23,10 +23,10 @@ type Attachment struct {
 	Input  bool  // forward In and Resized to the program
 	Last   int64 // replay only this many bytes of earlier output; 0 replays all that is retained
 
-	// Away, if set, is called with the error when the connection breaks, and with nil when it is restored.
-	// The task keeps running meanwhile.
+	// Away is the disconnect callback. If set, it is called with the error when the connection breaks, and with nil
+	// when it is restored. The task keeps running meanwhile.
 	Away func(error)
-	// Again, if set, is called when the task's program is restarted.
+	// Again is the restart callback. If set, it is called when the task's program is restarted.
 	Again func()
 	// Lost, if set, is called when the output has a gap, as after the server's disk was full.
 	Lost func()
@@ -100,7 +100,7 @@ type attachment struct {
 	Attachment
 	c    *Client
 	id   uint64
-	next apitype.Place // the next output byte; its epoch is 0 before the first message
+	next apitype.Place // the position of the next output byte; its epoch is 0 before the first message
 	size *apitype.Size // the local terminal's size, once it has changed
 	in   inputBuffer
 }
@@ -123,8 +123,12 @@ func (x *attachment) query() url.Values {
 	return q
 }
 
-// serveConnection serves one connection, and calls onConnected when it is open. It returns nil if the task has ended.
-// The server sends output mixed with notes, which are control messages in JSON.
+// serveConnection serves one WebSocket connection (an [apitype.Line]), and calls onConnected when it is open. It
+// returns nil if the task has ended.
+//
+// The server sends output mixed with JSON control messages ([apitype.Note]). A control message can report a gap in the
+// output, give the position of the output that follows ([apitype.Place]), or acknowledge the input that the program has
+// read ([apitype.Taken]).
 func (x *attachment) serveConnection(ctx context.Context, onConnected func()) error {
 	conn, err := x.c.dialWebSocket(ctx, taskPath(x.id)+"/attach", x.query())
 	if err != nil {
@@ -132,12 +136,14 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 	}
 	defer conn.CloseNow() //nolint:errcheck // It is usually closed already.
 	onConnected()
+
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	go conn.Live(ctx) // Send keepalives.
 	if x.Input && x.Resized != nil {
 		go x.resize(ctx, conn)
 	}
+
 	sending := false // Input is sent only after the server has said where to resume it.
 	for {
 		kind, b, err := receive(ctx, conn)
@@ -156,6 +162,8 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 			x.next.At += int64(len(b))
 			continue
 		}
+
+		// The message is a control message.
 		var n apitype.Note
 		if err := json.Unmarshal(b, &n); err != nil {
 			return err

@@ -94,7 +94,8 @@ type ModelUpdate struct {
 	Spec   ModelSpec `json:"spec" doc:"The new values"`
 }
 
-// ModelCopy is a replica of a model.
+// ModelCopy is a replica of a model. During a transition, Changes is the target state: a replica that is waking has
+// State "asleep" and Changes "awake".
 type ModelCopy struct {
 	Task    uint64 `json:"task" doc:"ID of the worker task that runs this replica"`
 	Host    string `json:"host"`
@@ -107,8 +108,8 @@ type ModelCopy struct {
 	StartS    float64 `json:"start_s,omitempty" doc:"While it starts: seconds that a start is expected to take"`
 }
 
-// ModelFit is the memory that a model is expected to need. Sizes are left out where they are unknown.
-// The sizes for a "crowded" GPU apply when other models compete for its memory. Otherwise the KV cache is larger.
+// ModelFit is the memory that a model is expected to need. Sizes are left out where they are unknown. KVMiB and
+// AwakeMiB apply when other models compete for the GPU's memory. Otherwise the KV cache is larger.
 type ModelFit struct {
 	Engine  string `json:"engine" doc:"Kind of inference engine, as configured or as detected from the command"`
 	Summary string `json:"summary"`
@@ -125,8 +126,8 @@ type ModelFit struct {
 	Warnings  []string `json:"warnings,omitempty"`
 }
 
-// ModelUsage counts a tenant's requests to a model, and their tokens.
-// Judged counts the requests that were evaluated against the SLOs, so Good / Judged is the SLO attainment.
+// ModelUsage counts a tenant's requests to a model, and their prompt and completion (Answer) tokens. Judged counts the
+// requests that were evaluated against the SLOs, and Good those that met them, so Good / Judged is the SLO attainment.
 type ModelUsage struct {
 	Tenant   string `json:"tenant"`
 	Requests int64  `json:"requests"`
@@ -184,7 +185,7 @@ type ModelList struct {
 }
 
 // ModelGPU is the memory ledger of one worker: a GPU, a slice, or several GPUs.
-// "Booked" memory is what the scheduler has reserved for engines.
+// "Booked" memory is what the scheduler has reserved for engines. It is unrelated to a tenant's GPU bookings.
 type ModelGPU struct {
 	Task    uint64   `json:"task" doc:"ID of the worker, the task that holds these GPUs and runs engines on them"`
 	Host    string   `json:"host"`

@@ -86,7 +86,7 @@ func configureGPUs(ctx context.Context, o *process.Options, exe string, c config
 		o.Fence = &process.Fence{Root: nvidiaRoot()}
 	}
 	o.CheckpointCommand, o.NoSuspendReason = probeCheckpoint(ctx, exe, c)
-	if o.NoSuspendReason != "" { // It holds the reason why suspending is unavailable.
+	if o.NoSuspendReason != "" {
 		o.Log.Warn("tasks cannot be parked on this machine", "why", o.NoSuspendReason)
 	}
 }

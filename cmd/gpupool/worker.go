@@ -83,7 +83,8 @@ func podWorkers(k config.Kubernetes) (w kubernetes.WorkerOptions, err error) {
 	if err != nil {
 		return w, fmt.Errorf("cannot find the files that workers need to run gpupool: %w", err)
 	}
-	// An engine's image need not contain gpupool: an init container copies it into BinaryDir, and the worker runs that copy.
+	// An engine's image need not contain gpupool: an init container copies it into BinaryDir, and the worker runs that
+	// copy.
 	w.BinaryDir = filepath.Dir(modelserving.ContainerLoader)
 	w.InstallCommand = []string{exe, workerCommand, installFlag}
 	w.RunCommand = append(command, workerCommand) //nolint:gocritic // command is not used again.

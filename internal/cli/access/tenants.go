@@ -103,8 +103,8 @@ func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Comma
 			if err != nil {
 				return err
 			}
-			// The server warns about unknown Unix users and unknown GPU models. A new tenant gets a token and needs no Unix
-			// user, so create prints the warnings only if --limit-model was given.
+			// The server warns about unknown Unix users and unknown GPU models. A new tenant gets a token and needs no
+			// Unix user, so create prints the warnings only if --limit-model was given.
 			if !create || len(flags.models) > 0 {
 				printWarnings(a.Err, t.Warning)
 			}

@@ -40,7 +40,7 @@ detaches and leaves the task running.`,
 			}
 			f := followOptions{}
 			hasTTY := t.OnTerminal
-			ended := t.Terminal()
+			ended := t.Terminal() // This means a terminal state, and has nothing to do with a TTY.
 			if hasTTY && !ended {
 				if !cmdenv.IsTerminal(a.In) {
 					return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)

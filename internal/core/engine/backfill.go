@@ -14,9 +14,9 @@ import (
 // reservation on the GPUs that will be free soonest. A pool has one such reservation: more leave
 // too many GPUs idle.
 //
-// A reservation is not lost to tasks that merely move ahead in the queue, only to one that overrides it, for example by
-// guaranteed quota (poolStore.overrides). Other tasks may use the reserved GPUs until the reservation starts
-// (predictor.lastBackfillStart), and are preempted if they are still running then.
+// A reservation is not lost to tasks that merely move ahead in the queue, only to one that is entitled to its GPUs, for
+// example by guaranteed quota (poolStore.mayTakeReservationOf). Other tasks may use the reserved GPUs until the
+// reservation starts (predictor.lastBackfillStart), and are preempted if they are still running then.
 //
 // A reservation is "in force" while its GPUs are withheld from placement. The scheduler suspends it while it tries to
 // start a task that may use them, and then calls restoreOrCancel. Its parts are the resources that it sets aside, one
@@ -44,7 +44,8 @@ const (
 )
 
 // reserve makes or renews a reservation for t, which does not fit now. If another task has the pool's reservation, t
-// gets it only if mayReplaceReservation allows. The caller must have suspended the existing reservation if t owns or overrides it.
+// gets it only if mayReplaceReservation allows. The caller must have suspended the existing reservation if t owns it or
+// may take its GPUs.
 func (bf *backfill) reserve(p *pool, t *Task) {
 	existing := p.backfillReservation()
 	if existing != nil && existing.Task != t.ID && !bf.mayReplaceReservation(t, existing) {
@@ -52,6 +53,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	}
 	unhideForbidden := bf.placer.hideForbidden(t) // The search must skip the GPUs that t may not use.
 	defer unhideForbidden()
+
 	isOwner := existing != nil && existing.Task == t.ID
 	valid := isOwner && bf.stillValid(existing)
 	waited := bf.now.Sub(t.QueuedAt)
@@ -65,6 +67,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	if (!isOwner && searchedRecently) || !bf.needsReservation(p, t) {
 		return
 	}
+
 	// Find where and when t is expected to fit, without the GPUs that are kept for latency-sensitive tasks.
 	unhide := bf.hideFromPlacement(bf.latencyGPUs(t))
 	parts, at, ok := bf.predictor.earliestFit(t, bf.placer.query(t))
@@ -72,6 +75,8 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	if valid {
 		at = min(at, existing.At) // Moving a valid reservation never postpones it.
 	}
+
+	// The longer t has waited, the further ahead it may reserve: 1 h at first, 2 h after 8 h, and 168 h after 84 h.
 	horizon := max(reserveHorizon, waited/4)
 	if starving {
 		horizon = 2 * waited
@@ -83,6 +88,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 		bf.retryLater(t, at.Add(-reserveHorizon))
 		return
 	}
+
 	if existing != nil && !isOwner {
 		bf.emit(ReservationSet{Task: existing.Task}) // A record without parts cancels the reservation.
 	}
@@ -104,7 +110,8 @@ func (bf *backfill) retryLater(t *Task, withinHorizonAt work.Time) {
 	bf.timers.Add(t.pool.nextReserveAt, timer.Preempt, work.Owner{Task: t.ID})
 }
 
-// mayReplaceReservation reports whether t, which does not fit, may replace r, another task's reservation.
+// mayReplaceReservation reports whether t, which does not fit, may replace r, another task's reservation. That requires
+// that r was suspended for t, that t is ahead in the queue, and that r's task could not take the GPUs straight back.
 func (bf *backfill) mayReplaceReservation(t *Task, r *Reservation) bool {
 	owner := bf.tasks[r.Task]
 	return !r.inForce && bf.pools.ranksBefore(t, owner) && !bf.pools.mayTakeReservationOf(owner, t)
@@ -117,7 +124,10 @@ func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
 		bf.tasks[r.Task].reservation() != r { // It was used, replaced or cancelled meanwhile.
 		return
 	}
-	own := t.reservation()                         // This may be r, which conflicts with itself.
+
+	// If r is t's own reservation, it was not renewed. own is then r itself, so the first condition holds and r is
+	// cancelled.
+	own := t.reservation()
 	if own != nil && r.conflictsWith(own.Parts) || // t has reserved some of r's resources.
 		started && r.conflictsWith(t.lease.heldParts()) { // t has started on some of them.
 		bf.emit(ReservationSet{Task: r.Task}) // A record without parts cancels the reservation.
@@ -162,6 +172,5 @@ func (bf *backfill) mayBackfill(t *Task, r *Reservation) bool {
 
 // hasIdleGPUs reports whether any of a reservation's GPUs is not fully allocated.
 func (bf *backfill) hasIdleGPUs(r *Reservation) bool {
-	// Milli is the allocated amount, in thousandths of a GPU.
 	return anyGPU(r.Parts, func(g int) bool { return bf.cluster.GPUs[g].AllocatedMilli < 1000 })
 }

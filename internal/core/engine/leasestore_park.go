@@ -8,13 +8,17 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A parked task keeps its suspended process, CPU and host memory, and lends its GPUs. Its phases are running,
-// suspending, vacating, parked, and after a wake-up carving (creating slices), resuming, running. It wakes with a new
-// lease, because slices are never created twice for one epoch; the runner still knows its process by the old epoch
-// (Lease.ResumedFromEpoch).
+// A parked task keeps its suspended process, CPU and host memory, and releases its GPUs. These original GPUs are only
+// lent: the task (the lender) keeps a claim on them, which lets it reclaim them when it wakes.
 //
-// An in-place resize takes additional capacity at once and returns it on failure. Capacity that it
-// gives up is free only when the driver confirms it.
+// Parking goes through the phases running, suspending, vacating and parked. Waking goes through creating slices,
+// resuming and running. A task wakes with a new lease, because slices are never created twice for one epoch. The runner
+// still knows its process by the old epoch (Lease.ResumedFromEpoch).
+//
+// An in-place resize takes additional capacity at once and returns it on failure. Capacity that it gives up is free
+// only when the driver confirms it.
+//
+// Parking and resizing both count as moves (Task.Moves, LastMovedAt, MoveFailed), even if the task stays on its GPUs.
 
 // applyParkOrResize applies the journaled state changes (facts) for parking, waking and in-place resizing.
 func (ls *leaseStore) applyParkOrResize(f Fact) {
@@ -91,6 +95,7 @@ func (ls *leaseStore) applyParked(l *Lease, p *Part) {
 		ls.inventory.MarkDirtyIfOutOfService(p.ParkedSlices)
 		p.ParkedSlices = t.OriginalSlices
 	}
+
 	p.clearRetries()
 	if ls.cluster.Hosts[p.Host].Info.MemMiB > 0 { // The host reports its memory, which now holds the GPU memory too.
 		p.MemMiB += p.ParkedMemMiB
@@ -124,7 +129,9 @@ func (ls *leaseStore) removeLender(l *Lease) {
 			delete(ls.parkedTasksByGPU, s.GPU)
 		}
 	}
-	// Remove the claim from the tenant's charge for good: the undo function is discarded.
+
+	// The claim was charged to the tenant. Refund it (sign -1). The refund is permanent, so the undo function is
+	// discarded.
 	ls.quota.ChargeWithUndo(t.Spec.Tenant, gpusOnly(p.originalParts()), -1)
 	p.ParkedSlices = nil
 	ls.pools.countParked(t, -1)

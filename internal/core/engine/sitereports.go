@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// siteReports handles reports from sites, the backends that create (carve) GPU slices and run processes, and the
+// siteReports handles reports from sites, the backends that create GPU slices and run processes, and the
 // timeouts of their commands. Reports may be late or repeated, so each handler first checks the phase of the part (one
 // gang member's allocation). An error means that the state is unknown: the part keeps its resources and the site is
 // asked again.
@@ -138,16 +138,20 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 		sr.emit(Started{ev.Owner})
 		sr.advanceIfStarted(l)
 	}
+
 	unsignalled := ev.Exit.BeforeStopSignal
 	ev.Exit.BeforeStopSignal = false // it is not journaled
 	sr.memberEnded(l, ev.Owner.Member, ev.Exit)
 	if l.Closing {
-		if !unsignalled { // It may have got the stop signal, so exit code 0 no longer proves that its work is done.
+		// A program may exit with code 0 in response to the stop signal, without having finished its work. If this
+		// member may have received the signal, the lease no longer counts as closed without one.
+		if !unsignalled {
 			l.notice.closedWithoutSignalAt = 0
 		}
 		sr.lifecycle.finishClose(l)
 		return
 	}
+
 	if ev.Exit.KilledExternally {
 		sr.requeueInterrupted(l, exitReason(l, ev.Exit))
 		return
@@ -159,7 +163,9 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 	if !l.allIn(PhaseEnded) {
 		return
 	}
-	// All members exited with 0, but a task that was told to stop has not necessarily finished.
+
+	// All members exited with code 0. If the reply to a lease renewal told the program to stop, it may only have
+	// obeyed, so it is requeued unless it has declared its work finished.
 	if l.notice.stopRequestedInRenewal && !l.task.DeclaredFinished {
 		sr.requeueAfterStopNotice(l.task)
 		return
@@ -168,8 +174,8 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 	sr.lifecycle.close(l, work.Succeeded, ev.Exit.Reason())
 }
 
-// exitReason describes an exit. For Kubernetes pods, Exit.Lost holds a description even when the outcome is known, as
-// for a failed init container, so it is used as the message.
+// exitReason describes an exit. For Kubernetes pods, Exit.LostReason holds a description even when the outcome is
+// known, as for a failed init container, so it is used as the message.
 func exitReason(l *Lease, x work.Exit) work.Reason {
 	reason := x.Reason()
 	switch {
@@ -205,15 +211,19 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 		}
 	}
 	r.Msg += l.task.faultBeforeExit(sr.now)
+
+	// If the GPU caused the failure, it is quarantined in any case. The task is then requeued without using a retry, if
+	// it meets the other conditions.
 	if sr.quarantine.quarantineGPUIfAtFault(l, &ev.Exit) &&
 		l.task.GPUFailures == 0 && // A task is not requeued for this twice in a row.
-		!l.task.DeclaredFinished && // It has not declared its work done.
+		!l.task.DeclaredFinished &&
 		l.task.Spec.Class != work.Interactive {
 		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.GPUFailed,
 			"%s on GPU %d, where tasks that run elsewhere fail within seconds: it is requeued for another GPU",
 			r.Msg, l.task.SoleGPUPlusOne-1))
 		return
 	}
+
 	if n := l.task.RetryCount + 1; n <= l.task.Spec.Retries {
 		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.Retried, "%s; it is requeued (retry %d of %d)", r.Msg, n, l.task.Spec.Retries))
 		return
@@ -278,6 +288,8 @@ const (
 	maxResumes = 4
 )
 
+// processStateUnknown handles a site's failure to control or query a process. The process may still exist, so its part
+// keeps its resources, and a retry is scheduled with back-off.
 func (sr *siteReports) processStateUnknown(ev ProcessControlFailed) {
 	l, p := sr.partOfProcess(ev.Owner)
 	if l == nil || !l.mayHaveProcess(p) || p.RetryAt > sr.now { // a retry is already scheduled
@@ -327,6 +339,7 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 	if l == nil || p.Phase != PhaseSuspending || l.Closing {
 		return
 	}
+
 	noLongerNeeded := l.Preemptor != 0 && sr.pools.preemptorOf(l.Task) == nil && l.task.pool.queue.Len() == 0
 	// Undo the suspension if nobody needs the GPUs any more, or if the task was woken meanwhile, unless a drain or a
 	// booking requires it to leave.
@@ -334,6 +347,7 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 		sr.lifecycle.resumeInPlace(l)
 		return
 	}
+
 	f := Suspended{PinnedToOriginalGPUs: ev.Pinned}
 	// Use the time that this suspension took to update the estimate of how fast the host copies GPU memory.
 	oldRate := sr.copyRates[sr.hostName(l)]
@@ -343,8 +357,8 @@ func (sr *siteReports) suspendDone(ev SuspendDone) {
 	sr.lifecycle.vacate(l, f)
 }
 
-// gpuNeededByWakingTask reports whether a queued, woken task has a claim on one of the lease's GPUs. The lease must then
-// vacate it even if its own task is woken at once.
+// gpuNeededByWakingTask reports whether a queued, woken task has a claim on one of the lease's GPUs. The lease must
+// then vacate it even if its own task is woken at once.
 func (sr *siteReports) gpuNeededByWakingTask(l *Lease) bool {
 	queued := func(t *Task) bool { return t != l.task && t.inQueue }
 	return slices.ContainsFunc(l.Parts[0].Slices, func(s work.Slice) bool {
@@ -352,6 +366,8 @@ func (sr *siteReports) gpuNeededByWakingTask(l *Lease) bool {
 	})
 }
 
+// suspendFailed gives up parking a task whose process could not be suspended. The task keeps its GPUs. MoveFailed is
+// the fact for any failed park, wake or resize.
 func (sr *siteReports) suspendFailed(ev SuspendFailed) {
 	l, p := sr.partOfProcess(ev.Owner)
 	if l == nil || p.Phase != PhaseSuspending || l.Closing {

@@ -9,9 +9,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// ConfigureTenants atomically applies the tenants in the configuration file. The entry named work.TenantDefaultsName holds the
-// default quotas for new tenants. A tenant that is no longer listed reverts to the defaults. Unlisted tenants that were
-// set through the API are not changed.
+// ConfigureTenants atomically applies the tenants in the configuration file. The entry named work.TenantDefaultsName
+// holds the default quotas for new tenants. A tenant that is no longer listed reverts to the defaults. Unlisted tenants
+// that were set through the API are not changed.
 type ConfigureTenants struct {
 	Tenants       []work.Tenant
 	UserLimitGPUs float64 // default quota limit of a Unix user's tenant; 0 means the general default
@@ -34,10 +34,11 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 	if !sameTenant(defaults, am.quota.Defaults()) {
 		am.emit(DefaultsSet{Defaults: defaults})
 	}
+
 	for _, old := range am.quota.Tenants() {
 		if !listed[old.Name] && (old.Source == work.FromConfig || old.Source == work.FromDefaults) {
 			var limit float64
-			if old.UnixAccount != "" { // It is a Unix user's tenant.
+			if old.UnixAccount != "" {
 				limit = ev.UserLimitGPUs
 			}
 			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, UnixAccount: old.UnixAccount, LimitGPUs: limit})

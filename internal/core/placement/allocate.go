@@ -9,8 +9,9 @@ import (
 
 // This file allocates and releases slices. A slice is an allocation on one GPU: all of it, a MIG instance or a share.
 //
-// The search index files each GPU under its state, so a GPU is removed from the index before it changes (updateIndexForGPU with
-// -1) and added again afterwards (1). Its device group, the host's GPUs of the same model, is then reindexed too.
+// The search index files each GPU under its state, so a GPU is removed from the index before it changes
+// (updateIndexForGPU with -1) and added again afterwards (1). Its device group, the host's GPUs of the same model, is
+// then reindexed too.
 
 // Take allocates a part, the resources of one gang member on one host, to a holder. The part must come from Find on the
 // current state, or from the replay of such a decision.
@@ -50,7 +51,7 @@ func (c *Cluster) Free(o work.Owner, p work.Part) {
 	c.chargeHost(c.Hosts[p.Host], -p.CPUMilli, -p.MemMiB)
 }
 
-// sliceIndex returns the position of an owner's slice in Held, or -1.
+// sliceIndex returns the position of an owner's slice in g.Allocations, or -1.
 func (g *GPU) sliceIndex(o work.Owner, s *work.Slice) int {
 	for i := range g.Allocations {
 		if x := &g.Allocations[i]; x.Owner == o && x.Slice.Start == s.Start {
@@ -60,7 +61,7 @@ func (g *GPU) sliceIndex(o work.Owner, s *work.Slice) int {
 	return -1
 }
 
-// addSlice inserts a slice into Held at the given position. Call reindexGroup afterwards.
+// addSlice inserts a slice into g.Allocations at the given position. Call reindexGroup afterwards.
 func (c *Cluster) addSlice(g *GPU, at int, allocated Allocation) {
 	c.updateIndexForGPU(g, -1)
 	g.Mode = allocated.Slice.Mode

@@ -51,9 +51,9 @@ func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, index 
 			hostQuery.Request.CPUMilli = r.CPUMilli * int64(membersPerHost)
 			hostQuery.Request.MemMiB = r.MemMiB * int64(membersPerHost)
 			s := c.newSearch(p, hostQuery)
-			s.scanWhole(mi, index, hostQuery.Request.GPUs, true) // hosts with enough free GPUs in one NVLink domain
+			s.scanWhole(mi, index, hostQuery.Request.GPUs, true /* sameNVLinkDomain */)
 			if !s.found {
-				s.scanWhole(mi, index, hostQuery.Request.GPUs, false) // the other hosts
+				s.scanWhole(mi, index, hostQuery.Request.GPUs, false /* sameNVLinkDomain */)
 			}
 			if s.found {
 				host = s.best.host
@@ -120,7 +120,7 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 			preferred := k == 0
 			for _, gpuNumber := range dg.gpus {
 				if o, ok := s.optionOnGPU(mi, c.GPUs[gpuNumber], fit, preferred, dg); ok {
-					s.consider(&o, gpuNumber, true) // true: the number is that of a GPU, not of a host
+					s.consider(&o, gpuNumber, true /* isGPU */)
 				}
 			}
 		}
@@ -129,7 +129,8 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 }
 
 // optionOnGPU returns the option of placing a fraction on one GPU, if it fits there. A free GPU is used only if fit is
-// the request's preferred form (MIG instance or share).
+// the request's preferred form (MIG instance or share). fit.Profile is the index of a MIG profile, or negative for a
+// share.
 func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred bool, dg *deviceGroup) (option, bool) {
 	if !s.cluster.usable(g) {
 		return option{}, false

@@ -14,21 +14,22 @@ import (
 //   - shared GPUs, by the tenant that may join them and by their free capacity, in thousandths of a GPU.
 //
 // Each bucket is divided into bins by the host's free CPU (its cpuLevel). A change of state takes three steps: remove
-// the host or GPU from the index (sign -1), change it, and add it again (sign 1). So Host.index, deviceGroup.index,
-// updateIndexForGPU and updateIndexForGPUs all remove as well as add.
+// the host or GPU from the index (sign -1), change it, and add it again (sign 1).
 
-// changeHost removes a host from the index, applies a change, and indexes the host again. The order matters: Host.index
-// uses the bucket for no free GPUs, so the GPUs are removed before the host and added after it.
+// changeHost removes a host from the index, applies a change, and indexes the host again. The order matters:
+// Host.updateIndex uses the bucket for no free GPUs, so the GPUs are removed before the host and added after it.
 func (c *Cluster) changeHost(h *Host, change func()) {
 	c.updateIndexForGPUs(h, -1)
 	if h.schedulable() {
 		h.updateIndex(-1)
 	}
+
 	// A pool's score tables depend on its supply of GPUs. The change may move the host to another pool, so the tables
 	// are invalidated both before and after it.
 	h.pool.demand.scoreTablesValid = false
 	change()
 	h.pool.demand.scoreTablesValid = false
+
 	// Feasibility checks count hosts by shape: CPU, memory and GPUs per model. Move the host from the count of its old
 	// shape to that of its new one. usableShape is nil while the host is not schedulable.
 	if h.usableShape != nil {
@@ -43,7 +44,8 @@ func (c *Cluster) changeHost(h *Host, change func()) {
 	c.updateIndexForGPUs(h, 1)
 }
 
-// updateIndexForGPUs adds a host's GPUs to the index (sign 1) or removes them (-1), and reindexes each device group afterwards.
+// updateIndexForGPUs adds a host's GPUs to the index (sign 1) or removes them (-1), and reindexes each device group
+// afterwards.
 func (c *Cluster) updateIndexForGPUs(h *Host, sign int) {
 	for i := range h.groups {
 		dg := &h.groups[i]
@@ -97,8 +99,8 @@ func (c *Cluster) usable(g *GPU) bool {
 	return g.schedulable() && h.schedulable()
 }
 
-// updateIndexForGPU removes a usable GPU from the bucket of its state before it changes (sign -1), or adds it afterwards (1).
-// The caller must then call reindexGroup.
+// updateIndexForGPU removes a usable GPU from the bucket of its state before it changes (sign -1), or adds it
+// afterwards (1). The caller must then call reindexGroup.
 func (c *Cluster) updateIndexForGPU(g *GPU, sign int) {
 	h := c.Hosts[g.Host]
 	h.generation++
@@ -144,7 +146,6 @@ func (mi *modelIndex) shareableMilli(g *GPU) int {
 	return max(free, 0) // The GPU may have been limited to less memory after its shares were placed.
 }
 
-// unallocatedMilli returns the unallocated thousandths of a GPU.
 func (mi *modelIndex) unallocatedMilli(g *GPU) int64 {
 	switch g.Mode {
 	case gpu.ModeFree:

@@ -72,7 +72,8 @@ func (j *Journal) uploadChunks(ctx context.Context, t *term, state []byte) (key 
 	return key, chunks, nil
 }
 
-// deleteChunks frees the chunks of a failed upload without waiting for their TTL. This is safe because no commit was sent.
+// deleteChunks frees the chunks of a failed upload without waiting for their TTL. This is safe because no commit was
+// sent.
 func (j *Journal) deleteChunks(key string) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
@@ -132,7 +133,7 @@ type metadata struct {
 	version, site                  string    // the format version, and the host or cluster that runs the journal's tasks
 	snapKey, snapSum               string    // the snapshot's Redis key ("" if there is none) and its checksum
 	lastSeq, snapshotSeq, ackedSeq uint64    // sequence numbers of the last record, the snapshot and the last acknowledged record
-	chain, snapChain               chainHash // the chain hashes at last and at snap
+	chain, snapChain               chainHash // the chain hashes at lastSeq and at snapshotSeq
 	snapChunks                     uint64
 }
 

@@ -65,7 +65,7 @@ func (o *Options) window() (window, error) {
 	return window{o.From, o.Step, n}, nil
 }
 
-// window is the assessed period as n equal steps. Step i covers (at(i), at(i+1)].
+// window is the assessed period as stepCount equal steps. Step i covers (at(i), at(i+1)].
 type window struct {
 	from      time.Time
 	step      time.Duration

@@ -40,7 +40,7 @@ type TenantFairness struct {
 	Met        bool    `json:"met"`
 }
 
-// fairness sizes a private cluster for each tenant at the run's demand, and compares them with their union. It
+// fairness sizes a private cluster for each tenant at the run's target load, and compares them with their union. It
 // returns nil for a trace with one tenant.
 func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 	byTenant := map[string][]workload.Task{}
@@ -61,7 +61,6 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 		if err != nil {
 			return nil, err
 		}
-		// CountLostWorkAsWait counts the run time lost to a preemption as waiting.
 		private, err := sim.Run(ctx, sim.Setup{Trace: &tenantTrace, Hosts: hosts, CountLostWorkAsWait: true}, work.Dynamic)
 		if err != nil {
 			return nil, err

@@ -61,9 +61,9 @@ func runFixedPlacement(t *Traffic, gpus int, c ClusterConfig, o Objectives, allo
 	mostReplicated := slices.MaxFunc(t.Models, func(a, b Model) int { return a.MaxReplicas - b.MaxReplicas })
 	for replicas := max(mostReplicated.MaxReplicas, 1); replicas > 0; replicas-- {
 		l := newLRU(t, c, replicas, allowSwap)
-		if l.place(gpus, 1, false) || // balanced, with all engines awake
-			allowSwap && l.place(gpus, 1, true) || // balanced, with swapping
-			l.place(gpus, 0, allowSwap) { // first fit
+		if l.place(gpus, 1 /* balance */, false /* allowSwap */) || // balanced, with all engines awake
+			allowSwap && l.place(gpus, 1 /* balance */, true /* allowSwap */) || // balanced, with swapping
+			l.place(gpus, 0 /* balance */, allowSwap) { // first fit
 			return l.start(newCluster(t, c, o, l), allowSwap).run()
 		}
 	}
@@ -83,6 +83,8 @@ func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
 		requests:  map[schedule.RequestID]*lruEngine{},
 		sessions:  map[uint64]*lruEngine{},
 	}
+
+	// Estimate each model's mean number of requests in flight.
 	loads := make([]float64, len(t.Models))
 	length := max(t.FollowUpsUntil, t.Requests[len(t.Requests)-1].At) - t.From
 	for _, r := range t.Requests {
@@ -93,6 +95,7 @@ func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
 		}
 		loads[t.base(r.Model)] += load
 	}
+
 	for i, m := range t.Models {
 		n := min(max(m.MaxReplicas, 1), maxReplicas)
 		name := engineName(i)
@@ -119,6 +122,7 @@ func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
 			l.replicas[name] = append(l.replicas[name], e)
 		}
 	}
+
 	slices.SortStableFunc(l.engines, func(a, b *lruEngine) int {
 		return cmp.Or(b.DeviceCount-a.DeviceCount, cmp.Compare(b.GPUMiB, a.GPUMiB), cmp.Compare(b.load, a.load))
 	})
@@ -231,13 +235,17 @@ func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	default:
 		return nil
 	}
+
+	// Dispatch the engine's queue if it is awake and is not being evicted.
 	if e.actualState == schedule.Awake && e.State == schedule.Awake {
 		for _, id := range e.queue {
 			l.out = append(l.out, schedule.DispatchRequest{Request: id, Worker: e.Worker, Engine: e.EngineName})
 		}
 		e.queue = nil
 	}
-	// Each call of ContainsFunc wakes or evicts one engine, and adds the command to l.out. Repeat until it finds none.
+
+	// Make every state change that is possible now. The loop has no body because wakeOrEvict does the work: it changes
+	// one engine and adds the command to l.out. ContainsFunc stops at that change, and the scan starts over.
 	for slices.ContainsFunc(l.engines, l.wakeOrEvict) {
 	}
 	return l.out

@@ -42,7 +42,7 @@ type executor interface {
 type commandQueue struct {
 	owner   work.Owner
 	pending []work.Command
-	result  engine.Event // the first command's result, not yet posted
+	result  engine.Event // the first command's result, not yet enqueued
 	done    bool         // the first command has been executed
 }
 
@@ -61,8 +61,8 @@ type call struct {
 
 // restart recovers a new server from the journal.
 //
-// Here and below, the first argument of check and fail is the kind of violation to report. w.ledger is a checker that
-// replays the journal independently of the server.
+// Here and below, the first argument of check and fail is the kind of violation to report. For example, "doubled" means
+// that something has happened twice. w.historyChecker replays the journal independently of the server.
 func (w *world) restart() {
 	ctx := context.Background()
 	writer, err := loop.Recover(ctx, w.cfg, w.journal, w.snapshotEvery)
@@ -75,8 +75,9 @@ func (w *world) restart() {
 	}
 	w.executor.Reset()
 	w.srv = &server{writer: writer, replica: replica, watching: map[work.Owner]bool{}, executor: w.executor}
-	check("replay", w.historyChecker.Add(writer.Engine, nil)) // This sets the ledger's clock.
+	check("replay", w.historyChecker.Add(writer.Engine, nil)) // This sets the checker's clock.
 	w.checkReplay()
+
 	var owners []work.Owner
 	seen, _ := w.runner.List(ctx)
 	for _, st := range seen {
@@ -116,7 +117,7 @@ func (w *world) enqueueEvent(from string, ev engine.Event) {
 	w.srv.inbox = append(w.srv.inbox, message{from, ev, w.now})
 }
 
-// watch registers a member for one exit report, or posts ProcessControlFailed if the runner fails.
+// watch registers a member for one exit report, or enqueues ProcessControlFailed if the runner fails.
 func (w *world) watch(o work.Owner) {
 	if w.srv == nil {
 		return
@@ -131,7 +132,7 @@ func (w *world) watch(o work.Owner) {
 	w.reportExits()
 }
 
-// reportExits posts the exits of watched members that are reachable.
+// reportExits enqueues the exits of watched members that are reachable.
 func (w *world) reportExits() {
 	if w.srv == nil || w.partitioned[runnerLink] {
 		return
@@ -212,7 +213,7 @@ func (w *world) enqueue(c work.Command) {
 	s.queues = append(s.queues, &commandQueue{owner: c.Owner, pending: []work.Command{c}})
 }
 
-// checkAppend adds the newly stored facts to the ledger and the digest, and checks all invariants.
+// checkAppend adds the newly stored facts to the history checker and the digest, and checks all invariants.
 func (w *world) checkAppend(s *server, evs []engine.Event) {
 	var facts []engine.Fact
 	for _, rec := range w.disk.unchecked {

@@ -8,14 +8,14 @@ import "cmp"
 
 // Memory that an engine needs beyond its weights and KV cache.
 const (
-	// AsleepOverheadMiB is the memory that a sleeping engine still holds on each GPU (its residue): the CUDA context and
+	// AsleepOverheadMiB is the memory that a sleeping engine still holds on each GPU: the CUDA context and
 	// graphs. It was measured for an 8B model in llm-d-benchmark's pull request 399.
 	AsleepOverheadMiB = 1792
 	// WorkspaceMiB is what an awake engine uses for activations and sampling. Published vLLM logs of
 	// 14-15 GiB models show peaks of 1.4-2.0 GiB.
 	WorkspaceMiB = 2048
 
-	ncclMiB   = 1024 // extra residue per GPU of a multi-GPU engine (vLLM pull request 51485)
+	ncclMiB   = 1024 // added to AsleepOverheadMiB for each GPU of a multi-GPU engine (vLLM pull request 51485)
 	pythonMiB = 4096 // host memory of vLLM's or SGLang's processes, without the weights; an assumption
 	nativeMiB = 512  // the same for other engines, until it is measured
 )
@@ -30,8 +30,8 @@ const (
 	unknownKVMiB  = 8 << 10 // The KV cache of a model whose files cannot be read yet.
 )
 
-// TypicalRequestTokens is the length of a typical request. Model.KVBytesPerToken is computed at this length, and this many
-// tokens of KV cache are reserved for each of Model.Parallel concurrent requests.
+// TypicalRequestTokens is the length of a typical request. Model.KVBytesPerToken is computed at this length, and this
+// many tokens of KV cache are reserved for each of Model.Parallel concurrent requests.
 const TypicalRequestTokens = 2 << 10
 
 // Model is what a model's files and its command say about its memory. Zero means unknown or unset.
@@ -84,13 +84,15 @@ type Footprint struct {
 func Usable(deviceMiB int64) int64 { return deviceMiB - min(deviceMiB/40, 2048) }
 
 // Size plans an engine's memory on GPUs with deviceMiB each, of which the worker has capacityMiB. It assumes little
-// traffic and a GPU shared with other engines. If the model is Elastic, the scheduler then adapts its KV cache to its
-// load and to the other engines on the GPU.
+// traffic and a GPU shared with other engines. If HasResizableKVCache is true, the scheduler then adapts its KV cache
+// to its load and to the other engines on the GPU.
 func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 	f := Footprint{AsleepMiB: m.AsleepMiB(), HostMiB: m.ProcessMiB()}
 	if m.CanSleep {
 		f.HostMiB += m.WeightsMiB
 	}
+
+	// The awake size depends on who controls the KV cache: the engine, the user's flags, or gpupool.
 	base, declared := m.BaseMiB(), m.declaredMiB(deviceMiB)
 	switch {
 	// Where gpupool does not set the KV cache, MeasuredMiB includes it, and so is the whole footprint.
@@ -98,6 +100,7 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 		f.AwakeMiB = cmp.Or(m.MeasuredMiB, declared)
 	case m.UserGPUMemoryFraction > 0 && m.UserKVMiB == 0: // The user's flags fix the total.
 		f.AwakeMiB = cmp.Or(m.MeasuredMiB, int64(m.UserGPUMemoryFraction*float64(deviceMiB)))
+
 	// The user's flags fix the KV cache. Use the best figure available: measured, estimated or declared.
 	case m.UserKVMiB > 0 && m.MeasuredMiB > 0:
 		f.AwakeMiB = m.MeasuredMiB
@@ -105,9 +108,11 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 		f.AwakeMiB = base + m.UserKVMiB
 	case m.UserKVMiB > 0:
 		f.AwakeMiB = declared
+
 	// The full context exceeds the declared size, so the engine will shorten it to fit.
 	case m.AutoContext && m.DeclaredShare < 1 && declared > 0 && base+m.FullContextKVMiB() > declared:
 		f.AwakeMiB = declared
+
 	case base == 0: // The size of the weights is not known yet.
 		f.AwakeMiB = declared
 		budget := min(cmp.Or(declared, capacityMiB), capacityMiB)
@@ -117,6 +122,7 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 		f.KVMiB = m.kvMiB(deviceMiB, capacityMiB)
 		f.AwakeMiB = base + f.KVMiB
 	}
+
 	if m.MeasuredMiB == 0 && m.UserGPUMemoryFraction == 0 && f.AwakeMiB > 0 { // Trust the declared size until there is a measurement.
 		f.AwakeMiB = max(f.AwakeMiB, min(declared, wholeGPUBudgetMiB(capacityMiB)))
 	}
@@ -136,8 +142,9 @@ func (m Model) BaseMiB() int64 {
 	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + cmp.Or(m.OverheadMiB, m.AsleepMiB()+workspace)
 }
 
-// EngineSizesKVCache reports whether the engine should size its own KV cache, because kvMiB cannot hold the full context. The
-// engine is then given only a total memory budget, since it knows its own overhead better than an estimate does.
+// EngineSizesKVCache reports whether the engine should size its own KV cache, because kvMiB cannot hold the full
+// context. The engine is then given only a total memory budget, since it knows its own overhead better than an estimate
+// does.
 func (m Model) EngineSizesKVCache(kvMiB int64) bool {
 	return m.AutoContext && kvMiB < m.FullContextKVMiB()
 }
@@ -146,8 +153,8 @@ func (m Model) EngineSizesKVCache(kvMiB int64) bool {
 // It includes ncclMiB once if the engine has more than one device.
 func (m Model) AsleepMiB() int64 { return AsleepOverheadMiB + min(m.devices()-1, 1)*ncclMiB }
 
-// HasResizableKVCache reports whether gpupool may resize the KV cache to serve more or fewer requests: the engine supports it, and
-// the user has not fixed the size.
+// HasResizableKVCache reports whether gpupool may resize the KV cache to serve more or fewer requests: the engine
+// supports it, and the user has not fixed the size.
 func (m Model) HasResizableKVCache() bool {
 	return m.CanSetKVSize && m.KVBytesPerToken > 0 &&
 		m.UserGPUMemoryFraction == 0 && m.UserKVMiB == 0 && // No engine flag fixes the size.

@@ -133,6 +133,7 @@ func (e *Endpoint) provision(class string) {
 	if len(pending) == 0 && count >= desired {
 		delete(e.shortageReason, class)
 	}
+
 	// Cancel surplus pending workers, the newest first.
 	for ; count > desired && len(pending) > 0; count-- {
 		go e.cancel(work.TaskID(pending[len(pending)-1].ID.Task))
@@ -143,6 +144,7 @@ func (e *Endpoint) provision(class string) {
 	if count >= desired || e.submitting[class] {
 		return
 	}
+
 	e.submitting[class] = true
 	if n := len(failed); n > 0 {
 		last := failed[n-1]
@@ -155,6 +157,7 @@ func (e *Endpoint) provision(class string) {
 			return
 		}
 	}
+
 	// Request enough host memory for the largest model that the new worker may run.
 	next := m.Class
 	next.Secrets = e.workerSecrets(next)
@@ -181,8 +184,8 @@ func (e *Endpoint) workerSecrets(c Class) []string {
 	return nil
 }
 
-// countWorkersAndRecordShortage counts a class's workers that are pending, or running and not shutting down. It also returns the pending
-// workers and the failed ones newer than lastHealthyWorker, and updates shortageReason.
+// countWorkersAndRecordShortage counts a class's workers that are pending, or running and not shutting down. It also
+// returns the pending workers and the failed ones newer than lastHealthyWorker, and updates shortageReason.
 func (e *Endpoint) countWorkersAndRecordShortage(class string) (count int, pending, failed []Task) {
 	tasks, _ := e.Pool.Tasks()
 	for _, t := range tasks {
@@ -243,7 +246,7 @@ func (e *Endpoint) provisionAfter(class string, wait time.Duration) {
 	e.backoff[class] = timer
 }
 
-// allowNextSubmission allows the class's next submission. It is called after a backoff, and also after a successful submission.
+// allowNextSubmission provisions the class again, after a backoff or a successful submission.
 func (e *Endpoint) allowNextSubmission(class string) {
 	delete(e.backoff, class)
 	delete(e.faultByClass, class)

@@ -24,7 +24,7 @@ type Options struct {
 	ContextTokens     int     // --max-model-len or --context-length
 	Devices           int     // tensor × pipeline × data parallel; 0 for kinds that use whatever they are given
 
-	TensorParallel, DataParallel int  // the tensor- and data-parallel factors of Devices, if they are above 1
+	TensorParallel, DataParallel int  // factors of Devices; set only if they are above 1
 	AutoContext                  bool // it shortens its context to fit
 	BatchTokens                  int  // --max-num-batched-tokens, or llama.cpp's -ub
 	SplitContext                 bool // each of llama.cpp's slots has its own part of KVTokens
@@ -32,7 +32,7 @@ type Options struct {
 
 	WeightBits, KVBits float64 // bits per value after conversion from 16 bits
 	FullWindows        bool    // sliding-window layers keep all tokens
-	WeightsOffloadMiB  int64   // of weights in host memory, for each device
+	WeightsOffloadMiB  int64   // --cpu-offload-gb, for each device
 	GPULayers          *int    // llama.cpp's -ngl; nil means all
 	CPUExpertLayers    int     // llama.cpp's --n-cpu-moe
 
@@ -40,8 +40,8 @@ type Options struct {
 	// offloading, a draft model, or a configuration file that gpupool does not read.
 	EstimateUnreliable bool
 
-	// EngineSharingKey is the command without the source and the served name. Models with equal templates may share an engine
-	// by reloading weights. It is "" if the kind or the command cannot reload.
+	// EngineSharingKey is the command without the source and the served name. Models with equal keys may share an
+	// engine by reloading weights. It is "" if the kind or the command cannot reload.
 	EngineSharingKey string
 
 	StaticAdapters []Adapter // named in the command
@@ -62,8 +62,8 @@ func Detect(command []string) string {
 	return name
 }
 
-// IsScriptOrContainer reports whether a command is a script, or starts its engine in another file system. Its paths can then be
-// neither checked nor rewritten, and no option can be added.
+// IsScriptOrContainer reports whether a command is a script, or starts its engine in another file system. Its paths can
+// then be neither checked nor rewritten, and no option can be added.
 func IsScriptOrContainer(command []string) bool {
 	launchers := []string{"docker", "podman", "nerdctl", "ssh", "srun", "apptainer", "singularity"}
 	return IsScript(command) || FindContainer(command) != nil || slices.Contains(launchers, filepath.Base(first(command)))

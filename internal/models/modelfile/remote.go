@@ -102,8 +102,9 @@ func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, er
 			"%[1]s is a LoRA adapter: gpupool models add NAME --base MODEL --adapter %[1]s"), repo.ID)
 	default:
 		s.GGUF, err = chooseGGUF(repo.ID, names, repo.Variant)
-		// Take all its shards. A repository may have both m.gguf and m-00001-of-00002.gguf, which have the same
-		// shardSet. Comparing the lengths of the names keeps these two copies apart.
+		// Take all shards of the chosen file. A repository may have the same model both whole (m.gguf) and split
+		// (m-00001-of-00002.gguf), with the same shardSet. The shards of one copy have names of equal length, so
+		// comparing lengths avoids downloading both copies.
 		needed = filter(names, func(name string) bool { return shardSet(name) == shardSet(s.GGUF) && len(name) == len(s.GGUF) })
 		needed = append(needed, chooseProjector(names, s.GGUF, true)) // true: all files are of one repository
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// Ledger is a snapshot of one worker's memory accounting. GPU figures are per device. BookedMiB is the memory allocated
-// on the fullest device.
+// Ledger is a snapshot of one worker's memory accounting. GPU figures are per device. ReservedMiB is the memory
+// reserved for engines on the fullest device.
 type Ledger struct {
 	Worker                           WorkerID
 	CapacityMiB, ReservedMiB         int64 // both 0 if the worker's memory is unknown

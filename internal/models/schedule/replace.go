@@ -12,8 +12,8 @@ import (
 // restartMissRate is the SLO miss rate above which restarting an engine does less harm than keeping it.
 const restartMissRate = 0.04
 
-// replacementGain scores the benefit of replacing engine old by e; 0 means that it is not worthwhile. oldInterference and
-// newInterference are their engine.interference scores.
+// replacementGain scores the benefit of replacing an engine; 0 means that it is not worthwhile. The interference scores
+// say how much each of the two engines and its neighbours would hinder each other (engine.interference).
 func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, newInterference float64) float64 {
 	m := replacement.model
 	if m.runsOn(replacement.slot, old) || // Another replica is on those GPUs.
@@ -21,12 +21,17 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 		replacement.worker.surplusSince != 0 && replacement.slot != old.slot { // It would move to a worker that is being scaled down.
 		return 0
 	}
-	// A move costs a start and a first sleep, so the gain must be clear, and more so where rates differ and drift.
-	// The interference must fall by 15 to 70 %: more for a busy model, and more after each recent replacement. The
-	// coefficients were tuned in simulation.
+
+	// A move costs a start and a first sleep, so the interference must fall by a margin of 15 to 70 %. The margin grows
+	// with the share of time that the model must be awake (dutyCycle), with the differences between the models' request
+	// rates (rateSkew), and with each recent replacement. The coefficients were tuned in simulation.
+	//
+	// For example, with a duty cycle of 0.3, equal rates and an interference of 1, baseMargin is 0.05. The margin is
+	// then 0.25 for the first replacement, and 0.35 for the second.
 	baseMargin := min(0.1*m.dutyCycle+0.02+m.class.rateSkew*(0.6*m.dutyCycle+0.08), oldInterference/3)
 	margin := 2*baseMargin*float64(1+m.replaceBackoff.count) + 0.15*oldInterference
 	margin = min(margin, 0.7*oldInterference)
+
 	switch {
 	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now) && !replacement.overcrowded(s.now):
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.
@@ -87,8 +92,8 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 	return e.awakeMiB - size
 }
 
-// restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer that
-// the wait for a start is the lesser harm. They finish their requests first.
+// restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer
+// that the wait for a start is the lesser harm. They finish their requests first.
 func (s *Scheduler) restartInPlace() {
 	// Find the models that have an overdue request, and no worker with room for them.
 	unplaced := slices.DeleteFunc(slices.Clone(s.active), func(m *model) bool {
@@ -107,9 +112,9 @@ func (s *Scheduler) restartInPlace() {
 				e.missizedRounds = 0
 				continue
 			}
+
 			e.missizedRounds++
 			excess := s.excessMiB(e)
-			// wakeWouldStopNeighbours says that the engine could wake only if sleeping neighbours were stopped.
 			wakeWouldStopNeighbours := e.state == Asleep &&
 				e.idle() &&
 				e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
@@ -152,8 +157,8 @@ func (e *engine) noteReplacement(now work.Time) {
 	}
 }
 
-// worthRestartingElsewhere reports whether an engine should stop and start elsewhere, because its replacement has no room to start
-// in the background. That pays if it would soon save more requests than have to wait for the start.
+// worthRestartingElsewhere reports whether an engine should stop and start elsewhere, because its replacement has no
+// room to start in the background. That pays if it would soon save more requests than have to wait for the start.
 func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 	var late, totalSensitivity float64
 	for _, d := range e.devices() {
@@ -166,8 +171,11 @@ func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 		}
 	}
 	m := e.model
-	// Multiply the recent late requests by the share that involves this model, and by the drop in interference.
+	// Estimate the SLO misses that the restart would avoid: the recent ones, times the share that involves this model,
+	// times the relative drop in interference. For example, 20 misses × 0.5 × 0.6 gives 6.
 	saved := late * min(2*m.contentionSensitivity()/totalSensitivity, 1) * (1 - next.interference()/e.interference())
+
+	// Count half of the requests that arrive while the old engine drains and the new one starts as delayed.
 	delayed := 0.5 * m.requestsPerSecond * (m.timesOn(next.worker).Start.Seconds() + m.meanRequestSeconds)
 	return saved > 1+delayed
 }

@@ -16,7 +16,7 @@ type request struct {
 	engine         *engine
 	queued         bool
 	arrived        work.Time
-	fairQueueEntry fairEntry // its state in the model's fair queue
+	fairQueueEntry fairEntry
 
 	// deadline is when the next token is due. It starts at the TTFT SLO, and each token adds the
 	// inter-token SLO, so a stream that is ahead of its reader can be paused for that long.
@@ -29,8 +29,8 @@ type request struct {
 	late         bool          // it has missed a deadline
 	stalled      bool          // its client has waited too long between two tokens
 
-	engineClockAtDispatch busySeconds // of its engine, when it was sent
-	exceedsKVCache        bool        // the KV cache had no room for it, or for its history
+	engineClockAtDispatch busySeconds
+	exceedsKVCache        bool // the KV cache had no room for it, or for its history
 
 	outputTokens           int
 	lastToken              work.Time
@@ -71,11 +71,13 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 		})
 		return true
 	}
+
 	r.deadline = r.arrived.Add(m.TTFT)
 	s.requests[ev.Request] = r
 	r.fairQueueEntry = m.fair.join(ev.Tenant, ev.Key, ev.Weight)
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
+
 	m.recordArrival(s.now)
 	m.class.meanPromptTokens = (15*cmp.Or(m.class.meanPromptTokens, ev.PromptTokens) + ev.PromptTokens) / 16
 	m.unloaded = false
@@ -160,6 +162,7 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 			m.promptTokens += (float64(r.PromptTokens) - m.promptTokens) / 8
 		}
 	}
+
 	// Of several tokens in one report, the first came earlier.
 	reportingDelay := time.Duration(min(ev.Tokens-1, 3)) * ReportEvery
 	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(reportingDelay) < s.now
@@ -170,6 +173,7 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 		r.stallsAt = s.now.Add(ev.Buffered)
 	}
 	r.late = r.late || due < s.now
+
 	r.outputTokens += ev.Tokens
 	r.lastToken = s.now
 	r.deadline = max(r.deadline, s.now).Add(time.Duration(ev.Tokens) * r.model.ITL)
@@ -221,17 +225,20 @@ func (s *Scheduler) refuse(r *request, reason work.Reason, retryAfter time.Durat
 	s.emit(RejectRequest{r.Request, reason, retryAfter})
 }
 
-// rejectStale refuses the queued requests of a broken model, and those that have waited too long.
+// rejectStale refuses the queued requests of a broken model, and those that have waited too long. Its calls of
+// dueOrSetTimer also request a Tick for the next timeout that has not expired yet.
 func (s *Scheduler) rejectStale(m *model) {
 	for len(m.queue) > 0 && m.brokenUntil > s.now {
 		s.refuse(m.queue[0], m.brokenReason(), m.brokenUntil.Sub(s.now))
 	}
+
 	timeout, countFrom := cmp.Or(m.QueueTimeout, s.cfg.QueueTimeout), work.Time(0)
 	// Nothing times out behind an engine's own concurrency limit, while an engine is full or the queue still moves.
 	if m.ParallelFromEngine && (slices.ContainsFunc(m.engines, func(e *engine) bool { return e.isServing() && !e.canAdmit() }) ||
 		m.fair.lastStart != 0 && !s.dueOrSetTimer(m.fair.lastStart.Add(timeout))) {
 		return // Without the limit these requests would wait inside the engine.
 	}
+
 	if m.QueueTimeout == 0 && len(m.queue) > 0 {
 		countFrom = s.lastStartProgress(m)
 	}

@@ -10,7 +10,8 @@ import (
 )
 
 // When busy models do not fit in GPU memory together, they are swapped: each is awake for a time slice. A switch is one
-// engine's sleep plus the next one's wake. The first two constants are those of Aegaeon (SOSP '25).
+// engine's sleep plus the next one's wake. In this file, a slice is always a time slice, never a part of a GPU. The
+// first two constants are those of Aegaeon (SOSP '25).
 const (
 	usualSliceSeconds = 4.0  // normal upper bound on the slowest model's slice
 	minAlpha          = 0.5  // lower bound on alpha; see exclusiveTimeSlice
@@ -21,9 +22,8 @@ const (
 	amortizedSwitches = 20                     // After this many switch times awake, an engine may be paused early.
 )
 
-// timeSliceEnd is the earliest time at which a busy engine may be displaced.
-//
-// d is the model that waits for the engine's memory, and e.changedAt is when the engine woke.
+// timeSliceEnd is the earliest time at which a busy engine may be displaced by a model that waits for its memory. The
+// time slice begins when the engine wakes (e.stateChangedAt).
 func (e *engine) timeSliceEnd(now work.Time, waiting waitingModel, switchTime time.Duration) work.Time {
 	slice := max(shortSlice, 3*(switchTime-time.Second)) // Slow switches would otherwise saturate the PCIe link.
 	if awake, _ := e.countEngines(); awake <= 1 || !e.CanSleepMidRequest {
@@ -32,11 +32,11 @@ func (e *engine) timeSliceEnd(now work.Time, waiting waitingModel, switchTime ti
 	return e.stateChangedAt.Add(max(slice, e.minTimeSliceForPrefill(now)))
 }
 
-// exclusiveTimeSlice is the time slice of an engine whose GPU would sit idle during a switch. It is sized so that each of
-// the swapped models generates enough tokens in its slice to supply its clients until its next slice.
+// exclusiveTimeSlice is the time slice of an engine whose GPU would sit idle during a switch. It is sized so that each
+// of the swapped models generates enough tokens in its slice to supply its clients until its next slice.
 //
-// For example, two models each generate five times as fast as their SLO (a compute share of 0.2), and each takes 1 s to
-// sleep and wake. Slices of 4 s make a round of 10 s, and yield tokens for 20 s, so alpha below is 0.5.
+// For example, two models each generate five times as fast as their SLO (a requiredAwakeFraction of 0.2), and each
+// takes 1 s to sleep and wake. Slices of 4 s make a round of 10 s, and yield tokens for 20 s, so alpha below is 0.5.
 func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duration) time.Duration {
 	var totalShare, maxShare, switchSeconds float64
 	add := func(m *model) {
@@ -52,6 +52,7 @@ func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duratio
 	}
 	add(e.model)
 	add(waiting.model)
+
 	// alpha is the length of one round of slices, divided by how long the tokens generated in it last at the SLO's
 	// pace. Above 1, streams fall behind.
 	// Aim for a longest slice of usualSliceSeconds, and allow up to maxSliceSeconds if streams would fall behind.
@@ -59,6 +60,7 @@ func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duratio
 	if alpha > 1 {
 		alpha = max(switchSeconds*maxShare/maxSliceSeconds+totalShare, 1)
 	}
+
 	slice := switchTime * 3 / 2 // Shorter slices would be mostly switching.
 	if alpha > totalShare && !waiting.wantsFirstToken() {
 		balancedSlice := time.Duration(switchSeconds * e.model.requiredAwakeFraction() / (alpha - totalShare) * float64(time.Second))
@@ -70,8 +72,8 @@ func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duratio
 	return slice
 }
 
-// minTimeSliceForPrefill is the minimum slice that amortizes repeating the prefill of the engine's requests after a pause.
-// Without it, long conversations could spend every slice on prefill and generate nothing.
+// minTimeSliceForPrefill is the minimum slice that amortizes repeating the prefill of the engine's requests after a
+// pause. Without it, long conversations could spend every slice on prefill and generate nothing.
 func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
 	const tokensPerStep = 100 // About 400 tokens are prefilled per decode step, so prefill takes a quarter of the slice.
 	tokens := 0
@@ -84,19 +86,22 @@ func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
 		hasStreams = hasStreams || r.stallsAt != 0 // Only a stream has a stallsAt.
 		hasGenerated = hasGenerated || r.lastToken > e.stateChangedAt
 	}
+
 	slice := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
 	if e.offloadMiB > 0 && hasGenerated { // It restores the KV cache from host memory instead.
 		slice /= 2
 	}
 	stretch := time.Duration(min(1+emptySlices, 16)) // Attention over a long prompt can take far longer.
 	slice *= stretch                                 //nolint:durationcheck // stretch is a count.
-	if hasStreams && !hasGenerated {                 // It is still in prefill, so extend the slice to the next report.
+
+	if hasStreams && !hasGenerated { // It is still in prefill, so extend the slice to the next report.
 		slice = now.Sub(e.stateChangedAt) + ReportEvery
 	}
 	return min(slice, stretch*maxSliceSeconds*time.Second) //nolint:durationcheck // as above
 }
 
-// requiredAwakeFraction is the share of the time that the model must be awake to meet its inter-token SLO.
+// requiredAwakeFraction is the share of the time that the model must be awake to meet its inter-token SLO. For example,
+// 20 ms per token with an SLO of 100 ms gives 0.2.
 func (m *model) requiredAwakeFraction() float64 {
 	return float64(cmp.Or(m.tokenTime, defaultTokenTime)) / float64(m.ITL)
 }
@@ -110,27 +115,31 @@ const (
 	lateYieldTime = 10 * time.Second
 )
 
-// schedulePause sets when a busy engine is paused for the waiting model of d. delay is the time from the pause until
-// that model is awake. If switches are cheap, a queued request waits only until the engine's streams have buffered
-// ampleBuffer. Otherwise the pause is put off until d would miss its SLO, since the engine may well finish by then.
+// schedulePause sets when a busy engine is paused so that a waiting model can use its memory. delay is the time from
+// the pause until that model is awake. The gateway hides a pause from clients by sending them tokens that it has
+// buffered.
 //
-// The pause comes at the sooner of early and latest, but never before the end of the engine's time slice:
-//   - early is when a pause does little harm, because the buffers are ample.
-//   - latest is the last moment at which d can meet its SLO. It is put off until the buffers cover shortestPause.
-//   - forced is when latest stops waiting for the buffers.
+// If switches are cheap, a queued request waits only until the engine's streams have buffered ampleBuffer. Otherwise
+// the pause is put off until the waiting model would miss its SLO, since the engine may well finish by then. It never
+// comes before the end of the engine's time slice.
 func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, delay time.Duration) {
 	e := v.engine
 	awake, paused := e.countEngines()
 	otherSwitches := time.Duration(paused) * switchTime // Engines that are already paused need the PCIe link too.
 
+	// Find the last pause that lets the waiting model meet its SLO, with a safety margin. For example, with a TTFT SLO
+	// of 10 s and a delay of 1 s, that is 1 + 2.5 s before its first token is due.
 	margin := waiting.model.TTFT / 4
 	if waiting.pausedEngine != nil {
 		margin = max(margin, slo.MaxGap*3/4+otherSwitches)
 	}
 	lastPauseForSLO, forcedPauseAt := waiting.due.Add(-delay-margin), waiting.due.Add(lateYieldTime)
 	shortestPause := 3*switchTime + otherSwitches/2 + time.Second
-	v.drainAt = max(v.timeSliceEndsAt, forcedPauseAt.Add(-2*prefillTimeSlice)) // New requests would have no buffered tokens.
-	if delay > waiting.model.TTFT {                                            // The SLO is lost anyway, and the pause may be long.
+
+	// Stop admitting requests shortly before a forced pause, because they would have no buffered tokens.
+	v.drainAt = max(v.timeSliceEndsAt, forcedPauseAt.Add(-2*prefillTimeSlice))
+
+	if delay > waiting.model.TTFT { // The SLO is lost anyway, and the pause may be long.
 		lastPauseForSLO = waiting.due.Add(-waiting.model.TTFT / 2)
 		if awake == 1 && !e.worker.Fake { // Once the start has taken its memory, nothing can end the pause.
 			shortestPause = max(shortestPause, delay)
@@ -138,14 +147,18 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 		}
 	}
 
+	// Find the first pause that does little harm: the switch is cheap or amortized, and the buffers are ample.
 	harmlessPauseAt := e.stateChangedAt.Add(amortizedSwitches * switchTime)
-	if !waiting.wantsFirstToken() { // Wait until the victim's streams are as far ahead of their deadlines as d's are.
+	if !waiting.wantsFirstToken() {
+		// Wait until the victim's streams are as far ahead of their deadlines as the waiting model's are.
 		behind := max(waiting.due-e.deadline(), 0)
 		harmlessPauseAt = max(harmlessPauseAt, now.Add(time.Duration(float64(behind)*e.model.requiredAwakeFraction())))
 	} else if delay < waiting.model.TTFT && switchTime <= typicalRequestTime/2 {
 		harmlessPauseAt = now
 	}
 	harmlessPauseAt = max(harmlessPauseAt, e.buffersCoverPauseAt(now, max(ampleBuffer, shortestPause)))
+
+	// Even the pause for the SLO waits until the buffers cover the shortest pause, but not beyond forcedPauseAt.
 	lastPauseForSLO = max(lastPauseForSLO, min(e.buffersCoverPauseAt(now, shortestPause), forcedPauseAt))
 	v.availableAt = max(now, v.timeSliceEndsAt, min(harmlessPauseAt, lastPauseForSLO))
 }

@@ -7,7 +7,8 @@ import (
 )
 
 const (
-	// startStallTimeout is how long a start may show no progress before it is reported as stalled. That alone stops nothing.
+	// startStallTimeout is how long a start may show no progress before it is reported as stalled. That alone stops
+	// nothing.
 	startStallTimeout = 20 * time.Second
 
 	// CPU use (as a share of one core) and memory growth between measurements count as progress only above these

@@ -57,7 +57,7 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 			}
 			return freeGPU(ctx)
 		},
-		done: func() { r.StartSuspended = !r.ready },
+		done: func() { r.StartSuspended = !r.ready }, // An engine that is not ready was frozen during its start.
 		failed: func(err error) { // stopping frees its memory too, so this is not a failure of the model
 			w.o.logf("%s: the engine cannot sleep, so it is stopped: %s", r.ReplicaName, err)
 			w.stop(r, nil)
@@ -94,7 +94,7 @@ func (w *worker) freezer(r *replica) freeze.Processes {
 
 // sleepThroughEngine asks an engine to sleep, and checks the first time that it has freed its memory.
 //
-// routine says that the engine has slept and woken before, so the check is skipped.
+// skipMemoryCheck is set if the engine has slept and woken before.
 func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities engine.Abilities, skipMemoryCheck bool) error {
 	if !abilities.CanSleepMidRequest {
 		if err := drain(ctx, p); err != nil {
@@ -104,6 +104,7 @@ func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities 
 	if skipMemoryCheck {
 		return p.kind.Sleep(ctx, p.client, abilities)
 	}
+
 	before := o.measure(ctx, p).usage[p].gpuMiB
 	if err := p.kind.Sleep(ctx, p.client, abilities); err != nil || before <= maxAsleepMiB {
 		return err

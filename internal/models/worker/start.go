@@ -43,6 +43,7 @@ func (w *worker) start(r *replica) {
 		w.measureInBackground()
 		return
 	}
+
 	e := r.want
 	if r.attempt.noOffload {
 		e.OffloadMiB = 0
@@ -62,6 +63,7 @@ func (w *worker) start(r *replica) {
 		w.o.logf("%s: gpupool: %s", e.ReplicaName, err)
 		return
 	}
+
 	e.Weights = "" // In r.spec, Weights is set only after a reload.
 	r.processState = processState{process: p, spec: e, gpuMiBByState: map[schedule.State]int64{}}
 	r.Port = p.port
@@ -71,14 +73,19 @@ func (w *worker) start(r *replica) {
 		p.output.note("warning: PyTorch before 2.13 rounds up pinned memory, so twice the weights are booked in host memory: " +
 			"upgrade vLLM to keep more models asleep")
 	}
+
+	// The server must know which API key the engine expects. That is normally the model's own key. But if the engine
+	// was meant to take over another model's process and had to be started instead, it was given that model's key.
+	// StartedAs then names that model.
 	model := schedule.ModelOf(e.ReplicaName)
-	// If the API key belongs to another model, this engine was meant to take over that model's process. It still
-	// requires that key, and StartedAs tells the server so.
 	if owner := w.keyOwners[e.APIKey]; owner != "" && owner != model {
 		r.StartedAs = owner
 	} else {
 		w.keyOwners[e.APIKey] = model
 	}
+
+	// Treat an exit as a failure, unless the engine is being stopped. Another replica may have taken the process over
+	// by then, so look up its current owner.
 	go func() {
 		<-p.exited
 		w.runInLoop(func() {
@@ -92,8 +99,8 @@ func (w *worker) start(r *replica) {
 	w.resumeAndAwaitReady(r)
 }
 
-// resumeAndAwaitReady thaws a suspended start if needed, and waits for the engine to become ready within the rest of its start
-// timeout.
+// resumeAndAwaitReady thaws a suspended start if needed, and waits for the engine to become ready within the rest of
+// its start timeout.
 func (w *worker) resumeAndAwaitReady(r *replica) {
 	p, e := r.process, r.spec
 	if r.frozen { // Thaw synchronously, or it could race with the next suspension.

@@ -17,7 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Utilisation classifies GPU time by utilization.
+// Utilisation classifies GPU time as idle, busy or not measured.
 type Utilisation uint8
 
 // The kinds of GPU time.
@@ -27,7 +27,7 @@ const (
 	Busy                       // measured, and not idle
 )
 
-// Amounts has a value for each Kind: milli-GPUs for an allocation, or GPU microseconds for a period.
+// Amounts has a value for each Utilisation: milli-GPUs for an allocation, or GPU microseconds for a period.
 type Amounts [3]int64
 
 // Sum returns the total over all kinds.
@@ -36,7 +36,7 @@ func (a Amounts) Sum() int64 { return a[Unknown] + a[Idle] + a[Busy] }
 // allocation is a task's allocation in milli-GPUs.
 type allocation struct {
 	StaticBaseline int64 // under static allocation, which rounds up to whole GPUs
-	Allocated      int64 // actually allocated
+	Allocated      int64
 }
 
 // isZero reports whether both amounts are zero.
@@ -50,8 +50,8 @@ type Day struct {
 
 	PeakStatic int64 `json:"peak_static,omitempty"` // peak GPUs under static allocation
 
-	// OccupiedGPUMicros and PeakInUse count GPUs that have at least one slice. They are set only for a whole pool, because
-	// tenants may share a GPU.
+	// OccupiedGPUMicros and PeakInUse count GPUs that have at least one slice. They are set only for a whole pool,
+	// because tenants may share a GPU.
 	OccupiedGPUMicros int64 `json:"in_use,omitempty"`      // GPU microseconds
 	PeakInUse         int64 `json:"peak_in_use,omitempty"` // GPUs
 

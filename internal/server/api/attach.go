@@ -121,12 +121,13 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
 	}
-	input := in.Input && in.Member == 0 && t.Spec.ReadsClientInput() // Attended tasks have stdin or a terminal.
+	input := in.Input && in.Member == 0 && t.Spec.ReadsClientInput()
 	if input || in.Foreground {
 		if err := cmp.Or(authorizeWrite(ctx, "exec-task"), s.checkTaskAccess(callerFrom(ctx), t)); err != nil {
 			return nil, err
 		}
 	}
+
 	return s.upgrade(func(c socket) error {
 		c.Silence = apitype.Silence // the keepalive timeout
 		a := &attachment{conn: c, logReader: lr, input: input, terminal: t.Spec.Terminal != work.Terminal{}}
@@ -230,8 +231,12 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 	})
 }
 
-// sendOffset tells the client that the output continues at offset at, and sends a notice if output was dropped before
-// that. next is the expected offset, or negative at the start of a log.
+// sendOffset tells the client that the output continues at offset at. next is the expected offset, or negative at the
+// start of a log.
+//
+// A gap between the two is reported in two ways: as a notice on standard error for the user (reportGap), and as the
+// flag Lost for the client program. A client that asked only for the end of the output expects a gap before its first
+// byte, and gets neither.
 func (a *attachment) sendOffset(next, at int64) error {
 	if next < 0 {
 		next = 0
@@ -239,12 +244,14 @@ func (a *attachment) sendOffset(next, at int64) error {
 			next = a.resumeAt.At
 		}
 	}
+
 	gapExpected := next == 0 && a.partial
 	notice := gapNotice(next, at)
 	reportGap := notice != "" && !gapExpected
 	// Output counts as lost if a reader that has already received some skips ahead, or if a foreground reader, which
 	// expects all output, misses the beginning. Other new readers expect only the retained output.
 	lost := next > 0 && at > next || reportGap && a.foreground
+
 	if reportGap {
 		// The client adds the notice's length to its offset, so move the offset back by that length first.
 		if err := a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.lastOpenedAttempt, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {

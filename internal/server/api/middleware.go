@@ -161,6 +161,7 @@ func (s stream) flush() error {
 // writeAudit records every mutating request and every refused one. Refusals are rate-limited by caller,
 // so that a flood neither fills the disk nor rotates older entries out.
 func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) {
+	// Skip the requests that need no entry. Any one of the five conditions below is enough.
 	writes := rec.mutates || r.Method != http.MethodGet && r.Method != http.MethodHead
 	if s.cfg.Audit == nil || // auditing is off
 		!requiresAuth(r.URL.Path) && !rec.mutates || // a public path that changes nothing
@@ -169,6 +170,7 @@ func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) 
 		rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests { // an unauthenticated, rate-limited client
 		return
 	}
+
 	c := rec.caller
 	omitted := 0 // earlier refusals of this caller that were not recorded
 	if rec.status >= 400 {
@@ -178,6 +180,7 @@ func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) 
 			return
 		}
 	}
+
 	e := audit.Entry{
 		Omitted:   omitted,
 		At:        s.now().UTC(),
@@ -187,8 +190,8 @@ func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) 
 		Path:      truncate(r.URL.Path, 512),
 		Object:    rec.Header().Get("Location"),
 		Name:      c.Name,
-		By:        c.ID,
-		How:       string(c.Kind),
+		By:        c.ID,           // the ID of the caller
+		How:       string(c.Kind), // how the caller authenticated
 		Role:      string(c.Role),
 		Tenant:    c.Tenant,
 		From:      r.RemoteAddr,

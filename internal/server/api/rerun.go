@@ -32,7 +32,8 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		Of:   query.IDs(ev.Replaces), // the ended tasks that are rerun
 		Left: ev.Omitted,             // how many tasks of the array did not fit into this rerun
 	}
-	// If the saved working directory and environment (the shell) are gone, the task's owner may supply new ones.
+	// If the saved working directory and environment of the submitting shell are gone, the task's owner may supply new
+	// ones.
 	if _, readErr := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.ShellEnvName); readErr != nil {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(callerFrom(ctx), &ev.Spec) {
 			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: "+

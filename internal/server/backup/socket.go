@@ -65,8 +65,8 @@ func send(ctx context.Context, j journal.Journal, to io.Writer) error {
 // ErrNoServer means that no server listens in the data directory.
 var ErrNoServer = errors.New("no server is running")
 
-// RequestExport makes the running server flush its buffered data, and returns its journal export. The export is empty if the
-// journal is shared.
+// RequestExport makes the running server flush its buffered data, and returns its journal export. The export is empty
+// if the journal is shared.
 func RequestExport(ctx context.Context, dataDir string) ([]byte, error) {
 	c, err := client.BySocket(filepath.Join(dataDir, socketName))(ctx, "unix", "")
 	if err != nil {

@@ -41,7 +41,7 @@ func (w instrumentedDriver) Observe(ctx context.Context) (inv driver.Inventory, 
 	return w.Driver.Observe(ctx)
 }
 
-// CreateSlices implements driver.Driver. It creates GPU slices.
+// CreateSlices implements driver.Driver. Its label value in the metrics is "carve".
 func (w instrumentedDriver) CreateSlices(ctx context.Context, p driver.Part) (devices []string, err error) {
 	defer func(start time.Time) { w.record("carve", start, err) }(time.Now())
 	return w.Driver.CreateSlices(ctx, p)

@@ -10,9 +10,9 @@ import (
 // now has a period of 10 s, and requests of about that size count as polls until it has been silent for about three
 // periods. Polls do not keep an idle task from being parked (suspended), and do not wake it.
 //
-// A request (traffic.go) is the data that arrived on one connection between two samples. r.bytes is its total size, and
-// r.size its mean size per TCP segment, by which polls are matched. r.first marks the first request on a connection, and
-// r.pong the reply to a keepalive ping, which has at most pingSize bytes. A program is the task's process tree.
+// A request (traffic.go) is the data that arrived on one connection between two samples. Polls are matched by a
+// request's mean size per TCP segment. A pong is the reply to a keepalive ping, which has at most pingSize bytes. A
+// program is the task's process tree.
 
 const (
 	sameSizeTolerance    = 2   // bytes; counters and timestamps change the size of a repeated poll
@@ -26,10 +26,11 @@ const (
 	maxSeries      = 256
 	unknownSize    = 0 // the size of a request of which only the connection was seen
 
-	connectionSeriesSize = 0 // the Size of the series that counts a port's new connections
+	// connectionSeriesSize is not a real size. It marks the series that records all new connections to a port.
+	connectionSeriesSize = 0
 )
 
-// series is the history of requests of one size to one port. A special series, whose Size is newConnections, records
+// series is the history of requests of one size to one port. The connection series is special: it records
 // all new connections to the port, because a running program closes most of them before they can be sampled.
 type series struct {
 	Port        uint16          `json:"port"`
@@ -72,8 +73,8 @@ func (s *series) add(now time.Time) {
 // for any protocol, including TLS.
 type polls []*series
 
-// find returns the series for a port and a request size, or nil. Sizes match within a tolerance, but newConnections
-// matches only itself.
+// find returns the series for a port and a request size, or nil. Sizes match within a tolerance, but
+// connectionSeriesSize matches only itself.
 func (p polls) find(port uint16, size int) *series {
 	tolerance := sameSizeTolerance
 	if size >= minBrowserSize { // A tab's different polls have nearly the same size. Merging them would underestimate the period.
@@ -89,7 +90,7 @@ func (p polls) find(port uint16, size int) *series {
 
 func distance(a, b int) int { return max(a-b, b-a) }
 
-// record adds a request to the series of its size and, if it opened a connection, to the newConnections series. wakes
+// record adds a request to the series of its size and, if it opened a connection, to the connection series. wakes
 // is true if the request wakes a parked program.
 func (p *polls) record(now time.Time, r request, wakes bool) {
 	add := func(size int) {
@@ -103,7 +104,7 @@ func (p *polls) record(now time.Time, r request, wakes bool) {
 			s.add(now)
 		}
 	}
-	if r.firstOnConnection { // It is the first request on its connection.
+	if r.firstOnConnection {
 		add(connectionSeriesSize)
 	}
 	if r.bytesPerSegment > 0 {
@@ -125,7 +126,7 @@ func (p polls) hasPoll(now time.Time, port uint16, match func(size int) bool) bo
 	periodicConnections := p.find(port, connectionSeriesSize).periodic(now)
 	return slices.ContainsFunc(p, func(s *series) bool {
 		return s.Port == port &&
-			s.Size > 0 && match(s.Size) && // not the newConnections series
+			s.Size > 0 && match(s.Size) && // not the connection series
 			(s.periodic(now) || s.AssumedPoll && periodicConnections) // a learned or an assumed poll
 	})
 }
@@ -161,13 +162,13 @@ func (p polls) isUserActivity(now time.Time, r request) bool {
 	return !mayBeBackground
 }
 
-// learnIfPeriodic marks a request to a parked program as a poll if the port gets new connections periodically, and reports
-// whether it did. While the program ran, those connections closed before their sizes could be sampled, so the sizes are
-// learned now. Any size is accepted during the first period after parking, and later only sizes seen before.
+// learnIfPeriodic marks a request to a parked program as a poll if the port gets new connections periodically, and
+// reports whether it did. While the program ran, those connections closed before their sizes could be sampled, so the
+// sizes are learned now. Any size is accepted during the first period after parking, and later only sizes seen before.
 func (p *polls) learnIfPeriodic(now, parkedAt time.Time, r request) bool {
 	connections := p.find(r.port, connectionSeriesSize)
 	s := p.find(r.port, r.bytesPerSegment)
-	if !r.firstOnConnection || // not a new connection
+	if !r.firstOnConnection ||
 		!connections.periodic(now) ||
 		s == nil && now.Sub(parkedAt) > connections.Period+jitter { // an unknown size after the first period
 		return false

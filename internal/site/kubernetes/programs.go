@@ -21,9 +21,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// This file starts and stops the pod of each task member. Spec.Adopted is empty if gpupool creates the pod itself.
-// Otherwise the pod is adopted: another controller, such as a Job, has created it. A pinned pod has a required node
-// affinity for the node that gpupool chose.
+// This file starts and stops the pod of each task member. What the runner interface calls a program is here the pod of
+// one member. Spec.AdoptedWorkload is empty if gpupool creates the pod itself. Otherwise the pod is adopted: another
+// controller, such as a Job, has created it. A pinned pod has a required node affinity for the node that gpupool chose.
 
 // ValidateContainer implements local.Runner.
 func (c *Cluster) ValidateContainer(x work.Container) error {
@@ -44,8 +44,8 @@ func (c *Cluster) ValidateContainer(x work.Container) error {
 func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	c.setRendezvous(&s)
 	if pod, known := c.pods.Register(s); known {
-		// Start was called before. Work may remain only for a pending pod that gpupool created, and that needs a Secret
-		// or ResourceClaims.
+		// Start is idempotent, and this member was started before, so there is usually nothing to do. The exception is
+		// a pending pod that gpupool created: it may still wait for its Secret or its ResourceClaims.
 		if pod == nil || s.AdoptedWorkload != "" || pod.Status.Phase != corev1.PodPending ||
 			!hasSecret(pod) && !podinfo.HasClaimTemplate(pod) {
 			return nil
@@ -56,11 +56,13 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 		}
 		return err
 	}
+
 	secret, specErr := c.secretData(s)
 	if specErr != nil { // A retry would not help.
 		c.pods.FailWithoutPod(s.ID, specErr)
 		return nil
 	}
+
 	ctx, done := context.WithTimeout(ctx, podinfo.BindTimeout)
 	defer done()
 	var err error

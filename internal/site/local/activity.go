@@ -50,7 +50,7 @@ func (w *watch) watchActivity(request work.Command) {
 			return st.RootPID, st.PollsFile
 		},
 		MayPark: func() bool { return reporter.MayPark(owner) },
-		// For a parked task, waiting describes the incoming request for which it should be resumed.
+		// For a parked task, wakeReason describes the incoming request for which it should be resumed.
 		OnActivity: func(wakeReason string) { reporter.ReportActivity(owner, wakeReason) },
 	}, maybeParked)
 }

@@ -18,7 +18,8 @@ import (
 )
 
 // batchSetup holds a batch job's output files and script digests. It is a local type so that it can have methods.
-// Output and Error are file name patterns, like sbatch's --output and --error. Names has the values that they expand to.
+// Output and Error are file name patterns, like sbatch's --output and --error. Names has the values that they expand
+// to.
 type batchSetup protocol.BatchSetup
 
 // apply redirects this process's output, and warns about scripts that changed since submission. The warnings are

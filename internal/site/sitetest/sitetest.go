@@ -1,9 +1,9 @@
 // Package sitetest is the conformance suite for sites: the backends, local or Kubernetes, that allocate GPU slices and
 // run tasks' programs on the scheduler's requests (work.Command).
 //
-// An owner is one member of a task. work.CreateSlices allocates its slices (GPUs or GPU fractions), which an inventory lists
-// as Parts, and work.Free releases them. Site.Want only accepts or rejects a request; the result arrives later, as a
-// report. The checks run in real time or in a synctest bubble; their own cost does not matter.
+// A typical check allocates GPUs or GPU fractions to one task member (a work.Owner), starts and stops a program on
+// them, and frees them. Site.EnqueueCommand only accepts or rejects each request, so the check then waits for the site
+// to report the result. The checks run in real time or in a synctest bubble; their own cost does not matter.
 package sitetest
 
 import (

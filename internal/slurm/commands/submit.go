@@ -35,7 +35,7 @@ type submission struct {
 
 	site          apitype.SlurmSite  // the cluster's pools, node types and aliases
 	nodeTypes     []apitype.NodeType // node types that the job may run on; nil if unknown
-	filteredByGPU bool               // nodes has been filtered by GPU model
+	filteredByGPU bool               // nodeTypes has been filtered by GPU model
 }
 
 // prepare connects to the server and translates a job.
@@ -162,7 +162,7 @@ func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
 // TaskSpec.Shell, which only the task itself can read and which is stored once for an array.
 func (s *submission) attachEnvironment(script []byte) error {
 	env := job.ExportedEnvironment(job.WithoutJobVariables(os.Environ()), s.job.Options.Get("export"))
-	// It may be too long for one variable.
+	// Leave --export out of the job's description, because its value may be too long for one environment variable.
 	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" })
 	// Record which torch.distributed variables the user has set, so that the job can tell them from gpupool's defaults.
 	s.job.UserGangVariables = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return program.Getenv(env, name) == "" })

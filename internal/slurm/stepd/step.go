@@ -21,7 +21,8 @@ import (
 )
 
 // step is one run of srun inside an allocation. Options and Layout, from the embedded allocation, describe the whole
-// job; opts and stepLayout describe the step. A layout has the node and task counts, and the CPUs and GPUs per node.
+// job; srunOptions and stepLayout describe the step. A layout has the node and task counts, and the CPUs and GPUs per
+// node.
 type step struct {
 	*allocation
 	srunOptions job.Options
@@ -65,6 +66,7 @@ func (a *allocation) planStep(opts job.Options, command, env []string) (*step, e
 	if err != nil {
 		return nil, err
 	}
+
 	if r.Nodes == 0 {
 		r.Nodes = len(s.candidates)
 		if r.Tasks > 0 && r.TasksPerNode > 0 {
@@ -81,6 +83,7 @@ func (a *allocation) planStep(opts job.Options, command, env []string) (*step, e
 			r.GPUsPerNode = a.StepGPUs
 		}
 	}
+
 	s.stepLayout = r.Layout()
 	s.gpusPerTask = r.GPUsPerTask
 	if opts.Has("overcommit") || a.Options.Has("overcommit") {
@@ -264,6 +267,7 @@ func (s *step) nodeSteps() []nodeStep {
 			set(s.srunOptions.Get(name), variableOf(name))
 		}
 	}
+
 	steps := make([]nodeStep, len(s.reserved))
 	rank := 0
 	for i, p := range s.reserved {
@@ -295,12 +299,14 @@ func (s *step) task(p nodeReservation, index, rank, local int) stepTask {
 	if s.gpusPerTask > 0 {
 		t.GPUs = p.gpus[local*s.gpusPerTask : (local+1)*s.gpusPerTask]
 	}
+
 	// Fill in the step's part of Slurm's filename patterns: %s, %n, %t and %J.
 	values := s.patternValues(p.node)
 	values['s'] = strconv.Itoa(s.number)
 	values['n'] = strconv.Itoa(index)
 	values['t'] = strconv.Itoa(rank)
 	values['J'] += "." + values['s']
+
 	// path returns the file for --input, --output or --error, or "" for srun's own stream.
 	path := func(option string) string {
 		pattern := s.srunOptions.Get(option)

@@ -17,8 +17,8 @@ type Shares struct {
 	ledger                           *Ledger
 	pool                             string
 	accounts                         map[string]*account
-	weights                          int64   // the sum over active tenants, in thousandths
-	waitingTenants, allocatedTenants int     // the tenants with queued tasks, and those with resources
+	weights                          int64 // the sum over active tenants, in thousandths
+	waitingTenants, allocatedTenants int
 	total                            account // the sum of all accounts' usage
 }
 
@@ -26,8 +26,8 @@ type Shares struct {
 type account struct {
 	weight          int64 // caches Shares.weight
 	allocated       resources
-	sharedRemainder int       // thousandths of its shared GPUs that it does not hold itself
-	waiting         int       // queued tasks, including held ones
+	sharedRemainder int       // the rest of the GPUs that it has shares of, in thousandths: a share of 300 leaves 700
+	waiting         int       // queued tasks, including those on hold
 	dominantShare   float64   // the largest fraction of any resource that it holds
 	decayed         float64   // the exponentially weighted mean of dominantShare
 	at              work.Time // the time at which decayed was last updated

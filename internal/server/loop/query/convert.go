@@ -165,9 +165,9 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	if !s.IsExternalLease() { // An external lease has no program that gpupool runs.
 		out.Forecast = forecastOf(t)
 	}
-	out.WaitsUntil = knownTime(t.QueueExpiresAt()) // when its queue TTL expires
+	out.WaitsUntil = knownTime(t.QueueExpiresAt())
 	out.RerunOf = uint64(t.RerunOf)
-	out.RerunAs = uint64(t.RerunTask) // the task that reruns this one
+	out.RerunAs = uint64(t.RerunTask)
 	out.RunsUntil = knownTime(st.RunsUntil(t))
 	out.Begin = knownTime(s.Begin)
 	out.AfterFailure = IDs(s.AfterFailure)
@@ -182,8 +182,8 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.ErrorFile = s.ErrorFile
 	out.Dir = s.Dir
 	out.OnEnd = slices.Clone(s.OnEnd)
-	out.OnEndAs = uint64(t.OnEndTask) // the task that runs this one's on-end command
-	out.OnEndOf = uint64(t.OnEndOf)   // the ended task whose on-end command this one runs
+	out.OnEndAs = uint64(t.OnEndTask)
+	out.OnEndOf = uint64(t.OnEndOf) // the ended task whose on-end command this one runs
 	out.Webhook = webhookOf(t)
 	out.GPUs = float64(s.Request.GPUs) + float64(s.Request.Milli)/1000
 	if s.User != nil {

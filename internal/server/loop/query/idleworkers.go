@@ -87,16 +87,19 @@ func (st *State) blockingWorker(t *engine.Task, workers []idleWorker) work.TaskI
 		return host.Pool == t.Spec.Pool && st.GPUs()[n].Health == gpu.HealthOK && slices.Contains(gpuModels, cluster.ModelOf(n)) &&
 			(len(request.Hosts) == 0 || slices.Contains(request.Hosts, host.Info.Name))
 	}
+
 	idleSlices := map[int]int{} // by GPU
 	for _, w := range workers {
 		for _, slice := range w.part.Slices {
 			idleSlices[slice.GPU]++
 		}
 	}
-	// A fraction may fit where only some of a GPU's slices are idle.
+	// A GPU would be free if it has no allocations other than those of idle workers. For a fractional request it is
+	// enough that one of them is an idle worker's, because the fraction may fit in its place.
 	wouldBeFree := func(n int) bool {
 		return len(st.GPUs()[n].Allocations) == idleSlices[n] || request.IsFractional() && idleSlices[n] > 0
 	}
+
 	// Count the gang members that would fit. Each needs all its GPUs on one host: with 2 GPUs per member, hosts with 3
 	// and 5 free GPUs fit 1 + 2 members.
 	freeByHost := map[int]int{}

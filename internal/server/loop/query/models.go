@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 )
 
-// ServedModels lists the stored model definitions by name.
+// ServedModels lists the stored model definitions by name. Each is returned as the journaled fact that set it.
 func (r Reader) ServedModels() []engine.ModelDefinitionSet {
 	st := r.lock()
 	defer st.Unlock()

@@ -76,7 +76,8 @@ func (fx *fixture) randomPart(rng *rand.Rand) driver.Part {
 	return p
 }
 
-// checkRandomOperations allocates, repeats, resizes and frees parts at random, and compares each result with the ledger.
+// checkRandomOperations allocates, repeats, resizes and frees parts at random, and compares each result with the
+// ledger.
 func checkRandomOperations(fx *fixture) {
 	seeds := uint64(4)
 	if testing.Short() {

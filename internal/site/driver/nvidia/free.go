@@ -75,6 +75,7 @@ func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 		}
 		states[id] = state
 	}
+
 	for i := range r.Slices {
 		if state := states[r.Slices[i].GPUID]; state != nil {
 			if err := d.checkUnused(r, &r.Slices[i], state); err != nil {
@@ -82,7 +83,8 @@ func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 			}
 		}
 	}
-	// A borrowed instance was not created by gpupool, and stays.
+
+	// A static instance was not created by gpupool, so it is not destroyed.
 	for i := range slices.Backward(r.Slices) {
 		p := &r.Slices[i]
 		if state := states[p.GPUID]; state != nil && p.isMIG() && !p.StaticInstance {
@@ -98,7 +100,7 @@ func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 	return nil
 }
 
-// checkUnused returns ErrInUse if a process is using the slice.
+// checkUnused returns ErrInUse if a process is using slice p of part r. Processes of other tasks do not count.
 func (d *Driver) checkUnused(r *partRecord, p *sliceRecord, state *protocol.GPUState) error {
 	var procs []protocol.Process
 	switch p.Mode {

@@ -52,9 +52,9 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 // migLinger is how long MIG stays on after the last slice, so that a series of small tasks changes the mode once.
 const migLinger = time.Minute
 
-// disableMIGIfUnused disables MIG on a GPU where gpupool enabled it, once the GPU has been empty for migLinger, and returns
-// the GPU's state. It does not wait until a task needs that: by then a monitoring agent may have opened the GPU, which
-// prevents the change and so blocks multi-GPU tasks.
+// disableMIGIfUnused disables MIG on a GPU where gpupool enabled it, once the GPU has been empty for migLinger, and
+// returns the GPU's state. It does not wait until a task needs that: by then a monitoring agent may have opened the
+// GPU, which prevents the change and so blocks multi-GPU tasks.
 func (d *Driver) disableMIGIfUnused(ctx context.Context, c *card, state *protocol.GPUState) *protocol.GPUState {
 	plan := &gpuPlan{card: c, state: state}
 	switch {
@@ -94,7 +94,8 @@ func (d *Driver) switchMode(ctx context.Context, plan *gpuPlan, mig bool) error 
 	return nil
 }
 
-// refreshAfterModeChange runs the queries that work in only one mode: MIG profiles with MIG on, NVLink peers with MIG off.
+// refreshAfterModeChange runs the queries that work in only one mode: MIG profiles with MIG on, NVLink peers with MIG
+// off.
 func (d *Driver) refreshAfterModeChange(ctx context.Context, c *card, mig bool) error {
 	if !mig {
 		d.learnPeers(ctx, c)

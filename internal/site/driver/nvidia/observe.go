@@ -145,7 +145,8 @@ func (d *Driver) checkInstances(c *card, state *protocol.GPUState) string {
 	return fmt.Sprintf("it has MIG instances that gpupool did not make (%d): destroy them, or restart gpupool to use them as they are", foreign)
 }
 
-// inventory builds the result of Observe from the cached state, and clears resolved XIDs.
+// inventory builds the result of Observe from the cached state, with a health verdict for each unhealthy GPU. As a side
+// effect it clears the XID errors that are resolved, and saves that change.
 func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 	d.mu.Lock()
 	inv := driver.Inventory{}
@@ -154,6 +155,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 	if d.mps.enabled() {
 		h.Sharing = gpu.SharingMPS
 	}
+
 	verdicts := map[string]diagnosis{}
 	var hostProblem string // cordons every GPU of the machine
 	healthChanged := false
@@ -169,7 +171,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		if c.cordonReason != "" {
 			diag.escalate(gpu.VerdictCordon, c.cordonReason, "")
 		}
-		if caps.Layout == gpu.NoInstances { // It is stuck in MIG mode without a usable instance. NoWhole explains why.
+		if caps.Layout == gpu.NoInstances { // It is stuck in MIG mode without a usable instance.
 			diag.escalate(gpu.VerdictCordon, caps.NoWholeReason, fmt.Sprintf("sudo nvidia-smi -i %d -mig 0", c.info.Index))
 		}
 		if resolved {
@@ -181,6 +183,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		}
 		verdicts[k.UUID] = diag
 	}
+
 	// Report the verdicts in a second pass, because any GPU may have revealed a problem of the whole host.
 	for _, k := range d.host.GPUs {
 		diag := verdicts[k.UUID]
@@ -197,6 +200,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 			}
 		}
 	}
+
 	inv.Hosts = []gpu.HostInfo{h}
 	for _, r := range parts {
 		inv.Parts = append(inv.Parts, driver.ObservedPart{Host: r.Host, Owner: r.Owner})

@@ -54,8 +54,8 @@ func (in *Intake) reportStatus(ctx context.Context) {
 	}
 }
 
-// endMembersOnUnreachableNodes ends the task members whose pods are stuck terminating on unreachable nodes, where no kubelet will
-// confirm the deletion.
+// endMembersOnUnreachableNodes ends the task members whose pods are stuck terminating on unreachable nodes, where no
+// kubelet will confirm the deletion.
 func (in *Intake) endMembersOnUnreachableNodes(ctx context.Context) {
 	pods := in.Pods.TerminatingOnUnreachableNodes()
 	for _, p := range pods {

@@ -47,7 +47,7 @@ type Inventory struct {
 }
 
 // New returns an empty inventory. namespace is gpupool's own, and tolerate lists the keys of the taints that managed
-// pods tolerate. With exactDevices gpupool also chooses the whole GPUs that DRA offers.
+// pods tolerate. With poolChoosesDevices gpupool also chooses the whole GPUs that DRA offers.
 func New(namespace string, tolerate []string, poolChoosesDevices bool) *Inventory {
 	return &Inventory{
 		namespace:          namespace,
@@ -107,8 +107,8 @@ func (inv *Inventory) Observe() driver.Inventory {
 			if i := slices.IndexFunc(out.Models, func(m gpu.Model) bool { return m.Key == key }); i < 0 {
 				out.Models = append(out.Models, m)
 			} else if m.MIGOnlyBaseKey != "" && m.Profiles[0].MemoryMiB < out.Models[i].Profiles[0].MemoryMiB {
-				// MIGOnlyBaseKey marks a GPU with a fixed MIG layout. A profile's memory varies by driver version, and the
-				// smallest is safe.
+				// MIGOnlyBaseKey marks a GPU with a fixed MIG layout. A profile's memory varies by driver version, and
+				// the smallest is safe.
 				out.Models[i] = m
 			}
 		}
@@ -240,11 +240,14 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 // are cordoned first.
 //
 // For example, if an unmanaged pod uses 2 of a node's 8 GPUs, the last 2 unassigned GPUs are cordoned. The exception is
-// a GPU whose DRA devices gpupool chooses itself (an exact GPU): its state is known, so it is judged individually.
+// a GPU whose DRA devices gpupool chooses itself: its state is known, so it is judged individually.
 func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 	nodeReason := inv.whyUnschedulable(n.Node)
 	deviceReasons := inv.poolChosenGPUProblems(n)
 	missing, missingReason := inv.unavailable(n)
+
+	// missing counts, for each resource, the devices that must still be taken out of service. Cordon GPUs from the last
+	// one backwards, and subtract their unassigned devices until none are missing.
 	var busy []string
 	for _, g := range slices.Backward(n.host.GPUs) {
 		reason, poolChoosesDevices := deviceReasons[g.ID]
@@ -266,6 +269,7 @@ func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 			}
 		}
 	}
+
 	// A device that fails under a pod must not go to the next task when that pod ends.
 	// So if too few GPUs were idle to cover the unhealthy ones, busy GPUs are cordoned for the rest.
 	unhealthy := podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) - podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU)

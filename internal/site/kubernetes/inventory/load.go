@@ -35,7 +35,7 @@ func insufficientResource(wanted podinfo.Amounts, n *corev1.Node, pods map[types
 type boundPod struct {
 	podinfo.HostRequests
 	gpus          podinfo.GPUCounts
-	otherRequests podinfo.Amounts // its other requests
+	otherRequests podinfo.Amounts
 	priority      int32
 	pod           *corev1.Pod // only a summary, unless it has GPUs
 	name          string      // with its namespace
@@ -47,7 +47,8 @@ type boundPod struct {
 func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	// inv.managed maps the pods that are gated or in a task to their members. A gated or ended pod has the zero owner.
+
+	// Track the pods that are gated or belong to a task. A gated or ended pod has the zero owner.
 	isMember := o != work.Owner{}
 	switch {
 	case gone || !isMember && !podinfo.IsGated(p):
@@ -57,12 +58,15 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	default:
 		inv.memberByPod[p.UID] = o
 	}
+
 	delete(inv.customTolerations, p.UID)
 	if _, managed := inv.memberByPod[p.UID]; managed &&
 		!podinfo.IsTerminal(p) &&
 		slices.ContainsFunc(p.Spec.Tolerations, inv.isCustomToleration) {
 		inv.customTolerations[p.UID] = p.Spec.Tolerations
 	}
+
+	// Only a bound pod uses a node's resources.
 	node := p.Spec.NodeName
 	if node == "" {
 		return
@@ -82,6 +86,7 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 		// kube-scheduler preempts such a pod for any ordinary one, so its CPU and memory count as free.
 		r.HostRequests = podinfo.HostRequests{}
 	}
+
 	usesNothing := r.HostRequests == (podinfo.HostRequests{}) && r.gpus == nil && r.otherRequests == nil
 	if gone || podinfo.IsTerminal(p) || usesNothing {
 		delete(inv.boundPods[node], p.UID)
@@ -99,8 +104,8 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.boundPods[node][p.UID] = r
 }
 
-// freeCPUAndMemory returns a node's free CPU and memory, and the capacity to report to the scheduling engine. That capacity is
-// the free amount plus the usage of the engine's own tasks. The caller holds the lock.
+// freeCPUAndMemory returns a node's free CPU and memory, and the capacity to report to the scheduling engine. That
+// capacity is the free amount plus the usage of the engine's own tasks. The caller holds the lock.
 func (inv *Inventory) freeCPUAndMemory(n *node) (free, capacity podinfo.HostRequests) {
 	free = podinfo.HostRequests{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), MemoryBytes: n.Status.Allocatable.Memory().Value()}
 	var leased podinfo.HostRequests

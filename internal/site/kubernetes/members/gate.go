@@ -11,20 +11,23 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// updateGate records a pod's latest state, and reports whether it is still gated. member is true if the pod is
-// annotated as a member of one of this installation's tasks.
+// updateGate keeps t.gated, the set of pods that wait for gpupool to admit them, up to date with a pod's latest state.
+// It reports whether the pod still counts as gated. gone is true if the pod was deleted, and member if it is annotated
+// as a member of one of this installation's tasks.
 //
-// A foreign pod is a GPU pod that is bound to a node but belongs to no task. In a managed namespace it is treated as
-// gated, so that it gets a task. t.live holds the pods that are gated or members, and not deleted.
+// Most of these pods have gpupool's scheduling gate. A GPU pod in a managed namespace that is already bound to a node
+// but belongs to no task (a foreign pod) counts as gated too, even if it is running, so that it gets a task.
 func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	wasGated := t.gated[p.UID] != nil
 	delete(t.boundPodsWithoutTask, p.UID)
 	if !gone && podinfo.IsBoundWithoutTask(p) {
 		t.boundPodsWithoutTask[p.UID] = p
 	}
+
 	foreignPodNeedsTask := t.boundPodsWithoutTask[p.UID] != nil && t.managedNamespaces[p.Namespace]
 	if !gone && podinfo.IsGated(p) || foreignPodNeedsTask {
-		if t.gatedOrMemberPods[p.UID] && !wasGated { // This watch event predates the patch that ungated the pod.
+		// A known pod that has left t.gated was already ungated. This watch event predates that patch, so ignore it.
+		if t.gatedOrMemberPods[p.UID] && !wasGated {
 			return true
 		}
 		t.gatedOrMemberPods[p.UID] = true
@@ -34,6 +37,8 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 		}
 		return true
 	}
+
+	// The pod is not gated. If it was deleted while it waited, its task must be reconciled.
 	ungatedWithoutTask := !member && len(p.Spec.SchedulingGates) == 0
 	if gone || ungatedWithoutTask {
 		delete(t.gatedOrMemberPods, p.UID)
@@ -104,12 +109,13 @@ func (t *Table) notify() {
 // Changes holds the pod events since the last TakeChanges.
 type Changes struct {
 	Arrived     []*corev1.Pod   // newly gated
-	ToReconcile []*corev1.Pod   // deleted or failed, so their tasks need reconciling
+	ToReconcile []*corev1.Pod   // deleted, failed, or passed to RequestReconcile
 	Misplaced   bool            // a pod was bound to another node than its member's
 	Next        <-chan struct{} // closed at the next change
 }
 
-// StartTracking starts to collect changes for the intake, with all gated pods as arrivals. It returns the recovered tasks.
+// StartTracking starts to collect changes for the intake, with all gated pods as arrivals. It returns the recovered
+// tasks.
 func (t *Table) StartTracking(q site.Queue) []*TaskPods {
 	t.mu.Lock()
 	defer t.mu.Unlock()

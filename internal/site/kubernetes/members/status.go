@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// A member is one pod slot of a task. It has ended once its exit is set. While its podMissingSince is set, it is waiting
-// for a replacement pod, and its pod field may still hold the previous one.
+// A member is one pod slot of a task. It has ended once its exit is set. While its podMissingSince is set, it is
+// waiting for a replacement pod, and its pod field may still hold the previous one.
 
 // await waits until a member satisfies a condition. It returns nil for an unknown member.
 func (t *Table) await(ctx context.Context, id runner.ID, satisfied func(*member) bool) (*member, error) {
@@ -105,8 +105,8 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 	}
 }
 
-// AwaitPodCreated is AwaitGated for a member whose pod is created only once others of its gang run. It returns no pod and
-// no error if the member has ended meanwhile.
+// AwaitPodCreated is AwaitGated for a member whose pod is created only once others of its gang run. It returns no pod
+// and no error if the member has ended meanwhile.
 func (t *Table) AwaitPodCreated(ctx context.Context, id runner.ID) (*corev1.Pod, error) {
 	t.withMember(id, func(m *member) { m.awaitingCreation = true })
 	pod, err := t.AwaitGated(ctx, id)

@@ -125,8 +125,8 @@ func (n *Node) boot() {
 	n.StartKubelet()
 }
 
-// PowerOff kills everything on the node at once, and keeps its disk. The control plane notices after 30 seconds, and evicts
-// its pods 5 seconds later.
+// PowerOff kills everything on the node at once, and keeps its disk. The control plane notices after 30 seconds, and
+// evicts its pods 5 seconds later.
 func (n *Node) PowerOff() {
 	if n.init == nil {
 		return
@@ -137,8 +137,8 @@ func (n *Node) PowerOff() {
 	n.init = nil
 }
 
-// PowerOn boots the node and waits until its GPUs are allocatable. As on a real machine, where the device plugin is itself
-// a pod, the kubelet starts first and rejects the GPU pods that it had before.
+// PowerOn boots the node and waits until its GPUs are allocatable. As on a real machine, where the device plugin is
+// itself a pod, the kubelet starts first and rejects the GPU pods that it had before.
 func (n *Node) PowerOn() {
 	n.boot()
 	n.cluster.waitUntil(n.Name+" has booted", func() bool {

@@ -22,7 +22,7 @@ const (
 	LabelEnded           = "gpupool.dev/over"    // the pod's exit is recorded, and it is kept only for its logs
 	AnnotationMemberID   = "gpupool.dev/program" // the task member that the pod runs: INSTALLATION/TASK.EPOCH.MEMBER[.PROGRAM]
 	AnnotationGPUNumbers = "gpupool.dev/numbers" // on a pod that is pinned to a node: gpupool's node-local numbers of its GPUs
-	AnnotationAdopted    = "gpupool.dev/adopted" // on a pod that another controller created: its task's work.Spec.Adopted
+	AnnotationAdopted    = "gpupool.dev/adopted" // on a pod that another controller created: its task's work.Spec.AdoptedWorkload
 	AnnotationSharedHome = "gpupool.dev/home"    // the pod runs in its node's file system (kubernetes.shared_home)
 	AnnotationSecrets    = "gpupool.dev/secrets" //nolint:gosec // This is no credential. It marks a pod that reads variables from a Secret with the pod's name.
 )

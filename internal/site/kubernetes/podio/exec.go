@@ -46,8 +46,8 @@ func (s sizeQueue) push(x work.Terminal) {
 	}
 }
 
-// WrapWithPeerEnv wraps an exec command so that it gets the addresses of the pod's gang as environment variables, which the
-// pod's spec lacks.
+// WrapWithPeerEnv wraps an exec command so that it gets the addresses of the pod's gang as environment variables, which
+// the pod's spec lacks.
 func (rs *Recorders) WrapWithPeerEnv(id runner.ID, pod *corev1.Pod, command []string) []string {
 	if peers, _ := rs.peers(id, wrapper.PeersNeeded(pod)); len(peers) > 0 {
 		return append([]string{wrapper.Shell, "-c", wrapper.StartCommands(peers) + `; exec "$@"`, "gpupool"}, command...)
