@@ -8,7 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Judged classifies a task's recent GPU utilisation.
+// Judged is the utilisation class (idle, light, steady or hot) that the scheduler has derived from a task's recent GPU
+// use.
 type Judged struct {
 	Kind      string    `json:"kind" doc:"idle, light, steady or hot. Later versions may add values" example:"idle"`
 	Since     time.Time `json:"since"`
@@ -18,7 +19,8 @@ type Judged struct {
 }
 
 // Plan is an announced restart or migration of a running task. The scheduler re-evaluates it when it
-// is due, and carries it out only if it still helps.
+// is due, and carries it out only if it still helps. For example, Move "restart", To "2 whole GPUs" and For 12 mean
+// that the task will be restarted on two GPUs, so that task 12 can have the rest.
 type Plan struct {
 	Move   string    `json:"move" doc:"restart: with another size. move: on other GPUs. Later versions may add values" example:"restart"`
 	At     time.Time `json:"at"`

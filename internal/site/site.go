@@ -22,9 +22,9 @@ type Site interface {
 	// site's goroutines to exit. Slices and programs outlive the watch.
 	Watch(ctx context.Context, reports Reports) (wait func())
 
-	// EnqueueCommand enqueues a change of the desired state. The result arrives through Reports. An error means that the
-	// request is stale and must not be retried: a newer revision was accepted for the same slices or program, or
-	// it would recreate freed slices or restart a stopped program.
+	// EnqueueCommand enqueues a change of the desired state. The result arrives through Reports. An error means that
+	// the command is stale and must not be retried: a newer revision was accepted for the same slices or program, or it
+	// would recreate freed slices or restart a stopped program.
 	EnqueueCommand(w work.Command) error
 
 	Programs
@@ -48,18 +48,18 @@ type Reports interface {
 	// ReportPrograms reports the owners of all known programs, so that the engine can stop orphans.
 	ReportPrograms(owners []work.Owner)
 
-	// Done reports that a request succeeded. For new slices, devices has their device IDs, in order. For a
+	// Done reports that a command succeeded. For new slices, devices has their device IDs, in order. For a
 	// suspended program it has the devices that it must resume on, and is empty if any will do.
 	Done(w work.Command, devices []string)
-	// Progress is the heartbeat of a slow request. The engine times a request out after 30 s of silence, so a site
+	// Progress is the heartbeat of a slow command. The engine times a command out after 30 s of silence, so a site
 	// must call this at least every 10 s.
 	Progress(w work.Command, status string)
-	// Failed reports that a request failed. After a failed watch or stop, the program's state is unknown and it
+	// Failed reports that a command failed. After a failed watch or stop, the program's state is unknown and it
 	// may still be running.
 	Failed(w work.Command, err error)
 	// Ended reports that all processes of a program have exited. An unknown program is reported as lost. A nil
 	// result means that the exit is stored and the site may forget it. After an error, the site must report the
-	// exit again on the next request for that program.
+	// exit again on the next command for that program.
 	// program distinguishes the programs of one owner (task, epoch and member). The main one is 0.
 	Ended(o work.Owner, program int, exit work.Exit) error
 }
@@ -68,7 +68,7 @@ type Reports interface {
 type ActivityReports interface {
 	// MayPark reports whether a program is a candidate for idle parking. Activity matters only then.
 	MayPark(o work.Owner) bool
-	// ReportActivity reports that a program is in use, even if its GPUs are idle. For a suspended program, waiting
+	// ReportActivity reports that a program is in use, even if its GPUs are idle. For a suspended program, wakeReason
 	// describes the pending request, and the report is repeated until the program is resumed.
 	ReportActivity(o work.Owner, wakeReason string)
 }

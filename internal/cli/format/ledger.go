@@ -6,8 +6,9 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// ByGPU splits the memory accounting of each model worker, which may hold several GPUs, into one entry per GPU. Entries
-// from older servers, which have no per-GPU figures, are returned unchanged.
+// ByGPU splits the memory accounting of each model worker, which may hold several GPUs, into one entry per GPU. Despite
+// its name, an apitype.ModelGPU from the server describes a whole worker, and its Devices lists that worker's GPUs.
+// Entries from older servers, which have no per-GPU figures, are returned unchanged.
 func ByGPU(workers []apitype.ModelGPU) (all []apitype.ModelGPU) {
 	for _, w := range workers {
 		if len(w.DeviceBookedMiB) != len(w.Devices) || len(w.Devices) == 0 {
@@ -20,7 +21,7 @@ func ByGPU(workers []apitype.ModelGPU) (all []apitype.ModelGPU) {
 			g.BookedMiB = mib // the memory reserved for engines on this GPU
 			g.Engines = slices.DeleteFunc(slices.Clone(w.Engines), func(e apitype.ModelEngine) bool {
 				// Drop the engines that are not on GPU i. An engine spans e.Devices GPUs from index e.Device;
-				// a count of 0 means all of the worker's.
+				// for example, Device 2 and Devices 2 mean GPUs 2 and 3. A count of 0 means all of the worker's.
 				return i < e.Device || (i >= e.Device+e.Devices && e.Devices > 0)
 			})
 			all = append(all, g)

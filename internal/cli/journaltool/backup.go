@@ -44,6 +44,7 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 	} else if !storage.Exists(o.Address) {
 		return r, fmt.Errorf("there is no journal in %s: give the server's --data, or its --config if it uses Redis", o.Data)
 	}
+
 	source.Journal = func(ctx context.Context) ([]byte, error) {
 		// The request also makes a running server flush its buffered data. With a shared journal that is its only
 		// purpose, and the response is not used.
@@ -56,9 +57,10 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 		}
 		return exportCurrent(ctx, o)
 	}
+
 	write := func(w io.Writer) error {
 		m, err := backup.Write(ctx, w, source)
-		r.LastSeq, r.Tasks = m.LastSeq, m.Tasks // the number of the last record, and the task count
+		r.LastSeq, r.Tasks = m.LastSeq, m.Tasks
 		return err
 	}
 	var err error
@@ -88,7 +90,7 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 //  3. Carry the current tokens and ID counters over, so that no revoked token returns and no ID is reused.
 //  4. Prepare the new journal: a staged file, or a function that replaces the records in Redis.
 //  5. End the tasks that still run.
-//  6. Move the staged files into the data directory. The replaced ones are kept in the directory r.Kept.
+//  6. Move the staged files into the data directory. The replaced ones are kept in r.OldDataDir.
 //  7. Before a server may start again: keep the records of pods that still have to be removed, set aside the working
 //     directories of attempts that are newer than the backup, and replace the records in Redis, if it is used.
 //  8. Record the restore in the audit log.
@@ -101,6 +103,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		return r, err
 	}
 	defer release()
+
 	if !storage.Exists(o.Data) {
 		defer os.Remove(o.Data) //nolint:errcheck // It is removed only if it is still empty.
 	}
@@ -113,6 +116,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	}
 	defer staged.Discard()
 	r.LastSeq, r.Tasks = staged.LastSeq, staged.Tasks
+
 	r.Warning, err = staged.CarryOver(ctx, server.EngineConfig(o.Config), current)
 	if err := cmp.Or(err, staged.CheckMovable()); err != nil {
 		return r, err
@@ -137,10 +141,12 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	} else if err := importFile(ctx, export, filepath.Join(staged.Dir, storage.JournalFile)); err != nil {
 		return r, err
 	}
+
 	runDir := filepath.Join(o.Data, "run")
 	if r.EndedTasks, err = shim.Shutdown(ctx, runDir); err != nil {
 		return r, err
 	}
+
 	// finish is step 7. Install calls it after moving the replaced files to oldDataDir.
 	finish := func(oldDataDir string) error {
 		if os.MkdirAll(runDir, 0o700) == nil { // The runner still has to remove the pods of the gangs that were ended.

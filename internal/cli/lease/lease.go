@@ -169,7 +169,7 @@ func leaseTable(w io.Writer, ls []apitype.Lease, _ bool) {
 		expires := ""
 		if l.Expires != nil {
 			expires = "in " + format.Duration(time.Until(*l.Expires))
-			if l.Recalled { // It is being preempted.
+			if l.Recalled { // The lease is being preempted, and its holder must release it.
 				expires += ", recalled"
 			}
 		}

@@ -51,7 +51,6 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 }
 
 // runDetached submits a task and prints how to follow it.
-// If s.legacySubmitOutput is set, it uses the output format of the legacy submit command.
 func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
 	t, err := a.submit(ctx, ctx, api, spec, s)
 	if err != nil {
@@ -80,8 +79,8 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	})
 }
 
-// warnMissingProgram warns if a queued task's program does not exist. That is no error, because it may be in the tasks' image
-// or be built in the meantime.
+// warnMissingProgram warns if a queued task's program does not exist. That is no error, because it may be in the tasks'
+// image or be built in the meantime.
 func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
 	dir, err := os.Getwd()
 	uploaded := spec.Shell != nil && spec.Shell.Upload != ""

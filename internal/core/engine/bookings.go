@@ -35,11 +35,13 @@ func (bp *bookingPolicy) book(ev Book) error {
 	case ev.GPUs < 1 || ev.Duration <= 0:
 		return work.Errorf(work.CodeInvalid, "a booking needs at least one GPU and a positive duration")
 	}
+
 	from := max(ev.From, bp.now)
 	b := &work.Booking{ID: bp.bookings.NextID(), Tenant: tenant.Name, Pool: p.Name, From: from, To: from.Add(ev.Duration), By: ev.By}
 	if err := bp.checkLimits(p, tenant, b, ev.GPUs); err != nil {
 		return err
 	}
+
 	b.GPUs = bp.chooseGPUs(b, ev.GPUs)
 	if len(b.GPUs) < ev.GPUs {
 		return work.Errorf(work.CodeConflict, "cannot book %d GPUs: only %d are available in pool %s at that time; "+
@@ -47,11 +49,11 @@ func (bp *bookingPolicy) book(ev Book) error {
 			"so it gets GPUs only if their tasks' time limits end in time",
 			ev.GPUs, len(b.GPUs), p.Name)
 	}
-	// Booked GPUs are "pinned": preemption cannot reclaim them, so they must not be needed for others' guaranteed
-	// quota.
+	// Preemption cannot reclaim booked GPUs, so they must not be needed for others' guaranteed quota.
 	if reason := bp.guarantees.nonPreemptibleUsage().WhyCannotAdd(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.LatencyReserveGPUs*1000)); reason != "" {
 		return work.Errorf(work.CodeLimit, "a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
 	}
+
 	bp.out.Task = work.TaskID(b.ID) // The reply carries the booking's ID in this field.
 	bp.emit(Booked{Booking: *b})
 	return nil
@@ -99,6 +101,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 		}
 		return candidates[min(n, len(candidates))-1].freeAt
 	}
+
 	var hosts [][]candidate // for each host, its bookable GPUs, earliest first
 	for _, h := range bp.cluster.Hosts {
 		if h.Pool != b.Pool || !h.Up {
@@ -110,7 +113,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 			// The tenant's quota must allow n GPUs of this model. Quota is counted in thousandths of a GPU.
 			if bookable && bp.quota.MayEverUse(b.Tenant, bp.cluster.GPUs[g].Model, 1000*n) {
 				if bp.quota.AnyGuarantee() && bp.guarantees.nonPreemptibleUsage().Covers(b.Tenant, g) {
-					at = -1 // Sort it first: it is pinned already, so booking it affects no guaranteed quota.
+					at = -1 // Sort it first: it is non-preemptible already, so no guaranteed quota is affected.
 				}
 				candidates = append(candidates, candidate{g, at})
 			}
@@ -118,6 +121,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 		slices.SortStableFunc(candidates, func(x, y candidate) int { return cmp.Compare(x.freeAt, y.freeAt) })
 		hosts = append(hosts, candidates)
 	}
+
 	var out []int
 	for len(out) < n && len(hosts) > 0 {
 		left := n - len(out)
@@ -172,7 +176,7 @@ func (bp *bookingPolicy) end(b *booking.Entry, reason string) {
 	bp.release(b, BookingEnded{ID: b.ID, Reason: reason})
 }
 
-// release emits f, which removes GPUs from a booking, and cancels the pending revocations (recalls) of external leases
+// release emits f, which removes GPUs from a booking, and cancels the pending requests to release external leases
 // on those GPUs.
 func (bp *bookingPolicy) release(b *booking.Entry, f Fact) {
 	conflicting := bp.lifecycle.conflictingLeases(b)
@@ -190,6 +194,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	used.GPUs = slices.DeleteFunc(slices.Clone(bp.bookings.GPUs(b)), func(n int) bool {
 		return !slices.ContainsFunc(bp.cluster.GPUs[n].Allocations, func(h placement.Allocation) bool { return h.Tenant == b.Tenant })
 	})
+
 	f := BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}
 	unusedSince := max(b.UnusedSince, bp.recoveryGraceEnd) // server downtime is not held against the tenant
 	switch {
@@ -216,6 +221,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 		f.ReviewAt = bp.now.Add(unusedTimeout)
 		f.UnusedSince = 0
 	}
+
 	if bp.now >= b.From && slices.ContainsFunc(bp.lifecycle.conflictingLeases(b), (*Lease).waking) {
 		f.ReviewAt = min(f.ReviewAt, bp.now.Add(time.Minute)) // a waking task is evicted once it runs
 	}

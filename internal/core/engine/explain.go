@@ -47,6 +47,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 	if !t.State.Terminal() {
 		x.PoolFallback = t.pool.whyStatic()
 	}
+
 	switch {
 	case t.State == work.Queued:
 		x.Reason = ex.whyWaiting(t)
@@ -73,6 +74,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		x.Reason = t.lease.Reason
 		x.Reason.Msg += "; its processes are being stopped, then it is " + string(t.lease.NextState)
 	}
+
 	if at := t.idleDeadline(); at > 0 {
 		x.Reason.Msg += "; its GPUs are idle, and the pool's idle limit reclaims them at " + truncateToMinute(at).Text() + " if they stay idle"
 	}
@@ -87,6 +89,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if t.gated() {
 		return ex.whyGated(t)
 	}
+
 	p := t.pool
 	if reason := ex.placer.whyBlocked(t); reason.Code != "" {
 		return reason
@@ -100,9 +103,11 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if reason := ex.whyBooked(t); reason.Code != "" {
 		return reason
 	}
+
 	q := ex.placer.query(t)
 	r := q.Request
-	// cluster.Find looks for free capacity; placer.find also leaves out the GPUs that this task may not use.
+	// If there is enough free capacity (cluster.Find), the task may still be barred from it. placer.find repeats the
+	// search without the GPUs that this task may not use.
 	if ex.cluster.Find(q) != nil {
 		if ex.placer.find(t, q) == nil {
 			return work.Reasonf(work.WaitGPUs, "needs %s; the free GPUs are lent by parked tasks, and a non-preemptible task (no-preempt) cannot borrow them", r)
@@ -113,6 +118,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if reason := ex.whyModelLimitOrHostReserve(t, q); reason.Code != "" {
 		return reason
 	}
+
 	// Search again with the reservations lifted, to see whether another task's reservation is the obstacle.
 	suspended := ex.suspendReservations(p.Reservations)
 	defer ex.reinstateReservations(p, suspended)
@@ -123,6 +129,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 			"start %s) and this task might delay it: with a --max-runtime that ends before then, it could backfill",
 			ex.nameFor(owner, t), owner.Spec.Priority, ex.describeETA(reservation))
 	}
+
 	reason := ex.cluster.WhyNoFit(p.Name, t.Spec.Tenant, r)
 	if own := t.reservation(); own != nil {
 		reason.Code = work.WaitOwnReservation
@@ -132,11 +139,11 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	return reason
 }
 
-// whyModelLimitOrHostReserve explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU and memory that
-// are set aside for GPU tasks. Otherwise it returns the zero Reason.
+// whyModelLimitOrHostReserve explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU
+// and memory that are set aside for GPU tasks. Otherwise it returns the zero Reason.
 func (ex *explainer) whyModelLimitOrHostReserve(t *Task, q placement.Query) work.Reason {
 	unrestricted := placement.Query{Pool: q.Pool, Tenant: q.Tenant, Request: q.Request}
-	restricted := q.HostReserve != nil || len(q.BlockedModels) > 0 // CPU and memory are set aside, or GPU models are ruled out.
+	restricted := q.HostReserve != nil || len(q.BlockedModels) > 0
 	if !restricted || ex.cluster.Find(unrestricted) == nil {
 		return work.Reason{}
 	}
@@ -181,11 +188,14 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 	if first < 0 || ex.cluster.Find(ex.placer.query(t)) == nil {
 		return work.Reason{}
 	}
-	// The task fits with the booked GPUs. The booking is the obstacle only if it does not fit without them.
+
+	// The task fits with the booked GPUs. The booking is the obstacle only if it does not fit without them, so hide
+	// them from the search until this function returns.
 	defer ex.hideFromPlacement(ex.placer.bookedGPUs(t))()
 	if ex.cluster.Find(ex.placer.query(t)) != nil {
 		return work.Reason{}
 	}
+
 	b := ex.bookings.All()[first]
 	reason := work.Reasonf(work.WaitOtherTenantBooking, "%s booked by %s from %s to %s",
 		gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
@@ -264,7 +274,7 @@ func (ex *explainer) describeETA(r *Reservation) string {
 func truncateToMinute(at work.Time) work.Time { return at - at%work.Time(time.Minute) }
 
 // suggestPreemption describes the moves, or else the preemptions of lower priorities, that would let a task start. It
-// is advice only, and empty if neither would help.
+// is advice only, and empty if neither would help. recall.Find is the scheduler's search for preemption victims.
 func (ex *explainer) suggestPreemption(t *Task) string {
 	q := ex.placer.query(t)
 	asMigration := func(o work.Owner) (recall.Candidate, bool) {
@@ -277,6 +287,7 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 	if m, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: work.High, CandidateFor: asMigration}); ok && len(m.Victims) > 0 {
 		return fmt.Sprintf("; it would fit if %s migrated", taskList(tasksOf(m.Victims), ex.visibleTo(t)))
 	}
+
 	below := t.Spec.Priority + 1 // A larger number is a lower priority.
 	if below >= work.NumPriorities {
 		return ""

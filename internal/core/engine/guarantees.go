@@ -9,10 +9,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// guarantees keeps non-preemptible work off the capacity that is guaranteed to other tenants. It collects the pinned
-// GPUs, those that preemption cannot reclaim, and quota.Pins checks them against the guaranteed quotas. A booking pins
-// its GPUs as soon as it is made, because it keeps long tasks off them from then on. The result is cached; the first
-// query after a state change walks all leases.
+// guarantees keeps non-preemptible work off the capacity that is guaranteed to other tenants. It collects the GPUs that
+// preemption cannot reclaim in a quota.NonPreemptibleUsage, which checks them against the guaranteed quotas. A
+// booking's GPUs count as soon as it is made, because it keeps long tasks off them from then on. The result is cached;
+// the first query after a state change walks all leases.
 type guarantees struct {
 	*env
 	quota    *quota.Ledger
@@ -24,7 +24,8 @@ type guarantees struct {
 }
 
 // whyForbidden explains why allocating parts to t would violate another tenant's guaranteed quota, or returns the zero
-// Reason. Only non-preemptible tasks are checked. Parked tasks are exempt, because their GPUs still count as pinned.
+// Reason. Only non-preemptible tasks are checked. Parked tasks are exempt, because their GPUs still count as
+// non-preemptible usage.
 func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	if !gu.quota.AnyGuarantee() || len(gu.cluster.Hosts) == 0 || !t.nonPreemptible() || t.State == work.Parked {
 		return work.Reason{}
@@ -37,7 +38,7 @@ func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	switch {
 	case t.Spec.IsExternalLease():
 		remedy = "with --gives-back it could borrow them"
-	case t.Spec.AdoptedWorkload != "":
+	case t.Spec.AdoptedWorkload != "": // The task stands for Kubernetes pods that gpupool did not create.
 		remedy = "pods that a controller recreates, such as a Job's, could borrow them"
 	}
 	return work.Reasonf(work.WaitGuarantee, "it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and "+
@@ -55,7 +56,7 @@ func (gu *guarantees) whyForbiddenBySize(t *Task) work.Reason {
 	return gu.whyForbidden(t, []work.Part{{QuotaOnlyMilli: gu.minMilli(t)}})
 }
 
-// nonPreemptibleUsage returns the GPUs that bookings and non-preemptible leases pin.
+// nonPreemptibleUsage returns the GPUs that bookings and non-preemptible leases hold.
 func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 	if gu.cached != nil && gu.cachedAt == gu.factsApplied {
 		return gu.cached

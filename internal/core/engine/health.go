@@ -28,8 +28,8 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil, // There is nothing to lift, or the verdict is a repeat.
 		health.OperatorVerdict != nil && health.OperatorVerdict.Action == ev.Action && health.OperatorVerdict.Reason == ev.Reason:
 		return nil
-
 	}
+
 	hw.quarantine.updateHealth(ev.GPU, func(x *GPUHealthChanged) {
 		x.OperatorVerdict = nil
 		if ev.Action != gpu.VerdictNone {
@@ -60,7 +60,7 @@ func (hw *hardware) syncVerdicts(ev Inventory) {
 	}
 }
 
-// syncVerdict records the driver's verdict for GPU n if its action (v.Do), reason (v.Why) or remedy has changed.
+// syncVerdict records the driver's verdict for GPU n if its action, reason or remedy has changed.
 func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 	var previous VerdictRecord
 	if d := hw.inventory.Health(n).Driver; d != nil {
@@ -104,8 +104,8 @@ func (hw *hardware) handleBrokenGPU(n int, reason string) {
 	}
 }
 
-// reconcileHealth evicts tasks from draining GPUs, and cancels pending lease revocations on GPUs that have recovered.
-// It visits only the GPUs that changed in this Step.
+// reconcileHealth evicts tasks from draining GPUs, and cancels the requests to release external leases on GPUs that
+// have recovered. It visits only the GPUs that changed in this Step.
 func (hw *hardware) reconcileHealth() {
 	for dirty := hw.inventory.TakeDirty(); len(dirty) > 0; dirty = hw.inventory.TakeDirty() {
 		for _, n := range dirty {

@@ -47,6 +47,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 	if t == nil || !t.canCompute() {
 		return
 	}
+
 	const unknown = -1 // A negative sample was not measured, which makes the whole sum unknown.
 	n := 0
 	compute := 0.0
@@ -77,6 +78,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 	if compute > 0 {
 		compute /= float64(n)
 	}
+
 	if compute >= 0 && period > 0 {
 		// Add the sample to the task's usage totals.
 		if t.unjournaledUsage == nil {
@@ -86,6 +88,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 		t.unjournaledUsage.GPUBusy += time.Duration(min(compute, 1) * float64(period))
 		t.unjournaledUsage.GPUMemMiB = max(t.unjournaledUsage.GPUMemMiB, mem)
 	}
+
 	ip.reclassify(t, func(m elastic.Thresholds) {
 		// If any slice is busy, lower the idle threshold to the mean, so that this sample counts as busy.
 		if peakCompute >= m.Idle {
@@ -147,6 +150,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 	idle := ip.now.Sub(t.Utilisation.Since)
 	idleTimeout := p.Elastic.IdleTimeout[classOf(t)]
 	timedOut := idleTimeout > 0 && idle >= idleTimeout
+
 	switch t.idleAction() {
 	case work.IdleStop:
 		if timedOut && t.mode() == work.Dynamic && !t.exemptFromReclaim() && !t.lease.Closing {
@@ -171,7 +175,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 // enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether it took the GPUs.
 func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	deadline, maxIdle := t.idleDeadline(), t.pool.timeLimit(t.Spec).MaxIdle
-	warned := deadline == t.AnnouncedDeadlines.IdleDeadline // Warnings.Idle is the last deadline that the task was warned of.
+	warned := deadline == t.AnnouncedDeadlines.IdleDeadline
 	switch {
 	case deadline == 0 || t.lease.Closing:
 		return false
@@ -188,6 +192,7 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	case !warned || ip.now < deadline:
 		return false
 	}
+
 	reason := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s",
 		formatSeconds(ip.now.Sub(t.Utilisation.Since)), t.pool.Name)
 	ip.lifecycle.parkOrEnd(t, reason, "")

@@ -15,7 +15,7 @@ import (
 // leaseStore owns the leases, the phases of their parts (one allocation per gang member), and the allocations in the
 // placement index. It changes them by applying facts, the journaled state changes.
 //
-// A part normally goes through the facts Placed, SlicesCreated (its GPU slices were created), Started, Exited and Freed. Each
+// A part normally goes through the facts Placed, SlicesCreated, Started, Exited and Freed. Each
 // placement makes a lease with a new epoch. So does waking a parked (suspended) task, and only such a lease has a
 // non-zero ResumedFromEpoch.
 type leaseStore struct {
@@ -100,6 +100,7 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	l.Since = ls.now
 	l.ResumedFromEpoch = f.ResumedFromEpoch
 	l.task = t
+
 	freshStart := f.ResumedFromEpoch == 0
 	if freshStart {
 		t.OriginalSlices = nil
@@ -114,9 +115,11 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		}
 		ls.retireParkedLease(t)
 	}
+
 	// Record whether guaranteed quota let a non-preemptible task take GPUs that a parked task has lent.
 	lentByParkedTask := func(g int) bool { return len(ls.parkedTasksByGPU[g]) > 0 }
 	l.TookLentGPUsByGuarantee = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, lentByParkedTask)
+
 	for i, part := range f.Parts {
 		p := l.Parts[i]
 		p.Part = part
@@ -127,15 +130,18 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		}
 		ls.allocate(l, i)
 	}
+
 	ls.index(l)
 	t.lease = l
 	t.Epoch = f.Epoch
 	t.SoleGPUPlusOne = 0
 	if len(l.Parts) == 1 && len(l.Parts[0].Slices) == 1 {
-		t.SoleGPUPlusOne = 1 + l.Parts[0].Slices[0].GPU // offset by 1, so that 0 means none
+		t.SoleGPUPlusOne = 1 + l.Parts[0].Slices[0].GPU
 	}
 	l.older = t.newestLease
 	t.newestLease = l
+
+	// The task is no longer queued.
 	ls.pools.withdraw(t)
 	ls.pools.countWaiting(t, -1)
 	if freshStart {
@@ -144,6 +150,7 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	if t.QueuedAt < ls.now { // only tasks that waited count towards the queue's drain rate
 		t.pool.departures.add(ls.now)
 	}
+
 	l.startIfReady()
 	ls.deadlines.setAllocationTimer(l)
 }
@@ -173,7 +180,8 @@ func (ls *leaseStore) applyClosing(f LeaseClosing) {
 	}
 }
 
-// countRestart clears a pending resize, and counts the close if it is for a resize or a move.
+// countRestart is called for every lease that closes. It drops any in-place resize that was still pending. If the lease
+// closes so that its task can restart with another size or on other GPUs, it also counts that restart.
 func (ls *leaseStore) countRestart(l *Lease) {
 	t := l.task
 	for _, p := range l.Parts {

@@ -21,8 +21,8 @@ type pool struct {
 	poolState `json:"-"` // stored separately in snapshots, because its JSON keys clash with Pool's
 
 	queue             queue.Queue
-	waiting           int           // queued tasks, including held, deferred and dependent ones
-	queuedWithoutGPU  int           // tasks in the queue that need no GPU
+	waiting           int // queued tasks, including held, deferred and dependent ones
+	queuedWithoutGPU  int
 	needsPass         bool          // the whole queue must be scheduled in this Step; see passTriggers
 	arrivals          []work.TaskID // tasks enqueued since the last pass
 	scheduled         bool          // it was scheduled in this Step, so other pools may borrow
@@ -140,12 +140,13 @@ func (p *pool) effectiveRequest(s *work.Spec, r work.Request) work.Request {
 	case p.slicesGPUsFor(s.Tenant):
 		return dynamicRequest(s, r)
 	case r.IsFractional() && r.Isolation != work.IsolationShared:
-		// Prefer an existing MIG instance to a whole GPU. Adopted is set for a task that represents Kubernetes pods.
+		// Prefer an existing MIG instance to a whole GPU. AdoptedWorkload is set for a task that represents Kubernetes
+		// pods.
 		switch restricted := p.onPrepartitioned(r); {
 		case len(restricted.Models) > 0:
 			return restricted
 		case s.AdoptedWorkload != "": // its pods request exactly that slice, so a whole GPU would not do
-			restricted.Models = []string{"cut-by-MIG"} // matches no model, so the request cannot be placed
+			restricted.Models = []string{"cut-by-MIG"} // No GPU model has this name, so the request cannot be placed.
 			return restricted
 		}
 	}
@@ -182,8 +183,8 @@ func dynamicRequest(s *work.Spec, r work.Request) work.Request {
 	return r
 }
 
-// ByThrashGuard is the ModeChange.By of the thrashing guard in package accounting, which switches an unstable pool back to
-// static mode.
+// ByThrashGuard is the ModeChange.By of the thrashing guard in package accounting, which switches an unstable pool back
+// to static mode.
 const ByThrashGuard = "guard"
 
 // ModeChange is the latest override of a pool's mode.

@@ -72,8 +72,11 @@ const minSamples = 8
 // applies.
 func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time) {
 	if end := pr.latestReleaseTime(t); end < never {
-		last = r.At - (end - pr.now) // end - now is what is left of t's time limit, plus its grace period.
+		// end - now is the longest that t can hold its GPUs: the rest of its time limit, plus its grace period. If that
+		// is 61 minutes and the reservation starts at 15:00, t must start by 13:59.
+		last = r.At - (end - pr.now)
 	}
+
 	switch predicted := pr.queuedRunTime(t); {
 	case t.Spec.MaxRuntime > 0 || t.nonPreemptible() || t.Spec.Request.NeedsNoGPU():
 		// For these tasks only the time limit counts.

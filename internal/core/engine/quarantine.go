@@ -15,8 +15,8 @@ import (
 // failure, one task at a time tries it again (docs/nvidia.md).
 //
 // There are two causes: a failed allocation (quarantinePart), and tasks that crash on one GPU but run on others
-// (quarantineGPUIfAtFault). Only tasks with a single GPU are evidence of the second. Task.SoleGPUPlusOne is that GPU's number plus 1, or 0
-// for any other task. Throughout this file, n is a GPU number.
+// (quarantineGPUIfAtFault). Only tasks with a single GPU are evidence of the second. Task.SoleGPUPlusOne is that GPU's
+// number plus 1, or 0 for any other task. Throughout this file, n is a GPU number.
 type quarantine struct {
 	*step
 	inventory *inventory.Inventory
@@ -65,6 +65,7 @@ func (qu *quarantine) quarantineGPUIfAtFault(l *Lease, exit *work.Exit) bool {
 	if n < 0 || l.ResumedFromEpoch != 0 || !failedEarly(qu.now.Sub(t.StartedAt), exit) {
 		return false
 	}
+
 	if qu.inventory.Health(n).Crashes > 0 { // this task was testing the GPU after a quarantine
 		if healthy, failing := qu.outcomesElsewhere(n, t); failing > 0 && failing >= healthy {
 			return false
@@ -72,6 +73,7 @@ func (qu *quarantine) quarantineGPUIfAtFault(l *Lease, exit *work.Exit) bool {
 	} else if !qu.onlyFailsHere(t, n) {
 		return false
 	}
+
 	qu.updateHealth(n, func(x *GPUHealthChanged) {
 		x.Crashes++
 		// The pause starts at a minute and doubles each time, up to an hour.
@@ -98,10 +100,13 @@ func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 	if len(failedHere) < crashesToQuarantine {
 		return false
 	}
+
 	// If similar tasks fail on at least half of the other GPUs that they ran on, the tasks are at fault.
 	if healthy, failing := qu.outcomesElsewhere(n, failedHere...); failing > 0 && failing >= healthy {
 		return false
 	}
+
+	// If most of the failed tasks run well elsewhere, the GPU is at fault.
 	healthyElsewhere := 0
 	for _, o := range failedHere {
 		if healthy, failing := qu.outcomesElsewhere(n, o); healthy > failing {
@@ -111,6 +116,7 @@ func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 	if 2*healthyElsewhere > len(failedHere) {
 		return true
 	}
+
 	// Otherwise, require a failure from a second tenant, and another usable GPU of the same model.
 	return slices.ContainsFunc(failedHere, func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }) &&
 		slices.ContainsFunc(qu.cluster.GPUs, func(g *placement.GPU) bool {
@@ -124,6 +130,7 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failin
 	for _, o := range failed {
 		longest = max(longest, o.lastRunTime(qu.now))
 	}
+
 	healthyByGPU := map[int]bool{} // true if no similar task failed early there
 	recordOutcome := func(o *Task, good bool) {
 		if o.SoleGPUPlusOne > 0 && o.SoleGPUPlusOne != n+1 && slices.ContainsFunc(failed, o.similarTo) {
@@ -144,6 +151,7 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failin
 			}
 		}
 	}
+
 	for _, good := range healthyByGPU { // map order is irrelevant: counts
 		if good {
 			healthy++

@@ -17,8 +17,7 @@ func (ps *poolStore) enqueue(t *Task) {
 	ps.insert(t)
 }
 
-// insert adds a task to the queue with its existing sort key. The queue consists of lines: sub-queues of tasks with the
-// same queue.Kind.
+// insert adds a task to the queue with its existing sort key. Tasks with the same queue.SubQueueKey share a sub-queue.
 func (ps *poolStore) insert(t *Task) {
 	t.subQueueKey = queue.SubQueueKey{
 		Tenant:           t.Spec.Tenant,
@@ -27,7 +26,7 @@ func (ps *poolStore) insert(t *Task) {
 		LatencySensitive: t.Spec.Class.LatencySensitive(),
 		OnEnd:            t.OnEndOf != 0,
 	}
-	if t.State == work.Parked { // A woken task needs specific GPUs; a unique negative Host gives it its own line.
+	if t.State == work.Parked { // A woken task needs specific GPUs, so it gets a sub-queue of its own.
 		t.subQueueKey.NegatedWokenTaskID = -int(t.ID)
 	} else {
 		t.subQueueKey.NonPreemptible = t.nonPreemptible()
@@ -39,7 +38,6 @@ func (ps *poolStore) insert(t *Task) {
 	t.item = queue.Item{ID: t.ID, SortKey: t.SortKey}
 	t.inQueue = true
 	added := t.pool.queue.Push(t.subQueueKey, t.item)
-	// queuedWithoutGPU counts the queued tasks that need no GPU. Host is 0 for all but woken tasks.
 	if added && t.subQueueKey.NegatedWokenTaskID == 0 && t.Spec.Request.NeedsNoGPU() {
 		t.pool.queuedWithoutGPU++
 	}
@@ -59,7 +57,7 @@ func (ps *poolStore) enqueueWoken(t *Task) {
 
 // requeue enqueues a task that has lost its lease.
 func (ps *poolStore) requeue(t *Task) {
-	t.LegacyDue = 0
+	t.LegacyDue = 0 // Only journals of format 3 or older set this field.
 	ps.countWaiting(t, 1)
 	ps.beginWait(t)
 }
@@ -88,7 +86,7 @@ func (ps *poolStore) withdraw(t *Task) {
 	ps.unreserve(t)
 }
 
-// rebuildQueue recomputes the line and sort key of every queued task.
+// rebuildQueue recomputes the sub-queue and sort key of every queued task.
 func (ps *poolStore) rebuildQueue(p *pool) {
 	for _, t := range ps.queuedTasks(p) {
 		ps.dequeue(t)
@@ -160,7 +158,7 @@ func (ps *poolStore) rank(p *pool) func(*queue.SubQueue, queue.Item) queue.Rank 
 		used, entitled, effective := p.shares.FairShare(ps.now, l.Tenant)
 		r := queue.Rank{SortKey: x.SortKey - ps.headStartOf(used, entitled, p.priorityWeight()), ID: x.ID}
 		switch {
-		case l.NegatedWokenTaskID < 0: // the line of a woken task; see insert
+		case l.NegatedWokenTaskID < 0:
 			r.Class = queue.Woken
 		case ps.quota.Guarantee(l.Tenant) > 0 && ps.withinGuarantee(ps.tasks[x.ID]):
 			r.Class = queue.Guaranteed
@@ -186,8 +184,8 @@ func (ps *poolStore) ranksBefore(t, o *Task) bool {
 	return rank(t.pool.queue.SubQueue(t.subQueueKey), t.item).Before(rank(t.pool.queue.SubQueue(o.subQueueKey), o.item))
 }
 
-// mayTakeReservationOf reports whether t may take the GPUs of owner's backfill reservation. Being ahead in the queue is not
-// enough, because any tenant can raise its tasks' positions.
+// mayTakeReservationOf reports whether t may take the GPUs of owner's backfill reservation. Being ahead in the queue is
+// not enough, because any tenant can raise its tasks' positions.
 func (ps *poolStore) mayTakeReservationOf(t, owner *Task) bool {
 	switch {
 	case t.State == work.Parked: // A parked task may reclaim GPUs that it lent, unless it was backfilling this reservation.

@@ -27,8 +27,8 @@ func mulDiv(a, b, c time.Duration) time.Duration {
 	return time.Duration(min(q, uint64(maxRunTime)))
 }
 
-// estimateRatios returns the statistics on the accuracy of the tenant's estimates. It is nil if there are none, or if the
-// job has no estimate.
+// estimateRatios returns the statistics on the accuracy of the tenant's estimates. It is nil if there are none, or if
+// the job has no estimate.
 func (f *Forecaster) estimateRatios(j *Job, k *features) *entry {
 	if j.Estimate <= 0 {
 		return nil

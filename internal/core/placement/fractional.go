@@ -21,7 +21,7 @@ func (s *search) findFraction() {
 			continue
 		}
 		for i, fit := range s.query.Request.FractionalFits(mi.geo.Model) {
-			if fit.Profile >= 0 {
+			if fit.Profile >= 0 { // a MIG instance
 				s.scanPartitioned(mi, fit)
 			} else {
 				s.scanShared(mi, fit)
@@ -51,6 +51,7 @@ func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
 		mi.eachLayout(fit, func(from gpu.Mask, _ int64) { scan(from) })
 		return
 	}
+
 	// Trying the most promising layout first prunes most of the others.
 	bestLayout, bestLoss := gpu.Mask(0), int64(0) // A partitioned GPU's mask is never 0, so 0 means none yet.
 	mi.eachLayout(fit, func(from gpu.Mask, loss int64) {

@@ -6,11 +6,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// A shared GPU serves one tenant, or all tenants in a trusted pool. Its sharing key is that tenant's
-// name or one of these, which cannot collide because tenants' names have no slash.
+// A shared GPU serves one tenant, or all tenants if its pool allows cross-tenant sharing. Its sharing key is that
+// tenant's name or one of these, which cannot collide because tenants' names have no slash.
 const (
 	allTenants = "/everyone"
-	noTenant   = "/nobody" // several tenants share the GPU, but the pool is no longer trusted
+	noTenant   = "/nobody" // several tenants share the GPU, but the pool no longer allows that
 )
 
 // SetCrossTenantTimeSlicing sets whether different tenants of a pool may share a GPU. Existing shares are not affected.

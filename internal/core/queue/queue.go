@@ -1,8 +1,8 @@
 // Package queue orders the queued tasks of a pool by priority, fair share and age (turn.go).
 //
-// Tasks with the same tenant, priority and request form a Line. If the head of a line does not fit,
-// none of the line does, so a scheduling pass costs one step for each line and each task placed,
-// however long the queue is. Push and Remove cost a binary search in one line.
+// Tasks with the same tenant, priority and request form a SubQueue. If the head of a sub-queue does not fit,
+// none of the sub-queue does, so a scheduling pass costs one step for each sub-queue and each task placed,
+// however long the queue is. Push and Remove cost a binary search in one sub-queue.
 package queue
 
 import (
@@ -26,17 +26,17 @@ func (a Item) Compare(b Item) int {
 	return cmp.Or(cmp.Compare(a.SortKey, b.SortKey), cmp.Compare(a.ID, b.ID))
 }
 
-// SubQueueKey is the key of a line: the attributes that its tasks have in common.
+// SubQueueKey is the key of a sub-queue: the attributes that its tasks have in common.
 type SubQueueKey struct {
 	Tenant             string
 	Priority           work.Priority
-	SubPriority        int32 // finer priority within Priority; not the type Rank below
+	SubPriority        int32 // finer priority within Priority
 	LatencySensitive   bool  // inference and interactive work
 	OnEnd              bool  // commands run after a task ends, which have their own concurrency limit
 	Request            Shape
 	Array              work.TaskID // set for an array with a limit, whose tasks block only each other
 	NonPreemptible     bool        // such tasks cannot borrow GPUs
-	NegatedWokenTaskID int         // normally 0; a suspended task that waits to resume has its negated ID here, to get its own line
+	NegatedWokenTaskID int         // 0, except to give a parked task that waits to resume its own sub-queue
 }
 
 // Shape is a comparable form of work.Request.
@@ -74,26 +74,26 @@ func ShapeOf(r work.Request) Shape {
 	return s
 }
 
-// SubQueue is a sub-queue of tasks of one Kind, ordered by sort key.
+// SubQueue holds the tasks with the same SubQueueKey, ordered by sort key.
 type SubQueue struct {
 	SubQueueKey
 	items []Item
 	start int // index of the head, so that removing it copies nothing
 }
 
-// Len is the number of tasks in the line.
+// Len is the number of tasks in the sub-queue.
 func (l *SubQueue) Len() int { return len(l.items) - l.start }
 
-// Items lists the line in order. It is valid until the queue changes.
+// Items lists the sub-queue in order. It is valid until the queue changes.
 func (l *SubQueue) Items() []Item { return l.items[l.start:] }
 
-// First is the line's first task; there must be one.
+// First is the sub-queue's first task; there must be one.
 func (l *SubQueue) First() Item { return l.items[l.start] }
 
 // Queue is the waiting tasks of one pool. The zero value is empty.
 type Queue struct {
 	subQueues map[SubQueueKey]*SubQueue
-	spare     []*SubQueue // empty lines, to be used again
+	spare     []*SubQueue // empty sub-queues, to be used again
 	n         int
 	walk      Walk // reused, to avoid allocations
 }
@@ -159,15 +159,15 @@ func (q *Queue) Remove(k SubQueueKey, x Item) bool {
 // Len is the number of waiting tasks.
 func (q *Queue) Len() int { return q.n }
 
-// AllSubQueues yields the lines in no particular order. The queue must not change meanwhile.
+// AllSubQueues yields the sub-queues in no particular order. The queue must not change meanwhile.
 func (q *Queue) AllSubQueues() iter.Seq[*SubQueue] {
 	return maps.Values(q.subQueues) // map order is irrelevant: callers are promised none
 }
 
-// SubQueue returns the line of a kind, or nil.
+// SubQueue returns the sub-queue with a key, or nil.
 func (q *Queue) SubQueue(k SubQueueKey) *SubQueue { return q.subQueues[k] }
 
-// Rank orders tasks of different lines: by class, then by sort key, then by ID.
+// Rank orders tasks of different sub-queues: by class, then by sort key, then by ID.
 type Rank struct {
 	Class   int // lower goes first; the values are in turn.go
 	SortKey work.Time
@@ -185,16 +185,16 @@ func (a Rank) Before(b Rank) bool {
 	return a.ID < b.ID
 }
 
-// Walk iterates over a queue in rank order by merging its lines.
+// Walk iterates over a queue in rank order by merging its sub-queues.
 type Walk struct {
 	rank func(*SubQueue, Item) Rank
 	heap []cursor
 }
 
-// cursor is a walk's position in one line.
+// cursor is a walk's position in one sub-queue.
 type cursor struct {
 	subQueue *SubQueue
-	skipped  int // items of the line that were visited and left in the queue
+	skipped  int // items of the sub-queue that were visited and left in the queue
 	rank     Rank
 }
 
@@ -229,7 +229,8 @@ func (w *Walk) Next() (*SubQueue, Item, bool) {
 	return nil, Item{}, false
 }
 
-// Advance advances the walk after the caller has removed the current task from the queue.
+// Advance moves on to the next task. Call it after removing the current task from the queue. To leave that task queued,
+// call SkipTask instead.
 func (w *Walk) Advance() {
 	if s := &w.heap[0]; s.skipped >= s.subQueue.Len() {
 		w.SkipSubQueue()
@@ -245,7 +246,7 @@ func (w *Walk) SkipTask() {
 	w.Advance()
 }
 
-// SkipSubQueue skips the current task and the rest of its line.
+// SkipSubQueue skips the current task and the rest of its sub-queue.
 func (w *Walk) SkipSubQueue() {
 	last := len(w.heap) - 1
 	w.heap[0] = w.heap[last]
@@ -272,7 +273,7 @@ func (w *Walk) down(i int) {
 	}
 }
 
-// Ahead counts the tasks that rank before a task of a line. It costs a search in each line.
+// Ahead counts the tasks that rank before a task of a sub-queue. It costs a search in each sub-queue.
 func (q *Queue) Ahead(l *SubQueue, x Item, rank func(*SubQueue, Item) Rank) int {
 	n, target := 0, rank(l, x)
 	for _, o := range q.subQueues { // map order is irrelevant: it only counts

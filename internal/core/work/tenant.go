@@ -35,8 +35,8 @@ const (
 // TenantDefaultsName is the name of the configuration's entry that holds the defaults for new tenants.
 const TenantDefaultsName = "*"
 
-// MatchesModel reports whether a name stands for the GPU model with this key: it is the key or its family, in any letter
-// case. "H100" stands for H100-80GB and for its MIG layouts, but "A10" does not stand for A100-40GB.
+// MatchesModel reports whether a name stands for the GPU model with this key: it is the key or its family, in any
+// letter case. "H100" stands for H100-80GB and for its MIG layouts, but "A10" does not stand for A100-40GB.
 func MatchesModel(name, key string) bool {
 	name = strings.ReplaceAll(name, "_", "-")
 	return len(key) >= len(name) && strings.EqualFold(key[:len(name)], name) && (len(key) == len(name) || key[len(name)] == '-')

@@ -105,9 +105,9 @@ func putSnapshot(meta *bbolt.Bucket, seq uint64, state []byte) error {
 	return errors.Join(putPaddingKey(meta), meta.Put(keySnapshot, addChecksum(state)), meta.Put(keySnapSeq, encodeUint64(seq)))
 }
 
-// putPaddingKey keeps the snapshot off the page that every Append rewrites. bbolt writes whole leaves, and never splits a
-// leaf with four keys or fewer. A fifth key lets it split between "last" and "snapshot", so that an Append does
-// not rewrite a snapshot of many MiB.
+// putPaddingKey keeps the snapshot off the page that every Append rewrites. bbolt writes whole leaves, and never splits
+// a leaf with four keys or fewer. A fifth key lets it split between "last" and "snapshot", so that an Append does not
+// rewrite a snapshot of many MiB.
 func putPaddingKey(meta *bbolt.Bucket) error { return meta.Put(keyPadding, []byte("gpupool")) }
 
 // Restore implements journal.Restorer.

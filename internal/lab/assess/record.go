@@ -43,12 +43,12 @@ type board struct {
 	uuid, host, model string
 	memMiB            float64    // total; 0 = unknown
 	gpuModel          *gpu.Model // nil = unknown model
-	pool              *pool      // set by record.pools
+	pool              *pool      // set by usageHistory.pools
 }
 
 // device is a GPU, or a MIG instance of one.
 type device struct {
-	board           int    // an index into record.boards
+	board           int    // an index into usageHistory.boards
 	instance        string // identifies the MIG instance; empty for a whole GPU
 	profile         string // of a MIG instance
 	spans           []span

@@ -85,8 +85,9 @@ func percent(x, total float64) string {
 
 func hours(h float64) string { return strconv.FormatFloat(h, 'f', 1, 64) }
 
-// capacityTable has one row for each strategy (the column MEANS). The first GPUS and PODS are the optimistic estimate,
-// and the pair under CAUTIOUS is the conservative one. PODS counts the pods that the strategy affects.
+// capacityTable shows how many GPUs the same work would need under each strategy, such as parking idle pods. The column
+// MEANS names the strategy. The first pair of columns GPUS and PODS is the optimistic estimate, and the pair under
+// CAUTIOUS is the conservative one. PODS counts the pods that the strategy affects.
 func (x *Result) capacityTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title: "GPUs that the same work needs (each row includes those above it)",

@@ -125,16 +125,18 @@ func (sim *simulation) takeArrival(now work.Time) *request {
 	return req
 }
 
-// shouldContinue reports whether to process an event at the given time. It aborts a run that is cancelled, can
-// reach none of its goals, or is still busy an hour after the last arrival.
+// shouldContinue reports whether to process an event at the given time. It also sets sim.aborted if the run is
+// cancelled, can reach none of its goals, or is still busy an hour after the last arrival.
 func (sim *simulation) shouldContinue(at work.Time) bool {
 	n := len(sim.traffic.Requests)
 	o := sim.objectives
+
 	// A goal is within reach while the shortfall so far is no more than the whole run may have. For example, a
 	// GoodputGoal of 0.95 allows 50 of 1,000 requests to fail or miss an SLO. A goal of 0 is disabled.
 	canMeetAttainment := o.AttainmentGoal > 0 && float64(sim.scoreboard.recorded)-sim.attainmentSum <= (1-o.AttainmentGoal)*float64(n)
 	canMeetGoodGoal := o.GoodputGoal > 0 && float64(sim.failedOrMissedSLO) <= (1-o.GoodputGoal)*float64(sim.scoredRequests)
 	missedAllGoals := o.AttainmentGoal+o.GoodputGoal > 0 && !canMeetAttainment && !canMeetGoodGoal
+
 	sim.aborted = missedAllGoals ||
 		// A run without a fixed end gets an hour to finish its last requests.
 		sim.traffic.Until == 0 && at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.FollowUpsUntil)+time.Hour)
@@ -142,6 +144,7 @@ func (sim *simulation) shouldContinue(at work.Time) bool {
 	if sim.aborted {
 		return false
 	}
+
 	return sim.unfinished > 0 &&
 		at != 0 && // 0 means that no event remains.
 		(sim.traffic.Until == 0 || at <= epoch.Add(sim.traffic.Until))

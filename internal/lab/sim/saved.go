@@ -11,6 +11,9 @@ import (
 // Savings is the savings that `gpupool report` would show for a run. Its static figures assume that tasks ran at the
 // same times as in this run, unlike Comparison.Static, which has its own schedule. It covers at most the last
 // accounting.RetentionDays days.
+//
+// The Held figures count the allocated fractions of GPUs, and the InUse figures count GPUs that have any allocation.
+// For example, half of a GPU for one hour is 0.5 HeldHours, and one GPU in use.
 type Savings struct {
 	StaticHours        float64  `json:"static_gpu_hours"`
 	HeldHours          float64  `json:"held_gpu_hours"`
@@ -31,8 +34,7 @@ func savingsOf(ledger *accounting.Ledger, runLength time.Duration) Savings {
 		pools = append(pools, p.Total)
 	}
 	d := accounting.Sum(pools...)
-	// The ledger counts GPU-microseconds. Static is what whole, exclusive GPUs would have taken, and Held is what was
-	// really allocated.
+	// The ledger counts GPU-microseconds. StaticBaseline is what whole, exclusive GPUs would have taken.
 	hours := func(n int64) float64 { return float64(n) / float64(time.Hour/time.Microsecond) }
 	idle := func(a accounting.Amounts) *float64 {
 		known := a[accounting.Idle] + a[accounting.Busy]

@@ -62,7 +62,8 @@ func exponential(rng *rand.Rand, meanSeconds float64) time.Duration {
 func sampleWithTail(rng *rand.Rand, values ...float64) int {
 	u := rng.Float64()
 	// Choose two neighbouring percentiles, and sample between them. int(10*u) is the decile. The last decile has three
-	// intervals, so tail adds 1 above p95 and 2 above p99.
+	// intervals, so tail adds 1 above p95 and 2 above p99. For example, u = 0.97 gives the index 9 + 1, and so a sample
+	// between values[10] (p95) and values[11] (p99).
 	tail, _ := slices.BinarySearch([]float64{0.95, 0.99}, u)
 	return sampleQuantiles(rng, values[int(10*u)+tail:][:2])
 }

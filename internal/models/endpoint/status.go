@@ -19,7 +19,7 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 		for _, t := range e.tickets { // map order is irrelevant: a sum
 			s := all[t.Model.Name]
 			s.State = string(schedule.Cold)
-			if t.engineDelivered { // The request has been given its engine.
+			if t.engineDelivered {
 				s.Running++
 			} else {
 				s.Waiting++
@@ -43,6 +43,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	s.Loading = e.loading[m.Name]
 	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)
+
 	class := m.Class.String()
 	starting := false
 	for _, c := range s.Copies {
@@ -56,7 +57,9 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	if s.State == awake {
 		return s
 	}
-	// Report a failure if there is one. Otherwise explain why requests are waiting, if any are.
+
+	// Report a failure if there is one: of a replica, of the workers of the model's class, of the model, or of its base
+	// model. Otherwise explain why requests are waiting, if any are.
 	s.Reason = cmp.Or(s.Reason, e.faultByClass[class].reason, e.failureByModel[m.Name], e.failureByModel[m.Base])
 	switch {
 	case s.Reason != "" || s.Waiting == 0:
@@ -120,7 +123,8 @@ func hasAdapter(s protocol.Status, a engine.Adapter) bool {
 	return slices.ContainsFunc(s.Adapters, func(x engine.LoadedAdapter) bool { return x.Adapter == a && x.Failure == "" })
 }
 
-// Ledgers returns each worker's memory capacity, and how much of it the scheduler has allocated (booked) to engines.
+// Ledgers returns each worker's memory capacity, and how much of it the scheduler has reserved for engines. The API
+// calls that memory booked.
 func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 	e.runInLoopAndWait(func() {
 		for _, l := range e.Scheduler.Ledgers() {
@@ -154,7 +158,7 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 					Devices:    entry.DeviceCount,
 					OffloadMiB: entry.OffloadMiB,
 				}
-				// Want is the desired state. An engine that should be cold and is still listed is stopping.
+				// An engine that should be cold and is still listed is stopping.
 				if entry.Desired != entry.State || entry.Desired == schedule.Cold {
 					x.Changes = string(entry.Desired)
 				}

@@ -39,13 +39,13 @@ const (
 func (o *Options) readVLLMOffload(f flags) {
 	o.HostKVMiB = parseCount(f.value("--kv-offloading-s|ize") + "K") // The option is in GiB, and "K" multiplies it by 1024.
 
-	// The size can also be given as cpu_bytes_to_use, either inside a JSON value or as the last part of a dotted option.
-	// Searching the text of all options finds both.
+	// The size can also be given as cpu_bytes_to_use, either inside a JSON value or as the last part of a dotted
+	// option. Searching the text of all options finds both.
 	if size := regexp.MustCompile(`cpu.bytes.to.use\W+([\d.e+]+)`).FindStringSubmatch(fmt.Sprint(f.options)); size != nil {
 		o.HostKVMiB = cmp.Or(o.HostKVMiB, parseCount(size[1])>>20)
 	}
 	o.HostKVMiB = min(o.HostKVMiB, 1<<40) * int64(max(o.DataParallel, 1))
-	o.CanOffloadKV = o.DataParallel == 0 && // no data parallelism
+	o.CanOffloadKV = o.DataParallel == 0 &&
 		f.value("--runner") != "pooling" && // A pooling model generates no tokens.
 		!f.has("--kv-offloading-s|ize", "--kv-tr|ansfer-config", // The user has set up a connector.
 			"--config", // gpupool does not read this file, which could set any of these.
@@ -67,7 +67,8 @@ func offloadVLLM(c *Command, shmFreeMiB int64) {
 		return
 	}
 	installed := installedVLLM(c)
-	// If only one of the two versions is known, it stands in for the other.
+	// Every known version must be at least 0.36. cmp.Or replaces an unknown one ("") with the other, so a single known
+	// version decides alone.
 	newEnough := versionAtLeast(cmp.Or(installed, c.setup.Version), 0, 36) &&
 		versionAtLeast(cmp.Or(c.setup.Version, installed), 0, 36)
 	if newEnough && c.addOptional(vllmConnector, fmt.Sprintf(vllmOffloadConfig, mib<<20)) {
@@ -96,12 +97,12 @@ func installedVLLM(c *Command) string {
 	return strings.TrimSuffix(strings.TrimPrefix(filepath.Base(found[0]), "vllm-"), ".dist-info")
 }
 
-// sleepVLLM puts the engine to sleep; the argument true tells sleepOrWakeVLLM that it should end up asleep. The host cache
-// is kept, whether gpupool or the user configured it. Releases that lack reset_connector ignore it.
+// sleepVLLM puts the engine to sleep; the argument true tells sleepOrWakeVLLM that it should end up asleep. The host
+// cache is kept, whether gpupool or the user configured it. Releases that lack reset_connector ignore it.
 //
 // A request that loads from that cache asynchronously holds blocks that a sleep cannot free. The sleep then fails, and
-// leaves the engine paused on its GPU (reset_prefix_cache in v1/core/sched/scheduler.py). Resuming lets the load finish.
-// Each failure makes the running requests load again, so the wait must grow.
+// leaves the engine paused on its GPU (reset_prefix_cache in v1/core/sched/scheduler.py). Resuming lets the load
+// finish. Each failure makes the running requests load again, so the wait must grow.
 func sleepVLLM(ctx context.Context, c *Client, abilities Abilities) error {
 	if !abilities.CanSleepMidRequest {
 		return sleepOrWakeVLLM(ctx, c, "/sleep?level=1", true)

@@ -17,7 +17,7 @@ import (
 type spoolFile struct {
 	file             *os.File
 	size             int64
-	modelFieldOffset int64           // the offset of the model's name; 0 if the body has none
+	modelFieldOffset int64           // 0 if the body names no model
 	hasLoRA          bool            // a form field could select a LoRA adapter
 	fields           map[string]bool // the names of a form's fields; nil for another body
 }

@@ -41,8 +41,8 @@ func (e *engine) mayBePaused() bool {
 // stallsOften reports whether the engine's streams keep stalling on a shared GPU, as they do when another engine slows
 // a prefill step to over a second. Buffering hides such stalls too.
 func (e *engine) stallsOften(now work.Time) bool {
-	// Tolerate two recent stalls, plus half of the SLO misses that the model is allowed. stalls.count is a cheap upper
-	// bound on stalls.recent.
+	// Tolerate two recent stalls, plus half of the SLO misses that the model is allowed. For example, 1,000 recent
+	// requests at a maxMissRate of 1 % tolerate 2 + 5 stalls. stalls.count is a cheap upper bound on stalls.recent.
 	return e.stalls.count > 2 && len(e.occupants()) > 1 && e.stalls.recent(now) > 2+maxMissRate/2*e.model.arrivals.recent(now)
 }
 
@@ -62,9 +62,9 @@ func (r *request) neededBy() work.Time {
 	return min(r.deadline, r.stallsAt).Add(-r.prefill)
 }
 
-// buffersCoverPauseAt estimates when all streams of an awake engine will have buffered enough to hide a pause of the given
-// length. A request without a token yet gets a moment to produce one. Responses that cannot be paced are not waited
-// for.
+// buffersCoverPauseAt estimates when all streams of an awake engine will have buffered enough to hide a pause of the
+// given length. A request without a token yet gets a moment to produce one. Responses that cannot be paced are not
+// waited for.
 func (e *engine) buffersCoverPauseAt(now work.Time, pause time.Duration) work.Time {
 	at := now
 	for _, r := range e.requests {
@@ -82,7 +82,7 @@ func (e *engine) buffersCoverPauseAt(now work.Time, pause time.Duration) work.Ti
 	return at
 }
 
-// canBeOnTime reports whether a request that waits for the demand has met its SLOs so far.
+// canBeOnTime reports whether any queued or paused request of the waiting model has met its SLOs so far.
 func (d waitingModel) canBeOnTime(now work.Time) bool {
 	onTime := func(r *request) bool { return !r.late && r.neededBy() > now }
 	return slices.ContainsFunc(d.model.queue, onTime) || d.pausedEngine != nil && slices.ContainsFunc(d.pausedEngine.requests, onTime)

@@ -12,14 +12,14 @@ import (
 //
 // The scheduler sets desired, and state follows when the worker reports. The usual combinations are:
 //
-//	state   desired  ready
-//	Cold    Awake    false  starting
-//	Asleep  Asleep   false  its start is suspended
-//	Awake   Awake    true   serving
-//	Awake   Asleep   true   going to sleep
-//	Asleep  Asleep   true   asleep; any requests in flight are paused
-//	Asleep  Awake    true   waking
-//	any     Cold     any    stopping
+//	state   desired  startComplete
+//	Cold    Awake    false          starting
+//	Asleep  Asleep   false          its start is suspended
+//	Awake   Awake    true           serving
+//	Awake   Asleep   true           going to sleep
+//	Asleep  Asleep   true           asleep; any requests in flight are paused
+//	Asleep  Awake    true           waking
+//	any     Cold     any            stopping
 type engine struct {
 	model *model
 	name  string // the model's name, with a suffix for its further engines on one worker
@@ -32,7 +32,7 @@ type engine struct {
 	readyAt             work.Time // when its start was complete
 	requests            []*request
 
-	startComplete     bool          // its start is complete
+	startComplete     bool
 	startElapsed      time.Duration // spent on the start before it was last suspended
 	lastSuspension    time.Duration // length of the last suspension of its start
 	suspendedStartMiB int64         // GPU memory held at that suspension
@@ -249,6 +249,8 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		e.readyAt = s.now
 		e.offloadMiB = ev.OffloadMiB
 	}
+
+	// Learn how long this kind of change takes.
 	switch {
 	case ev.Suspended || e.retired: // Its duration does not predict future changes.
 	case started && ev.State == Awake:
@@ -263,12 +265,14 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	default:
 		updateAverage(&m.times.FirstSleep, ev.Took)
 	}
+
 	e.state = ev.State
 	e.stateChangedAt = s.now
 	e.reloading = false
 	if ev.Suspended {
 		return
 	}
+
 	e.startComplete = true
 	e.hasSlept = e.hasSlept || ev.State == Asleep
 	e.Abilities = ev.Abilities
@@ -289,7 +293,8 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	}
 }
 
-// applyMeasurements updates a settled engine's accounted memory, and its model's estimates, from a worker's report.
+// applyMeasurements updates an engine's accounted memory, and its model's estimates, from a worker's report. The engine
+// must be in its desired state.
 func (e *engine) applyMeasurements(ev EngineObserved) {
 	w, learned := e.worker, &e.model.learned
 	if e.retired {
@@ -299,6 +304,8 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 		ev.GPUMiB = 0
 	}
 	w.reportsGPUMemory = w.reportsGPUMemory || ev.GPUMiB > 0
+
+	// Update the GPU memory.
 	switch {
 	case !e.startComplete:
 		e.gpuMiB = ev.GPUMiB
@@ -313,12 +320,14 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 		if !e.model.Memory.EngineSizesKVCache(e.kvMiB) { // Otherwise it has filled its budget with a KV cache of unknown size.
 			learned.measuredMiB = max(ev.GPUMiB-e.kvMiB, 1)
 		}
-		// A margin that has grown since the wake was planned is booked from the next wake on.
+		// A margin that has grown since the wake was planned is reserved from the next wake on.
 		e.gpuMiB = max(ev.GPUMiB, min(e.gpuMiB, e.awakeMiB))
 	}
 	if e.state == Asleep {
 		e.gpuMiB = e.asleepMiB
 	}
+
+	// Update the host memory.
 	switch {
 	case ev.HostMiB == 0: // Not measured.
 	case e.state == Asleep:
@@ -336,6 +345,7 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 	if desired == Cold && ev.State == Cold {
 		return
 	}
+
 	unwanted := m == nil || !w.canRun(m)
 	if m == nil { // It holds memory until it has stopped.
 		m = &model{Model: Model{Name: ev.EngineName}, class: w.class}
@@ -359,6 +369,8 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 	e.kvMiB = ev.KVMiB
 	m.usedUntil = max(m.usedUntil, s.now.Add(s.cfg.WorkerIdleTimeout))
 	e.register()
+
+	// Account for the state that the engine is in, and then for the one that it is changing to.
 	if ev.State != Cold {
 		ev.Took = 0
 		s.completeChange(e, ev)
@@ -392,5 +404,7 @@ func (e *engine) sleepHostMiB() int64 {
 	case m.Memory.WeightsMiB > 0:
 		return e.hostMiB + m.Memory.WeightsMiB
 	}
+	// The size of the weights is unknown, so assume that a sleep moves the measured GPU memory to the host, except for
+	// the overhead that stays on each GPU.
 	return e.hostMiB + max(m.measuredMiB-cost.AsleepOverheadMiB, 0)*int64(max(m.Memory.Devices, 1))
 }

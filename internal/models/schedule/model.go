@@ -10,6 +10,10 @@ import (
 )
 
 // model is a model with its queue and its engines.
+//
+// The embedded Model is its definition, so m.Times and m.Memory are the initial estimates. m.times holds the measured
+// times, and m.memory() corrects the estimate with measurements. Likewise, m.Class describes the workers that it needs,
+// and m.class is the scheduler's state for those workers.
 type model struct {
 	Model
 	learned
@@ -18,7 +22,7 @@ type model struct {
 	outstandingRequests int        // queued and in flight
 	engines             []*engine
 	load
-	conversations map[uint64]*conversation // by RequestArrived.Affinity
+	conversations map[uint64]*conversation // by RequestArrived.AffinityKey
 	shedsUntil    work.Time                // it counts as overloaded until then; see shedLoad
 	fair          fairQueue
 	lastUsed      work.Time // when a request last ended, or an engine completed its start
@@ -83,11 +87,13 @@ func (s *Scheduler) setModels(all []Model) {
 		m.class.Class, m.class.fallbackClasses = x.Class, x.FallbackClasses
 		s.models[x.Name] = m
 	}
+
 	for _, m := range s.sortedModels {
 		if s.models[m.Name] == nil {
 			s.removeModel(m)
 		}
 	}
+
 	s.sortedModels = s.sortedModels[:0]
 	for _, x := range all {
 		s.sortedModels = append(s.sortedModels, s.models[x.Name])

@@ -9,8 +9,8 @@ import (
 
 // worker is a task that holds GPUs and runs engines on them.
 //
-// Its host memory is accounted at two levels. w.host is the ledger of the workers under one memory limit, such as a
-// pod's. w.host.machine is the ledger of all workers on the physical machine, whose name is w.Host.
+// Its host memory is accounted at two levels. w.hostMemory is the ledger of the workers under one memory limit, such as
+// a pod's. w.hostMemory.machine is the ledger of all workers on the physical machine, whose name is w.Host.
 type worker struct {
 	WorkerUpdated    // its ID and capacity, as last reported
 	class            *class
@@ -96,6 +96,7 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 		w.class.workers = append(w.class.workers, w)
 		h.machine.workers = append(h.machine.workers, w)
 	}
+
 	w := s.workers[i]
 	if known {
 		ev.Class, ev.Host = w.Class, w.Host // An update cannot change these.
@@ -103,6 +104,7 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	w.WorkerUpdated = ev
 	w.hostMemory.capacityMiB = ev.HostMiB
 	w.hostMemory.machine.capacityMiB = ev.MachineMiB
+
 	// ev.Engines lists the engines that survived a server restart. adopt adds them to w.engines, so the list is not
 	// kept.
 	w.Engines = nil

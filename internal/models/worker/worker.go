@@ -65,7 +65,7 @@ const (
 )
 
 // worker brings its engines to their desired state. One goroutine, the loop in Run, owns all of it. Whatever takes
-// time runs in other goroutines, which hand their results to the loop through post.
+// time runs in other goroutines, which hand their results to the loop through runInLoop.
 type worker struct {
 	o            Options
 	key          hpke.PrivateKey
@@ -108,6 +108,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 	w.record(o.measure(context.Background()))
 	w.updateCapacity(w.lastSample)
 	go w.read(in)
+
 	healthTicker, measureTicker := time.NewTicker(o.HealthInterval), time.NewTicker(min(measureEvery, o.HealthInterval))
 	defer healthTicker.Stop()
 	defer measureTicker.Stop()
@@ -119,6 +120,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 			return
 		}
 		w.report(out)
+
 		var poll <-chan time.Time // A ticker without a receiver does not wake the process.
 		if slices.ContainsFunc(w.sortedReplicas(), (*replica).isLoadChanging) {
 			poll = ticks

@@ -50,8 +50,8 @@ func (a *Access) ConnContext(ctx context.Context, c net.Conn) context.Context {
 	}))
 }
 
-// InjectAdminToken adds the admin token to requests from local admins, and removes the peer identity from all requests. It
-// is for servers that forward requests to another machine, where local UIDs have no meaning.
+// InjectAdminToken adds the admin token to requests from local admins, and removes the peer identity from all requests.
+// It is for servers that forward requests to another machine, where local UIDs have no meaning.
 func (a *Access) InjectAdminToken(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, ok, err := auth.PeerIdentity(r.Context())

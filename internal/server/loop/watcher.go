@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Watcher receives every commit and view, whereas a caller of Watch can fall behind and miss events. It must not
-// modify its arguments. The writer calls Config.Watch directly, so wrap anything that can block in an
+// Watcher receives every commit and view, whereas a subscriber that calls Loop.Watch can fall behind and miss events. A
+// Watcher must not modify its arguments. It is called on the writer's goroutine, so wrap one that can block in an
 // AsyncWatcher.
 type Watcher interface {
 	Commit(Commit)
@@ -79,12 +79,13 @@ func (a *AsyncWatcher) Drain() {
 	}
 }
 
-// Commit is the durable result of a batch of events.
+// Commit is the durable result of a batch of requests to the engine. Each request is an engine.Event. The type Event of
+// this package is their output: a state change as subscribers see it.
 type Commit struct {
 	At          work.Time
 	Events      []Event // the committed state changes (facts), in order
 	Refused     []Refusal
-	Requests    int           // the number of input events in the batch
+	Requests    int           // the number of requests in the batch
 	StepTime    time.Duration // time spent in the engine
 	StoreTime   time.Duration // time spent in the journal; 0 if there were no facts
 	SnapshotErr error         // the error of a failed snapshot

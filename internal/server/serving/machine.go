@@ -70,7 +70,7 @@ func (o *Options) sharedClass(c endpoint.Class) (_ endpoint.Class, runAs *people
 	if o.Remote && c.Image != "" { // A pod runs as the user of its image.
 		c.User = nil
 	}
-	// A worker can switch users only on this machine and outside a container, which is what runsDirectlyOnServerHost tests.
+	// A worker can switch users only on this machine and outside a container.
 	if !o.Machine.SwitchesUsers || !o.runsDirectlyOnServerHost(c) {
 		return c, nil
 	}

@@ -34,8 +34,8 @@ type Driver interface {
 	// change. A failed resize changes nothing.
 	CreateSlices(ctx context.Context, p Part) ([]string, error)
 
-	// Free releases an owner's slices, including those of an interrupted CreateSlices. It succeeds if there are none, and
-	// fails with ErrInUse while a process uses one.
+	// Free releases an owner's slices, including those of an interrupted CreateSlices. It succeeds if there are none,
+	// and fails with ErrInUse while a process uses one.
 	Free(ctx context.Context, host string, o work.Owner) error
 
 	// Access returns the environment, device nodes and mounts that an owner's processes need. It fails with
@@ -52,7 +52,7 @@ type Driver interface {
 // Access is the minimal setup with which a process can use the slices of its part.
 type Access struct {
 	Env         []string // KEY=VALUE, in addition to CUDA_VISIBLE_DEVICES
-	DeviceNodes []string // device nodes, such as /dev/nvidia0
+	DeviceNodes []string // such as /dev/nvidia0
 	Mounts      []string // host paths to mount at the same path, such as the pipes of an MPS daemon
 	// GPUs are the physical GPUs of the part, one for each slice, in order.
 	GPUs []Device
@@ -114,7 +114,7 @@ type Inventory struct {
 type Verdict struct {
 	GPUID  string
 	Action gpu.Verdict // cordon, drain or broken
-	Reason string      // the cause, such as "XID 48 (double-bit ECC error)"
+	Reason string      // such as "XID 48 (double-bit ECC error)"
 	Remedy string      // how to repair it once drained, such as "nvidia-smi --gpu-reset -i 3"; may be empty
 }
 
@@ -129,7 +129,7 @@ type Fault struct {
 	At          time.Time
 	Owner       work.Owner // owner of the affected slice; zero if unknown or if the whole GPU is affected
 	Code        string     // such as "XID 31"
-	Description string     // description, such as "GPU memory page fault"
+	Description string     // such as "GPU memory page fault"
 }
 
 // AppendFault appends to a GPU's faults, maintaining the order and the limit that Fault describes.
@@ -181,7 +181,7 @@ const (
 	ErrNoDevice         Code = "no_device"         // no such host or GPU
 	ErrLost             Code = "device_lost"       // the GPU no longer responds
 	ErrHardware         Code = "hardware"          // any other failure of the hardware or its driver
-	ErrPartiallyApplied Code = "unclear"           // partially applied; the caller must retry Free
+	ErrPartiallyApplied Code = "unclear"           // the caller must retry Free
 	ErrForbidden        Code = "forbidden"         // gpupool may not use this GPU
 )
 

@@ -2,12 +2,12 @@ package driver
 
 import "github.com/gpupool/gpupool/internal/core/work"
 
-// maxFreedOwners is the capacity of FreedOwners. Older entries are not needed, because a delayed CreateSlices is only seconds
-// late and does not survive a server restart.
+// maxFreedOwners is the capacity of FreedOwners. Older entries are not needed, because a delayed CreateSlices is only
+// seconds late and does not survive a server restart.
 const maxFreedOwners = 1 << 16
 
 // FreedOwners is a bounded set of the most recently freed owners (task, epoch and member). It lets a driver reject a
-// delayed allocation (CreateSlices) that arrives after its Free. It is a ring buffer with hash chains, because in the
+// delayed CreateSlices that arrives after its Free. It is a ring buffer with hash chains, because in the
 // simulator updating a Go map of this size costs more than the Free itself.
 type FreedOwners struct {
 	ring  []freedOwner

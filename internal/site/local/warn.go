@@ -62,7 +62,8 @@ func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState)
 					"request more with --gpu-memory",
 				work.FormatMiB(s.ShareMiB)))
 		}
-		// A stray is a task's process on a GPU that the task does not hold. Warn that task, and the GPU's holder if any.
+		// A stray is a task's process on a GPU that the task does not hold. Warn that task, and the GPU's holder if
+		// any.
 		for _, stray := range s.Strays {
 			raise(IDOf(work.Command{Owner: stray.Owner}), fmt.Sprintf(
 				"this task runs a process on %s, which it does not hold; "+

@@ -11,7 +11,7 @@ import (
 )
 
 // HomeCommand is the subcommand that starts a program in a pod, on a node that shares the server's users
-// and home directories. It reads a protocol.Entry from descriptor 3. Further arguments replace the entry's
+// and home directories. It reads a protocol.ExecSpec from descriptor 3. Further arguments replace the spec's
 // command, for an exec.
 const HomeCommand = "home"
 
@@ -21,14 +21,14 @@ func homeMain(command []string) int {
 	return exitCodeOf(err)
 }
 
-// enterHome reads the entry, adapts it to this node and executes the program as the task's user. It returns only on an
-// error.
+// enterHome reads the ExecSpec, adapts it to this node and executes the program as the task's user. It returns only on
+// an error.
 func enterHome(command []string) error {
 	e, err := readExecSpec()
 	if err != nil {
 		return err
 	}
-	if e.User == nil || e.User.UID == 0 { // This only guards against mistakes: a process that can write the entry could do more.
+	if e.User == nil || e.User.UID == 0 { // This only guards against mistakes: a process that can write the spec could do more.
 		return protocol.ErrNoRoot
 	}
 	if e.User.Name != "" { // The server's numeric IDs may mean another user or group on this node.

@@ -107,7 +107,7 @@ func (r *Recording) StartAt(offset int64) {
 	r.out.offset = offset
 }
 
-// SetBackpressure sets whether writes wait for a foreground reader; see Writer.Pace.
+// SetBackpressure sets whether writes wait for a foreground reader; see Writer.SetBackpressure.
 func (r *Recording) SetBackpressure(on bool) { r.out.SetBackpressure(on) }
 
 // MarkGap records that an unknown amount of output is missing, as a gap of one byte.

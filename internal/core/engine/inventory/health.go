@@ -12,7 +12,7 @@ import (
 
 // A GPU's health has three independent sources: an operator, its driver, and the engine's own quarantine. A verdict is
 // a source's request to take the GPU out of service. No source can lift another's verdict, and the most severe wins
-// (docs/adr/013-health.md). GPUChanged is both the journaled change and the stored health record of a GPU.
+// (docs/adr/013-health.md). GPUHealthChanged is both the journaled change and the stored health record of a GPU.
 
 // VerdictRecord is the verdict of an operator or a driver on a GPU.
 type VerdictRecord struct {
@@ -79,7 +79,8 @@ func (inv *Inventory) applyHealth(f GPUHealthChanged) {
 	inv.storeHealth(f)
 	inv.cluster.SetHealth(f.GPU, f.Health, f.Reason)
 	if f.QuarantinedUntil > 0 {
-		inv.timers.Add(f.QuarantinedUntil, timer.QuarantineEnd, work.Owner{Member: f.GPU}) // This timer carries the GPU's number in Member.
+		// A timer has no field for a GPU, so this kind carries the GPU's number in Owner.Member.
+		inv.timers.Add(f.QuarantinedUntil, timer.QuarantineEnd, work.Owner{Member: f.GPU})
 	}
 	inv.MarkDirty(f.GPU)
 }

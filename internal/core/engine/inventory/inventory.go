@@ -185,7 +185,8 @@ type (
 		Pool string `json:"pool"`
 	}
 
-	// GPUHealthChanged states the health of a GPU.
+	// GPUHealthChanged states the complete health record of a GPU. The inventory and its snapshots store the latest one
+	// as the GPU's current state.
 	GPUHealthChanged struct {
 		GPU              int        `json:"gpu"`
 		Health           gpu.Health `json:"health"`

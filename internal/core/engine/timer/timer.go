@@ -34,7 +34,8 @@ const (
 	Begin                         // a task's start time has come
 )
 
-// Timer is a deadline.
+// Timer is a deadline. Owner says what it applies to, normally a task, a lease or a gang member. The kinds Resize,
+// QuarantineEnd and Booking reuse a field of Owner for the number of a pool, a GPU or a booking.
 type Timer struct {
 	At    work.Time
 	Kind  Kind

@@ -108,7 +108,8 @@ func (st *State) hostToAPI(n int) apitype.Host {
 	return out
 }
 
-// gpuToAPI converts a GPU. Slices of tenants outside the scope are shown as occupied, without their tasks.
+// gpuToAPI converts a GPU. Slices of tenants outside the scope are shown as occupied, without their tasks. In the
+// result, Holders lists the GPU's allocations, and Taken lists its occupied MIG memory slices.
 func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 	g := st.GPUs()[n]
 	h := st.Hosts()[g.Host]
@@ -128,6 +129,7 @@ func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 		MemoryMiB: model.MemoryMiB,
 		Holders:   []apitype.Holding{},
 	}
+
 	// A unit is a MIG memory slice, and Mask has a bit for each occupied one. A whole-GPU allocation occupies them
 	// all.
 	for u := range model.MemoryUnits {
@@ -135,6 +137,7 @@ func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 			out.Taken = append(out.Taken, u)
 		}
 	}
+
 	out.Capabilities = capabilities(st.Cluster(), n)
 	out.Replica = h.Info.Sharing == gpu.SharingReplicas // a device plugin's time-sliced replica of a physical GPU
 	st.addHealth(&out, n, scope)

@@ -42,11 +42,14 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 		x.Shadow, _ = st.shadow(p.Name) // A dynamic pool has none.
 		out = append(out, x)
 	}
-	for _, d := range st.Ledger.LoanBalances() { // A debt sums up the GPUs that one pool has lent to another.
+
+	for _, d := range st.Ledger.LoanBalances() { // A balance sums up the GPUs that one pool has lent to another.
 		if i, ok := index[d.Lender]; ok {
 			out[i].Lent = append(out[i].Lent, loanToAPI(d))
 		}
 	}
+
+	// Count each pool's hosts and GPUs.
 	allocatedMilliGPUs := make([]int, len(out))
 	for _, h := range st.Hosts() {
 		i, ok := index[h.Pool]
@@ -70,12 +73,14 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 			}
 		}
 	}
+
 	for _, l := range st.Leases() {
 		t := st.Task(l.Task)
 		if i, ok := index[t.Spec.Pool]; ok && t.Epoch == l.Epoch && t.Lease() != nil { // Count only a task's current lease.
 			out[i].Running++
 		}
 	}
+
 	for i := range out {
 		p := &out[i]
 		p.HeldGPUs = float64(allocatedMilliGPUs[i]) / 1000
@@ -87,6 +92,7 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 				p.GPUs, work.PoolSizeLow, work.PoolSizeHigh)
 		}
 	}
+
 	// A pool that was removed from the configuration is listed until it has no hosts or tasks left.
 	return slices.DeleteFunc(out, func(p apitype.Pool) bool { return removed[p.Name] && p.Hosts+p.Waiting+p.Running == 0 })
 }
@@ -145,6 +151,8 @@ func (r Reader) Shadow(pool string) (*apitype.Shadow, error) {
 	return st.shadow(pool)
 }
 
+// shadow compares what a pool has really allocated with what the same tasks would have needed in dynamic mode, in which
+// idle tasks are parked (suspended).
 func (st *State) shadow(pool string) (*apitype.Shadow, error) {
 	est, err := st.Ledger.Shadow(pool)
 	if err != nil {
@@ -164,6 +172,7 @@ func (st *State) shadow(pool string) (*apitype.Shadow, error) {
 		Idle:       est.Idle,          // actual idle fraction of the allocated GPUs
 		IdleIf:     est.IdleIfDynamic, // idle fraction in dynamic mode
 	}
+
 	out.Sentence = fmt.Sprintf("%s holds %.1f GPUs; dynamic would have needed about %d", est.Mode, est.Static, est.GPUs)
 	if est.Wakes > 0 {
 		out.Sentence += fmt.Sprintf(", so that %.0f %% of %d wakes find a GPU at once", 100*est.WakeHitRate, est.Wakes)

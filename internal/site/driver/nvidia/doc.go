@@ -6,5 +6,5 @@
 // nvmlhelper), which helper.go starts and restarts. The driver makes the decisions, and writes a record of each part
 // (the GPU slices of one task member) to disk before it modifies the hardware.
 //
-// CreateSlices (allocate) and Free query only the GPUs of their part. Observe and Usage query every GPU, concurrently.
+// CreateSlices and Free query only the GPUs of their part. Observe and Usage query every GPU, concurrently.
 package nvidia

@@ -117,8 +117,8 @@ func (a *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
 // diagnose returns a GPU's verdict, and whether its active XID has been resolved. Driver.mu is held.
 //
 // The verdict is what the scheduler must do with the GPU: nothing, cordon it, drain it, or treat it as broken.
-// c.state.Recovery is the recovery action that NVML recommends. It is 0 if none is needed, and -1 if NVML does not
-// report one.
+// c.state.RecoveryAction is what NVML recommends, such as a GPU reset. It is 0 if none is needed, and -1 if NVML does
+// not report one.
 func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool) {
 	diag.GPUID = c.UUID
 	if c.absent && h.identifyErr != nil {
@@ -129,6 +129,8 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 		diag.escalate(gpu.VerdictBroken, "NVML no longer lists it", "check the kernel log (dmesg), then reboot")
 		return diag, false
 	}
+
+	// Check the GPU's most severe unresolved XID.
 	if active, ok := h.Active[c.UUID]; ok {
 		policy := xids[active.XID]
 		if policy.remedy == remedyReset && c.state != nil && c.state.RecoveryAction < 0 {
@@ -142,6 +144,8 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 			diag.hostWide = policy.hostWide
 		}
 	}
+
+	// Check that it responds to queries.
 	switch {
 	case c.queryError != "" && c.lost: // nvidia-smi cannot reach it either, so a reset is not possible.
 		diag.escalate(gpu.VerdictBroken, "it does not respond: "+c.queryError, c.repairAdvice(remedyReboot))
@@ -151,6 +155,8 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 		diag.escalate(gpu.VerdictCordon, "it does not respond: "+c.queryError,
 			"check nvidia-smi; after a driver upgrade, reboot once the running tasks have ended")
 	}
+
+	// Check the problems that NVML last reported.
 	if state := c.state; state != nil {
 		if policy := recoveryActions[state.RecoveryAction]; policy.verdict != gpu.VerdictNone {
 			diag.escalate(policy.verdict, policy.description, c.repairAdvice(policy.remedy))
@@ -173,6 +179,7 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 				"check its cooling and power: nvidia-smi -q -d PERFORMANCE,TEMPERATURE,POWER")
 		}
 	}
+
 	if c.disabledReason != "" {
 		diag.escalate(gpu.VerdictCordon, c.disabledReason, "")
 	}

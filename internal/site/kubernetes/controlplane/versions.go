@@ -15,7 +15,7 @@ const (
 	SourceBuiltVersion    = "1.37"   // built from source on request, without a kubelet
 )
 
-// DefaultVersion is the version in $GPUPOOL_KUBERNETES, or else Newest.
+// DefaultVersion is the version in $GPUPOOL_KUBERNETES, or else NewestPackagedVersion.
 func DefaultVersion() string { return cmp.Or(os.Getenv("GPUPOOL_KUBERNETES"), NewestPackagedVersion) }
 
 // ErrNotBuilt means that a program of the control plane is not installed.

@@ -7,9 +7,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
-// recreatePodForFreeDevice evicts a gated fractional-GPU pod that waits for one device size while another sufficient size is
-// free. Only admission can change a pod's resources, so the pod must be recreated to request the free device. At most
-// one pod is evicted per call, because only one device may be free.
+// recreatePodForFreeDevice evicts a gated fractional-GPU pod that waits for one device size while another sufficient
+// size is free. Only admission can change a pod's resources, so the pod must be recreated to request the free device.
+// At most one pod is evicted per call, because only one device may be free.
 func (in *Intake) recreatePodForFreeDevice(ctx context.Context, queued []queuedGang) {
 	for _, gang := range queued {
 		p := gang.pods[0]
@@ -17,7 +17,10 @@ func (in *Intake) recreatePodForFreeDevice(ctx context.Context, queued []queuedG
 		if len(gang.pods) > 1 || !gang.group.Replaceable || p.Annotations[webhook.AnnotationAnySize] == "" {
 			continue
 		}
-		device, free := webhook.DeviceFor(p, in.publishedAnnotations) // The annotations list the free devices (see publish).
+
+		// The annotations that are published for the admission webhook list the free devices, so this is the device
+		// that the webhook would give a recreated pod.
+		device, free := webhook.DeviceFor(p, in.publishedAnnotations)
 		otherSizeIsFree := free && podinfo.GPUsOf(p)[device] == 0
 		rejected := gang.task == 0 // The scheduler did not accept the submission.
 		if otherSizeIsFree && (rejected || in.q.NeedsCapacity(gang.task)) {

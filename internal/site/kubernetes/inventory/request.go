@@ -11,8 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// RecordPriorityAndChoosePreemption lets a pod preempt lower-priority tasks of its tenant, as it could without gpupool. For a pod with
-// the lowest priority seen so far it returns "", which selects the pool's policy.
+// RecordPriorityAndChoosePreemption adds the pod's priority to those seen so far, and returns the preemption policy for
+// its task. A pod may preempt lower-priority tasks of its tenant, as it could without gpupool. For a pod with the
+// lowest priority seen so far it returns "", which selects the pool's policy.
 func (inv *Inventory) RecordPriorityAndChoosePreemption(p *corev1.Pod) work.Preemption {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -33,6 +34,8 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 	fraction := p.Annotations[podinfo.AnnotationGPUs]
 	// whole is true if the resource can be a whole GPU. mig lists the models on which it is a MIG instance.
 	whole, mig := inv.modelsOffering(resource, nodes)
+
+	// The first two cases reject limits that gpupool cannot place. The others read a MIG profile or a fraction.
 	switch profile := podinfo.ProfileOf(resource); {
 	case n == 0, // The pod requests no GPU resource, or several different ones.
 		resource == podinfo.ResourceSharedGPU,
@@ -57,6 +60,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 	case !whole && len(mig) > 0: // Those nodes offer MIG instances as nvidia.com/gpu.
 		r.Profile = mig[0].Profiles[0].Name
 	}
+
 	r.Models = nil
 	// Restrict a fraction to the models that have a suitable MIG instance. If there is none, it gets a whole GPU.
 	for _, m := range mig {
@@ -64,6 +68,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 			r.Models = append(r.Models, m.Key)
 		}
 	}
+
 	if !r.IsFractional() || len(r.Models) == 0 {
 		return work.Request{GPUs: n, GPUMemMiB: r.GPUMemMiB}, true, nil
 	}

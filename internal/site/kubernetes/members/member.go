@@ -19,10 +19,10 @@ import (
 // member tracks one started member (pod slot) of a task: its current pod, and how it ended. The pod is either created
 // by gpupool or adopted from another controller, such as a Job.
 type member struct {
-	pod               *corev1.Pod   // nil while it is being created, or if there never was one
-	exit              *runner.Exit  // nil while it may still run
-	stopRequested     bool          // Stop was called
-	resyncsUnobserved int           // 1 + the resyncs since its pod was started; 0 once the informer has delivered the pod
+	pod               *corev1.Pod  // nil while it is being created, or if there never was one
+	exit              *runner.Exit // nil while it may still run
+	stopRequested     bool
+	resyncsUnobserved int           // starts at 1 with its pod and grows at each resync; 0 once the informer has the pod
 	startFailure      string        // why there never was a pod
 	updated           chan struct{} // closed and replaced at each change
 
@@ -58,7 +58,7 @@ func deviceIDs(p *corev1.Pod) (out []string) {
 
 // exitOf returns how a pod has ended, or nil. A disruption requeues its task. One of gpupool's own
 // pods that cannot start counts as ended, while an adopted one is left to its controller.
-// In the result, KilledExternally marks a disruption, and Lost explains a failure that the exit code does not.
+// In the result, KilledExternally marks a disruption, and LostReason explains a failure that the exit code does not.
 func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
 	exit := runner.Exit{Ended: time.Now(), KilledExternally: podinfo.IsDisrupted(p) || wrapper.LacksShell(p)}
 	for _, s := range p.Status.ContainerStatuses {
@@ -138,8 +138,8 @@ func (m *member) state() runner.State {
 }
 
 // adoptedExit turns the exit of an adopted pod into that of its member. The member ends with its
-// pod if that has succeeded, was stopped, or has no controller. Otherwise it keeps its GPUs for the
-// next pod, and the result is nil.
+// pod if that has succeeded, was stopped, or has no controller. Otherwise it keeps its GPUs for the next pod:
+// adoptedExit records in the member that it waits for a replacement, and returns nil.
 func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 	owner := metav1.GetControllerOf(m.pod)
 	switch {

@@ -22,7 +22,8 @@ func (c *Cluster) Dial(ctx context.Context, addr string) (conn net.Conn, err err
 	return conn, errors.Join(err, netnsErr)
 }
 
-// Forward returns a loopback address that leads into the cluster. It calls target for each connection, from any goroutine.
+// Forward returns a loopback address that leads into the cluster. It calls target for each connection, from any
+// goroutine.
 func (c *Cluster) Forward(target func() string) string {
 	l := c.listen("127.0.0.1:0")
 	c.forward(l, target)

@@ -152,13 +152,18 @@ func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time)
 		}
 		ref = metav1.GetControllerOfNoCopy(&x.Metadata)
 	}
+
 	if gangOwner != nil && gangOwner != top {
-		// The top owner is of an unknown kind. It may have several children like gangOwner, so the child's name keeps
-		// their gangs apart. The child is never suspended, because the top owner would undo that.
+		// The top owner is of an unknown kind. It may have several children like gangOwner, so prefix Unit, which names
+		// the part of the workload that a gang belongs to, with the child's name. Clearing MaybeIndependent means that
+		// the child's pods are taken to need each other, even if it is a plain Job.
 		w.Gang.Unit = gangOwner.Metadata.Name + w.Gang.Unit
 		w.Gang.MaybeIndependent = false
 	}
 	w.Gang = w.Gang.withDeclaredSize(p)
+
+	// The workload cannot run without an essential gang, so preempting that gang suspends the top owner. A child is
+	// never suspended, because the top owner would undo that.
 	if w.Gang.Essential && top != nil {
 		w.SuspendField = top.kind.SuspendField()
 	}

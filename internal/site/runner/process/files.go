@@ -25,14 +25,16 @@ func (r *Runner) OutputFiles(ctx context.Context, id runner.ID) (io.ReadCloser, 
 	if err != nil {
 		return nil, err
 	}
+
 	transfer := protocol.Transfer{Dir: dir}
 	if st, ok := info.Sys().(*syscall.Stat_t); ok && int(st.Uid) != os.Geteuid() {
 		transfer.User = &people.Account{}
 		transfer.User.UID, transfer.User.GID = st.Uid, st.Gid
 	}
-	// Two times separate the task's output from its uploaded files: the start of its first attempt (Time), and the
-	// latest creation of its working directory (UnpackedAt). Attempts are numbered by Epoch and share the directory,
-	// so walk from this attempt back to the first.
+
+	// Leave out the uploaded files that the task has not changed. A file counts as output if its mtime is after the
+	// start of the first attempt (ModTimeCutoff), or its ctime is after the latest creation of the working directory
+	// (UnpackedAt). Attempts are numbered by Epoch and share the directory, so walk from this one back to the first.
 	for attempt := id; attempt.Epoch > 0; attempt.Epoch-- {
 		if info, err := os.Stat(r.dir(attempt).Path(protocol.FileStarted)); err == nil {
 			transfer.ModTimeCutoff = info.ModTime() // An earlier attempt overwrites this.
@@ -41,6 +43,7 @@ func (r *Runner) OutputFiles(ctx context.Context, id runner.ID) (io.ReadCloser, 
 			transfer.UnpackedAt = info.ModTime()
 		}
 	}
+
 	ctx, stop := context.WithCancel(ctx)
 	reader, writer := io.Pipe()
 	go func() {

@@ -34,7 +34,8 @@ func (r *Runner) findLost() error {
 		if err != nil {
 			return err
 		}
-		// A live shim holds the lock, and lock is then nil. A killed one still holds it for a moment, so check its pid too.
+		// A live shim holds the lock, and lock is then nil. A killed one still holds it for a moment, so check its pid
+		// too.
 		shimIsDead := lock != nil || dir.ShimPID() <= 0
 		if shimIsDead {
 			r.lostAtStartup[dir] = !dir.Has(protocol.FileExit) // It may have exited just now.

@@ -124,7 +124,8 @@ func testInput(s *suite) {
 // A terminal has the requested size, can be resized, and turns Ctrl-C into SIGINT.
 func testTerminal(s *suite) {
 	const script = "becomes() { until [ \"$(stty size)\" = \"$1\" ]; do sleep 0.02; done 2>/dev/null; echo it is $1; }; " + // A container gets the size asynchronously.
-		// Ctrl-C may interrupt a read. By default it would also discard pending output, and its echo could split a line.
+		// Ctrl-C may interrupt a read. By default it would also discard pending output, and its echo could split a
+		// line.
 		"trap 'echo interrupted' INT; becomes '31 101'; stty noflsh -echo; echo ready > %s/ready; " +
 		"until [ \"$x\" = two ]; do read x; done; becomes '12 55'; echo \"got $x\"; exit 4"
 	id := s.start(fmt.Sprintf(script, s.dir),

@@ -6,7 +6,7 @@
 // crashed helper from the path of its own binary, which a package upgrade may have replaced
 // meanwhile. The helper must therefore serve the requests of 0.3.0 and every later release: add
 // operations and fields, and never rename one or change its meaning. Release 0.1.0 had no helper,
-// and 0.2.0 does not set On for OpState, so it sees no MIG state until it is restarted.
+// and 0.2.0 does not set Request.MIG for OpState, so it sees no MIG state until it is restarted.
 package protocol
 
 import (
@@ -25,9 +25,9 @@ const (
 	OpHello       = "hello"      // → Versions
 	OpCount       = "count"      // → Count
 	OpDescribe    = "describe"   // Index → GPU
-	OpState       = "look"       // On (the GPU supports MIG) → State
+	OpState       = "look"       // MIG (the GPU supports MIG) → State
 	OpProfiles    = "profiles"   // → Profiles, Unprivileged
-	OpSetMIG      = "set_mig"    // On
+	OpSetMIG      = "set_mig"    // MIG (the mode to set)
 	OpCreateGI    = "create_gi"  // Profile, Start, Size → GI
 	OpCreateCI    = "create_ci"  // GI → CI, UUID; it spans the GPU instance
 	OpDestroyCI   = "destroy_ci" // GI, CI
@@ -124,10 +124,10 @@ type GPUState struct {
 	// Unprivileged is set if NVML refused to list the GPU instances, so GIs comes from MIG devices.
 	Unprivileged bool `json:"unprivileged,omitempty"`
 
-	UncorrectedECCErrors int64  `json:"ecc"` // uncorrected errors since the driver was loaded
+	UncorrectedECCErrors int64  `json:"ecc"` // since the driver was loaded
 	RemapPending         bool   `json:"remap_waits,omitempty"`
 	RemapFailed          bool   `json:"remap_failed,omitempty"`
-	RecoveryAction       int    `json:"recovery"`         // the GPU recovery action, NVML's field 230
+	RecoveryAction       int    `json:"recovery"`         // NVML's field 230
 	FabricProblem        string `json:"fabric,omitempty"` // why the GPU has not joined its NVLink fabric
 	ThrottleReasons      uint64 `json:"clocks"`           // bitmask of clock event (throttle) reasons
 }
