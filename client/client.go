@@ -83,6 +83,7 @@ func New(server, token string, o ...Option) (*Client, error) {
 	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
 		return nil, fmt.Errorf("invalid server address %q: expected something like http://127.0.0.1:8470", server)
 	}
+
 	transport := &http.Transport{
 		Proxy:                 http.ProxyFromEnvironment,
 		ForceAttemptHTTP2:     true,
@@ -96,6 +97,7 @@ func New(server, token string, o ...Option) (*Client, error) {
 		transport.Proxy, transport.DialContext = nil, BySocket(socket)
 		transport.DisableCompression = true // it would only cost time
 	}
+
 	c := &Client{
 		base:          strings.TrimRight(server, "/"),
 		name:          strings.TrimRight(name, "/"),
@@ -107,6 +109,7 @@ func New(server, token string, o ...Option) (*Client, error) {
 	for _, f := range o {
 		f(c)
 	}
+
 	h := *c.http // Copy it, because it may be the caller's (WithHTTPClient).
 	h.CheckRedirect = c.redirect
 	c.http = &h
@@ -118,6 +121,7 @@ func New(server, token string, o ...Option) (*Client, error) {
 		t.Protocols.SetHTTP1(true)
 		c.sockets.Transport = t
 	}
+
 	tokenMissing := token == "" && c.tokenSource == nil && !c.tokenOptional
 	if tokenMissing || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
 		return nil, errors.New("the token is empty or contains spaces: expected one word such as gpk_…")
@@ -256,6 +260,7 @@ func (c *Client) attempt(ctx context.Context, k call, body []byte) (*http.Respon
 	if err != nil {
 		return nil, backoff.Permanent(err)
 	}
+
 	maps.Copy(req.Header, k.header)
 	if err := c.setAuthHeaders(ctx, req.Header); err != nil {
 		return nil, backoff.Permanent(err)
@@ -268,6 +273,7 @@ func (c *Client) attempt(ctx context.Context, k call, body []byte) (*http.Respon
 	} else if body != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
+
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, c.transportError(err, k.idempotent)

@@ -20,9 +20,12 @@ type Host struct {
 // GPU is one device and its slices. A tenant sees that other tenants' slices are allocated, but not to
 // which tasks.
 //
-// A slice is one allocation: the whole GPU, a MIG instance, or a share under MPS or time-slicing. Units counts the
-// MIG memory slices (8 on an H100), and Taken lists the occupied ones. Mend is the repair command for an unhealthy
-// GPU. "Driver" means gpupool's backend for the hardware, such as nvidia or kubernetes.
+// A slice is one allocation: the whole GPU, a MIG instance, or a share under MPS or time-slicing. Holders lists the
+// slices with their tasks. Units is the number of MIG memory slices, and Taken lists the occupied ones: an H100 with
+// one 3g.40gb instance at its start has Units 8 and Taken [0 1 2 3].
+//
+// An operator and the driver (gpupool's backend for the hardware, such as nvidia or kubernetes) can each take a GPU out
+// of service. The fields Operator and Driver record those decisions, and Mend is the command that repairs the GPU.
 type GPU struct {
 	GPU       int       `json:"gpu" doc:"Number in this installation"`
 	ID        string    `json:"id" doc:"UUID"`
@@ -72,8 +75,7 @@ type Capability struct {
 	Why       string `json:"why,omitempty" doc:"Why it is not available"`
 }
 
-// Verdict records who took a GPU out of service, when and why.
-// Do is the action that was taken.
+// Verdict records who took a GPU out of service, when and why. Do is the action: cordon, drain or broken.
 type Verdict struct {
 	Do  string    `json:"do" enum:"cordon,drain,broken"`
 	Why string    `json:"why,omitempty"`

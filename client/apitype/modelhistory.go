@@ -2,7 +2,8 @@ package apitype
 
 import "time"
 
-// ModelRequest is an entry of the request log. It holds nothing of the prompt or the answer.
+// ModelRequest is an entry of the request log. It holds no text of the prompt or the answer: Prompt and Answer are
+// their lengths in tokens.
 type ModelRequest struct {
 	At      time.Time `json:"at" doc:"When it arrived"`
 	Model   string    `json:"model"`
@@ -42,7 +43,8 @@ type ModelActivity struct {
 //
 // HeldHours is what was actually allocated to the workers, the tasks that run inference engines. DedicatedHours
 // and StaticHours are estimates for deployments without model swapping. A model is "in use" from its first
-// response until 24 hours after its last. Judged counts the requests that were evaluated against the SLOs.
+// response until 24 hours after its last. Judged counts the requests that were evaluated against the SLOs, and Good
+// those that met them.
 type ModelSavings struct {
 	Day            string  `json:"day,omitempty" example:"2026-11-01"`
 	Hours          float64 `json:"hours" doc:"Wall-clock hours in which models were in use or held GPUs"`

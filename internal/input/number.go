@@ -44,6 +44,7 @@ func parseNumber(text string, fileMarks decimalMarks, assumePoint bool) (float64
 		(pointIsDecimal || !strings.Contains(s, ".")) {
 		return f, nil
 	}
+
 	s = width.Fold.String(s) // Full-width digits and punctuation become ASCII.
 	possible := possibleDecimalMarks(s)
 	if possible.point && possible.comma && strings.ContainsAny(s, ".,") {
@@ -57,6 +58,7 @@ func parseNumber(text string, fileMarks decimalMarks, assumePoint bool) (float64
 			possible = fileMarks
 		}
 	}
+
 	mark := ','
 	if possible.point {
 		mark = '.'

@@ -63,6 +63,7 @@ func (c Cluster) Run(ctx context.Context) (code int, err error) {
 			return code, err
 		}
 	}
+
 	if err := c.cancelWorkers(ctx); err != nil { // An earlier attempt may have left workers.
 		return 0, err
 	}
@@ -70,6 +71,7 @@ func (c Cluster) Run(ctx context.Context) (code int, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	h, err := c.ensureHead(ctx, signals)
 	if err != nil {
 		return 0, err
@@ -80,12 +82,14 @@ func (c Cluster) Run(ctx context.Context) (code int, err error) {
 			fmt.Fprintf(c.Err, "gpupool: could not cancel the workers, which will exit within two minutes: %s\n", e)
 		}
 	}()
+
 	if err := os.Setenv("RAY_ADDRESS", h.address); err != nil { // The script and the workers inherit it.
 		return 0, err
 	}
 	if err := os.Setenv(trainTimeoutVariable, cmp.Or(os.Getenv(trainTimeoutVariable), trainTimeoutSeconds)); err != nil {
 		return 0, err
 	}
+
 	scalerCtx, stop := context.WithCancel(ctx)
 	scaler := &autoscaler{
 		Cluster: c,

@@ -54,6 +54,7 @@ func (g *gcs) call(ctx context.Context, method string, in []byte) (message, erro
 	if g.token != "" {
 		req.Header.Set("Authorization", "Bearer "+g.token)
 	}
+
 	resp, err := g.http.Do(req)
 	if err != nil {
 		return nil, fmt.Errorf("cannot reach the Ray head at %s: %w", g.address, err)

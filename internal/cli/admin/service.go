@@ -160,6 +160,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	if err != nil {
 		return err
 	}
+
 	// Print the unit if it will not be installed. Booted reports whether this machine runs systemd.
 	if s.dryRun || !installer.Booted() {
 		text, err := u.Text()
@@ -168,6 +169,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 		}
 		fmt.Fprintf(a.Out, "%s\n", text)
 	}
+
 	if strings.HasPrefix(u.Binary, "/tmp/") || strings.HasPrefix(u.Binary, "/home/") || strings.HasPrefix(u.Binary, "/root/") {
 		fmt.Fprintf(a.Err, "gpupool: the unit runs %s, which others may change or remove: sudo install -m 755 %s /usr/local/bin/\n",
 			u.Binary, u.Binary)
@@ -175,6 +177,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	if !runsAsRoot(u) {
 		fmt.Fprintf(a.Err, "gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
 	}
+
 	if installer.Booted() && !s.dryRun {
 		if err := a.checkMachine(ctx, u); err != nil {
 			return err
@@ -190,6 +193,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 			return err
 		}
 	}
+
 	err = installer.Install(ctx, u, initialConfig(u))
 	switch {
 	case errors.Is(err, systemd.ErrAbsent):

@@ -17,8 +17,8 @@ import (
 // candidateFunc lists completions, each as a word, a tab and a description.
 type candidateFunc func(ctx context.Context, api *client.Client) ([]cobra.Completion, error)
 
-// candidatesByPlaceholder maps the placeholders in a command's usage line to their completions. Flags of the same names are
-// completed alike.
+// candidatesByPlaceholder maps the placeholders in a command's usage line to their completions. Flags of the same names
+// are completed alike.
 func candidatesByPlaceholder() map[string]candidateFunc {
 	// "TASK" offers unfinished tasks. "ENDED" appears in no usage line: it replaces "TASK" for show and logs, and
 	// offers the newest tasks in any state.
@@ -103,6 +103,7 @@ func (env *Env) RegisterCompletions(c *cobra.Command) {
 			}
 		}
 	}
+
 	placeholderOfFlag := map[string]string{"pool": "POOL", "tenant": "TENANT", "host": "HOST", "after": "TASK", "after-any": "TASK", "task": "TASK"}
 	c.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
 		if _, has := c.GetFlagCompletionFunc(f.Name); has {

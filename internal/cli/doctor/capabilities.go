@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// In gpu.Capabilities, a field such as NoWhole or NoMIGChangeReason holds the reason why a feature is unavailable, and is
-// empty if it is available. A "share" is a fractional GPU without MIG: it uses MPS or time-slicing.
+// In gpu.Capabilities, a field such as NoMIGChangeReason is empty if the feature is available. A "share" is a
+// fractional GPU without MIG: it uses MPS or time-slicing.
 
 // nvmlListsGPUs reports whether the GPUs' capabilities are known, which requires NVML.
 func (e *hostChecker) nvmlListsGPUs() bool { return e.hardware.Source == "NVML" && len(e.gpus) > 0 }

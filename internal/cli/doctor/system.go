@@ -31,7 +31,7 @@ type System struct {
 type Clock struct {
 	Synced       bool          `json:"synced"`
 	MaxError     time.Duration `json:"max_error"` // the kernel's error bound
-	Step         time.Duration `json:"step"`      // how far the wall clock jumped during Watched
+	Step         time.Duration `json:"step"`      // how far the wall clock jumped during SamplePeriod
 	SamplePeriod time.Duration `json:"watched"`
 }
 

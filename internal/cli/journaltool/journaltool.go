@@ -40,6 +40,7 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 		(!storage.Exists(o.Address) || portable.IsExport(o.Address)) { // The file is missing, or is only an export.
 		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
 	}
+
 	// An import into a new journal file writes a temporary file, which gets its final name only on success.
 	if o.Operation == admin.JournalImport && !redis.IsURL(o.Address) && !storage.Exists(o.Address) {
 		target := o.Address
@@ -54,6 +55,7 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 			return r, err
 		}
 	}
+
 	j, err := openAddress(ctx, o, writes)
 	if err != nil {
 		return r, err

@@ -47,7 +47,8 @@ unless -o wide is given.`,
 				}
 				var rows [][]string
 				for _, m := range list.Data {
-					rows = append(rows, []string{m.ID, stateOf(m), workerTasks(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), totalTokens(m), memoryColumn(m, list.GPUs), switchColumn(m, list.GPUs), cacheColumn(m), cmp.Or(reasonOf(m), "–")})
+					rows = append(rows, []string{m.ID, stateOf(m), workerTasks(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), totalTokens(m),
+						memoryColumn(m, list.GPUs), switchColumn(m, list.GPUs), cacheColumn(m), cmp.Or(reasonOf(m), "–")})
 				}
 				// ANSWERING and WAITING count running and queued requests. NEXT SWITCH is the expected time to wake.
 				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "KV CACHE", "REASON"}, rows)
@@ -152,6 +153,7 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 		rows = append(rows, []string{"Aliases", strings.Join(m.Aliases, ", ")})
 	}
 	rows = append(rows, specRows(m)...)
+
 	for _, c := range m.Copies {
 		text := fmt.Sprintf("%s in task %d on %s", c.State, c.Task, c.Host)
 		if c.Version != "" {
@@ -165,6 +167,7 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 		}
 		rows = append(rows, []string{"Replica", text})
 	}
+
 	var withinSLO, evaluated int64
 	for _, u := range m.Usage {
 		rows = append(rows, []string{

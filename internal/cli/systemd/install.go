@@ -98,6 +98,7 @@ func (i Installer) Install(ctx context.Context, u Unit, defaultConfig string) er
 	if err := i.ensureConfig(u, defaultConfig); err != nil {
 		return err
 	}
+
 	changed, err := i.write(UnitFile, text)
 	if err != nil {
 		return err
@@ -106,6 +107,7 @@ func (i Installer) Install(ctx context.Context, u Unit, defaultConfig string) er
 	if err != nil {
 		return err
 	}
+
 	previousState := i.state(ctx, "is-active")
 	changed = changed || auxiliaryChanged || i.needsReload(ctx)
 	if changed {

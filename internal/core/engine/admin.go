@@ -59,11 +59,14 @@ func (am *admin) setPools(pools []work.Pool) error {
 	if err := validatePools(pools); err != nil {
 		return err
 	}
+
+	// ConfigPosition is a pool's position in the list, from 1, or work.PoolRemoved if it is no longer listed.
 	updated, configured := slices.Clone(pools), map[string]bool{}
 	for i := range updated {
 		updated[i].ConfigPosition = i + 1
 		configured[updated[i].Name] = true
 	}
+
 	// Mark the unlisted pools as removed, and note which pools take over their hosts. An empty list removes none.
 	for _, p := range am.pools.all {
 		if len(pools) > 0 && !configured[p.Name] {
@@ -79,12 +82,14 @@ func (am *admin) setPools(pools []work.Pool) error {
 			updated = append(updated, removed)
 		}
 	}
+
 	// Journal the pools that are new or have changed.
 	for _, p := range updated {
 		if old := am.pools.byName[p.Name]; old == nil || !reflect.DeepEqual(old.Pool, p) {
 			am.emit(PoolSet{p})
 		}
 	}
+
 	// Move each host to the pool that now matches it. A host that no pool matches stays where it is.
 	for _, h := range am.cluster.Hosts {
 		if h.Removed() {
@@ -101,6 +106,7 @@ func (am *admin) setPools(pools []work.Pool) error {
 			}
 		}
 	}
+
 	// A booking (advance reservation) in a removed pool moves to the pool of its first GPU.
 	for _, b := range am.bookings.All() {
 		if g := b.GPUs[0]; am.pools.byName[b.Pool].ConfigPosition == work.PoolRemoved && g < len(am.cluster.GPUs) {

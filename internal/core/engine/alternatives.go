@@ -22,6 +22,7 @@ func (es *estimator) alternatives(t *Task) []string {
 		q.Request = r
 		return es.cluster.Find(q) != nil
 	}
+
 	var out []string
 	for _, smaller := range es.smallerRequests(p, t.Spec.Tenant, r) {
 		if fits(p.Name, smaller) {
@@ -60,17 +61,17 @@ func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (ou
 		reduced.GPUs = n
 		out = append(out, reduced)
 	}
+
 	requestedMilli := es.cluster.MinMilli(p.Name, r) // in thousandths of a GPU
-	if multiGPU ||
-		!p.slicesGPUsFor(tenant) || // The pool does not slice GPUs for this tenant.
-		r.NeedsNoGPU() { // The task needs no GPU.
+	if multiGPU || !p.slicesGPUsFor(tenant) || r.NeedsNoGPU() {
 		return out
 	}
+
 	for _, m := range es.cluster.CandidateModels(p.Name, r) {
 		model := es.cluster.ModelAt(m)
 		var smaller []work.Request
 		for _, profile := range model.Profiles {
-			// Take the profiles below both the request and a whole GPU, except for variants such as +me (Attr).
+			// Take the profiles below both the request and a whole GPU, except for variants such as +me.
 			if model.Milli(profile) < min(requestedMilli, 1000) && profile.Variant == "" {
 				smaller = append(smaller, work.Request{Profile: profile.Name, Models: r.Models, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB})
 			}

@@ -212,23 +212,28 @@ func New(cfg Config) *Engine {
 func (e *Engine) Step(now work.Time, ev Event) Output {
 	e.now = max(e.now, now)
 	e.out = Output{Facts: e.out.Facts[:0], Commands: e.out.Commands[:0]}
-	// This is the first Step after recovery.
-	// Recovery leaves the sentinel never here, because the current time is not yet known.
+
+	// After recovery, sites get a grace period to report on their processes before deadlines are enforced. Recovery
+	// does not know the current time, so it sets recoveryGraceEnd to the constant never, and the first Step starts the
+	// period.
 	if e.recoveryGraceEnd == never {
 		e.recoveryGraceEnd = e.now.Add(recoveryGrace)
 		e.timers.Add(e.recoveryGraceEnd, timer.RecoveryGraceEnd, work.Owner{})
 		e.ttl.restartTTLs()
 		e.taskStore.rearmBeginTimers()
 	}
+
 	e.fireTimers()
 	ev.apply(e)
 	e.hardware.reconcileHealth()
+
 	// Schedule at least once. A preemption can end a task, so repeat while on-end commands remain to be submitted.
 	for again := true; again; again = !e.taskStore.onEndDue.empty() {
 		e.taskControl.cancelUnsatisfiable()
 		e.admission.submitOnEnd()
 		e.scheduler.run()
 	}
+
 	e.lifecycle.cancelReleaseRequests()
 	e.taskControl.enforceRetention()
 	e.ttl.updateTTLs()
@@ -241,7 +246,7 @@ func (st *step) emit(f Fact) {
 	st.record(f)
 }
 
-// record applies a fact. Wakeups come first because they need the state before the change.
+// record applies a fact. The pass triggers come first because they need the state before the change.
 func (e *Engine) record(f Fact) {
 	e.passTriggers.observe(f)
 	e.apply(f)
@@ -300,7 +305,8 @@ func (e *Engine) apply(fact Fact) {
 		e.bookings.Apply(e.now, fact)
 	case PoolSet, ModeSet, ReservationSet, UtilisationClassified, ScaleOutRequested:
 		e.pools.apply(fact)
-	case Submitted, StateChanged, HoldChanged, Checkpointed, SpecChanged, SizeSet, RestartPlanned, ShadowDecision, Warned, TerminalAttached, TasksPurged, StartTimeReached, WebhookFinished, StatusNoted:
+	case Submitted, StateChanged, HoldChanged, Checkpointed, SpecChanged, SizeSet, RestartPlanned, ShadowDecision,
+		Warned, TerminalAttached, TasksPurged, StartTimeReached, WebhookFinished, StatusNoted:
 		e.taskStore.apply(fact)
 	case Suspended, WakeRequested, Resuming, Resizing, Resized, MoveFailed:
 		e.leases.applyParkOrResize(fact)

@@ -9,7 +9,7 @@ import (
 
 // Event is an input to the engine: an API call, or a report from a site (a backend that allocates GPUs and runs
 // processes). Reports may be delivered more than once. A "part" below is the allocation of one gang member, which a
-// work.Owner identifies, and to "carve" is to create its GPU slices.
+// work.Owner identifies.
 //
 // The events of a task's usual life (Submit, CreateSlicesDone, StartDone, ProcessExited,
 // FreeDone) may also be given by pointer. Step keeps no pointer to an event, so the
@@ -76,7 +76,7 @@ type (
 	// Inventory reports a site's hardware. Unless Partial is set, a known host of the site that is in neither Hosts nor
 	// Unreachable is treated as lost.
 	Inventory struct {
-		Site        string   // the site
+		Site        string
 		Partial     bool     // hosts that are not listed stay as they are
 		Unreachable []string // host names
 		Models      []gpu.Model
@@ -146,7 +146,8 @@ type (
 	}
 	// SetTerminalAttached reports whether a task's terminal is attached.
 	SetTerminalAttached TerminalAttached
-	// ChangeSpec changes a task's priority or limits; nil keeps a value. Once it has started, only MaxRuntime can change.
+	// ChangeSpec changes a task's priority or limits; nil keeps a value. Once it has started, only MaxRuntime can
+	// change.
 	ChangeSpec struct {
 		Task       work.TaskID
 		By         string
@@ -206,19 +207,19 @@ type UsageSample struct {
 
 // Verdict is the action that a driver requests for an unhealthy GPU; see driver.Verdict.
 type Verdict struct {
-	GPUID  string      // the GPU's ID
-	Action gpu.Verdict // the action, such as cordon or drain
+	GPUID  string
+	Action gpu.Verdict // such as cordon or drain
 	Reason string
 	Remedy string
 }
 
 // Fault is a GPU error caused by a task's process; see driver.Fault.
 type Fault struct {
-	GPUID       string // the GPU's ID
+	GPUID       string
 	At          work.Time
 	Owner       work.Owner // zero = not known
 	Code        string
-	Description string // a description of Code
+	Description string // of Code
 }
 
 // ObservedPart is a set of slices that exists on a host.
@@ -289,8 +290,8 @@ func onActiveTask[E Event](e *Engine, id work.TaskID, ev E, handle func(*Task, E
 	e.out.Err = err
 }
 
-// SuccessEvent returns the event that reports a command's success. It returns nil for Watch and Stop, which are answered by
-// ProcessExited.
+// SuccessEvent returns the event that reports a command's success. It returns nil for Watch and Stop, which are
+// answered by ProcessExited.
 func SuccessEvent(w work.Command, devices []string) Event {
 	switch w.Action {
 	case work.CreateSlices:

@@ -28,7 +28,8 @@ func (pl *placer) whyBlocked(t *Task) work.Reason {
 
 // whyOverLimit says which limit of its tenant or array stops a queued task, if any.
 func (pl *placer) whyOverLimit(t *Task) work.Reason {
-	// On-end commands (hooks that run after a task ends) have a concurrency limit even in a tenant without limits.
+	// OnEndOf is set for an on-end command (a hook that runs after another task ends). Those have a concurrency limit
+	// even in a tenant without limits.
 	if t.OnEndOf != 0 || pl.quota.HasLimits(t.Spec.Tenant) {
 		if reason := pl.whyOverQuota(t); reason.Code != "" {
 			return reason
@@ -47,6 +48,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	if reason := pl.quota.WhyOverLimit(t.Spec.Tenant, need); reason.Code != "" {
 		return reason
 	}
+
 	// Quota that pending preemptors need is set aside. Otherwise a victim could restart on the quota that it has just
 	// released.
 	preemptorOutranksTask := func(r *Reservation) bool { return r.preempts() && pl.tasks[r.Task].mayPreemptByPriority(t) }
@@ -57,6 +59,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 		return work.Reasonf(work.WaitLimit, "what is left of the quota limit of tenant %s is kept for tasks that are preempting others",
 			t.Spec.Tenant)
 	}
+
 	// One candidate model within its limit is enough.
 	var reason work.Reason
 	for _, m := range pl.cluster.CandidateModels(t.pool.Name, t.pool.requestOf(t)) {
@@ -68,6 +71,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	if reason.Code != "" || need.Milli == 0 {
 		return reason
 	}
+
 	// If the limit rules out some GPUs, it blocks the task unless the task fits on the others.
 	if forbidden, reason := pl.overLimitGPUs(t); len(forbidden) > 0 && pl.find(t, pl.query(t)) == nil {
 		return reason
@@ -78,7 +82,8 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 // overLimitGPUs lists the GPUs on which t would take its tenant over its quota limit. That matters only if the tenant
 // is charged for more than it holds, as for parked tasks; otherwise the other checks suffice.
 func (pl *placer) overLimitGPUs(t *Task) ([]int, work.Reason) {
-	// Claimed is the charge and Milli is what the tenant holds, both in thousandths of a GPU.
+	// For example, a tenant with 2 GPUs in use and 1 lent by a parked task holds 2000 thousandths of a GPU, but is
+	// charged for 3000.
 	if name := t.Spec.Tenant; pl.quota.HasLimits(name) && pl.quota.Charged(name).BlockedOrLentMilli > pl.quota.Usage(name).Milli {
 		return pl.quota.OverLimitGPUs(name, pl.minMilli(t))
 	}

@@ -8,20 +8,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// passTriggers decides which facts (state changes) require another scheduling pass over a pool, which this file calls waking
-// the pool, and which make a failed search for preemption victims worth repeating.
-//
-// Waking a pool is unrelated to the fact Woken, which asks to resume a parked (suspended) task.
+// passTriggers decides which facts (state changes) require another scheduling pass over a pool, and which make a failed
+// search for preemption victims worth repeating.
 type passTriggers struct {
 	*env
-	quota           *quota.Ledger
-	pools           *poolStore
-	leases          *leaseStore
-	hostGenerations map[int]uint64 // by host: counts changes that may create a victim there; -1 is every host
+	quota  *quota.Ledger
+	pools  *poolStore
+	leases *leaseStore
+
+	// hostGenerations counts, by host number, the changes that may create a victim on that host. The key -1 counts
+	// those that affect every host.
+	hostGenerations map[int]uint64
 }
 
 // observe requests a pass in each pool where a fact frees capacity or unblocks a task. It runs before the fact is
-// applied. A fact that is not listed wakes every pool.
+// applied. A fact that is not listed requests a pass in every pool.
 func (wk *passTriggers) observe(f Fact) {
 	wk.bumpGenerations(f)
 	switch f := f.(type) {
@@ -122,7 +123,8 @@ func (wk *passTriggers) requestPassForPart(o work.Owner) {
 	}
 }
 
-// requestPassForHost wakes a host's pool and the tasks parked there, which may be queued in another pool.
+// requestPassForHost requests a pass in a host's pool, and for the tasks parked there, which may be queued in another
+// pool.
 func (wk *passTriggers) requestPassForHost(n int) {
 	h := wk.cluster.Hosts[n]
 	if p := wk.pools.byName[h.Pool]; p != nil {

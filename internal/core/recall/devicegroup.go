@@ -12,8 +12,8 @@ import (
 // A victim is a lease: the allocation of a running task, identified by a work.Owner. The search first frees GPU
 // capacity, and then adds victims until the host has enough CPU and memory too.
 //
-// x.candidates describes each lease: ok means that it may be preempted, and ShrinkTo, if set, that it would keep a
-// smaller allocation instead of leaving.
+// x.candidates describes each lease that cacheCandidate has seen; any other lease reads as not preemptible. If a
+// candidate's ShrinkTo is set, it would keep that smaller allocation instead of leaving.
 
 // cheapestInGroup finds the cheapest victims for one member among a host's GPUs of one model.
 func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
@@ -38,8 +38,8 @@ func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query)
 	return x.addForHostResources(group.Host, best, q.Request)
 }
 
-// buildVictimSet builds a victim set from leases and totals their costs. It reports false if a lease is not a candidate, or if
-// quotas do not allow preempting them in addition to the victims already chosen.
+// buildVictimSet builds a victim set from leases and totals their costs. It reports false if a lease is not a
+// candidate, or if quotas do not allow preempting them in addition to the victims already chosen.
 func (x *search) buildVictimSet(leases []work.Owner) (victimSet, bool) {
 	set := victimSet{leases: make([]work.Owner, 0, len(leases))}
 	for _, o := range leases {
@@ -62,7 +62,8 @@ func (x *search) buildVictimSet(leases []work.Owner) (victimSet, bool) {
 	return set, x.params.Allows(all)
 }
 
-// buildEvictionSet is like cost, but also reports false if a lease would only shrink instead of leaving its GPU.
+// buildEvictionSet is like buildVictimSet, but also reports false if a lease would only shrink instead of leaving its
+// GPU.
 func (x *search) buildEvictionSet(leases []work.Owner) (victimSet, bool) {
 	if slices.ContainsFunc(leases, func(o work.Owner) bool { return x.candidates[o].ShrinkTo != nil }) {
 		return victimSet{}, false
@@ -70,7 +71,7 @@ func (x *search) buildEvictionSet(leases []work.Owner) (victimSet, bool) {
 	return x.buildVictimSet(leases)
 }
 
-// leasesOn returns the lease of each slice on a GPU.
+// leasesOn returns the lease of each slice on a GPU, and adds those leases to x.candidates.
 func (x *search) leasesOn(n int) (leases []work.Owner) {
 	for _, h := range x.cluster.GPUs[n].Allocations {
 		leases = append(leases, x.cacheCandidate(h.Holder))
@@ -129,6 +130,7 @@ func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.G
 			mem += int64(sign) * s.Share.MemMiB
 		}
 	}
+
 	held := slices.Clone(g.Allocations)
 	slices.SortStableFunc(held, func(a, b placement.Allocation) int {
 		return x.compareCandidates(leaseOf(a.Owner), leaseOf(b.Owner))
@@ -136,6 +138,7 @@ func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.G
 	for _, sharer := range held {
 		count(sharer.Slice, 1)
 	}
+
 	fits := func() bool {
 		return milli <= 1000 && mem <= group.Model.Model.MemoryMiB && sharers <= x.cluster.MaxSharers
 	}
@@ -203,13 +206,14 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 	if need <= 0 {
 		return victimSet{}, true // only CPU or memory is short
 	}
+
 	type choice struct {
 		bundles     uint64 // bit i is set if bundle i is chosen
-		victimCount int    // the number of victims
+		victimCount int
 		cost        int64
-		ok          bool
+		ok          bool // some set of bundles frees this many GPUs
 	}
-	best := make([]choice, need+1) // [n] the cheapest way to free n GPUs or more
+	best := make([]choice, need+1) // best[n] is the cheapest way to free n GPUs or more.
 	best[0].ok = true
 	for i, current := range all {
 		set, allowed := x.buildEvictionSet(current.leases)
@@ -229,6 +233,7 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 	if !best[need].ok {
 		return victimSet{}, false
 	}
+
 	victims := make([]work.Owner, 0, best[need].victimCount)
 	for i, current := range all {
 		if best[need].bundles&(1<<i) != 0 {
@@ -286,6 +291,7 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 	if enough() {
 		return set, true
 	}
+
 	var others []work.Owner
 	for _, n := range h.GPUs {
 		others = append(others, x.leasesOn(n)...)
@@ -300,6 +306,7 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 		return x.candidates[o].ShrinkTo != nil || slices.Contains(set.leases, o) || slices.Contains(x.victims, o)
 	})
 	slices.SortFunc(others, x.compareCandidates)
+
 	for _, o := range slices.Compact(others) {
 		if enough() {
 			break

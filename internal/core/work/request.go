@@ -200,7 +200,7 @@ func (r Request) FractionalFits(m gpu.Model) []Fit { return r.appendFits(make([]
 
 // appendFits is separate so that FractionalFits is inlined, and its result can stay on the caller's stack.
 func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
-	// A Replica model time-slices its MIG instances, so they do not give hardware isolation.
+	// Time-sliced replicas share their MIG instance, so they do not give hardware isolation.
 	isolatedEnough := !m.TimeSlicedReplica || r.Isolation != IsolationMIG
 	if m.HasMIG() && r.Isolation != IsolationShared && isolatedEnough {
 		i := -1 // the index of the profile, or -1 if none fits
@@ -217,6 +217,7 @@ func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
 			fits = append(fits, Fit{Profile: i, Milli: m.Milli(m.Profiles[i])})
 		}
 	}
+
 	shareAllowed := r.Isolation == IsolationShared || r.Isolation == IsolationAny || r.Isolation == IsolationDefault && !m.HasMIG()
 	fixedMIGLayout := m.MIGOnlyBaseKey != ""
 	if shareAllowed && !fixedMIGLayout && r.Profile == "" && r.GPUMemMiB <= m.MemoryMiB {

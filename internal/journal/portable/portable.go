@@ -241,12 +241,14 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 	if err := from.Load(ctx, discard, discard); err != nil {
 		return 0, err
 	}
+
 	notEmpty := func(seq uint64, _ []byte) error {
 		return journal.Errorf(journal.ErrSequence, "the destination journal is not empty (record %d): import only into an empty one", seq)
 	}
 	if err := to.Load(ctx, notEmpty, notEmpty); err != nil {
 		return 0, err
 	}
+
 	// Mark a shared journal as incomplete, so that no server becomes its leader if the import is interrupted.
 	marker, shared := to.(journal.ImportMarker)
 	if shared {
@@ -254,6 +256,7 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 			return 0, err
 		}
 	}
+
 	var batch [][]byte
 	flush := func() error {
 		if len(batch) == 0 {
@@ -266,6 +269,7 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 		batch = batch[:0]
 		return err
 	}
+
 	err = from.Load(ctx, func(seq uint64, state []byte) error {
 		last = seq
 		r, ok := to.(journal.Restorer)
@@ -284,6 +288,7 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 		}
 		return nil
 	})
+
 	if err == nil {
 		err = flush()
 	}

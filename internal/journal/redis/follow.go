@@ -113,6 +113,7 @@ func (f *follower) step(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	page, err := f.j.parseEntries(got[0].Messages)
 	if err != nil {
 		return err
@@ -140,13 +141,16 @@ func (f *follower) checkLog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	f.j.mu.Lock()
-	// Redis stores only the watermark's sequence number, so its chain hash must come from this server's cache.
+	// Adopt the watermark that is stored in Redis (m.ackedSeq), if it is within the log and ahead of this server's.
+	// Redis stores only its sequence number, so its chain hash must come from this server's cache.
 	if chain, known := f.j.cache.hashAt(m.ackedSeq); known && m.ackedSeq <= m.lastSeq && m.ackedSeq > f.j.watermark.seq {
 		f.j.watermark = position{m.ackedSeq, chain}
 	}
 	f.j.mu.Unlock()
 	f.j.saveWatermark()
+
 	switch {
 	case m.snapshotSeq > f.pos.seq: // The next record was compacted.
 		f.needsReload = true

@@ -124,6 +124,7 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 	if err != nil {
 		return 0, err
 	}
+
 	switch reply[0] {
 	case "held": // Another server holds the lease, and reply[1] is its remaining TTL.
 		ms, _ := strconv.Atoi(reply[1]) // PTTL returns an integer.
@@ -136,11 +137,12 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 				"journal here: gpupool journal adopt", j.name, reply[1], j.opts.Site)
 	case "version":
 		return 0, j.versionError(reply[1])
-	case "half": // an import was started and not completed
+	case "half": // An import was started and not completed.
 		return 0, journal.Errorf(journal.ErrCorrupt,
 			"journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again",
 			j.name, strings.TrimSuffix(j.keys.meta, "meta"))
 	}
+
 	// The reply is "ok", the fencing token, and the last record's sequence number and chain hash.
 	t := &term{token: reply[1], holder: reply[1] + ":" + j.serverID, lost: lost, expires: sentAt.Add(j.opts.Lease)}
 	t.leaseValue = j.serverID + " " + t.token + " " + url
@@ -165,6 +167,7 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 	j.mu.Unlock()
 	go j.renewLoop(t)        //nolint:gosec // A term outlives the context of Campaign.
 	err := j.loadWatermark() // Other servers that share the watermark file may have advanced it.
+
 	// Append the missing records again, one page at a time.
 	for n := 0; tailInCache && n < len(missing) && err == nil; n += pageRecords {
 		var records [][]byte
@@ -176,6 +179,7 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 	if err == nil && tailInCache && len(missing) > 0 {
 		j.opts.Log.Warn("restored records that Redis had lost from this server's cache", "records", len(missing), "last", t.tail.seq)
 	}
+
 	if err == nil {
 		err = j.checkWatermark(ctx, t.tail)
 	}
@@ -187,6 +191,7 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 		_ = j.releaseLease(ctx, t) // If this fails, the lease expires.
 		return err
 	}
+
 	j.mu.Lock()
 	if !tailInCache {
 		j.cache.reset(t.tail)
@@ -195,11 +200,11 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 	return nil
 }
 
-// checkWatermark returns ErrBehind unless the log, which ends at tail, contains the last record that this server knows to
-// be acknowledged.
+// checkWatermark returns ErrBehind unless the log, which ends at tail, contains the last record that this server knows
+// to be acknowledged.
 func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	j.mu.Lock()
-	// Take the later of the watermark in memory (acked) and the one in the watermark file (saved).
+	// Take the later of the watermark in memory and the one in the watermark file.
 	watermark := j.watermark
 	if j.savedWatermark.seq > watermark.seq {
 		watermark = j.savedWatermark
@@ -208,6 +213,7 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	if watermark.seq == 0 {
 		return nil
 	}
+
 	// Find the chain hash that Redis has at the watermark: that of the tail, the snapshot or a record in between.
 	storedHash := tail.chain
 	if tail.seq > watermark.seq {
@@ -234,6 +240,7 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	if tail.seq >= watermark.seq && storedHash == watermark.chain {
 		return nil
 	}
+
 	detail := fmt.Sprintf("it ends at record %d", tail.seq)
 	if tail.seq >= watermark.seq {
 		detail = fmt.Sprintf("its record %d differs", watermark.seq)
@@ -263,6 +270,7 @@ func (j *Journal) renewLoop(t *term) {
 			j.opts.Log.Warn("the leader lease expired: this server is no longer the leader", "err", t.lastError())
 			return
 		}
+
 		callCtx, stop := context.WithTimeout(context.Background(), min(left, interval))
 		reply, err := j.renew(callCtx, t)
 		stop()

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Result is the assessment of a cluster's GPU usage.
+// Result is the assessment of a cluster's GPU usage. In its names, "held" means allocated, and a holder is the pod or
+// job to which a GPU is allocated.
 type Result struct {
 	Source       string    `json:"source"`
 	From         time.Time `json:"from"`
@@ -139,7 +140,7 @@ type Cost struct {
 // idleSpanBuckets are the lower bounds of Result.IdleSpans.
 var idleSpanBuckets = []time.Duration{0, 5 * time.Minute, 30 * time.Minute, 2 * time.Hour, 8 * time.Hour}
 
-// analyse computes the result from a complete record.
+// analyse computes the result from a complete usage history.
 func analyse(ctx context.Context, r *usageHistory, o Options, source string, metrics []string, note string) (*Result, error) {
 	x := &Result{
 		Source:    source,
@@ -156,6 +157,7 @@ func analyse(ctx context.Context, r *usageHistory, o Options, source string, met
 	if note != "" {
 		x.Notes = append(x.Notes, note)
 	}
+
 	x.HoldersKnown = r.finalize()
 	r.dropShortIdleSpans(r.steps(o.IdleFor))
 	pools := r.pools()
@@ -209,12 +211,14 @@ func (x *Result) addHours() {
 	for i, minLength := range idleSpanBuckets {
 		x.IdleSpans[i] = IdleSpan{MinLength: formatDuration(max(minLength, r.step)), minLength: minLength}
 	}
+
 	hosts := map[string]bool{}
 	for _, b := range r.boards {
 		hosts[b.host] = true
 	}
 	delete(hosts, "")
 	x.Hosts = len(hosts)
+
 	known := 0.0 // GPU hours that have a sample
 	all := &x.Hours
 	byState := [...]*float64{
@@ -236,6 +240,7 @@ func (x *Result) addHours() {
 			}
 		}
 	}
+
 	x.Hours.Allocated = x.Hours.Idle + x.Hours.Busy + x.Hours.Unknown
 	x.Hours.All = r.hours(r.stepCount * len(r.boards))
 	x.Hours.NoData = max(0, x.Hours.All-known)

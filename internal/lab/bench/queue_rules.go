@@ -9,9 +9,9 @@ import (
 )
 
 // These functions configure the engine as the baseline schedulers of the queue benchmark. The engine orders its queue
-// by a sort key of type work.Time, lowest first, and moves a tenant's tasks forward by its head start. fairShareHeadStart is a head
-// start, and the other "by" functions are sort keys. length is a task's predicted run time, and attained is the GPU
-// time that it has received.
+// by a sort key of type work.Time, lowest first, and moves a tenant's tasks forward by its head start. The "by"
+// functions are sort keys. Their parameter length is a task's predicted run time, and attained is the GPU time that it
+// has received.
 
 // byArrival is first come, first served.
 func byArrival(t *engine.Task, _, _ time.Duration) work.Time { return t.EligibleSince }

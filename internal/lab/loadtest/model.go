@@ -81,6 +81,7 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 		return nil, false, fmt.Errorf("the warm-up request to model %s failed: %w", o.Model, err)
 	}
 	r = &ModelResult{Model: o.Model, Scenario: o.Scenario, WarmUpMS: millis(warmUp.ttft)}
+
 	runCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	var mu sync.Mutex
@@ -103,6 +104,7 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 			stop()
 		}
 	}
+
 	began := time.Now()
 	run := o.runServer
 	if o.Scenario == Offline {
@@ -115,6 +117,7 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 	if ctx.Err() != nil || errors.Is(err, errOverloaded) && maxLate < 0 {
 		return nil, false, cmp.Or(ctx.Err(), err)
 	}
+
 	mu.Lock() // After errOverloaded, queries are still running.
 	defer mu.Unlock()
 	r.summarise(o, samples, time.Since(began))
@@ -200,6 +203,7 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 	if offline.CompletedPerS == 0 {
 		return nil, fmt.Errorf("no request to model %s succeeded: %s", o.Model, offline.FirstError)
 	}
+
 	var best *ModelResult
 	var trials []Trial
 	var passing, failing float64 // the highest rate that passed and the lowest that failed; 0 if none has yet
@@ -216,6 +220,7 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 		if o.OnTrial != nil {
 			o.OnTrial(trial)
 		}
+
 		if trial.Passed || passing == 0 {
 			best = r
 		}
@@ -230,6 +235,7 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 		// Bisect. Until a rate has failed, 3*passing stands in for the upper end, which doubles the rate.
 		o.QPS = (passing + cmp.Or(failing, 3*passing)) / 2
 	}
+
 	best.PeakQPS = passing
 	best.Trials = trials
 	best.WarmUpMS = offline.WarmUpMS

@@ -50,6 +50,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 			c.close()
 		}
 	}()
+
 	// Prefer the Kubernetes version that is built from source. If it is not installed, use the newest packaged one,
 	// which is older and has no admission policies.
 	version := controlplane.SourceBuiltVersion
@@ -65,6 +66,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	if c.kubeconfig, err = c.ServiceAccountKubeconfig(ctx, "gpupool", "gpupool"); err != nil {
 		return nil, err
 	}
+
 	// "crowd" holds the queued backlog, "full" the pods that fill the cluster, and "first" the Jobs that are submitted
 	// to the full cluster. Each variant runs in "by-VARIANT".
 	namespaces := map[string]string{"crowd": "true", "full": "true", "first": "true"} // values of the managed label
@@ -79,6 +81,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 			"metadata":   object{"name": name, "labels": object{"gpupool.dev/managed": managed}},
 		})
 	}
+
 	capacity := object{"nvidia.com/gpu": "8", "cpu": "64", "memory": "512Gi", "pods": "110"}
 	if dra {
 		delete(capacity, "nvidia.com/gpu")
@@ -97,6 +100,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 			return nil, err
 		}
 	}
+
 	if err := inParallel(o.Nodes, func(i int) error {
 		name := fmt.Sprintf("node-%04d", i)
 		if dra {
@@ -115,6 +119,7 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	}); err != nil {
 		return nil, err
 	}
+
 	// Wait until every node is schedulable.
 	err = c.waitFor(ctx, "/api/v1/nodes", o.Nodes, func(x *watchedObject) bool {
 		return len(x.Spec.Taints) == 0 && strings.Contains(string(x.Status.Conditions), `"type":"Ready"`)
@@ -315,6 +320,7 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 	if err := c.waitFor(ctx, "/api/v1/namespaces/full/pods", nodes, func(x *watchedObject) bool { return x.Status.Phase == "Running" }); err != nil {
 		return 0, 0, err
 	}
+
 	job := func(name string, pods int) error {
 		spec := podSpec(8)
 		spec["restartPolicy"] = "Never"
@@ -333,6 +339,7 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 	if _, err := c.Call(ctx, http.MethodDelete, "/apis/batch/v1/namespaces/first/jobs/gang?propagationPolicy=Background", nil); err != nil {
 		return 0, 0, err
 	}
+
 	// With a guaranteed quota, the tenant's next Job preempts one of the pods that fill the cluster.
 	if _, err := c.gpupoolAPI.PutTenant(ctx, "first", apitype.TenantSpec{Guarantee: 8}); err != nil {
 		return 0, 0, err

@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// ClusterConfig describe the simulated hardware and engines. All else comes from package cost.
+// ClusterConfig describes the simulated hardware and engines. All else comes from package cost.
 type ClusterConfig struct {
 	GPU      GPU           // the zero value is an H100
 	Switch   time.Duration // one sleep plus one wake, for a model of switchMiB; 0 leaves them to package cost
@@ -152,8 +152,9 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 
 func engineName(model int) string { return fmt.Sprintf("%05d", model) }
 
+// parseNumericName returns the number in the name of a simulated engine, host or worker class.
 func parseNumericName(name string) int {
-	i, _ := strconv.Atoi(schedule.ModelOf(name)) // It comes from engineName.
+	i, _ := strconv.Atoi(schedule.ModelOf(name)) // The simulation generates these names.
 	return i
 }
 
@@ -214,7 +215,8 @@ func (p *cluster) abort(req *request) {
 
 // abortTimedOut aborts requests that have been queued for too long, in the gateway or in an engine.
 func (p *cluster) abortTimedOut() {
-	// Requests are in arrival order, so they reach their timeouts in order too. A Timeout of 0 means never.
+	// Advance nextTimeout over the requests whose timeout has passed. Requests are in arrival order, so they reach
+	// their timeouts in order too. A Timeout of 0 means never.
 	for ; p.traffic.Timeout > 0 && p.nextTimeout < len(p.requests) &&
 		p.requests[p.nextTimeout].arrival.Add(p.traffic.Timeout) <= p.now; p.nextTimeout++ {
 		req := p.requests[p.nextTimeout]

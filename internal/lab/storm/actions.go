@@ -19,8 +19,8 @@ import (
 // perform runs one step of a history, the random sequence of requests and faults that a seed generates.
 //
 // The server sends commands over two links: to the driver, which manages GPU slices, and to the runner, which manages
-// processes (members). w.post queues an event for a later delivery to the server, and w.send applies one at once.
-// w.recordFault injects nothing: it only counts and logs a fault under the name that the report shows.
+// processes (members). w.recordFault injects nothing: it only counts and logs a fault under the name that the report
+// shows.
 func (w *world) perform(a action) {
 	// Random choices come from the step's seed: w.chance(n) is true n % of the time, and pick chooses one of its
 	// arguments, so repeating an argument makes it more likely.
@@ -263,6 +263,7 @@ func (w *world) deliver() {
 		if w.now.Sub(x.sent) > 20*time.Second {
 			w.recordFault("late_answer")
 		}
+
 		s.inbox = slices.Delete(s.inbox, i, i+1)
 		ev := x.ev
 		switch event := ev.(type) {
@@ -271,6 +272,7 @@ func (w *world) deliver() {
 		case engine.ProcessExited:
 			rebooted = rebooted || event.Exit.KilledExternally
 		}
+
 		if w.hooks.rewriteEvent != nil {
 			ev = w.hooks.rewriteEvent(ev)
 			if ev == nil {
@@ -283,6 +285,7 @@ func (w *world) deliver() {
 			calls = append(calls, call{ev: ev})
 		}
 	}
+
 	if rebooted {
 		w.inventoryInFlight = nil
 	}
@@ -326,7 +329,7 @@ func (w *world) advanceQueue(queue *commandQueue) {
 		w.maybeFailNext(c)
 		queue.result = w.execute(s, c)
 		queue.done = true
-		// Disarm any fault that the command did not trigger. A carve creates a task's GPU slices.
+		// Disarm any fault that the command did not trigger.
 		w.driver.FailCreateSlices(0, "")
 		w.driver.FailCreateSlicesHalfway(0)
 		w.driver.FailFreesHalfway(0)

@@ -134,6 +134,7 @@ func (w *world) setUp() {
 		}
 		w.hosts = append(w.hosts, sim.FakeHost(h))
 	}
+
 	var err error
 	noLatency := fake.Times{SetMIG: -1, SetMIGSlow: -1, Create: -1, Destroy: -1, Whole: -1, Share: -1}
 	w.driver, err = fake.New(w.hosts, gpu.Builtin(), fake.Options{Times: noLatency})
@@ -172,18 +173,23 @@ func simulate(p plan, log *strings.Builder) (out outcome) {
 			out.violation = violation{"panic", fmt.Sprintf("%v\n%s", r, panicLocation(debug.Stack()))}
 		}
 	}()
+
 	w.setUp()
 	w.restart()
-	for _, ev := range []engine.Event{engine.SetPools{Pools: w.randomPools()}, engine.SetTenant{Tenant: w.randomTenant("a")}, engine.SetTenant{Tenant: w.randomTenant("b")},
+	for _, ev := range []engine.Event{engine.SetPools{Pools: w.randomPools()},
+		engine.SetTenant{Tenant: w.randomTenant("a")},
+		engine.SetTenant{Tenant: w.randomTenant("b")},
 		engine.SetTenant{Tenant: w.randomTenant("c")}, w.observe()} {
 		w.applyEventNow(ev)
 	}
+
 	for _, s := range p.steps {
 		w.pcg.Seed(s.seed, 5)
 		w.steps++
 		w.now = w.now.Add(time.Duration(w.rng.IntN(1500)) * time.Millisecond)
 		w.perform(s.act)
 	}
+
 	w.pcg.Seed(p.seed, 6)
 	w.drain()
 	return out // The deferred function fills it in.

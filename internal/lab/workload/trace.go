@@ -17,8 +17,8 @@
 //	pool            that it is submitted to; empty = the only one
 //
 // Market and Notebooks generate workloads that no public trace has: inference services with their requests, and
-// notebooks with their cells. Utilise adds synthetic utilisation to a trace, and Restartable adds synthetic
-// checkpointing.
+// notebooks with their cells. WithUtilisationFromFile adds synthetic utilisation to a trace, and Restartable adds
+// synthetic checkpointing.
 //
 // Reading costs a pass over the files and a sort of the tasks.
 package workload

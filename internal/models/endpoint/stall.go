@@ -14,15 +14,15 @@ import (
 // watchInterval is how often the loop checks for stalled engines and for queued tasks that need an idle worker's GPUs.
 const watchInterval = time.Second
 
-// stallTransport is the HTTP transport of one engine, instrumented to detect stalls. It tracks whether inference requests are
-// blocked on the engine, and whether any output arrives. Time in which the gateway does not read, as for a slow client,
-// does not count.
+// stallTransport is the HTTP transport of one engine, instrumented to detect stalls. It tracks whether inference
+// requests are blocked on the engine, and whether any output arrives. Time in which the gateway does not read, as for a
+// slow client, does not count.
 type stallTransport struct {
 	next      http.RoundTripper
 	waiting   atomic.Int64
 	sawOutput atomic.Bool // since the last reportStallTimes
 
-	silence time.Duration // spent waiting since the last output; it belongs to the loop
+	silence time.Duration // time spent waiting since the last output; only the endpoint's loop accesses it
 }
 
 // RoundTrip implements http.RoundTripper. Only successful POSTs count as output, because a hung engine still answers
@@ -61,12 +61,14 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 // reportStallTimes tells workers how long their engines have kept requests waiting without any output. The
 // time adds up over requests whose clients gave up. The worker decides whether the engine is stuck.
 func (e *Endpoint) reportStallTimes() {
-	const updatesPerTimeout = 6   // limits how often the worker is notified
+	const updatesPerTimeout = 6 // limits how often the worker is notified
+	// Each l is the link to one worker, and each s is one of that worker's engines.
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 		for name, s := range l.slots { // map order is irrelevant: as above
 			if m := e.modelOf(name); m != nil {
 				s.StallTimeout = m.engineSpec().StallTimeout
 			}
+
 			switch {
 			case s.transport == nil || s.StallTimeout < 0: // A negative timeout disables stall detection.
 				continue
@@ -75,7 +77,9 @@ func (e *Endpoint) reportStallTimes() {
 			case s.transport.waiting.Load() > 0 && s.State == schedule.Awake && s.observed.State == schedule.Awake:
 				s.transport.silence += watchInterval
 			}
-			// s.Silence is the value sent to the worker. Round it down, so that it changes only once per step.
+
+			// Round down the time that is sent to the worker, so that it changes only once per step. With a timeout of
+			// 60 s, the worker is notified at 10 s, 20 s, and so on.
 			step := cmp.Or(s.StallTimeout, protocol.DefaultStallTimeout) / updatesPerTimeout
 			if silence := s.transport.silence.Truncate(step); silence != s.WaitSinceOutput {
 				s.WaitSinceOutput = silence

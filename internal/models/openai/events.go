@@ -92,14 +92,16 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 			return out
 		}
 		if f.exchange.engineDialect.UnnumberedEvents && isResponsesPath(f.exchange.path) {
-			// This engine omits the sequence numbers and indexes.
+			// This engine omits the sequence numbers and indexes of OpenAI's Responses API, so add them.
 			line = f.numbering.add(line)
 		}
 		f.pos = afterData
 		line = f.exchange.rename.apply(line, 1) // Only the first occurrence is renamed.
 	case bytes.HasPrefix(line, []byte("event:")):
 		f.ended = f.ended || string(bytes.TrimSpace(text[len("event:"):])) == "error"
-		f.pos = max(f.pos, beforeData) // Only betweenEvents changes: a name may also follow the data.
+		// An event's name may come before or after its data. The positions are ordered, so this advances betweenEvents
+		// to beforeData, and leaves afterData as it is.
+		f.pos = max(f.pos, beforeData)
 	}
 	return append(out, line...)
 }
@@ -154,8 +156,9 @@ func (e *event) hasToken() bool {
 
 // observe accounts for the data of an event, and reports whether the client should get it.
 //
-// An event with content counts as one token. x.usage is for accounting, and is corrected by any counts that the engine
-// sends. x.unreportedTokens is the progress that the scheduler has not been told about yet.
+// An event with content counts as one token in three counters. x.usage.OutputTokens is for accounting, and is corrected
+// by any counts that the engine sends. f.tokens counts the tokens passed on since the last takeTokens.
+// x.unreportedTokens is the progress that the scheduler has not been told about yet.
 func (f *eventFilter) observe(data []byte) bool {
 	x := f.exchange
 	var e event
@@ -166,6 +169,7 @@ func (f *eventFilter) observe(data []byte) bool {
 			return true
 		}
 	}
+
 	switch {
 	case e.hasToken():
 		x.usage.OutputTokens++
@@ -174,6 +178,7 @@ func (f *eventFilter) observe(data []byte) bool {
 	case e.Type == "" && e.Choices == nil: // In an engine's own format, any event is progress.
 		x.unreportedTokens++
 	}
+
 	x.usage.count(e.tokenCounts)
 	x.usage.count(e.Message)
 	x.usage.count(e.Response.tokenCounts)
@@ -184,6 +189,7 @@ func (f *eventFilter) observe(data []byte) bool {
 		f.finishedTokens += e.Timings.Predicted
 		x.usage.OutputTokens = max(x.usage.OutputTokens, f.finishedTokens)
 	}
+
 	usageOnly := e.Usage != nil && len(e.Choices) == 0 && e.Type == "" && e.Error == nil
 	return !x.hideUsage || !usageOnly
 }

@@ -47,8 +47,6 @@ func (u *Usage) CountsTowardSLO() bool {
 func (u *Usage) MetSLOs() bool { return !u.Disconnected && u.Error == "" && u.stream.Good() }
 
 // timeToken records when a token of a stream went to the client.
-//
-// u.TTFT is the measured time to the first token, whereas u.stream.TTFT and u.stream.ITL are the SLO limits.
 func (u *Usage) timeToken(now time.Time) {
 	u.stream.Add(now.Sub(u.Began), 0, 1) // Add one token; the interval 0 matters only for several.
 	if u.TTFT == 0 {
@@ -95,8 +93,8 @@ type tokenCounts struct {
 
 // count adopts an engine's own counts, which are better than a count of events.
 func (u *Usage) count(c tokenCounts) {
-	// The prompt (0) and output (1) tokens in the engine's own format. A response has llama.cpp's fields or SGLang's,
-	// so each sum picks the one that is set.
+	// native holds the counts in the engine's own format: native[0] is the prompt tokens, and native[1] the output
+	// tokens. A response has llama.cpp's fields or SGLang's, so each sum picks the one that is set.
 	native := [2]int{c.Evaluated + c.Meta.Prompt, c.Predicted + c.Meta.Completion}
 	switch {
 	case c.Usage != nil: // OpenAI's or Anthropic's format.

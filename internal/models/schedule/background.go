@@ -55,7 +55,7 @@ func (s *Scheduler) prewarmsEarly(w *worker) bool {
 
 func (w *worker) mayPrewarm(now work.Time) bool { return !w.busy() && w.mayPrewarmAt() <= now }
 
-// candidate is a background start, and how useful it would be.
+// candidate is a background start, and its gain: a score of how useful it would be.
 type candidate struct {
 	*engine
 	gain float64
@@ -70,7 +70,8 @@ func (s *Scheduler) planBackground() {
 			all = append(all, s.candidates(m)...)
 			continue
 		}
-		// The model has an unfinished start. If that engine is settled (not changing state), the start is suspended.
+		// The model has an engine whose start is incomplete. Such an engine is in its desired state only if it was told
+		// to sleep, so inDesiredState below means that the start is suspended.
 		e := m.engines[i]
 		if e.replaces != nil && !e.replaces.usable() {
 			e.replaces = nil
@@ -78,14 +79,17 @@ func (s *Scheduler) planBackground() {
 		overdue := e.replaces != nil && s.now > e.backgroundStartedAt.Add(4*m.timesOn(e.worker).Start)
 		if overdue && e.inDesiredState() { // Give up a replacement whose start keeps being suspended.
 			e.retired = true
-		} else if e.inDesiredState() && (e.worker.mayPrewarm(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
-			// Resume the start: the worker is quiet, the engine is a replacement, or the rest of it fits in free
-			// memory.
+		} else if e.inDesiredState() &&
+			(e.worker.mayPrewarm(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
+			// Resume the start: the worker has been idle for long enough, the engine is a replacement, or the rest of
+			// it fits in free memory.
 			s.plannedStarts = append(s.plannedStarts, e)
 		}
 	}
+
 	slices.SortStableFunc(all, func(a, b candidate) int { return cmp.Compare(b.gain, a.gain) })
-	// A cold move stops an engine before its replacement starts. It is the last resort, if no start can be planned.
+	// If no start can be planned, the last resort is a cold move: an engine whose replacement does not fit in spare
+	// memory is retired first, so that its model restarts elsewhere.
 	var toColdMove *engine
 	for _, c := range all {
 		// Skip a candidate that shares its model, its GPUs or the GPUs that it vacates with a planned start.
@@ -112,12 +116,15 @@ func (s *Scheduler) planBackground() {
 // Gains only order the candidates. Prewarming scores about 10 plus the model's recent requests, and an extra replica
 // just under 10. Both prefer GPUs with less interference from other engines. replacementGain scores moves and resizes.
 func (s *Scheduler) candidates(m *model) (all []candidate) {
-	var existing []candidate // gain holds each engine's current interference
+	// existing lists the model's usable engines. They are not starts: their gain field holds their current
+	// interference, which replacementGain compares with that of a new engine.
+	var existing []candidate
 	for _, e := range m.engines {
 		if e.usable() {
 			existing = append(existing, candidate{e, e.interference()})
 		}
 	}
+
 	recent := m.arrivals.recent(s.now)
 	if m.brokenUntil > s.now {
 		return nil
@@ -129,6 +136,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	if skipPrewarm {
 		return nil
 	}
+
 	for _, w := range s.workers {
 		if !m.class.ownsOrBorrows(w) || !s.accepts(w, m) {
 			continue
@@ -179,14 +187,15 @@ func (s *Scheduler) familyIsWarm(m *model) bool {
 	return false
 }
 
-// fitsInSpareMemory reports whether a new engine could stay without any other being stopped for it, and could start beside the
-// engines that are hardly ever idle.
+// fitsInSpareMemory reports whether a new engine could stay without any other being stopped for it, and could start
+// beside the engines that are hardly ever idle.
 func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 	w, m := e.worker, e.model
 	e.hostMiB = e.startHostMiB()
 	if fits := e.awakeFootprint() <= e.freeMiB(); !m.Memory.CanSleep && !w.Fake { // It cannot sleep, so it must fit while awake.
 		return fits && e.hostMiB <= w.hostMemory.freeMiBIfAllAsleep()
 	}
+
 	for _, d := range e.devices() {
 		asleepMiB, ownWakeMiB := e.asleepMiB, max(e.awakeMiB-e.asleepMiB, 0)
 		// With all engines asleep, there must be room for the largest to wake. There must also be room for e together
@@ -207,6 +216,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			return false
 		}
 	}
+
 	// It needs host memory for sleeping too, unless it can stay awake or replaces an engine on the same host.
 	free, _ := w.hostMemory.freeMiB()
 	if e.awakeFootprint() <= e.freeMiB() || e.replaces != nil && e.replaces.worker.hostMemory == w.hostMemory {
@@ -220,7 +230,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 func (s *Scheduler) advanceBackground(e *engine) bool {
 	m := e.model
 	old := e.replaces
-	isNew := e.stateChangedAt == 0 // Otherwise it is a suspended start.
+	isNew := e.stateChangedAt == 0 // It is only planned so far. Otherwise its start was suspended.
 	if e.contended() || m.unloaded || !e.worker.schedulable() || !isNew && e.desired != Asleep {
 		return false
 	}
@@ -230,6 +240,7 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	if obsolete {
 		return false
 	}
+
 	d := waitingModel{model: m, due: s.now.Add(time.Hour), background: true}
 	p := s.planFor(d, e, isNew)
 	if p == nil || slices.ContainsFunc(p.victims, func(v victim) bool { return v.mustStop }) {
@@ -239,6 +250,7 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	if p.awaitsEvent || slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() || !v.startComplete }) {
 		return true
 	}
+
 	started := s.execute(d, p)
 	m.reservedSlot = slot{} // execute may have reserved the GPUs, but a background start gets no priority.
 	if started && isNew && old != nil {

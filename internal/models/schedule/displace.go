@@ -8,9 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// displacement is an attempt by a class (a set of interchangeable workers) to get GPUs by draining other classes' workers,
-// when the pool has none free. Usually several small workers are replaced by one larger worker, which can run their
-// models too. Classes that cannot share workers, as with different images, hold the GPUs alternately.
+// displacement is an attempt by a class (a set of interchangeable workers) to get GPUs by draining other classes'
+// workers, when the pool has none free. Usually several small workers are replaced by one larger worker, which can run
+// their models too. Classes that cannot share workers, as with different images, hold the GPUs alternately.
 type displacement struct {
 	class      *class
 	maxWorkers map[*class]int // Other classes may not grow meanwhile, or they would take the GPUs back.
@@ -28,10 +28,10 @@ const (
 	firstStartGrace = 2 * time.Minute  // It may spend this long on its first start, doubled each time it was cut short.
 )
 
-// advanceDisplacement advances the current claim, or opens one. Victims are drained one at a time, since the pool may have
-// some of the GPUs free already.
+// advanceDisplacement advances the current displacement, or begins one. Victims are drained one at a time, since the
+// pool may have some of the GPUs free already.
 func (s *Scheduler) advanceDisplacement() {
-	// End the claim if its class no longer waits for GPUs, or no longer needs any.
+	// End the displacement if its class no longer waits for GPUs, or no longer needs any.
 	if c := s.displacement; c != nil && (c.class.awaitingGPUsSince == 0 || s.minSlots(c.class) == 0) {
 		if len(c.victims) > 0 {
 			c.victims[0].draining = false
@@ -43,6 +43,7 @@ func (s *Scheduler) advanceDisplacement() {
 	if s.displacement == nil && !s.beginDisplacement() {
 		return
 	}
+
 	c := s.displacement
 	for _, w := range s.workers {
 		overCap := c.caps(w.class) && w.class.size() > c.maxWorkers[w.class]
@@ -50,6 +51,7 @@ func (s *Scheduler) advanceDisplacement() {
 			w.draining = true // The pool granted this worker before the cap took effect.
 		}
 	}
+
 	// Drop the victims that have exited.
 	for len(c.victims) > 0 && s.worker(c.victims[0].ID) == nil {
 		c.victims = c.victims[1:]
@@ -67,10 +69,10 @@ func (s *Scheduler) advanceDisplacement() {
 	}
 }
 
-// beginDisplacement opens a claim for the class that has waited longest for GPUs, and reports whether it did.
+// beginDisplacement begins a displacement for the class that has waited longest for GPUs, and reports whether it did.
 func (s *Scheduler) beginDisplacement() bool {
 	for _, c := range s.classes {
-		// The pool has no GPU for another worker of c (awaitingGPUsSince), and models of c are waiting for one (backlog).
+		// A class needs GPUs if the pool has none for its next worker, and its models are waiting for that worker.
 		needsGPUs := c.awaitingGPUsSince != 0 && c.slotShortfall != 0
 		otherWaitedLonger := s.displacement != nil && s.displacement.class.awaitingGPUsSince <= c.awaitingGPUsSince
 		if !needsGPUs || !s.dueOrSetTimer(max(c.awaitingGPUsSince.Add(blockedGrace), c.nextDisplacementAt)) || otherWaitedLonger {
@@ -86,19 +88,25 @@ func (s *Scheduler) beginDisplacement() bool {
 	return s.displacement != nil
 }
 
-// chooseWorkersToDrain picks the cheapest workers to drain for class c, all on one host, or nil. If c has a model that cannot
-// be placed at all, any worker that has served its minimum time is eligible. If c is only slow, workers with engines in
-// use are spared, unless their models can also run on c's larger workers and c misses many SLOs or lacks host memory.
+// chooseWorkersToDrain picks the cheapest workers to drain for the needy class, all on one host, or nil.
+//
+// If needy has a model that cannot be placed at all, even busy workers are eligible. If needy is only slow, workers
+// with engines in use are spared, unless their models can also run on needy's larger workers and needy misses many SLOs
+// or lacks host memory.
 func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 	lacksMemory := needy.lacksHostMemory(s.now)
-	// The function returns true for a worker that is spared. c.starved means that a model of c cannot be placed at all.
+	// Start from all workers, and remove those that must be spared: the function returns true to spare w.
 	candidates := slices.DeleteFunc(slices.Clone(s.workers), func(w *worker) bool {
-		// w.Models, unless nil, restricts the worker to certain models.
+		// Draining a worker that needy already uses gains nothing, unless the worker is restricted to certain models
+		// and so may be unable to run the unplaceable one.
 		alreadyServesClass := needy.ownsOrBorrows(w) && (w.OnlyModels == nil || !needy.hasUnplaceableModel)
 		if w.class.Pool != needy.Pool || !w.schedulable() || alreadyServesClass {
 			return true
 		}
-		// c lacks host memory, or one of its workers misses over 10 % of its SLOs with more than twice the load of w.
+
+		// A worker whose models can move to needy's workers may be drained even while they are in use. needy counts as
+		// failing if it lacks host memory, or if one of its workers misses over 10 % of its SLOs with more than twice
+		// the load of w.
 		failing := lacksMemory || slices.ContainsFunc(needy.workers, func(x *worker) bool {
 			return x.allGPUs().missesSLO(s.now, 0.1) && x.pressure() > 2*w.pressure()
 		})
@@ -106,9 +114,13 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 		if modelsCanMove && (needy.hasUnplaceableModel || failing && needy.gpuCount() > w.class.gpuCount()) {
 			return false
 		}
+
+		// Any other worker is spared if it has a pinned model or has not served its minimum time. If needy is only
+		// slow, it is also spared while it is busy or has the last replica of a model in use.
 		return w.hasPinned() || !s.servedMinTime(w) ||
 			!needy.hasUnplaceableModel && (w.busy() || slices.ContainsFunc(w.engines, isLastReplicaInUse(s.now)))
 	})
+
 	slices.SortStableFunc(candidates, func(a, b *worker) int {
 		return cmp.Or(
 			trueFirst(a.class.size() > 1, b.class.size() > 1), // A class's only worker goes last.
@@ -116,8 +128,9 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 			cmp.Compare(a.pressure(), b.pressure()),
 		)
 	})
-	// Take the first host whose candidates add up to one worker of c, in thousandths of a GPU. Failing that, a starved
-	// class takes the host that comes closest, since the rest may be free already.
+
+	// Take the first host whose candidates add up to one worker of needy, in thousandths of a GPU. Failing that, a
+	// class with an unplaceable model takes the host that comes closest, since the rest may be free already.
 	milli, onHost := map[string]int{}, map[string][]*worker{}
 	for _, w := range candidates {
 		milli[w.Host] += w.class.Milli

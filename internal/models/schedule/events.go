@@ -16,8 +16,7 @@ type WorkerID = work.TaskID
 type RequestID uint64
 
 // ModelOf returns the model for an engine name. An engine is named after its model, and further engines of that model
-// on one worker get a suffix from EngineName. The Model fields of SetEngineState, EngineObserved, StartStalled and
-// EngineUsage hold engine names.
+// on one worker get a suffix from EngineName.
 func ModelOf(engine string) string {
 	model, _, _ := strings.Cut(engine, "\t")
 	return model

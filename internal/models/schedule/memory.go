@@ -17,8 +17,8 @@ type device struct {
 	pausePlanned      bool // a waiting model plans to pause a busy engine here
 }
 
-// slot is the range of a worker's GPUs on which an engine runs: width GPUs from index first. The engine holds the same
-// memory on each.
+// slot is the range of a worker's GPUs on which an engine runs. The engine holds the same memory on each. It is
+// unrelated to an inference engine's slots for concurrent requests.
 type slot struct {
 	worker                *worker
 	firstDevice, gpuCount int
@@ -36,7 +36,8 @@ func (w *worker) slots(c *class) (all []slot) {
 func (sl slot) devices() []*device { return sl.worker.devices[sl.firstDevice:][:sl.gpuCount] }
 
 func (sl slot) overlaps(other slot) bool {
-	return sl.worker == other.worker && sl.firstDevice < other.firstDevice+other.gpuCount && other.firstDevice < sl.firstDevice+sl.gpuCount
+	return sl.worker == other.worker &&
+		sl.firstDevice < other.firstDevice+other.gpuCount && other.firstDevice < sl.firstDevice+sl.gpuCount
 }
 
 // occupants returns the engines on any of the slot's GPUs.
@@ -95,7 +96,8 @@ func (e *engine) targetMiB() int64 {
 	return e.gpuMiB
 }
 
-// afterSleepMiB is the GPU memory that the engine is expected to keep if it is told to sleep.
+// afterSleepMiB is the GPU memory that the engine is expected to keep if it is told to sleep. An engine that is still
+// starting is suspended instead, and is expected to keep what it held at its last suspension.
 func (e *engine) afterSleepMiB() int64 {
 	if !e.startComplete {
 		return e.suspendedStartMiB
@@ -125,6 +127,7 @@ func (e *engine) awakeFootprint() int64 {
 		return min(e.awakeMiB, e.worker.capacity())
 	}
 	left := e.availableMiB(func(x *engine) int64 {
+		// An engine that sleeps, or whose start is suspended, keeps some memory. One that is stopped keeps none.
 		if (x.CanSleep || !x.startComplete) && !e.model.startWithOthersStopped {
 			return x.afterSleepMiB()
 		}

@@ -9,7 +9,7 @@ import (
 )
 
 // Placement chooses the GPUs (the slot) for a new engine. It uses two load estimates per replica: dutyCycle is the
-// share of the time for which it must be awake, and inFlight is its mean number of concurrent requests. An engine's
+// share of the time for which it must be awake, and meanInFlight is its mean number of concurrent requests. An engine's
 // footprints are its memory per GPU with the smallest KV cache, and with the one that its load needs.
 
 // Weights for engine.interference, which scores how badly engines on the same GPU would hinder each other.
@@ -32,7 +32,8 @@ func (e *engine) staysOnGPUs() bool {
 // readyAndResident reports whether the engine has completed its start and is to stay on its GPUs.
 func (e *engine) readyAndResident() bool { return e.startComplete && e.staysOnGPUs() }
 
-// neighbours returns the other models' engines that stay on one of an engine's GPUs. The list is valid until the next call.
+// neighbours returns the other models' engines that stay on one of an engine's GPUs. The list is valid until the next
+// call.
 func (e *engine) neighbours(d *device) []*engine {
 	d.scratch = d.scratch[:0]
 	for _, x := range d.engines {
@@ -43,13 +44,15 @@ func (e *engine) neighbours(d *device) []*engine {
 	return d.scratch
 }
 
-// contentionSensitivity is how much a replica suffers from sharing a GPU. It is the duty cycle, plus a term that keeps growing
-// with concurrency once the replica is always busy, since a pause or a busy neighbour stalls all its streams.
+// contentionSensitivity is how much a replica suffers from sharing a GPU. It is the duty cycle, plus a term that keeps
+// growing with concurrency once the replica is always busy, since a pause or a busy neighbour stalls all its streams.
+//
+// For example, a duty cycle of 1 with two requests in flight beyond alwaysBusyInFlight gives 1 + 3×2 = 7.
 func (m *model) contentionSensitivity() float64 {
 	return m.dutyCycle + 3*max(m.meanInFlight-alwaysBusyInFlight, 0)
 }
 
-// pressure measures a worker's load, as the total sensitivity of its resident engines.
+// pressure measures a worker's load, as the total contentionSensitivity of the engines that stay on its GPUs.
 func (w *worker) pressure() (sum float64) {
 	for _, e := range w.engines {
 		if e.staysOnGPUs() {
@@ -59,8 +62,8 @@ func (w *worker) pressure() (sum float64) {
 	return sum
 }
 
-// wakeHeadroom returns the memory that a GPU has free with an engine and its neighbours asleep, and how much of it they need to
-// be awake together. mustStop reports that one of them cannot wake at all unless another is stopped.
+// wakeHeadroom returns the memory that a GPU has free with an engine and its neighbours asleep, and how much of it they
+// need to be awake together. mustStop reports that one of them cannot wake at all unless another is stopped.
 func (e *engine) wakeHeadroom(neighbours []*engine) (room, needed int64, mustStop bool) {
 	var largest int64
 	room = e.worker.capacity()
@@ -79,10 +82,12 @@ func (e *engine) wakeHeadroom(neighbours []*engine) (room, needed int64, mustSto
 func (e *engine) interference() (sum float64) {
 	m := e.model
 	_, size := e.footprints()
-	hostFull := e.stateChangedAt == 0 && // The engine is only planned,
-		m.Memory.CanSleep && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB && // has no host memory to sleep in,
-		// and would be the model's first on this host.
+	// An engine that is only planned (its state has never changed) could not sleep if its host lacks the memory for its
+	// weights. That applies only to the model's first engine on the host.
+	hostFull := e.stateChangedAt == 0 &&
+		m.Memory.CanSleep && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
 		!slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.hostMemory == e.worker.hostMemory })
+
 	for _, d := range e.devices() {
 		others := e.neighbours(d)
 		headroom, needed, mustStop := e.wakeHeadroom(others)
@@ -106,8 +111,9 @@ func (e *engine) interference() (sum float64) {
 			sum += (computeWeight + conflict) * mutualExposure / float64(min(e.gpuCount, x.gpuCount))
 		}
 	}
+
 	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) {
-		// Penalise borrowing: the worker's own cold models will need it.
+		// Penalise borrowing another class's worker, because that class's cold models will need it.
 		sum += 2 * m.dutyCycle * c.coldModelsDutyCycle * memoryWeight * widthWeight / float64(len(c.workers))
 	}
 	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.
@@ -137,9 +143,11 @@ func (e *engine) interferesLittle(now work.Time) bool {
 	return e.interference() < tolerableInterference && !e.overcrowded(now)
 }
 
-// coldStartCandidates returns the candidate new engines for a waiting model. Moving an engine later is expensive, so for a
-// limited time it leaves out GPUs with high interference, and waits for better ones or for a worker that the pool is
-// about to grant.
+// coldStartCandidates returns the candidate new engines for a waiting model. Moving an engine later is expensive, so
+// for a limited time it leaves out GPUs with high interference, and waits for better ones or for a worker that the pool
+// is about to grant.
+//
+// It sets a timer for the end of either wait, and sets the class's startDeferred while it waits for a worker.
 func (s *Scheduler) coldStartCandidates(d waitingModel) (all []*engine) {
 	m, minInterference := d.model, math.Inf(1)
 	for _, w := range s.workers {
@@ -156,6 +164,7 @@ func (s *Scheduler) coldStartCandidates(d waitingModel) (all []*engine) {
 	if len(all) == 0 {
 		return nil
 	}
+
 	start := m.timesOn(all[0].worker).Start
 	// If every slot is crowded and the pool may still grant a worker, wait up to 5 s for it. d.due less the TTFT limit
 	// is about when the first request arrived.
@@ -164,6 +173,7 @@ func (s *Scheduler) coldStartCandidates(d waitingModel) (all []*engine) {
 		m.class.startDeferred = true
 		return nil
 	}
+
 	// Offer only the slots that are nearly the best, until the model is overdue by three start times.
 	return slices.DeleteFunc(all, func(e *engine) bool {
 		return e.interference() > minInterference+tolerableInterference/12 && !s.dueOrSetTimer(d.due.Add(3*start))

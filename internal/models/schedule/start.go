@@ -28,8 +28,8 @@ func (s *Scheduler) setStalled(ev StartStalled) {
 func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
 	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.startComplete && e.desired == Awake && e.stalled })
 	for _, w := range s.workers {
-		// A model without engines depends on every worker that can run it. Otherwise it depends only on those where one
-		// of its engines is not awake.
+		// Skip the workers that the model does not depend on. A model without engines depends on every worker that can
+		// run it. A model with engines depends only on the workers where one of them is cold or asleep.
 		if !w.canRun(m) ||
 			len(m.engines) > 0 && !slices.ContainsFunc(m.engines, func(e *engine) bool { return e.worker == w && e.state != Awake }) {
 			continue

@@ -15,7 +15,9 @@ const sleepHeadroomMiB = 5 * cost.AsleepOverheadMiB
 // context, and the longest context that leaves other models room to sleep there. Of in.Options only WeightBits is used.
 func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Recipe {
 	bits := in.Options.WeightBits
-	// Double the GPUs until the model fits or cannot be split further. If their size is unknown (0), r stays as it is.
+	// Double the GPUs until the model fits or cannot be split further. The last iteration also chooses the context, and
+	// ends the loop. If the GPUs' size is unknown (0), r stays as it is. in and r are copies, so the caller's values do
+	// not change.
 	for ; deviceMiB > 0; r.GPUs *= 2 {
 		// Estimate the memory for the command that the recipe would generate.
 		o := in.Kind.Options(in.Kind.ServeCommand(r), nil)
@@ -26,18 +28,22 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 		if in.Kind.SharedContext { // llama.cpp's requests share one context, and only a short one has to fit.
 			m.ContextTokens = min(m.ContextTokens, minUsefulContext)
 		}
+
 		// Tensor parallelism must divide the attention heads evenly.
 		canDouble := r.GPUs > 0 && 2*max(r.GPUs, o.Devices) <= maxGPUs && in.Files.Heads%(2*r.GPUs) == 0
 		if !m.Fits(deviceMiB) && canDouble {
 			continue
 		}
+
 		r.ContextMayNotFit = !m.Fits(deviceMiB)
 		// Halve the context until sleeping engines have room, unless the command fixes the size of the KV cache.
 		for in.Kind.CanSleep && !m.Fits(deviceMiB-sleepHeadroomMiB) && m.ContextTokens >= 2*minUsefulContext && o.KVTokens == 0 {
 			in.Options.ContextTokens = m.ContextTokens / 2
 			m = in.Estimate(deviceMiB)
 		}
-		// Set the context only if it was shortened, and the estimate rests on a known KV cache layout.
+
+		// Set the context only if it was shortened, and the estimate is reliable. KV.Unknown names any feature of the
+		// model's KV cache that the estimate does not cover.
 		if m.ContextTokens < in.Files.ContextTokens && in.Files.KV.Unknown == "" {
 			r.ContextTokens = m.ContextTokens
 		}

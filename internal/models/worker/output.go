@@ -42,7 +42,7 @@ type output struct {
 	rejected []string
 	lines    int // without those that log health checks
 
-	// Engines also log errors that they recover from, so clues are forgotten after two signs of health.
+	// Engines also log errors that they recover from, so these lines are forgotten after two signs of health.
 	recent, earlier failureLines
 }
 
@@ -71,7 +71,8 @@ func (o *output) Write(b []byte) (int, error) {
 	}
 }
 
-// skipRedraws drops the states of a progress bar that a carriage return has overwritten, and logs one from time to time.
+// skipRedraws drops the states of a progress bar that a carriage return has overwritten, and logs one from time to
+// time.
 func (o *output) skipRedraws() {
 	end := bytes.LastIndexByte(bytes.TrimRight(o.partial, "\r"), '\r')
 	if end < 0 {
@@ -158,14 +159,15 @@ func (o *output) rename(model string) {
 	o.model = model
 }
 
-// noteHealthy ages the clues. It takes two calls to drop them, because a dying engine may still pass one health check.
+// noteHealthy ages the failure lines. It takes two calls to drop them, because a dying engine may still pass one health
+// check.
 func (o *output) noteHealthy() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.recent, o.earlier = failureLines{}, o.recent
 }
 
-// clearFailureLines drops the clues, once the engine has shown that it got past them.
+// clearFailureLines drops the failure lines, once the engine has shown that it got past them.
 func (o *output) clearFailureLines() {
 	o.noteHealthy()
 	o.noteHealthy()

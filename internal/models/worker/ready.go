@@ -50,7 +50,8 @@ func (p *process) checkListener() error {
 	if p.container != nil || mayListen && p.ownsPort() {
 		return nil
 	}
-	// The Sizable kinds (vLLM, SGLang and llama.cpp) must hold the port themselves, so no daemon is accepted for them.
+	// CanSetKVSize identifies the built-in kinds: vLLM, SGLang and llama.cpp. They must hold the port themselves, so no
+	// daemon is accepted for them.
 	if len(owners) == 0 || p.kind.CanSetKVSize {
 		return fmt.Errorf("it does not listen on port %d ($PORT)", p.port)
 	}
@@ -136,8 +137,8 @@ func (p *process) detectMisconfiguration(ctx context.Context, healthErr error) e
 		return fmt.Errorf("the engine listens, but its health path %s returns status 404: give --health PATH, or --health none",
 			p.healthPath)
 	}
-	// Look for an engine that answers on the wrong port, unless it is vLLM, SGLang or llama.cpp (the Sizable kinds) or
-	// its command mentions PORT.
+	// Look for an engine that answers on the wrong port, unless it is of a built-in kind (which CanSetKVSize
+	// identifies) or its command mentions PORT.
 	if p.kind.CanSetKVSize || slices.ContainsFunc(p.command.Args, func(arg string) bool { return strings.Contains(arg, "PORT") }) {
 		return nil
 	}

@@ -5,9 +5,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// anyFormatSnapshot decodes the accounting data of a snapshot. Data format 1 stored some of that data with the engine's pools,
-// tasks and leases; later formats store all of it in Ledger. The JSON keys are persisted; do not rename them.
-// The Shadow fields hold the estimated usage of a pool or task if the pool were in dynamic mode.
+// anyFormatSnapshot decodes the accounting data of a snapshot. Data format 1 stored some of that data with the engine's
+// pools, tasks and leases; later formats store all of it in Ledger. The Shadow fields hold the estimated usage of a
+// pool or task if the pool were in dynamic mode.
+//
+// The JSON keys are persisted, which is why they differ from the field names; do not rename them.
 type anyFormatSnapshot struct {
 	Ledger State `json:"books"`
 	Pools  []struct {
@@ -30,6 +32,7 @@ func (old *anyFormatSnapshot) migrate(e *engine.Engine) {
 	if len(old.Pools) == 0 || old.Pools[0].Shadow == nil {
 		return
 	}
+
 	for i := range min(len(old.Ledger.Pools), len(old.Pools)) {
 		p := &old.Ledger.Pools[i]
 		oldPool := old.Pools[i]
@@ -37,6 +40,7 @@ func (old *anyFormatSnapshot) migrate(e *engine.Engine) {
 		p.Shadow = oldPool.Shadow
 		p.Guard = oldPool.Guard
 	}
+
 	entries := map[work.TaskID]*entryState{}
 	for i, x := range old.Ledger.Entries {
 		entries[x.Task] = &old.Ledger.Entries[i]
@@ -49,6 +53,7 @@ func (old *anyFormatSnapshot) migrate(e *engine.Engine) {
 			entries[t.ID].Shadow = t.Shadow
 		}
 	}
+
 	for _, l := range old.Leases {
 		if x := entries[l.Task]; x != nil {
 			x.ReclaimedAt = max(x.ReclaimedAt, l.ReclaimedAt)

@@ -55,10 +55,10 @@ const (
 func guardWithDefaults(g work.Guard) work.Guard {
 	return work.Guard{
 		Window:              cmp.Or(g.Window, 30*time.Minute),
-		MaxMovesPerTaskHour: cmp.Or(g.MaxMovesPerTaskHour, 30), // per task and hour
-		MaxFailedMoveRatio:  cmp.Or(g.MaxFailedMoveRatio, 0.2), // fraction of all moves
-		MaxSliceFailures:    cmp.Or(g.MaxSliceFailures, 10),    // per sliceFailureWindow
-		MaxWaitToRunRatio:   cmp.Or(g.MaxWaitToRunRatio, 0.5),  // woken tasks' wait divided by their run time
+		MaxMovesPerTaskHour: cmp.Or(g.MaxMovesPerTaskHour, 30),
+		MaxFailedMoveRatio:  cmp.Or(g.MaxFailedMoveRatio, 0.2),
+		MaxSliceFailures:    cmp.Or(g.MaxSliceFailures, 10),   // per sliceFailureWindow
+		MaxWaitToRunRatio:   cmp.Or(g.MaxWaitToRunRatio, 0.5), // of woken tasks
 	}
 }
 
@@ -67,7 +67,7 @@ func (d *thrashDetector) reset(now work.Time) {
 	*d = thrashDetector{Since: now, At: now, LeasedTasks: d.LeasedTasks, Woken: d.Woken}
 }
 
-// advance accrues task time up to now. Call it before changing Active or Woken.
+// advance accrues task time up to now. Call it before changing LeasedTasks or Woken.
 func (d *thrashDetector) advance(now work.Time, window time.Duration) {
 	width := window / bucketsPerWindow
 	from := max(d.At, now.Add(-window))
@@ -134,8 +134,11 @@ func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
 			sliceFailures++
 		}
 	}
+
+	// For example, 40 moves by an average of 2 tasks in a window of 30 minutes are 40 moves per task and hour.
 	meanTasks := float64(s.TaskTime) / float64(max(min(now.Sub(d.Since), g.Window), time.Second))
 	rate := float64(s.Moves) / max(meanTasks, 1) / g.Window.Hours()
+
 	within := " in " + work.FormatDuration(g.Window)
 	switch {
 	case g.MaxSliceFailures > 0 && sliceFailures > g.MaxSliceFailures:

@@ -172,7 +172,7 @@ func redactFact(f engine.Fact, c caller) engine.Fact {
 	case engine.Suspending:
 		f.Preemptor = 0
 		return f
-	case engine.ReleaseRequested: // An external client must return its lease.
+	case engine.ReleaseRequested:
 		f.Preemptor = 0
 		return f
 	case engine.RestartPlanned:

@@ -35,7 +35,7 @@ type logQuery struct {
 type logReader struct {
 	s *server
 	logQuery
-	lastOpenedAttempt uint32 // the attempt opened last, or 0
+	lastOpenedAttempt uint32 // 0 before the first
 	reportGap         bool   // report a gap at the start of the log
 
 	resumeAt  apitype.Place // the attempt and offset at which to continue; unset if its epoch is 0
@@ -51,6 +51,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	if err != nil {
 		return nil, err
 	}
+
 	streamCtx, cancel := context.WithCancel(ctx)
 	r, err := lr.open(streamCtx, t)
 	switch {
@@ -58,7 +59,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	case in.RequestedAttempt > 0:
 		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d",
 			in.RequestedAttempt, in.ID, t.ProcessEpoch)
-	case t.State.Terminal() && t.HasRun && t.Spec.AdoptedWorkload != "": // The task is a pod that gpupool did not create.
+	case t.State.Terminal() && t.HasRun && t.Spec.AdoptedWorkload != "": // gpupool did not create the task's pod.
 		err = work.Errorf(work.CodeNotFound, "the output of task %d was deleted with its pod", in.ID)
 	case t.State.Terminal() && t.HasRun:
 		err = work.Errorf(work.CodeNotFound, "the output of task %d is no longer retained", in.ID)
@@ -71,6 +72,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 		cancel()
 		return nil, err
 	}
+
 	if r != nil {
 		context.AfterFunc(streamCtx, func() { r.Close() }) // The client may disconnect before the stream starts.
 	}
@@ -113,9 +115,7 @@ func checkMember(task uint64, member, members int) error {
 // open opens the newest unread log, or returns nil if there is none yet. The latest attempt may never have
 // started, so open falls back to earlier ones, unless it is following an unfinished task.
 //
-// Three epochs are involved: t.Attempt is the task's latest, lr.Attempt is the one that the client asked for (0 for
-// the latest), and lr.epoch is the one opened last. A client that reconnects first gets the rest of its previous log,
-// and a foreground reader gets every log in order.
+// A client that reconnects first gets the rest of its previous log, and a foreground reader gets every log in order.
 func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, error) {
 	if at := lr.resumeAt; at.Epoch > 0 && lr.lastOpenedAttempt == 0 { // Finish the log that the client was reading.
 		lr.lastOpenedAttempt = at.Epoch
@@ -124,13 +124,15 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 			return r, err
 		}
 	}
+
 	for lr.foreground && lr.lastOpenedAttempt+1 < t.ProcessEpoch { // These attempts ended while the reader was behind.
 		lr.lastOpenedAttempt++
 		if r, err := lr.s.cfg.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: true, Foreground: true}); !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
 	}
-	newest := t.ProcessEpoch
+
+	newest := t.ProcessEpoch // the task's latest attempt
 	switch {
 	case lr.RequestedAttempt > newest:
 		return nil, nil
@@ -138,6 +140,7 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 		newest = lr.RequestedAttempt
 		lr.lastOpenedAttempt = max(lr.lastOpenedAttempt, newest-1) // Do not fall back to earlier attempts.
 	}
+
 	// Try the attempts from the newest back, down to the first that has not been opened yet.
 	for epoch := newest; epoch > lr.lastOpenedAttempt; epoch-- {
 		id := runner.ID{Task: lr.ID, Epoch: epoch, Member: lr.Member}

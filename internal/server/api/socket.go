@@ -66,6 +66,7 @@ func (c socket) send(channel byte, b []byte) error {
 	return c.Write(c.ctx, websocket.MessageBinary, append([]byte{channel}, b...))
 }
 
+// sendControl sends a control message, which the API calls a note, as JSON.
 func (c socket) sendControl(n apitype.Note) error {
 	b, err := json.Marshal(n)
 	if err != nil {

@@ -177,12 +177,14 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	if in.ID == adminID {
 		return s.rotateAdmin(now, overlap)
 	}
+
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
 	t, known := s.loop.Auth().Tokens[in.ID]
 	if !known {
 		return nil, work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", in.ID)
 	}
+
 	at := work.TimeOf(now)
 	lifetime := defaultExpiry // By default, the token keeps its original lifetime.
 	if t.Expires != 0 {       // 0 means that it never expires.
@@ -194,6 +196,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 			return nil, err
 		}
 	}
+
 	t.PreviousHash = t.Hash
 	t.PreviousExpires = at.Add(overlap)
 	t.Rotated = at

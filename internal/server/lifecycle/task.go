@@ -44,7 +44,7 @@ type Lease struct {
 	Epoch    uint32
 	Since    work.Time
 	Parts    []Part
-	Resumes  bool // its processes were started at an earlier epoch, and parked
+	Resumes  bool // it resumes a parked task, whose processes were started at an earlier epoch
 	Resizing bool
 	Closing  bool // it is being stopped and freed
 }

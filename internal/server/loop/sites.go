@@ -23,7 +23,7 @@ func (l *Loop) sendCommand(ctx context.Context, command work.Command) {
 	// After a change of driver, as from fake to real GPUs, a command may name a site that no longer exists. That site's
 	// processes still run on this machine, so commands about processes go to the only site that there is.
 	if s == nil && !command.Action.AppliesToSlices() && len(l.cfg.Sites) == 1 {
-		for _, s = range l.cfg.Sites { // Select the only site.
+		for _, s = range l.cfg.Sites { // The empty loop assigns the map's only value to s.
 		}
 	}
 	if s == nil {
@@ -104,7 +104,7 @@ func (r siteReporter) ReportActivity(o work.Owner, waiting string) {
 	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, PendingRequest: waiting})
 }
 
-// ReportPrograms implements site.Reports.
+// ReportPrograms implements site.Reports. It tells the engine which task members have processes at the site.
 func (r siteReporter) ReportPrograms(owners []work.Owner) {
 	r.loop.post(r.ctx, engine.ProcessesSeen{Site: r.site, Owners: owners})
 }
@@ -134,8 +134,8 @@ func (r siteReporter) Failed(command work.Command, err error) {
 	r.loop.post(r.ctx, engine.FailureEvent(command, validUTF8(err.Error())))
 }
 
-// applyReport applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would fill
-// the inbox with stale reports.
+// applyReport applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would
+// fill the inbox with stale reports.
 func (r siteReporter) applyReport(ev engine.Event) {
 	if _, err := r.loop.Apply(r.ctx, ev); err != nil && r.ctx.Err() == nil {
 		r.loop.cfg.Log.Warn("a site's report was rejected", "site", r.site, "err", err)

@@ -80,7 +80,7 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 			}
 		}
 	case engine.GPUHealthChanged:
-		if f.AllocFailures > 0 && f.QuarantinedUntil > m.quarantinedUntil[f.GPU] { // Only a new failure extends the suspect period.
+		if f.AllocFailures > 0 && f.QuarantinedUntil > m.quarantinedUntil[f.GPU] { // Only a new failure extends the quarantine.
 			m.quarantinedUntil[f.GPU] = f.QuarantinedUntil
 			v.sliceFailures.WithLabelValues(m.poolOfGPU(f.GPU), m.modelOfGPU(f.GPU)).Inc()
 		}
@@ -90,7 +90,7 @@ func (m *Metrics) countPoolFact(f engine.Fact) {
 		v.scaleOuts.WithLabelValues(f.Pool).Inc()
 	case engine.ModeSet:
 		v.modeChanges.WithLabelValues(f.Pool, string(f.Mode)).Inc()
-		if f.By == engine.ByThrashGuard { // the automatic fallback to static mode
+		if f.By == engine.ByThrashGuard {
 			v.fallbacks.WithLabelValues(f.Pool).Inc()
 		}
 	}
@@ -138,6 +138,7 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 	t := c.Task
 	pool := t.Spec.Pool
 	tenant := m.tenants.value(t.Spec.Tenant)
+
 	// If the allocation or the spec has changed, replace the task's contribution to its pool's staticUse.
 	if t.Lease != c.Before.Lease || t.Spec != c.Before.Spec {
 		m.addStatic(&c.Before, -1, c.At)
@@ -146,6 +147,7 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 	if c.Move != "" { // A park, wake, resize, restart or migration has completed.
 		v.move.WithLabelValues(pool, string(c.Move)).Observe(c.MoveDuration.Seconds())
 	}
+
 	switch f := c.Fact.(type) {
 	case engine.Submitted:
 		v.submitted.WithLabelValues(pool, t.Spec.Priority.String(), classOf(t.Spec)).Inc()
@@ -156,7 +158,7 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 			v.tenantPlaced.WithLabelValues(tenant).Inc()
 			v.tenantWaited.WithLabelValues(tenant).Add(max(0, waited.Seconds()))
 		}
-	case engine.SlicesCreated: // A gang member's GPU slices were created.
+	case engine.SlicesCreated:
 		if c.Part != nil && len(c.Part.Slices) > 0 {
 			s := c.Part.Slices[0]
 			v.sliceCreation.WithLabelValues(m.modelOfGPU(s.GPU), profileOf(s.Mode, s.Profile)).Observe(c.At.Sub(c.Lease.Since).Seconds())
@@ -165,7 +167,7 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 		if c.Part != nil && len(c.Part.Slices) > 0 {
 			v.freeRetries.WithLabelValues(m.poolOfGPU(c.Part.Slices[0].GPU)).Inc()
 		}
-	case engine.RestartCancelled:
+	case engine.RestartCancelled: // A planned resize or migration was dropped.
 		v.moveDropped.WithLabelValues(pool, string(t.PlannedMove)).Inc()
 	case engine.MoveFailed:
 		v.moveFailed.WithLabelValues(pool, string(f.Move)).Inc()

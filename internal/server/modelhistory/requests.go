@@ -69,6 +69,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	if u.Disconnected {
 		r.Status = "left"
 	}
+
 	h.mu.Lock()
 	day := h.ledger.today(now)
 	// Judged counts the requests to which the SLOs apply, and Good those that met them.
@@ -86,6 +87,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	breakDownLatency(&r, u, h.spans[base], now)
 	h.recent = appendBounded(h.recent, r, maxRecent)
 	h.mu.Unlock()
+
 	if h.requests != nil {
 		h.requests.Add(r)
 	}

@@ -53,12 +53,14 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 	if gpus == 0 || awakeGPUs <= float64(gpus) { // No model has to sleep.
 		return nil
 	}
+
 	availableHostMiB = cmp.Or(s.HostMiB, availableHostMiB)
 	if availableHostMiB > 0 && neededHostMiB > availableHostMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: the models of pool %s need %s of host memory to "+
 			"sleep, and it has %s. Add host memory or GPUs, or use quantised weights (--fp8)",
 			pool, gib(neededHostMiB), gib(availableHostMiB)))
 	}
+
 	// An engine has one shard on each of its GPUs. With 9 shards spread over 2 GPUs, the fuller GPU has 5: one awake,
 	// and 4 asleep that each keep AsleepOverheadMiB of GPU memory.
 	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*cost.AsleepOverheadMiB > leastFreeMiB {

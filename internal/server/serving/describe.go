@@ -21,8 +21,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-// This file resolves a stored model definition (def) into a resolvedModel (d) in two steps: describe parses its command
-// and reads its files, and complete sizes it for the GPUs of its pool. An engine is an inference server such as vLLM. A
+// This file turns a stored model definition (def) into a resolvedModel (d) in two steps: resolve parses its command and
+// reads its files, and sizeForPool sizes it for the GPUs of its pool. An engine is an inference server such as vLLM. A
 // LoRA adapter is a model too, but it runs in the engines of its base model.
 
 // resolvedModel is a stored model with the properties derived from its command, its files and its engines'
@@ -58,8 +58,9 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	if def.Base != "" {
 		return resolved, s.resolveAdapter(resolved, base)
 	}
+
 	resolved.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
-	resolved.EngineAPIKey = def.Key // the API key of its engines
+	resolved.EngineAPIKey = def.Key
 	// A model without a revision was stored by a release that did not detect the kind of engine. Its engines may still
 	// be running, so it keeps the generic kind "command".
 	if def.Revision == "" {
@@ -73,6 +74,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 			return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
 		}
 	}
+
 	resolved.options = resolved.kind.Options(resolved.Command, def.Env)
 	// Raise the engine's number of concurrent requests (slots) to def.Parallel, unless its context would be divided
 	// among them.
@@ -81,6 +83,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	}
 	resolved.EngineConcurrency = resolved.options.MaxConcurrency
 	resolved.PastRequests = s.usage.requests(def.Name)
+
 	// Parse the GPU request as for a task. It defaults to the number of GPUs that the engine's command uses.
 	task, err := apitype.TaskSpec{
 		GPUs:    cmp.Or(def.GPUs, fmt.Sprint(max(resolved.options.Devices, 1))),
@@ -92,6 +95,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	}
 	resolved.user = def.User
 	resolved.ReadSecrets = s.Machine.secretEnv
+
 	// Models of the same class can share workers, which are the tasks that hold GPUs and run engines.
 	resolved.Class, resolved.RunAs = s.sharedClass(endpoint.Class{
 		Pool:    cmp.Or(def.Pool, s.DefaultPool),
@@ -107,16 +111,17 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	if err := containerOf(resolved.Class).Validate(); err != nil {
 		return nil, err
 	}
+
 	resolved.files.err = modelfile.ErrNotLocal
 	if resolved.options.Source != "" && s.runsDirectlyOnServerHost(resolved.Class) {
-		s.loadFileMetadata(resolved, resolved) // It is its own base.
+		s.loadFileMetadata(resolved, resolved) // A model that is not an adapter is its own base.
 	}
 	resolved.ContextLength = cmp.Or(def.ContextLength, resolved.contextTokens())
 	return resolved, nil
 }
 
-// loadFileMetadata fills in a model's file metadata. If that is not cached, it starts a background read and marks the model as
-// unready. base is the model whose engines serve it.
+// loadFileMetadata fills in a model's file metadata. If that is not cached, it starts a background read and marks the
+// model as unready. base is the model whose engines serve it.
 func (s *Serving) loadFileMetadata(d, base *resolvedModel) {
 	d.filesKey = fmt.Sprint(d.Name, "\x00", d.stored.Revision, base.stored.Revision, base.user)
 	d.fileReadUsed = s.files.get(d.filesKey, func() (f fileMetadata) {
@@ -151,6 +156,7 @@ func (s *Serving) sizeForPool(d resolvedModel, base *resolvedModel, lora engine.
 	d.LoRA = lora
 	s.applyLearned(&d)
 	d.chooseGPUs(s.devices(d.Class))
+
 	// Models of one family differ only in their weights, so one engine can switch between them by reloading weights.
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
 	hasNoAdapters := d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0
@@ -163,8 +169,8 @@ func (s *Serving) sizeForPool(d resolvedModel, base *resolvedModel, lora engine.
 	return &d
 }
 
-// runsDirectlyOnServerHost reports whether the engines of a worker class (a pool, image and GPU request) see the same files as this
-// server.
+// runsDirectlyOnServerHost reports whether the engines of a worker class (a pool, image and GPU request) see the same
+// files as this server.
 func (o *Options) runsDirectlyOnServerHost(c endpoint.Class) bool {
 	return !o.Remote && cmp.Or(c.Image, o.Machine.DefaultImage) == ""
 }
@@ -220,10 +226,12 @@ func (s *Serving) resolveAdapter(d, base *resolvedModel) error {
 		return work.Errorf(work.CodeInvalid, "adapter %s needs an engine that loads LoRA adapters (%s or %s), and %s has engine %s",
 			def.Name, strings.Join(supported[:len(supported)-1], ", "), supported[len(supported)-1], base.Name, base.Engine)
 	}
+
 	d.files.err = modelfile.ErrNotLocal
 	if s.runsDirectlyOnServerHost(base.Class) {
 		s.loadFileMetadata(d, base)
 	}
+
 	// The adapter's name inside the engine must not be guessable by other tenants, and changes when the adapter is
 	// added again.
 	d.AdapterID = "adapter-" + digest(def.Key, def.Revision)

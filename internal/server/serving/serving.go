@@ -48,7 +48,8 @@ type Options struct {
 	Log           *slog.Logger
 }
 
-// Serving is a server's model gateway, with its model definitions and workers.
+// Serving is a server's model gateway, with its model definitions and workers. Gateway handles the HTTP requests, and
+// endpoint manages the workers and engines that answer them.
 type Serving struct {
 	Options
 	Gateway       *openai.Gateway
@@ -72,7 +73,7 @@ type Serving struct {
 	skipped  map[string]error // the unusable models, which have been logged
 }
 
-// New returns a model endpoint. Until Run is called, it only lists the models.
+// New returns a model gateway. Until Run is called, it only lists the models.
 func New(o Options) *Serving {
 	s := &Serving{
 		Options:       o,
@@ -109,12 +110,14 @@ func (s *Serving) Run(ctx context.Context) {
 	if err := s.applyConfigured(ctx); err != nil && ctx.Err() == nil {
 		s.Log.Error("the models of the configuration cannot be served", "err", err)
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() { s.endpoint.Run(ctx) })
 	wg.Go(func() { s.History.Run(ctx, s.SavingsFile, s.Log) })
 	s.awaitFiles(ctx)
 	s.syncEndpoint()
 	close(s.ready)
+
 	wg.Go(func() { s.warnUnstartable(ctx) })
 	wg.Go(func() {
 		for {
@@ -138,6 +141,7 @@ func (s *Serving) Run(ctx context.Context) {
 			}
 		}
 	})
+
 	s.pool.watch(ctx, s.requestSync)
 	wg.Wait()
 }
@@ -180,6 +184,7 @@ func (s *Serving) syncEndpoint() {
 	if s.Loop.Err() != nil { // A failed commit has emptied the state. Passing that on would stop all engines.
 		return
 	}
+
 	for name, err := range unusable {
 		if s.skipped[name] == nil {
 			s.Log.Warn("a model cannot be served", "model", name, "err", err)
@@ -189,6 +194,7 @@ func (s *Serving) syncEndpoint() {
 	if s.loaded != nil && slices.Equal(s.loaded, all) {
 		return
 	}
+
 	s.loaded = all
 	s.catalogue.prune()
 	served := make(map[string]bool, len(all))
@@ -196,6 +202,7 @@ func (s *Serving) syncEndpoint() {
 		served[d.filesKey] = true
 	}
 	s.files.keepOnly(func(name, key string) bool { return served[key] || unusable[name] != nil })
+
 	models := make([]endpoint.Model, len(all))
 	for i, d := range all {
 		models[i] = d.Model
@@ -216,6 +223,7 @@ func (s *Serving) onDownloaded(name string) {
 		return
 	}
 	go func() {
+		// No change is proposed here: propose only serves to resolve the stored models and index them by name.
 		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.fileReadUsed != nil {
 			s.files.refresh(d.filesKey, d.fileReadUsed)
 			s.requestSync()

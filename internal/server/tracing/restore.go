@@ -26,11 +26,11 @@ func (t *Tracer) Stop() {
 }
 
 // reopen opens the spans that were open before a restart. A span with an unknown start begins at the task's last
-// placement, suspension or resize, and an attribute marks that time as a lower bound. Of the span names, "carve" is GPU
-// slice creation, "yield" is preemption, and "parked" is time spent suspended.
+// placement, suspension or resize, and an attribute marks that time as a lower bound.
 func (tt *taskTrace) reopen(now work.Time) {
 	t := tt.task
 	tt.root.event(now, "followed again", stringAttr("gpupool.state", string(t.State)))
+
 	// A lease is a GPU allocation, with one part for each gang member. Any lease but the current one is being released.
 	for _, lease := range t.Leases {
 		if lease != t.Lease {
@@ -40,6 +40,7 @@ func (tt *taskTrace) reopen(now work.Time) {
 	if t.State == work.Queued {
 		tt.begin(t.QueuedAt, "queue")
 	}
+
 	lease := t.Lease
 	if lease == nil {
 		return
@@ -49,19 +50,20 @@ func (tt *taskTrace) reopen(now work.Time) {
 	tt.hasRunSpan[t.Epoch] = t.Started >= lease.Since
 	earliestStart := cmp.Or(max(t.LastMovedAt, lease.Since), now)
 	lowerBoundAttr := stringAttr("gpupool.begun", "not before")
+
 	switch {
 	case lease.Closing && t.State != work.Yielding:
 		tt.begin(earliestStart, "stop", lowerBoundAttr)
 	case lease.Closing:
-		tt.begin(earliestStart, "yield", lowerBoundAttr)
+		tt.begin(earliestStart, "yield", lowerBoundAttr) // The task is being preempted.
 	case lease.HasPartIn(engine.PhaseCreatingSlices):
-		tt.begin(lease.Since, "carve")
+		tt.begin(lease.Since, "carve") // This is the exported name of the span for slice creation.
 	case lease.HasPartIn(engine.PhaseSuspending):
 		tt.begin(t.LastMovedAt, "suspend")
 	case t.State == work.Parked && lease.HasPartIn(engine.PhaseResuming):
 		tt.begin(lease.Since, "resume", lowerBoundAttr)
 	case t.State == work.Parked && t.WakeRequested:
-		tt.begin(t.QueuedAt, "wake")
+		tt.begin(t.QueuedAt, "wake") // The suspended task waits for GPUs to resume on.
 	case t.State == work.Parked:
 		tt.begin(earliestStart, "parked", lowerBoundAttr)
 	case t.State == work.StateRunning:

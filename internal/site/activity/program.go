@@ -57,7 +57,8 @@ type input struct {
 	pid   int
 }
 
-// locate looks up the program's root process and state file, and reports whether it has started on this machine.
+// locate caches the root process and state file that Target.Locate returns, and reports whether the program has started
+// on this machine.
 func (p *program) locate() bool {
 	if p.rootPID == 0 {
 		p.rootPID, p.stateFile = p.Locate()
@@ -93,6 +94,7 @@ func (p *program) sampleUse(now time.Time, s *sockets) bool {
 			used = true
 		}
 	}
+
 	for _, r := range p.traffic.update(now, s.tcp, p.holders, false /* parked */) {
 		use := hasBaseline && p.polls.isUserActivity(now, r)
 		if !use {
@@ -104,6 +106,7 @@ func (p *program) sampleUse(now time.Time, s *sockets) bool {
 		used = used || use
 		p.polls.record(now, r, false /* wakes */)
 	}
+
 	return hasBaseline && used ||
 		now.Sub(p.lastBrowserUse) < browserUseWindow || // a browser's polls are still being learned
 		p.traffic.unansweredSince(now.Add(-maxRequestTime)) // a request is still being served
@@ -174,6 +177,7 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 	}
 	var cpu cpuMeter
 	cpu.busy(began, p.pids) // Take the baseline reading.
+
 	for p.wakeReason == "" && !p.samplingPaused.Load() && ctx.Err() == nil {
 		for _, pid := range polled {
 			delete(frozen, pid)
@@ -187,6 +191,7 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 		if err != nil {
 			return
 		}
+
 		now := time.Now()
 		polled = p.sampleParked(now, s)
 		if len(polled) > 0 || slices.ContainsFunc(p.pids, func(pid int) bool { return !frozen[pid] && proc.HasActiveThread(pid) }) {

@@ -33,6 +33,7 @@ const ungateWait = 5 * time.Second
 // would then be evicted because it has no lease (GPU allocation).
 func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
 	c.nodes.SetCPUAndMemoryBudget(members.OwnerOfMember(s.ID), s)
+
 	// In a staggered gang, some pods are created only once others run, so the wait for the pod is part of the
 	// background work. Any other pod is awaited here.
 	start := func() error { return c.startWhenPodCreated(s) }
@@ -44,6 +45,7 @@ func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
 		fitsNode := err == nil // Otherwise the pod still starts, but kube-scheduler may choose another node.
 		start = func() error { return c.ungateAndBind(c.lifetimeCtx, s, pod, fitsNode) }
 	}
+
 	// detached is closed when this function stops waiting. A later error then ends the member through FailStart.
 	result, detached := make(chan error), make(chan struct{})
 	c.wg.Go(func() {
@@ -149,9 +151,11 @@ func (c *Cluster) detachFromTask(ctx context.Context, p *corev1.Pod) error {
 	return err
 }
 
-// awaitPlacedPod waits for the gated pod of a member, and returns an error if the pod no longer fits its placement. It
-// returns both the pod and the error if kube-scheduler should find another node. That applies to loose gangs, whose
-// pods may be independent and whose other members may already be running.
+// awaitPlacedPod waits for the gated pod of a member, and checks that it still fits its placement. It returns the pod
+// alone if it fits, and an error alone if it cannot start.
+//
+// It returns both if the pod does not fit but may start on another node that kube-scheduler finds. That applies to
+// inferred gangs, whose pods may be independent and whose other members may already be running.
 func (c *Cluster) awaitPlacedPod(ctx context.Context, s runner.Spec) (*corev1.Pod, error) {
 	pod, err := c.pods.AwaitGated(ctx, s.ID)
 	if err != nil {
@@ -160,6 +164,7 @@ func (c *Cluster) awaitPlacedPod(ctx context.Context, s runner.Spec) (*corev1.Po
 	if o := metav1.GetControllerOf(pod); o != nil && c.remoteJobs.IsDispatched(o.UID) {
 		return nil, errors.New("its job runs in a neighbour cluster")
 	}
+
 	if err := c.checkPlacement(pod, s); err != nil {
 		owner, _ := c.owners.WorkloadOf(ctx, pod, time.Time{})
 		inInferredGang := s.Members > 1 && owner.Gang.Inferred()

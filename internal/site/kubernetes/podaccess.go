@@ -30,7 +30,8 @@ func (c *Cluster) OutputFiles(context.Context, runner.ID) (io.ReadCloser, error)
 	return nil, fs.ErrNotExist
 }
 
-// Input implements runner.TaskAccess, the interface for interactive access to a running task. It returns the task's stdin.
+// Input implements runner.TaskAccess, the interface for interactive access to a running task. It returns the task's
+// stdin.
 func (c *Cluster) Input(ctx context.Context, id runner.ID) (runner.Input, error) {
 	pod, err := c.pods.Running(id)
 	if err != nil || !hasRelay(pod) {

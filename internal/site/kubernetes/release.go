@@ -48,6 +48,7 @@ func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err
 			return 0, 0, fmt.Errorf("cannot remove the scheduling gate, so new pods are still gated: %w", err)
 		}
 	}
+
 	c := newCluster(a, Options{})
 	// Errors are retried until initialSyncTimeout passes without progress.
 	for lastUngated := time.Now(); err != nil || time.Since(lastUngated) < ungateQuietPeriod; {
@@ -65,6 +66,7 @@ func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err
 		case <-time.After(ungatePollInterval):
 		}
 	}
+
 	for _, path := range workload.SuspendableCollections() {
 		n, e := c.evictor.ResumeAll(ctx, path, nil /* except */)
 		jobs += n

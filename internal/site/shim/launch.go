@@ -48,9 +48,9 @@ func exitCodeOf(err error) int {
 	return program.NotExecutable
 }
 
-// launchProcess starts the task's command outside a container. It builds an entry, which describes the program's user,
-// directory, limits and environment, from the task's spec and the saved state of the submitter's shell. A child process
-// applies the entry and executes the command.
+// launchProcess starts the task's command outside a container. It builds an execSpec from the task's spec and the saved
+// state of the submitter's shell. A child process applies the execSpec's user, directory, limits and environment, and
+// executes the command.
 func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	l := s.launch
 	spec := s.launch.Spec
@@ -60,6 +60,7 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	if err := cmp.Or(err1, err2); err != nil {
 		return 0, err
 	}
+
 	e := execSpec{
 		Command:          spec.Command,
 		Dir:              cmp.Or(spec.Dir, shell.Dir),
@@ -77,15 +78,18 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 			return 0, err
 		}
 	}
+
 	// The fence is a device cgroup that hides other tasks' GPUs. With CAP_SYS_ADMIN, a task would still see every MIG
 	// instance of its own GPU.
 	e.Fence = s.setUpFence()
 	e.NoSysAdmin = e.Fence != nil && slices.ContainsFunc(spec.GPUs, func(g driver.Device) bool { return g.MIG })
+
 	inherited, err := s.withRuntimeDir(protocol.InheritedEnv(shell, l.User, e.Dir))
 	if err != nil {
 		return 0, err
 	}
 	e.Env = protocol.ProgramEnv(spec, inherited, append(secretEnv, deviceEnv(l, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
+
 	// Save the setup for gpupool exec before adding the output redirection, which is only for the main program.
 	s.env = e.Env
 	s.execSpec = e

@@ -17,8 +17,8 @@ import (
 )
 
 // The shim is the process that supervises one member of a task, which is one replica of a gang. The member consists of
-// its program (s.pid) and all descendants. To stop it, the shim sends the stop signal, waits for the grace period, and
-// then repeats SIGKILL until no process is left.
+// its program (s.childPID) and all descendants. To stop it, the shim sends the stop signal, waits for the grace period,
+// and then repeats SIGKILL until no process is left.
 
 // childExit is the wait status of a child of the shim.
 type childExit struct {

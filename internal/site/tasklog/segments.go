@@ -20,7 +20,7 @@ const (
 // fileSpare is an empty file that can become a segment when a full disk allows no new file.
 const fileSpare = ".spare"
 
-// segment is one file of output. Its marks file lists the byte ranges that are standard error.
+// segment is one file of output. The file at stderrRangesPath lists the byte ranges that are standard error.
 type segment struct {
 	path, stderrRangesPath string
 	begin                  int64       // the offset of its first byte

@@ -30,8 +30,8 @@ func setProcessName(name string) {
 	_ = os.WriteFile("/proc/self/comm", []byte(name), 0) // Without /proc, no process is found in any case.
 }
 
-// toStep selects the tasks of one step, on a node other than srun's. Their parent there runs as "gpupool slurm _step N",
-// and the target is the end of that command line, "_step N".
+// toStep selects the tasks of one step, on a node other than srun's. Their parent there runs as "gpupool slurm _step
+// N", and the target is the end of that command line, "_step N".
 func toStep(number int) job.SignalTarget {
 	return job.SignalTarget(job.StepCommand + " " + strconv.Itoa(number))
 }

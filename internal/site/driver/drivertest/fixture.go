@@ -75,7 +75,7 @@ func (fx *fixture) smallMIG(placement int) work.Slice {
 	return mig(fx.model.Profiles[0].Name, fx.model.Profiles[0].Starts[placement])
 }
 
-// part returns a request with slice i on GPU i of a host.
+// part returns the argument of CreateSlices that puts slice i on GPU i of a host.
 func (fx *fixture) part(o work.Owner, host int, slices ...work.Slice) driver.Part {
 	p := driver.Part{Owner: o, Tenant: "a", Host: fx.hosts[host].Name}
 	for i, s := range slices {
@@ -84,7 +84,7 @@ func (fx *fixture) part(o work.Owner, host int, slices ...work.Slice) driver.Par
 	return p
 }
 
-// partOnGPU returns a request by a new owner for slices of one GPU.
+// partOnGPU returns a part with a new owner, whose slices are all on one GPU.
 func (fx *fixture) partOnGPU(host, index int, slices ...work.Slice) driver.Part {
 	p := fx.part(fx.newOwner(), host)
 	for _, s := range slices {

@@ -80,6 +80,7 @@ func (f *faultFileDriver) reload() faultConfig {
 		f.lastError = err.Error()
 		f.onError(fmt.Errorf("%s: %w", f.path, err))
 	}
+
 	for _, id := range f.lost {
 		if !slices.Contains(config.lose, id) {
 			f.LoseGPU(id, "") // An empty reason brings the GPU back.
@@ -104,6 +105,7 @@ func (f *faultFileDriver) applyHealth(config faultConfig, modTime time.Time) {
 		f.SetVerdict(v)
 	}
 	f.verdicts = config.verdicts
+
 	// Inject only the XID lines that are new. Each old line matches one current line, so a duplicate is a new fault.
 	known := slices.Clone(f.xids)
 	for _, x := range config.xids {
@@ -120,6 +122,7 @@ func (f *faultFileDriver) applyHealth(config faultConfig, modTime time.Time) {
 		})
 	}
 	f.xids = config.xids
+
 	if config.mps {
 		f.SetSharing(gpu.SharingMPS)
 	} else {

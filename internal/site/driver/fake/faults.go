@@ -16,14 +16,16 @@ func (d *Driver) FailCreateSlices(n int, code driver.Code) {
 	d.faults.createErr = code
 }
 
-// FailCreateSlicesHalfway makes the next n CreateSlices calls fail halfway with ErrPartiallyApplied. Some slices remain until Free.
+// FailCreateSlicesHalfway makes the next n CreateSlices calls fail halfway with ErrPartiallyApplied. Some slices remain
+// until Free.
 func (d *Driver) FailCreateSlicesHalfway(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.faults.partialCreateFailures = n
 }
 
-// FailFreesHalfway makes the next n Free calls fail with ErrPartiallyApplied after destroying only the compute instances.
+// FailFreesHalfway makes the next n Free calls fail with ErrPartiallyApplied after destroying only the compute
+// instances.
 func (d *Driver) FailFreesHalfway(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

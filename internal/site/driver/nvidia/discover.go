@@ -13,8 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// d.host.GPUs lists every GPU that was ever seen on this machine, and is stored in machine.json. d.cards holds the
-// runtime state of each, by UUID. A GPU that is on record but that NVML does not list is marked as absent.
+// d.host.GPUs has a gpuRecord for every GPU that was ever seen on this machine, and is stored in machine.json. d.cards
+// has a card for each, by UUID, which adds the runtime state, including NVML's description (info). A GPU that is on
+// record but that NVML does not list is marked as absent.
 
 // discover queries the GPUs, their MIG geometry and their NVLink peers. It does not modify the hardware.
 func (d *Driver) discover(ctx context.Context) error {
@@ -35,6 +36,7 @@ func (d *Driver) discover(ctx context.Context) error {
 		return ErrNoGPU
 	}
 	d.opts.Log.Info("NVML is initialized", "driver", d.version.Driver, "nvml", d.version.NVML, "gpus", d.gpuCount)
+
 	for _, k := range d.host.GPUs {
 		d.cards[k.UUID] = &card{gpuRecord: k, absent: true}
 	}
@@ -50,6 +52,7 @@ func (d *Driver) discover(ctx context.Context) error {
 	if len(d.host.GPUs) == 0 {
 		return fmt.Errorf("cannot identify any of the %d GPUs: %w; see nvidia-smi", d.gpuCount, err)
 	}
+
 	for _, k := range d.host.GPUs {
 		d.learnGeometry(ctx, d.cards[k.UUID])
 		d.learnPeers(ctx, d.cards[k.UUID])
@@ -98,6 +101,7 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 		c.geometry = gpu.NewGeometry(c.Model)
 		return
 	}
+
 	resp := d.listProfiles(ctx, c)
 	if _, inTable := builtinModel(c.info); c.info.MemoryError != "" && !inTable && len(resp.Profiles) > 0 {
 		// NVML reported no memory size, so addGPU has guessed one. The largest MIG profile is a better estimate.
@@ -110,6 +114,7 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 		d.opts.Log.Warn("the driver's MIG profiles are inconsistent and are ignored", "gpu", c.UUID, "err", err)
 		m, fromNVML, _ = modelOf(c.info, nil) // This cannot fail without profiles.
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	// If NVML neither listed placements nor refused to, CAP_SYS_ADMIN decides whether MIG can be managed.
@@ -119,6 +124,7 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 		m = c.Model
 		fromNVML = true // Keep the geometry that was learned while MIG was on.
 	}
+
 	// The scheduler keeps one geometry per model. If NVML has reported a different one for another GPU of this model,
 	// it replaces this GPU's fallback. If both come from NVML and have MIG profiles, this GPU is disabled.
 	for _, other := range d.cards {
@@ -134,6 +140,7 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 			c.disabledReason = "its MIG profiles differ from those of GPU " + other.UUID + ", which has the same name and memory"
 		}
 	}
+
 	if difference := diffFromBuiltin(m); fromNVML && difference != "" {
 		d.opts.Log.Warn("the driver's MIG profiles differ from the built-in table, and are used", "model", m.Key, "difference", difference)
 	}
@@ -163,6 +170,7 @@ func (d *Driver) learnPeers(ctx context.Context, c *card) {
 	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpPeers, GPU: c.UUID})
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	// The reason is reported only if the GPU has no peers.
 	c.noNVLinkReason = "NVML reports no NVLink connection to another GPU"
 	if err != nil {
 		c.noNVLinkReason = err.Error()
@@ -171,10 +179,11 @@ func (d *Driver) learnPeers(ctx context.Context, c *card) {
 }
 
 func sameGeometry(a, b gpu.Model) bool {
-	return a.MemoryUnits == b.MemoryUnits && a.ComputeSlices == b.ComputeSlices && slices.EqualFunc(a.Profiles, b.Profiles, func(p, q gpu.Profile) bool {
-		return p.Name == q.Name && p.ID == q.ID && p.MemoryUnits == q.MemoryUnits && p.ComputeSlices == q.ComputeSlices &&
-			p.MaxPerGPU == q.MaxPerGPU && p.MemoryMiB == q.MemoryMiB && slices.Equal(p.Starts, q.Starts)
-	})
+	return a.MemoryUnits == b.MemoryUnits && a.ComputeSlices == b.ComputeSlices &&
+		slices.EqualFunc(a.Profiles, b.Profiles, func(p, q gpu.Profile) bool {
+			return p.Name == q.Name && p.ID == q.ID && p.MemoryUnits == q.MemoryUnits && p.ComputeSlices == q.ComputeSlices &&
+				p.MaxPerGPU == q.MaxPerGPU && p.MemoryMiB == q.MemoryMiB && slices.Equal(p.Starts, q.Starts)
+		})
 }
 
 // claimGPUs applies --exclude and --adopt, and reads the initial state of the usable GPUs.

@@ -12,9 +12,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// This file derives a GPU's model and its MIG geometry. MIG divides a GPU into memory units (Units) and compute slices
-// (Slices), such as 8 and 7 on an H100. A profile takes some of each, and its placements are the memory units at which
-// an instance may start. For example, 3g.40gb takes 4 units and 3 compute slices, and starts at unit 0 or 4.
+// This file derives a GPU's model and its MIG geometry. MIG divides a GPU into memory units and compute slices, such as
+// 8 and 7 on an H100. A profile takes some of each, and its placements are the memory units at which an instance may
+// start. For example, 3g.40gb takes 4 units and 3 compute slices, and starts at unit 0 or 4.
 
 // reported is the confidence of a profile that comes from NVML.
 var reported = gpu.Confidence{ID: "reported", Placement: "reported", Size: "reported"}
@@ -36,6 +36,7 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 	if !g.HasMIG { // There are no profiles to learn, so NVML's data is complete.
 		return m, true, m.Validate()
 	}
+
 	fromNVML = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Placements) > 0 })
 	if !fromNVML && (known.HasMIG() || len(ps) == 0) { // Use the built-in geometry, which is empty for an unknown model.
 		m.MemoryUnits = known.MemoryUnits
@@ -46,6 +47,7 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 	if !fromNVML {
 		ps = withDefaultPlacements(ps)
 	}
+
 	for _, p := range ps {
 		q, err := profileOf(g, p)
 		if err != nil {
@@ -55,6 +57,7 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 		m.ComputeSlices = max(m.ComputeSlices, q.ComputeSlices)
 		m.MemoryUnits = max(m.MemoryUnits, slices.Max(q.Starts)+q.MemoryUnits)
 	}
+
 	// Sort by memory units, and then by compute slices.
 	slices.SortStableFunc(m.Profiles, func(a, b gpu.Profile) int {
 		return a.MemoryUnits*100 + a.ComputeSlices - b.MemoryUnits*100 - b.ComputeSlices
@@ -84,6 +87,7 @@ func withDefaultPlacements(ps []protocol.Profile) []protocol.Profile {
 	return ps
 }
 
+// profileOf converts a MIG profile as NVML reports it (p) to gpupool's form (q), and checks that it is consistent.
 func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 	q := gpu.Profile{
 		Name:          profileName(g, p),
@@ -95,6 +99,7 @@ func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 		Variant:       p.Attr,
 		Confidence:    reported,
 	}
+
 	if len(p.Placements) == 0 {
 		return q, fmt.Errorf("the driver lists no placement for profile %s, unlike for others", q.Name)
 	}
@@ -113,6 +118,7 @@ func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 		}
 	}
 	slices.Sort(q.Starts)
+
 	switch {
 	case q.ComputeSlices < 1 || q.MaxPerGPU < 1:
 		return q, fmt.Errorf("the driver reports that profile %s has %d compute slices and fits %d times",
@@ -214,8 +220,8 @@ func modelKey(g protocol.GPUInfo) string {
 	return fmt.Sprintf("%s-%dGB", cmp.Or(key, "GPU"), (g.MemoryMiB+512)/1024)
 }
 
-// diffFromBuiltin describes how a model's MIG geometry differs from the built-in table. It returns "" if placement is not
-// affected, or if the table lacks the model.
+// diffFromBuiltin describes how a model's MIG geometry differs from the built-in table. It returns "" if placement is
+// not affected, or if the table lacks the model.
 func diffFromBuiltin(m gpu.Model) string {
 	for _, b := range gpu.Builtin() {
 		if b.Key != m.Key || !b.HasMIG() || !m.HasMIG() {
@@ -225,7 +231,9 @@ func diffFromBuiltin(m gpu.Model) string {
 			return fmt.Sprintf("%d memory units and %d compute slices, the table says %d and %d",
 				m.MemoryUnits, m.ComputeSlices, b.MemoryUnits, b.ComputeSlices)
 		}
+
 		var out []string
+		// Here and below, p is a profile of m, and q is a profile of the built-in table.
 		for _, p := range m.Profiles {
 			q, ok := profileByID(b, p.ID)
 			switch {

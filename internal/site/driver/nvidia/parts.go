@@ -111,6 +111,7 @@ type occupancy struct {
 	slices []ownedSlice  // their slices on this GPU
 }
 
+// ownedSlice is a slice together with the part that it belongs to.
 type ownedSlice struct {
 	*sliceRecord
 	part *partRecord
@@ -129,7 +130,7 @@ func (o occupancy) sliceOf(g *protocol.GPUInstance, state *protocol.GPUState) *s
 // countForeign counts the instances that gpupool did not create.
 func (o occupancy) countForeign(state *protocol.GPUState) (n int) {
 	for i := range state.GIs {
-		// A borrowed instance is held by a task, but existed before it.
+		// A static instance is foreign even while a task holds it, because it existed before that task.
 		if p := o.sliceOf(&state.GIs[i], state); p == nil || p.StaticInstance {
 			n++
 		}
@@ -161,7 +162,7 @@ func (o occupancy) mpsServesOtherUser(u *work.User) bool {
 func (o occupancy) affectedOwner(e protocol.Event) work.Owner {
 	var hit []work.Owner
 	for _, p := range o.slices {
-		// The XID names the whole GPU or one MIG GPU instance (GI). p.GI is valid only if p is Resolved.
+		// The XID names the whole GPU or one MIG GPU instance (GI).
 		if e.GI == protocol.WholeGPU || p.isMIG() && p.GIKnown && p.GI == e.GI {
 			hit = append(hit, p.part.Owner)
 		}

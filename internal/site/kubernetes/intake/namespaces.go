@@ -18,8 +18,10 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 	if !in.list(ctx, "/api/v1/namespaces?labelSelector="+podinfo.LabelManaged+"%3Dtrue", &list) {
 		return
 	}
+
 	managed, tenants := map[string]bool{}, map[string]string{}
-	// Mark every namespace that was ever managed as unlabelled, and then clear the mark of those that are listed.
+	// lostManagedLabel has an entry for every namespace that was ever seen with the label: false while it has the
+	// label, and true once it has lost it. Set all entries, and then clear those of the listed namespaces.
 	for name := range in.lostManagedLabel { // map order is irrelevant: a set
 		in.lostManagedLabel[name] = true
 	}
@@ -29,11 +31,14 @@ func (in *Intake) syncNamespaces(ctx context.Context) {
 		tenants[n.Name] = in.q.TenantOf(n.Name)
 	}
 	in.Pods.SetManaged(managed)
+
 	for _, p := range gated {
 		if in.lostManagedLabel[p.Namespace] {
 			in.ungateUnqueued(ctx, p, "was left to kube-scheduler, because its namespace has lost the label "+podinfo.LabelManaged)
 		}
 	}
+
+	// Cancel the tasks whose namespace is no longer managed, or now belongs to another tenant.
 	running := in.Pods.Started()
 	for _, g := range in.groups { // map order is irrelevant: the iterations are independent
 		for _, k := range g.tasks {

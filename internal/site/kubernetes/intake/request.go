@@ -36,6 +36,7 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 		}
 		return value
 	}
+
 	s = work.Spec{
 		Name:            w.Name,
 		Command:         []string{w.Name},
@@ -49,6 +50,7 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 	if s.Request, err = in.gangRequest(w.Gang, size, pods); err != nil {
 		return s, err
 	}
+
 	if w.IsNotebook() && s.Class == "" {
 		s.Class = work.Interactive
 	}
@@ -57,6 +59,7 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 	if s.Request.QuotaOnlyMilli > 0 && p.Spec.NodeName == "" { // A quota-only task may have no GPUs on which to measure idleness.
 		s.OnIdle = ""
 	}
+
 	s.SubPriority = podinfo.PriorityOf(p) // It orders the tasks that have the same s.Priority.
 	s.Preempts = in.Nodes.RecordPriorityAndChoosePreemption(p)
 	s.NoPreempt = !w.RecreatesPods() || annotation(podinfo.AnnotationPreemptible) == "false"
@@ -98,14 +101,16 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	usesClaims := false
 	for _, p := range pods {
 		_, claims := in.Pods.GatedPod(p.UID)
-		quotaOnly = quotaOnly || claims.KubeSchedulerChooses // Only kube-scheduler can choose the devices of an opaque claim.
+		quotaOnly = quotaOnly || claims.KubeSchedulerChooses
 		usesClaims = usesClaims || len(claims.GPUs) > 0
 		nodes = nodes.Intersect(in.Nodes.EligibleNodes(p, len(claims.GPUs) > 0))
 	}
+
 	r, placeable, err := in.Nodes.GPURequest(pods[0], nodes)
 	if err != nil {
 		return r, err
 	}
+
 	requested, _ := podinfo.GPUsOf(pods[0]).Only()
 	// A pod must be pinned to its node if gpupool chooses its DRA devices, or if it gets a MIG instance under the name
 	// nvidia.com/gpu. Pinning could violate inter-pod affinity or spread constraints, so such pods get quota only.
@@ -117,6 +122,7 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	if !placeable || quotaOnly || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
 		return work.Request{QuotaOnlyMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}
+
 	r.Members = len(pods)
 	r.Hosts = nodes.Names
 	r.CPUMilli, r.MemMiB = podinfo.MaxRequests(pods)
@@ -154,6 +160,7 @@ func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, task *pod
 	if !ready {
 		return
 	}
+
 	inputs := in.Nodes.RequestInputsOf(pods)
 	dependsOnOtherPods := podinfo.DependsOnOtherPods(pods[0]) || podinfo.PriorityOf(pods[0]) > 0 // inputs does not track other pods.
 	upToDate := inputs == task.requestInputs && !dependsOnOtherPods
@@ -161,6 +168,7 @@ func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, task *pod
 	if upToDate || canWait {
 		return
 	}
+
 	r, err := in.gangRequest(g, task.Members, pods)
 	if err != nil {
 		// The pods are then submitted again, which records the error on them.

@@ -82,7 +82,6 @@ func (inv *Inventory) isAccounted(a *allocation, node string) bool {
 
 // GPUsOfClaim counts the GPUs of a claim. For an ambiguous request it returns an upper bound: the largest alternative,
 // a whole GPU for an unknown MIG profile, and a whole node for "all".
-// The result is Opaque if only kube-scheduler can choose the devices.
 func (inv *Inventory) GPUsOfClaim(claim resourcev1.DeviceClaim) podinfo.ClaimedGPUs {
 	out := podinfo.ClaimedGPUs{GPUs: podinfo.GPUCounts{}}
 	for _, r := range claim.Requests {
@@ -159,6 +158,7 @@ func (inv *Inventory) AllocatedMilli() map[types.UID]int {
 			}
 			milli := 0
 			for _, d := range a.devices {
+				// A device's footprint is the part of a GPU that it occupies: all of it, or one MIG instance.
 				if fp, known := p.footprints[d]; fp.whole {
 					milli += 1000
 				} else if known {

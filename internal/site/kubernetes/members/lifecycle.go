@@ -43,7 +43,7 @@ func (t *Table) FailWithoutPod(id runner.ID, cause error) {
 	})
 }
 
-// Drop forgets a member whose start has returned an error.
+// Drop removes a member whose start has returned an error. For a member that has ended, use Forget.
 func (t *Table) Drop(id runner.ID) {
 	t.withMember(id, func(*member) { delete(t.members, id) })
 }
@@ -68,8 +68,8 @@ func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {
 	})
 }
 
-// AbortBinding marks a member as stopped before its unbound pod is removed, and returns the reason that the pod was
-// pending.
+// AbortBinding records a stop request for a member before its unbound pod is removed, and returns the reason that the
+// pod was pending.
 func (t *Table) AbortBinding(id runner.ID) (reason string) {
 	t.withMember(id, func(m *member) {
 		reason = m.waitReason()

@@ -175,8 +175,9 @@ func (t *Table) FillVacancies(ctx context.Context, task *TaskPods, unassigned []
 
 // podForVacancy returns the index of the unassigned pod that should fill slot i, or -1. The caller holds the lock.
 func (t *Table) podForVacancy(task *TaskPods, i int, unassigned []*corev1.Pod) int {
+	// A member needs no pod if it has succeeded or still has one. gatedOrMemberPods is false for an empty slot and for
+	// a deleted pod.
 	if _, succeeded := task.succeeded[i]; succeeded || len(unassigned) == 0 || t.gatedOrMemberPods[task.pods[i]] {
-		// t.live is false for an empty slot and for a deleted pod.
 		return -1
 	}
 	m := t.members[task.memberID(i)]
@@ -244,14 +245,13 @@ type Vacancy struct {
 	Since            time.Time
 	NeverHadPod      bool // the member has had no pod since the task was placed
 	AwaitingCreation bool // its pod is created only once others run
-	Crashed          bool // Failed, and the node was not the cause
+	Crashed          bool // its last pod failed, and the node was not the cause
 	Failed           bool // its last pod failed, and was not deleted
 }
 
-// ReconcileVacancies lists the vacancies of a placed task, and reports whether any member has a pod. sample is one of
-// the pods that its members have or had.
-//
-// It also changes state: it starts the replacement pods that are waiting, and empties the slots of the vacancies.
+// ReconcileVacancies starts the replacement pods of a placed task that are waiting, and empties the slots of members
+// that have no pod. It returns those vacancies, and whether any member has a pod. sample is one of the pods that its
+// members have or had.
 func (t *Table) ReconcileVacancies(ctx context.Context, task *TaskPods) (vacant map[runner.ID]Vacancy, anyMemberHasPod bool, sample *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -269,6 +269,7 @@ func (t *Table) ReconcileVacancies(ctx context.Context, task *TaskPods) (vacant 
 			anyMemberHasPod = true
 			continue
 		}
+
 		v := Vacancy{Since: m.podMissingSince, NeverHadPod: m.podMissingSince.IsZero(), AwaitingCreation: m.awaitingCreation}
 		v.Failed = m.lastExit != nil && m.pod != nil && !podinfo.DeletedBefore(m.pod, m.lastExit.Ended)
 		if v.NeverHadPod {

@@ -15,8 +15,8 @@ type HostRequests struct{ CPUMilli, MemoryBytes int64 }
 // MiB is in bytes.
 const MiB = 1 << 20
 
-// HostRequestsOf returns a pod's CPU and memory requests as kube-scheduler counts them: with init containers, sidecars and
-// overhead.
+// HostRequestsOf returns a pod's CPU and memory requests as kube-scheduler counts them: with init containers, sidecars
+// and overhead.
 func HostRequestsOf(p *corev1.Pod) HostRequests {
 	r := resource.PodRequests(p, resource.PodResourcesOptions{})
 	return HostRequests{r.Cpu().MilliValue(), r.Memory().Value()}

@@ -221,11 +221,8 @@ type logCopy struct {
 	needsDegradedNote bool      // the user has not been told yet that the output comes from the log
 }
 
-// copyOnce finds where the recording ends in the log, and copies from there.
-// It reads the log twice: first to compare its lines with the recording, and then to copy the new ones.
-//
-// It uses three flags of the recorder. fromStart means that the recorder began before the container, resumed that an
-// earlier run of the server began the recording, and sentStartToWrapper that this recorder let the pod start its command.
+// copyOnce finds where the recording ends in the log, and copies from there. It reads the log twice: first to compare
+// its lines with the recording, and then to copy the new ones.
 func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	log, err := c.loggedLines(ctx)
 	if err != nil {
@@ -235,6 +232,7 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	if err != nil || c.endedCleanly && recording.coversEndOf(log) {
 		return err
 	}
+
 	c.endedCleanly = false
 	empty := c.out.Offset() == 0
 	// A pod without the startup script logs no handshake, so whether its log was rotated must be guessed.
@@ -242,6 +240,7 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 		// The kubelet rotates at 10 MiB, so assume that a short log is complete.
 		log.fromStart = c.beganBeforeContainer || len(log.hashes) < recentLines
 	}
+
 	skip, certain := recording.resumePosition(log)
 	if empty && !certain && !c.resumedAfterRestart {
 		// After a failover, a client may resume at an offset into another server replica's recording. Start beyond any
@@ -257,6 +256,7 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 		}
 		recording.unfinished = [2][]byte{}
 	}
+
 	ctx, cancel := c.cancelWhenDrained(ctx)
 	defer cancel()
 	in, err := openLog(ctx, c.parent.api, c.pod.Load(), &corev1.PodLogOptions{Follow: follow})

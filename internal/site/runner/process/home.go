@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// EncodeSharedHomeEntry returns the input of shim.HomeCommand, which starts a task on another machine that shares the users' home
-// directories. The result includes the submitter's shell environment and the task's secrets.
+// EncodeSharedHomeEntry returns the input of shim.HomeCommand, which starts a task on another machine that shares the
+// users' home directories. The result includes the submitter's shell environment and the task's secrets.
 func (o Options) EncodeSharedHomeEntry(s runner.Spec) ([]byte, error) {
 	u, err := o.userFor(s)
 	switch {
@@ -22,6 +22,8 @@ func (o Options) EncodeSharedHomeEntry(s runner.Spec) ([]byte, error) {
 	case u.UID == 0:
 		return nil, protocol.ErrNoRoot
 	}
+
+	// Load the environment, directory and limits that were saved from the submitter's shell.
 	shell, err := o.Secrets.Shell(s.Tenant, s.ShellEnvName)
 	if err != nil {
 		return nil, err
@@ -33,6 +35,7 @@ func (o Options) EncodeSharedHomeEntry(s runner.Spec) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	e := protocol.ExecSpec{
 		Command:     s.Command,
 		Dir:         cmp.Or(s.Dir, shell.Dir, u.Home),

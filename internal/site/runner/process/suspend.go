@@ -19,7 +19,7 @@ import (
 // Suspend implements runner.Suspender. It freezes all descendants of the member's shim (its supervisor process), which
 // itself keeps running.
 //
-// With Options.Checkpoint it first moves their GPU memory to host memory. It then refuses a member with
+// With Options.CheckpointCommand it first moves their GPU memory to host memory. It then refuses a member with
 // fractional GPUs, because the driver checkpoints only whole ones.
 func (r *Runner) Suspend(ctx context.Context, id runner.ID) error {
 	err := r.suspend(ctx, id)
