@@ -65,15 +65,18 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 	for _, d := range s.pending {
 		out.infeasible = append(out.infeasible, byFree.place(d)...)
 	}
-	out.launch = byFree.takeLaunches(false) // as separate workers
+	out.launch = byFree.takeLaunches(false /* gang */)
 	out.atLimit = byFree.atLimit
 	byFree.atLimit = false
-	for _, gang := range s.gangs { // A placement group is launched whole or not at all.
+
+	// A placement group is launched whole or not at all, so save the packing before each and restore it on failure.
+	// byFree.atLimit starts as false for each group, and so tells whether that group ran into maxGPUs.
+	for _, gang := range s.gangs {
 		savedGPUCount, savedBins := byFree.gpuCount, byFree.cloneBins()
 		for _, d := range mergeColocated(gang) {
 			out.infeasible = append(out.infeasible, byFree.place(d)...)
 		}
-		shapes := byFree.takeLaunches(true)                             // as one gang
+		shapes := byFree.takeLaunches(true /* gang */)
 		if byFree.atLimit || len(shapes) > 0 && l.rejected(shapes[0]) { // Roll this placement group back.
 			out.atLimit = out.atLimit || byFree.atLimit
 			byFree.atLimit = false
@@ -83,6 +86,7 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 		}
 		out.launch = append(out.launch, shapes...)
 	}
+
 	// request_resources and minGPUs set a floor on total capacity, whether or not it is in use.
 	byTotal := l.newPacking(s, ws, func(n node) resources { return n.total })
 	byTotal.gpuCount = byFree.gpuCount
@@ -95,8 +99,9 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 		out.infeasible = append(out.infeasible, byTotal.place(d)...)
 	}
 	byTotal.ensureMinGPUs(l.minGPUs)
-	out.launch = append(out.launch, byTotal.takeLaunches(false)...)
+	out.launch = append(out.launch, byTotal.takeLaunches(false /* gang */)...)
 	out.atLimit = out.atLimit || byTotal.atLimit
+
 	for _, w := range ws {
 		if w.queued && !byFree.uses(w.task) && !byTotal.uses(w.task) {
 			out.unneeded = append(out.unneeded, w.task)

@@ -46,8 +46,8 @@ func (s Store) mirror(dir, name string, b []byte) error {
 	return nil
 }
 
-// unmirrorWithTombstone removes a secret from the mirror. It leaves a tombstone, so that a server with a stale local file does not
-// upload the secret again.
+// unmirrorWithTombstone removes a secret from the mirror. It leaves a tombstone, so that a server with a stale local
+// file does not upload the secret again.
 func (s Store) unmirrorWithTombstone(tenant, name string) error {
 	if s.Mirror == nil {
 		return nil
@@ -58,8 +58,8 @@ func (s Store) unmirrorWithTombstone(tenant, name string) error {
 	return nil
 }
 
-// unmirrorBestEffort removes a Shell (a task's saved environment) or an upload from the mirror, without a tombstone. Errors
-// are ignored: a follower cannot write, and the next leader removes any leftovers.
+// unmirrorBestEffort removes a Shell (a task's saved environment) or an upload from the mirror, without a tombstone.
+// Errors are ignored: a follower cannot write, and the next leader removes any leftovers.
 func (s Store) unmirrorBestEffort(dir, name string) {
 	if s.Mirror != nil {
 		_ = s.Mirror.RemoveFile(context.Background(), mirrorPrefix+dir+"/"+name, false)

@@ -15,7 +15,7 @@ const (
 	headerTimeout  = 10 * time.Second
 	bodyTimeout    = 30 * time.Second
 	idleTimeout    = 2 * time.Minute
-	maxHeaderBytes = 64 << 10 // bytes
+	maxHeaderBytes = 64 << 10
 )
 
 // newHTTPServer returns an HTTP server whose requests and streams are cancelled when ctx ends.

@@ -41,7 +41,7 @@ func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	config := a.configCmd()
 	journal := a.journalCmd()
 	// The subcommands of earlier releases remain as hidden aliases. AliasOfParent runs the parent command with the
-	// named flag, so "config schema" means "config --schema". Renamed takes its group apart, so it gets a fresh one.
+	// named flag, so "config schema" means "config --schema". DetachAs takes its group apart, so it gets a fresh one.
 	service.AddCommand(cmdenv.Hidden(cmdenv.DetachAs(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
 	config.AddCommand(preferExistingFile(cmdenv.Hidden(
 		cmdenv.AliasOfParent(config, "check FILE", cobra.ExactArgs(1)),

@@ -38,7 +38,9 @@ func (e *hostChecker) checkPrivileges() Result {
 	}
 	switch {
 	case !e.hasLinuxCapability(capSysAdmin):
-		return warn("%s lacks CAP_SYS_ADMIN: it cannot manage MIG, and may be unable to fence tasks or run them as other users", user).withFix("sudo gpupool service install").withDetail("lacks " + strings.Join(missing, " "))
+		return warn("%s lacks CAP_SYS_ADMIN: it cannot manage MIG, and may be unable to fence tasks or run them as other users", user).
+			withFix("sudo gpupool service install").
+			withDetail("lacks " + strings.Join(missing, " "))
 	case len(missing) > 0:
 		return warn("%s lacks %s", user, strings.Join(missing, ", ")).withFix("sudo gpupool service install")
 	}
@@ -52,7 +54,8 @@ func (e *hostChecker) checkCgroup() Result {
 		if len(e.glob("sys/fs/cgroup/*")) == 0 {
 			return warn("no cgroups are mounted: tasks have no CPU or memory limits").withFix("mount | grep cgroup")
 		}
-		return warn("this machine uses cgroup v1: tasks have no CPU or memory limits").withFix(e.kernelArgumentCommands("systemd.unified_cgroup_hierarchy=1")...)
+		return warn("this machine uses cgroup v1: tasks have no CPU or memory limits").
+			withFix(e.kernelArgumentCommands("systemd.unified_cgroup_hierarchy=1")...)
 	}
 	var missing []string
 	for _, c := range []string{"cpu", "memory"} {
@@ -101,7 +104,8 @@ func (e *hostChecker) checkClock() Result {
 		return warn("%s is running, but the clock is not synchronized yet (it may be off by %s)",
 			service, c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	case !c.Synced:
-		return warn("the clock is not synchronized: timestamps drift from those of other machines").withFix("sudo timedatectl set-ntp true || " + e.installCommand("chrony", "chrony"))
+		return warn("the clock is not synchronized: timestamps drift from those of other machines").
+			withFix("sudo timedatectl set-ntp true || " + e.installCommand("chrony", "chrony"))
 	case c.MaxError > time.Second:
 		return warn("the clock is synchronized, but may be off by %s",
 			c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")

@@ -86,7 +86,7 @@ func (x *SmokeTest) step(ctx context.Context, check func(context.Context) (Resul
 	case err != nil:
 		return fail(Degraded, "%s", err)
 	}
-	result.SafeToExport = true // Its text names no user or host, so Report.Export may include it.
+	result.SafeToExport = true // Its text names no user or host.
 	return result
 }
 
@@ -158,6 +158,7 @@ func (x *SmokeTest) startProbe(ctx context.Context, g apitype.GPU, gpus string, 
 	if t.State == "queued" {
 		return nil, fmt.Errorf("%w: %s", errQueued, t.Reason.Message)
 	}
+
 	output, err := x.API.Logs(ctx, t.ID, apiclient.LogQuery{Follow: true}) // Closed when the step's context ends.
 	if err != nil {
 		return nil, err
@@ -202,7 +203,9 @@ func (x *SmokeTest) checkKernels(ctx context.Context) (Result, error) {
 		_, err := x.startProbe(ctx, g, "1", 0)
 		firstErr = cmp.Or(firstErr, err)
 	}
-	return ok("a kernel computed the right result on %d of %d GPUs, each with the granted UUID", len(x.freeGPUs), len(x.allGPUs)), firstErr
+	// If a probe has failed, step reports firstErr and discards this message.
+	return ok("a kernel computed the right result on %d of %d GPUs, each with the granted UUID",
+		len(x.freeGPUs), len(x.allGPUs)), firstErr
 }
 
 // checkFence checks that a task cannot see other GPUs by unsetting CUDA_VISIBLE_DEVICES.
@@ -234,6 +237,7 @@ func (x *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
 	if limitExpected && !p.result.Capped {
 		return fail(Degraded, "a quarter of a GPU allocated two thirds of its memory, although its isolation is %s", p.Enforcement), nil
 	}
+
 	neighbour, err := x.startProbe(ctx, g, "1/4", 0)
 	if err != nil {
 		return Result{}, err
@@ -252,6 +256,7 @@ func (x *SmokeTest) checkParking(ctx context.Context) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
+
 	// Wait for a measurement of the task's GPU memory. Without one, parking reserves host memory for a full GPU.
 	doneWaiting := func() bool {
 		measured := p.Usage != nil && p.Usage.MemoryMiB > 0
@@ -260,6 +265,7 @@ func (x *SmokeTest) checkParking(ctx context.Context) (Result, error) {
 	if err := x.await(ctx, p, doneWaiting); err != nil {
 		return Result{}, err
 	}
+
 	parkSeconds, err := x.transition(ctx, p, "park", "parked")
 	if err != nil {
 		return Result{}, err

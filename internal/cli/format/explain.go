@@ -22,7 +22,7 @@ func explainElastic(t apitype.Task) (out []string) {
 		}
 		out = append(out, fmt.Sprintf("submitted with %s, resized to %s, set %s", t.Request, t.Resized, how))
 	}
-	if t.Plan != nil {
+	if t.Plan != nil { // A restart is planned, to resize or move the task.
 		out = append(out, LocalTimes(t.Plan.Text))
 	}
 	return out
@@ -39,9 +39,10 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 		addLine("output: gpupool logs %d", t.ID)
 	}
 	out = append(out, explainReruns(t)...)
-	if t.Borrowed != "" { // It says whose GPUs the task borrows.
+	if t.Borrowed != "" { // Borrowed is a sentence that says whose GPUs the task borrows.
 		addLine("%s", LocalTimes(t.Borrowed))
 	}
+
 	if f := t.Forecast; f != nil && f.Basis != "none" && !t.Terminal() {
 		addLine("expected run time: median %s, p90 %s, based on %s", f.P50, f.P90, explainBasis(*f))
 	}
@@ -54,6 +55,7 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 	if e := explainIsolation(t.Enforcement); e != "" {
 		addLine("isolation: %s", e)
 	}
+
 	if t.Preempted > 0 {
 		addLine("preempted and requeued %s", Times(t.Preempted))
 	}
@@ -67,6 +69,7 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 	if t.Epoch > 1 { // Epoch is the attempt number.
 		addLine("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
 	}
+
 	out = append(out, explainElastic(t)...)
 	if p := x.Array; p != nil {
 		addLine("array %d: %s", t.Array, arrayProgress(*p))
@@ -138,6 +141,7 @@ func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
 		addLine("expected start: about %s (p90: %s), based on time limits and earlier runs",
 			Clock(*t.ExpectedStart, now), Clock(*t.ExpectedStartLate, now))
 	}
+
 	if r := x.Reservation; r != nil {
 		text := fmt.Sprintf("reserved for it: %s", gpuNumbers(r.GPUs))
 		if r.At != nil {
@@ -148,10 +152,11 @@ func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
 		}
 		out = append(out, text)
 	}
-	for _, s := range x.Sooner {
+
+	for _, s := range x.Sooner { // Each is a suggestion that would shorten the wait.
 		addLine("to start sooner: %s", s)
 	}
-	if t.WaitsUntil != nil {
+	if t.WaitsUntil != nil { // This is when its queue TTL runs out.
 		addLine("expires at %s, if it is still queued behind other tenants", Until(*t.WaitsUntil, now))
 	}
 	return out

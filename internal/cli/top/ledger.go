@@ -10,13 +10,11 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// An inference engine is awake (serving from GPU memory), asleep (holding little GPU memory) or cold (not loaded). In
-// the API's types, Changes is the state that an engine is changing to, or "" if there is none. SwitchS is the expected
-// number of seconds to wake it, and Displaces lists the models that this would evict. "Booked" memory is reserved
-// memory.
+// This file draws the Models tab. An inference engine is awake (serving from GPU memory), asleep (holding little GPU
+// memory) or cold (not loaded). The API calls reserved memory "booked".
 
-// modelMemoryRow is a line of the Models tab, which shows the memory ledger (reserved memory by GPU and model). It holds
-// either the totals of a worker, the task that runs inference engines on a GPU, or one of its engines.
+// modelMemoryRow is a line of the Models tab, which shows the memory ledger (reserved memory by GPU and model). It
+// holds either the totals of a worker, the task that runs inference engines on a GPU, or one of its engines.
 type modelMemoryRow struct {
 	worker apitype.ModelGPU
 	label  string               // names the worker's GPUs and host
@@ -70,7 +68,7 @@ func modelMemoryTable(rows []modelMemoryRow, s styles) table {
 		switch e := rows[i].engine; {
 		case e == nil:
 			return cell
-		case e.Changes != "":
+		case e.Changes != "": // The engine is changing to the state that Changes names.
 			return s.warn.Render(cell)
 		case e.State == "awake":
 			return s.good.Render(cell)
@@ -79,7 +77,11 @@ func modelMemoryTable(rows []modelMemoryRow, s styles) table {
 	}
 	return table{
 		columns: []column{
-			{title: "GPU, MODEL"}, {title: "STATE", paint: byState}, {title: "GPU GiB", alignRight: true}, {title: "HOST GiB", alignRight: true, optional: true}, {title: "NEXT SWITCH"},
+			{title: "GPU, MODEL"},
+			{title: "STATE", paint: byState},
+			{title: "GPU GiB", alignRight: true},
+			{title: "HOST GiB", alignRight: true, optional: true},
+			{title: "NEXT SWITCH"},
 		},
 		rows: len(rows),
 		row: func(i int) []string {
@@ -131,8 +133,8 @@ func (m *model) modelMemoryHint() string {
 // model.
 func modelLabel(name string) string { return cmp.Or(name, "(another tenant's)") }
 
-// switchCost describes what waking an engine takes, such as "1.2 s, displaces llama". It returns "" if there is no
-// estimate.
+// switchCost describes how long waking an engine would take (SwitchS, in seconds) and which models it would evict, such
+// as "1.2 s, displaces llama". It returns "" if there is no estimate.
 func switchCost(e apitype.ModelEngine) string {
 	if e.SwitchS <= 0 {
 		return ""

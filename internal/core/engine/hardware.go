@@ -34,6 +34,7 @@ func (hw *hardware) sync(ev Inventory) error {
 			"driver %s reports no hosts but had %d: this is treated as a driver fault, and their tasks keep running",
 			ev.Site, n)
 	}
+
 	var firstErr error
 	for _, m := range ev.Models {
 		firstErr = cmp.Or(firstErr, hw.syncModel(m))
@@ -63,6 +64,7 @@ func (hw *hardware) sync(ev Inventory) error {
 	hw.purgeDownHosts()
 	hw.syncVerdicts(ev)
 	hw.syncFaults(ev)
+
 	for _, p := range ev.Parts { // free slices that belong to no lease
 		if l, part := hw.part(p.Owner); l == nil || part.Phase == PhaseFreed || part.Phase == PhaseParked {
 			hw.out.Commands = append(hw.out.Commands, work.Command{Action: work.Free, Site: ev.Site, Host: p.Host, Owner: p.Owner})
@@ -122,6 +124,7 @@ func (hw *hardware) syncHost(info gpu.HostInfo) error {
 			return err
 		}
 	}
+
 	if h.Info.Sharing != info.Sharing {
 		hw.emit(HostSharingChanged{Host: h.Number, Sharing: info.Sharing})
 	}
@@ -165,20 +168,23 @@ func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 	hw.emit(HostInfoReplaced{Host: n, Info: info, Pool: pool, GPUs: gpus})
 }
 
-// updateHost updates a known host. GPUs are matched by UUID. A missing GPU counts as broken and is removed once it is
-// empty, unless an operator has cordoned or drained it: removal would lose that setting.
+// updateHost applies a driver's report to the known host with number n. GPUs are matched by UUID. A missing GPU counts
+// as broken and is removed once it is empty, unless an operator has cordoned or drained it: removal would lose that
+// setting.
 func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 	h := hw.cluster.Hosts[n]
 	if known := &h.Info; known.CPUMilli == info.CPUMilli && known.MemMiB == info.MemMiB &&
 		slices.Equal(known.GPUs, info.GPUs) && maps.Equal(known.Labels, info.Labels) {
 		return nil // the usual case
 	}
+
+	// Keep the known GPUs first, in their old order and with their old numbers.
 	updated := info
 	updated.GPUs = nil
 	updated.Sharing = h.Info.Sharing
 	var gpus, removed []int // GPU numbers; gpus is parallel to updated.GPUs
 	for i, old := range h.Info.GPUs {
-		k := h.GPUs[i]
+		k := h.GPUs[i] // the cluster-wide number of the host's i-th GPU
 		switch index := slices.IndexFunc(info.GPUs, old.Same); {
 		case index >= 0: // The GPU is still reported.
 			updated.GPUs = append(updated.GPUs, info.GPUs[index])
@@ -191,14 +197,17 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 			gpus = append(gpus, k)
 		}
 	}
+
+	// Append the new GPUs. A GPU whose model has changed is added only once its old entry has been removed.
 	for _, g := range info.GPUs {
-		if !slices.ContainsFunc(updated.GPUs, func(o gpu.GPUInfo) bool { return o.ID == g.ID }) { // a GPU whose model changed is added after its old entry is removed
+		if !slices.ContainsFunc(updated.GPUs, func(o gpu.GPUInfo) bool { return o.ID == g.ID }) {
 			updated.GPUs = append(updated.GPUs, g)
 		}
 	}
 	if len(updated.GPUs)+len(h.Info.GPUs) == 0 {
 		updated.GPUs = h.Info.GPUs // nil and empty must compare equal
 	}
+
 	if reflect.DeepEqual(updated, h.Info) {
 		return nil
 	}

@@ -23,10 +23,11 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 			}
 		}
 	}
+
 	for _, n := range overrunGPUs {
 		for _, v := range elastic.Overruns(ip.cluster.Geometry(n).Model.MemoryMiB, ip.memoryShares(n, samples)) {
 			if t := ip.tasks[v.Task]; t.PreemptionCount < maxOverrunRequeues {
-				ip.lifecycle.closeLost(t.lease, v.Reason) // This requeues a task, and fails an external lease.
+				ip.lifecycle.closeLost(t.lease, v.Reason) // As after a lost host: requeue a task, or fail an external lease.
 			} else {
 				ip.lifecycle.close(t.lease, work.Failed, v.Reason)
 			}
@@ -35,7 +36,7 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 }
 
 // memoryShares lists each task's share of the memory of GPU n. Measured usage is filled in only for tasks that are
-// running normally (Lease.steady).
+// running normally (Lease.runningSteadily).
 func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elastic.MemoryShare) {
 	for _, held := range ip.cluster.GPUs[n].Allocations {
 		l, _ := ip.part(held.Owner)

@@ -58,6 +58,7 @@ func (ps *poolStore) applyPool(p work.Pool) {
 			existing.TenantModes = nil
 		}
 		existing.Pool = p
+
 		// Modes decide how requests are rounded, and the weight decides sort keys. If one changes, rebuild the queue.
 		if before.mode() != existing.mode() ||
 			before.CanPartition() != existing.CanPartition() ||
@@ -68,6 +69,7 @@ func (ps *poolStore) applyPool(p work.Pool) {
 		ps.deadlines.setPoolTimers(existing)
 		return
 	}
+
 	ps.byName[p.Name] = &pool{Pool: p, shares: ps.quota.AddPool(p.Name), number: len(ps.all)}
 	ps.all = append(ps.all, ps.byName[p.Name])
 }
@@ -103,8 +105,8 @@ func (ps *poolStore) refreshPrepartitioned() {
 			continue
 		}
 		p.prepartitioned = models
-		// The list matters only where the pool does not slice GPUs itself. The empty tenant asks for the pool-wide
-		// mode.
+		// The list affects requests only if gpupool does not slice GPUs for them: on Kubernetes, or outside dynamic
+		// mode. The empty tenant name selects the pool-wide mode, which TenantModes may override.
 		if !p.slicesGPUsFor("") || len(p.TenantModes) > 0 {
 			ps.rebuildQueue(p)
 		}
@@ -203,6 +205,7 @@ func (ps *poolStore) applyReserved(f ReservationSet) {
 	if len(f.Parts) == 0 {
 		return
 	}
+
 	if n := ps.quotaVictims(f); n > 0 {
 		t.pool.Preemptions = appendLastHour(t.pool.Preemptions, ps.now, n)
 	}
@@ -218,6 +221,7 @@ func (ps *poolStore) applyReserved(f ReservationSet) {
 		OtherVictims:   f.OtherVictims,
 		Uncertain:      f.Uncertain,
 	}
+
 	for _, p := range ps.all { // needed for journal replay; a live scheduling pass has already suspended them
 		for _, o := range p.Reservations {
 			if o.overlaps(r.Parts) {
@@ -225,7 +229,8 @@ func (ps *poolStore) applyReserved(f ReservationSet) {
 			}
 		}
 	}
-	t.LegacyDue = max(t.LegacyDue, f.LegacyDue) // Only old journal formats set Due.
+
+	t.LegacyDue = max(t.LegacyDue, f.LegacyDue) // Only old journal formats set LegacyDue.
 	t.pool.Reservations = append(t.pool.Reservations, r)
 	ps.enforceReservation(r)
 	ps.deadlines.setReservationTimers(r)
@@ -300,8 +305,8 @@ func (ps *poolStore) clearUtilisation(t *Task) {
 	ps.updateResizable(t, t.State == work.StateRunning)
 }
 
-// clearUtilisationKeepMemory clears the measured usage of a task that is being parked. It keeps the GPU memory size, which is what gets
-// copied to the host.
+// clearUtilisationKeepMemory clears the measured usage of a task that is being parked. It keeps the GPU memory size,
+// which is what gets copied to the host.
 func (ps *poolStore) clearUtilisationKeepMemory(t *Task) {
 	mem := t.Utilisation.MemMiB
 	ps.clearUtilisation(t)
@@ -402,6 +407,7 @@ func (ps *poolStore) check() error {
 			}
 		}
 	}
+
 	for id, a := range ps.arrays { // map order is irrelevant: any violation may be reported
 		if a.limit > 0 && a.running > a.limit {
 			return fmt.Errorf("%d tasks of array %d are running, its limit is %d", a.running, id, a.limit)

@@ -8,7 +8,7 @@ import (
 )
 
 // scheduler runs the scheduling cycle. For each queued task in rank order it tries to place it, then to preempt for it
-// (victims.go), then to reserve GPUs for it (backfill.go). A queue consists of lines: sub-queues of equivalent tasks,
+// (victims.go), then to reserve GPUs for it (backfill.go). A queue consists of sub-queues of equivalent tasks,
 // so that if the first does not fit, the rest can be skipped.
 //
 // A pool has a reservation for each task that waits for its victims to leave (Reservation.preempts), and at most one
@@ -40,8 +40,8 @@ const (
 	placed        outcome = iota
 	noCapacity            // it must wait for other tasks to end
 	preempting            // other tasks are being preempted for it
-	overQuota             // a limit blocks it and the rest of its line
-	backingOff            // it is retried later; the rest of its line may start
+	overQuota             // a limit blocks it and the rest of its sub-queue
+	backingOff            // it is retried later; the rest of its sub-queue may start
 	unschedulable         // no usable host could hold it, so it blocks no other task
 )
 
@@ -70,7 +70,9 @@ func (sc *scheduler) run() {
 
 // schedulePool makes a full pass over a pool's queue, unless trying its new tasks is enough.
 func (sc *scheduler) schedulePool(p *pool) {
-	if p.needsPass || sc.tryArrivals(p) || p.needsPass { // tryArrivals can set needsPass.
+	// tryArrivals returns true if a full pass is still needed. Its own changes can also request a pass, so needsPass is
+	// checked again afterwards.
+	if p.needsPass || sc.tryArrivals(p) || p.needsPass {
 		sc.pass(p)
 	}
 }
@@ -130,7 +132,8 @@ func (sc *scheduler) pass(p *pool) {
 	sc.backfillShortTasks(p)
 }
 
-// walk attempts to start the first task of each line. It reports false as soon as the backfill reservation has changed.
+// walk attempts to start the first task of each sub-queue. It reports false as soon as the backfill reservation has
+// changed.
 func (sc *scheduler) walk(p *pool) (done bool) {
 	p.backfillSubQueues = p.backfillSubQueues[:0]
 	unvisited := p.backfillReservation() // set to nil once the walk reaches its task
@@ -147,7 +150,8 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		if before != nil && p.backfillReservation() != before {
 			return false
 		}
-		// Note each line that does not fit, once, for backfillShortTasks.
+
+		// Note each sub-queue that does not fit, once, for backfillShortTasks.
 		if result == noCapacity && t.State != work.Parked && (item == line.First() || !slices.Contains(p.backfillSubQueues, line)) {
 			p.backfillSubQueues = append(p.backfillSubQueues, line)
 		}
@@ -155,15 +159,16 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		case result == placed:
 			w.Advance()
 		case result == preempting || result == backingOff || sc.placer.tooLongForBooking(p, t):
-			w.SkipTask() // The next task of its line may still start, or preempt others.
+			w.SkipTask() // The next task of its sub-queue may still start, or preempt others.
 		default:
 			w.SkipSubQueue()
 		}
 	}
+
 	if unvisited == nil {
 		return true
 	}
-	sc.attempt(p, sc.tasks[unvisited.Task]) // The walk missed the reservation's task, which is no longer first in its line.
+	sc.attempt(p, sc.tasks[unvisited.Task]) // The walk missed the reservation's task, which is no longer first in its sub-queue.
 	return p.backfillReservation() == unvisited
 }
 
@@ -205,14 +210,14 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 		if result == noCapacity && r.preempts() && owner.State == work.Queued &&
 			(sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && // t's quota claim is no weaker.
 			r.conflictsWith(t.lease.Parts[0].originalParts()) {
-			sc.emit(ReservationSet{Task: r.Task}) // Without parts, this cancels the reservation.
+			sc.emit(ReservationSet{Task: r.Task}) // An empty reservation cancels the old one.
 		}
 	}
 	return result == placed
 }
 
 // tryPlaceOverriding is tryPlace with the pool's backfill reservation suspended if it is the task's own, or if the task
-// overrides it and fits nowhere else. The caller must pass the suspended reservation, or nil, to
+// may take it from its owner and fits nowhere else. The caller must pass the suspended reservation, or nil, to
 // backfill.restoreOrCancel.
 func (sc *scheduler) tryPlaceOverriding(p *pool, t *Task) (outcome, *Reservation) {
 	r := p.backfillReservation()
@@ -245,7 +250,7 @@ func (sc *scheduler) tryPreemptors(p *pool) {
 				sc.enforceReservation(suspended)
 			}
 		default:
-			sc.emit(ReservationSet{Task: r.Task}) // Without parts, this cancels the reservation.
+			sc.emit(ReservationSet{Task: r.Task}) // An empty reservation cancels the old one.
 		}
 		sc.backfill.restoreOrCancel(suspended, t, result == placed)
 	}
@@ -253,7 +258,7 @@ func (sc *scheduler) tryPreemptors(p *pool) {
 
 // backfillShortTasks starts tasks on reserved GPUs until the reservation starts.
 func (sc *scheduler) backfillShortTasks(p *pool) {
-	const maxTries = 16 // tasks tried in each line
+	const maxTries = 16 // tasks tried in each sub-queue
 	r := p.backfillReservation()
 	if r == nil || r.At <= sc.now || !sc.backfill.hasIdleGPUs(r) {
 		return
@@ -261,7 +266,7 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 	sc.suspendReservation(r)
 	var buf [maxTries]queue.Item
 	for _, line := range p.backfillSubQueues {
-		// Iterate over a copy, because placing a task removes it from the line.
+		// Iterate over a copy, because placing a task removes it from the sub-queue.
 		for _, x := range append(buf[:0], line.Items()[:min(maxTries, line.Len())]...) {
 			if t := sc.tasks[x.ID]; sc.backfill.mayBackfill(t, r) && sc.tryPlace(p, t, r) == noCapacity {
 				break
@@ -282,6 +287,7 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 	if sc.placer.whyBlocked(t).Code != "" {
 		return overQuota
 	}
+
 	q := sc.placer.query(t)
 	switch parts, reason := sc.placer.choose(t, q); {
 	case reason.Code != "":
@@ -294,7 +300,8 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 		sc.lifecycle.place(t, parts, b)
 		return placed
 	}
-	if !sc.cluster.Feasible(p.Name, q.Request, true) || // It would not fit even if the usable hosts were empty.
+
+	if !sc.cluster.Feasible(p.Name, q.Request, true /* onlyUsable */) || // It would not fit even if the usable hosts were empty.
 		t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) { // It would need GPUs that are kept for inference.
 		return unschedulable
 	}
@@ -315,6 +322,7 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 	if parts == nil {
 		return noCapacity
 	}
+
 	original := t.lease.Parts[0].ParkedSlices
 	unavailable := func(s work.Slice) bool {
 		return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Allocations) > 0
@@ -323,6 +331,7 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 		parts[0].Slices = original // prefer its own GPUs: other parked tasks have claims on the rest
 	}
 	parts[0].CPUMilli, parts[0].MemMiB = t.Spec.Request.CPUMilli, t.Spec.Request.MemMiB
+
 	sc.emit(Placed{Task: t.ID, Epoch: t.Epoch + 1, Parts: parts, ResumedFromEpoch: t.lease.processEpoch()})
 	sc.lifecycle.send(t.lease, 0, work.CreateSlices)
 	sc.lifecycle.quarantine.startProbation(t.lease)
@@ -336,8 +345,8 @@ func (sc *scheduler) migrateQueue(removed *pool) {
 	pools := slices.Concat(successors, sc.pools.configured())
 	for _, t := range sc.pools.queuedTasks(removed) {
 		i := slices.IndexFunc(pools, func(p work.Pool) bool {
-			// With false, hosts and GPUs that are out of service count too.
-			return sc.cluster.Feasible(p.Name, sc.pools.byName[p.Name].effectiveRequest(t.Spec, t.Spec.Request), false)
+			// Hosts and GPUs that are out of service count too.
+			return sc.cluster.Feasible(p.Name, sc.pools.byName[p.Name].effectiveRequest(t.Spec, t.Spec.Request), false /* onlyUsable */)
 		})
 		if t.State == work.Queued && i >= 0 {
 			sc.emit(specChangeFromCurrent(t, pools[i].Name))
@@ -351,6 +360,7 @@ func (sc *scheduler) requestScaleOut(p *pool) {
 	if p.ScaleOutEvery == 0 || !p.backlogged() || coolingDown {
 		return
 	}
+
 	n, milli := 0, 0
 	for l := range p.queue.AllSubQueues() { // map order is irrelevant: sums of whole numbers
 		if t := sc.tasks[l.First().ID]; sc.placer.whyBlocked(t).Code != work.WaitLimit { // more GPUs do not help a tenant at its limit

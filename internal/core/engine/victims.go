@@ -14,8 +14,8 @@ import (
 //
 //  1. newPreemptor works out what the task is entitled to.
 //  2. candidate decides for each running lease whether it may be preempted, how, and at what cost.
-//  3. chooseVictims has recall.Find pick the set of candidates with the lowest total cost (on a tie,
-//     the fewest) that lets the task fit on real hosts, GPUs and MIG layouts.
+//  3. chooseVictims has package recall (the victim search) pick the set of candidates with the lowest total cost
+//     (on a tie, the fewest) that lets the task fit on real hosts, GPUs and MIG layouts.
 //
 // Entitlement decides who may be a victim; cost only chooses among those.
 //
@@ -29,11 +29,17 @@ import (
 //	may preempt by priority        its tenant's lower priorities    requeue              considerByEntitlement
 //	a parked task that was woken   a borrower on its host           park or requeue      considerByEntitlement
 //
-// A victim of considerByEntitlement that is not running yet costs nothing (considerStarting). rights.go has the searches that
-// follow when these rules find no victims.
+// A victim of considerByEntitlement that is not running yet costs nothing (considerStarting). rights.go has the
+// searches that follow when these rules find no victims.
 //
 // A candidate is a recall.Candidate. Its Cost is in GPU milliseconds, mostly of work that would be lost. "Milli" means
 // thousandths of a GPU, and to park is to suspend a process and free its GPUs.
+//
+// GPUs are lent in two ways. A pool lends free GPUs to the tasks of another pool (reclaimsLoan), and a parked task
+// lends its GPUs until it wakes (hasLentTo). In both cases the task that uses them is a borrower.
+//
+// Each consider method reports whether the task v may be a victim of the preemptor x, and writes the action and its
+// cost into the candidate c.
 
 // preemptor is a queued task that is searching for victims.
 type preemptor struct {
@@ -87,6 +93,7 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 		x.mayResize = p.slicesGPUsFor(t.Spec.Tenant) && len(p.resizable) > 0
 		x.hasLowerPriorityVictims = len(pe.lowerPriorityLeases(t)) > 0
 	}
+
 	overstaying := x.hostsWithBackfillOverrun()
 	x.reservationOverstayed = len(overstaying) > 0
 	if x.withinGuarantee || x.reclaimsLoan || x.hasLowerPriorityVictims {
@@ -114,6 +121,8 @@ func (x *preemptor) chooseVictims() (recall.Plan, bool) {
 	if !ok || pe.placer.guarantees.whyForbidden(t, plan.Parts).Code != "" {
 		return recall.Plan{}, false
 	}
+
+	// Borrowers from other pools do not count against the hourly limit.
 	byQuota := 0
 	for _, r := range plan.Victims {
 		if v := pe.tasks[r.Task]; x.isQuotaOrLoanVictim(r) && !pe.borrows(v.lease) {
@@ -152,6 +161,7 @@ func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 			return all
 		}
 	}
+
 	plan, ok := recall.Find(pe.cluster, params)
 	// The task fits, but training would cut into the GPUs kept for inference, so more training tasks may have to go.
 	if ok && !x.woken && pe.blockedByLatencyReserve(t) {
@@ -169,7 +179,9 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 	if l == nil || pe.pdbProtected[o.Task] && !l.Closing {
 		return recall.Candidate{}, false
 	}
-	// UnprotectedByQuota means that the guaranteed quota of the victim's tenant does not protect it. Rules may clear it.
+
+	// A victim's guaranteed quota matters only if it is preempted for another tenant's quota. The rules for that case
+	// clear UnprotectedByQuota.
 	c := recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, UnprotectedByQuota: true}
 	switch releasing, suspended := l.releasing(); {
 	case releasing:
@@ -178,7 +190,8 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 			excludeHostResources(c.Parts)
 		}
 		// Any preemptor may count on GPUs that parking frees. For other releases it needs an entitlement.
-		return c, suspended || x.woken || x.withinGuarantee || x.reclaimsLoan || x.reservationOverstayed || x.includeLowerPriority
+		return c, suspended || x.woken || x.withinGuarantee || x.reclaimsLoan ||
+			x.reservationOverstayed || x.includeLowerPriority
 	case x.lastResort && l.task.isParked() && l.task.lease == l: // A parked task still holds CPU and memory.
 		eligible := x.considerByEntitlement(l.task, &c)
 		return c, eligible
@@ -191,6 +204,7 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 		}
 		return c, false
 	}
+
 	// Each rule fills in its own copy of the candidate, and the cheapest that applies wins.
 	base, eligible := c, false
 	for _, rule := range []func(*Task, *recall.Candidate) bool{x.considerIdle, x.considerShrink, x.considerRestart, x.considerByEntitlement} {
@@ -199,6 +213,7 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 			c, eligible = option, true
 		}
 	}
+
 	c.Cost += x.crowdingCost(l)
 	if c.Action == work.MovePark {
 		excludeHostResources(c.Parts)
@@ -212,8 +227,8 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 // excludeHostResources takes CPU and memory out of what a victim releases, because a parked task keeps them.
 func excludeHostResources(parts []work.Part) { parts[0].CPUMilli, parts[0].MemMiB = 0, 0 }
 
-// considerIdle accepts a task that has been idle long enough to justify the cost of parking and waking it. The longer it has
-// been idle, the lower its cost as a victim.
+// considerIdle accepts a task that has been idle long enough to justify the cost of parking and waking it. The longer
+// it has been idle, the lower its cost as a victim.
 func (x *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
 	pe, idleFor := x.preemption, x.preemption.now.Sub(v.Utilisation.Since)
 	// Note the times at which a rejection below could turn into an acceptance.
@@ -223,11 +238,13 @@ func (x *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
 	if pe.now < pe.recoveryGraceEnd || !x.mayReclaimIdle(v) {
 		return false
 	}
+
 	parkCost := pe.parkCost(v)
 	x.retryNoLaterThan(v.Utilisation.Since.Add(parkCost.Total()))
 	if (x.woken && idleFor < minIdleForWake) || (!x.woken && !elastic.WorthParking(idleFor, parkCost)) {
 		return false
 	}
+
 	// The nominal cost is a minute after one idle second, and falls to a second after one idle minute.
 	cost := time.Duration(float64(time.Minute) / max(idleFor.Seconds(), 1))
 	if x.woken || x.reclaimsLoan {
@@ -254,8 +271,8 @@ func (x *preemptor) mayReclaimIdle(v *Task) bool {
 	return pe.mayPark(v) && !x.lastResort && !x.task.nonPreemptible() // the victim must be able to reclaim its GPUs when it wakes
 }
 
-// considerByEntitlement accepts a busy task that holds capacity to which the preemptor has a claim. The cost is its work since
-// the last checkpoint.
+// considerByEntitlement accepts a busy task that holds capacity to which the preemptor has a claim. The cost is its
+// work since the last checkpoint.
 func (x *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
 	pe, l := x.preemption, v.lease
 	if v.nonPreemptible() && !x.preemptsUnconditionally(v) {
@@ -271,6 +288,8 @@ func (x *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
 	case !x.hasClaimOn(v):
 		return false
 	}
+
+	// The claim rests on a quota or a pool's loan, so the victim may still be protected by its minimum run time.
 	c.UnprotectedByQuota = pe.borrows(l) && x.reclaimsLoan
 	until := x.task.mayPreemptAt(v)
 	x.retryNoLaterThan(until)
@@ -291,8 +310,8 @@ func (x *preemptor) hasLentTo(v *Task) bool {
 		(pe.borrows(l) && pe.cluster.Hosts[l.Parts[0].Host].Pool == x.task.pool.Name) // v borrows from the preemptor's pool.
 }
 
-// considerBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle action is
-// to park first gets borrowerGrace to become idle.
+// considerBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle
+// action is to park first gets borrowerGrace to become idle.
 func (x *preemptor) considerBorrower(v *Task, c *recall.Candidate) bool {
 	pe := x.preemption
 	if v.idleAction() != work.IdlePark {
@@ -309,8 +328,8 @@ func (x *preemptor) considerBorrower(v *Task, c *recall.Candidate) bool {
 		(x.task.Reason.Code != work.Preempted || pe.now >= pe.protectedAfterWakeUntil(v.lease))
 }
 
-// considerStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled. It
-// loses no work, so it costs nothing and the minimum run time does not protect it.
+// considerStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled.
+// It loses no work, so it costs nothing and the minimum run time does not protect it.
 func (x *preemptor) considerStarting(v *Task, c *recall.Candidate) bool {
 	c.Action = work.MovePreempt
 	c.UnprotectedByQuota = x.preemption.borrows(v.lease) && x.reclaimsLoan || x.preemptsUnconditionally(v)
@@ -323,13 +342,15 @@ func (x *preemptor) hasClaimOn(v *Task) bool {
 }
 
 // crowdingCost steers a parkable preemptor away from hosts that already have many parkable tasks. A parked task can
-// wake only on its own host, so they would compete for its GPUs.
+// wake only on its own host, so they would compete for its GPUs. For example, 4 such tasks on a host with 8 GPUs add
+// 4/8 × 10 = 5 GPU minutes to the cost of a victim there.
 func (x *preemptor) crowdingCost(l *Lease) int64 {
 	if x.woken || x.task.idleAction() != work.IdlePark {
 		return 0
 	}
 	h := l.Parts[0].Host
-	return int64(x.preemption.parkedOrParkableTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) / int64(len(x.preemption.cluster.Hosts[h].GPUs))
+	return int64(x.preemption.parkedOrParkableTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) /
+		int64(len(x.preemption.cluster.Hosts[h].GPUs))
 }
 
 // candidateHosts adds the hosts with idle or movable tasks to out, for a preemptor that has no claim on the whole pool.

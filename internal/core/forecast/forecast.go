@@ -63,7 +63,7 @@ type Job struct {
 	Request      work.Request
 	Model        string        // the GPU model, if known
 	Estimate     time.Duration // the user's estimate, or 0
-	TimeLimit    time.Duration // its time limit, or 0
+	TimeLimit    time.Duration // 0 if it has none
 }
 
 // Forecast is a predicted run time, total or remaining. Without any data the times are the job's time limit, or 0.
@@ -80,15 +80,16 @@ type Forecast struct {
 	Command uint32 `json:",omitempty"`
 }
 
-// HasEvidence reports whether there is evidence for the forecast: runs of the same command, an estimate or a time limit.
-// Any other forecast is a guess, which may order the queue but is neither shown nor relied on.
+// HasEvidence reports whether there is evidence for the forecast: runs of the same command, an estimate or a time
+// limit. Any other forecast is a guess, which may order the queue but is neither shown nor relied on.
 func (x Forecast) HasEvidence() bool { return x.P90 > 0 && (x.Basis.taskSpecific() || x.Basis == None) }
 
 // Forecaster learns run times from finished tasks. It is not safe for concurrent use.
 //
 // A kind is a group of similar tasks, and its entry in the store has a histogram of their run times. Each task belongs
-// to one kind at each level, from TenantTaskModel to GlobalAll. Run times are kept as logarithms (logTime), so adding a
-// margin multiplies the run time, and the difference between two of them is a ratio.
+// to one kind at each level, from TenantTaskModel to GlobalAll, and a forecast's Basis names the level that it used.
+// Run times are kept as logarithms (logTime), so adding a margin multiplies the run time, and the difference between
+// two of them is a ratio.
 type Forecaster struct {
 	config             Config
 	store              store
@@ -122,6 +123,8 @@ func (f *Forecaster) Predict(j Job) Forecast {
 	return x
 }
 
+// predict chooses between two sources: the run times of similar tasks, and the user's estimate corrected by the
+// tenant's past ratios of run time to estimate. If those tasks ran twice as long as estimated, 1 h becomes 2 h.
 func (f *Forecaster) predict(j *Job) Forecast {
 	k := featuresOf(j)
 	e := f.history(&k)
@@ -177,6 +180,7 @@ func (f *Forecaster) predictGivenElapsed(j *Job, ran time.Duration) Forecast {
 	if j.Estimate > ran {
 		return f.fromEstimate(j, nil, ran)
 	}
+
 	return Forecast{P50: 2 * ran, P90: 10 * ran, Basis: ElapsedTime} // These totals include ran; see Remaining.
 }
 

@@ -7,6 +7,9 @@ import (
 
 // Geometry holds precomputed tables of the MIG instances that still fit on a GPU model in each state. A state is
 // the Mask of the memory units in use.
+//
+// A memory unit is what NVIDIA calls a memory slice. An H100-80GB has 8, and a 3g.40gb takes 4 of them, starting at
+// unit 0 or 4. One at unit 0 gives the state 0b00001111, in which only the start 4 is still free.
 type Geometry struct {
 	Model     Model
 	starts    [][]Mask // [profile][state] -> bit s set when start s is legal and free
@@ -58,8 +61,8 @@ func (g *Geometry) FreeScore(state Mask) int {
 // Count returns the maximum number of instances of profile i that fit in a state.
 func (g *Geometry) Count(i int, state Mask) int { return int(g.count[i][state]) }
 
-// maxInstances counts the instances of the profile that fit in a state. Greedy placement from the lowest start is optimal
-// for intervals of equal length.
+// maxInstances counts the instances of the profile that fit in a state. Greedy placement from the lowest start is
+// optimal for intervals of equal length.
 func (p Profile) maxInstances(state Mask) int {
 	n := 0
 	for _, s := range slices.Sorted(slices.Values(p.Starts)) {

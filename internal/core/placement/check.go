@@ -8,9 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// This file verifies the search index (index.go). The index groups hosts or GPUs that are in the same state into buckets,
-// and divides each bucket into bins by free CPU. It also counts hosts by shape, which is their CPU, memory and GPUs.
-// In error messages, "counted" introduces the stored counter that disagrees with the recomputed value.
+// This file verifies the search index (index.go). The index groups hosts or GPUs that are in the same state into
+// buckets, and divides each bucket into bins by free CPU. It also counts hosts by shape, which is their CPU, memory and
+// GPUs. In error messages, "counted" introduces the stored counter that disagrees with the recomputed value.
 
 // Check recomputes the index and all counters by brute force, and returns the first violated
 // invariant. It visits everything, so it is meant for tests and fault simulation.
@@ -58,6 +58,8 @@ func (c *Cluster) checkSums() error {
 		case gpu.ModeWhole, gpu.ModeShared:
 		}
 	}
+
+	// Recount the hosts of each shape: all of them, and those that are schedulable.
 	knownByShape, usableByShape := map[*hostShape]int{}, map[*hostShape]int{}
 	for _, h := range c.Hosts {
 		knownByShape[h.shape]++
@@ -71,6 +73,8 @@ func (c *Cluster) checkSums() error {
 			return fmt.Errorf("host %s is indexed under the wrong shape", h.Info.Name)
 		}
 	}
+
+	// Compare the recounts with the stored counters.
 	for name, p := range c.pools { // map order is irrelevant: any violation will do
 		for _, mi := range p.byModel {
 			if mi != nil && mi.hostCount != hosts[mi] {

@@ -6,8 +6,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// This file tracks what a pool's tasks request, so that placement can leave room for similar requests. Requests with the
-// same GPU requirements form a class, such as "2 whole GPUs" or "0.25 of a GPU". Every request updates the recent
+// This file tracks what a pool's tasks request, so that placement can leave room for similar requests. Requests with
+// the same GPU requirements form a class, such as "2 whole GPUs" or "0.25 of a GPU". Every request updates the recent
 // classes. From time to time these are copied to the expected classes, from which scores are computed (score.go).
 
 // These constants bound the demand history, which is counted in gang members (a plain task has one). Classes beyond
@@ -32,30 +32,30 @@ type Class struct {
 // Demand is a pool's recent requests. It is stored in snapshots; do not rename the JSON keys.
 type Demand struct {
 	Recent              []Class `json:"asked,omitempty"`  // updated by every request
-	Expected            []Class `json:"expect,omitempty"` // the copy from the last refresh, which scores use
+	Expected            []Class `json:"expect,omitempty"` // a copy of Recent at the last refresh, which scores use
 	MembersSinceRefresh int64   `json:"since,omitempty"`  // triggers the next refresh of Expected
 	// HostOnlyCPUMilli is the CPU requested by members without GPUs, in thousandths of a core. They form
 	// no class, because leaving them out packs GPUs better.
 	HostOnlyCPUMilli int64 `json:"beside,omitempty"`
 }
 
-// demand is a Demand with the values that scoring derives from it.
+// demand adds to the persisted Demand the values that scoring derives from it. These are recomputed, not stored.
 type demand struct {
 	Demand
 	epoch            uint32        // counts refreshes
 	scoreTablesValid bool          // the pool's score tables are up to date
-	weight           int64         // expected members
-	cpuMilli         float64       // total expected CPU, in thousandths of a core
+	weight           int64         // the sum of the classes' weights: all expected members
+	cpuMilli         float64       // expected CPU in thousandths of a core, including members without GPUs
 	gpuMilli         float64       // total expected GPU capacity, in thousandths of a GPU
 	hostBound        bool          // some expected requests can exhaust a host's CPU or memory before its GPUs
 	gpuPerCPU        float64       // gpuMilli divided by the CPU of the members that use GPUs
-	packingWeight    float64       // how much it is worth to keep hosts entirely free
+	packingWeight    float64       // the value of keeping hosts entirely free; not a member count
 	classes          []classWeight // parallel to Expected
 }
 
 // classWeight is an expected class in the form that scoring uses.
 type classWeight struct {
-	weight           int64   // members
+	weight           int64   // its number of members, so that common classes count for more in a score
 	gpus             int     // whole GPUs of each member; 0 for a fraction
 	needsCPUOrMemory bool    // it requests CPU or memory
 	gpuPerCPU        float64 // thousandths of a GPU used with each thousandth of a core, up to unboundedRatio
@@ -71,6 +71,7 @@ func (c *Cluster) RecordDemand(pool string, r work.Request) {
 		d.HostOnlyCPUMilli += n * r.CPUMilli
 		return
 	}
+
 	d.add(classOf(r), n, r.CPUMilli, r.MemMiB)
 	d.MembersSinceRefresh += n
 	total := int64(0)
@@ -80,6 +81,7 @@ func (c *Cluster) RecordDemand(pool string, r work.Request) {
 	if total >= demandWindow {
 		d.decay()
 	}
+
 	// Refresh once a quarter of the history is new, within the limits.
 	if d.MembersSinceRefresh >= min(max(refreshMin, total/4), refreshMax) {
 		d.Expected = slices.Clone(d.Recent)
@@ -120,6 +122,7 @@ func (d *demand) add(r work.Request, n, cpu, mem int64) {
 			rarest = i
 		}
 	}
+
 	x := Class{r, n, n * cpu, n * mem}
 	if len(d.Recent) < maxClasses {
 		d.Recent = append(d.Recent, x)
@@ -163,6 +166,7 @@ func (d *demand) computeWeights(memberMilli func(class int) int, minCPUPerGPU, m
 	d.classes = d.classes[:0]
 	d.cpuMilli = 0
 	d.gpuMilli = 0
+
 	for i, class := range d.Expected {
 		gpuMilli := float64(class.Members) * float64(memberMilli(i))
 		weighted := classWeight{
@@ -174,11 +178,14 @@ func (d *demand) computeWeights(memberMilli func(class int) int, minCPUPerGPU, m
 		}
 		d.classes = append(d.classes, weighted)
 		d.weight += class.Members
-		// A product below 1 means that this class would use up some host's CPU or memory before its GPUs.
+		// A product below 1 means that this class would use up some host's CPU or memory before its GPUs. For example,
+		// a class that needs 16 cores per GPU can fill only half of a host that has 8 per GPU.
 		d.hostBound = d.hostBound || weighted.gpuPerCPU*minCPUPerGPU < 1 || weighted.gpuPerMem*minMemPerGPU < 1
 		d.cpuMilli += float64(class.CPUMilli)
 		d.gpuMilli += float64(gpuMilli) // The conversion prevents a fused multiply-add, so that all machines agree.
 	}
+
+	// The ratio covers only members with GPUs, so compute it before adding the CPU of the others.
 	d.gpuPerCPU = ratio(d.gpuMilli, int64(d.cpuMilli))
 	d.cpuMilli += float64(d.HostOnlyCPUMilli)
 }

@@ -84,11 +84,13 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	if info.Name != "" {
 		c.byName[info.Name] = h
 	}
+
 	h.FreeCPUMilli += info.CPUMilli - h.total.cpu // It becomes negative if the host shrinks below its allocations.
 	h.FreeMemMiB += info.MemMiB - h.total.mem
 	h.total = resources{info.CPUMilli, info.MemMiB}
 	h.cpuLevel = cpuLevelOf(h.FreeCPUMilli)
 	h.generation++
+
 	// Remove each old GPU whose number is no longer listed, or now belongs to a different device.
 	for _, k := range h.GPUs {
 		g := c.GPUs[k]
@@ -99,6 +101,7 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	}
 	h.Info = info
 	h.GPUs = slices.Clone(gpus)
+
 	// Rebuild the device groups. Each holds the host's GPUs with the same model and capabilities.
 	h.groups = nil
 	var domains [][]string // each GPU's NVLink domain, by device group

@@ -168,6 +168,7 @@ func (rs *reservationSearch) appendOpenings(h *Host, group *deviceGroup, opening
 	}
 	rs.ends = ends
 	slices.SortFunc(ends, func(a, b gpuRelease) int { return cmp.Or(cmp.Compare(a.at, b.at), a.gpu-b.gpu) })
+
 	gpusPerMember := max(rs.q.Request.GPUs, 1)
 	for member := 1; member*gpusPerMember <= len(ends) && member <= rs.q.Request.MemberCount(); member++ {
 		memberGPUs := ends[(member-1)*gpusPerMember : member*gpusPerMember]
@@ -202,6 +203,7 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 	if rs.q.Request.GPUs > 0 {
 		return best
 	}
+
 	// So far, best is the time when the GPU will be empty. A fraction may fit sooner: a MIG instance once the instances
 	// that overlap one of its positions have ended, or a share once enough other shares have.
 	m := rs.c.models[model].Model
@@ -259,6 +261,7 @@ func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bo
 	if !h.total.covers(need) {
 		return 0, false
 	}
+
 	type release struct {
 		at    work.Time
 		freed resources
@@ -277,6 +280,7 @@ func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bo
 			}
 		}
 	}
+
 	slices.SortStableFunc(ends, func(a, b release) int { return cmp.Compare(a.at, b.at) })
 	at := rs.now
 	for _, e := range ends {

@@ -32,7 +32,7 @@ func FairShareClass(usageRatio float64) int {
 
 // The score that orders the tasks of one class, higher first, is
 //
-//	score = w·priority + (1−w)·(share − length/2) + waited/Horizon
+//	score = w·priority + (1−w)·(share − length/2) + waited/WaitPerScorePoint
 //
 // priority is 1 (high), 0 (normal) or −1 (low), plus 0.5 for inference and interactive work. share, from −1 to 1, is
 // how far the tenant's decayed usage is below its fair share. length, from 0 to 1, is the predicted run time as a
@@ -42,7 +42,9 @@ func FairShareClass(usageRatio float64) int {
 //
 // The code never computes the whole score. SortKey covers priority, length and age, and HeadStart covers share; the
 // scheduler orders by SortKey minus HeadStart, lower first. The formula omits two adjustments that SortKey makes, for
-// Job.Rank and Job.LatestStart.
+// Job.SubPriority and Job.LatestStart.
+//
+// For example, with w = 0.7, high priority counts as much as 0.7 × 4 = 2.8 days of waiting.
 const (
 	// WaitPerScorePoint is how long a task waits for one point of score.
 	WaitPerScorePoint = 4 * 24 * time.Hour
@@ -56,7 +58,7 @@ const (
 type Job struct {
 	Since            work.Time // when it began to wait for the first time
 	Priority         work.Priority
-	SubPriority      int32         // finer priority within Priority (not the type Rank); higher goes first
+	SubPriority      int32         // finer priority within Priority; higher goes first
 	LatencySensitive bool          // inference or interactive
 	RunTime          time.Duration // predicted
 	LatestStart      work.Time     // when it must start to meet its deadline; 0 = none
@@ -69,7 +71,8 @@ func SortKey(j Job, weight float64) work.Time {
 	if j.LatencySensitive {
 		priority += 0.5
 	}
-	if j.SubPriority != 0 { // Job.Rank spans nine orders of magnitude; the log scale keeps its effect within half a priority level.
+	if j.SubPriority != 0 {
+		// SubPriority spans nine orders of magnitude; the log scale keeps its effect within half a priority level.
 		priority += math.Copysign(math.Log2(1+math.Abs(float64(j.SubPriority)))/64, float64(j.SubPriority))
 	}
 	length := float64(min(j.RunTime, MaxScoredRunTime)) / float64(MaxScoredRunTime)

@@ -29,13 +29,13 @@ type Pool struct {
 	TTL          time.Duration `json:"ttl,omitempty"`    // default queue TTL; 0 means none
 
 	PriorityWeight       *float64 `json:"weight,omitempty"`        // weight of priority against fair share, from 0 to 1; nil selects the default
-	MaxQueueLength       int      `json:"capacity,omitempty"`      // maximum queue length; 0 means unlimited
-	BackPressureFraction float64  `json:"back_pressure,omitempty"` // fraction of Capacity above which only high priority is admitted
+	MaxQueueLength       int      `json:"capacity,omitempty"`      // 0 means unlimited
+	BackPressureFraction float64  `json:"back_pressure,omitempty"` // fraction of MaxQueueLength above which only high priority is admitted
 	// BacklogThreshold is the queue length above which the pool borrows GPUs and scales out. A tenant with this many
 	// queued tasks also has its low-priority submissions rejected. 0 disables both.
 	BacklogThreshold       int           `json:"ask_at,omitempty"`
 	BorrowFrom             []string      `json:"borrow_from,omitempty"`      // pools whose free GPUs it may use while its queue exceeds BacklogThreshold
-	LendGPUs               float64       `json:"lend_gpus,omitempty"`        // limit on the GPUs lent to other pools; 0 means all but ReserveGPUs
+	LendGPUs               float64       `json:"lend_gpus,omitempty"`        // limit on the GPUs lent to other pools; 0 means all but LatencyReserveGPUs
 	ScaleOutEvery          time.Duration `json:"scale_out_every,omitempty"`  // cooldown of the scale-out hook; 0 means no hook
 	LatencyReserveGPUs     float64       `json:"reserve_gpus,omitempty"`     // GPUs reserved for inference and interactive work
 	MinRuntime             time.Duration `json:"min_runtime,omitempty"`      // how long a new task is protected from preemption by quota
@@ -67,7 +67,7 @@ func (p *Pool) RunsPods() bool { return p.OnKubernetes }
 // HasEphemeralHosts reports whether hosts are routinely deleted, for example by a cluster autoscaler.
 func (p *Pool) HasEphemeralHosts() bool { return p.OnKubernetes }
 
-// PoolRemoved is the Position of a pool that was removed from the configuration. In older journals Position is 0.
+// PoolRemoved is the ConfigPosition of a pool that was removed from the configuration. In older journals it is 0.
 const PoolRemoved = -1
 
 // TimeLimit caps the run time and the idle time of the matching tasks of a pool.

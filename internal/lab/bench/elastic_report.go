@@ -9,12 +9,14 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/sim"
 )
 
-// This file checks and reports the benchmark for reclaiming idle GPUs. The report uses these labels:
+// This file checks and reports the benchmark for reclaiming idle GPUs. Each scenario runs one workload twice, on
+// dedicated and on shared GPUs, and compares the GPUs needed and the delay to users. The report uses these labels:
 //
 //   - "apart" is static allocation, with dedicated GPUs, and "pooled" is the same workload on shared GPUs.
 //   - "shadow estimate" is the pooled GPU count that shadow mode predicted from the static run.
 //   - "some wait" restricts a figure to the time in which at least one task was waiting.
 //   - "in 10 s" is the fraction that started within 10 s, and "ran" is the wall time of the scenario.
+//   - "cannot be" marks a target that no policy could meet, because even the workload's bound misses it.
 
 // ElasticTarget is one target of a scenario, with the measured value.
 type ElasticTarget struct {
@@ -49,10 +51,12 @@ func (s *ElasticScenario) checkTargets() {
 			"and that a wake is late only if no GPU is available; "+
 			"it is off when popular tasks share a host or requests wait for other reasons")
 	}
+
 	dedicated := "the result with one GPU per task and no parking"
 	switch {
 	case s.Name == "market": // serving many models
-		atLeast("saving", 0.82, s.Saving, "on fewer GPUs too many requests wait for a model swap; suspend and resume each take a second plus the PCIe transfer")
+		atLeast("saving", 0.82, s.Saving,
+			"on fewer GPUs too many requests wait for a model swap; suspend and resume each take a second plus the PCIe transfer")
 		s.setLastBound(new(1-float64(s.Bound)/float64(s.GPUsStatic)), s.BoundDescription)
 		atLeast("started_within_10s", 1-maxLateFraction, s.StartedWithin10s, "too many requests start late even with one GPU per task")
 		s.setLastBound(s.StartedWithin10sStatic, dedicated)
@@ -79,7 +83,10 @@ func (s *ElasticScenario) checkTargets() {
 		atMost("idle_while_waiting", 0.05, s.IdleWhileQueued, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, "+
 			"%.2g of the time; multi-GPU tasks, with %.2g of the GPU time, never share",
 			1-s.busyFraction, s.multiGPUFraction))
-		s.setLastBound(new(max(0, 1-maxSharers*s.busyFraction)), fmt.Sprintf("on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g",
+
+		// For example, 4 tasks that each compute 20 % of the time leave their GPU idle at least 20 % of the time.
+		s.setLastBound(new(max(0, 1-maxSharers*s.busyFraction)), fmt.Sprintf(
+			"on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g",
 			maxSharers, 1-s.busyFraction))
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "too many tasks queued even on the largest cluster tried")
 	}
@@ -128,6 +135,7 @@ func (r *ElasticResult) Page(wide bool) htmlreport.Page {
 				[]string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Measured, threeDigits), orDash(t.Bound, threeDigits), verdict})
 		}
 	}
+
 	targets.Conclusions = []string{fmt.Sprintf("targets met: %d of %d; %d are unreachable for the workload, and %d are not measurable",
 		met, total, infeasible, unmeasured)}
 	return htmlreport.Page{Title: "Reclaiming idle GPUs", Sections: []htmlreport.Section{all, targets}, Notes: r.Notes}
@@ -161,8 +169,8 @@ func (s *ElasticScenario) cells(wide bool) []htmlreport.Cell {
 		figure("mean wait ratio", s.WaitMeanRatio, threeDigits).If(wide),
 		figure("p99 wait", s.WaitP99S, sim.Seconds).If(wide),
 		figure("slowdown p95", s.SlowdownP95, threeDigits),
-		figure("apart", s.SlowdownStatic, threeDigits).If(wide),
-		figure("of a task", s.SlowdownPerTask, threeDigits).If(wide),
+		figure("apart", s.SlowdownStatic, threeDigits).If(wide),      // the p95 slowdown with dedicated GPUs
+		figure("of a task", s.SlowdownPerTask, threeDigits).If(wide), // the pooled p95, with requests summed per task
 		figure("moves/task", s.MovesPerTask, threeDigits),
 		htmlreport.Col("ran", "%.1f s", s.WallS).If(wide),
 	}

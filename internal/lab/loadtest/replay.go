@@ -24,7 +24,7 @@ type ReplayAPI interface {
 // ReplayOptions configure Replay, which sends the workload of `gpupool lab bench models` to a real server.
 type ReplayOptions struct {
 	Models   []string // empty selects all models that support chat completions
-	QPS      float64  // total over all models; 0 means serving.Rate per model
+	QPS      float64  // total over all models; 0 means serving.DefaultRatePerModel per model
 	Duration time.Duration
 	Seed     uint64
 	Progress func(done, total int)
@@ -52,6 +52,7 @@ func Replay(ctx context.Context, api ReplayAPI, o ReplayOptions) (*ReplayResult,
 	if err != nil {
 		return nil, err
 	}
+
 	r.QPS = cmp.Or(o.QPS, serving.DefaultRatePerModel*float64(len(models)))
 	if r.QPS*o.Duration.Seconds() > maxReplayed {
 		return nil, fmt.Errorf("%g requests/s for %s are more than %d requests: lower --qps or --duration", r.QPS, o.Duration, maxReplayed)
@@ -60,6 +61,7 @@ func Replay(ctx context.Context, api ReplayAPI, o ReplayOptions) (*ReplayResult,
 	if len(t.Requests) == 0 {
 		return nil, fmt.Errorf("no request falls into %s at %.3g requests/s: raise --duration or --qps", o.Duration, r.QPS)
 	}
+
 	if err := calibrateTraffic(ctx, api, t, models); err != nil {
 		return nil, err
 	}
@@ -95,6 +97,7 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 	models := slices.DeleteFunc(list.Data, func(m apitype.Model) bool {
 		return m.AliasOf != "" || (len(names) > 0 && !slices.Contains(names, m.ID))
 	})
+
 	errs := make([]error, len(models))
 	var wg sync.WaitGroup
 	for i, m := range models {
@@ -152,6 +155,10 @@ func fitContext(m apitype.Model, prompt, output int) (int, int) {
 
 // calibrateTraffic replaces the traffic's synthetic models with the server's real ones, timing each without other load.
 // It also shortens the requests to fit each model's context.
+//
+// LoRA adapters run in their base model's engines, so the prediction must treat them as one model. For the models A, B
+// and an adapter of A, t.Base becomes [0, 1, 0] and the names become "A", "B" and "". If no models share engines,
+// t.Base stays nil.
 func calibrateTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, models []apitype.Model) error {
 	bases := make([]int, len(models))
 	for i, m := range models {
@@ -162,6 +169,7 @@ func calibrateTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mod
 		if err := cmp.Or(errWake, err); err != nil {
 			return fmt.Errorf("timing model %s: %w", m.ID, err)
 		}
+
 		// A LoRA adapter takes its base model's name. The first entry with that name stands for their shared engines.
 		t.Models[i] = serving.MeasuredModel(cmp.Or(m.Base, m.ID), objectivesOf(m), s.ttft, prompt, s.tpot())
 		bases[i] = slices.IndexFunc(t.Models, func(x serving.Model) bool { return x.Name == t.Models[i].Name })
@@ -170,6 +178,7 @@ func calibrateTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mod
 			t.Base = bases        // The slice is shared, so later iterations fill in the rest.
 		}
 	}
+
 	for i := range t.Requests {
 		r := &t.Requests[i]
 		r.Prompt, r.Output = fitContext(models[r.Model], r.Prompt, r.Output)
@@ -214,6 +223,7 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 		progress(i+1, len(requests))
 	}
 	wg.Wait()
+
 	r.Measured = tally.Summary()
 	if firstError != nil {
 		r.Notes = append(r.Notes, "the first failure: "+firstError.Error())

@@ -63,12 +63,14 @@ func (d Definition) model(in sizing.Input, g GPU) Model {
 		// For vLLM, InFlightTokens is the tokens of two batches, and a prefill chunk is one batch.
 		m.chunk = in.Kind.KVSetup(in.Options, g.MiB).InFlightTokens / 2
 	}
+
 	speedup := max(tensorEfficiency*float64(in.Options.TensorParallel), 1)
 	computeSlowdown := g.Compute / speedup
 	memorySlowdown := g.Bandwidth / speedup
 	// This is the KV cache size of one token, averaged over a context of 2^20 tokens.
 	kvBytes := float64(in.Files.KV.Bytes(modelfile.KVSetup{}, 1<<20) >> 20)
 	m.attention = attentionPerWidth * d.AttentionWidth * computeSlowdown
+	// For example, an 8B model on one H100 prefills 1,000 tokens in 6 ms + 1,000 × 8 × 3 µs = 30 ms, plus attention.
 	m.Prefill = latencyFit{base: prefillBase, perToken: prefillPerBillion * d.Billions * computeSlowdown}
 	m.Decode = latencyFit{
 		base:       stepBase + stepPerGiB*d.ReadGiB*memorySlowdown,
@@ -109,9 +111,9 @@ type Deployment struct {
 // Group is Count identical models with the same kind of traffic.
 type Group struct {
 	Count       int
-	ModelKey    string // which model: the key of its Definition in catalogue.json, such as "8b"
+	ModelKey    string // the key of its Definition in catalogue.json, such as "8b"
 	Clients     workload.TrafficKind
-	Load        float64 // of each model; see workload.Clients.Draw
+	Load        float64 // of each model; see workload.TrafficKind.Draw
 	MaxReplicas int
 }
 

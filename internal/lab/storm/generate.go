@@ -37,7 +37,7 @@ func (w *world) randomSpec(marker string) work.Spec {
 		s.Name = marker
 	}
 	if w.chance(75) {
-		s.IdempotencyKey = "k" + marker // the idempotency key
+		s.IdempotencyKey = "k" + marker
 	}
 	s.TTL = pick(w, 0, 0, 2*time.Minute, -1) // the longest wait in the queue: 0 is the pool's default, and -1 is unlimited
 	w.randomizeOptions(&s)
@@ -108,8 +108,8 @@ func (w *world) makeResizable(s *work.Spec) {
 	}
 }
 
-// randomTenant returns a tenant with random quotas. It sets limits only if profile.limited is set, and never for tenant
-// "a".
+// randomTenant returns a tenant with random quotas. It sets limits only if profile.quotaLimits is set, and never for
+// tenant "a".
 func (w *world) randomTenant(name string) work.Tenant {
 	x := work.Tenant{Name: name, Weight: pick(w, 0, 0, 0.5, 3)}
 	if w.chance(40) {

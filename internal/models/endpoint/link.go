@@ -41,7 +41,7 @@ type engineSlot struct {
 	observed  schedule.EngineObserved // as the scheduler was last told
 	usage     protocol.Usage
 	port      int                       // of the present instance
-	transport *stallTransport           // its HTTP client
+	transport *stallTransport           // carries HTTP requests to that instance
 	instance  string                    // random ID that changes with the engine's process or weights
 	adapters  map[string]*loadedAdapter // by the engine's name for each
 }
@@ -59,14 +59,14 @@ func (l *workerLink) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task
 // modelOf returns the model of an engine, or nil if that has been removed.
 func (e *Endpoint) modelOf(engine string) *Model { return e.models[schedule.ModelOf(engine)] }
 
-// lacksEngineIsolation reports whether the worker, being from an earlier release, cannot give each engine separate GPUs, secrets
-// and a Unix user. All its engines then inherit the worker's.
+// lacksEngineIsolation reports whether the worker, being from an earlier release, cannot give each engine separate
+// GPUs, secrets and a Unix user. All its engines then inherit the worker's.
 func (l *workerLink) lacksEngineIsolation() bool {
 	return l.NoEngineIsolation || l.report.ProtocolVersion < 2
 }
 
-// canRun reports whether the worker can run m, which may be nil. A dedicated worker must have exactly m's secrets and
-// Unix user, and no more GPUs than m requests.
+// canRun reports whether the worker can run m, which may be nil. A worker without engine isolation must have exactly
+// m's secrets and Unix user, and no more GPUs than m requests.
 func (l *workerLink) canRun(m *Model) bool {
 	if m == nil {
 		return false
@@ -111,6 +111,7 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 			s.Placement = protocol.Placement{FirstDevice: c.FirstDevice, DeviceCount: c.DeviceCount}
 		}
 	}
+
 	m := l.e.modelOf(c.EngineName)
 	// In a reload, this model takes over another model's process, and with it that process's API key.
 	if from := l.slots[c.ReloadFrom]; from != nil && m != nil {
@@ -127,6 +128,7 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 		}
 		s.KVTokens = m.Memory.Tokens(c.KVMiB)
 	}
+
 	s.State = c.State
 	s.GPUMiB = c.GPUMiB
 	s.KVMiB = c.KVMiB

@@ -27,6 +27,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	if l.e.OnReport != nil {
 		l.e.OnReport(l.Task, r.Engines)
 	}
+
 	var existing []schedule.EngineObserved
 	if first {
 		existing = l.adoptEngines()
@@ -36,6 +37,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		l.e.hasLegacyWorker[l.Class] = r.ProtocolVersion < 2 // Before protocol version 2, engines cannot have separate secrets.
 		l.e.lastHealthyWorker[l.Class] = max(l.e.lastHealthyWorker[l.Class], l.workerID())
 	}
+
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.
 		if s := l.slots[status.ReplicaName]; s != nil && (s.port != status.Port || s.transport == nil) { // a new engine instance
 			s.port = status.Port
@@ -50,6 +52,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	if first {
 		l.sendDesiredState() // The models may have changed while no server was connected.
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(l.slots)) {
 		if s := l.slots[name]; s != nil { // An earlier event may have handed it to another model.
 			l.forwardEngineState(s)
@@ -63,6 +66,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	if !r.ExitDeadline.IsZero() && !r.ExitDeadline.Equal(before.ExitDeadline) {
 		l.e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: work.TimeOf(r.ExitDeadline)})
 	}
+
 	for _, t := range l.e.tickets { // map order is irrelevant: the iterations are independent
 		if t.worker == l {
 			t.deliver()
@@ -150,6 +154,7 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 	if stillCold && ev.Failure == "" && s.State == schedule.Awake {
 		return // Its start has not begun.
 	}
+
 	s.observed = ev
 	model := schedule.ModelOf(s.ReplicaName)
 	switch {
@@ -162,6 +167,7 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 			l.e.OnDownloaded(m.Name)
 		}
 	}
+
 	// Drop the slot of an engine that has failed, or that has stopped and is not meant to be awake.
 	if ev.State == schedule.Cold && (ev.Failure != "" || s.State != schedule.Awake) {
 		delete(l.slots, s.ReplicaName)
@@ -227,7 +233,8 @@ type capacity struct {
 func (l *workerLink) measureCapacity() capacity {
 	r := l.report
 	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB), machineMiB: l.e.refreshMachineCapacity(l)}
-	// The configured override wins. Otherwise use the worker's own limit, capped by the machine's capacity if that is known.
+	// The configured override wins. Otherwise use the worker's own limit, capped by the machine's capacity if that is
+	// known.
 	c.hostMiB = cmp.Or(l.e.HostMiBOverride, min(c.machineMiB, r.HostMiB), r.HostMiB)
 	switch {
 	case r.ProtocolVersion == 0: // A worker this old cannot size engines, so one is awake at a time.
@@ -247,9 +254,9 @@ func (l *workerLink) memoryLimitKey() string {
 	return l.Host + " " + l.report.MemoryLimitID
 }
 
-// refreshMachineCapacity is the host memory that engines may use on a worker's machine: what is available plus what they hold
-// already. While any engine there is changing state its report is too low, so the cached value is returned. 0 means
-// unknown.
+// refreshMachineCapacity computes and caches the host memory that engines may use on a worker's machine: what is
+// available plus what they hold already. While any engine there is changing state its report is too low, so the cached
+// value is returned. 0 means unknown.
 func (e *Endpoint) refreshMachineCapacity(l *workerLink) int64 {
 	sum := l.report.HostFreeMiB
 	if sum == 0 {

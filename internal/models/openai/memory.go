@@ -63,7 +63,7 @@ func (x *exchange) readJSON(body io.Reader) (err error) {
 // later stay in memory.
 //
 // For example, {"model":"a","messages":[...]} leaves {"model":"a"} in x.req.json, and {"messages":[...]} in the file
-// x.req.spool. upload.joined puts the two together again when the request is sent.
+// x.req.spool. spoolFile.joined puts the two together again when the request is sent.
 func (x *exchange) spill() (err error) {
 	const maxKept = 16 << 10
 	q := &x.req

@@ -93,7 +93,7 @@ func (b *bodyReader) checkSize(size int64) error {
 	}
 }
 
-// readRequest reads the body into x.req.
+// readRequest reads the body of the HTTP request x.r into x.req. Uploads and large JSON bodies go to disk.
 func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error {
 	if x.r.ContentLength == 0 {
 		return nil
@@ -102,12 +102,14 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 	mediaType, params, _ := mime.ParseMediaType(x.r.Header.Get("Content-Type"))
 	body := &bodyReader{body: x.r.Body, conn: http.NewResponseController(w), admitted: admitted, onDisk: mediaType == "multipart/form-data"}
 	isForm := body.onDisk
+
 	// If the URL names the model, the body may be raw data such as audio. Its first byte tells it from a JSON object.
 	if !isForm && x.urlNamesModel() {
 		peek := bufio.NewReaderSize(body.body, 16)
 		first, _ := peek.Peek(1) // The next read repeats an error.
 		body.body, body.onDisk = peek, !bytes.ContainsAny(first, "{ \t\r\n")
 	}
+
 	if err := body.checkSize(x.r.ContentLength); err != nil {
 		return err
 	}
@@ -148,6 +150,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		}
 		*q = request{raw: q.raw, spool: q.spool} // Discard the partial parse, and forward the body unchanged.
 	}
+
 	if err := x.route(); err != nil {
 		return arrival, err
 	}
@@ -159,6 +162,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 	if m.UnreadyReason != "" && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {
 		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.UnreadyReason, time.Second)
 	}
+
 	q.applyPresets(m, x.modelInPath)
 	arrival = schedule.RequestArrived{
 		PromptTokens: q.promptTokens(),

@@ -23,7 +23,7 @@ const (
 
 // recordTurn notes that a request's conversation is now cached on its engine.
 //
-// r.Affinity is a hash that all turns of a conversation share, or 0 if the request has none.
+// r.AffinityKey is a hash that all turns of a conversation share, or 0 if the request has none.
 func (m *model) recordTurn(r *request, now work.Time) {
 	previous := m.conversations[r.AffinityKey]
 	if r.AffinityKey == 0 || previous == nil && len(m.conversations) >= maxConversations {
@@ -44,7 +44,7 @@ func (m *model) refreshHistoryTokens(now work.Time) (sum int) {
 		e.historyTokens = 0
 	}
 	for key, c := range m.conversations { // map order is irrelevant: sums
-		if age := now.Sub(c.lastUsed); age > halfLife {
+		if age := now.Sub(c.lastUsed); age > halfLife { // Here halfLife serves as a plain TTL.
 			delete(m.conversations, key)
 		} else if c.multiTurn && age < followUpWindow {
 			c.engine.historyTokens += c.tokens

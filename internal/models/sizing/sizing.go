@@ -42,8 +42,11 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		UserGPUMemoryFraction: o.GPUMemoryFraction,
 		UserKVMiB:             o.KVMiB,
 	}
+
+	// These two concern KV cache that is offloaded to host memory. weightsMiB accounts for offloaded weights.
 	m.CanOffloadKV = o.CanOffloadKV
 	m.UserOffloadMiB = o.HostKVMiB
+
 	if in.Files.WeightsMiB > 0 {
 		m.WeightsMiB = in.weightsMiB()
 		m.NoKV = kv.None()
@@ -62,7 +65,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20
 		m.MaxTokens = m.ContextTokens * max(in.Parallel, 1)
 		m.ContextTokens = min(m.ContextTokens, minSharedContext)
-	case kv.Unknown != "": // The layout of the KV cache is unknown.
+	case kv.Unknown != "": // Unknown names a feature of the model whose KV cache cannot be sized.
 		m.ContextTokens = min(m.ContextTokens, unknownContext)
 	default:
 		m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
@@ -72,6 +75,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 			m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
 		}
 	}
+
 	m.AutoContext = (o.AutoContext || in.Kind.SharedContext) && m.UserKVMiB == 0
 	if in.Kind.SharedContext { // An assumption: a CUDA context, and buffers that grow with the batch and the context.
 		m.OverheadMiB = 1024 + int64(o.BatchTokens/4+min(cmp.Or(o.KVTokens, in.Files.ContextTokens)/128, 2048))
@@ -127,8 +131,10 @@ func (in Input) weightsMiB() int64 {
 		total = (total-float64(f.EmbeddingsMiB))*scale + float64(f.EmbeddingsMiB)
 		experts *= scale
 	}
+
 	// Leave out the mixture-of-experts layers that stay on the CPU.
 	total -= experts * min(float64(o.CPUExpertLayers)/float64(max(f.Layers, 1)), 1)
+
 	// Each data-parallel replica has a copy of the weights, except for experts that the engine splits among them.
 	if !in.Kind.SplitsExperts {
 		experts = 0

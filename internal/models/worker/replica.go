@@ -130,6 +130,7 @@ func (w *worker) reconcile(r *replica) {
 		w.syncAdapters(r)
 		w.checkProgress(r)
 	}
+
 	// Acknowledge the server's request, unless the engine is still busy with an earlier one.
 	stopsInsteadOfSleeping := want == schedule.Asleep && r.ChangingTo == schedule.Cold
 	if r.ChangingTo == "" || r.ChangingTo == want || stopsInsteadOfSleeping {
@@ -203,8 +204,8 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 	w.measureInBackground()
 }
 
-// canSkipMemoryCheck reports whether the engine has slept and woken before. Checkpoints are always measured, because each takes
-// host memory anew.
+// canSkipMemoryCheck reports whether the engine has slept and woken before. Checkpoints are always measured, because
+// each takes host memory anew.
 func (r *replica) canSkipMemoryCheck() bool {
 	_, hasWoken := r.gpuMiBByState[schedule.Asleep]
 	return hasWoken && !r.checkpointed
@@ -222,7 +223,7 @@ func (w *worker) handleFailure(r *replica, err error) {
 // stop ends an engine. A non-nil cause marks it as failed, and it then stays cold until the server requests it again.
 func (w *worker) stop(r *replica, cause error) {
 	p := r.process
-	revision := max(w.want.Revision, 1) // At least 1, since a failedAt of 0 means no failure.
+	revision := max(w.want.Revision, 1) // At least 1, since a failedRevision of 0 means no failure.
 	ready := r.ready
 	w.begin(r, operation{
 		to: schedule.Cold, timeout: switchTimeout,

@@ -17,9 +17,9 @@ import (
 // rerunRetention is how long the environment of a failed or expired task is kept for `gpupool task rerun`.
 const rerunRetention = 7 * 24 * time.Hour
 
-// SubmitEnvs garbage-collects stored shells. A shell is the working directory and environment that a task was submitted
-// from. It may contain credentials, so it is deleted once the task has ended and cannot be rerun. It is a
-// loop.Watcher.
+// SubmitEnvs garbage-collects stored submission environments: the working directory and variables that a task was
+// submitted with. Package secrets calls one a shell, and Spec.ShellEnvName refers to it. It may contain credentials, so
+// it is deleted once the task has ended and cannot be rerun. SubmitEnvs is a loop.Watcher.
 type SubmitEnvs struct {
 	store secrets.Store
 	log   *slog.Logger

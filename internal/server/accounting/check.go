@@ -12,14 +12,16 @@ import (
 // match a recount from the engine. A pool's days must be the sum of its tenants' days, and consistent with their
 // peaks. Usage must not exceed the static baseline unless a task has grown beyond its request.
 //
-// Held is the actual allocation, and Static the baseline, in which tasks hold whole GPUs even while suspended. In an
-// Account both are milli-GPUs, and InUse is the number of occupied GPUs. In a Day all three are GPU microseconds.
+// StaticBaseline is what static allocation would hold, in which tasks keep whole GPUs even while suspended. In an
+// Account, it and Allocated are current amounts in thousandths of a GPU. In a Day they are summed over time, in GPU
+// microseconds: half a GPU for one second is 500 × 1,000 ms = 500,000.
 func (lg *Ledger) Check() error {
 	recount := scanEngine(lg.e)
 	for name, p := range lg.pools { // map order is irrelevant: any violation may be reported
 		wantPool := recount.pools[name]
 		for _, tenant := range slices.Sorted(maps.Keys(p.Tenants)) {
-			if got, want := p.tenant(tenant), wantPool.tenant(tenant); got.StaticBaseline != want.StaticBaseline || got.Allocated != want.Allocated {
+			if got, want := p.tenant(tenant), wantPool.tenant(tenant); got.StaticBaseline != want.StaticBaseline ||
+				got.Allocated != want.Allocated {
 				return fmt.Errorf("pool %s: tenant %s holds %v and static would hold %v; a recount gives %v and %v",
 					name, tenant, got.Allocated, got.StaticBaseline, want.Allocated, want.StaticBaseline)
 			}
@@ -30,18 +32,21 @@ func (lg *Ledger) Check() error {
 			return fmt.Errorf("pool %s: %v on %d GPUs is held and static would hold %v; a recount gives %v on %d and %v",
 				name, got.Allocated, got.OccupiedGPUs, got.StaticBaseline, want.Allocated, want.OccupiedGPUs, want.StaticBaseline)
 		}
+
 		for borrower, d := range p.loanBalances { // map order is irrelevant: any violation may be reported
 			if want := recount.loanBalance(name, borrower); d.Milli != want.Milli {
 				return fmt.Errorf("pool %s has lent %d thousandths to %s; a recount gives %d", name, d.Milli, borrower, want.Milli)
 			}
 		}
-		// The thrash guard counts the tasks that have a lease (Active), and those resumed after a suspension (Woken).
+
+		// The thrash guard counts the tasks that have a lease, and those resumed after a suspension (Woken).
 		if got, want := &p.guard.Detector, &wantPool.guard.Detector; got.LeasedTasks != want.LeasedTasks ||
 			got.Woken != want.Woken ||
 			len(p.guard.Log) > maxMoveRecords {
 			return fmt.Errorf("the guard of pool %s counts %d tasks, %d of them woken; a recount gives %d and %d",
 				name, got.LeasedTasks, got.Woken, want.LeasedTasks, want.Woken)
 		}
+
 		if err := lg.checkShadow(name, p); err != nil {
 			return fmt.Errorf("the shadow of pool %s: %w", name, err)
 		}
@@ -95,6 +100,7 @@ func (p *pool) checkDays(now work.Time) error {
 			}
 		}
 	}
+
 	previous := -1
 	for _, d := range p.Total.daysAsOf(now) {
 		if d.Day < first {

@@ -100,6 +100,7 @@ func (c socket) relay(process *runner.Session) error {
 		defer process.Close() // The command gets SIGHUP.
 		c.forwardInput(process)
 	}()
+
 	timer := &sendTimer{lock: make(chan struct{}, 1)}
 	var copiers sync.WaitGroup
 	for kind, output := range map[byte]io.Reader{apitype.StreamOut: process.Out, apitype.StreamErr: process.Err} {
@@ -107,6 +108,7 @@ func (c socket) relay(process *runner.Session) error {
 			copiers.Go(func() { io.Copy(channelWriter{c, kind, timer}, output) }) //nolint:errcheck // The command or the connection has ended.
 		}
 	}
+
 	exit, err := process.Wait()
 	if err != nil {
 		return c.sendControl(apitype.Note{Why: err.Error()})
@@ -128,8 +130,9 @@ func (c socket) relay(process *runner.Session) error {
 			remaining -= time.Since(began) - sendTime
 		}
 	}
+
 	err = c.sendControl(apitype.Note{Exit: &apitype.Exit{Code: exit.Code, Signal: exit.Signal}})
-	if err == nil && c.Lively() { // Only a client that sends keepalives is waited for.
+	if err == nil && c.Lively() { // Wait only for a client that has sent a keepalive.
 		process.Close()
 		<-disconnected // Let the client close first, or it may lose the last messages.
 	}
@@ -204,6 +207,7 @@ func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.St
 		return nil, runnerError(in.ID, err)
 	}
 	context.AfterFunc(ctx, func() { taskConn.Close() }) //nolint:errcheck // This also covers a failed upgrade.
+	// Copy bytes in both directions between the client's WebSocket (c.Line) and the task's port.
 	return s.upgrade(func(c socket) error { return apitype.Splice(c.ctx, c.Line, taskConn) }), nil
 }
 

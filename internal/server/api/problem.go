@@ -95,8 +95,8 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 	return p
 }
 
-// toProblem converts a work.Error. CodeQueueFull without a retry delay means that the request can never fit in the queue, so
-// it is not reported as 429, which would invite a retry.
+// toProblem converts a work.Error. CodeQueueFull without a retry delay means that the request can never fit in the
+// queue, so it is not reported as 429, which would invite a retry.
 func toProblem(e *work.Error) *apitype.Problem {
 	p := problem(e.Code, e.Msg)
 	p.Field = e.Field

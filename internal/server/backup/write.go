@@ -38,13 +38,15 @@ type Source struct {
 // Write writes an archive in which the journal, secrets and stored environments are consistent with each other.
 func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 	m := Manifest{Format: archiveFormat, Time: time.Now().UTC()}
-	// A shell is the stored directory and environment of a submission. Pinning keeps the server from deleting shells
-	// until they are in the archive.
+
+	// Keep the server from deleting the submission environments that the journal refers to, until they are archived.
+	// Package secrets calls these shells: each is the directory and environment that a task was submitted from.
 	unpin, err := s.Secrets.PinShells()
 	if err != nil {
 		return m, fmt.Errorf("cannot use the data directory: %w; run this as the server's user, or give --data", err)
 	}
 	defer unpin()
+
 	export, secretFiles, err := s.capture(ctx)
 	if err != nil {
 		return m, err
@@ -53,6 +55,7 @@ func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 	if err != nil {
 		return m, err
 	}
+
 	buffered := bufio.NewWriterSize(to, 1<<20)
 	zipped, _ := gzip.NewWriterLevel(buffered, gzip.BestSpeed) // The level is valid.
 	w := writer{tar.NewWriter(zipped), s.DataDir}
@@ -70,6 +73,7 @@ func Write(ctx context.Context, to io.Writer, s Source) (Manifest, error) {
 			return isShellFile || d.IsDir()
 		})
 	}
+
 	unpin() // Do not keep the shells pinned while the logs are copied.
 	if err == nil {
 		err = s.addFiles(ctx, w, state)

@@ -47,7 +47,8 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 			next.ServeHTTP(w, r.WithContext(requestCtx))
 		})
 	}
-	if lag == nil {
+
+	if lag == nil { // Only followers lag behind the journal, so this server is the leader.
 		m.setHandler(untilRoleEnds(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set(HeaderRole, "leader")
 			if r.Header.Get(headerForwarded) != "" && !followerCanServe(r) {
@@ -57,6 +58,7 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 		})))
 		return
 	}
+
 	proxy := m.proxy(l)
 	m.setHandler(untilRoleEnds(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(HeaderRole, "follower")
@@ -66,6 +68,7 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 				staleFor.Round(time.Second))).ServeHTTP(w, r)
 			return
 		}
+
 		canReadLogs := !m.OnlyLeaderWatchesSite && !m.remoteSite.Load()
 		if followerCanServe(r) && (canReadLogs || !strings.HasSuffix(r.URL.Path, "/logs")) {
 			local.ServeHTTP(w, r)
@@ -75,12 +78,12 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 	})))
 }
 
-// followerCanServe reports whether a follower can serve a request. Only the leader knows the live state of models, processes
-// and external leases.
+// followerCanServe reports whether a follower can serve a request. Only the leader knows the live state of models,
+// processes and external leases.
 func followerCanServe(r *http.Request) bool {
 	p := r.URL.Path
 	if r.Method != http.MethodGet && r.Method != http.MethodHead || // a write
-		apitype.OfModels(p) || strings.HasPrefix(p, "/v1/model-") || // the state of models
+		apitype.OfModels(p) || strings.HasPrefix(p, "/v1/model-") || // inference, or the state of models
 		p == "/v1/report" || // it includes the models' GPU hours
 		strings.HasPrefix(p, "/v1/leases") ||
 		p == "/auth/callback" { // it stores a sign-in link
@@ -163,6 +166,7 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 			http.Redirect(w, r, location.String(), http.StatusTemporaryRedirect)
 			return
 		}
+
 		proxy := &httputil.ReverseProxy{
 			FlushInterval: -1,
 			Transport:     transport,

@@ -21,7 +21,8 @@ import (
 const (
 	// retryPeriod is how long a webhook is retried after transient errors.
 	retryPeriod = 15 * time.Minute
-	// maxConcurrentPerTenant bounds the concurrent requests of a tenant, so that a slow receiver delays no other tenant.
+	// maxConcurrentPerTenant bounds the concurrent requests of a tenant, so that a slow receiver delays no other
+	// tenant.
 	maxConcurrentPerTenant = 4
 )
 

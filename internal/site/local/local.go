@@ -37,15 +37,15 @@ type Site struct {
 	current atomic.Pointer[watch] // nil before the first Watch
 }
 
-// New returns a site. Call Watch before Want.
+// New returns a site. Call Watch before EnqueueCommand.
 func New(d driver.Driver, r Runner, o Options) *Site {
 	o.PollInterval = cmp.Or(o.PollInterval, 5*time.Second)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	return &Site{Programs: r, executor: Executor{GPUs: d, Programs: r}, opts: o}
 }
 
-// watch is the state of one call of Watch. Requests that are in flight when it ends get no result, and the next
-// leader sends them again.
+// watch is the state of one call of Site.Watch, during which the site executes requests and reports to the scheduler.
+// Requests that are in flight when it ends get no result, and the next leader sends them again.
 type watch struct {
 	*Site
 	ctx     context.Context
@@ -57,7 +57,7 @@ type watch struct {
 	mu          sync.Mutex
 	queues      map[work.Owner][]work.Command // pending requests; an owner has an entry while its goroutine runs
 	transitions map[work.Owner]transition     // the suspend or resume in progress for each owner
-	exitWatched map[runner.ID]bool            // programs for which awaitExit has a goroutine
+	exitWatched map[runner.ID]bool            // programs for which watchExit has a goroutine
 	closed      bool                          // no new goroutine may start
 }
 
@@ -86,8 +86,8 @@ func (s *Site) Watch(ctx context.Context, reports site.Reports) (wait func()) {
 	}
 }
 
-// EnqueueCommand implements site.Site. It queues a request, whose result is reported later. Once the watch has ended, requests
-// are dropped.
+// EnqueueCommand implements site.Site. It queues a request, whose result is reported later. Once the watch has ended,
+// requests are dropped.
 func (s *Site) EnqueueCommand(req work.Command) error {
 	w := s.current.Load()
 	if w == nil {
@@ -130,10 +130,12 @@ func (w *watch) execute(req work.Command) {
 	if w.ctx.Err() != nil {
 		return
 	}
-	// An earlier server may have started the program, in which case nothing waits for its exit yet.
+	// An earlier server may have started the program, in which case nothing waits for its exit yet. The action
+	// work.Watch asks for that wait, and is unrelated to Site.Watch.
 	if req.Action == work.Watch || req.Action == work.Resume || req.Action == work.Stop {
 		w.watchExit(req)
 	}
+
 	ctx, done := w.beginTransition(req)
 	devices, err := w.executeTracked(ctx, req)
 	done()
@@ -196,6 +198,7 @@ func (w *watch) watchExit(req work.Command) {
 			w.reports.Failed(req, err)
 			return
 		}
+
 		w.activity.Forget(id)
 		w.executor.MarkExited(id)
 		exit := w.executor.ExitOf(id, st)
@@ -228,6 +231,7 @@ func (w *watch) pollGPUs() {
 		} else {
 			w.reports.ReportInventory(inv)
 		}
+
 		samples, err := w.executor.GPUs.Usage(w.ctx)
 		if err != nil && w.ctx.Err() == nil {
 			w.opts.Log.Warn("cannot measure GPU utilization", "err", err)

@@ -10,13 +10,13 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
-// Pacing is back-pressure that keeps log rotation from deleting output before a foreground reader (an attached client)
-// has seen it. That reader holds a shared flock on the segment that it is reading, and a paced writer starts the next
+// Backpressure keeps log rotation from deleting output before a foreground reader (an attached client)
+// has seen it. That reader holds a shared flock on the segment that it is reading, and the writer starts the next
 // segment only once the reader is in the newest quarter of the log. The older segments hold output that may still be in
 // transit, which the client can request again after a broken connection. If the reading server is killed, the kernel
 // releases its lock.
 
-// readerTimeout is how long a paced writer waits for a foreground reader to connect or reconnect.
+// readerTimeout is how long a writer with backpressure waits for a foreground reader to connect or reconnect.
 const readerTimeout = 30 * time.Second
 
 // SetBackpressure sets whether writes to a Stream wait for a foreground reader, as they would on a pipe.
@@ -26,14 +26,15 @@ func (w *Writer) SetBackpressure(on bool) {
 	w.backpressure = on
 }
 
-// mustWait reports whether the next write would begin a segment of a paced log.
+// mustWait reports whether backpressure is on and the next write would begin a segment.
 func (w *Writer) mustWait() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.backpressure && !w.lastWriteFailed && w.offset-w.begin >= w.segmentSize
 }
 
-// awaitReader returns when the next write cannot delete output that a foreground reader needs, or there is no such reader.
+// awaitReader returns when the next write cannot delete output that a foreground reader needs, or there is no such
+// reader.
 func (w *Writer) awaitReader() {
 	readerLastSeen := time.Now()
 	for pause := time.Millisecond; w.mustWait(); pause = min(pause*5/4, 100*time.Millisecond) {

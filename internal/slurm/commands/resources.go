@@ -18,7 +18,7 @@ import (
 
 // setResources turns a job's options into a layout: its node and task counts, and its GPUs and CPUs on each node. For
 // example, --gpus=16 on hosts with 8 GPUs becomes 2 nodes with 8 GPUs each. Each node of the job is one member of a
-// gang, and several of them may run on one host. s.nodes lists the types of host that the job may use.
+// gang, and several of them may run on one host. s.nodeTypes lists the types of host that the job may use.
 func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 	s.job.Request, err = job.ParseResources(opts)
 	if err != nil {
@@ -41,6 +41,7 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 		c.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number",
 			request.GPUs, layout.GPUs*layout.Nodes, layout.Nodes)
 	}
+
 	memoryMiB := layout.MemoryMiB(memory)
 	if mode := opts.Get("exclusive"); mode == "user" || mode == "mcs" {
 		c.Warnf("--exclusive=%s has no effect: the job has its GPUs to itself, but not its nodes", mode)
@@ -54,6 +55,7 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 	if memory.Name == "mem-per-gpu" && layout.GPUs == 0 {
 		return errors.New("--mem-per-gpu needs GPUs: add --gpus, or use --mem")
 	}
+
 	if memoryMiB >= 1e6 {
 		// The API accepts at most six digits, so send GiB, rounded down to three decimals. The server rounds that
 		// back up to whole MiB.
@@ -86,8 +88,10 @@ func (s *submission) requestLayout() (err error) {
 	}
 	if layout.Nodes > 1 {
 		s.spec.Members = layout.Nodes
-		s.spec.Spread = len(s.site.Pools) > 0 // An older server reports no pools, and refuses this field.
+		// Always set Spread, except for an older server, which would reject the field. Such a server reports no pools.
+		s.spec.Spread = len(s.site.Pools) > 0
 	}
+
 	// In gpupool, a CPU request is a limit as well as a reservation. So a GPU job that asks for no CPUs gets no
 	// request, instead of being throttled to Slurm's default of one core. A job without GPUs must reserve that core, or
 	// any number of such jobs would start at once.
@@ -112,6 +116,7 @@ func (s *submission) chooseLayout(opts job.Options, memory job.Option) job.Layou
 		return layout
 	}
 	smallest := layoutOf()
+
 	// The node count may grow up to the MAX of --nodes=MIN-MAX or, if none was given, to one node for each task or GPU.
 	maxNodes := request.Nodes
 	if _, upper, isRange := strings.Cut(opts.Get("nodes"), "-"); isRange {
@@ -148,6 +153,7 @@ func (c *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB
 		}
 		return false
 	}
+
 	// Prefer a type with enough CPUs, then one with enough hosts, then the most GPUs, and then the most hosts.
 	rank := func(n apitype.NodeType) []int {
 		return []int{min(n.CPUs, layout.CPUs), min(len(n.Hosts), layout.Nodes), n.GPUs, len(n.Hosts)}
@@ -158,7 +164,8 @@ func (c *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB
 	s.filteredByGPU = true
 	s.job.StepGPUs = layout.GPUs // Steps still default to the GPUs that the job asked for.
 	layout.GPUs = max(layout.GPUs, node.GPUs/nodesPerHost)
-	// Take the host's CPUs in proportion to the GPUs. If that gives none, as on a host without GPUs, split them equally.
+	// Take the host's CPUs in proportion to the GPUs. If that gives none, as on a host without GPUs, split them
+	// equally.
 	layout.CPUs = max(layout.CPUs, cmp.Or(node.CPUs*layout.GPUs/max(node.GPUs, 1), node.CPUs/nodesPerHost))
 	if nodesPerHost > 1 {
 		c.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", layout.Nodes, len(node.Hosts), layout.GPUs)

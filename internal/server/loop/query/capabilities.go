@@ -10,7 +10,7 @@ import (
 )
 
 // capabilities lists a GPU's features. If its driver does not probe them (the fake driver does not), they are derived
-// from the model and the host. Each field caps.NoX holds the reason why feature X is unavailable, or is empty.
+// from the model and the host. A feature is available if its reason is empty.
 func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	info := c.Info(n)
 	host := c.Hosts[c.GPUs[n].Host]
@@ -37,6 +37,7 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 			out.MIGInstances = append(out.MIGInstances, profile)
 		}
 	}
+
 	if host.Info.Sharing != gpu.SharingMPS {
 		caps.NoMPSReason = cmp.Or(caps.NoMPSReason, "its driver does not use MPS")
 	}
@@ -49,6 +50,7 @@ func capabilities(c *placement.Cluster, n int) apitype.GPUCapabilities {
 	if len(out.NVLinkPeers) == 0 {
 		noNVLink = cmp.Or(caps.NoNVLinkReason, "its driver reports no peers")
 	}
+
 	capability := func(unavailableReason string) apitype.Capability {
 		return apitype.Capability{Available: unavailableReason == "", Why: unavailableReason}
 	}

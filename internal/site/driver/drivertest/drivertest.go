@@ -58,8 +58,9 @@ func Checks() []Check {
 //	fx.partOnGPU(host, gpu, a)  slice a on that GPU, for a new owner
 //	share(300, 1000)            300/1000 of a GPU's compute, and 1000 MiB
 //	fx.smallMIG(n)              the smallest MIG instance, at placement n
-//	fx.carve(part)              allocates the part, or resizes it if its owner has one
+//	fx.createSlices(part)       allocates the part, or resizes it if its owner has one
 
+// checkCreateSlices allocates every kind of slice. Each must get a device name, which only shares may have in common.
 func checkCreateSlices(fx *fixture) {
 	parts := []driver.Part{
 		fx.part(fx.newOwner(), 0, whole(), fx.smallMIG(0)), fx.part(fx.newOwner(), 1, share(300, 1000), whole()),
@@ -94,10 +95,12 @@ func checkInvalidRequests(fx *fixture) {
 	fx.createSlices(partitioned)
 	fx.createSlices(busy)
 	fx.createSlices(shared)
+
 	wrongHost := fx.partOnGPU(0, 1, whole())
 	wrongHost.Host = fx.hosts[1].Name
 	unknownGPU := fx.partOnGPU(0, 1, whole())
 	unknownGPU.Slices[0].GPUID = "GPU-none"
+
 	refused := func(what string, p driver.Part, want ...driver.Code) {
 		fx.caseName = what
 		fx.expectRefusal(p, want...)
@@ -175,6 +178,7 @@ func checkObserve(fx *fixture) {
 	fx.free(q)
 }
 
+// checkUsage requires a plausible utilization sample for each allocated slice, and none once they are freed.
 func checkUsage(fx *fixture) {
 	p := fx.part(fx.newOwner(), 0, fx.smallMIG(0), whole())
 	fx.createSlices(p)
@@ -183,7 +187,8 @@ func checkUsage(fx *fixture) {
 			s.Compute <= 1 &&
 			s.MemMiB <= fx.model.MemoryMiB &&
 			!s.At.IsZero() &&
-			s.GPUID != "", "sample %+v cannot be", s)
+			s.GPUID != "",
+			"sample %+v cannot be", s)
 	}
 	fx.free(p)
 	fx.expectSamples(0)

@@ -78,10 +78,11 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s has no profile %s", b.geo.Model.Key, profile)
 	}
 	p := b.geo.Model.Profiles[i]
-	// Starts(i, 0) is a bit mask of the memory units at which the profile may start on an empty GPU.
+	// With the state 0, the mask holds the memory units at which the profile may start on an empty GPU.
 	if start < 0 || start >= b.geo.Model.MemoryUnits || b.geo.FreeStartsMask(i, 0)&(1<<start) == 0 {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
 	}
+
 	compute, sameProfile := p.ComputeSlices, 1
 	for _, g := range b.gis {
 		q := b.geo.Model.Profiles[g.profile]
@@ -96,6 +97,7 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 	if compute > b.geo.Model.ComputeSlices || sameProfile > p.MaxPerGPU {
 		return 0, driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", profile, start)
 	}
+
 	b.nextGI++
 	b.gis = append(b.gis, &instance{id: b.nextGI, profile: i, start: start})
 	return b.nextGI, nil

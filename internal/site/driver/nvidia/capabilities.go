@@ -11,9 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// This file tells the scheduler what each GPU can do. The fields of gpu.Capabilities whose names start with No are
-// strings, not booleans. Each holds the reason that a feature is unavailable, and is "" if the feature works. For
-// example, NoMPSReason may be "WSL2 does not support it".
+// This file tells the scheduler what each GPU can do. A feature works if its reason, such as NoMPSReason, is empty.
 //
 // A GPU has a static layout if gpupool must use its existing MIG instances, and creates none itself.
 
@@ -113,6 +111,7 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 	if d.usesStaticLayout(c) {
 		caps.Layout = c.layout()
 	}
+
 	// Count the machine's GPUs that can run without MIG (undivided), and those that must stay in MIG mode but offer an
 	// instance as large as the GPU (fullSize).
 	undivided, fullSize := 0, 0
@@ -125,6 +124,7 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 			fullSize++
 		}
 	}
+
 	largest, usable := c.Model.WithLimits(caps.Limits(c.Model)).Largest()
 	switch {
 	case !usable:

@@ -17,12 +17,10 @@ import (
 // is all the slices of one task member, which is called its owner.
 //
 // Allocation has three steps, so that a retry after a crash can complete it: store the part's record as partCreating,
-// create the slices, and store the record as partActive. driver.ErrPartiallyApplied means that the hardware may be partly
-// changed, so the caller must free the part. GI and CI are MIG's GPU instance and compute instance. A slice's
-// record is Resolved once it is known which GI, if any, belongs to it.
+// create the slices, and store the record as partActive. driver.ErrPartiallyApplied means that the hardware may be
+// partly changed, so the caller must free the part. GI and CI are MIG's GPU instance and compute instance.
 
-// lockPart locks a part (the GPU slices of one task member, its owner): the owner, its current GPUs and the GPUs of the
-// requested slices. It returns the unlock function.
+// lockPart locks an owner, its current GPUs and the GPUs of the requested slices. It returns the unlock function.
 func (d *Driver) lockPart(ctx context.Context, host string, o work.Owner, requested []driver.Slice) (func(), error) {
 	if err := d.checkCall(ctx, host); err != nil {
 		return nil, err
@@ -46,8 +44,8 @@ func (d *Driver) lockPart(ctx context.Context, host string, o work.Owner, reques
 	return func() { unlockGPUs(); unlockOwner() }, nil
 }
 
-// CreateSlices implements driver.Driver: it allocates p's slices. It writes the plan to disk before touching the hardware, and
-// rolls back if a step fails.
+// CreateSlices implements driver.Driver: it allocates p's slices. It writes the plan to disk before touching the
+// hardware, and rolls back if a step fails.
 func (d *Driver) CreateSlices(ctx context.Context, p driver.Part) ([]string, error) {
 	devices, err := d.createOrUpdatePart(ctx, p)
 	if err == nil {
@@ -95,8 +93,8 @@ func (d *Driver) createNewPart(ctx context.Context, p driver.Part) ([]string, er
 	return d.applyPlan(ctx, r, plans)
 }
 
-// updateExistingPart handles a CreateSlices for an owner that has a record: a retry, a resize, a plan interrupted by a crash, or
-// instances lost in a GPU reset.
+// updateExistingPart handles a CreateSlices for an owner that has a record: a retry, a resize, a plan interrupted by a
+// crash, or instances lost in a GPU reset.
 func (d *Driver) updateExistingPart(ctx context.Context, p driver.Part, r *partRecord) ([]string, error) {
 	if r.State == partCreating && !r.matches(p) {
 		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s was partly created with other slices: free it first", p.Owner)
@@ -108,6 +106,7 @@ func (d *Driver) updateExistingPart(ctx context.Context, p driver.Part, r *partR
 	if err != nil {
 		return nil, err
 	}
+
 	found, migs := 0, 0 // migs counts the recorded MIG instances, and found those that still exist.
 	for i := range r.Slices {
 		if x := &r.Slices[i]; x.isMIG() {
@@ -126,6 +125,7 @@ func (d *Driver) updateExistingPart(ctx context.Context, p driver.Part, r *partR
 		return nil, driver.Errorf(driver.ErrPartiallyApplied, "only %d of the %d MIG instances of %s exist: free it first",
 			found, migs, p.Owner)
 	}
+
 	d.opts.Log.Warn("recreating MIG instances that have disappeared", "part", p.Owner.String())
 	if err := d.parts.remove(p.Owner); err != nil {
 		return nil, err
@@ -166,6 +166,7 @@ func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]
 		err = fmt.Errorf("cannot record that %s was created: %w", r.Owner, err)
 		r.State = partCreating
 	}
+
 	if rollbackErr := d.tearDown(ctx, r); rollbackErr != nil {
 		r.Failure = fmt.Sprintf("it was partly created (%v), and the rollback failed: %v", err, rollbackErr)
 		if e := d.parts.put(r); e != nil {
@@ -184,8 +185,8 @@ func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]
 	return nil, err
 }
 
-// createMissingSlices creates the missing slices. On failure it marks the ones that certainly have no instance, so that the
-// rollback does not destroy a foreign instance at the same placement.
+// createMissingSlices creates the missing slices. On failure it marks the ones that certainly have no instance, so that
+// the rollback does not destroy a foreign instance at the same placement.
 func (d *Driver) createMissingSlices(ctx context.Context, r *partRecord, plans map[string]*gpuPlan) error {
 	for i := range r.Slices {
 		p := &r.Slices[i]
@@ -197,7 +198,7 @@ func (d *Driver) createMissingSlices(ctx context.Context, r *partRecord, plans m
 			err = d.createSlice(ctx, r, p, plans[p.GPUID])
 		}
 		if err != nil {
-			// Resolved with a GI of -1 means that no instance was created. The failed slice is not marked if NVML did
+			// GIKnown with a GI of -1 means that no instance was created. The failed slice is not marked if NVML did
 			// not answer, because the call may have taken effect.
 			if _, outcomeUnknown := errors.AsType[*noResponseError](err); !outcomeUnknown && !p.GIKnown {
 				p.GI, p.GIKnown = -1, true
@@ -218,12 +219,14 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 	if p.Mode == gpu.ModeShared && !r.TimeSliced {
 		return d.mps.ensureRunning(ctx, p.GPUID)
 	}
-	if !p.isMIG() || p.StaticInstance { // A borrowed instance is one that already existed.
+	if !p.isMIG() || p.StaticInstance { // A static instance exists already.
 		return nil
 	}
+
 	if g := r.findInstance(p, plan.state); g != nil { // Resume a plan that a crash interrupted.
 		if len(g.Procs) > 0 || len(g.CIs) > 1 {
-			// The instance may or may not be ours. This error type reports the outcome as unknown.
+			// The instance may be gpupool's or someone else's. NVML did respond, but noResponseError is the type that
+			// createMissingSlices treats as an unknown outcome, so it does not record that no instance exists.
 			return &noResponseError{
 				op:     protocol.OpCreateGI,
 				gpu:    p.GPUID,
@@ -251,6 +254,7 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 		}
 		p.GI, p.GIKnown = resp.GI, true
 	}
+
 	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpCreateCI, GPU: p.GPUID, GI: p.GI})
 	if err != nil {
 		return err
@@ -272,6 +276,7 @@ func (d *Driver) resize(ctx context.Context, p driver.Part, r *partRecord) ([]st
 		return nil, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner",
 			p.Owner, len(r.Slices), len(p.Slices))
 	}
+
 	resized := r.clone()
 	for i, s := range p.Slices {
 		switch old := r.Slices[i]; {
@@ -285,6 +290,8 @@ func (d *Driver) resize(ctx context.Context, p driver.Part, r *partRecord) ([]st
 		}
 		resized.Slices[i].Slice = s
 	}
+
+	// Check that the new sizes fit beside the other parts on these GPUs.
 	plans, err := d.newGPUPlans(ctx, p, r)
 	if err != nil {
 		return nil, err
@@ -303,6 +310,7 @@ func (d *Driver) resize(ctx context.Context, p driver.Part, r *partRecord) ([]st
 			}
 		}
 	}
+
 	if err := d.parts.put(resized); err != nil {
 		return nil, err
 	}

@@ -27,7 +27,7 @@ type gpuPlan struct {
 	planned     []gpu.MIGInstance      // this part's instances
 	existing    []protocol.GPUInstance // all other instances, including those that gpupool did not create
 
-	claimedStaticGIs []int // IDs of the pre-existing instances (see layout.go) that tasks hold
+	claimedStaticGIs []int // IDs of the static instances (not created by gpupool; see layout.go) that tasks hold
 }
 
 // newGPUPlans queries the GPUs of a part and returns their plans by UUID. The owner's current slices count as free.
@@ -46,6 +46,7 @@ func (d *Driver) newGPUPlans(ctx context.Context, p driver.Part, own *partRecord
 		case c.disabledReason != "":
 			return nil, driver.Errorf(driver.ErrForbidden, "GPU %s may not be used: %s", s.GPUID, c.disabledReason)
 		}
+
 		state, err := d.queryState(ctx, c)
 		if err != nil {
 			return nil, asQueryError(driverError("cannot query GPU "+s.GPUID, err))
@@ -59,6 +60,7 @@ func (d *Driver) newGPUPlans(ctx context.Context, p driver.Part, own *partRecord
 				plan.addExisting(held.sliceRecord)
 			}
 		}
+
 		// Collect the MIG instances that do not belong to own, the owner's current record. own is nil for a new part.
 		for i := range state.GIs {
 			if own == nil || !slices.ContainsFunc(own.Slices, func(held sliceRecord) bool {
@@ -149,6 +151,7 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 	case plan.whole || plan.shares > 0:
 		return driver.Errorf(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", plan.card.UUID)
 	}
+
 	p := m.Profiles[i]
 	// Both totals start with the new instance. addNeighbor adds another instance to them, or fails if their memory
 	// ranges overlap. Starts and units are in MIG memory slices.
@@ -176,6 +179,7 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 			return err
 		}
 	}
+
 	if compute > m.ComputeSlices || sameProfile > p.MaxPerGPU {
 		return driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", p.Name, s.Start)
 	}
@@ -211,7 +215,7 @@ func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, er
 		if slice.StaticInstance {
 			err = plan.claimStaticInstance(&slice)
 		} else {
-			err = plan.add(slice.Slice.Slice)
+			err = plan.add(slice.Slice.Slice) // A sliceRecord wraps a driver.Slice, which wraps a work.Slice.
 		}
 		if err := cmp.Or(err, plan.checkIdle()); err != nil {
 			return nil, err
@@ -219,6 +223,7 @@ func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, er
 		r.Slices = append(r.Slices, slice)
 		// MPS serves one Unix user at a time, so a second user's share is time-sliced instead.
 		r.TimeSliced = r.TimeSliced || s.Mode == gpu.ModeShared && d.parts.onGPU(s.GPUID).mpsServesOtherUser(r.User)
+
 		// Record the existing instances, so that crash recovery can tell them from those created for this part.
 		r.Preexisting[s.GPUID] = nil
 		for _, g := range plan.state.GIs {

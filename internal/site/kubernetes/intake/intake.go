@@ -65,12 +65,15 @@ type Deps struct {
 
 // Intake submits tasks for gated pods, and keeps tasks and pods in step. It runs in one goroutine, which
 // alone uses its fields.
+//
+// A group is a set of interchangeable pods. A replica group is all the pods that count towards one desired replica
+// count of their owner. During a rollout it spans several groups.
 type Intake struct {
 	Deps
 	q                    site.Queue
 	groups               map[string]*group    // sets of interchangeable pods, by name
 	groupOf              map[types.UID]string // each gated pod's group name
-	replicaGroupOf       map[types.UID]string // the replica count that each pod belongs to; see scope
+	replicaGroupOf       map[types.UID]string // each pod's replicaGroupKey
 	submitNextTick       map[string]bool      // groups to submit at the next tick, such as gangs that may still grow
 	splitReplicaGroups   map[string]bool      // gangs with mixed pod sizes that are queued as one task per size
 	lastEvent            map[types.UID]string // the text of each gated pod's last event
@@ -111,7 +114,8 @@ func New(parts Deps, q site.Queue) *Intake {
 const (
 	// readsPerResync bounds the owners of incomplete gangs, and the pods, that one resync reads from the API server.
 	readsPerResync = 20
-	// retryPausePerPod is added to Intake.retryPause for each rejected pod, so that retries cost little however many there are.
+	// retryPausePerPod is added to Intake.retryPause for each rejected pod, so that retries cost little however many
+	// there are.
 	retryPausePerPod = 5 * time.Millisecond
 	// resyncEvery is how often all pods are compared with all tasks.
 	resyncEvery = 5 * time.Second
@@ -126,6 +130,8 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	if in.RemoteJobs.Start(ctx, wg, func(p *corev1.Pod, message string) { in.queueEvent(p, message) }) != nil {
 		return // ctx has ended
 	}
+
+	// Take over the tasks that were recovered from the journal.
 	knownJobPaths := map[string]bool{}
 	for _, pods := range in.Pods.StartTracking(in.q) {
 		g := in.group(pods.Name)
@@ -141,6 +147,7 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 			in.Log.Warn("jobs suspended by another gpupool installation may stay suspended", "kind", path, "err", err)
 		}
 	}
+
 	wg.Go(func() { in.sendEvents(ctx) })
 	in.publish(ctx)
 	tick := time.NewTicker(explainTick)

@@ -35,8 +35,8 @@ type Table struct {
 	initialListDone      bool                                 // the first list of pods is complete
 	gated                map[types.UID]*corev1.Pod            // waiting to be placed
 	resourceClaimGPUs    map[types.UID]podinfo.ClaimedGPUs    // the GPUs of gated pods' ResourceClaims
-	gatedOrMemberPods    map[types.UID]bool                   // pods that are gated or members, and not deleted
-	controllerPods       map[string]map[types.UID]*corev1.Pod // by namespace: GPU pods that have neither failed nor been deleted
+	gatedOrMemberPods    map[types.UID]bool                   // excludes deleted pods
+	controllerPods       map[string]map[types.UID]*corev1.Pod // by namespace: owned GPU pods, unless failed or deleted
 	boundPodsWithoutTask map[types.UID]*corev1.Pod            // GPU pods that are bound to a node, and are in no task
 	managedNamespaces    map[string]bool                      // see SetManaged
 	tasks                map[work.TaskID]*TaskPods
@@ -121,7 +121,7 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		// This is a late event for a member that Forget has dropped. An ended pod in the first list is not ignored,
 		// because it may have ended while the server was down.
 		return
-	case m == nil:
+	case m == nil: // This is the member's first pod.
 		m = &member{updated: make(chan struct{}), startedAt: time.Now()}
 		t.members[id] = m
 	case m.exit != nil: // An exit is final.
@@ -130,15 +130,18 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		// This is an earlier pod of the member. Only a live pod can take over, and only while the member waits for one.
 		return
 	}
+
 	if m.pod == nil || m.pod.UID != p.UID {
 		m.podMissingSince = time.Time{}
 		m.startedAt = time.Now()
 	}
 	m.pod = p
 	m.resyncsUnobserved = 0 // The pod has been observed.
+
+	// Decide whether the member has ended. Exit code 0 is not a success if someone else deleted the pod first.
 	exitedCleanly := exit != nil && exit.Code == 0 && !exit.KilledExternally
 	if exitedCleanly && !m.stopRequested && podinfo.DeletedBefore(p, exit.Ended) {
-		exit.LostReason = cmp.Or(exit.LostReason, "its pod was deleted") // Exit code 0 after SIGTERM is not a success, and Lost says why.
+		exit.LostReason = cmp.Or(exit.LostReason, "its pod was deleted")
 	}
 	if adopted {
 		exit = t.updateAdoptedMember(id, m, exit, gone)
@@ -151,6 +154,7 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 			m.exit = &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()}
 		}
 	}
+
 	if m.exit != nil {
 		t.memberEnded(id, m)
 	}
@@ -212,8 +216,8 @@ func (t *Table) end(id runner.ID, m *member, exit *runner.Exit) {
 	t.memberEnded(id, m)
 }
 
-// gangContinuesWithout reports whether a member's gang is loose (its pods may be independent) and has another started
-// pod.
+// gangContinuesWithout reports whether a member's gang is only inferred (its pods may be independent) and has another
+// started pod.
 func (t *Table) gangContinuesWithout(id runner.ID) bool {
 	k := t.tasks[work.TaskID(id.Task)]
 	if k == nil || !k.Inferred {

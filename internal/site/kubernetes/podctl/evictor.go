@@ -54,14 +54,17 @@ type Eviction struct {
 // pod would only take GPUs again.
 func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction) error {
 	job, err := e.owners.WorkloadOf(ctx, p, time.Now().Add(-time.Second)) // Accept cached owners that are up to a second old.
-	// action is the verb for the event. If it is still "" after the switch, or the action was refused, the pod is
-	// evicted. firstForTask keeps the later pods of a suspended gang from repeating the event on their job.
+
+	// Preempt first tries to suspend the job or stop the notebook, and evicts the pod only as a fallback. action names
+	// what was tried, for the Kubernetes event. firstForTask keeps the later pods of a suspended gang from repeating
+	// that event on their job.
 	action, firstForTask := "", true
+
 	// The rest of the job can keep running if its gang is elastic, or if its pods may be independent (see
 	// workload.Gang).
 	evictPodOnly := eviction.SoleMember && (job.Gang.Elastic || job.Gang.MaybeIndependent && job.IgnoresDisruptions)
-	// A loose gang is only inferred, so its pods may be independent. If the scheduler gives no reason for the stop, or
-	// a node was lost, only this pod is affected.
+	// A gang is inferred if its owner is a plain Job (MaybeIndependent) or its size is unknown, so its pods may not
+	// need each other. If the scheduler gives no reason for the stop, or a node was lost, only this pod is affected.
 	if job.Gang.Inferred() && (eviction.Reason.Code == "" || eviction.Reason.Code == work.HostLost) {
 		evictPodOnly = true
 	}
@@ -69,6 +72,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 		// A suspension would only hit its Job's healthy pods.
 		return nil
 	}
+
 	suspends := job.SuspendField != nil && !evictPodOnly
 	switch {
 	case err != nil: // The pod's owners could not be read, which is handled below.
@@ -93,6 +97,8 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 		}
 		e.log.Info("evicting a pod, because its job cannot be suspended", "pod", p.Namespace+"/"+p.Name, "err", err)
 	}
+
+	// Evict the pod if nothing above applied, or if the API server refused it.
 	if err != nil || action == "" {
 		action = "evicted"
 		if eviction.NoRestart && job.RecreatesPods() {
@@ -104,6 +110,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 			return err
 		}
 	}
+
 	if eviction.Reason.Msg != "" {
 		e.Record(ctx, kubeapi.ReferenceTo(p), action+" by gpupool: "+eviction.Reason.Msg)
 		if firstForTask && job.Path != "" {

@@ -11,7 +11,8 @@
 //  3. The script writes LineStarting and executes the task's command in its own place.
 //
 // The Go code runs in the server. The script runs in the task's container, as the user of its image.
-// With kubernetes.shared_home it runs as root instead, and gpupool's binary on the node then switches to the task's user.
+// With kubernetes.shared_home it runs as root instead, and gpupool's binary on the node then switches to the task's
+// user.
 //
 // Pods outlive an upgrade of the server, and their logs keep the script's replies. LineAttached, LineStarting and
 // Annotation must therefore keep the values that they have had since release 0.3.0.
