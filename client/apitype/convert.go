@@ -29,6 +29,7 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	if out.Priority, err = work.ParsePriority(s.Priority); err != nil {
 		return out, err
 	}
+
 	gpus, maximum, err := splitRange(s.GPUs, s.Max)
 	if err != nil {
 		return out, err
@@ -46,6 +47,7 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	if out.Container, err = s.parseContainer(); err != nil {
 		return out, err
 	}
+
 	out.Stdin = s.Stdin
 	out.SeparateStderr = s.Split
 	out.SignalLeaderOnly = s.SignalTo == "leader"
@@ -131,9 +133,11 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 	if err := out.Elastic.Validate(out.Request); err != nil {
 		return out, err
 	}
+
 	// Most is the maximum number of members (max_members), or 0 for a lease of a fixed size.
 	if minimum := max(s.Members, 1); s.Most > minimum {
-		// The scheduler sees an array: index 0 holds the required members, and each further index one optional member.
+		// The scheduler sees an elastic lease as an array: index 0 holds the required members, and each further index
+		// one optional member. For example, a lease of 2 to 5 members has the indices 0 to 3.
 		out.Array = &work.Array{Last: s.Most - minimum}
 	} else if s.Most > 0 && s.Most < minimum {
 		return out, work.Errorf(work.CodeInvalid, "a lease of %d members cannot have a maximum of %d", minimum, s.Most)
@@ -145,11 +149,12 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 		return out, err
 	}
 	switch {
-	case s.Grace != "" && !s.GivesBack:
+	case s.Grace != "" && !s.GivesBack: // GivesBack means that the holder releases the lease when it is preempted.
 		return out, work.Errorf(work.CodeInvalid, "grace applies only to a preemptible lease: set gives_back, or omit grace")
 	case s.Grace != "" && out.Grace < time.Second:
 		return out, work.Errorf(work.CodeInvalid, "grace %s is too short: expected 1s or more", s.Grace)
 	}
+
 	if s.LeaseTTL != "" {
 		if out.LeaseTTL, err = parseDuration("lease_ttl", s.LeaseTTL); err != nil {
 			return out, err

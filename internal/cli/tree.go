@@ -31,8 +31,8 @@ func foreignCommands() map[string]string {
 	}
 }
 
-// suggestCommand replaces cobra's error for an unknown command with a suggestion: our name for it, a similar command, or
-// the help. It returns other errors unchanged.
+// suggestCommand replaces cobra's error for an unknown command with a suggestion: our name for it, a similar command,
+// or the help. It returns other errors unchanged.
 func suggestCommand(root *cobra.Command, err error) error {
 	var name, parentPath string
 	if _, e := fmt.Sscanf(err.Error(), "unknown command %q for %q", &name, &parentPath); e != nil {

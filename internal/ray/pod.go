@@ -54,7 +54,8 @@ func (a *autoscaler) reportPreemptedPods(ctx context.Context, s State, now time.
 		if n.status != draining || a.workers[n.task()] == nil {
 			continue
 		}
-		// A node keeps the deadline that it got when it was first seen draining. That drain began after the previous poll.
+		// A node keeps the deadline that it got when it was first seen draining. That drain began after the previous
+		// poll.
 		earliestStart := cmp.Or(a.lastPoll, now)
 		deadlines[n.id] = cmp.Or(a.deadlines[n.id], earliestStart.Add(a.drainTimeout()))
 		if now.Add(leadTime).After(deadlines[n.id]) {

@@ -50,8 +50,7 @@ type Queue interface {
 	PodSync
 }
 
-// PodSync is the part of Queue that keeps the scheduler in sync with the pods after their task is placed. It is
-// unrelated to the followers of high availability.
+// PodSync is the part of Queue that keeps the scheduler in sync with the pods after their task is placed.
 type PodSync interface {
 	// Rebind reports members that are not on the host where they were placed, and returns their new allocations.
 	Rebind(ctx context.Context, bindings []Binding) map[work.Owner]Part

@@ -70,7 +70,7 @@ func CompleteFlagValues(c *cobra.Command, flag string, values ...string) {
 // CompleteSchedulingFlags completes --priority and --class, and --isolation if c has it.
 func CompleteSchedulingFlags(c *cobra.Command) {
 	var priorities []string
-	for p := range work.Priority(work.NumPriorities) { // Priorities is the number of levels.
+	for p := range work.Priority(work.NumPriorities) {
 		priorities = append(priorities, p.String())
 	}
 	CompleteFlagValues(c, "priority", priorities...)

@@ -60,12 +60,14 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	tokenSource := env.rereadToken(token) // nil unless the token comes from a regular file
 	if token == "" && env.FindTLS(server).Cert == "" {
 		if tokenSource, err = env.useLogin(&server); err != nil {
 			return nil, err
 		}
 	}
+
 	config, err := env.FindTLS(server).Config()
 	if err != nil {
 		return nil, Usage(err)
@@ -75,6 +77,7 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	if tokenSource != nil {
 		o = append(o, tokenSource)
 	}
+
 	address := server.URL
 	switch {
 	case server.Socket != "" && !hasCert:
@@ -116,17 +119,20 @@ func (env *Env) FindServer() (datadir.Server, error) {
 	if err != nil {
 		return datadir.Server{}, err
 	}
+
+	// Look up the user's own server. Whether an error here matters is decided in the switch below.
 	given := strings.TrimRight(env.ExplicitServer(), "/")
 	userServer, err := datadir.Find(data)
 	_, notFound := errors.AsType[*fs.PathError](err) // The directory is missing, or another user's.
 	if path, isSocket := strings.CutPrefix(given, client.SocketPrefix); isSocket {
 		return datadir.Server{Socket: path}, nil
 	}
+
 	switch {
 	case given != "" && (err != nil || given != userServer.URL || !userServer.Running):
 		// An address was given, and it is not that of the user's own running server.
 		return datadir.Server{URL: given}, nil //nolint:nilerr // The local server's state does not matter.
-	case err != nil && !notFound:
+	case err != nil && !notFound: // The record of the user's own server exists, but is unusable.
 		return userServer, err
 	case userServer.Running || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
 		// The user's own server is running, or its data directory was named: use it below.
@@ -176,8 +182,9 @@ func (env *Env) ExplicitToken() (string, error) {
 	return t, nil
 }
 
-// useLogin applies a saved login: it updates server and returns the option that supplies the token. It returns nil
-// if there is no login, or if the command addresses a server on this machine.
+// useLogin applies a saved login: it overwrites *server with the login's address and CA, and returns the option that
+// supplies the token. It returns nil and leaves *server unchanged if there is no login, or if the command addresses a
+// server on this machine.
 func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 	named := env.ExplicitServer() != ""
 	local := server.Running || server.Socket == datadir.SystemSocket || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
@@ -185,6 +192,7 @@ func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 		(!named && local) { // None is named, and one on this machine takes precedence.
 		return nil, nil // No login applies.
 	}
+
 	file := login.DefaultFile()
 	all, err := file.Read()
 	address := all.Current

@@ -187,6 +187,7 @@ func (x *clusterChecker) checkNodes() Result {
 	if _, err := x.get("/api/v1/nodes", &l); err != nil {
 		return fail(BlocksGPUs, "the nodes cannot be listed: %s", firstLine(err.Error()))
 	}
+
 	draByNode := x.draDevices()
 	var gpuNodes, unlabelled, problems, detail []string
 	whole, instances := 0, 0
@@ -278,8 +279,8 @@ func (x *clusterChecker) accountAnnotations() (map[string]string, error) {
 	return account.Annotations, err
 }
 
-// checkIdleDetection checks that the server can measure GPU utilization. Only the server can test its route to the exporters, so
-// it publishes the result in an annotation: a line with the problem, then commands that fix it.
+// checkIdleDetection checks that the server can measure GPU utilization. Only the server can test its route to the
+// exporters, so it publishes the result in an annotation: a line with the problem, then commands that fix it.
 func (x *clusterChecker) checkIdleDetection() Result {
 	annotations, err := x.accountAnnotations()
 	if err != nil {

@@ -27,8 +27,15 @@ func (r Report) Export(version string) string {
 		fmt.Fprintf(&b, "#\n# GPU %d: %s, %d MiB, MIG %s\n", g.Index, format.Printable(g.Name), g.MemoryMiB, g.MIG)
 		caps := g.Capabilities
 		for _, c := range []struct{ name, unsupportedReason string }{
-			{"whole", caps.NoWholeReason}, {"multi-gpu", caps.NoMultiGPUReason}, {"mig-change", caps.NoMIGChangeReason}, {"mps", caps.NoMPSReason}, {"checkpoint", caps.NoCheckpointReason},
-			{"memory", caps.NoMemoryQueryReason}, {"processes", caps.NoProcessQueryReason}, {"utilization", caps.NoUtilizationReason}, {"nvlink", caps.NoNVLinkReason},
+			{"whole", caps.NoWholeReason},
+			{"multi-gpu", caps.NoMultiGPUReason},
+			{"mig-change", caps.NoMIGChangeReason},
+			{"mps", caps.NoMPSReason},
+			{"checkpoint", caps.NoCheckpointReason},
+			{"memory", caps.NoMemoryQueryReason},
+			{"processes", caps.NoProcessQueryReason},
+			{"utilization", caps.NoUtilizationReason},
+			{"nvlink", caps.NoNVLinkReason},
 		} {
 			switch {
 			case r.mockConfig == "" || g.Problem != "" || (c.name == "mig-change" && g.MIG == "none"):

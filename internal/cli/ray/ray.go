@@ -101,12 +101,14 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 			"log in there, or on Kubernetes pass the workers' --image",
 			api.Server())
 	}
+
 	token, err := a.ExplicitToken()
 	if err != nil {
 		return spec, err
 	}
 	// The autoscaler calls the API to start workers. Environ holds KEY=VALUE entries separated by NUL bytes.
 	spec.Shell.Environ = append(spec.Shell.Environ, "\x00GPUPOOL_SERVER="+api.Server()+"\x00GPUPOOL_TOKEN="+token...)
+
 	self, err := os.Executable()
 	if err != nil {
 		return spec, err
@@ -119,6 +121,7 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 		}
 	})
 	spec.Command = append(spec.Command, headArgs...)
+
 	spec.Name = r.Name
 	spec.GPUs = "0"
 	spec.Labels = map[string]string{ray.Label: id}
@@ -163,6 +166,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 			return err
 		}
 	}
+
 	if r.Worker.Image != "" { // The workers are pods.
 		if r.detach {
 			return cmdenv.Usagef("--detach cannot be used with --image, because the head runs in this process")
@@ -180,6 +184,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 		}
 		return cmdenv.ExitWith(x.Run(ctx))
 	}
+
 	var headArgs []string
 	if address != "" {
 		headArgs = append(headArgs, "--address="+address)
@@ -271,7 +276,8 @@ func (a *app) waitForCluster(ctx context.Context, api *client.Client, t apitype.
 	if t.State == "queued" {
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, t.Reason.Message)
 	}
-	// Environment returns the path of the cluster's connection file, once the head has written it.
+
+	// The cluster is up once its head has written the connection file.
 	for ray.ConnectionFile(t.Labels[ray.Label]) == "" {
 		if t, err = api.WaitTask(ctx, t.ID, 300*time.Millisecond); err != nil {
 			return err

@@ -28,11 +28,11 @@ func (dl *deadlines) setLeaseTimers(l *Lease) {
 }
 
 // setRunLimitTimer sets the timer for a running task's time limit, or for the warning before it.
-// t.Warnings.Run is the last deadline that the task was warned of.
 func (dl *deadlines) setRunLimitTimer(t *Task) {
 	switch at, o := t.runDeadline(), t.owner(); {
 	case at == 0: // It has no deadline.
-	case t.hasPoolLimit() && at != t.AnnouncedDeadlines.RunDeadline: // The pool set the limit, and the task has not been warned yet.
+	case t.hasPoolLimit() && at != t.AnnouncedDeadlines.RunDeadline:
+		// The pool set the limit, and the task has not been warned of this deadline yet.
 		dl.timers.Add(at.Add(-warningLead(t.runTimeLimit())), timer.Warn, o)
 	default:
 		dl.timers.Add(at, timer.RunLimit, o)
@@ -52,8 +52,8 @@ func (dl *deadlines) setPoolTimers(p *pool) {
 	}
 }
 
-// setIdleTimers sets a timer for each time at which an action on an idle task may become due: parking, a warning, an idle
-// limit, or the end of its cooldown.
+// setIdleTimers sets a timer for each time at which an action on an idle task may become due: parking, a warning, an
+// idle limit, or the end of its cooldown.
 func (dl *deadlines) setIdleTimers(t *Task) {
 	o := t.owner()
 	times := []work.Time{t.Utilisation.Since.Add(dl.parkCost(t).Total())}
@@ -181,6 +181,8 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 	case timer.TTLStopwatches:
 		return e.ttl.stale && t.At == e.ttl.nextUpdate
 	}
+
+	// All other kinds of timers are about a task.
 	task, l := e.tasks[t.Owner.Task], e.leaseAt(t.Owner.Task, t.Owner.Epoch)
 	if task == nil {
 		return false

@@ -50,8 +50,8 @@ type (
 	PoolSet struct {
 		Pool work.Pool `json:"pool"`
 	}
-	// ReleaseRequested states that an external client must return its lease. If Cancelled is set, the client may keep it after
-	// all.
+	// ReleaseRequested states that an external client must return its lease. If Cancelled is set, the client may keep
+	// it after all.
 	ReleaseRequested struct {
 		Task      work.TaskID `json:"task"`
 		Epoch     uint32      `json:"epoch"`
@@ -82,7 +82,7 @@ type (
 	// HoldChanged states that a queued task was held or released.
 	HoldChanged struct {
 		Task work.TaskID `json:"task"`
-		On   bool        `json:"on"`
+		On   bool        `json:"on"` // true if it was put on hold, false if it was released
 		By   string      `json:"by"`
 	}
 	// Checkpointed states that a running task has written a checkpoint.
@@ -135,7 +135,8 @@ type (
 		State  work.State  `json:"state"`
 		Reason work.Reason `json:"reason"`
 	}
-	// LeaseClosing states that a lease is being released. The task enters NextState once all of its members have stopped.
+	// LeaseClosing states that a lease is being released. The task enters NextState once all of its members have
+	// stopped.
 	LeaseClosing struct {
 		Task      work.TaskID `json:"task"`
 		Epoch     uint32      `json:"epoch"`
@@ -144,7 +145,8 @@ type (
 
 		Interrupted bool `json:"interrupted,omitempty"` // the task had run, and is requeued because it lost a host
 	}
-	// FreeRetry states that freeing a part failed and when it is tried again.
+	// FreeRetry states that freeing a part failed and when it is tried again. It has the same fields as
+	// ProcessStateUnknown, but is a separate kind of fact.
 	FreeRetry ProcessStateUnknown
 	// ProcessStateUnknown states that a runner could not report on a member or stop it, and when it is asked again.
 	ProcessStateUnknown struct {
@@ -185,7 +187,7 @@ type (
 	Suspended struct {
 		Owner                work.Owner       `json:"owner"`
 		MemMiB               int64            `json:"memory_mib,omitempty"`
-		PinnedToOriginalGPUs bool             `json:"pinned,omitempty"`         // it can resume only on the GPUs that it had
+		PinnedToOriginalGPUs bool             `json:"pinned,omitempty"`
 		CopyRate             elastic.CopyRate `json:"copy_mib_per_s,omitempty"` // the host's new measured rate; 0 if unchanged
 	}
 	// WakeRequested states that a parked task should resume.
@@ -237,7 +239,7 @@ type (
 		At     work.Time   `json:"at"`
 		Reason work.Reason `json:"reason"`
 	}
-	// RestartPlanned announces a restart, which happens at Plan.At if it is still useful.
+	// RestartPlanned announces a restart, which happens at PlannedRestart.At if it is still useful.
 	RestartPlanned struct {
 		Task           work.TaskID `json:"task"`
 		PlannedRestart RestartPlan `json:"plan"`
@@ -278,7 +280,8 @@ type (
 	}
 )
 
-// Kind names the fact in the journal and in the event stream.
+// Kind names the fact in the journal and in the event stream. These names are persisted, so some differ from the names
+// of their types.
 func (PoolSet) Kind() string               { return "pool.set" }
 func (ReleaseRequested) Kind() string      { return "lease.recalled" }  // see PoolSet.Kind
 func (Submitted) Kind() string             { return "task.submitted" }  // see PoolSet.Kind

@@ -17,9 +17,9 @@ import (
 // placer changes no durable state.
 //
 // GPUs are lent in two ways. A parked (suspended) task lends the GPUs that it freed, and keeps a claim to get them back
-// when it is woken (parkedTasksByGPU). A pool lends free GPUs to a pool with a long queue (borrow). To keep a search off a
-// GPU, placer hides it: "defer pl.hide(gpus)()" hides the GPUs until the function returns. Sizes named milli are in
-// thousandths of a GPU.
+// when it is woken (parkedTasksByGPU). A pool lends free GPUs to a pool with a long queue (borrow). To keep a search
+// off a GPU, placer hides it: "defer pl.hideFromPlacement(gpus)()" hides the GPUs until the function returns. Sizes
+// named milli are in thousandths of a GPU.
 type placer struct {
 	*env
 	quota      *quota.Ledger
@@ -42,8 +42,8 @@ func (pl *placer) query(t *Task) placement.Query {
 	return q
 }
 
-// choose finds the parts for a task, in its own pool or a lender's. If a quota forbids the parts that it found, it
-// returns the reason instead.
+// choose finds the parts for a task, in its own pool or in a pool that lends to it. If a quota forbids the parts that
+// it found, it returns the reason instead.
 func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) {
 	var parts []work.Part
 	if !pl.blockedByLatencyReserve(t) {
@@ -55,17 +55,19 @@ func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) 
 	if parts == nil {
 		return nil, work.Reason{}
 	}
+
 	reason := pl.whyPlacementForbidden(t, parts)
 	if reason.Code == "" {
 		return parts, reason
 	}
+
 	// Retry on fewer GPUs, which may satisfy the quota. Placement spreads a gang's slices, and does not know that using
-	// a pinned GPU (one that non-preemptible work already holds) takes nothing more from other tenants' guarantees.
+	// a GPU that non-preemptible work already holds takes nothing more from other tenants' guarantees.
 	alreadyNonPreemptible := func(g int) bool {
 		return reason.Code == work.WaitGuarantee && pl.guarantees.nonPreemptibleUsage().UsesGPU(g)
 	}
 	spread := slices.DeleteFunc(gpusOf(gpusOnly(parts)), alreadyNonPreemptible)
-	// Allow the pinned GPUs plus the first n others of the rejected placement, for n = 0, 1, 2 and so on.
+	// Allow those non-preemptible GPUs plus the first n others of the rejected placement, for n = 0, 1, 2 and so on.
 	for n := range min(len(spread), maxRepacks) {
 		if packed := pl.findAmong(t, q, func(g int) bool { return alreadyNonPreemptible(g) || slices.Contains(spread[:n], g) }); packed != nil {
 			return packed, work.Reason{}
@@ -92,9 +94,10 @@ func (pl *placer) findAmong(t *Task, q placement.Query, allowed func(gpu int) bo
 	return nil
 }
 
-// findLargest places an elastic task at its largest size if nothing else is queued, and otherwise at its requested
-// size. A request for quota only gets a placeholder host and no slices.
+// findLargest searches the task's own pool. It places an elastic task at the largest size that fits if nothing else is
+// queued, and any other task at its requested size.
 func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
+	// A quota-only request is placed by kube-scheduler, so it gets a placeholder host and no slices.
 	if q.Request.QuotaOnlyMilli > 0 {
 		parts := pl.cluster.Find(q)
 		for i := range parts {
@@ -102,13 +105,16 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 		}
 		return parts
 	}
+
+	// After a failure, prefer the requested size on another host.
 	if len(t.AvoidHosts) > 0 {
 		if parts := pl.findElsewhere(t, q); parts != nil {
 			return parts
 		}
 	}
+
 	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && // It can use more whole GPUs.
-		t.SizePinnedBy == "" && // No user has pinned its size.
+		t.SizePinnedBy == "" && // No user has fixed its size.
 		p.queue.Len() <= 1 && len(p.Reservations) == 0 && // No other task waits.
 		p.slicesGPUsFor(t.Spec.Tenant) { // The pool resizes tasks for this tenant.
 		for n := maxGPUs; n > q.Request.GPUs; n-- {
@@ -150,6 +156,7 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 	if len(pl.leases.parkedTasksByGPU) == 0 {
 		return pl.cluster.Find(q)
 	}
+
 	var lent []int
 	for g := range pl.leases.parkedTasksByGPU { // map order is irrelevant: sorted below
 		if x := pl.cluster.GPUs[g]; len(x.Allocations) == 0 && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
@@ -159,6 +166,7 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 	slices.SortFunc(lent, func(a, b int) int {
 		return cmp.Or(len(pl.leases.parkedTasksByGPU[a])-len(pl.leases.parkedTasksByGPU[b]), a-b)
 	})
+
 	// Search without the lent GPUs first. Then admit those that at most 1, 2, 4, ... parked tasks claim, until the task
 	// fits or all are admitted.
 	for maxClaims := 0; ; maxClaims = max(1, 2*maxClaims) {
@@ -199,7 +207,7 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 }
 
 // forbiddenLentGPUs lists the GPUs of parked tasks that a non-preemptible task may not use, since it could not be made
-// to return them. As an exception, a task within its guaranteed quota may take a GPU whose parked lenders it could
+// to return them. As an exception, a task within its guaranteed quota may take a GPU whose parked tasks it could
 // preempt if they were running. Otherwise another tenant could defeat the guarantee by parking a task on every GPU.
 func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 	if !t.nonPreemptible() {
@@ -208,7 +216,7 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 	keepsClaim := func(lender *Task) bool {
 		name := lender.Spec.Tenant
 		return lender.nonPreemptible() ||
-			pl.quota.Charged(name).WholeGPUMilli <= pl.quota.Guarantee(name) || // The lender's tenant is within its guarantee.
+			pl.quota.Charged(name).WholeGPUMilli <= pl.quota.Guarantee(name) || // Its tenant is within its guarantee.
 			!pl.pools.withinGuarantee(t)
 	}
 	for g, lenders := range pl.leases.parkedTasksByGPU { // map order is irrelevant: a set
@@ -222,7 +230,6 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 // wakeQuery is the query for a woken task: GPUs of the same model on its host.
 func (pl *placer) wakeQuery(t *Task) placement.Query {
 	p := t.lease.Parts[0]
-	// Query.Host is the host's number plus 1, because 0 means any host.
 	return placement.Query{
 		Pool:            pl.cluster.Hosts[p.Host].Pool,
 		Tenant:          t.Spec.Tenant,
@@ -343,6 +350,7 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 					free = append(free, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})
 				}
 			}
+
 			// Put as many gang members on this host as its free GPUs, CPUs and memory allow.
 			cpu, mem := h.FreeCPUMilli, h.FreeMemMiB
 			for len(free) >= r.GPUs && cpu >= r.CPUMilli && mem >= r.MemMiB && len(parts) < r.MemberCount() {

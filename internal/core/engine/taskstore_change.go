@@ -18,19 +18,21 @@ func (ts *taskStore) applyChanged(f SpecChanged) {
 	if f.Request != nil && !onlyAddsHosts(t.Spec.Request, *f.Request) {
 		ts.pools.unreserve(t)
 	}
+
 	t.Spec = f.ApplyTo(t.Spec)
 	t.expectedEnd = 0 // Drop the cached prediction.
 	t.Amended = f.Amended
 	if f.Pool != "" {
 		ts.changePool(t, ts.pools.byName[f.Pool], wasQueued || t.State == work.Queued)
 	}
+
 	if wasQueued {
 		ts.pools.enqueue(t)
 		ts.pools.startTTL(t)
 	}
 	if f.Begin != nil {
 		ts.deferStart(t)
-		ts.updateGate(t)
+		ts.updateGate(t) // The task stays out of the queue until its start time.
 	}
 	ts.deadlines.setRunLimitTimer(t)
 }
@@ -64,6 +66,8 @@ func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
 	ts.pools.unreserve(t)
 	ts.pools.clearUtilisation(t)
 	ts.pools.updateResizable(t, false) // Take it off the old pool's list, as if it were not running.
+
+	// Subtract the task from the old pool's counters, and add it to the new pool's.
 	adjustCounters := func(sign int) {
 		if waiting {
 			ts.pools.countWaiting(t, sign)
@@ -82,6 +86,7 @@ func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
 	adjustCounters(-1)
 	t.pool = to
 	adjustCounters(1)
+
 	// This adds it to the new pool's idle and resizable lists, if it belongs there.
 	ts.pools.setUtilisation(UtilisationClassified{t.ID, use})
 }

@@ -13,8 +13,8 @@ import (
 // ttlPolicy expires queued tasks. A TTL counts only the time that a task is blocked by other tenants:
 // it could not start even if all that its own tenant holds or has reserved were free.
 //
-// A line (queue.Line) is a sub-queue of tasks with the same tenant and request. They are blocked together, so each line
-// has one stopwatch, and each task records the reading at which it joined. Only expiries are journaled, not
+// A sub-queue (queue.SubQueue) holds the tasks with the same tenant and request. They are blocked together, so each
+// sub-queue has one stopwatch, and each task records the reading at which it joined. Only expiries are journaled, not
 // stopwatches: after a restart or a failover every TTL starts again.
 //
 // For example, a task with a TTL of 10 minutes that joins when the stopwatch reads 3 minutes expires when it reads 13.
@@ -26,19 +26,19 @@ type ttlPolicy struct {
 	leases      *leaseStore
 	placer      *placer
 	explainer   *explainer
-	stopwatches map[stopwatchKey]*stopwatch // of the lines that have tasks with a TTL
+	stopwatches map[stopwatchKey]*stopwatch // of the sub-queues that have tasks with a TTL
 	stale       bool                        // something changed since the last update
 	nextUpdate  work.Time                   // earliest next update while updates are rate-limited
 }
 
-// While there are more than maxItemsForExactTTL leases and lines, the stopwatches are updated once per
+// While there are more than maxItemsForExactTTL leases and sub-queues, the stopwatches are updated once per
 // ttlResolution instead of after every change, which keeps the cost of a Step independent of them.
 const (
 	maxItemsForExactTTL = 256
 	ttlResolution       = time.Second
 )
 
-// stopwatch measures how long the tasks of a line have been blocked by other tenants.
+// stopwatch measures how long the tasks of a sub-queue have been blocked by other tenants.
 type stopwatch struct {
 	running  bool
 	since    work.Time        // when it was last started or stopped
@@ -57,8 +57,8 @@ func (w *stopwatch) read(now work.Time) time.Duration {
 // ttlUse is how much of its TTL a queued task has used.
 type ttlUse struct {
 	stopwatch *stopwatch    // nil until the task is runnable: an array's limit may hold it back
-	offset    time.Duration // the used time is watch's reading plus this
-	queuedAt  work.Time     // the Task.Queued of the wait that is being measured
+	offset    time.Duration // the used time is the stopwatch's reading plus this
+	queuedAt  work.Time     // the Task.QueuedAt of the wait that is being measured
 	due       work.Time     // when its timer fires
 }
 
@@ -118,6 +118,8 @@ func (tt *ttlPolicy) updateTTLs() {
 	if len(tt.stopwatches) == 0 {
 		return
 	}
+
+	// Skip the update if nothing has changed, and postpone it if updates are rate-limited.
 	changed := len(tt.out.Facts) > 0 || slices.ContainsFunc(tt.pools.all, func(p *pool) bool { return p.scheduled })
 	if !changed && !tt.stale {
 		return
@@ -131,8 +133,10 @@ func (tt *ttlPolicy) updateTTLs() {
 	}
 	tt.stale = false
 	tt.nextUpdate = tt.now.Add(ttlResolution)
+
+	// The first task of each sub-queue stands for all of its tasks.
 	byTenant := map[string][]*Task{}
-	for key := range tt.stopwatches { // map order is irrelevant: each line is judged by itself
+	for key := range tt.stopwatches { // map order is irrelevant: each sub-queue is judged by itself
 		if l := key.pool.queue.SubQueue(key.subQueueKey); l != nil {
 			byTenant[l.Tenant] = append(byTenant[l.Tenant], tt.tasks[l.First().ID])
 		} else {
@@ -142,8 +146,8 @@ func (tt *ttlPolicy) updateTTLs() {
 	tt.findBlocked(byTenant, tt.setBlocked)
 }
 
-// ensureStopwatch creates the stopwatch of t's line if necessary, and attaches t to it. Tasks of a throttled array are
-// attached later, by setBlocked, when the array may start them.
+// ensureStopwatch creates the stopwatch of t's sub-queue if necessary, and attaches t to it. Tasks of a throttled array
+// are attached later, by setBlocked, when the array may start them.
 func (tt *ttlPolicy) ensureStopwatch(t *Task) {
 	key := stopwatchKey{t.pool, t.subQueueKey}
 	w := tt.stopwatches[key]
@@ -164,12 +168,13 @@ func (tt *ttlPolicy) attach(w *stopwatch, t *Task) {
 	}
 }
 
-// setBlocked starts or stops the stopwatch of the line whose first task is given.
+// setBlocked starts or stops the stopwatch of the sub-queue whose first task is given.
 func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
 	w := tt.stopwatches[stopwatchKey{first.pool, first.subQueueKey}]
 	w.total = w.read(tt.now)
 	w.since = tt.now
 	w.running = blocked
+
 	line := first.pool.queue.SubQueue(first.subQueueKey)
 	detached := func(t *Task) bool { return t.ttl.stopwatch != w || !t.mayExpire() }
 	if !blocked {
@@ -178,6 +183,8 @@ func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
 		}
 		return
 	}
+
+	// The stopwatch is running, so set the timers again that fired while it was stopped.
 	for _, t := range w.dormant {
 		if !detached(t) {
 			tt.armTTL(t)
@@ -224,7 +231,8 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 	if !t.Spec.TTLIsPoolDefault {
 		return false
 	}
-	// A task's size is the largest of its GPUs (Closed), CPU and memory, each expressed in thousandths of a GPU.
+
+	// A task's size is the largest of its GPUs, CPU and memory, each expressed in thousandths of a GPU.
 	size := func(t *Task) int {
 		need := tt.pools.quota.Demand(t.pool.Name, tt.demandOf(t))
 		return max(need.BlockedMilli, need.CPUAsGPUMilli, need.MemoryAsGPUMilli, 1)
@@ -236,6 +244,7 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 			ahead += n * size(tt.tasks[l.First().ID])
 		}
 	}
+
 	capacity, _, _ := tt.cluster.Capacity(t.pool.Name)
 	_, entitled, _ := t.pool.shares.FairShare(tt.now, t.Spec.Tenant)
 	// entitled is a fraction of the pool. Adding 1 lets an exact fit pass despite rounding.
@@ -307,6 +316,7 @@ func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func())
 			}
 		}
 	}
+
 	trial := tt.cluster.Try()
 	for _, l := range leases {
 		for i, p := range l.Parts {
@@ -361,8 +371,8 @@ type Expiry struct {
 	At       work.Time
 }
 
-// Expiring lists, in no order, the first task to expire of each line whose TTL is counting. It
-// costs a walk over those lines.
+// Expiring lists, in no order, the first task to expire of each sub-queue whose TTL is counting. It
+// costs a walk over those sub-queues.
 func (e *Engine) Expiring() (out []Expiry) {
 	for key, w := range e.ttl.stopwatches { // map order is irrelevant: callers are promised none
 		line := key.pool.queue.SubQueue(key.subQueueKey)
@@ -371,7 +381,7 @@ func (e *Engine) Expiring() (out []Expiry) {
 		}
 		first := Expiry{Pool: key.pool.Name, Priority: line.Priority, At: never}
 		for _, x := range line.Items() {
-			// Compare the times first, because Expires may have to walk all lines.
+			// Compare the times first, because QueueExpiresAt may have to walk all sub-queues.
 			if t := e.tasks[x.ID]; e.now.Add(t.Spec.TTL-t.ttlUsed(e.now)) < first.At && t.QueueExpiresAt() != 0 {
 				first.TTL = t.Spec.TTL
 				first.At = t.QueueExpiresAt()

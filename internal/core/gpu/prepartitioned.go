@@ -24,6 +24,7 @@ func (m Model) StaticLayouts(instances map[string]int, gpus int) ([]Model, bool)
 		all = append(all, slices.Repeat([]Profile{p}, instances[name])...)
 	}
 	slices.SortStableFunc(all, largerFirst)
+
 	boards := slices.Repeat([]layoutBuilder{{}}, max(gpus, 0))
 	next := 0 // the GPU to try next
 	for _, p := range all {
@@ -39,6 +40,7 @@ func (m Model) StaticLayouts(instances map[string]int, gpus int) ([]Model, bool)
 			}
 		}
 	}
+
 	var out []Model
 	for _, b := range boards {
 		if b.mask != 0 {
@@ -48,8 +50,8 @@ func (m Model) StaticLayouts(instances map[string]int, gpus int) ([]Model, bool)
 	return out, true
 }
 
-// PartitionedOnDemand returns the model of a GPU on which an external driver creates MIG instances on demand. It reports
-// false unless every plain profile is offered at every position. whole is set if the whole GPU is offered too.
+// PartitionedOnDemand returns the model of a GPU on which an external driver creates MIG instances on demand. It
+// reports false unless every plain profile is offered at every position. whole is set if the whole GPU is offered too.
 func (m Model) PartitionedOnDemand(whole bool, offers func(profile string, start int) bool) (Model, bool) {
 	m.Profiles = slices.DeleteFunc(slices.Clone(m.Profiles), func(p Profile) bool { return p.Variant != "" })
 	for _, p := range m.Profiles {
@@ -61,7 +63,7 @@ func (m Model) PartitionedOnDemand(whole bool, offers func(profile string, start
 	if whole {
 		m.Key += "-MIG"
 	} else {
-		m.MIGOnlyBaseKey = m.Key
+		m.MIGOnlyBaseKey = m.Key // A non-empty value also marks the GPU as unavailable whole.
 		m.Key += "-MIG-only"
 	}
 	return m, m.HasMIG()
@@ -86,7 +88,8 @@ func (m Model) Arrange(instances []Profile) []int {
 	return starts
 }
 
-// largerFirst orders profiles by descending memory units, and then by descending compute slices.
+// largerFirst orders profiles by descending memory units, and then by descending compute slices. A GPU has far fewer
+// than 100 compute slices, so with that factor they only break ties.
 func largerFirst(a, b Profile) int {
 	return b.MemoryUnits*100 + b.ComputeSlices - a.MemoryUnits*100 - a.ComputeSlices
 }

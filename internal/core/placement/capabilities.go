@@ -15,7 +15,8 @@ import (
 // Capabilities can change while slices are allocated. Slices are always measured with the unlimited
 // model, so they stay valid under any variant.
 
-// ensureModelVariant returns the model number under which a GPU is indexed.
+// ensureModelVariant returns the model number under which a GPU is indexed. It adds a variant to the cluster's models
+// if the GPU is the first of its model with these limits.
 func (c *Cluster) ensureModelVariant(info gpu.GPUInfo) int {
 	n, base := c.Model(info.Model)
 	limits := info.Capabilities.Limits(base.Model)
@@ -39,7 +40,7 @@ func (c *Cluster) compareModels(a, b int) int {
 	return cmp.Or(cmp.Compare(baseX.Model.MemoryMiB, baseY.Model.MemoryMiB), i-k, x.Limits.Compare(y.Limits))
 }
 
-// ModelOf returns the model number of a GPU, as Candidates and ModelSet use it.
+// ModelOf returns the model number of a GPU, as CandidateModels and ModelSet use it.
 func (c *Cluster) ModelOf(n int) int { return c.GPUs[n].model }
 
 // BaseModelOf returns the number of a GPU's model without limits. Unlike ModelOf it never changes.
@@ -74,6 +75,8 @@ func (c *Cluster) MissingCapability(pool string, r work.Request) string {
 	return ""
 }
 
+// whyLimited explains why a GPU of the model variant m cannot serve r, or returns "". m.Limits says which limits apply,
+// and caps has the driver's reason for each.
 func whyLimited(m gpu.Model, caps gpu.Capabilities, r work.Request) string {
 	switch {
 	case r.GPUs > 0 && m.Limits.NoWhole:

@@ -37,8 +37,8 @@ type Allocation struct {
 // cache misses dominate its cost on large clusters.
 type Host struct {
 	Number           int
-	FreeCPUMilli     int64 // free
-	FreeMemMiB       int64 // free
+	FreeCPUMilli     int64
+	FreeMemMiB       int64
 	Up               bool
 	Cordoned         bool
 	boundLowered     bool   // a search may have lowered the index's upper bound on its free resources; see cpuBin
@@ -48,7 +48,7 @@ type Host struct {
 	pool             *poolIndex
 	groups           []deviceGroup // its GPUs, by model
 	total            resources
-	reserved         resources // already subtracted from CPUMilli and MemMiB, which can become negative
+	reserved         resources // already subtracted from FreeCPUMilli and FreeMemMiB, which can become negative
 	score            hostScore
 	GPUs             []int // GPU numbers
 	Pool             string
@@ -152,7 +152,7 @@ type modelIndex struct {
 	sharedCount  int                    // GPUs with shares
 	byLayout     []*bucket              // partitioned GPUs by mask; nil for masks that never occurred
 	layouts      bitset                 // the masks whose buckets are not empty
-	bySharingKey map[string]*shareIndex // shared GPUs by sharing key
+	bySharingKey map[string]*shareIndex // shared GPUs
 	scores       scoreTable
 }
 
@@ -160,7 +160,7 @@ type modelIndex struct {
 type hostShape struct {
 	cpu, mem        int64
 	models          []int
-	gpusByModel     []int // GPUs of each of models
+	gpusByModel     []int // parallel to models
 	hostCount       int   // hosts with this as their shape
 	usableHostCount int   // hosts with this as their usableShape
 }

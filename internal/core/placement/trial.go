@@ -20,7 +20,7 @@ type step struct {
 	freed []freed // nil if the step was a Take
 }
 
-// freed is a released slice and its former position in GPU.Held.
+// freed is a released slice and its former position in GPU.Allocations.
 type freed struct {
 	allocation Allocation
 	index      int
@@ -65,8 +65,11 @@ func (t *Trial) UndoTo(mark int) {
 			continue
 		}
 		t.c.chargeHost(t.c.Hosts[x.part.Host], x.part.CPUMilli, x.part.MemMiB)
-		// Put the slices back in reverse order, so that their recorded positions are valid. updateSlices calls back
-		// once for each slice of the part, and reindexes the host. Fewer slices than that may have been freed.
+
+		// Put the slices back in reverse order, so that their recorded positions are valid. This must happen inside
+		// updateSlices, which keeps the index up to date. It calls back once for each slice of the part, in forward
+		// order, so the callback ignores its argument and counts down instead. If Free skipped some slices, the last
+		// calls do nothing.
 		last := len(x.freed)
 		t.c.updateSlices(x.part, func(*work.Slice) {
 			last--

@@ -136,18 +136,19 @@ func (s Spec) Resized(milli int) (Request, error) {
 	return r, nil
 }
 
-// MoveKind is an action that the scheduler takes on a running task to reclaim or rebalance GPUs.
+// MoveKind is an action that the scheduler takes on a running task to reclaim or rebalance GPUs. The API and the
+// metrics call all of these moves, even those that leave the task where it is.
 type MoveKind string
 
-// The kinds of moves.
+// The kinds of moves. The idle action "yield" (IdleYield) leads to MoveRequeueIdle, not to the move of the same name.
 const (
 	MovePark            MoveKind = "park"
 	MoveWake            MoveKind = "wake"
-	MoveResizeInPlace   MoveKind = "resize"  // resize in place
-	MoveResizeByRestart MoveKind = "restart" // resize by a restart
-	MoveMigrate         MoveKind = "move"    // migrate by a restart
-	MovePreempt         MoveKind = "yield"   // preempt and requeue
-	MoveRequeueIdle     MoveKind = "back"    // requeue an idle task, or revoke an idle external lease
+	MoveResizeInPlace   MoveKind = "resize"
+	MoveResizeByRestart MoveKind = "restart"
+	MoveMigrate         MoveKind = "move"  // migrate by a restart
+	MovePreempt         MoveKind = "yield" // preempt and requeue
+	MoveRequeueIdle     MoveKind = "back"  // requeue an idle task, or revoke an idle external lease
 )
 
 // PoolElastic is a pool's policy for idle and underused GPUs. Zero values select the defaults.

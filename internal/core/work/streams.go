@@ -8,8 +8,8 @@ import (
 // Streams configures the standard streams of a task's first member. The zero value means no input, with stdout and
 // stderr merged.
 type Streams struct {
-	Stdin          bool     `json:"stdin,omitempty"`   // forward the client's stdin
-	SeparateStderr bool     `json:"split,omitempty"`   // keep stderr separate from stdout
+	Stdin          bool     `json:"stdin,omitempty"` // forward the client's stdin
+	SeparateStderr bool     `json:"split,omitempty"`
 	Terminal       Terminal `json:"terminal,omitzero"` // allocate a terminal of this initial size
 
 	// These redirect the output of every member. They are patterns; see OutputNames.

@@ -47,6 +47,9 @@ func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) 
 	baseline := &x.Strategies[1]
 	parking := &x.Strategies[2]
 	slicing := &x.Strategies[3]
+
+	// p.held has a pool's allocated GPUs at each time step, and x.held their sum over all pools. The local variable
+	// held summarises one pool by its peak and its mean.
 	x.held = make([]int32, x.history.stepCount)
 	for _, p := range pools {
 		held := Capacity{GPUs: int(slices.Max(p.held))}
@@ -56,6 +59,7 @@ func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) 
 		}
 		baseline.Optimistic.add(held)
 		baseline.Conservative.add(held)
+
 		if err := x.history.addPoolCapacity(ctx, p, eagerIdleTimeout, held, &parking.Optimistic, &slicing.Optimistic); err != nil {
 			return err
 		}
@@ -63,6 +67,7 @@ func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) 
 			return err
 		}
 	}
+
 	if n := parking.Optimistic; n.parks > 0 {
 		x.Parking = &Parking{n.GPUs, n.parks, n.wakes, (n.resuming / time.Duration(max(n.wakes, 1))).Round(100 * time.Millisecond).String()}
 	}
@@ -223,12 +228,14 @@ func (r *usageHistory) sliceFor(x *allocation, p *pool) (milli int, memMiB int64
 			activeSteps += int(s.to - s.from)
 		}
 	}
+
 	tooLittleData := u.memMiB < 0 || // Memory was never measured.
 		float64(u.measuredSteps) < minMeasuredFraction*float64(allocatedSteps) ||
 		r.duration(u.measuredSteps) < minMeasuredTime
 	if p.gpuModel == nil || tooLittleData {
 		return 0, 0
 	}
+
 	milli = max(int(math.Ceil(1000*u.p95()/targetUtilisation())), 1)
 	memMiB = int64(math.Ceil(memoryHeadroom * u.memMiB))
 	if p.mig() {
@@ -240,6 +247,7 @@ func (r *usageHistory) sliceFor(x *allocation, p *pool) (milli int, memMiB int64
 	} else if milli > 500 || 2*memMiB > p.gpuModel.MemoryMiB { // Sharing saves a GPU only if the pod needs at most half of one.
 		return 0, 0
 	}
+
 	// With parking the pod takes a whole GPU while it is active. With a slice it takes a fraction all the time.
 	parkingSavesAsMuch := 1000*activeSteps <= milli*allocatedSteps
 	if milli >= 1000 || parkingSavesAsMuch {

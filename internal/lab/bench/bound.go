@@ -16,8 +16,8 @@ import (
 //
 //   1. newBoundProblem groups the hosts and tasks.
 //   2. countForced finds the tasks that arrive too early for any rule to reject them.
-//   3. percent replaces the limits on items, CPU and memory with prices (Lagrange multipliers), so that each GPU can
-//      choose its best pattern independently. It then searches for the prices that give the lowest bound.
+//   3. solvePercent replaces the limits on items, CPU and memory with prices (Lagrange multipliers), so that each GPU
+//      can choose its best pattern independently. It then searches for the prices that give the lowest bound.
 //
 // All prices are in one vector, with one entry for each kind followed by two for each shape:
 //
@@ -163,8 +163,10 @@ func (p *boundProblem) sizeIndexOf(kind int) int {
 }
 
 // countForced counts the items of each kind that every rule must place, because they arrive before the cluster can
-// be full. A task is rejected only if every eligible host lacks GPUs, CPU or memory. For any CPU weight a and
-// memory weight b, define:
+// be full. A task is rejected only if every eligible host lacks GPUs, CPU or memory. We call such a host blocked.
+//
+// The idea is to compare the least that it takes to block all hosts with the most that the earlier tasks can have
+// consumed. To express both in GPUs, take any CPU weight a and memory weight b, and define:
 //
 //   - a host's blocking cost: min(GPUs to fill, a·CPU to consume, b·memory to consume);
 //   - a task's payment: max(GPUs that it helps to fill, a·CPU, b·memory).
@@ -200,6 +202,7 @@ func (p *boundProblem) countForced() {
 			}
 		}
 	}
+
 	for j, i := range p.kindOf {
 		if i >= 0 && j < firstRejection[i] {
 			p.kinds[i].forced += float64(p.kinds[i].GPUs)
@@ -231,10 +234,12 @@ func (p *boundProblem) solvePercent() float64 {
 	if bestBound == 0 {
 		return 0 // This includes a cluster without GPUs.
 	}
+
 	d := newBoundDual(p)
 	stepsPerEvaluation := len(p.shapes) * (p.slots*len(p.sizes) + len(p.kinds))
 	tries := min(boundMaxEvaluations, boundStepBudget/stepsPerEvaluation)
 	prices := make([]float64, len(d.scale))
+
 	// Each stage maps the prices to its search variables. In bySize, the kinds of one size share a variable, and the
 	// CPU and memory prices follow the sizes. In byKind, every price has its own variable.
 	bySize := make([]int, len(d.scale))
@@ -247,6 +252,7 @@ func (p *boundProblem) solvePercent() float64 {
 			bySize[j] = len(p.sizes) + j - len(p.kinds)
 		}
 	}
+
 	for _, variableOf := range [][]int{bySize, byKind} {
 		x := make([]float64, slices.Max(variableOf)+1)
 		for j, v := range variableOf {
@@ -267,9 +273,9 @@ type boundDual struct {
 	*boundProblem
 	scale              []float64 // each price's unit in the search
 	prices, gradient   []float64 // gradient is a subgradient of the bound at prices
-	bestKindBySize     []int     // by size: the kind whose items gain most
+	bestKindBySize     []int     // the kind whose items gain most
 	maxGain            []float64 // by capacity in grid units: the best pattern's gain
-	lastSizeByCapacity []int     // by capacity: a size index in that pattern; -1 = use a smaller capacity
+	lastSizeByCapacity []int     // a size index in the best pattern; -1 = use a smaller capacity
 }
 
 func newBoundDual(p *boundProblem) *boundDual {
@@ -335,6 +341,7 @@ func (d *boundDual) bound() float64 {
 		}
 		gpus := shape.hosts * float64(shape.GPUs)
 		bound += gpus * d.bestPatternGain(shape, d.prices[cpuIndex], d.prices[memIndex])
+
 		// The gradient is supply minus use. Walk back through the best pattern, and subtract what its items use.
 		for capacity := d.slots; capacity > 0; {
 			sizeIndex := d.lastSizeByCapacity[capacity]
@@ -410,6 +417,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 			dilate(direction, r)
 		}
 		copy(prevGradient, gradient)
+
 		// Step against that direction until the function stops falling. Long searches increase the step size.
 		steps := 0
 		for downhill := true; downhill && tries > 0; tries-- {
@@ -431,6 +439,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 		if steps == 1 {
 			stepSize *= 0.95
 		}
+
 		// Add a dilation along the change in the gradient.
 		r := slices.Clone(gradient)
 		addScaled(r, -1, prevGradient)

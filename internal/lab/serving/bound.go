@@ -8,7 +8,8 @@ import (
 
 // MinGPUs returns a lower bound on the GPUs with which any policy delivers every token on time. Switching is free, and
 // overlapping requests to one model are assumed to batch perfectly, so only non-overlapping requests are charged. If
-// o.GoodputGoal is set, only that fraction of requests must meet the SLOs, so the longest requests beyond it are dropped.
+// o.GoodputGoal is set, only that fraction of requests must meet the SLOs, so the longest requests beyond it are
+// dropped.
 func MinGPUs(t *Traffic, o Objectives) int {
 	var gpuTimes []time.Duration
 	type span struct{ from, to, gpuTime time.Duration }

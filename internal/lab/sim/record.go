@@ -49,8 +49,8 @@ type Point struct {
 // Outcome is a run's results and the series for its plots.
 type Outcome struct {
 	PolicyResult
-	SimulatedTime time.Duration // simulated time
-	InUse         []Point       // GPUs with an allocation
+	SimulatedTime time.Duration
+	InUse         []Point // GPUs with an allocation
 	QueueLength   []Point
 	Waits         []float64          // seconds, sorted
 	Slowdowns     []float64          // sorted
@@ -59,8 +59,8 @@ type Outcome struct {
 	Shadow        *accounting.Shadow // a static run's estimate for dynamic mode; may be nil
 	Parks, Wakes  int
 	Resuming      time.Duration // total time spent resuming parked tasks
-	Savings       Savings       // savings as computed by the usage ledger
-	Aborted       bool          // the run was aborted, so its figures are incomplete
+	Savings       Savings       // as computed by the usage ledger
+	Aborted       bool          // if set, the figures are incomplete
 
 	tenantWaits map[string][]float64 // seconds
 }
@@ -70,7 +70,7 @@ type Outcome struct {
 type leaseRecord struct {
 	parts        []work.Part
 	epoch        uint32
-	unfreedParts int // parts not yet freed
+	unfreedParts int
 }
 
 // taskRow is the recorder's state for one task.
@@ -83,20 +83,20 @@ type taskRow struct {
 	waited                 time.Duration
 	requestedMilli         int32
 	utilisation            float64       // the fraction of the request in use
-	computing              bool          // busy is at least idleThreshold
+	computing              bool          // utilisation is at least idleThreshold
 	waiting                bool          // queued or requeued
-	parked, wakePending    bool          // parked: suspended; woken: asked to resume, and waiting for GPUs
+	parked, wakePending    bool          // parked means suspended; a wake is pending while it waits for GPUs
 	leases                 []leaseRecord // not yet freed, oldest first
 }
 
 // recorder computes a run's metrics from the state changes (facts) that the engine emits.
 type recorder struct {
 	sim                  *simulation
-	rows                 []taskRow   // by task number - 1
-	slicesByGPU          sliceCounts // slices on each GPU
-	computingSlicesByGPU sliceCounts // computing slices on each GPU
-	busyGPUs             int         // GPUs with a computing slice
-	memMiB               int64       // of the cluster's first GPU model
+	rows                 []taskRow // by task number - 1
+	slicesByGPU          sliceCounts
+	computingSlicesByGPU sliceCounts
+	busyGPUs             int   // GPUs with a computing slice
+	memMiB               int64 // of the cluster's first GPU model
 	updatedAt            work.Time
 	gpusInUse            int
 	heldMilli            int64 // allocated now, in thousandths of a GPU
@@ -104,8 +104,10 @@ type recorder struct {
 	slowTasks            int // tasks whose slowdown exceeded Setup.MaxSlowdownP95
 	out                  Outcome
 
-	allocatedGPUSeconds, heldMilliGPUSeconds, requestedMilliGPUSeconds float64 // allocatedGPUSeconds integrates gpusInUse; the others are in milli-GPU-seconds
-	waitSum, startupSum, starts, jctSum                                float64
+	// These are the integrals over time of gpusInUse, of heldMilli, and of the requests of running tasks.
+	allocatedGPUSeconds, heldMilliGPUSeconds, requestedMilliGPUSeconds float64
+
+	waitSum, startupSum, starts, jctSum float64
 
 	usage usageTotals
 }
@@ -149,7 +151,6 @@ func (r *recorder) record(now work.Time, facts []engine.Fact) {
 				requestedMilli: int32(requestedMilli(f.Spec.Request, r.memMiB)),
 			})
 			r.out.Tasks++
-			// setFlagAndCount also updates the count of tasks that have the flag set, here r.queued.
 			setFlagAndCount(&r.rows[len(r.rows)-1].waiting, true, &r.queued)
 		case engine.Placed:
 			r.recordPlacement(now, f)
@@ -161,6 +162,7 @@ func (r *recorder) record(now work.Time, facts []engine.Fact) {
 			r.recordMove(f)
 		}
 	}
+
 	at := now.Sub(simStart)
 	if r.gpusInUse != inUseBefore || len(r.out.InUse) == 0 {
 		r.out.InUse = append(r.out.InUse, Point{at, float64(r.gpusInUse)})
@@ -242,11 +244,13 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 		r.recordRunTime(row, now)
 		r.sim.setDemand(now, f.Task, 0)
 	}
+
 	wasParked := row.parked
 	r.setParked(row, f.State == work.Parked)
 	if f.State != work.Parked {
 		setFlagAndCount(&row.wakePending, false, &r.usage.pendingWakes)
 	}
+
 	switch f.State {
 	case work.StateRunning:
 		row.runningSince = now
@@ -288,7 +292,8 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 	}
 }
 
-// chargeLostWork counts the run time since a preempted task's last checkpoint as waiting, if CountLostWorkAsWait is set.
+// chargeLostWork counts the run time since a preempted task's last checkpoint as waiting, if CountLostWorkAsWait is
+// set.
 func (r *recorder) chargeLostWork(row *taskRow, now work.Time, reason work.Reason) {
 	if !r.sim.setup.CountLostWorkAsWait || reason.Code != work.Preempted {
 		return
@@ -342,6 +347,7 @@ func (r *recorder) outcome() *Outcome {
 			o.tenantWaits[tenant] = append(o.tenantWaits[tenant], row.waited.Seconds())
 		}
 	}
+
 	o.SimulatedTime = r.updatedAt.Sub(simStart)
 	o.Savings = savingsOf(r.sim.writer.Ledger, o.SimulatedTime)
 	r.fillUsage(o)
@@ -356,6 +362,7 @@ func (r *recorder) outcome() *Outcome {
 	if o.HoursHeld > 0 {
 		o.IdleFraction = 1 - o.HoursUsed/o.HoursHeld
 	}
+
 	slices.Sort(o.Waits)
 	slices.Sort(o.Slowdowns)
 	o.WaitMean = stats.Mean(o.Waits)

@@ -117,6 +117,7 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 		return nil, err
 	}
 	sim.traceIndex = make([]int32, 0, len(s.Trace.Tasks))
+
 	evs := []engine.Event{
 		engine.SetPools{Pools: pools},
 		engine.Inventory{Site: "fake", Hosts: s.Hosts},
@@ -179,12 +180,15 @@ func (s *simulation) loop(ctx context.Context) error {
 func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) error {
 	evs.clear()
 	for s.events.pending() && s.events.nextTime() <= now { // Exits come first, to free capacity for this instant's submissions.
+		// The kinds before firstActivityKind are a driver's reports, which go straight to the engine. The others, such
+		// as the arrival of a request, are handled by the simulator first.
 		if x := s.events.pop(); x.kind < firstActivityKind {
 			evs.addReport(x.kind, x.owner)
 		} else {
 			s.handleActivityEvent(now, x, evs)
 		}
 	}
+
 	// Submit the tasks that are due. Replies come in the order of the events, so note where the submissions begin.
 	firstTask, firstEvent := s.nextTask, len(evs.list)
 	for ; s.nextTask < s.total() && s.submitAt(s.nextTask) <= now; s.nextTask++ {
@@ -195,6 +199,7 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 			spec.Estimate = s.setup.Trace.Tasks[s.nextTask].Duration
 		}
 	}
+
 	if len(evs.list) == 0 {
 		evs.list = append(evs.list, engine.Tick{}) // Only an engine timer is due.
 	}
@@ -202,6 +207,7 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 	if err != nil {
 		return err
 	}
+
 	for i := firstTask; i < s.nextTask; i++ {
 		s.onSubmitReply(now, i, b.Replies[firstEvent+i-firstTask])
 	}
@@ -272,8 +278,9 @@ func (s *simulation) driverPart(c work.Command) driver.Part {
 func (s *simulation) execute(now work.Time, c work.Command) error {
 	switch c.Action {
 	case work.CreateSlices, work.Resize:
-		took, err := s.hw.CreateSlices(s.driverPart(c)) // CreateSlices creates the GPU slices, or resizes existing ones.
-		if err != nil {                                 // No faults are injected, so this is an engine bug.
+		// For a resize, CreateSlices changes the slices that the member already has.
+		took, err := s.hw.CreateSlices(s.driverPart(c))
+		if err != nil { // No faults are injected, so this is an engine bug.
 			return fmt.Errorf("the fake hardware rejected the placement of %s: %w", c.Owner, err)
 		}
 		if c.Action == work.Resize {

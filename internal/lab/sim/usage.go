@@ -54,12 +54,15 @@ type usageTotals struct {
 	slowdowns      []float64
 	busyMilli      float64 // compute in use now, in thousandths of a GPU
 	pendingWakes   int     // woken tasks that wait for a GPU
-	workGPUSeconds float64 // GPU-seconds; see Usage.WorkHours
+	workGPUSeconds float64 // see Usage.WorkHours
 	parkedMilli    int64   // requested by the tasks that are parked (suspended) now, in thousandths of a GPU
 
-	busyMilliGPUSeconds, parkedMilliGPUSeconds                             float64 // milli-GPU-seconds
-	nonIdleGPUSeconds                                                      float64 // non-idle GPU-seconds
-	backlogGPUSeconds, backlogNonIdleGPUSeconds, backlogUtilisedGPUSeconds float64 // GPU-seconds while any task waits: total, non-idle, and weighted by utilisation
+	busyMilliGPUSeconds, parkedMilliGPUSeconds float64
+	nonIdleGPUSeconds                          float64
+
+	// These accrue only while a task is queued or waits to resume. For example, 10 s in which one of 4 GPUs is 30 %
+	// utilised and the others are idle add 40, 10 and 3.
+	backlogGPUSeconds, backlogNonIdleGPUSeconds, backlogUtilisedGPUSeconds float64
 }
 
 // advance integrates over dt seconds, given the numbers of all GPUs and of non-idle GPUs.
@@ -187,6 +190,7 @@ func (r *recorder) fillUsage(o *Outcome) {
 	o.RequestWaitP99 = stats.Quantile(u.waits, 0.99)
 	o.RequestWaitMean = stats.Mean(u.waits)
 	o.RequestSlowdownP95 = stats.Quantile(u.slowdowns, 0.95)
+
 	var taskSlowdowns []float64
 	for _, act := range r.sim.activities {
 		if act != nil && act.totalService > 0 {
@@ -197,13 +201,16 @@ func (r *recorder) fillUsage(o *Outcome) {
 	o.PerTaskRequestSlowdownP95 = stats.Quantile(taskSlowdowns, 0.95)
 	o.MovesPerTask = float64(u.moves) / float64(max(o.Tasks, 1))
 	o.ParkedHours = u.parkedMilliGPUSeconds / 1000 / 3600
-	// Add the work of unfinished tasks: what they have checkpointed, and what the current process did after loading.
+
+	// Add the work of unfinished tasks: what they have checkpointed, and what the current process did after its
+	// start-up.
 	for _, id := range slices.Sorted(maps.Keys(r.sim.progress)) {
 		p := r.sim.progress[id]
 		p.advance(r.updatedAt)
 		u.workGPUSeconds += p.gpus * (p.checkpointed + max(0, p.done-p.startupWork)).Seconds()
 	}
 	o.WorkHours = u.workGPUSeconds / 3600
+
 	if r.heldMilliGPUSeconds > 0 {
 		o.UnusedOfAllocated = 1 - u.busyMilliGPUSeconds/r.heldMilliGPUSeconds
 		o.IdleOfAllocated = 1 - u.nonIdleGPUSeconds/r.allocatedGPUSeconds

@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// rateInterval is the interval over which a client's request rate is constant.
+// rateInterval is the length of a window, within which a client's request rate is constant.
 const rateInterval = 10 * time.Minute
 
 // maxCV caps the burstiness of arrivals. In ServeGen's m-small, 4 % of windows exceed it because of one long gap.
@@ -84,6 +84,7 @@ func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) [
 		return min(sort.Search(len(cumulative), func(i int) bool { return cumulative[i] > x }), len(cumulative)-1)
 	}
 	wrap := func(x float64) float64 { return math.Mod(x, axisLength) }
+
 	// Draw n gaps, starting at a random offset and wrapping around at the end of the axis.
 	offset, gapSum := rng.Float64()*axisLength, 0.0
 	positions := make([]float64, n)
@@ -92,6 +93,7 @@ func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) [
 		gapSum += gamma(rng, 1/(cv*cv)) * axisLength / float64(n)
 		positions[i] = gapSum
 	}
+
 	// Scale the gaps to go around the axis exactly once, and convert each point to a time in its window.
 	out := make([]time.Duration, n)
 	for i, p := range positions {

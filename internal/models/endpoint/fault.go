@@ -57,7 +57,8 @@ func (e *Endpoint) retryNow(class string) {
 	if e.backoff[class] == nil {
 		return
 	}
-	// Failures count only for task IDs above lastHealthyWorker, so raising it makes provision ignore these.
+	// provision ignores the failures of workers with task IDs up to lastHealthyWorker. To forget the failed workers,
+	// raise it to the newest of them, although that worker was not healthy.
 	tasks, _ := e.Pool.Tasks()
 	for _, t := range tasks {
 		if t.Class == class && t.FailedAt != 0 {

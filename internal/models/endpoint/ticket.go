@@ -86,6 +86,7 @@ func (t *Ticket) queue() {
 			return
 		}
 	}
+
 	// If the pool rejected the last worker submitted for this model's class, try again without waiting for the backoff.
 	if len(t.e.faultByClass) > 0 && t.e.faultByClass[t.Model.Class.String()].refused {
 		t.e.retryNow(t.Model.Class.String())

@@ -43,6 +43,7 @@ func Rejected(line string, optional []string) (rejected []string) {
 	if _, list, found := strings.Cut(line, "unrecognized arguments:"); found {
 		line = "invalid argument:" + list // Treat argparse's wording like llama.cpp's.
 	}
+
 	// vLLM names both parsers before it says which one lacks its tokens. If the error names neither, both count as
 	// rejected.
 	parserMessage := strings.ToLower(parserError().FindString(line))
@@ -53,22 +54,32 @@ func Rejected(line string, optional []string) (rejected []string) {
 	blamesReasoningParser := containsAny(parserMessage, "reasoning ", "reasoning-p", "reasoning_p", "reasoningp")
 	rejectsToolParser := parserMessage != "" && (blamesToolParser || !blamesReasoningParser)
 	rejectsReasoningParser := parserMessage != "" && (blamesReasoningParser || !blamesToolParser)
+
 	for _, entry := range optional {
 		switch {
 		// Any one of these conditions rejects the entry.
 		case entry == toolParser && rejectsToolParser,
 			entry == reasoningParser && rejectsReasoningParser,
+
 			// The option has an invalid value.
 			strings.Contains(line, "error: argument "+entry+":"),
 			(entry == "--max-model-len" || entry == "--context-length") && strings.Contains(line, "greater than the derived"),
 			entry == "--mmproj" && strings.Contains(line, "failed to load multimodal model"),
+
 			// This version does not know the option.
 			strings.Contains(line, "invalid argument:") && strings.HasPrefix(entry, "--") && slices.Contains(strings.Fields(line), entry),
+
+			// The entry is the path of an adapter that cannot be loaded.
 			strings.Contains(line, "failed to load lora adapter '"+entry+"'"),
-			entry == PinnedMemoryRoundingOption && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry), // PyTorch before 2.13
-			// Models, attention backends and a full /dev/shm each refuse a connector in their own words, or only by a traceback.
+
+			// PyTorch before 2.13 does not know this option of its allocator.
+			entry == PinnedMemoryRoundingOption && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry),
+
+			// Models, attention backends and a full /dev/shm each refuse a connector in their own words, or only by a
+			// traceback.
 			entry == vllmConnector && containsAny(line, "Error", "ERROR", " error") &&
 				containsAny(line, entry, "KV connector", "KV offload", "KV transfer", "kv_connector", "kv_offload", "/dev/shm"),
+
 			// This platform or installation cannot sleep.
 			entry == "--enable-sleep-mode" && containsAny(line, "Sleep mode is not supported", "Sleep mode is only supported"),
 			entry == "--enable-memory-saver" &&

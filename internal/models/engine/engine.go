@@ -26,10 +26,10 @@ type Kind struct {
 	HealthPath string // path that answers 200 once the engine is ready
 
 	// Static capabilities, assumed before an engine has run. Abilities holds what a running engine reports.
-	CanSetKVSize     bool // gpupool can set the size of its KV cache
+	CanSetKVSize     bool
 	CanSleep         bool // it can free its GPU memory without exiting
-	SupportsLoRA     bool // it serves LoRA adapters
-	LoRAFixedAtStart bool // but only those in LoRA.All when it started
+	SupportsLoRA     bool
+	LoRAFixedAtStart bool // it serves only the adapters that were in LoRA.All when it started
 	GGUF             bool // its models and adapters are GGUF files, not Hugging Face directories
 	FP8              bool // it takes --quantization fp8
 	SharedContext    bool // all requests share one context, which is its KV cache
@@ -61,7 +61,8 @@ type Kind struct {
 	// Inspect queries a ready engine's abilities. An ability that cannot be confirmed is reported as absent.
 	Inspect func(ctx context.Context, c *Client, started Command) Abilities
 
-	// Sleep frees the engine's GPU memory, and Wake takes it back. Running requests survive only if it Pauses.
+	// Sleep frees the engine's GPU memory, and Wake takes it back. Running requests survive only with
+	// Abilities.CanSleepMidRequest.
 	Sleep, Wake func(ctx context.Context, c *Client, abilities Abilities) error
 
 	// CountRequests counts the requests that are running or queued. Only kinds that sleep need it.

@@ -208,7 +208,13 @@ func (x *exchange) indexResponseID(id string) {
 	if slices.Contains(x.model.Aliases, x.req.model) {
 		name = x.req.model
 	}
-	if err := x.gateway.stored.add(x.gateway.Dir, &storedResponse{ID: id, Tenant: x.caller.Tenant, Model: name, Worker: x.worker, Engine: x.replica}); err != nil {
+	if err := x.gateway.stored.add(x.gateway.Dir, &storedResponse{
+		ID:     id,
+		Tenant: x.caller.Tenant,
+		Model:  name,
+		Worker: x.worker,
+		Engine: x.replica,
+	}); err != nil {
 		x.gateway.Log.Warn("cannot save the index of stored responses, so this one is unreachable after a restart", "err", err)
 	}
 }

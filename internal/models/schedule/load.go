@@ -26,14 +26,15 @@ func (r *decayedCount) add(now work.Time) { r.count, r.last = r.recent(now)+1, n
 // load holds a model's traffic statistics.
 type load struct {
 	arrivals              decayedCount
-	totalRequests         int       // requests ever
+	totalRequests         int
 	firstUsed             work.Time // start of its current period of use
-	requestsSinceFirstUse int       // requests since then
+	requestsSinceFirstUse int
 	usedUntil             work.Time // it counts as in use until then
 
-	// finishedRequests counts finished requests. The other fields are moving averages per request: seconds on an awake engine,
-	// the same if the engine had not shared its GPUs, and KV tokens times seconds.
-	finishedRequests                                      int
+	finishedRequests int
+
+	// These are moving averages per request: its seconds on an awake engine, the same if the engine had not shared its
+	// GPUs, and its KV tokens times its seconds.
 	meanRequestSeconds, meanSoloSeconds, meanTokenSeconds float64
 
 	// Set by estimateLoads, for each replica.
@@ -63,17 +64,22 @@ func (m *model) recordArrival(now work.Time) {
 func (r *request) recordEnd(now work.Time) {
 	const window = 200
 	m, e := r.model, r.engine
+
+	// Update the moving averages. A request's duration is the growth of the engine's busy seconds since its dispatch,
+	// so time asleep does not count. On average, half of its output tokens are in the KV cache.
 	m.finishedRequests++
 	weight := 1 / float64(min(m.finishedRequests, window))
-	seconds := e.busySeconds.wall - r.engineClockAtDispatch.wall // r.clock is the engine's clock at dispatch.
+	seconds := e.busySeconds.wall - r.engineClockAtDispatch.wall
 	m.meanRequestSeconds += weight * (seconds - m.meanRequestSeconds)
 	m.meanSoloSeconds += weight * (e.busySeconds.solo - r.engineClockAtDispatch.solo - m.meanSoloSeconds)
 	m.meanTokenSeconds += weight * (seconds*float64(m.Memory.CacheTokens(r.PromptTokens+r.outputTokens/2)) - m.meanTokenSeconds)
+
 	// An SLO miss does not count if a cold start on the same GPUs explains it: one that requests still wait for, or one
 	// that ended less than two TTFT limits before this request arrived.
 	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool {
 		return !x.startComplete && x.neededAwake() || x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
 	})
+
 	// Count the request against the size of the KV cache if the cache was full, the engine was past its warm-up, and
 	// the request suffered for a reason other than a sleep or wake.
 	missedWhileAwake := missed && e.stateChangedAt < r.arrived
@@ -92,13 +98,13 @@ func (r *request) recordEnd(now work.Time) {
 	}
 }
 
-// busySeconds counts an engine's busy seconds. awake is wall time, and alone is that time divided by the number of engines
-// computing on the same GPU.
+// busySeconds counts the time for which an engine has computed. wall is wall time, and solo is that time divided by the
+// number of engines computing on the same GPU. For example, 10 s beside one other engine add 10 to wall and 5 to solo.
 type busySeconds struct{ wall, solo float64 }
 
 func (e *engine) isComputing() bool { return e.state == Awake && e.desired == Awake && !e.idle() }
 
-// advanceBusySeconds brings the clocks of a worker's engines up to now. Call it before any of them starts or stops
+// advanceBusySeconds brings the busySeconds of a worker's engines up to now. Call it before any of them starts or stops
 // computing.
 func (w *worker) advanceBusySeconds(now work.Time) {
 	seconds := now.Sub(w.clocksAdvancedAt).Seconds()
@@ -122,6 +128,8 @@ func (s *Scheduler) estimateLoads() {
 	const maxNoise = 0.9  // A model's own rate always counts a little.
 	for _, c := range s.classes {
 		c.models = slices.DeleteFunc(slices.Clone(s.sortedModels), func(m *model) bool { return m.class != c })
+
+		// First estimate each model's request rate from its own arrivals, and take the means of the class.
 		var mean, meanSquare, meanRate, classSoloSeconds, modelsServed float64
 		n := float64(len(c.models))
 		for _, m := range c.models {
@@ -131,7 +139,8 @@ func (s *Scheduler) estimateLoads() {
 			windowCovered := -math.Expm1(-math.Ln2 * float64(s.now.Sub(m.firstUsed)+time.Minute) / float64(halfLife))
 			m.requestsPerSecond = recent * math.Ln2 / halfLife.Seconds() / windowCovered
 			if longTermRate := float64(m.requestsSinceFirstUse) / (s.now.Sub(m.firstUsed) + time.Minute).Seconds(); recent > 0 {
-				// The mean since its first use is more precise, as long as the recent rate differs from it only by chance.
+				// The mean since its first use is more precise, as long as the recent rate differs from it only by
+				// chance.
 				zSquared := (longTermRate/m.requestsPerSecond - 1) * (longTermRate/m.requestsPerSecond - 1) * recent
 				m.requestsPerSecond += (longTermRate - m.requestsPerSecond) / (1 + zSquared/10)
 			}
@@ -142,6 +151,8 @@ func (s *Scheduler) estimateLoads() {
 			modelsServed += float64(min(m.finishedRequests, 1))
 		}
 		classSoloSeconds = (classSoloSeconds + typicalRequestTime.Seconds()) / (modelsServed + 1)
+
+		// Then estimate how much of the difference between the models is noise.
 		noise := 0.0 // the share of the variance between the models' counts that chance explains
 		if n >= 4 {  // A decayed Poisson count has 0.5 to 1 times its mean as variance.
 			noise = min(0.7*mean/max(meanSquare-mean*mean, 1e-9), maxNoise)
@@ -150,13 +161,16 @@ func (s *Scheduler) estimateLoads() {
 		c.meanInFlight = 0
 		c.coldModelsDutyCycle = 0
 		c.boundsValid = false
+
+		// Finally move each rate towards the mean, and derive the load of one replica from it. With a noise of 0.5 and
+		// a mean of 2 requests per second, a rate of 4 becomes 3.
 		for _, m := range c.models {
 			replicas := max(count(m.engines, (*engine).staysOnGPUs), 1)
 			m.requestsPerSecond = (m.requestsPerSecond + noise*(meanRate-m.requestsPerSecond)) / float64(replicas)
 			// Apply Little's law. The class's mean request time weighs as much as ten of the model's own requests.
 			requestSeconds := m.meanSoloSeconds + (classSoloSeconds-m.meanSoloSeconds)*10/float64(10+m.finishedRequests)
 			m.meanInFlight = m.requestsPerSecond * requestSeconds
-			// With Poisson arrivals, an engine has requests for 1 - exp(-inFlight) of the time. Here each request
+			// With Poisson arrivals, an engine has requests for 1 - exp(-meanInFlight) of the time. Here each request
 			// counts as 1.5 times its length plus half a second.
 			m.dutyCycle = baseDuty - math.Expm1(-1.5*m.meanInFlight-m.requestsPerSecond/2)
 			m.historyTokens = m.refreshHistoryTokens(s.now) / replicas

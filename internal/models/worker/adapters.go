@@ -106,7 +106,7 @@ func (w *worker) syncAdapters(r *replica) {
 	}
 }
 
-// loadAdapter calls the engine in the background, and records the outcome in the worker's loop (w.post). Its copy of
+// loadAdapter calls the engine in the background, and records the outcome in the worker's loop. Its copy of
 // the adapterSet shares the maps of the current engine, so a late result cannot affect a restarted one.
 func (w *worker) loadAdapter(r *replica, l engine.LoadedAdapter) {
 	set, p := r.adapters, r.process

@@ -16,7 +16,7 @@ import (
 //
 // Static pools keep the estimate too. It is cheap, and shows the savings before any mode is changed.
 //
-// Each task is in one of three simulated states, which decides the rates of the Tally that it adds to:
+// Each task is in one of three simulated states, which decides the current totals of the Tally that it adds to:
 //
 //	active  ParkAt is 0              AllocatedMilli, DynamicMilli, BusyMilli
 //	idle    ParkAt is in the future  AllocatedMilli, DynamicMilli
@@ -29,7 +29,7 @@ type shadow struct {
 // shadowUsage is a task's contribution to the shadow estimate.
 type shadowUsage struct {
 	DynamicMilli   int       `json:"milli,omitempty"` // milli-GPUs in dynamic mode; 0 if the task is not counted
-	AllocatedMilli int       `json:"held,omitempty"`  // milli-GPUs actually held
+	AllocatedMilli int       `json:"held,omitempty"`
 	ParkAt         work.Time `json:"until,omitempty"` // when it would be parked; 0 unless it is idle
 	WasParked      bool      `json:"woken,omitempty"` // it would have been parked during its last idle period
 }
@@ -51,6 +51,7 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	if !counted && ent.shadow.DynamicMilli == 0 {
 		return
 	}
+
 	s, now := &p.shadow, lg.e.Now()
 	s.advance(now)
 	switch tracked := ent.shadow.DynamicMilli > 0; {
@@ -68,7 +69,9 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 		}
 		s.add(t.ID, &ent.shadow)
 	}
-	idle := t.Utilisation.Kind == elastic.Idle && lg.e.ParkableIfDynamic(t) // A task whose GPUs may not be lent counts as active.
+
+	// Update its simulated state. A task that could not be parked counts as active.
+	idle := t.Utilisation.Kind == elastic.Idle && lg.e.ParkableIfDynamic(t)
 	switch {
 	case !idle && ent.shadow.ParkAt == 0: // It stays active.
 	case idle && s.isParked(&ent.shadow): // It stays parked.
@@ -76,7 +79,7 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 		s.markActive(t.ID, &ent.shadow, t.Utilisation.Kind != elastic.Unknown)
 	default:
 		cost := lg.e.ParkCost(t)
-		// Use.Since is when the task became idle, and cost.Total is the time of a park and a wake.
+		// Utilisation.Since is when the task became idle, and cost.Total is the time of a park and a wake.
 		parkAt := t.Utilisation.Since.Add(cost.Total() + cost.Suspend)
 		if ent.shadow.WasParked {
 			parkAt = parkAt.Add(cost.Resume)

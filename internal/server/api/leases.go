@@ -137,8 +137,8 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 	return respond(s.loop.RenewalResults(scopeOf(ctx), in.Body.Leases, errByLease), reply.Err)
 }
 
-// releaseLease releases a lease that holds GPUs (Leased), and cancels any other. The epoch numbers the grants of a
-// lease, and is 0 if the client gave none.
+// releaseLease releases a lease that has been granted its GPUs, and cancels one that is still queued. The epoch numbers
+// the grants of a lease, and is 0 if the client gave none.
 func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	IDPath
 	Epoch uint32 `query:"epoch" doc:"Epoch of the lease; required once it is granted"`

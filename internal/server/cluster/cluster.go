@@ -25,8 +25,8 @@ type Config struct {
 	Lease   time.Duration // duration of the leader lease
 	Log     *slog.Logger
 
-	// OnlyLeaderWatchesSite is set if only the leader watches the site (the machine or Kubernetes cluster that runs the tasks).
-	// Followers then forward log requests, and a server exits when it loses leadership.
+	// OnlyLeaderWatchesSite makes followers forward log requests, and makes a server exit when it loses leadership. The
+	// site is the machine or Kubernetes cluster that runs the tasks.
 	OnlyLeaderWatchesSite bool
 
 	Open          func(context.Context) (*loop.Loop, error)                     // recovers the state from the journal
@@ -81,6 +81,7 @@ func (m *Member) Run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		leadErr := m.lead(ctx, lost)
 		if leadErr != nil && ctx.Err() == nil {
 			m.Log.Error("this server is stepping down as leader", "err", leadErr)
@@ -112,6 +113,7 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		lost <-chan struct{}
 		err  error
 	}
+
 	// Campaign in the background: Campaign blocks until this server holds the leader lease. It is retried only after
 	// ErrWrongSite, which means that the journal's tasks run on a machine or cluster that this server does not manage.
 	election := make(chan result, 1)
@@ -131,6 +133,7 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 			}
 		}
 	}()
+
 	for {
 		// Load the state, and replay new records into it. This starts over if the follower falls too far behind.
 		lag := newLagTracker(time.Now())
@@ -175,7 +178,8 @@ func (m *Member) openLoop(ctx context.Context) (*loop.Loop, error) {
 			return l, nil
 		}
 		e, ok := errors.AsType[*journal.Error](err)
-		// The pause doubles from 50 ms, so corruption is retried five times. ErrFailed is retried without limit.
+		// Corruption is retried five times, after pauses of 50, 100, 200, 400 and 800 ms. ErrFailed is retried without
+		// limit.
 		retryable := ok && (e.Code == journal.ErrFailed || e.Code == journal.ErrCorrupt && pause <= time.Second)
 		if !retryable {
 			return nil, err
@@ -205,6 +209,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 		case <-done:
 		}
 	}(ctx.Done())
+
 	l, err := m.openLoop(ctx)
 	if err != nil {
 		return err
@@ -219,6 +224,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	if err := m.Reconcile(l); err != nil {
 		return &fatalError{err}
 	}
+
 	ctx, ended := l.Start(ctx)
 	if err = m.StartServices(ctx, l); err == nil {
 		m.ReportRole(true /* isLeader */, 0, 0)
@@ -228,6 +234,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 		<-ctx.Done()
 		m.leaderLoop.Store(nil)
 	}
+
 	cancel()
 	m.setHandler(unavailable("this server is no longer the leader: try again in a moment"))
 	m.ReportRole(false /* isLeader */, 0, 0)

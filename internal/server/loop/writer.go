@@ -267,8 +267,8 @@ func (w *Writer) startSnapshot(ctx context.Context) error {
 	return nil
 }
 
-// snapshotResult collects the result of the last snapshot, once. If that is still in progress, it returns nil unless wait
-// is set. A failed snapshot must not fail a commit, whose facts are durable. If the journal itself is broken, the
+// snapshotResult collects the result of the last snapshot, once. If that is still in progress, it returns nil unless
+// wait is set. A failed snapshot must not fail a commit, whose facts are durable. If the journal itself is broken, the
 // next append fails.
 func (w *Writer) snapshotResult(wait bool) error {
 	if w.snapshotDone == nil || !wait && len(w.snapshotDone) == 0 { // The channel is empty until the snapshot finishes.

@@ -1,7 +1,8 @@
 // Package retention deletes the files that tasks leave on the server's machine. A task's files are kept until the
-// engine drops ("forgets") its record. Only under disk pressure are the logs of ended tasks deleted earlier.
+// engine purges its record. Only under disk pressure are the logs of ended tasks deleted earlier.
 //
-// A sweep lists the directories of all attempts. It runs only after tasks were forgotten, or while the disk is nearly full.
+// A sweep lists the directories of all attempts. It runs only after tasks were purged, or while the disk is nearly
+// full.
 package retention
 
 import (
@@ -46,7 +47,7 @@ type Files struct {
 	nextSweep time.Time // back-off after a sweep that could not free enough
 }
 
-// RemovePurged deletes all files of the tasks that the engine has forgotten.
+// RemovePurged deletes all files of the tasks that the engine has purged.
 func (f *Files) RemovePurged() (err error) {
 	ids, _ := runner.IDsIn(f.RunDir) // It is missing on Kubernetes.
 	for _, id := range ids {

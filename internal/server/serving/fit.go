@@ -15,9 +15,9 @@ import (
 )
 
 // This file checks whether a model fits the pool's GPUs, and explains the result to the user. An awake model holds its
-// weights and KV cache on the GPU. A sleeping one has its weights in host memory, and keeps only cost.AsleepOverheadMiB on the
-// GPU. gpupool sizes the KV cache unless the engine's command has its own memory flag: UserGPUMemoryFraction is a fraction such as
-// vLLM's --gpu-memory-utilization, and UserKVMiB a fixed cache size.
+// weights and KV cache on the GPU. A sleeping one has its weights in host memory, and keeps only cost.AsleepOverheadMiB
+// on the GPU. gpupool sizes the KV cache unless the engine's command has its own memory flag: UserGPUMemoryFraction is
+// a fraction such as vLLM's --gpu-memory-utilization, and UserKVMiB a fixed cache size.
 
 // device is a kind of GPU or GPU slice that a model's workers can be allocated. It is zero if none is known.
 type device struct {
@@ -109,9 +109,11 @@ func (s *Serving) checkFit(d *resolvedModel) error {
 		return work.Errorf(work.CodeInvalid, "model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them",
 			d.Name, d.files.Heads, o.TensorParallel)
 	}
+
 	dev := d.largestDevice
-	// Reject only if the estimate is certain: llama.cpp offloads what does not fit to host memory, and flags such as
-	// --quantization shrink a model (Approximate). CanSleep selects the engines that, like vLLM, do not offload.
+	// Reject only if the estimate is certain. It is not for llama.cpp, which offloads what does not fit to host memory,
+	// nor with flags such as --quantization, which shrink a model. The engines that can sleep, such as vLLM, are also
+	// those that do not offload, so CanSleep identifies them.
 	estimateIsCertain := d.kind.CanSleep && !d.options.EstimateUnreliable
 	reason := d.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String())
 	if reason != "" && estimateIsCertain {
@@ -133,6 +135,7 @@ func (d *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText str
 	if dev.sliceMiB == 0 || weights == 0 || neededMiB <= haveMiB {
 		return ""
 	}
+
 	advice := "split it over more GPUs (" + cmp.Or(d.kind.TensorParallelOption, "--gpus") + ") or use a quantised version"
 	switch {
 	case neededMiB <= dev.sliceMiB: // Only the engine's memory flag is too low.
@@ -156,6 +159,7 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 		}
 		return fit
 	}
+
 	fit.Warnings = append(d.warnings(d.largestDevice, d.largestDevice.size(d.Memory)), s.coldStartWarnings(d.Class.Pool, all)...)
 	dev := cmp.Or(s.devices(d.Class)...) // The first is the smallest, which the pool prefers.
 	size := dev.size(d.Memory)
@@ -165,6 +169,7 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + learnedText(d.learnedMemory)
 		return fit
 	}
+
 	fit.AwakeMiB = size.AwakeMiB
 	fit.KVMiB = cmp.Or(size.KVMiB, d.Memory.UserKVMiB)
 	fit.WeightsMiB = d.Memory.WeightsMiB
@@ -173,7 +178,7 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)", gib(size.AwakeMiB), d.Memory.Devices, dev.name)
 	}
 	fit.Summary += d.kvText(fit.KVMiB, size.AwakeMiB) + "."
-	if d.Memory.HasResizableKVCache() { // gpupool may resize its KV cache.
+	if d.Memory.HasResizableKVCache() {
 		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
 	}
 	if d.Memory.CanSleep {
@@ -182,6 +187,8 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(size.AsleepMiB), gib(size.HostMiB))
 	}
 	d.addColocation(fit, dev, all)
+
+	// KV.Unknown names the part of the model's configuration for which the cache size cannot be computed.
 	if why := d.files.KV.Unknown; why != "" && d.learnedMemory.MinKVMiB == 0 {
 		fit.Summary += fmt.Sprintf(" The KV cache that it needs is unknown (its configuration has %s): its engine will say if this is too little.", why)
 	}
@@ -240,10 +247,12 @@ func (d *resolvedModel) warnings(dev device, size cost.Footprint) (all []string)
 			all = append(all, "it will not start: "+why)
 		}
 	}
+
 	if d.options.KVMiB > 0 && m.UserKVMiB < d.sizing().LeastKVMiB() {
 		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s",
 			gib(m.UserKVMiB), m.ContextTokens, gib(m.FullContextKVMiB())))
 	}
+
 	taken := max(size.AwakeMiB, int64(m.UserGPUMemoryFraction*float64(dev.sliceMiB)))
 	hasMemoryFlag := m.UserGPUMemoryFraction > 0 || m.UserKVMiB > 0
 	if hasMemoryFlag && usable > 0 && taken > usable*3/4 {
@@ -252,10 +261,12 @@ func (d *resolvedModel) warnings(dev device, size cost.Footprint) (all []string)
 			"others on its GPU are stopped and start cold. Leave the flag out to let gpupool size it",
 			gib(taken), gib(dev.sliceMiB), sleepers))
 	}
+
 	if d.Class.Request.GPUs < 2 &&
 		slices.ContainsFunc(d.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(d.Command, o) }) {
 		all = append(all, "its command splits it over several GPUs, and it gets one: give --gpus with their number")
 	}
+
 	command := strings.Join(d.Command, " ")
 	sleepCapableEngines := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
 	// The engine was not recognized, but its command mentions one that can sleep, as in sh -c "vllm serve ...".

@@ -47,7 +47,8 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 		case nil: // the first call, or events were missed
 			p.resync()
 			reloadModels()
-		case engine.ModelDefinitionSet, engine.HostJoined, engine.HostInfoReplaced, engine.HostPoolChanged, engine.HostAvailabilityChanged:
+		case engine.ModelDefinitionSet,
+			engine.HostJoined, engine.HostInfoReplaced, engine.HostPoolChanged, engine.HostAvailabilityChanged:
 			reloadModels()
 		case engine.Submitted:
 			if isWorker(f.Spec) {
@@ -175,7 +176,7 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	}
 	s.Container = containerOf(c)
 	s.Stdin = true
-	s.SeparateStderr = true // Keep stderr separate from stdout.
+	s.SeparateStderr = true
 	s.Labels = map[string]string{classLabel: c.String()}
 	s.OnIdle = work.IdleKeep // The endpoint releases idle workers itself.
 	return s

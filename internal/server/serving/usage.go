@@ -81,7 +81,7 @@ func (u *usage) add(c openai.Caller, x openai.Usage) {
 	u.count(x.Model, apitype.KeyUsage{ModelUsage: delta, Key: c.Key, KeyName: c.KeyName})
 }
 
-// count adds to the totals of a key and its tenant. The caller holds u.mu.
+// count adds the usage x to the totals of its key and its tenant. The caller holds u.mu.
 func (u *usage) count(model string, x apitype.KeyUsage) {
 	if u.byModel[model] == nil {
 		u.byModel[model] = map[string]tenantUsage{}
@@ -91,7 +91,9 @@ func (u *usage) count(model string, x apitype.KeyUsage) {
 		t.Keys = map[string]apitype.KeyUsage{}
 	}
 	t.ModelUsage = x.Plus(t.ModelUsage)
-	x.ModelUsage = x.Plus(t.Keys[x.Key].ModelUsage) // x becomes the key's new total.
+
+	// Reuse x for the key's new total, so that the stored row gets the key's current name.
+	x.ModelUsage = x.Plus(t.Keys[x.Key].ModelUsage)
 	t.Keys[x.Key] = x
 	u.byModel[model][x.Tenant] = t
 	u.scheduleFlush()

@@ -44,6 +44,7 @@ func (e execSpec) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	if err := cmp.Or(err1, err2); err != nil {
 		return 0, err
 	}
+
 	cmd.Path = selfPath()
 	// Reuse the shim's command line, with the subcommand in place of its last argument, the state directory.
 	cmd.Args = append(slices.Clone(os.Args[:len(os.Args)-1]), enterCommand)
@@ -53,6 +54,7 @@ func (e execSpec) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	if err := cmd.Start(); err != nil {
 		return 0, fmt.Errorf("%s cannot be executed: %w", e.Command[0], err)
 	}
+
 	closeAll(entryR, failureW)
 	err = json.NewEncoder(entryW).Encode(e)
 	closeAll(entryW)
@@ -61,6 +63,7 @@ func (e execSpec) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	if len(b) == 0 && err == nil {
 		return cmd.Process.Pid, nil
 	}
+
 	failure := &runner.NotExecutedError{Code: program.NotExecutable, Reason: fmt.Sprintf("%s did not start: %v", e.Command[0], err)}
 	_ = json.Unmarshal(b, failure) // Keep the default if the process was killed before it reported.
 	_ = cmd.Wait()
@@ -81,7 +84,7 @@ func enterMain() int {
 	return failure.Code
 }
 
-// readExecSpec decodes the entry from descriptor 3, and marks all descriptors from 3 up close-on-exec.
+// readExecSpec decodes the execSpec from descriptor 3, and marks all descriptors from 3 up close-on-exec.
 func readExecSpec() (e execSpec, err error) {
 	closeOnExec()
 	err = json.NewDecoder(os.NewFile(3, "entry")).Decode(&e)
@@ -89,8 +92,8 @@ func readExecSpec() (e execSpec, err error) {
 }
 
 // enter confines this process, switches to the task's user and executes the program. It returns only on an error.
-// underShim is false in a pod, where the parent is not a shim. e.LocalUser means that the user submitted the task on
-// this machine; such a task may use sudo, and keeps its HOME.
+// underShim is false in a pod, where the parent is not a shim. A task that its user submitted on this machine may use
+// sudo, and keeps its HOME.
 func (e execSpec) enter(underShim bool) error {
 	if err := e.restrictDevices(); err != nil {
 		return fmt.Errorf("cannot enter the task's device cgroup: %w", err)
@@ -102,6 +105,7 @@ func (e execSpec) enter(underShim bool) error {
 	if err := people.SetLimits(e.Limits); err != nil { // Only root can raise some of them.
 		return err
 	}
+
 	if e.User != nil {
 		if err := dropPrivileges(*e.User); err != nil {
 			return err
@@ -113,6 +117,7 @@ func (e execSpec) enter(underShim bool) error {
 			dieWithShim() // Changing the user clears the parent-death signal.
 		}
 	}
+
 	if e.Umask != nil {
 		syscall.Umask(*e.Umask & 0o777)
 	}
@@ -126,6 +131,7 @@ func (e execSpec) enter(underShim bool) error {
 	if err := batchSetup(e.Batch).apply(); err != nil {
 		return err
 	}
+
 	path, code, err := program.Find(e.Command[0], e.Dir, e.Env)
 	if err != nil {
 		return &runner.NotExecutedError{Code: code, Reason: err.Error()}
@@ -152,8 +158,8 @@ func isMissing(dir string) bool {
 	}
 }
 
-// restrictDevices restricts the GPUs that this thread, and so the program that it executes, can use. It drops CAP_SYS_ADMIN
-// if requested, and joins the task's v1 device cgroup (the fence) if there is one.
+// restrictDevices restricts the GPUs that this thread, and so the program that it executes, can use. It drops
+// CAP_SYS_ADMIN if requested, and joins the task's v1 device cgroup (e.Fence) if there is one.
 func (e execSpec) restrictDevices() error {
 	if e.NoSysAdmin {
 		if err := dropSysAdmin(); err != nil {

@@ -87,7 +87,7 @@ type shim struct {
 	lastSignal      syscall.Signal             // the stop signal that was sent last
 	killTimer       <-chan time.Time
 	signalTimer     <-chan time.Time // fires when the stop signal is to be tried again
-	childReaped     bool             // pid has exited, and may have been reused
+	childReaped     bool             // childPID may have been reused since
 	shuttingDown    bool             // SIGTERM came from outside gpupool, as when the machine shuts down
 	overEntitlement bool             // the member uses more host memory than it is entitled to
 	mpsTerminated   bool             // its MPS clients were terminated for SIGKILL
@@ -109,6 +109,7 @@ func (s *shim) run() error {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGINT, syscall.SIGPIPE, syscall.SIGUSR2)
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, syscall.SIGUSR1, syscall.SIGTERM)
+
 	lock, err := s.dir.Lock()
 	if err != nil || lock == nil { // nil means that another process holds the lock.
 		return err
@@ -120,18 +121,21 @@ func (s *shim) run() error {
 	if _, err := lock.WriteString(strconv.Itoa(os.Getpid())); err != nil {
 		return err
 	}
+
 	if err := s.dir.Read(protocol.FileSpec, &s.launch); err != nil {
 		return errors.Join(err, errors.New("there is no spec"))
 	}
 	if claimed, err := s.dir.Claim(); !claimed {
 		return err
 	}
+
 	s.log = tasklog.NewWriter(string(s.dir), int64(s.launch.LogMaxMiB)<<20, s.launch.LogFiles)
 	if spec := &s.launch.Spec; slices.Contains(spec.Env, program.Foreground) {
 		spec.Env = slices.DeleteFunc(spec.Env, func(kv string) bool { return kv == program.Foreground })
 		// The submitter is reading the output, so throttle the first member's output to that reader's speed.
 		s.log.SetBackpressure(spec.ID.Member == 0)
 	}
+
 	s.calls = make(chan func())
 	s.execs = map[int]chan<- runner.Exit{}
 	exit, err := s.runMember(signals)
@@ -157,6 +161,7 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	}
 	defer s.launch.CleanUp(s.dir)
 	defer s.cgroup.Destroy()
+
 	spec := s.launch.Spec
 	std, err := newStreams(spec.Stdin, spec.SeparateStderr, spec.Terminal, s.launch.User)
 	if err != nil {
@@ -169,6 +174,8 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	if err := s.listen(); err != nil {
 		fmt.Fprintln(os.Stderr, "socket:", err) // Not fatal: the program runs, but cannot be attached to.
 	}
+
+	// Suggest -it to a user at a terminal whose program reads a standard input that is not connected.
 	stopWatchingStdin := s.hintOnStdinRead(std)
 	defer stopWatchingStdin()
 	if err := s.launchProgram(std); err != nil {
@@ -176,6 +183,7 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	}
 	stderrTail := s.captureOutput(std)
 	s.notifyReady()
+
 	exit = s.wait(signals, reapChildren())
 	stopRequested := !s.stop.KillAt.IsZero()
 	if exit.Code != 0 && !stopRequested {

@@ -11,17 +11,18 @@ import (
 // GPUs. Limits, guarantees and fair share all use it. The GPUs are counted in three ways, because availability
 // depends on the competing request.
 //
-// For example, a tenant has a MIG instance of 429 on one GPU, and a parked task that has lent a second GPU. Then Closed
-// is 429, Claimed is 1429, and Touched is 2000.
+// For example, a tenant has a MIG instance of 429 on one GPU, and a parked task that has lent a second GPU. Then
+// BlockedMilli is 429, BlockedOrLentMilli is 1429, and WholeGPUMilli is 2000.
 //
 // A parked task is suspended, and lends its GPUs until it resumes. A pool is trusted if different tenants may share a
 // GPU without MIG.
 type Charge struct {
 	BlockedMilli       int // unavailable to any request: its slices, and all of a GPU that it shares without MIG in an untrusted pool
-	BlockedOrLentMilli int // unavailable to non-preemptible work: Closed, plus the GPUs that its parked tasks have lent
+	BlockedOrLentMilli int // unavailable to non-preemptible work: BlockedMilli, plus the GPUs that its parked tasks have lent
 	WholeGPUMilli      int // unavailable as whole GPUs: every GPU of which it holds or claims any part
 
-	CPUAsGPUMilli, MemoryAsGPUMilli int // its CPU and memory, converted to GPUs at the hosts' ratio
+	// CPU and memory are converted to GPUs at the hosts' ratio. With 16 cores per GPU, 8 cores count as 500.
+	CPUAsGPUMilli, MemoryAsGPUMilli int
 }
 
 // holding is a tenant's allocations in one pool.
@@ -105,14 +106,21 @@ func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
 
 // MayPreempt reports whether a tenant's guaranteed quota allows preempting all of these victims, each given as its
 // allocations. The tenant must still be above its guarantee before the last victim goes, so that two tenants never
-// preempt each other in a loop. It may end up below its guarantee only if allowBelow is set. measure picks the part of
-// the charge that the preemptor competes for; slack is what rounds the guarantee up to whole GPUs.
+// preempt each other in a loop. It may end up below its guarantee only if allowBelow is set.
+//
+// For example, a tenant with a guarantee of 3 GPUs runs two tasks of 2 GPUs each. Preempting one leaves it with 2 GPUs,
+// which needs allowBelow. Preempting both is never allowed.
+//
+// measure returns the part of the charge that the preemptor competes for. Its argument slack is the distance from the
+// guarantee up to a whole number of GPUs, such as 500 for a guarantee of 1500.
 func (q *Ledger) MayPreempt(tenant string, victims [][]work.Part, measure func(charge Charge, slack int) int, allowBelow bool) bool {
 	guarantee := q.Guarantee(tenant)
 	excess := func() int {
 		return max(q.Usage(tenant).Milli, measure(q.Charged(tenant), roundUp(guarantee)-guarantee)) - guarantee
 	}
-	// Take all victims away. Then look for one that, if put back, lifts the tenant above its guarantee: it can go last.
+
+	// Subtract all victims from the tenant's usage. Then look for one that, if added back, lifts the tenant above its
+	// guarantee: it can be preempted last. Each ChargeWithUndo takes effect at once, and only its undo is deferred.
 	defer q.ChargeWithUndo(tenant, slices.Concat(victims...), -1)()
 	return (allowBelow || excess() >= 0) && slices.ContainsFunc(victims, func(last []work.Part) bool {
 		defer q.ChargeWithUndo(tenant, last, 1)()

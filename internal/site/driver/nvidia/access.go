@@ -24,8 +24,8 @@ const partVar = "GPUPOOL_PART"
 // wslNode is the one device through which WSL2 reaches all GPUs.
 const wslNode = "/dev/dxg"
 
-// Access implements driver.Driver. A missing device node is omitted rather than reported as an error: on the host CUDA
-// creates the nodes itself, so only a container needs them in advance.
+// Access implements driver.Driver. A missing device node (a file in /dev) is omitted rather than reported as an error:
+// on the host CUDA creates the nodes itself, so only a container needs them in advance.
 func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.Access, error) {
 	var a driver.Access
 	release, err := d.lockPart(ctx, host, o, nil)
@@ -33,12 +33,18 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 		return a, err
 	}
 	defer release()
+
 	r := d.parts.get(o)
 	if r == nil || r.State != partActive {
 		return a, driver.Errorf(driver.ErrNoDevice, "%s has no slices on host %s", o, host)
 	}
+
 	// These nodes are common to all GPUs. Each comes with the nvidia-modprobe arguments that create it.
-	nodes := []deviceNode{{"/dev/nvidiactl", []string{"-c", "255"}}, {"/dev/nvidia-uvm", []string{"-u", "-c", "0"}}, {path: "/dev/nvidia-uvm-tools"}}
+	nodes := []deviceNode{
+		{"/dev/nvidiactl", []string{"-c", "255"}},
+		{"/dev/nvidia-uvm", []string{"-u", "-c", "0"}},
+		{path: "/dev/nvidia-uvm-tools"},
+	}
 	for i := range r.Slices {
 		device, err := d.device(ctx, r, &r.Slices[i])
 		if err != nil {
@@ -50,6 +56,7 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 	if d.wsl {
 		nodes = []deviceNode{{path: wslNode}}
 	}
+
 	for _, n := range nodes {
 		if !slices.Contains(a.DeviceNodes, n.path) && d.ensureNode(ctx, n) {
 			a.DeviceNodes = append(a.DeviceNodes, n.path)
@@ -60,8 +67,8 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 	return a, nil
 }
 
-// device identifies the GPU of a slice. It queries NVML again, because a change of MIG mode can change the minor
-// number.
+// device identifies the GPU of a slice. It queries NVML again and updates the cached state of the GPU, because a change
+// of MIG mode can change the minor number.
 func (d *Driver) device(ctx context.Context, part *partRecord, slice *sliceRecord) (driver.Device, error) {
 	c := d.card(slice.GPUID)
 	if c == nil {

@@ -32,6 +32,7 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 	if noneWanted && in.placeholdersSynced { // An earlier call has deleted them all.
 		return
 	}
+
 	var have corev1.PodList
 	err := in.API.Get().Namespace(in.Namespace).Resource("pods").Param("labelSelector",
 		podinfo.LabelPlaceholder+"="+in.Installation).Do(ctx).Into(&have)
@@ -44,6 +45,7 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 			err = cmp.Or(err, in.API.DeletePod(ctx, p, 0))
 		}
 	}
+
 	if err != nil || in.Binder.IsBusy() { // While pods are being ungated, the head of the queue is about to change.
 		want = nil // Create nothing in this resync.
 	}
@@ -62,6 +64,8 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 		}
 		err = cmp.Or(err, e)
 	}
+
+	// Once all placeholders are deleted, later calls need not list them until one is wanted again.
 	in.placeholdersSynced = noneWanted && err == nil
 	if err != nil {
 		in.Log.Warn("cannot request more nodes from the cluster autoscaler", "err", err)
@@ -109,6 +113,7 @@ func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod
 		if remainingMilli <= 0 {
 			break
 		}
+
 		pods := gang.pods
 		gangMilli := 0
 		for gang.group.Gang.Staggered && len(pods) < min(gang.group.Gang.Size, in.MaxScaleUpGPUs) {
@@ -120,10 +125,13 @@ func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod
 		for _, p := range pods {
 			gangMilli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
 		}
+
 		tenant, headroomMilli := in.q.Headroom(pods[0].Namespace)
 		rejectedAsTooLarge := gang.task == 0 && gang.group.exceedsCluster
-		// Skip a gang that would exceed its quota limit, or that more GPUs would not help.
-		if requestedMilli[tenant]+gangMilli > headroomMilli || !rejectedAsTooLarge && !in.q.NeedsCapacity(gang.task) {
+		// A gang gets placeholders only if it stays within its tenant's quota limit and more GPUs would help it. They
+		// help if it was rejected as too large for the cluster, or if it is queued for lack of capacity.
+		if requestedMilli[tenant]+gangMilli > headroomMilli ||
+			!rejectedAsTooLarge && !in.q.NeedsCapacity(gang.task) {
 			continue
 		}
 		requestedMilli[tenant] += gangMilli

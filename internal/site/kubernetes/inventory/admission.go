@@ -13,12 +13,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// DRAClaimResources is the value of webhook.AnnotationDRAClaimResources: the resources whose devices gpupool
-// chooses through DRA. A profile that a device plugin offers too is left to the plugin, since a pod
-// cannot request it both ways.
+// DRAClaimResources is the value of webhook.AnnotationDRAClaimResources: the resources for which admission turns a
+// pod's request into a DRA claim, so that gpupool can choose the devices. A MIG profile that a device plugin offers too
+// is left to the plugin, since a pod cannot request it both ways.
 func (inv *Inventory) DRAClaimResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
+
+	// Collect all GPU resources, and mark those that are left to the device plugin. The rest are the result.
 	leftToPlugin := map[string]bool{}
 	for _, n := range inv.byName { // map order is irrelevant: a set
 		for r := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: as above
@@ -57,6 +59,7 @@ func (inv *Inventory) MIGProfiles() string {
 			}
 		}
 	}
+
 	names := slices.Sorted(maps.Keys(all))
 	slices.SortStableFunc(names, func(a, b string) int {
 		return cmp.Or(cmp.Compare(all[a].MemoryMiB, all[b].MemoryMiB), cmp.Compare(all[a].milli, all[b].milli))

@@ -76,8 +76,10 @@ func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 // FitsPartially reports whether only a part of a gang of identical pods would fit, even after all GPU pods that
 // run to completion have ended.
 func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
+	// Only returns zero values unless the pod requests exactly one kind of GPU resource.
 	resource, gpusPerPod := podinfo.GPUsOf(p).Only()
 	needs := podinfo.HostRequestsOf(p)
+
 	podsThatFit := 0
 	inv.forEachCandidateNode(p, func(n *node) {
 		gpus := inv.freeGPUs(n, resource)
@@ -92,6 +94,9 @@ func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
 		podsThatFit += min(gpus/max(gpusPerPod, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)),
 			int(free.MemoryBytes/max(needs.MemoryBytes, 1)))
 	})
+
+	// The fit is partial if some pods fit, but not all. If none fits, one may still start by preempting pods without
+	// GPUs.
 	return podsThatFit < pods && (podsThatFit > 0 || inv.NodeForPreemption(p) != "")
 }
 

@@ -67,6 +67,8 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 		board := withProfiles(boardOfInstance(gpuLabels.board, gpuLabels.profile), map[string]int64{gpuLabels.profile: gpuLabels.memMiB})
 		return nil, inferLayouts(board, map[string]int{gpuLabels.profile: advertised}, 0, gpuLabels.replicas > 1)
 	}
+
+	// Otherwise nvidia.com/gpu stands for whole GPUs of model m, and each MIG profile is a resource of its own.
 	m := nvidia.ModelNamed(gpuLabels.board, podinfo.ParseCount(n.Labels[labelMemory]))
 	memory := map[string]int64{}                          // MiB per instance, by MIG profile
 	instances := map[string]int{}                         // the number of exclusive instances, by profile
@@ -84,6 +86,7 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 			instances[profile] = k
 		}
 	}
+
 	if len(memory) > 0 {
 		board := withProfiles(m, memory)
 		// The physical GPUs that are not offered whole are the partitioned ones.
@@ -93,6 +96,8 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 			inferLayouts(board, replicated, 0, true /* replicated */)...,
 		)
 	}
+
+	// An MPS replica gets a model of its own, because it has only a share of the GPU's memory.
 	if gpuLabels.mps && gpuLabels.replicas > 1 {
 		m = gpu.Model{Key: fmt.Sprintf("%s-MPS-%d", m.Key, gpuLabels.replicas), Arch: m.Arch, MemoryMiB: gpuLabels.memMiB}
 	}
@@ -139,8 +144,8 @@ func withProfiles(m gpu.Model, memory map[string]int64) gpu.Model {
 	return m
 }
 
-// withGenericGeometry derives profiles from their names. NVIDIA's MIG user guide gives four compute slices to the A30 and
-// the RTX PRO 6000, and seven to all data-centre boards. Only an instance's share of the quota depends on that.
+// withGenericGeometry derives profiles from their names. NVIDIA's MIG user guide gives four compute slices to the A30
+// and the RTX PRO 6000, and seven to all data-centre boards. Only an instance's share of the quota depends on that.
 func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 	slicesOfBoard := 7
 	if strings.HasPrefix(m.Key, "A30-") || strings.HasPrefix(m.Key, "RTX") {
@@ -149,13 +154,14 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 	m.Key = strings.TrimSuffix(m.Key, "-0GB") // The key has this suffix if the memory is unknown.
 	m.ComputeSlices = cmp.Or(m.ComputeSlices, slicesOfBoard)
 	m.Profiles = nil
-	m.MemoryUnits = m.ComputeSlices // Assume as many memory slices (Units) as compute slices.
+	m.MemoryUnits = m.ComputeSlices // Assume as many memory slices as compute slices.
+
 	for i, name := range names {
 		p := gpu.Profile{Name: name, ID: i}
 		var gb, parent int
 		// The name is that of a GPU instance, such as 3g.40gb, or of a compute instance within one, such as 1c.3g.40gb.
 		if n, _ := fmt.Sscanf(name, "%dg.%dgb", &p.ComputeSlices, &gb); n < 2 {
-			fmt.Sscanf(name, "%dc.%dg.%dgb", &p.ComputeSlices, &parent, &gb) //nolint:errcheck // then Compute stays out of range
+			fmt.Sscanf(name, "%dc.%dg.%dgb", &p.ComputeSlices, &parent, &gb) //nolint:errcheck // then ComputeSlices stays out of range
 		}
 		if p.ComputeSlices < 1 || p.ComputeSlices > m.ComputeSlices || gb < 1 {
 			continue
@@ -182,7 +188,7 @@ func withGenericGeometry(m gpu.Model, names []string) gpu.Model {
 // demand.
 func withPlacements(m gpu.Model, devices []device) gpu.Model {
 	if len(m.Profiles) == 0 ||
-		m.Profiles[0].Confidence != (gpu.Confidence{}) || // The geometry comes from the built-in table.
+		m.Profiles[0].Confidence != (gpu.Confidence{}) || // The profiles of a generic geometry have no Confidence.
 		devices[len(devices)-1].start < 0 { // The instances are static, and so have no published placements.
 		return m
 	}
@@ -222,7 +228,8 @@ func (inv *Inventory) hasOnlyReplicas(nodes Eligibility) (found bool) {
 		if !nodes.allows(name) || podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) == 0 || len(n.host.GPUs) == 0 {
 			continue
 		}
-		if n.host.GPUs[0].Capabilities.NoMultiGPUReason == "" { // Only replicas have this restriction.
+		// Replicas are recognised by their capabilities: only they cannot be combined with other GPUs.
+		if n.host.GPUs[0].Capabilities.NoMultiGPUReason == "" {
 			return false
 		}
 		found = true

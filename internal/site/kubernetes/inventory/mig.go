@@ -42,7 +42,7 @@ func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
 // sliceExists reports whether a GPU of model m offers slice s, which is the whole GPU or a MIG instance.
 func sliceExists(m gpu.Model, s work.Slice) bool {
 	if s.Mode == gpu.ModeWhole {
-		return m.MIGOnlyBaseKey == ""
+		return m.MIGOnlyBaseKey == "" // Only a GPU without a fixed MIG layout is available whole.
 	}
 	p, known := m.Profile(s.Profile)
 	return s.Mode == gpu.ModeMIG && m.ExternallyPartitioned() && known && slices.Contains(p.Starts, s.Start)
@@ -56,7 +56,8 @@ func deviceOf(s driver.Slice) string {
 	return fmt.Sprintf("%s/%s/%d", s.GPUID, s.Profile, s.Start)
 }
 
-// countUnassigned counts the unassigned devices of a resource on one GPU.
+// countUnassigned counts the unassigned devices of resource r on one GPU. A GPU without a fixed MIG layout counts as a
+// single device. Otherwise each of its instances that is offered as r counts as one.
 func (inv *Inventory) countUnassigned(id string, m gpu.Model, r corev1.ResourceName) (n int) {
 	if m.MIGOnlyBaseKey == "" {
 		if inv.isAssigned(id) {
@@ -126,7 +127,7 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 		for _, m := range n.models {
 			switch {
 			case !slices.Contains(resourcesOf(n, m), r): // This model is not offered as r.
-			case m.MIGOnlyBaseKey == "" && r == podinfo.ResourceGPU:
+			case m.MIGOnlyBaseKey == "" && r == podinfo.ResourceGPU: // It is offered as a whole GPU.
 				whole = true
 			case !slices.ContainsFunc(mig, func(o gpu.Model) bool { return o.Key == m.Key }):
 				mig = append(mig, m)
@@ -139,8 +140,8 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 	return whole, mig
 }
 
-// FreeResources lists the GPU resources that are free on some node, as the value of webhook.AnnotationFreeResources. Without MIG
-// it is empty, since admission has no device size to choose.
+// FreeResources lists the GPU resources that are free on some node, as the value of webhook.AnnotationFreeResources.
+// Without MIG it is empty, since admission has no device size to choose.
 func (inv *Inventory) FreeResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()

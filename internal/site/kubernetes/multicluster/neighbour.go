@@ -47,14 +47,14 @@ type dispatch struct {
 	neighbour      string
 	job            *batchv1.Job
 	labelled       atomic.Bool // the patch that sets LabelNeighbour has been sent
-	allPodsStarted atomic.Bool // all pods of the copy have started
+	allPodsStarted atomic.Bool // of the copy
 
 	// Only the neighbour's goroutine uses the following fields.
 
 	dispatchedAt  time.Time
 	remoteUID     types.UID // of the copy
 	resumeSent    bool      // the patch that resumes the copy may have arrived
-	hasStartTime  bool      // the copy has a start time
+	hasStartTime  bool      // the copy's status.startTime has been seen
 	leaseEnd      time.Time // the copy has ended by then, unless its lease is extended
 	endReason     string    // why the dispatch is ending; "" while it continues
 	resultsCopied bool      // the copy's result is on the local pods
@@ -116,6 +116,7 @@ func (n *neighbour) reconcile(ctx context.Context) {
 	if failed := err != nil; n.unreachable.Swap(failed) != failed {
 		n.local.log.Warn("reachability of a neighbour cluster changed", "neighbour", n.Name, "answers", !failed, "err", err)
 	}
+
 	copies := map[string]*batchv1.Job{}
 	for _, remoteJob := range all {
 		copies[remoteJob.Name] = remoteJob
@@ -138,6 +139,7 @@ func (n *neighbour) reconcile(ctx context.Context) {
 				"job", d.job.Namespace+"/"+d.job.Name, "neighbour", n.Name, "err", err)
 		}
 	}
+
 	for _, remoteJob := range copies { // map order is irrelevant: as above. These have ended, or were given up during an outage.
 		if err := n.remote.DeleteJob(ctx, remoteJob); err != nil && ctx.Err() == nil {
 			n.local.log.Warn("cannot delete a returned job from a neighbour cluster; will retry",
@@ -146,7 +148,8 @@ func (n *neighbour) reconcile(ctx context.Context) {
 	}
 }
 
-// refreshDispatches returns the dispatches to this neighbour, and marks those whose local Job no longer needs to run.
+// refreshDispatches returns the dispatches to this neighbour, and marks those whose local Job no longer needs to run as
+// ending. It also removes the neighbour's label from local Jobs whose dispatch has already ended.
 func (n *neighbour) refreshDispatches(ctx context.Context) map[types.UID]*dispatch {
 	out := n.local.sentTo(n.Name)
 	localJobs, err := n.local.api.ListJobs(ctx, "", LabelNeighbour+"="+n.Name)
@@ -221,6 +224,8 @@ func (n *neighbour) advance(ctx context.Context, d *dispatch, remoteJob *batchv1
 		d.endReason = "it was suspended there"
 		return false, nil
 	}
+
+	// The copy is new and still suspended, so resume it.
 	d.resumeSent = true // Set first, since the response may be lost. A delayed patch can only resume this copy.
 	return false, n.remote.PatchJob(ctx, remoteJob, kubeapi.MergePatch{"spec": kubeapi.MergePatch{"suspend": false}})
 }
@@ -235,6 +240,7 @@ func (n *neighbour) extendLease(ctx context.Context, d *dispatch, remoteJob *bat
 	if d.job.Annotations[annotationCopyStarted] == "" {
 		err = n.local.api.PatchJob(ctx, d.job, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"annotations": kubeapi.MergePatch{annotationCopyStarted: "true"}}})
 	}
+
 	lease := int64(n.Lease / time.Second)
 	// activeDeadlineSeconds counts from the Job's start, so the new value is the copy's age plus one lease. To save API
 	// writes, it is patched only if that gains at least a quarter of a lease.
@@ -256,6 +262,7 @@ func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
 	if err != nil {
 		return err
 	}
+
 	bound, started := 0, true
 	for _, p := range pods {
 		if p.Spec.NodeName != "" {
@@ -269,6 +276,7 @@ func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
 			}
 		}
 	}
+
 	wantedPods := int(*d.job.Spec.Parallelism)
 	if completions := d.job.Spec.Completions; completions != nil {
 		wantedPods = min(wantedPods, int(*completions))
@@ -300,6 +308,7 @@ func (n *neighbour) copyResults(ctx context.Context, d *dispatch, remoteJob *bat
 	if err != nil {
 		return err
 	}
+
 	succeeded := finalCondition(remoteJob).Type == batchv1.JobComplete
 	for _, p := range localPods {
 		i := slices.IndexFunc(remotePods, func(r corev1.Pod) bool {

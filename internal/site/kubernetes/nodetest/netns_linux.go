@@ -9,8 +9,8 @@ import (
 
 // inNetwork calls f on a thread that is in the control plane's network namespace. Sockets stay where they were created.
 //
-// The thread is moved back and reused. If it exited instead, the kernel would kill the programs of the control plane that
-// happen to have been started from it (PR_SET_PDEATHSIG).
+// The thread is moved back and reused. If it exited instead, the kernel would kill the programs of the control plane
+// that happen to have been started from it (PR_SET_PDEATHSIG).
 func (c *Cluster) inNetwork(f func()) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

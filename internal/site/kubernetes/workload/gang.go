@@ -13,7 +13,7 @@ import (
 	"k8s.io/component-helpers/resource"
 )
 
-// DesiredPodsUnknown is the value of Gang.Wanted for an owner without a replica count.
+// DesiredPodsUnknown is the value of Gang.DesiredPods for an owner without a replica count.
 const DesiredPodsUnknown = -1
 
 // AnnotationGang on a pod overrides the gang size that is derived from its owner.
@@ -23,20 +23,23 @@ const AnnotationGang = "gpupool.dev/gang"
 // pod's owner (its controller). Pods of one workload belong together if they have the same Unit and Name.
 //
 // For example, a PyTorchJob with a master and three workers, all on whole GPUs, has one gang with two Roles, and Size
-// and Wanted are 4. If its elastic policy allows a single worker, Size is 2 and Elastic is set.
+// and DesiredPods are 4. If its elastic policy allows a single worker, Size is 2 and Elastic is set. Either way the
+// gang is Essential, because it is the whole job. In a LeaderWorkerSet, each group is a Unit. Its gang is not
+// Essential, because the other groups can run without it, and it is Staggered, because the workers are created after
+// their leader.
 type Gang struct {
 	Unit        string // the part of the workload that runs at one time, such as a group or a stage; "" = all of it
 	Name        string // unique within the unit; Unit and Name contain no spaces
-	Size        int    // pods that start together; 0 for a Cohort
-	DesiredPods int    // pods that the owner wants now under this Name, or Unknown
+	Size        int    // pods that start together; 0 if SizeUnknown is set
+	DesiredPods int    // pods that the owner wants now under this Name, or DesiredPodsUnknown
 
 	Essential          bool // the workload cannot run without this gang, so preemption suspends the workload
 	Elastic            bool // Size is a minimum, and further pods are scheduled one by one
 	SizeFromAnnotation bool // Size is from AnnotationGang, and further pods form further gangs
 	Staggered          bool // some of its pods are created only once others run
-	SizeUnknown        bool // its size is unknown, so pods that are created together form the gang
+	SizeUnknown        bool // pods that are created together form the gang
 	MaybeIndependent   bool // the owner is a plain Job, whose pods may not need each other
-	CountsSucceeded    bool // a pod that has succeeded still counts as one of Wanted
+	CountsSucceeded    bool // a pod that has succeeded still counts as one of DesiredPods
 	NeedsOtherGang     bool // another gang of the same Unit must run at the same time
 
 	Roles []Role // its pod templates, if the owner has several
@@ -46,7 +49,7 @@ type Gang struct {
 // Role is one pod template of a workload.
 type Role struct {
 	Name                 string
-	MinPods, DesiredPods int // minimum and desired pod counts
+	MinPods, DesiredPods int
 	Stage                int // roles of a later stage start once those of an earlier one have finished
 	Template             *corev1.PodTemplateSpec
 }
@@ -113,6 +116,7 @@ func gangOf(roles []Role, podRole string) Gang {
 	if own.Stage > 0 {
 		g.Unit = "stage" + strconv.Itoa(own.Stage)
 	}
+
 	for _, r := range roles {
 		roleKind, _, usesGPUs := r.devices()
 		usesGPUsInSameStage := r.Stage == own.Stage && usesGPUs
@@ -128,7 +132,7 @@ func gangOf(roles []Role, podRole string) Gang {
 	return g.withRoleTotals()
 }
 
-// withRoleTotals recomputes Size and Wanted from the gang's roles.
+// withRoleTotals recomputes Size and DesiredPods from the gang's roles.
 func (g Gang) withRoleTotals() Gang {
 	g.Size, g.DesiredPods = 0, 0
 	for _, r := range g.Roles {
@@ -147,7 +151,8 @@ func (g Gang) HasMixedGPUCounts() bool {
 	return len(g.Roles) > 1 && len(g.WithSameGPUCount().Roles) < len(g.Roles)
 }
 
-// WithSameGPUCount is the part of a gang whose pods have as many GPUs as the pod's own role.
+// WithSameGPUCount returns the part of a gang whose pods have as many GPUs as those of g.Role. For example, if a master
+// has 1 GPU and three workers have 8 each, the result for a worker is a gang of the three workers.
 func (g Gang) WithSameGPUCount() Gang {
 	i := slices.IndexFunc(g.Roles, func(r Role) bool { return r.Name == g.Role })
 	if i < 0 {

@@ -15,7 +15,7 @@ import (
 )
 
 // call sends a request to the shim (supervisor process) of a task's member, and returns once the shim has responded.
-// If the shim rejects the request, its reason (Response.Refused) becomes the error.
+// If the shim rejects the request, its reason becomes the error.
 func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (*protocol.Conn, error) {
 	dir := r.dir(id)
 	c, err := dir.Dial(ctx)
@@ -29,6 +29,7 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 		time.Sleep(pollInterval)
 		c, err = dir.Dial(ctx)
 	}
+
 	var conn *protocol.Conn
 	if err == nil {
 		stop := context.AfterFunc(ctx, func() { _ = c.Close() })
