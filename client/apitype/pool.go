@@ -46,8 +46,8 @@ type Pool struct {
 }
 
 // Shadow estimates what a static or shadow pool would allocate in dynamic mode.
-// GPUs and Idle are measured, and Mean and IdleIf are their estimated counterparts. Sentence is a human-readable
-// summary.
+// GPUs and Idle are measured, and Mean and IdleIf are their estimated counterparts in dynamic mode. Most is the
+// estimated peak allocation, and Sentence is a human-readable summary.
 type Shadow struct {
 	Pool       string `json:"pool"`
 	Mode       string `json:"mode" enum:"static,shadow"`
@@ -65,7 +65,8 @@ type Shadow struct {
 	Sentence string    `json:"sentence"`
 }
 
-// Loan sums up the GPUs that a pool has lent to another, and how quickly it reclaimed them.
+// Loan sums up the GPUs that a pool has lent to another, and how quickly it reclaimed them. Called counts the loans
+// that were reclaimed, and LongestS and MeanS are how long that took.
 type Loan struct {
 	Borrower string  `json:"borrower" doc:"The borrowing pool"`
 	GPUs     float64 `json:"gpus" doc:"GPUs currently lent"`

@@ -8,7 +8,7 @@ const (
 	StreamIn     = 0   // the program's standard input
 	StreamOut    = 1   // its standard output, or the output of its terminal
 	StreamErr    = 2   // its standard error
-	StreamNote   = 3   // a Note in JSON
+	StreamNote   = 3   // a control message (Note) in JSON
 	StreamResize = 4   // the terminal's new Size, in JSON
 	StreamClose  = 255 // closes the channel in the next byte, which is StreamIn
 )
@@ -16,7 +16,9 @@ const (
 // StreamLimit is the maximum payload of one message, in bytes.
 const StreamLimit = 64 << 10
 
-// Note is a control message from the server on the [StreamNote] channel.
+// Note is a control message from the server on the [StreamNote] channel. It carries the output position ([Place]) and
+// the input acknowledgement ([Taken]) that a client needs to resume after a reconnect, or the result of an exec
+// command.
 type Note struct {
 	From *Place `json:"from,omitempty"`  // the position of the output that follows
 	In   *Taken `json:"in,omitempty"`    // how much input the program has read

@@ -187,8 +187,8 @@ func startWebhook(ctx context.Context, k config.Kubernetes, site *server.Site, l
 	return hook, nil
 }
 
-// reloadOnSignal reloads the tenants and models of the configuration file at each signal, until ctx ends. In a pod no one
-// can send a signal, so a server for Kubernetes also reloads when the file has changed.
+// reloadOnSignal reloads the tenants and models of the configuration file at each signal, until ctx ends. In a pod no
+// one can send a signal, so a server for Kubernetes also reloads when the file has changed.
 func reloadOnSignal(ctx context.Context, signals <-chan os.Signal, o admin.ServeOptions, s *server.Server, log *slog.Logger) {
 	var polls <-chan time.Time
 	if o.Config.Kubernetes.Serve && o.ConfigFile != "" {

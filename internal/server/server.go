@@ -52,7 +52,7 @@ type Site struct {
 	Hardware   string       // describes its GPUs to users
 	Adopter    site.Adopter // queues external workloads; optional
 	Recover    func() error // loads the site's state before this server leads; optional
-	LeaderOnly bool         // see cluster.Config
+	LeaderOnly bool         // see cluster.Config.OnlyLeaderWatchesSite
 	WorkDirs   string       // holds the working directories of tasks that run as other users
 }
 
@@ -247,6 +247,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 	}
 	go s.watchers.Run(ctx)
 	go s.access.Run(ctx)
+
 	shared, ok := j.(journal.Shared)
 	if !ok {
 		return s.runStandalone(ctx)
@@ -279,6 +280,8 @@ func (s *Server) runStandalone(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
+	// A standalone server is always the leader, so it starts the leader's services before it serves the API.
 	ctx, ended := l.Start(ctx)
 	if err = s.lead(ctx, l); err == nil {
 		err = s.serveHTTP(ctx, s.handler(l), s.address().URL, l.Ping, func(ctx context.Context) error {
@@ -319,6 +322,7 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 			s.opts.Log.Error("the API stopped", "err", err)
 		}
 	}()
+
 	if advertised, _ := datadir.Find(s.opts.Config.Server.Data); !advertised.Running {
 		// A follower publishes its address if no other server of this directory runs.
 		s.publishAddress()
@@ -326,6 +330,8 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 	s.opts.Ready(url)
 	notifyStopping := notify.Serving(ctx, alive, url, s.opts.Log)
 	err := run(ctx)
+
+	// Shut down, giving requests in flight some time to finish.
 	s.addressFile.Close() //nolint:errcheck // It has no buffered data.
 	notifyStopping()
 	shutdownCtx, cancelShutdown := context.WithTimeout(context.WithoutCancel(ctx), shutdownWait)
@@ -365,6 +371,8 @@ func (s *Server) handler(l *loop.Loop) http.Handler {
 		PerGPU:         work.Request{CPUMilli: int64(c.Allocation.CPUsPerGPU * 1000), MemMiB: int64(c.Allocation.MemoryPerGPU)},
 		Models:         s.modelGateway(l),
 		CheckDisk:      diskPressureCheck(c.Server.Data, access.Secrets(c), s.taskFileRetention(l), s.opts.Log),
+		// A "shell" is the stored directory and environment of a submission. Deliver pending commits first, so that the
+		// tasks that use it are known.
 		ReleaseShell: func(tenant, shell string) {
 			s.watchers.Drain()
 			s.access.Shells.ReleaseUnused(tenant, shell)

@@ -28,10 +28,11 @@ var (
 // siteActor is the actor that events about adopted workloads are attributed to.
 const siteActor = "the site"
 
-// Submit implements site.Queue.
+// Submit implements site.Queue. The site puts a Kubernetes namespace into each spec's Tenant. Submit replaces it with
+// the tenant of that namespace, and first creates the tenants that do not exist yet.
 func (q siteQueue) Submit(ctx context.Context, specs []work.Spec) []site.Submitted {
 	var evs []engine.Event
-	tenantOf := map[string]string{} // A spec's Tenant holds its namespace until it is mapped below.
+	tenantOf := map[string]string{}
 	for _, s := range specs {
 		if tenantOf[s.Tenant] != "" {
 			continue
@@ -43,12 +44,14 @@ func (q siteQueue) Submit(ctx context.Context, specs []work.Spec) []site.Submitt
 		}
 	}
 	tenantEventCount := len(evs)
+
 	for _, s := range specs {
 		s.Tenant = tenantOf[s.Tenant]
 		s.Pool = cmp.Or(s.Pool, q.cfg.WorkPools()[0].Name)
 		s.Grace = min(s.Grace, max(time.Duration(q.cfg.Allocation.MaxGrace), time.Duration(q.cfg.Allocation.Grace)))
 		evs = append(evs, engine.Submit{Spec: s})
 	}
+
 	out := make([]site.Submitted, 0, len(specs))
 	for _, result := range q.ApplyAll(ctx, evs...)[tenantEventCount:] {
 		out = append(out, site.Submitted{Task: result.Task, Err: result.Err})
@@ -80,7 +83,7 @@ func (q siteQueue) SetNodeSets(ctx context.Context, sets map[string][]string) er
 	return err
 }
 
-// Rebind implements site.Follower.
+// Rebind implements site.PodSync.
 func (q siteQueue) Rebind(ctx context.Context, bindings []site.Binding) map[work.Owner]site.Part {
 	var ev engine.Rebind
 	for _, b := range bindings {
@@ -92,7 +95,7 @@ func (q siteQueue) Rebind(ctx context.Context, bindings []site.Binding) map[work
 	return q.BoundParts(bindings)
 }
 
-// NoteStatus implements site.Follower.
+// NoteStatus implements site.PodSync.
 func (q siteQueue) NoteStatus(ctx context.Context, statuses []site.Status) {
 	var evs []engine.Event
 	for _, s := range statuses {
@@ -101,12 +104,12 @@ func (q siteQueue) NoteStatus(ctx context.Context, statuses []site.Status) {
 	q.ApplyAll(ctx, evs...)
 }
 
-// Protect implements site.Follower.
+// Protect implements site.PodSync.
 func (q siteQueue) Protect(ctx context.Context, tasks map[work.TaskID]bool) {
 	q.Apply(ctx, engine.Protect{Tasks: tasks}) //nolint:errcheck // The site reports it again.
 }
 
-// StartOverdue implements site.Follower.
+// StartOverdue implements site.PodSync.
 func (q siteQueue) StartOverdue(ctx context.Context, overdue site.Overdue) {
 	overdue.Reason = strings.ToValidUTF8(overdue.Reason, "?")
 	q.Apply(ctx, engine.StartOverdue(overdue)) //nolint:errcheck // the site reports it again

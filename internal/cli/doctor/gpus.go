@@ -21,7 +21,7 @@ func (e *hostChecker) checkKernelModule() Result {
 		return warn("an NVIDIA kernel module is loaded, but its version cannot be parsed: %q",
 			firstLine(e.readFile("proc/driver/nvidia/version"))).
 			withFix("cat /proc/driver/nvidia/version")
-	case e.nvmlListsGPUs(): // NVML responds, and lists GPUs.
+	case e.nvmlListsGPUs():
 		return warn("NVML reports %s, but no NVIDIA kernel module is visible: this is a sandbox, or the library is a mock",
 			plural(len(e.gpus), "GPU"))
 	case len(e.pciAddresses) == 0:
@@ -122,8 +122,8 @@ func (e *hostChecker) checkNVML() Result {
 	case errors.Is(e.nvmlErr, ErrNoNVML):
 		return fail(BlocksGPUs, "%s", ErrNoNVML).withFix("CGO_ENABLED=1 go build -o gpupool ./cmd/gpupool").withDetail(gpuLines(e.gpus)...)
 	case e.nvmlErr != nil:
-		return fail(BlocksGPUs, "NVML failed: %s", firstLine(e.nvmlErr.Error())).withFix("nvidia-smi -q",
-			"sudo dmesg | grep -i -e nvrm -e xid")
+		return fail(BlocksGPUs, "NVML failed: %s", firstLine(e.nvmlErr.Error())).
+			withFix("nvidia-smi -q", "sudo dmesg | grep -i -e nvrm -e xid")
 	}
 	return warn("NVML was not queried; the following checks use %s", cmp.Or(e.hardware.Source, "/proc")).withDetail(gpuLines(e.gpus)...)
 }
@@ -225,7 +225,6 @@ func (e *hostChecker) canReadWrite(info fs.FileInfo) bool {
 	return hasOwner && int(st.Uid) == e.credentials.uid && perm&0o600 == 0o600
 }
 
-// hasLinuxCapability reports whether this process has a Linux capability.
 func (e *hostChecker) hasLinuxCapability(capability uint) bool {
 	return e.credentials.caps>>capability&1 == 1
 }
@@ -283,7 +282,7 @@ func resetFix(index int) string {
 // checkFabric checks for Fabric Manager, without which CUDA cannot initialize GPUs that are connected by NVSwitch.
 func (e *hostChecker) checkFabric() Result {
 	for _, g := range e.gpus { // Check the GPUs first: a rack-scale system has no local NVSwitch.
-		if g.FabricProblem != "" { // It says why the GPU has not joined its NVLink fabric.
+		if g.FabricProblem != "" {
 			return warn("GPU %d is cordoned, because %s", g.Index, g.FabricProblem).
 				withFix("nvidia-smi -q | grep -A 4 Fabric", "systemctl status nvidia-fabricmanager")
 		}

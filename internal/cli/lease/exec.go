@@ -32,6 +32,7 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 			fmt.Fprintf(a.Err, "gpupool: lease %d: %s\n", l.ID, cmdenv.Message(err))
 		}
 	}()
+
 	renew := func(ctx context.Context) error { return renewOnce(ctx, api, l) }
 	// Renew once before the command starts, so that the TTL counts from a known local time.
 	renewalSentAt := time.Now()
@@ -40,6 +41,8 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 	if err := renew(renewCtx); err != nil {
 		return err
 	}
+
+	// Start the command on the lease's GPUs, in the watchdog's process group.
 	devices := program.DeviceEnv(l.Devices, deviceNumbers(renewCtx, api, l))
 	pgid, err := startWatchdog()
 	if err != nil {
@@ -61,6 +64,8 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
+	// Keep the lease renewed until the command ends, and then pass on its exit code.
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	err = supervise(ctx, ttl, grace, renewalSentAt, renew, ended, signalGroup)
@@ -96,8 +101,9 @@ func shareTerminal(cmd *exec.Cmd, fd int) (restore func()) {
 	return func() {}
 }
 
-// startWatchdog creates a process group that is killed when this process dies, since the lease is then no longer renewed.
-// The group's leader is a shell that blocks on a pipe from this process, and kills its own group when the pipe closes.
+// startWatchdog creates a process group that is killed when this process dies, since the lease is then no longer
+// renewed. The group's leader is a shell that blocks on a pipe from this process, and kills its own group when the pipe
+// closes.
 func startWatchdog() (group int, err error) {
 	sh := exec.Command("sh", "-c", `trap "" HUP INT QUIT TERM TSTP; read over; kill -KILL 0`) //nolint:noctx // it outlives this process
 	sh.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -114,7 +120,7 @@ func startWatchdog() (group int, err error) {
 // errLost means that the command was killed because its lease could not be renewed.
 var errLost = errors.New("is lost, and its command was stopped")
 
-// errEnded is the server's answer that the lease has ended.
+// errEnded is the server's answer that the lease has ended. Users see that as a revoked lease.
 var errEnded = errors.New("revoked")
 
 // errPreempted is the server's answer that the lease is being preempted.

@@ -67,10 +67,12 @@ func splitSource(args []string, dash int) (source, []string, error) {
 		dash = len(args)
 	}
 	isCommand := dash < len(args) && !strings.HasPrefix(args[dash], "-")
-	if dash == 0 || dash > 2 || // [NAME] SOURCE is one or two arguments.
-		(dash == 1 && isCommand) { // This is NAME -- COMMAND.
+	// There is no source unless one or two arguments precede the --. There is none in NAME -- COMMAND either.
+	if dash == 0 || dash > 2 || (dash == 1 && isCommand) {
 		return source{}, args, nil
 	}
+
+	// The source, if there is one, is the last argument before the --.
 	word := args[dash-1]
 	from, name := modelSource(word)
 	isSource := name != ""
@@ -189,6 +191,7 @@ func (s sourceResolver) download(ctx context.Context, from hub.Source) (string, 
 	if err != nil || hub.Cache(env) == "" || os.MkdirAll(cache, 0o755) != nil { //nolint:gosec // as above
 		return "", fmt.Errorf("cannot create the cache %q to download into: export HF_HOME=DIRECTORY", hub.Cache(env))
 	}
+
 	// The format is not known yet, so assume that it is not GGUF. s.check reports a missing engine later.
 	kind, _ := s.chooseEngine(false)
 	if s.spec.Adapter != "" {
@@ -209,6 +212,7 @@ func (s sourceResolver) download(ctx context.Context, from hub.Source) (string, 
 	if err != nil {
 		return "", err
 	}
+
 	files := slices.Collect(maps.Values(chosen.Files)) // map order is irrelevant: they are fetched in parallel
 	missing := repo.MissingBytes(files, cache)
 	if missing > 0 {
@@ -236,7 +240,7 @@ func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, c
 	capacityMiB := s.host.GPUMiB * int64(s.maxGPUsPerHost)
 	exceedsGPUs := capacityMiB > 0 && chosen.LoadedMiB > capacityMiB
 	// Such a model may still run on llama.cpp (GGUF), which offloads layers to host memory, or with flags that quantise
-	// or offload weights, which make the estimate Approximate.
+	// or offload weights, which make the estimate unreliable.
 	if exceedsGPUs && !kind.GGUF && !kind.Options(s.spec.Command, nil).EstimateUnreliable {
 		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version",
 			s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(capacityMiB))
@@ -245,6 +249,7 @@ func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, c
 		return nil
 	}
 	trial := *s.spec
+	// Replace the first word, which is still SOURCE (see splitSource), with the engine's executable.
 	trial.Command = append([]string{s.host.Programs[kind.Name]}, s.spec.Command[1:]...)
 	trial.Dir = cmp.Or(trial.Dir, cache) // The server checks that the engine's user can read it.
 	return s.api.CheckModel(ctx, trial)

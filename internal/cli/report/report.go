@@ -177,8 +177,11 @@ func (s *savings) rowsWithTotal() []apitype.ReportRow { return append(slices.Clo
 //
 //	STATIC GPU-H  GPU hours that whole, exclusive GPUs would have needed
 //	HELD GPU-H    GPU hours actually allocated; a slice counts by its share of compute
+//	STATIC GPUS   GPUs that whole, exclusive allocation would have needed at one time
 //	GPUS IN USE   GPUs with any allocation
 //	FEWER         STATIC GPUS minus GPUS IN USE
+//	IDLE STATIC   idle share of the measured part of STATIC GPU-H
+//	IDLE HELD     idle share of the measured part of HELD GPU-H
 //	UNKNOWN       share of the static hours that has no utilisation samples
 //	WOKEN         parked (suspended) tasks that got GPUs again
 //	MOVES         parks, resizes and restarts of running tasks

@@ -120,8 +120,8 @@ func sizeOf(f *os.File) apitype.Size {
 	return apitype.Size{Cols: uint16(min(cols, 1<<16-1)), Rows: uint16(min(rows, 1<<16-1))}
 }
 
-// forwardTerminal puts the user's terminal into raw mode, and forwards its keys and size to s. Ctrl-p Ctrl-q calls detach,
-// or is forwarded like other keys if detach is nil.
+// forwardTerminal puts the user's terminal into raw mode, and forwards its keys and size to s. Ctrl-p Ctrl-q calls
+// detach, or is forwarded like other keys if detach is nil.
 // redraw makes a program that is reattached repaint its screen. The returned function restores the terminal.
 func (a *app) forwardTerminal(s *client.Streams, redraw bool, detach func()) (restore func(), err error) {
 	in := cmdenv.Terminal(a.In)
@@ -221,12 +221,14 @@ func (w watchedWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// follow connects the user to a task until it has ended, or the user detaches. It fails if any output was not delivered.
+// follow connects the user to a task until it has ended, or the user detaches. It fails if any output was not
+// delivered.
 func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f followOptions) (detached bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var outputErr error
 	attachment := client.Attachment{Input: f.input, Last: f.replayBytes, Foreground: f.foreground}
+
 	// Lost is called when the output has a gap.
 	attachment.Lost = func() {
 		outputErr = fmt.Errorf("output of task %d was lost: the server's disk was full, or the log was rotated before it was read; "+
@@ -244,6 +246,8 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 		attachment.Member, attachment.Tail = f.logs.Member, f.logs.Tail
 		attachment.Err = attachment.Out
 	}
+
+	// Connect the user's input and terminal.
 	notices := a.Err // for gpupool's own messages
 	if f.input {
 		attachment.In = a.In
@@ -261,6 +265,7 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 		defer restore()
 		notices = crlfWriter{a.Err}
 	}
+
 	// Away is called when the connection breaks or is restored, and Again when the task's program restarts.
 	attachment.Away = cmdenv.ReportOutage(notices, id)
 	attachment.Again = func() {
@@ -269,6 +274,7 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 	if f.ports {
 		attachment.Out = &autoForwarder{notices: notices, ctx: ctx, api: api, id: id, to: attachment.Out, seen: map[string]bool{}}
 	}
+
 	err = api.Attach(ctx, id, attachment)
 	return userDetached.Load(), cmp.Or(err, outputErr)
 }

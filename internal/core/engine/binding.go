@@ -13,31 +13,32 @@ import (
 
 // On Kubernetes a placement may be only a proposal: kube-scheduler can bind the pod to another node, or leave it
 // unbound. This file updates the lease to match. A gang member whose pod is not on the proposed host releases its GPU
-// slices to other tasks and is charged work.Part.QuotaOnlyMilli instead, so its tenant's usage stays the same. Once the pod
-// is bound, the member is allocated GPUs on that host as soon as any are free.
+// slices to other tasks and is charged work.Part.QuotaOnlyMilli instead, so its tenant's usage stays the same. Once the
+// pod is bound, the member is allocated GPUs on that host as soon as any are free.
 //
 // A member's allocation (work.Part) is therefore in one of three states:
 //
-//	Slices set                 it holds GPUs on its host
+//	Slices set                     it holds GPUs on its host
 //	QuotaOnlyMilli set, not Bound  its pod has no node, and Host is only a placeholder
 //	QuotaOnlyMilli set, Bound      its pod is on Host, and allocateToBoundPods has yet to find GPUs there
 
 type (
-	// Rebind reports where the pods of started members are. It may be repeated.
+	// Rebind reports where the pods of started members are or, with Binding.KeepGPUs, that a member needs fewer GPUs.
+	// It may be repeated.
 	Rebind struct{ Bindings []Binding }
 	// Binding is the host of one member's pod.
 	Binding struct {
 		Owner work.Owner
 		Host  string // "" = kube-scheduler has found none
-		// Request replaces a quota-only request (work.Request.QuotaOnlyMilli) once the Kubernetes integration knows which
-		// GPUs the pods need.
+		// Request replaces a quota-only request (work.Request.QuotaOnlyMilli) once the Kubernetes integration knows
+		// which GPUs the pods need.
 		Request *work.Request
 		// KeepGPUs, if set, shrinks the member to this many whole GPUs, and Host is ignored. It is 0 for a member that
 		// has ended while the rest of its gang still runs.
 		KeepGPUs *int
 	}
 	// StartOverdue reports that a task's pods have not all started in time. The task is requeued with
-	// back-off if a queued task lacks only GPUs, or if Always is set.
+	// back-off if a queued task lacks only GPUs, or if EvenIfQueueEmpty is set.
 	StartOverdue struct {
 		Task             work.TaskID
 		Epoch            uint32
@@ -69,7 +70,7 @@ type (
 
 // Kind names the fact in the journal and in the event stream.
 func (PodBindingChanged) Kind() string { return "member.rebound" }
-func (StatusNoted) Kind() string       { return "task.status" } // see Rebound.Kind
+func (StatusNoted) Kind() string       { return "task.status" } // see PodBindingChanged.Kind
 
 func (ev Rebind) apply(e *Engine)     { e.sites.rebind(ev.Bindings) }
 func (ev NoteStatus) apply(e *Engine) { e.sites.noteStatus(ev) }
@@ -92,6 +93,7 @@ func (sr *siteReports) rebind(bindings []Binding) {
 		if b.KeepGPUs != nil || !active {
 			continue
 		}
+
 		sr.replaceQuotaRequest(l.task, b.Request)
 		// The new allocation has the same quota charge (in thousandths of a GPU) and no slices. It is recorded only if
 		// the pod's host or binding has changed.
@@ -109,6 +111,7 @@ func (sr *siteReports) rebind(bindings []Binding) {
 			sr.emit(PodBindingChanged{b.Owner, to})
 		}
 	}
+
 	for _, h := range hosts {
 		sr.allocateToBoundPods(h)
 	}
@@ -183,7 +186,7 @@ func (sr *siteReports) allocateToBoundPods(host int) {
 func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 	h, r := sr.cluster.Hosts[host], t.pool.requestOf(t)
 	if r.IsFractional() {
-		// The pod is on this host already, so ask only for one member's GPU slice. Query.Host counts from 1.
+		// The pod is on this host already, so ask only for one member's GPU slice.
 		r.Members = 0
 		r.Hosts = nil
 		r.NodeSet = ""

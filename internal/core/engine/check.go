@@ -10,10 +10,8 @@ import (
 )
 
 // A lease is a task's allocation, with one part for each gang member. A part holds slices (whole GPUs, MIG instances or
-// shares), and its Phase runs from carving (creating the slices) through ready and running to freed. A closing lease is
-// being released. A parked task is suspended, and ParkedSlices are the GPUs that it has lent and may reclaim. In the
-// messages, slices "stand" if the placement index has them, a "settled" lease is detached from its task, and a "kept"
-// GPU is reserved.
+// shares), and its Phase runs from creating the slices through ready and running to freed. A closing lease is
+// being released. A parked task is suspended, and ParkedSlices are the GPUs that it has lent and may reclaim.
 
 // Check verifies the invariants of each component, then those that span components, and returns the first violation. It
 // walks the whole state. HistoryChecker verifies the invariants that span several states.
@@ -114,8 +112,8 @@ func (ls *leaseStore) checkParked() error {
 	return nil
 }
 
-// checkResizesAndRestarts verifies that only running tasks are resized, that they stay on the same GPUs, and that only tasks with
-// on-resize=restart are restarted.
+// checkResizesAndRestarts verifies that only running tasks are resized, that they stay on the same GPUs, and that only
+// tasks with on-resize=restart are restarted.
 func (ls *leaseStore) checkResizesAndRestarts() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
@@ -139,8 +137,8 @@ func (ls *leaseStore) checkResizesAndRestarts() error {
 			return fmt.Errorf("task %d has no-share and has a share of GPU %d", l.Task, s.GPU)
 		}
 	}
+
 	for _, t := range ls.sortedTasks() {
-		// Plan is a restart that has been announced.
 		if t.PlannedRestart != nil && (t.State != work.StateRunning || !t.hasOpenLease() || t.Spec.OnResize != work.ResizeRestart) {
 			return fmt.Errorf("task %d has a planned restart, but is %s with on-resize %q", t.ID, t.State, t.Spec.OnResize)
 		}
@@ -179,7 +177,7 @@ func (ls *leaseStore) checkTrust() error {
 	return nil
 }
 
-// checkHealth verifies that draining GPUs are being vacated, that every revocation (recall) of a lease is still needed,
+// checkHealth verifies that draining GPUs are being vacated, that every request to release a lease is still needed,
 // that parked tasks can wake, and that retries are bounded.
 func (e *Engine) checkHealth() error {
 	for _, g := range e.cluster.GPUs {
@@ -200,6 +198,7 @@ func (e *Engine) checkHealth() error {
 			}
 		}
 	}
+
 	for _, l := range e.leases.sorted() {
 		if l.ReleaseRequested && !l.Closing && !e.lifecycle.releaseStillNeeded(l) {
 			return fmt.Errorf("%s is being preempted, but none of its GPUs is being drained or booked, and it has no preemptor", l)
@@ -211,6 +210,7 @@ func (e *Engine) checkHealth() error {
 			}
 		}
 	}
+
 	for _, t := range e.sortedTasks() {
 		if t.State == work.Queued && e.explainer.whyWaiting(t).Code == "" {
 			return fmt.Errorf("task %d waits without a reason", t.ID)
@@ -225,7 +225,8 @@ func (e *Engine) checkHealth() error {
 	return nil
 }
 
-// vacating reports whether the lease is giving up its GPUs: it is being released, revoked or parked.
+// vacating reports whether the lease is giving up its GPUs: it is closing, its client was asked to release it, or its
+// task is being parked.
 func (l *Lease) vacating() bool {
 	p := l.Parts[0].Phase
 	return l.Closing || l.ReleaseRequested || p == PhaseSuspending || p == PhaseVacating
@@ -249,7 +250,8 @@ func (e *Engine) checkBookings() error {
 	return nil
 }
 
-// checkFreeGPUCount verifies that the placement index counts as free exactly the GPUs that are neither leased nor unusable.
+// checkFreeGPUCount verifies that the placement index counts as free exactly the GPUs that are neither leased nor
+// unusable.
 func (e *Engine) checkFreeGPUCount() error {
 	free := 0
 	for _, g := range e.cluster.GPUs {

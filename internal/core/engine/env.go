@@ -174,8 +174,8 @@ func (en *env) grace(t *Task) time.Duration {
 	return en.cfg.Grace
 }
 
-// latestReleaseTime returns the latest time at which a task releases its resources, given its time limit and grace period. A
-// task that is not running is assumed to start now. Without a time limit it returns the sentinel never.
+// latestReleaseTime returns the latest time at which a task releases its resources, given its time limit and grace
+// period. A task that is not running is assumed to start now. Without a time limit it returns the sentinel never.
 func (en *env) latestReleaseTime(t *Task) work.Time {
 	if t.runTimeLimit() == 0 || t.Spec.IsExternalLease() {
 		return never
@@ -225,13 +225,14 @@ func (en *env) parkable(t *Task) bool {
 		return false
 	}
 	h := en.cluster.Hosts[p.Host]
-	// The GPU memory must fit in the free host memory (h.MemMiB), unless the host reports no total (h.Info.MemMiB).
+	// Parking copies the task's GPU memory to the host, so it must fit there, unless the host's memory size is unknown.
 	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.FreeMemMiB >= en.gpuMemory(t))
 }
 
 // whyNoCheckpoint is why the driver cannot checkpoint one of a task's GPUs, or "" if it can.
 func (en *env) whyNoCheckpoint(t *Task) (reason string) {
 	if t.lease != nil {
+		// Stop at the first GPU that has a reason. The GPU itself is not needed.
 		en.findGPU(t.lease, func(g *placement.GPU) bool {
 			reason = en.cluster.Info(g.Number).Capabilities.NoCheckpointReason
 			return reason != ""
@@ -246,11 +247,10 @@ func (en *env) mayPark(t *Task) bool {
 		(t.LastMovedAt == 0 || en.now >= t.LastMovedAt.Add(t.cooldown()))
 }
 
-// mayResizeOrMigrate reports whether a running task may be resized or moved now.
+// mayResizeOrMigrate reports whether a running task may be resized or migrated now.
 func (en *env) mayResizeOrMigrate(t *Task) bool {
 	if t.State != work.StateRunning || !t.pool.slicesGPUsFor(t.Spec.Tenant) || t.exemptFromReclaim() ||
-		!t.hasOpenLease() ||
-		t.SizePinnedBy != "" || // A user has pinned its size.
+		!t.hasOpenLease() || t.SizePinnedBy != "" ||
 		t.LastMovedAt != 0 && en.now < t.LastMovedAt.Add(t.cooldown()) { // It was moved too recently.
 		return false
 	}

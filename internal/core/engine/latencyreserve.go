@@ -7,8 +7,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A pool can set GPUs aside for inference and interactive work (work.Pool.ReserveGPUs): the latency reserve. Training
-// tasks are admitted, preempt and reserve as if the pool were smaller by that amount.
+// A pool can set GPUs aside for inference and interactive work (work.Pool.LatencyReserveGPUs): the latency reserve.
+// Training tasks are admitted, preempt and reserve as if the pool were smaller by that amount. For example, with 16
+// GPUs and a reserve of 2, training may use any 14 of them.
+//
+// The latency reserve is only an amount. A reservation, in contrast, holds particular GPUs for one queued task.
 
 // latencyReserve is how much of its pool a task may not use, in thousandths of GPUs.
 func (t *Task) latencyReserve() int {
@@ -97,6 +100,8 @@ func (en *env) trainsIn(p *pool, l *Lease) bool {
 }
 
 // respectsLatencyReserve reports whether the preemptor stays out of the latency reserve once the victims have left.
+// parts is the allocation that it would get. If it takes 4 GPUs and its training victims free 3, training grows by 1
+// GPU.
 func (x *preemptor) respectsLatencyReserve(victims []recall.Victim, parts []work.Part) bool {
 	netMilli := work.TotalMilli(parts)
 	for _, v := range victims {

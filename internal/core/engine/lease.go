@@ -16,7 +16,7 @@ type Phase string
 // The phases of a part, in order. A closing lease skips ahead to stopping or freeing. The driver manages GPU slices,
 // and the runner manages processes.
 const (
-	PhaseCreatingSlices Phase = "carving"  // the driver creates the slices
+	PhaseCreatingSlices Phase = "carving"
 	PhaseReady          Phase = "ready"    // the slices exist; other members are not ready yet, or an external client uses them
 	PhaseStarting       Phase = "starting" // the runner was asked to start the member
 	PhaseRunning        Phase = "running"
@@ -48,7 +48,7 @@ type Part struct {
 	Devices        []string   `json:"devices,omitempty"`
 	Exit           *work.Exit `json:"exit,omitempty"`
 	FailedCommands int        `json:"tries,omitempty"` // consecutive failed commands
-	RetryAt        work.Time  `json:"retry,omitempty"` // when the command is repeated, if Tries > 0
+	RetryAt        work.Time  `json:"retry,omitempty"` // when the command is repeated, if FailedCommands > 0
 	LastError      string     `json:"why,omitempty"`   // of the last failed command
 
 	ResizeTo     []work.Slice `json:"to,omitempty"`        // the slices after a resize in progress
@@ -77,7 +77,7 @@ type Lease struct {
 	// ReleaseRequested is set when an external client must return the lease, which then cannot be renewed.
 	ReleaseRequested bool `json:"recalled,omitempty"`
 
-	Preemptor               work.TaskID `json:"for,omitempty"`        // the task for which it was last suspended or recalled
+	Preemptor               work.TaskID `json:"for,omitempty"`        // the task for which it was last suspended or asked to release its GPUs
 	ResumedFromEpoch        uint32      `json:"runs,omitempty"`       // for a woken task, the epoch at which its processes started; otherwise 0
 	TookLentGPUsByGuarantee bool        `json:"guaranteed,omitempty"` // it is non-preemptible, and its guaranteed quota let it take a parked task's GPUs
 	renewedAt               work.Time   // the last renewal by its external client; not stored
@@ -91,8 +91,8 @@ type Lease struct {
 // that the work is done. It is not journaled, so after a server restart the task is requeued: repeating finished work
 // is safer than dropping unfinished work.
 type stopNotice struct {
-	// closedWithoutSignalAt is when this engine closed the lease. It is reset to 0 as soon as a member exits that may have
-	// received the stop signal.
+	// closedWithoutSignalAt is when this engine closed the lease. It is reset to 0 as soon as a member exits that may
+	// have received the stop signal.
 	closedWithoutSignalAt work.Time
 	// stopRequestedInRenewal is set while the last renewal told the program that it must stop. It may then
 	// exit with 0 without having received a signal.
@@ -210,7 +210,8 @@ func (l *Lease) waking() bool {
 		(l.Parts[0].Phase == PhaseCreatingSlices || l.Parts[0].Phase == PhaseResuming)
 }
 
-// external reports whether an external client uses the lease. It can be recalled but not signalled.
+// external reports whether an external client is using the lease now, whereas Spec.IsExternalLease is also true before
+// the GPUs are granted. The client can be asked to release the lease, but cannot be sent a signal.
 func (l *Lease) external() bool {
 	return l.task.Spec.IsExternalLease() && l.task.State == work.StateRunning
 }
@@ -223,7 +224,9 @@ func (l *Lease) ExpiresAt() work.Time {
 	return max(l.Expires, l.renewedAt.Add(l.task.Spec.LeaseTTL))
 }
 
-// finished reports whether the task of a closing lease has done its work and need not be requeued.
+// finished reports whether the task of a closing lease has done its work and need not be requeued. That is so if the
+// task declared itself finished, or if all its members exited with code 0 before they learned that they had to stop,
+// whether from a signal or from a renewal. A later exit code 0 may only mean that a checkpoint was written.
 func (l *Lease) finished() (work.Reason, bool) {
 	unfinished := func(p *Part) bool { return p.Exit == nil || !p.Exit.OK() || p.Exit.KilledExternally }
 	switch {

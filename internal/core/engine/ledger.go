@@ -16,9 +16,9 @@ import (
 // transitions are legal, no task is lost or runs twice in one epoch, preemption respects quotas, and replaying the
 // facts gives the same state.
 //
-// A preemption is recorded as a Reserved fact. Its Victims are preempted to reclaim quota or borrowed GPUs, and its
-// OtherVictims for any other reason. A Placed fact with a non-zero ResumedFromEpoch wakes a parked (suspended) task.
-// GPU amounts are in thousandths of a GPU, except for a tenant's limits, which are in GPUs.
+// A preemption is recorded as a ReservationSet fact. Its ReclaimVictims are preempted to reclaim quota or borrowed
+// GPUs, and its OtherVictims for any other reason. A Placed fact with a non-zero ResumedFromEpoch wakes a parked
+// (suspended) task. GPU amounts are in thousandths of a GPU, except for a tenant's limits, which are in GPUs.
 type HistoryChecker struct {
 	cfg         Config
 	replica     *Engine // built only by replaying the facts
@@ -158,7 +158,8 @@ func (l *HistoryChecker) checkQuotaLimit(f Placed) error {
 	return nil
 }
 
-// checkGuaranteesReclaimable verifies that a non-preemptible task leaves the other tenants' guaranteed quotas reclaimable.
+// checkGuaranteesReclaimable verifies that a non-preemptible task leaves the other tenants' guaranteed quotas
+// reclaimable.
 func (l *HistoryChecker) checkGuaranteesReclaimable(f Placed) error {
 	if reason := l.replica.guarantees.whyForbidden(l.replica.tasks[f.Task], f.Parts); reason.Code != "" && f.ResumedFromEpoch == 0 {
 		return fmt.Errorf("task %d is placed on guaranteed GPUs: %s", f.Task, reason.Msg)
@@ -291,7 +292,7 @@ func (l *HistoryChecker) checkPreemptorStillWaits(f Fact) error {
 	case LeaseClosing:
 		c := f.Reason.Code
 		restartsForPreemptor := (c == work.Migrated || c == work.Resized) &&
-			t.PlannedRestart != nil && t.PlannedRestart.Preemptor != 0 && // The restart was announced for a preemptor.
+			t.PlannedRestart != nil && t.PlannedRestart.Preemptor != 0 &&
 			t.SizePinnedBy == "" // No user requested the resize.
 		if restartsForPreemptor && e.pools.preemptorOf(t.ID) == nil {
 			return fmt.Errorf("task %d starts again for task %d, which does not wait for it any more", t.ID, t.PlannedRestart.Preemptor)
@@ -308,11 +309,13 @@ func (l *HistoryChecker) checkPreemptorStillWaits(f Fact) error {
 
 // CheckRecovery compares the live, the replayed and the restored state byte for byte, and their timers.
 func (l *HistoryChecker) CheckRecovery(e *Engine) error {
+	// The copy that the previous call took must not have changed as the engine went on.
 	if l.lastEncoded != nil {
 		if again, err := l.lastState.Encode(); err != nil || !bytes.Equal(l.lastEncoded, again) {
 			return cmp.Or(err, fmt.Errorf("a copy of the state changed when the engine went on:\nthen %s\nnow  %s", l.lastEncoded, again))
 		}
 	}
+
 	state, err := e.State()
 	if err != nil {
 		return err
@@ -323,12 +326,16 @@ func (l *HistoryChecker) CheckRecovery(e *Engine) error {
 	}
 	l.lastState = state
 	l.lastEncoded = live
+
+	// Replaying the journal must give the live state.
 	if replayed, err := l.replica.Snapshot(); err != nil || !bytes.Equal(live, replayed) {
 		return cmp.Or(err, fmt.Errorf("replaying the journal gives another state:\nlive     %s\nreplayed %s", live, replayed))
 	}
 	if err := l.replica.checkCounts(); err != nil {
 		return fmt.Errorf("replaying the journal gives different counters: %w", err)
 	}
+
+	// Restoring a snapshot must give it too.
 	restored, err := Restore(l.cfg, live)
 	if err != nil {
 		return err
@@ -336,6 +343,7 @@ func (l *HistoryChecker) CheckRecovery(e *Engine) error {
 	if again, err := restored.Snapshot(); err != nil || !bytes.Equal(live, again) {
 		return cmp.Or(err, fmt.Errorf("restoring the snapshot gives another state:\nlive     %s\nrestored %s", live, again))
 	}
+
 	liveTimers := e.durableTimers()
 	replayedTimers := l.replica.durableTimers()
 	restoredTimers := restored.durableTimers()

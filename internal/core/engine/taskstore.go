@@ -78,7 +78,8 @@ func (ts *taskStore) apply(f Fact) {
 	}
 }
 
-// applyReason updates the reason that users see after a fact about a task's lease.
+// applyReason updates the reason that users see after a fact about a task's lease. A reason has a code, such as
+// work.Running, which is distinct from the task's state, such as work.StateRunning.
 func (ts *taskStore) applyReason(fact Fact) {
 	switch f := fact.(type) {
 	case StatusNoted:
@@ -124,6 +125,7 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 		ended.OnEndTask = t.ID
 		t.EligibleSince = ended.EligibleSince
 	}
+
 	ts.lastID = t.ID
 	ts.index(t)
 	ts.registerDependencies(t)
@@ -161,10 +163,18 @@ func idempotencyKey(s *work.Spec) string { return s.Tenant + "\x00" + s.Idempote
 
 // applyStateChanged moves a task to a new state and updates its run times and indexes. A Yielding task is stopping in
 // order to be requeued, and a Parked task is suspended and gives up its GPUs.
+//
+// A task has four run-time totals. None includes the current run, which began at StartedAt:
+//
+//	PriorRunTime       all earlier run time, over all attempts
+//	RunTimeBeforePark  the part of it that belongs to the current attempt
+//	SavedRunTime       the part of it that checkpoints have preserved
+//	UncountedRunTime   the part of it that no longer counts against the time limit
 func (ts *taskStore) applyStateChanged(f StateChanged) {
 	t := ts.tasks[f.Task]
 	oldState := t.State
-	if oldState == work.StateRunning && f.State != work.Yielding && f.State != work.Parked { // a task being preempted still runs for its grace period
+	// For a task that is being preempted or parked, the switch below adds the run time instead.
+	if oldState == work.StateRunning && f.State != work.Yielding && f.State != work.Parked {
 		ts.finishRun(t, f)
 	}
 	if f.State != work.StateRunning && f.State != work.Parked {
@@ -175,6 +185,7 @@ func (ts *taskStore) applyStateChanged(f StateChanged) {
 		t.Shadow = ShadowState{}
 	}
 	ts.pools.updateResizable(t, f.State == work.StateRunning)
+
 	t.State = f.State
 	t.Reason = f.Reason
 	switch {
@@ -246,6 +257,7 @@ func (ts *taskStore) finishRun(t *Task, f StateChanged) {
 	t.PriorRunTime += ran
 }
 
+// applyWarned records the idle or run-time deadline that a task was warned of, and sets the timer that enforces it.
 func (ts *taskStore) applyWarned(f Warned) {
 	t := ts.tasks[f.Task]
 	if f.Reason.Code == work.Idle {

@@ -15,7 +15,8 @@ func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 		return work.Reasonf(work.WaitNoFeasibleHost, "pool %s has no hosts yet", pool)
 	}
 	models := c.CandidateModels(pool, r)
-	// capabilityNote returns "; " and the missing GPU capability that blocks the request, or "" if there is none.
+	// capabilityNote returns "; " and the missing GPU capability that blocks the request, or "" if there is none. In
+	// that case only the separator remains, and TrimSuffix removes it.
 	capabilityNote := func() string { return strings.TrimSuffix("; "+c.MissingCapability(pool, r), "; ") }
 	if len(models) == 0 && !r.NeedsNoGPU() {
 		return work.Reasonf(work.WaitNoFeasibleHost, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), capabilityNote())
@@ -26,6 +27,7 @@ func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 			"needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
 			r, describeHostNeed(r), pool, c.describeShapes(pool, onlyUsable), capabilityNote())
 	}
+
 	// If the request fits without its CPU and memory, those are what it is waiting for.
 	gpusOnly := r
 	gpusOnly.CPUMilli, gpusOnly.MemMiB = 0, 0
@@ -135,8 +137,9 @@ func (c *Cluster) InfeasibleError(pool string, r work.Request) error {
 	maxPerHost, total := 0, 0 // GPUs in one host, and in the pool
 	for _, s := range c.lookupPool(pool).shapes {
 		maxPerHost = max(maxPerHost, s.gpusPerHost())
-		total += s.hostCount * s.gpusPerHost() // known is the number of hosts of this shape.
+		total += s.hostCount * s.gpusPerHost()
 	}
+
 	advice := "request less, or use another pool"
 	description := r.String()
 	if r.NeedsNoGPU() {

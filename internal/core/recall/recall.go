@@ -56,8 +56,8 @@ type Plan struct {
 	Cost    int64
 }
 
-// For each gang member, the search stops after maxHosts device groups (a host's GPUs of one model) if it has found a
-// victim set by then. It tries the maxTries cheapest sets.
+// For each gang member, the search stops after maxDeviceGroups device groups (a host's GPUs of one model) if it has
+// found a victim set by then. It tries the maxTries cheapest sets.
 const (
 	maxDeviceGroups = 512 // A host with two GPU models can count twice.
 	maxTries        = 16
@@ -125,7 +125,7 @@ type search struct {
 
 type cachedCandidate struct {
 	Candidate
-	preemptible bool // false if the lease may not be preempted
+	preemptible bool
 }
 
 // leaseOf returns the key of the lease that a gang member belongs to: its task and its epoch, which distinguishes the
@@ -173,6 +173,7 @@ func (b victimSet) compare(o victimSet) int {
 
 // placeMember places one member by preempting the cheapest set whose restarted victims fit elsewhere.
 func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
+	// Find the cheapest victim set in each device group.
 	var all []victimSet
 	groupsSeen := 0
 	visit := func(group placement.DeviceGroup) bool {
@@ -183,7 +184,7 @@ func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 		return len(all) == 0 || groupsSeen < maxDeviceGroups
 	}
 	switch {
-	case q.OnlyHostPlusOne > 0: // Pinned to one host. q.Host is one-based so that 0 can mean any; host numbers are zero-based.
+	case q.OnlyHostPlusOne > 0: // The request is restricted to one host.
 		x.cluster.EachDeviceGroup(q.OnlyHostPlusOne-1, q, visit)
 	case x.params.Hosts == nil:
 		x.cluster.EachPreemptionTarget(q, visit)
@@ -191,6 +192,8 @@ func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
 	for _, h := range x.params.Hosts {
 		x.cluster.EachDeviceGroup(h, q, visit)
 	}
+
+	// Try the sets, cheapest first.
 	slices.SortStableFunc(all, victimSet.compare)
 	for _, set := range all[:min(len(all), maxTries)] {
 		mark := x.trial.Mark()

@@ -71,7 +71,7 @@ const (
 	High Priority = iota
 	Normal
 	Low
-	NumPriorities = 3 // the number of priorities
+	NumPriorities = 3
 )
 
 var priorityNames = [NumPriorities]string{"high", "normal", "low"}
@@ -123,7 +123,8 @@ func (c Class) LatencySensitive() bool { return c == Inference || c == Interacti
 
 // Spec is a task (a job) as it is submitted. In the comments below, the site is the execution backend, such as the
 // local host or a Kubernetes cluster.
-// An external lease is a task without a command, which holds GPUs for a client, much like salloc.
+// An external lease is a task without a command, which holds GPUs for a client, much like salloc. An adopted workload
+// is different: it consists of pods that another Kubernetes controller created, and that gpupool queues.
 type Spec struct {
 	Name             string        `json:"name,omitempty"`
 	Tenant           string        `json:"tenant"`
@@ -138,14 +139,14 @@ type Spec struct {
 	Grace            time.Duration `json:"grace,omitempty"`     // between SIGTERM and SIGKILL
 	TTL              time.Duration `json:"ttl,omitempty"`       // longest wait in the queue; 0 = the pool's default, negative = none
 	TTLIsPoolDefault bool          `json:"pool_ttl,omitempty"`  // TTL is the pool's default, not the user's, so it applies only while the queue is backlogged
-	LeaseTTL         time.Duration `json:"lease_ttl,omitempty"` // how long an external lease lasts without renewal; see External
-	IdempotencyKey   string        `json:"key,omitempty"`       // idempotency key, unique per tenant
+	LeaseTTL         time.Duration `json:"lease_ttl,omitempty"` // how long an external lease lasts without renewal; see IsExternalLease
+	IdempotencyKey   string        `json:"key,omitempty"`       // unique per tenant
 
 	MaxRuntime         time.Duration `json:"max_runtime,omitempty"` // time limit over all attempts; 0 = none
 	RuntimeLimitExempt bool          `json:"granted,omitempty"`     // an operator has exempted MaxRuntime from the pool's limit
 	Retries            int           `json:"retries,omitempty"`     // how many times it is requeued after its command fails
 	Estimate           time.Duration `json:"estimate,omitempty"`    // the user's estimate of the run time; 0 = none
-	CheckpointInterval time.Duration `json:"checkpoint,omitempty"`  // checkpoint interval; 0 = none
+	CheckpointInterval time.Duration `json:"checkpoint,omitempty"`  // 0 = none
 	Deadline           Time          `json:"deadline,omitempty"`    // when it should have finished; 0 = none
 	After              []TaskID      `json:"after,omitempty"`       // starts once these have succeeded
 	AfterAny           []TaskID      `json:"after_any,omitempty"`   // starts once these have ended in any state
@@ -157,7 +158,7 @@ type Spec struct {
 	// InferredGang marks adopted pods that were grouped into a gang heuristically. They start together, but each may
 	// outlive the others.
 	InferredGang bool   `json:"loose,omitempty"`
-	ShellEnvName string `json:"shell,omitempty"` // the site's name for the saved context of the submitting shell, if any
+	ShellEnvName string `json:"shell,omitempty"` // names the submitter's directory and environment in the secret store, if any
 
 	Begin           Time     `json:"begin,omitempty"`             // earliest start; 0 = at once
 	AfterFailure    []TaskID `json:"after_failure,omitempty"`     // starts once these have ended without success

@@ -2,8 +2,8 @@ package bolt
 
 import "os"
 
-// preallocator reserves disk space ahead of need, so that a task that fills the disk does not stop the server. The space
-// is part of the journal file: a separate ballast file would not work, because the task would take the space as
+// preallocator reserves disk space ahead of need, so that a task that fills the disk does not stop the server. The
+// space is part of the journal file: a separate ballast file would not work, because the task would take the space as
 // soon as it was freed. Preallocation has no effect on copy-on-write file systems (btrfs, ZFS).
 type preallocator struct {
 	headroom  int64 // bytes to reserve beyond the data; 0 disables preallocation

@@ -22,7 +22,7 @@ import "github.com/redis/go-redis/v9"
 
 // acquireScript takes the lease unless another server holds it.
 // KEYS: meta, lease. ARGV: server, TTL in ms, URL, site, version.
-// Returns: ok TOKEN LAST CHAIN; held PTTL LEASE; site SITE; version VERSION; half.
+// Returns: ok TOKEN LAST CHAIN; held PTTL LEASE; site SITE; version VERSION; half (an import is incomplete).
 //
 // The checks reject, in this order: another format version, a lease that another server holds, an incomplete import,
 // and a journal whose tasks run at another site (host or cluster). The script then initializes the journal if it is
@@ -68,8 +68,9 @@ return {'ok'}
 // hash and data of each record.
 // Returns: ok LAST; deposed HOLDER; sequence LAST.
 //
-// n is the number of records. If the log already ends with them, the call is a retry and appends nothing. acked advances
-// only to the record before the batch, because the batch itself has not been acknowledged yet.
+// In the script, n is the number of records, and now is the sequence number of the last one. If the log already ends
+// with them, the call is a retry and appends nothing. acked advances only to the record before the batch, because the
+// batch itself has not been acknowledged yet.
 var appendScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'chain')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end
@@ -87,8 +88,8 @@ redis.call('HSET', KEYS[1], 'last', now, 'chain', ARGV[5], 'acked', ARGV[3])
 return {'ok', now}
 `)
 
-// putChunkScript stores one chunk of an uncommitted snapshot. A delayed duplicate is harmless: chunks are numbered, and a
-// committed snapshot is not modified.
+// putChunkScript stores one chunk of an uncommitted snapshot. A delayed duplicate is harmless: chunks are numbered, and
+// a committed snapshot is not modified.
 // KEYS: meta, chunks. ARGV: holder, chunk number, data, TTL in seconds.
 // Returns: ok; deposed HOLDER.
 var putChunkScript = redis.NewScript(`
@@ -100,12 +101,13 @@ redis.call('EXPIRE', KEYS[2], ARGV[4])
 return {'ok'}
 `)
 
-// commitSnapshotScript commits an uploaded snapshot and trims the records that it covers. The previous snapshot expires after a
-// minute, so that its readers can finish.
+// commitSnapshotScript commits an uploaded snapshot and trims the records that it covers. The previous snapshot expires
+// after a minute, so that its readers can finish.
 // KEYS: meta, facts, new chunks, old chunks. ARGV: holder, seq, chunk count, checksum.
 // Returns: ok; deposed HOLDER; sequence SNAP LAST; parts FOUND; missing.
 //
-// The chain hash at seq comes from the previous snapshot, from meta, or from field c of the stream entry (e[2][4]).
+// In the script, was is the sequence number of the previous snapshot. The chain hash at seq comes from the previous
+// snapshot, from meta, or from field c of the stream entry (e[2][4]).
 var commitSnapshotScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'chain', 'snap', 'snap_chain', 'snap_key')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end

@@ -70,8 +70,8 @@ type ElasticScenario struct {
 	IdlePooled             *float64          `json:"idle_pooled"`
 	UnusedStatic           *float64          `json:"unused_static"` // 1 - mean utilisation of the GPU time held
 	UnusedPooled           *float64          `json:"unused_pooled"`
-	IdleWhileQueued        *float64          `json:"idle_while_waiting"`   // pooled, while any task waits
-	UnusedWhileQueued      *float64          `json:"unused_while_waiting"` // pooled, while any task waits
+	IdleWhileQueued        *float64          `json:"idle_while_waiting"`   // in the pooled run
+	UnusedWhileQueued      *float64          `json:"unused_while_waiting"` // in the pooled run
 	WaitMeanRatio          *float64          `json:"wait_mean_ratio"`      // pooled/static, of requests, or of tasks where there are none
 	WaitP99S               *float64          `json:"wait_p99_s"`           // pooled
 	SlowdownP95            *float64          `json:"slowdown_p95"`         // pooled; of requests, or else of tasks

@@ -54,6 +54,7 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	if err != nil {
 		return nil, err
 	}
+
 	s := &ElasticScenario{
 		Synthetic:        w.all.Synthetic,
 		Tasks:            len(w.notebooks.Tasks),
@@ -83,6 +84,7 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 		"A preemption loses the work since the last checkpoint, taken every %s",
 		w.trainingGPUs, static.WorkHours, w.end.Hours(), pooled.WorkHours, pooled.Preemptions, backlogLoadTime,
 		backlogMiB>>10, work.FormatDuration(backlogCheckpointInterval)))
+
 	// As a sensitivity check, repeat with one training GPU per notebook GPU, and allow any idle fraction.
 	equalSplit, err := o.newMixedWorkload(1)
 	if err != nil {
@@ -105,16 +107,17 @@ func (w *mixedWorkload) findMinPool(ctx context.Context, maxIdle float64) (stati
 	if static, err = w.run(ctx, w.notebookGPUs, w.trainingGPUs); err != nil {
 		return nil, nil, err
 	}
-	// Search between the GPUs that training alone keeps busy and the static total. A run with 0 training GPUs is pooled.
+	// Search between the GPUs that training alone keeps busy and the static total. A run with 0 training GPUs is
+	// pooled.
 	low := int(math.Ceil(static.WorkHours / w.end.Hours()))
 	high := w.notebookGPUs + w.trainingGPUs
-	if pooled, err = w.run(ctx, high, 0); err != nil {
+	if pooled, err = w.run(ctx, high, 0 /* trainingGPUs */); err != nil {
 		return nil, nil, err
 	}
 	_, pooled, err = sim.Fewest(low, high, pooled, func(gpus int) (*sim.Outcome, bool, error) {
-		x, err := w.run(ctx, gpus, 0)
+		x, err := w.run(ctx, gpus, 0 /* trainingGPUs */)
 		meetsTargets := err == nil &&
-			x.StartedWithin10s >= 1-maxLateFraction && // Enough cells start within 10 s.
+			x.StartedWithin10s >= 1-maxLateFraction &&
 			x.RequestSlowdownP95 <= maxSlowdown &&
 			x.IdleOfAll <= maxIdle &&
 			x.WorkHours >= static.WorkHours

@@ -198,8 +198,8 @@ func migMixes() []migMix {
 	}
 }
 
-// profileIndices finds the mix's profiles on a model by size, because names differ between boards. It returns nil if one is
-// missing.
+// profileIndices finds the mix's profiles on a model by size, because names differ between boards. It returns nil if
+// one is missing.
 func (m migMix) profileIndices(model gpu.Model) []int {
 	var profiles []int
 	for _, size := range [5][2]int{{1, 1}, {2, 2}, {3, 4}, {4, 4}, {7, 8}} { // compute slices, memory units

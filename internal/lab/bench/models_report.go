@@ -9,6 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
+// modelsNotes returns the method and assumptions to print with the result. A "sleeper" is an engine whose weights are
+// offloaded to host memory, and its "residue" is the GPU memory that it still holds.
 func modelsNotes() []string {
 	return []string{
 		"attainment is Aegaeon's measure: the share of the time from a request to its last token in which tokens arrive before the " +

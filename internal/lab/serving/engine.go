@@ -142,6 +142,8 @@ func (p *cluster) startTransition(c schedule.SetEngineState) {
 		e.startupLeft = max(e.transitionEnd.Sub(p.now), 1)
 	}
 	p.pause(e)
+
+	// Work out how long the transition takes, and which memory the engine holds during it.
 	e.desired = c.State
 	e.transitionStart = p.now
 	e.transitionEnd = p.now
@@ -164,6 +166,8 @@ func (p *cluster) startTransition(c schedule.SetEngineState) {
 		e.hasSlept = true
 		e.hostMiB += e.spec.Memory.WeightsMiB
 	}
+
+	// A transfer waits until the PCIe links of all the engine's GPUs are free, and then occupies them.
 	if transfer > 0 {
 		for _, g := range e.gpus {
 			e.transitionStart = max(e.transitionStart, g.linkFreeAt)
@@ -173,6 +177,7 @@ func (p *cluster) startTransition(c schedule.SetEngineState) {
 			g.linkFreeAt = e.transitionEnd
 		}
 	}
+
 	p.checkMemory(e)
 	e.transitionSeq = p.events.add(event{at: e.transitionEnd, engine: e})
 }
@@ -211,7 +216,7 @@ func (p *cluster) checkMemory(e *simEngine) {
 
 // pause takes an engine off the GPU. Only the part of its KV cache in host memory survives.
 func (p *cluster) pause(e *simEngine) {
-	if e.model == nil {
+	if e.model == nil { // The engine is not awake.
 		return
 	}
 	running := e.sleep(p.now)
@@ -275,12 +280,15 @@ func (p *cluster) status(e *simEngine) schedule.EngineObserved {
 func (p *cluster) advance(e *simEngine) {
 	e.runUntil(p.now)
 	p.report(e.running)
+
 	// size and free are in tokens of KV cache. The prefix that all requests share is counted once.
 	size := func(req *request) int { return e.cache.size(req, p.contextLength(req)) }
 	free := e.cache.tokens - e.cache.memory.CacheTokens(e.cache.sharedPrefixTokens)
 	for _, req := range e.running {
 		free -= size(req)
 	}
+
+	// Preempt the newest requests until the rest fit.
 	for last := len(e.running) - 1; free < 0 && last > 0; last-- {
 		req := e.running[last]
 		e.cache.release(req)
@@ -288,12 +296,15 @@ func (p *cluster) advance(e *simEngine) {
 		e.backlog = slices.Insert(e.backlog, 0, req)
 		free += size(req)
 	}
-	// An empty batch takes the next request whatever its size.
+
+	// Admit waiting requests in order. An empty batch takes the next request whatever its size.
 	for len(e.backlog) > 0 && (len(e.running) == 0 || size(e.backlog[0]) <= free && e.hasSlot(e.backlog[0])) {
 		free -= size(e.backlog[0])
 		p.admit(e)
 	}
 	e.cache.gpu.trim(free) // The prefix cache keeps only the space that running requests leave.
+
+	// Report the engine's metrics at most once a second.
 	if p.now >= e.lastPolled.Add(time.Second) {
 		e.lastPolled = p.now
 		usage := schedule.EngineUsage{
@@ -307,6 +318,7 @@ func (p *cluster) advance(e *simEngine) {
 		}
 		p.inbox = append(p.inbox, usage)
 	}
+
 	e.generation++
 	p.scheduleNext(e)
 	p.shareCompute(e)
@@ -363,7 +375,7 @@ func (e *simEngine) hasSlot(req *request) bool {
 func (p *cluster) shareCompute(changed *simEngine) {
 	for _, g := range changed.gpus {
 		for _, e := range g.engines {
-			if e.model == nil {
+			if e.model == nil { // The engine is not awake.
 				continue
 			}
 			if others := e.workingNeighbours(); e.neighbours != others {

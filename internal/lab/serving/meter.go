@@ -33,16 +33,16 @@ type Score struct {
 	SortedWindowAttainments []float64              // attainment per ten minutes of arrivals, worst first
 	Overcommits             int                    // moments at which a GPU or a host would have been out of memory
 	Failed                  int                    // requests that were rejected or aborted, including during the warm-up
-	ClientSLO               slo.Summary            // client-side SLO summary of the requests after the warm-up
+	ClientSLO               slo.Summary            // covers the requests after the warm-up
 	RecomputedHistory       float64                // fraction of conversation history that was prefilled again
-	ByModel                 map[string]slo.Summary // the same summary as Clients, for each Model.Name
+	ByModel                 map[string]slo.Summary // the same summary as ClientSLO, for each Model.Name
 	HostMiB                 int64                  // peak on the fullest host, excluding offloaded prefix caches
-	EndedEarly              bool                   // the run ended early, so the figures are partial
+	EndedEarly              bool                   // if set, the figures are partial
 }
 
 // meter computes one request's SLO attainment as Aegaeon defines it (SOSP '25). The client reads one token per
-// ITL, and a token is on time if it arrives before the client needs it. A late token ends the current on-time run
-// and starts a new one.
+// ITL, and a token is on time if it arrives before the client needs it. In this type, a run is a streak of on-time
+// tokens, not a simulation. A late token ends the current run and starts a new one.
 //
 // For example, with a TTFT of 1 s and an ITL of 0.1 s, tokens are due at 1.0, 1.1, 1.2 s and so on. If the third
 // arrives only at 2.0 s, the first run counts as 1.1 s on time, and the fourth token is due at 2.1 s.
@@ -68,6 +68,7 @@ func (m *meter) addTokens(o Objectives, at work.Time, interval time.Duration, n 
 	board.addGaps(interval, n-1)
 	m.tokenCount += n
 	m.lastToken = at.Add(time.Duration(n-1) * interval)
+
 	// Each iteration consumes either one late token, or all the tokens before the next late one.
 	for n > 0 {
 		if time.Duration(at-m.runStart) > m.deadline {
@@ -81,9 +82,11 @@ func (m *meter) addTokens(o Objectives, at work.Time, interval time.Duration, n 
 		}
 		onTimeTokens := n
 		if interval > o.ITL { // The client reads faster than the engine generates.
-			// The first token is early by some margin, and each later one uses up interval - ITL of it.
+			// The first token is early by some margin, and each later one uses up interval - ITL of it. With a margin
+			// of 100 ms, an interval of 150 ms and an ITL of 100 ms, 1 + 100/50 = 3 tokens are on time.
 			onTimeTokens = min(n, 1+int((m.deadline-time.Duration(at-m.runStart))/(interval-o.ITL)))
 		}
+		// The run now extends to the deadline of the last of these tokens.
 		m.runLength = m.deadline + time.Duration(onTimeTokens-1)*o.ITL
 		m.deadline = m.runLength + o.ITL
 		at = at.Add(time.Duration(onTimeTokens) * interval)
@@ -113,7 +116,7 @@ type scoreboard struct {
 	recorded          int
 	switches          int
 	sloTally          slo.Tally
-	failedOrMissedSLO int // requests in sloTally that failed or missed an SLO
+	failedOrMissedSLO int // among the requests in sloTally
 	failed            int
 	windows           []window // by arrival time
 }

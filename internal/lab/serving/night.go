@@ -163,6 +163,7 @@ func (p *sharedPool) setDemand(n schedule.SetDesiredWorkers) {
 	p.wantedWorkers = n.Workers
 	p.demandChanged = true
 }
+
 func (p *sharedPool) release(id schedule.WorkerID) {
 	p.released = append(p.released, id)
 	p.demandChanged = true
@@ -235,7 +236,7 @@ func (p *sharedPool) execute(now work.Time, c work.Command) {
 	id := c.Owner.Task
 	x := p.tasks[id]
 	switch c.Action {
-	case work.CreateSlices, work.Free: // create or destroy the task's GPU slices
+	case work.CreateSlices, work.Free:
 		if c.Action == work.Free && x != nil && x.owner == c.Owner { // A training task has completed.
 			p.removeTask(now, id)
 		}

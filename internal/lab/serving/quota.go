@@ -37,7 +37,7 @@ func newQuotaCluster(t *Traffic, gpus int, c ClusterConfig, o Objectives, s sche
 func (q *quotaProvider) next() work.Time { return q.nextAt }
 
 func (q *quotaProvider) setDemand(n schedule.SetDesiredWorkers) {
-	q.desired[parseNumericName(n.Class)] = n.Workers // a class name is its workers' GPU count; parseNumericName only parses the number
+	q.desired[parseNumericName(n.Class)] = n.Workers // A class is named after its workers' GPU count.
 	q.nextAt = earliest(q.nextAt, q.now.Add(grantTime))
 }
 
@@ -51,9 +51,11 @@ func (q *quotaProvider) advanceTo(now work.Time) {
 	q.nextAt = 0
 	for ; len(q.released) > 0; q.released = q.released[1:] {
 		w := q.workers[q.released[0]]
-		q.free[parseNumericName(w.Host)] += w.Devices // a host's name is its index
+		q.free[parseNumericName(w.Host)] += w.Devices // A host is named after its index.
 		q.removeWorker(w.ID)
 	}
+
+	// Count the missing workers of each size.
 	missing := q.desired          // a copy, since it is an array
 	for _, w := range q.workers { // map order is irrelevant: only counts
 		missing[w.Devices]--
@@ -67,6 +69,8 @@ func (q *quotaProvider) advanceTo(now work.Time) {
 	for gpus, n := range missing {
 		q.queue = append(q.queue, slices.Repeat([]int{gpus}, max(n, 0))...)
 	}
+
+	// Grant the oldest request that fits.
 	for i, gpus := range q.queue {
 		// Best fit: look for a host with exactly that many GPUs free, then with one more, and so on.
 		for freeGPUs := gpus; freeGPUs <= maxHostGPUs; freeGPUs++ {
@@ -81,6 +85,7 @@ func (q *quotaProvider) advanceTo(now work.Time) {
 			}
 		}
 	}
+
 	// Nothing could be granted, so every size in the queue is blocked.
 	for gpus := range q.blocked {
 		q.setBlocked(gpus, slices.Contains(q.queue, gpus))

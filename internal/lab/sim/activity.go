@@ -146,6 +146,9 @@ func (s *simulation) startActivity(now work.Time, o work.Owner) bool {
 }
 
 // handleActivityEvent dispatches an event of firstActivityKind or later.
+//
+// Scheduled events cannot be cancelled, so outdated ones are dropped here. For that, x.owner.Epoch holds the activity's
+// idleGeneration in an idleCheck event, and its generation in the events for handleProcessEvent.
 func (s *simulation) handleActivityEvent(now work.Time, x timedEvent, evs *eventBatch) {
 	if x.kind == idleScan {
 		s.scanIdle(now, evs)

@@ -27,7 +27,7 @@ type timedEvent struct {
 type eventKind uint8
 
 const (
-	slicesCreated eventKind = iota // the GPU slices were created
+	slicesCreated eventKind = iota
 	started
 	exited  // the process succeeded
 	stopped // the process exited on a stop signal

@@ -32,7 +32,7 @@ type Model struct {
 	// AdapterID is the engines' name for an adapter. An adapter has none of the fields below.
 	AdapterID string
 
-	EngineAPIKey string // the API key of its engines
+	EngineAPIKey string
 	LoRA         engine.LoRA
 
 	RunAs       *people.Account                        // its engines' Unix user; nil is the worker's
@@ -57,8 +57,8 @@ type Model struct {
 // AsAdapter is the adapter as its engines know it, or the zero value for a model with engines of its own.
 func (m *Model) AsAdapter() engine.Adapter { return engine.Adapter{Name: m.AdapterID, Path: m.Adapter} }
 
-// Finalize caches derived values that the endpoint would otherwise recompute whenever any model changes. The model must not
-// be modified afterwards.
+// Finalize caches derived values that the endpoint would otherwise recompute whenever any model changes. The model must
+// not be modified afterwards.
 func (m *Model) Finalize() {
 	m.Class.cachedString, m.cachedModel = "", nil // Otherwise the calls below would return the old values.
 	m.Class.cachedString = m.Class.String()

@@ -22,7 +22,7 @@ type exchange struct {
 	gateway       *Gateway
 	r             *http.Request
 	caller        Caller
-	model         *endpoint.Model // nil until the body is read, unless pathName is set
+	model         *endpoint.Model // nil until the body is read, unless modelInPath is set
 	modelInPath   string          // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
 	path          string          // the escaped URL path to request from the engine
 	req           request

@@ -45,7 +45,7 @@ type class struct {
 	startDeferred       bool    // a cold start waits for another worker
 	hasUnplaceableModel bool    // a waiting model has no worker that could serve it
 
-	nextDisplacementAt  work.Time // backoff after failing to take other classes' GPUs; see claim
+	nextDisplacementAt  work.Time // backoff after failing to take other classes' GPUs; see displacement
 	failedDisplacements int
 	abortedStarts       int // times in a row that a worker was drained before its first request
 }
@@ -117,7 +117,11 @@ const (
 
 // scale requests workers before requests wait too long, and releases those that have not been needed for
 // Config.WorkerIdleTimeout. Slots borrowed on a fallback class's workers reduce the number of workers requested.
+//
+// For example, a class that needs 5 slots (c.desiredSlots) and borrows 2 requests 3 workers. If it has 4 workers of its
+// own, currentSlots is 6, and one worker is surplus.
 func (s *Scheduler) scale(c *class) {
+	// Measure the class's capacity and load.
 	currentSlots := 0 // slots that the class can use, including borrowed ones
 	borrowed := 0     // slots on other classes' workers
 	busy := 0         // slots with a busy engine or a waiting model
@@ -147,6 +151,7 @@ func (s *Scheduler) scale(c *class) {
 	if !c.boundsValid {
 		s.updateSlotBounds(c, currentSlots)
 	}
+
 	// Scale up to the slots that keep the mean load under maxUtilisation. An excess of up to 0.2 slots is tolerated.
 	slots := max(c.lowerBound, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
 	saturated := busy >= currentSlots && 4*c.slotShortfall >= float64(currentSlots)
@@ -154,11 +159,14 @@ func (s *Scheduler) scale(c *class) {
 	if c.slotShortfall > 0 && allGranted && (saturated || c.hasUnplaceableModel || c.startDeferred) {
 		slots = max(slots, currentSlots+1) // The backlog is too large to wait for the mean.
 	}
+
 	// Scale down only as far as the recent peak, which is computed with the lower threshold. For example, a mean load
 	// of 3 slots scales up to 4, but keeps 5 if the class has them.
 	c.peak.add(s.now, s.cfg.WorkerIdleTimeout, max(slots, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
 	retained := min(c.desiredSlots, c.peak.max())
 	c.desiredSlots = min(max(slots, retained), borrowed+c.upperBound)
+
+	// Request a worker for each slot that is not borrowed.
 	desired := max(c.desiredSlots-borrowed, 0)
 	if s.displacement != nil && s.displacement.caps(c) { // Workers are being drained for another class.
 		desired = min(desired, s.displacement.maxWorkers[c])
@@ -168,6 +176,7 @@ func (s *Scheduler) scale(c *class) {
 		s.emit(SetDesiredWorkers{c.Name, desired})
 	}
 	if desired > 0 {
+		// Make sure that the scheduler runs again even if no event arrives.
 		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval))
 	}
 	s.shrink(c, currentSlots-borrowed-desired)
@@ -179,6 +188,7 @@ func (s *Scheduler) scale(c *class) {
 func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	c.boundsValid = true
 	c.upperBound = 0
+
 	var late, requests float64
 	for _, w := range s.workers {
 		for _, d := range w.devices {
@@ -189,6 +199,8 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 		}
 	}
 	classMissesSLO := late > 1+maxMissRate*requests // Judged class-wide: among many GPUs, one always has a few late requests.
+
+	// Add up what the models in use need.
 	slotsForSleeping := 0.0
 	overcrowded := false
 	resizeSlots := 0
@@ -214,6 +226,7 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 		}
 	}
 	c.upperBound += resizeSlots
+
 	hasEmptySlot := slices.ContainsFunc(s.workers, func(w *worker) bool {
 		return w.schedulable() && c.ownsOrBorrows(w) && slices.ContainsFunc(w.slots(c), func(gpus slot) bool {
 			return !slices.ContainsFunc(gpus.occupants(), (*engine).readyAndResident)
@@ -233,7 +246,8 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	c.lowerBound = max(int(math.Ceil(slotsForSleeping)), c.contentionFloor.slots)
 }
 
-// minSlots is one for a class that has requests, and at least room for its pinned models.
+// minSlots returns the fewest slots that a class needs: one if it has requests, and enough to keep its pinned models
+// awake.
 func (s *Scheduler) minSlots(c *class) int {
 	minimum, pinned := 0, 0.0
 	for _, m := range s.active {
@@ -252,6 +266,7 @@ func (s *Scheduler) minSlots(c *class) int {
 //
 // excess is how many workers the class has too many. w.surplusSince is when w was marked, or 0 if it is not.
 func (s *Scheduler) shrink(c *class, excess int) {
+	// Keep existing marks as far as the excess covers them, and clear the others.
 	for _, w := range c.workers {
 		if excess <= 0 || !w.schedulable() {
 			w.surplusSince = 0
@@ -259,6 +274,8 @@ func (s *Scheduler) shrink(c *class, excess int) {
 			excess--
 		}
 	}
+
+	// Mark further workers. One that joined less than WorkerIdleTimeout ago is spared until then.
 	for ; excess > 0; excess-- {
 		var leastLoaded *worker
 		for _, w := range c.workers {
@@ -273,6 +290,8 @@ func (s *Scheduler) shrink(c *class, excess int) {
 		}
 		leastLoaded.surplusSince = s.now
 	}
+
+	// Release the marked workers that are no longer needed.
 	for _, w := range c.workers {
 		if w.surplusSince == 0 {
 			continue
@@ -290,8 +309,8 @@ func (s *Scheduler) shrink(c *class, excess int) {
 	}
 }
 
-// isLastReplicaInUse returns a predicate for engines whose model is in use and has no other ready engine on a worker that
-// will be kept.
+// isLastReplicaInUse returns a predicate for engines whose model is in use and has no other ready engine on a worker
+// that will be kept.
 func isLastReplicaInUse(now work.Time) func(*engine) bool {
 	return func(e *engine) bool {
 		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool {

@@ -14,11 +14,12 @@ import (
 // memory, and puts the engines in the way (the victims) to sleep or stops them (execute). Plans are not stored: the
 // next cycle computes them again.
 
-// waitingModel is a model that needs an engine to become awake.
+// waitingModel is a model that needs an engine to become awake. Each such need is called a demand. A model can have
+// several at once, because each of its engines with paused requests must wake.
 type waitingModel struct {
 	model        *model
-	pausedEngine *engine // the engine whose paused requests wait; nil if any engine will do
-	due          work.Time
+	pausedEngine *engine   // the engine whose paused requests wait; nil if any engine will do
+	due          work.Time // when the engine must be awake for the requests to meet their SLOs
 	rank         work.Time // sort key; see Scheduler.rank
 
 	extraReplica bool // the model has an awake engine already
@@ -165,6 +166,8 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 			best = p
 		}
 	}
+
+	// Consider waking one of the model's own engines.
 	skipColdStart := false
 	for _, e := range m.engines {
 		if e.usable() && e.desired == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
@@ -176,6 +179,8 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 	if skipColdStart {
 		return best
 	}
+
+	// Consider starting a new engine, or loading the weights into another model's engine.
 	for _, e := range s.coldStartCandidates(d) {
 		consider(s.planFor(d, e, true /* isNew */))
 	}
@@ -186,6 +191,7 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 			}
 		}
 	}
+
 	if best != nil && best.isNew { // Sizing looks at all models, which is too slow for every slot.
 		return s.planFor(d, s.newEngine(best.engine.slot, m, nil), true /* isNew */)
 	}
@@ -218,7 +224,7 @@ func (m *model) runsOn(gpus slot, except *engine) bool {
 // accepts reports whether a new engine of a model may be placed on a worker now.
 func (s *Scheduler) accepts(w *worker, m *model) bool {
 	// Allow no second engine of a model if it runs in a container, whose name could clash, or on a worker of an older
-	// release, which supports only one.
+	// release, which supports only one. Such a worker has OnlyModels set.
 	e := w.engineOf(m.Name)
 	mayAddEngine := e == nil || (e.desired != Cold || e.retired) && w.OnlyModels == nil && !m.RunByDaemon
 	return s.isEligible(w, m) && mayAddEngine && s.dueOrSetTimer(w.backoff[m.Name].until)
@@ -299,7 +305,9 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 	m := d.model
 	// A wake must not overlap with another engine going to sleep on the same GPUs.
 	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep)
-	e.neededByWaitingModel = true // Later demands in this cycle must leave a claimed engine alone.
+	e.neededByWaitingModel = true // Later demands in this cycle must leave this engine alone.
+
+	// Displace the victims if the time has come. Until then, a victim that has reached drainAt takes no new requests.
 	canDisplaceNow := !p.awaitsEvent && s.dueOrSetTimer(p.startAt)
 	for _, v := range p.victims {
 		v.neededByWaitingModel = true
@@ -314,6 +322,8 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 			v.draining = true
 		}
 	}
+
+	// Reserve the memory even if the engine must wait, so that later demands in this cycle cannot take it.
 	mustWait := !canDisplaceNow || !fits || p.isNew && !s.admitToHost(e)
 	for _, gpu := range e.devices() {
 		gpu.freeNow -= p.needMiB
@@ -327,6 +337,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		}
 		return false
 	}
+
 	if p.isNew {
 		e.register()
 	}

@@ -19,7 +19,8 @@ func canTakeOver(e protocol.Engine, donor *replica) bool {
 		kind.Options(donorSpec.Command, donorSpec.Env).EngineSharingKey == kind.Options(e.Command, e.Env).EngineSharingKey
 }
 
-// hasPendingTakeover reports whether another replica is about to take over this one's engine, which must be left as it is.
+// hasPendingTakeover reports whether another replica is about to take over this one's engine, which must be left as it
+// is.
 func (w *worker) hasPendingTakeover(donor *replica) bool {
 	for _, r := range w.replicas { // map order is irrelevant: any match will do
 		if r.needsStart() && r.want.ReloadFrom == donor.ReplicaName && canTakeOver(r.want, donor) {
@@ -47,7 +48,8 @@ func (w *worker) takeOver(r, donor *replica) {
 	donor.Status = protocol.Status{ReplicaName: donor.ReplicaName, State: schedule.Cold, StateRevision: donor.want.StateRevision}
 	donor.processState = processState{}
 
-	// Record the new model. r.want is the server's desired state; r.spec is what the process serves, so far the donor's model.
+	// Record the new model. r.want is the server's desired state; r.spec is what the process serves, so far the donor's
+	// model.
 	p := r.process
 	clear(r.gpuMiBByState) // Other weights may take other memory.
 	r.spec = r.want

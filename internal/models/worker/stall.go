@@ -22,15 +22,16 @@ const (
 
 // activity is a sample of what an engine is doing.
 type activity struct {
-	waitSinceOutput   time.Duration // Engine.Silence when it was taken
+	waitSinceOutput   time.Duration // protocol.Engine.WaitSinceOutput when the sample was taken
 	progress          float64       // changes as the engine processes tokens
 	hasProgressMetric bool
 	cpu               time.Duration
 	knowsCPU          bool
 }
 
-// stallWatch follows an engine through one period without output. Its times are values of protocol.Engine.Silence,
-// which is how long requests have waited since the last output.
+// stallWatch follows an engine through one period without output. Its clock is protocol.Engine.WaitSinceOutput, so its
+// times are durations. For example, a progressAt of 20 s means that the engine's metrics last moved when requests had
+// waited 20 s for output.
 type stallWatch struct {
 	probedAt                time.Duration
 	last                    activity
@@ -67,7 +68,7 @@ func (w *worker) checkProgress(r *replica) {
 	if waitSinceOutput < r.stall.probedAt { // The engine has produced output since the last probe.
 		r.stall = stallWatch{}
 	}
-	if waitSinceOutput == r.stall.probedAt { // The server raises Silence in steps, and each step is probed once.
+	if waitSinceOutput == r.stall.probedAt { // The server raises the value in steps, and each step is probed once.
 		return
 	}
 	r.stall.probedAt = waitSinceOutput

@@ -13,16 +13,18 @@ import (
 type Tally struct {
 	Since               work.Time `json:"since"` // start of this tally
 	At                  work.Time `json:"at"`    // usage is accrued up to here
-	AllocatedGPUSeconds float64   `json:"held"`  // GPU seconds actually held
-	DynamicGPUSeconds   float64   `json:"need"`  // GPU seconds in dynamic mode
-	BusyGPUSeconds      float64   `json:"busy"`  // GPU seconds of tasks that were not idle
+	AllocatedGPUSeconds float64   `json:"held"`  // what the pool actually allocated
+	DynamicGPUSeconds   float64   `json:"need"`  // what it would have allocated in dynamic mode
+	BusyGPUSeconds      float64   `json:"busy"`  // of tasks that were not idle
 	Parks               int       `json:"parks"`
 	WakesByDemand       []int     `json:"wakes,omitempty"` // histogram of the pool's demand at each wake; see bin
 	Peak                float64   `json:"most"`            // peak GPUs in dynamic mode
 
 	Previous *Tally `json:"before,omitempty"` // the previous week
 
-	AllocatedMilli int `json:"-"` // current rates, in milli-GPUs
+	// These are the current amounts in thousandths of a GPU, from which the totals above accrue. For example, 500 held
+	// for a minute adds 30 GPU seconds.
+	AllocatedMilli int `json:"-"`
 	DynamicMilli   int `json:"-"`
 	BusyMilli      int `json:"-"`
 }
@@ -70,7 +72,7 @@ func (t *Tally) recordWake() {
 // binsPerDoubling is the histogram's resolution. Below twice this value, each GPU count has its own bin.
 const binsPerDoubling = 64
 
-// bin returns the index of a GPU count in the log-linear histogram Tally.Wakes.
+// bin returns the index of a GPU count in the log-linear histogram Tally.WakesByDemand.
 // Counts up to 127 have a bin each, those from 128 to 255 share a bin in twos, those from 256 to 511 in fours, and so
 // on.
 func bin(gpus int) int {
@@ -174,8 +176,8 @@ func (t *Tally) minPoolSize(hostSize, wakes int) int {
 	return high
 }
 
-// expectedMisses returns the expected number of wakes that find their host full, in a pool of equal hosts and one smaller
-// host for the remainder. It assumes that every task is on a random host, chosen in proportion to its size.
+// expectedMisses returns the expected number of wakes that find their host full, in a pool of equal hosts and one
+// smaller host for the remainder. It assumes that every task is on a random host, chosen in proportion to its size.
 func (t *Tally) expectedMisses(gpus, hostSize int) (sum float64) {
 	for b, n := range t.WakesByDemand {
 		if n == 0 {

@@ -73,8 +73,8 @@ func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	return s.cfg.CheckDisk()
 }
 
-// enqueue applies an event that submits a spec. It releases the spec's stored environment (see storeSubmitEnv) if no task
-// can need it.
+// enqueue applies an event that submits a spec. It releases the spec's stored environment (see storeSubmitEnv) if no
+// task can need it.
 func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event) (query.Submitted, error) {
 	out, err := s.loop.Submit(ctx, ev)
 	apiErr, ok := errors.AsType[*work.Error](err)
@@ -91,7 +91,12 @@ func (s *submitter) resolvePool(spec *work.Spec) {
 	spec.Pool = s.loop.PoolOrFirst(cmp.Or(spec.Pool, s.cfg.DefaultPool))
 }
 
-// resolveTenant fills in a spec's tenant: the caller's own, its default, or the only one.
+// resolveTenant fills in a spec's tenant. A caller that is confined to one tenant can submit only for that one. Other
+// callers may name any tenant. If they name none, the first of these applies:
+//
+//   - the caller's own default (c.DefaultTenant);
+//   - the tenant named DefaultTenant, if it exists, for a local user or on Kubernetes;
+//   - the only tenant, if there is just one.
 func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	c := callerFrom(ctx)
 	if !c.seesAllTenants() {
@@ -145,7 +150,8 @@ func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 }
 
 // storeSubmitEnv stores the submitter's directory and environment where only the task can read them.
-// Resource limits are read from the calling process, not from the request.
+// Resource limits are read from the calling process, not from the request. The API and the secret store call this
+// record a shell, and spec.ShellEnvName refers to it.
 func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, requested *apitype.Shell) (err error) {
 	if requested == nil {
 		return nil

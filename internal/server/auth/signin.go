@@ -34,8 +34,8 @@ func (o *OIDC) scopes() []string {
 	return []string{"openid", "profile", "email", "offline_access"}
 }
 
-// AuthCodeConfig returns the OAuth2 configuration for the authorization code flow. The client is public (it has no secret) and
-// relies on PKCE.
+// AuthCodeConfig returns the OAuth2 configuration for the authorization code flow. The client is public (it has no
+// secret) and relies on PKCE.
 func (o *OIDC) AuthCodeConfig(ctx context.Context, redirect string) (*oauth2.Config, error) {
 	if _, err := o.discover(ctx); err != nil {
 		return nil, err

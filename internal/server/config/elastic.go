@@ -9,6 +9,10 @@ import (
 )
 
 // Elastic configures idle reclaim and automatic resizing.
+//
+// HysteresisMark (the key idle_mark) becomes work.PoolElastic.TargetUtilisation, and has two uses. It keeps a task from
+// flapping in and out of the classes light and hot, and it is the utilisation that a resize aims for. At 70 %, a task
+// that uses 35 % of a whole GPU needs half a GPU.
 type Elastic struct {
 	LowMark        Percent `yaml:"low_mark" default:"60%" doc:"Utilisation below which a task is light: its GPU share may be shrunk while other tasks are queued."`
 	HighMark       Percent `yaml:"high_mark" default:"90%" doc:"Utilisation above which a task is hot: its share grows into unused capacity."`

@@ -12,14 +12,14 @@ import (
 // This file updates the tracker's copy of a task for each of the engine's facts. Typical sequences are:
 //
 //   - Start: Placed creates a lease, and SlicesCreated reports that a member's GPU slices exist.
-//   - Stop: Closing begins to end the lease, and then each member has Exited and is Freed.
+//   - Stop: LeaseClosing begins to end the lease. Exited and Freed follow for each member.
 //   - Park (suspend the task and lend its GPUs): Suspending, Suspended, Freed. The lease stays open.
-//   - Wake: Woken, then Placed and SlicesCreated for a new lease, and Resumed.
+//   - Wake: WakeRequested, then Placed and SlicesCreated for a new lease, and Resumed.
 //
 // Parks, wakes, resizes, restarts and migrations are called moves, and are timed for the metrics.
 //
-// Each method reads the fact c.Fact and its time c.At, and updates c.Task. It also sets c.Lease, c.Part and c.Move, which
-// tell the tracker's observers what the fact was about. An epoch identifies one of a task's leases.
+// Each method reads the fact c.Fact and its time c.At, and updates c.Task. It also sets c.Lease, c.Part and c.Move,
+// which tell the tracker's observers what the fact was about. An epoch identifies one of a task's leases.
 
 // defaultGrace is assumed for a task that sets no grace period.
 const defaultGrace = 10 * time.Second
@@ -60,7 +60,7 @@ func (c *Change) applyPlaced(f engine.Placed) {
 	t := c.Task
 	c.Lease = &Lease{Epoch: f.Epoch, Since: c.At, Resumes: f.ResumedFromEpoch != 0, Parts: make([]Part, len(f.Parts))}
 	for i, p := range f.Parts {
-		c.Lease.Parts[i] = Part{Slices: p.Slices, Phase: engine.PhaseCreatingSlices} // Its slices are being created.
+		c.Lease.Parts[i] = Part{Slices: p.Slices, Phase: engine.PhaseCreatingSlices}
 		if len(p.Slices) == 0 {
 			c.Lease.Parts[i].Phase = engine.PhaseReady
 		}
@@ -193,7 +193,7 @@ func (c *Change) applyFreed() {
 	}
 }
 
-// selectPart sets Lease and Part for an owner, and reports whether they exist.
+// selectPart points c.Lease and c.Part at the lease and the member that o identifies, and reports whether they exist.
 func (c *Change) selectPart(o work.Owner) bool {
 	if l := c.Task.leaseAt(o.Epoch); l != nil && o.Member < len(l.Parts) {
 		c.Lease = l

@@ -71,6 +71,8 @@ func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
 		owner work.Owner
 		gpu   string
 	}
+
+	// Sum the samples of each owner (a member of a task) on each GPU.
 	indexOf := map[key]int{} // index in sampleSums
 	type sampleSum struct {
 		compute float64
@@ -96,6 +98,8 @@ func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
 			sampleSums[i].memMiB += max(0, s.MemMiB)
 		}
 	}
+
+	// Add the mean sample of each allocated slice to the totals of its GPU and of its profile.
 	out := make([]reading, len(v.GPUs))
 	bySlice := map[sliceGroup]*sliceSums{}
 	for i := range v.GPUs {

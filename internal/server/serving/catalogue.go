@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// catalogue caches each model's decoded definition and its description (the properties derived from it, such as its
+// catalogue caches each model's decoded definition and its resolved form (the properties derived from it, such as its
 // memory needs), so that changing one model does not reprocess the others. The values that it returns are immutable.
 type catalogue struct {
 	mu       sync.Mutex
@@ -23,12 +23,12 @@ type catalogue struct {
 	pass     int // counts the calls of resolveAll
 }
 
-// cacheEntry is a model's description, with the inputs that it was derived from.
+// cacheEntry is a resolved model, with the inputs that it was derived from.
 type cacheEntry struct {
 	pass    int // the last pass that included it
 	raw     json.RawMessage
 	base    *resolvedModel // the base model, if this is a LoRA adapter
-	partial *resolvedModel // the result of Serving.describe
+	partial *resolvedModel // the result of Serving.resolve
 	err     error
 
 	// sized extends partial with the parts that depend on other models and on the pool. The fields after it are the
@@ -69,18 +69,21 @@ func (s *Serving) storedModels() []storedModel {
 	return c.stored
 }
 
-// resolveAll describes the usable models, and returns an error for each of the others. It does not wait for
+// resolveAll resolves the usable models, and returns an error for each of the others. It does not wait for
 // files.
 //
 // A LoRA adapter depends on its base model, and the base model's memory depends on its adapters. So there are two
-// stages, each of which is cached. The first makes a partial description of each model, and collects the LoRA settings
-// that each base model needs. The second completes the descriptions with those settings and the pool's GPUs.
+// stages, each of which is cached. The first resolves each model's definition (cacheEntry.partial), and collects the
+// LoRA settings that each base model needs. The second sizes each model for those settings and the pool's GPUs
+// (cacheEntry.sized).
 func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusable map[string]error) {
 	c := &s.catalogue
 	fleet := s.Loop.FleetFingerprint()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pass++
+
+	// First stage.
 	unusable = map[string]error{}
 	loras := map[string]engine.LoRA{}
 	usable := make([]*cacheEntry, 0, len(all))
@@ -108,7 +111,8 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 			}
 		}
 	}
-	// Second stage. Base models come first in usable, so they are complete before their adapters.
+
+	// Second stage. Base models come first in usable, so they are sized before their adapters.
 	models = make([]*resolvedModel, len(usable))
 	for i, entry := range usable {
 		var base *resolvedModel
@@ -142,20 +146,19 @@ func (c *catalogue) prune() {
 	}
 }
 
-// refresh returns entry if the definition, the base model and the file metadata are unchanged, and otherwise a new
-// description.
+// refresh returns entry if the definition, the base model and the file metadata are unchanged, and otherwise resolves
+// the model again.
 func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedModel) *cacheEntry {
 	if entry != nil && def.raw != nil && bytes.Equal(entry.raw, def.raw) && entry.base == base {
-		// fileReadUsed is the read of the model files that the description used. Without one, there is nothing to go
-		// stale.
+		// An entry that used no model files cannot go stale.
 		if entry.partial == nil || entry.partial.fileReadUsed == nil {
 			return entry
 		}
 		r := s.files.current(entry.partial.filesKey)
-		// Files are read in the background, and the result is errReading until that is done.
-		if r == entry.partial.fileReadUsed && // no newer read has replaced it, and
-			(!errors.Is(entry.partial.files.err, errReading) || // the entry has its result already, or
-				errors.Is(r.result().err, errReading)) { // there is still no result
+		// Files are read in the background, and the result is errReading until that is done. The entry is stale if a
+		// newer read has replaced the one that it used, or if that read was pending then and has finished since.
+		if r == entry.partial.fileReadUsed &&
+			(!errors.Is(entry.partial.files.err, errReading) || errors.Is(r.result().err, errReading)) {
 			return entry
 		}
 	}

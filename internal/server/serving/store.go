@@ -14,6 +14,9 @@ import (
 )
 
 // storedModel is a model's definition as it is stored in the journal. The JSON keys are persisted; do not rename them.
+//
+// Three fields concern the Unix user of the model's engines. ModelSpec.User is the name that the definition asks for,
+// UserName is the stored copy of that name, and User is the account that the server resolved.
 type storedModel struct {
 	apitype.ModelSpec
 	UserName string `json:"user_name,omitempty"` // holds ModelSpec.User, whose JSON key is shadowed by User below
@@ -21,7 +24,7 @@ type storedModel struct {
 	Created    time.Time  `json:"created"`
 	SealedKey  []byte     `json:"sealed_key,omitempty"` // the API key of its engines, which outlive the server
 	Key        string     `json:"key,omitempty"`        // the same in clear text, which only earlier releases stored
-	User       *work.User `json:"user,omitempty"`       // their Unix user; nil is the default
+	User       *work.User `json:"user,omitempty"`       // the Unix user of its engines; nil is the default
 	FromConfig bool       `json:"fixed,omitempty"`      // defined in the configuration file
 
 	// Revision changes whenever the model is added again, so that its files are read again. Models
@@ -155,8 +158,9 @@ func (s *Serving) change(ctx context.Context, name string, next func(old *stored
 	}
 }
 
-// compareAndSave validates and saves a model, like a compare-and-swap: if old is no longer the stored version, it does nothing
-// and upToDate is false.
+// compareAndSave validates and saves a model, like a compare-and-swap: if old is no longer the stored version, it does
+// nothing and upToDate is false, so the caller must start over. If upToDate is true, err says whether the model was
+// saved.
 func (s *Serving) compareAndSave(ctx context.Context, old *storedModel, def storedModel) (upToDate bool, err error) {
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()

@@ -37,7 +37,7 @@ const (
 // missed them or they initialized CUDA afterwards. Such GPUs can neither be lent nor be used to wake the program.
 func (e *Executor) checkReleased(ctx context.Context, req work.Command) error {
 	e.mu.Lock()
-	owner, holdsGPUs := e.sliceOwnerOf[IDOf(req)] // owner identifies the GPU allocation that the program uses.
+	owner, holdsGPUs := e.sliceOwnerOf[IDOf(req)]
 	e.mu.Unlock()
 	if !holdsGPUs || e.supervisor(IDOf(req)) == nil {
 		return nil

@@ -65,7 +65,7 @@ type Spec struct {
 	Env             []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
 	Secrets         []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
 	User            *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
-	AdoptedWorkload string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
+	AdoptedWorkload string     `json:"adopted,omitempty"` // see work.Spec
 	ShellEnvName    string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
 	Devices         []string   `json:"devices,omitempty"` // device IDs of its GPUs or MIG instances
 	DeviceNodes     []string   `json:"nodes,omitempty"`   // device nodes that it may open; a container sees no others
@@ -89,7 +89,7 @@ type Spec struct {
 	CPUMilli  int64 `json:"cpu_milli,omitempty"`  // limit, thousandths of a core; 0 = none
 	MemoryMiB int64 `json:"memory_mib,omitempty"` // limit, swap included; 0 = none
 
-	HostMemoryShareMiB int64 `json:"memory_share_mib,omitempty"` // its share of the host's memory, in MiB; see work.Command
+	HostMemoryShareMiB int64 `json:"memory_share_mib,omitempty"` // see work.Command
 
 	// Grace and Signal are used to preempt the member at machine shutdown, when no server is running.
 	Grace  time.Duration `json:"grace,omitempty"`  // 0 = the runner's default
@@ -165,7 +165,7 @@ type Runner interface {
 	Stop(ctx context.Context, id ID, grace time.Duration, signal string) error
 
 	// Wait blocks until all processes of a member have exited. For an unknown ID it returns immediately, with
-	// Exit.Lost set. After an error the member may still be running, and the caller should retry.
+	// Exit.LostReason set. After an error the member may still be running, and the caller should retry.
 	Wait(ctx context.Context, id ID) (Status, error)
 
 	// List lists every member that is not forgotten.
@@ -225,8 +225,8 @@ const UnknownOffset = 1 << 50
 // Log reads a member's output. One Read never mixes standard output and standard error.
 type Log interface {
 	io.ReadCloser
-	// LastReadPosition returns the offset of the last Read in the whole output, and whether it was standard error. Dropped
-	// output shows as a gap in the offsets. After io.EOF, an offset beyond the bytes read means that the output
+	// LastReadPosition returns the offset of the last Read in the whole output, and whether it was standard error.
+	// Dropped output shows as a gap in the offsets. After io.EOF, an offset beyond the bytes read means that the output
 	// ends with a gap.
 	LastReadPosition() (offset int64, stderr bool)
 }

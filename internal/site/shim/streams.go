@@ -60,6 +60,7 @@ func (x *streams) openPipes(stdin, split bool, u *people.Account) (err error) {
 	}
 	return err
 }
+
 func (x *streams) openTerminal(size work.Terminal, u *people.Account) error {
 	master, tty, err := pty.Open()
 	if err != nil {
@@ -133,11 +134,12 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 		defer close(done)
 		copies.Wait()
 	}()
+
 	return func() string {
 		for range 20 {
-			// Turn off the back-pressure from an attached client: the little that remains in the pipes fits into the log.
-			// The call is repeated because it also blocks while a write is in progress, so that a slow disk does not
-			// use up the 2 s that this loop allows.
+			// Turn off the back-pressure from an attached client: the little that remains in the pipes fits into the
+			// log. The call is repeated because it also blocks while a write is in progress, so that a slow disk does
+			// not use up the 2 s that this loop allows.
 			s.log.SetBackpressure(false)
 			select {
 			case <-done:

@@ -97,6 +97,7 @@ func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 	if isSlurmJob || isModelWorker {
 		added = append(added, program.ScratchVariable+"="+dir)
 	}
+
 	// Drop the variables of the submitter's session or task. XDG_RUNTIME_DIR stays in env, and the callback appends an
 	// entry to added that overrides it.
 	env = slices.DeleteFunc(env, func(kv string) bool {
@@ -114,6 +115,7 @@ func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 	if len(added) == 0 {
 		return env, nil
 	}
+
 	err := os.MkdirAll(filepath.Dir(dir), 0o711) //nolint:gosec // Users pass through it, and cannot list it.
 	if err == nil {
 		err = s.makeUserDir(dir)

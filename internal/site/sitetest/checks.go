@@ -14,6 +14,9 @@ import (
 //
 // A request gets its revision when it is built, not when it is sent. It is stale once the site has accepted a later
 // revision for the same slices or program.
+//
+// The text passed to expectFailed, expectSlices and expectNoExit only completes the failure message. For example,
+// expectNoExit("and runs") fails with "OWNER is reported as exited, and runs".
 
 // checkIdempotence sends each request several times.
 func checkIdempotence(h *harness) {
@@ -70,6 +73,7 @@ func checkStopBeforeStart(h *harness) {
 	h.free(o)
 }
 
+// checkErrorsFreeNothing makes a stop fail. The program may still be running, so its slices must stay allocated.
 func checkErrorsFreeNothing(h *harness) {
 	o := h.launch(700, h.RunCommand)
 	h.SetRunnerBroken(true)
@@ -93,6 +97,7 @@ func checkSlicesHeldUntilFreed(h *harness) {
 	h.expectCapacity(h.newOwner(), 700)
 }
 
+// checkUnreachableHost makes a host unreachable for a while. Its slices and its program must survive that.
 func checkUnreachableHost(h *harness) {
 	o := h.launch(500, h.RunCommand)
 	host := h.hosts[0].Name
@@ -109,6 +114,7 @@ func checkUnreachableHost(h *harness) {
 	h.stop(o)
 }
 
+// checkPartialInventory requires that an inventory that omits hosts is marked as partial.
 func checkPartialInventory(h *harness) {
 	h.PartialInventory(true)
 	defer h.PartialInventory(false)

@@ -18,7 +18,7 @@ import (
 
 // A log is a series of segment files. Offsets count bytes from the start of the whole output, and a segment's begin is
 // the offset of its first byte. There are gaps where output was deleted or could not be stored. Standard output and
-// standard error are interleaved, and each segment has a file of marks: the sorted ranges [From, To) that are standard
+// standard error are interleaved, and each segment has a file that lists the sorted ranges [From, To) that are standard
 // error.
 
 // WaitFunc is called when a reader has reached the end of the log. It returns nil once there may be
@@ -53,7 +53,7 @@ type reader struct {
 	dir    string
 	wait   WaitFunc
 
-	foreground bool // the writer waits for this reader; see Writer.Pace
+	foreground bool // the writer waits for this reader; see Writer.SetBackpressure
 
 	mu           sync.Mutex // guards the files
 	offset       int64      // of the next byte
@@ -88,7 +88,7 @@ func (l *reader) Read(b []byte) (int, error) {
 	return 0, nil
 }
 
-// release closes the files, and so lets a paced writer go on.
+// release closes the files, which unblocks a writer that is waiting for this reader.
 func (l *reader) release() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,11 +155,11 @@ func (l *reader) openNext() (bool, error) {
 	if l.foreground {
 		_ = syscall.Flock(int(file.Fd()), syscall.LOCK_SH) // On error the writer does not wait, and lost output shows as a gap.
 	}
-	if p.begin > l.offset { // Let Last reveal the gap even if the new segment is empty.
+	if p.begin > l.offset { // Let LastReadPosition reveal the gap even if the new segment is empty.
 		l.last = p.begin
 	}
 	l.closeFiles()
-	l.stderrRanges, _ = os.Open(p.stderrRangesPath) // Without marks, all is standard output.
+	l.stderrRanges, _ = os.Open(p.stderrRangesPath) // Without this file, everything is standard output.
 	l.file = file
 	l.begin = p.begin
 	l.offset = max(l.offset, p.begin) // This skips what was deleted.
@@ -168,7 +168,7 @@ func (l *reader) openNext() (bool, error) {
 
 // sameStream returns how many of the next n bytes belong to one stream, and whether that is standard error.
 func (l *reader) sameStream(n int) (int, bool) {
-	info, err := l.stderrRanges.Stat() // It fails if there are no marks.
+	info, err := l.stderrRanges.Stat() // It fails if the segment has no such file.
 	if err != nil {
 		return n, false
 	}

@@ -45,7 +45,7 @@ func findAlias(aliases []apitype.SlurmAlias, name string) (apitype.SlurmAlias, b
 }
 
 // selectNodes applies a job's partition, GPU type and constraint, in that order of precedence. It sets
-// the task's pool, and narrows s.nodes to the node types that the job may use.
+// the task's pool, and narrows s.nodeTypes to the node types that the job may use.
 //
 // Each of the three may be an alias, which the admin has mapped to a pool, a GPU model or both. The first that names a
 // pool selects it, and the default is the server's first pool. The GPU models then filter that pool's node types.
@@ -61,6 +61,8 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 	} else if mapped {
 		r.GPUType = gpuType.Model
 	}
+
+	// Choose the pool.
 	terms := constraintTerms(opts.Get("constraint"))
 	s.spec.Pool = cmp.Or(partition.Pool, gpuType.Pool)
 	for _, feature := range slices.Concat(terms...) {
@@ -72,6 +74,8 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 		c.WarnIgnored(opts, "the server is older than this command; restart it", "constraint", "exclusive")
 		return nil
 	}
+
+	// Start from all node types of that pool, and narrow them by GPU model.
 	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
 	s.nodeTypes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
 	if r.GPUType == "" && partition.Model != "" {
@@ -80,7 +84,7 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 				console.ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
 		}
 	}
-	// Once a GPU type has narrowed s.nodes, their models replace it in the request. A MIG profile, or a type that
+	// Once a GPU type has narrowed s.nodeTypes, their models replace it in the request. A MIG profile, or a type that
 	// matches no node, is left for the server to accept or reject.
 	if r.GPUType != "" && migProfile(r.GPUType) == "" {
 		if matched := s.filterByGPU(r.GPUType); matched {
@@ -150,7 +154,7 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 			c.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
 		case slices.Contains(models, "") || len(s.nodeTypes) == 0:
 		// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
-		case !s.filterByGPU(models...): // This narrows s.nodes, and fails if no node type would be left.
+		case !s.filterByGPU(models...): // The call narrows s.nodeTypes, unless no node type would be left.
 			return fmt.Errorf("%sno node has the feature %s and also meets the job's other constraints; %s",
 				console.ImpossibleRequest, term, advice)
 		}

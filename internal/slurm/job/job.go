@@ -48,8 +48,8 @@ type Job struct {
 	Layout            Layout    `json:"layout"`
 	SubmitDir         string    `json:"submit_dir"`
 	SubmitHost        string    `json:"submit_host"`
-	UserGangVariables []string  `json:"exported,omitempty"`  // the GangVariables that the user set
-	FromSalloc        bool      `json:"salloc,omitempty"`    // the job comes from salloc
+	UserGangVariables []string  `json:"exported,omitempty"` // the GangVariables that the user set
+	FromSalloc        bool      `json:"salloc,omitempty"`
 	StepGPUs          int       `json:"step_gpus,omitempty"` // per node, as requested before --exclusive added the rest
 }
 

@@ -62,7 +62,7 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 		return status{}, err
 	}
 	steps := s.nodeSteps()
-	// srun's own option (s.opts) overrides the job's (s.Options).
+	// srun's own option overrides the job's (s.Options).
 	if cmp.Or(s.srunOptions.Get("open-mode"), s.Options.Get("open-mode")) != "append" {
 		if err := truncateOutputs(steps); err != nil {
 			return status{}, err
@@ -355,8 +355,8 @@ type labelWriter struct {
 	partial []byte
 }
 
-// pipe returns a pipe that leads to w. Once the task has ended, drain delivers what it wrote, however slow the reader is.
-// It does not wait for a background process that keeps the pipe open.
+// pipe returns a pipe that leads to w. Once the task has ended, drain delivers what it wrote, however slow the reader
+// is. It does not wait for a background process that keeps the pipe open.
 func (w *labelWriter) pipe() (in *os.File, drain func(), err error) {
 	out, in, err := os.Pipe()
 	if err != nil {

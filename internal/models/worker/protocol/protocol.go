@@ -20,7 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// Version is this worker's Report.Protocol. Workers of version 0 keep one engine awake unless they measured room
+// Version is this worker's Report.ProtocolVersion. Workers of version 0 keep one engine awake unless they measured room
 // for more, cannot suspend a start, and support neither adapters nor reloading. Workers of version 1 run every
 // engine on all their GPUs, with their own secrets and Unix user.
 const Version = 2
@@ -45,7 +45,7 @@ type DesiredState struct {
 
 // Engine is the desired state of one replica of a model.
 type Engine struct {
-	ReplicaName string   `json:"model"`   // the name of the replica; see schedule.ModelOf
+	ReplicaName string   `json:"model"`   // see schedule.ModelOf
 	Kind        string   `json:"kind"`    // see package engine
 	Command     []string `json:"command"` // it must listen on 127.0.0.1:$PORT
 	Env         []string `json:"env,omitempty"`
@@ -56,11 +56,11 @@ type Engine struct {
 	StopCommand []string `json:"stop_command,omitempty"` // runs before the engine is signalled
 
 	// State is where the engine should be. Asleep for an engine that is still starting suspends the
-	// start (Status.Suspended), and Awake resumes it. An engine that is told to sleep and cannot is
+	// start (Status.StartSuspended), and Awake resumes it. An engine that is told to sleep and cannot is
 	// stopped, which is not a failure. Only Awake starts an engine.
 	State schedule.State `json:"state"`
 
-	// GPUMiB is the memory on each device that is booked for the engine while it is awake, and KVMiB
+	// GPUMiB is the memory on each device that is reserved for the engine while it is awake, and KVMiB
 	// the part of it for the KV cache (0 leaves that to the engine). They size the engine when it
 	// starts; a later change does not restart it. Flags in Command win. GPUMiB 0 means unknown.
 	GPUMiB int64 `json:"gpu_mib,omitempty"`
@@ -70,7 +70,7 @@ type Engine struct {
 	KVTokens int `json:"kv_tokens,omitempty"`
 
 	// Busy is true if requests have been dispatched to the engine, even if they have not reached it yet. A busy
-	// engine is put to sleep only if it reported Status.Pauses.
+	// engine is put to sleep only if it reported Status.CanSleepMidRequest.
 	Busy bool `json:"busy,omitempty"`
 
 	// LoRA prepares the engine for adapters when it starts. Adapters are those to have loaded while it
@@ -80,20 +80,20 @@ type Engine struct {
 
 	// ReloadFrom names an idle engine on this worker, awake or asleep, that this model takes over by loading Weights
 	// into it. The previous model loses the engine. If the takeover is not possible, this model starts cold. Either
-	// way, Key is the key of the model in Status.StartedAs.
+	// way, APIKey is the key of the model in Status.StartedAs.
 	ReloadFrom string `json:"from,omitempty"`
 	Weights    string `json:"weights,omitempty"`
 
 	StartTimeout time.Duration `json:"start,omitempty"` // excludes suspensions; 0 is schedule.DefaultStartTimeout
 
-	// WaitSinceOutput is how long requests have waited for the engine since its last output. It grows in steps, and at each
-	// step the worker looks for other signs of progress. StallTimeout is how long the engine may show none; 0 is
+	// WaitSinceOutput is how long requests have waited for the engine since its last output. It grows in steps, and at
+	// each step the worker looks for other signs of progress. StallTimeout is how long the engine may show none; 0 is
 	// DefaultStallTimeout, extended for an engine that is using the CPU.
 	WaitSinceOutput time.Duration `json:"silence,omitempty"`
 	StallTimeout    time.Duration `json:"stall,omitempty"`
 
-	// StateRevision is the revision in which State was last requested. A failed engine stays cold until this increases, so
-	// that a broken model is not restarted in a loop.
+	// StateRevision is the revision in which State was last requested. A failed engine stays cold until this increases,
+	// so that a broken model is not restarted in a loop.
 	StateRevision uint64 `json:"asked,omitempty"`
 
 	Placement
@@ -101,7 +101,8 @@ type Engine struct {
 	// OffloadMiB is host memory that it may take at its start, for a prefix cache that outlives sleeps.
 	OffloadMiB int64 `json:"offload_mib,omitempty"`
 
-	// Secrets names the engine's secrets, and Sealed holds their values (see Seal). New values do not restart it.
+	// Secrets names the engine's secrets, and SealedSecrets holds their values (see Seal). New values do not restart
+	// it.
 	Secrets       []string `json:"secrets,omitempty"`
 	SealedSecrets []byte   `json:"sealed,omitempty"`
 
@@ -111,7 +112,7 @@ type Engine struct {
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
 type Placement struct {
-	FirstDevice int `json:"device,omitempty"` // index of the first
+	FirstDevice int `json:"device,omitempty"`
 	DeviceCount int `json:"devices,omitempty"`
 }
 
@@ -128,7 +129,7 @@ type Report struct {
 	Engines         []Status  `json:"engines"`
 	ExitDeadline    time.Time `json:"leave,omitzero"` // set if the worker was preempted
 
-	// HostMiB is the host memory that all engines under MemoryLimit may use together. It does not shrink as
+	// HostMiB is the host memory that all engines with the same MemoryLimitID may use together. It does not shrink as
 	// engines use it. HostFreeMiB is what is available right now; 0 means unknown.
 	HostMiB     int64 `json:"main_mib"`
 	HostFreeMiB int64 `json:"main_free_mib,omitempty"`
@@ -191,7 +192,9 @@ type Status struct {
 	CanSleepMidRequest bool   `json:"pauses,omitempty"`  // it can sleep with requests in flight, and finish them later
 	CanReloadWeights   bool   `json:"reloads,omitempty"` // it can load other weights (Engine.ReloadFrom)
 
-	RoundsUpPinnedMemory bool `json:"rounds_pinned,omitempty"` // see schedule.Abilities
+	// RoundsUpPinnedMemory says that the engine's PyTorch rounds up its page-locked host buffers, so that sleeping
+	// takes up to twice the size of the weights in host memory.
+	RoundsUpPinnedMemory bool `json:"rounds_pinned,omitempty"`
 
 	// StartedAs is the model that the process was started for, if it has been reloaded since. It is also set if a
 	// reload became a cold start, because the engine then requires that model's key all the same.

@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// The queries in this file implement the read methods of site.Queue and site.Follower. The Kubernetes backend uses them
+// The queries in this file implement the read methods of site.Queue and site.PodSync. The Kubernetes backend uses them
 // for adopted tasks, which represent pods that gpupool did not create.
 
 // Adopted lists the unfinished tasks of external workloads, such as Kubernetes pods.
@@ -50,7 +50,6 @@ func (r Reader) Adopted() (out []site.Adopted) {
 // sitePart converts one gang member's allocation for the backend.
 func (st *State) sitePart(t *engine.Task, p *engine.Part) site.Part {
 	out := site.Part{Host: st.Hosts()[p.Host].Info.Name, Request: t.Spec.Request, Ungated: p.Phase == engine.PhaseRunning}
-	// A member is done if it has succeeded while the rest of its gang is still running.
 	out.SucceededEarly = p.Phase == engine.PhaseEnded && p.Exit != nil && p.Exit.OK() && !t.Lease().Closing
 	for _, s := range p.Slices {
 		out.Slices = append(out.Slices, driver.Slice{GPUID: st.GPUs()[s.GPU].ID, Slice: s})

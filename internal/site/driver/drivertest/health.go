@@ -30,6 +30,8 @@ func (inject Injector) checkVerdict(fx *fixture, want gpu.Verdict) {
 	p := fx.partOnGPU(1, 0, whole())
 	fx.createSlices(p)
 	id := p.Slices[0].GPUID
+
+	// expect injects a verdict, and requires that the driver reports it.
 	expect := func(v gpu.Verdict) {
 		inject.Verdict(id, v)
 		verdicts, _ := fx.observeHealth()
@@ -48,6 +50,8 @@ func (inject Injector) checkFaults(fx *fixture) {
 	p := fx.partOnGPU(0, 0, whole())
 	fx.createSlices(p)
 	id := p.Slices[0].GPUID
+
+	// expect injects one more fault, requires that the driver now reports n, and returns the first of them.
 	expect := func(n int) driver.Fault {
 		inject.Fault(id, p.Owner)
 		_, faults := fx.observeHealth()

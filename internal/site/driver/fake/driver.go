@@ -133,19 +133,21 @@ func (d *Driver) CreateSlices(ctx context.Context, p driver.Part) ([]string, err
 	return devices, d.sleep(ctx, took)
 }
 
-// createSlices allocates or resizes a part, and returns its device names and the simulated latency. Injected failures affect
-// only new parts. d.mu is held.
+// createSlices allocates or resizes a part, and returns its device names and the simulated latency. Injected failures
+// affect only new parts. d.mu is held.
 func (d *Driver) createSlices(p driver.Part) ([]string, time.Duration, error) {
 	existing := d.hw.parts[p.Owner]
 	if existing == nil && d.faults.createFailures > 0 {
 		d.faults.createFailures--
 		return nil, 0, driver.Errorf(d.faults.createErr, "injected failure")
 	}
+	// To fail halfway, create only the first half of the slices, and then return an error without removing them.
 	failHalfway := existing == nil && d.faults.partialCreateFailures > 0 && len(p.Slices) > 0
 	if failHalfway {
 		d.faults.partialCreateFailures--
 		p.Slices = p.Slices[:(len(p.Slices)+1)/2]
 	}
+
 	took, err := d.hw.CreateSlices(p)
 	if err != nil {
 		return nil, 0, err

@@ -22,6 +22,8 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 				p.Owner, p.Slices[i].GPUID)
 		}
 	}
+
+	// Resize one GPU at a time, and undo the earlier ones if one fails.
 	var undo []func()
 	var took time.Duration
 	for i, b := range old.boards {
@@ -60,6 +62,7 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 	// match, the call merely repeats an earlier one, which is allowed even for MIG instances.
 	var held []holder
 	unchanged := true
+	// collectAndCompare appends one slice to held, and clears unchanged if it differs from the wanted one.
 	collectAndCompare := func(u holder, matches func(*driver.Slice) bool) {
 		unchanged = unchanged && len(held) < len(want) && matches(want[len(held)])
 		held = append(held, u)
@@ -83,6 +86,7 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 			})
 		}
 	}
+
 	switch {
 	case unchanged && len(held) == len(want):
 		return nil, nil

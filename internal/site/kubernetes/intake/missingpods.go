@@ -18,13 +18,17 @@ import (
 
 // A vacancy is a member of a task whose pod is missing. A task keeps a vacancy open only while the pod's controller is
 // expected to create a replacement. That is judged by comparing the existing pods with the owner's desired count.
+//
+// The owner is the controller's object, such as a Job. A group holds the pods of one gang that have the same request
+// and policy, and the tasks that were submitted for them.
 
 // rolloutWait is how long a new gang in a rolling update may wait for capacity while the pods that it replaces still
 // run.
 const rolloutWait = 10 * time.Second
 
-// inferredGangWait applies to loose gangs, whose pods may be independent. It is how long such a gang waits for pods that a
-// ResourceQuota blocks, or for GPUs that no finishing pod will free. Its pods then start as they would without gpupool.
+// inferredGangWait applies to inferred gangs: pods that gpupool grouped heuristically, and that may be independent. It
+// is how long such a gang waits for pods that a ResourceQuota blocks, or for GPUs that no finishing pod will free. Its
+// pods then start as they would without gpupool.
 const inferredGangWait = 20 * time.Second
 
 // ownerStatus predicts whether a group's owner will create more pods.
@@ -63,6 +67,8 @@ func (in *Intake) syncOwner(ctx context.Context, g *group) *ownerStatus {
 		}
 		return o
 	}
+
+	// Compare the existing pods with the number that the owner wants now.
 	if g.samplePod == nil {
 		return o
 	}
@@ -79,8 +85,8 @@ func (in *Intake) syncOwner(ctx context.Context, g *group) *ownerStatus {
 	return o
 }
 
-// countPods counts the pods that count towards the owner's desired number (see scope). A gated pod is counted only once
-// it has been assigned to a group, and so has had the chance to fill a vacancy.
+// countPods counts the pods that count towards the owner's desired number (see replicaGroupKey). A gated pod is counted
+// only once it has been assigned to a group, and so has had the chance to fill a vacancy.
 func (in *Intake) countPods(ctx context.Context, g *group) (n int) {
 	if g.Gang.DesiredPods == workload.DesiredPodsUnknown {
 		return 0
@@ -127,7 +133,7 @@ func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.T
 	}
 	return o.state != workload.Active ||
 		o.hasAllPods() ||
-		g.UnreadableOwner != "" && !g.Gang.SizeFromAnnotation || // gpupool may not read the owner, and no annotation gives the gang size.
+		g.UnreadableOwner != "" && !g.Gang.SizeFromAnnotation ||
 		time.Since(missingSince) > timeout
 }
 
@@ -156,7 +162,8 @@ func (in *Intake) submitUndersizedGangs(ctx context.Context) {
 }
 
 // reconcileQueuedTask puts a queued task on hold while it lacks pods, and ends it if they will not come. Only a queued
-// task can be held, so one that has just started is left alone.
+// task can be held, so one that has just started is left alone. If the task has enough pods, it is instead broken up
+// where waiting as a gang would block them.
 func (in *Intake) reconcileQueuedTask(ctx context.Context, g *group, task *podTask) {
 	pods, enough := in.Pods.GatedPodsOf(task.TaskPods)
 	if enough {
@@ -168,7 +175,8 @@ func (in *Intake) reconcileQueuedTask(ctx context.Context, g *group, task *podTa
 		}
 		return
 	}
-	// task.held records a hold that this package has placed, whereas task.Held above is the scheduler's state.
+
+	// Pods are missing. Hold the task, so that it gets no GPUs that it could not use.
 	if !task.heldByIntake && in.q.Hold(ctx, task.Task, true /* hold */) != nil {
 		return
 	}
@@ -177,6 +185,7 @@ func (in *Intake) reconcileQueuedTask(ctx context.Context, g *group, task *podTa
 	if task.incompleteSince.IsZero() {
 		task.incompleteSince = time.Now()
 	}
+
 	inferredGangTimedOut := task.Inferred && len(pods) > 0 && time.Since(g.lastArrival) > inferredGangWait
 	if inferredGangTimedOut || in.isAbandoned(ctx, g, task.incompleteSince, true /* queued */) {
 		in.cancelAbandoned(ctx, task)
@@ -190,7 +199,7 @@ func (in *Intake) unblockRollout(ctx context.Context, g *group, task *podTask, p
 	if !podinfo.IsStaggered(task.Name) || // Only a gang whose pods are created one after another can block a rollout.
 		task.Members == 1 ||
 		time.Since(task.submitted) < rolloutWait ||
-		podCount == task.Members && !g.Gang.SizeFromAnnotation { // The gang is complete, and no annotation set its size.
+		podCount == task.Members && !g.Gang.SizeFromAnnotation {
 		return
 	}
 	// The owner will create no more pods, yet the gang is incomplete, or old pods remain as a surplus.
@@ -212,22 +221,26 @@ func (in *Intake) breakUp(ctx context.Context, g *group, task *podTask, singly b
 // reconcileMembers handles the vacancies of a placed task. A member without a pod keeps its GPUs until there is a
 // replacement, or until its controller will create none.
 //
-// Pods.Release ends one member. An empty runner.Exit ends it as a success, which leaves the rest of its gang running.
-// With nil, the exit status of its last pod is used.
+// Given an empty runner.Exit, EndMemberWithoutPod ends a member as a success, which leaves the rest of its gang
+// running. With nil, the exit status of its last pod is used.
 func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask) {
 	vacant, anyMemberHasPod, sample := in.Pods.ReconcileVacancies(ctx, task.TaskPods)
 	g.samplePod = cmp.Or(g.samplePod, sample)
 	for id, vacancy := range vacant { // map order is irrelevant: the iterations are independent
 		switch {
-		case vacancy.AwaitingCreation && anyMemberHasPod: // The pod was never created. Release the member once the owner has all its pods.
+		case vacancy.AwaitingCreation && anyMemberHasPod:
+			// The pod was never created. End the member once the owner has all its pods.
 			in.syncOwner(ctx, g) // This updates g.atDesiredCountSince.
 			if !g.atDesiredCountSince.IsZero() && time.Since(g.atDesiredCountSince) >= resyncEvery {
 				in.Pods.EndMemberWithoutPod(id, &runner.Exit{})
 			}
+
 		case vacancy.Crashed && g.BacksOff() && (task.Inferred || !anyMemberHasPod) && // No other pod depends on the crashed one.
 			(in.Pods.CountGated() > 0 || time.Since(vacancy.Since) > replacementWait):
 			in.Pods.EndMemberWithoutPod(id, nil) // A Job's backoff grows to minutes, so let other tasks use the GPUs.
+
 		case !in.isAbandoned(ctx, g, vacancy.Since, false /* queued */): // Keep waiting for a replacement.
+
 		// From here on no replacement is expected, and isAbandoned has set g.ownerStatus. Cancel the whole task if the
 		// member never had a pod, or if all pods are gone because the owner was suspended or scaled down.
 		case vacancy.NeverHadPod,
@@ -235,6 +248,8 @@ func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask)
 			in.Pods.Abandon(task.TaskPods)
 			in.cancelAbandoned(ctx, task)
 			return
+
+		// The workload does not need this member any more, so it ends as a success.
 		case g.ownerStatus.state == workload.Succeeded, anyMemberHasPod && g.continuesWithout(vacancy):
 			in.Pods.EndMemberWithoutPod(id, &runner.Exit{})
 		default:
@@ -243,7 +258,7 @@ func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask)
 	}
 }
 
-// continuesWithout reports whether the rest of a gang keeps running when a vacant member is released. It returns false
+// continuesWithout reports whether the rest of a gang keeps running when a vacant member is ended. It returns false
 // if the owner has ended and that member failed, or if a fixed-size gang still needs the missing pod.
 func (g *group) continuesWithout(v members.Vacancy) bool {
 	if g.ownerStatus.state == workload.Active {

@@ -34,8 +34,8 @@ type Client struct {
 	Parameters runtime.ParameterCodec
 }
 
-// The client's rate limit. Each pod takes two calls, so a lower one would cap placement below kube-scheduler's rate. The API
-// server protects itself with priority and fairness.
+// The client's rate limit. Each pod takes two calls, so a lower one would cap placement below kube-scheduler's rate.
+// The API server protects itself with priority and fairness.
 const (
 	callsPerSecond = 1000
 	callBurst      = 2000

@@ -112,7 +112,8 @@ func (s *Stub) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: status, Header: header, Body: io.NopCloser(bytes.NewReader(body)), Request: r}, err
 }
 
-// patched approximates a strategic merge patch. It assumes that a delete directive is for the pod's only scheduling gate.
+// patched approximates a strategic merge patch. It assumes that a delete directive is for the pod's only scheduling
+// gate.
 func patched(pod *corev1.Pod, patch []byte) (*corev1.Pod, error) {
 	pod = pod.DeepCopy()
 	err := json.Unmarshal(patch, pod)

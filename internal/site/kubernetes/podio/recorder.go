@@ -43,7 +43,7 @@ type recorder struct {
 	out                  *tasklog.Recording
 	beganBeforeContainer bool // the container had not started when this recorder did
 	resumedAfterRestart  bool // an earlier run of the server began this recording
-	sentStartToWrapper   bool // this recorder has told the wrapper to start the command
+	sentStartToWrapper   bool
 
 	pod              atomic.Pointer[corev1.Pod]
 	containerStarted event
@@ -76,7 +76,8 @@ func (e event) fired() bool {
 	}
 }
 
-// await waits until the event fires or limit passes. It returns false only if ctx has ended.
+// await waits until the event fires or limit passes. It returns true in both cases, and false only if ctx has ended.
+// Use fired to tell the event from a timeout.
 func (e event) await(ctx context.Context, limit time.Duration) bool {
 	select {
 	case <-e.c:
@@ -112,10 +113,10 @@ func (r *recorder) update(p *corev1.Pod, ended bool) {
 	if ended {
 		r.containerEnded.fire()
 	}
-	// containerd reports an exit only once the output has been read, so a stalled reader would keep a stopped pod's GPUs
-	// allocated. After an exit, only the sockets' buffers are left to record.
+	// containerd reports an exit only once the output has been read, so a stalled reader would keep a stopped pod's
+	// GPUs allocated. After an exit, only the sockets' buffers are left to record.
 	if ended || p.DeletionTimestamp != nil {
-		r.out.SetBackpressure(false) // Stop throttling the output to the reader's speed.
+		r.out.SetBackpressure(false)
 	}
 	if ended || p.Status.Phase == corev1.PodRunning {
 		r.containerStarted.fire()
@@ -165,8 +166,8 @@ func (r *recorder) note(text string) {
 
 // run records until the pod has ended or the server stops.
 //
-// It first waits for the container. If the wrapper has not started the command yet, startCommand attaches and normally
-// records all of the output. What is left comes from new attach streams for a terminal, and otherwise from the
+// It first waits for the container. If the wrapper has not started the command yet, startAndRecordCommand attaches and
+// normally records all of the output. What is left comes from new attach streams for a terminal, and otherwise from the
 // kubelet's log.
 func (r *recorder) run(ctx context.Context) {
 	defer r.recordingDone.fire()
@@ -184,6 +185,7 @@ func (r *recorder) run(ctx context.Context) {
 		endedCleanly = r.startAndRecordCommand(ctx)
 	}
 	r.commandStarted.fire()
+
 	container := pod.Spec.Containers[0]
 	switch {
 	case ctx.Err() != nil || r.explainFailedStart(): // There is nothing more to record.
@@ -245,8 +247,8 @@ func (r *recorder) wrapperIsWaiting(ctx context.Context) bool {
 	return false
 }
 
-// startAndRecordCommand attaches, lets the wrapper start the command, and records until the stream ends. It reports whether the
-// stream ended without an error, as it does when the container exits.
+// startAndRecordCommand attaches, lets the wrapper start the command, and records until the stream ends. It reports
+// whether the stream ended without an error, as it does when the container exits.
 func (r *recorder) startAndRecordCommand(ctx context.Context) (endedCleanly bool) {
 	r.caughtUp.fire()
 	// The command needs the IP addresses of its gang's pods, so wait until they are known.
@@ -257,6 +259,7 @@ func (r *recorder) startAndRecordCommand(ctx context.Context) (endedCleanly bool
 			return true
 		}
 	}
+
 	for since := time.Now(); !r.containerEnded.fired(); {
 		sent, err := r.attach(ctx, wrapper.StartCommands(peers))
 		r.sentStartToWrapper = r.sentStartToWrapper || sent
@@ -270,9 +273,10 @@ func (r *recorder) startAndRecordCommand(ctx context.Context) (endedCleanly bool
 			if r.out.Offset() == 0 {
 				r.note(fmt.Sprintf("cannot attach to pod %s, so the task is restarted and its log is read instead: %s", pod.Name, err))
 			}
-			_ = r.parent.api.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("eviction").SetHeader("Content-Type",
-				"application/json").
-				Body(fmt.Appendf(nil, `{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"name":%q}}`, pod.Name)).Do(ctx).Error() // the next round tries again
+			_ = r.parent.api.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("eviction").
+				SetHeader("Content-Type", "application/json").
+				Body(fmt.Appendf(nil, `{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"name":%q}}`, pod.Name)).
+				Do(ctx).Error() // If this fails, the next iteration tries again.
 		}
 		if !r.containerEnded.await(ctx, retryPause) {
 			return false
@@ -304,6 +308,8 @@ func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err
 	}
 	ctx, cancel := r.cancelWhenDrained(ctx)
 	defer cancel()
+
+	// The wrapper's replies arrive on standard error or, with a terminal, on its only output stream.
 	stdin, toStdin := io.Pipe()
 	o := remotecommand.StreamOptions{Stdin: stdin, Stdout: r.stream(false /* stderr */), Tty: tty}
 	handshakeStream := &o.Stdout
@@ -318,10 +324,12 @@ func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err
 		h = newHandshake(*handshakeStream)
 		*handshakeStream = h
 	}
+
 	// Throttle a foreground task to its reader's speed. This works because the runtime blocks a container's writes
 	// while its attach stream is not read.
 	r.out.SetBackpressure(r.id.Member == 0 && slices.ContainsFunc(pod.Spec.Containers[0].Env, IsForeground))
 	defer r.out.SetBackpressure(false)
+
 	var wasSent atomic.Bool
 	go func() {
 		if h == nil || r.runHandshake(ctx, h, toStdin, startLine, &wasSent) {

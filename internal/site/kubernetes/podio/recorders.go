@@ -78,7 +78,7 @@ func (rs *Recorders) Observe(id runner.ID, p *corev1.Pod, gone bool) {
 		rs.trackPort(id, port, ended)
 	}
 	if rs.active[id] == nil && rs.shouldRecord(p) {
-		// If the pod ended before recording began, lookup fetches its output on demand.
+		// If the pod ended before recording began, ensureRecording fetches its output on demand.
 		if exists, complete := rs.archive.Has(id); !complete && (exists || !ended) {
 			rs.start(id, p)
 		}
@@ -121,8 +121,9 @@ func (rs *Recorders) start(id runner.ID, p *corev1.Pod) {
 	})
 }
 
-// ensureRecording returns the pod of a member, which is nil if it is gone, and whether its output is recorded.
-// caughtUp is closed once the recording has all output so far. It is nil if there is nothing to wait for.
+// ensureRecording starts a member's recorder if its output has yet to be recorded. It returns the member's pod, which
+// is nil if it is gone, and whether its output is recorded. caughtUp is closed once the recording has all output so
+// far. It is nil if there is nothing to wait for.
 func (rs *Recorders) ensureRecording(id runner.ID) (pod *corev1.Pod, recorded bool, caughtUp <-chan struct{}) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

@@ -207,7 +207,8 @@ func (s *Server) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, e
 	return certificate, nil
 }
 
-// serviceAccountAnnotations returns the annotations of gpupool's ServiceAccount.
+// serviceAccountAnnotations returns the annotations of gpupool's ServiceAccount. The server publishes there what
+// admission must know about the cluster, such as its MIG profiles (AnnotationMIGProfiles).
 func (s *Server) serviceAccountAnnotations() map[string]string {
 	item, _, _ := s.account.GetByKey(namespace + "/" + name) // An in-memory store cannot fail.
 	if account, found := item.(*corev1.ServiceAccount); found {

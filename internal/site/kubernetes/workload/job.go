@@ -30,7 +30,10 @@ type job struct {
 }
 
 // Gang implements Kind. Size is the number of pods that must start together: all completions if parallelism covers
-// them, and otherwise 1. Wanted is parallelism, capped at the completions that remain.
+// them, and otherwise 1. DesiredPods is parallelism, capped at the completions that remain.
+//
+// For example, a Job with 4 completions and a parallelism of 4 is a gang of 4. That gang is Essential: the Job cannot
+// run without it, so preemption suspends the Job. With a parallelism of 2, Size is 1 and DesiredPods starts at 2.
 func (x *job) Gang(p *corev1.Pod, _ Gang) Gang {
 	g := Gang{Size: 1, DesiredPods: valueOr(x.Spec.Parallelism, 1)}
 	if x.Spec.Completions == nil { // a work queue creates no pod after the first has succeeded

@@ -57,7 +57,8 @@ type Workload struct {
 
 	// SuspendField is set if the workload is preempted by suspending it.
 	SuspendField []string
-	// UnreadableOwner names the pod's controller if gpupool may not read it, and so cannot know whether it recreates pods.
+	// UnreadableOwner names the pod's controller if gpupool may not read it, and so cannot know whether it recreates
+	// pods.
 	UnreadableOwner string
 	// IgnoresDisruptions says that the pod's Job has the podFailurePolicy that gpupool adds.
 	IgnoresDisruptions bool
@@ -113,8 +114,8 @@ func (all conditions) state(suspended bool) State {
 	return Active
 }
 
-// unknownOwner is an owner whose kind is not listed in kinds.go. Only the conventional spec.suspend and status.conditions
-// are read.
+// unknownOwner is an owner whose kind is not listed in kinds.go. Only the conventional spec.suspend and
+// status.conditions are read.
 type unknownOwner struct {
 	Spec   struct{ Suspend bool }
 	Status struct{ Conditions conditions }

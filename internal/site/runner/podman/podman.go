@@ -95,8 +95,8 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 	return r.startContainer(ctx, s, c)
 }
 
-// ValidateContainer returns an error if the image, volumes or network are not allowed. It is called at submission, and again
-// by Start.
+// ValidateContainer returns an error if the image, volumes or network are not allowed. It is called at submission, and
+// again by Start.
 func (r *Runner) ValidateContainer(c work.Container) error {
 	image := cmp.Or(c.Image, r.opts.Image)
 	// An image from this machine, such as oci:/path, must be the default image or match a pattern that names a local
