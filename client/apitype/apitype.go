@@ -13,6 +13,9 @@ import (
 
 // TaskSpec is the request to submit a task. Only Command is required. The doc tag of each field gives
 // its meaning and its default.
+//
+// SignalTo (JSON key "signal") selects the processes that get SIGTERM. Signal (JSON key "resize_signal") names the
+// signal that tells the task to checkpoint before a restart.
 type TaskSpec struct {
 	Name      string   `json:"name,omitempty" maxLength:"256" doc:"Display name; need not be unique"`
 	Tenant    string   `json:"tenant,omitempty" maxLength:"128" doc:"Tenant to charge. Optional with a tenant's token; an admin may name any tenant"`
@@ -167,6 +170,9 @@ type Member struct {
 //
 // A "yielding" task is being preempted, resized or migrated. A "parked" task is suspended, and its GPUs are lent
 // to others until it wakes. The epoch is a fencing token that changes each time the task is granted resources.
+//
+// Two pairs of fields link related tasks. If task 9 runs the on-end command of task 5, then task 5 has OnEndAs 9, and
+// task 9 has OnEndOf 5. RerunAs and RerunOf work in the same way.
 type Task struct {
 	ID         uint64     `json:"id"`
 	Name       string     `json:"name,omitempty"`
@@ -304,6 +310,8 @@ type Explanation struct {
 }
 
 // Lease is the state of a request made with a [LeaseSpec].
+//
+// Recalled is set when the server preempts the lease. The client should then release it before Expires.
 type Lease struct {
 	ID      uint64     `json:"id" doc:"ID of the task that holds the lease"`
 	Name    string     `json:"name,omitempty"`
@@ -334,7 +342,8 @@ type Event struct {
 	Fact   any       `json:"fact" doc:"The journal record; its schema depends on the kind"`
 }
 
-// Self describes the authenticated caller and the server.
+// Self describes the authenticated caller and the server. Pays is the tenant that the caller's tasks are charged to by
+// default, and How is the authentication method.
 type Self struct {
 	Role     string `json:"role" enum:"inference,viewer,tenant,operator,admin"`
 	Tenant   string `json:"tenant,omitempty" doc:"Absent for callers who see all tenants"`

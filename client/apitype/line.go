@@ -9,15 +9,17 @@ import (
 	"github.com/coder/websocket"
 )
 
-// Line is a WebSocket whose ends send empty text messages as keepalives. WebSocket pings would not
-// work, because a pong queues behind earlier output, which a program or a pager may leave unread
-// indefinitely.
+// Line is a WebSocket connection that detects a dead peer. Run [Line.Live] in a goroutine to send keepalives, and set
+// Silence to make [Line.Read] time out when the peer's keepalives stop.
+//
+// A keepalive is an empty text message. WebSocket pings would not work, because a pong queues behind earlier output,
+// which a program or a pager may leave unread indefinitely.
 type Line struct {
 	*websocket.Conn
 	Silence time.Duration // read timeout for a peer that sends keepalives; 0 leaves it to TCP
 
-	sawKeepalive atomic.Bool // the peer has sent a keepalive
-	lastSize     int64       // bytes in the last message
+	sawKeepalive atomic.Bool
+	lastSize     int64 // bytes in the last message
 }
 
 const (
@@ -39,7 +41,7 @@ func (l *Line) Live(ctx context.Context) {
 	}
 }
 
-// Lively reports whether the peer has sent a keepalive.
+// Lively reports whether the peer has ever sent a keepalive. The read timeout applies only to such a peer.
 func (l *Line) Lively() bool { return l.sawKeepalive.Load() }
 
 // Read returns the next message that is not a keepalive. Once the peer has sent a keepalive, Read

@@ -195,7 +195,8 @@ func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
 	spec.Members = shape.members
 	spec.Labels = map[string]string{Label: a.ID}
 	spec.Command = []string{
-		self, "ray", "worker", "--cluster", os.Getenv("GPUPOOL_TASK"), "--cpus", strconv.Itoa(shape.cpus), "--min", strconv.Itoa(a.MinGPUs), "--idle", a.IdleTimeout.String(), "--grace", a.Grace.String(),
+		self, "ray", "worker", "--cluster", os.Getenv("GPUPOOL_TASK"), "--cpus", strconv.Itoa(shape.cpus),
+		"--min", strconv.Itoa(a.MinGPUs), "--idle", a.IdleTimeout.String(), "--grace", a.Grace.String(),
 	}
 	if shape.slice != "" {
 		spec.Command = append(spec.Command, "--slice", shape.slice)

@@ -92,10 +92,13 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 	if err != nil {
 		return 0, err
 	}
-	var active []string // the unfinished matches, for the error message
-	var matchID uint64
+
+	// Find the best match, and collect the unfinished matches to tell whether the name is ambiguous.
+	var active []string         // the unfinished matches, for the error message
+	var matchID uint64          // the newest unfinished match, or else the newest match
 	const noArray = 0           // Task.Array of a task outside any array
 	arrays := map[uint64]bool{} // the arrays of the unfinished matches
+
 	// me.Pays is the tenant that the caller's tasks are charged to by default.
 	for t, err := range api.Tasks(ctx, client.TaskQuery{Tenant: me.Pays, Name: name, Newest: true}) {
 		if err != nil {
@@ -105,16 +108,19 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 			active = append(active, format.TaskRef(t))
 			arrays[t.Array] = true
 		}
+
 		// The list is newest first. Take its first task, and replace that with the first unfinished one.
 		if matchID == 0 || (!t.Terminal() && len(active) == 1) {
 			matchID = t.ID
 		}
+
 		// Stop once the name is known to be ambiguous, and there are five IDs to show.
 		if len(active) > 5 && (len(arrays) > 1 || arrays[noArray]) {
 			active[5] = "…"
 			break
 		}
 	}
+
 	switch {
 	case len(active) > 1 && len(arrays) == 1 && !arrays[noArray]: // All belong to one array.
 		for array := range arrays {

@@ -121,10 +121,10 @@ func (e *hostChecker) capMinors() map[string]string {
 // checkMPS checks that MPS is available, and that no foreign MPS daemon is running.
 // Without MPS, shares (fractional GPUs outside MIG) are only time-sliced.
 func (e *hostChecker) checkMPS() Result {
-	if e.moduleVersion == "" && !e.nvmlListsGPUs() { // NVML lists no GPU either.
+	if e.moduleVersion == "" && !e.nvmlListsGPUs() {
 		return skip("the kernel module is not loaded")
 	}
-	// NoMPSReason and NoMIGChangeReason hold the reason why a GPU lacks that feature, and are empty if it has it.
+
 	whyNoMPS := e.byGPU(func(g GPU) string { return g.Capabilities.NoMPSReason })
 	canRunWithoutMIG := func(g GPU) bool { return g.Capabilities.MIG != gpu.MIGOn || g.Capabilities.NoMIGChangeReason == "" }
 	var stray []string

@@ -43,6 +43,7 @@ func (a *app) shadowAlias() *cobra.Command {
 			if len(names) == 0 {
 				fmt.Fprintln(a.Err, "every pool is dynamic: only static and shadow pools have an estimate")
 			}
+
 			all := []apitype.Shadow{}
 			for _, name := range names {
 				s, err := api.Shadow(ctx, name)
@@ -69,7 +70,8 @@ func (a *app) shadowAlias() *cobra.Command {
 func shadowTable(w io.Writer, all []apitype.Shadow) {
 	var rows [][]string
 	for _, s := range all {
-		rows = append(rows, []string{s.Pool, s.Mode, format.Ago(s.Since), format.Count(s.GPUs), fmt.Sprint(s.Needed), format.Count(s.Mean), fmt.Sprint(s.Parks + s.Wakes),
+		rows = append(rows, []string{s.Pool, s.Mode, format.Ago(s.Since),
+			format.Count(s.GPUs), fmt.Sprint(s.Needed), format.Count(s.Mean), fmt.Sprint(s.Parks + s.Wakes),
 			fmt.Sprintf("%.0f %%", 100*s.Idle), fmt.Sprintf("%.0f %%", 100*s.IdleIf)})
 	}
 	format.Table(w, []string{"POOL", "MODE", "FOR", "GPUS", "DYNAMIC NEEDS", "ON AVERAGE", "MOVES", "IDLE", "IDLE THEN"}, rows)
@@ -78,7 +80,8 @@ func shadowTable(w io.Writer, all []apitype.Shadow) {
 	}
 }
 
-// lendingAlias returns pools lending, which prints a row for each lender and borrower.
+// lendingAlias returns the command pools lending, which prints a row for each lender and borrower. Its last three
+// columns describe how loans were reclaimed:
 //
 //	ASKED BACK  number of loans that the lender reclaimed (Called)
 //	BACK IN     mean time to reclaim a loan (MeanS)
@@ -97,6 +100,7 @@ func (a *app) lendingAlias() *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			loans := []loan{}
 			rows := [][]string{}
 			for _, p := range pools {

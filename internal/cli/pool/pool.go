@@ -103,7 +103,8 @@ func hostTable(w io.Writer, hosts []apitype.Host, _ bool) {
 			state = "away"
 		}
 		rows = append(rows, []string{h.Name, state, h.Pool, fmt.Sprintf("%d of %d", h.FreeGPUs, len(h.GPUs)),
-			fmt.Sprintf("%s of %s", format.Count(h.FreeCPUs), format.Count(h.CPUs)), fmt.Sprintf("%d of %d GiB", h.FreeMemoryMiB>>10, h.MemoryMiB>>10), h.Driver})
+			fmt.Sprintf("%s of %s", format.Count(h.FreeCPUs), format.Count(h.CPUs)),
+			fmt.Sprintf("%d of %d GiB", h.FreeMemoryMiB>>10, h.MemoryMiB>>10), h.Driver})
 	}
 	format.Table(w, []string{"HOST", "STATE", "POOL", "FREE GPUS", "FREE CPUS", "FREE MEMORY", "DRIVER"}, rows)
 }

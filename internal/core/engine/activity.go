@@ -15,6 +15,8 @@ type Activity struct {
 
 func (ev Activity) apply(e *Engine) { e.idle.addActivity(ev) }
 
+// addActivity restarts the idle time of a running task, or requests a wake for a task that is parked or being parked.
+// It ignores activity in any other state, and reports about an earlier process of the task.
 func (ip *idlePolicy) addActivity(ev Activity) {
 	t := ip.tasks[ev.Task]
 	if t == nil || !t.hasOpenLease() || t.ProcessEpoch() != ev.Epoch {
@@ -25,12 +27,13 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 		if ip.activityDefersIdle(t) {
 			ip.reclassify(t, func(elastic.Thresholds) { t.usageWindow().Touch(ip.now) })
 		}
-	case t.WakeRequested: // It is already waking.
-	case t.State != work.Parked && t.lease.Parts[0].Phase != PhaseSuspending: // It is neither parked nor being parked.
+	case t.WakeRequested: // It is already waking, so there is nothing to do.
+	case t.State != work.Parked && t.lease.Parts[0].Phase != PhaseSuspending: // It is neither parked nor being parked, so it needs no wake.
 	case ev.PendingRequest != "":
 		ip.emit(WakeRequested{Task: t.ID, By: ev.PendingRequest})
 	case t.window != nil && t.window.IdleSince() != 0 && ip.activityDefersIdle(t):
-		// Nothing is blocked, but the task counted as idle, which this activity would have prevented.
+		// No request is blocked, but the task counted as idle, which this activity would have prevented. Unlike
+		// GPUsIdleSince, IdleSince takes non-GPU activity into account.
 		ip.emit(WakeRequested{Task: t.ID, By: "its user, who returned while it was being parked"})
 	}
 }

@@ -87,8 +87,8 @@ func (ts *taskStore) notifyDependents(t *Task) {
 			continue
 		}
 		succeeded := t.State == work.Succeeded
-		if !succeeded && ts.mustSucceed(dependent, t) || // o needed a success.
-			succeeded && slices.ContainsFunc(dependent.Spec.AfterFailure, ts.allSucceeded) { // o needed a failure.
+		if !succeeded && ts.mustSucceed(dependent, t) || // It needed t to succeed.
+			succeeded && slices.ContainsFunc(dependent.Spec.AfterFailure, ts.allSucceeded) { // It needed a failure.
 			ts.unsatisfiable.add(id)
 		}
 		dependent.PendingDependencies--

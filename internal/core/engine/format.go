@@ -69,13 +69,15 @@ func decodeStrictly(raw json.RawMessage, into any) error {
 
 // factTypes maps each kind of fact to its type. taskFields maps a type to the index of its Task or Owner.Task field.
 var factTypes, taskFields = indexFacts(
-	PoolSet{}, TenantSet{}, DefaultsSet{}, TenantRemoved{}, TokenSet{}, TokenRemoved{}, ModelLearned{},
-	HostJoined{}, HostInfoReplaced{}, HostAvailabilityChanged{}, HostPoolChanged{}, GPUHealthChanged{}, HostSharingChanged{}, Faulted{}, ReleaseRequested{},
-	Submitted{}, HoldChanged{}, Checkpointed{}, ReservationSet{}, ScaleOutRequested{}, Placed{}, SlicesCreated{}, Started{}, Exited{},
-	StateChanged{}, LeaseClosing{}, FreeRetry{}, ProcessStateUnknown{}, StartProgressed{}, Freed{}, Renewed{}, UtilisationClassified{}, Suspending{},
-	Suspended{}, WakeRequested{}, Resuming{}, Resumed{}, MoveFailed{}, SizeSet{}, RestartPlanned{}, RestartCancelled{}, Resizing{},
-	Resized{}, ModeSet{}, ShadowDecision{}, SpecChanged{}, Warned{}, TerminalAttached{}, TasksPurged{}, Booked{}, BookingReviewed{},
-	BookingEnded{}, ModelDefinitionSet{}, StartTimeReached{}, WebhookFinished{}, PodBindingChanged{}, StatusNoted{}, NodeSetChanged{},
+	PoolSet{}, TenantSet{}, DefaultsSet{}, TenantRemoved{}, TokenSet{}, TokenRemoved{}, ModelLearned{}, HostJoined{},
+	HostInfoReplaced{}, HostAvailabilityChanged{}, HostPoolChanged{}, GPUHealthChanged{}, HostSharingChanged{},
+	Faulted{}, ReleaseRequested{}, Submitted{}, HoldChanged{}, Checkpointed{}, ReservationSet{}, ScaleOutRequested{},
+	Placed{}, SlicesCreated{}, Started{}, Exited{}, StateChanged{}, LeaseClosing{}, FreeRetry{}, ProcessStateUnknown{},
+	StartProgressed{}, Freed{}, Renewed{}, UtilisationClassified{}, Suspending{}, Suspended{}, WakeRequested{},
+	Resuming{}, Resumed{}, MoveFailed{}, SizeSet{}, RestartPlanned{}, RestartCancelled{}, Resizing{}, Resized{},
+	ModeSet{}, ShadowDecision{}, SpecChanged{}, Warned{}, TerminalAttached{}, TasksPurged{}, Booked{},
+	BookingReviewed{}, BookingEnded{}, ModelDefinitionSet{}, StartTimeReached{}, WebhookFinished{}, PodBindingChanged{},
+	StatusNoted{}, NodeSetChanged{},
 )
 
 func indexFacts(facts ...Fact) (map[string]reflect.Type, map[reflect.Type][]int) {
@@ -135,8 +137,8 @@ func isOpaque(kind string) bool {
 	return slices.Contains([]string{"rollout.began", "rollout.step", "rollout.ended", "pair.parted"}, kind)
 }
 
-// decodeFormat1 decodes Reserved, the only fact whose encoding changed after format 1. For any other kind it returns
-// decodeErr, the error from the current decoder.
+// decodeFormat1 decodes ReservationSet, the only fact whose encoding changed after format 1. For any other kind it
+// returns decodeErr, the error from the current decoder.
 func decodeFormat1(r record, decodeErr error) (Fact, error) {
 	var f struct {
 		ReservationSet
@@ -166,6 +168,7 @@ func migrateFormat1(s *snapshot, raw []byte) error {
 			h.DownSince = s.Now
 		}
 	}
+
 	// Convert each reservation's victims as decodeFormat1 does. In the JSON, "lines" holds the pools' states, and
 	// "kept" a pool's reservations.
 	var old struct {

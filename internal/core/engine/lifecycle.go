@@ -11,9 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// lifecycle performs the actions on leases that policies decide on: start, stop, park, resize, restart and recall
-// (revoke an external client's lease). Each action emits facts (journaled state changes) and sends commands to the
-// lease's site, the backend that manages its host.
+// lifecycle performs the actions on leases that policies decide on: it starts, stops, parks, resizes and restarts them,
+// and asks external clients to release theirs. Each action emits facts (journaled state changes) and sends commands to
+// the lease's site, the backend that manages its host.
 //
 // A lease is one allocation of a task, with one part for each gang member. Its epoch numbers it among the leases of
 // that task. To park a task is to suspend its process and free its GPUs; waking it resumes the process on a new lease.
@@ -25,8 +25,7 @@ type lifecycle struct {
 	quarantine *quarantine
 }
 
-// place gives a queued task a lease on parts, one for each gang member, and asks for their GPU slices to be created
-// (carved).
+// place gives a queued task a lease on parts, one for each gang member, and asks for their GPU slices to be created.
 func (lc *lifecycle) place(t *Task, parts []work.Part, b Backfill) {
 	epoch := t.Epoch + 1
 	lc.emit(Placed{Task: t.ID, Epoch: epoch, Parts: parts, Backfill: b})
@@ -64,6 +63,7 @@ func (lc *lifecycle) advance(l *Lease) {
 		}
 		return
 	}
+
 	if l.Closing || t.State != work.Starting {
 		return
 	}
@@ -72,6 +72,7 @@ func (lc *lifecycle) advance(l *Lease) {
 			lc.send(l, i, work.Start)
 		}
 	}
+
 	pending := func(p *Part) bool { return p.Phase != l.activePhase() && p.Phase != PhaseEnded }
 	if slices.ContainsFunc(l.Parts, pending) {
 		return
@@ -86,6 +87,8 @@ func (lc *lifecycle) advance(l *Lease) {
 // close stops a lease's members and frees its slices. Once all members have stopped, the task enters nextState.
 func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 	t := l.task
+
+	// Remember the phases, to find out below which of them changed.
 	var buf [8]Phase // avoids an allocation for most leases
 	before := buf[:0]
 	for _, p := range l.Parts {
@@ -94,16 +97,21 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 	if !l.Closing {
 		l.notice.closedWithoutSignalAt = lc.now
 	}
-	// A task that is past Starting may have run. If it is an on-end hook, it must not be requeued.
+
+	// A task that loses its host after the state Starting may already have run. If it is the on-end command of another
+	// task (OnEndOf), it fails instead of being requeued, so that it never runs twice.
 	if nextState == work.Queued && t.OnEndOf != 0 && reason.Code == work.HostLost && t.State != work.Starting {
 		nextState, reason = work.Failed, work.Reasonf(reason.Code, "its host went down, and an on-end command runs at most once")
 	}
+
+	// For any other task, such an attempt counts as interrupted, unless its lease was already closing.
 	interrupted := nextState == work.Queued && reason.Code == work.HostLost && !l.Closing && t.State != work.Starting
 	if nextState == work.Queued && t.State == work.StateRunning {
 		lc.emit(StateChanged{t.ID, work.Yielding, reason}) // Yielding means that it is stopping to be requeued.
 	}
 	lc.emit(LeaseClosing{l.Task, l.Epoch, nextState, reason, interrupted})
-	// Emitting Closing has updated the phases. Send a command only for the parts whose phase changed.
+
+	// Emitting LeaseClosing has updated the phases. Send a command only for the parts whose phase changed.
 	for i, p := range l.Parts {
 		if p.Phase == before[i] {
 			continue
@@ -155,6 +163,7 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 	p := l.Parts[member]
 	h := &lc.cluster.Hosts[p.Host].Info
 	command := work.Command{Action: action, Site: h.Driver, Host: h.Name, Owner: l.processOwner(member)}
+
 	// After a wake, slices belong to the new lease's epoch, while the process is still known by its original one.
 	switch {
 	case action.AppliesToSlices():
@@ -162,6 +171,7 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 	case !p.Phase.MayBeSuspended() && p.Phase != PhaseCreatingSlices:
 		command.SlicesOwner = l.owner(member)
 	}
+
 	switch action {
 	case work.CreateSlices, work.Resize:
 		command.Tenant = l.task.Spec.Tenant
@@ -342,7 +352,7 @@ func (lc *lifecycle) restart(t *Task, move work.MoveKind, to *work.Request, reas
 	lc.close(t.lease, work.Queued, reason)
 }
 
-// releaseHint is appended to the reason of a recalled lease until its deadline.
+// releaseHint is appended to the reason of a lease whose client has been asked to release it.
 func releaseHint(deadline work.Time) string {
 	return ": release it before " + deadline.Std().Format(time.TimeOnly) + " UTC, when it is revoked, and request a new lease"
 }
@@ -354,11 +364,11 @@ func (lc *lifecycle) requestRelease(l *Lease, reason work.Reason, preemptor work
 	}
 	at := lc.now.Add(l.task.releaseGrace())
 	reason.Msg += releaseHint(at)
-	lc.emit(Renewed{l.Task, l.Epoch, at}) // This moves the lease's expiry to the deadline.
+	lc.emit(Renewed{l.Task, l.Epoch, at}) // The lease now expires at the deadline, even if that shortens it.
 	lc.emit(ReleaseRequested{Task: l.Task, Epoch: l.Epoch, Reason: reason, Preemptor: preemptor})
 }
 
-// cancelReleaseRequest withdraws a recall that is no longer needed.
+// cancelReleaseRequest withdraws a release request that is no longer needed.
 func (lc *lifecycle) cancelReleaseRequest(l *Lease, reason string) {
 	if l.ReleaseRequested && !l.Closing && !lc.releaseStillNeeded(l) {
 		lc.emit(ReleaseRequested{
@@ -370,7 +380,7 @@ func (lc *lifecycle) cancelReleaseRequest(l *Lease, reason string) {
 	}
 }
 
-// cancelReleaseRequests withdraws the recalls whose preemptors were placed elsewhere or left the queue.
+// cancelReleaseRequests withdraws the release requests whose preemptors were placed elsewhere or left the queue.
 func (lc *lifecycle) cancelReleaseRequests() {
 	for id := range lc.pools.releasedVictims.drain {
 		if t := lc.tasks[id]; t != nil && t.lease != nil {

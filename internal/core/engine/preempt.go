@@ -14,9 +14,12 @@ import (
 // preemption frees capacity for a queued task. victims.go chooses the victims; this file reserves
 // their capacity for the preemptor, preempts them, and avoids repeating searches that failed.
 //
-// In this file, x is the state of one task's search (type preemptor). x.withinGuarantee means that the task fits within its
-// tenant's guaranteed quota, and x.woken that it was parked (suspended, with its GPUs freed) and needs GPUs again. A
-// victim with the action alreadyLeaving is releasing its capacity anyway.
+// The preemptor is the task that needs capacity, and the type preemptor holds the state of its search. A woken
+// preemptor was parked (suspended, with its GPUs freed) and needs GPUs again.
+//
+// Each victim has an action, a work.MoveKind, that says how it gives up capacity: it is requeued (MovePreempt,
+// MoveRequeueIdle), parked, resized or migrated. A victim with the action alreadyLeaving is releasing its capacity
+// anyway.
 type preemption struct {
 	*step
 	quota        *quota.Ledger
@@ -44,17 +47,22 @@ func (pe *preemption) preemptFor(t *Task) bool {
 	if search.searchWouldFail() {
 		return search.scheduleRetry(t.failedSearch.capacityBeingFreed)
 	}
-	// There are up to four searches: the usual one, one without resizing if that failed or its restarts cost too much,
-	// one that adds the tenant's own lower priorities, and one with relaxed rules for a guaranteed quota.
+
 	plan, ok := search.chooseVictims()
+
+	// Search again without resizing other tasks, if the search failed or its restarts cost too much.
 	if search.mayResize && (!ok || !pe.worthRestarts(t, plan)) {
 		search.mayResize = false
 		plan, ok = search.chooseVictims()
 	}
+
+	// Next, consider the tenant's own lower-priority tasks too.
 	if !ok && search.hasLowerPriorityVictims {
 		search.includeLowerPriority = true
 		plan, ok = search.chooseVictims()
 	}
+
+	// Finally, relax the rules to enforce a guaranteed quota.
 	if !ok && search.withinGuarantee {
 		plan, ok = search.reclaimAsLastResort()
 	}
@@ -75,6 +83,8 @@ func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 		}
 		return x.scheduleRetry(found)
 	}
+
+	// Reserve the capacity for t. It is expected to be free when the slowest victim has released it.
 	reserved := ReservationSet{Task: t.ID, At: pe.now, Parts: gpusOnly(plan.Parts)}
 	reasons := make([]work.Reason, len(plan.Victims))
 	for i, victim := range plan.Victims {
@@ -82,7 +92,7 @@ func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 		switch {
 		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !x.includeLowerPriority:
 			// It is leaving anyway, and the other victims already mark the reservation as a preemption.
-		case x.isQuotaOrLoanVictim(victim): // It is preempted for a guaranteed quota, or as a borrower from another pool.
+		case x.isQuotaOrLoanVictim(victim):
 			reserved.ReclaimVictims = append(reserved.ReclaimVictims, v.ID)
 		default:
 			reserved.OtherVictims = append(reserved.OtherVictims, v.ID)
@@ -90,6 +100,7 @@ func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 		reserved.At = max(reserved.At, pe.now.Add(pe.timeToVacate(v, victim.Action)))
 		reasons[i] = x.reasonFor(victim)
 	}
+
 	pe.emit(reserved)
 	for i, victim := range plan.Victims {
 		pe.lifecycle.preempt(victim, reasons[i], t.ID)
@@ -97,7 +108,6 @@ func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	return true
 }
 
-// allVictimsAlreadyReleasing reports whether a plan needs only capacity that is being released anyway.
 func allVictimsAlreadyReleasing(plan recall.Plan) bool {
 	return !slices.ContainsFunc(plan.Victims, func(r recall.Victim) bool { return r.Action != alreadyLeaving })
 }
@@ -113,6 +123,8 @@ func (pe *preemption) worthRestarts(t *Task, plan recall.Plan) bool {
 	if restartCost == 0 {
 		return true
 	}
+
+	// Estimate how long t would wait without the restarts.
 	_, at, ok := pe.predictor.earliestFit(t, pe.placer.query(t))
 	if !ok || at >= never {
 		return true // it might wait for ever
@@ -153,13 +165,15 @@ func gpusOnly(parts []work.Part) []work.Part {
 	return out
 }
 
-// reasonFor is the message that a victim gets.
+// reasonFor returns the reason that is shown to a victim's user. It depends on the victim's action and on why the
+// preemptor is entitled to the capacity. The first matching case wins.
 func (x *preemptor) reasonFor(victim recall.Victim) work.Reason {
 	pe, victimTask := x.preemption, x.preemption.tasks[victim.Task]
 	preemptorName := pe.nameFor(x.task, victimTask)
 	switch {
 	case victim.Action == alreadyLeaving:
 		return work.Reason{}
+
 	case victim.Action == work.MoveRequeueIdle:
 		reason := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it",
 			formatSeconds(pe.now.Sub(victimTask.Utilisation.Since)), preemptorName)
@@ -169,19 +183,27 @@ func (x *preemptor) reasonFor(victim recall.Victim) work.Reason {
 		return reason
 	case victimTask.Spec.IsExternalLease():
 		return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPU", preemptorName)
+
+	// These victims are preempted regardless of quotas.
 	case victim.Action == work.MovePreempt && x.checkBackfillOverrun(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position",
 			preemptorName)
 	case victim.Action == work.MovePreempt && x.preemptsUnconditionally(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, which has a higher priority; it is requeued and keeps its queue position",
 			preemptorName)
+
+	// An idle victim is parked.
 	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle && x.woken:
 		return victimTask.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pe.now)
 	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle:
 		return victimTask.whyParkedIdle(" and "+preemptorName+" needs them", pe.now)
+
+	// The victim borrowed the preemptor's GPU while the preemptor was parked.
 	case x.woken && x.hasLentTo(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position",
 			preemptorName)
+
+	// The victim continues elsewhere, or with less capacity.
 	case victim.Action == work.MoveMigrate:
 		return work.Reasonf(work.Migrated, "it is migrated so that %s fits", preemptorName)
 	case victim.Action == work.MoveResizeByRestart && victim.RestartAs.GPUs > 0:
@@ -205,16 +227,18 @@ func (pe *preemption) describeUse(v *Task) string {
 type failedSearch struct {
 	hostStateHash      uint64
 	until              work.Time // when a victim may become eligible
-	capacityBeingFreed bool      // capacity is already being released
+	capacityBeingFreed bool
 }
 
-// hostStateHash hashes the state of the searched hosts. known is false if the search also depends on quotas or on other
-// hosts, and is repeated periodically instead.
+// hostStateHash hashes the state of the searched hosts, so that a failed search can be skipped while they are
+// unchanged. cacheable is false if the result also depends on quotas or on other hosts. Such a search is repeated
+// periodically instead.
 func (x *preemptor) hostStateHash() (n uint64, cacheable bool) {
 	pe, hosts := x.preemption, x.hosts
 	if x.woken {
 		hosts = []int{x.task.lease.Parts[0].Host}
 	}
+
 	n = pe.passTriggers.hostGenerations[-1] // the entry for cluster-wide changes
 	for _, h := range hosts {
 		n = 31*n + uint64(h)
@@ -226,6 +250,7 @@ func (x *preemptor) hostStateHash() (n uint64, cacheable bool) {
 			}
 		}
 	}
+
 	dependsOnOtherState := x.withinGuarantee || x.reclaimsLoan || x.mayResize || x.hasLowerPriorityVictims || x.reservationOverstayed
 	return n, !dependsOnOtherState
 }
@@ -236,8 +261,8 @@ func (x *preemptor) searchWouldFail() bool {
 	return cacheable && x.preemption.now < x.task.failedSearch.until && x.task.failedSearch.hostStateHash == hash
 }
 
-// scheduleRetry sets the time of the next search. freeing means that capacity is already being released. It always
-// returns false ("nothing was preempted"), for callers to return.
+// scheduleRetry sets the time of the next search, unless one is already scheduled. It always returns false, which its
+// callers return to report that nothing was preempted.
 func (x *preemptor) scheduleRetry(capacityBeingFreed bool) bool {
 	if pe, t := x.preemption, x.task; pe.now >= t.nextPreemptAt {
 		t.nextPreemptAt = pe.now.Add(searchInterval)

@@ -13,14 +13,14 @@ import (
 // This file holds the preemption rules that enforce guaranteed quotas, backfill reservations and priorities within a
 // tenant, regardless of how other tenants behave.
 
-// mayPreemptAt is when the pool's minimum run time stops protecting v from t. It counts from v's start or t's arrival,
-// whichever is earlier; otherwise a stream of short tasks could starve t.
+// mayPreemptAt is when the pool's minimum run time stops protecting victim from t. It counts from the victim's start or
+// t's arrival, whichever is earlier; otherwise a stream of short tasks could starve t.
 func (t *Task) mayPreemptAt(victim *Task) work.Time {
 	return min(victim.StartedAt, t.QueuedAt).Add(t.pool.MinRuntime)
 }
 
-// exemptFromHourlyLimitAt is when a task becomes exempt from the pool's hourly limit on preemptions. Without the exemption,
-// another tenant could defeat a guarantee by splitting its work into more tasks than the limit allows.
+// exemptFromHourlyLimitAt is when a task becomes exempt from the pool's hourly limit on preemptions. Without the
+// exemption, another tenant could defeat a guarantee by splitting its work into more tasks than the limit allows.
 func (t *Task) exemptFromHourlyLimitAt() work.Time {
 	return t.QueuedAt.Add(cmp.Or(t.pool.MinRuntime, 10*time.Minute))
 }
@@ -31,17 +31,21 @@ func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 	return n == 0 || limit == 0 || countLastHour(t.pool.Preemptions, now)+n <= limit || now >= t.exemptFromHourlyLimitAt()
 }
 
-// reclaimAsLastResort repeats the victim search with relaxed rules, for a task within its guaranteed quota that waiting
-// cannot help. It may now preempt a task that is larger than its tenant's excess over the guaranteed quota, and any
-// task, even a parked one, of a tenant that exceeds its guarantee by the wider measures of blockingUsage. It may also
-// take GPUs that are being freed for a task outside its guaranteed quota, whose reservation is then cancelled.
+// reclaimAsLastResort repeats the victim search with relaxed rules, for a task that is within its guaranteed quota and
+// would gain nothing by waiting. The task may now also:
+//
+//   - Preempt a task that is larger than its tenant's excess over the guaranteed quota.
+//   - Preempt any task, even a parked one, of a tenant that exceeds its guarantee by the last-resort measures of
+//     blockingUsage.
+//   - Take GPUs that are being freed for a task outside its guaranteed quota.
 func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	pe, t := x.preemption, x.task
 	x.retryNoLaterThan(t.QueuedAt.Add(t.pool.MinRuntime))
 	if x.blockedByMinRuntime { // Waiting may help: a victim was spared only for its minimum run time.
 		return recall.Plan{}, false
 	}
-	// Lift the reservations of other tenants' preemptors that are outside their guaranteed quotas.
+
+	// During the search, ignore the reservations of other tenants' preemptors that are outside their guaranteed quotas.
 	overridable := pe.suspendReservations(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
 		owner := pe.tasks[r.Task]
 		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
@@ -49,6 +53,8 @@ func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	x.lastResort = true
 	plan, ok := x.chooseVictims()
 	ok = ok && len(plan.Victims) > 0
+
+	// Restore those reservations, and then cancel the ones whose GPUs the plan needs.
 	pe.reinstateReservations(t.pool, overridable)
 	for _, r := range overridable {
 		if ok && r.conflictsWith(plan.Parts) {
@@ -78,14 +84,16 @@ func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 // GPU. slack rounds the tenant's guarantee up to whole GPUs, so that two tenants that are guaranteed half a GPU each do
 // not preempt each other in a loop.
 //
-// Normally only the capacity that no other request can use counts (Charge.Closed). As a last resort, every GPU of which
-// the tenant has any part (Charge.Touched) may count, and so do its CPU and memory if the preemptor needs those. For
-// example, two half-GPU MIG instances on two GPUs close about 1000, but block 2000 for a task that needs whole GPUs.
+// Normally only the capacity that no other request can use counts. As a last resort, every GPU of which the tenant has
+// any part may count in full, and so do its CPU and memory if the preemptor needs those. For example, two half-GPU MIG
+// instances on two GPUs have a BlockedMilli of about 1000. Their WholeGPUMilli is 2000, because a task that needs whole
+// GPUs can use neither GPU.
 func (x *preemptor) blockingUsage(charge quota.Charge, slack int) int {
 	usage, t := charge.BlockedMilli-slack, x.task
 	if !x.lastResort {
 		return usage
 	}
+
 	r := t.pool.requestOf(t)
 	if r.GPUs > 0 { // The preemptor needs whole GPUs.
 		usage = charge.WholeGPUMilli
@@ -93,6 +101,7 @@ func (x *preemptor) blockingUsage(charge quota.Charge, slack int) int {
 		// It needs a fraction, and its own tenant is on fewer GPUs than it is guaranteed.
 		usage = charge.WholeGPUMilli - slack
 	}
+
 	if r.CPUMilli > 0 {
 		usage = max(usage, charge.CPUAsGPUMilli)
 	}
@@ -126,8 +135,8 @@ func (x *preemptor) preemptsUnconditionally(v *Task) bool {
 	return x.checkBackfillOverrun(v) || x.includeLowerPriority && x.task.mayPreemptByPriority(v)
 }
 
-// checkBackfillOverrun reports whether v backfilled the preemptor's reservation and has run past its start. If that start is still
-// ahead, it also brings the next search forward to it.
+// checkBackfillOverrun reports whether v backfilled the preemptor's reservation and has run past its start. If that
+// start is still ahead, it also brings the next search forward to it.
 func (x *preemptor) checkBackfillOverrun(v *Task) bool {
 	if !x.reservationOverstayed || !v.lease.backfills(x.task) {
 		return false
@@ -136,7 +145,8 @@ func (x *preemptor) checkBackfillOverrun(v *Task) bool {
 	return x.preemption.now >= v.Backfill.Until
 }
 
-// hostsWithBackfillOverrun lists the hosts of the preemptor's reservation if a task there has backfilled it and is overdue.
+// hostsWithBackfillOverrun lists the hosts of the preemptor's reservation if a task there has backfilled it and is
+// overdue.
 func (x *preemptor) hostsWithBackfillOverrun() (hosts []int) {
 	r := x.task.reservation()
 	if r == nil {
@@ -155,8 +165,8 @@ func (x *preemptor) hostsWithBackfillOverrun() (hosts []int) {
 
 // mayPreemptByPriority reports whether a task may preempt another by priority. Priority never preempts across tenants.
 func (t *Task) mayPreemptByPriority(victim *Task) bool {
-	// Kubernetes pods (Adopted) of a lower rank are evicted even if they are non-preemptible, as kube-scheduler would
-	// do.
+	// An adopted workload is a set of Kubernetes pods. If it has a lower SubPriority, it is evicted even if it is
+	// non-preemptible, as kube-scheduler would do.
 	evictable := !victim.nonPreemptible() || (victim.Spec.AdoptedWorkload != "" && victim.Spec.SubPriority < t.Spec.SubPriority)
 	return t.preemptsLower() && victim.Spec.Tenant == t.Spec.Tenant && t.Spec.Outranks(victim.Spec) && evictable
 }
@@ -177,25 +187,26 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 	}
 	slices.SortFunc(out, func(a, b *Lease) int {
 		x, y := a.task.Spec, b.task.Spec
-		// A larger Priority value is less urgent. Within one priority, a smaller Rank is less urgent.
+		// A larger Priority value is less urgent. Within one priority, a smaller SubPriority is less urgent.
 		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(x.SubPriority, y.SubPriority),
 			cmp.Compare(b.Since, a.Since), b.compare(a))
 	})
 	return out
 }
 
-// preemptForQuotaLimit preempts by priority for a task that its tenant's quota limit blocks, and reports whether it did. It
-// finds a place first, and then adds victims until the limit allows the task.
+// preemptForQuotaLimit preempts by priority for a task that its tenant's quota limit blocks, and reports whether it
+// did. It finds a place first, and then adds victims until the limit allows the task.
 func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
 	if !t.preemptsLower() || t.State != work.Queued || !pe.quota.HasLimits(t.Spec.Tenant) ||
 		pe.now < t.nextPreemptAt || // Its last search was too recent.
-		t.pool.requestOf(t).NeedsNoGPU() { // It needs no GPU.
+		t.pool.requestOf(t).NeedsNoGPU() {
 		return false
 	}
 	lower := pe.lowerPriorityLeases(t)
 	if len(lower) == 0 {
 		return false
 	}
+
 	x := &preemptor{preemption: pe, task: t, hasLowerPriorityVictims: true, includeLowerPriority: true, retryAt: never}
 	q := pe.placer.query(t)
 	clear(q.BlockedModels) // Victims can free the quota for any model that the tenant may use at all.
@@ -204,6 +215,7 @@ func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
 			q.BlockedModels[m] = true
 		}
 	}
+
 	plan, ok := x.search(q)
 	if ok {
 		plan.Victims, ok = x.addVictims(plan, lower, x.withinLimitsWithout)
@@ -228,6 +240,8 @@ func (x *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficient
 	if !sufficient(victims, plan.Parts) {
 		return nil, false
 	}
+
+	// A later addition may have made an earlier one unnecessary.
 	for i := len(victims) - 1; i >= len(plan.Victims); i-- {
 		if fewer := slices.Delete(slices.Clone(victims), i, i+1); sufficient(fewer, plan.Parts) {
 			victims = fewer

@@ -46,6 +46,7 @@ func toLogTime(d time.Duration) logTime {
 func (p logTime) duration() time.Duration {
 	p = min(max(p, 0), maxLogTime)
 	shift := max(p>>(fractionBits+octaveBits)-1, 0)
+	// Subtract the exponent from p, and scale the rest to nanoseconds. In Go, << binds more tightly than - and +.
 	return time.Duration((p - shift<<(fractionBits+octaveBits)) << (firstBucketBits - fractionBits + shift))
 }
 
@@ -111,6 +112,8 @@ func (h *histogram) quantile(skip uint32, q int) logTime {
 	want := skip + uint32(uint64(h.total-skip)*uint64(q)/10_000)
 	for _, b := range h.buckets {
 		if want <= b.weight {
+			// The result is the start of the bucket plus the fraction want/b.weight, in fixed point. For example, with
+			// want 256 and a weight of 1024, it lies a quarter of the way into the bucket.
 			return logTime(b.index)<<fractionBits + logTime(want)<<fractionBits/logTime(b.weight)
 		}
 		want -= b.weight

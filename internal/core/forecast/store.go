@@ -14,9 +14,9 @@ type entry struct {
 	samples   int
 	runTimes  histogram
 	shortMean logTime // moving average over shortWindow samples
-	longMean  logTime // moving average over Config.Memory samples
-	// For Basis Estimate only: the mean absolute errors of two predictors on the same tasks. One is the user's estimate,
-	// corrected for the tenant's usual bias. The other is the history of similar tasks.
+	longMean  logTime // moving average over Config.DecaySamples samples
+	// For Basis Estimate only: the mean absolute errors of two predictors on the same tasks. One is the user's
+	// estimate, corrected for the tenant's usual bias. The other is the history of similar tasks.
 	estimateError, historyError logTime
 
 	element *list.Element // in store.probationary or store.protected

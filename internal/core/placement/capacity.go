@@ -9,7 +9,7 @@ import (
 )
 
 // This file answers questions about a pool's total capacity. To avoid visiting every host, it uses host shapes. A shape
-// stands for all hosts with the same CPU, memory and GPUs: known counts all of them, and usable the schedulable ones.
+// stands for all hosts with the same CPU, memory and GPUs. A host is usable if it is schedulable.
 //
 // A model is the number of a GPU model. A member is one member of a gang; a plain task has one.
 
@@ -49,6 +49,7 @@ func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onl
 	if namesHosts(&r) {
 		return members >= r.MemberCount()
 	}
+
 	for _, s := range p.shapes {
 		if hosts := s.hosts(onlyUsable); hosts > 0 {
 			members += hosts * c.membersPerHost(s, models, r)
@@ -61,8 +62,8 @@ func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onl
 }
 
 // FeasibleModels returns the models on which a request would fit if the schedulable hosts were empty. A queued task may
-// block only these models for the tasks behind it. Unlike Candidates, it omits a model if no host has enough GPUs of
-// it, or enough CPU to go with them.
+// block only these models for the tasks behind it. Unlike CandidateModels, it omits a model if no host has enough GPUs
+// of it, or enough CPU to go with them.
 func (c *Cluster) FeasibleModels(pool string, r work.Request) []int {
 	return slices.DeleteFunc(c.CandidateModels(pool, r), func(m int) bool {
 		probe := r
@@ -148,7 +149,7 @@ func (c *Cluster) MinSharedGPUs(pool string, r work.Request) int {
 	perGPU := 0
 	for _, m := range c.CandidateModels(pool, r) {
 		if !r.IsFractional() ||
-			c.AllowsCrossTenantSharing(pool) || // Tenants may share a GPU.
+			c.AllowsCrossTenantSharing(pool) ||
 			r.FractionalFits(c.models[m].Model)[0].Profile >= 0 { // The preferred form is a MIG instance.
 			return 0
 		}
@@ -183,6 +184,8 @@ func (c *Cluster) FreeGPUs(pool string) (n int) {
 // GPUEquivalent converts CPU and memory to thousandths of a GPU, at the pool's ratio of GPUs to each. If hosts differ,
 // it uses the lowest of the pool-wide ratio and the GPU hosts' ratios, so that a task is never charged for more GPUs
 // than it could strand.
+//
+// For example, on hosts with 8 GPUs and 64 cores, 16 cores are equivalent to 2 GPUs, so forCPU is 2000.
 func (c *Cluster) GPUEquivalent(pool string, cpu, mem int64) (forCPU, forMem int) {
 	if cpu == 0 && mem == 0 {
 		return 0, 0

@@ -28,8 +28,8 @@ func (q *Query) allows(model int, geo *gpu.Geometry) bool {
 	return !q.BlockedModels[model] && serves(geo.Model, q.Request)
 }
 
-// leavesHostHeadroom reports whether the host would still have the CPU and memory that HostReserve requires after one more
-// member is placed.
+// leavesHostHeadroom reports whether the host would still have the CPU and memory that HostReserve requires after one
+// more member is placed.
 func (q *Query) leavesHostHeadroom(h *Host) bool {
 	if q.HostReserve == nil {
 		return true
@@ -105,11 +105,11 @@ func (c *Cluster) findOne(p *poolIndex, q Query) (work.Part, bool) {
 	return s.result()
 }
 
-// search is the state of the search for one member's best placement.
+// search is the state of the search for one gang member's best placement.
 //
 // The index groups hosts and GPUs that are in the same state into buckets. The search derives an option for each
-// bucket, scores it on a few of the bucket's members, and keeps the candidate with the lowest loss. Loss measures the
-// idle GPU capacity that the expected requests, grouped into classes, could not use: because it is fragmented, or
+// bucket, scores it on a few of the bucket's hosts or GPUs, and keeps the candidate with the lowest loss. Loss measures
+// the idle GPU capacity that the expected requests, grouped into classes, could not use: because it is fragmented, or
 // because it is stranded on a host without enough CPU or memory. DESIGN.md has the formulas.
 type search struct {
 	cluster      *Cluster
@@ -137,7 +137,7 @@ type option struct {
 // candidate is an option on a particular host or GPU.
 type candidate struct {
 	option
-	loss     int64 // the option's loss plus the host's terms: the costs of packing and of stranded GPUs
+	loss     int64 // the total: option.loss plus the host's costs of packing and of stranded GPUs
 	hostIdle int64 // the host's unallocated capacity, in thousandths of a GPU
 	host     int
 	gpu      int // -1 for any free GPU
@@ -160,14 +160,15 @@ func (c *Cluster) newSearch(p *poolIndex, q Query) *search {
 // well as scoring all.
 const samplesPerBin = 2
 
-// scanBucket scores an option on a sample of the bucket's members. fits, if not nil, filters them.
+// scanBucket scores an option on a sample of the bucket's hosts or GPUs. fits, if not nil, filters them.
 func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
 	if b == nil || b.size == 0 {
 		return
 	}
 	if s.gpuBound && s.found && o.loss > s.best.loss {
-		return // The host's terms only add to the loss, so no member can be better.
+		return // The host's costs only add to the loss, so nothing in this bucket can be better.
 	}
+
 	// Visit the bins that are not empty, starting with the first whose hosts may have enough free CPU.
 	low := cpuLevelOf(s.need.cpu)
 	for used := b.nonEmpty >> low << low; used != 0; used &= used - 1 {
@@ -264,6 +265,7 @@ func (dg *deviceGroup) pickFree(n int) []work.Slice {
 			chosen = dg.freeMask & domain
 		}
 	}
+
 	out := make([]work.Slice, 0, n)
 	take := func(mask uint64) {
 		for ; mask != 0 && len(out) < n; mask &= mask - 1 {
@@ -322,7 +324,7 @@ func (s *search) findWhole(sameNVLinkDomain bool) {
 }
 
 // scanWhole searches for n free GPUs in one host. It visits the hosts that have them in one NVLink
-// domain if linked is set, and the other hosts if not.
+// domain if sameNVLinkDomain is set, and the other hosts if not.
 func (s *search) scanWhole(mi *modelIndex, index *hostIndex, n int, sameNVLinkDomain bool) {
 	o := option{model: mi, gpus: n, milli: int64(n) * 1000}
 	for free := n; free < len(index.buckets); free++ {

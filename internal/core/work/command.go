@@ -12,8 +12,8 @@ type Command struct {
 	Site   string // the site of Host
 	Host   string
 
-	// Owner identifies the slices. For a program it identifies the slices on which the program started, even if it has
-	// since been resumed on others.
+	// Owner identifies the target of the command by task, lease epoch and gang member. A program keeps the owner under
+	// which it started, even after it has been resumed on other slices.
 	Owner Owner
 	// ProgramIndex distinguishes the programs of one owner. The task's main program is 0.
 	ProgramIndex int
@@ -21,14 +21,15 @@ type Command struct {
 	// same slices or program.
 	Revision uint64
 
-	Tenant      string   // carve, resize
-	Slices      []Slice  // carve, resize; informational for start
+	Tenant      string   // create slices, resize
+	Slices      []Slice  // create slices, resize; informational for start
 	GPUIDs      []string // the UUID of each slice's GPU
-	TimeSlicing bool     // carve, resize: use time-slicing even if the host has MPS
-	User        *User    // carve, resize: the user that may open the devices; nil means the tenant's default user
+	TimeSlicing bool     // create slices, resize: use time-slicing even if the host has MPS
+	User        *User    // create slices, resize: the user that may open the devices; nil means the tenant's default user
 
-	// SlicesOwner identifies the slices that the program uses now, which must not be freed while it runs. It is zero for a
-	// suspended program.
+	// SlicesOwner identifies the slices that the program uses now, which must not be freed while it runs. It is zero
+	// for a suspended program. For example, a program that started in epoch 1 and was resumed in epoch 2 has an Owner
+	// of epoch 1 and a SlicesOwner of epoch 2.
 	SlicesOwner Owner
 
 	Spec         *Spec    // start; read-only
@@ -39,7 +40,7 @@ type Command struct {
 	Devices      []string // start, resume: the device of each slice
 	PreviousGPUs []string // resume: the GPUs on which it was suspended, in the same order; nil if unchanged
 
-	// HostMemoryShareMiB (start) is the member's share of host memory in MiB, in proportion to its share of the host's GPUs.
+	// HostMemoryShareMiB (start) is the member's share of host memory, in proportion to its share of the host's GPUs.
 	// It is not a hard limit, but memory pressure on the host affects members above their share first. It is 0 if the
 	// task requests memory explicitly.
 	HostMemoryShareMiB int64

@@ -38,7 +38,7 @@ type Journal struct {
 	closed         bool
 	term           *term // the current period of leadership; nil unless this server is the leader
 	cache          recordCache
-	watermark      position // the watermark: the last record known to be acknowledged
+	watermark      position // the last record known to be acknowledged
 	savedWatermark position // the watermark as stored on disk
 }
 

@@ -67,6 +67,7 @@ func (s *survey) add(x csvRow) {
 	if x.time.After(s.last) {
 		s.last = x.time
 	}
+
 	key := hostGPU{x.host, x.gpu}
 	if prev, ok := s.previous[key]; ok {
 		if x.time.After(prev.time) && len(s.gaps) < maxSampledGaps {
@@ -77,11 +78,13 @@ func (s *survey) add(x csvRow) {
 		}
 	}
 	s.previous[key] = x
+
 	if host := s.hostOf[x.gpu]; host == "" {
 		s.hostOf[x.gpu] = x.host
 	} else if x.host != "" && x.host != host && !isUUID(x.gpu) {
 		s.namesArePerHost = true
 	}
+
 	s.maxUtilisation = max(s.maxUtilisation, x.utilisation)
 	s.inPercent = s.inPercent || x.inPercent
 	s.sawValueBetween0And1 = s.sawValueBetween0And1 || x.utilisation > 0 && x.utilisation < 0.01
@@ -90,7 +93,8 @@ func (s *survey) add(x csvRow) {
 // isUUID reports whether a GPU name is a UUID, such as GPU-5a3c1f2e-…, rather than an index, such as GPU-0.
 func isUUID(name string) bool { return strings.Count(name, "-") >= 4 }
 
-// isFraction reports whether the file gives utilisation from 0 to 1 instead of in percent.
+// isFraction reports whether the file gives utilisation from 0 to 1 instead of in percent. That is assumed if no value
+// has a percent unit, some value lies strictly between 0 and 1, and none exceeds 1, which is 0.01 once parsed.
 func (s *survey) isFraction() bool {
 	return !s.inPercent && s.sawValueBetween0And1 && s.maxUtilisation <= 0.01
 }

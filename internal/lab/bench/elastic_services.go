@@ -40,6 +40,7 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// With one GPU per service nothing waits for a GPU, which isolates the cost of parking (suspending idle services).
 	uncontended, err := replayOn(ctx, len(t.Tasks), sim.Setup{Trace: t, Elastic: sim.ParkAfter(serviceIdleTimeout)}, work.Dynamic)
 	if err != nil {
@@ -66,7 +67,9 @@ func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTi
 	if err != nil {
 		return nil, err
 	}
-	// The GPU hours in which the static run served at least one request.
+
+	// Search between a lower bound and the static size. The bound comes from the GPU hours in which the static run
+	// served at least one request: 240 busy hours in a simulated day need at least 10 GPUs.
 	busyHours := static.HoursHeld * (1 - static.UnusedOfAllocated)
 	s.Bound = max(1, int(math.Ceil(busyHours/static.SimulatedTime.Hours()-1e-9)))
 	s.BoundDescription = "the mean number of busy GPUs with one GPU per task; fewer cannot do the same work at the same concurrency"
@@ -80,6 +83,7 @@ func sizeServices(ctx context.Context, t *workload.Trace, staticGPUs int, idleTi
 	if err != nil {
 		return nil, err
 	}
+
 	s.GPUsPooled = pooledGPUs
 	// During the static run, shadow mode predicts how many GPUs pooling would need. Compare that with the result.
 	s.GPUsShadow = static.Shadow.GPUs
@@ -112,6 +116,9 @@ func (s *ElasticScenario) setTaskFigures(static, pooled *sim.Outcome) {
 }
 
 // setCommonFigures fills in the figures that all scenarios have.
+//
+// The Idle figures count the time in which a whole GPU is idle. The Unused figures count unused capacity, including
+// that of GPUs that are partly busy.
 func (s *ElasticScenario) setCommonFigures(static, pooled *sim.Outcome) {
 	s.Saving = new(1 - float64(s.GPUsPooled)/float64(s.GPUsStatic))
 	s.IdleStatic = new(static.IdleOfAllocated)

@@ -45,16 +45,22 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	if err != nil {
 		return nil, err
 	}
+
+	// Size the cluster for static allocation.
 	w := &trainingSearch{hosts: plan.hosts, minHosts: minHosts(t)}
 	static, err := w.findMinCluster(ctx, t, work.Static, work.PoolElastic{})
 	if err != nil {
 		return nil, err
 	}
+
+	// Size it for pooling, with tasks that keep their size.
 	keepIdle := work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdleKeep}}
 	fixedSize, err := w.findMinCluster(ctx, t, work.Dynamic, keepIdle)
 	if err != nil {
 		return nil, err
 	}
+
+	// Size it for pooling, with tasks that can be resized or migrated.
 	t = t.Restartable(o.Seed)
 	shareIdle := work.PoolElastic{
 		OnIdle:                 map[work.Class]work.IdleAction{work.Training: work.IdleShare},
@@ -64,6 +70,8 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	if err != nil {
 		return nil, err
 	}
+
+	// Bound is a lower bound on the size of any cluster that can run the trace.
 	s := &ElasticScenario{
 		Synthetic:        t.Synthetic,
 		Tasks:            len(t.Tasks),

@@ -154,8 +154,9 @@ func (a *migWorkload) fixedOrder(sign int) migChoice {
 // migHAMISlots is HAMi's default limit on tasks per GPU.
 const migHAMISlots = 10
 
-// hamiScore returns an instance's contribution to HAMi's GPU score: the sum of its shares of slots, compute and
-// memory, over a common denominator.
+// hamiScore returns an instance's contribution to HAMi's GPU score: the sum of its shares of the GPU's task limit,
+// compute slices and memory slices. The sum is multiplied by all three denominators to make it an integer. For example,
+// a 3g.40gb instance of an H100 scores (1/10 + 3/7 + 4/8) × 560 = 576.
 func hamiScore(m *gpu.Model, profile int) int {
 	p := m.Profiles[profile]
 	return m.ComputeSlices*m.MemoryUnits + p.ComputeSlices*migHAMISlots*m.MemoryUnits + p.MemoryUnits*migHAMISlots*m.ComputeSlices
@@ -189,7 +190,7 @@ func (a *migWorkload) templateLocked() migChoice {
 	}
 }
 
-// migSlot is a place for a slice in a template.
+// migSlot is the position of one MIG instance in a template. It is unrelated to migHAMISlots.
 type migSlot struct{ profile, start int }
 
 // countMIGSlots counts the slots for a profile in a template.

@@ -71,9 +71,9 @@ type ModelsRun struct {
 	Seeds   []ModelsSeed `json:"seeds,omitempty"`      // each seed's own result
 	Failed  int          `json:"failed"`               // requests without a complete response
 
-	// In the one-server scenarios, GPUsForGoodput is the fewest GPUs on which 95 % of requests after the warm-up are good
-	// (answered in full within the latency SLOs) and no request ever fails. Clients is the client-side latency summary
-	// at that size.
+	// In the one-server scenarios, GPUsForGoodput is the fewest GPUs on which 95 % of requests after the warm-up are
+	// good (answered in full within the latency SLOs) and no request ever fails. ClientLatency is measured at that
+	// size.
 	GPUsForGoodput    int          `json:"good_gpus,omitempty"`
 	ClientLatency     *slo.Summary `json:"clients,omitempty"`
 	RecomputedHistory float64      `json:"reread,omitempty"` // fraction of conversation history that was prefilled again
@@ -118,6 +118,7 @@ func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	if len(runs) == 0 {
 		return nil, optionErrorf("no scenario begins with %q: expected one of %s", o.Only, strings.Join(keys, ", "))
 	}
+
 	// Load a minimal log first, to reject an unreadable trace early and to get its description for the warning.
 	market, err := o.marketplaceLog(1, time.Minute, o.Seed)
 	if err != nil {
@@ -130,6 +131,7 @@ func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r := &ModelsResult{Experiment: "models", Trace: o.Trace, Seed: o.Seed, Notes: modelsNotes(), WallS: time.Since(began).Seconds()}
 	if o.Trace != "" {
 		r.Warning = "These are not your models: random ones of 7-14B stand in for the trace's, and only the market scenarios use it. " +
@@ -213,7 +215,7 @@ func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) Model
 func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 	const draws = 40
 	name := fmt.Sprintf("%d active models on a GPU", k)
-	var sum [4]ModelsRun // by policy, in the order of the list below
+	var sum [4]ModelsRun // by policy: 0 is gpupool, 1 Aegaeon, 2 dedicated GPUs, and 3 the upper bound
 	for i := range uint64(draws) {
 		t := serving.Steady(o.Seed*draws+i, k, 2*modelsHour)
 		c := modelsCosts(cost.PlannedSwitch)
@@ -290,8 +292,8 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 	for _, q := range []int{50, 95, 99} {
 		name := fmt.Sprintf("%d models of a market, well served in %d %% of the time", x.Models, q)
 		out = append(out, compare(name, func(s serving.Score) bool {
-			// Windows holds the time windows' attainments in ascending order, so q % are at least as good as this one.
-			// An overcommit is a moment at which a GPU or a host would have run out of memory.
+			// The attainments are in ascending order, so with 100 windows and q = 95, the one at index 5 must meet the
+			// goal. An overcommit is a moment at which a GPU or a host would have run out of memory.
 			return s.Overcommits == 0 && s.SortedWindowAttainments[len(s.SortedWindowAttainments)*(100-q)/100] >= attainmentGoal
 		}))
 	}

@@ -34,6 +34,8 @@ func (p *planner) summarize() {
 	default:
 		p.addSummaryf("gpupool saves %d of the %d GPUs that static placement needs.", staticRun.GPUs-pooledRun.GPUs, staticRun.GPUs)
 	}
+
+	// Describe gpupool's smallest run that meets the goal or, if there is none, its run on all hosts.
 	score := cmp.Or(pooledRun, p.AllHostsRun).score
 	p.HostMiB = score.HostMiB
 	p.addSummaryf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.",
@@ -54,21 +56,23 @@ func (p *planner) summarize() {
 // Page shows the placements and the models.
 func (p *Plan) Page(bool) htmlreport.Page {
 	page := htmlreport.Page{Title: "GPUs for 95 % good requests", Intro: p.Summary, Notes: p.Assumptions}
-	if p.AllHostsRun == nil {
+	if p.AllHostsRun == nil { // A model does not fit, so there are no runs to show.
 		return page
 	}
+
 	placements := htmlreport.Section{Head: append([]string{"placement", "gpus"}, slo.Columns()...)}
 	for _, name := range []string{pooled, static, dedicated} {
 		row := []string{name, "misses the goal", "", "", "", "", ""}
 		if r := p.Placements[name]; r != nil {
 			row = r.row(name)
-			if p.GPUs[name] == nil {
+			if p.GPUs[name] == nil { // The placement reached the goal only with extra hosts.
 				row[1] += " (more than the hosts have)"
 			}
 		}
 		placements.Rows = append(placements.Rows, row)
 	}
 	placements.Rows = append(placements.Rows, p.AllHostsRun.row("gpupool, all hosts"))
+
 	models := htmlreport.Section{Title: "With gpupool", Head: append([]string{"model", "weights", "gpus", "requests"}, slo.Columns()...)}
 	for _, m := range p.Models {
 		models.Rows = append(models.Rows, append([]string{m.Name, gib(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)},

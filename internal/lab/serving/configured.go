@@ -25,6 +25,7 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model,
 	if spec.FP8 {
 		in.Options.WeightBits = 8
 	}
+
 	source := in.Options.Source
 	if source == "" {
 		return m, errors.New("its size is unknown: expected a command of vLLM, SGLang or llama.cpp that names its weights, " +
@@ -36,6 +37,7 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model,
 	if in.Files, err = modelfile.ReadLocalOrRemote(ctx, source, in.Options.Revision, append(os.Environ(), spec.Env...)); err != nil {
 		return m, err
 	}
+
 	m = definitionOf(in).model(in, g)
 	m.MaxReplicas = spec.Copies
 	m.Pinned = spec.Pinned
@@ -64,12 +66,17 @@ func definitionOf(in sizing.Input) Definition {
 	)
 	f := in.Files
 	bits := in.Options.WeightBits // 0 unless the options quantise the weights
+
+	// GiB is the size of all weights, and ReadGiB the part that is read for each token. A dense model reads them all.
+	// An MoE model with 8 of 128 experts active counts as reading 3 × 8/128, or 19 %.
 	d := Definition{GiB: float64(in.Estimate(0).WeightsMiB) / 1024, AttentionWidth: float64(f.Layers * f.Heads * headSize)}
 	d.ReadGiB = d.GiB
 	if f.ActiveExperts > 0 {
 		d.ReadGiB *= min(expertsFactor*float64(f.ActiveExperts)/float64(f.Experts), 1)
 	}
-	// Convert the GiB read per token to billions of parameters. The ratios are for 16 bits, 8 bits and fewer.
+
+	// Convert the GiB read per token to billions of active parameters, which determine the cost of a prefill. The
+	// ratios are for weights of 16 bits, 8 bits and fewer.
 	billionsPerGiB := 0.535
 	if f.EightBit || bits == 8 {
 		billionsPerGiB = 0.72

@@ -21,9 +21,9 @@ const (
 	cleanupRounds = 40
 )
 
-// drain checks liveness. It heals all faults and runs until every acknowledged task has ended and no slice or
-// process remains. Otherwise the run fails: as "stuck" if a task never ends, or as "leaked" if a resource outlives its
-// task.
+// drain checks liveness by letting the workload finish; it is unrelated to draining a GPU. It heals all faults and runs
+// until every acknowledged task has ended and no slice or process remains. Otherwise the run fails: as "stuck" if a
+// task never ends, or as "leaked" if a resource outlives its task.
 func (w *world) drain() {
 	w.heal()
 	if w.srv == nil {
@@ -39,6 +39,7 @@ func (w *world) drain() {
 	for _, g := range w.engine().GPUs() { // Uncordon every GPU. The error for those that no operator cordoned is ignored.
 		w.applyEventNow(engine.SetGPUVerdict{GPU: g.Number, Action: gpu.VerdictNone, By: "storm"})
 	}
+
 	for round := range drainRounds {
 		w.healed = round > 2 // In-flight messages have arrived by then.
 		w.runRound(round)
@@ -50,6 +51,7 @@ func (w *world) drain() {
 			fail(blocker.kind, "%s", blocker.message)
 		}
 	}
+
 	for _, t := range w.engine().Tasks() { // Cancel the tasks that this cluster can never place.
 		if !t.State.Terminal() {
 			w.applyEventNow(engine.Cancel{Task: t.ID, By: "storm"})
@@ -131,6 +133,8 @@ func (w *world) flush() {
 func (w *world) unfinished() *violation {
 	e := w.engine()
 	for _, t := range w.activeTasks() {
+		// A task may rightly wait for ever if no host can hold it, if it needs GPUs that are reserved for inference and
+		// interactive work, or if its dependencies cannot end.
 		if reason := e.StateReason(t); reason.Code != work.WaitNoFeasibleHost &&
 			reason.Code != work.WaitLatencyReserve &&
 			reason.Code != work.WaitDependencies {
@@ -165,6 +169,7 @@ func (w *world) checkNoLeaks() {
 	w.restart()
 	w.flush()
 	e := w.engine()
+
 	if open := w.activeTasks(); len(open) > 0 {
 		fail("stuck", "task %d is %s after everything was cancelled: %s", open[0].ID, open[0].State, e.StateReason(open[0]).Msg)
 	}

@@ -76,6 +76,7 @@ func Market(dir string, o MarketOptions) (*Trace, error) {
 	if s.duty >= maxDuty {
 		return nil, fmt.Errorf("a market of mean duty %g whose services have at most %g is not possible", s.duty, maxDuty)
 	}
+
 	shares, source := s.popularity(o.Models)
 	busy := busyGPUs(shares, s.duty)
 	if n := busy * o.Length.Seconds() / s.meanServiceTime; n > maxRequests {
@@ -89,14 +90,14 @@ func Market(dir string, o MarketOptions) (*Trace, error) {
 	return t.finalize("market")
 }
 
-// check applies defaults and validates the options.
+// check replaces zero options with their defaults, and then validates them.
 func (o *MarketOptions) check() error {
 	o.Models = cmp.Or(o.Models, 200)
 	o.Length = cmp.Or(o.Length, 24*time.Hour)
 	switch {
 	case o.Models < 1 || o.Models > maxModels:
 		return fmt.Errorf("models: expected 1 to %d, got %d", maxModels, o.Models)
-	case o.Length < rateInterval || o.Length > maxLength: // window is the time step of an arrivalPattern.
+	case o.Length < rateInterval || o.Length > maxLength:
 		return fmt.Errorf("length: expected %s to %s, got %s", rateInterval, maxLength, o.Length)
 	}
 	return nil
@@ -151,15 +152,19 @@ func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 		LoadTime: seconds(s.loadTime(rng)),
 		UsedMiB:  int64(s.memory(rng)),
 	}
+
 	expectedRequests := w * o.Length.Seconds() / s.meanServiceTime
 	n := int(expectedRequests)
 	if rng.Float64() < expectedRequests-float64(n) { // Round at random, to preserve the mean.
 		n++
 	}
+
 	// Pick the client whose relative rank matches the model's, with a jitter of one rank.
 	relativeRank := (float64(i) + rng.Float64()) / float64(o.Models)
 	k := min(int(relativeRank*float64(len(s.clients))), len(s.clients)-1)
 	c := s.clients[k].randomDay(rng, o.Length)
+
+	// Create the replicas, and distribute the requests among them round-robin.
 	out := make([]Task, replicas(w))
 	for r := range out {
 		out[r] = template

@@ -37,7 +37,7 @@ type Pool interface {
 	ExpectedStart(id work.TaskID) work.Time
 }
 
-// Task is a worker as the pool sees it.
+// Task describes the pool's task that runs one worker.
 type Task struct {
 	ID       runner.ID // identifies the worker's process under its latest grant of GPUs
 	Class    string
@@ -51,8 +51,8 @@ type Task struct {
 	DeviceMiB int64    // memory of each; 0 means unknown
 	SliceMiB  int64    // how much of that is the worker's
 
-	// NoEngineIsolation marks a worker that an earlier release submitted. It can only run engines whose secrets and Unix user
-	// are Secrets and RunAs.
+	// NoEngineIsolation marks a worker that an earlier release submitted. It can only run engines whose secrets and
+	// Unix user are Secrets and RunAs.
 	NoEngineIsolation bool
 	Secrets           []string
 	RunAs             *people.Account
@@ -89,7 +89,7 @@ type Endpoint struct {
 
 	// Only the loop goroutine accesses the remaining fields.
 	ctx              context.Context   // of Run
-	models           map[string]*Model // base models (no adapters) by name; nil until the first Serve
+	models           map[string]*Model // base models (no adapters) by name; nil until the first ReplaceModels
 	failureByModel   map[string]string // the last failure of each model, until it runs again
 	loading          map[string]bool   // models for which Load is under way
 	workers          map[work.TaskID]*workerLink
@@ -208,7 +208,8 @@ func (e *Endpoint) runInLoopAndWait(f func()) {
 func (e *Endpoint) ReplaceModels(all []Model) {
 	c := newCatalogue(all)
 	before := e.Catalogue()
-	// Publish the catalogue only after the update below is queued, so that the loop knows a model before its first request.
+	// Publish the catalogue only after the update below is queued, so that the loop knows a model before its first
+	// request.
 	defer e.catalogue.Store(c)
 	e.runInLoop(func() {
 		// Forget the failures of models that were removed or added, or whose launch settings or adapter changed.
@@ -228,7 +229,7 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 
 // setModels gives the scheduler the base models, leaving out LoRA adapters, and computes each class's fallback classes.
 //
-// A class is a set of interchangeable workers. Its fallback classes are the others whose workers can run its models.
+// A class's fallback classes are the other classes whose workers can run its models.
 func (e *Endpoint) setModels(all []*Model) {
 	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" })
 	e.models, e.classes = map[string]*Model{}, map[string]*Model{}
@@ -236,6 +237,7 @@ func (e *Endpoint) setModels(all []*Model) {
 		e.models[m.Name] = m
 		e.classes[m.Class.String()] = m
 	}
+
 	e.fallbackClasses = map[string][]string{}
 	for _, fallback := range slices.Sorted(maps.Keys(e.classes)) {
 		for class, m := range e.classes { // map order is irrelevant: each has its own list
@@ -249,6 +251,7 @@ func (e *Endpoint) setModels(all []*Model) {
 			l.announce(nil) // The list of models that this worker can run may have changed.
 		}
 	}
+
 	models := make([]schedule.Model, len(all))
 	for i, m := range all {
 		models[i] = m.schedulerModel()

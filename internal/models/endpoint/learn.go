@@ -24,7 +24,9 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
 		MaxKVMiB:       memory.MaxKVMiB,
 		KVDemandTokens: memory.KVDemandTokens,
 	}
-	if ev.OutOfMemory && noRemedyLeft { // failing means that the scheduler has no remedy left, such as a smaller KV cache.
+
+	// The device counts as too small only once the scheduler has tried every remedy, such as a smaller KV cache.
+	if ev.OutOfMemory && noRemedyLeft {
 		learned.OOMDeviceMiB = l.SliceMiB
 	}
 	m.OnMemoryLearned(learned)

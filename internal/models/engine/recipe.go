@@ -23,7 +23,8 @@ type Recipe struct {
 // ServeCommand returns a command that serves a model, with tool calls and reasoning parsed where it has them.
 func (k Kind) ServeCommand(r Recipe) []string { return k.Compose(r).Args }
 
-// Compose is Serve with the environment that belongs to the command.
+// Compose is like ServeCommand, but also returns the command's environment, which records the options that gpupool
+// guessed.
 func (k Kind) Compose(r Recipe) Command {
 	c := Command{Args: []string{r.Program}, userFlags: parseFlags(append([]string{r.Program}, r.Flags...), k.isProgram)}
 	k.compose(&c, r)
@@ -45,9 +46,12 @@ const (
 )
 
 // addGuess adds an option without which the engine can start. The value "" adds nothing.
+//
+// c.Optional normally lists only the names of options. A guess adds its value too, as in ["--tool-call-parser",
+// "hermes"], so that Compose can store the pair in guessesVariable.
 func (c *Command) addGuess(option, value string) {
 	if value != "" && c.addOptional(option, value) {
-		c.Optional = append(c.Optional, value) // It follows its option, so that Compose can store the pair.
+		c.Optional = append(c.Optional, value)
 	}
 }
 
@@ -85,8 +89,8 @@ func (c *Command) addCommon(r Recipe, contextOption string) {
 }
 
 // parserRule selects a parser for chat templates that contain all its space-separated markers. name is
-// "VLLM_NAME|SGLANG_NAME", or a single name if both agree. "auto" uses SGLang's own detection, which older releases
-// lack.
+// "VLLM_NAME|SGLANG_NAME", or a single name if both agree. Here "|" is a separator, and does not mark an abbreviation.
+// "auto" uses SGLang's own detection, which older releases lack.
 //
 // The first matching rule wins. Two kinds of marker are not in templates, but are appended by Recipe.parser:
 // "architecture:NAME" and "prompt:<think>".

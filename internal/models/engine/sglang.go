@@ -13,10 +13,11 @@ import (
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
-// Options that gpupool both reads and sets. A "|" marks the shortest accepted abbreviation; see flag.matches.
+// Options that gpupool both reads and sets. SGLang accepts abbreviated options, so throughout this file a "|" marks the
+// shortest accepted prefix: "--max-total|-tokens" matches anything from --max-total to --max-total-tokens.
 const (
-	sglangMemFractionFlag = "--mem-f|raction-static"
-	sglangMaxTokensFlag   = "--max-total|-tokens" //nolint:gosec // not a credential
+	sglangMemFractionFlag = "--mem-f|raction-static" // --mem-fraction-static
+	sglangMaxTokensFlag   = "--max-total|-tokens"    //nolint:gosec // not a credential
 )
 
 // sgLang describes SGLang. Its API key protects every endpoint except health and metrics.
@@ -81,6 +82,7 @@ func prepareSGLang(c *Command, s Setup) error {
 	c.Files = map[string]string{"key.yaml": "{" + keys + "}"}
 	c.Args = append(c.Args, "--config", filepath.Join(c.Dir, "key.yaml"))
 	c.AuthCheckPath = "/model_info"
+
 	c.add("--port", "$PORT")
 	c.add("--enable-metrics")
 	if !s.FakeGPU {
@@ -91,6 +93,7 @@ func prepareSGLang(c *Command, s Setup) error {
 		// 4.85 s instead of 0.62 s (its pull request 86).
 		c.setEnvDefault("TMS_RETAIN_CPU_BACKUP", "1")
 	}
+
 	sizeSGLang(c, s)
 	if !s.LoRA.IsZero() {
 		c.add("--enable-lora")
@@ -123,6 +126,8 @@ func sizeSGLang(c *Command, s Setup) {
 	case hasTokenLimit:
 		c.add(sglangMemFractionFlag, "0.95")
 	case m.BudgetMiB > 0 && m.FreeMiB > cudaContextMiB:
+		// Divide the memory for weights and KV cache by the memory that is free once the CUDA context exists. A budget
+		// of 20,000 MiB with 80,000 MiB free gives (20,000 - 640 - 2,048) / (80,000 - 640) = 0.218.
 		c.add(sglangMemFractionFlag, formatShare(min(m.BudgetMiB, m.FreeMiB)-cudaContextMiB-sglangRuntimeMiB, m.FreeMiB-cudaContextMiB))
 	default:
 		c.add(sglangMemFractionFlag, "0.7")
@@ -201,9 +206,9 @@ func sglangOptions(f flags, _ []string) Options {
 		ContextTokens:     int(parseSICount(f.value("--context-l|ength"))),
 		Devices: f.product([]string{"--tp|-size", "--tensor-p|arallel-size"},
 			[]string{"--pp-s|ize", "--pp", "--pipeline|-parallel-size"}, dataParallel),
-		EstimateUnreliable: f.has("--quantization", "--torchao-config", "--speculative-algo|rithm", "--speculative-draft-model|-path",
-			"--config",
-			"--json-model-override-args") || f.has("--enable-dp-attention"),
+		EstimateUnreliable: f.has("--quantization", "--torchao-config", "--speculative-algo|rithm",
+			"--speculative-draft-model|-path", "--config", "--json-model-override-args") ||
+			f.has("--enable-dp-attention"),
 		TensorParallel: f.valueIfAboveOne("--tp|-size", "--tensor-p|arallel-size"),
 		DataParallel:   f.valueIfAboveOne(dataParallel...),
 	}

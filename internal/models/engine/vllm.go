@@ -17,12 +17,13 @@ import (
 //go:embed guard.py
 var authMiddlewareSource string
 
-// Options that gpupool both reads and sets. A "|" marks the shortest accepted abbreviation; see flag.matches.
+// Options that gpupool both reads and sets. vLLM accepts abbreviated options, so throughout this file a "|" marks the
+// shortest accepted prefix: "--gpu-mem|ory-utilization" matches anything from --gpu-mem to --gpu-memory-utilization.
 const (
-	vllmSleepModeFlag   = "--enable-sleep|-mode"
-	vllmMemFractionFlag = "--gpu-mem|ory-utilization"
-	vllmKVBytesFlag     = "--kv-cache-mem|ory-bytes"
-	servedNameFlag      = "--served|-model-name"
+	vllmSleepModeFlag   = "--enable-sleep|-mode"      // --enable-sleep-mode
+	vllmMemFractionFlag = "--gpu-mem|ory-utilization" // --gpu-memory-utilization
+	vllmKVBytesFlag     = "--kv-cache-mem|ory-bytes"  // --kv-cache-memory-bytes
+	servedNameFlag      = "--served|-model-name"      // --served-model-name
 )
 
 // vLLM describes vLLM. Sleep and weight reloads use its development-mode endpoints, which its API key does not protect,
@@ -100,6 +101,8 @@ func prepareVLLM(c *Command, s Setup) error {
 	if IsScript(c.Args) {
 		return errors.New("expected vLLM's own command, got a shell script, to which the options that protect it cannot be added: remove the shell")
 	}
+
+	// Install the authentication middleware, and enable the development-mode endpoints that it protects.
 	c.Files = map[string]string{"gpupool_guard.py": authMiddlewareSource}
 	path := c.Dir
 	if inherited := program.Getenv(c.Env, "PYTHONPATH"); inherited != "" {
@@ -108,6 +111,7 @@ func prepareVLLM(c *Command, s Setup) error {
 	c.Env = append(c.Env, "VLLM_API_KEY="+s.Key, "VLLM_SERVER_DEV_MODE=1", "PYTHONPATH="+path)
 	c.Args = append(c.Args, "--middleware", "gpupool_guard.Guard")
 	c.AuthCheckPath = "/is_sleeping"
+
 	c.add("--host", "127.0.0.1") // the default is every address
 	c.add("--port", "$PORT")
 	if !s.FakeGPU && !c.userFlags.has("--no-enable-sleep|-mode") {
@@ -122,9 +126,9 @@ func prepareVLLM(c *Command, s Setup) error {
 	return nil
 }
 
-// PinnedMemoryRoundingOption is the option of PyTorch's allocator, since 2.13, that stops it from rounding each pinned block up to a
-// power of two. vLLM before 0.35 would otherwise take up to twice its weights in host memory. It is listed in
-// Command.Optional, because an older PyTorch refuses to start with it.
+// PinnedMemoryRoundingOption is the option of PyTorch's allocator, since 2.13, that stops it from rounding each pinned
+// block up to a power of two. vLLM before 0.35 would otherwise take up to twice its weights in host memory. It is
+// listed in Command.Optional, because an older PyTorch refuses to start with it.
 const PinnedMemoryRoundingOption = "pinned_max_round_threshold_mb"
 
 // prepareVLLMSleep makes a sleep cheaper, and safe for requests in flight.
@@ -218,7 +222,8 @@ func isVLLMAsleep(ctx context.Context, c *Client) (bool, error) {
 	return *state.Asleep, nil
 }
 
-// sleepOrWakeVLLM posts a sleep or wake request and polls until it has taken effect, because old versions respond early.
+// sleepOrWakeVLLM posts a sleep or wake request and polls until it has taken effect, because old versions respond
+// early.
 func sleepOrWakeVLLM(ctx context.Context, c *Client, path string, wantAsleep bool) error {
 	if err := c.post(ctx, path, nil, nil); err != nil {
 		return err
@@ -291,8 +296,9 @@ func vllmOptions(f flags, _ []string) Options {
 	for _, module := range f.last("--lora-mod|ules") {
 		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(module, "name", "path"))
 	}
-	// Models with equal templates can share an engine by reloading weights. A reload keeps the first model's
-	// quantization, draft model and adapters, and takes no revision, so commands with such options get no template.
+
+	// Models with the same EngineSharingKey can share an engine by reloading weights. A reload keeps the first model's
+	// quantization, draft model and adapters, and takes no revision, so commands with such options get no key.
 	if o.Source != "" &&
 		!f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
 			"--rev|ision", "--lora-mod|ules", "--load-format") &&

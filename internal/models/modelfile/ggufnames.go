@@ -14,7 +14,8 @@ import (
 )
 
 var (
-	// helperGGUF matches projectors, draft models and importance matrices, as llama.cpp's common/download.cpp names them.
+	// helperGGUF matches projectors, draft models and importance matrices, as llama.cpp's common/download.cpp names
+	// them.
 	helperGGUF = lazyregexp.New(`(?i)mmproj|(^|/)(mtp|eagle3|dflash|dspark)-|(^|[/.])imatrix(_\w+)?\.gguf|^mtp/`)
 
 	// specialGGUF matches special variants of a quantisation, which are chosen only if there is no plain variant.

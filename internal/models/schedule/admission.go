@@ -14,13 +14,13 @@ import (
 // kvTokens is the size of the engine's KV cache in tokens. An unknown size counts as unlimited.
 func (e *engine) kvTokens() int {
 	m := &e.model.Memory
-	if m.EngineSizesKVCache(e.kvMiB) { // The engine chose its own cache size, to fit a memory budget.
+	if m.EngineSizesKVCache(e.kvMiB) {
 		return max(m.Tokens(e.kvMiB), 4096) // llama.cpp's --fit-ctx
 	}
 	return cmp.Or(m.Tokens(cmp.Or(e.kvMiB, m.UserKVMiB)), math.MaxInt32)
 }
 
-// cacheTokens estimates the KV cache that the request holds for its prompt and its output so far (r.tokens).
+// cacheTokens estimates the KV cache that the request holds for its prompt and its output so far.
 func (r *request) cacheTokens() int {
 	return r.model.Memory.CacheTokens(r.PromptTokens + r.outputTokens)
 }
@@ -64,10 +64,10 @@ func (e *engine) canAdmit() bool {
 	return e.isServing() && n < cmp.Or(e.model.Parallel, math.MaxInt) && n < cmp.Or(e.admissionLimit, math.MaxInt) && !e.cacheFull()
 }
 
-// recordUsage uses an engine's metrics to adjust its admission limit and to correct the estimate of its KV usage, which
-// knows neither the tokenizer nor shared prefixes. It reports whether the model has queued requests.
+// recordUsage uses an engine's metrics to correct the estimate of its KV cache usage, which knows neither the tokenizer
+// nor shared prefixes, and then to adjust its admission limit.
 //
-// ev.KV is the share of the KV cache in use, and ev.Waiting is the number of requests queued inside the engine.
+// It reports whether the model has queued requests, which the new figures may allow to be dispatched.
 func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	const smallBatch = 8
 	e := s.engine(ev.Worker, ev.EngineName)
@@ -76,6 +76,8 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	}
 	m, running := e.model, max(len(e.requests)-ev.QueuedInEngine, 0)
 	usedTokens := e.usedKVTokens()
+
+	// KVCacheUsage is the fraction of the cache in use, from 0 to 1.
 	measurable := e.kvMiB > 0 && ev.KVCacheUsage > 0.25 && usedTokens > 0 && running > 0
 	if m.Memory.KVBytesPerToken == 0 && measurable {
 		// The model's files are unreadable, so infer the bytes per token: the cache in use on all the engine's GPUs,
@@ -84,14 +86,17 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // This size is known to hold the model's context.
 		m.restoreLearned()
 	}
+
 	e.reportsFull = ev.KVCacheUsage > 0.8 && ev.QueuedInEngine > 0
 	if ev.QueuedInEngine == 0 && ev.KVCacheUsage > 0 && usedTokens > e.kvTokens()/4 {
-		// Compare the reported usage with the estimate, and fold the error into a moving average.
+		// Compare the reported usage with the estimate, and fold the error into a moving average. If the engine holds
+		// 6,000 tokens and the estimate is 8,000, the error is -0.25.
 		relativeError := min(ev.KVCacheUsage*float64(e.kvTokens())/float64(usedTokens), 2) - 1
 		m.kvError += (relativeError - m.kvError) / 4
 	}
-	// Set the limit on requests in flight. e.finished counts those that finished since the previous report, and
-	// requiredAwakeFraction is the time per token divided by the inter-token SLO.
+
+	// Set the limit on requests in flight. requiredAwakeFraction is the time per token divided by the inter-token SLO,
+	// so above 1 the model misses that SLO even if it never sleeps.
 	switch {
 	// The model has been fast enough for its inter-token SLO, and is too slow with this batch. Shrink the batch.
 	case m.canOutpaceSLO && m.requiredAwakeFraction() > 1 && running > 2*smallBatch && m.QueueTimeout == 0:
@@ -103,6 +108,7 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	default:
 		e.admissionLimit = 0 // No limit.
 	}
+
 	e.finishedSinceReport = 0
 	e.reportsUsage = true
 	return len(m.queue) > 0
@@ -118,9 +124,10 @@ func (s *Scheduler) shedLoad(m *model) {
 	if len(m.queue) == 0 || userSetLimit || !slices.ContainsFunc(m.engines, (*engine).isServing) {
 		return
 	}
+
+	// Decide how long a request may wait before the model counts as overloaded.
 	var warmedUpAt work.Time
 	waitBeforeShedding := m.TTFT
-	// m.requests counts both queued and running requests.
 	if 2*len(m.queue) < m.outstandingRequests { // A queue that is shorter than the batch may be a burst that passes.
 		waitBeforeShedding *= 3
 	}
@@ -134,6 +141,8 @@ func (s *Scheduler) shedLoad(m *model) {
 			waitBeforeShedding = max(waitBeforeShedding, m.TTFT+2*start) // The engine may still be restarted with a larger cache.
 		}
 	}
+
+	// Reject the requests at the head of the queue that have waited too long.
 	for len(m.queue) > 0 {
 		r, wait := m.queue[0], waitBeforeShedding
 		if s.now < m.shedsUntil { // A request was shed recently, so the overload is established.

@@ -14,7 +14,7 @@ type fairQueue struct {
 	requests    int       // queued and in flight
 	meanSeconds float64   // moving average of a request's time on an engine
 	starts      uint64    // requests so far
-	lastStart   work.Time // when the last one started
+	lastStart   work.Time // when the last one started, in real rather than virtual time
 }
 
 // fairNode is a node of a fairQueue's tree: the root, a tenant, or an API key.

@@ -8,10 +8,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// victim is an engine that would give up GPU memory for a demand, which is a model waiting for an awake engine.
+// victim is an engine that would give up GPU memory, by sleeping or stopping, for a model that is waiting for an awake
+// engine.
 //
-// An engine is ready once its start is complete, settled while it is not changing state, awaited while requests depend
-// on it, and claimed once a plan of this scheduling cycle counts on it or its memory.
+// Models that compete for a GPU are swapped. A busy engine is guaranteed a time slice, after which its requests are
+// paused or, if that is not possible, drained. An engine is never a victim if a plan of this scheduling cycle already
+// counts on it or its memory (neededByWaitingModel).
 type victim struct {
 	*engine
 	freesMiB int64
@@ -41,6 +43,7 @@ func (s *Scheduler) chooseVictims(d waitingModel, p *plan) bool {
 		if shortfallMiB <= 0 || p.needMiB == 0 {
 			continue
 		}
+
 		chosen := s.victimsOn(gpu, d, p, shortfallMiB)
 		if chosen == nil {
 			return false
@@ -56,6 +59,7 @@ func (s *Scheduler) chooseVictims(d waitingModel, p *plan) bool {
 		}
 		longest = max(longest, evictionTime)
 	}
+
 	p.duration += longest
 	if p.victims == nil && p.needMiB > max(p.engine.freeMiB(), 0) { // The memory is still being freed.
 		p.duration += d.model.timesOn(p.engine.worker).Sleep / 2
@@ -76,12 +80,15 @@ func (s *Scheduler) victimsOn(gpu *device, d waitingModel, p *plan, shortfallMiB
 			all = append(all, v)
 		}
 	}
+
+	// The victims are sorted by availableAt, so the last one decides when the memory is free.
 	chosen := cheapest(all, shortfallMiB)
 	noneInTime := len(chosen) == 0 || chosen[len(chosen)-1].availableAt > max(d.due, s.now.Add(2*typicalRequestTime))
 	if len(startingEngines) > 0 && noneInTime {
 		all = append(all, startingEngines...)
 		chosen = cheapest(all, shortfallMiB)
 	}
+
 	// Do not stop engines for a temporary shortage: another waiting model has reserved memory on this GPU (contended),
 	// or starts that end soon hold it.
 	if chosen == nil && !gpu.contended && !s.startsWillFree(gpu, p, shortfallMiB, all) {
@@ -107,6 +114,8 @@ func cheapest(all []victim, shortfallMiB int64) []victim {
 	if shortfallMiB > 0 {
 		return nil
 	}
+
+	// shortfallMiB is now zero or negative. Drop each victim that the surplus covers.
 	chosen := slices.Clone(all[:n])
 	for i := n - 2; i >= 0; i-- { // A large victim may make smaller ones unnecessary.
 		if shortfallMiB+chosen[i].freesMiB <= 0 {
@@ -124,6 +133,8 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 	for _, v := range candidates {
 		shortfallMiB -= v.freesMiB
 	}
+
+	// Add the engines that are asleep or about to sleep, since stopping them frees the rest of their memory.
 	for _, v := range p.victims { // A victim put to sleep for another GPU may have to stop for this one.
 		if !v.mustStop && slices.Contains(v.devices(), gpu) {
 			candidates = append(candidates, v)
@@ -134,6 +145,7 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 			candidates = append(candidates, victim{engine: e, freesMiB: e.gpuMiB - e.targetMiB(), availableAt: s.now})
 		}
 	}
+
 	slices.SortStableFunc(candidates, func(a, b victim) int {
 		return cmp.Or(
 			trueFirst(!a.neededAwake(), !b.neededAwake()), // first those that no request waits for
@@ -141,6 +153,8 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 			cmp.Compare(a.keepPriority(s.now), b.keepPriority(s.now)),
 		)
 	})
+
+	// Mark engines to be stopped, in that order, until the shortfall is covered.
 	for i := range candidates {
 		v := &candidates[i]
 		if v.desired == Asleep {
@@ -151,6 +165,8 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 			shortfallMiB -= keptAsleepMiB
 			v.freesMiB += keptAsleepMiB
 			v.mustStop = true
+			// The expected delay of a cold start is weighted four times, which favours plans that stop no engine. With
+			// a duty cycle of 0.1 and a start of 90 s, it adds 36 s.
 			v.delayCost += time.Duration(v.model.dutyCycle * float64(v.model.timesOn(v.worker).Start) * 4)
 			v.mustDrain = true
 			v.drainAt = max(v.timeSliceEndsAt, 1) // At least 1, since 0 means never.
@@ -166,8 +182,8 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 // stopTime is about how long an engine takes to exit.
 const stopTime = 2 * time.Second
 
-// asVictim computes when and at what cost an awake engine could be displaced for a demand. It reports false if it
-// cannot be.
+// asVictim computes when and at what cost an awake engine could be displaced for a waiting model. It reports false if
+// it cannot be.
 func (s *Scheduler) asVictim(e *engine, d waitingModel, p *plan) (victim, bool) {
 	// A pinned model yields only to requests that were paused on its worker, which cannot move.
 	protected := e.model.Pinned && !e.retired && d.pausedEngine == nil
@@ -177,6 +193,8 @@ func (s *Scheduler) asVictim(e *engine, d waitingModel, p *plan) (victim, bool) 
 	if !e.startComplete {
 		return s.startingEngineAsVictim(e, d, p)
 	}
+
+	// Decide whether it can sleep or must stop, and what that frees and costs.
 	times := e.model.timesOn(e.worker)
 	v := victim{engine: e, freesMiB: e.gpuMiB - e.afterSleepMiB(), availableAt: s.now, evictionTime: times.Sleep}
 	resumeTime := times.Wake
@@ -191,6 +209,8 @@ func (s *Scheduler) asVictim(e *engine, d waitingModel, p *plan) (victim, bool) 
 	}
 	// The chance that the model is requested again soon, times the delay that it then suffers.
 	v.delayCost = time.Duration(e.model.dutyCycle * float64(v.evictionTime+resumeTime))
+
+	// Decide whether its requests must finish first, and when its time slice ends.
 	v.mustDrain = v.mustStop || !e.CanSleepMidRequest ||
 		d.model.Pinned || // A pinned model keeps the memory, so the pause would have no natural end.
 		e.model == d.model ||
@@ -203,6 +223,8 @@ func (s *Scheduler) asVictim(e *engine, d waitingModel, p *plan) (victim, bool) 
 	if v.mustDrain {
 		v.drainAt = v.timeSliceEndsAt
 	}
+
+	// An idle engine is available now. Any other must first complete its change of state, drain, or be paused.
 	if e.idle() && e.inDesiredState() {
 		return v, true
 	}
@@ -232,6 +254,7 @@ func (s *Scheduler) startingEngineAsVictim(e *engine, d waitingModel, p *plan) (
 	if v.mustStop {
 		v.freesMiB = e.gpuMiB
 	}
+
 	if !e.neededAwake() {
 		return v, true
 	}
@@ -242,6 +265,7 @@ func (s *Scheduler) startingEngineAsVictim(e *engine, d waitingModel, p *plan) (
 		}
 		return v, true
 	}
+
 	// Requests wait for this start, so it runs for a time slice before it is suspended.
 	slice := min(max(e.lastSuspension, time.Second), d.model.TTFT/2)
 	if d.pausedEngine != nil { // These requests were probably paused for this start.

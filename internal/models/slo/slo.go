@@ -9,7 +9,7 @@ const MaxGap = time.Second
 
 // Stream follows the tokens that reach one client. Its times count from the arrival of the request.
 type Stream struct {
-	TTFTLimit, ITLLimit time.Duration // the limits
+	TTFTLimit, ITLLimit time.Duration // the SLOs for the time to first token and the inter-token latency
 
 	Tokens      int
 	First, Last time.Duration

@@ -26,7 +26,7 @@ type Ledger struct {
 	tasks       map[work.TaskID]*entry // tasks that hold resources
 	scratchGPUs []int                  // reused by updateAllocation
 
-	movedSinceCheck bool // a task has been parked, woken or resized since Fallbacks last ran
+	movedSinceCheck bool // a task has been parked, woken or resized since TakeStaticFallbacks last ran
 }
 
 // entry is the accounting state of one task.
@@ -34,13 +34,13 @@ type entry struct {
 	allocation
 	pool        string // the pool that is charged
 	utilisation Utilisation
-	since       work.Time      // when the allocation or the kind last changed
+	since       work.Time      // when the allocation or the utilisation last changed
 	gpus        []int          // the GPU of each of its slices
 	borrowed    map[string]int // milli-GPUs borrowed, by lending pool
 	reclaimedAt work.Time      // when the lender began to reclaim them
 	shadow      shadowUsage    // its share of the estimate for dynamic mode
 
-	active, woken int  // 1 if counted in the thrash detector's field of the same name
+	active, woken int  // 1 if counted in the thrash detector's LeasedTasks and Woken, respectively
 	parkedByUser  bool // cleared when the task runs again
 }
 
@@ -92,6 +92,7 @@ func (lg *Ledger) syncPools() {
 		} else if v.EffectiveMode == p.mode && maps.Equal(v.TenantModes, p.tenantModes) && reflect.DeepEqual(v.Elastic, p.elastic) {
 			continue
 		}
+
 		p.mode = v.EffectiveMode
 		p.tenantModes = v.TenantModes
 		p.elastic = v.Elastic
@@ -184,12 +185,14 @@ func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine
 			}
 		}
 	}
+
 	if len(borrowed)+len(ent.borrowed) > 0 {
 		lg.updateLoanBalances(t, ent, borrowed, f)
 	}
 	if alloc == ent.allocation && slices.Equal(lg.scratchGPUs, ent.gpus) {
 		return
 	}
+
 	if ent.isZero() {
 		ent.utilisation = utilisationOf(t)
 	}
@@ -206,10 +209,10 @@ func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine
 // staticMilli returns the milli-GPUs of each member of a task under static allocation.
 func staticMilli(t *engine.Task) int64 { return 1000 * int64(t.Spec.Request.WholeGPUs().GPUs) }
 
-// utilisationOf classifies a task's current GPU time. A suspended task would be idle under static allocation. From a wake
-// request until it runs, its utilization is unknown.
+// utilisationOf classifies a task's current GPU time. A suspended task would be idle under static allocation. From a
+// wake request until it runs, its utilization is unknown.
 func utilisationOf(t *engine.Task) Utilisation {
-	// The first gang member stands for the task. Halted means that its process is suspended, or being suspended.
+	// The first gang member stands for the task.
 	switch l := t.Lease(); {
 	case l == nil || t.WakeRequested && l.Parts[0].Phase.MayBeSuspended():
 		return Unknown
@@ -221,9 +224,9 @@ func utilisationOf(t *engine.Task) Utilisation {
 	return Busy
 }
 
-// updateUtilisation reclassifies a task's GPU time as idle, busy or unknown. Idleness is backdated to its start, but not past
-// the last change of allocation. Other changes apply from now, so the time before a task is first measured as busy
-// stays unknown.
+// updateUtilisation reclassifies a task's GPU time as idle, busy or unknown. Idleness is backdated to its start, but
+// not past the last change of allocation. Other changes apply from now, so the time before a task is first measured as
+// busy stays unknown.
 func (lg *Ledger) updateUtilisation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
 	kind, now := utilisationOf(t), lg.e.Now()
 	if ent.isZero() || kind == ent.utilisation {
@@ -328,7 +331,7 @@ func (s State) AddTo(snapshot []byte) ([]byte, error) {
 // Restore rebuilds the ledger from the snapshot that e was restored from. If the snapshot has no accounting data,
 // the ledger starts empty.
 func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
-	var s anyFormatSnapshot // This type decodes the later formats too.
+	var s anyFormatSnapshot
 	if err := json.Unmarshal(snapshot, &s); err != nil {
 		return nil, fmt.Errorf("cannot read the accounting data in the snapshot: %w", err)
 	}
@@ -338,6 +341,7 @@ func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
 			err = fmt.Errorf("the accounting data in the snapshot is inconsistent with it: %v", r)
 		}
 	}()
+
 	s.migrate(e)
 	lg = NewLedger(e)
 	lg.movedSinceCheck = true

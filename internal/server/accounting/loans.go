@@ -9,9 +9,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// LoanBalance records the GPUs that one pool has lent to another. A lender reclaims them when one of its own tasks is waiting.
-// The reclaim waits for the lender's minimum run time, the borrowing task's grace period and the release of its GPUs.
-// The preemption budget does not apply. The JSON keys are persisted; do not rename them.
+// LoanBalance records the GPUs that one pool has lent to another. A lender reclaims them when one of its own tasks is
+// waiting. The reclaim waits for the lender's minimum run time, the borrowing task's grace period and the release of
+// its GPUs. The preemption budget does not apply. The JSON keys are persisted; do not rename them.
 type LoanBalance struct {
 	Lender         string        `json:"lender"`
 	Borrower       string        `json:"borrower"`
@@ -24,14 +24,15 @@ type LoanBalance struct {
 	ReclaimTime    time.Duration `json:"took,omitempty"` // total time from reclaim to free
 }
 
-// asOf returns the debt with GPU time accrued up to now.
+// asOf returns the balance with GPU time accrued up to now.
 func (d LoanBalance) asOf(now work.Time) LoanBalance {
 	d.GPUMs += int64(d.Milli) * now.Sub(d.At).Milliseconds() / 1000
 	d.At = now
 	return d
 }
 
-// loanBalance returns the up-to-date record for a pair of pools, and creates it if necessary.
+// loanBalance returns the balance of a pair of pools for the caller to update, and creates it if necessary. It first
+// accrues the GPU time up to now, so that a change of Milli applies only from now on.
 func (lg *Ledger) loanBalance(lender, borrower string) *LoanBalance {
 	p := lg.pools[lender]
 	d := p.loanBalances[borrower]
@@ -43,13 +44,14 @@ func (lg *Ledger) loanBalance(lender, borrower string) *LoanBalance {
 	return d
 }
 
-// updateLoanBalances updates the debts, given the milli-GPUs that a task now borrows from each pool.
-// The state change f marks the steps of a loan: Placed begins it, Closing for a preemption begins its reclaim, and
+// updateLoanBalances updates the balances between pools, given the milli-GPUs that a task now borrows from each pool.
+// The state change f marks the steps of a loan: Placed begins it, LeaseClosing for a preemption begins its reclaim, and
 // Freed completes that.
 func (lg *Ledger) updateLoanBalances(t *engine.Task, ent *entry, borrowed map[string]int, f engine.Fact) {
 	closing, _ := f.(engine.LeaseClosing) // the zero value for any other fact
 	_, placed := f.(engine.Placed)
 	_, freed := f.(engine.Freed)
+
 	for name := range lg.pools { // map order is irrelevant: the lenders are independent
 		before := ent.borrowed[name]
 		after := borrowed[name]
@@ -57,6 +59,7 @@ func (lg *Ledger) updateLoanBalances(t *engine.Task, ent *entry, borrowed map[st
 		if before == after && (after == 0 || !reclaimed) { // The loan from this pool, if any, neither changes nor is reclaimed.
 			continue
 		}
+
 		d := lg.loanBalance(name, t.Spec.Pool)
 		d.Milli += after - before
 		switch {

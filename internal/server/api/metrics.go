@@ -46,8 +46,8 @@ func (s *authenticator) authorizeMetrics(next http.Handler) http.Handler {
 	})
 }
 
-// isLocalRequest reports whether a request comes directly from a program on this machine. It rejects local proxies by their
-// headers, and DNS rebinding by Host and Origin. A proxy need not add a header, so loopback TCP is not trusted if
+// isLocalRequest reports whether a request comes directly from a program on this machine. It rejects local proxies by
+// their headers, and DNS rebinding by Host and Origin. A proxy need not add a header, so loopback TCP is not trusted if
 // the server is configured for one. HTTP/1.0 is rejected because nginx uses it by default, and no scraper does.
 func isLocalRequest(r *http.Request, proxied bool) bool {
 	for _, h := range []string{"Forwarded", "X-Forwarded-For", "X-Real-Ip", "Via", "Origin"} {

@@ -175,10 +175,11 @@ func (r reportBuilder) byDay(rows []apitype.ReportRow, first, last int) []apityp
 
 func formatDay(day int) string { return dayStart(day).Std().Format(time.DateOnly) }
 
-// newReportRow converts usage summed over a period to hours and means. The number of GPUs in use is known only for whole
-// pools.
+// newReportRow converts usage summed over a period to hours and means. The number of GPUs in use is known only for
+// whole pools.
 func newReportRow(d accounting.Day, period time.Duration, wholePools bool) apitype.ReportRow {
-	// Amounts are in GPU microseconds. Held is the actual allocation, and Static the whole-GPU baseline.
+	// Amounts are in GPU microseconds. The API's Held fields are the actual allocation, and its Static fields the
+	// whole-GPU baseline.
 	hours := func(amount int64) float64 { return float64(amount) / float64(time.Hour/time.Microsecond) }
 	mean := func(amount int64) float64 {
 		if period <= 0 {

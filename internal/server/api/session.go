@@ -38,7 +38,7 @@ type sharedSession struct {
 	Identity   auth.Identity
 	TokenHash  string
 	Link       bool
-	Ends, Last time.Time // session.expires and session.maxExpiry
+	Ends, Last time.Time // Ends stores session.expires, and Last stores session.maxExpiry.
 }
 
 func sharedSessionName(hash string) string { return "sessions/" + hash }
@@ -55,6 +55,8 @@ func (store *sessions) add(s session, now time.Time) string {
 	store.mu.Lock()
 	defer store.mu.Unlock()
 	maps.DeleteFunc(store.byHash, func(_ string, s session) bool { return !now.Before(s.expires) })
+
+	// If the caller is at its limit, evict its session that expires first.
 	count, soonest := 0, ""
 	for hash, other := range store.byHash {
 		if other.key() != s.key() {
@@ -68,6 +70,7 @@ func (store *sessions) add(s session, now time.Time) string {
 	if count >= maxSessions {
 		delete(store.byHash, soonest)
 	}
+
 	token := sessionPrefix + randomHex(32)
 	store.byHash[HashToken(token)] = s
 	return token
@@ -91,7 +94,8 @@ func (s *authenticator) newSession(ctx context.Context, sess session) (string, e
 	return token, nil
 }
 
-// findSessionOrConsumeLink finds a session in memory or in the shared journal. It consumes a single-use link.
+// findSessionOrConsumeLink finds a session in memory or in the shared journal. A sign-in link is deleted by the lookup,
+// so it works only once.
 func (s *authenticator) findSessionOrConsumeLink(ctx context.Context, hash string) (sess session, valid bool, err error) {
 	sess, valid = s.sessions.findOrConsumeLink(hash, s.now())
 	sharedJournal := s.cfg.Secrets.Mirror
@@ -99,6 +103,7 @@ func (s *authenticator) findSessionOrConsumeLink(ctx context.Context, hash strin
 	if sharedJournal == nil || valid && !sess.isLink {
 		return sess, valid, nil
 	}
+
 	var shared sharedSession
 	b, err := sharedJournal.File(ctx, sharedSessionName(hash))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -113,6 +118,7 @@ func (s *authenticator) findSessionOrConsumeLink(ctx context.Context, hash strin
 	if err != nil {
 		return sess, false, fmt.Errorf("cannot look up the session: %w", err)
 	}
+
 	sess = session{caller: caller{Identity: shared.Identity}, isLink: shared.Link, expires: shared.Ends, maxExpiry: shared.Last}
 	if shared.TokenHash != "" { // The session was opened with a token, which must still be valid.
 		if sess.caller, err = s.tokenCaller(sess.ID, shared.TokenHash); err != nil {
@@ -127,7 +133,7 @@ func (s *authenticator) findSessionOrConsumeLink(ctx context.Context, hash strin
 	return sess, s.now().Before(sess.expires), nil
 }
 
-// findOrConsumeLink returns a session and whether it is valid. It consumes a single-use link.
+// findOrConsumeLink returns a session and whether it is valid. A sign-in link is deleted by the lookup.
 func (store *sessions) findOrConsumeLink(hash string, now time.Time) (session, bool) {
 	store.mu.Lock()
 	defer store.mu.Unlock()

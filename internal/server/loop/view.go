@@ -38,11 +38,11 @@ type GPUView struct {
 	Host                   int // index into View.Hosts
 	Health                 gpu.Health
 	Mode                   gpu.Mode
-	MIGUnits               gpu.Mask    // the occupied MIG memory slices
-	Milli                  int         // allocated thousandths of the GPU
-	OperatorVerdict        gpu.Verdict // set by an operator
-	DriverVerdict          gpu.Verdict // reported by the driver
-	FirstSlice, SliceCount int         // the range of View.Slices that holds its slices
+	MIGUnits               gpu.Mask // the occupied MIG memory slices
+	Milli                  int      // allocated thousandths of the GPU
+	OperatorVerdict        gpu.Verdict
+	DriverVerdict          gpu.Verdict
+	FirstSlice, SliceCount int // the range of View.Slices that holds its slices
 }
 
 // SliceView is an allocated slice in a View.

@@ -55,17 +55,19 @@ func stateOf(s protocol.Status) string {
 		return ""
 	case s.ChangingTo != schedule.Awake: // It is in a steady state, or going to sleep.
 		return string(cmp.Or(s.ChangingTo, s.State))
-	case s.State == schedule.Asleep && !s.StartSuspended: // A suspended engine has yet to finish its start.
+	case s.State == schedule.Asleep && !s.StartSuspended: // Resuming a suspended start counts as starting.
 		return waking
 	}
 	return starting
 }
 
-// Observe records the states of a worker's engines. It is the endpoint.Options.Reported callback.
+// Observe records the states of a worker's engines. It is the endpoint.Options.OnReport callback.
 func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
+
+	// Close the spans of this worker's engines that have changed state or are gone.
 	for id, s := range h.openSpans { // map order is irrelevant: the spans are independent
 		unchanged := func(e protocol.Status) bool { return e.ReplicaName == id.name && stateOf(e) == s.State }
 		if id.worker == worker.ID.Task && !slices.ContainsFunc(engines, unchanged) {
@@ -73,6 +75,8 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 			delete(h.openSpans, id)
 		}
 	}
+
+	// Open a span for each running engine that has none.
 	for _, e := range engines {
 		s := &span{
 			apitype.ModelSpan{Model: schedule.ModelOf(e.ReplicaName), State: stateOf(e), From: now},
@@ -82,7 +86,7 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 			continue
 		}
 		for i, id := range worker.Devices {
-			// The engine uses e.Devices of the worker's GPUs from index e.Device on, or all of them if that count is 0.
+			// A DeviceCount of 0 means that the engine uses all of the worker's GPUs.
 			if e.DeviceCount == 0 || e.FirstDevice <= i && i < e.FirstDevice+e.DeviceCount {
 				s.Devices = append(s.Devices, id)
 			}
@@ -92,8 +96,8 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 	}
 }
 
-// breakDownLatency splits a request's latency by the states of its engine. If it was never assigned one, all engines of its
-// model count, and their spans may overlap.
+// breakDownLatency splits a request's latency by the states of its engine. If it was never assigned one, all engines of
+// its model count, and their spans may overlap.
 //
 // The time until the request was sent to the engine is divided into starting, waking, and queueing, which is the rest.
 // After that, any time in which the engine was not awake counts as paused.

@@ -28,6 +28,7 @@ func (s *Serving) sampleGPUs() (heldGPUs float64, sizes map[string]modelhistory.
 	for _, w := range workers {
 		heldGPUs += float64(len(w.Devices)) * float64(w.SliceMiB) / float64(max(w.DeviceMiB, 1))
 	}
+
 	s.loadedMu.Lock()
 	defer s.loadedMu.Unlock()
 	sizes = map[string]modelhistory.Size{}
@@ -35,9 +36,10 @@ func (s *Serving) sampleGPUs() (heldGPUs float64, sizes map[string]modelhistory.
 		m := d.Memory
 		usable := max(cost.Usable(d.largestDevice.totalMiB), 1)
 		mib := cmp.Or(d.largestDevice.size(m).AwakeMiB, usable) // A model of unknown size counts as a whole GPU.
-		if m.DeclaredShare == 1 {                               // The user asked for whole GPUs.
+
+		if m.DeclaredShare == 1 { // The user asked for whole GPUs.
 			mib = usable
-		} else if m.HasResizableKVCache() { // Its KV cache is resizable, so count only what it needs to start.
+		} else if m.HasResizableKVCache() { // Count only what it needs to start.
 			mib = m.BaseMiB() + m.RequiredKVMiB()
 		}
 		sizes[d.Name] = modelhistory.Size{GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable)}

@@ -8,12 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 )
 
-// The memory estimate of a model is corrected by these figures, which are learned from its running engines:
-//
-//   - MeasuredMiB is the memory in use on each GPU, without the KV cache that gpupool set.
-//   - MinKVMiB and MaxKVMiB bound the KV cache: the engine refused to start with less, or ran out of memory with more.
-//   - OOMDeviceMiB is the size of a GPU or slice on which it ran out of memory, whatever its KV cache.
-//   - KVDemandTokens is the demand for KV cache under load.
+// A model's memory is first estimated, and then corrected by what its engines report: the memory that they use, the KV
+// cache that they need, and the sizes at which they ran out of memory. This file stores those figures in the journal,
+// so that they survive a restart of the server.
 
 // learnedRecord is the stored form of the memory figures that a model's engines have reported.
 type learnedRecord struct {
@@ -33,15 +30,20 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	if l.SettingsDigest != next.SettingsDigest {
 		l = learnedRecord{SettingsDigest: next.SettingsDigest}
 	}
+
 	change := next.MeasuredMiB - l.MeasuredMiB
 	if next.MeasuredMiB > 0 && max(change, -change) > l.MeasuredMiB/20 { // more than 5 % either way
 		l.MeasuredMiB = next.MeasuredMiB
 	}
+
 	// The load fluctuates constantly, so only a rise by a quarter or a fall by half is stored.
 	const slackTokens = 8 << 10
 	if next.KVDemandTokens > l.KVDemandTokens*5/4+slackTokens || next.KVDemandTokens < l.KVDemandTokens/2-slackTokens {
 		l.KVDemandTokens = next.KVDemandTokens
 	}
+
+	// The engine refused to start with less KV cache than MinKVMiB, and ran out of memory with more than MaxKVMiB. On a
+	// device of OOMDeviceMiB it ran out of memory whatever its KV cache.
 	l.MinKVMiB = max(l.MinKVMiB, next.MinKVMiB)
 	l.MaxKVMiB = next.MaxKVMiB
 	l.OOMDeviceMiB = max(l.OOMDeviceMiB, next.OOMDeviceMiB)

@@ -20,8 +20,8 @@ import (
 //go:embed page
 var files embed.FS
 
-// contentSecurityPolicy protects the token in the browser. It allows only same-origin resources, and forbids inline scripts and
-// styles, framing, and the conversion of strings to markup (Trusted Types).
+// contentSecurityPolicy protects the token in the browser. It allows only same-origin resources, and forbids inline
+// scripts and styles, framing, and the conversion of strings to markup (Trusted Types).
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 

@@ -35,8 +35,8 @@ type Target struct {
 	Locate func() (root int, file string)
 	// MayPark reports whether the program is a candidate for idle parking.
 	MayPark func() bool
-	// OnActivity is called when the program is in use. If it is parked, waiting describes the pending request.
-	// Otherwise waiting is empty.
+	// OnActivity is called when the program is in use. If it is parked, wakeReason describes the pending request.
+	// Otherwise wakeReason is empty.
 	OnActivity func(wakeReason string)
 }
 
@@ -77,13 +77,14 @@ func (w *Watcher) Add(id runner.ID, t Target, maybeParked bool) {
 	}
 }
 
-// Release stops watching a program. When it returns, the watcher signals none of its processes any more.
+// Release stops watching a program that may still be alive. When it returns, the watcher signals none of its processes
+// any more.
 func (w *Watcher) Release(id runner.ID) {
 	w.withPaused(id, func(*program) {}) // Interrupt any thaw, and leave sampling paused for good.
 	w.Forget(id)
 }
 
-// Forget stops watching a program that has ended.
+// Forget stops watching a program that has ended. Unlike Release, it does not wait for a sample or a thaw in progress.
 func (w *Watcher) Forget(id runner.ID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -97,7 +98,7 @@ func (w *Watcher) find(id runner.ID) *program {
 }
 
 // withPaused calls f with the program locked, after interrupting any thaw. Sampling stays paused until f clears
-// p.paused. f gets nil for an unknown program.
+// p.samplingPaused. f gets nil for an unknown program.
 func (w *Watcher) withPaused(id runner.ID, f func(*program)) {
 	p := w.find(id)
 	if p == nil {
@@ -110,7 +111,8 @@ func (w *Watcher) withPaused(id runner.ID, f func(*program)) {
 	f(p)
 }
 
-// Suspend calls suspend, and watches the program as a parked one if that succeeds.
+// Suspend parks a program by calling suspend, which freezes it. If that succeeds, the watcher looks for requests that
+// should wake it. Sampling is paused during the call.
 func (w *Watcher) Suspend(id runner.ID, suspend func() error) (err error) {
 	w.withPaused(id, func(p *program) {
 		if p == nil {
@@ -118,6 +120,8 @@ func (w *Watcher) Suspend(id runner.ID, suspend func() error) (err error) {
 			return
 		}
 		defer p.samplingPaused.Store(false)
+
+		// Take a last sample. locate and scan update the program's root process, and its processes and sockets.
 		if p.parkedAt.IsZero() && // it is not parked yet
 			p.locate() && p.scan() && // it has processes on this machine
 			p.sampleUse(time.Now(), w.sockets(socketCache{}, p)) {
@@ -179,6 +183,7 @@ func (w *Watcher) run() {
 		if len(all) == 0 {
 			return
 		}
+
 		cache := socketCache{}
 		for _, p := range all {
 			if p.mu.TryLock() { // sample unlocks it.
@@ -202,6 +207,7 @@ func (w *Watcher) sample(p *program, cache socketCache, due bool) {
 	case p.wakeReason == "" && len(p.pids) > 0: // It is parked, and no wake has been requested yet.
 		polledPIDs = p.sampleParked(time.Now(), w.sockets(cache, p))
 	}
+
 	reportAndUnlock := func() {
 		defer p.mu.Unlock()
 		if p.wakeReason != "" && time.Since(p.reportedAt) >= repeatInterval {

@@ -46,7 +46,7 @@ func (s *shim) listen() error {
 	return nil
 }
 
-// serve handles one request. If it returns an error, the caller sends it in Response.Refused.
+// serve handles one request. If it returns an error, the caller sends it in Response.RefusalReason.
 func (s *shim) serve(c *net.UnixConn) error {
 	_ = c.SetReadDeadline(time.Now().Add(requestTimeout)) // It fails only if the read does too.
 	in := bufio.NewReader(c)
@@ -155,7 +155,7 @@ type inputSink struct {
 	terminal bool
 	file     *os.File
 
-	latestConn atomic.Pointer[net.UnixConn] // the latest connection
+	latestConn atomic.Pointer[net.UnixConn]
 
 	mu      sync.Mutex // held while a connection writes to the pipe
 	written int64      // bytes written to the pipe

@@ -16,7 +16,7 @@ import (
 type report struct {
 	kind    string // inventory, done, failed, progress, ended
 	at      time.Time
-	command work.Command // the request that the report is about; for "ended", only Owner and Program are set
+	command work.Command // for "ended", only Owner and ProgramIndex are set
 	err     error
 	exit    work.Exit
 	inv     driver.Inventory

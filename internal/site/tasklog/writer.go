@@ -1,6 +1,6 @@
 // Package tasklog stores a task member's standard output and standard error in the order of writing, in segments of
 // bounded size. The file log-N begins with byte N of the output, and err-N lists the ranges of it that are standard
-// error (marks). Readers also accept the format of release 0.1.0, because tasks keep running across an upgrade.
+// error. Readers also accept the format of release 0.1.0, because tasks keep running across an upgrade.
 //
 // The log of a local process is written by its shim (supervisor process), and the log of a pod by the server (see
 // Archive). The server reads both. Both run as the server's user, so a task's user cannot open these files.
@@ -32,13 +32,15 @@ type Writer struct {
 	lastStderrRange   stderrRange
 	stderrRangeCount  int64 // in the current segment
 	lastWriteFailed   bool  // the last write was not stored in full
-	backpressure      bool  // writes wait for an attached client to catch up; see Pace
+	backpressure      bool  // writes wait for an attached client to catch up; see SetBackpressure
 }
 
 // NewWriter returns a Writer that starts a new segment every size bytes, and retains keep full segments besides the
 // current one.
 func NewWriter(dir string, size int64, keep int) *Writer {
-	_ = os.WriteFile(filepath.Join(dir, fileSpare), nil, 0o600) // Best effort: Close needs it only if the last write failed.
+	// A full disk may allow no new file, so create a spare one now. If the last write fails, Close renames it to an
+	// empty segment that shows readers the gap. This is best effort.
+	_ = os.WriteFile(filepath.Join(dir, fileSpare), nil, 0o600)
 	return &Writer{dir: dir, segmentSize: size, keepSegments: keep, subscribers: map[chan struct{}]bool{}}
 }
 
@@ -89,8 +91,8 @@ func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 
 // store appends to the current segment, and returns how many bytes fitted.
 func (w *Writer) store(b []byte, stderr bool) int {
-	if stderr { // The mark comes first, so that no reader takes the bytes for standard output.
-		if w.stderrRangeCount == 0 || w.lastStderrRange.To != w.offset { // Start a new mark, unless these bytes continue the last one.
+	if stderr { // The range is stored first, so that no reader takes the bytes for standard output.
+		if w.stderrRangeCount == 0 || w.lastStderrRange.To != w.offset { // Start a new range, unless these bytes continue the last one.
 			w.lastStderrRange.From = w.offset
 			w.stderrRangeCount++
 		}
@@ -124,7 +126,7 @@ func (w *Writer) Subscribe() (more <-chan struct{}, stop func()) {
 	}
 }
 
-// endStderrRange sets the end of the last mark, and stores it.
+// endStderrRange sets the end of the last range, and stores it.
 func (w *Writer) endStderrRange(to int64) error {
 	w.lastStderrRange.To = to
 	var b [stderrRangeSize]byte
@@ -134,8 +136,8 @@ func (w *Writer) endStderrRange(to int64) error {
 	return err
 }
 
-// rotate starts a new segment and deletes the oldest ones. If it fails, the current segment keeps growing. The marks
-// file is created first, because a reader looks for it only once.
+// rotate starts a new segment and deletes the oldest ones. If it fails, the current segment keeps growing. The file of
+// stderr ranges is created first, because a reader looks for it only once.
 func (w *Writer) rotate() {
 	next := segmentAt(w.dir, w.offset)
 	stderrRanges, err := os.OpenFile(next.stderrRangesPath, os.O_CREATE|os.O_WRONLY, 0o600)

@@ -247,7 +247,8 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 	var lines []record
 	for _, j := range jobs {
 		lines = append(lines, j)
-		// A batch job that has started gets a second line, JOB.batch, unless --allocations or --jobs excludes that step.
+		// A batch job that has started gets a second line, JOB.batch, unless --allocations or --jobs excludes that
+		// step.
 		wanted := refs == nil ||
 			slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) && (r.step == "" || r.step == "batch") })
 		if wanted && !opts.Has("allocations") && j.isBatch() && j.startTime() != nil {

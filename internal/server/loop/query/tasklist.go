@@ -11,8 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// maxExplained limits two kinds of costly reasons on a page, separately. taskList lists dependencies only in the first
-// maxExplained rows. addForecasts explains only the first maxExplained eligible tasks, since each costs a scan of the pool.
+// maxExplained bounds the cost of explaining why the tasks on a page are queued. It applies separately in two places:
+// taskList lists dependencies only in the first maxExplained rows, and addForecasts explains only the first
+// maxExplained eligible tasks, since each costs a scan of the pool.
 const maxExplained = 100
 
 // Active selects all non-terminal states in a filter.
@@ -77,9 +78,11 @@ func (st *State) afterCursor(f TaskFilter, cursor uint64) iter.Seq[*engine.Task]
 	case cursor == 0: // the first page in descending order
 		return st.TasksBefore(st.LastTask() + 1)
 	}
-	return st.TasksBefore(idBefore(cursor)) // cursor-1 is the previous page's last task.
+	return st.TasksBefore(idBefore(cursor))
 }
 
+// idBefore returns id-1, or 0 for 0. It turns a cursor back into the ID of the previous page's last task, which
+// TasksAfter and TasksBefore both exclude.
 func idBefore(id uint64) work.TaskID { return work.TaskID(max(id, 1) - 1) }
 
 // taskList converts tasks and adds their queue positions. It fills in only those pending reasons that need no placement

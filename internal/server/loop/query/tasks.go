@@ -18,7 +18,7 @@ type TaskStatus struct {
 	ProcessEpoch   uint32 // the epoch at which its processes started; waking a parked task changes only Epoch
 	HasRun         bool
 	Suspended      bool
-	HoldsResources bool           // it holds resources
+	HoldsResources bool
 	MemberPhases   []engine.Phase // nil unless it holds resources and is not being stopped
 }
 

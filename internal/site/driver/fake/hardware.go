@@ -1,8 +1,8 @@
 // Package fake simulates any number of GPU hosts, and enforces the constraints of real hardware.
 //
 // Hardware is the bare state machine, without clock or lock, for the simulator. Driver adds latency, load and
-// fault injection, for the server and for tests. The cost of CreateSlices and Free is linear in a part's slices; Observe
-// and Usage visit everything.
+// fault injection, for the server and for tests. The cost of CreateSlices and Free is linear in a part's slices;
+// Observe and Usage visit everything.
 package fake
 
 import (
@@ -42,7 +42,7 @@ type Hardware struct {
 	hosts  []gpu.HostInfo
 	models []gpu.Model // only the models in use
 	times  Times
-	boards map[string]*Board // by UUID
+	boards map[string]*Board // the simulated physical GPUs, by UUID
 	parts  map[work.Owner]*part
 	freed  driver.FreedOwners
 }
@@ -102,6 +102,8 @@ func (h *Hardware) CreateSlices(p driver.Part) (time.Duration, error) {
 	if h.freed.Has(p.Owner) {
 		return 0, driver.Errorf(driver.ErrFreed, "%s was freed already: an owner is never used twice", p.Owner)
 	}
+
+	// Create all slices or none: a failure frees those that were already created.
 	created := &part{}
 	created.boards = created.inline[:0]
 	var took time.Duration

@@ -39,16 +39,19 @@ func (h *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 		return nil, err
 	}
 	wanted := func(id string) bool { return len(ids) == 0 || slices.Contains(ids, id) }
-	// wholeOnly is true if every requested ID is that of a physical GPU. Otherwise MIG instances may be wanted, and
-	// every MIG-capable GPU must be searched for them.
+
+	// An ID that is not a physical GPU's may name a MIG instance, and then every MIG-capable GPU must be searched for
+	// it. wholeOnly is true if IDs were given and all of them name physical GPUs, so that the other GPUs can be
+	// skipped.
 	wholeOnly := len(ids) > 0 && !slices.ContainsFunc(ids, func(id string) bool {
 		return !slices.ContainsFunc(gpus, func(g protocol.GPUInfo) bool { return g.UUID == id })
 	})
+
 	for _, g := range gpus {
 		if !wanted(g.UUID) && (wholeOnly || !g.HasMIG) {
 			continue
 		}
-		// On asks for the GPU's MIG state too: its GPU instances (GIs) and their compute instances (CIs).
+		// The field MIG asks for the GPU's MIG state too: its GPU instances (GIs) and their compute instances (CIs).
 		r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpState, GPU: g.UUID, MIG: g.HasMIG})
 		if err != nil {
 			return nil, err

@@ -48,10 +48,12 @@ func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilizatio
 	if len(occupants.parts) == 0 {
 		return occupants.sampleUnallocated(c)
 	}
+
 	var state *protocol.GPUState
-	if !c.absent && !time.Now().Before(c.queryBackoffUntil) { // queryBackoffUntil is the end of the backoff after a failed query.
+	if !c.absent && !time.Now().Before(c.queryBackoffUntil) {
 		state, _ = d.queryState(ctx, c) // Observe reports the error. The samples stay unknown.
 	}
+
 	fromNVML := map[int]float64{} // utilization from 0 to 1, by MIG GPU instance ID or protocol.WholeGPU
 	if state != nil {
 		var gis []int
@@ -66,6 +68,7 @@ func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilizatio
 			}
 		}
 	}
+
 	now := time.Now()
 	var out []driver.Sample
 	for _, p := range occupants.slices {
@@ -120,6 +123,7 @@ func (o occupancy) measure(s *driver.Sample, p ownedSlice, state *protocol.GPUSt
 		o.measureShare(s, p, state, utilization(protocol.WholeGPU))
 	case gpu.ModeFree:
 	}
+
 	if state.ProcsError == "" {
 		return
 	}

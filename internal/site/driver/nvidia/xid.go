@@ -70,7 +70,7 @@ var xids = map[int]errorPolicy{
 
 	92:  {description: "many single-bit ECC errors"},
 	121: {description: "C2C link error"},
-	154: {description: "the GPU's recovery action changed"}, // The action itself is in GPUState.Recovery.
+	154: {description: "the GPU's recovery action changed"}, // The action itself is in GPUState.RecoveryAction.
 	157: {description: "resource retirement failed"},
 	160: {description: "channel retirement"},
 	161: {description: "channel retirement failed"},

@@ -1,8 +1,8 @@
 // Package controlplane starts a real Kubernetes control plane on this machine, for tests and measurements: etcd, the
 // apiserver, the scheduler and the controllers, with nodes that kwok simulates. Package nodetest adds real nodes.
 //
-// scripts/controlplane.sh installs the programs once. They take four seconds to start and half a GiB of memory, which grows
-// with the objects in the cluster.
+// scripts/controlplane.sh installs the programs once. They take four seconds to start and half a GiB of memory, which
+// grows with the objects in the cluster.
 package controlplane
 
 import (
@@ -55,7 +55,7 @@ const (
 // Plane is a running control plane.
 type Plane struct {
 	Kubeconfig string // path of the admin's kubeconfig
-	Version    string // Oldest, Newest or Source
+	Version    string // Oldest, NewestPackagedVersion or SourceBuiltVersion
 
 	options   Options
 	kubeBin   string // the directory of the programs whose names start with kube-
@@ -73,7 +73,8 @@ type Options struct {
 	Flags   map[string][]string // additional flags by program, which override the defaults
 	NoKwok  bool
 
-	// Enter is a command prefix that runs a program in another network namespace, and Dial connects to an address there.
+	// Enter is a command prefix that runs a program in another network namespace, and Dial connects to an address
+	// there.
 	Enter []string
 	Dial  func(ctx context.Context, addr string) (net.Conn, error)
 }
@@ -224,9 +225,10 @@ func (p *Plane) args(name string) []string {
 			"--flex-volume-plugin-dir=flex")
 	case Kwok:
 		return []string{
-			"--config=kwok.yaml", "--kubeconfig=kubeconfig", "--manage-nodes-with-label-selector=!real", "--node-ip=127.0.0.1", fmt.Sprintf("--node-port=%d", p.ports[Kwok]),
-			fmt.Sprintf("--server-address=127.0.0.1:%d",
-				p.ports[Kwok]), "--tls-cert-file=apiserver/apiserver.crt", "--tls-private-key-file=apiserver/apiserver.key",
+			"--config=kwok.yaml", "--kubeconfig=kubeconfig", "--manage-nodes-with-label-selector=!real", "--node-ip=127.0.0.1",
+			fmt.Sprintf("--node-port=%d", p.ports[Kwok]),
+			fmt.Sprintf("--server-address=127.0.0.1:%d", p.ports[Kwok]),
+			"--tls-cert-file=apiserver/apiserver.crt", "--tls-private-key-file=apiserver/apiserver.key",
 		}
 	case Operators:
 		return []string{fmt.Sprintf("127.0.0.1:%d", p.ports[Operators]), filepath.Join(p.bin, "crds")}
@@ -294,8 +296,8 @@ func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 			}},
 		})
 	}
-	return errors.Join(createWebhook("MutatingWebhookConfiguration", "/mutate--v1-pod", "CREATE"), createWebhook("ValidatingWebhookConfiguration",
-		"/validate--v1-pod", "CREATE", "UPDATE"))
+	return errors.Join(createWebhook("MutatingWebhookConfiguration", "/mutate--v1-pod", "CREATE"),
+		createWebhook("ValidatingWebhookConfiguration", "/validate--v1-pod", "CREATE", "UPDATE"))
 }
 
 // startWait bounds the start of one program, and allows for a busy machine.

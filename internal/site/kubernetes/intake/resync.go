@@ -21,6 +21,7 @@ func (in *Intake) resync(ctx context.Context) {
 	if in.ungateIfUninstalled(ctx) {
 		return
 	}
+
 	in.Binder.ReleaseStaleClaims(ctx, in.Pods.IsGated)
 	in.syncNamespaces(ctx)
 	in.syncDisruptionBudgets(ctx)
@@ -29,9 +30,11 @@ func (in *Intake) resync(ctx context.Context) {
 	in.evictExcess(ctx)
 	in.syncBindings(ctx)
 	in.reportStatus(ctx)
+
 	in.ownerReadsLeft = readsPerResync
 	in.reconcileGroups(ctx, slices.Sorted(maps.Keys(in.groups)))
 	in.requeueOverdue(ctx)
+
 	// The more pods the scheduler has rejected, the longer they wait before they are submitted again.
 	in.retryPause = 0
 	for _, g := range in.groups { // map order is irrelevant: a sum
@@ -39,12 +42,15 @@ func (in *Intake) resync(ctx context.Context) {
 			in.retryPause += time.Duration(len(g.unassigned)) * retryPausePerPod
 		}
 	}
+
 	in.submitUndersizedGangs(ctx)
 	for _, p := range in.Pods.AllGated() {
 		if in.groupOf[p.UID] == "" { // its owner could not be read, or it could not be ungated
 			in.Pods.Regroup(p)
 		}
 	}
+
+	// Drop the state of pods that are no longer gated.
 	noLongerGated := func(uid types.UID, _ string) bool { return !in.Pods.IsGated(uid) }
 	maps.DeleteFunc(in.groupOf, noLongerGated)
 	maps.DeleteFunc(in.lastEvent, noLongerGated)
@@ -68,11 +74,12 @@ func (in *Intake) detectMissedDeletions(ctx context.Context) {
 // reconcileGroups compares pods with tasks. A pod without a task is queued. A task without its pods waits for
 // them, or ends.
 func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
-	// Adopted lists the engine's tasks whose pods were created by other controllers.
+	// Index the scheduler's adopted tasks, which are those whose pods were created by other controllers.
 	liveTasks := map[work.TaskID]site.Adopted{}
 	for _, a := range in.q.Adopted() {
 		liveTasks[a.Task] = a
 	}
+
 	// A suspended job has no pods. If its task has ended too, no event will ever resume it.
 	for _, task := range in.Evictor.SuspendedTasks() {
 		if _, live := liveTasks[task]; !live {
@@ -88,7 +95,9 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 		if len(g.unassigned) > 0 || g.Gang.Inferred() {
 			in.fillVacancies(ctx, g)
 		}
-		// Reconcile each task, and drop those that have ended or were split.
+
+		// The callback does the reconciliation of each task. It returns true to drop a task that has ended or was
+		// split.
 		g.tasks = slices.DeleteFunc(g.tasks, func(k *podTask) bool {
 			latest, ok := liveTasks[k.Task]
 			if !ok {
@@ -106,6 +115,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 			return k.Task == 0 // The ID is cleared if the gang was split.
 		})
 	}
+
 	in.submitGroups(ctx, groups)
 	for _, name := range groups {
 		if g := in.groups[name]; len(g.unassigned)+len(g.tasks) == 0 {

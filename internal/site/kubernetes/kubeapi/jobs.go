@@ -40,8 +40,10 @@ func (a *Client) CreateJob(ctx context.Context, j *batchv1.Job) (*batchv1.Job, e
 	if err != nil {
 		return nil, err
 	}
-	text, err := a.Post().AbsPath(jobsPath(j.Namespace)).SetHeader("Content-Type", "application/json").SetHeader("Accept",
-		"application/json").Body(body).DoRaw(ctx)
+	text, err := a.Post().AbsPath(jobsPath(j.Namespace)).
+		SetHeader("Content-Type", "application/json").
+		SetHeader("Accept", "application/json").
+		Body(body).DoRaw(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -1,10 +1,10 @@
-// Package nodetest runs a Kubernetes cluster with real nodes for tests: kubelet, containerd, runc, CNI and a device plugin
-// with fake GPUs. It needs root and cgroup v1. A node takes a few seconds to start and about 150 MiB of memory.
+// Package nodetest runs a Kubernetes cluster with real nodes for tests: kubelet, containerd, runc, CNI and a device
+// plugin with fake GPUs. It needs root and cgroup v1. A node takes a few seconds to start and about 150 MiB of memory.
 //
 // The control plane has a network namespace with no route out, and each node has its own network, mount, PID and cgroup
 // namespaces, so any number of clusters can run at once. Two shell scripts own these and clean up when the test process
-// ends, even if it is killed. There is no kube-proxy and no DNS: pod addresses and the Service "kubernetes" work, and the
-// apiserver reaches webhooks through their endpoints.
+// ends, even if it is killed. There is no kube-proxy and no DNS: pod addresses and the Service "kubernetes" work, and
+// the apiserver reaches webhooks through their endpoints.
 package nodetest
 
 import (
@@ -71,7 +71,8 @@ type Cluster struct {
 	network *script
 }
 
-// Start starts a cluster and waits until all its GPUs are allocatable. It skips the test where the machine cannot run one.
+// Start starts a cluster and waits until all its GPUs are allocatable. It skips the test where the machine cannot run
+// one.
 func Start(t testing.TB, o Options) *Cluster {
 	t.Helper()
 	o.Version = cmp.Or(o.Version, controlplane.DefaultVersion())

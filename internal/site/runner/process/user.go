@@ -29,8 +29,8 @@ func (o Options) userFor(s runner.Spec) (*people.Account, error) {
 	return &people.Account{User: *s.User, Home: local.Home}, err
 }
 
-// defaultWorkDirRoot is the parent of the working directories of members that run as other users. It is outside the server's
-// directories, which those users have no permission to traverse.
+// defaultWorkDirRoot is the parent of the working directories of members that run as other users. It is outside the
+// server's directories, which those users have no permission to traverse.
 const defaultWorkDirRoot = "/var/lib/gpupool-work"
 
 // setUser fills in a member's user and working directory, unless it runs as the server's user.

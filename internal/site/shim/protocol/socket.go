@@ -45,7 +45,7 @@ const (
 
 // Response is a line of JSON with which a shim answers a Request.
 type Response struct {
-	RefusalReason string       `json:"refused,omitempty"` // an error
+	RefusalReason string       `json:"refused,omitempty"` // empty on success
 	BytesReceived int64        `json:"taken,omitempty"`   // OpInput: the bytes that the program has received so far
 	Closed        bool         `json:"closed,omitempty"`  // OpInput: its input is closed
 	Exit          *runner.Exit `json:"exit,omitempty"`    // OpExec
