@@ -16,7 +16,8 @@ import (
 )
 
 // dialWebSocket opens a WebSocket. Its errors are those of other calls.
-// The result wraps the connection with keepalives: its Live method sends them, and Silence is its read timeout.
+// The result, an apitype.Line, is the connection with keepalives. The caller runs its Live method in a goroutine to
+// send them, and its Silence field is the read timeout.
 func (c *Client) dialWebSocket(ctx context.Context, path string, q url.Values) (*apitype.Line, error) {
 	h := http.Header{}
 	if err := c.setAuthHeaders(ctx, h); err != nil {
@@ -74,7 +75,7 @@ func (c *Client) Forward(ctx context.Context, id uint64, member, port int, conn 
 	defer s.CloseNow() //nolint:errcheck // It is usually closed already.
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	go s.Live(ctx)
+	go s.Live(ctx) // Send keepalives.
 	return apitype.Splice(ctx, s, conn)
 }
 
@@ -98,7 +99,9 @@ func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec
 	defer conn.CloseNow() //nolint:errcheck // It is usually closed already.
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	go conn.Live(ctx)
+	go conn.Live(ctx) // Send keepalives.
+
+	// Send the command, and then relay its streams until it ends.
 	b, err := json.Marshal(x)
 	if err == nil {
 		err = conn.Write(ctx, websocket.MessageText, b)
@@ -116,7 +119,9 @@ func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec
 			s.write(kind, b)
 			continue
 		}
-		// A note is a control message. Exec gets one, at the end: the exit status, and any error in starting the command.
+
+		// A note is a control message. Exec gets one, at the end: the exit status, and any error in starting the
+		// command.
 		var n apitype.Note
 		if err := json.Unmarshal(b, &n); err != nil {
 			return exit, err
@@ -124,7 +129,7 @@ func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec
 		if n.Exit != nil {
 			exit = *n.Exit
 		}
-		if n.Why != "" {
+		if n.Why != "" { // The command could not be started.
 			return exit, errors.New(n.Why)
 		}
 		return exit, nil

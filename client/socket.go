@@ -13,7 +13,7 @@ import (
 // SocketPrefix starts the address of a Unix socket, as in "unix:/run/gpupool/gpupool.sock".
 const SocketPrefix = "unix:"
 
-// Here reports whether the client uses a Unix socket. The server is then on this machine, and
+// Here reports whether the client reaches its server through a Unix socket. The server is then on this machine, and
 // identifies the caller by its Unix user.
 func (c *Client) Here() bool { return strings.HasPrefix(c.name, SocketPrefix) }
 

@@ -19,8 +19,8 @@ type TableOptions struct {
 	Known []string
 	// Columns names the columns of a file that has no header.
 	Columns []string
-	// AllowTruncated tolerates a logger that was killed mid-line. A truncated line at the end, or before a repeated header,
-	// is skipped with a note.
+	// AllowTruncated tolerates a logger that was killed mid-line. A truncated line at the end, or before a repeated
+	// header, is skipped with a note.
 	AllowTruncated bool
 	// JSON also accepts JSON records, of which only the Known keys are read.
 	JSON bool
@@ -63,6 +63,7 @@ func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 		}
 		r = z
 	}
+
 	text := bufio.NewReaderSize(newTextReader(r), sampleBytes)
 	sample, err := text.Peek(sampleBytes)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -72,12 +73,14 @@ func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 		inArray := start[1] != nil
 		return newJSONTable(path, text, inArray, o)
 	}
+
 	t := &Table{path: path, options: o, source: &rowLimiter{from: text}, columns: map[string]int{}, skipped: map[string]skippedLines{}}
 	if t.layout, err = detectLayout(path, string(sample), o); err != nil {
 		return nil, err
 	}
 	_, _ = text.Discard(t.layout.offset) // these bytes are buffered
 	t.csv = newCSVReader(t.source, t.layout.separator)
+
 	names := o.Columns
 	if names == nil {
 		head := t.next()
@@ -251,7 +254,8 @@ func (t *Table) parseUnitsRow() bool {
 	return true
 }
 
-// isComment reports whether the row is a # comment. With a separator other than space, a row of the right width is data.
+// isComment reports whether the row is a # comment. With a separator other than space, a row of the right width is
+// data.
 func (t *Table) isComment() bool {
 	return strings.HasPrefix(t.row.cells[0], "#") && (t.layout.separator == ' ' || len(t.row.cells) != len(t.header))
 }

@@ -30,7 +30,9 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 	// Load a model only if no GPU serves models yet, so that it cannot evict another.
 	mayStart := len(list.GPUs) == 0 && len(x.freeGPUs) > 0
 	for _, m := range list.Data {
-		m, _ = x.API.Model(ctx, m.ID) // Lists omit Fit, the sizing result that names the engine. Only operators get it.
+		// Fetch the model again to learn its engine. That is in the sizing result (Fit), which lists omit and only
+		// operators get.
+		m, _ = x.API.Model(ctx, m.ID)
 		canSleep := m.Fit != nil && slices.Contains([]string{"vllm", "sglang"}, m.Fit.Engine) &&
 			m.Base == "" && // not a LoRA adapter
 			!m.Spec.Pinned
@@ -39,6 +41,7 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 		if !canSleep || busy || !available {
 			continue
 		}
+
 		result, err := x.sleepAndWake(ctx, m.ID)
 		if mayStart {
 			_, _ = x.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // If this fails, the idle worker is released later.
@@ -46,7 +49,7 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 		if err != nil {
 			return fail(Degraded, "model %s: %s; see gpupool models logs %[1]q", m.ID, err)
 		}
-		result.SafeToExport = true // Its text names no user or host, so Report.Export may include it.
+		result.SafeToExport = true // Its text names no user or host.
 		return result
 	}
 	return skip("it needs the operator role, and an idle model of vLLM or SGLang that is not pinned")
@@ -68,6 +71,7 @@ func (x *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 			}
 		}
 	}
+
 	sleep, err := x.transitionModel(ctx, name, x.API.SleepModel, "asleep")
 	if err != nil {
 		return Result{}, fmt.Errorf("%w (a sleep needs the engine's support, free host memory, and no requests)", err)
@@ -88,7 +92,7 @@ func (x *SmokeTest) transitionModel(ctx context.Context, name string, act func(c
 		var m apitype.Model
 		m, err = act(ctx, name)
 		act = x.API.Model // Later rounds only poll.
-		// Copies are the replicas, and Changes is the state that a replica is moving to.
+		// The model is still changing while it loads, or while any of its replicas (Copies) moves to another state.
 		changing := m.Loading || slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.Changes != "" })
 		switch {
 		case err != nil: // This ends the loop.

@@ -21,7 +21,8 @@ func memoryColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	for _, g := range gpus {
 		for _, e := range g.Engines {
 			if e.Model == m.ID {
-				// GPUMiB is per GPU. An engine spans e.Devices GPUs or, if that is 0, all those of its worker.
+				// GPUMiB is per GPU. e.Devices is the number of GPUs that the engine spans. If it is 0, the engine
+				// spans all GPUs of its worker, which g.Devices lists.
 				sum += e.GPUMiB * int64(cmp.Or(e.Devices, len(g.Devices), 1))
 			}
 		}
@@ -62,7 +63,8 @@ func switchColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 }
 
 // showGPUMemory prints each GPU's memory by model and state.
-// TASK is the worker task that holds the GPU. The memory columns show reserved (booked) memory over capacity.
+// TASK is the worker task that holds the GPU. The memory columns show the memory that is reserved for engines
+// (BookedMiB, which is unrelated to bookings of GPUs) and the capacity.
 func showGPUMemory(w io.Writer, gpus []apitype.ModelGPU) {
 	var rows [][]string
 	for _, g := range format.ByGPU(gpus) {
@@ -70,7 +72,7 @@ func showGPUMemory(w io.Writer, gpus []apitype.ModelGPU) {
 		for _, e := range g.Engines {
 			state := e.State
 			name := cmp.Or(e.Model, "(private)") // The server omits names that the caller may not see.
-			if e.Changes != "" {                 // Changes is the state that the engine is moving to.
+			if e.Changes != "" {                 // The engine is moving to this state.
 				state = "changing"
 				name += " → " + e.Changes
 			}

@@ -42,6 +42,7 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	} else if cmdenv.IsTerminal(a.Err) {
 		fmt.Fprintf(a.Err, "task %d\n", t.ID)
 	}
+
 	r := &signalRelay{
 		a:           a,
 		api:         api,
@@ -70,6 +71,7 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	case streamErr != nil:
 		fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(streamErr))
 	}
+
 	t, err = a.awaitEnd(streamCtx, api, t)
 	switch {
 	case streamCtx.Err() != nil:
@@ -188,8 +190,8 @@ type signalRelay struct {
 	forwarded atomic.Int32 // the last terminating signal that was forwarded
 }
 
-// forwardSignals forwards signals until ctx ends. A program may survive Ctrl-C, as in a shell: three in quick succession
-// cancel the task, and one more exits without waiting.
+// forwardSignals forwards signals until ctx ends. A program may survive Ctrl-C, as in a shell: three in quick
+// succession cancel the task, and one more exits without waiting.
 func (r *signalRelay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 	var last os.Signal
 	var lastAt time.Time
@@ -256,7 +258,8 @@ func isConflict(err error) bool {
 	return ok && e.Code == work.CodeConflict
 }
 
-// retryUnreachable repeats a request until the server answers, so that an outage does not lose a signal or a cancellation.
+// retryUnreachable repeats a request until the server answers, so that an outage does not lose a signal or a
+// cancellation.
 func (r *signalRelay) retryUnreachable(ctx context.Context, do func(context.Context) error) {
 	for {
 		err := do(ctx)
@@ -279,8 +282,8 @@ func (r *signalRelay) exitEarly() error {
 	return cmdenv.Exit(128 + int(syscall.SIGINT))
 }
 
-// maxInterruptGap is the longest pause between two interrupts that count as one series. A Jupyter kernel or a debugger is
-// interrupted many times in its life, and must not be cancelled for that.
+// maxInterruptGap is the longest pause between two interrupts that count as one series. A Jupyter kernel or a debugger
+// is interrupted many times in its life, and must not be cancelled for that.
 const maxInterruptGap = 1500 * time.Millisecond
 
 // interruptsToCancel is how many interrupts in quick succession cancel a task.

@@ -151,7 +151,7 @@ func (m *model) rowHint() string {
 	case m.detail != nil || m.help: // No list is shown.
 	case m.tab == poolsTab && c.row < len(m.snap.Pools):
 		p := m.snap.Pools[c.row]
-		// Fallback is why the pool fell back to static mode, if it did.
+		// Show why the pool fell back to static mode, if it did, and any warning.
 		return strings.TrimSpace(p.Fallback + " " + p.Warning)
 	case m.tab == tasksTab && len(m.tasks) == 0:
 		return "no matching tasks: f changes the state filter, esc clears all filters"

@@ -31,8 +31,10 @@ type Utilisation struct {
 func (u Utilisation) IdleWithMemory() bool { return u.Kind == Idle && u.MemMiB > 0 }
 
 // Thresholds are the utilisation thresholds between the classes, as fractions from 0 to 1. A task is idle below Idle,
-// light up to Low, and hot from High. Spare lies between Low and High, and is where a light or hot task becomes steady
-// again. See work.PoolElastic.
+// light up to Low, and hot from High. See work.PoolElastic.
+//
+// TargetUtilisation lies between Low and High. It is the utilisation that the scheduler aims for when it shrinks a
+// task, and also the point at which a light or hot task becomes steady again.
 type Thresholds struct {
 	Low, High, TargetUtilisation, Idle float64
 }
@@ -54,7 +56,7 @@ const (
 )
 
 // Classify classifies a task, given its previous class. For hysteresis, a light or hot task keeps its class until it
-// crosses the Spare threshold.
+// crosses TargetUtilisation. By default, a task becomes light at 60 % or less, and stays light up to 70 %.
 func (m Thresholds) Classify(w *Window, now work.Time, previous Utilisation) Utilisation {
 	if w.LastSampleAt() == 0 || w.unknown || w.LastSampleAt() < now-work.Time(time.Minute) { // no recent measurement
 		return Utilisation{Kind: Unknown, Since: now}
@@ -69,6 +71,7 @@ func (m Thresholds) Classify(w *Window, now work.Time, previous Utilisation) Uti
 		}
 		return previous
 	}
+
 	p95, measured := w.Quantile(0.95, Horizon)
 	p50, _ := w.Quantile(0.5, minSustained)
 	u := Utilisation{Kind: Steady, Since: now, Compute: p95, MemMiB: max(w.MemMiB(), 0)}

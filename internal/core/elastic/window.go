@@ -45,8 +45,8 @@ const mergeTolerance = 0.02
 // reportedLoadTTL is how long a self-reported load overrides measurements.
 const reportedLoadTTL = time.Minute
 
-// ReportLoad records the load, from 0 to 1, that a task reports for itself. It overrides measurements, because a program
-// that serves requests knows its load better than the GPU's counters do.
+// ReportLoad records the load, from 0 to 1, that a task reports for itself. It overrides measurements, because a
+// program that serves requests knows its load better than the GPU's counters do.
 func (w *Window) ReportLoad(now work.Time, load, idleBelow float64) {
 	w.reportedLoad = load
 	w.reportedAt = now

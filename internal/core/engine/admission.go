@@ -36,6 +36,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 			return ad.handleDuplicate(ad.tasks[id], s)
 		}
 	}
+
 	if err := s.Validate(); err != nil {
 		return err
 	}
@@ -50,6 +51,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	if err := ad.checkQuota(p, s); err != nil {
 		return err
 	}
+
 	if s.Grace > ad.cfg.MaxGrace {
 		return work.Errorf(work.CodeLimit, "a grace period of %s would delay preemption for too long: "+
 			"request at most %s, or ask an admin to raise allocation.max_grace",
@@ -66,6 +68,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	if err := cmp.Or(p.validateTimeLimit(s), ad.taskStore.validateDependencies(s)); err != nil {
 		return err
 	}
+
 	n := 1
 	if s.Array != nil {
 		n = s.Array.Size()
@@ -147,6 +150,7 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 		original.Pool = s.Pool
 		original.Begin = s.Begin
 	}
+
 	a, errA := json.Marshal(original) // compared as JSON, so that nil and empty lists are equal
 	b, errB := json.Marshal(*s)
 	if errA != nil || errB != nil || !bytes.Equal(a, b) {
@@ -160,10 +164,11 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 // accept creates the n tasks of a submission.
 func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID) {
 	stored := new(*s)
-	// In a submission, a queue TTL of 0 selects the pool's default and a negative one means none. Once stored, 0 means
-	// none.
+	// A submission and a stored spec encode the queue TTL differently. A submitted 0 selects the pool's default, and is
+	// stored as that default. A negative TTL means no limit, and is stored as 0.
 	stored.TTL = max(cmp.Or(s.TTL, p.TTL), 0)
-	stored.TTLIsPoolDefault = s.TTLIsPoolDefault || s.TTL == 0 && p.TTL > 0 // The TTL is the pool's default, not the user's.
+	stored.TTLIsPoolDefault = s.TTLIsPoolDefault || s.TTL == 0 && p.TTL > 0
+
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
 	f := Submitted{
@@ -199,10 +204,10 @@ const (
 	defaultRetry = 30 * time.Second // used until tasks have left the queue
 )
 
-// checkQueueCapacity rejects n tasks if the tenant's limit or the pool's queue has no space for them. A throttled array takes
-// queue capacity only for the tasks that it may start. A tenant below its equal share of the queue is admitted even
-// if the queue is full, so k tenants can grow it to 1 + 1/2 + … + 1/k of its capacity.
-// For example, if one tenant has filled a queue of 100, a second may still add 50 tasks, and a third 33.
+// checkQueueCapacity rejects n tasks if the tenant's limit or the pool's queue has no space for them. A throttled array
+// takes queue capacity only for the tasks that it may start. A tenant below its equal share of the queue is admitted
+// even if the queue is full, so k tenants can grow it to 1 + 1/2 + … + 1/k of its capacity. For example, if one tenant
+// has filled a queue of 100, a second may still add 50 tasks, and a third 33.
 func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	if retry, err := ad.quota.CheckQueued(s.Tenant, n); err != nil {
 		if retry {
@@ -213,11 +218,13 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	if s.Array != nil && s.Array.Limit > 0 {
 		n = min(n, s.Array.Limit)
 	}
+
 	others, _ := p.shares.CountOtherTenants(s.Tenant)
 	tenants := others + 1 // this tenant, and the others that have queued tasks
 	tenantThrottled, allThrottled := ad.pools.throttledTasks(p, s.Tenant)
 	tenantQueued := p.shares.Waiting(s.Tenant) - tenantThrottled
 	waiting := p.waiting - allThrottled
+
 	backlogged := p.BacklogThreshold > 0 && tenantQueued >= p.BacklogThreshold
 	meantToWait := s.TTL < 0 // It was submitted with --ttl none.
 	if s.Priority == work.Low && backlogged && !meantToWait {
@@ -225,7 +232,9 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 			"pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d",
 			p.Name, p.BacklogThreshold, s.Tenant, tenantQueued)
 	}
-	// Only high priority may fill the queue beyond the fraction BackPressure. A Capacity of 0 means no limit.
+
+	// The last part of the queue is kept for high priority. With a MaxQueueLength of 1000 and a BackPressureFraction of
+	// 0.8, the capacity for other tasks is 800. A MaxQueueLength of 0 means no limit.
 	capacity := p.MaxQueueLength
 	if p.BackPressureFraction > 0 && s.Priority != work.High {
 		capacity = int(float64(p.MaxQueueLength) * p.BackPressureFraction)
@@ -235,6 +244,7 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	if p.MaxQueueLength == 0 || n <= free {
 		return nil
 	}
+
 	message := fmt.Sprintf("the queue of pool %s is full: %d tasks are queued, and its capacity is %d", p.Name, waiting, p.MaxQueueLength)
 	if capacity < p.MaxQueueLength {
 		message = fmt.Sprintf("pool %s accepts only high-priority tasks beyond %d queued tasks (%g %% of %d), and %d are queued",

@@ -86,8 +86,8 @@ func (so strictOrder) schedulePool(p *pool) {
 		case preempting, backingOff:
 			w.SkipTask()
 		default:
-			// Skip the tasks of the same kind too. Block t's GPU models only if it would fit once the usable GPUs are
-			// free.
+			// The rest of t's sub-queue has the same request, so skip it too. Block t's GPU models only if it would fit
+			// once the usable GPUs are free.
 			w.SkipSubQueue()
 			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Feasible(p.Name, r, true /* onlyUsable */) {
 				for _, m := range so.cluster.FeasibleModels(p.Name, r) {
@@ -119,7 +119,8 @@ type leastAttained struct {
 	shouldPreempt func(running, queued time.Duration) bool
 }
 
-// mayClaimQuota reports whether t could preempt any task at all, by testing a victim with the most possible GPU time.
+// mayClaimQuota replaces the scheduler's test of whether t is entitled to preempt. In this baseline that depends on
+// attained GPU time and not on quota: t is entitled if it could preempt a task with the most possible GPU time.
 func (la leastAttained) mayClaimQuota(t *Task) bool {
 	return la.shouldPreempt(math.MaxInt64, t.attainedService(la.now))
 }
@@ -130,15 +131,16 @@ func (la leastAttained) preemptFor(t *Task) bool {
 	// Evaluate this before the first search, which moves t.nextPreemptAt when it fails.
 	searchDue := t.State == work.Queued && la.now >= t.nextPreemptAt &&
 		t.reservation() == nil &&
-		!t.pool.requestOf(t).NeedsNoGPU() // It needs GPUs.
+		!t.pool.requestOf(t).NeedsNoGPU()
 	if preempted := la.preemption.preemptFor(t); preempted || !searchDue || !la.mayClaimQuota(t) {
 		return preempted
 	}
+
 	x := &preemptor{preemption: la.preemption, task: t, withinGuarantee: true, retryAt: never}
 	candidateFor := func(o work.Owner) (recall.Candidate, bool) {
 		c, ok := x.candidate(o)
 		l := la.leaseAt(o.Task, o.Epoch)
-		if l == nil || !l.runningSteadily() || // The task is gone, or is starting, stopping, parking or resizing.
+		if l == nil || !l.runningSteadily() ||
 			l.task.nonPreemptible() ||
 			ok && c.Action != work.MovePreempt { // Its GPUs can be had without preempting it.
 			return c, ok
@@ -149,13 +151,14 @@ func (la leastAttained) preemptFor(t *Task) bool {
 		c.Cost = int64(1<<40 - attained/time.Second) // More attained service costs less; 1<<40 keeps it positive.
 		return c, la.shouldPreempt(attained, t.attainedService(la.now))
 	}
+
 	plan, ok := recall.Find(la.cluster, recall.SearchParams{
 		Query:             la.placer.query(t),
 		MaxVictimPriority: work.High,
 		CandidateFor:      candidateFor,
 	})
 	if ok && allVictimsAlreadyReleasing(plan) { // This baseline does not reserve GPUs that are already being released.
-		return x.scheduleRetry(true) // true: capacity is being freed. The result is always false.
+		return x.scheduleRetry(true /* capacityBeingFreed */) // This always returns false.
 	}
 	return x.executePlan(plan, ok)
 }

@@ -12,8 +12,9 @@ import (
 // journaled: after a restart every lease lasts one more TTL. An elastic client requests an array
 // whose first lease is its minimum and whose others add one member each.
 //
-// Every placement of a task has a new epoch, which a client quotes as a fencing token. A lease is "recalled" when it is
-// being revoked, for a preemption, a drain or a booking: it can no longer be renewed, and its client must release it.
+// Every placement of a task has a new epoch, which a client quotes as a fencing token. gpupool cannot stop a client's
+// program, so for a preemption, a drain or a booking it asks the client to release the lease. The lease can then no
+// longer be renewed, and it fails if the client does not release it within its grace period.
 type externalLeases struct {
 	*step
 	lifecycle *lifecycle
@@ -52,11 +53,14 @@ func (cl *externalLeases) renew(r Renew) error {
 		}
 		cl.idle.addReportedLoad(t, *r.Load)
 	}
+
 	l := t.lease
 	if !t.Spec.IsExternalLease() || l.Closing { // the reported load may have closed it
 		return nil
 	}
-	cl.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled") // This does nothing if the recall is still needed.
+
+	// A release request blocks the renewal, so withdraw it first if nothing needs the GPUs any more.
+	cl.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled")
 	if l.ReleaseRequested {
 		return work.Errorf(work.CodeConflict, "lease %d cannot be renewed: %s", l.Task, t.Reason.Msg)
 	}
@@ -72,11 +76,11 @@ func (cl *externalLeases) renewAll(renewals []Renew) {
 	}
 }
 
-// recordStopNotice records whether the reply to this renewal tells the task's process to stop. If so, a later exit with
-// code 0 does not mean that its work is done.
+// recordStopNotice records whether the reply to this renewal tells the task's process to stop, which it does if the
+// lease is closing or a restart is planned. If so, a later exit with code 0 does not mean that its work is done.
 func (cl *externalLeases) recordStopNotice(r Renew) {
 	if t := cl.tasks[r.Task]; t != nil && t.lease != nil && t.lease.MatchesEpoch(r.Epoch) {
-		t.lease.notice.stopRequestedInRenewal = t.lease.Closing || t.PlannedRestart != nil // Plan is an announced restart.
+		t.lease.notice.stopRequestedInRenewal = t.lease.Closing || t.PlannedRestart != nil
 	}
 }
 
@@ -88,14 +92,15 @@ func (cl *externalLeases) extend(l *Lease) {
 
 // expire closes a lease whose timer has fired, unless it was renewed since.
 func (cl *externalLeases) expire(l *Lease) {
-	cl.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled") // This does nothing if the recall is still needed.
+	// If nothing needs the GPUs any more, withdraw the release request, so that the lease does not fail because of it.
+	cl.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled")
 	switch t := l.task; {
 	case l.ExpiresAt() > cl.now:
 		cl.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
 	case l.ReleaseRequested:
 		reason := strings.TrimSuffix(t.Reason.Msg, releaseHint(l.Expires))
 		cl.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", reason))
-	case l.renewedAt != 0: // otherwise the server has just started, and Resume renews it
+	case l.renewedAt != 0: // otherwise the server has just started, and resendAfterRecovery renews it
 		cl.lifecycle.close(l, work.Failed, work.Reasonf(work.LeaseExpired, "the lease was not renewed within %s", t.Spec.LeaseTTL))
 	}
 }
@@ -108,12 +113,13 @@ func (cl *externalLeases) release(r Release) error {
 	case !t.Spec.IsExternalLease():
 		return work.Errorf(work.CodeConflict, "task %d runs its own command: its lease ends when the command does", t.ID)
 	}
+
 	isReleaseRequested := func(id work.TaskID) bool {
 		l := cl.tasks[id].lease
 		return l != nil && l.ReleaseRequested
 	}
-	// An elastic client that releases an extra member (Index > 0) while one of its leases is recalled wants that
-	// member back later, so requeue it.
+	// An elastic client may answer a release request for any of its leases by releasing an extra member (Index > 0). It
+	// wants that member back later, so requeue it.
 	if t.Index > 0 && slices.ContainsFunc(cl.arrays[t.Array].tasks, isReleaseRequested) {
 		cl.lifecycle.close(t.lease, work.Queued,
 			work.Reasonf(work.LeaseReleased, "released on request; requeued until capacity is available"))

@@ -16,8 +16,7 @@ import (
 // it is due, and made by a restart. Shrinking a task for another one is preemption (victims.go).
 //
 // Sizes are in thousandths of a GPU ("milli") for each gang member. 1000 is a whole GPU, so a share is at most 999.
-// Task.Plan is the announced restart, if there is one. Task.Size is the request after a resize, or nil if the task has
-// its submitted size. A task is "hot" if its GPU utilisation is persistently high.
+// A task is "hot" if its GPU utilisation is persistently high.
 type elasticity struct {
 	*step
 	predictor *predictor
@@ -35,6 +34,7 @@ func (el *elasticity) growOrRequestPass(p *pool) {
 		el.pools.requestPass(p)
 		return
 	}
+
 	restartPending := false
 	for _, l := range el.leases.byKey { // map order is irrelevant: the result is a boolean
 		t := l.task
@@ -43,6 +43,7 @@ func (el *elasticity) growOrRequestPass(p *pool) {
 			restartPending = true
 		}
 	}
+
 	for _, t := range slices.Clone(p.resizable) {
 		if el.grow(t, restartPending) {
 			restartPending = true
@@ -128,6 +129,7 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 		el.lifecycle.resizeInPlace(t, []work.Slice{s}, reason)
 		return
 	}
+
 	freeMilli := 1000 - g.AllocatedMilli
 	size := min(el.maxMilli(t), 999, s.Milli+freeMilli)
 	if to, ok := el.resizedShare(t, size); ok && size > s.Milli && el.placer.mayGrow(t, size-s.Milli) {
@@ -150,6 +152,9 @@ func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 		free := el.cluster.Geometry(s.GPU).Model.MemoryMiB - g.SharesMemMiB
 		mem = max(mem, min(proportional, mem+free))
 	}
+
+	// The new size must fit beside the other tasks' shares. If 800 of the GPU are allocated, 300 of them to this task,
+	// it can grow to 500.
 	if g.AllocatedMilli-s.Milli+size > 1000 || g.Reserved {
 		return nil, false
 	}
@@ -199,7 +204,8 @@ func (el *elasticity) executePlannedRestart(t *Task) {
 	}
 }
 
-// resizeOnRequest pins a task to a size, in place if possible and otherwise by a restart. Size 0 unpins it.
+// resizeOnRequest gives a task the size that a user asks for, in place if possible and otherwise by a restart. That
+// size is then pinned: the scheduler does not change it. Size 0 unpins it.
 func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 	if ev.Milli == 0 {
 		el.emit(SizeSet{Task: t.ID, Request: t.ResizedRequest}) // Keep the size, but clear the user who pinned it.

@@ -93,13 +93,13 @@ type queuedTask struct {
 	id                       work.TaskID
 	runTime                  work.Time   // 0 if unknown
 	start                    work.Time   // 0 if unknown
-	latestStartBeforeBooking []work.Time // by group: its latest start before another tenant's booking
+	latestStartBeforeBooking []work.Time // by group; unlimited (never) unless another tenant has booked the group
 
 	notBefore           work.Time   // the start of its own reservation
 	latestBackfillStart []work.Time // by group: its latest start on GPUs that are reserved for another task
 }
 
-// subQueueRequest is the request shared by the tasks of one queue.Line, a sub-queue of equivalent tasks.
+// subQueueRequest is the request shared by the tasks of one sub-queue, which are all equivalent.
 type subQueueRequest struct {
 	models        []int // the GPU models on which it can run
 	milli         int   // its size, in thousandths of a GPU
@@ -111,6 +111,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	groups, groupOf := es.gpuGroups(p)
 	likely = &simulation{now: es.now, groups: groups}
 	late = &simulation{now: es.now, groups: slices.Clone(groups)}
+
 	// Count the capacity that is free now.
 	for _, g := range es.cluster.GPUs {
 		if es.cluster.Hosts[g.Host].Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) {
@@ -129,6 +130,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 		}
 	}
 	late.runningReleases = slices.Clone(likely.runningReleases)
+
 	// Add a release for each GPU slice that is allocated in the pool.
 	for _, l := range es.leases.byKey { // map order is irrelevant: sorted below
 		median, p90 := es.timeToRelease(l)
@@ -222,7 +224,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		}
 		t := es.tasks[item.ID]
 		request := requests[l]
-		// A task that waits for its own old slices is blocked when the rest of its line is not, so it bypasses the
+		// A task that waits for its own old slices is blocked when the rest of its sub-queue is not, so it bypasses the
 		// cache.
 		if request == nil || es.awaitsOwnGPUs(t) {
 			r := p.requestOf(t)
@@ -235,17 +237,19 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		if !es.awaitsOwnGPUs(t) {
 			requests[l] = request
 		}
+
 		median, p90 := es.runTimeOrLimit(t, es.predictor.queuedRunTime(t))
 		var latest, backfillBy []work.Time
 		for _, x := range likely.groups {
 			backfillBy = append(backfillBy, es.latestBackfill(t, x.reservation))
 			switch {
 			case x.booking == nil || x.booking.Tenant == t.Spec.Tenant:
-				latest = append(latest, never)
+				latest = append(latest, never) // It may start there at any time.
 			default:
 				latest = append(latest, min(es.placer.latestStart(t, x.booking), x.booking.From-1))
 			}
 		}
+
 		x := queuedTask{
 			subQueueRequest:          request,
 			id:                       t.ID,
@@ -338,7 +342,7 @@ func (sim *simulation) tryStart(x *queuedTask, at work.Time) bool {
 		return false
 	}
 	mayUseGroup := func(i int) bool {
-		// Without a booking, latestStart is never, so the nil booking is not read.
+		// Without a booking there is no latest start, so the first test passes and the nil booking is not read.
 		bookingAllows := at <= x.latestStartBeforeBooking[i] || at >= sim.groups[i].booking.To
 		return bookingAllows && (sim.groups[i].reservation == nil || at <= x.latestBackfillStart[i])
 	}
@@ -352,6 +356,7 @@ func (sim *simulation) tryStart(x *queuedTask, at work.Time) bool {
 		if free < x.milli {
 			continue
 		}
+
 		x.start = at
 		// Go backwards, because the unrestricted GPUs are group 0.
 		for i, left := len(sim.groups)-1, x.milli; left > 0; i-- {

@@ -8,12 +8,19 @@ import (
 // A GPU is useless without CPU and memory, so a pool keeps a fraction of each host for its GPUs (work.Pool.HostShare).
 // Tasks without GPUs get the rest. They do not borrow what running GPU tasks leave unused, because nothing could take
 // it back for the next GPU task.
+//
+// In this file, the GPUs' share is that CPU and memory, and not a fraction of a GPU. With a HostShare of 75 %, it is 48
+// of a host's 64 CPUs, which leaves 16 for tasks without GPUs.
 
-// mustLeaveCPUAndMemForGPUs reports whether a task is barred from the CPU and memory set aside for GPUs. Adopted pods, which
-// gpupool did not create, are exempt: kube-scheduler decides for them.
+// mustLeaveCPUAndMemForGPUs reports whether a task is barred from the GPUs' share, because it requests CPU or memory
+// but no GPU. A task with QuotaOnlyMilli does use GPUs, which kube-scheduler chooses. Adopted pods, which gpupool did
+// not create, are exempt: kube-scheduler decides for them.
 func (p *pool) mustLeaveCPUAndMemForGPUs(s *work.Spec) bool {
 	r := &s.Request
-	return p.HostShare > 0 && r.NeedsNoGPU() && r.QuotaOnlyMilli == 0 && (r.CPUMilli > 0 || r.MemMiB > 0) && s.AdoptedWorkload == ""
+	return p.HostShare > 0 &&
+		r.NeedsNoGPU() && r.QuotaOnlyMilli == 0 &&
+		(r.CPUMilli > 0 || r.MemMiB > 0) &&
+		s.AdoptedWorkload == ""
 }
 
 // gpuShareOf is the CPU and memory of a host that belong to its GPUs. One CPU is always left for other tasks.
@@ -21,11 +28,13 @@ func (p *pool) gpuShareOf(h *placement.Host) (cpuMilli, memMiB int64) {
 	if len(h.GPUs) == 0 {
 		return 0, 0
 	}
-	return min(int64(p.HostShare*float64(h.Info.CPUMilli)), max(h.Info.CPUMilli-1000, 0)), int64(p.HostShare * float64(h.Info.MemMiB))
+	return min(int64(p.HostShare*float64(h.Info.CPUMilli)), max(h.Info.CPUMilli-1000, 0)),
+		int64(p.HostShare * float64(h.Info.MemMiB))
 }
 
-// cpuAndMemKeptForGPUs is the CPU and memory that tasks without GPUs must leave free on a host: the GPUs' share, minus what GPU
-// tasks already hold. Each GPU task counts only up to the share of its own GPUs.
+// cpuAndMemKeptForGPUs is the CPU and memory that tasks without GPUs must leave free on a host: the GPUs' share, minus
+// what GPU tasks already hold. Each GPU task counts only up to the share of its own GPUs. For example, if 8 GPUs have a
+// share of 48 CPUs, a task with 1 GPU and 10 CPUs counts for 6, and 42 must stay free.
 func (pl *placer) cpuAndMemKeptForGPUs(h *placement.Host) (cpuMilli, memMiB int64) {
 	shareCPU, shareMem := pl.pools.byName[h.Pool].gpuShareOf(h)
 	cpuMilli, memMiB = shareCPU, shareMem

@@ -63,6 +63,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	if err != nil {
 		return Rerun{}, err
 	}
+
 	ev := Rerun{Spec: *tasks[0].Spec}
 	s := &ev.Spec
 	if s.Array != nil {
@@ -79,6 +80,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	for _, x := range tasks {
 		ev.Replaces = append(ev.Replaces, x.ID)
 	}
+
 	// Clear what applied only to the original submission, such as its idempotency key.
 	s.IdempotencyKey = ""
 	s.Trace = ""
@@ -93,6 +95,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 		s.RuntimeLimitExempt = false
 		s.MaxRuntime = 0
 	}
+
 	// These two kinds of dependency do not require success, so a failed one is no obstacle.
 	s.AfterAny, _ = ad.remapDependencies(s.AfterAny)
 	s.AfterFailure, _ = ad.remapDependencies(s.AfterFailure)

@@ -35,7 +35,7 @@ type Task struct {
 	CheckpointedAt      work.Time         `json:"checked,omitempty"` // its last reported checkpoint
 	Array               work.TaskID       `json:"array,omitempty"`   // the first task of its array
 	Index               int               `json:"index,omitempty"`   // in its array
-	OnHold              bool              `json:"held,omitempty"`    // on hold
+	OnHold              bool              `json:"held,omitempty"`
 	Amended             bool              `json:"amended,omitempty"` // it was changed since it was submitted
 	PendingDependencies int               `json:"awaits,omitempty"`  // how many have not ended yet
 
@@ -49,12 +49,12 @@ type Task struct {
 	OnEndOf             work.TaskID   `json:"on_end_of,omitempty"`  // the ended task whose on-end command it runs
 	OnEndTask           work.TaskID   `json:"on_end_as,omitempty"`  // the task that runs its on-end command
 	WebhookFinished     bool          `json:"notified,omitempty"`   // its webhook was delivered or given up
-	WebhookErr          string        `json:"notify_err,omitempty"` // why it was given up
+	WebhookErr          string        `json:"notify_err,omitempty"` // why delivery was given up
 
 	RunTimeBeforePark  time.Duration      `json:"carried,omitempty"`  // run time of this attempt before it was last parked
 	ResizedRequest     *work.Request      `json:"size,omitempty"`     // what it was resized to; nil = as submitted
-	SizePinnedBy       string             `json:"sized_by,omitempty"` // the user who pinned that size, if any
-	PlannedRestart     *RestartPlan       `json:"plan,omitempty"`     // an announced restart
+	SizePinnedBy       string             `json:"sized_by,omitempty"` // the user who fixed it at that size, if any
+	PlannedRestart     *RestartPlan       `json:"plan,omitempty"`     // nil unless a restart has been announced
 	AnnouncedDeadlines AnnouncedDeadlines `json:"told,omitzero"`
 	DetachedAt         work.Time          `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
 	Shadow             ShadowState        `json:"shade,omitzero"`
@@ -77,11 +77,11 @@ type Task struct {
 type queueState struct {
 	QueuedAt    work.Time           `json:"queued"`         // when it was last queued
 	SortKey     work.Time           `json:"turn,omitempty"` // its order in the queue, fixed when it was enqueued
-	LegacyDue   work.Time           `json:"due,omitempty"`  // only in formats up to 3
+	LegacyDue   work.Time           `json:"due,omitempty"`  // only in journal formats up to 3
 	Utilisation elastic.Utilisation `json:"use,omitzero"`   // how busy its GPUs are
 
-	subQueueKey queue.SubQueueKey // identifies its sub-queue, while it is in the queue
-	item        queue.Item        // its entry there
+	subQueueKey queue.SubQueueKey // valid while it is in the queue
+	item        queue.Item        // its entry in that sub-queue
 	inQueue     bool
 }
 
@@ -136,7 +136,8 @@ type RestartPlan struct {
 	Reason    work.Reason   `json:"reason"`
 }
 
-// AnnouncedDeadlines holds the deadlines that were announced to a task. A limit is never enforced before its announced deadline.
+// AnnouncedDeadlines holds the deadlines that were announced to a task. A limit is never enforced before its announced
+// deadline.
 type AnnouncedDeadlines struct {
 	RunDeadline  work.Time `json:"run,omitempty"`
 	IdleDeadline work.Time `json:"idle,omitempty"`
@@ -241,7 +242,8 @@ func (t *Task) exemptFromReclaim() bool {
 	return slices.Contains(t.pool.Elastic.Exempt, t.Spec.Tenant)
 }
 
-// preemptedWhenIdle reports whether an idle task is preempted (requeued, or its external lease revoked) instead of parked.
+// preemptedWhenIdle reports whether an idle task is preempted (requeued, or its external lease revoked) instead of
+// parked.
 func (t *Task) preemptedWhenIdle() bool {
 	return t.Spec.IsExternalLease() || t.idleAction() == work.IdleYield
 }
@@ -292,7 +294,8 @@ func (t *Task) whyParkedIdle(cause string, now work.Time) work.Reason {
 // parkableIfDynamic reports whether the task would be parked if it were idle in a dynamic pool.
 func (t *Task) parkableIfDynamic() bool {
 	r := t.Spec.Request
-	return r.GPUs > 0 && r.MemberCount() == 1 && !t.Spec.IsExternalLease() && t.idleAction() == work.IdlePark && !t.exemptFromReclaim()
+	return r.GPUs > 0 && r.MemberCount() == 1 && !t.Spec.IsExternalLease() &&
+		t.idleAction() == work.IdlePark && !t.exemptFromReclaim()
 }
 
 // gpuFailureStreak is how many GPUs in a row have failed soon after the task started, if one fails now.

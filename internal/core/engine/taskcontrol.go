@@ -34,6 +34,7 @@ func (tc *taskControl) cancel(t *Task, c Cancel) error {
 	return nil
 }
 
+// hold puts a queued task on hold, or releases it if h.On is false.
 func (tc *taskControl) hold(t *Task, h Hold) error {
 	switch {
 	case t.State != work.Queued:
@@ -70,13 +71,14 @@ func (tc *taskControl) declareFinished(t *Task, _ DeclareFinished) error {
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a task that has started can be declared finished; gpupool cancel %d removes it from the queue",
 			t.ID, t.State, t.ID)
 	case !t.DeclaredFinished:
+		// The declaration is journaled as a final checkpoint.
 		tc.emit(Checkpointed{Task: t.ID, Finished: true})
 	}
 	return nil
 }
 
-// amend changes a task's priority, limits or request. A user may extend a running task's time limit only if that
-// delays no reservation or booking; an operator always may.
+// amend handles a request to change a task's priority, limits or resources, and journals the result as SpecChanged. A
+// user may extend a running task's time limit only if that delays no reservation or booking; an operator always may.
 func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	switch {
 	case t.State != work.Queued && (ev.Priority != nil || ev.TTL != nil || ev.Begin != nil):
@@ -86,6 +88,7 @@ func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 		return work.Errorf(work.CodeConflict, "task %d is %s: its request can be changed only while it is queued, and must keep its number of members",
 			t.ID, t.State)
 	}
+
 	amendment := specChangeFromCurrent(t, "")
 	original := amendment
 	amendment.Request = ev.Request
@@ -105,6 +108,7 @@ func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	if ev.TTL != nil {
 		amendment.TTL = max(*ev.TTL, 0)
 	}
+
 	if amendment == original {
 		return nil
 	}
@@ -116,8 +120,8 @@ func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	return nil
 }
 
-// specChangeFromCurrent returns a change that keeps the task's current settings, for the caller to modify. If pool is not empty,
-// it moves the task to that pool.
+// specChangeFromCurrent returns a change that keeps the task's current settings, for the caller to modify. If pool is
+// not empty, it moves the task to that pool.
 func specChangeFromCurrent(t *Task, pool string) SpecChanged {
 	return SpecChanged{
 		Task:               t.ID,
@@ -157,6 +161,7 @@ func longerLimit(a, b time.Duration) bool { return b != 0 && (a == 0 || a > b) }
 
 // checkExtension rejects a time limit that would run into another tenant's reservation or booking.
 func (tc *taskControl) checkExtension(t *Task) error {
+	// ends is the latest time at which the task would free its GPUs, including its grace period.
 	ends := never
 	if m := t.runTimeLimit(); m > 0 {
 		ends = tc.now.Add(m - t.LimitUsed(tc.now) + tc.grace(t))
@@ -164,6 +169,8 @@ func (tc *taskControl) checkExtension(t *Task) error {
 	holds := func(gpu int) bool {
 		return slices.ContainsFunc(tc.leasesOnGPU(gpu), func(l *Lease) bool { return l.Task == t.ID })
 	}
+
+	// The task must not delay another tenant's reservation of its GPUs, nor the reservation that it backfilled.
 	for _, p := range tc.pools.all {
 		for _, r := range p.Reservations {
 			reservingSpec := tc.tasks[r.Task].Spec
@@ -181,6 +188,7 @@ func (tc *taskControl) checkExtension(t *Task) error {
 				t.ID, r.Task, reservingSpec.Tenant, when)
 		}
 	}
+
 	for _, b := range tc.bookings.All() {
 		if b.Tenant != t.Spec.Tenant && tc.now < b.From && ends > b.From && // It would run into another tenant's booking.
 			tc.placer.latestStart(t, b) < t.StartedAt && // With this limit it could not have started there.

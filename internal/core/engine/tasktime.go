@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Task.Started is reset whenever a task starts running, including after a wake. Each stretch of running is added to
+// Task.StartedAt is reset whenever a task starts running, including after a wake. Each stretch of running is added to
 // PriorRunTime when it ends. Two other fields are parts of PriorRunTime, not additions to it:
 //
 //   - RunTimeBeforePark is the part that belongs to the current attempt. Parking keeps that work in memory.
@@ -99,14 +99,14 @@ func (t *Task) hasPoolLimit() bool { return t.runTimeLimit() != t.Spec.MaxRuntim
 func (t *Task) runDeadline() work.Time {
 	since := t.StartedAt
 	if t.State == work.Parked && !t.WakeRequested {
-		since = t.LastMovedAt // Parking counts as a move, so this is when it was parked.
+		since = t.LastMovedAt // For a parked task, this is when it was parked.
 	} else if t.State != work.StateRunning {
 		return 0
 	}
 	switch {
 	case t.runTimeLimit() == 0:
 		return 0
-	case t.hasPoolLimit(): // Never stop it before Warnings.Run, the deadline announced in its last warning.
+	case t.hasPoolLimit(): // Never stop it before the deadline announced in its last warning.
 		return max(since.Add(t.limitLeft()), t.AnnouncedDeadlines.RunDeadline)
 	}
 	return since.Add(t.limitLeft())

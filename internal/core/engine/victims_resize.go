@@ -12,24 +12,32 @@ import (
 )
 
 // This file holds the preemption rules (see victims.go) that shrink or migrate a running task instead of requeueing it.
-// Each rule reports whether v is an acceptable victim, and fills in c with the action and its cost.
+// The preemptor, x.task, is the queued task that needs capacity. Each consider method reports whether a running task is
+// an acceptable victim, and if so fills in candidate with the action and its cost.
 
-// considerShrink accepts, at no cost, a lightly used task of the same tenant whose share can shrink in place.
+// considerShrink accepts, at no cost, a lightly used task of the same tenant whose share can shrink in place. A share
+// is a fraction of a GPU without MIG (MPS or time-slicing), so it can change while the task runs.
 func (x *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bool {
 	pe, preemptorRequest := x.preemption, x.task.pool.requestOf(x.task)
 	slice, hasOneSlice := victim.onlySlice()
 	light := victim.Utilisation.Kind == elastic.Light || victim.Utilisation.Kind == elastic.Idle
 	withoutMIG := func(f work.Fit) bool { return f.Profile < 0 }
+
+	// The two tasks will share the victim's GPU. So they must belong to one tenant, the victim must allow sharing, and
+	// the preemptor must request a fraction that this GPU can serve without MIG.
 	eligible := x.mayResize && hasOneSlice && light &&
-		victim.PlannedRestart == nil && // No restart is announced for it.
+		victim.PlannedRestart == nil &&
 		victim.Utilisation.MemMiB > 0 && // Its memory use has been measured.
-		victim.Spec.Tenant == x.task.Spec.Tenant && !victim.Spec.NoShare && preemptorRequest.IsFractional() && // The two may share a GPU.
+		victim.Spec.Tenant == x.task.Spec.Tenant && !victim.Spec.NoShare &&
+		preemptorRequest.IsFractional() &&
 		pe.mayResizeOrMigrate(victim) &&
-		slices.ContainsFunc(preemptorRequest.FractionalFits(pe.cluster.Geometry(slice.GPU).Model), withoutMIG) // The preemptor can use a plain share of v's GPU.
+		slices.ContainsFunc(preemptorRequest.FractionalFits(pe.cluster.Geometry(slice.GPU).Model), withoutMIG)
 	if !eligible {
 		return false
 	}
-	// Sizes are in thousandths of a GPU. The default minimum is an equal share among the most tasks that may share one.
+
+	// Sizes are in thousandths of a GPU. The default minimum is an equal share among the most tasks that may share one:
+	// 250 if MaxSharers is 4.
 	minSize := cmp.Or(victim.Spec.MinMilli, 1000/max(pe.cfg.MaxSharers, 1))
 	mem := min(victim.Utilisation.MemMiB*5/4, pe.cluster.Geometry(slice.GPU).Model.MemoryMiB) // 25 % headroom
 	switch sharesWhenIdle := victim.idleAction() == work.IdleShare; {
@@ -45,6 +53,7 @@ func (x *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bo
 	default:
 		return false
 	}
+
 	size := min(max(pe.neededMilli(victim, slice), minSize), 999) // in thousandths; a share is less than a whole GPU
 	if size >= slice.Milli {
 		return false
@@ -67,6 +76,7 @@ func (x *preemptor) considerRestart(victim *Task, candidate *recall.Candidate) b
 		!victim.mayRestart(pe.now) {
 		return false
 	}
+
 	candidate.Action = work.MoveMigrate
 	candidate.RestartAs = new(victim.pool.requestOf(victim))
 	if to := pe.smallerRequest(victim, x.task.pool.requestOf(x.task)); to != nil {
@@ -77,10 +87,11 @@ func (x *preemptor) considerRestart(victim *Task, candidate *recall.Candidate) b
 	return true
 }
 
-// smallerRequest returns a reduced request for v that leaves capacity for request r, or nil. It has either fewer GPUs,
-// down to v's minimum, or a fraction of a GPU that covers v's measured use. By default the fraction must be between 1/7
-// and 1/2.
+// smallerRequest returns a reduced request for the victim that leaves capacity for the preemptor, or nil. It has either
+// fewer GPUs, down to the victim's minimum, or a fraction of a GPU that covers the victim's measured use. By default
+// the fraction must be between 1/7 and 1/2.
 func (pe *preemption) smallerRequest(victim *Task, preemptorRequest work.Request) *work.Request {
+	// Try fewer GPUs first. A victim with 8 GPUs and a minimum of 4 keeps 6 if the preemptor needs 2.
 	smaller := victim.Spec.Request
 	if smaller.GPUs > 0 {
 		minGPUs := cmp.Or(victim.Spec.MinMilli/1000, smaller.GPUs)
@@ -89,6 +100,8 @@ func (pe *preemption) smallerRequest(victim *Task, preemptorRequest work.Request
 			return &smaller
 		}
 	}
+
+	// Otherwise try a fraction, if the victim makes light use of one whole GPU or MIG instance.
 	s, ok := victim.onlySlice()
 	if !ok ||
 		victim.Utilisation.Kind != elastic.Light ||
@@ -113,9 +126,9 @@ func (pe *preemption) smallerRequest(victim *Task, preemptorRequest work.Request
 	return &smaller
 }
 
-// neededMilli is the size at which a task's measured use would be at the pool's spare-capacity threshold.
+// neededMilli is the size at which a task's measured use would be at the pool's target utilisation.
 //
-// For example, a task that keeps a slice of 500 thousandths of a GPU 20% busy needs 200 at a threshold of 50%.
+// For example, a task that keeps a slice of 500 thousandths of a GPU 20% busy needs 200 at a target of 50%.
 func (pe *preemption) neededMilli(v *Task, s work.Slice) int {
 	used := 0.0
 	if v.Utilisation.Kind != elastic.Idle {

@@ -17,10 +17,9 @@ const (
 	MIGOff MIGMode = "off"
 )
 
-// Capabilities is what a driver has probed about one GPU. Every field that is named No… holds the
-// reason why the GPU lacks that feature, and is empty if it has it. The zero value is therefore a
-// GPU that can do everything its model can, which is what journals without capabilities, fake GPUs
-// and the simulator describe.
+// Capabilities is what a driver has probed about one GPU. Each No…Reason field is empty if the GPU has that feature.
+// The zero value is therefore a GPU that can do everything its model can, which is what journals without capabilities,
+// fake GPUs and the simulator describe.
 type Capabilities struct {
 	MIG MIGMode `json:"mig,omitempty"`
 	// NoMIGChangeReason is why the MIG mode cannot be changed now. The GPU is then scheduled in the mode
@@ -34,7 +33,8 @@ type Capabilities struct {
 	NoWholeReason string `json:"no_whole,omitempty"`
 	// NoMultiGPUReason is why it cannot be one of several GPUs of a process.
 	NoMultiGPUReason string `json:"no_multi_gpu,omitempty"`
-	// NoMPSReason is why MPS is unavailable. Shares of the GPU are then time-sliced, without limits on memory or compute.
+	// NoMPSReason is why MPS is unavailable. Shares of the GPU are then time-sliced, without limits on memory or
+	// compute.
 	NoMPSReason string `json:"no_mps,omitempty"`
 	// NoCheckpointReason is why GPU memory cannot be moved to the host, so that its tasks cannot be parked.
 	NoCheckpointReason string `json:"no_checkpoint,omitempty"`
@@ -112,7 +112,7 @@ func (m Model) WithLimits(l Limits) Model {
 	if l.MIG != MIGOn {
 		return m
 	}
-	m.MIGOnlyBaseKey = m.Key // This marks the model as always partitioned, so it offers no MPS or time-sliced shares.
+	m.MIGOnlyBaseKey = m.Key // A MIG-only model offers no MPS or time-sliced shares.
 	if l.Layout != "" {
 		m.Profiles = m.profilesIn(l.Layout)
 	}
@@ -150,10 +150,10 @@ func (m Model) ServesWhole(n int, memMiB int64) bool {
 	switch {
 	case memMiB > m.MemoryMiB, m.Limits.NoWhole, n > 1 && m.Limits.NoMultiGPU:
 		return false
-	case m.Limits.MIG == MIGOn:
+	case m.Limits.MIG == MIGOn: // Its largest instance stands in for the whole GPU.
 		return len(m.Profiles) > 0
 	}
-	return m.MIGOnlyBaseKey == "" // Any other model with a MIGOnlyBaseKey offers only MIG instances.
+	return m.MIGOnlyBaseKey == ""
 }
 
 // Label names the model in messages, with the MIG mode that it is limited to.

@@ -67,12 +67,12 @@ type Confidence struct {
 
 // Profile is one kind of MIG partition of a model.
 type Profile struct {
-	Name          string     `json:"name"`           // "3g.40gb"
-	ID            int        `json:"id"`             // NVML profile id (info.id), not the enum
-	ComputeSlices int        `json:"compute"`        // compute slices it takes
-	MemoryUnits   int        `json:"units"`          // memory units it takes, from its start
-	Starts        []int      `json:"starts"`         // the memory units at which it may be placed on an empty GPU
-	MaxPerGPU     int        `json:"max"`            // maximum number of instances on one GPU
+	Name          string     `json:"name"` // "3g.40gb"
+	ID            int        `json:"id"`   // NVML profile id (info.id), not the enum
+	ComputeSlices int        `json:"compute"`
+	MemoryUnits   int        `json:"units"`  // consecutive, from its start
+	Starts        []int      `json:"starts"` // the memory units at which it may be placed on an empty GPU
+	MaxPerGPU     int        `json:"max"`
 	SMs           int        `json:"sms"`            // 0 = not known
 	MemoryMiB     int64      `json:"memory_mib"`     // as the driver reports it, where known
 	Variant       string     `json:"attr,omitempty"` // "" for plain profiles, else "me", "gfx", "me.all", "no_me"
@@ -82,20 +82,20 @@ type Profile struct {
 // Mask returns the units that the profile takes when it starts at start.
 func (p Profile) Mask(start int) Mask { return Mask((1<<p.MemoryUnits - 1) << start) }
 
-// Model describes a GPU model. MIG geometry is absent (Units 0) where the
+// Model describes a GPU model. MIG geometry is absent (MemoryUnits is 0) where the
 // hardware has none.
 type Model struct {
 	Key                 string    `json:"key"` // "H100-80GB"
 	Arch                string    `json:"arch"`
 	MemoryMiB           int64     `json:"memory_mib"` // total frame buffer; 0 = not known
 	SMs                 int       `json:"sms"`        // 0 = not known
-	MemoryUnits         int       `json:"units"`      // memory units; 0 = no MIG
-	ComputeSlices       int       `json:"slices"`     // compute slices; 0 = no MIG
+	MemoryUnits         int       `json:"units"`      // 0 = no MIG
+	ComputeSlices       int       `json:"slices"`     // 0 = no MIG
 	MinDriver           string    `json:"min_driver,omitempty"`
 	MIGChangeNeedsReset bool      `json:"slow_mode,omitempty"` // true for Ampere
 	Profiles            []Profile `json:"profiles,omitempty"`
-	// MIGOnlyBaseKey is the key of the base model if this one is a GPU with a fixed MIG layout (see StaticLayouts). Such a GPU is
-	// never allocated whole or shared.
+	// MIGOnlyBaseKey is the key of the base model if this one is a GPU with a fixed MIG layout (see StaticLayouts).
+	// Such a GPU is never allocated whole or shared.
 	MIGOnlyBaseKey string `json:"cut,omitempty"`
 	// OnDemand is set if an external driver creates MIG instances on demand (see PartitionedOnDemand).
 	OnDemand bool `json:"on_demand,omitempty"`
@@ -107,7 +107,8 @@ type Model struct {
 
 // ExternallyPartitioned reports whether the model has MIG instances that gpupool does not create.
 func (m Model) ExternallyPartitioned() bool {
-	// WithLimits also sets MIGOnlyBaseKey, for a GPU that must stay in MIG mode. The check of Limits.MIG excludes that case.
+	// A model is MIG-only either because it has a fixed layout, or because WithLimits keeps it in MIG mode. Only the
+	// first counts here, and only the second has Limits.MIG set.
 	return m.MIGOnlyBaseKey != "" && m.Limits.MIG == "" || m.OnDemand
 }
 

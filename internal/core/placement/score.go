@@ -10,16 +10,17 @@ import (
 
 // A host's loss estimates how much of its idle GPU capacity the expected requests cannot use, in thousandths of a GPU
 // times expected gang members. Expected requests are grouped into classes with the same GPU requirements (demand.go).
-// A class's weight is its expected number of members. The score of a placement is the increase in its host's loss, and
-// the lowest score wins. The score has four terms, which ./DESIGN.md derives:
+// These are unrelated to workload classes such as training. A class's weight is its expected number of members. The
+// score of a placement is the increase in its host's loss, and the lowest score wins. The score has four terms, which
+// ./DESIGN.md derives:
 //
 //   - Fragmentation is idle capacity in pieces too small for a class, such as the third free GPU for 2-GPU requests.
 //   - Stranded GPUs would fit a class, but their host lacks the CPU or memory to use them.
 //   - Packing is the cost of using a nearly empty host, which a large request may need.
 //   - Scarcity is the cost of using a GPU model that is in higher demand than the others.
 //
-// GPU capacity is measured in milli-GPUs: 1000 is one whole GPU. Idle means unallocated. A fractional request gets a MIG
-// instance or a share (MPS or time-slicing). A mask is the set of MIG memory units that are in use on a GPU.
+// GPU capacity is measured in milli-GPUs: 1000 is one whole GPU. Idle means unallocated. A fractional request gets a
+// MIG instance or a share (MPS or time-slicing). A mask is the set of MIG memory units that are in use on a GPU.
 
 // scoreTable holds the precomputed fragmentation losses of one model under a pool's expected demand.
 type scoreTable struct {
@@ -117,6 +118,7 @@ func (mi *modelIndex) buildScores(d *demand) {
 		}
 		t.freeGPUsLoss = append(t.freeGPUsLoss, loss)
 	}
+
 	t.migLoss = t.migLoss[:0]
 	t.migIdleMilli = t.migIdleMilli[:0]
 	t.sharedLoss = t.sharedLoss[:0]
@@ -143,7 +145,10 @@ func (mi *modelIndex) fitClass(r work.Request, maxSharers int) classFit {
 	if f.gpus > 0 {
 		return f
 	}
-	// A fraction is a share (negative Profile) or a MIG instance. A free GPU is used only in the first, preferred form.
+
+	// A fraction can be served as a MIG instance, or as a share, which has no profile (Profile < 0). The fits are in
+	// order of preference, and a free GPU is used only in the first form. For example, shares of 300 fill 900 of a free
+	// GPU, or 600 if maxSharers is 2.
 	fits := r.FractionalFits(m)
 	for i, x := range fits {
 		if x.Profile < 0 {
@@ -181,6 +186,7 @@ func (mi *modelIndex) lossMIG(d *demand, state gpu.Mask) int64 {
 			}
 		}
 	}
+
 	lostUnits := 0
 	for _, p := range profiles {
 		lostUnits += mi.geo.Model.Profiles[p].MemoryUnits * (mi.geo.Count(p, 0) - mi.geo.Count(p, state))
@@ -224,6 +230,7 @@ func (p *poolIndex) computeScarcity() {
 		}
 		total += need
 	}
+
 	totalGPUs, minPressure := 0.0, math.Inf(1)
 	for _, m := range p.modelsByMemory {
 		if usable := p.byModel[m].usable; usable > 0 {
@@ -255,10 +262,11 @@ const wholeHostWeight = 0.8
 // packingWeight scales wholeHostWeight to the pool's demand. It fades to zero where CPU runs out
 // before GPUs do, because there the fullest hosts lack the CPU for their remaining GPUs.
 func (p *poolIndex) packingWeight() float64 {
+	// Add up the capacity of the usable hosts, leaving out the CPUs of hosts without GPUs.
 	poolCPUMilli, poolGPUMilli := 0.0, 0.0
 	for _, s := range p.shapes {
 		poolGPUMilli += float64(s.usableHostCount*s.gpusPerHost()) * 1000
-		if len(s.gpusByModel) > 0 { // Hosts of this shape have GPUs.
+		if len(s.gpusByModel) > 0 {
 			poolCPUMilli += float64(s.usableHostCount) * float64(s.cpu)
 		}
 	}
@@ -292,7 +300,7 @@ func (d *demand) packingCost(h *Host, milli int64) int64 {
 type gpuState struct {
 	mode             gpu.Mode // free, mig or shared
 	mask             gpu.Mask
-	unallocatedMilli int // unallocated capacity, if it is shared
+	unallocatedMilli int // used only if it is shared
 }
 
 func stateOf(g *GPU) gpuState { return gpuState{g.Mode, g.Mask, 1000 - g.AllocatedMilli} }

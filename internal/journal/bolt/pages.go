@@ -228,8 +228,8 @@ func checkLeaf(b []byte, name string, check elementCheck, low, high []byte) erro
 	return nil
 }
 
-// elementData returns the n bytes at an offset from the element at the start of e. They must be within the page, and after
-// the remaining elements' headers.
+// elementData returns the n bytes at an offset from the element at the start of e. They must be within the page, and
+// after the remaining elements' headers.
 func elementData(e []byte, remaining int, offset, n uint32) ([]byte, bool) {
 	from := uint64(offset)
 	to := uint64(offset) + uint64(n)

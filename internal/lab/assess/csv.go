@@ -42,6 +42,7 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 		from = io.TeeReader(from, spool)
 		seeker = spool
 	}
+
 	// The first pass surveys the file for its time range and sampling interval.
 	s, err := surveyOf(ctx, path, from)
 	if err != nil {
@@ -54,7 +55,8 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 	if err != nil {
 		return nil, err
 	}
-	// The second pass reduces the samples to a record: the history of each device in equal time steps.
+
+	// The second pass reduces the samples to the history of each device in equal time steps.
 	r := newUsageHistory(w, o.IdleBelow)
 	if err := r.fill(ctx, path, seeker, s); err != nil {
 		return nil, err
@@ -81,7 +83,7 @@ type runningReading struct {
 	n int // the number of samples in the mean
 }
 
-// fill reads all samples into the record. Each GPU's rows must be in time order.
+// fill reads all samples into the history. Each GPU's rows must be in time order.
 func (r *usageHistory) fill(ctx context.Context, path string, from io.Reader, s *survey) error {
 	var accumulators []*stepAccumulator // by device
 	_, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
@@ -132,7 +134,7 @@ func (acc *stepAccumulator) add(pod int, x csvRow) {
 	}
 }
 
-// closeStep adds a completed step to the record.
+// closeStep adds a completed step to the history.
 func (r *usageHistory) closeStep(dev int, acc *stepAccumulator) {
 	pod := r.devices[dev].choosePod(slices.Collect(maps.Keys(acc.byPod))) // map order is irrelevant: choosePod sorts them
 	r.put(dev, acc.step, pod, acc.byPod[pod].reading)

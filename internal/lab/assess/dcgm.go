@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// This file loads dcgm-exporter's metrics from Prometheus into a record, the compact history that the assessment
+// This file loads dcgm-exporter's metrics from Prometheus into a usageHistory, the compact form that the assessment
 // analyses. The period is divided into equal time steps, and fetched in chunks of consecutive steps. A chunk's series
 // are first collected into rows, one for each pair of device and pod. Each device then gets one pod and one reading for
 // each step.
@@ -89,7 +89,7 @@ type rowKey struct {
 
 // row holds a chunk's values for one pair of device and pod.
 type row struct {
-	device, pod int                      // indexes into the record; pod is -1 if there is none
+	device, pod int                      // indexes into the history; pod is -1 if there is none
 	values      [quantityCount][]float32 // -1 = not known
 }
 
@@ -308,7 +308,7 @@ func (s *source) holder(m map[string]string) podKey {
 	return podKey{m["cluster"], namespace, name}
 }
 
-// recordChunk adds the fetched chunk to the record.
+// recordChunk adds the fetched chunk to the history.
 func (s *source) recordChunk(from, to int) {
 	byDevice := make([][]*row, len(s.history.devices))
 	for _, x := range s.rows { // map order is irrelevant: choosePod sorts the pods, and each pod has one row

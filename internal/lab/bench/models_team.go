@@ -47,7 +47,10 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 			for kind, x := range s.ByModel { // map order is irrelevant: copies into a map
 				worst.GoodByKind[kind] = x.Good
 			}
-			// Keep the run with the lowest share of good requests, and the minimum of each figure in ModelsGoodput.
+
+			// Merge this seed with the earlier ones, if any. r becomes the run with the lowest share of good requests,
+			// and worst gets the minimum of each figure, which may come from different seeds. A run embeds its
+			// ModelsGoodput, so previous.Good is the minimum so far.
 			if previous.ModelsGoodput != nil {
 				if previous.Good < worst.Good {
 					r = previous
@@ -58,6 +61,7 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 					worst.GoodByKind[kind] = min(good, previous.GoodByKind[kind])
 				}
 			}
+
 			r.ModelsGoodput = worst
 			r.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{
 				Seed:       seed,
@@ -68,6 +72,8 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 			runs[name] = r
 		}
 	}
+
+	// Separate gpupool's run, which has the empty key, from the baselines.
 	ours := runs[""]
 	delete(runs, "")
 	return []ModelsScenario{{ModelsRun: ours, Baselines: runs, TargetGoodput: team.Target}}, []string{teamNote}, nil

@@ -95,8 +95,8 @@ type QueueResult struct {
 type QueueRun struct {
 	Trace      string              `json:"trace"`
 	Synthetic  string              `json:"synthetic,omitempty"`
-	TargetLoad float64             `json:"demand"`  // requested load
-	ActualLoad float64             `json:"offered"` // actual load, after rounding to whole hosts
+	TargetLoad float64             `json:"demand"`  // mean GPU demand / cluster size, from QueueOptions.Demands
+	ActualLoad float64             `json:"offered"` // the same after rounding the cluster to whole hosts
 	GPUs       int                 `json:"gpus"`
 	Hosts      int                 `json:"hosts"`
 	Tasks      int                 `json:"tasks"`
@@ -108,7 +108,7 @@ type QueueRun struct {
 	MeanBelowBackfill *float64        `json:"mean_below_fifo_backfill"` // the same against fifo-backfill, which isolates the ordering
 	OracleGapClosed   *float64        `json:"way_to_oracle"`            // the fraction of the gap in mean wait from fifo to sjf-oracle that gpupool closes
 	P99OverFIFO       *float64        `json:"p99_over_fifo"`            // gpupool's 99th percentile of waits / fifo's
-	MetByTarget       map[string]bool `json:"met"`                      // by target name; omits targets without a value
+	MetByTarget       map[string]bool `json:"met"`                      // false for a missed target; omits targets without a value
 }
 
 // QueuePolicyResult is one policy's result, in seconds. A wait is all time queued, including after a preemption, plus
@@ -292,7 +292,7 @@ func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress fun
 		Rules:               policy.rules,
 		ExactEstimates:      policy.exactEstimates,
 		CheckpointInterval:  policy.checkpointInterval,
-		CountLostWorkAsWait: true, // Run time lost to a preemption counts as waiting.
+		CountLostWorkAsWait: true,
 		Progress:            progress,
 	}, work.Dynamic)
 	if err != nil {

@@ -21,6 +21,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		wanted = append(wanted, goals[i].describe(goals[i].format))
 	}
 	s.Rows = append(s.Rows, wanted)
+
 	total := 0
 	var missed, orderingGains []string
 	for i := range r.Runs {
@@ -40,12 +41,13 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		if x := run.MeanBelowBackfill; x != nil {
 			orderingGains = append(orderingGains, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.TargetLoad, 100*(*x)))
 		}
-		total += len(run.MetByTarget) // Met has an entry for every measured target, whether met or missed.
+		total += len(run.MetByTarget) // This counts the missed targets too.
 		p.Sections = append(p.Sections, run.section(wide))
 		if run.Fairness != nil {
 			p.Sections = append(p.Sections, run.Fairness.section(run))
 		}
 	}
+
 	s.Conclusions = append([]string{fmt.Sprintf("targets met: %d of %d", total-len(missed), total)}, missed...)
 	if len(orderingGains) > 0 {
 		s.Conclusions = append(s.Conclusions, "gain from ordering alone, as mean wait below fifo-backfill (negative is worse):")

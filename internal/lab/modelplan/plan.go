@@ -65,7 +65,7 @@ type planner struct {
 	costs    serving.ClusterConfig
 	progress io.Writer
 
-	gpus          int // of all hosts
+	gpus          int // how many GPUs the hosts have in total
 	dedicatedGPUs int
 	asleepMiB     int64 // host memory with every model asleep
 	tooLarge      bool  // a model fits no host
@@ -83,12 +83,14 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 	if err := cmp.Or(hostsErr, memoryErr, configErr, logErr); err != nil {
 		return nil, err
 	}
+
 	gpus := hosts[0].GPUs
 	for _, h := range hosts {
 		if len(h.GPUs) != len(gpus) || h.GPUs[0].Model != gpus[0].Model {
 			return nil, fmt.Errorf("--hosts: expected hosts of one kind, got %s: plan each kind with its own models", o.Hosts)
 		}
 	}
+
 	p := planner{
 		progress: progress,
 		gpus:     len(hosts) * len(gpus),
@@ -101,8 +103,8 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 	if err := p.loadModels(ctx, c.Models, log); err != nil {
 		return nil, err
 	}
+
 	replayed := sample(log.Requests)
-	// Notef formats the count into the note, and adds nothing if the count is 0.
 	log.NoteCountIfAny(len(log.Requests)-len(replayed),
 		"The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
 	p.Assumptions = slices.Concat(log.Notes, strings.Split(assumptions, "\n"))
@@ -139,6 +141,7 @@ func meetsGoal(s serving.Score) bool {
 }
 
 // record reports a run's progress, and stores the run if it is the placement's smallest so far that meets the goal.
+// name is the placement, and gpus is the number of GPUs that the run simulated.
 func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 	r := &Run{gpus, s.ClientSLO, s}
 	verdict := "not enough"
@@ -146,7 +149,7 @@ func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 		verdict = "enough"
 		if smallest := p.Placements[name]; smallest == nil || gpus <= smallest.GPUs {
 			p.Placements[name] = r
-			if gpus <= p.gpus {
+			if gpus <= p.gpus { // The run needs no more GPUs than the hosts have.
 				p.GPUs[name] = &gpus
 			}
 		}
@@ -172,6 +175,7 @@ func (p *planner) compare(ctx context.Context) {
 			return meetsGoal(p.record(name, gpus, policy(t, gpus, p.costs, earlyStop)).score)
 		})
 	}
+
 	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, earlyStop))
 	staticGPUs := search(static, serving.Static, 1)
 	search(pooled, serving.Gpupool, staticGPUs/3)
@@ -179,6 +183,7 @@ func (p *planner) compare(ctx context.Context) {
 	if r := p.Placements[pooled]; r != nil && r.GPUs <= staticGPUs {
 		return
 	}
+
 	// Swapping did worse than static placement, so try gpupool again with every model pinned awake.
 	for i := range t.Models {
 		t.Models[i].Pinned = true

@@ -46,9 +46,9 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 			"add each under models:, as a model or an alias, or remove its rows",
 			missing[:min(len(missing), 20)])
 	}
+
 	configured := len(specs)
 	specs = slices.DeleteFunc(specs, func(s apitype.ModelSpec) bool { return !used[s.Name] && !bases[s.Name] && !s.Pinned })
-	// Notef formats the count into the note, and adds nothing if the count is 0.
 	log.NoteCountIfAny(configured-len(specs), "%d configured models have no request in the log, and count in no placement.")
 	for i, s := range specs {
 		fmt.Fprintln(p.progress, "sizing", s.Name)
@@ -69,6 +69,7 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 		isAdapter := base != i
 		p.addModel(m, isAdapter)
 	}
+
 	truncated := 0
 	for i := range log.Requests {
 		r := &log.Requests[i]
@@ -118,9 +119,10 @@ func withWarmUp(log []workload.LLMRequest, models int) (all []workload.LLMReques
 	for at := time.Duration(0); at < warmUp-time.Minute; at += 5 * time.Minute / time.Duration(models) {
 		all = append(all, workload.LLMRequest{At: at, Model: len(all) % models, Prompt: 1, Output: 1})
 	}
-	// The first iteration adds the whole log after the warm-up. Later ones fill the warm-up backwards with copies of
-	// the log's first period. For example, a log of just under 20 minutes starts at minute 60, and its copies start at
-	// minutes 40, 20 and 0.
+
+	// Add the log once for each start time, going backwards from the end of the warm-up. The first copy is the whole
+	// log, and is the one that is measured. The others fill the warm-up, and are cut to one period. For example, a log
+	// of just under 20 minutes is measured from minute 60, and its warm-up copies start at minutes 40, 20 and 0.
 	period := min(max(log[len(log)-1].At+time.Second, time.Minute), warmUp/2)
 	for start := warmUp; start >= 0 && len(all) < len(log)+maxRepeated; start -= period {
 		for _, r := range log {

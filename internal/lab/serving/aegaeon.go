@@ -40,11 +40,11 @@ type group struct {
 // decodeGPU gives each of its batches one turn per round.
 type decodeGPU struct {
 	batcher
-	batches     []*batch  // the first is running
-	turns       int       // remaining in this round
-	turnEnd     work.Time // of the current turn
-	loadedModel *Model    // the loaded model
-	active      bool      // the first batch is decoding; false during a model switch
+	batches     []*batch // the first is running
+	turns       int      // remaining in this round
+	turnEnd     work.Time
+	loadedModel *Model
+	active      bool // the first batch is decoding; false during a model switch
 }
 
 // batch is one model's requests on a decode GPU, and the length of its turn.
@@ -132,8 +132,8 @@ func (p *aegaeon) onPrefillDone(gpu int) {
 	req.prefilled = true
 	req.generated = 1
 	// Record one token, both in the client's stream and for the SLO attainment.
-	req.client.receive(p.now.Sub(req.arrival), 0, 1)
-	req.addTokens(p.objectives, p.now, 0, 1, &p.scoreboard)
+	req.client.receive(p.now.Sub(req.arrival), 0 /* interval */, 1 /* token */)
+	req.addTokens(p.objectives, p.now, 0 /* interval */, 1 /* token */, &p.scoreboard)
 	if req.Output == 1 {
 		p.finish(req, true) // The response is complete.
 	} else {

@@ -32,6 +32,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	for i, m := range t.Models {
 		byName[m.Name] = i
 	}
+
 	// First derive each model's sizes and times from its real engines.
 	engines := make([][]schedule.SetEngineState, len(workers))
 	for workerIndex, worker := range workers {
@@ -72,6 +73,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 			return Score{}, fmt.Errorf("model %s has no engine that is awake or asleep, so its size and times are unknown", m.Name)
 		}
 	}
+
 	// Then rebuild the workers with those engines asleep. The huge idle timeout keeps workers from being released.
 	p := newCluster(t, costs, Objectives{TTFT: time.Minute, ITL: time.Second},
 		schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, NoPrewarm: true}))

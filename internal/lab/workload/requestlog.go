@@ -44,6 +44,7 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 		names := strings.Fields(line)
 		t.Alias(names[0], names...)
 	}
+
 	out := &RequestLog{Provenance: "requests as recorded in " + path}
 	generateTokens := t.Has("gmt_create") && !t.Has("prompt_tokens") // gmt_create identifies genai2026.
 	if generateTokens {
@@ -52,6 +53,7 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 	} else {
 		t.recordErr(t.Require("time", "prompt_tokens", "completion_tokens"))
 	}
+
 	modelIndex := map[string]int{}
 	skipped := 0
 	err := t.eachRow(func() {
@@ -84,6 +86,7 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 	if err != nil {
 		return nil, err
 	}
+
 	out.Models = len(modelIndex)
 	out.Notes = append(out.Notes, t.Notes()...)
 	out.NoteCountIfAny(skipped, "%d rows were skipped, because they name no model or were answered from a cache.")
@@ -116,6 +119,7 @@ func (a *RequestLog) normalize() error {
 	case first > 44_000*time.Second && first < 55_000*time.Second && length < 400*time.Second:
 		return errors.New("its times may be seconds or a spreadsheet's day numbers: write them as 2026-11-30 12:00:00")
 	}
+
 	withoutTokens := 0
 	wholeMinuteCount := len(a.Requests) // set to 0, which omits the note below, once any time has seconds
 	for i, r := range a.Requests {

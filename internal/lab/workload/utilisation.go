@@ -21,7 +21,8 @@ type CDF struct {
 
 type cdfPoint struct{ utilisation, cumulative float64 }
 
-// Tolerances for published CDFs. That of Alibaba's PAI cluster decreases slightly in its first rows, and ends at 99.7 %.
+// Tolerances for published CDFs. That of Alibaba's PAI cluster decreases slightly in its first rows, and ends at 99.7
+// %.
 const (
 	cdfSlack = 0.5 // per cent
 	cdfEnd   = 99  // per cent that the last row must reach
@@ -69,7 +70,7 @@ func (c *CDF) Quantile(q float64) float64 {
 	return a.utilisation + (b.utilisation-a.utilisation)*(q-a.cumulative)/(b.cumulative-a.cumulative)
 }
 
-// Assumptions of Utilise.
+// Assumptions of WithUtilisation.
 const (
 	cycleMedian    = 10 * time.Minute // median of a cycle of computing and waiting; lognormal
 	cycleSD        = 0.7              // of its logarithm
@@ -120,6 +121,7 @@ func (x *Task) generatePhases(c *CDF, rng *rand.Rand) {
 	if x.Utilisation >= 0 { // A recorded utilisation overrides the sample. Negative means unknown.
 		m = x.Utilisation
 	}
+
 	if x.LoadTime == 0 {
 		x.LoadTime = min(seconds(loadSeconds), x.Duration/maxLoadDivisor)
 	}
@@ -130,6 +132,7 @@ func (x *Task) generatePhases(c *CDF, rng *rand.Rand) {
 	}
 	meanAfterLoad := min(1, m*float64(x.Duration)/float64(timeAfterLoad))
 	x.Utilisation = meanAfterLoad * float64(timeAfterLoad) / float64(x.Duration)
+
 	// Use a whole number of cycles, so that the mean is exact.
 	cycle := timeAfterLoad / time.Duration(max(1, int(timeAfterLoad.Seconds()/cycleSeconds+0.5)))
 	high := meanAfterLoad + (1-meanAfterLoad)*burstiness

@@ -41,7 +41,8 @@ func llamaCPP() Kind {
 			if started.setup.LoRA.IsZero() {
 				return nil
 			}
-			// The server applies every adapter by default, even with --lora-init-without-apply. This sets their scales to 0.
+			// The server applies every adapter by default, even with --lora-init-without-apply. This sets their scales
+			// to 0.
 			return c.post(ctx, "/lora-adapters", []struct{}{}, nil)
 		},
 		Inspect: func(ctx context.Context, c *Client, _ Command) Abilities {
@@ -180,11 +181,13 @@ func llamaOptions(f flags, env []string) Options {
 	if f.has("-cmoe", "--cpu-moe") {
 		o.CPUExpertLayers = 1 << 10 // all layers
 	}
+
 	// KVBits is the mean size of a key and a value. A type that is not listed counts as 16 bits.
 	bitsByType := map[string]float64{"f32": 32, "q8_0": 8.5, "q5_1": 6, "q5_0": 5.5, "q4_1": 5, "q4_0": 4.5, "iq4_nl": 4.5}
 	if keys, values := bitsByType[f.value("-ctk", "--cache-type-k")], bitsByType[f.value("-ctv", "--cache-type-v")]; keys+values > 0 {
 		o.KVBits = (cmp.Or(keys, 16) + cmp.Or(values, 16)) / 2
 	}
+
 	for _, option := range f.options {
 		if !option.matches("--lora", "--lora-scaled") {
 			continue

@@ -36,7 +36,8 @@ type keyLoad struct {
 	tokens   *tokenBudget
 }
 
-// tokenBudget is a limit of tokens per minute. Its balance is negative after a request that was larger than what was left.
+// tokenBudget is a limit of tokens per minute. Its balance is negative after a request that was larger than what was
+// left.
 type tokenBudget struct {
 	balance      *rate.Limiter
 	reserved     int // tokens reserved by requests in flight

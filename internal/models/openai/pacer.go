@@ -15,14 +15,15 @@ const maxHeldBytes = 256 << 10
 // pacer relays an engine's stream to its client. It normally forwards each piece at once. If the scheduler may pause
 // the engine, it slows the stream to build up a buffer of tokens, and sends those during the pause.
 //
-// The timing comes from x.usage.stream, an slo.Stream. Given the number of buffered tokens, its ReleaseAt says when to
-// send the next one, and its StallsAt says when the client would see a stall. Both count from the arrival of the
-// request, x.usage.Began.
+// The exchange is the request being served, and its usage.stream tracks the latency that the client sees. Given the
+// number of buffered tokens, ReleaseAt says when to send the next one, and StallsAt says when the client would see a
+// stall. Both count from the arrival of the request: if ReleaseAt is 5 s and the request is 4.8 s old, the token waits
+// another 0.2 s.
 type pacer struct {
 	exchange *exchange
 	resp     *http.Response
 
-	mu             sync.Mutex // also guards the times in x.usage, which are those at which the client got its tokens
+	mu             sync.Mutex // also guards the times in exchange.usage, which are those at which the client got its tokens
 	held           []piece
 	heldWithTokens int // number of held pieces that contain a token
 	heldBytes      int

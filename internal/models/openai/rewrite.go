@@ -92,6 +92,7 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		return payload{}, invalid("model %s is a LoRA adapter, and %s would answer %s with the base model: use /v1/chat/completions or /v1/completions",
 			x.model.Name, e.Kind, truncate(x.path))
 	}
+
 	body := object{fields: map[string]json.RawMessage{}, order: q.json.order}
 	maps.Copy(body.fields, q.json.fields) // The next engine may need other changes.
 	kind.SetTarget(body.fields, x.upstreamName(e, list), e.Adapter, e.LoRA)
@@ -103,10 +104,13 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		}
 		return payloadOf(body.encode()), nil
 	}
-	// The body is not a JSON object. The most that can be rewritten is the model field of a multipart form.
-	formSelectsAdapter := q.upload != nil && q.upload.modelFieldOffset != 0 && // The form has a model field.
-		!q.upload.hasLoRA && // No other field could select an adapter.
-		len(body.fields) == 1 && body.text("model") != "" // The engine needs nothing but the name.
+
+	// The body is not a JSON object. The most that can be rewritten is the model field of a multipart form. That is
+	// enough to select an adapter if the form has a model field, has no other field that could select one, and the
+	// engine needs nothing but the name.
+	formSelectsAdapter := q.upload != nil && q.upload.modelFieldOffset != 0 &&
+		!q.upload.hasLoRA &&
+		len(body.fields) == 1 && body.text("model") != ""
 	hasBody := len(q.raw) > 0 || q.upload != nil
 	if e.LoRA.Slots > 0 && hasBody && !formSelectsAdapter {
 		return payload{}, invalid("model %s has LoRA adapters or is one, so the body must be a JSON object in which the adapter can be selected",
@@ -137,8 +141,8 @@ func (x *exchange) upstreamName(e endpoint.Engine, list *listing) string {
 	return list.names[0]
 }
 
-// requestUsage makes a completion stream report its token counts. It reports whether the client had not
-// asked for them itself.
+// requestUsage changes the body of a streamed completion so that the engine reports its token counts. It returns true
+// if it did so: the client has then not asked for the counts, and they must be hidden from it.
 func (x *exchange) requestUsage(body object) bool {
 	if !x.req.stream || !strings.HasSuffix(x.path, "/completions") || slices.Contains(x.model.StripParams, "stream_options") {
 		return false

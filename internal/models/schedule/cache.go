@@ -26,11 +26,13 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	if !m.Memory.HasResizableKVCache() || e.awakeMiB == 0 { // Its cache size is fixed, or its footprint is unknown.
 		return e
 	}
+
 	reservedMiB, spareHostMiB := s.reserveForOthers(e)
-	// Memory.Share is the share of a GPU declared with --gpus: 1 for whole GPUs, and 0 if none was declared.
+	// DeclaredShare comes from --gpus, and is 1 if the user asked for whole GPUs.
 	if m.Memory.DeclaredShare == 1 && len(s.sortedModels) > 1 {
 		reservedMiB = gpus.worker.capacity() // The user declared its size, so reserve the rest for other models.
 	}
+
 	// The footprint is the smallest of its shares of its GPUs. swaps says that it may have to sleep for other models.
 	footprintMiB, swaps := e.maxFootprintMiB(s.sortedModels), reservedMiB > 0
 	for _, d := range gpus.devices() {
@@ -42,6 +44,7 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	if footprintMiB == gpus.worker.capacity() { // A low estimate would hurt no other engine, so it needs no margin.
 		footprintMiB += min(e.awakeMiB-e.kvMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
 	}
+
 	_, neededFootprintMiB := e.footprints()
 	neededKVMiB := neededFootprintMiB - (e.awakeMiB - e.kvMiB)
 	e.setKVCacheSize(min(
@@ -49,6 +52,7 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		cmp.Or(m.maxKVMiB, footprintMiB),                                       // the limit learned from running out of memory, if any
 		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), footprintMiB), e.kvMiB), // the most that the engine would use, if known
 	))
+
 	// A host cache is of use only if it holds much of what a sleep discards.
 	totalKVMiB := max(neededKVMiB, memory.TokensMiB(4*cost.TypicalRequestTokens)) * int64(e.gpuCount)
 	if swaps && m.Memory.CanOffloadKV && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
@@ -57,8 +61,8 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	return e
 }
 
-// maxFootprintMiB is the largest footprint that the engine may have. A pinned engine never sleeps, so it must leave room
-// for the largest of the given models that fits beside its minimum size. Other engines may fill the GPU.
+// maxFootprintMiB is the largest footprint that the engine may have. A pinned engine never sleeps, so it must leave
+// room for the largest of the given models that fits beside its minimum size. Other engines may fill the GPU.
 func (e *engine) maxFootprintMiB(models []*model) int64 {
 	minMiB, _ := e.footprints()
 	limit := e.worker.capacity()
@@ -72,7 +76,7 @@ func (e *engine) maxFootprintMiB(models []*model) int64 {
 	return limit
 }
 
-// setKVCacheSize sets the engine's footprints for a KV cache, or for the default one if that is 0.
+// setKVCacheSize gives the engine a KV cache of kvMiB, or of the default size if that is 0, and updates its footprints.
 //
 // e.awakeMiB is the footprint while awake, and includes the KV cache, e.kvMiB. e.asleepMiB is the footprint while
 // asleep.
@@ -119,9 +123,12 @@ func (e *engine) footprints() (minMiB, neededMiB int64) {
 func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) {
 	minMiB, needed := e.footprints()
 	capacity := e.worker.capacity()
+
+	// Compute how much of the GPU's memory would be left under three assumptions.
 	leftAtNeededSizes := capacity - needed - reservedMiB // left if every engine gets what its load needs
 	leftAtCurrentSizes := capacity                       // left by the neighbours at their current sizes
 	leftAtMinSizes := capacity - minMiB                  // left with e at its minimum and all neighbours asleep
+
 	// An engine's weight is the KV cache that its traffic needs, plus four typical requests.
 	weight := func(x *engine) int64 { return x.model.Memory.TokensMiB(x.model.kvTokens + 4*cost.TypicalRequestTokens) }
 	totalWeight, fitTogether := weight(e)+reservedMiB/8, true
@@ -139,7 +146,7 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 		leftAtCurrentSizes -= x.awakeFootprint()
 		totalWeight += weight(x)
 	}
-	// cost.AsleepOverheadMiB is the GPU memory that a sleeping engine keeps.
+
 	if leftAtNeededSizes > 16*cost.AsleepOverheadMiB { // It costs little to let a model that is added later sleep here.
 		leftAtNeededSizes -= cost.AsleepOverheadMiB
 	}
@@ -157,8 +164,9 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	if e.model.meanInFlight > 4*alwaysBusyInFlight { // Its neighbours will move away, and a second resize would be costly.
 		wantedExtra = max(wantedExtra, leftAtMinSizes/2)
 	}
+
 	totalWantedExtra, largestQuietNeighbourMiB := wantedExtra, int64(0)
-	headroomBesideBusy := leftAtMinSizes // with busy neighbours awake at their current sizes
+	headroomBesideBusy := leftAtMinSizes // left with e at its minimum and busy neighbours awake at their current sizes
 	for _, x := range neighbours {
 		switch otherMin, otherNeeded := x.footprints(); {
 		case otherMin-x.asleepMiB > leftAtMinSizes: // It cannot be awake beside e anyway.
@@ -173,6 +181,9 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	if largestQuietNeighbourMiB+wantedExtra <= leftAtMinSizes {
 		leftAtMinSizes -= largestQuietNeighbourMiB
 	}
+
+	// Divide what is left in proportion to what e and its busy neighbours want beyond their minimums. If 6 GiB are
+	// left, e wants 4 and they want 8, e gets 2.
 	share := min(wantedExtra, max(leftAtMinSizes, 0)*wantedExtra/max(totalWantedExtra, 1))
 	if headroomBesideBusy >= share/4 { // Swapping hurts busy engines more than a smaller cache does.
 		share = min(share, headroomBesideBusy)
@@ -196,6 +207,7 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 			}
 		}
 	}
+
 	for _, m := range s.sortedModels {
 		if m == e.model || slices.ContainsFunc(m.engines, (*engine).usable) {
 			continue
@@ -211,6 +223,7 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 			gpuMiB += neededMiB * int64(m.class.gpuCount())
 		}
 	}
+
 	// Cold models are assumed to spread evenly over the GPUs, so a host gets hostGPUs/gpus of them.
 	hostShare := func(h *hostMemoryLedger) int64 {
 		var hostGPUs, engines, offloadMiB int64

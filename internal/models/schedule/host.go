@@ -7,10 +7,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// hostMemoryLedger is the host memory ledger of the workers that share one limit.
+// hostMemoryLedger accounts for the host memory of the workers that share one limit.
 //
 // There are two levels of ledgers, both of this type. For example, two worker pods on one Kubernetes node each have a
-// host for the pod's memory limit, and both point to one machine ledger for the node's memory. An engine must fit in
+// ledger for the pod's memory limit, and both point to one machine ledger for the node's memory. An engine must fit in
 // both.
 type hostMemoryLedger struct {
 	capacityMiB int64
@@ -18,12 +18,13 @@ type hostMemoryLedger struct {
 	machine     *hostMemoryLedger // the ledger of all workers on its machine; nil in that ledger itself
 }
 
-// sharesMachine reports whether workers with other limits use the same machine. Pods' limits may add up to more than it has.
+// sharesMachine reports whether workers with other limits use the same machine. Pods' limits may add up to more than it
+// has.
 func (h *hostMemoryLedger) sharesMachine() bool {
 	return h.machine != nil && h.machine.capacityMiB > 0 && len(h.machine.workers) > len(h.workers)
 }
 
-// engines yields the engines of all workers on the host.
+// engines yields the engines of all workers in the ledger.
 func (h *hostMemoryLedger) engines(yield func(*engine) bool) {
 	for _, w := range h.workers {
 		for _, e := range w.engines {
@@ -94,6 +95,7 @@ func (h *hostMemoryLedger) evictions(mib int64, now work.Time, eligible func(*en
 			h = h.machine // It is the machine that is short, so any of its engines will do.
 		}
 	}
+
 	var all []*engine
 	for e := range h.engines {
 		if e.evictable() && eligible(e) {
@@ -138,7 +140,7 @@ func (s *Scheduler) obtainHostMemory(h *hostMemoryLedger, mib int64, eligible fu
 // or other programs took memory.
 func (s *Scheduler) trimHosts() {
 	for _, w := range s.workers {
-		if w.hostMemory.workers[0] != w { // Visit each host only once.
+		if w.hostMemory.workers[0] != w { // Visit each ledger only once.
 			continue
 		}
 		victims, _ := w.hostMemory.evictions(0, s.now, func(e *engine) bool { return e.state == Asleep })

@@ -19,7 +19,8 @@ type Device struct {
 	ByPID    map[int]int64 // MiB by process; inside a PID namespace it is empty or has host PIDs
 }
 
-// measureEvery is the interval between measurements, besides those after an engine's start and its first sleep and wake.
+// measureEvery is the interval between measurements, besides those after an engine's start and its first sleep and
+// wake.
 const measureEvery = 5 * time.Second
 
 // sample is one measurement of the worker's memory.

@@ -65,6 +65,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	case e.APIKey == "":
 		return nil, errors.New("the model has no API key, so every user of the host could reach its engine")
 	}
+
 	user, env, err := resolveUser(e)
 	if err != nil {
 		return nil, err
@@ -76,6 +77,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 		}
 		env = append(env, secrets...)
 	}
+
 	port, reservation, err := reservePort()
 	if err != nil {
 		return nil, err
@@ -99,6 +101,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	env = slices.Concat(env, expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
 	p.command = engine.Command{Args: e.Command, Env: env, Dir: dir}
 	p.output = &output{log: w.o.Log, model: e.ReplicaName}
+
 	// people.As runs p.run as the engine's Unix user. started receives either the error of a failed start, or nil from
 	// p.run itself. In the second case the goroutine sends again when the engine exits, into the buffer.
 	started := make(chan error, 1)

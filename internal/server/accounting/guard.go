@@ -10,7 +10,7 @@ import (
 )
 
 // The thrash guard is a circuit breaker. It switches a dynamic (GPU-sharing) pool to static mode if the pool makes too
-// many moves, too many of them fail, or resumed tasks wait too long. A move is a park (suspend), wake (resume), resize
+// many moves, too many of them fail, or woken tasks wait too long. A move is a park (suspend), wake (resume), resize
 // or restart of a task. Only an operator switches the pool back, because an automatic return would flap.
 
 // thrashGuard is a pool's record of recent moves. The JSON keys are persisted; do not rename them.
@@ -38,12 +38,13 @@ func (r moveRecord) String() string {
 // maxMoveRecords is the number of moves that a pool retains.
 const maxMoveRecords = 20
 
-// isResumed reports whether a task is running after having been parked.
+// isResumed reports whether a task was parked, has been woken, and is running again.
 func isResumed(t *engine.Task) bool {
 	return t.State == work.StateRunning && t.Lease() != nil && t.Lease().ResumedFromEpoch != 0
 }
 
-// updateTaskCounts updates the detector's counts of active and woken tasks.
+// updateTaskCounts updates the detector's counts of the tasks that have a lease (active), and of those that are running
+// again after being parked (woken). ent remembers what this task has contributed to each count, 0 or 1.
 func (p *pool) updateTaskCounts(t *engine.Task, ent *entry, now work.Time) {
 	active, woken := 0, 0
 	if t.Lease() != nil {
@@ -77,17 +78,15 @@ func (ent *entry) trackUserPark(t *engine.Task, f engine.Fact) bool {
 	return byUser
 }
 
-// observeMove records f if it starts, completes or fails a move.
+// observeMove records the state change f if it starts, completes or fails a park, wake, resize or restart.
 //
 // Call it after the engine has applied f, and before updateTaskCounts. It recognises a completed wake by a task that is
 // running again while its entry does not count it as woken yet.
-//
-// A lease has one part for each gang member. The part's phase is the step that is under way: creating its GPU slices
-// (PhaseCreatingSlices), resuming its processes (PhaseResuming) or freeing its slices (PhaseFreeing).
 func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 	if ent := lg.tasks[t.ID]; ent != nil && ent.trackUserPark(t, f) {
 		return
 	}
+
 	move := bucket{Moves: 1}
 	switch f := f.(type) {
 	case engine.Suspending:
@@ -101,6 +100,7 @@ func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 	case engine.Resizing:
 		lg.recordMove(t, move, "is resized", f.Reason.Msg)
 	case engine.MoveFailed:
+		// A lease has one part for each gang member. The first part's phase tells which step of the move failed.
 		counts := bucket{Failed: 1}
 		resumingOnOtherGPUs := f.Move == work.MoveWake && t.OriginalSlices != nil &&
 			t.Lease().Parts[0].Phase == engine.PhaseResuming
@@ -112,7 +112,8 @@ func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 		}
 		lg.recordMove(t, counts, string(f.Move)+" failed", f.Err)
 	case engine.LeaseClosing:
-		// A member that has an exit status did get its slices.
+		// Count a lease that closes because its slices could not be created, or not in time. A member that has an exit
+		// status did get its slices.
 		notCreated := func(p *engine.Part) bool { return p.Phase == engine.PhaseFreeing && p.Exit == nil }
 		creationTimedOut := f.Reason.Code == work.AllocTimeout && slices.ContainsFunc(t.Lease().Parts, notCreated)
 		if f.Reason.Code == work.CreateSlicesFailed || creationTimedOut {
@@ -143,8 +144,8 @@ func (lg *Ledger) recordMove(t *engine.Task, counts bucket, action, reason strin
 	g.Log = append(g.Log, moveRecord{lg.e.Now(), t.ID, action, reason})
 }
 
-// TakeStaticFallbacks returns an event that sets static mode for each dynamic pool that exceeds a limit. It checks only if a
-// task has moved since the last call.
+// TakeStaticFallbacks returns an event that sets static mode for each dynamic pool that exceeds a limit. It checks only
+// if a task has moved since the last call.
 func (lg *Ledger) TakeStaticFallbacks() (out []engine.Event) {
 	if !lg.movedSinceCheck {
 		return nil

@@ -37,8 +37,8 @@ func (p *pool) tenant(name string) *Account {
 	return a
 }
 
-// updateAccounts advances the pool's and the tenant's accounts to now, and calls update on each. On a new day it also prunes
-// all accounts, so that inactive tenants' days do not outlive the pool's.
+// updateAccounts advances the pool's and the tenant's accounts to now, and calls update on each. On a new day it also
+// prunes all accounts, so that inactive tenants' days do not outlive the pool's.
 func (p *pool) updateAccounts(tenant string, now work.Time, update func(*Account)) {
 	last := len(p.Total.Days) - 1
 	sameDay := last >= 0 && p.Total.Days[last].Day == DayOf(now)
@@ -79,7 +79,7 @@ type poolState struct {
 	ExceededStatic bool           `json:"grown,omitempty"`
 	Days           []Day          `json:"days,omitempty"`
 	Tenants        []tenantState  `json:"tenants,omitempty"` // by name
-	Loans          []*LoanBalance `json:"debts,omitempty"`   // by borrower
+	Loans          []*LoanBalance `json:"debts,omitempty"`   // pool.loanBalances, sorted by borrower
 	Shadow         *Tally         `json:"shadow,omitempty"`
 	Guard          *thrashGuard   `json:"guard,omitempty"`
 }
@@ -98,6 +98,7 @@ func (p *pool) state() poolState {
 	guardCopy := thrashGuard{p.guard.Detector, slices.Clone(p.guard.Log)}
 	guardCopy.Detector.Buckets = slices.Clone(guardCopy.Detector.Buckets)
 	guardCopy.Detector.SliceFailureTimes = slices.Clone(guardCopy.Detector.SliceFailureTimes)
+
 	s := poolState{
 		Began:          p.Began,
 		At:             p.Total.At,

@@ -18,9 +18,9 @@ import (
 type caller struct {
 	auth.Identity
 	readOnly  bool
-	tokenHash string // hash of its token, so that streams can detect revocation
+	tokenHash string // kept so that streams can detect the token's revocation
 
-	sessionHash string    // hash of its browser session token, if any
+	sessionHash string    // empty unless it has a browser session
 	viaLink     bool      // it presented a single-use sign-in link
 	maxExpiry   time.Time // latest expiry of any session derived from this one
 }
@@ -77,8 +77,8 @@ func unauthenticated(format string, args ...any) error {
 	return work.Errorf(work.CodeUnauthed, format, args...)
 }
 
-// requiresAuth reports whether a path needs authentication.
-// AsksModel matches the inference routes, some of which are outside /v1.
+// requiresAuth reports whether a path needs authentication. That is true of everything under /v1, and of the inference
+// routes (apitype.AsksModel), some of which are outside /v1.
 func requiresAuth(path string) bool {
 	return path == "/v1" || strings.HasPrefix(path, "/v1/") || apitype.AsksModel(path)
 }
@@ -99,7 +99,10 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		if apitype.OfModels(r.URL.Path) { // The model API: inference, or the management of models.
+
+		// The model API, which covers both inference and the management of models, supports CORS and has its own error
+		// format.
+		if apitype.OfModels(r.URL.Path) {
 			if isPreflight(r) { // Browsers send it without credentials.
 				s.preflight(w, r)
 				return
@@ -108,6 +111,7 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 			adaptModelRequest(r)
 			w = &modelErrorWriter{ResponseWriter: w, r: r}
 		}
+
 		c, err := s.callerOf(r)
 		if err != nil {
 			s.rejectCaller(w, r, err)
@@ -158,6 +162,7 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 		}
 		return s.externalCaller(id)
 	}
+
 	scheme, token, _ := strings.Cut(header, " ")
 	if !strings.EqualFold(scheme, "Bearer") || token == "" {
 		return caller{}, unauthenticated("no token: send Authorization: Bearer TOKEN, with a token that an admin gave you")
@@ -165,6 +170,7 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 	if strings.HasPrefix(token, sessionPrefix) {
 		return s.sessionCaller(token, r)
 	}
+
 	isJWT := strings.Count(token, ".") == 2
 	if s.cfg.OIDC != nil && !isJWT && !strings.HasPrefix(token, "gp") { // gpupool's own tokens start with gp.
 		return caller{}, unauthenticated("the token is neither a gpupool token nor a JWT: send the OIDC ID token, not an opaque access token, or run gpupool login")

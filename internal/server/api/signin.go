@@ -73,7 +73,8 @@ func sendJSON(w http.ResponseWriter, v any, err error) error {
 	return err
 }
 
-// beginSignIn sends the browser to the provider, which accepts only the redirect addresses that an admin has registered.
+// beginSignIn sends the browser to the provider, which accepts only the redirect addresses that an admin has
+// registered.
 func beginSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error {
 	secure := r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https"
 	redirect := url.URL{Scheme: "http", Host: r.Host, Path: signInCallbackPath}

@@ -20,6 +20,7 @@ type proposal struct {
 	unusable map[string]error
 }
 
+// propose resolves the affected models without storing them, so that they can be checked.
 func (s *Serving) propose(all, affected []storedModel) proposal {
 	models, unusable := s.resolveAll(affected)
 	p := proposal{all, make(map[string]*resolvedModel, len(models)), unusable}
@@ -31,7 +32,7 @@ func (s *Serving) propose(all, affected []storedModel) proposal {
 
 // affectedBy returns a changed model, with its base or its adapters.
 func affectedBy(all []storedModel, def storedModel) []storedModel {
-	def.raw = nil // Without its stored encoding, it matches no cached description.
+	def.raw = nil // Without its stored encoding it misses the cache, and is resolved again.
 	affected := []storedModel{def}
 	for i := range all {
 		if x := &all[i]; x.Name != def.Name && (x.Name == def.Base || x.Base == def.Name) {
@@ -46,9 +47,11 @@ func affectedBy(all []storedModel, def storedModel) []storedModel {
 func (s *Serving) check(ctx context.Context, all, affected []storedModel, names ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, filesTimeout)
 	defer cancel()
+
 	p := s.propose(all, affected)
 	waited := false
 	for _, d := range p.models {
+		// A resolved model is unready only while its files are being read in the background.
 		stillReadingFiles := d.UnreadyReason != ""
 		if stillReadingFiles && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
@@ -57,9 +60,10 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 			}
 		}
 	}
-	if waited { // Describe the models again, now with their file metadata.
+	if waited { // Resolve the models again, now with their file metadata.
 		p = s.propose(all, affected)
 	}
+
 	for _, name := range names {
 		if err := s.checkDefinition(p, name, true /* withAdapters */); err != nil {
 			return err
@@ -99,6 +103,7 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 			return err
 		}
 	}
+
 	names := append([]string{name}, m.Aliases...)
 	for i := range p.all {
 		other := &p.all[i]
@@ -112,6 +117,7 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 			}
 		}
 	}
+
 	spec := s.pool.spec(m.Class)
 	spec.Pool = s.Loop.PoolOrFirst(spec.Pool)
 	return s.Loop.CheckFeasible(&spec)

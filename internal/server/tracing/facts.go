@@ -10,10 +10,12 @@ import (
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
-// A task is in one phase at a time, and each phase is a span; begin ends the current span and opens the next. A typical
-// task goes through queue, placement, carve (its GPU slices are created), start, run and stop. Parking, which suspends
-// an idle task and lends its GPUs, adds suspend, parked, wake (it waits for GPUs) and resume. The spans free (its GPUs
-// are released) and resize can overlap the others.
+// A task is in one phase at a time, and each phase is a span; begin ends the current span and opens the next.
+//
+// A typical task has the spans "queue", "placement", "carve" (its GPU slices are created), "start", "run" and "stop". A
+// task that is stopped for a preemption, a resize or a migration has "yield". Parking, which suspends an idle task and
+// lends its GPUs, adds "suspend", "parked", "wake" (it waits for GPUs) and "resume". The spans "free" (its GPUs are
+// released) and "resize" can overlap the others.
 
 // maxSlicesAttr limits the slices attribute, in bytes.
 const maxSlicesAttr = 512
@@ -93,13 +95,14 @@ func (tt *taskTrace) onPlaced(at work.Time, f engine.Placed) {
 	tt.endCreatingSlices(at)
 }
 
-// endCreatingSlices ends the "carve" span, which covers the creation of GPU slices, once all of them exist.
+// endCreatingSlices ends the "carve" span once every gang member has its GPU slices, by opening the next span.
 func (tt *taskTrace) endCreatingSlices(at work.Time) {
 	switch lease := tt.task.Lease; {
-	case !tt.inPhase("carve") || lease.HasPartIn(engine.PhaseCreatingSlices): // No slices are being created, or some are still missing.
+	case !tt.inPhase("carve") || lease.HasPartIn(engine.PhaseCreatingSlices):
+		// No slices are being created, or some are still missing.
 	case lease.Resumes: // The slices are for a parked task.
 		tt.begin(at, "resume")
-	case !tt.spec.IsExternalLease(): // An external task only holds GPUs for a client, and has no command to start.
+	case !tt.spec.IsExternalLease(): // An external lease only holds GPUs for a client, and has no command to start.
 		tt.begin(at, "start")
 	}
 }
@@ -149,7 +152,7 @@ func (tt *taskTrace) beginFreeing(at work.Time, lease *lifecycle.Lease) {
 	}
 }
 
-// endFreeing ends the span of a lease once all its parts are freed.
+// endFreeing ends the span of a lease once the GPUs of all its gang members are freed.
 func (tt *taskTrace) endFreeing(at work.Time, lease *lifecycle.Lease) {
 	if p := tt.freeing[lease.Epoch]; p != nil && lease.Freed() {
 		tt.send(p, at)
@@ -157,7 +160,7 @@ func (tt *taskTrace) endFreeing(at work.Time, lease *lifecycle.Lease) {
 	}
 }
 
-// onMoveFact handles the facts about tasks that are suspended, woken and resized.
+// onMoveFact handles the facts about a move, which is the engine's term for parking, waking or resizing a task.
 func (tt *taskTrace) onMoveFact(at work.Time, fact engine.Fact) {
 	switch f := fact.(type) {
 	case engine.Suspending:

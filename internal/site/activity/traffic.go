@@ -21,9 +21,9 @@ const (
 // request is the data that arrived on one connection between two samples.
 type request struct {
 	port              uint16
-	bytesPerSegment   int   // mean bytes per TCP segment, so that two polls in one sample still match; 0 = none or unknown
-	totalBytes        int   // total size
-	firstOnConnection bool  // the first request on its connection
+	bytesPerSegment   int // a mean, so that two polls in one sample look like one; 0 = none or unknown
+	totalBytes        int
+	firstOnConnection bool
 	pong              bool  // the answer to a ping that the program sent
 	pending           bool  // nothing was sent in return yet
 	holders           []int // the processes that can read it
@@ -34,7 +34,7 @@ type request struct {
 type connection struct {
 	firstSeen, lastSeen      time.Time
 	received, segments, sent int64 // counter values that were already turned into requests
-	firstRequestReported     bool  // its first request was reported
+	firstRequestReported     bool
 	closed                   bool
 	pinged                   bool      // the program has sent a ping, so a pong is expected
 	pendingSince             time.Time // arrival time of the unanswered request; zero if there is none
@@ -91,6 +91,7 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 		// A closed socket has no counters. If it was never reported, it counts as one request of size 0.
 		return r, r.firstOnConnection
 	}
+
 	bytesIn := s.received - c.received
 	bytesOut := s.sent - c.sent
 	c.sent = s.sent
@@ -99,6 +100,7 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 	}
 	sentPing := bytesOut > 0 && bytesOut <= pingSize
 	c.pinged = c.pinged || sentPing
+
 	if !parked && s.unread > 0 { // Count the data once it is read, or once the program is parked.
 		return r, false
 	}
@@ -109,6 +111,7 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 		c.firstRequestReported = c.firstRequestReported || arrived
 		return r, arrived
 	}
+
 	r.totalBytes = int(bytesIn)
 	r.bytesPerSegment = int(bytesIn / max(s.segments-c.segments, 1))
 	r.pong = bytesIn <= pingSize && (c.pinged || bytesOut > 0)
@@ -116,6 +119,7 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 	c.segments = s.segments
 	c.firstRequestReported = true
 	c.pinged = false
+
 	r.pending = bytesOut == 0 || s.unread > 0
 	expectsAnswer := r.firstOnConnection || bytesIn >= minRequestSize
 	if r.pending && expectsAnswer {

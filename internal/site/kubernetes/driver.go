@@ -10,7 +10,8 @@ import (
 // Observe implements driver.Driver.
 func (c *Cluster) Observe(context.Context) (driver.Inventory, error) { return c.nodes.Observe(), nil }
 
-// CreateSlices implements driver.Driver. It records which GPUs are assigned to a task's member, and partitions nothing.
+// CreateSlices implements driver.Driver. On Kubernetes the cluster partitions the GPUs, so this only records which
+// devices are assigned to a task's member.
 func (c *Cluster) CreateSlices(_ context.Context, p driver.Part) ([]string, error) {
 	return c.nodes.AssignDevices(p)
 }

@@ -29,8 +29,9 @@ type Runner interface {
 // member of a task in one allocation, its slices are its GPUs or GPU fractions, and a program is a command that runs on
 // them: number 0 is the task's own, and the others are auxiliary.
 //
-// A request names two owners. Owner identifies the program, and SlicesOwner the slices that it uses now. They can differ once
-// the program has been suspended and resumed in a new allocation. SlicesOwner is zero while it is suspended.
+// A request's Owner identifies the program, and its SlicesOwner the slices that the program uses now. For example, a
+// program that starts at epoch 1, is suspended, and resumes on new slices at epoch 2 keeps the Owner of epoch 1, and
+// has the SlicesOwner of epoch 2. SlicesOwner is zero while the program is suspended.
 //
 // The caller must serialize the requests of each owner. Executor starts no goroutines, so the fault simulation (package
 // storm) can drive it in virtual time.
@@ -107,7 +108,7 @@ func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, 
 }
 
 // noteSignal records that a program is about to get its stop signal, unless it has already exited with a known
-// status (Exit.Lost is empty).
+// status.
 func (e *Executor) noteSignal(id runner.ID) {
 	if st, err := e.Programs.Status(id); err == nil && st.Exit != nil && st.Exit.LostReason == "" {
 		return

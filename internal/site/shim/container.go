@@ -22,8 +22,8 @@ import (
 //
 //	shim -> runtime (podman run) -> conmon -> init (pid 1 in the container) -> the task's program
 //
-// The shim is this process, and adopts any of these that is orphaned. s.pid is the runtime's pid, and s.reaped means
-// that the runtime has exited. Container.PIDFile holds the init's pid once the container has been created.
+// The shim is this process, and adopts any of these that is orphaned. Its child (s.childPID) is the runtime, and not
+// the task's program. Container.PIDFile holds the init's pid once the container has been created.
 
 // launchContainer starts the container's runtime, such as podman run.
 func (s *shim) launchContainer(std *streams) (pid int, err error) {
@@ -79,8 +79,8 @@ func (s *shim) runtimeExitedEarly(exit runner.Exit) bool {
 }
 
 // signalContainer signals every process in the container except its init, which would forward the signal so that the
-// main process got it twice. SIGKILL goes only to the init, and the kernel then kills the rest. If there is no container
-// yet, the runtime is stopped instead.
+// main process got it twice. SIGKILL goes only to the init, and the kernel then kills the rest. If there is no
+// container yet, the runtime is stopped instead.
 //
 // It returns false if the container exists but the task's program cannot be found yet. The caller should then retry.
 func (s *shim) signalContainer(sig syscall.Signal) bool {
@@ -92,6 +92,7 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 		s.signalRuntime(sig)
 		return true
 	}
+
 	init := s.containerInit()
 	switch {
 	case init == 0 && sig != syscall.SIGKILL && !s.childReaped && syscall.Kill(recorded, 0) == nil:
@@ -108,6 +109,7 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 		proc.Signal(sig, init)
 		return true
 	}
+
 	inside := proc.ScanDescendants(init)
 	if s.leaderOnly(sig) {
 		inside = inside[:min(1, len(inside))] // Parents come first.
@@ -137,6 +139,7 @@ func (s *shim) finishContainer(exit *runner.Exit, stderr string) {
 	case created:
 		s.decodeExitCode(exit, stderr)
 	}
+
 	// There are three signs of an OOM kill. The cgroup's counter is already in exit.OOM, and counts only if the program
 	// failed. conmon creates a file. Failing both, ask the runtime if the program died of SIGKILL.
 	exit.OOM = (exit.OOM && exit.Code != 0) || s.dir.Has(protocol.FileOOM)

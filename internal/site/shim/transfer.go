@@ -18,8 +18,8 @@ import (
 // runTransfer implements the subcommands "unpack", which extracts an upload from standard input into a task's working
 // directory, and "pack", which writes an archive of the task's new files to standard output.
 //
-// argument is a protocol.Transfer in JSON. Its Time separates uploaded files from output: unpack dates no file later
-// than that, and pack selects the files that were modified after it.
+// argument is a protocol.Transfer in JSON. Its ModTimeCutoff separates uploaded files from output: unpack dates no file
+// later than that, and pack selects the files that were modified after it.
 func runTransfer(subcommand, argument string) error {
 	var t protocol.Transfer
 	if err := json.Unmarshal([]byte(argument), &t); err != nil {
@@ -31,6 +31,7 @@ func runTransfer(subcommand, argument string) error {
 		}
 		noNewPrivileges()
 	}
+
 	if subcommand == protocol.UnpackCommand {
 		archive, err := gzip.NewReader(os.Stdin)
 		if err == nil {
@@ -38,8 +39,9 @@ func runTransfer(subcommand, argument string) error {
 		}
 		return err
 	}
+
 	written, err := parcel.ListFiles(t.Dir, func(path string, info fs.FileInfo) bool {
-		if info.ModTime().After(t.ModTimeCutoff) { // t.Time is the start of the task's first attempt.
+		if info.ModTime().After(t.ModTimeCutoff) { // It was modified after the task's first attempt started.
 			return true
 		}
 		// A file that the task copied may have kept an older mtime, so its ctime counts too.

@@ -31,6 +31,7 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 	if err != nil {
 		return err
 	}
+
 	table := newOptionTable(sbatchOptions)
 	var inScript job.Options
 	if !given.Has("wrap") {
@@ -51,6 +52,7 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 	if opts.Get("kill-on-invalid-dep") == "no" {
 		c.WarnIgnored(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
 	}
+
 	s, api, err := c.prepare(ctx, opts, name, args)
 	if err != nil {
 		return err
@@ -61,6 +63,7 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 	if err := s.attachEnvironment(script); err != nil {
 		return err
 	}
+
 	task, err := c.submitBatch(ctx, api, s.spec, opts)
 	if err != nil {
 		return s.explainRefusal("Batch job submission failed: ", err)

@@ -36,13 +36,12 @@ type Program struct {
 
 // supervisor is the main process of a job on each of its nodes. On the first node it runs the batch script or srun's
 // command; on the others it keeps the node allocated for steps.
-// The embedded allocation describes the running job. Its field Allocation is set only for a job of salloc.
 type supervisor struct {
 	*Program
-	*allocation
-	fromSbatch bool // the job comes from sbatch
-	env        []string
-	began      time.Time // with a monotonic reading
+	*allocation // the running job
+	fromSbatch  bool
+	env         []string
+	began       time.Time // with a monotonic reading
 }
 
 // status is how a program ended. After a signal, code is 128 plus its number.
@@ -70,22 +69,24 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 	if err != nil || len(args) == 0 {
 		return errors.New("the job is damaged: submit it again")
 	}
+
 	s := &supervisor{Program: c, allocation: a, fromSbatch: script != nil, began: time.Now()}
 	cleanUp, err := a.makeStateDir()
 	if err != nil {
 		return err
 	}
 	s.env = s.withCommandsOnPath(s.environment(), s.stateDir)
+
 	var run func(context.Context) (status, error)
 	name := supervisorName
 	switch {
 	case a.node > 0: // Only the first node runs the job's command.
 		run = func(ctx context.Context) (status, error) { return status{}, s.awaitFirstNode(ctx) }
-	case s.fromSbatch: // sbatch
+	case s.fromSbatch:
 		run, err = s.prepareScript(ctx, script, args[1:]) // args[0] only records the script's origin.
 	case s.FromSalloc && s.countRestarts(ctx) > 0:
 		err = errors.New("the allocation was interrupted, and is not granted again: run salloc again")
-	case s.FromSalloc: // salloc
+	case s.FromSalloc:
 		s.mailStart(ctx, 0)
 		run = s.prepareSalloc(args)
 	default: // srun
@@ -93,6 +94,7 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 		name = launcherName
 		run, err = s.prepareStep(args)
 	}
+
 	var result status
 	if err == nil {
 		setProcessName(name)
@@ -205,6 +207,7 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 		result, err = run(ctx)
 		done <- err
 	}()
+
 	var stopping []int // the processes that were sent SIGTERM
 	for {
 		select {

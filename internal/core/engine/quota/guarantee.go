@@ -35,7 +35,8 @@ func (q *Ledger) capacity() (sum int) {
 // InvalidateGuarantees must be called when tenants or the capacity of pools change.
 func (q *Ledger) InvalidateGuarantees() { q.scaleValid = false }
 
-// Headroom is how much more a tenant can take within its guaranteed quota. It is negative if the tenant is borrowing.
+// Headroom is how much more a tenant can take within its guaranteed quota, in thousandths of a GPU. Everything that it
+// blocks for other tenants counts as taken. The result is negative if the tenant is borrowing.
 func (q *Ledger) Headroom(tenant string) int {
 	return q.Guarantee(tenant) - q.Charged(tenant).BlockedMilli
 }
@@ -55,19 +56,20 @@ const (
 	resourceMemory
 )
 
-// NonPreemptibleUsage tracks pinned capacity, which is capacity that preemption cannot reclaim: bookings and the allocations of
-// non-preemptible tasks.
+// NonPreemptibleUsage tracks the capacity that preemption cannot reclaim: bookings and the allocations of
+// non-preemptible tasks. Guaranteed quotas are enforced by preemption, so this usage must leave enough capacity for all
+// of them. In the comments below, what a tenant holds is only its non-preemptible usage.
 type NonPreemptibleUsage struct {
 	ledger        *Ledger
 	held          [3]map[string]int // GPUs, CPU and memory, each by tenant, in the units of Charge
-	gpus          map[string]int    // by tenant: the number of GPUs of which it pins any part
-	tenantsOn     map[int][]string  // by GPU: the tenants that pin a part of it
-	wholeGPUOwner map[int]string    // by GPU: the tenant that pins all of it
+	gpus          map[string]int    // by tenant: the number of GPUs of which it holds any part
+	tenantsOn     map[int][]string  // by GPU: the tenants that hold a part of it
+	wholeGPUOwner map[int]string    // by GPU: the tenant that holds all of it
 
 	unplaced int // thousandths of a GPU charged to pods whose GPUs are not known
 }
 
-// NewNonPreemptibleUsage returns an empty set of pins.
+// NewNonPreemptibleUsage returns a NonPreemptibleUsage in which no tenant holds anything.
 func (q *Ledger) NewNonPreemptibleUsage() *NonPreemptibleUsage {
 	return &NonPreemptibleUsage{
 		ledger:        q,
@@ -78,7 +80,8 @@ func (q *Ledger) NewNonPreemptibleUsage() *NonPreemptibleUsage {
 	}
 }
 
-// Add pins an allocation for a tenant. Add bookings first, so that a task running on booked GPUs is not counted twice.
+// Add records a booking or a non-preemptible allocation of a tenant. Add bookings first, so that a task running on
+// booked GPUs is not counted twice.
 func (p *NonPreemptibleUsage) Add(tenant string, part work.Part) {
 	adds, part := p.uncovered(tenant, part)
 	for resource, milli := range adds {
@@ -96,14 +99,15 @@ func (p *NonPreemptibleUsage) Add(tenant string, part work.Part) {
 	}
 }
 
-// Covers reports whether a tenant can pin a GPU without affecting any guarantee, because the whole GPU is already
-// pinned by that tenant or by a tenant that has no guaranteed quota.
+// Covers reports whether a tenant can run non-preemptible work on a GPU without affecting any guarantee. It can if the
+// whole GPU is already held by that tenant, or by a tenant that has no guaranteed quota.
 func (p *NonPreemptibleUsage) Covers(tenant string, gpu int) bool {
 	owner, hasOwner := p.wholeGPUOwner[gpu]
 	return hasOwner && (owner == tenant || p.ledger.Guarantee(owner) == 0)
 }
 
-// uncovered returns what pinning a part adds to each resource, and the part without its covered slices.
+// uncovered returns what an allocation adds to the usage of each resource, and the allocation without the slices that
+// are counted already (see Covers).
 func (p *NonPreemptibleUsage) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Part) {
 	part.Slices = slices.DeleteFunc(slices.Clone(part.Slices), func(s work.Slice) bool { return p.Covers(tenant, s.GPU) })
 	adds[resourceGPU] = part.Milli()
@@ -113,13 +117,14 @@ func (p *NonPreemptibleUsage) uncovered(tenant string, part work.Part) (adds [3]
 	return adds, part
 }
 
-// UsesGPU reports whether any part of a GPU is pinned.
+// UsesGPU reports whether any part of a GPU is booked or runs non-preemptible work.
 func (p *NonPreemptibleUsage) UsesGPU(gpu int) bool { return len(p.tenantsOn[gpu]) > 0 }
 
-// WhyCannotAdd explains why a tenant may not pin these parts too, or returns "". For each resource, a tenant may pin
-// its own guaranteed quota plus the unguaranteed capacity. unavailable is GPU capacity that cannot serve guarantees.
+// WhyCannotAdd explains why a tenant may not add these allocations to its non-preemptible usage, or returns "". For
+// each resource, a tenant may hold its own guaranteed quota plus the capacity that is guaranteed to nobody. unavailable
+// is GPU capacity that cannot serve guarantees.
 //
-// For example, with 8 GPUs, of which 2 are guaranteed to this tenant and 4 to others, the tenant may pin 4.
+// For example, with 8 GPUs, of which 2 are guaranteed to this tenant and 4 to others, the tenant may hold 4.
 func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, unavailable int) string {
 	var needs [3]int
 	newGPUs := map[int]bool{}
@@ -134,13 +139,15 @@ func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, una
 			}
 		}
 	}
+
 	guarantee, capacity := p.ledger.Guarantee(tenant), p.ledger.capacity()
 	for resource, label := range []string{resourceGPU: "", resourceCPU: "the CPUs of ", resourceMemory: "the memory of "} {
 		held, need := p.held[resource], needs[resource]
 		if need == 0 || held[tenant]+need <= guarantee ||
-			p.guaranteedToOthers(tenant, nil, 1) == 0 { // No other tenant has a guarantee.
+			p.guaranteedToOthers(tenant, nil /* held */, 1 /* unit */) == 0 { // No other tenant has a guarantee.
 			continue
 		}
+
 		total, nonPreemptible := capacity, 0
 		if resource == resourceGPU {
 			total -= unavailable
@@ -148,31 +155,33 @@ func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, una
 		for _, milli := range held { // map order is irrelevant: a sum of whole numbers
 			nonPreemptible += milli
 		}
-		// owed is the part of their guarantees that other tenants have not pinned, which must stay reclaimable. The
-		// unit of 1 means no rounding.
-		if owed := p.guaranteedToOthers(tenant, held, 1); nonPreemptible+need+owed > total {
+		// owed is the part of their guarantees that other tenants do not hold yet, which must stay reclaimable.
+		if owed := p.guaranteedToOthers(tenant, held, 1 /* unit */); nonPreemptible+need+owed > total {
 			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: "+
 				"%g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
 				label, gpus(need), gpus(max(total-nonPreemptible-owed, 0)), gpus(total), gpus(nonPreemptible), gpus(owed))
 		}
 	}
-	// No more checks are needed if the guarantee covers every GPU that the tenant would pin a part of.
+
+	// No more checks are needed if the guarantee covers every GPU that the tenant would hold a part of.
 	if len(newGPUs) == 0 || 1000*(p.gpus[tenant]+len(newGPUs)) <= guarantee {
 		return ""
 	}
 	return p.whyTooFewWholeGPUs(tenant, newGPUs, capacity-unavailable)
 }
 
-// whyTooFewWholeGPUs repeats the check in whole GPUs, because even a small pinned slice keeps its GPU from being
-// reclaimed whole. nonPreemptibleGPUs holds the GPUs to be pinned, and is extended with those that are pinned already.
+// whyTooFewWholeGPUs repeats the check in whole GPUs, because even a small non-preemptible slice keeps its GPU from
+// being reclaimed whole. For example, a tenth of each of 8 GPUs is only 0.8 GPUs, but leaves none of them whole. The
+// caller passes the tenant's new GPUs in nonPreemptibleGPUs, and this function adds those that are held already.
 func (p *NonPreemptibleUsage) whyTooFewWholeGPUs(tenant string, nonPreemptibleGPUs map[int]bool, total int) string {
-	// whole is what each tenant pins as whole GPUs, in thousandths. A GPU that is pinned only in slices may have
-	// several tenants, so it is credited to the empty name, which is no tenant.
+	// A GPU that a tenant holds whole already serves its guarantee. A GPU that is held only in slices has no whole
+	// owner, so it is credited to the empty name, which is no tenant.
 	wholeMilliByTenant := map[string]int{}
 	for gpu := range p.tenantsOn { // map order is irrelevant: a set, and sums of whole numbers
 		nonPreemptibleGPUs[gpu] = true
 		wholeMilliByTenant[p.wholeGPUOwner[gpu]] += 1000
 	}
+
 	left, owed := max(total-1000*len(nonPreemptibleGPUs)-p.unplaced, 0), p.guaranteedToOthers(tenant, wholeMilliByTenant, 1000)
 	if left >= owed {
 		return ""
@@ -181,8 +190,9 @@ func (p *NonPreemptibleUsage) whyTooFewWholeGPUs(tenant string, nonPreemptibleGP
 		gpus(left), gpus(total), gpus(owed))
 }
 
-// guaranteedToOthers sums the other tenants' guaranteed quotas less their pinned capacity, each rounded down to a multiple of
-// unit.
+// guaranteedToOthers sums the other tenants' guaranteed quotas less what they hold, each rounded down to a multiple of
+// unit. For example, a tenant that holds 1000 of its guaranteed 2500 adds 1500 with a unit of 1, and 1000 with a unit
+// of 1000 (whole GPUs).
 func (p *NonPreemptibleUsage) guaranteedToOthers(except string, held map[string]int, unit int) (sum int) {
 	for name := range p.ledger.tenants { // map order is irrelevant: a sum of whole numbers
 		if name != except {

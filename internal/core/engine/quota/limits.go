@@ -11,8 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Sizes named milli are in thousandths of a GPU. A tenant's charge (Charge.Claimed) can be more than it holds, because
-// it includes capacity that the tenant keeps others from using, such as the rest of a GPU that it shares without MIG.
+// Sizes named milli are in thousandths of a GPU. Quota limits apply both to what a tenant holds and to its charge,
+// which is the capacity that it keeps from other tenants (Charge.BlockedOrLentMilli). For example, a tenant that has a
+// quarter of a GPU without MIG holds 250, but is charged 1000 unless the pool lets tenants share a GPU.
 
 const (
 	// maxGPUs keeps a limit, in thousandths, far from overflow.
@@ -118,17 +119,21 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 		return work.Reason{}
 	}
 	reason := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)})
+
+	// Charge the gang's members to the tenant one by one, so that each check includes the earlier members. The deferred
+	// calls undo those charges on return.
 	before := q.Charged(tenant).BlockedOrLentMilli
 	for i, p := range parts {
 		if reason.Code == "" && len(p.Slices) > 0 { // A member's GPUs are of one model.
 			reason = q.WhyOverModelLimit(tenant, q.cluster.GPUs[p.Slices[0].GPU].Model, p.Milli())
 		}
-		defer q.ChargeWithUndo(tenant, parts[i:i+1], 1)() //nolint:gocritic // It counts until all parts are checked.
+		defer q.ChargeWithUndo(tenant, parts[i:i+1], 1 /* sign */)() //nolint:gocritic // It counts until all parts are checked.
 	}
+
 	// If the parts raise the charge, and it is more than the tenant holds, check the charge against the limits too. The
 	// parts are already counted, so nothing is added.
 	if after := q.Charged(tenant).BlockedOrLentMilli; reason.Code == "" && after > max(before, q.Usage(tenant).Milli) {
-		_, reason = q.OverLimitGPUs(tenant, 0)
+		_, reason = q.OverLimitGPUs(tenant, 0 /* milli */)
 	}
 	return reason
 }
@@ -138,13 +143,14 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reason work.Reason) {
 	check := func(model string, limit float64) {
 		var notFullyCharged []int
-		claimed := 0
+		claimed := 0 // the tenant's charge on the GPUs of this model
 		for _, g := range q.cluster.GPUs {
 			if model != "" && !work.MatchesModel(model, g.Model) || g.Removed() {
 				continue
 			}
 			use := q.useOf(tenant, g.Number)
-			// A GPU counts whole if the tenant may reclaim it, or has a share of it that keeps other tenants off.
+			// A GPU counts whole if the tenant may reclaim it, as when its parked task has lent it, or if the tenant
+			// has a share of it that keeps other tenants off.
 			if use.parkedClaims > 0 || (use.shares > 0 && !q.cluster.AllowsCrossTenantSharing(q.cluster.Hosts[g.Host].Pool)) {
 				claimed += 1000
 			} else {
@@ -152,7 +158,9 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 				notFullyCharged = append(notFullyCharged, g.Number)
 			}
 		}
-		// A check of the current charge alone (milli is 0) rounds the limit up to whole GPUs, because a share counts whole.
+
+		// A check of the current charge alone (milli is 0) rounds the limit up to whole GPUs, because a share counts
+		// whole.
 		limitMilli := int(limit * 1000)
 		if claimed+milli > limitMilli && (milli > 0 || claimed > roundUp(limitMilli)) {
 			forbidden = append(forbidden, notFullyCharged...)
@@ -192,6 +200,7 @@ func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason
 		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs",
 			tenant, limits.LimitGPUs, resource, gpus(used+need))
 	}
+
 	if need.BlockedMilli == 0 { // The task needs no GPU.
 		return work.Reason{}
 	}
@@ -222,10 +231,12 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 	if reason := q.WhyStrandsGPUs(tenant, Charge{}, q.Demand(pool, need)); reason.Code != "" {
 		return work.Errorf(work.CodeLimit, "%s: request less, or ask an admin to raise the limit or to set one for CPUs and memory", reason.Msg)
 	}
+
 	// One model within its limit is enough. Otherwise the error names the limits that are too low.
 	var limits []string
 	for _, key := range models {
-		// Limits are rounded up to whole GPUs for shares, so shares on 2 GPUs need a limit of only 1.001.
+		// For shares, a limit is rounded up to whole GPUs. The smallest limit that rounds up to n GPUs is 1000*n-999,
+		// so shares on 2 GPUs need a limit of only 1.001 GPUs.
 		name := q.modelLimitBelow(tenant, key, max(need.Milli, 1000*sharedGPUs-999))
 		if name == "" {
 			return nil
@@ -238,7 +249,8 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 	return nil
 }
 
-// MayEverUse reports whether a tenant's limits allow it milli of the GPU model with this key when it holds nothing else.
+// MayEverUse reports whether a tenant's limits allow it milli of the GPU model with this key when it holds nothing
+// else.
 func (q *Ledger) MayEverUse(tenant, key string, milli int) bool {
 	return q.modelLimitBelow(tenant, key, milli) == ""
 }

@@ -128,8 +128,8 @@ func (k *kernel) run() error {
 	const chunkWords = 1 << 20
 	chunk := make([]uint32, chunkWords)
 	for first := uint32(0); first < kernelWords; first += chunkWords {
+		// The copy waits for the kernel to finish.
 		if err := check("read the result", k.cu.Copy(&chunk[0], k.buffer+4*uint64(first), 4*chunkWords)); err != nil {
-			// It waits for the kernel.
 			return err
 		}
 		for i, got := range chunk {

@@ -13,7 +13,7 @@ import (
 //	fx.partOnGPU(host, gpu, a)  slice a on that GPU, for a new owner
 //	share(300, 1000)            300/1000 of a GPU's compute, and 1000 MiB
 //	fx.smallMIG(n)              the smallest MIG instance, at placement n
-//	fx.carve(part)              allocates the part, or resizes it if its owner has one
+//	fx.createSlices(part)       allocates the part, or resizes it if its owner has one
 
 // expectFits requires that a slice can be allocated on the first GPU of the second host, and frees it again.
 func (fx *fixture) expectFits(s work.Slice) {
@@ -36,6 +36,7 @@ func checkResize(fx *fixture) {
 	other := fx.partOnGPU(1, 0, share(300, 1000))
 	devices := fx.createSlices(mine)
 	fx.createSlices(other)
+
 	resize := func(s work.Slice) {
 		fx.caseName = fmt.Sprintf("resized to %d/1000", s.Milli)
 		for range 2 { // A resize is idempotent.
@@ -44,8 +45,10 @@ func checkResize(fx *fixture) {
 	}
 	for _, s := range []work.Slice{share(600, 5000), share(100, 5000), share(100, 10), share(650, 10)} {
 		resize(s)
+		// The other owner holds 300/1000 of the compute and 1000 MiB.
 		fx.expectFree(700-s.Milli, totalMiB-1000-s.Share.MemMiB)
 	}
+
 	fx.free(other)
 	resize(whole()) // It is now the only owner.
 	fx.expectRefusal(fx.partOnGPU(1, 0, share(1, 1)), driver.ErrOverlap)
@@ -71,6 +74,7 @@ func checkInvalidResize(fx *fixture) {
 			fx.expectDevices(parts[i], devices[i])
 		}
 	}
+
 	moved := fx.partOnGPU(1, 1, share(500, 3000))
 	moved.Owner = mine.Owner
 	refused("more compute than is left", fx.part(mine.Owner, 1, share(601, 3000)), driver.ErrOverlap)

@@ -11,7 +11,7 @@ import (
 )
 
 // A GPU in MIG mode has a static layout if an administrator created its instances before gpupool
-// started, or if gpupool may not create any. Tasks then borrow the instances that exist, and none is
+// started, or if gpupool may not create any. Tasks then claim the instances that exist, and none is
 // ever created or destroyed.
 
 // usesStaticLayout reports whether a GPU in MIG mode is limited to its existing instances. d.mu is held.
@@ -72,7 +72,7 @@ func profileOfSize(m gpu.Model, compute int, memMiB int64) (gpu.Profile, bool) {
 }
 
 // resolveSlice maps a requested slice to the hardware. A whole GPU that is fixed in MIG mode becomes its largest
-// instance, and an instance of a static layout is borrowed.
+// instance, and on a static layout the slice is marked to use an existing instance.
 func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -83,7 +83,7 @@ func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 		p.Mode = gpu.ModeMIG
 		p.Profile = largest.Name
 		p.Start = largest.Starts[0]
-		p.WholeGPURequested = true // Remember that the request was for a whole GPU.
+		p.WholeGPURequested = true
 	}
 	if p.isMIG() {
 		profile, _ := plan.card.Model.Profile(p.Profile)
@@ -113,8 +113,10 @@ func (plan *gpuPlan) claimStaticInstance(p *sliceRecord) error {
 		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them",
 			p.Profile, p.GPUID, formatPIDs(g.Procs))
 	}
+
+	// Claim it, and record the IDs of its GPU instance (GI) and compute instance (CI).
 	plan.claimedStaticGIs = append(plan.claimedStaticGIs, g.ID)
-	p.GIKnown = true // The IDs of its GPU instance (GI) and compute instance (CI) are now known.
+	p.GIKnown = true
 	p.GI = g.ID
 	p.CI = g.CIs[0].ID
 	p.UUID = g.CIs[0].UUID

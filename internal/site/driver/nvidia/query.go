@@ -9,7 +9,6 @@ import (
 
 // queryState reads the state of a GPU from NVML, without the processes that the driver ignores.
 func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, error) {
-	// For OpState, On asks the helper to read the MIG state too.
 	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpState, GPU: c.UUID, MIG: c.info.HasMIG})
 	if err != nil {
 		return nil, err
@@ -34,17 +33,20 @@ func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, e
 func (r *partRecord) findInstance(slice *sliceRecord, state *protocol.GPUState) *protocol.GPUInstance {
 	for i := range state.GIs {
 		instance := &state.GIs[i]
-		// The placement and the profile must match. The placement of a borrowed instance, which gpupool did not create,
+		// The placement and the profile must match. The placement of a static instance, which gpupool did not create,
 		// is not compared, because locateInstances may have guessed it.
 		if !slice.StaticInstance && instance.Start != slice.Start || instance.Profile != slice.ProfileID {
 			continue
 		}
-		// If the IDs were recorded (Resolved), they must match. NVML reuses GPU instance IDs, so the compute instance's
+
+		// If the IDs were recorded, they must match. NVML reuses GPU instance IDs, so the compute instance's
 		// UUID is compared too, where both sides have one.
-		if slice.GIKnown && instance.ID == slice.GI && (slice.UUID == "" || len(instance.CIs) == 0 ||
-			slices.ContainsFunc(instance.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == slice.UUID })) {
+		if slice.GIKnown && instance.ID == slice.GI &&
+			(slice.UUID == "" || len(instance.CIs) == 0 ||
+				slices.ContainsFunc(instance.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == slice.UUID })) {
 			return instance
 		}
+
 		// The IDs were never recorded, so accept an instance that has appeared since the plan was made.
 		if !slice.GIKnown && r.State != partActive && !slices.Contains(r.Preexisting[slice.GPUID], instance.ID) {
 			return instance

@@ -17,8 +17,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// A pod can request GPUs through DRA ResourceClaims instead of limits. This file counts those GPUs. A result is Opaque
-// if only kube-scheduler can choose the devices, as for any GPU claim that the pod names directly.
+// A pod can request GPUs through DRA ResourceClaims instead of limits. This file counts those GPUs, and determines
+// whether kube-scheduler must choose the devices instead of gpupool. It must for any GPU claim that the pod names
+// directly, and not through a template.
 
 // countClaims reads the claims of a gated pod, and returns a copy that asks for their GPUs as limits.
 func (in *Intake) countClaims(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
@@ -52,6 +53,7 @@ func (in *Intake) readClaim(ctx context.Context, namespace string, podClaim core
 	if x, known := in.claimCache[key]; known || in.WithoutDRA {
 		return x
 	}
+
 	get := in.API.DRA.Get().Namespace(namespace).Resource(strings.ToLower(kind) + "s").Name(name)
 	var err error
 	switch deviceClaim, deferred := podctl.ParseDeferredClaim(name); {

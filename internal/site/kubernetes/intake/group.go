@@ -23,14 +23,9 @@ import (
 // This file turns gated pods into tasks. assignGroup puts each pod into a group. submitGroups first uses a group's
 // unassigned pods to replace the missing pods of its tasks, and then submits the rest as new tasks, one per gang.
 //
-// A workload's gang can have these properties:
-//   - Declared: an annotation sets its size.
-//   - Elastic: its size is a minimum, and further pods are scheduled one by one.
-//   - Staggered: some of its pods are created only once others run.
-//   - Cohort: its size is unknown, so the pods that are created together form it.
-//   - MaybeIndependent: it is a plain Job, whose pods may not need each other.
-//   - Loose: it is a Cohort or MaybeIndependent, and so may be split into single pods.
-//   - Uneven: its pods request different numbers of GPUs.
+// A gang is the pods of a workload that must start together. An elastic gang has a minimum size, and its further pods
+// are scheduled one by one. In a staggered gang, some pods are created only once others run. A gang is inferred if
+// gpupool only guesses that its pods need each other, as for a plain Job, and it may then be split into single pods.
 
 // group is a set of interchangeable pods: they belong to one gang of a workload, and have the same GPU request and
 // scheduling policy. Its name is persisted with its tasks, as "UID KEY PATH": the workload's UID, a key for the request
@@ -54,7 +49,7 @@ type group struct {
 const (
 	// ownerMaxAge is how old an owner's spec may be when it is applied to a new pod.
 	ownerMaxAge = 2 * time.Second
-	// unknownSizeGangWait is how long after its latest pod a cohort, a gang of unknown size, is considered complete.
+	// unknownSizeGangWait is how long after its latest pod a gang of unknown size is considered complete.
 	unknownSizeGangWait = 2 * time.Second
 )
 
@@ -68,8 +63,8 @@ func (in *Intake) group(name string) *group {
 	return in.groups[name]
 }
 
-// replicaGroupKey returns a key for the set of pods that workload.Gang.Wanted counts. During a rollout, that set spans several
-// groups.
+// replicaGroupKey returns a key for the set of pods that workload.Gang.DesiredPods counts, such as the replicas of a
+// Deployment. During a rollout, its old and new pods can have different requests, and so be in several groups.
 func replicaGroupKey(w workload.Workload) string {
 	return fmt.Sprint(w.UID, "/", w.Gang.Unit, "/", w.Gang.Name)
 }
@@ -85,6 +80,7 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 	if g.HasMixedGPUCounts() {
 		requestKey = "uneven"
 	}
+	// Keep the gangs of one workload apart. A unit is a part of it that runs at one time, such as a stage of a JobSet.
 	if part := g.Unit + g.Name; part != "" {
 		requestKey += "/" + part
 	}
@@ -93,6 +89,7 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 		// owner's next pod may be unrelated, and must queue normally.
 		requestKey += "/" + string(p.UID)
 	}
+
 	// If a gang has several roles, such as leader and worker, hash all their templates, so that its pods get the same
 	// name.
 	templates := []corev1.PodTemplateSpec{{ObjectMeta: p.ObjectMeta, Spec: p.Spec}}
@@ -117,6 +114,7 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 	if policy.Len() > 0 {
 		requestKey += fmt.Sprintf("#%.4x", sha256.Sum256([]byte(policy.String())))
 	}
+
 	if g.Staggered {
 		return string(w.UID) + " " + requestKey + podinfo.MarkStaggered + w.Path
 	}
@@ -147,7 +145,7 @@ func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
 // workloadOf returns a pod's workload. Owners that were cached before since are read again.
 func (in *Intake) workloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (workload.Workload, error) {
 	w, err := in.Owners.WorkloadOf(ctx, p, since)
-	// An uneven gang that was rejected as too large becomes one gang per pod size (see recordSubmission).
+	// A gang with mixed GPU counts that was rejected as too large becomes one gang per pod size (see recordSubmission).
 	if len(in.splitReplicaGroups) > 0 && in.splitReplicaGroups[replicaGroupKey(w)] {
 		w.Gang = w.Gang.WithSameGPUCount()
 	}
@@ -173,6 +171,7 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		in.recordEvent(p, "is not queued yet, because "+reason)
 		return ""
 	}
+
 	w, err := in.workloadOf(ctx, p, time.Now().Add(-ownerMaxAge))
 	if err != nil {
 		in.Log.Warn("cannot queue a gated pod yet", "pod", p.Namespace+"/"+p.Name, "err", err)
@@ -183,6 +182,7 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		in.recordEvent(p, "is never preempted, and no GPUs are held for its replacement, because gpupool may not read its owner "+w.UnreadableOwner+
 			": allow get in the ClusterRole gpupool. If it needs other pods to run, set the annotation "+workload.AnnotationGang)
 	}
+
 	name := in.legacyGroupName(w, p)
 	if p.Spec.NodeName != "" { // It runs already, so it waits for no other pod.
 		w.Gang.Staggered = false
@@ -191,6 +191,7 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 	if name == "" {
 		name = groupName(w, p)
 	}
+
 	g := in.group(name)
 	g.Workload = w
 	g.samplePod = p
@@ -269,6 +270,7 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 	if len(created) == 0 {
 		return
 	}
+
 	if err := in.defineNodeSets(ctx); err != nil { // then Submit fails too
 		in.Log.Warn("cannot record which nodes some pods select", "err", err)
 	}
@@ -283,6 +285,7 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 		}
 	}
 	created = slices.DeleteFunc(created, func(k *podTask) bool { return k.Task == 0 })
+
 	// Tell the newest tasks' pods why they are queued, within this tick's budget of events.
 	eventBudget := maxExplainedPerTick - in.explainedSinceTick
 	created = created[max(0, len(created)-eventBudget):]
@@ -335,6 +338,7 @@ func (in *Intake) recordSubmission(task *podTask, err error) {
 		in.Pods.Add(task.TaskPods)
 		return
 	}
+
 	pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
 	switch {
 	case tooLarge && g.Gang.HasMixedGPUCounts(): // Every member was sized as the largest pod. Retry with one gang per pod size.
@@ -370,6 +374,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	if g.Gang.Staggered {
 		tasks = slices.SortedFunc(slices.Values(tasks), func(a, b *podTask) int { return cmp.Compare(b.Task, a.Task) })
 	}
+
 	var complete []*podTask // These tasks no longer lack pods, so their holds are released below.
 	for _, k := range tasks {
 		if len(g.unassigned) > 0 || k.Inferred {

@@ -30,6 +30,7 @@ func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 			}
 			for _, task := range g.tasks {
 				hasAllPods := task.incompleteSince.IsZero()
+				// A task on hold is not sent, whether a user or the intake has put it on hold.
 				eligible := task.Queued && !task.Held && hasAllPods && time.Now().After(task.nextDispatch)
 				if eligible && (next == nil || task.Task < next.Task) { // A lower ID means an older task.
 					next = task
@@ -52,7 +53,9 @@ func (in *Intake) dispatch(ctx context.Context, to multicluster.Neighbour, task 
 			return false
 		}
 		task.heldByIntake = true
-		task.incompleteSince = time.Now() // This lets fillVacancies release the hold if the Job comes back.
+		// Mark the task as lacking pods, because fillVacancies releases the holds of only such tasks. If the Job comes
+		// back, the task can then start here.
+		task.incompleteSince = time.Now()
 		return true
 	})
 	if err != nil {

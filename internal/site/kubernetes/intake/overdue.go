@@ -21,9 +21,10 @@ func (in *Intake) requeueOverdue(ctx context.Context) {
 			if task.Queued || !g.RecreatesPods() {
 				continue
 			}
+			// A group holds the pods of one gang. Its task wastes its GPUs if the workload also needs another gang that
+			// is still queued.
 			waitsForOtherGang := g.Gang.NeedsOtherGang && unplaced[g.unit()]
 			if overdue := in.Pods.Overdue(task.TaskPods, in.StartTimeout, waitsForOtherGang); overdue.Reason != "" {
-				// No reason means not overdue.
 				all = append(all, overdue)
 			}
 		}

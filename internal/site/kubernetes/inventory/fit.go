@@ -55,18 +55,21 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 	required := podinfo.RequiredNodeAffinity(p)
 	other := podinfo.OtherRequests(p)
 	avoided := inv.avoidedDomains(p)
+
 	// These types always marshal.
 	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, localVolumes, requested, usesClaims, other, p.Spec.Tolerations, avoided})
 	if e, known := inv.eligible[string(key)]; known {
 		return e
 	}
+
 	e := Eligibility{All: true, Key: string(key)}
 	selector := nodeaffinity.GetRequiredNodeAffinity(p)
 	for name, n := range inv.byName { // map order is irrelevant: sorted below
 		if podinfo.Amount(n.Status.Capacity, requested) == 0 && !n.awaitsPlugin(requested) {
 			continue
 		}
-		// Claims need a DRA node. On such a node, a resource limit can request only whole GPUs.
+		// A pod with claims needs a node whose GPUs are published through DRA. A pod without claims can use such a node
+		// only if its limit requests whole GPUs.
 		isDRANode := n.rawDRANode != nil
 		wholeGPUsByLimit := !usesClaims && requested == podinfo.ResourceGPU
 		usable := usesClaims == isDRANode || wholeGPUsByLimit
@@ -82,6 +85,7 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 	if e.All {
 		e.Names = nil
 	}
+
 	if inv.eligible == nil || len(inv.eligible) >= maxEligibilities {
 		inv.eligible = map[string]Eligibility{}
 	}
@@ -129,6 +133,7 @@ func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 	if matches, _ := nodeaffinity.GetRequiredNodeAffinity(p).Match(n.Node); !matches || !inv.volumes.reachableFrom(localVolumes, n.Node) {
 		return fmt.Errorf("pod %s or its volumes cannot be placed on node %s", p.Name, node)
 	}
+
 	needs := podinfo.HostRequestsOf(p)
 	if free, _ := inv.freeCPUAndMemory(n); needs.CPUMilli > free.CPUMilli || needs.MemoryBytes > free.MemoryBytes {
 		return fmt.Errorf("other pods are using the CPU or memory that pod %s needs on node %s", p.Name, node)
@@ -166,11 +171,13 @@ func (inv *Inventory) MayPreemptOtherNamespace(p *corev1.Pod) bool {
 // devices.
 func (inv *Inventory) CheckNoEviction(p *corev1.Pod, s runner.Spec) (err error) {
 	quotaOnly := len(s.Devices) == 0
-	// A quota-only pod needs no check if it uses DRA, is already bound, or has a node where preemption is safe.
+	// A pod that is admitted by quota only has no assigned GPUs, and kube-scheduler chooses its node. It needs no check
+	// if it uses DRA, is already bound, or has a node where preemption is safe.
 	if !inv.MayPreemptOtherNamespace(p) ||
 		quotaOnly && (len(p.Spec.ResourceClaims) > 0 || p.Spec.NodeName != "" || inv.NodeForPreemption(p) != "") {
 		return nil
 	}
+
 	nodes := []string{s.Host}
 	if quotaOnly {
 		eligible := inv.EligibleNodes(p, false /* usesClaims */)
@@ -193,6 +200,7 @@ func (inv *Inventory) checkOtherResources(p *corev1.Pod, node string) error {
 	if n == nil {
 		return nil
 	}
+	// Find a resource, such as an RDMA device, of which too little is left for p. Then see who uses it.
 	exhausted := insufficientResource(podinfo.OtherRequests(p), n.Node, residents)
 	for _, r := range residents { // map order is irrelevant: any one is enough
 		if exhausted != "" && r.otherRequests[exhausted] > 0 && r.owner != (work.Owner{}) && !strings.HasPrefix(r.name, p.Namespace+"/") {

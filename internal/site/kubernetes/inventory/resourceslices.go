@@ -95,7 +95,7 @@ type draGPU struct {
 	id                 string
 	model              gpu.Model
 	isReplica          bool   // it is one of several replicas of a GPU
-	poolChoosesDevices bool   // gpupool chooses its devices; otherwise kube-scheduler does, and gpupool only counts
+	poolChoosesDevices bool   // if false, kube-scheduler chooses them, and gpupool only counts
 	unavailableReason  string // "" if all its devices are available
 }
 
@@ -138,7 +138,7 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 
 // rebuild derives a node's GPUs from its slices. An incomplete generation changes nothing. If all
 // slices are gone, as during an upgrade of the driver, the node keeps its GPUs but offers none.
-// exact is true if gpupool, and not kube-scheduler, chooses whole GPUs.
+// If poolChoosesDevices is false, kube-scheduler chooses whole GPUs, and gpupool chooses only among MIG instances.
 func (p *draPool) rebuild(node string, poolChoosesDevices bool) {
 	// Collect the devices of the pool's newest generation, which may span several ResourceSlices.
 	var newest resourcev1.ResourcePool
@@ -164,11 +164,13 @@ func (p *draPool) rebuild(node string, poolChoosesDevices bool) {
 	case sliceCount < newest.ResourceSliceCount:
 		return
 	}
+
 	slices.SortFunc(devices, func(a, b device) int { return cmp.Compare(a.name, b.name) })
 	byGPU := map[string][]device{}
 	for _, d := range devices {
 		byGPU[d.gpu] = append(byGPU[d.gpu], d)
 	}
+
 	p.gpus = nil
 	p.footprints = map[string]footprint{}
 	p.names = map[string]string{}
@@ -232,7 +234,7 @@ func (p *draPool) add(g *draGPU, devices []device) {
 // determined.
 //
 // It tries three kinds of GPU in order: one that is partitioned on demand, which requires that gpupool chooses its
-// devices (exact), a whole GPU, and one with a static MIG layout.
+// devices, a whole GPU, and one with a static MIG layout.
 func modelOf(devices []device, poolChoosesDevices bool) gpu.Model {
 	first := devices[0]
 	m, whole := nvidia.ModelNamed(first.product, first.memMiB), first.profile == ""
@@ -248,6 +250,7 @@ func modelOf(devices []device, poolChoosesDevices bool) gpu.Model {
 	if len(memory) > 0 {
 		m = withPlacements(withProfiles(m, memory), devices)
 	}
+
 	onDemand, ok := m.PartitionedOnDemand(whole, func(profile string, start int) bool {
 		return slices.ContainsFunc(devices, func(d device) bool { return d.profile == profile && d.start == start })
 	})
@@ -257,6 +260,7 @@ func modelOf(devices []device, poolChoosesDevices bool) gpu.Model {
 	case whole:
 		return nvidia.ModelNamed(first.product, first.memMiB)
 	}
+
 	instances := map[string]int{}
 	for _, d := range devices {
 		instances[d.profile]++
@@ -282,7 +286,9 @@ func (p *draPool) addTo(n *node) {
 		n.models[g.model.Key] = g.model
 		for _, r := range resourcesOf(n, g.model) {
 			capacity[r]++
-			if g.poolChoosesDevices || g.unavailableReason == "" { // An unavailable exact GPU is reported by poolChosenGPUProblems instead.
+			// An unavailable GPU lowers the allocatable count only if kube-scheduler chooses the devices. Otherwise
+			// poolChosenGPUProblems reports that particular GPU.
+			if g.poolChoosesDevices || g.unavailableReason == "" {
 				allocatable[r]++
 			}
 		}
@@ -309,8 +315,7 @@ func (inv *Inventory) poolChosenGPUProblems(n *node) map[string]string {
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a := inv.allocated[n.Name][name]
 		for _, d := range a.devices {
-			if fp, known := p.footprints[d]; known &&
-				fp.poolChoosesDevices &&
+			if fp, known := p.footprints[d]; known && fp.poolChoosesDevices &&
 				(!inv.isAccounted(a, n.Name) || !inv.isAssigned(fp.deviceID)) {
 				out[fp.id] = "the ResourceClaim " + name + " has " + d + ", which gpupool did not assign to it"
 			}

@@ -19,11 +19,11 @@ import (
 // resync, and passes the results to the scheduling engine. A member has ended if its exit is set, and is waiting for a
 // replacement pod if its podMissingSince is set.
 //
-// A task with Request.QuotaOnlyMilli > 0 is admitted by quota alone: it is charged that many thousandths of a GPU for each
-// member, and kube-scheduler chooses its nodes and GPUs.
+// A task with Request.QuotaOnlyMilli > 0 is admitted by quota alone: it is charged that many thousandths of a GPU for
+// each member, and kube-scheduler chooses its nodes and GPUs.
 
 // UnobservedPods returns up to limit pods that were created or ungated at least two resyncs ago, and that the informer
-// has not delivered since. Each resync calls it once.
+// has not delivered since. It counts the resyncs by its own calls, so each resync must call it exactly once.
 func (t *Table) UnobservedPods(limit int) (pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -40,7 +40,8 @@ func (t *Table) UnobservedPods(limit int) (pods []*corev1.Pod) {
 	return pods
 }
 
-// ReleaseMisplaced returns the actual bindings of pods that did not get their assigned nodes, and releases their devices.
+// ReleaseMisplaced returns the actual bindings of pods that did not get their assigned nodes, and releases their
+// devices.
 func (t *Table) ReleaseMisplaced() (bindings []site.Binding, pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -86,7 +87,7 @@ func (t *Table) Trim(task *TaskPods) []site.Binding {
 		o := work.Owner{Task: task.Task, Epoch: task.Epoch, Member: i}
 		keep := len(p.Slices)
 		m := t.members[memberIDOfOwner(o)]
-		if p.SucceededEarly { // The member has succeeded, while the rest of its gang still runs.
+		if p.SucceededEarly { // It needs no GPUs while the rest of its gang runs.
 			keep = 0
 		} else if m != nil && m.exit == nil && m.pod != nil && m.pod.Spec.NodeName == p.Host && len(m.pod.Spec.ResourceClaims) == 0 {
 			// Every member was sized for the gang's largest pod. Once bound, it keeps only what its own pod requests.
@@ -183,8 +184,7 @@ const (
 )
 
 // Overdue checks a placed task against its start timeout. The result has a reason if the task must be requeued.
-// incomplete is true if the task depends on another gang that is still queued.
-// The result's Always field requeues the task even if no other task is queued.
+// waitsForOtherGang is true if the task depends on another gang that is still queued.
 //
 // With a timeout of 5 minutes, a pending pod gets 5 minutes at the task's first placement (epoch 1), 10 at the second,
 // and at most 80. A pod that is stuck, as in ImagePullBackOff, gets 30 seconds.
@@ -200,9 +200,10 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang
 			continue
 		}
 		if task.Inferred && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning {
-			// A loose gang's pods may be independent, so one running pod is enough.
+			// The pods of an inferred gang may be independent, so one running pod is enough.
 			return site.Overdue{}
 		}
+
 		singlePlacedPod := task.Members == 1 && task.Request.QuotaOnlyMilli == 0
 		if singlePlacedPod && m.isRejected() && t.nodes.NeedsAnotherNode(m.pod, m.spec.Host) {
 			return site.Overdue{
@@ -212,6 +213,7 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang
 				Reason:           "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes",
 			}
 		}
+
 		holdsGPUs = holdsGPUs || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
 		pending := m.podMissingSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending
 		waited := time.Since(m.startedAt)
@@ -230,6 +232,7 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang
 			result.EvenIfQueueEmpty = true
 		}
 	}
+
 	if !holdsGPUs { // Requeueing the task would free no GPUs.
 		result.Reason = ""
 	}

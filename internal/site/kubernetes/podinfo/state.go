@@ -50,11 +50,11 @@ func IsTerminal(p *corev1.Pod) bool {
 	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
 }
 
-// MarkStaggered appears in a task's work.Spec.Adopted name if its gang is staggered: some pods are created only once
+// MarkStaggered appears in a task's work.Spec.AdoptedWorkload if its gang is staggered: some pods are created only once
 // others run, so GPUs are reserved before all pods exist.
 const MarkStaggered = ",staggered "
 
-// IsStaggered reports whether a work.Spec.Adopted name contains MarkStaggered.
+// IsStaggered reports whether a work.Spec.AdoptedWorkload contains MarkStaggered.
 func IsStaggered(name string) bool { return strings.Contains(name, MarkStaggered) }
 
 // DeletedBefore reports whether the deletion of a pod was requested no later than a time. Kubernetes
@@ -105,7 +105,7 @@ func IsStuck(p *corev1.Pod) bool {
 // IsBoundWithoutTask reports whether a pod uses GPUs of a node without belonging to any task.
 func IsBoundWithoutTask(p *corev1.Pod) bool {
 	return p.Spec.NodeName != "" &&
-		p.Annotations[AnnotationMemberID] == "" && // It is not a member of a task.
+		p.Annotations[AnnotationMemberID] == "" &&
 		p.Labels[LabelPlaceholder] == "" && // It is not a placeholder for the cluster autoscaler.
 		p.DeletionTimestamp == nil && !IsTerminal(p) && GPUsOf(p) != nil
 }

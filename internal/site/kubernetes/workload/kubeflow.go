@@ -62,18 +62,21 @@ func (s *kubeflowSpec) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// Gang implements Kind. Wanted is the number of GPU pods in the gang, and Size is how many of them must start together.
+// Gang implements Kind. The gang consists of the job's GPU pods, and its Size is how many of them must start together.
 func (x *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
 	g := gangOf(x.Spec.roles, strings.ToLower(cmp.Or(p.Labels[labelReplicaType], p.Labels[labelJobRole])))
 	totalPods := 0
 	for _, r := range x.Spec.roles {
 		totalPods += r.DesiredPods
 	}
+
 	// minAvailable also counts pods without GPUs, which are never gated. So all pods that it makes optional are
-	// subtracted from the GPU gang.
+	// subtracted from the GPU gang. For example, with a CPU launcher, 4 GPU workers and a minAvailable of 3, two pods
+	// are optional, so 2 workers must start together.
 	optionalPods := totalPods - valueOr(x.Spec.RunPolicy.SchedulingPolicy.MinAvailable, totalPods)
 	g.Size = max(1, min(g.Size, g.DesiredPods-optionalPods))
 	g.Elastic = g.Size < g.DesiredPods
+
 	g.CountsSucceeded = true
 	// An MPI launcher may be created only once the workers are ready.
 	g.Staggered = x.Kind == "MPIJob" && slices.ContainsFunc(g.Roles, func(r Role) bool { return r.Name == "launcher" })

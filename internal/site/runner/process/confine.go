@@ -96,6 +96,7 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 	}
 	r.coresMu.Lock()
 	defer r.coresMu.Unlock()
+
 	claims := protocol.Dir(filepath.Join(r.root, dirCores))
 	load := map[int]int64{}
 	entries, _ := os.ReadDir(string(claims)) // It is missing until the first claim.
@@ -118,6 +119,7 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 			load[core] += claim.Milli
 		}
 	}
+
 	all := orderCores("/sys", allowedCores())
 	if len(all) > 0 { // Two servers on one machine should not both start at the first core.
 		start := int(crc32.ChecksumIEEE([]byte(r.root))>>1) % len(all) // The shift keeps a 32-bit int from going negative.
