@@ -44,7 +44,7 @@ func hardwareProbe(cfg config.Config) func(context.Context) (doctor.Hardware, er
 				MIG:           migState(g.HasMIG, g.MIG),
 				MIGPending:    migState(g.HasMIG, g.MIGPending),
 				Instances:     g.Instances,
-				Recovery:      g.Recovery,
+				Recovery:      g.RecoveryAction,
 				FabricProblem: g.FabricProblem,
 				Problem:       g.Problem,
 				Capabilities:  g.Capabilities,

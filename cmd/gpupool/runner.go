@@ -75,11 +75,11 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 // configureGPUs sets how tasks see their GPUs, whether they are fenced (denied access to other GPUs), and how they are
 // parked (suspended, with their GPU memory moved to host memory). The driver must be open.
 func configureGPUs(ctx context.Context, o *process.Options, exe string, c config.Config) {
-	o.UUIDs = c.Process.VisibleDevices == "uuids"
+	o.UseDeviceUUIDs = c.Process.VisibleDevices == "uuids"
 	// The GPUs are fake if that was configured, or if the NVIDIA driver was not used and so stored no state.
 	if c.Server.Fake != "" || !hasDriverState(nvidiaDir(c)) {
 		o.CheckpointCommand = c.Elastic.Checkpoint
-		o.UUIDs = o.UUIDs || kernelModuleLoaded("") // The index of a fake GPU would select a real one.
+		o.UseDeviceUUIDs = o.UseDeviceUUIDs || kernelModuleLoaded("") // The index of a fake GPU would select a real one.
 		return
 	}
 	if c.Process.Fence && c.Server.Runner != "podman" {

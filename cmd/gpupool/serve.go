@@ -111,7 +111,7 @@ func openSite(ctx context.Context, c config.Config, site *server.Site, log *slog
 		site.Hardware = "the GPUs of the Kubernetes cluster at " + cluster.Address()
 		site.Adopter = cluster // It queues the workloads that users create in the cluster.
 		site.Recover = func() error { return cluster.StartInformers(ctx) }
-		site.LeaderOnly = true
+		site.OnlyLeaderWatchesSite = true
 		return cluster, cluster, nil // It is both the driver and the runner.
 	}
 	if site.Name, gpuDriver, site.Hardware, err = openDriver(ctx, c, log); err != nil {

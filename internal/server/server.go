@@ -48,12 +48,12 @@ type Options struct {
 // Site is the machine or Kubernetes cluster whose GPUs the server schedules.
 type Site struct {
 	site.Site
-	Name       string       // the driver name that its hosts report
-	Hardware   string       // describes its GPUs to users
-	Adopter    site.Adopter // queues external workloads; optional
-	Recover    func() error // loads the site's state before this server leads; optional
-	LeaderOnly bool         // see cluster.Config.OnlyLeaderWatchesSite
-	WorkDirs   string       // holds the working directories of tasks that run as other users
+	Name                  string       // the driver name that its hosts report
+	Hardware              string       // describes its GPUs to users
+	Adopter               site.Adopter // queues external workloads; optional
+	Recover               func() error // loads the site's state before this server leads; optional
+	OnlyLeaderWatchesSite bool         // see cluster.Config.OnlyLeaderWatchesSite
+	WorkDirs              string       // holds the working directories of tasks that run as other users
 }
 
 // Server is a gpupool server. Create it with Listen, then call Serve.
@@ -264,7 +264,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 		StartServices:         s.lead,
 		Handler:               s.handler,
 		ReportRole:            s.metrics.SetRole,
-		OnlyLeaderWatchesSite: served.LeaderOnly,
+		OnlyLeaderWatchesSite: served.OnlyLeaderWatchesSite,
 	})
 	return s.serveHTTP(ctx, s.access.InjectAdminToken(member), member.URL, member.Alive, member.Run)
 }

@@ -96,14 +96,14 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		})
 		r.Snapshot = x.Snapshot
 		r.Records = x.Records
-		r.LastSeq = x.Last
+		r.LastSeq = x.LastSeq
 		r.Tasks = x.Tasks
 		return r, err
 	case admin.JournalCompact:
 		x, err := inspect.Compact(ctx, server.EngineConfig(o.Config), j, o.Progress)
 		r.Snapshot = x.Snapshot
 		r.Records = x.Records
-		r.LastSeq = x.Last
+		r.LastSeq = x.LastSeq
 		r.Tasks = x.Tasks
 		return r, err
 	case admin.JournalInspect:

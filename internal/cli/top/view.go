@@ -250,8 +250,8 @@ func PrintOnce(w io.Writer, s Snapshot, o Options, width, rows int) error {
 		{"pools", poolTable(s.Pools, st)}, {"GPUs", gpuTable(s.GPUs, st)},
 		{"unfinished tasks", taskTable(s.Tasks, o, st)}, {"tenants", tenantTable(s.Tenants)},
 	}
-	if ledger := modelMemoryRows(s, ""); len(ledger) > 0 {
-		sections = append(sections, section{"models", modelMemoryTable(ledger, st)})
+	if modelMemory := modelMemoryRows(s, ""); len(modelMemory) > 0 {
+		sections = append(sections, section{"models", modelMemoryTable(modelMemory, st)})
 	}
 	for _, x := range sections {
 		if x.rows == 0 {

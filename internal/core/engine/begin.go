@@ -11,10 +11,10 @@ import (
 // deferStart gates a queued task if its start time has not come, and sets the timer for it.
 func (ts *taskStore) deferStart(t *Task) {
 	t.Deferred = t.Spec.Begin > ts.now
-	ts.watchBegin(t)
+	ts.setBeginTimer(t)
 }
 
-func (ts *taskStore) watchBegin(t *Task) {
+func (ts *taskStore) setBeginTimer(t *Task) {
 	if t.Deferred {
 		ts.timers.Add(t.Spec.Begin, timer.Begin, work.Owner{Task: t.ID})
 	}
@@ -25,7 +25,7 @@ func (ts *taskStore) watchBegin(t *Task) {
 func (ts *taskStore) rearmBeginTimers() {
 	for _, t := range ts.tasks { // map order is irrelevant: the timer heap sorts them
 		if t.State == work.Queued && t.Spec.Begin <= ts.now {
-			ts.watchBegin(t)
+			ts.setBeginTimer(t)
 		}
 	}
 }

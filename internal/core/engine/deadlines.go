@@ -233,7 +233,7 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.Alloc:
 		e.sites.allocTimedOut(l)
 	case timer.Lease:
-		e.clients.expire(l)
+		e.externalLeases.expire(l)
 	case timer.Retry:
 		e.sites.retry(t.Owner)
 	case timer.RunLimit:

@@ -77,21 +77,21 @@ type Engine struct {
 	explainer    *explainer
 
 	// Policies and event handlers decide by emitting facts. They hold no durable state.
-	scheduler     *scheduler
-	backfill      *backfill
-	preemption    *preemption
-	elasticity    *elasticity
-	idle          *idlePolicy
-	ttl           *ttlPolicy
-	bookingPolicy *bookingPolicy
-	quarantine    *quarantine
-	lifecycle     *lifecycle
-	sites         *siteReports
-	hardware      *hardware
-	clients       *externalLeases
-	admission     *admission
-	taskControl   *taskControl
-	admin         *admin
+	scheduler      *scheduler
+	backfill       *backfill
+	preemption     *preemption
+	elasticity     *elasticity
+	idle           *idlePolicy
+	ttl            *ttlPolicy
+	bookingPolicy  *bookingPolicy
+	quarantine     *quarantine
+	lifecycle      *lifecycle
+	sites          *siteReports
+	hardware       *hardware
+	externalLeases *externalLeases
+	admission      *admission
+	taskControl    *taskControl
+	admin          *admin
 
 	onFact func(Fact) // see Follow
 }
@@ -162,7 +162,7 @@ func New(cfg Config) *Engine {
 	e.lifecycle = &lifecycle{st, e.bookings, e.pools, e.quarantine}
 	e.idle = &idlePolicy{st, e.deadlines, e.pools, e.leases, e.lifecycle}
 	e.sites = &siteReports{st, e.pools, e.leases, e.quarantine, e.lifecycle}
-	e.clients = &externalLeases{st, e.lifecycle, e.idle}
+	e.externalLeases = &externalLeases{st, e.lifecycle, e.idle}
 	e.elasticity = &elasticity{st, e.predictor, e.deadlines, e.pools, e.leases, e.placer, e.lifecycle}
 	e.hardware = &hardware{st, e.inventory, e.pools, e.leases, e.quarantine, e.lifecycle}
 	e.bookingPolicy = &bookingPolicy{st, e.quota, e.bookings, e.predictor, e.pools, e.guarantees, e.lifecycle}
@@ -325,7 +325,7 @@ func (e *Engine) apply(fact Fact) {
 func (e *Engine) resendAfterRecovery() {
 	for _, l := range e.leases.sorted() {
 		if l.Expires != 0 && !l.Closing {
-			e.clients.extend(l)
+			e.externalLeases.extend(l)
 		}
 		for i := range l.Parts {
 			e.lifecycle.resend(l, i)

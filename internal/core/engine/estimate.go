@@ -239,9 +239,9 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		}
 
 		median, p90 := es.runTimeOrLimit(t, es.predictor.queuedRunTime(t))
-		var latest, backfillBy []work.Time
+		var latest, latestBackfillStart []work.Time
 		for _, x := range likely.groups {
-			backfillBy = append(backfillBy, es.latestBackfill(t, x.reservation))
+			latestBackfillStart = append(latestBackfillStart, es.latestBackfill(t, x.reservation))
 			switch {
 			case x.booking == nil || x.booking.Tenant == t.Spec.Tenant:
 				latest = append(latest, never) // It may start there at any time.
@@ -255,7 +255,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 			id:                       t.ID,
 			runTime:                  work.Time(median),
 			latestStartBeforeBooking: latest,
-			latestBackfillStart:      backfillBy,
+			latestBackfillStart:      latestBackfillStart,
 		}
 		if r := t.reservation(); r != nil {
 			x.notBefore = r.ExpectedAt(es.now)

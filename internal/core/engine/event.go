@@ -236,9 +236,9 @@ func (ev DeclareFinished) apply(e *Engine) {
 	onActiveTask(e, ev.Task, ev, e.taskControl.declareFinished)
 }
 func (ev Requeue) apply(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.requeue) }
-func (ev Renew) apply(e *Engine)       { e.out.Err = e.clients.renew(ev) }
-func (ev RenewAll) apply(e *Engine)    { e.clients.renewAll(ev.Leases) }
-func (ev Release) apply(e *Engine)     { e.out.Err = e.clients.release(ev) }
+func (ev Renew) apply(e *Engine)       { e.out.Err = e.externalLeases.renew(ev) }
+func (ev RenewAll) apply(e *Engine)    { e.externalLeases.renewAll(ev.Leases) }
+func (ev Release) apply(e *Engine)     { e.out.Err = e.externalLeases.release(ev) }
 func (ev SetToken) apply(e *Engine)    { e.out.Err = e.admin.setToken(ev.Token) }
 func (ev RemoveToken) apply(e *Engine) { e.out.Err = e.admin.removeToken(ev.ID) }
 func (ev SetModelDefinition) apply(e *Engine) {

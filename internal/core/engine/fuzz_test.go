@@ -42,7 +42,7 @@ func sampleFacts() []Fact {
 		HostPoolChanged{Host: 1, Pool: "q"},
 		GPUHealthChanged{GPU: 1, Health: gpu.HealthSuspect, AllocFailures: 3, QuarantinedUntil: 9, Reason: "why"},
 		GPUHealthChanged{GPU: 1, Health: gpu.HealthDraining, Reason: "why", QuarantineReason: "no", QuarantinedUntil: 9, Since: 4, OperatorVerdict: &VerdictRecord{Action: gpu.VerdictDrain, Reason: "why", By: "ann", At: 4},
-			Driver: &VerdictRecord{Action: gpu.VerdictCordon, Reason: "XID 63", By: "nvidia", Remedy: "nvidia-smi", At: 3}},
+			DriverVerdict: &VerdictRecord{Action: gpu.VerdictCordon, Reason: "XID 63", By: "nvidia", Remedy: "nvidia-smi", At: 3}},
 		HostSharingChanged{Host: 1, Sharing: gpu.SharingMPS},
 		Faulted{GPU: 1, At: 5, Code: "XID 31", Description: "page fault", Owner: work.Owner{Task: 2, Epoch: 1}, Reason: &work.Reason{Code: work.ExitCode, Msg: "why"}},
 		ReleaseRequested{Task: 2, Epoch: 1, Cancelled: true, Reason: work.Reason{Code: work.Running, Msg: "why"}},

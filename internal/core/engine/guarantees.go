@@ -61,10 +61,10 @@ func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 	if gu.cached != nil && gu.cachedAt == gu.factsApplied {
 		return gu.cached
 	}
-	pins := gu.quota.NewNonPreemptibleUsage()
+	usage := gu.quota.NewNonPreemptibleUsage()
 	for _, b := range gu.bookings.All() {
 		for _, part := range gu.wholeParts(gu.bookings.GPUs(b)) {
-			pins.Add(b.Tenant, part)
+			usage.Add(b.Tenant, part)
 		}
 	}
 	for _, l := range gu.leases.byKey { // map order is irrelevant: since leases do not overlap
@@ -75,13 +75,13 @@ func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 			if p.Phase != PhaseFreed && gu.cluster.Hosts[p.Host].Up {
 				part := p.Part
 				part.Slices = slices.Concat(p.Slices, p.ParkedSlices)
-				pins.Add(l.task.Spec.Tenant, part)
+				usage.Add(l.task.Spec.Tenant, part)
 			}
 		}
 	}
-	gu.cached = pins
+	gu.cached = usage
 	gu.cachedAt = gu.factsApplied
-	return pins
+	return usage
 }
 
 // wholeParts returns one whole-GPU allocation for each of gpus.

@@ -21,10 +21,10 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	switch {
 	case ev.Action != gpu.VerdictNone && ev.Action != gpu.VerdictCordon && ev.Action != gpu.VerdictDrain:
 		return work.Errorf(work.CodeInvalid, "unknown GPU action %q: expected cordon, drain or uncordon", ev.Action)
-	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil && health.Driver != nil:
+	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil && health.DriverVerdict != nil:
 		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: "+
 			"it returns to service once the cause is fixed%s",
-			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.Driver.Reason, strings.TrimSuffix(": "+health.Driver.Remedy, ": "))
+			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.DriverVerdict.Reason, strings.TrimSuffix(": "+health.DriverVerdict.Remedy, ": "))
 	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil, // There is nothing to lift, or the verdict is a repeat.
 		health.OperatorVerdict != nil && health.OperatorVerdict.Action == ev.Action && health.OperatorVerdict.Reason == ev.Reason:
 		return nil
@@ -63,18 +63,18 @@ func (hw *hardware) syncVerdicts(ev Inventory) {
 // syncVerdict records the driver's verdict for GPU n if its action, reason or remedy has changed.
 func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 	var previous VerdictRecord
-	if d := hw.inventory.Health(n).Driver; d != nil {
+	if d := hw.inventory.Health(n).DriverVerdict; d != nil {
 		previous = *d
 	}
 	if previous.Action == v.Action && previous.Reason == v.Reason && previous.Remedy == v.Remedy {
 		return
 	}
 	hw.quarantine.updateHealth(n, func(x *GPUHealthChanged) {
-		x.Driver = nil
+		x.DriverVerdict = nil
 		if v.Action != gpu.VerdictNone {
-			x.Driver = &VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: hw.now}
+			x.DriverVerdict = &VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: hw.now}
 			if v.Action == previous.Action {
-				x.Driver.At = previous.At
+				x.DriverVerdict.At = previous.At
 			}
 		}
 		if v.Action == gpu.VerdictBroken { // this supersedes a quarantine
@@ -142,7 +142,7 @@ func (hw *hardware) drainLease(l *Lease, n int) {
 	}
 	reason := work.Reasonf(work.Drained, "GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))
 	// A drain counts as a GPU failure if the verdict in force is the driver's.
-	if hw.inventory.Health(n).Verdict() == hw.inventory.Health(n).Driver && !l.external() {
+	if hw.inventory.Health(n).Verdict() == hw.inventory.Health(n).DriverVerdict && !l.external() {
 		reason.Code = work.GPUFailed
 		if streak := l.task.gpuFailureStreak(hw.now); streak >= hw.cfg.AllocRetries {
 			reason.Msg += fmt.Sprintf("; %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", streak)

@@ -67,7 +67,7 @@ var healthMutations = []mutation{
 	}, "consecutive GPU failures", true},
 	{"only its source clears a verdict", "driver recovery clears an operator's cordon", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if x, ok := f.(GPUHealthChanged); ok && x.Driver == nil && x.OperatorVerdict != nil && x.OperatorVerdict.At != x.Since {
+			if x, ok := f.(GPUHealthChanged); ok && x.DriverVerdict == nil && x.OperatorVerdict != nil && x.OperatorVerdict.At != x.Since {
 				x.OperatorVerdict = nil
 				x.Health = gpu.HealthOK
 				x.Reason = ""
@@ -78,8 +78,8 @@ var healthMutations = []mutation{
 	}, "operators said", true},
 	{"only its source clears a verdict", "an uncordon clears the driver's verdict", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			if x, ok := f.(GPUHealthChanged); ok && x.OperatorVerdict == nil && x.Driver != nil && x.Driver.Action != gpu.VerdictBroken && x.Driver.At != x.Since {
-				x.Driver = nil
+			if x, ok := f.(GPUHealthChanged); ok && x.OperatorVerdict == nil && x.DriverVerdict != nil && x.DriverVerdict.Action != gpu.VerdictBroken && x.DriverVerdict.At != x.Since {
+				x.DriverVerdict = nil
 				x.Health = gpu.HealthOK
 				x.Reason = ""
 				return x

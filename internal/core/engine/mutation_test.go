@@ -88,7 +88,7 @@ var mutations = []mutation{
 		return func(f Fact) Fact {
 			if p, ok := f.(PoolSet); ok && !p.Pool.CrossTenantTimeSlicing {
 				e.record(f)
-				e.cluster.SetCrossTenantTimeSlicing(p.Pool.Name, true)
+				e.cluster.SetCrossTenantSharing(p.Pool.Name, true)
 				return nil
 			}
 			return f

@@ -98,6 +98,10 @@ func onEndSpec(t *Task) *work.Spec {
 	}
 }
 
-// onEndCount is 1 for a task that runs an on-end command, and otherwise 0. OnEndOf is the ID of the ended
-// task, so it is at least 1 for such a task and 0 for any other.
-func (t *Task) onEndCount() int { return int(min(t.OnEndOf, 1)) }
+// onEndCount is 1 for a task that runs an on-end command, and otherwise 0.
+func (t *Task) onEndCount() int {
+	if t.OnEndOf == 0 {
+		return 0
+	}
+	return 1
+}

@@ -39,7 +39,7 @@ func (ps *poolStore) apply(f Fact) {
 	case ModeSet:
 		ps.applyMode(f)
 	case ReservationSet:
-		ps.applyReserved(f)
+		ps.applyReservationSet(f)
 	case UtilisationClassified:
 		ps.setUtilisation(f)
 	case ScaleOutRequested:
@@ -48,7 +48,7 @@ func (ps *poolStore) apply(f Fact) {
 }
 
 func (ps *poolStore) applyPool(p work.Pool) {
-	ps.cluster.SetCrossTenantTimeSlicing(p.Name, p.CrossTenantTimeSlicing)
+	ps.cluster.SetCrossTenantSharing(p.Name, p.CrossTenantTimeSlicing)
 	if existing := ps.byName[p.Name]; existing != nil {
 		before := *existing
 		defer ps.rebuildResizable(existing)
@@ -198,8 +198,8 @@ func (ps *poolStore) throttledTasks(p *pool, tenant string) (ofTenant, total int
 	return ofTenant, total
 }
 
-// applyReserved replaces a task's reservation. If f has no parts, it only cancels the old one.
-func (ps *poolStore) applyReserved(f ReservationSet) {
+// applyReservationSet replaces a task's reservation. If f has no parts, it only cancels the old one.
+func (ps *poolStore) applyReservationSet(f ReservationSet) {
 	t := ps.tasks[f.Task]
 	ps.unreserve(t)
 	if len(f.Parts) == 0 {

@@ -209,13 +209,13 @@ func (x *preemptor) reasonFor(victim recall.Victim) work.Reason {
 	case victim.Action == work.MoveResizeByRestart && victim.RestartAs.GPUs > 0:
 		return work.Reasonf(work.Resized, "it can run on fewer GPUs, and %s needs the capacity", preemptorName)
 	case victim.Action != work.MovePreempt:
-		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUse(victimTask), preemptorName)
+		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUtilisation(victimTask), preemptorName)
 	}
 	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position",
 		preemptorName)
 }
 
-func (pe *preemption) describeUse(v *Task) string {
+func (pe *preemption) describeUtilisation(v *Task) string {
 	if v.Utilisation.Kind == elastic.Idle {
 		return "it has been idle for " + formatSeconds(pe.now.Sub(v.Utilisation.Since))
 	}

@@ -85,7 +85,7 @@ func (w *world) wordOn(n int) (x verdictPair) {
 	if s := w.e.inventory.Health(n).OperatorVerdict; s != nil {
 		x.operator = *s
 	}
-	if s := w.e.inventory.Health(n).Driver; s != nil {
+	if s := w.e.inventory.Health(n).DriverVerdict; s != nil {
 		x.driver = *s
 	}
 	return x

@@ -138,7 +138,7 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 	p.backfillSubQueues = p.backfillSubQueues[:0]
 	unvisited := p.backfillReservation() // set to nil once the walk reaches its task
 	for w := p.queue.Walk(sc.pools.rank(p)); ; {
-		line, item, ok := w.Next()
+		subQueue, item, ok := w.Next()
 		if !ok {
 			break
 		}
@@ -152,8 +152,8 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		}
 
 		// Note each sub-queue that does not fit, once, for backfillShortTasks.
-		if result == noCapacity && t.State != work.Parked && (item == line.First() || !slices.Contains(p.backfillSubQueues, line)) {
-			p.backfillSubQueues = append(p.backfillSubQueues, line)
+		if result == noCapacity && t.State != work.Parked && (item == subQueue.First() || !slices.Contains(p.backfillSubQueues, subQueue)) {
+			p.backfillSubQueues = append(p.backfillSubQueues, subQueue)
 		}
 		switch {
 		case result == placed:
@@ -265,9 +265,9 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 	}
 	sc.suspendReservation(r)
 	var buf [maxTries]queue.Item
-	for _, line := range p.backfillSubQueues {
+	for _, subQueue := range p.backfillSubQueues {
 		// Iterate over a copy, because placing a task removes it from the sub-queue.
-		for _, x := range append(buf[:0], line.Items()[:min(maxTries, line.Len())]...) {
+		for _, x := range append(buf[:0], subQueue.Items()[:min(maxTries, subQueue.Len())]...) {
 			if t := sc.tasks[x.ID]; sc.backfill.mayBackfill(t, r) && sc.tryPlace(p, t, r) == noCapacity {
 				break
 			}

@@ -139,13 +139,13 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 		sr.advanceIfStarted(l)
 	}
 
-	unsignalled := ev.Exit.BeforeStopSignal
+	beforeStopSignal := ev.Exit.BeforeStopSignal
 	ev.Exit.BeforeStopSignal = false // it is not journaled
 	sr.memberEnded(l, ev.Owner.Member, ev.Exit)
 	if l.Closing {
 		// A program may exit with code 0 in response to the stop signal, without having finished its work. If this
 		// member may have received the signal, the lease no longer counts as closed without one.
-		if !unsignalled {
+		if !beforeStopSignal {
 			l.notice.closedWithoutSignalAt = 0
 		}
 		sr.lifecycle.finishClose(l)

@@ -361,7 +361,7 @@ func (ts *taskStore) restore(s snapshot) {
 			continue
 		}
 		ts.registerDependencies(t)
-		ts.watchBegin(t)
+		ts.setBeginTimer(t)
 		ts.pools.countWaiting(t, 1)
 		if !t.gated() {
 			ts.pools.insert(t)

@@ -175,10 +175,10 @@ func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
 	w.since = tt.now
 	w.running = blocked
 
-	line := first.pool.queue.SubQueue(first.subQueueKey)
+	subQueue := first.pool.queue.SubQueue(first.subQueueKey)
 	detached := func(t *Task) bool { return t.ttl.stopwatch != w || !t.mayExpire() }
 	if !blocked {
-		if len(w.dormant) > 2*line.Len() { // Most entries are stale, so compact the list.
+		if len(w.dormant) > 2*subQueue.Len() { // Most entries are stale, so compact the list.
 			w.dormant = slices.DeleteFunc(w.dormant, detached)
 		}
 		return
@@ -193,7 +193,7 @@ func (tt *ttlPolicy) setBlocked(first *Task, blocked bool) {
 	w.dormant = nil
 	// In a throttled array, the TTL counts only for the tasks that the array's limit would let start.
 	if a := tt.arrays[first.subQueueKey.Array]; a != nil {
-		for _, x := range line.Items()[:min(line.Len(), a.freeSlots())] {
+		for _, x := range subQueue.Items()[:min(subQueue.Len(), a.freeSlots())] {
 			tt.attach(w, tt.tasks[x.ID])
 		}
 	}
@@ -375,12 +375,12 @@ type Expiry struct {
 // costs a walk over those sub-queues.
 func (e *Engine) Expiring() (out []Expiry) {
 	for key, w := range e.ttl.stopwatches { // map order is irrelevant: callers are promised none
-		line := key.pool.queue.SubQueue(key.subQueueKey)
-		if line == nil || !w.running {
+		subQueue := key.pool.queue.SubQueue(key.subQueueKey)
+		if subQueue == nil || !w.running {
 			continue
 		}
-		first := Expiry{Pool: key.pool.Name, Priority: line.Priority, At: never}
-		for _, x := range line.Items() {
+		first := Expiry{Pool: key.pool.Name, Priority: subQueue.Priority, At: never}
+		for _, x := range subQueue.Items() {
 			// Compare the times first, because QueueExpiresAt may have to walk all sub-queues.
 			if t := e.tasks[x.ID]; e.now.Add(t.Spec.TTL-t.ttlUsed(e.now)) < first.At && t.QueueExpiresAt() != 0 {
 				first.TTL = t.Spec.TTL

@@ -98,8 +98,8 @@ func (e *Engine) VerdictsOn(n int) (operator, driver gpu.Verdict) {
 	if x.OperatorVerdict != nil {
 		operator = x.OperatorVerdict.Action
 	}
-	if x.Driver != nil {
-		driver = x.Driver.Action
+	if x.DriverVerdict != nil {
+		driver = x.DriverVerdict.Action
 	}
 	return operator, driver
 }

@@ -68,16 +68,16 @@ func (c *Cluster) MissingCapability(pool string, r work.Request) string {
 		if !serves(c.models[g.baseModel].Model, r) {
 			continue
 		}
-		if reason := whyLimited(c.models[g.model].Model, c.Info(g.Number).Capabilities, r); reason != "" {
+		if reason := missingCapability(c.models[g.model].Model, c.Info(g.Number).Capabilities, r); reason != "" {
 			return fmt.Sprintf("GPU %d %s", g.Number, reason)
 		}
 	}
 	return ""
 }
 
-// whyLimited explains why a GPU of the model variant m cannot serve r, or returns "". m.Limits says which limits apply,
+// missingCapability explains why a GPU of the model variant m cannot serve r, or returns "". m.Limits says which limits apply,
 // and caps has the driver's reason for each.
-func whyLimited(m gpu.Model, caps gpu.Capabilities, r work.Request) string {
+func missingCapability(m gpu.Model, caps gpu.Capabilities, r work.Request) string {
 	switch {
 	case r.GPUs > 0 && m.Limits.NoWhole:
 		return "is not available as a whole GPU: " + caps.NoWholeReason

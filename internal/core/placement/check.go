@@ -60,9 +60,9 @@ func (c *Cluster) checkSums() error {
 	}
 
 	// Recount the hosts of each shape: all of them, and those that are schedulable.
-	knownByShape, usableByShape := map[*hostShape]int{}, map[*hostShape]int{}
+	hostsByShape, usableByShape := map[*hostShape]int{}, map[*hostShape]int{}
 	for _, h := range c.Hosts {
-		knownByShape[h.shape]++
+		hostsByShape[h.shape]++
 		if h.usableShape != nil {
 			usableByShape[h.usableShape]++
 		}
@@ -86,9 +86,9 @@ func (c *Cluster) checkSums() error {
 			}
 		}
 		for _, s := range p.shapes {
-			if s.hostCount != knownByShape[s] || s.usableHostCount != usableByShape[s] {
+			if s.hostCount != hostsByShape[s] || s.usableHostCount != usableByShape[s] {
 				return fmt.Errorf("pool %s has %d hosts of a shape, %d usable; the index counts %d and %d",
-					name, knownByShape[s], usableByShape[s], s.hostCount, s.usableHostCount)
+					name, hostsByShape[s], usableByShape[s], s.hostCount, s.usableHostCount)
 			}
 		}
 	}
@@ -143,15 +143,15 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 			return fmt.Errorf("state %b: %w", mask, err)
 		}
 	}
-	for tenant, shares := range mi.bySharingKey { // map order is irrelevant: any violation will do
+	for sharingKey, shares := range mi.bySharingKey { // map order is irrelevant: any violation will do
 		for free, b := range shares.buckets { // map order is irrelevant: any violation will do
 			want := usable &&
 				g.Mode == gpu.ModeShared &&
-				tenant == g.SharingKey &&
+				sharingKey == g.SharingKey &&
 				len(g.Allocations) < c.MaxSharers &&
 				mi.shareableMilli(g) == free
 			if err := c.checkMembership(b, g.Number, want); err != nil {
-				return fmt.Errorf("shared by %s with %d left: %w", tenant, free, err)
+				return fmt.Errorf("shared by %s with %d left: %w", sharingKey, free, err)
 			}
 		}
 	}

@@ -137,10 +137,10 @@ type option struct {
 // candidate is an option on a particular host or GPU.
 type candidate struct {
 	option
-	loss     int64 // the total: option.loss plus the host's costs of packing and of stranded GPUs
-	hostIdle int64 // the host's unallocated capacity, in thousandths of a GPU
-	host     int
-	gpu      int // -1 for any free GPU
+	loss                 int64 // the total: option.loss plus the host's costs of packing and of stranded GPUs
+	hostUnallocatedMilli int64 // the host's unallocated capacity, in thousandths of a GPU
+	host                 int
+	gpu                  int // -1 for any free GPU
 }
 
 func (c *Cluster) newSearch(p *poolIndex, q Query) *search {
@@ -219,7 +219,7 @@ func (s *search) better(loss, idle int64, o *option) bool {
 	case o.start != best.start:
 		return o.start < best.start
 	}
-	return idle < best.hostIdle
+	return idle < best.hostUnallocatedMilli
 }
 
 // result turns the best candidate into a part.

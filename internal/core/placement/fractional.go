@@ -137,8 +137,8 @@ func (s *search) fractionOption(mi *modelIndex, fit work.Fit, from gpuState, hos
 	if fit.Profile >= 0 {
 		o.start = mi.scores.bestStart(mi.geo, fit.Profile, from.mask)
 		to = gpuState{mode: gpu.ModeMIG, mask: from.mask | mi.geo.Model.Profiles[fit.Profile].Mask(o.start)}
-		o.milli = mi.scores.migIdleMilli[from.mask] - mi.scores.migIdleMilli[to.mask]
-		o.spare = mi.scores.migIdleMilli[to.mask]
+		o.milli = mi.scores.migUnallocatedMilli[from.mask] - mi.scores.migUnallocatedMilli[to.mask]
+		o.spare = mi.scores.migUnallocatedMilli[to.mask]
 	} else {
 		to = gpuState{mode: gpu.ModeShared, unallocatedMilli: from.unallocatedMilli - fit.Milli}
 		o.milli = int64(fit.Milli)

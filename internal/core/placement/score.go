@@ -24,13 +24,13 @@ import (
 
 // scoreTable holds the precomputed fragmentation losses of one model under a pool's expected demand.
 type scoreTable struct {
-	classFits    []classFit // by class
-	freeGPUsLoss []int64    // [n] is the loss of n free GPUs in one host
-	migLoss      []int64    // [mask] is the loss of a partitioned GPU
-	sharedLoss   []int64    // [idle milli-GPUs] is the loss of a shared GPU
-	migIdleMilli []int64    // [mask] is the idle milli-GPUs of a partitioned GPU
-	starts       [][]int8   // [profile][mask] caches bestStart
-	scarcity     float64    // the cost of each milli-GPU that is taken
+	classFits           []classFit // by class
+	freeGPUsLoss        []int64    // [n] is the loss of n free GPUs in one host
+	migLoss             []int64    // [mask] is the loss of a partitioned GPU
+	sharedLoss          []int64    // [idle milli-GPUs] is the loss of a shared GPU
+	migUnallocatedMilli []int64    // [mask] is the idle milli-GPUs of a partitioned GPU
+	starts              [][]int8   // [profile][mask] caches bestStart
+	scarcity            float64    // the cost of each milli-GPU that is taken
 }
 
 // classFit describes how one model serves one class.
@@ -120,13 +120,13 @@ func (mi *modelIndex) buildScores(d *demand) {
 	}
 
 	t.migLoss = t.migLoss[:0]
-	t.migIdleMilli = t.migIdleMilli[:0]
+	t.migUnallocatedMilli = t.migUnallocatedMilli[:0]
 	t.sharedLoss = t.sharedLoss[:0]
 	t.starts = t.starts[:0]
 	if mi.geo.Model.HasMIG() {
 		for state := range gpu.Mask(1) << mi.geo.Model.MemoryUnits {
 			t.migLoss = append(t.migLoss, mi.lossMIG(d, state))
-			t.migIdleMilli = append(t.migIdleMilli, mi.unallocatedMIGMilli(state))
+			t.migUnallocatedMilli = append(t.migUnallocatedMilli, mi.unallocatedMIGMilli(state))
 		}
 	}
 	for unallocatedMilli := range 1001 {

@@ -13,8 +13,8 @@ const (
 	noTenant   = "/nobody" // several tenants share the GPU, but the pool no longer allows that
 )
 
-// SetCrossTenantTimeSlicing sets whether different tenants of a pool may share a GPU. Existing shares are not affected.
-func (c *Cluster) SetCrossTenantTimeSlicing(pool string, trust bool) {
+// SetCrossTenantSharing sets whether different tenants of a pool may share a GPU. Existing shares are not affected.
+func (c *Cluster) SetCrossTenantSharing(pool string, trust bool) {
 	p := c.ensurePool(pool)
 	if p.crossTenantSharing == trust {
 		return

@@ -223,10 +223,10 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 		for n := need; n > 0; n-- { // Counting down uses each bundle at most once.
 			previous := best[max(n-current.gpus, 0)]
 			cost := previous.cost + set.cost
-			owners := previous.victimCount + len(set.leases)
-			cheaper := cost < best[n].cost || cost == best[n].cost && owners < best[n].victimCount
+			victimCount := previous.victimCount + len(set.leases)
+			cheaper := cost < best[n].cost || cost == best[n].cost && victimCount < best[n].victimCount
 			if previous.ok && (!best[n].ok || cheaper) {
-				best[n] = choice{previous.bundles | 1<<i, owners, cost, true}
+				best[n] = choice{previous.bundles | 1<<i, victimCount, cost, true}
 			}
 		}
 	}

@@ -294,8 +294,8 @@ func must(t *testing.T, err error) {
 
 // Callers detect these interfaces by type assertion, so a mismatch would silently disable failover.
 var (
-	_ journal.Shared       = (*Journal)(nil)
-	_ journal.Files        = (*Journal)(nil)
-	_ journal.ImportMarker = (*Journal)(nil)
-	_ journal.Restorer     = (*Journal)(nil)
+	_ journal.Shared       = (*redis.Journal)(nil)
+	_ journal.Files        = (*redis.Journal)(nil)
+	_ journal.ImportMarker = (*redis.Journal)(nil)
+	_ journal.Restorer     = (*redis.Journal)(nil)
 )

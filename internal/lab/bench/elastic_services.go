@@ -126,8 +126,8 @@ func (s *ElasticScenario) setCommonFigures(static, pooled *sim.Outcome) {
 	s.UnusedStatic = new(static.UnusedOfAllocated)
 	s.UnusedPooled = new(pooled.UnusedOfAllocated)
 	if pooled.WaitingHours > 0 { // Otherwise the figures are undefined.
-		s.IdleWhileQueued = new(pooled.IdleWaiting)
-		s.UnusedWhileQueued = new(pooled.UnusedWaiting)
+		s.IdleWhileQueued = new(pooled.IdleWhileQueued)
+		s.UnusedWhileQueued = new(pooled.UnusedWhileQueued)
 	}
 	s.MovesPerTask = new(pooled.MovesPerTask)
 	s.Static = &static.PolicyResult

@@ -189,8 +189,8 @@ func (o *ModelsOptions) marketplaceLog(models int, length time.Duration, seed ui
 	return workload.GenerateRequestLog(dir, workload.RequestLogOptions{Models: models, Rate: modelsRate, Length: length, Seed: seed})
 }
 
-// modelsCosts returns the costs outside the one-server scenarios: hosts have 2 TiB, and engines start warm.
-func modelsCosts(switchTime time.Duration) serving.ClusterConfig {
+// modelsClusterConfig returns the costs outside the one-server scenarios: hosts have 2 TiB, and engines start warm.
+func modelsClusterConfig(switchTime time.Duration) serving.ClusterConfig {
 	return serving.ClusterConfig{Switch: switchTime, HostMiB: hostMiB, Warm: true}
 }
 
@@ -218,7 +218,7 @@ func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 	var sum [4]ModelsRun // by policy: 0 is gpupool, 1 Aegaeon, 2 dedicated GPUs, and 3 the upper bound
 	for i := range uint64(draws) {
 		t := serving.Steady(o.Seed*draws+i, k, 2*modelsHour)
-		c := modelsCosts(cost.PlannedSwitch)
+		c := modelsClusterConfig(cost.PlannedSwitch)
 		for n, s := range []serving.Score{
 			serving.Gpupool(t, 1, c, modelsObjectives),
 			serving.AegaeonDecodeOnly(t, c, modelsObjectives),
@@ -252,7 +252,7 @@ func meetsAttainmentGoal(s serving.Score) bool { return s.Attainment >= attainme
 func (o *ModelsOptions) sparseTraffic(switchTime time.Duration) ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models asked now and then, switch %.3g s", o.Models, switchTime.Seconds())
-	compare := comparePolicies(t, modelsCosts(switchTime), objectivesWithGoal(attainmentGoal))
+	compare := comparePolicies(t, modelsClusterConfig(switchTime), objectivesWithGoal(attainmentGoal))
 	return compare(name, meetsAttainmentGoal)
 }
 
@@ -262,7 +262,7 @@ func (o *ModelsOptions) noPause() ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models that cannot pause, with GPU memory for two or three", o.Models)
 	findMinGPUs := func(p serving.Policy, wholeGPU bool) ModelsRun {
-		c := modelsCosts(cost.PlannedSwitch)
+		c := modelsClusterConfig(cost.PlannedSwitch)
 		c.NoPause = true
 		c.WholeGPU = wholeGPU
 		search := serving.NewSearch(p, t, c, objectivesWithGoal(attainmentGoal))
@@ -287,7 +287,7 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 		return nil, nil, err
 	}
 	// Below half the goal, even the median window fails.
-	compare := comparePolicies(serving.FromLog(x, o.Seed), modelsCosts(cost.PlannedSwitch), objectivesWithGoal(attainmentGoal/2))
+	compare := comparePolicies(serving.FromLog(x, o.Seed), modelsClusterConfig(cost.PlannedSwitch), objectivesWithGoal(attainmentGoal/2))
 	var out []ModelsScenario
 	for _, q := range []int{50, 95, 99} {
 		name := fmt.Sprintf("%d models of a market, well served in %d %% of the time", x.Models, q)
@@ -303,13 +303,13 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 // overnight runs serving that releases GPUs to training at night. The baseline keeps all of them.
 func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 	t := serving.OvernightTraffic(o.Seed, 60, modelsRate)
-	n, err := serving.Overnight(t, modelsCosts(cost.PlannedSwitch), modelsObjectives)
+	n, err := serving.Overnight(t, modelsClusterConfig(cost.PlannedSwitch), modelsObjectives)
 	if err != nil {
 		return nil, nil, err
 	}
 	name := "60 models, a night and a morning beside training"
 	result := ModelsScenario{ModelsRun: modelsRun(name, t, int(math.Round(n.MeanHeld)), n.Score), Baselines: map[string]ModelsRun{
-		keyNoLending: modelsRun(name, t, n.GPUs, serving.Gpupool(t, n.GPUs, modelsCosts(cost.PlannedSwitch), modelsObjectives)),
+		keyNoLending: modelsRun(name, t, n.GPUs, serving.Gpupool(t, n.GPUs, modelsClusterConfig(cost.PlannedSwitch), modelsObjectives)),
 		keyDedicated: modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
 	}}
 	note := fmt.Sprintf("the night: the endpoint held %d to %d of %d GPUs, and the mean is shown; "+

@@ -37,15 +37,15 @@ type ModelsSeed struct {
 // policies that cannot serve adapters.
 type oneServerLoad struct{ traffic, merged *serving.Traffic }
 
-// oneServerScenario configures one scenario. targetGPUs and targetGoodGPUs are the most GPUs that gpupool should need
+// oneServerScenario configures one scenario. targetGPUs and targetGPUsForGoodput are the most GPUs that gpupool should need
 // for the attainment goal and for the good-request goal.
 type oneServerScenario struct {
-	name                       string
-	load                       func(seed uint64) (oneServerLoad, error)
-	ttft, switchTime           time.Duration // ttft 0 means 10 s; switchTime 0 means the cost model's times
-	hostMiB                    int64         // 0 selects oneServerHostMiB
-	pods                       bool          // workers run as Kubernetes pods
-	targetGPUs, targetGoodGPUs int
+	name                             string
+	load                             func(seed uint64) (oneServerLoad, error)
+	ttft, switchTime                 time.Duration // ttft 0 means 10 s; switchTime 0 means the cost model's times
+	hostMiB                          int64         // 0 selects oneServerHostMiB
+	pods                             bool          // workers run as Kubernetes pods
+	targetGPUs, targetGPUsForGoodput int
 }
 
 func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
@@ -75,11 +75,11 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 	}
 	const tightTTFT = 3 * time.Second
 	for _, s := range []oneServerScenario{
-		{name: "one-server-even", load: uniform(oneServerModels), targetGPUs: 7, targetGoodGPUs: 5},
-		{name: "one-server-pods", load: uniform(oneServerModels), pods: true, targetGPUs: 7, targetGoodGPUs: 5},
-		{name: "one-server-even-3s", load: uniform(oneServerModels), ttft: tightTTFT, targetGoodGPUs: 6},
-		{name: "one-server-even-3s-fp8", load: uniform(oneServerModels, (*serving.Traffic).FP8), ttft: tightTTFT, targetGoodGPUs: 4},
-		{name: "one-server-100-3s-fp8", load: uniform(100, (*serving.Traffic).FP8), ttft: tightTTFT, hostMiB: 2 << 20, targetGoodGPUs: 9},
+		{name: "one-server-even", load: uniform(oneServerModels), targetGPUs: 7, targetGPUsForGoodput: 5},
+		{name: "one-server-pods", load: uniform(oneServerModels), pods: true, targetGPUs: 7, targetGPUsForGoodput: 5},
+		{name: "one-server-even-3s", load: uniform(oneServerModels), ttft: tightTTFT, targetGPUsForGoodput: 6},
+		{name: "one-server-even-3s-fp8", load: uniform(oneServerModels, (*serving.Traffic).FP8), ttft: tightTTFT, targetGPUsForGoodput: 4},
+		{name: "one-server-100-3s-fp8", load: uniform(100, (*serving.Traffic).FP8), ttft: tightTTFT, hostMiB: 2 << 20, targetGPUsForGoodput: 9},
 		{name: "one-server-100-market", load: marketplace(100), hostMiB: 3 << 20},
 		{name: "one-server-market", load: marketplace(oneServerModels), targetGPUs: 4},
 		{name: "one-server-adapters", load: adapters, targetGPUs: 2},
@@ -129,7 +129,7 @@ func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error
 		})
 		const bothGoals, attainmentOnly = true, false
 		sizePolicy(keyLRU, serving.LRU, l.traffic, bound.GPUs+2, bothGoals)
-		sizePolicy("", serving.Gpupool, l.traffic, cmp.Or(s.targetGoodGPUs, bound.GPUs+1), bothGoals)
+		sizePolicy("", serving.Gpupool, l.traffic, cmp.Or(s.targetGPUsForGoodput, bound.GPUs+1), bothGoals)
 		sizePolicy(keyStaticPacking, serving.Static, l.traffic, len(l.traffic.Models)/3, bothGoals)
 		sizePolicy(keyBetweenRequests, serving.BetweenRequests, l.merged, bound.GPUs+4, attainmentOnly)
 		sizePolicy(keyAegaeon, serving.Aegaeon, l.merged, bound.GPUs+8, attainmentOnly)
@@ -142,7 +142,7 @@ func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error
 		ModelsRun:            ours,
 		Baselines:            runs,
 		TargetGPUs:           s.targetGPUs,
-		TargetGPUsForGoodput: s.targetGoodGPUs,
+		TargetGPUsForGoodput: s.targetGPUsForGoodput,
 		TTFTLimitS:           objectives.TTFT.Seconds(),
 	}, nil
 }

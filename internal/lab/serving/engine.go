@@ -345,13 +345,13 @@ func (p *cluster) admit(e *simEngine) {
 }
 
 // setBuffering sets whether the gateway buffers a request's tokens from now on.
-func (p *cluster) setBuffering(req *request, hold bool) {
+func (p *cluster) setBuffering(req *request, buffering bool) {
 	e := req.engine
 	awake := e != nil && e.model != nil
 	if awake {
 		e.runUntil(p.now)
 	}
-	req.client.buffering = hold
+	req.client.buffering = buffering
 	if awake {
 		p.advance(e)
 	}

@@ -134,8 +134,8 @@ func (sim *simulation) shouldContinue(at work.Time) bool {
 	// A goal is within reach while the shortfall so far is no more than the whole run may have. For example, a
 	// GoodputGoal of 0.95 allows 50 of 1,000 requests to fail or miss an SLO. A goal of 0 is disabled.
 	canMeetAttainment := o.AttainmentGoal > 0 && float64(sim.scoreboard.recorded)-sim.attainmentSum <= (1-o.AttainmentGoal)*float64(n)
-	canMeetGoodGoal := o.GoodputGoal > 0 && float64(sim.failedOrMissedSLO) <= (1-o.GoodputGoal)*float64(sim.scoredRequests)
-	missedAllGoals := o.AttainmentGoal+o.GoodputGoal > 0 && !canMeetAttainment && !canMeetGoodGoal
+	canMeetGoodput := o.GoodputGoal > 0 && float64(sim.failedOrMissedSLO) <= (1-o.GoodputGoal)*float64(sim.scoredRequests)
+	missedAllGoals := o.AttainmentGoal+o.GoodputGoal > 0 && !canMeetAttainment && !canMeetGoodput
 
 	sim.aborted = missedAllGoals ||
 		// A run without a fixed end gets an hour to finish its last requests.

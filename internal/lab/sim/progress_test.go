@@ -154,13 +154,13 @@ func TestIdleAndUnused(t *testing.T) {
 	near(t, "idle", o.IdleOfAllocated, 0.4)
 	near(t, "overall idle fraction", o.IdleOfAll, 0.7)
 	near(t, "unused", o.UnusedOfAllocated, 1-0.6*0.3)
-	near(t, "IdleWaiting with an empty queue", o.IdleWaiting, 0)
+	near(t, "IdleWaiting with an empty queue", o.IdleWhileQueued, 0)
 
 	y := task(10, 50, 2, 0) // waits until both are free
 	o = run(t, setup(t, "2xH100-80GB", x, y), work.Static)
 	// From 10 s to 100 s: 50 s of 90 computed, on one GPU of two.
-	near(t, "idle fraction while a task is queued", o.IdleWaiting, 1-50./180)
-	near(t, "unused fraction while a task is queued", o.UnusedWaiting, 1-50.*0.3/180)
+	near(t, "idle fraction while a task is queued", o.IdleWhileQueued, 1-50./180)
+	near(t, "unused fraction while a task is queued", o.UnusedWhileQueued, 1-50.*0.3/180)
 }
 
 // A resize completes after resizeTime.

@@ -47,7 +47,7 @@ func savingsOf(ledger *accounting.Ledger, runLength time.Duration) Savings {
 		StaticHours: hours(d.StaticBaseline.Sum()),
 		HeldHours:   hours(d.Allocated.Sum()),
 		StaticPeak:  int(d.PeakStatic),
-		InUsePeak:   int(d.PeakInUse),
+		InUsePeak:   int(d.PeakOccupiedGPUs),
 		StaticIdle:  idle(d.StaticBaseline),
 		HeldIdle:    idle(d.Allocated),
 	}

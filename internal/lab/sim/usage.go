@@ -34,8 +34,8 @@ type Usage struct {
 	IdleOfAllocated   float64 `json:"idle_of_held,omitempty"`         // idle fraction of GPUs with an allocation
 	IdleOfAll         float64 `json:"idle_of_all,omitempty"`          // idle fraction of all GPUs
 	UnusedOfAllocated float64 `json:"unused_of_held,omitempty"`       // unused fraction of allocated GPU time
-	IdleWaiting       float64 `json:"idle_while_waiting,omitempty"`   // IdleOfAll, while any task waits for a GPU
-	UnusedWaiting     float64 `json:"unused_while_waiting,omitempty"` // unused fraction of all GPUs during that time
+	IdleWhileQueued   float64 `json:"idle_while_waiting,omitempty"`   // IdleOfAll, while any task waits for a GPU
+	UnusedWhileQueued float64 `json:"unused_while_waiting,omitempty"` // unused fraction of all GPUs during that time
 	WorkHours         float64 `json:"work_gpu_hours,omitempty"`       // GPU hours of work not lost to restarts, excluding start-up; see taskProgress
 	WaitingHours      float64 `json:"waiting_gpu_hours,omitempty"`    // cluster size × the time that any task waited
 }
@@ -220,7 +220,7 @@ func (r *recorder) fillUsage(o *Outcome) {
 	}
 	o.WaitingHours = u.backlogGPUSeconds / 3600
 	if u.backlogGPUSeconds > 0 {
-		o.IdleWaiting = 1 - u.backlogNonIdleGPUSeconds/u.backlogGPUSeconds
-		o.UnusedWaiting = 1 - u.backlogUtilisedGPUSeconds/u.backlogGPUSeconds
+		o.IdleWhileQueued = 1 - u.backlogNonIdleGPUSeconds/u.backlogGPUSeconds
+		o.UnusedWhileQueued = 1 - u.backlogUtilisedGPUSeconds/u.backlogGPUSeconds
 	}
 }

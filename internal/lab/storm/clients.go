@@ -19,7 +19,7 @@ type request struct {
 	size           int         // number of tasks: more than 1 for an array
 	outcomeUnknown bool        // the server crashed before replying, so the client must retry
 	refused        bool
-	forgotten      bool                 // retention has dropped its first task, so its idempotency key may be reused
+	purged         bool                 // retention has dropped its first task, so its idempotency key may be reused
 	cancelled      map[work.TaskID]bool // acknowledged cancellations
 }
 
@@ -44,7 +44,7 @@ func (w *world) recordSubmitReply(r *request, reply loop.Reply) {
 	case errors.As(reply.Err, &replyErr) && replyErr.Code == work.CodeUnavailable:
 		r.outcomeUnknown = true
 		return
-	case reply.Err != nil && r.firstTask != 0 && !r.forgotten:
+	case reply.Err != nil && r.firstTask != 0 && !r.purged:
 		fail("doubled", "the key of request %s was answered with %v", r.marker, reply.Err)
 	case reply.Err != nil:
 		if r.firstTask == 0 {
@@ -53,13 +53,13 @@ func (w *world) recordSubmitReply(r *request, reply loop.Reply) {
 		return
 	case r.firstTask == reply.Task: // A retry was correctly deduplicated.
 		return
-	case r.firstTask != 0 && !r.forgotten:
+	case r.firstTask != 0 && !r.purged:
 		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d",
 			r.marker, r.spec.IdempotencyKey, r.firstTask, reply.Task)
 	}
 	r.firstTask = reply.Task
 	r.outcomeUnknown = false
-	r.forgotten = false
+	r.purged = false
 	r.cancelled = map[work.TaskID]bool{}
 	for i := range r.size {
 		id := reply.Task + work.TaskID(i)
@@ -82,7 +82,7 @@ func (w *world) newRequest() *request {
 func (w *world) retry() {
 	var retryable, unanswered []*request
 	for _, r := range w.clients.requests {
-		if r.spec.IdempotencyKey == "" || r.refused || r.forgotten {
+		if r.spec.IdempotencyKey == "" || r.refused || r.purged {
 			continue
 		}
 		retryable = append(retryable, r)

@@ -106,7 +106,7 @@ func (w *world) checkFact(f engine.Fact) {
 		for _, id := range f.Tasks {
 			w.oracle.purged[id] = true
 			if r := w.clients.byTask[id]; r != nil && r.firstTask == id {
-				r.forgotten = true
+				r.purged = true
 			}
 		}
 	}

@@ -22,7 +22,7 @@ type stallTransport struct {
 	waiting   atomic.Int64
 	sawOutput atomic.Bool // since the last reportStallTimes
 
-	silence time.Duration // time spent waiting since the last output; only the endpoint's loop accesses it
+	waitSinceOutput time.Duration // time spent waiting since the last output; only the endpoint's loop accesses it
 }
 
 // RoundTrip implements http.RoundTripper. Only successful POSTs count as output, because a hung engine still answers
@@ -38,17 +38,17 @@ func (m *stallTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		if resp.ContentLength >= 0 { // The response is complete, though it may be empty.
 			m.sawOutput.Store(true)
 		}
-		resp.Body = &meteredBody{resp.Body, m}
+		resp.Body = &stallTrackingBody{resp.Body, m}
 	}
 	return resp, err
 }
 
-type meteredBody struct {
+type stallTrackingBody struct {
 	io.ReadCloser
 	transport *stallTransport
 }
 
-func (b *meteredBody) Read(p []byte) (int, error) {
+func (b *stallTrackingBody) Read(p []byte) (int, error) {
 	b.transport.waiting.Add(1)
 	n, err := b.ReadCloser.Read(p)
 	b.transport.waiting.Add(-1)
@@ -73,15 +73,15 @@ func (e *Endpoint) reportStallTimes() {
 			case s.transport == nil || s.StallTimeout < 0: // A negative timeout disables stall detection.
 				continue
 			case s.transport.sawOutput.Swap(false):
-				s.transport.silence = 0
+				s.transport.waitSinceOutput = 0
 			case s.transport.waiting.Load() > 0 && s.State == schedule.Awake && s.observed.State == schedule.Awake:
-				s.transport.silence += watchInterval
+				s.transport.waitSinceOutput += watchInterval
 			}
 
 			// Round down the time that is sent to the worker, so that it changes only once per step. With a timeout of
 			// 60 s, the worker is notified at 10 s, 20 s, and so on.
 			step := cmp.Or(s.StallTimeout, protocol.DefaultStallTimeout) / updatesPerTimeout
-			if silence := s.transport.silence.Truncate(step); silence != s.WaitSinceOutput {
+			if silence := s.transport.waitSinceOutput.Truncate(step); silence != s.WaitSinceOutput {
 				s.WaitSinceOutput = silence
 				e.dirty[l] = true
 			}

@@ -24,11 +24,11 @@ func payloadOf(b []byte) payload {
 
 // preset returns the parameter overrides for the requested model name or alias, taken from the body or else from the
 // URL path.
-func (q *request) preset(m *endpoint.Model, pathName string) map[string]any {
+func (q *request) preset(m *endpoint.Model, modelInPath string) map[string]any {
 	if q.model == m.Name || slices.Contains(m.Aliases, q.model) {
 		return m.Presets[q.model]
 	}
-	return m.Presets[pathName]
+	return m.Presets[modelInPath]
 }
 
 // checkPresets rejects a body in which the model's parameter overrides cannot be enforced. Such a body could bypass
@@ -56,7 +56,7 @@ func (x *exchange) checkPresets(parseErr error) error {
 
 // applyPresets changes a JSON body as the model's definition says, in llama-swap's order: strip, set, and
 // then the preset.
-func (q *request) applyPresets(m *endpoint.Model, pathName string) {
+func (q *request) applyPresets(m *endpoint.Model, modelInPath string) {
 	if q.json.fields == nil {
 		return
 	}
@@ -72,7 +72,7 @@ func (q *request) applyPresets(m *endpoint.Model, pathName string) {
 	for _, path := range m.StripParams {
 		set(path, nil)
 	}
-	for _, params := range []map[string]any{m.SetParams, q.preset(m, pathName)} {
+	for _, params := range []map[string]any{m.SetParams, q.preset(m, modelInPath)} {
 		for _, path := range slices.Sorted(maps.Keys(params)) {
 			value, _ := json.Marshal(params[path]) // Model definitions are stored as JSON.
 			set(path, value)

@@ -166,14 +166,14 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	}
 
 	totalWantedExtra, largestQuietNeighbourMiB := wantedExtra, int64(0)
-	headroomBesideBusy := leftAtMinSizes // left with e at its minimum and busy neighbours awake at their current sizes
+	leftBesideBusy := leftAtMinSizes // left with e at its minimum and busy neighbours awake at their current sizes
 	for _, x := range neighbours {
 		switch otherMin, otherNeeded := x.footprints(); {
 		case otherMin-x.asleepMiB > leftAtMinSizes: // It cannot be awake beside e anyway.
 		case x.model.dutyCycle > busyDutyCycle:
 			leftAtMinSizes -= otherMin - x.asleepMiB
 			totalWantedExtra += otherNeeded - otherMin
-			headroomBesideBusy -= x.awakeFootprint() - x.asleepMiB
+			leftBesideBusy -= x.awakeFootprint() - x.asleepMiB
 		default:
 			largestQuietNeighbourMiB = max(largestQuietNeighbourMiB, otherMin-x.asleepMiB)
 		}
@@ -185,8 +185,8 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	// Divide what is left in proportion to what e and its busy neighbours want beyond their minimums. If 6 GiB are
 	// left, e wants 4 and they want 8, e gets 2.
 	share := min(wantedExtra, max(leftAtMinSizes, 0)*wantedExtra/max(totalWantedExtra, 1))
-	if headroomBesideBusy >= share/4 { // Swapping hurts busy engines more than a smaller cache does.
-		share = min(share, headroomBesideBusy)
+	if leftBesideBusy >= share/4 { // Swapping hurts busy engines more than a smaller cache does.
+		share = min(share, leftBesideBusy)
 	}
 	return minMiB + share, false
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Each scheduling cycle lists the models that wait for an engine (collectDemands). For each in turn, it compares waking
+// Each scheduling cycle lists the models that wait for an engine (collectWaitingModels). For each in turn, it compares waking
 // an engine, starting one, and loading the weights into another model's engine (bestPlan). It then reserves the GPU
 // memory, and puts the engines in the way (the victims) to sleep or stops them (execute). Plans are not stored: the
 // next cycle computes them again.
@@ -29,10 +29,10 @@ type waitingModel struct {
 // wantsFirstToken reports whether a queued request waits, and not only paused ones.
 func (d waitingModel) wantsFirstToken() bool { return d.pausedEngine == nil || len(d.model.queue) > 0 }
 
-// collectDemands lists the demands, earliest deadline first. Those for which engines were already
+// collectWaitingModels lists the demands, earliest deadline first. Those for which engines were already
 // displaced go before the others, so that a victim cannot take its own memory back.
-func (s *Scheduler) collectDemands() []waitingModel {
-	all := s.demands[:0]
+func (s *Scheduler) collectWaitingModels() []waitingModel {
+	all := s.waitingModels[:0]
 	for _, m := range s.active {
 		replicas, wakePending := 0, false
 		for _, e := range m.engines {
@@ -62,7 +62,7 @@ func (s *Scheduler) collectDemands() []waitingModel {
 	slices.SortStableFunc(all, func(a, b waitingModel) int {
 		return cmp.Or(trueFirst(a.model.reservedSlot.worker != nil, b.model.reservedSlot.worker != nil), cmp.Compare(a.rank, b.rank))
 	})
-	s.demands = all
+	s.waitingModels = all
 	return all
 }
 

@@ -41,7 +41,7 @@ type Scheduler struct {
 	displacement        *displacement  // the class for which other classes' workers are being drained
 	lastBackgroundRound work.Time      // when background starts were last considered
 	plannedStarts       []*engine      // background starts for which room is being made
-	demands             []waitingModel // scratch space
+	waitingModels       []waitingModel // scratch space
 }
 
 // New returns an empty scheduler.
@@ -122,7 +122,7 @@ func (s *Scheduler) schedule() {
 		c.slotShortfall = 0
 		c.hasUnplaceableModel, c.startDeferred = false, false
 	}
-	for _, d := range s.collectDemands() {
+	for _, d := range s.collectWaitingModels() {
 		s.serve(d)
 	}
 	for _, m := range slices.Backward(s.active) { // Backward, because a model may leave the list.

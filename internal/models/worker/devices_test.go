@@ -25,7 +25,7 @@ func TestDeviceEnv(t *testing.T) {
 }
 
 func TestEngineIsJudgedByItsOwnGPUs(t *testing.T) {
-	w := worker{o: Options{Checkpoint: []string{"true"}}, lastSample: sample{devices: []Device{{TotalMiB: 100, UsedMiB: 90}, {TotalMiB: 100, UsedMiB: 20}}}}
+	w := worker{o: Options{CheckpointCommand: []string{"true"}}, lastSample: sample{devices: []Device{{TotalMiB: 100, UsedMiB: 90}, {TotalMiB: 100, UsedMiB: 20}}}}
 	for p, free := range map[protocol.Placement]int64{{}: 10, {FirstDevice: 1, DeviceCount: 1}: 80} {
 		r := &replica{Status: protocol.Status{GPUMiB: 1}, processState: processState{process: &process{}, spec: protocol.Engine{Placement: p}}}
 		if got := w.memoryFor(r.spec, false).FreeMiB; got != free || w.canCheckpoint(r) != (p.DeviceCount == 1) {

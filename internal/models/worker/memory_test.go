@@ -32,7 +32,7 @@ func TestSleep(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			gpu, devices := mockGPU(t, 0)
 			calls := filepath.Join(t.TempDir(), "calls")
-			o := Options{Devices: devices, Checkpoint: []string{"sh", "-c", `echo "$@" >>"$0"; echo running`, calls}}
+			o := Options{Devices: devices, CheckpointCommand: []string{"sh", "-c", `echo "$@" >>"$0"; echo running`, calls}}
 			if strings.Contains(c.env, "keeps") {
 				o.HealthInterval = 2 * time.Second // it waits half of that for the memory
 			}

@@ -69,7 +69,7 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 // but not for a KV cache, which takes many seconds each way and as much host memory. vLLM, SGLang and llama.cpp all
 // preallocate a KV cache, so they are excluded.
 func (w *worker) canCheckpoint(r *replica) bool {
-	if w.o.Checkpoint == nil || w.limitMiB() > 0 || r.process.kind.CanSetKVSize || r.process.isExternal() {
+	if w.o.CheckpointCommand == nil || w.limitMiB() > 0 || r.process.kind.CanSetKVSize || r.process.isExternal() {
 		return false
 	}
 	if len(selectDevices(w.lastSample.devices, r.spec.Placement)) > 1 { // The driver does not checkpoint memory that GPUs share.
@@ -85,7 +85,7 @@ func (w *worker) canCheckpoint(r *replica) bool {
 func (w *worker) freezer(r *replica) freeze.Processes {
 	f := freeze.Processes{List: r.process.pids}
 	if r.checkpointed {
-		f.CheckpointCommand = w.o.Checkpoint
+		f.CheckpointCommand = w.o.CheckpointCommand
 	} else if r.ready {
 		f.List = r.process.quickPIDs
 	}

@@ -114,7 +114,7 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.elapsedBeforeSuspend,
 		do: func(ctx context.Context) (err error) {
 			abilities, err = p.awaitReady(ctx, w.o.HealthInterval/2)
-			if w.o.Checkpoint != nil {
+			if w.o.CheckpointCommand != nil {
 				weightsMiB = readAhead(e, -1) // With a negative limit, it only adds up the files' sizes.
 			}
 			return err

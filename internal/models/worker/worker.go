@@ -34,16 +34,16 @@ type Options struct {
 	// FakeGPUs says that the GPUs are emulated, so any engine is paused by SIGSTOP.
 	FakeGPUs bool
 
-	// Checkpoint is the command that moves a process's GPU memory to the host (see package freeze). It is set only
+	// CheckpointCommand is the command that moves a process's GPU memory to the host (see package freeze). It is set only
 	// for whole GPUs.
-	Checkpoint []string
+	CheckpointCommand []string
 
 	Devices  func(ctx context.Context) ([]Device, error) // measures GPU memory; nil if nothing can
 	LimitMiB int64                                       // the default of DesiredState.LimitMiB
 
-	HostMiB     int64        // see Report
-	MemoryLimit string       // see Report
-	HostFree    func() int64 // measures Report.HostFreeMiB; may be nil
+	HostMiB       int64        // see Report
+	MemoryLimitID string       // see Report
+	HostFree      func() int64 // measures Report.HostFreeMiB; may be nil
 
 	HealthInterval time.Duration // interval and timeout of health checks; default 20 s
 	Grace          time.Duration // between preemption and SIGKILL
@@ -270,7 +270,7 @@ func (w *worker) report(out io.Writer) {
 		HostMiB:         w.o.HostMiB,
 		HostFreeMiB:     w.lastSample.hostFreeMiB,
 		GPUMiB:          w.usableMiB(),
-		MemoryLimitID:   w.o.MemoryLimit,
+		MemoryLimitID:   w.o.MemoryLimitID,
 		PublicKey:       w.key.PublicKey().Bytes(),
 	}
 	for _, r := range w.sortedReplicas() {

@@ -324,7 +324,7 @@ func TestFindGPUs(t *testing.T) {
 			value, _, _ := strings.Cut(rest, " ")
 			return value, ok
 		})
-		if got := (found{o.FakeGPUs, o.Devices != nil, o.Checkpoint != nil, o.LimitMiB}); got != want {
+		if got := (found{o.FakeGPUs, o.Devices != nil, o.CheckpointCommand != nil, o.LimitMiB}); got != want {
 			t.Errorf("%s: got %+v, want %+v", env, got, want)
 		}
 	}

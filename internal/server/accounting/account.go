@@ -50,10 +50,10 @@ type Day struct {
 
 	PeakStatic int64 `json:"peak_static,omitempty"` // peak GPUs under static allocation
 
-	// OccupiedGPUMicros and PeakInUse count GPUs that have at least one slice. They are set only for a whole pool,
+	// OccupiedGPUMicros and PeakOccupiedGPUs count GPUs that have at least one slice. They are set only for a whole pool,
 	// because tenants may share a GPU.
 	OccupiedGPUMicros int64 `json:"in_use,omitempty"`      // GPU microseconds
-	PeakInUse         int64 `json:"peak_in_use,omitempty"` // GPUs
+	PeakOccupiedGPUs  int64 `json:"peak_in_use,omitempty"` // GPUs
 
 	Counts
 }
@@ -95,7 +95,7 @@ func (d *Day) Add(o Day) {
 	}
 	d.OccupiedGPUMicros += o.OccupiedGPUMicros
 	d.PeakStatic = max(d.PeakStatic, o.PeakStatic)
-	d.PeakInUse = max(d.PeakInUse, o.PeakInUse)
+	d.PeakOccupiedGPUs = max(d.PeakOccupiedGPUs, o.PeakOccupiedGPUs)
 	d.add(o.Counts)
 }
 
@@ -108,10 +108,10 @@ func Sum(accounts ...[]Day) (out Day) {
 			total.Add(d)
 		}
 		static := out.PeakStatic + total.PeakStatic
-		inUse := out.PeakInUse + total.PeakInUse
+		inUse := out.PeakOccupiedGPUs + total.PeakOccupiedGPUs
 		out.Add(total)
 		out.PeakStatic = static
-		out.PeakInUse = inUse
+		out.PeakOccupiedGPUs = inUse
 	}
 	return out
 }
@@ -163,7 +163,7 @@ func (a *Account) advance(now work.Time) {
 		}
 		d.OccupiedGPUMicros += 1000 * a.OccupiedGPUs * (end - from)
 		d.PeakStatic = max(d.PeakStatic, a.StaticBaseline.Sum()/1000)
-		d.PeakInUse = max(d.PeakInUse, a.OccupiedGPUs)
+		d.PeakOccupiedGPUs = max(d.PeakOccupiedGPUs, a.OccupiedGPUs)
 		from = end
 	}
 }

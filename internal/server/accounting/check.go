@@ -128,7 +128,7 @@ func (p *pool) checkDays(now work.Time) error {
 // checkDay verifies that a day's figures are consistent with each other.
 func (p *pool) checkDay(d Day) error {
 	lengthMs := DayLength.Milliseconds()
-	if d.StaticBaseline.Sum() > 1000*d.PeakStatic*lengthMs || d.OccupiedGPUMicros > 1000*d.PeakInUse*lengthMs {
+	if d.StaticBaseline.Sum() > 1000*d.PeakStatic*lengthMs || d.OccupiedGPUMicros > 1000*d.PeakOccupiedGPUs*lengthMs {
 		return fmt.Errorf("%+v exceeds its peak held for a whole day", d)
 	}
 	if d.Allocated.Sum() > d.OccupiedGPUMicros+d.OccupiedGPUMicros/100 { // Allow for rounding: seven sevenths are 1001 milli-GPUs.

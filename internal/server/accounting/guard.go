@@ -53,11 +53,11 @@ func (p *pool) updateTaskCounts(t *engine.Task, ent *entry, now work.Time) {
 	if isResumed(t) {
 		woken = 1
 	}
-	if detector := &p.guard.Detector; active != ent.active || woken != ent.woken {
+	if detector := &p.guard.Detector; active != ent.leased || woken != ent.woken {
 		detector.advance(now, p.guardLimits().Window)
-		detector.LeasedTasks += active - ent.active
+		detector.LeasedTasks += active - ent.leased
 		detector.Woken += woken - ent.woken
-		ent.active = active
+		ent.leased = active
 		ent.woken = woken
 	}
 }

@@ -40,7 +40,7 @@ type entry struct {
 	reclaimedAt work.Time      // when the lender began to reclaim them
 	shadow      shadowUsage    // its share of the estimate for dynamic mode
 
-	active, woken int  // 1 if counted in the thrash detector's LeasedTasks and Woken, respectively
+	leased, woken int  // 1 if counted in the thrash detector's LeasedTasks and Woken, respectively
 	parkedByUser  bool // cleared when the task runs again
 }
 
@@ -157,7 +157,7 @@ func (lg *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 		p.shadow.remove(t.ID, &ent.shadow)
 	}
 	p.guard.Detector.advance(now, p.guardLimits().Window)
-	p.guard.Detector.LeasedTasks -= ent.active
+	p.guard.Detector.LeasedTasks -= ent.leased
 	p.guard.Detector.Woken -= ent.woken
 }
 
@@ -228,16 +228,16 @@ func utilisationOf(t *engine.Task) Utilisation {
 // not past the last change of allocation. Other changes apply from now, so the time before a task is first measured as
 // busy stays unknown.
 func (lg *Ledger) updateUtilisation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
-	kind, now := utilisationOf(t), lg.e.Now()
-	if ent.isZero() || kind == ent.utilisation {
+	utilisation, now := utilisationOf(t), lg.e.Now()
+	if ent.isZero() || utilisation == ent.utilisation {
 		return
 	}
 	since := now
-	if classified, ok := f.(engine.UtilisationClassified); ok && kind == Idle {
+	if classified, ok := f.(engine.UtilisationClassified); ok && utilisation == Idle {
 		since = min(max(classified.Utilisation.Since, ent.since), now)
 	}
-	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.reclassify(ent.allocation, ent.utilisation, kind, since, now) })
-	ent.utilisation = kind
+	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.reclassify(ent.allocation, ent.utilisation, utilisation, since, now) })
+	ent.utilisation = utilisation
 	ent.since = since
 }
 

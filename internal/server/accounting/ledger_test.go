@@ -31,7 +31,7 @@ func TestParkedTask(t *testing.T) {
 		Day:               20_000,
 		StaticBaseline:    Amounts{Unknown: minutes(1000, 3), Idle: minutes(1000, 10)},
 		Allocated:         Amounts{Unknown: minutes(1000, 3)},
-		OccupiedGPUMicros: minutes(1000, 3), PeakStatic: 1, PeakInUse: 1,
+		OccupiedGPUMicros: minutes(1000, 3), PeakStatic: 1, PeakOccupiedGPUs: 1,
 		Counts: Counts{Placed: 1, Woken: 1, Cancelled: 1, Moves: 1},
 	})
 }
@@ -45,7 +45,7 @@ func TestFractionalTasks(t *testing.T) {
 	d.after(10 * time.Minute)
 	d.want(Day{
 		Day: 20_000, StaticBaseline: Amounts{minutes(4000, 10)}, Allocated: Amounts{minutes(143+286+2000, 10)},
-		OccupiedGPUMicros: minutes(3000, 10), PeakStatic: 4, PeakInUse: 3, Counts: Counts{Placed: 3},
+		OccupiedGPUMicros: minutes(3000, 10), PeakStatic: 4, PeakOccupiedGPUs: 3, Counts: Counts{Placed: 3},
 	})
 	pool := d.b.Days(0, 1<<30)[0]
 	if len(pool.Tenants) != 2 || pool.Tenants[0].Tenant != "a" || pool.Tenants[0].Days[0].Allocated.Sum() != minutes(143, 10) ||
@@ -62,7 +62,7 @@ func TestUsageAcrossMidnight(t *testing.T) {
 	d.after(12*time.Hour + 5*time.Minute)
 	unknown := func(day int, n int64) Day {
 		x := Amounts{minutes(1000, n)}
-		return Day{Day: day, StaticBaseline: x, Allocated: x, OccupiedGPUMicros: minutes(1000, n), PeakStatic: 1, PeakInUse: 1}
+		return Day{Day: day, StaticBaseline: x, Allocated: x, OccupiedGPUMicros: minutes(1000, n), PeakStatic: 1, PeakOccupiedGPUs: 1}
 	}
 	first := unknown(20_000, 12*60)
 	first.Placed = 1
@@ -109,8 +109,8 @@ func TestIdleTime(t *testing.T) {
 		return out
 	}
 	one, two := static(30, 10, 20), static(0, 100, 60)
-	d.want(Day{Day: 20_000, StaticBaseline: one, Allocated: held(one), OccupiedGPUMicros: one.Sum(), PeakStatic: 1, PeakInUse: 1, Counts: Counts{Placed: 1}},
-		Day{Day: 20_001, StaticBaseline: two, Allocated: held(two), OccupiedGPUMicros: two.Sum(), PeakStatic: 1, PeakInUse: 1})
+	d.want(Day{Day: 20_000, StaticBaseline: one, Allocated: held(one), OccupiedGPUMicros: one.Sum(), PeakStatic: 1, PeakOccupiedGPUs: 1, Counts: Counts{Placed: 1}},
+		Day{Day: 20_001, StaticBaseline: two, Allocated: held(two), OccupiedGPUMicros: two.Sum(), PeakStatic: 1, PeakOccupiedGPUs: 1})
 }
 
 // testdata holds a snapshot of each version, and each later one must read its ledger. Before a release,
@@ -174,7 +174,7 @@ func TestOlderSnapshots(t *testing.T) {
 	d.restore(b)
 	d.after(time.Minute)
 	x := Amounts{minutes(1000, 1)}
-	d.want(Day{Day: 20_000, StaticBaseline: x, Allocated: x, OccupiedGPUMicros: minutes(1000, 1), PeakStatic: 1, PeakInUse: 1})
+	d.want(Day{Day: 20_000, StaticBaseline: x, Allocated: x, OccupiedGPUMicros: minutes(1000, 1), PeakStatic: 1, PeakOccupiedGPUs: 1})
 	if got := d.b.Days(0, 1<<30)[0].Began; got != noon.Add(time.Hour) {
 		t.Errorf("accounting began at %v", got.Std())
 	}
@@ -279,7 +279,7 @@ func TestCheckFindsImpossibleDays(t *testing.T) {
 		"is kept after day 2":    {pool: []Day{{Day: 2}, {Day: 1}}},
 		"days missing":           {tenant: []Day{{Day: 1}}},
 		"were in use for 0":      {[]Day{{Allocated: Amounts{5}}}, []Day{{Allocated: Amounts{5}}}},
-		"would have held only 0": {[]Day{{Allocated: Amounts{5}, OccupiedGPUMicros: 5, PeakInUse: 1}}, []Day{{Allocated: Amounts{5}}}},
+		"would have held only 0": {[]Day{{Allocated: Amounts{5}, OccupiedGPUMicros: 5, PeakOccupiedGPUs: 1}}, []Day{{Allocated: Amounts{5}}}},
 	} {
 		p := newPool(0)
 		p.Total.Days, p.tenant("a").Days = c.pool, c.tenant

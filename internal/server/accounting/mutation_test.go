@@ -67,7 +67,7 @@ var mutations = []struct {
 	{"the ledger matches a recount", "time ends at midnight", "task.placed", func(b *Ledger, p *pool, _ *entry) {
 		for _, a := range p.Tenants {
 			if n := len(a.Days); n > 1 {
-				p.Total.Days[n-2].PeakInUse = 99
+				p.Total.Days[n-2].PeakOccupiedGPUs = 99
 			}
 		}
 	}, "from the facts"},

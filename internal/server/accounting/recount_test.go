@@ -167,7 +167,7 @@ func (r *recount) compare(b *Ledger) error {
 				w := want[key]
 				delete(want, key)
 				pool := fmt.Sprint(name, " ", d.Day)
-				if d.StaticBaseline != w.StaticBaseline || d.Allocated != w.Allocated || tenant == "" && (d.OccupiedGPUMicros != r.inUse[pool] || [2]int64{d.PeakStatic, d.PeakInUse} != r.peaks[pool]) {
+				if d.StaticBaseline != w.StaticBaseline || d.Allocated != w.Allocated || tenant == "" && (d.OccupiedGPUMicros != r.inUse[pool] || [2]int64{d.PeakStatic, d.PeakOccupiedGPUs} != r.peaks[pool]) {
 					return fmt.Errorf("%s: the ledger has %+v; from the facts it is %+v, in use %d, peaks %v", key, d, w, r.inUse[pool], r.peaks[pool])
 				}
 			}

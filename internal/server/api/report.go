@@ -210,7 +210,7 @@ func newReportRow(d accounting.Day, period time.Duration, wholePools bool) apity
 		Preempted:     d.Preempted,
 	}
 	if wholePools {
-		out.InUsePeak = new(int(d.PeakInUse))
+		out.InUsePeak = new(int(d.PeakOccupiedGPUs))
 		out.InUseMean = new(mean(d.OccupiedGPUMicros))
 	}
 	return out

@@ -48,11 +48,11 @@ func (o *OIDC) AuthCodeConfig(ctx context.Context, redirect string) (*oauth2.Con
 
 // Redeem exchanges an authorization code for an ID token, and returns its identity.
 func (o *OIDC) Redeem(ctx context.Context, redirect, code, verifier string) (Identity, error) {
-	client, err := o.AuthCodeConfig(ctx, redirect)
+	config, err := o.AuthCodeConfig(ctx, redirect)
 	if err != nil {
 		return Identity{}, err
 	}
-	token, err := client.Exchange(context.WithValue(ctx, oauth2.HTTPClient, o.client), code, oauth2.VerifierOption(verifier))
+	token, err := config.Exchange(context.WithValue(ctx, oauth2.HTTPClient, o.client), code, oauth2.VerifierOption(verifier))
 	if err != nil {
 		return Identity{}, fmt.Errorf("the OIDC provider did not accept the sign-in: %w", err)
 	}

@@ -260,7 +260,7 @@ func describeHealth(f engine.GPUHealthChanged) string {
 	if s := f.OperatorVerdict; s != nil {
 		text += fmt.Sprintf(" (%s, by %s)", s.Action, s.By)
 	}
-	if s := f.Driver; s != nil {
+	if s := f.DriverVerdict; s != nil {
 		text += fmt.Sprintf(" (%s, by driver %s)", s.Action, s.By)
 		if s.Remedy != "" {
 			text += "; to fix it: " + s.Remedy

@@ -117,7 +117,7 @@ var descriptions = []struct {
 	{engine.HostPoolChanged{Host: 3, Pool: "p"}, "host 3 belongs to pool p"},
 	{engine.HostSharingChanged{Host: 3, Sharing: gpu.SharingMPS}, "GPUs of host 3 are shared by MPS from now on"},
 	{engine.GPUHealthChanged{GPU: 3, Health: gpu.HealthSuspect, QuarantinedUntil: soon, Reason: "XID"}, "GPU 3 is suspect until 2026-12-03 10:30:30Z: XID"},
-	{engine.GPUHealthChanged{GPU: 3, Health: gpu.HealthBroken, Driver: &engine.VerdictRecord{Action: "drain", By: "nvidia", Remedy: "reset it"}}, "GPU 3 is broken (drain, by driver nvidia); to fix it: reset it"},
+	{engine.GPUHealthChanged{GPU: 3, Health: gpu.HealthBroken, DriverVerdict: &engine.VerdictRecord{Action: "drain", By: "nvidia", Remedy: "reset it"}}, "GPU 3 is broken (drain, by driver nvidia); to fix it: reset it"},
 	{engine.GPUHealthChanged{GPU: 3, Health: gpu.HealthBroken, OperatorVerdict: &engine.VerdictRecord{Action: "drain", By: "ann"}}, "GPU 3 is broken (drain, by ann)"},
 	{engine.Faulted{GPU: 3, At: soon, Code: "XID 31", Description: "page fault", Reason: &why}, "GPU 3 reported XID 31 at 2026-12-03 10:30:30Z: page fault; its task had already ended: why"},
 }

@@ -15,7 +15,7 @@ import (
 func describeMove(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.UtilisationClassified:
-		return DescribeUse(f.Utilisation)
+		return DescribeUtilisation(f.Utilisation)
 	case engine.Suspending:
 		return withReason("is being suspended", f.Reason)
 	case engine.Suspended:
@@ -93,8 +93,8 @@ func describeMove(f engine.Fact) string {
 	return ""
 }
 
-// DescribeUse describes a task's GPU utilisation.
-func DescribeUse(u elastic.Utilisation) string {
+// DescribeUtilisation describes a task's GPU utilisation.
+func DescribeUtilisation(u elastic.Utilisation) string {
 	since := " since " + formatMinute(u.Since)
 	switch u.Kind {
 	case elastic.Idle:

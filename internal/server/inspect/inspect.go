@@ -15,7 +15,7 @@ import (
 type Summary struct {
 	Snapshot uint64 // sequence number of the snapshot, or 0
 	Records  int    // after the snapshot
-	Last     uint64
+	LastSeq  uint64
 	Tasks    int // in the replayed state
 }
 
@@ -58,11 +58,11 @@ type countingJournal struct {
 // Load implements journal.Journal.
 func (c countingJournal) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
 	return c.Journal.Load(ctx, func(seq uint64, b []byte) error {
-		c.summary.Snapshot, c.summary.Last = seq, seq
+		c.summary.Snapshot, c.summary.LastSeq = seq, seq
 		return snapshot(seq, b)
 	}, func(seq uint64, b []byte) error {
 		c.summary.Records++
-		c.summary.Last = seq
+		c.summary.LastSeq = seq
 		c.progress(1)
 		return record(seq, b)
 	})

@@ -43,7 +43,7 @@ func TestFacts(t *testing.T) {
 		t.Errorf("shown: %s, %v", text, err)
 	}
 	holds, err := Verify(t.Context(), cfg, j, func(int) {})
-	if want := (Summary{Records: len(all), Last: uint64(len(all)), Tasks: 1}); err != nil || holds != want {
+	if want := (Summary{Records: len(all), LastSeq: uint64(len(all)), Tasks: 1}); err != nil || holds != want {
 		t.Errorf("it holds %+v, %v, want %+v", holds, err, want)
 	}
 	all = nil
@@ -73,7 +73,7 @@ func TestFilterAndCompact(t *testing.T) {
 			t.Errorf("%+v selects %v, %v; want %v", filter, got, err, want)
 		}
 	}
-	for _, want := range []Summary{{Records: 4, Last: 4}, {Snapshot: 4, Last: 4}} {
+	for _, want := range []Summary{{Records: 4, LastSeq: 4}, {Snapshot: 4, LastSeq: 4}} {
 		if got, err := Compact(t.Context(), engine.Config{}, j, func(int) {}); err != nil || got != want {
 			t.Errorf("Compact found %+v, %v; want %+v", got, err, want)
 		}

@@ -29,7 +29,7 @@ func (c *Change) applyToTask() {
 	t := c.Task
 	switch f := c.Fact.(type) {
 	case engine.HoldChanged:
-		t.Held = f.On
+		t.OnHold = f.On
 		if !f.On && t.PendingDeps == 0 { // The hold was released, so the queue wait begins now.
 			t.QueuedAt = c.At
 		}
@@ -96,12 +96,12 @@ func (c *Change) applyClosing(f engine.LeaseClosing) {
 func (c *Change) applyState(state work.State) {
 	t := c.Task
 	if t.State == work.StateRunning {
-		t.PriorRunTime += c.At.Sub(t.Started)
+		t.PriorRunTime += c.At.Sub(t.StartedAt)
 	}
 	t.State = state
 	switch {
 	case state == work.StateRunning:
-		t.Started = c.At
+		t.StartedAt = c.At
 		if c.Before.State == work.Starting {
 			c.endMove(work.MoveResizeByRestart)
 			c.endMove(work.MoveMigrate)

@@ -25,14 +25,14 @@ type Task struct {
 	Lease  *Lease   // the current lease; nil if the task is queued or has ended
 	Leases []*Lease // all that are not freed yet, oldest first
 
-	Held          bool
+	OnHold        bool
 	PendingDeps   int           // unfinished dependencies
 	WakeRequested bool          // it is parked (suspended) and has been asked to resume
 	PlannedMove   work.MoveKind // the resize or migration that was last announced
 
 	Submitted, Ended work.Time
 	QueuedAt         work.Time     // when it was last queued, released or woken
-	Started          work.Time     // when it last began to run
+	StartedAt        work.Time     // when it last began to run
 	LastMovedAt      work.Time     // when it was last suspended or resized
 	PriorRunTime     time.Duration // before Started
 
@@ -63,7 +63,7 @@ func (t *Task) Waiting() bool {
 
 // Gated reports whether a queued task is held, or waits for dependencies or its start time.
 func (t *Task) Gated(now work.Time) bool {
-	return t.State == work.Queued && (t.Held || t.PendingDeps > 0 || t.Spec.Begin > now)
+	return t.State == work.Queued && (t.OnHold || t.PendingDeps > 0 || t.Spec.Begin > now)
 }
 
 // EligibleSince is when a waiting task became eligible to start.
@@ -91,12 +91,12 @@ func taskOf(t *engine.Task, now work.Time) *Task {
 		Index:         t.Index,
 		State:         t.State,
 		Epoch:         t.Epoch,
-		Held:          t.OnHold,
+		OnHold:        t.OnHold,
 		WakeRequested: t.WakeRequested,
 		Submitted:     t.Submitted,
 		Ended:         t.Ended,
 		QueuedAt:      t.QueuedAt,
-		Started:       t.StartedAt,
+		StartedAt:     t.StartedAt,
 		LastMovedAt:   t.LastMovedAt,
 		PriorRunTime:  t.PriorRunTime,
 	}

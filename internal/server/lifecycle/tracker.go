@@ -82,7 +82,7 @@ func (tr *Tracker) Commit(commit loop.Commit) {
 				Array:     f.Array,
 				Index:     f.Index,
 				State:     work.Queued,
-				Held:      f.Spec.Hold,
+				OnHold:    f.Spec.Hold,
 				Submitted: ev.At,
 				QueuedAt:  ev.At,
 			})
@@ -153,7 +153,7 @@ func (tr *Tracker) onTaskEnded(t *Task) {
 	}
 	for _, dependent := range tr.dependents[t.ID] {
 		dependent.PendingDeps--
-		if dependent.PendingDeps == 0 && !dependent.Held {
+		if dependent.PendingDeps == 0 && !dependent.OnHold {
 			dependent.QueuedAt = t.Ended
 		}
 	}

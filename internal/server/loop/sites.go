@@ -100,8 +100,8 @@ func (r siteReporter) MayPark(o work.Owner) (may bool) {
 
 // ReportActivity implements site.ActivityReports.
 // The program is in use even if its GPUs are idle. If it is suspended, waiting describes the pending request.
-func (r siteReporter) ReportActivity(o work.Owner, waiting string) {
-	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, PendingRequest: waiting})
+func (r siteReporter) ReportActivity(o work.Owner, wakeReason string) {
+	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, PendingRequest: wakeReason})
 }
 
 // ReportPrograms implements site.Reports. It tells the engine which task members have processes at the site.

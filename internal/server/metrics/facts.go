@@ -180,7 +180,7 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 		case f.State.Terminal():
 			v.ended.WithLabelValues(pool, classOf(t.Spec), string(f.State), string(f.Reason.Code)).Inc()
 			v.tenantEnded.WithLabelValues(tenant, string(f.State)).Inc()
-			if t.Started != 0 {
+			if t.StartedAt != 0 {
 				observeWithTask(v.run.WithLabelValues(pool, classOf(t.Spec)), t.PriorRunTime, t.ID)
 			}
 		}

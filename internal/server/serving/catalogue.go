@@ -33,10 +33,10 @@ type cacheEntry struct {
 
 	// sized extends partial with the parts that depend on other models and on the pool. The fields after it are the
 	// inputs that it was computed from.
-	sized        *resolvedModel
-	completeBase *resolvedModel
-	lora         engine.LoRA
-	fleet        string // fingerprint of the pools' GPU models
+	sized     *resolvedModel
+	sizedBase *resolvedModel
+	lora      engine.LoRA
+	fleet     string // fingerprint of the pools' GPU models
 }
 
 // storedModels reads the stored models. The caller must not modify them.
@@ -121,9 +121,9 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 		}
 		lora := loras[entry.partial.Name]
 		adaptersChanged := entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All)
-		if entry.sized == nil || entry.fleet != fleet || entry.completeBase != base || adaptersChanged {
+		if entry.sized == nil || entry.fleet != fleet || entry.sizedBase != base || adaptersChanged {
 			entry.sized = s.sizeForPool(*entry.partial, base, lora)
-			entry.completeBase = base
+			entry.sizedBase = base
 			entry.lora = lora
 			entry.fleet = fleet
 		}

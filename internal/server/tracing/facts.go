@@ -25,7 +25,7 @@ func (t *Tracer) observe(c *lifecycle.Change) {
 	if _, ok := c.Fact.(engine.Submitted); ok && t.traces != nil {
 		if tt := t.track(c.Task); tt != nil {
 			tt.begin(c.At, "queue")
-			if c.Task.Held {
+			if c.Task.OnHold {
 				tt.addEvent(c.At, "held")
 			}
 		}

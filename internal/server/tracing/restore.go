@@ -47,7 +47,7 @@ func (tt *taskTrace) reopen(now work.Time) {
 	}
 	// The first run span of each epoch (placement) has a fixed ID, which the task's process got in its traceparent. If
 	// the task has started under this lease, that ID is taken.
-	tt.hasRunSpan[t.Epoch] = t.Started >= lease.Since
+	tt.hasRunSpan[t.Epoch] = t.StartedAt >= lease.Since
 	earliestStart := cmp.Or(max(t.LastMovedAt, lease.Since), now)
 	lowerBoundAttr := stringAttr("gpupool.begun", "not before")
 
@@ -68,7 +68,7 @@ func (tt *taskTrace) reopen(now work.Time) {
 		tt.begin(earliestStart, "parked", lowerBoundAttr)
 	case t.State == work.StateRunning:
 		tt.hasRunSpan[t.Epoch] = false // Reopen the span under the fixed ID.
-		tt.begin(t.Started, "run")
+		tt.begin(t.StartedAt, "run")
 	case tt.spec.IsExternalLease(): // It only holds GPUs for a client, so it has no start phase.
 		tt.begin(lease.Since, "carve")
 	default:

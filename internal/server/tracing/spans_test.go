@@ -40,7 +40,7 @@ func TestSpansReopenAfterRestart(t *testing.T) {
 		"yield 4":         {State: work.Yielding, Lease: &lifecycle.Lease{Closing: true}},
 	} {
 		task.QueuedAt = 1
-		task.Started = 3
+		task.StartedAt = 3
 		task.LastMovedAt = 4
 		if task.Lease != nil {
 			task.Lease.Since = 2

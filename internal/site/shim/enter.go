@@ -38,9 +38,9 @@ const setupWait = 10 * time.Second
 // The child reads e as JSON from descriptor 3, sets itself up and executes the program. If it fails, it writes the
 // reason to descriptor 4. That descriptor is close-on-exec, so EOF without data means that the program has started.
 func (e execSpec) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
-	entryR, entryW, err1 := os.Pipe()
+	specR, specW, err1 := os.Pipe()
 	failureR, failureW, err2 := os.Pipe() // It is closed without data when the program is executed.
-	defer closeAll(entryR, entryW, failureR, failureW)
+	defer closeAll(specR, specW, failureR, failureW)
 	if err := cmp.Or(err1, err2); err != nil {
 		return 0, err
 	}
@@ -50,14 +50,14 @@ func (e execSpec) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	cmd.Args = append(slices.Clone(os.Args[:len(os.Args)-1]), enterCommand)
 	// The child may start as root, so of the task's variables it gets only the one that marks the task's processes.
 	cmd.Env = slices.DeleteFunc(slices.Clone(e.Env), func(kv string) bool { return !strings.HasPrefix(kv, protocol.DirVariable+"=") })
-	cmd.ExtraFiles = []*os.File{entryR, failureW} // descriptors 3 and 4
+	cmd.ExtraFiles = []*os.File{specR, failureW} // descriptors 3 and 4
 	if err := cmd.Start(); err != nil {
 		return 0, fmt.Errorf("%s cannot be executed: %w", e.Command[0], err)
 	}
 
-	closeAll(entryR, failureW)
-	err = json.NewEncoder(entryW).Encode(e)
-	closeAll(entryW)
+	closeAll(specR, failureW)
+	err = json.NewEncoder(specW).Encode(e)
+	closeAll(specW)
 	_ = failureR.SetReadDeadline(time.Now().Add(setupWait)) // Pipes support deadlines.
 	b, _ := io.ReadAll(failureR)
 	if len(b) == 0 && err == nil {

@@ -13,8 +13,8 @@ import (
 
 // A segment's files are named PREFIX-OFFSET, where OFFSET is the position of its first byte in the whole output.
 const (
-	fileLog   = "log"
-	fileMarks = "err"
+	fileLog          = "log"
+	fileStderrRanges = "err"
 )
 
 // fileSpare is an empty file that can become a segment when a full disk allows no new file.
@@ -29,7 +29,7 @@ type segment struct {
 
 func segmentAt(dir string, offset int64) segment {
 	suffix := "-" + strconv.FormatInt(offset, 10)
-	return segment{path: filepath.Join(dir, fileLog+suffix), stderrRangesPath: filepath.Join(dir, fileMarks+suffix), begin: offset}
+	return segment{path: filepath.Join(dir, fileLog+suffix), stderrRangesPath: filepath.Join(dir, fileStderrRanges+suffix), begin: offset}
 }
 
 func (s segment) remove() error { return errors.Join(os.Remove(s.path), os.Remove(s.stderrRangesPath)) }

@@ -11,7 +11,7 @@ import (
 func TestMarksComeFirst(t *testing.T) {
 	o := NewWriter(t.TempDir(), 1<<20, 0)
 	defer o.Close()
-	if err := os.Mkdir(filepath.Join(o.dir, fileMarks+"-0"), 0o700); err != nil {
+	if err := os.Mkdir(filepath.Join(o.dir, fileStderrRanges+"-0"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	o.Printf("an error")

@@ -148,7 +148,7 @@ func (x dayTwo) backOffHoldsNothing() {
 // TestKubernetesResumedJob preempts a Job on a version that has kubernetes/kubernetes#134521, and lets it complete.
 func TestKubernetesResumedJob(t *testing.T) {
 	t.Parallel()
-	c := newClusterOf(t, controlplane.Oldest, 1)
+	c := newClusterOf(t, controlplane.OldestSupportedVersion, 1)
 	pool := c.Ready(c.ctx)
 	c.manageNamespace("research")
 	c.manageNamespace("product")

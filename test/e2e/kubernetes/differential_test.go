@@ -81,7 +81,7 @@ func nodeFaults() []nodeFault {
 // Whatever finishes without gpupool must finish with it, and afterwards no task may be left.
 func TestKubernetesDifferential(t *testing.T) {
 	t.Parallel()
-	for _, version := range []string{controlplane.Oldest, controlplane.DefaultVersion()} {
+	for _, version := range []string{controlplane.OldestSupportedVersion, controlplane.DefaultVersion()} {
 		t.Run(version, func(t *testing.T) {
 			t.Parallel()
 			c := newNodeCluster(t, nodetest.Options{Version: version, GPUs: differentialGPUs})

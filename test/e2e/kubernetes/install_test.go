@@ -107,7 +107,7 @@ func (c guideCluster) startTask(pool *client.Client, gpus string) (stillRuns fun
 // supported version, in a cluster whose only node is tainted and which has no StorageClass.
 func TestKubernetesHelm(t *testing.T) {
 	t.Parallel()
-	c := newGuideCluster(t, controlplane.Oldest)
+	c := newGuideCluster(t, controlplane.OldestSupportedVersion)
 	c.kubectl("taint", "node", "--all", "sku=gpu:NoSchedule")
 	values := filepath.Join(t.TempDir(), "values.yaml")
 	harness.Must(t, os.WriteFile(values, []byte(`tolerations: [{key: sku, operator: Exists}]

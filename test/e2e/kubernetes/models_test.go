@@ -56,7 +56,7 @@ http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[2])), Engine).serve_f
 // with a right to the GPU has it, and then they answer again.
 func TestKubernetesModels(t *testing.T) {
 	t.Parallel()
-	c := newNodeCluster(t, nodetest.Options{Version: controlplane.Oldest, Nodes: 1, GPUs: 1})
+	c := newNodeCluster(t, nodetest.Options{Version: controlplane.OldestSupportedVersion, Nodes: 1, GPUs: 1})
 	pool := c.install("queue: {min_runtime: 0s}")
 	c.awaitGPUs(pool, 1)
 	script := filepath.Join(c.real.Scratch, "engine.py")

@@ -31,10 +31,10 @@ func (x GPUHealthChanged) Verdict() *VerdictRecord {
 		}
 		return slices.Index(gpu.Verdicts(), s.Action)
 	}
-	if severity(x.OperatorVerdict) > severity(x.Driver) {
+	if severity(x.OperatorVerdict) > severity(x.DriverVerdict) {
 		return x.OperatorVerdict
 	}
-	return x.Driver
+	return x.DriverVerdict
 }
 
 // health derives the health of a GPU and its reason. empty says that the GPU has no slices.
@@ -130,18 +130,18 @@ type GPUHealth struct {
 	Remedy          string         // the command that fixes the GPU once it is empty
 	Since           work.Time      // 0 if unknown
 	OperatorVerdict *VerdictRecord // nil if there is no such verdict
-	Driver          *VerdictRecord
+	DriverVerdict   *VerdictRecord
 }
 
 // Report describes the health of a GPU for users.
 func (inv *Inventory) Report(n int) GPUHealth {
 	g, x := inv.cluster.GPUs[n], inv.health[n]
-	h := GPUHealth{Health: g.Health, Reason: g.HealthReason, Since: x.Since, OperatorVerdict: x.OperatorVerdict, Driver: x.Driver}
-	if x.Driver != nil {
-		h.By = "driver " + x.Driver.By
-		h.Remedy = x.Driver.Remedy
+	h := GPUHealth{Health: g.Health, Reason: g.HealthReason, Since: x.Since, OperatorVerdict: x.OperatorVerdict, DriverVerdict: x.DriverVerdict}
+	if x.DriverVerdict != nil {
+		h.By = "driver " + x.DriverVerdict.By
+		h.Remedy = x.DriverVerdict.Remedy
 	}
-	if v := x.Verdict(); v != x.Driver { // The operator's verdict wins.
+	if v := x.Verdict(); v != x.DriverVerdict { // The operator's verdict wins.
 		h.By = v.By
 	}
 	return h

@@ -197,7 +197,7 @@ type (
 
 		QuarantineReason string         `json:"doubt,omitempty"` // kept even while a verdict overrides Reason
 		OperatorVerdict  *VerdictRecord `json:"operator,omitempty"`
-		Driver           *VerdictRecord `json:"driver,omitempty"`
+		DriverVerdict    *VerdictRecord `json:"driver,omitempty"`
 		Since            work.Time      `json:"since,omitempty"` // when Health last changed; 0 if unknown
 	}
 

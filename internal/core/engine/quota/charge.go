@@ -37,7 +37,7 @@ type holding struct {
 
 // gpuUse is a tenant's allocations on one GPU: their total size, and the number of non-MIG shares and of claims. A
 // claim is a booking, or a parked task's right to get the GPU back.
-type gpuUse struct{ milli, shares, parkedClaims int }
+type gpuUse struct{ milli, shares, claims int }
 
 // add counts a slice (sign 1) or removes it (sign -1). A slice without a size is a claim on the whole GPU.
 func (h *holding) add(s work.Slice, sign int) {
@@ -47,7 +47,7 @@ func (h *holding) add(s work.Slice, sign int) {
 	if s.Mode == gpu.ModeShared {
 		use.shares += sign
 	} else if s.Milli == 0 {
-		use.parkedClaims += sign
+		use.claims += sign
 	}
 	h.countRemainder(use, 1)
 	if use == (gpuUse{}) {
@@ -61,7 +61,7 @@ func (h *holding) add(s work.Slice, sign int) {
 func (h *holding) countRemainder(use gpuUse, sign int) {
 	if rest := sign * max(1000-use.milli, 0); use.shares > 0 {
 		h.sharedRemainder += rest
-	} else if use.parkedClaims > 0 {
+	} else if use.claims > 0 {
 		h.claimedRemainder += rest
 	}
 }

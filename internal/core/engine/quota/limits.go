@@ -151,7 +151,7 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 			use := q.useOf(tenant, g.Number)
 			// A GPU counts whole if the tenant may reclaim it, as when its parked task has lent it, or if the tenant
 			// has a share of it that keeps other tenants off.
-			if use.parkedClaims > 0 || (use.shares > 0 && !q.cluster.AllowsCrossTenantSharing(q.cluster.Hosts[g.Host].Pool)) {
+			if use.claims > 0 || (use.shares > 0 && !q.cluster.AllowsCrossTenantSharing(q.cluster.Hosts[g.Host].Pool)) {
 				claimed += 1000
 			} else {
 				claimed += use.milli

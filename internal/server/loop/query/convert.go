@@ -289,7 +289,7 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 			Since:     t.Utilisation.Since.Std(),
 			Compute:   t.Utilisation.Compute,
 			MemoryMiB: t.Utilisation.MemMiB,
-			Text:      events.DescribeUse(t.Utilisation),
+			Text:      events.DescribeUtilisation(t.Utilisation),
 		}
 	}
 	if t.PlannedRestart != nil {

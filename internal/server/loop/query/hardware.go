@@ -183,7 +183,7 @@ func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 		out.HealthSince = OptionalTime(h.Since)
 	}
 	out.Operator = verdictToAPI(h.OperatorVerdict)
-	out.Driver = verdictToAPI(h.Driver)
+	out.Driver = verdictToAPI(h.DriverVerdict)
 	if out.Operator != nil && !scope.All {
 		out.Operator.By = redactedOperator
 	}

@@ -35,7 +35,7 @@ type Check struct {
 // Checks lists the rules.
 func Checks() []Check {
 	return []Check{
-		{"carves whole GPUs, instances and shares", withFixture(checkCreateSlices)},
+		{"creates whole GPUs, instances and shares", withFixture(checkCreateSlices)},
 		{"CreateSlices and Free are idempotent", withFixture(checkIdempotence)},
 		{"rejects overlapping and invalid slices", withFixture(checkInvalidRequests)},
 		{"CreateSlices is atomic", withFixture(checkAtomicCreateSlices)},
@@ -188,7 +188,7 @@ func checkUsage(fx *fixture) {
 			s.MemMiB <= fx.model.MemoryMiB &&
 			!s.At.IsZero() &&
 			s.GPUID != "",
-			"sample %+v cannot be", s)
+			"invalid sample %+v", s)
 	}
 	fx.free(p)
 	fx.expectSamples(0)

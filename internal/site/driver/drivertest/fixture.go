@@ -96,7 +96,7 @@ func (fx *fixture) partOnGPU(host, index int, slices ...work.Slice) driver.Part 
 // createSlices allocates p's slices, requires success, and returns one device for each slice.
 func (fx *fixture) createSlices(p driver.Part) []string {
 	devices, err := fx.d.CreateSlices(fx.ctx, p)
-	fx.require(err == nil && len(devices) == len(p.Slices), "carving %+v gave %v, %v", p, devices, err)
+	fx.require(err == nil && len(devices) == len(p.Slices), "creating %+v gave %v, %v", p, devices, err)
 	return slices.Clone(devices)
 }
 
@@ -121,7 +121,7 @@ func (fx *fixture) expectDevices(p driver.Part, want []string) {
 func (fx *fixture) expectRefusal(p driver.Part, want ...driver.Code) {
 	_, err := fx.d.CreateSlices(fx.ctx, p)
 	e, ok := errors.AsType[*driver.Error](err)
-	fx.require(ok && slices.Contains(want, e.Code), "carving %+v: got %v, want an error of %v", p, err, want)
+	fx.require(ok && slices.Contains(want, e.Code), "creating %+v: got %v, want an error of %v", p, err, want)
 }
 
 // expectObserved requires that Observe reports exactly these parts, each on its host.

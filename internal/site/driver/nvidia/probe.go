@@ -24,7 +24,7 @@ type ProbedGPU struct {
 	HasMIG          bool
 	MIG, MIGPending bool   // the current MIG mode, and the mode after the next reset
 	Instances       int    // GPU instances that exist
-	Recovery        string // NVML's recovery action, such as none or drain_and_reset; empty if not reported
+	RecoveryAction  string // NVML's recovery action, such as none or drain_and_reset; empty if not reported
 	FabricProblem   string // why it has not joined its NVLink fabric; "" if it has, or has none
 	Problem         string // why the GPU could not be queried; the fields below are then empty
 	Capabilities    gpu.Capabilities
@@ -94,7 +94,7 @@ func (d *Driver) addCapabilities(gpus []ProbedGPU) {
 		g.Capabilities = d.capabilities(c, time.Now())
 		g.FabricProblem = c.state.FabricProblem
 		if r := c.state.RecoveryAction; r >= 0 && r < len(recoveryActionNames) {
-			g.Recovery = recoveryActionNames[r]
+			g.RecoveryAction = recoveryActionNames[r]
 		}
 		for k, other := range gpus {
 			if k != i && domains[g.UUID] != "" && domains[other.UUID] == domains[g.UUID] {

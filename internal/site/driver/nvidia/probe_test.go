@@ -19,8 +19,8 @@ func TestProbe(t *testing.T) {
 	}
 	g := s.gpus
 	want := []ProbedGPU{
-		{Index: 0, Minor: 0, Name: g[0].Name, UUID: g[0].UUID, HasMIG: true, Recovery: "none"},
-		{Index: 1, Minor: 1, Name: g[1].Name, UUID: g[1].UUID, HasMIG: true, MIG: true, MIGPending: true, Instances: 2, Recovery: "drain_and_reset"},
+		{Index: 0, Minor: 0, Name: g[0].Name, UUID: g[0].UUID, HasMIG: true, RecoveryAction: "none"},
+		{Index: 1, Minor: 1, Name: g[1].Name, UUID: g[1].UUID, HasMIG: true, MIG: true, MIGPending: true, Instances: 2, RecoveryAction: "drain_and_reset"},
 	}
 	if d := cmp.Diff(want, p.GPUs, cmpopts.IgnoreFields(ProbedGPU{}, "Model", "Capabilities")); d != "" {
 		t.Errorf("(-want +got):\n%s", d)

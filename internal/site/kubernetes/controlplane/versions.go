@@ -10,9 +10,9 @@ import (
 
 // The Kubernetes versions that scripts/controlplane.sh installs.
 const (
-	Oldest                = "1.32.3" // the oldest minor version that gpupool supports
-	NewestPackagedVersion = "1.34.3" // the newest that conda-forge packages
-	SourceBuiltVersion    = "1.37"   // built from source on request, without a kubelet
+	OldestSupportedVersion = "1.32.3" // the oldest minor version that gpupool supports
+	NewestPackagedVersion  = "1.34.3" // the newest that conda-forge packages
+	SourceBuiltVersion     = "1.37"   // built from source on request, without a kubelet
 )
 
 // DefaultVersion is the version in $GPUPOOL_KUBERNETES, or else NewestPackagedVersion.
@@ -42,9 +42,9 @@ func Binaries(version string) (string, error) {
 	switch version {
 	case SourceBuiltVersion:
 		return InstallDir("controlplane", Controller)
-	case Oldest, NewestPackagedVersion:
+	case OldestSupportedVersion, NewestPackagedVersion:
 		return InstallDir(filepath.Join("kubernetes", version, "bin"), Controller)
 	}
 	return "", fmt.Errorf("there is no control plane of version %q: use %s, %s or %s",
-		version, Oldest, NewestPackagedVersion, SourceBuiltVersion)
+		version, OldestSupportedVersion, NewestPackagedVersion, SourceBuiltVersion)
 }

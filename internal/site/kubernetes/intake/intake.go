@@ -93,9 +93,9 @@ type Intake struct {
 }
 
 // New returns an intake that submits to a queue.
-func New(parts Deps, q site.Queue) *Intake {
+func New(deps Deps, q site.Queue) *Intake {
 	return &Intake{
-		Deps:                 parts,
+		Deps:                 deps,
 		q:                    q,
 		groups:               map[string]*group{},
 		groupOf:              map[types.UID]string{},

@@ -73,13 +73,13 @@ func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {
 func (t *Table) AbortBinding(id runner.ID) (reason string) {
 	t.withMember(id, func(m *member) {
 		reason = m.waitReason()
-		t.markStopped(id, m)
+		t.markStopRequested(id, m)
 	})
 	return cmp.Or(reason, "it has not responded yet")
 }
 
-// markStopped records a stop request, and frees the pod's slot in its task. The caller holds the lock.
-func (t *Table) markStopped(id runner.ID, m *member) {
+// markStopRequested records a stop request, and frees the pod's slot in its task. The caller holds the lock.
+func (t *Table) markStopRequested(id runner.ID, m *member) {
 	m.stopRequested = true
 	if m.pod != nil {
 		t.vacate(work.TaskID(id.Task), id.Member, m.pod.UID)
@@ -95,7 +95,7 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, soleMember bool, err error)
 	if m == nil || m.exit != nil {
 		return nil, false, nil
 	}
-	t.markStopped(id, m)
+	t.markStopRequested(id, m)
 	t.endIfPodMissing(id, m)
 	if m.awaitingCreation { // Its controller has not created a pod yet, so there is none to stop.
 		t.end(id, m, &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()})

@@ -137,7 +137,7 @@ for node in nvidiactl nvidia[0-9] nvidia-caps/*; do env -i /bin/cat $node 2>&1 |
 func TestUnfenced(t *testing.T) {
 	for want, o := range map[string]Options{
 		"3 PCI_BUS_ID GPU-3": {Fence: &Fence{Root: t.TempDir()}},
-		"GPU-3 GPU-3":        {UUIDs: true},
+		"GPU-3 GPU-3":        {UseDeviceUUIDs: true},
 	} {
 		r, ctx := newTestRunner(t, o)
 		s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Devices: []string{"GPU-3"}, GPUs: []driver.Device{{Index: 3, Minor: 3}},

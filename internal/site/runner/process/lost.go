@@ -86,7 +86,7 @@ func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
 			r.opts.Log.Warn("a container cannot be removed", "member", filepath.Base(string(dir)), "err", err, "output", out)
 		}
 	}
-	rebooted := l.BootID != "" && r.opts.Boot != "" && l.BootID != r.opts.Boot
+	rebooted := l.BootID != "" && r.opts.BootID != "" && l.BootID != r.opts.BootID
 	if rebooted { // Its pids now belong to other processes.
 		return runner.Exit{LostReason: "its machine was rebooted", Ended: lastSeenAlive(dir), KilledExternally: true}, nil
 	}

@@ -24,7 +24,7 @@ func openAtBoot(t *testing.T, dir, boot string) *process.Runner {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := process.New(dir, process.Options{ShimCommand: []string{exe, "__shim"}, Boot: boot})
+	r, err := process.New(dir, process.Options{ShimCommand: []string{exe, "__shim"}, BootID: boot})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -52,10 +52,10 @@ type Options struct {
 	Users             map[string]people.Account // the user of each tenant's processes; the server must be root
 	DefaultUser       *people.Account           // the user for other tenants; nil = the server's own
 	WorkDirRoot       string                    // holds the working directories of other users; default /var/lib/gpupool-work
-	Boot              string                    // replaces proc.BootID, for tests
+	BootID            string                    // replaces proc.BootID, for tests
 	Cgroup            string                    // the parent of the members' cgroups (v2); default cgroup.DefaultParent
 	Fence             *Fence                    // GPU isolation by device cgroup; nil = processes can open every GPU
-	UUIDs             bool                      // CUDA_VISIBLE_DEVICES always has UUIDs, never numbers
+	UseDeviceUUIDs    bool                      // CUDA_VISIBLE_DEVICES always has UUIDs, never numbers
 	Grace             time.Duration             // grace period at host shutdown, unless the task sets one; default 10 s
 	NoSuspendReason   string                    // why suspending is unavailable; empty if it is available
 }
@@ -79,7 +79,7 @@ func New(root string, o Options) (*Runner, error) {
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	o.LogMaxMiB = cmp.Or(o.LogMaxMiB, 16)
 	o.LogFiles = cmp.Or(o.LogFiles, 3)
-	o.Boot = cmp.Or(o.Boot, proc.BootID())
+	o.BootID = cmp.Or(o.BootID, proc.BootID())
 	o.WorkDirRoot = cmp.Or(o.WorkDirRoot, defaultWorkDirRoot)
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create the task state directory: %w", err)
@@ -143,8 +143,8 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 		LogFiles:       r.opts.LogFiles,
 		Secrets:        r.opts.Secrets,
 		AllowedDirs:    r.opts.Dirs,
-		BootID:         r.opts.Boot,
-		UseDeviceUUIDs: r.opts.UUIDs,
+		BootID:         r.opts.BootID,
+		UseDeviceUUIDs: r.opts.UseDeviceUUIDs,
 	}
 	if c == nil {
 		if err := r.setUser(&l); err != nil {
