@@ -13,7 +13,7 @@ import (
 func TestOnlyQuotaReadsQuotas(t *testing.T) {
 	field := regexp.MustCompile(`\.(LimitGPUs|GuaranteeGPUs|LimitModels|LimitCPUMilli|LimitMemMiB|MaxRunning|MaxWaiting)\b`)
 	for name, source := range engineSources(t) {
-		if found := field.Find(source); found != nil && name != "ledger.go" {
+		if found := field.Find(source); found != nil && name != "historychecker.go" {
 			t.Errorf("%s reads the tenant's field %s: ask package quota instead", name, found)
 		}
 	}
