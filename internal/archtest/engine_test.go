@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestOnlyQuotaReadsQuotas keeps quota arithmetic in package quota. The ledger is exempt, because it checks that package.
+// TestOnlyQuotaReadsQuotas keeps quota arithmetic in package quota. The history checker is exempt, because it checks that package.
 func TestOnlyQuotaReadsQuotas(t *testing.T) {
 	field := regexp.MustCompile(`\.(LimitGPUs|GuaranteeGPUs|LimitModels|LimitCPUMilli|LimitMemMiB|MaxRunning|MaxWaiting)\b`)
 	for name, source := range engineSources(t) {

@@ -38,17 +38,17 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 	for _, old := range am.quota.Tenants() {
 		if !listed[old.Name] && (old.Source == work.FromConfig || old.Source == work.FromDefaults) {
 			var limit float64
-			if old.UnixAccount != "" {
+			if old.Owner != "" {
 				limit = ev.UserLimitGPUs
 			}
-			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, UnixAccount: old.UnixAccount, LimitGPUs: limit})
+			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, Owner: old.Owner, LimitGPUs: limit})
 			t.Source = work.FromDefaults
 			am.storeTenant(t)
 		}
 	}
 	for _, t := range ev.Tenants {
 		if old := am.quota.Tenant(t.Name); old != nil {
-			t.UnixAccount = old.UnixAccount
+			t.Owner = old.Owner
 		}
 		t.Source = work.FromConfig
 		if t.Name != work.TenantDefaultsName {

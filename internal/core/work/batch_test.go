@@ -31,14 +31,14 @@ func FuzzExpandOutputName(f *testing.F) {
 
 func TestBatchOptionsAreValidated(t *testing.T) {
 	for want, spec := range map[string]Spec{
-		"on_end: the command's":      {OnEnd: []string{""}},
-		"no file to append to":       {Streams: Streams{AppendOutput: true}},
-		"on a terminal":              {Streams: Streams{OutputFile: "out", Terminal: Terminal{80, 24}}},
-		"in a container":             {Streams: Streams{ErrorFile: "err"}, Container: Container{Image: "python"}},
-		"cannot be requeued":         {TimeoutRequeues: 1, Streams: Streams{Stdin: true}},
-		"out of range":               {TimeoutRequeues: -1},
-		"64 hexadecimal digits":      {Scripts: []Script{{"a.sh", "00"}}},
-		"not after the start time":   {Begin: 2, Deadline: 1},
+		"on_end: the command's":     {OnEnd: []string{""}},
+		"no file to append to":      {Streams: Streams{AppendOutput: true}},
+		"on a terminal":             {Streams: Streams{OutputFile: "out", Terminal: Terminal{80, 24}}},
+		"in a container":            {Streams: Streams{ErrorFile: "err"}, Container: Container{Image: "python"}},
+		"cannot be requeued":        {TimeoutRequeues: 1, Streams: Streams{Stdin: true}},
+		"out of range":              {TimeoutRequeues: -1},
+		"64 hexadecimal digits":     {Scripts: []Script{{"a.sh", "00"}}},
+		"not after the start time":  {Begin: 2, Deadline: 1},
 		"at most 1000 others, got ": {AfterFailure: make([]TaskID, 600), AfterEach: make([]TaskID, 600)},
 	} {
 		spec.Tenant, spec.Command = "a", []string{"x"}

@@ -11,7 +11,7 @@ type Tenant struct {
 	MaxRunning    int      `json:"max_running,omitempty"`    // tasks that hold resources
 	Weight        float64  `json:"weight,omitempty"`         // in fair sharing; 0 means 1
 	Tokens        []string `json:"tokens,omitempty"`         // hashes, in older journals: see Token
-	UnixAccount   string   `json:"owner,omitempty"`          // the account that the tenant was created for, "uid 1001" or "gid 1001"; names can be reused
+	Owner         string   `json:"owner,omitempty"`          // the account that the tenant was created for, "uid 1001" or "gid 1001"; names can be reused
 
 	// LimitModels limits GPUs by model; see MatchesModel. Here zero is a limit, which forbids the model.
 	LimitModels   map[string]float64 `json:"limit_models,omitempty"`

@@ -138,7 +138,7 @@ func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	var uid uint32
-	if n, err := fmt.Sscanf(s.loop.Auth().Tenants[spec.Tenant].UnixAccount, auth.OwnerFormat, &uid); n != 1 || err != nil {
+	if n, err := fmt.Sscanf(s.loop.Auth().Tenants[spec.Tenant].Owner, auth.OwnerFormat, &uid); n != 1 || err != nil {
 		return nil //nolint:nilerr // The tenant belongs to a group, or has no owner.
 	}
 	p, err := people.ByID(uid)

@@ -91,7 +91,7 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		MaxWaiting:    b.MaxWaiting,
 		MaxRunning:    b.MaxRunning,
 		Weight:        b.Weight,
-		UnixAccount:   old.UnixAccount,
+		Owner:         old.Owner,
 	}
 	if b.Limits != nil {
 		t.LimitModels = b.Limits.Models

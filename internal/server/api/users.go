@@ -13,7 +13,7 @@ import (
 // ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
 // admin created has no owner yet, and becomes theirs.
 func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
-	if s.loop.Auth().Tenants[id.DefaultTenant].UnixAccount == id.Owner {
+	if s.loop.Auth().Tenants[id.DefaultTenant].Owner == id.Owner {
 		return nil
 	}
 	s.tenantMu.Lock()
@@ -24,21 +24,21 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	} else if t.Source == work.FromDefaults && s.cfg.UserTenantLimit > 0 { // The tenant was removed from the configuration before its user's first request.
 		t.LimitGPUs = max(s.cfg.UserTenantLimit, t.GuaranteeGPUs)
 	}
-	switch t.UnixAccount {
+	switch t.Owner {
 	case id.Owner: // A concurrent request has created it.
 		return nil
 	case "": // The tenant is new, or has no owner yet.
 	default:
 		return work.Errorf(work.CodeForbidden, "tenant %s belongs to %s, a previous user with your name (you are %s): "+
 			"an admin must remove it first (gpupool tenants remove %s)",
-			t.Name, t.UnixAccount, id.Owner, t.Name)
+			t.Name, t.Owner, id.Owner, t.Name)
 	}
 	if !exists {
 		if err := s.cfg.Secrets.RemoveAll(t.Name); err != nil { // An interrupted removal may have left secrets under this name.
 			return err
 		}
 	}
-	t.UnixAccount = id.Owner
+	t.Owner = id.Owner
 	_, err := s.loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
@@ -63,7 +63,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	if u == nil || // the task has no Unix user of its own
 		c.Role.AtLeast(asOperator) ||
 		c.User != nil && c.User.UID == u.UID || // the caller is that user
-		c.User == nil && s.loop.Auth().Tenants[c.Tenant].UnixAccount == auth.OwnerOf(u.UID) { // the caller's tenant is that user's own
+		c.User == nil && s.loop.Auth().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) { // the caller's tenant is that user's own
 		return nil
 	}
 	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)

@@ -200,16 +200,16 @@ func (s *Serving) EnsureTenant(ctx context.Context) error {
 	if !exists {
 		t = work.Tenant{Name: WorkerTenant, Source: work.FromServer}
 	}
-	switch t.UnixAccount {
+	switch t.Owner {
 	case tenantOwner:
 		return nil
 	case "": // The tenant is new or has no owner, so it is claimed below.
 	default:
 		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): "+
 			"remove that tenant, or assign tenants by group (auth.users.tenant)",
-			WorkerTenant, t.UnixAccount)
+			WorkerTenant, t.Owner)
 	}
-	t.UnixAccount = tenantOwner
+	t.Owner = tenantOwner
 	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }

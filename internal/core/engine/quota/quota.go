@@ -136,7 +136,7 @@ func (q *Ledger) WithDefaults(t work.Tenant) work.Tenant {
 	if t.Source != "" || d.Name == "" { // The origin of its quotas is already set, or there are no defaults.
 		return t
 	}
-	if reflect.DeepEqual(t, work.Tenant{Name: t.Name, UnixAccount: t.UnixAccount}) {
+	if reflect.DeepEqual(t, work.Tenant{Name: t.Name, Owner: t.Owner}) {
 		t.Source = work.FromDefaults
 	}
 	if t.LimitGPUs == 0 && d.LimitGPUs > 0 {
