@@ -106,18 +106,18 @@ type attachment struct {
 }
 
 // query returns the parameters of the next connection.
-func (x *attachment) query() url.Values {
-	q := values("input", strconv.FormatBool(x.Input), "member", strconv.Itoa(x.Member))
+func (a *attachment) query() url.Values {
+	q := values("input", strconv.FormatBool(a.Input), "member", strconv.Itoa(a.Member))
 	switch {
-	case x.next.Epoch > 0:
-		q.Set("epoch", strconv.FormatUint(uint64(x.next.Epoch), 10))
-		q.Set("at", strconv.FormatInt(x.next.At, 10))
-	case x.Last > 0:
-		q.Set("last", strconv.FormatInt(x.Last, 10))
-	case x.Tail > 0:
-		q.Set("tail", strconv.Itoa(x.Tail))
+	case a.next.Epoch > 0:
+		q.Set("epoch", strconv.FormatUint(uint64(a.next.Epoch), 10))
+		q.Set("at", strconv.FormatInt(a.next.At, 10))
+	case a.Last > 0:
+		q.Set("last", strconv.FormatInt(a.Last, 10))
+	case a.Tail > 0:
+		q.Set("tail", strconv.Itoa(a.Tail))
 	}
-	if x.Foreground {
+	if a.Foreground {
 		q.Set("foreground", "true")
 	}
 	return q
@@ -129,8 +129,8 @@ func (x *attachment) query() url.Values {
 // The server sends output mixed with JSON control messages ([apitype.Note]). A control message can report a gap in the
 // output, give the position of the output that follows ([apitype.Place]), or acknowledge the input that the program has
 // read ([apitype.Taken]).
-func (x *attachment) serveConnection(ctx context.Context, onConnected func()) error {
-	conn, err := x.c.dialWebSocket(ctx, taskPath(x.id)+"/attach", x.query())
+func (a *attachment) serveConnection(ctx context.Context, onConnected func()) error {
+	conn, err := a.c.dialWebSocket(ctx, taskPath(a.id)+"/attach", a.query())
 	if err != nil {
 		return err
 	}
@@ -140,8 +140,8 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	go conn.Live(ctx) // Send keepalives.
-	if x.Input && x.Resized != nil {
-		go x.resize(ctx, conn)
+	if a.Input && a.Resized != nil {
+		go a.resize(ctx, conn)
 	}
 
 	sending := false // Input is sent only after the server has said where to resume it.
@@ -151,15 +151,15 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 		case websocket.CloseStatus(err) == websocket.StatusNormalClosure:
 			return nil
 		case websocket.CloseStatus(err) == websocket.StatusServiceRestart: // It was restarted before any output.
-			if x.Again != nil {
-				x.Again()
+			if a.Again != nil {
+				a.Again()
 			}
 			return errRestarted
 		case err != nil:
-			return x.c.connectionError(err)
+			return a.c.connectionError(err)
 		case kind != apitype.StreamNote:
-			x.write(kind, b)
-			x.next.At += int64(len(b))
+			a.write(kind, b)
+			a.next.At += int64(len(b))
 			continue
 		}
 
@@ -168,26 +168,26 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 		if err := json.Unmarshal(b, &n); err != nil {
 			return err
 		}
-		if n.Lost && x.Lost != nil {
-			x.Lost()
+		if n.Lost && a.Lost != nil {
+			a.Lost()
 		}
 		if n.From != nil { // the position of the output that follows
-			restarted := x.next.Epoch > 0 && n.From.Epoch > x.next.Epoch
-			if restarted && x.Again != nil {
-				x.Again()
+			restarted := a.next.Epoch > 0 && n.From.Epoch > a.next.Epoch
+			if restarted && a.Again != nil {
+				a.Again()
 			}
-			x.next = *n.From
-			if restarted && x.Input {
+			a.next = *n.From
+			if restarted && a.Input {
 				return errRestarted
 			}
 		}
 		if n.In != nil { // how much input the program has read
 			firstAck := !sending
-			if !x.in.acknowledge(*n.In, firstAck) {
+			if !a.in.acknowledge(*n.In, firstAck) {
 				return ErrInputGone
 			}
 			if firstAck {
-				go x.in.send(ctx, conn, n.In.Terminal)
+				go a.in.send(ctx, conn, n.In.Terminal)
 			}
 			sending = true
 		}
@@ -195,16 +195,16 @@ func (x *attachment) serveConnection(ctx context.Context, onConnected func()) er
 }
 
 // resize sends the terminal's last known size, and then each new one, until the connection ends.
-func (x *attachment) resize(ctx context.Context, conn *apitype.Line) {
+func (a *attachment) resize(ctx context.Context, conn *apitype.Line) {
 	for {
-		if x.size != nil && sendSize(ctx, conn, *x.size) != nil {
+		if a.size != nil && sendSize(ctx, conn, *a.size) != nil {
 			return
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case size := <-x.Resized:
-			x.size = &size
+		case size := <-a.Resized:
+			a.size = &size
 		}
 	}
 }
@@ -230,66 +230,66 @@ type inputBuffer struct {
 }
 
 // fill reads input into the buffer, and blocks while that is full.
-func (s *inputBuffer) fill(from io.Reader) {
+func (i *inputBuffer) fill(from io.Reader) {
 	buf := make([]byte, apitype.StreamLimit/2)
 	for {
 		n, err := from.Read(buf)
-		s.mu.Lock()
-		for len(s.data)+n > inputBufferSize && !s.stopped {
-			if s.acked <= s.start { // Nothing can be discarded until the program reads more.
-				s.changed.Wait()
+		i.mu.Lock()
+		for len(i.data)+n > inputBufferSize && !i.stopped {
+			if i.acked <= i.start { // Nothing can be discarded until the program reads more.
+				i.changed.Wait()
 				continue
 			}
-			s.data, s.start = s.data[s.acked-s.start:], s.acked
+			i.data, i.start = i.data[i.acked-i.start:], i.acked
 		}
-		s.data = append(s.data, buf[:n]...)
-		s.eof = err != nil
-		end := s.eof || s.stopped
-		s.changed.Broadcast()
-		s.mu.Unlock()
+		i.data = append(i.data, buf[:n]...)
+		i.eof = err != nil
+		end := i.eof || i.stopped
+		i.changed.Broadcast()
+		i.mu.Unlock()
 		if end {
 			return
 		}
 	}
 }
 
-func (s *inputBuffer) stop() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.stopped = true
-	s.changed.Broadcast()
+func (i *inputBuffer) stop() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.stopped = true
+	i.changed.Broadcast()
 }
 
 // acknowledge records how much the program has read. The first report on a connection sets where sending
 // resumes. It returns false if that input was already discarded.
-func (s *inputBuffer) acknowledge(t apitype.Taken, first bool) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	defer s.changed.Broadcast()
+func (i *inputBuffer) acknowledge(t apitype.Taken, first bool) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	defer i.changed.Broadcast()
 	if t.Terminal { // Keystrokes are never replayed.
-		t.At = s.sent
+		t.At = i.sent
 	}
-	if !t.Ended && t.At < s.start {
+	if !t.Ended && t.At < i.start {
 		return false
 	}
-	s.acked = min(t.At, s.start+int64(len(s.data)))
-	s.remoteClosed = t.Ended
+	i.acked = min(t.At, i.start+int64(len(i.data)))
+	i.remoteClosed = t.Ended
 	if first {
-		s.sent = s.acked
+		i.sent = i.acked
 	}
 	return true
 }
 
 // send sends buffered input until the connection ends.
-func (s *inputBuffer) send(ctx context.Context, conn *apitype.Line, terminal bool) {
+func (i *inputBuffer) send(ctx context.Context, conn *apitype.Line, terminal bool) {
 	stop := context.AfterFunc(ctx, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.changed.Broadcast()
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		i.changed.Broadcast()
 	})
 	defer stop()
 	for {
-		b, last := s.next(ctx, terminal)
+		b, last := i.next(ctx, terminal)
 		if len(b) > 0 && send(ctx, conn, apitype.StreamIn, b) != nil {
 			return
 		}
@@ -304,24 +304,24 @@ func (s *inputBuffer) send(ctx context.Context, conn *apitype.Line, terminal boo
 
 // next waits for input to send, and reports whether it is the last. It returns nothing if no more
 // input is wanted.
-func (s *inputBuffer) next(ctx context.Context, terminal bool) (b []byte, last bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for s.sent == s.start+int64(len(s.data)) && // All buffered input was sent,
-		!s.eof && // more may follow,
-		!s.remoteClosed && !s.stopped && ctx.Err() == nil { // and it is still wanted.
-		s.changed.Wait()
+func (i *inputBuffer) next(ctx context.Context, terminal bool) (b []byte, last bool) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	for i.sent == i.start+int64(len(i.data)) && // All buffered input was sent,
+		!i.eof && // more may follow,
+		!i.remoteClosed && !i.stopped && ctx.Err() == nil { // and it is still wanted.
+		i.changed.Wait()
 	}
-	if s.remoteClosed || s.stopped || ctx.Err() != nil {
+	if i.remoteClosed || i.stopped || ctx.Err() != nil {
 		return nil, false
 	}
-	b = s.data[s.sent-s.start:]
+	b = i.data[i.sent-i.start:]
 	b = b[:min(len(b), apitype.StreamLimit/2)]
-	s.sent += int64(len(b))
-	last = s.eof && s.sent == s.start+int64(len(s.data))
+	i.sent += int64(len(b))
+	last = i.eof && i.sent == i.start+int64(len(i.data))
 	if terminal { // Keystrokes are never replayed, so discard them now.
-		s.data, s.start = s.data[s.sent-s.start:], s.sent
-		s.changed.Broadcast()
+		i.data, i.start = i.data[i.sent-i.start:], i.sent
+		i.changed.Broadcast()
 	}
 	return b, last
 }

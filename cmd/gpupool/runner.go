@@ -143,12 +143,12 @@ func tenantUsers(c config.Process) (func(tenant string) *work.User, error) {
 type processOnly struct{ *process.Runner }
 
 // Start implements runner.Runner.
-func (r processOnly) Start(ctx context.Context, s runner.Spec) error {
-	if err := r.ValidateContainer(s.Container); err != nil {
+func (o processOnly) Start(ctx context.Context, s runner.Spec) error {
+	if err := o.ValidateContainer(s.Container); err != nil {
 		// Launch it with a RejectReason, so that it exits at once with the error in its log.
-		return r.StartIn(ctx, s, protocol.Container{RejectReason: err.Error()})
+		return o.StartIn(ctx, s, protocol.Container{RejectReason: err.Error()})
 	}
-	return r.Runner.Start(ctx, s)
+	return o.Runner.Start(ctx, s)
 }
 
 // ValidateContainer implements local.Runner.

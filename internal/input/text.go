@@ -53,18 +53,18 @@ func (f failingReader) Read([]byte) (int, error) { return 0, f.err }
 type newlineNormalizer struct{ afterCR bool }
 
 // Reset implements transform.Transformer.
-func (l *newlineNormalizer) Reset() { l.afterCR = false }
+func (n *newlineNormalizer) Reset() { n.afterCR = false }
 
 // Transform implements transform.Transformer.
-func (l *newlineNormalizer) Transform(dst, src []byte, _ bool) (written, read int, err error) {
+func (n *newlineNormalizer) Transform(dst, src []byte, _ bool) (written, read int, err error) {
 	for ; read < len(src); read++ {
 		if written == len(dst) {
 			return written, read, transform.ErrShortDst
 		}
 		c := src[read]
-		skip := c == '\n' && l.afterCR
-		l.afterCR = c == '\r'
-		if l.afterCR {
+		skip := c == '\n' && n.afterCR
+		n.afterCR = c == '\r'
+		if n.afterCR {
 			c = '\n'
 		}
 		if !skip {

@@ -51,10 +51,10 @@ type eofNotifier struct {
 	onEOF func()
 }
 
-func (b *eofNotifier) Read(p []byte) (int, error) {
-	n, err := b.ReadCloser.Read(p)
+func (e *eofNotifier) Read(p []byte) (int, error) {
+	n, err := e.ReadCloser.Read(p)
 	if errors.Is(err, io.EOF) {
-		b.onEOF()
+		e.onEOF()
 	}
 	return n, err
 }

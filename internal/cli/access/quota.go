@@ -199,11 +199,11 @@ func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
 type limitOrNone struct{ pflag.Value }
 
 // Set implements pflag.Value.
-func (f limitOrNone) Set(text string) error {
+func (n limitOrNone) Set(text string) error {
 	if cmdenv.IsUnlimited(text) {
 		text = "0"
 	}
-	if f.Value.Set(text) != nil {
+	if n.Value.Set(text) != nil {
 		return errors.New("expected a number such as 4, or none")
 	}
 	return nil

@@ -12,17 +12,17 @@ import (
 // fractional GPU without MIG: it uses MPS or time-slicing.
 
 // nvmlListsGPUs reports whether the GPUs' capabilities are known, which requires NVML.
-func (e *hostChecker) nvmlListsGPUs() bool { return e.hardware.Source == "NVML" && len(e.gpus) > 0 }
+func (hc *hostChecker) nvmlListsGPUs() bool { return hc.hardware.Source == "NVML" && len(hc.gpus) > 0 }
 
 // usable reports whether a GPU can run a task: it responds, and is not stuck in MIG mode without instances.
 func (g GPU) usable() bool { return g.Problem == "" && g.Capabilities.Layout != gpu.NoInstances }
 
 // byGPU groups GPUs that have the same description, as in "GPU 0, 1: text; GPU 2: other text". It omits
 // unresponsive GPUs and empty descriptions.
-func (e *hostChecker) byGPU(describe func(GPU) string) string {
+func (hc *hostChecker) byGPU(describe func(GPU) string) string {
 	var texts []string
 	indices := map[string][]string{}
-	for _, g := range e.gpus {
+	for _, g := range hc.gpus {
 		text := describe(g)
 		if text == "" || g.Problem != "" {
 			continue
@@ -39,9 +39,9 @@ func (e *hostChecker) byGPU(describe func(GPU) string) string {
 }
 
 // indicesWhere lists the indices of the GPUs that match.
-func (e *hostChecker) indicesWhere(separator string, match func(GPU) bool) string {
+func (hc *hostChecker) indicesWhere(separator string, match func(GPU) bool) string {
 	var indices []string
-	for _, g := range e.gpus {
+	for _, g := range hc.gpus {
 		if match(g) {
 			indices = append(indices, fmt.Sprint(g.Index))
 		}
@@ -50,15 +50,15 @@ func (e *hostChecker) indicesWhere(separator string, match func(GPU) bool) strin
 }
 
 // checkAllocation checks that GPUs can be allocated whole, and several to one task.
-func (e *hostChecker) checkAllocation() Result {
-	if !e.nvmlListsGPUs() {
+func (hc *hostChecker) checkAllocation() Result {
+	if !hc.nvmlListsGPUs() {
 		return skip("only NVML reports how GPUs can be allocated")
 	}
-	limits := e.byGPU(func(g GPU) string {
+	limits := hc.byGPU(func(g GPU) string {
 		switch caps := g.Capabilities; {
 		case caps.NoWholeReason != "":
 			return "not available whole: " + caps.NoWholeReason
-		case caps.NoMultiGPUReason != "" && len(e.gpus) > 1:
+		case caps.NoMultiGPUReason != "" && len(hc.gpus) > 1:
 			return "not available to multi-GPU tasks: " + caps.NoMultiGPUReason
 		case caps.MIG == gpu.MIGOn && caps.NoMIGChangeReason != "":
 			return "MIG is on, so a whole GPU is its largest instance, on which NCCL is not supported"
@@ -69,20 +69,20 @@ func (e *hostChecker) checkAllocation() Result {
 		return ok("every GPU can be allocated whole")
 	}
 	r := warn("%s", limits)
-	if !slices.ContainsFunc(e.gpus, GPU.usable) {
+	if !slices.ContainsFunc(hc.gpus, GPU.usable) {
 		r = fail(BlocksMIG, "%s", limits)
 	}
-	return r.withFix("sudo nvidia-smi -i " + e.indicesWhere(",", func(g GPU) bool {
+	return r.withFix("sudo nvidia-smi -i " + hc.indicesWhere(",", func(g GPU) bool {
 		return g.Capabilities.MIG == gpu.MIGOn
 	}) + " -mig 0    # on the host, for whole GPUs")
 }
 
 // checkQueries checks the optional NVML queries.
-func (e *hostChecker) checkQueries() Result {
-	if !e.nvmlListsGPUs() {
+func (hc *hostChecker) checkQueries() Result {
+	if !hc.nvmlListsGPUs() {
 		return skip("NVML does not respond")
 	}
-	missing := e.byGPU(func(g GPU) string {
+	missing := hc.byGPU(func(g GPU) string {
 		var effects []string
 		for _, q := range []struct{ reason, effect string }{
 			{g.Capabilities.NoMemoryQueryReason, fmt.Sprintf("no memory query, so %d MiB are assumed", g.MemoryMiB)},
@@ -102,11 +102,11 @@ func (e *hostChecker) checkQueries() Result {
 }
 
 // checkNVLink reports the NVLink domains.
-func (e *hostChecker) checkNVLink() Result {
-	if !e.nvmlListsGPUs() || len(e.gpus) == 1 {
+func (hc *hostChecker) checkNVLink() Result {
+	if !hc.nvmlListsGPUs() || len(hc.gpus) == 1 {
 		return skip("NVLink needs NVML and several GPUs")
 	}
-	return ok("%s", e.byGPU(func(g GPU) string {
+	return ok("%s", hc.byGPU(func(g GPU) string {
 		if len(g.NVLinkPeers) == 0 {
 			return "no peers (" + g.Capabilities.NoNVLinkReason + ")"
 		}
@@ -116,9 +116,9 @@ func (e *hostChecker) checkNVLink() Result {
 }
 
 // checkMIG reports whether fractional requests get MIG instances or shares on each GPU.
-func (e *hostChecker) checkMIG() Result {
+func (hc *hostChecker) checkMIG() Result {
 	var lines, fixes []string
-	for _, g := range e.gpus {
+	for _, g := range hc.gpus {
 		if g.MIG == "" || g.Problem != "" {
 			continue
 		}
@@ -130,7 +130,7 @@ func (e *hostChecker) checkMIG() Result {
 	if len(lines) == 0 {
 		return skip("the MIG mode of the GPUs is unknown")
 	}
-	text := e.byGPU(e.describeMIG)
+	text := hc.byGPU(hc.describeMIG)
 	if len(fixes) > 0 {
 		return warn("%s", text).withFix(fixes...).withDetail(lines...)
 	}
@@ -139,7 +139,7 @@ func (e *hostChecker) checkMIG() Result {
 
 func (g GPU) migChangePending() bool { return g.MIGPending != "" && g.MIGPending != g.MIG }
 
-func (e *hostChecker) describeMIG(g GPU) string {
+func (hc *hostChecker) describeMIG(g GPU) string {
 	switch caps := g.Capabilities; {
 	case g.MIG == "":
 		return ""
@@ -147,7 +147,7 @@ func (e *hostChecker) describeMIG(g GPU) string {
 		return "no MIG, so fractions are shares"
 	case g.migChangePending():
 		return fmt.Sprintf("MIG is %s, and will be %s after the next reset", g.MIG, g.MIGPending)
-	case !e.nvmlListsGPUs():
+	case !hc.nvmlListsGPUs():
 		return "MIG is " + g.MIG
 	case caps.NoMIGChangeReason == "":
 		return "MIG is " + g.MIG + ", and gpupool changes that as tasks need it"

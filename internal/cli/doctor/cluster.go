@@ -68,21 +68,21 @@ func ExamineCluster(ctx context.Context, api APIServer, inCluster bool) Report {
 	return r
 }
 
-func (x *clusterChecker) get(path string, response any) (int, error) {
-	return x.api.Request(x, http.MethodGet, path, nil, response)
+func (cc *clusterChecker) get(path string, response any) (int, error) {
+	return cc.api.Request(cc, http.MethodGet, path, nil, response)
 }
 
-func (x *clusterChecker) checkAPIServer() Result {
+func (cc *clusterChecker) checkAPIServer() Result {
 	var v struct{ GitVersion string }
-	if _, err := x.get("/version", &v); err != nil {
+	if _, err := cc.get("/version", &v); err != nil {
 		return fail(BlocksStart, "the cluster at %s does not answer: %s",
-			x.api.Where(), firstLine(err.Error())).withFix("kubectl cluster-info")
+			cc.api.Where(), firstLine(err.Error())).withFix("kubectl cluster-info")
 	}
 	var minor int
 	if _, err := fmt.Sscanf(v.GitVersion, "v1.%d", &minor); err == nil && minor < oldestMinor {
-		return fail(BlocksStart, "Kubernetes %s at %s is too old: gpupool needs 1.%d or later", v.GitVersion, x.api.Where(), oldestMinor)
+		return fail(BlocksStart, "Kubernetes %s at %s is too old: gpupool needs 1.%d or later", v.GitVersion, cc.api.Where(), oldestMinor)
 	}
-	return ok("Kubernetes %s at %s", v.GitVersion, x.api.Where())
+	return ok("Kubernetes %s at %s", v.GitVersion, cc.api.Where())
 }
 
 // requiredPermissions lists the RBAC permissions that the server requires. An empty namespace means cluster-wide.
@@ -116,11 +116,11 @@ var requiredPermissions = []struct{ verb, group, resource, name, namespace strin
 }
 
 // checkRBAC verifies the permissions of the server's ServiceAccount with access reviews.
-func (x *clusterChecker) checkRBAC() Result {
+func (cc *clusterChecker) checkRBAC() Result {
 	subject := "this account"
 	path := "selfsubjectaccessreviews"
 	user := ""
-	if !x.inCluster {
+	if !cc.inCluster {
 		subject = "the server's account"
 		path = "subjectaccessreviews"
 		user = "system:serviceaccount:" + serverName + ":" + serverName
@@ -142,7 +142,7 @@ func (x *clusterChecker) checkRBAC() Result {
 			spec["groups"] = []string{"system:serviceaccounts", "system:serviceaccounts:" + serverName, "system:authenticated"}
 		}
 		var response struct{ Status struct{ Allowed bool } }
-		if code, err := x.api.Request(x, http.MethodPost, "/apis/authorization.k8s.io/v1/"+path, map[string]any{"spec": spec}, &response); code == http.StatusForbidden {
+		if code, err := cc.api.Request(cc, http.MethodPost, "/apis/authorization.k8s.io/v1/"+path, map[string]any{"spec": spec}, &response); code == http.StatusForbidden {
 			return skip("only a cluster admin can review another account's permissions")
 		} else if err != nil {
 			return fail(BlocksStart, "cannot review the permissions of %s: %s", subject, firstLine(err.Error()))
@@ -182,13 +182,13 @@ func nodeProblem(n *core.Node) string {
 	return ""
 }
 
-func (x *clusterChecker) checkNodes() Result {
+func (cc *clusterChecker) checkNodes() Result {
 	var l core.NodeList
-	if _, err := x.get("/api/v1/nodes", &l); err != nil {
+	if _, err := cc.get("/api/v1/nodes", &l); err != nil {
 		return fail(BlocksGPUs, "the nodes cannot be listed: %s", firstLine(err.Error()))
 	}
 
-	draByNode := x.draDevices()
+	draByNode := cc.draDevices()
 	var gpuNodes, unlabelled, problems, detail []string
 	whole, instances := 0, 0
 	for _, n := range l.Items {
@@ -208,7 +208,7 @@ func (x *clusterChecker) checkNodes() Result {
 		instances += nodeInstances
 		gpuNodes = append(gpuNodes, n.Name)
 		if slices.ContainsFunc(n.Spec.Taints, func(t core.Taint) bool { return t.Key == managedLabel }) {
-			x.taintedNodes++
+			cc.taintedNodes++
 		}
 		if problem := nodeProblem(&n); problem != "" {
 			problems = append(problems, problem)
@@ -241,7 +241,7 @@ type nodeDevices struct {
 }
 
 // draDevices counts, by node, the GPUs and existing MIG instances in the ResourceSlices of NVIDIA's DRA driver.
-func (x *clusterChecker) draDevices() map[string]nodeDevices {
+func (cc *clusterChecker) draDevices() map[string]nodeDevices {
 	var l struct {
 		Items []struct {
 			Spec struct {
@@ -252,7 +252,7 @@ func (x *clusterChecker) draDevices() map[string]nodeDevices {
 			}
 		}
 	}
-	x.get("/apis/resource.k8s.io/v1/resourceslices", &l) //nolint:errcheck // a cluster without DRA has no such devices
+	cc.get("/apis/resource.k8s.io/v1/resourceslices", &l) //nolint:errcheck // a cluster without DRA has no such devices
 	out := map[string]nodeDevices{}
 	for _, s := range l.Items {
 		for _, d := range s.Spec.Devices {
@@ -273,16 +273,16 @@ func (x *clusterChecker) draDevices() map[string]nodeDevices {
 }
 
 // accountAnnotations returns the status annotations that the server keeps on its ServiceAccount.
-func (x *clusterChecker) accountAnnotations() (map[string]string, error) {
+func (cc *clusterChecker) accountAnnotations() (map[string]string, error) {
 	var account core.ServiceAccount
-	_, err := x.get("/api/v1/namespaces/"+serverName+"/serviceaccounts/"+serverName, &account)
+	_, err := cc.get("/api/v1/namespaces/"+serverName+"/serviceaccounts/"+serverName, &account)
 	return account.Annotations, err
 }
 
 // checkIdleDetection checks that the server can measure GPU utilization. Only the server can test its route to the
 // exporters, so it publishes the result in an annotation: a line with the problem, then commands that fix it.
-func (x *clusterChecker) checkIdleDetection() Result {
-	annotations, err := x.accountAnnotations()
+func (cc *clusterChecker) checkIdleDetection() Result {
+	annotations, err := cc.accountAnnotations()
 	if err != nil {
 		return skip("cannot read the server's ServiceAccount: %s", firstLine(err.Error()))
 	}
@@ -297,21 +297,21 @@ func (x *clusterChecker) checkIdleDetection() Result {
 	return ok("the server measures GPU utilization")
 }
 
-func (x *clusterChecker) checkNamespaces() Result {
+func (cc *clusterChecker) checkNamespaces() Result {
 	var l core.NamespaceList
-	switch code, err := x.get("/api/v1/namespaces?labelSelector="+managedLabel+"%3Dtrue", &l); {
+	switch code, err := cc.get("/api/v1/namespaces?labelSelector="+managedLabel+"%3Dtrue", &l); {
 	case code == http.StatusForbidden:
 		return skip("this account may not list namespaces")
 	case err != nil:
 		return fail(BlocksStart, "the namespaces cannot be listed: %s", firstLine(err.Error()))
 	}
 	for _, n := range l.Items {
-		x.managedNamespaces = append(x.managedNamespaces, n.Name)
+		cc.managedNamespaces = append(cc.managedNamespaces, n.Name)
 	}
-	if len(x.managedNamespaces) == 0 {
+	if len(cc.managedNamespaces) == 0 {
 		return warn("no namespace is managed yet, so all pods bypass gpupool").withFix("kubectl label namespace NAME " + managedLabel + "=true")
 	}
-	return ok("managed namespaces: %s", strings.Join(x.managedNamespaces, ", "))
+	return ok("managed namespaces: %s", strings.Join(cc.managedNamespaces, ", "))
 }
 
 // mayNotCreatePods distinguishes an RBAC denial, which the server's own account gets, from an admission failure.
@@ -319,10 +319,10 @@ func mayNotCreatePods(err error) bool {
 	return err != nil && strings.Contains(err.Error(), `cannot create resource "pods"`)
 }
 
-func (x *clusterChecker) checkGPUPod() Result {
-	gated, err := x.dryRunPod(map[string]any{"limits": map[string]string{gpuResource: "1"}})
+func (cc *clusterChecker) checkGPUPod() Result {
+	gated, err := cc.dryRunPod(map[string]any{"limits": map[string]string{gpuResource: "1"}})
 	switch {
-	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
+	case len(cc.managedNamespaces) == 0, mayNotCreatePods(err):
 		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil && strings.Contains(err.Error(), "pods.gpupool.dev"):
 		return fail(BlocksStart, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s",
@@ -330,31 +330,31 @@ func (x *clusterChecker) checkGPUPod() Result {
 			withFix("kubectl -n " + serverName + " get pods   # if they are ready, allow traffic from the control plane to their port 8471")
 	case err != nil:
 		return fail(BlocksStart, "a pod with a GPU is refused in %s: %s",
-			x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+			cc.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case !gated:
-		return fail(BlocksStart, "a pod with a GPU would not be gated in %s", x.managedNamespaces[0]).withFix(applyManifests)
+		return fail(BlocksStart, "a pod with a GPU would not be gated in %s", cc.managedNamespaces[0]).withFix(applyManifests)
 	}
 	return ok("a pod with a GPU would be gated and queued")
 }
 
-func (x *clusterChecker) checkCPUPod() Result {
-	gated, err := x.dryRunPod(nil)
+func (cc *clusterChecker) checkCPUPod() Result {
+	gated, err := cc.dryRunPod(nil)
 	switch {
-	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
+	case len(cc.managedNamespaces) == 0, mayNotCreatePods(err):
 		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil:
 		return fail(BlocksStart, "a pod without GPUs is refused in %s: %s",
-			x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+			cc.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case gated:
 		return fail(BlocksStart, "a pod without GPUs would be gated in %s",
-			x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+			cc.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	}
 	return ok("a pod without GPUs would bypass gpupool")
 }
 
 // dryRunPod creates a pod as a dry run, and reports whether admission added gpupool's scheduling gate.
-func (x *clusterChecker) dryRunPod(resources map[string]any) (gated bool, err error) {
-	if len(x.managedNamespaces) == 0 {
+func (cc *clusterChecker) dryRunPod(resources map[string]any) (gated bool, err error) {
+	if len(cc.managedNamespaces) == 0 {
 		return false, nil
 	}
 	container := map[string]any{"name": "try", "image": "busybox", "resources": resources, "securityContext": map[string]any{ // Pod Security may require these.
@@ -368,6 +368,6 @@ func (x *clusterChecker) dryRunPod(resources map[string]any) (gated bool, err er
 		"spec":       map[string]any{"containers": []any{container}},
 	}
 	var admitted core.Pod
-	_, err = x.api.Request(x, http.MethodPost, "/api/v1/namespaces/"+x.managedNamespaces[0]+"/pods?dryRun=All", pod, &admitted)
+	_, err = cc.api.Request(cc, http.MethodPost, "/api/v1/namespaces/"+cc.managedNamespaces[0]+"/pods?dryRun=All", pod, &admitted)
 	return slices.ContainsFunc(admitted.Spec.SchedulingGates, func(g core.PodSchedulingGate) bool { return g.Name == schedulingGate }), err
 }

@@ -23,7 +23,7 @@ type drift struct {
 
 // manifestDrift compares each admission object of a manifest with the live object. Inside the cluster it skips objects
 // that it may not read, because the server's ServiceAccount can read only the two that gate pods.
-func (x *clusterChecker) manifestDrift(file string) (drift, error) {
+func (cc *clusterChecker) manifestDrift(file string) (drift, error) {
 	var d drift
 	text, err := deploy.Objects.ReadFile(file)
 	if err != nil {
@@ -37,8 +37,8 @@ func (x *clusterChecker) manifestDrift(file string) (drift, error) {
 		metadata, _ := want["metadata"].(map[string]any)
 		kind, name := fmt.Sprint(want["kind"]), fmt.Sprint(metadata["name"])
 		resource := strings.Replace(strings.ToLower(kind)+"s", "policys", "policies", 1)
-		switch code, err := x.get(admissionAPI+"/"+resource+"/"+name, &live); {
-		case code == http.StatusForbidden && x.inCluster: // Skip it.
+		switch code, err := cc.get(admissionAPI+"/"+resource+"/"+name, &live); {
+		case code == http.StatusForbidden && cc.inCluster: // Skip it.
 		case code == http.StatusNotFound:
 			d.missing = append(d.missing, kind+" "+name)
 		case err != nil:
@@ -81,8 +81,8 @@ func (d drift) result(healthy Result, fix string) Result {
 	return healthy
 }
 
-func (x *clusterChecker) checkWebhook() Result {
-	d, err := x.manifestDrift("gate.yaml")
+func (cc *clusterChecker) checkWebhook() Result {
+	d, err := cc.manifestDrift("gate.yaml")
 	if err != nil {
 		return fail(BlocksStart, "cannot read the admission configuration: %s", firstLine(err.Error()))
 	}
@@ -90,15 +90,15 @@ func (x *clusterChecker) checkWebhook() Result {
 }
 
 // checkPolicies checks the optional admission policies. Either all or none of them must be installed.
-func (x *clusterChecker) checkPolicies() Result {
+func (cc *clusterChecker) checkPolicies() Result {
 	var api struct{ Resources []struct{ Name string } }
-	if _, err := x.get(admissionAPI, &api); err != nil {
+	if _, err := cc.get(admissionAPI, &api); err != nil {
 		return fail(BlocksStart, "cannot list the admission APIs: %s", firstLine(err.Error()))
 	}
 	if !slices.Contains(api.Resources, struct{ Name string }{"mutatingadmissionpolicies"}) {
 		return skip("the webhook gates pods; admission policies need Kubernetes 1.36")
 	}
-	d, err := x.manifestDrift("policy.yaml")
+	d, err := cc.manifestDrift("policy.yaml")
 	switch {
 	case err != nil:
 		return fail(BlocksStart, "cannot read the admission policies: %s", firstLine(err.Error()))
@@ -117,9 +117,9 @@ func podCondition(p *core.Pod, kind core.PodConditionType) core.PodCondition {
 	return core.PodCondition{}
 }
 
-func (x *clusterChecker) checkServerPods() Result {
+func (cc *clusterChecker) checkServerPods() Result {
 	var l core.PodList
-	if _, err := x.get("/api/v1/namespaces/"+serverName+"/pods?labelSelector=app%3Dgpupool", &l); err != nil {
+	if _, err := cc.get("/api/v1/namespaces/"+serverName+"/pods?labelSelector=app%3Dgpupool", &l); err != nil {
 		return fail(BlocksStart, "cannot list the server's pods: %s", firstLine(err.Error()))
 	}
 	if len(l.Items) == 0 {
@@ -137,25 +137,25 @@ func (x *clusterChecker) checkServerPods() Result {
 	if len(unready) == 0 {
 		return ok("ready: %s", strings.Join(ready, ", "))
 	}
-	why, fix := x.whyNotReady(&unready[0])
+	why, fix := cc.whyNotReady(&unready[0])
 	if len(ready) > 0 {
 		return warn("pod %s is not ready: %s", unready[0].Name, why).withFix(fix...)
 	}
 	return fail(BlocksStart, "pod %s is not ready, so no GPU pod starts: %s", unready[0].Name, why).withFix(fix...)
 }
 
-func (x *clusterChecker) whyNotReady(p *core.Pod) (reason string, fix []string) {
+func (cc *clusterChecker) whyNotReady(p *core.Pod) (reason string, fix []string) {
 	kubectl := "kubectl -n " + serverName + " "
 	name := p.Name
 	var set struct {
 		Status struct{ UpdateRevision string }
 	}
-	_, err := x.get("/apis/apps/v1/namespaces/"+serverName+"/statefulsets/"+serverName, &set)
+	_, err := cc.get("/apis/apps/v1/namespaces/"+serverName+"/statefulsets/"+serverName, &set)
 	if err == nil && set.Status.UpdateRevision != p.Labels["controller-revision-hash"] {
 		return "it has an outdated spec, and a StatefulSet does not replace a pod that is not ready", []string{kubectl + "delete pod " + name}
 	}
 	if p.Spec.NodeName == "" {
-		if reason := x.whyNoVolume("data-" + name); reason != "" {
+		if reason := cc.whyNoVolume("data-" + name); reason != "" {
 			return reason, []string{
 				"kubectl get storageclass",
 				"kubectl annotate storageclass NAME storageclass.kubernetes.io/is-default-class=true",
@@ -175,18 +175,18 @@ func (x *clusterChecker) whyNotReady(p *core.Pod) (reason string, fix []string) 
 }
 
 // whyNoVolume explains a PersistentVolumeClaim that nothing will provision, or returns "".
-func (x *clusterChecker) whyNoVolume(name string) string {
+func (cc *clusterChecker) whyNoVolume(name string) string {
 	var claim struct {
 		Spec struct{ StorageClassName, VolumeName string }
 	}
-	if _, err := x.get("/api/v1/namespaces/"+serverName+"/persistentvolumeclaims/"+name, &claim); err != nil || claim.Spec.VolumeName != "" {
+	if _, err := cc.get("/api/v1/namespaces/"+serverName+"/persistentvolumeclaims/"+name, &claim); err != nil || claim.Spec.VolumeName != "" {
 		return ""
 	}
 	class := claim.Spec.StorageClassName
 	if class == "" {
 		return "the cluster has no default StorageClass for its volume " + name + "; set one, or create a PersistentVolume"
 	}
-	if code, _ := x.get("/apis/storage.k8s.io/v1/storageclasses/"+class, nil); code == http.StatusNotFound {
+	if code, _ := cc.get("/apis/storage.k8s.io/v1/storageclasses/"+class, nil); code == http.StatusNotFound {
 		return "the StorageClass " + class + " of its volume " + name + " does not exist"
 	}
 	return ""
@@ -206,12 +206,12 @@ func (w *workload) toleratesTaint() bool {
 
 // checkTaints finds required workloads that do not tolerate gpupool's taint. Their pods keep running after the taint is
 // set, so nothing else shows the problem before their next restart.
-func (x *clusterChecker) checkTaints() Result {
-	if x.taintedNodes == 0 {
+func (cc *clusterChecker) checkTaints() Result {
+	if cc.taintedNodes == 0 {
 		return skip("no GPU node has the taint %s, so pods of other namespaces can take GPUs", managedLabel)
 	}
 	var daemons struct{ Items []workload }
-	if _, err := x.get("/apis/apps/v1/daemonsets", &daemons); err != nil {
+	if _, err := cc.get("/apis/apps/v1/daemonsets", &daemons); err != nil {
 		return skip("cannot list DaemonSets: %s", firstLine(err.Error()))
 	}
 	var names, fix []string
@@ -229,33 +229,33 @@ func (x *clusterChecker) checkTaints() Result {
 		}
 	}
 	var server workload
-	if _, err := x.get("/apis/apps/v1/namespaces/"+serverName+"/statefulsets/"+serverName, &server); err == nil {
+	if _, err := cc.get("/apis/apps/v1/namespaces/"+serverName+"/statefulsets/"+serverName, &server); err == nil {
 		check("statefulset", &server)
 	}
 	if len(names) > 0 {
 		return warn("the taint %s keeps %s from restarting on GPU nodes", managedLabel, strings.Join(names, ", ")).withFix(fix...)
 	}
-	return ok("gpupool and NVIDIA's DaemonSets tolerate the taint on %s", plural(x.taintedNodes, "node"))
+	return ok("gpupool and NVIDIA's DaemonSets tolerate the taint on %s", plural(cc.taintedNodes, "node"))
 }
 
 // checkDRA checks that GPUs of NVIDIA's DRA driver can be requested as nvidia.com/gpu.
-func (x *clusterChecker) checkDRA() Result {
-	if code, _ := x.get("/apis/resource.k8s.io/v1", nil); code == http.StatusNotFound {
-		if _, err := x.get("/apis/resource.k8s.io", nil); err == nil {
+func (cc *clusterChecker) checkDRA() Result {
+	if code, _ := cc.get("/apis/resource.k8s.io/v1", nil); code == http.StatusNotFound {
+		if _, err := cc.get("/apis/resource.k8s.io", nil); err == nil {
 			return warn("the cluster has only the beta API of DRA: gpupool manages a DRA driver's GPUs from Kubernetes 1.34")
 		}
 		return skip("DRA needs Kubernetes 1.34")
 	}
-	if len(x.draDevices()) == 0 {
+	if len(cc.draDevices()) == 0 {
 		return skip("no GPUs come from NVIDIA's DRA driver")
 	}
 	var class struct {
 		Spec struct{ ExtendedResourceName string }
 	}
-	if code, _ := x.get("/apis/resource.k8s.io/v1/deviceclasses/gpu.nvidia.com", &class); code == http.StatusForbidden {
+	if code, _ := cc.get("/apis/resource.k8s.io/v1/deviceclasses/gpu.nvidia.com", &class); code == http.StatusForbidden {
 		return skip("this account may not read DeviceClasses")
 	}
-	annotations, _ := x.accountAnnotations() // The idle check reports the error.
+	annotations, _ := cc.accountAnnotations() // The idle check reports the error.
 	// Either Kubernetes maps the resource to the DeviceClass, or gpupool turns such requests into ResourceClaims. The
 	// annotation lists the resources for which gpupool does so.
 	if class.Spec.ExtendedResourceName != gpuResource &&

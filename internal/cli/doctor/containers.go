@@ -10,12 +10,12 @@ import (
 // minPodmanVersion is the first version of podman that supports CDI devices.
 const minPodmanVersion = "4.1.0"
 
-func (e *hostChecker) checkPodman() Result {
-	if e.lookPath("podman") == "" {
+func (hc *hostChecker) checkPodman() Result {
+	if hc.lookPath("podman") == "" {
 		// installCommand takes the package names for deb and for rpm distributions.
-		return warn("podman is not installed: tasks run as processes, without images").withFix(e.installCommand("podman crun", "podman crun"))
+		return warn("podman is not installed: tasks run as processes, without images").withFix(hc.installCommand("podman crun", "podman crun"))
 	}
-	out, err := e.opts.System.Run(e.ctx, "podman", "info", "--format", "json")
+	out, err := hc.opts.System.Run(hc.ctx, "podman", "info", "--format", "json")
 	if err != nil {
 		return fail(BlocksContainers, "podman is installed but fails: %s", firstLine(err.Error())).withFix("podman info")
 	}
@@ -38,81 +38,81 @@ func (e *hostChecker) checkPodman() Result {
 	switch {
 	case lessVersion(v, minPodmanVersion):
 		return fail(BlocksContainers, "podman %s is too old: CDI devices need %s or later",
-			v, minPodmanVersion).withFix(e.installCommand("podman", "podman")).withDetail(detail)
+			v, minPodmanVersion).withFix(hc.installCommand("podman", "podman")).withDetail(detail)
 	case !info.Host.Security.SeccompEnabled:
 		return warn("podman %s runs containers without seccomp", v).withFix("podman info --format '{{.Host.Security}}'").withDetail(detail)
 	}
 	return ok("podman %s works", v).withDetail(detail)
 }
 
-func (e *hostChecker) checkOCIRuntime() Result {
-	if e.lookPath("podman") == "" {
+func (hc *hostChecker) checkOCIRuntime() Result {
+	if hc.lookPath("podman") == "" {
 		return skip("podman is not installed")
 	}
-	if e.selinuxDeniesDevices() {
+	if hc.selinuxDeniesDevices() {
 		return fail(BlocksContainers, "SELinux denies containers access to the GPUs' device nodes").withFix("sudo setsebool -P container_use_devices on")
 	}
 	for _, name := range []string{"crun", "runc"} {
-		if binary := e.lookPath(name); binary != "" {
+		if binary := hc.lookPath(name); binary != "" {
 			return ok("the OCI runtime is %s (%s)", name, binary)
 		}
 	}
-	return fail(BlocksContainers, "neither crun nor runc is installed: podman cannot start containers").withFix(e.installCommand("crun", "crun"))
+	return fail(BlocksContainers, "neither crun nor runc is installed: podman cannot start containers").withFix(hc.installCommand("crun", "crun"))
 }
 
 // selinuxDeniesDevices reports whether SELinux is enforcing and the boolean container_use_devices is off (see --device
 // in podman-run(1)). An SELinux boolean's file begins with its current value.
-func (e *hostChecker) selinuxDeniesDevices() bool {
-	return strings.HasPrefix(e.readFile("sys/fs/selinux/enforce"), "1") &&
-		!strings.HasPrefix(e.readFile("sys/fs/selinux/booleans/container_use_devices"), "1")
+func (hc *hostChecker) selinuxDeniesDevices() bool {
+	return strings.HasPrefix(hc.readFile("sys/fs/selinux/enforce"), "1") &&
+		!strings.HasPrefix(hc.readFile("sys/fs/selinux/booleans/container_use_devices"), "1")
 }
 
 // checkCDI checks that a CDI spec exists and matches the loaded driver.
-func (e *hostChecker) checkCDI() Result {
+func (hc *hostChecker) checkCDI() Result {
 	var specs []string
 	for _, dir := range []string{"etc/cdi", "var/run/cdi"} {
 		for _, ext := range []string{"yaml", "json"} {
-			specs = append(specs, e.glob(path.Join(dir, "*."+ext))...)
+			specs = append(specs, hc.glob(path.Join(dir, "*."+ext))...)
 		}
 	}
 	const generate = "sudo nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"
 	var nvidiaSpecs, stale []string
 	for _, s := range specs {
-		text := e.readFile(s)
+		text := hc.readFile(s)
 		if !strings.Contains(text, "nvidia.com/") {
 			continue
 		}
 		nvidiaSpecs = append(nvidiaSpecs, "/"+s)
 		// The file name of the library, such as libcuda.so.570.124.06, shows which driver the spec was generated for.
-		if i := strings.Index(text, "libcuda.so."); i >= 0 && e.moduleVersion != "" {
-			if v := versionPattern().FindString(text[i:min(len(text), i+40)]); v != "" && v != e.moduleVersion {
+		if i := strings.Index(text, "libcuda.so."); i >= 0 && hc.moduleVersion != "" {
+			if v := versionPattern().FindString(text[i:min(len(text), i+40)]); v != "" && v != hc.moduleVersion {
 				stale = append(stale, fmt.Sprintf("/%s (%s)", s, v))
 			}
 		}
 	}
-	toolkit := e.lookPath("nvidia-ctk")
+	toolkit := hc.lookPath("nvidia-ctk")
 	switch {
-	case e.moduleVersion == "" && !e.isWSL():
+	case hc.moduleVersion == "" && !hc.isWSL():
 		return skip("the kernel module is not loaded")
 	case len(stale) > 0:
 		return warn("a CDI spec is not for the loaded driver %s: %s",
-			e.moduleVersion, strings.Join(stale, ", ")).withFix(generate).withDetail(nvidiaSpecs...)
+			hc.moduleVersion, strings.Join(stale, ", ")).withFix(generate).withDetail(nvidiaSpecs...)
 	case toolkit == "" && len(nvidiaSpecs) == 0:
 		return warn("nvidia-container-toolkit is not installed: containers get the device nodes but not the driver's libraries").
-			withFix(e.installCommand("nvidia-container-toolkit", "nvidia-container-toolkit"), generate)
+			withFix(hc.installCommand("nvidia-container-toolkit", "nvidia-container-toolkit"), generate)
 	case len(nvidiaSpecs) == 0:
 		return warn("there is no NVIDIA CDI spec in /etc/cdi or /var/run/cdi: containers do not get the driver's libraries").withFix(generate)
 	}
-	return ok("the CDI spec for driver %s is in %s", e.driverVersion(), strings.Join(nvidiaSpecs, ", ")).withDetail(nvidiaSpecs...)
+	return ok("the CDI spec for driver %s is in %s", hc.driverVersion(), strings.Join(nvidiaSpecs, ", ")).withDetail(nvidiaSpecs...)
 }
 
 // checkVisibleDevices checks that an image cannot get every GPU by setting NVIDIA_VISIBLE_DEVICES.
-func (e *hostChecker) checkVisibleDevices() Result {
+func (hc *hostChecker) checkVisibleDevices() Result {
 	const file, key = "etc/nvidia-container-runtime/config.toml", "accept-nvidia-visible-devices-envvar-when-unprivileged"
-	if e.stat(file) == nil {
+	if hc.stat(file) == nil {
 		return skip("nvidia-container-runtime is not configured")
 	}
-	for line := range strings.Lines(e.readFile(file)) {
+	for line := range strings.Lines(hc.readFile(file)) {
 		if k, v, _ := strings.Cut(line, "="); strings.TrimSpace(k) == key && strings.HasPrefix(strings.TrimSpace(v), "false") {
 			return ok("nvidia-container-runtime ignores NVIDIA_VISIBLE_DEVICES from unprivileged containers")
 		}

@@ -11,40 +11,40 @@ import (
 	"syscall"
 )
 
-func (e *hostChecker) checkKernelModule() Result {
+func (hc *hostChecker) checkKernelModule() Result {
 	switch {
-	case e.moduleVersion != "":
-		return ok("NVIDIA kernel module %s is loaded", e.moduleVersion).withDetail(firstLine(e.readFile("proc/driver/nvidia/version")))
-	case e.isWSL():
+	case hc.moduleVersion != "":
+		return ok("NVIDIA kernel module %s is loaded", hc.moduleVersion).withDetail(firstLine(hc.readFile("proc/driver/nvidia/version")))
+	case hc.isWSL():
 		return ok("this is WSL2, which uses the NVIDIA driver of Windows through /dev/dxg")
-	case e.stat("proc/driver/nvidia/version") != nil:
+	case hc.stat("proc/driver/nvidia/version") != nil:
 		return warn("an NVIDIA kernel module is loaded, but its version cannot be parsed: %q",
-			firstLine(e.readFile("proc/driver/nvidia/version"))).
+			firstLine(hc.readFile("proc/driver/nvidia/version"))).
 			withFix("cat /proc/driver/nvidia/version")
-	case e.nvmlListsGPUs():
+	case hc.nvmlListsGPUs():
 		return warn("NVML reports %s, but no NVIDIA kernel module is visible: this is a sandbox, or the library is a mock",
-			plural(len(e.gpus), "GPU"))
-	case len(e.pciAddresses) == 0:
+			plural(len(hc.gpus), "GPU"))
+	case len(hc.pciAddresses) == 0:
 		return fail(BlocksGPUs, "no NVIDIA GPU is on the PCI bus, and no NVIDIA driver is loaded").withFix("gpupool serve --fake 8xH100-80GB")
-	case e.stat("sys/module/nouveau") != nil:
+	case hc.stat("sys/module/nouveau") != nil:
 		return fail(BlocksGPUs, "%s on the PCI bus, driven by nouveau instead of NVIDIA's driver",
-			plural(len(e.pciAddresses), "NVIDIA GPU")).
+			plural(len(hc.pciAddresses), "NVIDIA GPU")).
 			withFix(append([]string{"echo 'blacklist nouveau' | sudo tee /etc/modprobe.d/no-nouveau.conf"},
-				append(e.driverInstallCommands(), "sudo reboot")...)...).withDetail(e.pciAddresses...)
+				append(hc.driverInstallCommands(), "sudo reboot")...)...).withDetail(hc.pciAddresses...)
 	}
-	if _, err := e.opts.System.Run(e.ctx, "modinfo", "-F", "version", "nvidia"); err == nil {
+	if _, err := hc.opts.System.Run(hc.ctx, "modinfo", "-F", "version", "nvidia"); err == nil {
 		return fail(BlocksGPUs, "%s on the PCI bus, and the NVIDIA kernel module is installed but not loaded",
-			plural(len(e.pciAddresses), "NVIDIA GPU")).
+			plural(len(hc.pciAddresses), "NVIDIA GPU")).
 			withFix("sudo modprobe nvidia").
-			withDetail(e.pciAddresses...)
+			withDetail(hc.pciAddresses...)
 	}
-	return fail(BlocksGPUs, "%s on the PCI bus, but no NVIDIA driver is installed", plural(len(e.pciAddresses), "NVIDIA GPU")).
-		withFix(e.driverInstallCommands()...).
-		withDetail(e.pciAddresses...)
+	return fail(BlocksGPUs, "%s on the PCI bus, but no NVIDIA driver is installed", plural(len(hc.pciAddresses), "NVIDIA GPU")).
+		withFix(hc.driverInstallCommands()...).
+		withDetail(hc.pciAddresses...)
 }
 
-func (e *hostChecker) driverInstallCommands() []string {
-	switch id := e.distribution(); {
+func (hc *hostChecker) driverInstallCommands() []string {
+	switch id := hc.distribution(); {
 	case strings.Contains(id, "ubuntu"):
 		return []string{"sudo ubuntu-drivers install --gpgpu"}
 	case strings.Contains(id, "debian"):
@@ -56,9 +56,9 @@ func (e *hostChecker) driverInstallCommands() []string {
 }
 
 // distribution returns ID and ID_LIKE from os-release, separated by spaces.
-func (e *hostChecker) distribution() string {
+func (hc *hostChecker) distribution() string {
 	var ids []string
-	for line := range strings.Lines(e.readFile("etc/os-release")) {
+	for line := range strings.Lines(hc.readFile("etc/os-release")) {
 		if k, v, _ := strings.Cut(strings.TrimSpace(line), "="); k == "ID" || k == "ID_LIKE" {
 			ids = append(ids, strings.Trim(v, `"`))
 		}
@@ -67,8 +67,8 @@ func (e *hostChecker) distribution() string {
 }
 
 // installCommand returns the command that installs a package on this distribution.
-func (e *hostChecker) installCommand(deb, rpm string) string {
-	if id := e.distribution(); strings.Contains(id, "rhel") || strings.Contains(id, "fedora") {
+func (hc *hostChecker) installCommand(deb, rpm string) string {
+	if id := hc.distribution(); strings.Contains(id, "rhel") || strings.Contains(id, "fedora") {
 		return "sudo dnf install -y " + rpm
 	}
 	return "sudo apt-get install -y " + deb
@@ -87,10 +87,10 @@ var libraryDirs = []string{
 
 // libraryVersion returns the version in the file name of a driver library. If the library exists but no file name has a
 // version, version is empty and found is true.
-func (e *hostChecker) libraryVersion(name string) (version string, found bool) {
+func (hc *hostChecker) libraryVersion(name string) (version string, found bool) {
 	for _, dir := range libraryDirs {
-		found = found || e.stat(path.Join(dir, name+".1")) != nil
-		for _, file := range e.glob(path.Join(dir, name+".*")) {
+		found = found || hc.stat(path.Join(dir, name+".1")) != nil
+		for _, file := range hc.glob(path.Join(dir, name+".*")) {
 			if v := versionPattern().FindString(path.Base(file)); v != "" {
 				return v, true
 			}
@@ -100,32 +100,32 @@ func (e *hostChecker) libraryVersion(name string) (version string, found bool) {
 }
 
 // checkNVML checks that NVML loads and matches the kernel module.
-func (e *hostChecker) checkNVML() Result {
-	libVersion, found := e.libraryVersion("libnvidia-ml.so")
+func (hc *hostChecker) checkNVML() Result {
+	libVersion, found := hc.libraryVersion("libnvidia-ml.so")
 	switch {
-	case e.hardware.Source == "NVML" && libVersion != "" && e.moduleVersion != "" && libVersion != e.moduleVersion:
+	case hc.hardware.Source == "NVML" && libVersion != "" && hc.moduleVersion != "" && libVersion != hc.moduleVersion:
 		return warn("NVML responds, but its library is %s and the kernel module %s: new programs may fail with a version mismatch",
-			libVersion, e.moduleVersion).
+			libVersion, hc.moduleVersion).
 			withFix("sudo reboot")
-	case e.hardware.Source == "NVML":
-		return ok("NVML answers: driver %s, %s", cmp.Or(e.hardware.Driver, "of unknown version"), plural(len(e.gpus), "GPU")).
-			withDetail(gpuLines(e.gpus)...)
-	case e.moduleVersion == "" && !e.isWSL():
+	case hc.hardware.Source == "NVML":
+		return ok("NVML answers: driver %s, %s", cmp.Or(hc.hardware.Driver, "of unknown version"), plural(len(hc.gpus), "GPU")).
+			withDetail(gpuLines(hc.gpus)...)
+	case hc.moduleVersion == "" && !hc.isWSL():
 		return skip("the kernel module is not loaded")
-	case libVersion != "" && libVersion != e.moduleVersion:
+	case libVersion != "" && libVersion != hc.moduleVersion:
 		return fail(BlocksGPUs, "libnvidia-ml.so.1 is %s and the kernel module %s: the driver was upgraded, but the old module is still loaded",
-			libVersion, e.moduleVersion).
+			libVersion, hc.moduleVersion).
 			withFix("sudo reboot")
 	case !found:
 		return fail(BlocksGPUs, "the driver is loaded, but libnvidia-ml.so.1 is not installed").
-			withFix(e.installCommand("libnvidia-ml1", "nvidia-driver-cuda-libs"))
-	case errors.Is(e.nvmlErr, ErrNoNVML):
-		return fail(BlocksGPUs, "%s", ErrNoNVML).withFix("CGO_ENABLED=1 go build -o gpupool ./cmd/gpupool").withDetail(gpuLines(e.gpus)...)
-	case e.nvmlErr != nil:
-		return fail(BlocksGPUs, "NVML failed: %s", firstLine(e.nvmlErr.Error())).
+			withFix(hc.installCommand("libnvidia-ml1", "nvidia-driver-cuda-libs"))
+	case errors.Is(hc.nvmlErr, ErrNoNVML):
+		return fail(BlocksGPUs, "%s", ErrNoNVML).withFix("CGO_ENABLED=1 go build -o gpupool ./cmd/gpupool").withDetail(gpuLines(hc.gpus)...)
+	case hc.nvmlErr != nil:
+		return fail(BlocksGPUs, "NVML failed: %s", firstLine(hc.nvmlErr.Error())).
 			withFix("nvidia-smi -q", "sudo dmesg | grep -i -e nvrm -e xid")
 	}
-	return warn("NVML was not queried; the following checks use %s", cmp.Or(e.hardware.Source, "/proc")).withDetail(gpuLines(e.gpus)...)
+	return warn("NVML was not queried; the following checks use %s", cmp.Or(hc.hardware.Source, "/proc")).withDetail(gpuLines(hc.gpus)...)
 }
 
 func gpuLines(gpus []GPU) (lines []string) {
@@ -137,16 +137,16 @@ func gpuLines(gpus []GPU) (lines []string) {
 }
 
 // checkDriverVersion compares the driver with the minimum version for MIG on each GPU model.
-func (e *hostChecker) checkDriverVersion() Result {
-	installed := e.driverVersion()
+func (hc *hostChecker) checkDriverVersion() Result {
+	installed := hc.driverVersion()
 	if installed == "" {
 		return skip("no driver is loaded")
 	}
-	if len(e.gpus) == 0 {
+	if len(hc.gpus) == 0 {
 		return warn("driver %s is loaded but reports no GPU", installed).withFix("sudo dmesg | grep -i -e nvrm -e xid")
 	}
 	var lines, tooOld []string
-	for _, g := range e.gpus {
+	for _, g := range hc.gpus {
 		m, known := lookupModel(g)
 		minimum := versionPattern().FindString(m.MinDriver)
 		if strings.Contains(m.MinDriver, "DGX Station") { // servers with that GPU run older drivers
@@ -166,23 +166,23 @@ func (e *hostChecker) checkDriverVersion() Result {
 	tooOld = slices.Compact(tooOld)
 	if len(tooOld) > 0 {
 		return warn("driver %s is older than NVIDIA requires: %s", installed, strings.Join(tooOld, ", ")).
-			withFix(append(e.driverInstallCommands(), "sudo reboot")...).
+			withFix(append(hc.driverInstallCommands(), "sudo reboot")...).
 			withDetail(lines...)
 	}
-	return ok("driver %s is new enough for %s", installed, plural(len(e.gpus), "GPU")).withDetail(lines...)
+	return ok("driver %s is new enough for %s", installed, plural(len(hc.gpus), "GPU")).withDetail(lines...)
 }
 
 // checkDeviceNodes checks that the device nodes exist and that this process can open them.
-func (e *hostChecker) checkDeviceNodes() Result {
-	if e.isWSL() {
+func (hc *hostChecker) checkDeviceNodes() Result {
+	if hc.isWSL() {
 		return ok("/dev/dxg exists")
 	}
-	if e.moduleVersion == "" {
+	if hc.moduleVersion == "" {
 		return skip("the kernel module is not loaded")
 	}
 	want := []string{"/dev/nvidiactl", "/dev/nvidia-uvm"}
 	create := []string{"sudo nvidia-modprobe -u"}
-	for _, g := range e.gpus {
+	for _, g := range hc.gpus {
 		if g.Minor >= 0 { // A negative minor number is unknown.
 			want = append(want, fmt.Sprintf("/dev/nvidia%d", g.Minor))
 			create = append(create, fmt.Sprintf("-c %d", g.Minor))
@@ -190,11 +190,11 @@ func (e *hostChecker) checkDeviceNodes() Result {
 	}
 	var missing, denied, lines []string
 	for _, n := range want {
-		info := e.stat(n)
+		info := hc.stat(n)
 		switch {
 		case info == nil:
 			missing = append(missing, n)
-		case !e.canReadWrite(info):
+		case !hc.canReadWrite(info):
 			denied = append(denied, n)
 		default:
 			lines = append(lines, n+" "+info.Mode().String())
@@ -214,28 +214,28 @@ func (e *hostChecker) checkDeviceNodes() Result {
 }
 
 // canReadWrite reports whether this process may read and write a file. Group permissions are not considered.
-func (e *hostChecker) canReadWrite(info fs.FileInfo) bool {
+func (hc *hostChecker) canReadWrite(info fs.FileInfo) bool {
 	const dacOverride = 1 // CAP_DAC_OVERRIDE
 	perm := info.Mode().Perm()
 	if perm&0o006 == 0o006 || // Everyone may read and write it.
-		e.credentials.uid == 0 && e.hasLinuxCapability(dacOverride) {
+		hc.credentials.uid == 0 && hc.hasLinuxCapability(dacOverride) {
 		return true
 	}
 	st, hasOwner := info.Sys().(*syscall.Stat_t)
-	return hasOwner && int(st.Uid) == e.credentials.uid && perm&0o600 == 0o600
+	return hasOwner && int(st.Uid) == hc.credentials.uid && perm&0o600 == 0o600
 }
 
-func (e *hostChecker) hasLinuxCapability(capability uint) bool {
-	return e.credentials.caps>>capability&1 == 1
+func (hc *hostChecker) hasLinuxCapability(capability uint) bool {
+	return hc.credentials.caps>>capability&1 == 1
 }
 
 // checkHealth reports unresponsive GPUs, pending recovery actions and disabled ECC.
-func (e *hostChecker) checkHealth() Result {
-	if e.hardware.Source == "" {
+func (hc *hostChecker) checkHealth() Result {
+	if hc.hardware.Source == "" {
 		return skip("neither NVML nor nvidia-smi responds")
 	}
 	var unhealthy, noECC, fixes, lines []string
-	for _, g := range e.gpus {
+	for _, g := range hc.gpus {
 		if g.Problem != "" {
 			unhealthy = append(unhealthy, fmt.Sprintf("GPU %d does not respond (%s)", g.Index, firstLine(g.Problem)))
 			fixes = append(fixes, "sudo dmesg | grep -i -e nvrm -e xid")
@@ -257,7 +257,7 @@ func (e *hostChecker) checkHealth() Result {
 		return warn("ECC is off on GPU %s: memory errors go undetected", strings.Join(noECC, ", ")).
 			withFix("sudo nvidia-smi -i "+strings.Join(noECC, ",")+" -e 1", "sudo reboot").withDetail(lines...)
 	}
-	if !slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.Recovery != "" }) {
+	if !slices.ContainsFunc(hc.gpus, func(g GPU) bool { return g.Recovery != "" }) {
 		return skip("this driver does not report recovery actions").withDetail(lines...)
 	}
 	return ok("no GPU needs a recovery action").withDetail(lines...)
@@ -280,32 +280,32 @@ func resetFix(index int) string {
 }
 
 // checkFabric checks for Fabric Manager, without which CUDA cannot initialize GPUs that are connected by NVSwitch.
-func (e *hostChecker) checkFabric() Result {
-	for _, g := range e.gpus { // Check the GPUs first: a rack-scale system has no local NVSwitch.
+func (hc *hostChecker) checkFabric() Result {
+	for _, g := range hc.gpus { // Check the GPUs first: a rack-scale system has no local NVSwitch.
 		if g.FabricProblem != "" {
 			return warn("GPU %d is cordoned, because %s", g.Index, g.FabricProblem).
 				withFix("nvidia-smi -q | grep -A 4 Fabric", "systemctl status nvidia-fabricmanager")
 		}
 	}
-	if len(e.glob("proc/driver/nvidia-nvswitch/devices/*")) == 0 {
+	if len(hc.glob("proc/driver/nvidia-nvswitch/devices/*")) == 0 {
 		return skip("there is no NVSwitch")
 	}
-	for _, p := range e.procs {
+	for _, p := range hc.procs {
 		if p.name == "nv-fabricmanager" {
 			return ok("Fabric Manager is running (PID %d)", p.pid)
 		}
 	}
-	if e.stat(".dockerenv") != nil || e.stat("run/.containerenv") != nil {
+	if hc.stat(".dockerenv") != nil || hc.stat("run/.containerenv") != nil {
 		return skip("Fabric Manager runs on the host, which this container cannot see")
 	}
 	return fail(BlocksGPUs, "the GPUs are connected by NVSwitch, but Fabric Manager is not running: CUDA would fail to initialize").
 		withFix("sudo systemctl enable --now nvidia-fabricmanager")
 }
 
-func (e *hostChecker) checkPersistenceMode() Result {
-	off := e.indicesWhere(", ", func(g GPU) bool { return g.Persistence == "off" })
+func (hc *hostChecker) checkPersistenceMode() Result {
+	off := hc.indicesWhere(", ", func(g GPU) bool { return g.Persistence == "off" })
 	switch {
-	case !slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.Persistence != "" }):
+	case !slices.ContainsFunc(hc.gpus, func(g GPU) bool { return g.Persistence != "" }):
 		return skip("the persistence mode is unknown")
 	case off == "":
 		return ok("persistence mode is on: the driver stays loaded between tasks")

@@ -66,17 +66,17 @@ func checkListenAddress(listen string) Result {
 // checkSharedHomes compares every node with this machine. It lists the subjects here, runs fingerprintScript on them
 // both here and on each node, and reports the lines that differ. For example, "user ann: 1001" here and "user ann:
 // 1002" on a node mean that the UIDs do not match.
-func (x *clusterChecker) checkSharedHomes(o SharedHome) Result {
+func (cc *clusterChecker) checkSharedHomes(o SharedHome) Result {
 	var list core.NodeList
-	_, nodesErr := x.get("/api/v1/nodes", &list)
-	listed, _ := exec.CommandContext(x, "sh", "-c", listSubjectsScript).Output() // A machine may have no users.
+	_, nodesErr := cc.get("/api/v1/nodes", &list)
+	listed, _ := exec.CommandContext(cc, "sh", "-c", listSubjectsScript).Output() // A machine may have no users.
 	subjects := string(listed) + "binary " + o.Binary
 	var names []string
 	for _, n := range list.Items {
 		names = append(names, n.Name)
 		subjects = subjects + "\nnode " + n.Name
 	}
-	local, localErr := exec.CommandContext(x, "sh", "-c", fingerprintScript, "sh", subjects).Output()
+	local, localErr := exec.CommandContext(cc, "sh", "-c", fingerprintScript, "sh", subjects).Output()
 	if err := cmp.Or(nodesErr, localErr); err != nil {
 		return warn("the nodes cannot be compared: %s", firstLine(err.Error()))
 	}
@@ -84,7 +84,7 @@ func (x *clusterChecker) checkSharedHomes(o SharedHome) Result {
 	var probes sync.WaitGroup
 	for i, name := range names {
 		probes.Go(func() {
-			remote, err := x.probe(o, name, subjects, string(local))
+			remote, err := cc.probe(o, name, subjects, string(local))
 			differences[i] = describeDifferences(name, string(local), remote)
 			if err != nil {
 				differences[i] = []string{fmt.Sprintf("%s could not be checked: %s", name, firstLine(err.Error()))}
@@ -115,7 +115,7 @@ func describeDifferences(node, local, remote string) (out []string) {
 
 // probe runs fingerprintScript in a pod on node, and returns the output lines that are not in local. The pod reports
 // them in its termination message.
-func (x *clusterChecker) probe(o SharedHome, node, subjects, local string) (string, error) {
+func (cc *clusterChecker) probe(o SharedHome, node, subjects, local string) (string, error) {
 	type object = map[string]any
 	// The pod mounts the node's root at /node, and runs the script in a chroot there.
 	command := []string{
@@ -142,16 +142,16 @@ func (x *clusterChecker) probe(o SharedHome, node, subjects, local string) (stri
 	}
 	var pod core.Pod
 	path := "/api/v1/namespaces/" + cmp.Or(o.Namespace, serverName) + "/pods"
-	if _, err := x.api.Request(x, http.MethodPost, path, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"generateName": "gpupool-doctor-"}, "spec": spec}, &pod); err != nil {
+	if _, err := cc.api.Request(cc, http.MethodPost, path, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"generateName": "gpupool-doctor-"}, "spec": spec}, &pod); err != nil {
 		return "", err
 	}
 	path += "/" + pod.Name
-	defer x.api.Request(context.WithoutCancel(x), http.MethodDelete, path, nil, nil) //nolint:errcheck // a pod that is left has ended, and holds nothing
+	defer cc.api.Request(context.WithoutCancel(cc), http.MethodDelete, path, nil, nil) //nolint:errcheck // a pod that is left has ended, and holds nothing
 	for deadline := time.Now().Add(2 * time.Minute); !succeeded(&pod); time.Sleep(500 * time.Millisecond) {
 		if pod.Status.Phase == core.PodFailed || time.Now().After(deadline) {
 			return "", errors.New("its probe pod is " + string(pod.Status.Phase))
 		}
-		if _, err := x.get(path, &pod); err != nil {
+		if _, err := cc.get(path, &pod); err != nil {
 			return "", err
 		}
 	}

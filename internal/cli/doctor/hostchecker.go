@@ -67,22 +67,22 @@ func newHostChecker(ctx context.Context, o Options) *hostChecker {
 }
 
 // discoverGPUs queries NVML, and falls back to nvidia-smi and then to /proc/driver/nvidia.
-func (e *hostChecker) discoverGPUs() {
-	if e.opts.Hardware != nil {
-		e.hardware, e.nvmlErr = e.opts.Hardware(e.ctx)
-		if e.nvmlErr == nil {
-			e.hardware.Source = cmp.Or(e.hardware.Source, "NVML")
-			e.gpus = e.hardware.GPUs
-			fillMissing(e.gpus, e.nvidiaSMI().GPUs)
+func (hc *hostChecker) discoverGPUs() {
+	if hc.opts.Hardware != nil {
+		hc.hardware, hc.nvmlErr = hc.opts.Hardware(hc.ctx)
+		if hc.nvmlErr == nil {
+			hc.hardware.Source = cmp.Or(hc.hardware.Source, "NVML")
+			hc.gpus = hc.hardware.GPUs
+			fillMissing(hc.gpus, hc.nvidiaSMI().GPUs)
 			return
 		}
 	}
-	e.hardware = e.nvidiaSMI()
-	if len(e.hardware.GPUs) > 0 {
-		e.gpus = e.hardware.GPUs
+	hc.hardware = hc.nvidiaSMI()
+	if len(hc.hardware.GPUs) > 0 {
+		hc.gpus = hc.hardware.GPUs
 		return
 	}
-	e.gpus = e.procGPUs()
+	hc.gpus = hc.procGPUs()
 }
 
 // fillMissing completes the empty fields of gpus from the entries of others with the same UUID.
@@ -99,20 +99,20 @@ func fillMissing(gpus, others []GPU) {
 }
 
 // isWSL reports whether this is WSL2, where the driver is that of Windows and all GPUs share one device node.
-func (e *hostChecker) isWSL() bool { return e.moduleVersion == "" && e.stat("dev/dxg") != nil }
+func (hc *hostChecker) isWSL() bool { return hc.moduleVersion == "" && hc.stat("dev/dxg") != nil }
 
 // driverVersion is the driver's version, from whichever source reports it.
-func (e *hostChecker) driverVersion() string { return cmp.Or(e.hardware.Driver, e.moduleVersion) }
+func (hc *hostChecker) driverVersion() string { return cmp.Or(hc.hardware.Driver, hc.moduleVersion) }
 
 var versionPattern = lazyregexp.New(`\b\d{3}\.\d+(\.\d+)*\b`)
 
 func parseDriverVersion(s string) string { return versionPattern().FindString(firstLine(s)) }
 
 // nvidiaPCI lists NVIDIA's display devices on the bus, by address.
-func (e *hostChecker) nvidiaPCI() (found []string) {
-	for _, dir := range e.glob("sys/bus/pci/devices/*") {
+func (hc *hostChecker) nvidiaPCI() (found []string) {
+	for _, dir := range hc.glob("sys/bus/pci/devices/*") {
 		// 0x10de is NVIDIA's PCI vendor ID, and 0x03 is the class of display controllers.
-		if strings.TrimSpace(e.readFile(dir+"/vendor")) == "0x10de" && strings.HasPrefix(e.readFile(dir+"/class"), "0x03") {
+		if strings.TrimSpace(hc.readFile(dir+"/vendor")) == "0x10de" && strings.HasPrefix(hc.readFile(dir+"/class"), "0x03") {
 			found = append(found, path.Base(dir))
 		}
 	}
@@ -120,10 +120,10 @@ func (e *hostChecker) nvidiaPCI() (found []string) {
 }
 
 // procGPUs reads the GPUs from the kernel module's files in /proc.
-func (e *hostChecker) procGPUs() (gpus []GPU) {
-	for i, file := range e.glob("proc/driver/nvidia/gpus/*/information") {
+func (hc *hostChecker) procGPUs() (gpus []GPU) {
+	for i, file := range hc.glob("proc/driver/nvidia/gpus/*/information") {
 		g := GPU{Index: i, Minor: i}
-		for line := range strings.Lines(e.readFile(file)) {
+		for line := range strings.Lines(hc.readFile(file)) {
 			k, v, _ := strings.Cut(line, ":")
 			v = strings.TrimSpace(v)
 			switch strings.TrimSpace(k) {
@@ -146,14 +146,14 @@ func (e *hostChecker) procGPUs() (gpus []GPU) {
 var smiFields = []string{"index", "name", "uuid", "driver_version", "memory.total", "mig.mode.current", "mig.mode.pending", "persistence_mode", "ecc.mode.current"}
 
 // nvidiaSMI queries nvidia-smi, which reports no minor numbers, MIG instances or recovery actions.
-func (e *hostChecker) nvidiaSMI() (h Hardware) {
-	if e.lookPath("nvidia-smi") == "" ||
-		(e.moduleVersion == "" && !e.isWSL()) { // No driver is loaded.
+func (hc *hostChecker) nvidiaSMI() (h Hardware) {
+	if hc.lookPath("nvidia-smi") == "" ||
+		(hc.moduleVersion == "" && !hc.isWSL()) { // No driver is loaded.
 		return h
 	}
-	out, err := e.opts.System.Run(e.ctx, "nvidia-smi", "--query-gpu="+strings.Join(smiFields, ","), "--format=csv,noheader,nounits")
+	out, err := hc.opts.System.Run(hc.ctx, "nvidia-smi", "--query-gpu="+strings.Join(smiFields, ","), "--format=csv,noheader,nounits")
 	if err != nil {
-		e.nvmlErr = cmp.Or(e.nvmlErr, err)
+		hc.nvmlErr = cmp.Or(hc.nvmlErr, err)
 		return h
 	}
 	h.Source = "nvidia-smi"
@@ -214,15 +214,15 @@ func parseCredentials(s string) (st credentials) {
 }
 
 // processes finds MPS daemons, Fabric Manager, and every process that has an NVIDIA device open.
-func (e *hostChecker) processes() (found []proc) {
-	for _, dir := range e.glob("proc/[0-9]*") {
+func (hc *hostChecker) processes() (found []proc) {
+	for _, dir := range hc.glob("proc/[0-9]*") {
 		pid, err := strconv.Atoi(path.Base(dir))
 		if err != nil {
 			continue
 		}
-		p := proc{pid: pid, name: e.processName(dir)}
-		for _, fd := range e.glob(dir + "/fd/*") {
-			to, err := fs.ReadLink(e.opts.System.FS, fd)
+		p := proc{pid: pid, name: hc.processName(dir)}
+		for _, fd := range hc.glob(dir + "/fd/*") {
+			to, err := fs.ReadLink(hc.opts.System.FS, fd)
 			if err == nil && strings.HasPrefix(to, "/dev/nvidia") && !slices.Contains(p.nodes, to) {
 				p.nodes = append(p.nodes, to)
 			}
@@ -237,9 +237,9 @@ func (e *hostChecker) processes() (found []proc) {
 }
 
 // processName returns the name of a process. The kernel truncates comm to 15 bytes, so cmdline completes it.
-func (e *hostChecker) processName(dir string) string {
-	comm := strings.TrimSpace(e.readFile(dir + "/comm"))
-	first, _, _ := strings.Cut(e.readFile(dir+"/cmdline"), "\x00")
+func (hc *hostChecker) processName(dir string) string {
+	comm := strings.TrimSpace(hc.readFile(dir + "/comm"))
+	first, _, _ := strings.Cut(hc.readFile(dir+"/cmdline"), "\x00")
 	if base := path.Base(strings.TrimSpace(first)); strings.HasPrefix(base, comm) && comm != "" {
 		return base
 	}

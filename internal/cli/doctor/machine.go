@@ -19,8 +19,8 @@ const (
 )
 
 // checkPrivileges checks that this process may manage MIG and start tasks as other users.
-func (e *hostChecker) checkPrivileges() Result {
-	if e.credentials.uid < 0 {
+func (hc *hostChecker) checkPrivileges() Result {
+	if hc.credentials.uid < 0 {
 		return skip("this process's capabilities are unknown")
 	}
 	var missing []string
@@ -28,16 +28,16 @@ func (e *hostChecker) checkPrivileges() Result {
 		bit  uint
 		name string
 	}{{capSysAdmin, "CAP_SYS_ADMIN"}, {capSetuid, "CAP_SETUID"}, {capSetgid, "CAP_SETGID"}, {capKill, "CAP_KILL"}, {capPtrace, "CAP_SYS_PTRACE"}, {capMknod, "CAP_MKNOD"}} {
-		if !e.hasLinuxCapability(c.bit) {
+		if !hc.hasLinuxCapability(c.bit) {
 			missing = append(missing, c.name)
 		}
 	}
 	user := "root"
-	if e.credentials.uid != 0 {
-		user = fmt.Sprintf("user %d", e.credentials.uid)
+	if hc.credentials.uid != 0 {
+		user = fmt.Sprintf("user %d", hc.credentials.uid)
 	}
 	switch {
-	case !e.hasLinuxCapability(capSysAdmin):
+	case !hc.hasLinuxCapability(capSysAdmin):
 		return warn("%s lacks CAP_SYS_ADMIN: it cannot manage MIG, and may be unable to fence tasks or run them as other users", user).
 			withFix("sudo gpupool service install").
 			withDetail("lacks " + strings.Join(missing, " "))
@@ -48,14 +48,14 @@ func (e *hostChecker) checkPrivileges() Result {
 }
 
 // checkCgroup checks that the CPU and memory of tasks can be limited.
-func (e *hostChecker) checkCgroup() Result {
-	controllers := e.readFile("sys/fs/cgroup/cgroup.controllers")
+func (hc *hostChecker) checkCgroup() Result {
+	controllers := hc.readFile("sys/fs/cgroup/cgroup.controllers")
 	if controllers == "" {
-		if len(e.glob("sys/fs/cgroup/*")) == 0 {
+		if len(hc.glob("sys/fs/cgroup/*")) == 0 {
 			return warn("no cgroups are mounted: tasks have no CPU or memory limits").withFix("mount | grep cgroup")
 		}
 		return warn("this machine uses cgroup v1: tasks have no CPU or memory limits").
-			withFix(e.kernelArgumentCommands("systemd.unified_cgroup_hierarchy=1")...)
+			withFix(hc.kernelArgumentCommands("systemd.unified_cgroup_hierarchy=1")...)
 	}
 	var missing []string
 	for _, c := range []string{"cpu", "memory"} {
@@ -67,12 +67,12 @@ func (e *hostChecker) checkCgroup() Result {
 		return warn("cgroup v2 lacks the controllers %s: those limits are not enforced",
 			strings.Join(missing, ", ")).withFix("cat /sys/fs/cgroup/cgroup.controllers")
 	}
-	if e.credentials.uid == 0 {
+	if hc.credentials.uid == 0 {
 		return ok("cgroup v2, with the controllers %s", strings.TrimSpace(controllers))
 	}
-	_, own, _ := strings.Cut(e.readFile("proc/self/cgroup"), "0::")
+	_, own, _ := strings.Cut(hc.readFile("proc/self/cgroup"), "0::")
 	own = firstLine(own)
-	if info := e.stat("sys/fs/cgroup" + own + "/cgroup.subtree_control"); info == nil || !e.canReadWrite(info) {
+	if info := hc.stat("sys/fs/cgroup" + own + "/cgroup.subtree_control"); info == nil || !hc.canReadWrite(info) {
 		return warn("cgroup %s is not delegated to this user: tasks have no CPU or memory limits", own).
 			withFix("sudo gpupool service install    # its unit has Delegate=yes")
 	}
@@ -80,8 +80,8 @@ func (e *hostChecker) checkCgroup() Result {
 }
 
 // kernelArgumentCommands returns the commands that add an argument to the kernel's command line.
-func (e *hostChecker) kernelArgumentCommands(arg string) []string {
-	if e.lookPath("grubby") != "" {
+func (hc *hostChecker) kernelArgumentCommands(arg string) []string {
+	if hc.lookPath("grubby") != "" {
 		return []string{"sudo grubby --update-kernel=ALL --args=" + arg, "sudo reboot"}
 	}
 	return []string{`sudo sed -i 's/^GRUB_CMDLINE_LINUX="/&` + arg + ` /' /etc/default/grub`, "sudo update-grub", "sudo reboot"}
@@ -91,9 +91,9 @@ func (e *hostChecker) kernelArgumentCommands(arg string) []string {
 const maxClockStep = 50 * time.Millisecond
 
 // checkClock checks that the clock is synchronized and does not jump.
-func (e *hostChecker) checkClock() Result {
-	c, err := e.opts.System.Clock()
-	service := e.timeService()
+func (hc *hostChecker) checkClock() Result {
+	c, err := hc.opts.System.Clock()
+	service := hc.timeService()
 	switch {
 	case err != nil:
 		return skip("cannot read the clock's status: %s", err)
@@ -105,7 +105,7 @@ func (e *hostChecker) checkClock() Result {
 			service, c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	case !c.Synced:
 		return warn("the clock is not synchronized: timestamps drift from those of other machines").
-			withFix("sudo timedatectl set-ntp true || " + e.installCommand("chrony", "chrony"))
+			withFix("sudo timedatectl set-ntp true || " + hc.installCommand("chrony", "chrony"))
 	case c.MaxError > time.Second:
 		return warn("the clock is synchronized, but may be off by %s",
 			c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
@@ -114,9 +114,9 @@ func (e *hostChecker) checkClock() Result {
 }
 
 // timeService returns the name of the running NTP or PTP daemon, or "".
-func (e *hostChecker) timeService() string {
-	for _, dir := range e.glob("proc/[0-9]*") {
-		switch name := e.processName(dir); name {
+func (hc *hostChecker) timeService() string {
+	for _, dir := range hc.glob("proc/[0-9]*") {
+		switch name := hc.processName(dir); name {
 		case "chronyd", "ntpd", "systemd-timesyncd", "openntpd", "ntpsec", "ptp4l", "phc2sys":
 			return name
 		}
@@ -128,8 +128,8 @@ func (e *hostChecker) timeService() string {
 const minOpenFiles = 4096
 
 // checkFileLimit checks the hard limit on open files, because Go raises the soft limit to it.
-func (e *hostChecker) checkFileLimit() Result {
-	for line := range strings.Lines(e.readFile("proc/self/limits")) {
+func (hc *hostChecker) checkFileLimit() Result {
+	for line := range strings.Lines(hc.readFile("proc/self/limits")) {
 		rest, found := strings.CutPrefix(line, "Max open files")
 		f := strings.Fields(rest)
 		if !found || len(f) < 2 {

@@ -69,13 +69,13 @@ func (r *Report) AddSmokeTest(ctx context.Context, x SmokeTest) error {
 
 // step runs one check with a deadline, and ends its tasks.
 // The check's Result counts only if its error is nil, so a check may return its success message together with an error.
-func (x *SmokeTest) step(ctx context.Context, check func(context.Context) (Result, error)) Result {
-	defer x.cancelProbes(context.WithoutCancel(ctx))
+func (s *SmokeTest) step(ctx context.Context, check func(context.Context) (Result, error)) Result {
+	defer s.cancelProbes(context.WithoutCancel(ctx))
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	result := warn("not tested: no GPU is free")
-	err := x.listGPUs(ctx)
-	if err == nil && len(x.freeGPUs) > 0 {
+	err := s.listGPUs(ctx)
+	if err == nil && len(s.freeGPUs) > 0 {
 		result, err = check(ctx)
 	}
 	switch probeErr, isProbeErr := errors.AsType[probeError](err); {
@@ -90,15 +90,15 @@ func (x *SmokeTest) step(ctx context.Context, check func(context.Context) (Resul
 	return result
 }
 
-func (x *SmokeTest) listGPUs(ctx context.Context) error {
-	x.allGPUs, x.freeGPUs = nil, nil
-	for g, err := range x.API.GPUs(ctx, apiclient.GPUQuery{}) {
+func (s *SmokeTest) listGPUs(ctx context.Context) error {
+	s.allGPUs, s.freeGPUs = nil, nil
+	for g, err := range s.API.GPUs(ctx, apiclient.GPUQuery{}) {
 		if err != nil {
 			return err
 		}
-		x.allGPUs = append(x.allGPUs, g)
+		s.allGPUs = append(s.allGPUs, g)
 		if g.Health == "ok" && g.Milli == 0 { // Milli is the allocated part of the GPU, from 0 to 1000.
-			x.freeGPUs = append(x.freeGPUs, g)
+			s.freeGPUs = append(s.freeGPUs, g)
 		}
 	}
 	return nil
@@ -106,30 +106,30 @@ func (x *SmokeTest) listGPUs(ctx context.Context) error {
 
 // cancelProbes cancels the step's probes and waits until their GPUs are free. If that fails, their time limit ends
 // them.
-func (x *SmokeTest) cancelProbes(ctx context.Context) {
+func (s *SmokeTest) cancelProbes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	for _, p := range x.probes {
-		_, _ = x.API.Cancel(ctx, p.ID)
+	for _, p := range s.probes {
+		_, _ = s.API.Cancel(ctx, p.ID)
 	}
-	for _, p := range x.probes {
-		_ = x.awaitFreed(ctx, p)
+	for _, p := range s.probes {
+		_ = s.awaitFreed(ctx, p)
 	}
-	x.probes = nil
+	s.probes = nil
 }
 
 // awaitFreed waits until a probe has ended and holds no GPU.
-func (x *SmokeTest) awaitFreed(ctx context.Context, p *probe) error {
+func (s *SmokeTest) awaitFreed(ctx context.Context, p *probe) error {
 	held := func(g apitype.GPU) bool {
 		return slices.ContainsFunc(g.Holders, func(h apitype.Holding) bool { return h.Task == p.ID })
 	}
-	return x.await(ctx, p, func() bool { return p.Terminal() && x.listGPUs(ctx) == nil && !slices.ContainsFunc(x.allGPUs, held) })
+	return s.await(ctx, p, func() bool { return p.Terminal() && s.listGPUs(ctx) == nil && !slices.ContainsFunc(s.allGPUs, held) })
 }
 
 // await polls a probe's task until a condition holds.
-func (x *SmokeTest) await(ctx context.Context, p *probe, done func() bool) error {
+func (s *SmokeTest) await(ctx context.Context, p *probe, done func() bool) error {
 	for ; ; time.Sleep(50 * time.Millisecond) {
-		t, err := x.API.Task(ctx, p.ID)
+		t, err := s.API.Task(ctx, p.ID)
 		if err != nil {
 			return fmt.Errorf("task %d is still %s (%s): %w", p.ID, p.State, p.Reason.Message, err)
 		}
@@ -143,23 +143,23 @@ func (x *SmokeTest) await(ctx context.Context, p *probe, done func() bool) error
 // startProbe submits a probe for a GPU of g's pool and model, and waits for the result of its first kernel. If trialMiB
 // is positive, the probe also tries to allocate that much GPU memory, to test its memory limit. wrapper is prepended to
 // the command.
-func (x *SmokeTest) startProbe(ctx context.Context, g apitype.GPU, gpus string, trialMiB int64, wrapper ...string) (*probe, error) {
-	spec := x.Spec
+func (s *SmokeTest) startProbe(ctx context.Context, g apitype.GPU, gpus string, trialMiB int64, wrapper ...string) (*probe, error) {
+	spec := s.Spec
 	spec.Name, spec.Priority = "doctor", "low"
 	spec.OnIdle, spec.MaxRuntime = "keep", stepTimeout.String()
 	spec.Pool, spec.GPUs = g.Pool, gpus+":"+g.Model
 	spec.Command = slices.Concat(wrapper, spec.Command, []string{protocol.KernelFlag, fmt.Sprint(trialMiB)})
-	t, err := x.API.Submit(ctx, spec, "")
+	t, err := s.API.Submit(ctx, spec, "")
 	if err != nil {
 		return nil, err
 	}
 	p := &probe{Task: t}
-	x.probes = append(x.probes, p)
+	s.probes = append(s.probes, p)
 	if t.State == "queued" {
 		return nil, fmt.Errorf("%w: %s", errQueued, t.Reason.Message)
 	}
 
-	output, err := x.API.Logs(ctx, t.ID, apiclient.LogQuery{Follow: true}) // Closed when the step's context ends.
+	output, err := s.API.Logs(ctx, t.ID, apiclient.LogQuery{Follow: true}) // Closed when the step's context ends.
 	if err != nil {
 		return nil, err
 	}
@@ -183,8 +183,8 @@ func (p *probe) readResult() error {
 }
 
 // rerun signals a probe to run its kernel again, which verifies that its GPU memory is intact.
-func (x *SmokeTest) rerun(ctx context.Context, p *probe) error {
-	if err := x.API.Signal(ctx, p.ID, "USR1"); err != nil {
+func (s *SmokeTest) rerun(ctx context.Context, p *probe) error {
+	if err := s.API.Signal(ctx, p.ID, "USR1"); err != nil {
 		return err
 	}
 	if err := p.readResult(); err != nil {
@@ -197,23 +197,23 @@ func (x *SmokeTest) rerun(ctx context.Context, p *probe) error {
 }
 
 // checkKernels runs a kernel on every free GPU. The probes all stay running, so each is placed on a different GPU.
-func (x *SmokeTest) checkKernels(ctx context.Context) (Result, error) {
+func (s *SmokeTest) checkKernels(ctx context.Context) (Result, error) {
 	var firstErr error
-	for _, g := range x.freeGPUs {
-		_, err := x.startProbe(ctx, g, "1", 0)
+	for _, g := range s.freeGPUs {
+		_, err := s.startProbe(ctx, g, "1", 0)
 		firstErr = cmp.Or(firstErr, err)
 	}
 	// If a probe has failed, step reports firstErr and discards this message.
 	return ok("a kernel computed the right result on %d of %d GPUs, each with the granted UUID",
-		len(x.freeGPUs), len(x.allGPUs)), firstErr
+		len(s.freeGPUs), len(s.allGPUs)), firstErr
 }
 
 // checkFence checks that a task cannot see other GPUs by unsetting CUDA_VISIBLE_DEVICES.
-func (x *SmokeTest) checkFence(ctx context.Context) (Result, error) {
-	if len(x.allGPUs) == 1 {
+func (s *SmokeTest) checkFence(ctx context.Context) (Result, error) {
+	if len(s.allGPUs) == 1 {
 		return skip("there is no other GPU to hide"), nil
 	}
-	_, err := x.startProbe(ctx, x.freeGPUs[0], "1", 0, "env", "-u", "CUDA_VISIBLE_DEVICES")
+	_, err := s.startProbe(ctx, s.freeGPUs[0], "1", 0, "env", "-u", "CUDA_VISIBLE_DEVICES")
 	if probeErr, isProbeErr := errors.AsType[probeError](err); isProbeErr {
 		return fail(Degraded, "without CUDA_VISIBLE_DEVICES, %s; fencing needs process.fence and a server that runs as root", probeErr), nil
 	}
@@ -222,13 +222,13 @@ func (x *SmokeTest) checkFence(ctx context.Context) (Result, error) {
 
 // checkFractions checks that a fractional GPU has a memory limit, and that its task survives the cancellation of a
 // second fractional task.
-func (x *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
+func (s *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
 	partlyAllocated := func(g apitype.GPU) bool { return g.Milli > 0 && g.Milli < 1000 }
-	if slices.ContainsFunc(x.allGPUs, partlyAllocated) {
+	if slices.ContainsFunc(s.allGPUs, partlyAllocated) {
 		return warn("not tested: a fraction would be placed beside a running task"), nil
 	}
-	g := x.freeGPUs[0]
-	p, err := x.startProbe(ctx, g, "1/4", g.MemoryMiB*2/3)
+	g := s.freeGPUs[0]
+	p, err := s.startProbe(ctx, g, "1/4", g.MemoryMiB*2/3)
 	if err != nil {
 		return Result{}, err
 	}
@@ -238,21 +238,21 @@ func (x *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
 		return fail(Degraded, "a quarter of a GPU allocated two thirds of its memory, although its isolation is %s", p.Enforcement), nil
 	}
 
-	neighbour, err := x.startProbe(ctx, g, "1/4", 0)
+	neighbour, err := s.startProbe(ctx, g, "1/4", 0)
 	if err != nil {
 		return Result{}, err
 	}
-	_, err = x.API.Cancel(ctx, neighbour.ID)
+	_, err = s.API.Cancel(ctx, neighbour.ID)
 	return ok("a quarter of a GPU has %d SMs and %s isolation, and survives its neighbour's cancellation", p.result.SMs, p.Enforcement),
-		cmp.Or(err, x.awaitFreed(ctx, neighbour), x.rerun(ctx, p)) // Both calls run, and any error overrides the message.
+		cmp.Or(err, s.awaitFreed(ctx, neighbour), s.rerun(ctx, p)) // Both calls run, and any error overrides the message.
 }
 
 // checkParking checks that a task's GPU memory is intact after it is parked (suspended to host memory) and woken.
-func (x *SmokeTest) checkParking(ctx context.Context) (Result, error) {
-	if checkpoint := x.freeGPUs[0].Capabilities.Checkpoint; !checkpoint.Available {
+func (s *SmokeTest) checkParking(ctx context.Context) (Result, error) {
+	if checkpoint := s.freeGPUs[0].Capabilities.Checkpoint; !checkpoint.Available {
 		return skip("%s", checkpoint.Why), nil
 	}
-	p, err := x.startProbe(ctx, x.freeGPUs[0], "1", 0)
+	p, err := s.startProbe(ctx, s.freeGPUs[0], "1", 0)
 	if err != nil {
 		return Result{}, err
 	}
@@ -262,27 +262,27 @@ func (x *SmokeTest) checkParking(ctx context.Context) (Result, error) {
 		measured := p.Usage != nil && p.Usage.MemoryMiB > 0
 		return measured || p.RunSeconds > 30 || p.Terminal()
 	}
-	if err := x.await(ctx, p, doneWaiting); err != nil {
+	if err := s.await(ctx, p, doneWaiting); err != nil {
 		return Result{}, err
 	}
 
-	parkSeconds, err := x.transition(ctx, p, "park", "parked")
+	parkSeconds, err := s.transition(ctx, p, "park", "parked")
 	if err != nil {
 		return Result{}, err
 	}
-	wakeSeconds, err := x.transition(ctx, p, "wake", "running")
+	wakeSeconds, err := s.transition(ctx, p, "wake", "running")
 	// The rerun verifies the memory. Any error overrides the message (see step).
 	return ok("%d MiB are intact after parking in %.1f s and waking in %.1f s (assumed: %.1f s each)",
-		protocol.KernelMiB, parkSeconds, wakeSeconds, elastic.ParkCost(protocol.KernelMiB).Resume.Seconds()), cmp.Or(err, x.rerun(ctx, p))
+		protocol.KernelMiB, parkSeconds, wakeSeconds, elastic.ParkCost(protocol.KernelMiB).Resume.Seconds()), cmp.Or(err, s.rerun(ctx, p))
 }
 
 // transition parks or wakes a probe, and returns the seconds that it took.
-func (x *SmokeTest) transition(ctx context.Context, p *probe, action, state string) (float64, error) {
+func (s *SmokeTest) transition(ctx context.Context, p *probe, action, state string) (float64, error) {
 	began := time.Now()
-	if _, err := x.API.Act(ctx, p.ID, action); err != nil {
+	if _, err := s.API.Act(ctx, p.ID, action); err != nil {
 		return 0, err
 	}
-	err := x.await(ctx, p, func() bool { // After a failed transition, the task keeps running or is restarted.
+	err := s.await(ctx, p, func() bool { // After a failed transition, the task keeps running or is restarted.
 		if p.State == "running" {
 			return len(p.Members) > 0 && p.Members[0].Phase == "running"
 		}

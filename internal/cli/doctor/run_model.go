@@ -20,19 +20,19 @@ const reportDelay = 15 * time.Second
 
 // checkModelSleep puts an idle model to sleep (moves its weights to host memory) and wakes it. It never evicts another
 // model. If it had to load the model for the test, it unloads it afterwards.
-func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
+func (s *SmokeTest) checkModelSleep(ctx context.Context) Result {
 	ctx, cancel := context.WithTimeout(ctx, modelTimeout)
 	defer cancel()
-	list, err := x.API.ModelList(ctx)
-	if err := cmp.Or(err, x.listGPUs(ctx)); err != nil {
+	list, err := s.API.ModelList(ctx)
+	if err := cmp.Or(err, s.listGPUs(ctx)); err != nil {
 		return fail(Degraded, "%s", err)
 	}
 	// Load a model only if no GPU serves models yet, so that it cannot evict another.
-	mayStart := len(list.GPUs) == 0 && len(x.freeGPUs) > 0
+	mayStart := len(list.GPUs) == 0 && len(s.freeGPUs) > 0
 	for _, m := range list.Data {
 		// Fetch the model again to learn its engine. That is in the sizing result (Fit), which lists omit and only
 		// operators get.
-		m, _ = x.API.Model(ctx, m.ID)
+		m, _ = s.API.Model(ctx, m.ID)
 		canSleep := m.Fit != nil && slices.Contains([]string{"vllm", "sglang"}, m.Fit.Engine) &&
 			m.Base == "" && // not a LoRA adapter
 			!m.Spec.Pinned
@@ -42,9 +42,9 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 			continue
 		}
 
-		result, err := x.sleepAndWake(ctx, m.ID)
+		result, err := s.sleepAndWake(ctx, m.ID)
 		if mayStart {
-			_, _ = x.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // If this fails, the idle worker is released later.
+			_, _ = s.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // If this fails, the idle worker is released later.
 		}
 		if err != nil {
 			return fail(Degraded, "model %s: %s; see gpupool models logs %[1]q", m.ID, err)
@@ -57,12 +57,12 @@ func (x *SmokeTest) checkModelSleep(ctx context.Context) Result {
 
 // sleepAndWake checks that a model gives the same completion before and after a sleep. The Result counts only if the
 // error is nil.
-func (x *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, error) {
-	if _, err := x.transitionModel(ctx, name, x.API.LoadModel, "awake"); err != nil {
+func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, error) {
+	if _, err := s.transitionModel(ctx, name, s.API.LoadModel, "awake"); err != nil {
 		return Result{}, err
 	}
-	before := x.sampleCompletion(ctx, name)
-	list, _ := x.API.ModelList(ctx)  // On error, the next request fails too.
+	before := s.sampleCompletion(ctx, name)
+	list, _ := s.API.ModelList(ctx)  // On error, the next request fails too.
 	var expected apitype.ModelEngine // the server's estimates of the engine's size and of its sleep and wake times
 	for _, g := range list.GPUs {
 		for _, e := range g.Engines {
@@ -72,12 +72,12 @@ func (x *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 		}
 	}
 
-	sleep, err := x.transitionModel(ctx, name, x.API.SleepModel, "asleep")
+	sleep, err := s.transitionModel(ctx, name, s.API.SleepModel, "asleep")
 	if err != nil {
 		return Result{}, fmt.Errorf("%w (a sleep needs the engine's support, free host memory, and no requests)", err)
 	}
-	wake, err := x.transitionModel(ctx, name, x.API.LoadModel, "awake")
-	if err == nil && x.sampleCompletion(ctx, name) != before {
+	wake, err := s.transitionModel(ctx, name, s.API.LoadModel, "awake")
+	if err == nil && s.sampleCompletion(ctx, name) != before {
 		err = errors.New("it answers differently after the wake")
 	}
 	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s)",
@@ -85,13 +85,13 @@ func (x *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 }
 
 // transitionModel calls act once, then polls until the model is in the given state. It returns the elapsed seconds.
-func (x *SmokeTest) transitionModel(ctx context.Context, name string, act func(context.Context, string) (apitype.Model, error), state string) (float64, error) {
+func (s *SmokeTest) transitionModel(ctx context.Context, name string, act func(context.Context, string) (apitype.Model, error), state string) (float64, error) {
 	began := time.Now()
-	initial, err := x.API.Model(ctx, name)
+	initial, err := s.API.Model(ctx, name)
 	for err == nil {
 		var m apitype.Model
 		m, err = act(ctx, name)
-		act = x.API.Model // Later rounds only poll.
+		act = s.API.Model // Later rounds only poll.
 		// The model is still changing while it loads, or while any of its replicas (Copies) moves to another state.
 		changing := m.Loading || slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.Changes != "" })
 		switch {
@@ -109,8 +109,8 @@ func (x *SmokeTest) transitionModel(ctx context.Context, name string, act func(c
 
 // sampleCompletion returns a short completion at temperature 0, for comparison. If the request fails, as it does for a
 // model without chat support, it returns the error's text.
-func (x *SmokeTest) sampleCompletion(ctx context.Context, name string) string {
-	body, err := x.API.ChatCompletion(ctx, map[string]any{
+func (s *SmokeTest) sampleCompletion(ctx context.Context, name string) string {
+	body, err := s.API.ChatCompletion(ctx, map[string]any{
 		"model": name, "temperature": 0, "max_tokens": 8, "messages": json.RawMessage(`[{"role": "user", "content": "Count to ten."}]`),
 	})
 	if err != nil {

@@ -19,12 +19,12 @@ const (
 )
 
 // checkDataDir checks that the data directory is writable and private, and has free space.
-func (e *hostChecker) checkDataDir() Result {
-	dir := e.opts.Data
+func (hc *hostChecker) checkDataDir() Result {
+	dir := hc.opts.Data
 	if dir == "" {
 		return fail(BlocksStart, "there is no data directory: $HOME is not set").withFix("export GPUPOOL_DATA=/var/lib/gpupool")
 	}
-	d, err := e.diskInfo, e.diskErr
+	d, err := hc.diskInfo, hc.diskErr
 	switch {
 	case d.Denied:
 		return fail(BlocksStart, "the data directory %s is not writable", dir).withFix("sudo install -d -m 700 -o \"$(id -u)\" -g \"$(id -g)\" " + dir)
@@ -51,10 +51,10 @@ func formatBytes(n uint64) string {
 }
 
 // checkDisk checks that the journal's file system is durable and that fsync is fast.
-func (e *hostChecker) checkDisk() Result {
-	d := e.diskInfo
+func (hc *hostChecker) checkDisk() Result {
+	d := hc.diskInfo
 	switch {
-	case e.opts.Data == "" || e.diskErr != nil || d.Denied:
+	case hc.opts.Data == "" || hc.diskErr != nil || d.Denied:
 		return skip("the data directory is not writable")
 	case slices.Contains([]string{"nfs", "smb", "fuse", "lustre", "ceph"}, d.Kind):
 		return warn("the data directory is on %s: the journal needs reliable locks and fsync", d.Kind).withFix("gpupool serve --data /var/lib/gpupool")
@@ -70,64 +70,64 @@ func (e *hostChecker) checkDisk() Result {
 }
 
 // checkServer checks that the server that last used the data directory responds.
-func (e *hostChecker) checkServer() Result {
-	switch err := e.serverErr; {
+func (hc *hostChecker) checkServer() Result {
+	switch err := hc.serverErr; {
 	case err == nil:
-		return ok("the server at %s responds", e.serverURL)
+		return ok("the server at %s responds", hc.serverURL)
 	case errors.Is(err, errNoServer):
 		return skip("%s", err)
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return skip("no server is running on the data directory")
 	default:
 		return fail(Degraded, "the server at %s does not respond: %s",
-			e.serverURL, firstLine(err.Error())).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
+			hc.serverURL, firstLine(err.Error())).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
 	}
 }
 
 // checkPort checks that the server can bind its listen address.
-func (e *hostChecker) checkPort() Result {
-	if e.opts.Listen == "" {
+func (hc *hostChecker) checkPort() Result {
+	if hc.opts.Listen == "" {
 		return skip("no listen address is configured")
 	}
-	err := e.opts.System.Listen(e.ctx, e.opts.Listen)
+	err := hc.opts.System.Listen(hc.ctx, hc.opts.Listen)
 	switch {
 	case err == nil:
-		return ok("%s is free for the API", e.opts.Listen)
-	case errors.Is(err, syscall.EADDRINUSE) && e.serverErr == nil:
-		return ok("%s is in use, and a gpupool server is running", e.opts.Listen)
+		return ok("%s is free for the API", hc.opts.Listen)
+	case errors.Is(err, syscall.EADDRINUSE) && hc.serverErr == nil:
+		return ok("%s is in use, and a gpupool server is running", hc.opts.Listen)
 	case errors.Is(err, syscall.EADDRINUSE):
-		_, port, _ := net.SplitHostPort(e.opts.Listen)
+		_, port, _ := net.SplitHostPort(hc.opts.Listen)
 		return fail(BlocksStart, "%s is in use by another program",
-			e.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
+			hc.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
 	}
-	return fail(BlocksStart, "cannot listen on %s: %s", e.opts.Listen, firstLine(err.Error())).withFix("gpupool serve --listen 127.0.0.1:8470")
+	return fail(BlocksStart, "cannot listen on %s: %s", hc.opts.Listen, firstLine(err.Error())).withFix("gpupool serve --listen 127.0.0.1:8470")
 }
 
 // checkJournal checks the integrity of the journal file.
-func (e *hostChecker) checkJournal() Result {
-	file := filepath.Join(e.opts.Data, "journal.db")
-	if e.serverErr == nil {
+func (hc *hostChecker) checkJournal() Result {
+	file := filepath.Join(hc.opts.Data, "journal.db")
+	if hc.serverErr == nil {
 		return ok("the journal is in use by the running server")
 	}
-	if e.opts.Journal == nil || e.opts.Data == "" {
+	if hc.opts.Journal == nil || hc.opts.Data == "" {
 		return skip("the journal cannot be checked")
 	}
-	err := e.opts.Journal(e.ctx, file)
+	err := hc.opts.Journal(hc.ctx, file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return skip("there is no journal yet")
 	case err != nil:
-		return fail(BlocksStart, "%s", firstLine(err.Error())).withFix("cp -a " + e.opts.Data + " " + e.opts.Data + ".copy    # back it up first")
+		return fail(BlocksStart, "%s", firstLine(err.Error())).withFix("cp -a " + hc.opts.Data + " " + hc.opts.Data + ".copy    # back it up first")
 	}
 	return ok("the journal %s is intact", file)
 }
 
 // checkRedis checks that Redis responds and is configured to keep acknowledged writes.
-func (e *hostChecker) checkRedis() Result {
-	if e.opts.Redis == nil {
+func (hc *hostChecker) checkRedis() Result {
+	if hc.opts.Redis == nil {
 		return skip("Redis is not configured: the journal is a file")
 	}
-	address, risks, err := e.opts.Redis(e.ctx)
+	address, risks, err := hc.opts.Redis(hc.ctx)
 	if err != nil {
 		return fail(BlocksStart, "%s", firstLine(err.Error())).withFix("gpupool journal " + address)
 	}

@@ -40,12 +40,12 @@ func clientOf(p proc) gpuClient {
 }
 
 // checkMIGClients finds the processes that hold GPUs open, which blocks a change of MIG mode.
-func (e *hostChecker) checkMIGClients() Result {
-	if e.moduleVersion == "" {
+func (hc *hostChecker) checkMIGClients() Result {
+	if hc.moduleVersion == "" {
 		return skip("the kernel module is not loaded")
 	}
 	var blockers, lines, fixes []string
-	for _, p := range e.procs {
+	for _, p := range hc.procs {
 		if len(p.nodes) == 0 {
 			continue
 		}
@@ -60,14 +60,14 @@ func (e *hostChecker) checkMIGClients() Result {
 	fixes = slices.Compact(fixes)
 
 	caveat := ""
-	if !e.hasLinuxCapability(capPtrace) {
+	if !hc.hasLinuxCapability(capPtrace) {
 		caveat = "; this user sees only its own processes"
 	}
 	hold := "hold"
 	if len(blockers) == 1 {
 		hold = "holds"
 	}
-	mayChangeMode := slices.ContainsFunc(e.gpus, func(g GPU) bool {
+	mayChangeMode := slices.ContainsFunc(hc.gpus, func(g GPU) bool {
 		return g.MIG == "off" && g.Capabilities.NoMIGChangeReason == "" || // MIG is off, and nothing forbids turning it on.
 			g.migChangePending()
 	})
@@ -82,21 +82,21 @@ func (e *hostChecker) checkMIGClients() Result {
 }
 
 // checkMIGNodes checks the capability nodes that grant access to MIG.
-func (e *hostChecker) checkMIGNodes() Result {
+func (hc *hostChecker) checkMIGNodes() Result {
 	switch {
-	case e.moduleVersion == "":
+	case hc.moduleVersion == "":
 		return skip("the kernel module is not loaded")
-	case !slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.MIG == "on" }):
+	case !slices.ContainsFunc(hc.gpus, func(g GPU) bool { return g.MIG == "on" }):
 		return skip("no GPU is in MIG mode")
 	}
-	minors := e.capMinors()
+	minors := hc.capMinors()
 	if len(minors) == 0 {
 		return warn("/proc/driver/nvidia-caps/mig-minors is missing: containers cannot be given MIG instances").withFix("ls /proc/driver/nvidia/capabilities/mig")
 	}
 	var missing, fixes []string
 	for _, name := range []string{"config", "monitor"} {
 		n, found := minors[name]
-		if node := "/dev/nvidia-caps/nvidia-cap" + n; !found || e.stat(node) == nil {
+		if node := "/dev/nvidia-caps/nvidia-cap" + n; !found || hc.stat(node) == nil {
 			missing = append(missing, "mig/"+name)
 			fixes = append(fixes, "sudo nvidia-modprobe -f /proc/driver/nvidia/capabilities/mig/"+name)
 		}
@@ -104,13 +104,13 @@ func (e *hostChecker) checkMIGNodes() Result {
 	if len(missing) > 0 {
 		return warn("the nodes in /dev/nvidia-caps for %s are missing", strings.Join(missing, ", ")).withFix(fixes...)
 	}
-	return ok("the nodes in /dev/nvidia-caps exist").withDetail(fmt.Sprintf("%d nodes", len(e.glob("dev/nvidia-caps/*"))))
+	return ok("the nodes in /dev/nvidia-caps exist").withDetail(fmt.Sprintf("%d nodes", len(hc.glob("dev/nvidia-caps/*"))))
 }
 
 // capMinors reads the minor numbers of capabilities by name, such as config, monitor, gpu0/gi1/access.
-func (e *hostChecker) capMinors() map[string]string {
+func (hc *hostChecker) capMinors() map[string]string {
 	minors := map[string]string{}
-	for line := range strings.Lines(e.readFile("proc/driver/nvidia-caps/mig-minors")) {
+	for line := range strings.Lines(hc.readFile("proc/driver/nvidia-caps/mig-minors")) {
 		if f := strings.Fields(line); len(f) == 2 {
 			minors[f[0]] = f[1]
 		}
@@ -120,16 +120,16 @@ func (e *hostChecker) capMinors() map[string]string {
 
 // checkMPS checks that MPS is available, and that no foreign MPS daemon is running.
 // Without MPS, shares (fractional GPUs outside MIG) are only time-sliced.
-func (e *hostChecker) checkMPS() Result {
-	if e.moduleVersion == "" && !e.nvmlListsGPUs() {
+func (hc *hostChecker) checkMPS() Result {
+	if hc.moduleVersion == "" && !hc.nvmlListsGPUs() {
 		return skip("the kernel module is not loaded")
 	}
 
-	whyNoMPS := e.byGPU(func(g GPU) string { return g.Capabilities.NoMPSReason })
+	whyNoMPS := hc.byGPU(func(g GPU) string { return g.Capabilities.NoMPSReason })
 	canRunWithoutMIG := func(g GPU) bool { return g.Capabilities.MIG != gpu.MIGOn || g.Capabilities.NoMIGChangeReason == "" }
 	var stray []string
-	for _, p := range e.procs {
-		if strings.HasPrefix(p.name, "nvidia-cuda-mps") && !e.ownsMPSDaemon(p.pid) {
+	for _, p := range hc.procs {
+		if strings.HasPrefix(p.name, "nvidia-cuda-mps") && !hc.ownsMPSDaemon(p.pid) {
 			stray = append(stray, p.String())
 		}
 	}
@@ -137,26 +137,26 @@ func (e *hostChecker) checkMPS() Result {
 	case len(stray) > 0:
 		return warn("an MPS daemon that gpupool did not start is running: %s; a fault in one of its clients hits all",
 			strings.Join(stray, ", ")).withFix("echo quit | sudo nvidia-cuda-mps-control")
-	case e.isWSL():
+	case hc.isWSL():
 		return warn("WSL2 has no MPS: shares are time-sliced, without memory limits")
-	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, canRunWithoutMIG):
+	case len(hc.gpus) > 0 && !slices.ContainsFunc(hc.gpus, canRunWithoutMIG):
 		return skip("MIG stays on, so fractions are MIG instances")
-	case e.lookPath("nvidia-cuda-mps-control") == "":
-		return warn("nvidia-cuda-mps-control is not in PATH: shares are time-sliced, without memory limits").withFix(e.installCommand("nvidia-cuda-mps", "nvidia-driver-cuda"))
+	case hc.lookPath("nvidia-cuda-mps-control") == "":
+		return warn("nvidia-cuda-mps-control is not in PATH: shares are time-sliced, without memory limits").withFix(hc.installCommand("nvidia-cuda-mps", "nvidia-driver-cuda"))
 	case whyNoMPS != "":
 		return ok("MPS is installed, but not used on %s", whyNoMPS)
 	}
-	return ok("MPS is available (%s)", e.lookPath("nvidia-cuda-mps-control"))
+	return ok("MPS is available (%s)", hc.lookPath("nvidia-cuda-mps-control"))
 }
 
 // mpsPipeDir holds the pipes of gpupool's MPS daemons. A server that cannot write there uses its data directory.
 const mpsPipeDir = "/run/gpupool-mps/"
 
 // ownsMPSDaemon reports whether gpupool started an MPS daemon, judging by its pipe directory.
-func (e *hostChecker) ownsMPSDaemon(pid int) bool {
-	for v := range strings.SplitSeq(e.readFile(fmt.Sprintf("proc/%d/environ", pid)), "\x00") {
+func (hc *hostChecker) ownsMPSDaemon(pid int) bool {
+	for v := range strings.SplitSeq(hc.readFile(fmt.Sprintf("proc/%d/environ", pid)), "\x00") {
 		dir, found := strings.CutPrefix(strings.TrimSpace(v), "CUDA_MPS_PIPE_DIRECTORY=")
-		inDataDir := e.opts.Data != "" && strings.HasPrefix(dir, strings.TrimSuffix(e.opts.Data, "/")+"/")
+		inDataDir := hc.opts.Data != "" && strings.HasPrefix(dir, strings.TrimSuffix(hc.opts.Data, "/")+"/")
 		if found && (strings.HasPrefix(dir, mpsPipeDir) || inDataDir) {
 			return true
 		}
@@ -165,17 +165,17 @@ func (e *hostChecker) ownsMPSDaemon(pid int) bool {
 }
 
 // checkParking checks that CUDA can checkpoint tasks, and that host memory can hold a checkpoint.
-func (e *hostChecker) checkParking() Result {
-	if !e.nvmlListsGPUs() {
+func (hc *hostChecker) checkParking() Result {
+	if !hc.nvmlListsGPUs() {
 		return skip("NVML does not respond")
 	}
-	if why := e.byGPU(func(g GPU) string { return g.Capabilities.NoCheckpointReason }); why != "" {
+	if why := hc.byGPU(func(g GPU) string { return g.Capabilities.NoCheckpointReason }); why != "" {
 		return warn("tasks cannot be parked on %s", why)
 	}
-	driver := e.driverVersion()
-	total, free := e.hostMemoryMiB()
+	driver := hc.driverVersion()
+	total, free := hc.hostMemoryMiB()
 	var largest int64
-	for _, g := range e.gpus {
+	for _, g := range hc.gpus {
 		largest = max(largest, g.MemoryMiB)
 	}
 	switch {
@@ -189,8 +189,8 @@ func (e *hostChecker) checkParking() Result {
 		driver, plural(int(free/largest), "full GPU"), free)
 }
 
-func (e *hostChecker) hostMemoryMiB() (total, free int64) {
-	for line := range strings.Lines(e.readFile("proc/meminfo")) {
+func (hc *hostChecker) hostMemoryMiB() (total, free int64) {
+	for line := range strings.Lines(hc.readFile("proc/meminfo")) {
 		var kib int64
 		if _, err := fmt.Sscanf(line, "MemTotal: %d kB", &kib); err == nil {
 			total = kib >> 10

@@ -162,14 +162,14 @@ func syncTime(dir string) (time.Duration, error) {
 }
 
 // readFile returns a file's content, or "" if it cannot be read.
-func (e *hostChecker) readFile(name string) string {
-	b, _ := fs.ReadFile(e.opts.System.FS, name)
+func (hc *hostChecker) readFile(name string) string {
+	b, _ := fs.ReadFile(hc.opts.System.FS, name)
 	return string(b)
 }
 
 // stat returns nil if the file does not exist.
-func (e *hostChecker) stat(name string) fs.FileInfo {
-	info, err := fs.Stat(e.opts.System.FS, strings.TrimPrefix(name, "/"))
+func (hc *hostChecker) stat(name string) fs.FileInfo {
+	info, err := fs.Stat(hc.opts.System.FS, strings.TrimPrefix(name, "/"))
 	if err != nil {
 		return nil
 	}
@@ -177,16 +177,16 @@ func (e *hostChecker) stat(name string) fs.FileInfo {
 }
 
 // glob lists files in order; a bad pattern is a bug and matches nothing.
-func (e *hostChecker) glob(pattern string) []string {
-	names, _ := fs.Glob(e.opts.System.FS, pattern)
+func (hc *hostChecker) glob(pattern string) []string {
+	names, _ := fs.Glob(hc.opts.System.FS, pattern)
 	return names
 }
 
 // lookPath returns the path of a program, or "".
-func (e *hostChecker) lookPath(name string) string {
-	for _, dir := range filepath.SplitList(e.opts.System.Path) {
+func (hc *hostChecker) lookPath(name string) string {
+	for _, dir := range filepath.SplitList(hc.opts.System.Path) {
 		p := path.Join(strings.TrimPrefix(dir, "/"), name)
-		if info := e.stat(p); info != nil && info.Mode().IsRegular() && info.Mode().Perm()&0o111 != 0 {
+		if info := hc.stat(p); info != nil && info.Mode().IsRegular() && info.Mode().Perm()&0o111 != 0 {
 			return "/" + p
 		}
 	}

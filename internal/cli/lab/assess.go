@@ -84,11 +84,11 @@ docs/savings.md defines every figure and says what is not modelled.`,
 }
 
 // registerLegacy adds the hidden flags of the first release.
-func (s *assessFlags) registerLegacy(c *cobra.Command) {
+func (a *assessFlags) registerLegacy(c *cobra.Command) {
 	f := c.Flags()
-	f.Float64Var(&s.days, "days", 7, "the same as --since, in days")
-	f.StringVar(&s.until, "end", "", "the same as --until")
-	f.StringVar(&s.html, "html", "", "the same as --report")
+	f.Float64Var(&a.days, "days", 7, "the same as --since, in days")
+	f.StringVar(&a.until, "end", "", "the same as --until")
+	f.StringVar(&a.html, "html", "", "the same as --report")
 	cmdenv.HideFlags(f, "days", "end", "html")
 }
 
@@ -97,63 +97,63 @@ const maxDays = 366
 
 // check validates the flags, and sets the period (From, To) and the sampling interval (Step). The flags' defaults apply
 // only to Prometheus. For a CSV file, a value that was not given is zero, which means that the file determines it.
-func (s *assessFlags) check(c *cobra.Command) error {
+func (a *assessFlags) check(c *cobra.Command) error {
 	switch {
-	case s.URL == "" && s.csv == "":
+	case a.URL == "" && a.csv == "":
 		return cmdenv.Usagef("nothing to read: give --prometheus URL, or --csv FILE: see %s --help", c.CommandPath())
-	case s.URL != "" && s.csv != "":
+	case a.URL != "" && a.csv != "":
 		return cmdenv.Usagef("give either --prometheus or --csv, not both")
-	case s.csv != "" && (s.TokenFile != "" || s.BasicFile != "" || s.CAFile != ""):
+	case a.csv != "" && (a.TokenFile != "" || a.BasicFile != "" || a.CAFile != ""):
 		return cmdenv.Usagef("--token-file, --basic-auth-file and --ca-file apply to --prometheus, not to --csv")
-	case !(s.days > 0 && s.days <= maxDays): // This form also rejects NaN.
-		return cmdenv.Usagef("%g days is out of range: expected more than 0 and at most %d", s.days, maxDays)
+	case !(a.days > 0 && a.days <= maxDays): // This form also rejects NaN.
+		return cmdenv.Usagef("%g days is out of range: expected more than 0 and at most %d", a.days, maxDays)
 	case c.Flags().Changed("days") && c.Flags().Changed("since"):
 		return cmdenv.Usagef("give either --since or --days, not both")
 	}
-	s.IdleBelow = s.idleBelowPercent / 100
+	a.IdleBelow = a.idleBelowPercent / 100
 	// Set the end of the period. It defaults to now, rounded down to a whole step.
-	if s.csv == "" || c.Flags().Changed("until") || c.Flags().Changed("end") {
-		s.To = time.Now().Truncate(max(s.Step, time.Second))
+	if a.csv == "" || c.Flags().Changed("until") || c.Flags().Changed("end") {
+		a.To = time.Now().Truncate(max(a.Step, time.Second))
 	}
-	if s.until != "" {
-		at, err := input.ParseTime(s.until, time.UTC)
+	if a.until != "" {
+		at, err := input.ParseTime(a.until, time.UTC)
 		if err != nil || at.Year() <= 1970 { // A small number such as 7 would parse as a Unix time in 1970.
-			return cmdenv.Usagef("--until: expected a time such as 2026-11-30T00:00:00Z, got %q", s.until)
+			return cmdenv.Usagef("--until: expected a time such as 2026-11-30T00:00:00Z, got %q", a.until)
 		}
-		s.To = at
+		a.To = at
 	}
-	if s.csv != "" && !c.Flags().Changed("step") {
-		s.Step = 0 // The interval is inferred from the file.
-	} else if err := s.Options.Check(); err != nil {
+	if a.csv != "" && !c.Flags().Changed("step") {
+		a.Step = 0 // The interval is inferred from the file.
+	} else if err := a.Options.Check(); err != nil {
 		return cmdenv.Usage(err)
 	}
 	// Set the start of the period, from the legacy --days or from --since.
 	if c.Flags().Changed("days") {
-		if s.To.IsZero() {
+		if a.To.IsZero() {
 			return cmdenv.Usagef("--days of a CSV file are counted from its end: give --end too")
 		}
-		s.From = s.To.Add(-time.Duration(math.Round(s.days*86400)) * time.Second)
+		a.From = a.To.Add(-time.Duration(math.Round(a.days*86400)) * time.Second)
 		return nil
 	}
-	if s.csv == "" || c.Flags().Changed("since") {
-		return s.parseSince()
+	if a.csv == "" || c.Flags().Changed("since") {
+		return a.parseSince()
 	}
 	return nil
 }
 
 // parseSince sets the start of the period from --since.
-func (s *assessFlags) parseSince() error {
-	if at, err := input.ParseTime(s.since, time.UTC); err == nil && at.Year() > 1970 { // do not read a small number such as 7 as a Unix time
-		s.From = at
+func (a *assessFlags) parseSince() error {
+	if at, err := input.ParseTime(a.since, time.UTC); err == nil && at.Year() > 1970 { // do not read a small number such as 7 as a Unix time
+		a.From = at
 		return nil
 	}
-	d, err := work.ParseDuration(s.since)
+	d, err := work.ParseDuration(a.since)
 	switch {
 	case err != nil || d <= 0 || d > maxDays*24*time.Hour:
-		return cmdenv.Usagef("--since %s is out of range: expected a time, or more than 0 and at most %dd", s.since, maxDays)
-	case s.To.IsZero():
-		return cmdenv.Usagef("--since %s of a CSV file is counted from its end: give --until too", s.since)
+		return cmdenv.Usagef("--since %s is out of range: expected a time, or more than 0 and at most %dd", a.since, maxDays)
+	case a.To.IsZero():
+		return cmdenv.Usagef("--since %s of a CSV file is counted from its end: give --until too", a.since)
 	}
-	s.From = s.To.Add(-d)
+	a.From = a.To.Add(-d)
 	return nil
 }

@@ -67,40 +67,40 @@ type leaseFlags struct {
 }
 
 // validate checks the flags before any request is sent.
-func (s *leaseFlags) validate() (err error) {
-	if s.Labels, err = cmdenv.WithLabels(nil, s.labels); err != nil {
+func (l *leaseFlags) validate() (err error) {
+	if l.Labels, err = cmdenv.WithLabels(nil, l.labels); err != nil {
 		return err
 	}
-	if s.retry < 0 {
-		return cmdenv.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
+	if l.retry < 0 {
+		return cmdenv.Usagef("--retry %s is negative: expected a duration such as 10m", l.retry)
 	}
-	s.validated, err = s.Work()
+	l.validated, err = l.Work()
 	return cmdenv.Usage(err)
 }
 
-func (s *leaseFlags) register(c *cobra.Command) {
+func (l *leaseFlags) register(c *cobra.Command) {
 	f := c.Flags()
-	f.StringVar(&s.Name, "name", "", "lease name")
-	f.StringVar(&s.Tenant, "tenant", "", "tenant to charge (admins and operators only)")
-	f.StringVar(&s.Pool, "pool", "", "pool to allocate from (default: the first)")
-	f.StringVar(&s.Priority, "priority", "", "high, normal or low (default normal)")
-	f.StringVarP(&s.GPUs, "gpus", "g", "", "as for run: 2, 0.3, 1/7, 3g.40gb, 20GiB (default 1)")
-	f.StringVar(&s.GPUMemory, "gpu-memory", "", "GPU memory needed per GPU or slice")
-	f.StringVar(&s.Isolation, "isolation", "", "how a fraction is isolated: mig, shared or any")
-	f.Float64Var(&s.CPUs, "cpus", 0, "CPU cores to reserve")
-	f.StringVar(&s.Memory, "memory", "", "host memory to reserve")
-	f.StringVar(&s.TTL, "ttl", "", "queue TTL: longest wait behind other tenants")
-	f.StringVar(&s.LeaseTTL, "lease-ttl", "", "the lease expires if it is not renewed for this long (default 1m)")
-	f.StringVar(&s.Class, "class", "", "workload class: training, inference or interactive")
-	f.IntVar(&s.Members, "members", 0, "gang size: members allocated all or nothing, on any hosts (default 1)")
-	f.IntVar(&s.Most, "max-members", 0, "acquire: maximum members; each beyond --members is a separate lease, granted when capacity allows")
-	f.BoolVar(&s.GivesBack, "gives-back", false,
+	f.StringVar(&l.Name, "name", "", "lease name")
+	f.StringVar(&l.Tenant, "tenant", "", "tenant to charge (admins and operators only)")
+	f.StringVar(&l.Pool, "pool", "", "pool to allocate from (default: the first)")
+	f.StringVar(&l.Priority, "priority", "", "high, normal or low (default normal)")
+	f.StringVarP(&l.GPUs, "gpus", "g", "", "as for run: 2, 0.3, 1/7, 3g.40gb, 20GiB (default 1)")
+	f.StringVar(&l.GPUMemory, "gpu-memory", "", "GPU memory needed per GPU or slice")
+	f.StringVar(&l.Isolation, "isolation", "", "how a fraction is isolated: mig, shared or any")
+	f.Float64Var(&l.CPUs, "cpus", 0, "CPU cores to reserve")
+	f.StringVar(&l.Memory, "memory", "", "host memory to reserve")
+	f.StringVar(&l.TTL, "ttl", "", "queue TTL: longest wait behind other tenants")
+	f.StringVar(&l.LeaseTTL, "lease-ttl", "", "the lease expires if it is not renewed for this long (default 1m)")
+	f.StringVar(&l.Class, "class", "", "workload class: training, inference or interactive")
+	f.IntVar(&l.Members, "members", 0, "gang size: members allocated all or nothing, on any hosts (default 1)")
+	f.IntVar(&l.Most, "max-members", 0, "acquire: maximum members; each beyond --members is a separate lease, granted when capacity allows")
+	f.BoolVar(&l.GivesBack, "gives-back", false,
 		"make it preemptible, so that it may use borrowed GPUs; lease run sends the command SIGTERM")
-	f.StringVar(&s.Grace, "grace", "", "with --gives-back: time allowed to release it (default: --lease-ttl)")
-	f.BoolVar(&s.NoShare, "no-share", false, "never share its GPUs with other tasks")
-	cmdenv.RegisterLabels(c, &s.labels)
-	f.DurationVar(&s.retry, "retry", 0, "if the queue is full, keep retrying the submission for this long")
-	f.StringVar(&s.key, "idempotency-key", "", "requests with the same key create only one lease")
+	f.StringVar(&l.Grace, "grace", "", "with --gives-back: time allowed to release it (default: --lease-ttl)")
+	f.BoolVar(&l.NoShare, "no-share", false, "never share its GPUs with other tasks")
+	cmdenv.RegisterLabels(c, &l.labels)
+	f.DurationVar(&l.retry, "retry", 0, "if the queue is full, keep retrying the submission for this long")
+	f.StringVar(&l.key, "idempotency-key", "", "requests with the same key create only one lease")
 	cmdenv.NormalizeFlags(c)
 	c.Annotations = map[string]string{cmdenv.MainFlags: "gpus lease-ttl name pool priority"}
 	cmdenv.CompleteSchedulingFlags(c)

@@ -204,29 +204,29 @@ type autoForwarder struct {
 
 var localAddress = lazyregexp.New(`https?://(?:localhost|127\.0\.0\.1|0\.0\.0\.0):(\d{2,5})\b`)
 
-func (x *autoForwarder) Write(b []byte) (int, error) {
-	text := slices.Concat(x.tail, b)
+func (f *autoForwarder) Write(b []byte) (int, error) {
+	text := slices.Concat(f.tail, b)
 	for _, m := range localAddress().FindAllSubmatch(text, -1) {
-		if port := string(m[1]); !x.seen[port] {
-			x.seen[port] = true
-			x.open(port)
+		if port := string(m[1]); !f.seen[port] {
+			f.seen[port] = true
+			f.open(port)
 		}
 	}
-	x.tail = append([]byte(nil), text[max(0, len(text)-64):]...) // 64 bytes hold any match of localAddress.
-	return x.to.Write(b)
+	f.tail = append([]byte(nil), text[max(0, len(text)-64):]...) // 64 bytes hold any match of localAddress.
+	return f.to.Write(b)
 }
 
-func (x *autoForwarder) open(port string) {
+func (f *autoForwarder) open(port string) {
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n < 1024 { // Only root may listen on these ports.
 		return
 	}
-	l, err := new(net.ListenConfig).Listen(x.ctx, "tcp", "127.0.0.1:"+port)
+	l, err := new(net.ListenConfig).Listen(f.ctx, "tcp", "127.0.0.1:"+port)
 	if err != nil {
-		fmt.Fprintf(x.notices, "gpupool: cannot listen on port %s: %s; use another local port: gpupool forward %d 9000:%s\n",
-			port, err, x.id, port)
+		fmt.Fprintf(f.notices, "gpupool: cannot listen on port %s: %s; use another local port: gpupool forward %d 9000:%s\n",
+			port, err, f.id, port)
 		return
 	}
-	fmt.Fprintf(x.notices, "gpupool: forwarding http://localhost:%s to the task\n", port)
-	go forward(x.ctx, x.api, x.notices, l, x.id, 0, int(n))
+	fmt.Fprintf(f.notices, "gpupool: forwarding http://localhost:%s to the task\n", port)
+	go forward(f.ctx, f.api, f.notices, l, f.id, 0, int(n))
 }

@@ -139,9 +139,9 @@ var (
 )
 
 // Set implements pflag.Value.
-func (f timeLimitValue) Set(text string) error {
+func (v timeLimitValue) Set(text string) error {
 	if text == "" || cmdenv.IsUnlimited(text) {
-		return f.Value.Set(f.none)
+		return v.Value.Set(v.none)
 	}
 	if slurmMinutes().MatchString(text) {
 		text += "m"
@@ -159,5 +159,5 @@ func (f timeLimitValue) Set(text string) error {
 	if err != nil || d <= 0 {
 		return errors.New("expected a duration such as 4h, 1h30m or 2d; Slurm's 90 (minutes), 4:00:00 or 1-12:00:00; or none")
 	}
-	return f.Value.Set(work.FormatDuration(d))
+	return v.Value.Set(work.FormatDuration(d))
 }

@@ -174,14 +174,14 @@ type detachReader struct {
 	afterCtrlP bool // ctrl-p was the last key
 }
 
-func (k *detachReader) Read(b []byte) (int, error) {
-	n, err := k.from.Read(b)
+func (r *detachReader) Read(b []byte) (int, error) {
+	n, err := r.from.Read(b)
 	for i, key := range b[:n] {
-		if k.detach != nil && k.afterCtrlP && key == ctrlQ {
-			k.detach()
+		if r.detach != nil && r.afterCtrlP && key == ctrlQ {
+			r.detach()
 			return i, io.EOF
 		}
-		k.afterCtrlP = key == ctrlP
+		r.afterCtrlP = key == ctrlP
 	}
 	return n, err
 }
@@ -189,8 +189,8 @@ func (k *detachReader) Read(b []byte) (int, error) {
 // crlfWriter writes lines to a terminal in raw mode, which needs carriage returns.
 type crlfWriter struct{ to io.Writer }
 
-func (r crlfWriter) Write(b []byte) (int, error) {
-	_, err := r.to.Write(bytes.ReplaceAll(b, []byte("\n"), []byte("\r\n")))
+func (w crlfWriter) Write(b []byte) (int, error) {
+	_, err := w.to.Write(bytes.ReplaceAll(b, []byte("\n"), []byte("\r\n")))
 	return len(b), err
 }
 

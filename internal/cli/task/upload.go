@@ -76,16 +76,16 @@ func listUpload(dir string) (c uploadSet, err error) {
 }
 
 // largest names up to three of the largest top-level entries, leaving out any below a tenth of the total size.
-func (c uploadSet) largest() string {
-	names := slices.SortedFunc(maps.Keys(c.sizeByEntry), func(a, b string) int {
-		return cmp.Or(cmp.Compare(c.sizeByEntry[b], c.sizeByEntry[a]), strings.Compare(a, b))
+func (s uploadSet) largest() string {
+	names := slices.SortedFunc(maps.Keys(s.sizeByEntry), func(a, b string) int {
+		return cmp.Or(cmp.Compare(s.sizeByEntry[b], s.sizeByEntry[a]), strings.Compare(a, b))
 	})
 	var out []string
 	for _, n := range names[:min(len(names), 3)] {
-		if c.sizeByEntry[n] < c.size/10 {
+		if s.sizeByEntry[n] < s.size/10 {
 			break
 		}
-		out = append(out, fmt.Sprintf("%s (%s)", n, work.FormatMiB(c.sizeByEntry[n]>>20)))
+		out = append(out, fmt.Sprintf("%s (%s)", n, work.FormatMiB(s.sizeByEntry[n]>>20)))
 	}
 	return strings.Join(out, ", ")
 }

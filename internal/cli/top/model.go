@@ -65,10 +65,10 @@ type connState struct {
 	retryAt  time.Time
 }
 
-func (l *connState) fail(err error, now time.Time) {
-	l.err = err
-	l.retryAt = now.Add(min(time.Second<<min(l.failures, 10), maxBackoff))
-	l.failures++
+func (s *connState) fail(err error, now time.Time) {
+	s.err = err
+	s.retryAt = now.Add(min(time.Second<<min(s.failures, 10), maxBackoff))
+	s.failures++
 }
 
 // confirmation is an action that awaits the user's y or n.

@@ -57,7 +57,7 @@ const (
 
 // Classify classifies a task, given its previous class. For hysteresis, a light or hot task keeps its class until it
 // crosses TargetUtilisation. By default, a task becomes light at 60 % or less, and stays light up to 70 %.
-func (m Thresholds) Classify(w *Window, now work.Time, previous Utilisation) Utilisation {
+func (t Thresholds) Classify(w *Window, now work.Time, previous Utilisation) Utilisation {
 	if w.LastSampleAt() == 0 || w.unknown || w.LastSampleAt() < now-work.Time(time.Minute) { // no recent measurement
 		return Utilisation{Kind: Unknown, Since: now}
 	}
@@ -80,9 +80,9 @@ func (m Thresholds) Classify(w *Window, now work.Time, previous Utilisation) Uti
 		if previous.Kind == Light || previous.Kind == Hot {
 			u.Kind = previous.Kind
 		}
-	case p95 <= m.Low, previous.Kind == Light && p95 <= m.TargetUtilisation:
+	case p95 <= t.Low, previous.Kind == Light && p95 <= t.TargetUtilisation:
 		u.Kind = Light
-	case p50 >= m.High, previous.Kind == Hot && p50 >= m.TargetUtilisation:
+	case p50 >= t.High, previous.Kind == Hot && p50 >= t.TargetUtilisation:
 		u.Kind = Hot
 	}
 	if u.Kind == previous.Kind {

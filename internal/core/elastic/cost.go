@@ -52,7 +52,7 @@ func (r CopyRate) WithSample(memMiB int64, elapsed time.Duration) CopyRate {
 }
 
 // Total is the cost of suspending and resuming.
-func (p Cost) Total() time.Duration { return p.Suspend + p.Resume }
+func (c Cost) Total() time.Duration { return c.Suspend + c.Resume }
 
 // The cost of a restart is assumed, for lack of published figures: 30 s to start the program, and 1 GiB/s to write
 // its GPU memory to a shared file system and to read it back.

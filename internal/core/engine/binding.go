@@ -283,8 +283,8 @@ func (ls *leaseStore) applyPodBindingChanged(f PodBindingChanged) {
 
 // checkChargeKept verifies that rebinding never raises a tenant's usage, and never drops the quota charge of a member
 // that may still run.
-func (l *HistoryChecker) checkChargeKept(f PodBindingChanged) error {
-	_, p := l.replica.mustPart(f.Owner)
+func (h *HistoryChecker) checkChargeKept(f PodBindingChanged) error {
+	_, p := h.replica.mustPart(f.Owner)
 	before, after := p.Milli(), f.Part.Milli()
 	droppedEarly := after == 0 && before > 0 && p.Phase != PhaseEnded
 	if after > before || droppedEarly {

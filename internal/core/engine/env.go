@@ -49,8 +49,8 @@ type taskIndex map[work.TaskID]*Task
 type arrayIndex map[work.TaskID]*array
 
 // members returns the tasks of array id, or just id if it is not an array.
-func (x arrayIndex) members(id work.TaskID) []work.TaskID {
-	if a := x[id]; a != nil {
+func (i arrayIndex) members(id work.TaskID) []work.TaskID {
+	if a := i[id]; a != nil {
 		return a.tasks
 	}
 	return []work.TaskID{id}

@@ -84,8 +84,8 @@ type gpuRelease struct {
 	group int // an index into simulation.groups
 }
 
-func (a gpuRelease) compare(b gpuRelease) int {
-	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.model, b.model), cmp.Compare(a.milli, b.milli), a.group-b.group)
+func (r gpuRelease) compare(b gpuRelease) int {
+	return cmp.Or(cmp.Compare(r.at, b.at), cmp.Compare(r.model, b.model), cmp.Compare(r.milli, b.milli), r.group-b.group)
 }
 
 type queuedTask struct {

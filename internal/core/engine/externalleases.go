@@ -28,8 +28,8 @@ type RenewalFailure struct {
 }
 
 // leaseHolder returns the task whose current lease is at epoch.
-func (cl *externalLeases) leaseHolder(id work.TaskID, epoch uint32) (*Task, error) {
-	t, err := cl.activeTask(id)
+func (e *externalLeases) leaseHolder(id work.TaskID, epoch uint32) (*Task, error) {
+	t, err := e.activeTask(id)
 	switch {
 	case err != nil:
 		return nil, err
@@ -41,9 +41,9 @@ func (cl *externalLeases) leaseHolder(id work.TaskID, epoch uint32) (*Task, erro
 	return t, nil
 }
 
-func (cl *externalLeases) renew(r Renew) error {
-	cl.recordStopNotice(r)
-	t, err := cl.leaseHolder(r.Task, r.Epoch)
+func (e *externalLeases) renew(r Renew) error {
+	e.recordStopNotice(r)
+	t, err := e.leaseHolder(r.Task, r.Epoch)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (cl *externalLeases) renew(r Renew) error {
 		if !(*r.Load >= 0 && *r.Load <= 1) { // This form also rejects NaN.
 			return work.Errorf(work.CodeInvalid, "load %g is out of range: expected 0 (idle) to 1", *r.Load)
 		}
-		cl.idle.addReportedLoad(t, *r.Load)
+		e.idle.addReportedLoad(t, *r.Load)
 	}
 
 	l := t.lease
@@ -60,53 +60,53 @@ func (cl *externalLeases) renew(r Renew) error {
 	}
 
 	// A release request blocks the renewal, so withdraw it first if nothing needs the GPUs any more.
-	cl.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled")
+	e.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled")
 	if l.ReleaseRequested {
 		return work.Errorf(work.CodeConflict, "lease %d cannot be renewed: %s", l.Task, t.Reason.Msg)
 	}
-	l.renewedAt = cl.now // checked when its timer fires
+	l.renewedAt = e.now // checked when its timer fires
 	return nil
 }
 
-func (cl *externalLeases) renewAll(renewals []Renew) {
+func (e *externalLeases) renewAll(renewals []Renew) {
 	for _, r := range renewals {
-		if err := cl.renew(r); err != nil {
-			cl.out.Refused = append(cl.out.Refused, RenewalFailure{r.Task, err})
+		if err := e.renew(r); err != nil {
+			e.out.Refused = append(e.out.Refused, RenewalFailure{r.Task, err})
 		}
 	}
 }
 
 // recordStopNotice records whether the reply to this renewal tells the task's process to stop, which it does if the
 // lease is closing or a restart is planned. If so, a later exit with code 0 does not mean that its work is done.
-func (cl *externalLeases) recordStopNotice(r Renew) {
-	if t := cl.tasks[r.Task]; t != nil && t.lease != nil && t.lease.MatchesEpoch(r.Epoch) {
+func (e *externalLeases) recordStopNotice(r Renew) {
+	if t := e.tasks[r.Task]; t != nil && t.lease != nil && t.lease.MatchesEpoch(r.Epoch) {
 		t.lease.notice.stopRequestedInRenewal = t.lease.Closing || t.PlannedRestart != nil
 	}
 }
 
 // extend restarts a lease's TTL.
-func (cl *externalLeases) extend(l *Lease) {
-	l.renewedAt = cl.now
-	cl.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
+func (e *externalLeases) extend(l *Lease) {
+	l.renewedAt = e.now
+	e.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
 }
 
 // expire closes a lease whose timer has fired, unless it was renewed since.
-func (cl *externalLeases) expire(l *Lease) {
+func (e *externalLeases) expire(l *Lease) {
 	// If nothing needs the GPUs any more, withdraw the release request, so that the lease does not fail because of it.
-	cl.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled")
+	e.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled")
 	switch t := l.task; {
-	case l.ExpiresAt() > cl.now:
-		cl.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
+	case l.ExpiresAt() > e.now:
+		e.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
 	case l.ReleaseRequested:
 		reason := strings.TrimSuffix(t.Reason.Msg, releaseHint(l.Expires))
-		cl.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", reason))
+		e.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", reason))
 	case l.renewedAt != 0: // otherwise the server has just started, and resendAfterRecovery renews it
-		cl.lifecycle.close(l, work.Failed, work.Reasonf(work.LeaseExpired, "the lease was not renewed within %s", t.Spec.LeaseTTL))
+		e.lifecycle.close(l, work.Failed, work.Reasonf(work.LeaseExpired, "the lease was not renewed within %s", t.Spec.LeaseTTL))
 	}
 }
 
-func (cl *externalLeases) release(r Release) error {
-	t, err := cl.leaseHolder(r.Task, r.Epoch)
+func (e *externalLeases) release(r Release) error {
+	t, err := e.leaseHolder(r.Task, r.Epoch)
 	switch {
 	case err != nil:
 		return err
@@ -115,16 +115,16 @@ func (cl *externalLeases) release(r Release) error {
 	}
 
 	isReleaseRequested := func(id work.TaskID) bool {
-		l := cl.tasks[id].lease
+		l := e.tasks[id].lease
 		return l != nil && l.ReleaseRequested
 	}
 	// An elastic client may answer a release request for any of its leases by releasing an extra member (Index > 0). It
 	// wants that member back later, so requeue it.
-	if t.Index > 0 && slices.ContainsFunc(cl.arrays[t.Array].tasks, isReleaseRequested) {
-		cl.lifecycle.close(t.lease, work.Queued,
+	if t.Index > 0 && slices.ContainsFunc(e.arrays[t.Array].tasks, isReleaseRequested) {
+		e.lifecycle.close(t.lease, work.Queued,
 			work.Reasonf(work.LeaseReleased, "released on request; requeued until capacity is available"))
 		return nil
 	}
-	cl.lifecycle.close(t.lease, work.Succeeded, work.Reasonf(work.LeaseReleased, "released by its holder"))
+	e.lifecycle.close(t.lease, work.Succeeded, work.Reasonf(work.LeaseReleased, "released by its holder"))
 	return nil
 }

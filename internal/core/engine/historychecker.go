@@ -41,9 +41,9 @@ func NewHistoryChecker(cfg Config) *HistoryChecker {
 }
 
 // Add checks the facts of one Step of e, and replays them on the replica.
-func (l *HistoryChecker) Add(e *Engine, facts []Fact) error {
+func (h *HistoryChecker) Add(e *Engine, facts []Fact) error {
 	for _, f := range facts {
-		if err := l.checkFact(e.now, f); err != nil {
+		if err := h.checkFact(e.now, f); err != nil {
 			return fmt.Errorf("%s %+v: %w", f.Kind(), f, err)
 		}
 		b, err := Encode(e.now, f)
@@ -54,70 +54,70 @@ func (l *HistoryChecker) Add(e *Engine, facts []Fact) error {
 		if err != nil {
 			return err
 		}
-		if err := l.replica.Replay(at, decoded); err != nil {
+		if err := h.replica.Replay(at, decoded); err != nil {
 			return err
 		}
 	}
-	l.replica.now = e.now
+	h.replica.now = e.now
 	return nil
 }
 
 // checkFact checks a fact against the state before it.
-func (l *HistoryChecker) checkFact(now work.Time, f Fact) error {
+func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 	switch f := f.(type) {
 	case Submitted:
-		if _, known := l.states[f.Task]; known {
+		if _, known := h.states[f.Task]; known {
 			return fmt.Errorf("task %d was accepted twice", f.Task)
 		}
-		l.states[f.Task] = work.Queued
-		if t := l.replica.tasks[f.OnEndOf]; f.OnEndOf != 0 && (t == nil || !t.OnEndPending()) {
+		h.states[f.Task] = work.Queued
+		if t := h.replica.tasks[f.OnEndOf]; f.OnEndOf != 0 && (t == nil || !t.OnEndPending()) {
 			return fmt.Errorf("the on-end command of task %d is submitted twice, or before its end", f.OnEndOf)
 		}
 	case Placed:
-		if l.replica.tasks[f.Task] == nil {
+		if h.replica.tasks[f.Task] == nil {
 			return fmt.Errorf("placed task %d is not known", f.Task)
 		}
-		if f.Epoch <= l.epochs[f.Task] {
+		if f.Epoch <= h.epochs[f.Task] {
 			return fmt.Errorf("epoch %d was used before", f.Epoch)
 		}
-		l.epochs[f.Task] = f.Epoch
-		if begin := l.replica.tasks[f.Task].Spec.Begin; now < begin {
+		h.epochs[f.Task] = f.Epoch
+		if begin := h.replica.tasks[f.Task].Spec.Begin; now < begin {
 			return fmt.Errorf("task %d is placed %s before its start time", f.Task, begin.Sub(now))
 		}
-		return cmp.Or(l.checkEligible(f), l.checkHealthyGPUs(f), l.checkReservedForPreemptor(f),
-			l.checkQuotaLimit(f), l.checkGuaranteesReclaimable(f))
+		return cmp.Or(h.checkEligible(f), h.checkHealthyGPUs(f), h.checkReservedForPreemptor(f),
+			h.checkQuotaLimit(f), h.checkGuaranteesReclaimable(f))
 	case PodBindingChanged:
-		return l.checkChargeKept(f)
+		return h.checkChargeKept(f)
 	case Resizing:
-		return l.checkGrowsOnHealthyGPU(f)
+		return h.checkGrowsOnHealthyGPU(f)
 	case Faulted:
-		return l.checkFaultIsNew(f)
+		return h.checkFaultIsNew(f)
 	case ReservationSet:
-		l.replica.now = max(l.replica.now, now)
-		return cmp.Or(l.checkPreemptor(f), l.checkVictims(f))
+		h.replica.now = max(h.replica.now, now)
+		return cmp.Or(h.checkPreemptor(f), h.checkVictims(f))
 	case LeaseClosing, Suspended:
-		return l.checkPreemptorStillWaits(f)
+		return h.checkPreemptorStillWaits(f)
 	case Started:
-		if l.started[f.Owner] {
+		if h.started[f.Owner] {
 			return fmt.Errorf("owner %v was started twice", f.Owner)
 		}
-		l.started[f.Owner] = true
+		h.started[f.Owner] = true
 	case StateChanged:
-		was, known := l.states[f.Task]
+		was, known := h.states[f.Task]
 		if !known || !was.CanBecome(f.State) {
 			return fmt.Errorf("task %d may not go from %q to %q", f.Task, was, f.State)
 		}
-		l.states[f.Task] = f.State
+		h.states[f.Task] = f.State
 		if c := f.Reason.Code; f.State == work.Failed && isAllocFailure(c) {
 			return fmt.Errorf("task %d has failed for its site's fault: %s", f.Task, c)
 		}
-		return l.checkExpiry(f)
+		return h.checkExpiry(f)
 	case TasksPurged:
 		for _, id := range f.Tasks {
-			if !l.states[id].Terminal() {
-				return fmt.Errorf("task %d was forgotten while it was %s", id, l.states[id])
+			if !h.states[id].Terminal() {
+				return fmt.Errorf("task %d was forgotten while it was %s", id, h.states[id])
 			}
-			if t := l.replica.tasks[id]; t != nil && (t.OnEndPending() || t.WebhookPending()) {
+			if t := h.replica.tasks[id]; t != nil && (t.OnEndPending() || t.WebhookPending()) {
 				return fmt.Errorf("task %d was forgotten before its on-end command or its webhook", id)
 			}
 		}
@@ -127,8 +127,8 @@ func (l *HistoryChecker) checkFact(now work.Time, f Fact) error {
 
 // checkQuotaLimit verifies that a placement keeps its tenant within its GPU, CPU, memory and per-model limits. It reads
 // the limits itself, so that it does not share a mistake with package quota.
-func (l *HistoryChecker) checkQuotaLimit(f Placed) error {
-	e := l.replica
+func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
+	e := h.replica
 	tenant := e.quota.Tenant(e.tasks[f.Task].Spec.Tenant)
 	if tenant == nil {
 		return nil
@@ -160,8 +160,8 @@ func (l *HistoryChecker) checkQuotaLimit(f Placed) error {
 
 // checkGuaranteesReclaimable verifies that a non-preemptible task leaves the other tenants' guaranteed quotas
 // reclaimable.
-func (l *HistoryChecker) checkGuaranteesReclaimable(f Placed) error {
-	if reason := l.replica.guarantees.whyForbidden(l.replica.tasks[f.Task], f.Parts); reason.Code != "" && f.ResumedFromEpoch == 0 {
+func (h *HistoryChecker) checkGuaranteesReclaimable(f Placed) error {
+	if reason := h.replica.guarantees.whyForbidden(h.replica.tasks[f.Task], f.Parts); reason.Code != "" && f.ResumedFromEpoch == 0 {
 		return fmt.Errorf("task %d is placed on guaranteed GPUs: %s", f.Task, reason.Msg)
 	}
 	return nil
@@ -169,23 +169,23 @@ func (l *HistoryChecker) checkGuaranteesReclaimable(f Placed) error {
 
 // checkEligible verifies that a placed task is not held, deferred or waiting for dependencies, and that its tenant is
 // below its limit of running tasks.
-func (l *HistoryChecker) checkEligible(f Placed) error {
-	t := l.replica.tasks[f.Task]
+func (h *HistoryChecker) checkEligible(f Placed) error {
+	t := h.replica.tasks[f.Task]
 	if t.gated() {
 		return fmt.Errorf("task %d is placed while it is held, or before its dependencies have ended", t.ID)
 	}
-	if tenant := l.replica.quota.Tenant(t.Spec.Tenant); tenant != nil &&
+	if tenant := h.replica.quota.Tenant(t.Spec.Tenant); tenant != nil &&
 		f.ResumedFromEpoch == 0 && // A woken task already counts as running.
-		tenant.MaxRunning > 0 && l.replica.quota.Usage(tenant.Name).Running >= tenant.MaxRunning {
+		tenant.MaxRunning > 0 && h.replica.quota.Usage(tenant.Name).Running >= tenant.MaxRunning {
 		return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d",
-			tenant.Name, l.replica.quota.Usage(tenant.Name).Running, tenant.MaxRunning)
+			tenant.Name, h.replica.quota.Usage(tenant.Name).Running, tenant.MaxRunning)
 	}
 	return nil
 }
 
-func (l *HistoryChecker) checkHealthyGPUs(f Placed) error {
+func (h *HistoryChecker) checkHealthyGPUs(f Placed) error {
 	for _, n := range gpusOf(f.Parts) {
-		if g := l.replica.cluster.GPUs[n]; g.Health != gpu.HealthOK {
+		if g := h.replica.cluster.GPUs[n]; g.Health != gpu.HealthOK {
 			return fmt.Errorf("task %d is placed on GPU %d, which is %s", f.Task, n, g.Health)
 		}
 	}
@@ -193,8 +193,8 @@ func (l *HistoryChecker) checkHealthyGPUs(f Placed) error {
 }
 
 // checkReservedForPreemptor verifies that capacity freed by preemption goes only to the preemptor.
-func (l *HistoryChecker) checkReservedForPreemptor(f Placed) error {
-	for _, p := range l.replica.pools.all {
+func (h *HistoryChecker) checkReservedForPreemptor(f Placed) error {
+	for _, p := range h.replica.pools.all {
 		for _, r := range p.Reservations {
 			for _, g := range gpusOf(r.Parts) {
 				if r.preempts() && r.Task != f.Task && slices.Contains(gpusOf(f.Parts), g) {
@@ -206,29 +206,29 @@ func (l *HistoryChecker) checkReservedForPreemptor(f Placed) error {
 	return nil
 }
 
-func (l *HistoryChecker) checkGrowsOnHealthyGPU(f Resizing) error {
-	_, p := l.replica.mustPart(f.Owner)
+func (h *HistoryChecker) checkGrowsOnHealthyGPU(f Resizing) error {
+	_, p := h.replica.mustPart(f.Owner)
 	for _, s := range p.Slices {
-		if g := l.replica.cluster.GPUs[s.GPU]; g.Health.OutOfService() && milli(f.Slices) > p.Milli() {
+		if g := h.replica.cluster.GPUs[s.GPU]; g.Health.OutOfService() && milli(f.Slices) > p.Milli() {
 			return fmt.Errorf("task %d gets more of GPU %d, which is %s", f.Owner.Task, g.Number, g.Health)
 		}
 	}
 	return nil
 }
 
-func (l *HistoryChecker) checkFaultIsNew(f Faulted) error {
-	if last := l.replica.inventory.Faults(f.GPU).Last.At; f.At <= last {
+func (h *HistoryChecker) checkFaultIsNew(f Faulted) error {
+	if last := h.replica.inventory.Faults(f.GPU).Last.At; f.At <= last {
 		return fmt.Errorf("a fault of GPU %d at %d is counted after one at %d", f.GPU, f.At, last)
 	}
-	if t := l.replica.tasks[f.Owner.Task]; f.Owner != (work.Owner{}) && t == nil {
+	if t := h.replica.tasks[f.Owner.Task]; f.Owner != (work.Owner{}) && t == nil {
 		return fmt.Errorf("a fault of GPU %d is one of task %d, which is not known", f.GPU, f.Owner.Task)
 	}
 	return nil
 }
 
 // checkExpiry verifies that a task that has run never expires.
-func (l *HistoryChecker) checkExpiry(f StateChanged) error {
-	if t := l.replica.tasks[f.Task]; f.State == work.Expired && t != nil && t.StartedAt != 0 {
+func (h *HistoryChecker) checkExpiry(f StateChanged) error {
+	if t := h.replica.tasks[f.Task]; f.State == work.Expired && t != nil && t.StartedAt != 0 {
 		return fmt.Errorf("task %d has run and is expired", t.ID)
 	}
 	return nil
@@ -236,8 +236,8 @@ func (l *HistoryChecker) checkExpiry(f StateChanged) error {
 
 // checkPreemptor verifies that a task does not preempt again while its earlier victims are stopping, and that it
 // reclaims quota only within its tenant's guarantee.
-func (l *HistoryChecker) checkPreemptor(f ReservationSet) error {
-	e, t := l.replica, l.replica.tasks[f.Task]
+func (h *HistoryChecker) checkPreemptor(f ReservationSet) error {
+	e, t := h.replica, h.replica.tasks[f.Task]
 	if len(f.ReclaimVictims)+len(f.OtherVictims) == 0 {
 		return nil
 	}
@@ -251,11 +251,11 @@ func (l *HistoryChecker) checkPreemptor(f ReservationSet) error {
 }
 
 // checkVictims verifies the minimum run time, the hourly limit, and that each victim's tenant was above its guarantee.
-func (l *HistoryChecker) checkVictims(f ReservationSet) error {
+func (h *HistoryChecker) checkVictims(f ReservationSet) error {
 	if len(f.ReclaimVictims) == 0 {
 		return nil
 	}
-	e := l.replica
+	e := h.replica
 	preemptingTask := e.tasks[f.Task]
 	p := preemptingTask.pool
 	if !preemptingTask.mayPreemptMore(e.pools.quotaVictims(f), e.now) {
@@ -285,8 +285,8 @@ func (l *HistoryChecker) checkVictims(f ReservationSet) error {
 }
 
 // checkPreemptorStillWaits verifies that no task restarts or stays suspended for a preemptor that has gone.
-func (l *HistoryChecker) checkPreemptorStillWaits(f Fact) error {
-	e := l.replica
+func (h *HistoryChecker) checkPreemptorStillWaits(f Fact) error {
+	e := h.replica
 	t := e.tasks[TaskOf(f)]
 	switch f := f.(type) {
 	case LeaseClosing:
@@ -308,11 +308,11 @@ func (l *HistoryChecker) checkPreemptorStillWaits(f Fact) error {
 }
 
 // CheckRecovery compares the live, the replayed and the restored state byte for byte, and their timers.
-func (l *HistoryChecker) CheckRecovery(e *Engine) error {
+func (h *HistoryChecker) CheckRecovery(e *Engine) error {
 	// The copy that the previous call took must not have changed as the engine went on.
-	if l.lastEncoded != nil {
-		if again, err := l.lastState.Encode(); err != nil || !bytes.Equal(l.lastEncoded, again) {
-			return cmp.Or(err, fmt.Errorf("a copy of the state changed when the engine went on:\nthen %s\nnow  %s", l.lastEncoded, again))
+	if h.lastEncoded != nil {
+		if again, err := h.lastState.Encode(); err != nil || !bytes.Equal(h.lastEncoded, again) {
+			return cmp.Or(err, fmt.Errorf("a copy of the state changed when the engine went on:\nthen %s\nnow  %s", h.lastEncoded, again))
 		}
 	}
 
@@ -324,19 +324,19 @@ func (l *HistoryChecker) CheckRecovery(e *Engine) error {
 	if err != nil {
 		return err
 	}
-	l.lastState = state
-	l.lastEncoded = live
+	h.lastState = state
+	h.lastEncoded = live
 
 	// Replaying the journal must give the live state.
-	if replayed, err := l.replica.Snapshot(); err != nil || !bytes.Equal(live, replayed) {
+	if replayed, err := h.replica.Snapshot(); err != nil || !bytes.Equal(live, replayed) {
 		return cmp.Or(err, fmt.Errorf("replaying the journal gives another state:\nlive     %s\nreplayed %s", live, replayed))
 	}
-	if err := l.replica.checkCounts(); err != nil {
+	if err := h.replica.checkCounts(); err != nil {
 		return fmt.Errorf("replaying the journal gives different counters: %w", err)
 	}
 
 	// Restoring a snapshot must give it too.
-	restored, err := Restore(l.cfg, live)
+	restored, err := Restore(h.cfg, live)
 	if err != nil {
 		return err
 	}
@@ -345,7 +345,7 @@ func (l *HistoryChecker) CheckRecovery(e *Engine) error {
 	}
 
 	liveTimers := e.durableTimers()
-	replayedTimers := l.replica.durableTimers()
+	replayedTimers := h.replica.durableTimers()
 	restoredTimers := restored.durableTimers()
 	if !slices.Equal(liveTimers, replayedTimers) || !slices.Equal(liveTimers, restoredTimers) {
 		return fmt.Errorf("other deadlines are kept:\nlive     %v\nreplayed %v\nrestored %v", liveTimers, replayedTimers, restoredTimers)

@@ -102,14 +102,14 @@ func (en *env) trainsIn(p *pool, l *Lease) bool {
 // respectsLatencyReserve reports whether the preemptor stays out of the latency reserve once the victims have left.
 // parts is the allocation that it would get. If it takes 4 GPUs and its training victims free 3, training grows by 1
 // GPU.
-func (x *preemptor) respectsLatencyReserve(victims []recall.Victim, parts []work.Part) bool {
+func (pr *preemptor) respectsLatencyReserve(victims []recall.Victim, parts []work.Part) bool {
 	netMilli := work.TotalMilli(parts)
 	for _, v := range victims {
 		// A victim that restarts elsewhere (RestartAs) is not counted as freeing capacity. One that shrinks keeps
 		// ShrinkTo.
-		if v.RestartAs == nil && x.preemption.trainsIn(x.task.pool, x.preemption.leaseAt(v.Task, v.Epoch)) {
+		if v.RestartAs == nil && pr.preemption.trainsIn(pr.task.pool, pr.preemption.leaseAt(v.Task, v.Epoch)) {
 			netMilli -= work.TotalMilli(v.Parts) - milli(v.ShrinkTo)
 		}
 	}
-	return !x.preemption.overLatencyReserve(x.task, netMilli)
+	return !pr.preemption.overLatencyReserve(pr.task, netMilli)
 }

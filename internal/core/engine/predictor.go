@@ -101,20 +101,20 @@ type leaseForecasts struct {
 
 // ExpectedEnd returns when o's lease is expected to end. For a lease that backfilled the task's reservation, that is
 // when it can be preempted.
-func (h leaseForecasts) ExpectedEnd(o work.Owner) work.Time {
-	switch l := h.leaseAt(o.Task, o.Epoch); {
+func (f leaseForecasts) ExpectedEnd(o work.Owner) work.Time {
+	switch l := f.leaseAt(o.Task, o.Epoch); {
 	case l == nil:
-		return h.now
-	case l.backfills(h.task):
+		return f.now
+	case l.backfills(f.task):
 		return l.task.Backfill.Until
 	default:
-		return h.expectedEnd(l)
+		return f.expectedEnd(l)
 	}
 }
 
 // Part returns o's allocation, or nil.
-func (h leaseForecasts) Part(o work.Owner) *work.Part {
-	if _, p := h.part(o); p != nil {
+func (f leaseForecasts) Part(o work.Owner) *work.Part {
+	if _, p := f.part(o); p != nil {
 		return &p.Part
 	}
 	return nil

@@ -72,16 +72,16 @@ func (pe *preemption) preemptFor(t *Task) bool {
 // executePlan reserves a plan's capacity, preempts its victims and returns true. If no plan was found, it schedules
 // another search. A plan that needs only capacity already being released is executed only for a task within its
 // guaranteed quota; other tasks get such capacity in queue order.
-func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
-	pe, t := x.preemption, x.task
+func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
+	pe, t := pr.preemption, pr.task
 	allAlreadyLeaving := allVictimsAlreadyReleasing(plan)
-	claimsQuota := x.withinGuarantee && len(plan.Victims) > 0
+	claimsQuota := pr.withinGuarantee && len(plan.Victims) > 0
 	if !found || (allAlreadyLeaving && !claimsQuota) {
-		if hash, cacheable := x.hostStateHash(); cacheable {
+		if hash, cacheable := pr.hostStateHash(); cacheable {
 			// Here, found implies that the plan needs only capacity that is already being released.
-			t.failedSearch = failedSearch{hash, x.retryAt, found}
+			t.failedSearch = failedSearch{hash, pr.retryAt, found}
 		}
-		return x.scheduleRetry(found)
+		return pr.scheduleRetry(found)
 	}
 
 	// Reserve the capacity for t. It is expected to be free when the slowest victim has released it.
@@ -90,15 +90,15 @@ func (x *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	for i, victim := range plan.Victims {
 		v := pe.tasks[victim.Task]
 		switch {
-		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !x.includeLowerPriority:
+		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !pr.includeLowerPriority:
 			// It is leaving anyway, and the other victims already mark the reservation as a preemption.
-		case x.isQuotaOrLoanVictim(victim):
+		case pr.isQuotaOrLoanVictim(victim):
 			reserved.ReclaimVictims = append(reserved.ReclaimVictims, v.ID)
 		default:
 			reserved.OtherVictims = append(reserved.OtherVictims, v.ID)
 		}
 		reserved.At = max(reserved.At, pe.now.Add(pe.timeToVacate(v, victim.Action)))
-		reasons[i] = x.reasonFor(victim)
+		reasons[i] = pr.reasonFor(victim)
 	}
 
 	pe.emit(reserved)
@@ -167,9 +167,9 @@ func gpusOnly(parts []work.Part) []work.Part {
 
 // reasonFor returns the reason that is shown to a victim's user. It depends on the victim's action and on why the
 // preemptor is entitled to the capacity. The first matching case wins.
-func (x *preemptor) reasonFor(victim recall.Victim) work.Reason {
-	pe, victimTask := x.preemption, x.preemption.tasks[victim.Task]
-	preemptorName := pe.nameFor(x.task, victimTask)
+func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
+	pe, victimTask := pr.preemption, pr.preemption.tasks[victim.Task]
+	preemptorName := pe.nameFor(pr.task, victimTask)
 	switch {
 	case victim.Action == alreadyLeaving:
 		return work.Reason{}
@@ -185,21 +185,21 @@ func (x *preemptor) reasonFor(victim recall.Victim) work.Reason {
 		return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPU", preemptorName)
 
 	// These victims are preempted regardless of quotas.
-	case victim.Action == work.MovePreempt && x.checkBackfillOverrun(victimTask):
+	case victim.Action == work.MovePreempt && pr.checkBackfillOverrun(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position",
 			preemptorName)
-	case victim.Action == work.MovePreempt && x.preemptsUnconditionally(victimTask):
+	case victim.Action == work.MovePreempt && pr.preemptsUnconditionally(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, which has a higher priority; it is requeued and keeps its queue position",
 			preemptorName)
 
 	// An idle victim is parked.
-	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle && x.woken:
+	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle && pr.woken:
 		return victimTask.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pe.now)
 	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle:
 		return victimTask.whyParkedIdle(" and "+preemptorName+" needs them", pe.now)
 
 	// The victim borrowed the preemptor's GPU while the preemptor was parked.
-	case x.woken && x.hasLentTo(victimTask):
+	case pr.woken && pr.hasLentTo(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position",
 			preemptorName)
 
@@ -233,10 +233,10 @@ type failedSearch struct {
 // hostStateHash hashes the state of the searched hosts, so that a failed search can be skipped while they are
 // unchanged. cacheable is false if the result also depends on quotas or on other hosts. Such a search is repeated
 // periodically instead.
-func (x *preemptor) hostStateHash() (n uint64, cacheable bool) {
-	pe, hosts := x.preemption, x.hosts
-	if x.woken {
-		hosts = []int{x.task.lease.Parts[0].Host}
+func (pr *preemptor) hostStateHash() (n uint64, cacheable bool) {
+	pe, hosts := pr.preemption, pr.hosts
+	if pr.woken {
+		hosts = []int{pr.task.lease.Parts[0].Host}
 	}
 
 	n = pe.passTriggers.hostGenerations[-1] // the entry for cluster-wide changes
@@ -251,26 +251,26 @@ func (x *preemptor) hostStateHash() (n uint64, cacheable bool) {
 		}
 	}
 
-	dependsOnOtherState := x.withinGuarantee || x.reclaimsLoan || x.mayResize || x.hasLowerPriorityVictims || x.reservationOverstayed
+	dependsOnOtherState := pr.withinGuarantee || pr.reclaimsLoan || pr.mayResize || pr.hasLowerPriorityVictims || pr.reservationOverstayed
 	return n, !dependsOnOtherState
 }
 
 // searchWouldFail reports whether nothing has changed since the task's last search failed.
-func (x *preemptor) searchWouldFail() bool {
-	hash, cacheable := x.hostStateHash()
-	return cacheable && x.preemption.now < x.task.failedSearch.until && x.task.failedSearch.hostStateHash == hash
+func (pr *preemptor) searchWouldFail() bool {
+	hash, cacheable := pr.hostStateHash()
+	return cacheable && pr.preemption.now < pr.task.failedSearch.until && pr.task.failedSearch.hostStateHash == hash
 }
 
 // scheduleRetry sets the time of the next search, unless one is already scheduled. It always returns false, which its
 // callers return to report that nothing was preempted.
-func (x *preemptor) scheduleRetry(capacityBeingFreed bool) bool {
-	if pe, t := x.preemption, x.task; pe.now >= t.nextPreemptAt {
+func (pr *preemptor) scheduleRetry(capacityBeingFreed bool) bool {
+	if pe, t := pr.preemption, pr.task; pe.now >= t.nextPreemptAt {
 		t.nextPreemptAt = pe.now.Add(searchInterval)
-		if x.woken || capacityBeingFreed {
+		if pr.woken || capacityBeingFreed {
 			t.nextPreemptAt = pe.now.Add(urgentSearchInterval)
 		}
-		if x.withinGuarantee || x.reservationOverstayed || x.hasLowerPriorityVictims { // Retry as soon as a victim becomes eligible.
-			t.nextPreemptAt = min(t.nextPreemptAt, x.retryAt)
+		if pr.withinGuarantee || pr.reservationOverstayed || pr.hasLowerPriorityVictims { // Retry as soon as a victim becomes eligible.
+			t.nextPreemptAt = min(t.nextPreemptAt, pr.retryAt)
 		}
 		pe.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})
 	}

@@ -38,10 +38,10 @@ func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 //   - Preempt any task, even a parked one, of a tenant that exceeds its guarantee by the last-resort measures of
 //     blockingUsage.
 //   - Take GPUs that are being freed for a task outside its guaranteed quota.
-func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
-	pe, t := x.preemption, x.task
-	x.retryNoLaterThan(t.QueuedAt.Add(t.pool.MinRuntime))
-	if x.blockedByMinRuntime { // Waiting may help: a victim was spared only for its minimum run time.
+func (pr *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
+	pe, t := pr.preemption, pr.task
+	pr.retryNoLaterThan(t.QueuedAt.Add(t.pool.MinRuntime))
+	if pr.blockedByMinRuntime { // Waiting may help: a victim was spared only for its minimum run time.
 		return recall.Plan{}, false
 	}
 
@@ -50,8 +50,8 @@ func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 		owner := pe.tasks[r.Task]
 		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
 	}))
-	x.lastResort = true
-	plan, ok := x.chooseVictims()
+	pr.lastResort = true
+	plan, ok := pr.chooseVictims()
 	ok = ok && len(plan.Victims) > 0
 
 	// Restore those reservations, and then cancel the ones whose GPUs the plan needs.
@@ -65,7 +65,7 @@ func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 }
 
 // quotasAllow reports whether the victims' tenants are above their guaranteed quotas by enough to lose them all.
-func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
+func (pr *preemptor) quotasAllow(victims []recall.Victim) bool {
 	byTenant := map[string][][]work.Part{}
 	for _, v := range victims {
 		if !v.UnprotectedByQuota {
@@ -73,7 +73,7 @@ func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 		}
 	}
 	for tenant, lost := range byTenant { // map order is irrelevant: the result is a boolean
-		if !x.preemption.quota.MayPreempt(tenant, lost, x.blockingUsage, x.lastResort) {
+		if !pr.preemption.quota.MayPreempt(tenant, lost, pr.blockingUsage, pr.lastResort) {
 			return false
 		}
 	}
@@ -88,16 +88,16 @@ func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 // any part may count in full, and so do its CPU and memory if the preemptor needs those. For example, two half-GPU MIG
 // instances on two GPUs have a BlockedMilli of about 1000. Their WholeGPUMilli is 2000, because a task that needs whole
 // GPUs can use neither GPU.
-func (x *preemptor) blockingUsage(charge quota.Charge, slack int) int {
-	usage, t := charge.BlockedMilli-slack, x.task
-	if !x.lastResort {
+func (pr *preemptor) blockingUsage(charge quota.Charge, slack int) int {
+	usage, t := charge.BlockedMilli-slack, pr.task
+	if !pr.lastResort {
 		return usage
 	}
 
 	r := t.pool.requestOf(t)
 	if r.GPUs > 0 { // The preemptor needs whole GPUs.
 		usage = charge.WholeGPUMilli
-	} else if x.preemption.quota.Charged(t.Spec.Tenant).WholeGPUMilli < x.preemption.quota.Guarantee(t.Spec.Tenant) {
+	} else if pr.preemption.quota.Charged(t.Spec.Tenant).WholeGPUMilli < pr.preemption.quota.Guarantee(t.Spec.Tenant) {
 		// It needs a fraction, and its own tenant is on fewer GPUs than it is guaranteed.
 		usage = charge.WholeGPUMilli - slack
 	}
@@ -131,29 +131,29 @@ func (pe *preemption) assumePendingChanges() (undo func()) {
 
 // preemptsUnconditionally reports whether v may be preempted regardless of quotas and the minimum run time: either v
 // backfilled the preemptor's reservation and has run past its start, or v has the same tenant and a lower priority.
-func (x *preemptor) preemptsUnconditionally(v *Task) bool {
-	return x.checkBackfillOverrun(v) || x.includeLowerPriority && x.task.mayPreemptByPriority(v)
+func (pr *preemptor) preemptsUnconditionally(v *Task) bool {
+	return pr.checkBackfillOverrun(v) || pr.includeLowerPriority && pr.task.mayPreemptByPriority(v)
 }
 
 // checkBackfillOverrun reports whether v backfilled the preemptor's reservation and has run past its start. If that
 // start is still ahead, it also brings the next search forward to it.
-func (x *preemptor) checkBackfillOverrun(v *Task) bool {
-	if !x.reservationOverstayed || !v.lease.backfills(x.task) {
+func (pr *preemptor) checkBackfillOverrun(v *Task) bool {
+	if !pr.reservationOverstayed || !v.lease.backfills(pr.task) {
 		return false
 	}
-	x.retryNoLaterThan(v.Backfill.Until)
-	return x.preemption.now >= v.Backfill.Until
+	pr.retryNoLaterThan(v.Backfill.Until)
+	return pr.preemption.now >= v.Backfill.Until
 }
 
 // hostsWithBackfillOverrun lists the hosts of the preemptor's reservation if a task there has backfilled it and is
 // overdue.
-func (x *preemptor) hostsWithBackfillOverrun() (hosts []int) {
-	r := x.task.reservation()
+func (pr *preemptor) hostsWithBackfillOverrun() (hosts []int) {
+	r := pr.task.reservation()
 	if r == nil {
 		return nil
 	}
-	overdue := func(l *Lease) bool { return l.backfills(x.task) && x.preemption.now >= l.task.Backfill.Until }
-	if !slices.ContainsFunc(r.Parts, func(p work.Part) bool { return slices.ContainsFunc(x.preemption.leases.onHost[p.Host], overdue) }) {
+	overdue := func(l *Lease) bool { return l.backfills(pr.task) && pr.preemption.now >= l.task.Backfill.Until }
+	if !slices.ContainsFunc(r.Parts, func(p work.Part) bool { return slices.ContainsFunc(pr.preemption.leases.onHost[p.Host], overdue) }) {
 		return nil
 	}
 	for _, p := range r.Parts {
@@ -225,15 +225,15 @@ func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
 
 // addVictims extends a plan's victims with leases from candidates until sufficient returns true, then drops the
 // additions that are not needed. It reports false if the candidates do not suffice.
-func (x *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficient func([]recall.Victim, []work.Part) bool) ([]recall.Victim, bool) {
+func (pr *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficient func([]recall.Victim, []work.Part) bool) ([]recall.Victim, bool) {
 	victims := plan.Victims
 	for _, l := range candidates {
 		if sufficient(victims, plan.Parts) {
 			break
 		}
-		c, ok := x.candidate(l.owner(0))
+		c, ok := pr.candidate(l.owner(0))
 		extended := append(slices.Clip(victims), recall.Victim{Owner: l.owner(0), Candidate: c})
-		if ok && !slices.ContainsFunc(victims, func(r recall.Victim) bool { return r.Owner == l.owner(0) }) && x.quotasAllow(extended) {
+		if ok && !slices.ContainsFunc(victims, func(r recall.Victim) bool { return r.Owner == l.owner(0) }) && pr.quotasAllow(extended) {
 			victims = extended
 		}
 	}
@@ -251,8 +251,8 @@ func (x *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficient
 }
 
 // withinLimitsWithout reports whether quota limits would allow the preemptor to take parts once the victims are gone.
-func (x *preemptor) withinLimitsWithout(victims []recall.Victim, parts []work.Part) bool {
-	pe, t := x.preemption, x.task
+func (pr *preemptor) withinLimitsWithout(victims []recall.Victim, parts []work.Part) bool {
+	pe, t := pr.preemption, pr.task
 	for _, r := range victims {
 		// A victim that loses its current lease no longer counts as a running task. One that is parked still does.
 		if l := pe.leaseAt(r.Task, r.Epoch); l.task.lease == l && r.Action != work.MovePark {

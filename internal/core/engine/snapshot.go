@@ -68,9 +68,9 @@ func (e *Engine) Snapshot() ([]byte, error) {
 	return s.Encode()
 }
 
-func (x bulkState) sort() {
-	slices.SortFunc(x.Tasks, (*Task).compare)
-	slices.SortFunc(x.Leases, (*Lease).compare)
+func (s bulkState) sort() {
+	slices.SortFunc(s.Tasks, (*Task).compare)
+	slices.SortFunc(s.Leases, (*Lease).compare)
 }
 
 // Encode writes the state as Restore reads it.

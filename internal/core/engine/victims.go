@@ -115,9 +115,9 @@ func (pe *preemption) mayClaimQuota(t *Task) bool {
 
 // chooseVictims returns the cheapest victims and the capacity that they free. It fails if there are none, if the task
 // may not hold that capacity, or if they would exceed the pool's hourly limit on preemptions by quota.
-func (x *preemptor) chooseVictims() (recall.Plan, bool) {
-	pe, t := x.preemption, x.task
-	plan, ok := x.search(pe.placer.query(t))
+func (pr *preemptor) chooseVictims() (recall.Plan, bool) {
+	pe, t := pr.preemption, pr.task
+	plan, ok := pr.search(pe.placer.query(t))
 	if !ok || pe.placer.guarantees.whyForbidden(t, plan.Parts).Code != "" {
 		return recall.Plan{}, false
 	}
@@ -125,35 +125,35 @@ func (x *preemptor) chooseVictims() (recall.Plan, bool) {
 	// Borrowers from other pools do not count against the hourly limit.
 	byQuota := 0
 	for _, r := range plan.Victims {
-		if v := pe.tasks[r.Task]; x.isQuotaOrLoanVictim(r) && !pe.borrows(v.lease) {
+		if v := pe.tasks[r.Task]; pr.isQuotaOrLoanVictim(r) && !pe.borrows(v.lease) {
 			byQuota++
 		}
 	}
 	if !t.mayPreemptMore(byQuota, pe.now) {
-		x.retryNoLaterThan(t.exemptFromHourlyLimitAt())
+		pr.retryNoLaterThan(t.exemptFromHourlyLimitAt())
 		return recall.Plan{}, false
 	}
 	return plan, true
 }
 
 // isQuotaOrLoanVictim reports whether a victim is preempted for a guaranteed quota or as a borrower from another pool.
-func (x *preemptor) isQuotaOrLoanVictim(r recall.Victim) bool {
-	return r.Action == work.MovePreempt && !x.woken && !x.preemptsUnconditionally(x.preemption.tasks[r.Task])
+func (pr *preemptor) isQuotaOrLoanVictim(r recall.Victim) bool {
+	return r.Action == work.MovePreempt && !pr.woken && !pr.preemptsUnconditionally(pr.preemption.tasks[r.Task])
 }
 
 // search finds the cheapest victims that make q fit. For a woken task it searches only the host of that task.
-func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
-	pe, t := x.preemption, x.task
+func (pr *preemptor) search(q placement.Query) (recall.Plan, bool) {
+	pe, t := pr.preemption, pr.task
 	defer pe.placer.hideForbidden(t)()
-	params := recall.SearchParams{Query: q, Hosts: x.hosts, MaxVictimPriority: work.High, CandidateFor: x.candidate} // any priority
-	if x.woken {
+	params := recall.SearchParams{Query: q, Hosts: pr.hosts, MaxVictimPriority: work.High, CandidateFor: pr.candidate} // any priority
+	if pr.woken {
 		params.Query = pe.placer.wakeQuery(t)
 	}
-	if x.withinGuarantee {
+	if pr.withinGuarantee {
 		defer pe.assumePendingChanges()()
-		params.Allows = x.quotasAllow
+		params.Allows = pr.quotasAllow
 	}
-	if x.lastResort {
+	if pr.lastResort {
 		params.LeasesOnHost = func(host int) (all []work.Owner) {
 			for _, l := range pe.leases.onHost[host] {
 				all = append(all, l.owner(0))
@@ -164,17 +164,17 @@ func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 
 	plan, ok := recall.Find(pe.cluster, params)
 	// The task fits, but training would cut into the GPUs kept for inference, so more training tasks may have to go.
-	if ok && !x.woken && pe.blockedByLatencyReserve(t) {
+	if ok && !pr.woken && pe.blockedByLatencyReserve(t) {
 		others := slices.DeleteFunc(pe.leases.sorted(), func(l *Lease) bool { return !pe.trainsIn(t.pool, l) })
 		slices.Reverse(others) // The newest tasks lose the least work.
-		plan.Victims, ok = x.addVictims(plan, others, x.respectsLatencyReserve)
+		plan.Victims, ok = pr.addVictims(plan, others, pr.respectsLatencyReserve)
 	}
 	return plan, ok
 }
 
 // candidate reports whether a lease may be preempted, and the cheapest action that the rules allow.
-func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
-	pe := x.preemption
+func (pr *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
+	pe := pr.preemption
 	l := pe.leaseAt(o.Task, o.Epoch)
 	if l == nil || pe.pdbProtected[o.Task] && !l.Closing {
 		return recall.Candidate{}, false
@@ -185,36 +185,36 @@ func (x *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 	c := recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, UnprotectedByQuota: true}
 	switch releasing, suspended := l.releasing(); {
 	case releasing:
-		c.Cost = x.crowdingCost(l)
+		c.Cost = pr.crowdingCost(l)
 		if suspended {
 			excludeHostResources(c.Parts)
 		}
 		// Any preemptor may count on GPUs that parking frees. For other releases it needs an entitlement.
-		return c, suspended || x.woken || x.withinGuarantee || x.reclaimsLoan ||
-			x.reservationOverstayed || x.includeLowerPriority
-	case x.lastResort && l.task.isParked() && l.task.lease == l: // A parked task still holds CPU and memory.
-		eligible := x.considerByEntitlement(l.task, &c)
+		return c, suspended || pr.woken || pr.withinGuarantee || pr.reclaimsLoan ||
+			pr.reservationOverstayed || pr.includeLowerPriority
+	case pr.lastResort && l.task.isParked() && l.task.lease == l: // A parked task still holds CPU and memory.
+		eligible := pr.considerByEntitlement(l.task, &c)
 		return c, eligible
 	case l.stillStarting():
-		eligible := x.considerStarting(l.task, &c)
+		eligible := pr.considerStarting(l.task, &c)
 		return c, eligible
 	case !l.runningSteadily():
-		if !l.Closing && (x.hasClaimOn(l.task) || x.preemptsUnconditionally(l.task)) { // It will be running soon.
-			x.retryNoLaterThan(pe.now.Add(urgentSearchInterval))
+		if !l.Closing && (pr.hasClaimOn(l.task) || pr.preemptsUnconditionally(l.task)) { // It will be running soon.
+			pr.retryNoLaterThan(pe.now.Add(urgentSearchInterval))
 		}
 		return c, false
 	}
 
 	// Each rule fills in its own copy of the candidate, and the cheapest that applies wins.
 	base, eligible := c, false
-	for _, rule := range []func(*Task, *recall.Candidate) bool{x.considerIdle, x.considerShrink, x.considerRestart, x.considerByEntitlement} {
+	for _, rule := range []func(*Task, *recall.Candidate) bool{pr.considerIdle, pr.considerShrink, pr.considerRestart, pr.considerByEntitlement} {
 		option := base
 		if rule(l.task, &option) && (!eligible || option.Cost < c.Cost) {
 			c, eligible = option, true
 		}
 	}
 
-	c.Cost += x.crowdingCost(l)
+	c.Cost += pr.crowdingCost(l)
 	if c.Action == work.MovePark {
 		excludeHostResources(c.Parts)
 	}
@@ -229,25 +229,25 @@ func excludeHostResources(parts []work.Part) { parts[0].CPUMilli, parts[0].MemMi
 
 // considerIdle accepts a task that has been idle long enough to justify the cost of parking and waking it. The longer
 // it has been idle, the lower its cost as a victim.
-func (x *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
-	pe, idleFor := x.preemption, x.preemption.now.Sub(v.Utilisation.Since)
+func (pr *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
+	pe, idleFor := pr.preemption, pr.preemption.now.Sub(v.Utilisation.Since)
 	// Note the times at which a rejection below could turn into an acceptance.
-	x.retryNoLaterThan(v.LastMovedAt.Add(v.cooldown()))
-	x.retryNoLaterThan(v.Utilisation.Since.Add(minIdleForWake))
-	x.retryNoLaterThan(pe.recoveryGraceEnd)
-	if pe.now < pe.recoveryGraceEnd || !x.mayReclaimIdle(v) {
+	pr.retryNoLaterThan(v.LastMovedAt.Add(v.cooldown()))
+	pr.retryNoLaterThan(v.Utilisation.Since.Add(minIdleForWake))
+	pr.retryNoLaterThan(pe.recoveryGraceEnd)
+	if pe.now < pe.recoveryGraceEnd || !pr.mayReclaimIdle(v) {
 		return false
 	}
 
 	parkCost := pe.parkCost(v)
-	x.retryNoLaterThan(v.Utilisation.Since.Add(parkCost.Total()))
-	if (x.woken && idleFor < minIdleForWake) || (!x.woken && !elastic.WorthParking(idleFor, parkCost)) {
+	pr.retryNoLaterThan(v.Utilisation.Since.Add(parkCost.Total()))
+	if (pr.woken && idleFor < minIdleForWake) || (!pr.woken && !elastic.WorthParking(idleFor, parkCost)) {
 		return false
 	}
 
 	// The nominal cost is a minute after one idle second, and falls to a second after one idle minute.
 	cost := time.Duration(float64(time.Minute) / max(idleFor.Seconds(), 1))
-	if x.woken || x.reclaimsLoan {
+	if pr.woken || pr.reclaimsLoan {
 		cost += idleOwnerPenalty
 	}
 	c.Action = work.MovePark
@@ -259,8 +259,8 @@ func (x *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
 }
 
 // mayReclaimIdle reports whether a task is idle and its idle action gives up its GPUs.
-func (x *preemptor) mayReclaimIdle(v *Task) bool {
-	pe := x.preemption
+func (pr *preemptor) mayReclaimIdle(v *Task) bool {
+	pe := pr.preemption
 	switch {
 	case v.Utilisation.Kind != elastic.Idle:
 		return false
@@ -268,52 +268,52 @@ func (x *preemptor) mayReclaimIdle(v *Task) bool {
 		optedIn := v.Spec.AdoptedWorkload != "" && v.Spec.OnIdle == work.IdleYield // Even a pod without a controller may opt in.
 		return (optedIn || !v.nonPreemptible()) && v.mode() == work.Dynamic && !v.exemptFromReclaim()
 	}
-	return pe.mayPark(v) && !x.lastResort && !x.task.nonPreemptible() // the victim must be able to reclaim its GPUs when it wakes
+	return pe.mayPark(v) && !pr.lastResort && !pr.task.nonPreemptible() // the victim must be able to reclaim its GPUs when it wakes
 }
 
 // considerByEntitlement accepts a busy task that holds capacity to which the preemptor has a claim. The cost is its
 // work since the last checkpoint.
-func (x *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
-	pe, l := x.preemption, v.lease
-	if v.nonPreemptible() && !x.preemptsUnconditionally(v) {
+func (pr *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
+	pe, l := pr.preemption, v.lease
+	if v.nonPreemptible() && !pr.preemptsUnconditionally(v) {
 		return false
 	}
 	c.Action = work.MovePreempt
 	c.Cost = max(1, v.gpuTime(v.unsavedWork(pe.now))) // a task that has not started is always cheaper
 	switch {
-	case x.preemptsUnconditionally(v):
+	case pr.preemptsUnconditionally(v):
 		return true
-	case x.woken && x.hasLentTo(v):
-		return x.considerBorrower(v, c)
-	case !x.hasClaimOn(v):
+	case pr.woken && pr.hasLentTo(v):
+		return pr.considerBorrower(v, c)
+	case !pr.hasClaimOn(v):
 		return false
 	}
 
 	// The claim rests on a quota or a pool's loan, so the victim may still be protected by its minimum run time.
-	c.UnprotectedByQuota = pe.borrows(l) && x.reclaimsLoan
-	until := x.task.mayPreemptAt(v)
-	x.retryNoLaterThan(until)
-	x.blockedByMinRuntime = x.blockedByMinRuntime || pe.now < until
+	c.UnprotectedByQuota = pe.borrows(l) && pr.reclaimsLoan
+	until := pr.task.mayPreemptAt(v)
+	pr.retryNoLaterThan(until)
+	pr.blockedByMinRuntime = pr.blockedByMinRuntime || pe.now < until
 	return pe.now >= until
 }
 
 // hasLentTo reports whether v runs on a GPU that the woken preemptor may reclaim. Another tenant's task that is within
 // its guaranteed quota and was preempted before is exempt, unless the preemptor is within its own guarantee. Otherwise
 // a notebook that wakes repeatedly could keep v from ever finishing.
-func (x *preemptor) hasLentTo(v *Task) bool {
-	pe, l := x.preemption, v.lease
-	if v.PreemptionCount > 0 && v.Spec.Tenant != x.task.Spec.Tenant && !x.withinGuarantee && pe.quota.Headroom(v.Spec.Tenant) >= 0 {
+func (pr *preemptor) hasLentTo(v *Task) bool {
+	pe, l := pr.preemption, v.lease
+	if v.PreemptionCount > 0 && v.Spec.Tenant != pr.task.Spec.Tenant && !pr.withinGuarantee && pe.quota.Headroom(v.Spec.Tenant) >= 0 {
 		return false
 	}
-	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.parkedTasksByGPU[g.Number], x.task) }
+	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.parkedTasksByGPU[g.Number], pr.task) }
 	return pe.findGPU(l, claimed) != nil || // v is on a GPU that the preemptor had before parking.
-		(pe.borrows(l) && pe.cluster.Hosts[l.Parts[0].Host].Pool == x.task.pool.Name) // v borrows from the preemptor's pool.
+		(pe.borrows(l) && pe.cluster.Hosts[l.Parts[0].Host].Pool == pr.task.pool.Name) // v borrows from the preemptor's pool.
 }
 
 // considerBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle
 // action is to park first gets borrowerGrace to become idle.
-func (x *preemptor) considerBorrower(v *Task, c *recall.Candidate) bool {
-	pe := x.preemption
+func (pr *preemptor) considerBorrower(v *Task, c *recall.Candidate) bool {
+	pe := pr.preemption
 	if v.idleAction() != work.IdlePark {
 		return true
 	}
@@ -321,60 +321,60 @@ func (x *preemptor) considerBorrower(v *Task, c *recall.Candidate) bool {
 	if v.FailedMoves == 0 && pe.parkable(v) {
 		c.Action = work.MovePark // parking loses no work
 	}
-	x.retryNoLaterThan(x.task.QueuedAt.Add(borrowerGrace))
-	x.retryNoLaterThan(pe.protectedAfterWakeUntil(v.lease))
-	return pe.now >= x.task.QueuedAt.Add(borrowerGrace) &&
+	pr.retryNoLaterThan(pr.task.QueuedAt.Add(borrowerGrace))
+	pr.retryNoLaterThan(pe.protectedAfterWakeUntil(v.lease))
+	return pe.now >= pr.task.QueuedAt.Add(borrowerGrace) &&
 		// If the preemptor was itself parked by a preemption, a woken borrower also gets its minimum time to run.
-		(x.task.Reason.Code != work.Preempted || pe.now >= pe.protectedAfterWakeUntil(v.lease))
+		(pr.task.Reason.Code != work.Preempted || pe.now >= pe.protectedAfterWakeUntil(v.lease))
 }
 
 // considerStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled.
 // It loses no work, so it costs nothing and the minimum run time does not protect it.
-func (x *preemptor) considerStarting(v *Task, c *recall.Candidate) bool {
+func (pr *preemptor) considerStarting(v *Task, c *recall.Candidate) bool {
 	c.Action = work.MovePreempt
-	c.UnprotectedByQuota = x.preemption.borrows(v.lease) && x.reclaimsLoan || x.preemptsUnconditionally(v)
-	return x.preemptsUnconditionally(v) || !v.nonPreemptible() && x.hasClaimOn(v)
+	c.UnprotectedByQuota = pr.preemption.borrows(v.lease) && pr.reclaimsLoan || pr.preemptsUnconditionally(v)
+	return pr.preemptsUnconditionally(v) || !v.nonPreemptible() && pr.hasClaimOn(v)
 }
 
 // hasClaimOn reports whether the preemptor's guaranteed quota or its pool's loan entitles it to a task's GPUs.
-func (x *preemptor) hasClaimOn(v *Task) bool {
-	return (x.reclaimsLoan && x.preemption.borrows(v.lease)) || (x.withinGuarantee && v.Spec.Tenant != x.task.Spec.Tenant)
+func (pr *preemptor) hasClaimOn(v *Task) bool {
+	return (pr.reclaimsLoan && pr.preemption.borrows(v.lease)) || (pr.withinGuarantee && v.Spec.Tenant != pr.task.Spec.Tenant)
 }
 
 // crowdingCost steers a parkable preemptor away from hosts that already have many parkable tasks. A parked task can
 // wake only on its own host, so they would compete for its GPUs. For example, 4 such tasks on a host with 8 GPUs add
 // 4/8 × 10 = 5 GPU minutes to the cost of a victim there.
-func (x *preemptor) crowdingCost(l *Lease) int64 {
-	if x.woken || x.task.idleAction() != work.IdlePark {
+func (pr *preemptor) crowdingCost(l *Lease) int64 {
+	if pr.woken || pr.task.idleAction() != work.IdlePark {
 		return 0
 	}
 	h := l.Parts[0].Host
-	return int64(x.preemption.parkedOrParkableTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) /
-		int64(len(x.preemption.cluster.Hosts[h].GPUs))
+	return int64(pr.preemption.parkedOrParkableTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) /
+		int64(len(pr.preemption.cluster.Hosts[h].GPUs))
 }
 
 // candidateHosts adds the hosts with idle or movable tasks to out, for a preemptor that has no claim on the whole pool.
-func (x *preemptor) candidateHosts(out []int) []int {
+func (pr *preemptor) candidateHosts(out []int) []int {
 	add := func(v *Task, eligible bool) {
 		if h := v.lease.Parts[0].Host; eligible && len(out) < maxSearchHosts && !slices.Contains(out, h) {
 			out = append(out, h)
 		}
 	}
-	for _, v := range x.task.pool.idle {
-		add(v, x.mayReclaimIdle(v))
+	for _, v := range pr.task.pool.idle {
+		add(v, pr.mayReclaimIdle(v))
 	}
-	if x.mayResize {
-		for _, v := range x.task.pool.resizable {
-			add(v, v.PlannedRestart == nil && x.preemption.mayResizeOrMigrate(v))
+	if pr.mayResize {
+		for _, v := range pr.task.pool.resizable {
+			add(v, v.PlannedRestart == nil && pr.preemption.mayResizeOrMigrate(v))
 		}
 	}
 	return out
 }
 
 // retryNoLaterThan notes a time at which a rejected candidate may become eligible. Times that have passed are ignored.
-func (x *preemptor) retryNoLaterThan(at work.Time) {
-	if at > x.preemption.now {
-		x.retryAt = min(x.retryAt, at)
+func (pr *preemptor) retryNoLaterThan(at work.Time) {
+	if at > pr.preemption.now {
+		pr.retryAt = min(pr.retryAt, at)
 	}
 }
 

@@ -17,18 +17,18 @@ import (
 
 // considerShrink accepts, at no cost, a lightly used task of the same tenant whose share can shrink in place. A share
 // is a fraction of a GPU without MIG (MPS or time-slicing), so it can change while the task runs.
-func (x *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bool {
-	pe, preemptorRequest := x.preemption, x.task.pool.requestOf(x.task)
+func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bool {
+	pe, preemptorRequest := pr.preemption, pr.task.pool.requestOf(pr.task)
 	slice, hasOneSlice := victim.onlySlice()
 	light := victim.Utilisation.Kind == elastic.Light || victim.Utilisation.Kind == elastic.Idle
 	withoutMIG := func(f work.Fit) bool { return f.Profile < 0 }
 
 	// The two tasks will share the victim's GPU. So they must belong to one tenant, the victim must allow sharing, and
 	// the preemptor must request a fraction that this GPU can serve without MIG.
-	eligible := x.mayResize && hasOneSlice && light &&
+	eligible := pr.mayResize && hasOneSlice && light &&
 		victim.PlannedRestart == nil &&
 		victim.Utilisation.MemMiB > 0 && // Its memory use has been measured.
-		victim.Spec.Tenant == x.task.Spec.Tenant && !victim.Spec.NoShare &&
+		victim.Spec.Tenant == pr.task.Spec.Tenant && !victim.Spec.NoShare &&
 		preemptorRequest.IsFractional() &&
 		pe.mayResizeOrMigrate(victim) &&
 		slices.ContainsFunc(preemptorRequest.FractionalFits(pe.cluster.Geometry(slice.GPU).Model), withoutMIG)
@@ -67,10 +67,10 @@ func (x *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bo
 }
 
 // considerRestart accepts a task that agreed to restarts. It restarts smaller if it can, and otherwise elsewhere.
-func (x *preemptor) considerRestart(victim *Task, candidate *recall.Candidate) bool {
-	pe := x.preemption
-	if !x.mayResize ||
-		victim.pool != x.task.pool ||
+func (pr *preemptor) considerRestart(victim *Task, candidate *recall.Candidate) bool {
+	pe := pr.preemption
+	if !pr.mayResize ||
+		victim.pool != pr.task.pool ||
 		victim.PlannedRestart != nil ||
 		!pe.mayResizeOrMigrate(victim) ||
 		!victim.mayRestart(pe.now) {
@@ -79,7 +79,7 @@ func (x *preemptor) considerRestart(victim *Task, candidate *recall.Candidate) b
 
 	candidate.Action = work.MoveMigrate
 	candidate.RestartAs = new(victim.pool.requestOf(victim))
-	if to := pe.smallerRequest(victim, x.task.pool.requestOf(x.task)); to != nil {
+	if to := pe.smallerRequest(victim, pr.task.pool.requestOf(pr.task)); to != nil {
 		candidate.Action = work.MoveResizeByRestart
 		candidate.RestartAs = to
 	}

@@ -82,7 +82,7 @@ type Forecast struct {
 
 // HasEvidence reports whether there is evidence for the forecast: runs of the same command, an estimate or a time
 // limit. Any other forecast is a guess, which may order the queue but is neither shown nor relied on.
-func (x Forecast) HasEvidence() bool { return x.P90 > 0 && (x.Basis.taskSpecific() || x.Basis == None) }
+func (f Forecast) HasEvidence() bool { return f.P90 > 0 && (f.Basis.taskSpecific() || f.Basis == None) }
 
 // Forecaster learns run times from finished tasks. It is not safe for concurrent use.
 //
@@ -276,12 +276,12 @@ func (f *Forecaster) fromHistory(e *entry, skip uint32, floor logTime) Forecast 
 
 // cappedAt caps a forecast at a time limit. A forecast that is based only on unrelated tasks is replaced by the limit,
 // which is the better predictor.
-func (x Forecast) cappedAt(limit time.Duration) Forecast {
-	if !x.Basis.taskSpecific() {
+func (f Forecast) cappedAt(limit time.Duration) Forecast {
+	if !f.Basis.taskSpecific() {
 		return Forecast{P50: limit, P90: limit, Typical: limit, Basis: None}
 	}
-	x.P50 = min(x.P50, limit)
-	x.P90 = min(x.P90, limit)
-	x.Typical = min(x.Typical, limit)
-	return x
+	f.P50 = min(f.P50, limit)
+	f.P90 = min(f.P90, limit)
+	f.Typical = min(f.Typical, limit)
+	return f
 }

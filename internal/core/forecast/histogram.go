@@ -43,11 +43,11 @@ func toLogTime(d time.Duration) logTime {
 }
 
 // duration is the inverse of toLogTime.
-func (p logTime) duration() time.Duration {
-	p = min(max(p, 0), maxLogTime)
-	shift := max(p>>(fractionBits+octaveBits)-1, 0)
-	// Subtract the exponent from p, and scale the rest to nanoseconds. In Go, << binds more tightly than - and +.
-	return time.Duration((p - shift<<(fractionBits+octaveBits)) << (firstBucketBits - fractionBits + shift))
+func (t logTime) duration() time.Duration {
+	t = min(max(t, 0), maxLogTime)
+	shift := max(t>>(fractionBits+octaveBits)-1, 0)
+	// Subtract the exponent from t, and scale the rest to nanoseconds. In Go, << binds more tightly than - and +.
+	return time.Duration((t - shift<<(fractionBits+octaveBits)) << (firstBucketBits - fractionBits + shift))
 }
 
 type bucket struct {

@@ -53,21 +53,21 @@ func featuresOf(j *Job) features {
 
 // keyAt returns the key at level i, where 0 is the most specific. If the task lacks a feature of that level, it
 // returns the key of the next one.
-func (k *features) keyAt(i int) key {
+func (f *features) keyAt(i int) key {
 	switch {
-	case i == 0 && k.model != "":
-		return key{TenantTaskModel, k.tenant, k.name, k.command, k.model, k.shape}
-	case i <= 1 && (k.name != "" || k.command != 0):
-		return key{TenantTask, k.tenant, k.name, k.command, "", k.shape}
+	case i == 0 && f.model != "":
+		return key{TenantTaskModel, f.tenant, f.name, f.command, f.model, f.shape}
+	case i <= 1 && (f.name != "" || f.command != 0):
+		return key{TenantTask, f.tenant, f.name, f.command, "", f.shape}
 	case i <= 2:
-		return key{Basis: TenantRequest, Tenant: k.tenant, Shape: k.shape}
+		return key{Basis: TenantRequest, Tenant: f.tenant, Shape: f.shape}
 	case i == 3:
-		return key{Basis: TenantAll, Tenant: k.tenant}
+		return key{Basis: TenantAll, Tenant: f.tenant}
 	case i == 4:
-		return key{Basis: GlobalRequest, Shape: k.shape}
+		return key{Basis: GlobalRequest, Shape: f.shape}
 	}
 	return key{Basis: GlobalAll}
 }
 
 // ratiosKey returns the key of the statistics on the ratio of actual run times to the tenant's own estimates.
-func (k *features) ratiosKey() key { return key{Basis: Estimate, Tenant: k.tenant} }
+func (f *features) ratiosKey() key { return key{Basis: Estimate, Tenant: f.tenant} }

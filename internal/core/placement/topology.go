@@ -45,11 +45,11 @@ func (c *Cluster) domainNumber(name string) int {
 	return n
 }
 
-func (s topologyLevel) domainOf(model, number int) *topologyDomain {
-	index := s[model]
+func (l topologyLevel) domainOf(model, number int) *topologyDomain {
+	index := l[model]
 	if index == nil {
 		index = &domainIndex{byNumber: map[int]*topologyDomain{}, byFree: map[int]*bitset{}}
-		s[model] = index
+		l[model] = index
 	}
 	domain := index.byNumber[number]
 	if domain == nil {

@@ -82,13 +82,13 @@ type SubQueue struct {
 }
 
 // Len is the number of tasks in the sub-queue.
-func (l *SubQueue) Len() int { return len(l.items) - l.start }
+func (q *SubQueue) Len() int { return len(q.items) - q.start }
 
 // Items lists the sub-queue in order. It is valid until the queue changes.
-func (l *SubQueue) Items() []Item { return l.items[l.start:] }
+func (q *SubQueue) Items() []Item { return q.items[q.start:] }
 
 // First is the sub-queue's first task; there must be one.
-func (l *SubQueue) First() Item { return l.items[l.start] }
+func (q *SubQueue) First() Item { return q.items[q.start] }
 
 // Queue is the waiting tasks of one pool. The zero value is empty.
 type Queue struct {

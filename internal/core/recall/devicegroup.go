@@ -16,16 +16,16 @@ import (
 // candidate's ShrinkTo is set, it would keep that smaller allocation instead of leaving.
 
 // cheapestInGroup finds the cheapest victims for one member among a host's GPUs of one model.
-func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
+func (sr *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
 	if q.Request.GPUs > 0 {
-		if best, ok = x.freeGPUsKnapsack(group, q.Request.GPUs); !ok {
-			best, ok = x.freeGPUsGreedy(group, q.Request.GPUs)
+		if best, ok = sr.freeGPUsKnapsack(group, q.Request.GPUs); !ok {
+			best, ok = sr.freeGPUsGreedy(group, q.Request.GPUs)
 		}
 	} else {
 		for _, fit := range q.Request.FractionalFits(group.Model.Model) {
 			for _, n := range group.GPUs {
-				for _, victims := range x.victimSetsOnGPU(group, x.cluster.GPUs[n], fit, q.Tenant) {
-					if c, allowed := x.buildVictimSet(victims); allowed && (!ok || c.compare(best) < 0) {
+				for _, victims := range sr.victimSetsOnGPU(group, sr.cluster.GPUs[n], fit, q.Tenant) {
+					if c, allowed := sr.buildVictimSet(victims); allowed && (!ok || c.compare(best) < 0) {
 						best, ok = c, true
 					}
 				}
@@ -35,15 +35,15 @@ func (x *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query)
 	if !ok {
 		return best, false
 	}
-	return x.addForHostResources(group.Host, best, q.Request)
+	return sr.addForHostResources(group.Host, best, q.Request)
 }
 
 // buildVictimSet builds a victim set from leases and totals their costs. It reports false if a lease is not a
 // candidate, or if quotas do not allow preempting them in addition to the victims already chosen.
-func (x *search) buildVictimSet(leases []work.Owner) (victimSet, bool) {
+func (sr *search) buildVictimSet(leases []work.Owner) (victimSet, bool) {
 	set := victimSet{leases: make([]work.Owner, 0, len(leases))}
 	for _, o := range leases {
-		c := x.candidates[o]
+		c := sr.candidates[o]
 		if !c.preemptible {
 			return set, false
 		}
@@ -52,40 +52,40 @@ func (x *search) buildVictimSet(leases []work.Owner) (victimSet, bool) {
 			set.cost += c.Cost
 		}
 	}
-	if x.params.Allows == nil {
+	if sr.params.Allows == nil {
 		return set, true
 	}
 	var all []Victim
-	for _, o := range slices.Concat(x.victims, set.leases) {
-		all = append(all, Victim{o, x.candidates[o].Candidate})
+	for _, o := range slices.Concat(sr.victims, set.leases) {
+		all = append(all, Victim{o, sr.candidates[o].Candidate})
 	}
-	return set, x.params.Allows(all)
+	return set, sr.params.Allows(all)
 }
 
 // buildEvictionSet is like buildVictimSet, but also reports false if a lease would only shrink instead of leaving its
 // GPU.
-func (x *search) buildEvictionSet(leases []work.Owner) (victimSet, bool) {
-	if slices.ContainsFunc(leases, func(o work.Owner) bool { return x.candidates[o].ShrinkTo != nil }) {
+func (sr *search) buildEvictionSet(leases []work.Owner) (victimSet, bool) {
+	if slices.ContainsFunc(leases, func(o work.Owner) bool { return sr.candidates[o].ShrinkTo != nil }) {
 		return victimSet{}, false
 	}
-	return x.buildVictimSet(leases)
+	return sr.buildVictimSet(leases)
 }
 
-// leasesOn returns the lease of each slice on a GPU, and adds those leases to x.candidates.
-func (x *search) leasesOn(n int) (leases []work.Owner) {
-	for _, h := range x.cluster.GPUs[n].Allocations {
-		leases = append(leases, x.cacheCandidate(h.Holder))
+// leasesOn returns the lease of each slice on a GPU, and adds those leases to sr.candidates.
+func (sr *search) leasesOn(n int) (leases []work.Owner) {
+	for _, h := range sr.cluster.GPUs[n].Allocations {
+		leases = append(leases, sr.cacheCandidate(h.Holder))
 	}
 	return leases
 }
 
 // victimSetsOnGPU lists the sets of leases whose preemption lets a slice fit on a GPU.
-func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
-	if !x.cluster.Usable(g.Number) {
+func (sr *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
+	if !sr.cluster.Usable(g.Number) {
 		return nil
 	}
-	leases := x.leasesOn(g.Number)
-	if _, ok := x.buildEvictionSet(leases); ok {
+	leases := sr.leasesOn(g.Number)
+	if _, ok := sr.buildEvictionSet(leases); ok {
 		out = append(out, leases) // One option is to empty the GPU.
 	}
 	switch {
@@ -107,9 +107,9 @@ func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, 
 				out = append(out, overlapping)
 			}
 		}
-	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Allocations) > 0 && x.cluster.CanShare(g, tenant):
+	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Allocations) > 0 && sr.cluster.CanShare(g, tenant):
 		// The request is for a share, so some of the GPU's current leases may be able to stay.
-		if victims, ok := x.victimsAmongSharers(group, g, fit); ok {
+		if victims, ok := sr.victimsAmongSharers(group, g, fit); ok {
 			out = append(out, victims)
 		}
 	}
@@ -117,7 +117,7 @@ func (x *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, 
 }
 
 // victimsAmongSharers removes or shrinks the cheapest leases on a shared GPU until a share fits.
-func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.GPU, fit work.Fit) (victims []work.Owner, ok bool) {
+func (sr *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.GPU, fit work.Fit) (victims []work.Owner, ok bool) {
 	// These total the GPU's compute, memory and tasks, including the new share. count adds a slice to the totals (sign
 	// 1) or subtracts it (-1).
 	milli := fit.Milli
@@ -133,20 +133,20 @@ func (x *search) victimsAmongSharers(group placement.DeviceGroup, g *placement.G
 
 	held := slices.Clone(g.Allocations)
 	slices.SortStableFunc(held, func(a, b placement.Allocation) int {
-		return x.compareCandidates(leaseOf(a.Owner), leaseOf(b.Owner))
+		return sr.compareCandidates(leaseOf(a.Owner), leaseOf(b.Owner))
 	})
 	for _, sharer := range held {
 		count(sharer.Slice, 1)
 	}
 
 	fits := func() bool {
-		return milli <= 1000 && mem <= group.Model.Model.MemoryMiB && sharers <= x.cluster.MaxSharers
+		return milli <= 1000 && mem <= group.Model.Model.MemoryMiB && sharers <= sr.cluster.MaxSharers
 	}
 	for _, sharer := range held {
 		if fits() {
 			break
 		}
-		if candidate := x.candidates[leaseOf(sharer.Owner)]; candidate.preemptible {
+		if candidate := sr.candidates[leaseOf(sharer.Owner)]; candidate.preemptible {
 			victims = append(victims, leaseOf(sharer.Owner))
 			count(sharer.Slice, -1)
 			for _, s := range candidate.ShrinkTo {
@@ -165,11 +165,11 @@ type bundle struct {
 }
 
 // bundles counts a device group's free GPUs, and groups the allocated ones by their leases.
-func (x *search) bundles(group placement.DeviceGroup) (free int, out []bundle) {
+func (sr *search) bundles(group placement.DeviceGroup) (free int, out []bundle) {
 	out = make([]bundle, 0, len(group.GPUs))
 	for _, n := range group.GPUs {
-		g := x.cluster.GPUs[n]
-		if !x.cluster.Usable(n) {
+		g := sr.cluster.GPUs[n]
+		if !sr.cluster.Usable(n) {
 			continue
 		}
 		if g.Mode == gpu.ModeFree {
@@ -184,7 +184,7 @@ func (x *search) bundles(group placement.DeviceGroup) (free int, out []bundle) {
 			continue
 		}
 		// Start a bundle for this GPU, and merge into it every earlier bundle that has a lease in common with it.
-		current := bundle{gpus: 1, leases: x.leasesOn(n)}
+		current := bundle{gpus: 1, leases: sr.leasesOn(n)}
 		out = slices.DeleteFunc(out, func(o bundle) bool {
 			if !slices.ContainsFunc(o.leases, func(w work.Owner) bool { return slices.Contains(current.leases, w) }) {
 				return false
@@ -200,8 +200,8 @@ func (x *search) bundles(group placement.DeviceGroup) (free int, out []bundle) {
 
 // freeGPUsKnapsack finds the cheapest leases that free a number of GPUs. It solves a knapsack problem over bundles, of
 // which a device group has at most 64.
-func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victimSet, bool) {
-	free, all := x.bundles(group)
+func (sr *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victimSet, bool) {
+	free, all := sr.bundles(group)
 	need := gpus - free
 	if need <= 0 {
 		return victimSet{}, true // only CPU or memory is short
@@ -216,7 +216,7 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 	best := make([]choice, need+1) // best[n] is the cheapest way to free n GPUs or more.
 	best[0].ok = true
 	for i, current := range all {
-		set, allowed := x.buildEvictionSet(current.leases)
+		set, allowed := sr.buildEvictionSet(current.leases)
 		if !allowed {
 			continue
 		}
@@ -240,24 +240,24 @@ func (x *search) freeGPUsKnapsack(group placement.DeviceGroup, gpus int) (victim
 			victims = append(victims, current.leases...)
 		}
 	}
-	return x.buildVictimSet(victims) // recheck quotas for the combined set
+	return sr.buildVictimSet(victims) // recheck quotas for the combined set
 }
 
 // freeGPUsGreedy frees one GPU after another, each time the cheapest. It finds sets that freeGPUsKnapsack misses: when
 // quotas do not allow preempting all of the cheapest victims together, or a victim also shares a GPU that cannot be
 // freed.
-func (x *search) freeGPUsGreedy(group placement.DeviceGroup, gpus int) (chosen victimSet, ok bool) {
+func (sr *search) freeGPUsGreedy(group placement.DeviceGroup, gpus int) (chosen victimSet, ok bool) {
 	var rest [][]work.Owner // the leases on each GPU that can be freed and is not chosen yet
 	for _, n := range group.GPUs {
-		owners := x.leasesOn(n)
-		if x.cluster.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !x.candidates[o].preemptible }) {
+		owners := sr.leasesOn(n)
+		if sr.cluster.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !sr.candidates[o].preemptible }) {
 			rest = append(rest, owners)
 		}
 	}
 	for ; gpus > 0 && gpus <= len(rest); gpus-- {
 		best, bestIndex := victimSet{}, -1
 		for i, owners := range rest {
-			extended, allowed := x.buildEvictionSet(slices.Concat(chosen.leases, owners))
+			extended, allowed := sr.buildEvictionSet(slices.Concat(chosen.leases, owners))
 			if allowed && (bestIndex < 0 || extended.compare(best) < 0) {
 				best, bestIndex = extended, i
 			}
@@ -272,12 +272,12 @@ func (x *search) freeGPUsGreedy(group placement.DeviceGroup, gpus int) (chosen v
 }
 
 // addForHostResources adds the host's cheapest leases until its CPU and memory suffice too.
-func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Request) (victimSet, bool) {
+func (sr *search) addForHostResources(h *placement.Host, set victimSet, r work.Request) (victimSet, bool) {
 	// cpu and mem are what the host would have left after placing the request. A negative value is a shortfall.
 	cpu, mem := h.FreeCPUMilli-r.CPUMilli, h.FreeMemMiB-r.MemMiB
 	enough := func() bool { return (r.CPUMilli == 0 || cpu >= 0) && (r.MemMiB == 0 || mem >= 0) }
 	addFreed := func(o work.Owner) {
-		k := x.candidates[o]
+		k := sr.candidates[o]
 		for _, part := range k.Parts {
 			if part.Host == h.Number && k.ShrinkTo == nil {
 				cpu += part.CPUMilli
@@ -294,29 +294,29 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 
 	var others []work.Owner
 	for _, n := range h.GPUs {
-		others = append(others, x.leasesOn(n)...)
+		others = append(others, sr.leasesOn(n)...)
 	}
-	if x.params.LeasesOnHost != nil {
-		for _, o := range x.params.LeasesOnHost(h.Number) {
-			others = append(others, x.cacheCandidate(placement.Holder{Owner: o}))
+	if sr.params.LeasesOnHost != nil {
+		for _, o := range sr.params.LeasesOnHost(h.Number) {
+			others = append(others, sr.cacheCandidate(placement.Holder{Owner: o}))
 		}
 	}
 	// Skip the leases that are victims already, and those that would only shrink, which frees no CPU or memory.
 	others = slices.DeleteFunc(others, func(o work.Owner) bool {
-		return x.candidates[o].ShrinkTo != nil || slices.Contains(set.leases, o) || slices.Contains(x.victims, o)
+		return sr.candidates[o].ShrinkTo != nil || slices.Contains(set.leases, o) || slices.Contains(sr.victims, o)
 	})
-	slices.SortFunc(others, x.compareCandidates)
+	slices.SortFunc(others, sr.compareCandidates)
 
 	for _, o := range slices.Compact(others) {
 		if enough() {
 			break
 		}
-		helps := slices.ContainsFunc(x.candidates[o].Parts, func(p work.Part) bool {
+		helps := slices.ContainsFunc(sr.candidates[o].Parts, func(p work.Part) bool {
 			freesNeededCPU := cpu < 0 && r.CPUMilli > 0 && p.CPUMilli > 0
 			freesNeededMemory := mem < 0 && r.MemMiB > 0 && p.MemMiB > 0
 			return p.Host == h.Number && (freesNeededCPU || freesNeededMemory)
 		})
-		if extended, allowed := x.buildVictimSet(append(slices.Clone(set.leases), o)); helps && allowed {
+		if extended, allowed := sr.buildVictimSet(append(slices.Clone(set.leases), o)); helps && allowed {
 			set = extended
 			addFreed(o)
 		}
@@ -324,5 +324,5 @@ func (x *search) addForHostResources(h *placement.Host, set victimSet, r work.Re
 	if !enough() {
 		return set, false
 	}
-	return x.buildVictimSet(set.leases)
+	return sr.buildVictimSet(set.leases)
 }

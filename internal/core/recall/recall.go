@@ -26,7 +26,7 @@ type Candidate struct {
 	RestartAs          *work.Request // if set, it restarts at once and this request must fit too
 }
 
-func (o Candidate) milli() int { return work.TotalMilli(o.Parts) }
+func (c Candidate) milli() int { return work.TotalMilli(c.Parts) }
 
 // SearchParams is the preemptor's request and the rules of the search.
 type SearchParams struct {
@@ -133,28 +133,28 @@ type cachedCandidate struct {
 func leaseOf(o work.Owner) work.Owner { return work.Owner{Task: o.Task, Epoch: o.Epoch} }
 
 // cacheCandidate returns the key of a holder's lease, and caches the result of SearchParams.CandidateFor for it.
-func (x *search) cacheCandidate(holder placement.Holder) work.Owner {
+func (sr *search) cacheCandidate(holder placement.Holder) work.Owner {
 	lease := leaseOf(holder.Owner)
-	if _, known := x.candidates[lease]; !known {
+	if _, known := sr.candidates[lease]; !known {
 		candidate := &cachedCandidate{}
-		realLease := lease.Epoch > 0                                       // Epoch 0 marks this search's own trial allocations.
-		priorityLowEnough := holder.Priority >= x.params.MaxVictimPriority // A larger value is a lower priority.
+		realLease := lease.Epoch > 0                                        // Epoch 0 marks this search's own trial allocations.
+		priorityLowEnough := holder.Priority >= sr.params.MaxVictimPriority // A larger value is a lower priority.
 		if realLease && priorityLowEnough {
-			candidate.Candidate, candidate.preemptible = x.params.CandidateFor(lease)
+			candidate.Candidate, candidate.preemptible = sr.params.CandidateFor(lease)
 		}
-		x.candidates[lease] = candidate
+		sr.candidates[lease] = candidate
 	}
 	return lease
 }
 
 // compareCandidates orders leases by cost, then puts those already being released first, then the older task. It must
 // not depend on their order on a GPU, which differs after a server restart.
-func (x *search) compareCandidates(a, b work.Owner) int {
+func (sr *search) compareCandidates(a, b work.Owner) int {
 	// staying is 0 for a lease that is being released, whose Action is empty, and 1 for any other. Action is a string,
 	// so capping its length at 1 turns "not empty" into a number to sort by.
-	staying := func(o work.Owner) int { return min(len(x.candidates[o].Action), 1) }
+	staying := func(o work.Owner) int { return min(len(sr.candidates[o].Action), 1) }
 	return cmp.Or(
-		cmp.Compare(x.candidates[a].Cost, x.candidates[b].Cost),
+		cmp.Compare(sr.candidates[a].Cost, sr.candidates[b].Cost),
 		staying(a)-staying(b),
 		cmp.Compare(a.Task, b.Task),
 		cmp.Compare(a.Epoch, b.Epoch),
@@ -167,120 +167,120 @@ type victimSet struct {
 	cost   int64
 }
 
-func (b victimSet) compare(o victimSet) int {
-	return cmp.Or(cmp.Compare(b.cost, o.cost), cmp.Compare(len(b.leases), len(o.leases)))
+func (s victimSet) compare(o victimSet) int {
+	return cmp.Or(cmp.Compare(s.cost, o.cost), cmp.Compare(len(s.leases), len(o.leases)))
 }
 
 // placeMember places one member by preempting the cheapest set whose restarted victims fit elsewhere.
-func (x *search) placeMember(q placement.Query, holder placement.Holder) bool {
+func (sr *search) placeMember(q placement.Query, holder placement.Holder) bool {
 	// Find the cheapest victim set in each device group.
 	var all []victimSet
 	groupsSeen := 0
 	visit := func(group placement.DeviceGroup) bool {
 		groupsSeen++
-		if found, ok := x.cheapestInGroup(group, q); ok {
+		if found, ok := sr.cheapestInGroup(group, q); ok {
 			all = append(all, found)
 		}
 		return len(all) == 0 || groupsSeen < maxDeviceGroups
 	}
 	switch {
 	case q.OnlyHostPlusOne > 0: // The request is restricted to one host.
-		x.cluster.EachDeviceGroup(q.OnlyHostPlusOne-1, q, visit)
-	case x.params.Hosts == nil:
-		x.cluster.EachPreemptionTarget(q, visit)
+		sr.cluster.EachDeviceGroup(q.OnlyHostPlusOne-1, q, visit)
+	case sr.params.Hosts == nil:
+		sr.cluster.EachPreemptionTarget(q, visit)
 	}
-	for _, h := range x.params.Hosts {
-		x.cluster.EachDeviceGroup(h, q, visit)
+	for _, h := range sr.params.Hosts {
+		sr.cluster.EachDeviceGroup(h, q, visit)
 	}
 
 	// Try the sets, cheapest first.
 	slices.SortStableFunc(all, victimSet.compare)
 	for _, set := range all[:min(len(all), maxTries)] {
-		mark := x.trial.Mark()
+		mark := sr.trial.Mark()
 		for _, o := range set.leases {
-			x.release(o)
+			sr.release(o)
 		}
-		if parts := x.cluster.Find(q); parts != nil {
-			x.trial.Take(holder, parts[0])
-			if x.placeRestarted(set.leases) {
-				x.victims = append(x.victims, set.leases...)
+		if parts := sr.cluster.Find(q); parts != nil {
+			sr.trial.Take(holder, parts[0])
+			if sr.placeRestarted(set.leases) {
+				sr.victims = append(sr.victims, set.leases...)
 				return true
 			}
 		}
-		x.trial.UndoTo(mark)
+		sr.trial.UndoTo(mark)
 	}
 	return false
 }
 
 // release frees in the trial what a victim gives up.
-func (x *search) release(o work.Owner) {
-	victim := x.candidates[o]
+func (sr *search) release(o work.Owner) {
+	victim := sr.candidates[o]
 	for i, part := range victim.Parts {
-		x.trial.Free(work.Owner{Task: o.Task, Epoch: o.Epoch, Member: i}, part)
+		sr.trial.Free(work.Owner{Task: o.Task, Epoch: o.Epoch, Member: i}, part)
 	}
 	if victim.ShrinkTo != nil {
 		part := victim.Parts[0]
 		part.Slices = victim.ShrinkTo
-		x.trial.Take(placement.Holder{Owner: o, Tenant: victim.Tenant}, part)
+		sr.trial.Take(placement.Holder{Owner: o, Tenant: victim.Tenant}, part)
 	}
 }
 
 // placeRestarted places the victims that restart at once, largest first.
-func (x *search) placeRestarted(victims []work.Owner) bool {
+func (sr *search) placeRestarted(victims []work.Owner) bool {
 	victims = slices.Clone(victims)
-	slices.SortStableFunc(victims, func(a, b work.Owner) int { return cmp.Compare(x.candidates[b].milli(), x.candidates[a].milli()) })
+	slices.SortStableFunc(victims, func(a, b work.Owner) int { return cmp.Compare(sr.candidates[b].milli(), sr.candidates[a].milli()) })
 	for _, o := range victims {
-		victim := x.candidates[o]
+		victim := sr.candidates[o]
 		if victim.RestartAs == nil {
 			continue
 		}
-		parts := x.cluster.Find(placement.Query{Pool: x.params.Pool, Tenant: victim.Tenant, Request: *victim.RestartAs})
+		parts := sr.cluster.Find(placement.Query{Pool: sr.params.Pool, Tenant: victim.Tenant, Request: *victim.RestartAs})
 		if parts == nil {
 			return false
 		}
 		for i, part := range parts { // Epoch stays 0, so that this allocation is never chosen as a victim.
-			x.trial.Take(placement.Holder{Owner: work.Owner{Task: o.Task, Member: i}, Tenant: victim.Tenant}, part)
+			sr.trial.Take(placement.Holder{Owner: work.Owner{Task: o.Task, Member: i}, Tenant: victim.Tenant}, part)
 		}
 	}
 	return true
 }
 
 // minimize spares the victims that turn out to be unnecessary, most expensive first, and returns the plan.
-func (x *search) minimize() (Plan, bool) {
-	slices.SortFunc(x.victims, func(a, b work.Owner) int {
-		return cmp.Or(cmp.Compare(x.candidates[b].Cost, x.candidates[a].Cost), x.compareCandidates(a, b))
+func (sr *search) minimize() (Plan, bool) {
+	slices.SortFunc(sr.victims, func(a, b work.Owner) int {
+		return cmp.Or(cmp.Compare(sr.candidates[b].Cost, sr.candidates[a].Cost), sr.compareCandidates(a, b))
 	})
 	placeAfterPreempting := func(victims []work.Owner) []work.Part {
-		x.trial.Undo()
+		sr.trial.Undo()
 		for _, o := range victims {
-			x.release(o)
+			sr.release(o)
 		}
-		parts := x.cluster.Find(x.params.Query)
+		parts := sr.cluster.Find(sr.params.Query)
 		for m, part := range parts {
-			x.trial.Take(placement.Holder{Owner: work.Owner{Member: m}, Tenant: x.params.Tenant}, part)
+			sr.trial.Take(placement.Holder{Owner: work.Owner{Member: m}, Tenant: sr.params.Tenant}, part)
 		}
-		if parts == nil || !x.placeRestarted(victims) {
+		if parts == nil || !sr.placeRestarted(victims) {
 			return nil
 		}
 		return parts
 	}
-	parts := placeAfterPreempting(x.victims)
+	parts := placeAfterPreempting(sr.victims)
 	if parts == nil {
 		return Plan{}, false
 	}
-	for i := 0; i < len(x.victims) && len(x.victims) > 1; {
-		fewer := slices.Delete(slices.Clone(x.victims), i, i+1)
+	for i := 0; i < len(sr.victims) && len(sr.victims) > 1; {
+		fewer := slices.Delete(slices.Clone(sr.victims), i, i+1)
 		if alternative := placeAfterPreempting(fewer); alternative != nil {
 			parts = alternative
-			x.victims = fewer
+			sr.victims = fewer
 		} else {
 			i++
 		}
 	}
 	plan := Plan{Parts: parts}
-	for _, o := range x.victims {
-		plan.Victims = append(plan.Victims, Victim{o, x.candidates[o].Candidate})
-		plan.Cost += x.candidates[o].Cost
+	for _, o := range sr.victims {
+		plan.Victims = append(plan.Victims, Victim{o, sr.candidates[o].Candidate})
+		plan.Cost += sr.candidates[o].Cost
 	}
 	return plan, true
 }

@@ -69,4 +69,4 @@ const (
 )
 
 // AppliesToSlices reports whether the action applies to slices rather than to a program.
-func (d Action) AppliesToSlices() bool { return d == CreateSlices || d == Resize || d == Free }
+func (a Action) AppliesToSlices() bool { return a == CreateSlices || a == Resize || a == Free }

@@ -49,33 +49,33 @@ func Signals() []string { return []string{"TERM", "INT", "HUP", "USR1", "USR2"} 
 const MaxLabels = 32
 
 // Validate checks the options against each other and against the task's request.
-func (x Elastic) Validate(r Request) error {
-	switch x.OnIdle {
+func (e Elastic) Validate(r Request) error {
+	switch e.OnIdle {
 	case IdleDefault, IdleKeep, IdleShare, IdlePark, IdleYield, IdleStop:
 	default:
-		return Errorf(CodeInvalid, "on-idle %q is not known: use keep, share, park, yield or stop", x.OnIdle)
+		return Errorf(CodeInvalid, "on-idle %q is not known: use keep, share, park, yield or stop", e.OnIdle)
 	}
 	switch {
-	case x.OnResize != ResizeLive && x.OnResize != ResizeRestart:
-		return Errorf(CodeInvalid, "on-resize %q is not known: use restart, or leave it out", x.OnResize)
-	case x.Signal != "" && !slices.Contains(Signals(), x.Signal):
-		return Errorf(CodeInvalid, "signal %q is not known: use one of %s", x.Signal, strings.Join(Signals(), ", "))
-	case x.Signal != "" && x.OnResize != ResizeRestart:
+	case e.OnResize != ResizeLive && e.OnResize != ResizeRestart:
+		return Errorf(CodeInvalid, "on-resize %q is not known: use restart, or leave it out", e.OnResize)
+	case e.Signal != "" && !slices.Contains(Signals(), e.Signal):
+		return Errorf(CodeInvalid, "signal %q is not known: use one of %s", e.Signal, strings.Join(Signals(), ", "))
+	case e.Signal != "" && e.OnResize != ResizeRestart:
 		return Errorf(CodeInvalid, "--resize-signal is for tasks that are resized by a restart: add --on-resize restart")
-	case x.OnIdle == IdleShare && x.NoShare:
+	case e.OnIdle == IdleShare && e.NoShare:
 		return Errorf(CodeInvalid, "on-idle share and no-share contradict each other: leave one out")
 	}
-	if x.NoShare && r.Isolation == IsolationShared {
+	if e.NoShare && r.Isolation == IsolationShared {
 		return Errorf(CodeInvalid, "a task that never shares its GPU cannot ask for a share: "+
 			"leave out --no-share, or ask for a slice (--isolation mig) or for a whole GPU")
 	}
-	if err := x.validateSizes(r); err != nil {
+	if err := e.validateSizes(r); err != nil {
 		return err
 	}
-	if len(x.Labels) > MaxLabels {
-		return Errorf(CodeInvalid, "a task may have %d labels, this has %d", MaxLabels, len(x.Labels))
+	if len(e.Labels) > MaxLabels {
+		return Errorf(CodeInvalid, "a task may have %d labels, this has %d", MaxLabels, len(e.Labels))
 	}
-	for k := range x.Labels { // map order is irrelevant: any violation may be reported
+	for k := range e.Labels { // map order is irrelevant: any violation may be reported
 		if k == "" || strings.ContainsAny(k, "= \t\n") {
 			return Errorf(CodeInvalid, "label %q is not usable: expected KEY=VALUE with one word as the key", k)
 		}
@@ -84,15 +84,15 @@ func (x Elastic) Validate(r Request) error {
 }
 
 // validateSizes checks MinMilli and MaxMilli.
-func (x Elastic) validateSizes(r Request) error {
+func (e Elastic) validateSizes(r Request) error {
 	// Sizes are in thousandths of a GPU, and must be multiples of step.
 	requested, step := r.Milli, 1
 	if r.GPUs > 0 {
 		requested, step = 1000*r.GPUs, 1000
 	}
-	minMilli, maxMilli := cmp.Or(x.MinMilli, requested), cmp.Or(x.MaxMilli, requested)
+	minMilli, maxMilli := cmp.Or(e.MinMilli, requested), cmp.Or(e.MaxMilli, requested)
 	switch {
-	case x.MinMilli == 0 && x.MaxMilli == 0: // No range is given, so there is nothing to check.
+	case e.MinMilli == 0 && e.MaxMilli == 0: // No range is given, so there is nothing to check.
 	case requested == 0:
 		return Errorf(CodeInvalid, "--min and --max are for whole GPUs or a fraction of one, but the request is %s", r)
 	case minMilli < 0 || maxMilli > 1000*MaxGPUsPerMember || minMilli > requested || maxMilli < requested:
@@ -103,7 +103,7 @@ func (x Elastic) validateSizes(r Request) error {
 			float64(minMilli)/1000, float64(maxMilli)/1000)
 	case r.GPUs == 0 && maxMilli > 999:
 		return Errorf(CodeInvalid, "a fraction of a GPU is resized to a fraction: expected at most 0.999, got %g", float64(maxMilli)/1000)
-	case r.GPUs > 0 && x.OnResize != ResizeRestart && minMilli != maxMilli:
+	case r.GPUs > 0 && e.OnResize != ResizeRestart && minMilli != maxMilli:
 		return Errorf(CodeInvalid, "another number of GPUs takes a restart: add --on-resize restart, with a --grace long enough to checkpoint")
 	}
 	return nil

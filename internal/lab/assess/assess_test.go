@@ -52,8 +52,8 @@ func near(t *testing.T, what string, got, want float64) {
 	}
 }
 
-func (x *Result) strategy(name string) Strategy {
-	for _, m := range x.Strategies {
+func (res *Result) strategy(name string) Strategy {
+	for _, m := range res.Strategies {
 		if m.Name == name {
 			return m
 		}

@@ -84,16 +84,16 @@ type runningReading struct {
 }
 
 // fill reads all samples into the history. Each GPU's rows must be in time order.
-func (r *usageHistory) fill(ctx context.Context, path string, from io.Reader, s *survey) error {
+func (h *usageHistory) fill(ctx context.Context, path string, from io.Reader, s *survey) error {
 	var accumulators []*stepAccumulator // by device
 	_, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
 		s.normalize(&x)
-		step := r.index(x.time)
-		if step < 0 || step >= r.stepCount {
+		step := h.index(x.time)
+		if step < 0 || step >= h.stepCount {
 			return nil
 		}
-		dev := r.device(x.deviceInfo)
-		if b := r.boards[r.devices[dev].board]; x.totalMiB > 0 {
+		dev := h.device(x.deviceInfo)
+		if b := h.boards[h.devices[dev].board]; x.totalMiB > 0 {
 			b.memMiB = x.totalMiB
 		}
 		if dev == len(accumulators) { // The device is new.
@@ -104,17 +104,17 @@ func (r *usageHistory) fill(ctx context.Context, path string, from io.Reader, s 
 			return t.RowError("time: %s of GPU %s comes after a later one: sort the rows by time", formatTime(x.time), x.gpu)
 		}
 		if step > acc.step {
-			r.closeStep(dev, acc)
+			h.closeStep(dev, acc)
 			acc.step = step
 		}
-		acc.add(r.pod(x.pod), x)
+		acc.add(h.pod(x.pod), x)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
 	for dev, acc := range accumulators {
-		r.closeStep(dev, acc)
+		h.closeStep(dev, acc)
 	}
 	return nil
 }
@@ -135,8 +135,8 @@ func (acc *stepAccumulator) add(pod int, x csvRow) {
 }
 
 // closeStep adds a completed step to the history.
-func (r *usageHistory) closeStep(dev int, acc *stepAccumulator) {
-	pod := r.devices[dev].choosePod(slices.Collect(maps.Keys(acc.byPod))) // map order is irrelevant: choosePod sorts them
-	r.put(dev, acc.step, pod, acc.byPod[pod].reading)
+func (h *usageHistory) closeStep(dev int, acc *stepAccumulator) {
+	pod := h.devices[dev].choosePod(slices.Collect(maps.Keys(acc.byPod))) // map order is irrelevant: choosePod sorts them
+	h.put(dev, acc.step, pod, acc.byPod[pod].reading)
 	clear(acc.byPod)
 }

@@ -11,8 +11,8 @@ const maxListedHolders = 10
 
 // addHolders attributes idle time to namespaces, and lists the GPU holders (pods or jobs) that were idle longest.
 // It reads each device's spans: the ranges of time steps in which its pod and state are constant.
-func (x *Result) addHolders() {
-	r := x.history
+func (res *Result) addHolders() {
+	r := res.history
 	byNamespace := map[string]*Namespace{}
 	longest := map[int32]span{} // each pod's longest idle span
 	for _, d := range r.devices {
@@ -41,18 +41,18 @@ func (x *Result) addHolders() {
 			}
 		}
 	}
-	x.Namespaces = []Namespace{}
-	x.LongestIdle = []Holder{}
+	res.Namespaces = []Namespace{}
+	res.LongestIdle = []Holder{}
 	for _, n := range byNamespace { // map order is irrelevant: sorted below
 		if n.longestIdleSteps > 0 {
 			n.LongestIdle = formatDuration(r.duration(n.longestIdleSteps))
 		}
-		x.Namespaces = append(x.Namespaces, *n)
+		res.Namespaces = append(res.Namespaces, *n)
 	}
-	slices.SortFunc(x.Namespaces, func(a, b Namespace) int { return cmp.Or(cmp.Compare(b.Idle, a.Idle), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(res.Namespaces, func(a, b Namespace) int { return cmp.Or(cmp.Compare(b.Idle, a.Idle), cmp.Compare(a.Name, b.Name)) })
 	for _, s := range longest { // map order is irrelevant: sorted below
 		p, steps := r.pods[s.pod], s.steps()
-		x.LongestIdle = append(x.LongestIdle, Holder{
+		res.LongestIdle = append(res.LongestIdle, Holder{
 			Namespace: p.namespace,
 			Pod:       p.name,
 			GPUs:      len(p.devices),
@@ -62,8 +62,8 @@ func (x *Result) addHolders() {
 			steps:     steps,
 		})
 	}
-	slices.SortFunc(x.LongestIdle, func(a, b Holder) int {
+	slices.SortFunc(res.LongestIdle, func(a, b Holder) int {
 		return cmp.Or(cmp.Compare(b.steps, a.steps), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))
 	})
-	x.LongestIdle = x.LongestIdle[:min(maxListedHolders, len(x.LongestIdle))]
+	res.LongestIdle = res.LongestIdle[:min(maxListedHolders, len(res.LongestIdle))]
 }

@@ -6,9 +6,9 @@ import (
 )
 
 // addNotes adds caveats about missing data and the limits of the model.
-func (x *Result) addNotes(pools []*pool, o Options) {
-	addNote := func(format string, args ...any) { x.Notes = append(x.Notes, fmt.Sprintf(format, args...)) }
-	h := x.Hours
+func (res *Result) addNotes(pools []*pool, o Options) {
+	addNote := func(format string, args ...any) { res.Notes = append(res.Notes, fmt.Sprintf(format, args...)) }
+	h := res.Hours
 	if h.NoData > 0.005*h.All {
 		addNote("%.1f %% of the GPU hours have no sample. "+
 			"They are left out of all percentages and of the replay: if pods kept running then, more GPUs were needed.",
@@ -19,7 +19,7 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 			"they count as neither idle nor busy, and keep whole GPUs in the replay.",
 			100*h.Unknown/h.Allocated)
 	}
-	if !x.HoldersKnown {
+	if !res.HoldersKnown {
 		addNote("The metrics do not say which pod or job has a GPU, so each GPU counts as permanently allocated. " +
 			"Configure dcgm-exporter to map GPUs to pods (DCGM_EXPORTER_KUBERNETES=true) or to jobs (its HPC job mapping).")
 	}
@@ -28,7 +28,7 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 			h.UsedUnallocated)
 	}
 	shared, unprofiled := 0, 0
-	for _, d := range x.history.devices {
+	for _, d := range res.history.devices {
 		if d.sharedSteps > 0 {
 			shared++
 		}
@@ -40,7 +40,7 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 		addNote("%d GPUs are shared already (several pods at once for more than a step): "+
 			"each counts as allocated to one pod with their combined utilisation.", shared)
 	}
-	if unprofiled > 0 && (x.Metrics[0] == engineActive || x.Metrics[0] == engineRatio) {
+	if unprofiled > 0 && (res.Metrics[0] == engineActive || res.Metrics[0] == engineRatio) {
 		addNote("%d devices have %s only, without profiling metrics: it shows whether any kernel ran, not how much of the GPU it used.",
 			unprofiled, gpuUtil)
 	}
@@ -49,11 +49,11 @@ func (x *Result) addNotes(pools []*pool, o Options) {
 			addNote("%s: no MIG support known to gpupool, so the replay uses no MIG slices (a known model can still be shared).", p.name)
 		}
 	}
-	if x.To.Sub(x.From) < 7*24*time.Hour {
+	if res.To.Sub(res.From) < 7*24*time.Hour {
 		addNote("The period is short: use at least a week, to cover working days and a weekend.")
 	}
 	addNote("Idle means that utilisation stayed below %.3g %% for %s. An idle GPU may still keep a latency-sensitive model in memory.",
-		100*o.IdleBelow, x.IdleFor)
+		100*o.IdleBelow, res.IdleFor)
 	addNote("Not modelled: multi-host gangs, the CPU and host memory of parked pods, and owners who opt out. " +
 		"Pods that were queued arrive in the replay when they actually started. " +
 		"Slices are sized with hindsight, from each pod's usage over the whole period.")

@@ -36,19 +36,19 @@ type segment struct {
 }
 
 // pools groups the GPUs by model, and builds each group's allocations.
-func (r *usageHistory) pools() []*pool {
+func (h *usageHistory) pools() []*pool {
 	var list []*pool
 	byName := map[string]*pool{}
 	hosts := map[*pool]map[string]int{}
-	for _, b := range r.boards {
-		b.gpuModel = modelOf(r.models, b.model, b.memMiB)
+	for _, b := range h.boards {
+		b.gpuModel = modelOf(h.models, b.model, b.memMiB)
 		name := cmp.Or(b.model, "model not known")
 		if b.gpuModel != nil {
 			name = b.gpuModel.Key
 		}
 		p := byName[name]
 		if p == nil {
-			p = &pool{name: name, gpuModel: b.gpuModel, held: make([]int32, r.stepCount)}
+			p = &pool{name: name, gpuModel: b.gpuModel, held: make([]int32, h.stepCount)}
 			byName[name] = p
 			hosts[p] = map[string]int{} // GPUs by host name
 			list = append(list, p)
@@ -60,27 +60,27 @@ func (r *usageHistory) pools() []*pool {
 	for _, p := range list {
 		p.gpusPerHost = commonHostSize(hosts[p])
 	}
-	r.buildAllocations()
+	h.buildAllocations()
 	return list
 }
 
 // buildAllocations groups all devices' spans by holder, and counts each pool's allocated GPUs per step.
-func (r *usageHistory) buildAllocations() {
+func (h *usageHistory) buildAllocations() {
 	// A pod's whole GPUs in one pool have one holder. Each MIG instance, and each GPU used without a pod, has its own.
 	type holder struct {
 		pool   *pool
-		pod    int32 // an index into r.pods, or -1 for use without a pod
-		device int   // an index into r.devices, or -1 for all of the pod's whole GPUs
+		pod    int32 // an index into h.pods, or -1 for use without a pod
+		device int   // an index into h.devices, or -1 for all of the pod's whole GPUs
 	}
 	var order []holder
 	spans := map[holder][]span{}
 	boards := map[int][]span{} // a GPU counts as allocated if any of its instances is
-	for i, d := range r.devices {
+	for i, d := range h.devices {
 		for _, s := range d.spans {
 			if s.state == free || s.state == freeUnmeasured {
 				continue
 			}
-			k := holder{r.boards[d.board].pool, s.pod, -1}
+			k := holder{h.boards[d.board].pool, s.pod, -1}
 			if d.instance != "" || s.pod < 0 {
 				k.device = i
 			}
@@ -94,7 +94,7 @@ func (r *usageHistory) buildAllocations() {
 	for b, all := range boards { // map order is irrelevant: only sums
 		for _, x := range timeline(all) {
 			for at := x.from; at < x.to; at++ {
-				r.boards[b].pool.held[at]++
+				h.boards[b].pool.held[at]++
 			}
 		}
 	}
@@ -102,10 +102,10 @@ func (r *usageHistory) buildAllocations() {
 	for _, k := range order {
 		x := allocation{}
 		if k.pod >= 0 {
-			x.pod = r.pods[k.pod]
+			x.pod = h.pods[k.pod]
 		}
 		if k.device >= 0 && k.pool.gpuModel != nil {
-			if p, ok := k.pool.gpuModel.Profile(r.devices[k.device].profile); ok {
+			if p, ok := k.pool.gpuModel.Profile(h.devices[k.device].profile); ok {
 				x.profile = &p
 			}
 		}
@@ -185,8 +185,8 @@ func timeline(spans []span) []segment {
 }
 
 // dropShortIdleSpans reclassifies idle spans shorter than minSteps as busy.
-func (r *usageHistory) dropShortIdleSpans(minSteps int) {
-	for _, d := range r.devices {
+func (h *usageHistory) dropShortIdleSpans(minSteps int) {
+	for _, d := range h.devices {
 		var out []span
 		for _, s := range d.spans {
 			if s.state == idle && s.steps() < minSteps {

@@ -204,11 +204,11 @@ type matrix struct {
 type sample struct{ at, value float64 }
 
 // UnmarshalJSON implements json.Unmarshaler.
-func (x *sample) UnmarshalJSON(b []byte) error {
+func (s *sample) UnmarshalJSON(b []byte) error {
 	at, value, ok := strings.Cut(strings.Trim(string(b), "[] \n\t"), ",")
 	var err error
-	if x.at, err = strconv.ParseFloat(strings.TrimSpace(at), 64); err == nil {
-		x.value, err = strconv.ParseFloat(strings.Trim(value, "\" \n\t"), 64)
+	if s.at, err = strconv.ParseFloat(strings.TrimSpace(at), 64); err == nil {
+		s.value, err = strconv.ParseFloat(strings.Trim(value, "\" \n\t"), 64)
 	}
 	if err != nil || !ok {
 		return fmt.Errorf(`expected a sample such as [1764547200,"0.5"], got %.60s`, b)

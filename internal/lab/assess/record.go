@@ -149,40 +149,40 @@ type deviceInfo struct {
 }
 
 // device returns a device's index, and registers the device if it is new.
-func (r *usageHistory) device(a deviceInfo) int {
-	b, ok := r.boardOf[a.gpu]
+func (h *usageHistory) device(a deviceInfo) int {
+	b, ok := h.boardOf[a.gpu]
 	if !ok {
-		b = len(r.boards)
-		r.boardOf[a.gpu] = b
-		r.boards = append(r.boards, &board{uuid: a.gpu})
+		b = len(h.boards)
+		h.boardOf[a.gpu] = b
+		h.boards = append(h.boards, &board{uuid: a.gpu})
 	}
-	x := r.boards[b]
+	x := h.boards[b]
 	x.host = cmp.Or(x.host, a.host)
 	if x.model == "" && a.model != "" {
 		x.model = a.model
-		if m := modelOf(r.models, a.model, x.memMiB); m != nil {
+		if m := modelOf(h.models, a.model, x.memMiB); m != nil {
 			x.memMiB = max(x.memMiB, float64(m.MemoryMiB))
 		}
 	}
-	d, ok := r.deviceOf[a.deviceKey]
+	d, ok := h.deviceOf[a.deviceKey]
 	if !ok {
-		d = len(r.devices)
-		r.deviceOf[a.deviceKey] = d
-		r.devices = append(r.devices, &device{board: b, instance: a.instance, profile: a.profile, use: usage{memMiB: -1}})
+		d = len(h.devices)
+		h.deviceOf[a.deviceKey] = d
+		h.devices = append(h.devices, &device{board: b, instance: a.instance, profile: a.profile, use: usage{memMiB: -1}})
 	}
 	return d
 }
 
 // pod returns a pod's index, and registers the pod if it is new. It returns -1 for a key without a name.
-func (r *usageHistory) pod(k podKey) int {
+func (h *usageHistory) pod(k podKey) int {
 	if k.name == "" {
 		return -1
 	}
-	p, ok := r.podOf[k]
+	p, ok := h.podOf[k]
 	if !ok {
-		p = len(r.pods)
-		r.podOf[k] = p
-		r.pods = append(r.pods, &pod{namespace: k.namespace, name: k.name, use: usage{memMiB: -1}})
+		p = len(h.pods)
+		h.podOf[k] = p
+		h.pods = append(h.pods, &pod{namespace: k.namespace, name: k.name, use: usage{memMiB: -1}})
 	}
 	return p
 }
@@ -208,9 +208,9 @@ func (d *device) choosePod(pods []int) int {
 }
 
 // put adds a device's reading for a step. Steps must be added in order.
-func (r *usageHistory) put(dev, step, pod int, x reading) {
-	d := r.devices[dev]
-	s := r.stateOf(pod, x)
+func (h *usageHistory) put(dev, step, pod int, x reading) {
+	d := h.devices[dev]
+	s := h.stateOf(pod, x)
 	if x.peak >= 0 {
 		if x.profiled {
 			d.profiledSteps++
@@ -218,19 +218,19 @@ func (r *usageHistory) put(dev, step, pod int, x reading) {
 			d.unprofiledSteps++
 		}
 	}
-	b := r.boards[d.board]
+	b := h.boards[d.board]
 	// The reading counts towards the pod if there is one, and otherwise towards the device.
-	histogram := &r.unallocated
+	histogram := &h.unallocated
 	summary := &d.use
 	if pod >= 0 {
-		p := r.pods[pod]
-		histogram = &r.allocated
+		p := h.pods[pod]
+		histogram = &h.allocated
 		summary = &p.use
 		if !slices.Contains(p.devices, dev) {
 			p.devices = append(p.devices, dev)
 		}
 	}
-	summary.add(x, r.idleBelow)
+	summary.add(x, h.idleBelow)
 	if x.mean >= 0 {
 		histogram.use[percentOf(x.mean)]++
 	}
@@ -249,17 +249,17 @@ func appendSpan(spans []span, s span) []span {
 	return append(spans, s)
 }
 
-func (r *usageHistory) stateOf(pod int, x reading) state {
+func (h *usageHistory) stateOf(pod int, x reading) state {
 	switch {
 	case pod < 0 && x.peak < 0:
 		return freeUnmeasured
-	case pod < 0 && x.peak >= r.idleBelow:
+	case pod < 0 && x.peak >= h.idleBelow:
 		return usedUnallocated
 	case pod < 0:
 		return free
 	case x.peak < 0:
 		return heldUnmeasured
-	case x.peak < r.idleBelow:
+	case x.peak < h.idleBelow:
 		return idle
 	}
 	return busy
@@ -267,27 +267,27 @@ func (r *usageHistory) stateOf(pod int, x reading) state {
 
 // finalize drops whole-GPU data that MIG instances duplicate, and reports whether the data names any pod. If it
 // does not, each device becomes its own permanent holder.
-func (r *usageHistory) finalize() bool {
+func (h *usageHistory) finalize() bool {
 	partitioned := map[int]bool{}
-	for _, d := range r.devices {
+	for _, d := range h.devices {
 		if d.instance != "" {
 			partitioned[d.board] = true
 		}
 	}
-	for _, d := range r.devices {
+	for _, d := range h.devices {
 		if d.instance == "" && partitioned[d.board] {
 			d.spans = nil
 		}
 	}
-	if len(r.pods) > 0 {
+	if len(h.pods) > 0 {
 		return true
 	}
-	r.allocated = r.unallocated
-	r.unallocated = histograms{}
-	for i, d := range r.devices {
-		p := r.pod(podKey{"", "", "GPU " + r.boards[d.board].uuid + d.instance})
-		r.pods[p].devices = []int{i}
-		r.pods[p].use = d.use
+	h.allocated = h.unallocated
+	h.unallocated = histograms{}
+	for i, d := range h.devices {
+		p := h.pod(podKey{"", "", "GPU " + h.boards[d.board].uuid + d.instance})
+		h.pods[p].devices = []int{i}
+		h.pods[p].use = d.use
 		oldSpans := d.spans
 		d.spans = nil
 		for _, s := range oldSpans {

@@ -38,53 +38,53 @@ const (
 )
 
 // addRequiredGPUs computes the GPUs that each strategy needs for the recorded work.
-func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) error {
-	installed := Capacity{GPUs: x.GPUs, P99: x.GPUs, Max: x.GPUs, Mean: float64(x.GPUs)}
-	x.Strategies = []Strategy{{Name: "installed", Description: "GPUs in the metrics", Optimistic: installed, Conservative: installed},
+func (res *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) error {
+	installed := Capacity{GPUs: res.GPUs, P99: res.GPUs, Max: res.GPUs, Mean: float64(res.GPUs)}
+	res.Strategies = []Strategy{{Name: "installed", Description: "GPUs in the metrics", Optimistic: installed, Conservative: installed},
 		{Name: "held now", Description: "peak allocation"},
 		{Name: "parking", Description: "idle pods are suspended and their GPUs lent out"},
 		{Name: "slices", Description: "small workloads get a MIG slice or a fractional GPU"}}
-	baseline := &x.Strategies[1]
-	parking := &x.Strategies[2]
-	slicing := &x.Strategies[3]
+	baseline := &res.Strategies[1]
+	parking := &res.Strategies[2]
+	slicing := &res.Strategies[3]
 
-	// p.held has a pool's allocated GPUs at each time step, and x.held their sum over all pools. The local variable
+	// p.held has a pool's allocated GPUs at each time step, and res.held their sum over all pools. The local variable
 	// held summarises one pool by its peak and its mean.
-	x.held = make([]int32, x.history.stepCount)
+	res.held = make([]int32, res.history.stepCount)
 	for _, p := range pools {
 		held := Capacity{GPUs: int(slices.Max(p.held))}
 		for i, n := range p.held {
-			x.held[i] += n
+			res.held[i] += n
 			held.Mean += float64(n) / float64(len(p.held))
 		}
 		baseline.Optimistic.add(held)
 		baseline.Conservative.add(held)
 
-		if err := x.history.addPoolCapacity(ctx, p, eagerIdleTimeout, held, &parking.Optimistic, &slicing.Optimistic); err != nil {
+		if err := res.history.addPoolCapacity(ctx, p, eagerIdleTimeout, held, &parking.Optimistic, &slicing.Optimistic); err != nil {
 			return err
 		}
-		if err := x.history.addPoolCapacity(ctx, p, max(o.IdleAfter, eagerIdleTimeout), held, &parking.Conservative, &slicing.Conservative); err != nil {
+		if err := res.history.addPoolCapacity(ctx, p, max(o.IdleAfter, eagerIdleTimeout), held, &parking.Conservative, &slicing.Conservative); err != nil {
 			return err
 		}
 	}
 
 	if n := parking.Optimistic; n.parks > 0 {
-		x.Parking = &Parking{n.GPUs, n.parks, n.wakes, (n.resuming / time.Duration(max(n.wakes, 1))).Round(100 * time.Millisecond).String()}
+		res.Parking = &Parking{n.GPUs, n.parks, n.wakes, (n.resuming / time.Duration(max(n.wakes, 1))).Round(100 * time.Millisecond).String()}
 	}
 	return nil
 }
 
 // addPoolCapacity sizes a pool with parking alone and with slices as well, and adds the results to the totals.
 // held is the recorded peak allocation, which bounds the search.
-func (r *usageHistory) addPoolCapacity(ctx context.Context, p *pool, parkAfter time.Duration, held Capacity, parking, slicing *Capacity) error {
-	parked, err := r.findMinGPUs(ctx, p, false /* withSlices */, parkAfter, held)
+func (h *usageHistory) addPoolCapacity(ctx context.Context, p *pool, parkAfter time.Duration, held Capacity, parking, slicing *Capacity) error {
+	parked, err := h.findMinGPUs(ctx, p, false /* withSlices */, parkAfter, held)
 	if err != nil {
 		return err
 	}
 	parking.add(parked)
 	// If no size works with slices, the next search returns this result, in which no pod has a slice.
 	parked.Pods = 0
-	sliced, err := r.findMinGPUs(ctx, p, true /* withSlices */, parkAfter, parked)
+	sliced, err := h.findMinGPUs(ctx, p, true /* withSlices */, parkAfter, parked)
 	slicing.add(sliced)
 	return err
 }
@@ -92,22 +92,22 @@ func (r *usageHistory) addPoolCapacity(ctx context.Context, p *pool, parkAfter t
 // eagerIdleTimeout is the idle timeout of the optimistic estimate.
 const eagerIdleTimeout = 10 * time.Second
 
-func (n *Capacity) add(x Capacity) {
-	n.GPUs += x.GPUs
-	n.Pods += x.Pods
+func (c *Capacity) add(x Capacity) {
+	c.GPUs += x.GPUs
+	c.Pods += x.Pods
 	// A replay yields a single figure. P99 and Max repeat it for compatibility of the JSON output.
-	n.P99 = n.GPUs
-	n.Max = n.GPUs
-	n.Mean += x.Mean
-	n.parks += x.parks
-	n.wakes += x.wakes
-	n.resuming += x.resuming
+	c.P99 = c.GPUs
+	c.Max = c.GPUs
+	c.Mean += x.Mean
+	c.parks += x.parks
+	c.wakes += x.wakes
+	c.resuming += x.resuming
 }
 
 // findMinGPUs bisects for the fewest GPUs, at most upperBound.GPUs, on which a simulated replay finishes all work
 // within maxLateFraction. It returns upperBound if no size does.
-func (r *usageHistory) findMinGPUs(ctx context.Context, p *pool, withSlices bool, parkAfter time.Duration, upperBound Capacity) (Capacity, error) {
-	t, pods := r.trace(p, withSlices)
+func (h *usageHistory) findMinGPUs(ctx context.Context, p *pool, withSlices bool, parkAfter time.Duration, upperBound Capacity) (Capacity, error) {
+	t, pods := h.trace(p, withSlices)
 	if len(t.Tasks) == 0 {
 		return upperBound, nil
 	}
@@ -152,17 +152,17 @@ func (p *pool) hosts(gpus int) (out []gpu.HostInfo) {
 
 // trace converts a pool's allocations to a workload. It also returns the number of pods that can be parked or, if
 // withSlices is set, that get a slice.
-func (r *usageHistory) trace(p *pool, withSlices bool) (*workload.Trace, int) {
+func (h *usageHistory) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 	t := &workload.Trace{Name: p.name}
 	pods := map[*pod]bool{}
 	for i := range p.allocations {
 		x := &p.allocations[i]
-		task := r.task(x)
+		task := h.task(x)
 		if x.profile != nil { // It ran on a MIG instance already.
 			task.GPUs = 0
 			task.Milli = p.gpuModel.Milli(*x.profile)
 			task.GPUMemoryMiB = x.profile.MemoryMiB
-		} else if milli, mem := r.sliceFor(x, p); withSlices && milli > 0 {
+		} else if milli, mem := h.sliceFor(x, p); withSlices && milli > 0 {
 			task.GPUs = 0
 			task.Milli = milli
 			task.GPUMemoryMiB = mem
@@ -177,8 +177,8 @@ func (r *usageHistory) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 }
 
 // task converts an allocation to a task whose requests are its busy periods.
-func (r *usageHistory) task(x *allocation) workload.Task {
-	at := func(step int32) time.Duration { return warmUp + r.duration(int(step)) }
+func (h *usageHistory) task(x *allocation) workload.Task {
+	at := func(step int32) time.Duration { return warmUp + h.duration(int(step)) }
 	first, last := x.segments[0], x.segments[len(x.segments)-1]
 	// A Utilisation of -1 means unknown.
 	t := workload.Task{Priority: "normal", Class: workload.Interactive, Submit: at(first.from), Utilisation: -1}
@@ -198,7 +198,7 @@ func (r *usageHistory) task(x *allocation) workload.Task {
 		switch {
 		case s.state == idle: // An idle period is a gap between requests.
 		case i > 0 && x.segments[i-1].state != idle: // The previous busy period continues.
-			t.Requests[len(t.Requests)-1].Duration += r.duration(int(s.to - s.from))
+			t.Requests[len(t.Requests)-1].Duration += h.duration(int(s.to - s.from))
 		default:
 			begins := at(s.from)
 			if i == 0 {
@@ -213,7 +213,7 @@ func (r *usageHistory) task(x *allocation) workload.Task {
 
 // sliceFor returns the slice that a pod needs, in thousandths of a GPU and MiB. It returns 0 if the pod needs a
 // whole GPU, has too little data, or saves more by parking, which slices do not support.
-func (r *usageHistory) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
+func (h *usageHistory) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 	if x.pod == nil {
 		return 0, 0
 	}
@@ -231,7 +231,7 @@ func (r *usageHistory) sliceFor(x *allocation, p *pool) (milli int, memMiB int64
 
 	tooLittleData := u.memMiB < 0 || // Memory was never measured.
 		float64(u.measuredSteps) < minMeasuredFraction*float64(allocatedSteps) ||
-		r.duration(u.measuredSteps) < minMeasuredTime
+		h.duration(u.measuredSteps) < minMeasuredTime
 	if p.gpuModel == nil || tooLittleData {
 		return 0, 0
 	}

@@ -5,36 +5,36 @@ import (
 )
 
 // Page renders the assessment.
-func (x *Result) Page(bool) htmlreport.Page {
+func (res *Result) Page(bool) htmlreport.Page {
 	p := htmlreport.Page{
 		Title:    "GPU utilisation and required capacity",
-		Intro:    append([]string{x.scope()}, x.summary()...),
-		Notes:    x.Notes,
-		Sections: []htmlreport.Section{x.capacityTable(), x.overTime(), x.hourTable()},
+		Intro:    append([]string{res.scope()}, res.summary()...),
+		Notes:    res.Notes,
+		Sections: []htmlreport.Section{res.capacityTable(), res.overTime(), res.hourTable()},
 	}
-	if len(x.Namespaces) > 0 && x.HoldersKnown {
-		p.Sections = append(p.Sections, x.namespaceTable())
+	if len(res.Namespaces) > 0 && res.HoldersKnown {
+		p.Sections = append(p.Sections, res.namespaceTable())
 	}
-	if len(x.LongestIdle) > 0 {
-		p.Sections = append(p.Sections, x.longestTable())
+	if len(res.LongestIdle) > 0 {
+		p.Sections = append(p.Sections, res.longestTable())
 	}
-	p.Sections = append(p.Sections, x.utilisationTable(), x.modelTable())
+	p.Sections = append(p.Sections, res.utilisationTable(), res.modelTable())
 	return p
 }
 
 // overTime plots allocated against required GPUs.
-func (x *Result) overTime() htmlreport.Section {
+func (res *Result) overTime() htmlreport.Section {
 	var held []htmlreport.Point
-	for i, n := range x.held {
-		if at := x.history.at(i); i == 0 || n != x.held[i-1] {
+	for i, n := range res.held {
+		if at := res.history.at(i); i == 0 || n != res.held[i-1] {
 			held = append(held, htmlreport.Point{X: float64(at.Unix()), Y: float64(n)})
 		}
 	}
-	held = append(held, htmlreport.Point{X: float64(x.To.Unix()), Y: held[len(held)-1].Y})
+	held = append(held, htmlreport.Point{X: float64(res.To.Unix()), Y: held[len(held)-1].Y})
 	horizontalLine := func(gpus int) []htmlreport.Point {
-		return []htmlreport.Point{{X: float64(x.From.Unix()), Y: float64(gpus)}, {X: float64(x.To.Unix()), Y: float64(gpus)}}
+		return []htmlreport.Point{{X: float64(res.From.Unix()), Y: float64(gpus)}, {X: float64(res.To.Unix()), Y: float64(gpus)}}
 	}
-	optimistic, conservative := x.RequiredGPUs()
+	optimistic, conservative := res.RequiredGPUs()
 	return htmlreport.Section{Title: "Allocated and required GPUs over time", Plot: &htmlreport.Plot{
 		X:     "UTC",
 		Y:     "GPUs",

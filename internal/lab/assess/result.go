@@ -191,8 +191,8 @@ func quantiles(bins [101]uint32) *Quantiles {
 }
 
 // weight returns a device's fraction of its GPU's compute. An unknown MIG profile counts as 1/7.
-func (r *usageHistory) weight(d *device) float64 {
-	b := r.boards[d.board]
+func (h *usageHistory) weight(d *device) float64 {
+	b := h.boards[d.board]
 	if d.instance == "" {
 		return 1
 	}
@@ -205,11 +205,11 @@ func (r *usageHistory) weight(d *device) float64 {
 }
 
 // addHours sets Hours, IdleSpans and Hosts.
-func (x *Result) addHours() {
-	r := x.history
-	x.IdleSpans = make([]IdleSpan, len(idleSpanBuckets))
+func (res *Result) addHours() {
+	r := res.history
+	res.IdleSpans = make([]IdleSpan, len(idleSpanBuckets))
 	for i, minLength := range idleSpanBuckets {
-		x.IdleSpans[i] = IdleSpan{MinLength: formatDuration(max(minLength, r.step)), minLength: minLength}
+		res.IdleSpans[i] = IdleSpan{MinLength: formatDuration(max(minLength, r.step)), minLength: minLength}
 	}
 
 	hosts := map[string]bool{}
@@ -217,10 +217,10 @@ func (x *Result) addHours() {
 		hosts[b.host] = true
 	}
 	delete(hosts, "")
-	x.Hosts = len(hosts)
+	res.Hosts = len(hosts)
 
 	known := 0.0 // GPU hours that have a sample
-	all := &x.Hours
+	all := &res.Hours
 	byState := [...]*float64{
 		free:            &all.Free,
 		freeUnmeasured:  &all.Free,
@@ -236,55 +236,55 @@ func (x *Result) addHours() {
 			known += h
 			*byState[s.state] += h
 			if s.state == idle {
-				x.addIdleSpan(r.duration(s.steps()), h)
+				res.addIdleSpan(r.duration(s.steps()), h)
 			}
 		}
 	}
 
-	x.Hours.Allocated = x.Hours.Idle + x.Hours.Busy + x.Hours.Unknown
-	x.Hours.All = r.hours(r.stepCount * len(r.boards))
-	x.Hours.NoData = max(0, x.Hours.All-known)
+	res.Hours.Allocated = res.Hours.Idle + res.Hours.Busy + res.Hours.Unknown
+	res.Hours.All = r.hours(r.stepCount * len(r.boards))
+	res.Hours.NoData = max(0, res.Hours.All-known)
 }
 
-func (x *Result) addIdleSpan(length time.Duration, hours float64) {
-	for i, s := range slices.Backward(x.IdleSpans) {
+func (res *Result) addIdleSpan(length time.Duration, hours float64) {
+	for i, s := range slices.Backward(res.IdleSpans) {
 		if length >= s.minLength {
-			x.IdleSpans[i].Hours += hours
-			x.IdleSpans[i].Spans++
+			res.IdleSpans[i].Hours += hours
+			res.IdleSpans[i].Spans++
 			return
 		}
 	}
 }
 
-func (x *Result) addModels(pools []*pool) {
+func (res *Result) addModels(pools []*pool) {
 	for _, p := range pools {
 		profiled := map[int]bool{}
-		for _, d := range x.history.devices {
-			if d.profiledSteps > 0 && x.history.boards[d.board].pool == p {
+		for _, d := range res.history.devices {
+			if d.profiledSteps > 0 && res.history.boards[d.board].pool == p {
 				profiled[d.board] = true
 			}
 		}
-		x.Models = append(x.Models, Model{Name: p.name, GPUs: p.boards, PerHost: p.gpusPerHost, MIG: p.mig(), Profiled: len(profiled)})
+		res.Models = append(res.Models, Model{Name: p.name, GPUs: p.boards, PerHost: p.gpusPerHost, MIG: p.mig(), Profiled: len(profiled)})
 	}
-	slices.SortFunc(x.Models, func(a, b Model) int { return cmp.Or(cmp.Compare(b.GPUs, a.GPUs), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(res.Models, func(a, b Model) int { return cmp.Or(cmp.Compare(b.GPUs, a.GPUs), cmp.Compare(a.Name, b.Name)) })
 }
 
 // monthHours is a twelfth of a year of 365.25 days.
 const monthHours = 365.25 * 24 / 12
 
 // RequiredGPUs returns the range of GPUs required with all strategies.
-func (x *Result) RequiredGPUs() (low, high int) {
-	last := x.Strategies[len(x.Strategies)-1]
+func (res *Result) RequiredGPUs() (low, high int) {
+	last := res.Strategies[len(res.Strategies)-1]
 	return min(last.Optimistic.GPUs, last.Conservative.GPUs), max(last.Optimistic.GPUs, last.Conservative.GPUs)
 }
 
-func (x *Result) addCosts(o Options) {
-	low, high := x.RequiredGPUs()
-	x.Cost = &Cost{
+func (res *Result) addCosts(o Options) {
+	low, high := res.RequiredGPUs()
+	res.Cost = &Cost{
 		Price:          o.Price,
 		Currency:       o.Currency,
-		Idle:           x.Hours.Idle * o.Price,
-		Free:           x.Hours.Free * o.Price,
-		MonthlySavings: [2]float64{float64(x.GPUs-high) * monthHours * o.Price, float64(x.GPUs-low) * monthHours * o.Price},
+		Idle:           res.Hours.Idle * o.Price,
+		Free:           res.Hours.Free * o.Price,
+		MonthlySavings: [2]float64{float64(res.GPUs-high) * monthHours * o.Price, float64(res.GPUs-low) * monthHours * o.Price},
 	}
 }

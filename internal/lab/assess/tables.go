@@ -11,24 +11,24 @@ import (
 )
 
 // scope describes the assessed GPUs, period and source.
-func (x *Result) scope() string {
+func (res *Result) scope() string {
 	hosts := ""
 	switch {
-	case x.Hosts == 1:
+	case res.Hosts == 1:
 		hosts = " on one host"
-	case x.Hosts > 1:
-		hosts = fmt.Sprintf(" on %d hosts", x.Hosts)
+	case res.Hosts > 1:
+		hosts = fmt.Sprintf(" on %d hosts", res.Hosts)
 	}
-	return fmt.Sprintf("%d GPUs%s, %s to %s UTC (%s), a reading every %s, from %s", x.GPUs, hosts,
-		x.From.Format("2006-01-02 15:04"), x.To.Format("2006-01-02 15:04"), formatDuration(x.To.Sub(x.From)), x.Step, x.Source)
+	return fmt.Sprintf("%d GPUs%s, %s to %s UTC (%s), a reading every %s, from %s", res.GPUs, hosts,
+		res.From.Format("2006-01-02 15:04"), res.To.Format("2006-01-02 15:04"), formatDuration(res.To.Sub(res.From)), res.Step, res.Source)
 }
 
 // summary returns the main findings as sentences.
-func (x *Result) summary() []string {
-	h := x.Hours
+func (res *Result) summary() []string {
+	h := res.Hours
 	known := h.All - h.NoData
 	var out []string
-	if x.HoldersKnown {
+	if res.HoldersKnown {
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.",
 			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.UsedUnallocated, known),
 			optionalClause(h.Unknown, known, "allocated with an unknown use")))
@@ -36,16 +36,16 @@ func (x *Result) summary() []string {
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not identify pods or jobs.",
 			percent(h.Idle, known), percent(h.Busy, known), optionalClause(h.Unknown, known, "unknown")))
 	}
-	if known := h.Idle + h.Busy; x.HoldersKnown && known > 0 {
+	if known := h.Idle + h.Busy; res.HoldersKnown && known > 0 {
 		out = append(out, fmt.Sprintf("While a GPU was allocated and its use known, it was idle for %s of the time.",
 			percent(h.Idle, known)))
 	}
-	minGPUs, maxGPUs := x.RequiredGPUs()
+	minGPUs, maxGPUs := res.RequiredGPUs()
 	out = append(out, fmt.Sprintf("The same work would have needed %s of the %d GPUs%s. "+
 		"In a replay on that many with gpupool's scheduler, the p95 wait for a GPU was at most 10 s. "+
 		"The lower figure parks idle pods at once; the upper one after the longer idle time, or when another pod is queued.",
-		formatRange(minGPUs, maxGPUs), x.GPUs, savingsClause(minGPUs, maxGPUs, x.GPUs)))
-	if m := x.Cost; m != nil {
+		formatRange(minGPUs, maxGPUs), res.GPUs, savingsClause(minGPUs, maxGPUs, res.GPUs)))
+	if m := res.Cost; m != nil {
 		out = append(out, fmt.Sprintf("At %.2f %s a GPU hour, allocated but idle GPUs cost %.2f %s in this period, "+
 			"and unallocated ones %.2f %s. The GPUs saved are worth %.0f to %.0f %s a month.",
 			m.Price, m.Currency, m.Idle, m.Currency, m.Free, m.Currency, m.MonthlySavings[0], m.MonthlySavings[1], m.Currency))
@@ -88,7 +88,7 @@ func hours(h float64) string { return strconv.FormatFloat(h, 'f', 1, 64) }
 // capacityTable shows how many GPUs the same work would need under each strategy, such as parking idle pods. The column
 // MEANS names the strategy. The first pair of columns GPUS and PODS is the optimistic estimate, and the pair under
 // CAUTIOUS is the conservative one. PODS counts the pods that the strategy affects.
-func (x *Result) capacityTable() htmlreport.Section {
+func (res *Result) capacityTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title: "GPUs that the same work needs (each row includes those above it)",
 		Head:  []string{"MEANS", "GPUS", "PODS", "CAUTIOUS: GPUS", "PODS"},
@@ -97,7 +97,7 @@ func (x *Result) capacityTable() htmlreport.Section {
 			"A slice keeps the pod's p95 utilisation while active under 70 %, with 25 % more memory than its peak. " +
 			"A pod that saves more by parking keeps a whole GPU.",
 	}
-	for i, m := range x.Strategies {
+	for i, m := range res.Strategies {
 		row := []string{m.Name}
 		for _, n := range []Capacity{m.Optimistic, m.Conservative} {
 			pods := ""
@@ -111,14 +111,14 @@ func (x *Result) capacityTable() htmlreport.Section {
 	return t
 }
 
-func (x *Result) hourTable() htmlreport.Section {
-	h := x.Hours
+func (res *Result) hourTable() htmlreport.Section {
+	h := res.Hours
 	t := htmlreport.Section{
 		Title: "GPU hours",
 		Head:  []string{"", "GPU HOURS", "SHARE"},
 		Definitions: fmt.Sprintf("Allocated: a pod or job had the GPU. Idle: utilisation below %.3g %% for %s. "+
 			"No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute.",
-			100*x.IdleBelow, x.IdleFor),
+			100*res.IdleBelow, res.IdleFor),
 	}
 	for _, r := range []struct {
 		name string
@@ -127,9 +127,9 @@ func (x *Result) hourTable() htmlreport.Section {
 	}{
 		{"in all", h.All, true},
 		{"no data", h.NoData, h.NoData > 0},
-		{"unallocated", h.Free, x.HoldersKnown},
+		{"unallocated", h.Free, res.HoldersKnown},
 		{"used, and held by no pod", h.UsedUnallocated, h.UsedUnallocated > 0},
-		{"allocated", h.Allocated, x.HoldersKnown},
+		{"allocated", h.Allocated, res.HoldersKnown},
 		{"  idle", h.Idle, true},
 		{"  in use", h.Busy, true},
 		{"  use unknown", h.Unknown, h.Unknown > 0},
@@ -138,7 +138,7 @@ func (x *Result) hourTable() htmlreport.Section {
 			t.Rows = append(t.Rows, []string{r.name, hours(r.h), percent(r.h, h.All)})
 		}
 	}
-	for _, s := range x.IdleSpans {
+	for _, s := range res.IdleSpans {
 		if s.Spans > 0 {
 			t.Rows = append(t.Rows, []string{
 				"  idle, at a stretch of " + s.MinLength + " or more",
@@ -151,13 +151,13 @@ func (x *Result) hourTable() htmlreport.Section {
 	return t
 }
 
-func (x *Result) namespaceTable() htmlreport.Section {
+func (res *Result) namespaceTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title:       "Who holds idle GPUs",
 		Head:        []string{"NAMESPACE", "ALLOCATED GPU-H", "IDLE GPU-H", "IDLE", "USE UNKNOWN", "LONGEST IDLE"},
 		Definitions: "Idle shares are of the time that was measured.",
 	}
-	for _, n := range x.Namespaces {
+	for _, n := range res.Namespaces {
 		name := cmp.Or(n.Name, "(none)")
 		t.Rows = append(t.Rows, []string{
 			name,
@@ -171,13 +171,13 @@ func (x *Result) namespaceTable() htmlreport.Section {
 	return t
 }
 
-func (x *Result) longestTable() htmlreport.Section {
+func (res *Result) longestTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title:       "Longest idle",
 		Head:        []string{"POD", "NAMESPACE", "GPUS", "IDLE FOR", "SINCE (UTC)", "MEMORY"},
 		Definitions: "Each pod's longest idle period on one GPU, and its peak memory on one GPU.",
 	}
-	for _, h := range x.LongestIdle {
+	for _, h := range res.LongestIdle {
 		mem := "unknown"
 		if h.MemoryMiB >= 0 {
 			mem = fmt.Sprintf("%.1f GiB", float64(h.MemoryMiB)/1024)
@@ -187,7 +187,7 @@ func (x *Result) longestTable() htmlreport.Section {
 	return t
 }
 
-func (x *Result) utilisationTable() htmlreport.Section {
+func (res *Result) utilisationTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title:       "Use while allocated",
 		Head:        []string{"", "MEAN", "MEDIAN", "P90", "P95", "P99"},
@@ -196,7 +196,7 @@ func (x *Result) utilisationTable() htmlreport.Section {
 	for _, r := range []struct {
 		name string
 		q    *Quantiles
-	}{{"compute", x.Utilisation}, {"memory", x.Memory}} {
+	}{{"compute", res.Utilisation}, {"memory", res.Memory}} {
 		row := []string{r.name, "unknown", "unknown", "unknown", "unknown", "unknown"}
 		if q := r.q; q != nil {
 			row = []string{r.name, percent(q.Mean, 1), percent(q.P50, 1), percent(q.P90, 1), percent(q.P95, 1), percent(q.P99, 1)}
@@ -206,13 +206,13 @@ func (x *Result) utilisationTable() htmlreport.Section {
 	return t
 }
 
-func (x *Result) modelTable() htmlreport.Section {
+func (res *Result) modelTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title:       "Models",
 		Head:        []string{"MODEL", "GPUS", "IN A HOST", "MIG", "WITH PROFILING METRICS"},
-		Definitions: "Metrics read: " + strings.Join(x.Metrics, ", ") + ". Profiling metrics are preferred to the coarser GPU_UTIL.",
+		Definitions: "Metrics read: " + strings.Join(res.Metrics, ", ") + ". Profiling metrics are preferred to the coarser GPU_UTIL.",
 	}
-	for _, m := range x.Models {
+	for _, m := range res.Models {
 		mig := "no"
 		if m.MIG {
 			mig = "yes"

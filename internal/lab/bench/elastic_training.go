@@ -107,16 +107,16 @@ func multiGPUFraction(t *workload.Trace) float64 {
 }
 
 // findMinCluster returns the outcome on the fewest hosts that meet maxSlowdown.
-func (w *trainingSearch) findMinCluster(ctx context.Context, t *workload.Trace, mode work.PoolMode, policy work.PoolElastic) (*sim.Outcome, error) {
+func (s *trainingSearch) findMinCluster(ctx context.Context, t *workload.Trace, mode work.PoolMode, policy work.PoolElastic) (*sim.Outcome, error) {
 	try := func(hosts int) (*sim.Outcome, bool, error) {
-		w.runs++
-		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: w.hosts[:hosts], Elastic: policy, MaxSlowdownP95: maxSlowdown}, mode)
+		s.runs++
+		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: s.hosts[:hosts], Elastic: policy, MaxSlowdownP95: maxSlowdown}, mode)
 		return o, err == nil && o.Rejected == 0 && !o.Aborted && o.SlowdownP95 <= maxSlowdown, err
 	}
-	best, ok, err := try(len(w.hosts))
+	best, ok, err := try(len(s.hosts))
 	if err != nil || !ok {
 		return best, err // Even the largest cluster misses the target.
 	}
-	_, best, err = sim.Fewest(w.minHosts, len(w.hosts), best, try)
+	_, best, err = sim.Fewest(s.minHosts, len(s.hosts), best, try)
 	return best, err
 }

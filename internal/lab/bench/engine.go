@@ -179,18 +179,18 @@ func newChurnCluster(gpus int) *churnCluster {
 }
 
 // placeNext tries to place the next request, and reports whether it fit.
-func (d *churnCluster) placeNext() bool {
-	r := engineRequest(d.next)
-	d.next++
-	d.cluster.RecordDemand(enginePool, r)
-	parts := d.cluster.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
+func (c *churnCluster) placeNext() bool {
+	r := engineRequest(c.next)
+	c.next++
+	c.cluster.RecordDemand(enginePool, r)
+	parts := c.cluster.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
 	if parts == nil {
 		return false
 	}
-	o := work.Owner{Task: work.TaskID(d.next), Epoch: 1}
-	d.cluster.Take(placement.Holder{Owner: o, Tenant: "t", Priority: work.Normal}, parts[0])
-	d.held = append(d.held, heldPart{o, parts[0]})
-	d.used += parts[0].Milli()
+	o := work.Owner{Task: work.TaskID(c.next), Epoch: 1}
+	c.cluster.Take(placement.Holder{Owner: o, Tenant: "t", Priority: work.Normal}, parts[0])
+	c.held = append(c.held, heldPart{o, parts[0]})
+	c.used += parts[0].Milli()
 	return true
 }
 
@@ -203,33 +203,33 @@ func engineRequest(n int) work.Request {
 }
 
 // releaseRandom releases a random task.
-func (d *churnCluster) releaseRandom() {
-	i := d.rng.IntN(len(d.held))
-	x := d.held[i]
-	d.held[i] = d.held[len(d.held)-1]
-	d.held = d.held[:len(d.held)-1]
-	d.cluster.Free(x.owner, x.part)
-	d.used -= x.part.Milli()
+func (c *churnCluster) releaseRandom() {
+	i := c.rng.IntN(len(c.held))
+	x := c.held[i]
+	c.held[i] = c.held[len(c.held)-1]
+	c.held = c.held[:len(c.held)-1]
+	c.cluster.Free(x.owner, x.part)
+	c.used -= x.part.Milli()
 }
 
 // fill brings the cluster to 75 % allocation, after enough churn to fragment it realistically.
-func (d *churnCluster) fill() {
+func (c *churnCluster) fill() {
 	for range 3 {
-		for d.used < d.capacity*3/4 {
-			d.placeNext()
+		for c.used < c.capacity*3/4 {
+			c.placeNext()
 		}
-		for d.used > d.capacity*3/8 {
-			d.releaseRandom()
+		for c.used > c.capacity*3/8 {
+			c.releaseRandom()
 		}
 	}
-	for d.used < d.capacity*3/4 {
-		d.placeNext()
+	for c.used < c.capacity*3/4 {
+		c.placeNext()
 	}
 }
 
 // measure alternates placement decisions and releases at constant allocation, and returns their rates. It takes the
 // fastest sample, because on a shared machine slower samples mostly measure other processes.
-func (d *churnCluster) measure() (decisions, releases, placed float64) {
+func (c *churnCluster) measure() (decisions, releases, placed float64) {
 	const (
 		minDuration      = time.Second
 		batch            = 16
@@ -243,13 +243,13 @@ func (d *churnCluster) measure() (decisions, releases, placed float64) {
 		for range batchesPerSample {
 			t0 := time.Now()
 			for range batch {
-				if d.placeNext() {
+				if c.placeNext() {
 					successes++
 				}
 			}
 			t1 := time.Now()
-			for ; d.used > d.capacity*3/4; ended++ {
-				d.releaseRandom()
+			for ; c.used > c.capacity*3/4; ended++ {
+				c.releaseRandom()
 			}
 			deciding += t1.Sub(t0)
 			ending += time.Since(t1)

@@ -58,12 +58,12 @@ func medianMS(f func()) float64 {
 
 // measure times the search for preemption victims for one 8-GPU task, and the rejection of an 80-GPU gang. It reports
 // -1 if no victims are found or the gang is not rejected, either of which would be a bug.
-func (f *saturatedCluster) measure(out *EngineSize) {
+func (c *saturatedCluster) measure(out *EngineSize) {
 	task := placement.Query{Pool: enginePool, Tenant: "u", Request: work.Request{GPUs: 8, CPUMilli: 64_000, MemMiB: 1 << 19}}
-	candidateOf := func(o work.Owner) (recall.Candidate, bool) { k, ok := f.candidates[o]; return k, ok }
+	candidateOf := func(o work.Owner) (recall.Candidate, bool) { k, ok := c.candidates[o]; return k, ok }
 	out.ReclaimMS = medianMS(func() {
 		out.ReclaimTasks = -1
-		if victims, ok := recall.Find(f.cluster, recall.SearchParams{Query: task, MaxVictimPriority: work.Normal, CandidateFor: candidateOf}); ok {
+		if victims, ok := recall.Find(c.cluster, recall.SearchParams{Query: task, MaxVictimPriority: work.Normal, CandidateFor: candidateOf}); ok {
 			out.ReclaimTasks = len(victims.Victims)
 		}
 	})
@@ -71,7 +71,7 @@ func (f *saturatedCluster) measure(out *EngineSize) {
 	gang.Request.Members = 10
 	refused := true // whether every repetition finds no placement and gives a reason
 	out.InfeasibleGangMS = medianMS(func() {
-		refused = refused && f.cluster.Find(gang) == nil && f.cluster.WhyNoFit(gang.Pool, gang.Tenant, gang.Request).Msg != ""
+		refused = refused && c.cluster.Find(gang) == nil && c.cluster.WhyNoFit(gang.Pool, gang.Tenant, gang.Request).Msg != ""
 	})
 	if !refused {
 		out.InfeasibleGangMS = -1

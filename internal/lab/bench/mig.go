@@ -222,13 +222,13 @@ type migWorkload struct {
 }
 
 // notes returns the method and caveats to print with the result.
-func (a *migWorkload) notes() []string {
+func (m *migWorkload) notes() []string {
 	var parts []string
-	for i, k := range a.profiles {
-		parts = append(parts, fmt.Sprintf("%s %d %%", a.geo.Model.Profiles[k].Name, a.mix.weights[i]))
+	for i, k := range m.profiles {
+		parts = append(parts, fmt.Sprintf("%s %d %%", m.geo.Model.Profiles[k].Name, m.mix.weights[i]))
 	}
 	return []string{
-		"mix " + a.mix.name + ": " + strings.Join(parts, ", "),
+		"mix " + m.mix.name + ": " + strings.Join(parts, ", "),
 		"a loss system: Poisson arrivals, exponential run times, and a request that does not fit immediately is rejected. " +
 			"There is no queue or migration, unlike in a real pool",
 		"load is requested memory units times run time, as a share of all memory units; slices of one unit cannot use the last of the 8",
@@ -251,26 +251,26 @@ type migStream []migRequest
 
 // stream draws the requests of one seed. Streams of one seed have the same sizes and
 // run times at every load.
-func (a *migWorkload) stream(seed uint64, load float64, gpus, requests int) migStream {
-	totalWeight := stats.Sum(a.mix.weights[:])
+func (m *migWorkload) stream(seed uint64, load float64, gpus, requests int) migStream {
+	totalWeight := stats.Sum(m.mix.weights[:])
 	weightedUnits := 0
-	for i, w := range a.mix.weights {
-		weightedUnits += w * a.geo.Model.Profiles[a.profiles[i]].MemoryUnits
+	for i, w := range m.mix.weights {
+		weightedUnits += w * m.geo.Model.Profiles[m.profiles[i]].MemoryUnits
 	}
 	// The arrivals per mean run time are the memory units to keep busy, divided by the mean size of a request.
-	rate := load * float64(gpus*a.geo.Model.MemoryUnits) * float64(totalWeight) / float64(weightedUnits)
+	rate := load * float64(gpus*m.geo.Model.MemoryUnits) * float64(totalWeight) / float64(weightedUnits)
 	warm := int(math.Ceil(migWarmUp * rate))
 	r := rand.New(rand.NewPCG(seed, 0x6d6967))
 	out := make(migStream, 0, warm+requests)
 	at := 0.0
 	for i := range warm + requests {
 		at += r.ExpFloat64() / rate
-		profile := a.profiles[stats.Bucket(a.mix.weights[:], r.IntN(totalWeight))]
+		profile := m.profiles[stats.Bucket(m.mix.weights[:], r.IntN(totalWeight))]
 		out = append(out, migRequest{
 			at:       at,
 			duration: r.ExpFloat64(),
 			profile:  profile,
-			units:    a.geo.Model.Profiles[profile].MemoryUnits,
+			units:    m.geo.Model.Profiles[profile].MemoryUnits,
 			counted:  i >= warm,
 		})
 	}

@@ -31,16 +31,16 @@ type migRule struct {
 }
 
 // rules returns the placement rules to compare: gpupool's first, then baselines modelled on other projects.
-func (a *migWorkload) rules() []migRule {
+func (m *migWorkload) rules() []migRule {
 	baseline := func(choose migChoice) func(int) migPlacer {
-		return func(n int) migPlacer { return &migBaselinePool{a.geo, make([]migGPU, n), choose} }
+		return func(n int) migPlacer { return &migBaselinePool{m.geo, make([]migGPU, n), choose} }
 	}
 	return []migRule{
-		{migGpupool, func(n int) migPlacer { return newMIGPool(a.geo, n) }},
+		{migGpupool, func(n int) migPlacer { return newMIGPool(m.geo, n) }},
 		{migLowest, baseline(migFirstFit)},
-		{migBinpack, baseline(a.fixedOrder(+1))},
-		{migTemplate, baseline(a.templateLocked())},
-		{migSpread, baseline(a.fixedOrder(-1))},
+		{migBinpack, baseline(m.fixedOrder(+1))},
+		{migTemplate, baseline(m.templateLocked())},
+		{migSpread, baseline(m.fixedOrder(-1))},
 	}
 }
 
@@ -108,11 +108,11 @@ type migGPU struct {
 // Bit i of starts is set if an instance of the profile can begin at memory unit i.
 type migChoice func(g migGPU, profile int, starts uint16) (start, score int)
 
-func (f *migBaselinePool) take(_, profile int) (migPosition, bool) {
+func (p *migBaselinePool) take(_, profile int) (migPosition, bool) {
 	best, bestScore := migPosition{gpu: -1}, math.MinInt
-	for i, g := range f.gpus {
-		if starts := uint16(f.geo.FreeStartsMask(profile, g.taken)); starts != 0 {
-			if start, score := f.choose(g, profile, starts); start >= 0 && score > bestScore {
+	for i, g := range p.gpus {
+		if starts := uint16(p.geo.FreeStartsMask(profile, g.taken)); starts != 0 {
+			if start, score := p.choose(g, profile, starts); start >= 0 && score > bestScore {
 				best, bestScore = migPosition{i, start}, score
 			}
 		}
@@ -120,18 +120,18 @@ func (f *migBaselinePool) take(_, profile int) (migPosition, bool) {
 	if best.gpu < 0 {
 		return migPosition{}, false
 	}
-	g := &f.gpus[best.gpu]
+	g := &p.gpus[best.gpu]
 	if g.taken == 0 {
 		g.firstProfile = profile
 	}
-	g.taken |= f.geo.Model.Profiles[profile].Mask(best.start)
-	g.score += hamiScore(&f.geo.Model, profile)
+	g.taken |= p.geo.Model.Profiles[profile].Mask(best.start)
+	g.score += hamiScore(&p.geo.Model, profile)
 	return best, true
 }
 
-func (f *migBaselinePool) free(_, profile int, at migPosition) {
-	f.gpus[at.gpu].taken &^= f.geo.Model.Profiles[profile].Mask(at.start)
-	f.gpus[at.gpu].score -= hamiScore(&f.geo.Model, profile)
+func (p *migBaselinePool) free(_, profile int, at migPosition) {
+	p.gpus[at.gpu].taken &^= p.geo.Model.Profiles[profile].Mask(at.start)
+	p.gpus[at.gpu].score -= hamiScore(&p.geo.Model, profile)
 }
 
 // migFirstFit is the rule of InstaSlice (OpenShift's dynamic accelerator slicer): the first GPU that fits, at the
@@ -142,9 +142,9 @@ func migFirstFit(_ migGPU, _ int, starts uint16) (start, score int) {
 
 // fixedOrder is the rule of HAMi from v2.10. It places 1g and 3g instances from the high end, and others from the
 // low end. Sign +1 prefers the fullest GPU (binpack), and -1 the emptiest (spread, HAMi's default).
-func (a *migWorkload) fixedOrder(sign int) migChoice {
+func (m *migWorkload) fixedOrder(sign int) migChoice {
 	return func(g migGPU, profile int, starts uint16) (start, score int) {
-		if c := a.geo.Model.Profiles[profile].ComputeSlices; c == 1 || c == 3 {
+		if c := m.geo.Model.Profiles[profile].ComputeSlices; c == 1 || c == 3 {
 			return bits.Len16(starts) - 1, sign * g.score
 		}
 		return bits.TrailingZeros16(starts), sign * g.score
@@ -169,10 +169,10 @@ func hamiScore(m *gpu.Model, profile int) int {
 // with the fewest instances overall: 7×1g, 3×2g+1g, 2×3g, 4g+3g or 7g. These match the projects' defaults, which
 // have none for 4g; other choices that we tried reject more requests. The fullest GPU with a free slot wins, which
 // also favours the baseline.
-func (a *migWorkload) templateLocked() migChoice {
-	layouts := migLayouts(a.geo, a.profiles)
-	templateFor := make([][]migSlot, len(a.geo.Model.Profiles))
-	for _, k := range a.profiles {
+func (m *migWorkload) templateLocked() migChoice {
+	layouts := migLayouts(m.geo, m.profiles)
+	templateFor := make([][]migSlot, len(m.geo.Model.Profiles))
+	for _, k := range m.profiles {
 		templateFor[k] = slices.MaxFunc(layouts, func(a, b []migSlot) int {
 			return cmp.Or(cmp.Compare(countMIGSlots(a, k), countMIGSlots(b, k)), cmp.Compare(len(b), len(a)))
 		})

@@ -81,10 +81,10 @@ func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c ClusterConfig, o Obje
 }
 
 // onArrival adds a request to an open group of its model, or starts a group on the least loaded prefill GPU.
-func (p *aegaeon) onArrival(req *request) {
+func (ag *aegaeon) onArrival(req *request) {
 	var target *prefillGPU
 	shortestQueue := 0
-	for _, prefiller := range p.prefillGPUs {
+	for _, prefiller := range ag.prefillGPUs {
 		n := 0
 		for i := range prefiller.groups {
 			if g := &prefiller.groups[i]; g.model == req.Model && len(g.queue) < maxGroupSize {
@@ -99,12 +99,12 @@ func (p *aegaeon) onArrival(req *request) {
 	}
 	target.groups = append(target.groups, group{req.Model, []*request{req}})
 	if target.current == nil {
-		p.startPrefill(target)
+		ag.startPrefill(target)
 	}
 }
 
 // startPrefill starts a GPU's next request, after a model switch if necessary.
-func (p *aegaeon) startPrefill(prefiller *prefillGPU) {
+func (ag *aegaeon) startPrefill(prefiller *prefillGPU) {
 	for len(prefiller.groups) > 0 && len(prefiller.groups[0].queue) == 0 {
 		prefiller.groups = prefiller.groups[1:]
 	}
@@ -115,83 +115,83 @@ func (p *aegaeon) startPrefill(prefiller *prefillGPU) {
 	g := &prefiller.groups[0]
 	prefiller.current = g.queue[0]
 	g.queue = g.queue[1:]
-	m := &p.traffic.Models[g.model]
+	m := &ag.traffic.Models[g.model]
 	duration := m.Prefill.duration(prefiller.current.Prompt, 1)
 	if prefiller.model != m {
 		prefiller.model = m
-		duration += p.costs.switchTime(m)
-		p.countSwitch(p.now)
+		duration += ag.costs.switchTime(m)
+		ag.countSwitch(ag.now)
 	}
-	p.events.add(event{at: p.now.Add(duration), gpu: slices.Index(p.prefillGPUs, prefiller)})
+	ag.events.add(event{at: ag.now.Add(duration), gpu: slices.Index(ag.prefillGPUs, prefiller)})
 }
 
 // onPrefillDone emits the first token and hands the request to a decode GPU.
-func (p *aegaeon) onPrefillDone(gpu int) {
-	prefiller := p.prefillGPUs[gpu]
+func (ag *aegaeon) onPrefillDone(gpu int) {
+	prefiller := ag.prefillGPUs[gpu]
 	req := prefiller.current
 	req.prefilled = true
 	req.generated = 1
 	// Record one token, both in the client's stream and for the SLO attainment.
-	req.client.receive(p.now.Sub(req.arrival), 0 /* interval */, 1 /* token */)
-	req.addTokens(p.objectives, p.now, 0 /* interval */, 1 /* token */, &p.scoreboard)
+	req.client.receive(ag.now.Sub(req.arrival), 0 /* interval */, 1 /* token */)
+	req.addTokens(ag.objectives, ag.now, 0 /* interval */, 1 /* token */, &ag.scoreboard)
 	if req.Output == 1 {
-		p.finish(req, true) // The response is complete.
+		ag.finish(req, true) // The response is complete.
 	} else {
-		p.assignDecode(req)
+		ag.assignDecode(req)
 	}
-	p.startPrefill(prefiller)
+	ag.startPrefill(prefiller)
 }
 
 // assignDecode adds a request to an open batch of its model, or starts a batch on the GPU with the fewest.
-func (p *aegaeon) assignDecode(req *request) {
-	for i, decoder := range p.decodeGPUs {
+func (ag *aegaeon) assignDecode(req *request) {
+	for i, decoder := range ag.decodeGPUs {
 		for k, b := range decoder.batches {
 			isRunning := k == 0 && decoder.active
-			maxBatch := p.traffic.Models[req.Model].MaxBatch
+			maxBatch := ag.traffic.Models[req.Model].MaxBatch
 			// During its turn, a batch's requests are in the batcher and not in b.requests.
 			isFull := len(b.requests) >= maxBatch || isRunning && len(decoder.running) >= maxBatch
 			if b.model != req.Model || isFull {
 				continue
 			}
 			if isRunning {
-				decoder.add(p.now, req)
-				p.scheduleNext(i)
+				decoder.add(ag.now, req)
+				ag.scheduleNext(i)
 			} else {
 				b.requests = append(b.requests, req)
 			}
 			return
 		}
 	}
-	decoder := slices.MinFunc(p.decodeGPUs, func(a, b *decodeGPU) int { return cmp.Compare(len(a.batches), len(b.batches)) })
+	decoder := slices.MinFunc(ag.decodeGPUs, func(a, b *decodeGPU) int { return cmp.Compare(len(a.batches), len(b.batches)) })
 	decoder.batches = append(decoder.batches, &batch{model: req.Model, requests: []*request{req}})
 	if len(decoder.batches) == 1 {
-		p.startTurn(slices.Index(p.decodeGPUs, decoder))
+		ag.startTurn(slices.Index(ag.decodeGPUs, decoder))
 	}
 }
 
 // startTurn switches a decode GPU to its next batch, and plans a new round if the last one has ended.
-func (p *aegaeon) startTurn(gpu int) {
-	decoder := p.decodeGPUs[gpu]
+func (ag *aegaeon) startTurn(gpu int) {
+	decoder := ag.decodeGPUs[gpu]
 	if len(decoder.batches) == 0 {
 		decoder.turns = 0
 		return
 	}
 	if decoder.turns == 0 {
-		p.planRound(decoder)
+		ag.planRound(decoder)
 	}
 	decoder.turns--
 	b := decoder.batches[0]
-	m := &p.traffic.Models[b.model]
-	at := p.now
+	m := &ag.traffic.Models[b.model]
+	at := ag.now
 	if decoder.loadedModel != m {
 		decoder.loadedModel = m
-		at = at.Add(p.costs.switchTime(m))
-		p.countSwitch(p.now)
+		at = at.Add(ag.costs.switchTime(m))
+		ag.countSwitch(ag.now)
 	}
 	decoder.turnEnd = at.Add(b.turnLength)
 	decoder.active = false
 	decoder.generation++
-	p.events.add(event{at: at, gpu: gpu, decode: true, generation: decoder.generation})
+	ag.events.add(event{at: at, gpu: gpu, decode: true, generation: decoder.generation})
 }
 
 // planRound sizes each batch's turn so that it generates enough tokens to last its clients a whole round, as far
@@ -201,20 +201,20 @@ func (p *aegaeon) startTurn(gpu int) {
 // 10 ms and an SLO of 100 ms. Each batch decodes for share/alpha of the round, and model switches take the rest.
 // Clients therefore get tokens fast enough if alpha is at most 1. A lower alpha needs longer turns, so alpha is the
 // lowest value, from minAlpha up, at which no turn exceeds maxTurnSeconds.
-func (p *aegaeon) planRound(decoder *decodeGPU) {
+func (ag *aegaeon) planRound(decoder *decodeGPU) {
 	slices.SortFunc(decoder.batches, func(a, b *batch) int { return cmp.Compare(a.model, b.model) })
 	var totalShare, maxShare, switchSeconds float64
 	shares := make([]float64, len(decoder.batches))
 	for i, b := range decoder.batches {
 		tokens := 0
 		for _, req := range b.requests {
-			tokens += p.contextLength(req)
+			tokens += ag.contextLength(req)
 		}
-		m := &p.traffic.Models[b.model]
-		shares[i] = m.Decode.duration(tokens, 1).Seconds() / p.objectives.ITL.Seconds()
+		m := &ag.traffic.Models[b.model]
+		shares[i] = m.Decode.duration(tokens, 1).Seconds() / ag.objectives.ITL.Seconds()
 		totalShare += shares[i]
 		maxShare = max(maxShare, shares[i])
-		switchSeconds += p.costs.switchTime(m).Seconds()
+		switchSeconds += ag.costs.switchTime(m).Seconds()
 	}
 	alpha := max(switchSeconds*maxShare/maxTurnSeconds+totalShare, minAlpha)
 	for i, b := range decoder.batches {
@@ -224,45 +224,45 @@ func (p *aegaeon) planRound(decoder *decodeGPU) {
 }
 
 // onDecodeEvent handles the end of a model switch, a request or a turn.
-func (p *aegaeon) onDecodeEvent(x event) {
-	decoder := p.decodeGPUs[x.gpu]
+func (ag *aegaeon) onDecodeEvent(x event) {
+	decoder := ag.decodeGPUs[x.gpu]
 	if x.generation != decoder.generation { // The GPU has changed since the event was scheduled.
 		return
 	}
 	b := decoder.batches[0]
 	if !decoder.active { // The switch has ended, so the turn begins.
 		decoder.active = true
-		decoder.wake(p.now, &p.traffic.Models[b.model], b.requests)
+		decoder.wake(ag.now, &ag.traffic.Models[b.model], b.requests)
 		b.requests = nil
-		p.scheduleNext(x.gpu)
+		ag.scheduleNext(x.gpu)
 		return
 	}
-	decoder.runUntil(p.now)
-	p.ended = p.ended[:0] // This policy has no scheduler to report finished requests to.
-	if len(decoder.running) > 0 && p.now < decoder.turnEnd {
-		p.scheduleNext(x.gpu)
+	decoder.runUntil(ag.now)
+	ag.ended = ag.ended[:0] // This policy has no scheduler to report finished requests to.
+	if len(decoder.running) > 0 && ag.now < decoder.turnEnd {
+		ag.scheduleNext(x.gpu)
 		return
 	}
 	// The turn is over. An unfinished batch goes to the back.
-	b.requests = decoder.sleep(p.now)
+	b.requests = decoder.sleep(ag.now)
 	decoder.active = false
 	decoder.batches = decoder.batches[1:]
 	if len(b.requests) > 0 {
 		decoder.batches = append(decoder.batches, b)
 	}
-	p.startTurn(x.gpu)
+	ag.startTurn(x.gpu)
 }
 
 // scheduleNext replaces a decode GPU's pending event with one for the end of its turn, or of a request if that is
 // sooner.
-func (p *aegaeon) scheduleNext(gpu int) {
-	decoder := p.decodeGPUs[gpu]
+func (ag *aegaeon) scheduleNext(gpu int) {
+	decoder := ag.decodeGPUs[gpu]
 	at := decoder.turnEnd
 	if next := decoder.next(); next != 0 {
 		at = min(at, next)
 	}
 	decoder.generation++
-	p.events.add(event{at: max(at, p.now), gpu: gpu, decode: true, generation: decoder.generation})
+	ag.events.add(event{at: max(at, ag.now), gpu: gpu, decode: true, generation: decoder.generation})
 }
 
 // AegaeonDecodeOnly measures Aegaeon's policy on one decode GPU. Each model gets a free prefill GPU.

@@ -159,12 +159,12 @@ func parseNumericName(name string) int {
 }
 
 // joinWorker adds a worker without engines and announces it to the scheduler.
-func (p *cluster) joinWorker(id schedule.WorkerID, host string, gpus int) {
-	p.send(p.addWorker(id, host, gpus).WorkerUpdated)
+func (cl *cluster) joinWorker(id schedule.WorkerID, host string, gpus int) {
+	cl.send(cl.addWorker(id, host, gpus).WorkerUpdated)
 }
 
-func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWorker {
-	mib := p.costs.deviceMiB()
+func (cl *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWorker {
+	mib := cl.costs.deviceMiB()
 	w := &simWorker{
 		engines: map[string]*simEngine{},
 		WorkerUpdated: schedule.WorkerUpdated{
@@ -172,15 +172,15 @@ func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWor
 			Class:           strconv.Itoa(gpus),
 			Devices:         gpus,
 			Host:            host,
-			HostMiB:         p.costs.HostMiB,
+			HostMiB:         cl.costs.HostMiB,
 			DeviceMiB:       mib,
 			UsableGPUMiB:    cost.Usable(mib),
 			CanSuspendStart: true,
 		},
 	}
-	if p.costs.Pods {
+	if cl.costs.Pods {
 		var perGPU int64
-		for _, m := range p.traffic.Models {
+		for _, m := range cl.traffic.Models {
 			perGPU = max(perGPU, m.Memory.HostMiBPerGPU())
 		}
 		// For a pod, HostMiB is the pod's memory limit, and MachineMiB is the memory of its node.
@@ -191,35 +191,35 @@ func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWor
 	for range gpus {
 		w.gpus = append(w.gpus, &simGPU{})
 	}
-	p.workers[id] = w
+	cl.workers[id] = w
 	return w
 }
 
 // removeWorker removes a worker and its engines, and notifies the scheduler.
-func (p *cluster) removeWorker(id schedule.WorkerID) {
-	p.inbox = append(p.inbox, schedule.WorkerExited{Worker: id})
-	for _, e := range slices.Clone(p.engines) {
+func (cl *cluster) removeWorker(id schedule.WorkerID) {
+	cl.inbox = append(cl.inbox, schedule.WorkerExited{Worker: id})
+	for _, e := range slices.Clone(cl.engines) {
 		if e.worker.ID == id {
-			p.removeEngine(e)
+			cl.removeEngine(e)
 		}
 	}
-	delete(p.workers, id)
-	p.flush()
+	delete(cl.workers, id)
+	cl.flush()
 }
 
 // abort fails a request that no engine is computing.
-func (p *cluster) abort(req *request) {
-	p.finish(req, false)
-	p.inbox = append(p.inbox, schedule.RequestFinished{Request: schedule.RequestID(req.id)})
+func (cl *cluster) abort(req *request) {
+	cl.finish(req, false)
+	cl.inbox = append(cl.inbox, schedule.RequestFinished{Request: schedule.RequestID(req.id)})
 }
 
 // abortTimedOut aborts requests that have been queued for too long, in the gateway or in an engine.
-func (p *cluster) abortTimedOut() {
+func (cl *cluster) abortTimedOut() {
 	// Advance nextTimeout over the requests whose timeout has passed. Requests are in arrival order, so they reach
 	// their timeouts in order too. A Timeout of 0 means never.
-	for ; p.traffic.Timeout > 0 && p.nextTimeout < len(p.requests) &&
-		p.requests[p.nextTimeout].arrival.Add(p.traffic.Timeout) <= p.now; p.nextTimeout++ {
-		req := p.requests[p.nextTimeout]
+	for ; cl.traffic.Timeout > 0 && cl.nextTimeout < len(cl.requests) &&
+		cl.requests[cl.nextTimeout].arrival.Add(cl.traffic.Timeout) <= cl.now; cl.nextTimeout++ {
+		req := cl.requests[cl.nextTimeout]
 		if req.finished ||
 			req.generated > 0 || // The timeout applies only to the first token.
 			(req.engine != nil && slices.Contains(req.engine.running, req)) { // It is already in the engine's batch.
@@ -228,15 +228,15 @@ func (p *cluster) abortTimedOut() {
 		if req.engine != nil {
 			req.engine.backlog = without(req.engine.backlog, req)
 		}
-		p.abort(req)
-		p.flush()
+		cl.abort(req)
+		cl.flush()
 	}
 }
 
-func (p *cluster) arrivalEvent(req *request) schedule.RequestArrived {
+func (cl *cluster) arrivalEvent(req *request) schedule.RequestArrived {
 	return schedule.RequestArrived{
 		Request:      schedule.RequestID(req.id),
-		Model:        engineName(p.traffic.base(req.Model)),
+		Model:        engineName(cl.traffic.base(req.Model)),
 		PromptTokens: req.Prompt,
 		AffinityKey:  req.session(),
 	}
@@ -244,78 +244,78 @@ func (p *cluster) arrivalEvent(req *request) schedule.RequestArrived {
 
 // run simulates the traffic to its end. Each iteration handles whichever is due first: an action of the worker
 // provider, a new request, an engine's event or the scheduler's timer. Ties go in that order. A time of 0 means never.
-func (p *cluster) run() Score {
-	p.flush()
+func (cl *cluster) run() Score {
+	cl.flush()
 	for {
-		nextArrival := p.nextArrival()
-		at := earliest(earliest(p.events.next(), p.sched.Next()), nextArrival)
-		if p.provider != nil {
-			if t := p.provider.next(); t != 0 && t <= at {
-				p.now = max(p.now, t)
-				p.provider.advanceTo(p.now)
+		nextArrival := cl.nextArrival()
+		at := earliest(earliest(cl.events.next(), cl.sched.Next()), nextArrival)
+		if cl.provider != nil {
+			if t := cl.provider.next(); t != 0 && t <= at {
+				cl.now = max(cl.now, t)
+				cl.provider.advanceTo(cl.now)
 				continue
 			}
 		}
-		if !p.shouldContinue(at) {
-			return p.finalScore()
+		if !cl.shouldContinue(at) {
+			return cl.finalScore()
 		}
-		p.now = max(p.now, at)
+		cl.now = max(cl.now, at)
 		switch at {
 		case nextArrival:
-			p.send(p.arrivalEvent(p.takeArrival(p.now)))
-		case p.events.next():
-			p.handleEvent(p.events.pop())
-			p.flush()
+			cl.send(cl.arrivalEvent(cl.takeArrival(cl.now)))
+		case cl.events.next():
+			cl.handleEvent(cl.events.pop())
+			cl.flush()
 		default:
-			p.send(schedule.Tick{})
+			cl.send(schedule.Tick{})
 		}
-		p.abortTimedOut()
+		cl.abortTimedOut()
 	}
 }
 
-func (p *cluster) finalScore() Score {
+func (cl *cluster) finalScore() Score {
 	var batchers []*batcher
-	for _, e := range p.engines {
+	for _, e := range cl.engines {
 		batchers = append(batchers, &e.batcher)
 	}
-	s := p.result(batchers)
-	s.Overcommits = p.overcommits
-	s.HostMiB = p.peakHostMiB
-	s.RecomputedHistory = float64(p.recomputedTokens) / float64(max(p.historyTokens, 1))
+	s := cl.result(batchers)
+	s.Overcommits = cl.overcommits
+	s.HostMiB = cl.peakHostMiB
+	s.RecomputedHistory = float64(cl.recomputedTokens) / float64(max(cl.historyTokens, 1))
 	return s
 }
 
-func (p *cluster) send(ev schedule.Event) {
-	p.inbox = append(p.inbox, ev)
-	p.flush()
+func (cl *cluster) send(ev schedule.Event) {
+	cl.inbox = append(cl.inbox, ev)
+	cl.flush()
 }
 
 // flush delivers the inbox to the scheduler and executes its commands, until no events remain.
-func (p *cluster) flush() {
-	for i := 0; i < len(p.inbox); i++ {
-		for _, c := range p.sched.Step(p.now, p.inbox[i]) {
+func (cl *cluster) flush() {
+	for i := 0; i < len(cl.inbox); i++ {
+		for _, c := range cl.sched.Step(cl.now, cl.inbox[i]) {
 			switch c := c.(type) {
 			case schedule.SetEngineState:
-				p.startTransition(c)
+				cl.startTransition(c)
 			case schedule.DispatchRequest:
-				e, req := p.workers[c.Worker].engines[c.Engine], p.requests[c.Request]
+				e, req := cl.workers[c.Worker].engines[c.Engine], cl.requests[c.Request]
 				e.backlog = append(e.backlog, req)
 				req.engine = e
-				p.advance(e)
+				cl.advance(e)
 			case schedule.SetBuffering:
-				p.setBuffering(p.requests[c.Request], c.Enabled)
+				cl.setBuffering(cl.requests[c.Request], c.Enabled)
 			case schedule.RejectRequest:
-				p.finish(p.requests[c.Request], false)
+				cl.finish(cl.requests[c.Request], false)
 			case schedule.SetDesiredWorkers:
-				if p.provider != nil {
-					p.provider.setDemand(c)
+				if cl.provider != nil {
+					cl.provider.setDemand(c)
 				}
 			case schedule.ReleaseWorker:
-				if p.provider != nil {
-					p.provider.release(c.Worker)
+				if cl.provider != nil {
+					cl.provider.release(c.Worker)
 				}
 			}
 		}
 	}
-	p.inbox = p.inbox[:0]
+	cl.inbox = cl.inbox[:0]
 }

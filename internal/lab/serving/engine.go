@@ -64,15 +64,15 @@ const (
 )
 
 // addEngine creates the process that a command starts.
-func (p *cluster) addEngine(c schedule.SetEngineState) *simEngine {
-	w, m := p.workers[c.Worker], &p.traffic.Models[parseNumericName(c.EngineName)]
+func (cl *cluster) addEngine(c schedule.SetEngineState) *simEngine {
+	w, m := cl.workers[c.Worker], &cl.traffic.Models[parseNumericName(c.EngineName)]
 	cache := &kvCache{
 		memory:     m.Memory,
 		tokens:     cmp.Or(m.Memory.Tokens(c.KVMiB), math.MaxInt32),
 		hostTokens: m.Memory.Tokens(c.OffloadMiB) / m.devices(),
 	}
 	e := &simEngine{
-		batcher:  batcher{sim: &p.simulation, cache: cache},
+		batcher:  batcher{sim: &cl.simulation, cache: cache},
 		startCmd: c,
 		worker:   w,
 		gpus:     w.gpus[c.FirstDevice:][:m.devices()],
@@ -81,7 +81,7 @@ func (p *cluster) addEngine(c schedule.SetEngineState) *simEngine {
 		hostMiB:  m.Memory.ProcessMiB() + c.OffloadMiB,
 	}
 	w.engines[c.EngineName] = e
-	p.engines = append(p.engines, e)
+	cl.engines = append(cl.engines, e)
 	for _, g := range e.gpus {
 		g.engines = append(g.engines, e)
 	}
@@ -89,14 +89,14 @@ func (p *cluster) addEngine(c schedule.SetEngineState) *simEngine {
 }
 
 // addSleepingEngine adds an engine that is already asleep, and returns its status report.
-func (p *cluster) addSleepingEngine(c schedule.SetEngineState) schedule.EngineObserved {
-	e := p.addEngine(c)
+func (cl *cluster) addSleepingEngine(c schedule.SetEngineState) schedule.EngineObserved {
+	e := cl.addEngine(c)
 	e.state = schedule.Asleep
 	e.desired = schedule.Asleep
 	e.hasSlept = true
 	e.gpuMiB = e.asleepGPUMiB()
 	e.hostMiB += e.spec.Memory.WeightsMiB
-	return p.status(e)
+	return cl.status(e)
 }
 
 // asleepGPUMiB returns the GPU memory that the engine still holds while it is asleep.
@@ -106,20 +106,20 @@ func (e *simEngine) asleepGPUMiB() int64 {
 
 // removeEngine terminates an engine. Its requests fail if they have already streamed tokens, and are requeued
 // otherwise.
-func (p *cluster) removeEngine(e *simEngine) {
-	p.pause(e)
+func (cl *cluster) removeEngine(e *simEngine) {
+	cl.pause(e)
 	delete(e.worker.engines, e.startCmd.EngineName)
 	e.transitionSeq = 0
-	p.engines = without(p.engines, e)
+	cl.engines = without(cl.engines, e)
 	for _, g := range e.gpus {
 		g.engines = without(g.engines, e)
 	}
 	for _, req := range e.backlog {
 		req.engine = nil
 		if req.generated == 0 {
-			p.inbox = append(p.inbox, p.arrivalEvent(req))
+			cl.inbox = append(cl.inbox, cl.arrivalEvent(req))
 		} else {
-			p.abort(req)
+			cl.abort(req)
 		}
 	}
 }
@@ -130,33 +130,33 @@ func without[T comparable](list []T, x T) []T {
 
 // startTransition starts, wakes, sleeps or stops an engine. Reloading an engine with the weights of another model of
 // the same family is not simulated.
-func (p *cluster) startTransition(c schedule.SetEngineState) {
-	times := p.costs.times(&p.traffic.Models[parseNumericName(c.EngineName)])
-	e := p.workers[c.Worker].engines[c.EngineName]
+func (cl *cluster) startTransition(c schedule.SetEngineState) {
+	times := cl.costs.times(&cl.traffic.Models[parseNumericName(c.EngineName)])
+	e := cl.workers[c.Worker].engines[c.EngineName]
 	transfer := time.Duration(0) // time to copy the weights over PCIe
 	switch {
 	case e == nil:
-		e = p.addEngine(c)
+		e = cl.addEngine(c)
 		e.startupLeft = times.Start
 	case e.startupLeft > 0 && e.desired == schedule.Awake: // A start is interrupted: remember how much remains.
-		e.startupLeft = max(e.transitionEnd.Sub(p.now), 1)
+		e.startupLeft = max(e.transitionEnd.Sub(cl.now), 1)
 	}
-	p.pause(e)
+	cl.pause(e)
 
 	// Work out how long the transition takes, and which memory the engine holds during it.
 	e.desired = c.State
-	e.transitionStart = p.now
-	e.transitionEnd = p.now
+	e.transitionStart = cl.now
+	e.transitionEnd = cl.now
 	switch {
 	case c.State == schedule.Cold:
-		e.transitionEnd = p.now.Add(stopTime)
+		e.transitionEnd = cl.now.Add(stopTime)
 	case c.State == schedule.Awake:
 		e.gpuMiB = e.spec.Memory.BaseMiB() + e.startCmd.KVMiB
-		e.transitionEnd = p.now.Add(e.startupLeft)
+		e.transitionEnd = cl.now.Add(e.startupLeft)
 		if e.startupLeft == 0 {
 			transfer = times.Wake
 		}
-		p.countSwitch(p.now)
+		cl.countSwitch(cl.now)
 	case e.startupLeft > 0: // The start is suspended, which takes no time.
 	case e.hasSlept: // It goes to sleep again.
 		transfer = times.Sleep
@@ -178,23 +178,23 @@ func (p *cluster) startTransition(c schedule.SetEngineState) {
 		}
 	}
 
-	p.checkMemory(e)
-	e.transitionSeq = p.events.add(event{at: e.transitionEnd, engine: e})
+	cl.checkMemory(e)
+	e.transitionSeq = cl.events.add(event{at: e.transitionEnd, engine: e})
 }
 
 // checkMemory counts the moments at which real engines would have run out of memory.
-func (p *cluster) checkMemory(e *simEngine) {
+func (cl *cluster) checkMemory(e *simEngine) {
 	// free ends up as the smallest headroom among the host, the pod and each of the engine's GPUs.
 	free := e.worker.HostMiB
 	needed := int64(0) // host memory in use, excluding offloaded KV caches
-	for _, x := range p.engines {
+	for _, x := range cl.engines {
 		if x.worker.Host == e.worker.Host {
 			free -= x.hostMiB
 			needed += x.hostMiB - x.startCmd.OffloadMiB
 		}
 	}
-	p.peakHostMiB = max(p.peakHostMiB, needed)
-	if p.costs.Pods {
+	cl.peakHostMiB = max(cl.peakHostMiB, needed)
+	if cl.costs.Pods {
 		inPod := e.worker.HostMiB
 		for _, x := range e.worker.engines { // map order is irrelevant: a sum
 			inPod -= x.hostMiB
@@ -210,17 +210,17 @@ func (p *cluster) checkMemory(e *simEngine) {
 		free = min(free, left)
 	}
 	if free < 0 {
-		p.overcommits++
+		cl.overcommits++
 	}
 }
 
 // pause takes an engine off the GPU. Only the part of its KV cache in host memory survives.
-func (p *cluster) pause(e *simEngine) {
+func (cl *cluster) pause(e *simEngine) {
 	if e.model == nil { // The engine is not awake.
 		return
 	}
-	running := e.sleep(p.now)
-	p.report(running)
+	running := e.sleep(cl.now)
+	cl.report(running)
 	for _, req := range running {
 		e.cache.release(req)
 	}
@@ -229,36 +229,36 @@ func (p *cluster) pause(e *simEngine) {
 		e.cache.sharedPrefixTokens = 0
 	}
 	e.backlog = slices.Concat(running, e.backlog)
-	p.shareCompute(e)
+	cl.shareCompute(e)
 }
 
 // handleEvent completes an engine's transition, or advances an awake engine.
-func (p *cluster) handleEvent(x event) {
+func (cl *cluster) handleEvent(x event) {
 	e := x.engine
 	if e.transitionSeq != x.seq { // The event does not end the current transition.
 		if e.model != nil && x.generation == e.generation {
-			p.advance(e)
+			cl.advance(e)
 		}
 		return
 	}
 	e.state = e.desired
 	switch {
 	case e.state == schedule.Cold:
-		defer p.removeEngine(e) // The status report below goes first, before the events for its requests.
+		defer cl.removeEngine(e) // The status report below goes first, before the events for its requests.
 	case e.state == schedule.Awake:
 		e.startupLeft = 0
-		e.wake(p.now, e.spec, nil)
-		p.advance(e)
-	case e.startupLeft == 0 || e.startupLeft > p.costs.times(e.spec).Start/2:
+		e.wake(cl.now, e.spec, nil)
+		cl.advance(e)
+	case e.startupLeft == 0 || e.startupLeft > cl.costs.times(e.spec).Start/2:
 		// It has gone to sleep, or was suspended in the first half of its startup, before it allocated its GPU memory.
 		// An engine that is suspended later keeps all of that memory.
 		e.gpuMiB = e.asleepGPUMiB()
 	}
-	p.inbox = append(p.inbox, p.status(e))
+	cl.inbox = append(cl.inbox, cl.status(e))
 }
 
 // status is the worker's report on an engine.
-func (p *cluster) status(e *simEngine) schedule.EngineObserved {
+func (cl *cluster) status(e *simEngine) schedule.EngineObserved {
 	c := e.startCmd
 	return schedule.EngineObserved{
 		Worker:      c.Worker,
@@ -271,18 +271,18 @@ func (p *cluster) status(e *simEngine) schedule.EngineObserved {
 		Suspended:   e.state == schedule.Asleep && e.startupLeft > 0,
 		GPUMiB:      e.gpuMiB,
 		HostMiB:     e.hostMiB,
-		Abilities:   schedule.Abilities{CanSleep: e.spec.Memory.CanSleep, CanSleepMidRequest: e.spec.Memory.CanSleep && !p.costs.NoPause},
+		Abilities:   schedule.Abilities{CanSleep: e.spec.Memory.CanSleep, CanSleepMidRequest: e.spec.Memory.CanSleep && !cl.costs.NoPause},
 	}
 }
 
 // advance simulates an awake engine up to now. As vLLM's scheduler does (v1/core/sched/scheduler.py), it then
 // preempts the newest requests if the KV cache has run out, and admits waiting ones in order.
-func (p *cluster) advance(e *simEngine) {
-	e.runUntil(p.now)
-	p.report(e.running)
+func (cl *cluster) advance(e *simEngine) {
+	e.runUntil(cl.now)
+	cl.report(e.running)
 
 	// size and free are in tokens of KV cache. The prefix that all requests share is counted once.
-	size := func(req *request) int { return e.cache.size(req, p.contextLength(req)) }
+	size := func(req *request) int { return e.cache.size(req, cl.contextLength(req)) }
 	free := e.cache.tokens - e.cache.memory.CacheTokens(e.cache.sharedPrefixTokens)
 	for _, req := range e.running {
 		free -= size(req)
@@ -300,13 +300,13 @@ func (p *cluster) advance(e *simEngine) {
 	// Admit waiting requests in order. An empty batch takes the next request whatever its size.
 	for len(e.backlog) > 0 && (len(e.running) == 0 || size(e.backlog[0]) <= free && e.hasSlot(e.backlog[0])) {
 		free -= size(e.backlog[0])
-		p.admit(e)
+		cl.admit(e)
 	}
 	e.cache.gpu.trim(free) // The prefix cache keeps only the space that running requests leave.
 
 	// Report the engine's metrics at most once a second.
-	if p.now >= e.lastPolled.Add(time.Second) {
-		e.lastPolled = p.now
+	if cl.now >= e.lastPolled.Add(time.Second) {
+		e.lastPolled = cl.now
 		usage := schedule.EngineUsage{
 			Worker:         e.worker.ID,
 			EngineName:     e.startCmd.EngineName,
@@ -316,44 +316,44 @@ func (p *cluster) advance(e *simEngine) {
 		if i := slices.Index(e.running, e.prefilling()); i >= 0 { // Requests behind a prefill are still in vLLM's queue.
 			usage.QueuedInEngine += len(e.running) - i - 1
 		}
-		p.inbox = append(p.inbox, usage)
+		cl.inbox = append(cl.inbox, usage)
 	}
 
 	e.generation++
-	p.scheduleNext(e)
-	p.shareCompute(e)
+	cl.scheduleNext(e)
+	cl.shareCompute(e)
 }
 
 // admit moves an engine's first waiting request into its batch.
-func (p *cluster) admit(e *simEngine) {
+func (cl *cluster) admit(e *simEngine) {
 	req := e.backlog[0]
 	e.backlog = e.backlog[1:]
-	req.loadTime = p.costs.scaleTransfer(e.cache.acquire(req, p.contextLength(req)))
+	req.loadTime = cl.costs.scaleTransfer(e.cache.acquire(req, cl.contextLength(req)))
 	if e.spec.Memory.AdaptersMiB > 0 {
-		req.loadTime += e.useAdapter(req.Model, p.now)
+		req.loadTime += e.useAdapter(req.Model, cl.now)
 	}
 	// Measure how much of a conversation's history missed the prefix cache.
-	if previousTurn := p.lastTurn[req.Session]; req.Session != 0 && req.generated == 0 {
-		p.lastTurn[req.Session] = req
+	if previousTurn := cl.lastTurn[req.Session]; req.Session != 0 && req.generated == 0 {
+		cl.lastTurn[req.Session] = req
 		if previousTurn != nil && previousTurn.finished {
 			history := min(previousTurn.Prompt+previousTurn.Output, req.Prompt-1)
-			p.historyTokens += history
-			p.recomputedTokens += max(history-req.cached, 0)
+			cl.historyTokens += history
+			cl.recomputedTokens += max(history-req.cached, 0)
 		}
 	}
-	e.add(p.now, req)
+	e.add(cl.now, req)
 }
 
 // setBuffering sets whether the gateway buffers a request's tokens from now on.
-func (p *cluster) setBuffering(req *request, buffering bool) {
+func (cl *cluster) setBuffering(req *request, buffering bool) {
 	e := req.engine
 	awake := e != nil && e.model != nil
 	if awake {
-		e.runUntil(p.now)
+		e.runUntil(cl.now)
 	}
 	req.client.buffering = buffering
 	if awake {
-		p.advance(e)
+		cl.advance(e)
 	}
 }
 
@@ -372,16 +372,16 @@ func (e *simEngine) hasSlot(req *request) bool {
 }
 
 // shareCompute slows an engine and its neighbours, each by the number of working engines on its busiest GPU.
-func (p *cluster) shareCompute(changed *simEngine) {
+func (cl *cluster) shareCompute(changed *simEngine) {
 	for _, g := range changed.gpus {
 		for _, e := range g.engines {
 			if e.model == nil { // The engine is not awake.
 				continue
 			}
 			if others := e.workingNeighbours(); e.neighbours != others {
-				e.setNeighbours(p.now, others)
-				p.report(e.running)
-				p.scheduleNext(e)
+				e.setNeighbours(cl.now, others)
+				cl.report(e.running)
+				cl.scheduleNext(e)
 			}
 		}
 	}
@@ -402,17 +402,17 @@ func (e *simEngine) workingNeighbours() (maxBusy int) {
 
 // scheduleNext schedules an engine's next event. Tokens are reported at least once a second, and at the gateway's
 // interval while they are being buffered.
-func (p *cluster) scheduleNext(e *simEngine) {
+func (cl *cluster) scheduleNext(e *simEngine) {
 	at := e.next() // 0 if the batch is empty
 	if at == 0 && len(e.backlog) > 0 {
-		at = p.now
+		at = cl.now
 	}
 	interval := time.Second
 	if len(e.running) > 0 && e.running[0].client.buffering {
 		interval = schedule.ReportEvery
 	}
 	if at != 0 {
-		p.events.add(event{at: min(at, p.now.Add(interval)), engine: e, generation: e.generation})
+		cl.events.add(event{at: min(at, cl.now.Add(interval)), engine: e, generation: e.generation})
 	}
 }
 
@@ -437,19 +437,19 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 }
 
 // report notifies the scheduler of new tokens and finished requests.
-func (p *cluster) report(running []*request) {
+func (cl *cluster) report(running []*request) {
 	for _, req := range running {
 		if req.generated > req.reported {
-			p.inbox = append(p.inbox, schedule.TokensGenerated{
+			cl.inbox = append(cl.inbox, schedule.TokensGenerated{
 				Request:  schedule.RequestID(req.id),
 				Tokens:   req.generated - req.reported,
-				Buffered: req.client.timeUntilStall(p.now.Sub(req.arrival)),
+				Buffered: req.client.timeUntilStall(cl.now.Sub(req.arrival)),
 			})
 			req.reported = req.generated
 		}
 	}
-	for _, req := range p.ended {
-		p.inbox = append(p.inbox, schedule.RequestFinished{Request: schedule.RequestID(req.id)})
+	for _, req := range cl.ended {
+		cl.inbox = append(cl.inbox, schedule.RequestFinished{Request: schedule.RequestID(req.id)})
 	}
-	p.ended = p.ended[:0]
+	cl.ended = cl.ended[:0]
 }

@@ -19,45 +19,45 @@ type relay struct {
 }
 
 // receive accepts n tokens from the engine. The first arrives at time at, and the others follow at the given interval.
-func (c *relay) receive(at, interval time.Duration, n int) {
-	at = max(at, c.Last)
-	if !c.buffering {
-		c.flush(at)
-		c.Add(at, interval, n)
+func (r *relay) receive(at, interval time.Duration, n int) {
+	at = max(at, r.Last)
+	if !r.buffering {
+		r.flush(at)
+		r.Add(at, interval, n)
 		return
 	}
 	for ; n > 0; n, at = n-1, at+interval {
-		c.release(at)
-		c.buffered++
-		c.lastReceived = at
+		r.release(at)
+		r.buffered++
+		r.lastReceived = at
 	}
 }
 
 // release sends the buffered tokens that are due no later than until.
-func (c *relay) release(until time.Duration) {
-	for ; c.buffered > 0; c.buffered-- {
-		at := max(c.ReleaseAt(c.buffered), c.lastReceived)
+func (r *relay) release(until time.Duration) {
+	for ; r.buffered > 0; r.buffered-- {
+		at := max(r.ReleaseAt(r.buffered), r.lastReceived)
 		if at > until {
 			return
 		}
-		c.Add(at, 0, 1)
+		r.Add(at, 0, 1)
 	}
 }
 
 // flush sends all buffered tokens by the given time, including those that are not yet due.
-func (c *relay) flush(at time.Duration) {
-	c.release(at)
-	if c.buffered > 0 {
-		c.Add(at, 0, c.buffered)
-		c.buffered = 0
+func (r *relay) flush(at time.Duration) {
+	r.release(at)
+	if r.buffered > 0 {
+		r.Add(at, 0, r.buffered)
+		r.buffered = 0
 	}
 }
 
 // timeUntilStall returns how long the client's stream can continue without new tokens from the engine. It is always
 // positive.
-func (c *relay) timeUntilStall(now time.Duration) time.Duration {
-	c.release(now)
-	return max(c.StallsAt(c.buffered)-now, 1)
+func (r *relay) timeUntilStall(now time.Duration) time.Duration {
+	r.release(now)
+	return max(r.StallsAt(r.buffered)-now, 1)
 }
 
 // recordSLO counts a request that has ended, unless it came during the warm-up.

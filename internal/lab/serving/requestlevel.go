@@ -56,77 +56,77 @@ func earliest(a, b work.Time) work.Time {
 }
 
 // gpuFor returns the first GPU with a request's model and a free batch slot, or -1.
-func (p *requestLevel) gpuFor(req *request) int {
-	return slices.IndexFunc(p.gpus, func(g *requestLevelGPU) bool {
-		return g.loaded == req.Model && len(g.running) < p.traffic.Models[req.Model].MaxBatch
+func (l *requestLevel) gpuFor(req *request) int {
+	return slices.IndexFunc(l.gpus, func(g *requestLevelGPU) bool {
+		return g.loaded == req.Model && len(g.running) < l.traffic.Models[req.Model].MaxBatch
 	})
 }
 
-func (p *requestLevel) onArrival(req *request) {
-	i := p.gpuFor(req)
-	if i >= 0 && p.gpus[i].ready {
-		p.gpus[i].add(p.now, req)
-		p.scheduleNext(i)
+func (l *requestLevel) onArrival(req *request) {
+	i := l.gpuFor(req)
+	if i >= 0 && l.gpus[i].ready {
+		l.gpus[i].add(l.now, req)
+		l.scheduleNext(i)
 		return
 	}
-	p.queue = append(p.queue, req)
+	l.queue = append(l.queue, req)
 	if i < 0 {
 		free := -1 // the GPU that has been idle longest
-		for i, g := range p.gpus {
+		for i, g := range l.gpus {
 			idle := g.loaded < 0 || (g.ready && len(g.running) == 0)
-			if idle && (free < 0 || g.idleSince < p.gpus[free].idleSince) {
+			if idle && (free < 0 || g.idleSince < l.gpus[free].idleSince) {
 				free = i
 			}
 		}
 		if free >= 0 {
-			p.switchModel(free)
+			l.switchModel(free)
 		}
 	}
 }
 
 // switchModel makes a GPU load the model of the oldest queued request that no GPU can take.
-func (p *requestLevel) switchModel(gpu int) {
-	i := slices.IndexFunc(p.queue, func(req *request) bool { return p.gpuFor(req) < 0 })
+func (l *requestLevel) switchModel(gpu int) {
+	i := slices.IndexFunc(l.queue, func(req *request) bool { return l.gpuFor(req) < 0 })
 	if i < 0 {
 		return
 	}
-	g, m := p.gpus[gpu], p.queue[i].Model
+	g, m := l.gpus[gpu], l.queue[i].Model
 	g.loaded = m
 	g.ready = false
 	g.generation++
-	p.countSwitch(p.now)
-	switchTime := p.costs.switchTime(&p.traffic.Models[m])
-	p.events.add(event{at: p.now.Add(switchTime), gpu: gpu, generation: g.generation})
+	l.countSwitch(l.now)
+	switchTime := l.costs.switchTime(&l.traffic.Models[m])
+	l.events.add(event{at: l.now.Add(switchTime), gpu: gpu, generation: g.generation})
 }
 
-func (p *requestLevel) handleEvent(x event) {
-	g := p.gpus[x.gpu]
+func (l *requestLevel) handleEvent(x event) {
+	g := l.gpus[x.gpu]
 	if x.generation != g.generation { // The GPU has changed since the event was scheduled.
 		return
 	}
 	if !g.ready { // The model has loaded, so move its queued requests into the batch.
 		g.ready = true
-		g.wake(p.now, &p.traffic.Models[g.loaded], nil)
-		p.queue = slices.DeleteFunc(p.queue, func(req *request) bool {
-			if req.Model != g.loaded || len(g.running) == p.traffic.Models[req.Model].MaxBatch {
+		g.wake(l.now, &l.traffic.Models[g.loaded], nil)
+		l.queue = slices.DeleteFunc(l.queue, func(req *request) bool {
+			if req.Model != g.loaded || len(g.running) == l.traffic.Models[req.Model].MaxBatch {
 				return false
 			}
-			g.add(p.now, req)
+			g.add(l.now, req)
 			return true
 		})
 	} else {
-		g.runUntil(p.now)
+		g.runUntil(l.now)
 	}
 	if len(g.running) == 0 {
-		g.idleSince = p.now
-		p.switchModel(x.gpu)
+		g.idleSince = l.now
+		l.switchModel(x.gpu)
 		return
 	}
-	p.scheduleNext(x.gpu)
+	l.scheduleNext(x.gpu)
 }
 
-func (p *requestLevel) scheduleNext(gpu int) {
-	g := p.gpus[gpu]
+func (l *requestLevel) scheduleNext(gpu int) {
+	g := l.gpus[gpu]
 	g.generation++
-	p.events.add(event{at: max(g.next(), p.now), gpu: gpu, generation: g.generation})
+	l.events.add(event{at: max(g.next(), l.now), gpu: gpu, generation: g.generation})
 }

@@ -23,22 +23,22 @@ type arrivalPattern struct {
 	cv   []float64 // coefficient of variation of inter-arrival times
 }
 
-func (c *arrivalPattern) mean() float64 { return stats.Mean(c.rate) }
+func (a *arrivalPattern) mean() float64 { return stats.Mean(a.rate) }
 
 // days returns the number of whole days in the pattern, at least 1.
-func (c *arrivalPattern) days() int { return max(1, len(c.rate)/int(24*time.Hour/rateInterval)) }
+func (a *arrivalPattern) days() int { return max(1, len(a.rate)/int(24*time.Hour/rateInterval)) }
 
 // fromDay returns the windows that cover length from the start of a day, wrapping around at the end. It returns
 // false if they have no requests.
-func (c *arrivalPattern) fromDay(day int, length time.Duration) (arrivalPattern, bool) {
+func (a *arrivalPattern) fromDay(day int, length time.Duration) (arrivalPattern, bool) {
 	n := int((length + rateInterval - 1) / rateInterval)
 	out := arrivalPattern{make([]float64, n), make([]float64, n)}
 	first, active := day*int(24*time.Hour/rateInterval), false
 	for i := range n {
-		k := (first + i) % len(c.rate)
-		out.rate[i] = c.rate[k]
-		out.cv[i] = c.cv[k]
-		active = active || c.rate[k] > 0
+		k := (first + i) % len(a.rate)
+		out.rate[i] = a.rate[k]
+		out.cv[i] = a.cv[k]
+		active = active || a.rate[k] > 0
 	}
 	if rest := length % rateInterval; rest > 0 {
 		out.rate[n-1] *= float64(rest) / float64(rateInterval)
@@ -47,13 +47,13 @@ func (c *arrivalPattern) fromDay(day int, length time.Duration) (arrivalPattern,
 }
 
 // randomDay is fromDay for a random day that has requests.
-func (c *arrivalPattern) randomDay(rng *rand.Rand, length time.Duration) arrivalPattern {
-	for _, d := range rng.Perm(c.days()) {
-		if out, active := c.fromDay(d, length); active {
+func (a *arrivalPattern) randomDay(rng *rand.Rand, length time.Duration) arrivalPattern {
+	for _, d := range rng.Perm(a.days()) {
+		if out, active := a.fromDay(d, length); active {
 			return out
 		}
 	}
-	out, _ := c.fromDay(0, length)
+	out, _ := a.fromDay(0, length)
 	for i := range out.rate {
 		// The pattern is empty, so fall back to Poisson.
 		out.rate[i] = 1
@@ -70,13 +70,13 @@ func (c *arrivalPattern) randomDay(rng *rand.Rand, length time.Duration) arrival
 // The gaps between points are Gamma-distributed, with shape 1/CV² for the window in which they start. A CV of 1 gives
 // Poisson arrivals, and a higher one gives bursts. Gaps can span windows, which matters when a window expects less
 // than one request.
-func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) []time.Duration {
+func (a *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) []time.Duration {
 	if n == 0 {
 		return nil
 	}
-	cumulative := make([]float64, len(c.rate)) // Λ at the end of each window
+	cumulative := make([]float64, len(a.rate)) // Λ at the end of each window
 	axisLength := 0.0
-	for i, r := range c.rate {
+	for i, r := range a.rate {
 		axisLength += r
 		cumulative[i] = axisLength
 	}
@@ -89,7 +89,7 @@ func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) [
 	offset, gapSum := rng.Float64()*axisLength, 0.0
 	positions := make([]float64, n)
 	for i := range positions {
-		cv := c.cv[windowAt(wrap(offset+gapSum))]
+		cv := a.cv[windowAt(wrap(offset+gapSum))]
 		gapSum += gamma(rng, 1/(cv*cv)) * axisLength / float64(n)
 		positions[i] = gapSum
 	}
@@ -103,7 +103,7 @@ func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) [
 		}
 		x := wrap(offset + share*axisLength)
 		k := windowAt(x)
-		fractionOfWindow := 1 - (cumulative[k]-x)/max(c.rate[k], 1e-300)
+		fractionOfWindow := 1 - (cumulative[k]-x)/max(a.rate[k], 1e-300)
 		size := min(rateInterval, length-time.Duration(k)*rateInterval) // The last window may be partial.
 		out[i] = min(time.Duration(k)*rateInterval+time.Duration(min(max(fractionOfWindow, 0), 1)*float64(size)), length-1)
 	}

@@ -21,19 +21,19 @@ const (
 
 // Draw generates one model's requests for a period of the given length, unsorted. For Agents, load is the number of
 // agents. For the other kinds, it is requests per second.
-func (c TrafficKind) Draw(rng *rand.Rand, load float64, length time.Duration) (all []LLMRequest) {
-	if c == Agents {
+func (k TrafficKind) Draw(rng *rand.Rand, load float64, length time.Duration) (all []LLMRequest) {
+	if k == Agents {
 		for range int(load) {
 			all = append(all, agent(rng, length))
 		}
 		return all
 	}
-	if c == Documents {
+	if k == Documents {
 		load /= 1.63 // the mean number of turns in a conversation
 	}
 	for at := exponential(rng, 1/load); at < length; at += exponential(rng, 1/load) {
 		r := LLMRequest{At: at}
-		switch c {
+		switch k {
 		case Chat:
 			r.Prompt = sampleWithTail(rng, 2, 207, 387, 403, 703, 1020, 1071, 1130, 1315, 2735, 4083, 4142, 6212)
 			r.Output = sampleWithTail(rng, 7, 54, 77, 91, 103, 129, 177, 384, 400, 424, 451, 601, 954)

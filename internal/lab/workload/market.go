@@ -104,16 +104,16 @@ func (o *MarketOptions) check() error {
 }
 
 // popularity returns each of n models' share of the requests, and a description of where the shares come from.
-func (s *marketParams) popularity(n int) (shares []float64, source string) {
-	if n <= len(s.requestsPerModel) {
-		return normalize(slices.Clone(s.requestsPerModel[:n])), fmt.Sprintf("of the first %d of %d models as counted",
-			n, len(s.requestsPerModel))
+func (p *marketParams) popularity(n int) (shares []float64, source string) {
+	if n <= len(p.requestsPerModel) {
+		return normalize(slices.Clone(p.requestsPerModel[:n])), fmt.Sprintf("of the first %d of %d models as counted",
+			n, len(p.requestsPerModel))
 	}
-	source = fmt.Sprintf("as a Zipf law of exponent %.2f", s.zipf)
-	if s.requestsPerModel != nil {
-		source += fmt.Sprintf(" fitted to %d models", len(s.requestsPerModel))
+	source = fmt.Sprintf("as a Zipf law of exponent %.2f", p.zipf)
+	if p.requestsPerModel != nil {
+		source += fmt.Sprintf(" fitted to %d models", len(p.requestsPerModel))
 	}
-	return Zipf(n, s.zipf), source
+	return Zipf(n, p.zipf), source
 }
 
 // replicas returns the number of replicas for a model whose load would keep w GPUs fully busy.
@@ -141,7 +141,7 @@ func busyGPUs(shares []float64, duty float64) float64 {
 
 // modelTasks generates the replicas of the model of rank i, which keeps w GPUs busy. Each model has its own random
 // stream.
-func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
+func (p *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 	rng := rand.New(rand.NewPCG(o.Seed, 0x3a4e7<<32|uint64(i)))
 	template := Task{
 		Tenant:   fmt.Sprintf("tenant-%d", 1+rng.IntN(tenants)),
@@ -149,11 +149,11 @@ func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 		Class:    Inference,
 		GPUs:     1,
 		Duration: o.Length,
-		LoadTime: seconds(s.loadTime(rng)),
-		UsedMiB:  int64(s.memory(rng)),
+		LoadTime: seconds(p.loadTime(rng)),
+		UsedMiB:  int64(p.memory(rng)),
 	}
 
-	expectedRequests := w * o.Length.Seconds() / s.meanServiceTime
+	expectedRequests := w * o.Length.Seconds() / p.meanServiceTime
 	n := int(expectedRequests)
 	if rng.Float64() < expectedRequests-float64(n) { // Round at random, to preserve the mean.
 		n++
@@ -161,8 +161,8 @@ func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 
 	// Pick the client whose relative rank matches the model's, with a jitter of one rank.
 	relativeRank := (float64(i) + rng.Float64()) / float64(o.Models)
-	k := min(int(relativeRank*float64(len(s.clients))), len(s.clients)-1)
-	c := s.clients[k].randomDay(rng, o.Length)
+	k := min(int(relativeRank*float64(len(p.clients))), len(p.clients)-1)
+	c := p.clients[k].randomDay(rng, o.Length)
 
 	// Create the replicas, and distribute the requests among them round-robin.
 	out := make([]Task, replicas(w))
@@ -175,7 +175,7 @@ func (s *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 	}
 	for j, at := range c.arrivals(rng, n, o.Length) {
 		replica := &out[j%len(out)]
-		replica.Requests = append(replica.Requests, Request{At: at, Duration: max(time.Millisecond, seconds(s.serviceTime(rng)))})
+		replica.Requests = append(replica.Requests, Request{At: at, Duration: max(time.Millisecond, seconds(p.serviceTime(rng)))})
 	}
 	for r := range out {
 		out[r].Utilisation = min(1, float64(totalServiceTime(out[r].Requests))/float64(o.Length))

@@ -113,13 +113,13 @@ func (o NotebookOptions) fitMinPause(sessions []Task) float64 {
 
 // addCells generates a session's cells, replacing any that it has, and sets its utilisation. i is the session's index,
 // which selects its random stream. minPause is in seconds.
-func (x *Task) addCells(seed uint64, i int, minPause float64) {
+func (t *Task) addCells(seed uint64, i int, minPause float64) {
 	rng := rand.New(rand.NewPCG(seed, 0xce11<<32|uint64(i)))
-	x.Requests = nil
-	end := (x.Submit + x.Duration).Seconds()
+	t.Requests = nil
+	end := (t.Submit + t.Duration).Seconds()
 	busy := 0.0
 	// The first burst comes some minutes after the session begins, at a random place in a pause.
-	at := (x.Submit + x.LoadTime).Seconds() + pareto(rng, minPause, pauseTail)*rng.Float64()
+	at := (t.Submit + t.LoadTime).Seconds() + pareto(rng, minPause, pauseTail)*rng.Float64()
 	for at < end {
 		// Generate one burst of cells, and then pause.
 		for more := true; more && at < end; more = rng.Float64() < nextCellChance {
@@ -127,11 +127,11 @@ func (x *Task) addCells(seed uint64, i int, minPause float64) {
 			if cellSeconds < 0.001 {
 				break
 			}
-			x.Requests = append(x.Requests, Request{At: seconds(at), Duration: seconds(cellSeconds)})
+			t.Requests = append(t.Requests, Request{At: seconds(at), Duration: seconds(cellSeconds)})
 			busy += cellSeconds
 			at += cellSeconds + lognormal(rng, thinkMedian, thinkSD)
 		}
 		at += pareto(rng, minPause, pauseTail)
 	}
-	x.Utilisation = busy / x.Duration.Seconds()
+	t.Utilisation = busy / t.Duration.Seconds()
 }

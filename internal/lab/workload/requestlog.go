@@ -97,21 +97,21 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 }
 
 // NoteCountIfAny formats count into a note and adds it to Notes. It does nothing if count is 0.
-func (a *RequestLog) NoteCountIfAny(count int, format string) {
+func (l *RequestLog) NoteCountIfAny(count int, format string) {
 	if count > 0 {
-		a.Notes = append(a.Notes, fmt.Sprintf(format, count))
+		l.Notes = append(l.Notes, fmt.Sprintf(format, count))
 	}
 }
 
 // normalize sorts the requests and shifts their times to start at 0. A request without tokens is taken to have failed.
 // It still represents demand, so it gets the token counts of its model's previous request.
-func (a *RequestLog) normalize() error {
-	slices.SortFunc(a.Requests, func(x, y LLMRequest) int {
-		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(a.Names[x.Model], a.Names[y.Model]), x.Prompt-y.Prompt, x.Output-y.Output)
+func (l *RequestLog) normalize() error {
+	slices.SortFunc(l.Requests, func(x, y LLMRequest) int {
+		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(l.Names[x.Model], l.Names[y.Model]), x.Prompt-y.Prompt, x.Output-y.Output)
 	})
-	first := a.Requests[0].At
-	previous := make([]LLMRequest, a.Models) // each model's latest request
-	switch length := a.Requests[len(a.Requests)-1].At - first; {
+	first := l.Requests[0].At
+	previous := make([]LLMRequest, l.Models) // each model's latest request
+	switch length := l.Requests[len(l.Requests)-1].At - first; {
 	case length > 400*24*time.Hour:
 		return errors.New("its times span more than 400 days: look for a row with a wrong date or none")
 	// Spreadsheets store dates as days since 1900, which requestTime reads as seconds. This case matches what would be
@@ -121,8 +121,8 @@ func (a *RequestLog) normalize() error {
 	}
 
 	withoutTokens := 0
-	wholeMinuteCount := len(a.Requests) // set to 0, which omits the note below, once any time has seconds
-	for i, r := range a.Requests {
+	wholeMinuteCount := len(l.Requests) // set to 0, which omits the note below, once any time has seconds
+	for i, r := range l.Requests {
 		at := r.At - first
 		if at%time.Minute != 0 {
 			wholeMinuteCount = 0
@@ -133,10 +133,10 @@ func (a *RequestLog) normalize() error {
 			withoutTokens++
 		}
 		previous[r.Model] = r
-		a.Requests[i] = LLMRequest{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Output: max(r.Output, 1)}
+		l.Requests[i] = LLMRequest{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Output: max(r.Output, 1)}
 	}
-	a.NoteCountIfAny(withoutTokens, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
-	a.NoteCountIfAny(wholeMinuteCount, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
+	l.NoteCountIfAny(withoutTokens, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
+	l.NoteCountIfAny(wholeMinuteCount, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
 	return nil
 }
 

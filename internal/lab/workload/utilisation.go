@@ -113,36 +113,36 @@ func (t *Trace) WithUtilisation(c *CDF, seed uint64) *Trace {
 // With mean utilisation m, duration D and load time L, the mean after loading is m' = min(1, m·D/(D−L)). Each
 // cycle computes at a level h for the fraction m'/h and then idles. h is uniform between m' (steady) and 1
 // (on/off). This is assumed: no public trace has per-task utilisation over time.
-func (x *Task) generatePhases(c *CDF, rng *rand.Rand) {
+func (t *Task) generatePhases(c *CDF, rng *rand.Rand) {
 	m := c.Quantile(rng.Float64())
 	loadSeconds := lognormal(rng, loadMedian.Seconds(), loadSD)
 	cycleSeconds := lognormal(rng, cycleMedian.Seconds(), cycleSD)
 	burstiness := rng.Float64()
-	if x.Utilisation >= 0 { // A recorded utilisation overrides the sample. Negative means unknown.
-		m = x.Utilisation
+	if t.Utilisation >= 0 { // A recorded utilisation overrides the sample. Negative means unknown.
+		m = t.Utilisation
 	}
 
-	if x.LoadTime == 0 {
-		x.LoadTime = min(seconds(loadSeconds), x.Duration/maxLoadDivisor)
+	if t.LoadTime == 0 {
+		t.LoadTime = min(seconds(loadSeconds), t.Duration/maxLoadDivisor)
 	}
-	timeAfterLoad := x.Duration - min(x.LoadTime, x.Duration)
+	timeAfterLoad := t.Duration - min(t.LoadTime, t.Duration)
 	if timeAfterLoad <= 0 {
-		x.Utilisation = 0
+		t.Utilisation = 0
 		return
 	}
-	meanAfterLoad := min(1, m*float64(x.Duration)/float64(timeAfterLoad))
-	x.Utilisation = meanAfterLoad * float64(timeAfterLoad) / float64(x.Duration)
+	meanAfterLoad := min(1, m*float64(t.Duration)/float64(timeAfterLoad))
+	t.Utilisation = meanAfterLoad * float64(timeAfterLoad) / float64(t.Duration)
 
 	// Use a whole number of cycles, so that the mean is exact.
 	cycle := timeAfterLoad / time.Duration(max(1, int(timeAfterLoad.Seconds()/cycleSeconds+0.5)))
 	high := meanAfterLoad + (1-meanAfterLoad)*burstiness
 	if meanAfterLoad == 0 {
-		x.Phases = []Phase{{cycle, 0}}
+		t.Phases = []Phase{{cycle, 0}}
 		return
 	}
 	busy := max(1, time.Duration(float64(cycle)*meanAfterLoad/high)) // A phase of zero length would never end.
-	x.Phases = []Phase{{busy, high}}
+	t.Phases = []Phase{{busy, high}}
 	if busy < cycle {
-		x.Phases = append(x.Phases, Phase{cycle - busy, 0})
+		t.Phases = append(t.Phases, Phase{cycle - busy, 0})
 	}
 }

@@ -27,18 +27,18 @@ type stallTransport struct {
 
 // RoundTrip implements http.RoundTripper. Only successful POSTs count as output, because a hung engine still answers
 // GET requests and rejects invalid ones.
-func (m *stallTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t *stallTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method != http.MethodPost {
-		return m.next.RoundTrip(r)
+		return t.next.RoundTrip(r)
 	}
-	m.waiting.Add(1)
-	defer m.waiting.Add(-1)
-	resp, err := m.next.RoundTrip(r)
+	t.waiting.Add(1)
+	defer t.waiting.Add(-1)
+	resp, err := t.next.RoundTrip(r)
 	if err == nil && resp.StatusCode/100 == 2 {
 		if resp.ContentLength >= 0 { // The response is complete, though it may be empty.
-			m.sawOutput.Store(true)
+			t.sawOutput.Store(true)
 		}
-		resp.Body = &stallTrackingBody{resp.Body, m}
+		resp.Body = &stallTrackingBody{resp.Body, t}
 	}
 	return resp, err
 }

@@ -101,12 +101,12 @@ func (x *exchange) spill() (err error) {
 }
 
 // joined returns a JSON object with the fields that spill wrote, followed by those of another object.
-func (u *spoolFile) joined(other []byte) payload {
-	head, tail := u.size-1, other[1:] // without the braces between them
+func (f *spoolFile) joined(other []byte) payload {
+	head, tail := f.size-1, other[1:] // without the braces between them
 	if head > 1 && len(tail) > 1 {    // Both objects have fields.
 		tail = append([]byte(","), tail...)
 	}
 	return payload{size: head + int64(len(tail)), open: func() io.Reader {
-		return io.MultiReader(io.NewSectionReader(u.file, 0, head), bytes.NewReader(tail))
+		return io.MultiReader(io.NewSectionReader(f.file, 0, head), bytes.NewReader(tail))
 	}}
 }

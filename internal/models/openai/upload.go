@@ -37,33 +37,33 @@ const (
 	checkDiskEvery = 4 << 20
 )
 
-func (u *spoolFile) Write(p []byte) (int, error) {
+func (f *spoolFile) Write(p []byte) (int, error) {
 	var disk syscall.Statfs_t
 	// Check when this write takes the size to or past a multiple of checkDiskEvery.
-	checkDue := (u.size+int64(len(p)))/checkDiskEvery > u.size/checkDiskEvery
-	if checkDue && syscall.Fstatfs(int(u.file.Fd()), &disk) == nil &&
+	checkDue := (f.size+int64(len(p)))/checkDiskEvery > f.size/checkDiskEvery
+	if checkDue && syscall.Fstatfs(int(f.file.Fd()), &disk) == nil &&
 		float64(disk.Bavail)*float64(disk.Bsize) < diskReserve {
-		return 0, &fs.PathError{Op: "write", Path: u.file.Name(), Err: syscall.ENOSPC}
+		return 0, &fs.PathError{Op: "write", Path: f.file.Name(), Err: syscall.ENOSPC}
 	}
-	n, err := u.file.Write(p)
-	u.size += int64(n)
+	n, err := f.file.Write(p)
+	f.size += int64(n)
 	return n, err
 }
 
-func (u *spoolFile) close() {
-	if u != nil {
-		_ = u.file.Close() // Its contents are no longer needed.
+func (f *spoolFile) close() {
+	if f != nil {
+		_ = f.file.Close() // Its contents are no longer needed.
 	}
 }
 
 // payload returns the body with a name in its model field.
-func (u *spoolFile) payload(model string) payload {
-	if u.modelFieldOffset == 0 {
+func (f *spoolFile) payload(model string) payload {
+	if f.modelFieldOffset == 0 {
 		model = ""
 	}
-	return payload{size: u.size + int64(len(model)), open: func() io.Reader {
-		return io.MultiReader(io.NewSectionReader(u.file, 0, u.modelFieldOffset), strings.NewReader(model),
-			io.NewSectionReader(u.file, u.modelFieldOffset, u.size-u.modelFieldOffset))
+	return payload{size: f.size + int64(len(model)), open: func() io.Reader {
+		return io.MultiReader(io.NewSectionReader(f.file, 0, f.modelFieldOffset), strings.NewReader(model),
+			io.NewSectionReader(f.file, f.modelFieldOffset, f.size-f.modelFieldOffset))
 	}}
 }
 

@@ -340,13 +340,13 @@ type windowMax struct {
 	current, previous int
 }
 
-func (p *windowMax) add(now work.Time, window time.Duration, n int) {
-	if now >= p.since.Add(window) {
-		p.since = now
-		p.previous = p.current
-		p.current = 0
+func (m *windowMax) add(now work.Time, window time.Duration, n int) {
+	if now >= m.since.Add(window) {
+		m.since = now
+		m.previous = m.current
+		m.current = 0
 	}
-	p.current = max(p.current, n)
+	m.current = max(m.current, n)
 }
 
-func (p *windowMax) max() int { return max(p.current, p.previous) }
+func (m *windowMax) max() int { return max(m.current, m.previous) }

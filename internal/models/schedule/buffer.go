@@ -83,7 +83,7 @@ func (e *engine) buffersCoverPauseAt(now work.Time, pause time.Duration) work.Ti
 }
 
 // canBeOnTime reports whether any queued or paused request of the waiting model has met its SLOs so far.
-func (d waitingModel) canBeOnTime(now work.Time) bool {
+func (m waitingModel) canBeOnTime(now work.Time) bool {
 	onTime := func(r *request) bool { return !r.late && r.neededBy() > now }
-	return slices.ContainsFunc(d.model.queue, onTime) || d.pausedEngine != nil && slices.ContainsFunc(d.pausedEngine.requests, onTime)
+	return slices.ContainsFunc(m.model.queue, onTime) || m.pausedEngine != nil && slices.ContainsFunc(m.pausedEngine.requests, onTime)
 }

@@ -19,7 +19,7 @@ type displacement struct {
 }
 
 // caps reports whether maxWorkers applies to a class.
-func (c *displacement) caps(other *class) bool { return other != c.class && other.Pool == c.class.Pool }
+func (d *displacement) caps(other *class) bool { return other != d.class && other.Pool == d.class.Pool }
 
 const (
 	blockedGrace    = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.

@@ -30,28 +30,28 @@ type fairNode struct {
 	virtualTime float64 // the virtual time at which the last request of its children started
 }
 
-func (t *fairNode) child(name string, weight float64) *fairNode {
-	if t.children == nil {
-		t.children = map[string]*fairNode{}
+func (n *fairNode) child(name string, weight float64) *fairNode {
+	if n.children == nil {
+		n.children = map[string]*fairNode{}
 	}
-	if t.children[name] == nil {
-		t.children[name] = &fairNode{}
+	if n.children[name] == nil {
+		n.children[name] = &fairNode{}
 	}
-	t.children[name].weight = weight
-	return t.children[name]
+	n.children[name].weight = weight
+	return n.children[name]
 }
 
 // before reports whether its child x goes before y.
-func (t *fairNode) before(x, y *fairNode) bool {
+func (n *fairNode) before(x, y *fairNode) bool {
 	return x != y && cmp.Or(
-		cmp.Compare(max(x.nextStart, t.virtualTime), max(y.nextStart, t.virtualTime)), // Idle time earns no credit.
+		cmp.Compare(max(x.nextStart, n.virtualTime), max(y.nextStart, n.virtualTime)), // Idle time earns no credit.
 		cmp.Compare(x.lastSequence, y.lastSequence),
 	) < 0
 }
 
-func (t *fairNode) start(child *fairNode, seconds float64, sequence uint64) {
-	t.virtualTime = max(child.nextStart, t.virtualTime)
-	child.nextStart = t.virtualTime + seconds/child.weight
+func (n *fairNode) start(child *fairNode, seconds float64, sequence uint64) {
+	n.virtualTime = max(child.nextStart, n.virtualTime)
+	child.nextStart = n.virtualTime + seconds/child.weight
 	child.lastSequence = sequence
 }
 

@@ -17,11 +17,11 @@ type decayedCount struct {
 const halfLife = 10 * time.Minute
 
 // recent is the decayed number of requests.
-func (r decayedCount) recent(now work.Time) float64 {
-	return r.count * math.Exp2(-float64(now-r.last)/float64(halfLife))
+func (c decayedCount) recent(now work.Time) float64 {
+	return c.count * math.Exp2(-float64(now-c.last)/float64(halfLife))
 }
 
-func (r *decayedCount) add(now work.Time) { r.count, r.last = r.recent(now)+1, now }
+func (c *decayedCount) add(now work.Time) { c.count, c.last = c.recent(now)+1, now }
 
 // load holds a model's traffic statistics.
 type load struct {

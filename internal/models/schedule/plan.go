@@ -27,7 +27,7 @@ type waitingModel struct {
 }
 
 // wantsFirstToken reports whether a queued request waits, and not only paused ones.
-func (d waitingModel) wantsFirstToken() bool { return d.pausedEngine == nil || len(d.model.queue) > 0 }
+func (m waitingModel) wantsFirstToken() bool { return m.pausedEngine == nil || len(m.model.queue) > 0 }
 
 // collectWaitingModels lists the demands, earliest deadline first. Those for which engines were already
 // displaced go before the others, so that a victim cannot take its own memory back.

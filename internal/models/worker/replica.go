@@ -61,13 +61,13 @@ type attempt struct {
 
 // satisfies reports whether a running engine can stay when e is wanted. Sizes, adapters and the origin of its weights
 // are no reason to restart it.
-func (r *processState) satisfies(e protocol.Engine) bool {
-	s := r.spec
-	startedAs := r.process.command.Args
+func (p *processState) satisfies(e protocol.Engine) bool {
+	s := p.spec
+	startedAs := p.process.command.Args
 	// An engine that has reloaded other weights also matches the command that it was started with.
 	sameCommand := slices.Equal(s.Command, e.Command) ||
-		r.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
-	return sameCommand && sameProcess(s, e) && s.HealthPath == e.HealthPath && r.servesLoRA(e.LoRA)
+		p.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
+	return sameCommand && sameProcess(s, e) && s.HealthPath == e.HealthPath && p.servesLoRA(e.LoRA)
 }
 
 // sameProcess reports whether two engines agree in what is fixed when a process starts, apart from the command.
@@ -76,15 +76,15 @@ func sameProcess(a, b protocol.Engine) bool {
 		slices.Equal(a.Secrets, b.Secrets) && reflect.DeepEqual(a.RunAs, b.RunAs)
 }
 
-func (r *processState) reloaded() bool { return r.spec.Weights != "" }
+func (p *processState) reloaded() bool { return p.spec.Weights != "" }
 
 // servesLoRA reports whether the engine was started with what these adapters need. Fewer slots are only slower.
-func (r *processState) servesLoRA(lora engine.LoRA) bool {
-	started := r.spec.LoRA
+func (p *processState) servesLoRA(lora engine.LoRA) bool {
+	started := p.spec.LoRA
 	switch {
-	case !r.process.kind.SupportsLoRA || reflect.DeepEqual(started, lora):
+	case !p.process.kind.SupportsLoRA || reflect.DeepEqual(started, lora):
 		return true
-	case r.process.kind.LoRAFixedAtStart: // With no adapters wanted, restart so that those in the user's command apply again.
+	case p.process.kind.LoRAFixedAtStart: // With no adapters wanted, restart so that those in the user's command apply again.
 		// Every wanted adapter must be among those that it was started with.
 		return !lora.IsZero() && !slices.ContainsFunc(lora.All, func(a engine.Adapter) bool {
 			return !slices.ContainsFunc(started.All, func(b engine.Adapter) bool { return a.Path == b.Path })

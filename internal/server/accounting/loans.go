@@ -25,10 +25,10 @@ type LoanBalance struct {
 }
 
 // asOf returns the balance with GPU time accrued up to now.
-func (d LoanBalance) asOf(now work.Time) LoanBalance {
-	d.GPUMs += int64(d.Milli) * now.Sub(d.At).Milliseconds() / 1000
-	d.At = now
-	return d
+func (b LoanBalance) asOf(now work.Time) LoanBalance {
+	b.GPUMs += int64(b.Milli) * now.Sub(b.At).Milliseconds() / 1000
+	b.At = now
+	return b
 }
 
 // loanBalance returns the balance of a pair of pools for the caller to update, and creates it if necessary. It first

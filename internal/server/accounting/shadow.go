@@ -41,8 +41,8 @@ type pendingPark struct {
 	usage *shadowUsage
 }
 
-func (a pendingPark) compare(b pendingPark) int {
-	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.task, b.task))
+func (p pendingPark) compare(b pendingPark) int {
+	return cmp.Or(cmp.Compare(p.at, b.at), cmp.Compare(p.task, b.task))
 }
 
 // updateShadow updates a task's contribution to its pool's shadow estimate.

@@ -164,17 +164,17 @@ type terminalUsers struct {
 
 // attach counts a client until the returned function is called. The engine is notified when the first client attaches
 // and when the last one detaches. The lock is held during the notification, to keep these events in order.
-func (p *terminalUsers) attach(lp *loop.Loop, id work.TaskID) (detach func()) {
+func (u *terminalUsers) attach(lp *loop.Loop, id work.TaskID) (detach func()) {
 	adjust := func(delta int) {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		if p.counts == nil {
-			p.counts = map[work.TaskID]int{}
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		if u.counts == nil {
+			u.counts = map[work.TaskID]int{}
 		}
-		before := p.counts[id]
-		p.counts[id] += delta
-		if p.counts[id] == 0 {
-			delete(p.counts, id)
+		before := u.counts[id]
+		u.counts[id] += delta
+		if u.counts[id] == 0 {
+			delete(u.counts, id)
 		}
 		if before == 0 || before+delta == 0 {
 			ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)

@@ -93,7 +93,7 @@ type authenticator struct {
 }
 
 // authenticate identifies the caller and applies its rate limits, if the path requires authentication.
-func (s *authenticator) authenticate(next http.Handler) http.Handler {
+func (a *authenticator) authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !requiresAuth(r.URL.Path) {
 			next.ServeHTTP(w, r)
@@ -104,22 +104,22 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 		// format.
 		if apitype.OfModels(r.URL.Path) {
 			if isPreflight(r) { // Browsers send it without credentials.
-				s.preflight(w, r)
+				a.preflight(w, r)
 				return
 			}
-			s.allowOrigin(w.Header(), r, r.Method)
+			a.allowOrigin(w.Header(), r, r.Method)
 			adaptModelRequest(r)
 			w = &modelErrorWriter{ResponseWriter: w, r: r}
 		}
 
-		c, err := s.callerOf(r)
+		c, err := a.callerOf(r)
 		if err != nil {
-			s.rejectCaller(w, r, err)
+			a.rejectCaller(w, r, err)
 			return
 		}
 		recorderOf(r.Context()).caller = c
 		if !apitype.AsksModel(r.URL.Path) { // Inference has limits of its own.
-			done, err := s.limits.admit(c, s.now())
+			done, err := a.limits.admit(c, a.now())
 			if err != nil {
 				writeError(w, err)
 				return
@@ -132,15 +132,15 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 
 // rejectCaller answers a request that failed authentication. Failures are rate-limited by address,
 // which never affects authenticated callers.
-func (s *authenticator) rejectCaller(w http.ResponseWriter, r *http.Request, err error) {
+func (a *authenticator) rejectCaller(w http.ResponseWriter, r *http.Request, err error) {
 	if !hasCode(err, work.CodeUnauthed, work.CodeForbidden) {
 		err = &work.Error{Code: work.CodeUnavailable, Msg: err.Error(), Retry: retryAfter}
 	}
-	writeError(w, cmp.Or(s.limits.countAuthFailure(r.RemoteAddr, s.now()), err))
+	writeError(w, cmp.Or(a.limits.countAuthFailure(r.RemoteAddr, a.now()), err))
 }
 
 // callerOf authenticates a request by its token, else by its Unix socket or client certificate.
-func (s *authenticator) callerOf(r *http.Request) (caller, error) {
+func (a *authenticator) callerOf(r *http.Request) (caller, error) {
 	header := r.Header.Get("Authorization")
 	if key := modelAPIKey(r); key != "" {
 		header = "Bearer " + key
@@ -149,18 +149,18 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 		if err != nil {
 			return caller{}, work.Errorf(work.CodeForbidden, "%s", err)
 		}
-		return s.localCaller(r.Context(), id)
+		return a.localCaller(r.Context(), id)
 	}
-	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && s.cfg.Certificate != nil {
+	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && a.cfg.Certificate != nil {
 		// A browser sends its certificate with cross-site requests too, so check for CSRF.
-		if err := s.crossOrigin.Check(r); err != nil {
+		if err := a.crossOrigin.Check(r); err != nil {
 			return caller{}, work.Errorf(work.CodeForbidden, "a cross-site request cannot authenticate with a client certificate: %s", err)
 		}
-		id, err := s.cfg.Certificate(r.TLS.VerifiedChains[0][0])
+		id, err := a.cfg.Certificate(r.TLS.VerifiedChains[0][0])
 		if err != nil {
 			return caller{}, unauthenticated("%s", err)
 		}
-		return s.externalCaller(id)
+		return a.externalCaller(id)
 	}
 
 	scheme, token, _ := strings.Cut(header, " ")
@@ -168,20 +168,20 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 		return caller{}, unauthenticated("no token: send Authorization: Bearer TOKEN, with a token that an admin gave you")
 	}
 	if strings.HasPrefix(token, sessionPrefix) {
-		return s.sessionCaller(token, r)
+		return a.sessionCaller(token, r)
 	}
 
 	isJWT := strings.Count(token, ".") == 2
-	if s.cfg.OIDC != nil && !isJWT && !strings.HasPrefix(token, "gp") { // gpupool's own tokens start with gp.
+	if a.cfg.OIDC != nil && !isJWT && !strings.HasPrefix(token, "gp") { // gpupool's own tokens start with gp.
 		return caller{}, unauthenticated("the token is neither a gpupool token nor a JWT: send the OIDC ID token, not an opaque access token, or run gpupool login")
 	}
-	if s.cfg.OIDC == nil || !isJWT {
-		return s.tokenCaller(tokenID(token), HashToken(token))
+	if a.cfg.OIDC == nil || !isJWT {
+		return a.tokenCaller(tokenID(token), HashToken(token))
 	}
-	id, err := s.cfg.OIDC.Verify(r.Context(), token)
+	id, err := a.cfg.OIDC.Verify(r.Context(), token)
 	switch {
 	case err == nil:
-		return s.externalCaller(id)
+		return a.externalCaller(id)
 	case auth.IsUnavailable(err):
 		return caller{}, err
 	}
@@ -189,9 +189,9 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 }
 
 // externalCaller is the caller for an identity from an OIDC issuer or a client certificate.
-func (s *authenticator) externalCaller(id auth.Identity) (caller, error) {
+func (a *authenticator) externalCaller(id auth.Identity) (caller, error) {
 	c := caller{Identity: id}
-	if !s.stillValid(c) {
+	if !a.stillValid(c) {
 		return caller{}, work.Errorf(work.CodeForbidden,
 			"you are %s, but that tenant does not exist: an admin can create it with gpupool tenants create %s",
 			c, id.Tenant)
@@ -200,26 +200,26 @@ func (s *authenticator) externalCaller(id auth.Identity) (caller, error) {
 }
 
 // stillValid reports whether a caller's token, session and tenant still exist and have not expired.
-func (s *authenticator) stillValid(c caller) bool {
+func (a *authenticator) stillValid(c caller) bool {
 	if c.sessionHash != "" {
-		if _, valid := s.sessions.findOrConsumeLink(c.sessionHash, s.now()); !valid {
+		if _, valid := a.sessions.findOrConsumeLink(c.sessionHash, a.now()); !valid {
 			return false
 		}
 	}
 	if c.tokenHash != "" {
-		current, err := s.tokenCaller(c.ID, c.tokenHash)
+		current, err := a.tokenCaller(c.ID, c.tokenHash)
 		return err == nil && current.Role == c.Role
 	}
-	if !c.Expires.IsZero() && !s.now().Before(c.Expires) {
+	if !c.Expires.IsZero() && !a.now().Before(c.Expires) {
 		return false
 	}
-	return c.Tenant == "" || s.loop.Auth().HasTenant(c.Tenant)
+	return c.Tenant == "" || a.loop.Auth().HasTenant(c.Tenant)
 }
 
 // localCaller is the caller for a local user, whose tenant is created at the first request.
-func (s *authenticator) localCaller(ctx context.Context, id auth.Identity) (caller, error) {
+func (a *authenticator) localCaller(ctx context.Context, id auth.Identity) (caller, error) {
 	if id.Tenant != "" {
-		if err := s.ensureUserTenant(ctx, id); err != nil {
+		if err := a.ensureUserTenant(ctx, id); err != nil {
 			return caller{}, err
 		}
 	}
@@ -228,7 +228,7 @@ func (s *authenticator) localCaller(ctx context.Context, id auth.Identity) (call
 
 // cancelOnRevoke calls cancel once a caller is no longer valid. A token may be revoked or expire while its holder
 // follows a stream for days.
-func (s *authenticator) cancelOnRevoke(ctx context.Context, cancel func(), c caller) {
+func (a *authenticator) cancelOnRevoke(ctx context.Context, cancel func(), c caller) {
 	ticker := time.NewTicker(heartbeatInterval)
 	defer ticker.Stop()
 	for {
@@ -236,7 +236,7 @@ func (s *authenticator) cancelOnRevoke(ctx context.Context, cancel func(), c cal
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			if !s.stillValid(c) {
+			if !a.stillValid(c) {
 				cancel()
 				return
 			}

@@ -17,13 +17,13 @@ func isPreflight(r *http.Request) bool {
 // allowOrigin reports whether a cross-origin request is allowed, and if so sets the CORS headers. The origin must be
 // listed, and the request must be a GET or an inference request: web pages may list and call models, but not manage
 // them. Cookies and client certificates are never allowed, so a page needs a token.
-func (s *authenticator) allowOrigin(h http.Header, r *http.Request, method string) bool {
-	if len(s.cfg.CORSOrigins) == 0 {
+func (a *authenticator) allowOrigin(h http.Header, r *http.Request, method string) bool {
+	if len(a.cfg.CORSOrigins) == 0 {
 		return false
 	}
 	h.Add("Vary", "Origin")
 	origin := r.Header.Get("Origin")
-	listed := slices.ContainsFunc(s.cfg.CORSOrigins, func(o string) bool {
+	listed := slices.ContainsFunc(a.cfg.CORSOrigins, func(o string) bool {
 		return o == "*" || strings.EqualFold(strings.TrimSuffix(o, "/"), origin)
 	})
 	isInference := apitype.AsksModel(r.URL.Path)
@@ -36,10 +36,10 @@ func (s *authenticator) allowOrigin(h http.Header, r *http.Request, method strin
 }
 
 // preflight answers a browser's CORS preflight request.
-func (s *authenticator) preflight(w http.ResponseWriter, r *http.Request) {
+func (a *authenticator) preflight(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	method := r.Header.Get("Access-Control-Request-Method")
-	if !s.allowOrigin(h, r, method) {
+	if !a.allowOrigin(h, r, method) {
 		writeProblem(w, problem(work.CodeForbidden, fmt.Sprintf("pages of origin %q may not call this: the origins in server.cors_origins may use and list models",
 			truncate(r.Header.Get("Origin"), 256))))
 		return

@@ -70,10 +70,10 @@ func (s *streamAPI) runningMember(ctx context.Context, task uint64, member int) 
 }
 
 // readExec reads and validates the first message, which holds the command.
-func (c socket) readExec() (request runner.Exec, err error) {
-	readCtx, cancel := context.WithTimeout(c.ctx, bodyTimeout)
+func (s socket) readExec() (request runner.Exec, err error) {
+	readCtx, cancel := context.WithTimeout(s.ctx, bodyTimeout)
 	defer cancel()
-	b, err := c.Read(readCtx)
+	b, err := s.Read(readCtx)
 	if err != nil {
 		return request, err
 	}
@@ -92,26 +92,26 @@ func (c socket) readExec() (request runner.Exec, err error) {
 }
 
 // relay copies input and output between a command and the client, and then sends the exit status.
-func (c socket) relay(process *runner.Session) error {
-	defer context.AfterFunc(c.ctx, process.Close)() // This also unblocks a write to a command that does not read its input.
+func (s socket) relay(process *runner.Session) error {
+	defer context.AfterFunc(s.ctx, process.Close)() // This also unblocks a write to a command that does not read its input.
 	disconnected := make(chan struct{})
 	go func() {
 		defer close(disconnected)
 		defer process.Close() // The command gets SIGHUP.
-		c.forwardInput(process)
+		s.forwardInput(process)
 	}()
 
 	timer := &sendTimer{lock: make(chan struct{}, 1)}
 	var copiers sync.WaitGroup
 	for kind, output := range map[byte]io.Reader{apitype.StreamOut: process.Out, apitype.StreamErr: process.Err} {
 		if output != nil {
-			copiers.Go(func() { io.Copy(channelWriter{c, kind, timer}, output) }) //nolint:errcheck // The command or the connection has ended.
+			copiers.Go(func() { io.Copy(channelWriter{s, kind, timer}, output) }) //nolint:errcheck // The command or the connection has ended.
 		}
 	}
 
 	exit, err := process.Wait()
 	if err != nil {
-		return c.sendControl(apitype.Note{Why: err.Error()})
+		return s.sendControl(apitype.Note{Why: err.Error()})
 	}
 	drained := make(chan struct{})
 	go func() {
@@ -131,8 +131,8 @@ func (c socket) relay(process *runner.Session) error {
 		}
 	}
 
-	err = c.sendControl(apitype.Note{Exit: &apitype.Exit{Code: exit.Code, Signal: exit.Signal}})
-	if err == nil && c.Lively() { // Wait only for a client that has sent a keepalive.
+	err = s.sendControl(apitype.Note{Exit: &apitype.Exit{Code: exit.Code, Signal: exit.Signal}})
+	if err == nil && s.Lively() { // Wait only for a client that has sent a keepalive.
 		process.Close()
 		<-disconnected // Let the client close first, or it may lose the last messages.
 	}
@@ -158,17 +158,17 @@ type channelWriter struct {
 	timer *sendTimer
 }
 
-func (s channelWriter) Write(b []byte) (int, error) {
-	s.timer.lock <- struct{}{}
-	defer func() { <-s.timer.lock }()
-	defer func(began time.Time) { s.timer.total += time.Since(began) }(time.Now())
-	return len(b), s.c.send(s.kind, b)
+func (w channelWriter) Write(b []byte) (int, error) {
+	w.timer.lock <- struct{}{}
+	defer func() { <-w.timer.lock }()
+	defer func(began time.Time) { w.timer.total += time.Since(began) }(time.Now())
+	return len(b), w.c.send(w.kind, b)
 }
 
 // forwardInput forwards the client's input and terminal size to a command.
-func (c socket) forwardInput(process *runner.Session) {
+func (s socket) forwardInput(process *runner.Session) {
 	for {
-		kind, b, err := c.receive()
+		kind, b, err := s.receive()
 		if err != nil {
 			return
 		}

@@ -27,17 +27,17 @@ const metricsPrefix = "gpm_"
 func NewMetricsToken() string { return metricsPrefix + randomHex(32) }
 
 // authorizeMetrics authorizes requests for metrics. It does not wait for the event loop.
-func (s *authenticator) authorizeMetrics(next http.Handler) http.Handler {
+func (a *authenticator) authorizeMetrics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 		switch {
-		case s.cfg.ScrapePolicy == ScrapesAll || s.cfg.ScrapePolicy == ScrapesLoopback && isLocalRequest(r, s.cfg.Proxied):
+		case a.cfg.ScrapePolicy == ScrapesAll || a.cfg.ScrapePolicy == ScrapesLoopback && isLocalRequest(r, a.cfg.Proxied):
 			// No token is needed.
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
 			writeProblem(w, problem(work.CodeUnauthed,
 				"no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return
-		case !containsHash(append(s.cfg.Admin.Hashes(s.now()), s.cfg.MetricsToken), HashToken(token)):
+		case !containsHash(append(a.cfg.Admin.Hashes(a.now()), a.cfg.MetricsToken), HashToken(token)):
 			writeProblem(w, problem(work.CodeForbidden,
 				"metrics cover all tenants: use the token in metrics-token in the data directory, or an admin token"))
 			return

@@ -114,12 +114,12 @@ type statusCapture struct {
 }
 
 // Header implements http.ResponseWriter.
-func (r *statusCapture) Header() http.Header { return r.header }
+func (c *statusCapture) Header() http.Header { return c.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (r *statusCapture) WriteHeader(status int) { r.status = status }
+func (c *statusCapture) WriteHeader(status int) { c.status = status }
 
-func (r *statusCapture) Write(b []byte) (int, error) { return len(b), nil }
+func (c *statusCapture) Write(b []byte) (int, error) { return len(b), nil }
 
 // stream is a response writer that flushes each write, within writeTimeout.
 type stream struct{ w http.ResponseWriter }

@@ -77,10 +77,10 @@ func (store *sessions) add(s session, now time.Time) string {
 }
 
 // newSession stores a session, also in the shared journal if there is one, and returns its token.
-func (s *authenticator) newSession(ctx context.Context, sess session) (string, error) {
-	now := s.now()
-	sharedJournal := s.cfg.Secrets.Mirror
-	token := s.sessions.add(sess, now)
+func (a *authenticator) newSession(ctx context.Context, sess session) (string, error) {
+	now := a.now()
+	sharedJournal := a.cfg.Secrets.Mirror
+	token := a.sessions.add(sess, now)
 	if sharedJournal == nil {
 		return token, nil
 	}
@@ -96,9 +96,9 @@ func (s *authenticator) newSession(ctx context.Context, sess session) (string, e
 
 // findSessionOrConsumeLink finds a session in memory or in the shared journal. A sign-in link is deleted by the lookup,
 // so it works only once.
-func (s *authenticator) findSessionOrConsumeLink(ctx context.Context, hash string) (sess session, valid bool, err error) {
-	sess, valid = s.sessions.findOrConsumeLink(hash, s.now())
-	sharedJournal := s.cfg.Secrets.Mirror
+func (a *authenticator) findSessionOrConsumeLink(ctx context.Context, hash string) (sess session, valid bool, err error) {
+	sess, valid = a.sessions.findOrConsumeLink(hash, a.now())
+	sharedJournal := a.cfg.Secrets.Mirror
 	// A link that is in memory is checked in the shared journal too, because another server may have consumed it.
 	if sharedJournal == nil || valid && !sess.isLink {
 		return sess, valid, nil
@@ -121,16 +121,16 @@ func (s *authenticator) findSessionOrConsumeLink(ctx context.Context, hash strin
 
 	sess = session{caller: caller{Identity: shared.Identity}, isLink: shared.Link, expires: shared.Ends, maxExpiry: shared.Last}
 	if shared.TokenHash != "" { // The session was opened with a token, which must still be valid.
-		if sess.caller, err = s.tokenCaller(sess.ID, shared.TokenHash); err != nil {
+		if sess.caller, err = a.tokenCaller(sess.ID, shared.TokenHash); err != nil {
 			return sess, false, nil //nolint:nilerr // The session has ended with its token.
 		}
 	}
 	if !sess.isLink { // Cache the session for later requests.
-		s.sessions.mu.Lock()
-		s.sessions.byHash[hash] = sess
-		s.sessions.mu.Unlock()
+		a.sessions.mu.Lock()
+		a.sessions.byHash[hash] = sess
+		a.sessions.mu.Unlock()
 	}
-	return sess, s.now().Before(sess.expires), nil
+	return sess, a.now().Before(sess.expires), nil
 }
 
 // findOrConsumeLink returns a session and whether it is valid. A sign-in link is deleted by the lookup.
@@ -145,15 +145,15 @@ func (store *sessions) findOrConsumeLink(hash string, now time.Time) (session, b
 }
 
 // sessionCaller finds the caller by a session token. A sign-in link can only be exchanged for a session.
-func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, error) {
+func (a *authenticator) sessionCaller(token string, r *http.Request) (caller, error) {
 	hash := HashToken(token)
-	sess, valid, err := s.findSessionOrConsumeLink(r.Context(), hash)
+	sess, valid, err := a.findSessionOrConsumeLink(r.Context(), hash)
 	if err != nil {
 		return caller{}, err
 	}
 	c := sess.caller
 	misusedLink := sess.isLink && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath
-	if !valid || misusedLink || !s.stillValid(c) {
+	if !valid || misusedLink || !a.stillValid(c) {
 		return caller{}, unauthenticated("this link or session has expired: run gpupool open for a new one")
 	}
 	c.sessionHash = hash
@@ -167,30 +167,30 @@ func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, er
 
 const sessionPath = "/v1/session"
 
-func (s *authenticator) sessionRoutes() {
-	register(s.server, op{
+func (a *authenticator) sessionRoutes() {
+	register(a.server, op{
 		id:      "whoami",
 		method:  get,
 		path:    "/v1/whoami",
 		tag:     "pool",
 		summary: "Show the caller's identity and the server's version",
-	}, s.whoami)
-	register(s.server, op{
+	}, a.whoami)
+	register(a.server, op{
 		id:      "open-session",
 		method:  post,
 		path:    sessionPath,
 		tag:     "tokens",
 		summary: "Create a single-use sign-in link for the web UI, or exchange one for a session token",
-	}, s.openSession)
+	}, a.openSession)
 }
 
-func (s *authenticator) openSession(ctx context.Context, _ *struct{}) (*response[apitype.Session], error) {
-	return respond(s.issueLinkOrSession(ctx, callerFrom(ctx)))
+func (a *authenticator) openSession(ctx context.Context, _ *struct{}) (*response[apitype.Session], error) {
+	return respond(a.issueLinkOrSession(ctx, callerFrom(ctx)))
 }
 
 // issueLinkOrSession exchanges a sign-in link for a session. Any other caller gets a new link.
-func (s *authenticator) issueLinkOrSession(ctx context.Context, c caller) (apitype.Session, error) {
-	now := s.now()
+func (a *authenticator) issueLinkOrSession(ctx context.Context, c caller) (apitype.Session, error) {
+	now := a.now()
 	if c.Kind == auth.KindOIDC { // OIDC tokens last minutes, and the web UI cannot refresh them.
 		c.Expires = time.Time{}
 	}
@@ -205,24 +205,24 @@ func (s *authenticator) issueLinkOrSession(ctx context.Context, c caller) (apity
 	}
 	// These fields of the embedded caller describe the current request, and must not carry over.
 	sess.sessionHash, sess.viaLink = "", false
-	token, err := s.newSession(ctx, sess)
-	return apitype.Session{Token: token, Expires: sess.expires.UTC(), URL: s.cfg.URL}, err
+	token, err := a.newSession(ctx, sess)
+	return apitype.Session{Token: token, Expires: sess.expires.UTC(), URL: a.cfg.URL}, err
 }
 
-func (s *authenticator) whoami(ctx context.Context, _ *struct{}) (*response[apitype.Self], error) {
+func (a *authenticator) whoami(ctx context.Context, _ *struct{}) (*response[apitype.Self], error) {
 	c := callerFrom(ctx)
 	out := apitype.Self{
 		Role:     string(c.Role),
 		Tenant:   c.Tenant,
-		Pays:     s.defaultTenant(c), // the tenant that its tasks are charged to by default
+		Pays:     a.defaultTenant(c), // the tenant that its tasks are charged to by default
 		ReadOnly: c.readOnly,
 		ID:       c.ID,
 		Name:     c.Name,
 		How:      string(c.Kind), // the authentication method
-		Version:  s.cfg.Version,
-		Hardware: s.cfg.Hardware,
+		Version:  a.cfg.Version,
+		Hardware: a.cfg.Hardware,
 	}
-	out.SharedHome = s.cfg.SharedHome
+	out.SharedHome = a.cfg.SharedHome
 	if !c.Expires.IsZero() {
 		out.Expires = &c.Expires
 	}

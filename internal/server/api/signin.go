@@ -31,16 +31,16 @@ const (
 	signInSessionPath  = "/auth/session"
 )
 
-func (s *authenticator) signInRoutes(mux *http.ServeMux) {
-	provider, ok := s.cfg.OIDC.(signInProvider)
+func (a *authenticator) signInRoutes(mux *http.ServeMux) {
+	provider, ok := a.cfg.OIDC.(signInProvider)
 	if !ok {
-		s.serveStatic(mux, apitype.LoginPath, "application/json", func() ([]byte, error) { return json.Marshal(apitype.LoginProvider{}) })
+		a.serveStatic(mux, apitype.LoginPath, "application/json", func() ([]byte, error) { return json.Marshal(apitype.LoginProvider{}) })
 		return
 	}
 	handle := func(pattern string, h func(http.ResponseWriter, *http.Request, signInProvider) error) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if err := h(w, r, provider); err != nil {
-				s.rejectCaller(w, r, err)
+				a.rejectCaller(w, r, err)
 			}
 		})
 	}
@@ -49,10 +49,10 @@ func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 		return sendJSON(w, info, err)
 	})
 	handle("GET /auth/login", beginSignIn)
-	handle("GET "+signInCallbackPath, s.finishSignIn)
+	handle("GET "+signInCallbackPath, a.finishSignIn)
 	// Unlike POST /v1/session, this serves viewers too.
 	handle("POST "+signInSessionPath, func(w http.ResponseWriter, r *http.Request, _ signInProvider) error {
-		c, err := s.sessionCaller(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), r)
+		c, err := a.sessionCaller(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), r)
 		if err != nil || !c.viaLink {
 			return unauthenticated("this sign-in has expired: sign in again")
 		}
@@ -60,7 +60,7 @@ func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 		rec.caller = c
 		rec.operation = "open-session"
 		rec.mutates = true
-		session, err := s.issueLinkOrSession(r.Context(), c)
+		session, err := a.issueLinkOrSession(r.Context(), c)
 		return sendJSON(w, session, err)
 	})
 }
@@ -101,12 +101,12 @@ func beginSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error
 	return nil
 }
 
-func (s *authenticator) finishSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error {
+func (a *authenticator) finishSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error {
 	http.SetCookie(w, &http.Cookie{Name: signInCookie, Path: signInCallbackPath, MaxAge: -1}) //nolint:gosec // It has no value.
-	link, err := s.redeemSignIn(r, p)
+	link, err := a.redeemSignIn(r, p)
 	if err != nil { // Plain text, because the browser shows this response to the user.
 		status := http.StatusForbidden
-		if s.limits.countAuthFailure(r.RemoteAddr, s.now()) != nil {
+		if a.limits.countAuthFailure(r.RemoteAddr, a.now()) != nil {
 			status = http.StatusTooManyRequests
 		}
 		http.Error(w, "The sign-in failed: "+err.Error(), status)
@@ -116,7 +116,7 @@ func (s *authenticator) finishSignIn(w http.ResponseWriter, r *http.Request, p s
 	return nil
 }
 
-func (s *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link apitype.Session, err error) {
+func (a *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link apitype.Session, err error) {
 	var pending url.Values
 	if cookie, err := r.Cookie(signInCookie); err == nil {
 		pending, _ = url.ParseQuery(cookie.Value) // A malformed cookie fails the state check below.
@@ -132,9 +132,9 @@ func (s *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link ap
 	if err != nil {
 		return link, err
 	}
-	c, err := s.externalCaller(id)
+	c, err := a.externalCaller(id)
 	if err != nil {
 		return link, err
 	}
-	return s.issueLinkOrSession(r.Context(), c)
+	return a.issueLinkOrSession(r.Context(), c)
 }

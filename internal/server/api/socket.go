@@ -62,22 +62,22 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 }
 
 // send writes a message. It blocks while the client is not reading.
-func (c socket) send(channel byte, b []byte) error {
-	return c.Write(c.ctx, websocket.MessageBinary, append([]byte{channel}, b...))
+func (s socket) send(channel byte, b []byte) error {
+	return s.Write(s.ctx, websocket.MessageBinary, append([]byte{channel}, b...))
 }
 
 // sendControl sends a control message, which the API calls a note, as JSON.
-func (c socket) sendControl(n apitype.Note) error {
+func (s socket) sendControl(n apitype.Note) error {
 	b, err := json.Marshal(n)
 	if err != nil {
 		return err
 	}
-	return c.send(apitype.StreamNote, b)
+	return s.send(apitype.StreamNote, b)
 }
 
 // receive returns the next message.
-func (c socket) receive() (channel byte, b []byte, err error) {
-	b, err = c.Read(c.ctx)
+func (s socket) receive() (channel byte, b []byte, err error) {
+	b, err = s.Read(s.ctx)
 	if err == nil && len(b) == 0 {
 		err = errors.New("an empty message")
 	}

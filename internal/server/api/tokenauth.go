@@ -64,17 +64,17 @@ type AdminFile interface {
 var errUnknownToken = unauthenticated("the token is not known: it may have been revoked; ask an admin for another")
 
 // tokenCaller finds the caller by a token's ID and hash.
-func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
+func (a *authenticator) tokenCaller(id, hash string) (caller, error) {
 	c := caller{Identity: auth.Identity{Kind: auth.KindToken, ID: id}, tokenHash: hash}
 	if id == adminID {
-		if containsHash(s.cfg.Admin.Hashes(s.now()), hash) {
+		if containsHash(a.cfg.Admin.Hashes(a.now()), hash) {
 			c.Role = asAdmin
 			return c, nil
 		}
 		return caller{}, errUnknownToken
 	}
-	t := s.loop.Auth().Tokens[id]
-	now := work.TimeOf(s.now())
+	t := a.loop.Auth().Tokens[id]
+	now := work.TimeOf(a.now())
 	switch {
 	case containsHash(t.Hashes(now), hash): // The token is valid.
 	case t.Expired(now) && containsHash([]string{t.Hash}, hash):
@@ -85,7 +85,7 @@ func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
 	default:
 		return caller{}, errUnknownToken
 	}
-	s.lastUsed.Store(id, now)
+	a.lastUsed.Store(id, now)
 	c.Role = t.Role
 	c.readOnly = t.ReadOnly
 	c.Tenant = t.Tenant

@@ -82,20 +82,20 @@ type preservedState struct {
 }
 
 // merge returns the highest IDs, and the tokens that both states have, with their current secrets.
-func (c preservedState) merge(latest preservedState) preservedState {
+func (s preservedState) merge(latest preservedState) preservedState {
 	backedUp := map[string]bool{}
-	for _, t := range c.Tokens {
+	for _, t := range s.Tokens {
 		backedUp[t.ID] = true
 	}
 	tokens := slices.DeleteFunc(latest.Tokens, func(t work.Token) bool { return !backedUp[t.ID] })
-	return preservedState{max(c.LastTask, latest.LastTask), max(c.LastBooking, latest.LastBooking), tokens}
+	return preservedState{max(s.LastTask, latest.LastTask), max(s.LastBooking, latest.LastBooking), tokens}
 }
 
-// applyTo returns a copy of a JSON snapshot in which c's fields replace the original ones.
-func (c preservedState) applyTo(snapshot []byte) ([]byte, error) {
+// applyTo returns a copy of a JSON snapshot in which s's fields replace the original ones.
+func (s preservedState) applyTo(snapshot []byte) ([]byte, error) {
 	var keys map[string]json.RawMessage
-	values, err := json.Marshal(c)
-	// Both are decoded into one map, so c's keys overwrite those of the snapshot.
+	values, err := json.Marshal(s)
+	// Both are decoded into one map, so s's keys overwrite those of the snapshot.
 	if err := errors.Join(err, json.Unmarshal(snapshot, &keys), json.Unmarshal(values, &keys)); err != nil {
 		return nil, err
 	}

@@ -156,17 +156,17 @@ type exportJournal struct {
 }
 
 // Snapshot implements journal.Journal.
-func (x *exportJournal) Snapshot(_ context.Context, seq uint64, state []byte) error {
-	x.seq, x.state = seq, state
+func (j *exportJournal) Snapshot(_ context.Context, seq uint64, state []byte) error {
+	j.seq, j.state = seq, state
 	return nil
 }
 
 // Load implements journal.Journal.
-func (x *exportJournal) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
-	if x.state != nil {
-		return snapshot(x.seq, x.state)
+func (j *exportJournal) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
+	if j.state != nil {
+		return snapshot(j.seq, j.state)
 	}
-	return portable.Read(ctx, "the journal", bytes.NewReader(x.bytes), snapshot, record)
+	return portable.Read(ctx, "the journal", bytes.NewReader(j.bytes), snapshot, record)
 }
 
 // replay rebuilds the engine from a journal export, and records its last sequence number and task count in m.

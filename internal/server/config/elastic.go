@@ -75,10 +75,10 @@ type IdleTimeouts struct {
 }
 
 // SetShorthand reads one duration for all classes.
-func (a *IdleTimeouts) SetShorthand(text string) error {
+func (t *IdleTimeouts) SetShorthand(text string) error {
 	var all Duration
 	err := all.UnmarshalText([]byte(text))
-	*a = IdleTimeouts{all, all, all}
+	*t = IdleTimeouts{all, all, all}
 	return err
 }
 

@@ -21,46 +21,46 @@ type instrumentedDriver struct {
 }
 
 // record records a finished call. Cancelled calls are not the driver's fault, and are ignored.
-func (w instrumentedDriver) record(op string, start time.Time, err error) {
+func (d instrumentedDriver) record(op string, start time.Time, err error) {
 	switch {
 	case err == nil:
-		w.m.vecs.driverCalls.WithLabelValues(w.name, op).Observe(time.Since(start).Seconds())
+		d.m.vecs.driverCalls.WithLabelValues(d.name, op).Observe(time.Since(start).Seconds())
 	case errors.Is(err, context.Canceled):
 	default:
 		code := driver.Code("unknown")
 		if e, ok := errors.AsType[*driver.Error](err); ok {
 			code = e.Code
 		}
-		w.m.vecs.driverErrors.WithLabelValues(w.name, op, string(code)).Inc()
+		d.m.vecs.driverErrors.WithLabelValues(d.name, op, string(code)).Inc()
 	}
 }
 
 // Observe implements driver.Driver.
-func (w instrumentedDriver) Observe(ctx context.Context) (inv driver.Inventory, err error) {
-	defer func(start time.Time) { w.record("observe", start, err) }(time.Now())
-	return w.Driver.Observe(ctx)
+func (d instrumentedDriver) Observe(ctx context.Context) (inv driver.Inventory, err error) {
+	defer func(start time.Time) { d.record("observe", start, err) }(time.Now())
+	return d.Driver.Observe(ctx)
 }
 
 // CreateSlices implements driver.Driver. Its label value in the metrics is "carve".
-func (w instrumentedDriver) CreateSlices(ctx context.Context, p driver.Part) (devices []string, err error) {
-	defer func(start time.Time) { w.record("carve", start, err) }(time.Now())
-	return w.Driver.CreateSlices(ctx, p)
+func (d instrumentedDriver) CreateSlices(ctx context.Context, p driver.Part) (devices []string, err error) {
+	defer func(start time.Time) { d.record("carve", start, err) }(time.Now())
+	return d.Driver.CreateSlices(ctx, p)
 }
 
 // Free implements driver.Driver.
-func (w instrumentedDriver) Free(ctx context.Context, host string, o work.Owner) (err error) {
-	defer func(start time.Time) { w.record("free", start, err) }(time.Now())
-	return w.Driver.Free(ctx, host, o)
+func (d instrumentedDriver) Free(ctx context.Context, host string, o work.Owner) (err error) {
+	defer func(start time.Time) { d.record("free", start, err) }(time.Now())
+	return d.Driver.Free(ctx, host, o)
 }
 
 // Usage implements driver.Driver.
-func (w instrumentedDriver) Usage(ctx context.Context) (s []driver.Sample, err error) {
-	defer func(start time.Time) { w.record("usage", start, err) }(time.Now())
-	return w.Driver.Usage(ctx)
+func (d instrumentedDriver) Usage(ctx context.Context) (s []driver.Sample, err error) {
+	defer func(start time.Time) { d.record("usage", start, err) }(time.Now())
+	return d.Driver.Usage(ctx)
 }
 
 // Access implements driver.Driver.
-func (w instrumentedDriver) Access(ctx context.Context, host string, o work.Owner) (a driver.Access, err error) {
-	defer func(start time.Time) { w.record("access", start, err) }(time.Now())
-	return w.Driver.Access(ctx, host, o)
+func (d instrumentedDriver) Access(ctx context.Context, host string, o work.Owner) (a driver.Access, err error) {
+	defer func(start time.Time) { d.record("access", start, err) }(time.Now())
+	return d.Driver.Access(ctx, host, o)
 }

@@ -14,16 +14,16 @@ type labelLimiter struct {
 	known map[string]bool
 }
 
-func (b *labelLimiter) value(s string) string {
+func (l *labelLimiter) value(s string) string {
 	switch {
-	case b.known[s]:
+	case l.known[s]:
 		return s
-	case len(b.known) >= b.limit:
+	case len(l.known) >= l.limit:
 		return otherLabel
-	case b.known == nil:
-		b.known = map[string]bool{}
+	case l.known == nil:
+		l.known = map[string]bool{}
 	}
-	b.known[s] = true
+	l.known[s] = true
 	return s
 }
 

@@ -182,28 +182,28 @@ func (s *Serving) engineEnv(def storedModel) []string {
 }
 
 // contextTokens is the longest context that the engine will accept, or 0 if only the engine can tell.
-func (d *resolvedModel) contextTokens() int {
-	if d.kind.SharedContext || d.options.AutoContext { // Without a context flag (llama.cpp's -c), the engine shortens its context to fit.
-		return d.options.KVTokens
+func (rm *resolvedModel) contextTokens() int {
+	if rm.kind.SharedContext || rm.options.AutoContext { // Without a context flag (llama.cpp's -c), the engine shortens its context to fit.
+		return rm.options.KVTokens
 	}
-	return cmp.Or(max(d.options.ContextTokens, 0), d.files.ContextTokens)
+	return cmp.Or(max(rm.options.ContextTokens, 0), rm.files.ContextTokens)
 }
 
-func (d *resolvedModel) sizing() sizing.Input {
-	return sizing.Input{Kind: d.kind, Options: d.options, Files: d.files.Info, GPUs: d.Class.Request.GPUs, Parallel: d.Parallel}
+func (rm *resolvedModel) sizing() sizing.Input {
+	return sizing.Input{Kind: rm.kind, Options: rm.options, Files: rm.files.Info, GPUs: rm.Class.Request.GPUs, Parallel: rm.Parallel}
 }
 
 // estimate builds the memory model from the files, the command, the declared size and earlier measurements.
-func (d *resolvedModel) estimate(v device) cost.Model {
-	m := d.sizing().Estimate(v.sliceMiB)
-	r := d.Class.Request
-	m.AdaptersMiB = m.AdapterSlotsMiB(d.LoRA.Rank)
-	m.MeasuredMiB = d.learnedMemory.MeasuredMiB
-	m.MinKVMiB = d.learnedMemory.MinKVMiB
-	m.MaxKVMiB = d.learnedMemory.MaxKVMiB
-	m.KVDemandTokens = d.learnedMemory.KVDemandTokens
+func (rm *resolvedModel) estimate(v device) cost.Model {
+	m := rm.sizing().Estimate(v.sliceMiB)
+	r := rm.Class.Request
+	m.AdaptersMiB = m.AdapterSlotsMiB(rm.LoRA.Rank)
+	m.MeasuredMiB = rm.learnedMemory.MeasuredMiB
+	m.MinKVMiB = rm.learnedMemory.MinKVMiB
+	m.MaxKVMiB = rm.learnedMemory.MaxKVMiB
+	m.KVDemandTokens = rm.learnedMemory.KVDemandTokens
 	switch {
-	case d.stored.GPUs == "": // The user declared no size.
+	case rm.stored.GPUs == "": // The user declared no size.
 	case r.Milli > 0: // a fraction, in thousandths of a GPU
 		m.DeclaredShare = float64(r.Milli) / 1000
 	case r.GPUs == 0 && r.GPUMemMiB > 0: // an amount of GPU memory

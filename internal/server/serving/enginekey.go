@@ -62,14 +62,14 @@ func hash(a, b []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-func (s keyCipher) seal(key string) []byte { return s.aead.Seal(nil, nil, []byte(key), nil) } //nolint:gosec // NewGCMWithRandomNonce draws the nonce.
+func (c keyCipher) seal(key string) []byte { return c.aead.Seal(nil, nil, []byte(key), nil) } //nolint:gosec // NewGCMWithRandomNonce draws the nonce.
 
 // open decrypts a key. If that fails because the secret was lost, it derives a stable replacement key, with which the
 // engines are then restarted.
-func (s keyCipher) open(sealed []byte) string {
-	key, err := s.aead.Open(nil, nil, sealed, nil)
+func (c keyCipher) open(sealed []byte) string {
+	key, err := c.aead.Open(nil, nil, sealed, nil)
 	if err != nil {
-		return hash(s.secret, sealed)
+		return hash(c.secret, sealed)
 	}
 	return string(key)
 }

@@ -74,57 +74,57 @@ func newFileReader(onDone func()) *fileReader {
 }
 
 // get returns the cached read for a key, and starts one if there is none.
-func (c *fileReader) get(key string, read func() fileMetadata) *fileRead {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.reads[key] == nil {
-		c.reads[key] = c.start(key, read)
+func (f *fileReader) get(key string, read func() fileMetadata) *fileRead {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.reads[key] == nil {
+		f.reads[key] = f.start(key, read)
 	}
-	return c.reads[key]
+	return f.reads[key]
 }
 
-func (c *fileReader) start(key string, read func() fileMetadata) *fileRead {
+func (f *fileReader) start(key string, read func() fileMetadata) *fileRead {
 	r := &fileRead{read: read, began: time.Now(), done: make(chan struct{})}
 	go func() {
-		c.slots <- struct{}{}
-		releaseSlot := sync.OnceFunc(func() { <-c.slots })
+		f.slots <- struct{}{}
+		releaseSlot := sync.OnceFunc(func() { <-f.slots })
 		defer releaseSlot()
 		defer time.AfterFunc(time.Second, releaseSlot).Stop() // A hung read gives up its slot after a second.
 		r.files = read()
 		if errors.Is(r.files.err, errReading) { // Timeouts are not cached.
-			c.mu.Lock()
-			delete(c.reads, key)
-			c.mu.Unlock()
+			f.mu.Lock()
+			delete(f.reads, key)
+			f.mu.Unlock()
 		}
 		close(r.done)
-		c.onDone()
+		f.onDone()
 	}()
 	return r
 }
 
 // refresh reads the files again, and blocks until that is done. The old entry is served meanwhile.
-func (c *fileReader) refresh(key string, old *fileRead) {
-	r := c.start(key, old.read)
+func (f *fileReader) refresh(key string, old *fileRead) {
+	r := f.start(key, old.read)
 	<-r.done
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	if !errors.Is(r.files.err, errReading) {
-		c.reads[key] = r
+		f.reads[key] = r
 	}
 }
 
-func (c *fileReader) current(key string) *fileRead {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.reads[key]
+func (f *fileReader) current(key string) *fileRead {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.reads[key]
 }
 
 // keepOnly evicts unused entries. Recent ones stay, because their models may still be in validation.
-func (c *fileReader) keepOnly(inUse func(name, key string) bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (f *fileReader) keepOnly(inUse func(name, key string) bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	recent := time.Now().Add(-2 * filesTimeout)
-	maps.DeleteFunc(c.reads, func(key string, r *fileRead) bool {
+	maps.DeleteFunc(f.reads, func(key string, r *fileRead) bool {
 		name, _, _ := strings.Cut(key, "\x00")
 		return r.began.Before(recent) && !inUse(name, key)
 	})

@@ -43,25 +43,25 @@ func largest(all []device) device {
 
 // chooseGPUs estimates the model's memory, and excludes the kinds of GPUs that are too small for it. Among the others
 // the pool prefers the smallest. The largest is never excluded, because the estimate may be wrong.
-func (d *resolvedModel) chooseGPUs(all []device) {
+func (rm *resolvedModel) chooseGPUs(all []device) {
 	biggest := largest(all)
-	d.Memory = d.estimate(biggest)
-	d.largestDevice = biggest
+	rm.Memory = rm.estimate(biggest)
+	rm.largestDevice = biggest
 	var fitting []string
 	for _, dev := range all {
-		m := d.estimate(dev)
+		m := rm.estimate(dev)
 		m.MeasuredMiB = 0 // Ignore measurements, so that they never exclude a GPU that the engine has run on.
 		// An engine that gpupool cannot size may use small GPUs until it has run out of memory on one.
 		if dev.sliceMiB == biggest.sliceMiB ||
-			dev.sliceMiB > d.learnedMemory.OOMDeviceMiB && // larger than any that proved too small
+			dev.sliceMiB > rm.learnedMemory.OOMDeviceMiB && // larger than any that proved too small
 				(!m.CanSetKVSize || m.WeightsMiB > 0 && m.Fits(dev.sliceMiB)) { // not sizable, or known to fit
 			fitting = append(fitting, dev.name)
 		}
 	}
 	if len(fitting) < len(all) {
-		d.Class.Request.Models = fitting
+		rm.Class.Request.Models = fitting
 	}
-	d.GPUKinds = fitting
+	rm.GPUKinds = fitting
 }
 
 // sliceMemoryMiB returns the memory that a request gets on one GPU of model m.
@@ -79,13 +79,13 @@ func sliceMemoryMiB(m gpu.Model, r work.Request) int64 {
 	}
 }
 
-func (v device) size(m cost.Model) cost.Footprint { return m.Size(v.totalMiB, cost.Usable(v.sliceMiB)) }
+func (d device) size(m cost.Model) cost.Footprint { return m.Size(d.totalMiB, cost.Usable(d.sliceMiB)) }
 
-func (v device) String() string {
-	if v.sliceMiB < v.totalMiB {
-		return fmt.Sprintf("a slice of %s of one %s", gib(v.sliceMiB), v.name)
+func (d device) String() string {
+	if d.sliceMiB < d.totalMiB {
+		return fmt.Sprintf("a slice of %s of one %s", gib(d.sliceMiB), d.name)
 	}
-	return fmt.Sprintf("one %s with %s", v.name, gib(v.totalMiB))
+	return fmt.Sprintf("one %s with %s", d.name, gib(d.totalMiB))
 }
 
 func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
@@ -124,26 +124,26 @@ func (s *Serving) checkFit(d *resolvedModel) error {
 
 // explainTooLarge returns a breakdown of the model's memory if it needs more than haveMiB on each device, and otherwise
 // "". limitText describes haveMiB to the user.
-func (d *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText string) string {
-	m := d.Memory
+func (rm *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText string) string {
+	m := rm.Memory
 	weights := m.WeightsMiB / int64(max(m.Devices, 1))
 	kv := m.UserKVMiB
 	if kv == 0 {
-		kv = d.sizing().LeastKVMiB()
+		kv = rm.sizing().LeastKVMiB()
 	}
 	neededMiB := weights + kv + cudaContextMiB
 	if dev.sliceMiB == 0 || weights == 0 || neededMiB <= haveMiB {
 		return ""
 	}
 
-	advice := "split it over more GPUs (" + cmp.Or(d.kind.TensorParallelOption, "--gpus") + ") or use a quantised version"
+	advice := "split it over more GPUs (" + cmp.Or(rm.kind.TensorParallelOption, "--gpus") + ") or use a quantised version"
 	switch {
 	case neededMiB <= dev.sliceMiB: // Only the engine's memory flag is too low.
 		advice = "raise that flag or leave it out"
 	case neededMiB <= dev.totalMiB: // It would fit a whole GPU.
 		advice = "leave out --gpus, or give a larger size"
-	case weights+cost.AsleepOverheadMiB+cost.WorkspaceMiB < haveMiB && d.kind.ContextOption != "": // It would fit with less KV cache.
-		advice = "shorten its context (" + d.kind.ContextOption + ") or " + advice
+	case weights+cost.AsleepOverheadMiB+cost.WorkspaceMiB < haveMiB && rm.kind.ContextOption != "": // It would fit with less KV cache.
+		advice = "shorten its context (" + rm.kind.ContextOption + ") or " + advice
 	}
 	return fmt.Sprintf("each GPU needs %s of weights + %s of KV cache for %d tokens + %s for CUDA = %s, and %s: %s",
 		gib(weights), gib(kv), m.ContextTokens, gib(cudaContextMiB), gib(neededMiB), limitText, advice)
@@ -197,17 +197,17 @@ func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit 
 }
 
 // kvText describes the KV cache's share of an awake engine's memory.
-func (d *resolvedModel) kvText(kvMiB, awakeMiB int64) string {
-	tokens := d.Memory.Tokens(kvMiB)
+func (rm *resolvedModel) kvText(kvMiB, awakeMiB int64) string {
+	tokens := rm.Memory.Tokens(kvMiB)
 	switch {
-	case d.Memory.EngineSizesKVCache(kvMiB):
+	case rm.Memory.EngineSizesKVCache(kvMiB):
 		return ", within which its engine chooses the context"
 	case tokens == 0 || kvMiB > awakeMiB: // The model has no KV cache, or part of it is in host memory.
 		return ""
-	case d.files.KV.Unknown != "" || d.learnedMemory.MinKVMiB > 0:
+	case rm.files.KV.Unknown != "" || rm.learnedMemory.MinKVMiB > 0:
 		return fmt.Sprintf(", including %s of KV cache", gib(kvMiB))
-	case kvMiB >= d.Memory.FullContextKVMiB(): // With sliding-window attention, one long request needs less cache than many short ones.
-		tokens = max(tokens, d.Memory.ContextTokens)
+	case kvMiB >= rm.Memory.FullContextKVMiB(): // With sliding-window attention, one long request needs less cache than many short ones.
+		tokens = max(tokens, rm.Memory.ContextTokens)
 	}
 	return fmt.Sprintf(", including %s of KV cache for %d tokens", gib(kvMiB), tokens)
 }
@@ -215,17 +215,17 @@ func (d *resolvedModel) kvText(kvMiB, awakeMiB int64) string {
 // addColocation partitions the other models by whether they fit on one GPU together with this one.
 // Those that do go into fit.Beside, and the rest into fit.NotBeside. fit.Family gets the models that differ from this
 // one only in their weights.
-func (d *resolvedModel) addColocation(fit *apitype.ModelFit, dev device, all []*resolvedModel) {
+func (rm *resolvedModel) addColocation(fit *apitype.ModelFit, dev device, all []*resolvedModel) {
 	for _, other := range all {
 		switch size := dev.size(other.Memory).AwakeMiB; {
-		case other == d || other.Base != "": // Skip the model itself, and LoRA adapters.
-		case (d.CanRunOnWorkersOf(&other.Model) || other.CanRunOnWorkersOf(&d.Model)) && // they can share a worker
+		case other == rm || other.Base != "": // Skip the model itself, and LoRA adapters.
+		case (rm.CanRunOnWorkersOf(&other.Model) || other.CanRunOnWorkersOf(&rm.Model)) && // they can share a worker
 			size > 0 && size+fit.AwakeMiB <= cost.Usable(dev.sliceMiB):
 			fit.Beside = append(fit.Beside, other.Name)
 		default:
 			fit.NotBeside = append(fit.NotBeside, other.Name)
 		}
-		if other != d && d.Family != "" && other.Family == d.Family {
+		if other != rm && rm.Family != "" && other.Family == rm.Family {
 			fit.Family = append(fit.Family, other.Name)
 		}
 	}
@@ -235,20 +235,20 @@ func (d *resolvedModel) addColocation(fit *apitype.ModelFit, dev device, all []*
 }
 
 // warnings lists likely problems caused by the user's engine flags.
-func (d *resolvedModel) warnings(dev device, size cost.Footprint) (all []string) {
-	m, usable := d.Memory, cost.Usable(dev.sliceMiB)
-	if d.files.fatalErr() != nil || d.UnreadyReason != "" {
-		all = append(all, d.files.err.Error())
+func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string) {
+	m, usable := rm.Memory, cost.Usable(dev.sliceMiB)
+	if rm.files.fatalErr() != nil || rm.UnreadyReason != "" {
+		all = append(all, rm.files.err.Error())
 	}
-	if why := d.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String()); why != "" {
+	if why := rm.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String()); why != "" {
 		all = append(all, "by its files it does not fit: "+why)
 	} else if have := int64(m.UserGPUMemoryFraction * float64(dev.sliceMiB)); have > 0 && m.UserKVMiB == 0 {
-		if why := d.explainTooLarge(dev, have, fmt.Sprintf("its memory flag (%g) allows %s", m.UserGPUMemoryFraction, gib(have))); why != "" {
+		if why := rm.explainTooLarge(dev, have, fmt.Sprintf("its memory flag (%g) allows %s", m.UserGPUMemoryFraction, gib(have))); why != "" {
 			all = append(all, "it will not start: "+why)
 		}
 	}
 
-	if d.options.KVMiB > 0 && m.UserKVMiB < d.sizing().LeastKVMiB() {
+	if rm.options.KVMiB > 0 && m.UserKVMiB < rm.sizing().LeastKVMiB() {
 		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s",
 			gib(m.UserKVMiB), m.ContextTokens, gib(m.FullContextKVMiB())))
 	}
@@ -262,15 +262,15 @@ func (d *resolvedModel) warnings(dev device, size cost.Footprint) (all []string)
 			gib(taken), gib(dev.sliceMiB), sleepers))
 	}
 
-	if d.Class.Request.GPUs < 2 &&
-		slices.ContainsFunc(d.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(d.Command, o) }) {
+	if rm.Class.Request.GPUs < 2 &&
+		slices.ContainsFunc(rm.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(rm.Command, o) }) {
 		all = append(all, "its command splits it over several GPUs, and it gets one: give --gpus with their number")
 	}
 
-	command := strings.Join(d.Command, " ")
+	command := strings.Join(rm.Command, " ")
 	sleepCapableEngines := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
 	// The engine was not recognized, but its command mentions one that can sleep, as in sh -c "vllm serve ...".
-	if d.kind.Program == "" && slices.ContainsFunc(sleepCapableEngines, func(name string) bool { return strings.Contains(command, name) }) {
+	if rm.kind.Program == "" && slices.ContainsFunc(sleepCapableEngines, func(name string) bool { return strings.Contains(command, name) }) {
 		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give the engine's command itself, without a shell")
 	}
 	return all

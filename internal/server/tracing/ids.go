@@ -54,24 +54,24 @@ func formatTraceparent(trace [16]byte, span []byte, sampled bool) string {
 }
 
 // traceFor returns the client's trace if parent is valid, and otherwise a trace derived from the task ID.
-func (x idGenerator) traceFor(task work.TaskID, parent string) traceContext {
+func (g idGenerator) traceFor(task work.TaskID, parent string) traceContext {
 	if t, ok := parseTraceparent(parent); ok {
 		return t
 	}
 	var t traceContext
-	copy(t.traceID[:], x.hash("trace", task, 0, "", 0))
+	copy(t.traceID[:], g.hash("trace", task, 0, "", 0))
 	// Sampling depends only on the trace ID, so all servers agree.
 	// 53 bits of the ID, which a float64 holds exactly, serve as a uniform random number.
-	t.sampled = float64(binary.BigEndian.Uint64(t.traceID[8:])>>11) < x.sample*(1<<53)
+	t.sampled = float64(binary.BigEndian.Uint64(t.traceID[8:])>>11) < g.sample*(1<<53)
 	return t
 }
 
 // span returns a span ID. at distinguishes spans with the same name and epoch.
-func (x idGenerator) span(task work.TaskID, epoch uint32, name string, at work.Time) []byte {
-	return x.hash("span", task, epoch, name, at)[:8]
+func (g idGenerator) span(task work.TaskID, epoch uint32, name string, at work.Time) []byte {
+	return g.hash("span", task, epoch, name, at)[:8]
 }
 
-func (x idGenerator) hash(kind string, task work.TaskID, epoch uint32, name string, at work.Time) []byte {
-	sum := sha256.Sum256(fmt.Appendf(nil, "gpupool\x00%s\x00%s\x00%d\x00%d\x00%s\x00%d", kind, x.installation, task, epoch, name, at))
+func (g idGenerator) hash(kind string, task work.TaskID, epoch uint32, name string, at work.Time) []byte {
+	sum := sha256.Sum256(fmt.Appendf(nil, "gpupool\x00%s\x00%s\x00%d\x00%d\x00%s\x00%d", kind, g.installation, task, epoch, name, at))
 	return sum[:]
 }

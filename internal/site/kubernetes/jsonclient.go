@@ -21,12 +21,12 @@ func NewJSONClient(kubeconfig string) (*JSONClient, error) {
 }
 
 // Where is the address of the cluster.
-func (a *JSONClient) Where() string { return a.api.Config.Host }
+func (c *JSONClient) Where() string { return c.api.Config.Host }
 
 // Request makes one call, decodes the reply into response, and returns the HTTP status, or 0 if there was no reply.
 // body and response may be nil.
-func (a *JSONClient) Request(ctx context.Context, method, path string, body, response any) (int, error) {
-	r := a.api.Verb(method).RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON)
+func (c *JSONClient) Request(ctx context.Context, method, path string, body, response any) (int, error) {
+	r := c.api.Verb(method).RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON)
 	if body != nil {
 		text, err := json.Marshal(body)
 		if err != nil {

@@ -18,8 +18,8 @@ func CanRead(u work.User, path string) bool {
 
 // OwnsHome reports whether the user's home directory exists and is owned by the user. That is often false for system
 // accounts.
-func (p Account) OwnsHome() bool {
-	_, err := runAs(&p.User, "/bin/sh", "-c", `test -O "$0"`, p.Home)
+func (a Account) OwnsHome() bool {
+	_, err := runAs(&a.User, "/bin/sh", "-c", `test -O "$0"`, a.Home)
 	return err == nil
 }
 

@@ -24,7 +24,7 @@ type Account struct {
 }
 
 // String formats the user as UID:GID.
-func (p Account) String() string { return fmt.Sprintf("%d:%d", p.UID, p.GID) }
+func (a Account) String() string { return fmt.Sprintf("%d:%d", a.UID, a.GID) }
 
 // Parse resolves a user name. It also accepts a numeric UID:GID, which need not be in the user database.
 func Parse(text string) (Account, error) {

@@ -42,18 +42,18 @@ func newStreams(stdin, split bool, size work.Terminal, u *people.Account) (x *st
 	return x, err
 }
 
-func (x *streams) openPipes(stdin, split bool, u *people.Account) (err error) {
+func (s *streams) openPipes(stdin, split bool, u *people.Account) (err error) {
 	if stdin {
-		x.programEnds[0], x.in, err = os.Pipe()
+		s.programEnds[0], s.in, err = os.Pipe()
 	}
 	if err == nil {
-		x.out, x.programEnds[1], err = os.Pipe()
+		s.out, s.programEnds[1], err = os.Pipe()
 	}
-	x.programEnds[2] = x.programEnds[1]
+	s.programEnds[2] = s.programEnds[1]
 	if err == nil && split {
-		x.err, x.programEnds[2], err = os.Pipe()
+		s.err, s.programEnds[2], err = os.Pipe()
 	}
-	for _, f := range x.programEnds {
+	for _, f := range s.programEnds {
 		if err == nil && f != nil && u != nil {
 			err = f.Chown(int(u.UID), int(u.GID))
 		}
@@ -61,14 +61,14 @@ func (x *streams) openPipes(stdin, split bool, u *people.Account) (err error) {
 	return err
 }
 
-func (x *streams) openTerminal(size work.Terminal, u *people.Account) error {
+func (s *streams) openTerminal(size work.Terminal, u *people.Account) error {
 	master, tty, err := pty.Open()
 	if err != nil {
 		return fmt.Errorf("cannot allocate a terminal: %w", err)
 	}
 	defer master.Close()
-	x.terminal = true
-	x.programEnds = [3]*os.File{tty, tty, tty}
+	s.terminal = true
+	s.programEnds = [3]*os.File{tty, tty, tty}
 	if u != nil {
 		if err := tty.Chown(int(u.UID), -1); err != nil { // The group stays tty, or the user's group could write to it.
 			return err
@@ -83,15 +83,15 @@ func (x *streams) openTerminal(size work.Terminal, u *people.Account) error {
 	if err != nil {
 		return err
 	}
-	x.in = os.NewFile(uintptr(fd), "terminal")
-	x.out = x.in
-	return protocol.Resize(x.in, size)
+	s.in = os.NewFile(uintptr(fd), "terminal")
+	s.out = s.in
+	return protocol.Resize(s.in, size)
 }
 
 // closeProgramEnds closes the shim's copies of what the program has inherited.
-func (x *streams) closeProgramEnds() { closeAll(x.programEnds[:]...) }
+func (s *streams) closeProgramEnds() { closeAll(s.programEnds[:]...) }
 
-func (x *streams) close() { closeAll(x.in, x.out, x.err) }
+func (s *streams) close() { closeAll(s.in, s.out, s.err) }
 
 // closeAll closes files and ignores errors. The files may be nil or already closed.
 func closeAll(files ...*os.File) {
@@ -101,12 +101,12 @@ func closeAll(files ...*os.File) {
 }
 
 // attach gives a command the streams, and returns it.
-func (x *streams) attach(cmd *exec.Cmd) *exec.Cmd {
-	if x.programEnds[0] != nil {
-		cmd.Stdin = x.programEnds[0]
+func (s *streams) attach(cmd *exec.Cmd) *exec.Cmd {
+	if s.programEnds[0] != nil {
+		cmd.Stdin = s.programEnds[0]
 	}
-	cmd.Stdout, cmd.Stderr = x.programEnds[1], x.programEnds[2]
-	if x.terminal {
+	cmd.Stdout, cmd.Stderr = s.programEnds[1], s.programEnds[2]
+	if s.terminal {
 		a := cmd.SysProcAttr
 		a.Setpgid = false
 		a.Setsid = true

@@ -66,22 +66,22 @@ type reader struct {
 }
 
 // LastReadPosition implements runner.Log.
-func (l *reader) LastReadPosition() (at int64, stderr bool) { return l.last, l.stderr }
+func (r *reader) LastReadPosition() (at int64, stderr bool) { return r.last, r.stderr }
 
 // Close implements io.Closer. It interrupts a Read that waits.
-func (l *reader) Close() error {
-	l.cancel()
+func (r *reader) Close() error {
+	r.cancel()
 	return nil
 }
 
 // Read implements io.Reader.
-func (l *reader) Read(b []byte) (int, error) {
+func (r *reader) Read(b []byte) (int, error) {
 	for len(b) > 0 {
-		if n, err := l.readAvailable(b); n > 0 || err != nil {
+		if n, err := r.readAvailable(b); n > 0 || err != nil {
 			return n, err
 		}
-		if err := l.wait(l.ctx); err != nil {
-			l.release()
+		if err := r.wait(r.ctx); err != nil {
+			r.release()
 			return 0, err
 		}
 	}
@@ -89,60 +89,60 @@ func (l *reader) Read(b []byte) (int, error) {
 }
 
 // release closes the files, which unblocks a writer that is waiting for this reader.
-func (l *reader) release() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.closeFiles()
+func (r *reader) release() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.closeFiles()
 }
 
-func (l *reader) closeFiles() {
-	_, _ = l.file.Close(), l.stderrRanges.Close() // They were only read, and may be nil.
-	l.file, l.stderrRanges = nil, nil
+func (r *reader) closeFiles() {
+	_, _ = r.file.Close(), r.stderrRanges.Close() // They were only read, and may be nil.
+	r.file, r.stderrRanges = nil, nil
 }
 
 // readAvailable reads bytes of one stream without waiting. It returns none at the end of the log.
-func (l *reader) readAvailable(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := l.ctx.Err(); err != nil {
+func (r *reader) readAvailable(b []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.ctx.Err(); err != nil {
 		return 0, err
 	}
 	for {
-		if l.file != nil {
-			n, err := l.file.ReadAt(b, l.offset-l.begin)
+		if r.file != nil {
+			n, err := r.file.ReadAt(b, r.offset-r.begin)
 			if n > 0 {
-				l.last = l.offset
-				n, l.stderr = l.sameStream(n)
-				l.offset += int64(n)
+				r.last = r.offset
+				n, r.stderr = r.sameStream(n)
+				r.offset += int64(n)
 				return n, nil
 			}
 			if err != nil && !errors.Is(err, io.EOF) {
 				return 0, err
 			}
 		}
-		if more, err := l.openNext(); !more {
+		if more, err := r.openNext(); !more {
 			return 0, err
 		}
 	}
 }
 
 // openNext opens the segment that holds the next byte, and reports false if that is open already.
-func (l *reader) openNext() (bool, error) {
-	all, err := segments(l.dir)
+func (r *reader) openNext() (bool, error) {
+	all, err := segments(r.dir)
 	if err != nil || len(all) == 0 {
 		return false, err
 	}
-	l.alignLegacySegments(all)
+	r.alignLegacySegments(all)
 	// Find the last segment that begins at or before the offset, or else the oldest one.
 	i := len(all) - 1
-	for i > 0 && all[i].begin > l.offset {
+	for i > 0 && all[i].begin > r.offset {
 		i--
 	}
-	if i < len(all)-1 && all[i].begin+all[i].size() <= l.offset { // The offset is in a gap of lost output, so skip to the next segment.
+	if i < len(all)-1 && all[i].begin+all[i].size() <= r.offset { // The offset is in a gap of lost output, so skip to the next segment.
 		i++
 	}
 	p := all[i]
-	if l.file != nil && p.begin <= l.begin {
+	if r.file != nil && p.begin <= r.begin {
 		return false, nil
 	}
 	file, err := os.Open(p.path)
@@ -152,42 +152,42 @@ func (l *reader) openNext() (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if l.foreground {
+	if r.foreground {
 		_ = syscall.Flock(int(file.Fd()), syscall.LOCK_SH) // On error the writer does not wait, and lost output shows as a gap.
 	}
-	if p.begin > l.offset { // Let LastReadPosition reveal the gap even if the new segment is empty.
-		l.last = p.begin
+	if p.begin > r.offset { // Let LastReadPosition reveal the gap even if the new segment is empty.
+		r.last = p.begin
 	}
-	l.closeFiles()
-	l.stderrRanges, _ = os.Open(p.stderrRangesPath) // Without this file, everything is standard output.
-	l.file = file
-	l.begin = p.begin
-	l.offset = max(l.offset, p.begin) // This skips what was deleted.
+	r.closeFiles()
+	r.stderrRanges, _ = os.Open(p.stderrRangesPath) // Without this file, everything is standard output.
+	r.file = file
+	r.begin = p.begin
+	r.offset = max(r.offset, p.begin) // This skips what was deleted.
 	return true, nil
 }
 
 // sameStream returns how many of the next n bytes belong to one stream, and whether that is standard error.
-func (l *reader) sameStream(n int) (int, bool) {
-	info, err := l.stderrRanges.Stat() // It fails if the segment has no such file.
+func (r *reader) sameStream(n int) (int, bool) {
+	info, err := r.stderrRanges.Stat() // It fails if the segment has no such file.
 	if err != nil {
 		return n, false
 	}
 	count := int(info.Size() / stderrRangeSize)
 	// Find the range of standard error that contains the offset, or else the next one.
-	i := sort.Search(count, func(i int) bool { return l.readStderrRange(i).To > l.offset })
+	i := sort.Search(count, func(i int) bool { return r.readStderrRange(i).To > r.offset })
 	if i == count {
 		return n, false
 	}
-	m := l.readStderrRange(i)
-	if m.From <= l.offset {
-		return int(min(int64(n), m.To-l.offset)), true
+	m := r.readStderrRange(i)
+	if m.From <= r.offset {
+		return int(min(int64(n), m.To-r.offset)), true
 	}
-	return int(min(int64(n), m.From-l.offset)), false
+	return int(min(int64(n), m.From-r.offset)), false
 }
 
-func (l *reader) readStderrRange(i int) stderrRange {
+func (r *reader) readStderrRange(i int) stderrRange {
 	var b [stderrRangeSize]byte
-	if _, err := l.stderrRanges.ReadAt(b[:], int64(i)*stderrRangeSize); err != nil {
+	if _, err := r.stderrRanges.ReadAt(b[:], int64(i)*stderrRangeSize); err != nil {
 		return stderrRange{}
 	}
 	return stderrRange{int64(binary.LittleEndian.Uint64(b[:8])), int64(binary.LittleEndian.Uint64(b[8:]))}

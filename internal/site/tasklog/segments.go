@@ -122,17 +122,17 @@ func legacySegments(dir string, entries []fs.DirEntry) (parts []segment) {
 
 // alignLegacySegments keeps the reader's position valid in a 0.1.0 log, where deleting an old file changes the computed
 // offsets of the rest. It shifts the segments so that the reader's open file keeps its offset.
-func (l *reader) alignLegacySegments(parts []segment) {
-	if l.file == nil || parts[0].legacyInfo == nil {
+func (r *reader) alignLegacySegments(parts []segment) {
+	if r.file == nil || parts[0].legacyInfo == nil {
 		return
 	}
-	open, err := l.file.Stat()
+	open, err := r.file.Stat()
 	if err != nil {
 		return
 	}
-	shift := l.begin + open.Size() // If the open file was deleted too, continue with the oldest remaining one.
+	shift := r.begin + open.Size() // If the open file was deleted too, continue with the oldest remaining one.
 	if i := slices.IndexFunc(parts, func(p segment) bool { return os.SameFile(p.legacyInfo, open) }); i >= 0 {
-		shift = l.begin - parts[i].begin
+		shift = r.begin - parts[i].begin
 	}
 	for i := range parts {
 		parts[i].begin += shift

@@ -22,7 +22,7 @@ func isDependencyRefusal(err error) bool {
 
 // setDependencies translates --dependency into spec. It calls the API only for the types "singleton" and "after", and
 // for references to array elements.
-func (c *invocation) setDependencies(ctx context.Context, api *client.Client, spec *apitype.TaskSpec, text string) error {
+func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, spec *apitype.TaskSpec, text string) error {
 	if strings.Contains(text, "?") {
 		return fmt.Errorf("%salternatives with ? are not supported: use afterany, and test the outcome in the script", dependencyProblem)
 	}
@@ -53,7 +53,7 @@ func (c *invocation) setDependencies(ctx context.Context, api *client.Client, sp
 				dependencyProblem, item)
 		}
 		for _, ref := range refs {
-			ids, err := c.resolveDependency(ctx, api, kind, ref)
+			ids, err := inv.resolveDependency(ctx, api, kind, ref)
 			if err != nil {
 				return err
 			}
@@ -64,7 +64,7 @@ func (c *invocation) setDependencies(ctx context.Context, api *client.Client, sp
 }
 
 // resolveDependency returns the tasks that a job has to wait for because of one reference.
-func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, kind string, ref jobRef) ([]uint64, error) {
+func (inv *invocation) resolveDependency(ctx context.Context, api *client.Client, kind string, ref jobRef) ([]uint64, error) {
 	if ref.indices == nil && kind != "after" {
 		return []uint64{ref.id}, nil
 	}
@@ -81,7 +81,7 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 		if !slices.ContainsFunc(jobs, func(j record) bool { return j.State == string(work.Queued) }) {
 			return nil, nil
 		}
-		c.Warnf("after:%s waits until that job has ended, not only until it has started", ref.text)
+		inv.Warnf("after:%s waits until that job has ended, not only until it has started", ref.text)
 	}
 	if ref.indices == nil {
 		return []uint64{ref.id}, nil
@@ -89,7 +89,7 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 	var ids []uint64
 	for _, j := range jobs {
 		if j.ID == j.Array && j.Size > 1 { // An array has the ID of its first task.
-			c.Warnf("a dependency on %s, the first task of its array, waits for the whole array", j.jobID())
+			inv.Warnf("a dependency on %s, the first task of its array, waits for the whole array", j.jobID())
 		}
 		ids = append(ids, j.ID)
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 // setMail checks the mail options, and arranges the mail at the job's end.
-func (c *invocation) setMail(s *submission, opts job.Options) error {
+func (inv *invocation) setMail(s *submission, opts job.Options) error {
 	for _, t := range job.MailTypes(opts) {
 		if !slices.Contains(strings.Fields("NONE ALL BEGIN END FAIL REQUEUE INVALID_DEPEND STAGE_OUT ARRAY_TASKS TIME_LIMIT TIME_LIMIT_50 TIME_LIMIT_80 TIME_LIMIT_90"), t) {
 			return console.BadOption("Invalid --mail-type specification %q: expected BEGIN, END, FAIL, REQUEUE, TIME_LIMIT or ALL", t)
@@ -33,13 +33,13 @@ func (c *invocation) setMail(s *submission, opts job.Options) error {
 		err = fmt.Errorf("--mail-user=%q is not an address", to)
 	}
 	if err != nil {
-		c.WarnIgnored(opts, err.Error(), "mail-type")
+		inv.WarnIgnored(opts, err.Error(), "mail-type")
 		// The last --mail-type wins if it is none, so this turns all mail off.
 		s.job.Options = append(s.job.Options, job.Option{Name: "mail-type", Value: "none"})
 		return nil
 	}
 	if job.WantsMail(opts, "TIME_LIMIT_50", "TIME_LIMIT_80", "TIME_LIMIT_90") {
-		c.Warnf("--mail-type: no mail is sent at a percentage of the time limit")
+		inv.Warnf("--mail-type: no mail is sent at a percentage of the time limit")
 	}
 	if job.WantsMail(opts, "END", "FAIL", "TIME_LIMIT", "INVALID_DEPEND") {
 		s.spec.OnEnd = []string{s.spec.Command[0], "slurm", job.MailCommand}
@@ -65,7 +65,7 @@ func submitArrayMail(ctx context.Context, api *client.Client, spec apitype.TaskS
 
 // mailEnd sends the end-of-job mail. If args holds an array's ID, the mail summarises that array. Otherwise mailEnd is
 // running as a task's on-end hook, and reports on the task in GPUPOOL_ENDED_TASK.
-func (c *invocation) mailEnd(ctx context.Context, args []string) error {
+func (inv *invocation) mailEnd(ctx context.Context, args []string) error {
 	submitted, err1 := job.FromEnvironment()
 	isArraySummary := len(args) > 0
 	id := os.Getenv("GPUPOOL_ENDED_TASK")
@@ -73,7 +73,7 @@ func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 		id = args[0]
 	}
 	refs, err2 := parseJobRefs([]string{id})
-	api, err3 := c.Connect()
+	api, err3 := inv.Connect()
 	if err := cmp.Or(err1, err2, err3); err != nil {
 		return err
 	}

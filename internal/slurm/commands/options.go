@@ -104,7 +104,7 @@ func matchesDefault(s job.Option, opts job.Options) bool {
 }
 
 // checkOptions refuses the unsupported options of a submission, and warns of the ineffective ones.
-func (c *invocation) checkOptions(opts job.Options) error {
+func (inv *invocation) checkOptions(opts job.Options) error {
 	for i, s := range opts {
 		overridden := opts[i+1:].Has(s.Name)
 		if overridden || matchesDefault(s, opts) {
@@ -114,7 +114,7 @@ func (c *invocation) checkOptions(opts job.Options) error {
 			return fmt.Errorf("--%s is not supported: %s", s.Name, advice)
 		}
 		if reason := noEffectReason(s.Name); reason != "" {
-			c.Warnf("--%s has no effect: %s", s.Name, reason)
+			inv.Warnf("--%s has no effect: %s", s.Name, reason)
 		}
 	}
 	if mode := opts.Get("open-mode"); opts.Has("open-mode") && mode != "append" && mode != "truncate" {

@@ -193,8 +193,8 @@ func selectsArrayTasks(refs []jobRef) bool {
 }
 
 // findJobs connects to the server and calls listJobs.
-func (c *invocation) findJobs(ctx context.Context, q client.TaskQuery, refs []jobRef) (*client.Client, []record, error) {
-	api, err := c.Connect()
+func (inv *invocation) findJobs(ctx context.Context, q client.TaskQuery, refs []jobRef) (*client.Client, []record, error) {
+	api, err := inv.Connect()
 	if err != nil {
 		return nil, nil, err
 	}

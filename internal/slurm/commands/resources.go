@@ -19,15 +19,15 @@ import (
 // setResources turns a job's options into a layout: its node and task counts, and its GPUs and CPUs on each node. For
 // example, --gpus=16 on hosts with 8 GPUs becomes 2 nodes with 8 GPUs each. Each node of the job is one member of a
 // gang, and several of them may run on one host. s.nodeTypes lists the types of host that the job may use.
-func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
+func (inv *invocation) setResources(s *submission, opts job.Options) (err error) {
 	s.job.Request, err = job.ParseResources(opts)
 	if err != nil {
 		return err
 	}
-	if err := c.selectNodes(s, opts); err != nil {
+	if err := inv.selectNodes(s, opts); err != nil {
 		return err
 	}
-	c.warnIgnoredHosts(s, opts)
+	inv.warnIgnoredHosts(s, opts)
 	memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu")
 	if _, ok := job.ParseMemory(memory.Value); !ok && memory.Name != "" {
 		return console.BadOption("Invalid --%s specification %q: expected a size such as 4000 (MiB) or 16G", memory.Name, memory.Value)
@@ -35,17 +35,17 @@ func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
 	request := s.job.Request
 	layout := s.chooseLayout(opts, memory)
 	if layout.Nodes < request.Nodes {
-		c.Warnf("can't run %d processes on %d nodes, setting nnodes to %d", layout.Tasks, request.Nodes, layout.Nodes)
+		inv.Warnf("can't run %d processes on %d nodes, setting nnodes to %d", layout.Tasks, request.Nodes, layout.Nodes)
 	}
 	if request.GPUs%layout.Nodes != 0 {
-		c.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number",
+		inv.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number",
 			request.GPUs, layout.GPUs*layout.Nodes, layout.Nodes)
 	}
 
 	memoryMiB := layout.MemoryMiB(memory)
 	if mode := opts.Get("exclusive"); mode == "user" || mode == "mcs" {
-		c.Warnf("--exclusive=%s has no effect: the job has its GPUs to itself, but not its nodes", mode)
-	} else if opts.Has("exclusive") && c.takeWholeNodes(s, &layout, memoryMiB) {
+		inv.Warnf("--exclusive=%s has no effect: the job has its GPUs to itself, but not its nodes", mode)
+	} else if opts.Has("exclusive") && inv.takeWholeNodes(s, &layout, memoryMiB) {
 		// The layout has grown, so --mem-per-cpu or --mem-per-gpu now gives more memory. Cap that growth at the job's
 		// share of the host, in proportion to its CPUs.
 		host := s.nodeTypes[0]
@@ -140,7 +140,7 @@ func fits(layout job.Layout, n apitype.NodeType, memoryMiB int64) bool {
 // takeWholeNodes implements --exclusive: it grows a layout to all GPUs and CPUs of the largest node type that can hold
 // the job, and reports whether it did. If there are fewer such hosts than the job has nodes, several of its nodes share
 // a host equally.
-func (c *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB int64) bool {
+func (inv *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB int64) bool {
 	usable := slices.DeleteFunc(slices.Clone(s.nodeTypes), func(n apitype.NodeType) bool {
 		tooSmall := layout.GPUs > n.GPUs || memoryMiB > n.MemoryMiB
 		fewerGPUsThanNodes := n.GPUs > 0 && n.GPUs*len(n.Hosts) < layout.Nodes
@@ -149,7 +149,7 @@ func (c *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB
 	// selectNodes has cleared GPUType, unless it names a MIG profile or a model that the pool lacks.
 	if len(usable) == 0 || s.job.Request.GPUType != "" {
 		if len(s.site.Pools) > 0 { // An older server reports no pools, and selectNodes has warned about that.
-			c.Warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
+			inv.Warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
 		}
 		return false
 	}
@@ -168,7 +168,7 @@ func (c *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryMiB
 	// equally.
 	layout.CPUs = max(layout.CPUs, cmp.Or(node.CPUs*layout.GPUs/max(node.GPUs, 1), node.CPUs/nodesPerHost))
 	if nodesPerHost > 1 {
-		c.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", layout.Nodes, len(node.Hosts), layout.GPUs)
+		inv.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", layout.Nodes, len(node.Hosts), layout.GPUs)
 	}
 	return true
 }

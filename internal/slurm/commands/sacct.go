@@ -209,14 +209,14 @@ func accountingColumns(opts job.Options) ([]accountingField, error) {
 	return columns, nil
 }
 
-func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) error {
+func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) error {
 	if opts.Has("helpformat") {
 		for _, f := range accountingFields("") {
-			fmt.Fprintln(c.Out, f.name)
+			fmt.Fprintln(inv.Out, f.name)
 		}
 		return nil
 	}
-	c.WarnIgnored(opts, "only a job's last attempt is recorded", "duplicates")
+	inv.WarnIgnored(opts, "only a job's last attempt is recorded", "duplicates")
 	columns, err1 := accountingColumns(opts)
 	filter, err2 := newJobFilter(opts)
 	refs, err3 := jobsOption(opts)
@@ -231,7 +231,7 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 	if len(filter.names) == 1 {
 		q.Name = filter.names[0]
 	}
-	api, jobs, err := c.findJobs(ctx, q, refs)
+	api, jobs, err := inv.findJobs(ctx, q, refs)
 	if err == nil && slices.ContainsFunc(columns, func(f accountingField) bool { return f.name == "NodeList" }) {
 		err = inferHosts(ctx, api, jobs)
 	}
@@ -255,7 +255,7 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 			lines = append(lines, record{Task: j.Task, batchStep: true})
 		}
 	}
-	return c.printAccounting(opts, columns, lines)
+	return inv.printAccounting(opts, columns, lines)
 }
 
 // accountingWindow returns the period to report; a zero time is no bound. Without --jobs it starts at midnight.
@@ -279,10 +279,10 @@ func accountingWindow(opts job.Options, now time.Time) (from, to time.Time, err 
 
 // printAccounting prints fixed-width columns, in which + marks a truncated value. With --parsable each value is
 // followed by the delimiter instead, and --parsable2 omits the last delimiter of a line.
-func (c *invocation) printAccounting(opts job.Options, columns []accountingField, lines []record) error {
+func (inv *invocation) printAccounting(opts job.Options, columns []accountingField, lines []record) error {
 	style := opts.Last("parsable", "parsable2").Name
 	delimiter := cmp.Or(opts.Get("delimiter"), "|")
-	w := bufio.NewWriter(c.Out)
+	w := bufio.NewWriter(inv.Out)
 	line := func(value func(accountingField) string) {
 		for i, column := range columns {
 			text := value(column)

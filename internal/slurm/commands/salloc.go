@@ -19,9 +19,9 @@ import (
 
 // salloc runs a shell or a command once, on the first node of a new job, as Slurm does with
 // LaunchParameters=use_interactive_step. The job ends with it.
-func (c *invocation) salloc(ctx context.Context, given job.Options, command []string) error {
+func (inv *invocation) salloc(ctx context.Context, given job.Options, command []string) error {
 	opts := slices.Concat(environmentOptions("SALLOC_", newOptionTable(sallocOptions)), given)
-	if err := c.checkOptions(opts); err != nil {
+	if err := inv.checkOptions(opts); err != nil {
 		return err
 	}
 	name := "interactive"
@@ -32,28 +32,28 @@ func (c *invocation) salloc(ctx context.Context, given job.Options, command []st
 	case len(command) == 0:
 		command = []string{cmp.Or(os.Getenv("SHELL"), "/bin/sh")}
 	}
-	if isTerminal(c.In) && isTerminal(c.Out) && !opts.Has("no-shell") {
+	if isTerminal(inv.In) && isTerminal(inv.Out) && !opts.Has("no-shell") {
 		opts = append(opts, job.Option{Name: "pty"})
 	}
-	s, api, err := c.prepareAttached(ctx, opts, name, command)
+	s, api, err := inv.prepareAttached(ctx, opts, name, command)
 	if err != nil {
 		return err
 	}
 	if opts.Has("no-shell") {
-		return s.explainRefusal("Job submit/allocate failed: ", c.allocateDetached(ctx, api, s))
+		return s.explainRefusal("Job submit/allocate failed: ", inv.allocateDetached(ctx, api, s))
 	}
-	code, err := c.cli.Foreground(ctx, api, s.spec, opts.Has("pty"))
+	code, err := inv.cli.Foreground(ctx, api, s.spec, opts.Has("pty"))
 	return cmp.Or(s.explainRefusal("Job submit/allocate failed: ", err), console.ExitWith(code))
 }
 
 // allocateDetached implements --no-shell: it returns once the job runs.
-func (c *invocation) allocateDetached(ctx context.Context, api *client.Client, s *submission) error {
+func (inv *invocation) allocateDetached(ctx context.Context, api *client.Client, s *submission) error {
 	waitCtx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	task, err := api.Submit(ctx, s.spec, "")
 	id := task.ID
 	if task.State == string(work.Queued) {
-		fmt.Fprintf(c.Err, "salloc: Pending job allocation %d\n", id)
+		fmt.Fprintf(inv.Err, "salloc: Pending job allocation %d\n", id)
 	}
 	for err == nil && !task.Terminal() && task.Started == nil {
 		if !console.Sleep(waitCtx, 200*time.Millisecond) {
@@ -66,7 +66,7 @@ func (c *invocation) allocateDetached(ctx context.Context, api *client.Client, s
 		return console.Failf("Job allocation %d has been revoked: %s", id, task.Reason.Message)
 	}
 	if err == nil {
-		fmt.Fprintf(c.Err, "salloc: Granted job allocation %d\n", id)
+		fmt.Fprintf(inv.Err, "salloc: Granted job allocation %d\n", id)
 	}
 	return err
 }

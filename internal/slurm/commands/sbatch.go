@@ -26,8 +26,8 @@ const (
 	wrapArgument   = "--wrap="
 )
 
-func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []string) error {
-	script, name, args, err := c.readScript(given, operands)
+func (inv *invocation) sbatch(ctx context.Context, given job.Options, operands []string) error {
+	script, name, args, err := inv.readScript(given, operands)
 	if err != nil {
 		return err
 	}
@@ -41,19 +41,19 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 			return err
 		}
 		if ignoredLine > 0 {
-			c.Warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", ignoredLine)
+			inv.Warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", ignoredLine)
 		}
 	}
 	opts := slices.Concat(inScript, environmentOptions("SBATCH_", table), given)
-	if err := c.checkOptions(opts); err != nil {
+	if err := inv.checkOptions(opts); err != nil {
 		return err
 	}
-	c.WarnIgnored(inScript, "it belongs on the command line", "wrap")
+	inv.WarnIgnored(inScript, "it belongs on the command line", "wrap")
 	if opts.Get("kill-on-invalid-dep") == "no" {
-		c.WarnIgnored(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
+		inv.WarnIgnored(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
 	}
 
-	s, api, err := c.prepare(ctx, opts, name, args)
+	s, api, err := inv.prepare(ctx, opts, name, args)
 	if err != nil {
 		return err
 	}
@@ -64,16 +64,16 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 		return err
 	}
 
-	task, err := c.submitBatch(ctx, api, s.spec, opts)
+	task, err := inv.submitBatch(ctx, api, s.spec, opts)
 	if err != nil {
 		return s.explainRefusal("Batch job submission failed: ", err)
 	}
 	if s.spec.OnEnd != nil && job.MailsWholeArray(opts) {
 		if err := submitArrayMail(ctx, api, s.spec, task.ID); err != nil {
-			c.Warnf("no mail will be sent when the array ends: %s", err)
+			inv.Warnf("no mail will be sent when the array ends: %s", err)
 		}
 	}
-	c.printSubmitted(task, s.job)
+	inv.printSubmitted(task, s.job)
 	if opts.Has("wait") {
 		return waitForJob(ctx, api, task.ID)
 	}
@@ -81,7 +81,7 @@ func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []s
 }
 
 // readScript returns the batch script, the job's default name and the supervisor's arguments.
-func (c *invocation) readScript(opts job.Options, operands []string) (script []byte, name string, args []string, err error) {
+func (inv *invocation) readScript(opts job.Options, operands []string) (script []byte, name string, args []string, err error) {
 	if opts.Has("wrap") {
 		if len(operands) > 0 {
 			return nil, "", nil, console.Failf("Script arguments not permitted with --wrap option")
@@ -90,7 +90,7 @@ func (c *invocation) readScript(opts job.Options, operands []string) (script []b
 		summary := strings.ToValidUTF8(command[:min(len(command), 200)], "")
 		return []byte("#!/bin/sh\n" + command + "\n"), "wrap", []string{wrapArgument + summary}, nil
 	}
-	source := c.In
+	source := inv.In
 	name = "sbatch"
 	args = []string{scriptArgument}
 	if len(operands) > 0 {
@@ -111,7 +111,7 @@ func (c *invocation) readScript(opts job.Options, operands []string) (script []b
 	return script, name, args, checkScript(script)
 }
 
-func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec apitype.TaskSpec, opts job.Options) (apitype.Task, error) {
+func (inv *invocation) submitBatch(ctx context.Context, api *client.Client, spec apitype.TaskSpec, opts job.Options) (apitype.Task, error) {
 	spec.Array = opts.Get("array")
 	if job.MailsWholeArray(opts) {
 		spec.OnEnd = nil
@@ -119,7 +119,7 @@ func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec a
 	if _, err := work.ParseArray(spec.Array); opts.Has("array") && err != nil {
 		return apitype.Task{}, console.Failf("Invalid job array specification: %s", err)
 	}
-	if err := c.setDependencies(ctx, api, &spec, opts.Get("dependency")); err != nil {
+	if err := inv.setDependencies(ctx, api, &spec, opts.Get("dependency")); err != nil {
 		return apitype.Task{}, err
 	}
 	task, err := api.Submit(ctx, spec, "")
@@ -128,7 +128,7 @@ func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec a
 	}
 	// The server refuses a dependency that can no longer be met. Slurm accepts the job and cancels it,
 	// so a script that submits a pipeline does not fail just because an early job ended quickly.
-	c.Warnf("the job is cancelled, because its dependency cannot be met: %s", err)
+	inv.Warnf("the job is cancelled, because its dependency cannot be met: %s", err)
 	spec.After = nil
 	spec.AfterAny = nil
 	spec.AfterFailure = nil
@@ -144,23 +144,23 @@ func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec a
 	return api.Cancel(ctx, task.ID)
 }
 
-func (c *invocation) printSubmitted(task apitype.Task, j job.Job) {
+func (inv *invocation) printSubmitted(task apitype.Task, j job.Job) {
 	switch {
 	case j.Options.Has("parsable"):
-		fmt.Fprintln(c.Out, task.ID)
+		fmt.Fprintln(inv.Out, task.ID)
 	case j.Options.Has("quiet"):
 		return
 	default:
-		fmt.Fprintln(c.Out, "Submitted batch job", task.ID)
+		fmt.Fprintln(inv.Out, "Submitted batch job", task.ID)
 	}
-	c.hintNoGPU(j)
+	inv.hintNoGPU(j)
 }
 
 // hintNoGPU warns an interactive user that a job gets no GPU. On clusters without GRES, every job sees all GPUs.
-func (c *invocation) hintNoGPU(j job.Job) {
+func (inv *invocation) hintNoGPU(j job.Job) {
 	hasGPUOption := j.Options.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name != ""
-	if j.Layout.GPUs == 0 && !hasGPUOption && isTerminal(c.Err) {
-		fmt.Fprintf(c.Err, "%s: the job gets no GPU; --gpus=1 requests one\n", c.Name)
+	if j.Layout.GPUs == 0 && !hasGPUOption && isTerminal(inv.Err) {
+		fmt.Fprintf(inv.Err, "%s: the job gets no GPU; --gpus=1 requests one\n", inv.Name)
 	}
 }
 

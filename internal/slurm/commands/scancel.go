@@ -22,7 +22,7 @@ import (
 const scancelOptions = `u,user= me n,name|jobname= p,partition= A,account= q,qos= t,states|state= w,nodelist= s,signal= b,batch f,full
 	Q,quiet M,clusters|cluster=`
 
-func (c *invocation) scancel(ctx context.Context, opts job.Options, operands []string) error {
+func (inv *invocation) scancel(ctx context.Context, opts job.Options, operands []string) error {
 	filter, err1 := newJobFilter(opts)
 	refs, err2 := parseJobRefs(splitJobLists(operands...))
 	if err := cmp.Or(err1, err2); err != nil {
@@ -41,20 +41,20 @@ func (c *invocation) scancel(ctx context.Context, opts job.Options, operands []s
 		return console.Failf("Unknown job signal: %s", opts.Get("signal"))
 	}
 	// Filters select only the caller's own jobs, but naming another user's is an error.
-	api, active, err := c.findJobs(ctx, client.TaskQuery{States: []string{activeStates}, Everyone: refs != nil}, refs)
+	api, active, err := inv.findJobs(ctx, client.TaskQuery{States: []string{activeStates}, Everyone: refs != nil}, refs)
 	if err != nil {
 		return err
 	}
 	jobs := filter.apply(slices.Clone(active), record.state)
 	// A plain scancel cancels the jobs. With another signal, --batch or --full, it only signals their processes.
 	if sig == syscall.SIGKILL && opts.Last("batch", "full").Name == "" {
-		return c.cancelJobs(ctx, api, jobs, wholeArrays(refs, active, jobs))
+		return inv.cancelJobs(ctx, api, jobs, wholeArrays(refs, active, jobs))
 	}
 	to := map[string]job.SignalTarget{"": job.ToSteps, "batch": job.ToShell, "full": job.ToAll}[opts.Last("batch", "full").Name]
-	err = c.forEachJob(jobs, killFailure, func(j record) error { return signalJob(ctx, api, j, to, sig) })
+	err = inv.forEachJob(jobs, killFailure, func(j record) error { return signalJob(ctx, api, j, to, sig) })
 	for _, ref := range refs {
 		if !slices.ContainsFunc(active, ref.matches) && !opts.Has("quiet") {
-			c.Errorf(killFailure, ref.text, invalidJob)
+			inv.Errorf(killFailure, ref.text, invalidJob)
 			err = console.ExitWith(1)
 		}
 	}
@@ -84,7 +84,7 @@ func wholeArrays(refs []jobRef, active, selected []record) map[uint64]bool {
 }
 
 // cancelJobs cancels jobs. whole marks the arrays that are cancelled with a single call.
-func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []record, whole map[uint64]bool) error {
+func (inv *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []record, whole map[uint64]bool) error {
 	// Pending jobs go first, or they would start on the GPUs of the running ones.
 	var pending, running []record
 	seen := map[uint64]bool{}
@@ -108,7 +108,7 @@ func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []
 		}
 		return nil
 	}
-	return cmp.Or(c.forEachJob(pending, killFailure, cancel), c.forEachJob(running, killFailure, cancel))
+	return cmp.Or(inv.forEachJob(pending, killFailure, cancel), inv.forEachJob(running, killFailure, cancel))
 }
 
 func signalJob(ctx context.Context, api *client.Client, j record, to job.SignalTarget, sig syscall.Signal) error {
@@ -137,7 +137,7 @@ func isEnding(ctx context.Context, api *client.Client, id uint64) bool {
 
 // forEachJob calls do for several jobs at a time, so that the server can commit them together. It reports
 // each failure with a format that takes the job's ID and the error.
-func (c *invocation) forEachJob(jobs []record, failureFormat string, do func(record) error) error {
+func (inv *invocation) forEachJob(jobs []record, failureFormat string, do func(record) error) error {
 	errs := make([]error, len(jobs))
 	slots := make(chan struct{}, 16)
 	var all sync.WaitGroup
@@ -156,7 +156,7 @@ func (c *invocation) forEachJob(jobs []record, failureFormat string, do func(rec
 	code := 0
 	for i, err := range errs {
 		if err != nil {
-			c.Errorf(failureFormat, jobs[i].jobID(), err)
+			inv.Errorf(failureFormat, jobs[i].jobID(), err)
 			code = 1
 		}
 	}

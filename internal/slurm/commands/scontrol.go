@@ -26,15 +26,15 @@ const (
   hold|release|requeue JOB...       update JobId=JOB [TimeLimit=[+|-]TIME] [StartTime=TIME] [QOS=QOS]`
 )
 
-func (c *invocation) scontrol(ctx context.Context, opts job.Options, args []string) error {
+func (inv *invocation) scontrol(ctx context.Context, opts job.Options, args []string) error {
 	if len(args) == 0 {
 		return errors.New("expected a command such as show job: see scontrol --help")
 	}
 	switch verb := strings.ToLower(args[0]); verb {
 	case "show":
-		return c.show(ctx, opts, args[1:])
+		return inv.show(ctx, opts, args[1:])
 	case "hold", "uhold", "release":
-		return c.changeJobs(ctx, args[1:], func(api *client.Client, j record) error {
+		return inv.changeJobs(ctx, args[1:], func(api *client.Client, j record) error {
 			if j.State != string(work.Queued) {
 				return nil // As in Slurm, a running job is unaffected.
 			}
@@ -47,16 +47,16 @@ func (c *invocation) scontrol(ctx context.Context, opts job.Options, args []stri
 		if job.InsideJob() {
 			signal.Ignore(syscall.SIGTERM)
 		}
-		return c.changeJobs(ctx, args[1:], func(api *client.Client, j record) error { return requeue(ctx, api, j) })
+		return inv.changeJobs(ctx, args[1:], func(api *client.Client, j record) error { return requeue(ctx, api, j) })
 	case "update":
-		return c.update(ctx, args[1:])
+		return inv.update(ctx, args[1:])
 	case "ping":
-		api, err := c.Connect()
+		api, err := inv.Connect()
 		if err == nil {
 			_, err = api.Whoami(ctx)
 		}
 		if err == nil {
-			fmt.Fprintf(c.Out, "Slurmctld(primary) at %s is UP\n", api.Server())
+			fmt.Fprintf(inv.Out, "Slurmctld(primary) at %s is UP\n", api.Server())
 		}
 		return err
 	}
@@ -64,7 +64,7 @@ func (c *invocation) scontrol(ctx context.Context, opts job.Options, args []stri
 }
 
 // changeJobs calls change for the unfinished tasks of the named jobs.
-func (c *invocation) changeJobs(ctx context.Context, lists []string, change func(*client.Client, record) error) error {
+func (inv *invocation) changeJobs(ctx context.Context, lists []string, change func(*client.Client, record) error) error {
 	refs, err := parseJobRefs(splitJobLists(lists...))
 	if err != nil {
 		return err
@@ -72,20 +72,20 @@ func (c *invocation) changeJobs(ctx context.Context, lists []string, change func
 	if refs == nil {
 		return errors.New("too few arguments: expected a job ID")
 	}
-	api, jobs, err := c.findJobs(ctx, client.TaskQuery{Everyone: true}, refs)
+	api, jobs, err := inv.findJobs(ctx, client.TaskQuery{Everyone: true}, refs)
 	if err != nil {
 		return err
 	}
 	active := slices.DeleteFunc(slices.Clone(jobs), func(j record) bool { return j.Terminal() })
-	err = c.forEachJob(active, "job %s: %s", func(j record) error { return change(api, j) })
+	err = inv.forEachJob(active, "job %s: %s", func(j record) error { return change(api, j) })
 	for _, ref := range refs {
 		switch {
 		case slices.ContainsFunc(active, ref.matches):
 			continue
 		case slices.ContainsFunc(jobs, ref.matches):
-			c.Errorf("Job has already finished for job %s; gpupool task rerun submits it again", ref.text)
+			inv.Errorf("Job has already finished for job %s; gpupool task rerun submits it again", ref.text)
 		default:
-			c.Errorf("%s for job %s", invalidJob, ref.text)
+			inv.Errorf("%s for job %s", invalidJob, ref.text)
 		}
 		err = console.ExitWith(1)
 	}
@@ -119,7 +119,7 @@ func awaitStart(ctx context.Context, api *client.Client, id uint64) error {
 	return ctx.Err()
 }
 
-func (c *invocation) update(ctx context.Context, args []string) error {
+func (inv *invocation) update(ctx context.Context, args []string) error {
 	var jobs []string
 	var change apitype.TaskChange
 	var extension time.Duration
@@ -154,7 +154,7 @@ func (c *invocation) update(ctx context.Context, args []string) error {
 			return fmt.Errorf("invalid value in %s", args[i])
 		}
 	}
-	return c.changeJobs(ctx, jobs, func(api *client.Client, j record) error {
+	return inv.changeJobs(ctx, jobs, func(api *client.Client, j record) error {
 		jobChange := change
 		if extension != 0 {
 			if j.timeLimit() == 0 || j.timeLimit()+extension <= 0 {

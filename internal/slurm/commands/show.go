@@ -18,7 +18,7 @@ import (
 )
 
 // show implements scontrol show.
-func (c *invocation) show(ctx context.Context, opts job.Options, args []string) error {
+func (inv *invocation) show(ctx context.Context, opts job.Options, args []string) error {
 	// Joining with = makes "job 7" and "job=7" equivalent.
 	given, name, _ := strings.Cut(strings.Join(args, "="), "=")
 	entity := strings.TrimSuffix(strings.ToLower(given), "s")
@@ -31,11 +31,11 @@ func (c *invocation) show(ctx context.Context, opts job.Options, args []string) 
 		if entity == "hostlist" {
 			hosts = []string{hostlist.Compress(hosts)}
 		}
-		fmt.Fprintln(c.Out, strings.Join(hosts, "\n"))
+		fmt.Fprintln(inv.Out, strings.Join(hosts, "\n"))
 		return nil
 	case "config":
 		// Slurm's MaxArraySize is an exclusive bound, so it is one more than gpupool's limit.
-		fmt.Fprintf(c.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
+		fmt.Fprintf(inv.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
 			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArraySize+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION",
 			slurmVersion)
 		return nil
@@ -45,7 +45,7 @@ func (c *invocation) show(ctx context.Context, opts job.Options, args []string) 
 	default:
 		return fmt.Errorf("invalid entity %q for keyword show: expected job, node, partition, hostnames, hostlist or config", given)
 	}
-	api, err := c.Connect()
+	api, err := inv.Connect()
 	if err != nil {
 		return err
 	}
@@ -58,9 +58,9 @@ func (c *invocation) show(ctx context.Context, opts job.Options, args []string) 
 			lines[i] = printable(lines[i])
 		}
 		if opts.Has("oneliner") {
-			fmt.Fprintln(c.Out, strings.Join(lines, " "))
+			fmt.Fprintln(inv.Out, strings.Join(lines, " "))
 		} else {
-			fmt.Fprint(c.Out, strings.Join(lines, "\n   "), "\n\n")
+			fmt.Fprint(inv.Out, strings.Join(lines, "\n   "), "\n\n")
 		}
 	}
 	return err

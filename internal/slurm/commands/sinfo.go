@@ -203,20 +203,20 @@ func sinfoDefaultFormat(opts job.Options) string {
 	return cmp.Or(os.Getenv("SINFO_FORMAT"), "%#P %.5a %.10l %.6D %.6t %N")
 }
 
-func (c *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) error {
+func (inv *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) error {
 	fields := sinfoFields()
 	format, err1 := chooseFormat(opts, fields, sinfoDefaultFormat(opts))
 	names, err2 := hostlist.Expand(opts.Get("nodes"))
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
-	api, err := c.Connect()
+	api, err := inv.Connect()
 	if err != nil {
 		return err
 	}
 	partitions := opts.List("partition")
 	states := opts.List("states")
-	return c.iterate(ctx, opts, func() error {
+	return inv.iterate(ctx, opts, func() error {
 		nodes, err := listNodes(ctx, api)
 		if err != nil {
 			return err
@@ -235,8 +235,8 @@ func (c *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) er
 		if err := sortRows(groups, opts.List("sort"), fields); err != nil {
 			return err
 		}
-		c.printDate(opts)
-		return format.print(c.Out, groups, !opts.Has("noheader"))
+		inv.printDate(opts)
+		return format.print(inv.Out, groups, !opts.Has("noheader"))
 	})
 }
 

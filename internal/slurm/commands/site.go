@@ -49,8 +49,8 @@ func findAlias(aliases []apitype.SlurmAlias, name string) (apitype.SlurmAlias, b
 //
 // Each of the three may be an alias, which the admin has mapped to a pool, a GPU model or both. The first that names a
 // pool selects it, and the default is the server's first pool. The GPU models then filter that pool's node types.
-func (c *invocation) selectNodes(s *submission, opts job.Options) error {
-	partition, err := c.resolvePartition(s.site, opts.Get("partition"))
+func (inv *invocation) selectNodes(s *submission, opts job.Options) error {
+	partition, err := inv.resolvePartition(s.site, opts.Get("partition"))
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 	}
 	// There is nothing to resolve the options against if fetchSite returned an empty site.
 	if len(s.site.Pools) == 0 {
-		c.WarnIgnored(opts, "the server is older than this command; restart it", "constraint", "exclusive")
+		inv.WarnIgnored(opts, "the server is older than this command; restart it", "constraint", "exclusive")
 		return nil
 	}
 
@@ -91,11 +91,11 @@ func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 			r.GPUType = ""
 		}
 	}
-	return c.applyConstraint(s, terms)
+	return inv.applyConstraint(s, terms)
 }
 
 // resolvePartition returns the pool and GPU model of the first known partition in a list.
-func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apitype.SlurmAlias, error) {
+func (inv *invocation) resolvePartition(site apitype.SlurmSite, list string) (apitype.SlurmAlias, error) {
 	if list == "" {
 		return apitype.SlurmAlias{}, nil
 	}
@@ -108,7 +108,7 @@ func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apit
 			known = true
 		}
 		if known && len(names) > 1 && len(site.Pools) > 1 {
-			c.Warnf("a job is queued in one partition: using %s", name)
+			inv.Warnf("a job is queued in one partition: using %s", name)
 		}
 		if known {
 			return alias, nil
@@ -119,7 +119,7 @@ func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apit
 		return apitype.SlurmAlias{}, fmt.Errorf("%s%s is not one of %s; use -p or SBATCH_PARTITION, or %s",
 			invalidPartition, list, strings.Join(site.Pools, ", "), advice)
 	}
-	c.Warnf("there is no partition %s: using %s, the only one; %s", list, site.Pools[0], advice)
+	inv.Warnf("there is no partition %s: using %s, the only one; %s", list, site.Pools[0], advice)
 	return apitype.SlurmAlias{}, nil
 }
 
@@ -135,7 +135,7 @@ func constraintTerms(text string) (terms [][]string) {
 }
 
 // applyConstraint narrows the node types. A feature is an alias, or describes a GPU that the pool has.
-func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
+func (inv *invocation) applyConstraint(s *submission, terms [][]string) error {
 	const advice = "an admin can map it to a pool or a GPU model with slurm.constraints in the server's configuration"
 	inPool := slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool {
 		return n.Pool != cmp.Or(s.spec.Pool, s.site.Pools[0])
@@ -151,7 +151,7 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 		}
 		switch term := strings.Join(features, "|"); {
 		case models == nil:
-			c.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
+			inv.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
 		case slices.Contains(models, "") || len(s.nodeTypes) == 0:
 		// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
 		case !s.filterByGPU(models...): // The call narrows s.nodeTypes, unless no node type would be left.
@@ -216,7 +216,7 @@ func splitGPUName(name, architecture string) (family string, gib float64) {
 }
 
 // warnIgnoredHosts warns that --nodelist and --exclude are ignored, unless every possible placement satisfies them.
-func (c *invocation) warnIgnoredHosts(s *submission, opts job.Options) {
+func (inv *invocation) warnIgnoredHosts(s *submission, opts job.Options) {
 	wanted, _ := hostlist.Expand(opts.Get("nodelist"))
 	excluded, _ := hostlist.Expand(opts.Get("exclude"))
 	var hosts []string
@@ -224,9 +224,9 @@ func (c *invocation) warnIgnoredHosts(s *submission, opts job.Options) {
 		hosts = append(hosts, n.Hosts...)
 	}
 	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return !slices.Contains(wanted, host) }) {
-		c.WarnIgnored(opts, "the scheduler chooses the nodes", "nodelist")
+		inv.WarnIgnored(opts, "the scheduler chooses the nodes", "nodelist")
 	}
 	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(excluded, host) }) {
-		c.WarnIgnored(opts, "the scheduler chooses the nodes", "exclude")
+		inv.WarnIgnored(opts, "the scheduler chooses the nodes", "exclude")
 	}
 }

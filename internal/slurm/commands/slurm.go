@@ -104,8 +104,8 @@ type invocation struct {
 }
 
 // inJob returns the implementation of the commands that run inside a job.
-func (c *invocation) inJob() *stepd.Program {
-	p := &stepd.Program{Console: c.Console}
+func (inv *invocation) inJob() *stepd.Program {
+	p := &stepd.Program{Console: inv.Console}
 	for _, command := range Commands() {
 		p.Commands = append(p.Commands, command.Name)
 	}
@@ -118,51 +118,51 @@ func (c CLI) Main(ctx context.Context, args []string) int {
 	return in.Report(in.dispatch(ctx, args[1:]))
 }
 
-func (c *invocation) dispatch(ctx context.Context, args []string) error {
-	switch c.Name {
+func (inv *invocation) dispatch(ctx context.Context, args []string) error {
+	switch inv.Name {
 	case job.SupervisorCommand:
-		c.Name = "slurmstepd"
-		return c.inJob().Supervise(ctx, args)
+		inv.Name = "slurmstepd"
+		return inv.inJob().Supervise(ctx, args)
 	case job.MailCommand:
-		c.Name = "slurmctld"
-		return c.mailEnd(ctx, args)
+		inv.Name = "slurmctld"
+		return inv.mailEnd(ctx, args)
 	case job.JoinCommand:
-		c.Name = "srun"
-		return c.inJob().Join(ctx, args)
+		inv.Name = "srun"
+		return inv.inJob().Join(ctx, args)
 	case job.StepCommand:
-		c.Name = "srun"
-		return c.inJob().RunRemoteStep(ctx)
+		inv.Name = "srun"
+		return inv.inJob().RunRemoteStep(ctx)
 	case job.SignalCommand:
-		c.Name = "scancel"
+		inv.Name = "scancel"
 		return stepd.SignalLocal(args)
 	}
-	command, known := findCommand(c.Name)
+	command, known := findCommand(inv.Name)
 	if !known {
 		return errors.New("not a Slurm command that gpupool has: see gpupool slurm --help")
 	}
-	submits := c.Name == "sbatch" || c.Name == "srun" || c.Name == "salloc"
+	submits := inv.Name == "sbatch" || inv.Name == "srun" || inv.Name == "salloc"
 	table := newOptionTable(command.options + " h,help usage V,version")
 	// In a submission the first operand ends the options, because the rest belongs to the user's command.
 	opts, operands, err := table.parse(args, !submits)
 	switch {
 	case err != nil && submits:
-		return console.BadOption("%s; see %s --help", err, c.Name)
+		return console.BadOption("%s; see %s --help", err, inv.Name)
 	case err != nil:
-		return fmt.Errorf("%w; see %s --help", err, c.Name)
+		return fmt.Errorf("%w; see %s --help", err, inv.Name)
 	case opts.Has("help") || opts.Has("usage"):
-		fmt.Fprintf(c.Out, "%s. This is gpupool's %s: see docs/slurm.md.\n\nUsage: %s\n\nOptions:\n%s",
-			command.Summary, c.Name, strings.TrimSpace(c.Name+" [OPTION...] "+command.operands), table.help())
+		fmt.Fprintf(inv.Out, "%s. This is gpupool's %s: see docs/slurm.md.\n\nUsage: %s\n\nOptions:\n%s",
+			command.Summary, inv.Name, strings.TrimSpace(inv.Name+" [OPTION...] "+command.operands), table.help())
 		return nil
 	case opts.Has("version"):
-		fmt.Fprintf(c.Out, "slurm %s (gpupool %s)\n", slurmVersion, c.cli.Version)
+		fmt.Fprintf(inv.Out, "slurm %s (gpupool %s)\n", slurmVersion, inv.cli.Version)
 		return nil
 	case len(operands) > 0 && command.operands == "":
-		return fmt.Errorf("unexpected argument %q; see %s --help", operands[0], c.Name)
+		return fmt.Errorf("unexpected argument %q; see %s --help", operands[0], inv.Name)
 	}
 	if name := opts.Get("clusters"); name != "" && name != "all" && name != job.ClusterName {
-		c.Warnf("--clusters=%s has no effect: the only cluster is %s", name, job.ClusterName)
+		inv.Warnf("--clusters=%s has no effect: the only cluster is %s", name, job.ClusterName)
 	}
-	return command.run(c, ctx, opts, operands)
+	return command.run(inv, ctx, opts, operands)
 }
 
 func isTerminal(stream any) bool {

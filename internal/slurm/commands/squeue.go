@@ -110,7 +110,7 @@ func (j record) nodesOrReason() string {
 	return j.nodeList()
 }
 
-func (c *invocation) squeue(ctx context.Context, given job.Options, operands []string) error {
+func (inv *invocation) squeue(ctx context.Context, given job.Options, operands []string) error {
 	opts := slices.Concat(environmentOptions("SQUEUE_", newOptionTable("sort= states= partition= account= qos= array all")), given)
 	fallback := cmp.Or(os.Getenv("SQUEUE_FORMAT"), "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R")
 	switch {
@@ -129,7 +129,7 @@ func (c *invocation) squeue(ctx context.Context, given job.Options, operands []s
 	if err := cmp.Or(err1, err2, err3); err != nil {
 		return err
 	}
-	api, err := c.Connect()
+	api, err := inv.Connect()
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (c *invocation) squeue(ctx context.Context, given job.Options, operands []s
 	if len(refs) == 0 && len(filter.names) == 1 {
 		q.Name = filter.names[0]
 	}
-	return c.iterate(ctx, opts, func() error {
+	return inv.iterate(ctx, opts, func() error {
 		if len(refs) == 0 && len(filter.states) > 0 {
 			q.Since = time.Now().Add(-minJobAge)
 		}
@@ -152,7 +152,7 @@ func (c *invocation) squeue(ctx context.Context, given job.Options, operands []s
 			return err
 		}
 		if len(jobs) == 0 && len(refs) == 1 {
-			fmt.Fprintln(c.Err, "slurm_load_jobs error:", invalidJob)
+			fmt.Fprintln(inv.Err, "slurm_load_jobs error:", invalidJob)
 			return console.ExitWith(1)
 		}
 		jobs = slices.DeleteFunc(filter.apply(jobs, record.state), func(j record) bool { return j.Terminal() && len(filter.states) == 0 })
@@ -163,8 +163,8 @@ func (c *invocation) squeue(ctx context.Context, given job.Options, operands []s
 		if err := sortRows(jobs, opts.List("sort"), fields); err != nil {
 			return err
 		}
-		c.printDate(opts)
-		return format.print(c.Out, jobs, !opts.Has("noheader"))
+		inv.printDate(opts)
+		return format.print(inv.Out, jobs, !opts.Has("noheader"))
 	})
 }
 
@@ -179,14 +179,14 @@ func queueOrder(a, b record) int {
 	return cmp.Or(strings.Compare(a.Pool, b.Pool), cmp.Compare(rank(a), rank(b)))
 }
 
-func (c *invocation) printDate(opts job.Options) {
+func (inv *invocation) printDate(opts job.Options) {
 	if (opts.Has("long") || opts.Has("iterate")) && !opts.Has("noheader") {
-		fmt.Fprintln(c.Out, time.Now().Format("Mon Jan 02 15:04:05 2006"))
+		fmt.Fprintln(inv.Out, time.Now().Format("Mon Jan 02 15:04:05 2006"))
 	}
 }
 
 // iterate calls report once, or every --iterate seconds.
-func (c *invocation) iterate(ctx context.Context, opts job.Options, report func() error) error {
+func (inv *invocation) iterate(ctx context.Context, opts job.Options, report func() error) error {
 	if !opts.Has("iterate") {
 		return report()
 	}
@@ -198,7 +198,7 @@ func (c *invocation) iterate(ctx context.Context, opts job.Options, report func(
 		if err := report(); err != nil {
 			return err
 		}
-		fmt.Fprintln(c.Out)
+		fmt.Fprintln(inv.Out)
 		if !console.Sleep(ctx, interval) {
 			return nil
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/stepd"
 )
 
-func (c *invocation) srun(ctx context.Context, given job.Options, command []string) error {
+func (inv *invocation) srun(ctx context.Context, given job.Options, command []string) error {
 	if len(command) == 0 {
 		return console.Failf("No command given to execute.")
 	}
@@ -22,55 +22,55 @@ func (c *invocation) srun(ctx context.Context, given job.Options, command []stri
 		return errors.New("heterogeneous jobs are not supported: run each component with its own srun")
 	}
 	opts := slices.Concat(environmentOptions("SRUN_", newOptionTable(srunOptions)), given)
-	if err := c.checkOptions(opts); err != nil {
+	if err := inv.checkOptions(opts); err != nil {
 		return err
 	}
-	c.WarnIgnored(opts, "srun waits for all of its tasks", "wait")
+	inv.WarnIgnored(opts, "srun waits for all of its tasks", "wait")
 	switch id := opts.Get("jobid"); {
 	case job.InsideJob() && (id == "" || id == os.Getenv("SLURM_JOB_ID")):
-		return c.inJob().RunStep(ctx, opts, command)
+		return inv.inJob().RunStep(ctx, opts, command)
 	case id != "":
-		return c.srunInOtherJob(ctx, opts, command)
+		return inv.srunInOtherJob(ctx, opts, command)
 	}
 	// Inside a job the SLURM_ variables describe that job. Outside, some are defaults for srun.
 	var defaults job.Options
 	if os.Getenv(job.Variable) == "" { // The environment was not inherited from a job.
 		defaults = environmentOptions("SLURM_", newOptionTable("partition= qos= time= account= gres= gpus="))
 	}
-	return c.srunJob(ctx, slices.Concat(defaults, opts), command)
+	return inv.srunJob(ctx, slices.Concat(defaults, opts), command)
 }
 
 // srunJob submits a job that consists of one step, and stays attached to it.
-func (c *invocation) srunJob(ctx context.Context, opts job.Options, command []string) error {
-	s, api, err := c.prepareAttached(ctx, opts, filepath.Base(command[0]), command)
+func (inv *invocation) srunJob(ctx context.Context, opts job.Options, command []string) error {
+	s, api, err := inv.prepareAttached(ctx, opts, filepath.Base(command[0]), command)
 	if err != nil {
 		return err
 	}
-	code, err := c.cli.Foreground(ctx, api, s.spec, opts.Has("pty"))
+	code, err := inv.cli.Foreground(ctx, api, s.spec, opts.Has("pty"))
 	return cmp.Or(s.explainRefusal("Unable to allocate resources: ", err), console.ExitWith(code))
 }
 
 // prepareAttached translates a job of srun or salloc into a task spec.
-func (c *invocation) prepareAttached(ctx context.Context, opts job.Options, name string, command []string) (*submission, *client.Client, error) {
-	s, api, err := c.prepare(ctx, opts, name, command)
+func (inv *invocation) prepareAttached(ctx context.Context, opts job.Options, name string, command []string) (*submission, *client.Client, error) {
+	s, api, err := inv.prepare(ctx, opts, name, command)
 	if err != nil {
 		return nil, nil, err
 	}
 	if err := s.attachEnvironment(nil); err != nil {
 		return nil, nil, err
 	}
-	c.hintNoGPU(s.job)
-	return s, api, c.setDependencies(ctx, api, &s.spec, opts.Get("dependency"))
+	inv.hintNoGPU(s.job)
+	return s, api, inv.setDependencies(ctx, api, &s.spec, opts.Get("dependency"))
 }
 
 // srunInOtherJob runs a step in an allocation of salloc. In any other job it runs one task on the first
 // node, as in srun --jobid=N --pty bash.
-func (c *invocation) srunInOtherJob(ctx context.Context, opts job.Options, command []string) error {
+func (inv *invocation) srunInOtherJob(ctx context.Context, opts job.Options, command []string) error {
 	refs, err := parseJobRefs([]string{opts.Get("jobid")})
 	if err != nil {
 		return err
 	}
-	api, jobs, err := c.findJobs(ctx, client.TaskQuery{States: []string{activeStates}}, refs)
+	api, jobs, err := inv.findJobs(ctx, client.TaskQuery{States: []string{activeStates}}, refs)
 	if err != nil {
 		return err
 	}
@@ -87,10 +87,10 @@ func (c *invocation) srunInOtherJob(ctx context.Context, opts job.Options, comma
 			supported := slices.Contains([]string{"jobid", "pty", "overlap", "unbuffered", "quiet"}, s.Name)
 			// checkOptions has warned of the options that never have an effect, and tuning hints get no warning.
 			if !supported && noEffectReason(s.Name) == "" && !isHint(s.Name) {
-				c.Warnf("--%s has no effect: with --jobid, srun runs one task on the job's first node", s.Name)
+				inv.Warnf("--%s has no effect: with --jobid, srun runs one task on the job's first node", s.Name)
 			}
 		}
 	}
-	code, err := c.cli.Exec(ctx, api, jobs[0].ID, command, opts.Has("pty"))
+	code, err := inv.cli.Exec(ctx, api, jobs[0].ID, command, opts.Has("pty"))
 	return cmp.Or(err, console.ExitWith(code))
 }

@@ -39,8 +39,8 @@ type submission struct {
 }
 
 // prepare connects to the server and translates a job.
-func (c *invocation) prepare(ctx context.Context, opts job.Options, defaultName string, args []string) (*submission, *client.Client, error) {
-	api, err := c.Connect()
+func (inv *invocation) prepare(ctx context.Context, opts job.Options, defaultName string, args []string) (*submission, *client.Client, error) {
+	api, err := inv.Connect()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -48,12 +48,12 @@ func (c *invocation) prepare(ctx context.Context, opts job.Options, defaultName 
 	if err != nil {
 		return nil, nil, err
 	}
-	s, err := c.newSubmission(site, opts, defaultName, args)
+	s, err := inv.newSubmission(site, opts, defaultName, args)
 	// The nodes of a job reach each other through the server. Other hosts cannot use its Unix socket, so they need a
 	// saved login. SharedHome means that jobs run on several hosts with common home directories, and api.Here that
 	// this client uses the socket.
 	maySpanHosts := err == nil && site.SharedHome && s.job.Layout.Nodes > 1 && s.hostCount() > 1
-	if maySpanHosts && api.Here() && !c.cli.HasLogin() {
+	if maySpanHosts && api.Here() && !inv.cli.HasLogin() {
 		err = errors.New("a job of several nodes must reach the server from each of them: run gpupool login once")
 	}
 	return s, api, err
@@ -67,12 +67,12 @@ func (s *submission) hostCount() (n int) {
 }
 
 // newSubmission translates the options that sbatch, srun and salloc share. args become the supervisor's arguments.
-func (c *invocation) newSubmission(site apitype.SlurmSite, opts job.Options, defaultName string, args []string) (*submission, error) {
+func (inv *invocation) newSubmission(site apitype.SlurmSite, opts job.Options, defaultName string, args []string) (*submission, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	s := &submission{site: site, job: job.Job{FromSalloc: c.Name == "salloc"}}
+	s := &submission{site: site, job: job.Job{FromSalloc: inv.Name == "salloc"}}
 	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(o job.Option) bool { return o.Name == "wrap" })
 	s.spec = apitype.TaskSpec{
 		Name:     cmp.Or(opts.Get("job-name"), defaultName),
@@ -90,7 +90,7 @@ func (c *invocation) newSubmission(site apitype.SlurmSite, opts job.Options, def
 	if s.job.FromSalloc {
 		s.spec.Labels[labelPrefix+"salloc"] = "1"
 	}
-	for _, translate := range []func(*submission, job.Options) error{c.setResources, setPriority, setTimes, c.setDirectory, c.setMail} {
+	for _, translate := range []func(*submission, job.Options) error{inv.setResources, setPriority, setTimes, inv.setDirectory, inv.setMail} {
 		if err := translate(s, opts); err != nil {
 			return nil, err
 		}
@@ -145,7 +145,7 @@ func setTimes(s *submission, opts job.Options) error {
 	return err
 }
 
-func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
+func (inv *invocation) setDirectory(s *submission, opts job.Options) (err error) {
 	s.spec.Dir, err = filepath.Abs(opts.Get("chdir"))
 	if err != nil {
 		return fmt.Errorf("cannot find the working directory: %w", err)
@@ -153,7 +153,7 @@ func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
 	s.job.SubmitDir, _ = os.Getwd()
 	s.job.SubmitHost, _ = os.Hostname()
 	if info, err := os.Stat(s.spec.Dir); err != nil || !info.IsDir() {
-		c.Warnf("%s is not a directory: the job fails unless it exists when the job starts", s.spec.Dir)
+		inv.Warnf("%s is not a directory: the job fails unless it exists when the job starts", s.spec.Dir)
 	}
 	return nil
 }

@@ -184,7 +184,7 @@ func shortName(node string) string {
 
 // withCommandsOnPath makes sure that srun and the other Slurm commands resolve to gpupool's inside the job. If they are
 // missing or belong to a real Slurm, it creates links in dir and puts dir first on PATH.
-func (c *Program) withCommandsOnPath(env []string, dir string) []string {
+func (prog *Program) withCommandsOnPath(env []string, dir string) []string {
 	self, err := os.Executable()
 	if err != nil {
 		return env
@@ -192,7 +192,7 @@ func (c *Program) withCommandsOnPath(env []string, dir string) []string {
 	if found, _, err := program.Find("srun", "", env); err == nil && IsOwnLink(found, self) {
 		return env
 	}
-	for _, name := range c.Commands {
+	for _, name := range prog.Commands {
 		_ = os.Symlink(self, filepath.Join(dir, name)) // On failure, the script reports the missing command.
 	}
 	if path := program.Getenv(env, "PATH"); path != "" {

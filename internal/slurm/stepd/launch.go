@@ -57,7 +57,7 @@ type stepTask struct {
 }
 
 // runStep runs a step on all of its nodes, and returns the status with the highest code.
-func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
+func (prog *Program) runStep(ctx context.Context, s *step) (status, error) {
 	if err := s.reserve(ctx); err != nil {
 		return status{}, err
 	}
@@ -77,18 +77,18 @@ func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 		defer cancel()
 	}
 	// Every node gets a copy of srun's input. With --pty, only the first node gets it.
-	inputs, err := broadcast(c.In, len(steps), s.srunOptions.Has("pty"))
+	inputs, err := broadcast(prog.In, len(steps), s.srunOptions.Has("pty"))
 	if err != nil {
 		return status{}, err
 	}
 	result, err := runAll(ctx, len(steps), s.killOnBadExit(), func(ctx context.Context, i int) (status, error) {
 		if s.reserved[i].node == s.node {
-			return c.runNodeStep(ctx, steps[i], inputs[i])
+			return prog.runNodeStep(ctx, steps[i], inputs[i])
 		}
-		return c.execNodeStep(ctx, s.id, s.reserved[i].node, steps[i], inputs[i])
+		return prog.execNodeStep(ctx, s.id, s.reserved[i].node, steps[i], inputs[i])
 	})
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		c.Errorf("*** STEP %d.%d CANCELLED DUE TO TIME LIMIT ***", s.id, s.number)
+		prog.Errorf("*** STEP %d.%d CANCELLED DUE TO TIME LIMIT ***", s.id, s.number)
 	}
 	for _, p := range s.reserved {
 		closeAll(p.locks)
@@ -132,11 +132,11 @@ func runAll(ctx context.Context, n int, failFast bool, run func(context.Context,
 }
 
 // execNodeStep runs a nodeStep on another node of the job, through the API.
-func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step nodeStep, in io.Reader) (status, error) {
+func (prog *Program) execNodeStep(ctx context.Context, id uint64, node int, step nodeStep, in io.Reader) (status, error) {
 	step.Env = slices.DeleteFunc(slices.Clone(step.Env), isNodeVariable)
 	encoded, err1 := json.Marshal(step)
 	self, err2 := os.Executable()
-	api, err3 := c.Connect()
+	api, err3 := prog.Connect()
 	if err := cmp.Or(err1, err2, err3); err != nil {
 		return status{}, err
 	}
@@ -145,7 +145,7 @@ func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step no
 	description := fmt.Sprintf("%0*d%s", lengthDigits, len(encoded), encoded)
 	input := io.MultiReader(strings.NewReader(description), cmp.Or[io.Reader](in, strings.NewReader("")))
 	run := apitype.Exec{Command: []string{self, "slurm", job.StepCommand, strconv.Itoa(step.Number)}}
-	exit, err := api.Exec(ctx, id, node, run, client.Streams{In: input, Out: c.Out, Err: c.Err})
+	exit, err := api.Exec(ctx, id, node, run, client.Streams{In: input, Out: prog.Out, Err: prog.Err})
 	switch {
 	case ctx.Err() != nil:
 		// A container runtime does not kill an exec'd command when its caller disconnects.
@@ -170,12 +170,12 @@ const lengthDigits = 8
 
 // RunRemoteStep runs on the target node of execNodeStep. It reads the step's description from standard input and runs
 // its tasks.
-func (c *Program) RunRemoteStep(ctx context.Context) error {
+func (prog *Program) RunRemoteStep(ctx context.Context) error {
 	var step nodeStep
 	// Nothing beyond the description may be read, because the tasks inherit the descriptor.
-	digits, _ := io.ReadAll(io.LimitReader(c.In, lengthDigits))
+	digits, _ := io.ReadAll(io.LimitReader(prog.In, lengthDigits))
 	length, _ := strconv.ParseInt(string(digits), 10, 64)
-	encoded, _ := io.ReadAll(io.LimitReader(c.In, length))
+	encoded, _ := io.ReadAll(io.LimitReader(prog.In, length))
 	if err := json.Unmarshal(encoded, &step); err != nil || len(step.Tasks) == 0 || len(step.Command) == 0 {
 		return errors.New("the step's description is not in the input: use srun")
 	}
@@ -183,12 +183,12 @@ func (c *Program) RunRemoteStep(ctx context.Context) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP) // SIGHUP means that srun disconnected
 	defer stop()
 	setProcessName(launcherName)
-	result, err := c.runNodeStep(ctx, step, c.In)
+	result, err := prog.runNodeStep(ctx, step, prog.In)
 	return cmp.Or(err, console.ExitWith(result.code))
 }
 
 // runNodeStep runs a step's tasks on this node.
-func (c *Program) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) (status, error) {
+func (prog *Program) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) (status, error) {
 	// The input need not be copied if all tasks after the first read from files.
 	onlyFirst := !slices.ContainsFunc(step.Tasks[1:], func(t stepTask) bool { return t.Stdin == "" })
 	inputs, err := broadcast(in, len(step.Tasks), onlyFirst)
@@ -197,23 +197,23 @@ func (c *Program) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) 
 	}
 	return runAll(ctx, len(step.Tasks), step.KillOnBadExit, func(ctx context.Context, i int) (status, error) {
 		task := step.Tasks[i]
-		result, err := c.runTask(ctx, step, task, inputs[i])
+		result, err := prog.runTask(ctx, step, task, inputs[i])
 		if result.signal != 0 {
 			name := result.signal.String()
-			c.Errorf("%s: task %d: %s", step.Host, task.Rank, strings.ToUpper(name[:1])+name[1:])
+			prog.Errorf("%s: task %d: %s", step.Host, task.Rank, strings.ToUpper(name[:1])+name[1:])
 		} else if result.code != 0 {
-			c.Errorf("%s: task %d: Exited with exit code %d", step.Host, task.Rank, result.code)
+			prog.Errorf("%s: task %d: Exited with exit code %d", step.Host, task.Rank, result.code)
 		}
 		return result, err
 	})
 }
 
-func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in io.Reader) (status, error) {
+func (prog *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in io.Reader) (status, error) {
 	env := step.taskEnvironment(task)
 	// Slurm looks in the working directory after PATH, and exits with execve's errno.
 	path, code, err := program.Find(step.Command[0], step.Dir, []string{"PATH=" + program.Getenv(env, "PATH") + ":" + step.Dir})
 	if err != nil {
-		c.Errorf("execve(): %s", err)
+		prog.Errorf("execve(): %s", err)
 		return status{code: map[int]int{program.NotFound: int(syscall.ENOENT), program.NotExecutable: int(syscall.EACCES)}[code]}, nil
 	}
 	cmd := exec.CommandContext(ctx, path, step.Command[1:]...)
@@ -226,7 +226,7 @@ func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in 
 		proc.Signal(syscall.SIGKILL, append(proc.ScanDescendants(cmd.Process.Pid), cmd.Process.Pid)...)
 		return nil
 	}
-	finish, err := c.connectStreams(cmd, task, step.Label)
+	finish, err := prog.connectStreams(cmd, task, step.Label)
 	defer finish()
 	if err != nil {
 		return status{}, err
@@ -271,7 +271,7 @@ func (s nodeStep) taskEnvironment(task stepTask) []string {
 }
 
 // connectStreams gives a task its files or srun's streams. Call finish when the task has ended.
-func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (finish func(), err error) {
+func (prog *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (finish func(), err error) {
 	var files []*os.File
 	var drains []func()
 	finish = func() {
@@ -291,7 +291,7 @@ func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (fini
 		cmd.Stdin = f
 		files = append(files, f)
 	}
-	cmd.Stdout, cmd.Stderr = c.Out, c.Err
+	cmd.Stdout, cmd.Stderr = prog.Out, prog.Err
 	for stream, path := range map[*io.Writer]string{&cmd.Stdout: task.Stdout, &cmd.Stderr: task.Stderr} {
 		if path != "" {
 			f, err := program.OpenOutput(path, 0)

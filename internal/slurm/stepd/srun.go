@@ -16,21 +16,21 @@ import (
 )
 
 // RunStep runs srun as a step of the job that this process belongs to.
-func (c *Program) RunStep(ctx context.Context, opts job.Options, command []string) error {
+func (prog *Program) RunStep(ctx context.Context, opts job.Options, command []string) error {
 	a, err := currentAllocation()
 	if err != nil {
 		return err
 	}
-	return c.srunStep(ctx, a, opts, command, os.Environ())
+	return prog.srunStep(ctx, a, opts, command, os.Environ())
 }
 
-func (c *Program) srunStep(ctx context.Context, a *allocation, opts job.Options, command, env []string) error {
-	c.WarnIgnored(opts, "it applies to a job, and this is a step", "begin", "dependency", "hold", "signal")
+func (prog *Program) srunStep(ctx context.Context, a *allocation, opts job.Options, command, env []string) error {
+	prog.WarnIgnored(opts, "it applies to a job, and this is a step", "begin", "dependency", "hold", "signal")
 	// A step has no memory limit of its own. Warn, unless it asks for all of the job's memory (0) or repeats the job's
 	// option.
 	memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu")
 	if memory.Name != "" && memory.Value != "0" && memory != a.Options.Last(memory.Name) {
-		c.WarnIgnored(opts, "steps share the job's memory limit", memory.Name)
+		prog.WarnIgnored(opts, "steps share the job's memory limit", memory.Name)
 	}
 	step, err := a.planStep(opts, command, job.ExportedEnvironment(env, opts.Get("export")))
 	if err != nil {
@@ -38,14 +38,14 @@ func (c *Program) srunStep(ctx context.Context, a *allocation, opts job.Options,
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	step.onReserved = func() { go c.forwardSignals(ctx, step, catchSignals()) }
+	step.onReserved = func() { go prog.forwardSignals(ctx, step, catchSignals()) }
 	setProcessName(launcherName)
-	result, err := c.runStep(ctx, step)
+	result, err := prog.runStep(ctx, step)
 	return cmp.Or(err, console.ExitWith(result.code))
 }
 
 // forwardSignals passes signals that were sent to srun on to its tasks.
-func (c *Program) forwardSignals(ctx context.Context, s *step, signals <-chan os.Signal) {
+func (prog *Program) forwardSignals(ctx context.Context, s *step, signals <-chan os.Signal) {
 	for received := range signals {
 		sig, _ := received.(syscall.Signal)
 		if s.srunOptions.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
@@ -56,12 +56,12 @@ func (c *Program) forwardSignals(ctx context.Context, s *step, signals <-chan os
 			if reservation.node == s.node {
 				continue
 			}
-			api, err := c.Connect()
+			api, err := prog.Connect()
 			if err == nil {
 				err = SignalNode(ctx, api, s.id, reservation.node, toStep(s.number), sig)
 			}
 			if err != nil && ctx.Err() == nil {
-				c.Errorf("cannot signal the tasks on %s: %s", s.hosts[reservation.node], err)
+				prog.Errorf("cannot signal the tasks on %s: %s", s.hosts[reservation.node], err)
 			}
 		}
 	}
@@ -77,7 +77,7 @@ func JoinArguments(opts job.Options, command []string) ([]string, error) {
 
 // Join implements the command that JoinArguments builds: it runs a step inside a job of salloc. It starts with the
 // gpupool task's environment, so it rebuilds the SLURM_* variables.
-func (c *Program) Join(ctx context.Context, args []string) error {
+func (prog *Program) Join(ctx context.Context, args []string) error {
 	var opts job.Options
 	if len(args) < 2 || json.Unmarshal([]byte(args[0]), &opts) != nil {
 		return errors.New("the step's description is damaged: use srun")
@@ -95,5 +95,5 @@ func (c *Program) Join(ctx context.Context, args []string) error {
 		// As in Slurm, the job's task count is not inherited from outside.
 		opts = append(opts, job.Option{Name: "ntasks-per-node", Value: "1"})
 	}
-	return c.srunStep(ctx, a, opts, args[1:], c.withCommandsOnPath(a.environment(), a.stateDir))
+	return prog.srunStep(ctx, a, opts, args[1:], prog.withCommandsOnPath(a.environment(), a.stateDir))
 }

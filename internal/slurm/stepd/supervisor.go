@@ -59,7 +59,7 @@ func statusOf(state *os.ProcessState) status {
 }
 
 // Supervise is the entry point of a job's main process. args are the arguments after job.SupervisorCommand.
-func (c *Program) Supervise(ctx context.Context, args []string) error {
+func (prog *Program) Supervise(ctx context.Context, args []string) error {
 	signals := catchSignals()
 	a, err := currentAllocation()
 	if err != nil {
@@ -70,7 +70,7 @@ func (c *Program) Supervise(ctx context.Context, args []string) error {
 		return errors.New("the job is damaged: submit it again")
 	}
 
-	s := &supervisor{Program: c, allocation: a, fromSbatch: script != nil, began: time.Now()}
+	s := &supervisor{Program: prog, allocation: a, fromSbatch: script != nil, began: time.Now()}
 	cleanUp, err := a.makeStateDir()
 	if err != nil {
 		return err

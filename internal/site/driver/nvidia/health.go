@@ -106,11 +106,11 @@ type diagnosis struct {
 }
 
 // escalate replaces the verdict if the new one is more severe.
-func (a *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
-	if severity(verdict) > severity(a.Action) {
-		a.Action = verdict
-		a.Reason = reason
-		a.Remedy = repair
+func (d *diagnosis) escalate(verdict gpu.Verdict, reason, repair string) {
+	if severity(verdict) > severity(d.Action) {
+		d.Action = verdict
+		d.Reason = reason
+		d.Remedy = repair
 	}
 }
 

@@ -13,33 +13,33 @@ type keyedMutex struct {
 }
 
 // lock acquires the locks in sorted order, which prevents deadlock, and returns the unlock function.
-func (l *keyedMutex) lock(ctx context.Context, names ...string) (func(), error) {
+func (m *keyedMutex) lock(ctx context.Context, names ...string) (func(), error) {
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	for i, n := range names {
-		if err := l.lockOne(ctx, n); err != nil {
-			l.unlock(names[:i])
+		if err := m.lockOne(ctx, n); err != nil {
+			m.unlock(names[:i])
 			return nil, err
 		}
 	}
-	return func() { l.unlock(names) }, nil
+	return func() { m.unlock(names) }, nil
 }
 
-func (l *keyedMutex) lockOne(ctx context.Context, name string) error {
+func (m *keyedMutex) lockOne(ctx context.Context, name string) error {
 	for {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		l.mu.Lock()
-		if l.held == nil {
-			l.held = map[string]chan struct{}{}
+		m.mu.Lock()
+		if m.held == nil {
+			m.held = map[string]chan struct{}{}
 		}
-		released := l.held[name]
+		released := m.held[name]
 		if released == nil {
-			l.held[name] = make(chan struct{})
-			l.mu.Unlock()
+			m.held[name] = make(chan struct{})
+			m.mu.Unlock()
 			return nil
 		}
-		l.mu.Unlock()
+		m.mu.Unlock()
 		select {
 		case <-released:
 		case <-ctx.Done():
@@ -48,11 +48,11 @@ func (l *keyedMutex) lockOne(ctx context.Context, name string) error {
 	}
 }
 
-func (l *keyedMutex) unlock(names []string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (m *keyedMutex) unlock(names []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for _, n := range names {
-		close(l.held[n])
-		delete(l.held, n)
+		close(m.held[n])
+		delete(m.held, n)
 	}
 }

@@ -33,8 +33,8 @@ func NewMemoryMonitor(command []string) *MemoryMonitor {
 
 // Memory measures devices, named by UUID as in CUDA_VISIBLE_DEVICES, or all that NVML shows if ids is empty. It leaves
 // out devices that NVML does not know.
-func (h *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []DeviceMemory, err error) {
-	gpus, err := h.list(ctx)
+func (m *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []DeviceMemory, err error) {
+	gpus, err := m.list(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func (h *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 			continue
 		}
 		// The field MIG asks for the GPU's MIG state too: its GPU instances (GIs) and their compute instances (CIs).
-		r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpState, GPU: g.UUID, MIG: g.HasMIG})
+		r, err := m.lib.call(ctx, protocol.Request{Op: protocol.OpState, GPU: g.UUID, MIG: g.HasMIG})
 		if err != nil {
 			return nil, err
 		}
@@ -64,7 +64,7 @@ func (h *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 			if i < 0 {
 				continue
 			}
-			total, err := h.instanceMiB(ctx, g.UUID, gi)
+			total, err := m.instanceMiB(ctx, g.UUID, gi)
 			if err != nil {
 				return nil, err
 			}
@@ -86,11 +86,11 @@ func deviceMemory(id string, totalMiB, usedMiB int64, procs []protocol.Process) 
 	return d
 }
 
-func (h *MemoryMonitor) instanceMiB(ctx context.Context, gpuID string, gi protocol.GPUInstance) (int64, error) {
+func (m *MemoryMonitor) instanceMiB(ctx context.Context, gpuID string, gi protocol.GPUInstance) (int64, error) {
 	if gi.Profile == protocol.UnknownProfile {
 		return gi.MemoryMiB, nil
 	}
-	r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpProfiles, GPU: gpuID})
+	r, err := m.lib.call(ctx, protocol.Request{Op: protocol.OpProfiles, GPU: gpuID})
 	for _, p := range r.Profiles {
 		if p.ID == gi.Profile {
 			return p.MemoryMiB, nil
@@ -99,19 +99,19 @@ func (h *MemoryMonitor) instanceMiB(ctx context.Context, gpuID string, gi protoc
 	return 0, err
 }
 
-func (h *MemoryMonitor) list(ctx context.Context) ([]protocol.GPUInfo, error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.gpus != nil {
-		return h.gpus, nil
+func (m *MemoryMonitor) list(ctx context.Context) ([]protocol.GPUInfo, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.gpus != nil {
+		return m.gpus, nil
 	}
-	r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpCount})
+	r, err := m.lib.call(ctx, protocol.Request{Op: protocol.OpCount})
 	if err != nil {
 		return nil, err
 	}
 	var gpus []protocol.GPUInfo
 	for i := range r.Count {
-		d, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpDescribe, Index: i})
+		d, err := m.lib.call(ctx, protocol.Request{Op: protocol.OpDescribe, Index: i})
 		if err != nil {
 			if ctx.Err() != nil {
 				return nil, err
@@ -120,6 +120,6 @@ func (h *MemoryMonitor) list(ctx context.Context) ([]protocol.GPUInfo, error) {
 		}
 		gpus = append(gpus, *d.GPU)
 	}
-	h.gpus = gpus
+	m.gpus = gpus
 	return gpus, nil
 }

@@ -50,8 +50,8 @@ type mpsDaemon struct {
 	Shm     string `json:"shm,omitempty"` // the directory that is its /dev/shm; "" = the host's
 }
 
-func (p mpsDaemon) alive() bool {
-	return p.PID > 0 && processStartTime(p.PID) == p.Started && p.Started > 0
+func (d mpsDaemon) alive() bool {
+	return d.PID > 0 && processStartTime(d.PID) == d.Started && d.Started > 0
 }
 
 // maxSocketPath is the maximum length of a Unix socket's path.

@@ -143,7 +143,7 @@ func (o occupancy) hasOwnInstance() bool {
 	return slices.ContainsFunc(o.slices, func(p ownedSlice) bool { return p.isMIG() && !p.StaticInstance })
 }
 
-func (p ownedSlice) usesMPS() bool { return p.Mode == gpu.ModeShared && !p.part.TimeSliced }
+func (s ownedSlice) usesMPS() bool { return s.Mode == gpu.ModeShared && !s.part.TimeSliced }
 
 // needsMPS reports whether any share on the GPU should use MPS. It does not check that MPS is available.
 func (o occupancy) needsMPS() bool { return slices.ContainsFunc(o.slices, ownedSlice.usesMPS) }

@@ -56,9 +56,9 @@ type sliceRecord struct {
 }
 
 // requested returns the slice as it was passed to CreateSlices.
-func (p sliceRecord) requested() driver.Slice {
-	s := p.Slice
-	if p.WholeGPURequested {
+func (r sliceRecord) requested() driver.Slice {
+	s := r.Slice
+	if r.WholeGPURequested {
 		s.Mode = gpu.ModeWhole
 		s.Profile = ""
 		s.Start = 0
@@ -66,7 +66,7 @@ func (p sliceRecord) requested() driver.Slice {
 	return s
 }
 
-func (p sliceRecord) isMIG() bool { return p.Mode == gpu.ModeMIG }
+func (r sliceRecord) isMIG() bool { return r.Mode == gpu.ModeMIG }
 
 // devices returns the CUDA_VISIBLE_DEVICES entry of each slice.
 func (r *partRecord) devices() []string {

@@ -83,20 +83,20 @@ func Connect(kubeconfig string) (*Client, string, error) {
 }
 
 // GetJSON reads any path of the API server.
-func (a *Client) GetJSON(ctx context.Context, path string) ([]byte, error) {
-	return a.Get().RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON).DoRaw(ctx)
+func (c *Client) GetJSON(ctx context.Context, path string) ([]byte, error) {
+	return c.Get().RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON).DoRaw(ctx)
 }
 
 // CreatePod creates a pod, or returns the existing one of that name.
-func (a *Client) CreatePod(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
-	p, err := a.ownedByInstallation(ctx, p)
+func (c *Client) CreatePod(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
+	p, err := c.ownedByInstallation(ctx, p)
 	var created corev1.Pod
 	if err != nil {
 		return &created, err
 	}
-	err = a.Post().Namespace(p.Namespace).Resource("pods").Body(p).Do(ctx).Into(&created)
+	err = c.Post().Namespace(p.Namespace).Resource("pods").Body(p).Do(ctx).Into(&created)
 	if apierrors.IsAlreadyExists(err) {
-		return a.GetPod(ctx, p.Namespace, p.Name)
+		return c.GetPod(ctx, p.Namespace, p.Name)
 	}
 	return &created, err
 }
@@ -104,12 +104,12 @@ func (a *Client) CreatePod(ctx context.Context, p *corev1.Pod) (*corev1.Pod, err
 // ownedByInstallation makes gpupool's ServiceAccount an owner of a pod in its namespace. Kubernetes
 // then deletes the pod on helm uninstall, which leaves the namespace. The UID is not cached, since a
 // pod with a stale owner would be deleted at once.
-func (a *Client) ownedByInstallation(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
+func (c *Client) ownedByInstallation(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
 	if p.Namespace != "gpupool" {
 		return p, nil
 	}
 	var account corev1.ServiceAccount
-	err := a.Get().Namespace(p.Namespace).Resource("serviceaccounts").Name("gpupool").Do(ctx).Into(&account)
+	err := c.Get().Namespace(p.Namespace).Resource("serviceaccounts").Name("gpupool").Do(ctx).Into(&account)
 	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) { // A server outside the cluster may have another account.
 		return p, nil
 	}
@@ -125,33 +125,33 @@ func (a *Client) ownedByInstallation(ctx context.Context, p *corev1.Pod) (*corev
 
 // DeletePod deletes a pod with a grace period. It is no error if the pod is gone, or has been
 // replaced.
-func (a *Client) DeletePod(ctx context.Context, p *corev1.Pod, seconds int64) error {
+func (c *Client) DeletePod(ctx context.Context, p *corev1.Pod, seconds int64) error {
 	o := metav1.DeleteOptions{GracePeriodSeconds: &seconds}
 	if p.UID != "" {
 		o.Preconditions = &metav1.Preconditions{UID: &p.UID}
 	}
-	err := a.Delete().Namespace(p.Namespace).Resource("pods").Name(p.Name).Body(&o).Do(ctx).Error()
+	err := c.Delete().Namespace(p.Namespace).Resource("pods").Name(p.Name).Body(&o).Do(ctx).Error()
 	return IgnoreStatus(err, http.StatusNotFound, http.StatusConflict)
 }
 
 // GetPod reads a pod.
-func (a *Client) GetPod(ctx context.Context, namespace, name string) (*corev1.Pod, error) {
+func (c *Client) GetPod(ctx context.Context, namespace, name string) (*corev1.Pod, error) {
 	var p corev1.Pod
-	return &p, a.Get().Namespace(namespace).Resource("pods").Name(name).Do(ctx).Into(&p)
+	return &p, c.Get().Namespace(namespace).Resource("pods").Name(name).Do(ctx).Into(&p)
 }
 
 // PatchPod applies a strategic merge patch to a pod, or to one of its subresources.
-func (a *Client) PatchPod(ctx context.Context, p *corev1.Pod, patch MergePatch, subresource ...string) error {
+func (c *Client) PatchPod(ctx context.Context, p *corev1.Pod, patch MergePatch, subresource ...string) error {
 	body, err := json.Marshal(patch)
 	if err != nil {
 		return err
 	}
-	return a.Patch(types.StrategicMergePatchType).Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(subresource...).Body(body).Do(ctx).Error()
+	return c.Patch(types.StrategicMergePatchType).Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(subresource...).Body(body).Do(ctx).Error()
 }
 
 // PatchPodStatus patches the status of a pod. It fails if another pod has taken its name.
-func (a *Client) PatchPodStatus(ctx context.Context, p *corev1.Pod, status MergePatch) error {
-	return a.PatchPod(ctx, p, MergePatch{"metadata": MergePatch{"uid": p.UID}, "status": status}, "status")
+func (c *Client) PatchPodStatus(ctx context.Context, p *corev1.Pod, status MergePatch) error {
+	return c.PatchPod(ctx, p, MergePatch{"metadata": MergePatch{"uid": p.UID}, "status": status}, "status")
 }
 
 // StatusCode returns the HTTP status of an API error, or 0.
@@ -183,9 +183,9 @@ const PolicyBinding = AdmissionAPI + "/mutatingadmissionpolicybindings/gpupool"
 
 // GateRemoved reports whether neither the webhook nor the policy is installed. Any error other
 // than "not found" leaves that unknown, and pods stay gated.
-func (a *Client) GateRemoved(ctx context.Context) bool {
+func (c *Client) GateRemoved(ctx context.Context) bool {
 	for _, path := range []string{webhook.ConfigurationPath, PolicyBinding} {
-		_, err := a.GetJSON(ctx, path)
+		_, err := c.GetJSON(ctx, path)
 		if StatusCode(err) != http.StatusNotFound {
 			return false
 		}

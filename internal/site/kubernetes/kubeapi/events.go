@@ -14,9 +14,9 @@ func ReferenceTo(p *corev1.Pod) corev1.ObjectReference {
 }
 
 // RecordEvent records an event on an object.
-func (a *Client) RecordEvent(ctx context.Context, object corev1.ObjectReference, message string) error {
+func (c *Client) RecordEvent(ctx context.Context, object corev1.ObjectReference, message string) error {
 	now := metav1.NewTime(time.Now())
-	return a.Post().Namespace(object.Namespace).Resource("events").Body(&corev1.Event{
+	return c.Post().Namespace(object.Namespace).Resource("events").Body(&corev1.Event{
 		ObjectMeta:     metav1.ObjectMeta{GenerateName: object.Name + ".", Namespace: object.Namespace},
 		InvolvedObject: object,
 		Reason:         "GPUPool",

@@ -15,9 +15,9 @@ import (
 type MergePatch = map[string]any
 
 // ListJobs lists the Jobs that match a label selector, in one namespace or, with "", in all.
-func (a *Client) ListJobs(ctx context.Context, namespace, label string) (out []*batchv1.Job, err error) {
+func (c *Client) ListJobs(ctx context.Context, namespace, label string) (out []*batchv1.Job, err error) {
 	var l batchv1.JobList
-	text, err := a.Get().AbsPath(jobsPath(namespace)).Param("labelSelector", label).SetHeader("Accept", "application/json").DoRaw(ctx)
+	text, err := c.Get().AbsPath(jobsPath(namespace)).Param("labelSelector", label).SetHeader("Accept", "application/json").DoRaw(ctx)
 	if err == nil {
 		err = json.Unmarshal(text, &l)
 	}
@@ -35,12 +35,12 @@ func jobsPath(namespace string) string {
 }
 
 // CreateJob creates a Job, and returns it as it was stored.
-func (a *Client) CreateJob(ctx context.Context, j *batchv1.Job) (*batchv1.Job, error) {
+func (c *Client) CreateJob(ctx context.Context, j *batchv1.Job) (*batchv1.Job, error) {
 	body, err := json.Marshal(j)
 	if err != nil {
 		return nil, err
 	}
-	text, err := a.Post().AbsPath(jobsPath(j.Namespace)).
+	text, err := c.Post().AbsPath(jobsPath(j.Namespace)).
 		SetHeader("Content-Type", "application/json").
 		SetHeader("Accept", "application/json").
 		Body(body).DoRaw(ctx)
@@ -52,7 +52,7 @@ func (a *Client) CreateJob(ctx context.Context, j *batchv1.Job) (*batchv1.Job, e
 }
 
 // PatchJob applies a merge patch to a Job. It fails if another Job has taken its name.
-func (a *Client) PatchJob(ctx context.Context, j *batchv1.Job, patch MergePatch) error {
+func (c *Client) PatchJob(ctx context.Context, j *batchv1.Job, patch MergePatch) error {
 	meta, _ := patch["metadata"].(MergePatch) // it may have none yet
 	if meta == nil {
 		meta = MergePatch{}
@@ -62,22 +62,22 @@ func (a *Client) PatchJob(ctx context.Context, j *batchv1.Job, patch MergePatch)
 	if err != nil {
 		return err
 	}
-	return a.Patch(types.MergePatchType).AbsPath(jobsPath(j.Namespace), j.Name).Body(body).Do(ctx).Error()
+	return c.Patch(types.MergePatchType).AbsPath(jobsPath(j.Namespace), j.Name).Body(body).Do(ctx).Error()
 }
 
 // DeleteJob deletes a Job in the foreground, so that it exists until its pods are gone.
-func (a *Client) DeleteJob(ctx context.Context, j *batchv1.Job) error {
+func (c *Client) DeleteJob(ctx context.Context, j *batchv1.Job) error {
 	if j.DeletionTimestamp != nil {
 		return nil
 	}
 	body := fmt.Sprintf(`{"propagationPolicy":"Foreground","preconditions":{"uid":%q}}`, j.UID)
-	err := a.Delete().AbsPath(jobsPath(j.Namespace), j.Name).SetHeader("Content-Type", "application/json").Body([]byte(body)).Do(ctx).Error()
+	err := c.Delete().AbsPath(jobsPath(j.Namespace), j.Name).SetHeader("Content-Type", "application/json").Body([]byte(body)).Do(ctx).Error()
 	return IgnoreStatus(err, http.StatusNotFound)
 }
 
 // PodsOfJob lists the pods of a job.
-func (a *Client) PodsOfJob(ctx context.Context, namespace, job string) ([]corev1.Pod, error) {
+func (c *Client) PodsOfJob(ctx context.Context, namespace, job string) ([]corev1.Pod, error) {
 	var l corev1.PodList
-	err := a.Get().Namespace(namespace).Resource("pods").Param("labelSelector", batchv1.JobNameLabel+"="+job).Do(ctx).Into(&l)
+	err := c.Get().Namespace(namespace).Resource("pods").Param("labelSelector", batchv1.JobNameLabel+"="+job).Do(ctx).Into(&l)
 	return l.Items, err
 }

@@ -38,8 +38,8 @@ func NewTaskPods(a site.Adopted, pods []*corev1.Pod) *TaskPods {
 	return k
 }
 
-func (k *TaskPods) memberID(member int) runner.ID {
-	return runner.ID{Task: uint64(k.Task), Epoch: k.Epoch, Member: member}
+func (p *TaskPods) memberID(member int) runner.ID {
+	return runner.ID{Task: uint64(p.Task), Epoch: p.Epoch, Member: member}
 }
 
 // Restore loads the adopted tasks that were recovered from the journal after a restart.

@@ -95,11 +95,11 @@ type clockReader struct {
 }
 
 // RoundTrip implements http.RoundTripper.
-func (t clockReader) RoundTrip(r *http.Request) (*http.Response, error) {
-	resp, err := t.RoundTripper.RoundTrip(r)
+func (c clockReader) RoundTrip(r *http.Request) (*http.Response, error) {
+	resp, err := c.RoundTripper.RoundTrip(r)
 	if err == nil {
 		if at, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
-			t.clock.Store(at.Unix())
+			c.clock.Store(at.Unix())
 		}
 	}
 	return resp, err

@@ -141,8 +141,8 @@ func (e *Exporters) poll(ctx context.Context, x *exporter) {
 }
 
 // record adds a scrape, or notes its error.
-func (x *exporter) record(at time.Time, usages []dcgm.Usage, err error) {
-	x.err = err
+func (e *exporter) record(at time.Time, usages []dcgm.Usage, err error) {
+	e.err = err
 	if err != nil {
 		return
 	}
@@ -150,17 +150,17 @@ func (x *exporter) record(at time.Time, usages []dcgm.Usage, err error) {
 	for _, u := range usages {
 		latest.pods[u.Pod] = append(latest.pods[u.Pod], u)
 	}
-	x.scrapes = append(x.scrapes[max(0, len(x.scrapes)-scrapeWindow+1):], latest)
+	e.scrapes = append(e.scrapes[max(0, len(e.scrapes)-scrapeWindow+1):], latest)
 }
 
 // usageOf returns the recent utilisation of each of a pod's GPUs, or nil unless every scrape has
 // all of them and is from after the pod began.
-func (x *exporter) usageOf(pod string, startedAt time.Time, gpus int, now time.Time) []dcgm.Usage {
-	if len(x.scrapes) < scrapeWindow || now.Sub(x.scrapes[scrapeWindow-1].at) > maxScrapeAge || x.scrapes[0].at.Before(startedAt) {
+func (e *exporter) usageOf(pod string, startedAt time.Time, gpus int, now time.Time) []dcgm.Usage {
+	if len(e.scrapes) < scrapeWindow || now.Sub(e.scrapes[scrapeWindow-1].at) > maxScrapeAge || e.scrapes[0].at.Before(startedAt) {
 		return nil
 	}
 	var out []dcgm.Usage
-	for _, s := range x.scrapes {
+	for _, s := range e.scrapes {
 		usages := s.pods[pod]
 		if len(usages) != gpus {
 			return nil
@@ -191,17 +191,17 @@ func (e *Exporters) byNode() map[string]*exporter {
 	return out
 }
 
-func (x *exporter) lastScrape() (at time.Time) {
-	if n := len(x.scrapes); n > 0 {
-		at = x.scrapes[n-1].at
+func (e *exporter) lastScrape() (at time.Time) {
+	if n := len(e.scrapes); n > 0 {
+		at = e.scrapes[n-1].at
 	}
 	return at
 }
 
 // lacksPodLabels reports whether the last scrape has GPUs but attributes none to a pod.
-func (x *exporter) lacksPodLabels() bool {
-	n := len(x.scrapes)
-	return n > 0 && len(x.scrapes[n-1].pods) == 1 && x.scrapes[n-1].pods[""] != nil
+func (e *exporter) lacksPodLabels() bool {
+	n := len(e.scrapes)
+	return n > 0 && len(e.scrapes[n-1].pods) == 1 && e.scrapes[n-1].pods[""] != nil
 }
 
 // Usage returns a sample for each assigned device. A device that no exporter reports gets -1 (unknown), so it is not

@@ -10,8 +10,8 @@ type replicaSet struct {
 // Gang implements Kind. The gang is staggered, because a rolling update creates each pod only once the previous one is
 // ready. An ordered StatefulSet always does so.
 // Size is 1 because each pod is scheduled alone.
-func (x *replicaSet) Gang(*corev1.Pod, Gang) Gang {
-	return Gang{Size: 1, DesiredPods: valueOr(x.Spec.Replicas, 1), Staggered: true}
+func (s *replicaSet) Gang(*corev1.Pod, Gang) Gang {
+	return Gang{Size: 1, DesiredPods: valueOr(s.Spec.Replicas, 1), Staggered: true}
 }
 
 // SuspendField implements Kind.

@@ -34,21 +34,21 @@ type job struct {
 //
 // For example, a Job with 4 completions and a parallelism of 4 is a gang of 4. That gang is Essential: the Job cannot
 // run without it, so preemption suspends the Job. With a parallelism of 2, Size is 1 and DesiredPods starts at 2.
-func (x *job) Gang(p *corev1.Pod, _ Gang) Gang {
-	g := Gang{Size: 1, DesiredPods: valueOr(x.Spec.Parallelism, 1)}
-	if x.Spec.Completions == nil { // a work queue creates no pod after the first has succeeded
-		if x.Status.Succeeded > 0 {
+func (j *job) Gang(p *corev1.Pod, _ Gang) Gang {
+	g := Gang{Size: 1, DesiredPods: valueOr(j.Spec.Parallelism, 1)}
+	if j.Spec.Completions == nil { // a work queue creates no pod after the first has succeeded
+		if j.Status.Succeeded > 0 {
 			g.DesiredPods = 0
 		}
 		return g
 	}
-	completions := *x.Spec.Completions
+	completions := *j.Spec.Completions
 	if g.DesiredPods >= completions {
 		g.Size, g.Essential = max(1, completions), true
 		// Only an Indexed Job with a subdomain, by which its pods find each other, is certain to be a gang.
-		g.MaybeIndependent = g.Size > 1 && (x.Spec.CompletionMode != batchv1.IndexedCompletion || p.Spec.Subdomain == "")
+		g.MaybeIndependent = g.Size > 1 && (j.Spec.CompletionMode != batchv1.IndexedCompletion || p.Spec.Subdomain == "")
 	}
-	g.DesiredPods = max(0, min(g.DesiredPods, completions-x.Status.Succeeded-countIndexes(x.Status.FailedIndexes)))
+	g.DesiredPods = max(0, min(g.DesiredPods, completions-j.Status.Succeeded-countIndexes(j.Status.FailedIndexes)))
 	return g
 }
 
@@ -64,19 +64,19 @@ func countIndexes(list string) (n int) {
 }
 
 // SuspendField implements Kind.
-func (x *job) SuspendField() []string {
-	if x.Metadata.Labels[LabelOrigin] != "" {
+func (j *job) SuspendField() []string {
+	if j.Metadata.Labels[LabelOrigin] != "" {
 		return nil
 	}
 	return []string{"spec", "suspend"}
 }
 
 // State implements Kind.
-func (x *job) State() State { return x.Status.Conditions.state(x.Spec.Suspend) }
+func (j *job) State() State { return j.Status.Conditions.state(j.Spec.Suspend) }
 
 // ignoresDisruptions reports whether its podFailurePolicy is the one rule that gpupool adds.
-func (x *job) ignoresDisruptions() bool {
-	p := x.Spec.PodFailurePolicy
+func (j *job) ignoresDisruptions() bool {
+	p := j.Spec.PodFailurePolicy
 	if p == nil || len(p.Rules) != 1 || p.Rules[0].Action != batchv1.PodFailurePolicyActionIgnore {
 		return false
 	}

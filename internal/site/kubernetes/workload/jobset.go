@@ -39,13 +39,13 @@ type replicatedJob struct {
 // time form a stage. For example, if "train" waits for "download" to complete, they are in stages 1 and 0, and so in
 // different gangs. If it waits only for "download" to be ready, they share a stage, and the gang is staggered: some of
 // its pods are created only once others run.
-func (x *jobSet) Gang(p *corev1.Pod, childGang Gang) Gang {
+func (s *jobSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 	podRole := p.Labels[labelReplicatedJob]
-	staggered := x.Spec.StartupPolicy.StartupPolicyOrder == "InOrder" || x.Metadata.Annotations[annotationExclusive] != ""
+	staggered := s.Spec.StartupPolicy.StartupPolicyOrder == "InOrder" || s.Metadata.Annotations[annotationExclusive] != ""
 	stages := map[string]int{}
 	var roles []Role
-	for i := range x.Spec.ReplicatedJobs {
-		j := &x.Spec.ReplicatedJobs[i]
+	for i := range s.Spec.ReplicatedJobs {
+		j := &s.Spec.ReplicatedJobs[i]
 		r := Role{Name: j.Name, Template: &j.Template.Spec.Template}
 		for _, d := range j.DependsOn { // DependsOn can only name earlier Jobs, so their stages are known.
 			if d.Status == "Complete" {
@@ -78,7 +78,7 @@ func (x *jobSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 func (*jobSet) SuspendField() []string { return []string{"spec", "suspend"} }
 
 // State implements Kind.
-func (x *jobSet) State() State { return x.Status.Conditions.state(x.Spec.Suspend) }
+func (s *jobSet) State() State { return s.Status.Conditions.state(s.Spec.Suspend) }
 
 // trainJob is a TrainJob of Kubeflow Trainer, which runs as a JobSet.
 type trainJob struct{ unknownOwner }

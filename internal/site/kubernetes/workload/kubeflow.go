@@ -63,23 +63,23 @@ func (s *kubeflowSpec) UnmarshalJSON(text []byte) error {
 }
 
 // Gang implements Kind. The gang consists of the job's GPU pods, and its Size is how many of them must start together.
-func (x *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
-	g := gangOf(x.Spec.roles, strings.ToLower(cmp.Or(p.Labels[labelReplicaType], p.Labels[labelJobRole])))
+func (j *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
+	g := gangOf(j.Spec.roles, strings.ToLower(cmp.Or(p.Labels[labelReplicaType], p.Labels[labelJobRole])))
 	totalPods := 0
-	for _, r := range x.Spec.roles {
+	for _, r := range j.Spec.roles {
 		totalPods += r.DesiredPods
 	}
 
 	// minAvailable also counts pods without GPUs, which are never gated. So all pods that it makes optional are
 	// subtracted from the GPU gang. For example, with a CPU launcher, 4 GPU workers and a minAvailable of 3, two pods
 	// are optional, so 2 workers must start together.
-	optionalPods := totalPods - valueOr(x.Spec.RunPolicy.SchedulingPolicy.MinAvailable, totalPods)
+	optionalPods := totalPods - valueOr(j.Spec.RunPolicy.SchedulingPolicy.MinAvailable, totalPods)
 	g.Size = max(1, min(g.Size, g.DesiredPods-optionalPods))
 	g.Elastic = g.Size < g.DesiredPods
 
 	g.CountsSucceeded = true
 	// An MPI launcher may be created only once the workers are ready.
-	g.Staggered = x.Kind == "MPIJob" && slices.ContainsFunc(g.Roles, func(r Role) bool { return r.Name == "launcher" })
+	g.Staggered = j.Kind == "MPIJob" && slices.ContainsFunc(g.Roles, func(r Role) bool { return r.Name == "launcher" })
 	return g
 }
 
@@ -87,4 +87,4 @@ func (x *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
 func (*kubeflowJob) SuspendField() []string { return []string{"spec", "runPolicy", "suspend"} }
 
 // State implements Kind.
-func (x *kubeflowJob) State() State { return x.Status.Conditions.state(x.Spec.RunPolicy.Suspend) }
+func (j *kubeflowJob) State() State { return j.Status.Conditions.state(j.Spec.RunPolicy.Suspend) }

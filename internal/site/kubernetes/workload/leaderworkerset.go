@@ -26,8 +26,8 @@ type leaderWorkerSet struct {
 
 // Gang implements Kind. The gang is staggered, because workers are created only once their leader exists, is scheduled
 // or is ready, depending on the configuration.
-func (x *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
-	t := &x.Spec.LeaderWorkerTemplate
+func (s *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
+	t := &s.Spec.LeaderWorkerTemplate
 	workers := max(valueOr(t.Size, 1)-1, 0) // Size includes the leader.
 	podRole := "worker"
 	if p.Labels[labelWorkerIndex] == "0" {
@@ -42,7 +42,7 @@ func (x *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 	g.Staggered = true
 	// A group whose index is beyond the replica count is being scaled down, and wants no pods.
 	// childGang comes from the leaders' StatefulSet, which has more replicas than the spec during a surge.
-	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(x.Spec.Replicas, 1), childGang.DesiredPods) {
+	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(s.Spec.Replicas, 1), childGang.DesiredPods) {
 		g.DesiredPods = 0
 	}
 	return g

@@ -46,23 +46,23 @@ const (
 )
 
 // get reads an API path, subject to readTimeout and timeoutCooldown.
-func (c *Owners) get(ctx context.Context, apiPath string) ([]byte, error) {
+func (o *Owners) get(ctx context.Context, apiPath string) ([]byte, error) {
 	api, _, _ := strings.Cut(apiPath, "/namespaces/")
-	c.mu.Lock()
-	lastTimeout := c.lastTimeout[api]
-	c.mu.Unlock()
+	o.mu.Lock()
+	lastTimeout := o.lastTimeout[api]
+	o.mu.Unlock()
 	if time.Since(lastTimeout) < timeoutCooldown {
 		return nil, context.DeadlineExceeded
 	}
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	text, err := c.fetch(ctx, apiPath)
+	text, err := o.fetch(ctx, apiPath)
 	isBuiltIn := !strings.Contains(api, ".") // Groups such as batch have no conversion webhooks.
 	if time.Since(began) >= readTimeout && !isBuiltIn {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.lastTimeout[api] = time.Now()
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.lastTimeout[api] = time.Now()
 	}
 	return text, err
 }
@@ -98,14 +98,14 @@ func Decode(text []byte) (*Object, error) {
 
 // State says whether the object still creates pods. One that gpupool has suspended counts as active, because
 // gpupool will resume it.
-func (x *Object) State() State {
-	_, stopped := x.Metadata.Annotations[AnnotationStopped]
-	switch s := x.kind.State(); {
-	case x.gone || x.Metadata.DeletionTimestamp != nil:
+func (o *Object) State() State {
+	_, stopped := o.Metadata.Annotations[AnnotationStopped]
+	switch s := o.kind.State(); {
+	case o.gone || o.Metadata.DeletionTimestamp != nil:
 		return Failed
 	case stopped:
 		return Suspended
-	case s == Suspended && x.ResumeField() != nil:
+	case s == Suspended && o.ResumeField() != nil:
 		return Active
 	default:
 		return s
@@ -113,11 +113,11 @@ func (x *Object) State() State {
 }
 
 // ResumeField is the field that resumes an object which gpupool has suspended, or nil.
-func (x *Object) ResumeField() []string {
-	if x.Metadata.Annotations[AnnotationSuspended] == "" {
+func (o *Object) ResumeField() []string {
+	if o.Metadata.Annotations[AnnotationSuspended] == "" {
 		return nil
 	}
-	return x.kind.SuspendField()
+	return o.kind.SuspendField()
 }
 
 // WorkloadOf returns a pod's workload by following its controller references upwards. Cache entries older than since
@@ -125,12 +125,12 @@ func (x *Object) ResumeField() []string {
 //
 // The top owner identifies the workload, and each owner of a known kind refines the gang. For example, in the chain
 // Pod, Job, JobSet, the Job yields a gang of its own pods, and the JobSet widens it to the pods of its other Jobs.
-func (c *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (Workload, error) {
+func (o *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (Workload, error) {
 	w := Workload{Name: "Pod/" + p.Name, UID: p.UID, Gang: singlePodGang()}
 	var top, gangOwner *Object // gangOwner is the highest owner that has set w.Gang.
 	ref := metav1.GetControllerOf(p)
 	for depth := 0; ref != nil && depth < maxDepth; depth++ {
-		x, err := c.object(ctx, p.Namespace, ref, since)
+		x, err := o.object(ctx, p.Namespace, ref, since)
 		if err != nil {
 			return w, err
 		}
@@ -185,24 +185,24 @@ func (w *Workload) noteController(x *Object, ref *metav1.OwnerReference) {
 }
 
 // Read returns the top owner of a workload as it is now.
-func (c *Owners) Read(ctx context.Context, w Workload) (*Object, error) {
+func (o *Owners) Read(ctx context.Context, w Workload) (*Object, error) {
 	_, rest, _ := strings.Cut(w.Path, "/namespaces/")
 	namespace, _, _ := strings.Cut(rest, "/")
-	return c.read(ctx, namespace, w.Path, w.UID)
+	return o.read(ctx, namespace, w.Path, w.UID)
 }
 
-func (c *Owners) cached(namespace string, uid types.UID) *Object {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.objects[namespace+"/"+string(uid)]
+func (o *Owners) cached(namespace string, uid types.UID) *Object {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.objects[namespace+"/"+string(uid)]
 }
 
 // object returns the owner that ref names, from the cache unless it was last read before since.
-func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.OwnerReference, since time.Time) (*Object, error) {
-	if x := c.cached(namespace, ref.UID); x != nil && !x.readAt.Before(since) {
+func (o *Owners) object(ctx context.Context, namespace string, ref *metav1.OwnerReference, since time.Time) (*Object, error) {
+	if x := o.cached(namespace, ref.UID); x != nil && !x.readAt.Before(since) {
 		return x, nil
 	}
-	resource, err := c.resource(ctx, ref.APIVersion, ref.Kind)
+	resource, err := o.resource(ctx, ref.APIVersion, ref.Kind)
 	if apierrors.IsNotFound(err) { // The cluster does not serve that version.
 		return &Object{kind: &unknownOwner{}, forbidden: true}, nil
 	}
@@ -213,7 +213,7 @@ func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.Owner
 	if path.Clean(apiPath) != apiPath {
 		return nil, apierrors.NewBadRequest(fmt.Sprintf("%s %s is not a valid owner of a pod", ref.Kind, ref.Name))
 	}
-	x, err := c.read(ctx, namespace, apiPath, ref.UID)
+	x, err := o.read(ctx, namespace, apiPath, ref.UID)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read %s %s, the owner of a pod: %w", ref.Kind, ref.Name, err)
 	}
@@ -222,16 +222,16 @@ func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.Owner
 
 // read fetches and caches an owner. A deleted one keeps its cached fields, so that its pods can still be traced to
 // the owners above it.
-func (c *Owners) read(ctx context.Context, namespace, apiPath string, uid types.UID) (*Object, error) {
+func (o *Owners) read(ctx context.Context, namespace, apiPath string, uid types.UID) (*Object, error) {
 	began := time.Now()
-	text, err := c.get(ctx, apiPath)
+	text, err := o.get(ctx, apiPath)
 	if apierrors.IsForbidden(err) {
 		// An API server that has just started denies everything until RBAC is loaded. gpupool is always allowed to list
 		// nodes, so trust the denial only if it repeats after that has worked.
-		if _, err := c.get(ctx, "/api/v1/nodes?limit=1"); err != nil {
+		if _, err := o.get(ctx, "/api/v1/nodes?limit=1"); err != nil {
 			return nil, err
 		}
-		text, err = c.get(ctx, apiPath)
+		text, err = o.get(ctx, apiPath)
 	}
 	var x *Object
 	if err == nil {
@@ -242,18 +242,18 @@ func (c *Owners) read(ctx context.Context, namespace, apiPath string, uid types.
 		x = &Object{kind: &unknownOwner{}, forbidden: true}
 	case apierrors.IsNotFound(err), err == nil && x.Metadata.UID != uid:
 		// The owner was deleted or replaced. Mark a copy, because other goroutines may be reading the cached object.
-		x = new(*cmp.Or(c.cached(namespace, uid), &Object{kind: &unknownOwner{}}))
+		x = new(*cmp.Or(o.cached(namespace, uid), &Object{kind: &unknownOwner{}}))
 		x.gone = true
 	case err != nil:
 		return nil, err
 	}
 	x.path, x.readAt = apiPath, began
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.objects) > maxCached {
-		clear(c.objects)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if len(o.objects) > maxCached {
+		clear(o.objects)
 	}
-	c.objects[namespace+"/"+string(uid)] = x
+	o.objects[namespace+"/"+string(uid)] = x
 	return x, nil
 }
 
@@ -265,27 +265,27 @@ func groupPath(version string) string {
 }
 
 // resource returns the plural name of a kind in API paths.
-func (c *Owners) resource(ctx context.Context, version, kind string) (string, error) {
-	c.mu.Lock()
-	name := c.resources[version+"/"+kind]
-	c.mu.Unlock()
+func (o *Owners) resource(ctx context.Context, version, kind string) (string, error) {
+	o.mu.Lock()
+	name := o.resources[version+"/"+kind]
+	o.mu.Unlock()
 	if name != "" {
 		return name, nil
 	}
 	var all metav1.APIResourceList
-	text, err := c.get(ctx, groupPath(version))
+	text, err := o.get(ctx, groupPath(version))
 	if err == nil {
 		err = json.Unmarshal(text, &all)
 	}
 	if err != nil {
 		return "", fmt.Errorf("cannot list the kinds of %s, to which a pod's owner belongs: %w", version, err)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	for _, r := range all.APIResources {
 		if !strings.Contains(r.Name, "/") { // Skip subresources, such as jobs/status.
-			c.resources[version+"/"+r.Kind] = r.Name
+			o.resources[version+"/"+r.Kind] = r.Name
 		}
 	}
-	return cmp.Or(c.resources[version+"/"+kind], strings.ToLower(kind)+"s"), nil
+	return cmp.Or(o.resources[version+"/"+kind], strings.ToLower(kind)+"s"), nil
 }

@@ -26,10 +26,10 @@ type rayCluster struct {
 }
 
 // Gang implements Kind. It counts as KubeRay's GetWorkerGroupDesiredReplicas does.
-func (x *rayCluster) Gang(p *corev1.Pod, _ Gang) Gang {
-	roles := []Role{{Name: rayHeadGroup, MinPods: 1, DesiredPods: 1, Template: &x.Spec.HeadGroupSpec.Template}}
-	for i := range x.Spec.WorkerGroupSpecs {
-		w := &x.Spec.WorkerGroupSpecs[i]
+func (c *rayCluster) Gang(p *corev1.Pod, _ Gang) Gang {
+	roles := []Role{{Name: rayHeadGroup, MinPods: 1, DesiredPods: 1, Template: &c.Spec.HeadGroupSpec.Template}}
+	for i := range c.Spec.WorkerGroupSpecs {
+		w := &c.Spec.WorkerGroupSpecs[i]
 		hosts, maxReplicas := valueOr(w.NumOfHosts, 1), valueOr(w.MaxReplicas, math.MaxInt32)
 		if w.Suspend {
 			maxReplicas = 0
@@ -47,7 +47,7 @@ func (x *rayCluster) Gang(p *corev1.Pod, _ Gang) Gang {
 func (*rayCluster) SuspendField() []string { return []string{"spec", "suspend"} }
 
 // State implements Kind.
-func (x *rayCluster) State() State { return conditions(nil).state(x.Spec.Suspend) }
+func (c *rayCluster) State() State { return conditions(nil).state(c.Spec.Suspend) }
 
 // rayJob is a RayJob, which runs on a RayCluster of its own.
 type rayJob struct {
@@ -60,8 +60,8 @@ type rayJob struct {
 
 // Gang implements Kind. KubeRay submits the job only once all replicas are ready. Without an autoscaler to remove
 // replicas, the gang must therefore include all of them.
-func (x *rayJob) Gang(_ *corev1.Pod, childGang Gang) Gang {
-	if !x.Spec.RayClusterSpec.EnableInTreeAutoscaling && len(childGang.Roles) > 0 {
+func (j *rayJob) Gang(_ *corev1.Pod, childGang Gang) Gang {
+	if !j.Spec.RayClusterSpec.EnableInTreeAutoscaling && len(childGang.Roles) > 0 {
 		for i := range childGang.Roles {
 			childGang.Roles[i].MinPods = childGang.Roles[i].DesiredPods
 		}
@@ -72,14 +72,14 @@ func (x *rayJob) Gang(_ *corev1.Pod, childGang Gang) Gang {
 }
 
 // SuspendField implements Kind. KubeRay rejects the suspension of a job that keeps its cluster (ValidateRayJobSpec).
-func (x *rayJob) SuspendField() []string {
-	if !x.Spec.ShutdownAfterJobFinishes {
+func (j *rayJob) SuspendField() []string {
+	if !j.Spec.ShutdownAfterJobFinishes {
 		return nil
 	}
 	return []string{"spec", "suspend"}
 }
 
 // State implements Kind.
-func (x *rayJob) State() State {
-	return conditions{{x.Status.JobDeploymentStatus, string(corev1.ConditionTrue)}}.state(x.Spec.Suspend)
+func (j *rayJob) State() State {
+	return conditions{{j.Status.JobDeploymentStatus, string(corev1.ConditionTrue)}}.state(j.Spec.Suspend)
 }

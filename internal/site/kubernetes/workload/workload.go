@@ -130,7 +130,7 @@ func (*unknownOwner) Gang(*corev1.Pod, Gang) Gang {
 func (*unknownOwner) SuspendField() []string { return nil }
 
 // State implements Kind.
-func (x *unknownOwner) State() State { return x.Status.Conditions.state(x.Spec.Suspend) }
+func (o *unknownOwner) State() State { return o.Status.Conditions.state(o.Spec.Suspend) }
 
 // independent is an owner whose pods do not depend on each other.
 type independent struct{ unknownOwner }

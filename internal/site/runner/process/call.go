@@ -79,26 +79,26 @@ func subscribe(ctx context.Context, dir protocol.Dir, op string) *subscription {
 const pollInterval = 20 * time.Millisecond
 
 // wait returns after a notification, the shim's exit or pollInterval.
-func (n *subscription) wait() error {
-	if n.conn != nil {
-		if _, err := n.conn.Read(n.buf[:]); err != nil {
-			n.close()
+func (s *subscription) wait() error {
+	if s.conn != nil {
+		if _, err := s.conn.Read(s.buf[:]); err != nil {
+			s.close()
 		}
-		return n.ctx.Err()
+		return s.ctx.Err()
 	}
 	select {
 	case <-time.After(pollInterval):
 		return nil
-	case <-n.ctx.Done():
-		return n.ctx.Err()
+	case <-s.ctx.Done():
+		return s.ctx.Err()
 	}
 }
 
-func (n *subscription) close() {
-	if n.conn != nil {
-		n.stop()
-		_ = n.conn.Close()
-		n.conn = nil
+func (s *subscription) close() {
+	if s.conn != nil {
+		s.stop()
+		_ = s.conn.Close()
+		s.conn = nil
 	}
 }
 

@@ -59,7 +59,7 @@ type cancelOnClose struct {
 }
 
 // Close implements io.Closer.
-func (s cancelOnClose) Close() error {
-	s.stop()
-	return s.PipeReader.Close()
+func (c cancelOnClose) Close() error {
+	c.stop()
+	return c.PipeReader.Close()
 }

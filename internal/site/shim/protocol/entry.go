@@ -126,8 +126,8 @@ type Transfer struct {
 }
 
 // Run runs PackCommand or UnpackCommand of the shim, which writes the archive to out or reads it from in.
-func (c Transfer) Run(ctx context.Context, shim []string, subcommand string, in io.Reader, out io.Writer) error {
-	b, err := json.Marshal(c)
+func (t Transfer) Run(ctx context.Context, shim []string, subcommand string, in io.Reader, out io.Writer) error {
+	b, err := json.Marshal(t)
 	if err != nil {
 		return err
 	}

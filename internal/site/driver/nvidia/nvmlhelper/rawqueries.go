@@ -17,16 +17,16 @@ type queryLog struct {
 }
 
 // record runs a query and records its result, if the library has the function.
-func (r *queryLog) record(call, arg string, query func() (any, nvml.Return)) {
+func (l *queryLog) record(call, arg string, query func() (any, nvml.Return)) {
 	a := protocol.RawQuery{Call: call, Arg: arg, Code: protocol.FunctionNotFound}
-	if r.s.hasSymbol(call) {
+	if l.s.hasSymbol(call) {
 		value, ret := query()
 		a.Code = int(ret)
 		if ret == nvml.SUCCESS {
 			a.Value = fmt.Sprintf("%+v", value)
 		}
 	}
-	r.queries = append(r.queries, a)
+	l.queries = append(l.queries, a)
 }
 
 // rawQueries runs every read-only query that the driver depends on. It omits identifying data: UUIDs, serial
@@ -64,28 +64,28 @@ func (s *server) rawQueries(d nvml.Device) []protocol.RawQuery {
 	return r.queries
 }
 
-func (r *queryLog) recordMIG(d nvml.Device) {
-	r.record("nvmlDeviceGetMigMode", "", func() (any, nvml.Return) {
+func (l *queryLog) recordMIG(d nvml.Device) {
+	l.record("nvmlDeviceGetMigMode", "", func() (any, nvml.Return) {
 		current, pending, ret := d.GetMigMode()
 		return fmt.Sprintf("current %d, pending %d", current, pending), ret
 	})
-	if r.queries[len(r.queries)-1].Code != 0 {
+	if l.queries[len(l.queries)-1].Code != 0 {
 		return
 	}
 	for enum := range nvml.GPU_INSTANCE_PROFILE_COUNT {
 		var info nvml.GpuInstanceProfileInfo
 		arg := strconv.Itoa(enum)
-		r.record("nvmlDeviceGetGpuInstanceProfileInfo", arg, func() (_ any, ret nvml.Return) {
+		l.record("nvmlDeviceGetGpuInstanceProfileInfo", arg, func() (_ any, ret nvml.Return) {
 			info, ret = d.GetGpuInstanceProfileInfo(enum)
 			return info, ret
 		})
 		if info.InstanceCount == 0 {
 			continue
 		}
-		r.record("nvmlDeviceGetGpuInstancePossiblePlacements", arg, func() (any, nvml.Return) {
+		l.record("nvmlDeviceGetGpuInstancePossiblePlacements", arg, func() (any, nvml.Return) {
 			return d.GetGpuInstancePossiblePlacements(&info)
 		})
-		r.record("nvmlDeviceGetGpuInstances", arg, func() (any, nvml.Return) {
+		l.record("nvmlDeviceGetGpuInstances", arg, func() (any, nvml.Return) {
 			gis, ret := d.GetGpuInstances(&info)
 			return fmt.Sprint(len(gis), " instances"), ret
 		})
