@@ -50,6 +50,20 @@ from_debian() {
   echo "$*" >"$out/version"
 }
 
+# upgrade_containerd replaces a containerd that loses output with Debian 13's, which also runs on Debian 12. Before 1.6.22,
+# task.Delete (task.go) closes the pipes of a container that has exited without draining them.
+upgrade_containerd() {
+  local out=$fetched/debian version
+  [[ -x $out/usr/bin/containerd ]] || return 0
+  read -r _ _ version _ < <("$out/usr/bin/containerd" --version)
+  dpkg --compare-versions "${version#v}" lt 1.6.22~ || return 0
+  echo "unpacking Debian 13's containerd in place of $version: once, 33 MB"
+  mkdir -p "$out/debs"
+  ./scripts/debian-download.sh "$out/debs" trixie main containerd
+  dpkg -x "$out"/debs/containerd_*.deb "$out"
+  rm -r "${out:?}/debs"
+}
+
 # build NAME PACKAGE [LDFLAGS] builds a program of tools/kubernetes.mod, unless it exists.
 build() {
   [[ ! -x $built/$1 ]] || return 0
@@ -145,5 +159,6 @@ fi
 for version in $versions; do from_conda "$version" "kubernetes-server=$version"; done
 from_conda tools kubernetes-client=1.33 kubernetes-helm=4.2.0
 from_debian containerd runc containernetworking-plugins busybox-static
+upgrade_containerd
 build_basics
 for word in "$@"; do "build_$word"; done

@@ -15,27 +15,6 @@ cd "$(dirname "$0")/.."
 BRANCHES='535:bookworm 550:trixie'
 PACKAGES=(libnvidia-ml1 libcuda1 nvidia-cuda-mps)
 WHEELS=(nvidia-cuda-nvcc-cu12==12.9.86 nvidia-cuda-runtime-cu12==12.9.79)
-KEYRING=/usr/share/keyrings/debian-archive-keyring.gpg
-
-# archive prints the Debian mirror that this machine is configured with.
-archive() {
-  # shellcheck disable=SC2016 # apt expands these
-  apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |
-    awk '$2 ~ /^(bookworm|trixie|stable|oldstable)$/ && !found {print $1; found = 1}'
-}
-
-# download SUITE DIR fetches the packages into DIR, with package lists of its own.
-download() {
-  local suite=$1 dir=$2
-  mkdir -p "$dir/lists/partial" "$dir/none"
-  echo "deb [signed-by=$KEYRING] $mirror $suite non-free" >"$dir/sources.list"
-  local apt=(apt-get -qq -o "Dir::Etc::SourceList=$dir/sources.list" -o "Dir::Etc::SourceParts=$dir/none"
-    -o "Dir::State::Lists=$dir/lists" -o "Dir::State::status=/dev/null" -o "Dir::Cache=$dir/cache"
-    -o Acquire::Languages=none -o Acquire::Retries=3 -o "APT::Sandbox::User=$(id -un)")
-  # The hooks of the system's configuration act on the system's own lists and cache.
-  printf '#clear APT::Update::%s;\n' Pre-Invoke Post-Invoke Post-Invoke-Success >"$dir/apt.conf"
-  "${apt[@]}" -c "$dir/apt.conf" update && (cd "$dir" && "${apt[@]}" download "${PACKAGES[@]}")
-}
 
 # unpack BRANCH DIR copies the files that tests use out of the packages in DIR.
 unpack() {
@@ -66,14 +45,10 @@ fi
 for pair in $BRANCHES; do
   branch=${pair%:*}
   [[ ! -d bin/nvidia/$branch ]] || continue
-  if ! command -v apt-get >/dev/null || [[ ! -f $KEYRING ]] || ! mirror=$(archive) || [[ -z $mirror ]]; then
-    echo "Tests with NVIDIA's real libraries are skipped: they come from Debian, and this is not Debian."
-    exit 0
-  fi
   echo "fetching NVIDIA's libraries $branch from Debian non-free: once, about 10 MB"
   mkdir -p bin/nvidia
   work=$(mktemp -d "$PWD/bin/nvidia/download.XXXXXX")
-  { download "${pair#*:}" "$work" && unpack "$branch" "$work"; } ||
+  { ./scripts/debian-download.sh "$work" "${pair#*:}" non-free "${PACKAGES[@]}" && unpack "$branch" "$work"; } ||
     echo "gpupool: NVIDIA's libraries $branch could not be fetched: tests that need them are skipped." >&2
   rm -rf "$work"
 done

@@ -1,7 +1,6 @@
 package kubernetes
 
 import (
-	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
@@ -266,23 +265,18 @@ func (c *labCluster) survivesRotation() {
 }
 
 // waitsForSlowReader writes more than a recording retains to a reader that begins late.
-//
-// The container exits only once its output has arrived. Debian 12's containerd 1.6.20 closes a container's pipes at its
-// exit without draining them (task.Delete in task.go; fixed in 1.6.22), so no client could get those bytes.
 func (c *labCluster) waitsForSlowReader() {
 	const size = 150_000_000
-	cmd := c.typedBy(1, inBusybox(fmt.Sprint("head -c ", size-1, " /dev/zero; echo; ", awaitFile("read")), "--name", "paced")...)
+	cmd := c.typedBy(1, inBusybox(fmt.Sprint("head -c ", size, " /dev/zero"))...)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.StdoutPipe()
 	harness.Must(c.T, errors.Join(err, cmd.Start()))
 	first, _ := io.CopyN(io.Discard, out, 1)
 	time.Sleep(10 * time.Second)
-	rest, _ := bufio.NewReader(out).ReadBytes('\n')
-	c.touch(c.podNamed("paced"), "read")
-	total := int(first) + len(rest)
-	if err := cmd.Wait(); err != nil || total != size {
-		c.T.Errorf("%d of %d bytes arrived: %v\n%s", total, size, err, &stderr)
+	rest, _ := io.Copy(io.Discard, out)
+	if err := cmd.Wait(); err != nil || first+rest != size {
+		c.T.Errorf("%d of %d bytes arrived: %v\n%s", first+rest, size, err, &stderr)
 	}
 }
 
