@@ -129,8 +129,8 @@ func RemoveCmd(use, short string, args cobra.PositionalArgs, run func(*cobra.Com
 	return &cobra.Command{Use: strings.TrimSpace("remove " + use), Aliases: []string{"rm", "delete"}, Short: short, Args: args, RunE: run}
 }
 
-// Hidden hides the command names of earlier releases from help and completion. They keep working with their old
-// output, which TestSurface checks.
+// Hidden hides commands from help and completion, and returns them. It is for command names of earlier releases, which
+// keep working with their old output (see TestSurface).
 func Hidden(aliases ...*cobra.Command) []*cobra.Command {
 	for _, c := range aliases {
 		c.Hidden = true

@@ -27,7 +27,10 @@ func (hc *hostChecker) checkPrivileges() Result {
 	for _, c := range []struct {
 		bit  uint
 		name string
-	}{{capSysAdmin, "CAP_SYS_ADMIN"}, {capSetuid, "CAP_SETUID"}, {capSetgid, "CAP_SETGID"}, {capKill, "CAP_KILL"}, {capPtrace, "CAP_SYS_PTRACE"}, {capMknod, "CAP_MKNOD"}} {
+	}{
+		{capSysAdmin, "CAP_SYS_ADMIN"}, {capSetuid, "CAP_SETUID"}, {capSetgid, "CAP_SETGID"},
+		{capKill, "CAP_KILL"}, {capPtrace, "CAP_SYS_PTRACE"}, {capMknod, "CAP_MKNOD"},
+	} {
 		if !hc.hasLinuxCapability(c.bit) {
 			missing = append(missing, c.name)
 		}
@@ -70,6 +73,7 @@ func (hc *hostChecker) checkCgroup() Result {
 	if hc.credentials.uid == 0 {
 		return ok("cgroup v2, with the controllers %s", strings.TrimSpace(controllers))
 	}
+	// A user other than root must be able to write to this process's cgroup, which is listed as "0::PATH".
 	_, own, _ := strings.Cut(hc.readFile("proc/self/cgroup"), "0::")
 	own = firstLine(own)
 	if info := hc.stat("sys/fs/cgroup" + own + "/cgroup.subtree_control"); info == nil || !hc.canReadWrite(info) {
@@ -131,7 +135,7 @@ const minOpenFiles = 4096
 func (hc *hostChecker) checkFileLimit() Result {
 	for line := range strings.Lines(hc.readFile("proc/self/limits")) {
 		rest, found := strings.CutPrefix(line, "Max open files")
-		f := strings.Fields(rest)
+		f := strings.Fields(rest) // the soft limit, the hard limit and the unit
 		if !found || len(f) < 2 {
 			continue
 		}

@@ -14,7 +14,7 @@ import (
 
 // HistoryChecker verifies the invariants of an engine's sequence of facts (journaled state changes): that state
 // transitions are legal, no task is lost or runs twice in one epoch, preemption respects quotas, and replaying the
-// facts gives the same state.
+// facts gives the same state. A lease is a task's allocation of GPUs, and its epoch increases with each placement.
 //
 // A preemption is recorded as a ReservationSet fact. Its ReclaimVictims are preempted to reclaim quota or borrowed
 // GPUs, and its OtherVictims for any other reason. A Placed fact with a non-zero ResumedFromEpoch wakes a parked
@@ -63,6 +63,9 @@ func (h *HistoryChecker) Add(e *Engine, facts []Fact) error {
 }
 
 // checkFact checks a fact against the state before it.
+//
+// In a Submitted fact, a non-zero OnEndOf means that the new task is the on-end command (epilogue) of the task with
+// that ID.
 func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 	switch f := f.(type) {
 	case Submitted:
@@ -266,7 +269,8 @@ func (h *HistoryChecker) checkVictims(f ReservationSet) error {
 	for _, id := range f.ReclaimVictims {
 		t := e.tasks[id]
 		switch {
-		case t == nil || t.lease == nil || t.State != work.StateRunning && !t.lease.stillStarting() && !t.isParked():
+		case t == nil || t.lease == nil ||
+			(t.State != work.StateRunning && !t.lease.stillStarting() && !t.isParked()):
 			return fmt.Errorf("task %d is preempted, but is not running", id)
 		case t.State == work.StateRunning && e.now < min(t.StartedAt, preemptingTask.QueuedAt).Add(p.MinRuntime):
 			// The victim is protected until it has run, or the preemptor has waited, for MinRuntime.
@@ -275,7 +279,8 @@ func (h *HistoryChecker) checkVictims(f ReservationSet) error {
 			victims = append(victims, recall.Victim{Candidate: recall.Candidate{Tenant: t.Spec.Tenant, Parts: t.lease.heldParts()}})
 		}
 	}
-	// Judge the quotas as they will be once the changes in progress have completed.
+	// Judge the quotas as they will be once the changes in progress have completed, under the relaxed rules of a
+	// last-resort search.
 	undo := e.preemption.assumePendingChanges()
 	defer undo()
 	if x := (preemptor{preemption: e.preemption, task: preemptingTask, lastResort: true}); !x.quotasAllow(victims) {

@@ -77,11 +77,11 @@ func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	allAlreadyLeaving := allVictimsAlreadyReleasing(plan)
 	claimsQuota := pr.withinGuarantee && len(plan.Victims) > 0
 	if !found || (allAlreadyLeaving && !claimsQuota) {
+		capacityBeingFreed := found // A plan that gets here needs only capacity that is already being released.
 		if hash, cacheable := pr.hostStateHash(); cacheable {
-			// Here, found implies that the plan needs only capacity that is already being released.
-			t.failedSearch = failedSearch{hash, pr.retryAt, found}
+			t.failedSearch = failedSearch{hash, pr.retryAt, capacityBeingFreed}
 		}
-		return pr.scheduleRetry(found)
+		return pr.scheduleRetry(capacityBeingFreed)
 	}
 
 	// Reserve the capacity for t. It is expected to be free when the slowest victim has released it.
@@ -91,7 +91,8 @@ func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
 		v := pe.tasks[victim.Task]
 		switch {
 		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !pr.includeLowerPriority:
-			// It is leaving anyway, and the other victims already mark the reservation as a preemption.
+			// Do not list this victim, which is leaving anyway. A reservation counts as a preemption if it lists any
+			// victim, and the plan has others.
 		case pr.isQuotaOrLoanVictim(victim):
 			reserved.ReclaimVictims = append(reserved.ReclaimVictims, v.ID)
 		default:
@@ -142,7 +143,7 @@ func (pe *preemption) timeToVacate(victim *Task, action work.MoveKind) time.Dura
 	case work.MoveResizeByRestart, work.MoveMigrate:
 		return victim.restartNotice() + pe.grace(victim)
 	}
-	if victim.Spec.IsExternalLease() {
+	if victim.Spec.IsExternalLease() { // A program outside gpupool holds these GPUs.
 		return victim.releaseGrace()
 	}
 	return pe.grace(victim)
@@ -208,7 +209,7 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 		return work.Reasonf(work.Migrated, "it is migrated so that %s fits", preemptorName)
 	case victim.Action == work.MoveResizeByRestart && victim.RestartAs.GPUs > 0:
 		return work.Reasonf(work.Resized, "it can run on fewer GPUs, and %s needs the capacity", preemptorName)
-	case victim.Action != work.MovePreempt:
+	case victim.Action != work.MovePreempt: // It shrinks because it underuses its GPU.
 		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUtilisation(victimTask), preemptorName)
 	}
 	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position",
@@ -233,26 +234,27 @@ type failedSearch struct {
 // hostStateHash hashes the state of the searched hosts, so that a failed search can be skipped while they are
 // unchanged. cacheable is false if the result also depends on quotas or on other hosts. Such a search is repeated
 // periodically instead.
-func (pr *preemptor) hostStateHash() (n uint64, cacheable bool) {
+func (pr *preemptor) hostStateHash() (hash uint64, cacheable bool) {
 	pe, hosts := pr.preemption, pr.hosts
 	if pr.woken {
 		hosts = []int{pr.task.lease.Parts[0].Host}
 	}
 
-	n = pe.passTriggers.hostGenerations[-1] // the entry for cluster-wide changes
+	hash = pe.passTriggers.hostGenerations[-1] // the entry for cluster-wide changes
 	for _, h := range hosts {
-		n = 31*n + uint64(h)
-		n = 31*n + pe.passTriggers.hostGenerations[h]
+		hash = 31*hash + uint64(h)
+		hash = 31*hash + pe.passTriggers.hostGenerations[h]
 		for _, g := range pe.cluster.Hosts[h].GPUs {
-			n *= 31
+			hash *= 31
 			if pe.cluster.GPUs[g].Reserved {
-				n++
+				hash++
 			}
 		}
 	}
 
-	dependsOnOtherState := pr.withinGuarantee || pr.reclaimsLoan || pr.mayResize || pr.hasLowerPriorityVictims || pr.reservationOverstayed
-	return n, !dependsOnOtherState
+	dependsOnOtherState := pr.withinGuarantee || pr.reclaimsLoan || pr.mayResize ||
+		pr.hasLowerPriorityVictims || pr.reservationOverstayed
+	return hash, !dependsOnOtherState
 }
 
 // searchWouldFail reports whether nothing has changed since the task's last search failed.

@@ -55,6 +55,7 @@ func (f SpecChanged) ApplyTo(s *work.Spec) *work.Spec {
 // for old is then still valid.
 func onlyAddsHosts(old, updated work.Request) bool {
 	removed := func(host string) bool { return !slices.Contains(updated.Hosts, host) }
+	// An empty list allows every host.
 	narrowed := len(updated.Hosts) > 0 && (len(old.Hosts) == 0 || slices.ContainsFunc(old.Hosts, removed))
 	old.Hosts = updated.Hosts // Compare everything but the hosts.
 	return !narrowed && queue.ShapeOf(old) == queue.ShapeOf(updated)
@@ -77,7 +78,7 @@ func (ts *taskStore) changePool(t *Task, to *pool, waiting bool) {
 				if p.Phase != PhaseFreed {
 					ts.leases.charge(l, p, sign)
 				}
-				if len(p.ParkedSlices) > 0 {
+				if len(p.ParkedSlices) > 0 { // The task is parked: it was suspended and gave up these GPU slices.
 					ts.pools.countParked(t, sign)
 				}
 			}

@@ -69,7 +69,7 @@ func (c *Cluster) checkSums() error {
 		// Exactly the schedulable hosts have a usableShape, and it omits GPUs that are out of service.
 		schedulable := h.schedulable()
 		if schedulable != (h.usableShape != nil) ||
-			schedulable && h.usableShape != c.pools[h.Pool].ensureShape(c, h, false) {
+			schedulable && h.usableShape != c.pools[h.Pool].ensureShape(c, h, false /* includeOutOfService */) {
 			return fmt.Errorf("host %s is indexed under the wrong shape", h.Info.Name)
 		}
 	}
@@ -100,17 +100,17 @@ func (c *Cluster) checkGPU(g *GPU) error {
 	var placed []gpu.MIGInstance
 	var mask gpu.Mask
 	milli, mem := 0, int64(0)
-	for _, h := range g.Allocations {
-		if h.Slice.Mode != g.Mode || h.Slice.GPU != g.Number {
-			return fmt.Errorf("a slice of mode %s is on a GPU of mode %s", h.Slice.Mode, g.Mode)
+	for _, alloc := range g.Allocations {
+		if alloc.Slice.Mode != g.Mode || alloc.Slice.GPU != g.Number {
+			return fmt.Errorf("a slice of mode %s is on a GPU of mode %s", alloc.Slice.Mode, g.Mode)
 		}
-		milli += h.Slice.Milli
-		switch h.Slice.Mode {
+		milli += alloc.Slice.Milli
+		switch alloc.Slice.Mode {
 		case gpu.ModeMIG:
-			placed = append(placed, gpu.MIGInstance{Profile: h.Slice.Profile, Start: h.Slice.Start})
-			mask |= c.sliceMask(h.Slice)
+			placed = append(placed, gpu.MIGInstance{Profile: alloc.Slice.Profile, Start: alloc.Slice.Start})
+			mask |= c.sliceMask(alloc.Slice)
 		case gpu.ModeShared:
-			mem += h.Slice.Share.MemMiB
+			mem += alloc.Slice.Share.MemMiB
 		}
 	}
 	if violation := geo.LayoutViolation(placed); violation != "" {
@@ -158,6 +158,9 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 	return nil
 }
 
+// checkHostBuckets verifies a host's cached counters, and that the host is in the right buckets. Each of its device
+// groups (its GPUs of one model) is indexed by two counts: free, the free GPUs, and linked, the largest number of free
+// GPUs in one NVLink domain.
 func (c *Cluster) checkHostBuckets(h *Host) error {
 	schedulable := h.schedulable()
 	if h.cpuLevel != cpuLevelOf(h.FreeCPUMilli) {
@@ -210,7 +213,7 @@ func (c *Cluster) checkMembership(b *bucket, n int, want bool) error {
 	for used := b.nonEmpty; used != 0; used &= used - 1 { // Visit each bin that has members.
 		level := bits.TrailingZeros32(used)
 		bin := b.bins[level]
-		if bin == nil || !bin.has(n) { // bucket.check reports a wrong bit.
+		if bin == nil || !bin.has(n) { // A nil bin means that nonEmpty is wrong, which bucket.check reports.
 			continue
 		}
 		found = level == wantLevel
@@ -283,7 +286,8 @@ func (b *bucket) check() error {
 
 // checkHostIndexes verifies the counters of the host indexes and topology domains.
 func (c *Cluster) checkHostIndexes() error {
-	hosts, free := map[*hostIndex]map[int]int{}, map[*hostIndex]int{}
+	hosts := map[*hostIndex]map[int]int{} // hosts[index][n] counts the schedulable hosts with n free GPUs
+	free := map[*hostIndex]int{}          // the total of those free GPUs
 	for _, h := range c.Hosts {
 		for i := range h.groups {
 			dg := &h.groups[i]

@@ -69,22 +69,22 @@ func Find(c *placement.Cluster, params SearchParams) (Plan, bool) {
 	if params.Request.NeedsNoGPU() || params.MaxVictimPriority < 0 || params.MaxVictimPriority >= work.NumPriorities {
 		return Plan{}, false
 	}
-	x := &search{cluster: c, params: params, trial: c.Try(), candidates: map[work.Owner]*cachedCandidate{}}
-	defer x.trial.Undo()
+	sr := &search{cluster: c, params: params, trial: c.Try(), candidates: map[work.Owner]*cachedCandidate{}}
+	defer sr.trial.Undo()
 	memberQuery := params.Query
-	memberQuery.Request.Members = 0
+	memberQuery.Request.Members = 0 // Ask for a single member instead of the gang.
 	for m := range params.Request.MemberCount() {
 		holder := placement.Holder{Owner: work.Owner{Member: m}, Tenant: params.Tenant}
 		if parts := c.Find(memberQuery); parts != nil {
-			x.trial.Take(holder, parts[0])
-		} else if !x.placeMember(memberQuery, holder) {
+			sr.trial.Take(holder, parts[0])
+		} else if !sr.placeMember(memberQuery, holder) {
 			return Plan{}, false
 		}
 	}
-	plan, ok := x.minimize()
+	plan, ok := sr.minimize()
 	// The members were placed independently, so they may have freed GPUs of different models.
 	if !ok && params.Request.GPUs > 0 && params.Request.MemberCount() > 1 {
-		x.trial.Undo()
+		sr.trial.Undo()
 		return findOnOneModel(c, params)
 	}
 	return plan, ok
@@ -171,7 +171,8 @@ func (s victimSet) compare(o victimSet) int {
 	return cmp.Or(cmp.Compare(s.cost, o.cost), cmp.Compare(len(s.leases), len(o.leases)))
 }
 
-// placeMember places one member by preempting the cheapest set whose restarted victims fit elsewhere.
+// placeMember places one gang member in the trial by preempting the cheapest victim set that works. A set works if the
+// member then fits, and so do all victims that restart at once.
 func (sr *search) placeMember(q placement.Query, holder placement.Holder) bool {
 	// Find the cheapest victim set in each device group.
 	var all []victimSet

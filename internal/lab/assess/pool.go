@@ -73,50 +73,50 @@ func (h *usageHistory) buildAllocations() {
 		device int   // an index into h.devices, or -1 for all of the pod's whole GPUs
 	}
 	var order []holder
-	spans := map[holder][]span{}
-	boards := map[int][]span{} // a GPU counts as allocated if any of its instances is
+	spansByHolder := map[holder][]span{}
+	spansByBoard := map[int][]span{} // a GPU counts as allocated if any of its instances is
 	for i, d := range h.devices {
 		for _, s := range d.spans {
 			if s.state == free || s.state == freeUnmeasured {
 				continue
 			}
-			k := holder{h.boards[d.board].pool, s.pod, -1}
+			key := holder{h.boards[d.board].pool, s.pod, -1}
 			if d.instance != "" || s.pod < 0 {
-				k.device = i
+				key.device = i
 			}
-			if spans[k] == nil {
-				order = append(order, k)
+			if spansByHolder[key] == nil {
+				order = append(order, key)
 			}
-			spans[k] = append(spans[k], s)
-			boards[d.board] = append(boards[d.board], s)
+			spansByHolder[key] = append(spansByHolder[key], s)
+			spansByBoard[d.board] = append(spansByBoard[d.board], s)
 		}
 	}
-	for b, all := range boards { // map order is irrelevant: only sums
-		for _, x := range timeline(all) {
-			for at := x.from; at < x.to; at++ {
+	for b, all := range spansByBoard { // map order is irrelevant: only sums
+		for _, seg := range timeline(all) {
+			for at := seg.from; at < seg.to; at++ {
 				h.boards[b].pool.held[at]++
 			}
 		}
 	}
 	// Split each holder's timeline into allocations.
-	for _, k := range order {
-		x := allocation{}
-		if k.pod >= 0 {
-			x.pod = h.pods[k.pod]
+	for _, key := range order {
+		alloc := allocation{}
+		if key.pod >= 0 {
+			alloc.pod = h.pods[key.pod]
 		}
-		if k.device >= 0 && k.pool.gpuModel != nil {
-			if p, ok := k.pool.gpuModel.Profile(h.devices[k.device].profile); ok {
-				x.profile = &p
+		if key.device >= 0 && key.pool.gpuModel != nil {
+			if p, ok := key.pool.gpuModel.Profile(h.devices[key.device].profile); ok {
+				alloc.profile = &p
 			}
 		}
-		for _, seg := range timeline(spans[k]) {
-			if n := len(x.segments); n > 0 && x.segments[n-1].to < seg.from { // A gap ends the allocation.
-				k.pool.allocations = append(k.pool.allocations, x)
-				x.segments = nil
+		for _, seg := range timeline(spansByHolder[key]) {
+			if n := len(alloc.segments); n > 0 && alloc.segments[n-1].to < seg.from { // A gap ends the allocation.
+				key.pool.allocations = append(key.pool.allocations, alloc)
+				alloc.segments = nil
 			}
-			x.segments = append(x.segments, seg)
+			alloc.segments = append(alloc.segments, seg)
 		}
-		k.pool.allocations = append(k.pool.allocations, x)
+		key.pool.allocations = append(key.pool.allocations, alloc)
 	}
 }
 

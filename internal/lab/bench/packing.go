@@ -196,6 +196,7 @@ type packingRun struct {
 // runAll runs every workload with every seed, several at a time, and returns the runs by workload, then seed.
 func (in *packingInput) runAll(ctx context.Context, o PackingOptions, rules []published.Rule) ([]packingRun, error) {
 	runs := len(in.workloads) * o.Seeds
+	// Progress counts one step for gpupool in every run, and one for each rule in the runs that include baselines.
 	counter := scenario.NewCounter(runs+len(in.workloads)*min(o.Seeds, baselineSeeds)*len(rules), o.Progress)
 	return scenario.Run(ctx, runs, nil, func(ctx context.Context, i int) (packingRun, error) {
 		return in.run(ctx, &in.workloads[i/o.Seeds], rules, i%o.Seeds, counter)
@@ -219,7 +220,8 @@ func (in *packingInput) run(ctx context.Context, w *packingWorkload, rules []pub
 	if n < baselineSeeds {
 		out.bound = packingBound(in.hosts, tasks)
 		for _, rule := range rules {
-			c, err := published.New(rule, in.hosts, w.pods, order()) // New's first use of the generator is the same Perm as below.
+			// New first shuffles the hosts with Perm, so a fresh generator gives it the same host order as gpupool.
+			c, err := published.New(rule, in.hosts, w.pods, order())
 			if err != nil {
 				return out, err
 			}

@@ -9,6 +9,10 @@ import (
 	"time"
 )
 
+// This file runs two scenarios of MLPerf's load generator (LoadGen) against a served model. Server sends requests with
+// Poisson arrivals at a target rate, and checks their p99 latency. Offline keeps a fixed number of requests outstanding,
+// and measures throughput.
+
 // ModelOptions configure a load test of a model. From the embedded Options only the scenario (Server or Offline) and
 // the arrival settings apply. No field has a default.
 type ModelOptions struct {
@@ -91,7 +95,7 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 		mu.Lock()
 		defer mu.Unlock()
 		switch {
-		case runCtx.Err() != nil:
+		case runCtx.Err() != nil: // The run has been stopped, so this request does not count.
 			return
 		case err != nil:
 			r.Failed++
@@ -125,6 +129,7 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 	return r, stopped, nil
 }
 
+// countLate adds a completed request to the counters Good, LateTTFT and LateTPOT, where they apply.
 func (r *ModelResult) countLate(o ModelOptions, s sample) {
 	if s.stream.Good() {
 		r.Good++
@@ -221,7 +226,7 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 			o.OnTrial(trial)
 		}
 
-		if trial.Passed || passing == 0 {
+		if trial.Passed || passing == 0 { // Until a rate passes, keep the latest failure, which has the lowest rate.
 			best = r
 		}
 		if trial.Passed {

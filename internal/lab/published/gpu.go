@@ -1,6 +1,7 @@
 package published
 
-// These rules score only GPUs. For a CPU-only task all hosts tie, so the first that fits wins.
+// These placement rules give each host a score, and the highest wins. They score only GPUs, so for a CPU-only task all
+// hosts tie and the first that fits wins.
 const (
 	// GPUPacking uses GPUs that are in use before idle ones, and hosts in use before idle hosts
 	// (Weng et al., "MLaaS in the Wild", NSDI '22). Its score, in whole numbers, divisions rounded down, is
@@ -25,15 +26,16 @@ const (
 	GPUClustering Rule = "gpu-clustering"
 )
 
+// packing implements GPUPacking. The embedded tightest provides the method gpu, which picks the fullest GPU that fits.
 type packing struct{ tightest }
 
 func (p packing) score(h *host, t *Task) int {
 	if t.GPUs == 0 {
 		return 0
 	}
-	n := h.gpusWithFree(milliGPU)
-	if n == h.GPUs {
-		return max(33-n, n)
+	idleGPUs := h.gpusWithFree(milliGPU)
+	if idleGPUs == h.GPUs {
+		return max(33-idleGPUs, idleGPUs)
 	}
 	// Only a fractional task fits on a GPU in use.
 	if !t.fractional() {
@@ -41,11 +43,12 @@ func (p packing) score(h *host, t *Task) int {
 	}
 	free := h.free[p.gpu(h, t)]
 	if free == milliGPU {
-		return 50 - 1
+		return 50 - 1 // It needs one idle GPU.
 	}
 	return 100 - free*100/milliGPU/10
 }
 
+// clustering implements GPUClustering.
 type clustering struct{ tightest }
 
 func (clustering) score(h *host, t *Task) int {

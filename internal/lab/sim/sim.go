@@ -60,6 +60,9 @@ type Setup struct {
 const poolName = "all"
 
 // simulation is one run.
+//
+// Most tasks exit a fixed time after they start. Two types model the others. An activity replays a task's requests or
+// compute phases. A taskProgress tracks the remaining work of a task whose run time varies, as on a shared GPU.
 type simulation struct {
 	setup             Setup
 	writer            *loop.Writer
@@ -90,7 +93,9 @@ func Run(ctx context.Context, s Setup, mode work.PoolMode) (*Outcome, error) {
 		return nil, err
 	}
 	out := sim.rec.outcome()
-	if x, err := sim.writer.Ledger.Shadow(poolName); err == nil { // Only a non-dynamic default pool has one.
+	// The shadow estimate predicts what the default pool would save by sharing GPUs. A dynamic pool already shares
+	// them, and has no estimate.
+	if x, err := sim.writer.Ledger.Shadow(poolName); err == nil {
 		out.Shadow = &x
 	}
 	return out, nil
@@ -192,6 +197,7 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 	// Submit the tasks that are due. Replies come in the order of the events, so note where the submissions begin.
 	firstTask, firstEvent := s.nextTask, len(evs.list)
 	for ; s.nextTask < s.total() && s.submitAt(s.nextTask) <= now; s.nextTask++ {
+		// Add an empty submission to the batch, and fill in its spec in place.
 		spec := &addEvent(evs, &evs.submit, engine.Submit{}).Spec
 		s.specs.spec(s.nextTask, spec)
 		spec.CheckpointInterval = s.setup.CheckpointInterval
@@ -296,8 +302,9 @@ func (s *simulation) execute(now work.Time, c work.Command) error {
 		s.events.add(now, took, freed, c.Owner)
 	case work.Start:
 		s.events.add(now, 0, started, c.Owner)
+		// Each call starts tracking the task if it needs that, and returns true if it takes over scheduling the exit.
 		if s.startActivity(now, c.Owner) || s.startProgress(now, c.Owner) {
-			return nil // The exit is scheduled elsewhere.
+			return nil
 		}
 		left := s.duration(c.Owner.Task) - s.writer.Engine.Task(c.Owner.Task).SavedRunTime
 		s.events.add(now, left, exited, c.Owner)
@@ -309,7 +316,7 @@ func (s *simulation) execute(now work.Time, c work.Command) error {
 		s.suspend(now, c.Owner)
 	case work.Resume:
 		s.events.add(now, s.parkCost(c.Owner.Task).Resume, resumed, c.Owner)
-	case work.Watch:
+	case work.Watch: // It only asks for the exit to be reported, which the simulator always does.
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func (w *world) perform(a action) {
 		return
 	}
 	if w.srv == nil {
-		if !w.chance(40) { // Otherwise the server stays down.
+		if !w.chance(40) { // The server is down, and stays down 40 % of the time.
 			w.restart()
 		}
 		return
@@ -254,8 +254,8 @@ func (w *world) deliver() {
 		if len(s.inbox) == 0 {
 			break
 		}
-		i := w.rng.IntN(len(s.inbox))
-		i = slices.IndexFunc(s.inbox, func(m message) bool { return m.from == s.inbox[i].from }) // Each sender's messages stay in order.
+		sender := s.inbox[w.rng.IntN(len(s.inbox))].from
+		i := slices.IndexFunc(s.inbox, func(m message) bool { return m.from == sender }) // its oldest, to keep them in order
 		x := s.inbox[i]
 		if i > 0 {
 			w.recordFault("reorder")
@@ -411,7 +411,7 @@ func (w *world) maybeFailNext(c work.Command) {
 		return
 	}
 	switch c.Action {
-	case work.CreateSlices:
+	case work.CreateSlices: // Fault names call the creation of a GPU slice a "carve".
 		if w.chance(50) {
 			w.recordFault("carve_half")
 			w.driver.FailCreateSlicesHalfway(1)
@@ -422,7 +422,7 @@ func (w *world) maybeFailNext(c work.Command) {
 	case work.Free:
 		w.recordFault("free_half")
 		w.driver.FailFreesHalfway(1)
-	case work.Resize:
+	case work.Resize: // No failure is injected.
 	default:
 		w.recordFault(Fault(c.Action) + "_failed")
 		w.runner.failNext = true

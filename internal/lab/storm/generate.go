@@ -10,7 +10,8 @@ import (
 // arguments, so repeating an argument makes it more likely. The plan's profile biases a run towards idle tasks,
 // resizable tasks or quota limits. Milli is a size in thousandths of a GPU.
 
-// randomSpec returns a submission with a random mix of features.
+// randomSpec returns a submission with a random mix of features. marker is a unique string that identifies the
+// submission later; see markerOf.
 func (w *world) randomSpec(marker string) work.Spec {
 	s := work.Spec{
 		Tenant:   pick(w, "a", "b", "c"),
@@ -87,7 +88,7 @@ func (w *world) makeResizable(s *work.Spec) {
 		s.Tenant = pick(w, "a", "a", "b")
 	}
 	r := s.Request
-	if s.LeaseTTL == 0 && w.chance(70) {
+	if s.LeaseTTL == 0 && w.chance(70) { // Only external leases have a LeaseTTL, and they have no command to restart.
 		s.OnResize = work.ResizeRestart
 		s.Signal = pick(w, "", "USR1")
 	}
@@ -165,7 +166,7 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 		p.ScaleOutEvery = pick(w, 0, time.Minute)
 	}
 	if bias.quotaLimits && w.chance(30) {
-		p.LatencyReserveGPUs = pick(w, 0.5, 1, 2)
+		p.LatencyReserveGPUs = pick(w, 0.5, 1, 2) // GPUs reserved for inference and interactive tasks
 	}
 	if w.chance(30) {
 		p.MinRuntime = pick(w, 30*time.Second, 2*time.Minute)

@@ -50,6 +50,7 @@ const (
 // figures here are assumptions.
 func Notebooks(o NotebookOptions) (*Trace, error) {
 	o.Users = cmp.Or(o.Users, 64)
+	// Each user has at most one task a day. The limit on tasks is borrowed from the model workloads.
 	if o.Users < 1 || o.Users > maxModels/workDays {
 		return nil, fmt.Errorf("notebooks: expected 1 to %d users, got %d", maxModels/workDays, o.Users)
 	}

@@ -124,7 +124,7 @@ func (q Request) read() (f Files, err error) {
 	for _, path := range q.Paths {
 		const readable = 4 // R_OK
 		switch err := syscall.Access(path, readable); {
-		case path == "" || err == nil:
+		case path == "" || err == nil: // The path is unset or readable.
 		case errors.Is(err, fs.ErrNotExist):
 			return f, errors.New(path + " does not exist on the server's machine")
 		default:
@@ -132,6 +132,7 @@ func (q Request) read() (f Files, err error) {
 		}
 	}
 	if source := q.Source; source != "" {
+		// Resolve a relative source against Dir only if it exists there, since it may also be a Hugging Face model ID.
 		if _, err := os.Stat(filepath.Join(q.Dir, source)); err == nil && !filepath.IsAbs(source) {
 			source = filepath.Join(q.Dir, source)
 		}

@@ -57,6 +57,7 @@ func (c config) quantized() bool {
 func (c config) isEncoder() bool {
 	kind := c.textModel.text("model_type")
 	bidirectional := strings.Contains(kind, "bert") || slices.Contains([]string{"mpnet", "electra", "vit", "dinov2", "new", "gte"}, kind)
+	// The values have type any, so a missing key equals neither true nor false.
 	return c.textModel["is_causal"] == false ||
 		c.textModel["use_bidirectional_attention"] == true ||
 		bidirectional && c.textModel["is_decoder"] != true

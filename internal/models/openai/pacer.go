@@ -38,8 +38,10 @@ type piece struct {
 	tokens int
 }
 
-// add sends or buffers the next piece. When hold turns false, the buffer is flushed only once a new token arrives,
-// because an engine that has just woken must first repeat its prefill.
+// add sends or buffers the next piece. hold is true while the scheduler wants the stream to build up its buffer.
+//
+// When hold turns false, the buffer is flushed only once a new token arrives, because an engine that has just woken
+// must first repeat its prefill.
 func (p *pacer) add(next piece, hold bool) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -49,6 +49,7 @@ func (n *fairNode) before(x, y *fairNode) bool {
 	) < 0
 }
 
+// start advances n's virtual time to the start of a child's request, and charges the child seconds of engine time.
 func (n *fairNode) start(child *fairNode, seconds float64, sequence uint64) {
 	n.virtualTime = max(child.nextStart, n.virtualTime)
 	child.nextStart = n.virtualTime + seconds/child.weight
@@ -90,7 +91,7 @@ func (q *fairQueue) start(r *fairEntry, now work.Time) {
 // leave removes a request and corrects its charge to its real duration. When the model becomes idle, all accounts are
 // reset.
 func (q *fairQueue) leave(r fairEntry, now work.Time) {
-	if r.charged > 0 {
+	if r.charged > 0 { // The request had started.
 		took := max(now.Sub(r.started).Seconds(), 0.001)
 		r.tenant.nextStart += (took - r.charged) / r.tenant.weight
 		r.key.nextStart += took - r.charged

@@ -70,9 +70,11 @@ const maxExactInteger = 1 << 53
 
 // completeSchemas expands string formats to patterns, bounds integers, and makes optional fields nullable, because
 // some clients send null for them.
+//
+// It also fills in the enum of inference engines, because package apitype cannot import their list.
 func completeSchemas(doc *huma.OpenAPI) {
 	engineSchema := doc.Components.Schemas.Map()["ModelSpec"].Properties["engine"]
-	engineSchema.Enum = nil // Set here, because package apitype cannot import the list of inference engines.
+	engineSchema.Enum = nil
 	for _, name := range engine.Names() {
 		engineSchema.Enum = append(engineSchema.Enum, name)
 	}

@@ -32,7 +32,9 @@ func (s *submitter) addHostDefaults(r *work.Request) {
 	if perGPU.CPUMilli == 0 && perGPU.MemMiB == 0 {
 		return
 	}
-	milli := int64(cmp.Or(1000*r.GPUs+r.Milli, 1000)) // A request for a MIG profile, a GPU memory size or no GPU counts as one GPU.
+	// Scale the defaults by the request's size in thousandths of a GPU, rounding up. A request for a MIG profile, a GPU
+	// memory size or no GPU counts as one GPU.
+	milli := int64(cmp.Or(1000*r.GPUs+r.Milli, 1000))
 	r.CPUMilli = cmp.Or(r.CPUMilli, (perGPU.CPUMilli*milli+999)/1000)
 	r.MemMiB = cmp.Or(r.MemMiB, (perGPU.MemMiB*milli+999)/1000)
 }
@@ -113,7 +115,7 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	switch {
 	case c.DefaultTenant != "": // A local user's tenant is created on first use.
 		return s.ensureUserTenant(ctx, c.Identity)
-	case spec.Tenant != "":
+	case spec.Tenant != "": // A local user without a tenant of their own, such as root, got DefaultTenant.
 		return nil
 	}
 	// On Kubernetes every namespace becomes a tenant, so there are usually several.

@@ -94,8 +94,10 @@ func (u LocalUsers) Identify(peer Peer) (Identity, error) {
 	return id, nil
 }
 
+// isAdmin reports whether the peer is in the admin group. A confined process never qualifies: it may be a task
+// submitted with a tenant token, and a stolen token must not gain the admin rights of the task's Unix user.
 func (u LocalUsers) isAdmin(peer Peer) bool {
-	if u.Admins == "" || peer.Confined { // Otherwise a stolen tenant token could gain admin rights through a task.
+	if u.Admins == "" || peer.Confined {
 		return false
 	}
 	gid, err := people.GroupID(u.Admins)
@@ -105,7 +107,8 @@ func (u LocalUsers) isAdmin(peer Peer) bool {
 // numericPrefix starts the tenant name of a user or group whose own name is not a valid tenant name.
 const numericPrefix = "id-"
 
-// tenantName returns a unique tenant name for a user or group.
+// tenantName returns a unique tenant name for a user or group. That is its own name if possible, and otherwise a
+// numeric one such as id-1001. ValidSecretName serves here to check that the name is safe as a file name.
 func tenantName(name string, id uint32) string {
 	if !work.ValidSecretName(name) || strings.HasPrefix(name, "_") || strings.HasPrefix(name, numericPrefix) {
 		return numericPrefix + strconv.FormatUint(uint64(id), 10)

@@ -24,7 +24,9 @@ func (m *Member) pollStatus(ctx context.Context, l *loop.Loop, lag *lagTracker) 
 		behind := uint64(0)
 		if err == nil {
 			m.leaderURL.Store(nil)
-			m.remoteSite.Store(s.SiteMismatch) // Set this first, because the proxy needs it to interpret a loopback address.
+			// SiteMismatch means that the journal's tasks run on another host or cluster. Store it before the leader's URL,
+			// because the proxy needs it to interpret a loopback address.
+			m.remoteSite.Store(s.SiteMismatch)
 			if s.Leader != "" && !s.Self {
 				m.leaderURL.Store(&s.Leader)
 			}

@@ -82,6 +82,7 @@ func (c Config) checkTenants() error {
 		}
 		names[t.Name] = true
 		for _, model := range slices.Sorted(maps.Keys(t.LimitModels)) {
+			// The range test is negated so that it also rejects NaN.
 			if limit := t.LimitModels[model]; model == "" || !(limit >= 0 && limit <= 1e6) {
 				return keyErrorf(keyPrefix+"limit_models",
 					"expected GPU models with limits from 0 to 1000000, such as {H100: 2}, got %q: %g", model, limit)

@@ -19,8 +19,11 @@ const (
 	SystemSocket = "/run/gpupool/" + Socket
 )
 
-// SocketPath returns the default socket path. That is in systemd's runtime directory if there is one, the
-// system-wide path for root without an explicit data directory, and otherwise in the private data directory.
+// SocketPath returns the default socket path, which is the first of these that applies:
+//
+//   - a file in systemd's runtime directory, if there is one;
+//   - SystemSocket, for root on Linux without an explicit data directory;
+//   - a file in the private data directory.
 func SocketPath(dataDir string, explicitData bool) string {
 	if runtimeDir := os.Getenv("RUNTIME_DIRECTORY"); runtimeDir != "" && filepath.IsAbs(runtimeDir) {
 		return filepath.Join(runtimeDir, Socket)
@@ -37,7 +40,7 @@ func Listen(ctx context.Context, path string, mode fs.FileMode) (net.Listener, e
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	addr, release, err := client.SocketAt(path)
+	addr, release, err := client.SocketAt(path) // addr is a shorter alias if path is too long to bind.
 	if err != nil {
 		return nil, err
 	}

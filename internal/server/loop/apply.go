@@ -59,7 +59,7 @@ func (l *Loop) send(ctx context.Context, ev engine.Event, submitted *query.Submi
 	}
 	select {
 	case l.inbox <- request{ev, reply, submitted}:
-	case <-l.done:
+	case <-l.done: // No reply is needed: wait also sees that the loop has stopped.
 	case <-ctx.Done():
 		reply <- Reply{Err: ctx.Err()}
 	}

@@ -122,6 +122,8 @@ func (s sink) counter(d *prometheus.Desc, x float64, labels ...string) {
 	s.ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, x, labels...)
 }
 
+// collectPools exports the mode of each pool, its idle and parked tasks, and the GPUs that pools lend to each other.
+// The mode says whether a pool shares GPUs. A parked task is suspended, with its GPU memory moved to host memory.
 func (m *Metrics) collectPools(s sink) {
 	rank := map[work.PoolMode]int{} // A lower rank is a more conservative mode.
 	for i, mode := range work.Modes() {
@@ -165,7 +167,7 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 	ttlUsed := map[queueKey]float64{}
 	for _, t := range tasks {
 		switch key := (queueKey{t.Spec.Pool, t.Spec.Priority}); {
-		case t.Gated(m.committed):
+		case t.Gated(m.committed): // It is queued, but not yet eligible to start.
 			gated[key.pool]++
 		case t.Waiting():
 			length[key]++
@@ -239,7 +241,8 @@ func (m *Metrics) collectOverdue(s sink, tasks map[work.TaskID]*lifecycle.Task, 
 	}
 }
 
-// collectSavings exports actual GPU usage next to that of static allocation.
+// collectSavings exports actual GPU usage next to that of static allocation, in which each task would hold whole GPUs
+// from start to end.
 func (m *Metrics) collectSavings(s sink, now work.Time) {
 	for name, p := range m.pools {
 		p.accrue(now)
@@ -264,13 +267,13 @@ func (g *gpuTimeTotals) accrue(v *loop.View, now work.Time, names *labelLimiter)
 		g.byTenant = map[string]float64{}
 		g.at = now
 	}
-	d := max(0, now.Sub(g.at).Seconds())
+	seconds := max(0, now.Sub(g.at).Seconds())
 	for i := range v.GPUs {
 		x := &v.GPUs[i]
-		g.byPool[v.Hosts[x.Host].Pool] += d * float64(x.Milli) / 1000
+		g.byPool[v.Hosts[x.Host].Pool] += seconds * float64(x.Milli) / 1000
 	}
 	for _, t := range v.Tenants {
-		g.byTenant[names.value(t.Name)] += d * float64(t.AllocatedMilliGPU) / 1000
+		g.byTenant[names.value(t.Name)] += seconds * float64(t.AllocatedMilliGPU) / 1000
 	}
 	g.at = max(g.at, now)
 }

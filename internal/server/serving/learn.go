@@ -55,27 +55,30 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 
 // applyLearned applies the stored figures if they match the model's current command, and sets the callback that
 // queues new figures for storeLearned.
-func (s *Serving) applyLearned(d *resolvedModel) {
-	known := learnedRecord{SettingsDigest: digest(d.Engine, d.Command, d.Env, d.Dir, d.Class.Image, d.stored.GPUs, d.LoRA.Rank)}
-	if l := d.stored.Learned; l != nil && l.SettingsDigest == known.SettingsDigest {
+func (s *Serving) applyLearned(model *resolvedModel) {
+	known := learnedRecord{
+		SettingsDigest: digest(model.Engine, model.Command, model.Env, model.Dir, model.Class.Image,
+			model.stored.GPUs, model.LoRA.Rank),
+	}
+	if l := model.stored.Learned; l != nil && l.SettingsDigest == known.SettingsDigest {
 		known = *l
 	}
-	d.learnedMemory = known.LearnedMemory
-	d.OnMemoryLearned = func(l endpoint.LearnedMemory) {
+	model.learnedMemory = known.LearnedMemory
+	model.OnMemoryLearned = func(l endpoint.LearnedMemory) {
 		if next := (learnedRecord{l, known.SettingsDigest}); known.merge(next) != known {
 			select {
-			case s.memoryUpdates <- memoryUpdate{d.Name, next}:
-			default: // The engine's next report repeats it.
+			case s.memoryUpdates <- memoryUpdate{model.Name, next}:
+			default: // The channel is full. The engine's next report repeats the update.
 			}
 		}
 	}
 }
 
 // storeLearned merges an update into its model's journal record.
-func (s *Serving) storeLearned(ctx context.Context, l memoryUpdate) {
+func (s *Serving) storeLearned(ctx context.Context, update memoryUpdate) {
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
-	old := findByName(s.storedModels(), l.model)
+	old := findByName(s.storedModels(), update.model)
 	if old == nil {
 		return
 	}
@@ -83,7 +86,7 @@ func (s *Serving) storeLearned(ctx context.Context, l memoryUpdate) {
 	if old.Learned != nil {
 		before = *old.Learned
 	}
-	def.Learned = new(before.merge(l.learnedRecord))
+	def.Learned = new(before.merge(update.learnedRecord))
 	if *def.Learned != before {
 		if err := s.save(ctx, def); err != nil && ctx.Err() == nil {
 			s.Log.Warn("cannot store what was learned about a model's memory", "model", def.Name, "err", err)

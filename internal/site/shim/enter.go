@@ -28,8 +28,9 @@ type execSpec protocol.ExecSpec
 // shim's usual argument, the path of a state directory.
 const enterCommand = "enter"
 
-// setupWait is how long the shim waits for the setup to reach exec. If it takes longer, as on a hung mount, the program
-// is treated as running. It keeps waiting as it would in a shell, until a cancellation or a time limit ends it.
+// setupWait is how long the shim (the process that supervises a task) waits for its child to reach exec. If the setup
+// takes longer, as on a hung mount, the program is treated as running. The child stays blocked, as it would in a shell,
+// until a cancellation or a time limit ends it.
 const setupWait = 10 * time.Second
 
 // launchViaEnter starts the program by re-executing this binary with the subcommand "enter". cmd must already have its
@@ -128,7 +129,7 @@ func (e execSpec) enter(underShim bool) error {
 	if usesAccountHome && isMissing(e.User.Home) {
 		e.Env = protocol.DedupEnv(append(e.Env, "HOME="+e.Dir)) // A system account often has no home.
 	}
-	if err := batchSetup(e.Batch).apply(); err != nil {
+	if err := batchSetup(e.Batch).apply(); err != nil { // This redirects the output to the task's files, if any.
 		return err
 	}
 

@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
+// sacctOptions lists sacct's options. Each word is [SHORT,]NAME[|ALIAS], followed by = if it requires a value.
 const sacctOptions = `j,jobs= u,user|uid= a,allusers name= r,partition= A,account|accounts= q,qos= s,states|state= S,starttime= E,endtime=
 	X,allocations o,format|fields= b,brief l,long e,helpformat n,noheader p,parsable P,parsable2 delimiter= units= noconvert array
 	L,allclusters M,clusters|cluster= local D,duplicates`
@@ -63,7 +64,7 @@ func accountingFields(units string) []accountingField {
 		{"End", 19, false, func(j record) string { return timestamp(j.Ended, "Unknown") }},
 		{"Elapsed", 10, false, func(j record) string { return longDuration(j.elapsed()) }},
 		{"ElapsedRaw", 10, false, func(j record) string { return strconv.Itoa(int(j.elapsed().Seconds())) }},
-		{"Timelimit", 10, true, func(j record) string { return j.formatLimit(longDuration, 0) }},
+		{"Timelimit", 10, true, func(j record) string { return j.formatLimit(longDuration, 0 /* used */) }},
 		{"TimelimitRaw", 12, true, func(j record) string {
 			return j.formatLimit(func(d time.Duration) string { return strconv.Itoa(int(d.Minutes())) }, 0)
 		}},
@@ -131,7 +132,7 @@ func inferHosts(ctx context.Context, api *client.Client, jobs []record) error {
 	}
 	for _, j := range jobs {
 		if hostsUnknown(j) && len(hosts[j.Pool]) == 1 {
-			j.Members = hosts[j.Pool]
+			j.Members = hosts[j.Pool] // j is a copy, but it embeds a pointer to the caller's task.
 		}
 	}
 	return nil
@@ -288,7 +289,7 @@ func (inv *invocation) printAccounting(opts job.Options, columns []accountingFie
 			text := value(column)
 			width := column.absWidth()
 			switch {
-			case style == "":
+			case style == "": // fixed-width columns
 				if utf8.RuneCountInString(text) > width {
 					text = string([]rune(text)[:width-1]) + "+"
 				}

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
+// sinfoOptions lists sinfo's options. Each word is [SHORT,]NAME[|ALIAS], followed by = if it requires a value.
 const sinfoOptions = `p,partition= n,nodes= t,states= N,Node l,long s,summarize R,list-reasons o,format= O,Format= h,noheader S,sort=
 	i,iterate= a,all e,exact local noconvert M,clusters|cluster=`
 
@@ -149,6 +150,7 @@ func (g nodeGroup) cpuStates() string {
 // in all other fields.
 const aggregateLetters = "DNFAC"
 
+// sinfoFields lists sinfo's columns, each as {--format letter or 0 for none, --Format name, header, value}.
 func sinfoFields() []field[nodeGroup] {
 	// first reads a field from the first node of a group, since all of its nodes agree on it.
 	first := func(value func(node) any) func(nodeGroup) string {

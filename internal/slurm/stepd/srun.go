@@ -24,22 +24,22 @@ func (prog *Program) RunStep(ctx context.Context, opts job.Options, command []st
 	return prog.srunStep(ctx, a, opts, command, os.Environ())
 }
 
-func (prog *Program) srunStep(ctx context.Context, a *allocation, opts job.Options, command, env []string) error {
+func (prog *Program) srunStep(ctx context.Context, alloc *allocation, opts job.Options, command, env []string) error {
 	prog.WarnIgnored(opts, "it applies to a job, and this is a step", "begin", "dependency", "hold", "signal")
 	// A step has no memory limit of its own. Warn, unless it asks for all of the job's memory (0) or repeats the job's
 	// option.
 	memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu")
-	if memory.Name != "" && memory.Value != "0" && memory != a.Options.Last(memory.Name) {
+	if memory.Name != "" && memory.Value != "0" && memory != alloc.Options.Last(memory.Name) {
 		prog.WarnIgnored(opts, "steps share the job's memory limit", memory.Name)
 	}
-	step, err := a.planStep(opts, command, job.ExportedEnvironment(env, opts.Get("export")))
+	step, err := alloc.planStep(opts, command, job.ExportedEnvironment(env, opts.Get("export")))
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	step.onReserved = func() { go prog.forwardSignals(ctx, step, catchSignals()) }
-	setProcessName(launcherName)
+	setProcessName(launcherName) // Signals for the job's steps find this process by its name.
 	result, err := prog.runStep(ctx, step)
 	return cmp.Or(err, console.ExitWith(result.code))
 }
@@ -51,6 +51,7 @@ func (prog *Program) forwardSignals(ctx context.Context, s *step, signals <-chan
 		if s.srunOptions.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
 			continue // The terminal has sent it to the program as well.
 		}
+		// Signal the tasks on this node directly, and those on the step's other nodes through the server.
 		proc.Signal(sig, proc.ScanDescendants(os.Getpid())...)
 		for _, reservation := range s.reserved {
 			if reservation.node == s.node {

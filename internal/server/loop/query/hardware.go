@@ -16,8 +16,8 @@ func Skip[T any](items []T, n uint64) []T {
 	return items[min(n, uint64(len(items))):]
 }
 
-// Hosts returns up to limit hosts from number first on, plus one if there are more. last is the number of the
-// last host within the limit.
+// Hosts returns a page of up to limit hosts, starting at host number first. If more exist, it appends one extra host to
+// signal a next page. last is the number of the last host within the limit.
 func (r Reader) Hosts(first uint64, limit int) (hosts []apitype.Host, last int) {
 	st := r.lock()
 	defer st.Unlock()
@@ -41,7 +41,8 @@ type GPUFilter struct {
 	Health string `query:"health" enum:"ok,suspect,cordoned,draining,drained,broken"`
 }
 
-// GPUs returns up to limit matching GPUs from number first on, plus one if there are more.
+// GPUs returns a page of up to limit matching GPUs, starting at GPU number first. If more exist, it appends one extra
+// GPU to signal a next page.
 func (r Reader) GPUs(scope Scope, f GPUFilter, first uint64, limit int) (gpus []apitype.GPU) {
 	st := r.lock()
 	defer st.Unlock()
@@ -161,7 +162,8 @@ func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.H
 		}
 		return out
 	}
-	phase, dev := string(engine.PhaseFreeing), "" // The slice may belong to an earlier lease of the task.
+	// A slice is being freed unless it belongs to the task's current allocation (lease), which the epoch identifies.
+	phase, dev := string(engine.PhaseFreeing), ""
 	if l := t.Lease(); l != nil && l.Epoch == o.Epoch {
 		p := l.Parts[o.Member]
 		phase = string(p.Phase)

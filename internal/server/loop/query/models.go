@@ -45,6 +45,7 @@ func (r Reader) FleetFingerprint() (fingerprint string) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, p := range st.Pools() {
+		// List the models that can provide a whole GPU, and those that can provide a fraction of one.
 		fingerprint += fmt.Sprint(p.Name, st.Cluster().CandidateModels(p.Name, work.Request{GPUs: 1}),
 			st.Cluster().CandidateModels(p.Name, work.Request{Milli: 1}))
 	}
@@ -67,7 +68,8 @@ func (r Reader) RecentTasks(tenant string, n int) (tasks []TaskStatus) {
 	return tasks
 }
 
-// Worker is the task of a model worker, with the allocation of its only member.
+// Worker describes a task that holds GPUs and runs inference engines on them. Part is its allocation, or the zero value
+// if it has none.
 type Worker struct {
 	TaskStatus
 	Reason work.Reason

@@ -1,8 +1,8 @@
 // Package fake simulates any number of GPU hosts, and enforces the constraints of real hardware.
 //
 // Hardware is the bare state machine, without clock or lock, for the simulator. Driver adds latency, load and
-// fault injection, for the server and for tests. The cost of CreateSlices and Free is linear in a part's slices;
-// Observe and Usage visit everything.
+// fault injection, for the server and for tests. The cost of CreateSlices and Free is linear in the size of the
+// allocation; Observe and Usage visit everything.
 package fake
 
 import (
@@ -160,7 +160,7 @@ func (h *Hardware) createSlice(b *Board, o work.Owner, s *driver.Slice) (time.Du
 		if err != nil {
 			return 0, err
 		}
-		b.gis[len(b.gis)-1].owner = o
+		b.gis[len(b.gis)-1].owner = o // the GPU instance that CreateGI has just appended
 		return took + h.times.Create, b.CreateCI(gi)
 	}
 	return 0, driver.Errorf(driver.ErrIllegal, "a slice cannot be made in mode %q", s.Mode)
@@ -175,7 +175,7 @@ func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
 	}
 	var took time.Duration
 	for _, b := range p.boards {
-		if b.lostReason != "" {
+		if b.lostReason != "" { // The GPU has failed.
 			continue // Recovering the GPU takes a reset, which destroys its instances.
 		}
 		if err := b.free(o); err != nil {

@@ -5,8 +5,8 @@ import "github.com/gpupool/gpupool/internal/core/gpu"
 // errorPolicy describes an XID or a recovery action, and gpupool's response.
 type errorPolicy struct {
 	description string
-	verdict     gpu.Verdict // VerdictNone if it is only counted
-	appFault    bool        // it is reported to the affected task
+	verdict     gpu.Verdict // whether to cordon the GPU, drain it or mark it broken; VerdictNone keeps it in service
+	appFault    bool        // the error is reported to the affected task
 	hostWide    bool        // all other GPUs of the machine are cordoned too
 	remedy      remedy
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// After a pod is ungated, the intake reports its binding, its errors and the loss of its node to the scheduling engine.
+// The intake is the loop that turns gated pods into tasks. This file follows a pod after it is ungated, and reports the
+// pod's binding, its errors and the loss of its node to the scheduling engine (in.q).
 
 // syncBindings handles pods that kube-scheduler did not bind to the node that gpupool chose. It moves their GPU
 // allocations to the actual nodes.
@@ -45,7 +46,7 @@ func (in *Intake) reportStatus(ctx context.Context) {
 			statuses = append(statuses, site.Status{Task: task, Epoch: s.Epoch}) // An empty message clears the old one.
 		}
 	}
-	for _, s := range stalled { // map order is irrelevant: as above
+	for _, s := range stalled { // map order is irrelevant: the iterations are independent
 		statuses = append(statuses, s)
 	}
 	in.stalled = stalled

@@ -91,7 +91,8 @@ func (t *Table) Observe(p *corev1.Pod, gone bool) {
 // update records the latest state of a pod. The caller holds the lock.
 func (t *Table) update(p *corev1.Pod, gone bool) {
 	id, ours := t.MemberIDOf(p)
-	switch stillGated := t.updateGate(p, gone, ours); {
+	stillGated := t.updateGate(p, gone, ours)
+	switch {
 	case stillGated, !ours: // There is no member to update.
 	case p.Labels[podinfo.LabelEnded] != "" && p.Namespace == t.namespace: // In other namespaces the label is not gpupool's.
 		t.updateEnded(id, p.Namespace+"/"+p.Name, gone)
@@ -111,8 +112,10 @@ func (t *Table) updateEnded(id runner.ID, name string, gone bool) {
 }
 
 // updateMember applies a pod event to the pod's member. It ignores stale events, records the pod, and decides whether
-// the member has ended. A pod that gpupool created ends its member. An adopted member can outlive its pod: it then
-// waits for a replacement, with podMissingSince set and exit still nil. gone is true if the pod was deleted.
+// the member has ended. gone is true if the pod was deleted.
+//
+// If gpupool created the pod, the member ends when the pod does. An adopted member can outlive its pod: it then waits
+// for a replacement, with podMissingSince set and exit still nil.
 func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	adopted := p.Annotations[podinfo.AnnotationAdopted] != ""
 	m, exit := t.members[id], exitOf(p, adopted)
@@ -216,15 +219,15 @@ func (t *Table) end(id runner.ID, m *member, exit *runner.Exit) {
 	t.memberEnded(id, m)
 }
 
-// gangContinuesWithout reports whether a member's gang is only inferred (its pods may be independent) and has another
-// started pod.
+// gangContinuesWithout reports whether a gang keeps running without the given member. That requires another member with
+// a live pod, and a gang that gpupool only inferred, since the pods of such a gang may be independent.
 func (t *Table) gangContinuesWithout(id runner.ID) bool {
-	k := t.tasks[work.TaskID(id.Task)]
-	if k == nil || !k.Inferred {
+	task := t.tasks[work.TaskID(id.Task)]
+	if task == nil || !task.Inferred {
 		return false
 	}
 	other := id
-	for other.Member = range k.Members {
+	for other.Member = range task.Members { // Step other through all members of the task.
 		m := t.members[other]
 		hasPod := m != nil && m.exit == nil && m.podMissingSince.IsZero() && m.pod != nil
 		if other != id && hasPod && m.pod.DeletionTimestamp == nil {

@@ -140,7 +140,8 @@ func (n *neighbour) reconcile(ctx context.Context) {
 		}
 	}
 
-	for _, remoteJob := range copies { // map order is irrelevant: as above. These have ended, or were given up during an outage.
+	// The remaining copies belong to no dispatch. They have ended, or were given up during an outage.
+	for _, remoteJob := range copies { // map order is irrelevant: they are independent
 		if err := n.remote.DeleteJob(ctx, remoteJob); err != nil && ctx.Err() == nil {
 			n.local.log.Warn("cannot delete a returned job from a neighbour cluster; will retry",
 				"job", remoteJob.Name, "neighbour", n.Name, "err", err)
@@ -175,7 +176,9 @@ func (n *neighbour) refreshDispatches(ctx context.Context) map[types.UID]*dispat
 
 // leaseExpired reports whether it is certain that no pod of the Job still runs in an unreachable neighbour.
 func (d *dispatch) leaseExpired(now time.Time) bool {
-	if !d.hasStartTime { // The patch that resumes it may still arrive.
+	if !d.hasStartTime {
+		// A copy that was never told to resume runs nothing. If the patch was sent, it may arrive at any time, so the
+		// end of the lease is unknown.
 		return !d.resumeSent
 	}
 	grace := 30 * time.Second // Kubernetes' default
@@ -237,7 +240,7 @@ func (n *neighbour) extendLease(ctx context.Context, d *dispatch, remoteJob *bat
 	}
 	d.hasStartTime = true
 	d.leaseEnd = n.listedAt.Add(n.Lease)
-	if d.job.Annotations[annotationCopyStarted] == "" {
+	if d.job.Annotations[annotationCopyStarted] == "" { // Persist hasStartTime across a restart of this server.
 		err = n.local.api.PatchJob(ctx, d.job, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"annotations": kubeapi.MergePatch{annotationCopyStarted: "true"}}})
 	}
 
@@ -269,7 +272,7 @@ func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
 			bound++
 		}
 		started = started && p.Status.Phase != corev1.PodPending
-		for _, s := range p.Status.ContainerStatuses { // such as an image that only this cluster has
+		for _, s := range p.Status.ContainerStatuses { // Look for start errors, such as an image that only this cluster has.
 			if w := s.State.Waiting; w != nil && podinfo.IsStartError(w.Reason) {
 				d.endReason = "it cannot start there: " + w.Reason
 				return nil

@@ -10,7 +10,8 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 )
 
-// IsPinned reports whether a pod was ungated with a required node affinity.
+// IsPinned reports whether gpupool has restricted a pod to one node with a required node affinity. Only such pods are
+// annotated with the numbers of their GPUs.
 func IsPinned(p *corev1.Pod) bool { return p.Annotations[AnnotationGPUNumbers] != "" }
 
 func usesKubeScheduler(p *corev1.Pod) bool {
@@ -57,8 +58,8 @@ const MarkStaggered = ",staggered "
 // IsStaggered reports whether a work.Spec.AdoptedWorkload contains MarkStaggered.
 func IsStaggered(name string) bool { return strings.Contains(name, MarkStaggered) }
 
-// DeletedBefore reports whether the deletion of a pod was requested no later than a time. Kubernetes
-// stores the end of the grace period, in whole seconds.
+// DeletedBefore reports whether the deletion of a pod was requested at or before the given time. DeletionTimestamp is
+// the end of the grace period, in whole seconds, so the request came one grace period earlier.
 func DeletedBefore(p *corev1.Pod, at time.Time) bool {
 	if p.DeletionTimestamp == nil {
 		return false

@@ -58,7 +58,7 @@ func (rs *Recorders) WrapWithPeerEnv(id runner.ID, pod *corev1.Pod, command []st
 // Exec starts a program in a pod's container.
 func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec) (*runner.Session, error) {
 	tty := x.Terminal != work.Terminal{}
-	e, err := newExecutor(a, pod, "exec", &corev1.PodExecOptions{
+	executor, err := newExecutor(a, pod, "exec", &corev1.PodExecOptions{
 		Container: mainContainer(pod),
 		Command:   x.Command,
 		Stdin:     true,
@@ -72,34 +72,35 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 	ctx, cancel := context.WithCancel(ctx)
 	in, stdinWriter := io.Pipe()
 	out, stdoutWriter := io.Pipe()
-	o := remotecommand.StreamOptions{Stdin: in, Stdout: stdoutWriter, Tty: tty}
-	s := &runner.Session{In: stdinWriter, Out: out, Close: cancel} // Without a terminal Resize is nil, which lets the caller end the input.
+	streams := remotecommand.StreamOptions{Stdin: in, Stdout: stdoutWriter, Tty: tty}
+	// Without a terminal Resize stays nil, which lets the caller end the input.
+	session := &runner.Session{In: stdinWriter, Out: out, Close: cancel}
 	pipes := []io.Closer{stdoutWriter, stdinWriter}
 	if tty {
 		queue := sizeQueue{make(chan work.Terminal, 16), ctx.Done()}
 		queue.push(x.Terminal)
-		o.TerminalSizeQueue = queue
-		s.Resize = func(t work.Terminal) error {
+		streams.TerminalSizeQueue = queue
+		session.Resize = func(t work.Terminal) error {
 			queue.push(t)
 			return nil
 		}
 	} else {
 		stderr, stderrWriter := io.Pipe()
-		s.Err = stderr
-		o.Stderr = stderrWriter
+		session.Err = stderr
+		streams.Stderr = stderrWriter
 		pipes = append(pipes, stderrWriter)
 	}
 	ended := make(chan error, 1)
 	go func() {
-		err := e.StreamWithContext(ctx, o)
+		err := executor.StreamWithContext(ctx, streams)
 		cancel()
 		for _, pipe := range pipes {
 			pipe.Close() //nolint:errcheck // never fails
 		}
 		ended <- withKubectlHint(err, pod, "exec -it "+pod.Name+" -c "+mainContainer(pod)+" -- COMMAND")
 	}()
-	s.Wait = func() (runner.Exit, error) { return exitFromError(<-ended) }
-	return s, nil
+	session.Wait = func() (runner.Exit, error) { return exitFromError(<-ended) }
+	return session, nil
 }
 
 // forbidden reports whether RBAC refused a stream. A refused upgrade has its status only in the text.
@@ -167,6 +168,7 @@ func PortForward(a *kubeapi.Client, pod *corev1.Pod, port int) (net.Conn, error)
 	if err != nil {
 		return nil, withKubectlHint(err, pod, fmt.Sprintf("port-forward %s %d", pod.Name, port))
 	}
+	// The protocol requires two streams with the same request ID: one for errors, and one for the data.
 	h := http.Header{}
 	h.Set(corev1.PortHeader, strconv.Itoa(port))
 	h.Set(corev1.PortForwardRequestIDHeader, "0")

@@ -1,7 +1,7 @@
-// Package runnertest is the conformance suite that every runner passes.
+// Package runnertest is the conformance suite that every runner passes. A runner starts and supervises members: a member
+// is the program of a task, or one of the programs of a gang.
 //
-// It runs real programs (a POSIX shell and the usual tools), a few dozen of them;
-// its own cost does not matter.
+// It runs real programs (a POSIX shell and the usual tools), a few dozen of them; its own cost does not matter.
 package runnertest
 
 import (
@@ -245,7 +245,7 @@ func testRepeatedStart(s *suite) {
 	s.must(s.r.Start(s.ctx, spec))
 	s.expectExit(spec.ID, 0, "")
 	s.must(s.r.Forget(s.ctx, spec.ID))
-	s.must(s.open().Start(s.ctx, spec))
+	s.must(s.open().Start(s.ctx, spec)) // Even a restarted runner must not run a forgotten member again.
 	s.expectOneRun()
 }
 
@@ -322,7 +322,7 @@ func testShorterGraceWins(s *suite) {
 }
 
 func testKillsDescendants(s *suite) {
-	child := s.path("child")
+	child := s.path("child") // The subshell writes its pid here. It uses a child's $PPID, since $$ is its parent's pid.
 	id := s.start("(trap '' TERM; echo $(exec sh -c 'echo $PPID') > " + child + "; sleep 1000) & wait")
 	pid := s.awaitPID(id, "child")
 	s.stop(id, 20*time.Millisecond, "")
