@@ -10,15 +10,16 @@ import (
 // several commands.
 func splitCommand(line string) (words []string, ok bool) {
 	var word strings.Builder
-	var openQuote rune // the quote that is open
+	var openQuote rune // 0 outside quotes
 	inWord, afterBackslash := false, false
 	for _, c := range strings.TrimSpace(line) {
 		switch {
 		case afterBackslash:
 			afterBackslash = false
-			if c == '\n' {
+			if c == '\n' { // a line continuation
 				continue
 			}
+			// In double quotes a backslash escapes only these characters, and is otherwise kept.
 			if openQuote == '"' && !strings.ContainsRune("\"\\$`", c) {
 				word.WriteByte('\\')
 			}
@@ -30,7 +31,7 @@ func splitCommand(line string) (words []string, ok bool) {
 		case c == '\\':
 			afterBackslash = true
 			continue
-		case c == '$', c == '`':
+		case c == '$', c == '`': // A shell expands these even in double quotes.
 			return nil, false
 		case openQuote == '"':
 			word.WriteRune(c)

@@ -48,7 +48,7 @@ func startHead(ctx context.Context, id string, signals <-chan os.Signal) (h head
 	if h.dir, err = newTempDir(id); err != nil {
 		return head{}, err
 	}
-	h.dir.releaseStartLock()
+	h.dir.releaseStartLock() // newTempDir took this lock, which blocks the start of the user's other Ray nodes.
 	defer func() {
 		if err != nil {
 			h.kill()

@@ -23,7 +23,7 @@ import (
 type Store struct {
 	Dir         string
 	Credentials string // systemd's $CREDENTIALS_DIRECTORY; optional
-	Mirror      Mirror `json:"-"` // optional
+	Mirror      Mirror `json:"-"` // replicates the files to shared storage, for the next leader; optional
 }
 
 // MaxValue is the maximum size of a secret in bytes. It must fit in an environment variable.
@@ -35,6 +35,7 @@ const maxSecrets = 1000
 // List returns the sorted names of a tenant's secrets.
 func (s Store) List(tenant string) ([]string, error) {
 	out := []string{}
+	// Search both sources. The map gives each directory the suffix of the tenant's file names in it.
 	for dir, suffix := range map[string]string{s.tenantDir(tenant): "", s.Credentials: "@" + tenant} { // map order is irrelevant: sorted below
 		if dir == "" || !work.ValidSecretName(tenant) {
 			continue

@@ -15,7 +15,8 @@ import (
 
 type object = map[string]any
 
-// handler follows register_api_routers in entrypoints/launchers/api_server/routers.py.
+// handler returns the routes of this mock of vLLM. The Python paths in this file refer to vLLM's source.
+// It follows register_api_routers in entrypoints/launchers/api_server/routers.py.
 func (e *engine) handler() (http.Handler, error) {
 	routes := map[string]http.HandlerFunc{
 		"GET /health":               func(http.ResponseWriter, *http.Request) {}, // also while asleep
@@ -94,7 +95,8 @@ func coreFailed(w http.ResponseWriter, method string, err error) {
 	refuse(w, http.StatusInternalServerError, message)
 }
 
-// decode reads a request. Below /v1 it must be declared as JSON (validate_json_request).
+// decode reads a request, or responds with status 400 and returns false. Below /v1 the request must be declared as JSON
+// (validate_json_request).
 func decode(w http.ResponseWriter, r *http.Request, to any) bool {
 	err := json.NewDecoder(r.Body).Decode(to)
 	if strings.HasPrefix(r.URL.Path, "/v1") && !strings.HasPrefix(r.Header.Get("Content-Type"), "application/json") {
@@ -211,7 +213,7 @@ func (e *engine) adapterPath(name string) string {
 func (e *engine) handleLoadAdapter(w http.ResponseWriter, r *http.Request) {
 	var req adapterRequest
 	switch {
-	case !decode(w, r, &req):
+	case !decode(w, r, &req): // decode has sent the error.
 	case req.Name == "" || req.Path == "":
 		refuse(w, http.StatusBadRequest, "lora_name and lora_path are required")
 	case slices.Contains(e.opts.servedNames(), req.Name):
@@ -233,7 +235,7 @@ func (e *engine) handleLoadAdapter(w http.ResponseWriter, r *http.Request) {
 func (e *engine) handleUnloadAdapter(w http.ResponseWriter, r *http.Request) {
 	var req adapterRequest
 	switch {
-	case !decode(w, r, &req):
+	case !decode(w, r, &req): // decode has sent the error.
 	case e.adapterPath(req.Name) == "":
 		refuse(w, http.StatusNotFound, fmt.Sprintf("The lora adapter '%s' cannot be found.", req.Name))
 	default:

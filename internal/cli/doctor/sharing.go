@@ -165,6 +165,7 @@ func (hc *hostChecker) ownsMPSDaemon(pid int) bool {
 }
 
 // checkParking checks that CUDA can checkpoint tasks, and that host memory can hold a checkpoint.
+// Both are needed to park a task: to suspend it and move its GPU memory to host memory.
 func (hc *hostChecker) checkParking() Result {
 	if !hc.nvmlListsGPUs() {
 		return skip("NVML does not respond")

@@ -106,7 +106,7 @@ func (sr *siteReports) rebind(bindings []Binding) {
 			to.MemMiB = r.MemMiB
 			hosts = append(hosts, h.Number)
 		}
-		wasBound := p.Bound || len(p.Slices) > 0
+		wasBound := p.Bound || len(p.Slices) > 0 // A member with slices is taken to be on its host.
 		if to.Host != p.Host || to.Bound != wasBound {
 			sr.emit(PodBindingChanged{b.Owner, to})
 		}
@@ -119,6 +119,7 @@ func (sr *siteReports) rebind(bindings []Binding) {
 
 // trim releases the GPUs that a member does not use. All members of a task get equal allocations, but their pods may
 // need different amounts and may end at different times.
+// An ended member releases everything, and a starting or running one is reduced to keep GPUs.
 func (sr *siteReports) trim(o work.Owner, p *Part, keep int) {
 	switch {
 	case p.Phase == PhaseEnded && p.Milli() > 0:
@@ -243,7 +244,7 @@ func (hw *hardware) otherHost(exclude int) int {
 	found := -1
 	for _, h := range hw.cluster.Hosts {
 		switch {
-		case !h.Up || h.Number == exclude:
+		case !h.Up || h.Number == exclude: // Skip it.
 		case h.Pool == hw.cluster.Hosts[exclude].Pool:
 			return h.Number
 		default:

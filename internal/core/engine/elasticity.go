@@ -82,7 +82,8 @@ func (el *elasticity) canUseMore(t *Task) bool {
 	if t.Spec.Request.GPUs > 0 && held >= 1000 {
 		return held < el.maxMilli(t)
 	}
-	return t.ResizedRequest != nil && t.Utilisation.Kind == elastic.Hot && held < el.maxMilli(t) // it was shrunk and is busy now
+	// A task on a fraction of a GPU grows only if it was resized earlier and is busy now.
+	return t.ResizedRequest != nil && t.Utilisation.Kind == elastic.Hot && held < el.maxMilli(t)
 }
 
 // maxMilli is the largest size that one member of a task can use, in thousandths of a GPU.
@@ -96,7 +97,7 @@ func (el *elasticity) timeLeft(t *Task) time.Duration {
 	return t.RunTime(el.now)
 }
 
-// fitsLarger reports whether the task could be placed at a larger size.
+// fitsLarger reports whether the task could be placed at a larger size if it released its current GPUs.
 func (el *elasticity) fitsLarger(t *Task) bool {
 	trial := el.cluster.Try()
 	defer trial.Undo()

@@ -10,6 +10,13 @@ import (
 
 // idlePolicy classifies tasks by their measured GPU use and parks or stops idle ones. Only the classification is
 // journaled, not the samples, so idle actions depend on the classification alone.
+//
+// To park a task is to suspend it, move its GPU memory to host memory and lend out its GPUs. Waking it resumes it.
+// Three rules can take the GPUs of an idle task, and handleIdle tries them in this order:
+//
+//  1. The pool's idle limit parks or ends the task, after a warning.
+//  2. A task whose terminal stays detached is parked or ended.
+//  3. The task's own idle action (--on-idle) stops it, parks it, or lets queued tasks preempt it (yield).
 type idlePolicy struct {
 	*step
 	deadlines *deadlines
@@ -21,6 +28,8 @@ type idlePolicy struct {
 // staleUsage is how long after its last sample a task still counts as idle.
 const staleUsage = time.Minute
 
+// addSamples preempts tasks that overrun their share of GPU memory, and reclassifies the sampled tasks. An idle task
+// whose samples have stopped arriving no longer counts as idle.
 func (ip *idlePolicy) addSamples(samples []UsageSample) {
 	ip.preemptOverruns(samples)
 	// Each run of consecutive samples of one task is handled together.
@@ -89,19 +98,21 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 		t.unjournaledUsage.GPUMemMiB = max(t.unjournaledUsage.GPUMemMiB, mem)
 	}
 
-	ip.reclassify(t, func(m elastic.Thresholds) {
+	ip.reclassify(t, func(thresholds elastic.Thresholds) {
 		// If any slice is busy, lower the idle threshold to the mean, so that this sample counts as busy.
-		if peakCompute >= m.Idle {
-			m.Idle = min(m.Idle, compute)
+		if peakCompute >= thresholds.Idle {
+			thresholds.Idle = min(thresholds.Idle, compute)
 		}
-		t.usageWindow().Add(ip.now, period, compute, mem, m.Idle)
+		t.usageWindow().Add(ip.now, period, compute, mem, thresholds.Idle)
 	})
 }
 
 // addReportedLoad takes the load that a task reports itself.
 func (ip *idlePolicy) addReportedLoad(t *Task, load float64) {
 	if t.canCompute() {
-		ip.reclassify(t, func(m elastic.Thresholds) { t.usageWindow().ReportLoad(ip.now, load, m.Idle) })
+		ip.reclassify(t, func(thresholds elastic.Thresholds) {
+			t.usageWindow().ReportLoad(ip.now, load, thresholds.Idle)
+		})
 	}
 }
 
@@ -123,9 +134,9 @@ func (t *Task) canCompute() bool {
 
 // reclassify calls addSample to update the task's usage window, and records the new classification if it has changed.
 func (ip *idlePolicy) reclassify(t *Task, addSample func(elastic.Thresholds)) {
-	m := elastic.ThresholdsOf(t.pool.Elastic)
-	addSample(m)
-	if u := m.Classify(t.usageWindow(), ip.now, t.Utilisation); u.Changed(t.Utilisation) {
+	thresholds := elastic.ThresholdsOf(t.pool.Elastic)
+	addSample(thresholds)
+	if u := thresholds.Classify(t.usageWindow(), ip.now, t.Utilisation); u.Changed(t.Utilisation) {
 		ip.setUtilisation(t, u)
 	}
 }
@@ -175,9 +186,9 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 // enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether it took the GPUs.
 func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	deadline, maxIdle := t.idleDeadline(), t.pool.timeLimit(t.Spec).MaxIdle
-	warned := deadline == t.AnnouncedDeadlines.IdleDeadline
+	warned := deadline == t.AnnouncedDeadlines.IdleDeadline // A warning records the deadline that it announces.
 	switch {
-	case deadline == 0 || t.lease.Closing:
+	case deadline == 0 || t.lease.Closing: // No limit applies, or the task is already releasing its GPUs.
 		return false
 	case !warned && ip.now >= deadline.Add(-warningLead(maxIdle)):
 		// A late warning postpones the deadline, so that the task always gets the full notice.
@@ -244,7 +255,7 @@ func (ip *idlePolicy) shadowPark(t *Task) {
 	}
 }
 
-// shadowWake records that a task that shadowPark would have parked would now be woken.
+// shadowWake follows up on shadowPark: it records that a dynamic pool would now wake the task again.
 func (ip *idlePolicy) shadowWake(t *Task) {
 	if t.Shadow.WouldPark {
 		ip.emit(ShadowDecision{

@@ -10,6 +10,9 @@ import (
 
 // passTriggers decides which facts (state changes) require another scheduling pass over a pool, and which make a failed
 // search for preemption victims worth repeating.
+//
+// A lease is a task's allocation, with one part for each gang member. A parked task is suspended: its GPU memory is
+// in host memory, and its GPUs are lent to other tasks.
 type passTriggers struct {
 	*env
 	quota  *quota.Ledger
@@ -40,7 +43,7 @@ func (pt *passTriggers) observe(f Fact) {
 		pt.pools.requestPass(p)
 		pt.pools.requestPass(cmp.Or(pt.pools.byName[f.Pool], p))
 	case Placed:
-		if f.ResumedFromEpoch != 0 {
+		if f.ResumedFromEpoch != 0 { // A parked task resumes.
 			pt.requestPassForHost(f.Parts[0].Host) // its parked lease releases host memory
 		}
 	case LeaseClosing:
@@ -92,6 +95,7 @@ func (pt *passTriggers) bumpGenerations(f Fact) {
 func (pt *passTriggers) requestPassForState(f StateChanged) {
 	t := pt.tasks[f.Task]
 	if f.State != work.Queued && !f.State.Terminal() {
+		// HostShare reserves part of each host's CPU and memory for GPU tasks, which can block tasks without GPUs.
 		if f.State == work.StateRunning && t.pool.queuedWithoutGPU > 0 && t.pool.HostShare > 0 {
 			pt.pools.requestPass(t.pool) // The CPU and memory that this task holds no longer need to be kept free for GPUs.
 		}
@@ -103,7 +107,8 @@ func (pt *passTriggers) requestPassForState(f StateChanged) {
 		(a != nil && a.limit > 0) { // It frees a slot under its array's concurrency limit.
 		pt.pools.requestPass(t.pool)
 	}
-	// The task stops counting against its tenant's limits, including the one on concurrent on-end commands.
+	// The task stops counting against its tenant's limits. One of them caps concurrent on-end commands, the tasks
+	// that run when another task (OnEndOf) has ended.
 	if t.lease != nil && (t.OnEndOf != 0 || pt.quota.HasLimits(t.Spec.Tenant)) {
 		pt.pools.requestPassForTenant(t.Spec.Tenant)
 	}
@@ -113,7 +118,7 @@ func (pt *passTriggers) requestPassForState(f StateChanged) {
 func (pt *passTriggers) requestPassForPart(o work.Owner) {
 	_, p := pt.mustPart(o)
 	t := pt.tasks[o.Task]
-	pt.requestPassForHost(p.Host) // not the task's pool: the host may have moved since
+	pt.requestPassForHost(p.Host) // not the task's pool: the host may have changed pools since the placement
 	pt.requestPassIfQueued(t)
 	if t.nonPreemptible() && pt.quota.AnyGuarantee() { // Non-preemptible tasks of any tenant may now fit within the guarantees.
 		pt.pools.requestPassInAllPools()

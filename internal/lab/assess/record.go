@@ -110,7 +110,7 @@ func quantile(bins []uint32, q float64) float64 {
 // usageHistory is a cluster's monitoring history in compact form.
 type usageHistory struct {
 	window
-	idleBelow   float64
+	idleBelow   float64 // a device is unused in a step if its peak utilisation is below this
 	boards      []*board
 	devices     []*device
 	pods        []*pod
@@ -149,26 +149,27 @@ type deviceInfo struct {
 }
 
 // device returns a device's index, and registers the device if it is new.
-func (h *usageHistory) device(a deviceInfo) int {
-	b, ok := h.boardOf[a.gpu]
+func (h *usageHistory) device(info deviceInfo) int {
+	b, ok := h.boardOf[info.gpu]
 	if !ok {
 		b = len(h.boards)
-		h.boardOf[a.gpu] = b
-		h.boards = append(h.boards, &board{uuid: a.gpu})
+		h.boardOf[info.gpu] = b
+		h.boards = append(h.boards, &board{uuid: info.gpu})
 	}
-	x := h.boards[b]
-	x.host = cmp.Or(x.host, a.host)
-	if x.model == "" && a.model != "" {
-		x.model = a.model
-		if m := modelOf(h.models, a.model, x.memMiB); m != nil {
-			x.memMiB = max(x.memMiB, float64(m.MemoryMiB))
+	card := h.boards[b]
+	card.host = cmp.Or(card.host, info.host)
+	if card.model == "" && info.model != "" {
+		card.model = info.model
+		if m := modelOf(h.models, info.model, card.memMiB); m != nil {
+			card.memMiB = max(card.memMiB, float64(m.MemoryMiB))
 		}
 	}
-	d, ok := h.deviceOf[a.deviceKey]
+	d, ok := h.deviceOf[info.deviceKey]
 	if !ok {
 		d = len(h.devices)
-		h.deviceOf[a.deviceKey] = d
-		h.devices = append(h.devices, &device{board: b, instance: a.instance, profile: a.profile, use: usage{memMiB: -1}})
+		h.deviceOf[info.deviceKey] = d
+		h.devices = append(h.devices,
+			&device{board: b, instance: info.instance, profile: info.profile, use: usage{memMiB: -1}})
 	}
 	return d
 }
@@ -207,7 +208,7 @@ func (d *device) choosePod(pods []int) int {
 	return pods[0]
 }
 
-// put adds a device's reading for a step. Steps must be added in order.
+// put adds a device's reading for a step. Steps must be added in order. pod is -1 if the device is unallocated.
 func (h *usageHistory) put(dev, step, pod int, x reading) {
 	d := h.devices[dev]
 	s := h.stateOf(pod, x)

@@ -20,7 +20,9 @@ func (p *Plan) addSummaryf(format string, args ...any) {
 	p.Summary = append(p.Summary, fmt.Sprintf(format, args...))
 }
 
-// summarize writes the summary and the per-model results.
+// summarize writes the summary and the per-model results. It compares two placements: pooled (gpupool, where idle
+// models sleep) and static (all models stay awake). The goal is that 95 % of the requests are good, meaning answered
+// within their SLOs. A placement's run is nil if it does not reach that goal.
 func (p *planner) summarize() {
 	pooledRun, staticRun := p.Placements[pooled], p.Placements[static]
 	switch {

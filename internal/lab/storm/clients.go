@@ -178,8 +178,8 @@ const (
 	opRelease // ends a hold
 	opCheckpoint
 	opPreempt
-	opWake
-	opPark
+	opWake // resumes a parked task
+	opPark // suspends a task and lends out its GPUs
 	opResize
 )
 

@@ -75,7 +75,8 @@ func prepareSGLang(c *Command, s Setup) error {
 			"give its own command with options, without a shell or --config")
 	}
 	keys := `"api-key":` + string(jsonString(s.Key))
-	if !slices.Contains(c.setup.RejectedOptions, "--admin-api-key") { // From 1.0 on, it neither sleeps nor loads adapters without one.
+	// From 1.0 on, SGLang needs an admin key to sleep or load adapters. Omit it if an earlier start rejected the option.
+	if !slices.Contains(c.setup.RejectedOptions, "--admin-api-key") {
 		keys += `,"admin-api-key":` + string(jsonString(s.Key))
 		c.Optional = append(c.Optional, "--admin-api-key")
 	}
@@ -134,8 +135,8 @@ func sizeSGLang(c *Command, s Setup) {
 	}
 }
 
-// inspectSGLang reports the engine's abilities. Versions from 1.0 on are assumed to be able to release memory while
-// retracted requests are queued.
+// inspectSGLang reports the engine's abilities. Versions from 1.0 on are assumed to be able to sleep in the middle of
+// requests: SGLang moves the running requests back to its queue ("retracts" them), and then releases its GPU memory.
 func inspectSGLang(ctx context.Context, c *Client, started Command) Abilities {
 	var info struct {
 		Version string `json:"version"`

@@ -33,9 +33,9 @@ type position int
 const (
 	betweenEvents position = iota
 	beforeData             // an event has a name, but no data yet
-	afterData
-	withinLine
-	notEvents // the response has another format
+	afterData              // an event has data, but not yet the blank line that ends it
+	withinLine             // the last line is incomplete
+	notEvents              // the response has another format
 )
 
 // client writes a response to the HTTP client. It buffers what has not been read yet, so that a slow reader does not
@@ -67,8 +67,8 @@ func newClient(w http.ResponseWriter, r *http.Request, allUnread *atomic.Int64) 
 }
 
 // keepAlive sends SSE comments while an event stream is silent. The first comment commits to status 200. If hasEngine
-// is not nil, that waits until it reports true, so that a request that may still be rejected gets a proper error
-// status.
+// is not nil, the first comment is withheld until hasEngine reports true. Until then the request may still be rejected,
+// which needs an error status.
 func (c *client) keepAlive(hasEngine func() bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -79,7 +79,7 @@ func (c *client) keepAlive(hasEngine func() bool) {
 		mayBegin := hasEngine == nil || hasEngine()
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.timer == nil {
+		if c.timer == nil { // stopKeepAlive was called meanwhile.
 			return
 		}
 		c.timer.Reset(keepAliveInterval)
@@ -202,7 +202,7 @@ func (c *client) write(b []byte) error {
 	return nil
 }
 
-// sendDocument sends a whole response. Keep-alives must have been stopped before they began a stream.
+// sendDocument sends a whole response. The caller must have stopped the keep-alives before any was sent.
 func (c *client) sendDocument(resp *http.Response, body []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -214,7 +214,7 @@ func (c *client) sendDocument(resp *http.Response, body []byte) {
 
 // fail sends an error as a status or as an event. It returns http.ErrAbortHandler if neither is possible.
 func (c *client) fail(e *Error) error {
-	if !c.stopKeepAlive() {
+	if statusSent := c.stopKeepAlive(); !statusSent {
 		_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 		writeError(c.w, c.r, e)
 		return nil

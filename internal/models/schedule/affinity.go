@@ -31,7 +31,7 @@ func (m *model) recordTurn(r *request, now work.Time) {
 	}
 	c := &conversation{r.engine, r.cacheTokens(), now, previous != nil}
 	m.conversations[r.AffinityKey] = c
-	if c.multiTurn {
+	if c.multiTurn { // This turn's tokens replace the previous turn's, which may be on another engine.
 		previous.engine.historyTokens = max(previous.engine.historyTokens-previous.tokens, 0)
 		c.engine.historyTokens += c.tokens
 	}
@@ -57,6 +57,7 @@ func (m *model) refreshHistoryTokens(now work.Time) (sum int) {
 // chooseReplica returns the available engine that a request should go to, or nil if it has to wait. A conversation
 // stays where it is cached, unless another replica's KV cache is clearly less full.
 func (m *model) chooseReplica(r *request, available []*engine) *engine {
+	// A request whose state is stored on one replica waits for that replica.
 	if i := slices.IndexFunc(m.engines, r.boundTo); i >= 0 {
 		if slices.Contains(available, m.engines[i]) {
 			return m.engines[i]
@@ -83,6 +84,7 @@ func (m *model) chooseReplica(r *request, available []*engine) *engine {
 func (r *request) boundTo(e *engine) bool {
 	// An empty r.Engine matches any engine of the worker.
 	namesEngine := r.Worker == e.worker.ID && cmp.Or(r.Engine, e.name) == e.name
+	// The binding lapses if the engine is leaving, or if pinned (always awake) models leave it no memory to wake.
 	return namesEngine && e.startComplete && e.usable() && (e.desired == Awake || !e.blockedByPinned())
 }
 

@@ -4,11 +4,11 @@ import (
 	"slices"
 )
 
-// device is one GPU of a worker, with its memory ledger.
+// device is one GPU of a worker (a task that runs inference engines), with its memory ledger.
 type device struct {
 	engines             []*engine
 	requests, sloMisses decayedCount // requests that finished here, and those that missed an SLO
-	scratch             []*engine    // see neighbours
+	scratch             []*engine    // reused buffer for the result of engine.neighbours
 
 	// GPU memory left in this cycle's plan: right now, and once the state changes under way are complete. The memory
 	// for models that wait for this GPU is subtracted, which reserves it for them.
@@ -24,7 +24,7 @@ type slot struct {
 	firstDevice, gpuCount int
 }
 
-// slots divides the worker into slots for a class's engines.
+// slots divides the worker into slots for a class's engines. For example, 8 GPUs are 4 slots for 2-GPU engines.
 func (w *worker) slots(c *class) (all []slot) {
 	width := min(c.gpuCount(), len(w.devices))
 	for first := 0; first+width <= len(w.devices); first += width {
@@ -68,8 +68,8 @@ func (sl slot) transferring(to State) bool {
 		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.startComplete && e.desired == to && e.state != to })
 }
 
-// capacity is the memory of each of the worker's GPUs. If that is unknown, it is a single unit, which only an awake
-// engine takes.
+// capacity is the memory of each of the worker's GPUs. If that is unknown, it is 1. An awake engine takes that whole
+// unit and a sleeping one takes none, so one engine is awake at a time.
 func (w *worker) capacity() int64 { return max(w.UsableGPUMiB, 1) }
 
 // resetPlan starts a cycle's plan from the ledgers.
@@ -136,7 +136,7 @@ func (e *engine) awakeFootprint() int64 {
 	return max(left, (e.worker.capacity()+1)/2) // At least half the GPU, even if sleeping engines must be stopped.
 }
 
-// blockedByPinned reports whether pinned models leave the engine no room to be awake.
+// blockedByPinned reports whether pinned (always awake) models leave the engine no room to be awake.
 func (e *engine) blockedByPinned() bool {
 	return e.awakeFootprint() > e.availableMiB(func(x *engine) int64 {
 		if x.model.Pinned && x.desired == Awake && !x.retired {

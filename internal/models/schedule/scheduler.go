@@ -1,7 +1,11 @@
 // Package schedule decides which models are awake on which GPU and where each request goes. It keeps
 // ledgers of GPU and host memory; DESIGN.md in this directory explains the policy.
 //
-// Like the core engine it is pure: Step takes an event and returns commands, with no clock, goroutine,
+// An engine is an inference server process, such as vLLM. A worker is a task that holds GPUs and runs engines on them,
+// and a class is a set of interchangeable workers. A model is awake (weights on a GPU), asleep (weights in host memory)
+// or cold (no engine).
+//
+// Like core/engine, the package is pure: Step takes an event and returns commands, with no clock, goroutine,
 // I/O or randomness, so the server and the simulator run the same code. A step costs time in proportion
 // to the engines and to the models that have requests, not to all models.
 package schedule
@@ -35,11 +39,11 @@ type Scheduler struct {
 	workers      []*worker // sorted by ID
 	models       map[string]*model
 	sortedModels []*model
-	active       []*model // those that have requests or are pinned
+	active       []*model // those that have requests or are pinned (always awake)
 	requests     map[RequestID]*request
 
 	displacement        *displacement  // the class for which other classes' workers are being drained
-	lastBackgroundRound work.Time      // when background starts were last considered
+	lastBackgroundRound work.Time      // when background starts (those that no request waits for) were last considered
 	plannedStarts       []*engine      // background starts for which room is being made
 	waitingModels       []waitingModel // scratch space
 }
@@ -62,7 +66,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		s.setWorker(ev)
 	case WorkerPreempted:
 		if w := s.worker(ev.Worker); w != nil {
-			w.exitDeadline = max(ev.Deadline, 1)
+			w.exitDeadline = max(ev.Deadline, 1) // At least 1, since 0 means that it is not preempted.
 		}
 	case WorkerExited:
 		s.removeWorker(ev.Worker)
@@ -93,7 +97,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		replan = false
 	case RequestFinished:
 		replan = s.finish(ev.Request)
-	case Tick:
+	case Tick: // Only the time has changed.
 	}
 	if replan {
 		s.schedule()
@@ -107,7 +111,9 @@ func (s *Scheduler) Next() work.Time { return s.nextTick }
 // schedule is the scheduling cycle. It plans from the present state alone, so no decision depends on
 // which event led to it.
 func (s *Scheduler) schedule() {
-	s.nextTick = 0
+	s.nextTick = 0 // The steps below set it again through dueOrSetTimer.
+
+	// Handle timeouts, send queued requests to the engines that can take them, and release what is no longer needed.
 	s.expireChanges()
 	for _, m := range s.active {
 		s.dispatch(m)
@@ -115,6 +121,8 @@ func (s *Scheduler) schedule() {
 	s.expireIdle()
 	s.stopRetired()
 	s.releaseEmptiedWorkers()
+
+	// Discard the previous cycle's plan, and find GPU memory for each model that waits for an awake engine.
 	for _, w := range s.workers {
 		w.resetPlan()
 	}
@@ -126,10 +134,12 @@ func (s *Scheduler) schedule() {
 		s.serve(d)
 	}
 	for _, m := range slices.Backward(s.active) { // Backward, because a model may leave the list.
-		s.dispatch(m) // An engine that was draining may be open again.
+		s.dispatch(m) // An engine that was draining may accept requests again.
 		s.shedLoad(m)
 		s.rejectStale(m)
 	}
+
+	// Adjust capacity: relieve overcommitted host memory, start engines ahead of demand, and autoscale the workers.
 	s.trimHosts()
 	s.startInBackground()
 	s.advanceDisplacement()

@@ -30,8 +30,8 @@ type victim struct {
 }
 
 // chooseVictims adds to a plan the engines that must give up memory for it, GPU by GPU. It reports whether enough
-// can be freed.
-func (s *Scheduler) chooseVictims(d waitingModel, p *plan) bool {
+// can be freed. A plan is one way to get an awake engine (p.engine) for the waiting model.
+func (s *Scheduler) chooseVictims(waiting waitingModel, p *plan) bool {
 	var longest time.Duration // Eviction times add up on one GPU, and the slowest GPU decides.
 	for _, gpu := range p.engine.devices() {
 		shortfallMiB := p.needMiB - gpu.freeSoon
@@ -44,7 +44,7 @@ func (s *Scheduler) chooseVictims(d waitingModel, p *plan) bool {
 			continue
 		}
 
-		chosen := s.victimsOn(gpu, d, p, shortfallMiB)
+		chosen := s.victimsOn(gpu, waiting, p, shortfallMiB)
 		if chosen == nil {
 			return false
 		}
@@ -62,37 +62,40 @@ func (s *Scheduler) chooseVictims(d waitingModel, p *plan) bool {
 
 	p.duration += longest
 	if p.victims == nil && p.needMiB > max(p.engine.freeMiB(), 0) { // The memory is still being freed.
-		p.duration += d.model.timesOn(p.engine.worker).Sleep / 2
+		p.duration += waiting.model.timesOn(p.engine.worker).Sleep / 2
 	}
 	return true
 }
 
-// victimsOn chooses further victims on one GPU, or returns nil. It first tries to spare starting engines that requests
-// wait for, and stops engines only if putting every awake one to sleep is not enough.
-func (s *Scheduler) victimsOn(gpu *device, d waitingModel, p *plan, shortfallMiB int64) []victim {
-	var all, startingEngines []victim
+// victimsOn chooses further victims that free shortfallMiB on one GPU, or returns nil. It escalates in three steps:
+//
+//  1. It spares a starting engine if requests wait for it, or if it is to replace another engine.
+//  2. It includes those starting engines if the other victims free too little memory, or free it too late.
+//  3. If that is still too little, it stops engines that could otherwise sleep.
+func (s *Scheduler) victimsOn(gpu *device, waiting waitingModel, p *plan, shortfallMiB int64) []victim {
+	var candidates, startingEngines []victim
 	for _, e := range gpu.engines {
-		switch v, ok := s.asVictim(e, d, p); {
-		case !ok || p.displaces(e):
+		switch v, ok := s.asVictim(e, waiting, p); {
+		case !ok || p.displaces(e): // It cannot be displaced, or is already a victim for another GPU.
 		case !e.startComplete && (e.neededAwake() || e.replaces != nil):
 			startingEngines = append(startingEngines, v)
 		default:
-			all = append(all, v)
+			candidates = append(candidates, v)
 		}
 	}
 
 	// The victims are sorted by availableAt, so the last one decides when the memory is free.
-	chosen := cheapest(all, shortfallMiB)
-	noneInTime := len(chosen) == 0 || chosen[len(chosen)-1].availableAt > max(d.due, s.now.Add(2*typicalRequestTime))
+	chosen := cheapest(candidates, shortfallMiB)
+	noneInTime := len(chosen) == 0 || chosen[len(chosen)-1].availableAt > max(waiting.due, s.now.Add(2*typicalRequestTime))
 	if len(startingEngines) > 0 && noneInTime {
-		all = append(all, startingEngines...)
-		chosen = cheapest(all, shortfallMiB)
+		candidates = append(candidates, startingEngines...)
+		chosen = cheapest(candidates, shortfallMiB)
 	}
 
 	// Do not stop engines for a temporary shortage: another waiting model has reserved memory on this GPU (contended),
 	// or starts that end soon hold it.
-	if chosen == nil && !gpu.contended && !s.startsWillFree(gpu, p, shortfallMiB, all) {
-		chosen = s.escalateToStops(gpu, all, p, shortfallMiB)
+	if chosen == nil && !gpu.contended && !s.startsWillFree(gpu, p, shortfallMiB, candidates) {
+		chosen = s.escalateToStops(gpu, candidates, p, shortfallMiB)
 	}
 	return chosen
 }
@@ -184,14 +187,17 @@ const stopTime = 2 * time.Second
 
 // asVictim computes when and at what cost an awake engine could be displaced for a waiting model. It reports false if
 // it cannot be.
-func (s *Scheduler) asVictim(e *engine, d waitingModel, p *plan) (victim, bool) {
-	// A pinned model yields only to requests that were paused on its worker, which cannot move.
-	protected := e.model.Pinned && !e.retired && d.pausedEngine == nil
+//
+// A model's dutyCycle is the share of the time for which it must be awake, and its TTFT is its SLO for the first token.
+// A retired engine takes no new requests, and stops when it has none.
+func (s *Scheduler) asVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
+	// A pinned (always awake) model is displaced only to resume paused requests, which cannot move to another worker.
+	protected := e.model.Pinned && !e.retired && waiting.pausedEngine == nil
 	if e == p.engine || e.desired != Awake || e.neededByWaitingModel || protected {
 		return victim{}, false
 	}
 	if !e.startComplete {
-		return s.startingEngineAsVictim(e, d, p)
+		return s.startingEngineAsVictim(e, waiting, p)
 	}
 
 	// Decide whether it can sleep or must stop, and what that frees and costs.
@@ -212,14 +218,14 @@ func (s *Scheduler) asVictim(e *engine, d waitingModel, p *plan) (victim, bool) 
 
 	// Decide whether its requests must finish first, and when its time slice ends.
 	v.mustDrain = v.mustStop || !e.CanSleepMidRequest ||
-		d.model.Pinned || // A pinned model keeps the memory, so the pause would have no natural end.
-		e.model == d.model ||
-		e.model.Pinned && d.pausedEngine == nil
-	switchTime := min(v.evictionTime, times.Sleep) + min(p.duration, d.model.TTFT/2)
-	if p.isNew && !v.mustDrain && p.duration < d.model.TTFT/2 {
+		waiting.model.Pinned || // A pinned model keeps the memory, so the pause would have no natural end.
+		e.model == waiting.model ||
+		e.model.Pinned && waiting.pausedEngine == nil
+	switchTime := min(v.evictionTime, times.Sleep) + min(p.duration, waiting.model.TTFT/2)
+	if p.isNew && !v.mustDrain && p.duration < waiting.model.TTFT/2 {
 		switchTime = times.Sleep + times.Wake // The start is unavoidable, so count only the pause.
 	}
-	v.timeSliceEndsAt = e.timeSliceEnd(s.now, d, switchTime)
+	v.timeSliceEndsAt = e.timeSliceEnd(s.now, waiting, switchTime)
 	if v.mustDrain {
 		v.drainAt = v.timeSliceEndsAt
 	}
@@ -238,27 +244,28 @@ func (s *Scheduler) asVictim(e *engine, d waitingModel, p *plan) (victim, bool) 
 		v.availableAt, v.awaitsEvent = max(v.timeSliceEndsAt, s.now).Add(typicalRequestTime), true
 		return v, true
 	}
-	v.schedulePause(s.now, d, switchTime, v.evictionTime+p.duration)
+	v.schedulePause(s.now, waiting, switchTime, v.evictionTime+p.duration)
 	v.delayCost -= min(e.deadline().Sub(s.now), maxSliceSeconds*time.Second) // Streams that are ahead of their deadlines suffer less.
 	return v, true
 }
 
 // startingEngineAsVictim is asVictim for an engine that is starting. The start is suspended where the worker
 // can do that, and continues later. Otherwise it is abandoned.
-func (s *Scheduler) startingEngineAsVictim(e *engine, d waitingModel, p *plan) (victim, bool) {
+func (s *Scheduler) startingEngineAsVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
 	w := e.worker
 	v := victim{engine: e, freesMiB: e.gpuMiB - e.suspendedStartMiB, availableAt: s.now, delayCost: typicalRequestTime}
-	// A suspended start keeps what it has loaded, which only a measurement can tell.
+	// A suspended start keeps the GPU memory that it has allocated. If that cannot be measured, it must stop instead.
 	memoryUnmeasured := !w.Fake && !w.reportsGPUMemory && w.UsableGPUMiB > 0
 	v.mustStop = !w.CanSuspendStart || e.model.RunByDaemon || memoryUnmeasured
 	if v.mustStop {
 		v.freesMiB = e.gpuMiB
 	}
 
-	if !e.neededAwake() {
+	if !e.neededAwake() { // No request waits for this start, so it can be displaced now.
 		return v, true
 	}
 	if v.mustStop {
+		// Let the start finish, unless it is stalled and overdue.
 		v.awaitsEvent = !s.mayAbandon(e)
 		if v.awaitsEvent {
 			v.availableAt = max(e.stateChangedAt.Add(e.model.timesOn(w).Start), s.now.Add(typicalRequestTime))
@@ -267,9 +274,9 @@ func (s *Scheduler) startingEngineAsVictim(e *engine, d waitingModel, p *plan) (
 	}
 
 	// Requests wait for this start, so it runs for a time slice before it is suspended.
-	slice := min(max(e.lastSuspension, time.Second), d.model.TTFT/2)
-	if d.pausedEngine != nil { // These requests were probably paused for this start.
-		slice = d.model.TTFT / 2
+	slice := min(max(e.lastSuspension, time.Second), waiting.model.TTFT/2)
+	if waiting.pausedEngine != nil { // These requests were probably paused for this start.
+		slice = waiting.model.TTFT / 2
 	}
 	if !p.engine.startComplete { // Two starts gain nothing by alternating, unless this one is unusually slow.
 		slice = min(3*p.duration, slowStartTime)
@@ -312,6 +319,6 @@ func (s *Scheduler) displaceEngine(v victim) {
 	case result == hostMemoryAvailable:
 		s.sleep(v.engine)
 	case result == hostMemoryFull: // Another victim took the memory.
-		v.draining = true
+		v.draining = true // Once its requests have finished, it can be stopped.
 	}
 }

@@ -39,7 +39,8 @@ func (lg *Ledger) Check() error {
 			}
 		}
 
-		// The thrash guard counts the tasks that have a lease, and those resumed after a suspension (Woken).
+		// The thrash guard, which can make a pool fall back to static mode, counts the tasks that hold an allocation
+		// (LeasedTasks) and those resumed after a suspension (Woken).
 		if got, want := &p.guard.Detector, &wantPool.guard.Detector; got.LeasedTasks != want.LeasedTasks ||
 			got.Woken != want.Woken ||
 			len(p.guard.Log) > maxMoveRecords {

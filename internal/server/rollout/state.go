@@ -12,6 +12,10 @@ import (
 
 // Controller holds the current or last rollout. Only Observe changes it, so replaying the journal
 // rebuilds it. The zero value has had no rollout.
+//
+// A rollout changes the mode of pools in steps, like a canary deployment. Each step measures queue waits and failures
+// for a baseline period in the old mode, and then for a trial period in the new one. A step's baseline is measured
+// during the previous step's trial. Rollout.Current is the step on trial, or -1 during the first baseline.
 type Controller struct {
 	rollout *Rollout
 }

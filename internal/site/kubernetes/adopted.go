@@ -119,7 +119,7 @@ func (c *Cluster) steeringFor(ctx context.Context, p *corev1.Pod, s runner.Spec)
 	switch {
 	case c.binder.MustPin(p, s):
 		return podctl.PinNode
-	case podinfo.HasPreferences(p):
+	case podinfo.HasPreferences(p): // Only kube-scheduler can score its affinities or spread constraints.
 		return podctl.AnyNode
 	case podinfo.RunsIndefinitely(p): // Nominate, so that an autoscaler can still remove the node.
 	case c.nodes.MayPreemptOtherNamespace(p):
@@ -151,11 +151,14 @@ func (c *Cluster) detachFromTask(ctx context.Context, p *corev1.Pod) error {
 	return err
 }
 
-// awaitPlacedPod waits for the gated pod of a member, and checks that it still fits its placement. It returns the pod
-// alone if it fits, and an error alone if it cannot start.
+// awaitPlacedPod waits for the gated pod of a member, and checks that it still fits its placement. It returns:
 //
-// It returns both if the pod does not fit but may start on another node that kube-scheduler finds. That applies to
-// inferred gangs, whose pods may be independent and whose other members may already be running.
+//   - (pod, nil) if the pod fits.
+//   - (nil, err) if the pod cannot start.
+//   - (pod, err) if the pod does not fit, but may start on another node that kube-scheduler finds.
+//
+// The last applies only to an inferred gang: pods that gpupool merely assumes to belong together, such as those of a
+// plain Job. They may be independent, and the others may already be running.
 func (c *Cluster) awaitPlacedPod(ctx context.Context, s runner.Spec) (*corev1.Pod, error) {
 	pod, err := c.pods.AwaitGated(ctx, s.ID)
 	if err != nil {

@@ -26,6 +26,7 @@ func usageFields(units string) []accountingField {
 	}
 	total := cpu(func(u apitype.Consumed) float64 { return u.UserCPUSeconds + u.SystemCPUSeconds })
 	mean := ofStep(func(j record) string { return j.tresUsage(true /* withUtilization */) })
+	// Each entry is the name, the width, whether the column is empty on a step's line, and the value.
 	return []accountingField{
 		{"TotalCPU", 10, false, total},
 		{"UserCPU", 10, false, cpu(func(u apitype.Consumed) float64 { return u.UserCPUSeconds })},

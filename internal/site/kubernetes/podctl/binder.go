@@ -60,7 +60,11 @@ const (
 	PinNode                      // by a required node affinity; if the node turns out wrong, the pod must be evicted
 )
 
-// MustPin reports whether a pod must run on exactly its assigned node.
+// MustPin reports whether a pod must run on exactly its assigned node. That is so in three cases:
+//
+//   - It requests nvidia.com/gpu, and its annotation asks for an amount of GPU memory.
+//   - It requests nvidia.com/gpu, and was given a MIG instance that the node offers under that name.
+//   - It uses DRA claims, for which gpupool has chosen devices on that node.
 func (b *Binder) MustPin(p *corev1.Pod, s runner.Spec) bool {
 	if len(s.Devices) == 0 {
 		return false

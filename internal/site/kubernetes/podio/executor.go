@@ -116,7 +116,8 @@ type outputStream struct {
 	conn *spdyConnection
 }
 
-// Read implements io.Reader.
+// Read implements io.Reader. The reader counts as busy between calls, when unread output may be piling up. It does not
+// while it waits in Read, or after the stream has ended.
 func (s outputStream) Read(b []byte) (int, error) {
 	s.conn.busyReaders.Add(-1)
 	n, err := s.Stream.Read(b)

@@ -89,6 +89,7 @@ func (rs *Recorders) Observe(id runner.ID, p *corev1.Pod, gone bool) {
 }
 
 // hasEnded reports whether a pod's container has run or failed to start, and will not run again.
+// In a pod that gpupool created (one without AnnotationAdopted), it is enough that the main container has terminated.
 func hasEnded(p *corev1.Pod) bool {
 	return podinfo.IsTerminal(p) || wrapper.LacksShell(p) ||
 		slices.ContainsFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool {
@@ -141,7 +142,8 @@ func (rs *Recorders) ensureRecording(id runner.ID) (pod *corev1.Pod, recorded bo
 	return pod, recorded, nil
 }
 
-// Wraps reports whether new pods of an image get the wrapper.
+// Wraps reports whether new pods of an image get the wrapper, a script that holds the command back until the server
+// has attached to record its output.
 func (rs *Recorders) Wraps(image string) bool {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -197,8 +199,9 @@ func (rs *Recorders) HostPort(id runner.ID, installation string) (int, error) {
 	return port, err
 }
 
-// trackPort learns a gang's port from its pods, so that it survives a restart. It is free again when
-// member 0 has ended, and late members then read it from that pod. The caller holds the lock.
+// trackPort learns a gang's port from its pods, so that the port survives a server restart. The port is free again
+// once member 0 has ended. For members that start after that, HostPort reads it from member 0's pod.
+// The caller holds the lock.
 func (rs *Recorders) trackPort(id runner.ID, port int, ended bool) {
 	first := id
 	first.Member = 0

@@ -26,7 +26,7 @@ const (
 	AnnotationMIGProfiles = "gpupool.dev/instances"
 	// AnnotationDRAClaimResources lists the resources that become DRA claims, so that gpupool picks the device.
 	AnnotationDRAClaimResources = "gpupool.dev/claimed"
-	// AnnotationFreeResources lists the GPU resources of which some node has one free.
+	// AnnotationFreeResources lists the GPU resource names that have a free device on at least one node.
 	AnnotationFreeResources = "gpupool.dev/free"
 )
 
@@ -48,7 +48,7 @@ func (p *patch) add(path string, value any) { *p = append(*p, operation{"add", p
 
 func (p *patch) remove(path string) { *p = append(*p, operation{Op: "remove", Path: path}) }
 
-// appendTo appends to a list of the given length. The API server omits empty lists.
+// appendTo appends to a list of the given length. The API server omits an empty list, so the patch must create it.
 func (p *patch) appendTo(path string, length int, value any) {
 	if length == 0 {
 		p.add(path, []any{value})
@@ -80,12 +80,13 @@ func mutatePod(pod *corev1.Pod, published map[string]string) patch {
 	var p patch
 	p.forgetPlacement(pod)
 	p.addGate(pod)
-	p.requestInstance(pod, published)
+	p.requestMIGInstance(pod, published)
 	p.requestClaims(pod, strings.Split(published[AnnotationDRAClaimResources], ","))
 	return p
 }
 
-// forgetPlacement lets a pod that is restored from its saved manifest queue like a new one.
+// forgetPlacement removes the node and gpupool's annotations from a pod that was placed before and is now recreated
+// from its saved manifest. The pod then queues like a new one.
 func (p *patch) forgetPlacement(pod *corev1.Pod) {
 	if pod.Annotations[podinfo.AnnotationAdopted] == "" {
 		return
@@ -109,9 +110,9 @@ func (p *patch) addGate(pod *corev1.Pod) {
 	}
 }
 
-// requestInstance replaces a pod's only GPU with a MIG instance. It also changes the pod's limits,
-// which requestClaims reads next.
-func (p *patch) requestInstance(pod *corev1.Pod, published map[string]string) {
+// requestMIGInstance replaces a pod's only GPU with a MIG instance, if an annotation of the pod asks for a fraction of
+// a GPU. It also changes the limits in pod itself, which requestClaims reads next.
+func (p *patch) requestMIGInstance(pod *corev1.Pod, published map[string]string) {
 	var withGPU []int
 	for i := range pod.Spec.Containers {
 		if requests(&pod.Spec.Containers[i], string(podinfo.ResourceGPU)) {

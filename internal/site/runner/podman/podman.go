@@ -144,7 +144,7 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 		return c, err
 	}
 	networkFlag, network := "--network", s.Network
-	if inPod(s) {
+	if inPod(s) { // The members of a gang share a podman pod, to reach each other.
 		networkFlag = "--pod"
 		network = r.podName(s.ID)
 		confinement.Cgroup = "" // A pod's containers stay under the pod's cgroup manager.

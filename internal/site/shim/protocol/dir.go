@@ -43,7 +43,7 @@ const (
 	FileInit           = "init.pid"   // the pid of the container's init
 	FileOOM            = "oom"        // created by conmon when a container exceeds its memory limit
 	FileMovable        = "movable"    // exists while the member is suspended and could resume on other GPUs
-	FilePolls          = "polls.json" // exists while it is suspended: the requests that do not wake it
+	FilePolls          = "polls.json" // exists while it is suspended: periodic network requests that must not resume it
 	DirWork            = "work"       // its default working directory, if it runs as the server's user
 )
 

@@ -242,7 +242,7 @@ func (s *server) utilization(d nvml.Device, uuid string, gis []int) ([]protocol.
 	return out, nil
 }
 
-// dropSamples frees the samples that are too old, and those of the GPU's other instances.
+// dropSamples frees the samples that are too old, and those of this GPU's instances that are not in gis.
 func (s *server) dropSamples(uuid string, gis []int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
