@@ -43,6 +43,7 @@ func (s Store) SaveShell(tenant, submission string, shell Shell) (name string, e
 	if err := s.put(tenant, name, b); err != nil || shell.Upload == "" {
 		return name, err
 	}
+	// The shell has an uploaded working directory. Mark that as belonging to a task, and replicate it.
 	return name, errors.Join(s.claimUpload(shell.Upload), s.mirrorUpload(shell.Upload))
 }
 
@@ -67,7 +68,8 @@ func (s Store) Shell(tenant, name string) (shell Shell, err error) {
 	return shell, nil
 }
 
-// DeleteShell deletes a shell and its upload. A missing shell is not an error.
+// DeleteShell deletes a shell and its upload. A missing shell is not an error. It returns ErrPinned while a backup
+// holds the lock on the shells.
 func (s Store) DeleteShell(tenant, name string) error {
 	if !isShell(tenant, name) || s.Dir == "" {
 		return nil

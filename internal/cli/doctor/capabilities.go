@@ -151,7 +151,7 @@ func (hc *hostChecker) describeMIG(g GPU) string {
 		return "MIG is " + g.MIG
 	case caps.NoMIGChangeReason == "":
 		return "MIG is " + g.MIG + ", and gpupool changes that as tasks need it"
-	case caps.Layout != "":
+	case caps.Layout != "": // An administrator created the instances.
 		return fmt.Sprintf("MIG stays on with the existing instances (%s), because %s", caps.Layout, caps.NoMIGChangeReason)
 	case g.MIG == "on":
 		return "MIG stays on, so fractions are MIG instances (" + caps.NoMIGChangeReason + ")"

@@ -29,13 +29,14 @@ func (s section) convertRouting(root *input.Node) error {
 				"loaded by the import, not at each start of the server; keep a model loaded with models set --pinned")
 		}
 	}
-	if router == "matrix" {
+	if router == "matrix" { // This router decides which models run together, in place of groups.
 		s.note("routing.router", colocationAdvice)
 		return nil
 	}
 	return cmp.Or(s.convertGroups(child(root, "groups")), s.convertGroups(child(root, "routing", "router", "settings", "groups")))
 }
 
+// findModel returns the model that a setting names. If there is none, it adds a note for the user and returns nil.
 func (s section) findModel(setting, name string) *Model {
 	m := s.byName[name]
 	if m == nil {
@@ -66,7 +67,7 @@ func (s section) convertGroups(groups *input.Node) error {
 		}
 		for _, name := range members {
 			switch m := s.findModel(setting, name); {
-			case m == nil:
+			case m == nil: // findModel has added a note.
 			case bool(persistent) &&
 				(!bool(swap) || len(members) == 1) && // No other member replaces it.
 				m.Spec.TTL == "": // It is not unloaded when idle.

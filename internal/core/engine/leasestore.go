@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// leaseStore owns the leases, the phases of their parts (one allocation per gang member), and the allocations in the
-// placement index. It changes them by applying facts, the journaled state changes.
+// leaseStore owns the leases (tasks' allocations), the phases of their parts (one per gang member), and their entries in
+// the placement index. It changes them by applying facts, the journaled state changes.
 //
 // A part normally goes through the facts Placed, SlicesCreated, Started, Exited and Freed. Each
 // placement makes a lease with a new epoch. So does waking a parked (suspended) task, and only such a lease has a
@@ -70,7 +70,7 @@ func (ls *leaseStore) apply(f Fact) {
 	case LeaseClosing:
 		ls.applyClosing(f)
 	case FreeRetry:
-		ls.scheduleRetry(ProcessStateUnknown(f))
+		ls.scheduleRetry(ProcessStateUnknown(f)) // The two facts have the same fields.
 	case ProcessStateUnknown:
 		ls.scheduleRetry(f)
 	case StartProgressed:
@@ -134,7 +134,7 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	ls.index(l)
 	t.lease = l
 	t.Epoch = f.Epoch
-	t.SoleGPUPlusOne = 0
+	t.SoleGPUPlusOne = 0 // 0 means no GPU, or several
 	if len(l.Parts) == 1 && len(l.Parts[0].Slices) == 1 {
 		t.SoleGPUPlusOne = 1 + l.Parts[0].Slices[0].GPU
 	}
@@ -200,7 +200,7 @@ func (ls *leaseStore) countGPUFailure(l *Lease) {
 	switch l.Reason.Code {
 	case work.GPUFailed:
 		l.task.GPUFailures = l.task.gpuFailureStreak(ls.now)
-		l.task.DrainedAttempts++
+		l.task.DrainedAttempts++ // It counts attempts lost to broken GPUs as well as to drained ones.
 	case work.Drained:
 		l.task.DrainedAttempts++
 	}
@@ -208,7 +208,7 @@ func (ls *leaseStore) countGPUFailure(l *Lease) {
 
 func (ls *leaseStore) applyFreed(o work.Owner) {
 	l, p := ls.mustPart(o)
-	if p.Phase == PhaseVacating {
+	if p.Phase == PhaseVacating { // The GPUs were freed to park the task, so its lease stays.
 		ls.applyParked(l, p)
 		return
 	}
@@ -280,9 +280,9 @@ func (ls *leaseStore) recordSharing(p *Part) {
 			p.Sharing = gpu.SharingReplicas
 		case s.Mode != gpu.ModeShared: // A whole GPU or a MIG instance needs none.
 		case p.TimeSliced || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
-			for _, h := range ls.cluster.GPUs[s.GPU].Allocations {
-				if _, q := ls.part(h.Owner); q != nil {
-					q.Sharing = ""
+			for _, allocation := range ls.cluster.GPUs[s.GPU].Allocations {
+				if _, sharer := ls.part(allocation.Owner); sharer != nil {
+					sharer.Sharing = ""
 				}
 			}
 		default:

@@ -14,7 +14,8 @@ import (
 // and limits of any other task, runs at most once, and survives a restart. The webhook is called by
 // the server, which reports the outcome; until then it is pending, also across restarts.
 
-// WebhookDone reports that a task's webhook was delivered or, if Err is set, that delivery was abandoned.
+// WebhookDone reports that a task's webhook was delivered or, if Err is set, that delivery was abandoned. It is an
+// input event. WebhookFinished has the same fields, and is the fact (journal record) that results from it.
 type WebhookDone WebhookFinished
 
 func (ev WebhookDone) apply(e *Engine) {
@@ -98,7 +99,7 @@ func onEndSpec(t *Task) *work.Spec {
 	}
 }
 
-// onEndCount is 1 for a task that runs an on-end command, and otherwise 0.
+// onEndCount is 1 for a task that runs the on-end command of another task (OnEndOf), and otherwise 0.
 func (t *Task) onEndCount() int {
 	if t.OnEndOf == 0 {
 		return 0

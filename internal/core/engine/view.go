@@ -14,6 +14,9 @@ import (
 )
 
 // These methods read the state. Callers must not modify what they return, and must copy what they keep.
+//
+// A lease is a task's allocation, numbered by its epoch. A pool in static mode allocates whole GPUs until a task ends. In
+// dynamic mode it also shares GPUs, and parks idle tasks: it suspends them and lends their GPUs to others.
 
 // Now is the time of the last Step.
 func (e *Engine) Now() work.Time { return e.now }
@@ -104,7 +107,7 @@ func (e *Engine) VerdictsOn(n int) (operator, driver gpu.Verdict) {
 	return operator, driver
 }
 
-// Bookings lists the bookings that have not ended, by start time.
+// Bookings lists the tenants' advance reservations that have not ended, by start time.
 func (e *Engine) Bookings() []work.Booking {
 	out := make([]work.Booking, 0, len(e.bookings.All()))
 	for _, b := range e.bookings.All() {
@@ -158,7 +161,7 @@ func (e *Engine) Mode(pool, tenant string) (inForce, override work.PoolMode) {
 	return p.mode(), p.Override
 }
 
-// Throttled counts the queued tasks of a pool that take no queue capacity, because their arrays' limits hold them back.
+// Throttled counts a pool's queued tasks that their arrays' concurrency limits hold back. They take no queue capacity.
 func (e *Engine) Throttled(pool string) int {
 	_, all := e.pools.throttledTasks(e.pools.byName[pool], "")
 	return all
@@ -212,7 +215,7 @@ func (e *Engine) CheckPriority(s *work.Spec) error {
 	return nil
 }
 
-// Reservation is a task's reservation, or nil.
+// Reservation returns the GPUs that the scheduler holds for a queued task, or nil.
 func (e *Engine) Reservation(t *Task) *Reservation { return t.reservation() }
 
 // CheckFeasible returns an error if the task's pool has hosts and none could ever hold it.

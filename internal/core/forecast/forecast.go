@@ -1,6 +1,6 @@
-// Package forecast predicts a task's run time, for backfill, queue order and start-time estimates. It
-// reports the median and p90 of the most specific kind of finished task that has enough samples, or
-// corrects the user's estimate by how the tenant's earlier ones turned out.
+// Package forecast predicts a task's run time, for backfill, queue order and start-time estimates. It groups finished
+// tasks into kinds, from "this tenant's runs of this command" to "all tasks", and reports the median and p90 of the most
+// specific kind that has enough samples. Alternatively, it corrects the user's estimate by the tenant's past errors.
 //
 // A prediction or an update reads a few histograms of a few dozen buckets, whatever the size of the
 // cluster. Config.MaxKinds bounds the memory.
@@ -23,7 +23,7 @@ const (
 	TenantAll       Basis = "tenant"           // the tenant's tasks
 	GlobalRequest   Basis = "everyone_request" // everyone's tasks with this request
 	GlobalAll       Basis = "everyone"         // everyone's tasks
-	Estimate        Basis = "estimate"         // the user's own estimate, corrected by how the tenant's turned out
+	Estimate        Basis = "estimate"         // the user's own estimate, corrected by the tenant's past errors
 	ElapsedTime     Basis = "as_long_again"    // it has outlived all known tasks
 	None            Basis = "none"             // nothing is known
 )
@@ -44,6 +44,7 @@ const (
 	targetQuantile = 9_000
 	maxQuantile    = 9_990
 
+	// Margins are logarithms of run times (logTime), in which 1 << (fractionBits + octaveBits) is one doubling.
 	marginStep = 1 << (fractionBits + octaveBits - 10) // about a thousandth of a doubling of the run time
 	minMargin  = -1 << (fractionBits + octaveBits - 2) // minus a quarter of a doubling
 	maxMargin  = 2 << (fractionBits + octaveBits)      // two doublings
@@ -82,6 +83,7 @@ type Forecast struct {
 
 // HasEvidence reports whether there is evidence for the forecast: runs of the same command, an estimate or a time
 // limit. Any other forecast is a guess, which may order the queue but is neither shown nor relied on.
+// A positive P90 with the basis None is a time limit; see cappedAt.
 func (f Forecast) HasEvidence() bool { return f.P90 > 0 && (f.Basis.taskSpecific() || f.Basis == None) }
 
 // Forecaster learns run times from finished tasks. It is not safe for concurrent use.
@@ -109,7 +111,8 @@ func New(c Config) *Forecaster {
 		c.DecaySamples = defaultDecaySamples
 	}
 	c.DecaySamples = min(c.DecaySamples, maxDecaySamples)
-	c.MaxKinds = max(c.MaxKinds, 4*levels) // All kinds of one task must fit into the store's probationary quarter.
+	// The store evicts new kinds first once they fill a quarter of it. All kinds of one task must fit into that quarter.
+	c.MaxKinds = max(c.MaxKinds, 4*levels)
 	return &Forecaster{config: c, store: store{capacity: c.MaxKinds, entries: map[key]*entry{}}}
 }
 
@@ -166,8 +169,9 @@ func (f *Forecaster) predictGivenElapsed(j *Job, ran time.Duration) Forecast {
 	if f.prefersEstimate(j, f.history(&k), ratios) {
 		switch {
 		case f.hasLongerSamples(ratios, toLogTime(ratio(ran, j.Estimate))):
+			// Enough tasks ran this long relative to their estimates.
 			return f.fromEstimate(j, ratios, ran)
-		case !f.hasEnoughSamples(ratios) && j.Estimate > ran:
+		case !f.hasEnoughSamples(ratios) && j.Estimate > ran: // Too little is known to correct the estimate.
 			return f.fromEstimate(j, nil, ran)
 		}
 	}
@@ -202,7 +206,8 @@ func (f *Forecaster) Learn(j Job, predicted Forecast, ran time.Duration) {
 	}
 }
 
-// learnRatio records the accuracy of the user's estimate, and that of history for comparison.
+// learnRatio records the ratio of the run time to the user's estimate. It also records the errors of both sources, the
+// corrected estimate and the history of similar tasks, so that prefersEstimate can choose between them.
 func (f *Forecaster) learnRatio(j *Job, k *features, logRan logTime) {
 	ratios := f.store.touch(k.ratiosKey())
 	history := f.history(k)

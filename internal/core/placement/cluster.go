@@ -4,6 +4,9 @@
 // Hosts, GPUs and GPU models are identified by number, which is their position in the Cluster's lists. A slice is an
 // allocation on one GPU: all of it, a MIG instance, or a share (MPS or time-slicing).
 //
+// A gpu.Geometry is a GPU model with its possible MIG layouts. A GPU with limited capabilities, such as a MIG mode that
+// cannot be changed, is indexed under a variant of its base model. A bucket is a set of hosts or GPUs in the same state.
+//
 // The cost of a decision grows with the number of distinct states, not with the number of GPUs.
 // Reservations, preemption searches and explanations visit every host of a pool. ./DESIGN.md describes
 // the score, the index and the invariants.
@@ -98,9 +101,9 @@ type GPU struct {
 	Health         gpu.Health
 	Reserved       bool // reserved for a queued task, and hidden from searches
 	Mode           gpu.Mode
-	Mask           gpu.Mask
-	AllocatedMilli int   // allocated compute, in thousandths of the GPU
-	SharesMemMiB   int64 // allocated to shares
+	Mask           gpu.Mask // the MIG memory slices in use
+	AllocatedMilli int      // allocated compute, in thousandths of the GPU
+	SharesMemMiB   int64    // allocated to shares
 	Allocations    []Allocation
 	SharingKey     string // in ModeShared, who may get another share; see sharingKeyOf
 	ID             string
@@ -199,7 +202,7 @@ func (c *Cluster) SetModel(m gpu.Model) {
 		c.models = append(c.models, gpu.NewGeometry(m))
 		return
 	}
-	for i, old := range c.models {
+	for i, old := range c.models { // Replace the base model and its variants, which have the same key.
 		if old.Model.Key != m.Key {
 			continue
 		}

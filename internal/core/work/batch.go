@@ -101,6 +101,7 @@ func (n OutputNames) Expand(pattern string) (string, error) {
 		if !found {
 			return out.String(), nil
 		}
+		// In "%4j.out", the width is 4 and the letter is j. The letter is empty if the pattern ends first.
 		rest = strings.TrimLeft(after, "0123456789")
 		width, _ := strconv.Atoi(after[:len(after)-len(rest)])
 		letter := rest[:min(1, len(rest))]

@@ -11,11 +11,12 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// watermarkFile stores, on the server's own disk, the last record known to be acknowledged. It lags by up to a second,
+// watermarkFile stores, on the server's own disk, the last record known to be acknowledged (the watermark).
+// If Redis lacks that record after a restart, it has been rolled back to older data. The file lags by up to a second,
 // which can hide a small rollback but never causes a false alarm.
 type watermarkFile struct {
-	Acknowledged uint64 `json:"acknowledged"`
-	Chain        string `json:"chain"`
+	Acknowledged uint64 `json:"acknowledged"` // the record's sequence number
+	Chain        string `json:"chain"`        // the hash of the record and all before it, in hexadecimal
 }
 
 // loadWatermark reads the watermark file, if there is one.

@@ -18,9 +18,15 @@ import (
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
+// This benchmark simulates many LLMs that share GPUs, under gpupool's policy and under baselines. A switch is a model swap,
+// and attainment is the share of the time in which tokens meet the SLO. There are three groups of scenarios:
+//   - One-server scenarios (models_oneserver.go) find the fewest GPUs for a fixed set of models.
+//   - Team scenarios (models_team.go) measure the share of requests that meet their SLOs on fixed hardware.
+//   - The scenarios in this file vary the traffic and the switch time; see runners.
+
 // ModelsOptions configures Models.
 type ModelsOptions struct {
-	Trace  string // a directory with genai2026 and servegen, or a request log; "" = generated
+	Trace  string // a directory with the traces genai2026 and servegen, or a request log; "" = generated
 	Models int    // in scenarios without a fixed number; default 100
 	Seed   uint64 // default 1
 	Seeds  int    // number of seeds, starting at Seed, for the scenarios in models_oneserver.go; default 5
@@ -88,7 +94,7 @@ const (
 	keyDedicated       = "gpu_for_each"
 	keyNoLending       = "gpus_kept" // serving keeps its GPUs overnight
 	keyOneAwake        = "one_awake" // gpupool limited to one awake model per GPU
-	keyBound           = "bound"
+	keyBound           = "bound"     // the theoretical limit for any policy
 )
 
 // Parameters that the scenarios share. The attainment goal and modelsObjectives are those of the Aegaeon paper.
@@ -219,23 +225,23 @@ func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 	for i := range uint64(draws) {
 		t := serving.Steady(o.Seed*draws+i, k, 2*modelsHour)
 		c := modelsClusterConfig(cost.PlannedSwitch)
-		for n, s := range []serving.Score{
+		for policy, s := range []serving.Score{
 			serving.Gpupool(t, 1, c, modelsObjectives),
 			serving.AegaeonDecodeOnly(t, c, modelsObjectives),
 			serving.Dedicated(t, modelsObjectives),
 			serving.MaxAttainment(t, modelsObjectives),
 		} {
 			gpus := 1
-			if n == 2 { // the dedicated baseline has one GPU per model
+			if policy == 2 { // the dedicated baseline has one GPU per model
 				gpus = k
 			}
 			r := modelsRun(name, t, gpus, s)
 			// Accumulate the means of the attainment and p99 latencies, and the total of the switches.
-			r.Attainment = min(r.Attainment/draws+sum[n].Attainment, 1)
-			r.TTFTP99 = r.TTFTP99/draws + sum[n].TTFTP99
-			r.ITLP99 = r.ITLP99/draws + sum[n].ITLP99
-			r.Switches += sum[n].Switches
-			sum[n] = r
+			r.Attainment = min(r.Attainment/draws+sum[policy].Attainment, 1)
+			r.TTFTP99 = r.TTFTP99/draws + sum[policy].TTFTP99
+			r.ITLP99 = r.ITLP99/draws + sum[policy].ITLP99
+			r.Switches += sum[policy].Switches
+			sum[policy] = r
 		}
 	}
 	return ModelsScenario{ModelsRun: sum[0], Baselines: map[string]ModelsRun{keyAegaeon: sum[1], keyDedicated: sum[2], keyBound: sum[3]}}
@@ -303,18 +309,22 @@ func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 // overnight runs serving that releases GPUs to training at night. The baseline keeps all of them.
 func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 	t := serving.OvernightTraffic(o.Seed, 60, modelsRate)
-	n, err := serving.Overnight(t, modelsClusterConfig(cost.PlannedSwitch), modelsObjectives)
+	night, err := serving.Overnight(t, modelsClusterConfig(cost.PlannedSwitch), modelsObjectives)
 	if err != nil {
 		return nil, nil, err
 	}
 	name := "60 models, a night and a morning beside training"
-	result := ModelsScenario{ModelsRun: modelsRun(name, t, int(math.Round(n.MeanHeld)), n.Score), Baselines: map[string]ModelsRun{
-		keyNoLending: modelsRun(name, t, n.GPUs, serving.Gpupool(t, n.GPUs, modelsClusterConfig(cost.PlannedSwitch), modelsObjectives)),
-		keyDedicated: modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
-	}}
+	result := ModelsScenario{
+		ModelsRun: modelsRun(name, t, int(math.Round(night.MeanHeld)), night.Score),
+		Baselines: map[string]ModelsRun{
+			keyNoLending: modelsRun(name, t, night.GPUs,
+				serving.Gpupool(t, night.GPUs, modelsClusterConfig(cost.PlannedSwitch), modelsObjectives)),
+			keyDedicated: modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
+		},
+	}
 	note := fmt.Sprintf("the night: the endpoint held %d to %d of %d GPUs, and the mean is shown; "+
 		"training ran on the others for %.0f GPU hours and was preempted %d times; %d requests failed",
-		n.MinHeld, n.MaxHeld, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)
+		night.MinHeld, night.MaxHeld, night.GPUs, night.TrainingHours, night.Preempted, night.Failed)
 	return []ModelsScenario{result}, []string{note}, nil
 }
 

@@ -83,7 +83,7 @@ const simulateGC = 300
 // maxClusters limits the clusters of one run.
 const maxClusters = 1000
 
-// Simulate generates tasks and simulates them in dynamic mode.
+// Simulate generates tasks and simulates them in dynamic mode, in which GPUs are partitioned and shared.
 func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 	o, hosts, err := o.withDefaults()
 	if err != nil {
@@ -136,7 +136,7 @@ func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 func (o SimulateOptions) run(ctx context.Context, hosts []gpu.HostInfo) ([]*sim.Outcome, error) {
 	counter := scenario.NewCounter(o.Tasks, o.Progress)
 	return scenario.Run(ctx, o.Clusters, nil, func(ctx context.Context, i int) (*sim.Outcome, error) {
-		n := o.Tasks*(i+1)/o.Clusters - o.Tasks*i/o.Clusters
+		n := o.Tasks*(i+1)/o.Clusters - o.Tasks*i/o.Clusters // an even split that loses no remainder
 		trace := generateTasks(n, o.Seed*maxClusters+uint64(i), sim.GPUCount(hosts))
 		return sim.Run(ctx, sim.Setup{Trace: trace, Hosts: hosts, Progress: counter.Part()}, work.Dynamic)
 	})

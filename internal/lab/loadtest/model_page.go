@@ -52,16 +52,22 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 		}
 	}
 	load := []string{"concurrent requests", fmt.Sprint(r.Clients)}
-	if r.Scenario == Server {
+	if r.Scenario == Server { // This scenario has Poisson arrivals at a set rate.
 		load = []string{"target requests/s", formatRate(r.QPS)}
 	}
 	p.Sections = append(p.Sections, htmlreport.Section{
 		Title: "Throughput",
 		Head:  []string{"", "value"},
 		Rows: [][]string{
-			load, {"completed requests/s", formatRate(r.CompletedPerS)}, {"output tokens/s", formatRate(r.TokensPerS)},
-			{"requests", fmt.Sprint(r.Queries)}, {"good", fmt.Sprint(r.Good)}, {"failed", fmt.Sprint(r.Failed)}, {"time", fmt.Sprintf("%.1f s", r.DurationS)},
-			{"mean prompt tokens", fmt.Sprintf("%.0f", r.PromptTokens)}, {"mean output tokens", fmt.Sprintf("%.0f", r.OutputTokens)},
+			load,
+			{"completed requests/s", formatRate(r.CompletedPerS)},
+			{"output tokens/s", formatRate(r.TokensPerS)},
+			{"requests", fmt.Sprint(r.Queries)},
+			{"good", fmt.Sprint(r.Good)},
+			{"failed", fmt.Sprint(r.Failed)},
+			{"time", fmt.Sprintf("%.1f s", r.DurationS)},
+			{"mean prompt tokens", fmt.Sprintf("%.0f", r.PromptTokens)},
+			{"mean output tokens", fmt.Sprintf("%.0f", r.OutputTokens)},
 			{"TTFT of the warm-up request", formatMillis(r.WarmUpMS)},
 		},
 	}, r.latencySection())

@@ -37,7 +37,7 @@ type demandRow struct {
 func lowerBound(t *workload.Trace, hosts []gpu.HostInfo, mean, p99 float64) int {
 	rows := demandRows(t, hosts)
 	milli := max(instantBound(rows, mean*float64(len(rows)), p99), windowBound(rows, mean*float64(len(rows))))
-	for _, r := range rows {
+	for _, r := range rows { // The largest task must fit too.
 		milli = max(milli, r.milli)
 	}
 	return int(math.Ceil(milli/1000 - 1e-9))
@@ -60,7 +60,8 @@ func demandRows(t *workload.Trace, hosts []gpu.HostInfo) []demandRow {
 // instant is the total demand just before a task's earliest possible end.
 type instant struct{ at, demand float64 }
 
-// instantBound visits instants in descending order of demand, and stops once none can raise the bound.
+// instantBound returns the highest demand that cannot be deferred at any instant, in thousandths of a GPU. It visits
+// instants in descending order of demand, and stops once none can raise the bound.
 func instantBound(rows []demandRow, budget, p99 float64) float64 {
 	best := 0.0
 	for _, in := range instants(rows) {
@@ -148,11 +149,11 @@ func windowBound(rows []demandRow, budget float64) float64 {
 	best := 0.0
 	// Start with the whole trace and halve the length, down to 1/256 of it. Consecutive windows overlap by half.
 	for length := to - from; length >= 3600; length /= 2 {
-		for a := from; a < to; a += length / 2 {
-			b := a + length
+		for windowStart := from; windowStart < to; windowStart += length / 2 {
+			windowEnd := windowStart + length
 			windowWork, deferredWork, budgetLeft := 0.0, 0.0, budget
 			for _, r := range bySize {
-				overlap := min(r.end, b) - max(r.submit, a)
+				overlap := min(r.end, windowEnd) - max(r.submit, windowStart)
 				if overlap <= 0 {
 					continue
 				}

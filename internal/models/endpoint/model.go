@@ -40,7 +40,7 @@ type Model struct {
 
 	Memory  cost.Model
 	Family  string // equal for models that one engine can serve by reloading weights; "" means none
-	Weights string // the directory that another engine of its family reloads
+	Weights string // the directory of its weights, for loading them into another model's engine
 
 	// OnMemoryLearned is called with the memory figures measured from the model's engines. It must not block, and may
 	// be nil.
@@ -73,7 +73,8 @@ func (m *Model) AllowsTenant(tenant string) bool {
 // engineName is the model whose engines serve this one.
 func (m *Model) engineName() string { return cmp.Or(m.Base, m.Name) }
 
-// Class describes the workers that can run a model. Its JSON is stored in the label of each worker.
+// Class describes the workers that can run a model. A worker is a task that holds GPUs and runs inference engines
+// on them. The class's JSON is stored in a label of each worker.
 type Class struct {
 	Pool    string        `json:"pool,omitempty"`
 	Image   string        `json:"image,omitempty"` // "" is the server's default

@@ -61,7 +61,7 @@ func hubSnapshot(source, revision string, env []string) (string, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
-	snapshot := cmp.Or(strings.TrimSpace(string(commit)), revision)
+	snapshot := cmp.Or(strings.TrimSpace(string(commit)), revision) // Without a ref, take the revision as a commit.
 	if !filepath.IsLocal(snapshot) {
 		return "", fmt.Errorf("%s: expected a commit, got %.60q; download the model again", ref, snapshot)
 	}

@@ -13,7 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Error is an error of the model API. It is written in the form of the API that was called.
+// Error is an error of the model API. It is encoded in the dialect that the client called: OpenAI's API, OpenAI's
+// Responses API, or Anthropic's.
 type Error struct {
 	Status     int
 	Param      string
@@ -162,8 +163,9 @@ func parseEngineError(status int, body []byte) *Error {
 	return e
 }
 
-// completeEngineError adds to an engine's JSON error what OpenAI's clients depend on: an "error" object,
-// without which the JavaScript SDK drops the text, and the code on which agents shorten their context.
+// completeEngineError adds to an engine's JSON error what OpenAI's clients depend on:
+//   - An "error" object. Without it, the JavaScript SDK drops the message.
+//   - The code context_length_exceeded, for a context overflow. It tells agents to shorten their context.
 func completeEngineError(body []byte, e *Error, d dialect) []byte {
 	o, err := parseObject(body)
 	isObject := bytes.HasPrefix(o.fields["error"], []byte("{"))

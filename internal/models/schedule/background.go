@@ -12,13 +12,17 @@ import (
 // Background starts are engine starts that no request waits for: prewarming a cold model, adding a replica, and
 // replacing an engine by one on other GPUs or with another KV cache size. They use only spare memory, so they never
 // stop another model's engine.
+//
+// An engine is an inference server process, and a worker is a task that holds GPUs for engines. A start that is in the way
+// of a request can be suspended and resumed later. A retired engine finishes its requests and then stops.
 const (
 	backgroundInterval = 10 * time.Second
 	sleepMemoryDivisor = 3 // Sleeping engines may together keep 1/sleepMemoryDivisor of a GPU's memory.
 	minPopularRequests = 3 // recent requests at which a model is prewarmed even if it could reload another's engine
 )
 
-// startInBackground gives each GPU at most one background start.
+// startInBackground plans at most one background start for each GPU, and advances the planned starts. It plans anew every
+// backgroundInterval.
 func (s *Scheduler) startInBackground() {
 	if s.now >= s.lastBackgroundRound.Add(backgroundInterval) {
 		s.lastBackgroundRound = s.now
@@ -28,7 +32,7 @@ func (s *Scheduler) startInBackground() {
 		s.restartInPlace()
 	}
 	for _, w := range s.workers {
-		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval))
+		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval)) // Schedule the next round if any worker exists.
 		if len(s.plannedStarts) == 0 && s.prewarmsEarly(w) {
 			s.planBackground()
 			if len(s.plannedStarts) == 0 {
@@ -40,7 +44,7 @@ func (s *Scheduler) startInBackground() {
 }
 
 // mayPrewarmAt is when an idle worker may begin to prewarm models that nobody has requested. It first waits
-// for as long as a start takes, so that a start is rarely in the way of the next request.
+// for as long as a start takes, up to backgroundInterval, so that a start is rarely in the way of the next request.
 func (w *worker) mayPrewarmAt() work.Time {
 	return w.lastUsed.Add(min(cmp.Or(w.class.meanStartDuration, backgroundInterval), backgroundInterval))
 }
@@ -101,7 +105,8 @@ func (s *Scheduler) planBackground() {
 		}
 		if e := s.newEngine(c.slot, c.model, c.replaces); s.fitsInSpareMemory(e) {
 			s.plannedStarts = append(s.plannedStarts, e)
-		} else if old := c.replaces; toColdMove == nil && old != nil && old.slot != c.slot && old.worthRestartingElsewhere(s.now, e) {
+		} else if old := c.replaces; toColdMove == nil && old != nil &&
+			old.slot != c.slot && old.worthRestartingElsewhere(s.now, e) {
 			toColdMove = old
 		}
 	}
@@ -150,7 +155,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 			switch {
 			case w.surplusSince != 0 || m.runsOn(gpus, nil): // The worker is being scaled down, or the model runs here already.
 			case existing == nil && (recent >= minPopularRequests || w.mayPrewarm(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
-				// Request counts from earlier runs only break ties.
+				// Prewarm the model. Request counts from earlier runs only break ties.
 				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000})
 			case m.wantsReplica(s.now) && e.interferesLittle(s.now):
 				all = append(all, candidate{e, 10 - interference})
@@ -175,6 +180,8 @@ func (m *model) wantsReplica(now work.Time) bool {
 	})
 }
 
+// familyIsWarm reports whether an engine of m's family (models that can share an engine by reloading weights) could load
+// m's weights. An engine that is still starting is assumed to be able to.
 func (s *Scheduler) familyIsWarm(m *model) bool {
 	for _, w := range s.workers {
 		if m.Family != "" &&
@@ -187,8 +194,8 @@ func (s *Scheduler) familyIsWarm(m *model) bool {
 	return false
 }
 
-// fitsInSpareMemory reports whether a new engine could stay without any other being stopped for it, and could start
-// beside the engines that are hardly ever idle.
+// fitsInSpareMemory reports whether a new engine fits in GPU and host memory without another engine being stopped. Others
+// may have to sleep, except the busy ones: those that are pinned or needed more than half of the time. It sets e.hostMiB.
 func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 	w, m := e.worker, e.model
 	e.hostMiB = e.startHostMiB()
@@ -201,14 +208,15 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 		// With all engines asleep, there must be room for the largest to wake. There must also be room for e together
 		// with all busy engines and the largest one that may interrupt its start.
 		var largestWakeMiB, interruptingMiB, busyMiB int64
-		for _, x := range d.engines {
-			asleepMiB += x.asleepMiB
-			size := x.awakeMiB - x.asleepMiB
-			largestWakeMiB = max(largestWakeMiB, size)
-			if x.model.dutyCycle > 0.5 || x.model.Pinned {
-				busyMiB += size
-			} else if e.replaces != nil && x.model.requestsPerSecond*m.timesOn(w).Start.Seconds() > 0.3 { // A request for x is likely during the start.
-				interruptingMiB = max(interruptingMiB, size)
+		for _, other := range d.engines {
+			asleepMiB += other.asleepMiB
+			wakeMiB := other.awakeMiB - other.asleepMiB
+			largestWakeMiB = max(largestWakeMiB, wakeMiB)
+			if other.model.dutyCycle > 0.5 || other.model.Pinned {
+				busyMiB += wakeMiB
+			} else if e.replaces != nil && other.model.requestsPerSecond*m.timesOn(w).Start.Seconds() > 0.3 {
+				// The other engine is likely to get a request during the start.
+				interruptingMiB = max(interruptingMiB, wakeMiB)
 			}
 		}
 		peakMiB := asleepMiB + max(largestWakeMiB, ownWakeMiB+busyMiB+interruptingMiB)

@@ -13,6 +13,12 @@ import (
 // an engine, starting one, and loading the weights into another model's engine (bestPlan). It then reserves the GPU
 // memory, and puts the engines in the way (the victims) to sleep or stops them (execute). Plans are not stored: the
 // next cycle computes them again.
+//
+// An engine is an inference server process, such as vLLM. It is Awake (weights on the GPU), Asleep (weights in host memory,
+// requests in flight paused) or Cold (stopped). A worker holds GPUs, and a slot is the range of them that one engine uses.
+// A class is a set of interchangeable workers. Its slotShortfall tells the autoscaler how many more slots are needed.
+//
+// In conditions, s.dueOrSetTimer(t) reports whether t has come. If not, it also schedules a cycle for t.
 
 // waitingModel is a model that needs an engine to become awake. Each such need is called a demand. A model can have
 // several at once, because each of its engines with paused requests must wake.
@@ -36,20 +42,21 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 	for _, m := range s.active {
 		replicas, wakePending := 0, false
 		for _, e := range m.engines {
-			paused := e.desired == Asleep && !e.idle()
-			if paused {
+			mustWake := e.desired == Asleep && !e.idle()
+			if mustWake {
 				all = append(all, waitingModel{model: m, pausedEngine: e, due: min(e.deadline(), m.queueDeadline())})
-			} else if e.desired == Asleep && e.hasBoundRequests() {
+			} else if e.desired == Asleep && e.hasBoundRequests() { // Queued requests need this particular replica.
 				all = append(all, waitingModel{model: m, pausedEngine: e, due: m.queueDeadline()})
-				paused = true
+				mustWake = true
 			}
-			if e.usable() && e.replaces == nil && (paused || e.desired == Awake) {
+			if e.usable() && e.replaces == nil && (mustWake || e.desired == Awake) {
 				replicas++
-				wakePending = wakePending || e.state != Awake || paused
+				wakePending = wakePending || e.state != Awake || mustWake
 			}
 		}
 		switch {
-		case wakePending || replicas >= m.MaxReplicas || m.brokenUntil > s.now && len(m.queue) > 0: // Ask for no further engine.
+		case wakePending || replicas >= m.MaxReplicas || m.brokenUntil > s.now && len(m.queue) > 0:
+			// Ask for no further engine: one is on its way, the replica limit is reached, or the model is failing.
 		case len(m.queue) > 0:
 			all = append(all, waitingModel{model: m, due: m.queueDeadline(), extraReplica: replicas > 0})
 		case m.Pinned && replicas == 0:
@@ -60,7 +67,8 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 		all[i].rank = s.rank(d)
 	}
 	slices.SortStableFunc(all, func(a, b waitingModel) int {
-		return cmp.Or(trueFirst(a.model.reservedSlot.worker != nil, b.model.reservedSlot.worker != nil), cmp.Compare(a.rank, b.rank))
+		return cmp.Or(trueFirst(a.model.reservedSlot.worker != nil, b.model.reservedSlot.worker != nil),
+			cmp.Compare(a.rank, b.rank))
 	})
 	s.waitingModels = all
 	return all
@@ -139,14 +147,15 @@ func (s *Scheduler) serve(d waitingModel) {
 		}
 		return
 	}
-	deferred := !s.execute(d, p) && (p.awaitsEvent || p.startAt > s.now)
+	started := s.execute(d, p)
+	deferred := !started && (p.awaitsEvent || p.startAt > s.now)
 	if deferred && (p.readyAt() > d.due || p.worthAnotherWorker(m)) {
 		m.class.slotShortfall += s.gpuShare(m)
 	}
 }
 
 // worthAnotherWorker reports whether to ask for another worker although the demand will meet its deadline. That pays if
-// the plan waits for a busy engine, and a cold start elsewhere takes no longer than that engine's time slice.
+// the class is not waiting for GPUs already, a cold start takes at most two prefill time slices, and a victim is busy.
 func (p *plan) worthAnotherWorker(m *model) bool {
 	return m.class.awaitingGPUsSince == 0 && m.timesOn(p.engine.worker).Start <= 2*prefillTimeSlice &&
 		slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() })
@@ -192,7 +201,8 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 		}
 	}
 
-	if best != nil && best.isNew { // Sizing looks at all models, which is too slow for every slot.
+	// Size a new engine's memory only for the winning slot, and plan again. Sizing looks at all models, so it is slow.
+	if best != nil && best.isNew {
 		return s.planFor(d, s.newEngine(best.engine.slot, m, nil), true /* isNew */)
 	}
 	return best
@@ -208,7 +218,7 @@ func (s *Scheduler) isPlaceable(m *model) bool {
 }
 
 // isEligible reports whether a worker is one that a model may run on.
-// A fallback worker that its class does not normally use qualifies once the class has waited blockedGrace for a GPU.
+// A worker that the model's class does not normally use qualifies once the class has waited blockedGrace for a GPU.
 func (s *Scheduler) isEligible(w *worker, m *model) bool {
 	c := m.class
 	return w.schedulable() &&
@@ -223,8 +233,10 @@ func (m *model) runsOn(gpus slot, except *engine) bool {
 
 // accepts reports whether a new engine of a model may be placed on a worker now.
 func (s *Scheduler) accepts(w *worker, m *model) bool {
-	// Allow no second engine of a model if it runs in a container, whose name could clash, or on a worker of an older
-	// release, which supports only one. Such a worker has OnlyModels set.
+	// A worker may get a second engine of a model, unless:
+	//   - the first is being stopped without having been retired (drained);
+	//   - the worker is of an older release, which supports only one (OnlyModels is set); or
+	//   - the engine runs in a container (RunByDaemon), whose name could clash.
 	e := w.engineOf(m.Name)
 	mayAddEngine := e == nil || (e.desired != Cold || e.retired) && w.OnlyModels == nil && !m.RunByDaemon
 	return s.isEligible(w, m) && mayAddEngine && s.dueOrSetTimer(w.backoff[m.Name].until)
@@ -243,6 +255,7 @@ func (s *Scheduler) canReload(e *engine, d waitingModel) bool {
 	if e.inDesiredState() && !e.neededAwake() {
 		return true
 	}
+	// d.due minus the TTFT SLO is roughly when the demand began to wait.
 	return e.desired == Awake && !s.dueOrSetTimer(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
 }
 
@@ -260,10 +273,10 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 	p := &plan{engine: e, isNew: isNew, needMiB: max(e.awakeFootprint()-e.targetMiB(), 0), startAt: s.now}
 	switch {
 	case isNew:
-		// A start holds its memory for long without serving, so it counts double.
+		// A start holds its memory for long without serving, so it counts twice: here, and in readyAt below.
 		p.duration = times.Start
 		p.score = times.Start + time.Duration(e.interference()*interferenceCost*float64(times.Start))
-		if w.surplusSince != 0 || !m.class.ownsOrBorrows(w) {
+		if w.surplusSince != 0 || !m.class.ownsOrBorrows(w) { // The worker is being scaled down, or is another class's.
 			p.score += times.Start
 		}
 	case e.model != m: // Load the weights into another model's engine.
@@ -282,10 +295,10 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 	default:
 		p.duration = times.Wake
 	}
-	if !isNew && !e.inDesiredState() {
+	if !isNew && !e.inDesiredState() { // Its current state change must finish first.
 		p.startAt, p.awaitsEvent = max(p.startAt, e.stateChangedAt.Add(times.Sleep)), true
 	}
-	if !s.chooseVictims(d, p) {
+	if !s.chooseVictims(d, p) { // This fills in p.victims.
 		return nil
 	}
 	for _, x := range e.occupants() {
@@ -357,8 +370,8 @@ func (s *Scheduler) admitToHost(added *engine) bool {
 	if result != hostMemoryFull {
 		return result == hostMemoryAvailable
 	}
-	// All engines are in use, so the least requested one finishes its requests and stops. An estimate
-	// never keeps the only engine on a host from starting.
+	// All engines are in use, so the least requested one finishes its requests and stops. If the host has no
+	// unpinned engine to stop, the new one is admitted anyway, because its memory need is only an estimate.
 	var leastUsed *engine
 	for e := range h.engines {
 		if e.retired || e.desired == Cold { // One is leaving already, so wait for its memory.

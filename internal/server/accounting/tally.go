@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Tally accumulates the shadow estimate (the GPUs that a pool would need if it suspended idle tasks) for about a week,
-// in bounded memory. A park is a simulated suspension, and a wake a simulated resumption.
+// Tally estimates the GPUs that a pool would need in dynamic mode, which shares GPUs and suspends idle tasks. It covers
+// about a week, in bounded memory. A park is a simulated suspension, and a wake a simulated resumption.
 type Tally struct {
 	Since               work.Time `json:"since"` // start of this tally
 	At                  work.Time `json:"at"`    // usage is accrued up to here
@@ -32,7 +32,7 @@ type Tally struct {
 // reset clears the tally.
 func (t *Tally) reset(now work.Time) { *t = Tally{Since: now, At: now} }
 
-// accrue accrues usage at the current rates up to now.
+// accrue adds the usage up to now, at the current rates. A tally older than tallyPeriod is first moved to Previous.
 func (t *Tally) accrue(now work.Time) {
 	if now <= t.At {
 		return

@@ -231,26 +231,26 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 	})
 }
 
-// sendOffset tells the client that the output continues at offset at. next is the expected offset, or negative at the
-// start of a log.
+// sendOffset tells the client that the output continues at offset at. expected is where the previous chunk ended, or
+// negative at the start of a log.
 //
 // A gap between the two is reported in two ways: as a notice on standard error for the user (reportGap), and as the
 // flag Lost for the client program. A client that asked only for the end of the output expects a gap before its first
 // byte, and gets neither.
-func (a *attachment) sendOffset(next, at int64) error {
-	if next < 0 {
-		next = 0
+func (a *attachment) sendOffset(expected, at int64) error {
+	if expected < 0 {
+		expected = 0
 		if a.resumeAt.Epoch == a.lastOpenedAttempt {
-			next = a.resumeAt.At
+			expected = a.resumeAt.At
 		}
 	}
 
-	gapExpected := next == 0 && a.partial
-	notice := gapNotice(next, at)
+	gapExpected := expected == 0 && a.partial
+	notice := gapNotice(expected, at)
 	reportGap := notice != "" && !gapExpected
 	// Output counts as lost if a reader that has already received some skips ahead, or if a foreground reader, which
 	// expects all output, misses the beginning. Other new readers expect only the retained output.
-	lost := next > 0 && at > next || reportGap && a.foreground
+	lost := expected > 0 && at > expected || reportGap && a.foreground
 
 	if reportGap {
 		// The client adds the notice's length to its offset, so move the offset back by that length first.
@@ -287,7 +287,7 @@ func (a *attachment) connectInput(ctx context.Context, id runner.ID) {
 
 // forwardInput forwards the client's input and terminal size until the connection ends.
 func (a *attachment) forwardInput(ctx context.Context) {
-	defer context.AfterFunc(ctx, func() {
+	defer context.AfterFunc(ctx, func() { // When ctx ends, interrupt the wait for stdin below.
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		a.closed = true
@@ -299,7 +299,7 @@ func (a *attachment) forwardInput(ctx context.Context) {
 		if err != nil {
 			return
 		}
-		if !a.input {
+		if !a.input { // Keep reading, to notice when the connection ends.
 			continue
 		}
 		a.mu.Lock()
@@ -308,7 +308,7 @@ func (a *attachment) forwardInput(ctx context.Context) {
 		}
 		stdin, id := a.stdin, a.id
 		a.mu.Unlock()
-		if stdin == nil {
+		if stdin == nil { // ctx ended first.
 			return
 		}
 		if consumed < 0 {

@@ -3,7 +3,7 @@
 //
 // An entry is written before its request is answered, so killing the server loses none. It is synced within a
 // second, which bounds the loss on power failure. Servers that share a directory each write their own files, and
-// Export merges them.
+// Export merges them. A server gets its files by locking a numbered writer slot: audit.jsonl, audit.2.jsonl, and so on.
 //
 // The models' request log is another Log, with entries of its own type.
 package audit
@@ -108,7 +108,7 @@ func (l *Log) lockSlot() (n int, err error) {
 	return 0, fmt.Errorf("the audit log cannot be written: %d servers write into %s already", maxWriters, l.dir)
 }
 
-// Add appends an entry, whose JSON should have the keys at, tenant and by for queries. A write failure is logged
+// Add appends an entry, whose JSON should have the keys "at", "tenant" and "by" for queries. A write failure is logged
 // once and does not fail the request. A full disk will stop the journal, and so the server, anyway.
 func (l *Log) Add(e any) {
 	b, err := json.Marshal(e)

@@ -124,7 +124,8 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 	return all, p.changed
 }
 
-// classify fills in a worker's class. Up to release 0.4.0 its label also held the secrets and the user of its engines.
+// classify fills in a worker's class from its label. A worker that release 0.4.0 or earlier started also has its engines'
+// secrets and user in that label, so the class can encode to a different string than the label.
 func (p *workerPool) classify(t *endpoint.Task, s *work.Spec) {
 	var c endpoint.Class
 	_ = json.Unmarshal([]byte(s.Labels[classLabel]), &c) // A bad label gives a class that no model uses, so the worker is released.

@@ -31,10 +31,11 @@ func (c *Cluster) OutputFiles(context.Context, runner.ID) (io.ReadCloser, error)
 }
 
 // Input implements runner.TaskAccess, the interface for interactive access to a running task. It returns the task's
-// stdin.
+// stdin. That goes through the pod's TCP proxy if it has one (see hasRelay), and otherwise through the attach stream of
+// its recorder, the goroutine that stores the pod's output.
 func (c *Cluster) Input(ctx context.Context, id runner.ID) (runner.Input, error) {
 	pod, err := c.pods.Running(id)
-	if err != nil || !hasRelay(pod) {
+	if err != nil || !hasRelay(pod) { // The recorder can also wait for a pod that is not running yet.
 		return c.recorders.Input(ctx, id)
 	}
 	conn, err := c.dialRelay(ctx, pod, relay.StdinPort)

@@ -65,7 +65,7 @@ type Spec struct {
 	Env             []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
 	Secrets         []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
 	User            *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
-	AdoptedWorkload string     `json:"adopted,omitempty"` // see work.Spec
+	AdoptedWorkload string     `json:"adopted,omitempty"` // set if another controller creates its pods; see work.Spec
 	ShellEnvName    string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
 	Devices         []string   `json:"devices,omitempty"` // device IDs of its GPUs or MIG instances
 	DeviceNodes     []string   `json:"nodes,omitempty"`   // device nodes that it may open; a container sees no others
@@ -89,7 +89,7 @@ type Spec struct {
 	CPUMilli  int64 `json:"cpu_milli,omitempty"`  // limit, thousandths of a core; 0 = none
 	MemoryMiB int64 `json:"memory_mib,omitempty"` // limit, swap included; 0 = none
 
-	HostMemoryShareMiB int64 `json:"memory_share_mib,omitempty"` // see work.Command
+	HostMemoryShareMiB int64 `json:"memory_share_mib,omitempty"` // its fair share of host memory, not a hard limit
 
 	// Grace and Signal are used to preempt the member at machine shutdown, when no server is running.
 	Grace  time.Duration `json:"grace,omitempty"`  // 0 = the runner's default
@@ -144,7 +144,7 @@ type Status struct {
 
 	Supervisor Supervisor // nil unless it runs on this machine; Wait and List leave it out
 	RootPID    int        // with a Supervisor, once it runs: the process that all of its processes descend from
-	PollsFile  string     // with a Supervisor: lists the requests that do not wake it when parked; Forget removes it
+	PollsFile  string     // with a Supervisor: lists periodic requests that do not end a suspension; Forget removes it
 }
 
 // Runner starts and stops members. They outlive the process that started them, and a new Runner with the same
@@ -218,8 +218,8 @@ type LogReader interface {
 	OutputFiles(ctx context.Context, id ID) (io.ReadCloser, error)
 }
 
-// UnknownOffset is the lowest starting offset of a Log whose earlier output has an unknown length. It is beyond
-// any offset that a client may have seen before.
+// UnknownOffset stands in for an unknown amount of earlier output: such a Log counts its offsets from this value or
+// higher. It is beyond any offset that a client may have seen before.
 const UnknownOffset = 1 << 50
 
 // Log reads a member's output. One Read never mixes standard output and standard error.

@@ -55,6 +55,7 @@ func (w *Writer) Stream(stderr bool) io.Writer {
 	return writerFunc(func(b []byte) { w.writePaced(b, stderr) })
 }
 
+// writePaced is write with backpressure: if that is enabled, it first waits for the attached client to catch up.
 func (w *Writer) writePaced(b []byte, stderr bool) (rotated bool) {
 	w.pacing.Lock()
 	defer w.pacing.Unlock()

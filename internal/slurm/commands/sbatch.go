@@ -44,7 +44,7 @@ func (inv *invocation) sbatch(ctx context.Context, given job.Options, operands [
 			inv.Warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", ignoredLine)
 		}
 	}
-	opts := slices.Concat(inScript, environmentOptions("SBATCH_", table), given)
+	opts := slices.Concat(inScript, environmentOptions("SBATCH_", table), given) // Later options win.
 	if err := inv.checkOptions(opts); err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (inv *invocation) readScript(opts job.Options, operands []string) (script [
 func (inv *invocation) submitBatch(ctx context.Context, api *client.Client, spec apitype.TaskSpec, opts job.Options) (apitype.Task, error) {
 	spec.Array = opts.Get("array")
 	if job.MailsWholeArray(opts) {
-		spec.OnEnd = nil
+		spec.OnEnd = nil // This hook would send a mail for each task. submitArrayMail sends one for the array.
 	}
 	if _, err := work.ParseArray(spec.Array); opts.Has("array") && err != nil {
 		return apitype.Task{}, console.Failf("Invalid job array specification: %s", err)
@@ -133,7 +133,7 @@ func (inv *invocation) submitBatch(ctx context.Context, api *client.Client, spec
 	spec.AfterAny = nil
 	spec.AfterFailure = nil
 	spec.AfterEach = nil
-	spec.Hold = true
+	spec.Hold = true // Without its dependencies, it could start before it is cancelled.
 	task, err = api.Submit(ctx, spec, "")
 	if err != nil {
 		return task, err

@@ -2,6 +2,9 @@
 // writes a [DesiredState] to the worker's standard input, and the worker writes a [Report] to its standard output. The
 // shim, which supervises the worker's process, keeps both streams open, so a restarted server finds its engines alive.
 //
+// A worker is a task that holds GPUs and runs inference engines, such as vLLM, on them. An engine is awake (weights on the
+// GPU), asleep (weights in host memory) or cold (not running).
+//
 // A client that connects begins with an empty line, which ends any half-written line and asks for a
 // report. After ten minutes without a client the shim ends the input, and the worker exits.
 //
@@ -31,8 +34,8 @@ const DefaultStallTimeout = time.Minute
 // DesiredState lists what a worker should run. An engine that is not listed is stopped. An engine listed as cold will
 // start next, so its files are read ahead.
 //
-// The scheduler keeps the memory ledger: it asks for an engine to be awake only after the engines
-// that make room for it have reported. So the worker begins every change at once, in parallel.
+// The scheduler accounts for GPU memory: it asks for an engine to be awake only after the engines in its way are reported
+// asleep or stopped. So the worker begins every change at once, in parallel.
 type DesiredState struct {
 	Revision uint64   `json:"revision"` // older revisions are ignored
 	Engines  []Engine `json:"engines"`
@@ -149,11 +152,11 @@ type Report struct {
 // Usage is the load of an awake engine. It changes every second, so it has a short line of its own: a Report each time
 // would push the engines' output out of the worker's log. Engine must stay the first field.
 type Usage struct {
-	Engine  string  `json:"usage"`
-	KV      float64 `json:"kv"` // this and the rest as in engine.Usage
-	Waiting int     `json:"waiting"`
-	Queries int64   `json:"queries"`
-	Hits    int64   `json:"hits"`
+	Engine  string  `json:"usage"`   // its JSON key marks the line as a Usage
+	KV      float64 `json:"kv"`      // share of the KV cache that running requests hold, from 0 to 1
+	Waiting int     `json:"waiting"` // requests in the engine's own queue
+	Queries int64   `json:"queries"` // prompt tokens since the engine started
+	Hits    int64   `json:"hits"`    // prompt tokens that it found in its prefix cache
 }
 
 // ParseUsage is ParseReport for a Usage.

@@ -127,15 +127,15 @@ func (l *library) copyError(c command, r result) error {
 	switch queryResult := l.State(int32(c.pid), &s); {
 	case queryResult == success && s == stateFailed:
 		return fmt.Errorf("%w. The driver marked the process as failed: it cannot be used any more and must be ended", err)
-	case len(c.pairs) > 0 && s == stateCheckpointed: // It can still be restored on its old GPUs.
+	case len(c.pairs) > 0 && s == stateCheckpointed: // A move to other GPUs failed, but it can be restored on its old ones.
 	case c.action == protocol.Restore:
 		return fmt.Errorf("%w. It stays locked and may be unusable, whatever is tried next: it should be ended", err)
 	}
 	return err
 }
 
-// stateOf returns the checkpoint state of a process. An error that is not of type refusal means that the process uses
-// no GPU.
+// stateOf returns the checkpoint state of a process. The error is of type refusal if the driver cannot tell. Any other
+// error means that the process uses no GPU.
 func (l *library) stateOf(pid int) (string, error) {
 	var s state
 	switch r := l.State(int32(pid), &s); r {
@@ -148,7 +148,7 @@ func (l *library) stateOf(pid int) (string, error) {
 	}
 }
 
-// memoryOf adds up the memory of some GPUs in MiB. If one of them is not found, it counts all GPUs.
+// memoryOf adds up the memory of the named GPUs in MiB. If none is named or one is not found, it counts all GPUs.
 func (l *library) memoryOf(devices []string) (mib int64, err error) {
 	if r := l.Init(0); r != success {
 		return 0, refuse("the memory of the GPUs is not known: cuInit: %s", r)

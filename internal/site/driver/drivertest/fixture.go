@@ -13,6 +13,8 @@ import (
 )
 
 // fixture wraps the driver under test. Its methods abort the check at the first violation, like t.Fatal.
+//
+// A slice is a whole GPU, a MIG instance or a share of a GPU. A part is the slices of one task member, which is its owner.
 type fixture struct {
 	ctx      context.Context
 	d        driver.Driver

@@ -147,7 +147,8 @@ func (r *partRecord) matches(p driver.Part) bool {
 
 // sameSlice compares the physical properties of two slices, ignoring the scheduler's bookkeeping.
 func sameSlice(a, b driver.Slice) bool {
-	if a.GPUID != b.GPUID || a.Mode != b.Mode || a.Profile != b.Profile || a.Start != b.Start || (a.Share == nil) != (b.Share == nil) {
+	if a.GPUID != b.GPUID || a.Mode != b.Mode || a.Profile != b.Profile || a.Start != b.Start ||
+		(a.Share == nil) != (b.Share == nil) {
 		return false
 	}
 	return a.Share == nil || *a.Share == *b.Share
@@ -158,7 +159,7 @@ func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]
 	err := d.createMissingSlices(ctx, r, plans)
 	if err == nil {
 		r.State = partActive
-		r.Preexisting = nil
+		r.Preexisting = nil // This list of earlier instances is needed only to recover an interrupted plan.
 		err = d.parts.put(r)
 		if err == nil {
 			return r.devices(), nil
@@ -189,62 +190,63 @@ func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]
 // the rollback does not destroy a foreign instance at the same placement.
 func (d *Driver) createMissingSlices(ctx context.Context, r *partRecord, plans map[string]*gpuPlan) error {
 	for i := range r.Slices {
-		p := &r.Slices[i]
-		err := d.setMode(ctx, plans[p.GPUID], p.isMIG())
+		slice := &r.Slices[i]
+		err := d.setMode(ctx, plans[slice.GPUID], slice.isMIG())
 		if err == nil {
-			err = plans[p.GPUID].checkProfile(p)
+			err = plans[slice.GPUID].checkProfile(slice)
 		}
 		if err == nil {
-			err = d.createSlice(ctx, r, p, plans[p.GPUID])
+			err = d.createSlice(ctx, r, slice, plans[slice.GPUID])
 		}
 		if err != nil {
 			// GIKnown with a GI of -1 means that no instance was created. The failed slice is not marked if NVML did
 			// not answer, because the call may have taken effect.
-			if _, outcomeUnknown := errors.AsType[*noResponseError](err); !outcomeUnknown && !p.GIKnown {
-				p.GI, p.GIKnown = -1, true
+			if _, outcomeUnknown := errors.AsType[*noResponseError](err); !outcomeUnknown && !slice.GIKnown {
+				slice.GI, slice.GIKnown = -1, true
 			}
 			for j := i + 1; j < len(r.Slices); j++ { // This call did not reach the later slices.
-				if q := &r.Slices[j]; q.isMIG() && !q.GIKnown && r.findInstance(q, plans[q.GPUID].state) == nil {
-					q.GI, q.GIKnown = -1, true
+				if later := &r.Slices[j]; later.isMIG() && !later.GIKnown &&
+					r.findInstance(later, plans[later.GPUID].state) == nil {
+					later.GI, later.GIKnown = -1, true
 				}
 			}
-			return driverError(fmt.Sprintf("cannot prepare %s (%s)", p.Slice.Slice, p.GPUID), err)
+			return driverError(fmt.Sprintf("cannot prepare %s (%s)", slice.Slice.Slice, slice.GPUID), err)
 		}
 	}
 	return nil
 }
 
 // createSlice starts the MPS daemon or creates the MIG instance that a slice needs.
-func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord, plan *gpuPlan) error {
-	if p.Mode == gpu.ModeShared && !r.TimeSliced {
-		return d.mps.ensureRunning(ctx, p.GPUID)
+func (d *Driver) createSlice(ctx context.Context, r *partRecord, slice *sliceRecord, plan *gpuPlan) error {
+	if slice.Mode == gpu.ModeShared && !r.TimeSliced {
+		return d.mps.ensureRunning(ctx, slice.GPUID)
 	}
-	if !p.isMIG() || p.StaticInstance { // A static instance exists already.
+	if !slice.isMIG() || slice.StaticInstance { // A static instance exists already.
 		return nil
 	}
 
-	if g := r.findInstance(p, plan.state); g != nil { // Resume a plan that a crash interrupted.
-		if len(g.Procs) > 0 || len(g.CIs) > 1 {
+	if instance := r.findInstance(slice, plan.state); instance != nil { // Resume a plan that a crash interrupted.
+		if len(instance.Procs) > 0 || len(instance.CIs) > 1 {
 			// The instance may be gpupool's or someone else's. NVML did respond, but noResponseError is the type that
 			// createMissingSlices treats as an unknown outcome, so it does not record that no instance exists.
 			return &noResponseError{
 				op:     protocol.OpCreateGI,
-				gpu:    p.GPUID,
-				reason: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID),
+				gpu:    slice.GPUID,
+				reason: fmt.Sprintf("instance %d occupies its placement and is in use", instance.ID),
 			}
 		}
-		p.GI, p.GIKnown = g.ID, true
-		if len(g.CIs) == 1 {
-			p.CI, p.UUID = g.CIs[0].ID, g.CIs[0].UUID
+		slice.GI, slice.GIKnown = instance.ID, true
+		if len(instance.CIs) == 1 {
+			slice.CI, slice.UUID = instance.CIs[0].ID, instance.CIs[0].UUID
 			return nil
 		}
 	} else {
 		resp, err := d.nvml.call(ctx, protocol.Request{
 			Op:      protocol.OpCreateGI,
-			GPU:     p.GPUID,
-			Profile: p.ProfileID,
-			Start:   p.Start,
-			Size:    p.Size,
+			GPU:     slice.GPUID,
+			Profile: slice.ProfileID,
+			Start:   slice.Start,
+			Size:    slice.Size,
 		})
 		if isNVMLError(err, protocol.NoPermission, protocol.NotSupported, protocol.FunctionNotFound) {
 			d.noteMIGFailure(plan.card, migFailure{reason: "creating a MIG instance failed: " + err.Error(), onInstanceCreate: true}, err)
@@ -252,17 +254,17 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, p *sliceRecord,
 		if err != nil {
 			return err
 		}
-		p.GI, p.GIKnown = resp.GI, true
+		slice.GI, slice.GIKnown = resp.GI, true
 	}
 
-	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpCreateCI, GPU: p.GPUID, GI: p.GI})
+	resp, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpCreateCI, GPU: slice.GPUID, GI: slice.GI})
 	if err != nil {
 		return err
 	}
 	if resp.UUID == "" {
-		return driver.Errorf(driver.ErrHardware, "the driver gave MIG instance %d of GPU %s no UUID", p.GI, p.GPUID)
+		return driver.Errorf(driver.ErrHardware, "the driver gave MIG instance %d of GPU %s no UUID", slice.GI, slice.GPUID)
 	}
-	p.CI, p.UUID = resp.CI, resp.UUID
+	slice.CI, slice.UUID = resp.CI, resp.UUID
 	return nil
 }
 

@@ -11,13 +11,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// updateGate keeps t.gated, the set of pods that wait for gpupool to admit them, up to date with a pod's latest state.
-// It reports whether the pod still counts as gated. gone is true if the pod was deleted, and member if it is annotated
-// as a member of one of this installation's tasks.
+// This file tracks gated pods, which wait for gpupool to admit them, and collects their changes for the intake: the loop
+// that groups such pods into tasks. Until the intake calls StartTracking, t.queue is nil and they are not collected.
+
+// updateGate updates t.gated from a pod's latest state, and reports whether the pod still counts as gated. gone is true if
+// the pod was deleted. isMember is true if it is annotated as a member of one of this installation's tasks.
 //
-// Most of these pods have gpupool's scheduling gate. A GPU pod in a managed namespace that is already bound to a node
+// Most gated pods have gpupool's scheduling gate. A GPU pod in a managed namespace that is already bound to a node
 // but belongs to no task (a foreign pod) counts as gated too, even if it is running, so that it gets a task.
-func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
+func (t *Table) updateGate(p *corev1.Pod, gone, isMember bool) bool {
 	wasGated := t.gated[p.UID] != nil
 	delete(t.boundPodsWithoutTask, p.UID)
 	if !gone && podinfo.IsBoundWithoutTask(p) {
@@ -39,10 +41,10 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	}
 
 	// The pod is not gated. If it was deleted while it waited, its task must be reconciled.
-	ungatedWithoutTask := !member && len(p.Spec.SchedulingGates) == 0
+	ungatedWithoutTask := !isMember && len(p.Spec.SchedulingGates) == 0
 	if gone || ungatedWithoutTask {
 		delete(t.gatedOrMemberPods, p.UID)
-	} else if member {
+	} else if isMember {
 		t.gatedOrMemberPods[p.UID] = true
 	}
 	if wasGated && (gone || p.DeletionTimestamp != nil) {
@@ -100,7 +102,7 @@ func (t *Table) enqueueReconcile(p *corev1.Pod) {
 	}
 }
 
-// notify wakes the intake (the loop that turns gated pods into tasks), and members that wait for their pods.
+// notify wakes the intake, and members that wait for their pods.
 func (t *Table) notify() {
 	close(t.changed)
 	t.changed = make(chan struct{})
@@ -200,7 +202,7 @@ func (t *Table) AllControllerPods() map[types.UID]bool {
 	defer t.mu.Unlock()
 	all := map[types.UID]bool{}
 	for _, pods := range t.controllerPods { // map order is irrelevant: a set
-		for uid := range pods { // map order is irrelevant: as above
+		for uid := range pods { // map order is irrelevant: a set
 			all[uid] = true
 		}
 	}

@@ -13,6 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
+// A member is one pod slot of a task. It enters the table with Register, has ended once its exit is set, and leaves with
+// Forget. These methods only keep the records: their callers create, ungate and delete the pods.
+
 // Register records a task's member before its pod is created, so that an immediate exit is not missed. For a member
 // that is already registered it returns the pod, if any.
 func (t *Table) Register(s runner.Spec) (pod *corev1.Pod, known bool) {
@@ -96,8 +99,8 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, soleMember bool, err error)
 		return nil, false, nil
 	}
 	t.markStopRequested(id, m)
-	t.endIfPodMissing(id, m)
-	if m.awaitingCreation { // Its controller has not created a pod yet, so there is none to stop.
+	t.endIfPodMissing(id, m) // This sets m.exit if the member was waiting for a replacement pod.
+	if m.awaitingCreation {  // Its controller has not created a pod yet, so there is none to stop.
 		t.end(id, m, &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()})
 		t.notify()
 	}
@@ -114,12 +117,12 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, soleMember bool, err error)
 // StartTracking has provided the queue, it falls back to the state that was passed to Restore.
 func (t *Table) WhyStopping(task work.TaskID) (reason work.Reason, final bool) {
 	t.mu.Lock()
-	q, k := t.queue, t.tasks[task]
+	queue, restored := t.queue, t.tasks[task]
 	t.mu.Unlock()
 	switch {
-	case q != nil:
-		return q.StopReason(task)
-	case k != nil && k.Idle:
+	case queue != nil:
+		return queue.StopReason(task)
+	case restored != nil && restored.Idle:
 		return work.Reason{Code: work.Idle}, false
 	}
 	return work.Reason{}, false

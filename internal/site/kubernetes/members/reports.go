@@ -168,7 +168,7 @@ func (t *Table) OverAllocated(heldMilli map[types.UID]int) []*corev1.Pod {
 		if task == nil || p == nil || m.exit != nil || p.DeletionTimestamp != nil || len(p.Spec.ResourceClaims) == 0 {
 			continue
 		}
-		admittedMilli := max(task.Request.QuotaOnlyMilli, 1000*task.Request.GPUs, 1000)
+		admittedMilli := max(task.Request.QuotaOnlyMilli, 1000*task.Request.GPUs, 1000) // at least one whole GPU
 		if heldMilli[p.UID] > admittedMilli {
 			pods = append(pods, p)
 		}
@@ -200,10 +200,11 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang
 			continue
 		}
 		if task.Inferred && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning {
-			// The pods of an inferred gang may be independent, so one running pod is enough.
+			// These pods were grouped by a heuristic and may be independent, so one running pod is enough.
 			return site.Overdue{}
 		}
 
+		// A lone pod that cannot be bound to the node that gpupool chose need not wait for the timeout.
 		singlePlacedPod := task.Members == 1 && task.Request.QuotaOnlyMilli == 0
 		if singlePlacedPod && m.isRejected() && t.nodes.NeedsAnotherNode(m.pod, m.spec.Host) {
 			return site.Overdue{
@@ -217,10 +218,10 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang
 		holdsGPUs = holdsGPUs || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
 		pending := m.podMissingSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending
 		waited := time.Since(m.startedAt)
-		switch limit := timeout / stuckDivisor; {
-		case pending && waited > limit && podinfo.IsStuck(m.pod):
+		switch stuckTimeout := timeout / stuckDivisor; {
+		case pending && waited > stuckTimeout && podinfo.IsStuck(m.pod):
 			result.Reason = fmt.Sprintf("pod %s cannot start after %s: %s",
-				m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
+				m.pod.Name, work.FormatDuration(stuckTimeout), cmp.Or(m.waitReason(), "no scheduler binds it"))
 			result.EvenIfQueueEmpty = task.Members > 1
 		case result.Reason != "": // Only a stuck pod overrides an earlier member's reason.
 		case pending && waited > backedOffTimeout:

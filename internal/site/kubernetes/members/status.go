@@ -77,7 +77,8 @@ func (t *Table) AwaitOutput(ctx context.Context, id runner.ID, follow bool) (sta
 	return startFailure, nil
 }
 
-// AwaitGated waits for the pod of a member: after an eviction, its controller takes a while to create another.
+// AwaitGated waits until a member has a gated pod (one that waits for gpupool to admit it), and returns that pod. After an
+// eviction, the pod's controller takes a while to create another.
 func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, error) {
 	for {
 		t.mu.Lock()
@@ -86,12 +87,12 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 			t.mu.Unlock()
 			return nil, errors.New("it was stopped before it had a pod")
 		}
-		if k := t.tasks[work.TaskID(id.Task)]; k != nil && id.Member < len(k.pods) {
-			if p := t.gated[k.pods[id.Member]]; p != nil {
+		if task := t.tasks[work.TaskID(id.Task)]; task != nil && id.Member < len(task.pods) {
+			if p := t.gated[task.pods[id.Member]]; p != nil {
 				t.mu.Unlock()
 				return p, nil
 			}
-			if k.abandoned {
+			if task.abandoned {
 				t.mu.Unlock()
 				return nil, errors.New("its controller no longer creates a pod for it")
 			}

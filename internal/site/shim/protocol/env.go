@@ -16,14 +16,14 @@ import (
 // serverVariables are the only variables that programs inherit from the server. The others may hold secrets.
 var serverVariables = []string{"PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR", "LD_LIBRARY_PATH"}
 
-// DirVariable names the member's Dir in all of its processes, so that the server can find those that a
-// killed shim leaves behind.
+// DirVariable is set to a task member's state directory (Dir) in all of the member's processes. If their supervisor (the
+// shim) is killed, the server finds the orphaned processes by this variable.
 const DirVariable = "GPUPOOL_DIR"
 
 // InheritedEnv returns the environment of the shell from which a task was submitted. Without one it returns
 // some of the server's variables, and those that describe the user.
 func InheritedEnv(shell secrets.Shell, u *people.Account, dir string) []string {
-	env := program.WithoutGang(shell.Env())
+	env := program.WithoutGang(shell.Env()) // A task submitted from inside a distributed job must not join that job.
 	if len(env) > 0 {
 		return append(env, "PWD="+dir)
 	}
