@@ -304,6 +304,7 @@ const shutdownWait = 5 * time.Second
 const rebindInterval = 10 * time.Second
 
 // serveHTTP serves HTTP until run returns. If the HTTP server fails, run's context is cancelled.
+// alive is the health check for liveness probes and the systemd watchdog.
 func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, alive, run func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -56,7 +56,8 @@ func (r *Report) AddSmokeTest(ctx context.Context, x SmokeTest) error {
 		return nil
 	}
 	failedBefore := r.Failed
-	r.add("run", "run-fractions", x.step(ctx, x.checkFractions)) // Runs first, so that the next step turns MIG off again.
+	// Fractions are checked first, because they may turn MIG on. The next step takes whole GPUs, which turns it off.
+	r.add("run", "run-fractions", x.step(ctx, x.checkFractions))
 	r.add("run", "run-kernel", x.step(ctx, x.checkKernels))
 	r.add("run", "run-fence", x.step(ctx, x.checkFence))
 	r.add("run", "run-park", x.step(ctx, x.checkParking))
@@ -123,7 +124,11 @@ func (s *SmokeTest) awaitFreed(ctx context.Context, p *probe) error {
 	held := func(g apitype.GPU) bool {
 		return slices.ContainsFunc(g.Holders, func(h apitype.Holding) bool { return h.Task == p.ID })
 	}
-	return s.await(ctx, p, func() bool { return p.Terminal() && s.listGPUs(ctx) == nil && !slices.ContainsFunc(s.allGPUs, held) })
+	return s.await(ctx, p, func() bool {
+		return p.Terminal() &&
+			s.listGPUs(ctx) == nil && // This refreshes s.allGPUs.
+			!slices.ContainsFunc(s.allGPUs, held)
+	})
 }
 
 // await polls a probe's task until a condition holds.
@@ -277,18 +282,20 @@ func (s *SmokeTest) checkParking(ctx context.Context) (Result, error) {
 }
 
 // transition parks or wakes a probe, and returns the seconds that it took.
-func (s *SmokeTest) transition(ctx context.Context, p *probe, action, state string) (float64, error) {
+func (s *SmokeTest) transition(ctx context.Context, p *probe, action, wantState string) (float64, error) {
 	began := time.Now()
 	if _, err := s.API.Act(ctx, p.ID, action); err != nil {
 		return 0, err
 	}
-	err := s.await(ctx, p, func() bool { // After a failed transition, the task keeps running or is restarted.
+	// Wait until the task has settled, even in the wrong state: after a failed transition it keeps running or is
+	// restarted. A running task has settled only if its member is running too, and is not being suspended, for example.
+	err := s.await(ctx, p, func() bool {
 		if p.State == "running" {
 			return len(p.Members) > 0 && p.Members[0].Phase == "running"
 		}
-		return p.State == state || p.Terminal()
+		return p.State == wantState || p.Terminal()
 	})
-	if err == nil && p.State != state {
+	if err == nil && p.State != wantState {
 		err = fmt.Errorf("task %d did not %s: %s", p.ID, action, p.Reason.Message)
 	}
 	return time.Since(began).Seconds(), err

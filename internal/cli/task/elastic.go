@@ -115,7 +115,8 @@ func currentSize(t apitype.Task) string {
 }
 
 // utilisationText describes a task's utilisation in a word or two.
-// u is the server's classification of the task's GPU use, or nil if it has none.
+// u is the server's classification of the task's GPU use, or nil if it has none. From the lowest use to the highest,
+// the kinds are idle, light, steady and hot.
 func utilisationText(u *apitype.Judged, now time.Time) string {
 	switch {
 	case u == nil:

@@ -13,6 +13,7 @@ import (
 )
 
 // admin handles changes to pools, tenants, tokens and model definitions.
+// Its methods change state through emit, which applies a change at once and records it for the journal.
 type admin struct {
 	*step
 	quota         *quota.Ledger
@@ -73,10 +74,10 @@ func (am *admin) setPools(pools []work.Pool) error {
 			removed := p.Pool
 			removed.ConfigPosition = work.PoolRemoved
 			for _, h := range am.cluster.Hosts {
-				name := poolFor(pools, h.Info.Name)
+				successor := poolFor(pools, h.Info.Name)
 				inRemovedPool := !h.Removed() && h.Pool == p.Name
-				if inRemovedPool && name != "" && !slices.Contains(removed.Successors, name) {
-					removed.Successors = append(slices.Clone(removed.Successors), name)
+				if inRemovedPool && successor != "" && !slices.Contains(removed.Successors, successor) {
+					removed.Successors = append(slices.Clone(removed.Successors), successor)
 				}
 			}
 			updated = append(updated, removed)

@@ -9,8 +9,8 @@ import (
 )
 
 // externalLeases handles the leases of external clients, which run their own programs. Renewals are not
-// journaled: after a restart every lease lasts one more TTL. An elastic client requests an array
-// whose first lease is its minimum and whose others add one member each.
+// journaled: after a restart every lease lasts one more TTL. An elastic client requests an array of leases. The first
+// covers its minimum size, and each of the others adds one member.
 //
 // Every placement of a task has a new epoch, which a client quotes as a fencing token. gpupool cannot stop a client's
 // program, so for a preemption, a drain or a booking it asks the client to release the lease. The lease can then no
@@ -64,7 +64,7 @@ func (e *externalLeases) renew(r Renew) error {
 	if l.ReleaseRequested {
 		return work.Errorf(work.CodeConflict, "lease %d cannot be renewed: %s", l.Task, t.Reason.Msg)
 	}
-	l.renewedAt = e.now // checked when its timer fires
+	l.renewedAt = e.now // The timer is not moved: expire sets it again when it fires.
 	return nil
 }
 
@@ -95,12 +95,13 @@ func (e *externalLeases) expire(l *Lease) {
 	// If nothing needs the GPUs any more, withdraw the release request, so that the lease does not fail because of it.
 	e.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled")
 	switch t := l.task; {
-	case l.ExpiresAt() > e.now:
+	case l.ExpiresAt() > e.now: // The deadline has moved since the timer was set.
 		e.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
 	case l.ReleaseRequested:
 		reason := strings.TrimSuffix(t.Reason.Msg, releaseHint(l.Expires))
 		e.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", reason))
-	case l.renewedAt != 0: // otherwise the server has just started, and resendAfterRecovery renews it
+	case l.renewedAt != 0:
+		// A renewedAt of 0 means that the server has just started. Such a lease is left for resendAfterRecovery to renew.
 		e.lifecycle.close(l, work.Failed, work.Reasonf(work.LeaseExpired, "the lease was not renewed within %s", t.Spec.LeaseTTL))
 	}
 }

@@ -35,10 +35,11 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 		am.emit(DefaultsSet{Defaults: defaults})
 	}
 
+	// Apply the current defaults to the tenants that were dropped from the configuration, now or earlier.
 	for _, old := range am.quota.Tenants() {
 		if !listed[old.Name] && (old.Source == work.FromConfig || old.Source == work.FromDefaults) {
 			var limit float64
-			if old.Owner != "" {
+			if old.Owner != "" { // The tenant was created for a Unix user or group.
 				limit = ev.UserLimitGPUs
 			}
 			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, Owner: old.Owner, LimitGPUs: limit})
@@ -72,6 +73,7 @@ func (am *admin) setTenant(t work.Tenant) error {
 	return nil
 }
 
+// validateTenant checks a tenant's settings, and that no removed tenant of the same name still holds resources.
 func (am *admin) validateTenant(t work.Tenant) error {
 	_, err := am.tasksOfRemovedTenant(t.Name)
 	return cmp.Or(quota.Validate(t), err)
@@ -103,8 +105,8 @@ func (am *admin) tasksOfRemovedTenant(name string) (ids []work.TaskID, err error
 	}
 	for _, id := range am.taskStore.ended {
 		switch t := am.tasks[id]; {
-		case t.Spec.Tenant != name:
-		case t.newestLease != nil:
+		case t.Spec.Tenant != name: // Skip other tenants' tasks.
+		case t.newestLease != nil: // It still holds resources.
 			return nil, work.Errorf(work.CodeConflict, "a removed tenant was also named %s, and the GPUs of its task %d are still being "+
 				"freed: retry later, or remove the host if it is gone for good (gpupool hosts remove)", name, id)
 		default:

@@ -23,8 +23,8 @@ const (
 type Capabilities struct {
 	MIG MIGMode `json:"mig,omitempty"`
 	// NoMIGChangeReason is why the MIG mode cannot be changed now. The GPU is then scheduled in the mode
-	// that it is in: with MIG off, fractions are shares; with MIG on, they are instances, and a
-	// whole GPU is the largest instance.
+	// that it is in: with MIG off, fractions of it are MPS or time-sliced shares; with MIG on, they are
+	// instances, and a whole GPU is the largest instance.
 	NoMIGChangeReason string `json:"no_mig_change,omitempty"`
 	// Layout lists the MIG instances that an administrator created. They are used as they are, and
 	// no others are created.
@@ -36,7 +36,8 @@ type Capabilities struct {
 	// NoMPSReason is why MPS is unavailable. Shares of the GPU are then time-sliced, without limits on memory or
 	// compute.
 	NoMPSReason string `json:"no_mps,omitempty"`
-	// NoCheckpointReason is why GPU memory cannot be moved to the host, so that its tasks cannot be parked.
+	// NoCheckpointReason is why GPU memory cannot be moved to the host, so that its tasks cannot be parked
+	// (suspended to free the GPU).
 	NoCheckpointReason string `json:"no_checkpoint,omitempty"`
 	// NoMemoryQueryReason is why the memory in use is not reported for the GPU as a whole.
 	NoMemoryQueryReason string `json:"no_memory_query,omitempty"`
@@ -153,7 +154,7 @@ func (m Model) ServesWhole(n int, memMiB int64) bool {
 	case m.Limits.MIG == MIGOn: // Its largest instance stands in for the whole GPU.
 		return len(m.Profiles) > 0
 	}
-	return m.MIGOnlyBaseKey == ""
+	return m.MIGOnlyBaseKey == "" // Any other MIG-only model is never allocated whole.
 }
 
 // Label names the model in messages, with the MIG mode that it is limited to.

@@ -11,17 +11,18 @@ import (
 // This file answers questions about a pool's total capacity. To avoid visiting every host, it uses host shapes. A shape
 // stands for all hosts with the same CPU, memory and GPUs. A host is usable if it is schedulable.
 //
-// A model is the number of a GPU model. A member is one member of a gang; a plain task has one.
+// GPU models are given as indexes into Cluster.models. A member is one member of a gang; a plain task has one.
 
 // Feasible reports whether a request would fit if the pool's hosts were empty. With onlyUsable, it
 // leaves out hosts that are not schedulable and GPUs that are out of service.
 func (c *Cluster) Feasible(pool string, r work.Request, onlyUsable bool) bool {
 	p := c.lookupPool(pool)
 	models := p.appendCandidateModels(make([]int, 0, 8), &r) // This stays on the stack.
-	if r.GPUs == 0 {
+
+	if r.GPUs == 0 { // The request is for fractions or for no GPU, so its members may get different models.
 		return c.fitsEmptyHosts(p, models, r, onlyUsable)
 	}
-	for i := range models { // All members of a gang must use the same model.
+	for i := range models { // With whole GPUs, all members of a gang must use the same model.
 		if c.fitsEmptyHosts(p, models[i:i+1], r, onlyUsable) {
 			return true
 		}
@@ -101,15 +102,15 @@ func (c *Cluster) membersPerGroup(model, gpus int, r work.Request) int {
 		return gpus / r.GPUs
 	}
 	m := c.models[model].Model
-	f := r.FractionalFits(m)[0]
-	if f.Profile >= 0 { // a MIG instance
-		return gpus * m.Profiles[f.Profile].MaxPerGPU
+	preferred := r.FractionalFits(m)[0]
+	if preferred.Profile >= 0 { // a MIG instance
+		return gpus * m.Profiles[preferred.Profile].MaxPerGPU
 	}
-	n := min(1000/max(f.Milli, 1), c.MaxSharers)
-	if f.Share.MemMiB > 0 {
-		n = min(n, int(m.MemoryMiB/f.Share.MemMiB))
+	sharesPerGPU := min(1000/max(preferred.Milli, 1), c.MaxSharers)
+	if preferred.Share.MemMiB > 0 {
+		sharesPerGPU = min(sharesPerGPU, int(m.MemoryMiB/preferred.Share.MemMiB))
 	}
-	return gpus * n
+	return gpus * sharesPerGPU
 }
 
 // HasHosts reports whether a pool has any host, schedulable or not.

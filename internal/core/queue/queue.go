@@ -36,7 +36,7 @@ type SubQueueKey struct {
 	Request            Shape
 	Array              work.TaskID // set for an array with a limit, whose tasks block only each other
 	NonPreemptible     bool        // such tasks cannot borrow GPUs
-	NegatedWokenTaskID int         // 0, except to give a parked task that waits to resume its own sub-queue
+	NegatedWokenTaskID int         // -ID for a suspended task waiting to resume, which is queued alone; otherwise 0
 }
 
 // Shape is a comparable form of work.Request.
@@ -100,58 +100,60 @@ type Queue struct {
 
 // Push adds a task and reports whether it was absent.
 func (q *Queue) Push(k SubQueueKey, x Item) bool {
-	l := q.subQueues[k]
-	if l == nil {
-		l = q.addSubQueue(k)
+	sub := q.subQueues[k]
+	if sub == nil {
+		sub = q.addSubQueue(k)
 	}
-	i, found := slices.BinarySearchFunc(l.Items(), x, Item.Compare)
+	i, found := slices.BinarySearchFunc(sub.Items(), x, Item.Compare)
 	if !found {
-		l.items = slices.Insert(l.items, l.start+i, x)
+		sub.items = slices.Insert(sub.items, sub.start+i, x)
 		q.n++
 	}
 	return !found
 }
 
 func (q *Queue) addSubQueue(k SubQueueKey) *SubQueue {
-	var l *SubQueue
+	var sub *SubQueue
 	if last := len(q.spare) - 1; last >= 0 {
-		l = q.spare[last]
+		sub = q.spare[last]
 		q.spare = q.spare[:last]
 	} else {
-		l = &SubQueue{}
+		sub = &SubQueue{}
 	}
-	l.SubQueueKey = k
+	sub.SubQueueKey = k
 	if q.subQueues == nil {
 		q.subQueues = map[SubQueueKey]*SubQueue{}
 	}
-	q.subQueues[k] = l
-	return l
+	q.subQueues[k] = sub
+	return sub
 }
 
 // Remove takes a task out and reports whether it was there.
 func (q *Queue) Remove(k SubQueueKey, x Item) bool {
-	l := q.subQueues[k]
-	if l == nil {
+	sub := q.subQueues[k]
+	if sub == nil {
 		return false
 	}
-	i, found := slices.BinarySearchFunc(l.Items(), x, Item.Compare)
+	i, found := slices.BinarySearchFunc(sub.Items(), x, Item.Compare)
 	if !found {
 		return false
 	}
 	q.n--
 	if i > 0 {
-		l.items = slices.Delete(l.items, l.start+i, l.start+i+1)
+		sub.items = slices.Delete(sub.items, sub.start+i, sub.start+i+1)
 		return true
 	}
-	l.start++
-	if l.start == len(l.items) {
+
+	// The task is the head, so removing it only advances start.
+	sub.start++
+	if sub.start == len(sub.items) {
 		delete(q.subQueues, k)
-		l.items = l.items[:0]
-		l.start = 0
-		q.spare = append(q.spare, l)
-	} else if l.start > 1024 && l.start > len(l.items)/2 { // Reclaim the space of the removed heads.
-		l.items = slices.Delete(l.items, 0, l.start)
-		l.start = 0
+		sub.items = sub.items[:0]
+		sub.start = 0
+		q.spare = append(q.spare, sub)
+	} else if sub.start > 1024 && sub.start > len(sub.items)/2 { // Reclaim the space of the removed heads.
+		sub.items = slices.Delete(sub.items, 0, sub.start)
+		sub.start = 0
 	}
 	return true
 }
@@ -204,8 +206,8 @@ func (q *Queue) Walk(rank func(*SubQueue, Item) Rank) *Walk {
 	w := &q.walk
 	w.rank = rank
 	w.heap = w.heap[:0]
-	for _, l := range q.subQueues { // map order is irrelevant: ranks are all different, the heap puts them in order
-		w.heap = append(w.heap, cursor{l, 0, rank(l, l.First())})
+	for _, sub := range q.subQueues { // map order is irrelevant: ranks are all different, the heap puts them in order
+		w.heap = append(w.heap, cursor{sub, 0, rank(sub, sub.First())})
 	}
 	for i := len(w.heap)/2 - 1; i >= 0; i-- {
 		w.down(i)
@@ -216,15 +218,15 @@ func (q *Queue) Walk(rank func(*SubQueue, Item) Rank) *Walk {
 // Next returns the first remaining task, or false at the end.
 func (w *Walk) Next() (*SubQueue, Item, bool) {
 	for len(w.heap) > 0 {
-		s := &w.heap[0]
-		x := s.subQueue.items[s.subQueue.start+s.skipped]
+		top := &w.heap[0]
+		x := top.subQueue.items[top.subQueue.start+top.skipped]
 		// The task's rank may have moved back since it was cached. If so, restore the heap order and look again.
-		if current := w.rank(s.subQueue, x); s.rank.Before(current) {
-			s.rank = current
+		if current := w.rank(top.subQueue, x); top.rank.Before(current) {
+			top.rank = current
 			w.down(0)
 			continue
 		}
-		return s.subQueue, x, true
+		return top.subQueue, x, true
 	}
 	return nil, Item{}, false
 }
@@ -232,10 +234,10 @@ func (w *Walk) Next() (*SubQueue, Item, bool) {
 // Advance moves on to the next task. Call it after removing the current task from the queue. To leave that task queued,
 // call SkipTask instead.
 func (w *Walk) Advance() {
-	if s := &w.heap[0]; s.skipped >= s.subQueue.Len() {
+	if top := &w.heap[0]; top.skipped >= top.subQueue.Len() {
 		w.SkipSubQueue()
 	} else {
-		s.rank = w.rank(s.subQueue, s.subQueue.items[s.subQueue.start+s.skipped])
+		top.rank = w.rank(top.subQueue, top.subQueue.items[top.subQueue.start+top.skipped])
 		w.down(0)
 	}
 }
@@ -260,9 +262,9 @@ func (w *Walk) down(i int) {
 	h := w.heap
 	for {
 		least := i
-		for _, d := range [2]int{2*i + 1, 2*i + 2} {
-			if d < len(h) && h[d].rank.Before(h[least].rank) {
-				least = d
+		for _, child := range [2]int{2*i + 1, 2*i + 2} {
+			if child < len(h) && h[child].rank.Before(h[least].rank) {
+				least = child
 			}
 		}
 		if least == i {
@@ -274,10 +276,10 @@ func (w *Walk) down(i int) {
 }
 
 // Ahead counts the tasks that rank before a task of a sub-queue. It costs a search in each sub-queue.
-func (q *Queue) Ahead(l *SubQueue, x Item, rank func(*SubQueue, Item) Rank) int {
-	n, target := 0, rank(l, x)
-	for _, o := range q.subQueues { // map order is irrelevant: it only counts
-		n += sort.Search(o.Len(), func(i int) bool { return !rank(o, o.Items()[i]).Before(target) })
+func (q *Queue) Ahead(sub *SubQueue, x Item, rank func(*SubQueue, Item) Rank) int {
+	n, target := 0, rank(sub, x)
+	for _, other := range q.subQueues { // map order is irrelevant: it only counts
+		n += sort.Search(other.Len(), func(i int) bool { return !rank(other, other.Items()[i]).Before(target) })
 	}
 	return n
 }

@@ -139,21 +139,23 @@ func (j *Journal) checkMetadata(tx *bbolt.Tx) error {
 	if len(meta.Get(keyLast)) != 8 || len(meta.Get(keySnapSeq)) != 8 {
 		return j.corrupt("its metadata is damaged")
 	}
-	snap, last := bounds(meta)
-	if snap > 0 && meta.Get(keySnapshot) == nil {
-		return j.corrupt("the snapshot at record %d is missing", snap)
+	snapshotSeq, last := bounds(meta)
+	if snapshotSeq > 0 && meta.Get(keySnapshot) == nil {
+		return j.corrupt("the snapshot at record %d is missing", snapshotSeq)
 	}
-	first, newest := snap+1, snap // the empty range
-	if k, _ := recs.Cursor().First(); k != nil {
-		l, _ := recs.Cursor().Last()
-		if len(k) != 8 || len(l) != 8 {
+	// The stored records must run from the one after the snapshot to the last one written.
+	first, newest := snapshotSeq+1, snapshotSeq // the empty range
+	if firstKey, _ := recs.Cursor().First(); firstKey != nil {
+		lastKey, _ := recs.Cursor().Last()
+		if len(firstKey) != 8 || len(lastKey) != 8 {
 			return j.corrupt("the number of a record is damaged")
 		}
-		first = binary.BigEndian.Uint64(k)
-		newest = binary.BigEndian.Uint64(l)
+		first = binary.BigEndian.Uint64(firstKey)
+		newest = binary.BigEndian.Uint64(lastKey)
 	}
-	if first != snap+1 || newest != last {
-		return j.corrupt("records %d to %d were written after the snapshot, and it holds %d to %d", snap+1, last, first, newest)
+	if first != snapshotSeq+1 || newest != last {
+		return j.corrupt("records %d to %d were written after the snapshot, and it holds %d to %d",
+			snapshotSeq+1, last, first, newest)
 	}
 	return nil
 }

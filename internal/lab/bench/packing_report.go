@@ -12,7 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// summary aggregates a workload's runs, one per seed.
+// summary aggregates a workload's runs, one per seed. rules are the published placement policies that serve as
+// baselines, such as FGD (Fragmentation Gradient Descent). Results are in percent of the GPUs allocated.
 func (w *packingWorkload) summary(rules []published.Rule, runs []packingRun) PackingWorkload {
 	out := PackingWorkload{Name: w.name, Published: map[string]float64{}, Baselines: map[string]Spread{}}
 	maps.Copy(out.Published, w.published)
@@ -28,15 +29,15 @@ func (w *packingWorkload) summary(rules []published.Rule, runs []packingRun) Pac
 	}
 	_, offered := collect(runs, func(r *packingRun) float64 { return float64(r.offered) })
 	_, bound := collect(baselineRuns, func(r *packingRun) float64 { return r.bound })
-	seeds, ours := collect(runs, func(r *packingRun) float64 { return r.gpupool })
-	for i := range seeds {
-		seeds[i] = round4(seeds[i])
+	oursBySeed, ours := collect(runs, func(r *packingRun) float64 { return r.gpupool })
+	for i := range oursBySeed {
+		oursBySeed[i] = round4(oursBySeed[i])
 	}
 	out.TasksOffered = int(math.Round(offered.Mean))
 	out.UpperBound = bound.Mean
 	out.Gpupool = ours.Mean
 	out.GpupoolSD = ours.SD
-	out.GpupoolSeeds = seeds
+	out.GpupoolSeeds = oursBySeed
 	if fgd, ok := w.published[policyFGD]; ok {
 		out.MarginOverFGD = new(round4(ours.Mean - fgd))
 	}
@@ -51,7 +52,7 @@ func spread(xs []float64) Spread {
 
 func round4(x float64) float64 { return math.Round(x*1e4) / 1e4 }
 
-// setMargins sets the mean and minimum margins over the published results of FGD (Fragmentation Gradient Descent).
+// setMargins sets the mean and minimum margins over the published results of FGD.
 func (r *PackingResult) setMargins() {
 	var margins []float64
 	for _, w := range r.Workloads {

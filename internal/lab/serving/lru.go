@@ -21,7 +21,7 @@ type lru struct {
 	replicas  map[string][]*lruEngine // by model
 	gpus      []lruGPU
 	requests  map[schedule.RequestID]*lruEngine
-	sessions  map[uint64]*lruEngine
+	sessions  map[uint64]*lruEngine // the replica of each conversation, by AffinityKey
 	out       []schedule.Command
 }
 
@@ -46,13 +46,13 @@ type lruEngine struct {
 
 // LRU serves traffic by least-recently-used swapping. Engines get the memory that gpupool gives to lightly loaded ones.
 func LRU(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
-	return runFixedPlacement(t, gpus, c, o, true)
+	return runFixedPlacement(t, gpus, c, o, true /* allowSwap */)
 }
 
 // Static serves traffic with every engine always awake, packed as tightly as their smallest KV caches allow. With a GPU
 // for each model, this is plain vLLM.
 func Static(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
-	return runFixedPlacement(t, gpus, c, o, false)
+	return runFixedPlacement(t, gpus, c, o, false /* allowSwap */)
 }
 
 // runFixedPlacement simulates a fixed assignment of engines to GPUs, with as many replicas as fit. It tries a
@@ -178,11 +178,11 @@ func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 
 // start divides each GPU's spare memory among its engines in proportion to load, and starts them before the first
 // request.
-func (l *lru) start(p *cluster, allowSwap bool) *cluster {
-	hostMiB := map[schedule.WorkerID]int64{}
+func (l *lru) start(sim *cluster, allowSwap bool) *cluster {
+	usedHostMiB := map[schedule.WorkerID]int64{}
 	for _, e := range l.engines {
-		hostMiB[e.Worker] += e.memory.ProcessMiB()
-		p.addWorker(e.Worker, strconv.Itoa(int(e.Worker)), l.hostGPUs)
+		usedHostMiB[e.Worker] += e.memory.ProcessMiB()
+		sim.addWorker(e.Worker, strconv.Itoa(int(e.Worker)), l.hostGPUs)
 	}
 	for _, e := range l.engines {
 		spare := l.usableMiB
@@ -193,16 +193,16 @@ func (l *lru) start(p *cluster, allowSwap bool) *cluster {
 		e.KVMiB += spare
 		if !allowSwap {
 			e.State = schedule.Awake
-			p.startTransition(e.SetEngineState)
-		} else if hostMiB[e.Worker]+e.memory.WeightsMiB <= p.costs.HostMiB {
+			sim.startTransition(e.SetEngineState)
+		} else if usedHostMiB[e.Worker]+e.memory.WeightsMiB <= sim.costs.HostMiB {
 			// Its weights fit in host memory, so it begins asleep and sleeps when evicted. Other engines stay cold.
-			hostMiB[e.Worker] += e.memory.WeightsMiB
-			e.evictedState = p.addSleepingEngine(e.SetEngineState).State
+			usedHostMiB[e.Worker] += e.memory.WeightsMiB
+			e.evictedState = sim.addSleepingEngine(e.SetEngineState).State
 			e.State = e.evictedState
 			e.actualState = e.evictedState
 		}
 	}
-	return p
+	return sim
 }
 
 // Next implements scheduler.
@@ -251,6 +251,7 @@ func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	return l.out
 }
 
+// hasWaitingRequests reports whether the engine has queued requests, and is not already changing state.
 func (e *lruEngine) hasWaitingRequests() bool { return len(e.queue) > 0 && e.actualState == e.State }
 
 // wakeOrEvict wakes the candidate if it has the oldest waiting request on its GPUs, or evicts an idle engine to free

@@ -16,6 +16,9 @@ import (
 // speed, and above that at 1/sum. Context switches, cache and bandwidth contention, and MPS compute caps are not
 // simulated. A MIG instance caps its own task and slows no other. A multi-GPU task runs at the rate of its slowest
 // GPU. Services and notebooks are never slowed.
+//
+// Work is measured as run time at full speed: 10 s at a rate of 0.5 do 5 s of work. When the rate changes, the task's
+// end is scheduled again. The earlier event stays queued, and is ignored because its sequence number is not endSeq.
 type taskProgress struct {
 	id          work.TaskID
 	owner       work.Owner // the first member
@@ -34,7 +37,7 @@ type taskProgress struct {
 	updatedAt      work.Time
 
 	active           bool   // neither suspended nor stopped
-	endSeq, phaseSeq uint64 // sequence numbers of the valid workDone and phaseEnded events
+	endSeq, phaseSeq uint64 // sequence numbers of the valid workDone and phaseEnded events; 0 means none
 	endsAt           work.Time
 }
 
@@ -214,7 +217,7 @@ func (s *simulation) onWorkDone(now work.Time, x timedEvent, evs *eventBatch) {
 		return
 	}
 	s.rec.usage.workGPUSeconds += p.gpus * (s.duration(p.id) - s.loadTime(p.id)).Seconds()
-	s.pauseProgress(now, p.id, true)
+	s.pauseProgress(now, p.id, true /* processExits */)
 	delete(s.progress, p.id)
 	for i := range p.members {
 		evs.addReport(exited, work.Owner{Task: p.id, Epoch: p.owner.Epoch, Member: i})
@@ -292,7 +295,7 @@ func (s *simulation) checkpointOnStop(now work.Time, o work.Owner, grace time.Du
 		stopTime = min(timeNeeded, grace)
 		savesAll = timeNeeded <= grace
 	}
-	if !p.active || o.Member > 0 {
+	if !p.active || o.Member > 0 { // A gang's work is recorded once, for its first member.
 		return stopTime
 	}
 	p.advance(now)
@@ -306,7 +309,7 @@ func (s *simulation) checkpointOnStop(now work.Time, o work.Owner, grace time.Du
 	}
 	p.checkpointed += progress
 	p.done = 0
-	s.pauseProgress(now, o.Task, true)
+	s.pauseProgress(now, o.Task, true /* processExits */)
 	return stopTime
 }
 

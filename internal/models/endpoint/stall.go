@@ -62,28 +62,29 @@ func (b *stallTrackingBody) Read(p []byte) (int, error) {
 // time adds up over requests whose clients gave up. The worker decides whether the engine is stuck.
 func (e *Endpoint) reportStallTimes() {
 	const updatesPerTimeout = 6 // limits how often the worker is notified
-	// Each l is the link to one worker, and each s is one of that worker's engines.
-	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
-		for name, s := range l.slots { // map order is irrelevant: as above
+
+	for _, link := range e.workers { // map order is irrelevant: the iterations are independent
+		for name, slot := range link.slots { // map order is irrelevant: the engines are independent
 			if m := e.modelOf(name); m != nil {
-				s.StallTimeout = m.engineSpec().StallTimeout
+				slot.StallTimeout = m.engineSpec().StallTimeout
 			}
 
 			switch {
-			case s.transport == nil || s.StallTimeout < 0: // A negative timeout disables stall detection.
+			case slot.transport == nil || slot.StallTimeout < 0: // A negative timeout disables stall detection.
 				continue
-			case s.transport.sawOutput.Swap(false):
-				s.transport.waitSinceOutput = 0
-			case s.transport.waiting.Load() > 0 && s.State == schedule.Awake && s.observed.State == schedule.Awake:
-				s.transport.waitSinceOutput += watchInterval
+			case slot.transport.sawOutput.Swap(false): // This also clears the flag for the next interval.
+				slot.transport.waitSinceOutput = 0
+			case slot.transport.waiting.Load() > 0 && slot.State == schedule.Awake && slot.observed.State == schedule.Awake:
+				// Waiting counts only while both the desired and the observed state are awake.
+				slot.transport.waitSinceOutput += watchInterval
 			}
 
 			// Round down the time that is sent to the worker, so that it changes only once per step. With a timeout of
 			// 60 s, the worker is notified at 10 s, 20 s, and so on.
-			step := cmp.Or(s.StallTimeout, protocol.DefaultStallTimeout) / updatesPerTimeout
-			if silence := s.transport.waitSinceOutput.Truncate(step); silence != s.WaitSinceOutput {
-				s.WaitSinceOutput = silence
-				e.dirty[l] = true
+			step := cmp.Or(slot.StallTimeout, protocol.DefaultStallTimeout) / updatesPerTimeout
+			if silence := slot.transport.waitSinceOutput.Truncate(step); silence != slot.WaitSinceOutput {
+				slot.WaitSinceOutput = silence
+				e.dirty[link] = true
 			}
 		}
 	}

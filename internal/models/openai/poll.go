@@ -43,6 +43,7 @@ func (x *exchange) poll(w http.ResponseWriter) {
 	if x.r.URL.RawQuery != "" {
 		target += "?" + x.r.URL.RawQuery
 	}
+	// Forward the request to an awake engine, if there is one. A LoRA adapter uses the engines of its base model.
 	if awake := x.gateway.Endpoint.AwakeEngines(cmp.Or(x.model.Base, x.model.Name)); len(awake) > 0 {
 		resp, err := roundTrip(ctx, awake[0], x.r.Method, target, forwardedHeader(x.r.Header), payload{})
 		if err != nil {
@@ -52,10 +53,10 @@ func (x *exchange) poll(w http.ResponseWriter) {
 		defer resp.Body.Close()
 		c := newClient(w, x.r, &x.gateway.memory.unread)
 		defer c.close()
-		c.pos = notEvents
+		c.pos = notEvents // The response is not a stream of server-sent events.
 		c.begin(resp.StatusCode, resp.Header)
 		_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
-		_, _ = io.Copy(w, resp.Body) // The poller asks again.
+		_, _ = io.Copy(w, resp.Body) // After an error, the poller asks again.
 		return
 	}
 	if path.Base(x.path) == "metrics" {
@@ -105,6 +106,7 @@ func scrape(ctx context.Context, e endpoint.Engine) (all []*dto.MetricFamily) {
 			m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_model"), Value: &served},
 				&dto.LabelPair{Name: new("gpupool_worker"), Value: new(strconv.FormatUint(e.Worker, 10))})
 			if e.Name != served { // A further replica on one worker would repeat the series of the first.
+				// Its name is the model's name, a separator, and the replica's number.
 				m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_replica"), Value: new(e.Name[len(served)+1:])})
 			}
 		}

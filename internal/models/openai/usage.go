@@ -49,7 +49,8 @@ func (u *Usage) MetSLOs() bool { return !u.Disconnected && u.Error == "" && u.st
 // timeToken records when a token of a stream went to the client.
 func (u *Usage) timeToken(now time.Time) {
 	u.stream.Add(now.Sub(u.Began), 0, 1) // Add one token; the interval 0 matters only for several.
-	if u.TTFT == 0 {
+
+	if u.TTFT == 0 { // This is the first token.
 		u.TTFT = max(now.Sub(u.Began), 1) // At least 1 ns, since 0 means that no token came.
 		u.nextTokenDue = u.Began.Add(u.stream.TTFTLimit)
 		u.OnTime = min(now.Sub(u.Began), u.stream.TTFTLimit)
@@ -57,6 +58,8 @@ func (u *Usage) timeToken(now time.Time) {
 		u.Gaps = append(u.Gaps, now.Sub(u.lastTokenAt))
 	}
 	u.lastTokenAt = now
+	// Each token is due one inter-token SLO after the previous one was due. A late token restarts that schedule, so that
+	// one delay is not counted again for every later token.
 	if late := now.Sub(u.nextTokenDue); late > 0 {
 		u.Late += late
 		u.nextTokenDue = now
@@ -110,7 +113,7 @@ func (u *Usage) count(c tokenCounts) {
 		u.PromptTokens += native[0] - u.countsByChoice[c.Index][0]
 		u.OutputTokens += native[1] - u.countsByChoice[c.Index][1]
 		u.countsByChoice[c.Index] = native
-	default:
+	default: // Only llama.cpp's timings are left, if there are any counts.
 		u.PromptTokens = max(u.PromptTokens, c.Timings.Cached+c.Timings.Prompt)
 		u.OutputTokens = max(u.OutputTokens, c.Timings.Predicted)
 	}
@@ -124,7 +127,10 @@ func (u *Usage) countDocument(body []byte) bool {
 		u.countObject(element, index)
 		index++
 	}
-	return index > 0 || u.countObject(body, 0)
+	if index > 0 { // The body was an array.
+		return true
+	}
+	return u.countObject(body, 0)
 }
 
 func (u *Usage) countObject(body []byte, index int) bool {

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// WorkerID is the ID of the worker's task.
+// WorkerID is identifies a worker: a task that holds GPUs and runs inference engines, such as vLLM, on them.
 type WorkerID = work.TaskID
 
 // RequestID numbers requests in order of arrival.
@@ -22,7 +22,8 @@ func ModelOf(engine string) string {
 	return model
 }
 
-// EngineName names a further engine of a model. A model's name may contain any character but a control character.
+// EngineName names a further engine of a model. The separator is a tab, because model names may contain any character
+// except control characters.
 func EngineName(model string, n int) string { return model + "\t" + strconv.Itoa(n) }
 
 // State is the state of an engine.
@@ -157,7 +158,7 @@ type (
 
 		GPUMiB  int64 // held now on each device
 		HostMiB int64
-		KVMiB   int64 // as it was sized
+		KVMiB   int64 // the size that its KV cache was given
 
 		FirstDevice int   // as in the SetEngineState that started it
 		OffloadMiB  int64 // how much of SetEngineState.OffloadMiB it got; 0 if its version cannot offload safely
@@ -246,7 +247,7 @@ type (
 		GPUMiB     int64  // its awake footprint on each device; 0 means that it has the GPU to itself
 		KVMiB      int64  // the KV cache to start it with; 0 leaves that to the engine
 		Busy       bool   // it has requests in flight
-		ReloadFrom string // the engine that it takes over by reloading weights
+		ReloadFrom string // another engine, whose process it reuses by loading its own weights there
 
 		FirstDevice, DeviceCount int   // index of its first GPU on the worker, and its number of GPUs
 		OffloadMiB               int64 // host memory to start it with for a prefix cache that outlives sleeps, for all its GPUs together

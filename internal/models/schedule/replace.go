@@ -7,7 +7,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// An engine is moved or resized by starting another. Where there is room, the old one serves until then.
+// An inference engine is moved, or its KV cache resized, by starting a replacement. If there is memory for both, the old
+// engine serves until the replacement is ready.
+//
+// A slot is the range of a worker's GPUs on which an engine runs, and its neighbours are the other engines on those
+// GPUs. A retired engine takes no new requests, and stops once it has none.
 
 // restartMissRate is the SLO miss rate above which restarting an engine does less harm than keeping it.
 const restartMissRate = 0.04
@@ -45,11 +49,11 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 	return 0
 }
 
-// needsResize reports whether an engine's KV cache is too small for its load, or keeps its neighbours asleep, and a
-// replacement on a slot would differ enough to be worth a start.
+// needsResize reports whether it is worth starting a replacement on gpus to change the size of an engine's KV cache.
+// The cache may be too small for the engine's load, or so large that it keeps the neighbours asleep.
 func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 	_, needed := e.footprints()
-	if !e.model.Memory.HasResizableKVCache() || e.awakeMiB == 0 {
+	if !e.model.Memory.HasResizableKVCache() || e.awakeMiB == 0 { // 0 means that its footprint is unknown.
 		return false
 	}
 	// needed and e.awakeMiB are memory per GPU, including the KV cache (e.kvMiB). The cache is too small if requests
@@ -58,12 +62,14 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 	if tooSmall && s.newEngine(gpus, e.model, e).kvMiB > e.kvMiB*5/4 {
 		return true
 	}
+	// An engine shrinks only on its own GPUs, and only if it has memory to spare, or is busy and misses its SLO.
 	mayBeTooLarge := gpus == e.slot &&
 		(e.awakeMiB-needed > marginStepMiB || e.model.dutyCycle > busyDutyCycle && e.missesSLO(s.now, restartMissRate))
 	return mayBeTooLarge && s.excessMiB(e) > 0
 }
 
-// excessMiB is what a replacement of the engine would give back to neighbours that need it.
+// excessMiB returns the memory per GPU that a smaller replacement would free for the engine's neighbours. It is 0 if
+// they do not need the memory, or would gain too little.
 func (s *Scheduler) excessMiB(e *engine) int64 {
 	// roomBesideAll is the GPU memory left for e if all neighbours in use are awake with the caches that they need.
 	roomBesideAll := e.availableMiB(func(x *engine) int64 {
@@ -75,8 +81,8 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 	if roomBesideAll >= e.awakeMiB {
 		return 0
 	}
-	size := s.newEngine(e.slot, e.model, e).awakeMiB
-	fits := size <= roomBesideAll
+	replacementMiB := s.newEngine(e.slot, e.model, e).awakeMiB
+	fitsBesideAll := replacementMiB <= roomBesideAll
 	// roomBesideBusy is what is left if only the busy neighbours are awake.
 	roomBesideBusy := e.availableMiB(func(x *engine) int64 {
 		if x.model.dutyCycle > busyDutyCycle {
@@ -84,16 +90,19 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 		}
 		return x.asleepMiB
 	})
-	fits = fits || size <= roomBesideBusy && roomBesideBusy < e.awakeMiB
+	newlyFitsBesideBusy := replacementMiB <= roomBesideBusy && roomBesideBusy < e.awakeMiB
 	// A replacement that lets neither group stay awake must free at least an eighth of the GPU.
-	if !fits && e.awakeMiB-size < e.worker.capacity()/8 {
+	if !fitsBesideAll && !newlyFitsBesideBusy && e.awakeMiB-replacementMiB < e.worker.capacity()/8 {
 		return 0
 	}
-	return e.awakeMiB - size
+	return e.awakeMiB - replacementMiB
 }
 
 // restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer
 // that the wait for a start is the lesser harm. They finish their requests first.
+//
+// It also retires the engines that shouldRetire selects, and raises a model's KV cache target (kvTokens) to twice the
+// current cache if too many requests wait for it.
 func (s *Scheduler) restartInPlace() {
 	// Find the models that have an overdue request, and no worker with room for them.
 	unplaced := slices.DeleteFunc(slices.Clone(s.active), func(m *model) bool {
@@ -118,13 +127,15 @@ func (s *Scheduler) restartInPlace() {
 			wakeWouldStopNeighbours := e.state == Asleep &&
 				e.idle() &&
 				e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
+				// Any excess is too much if it does harm, or if the model is not in use. Otherwise the engine must be idle,
+			// and the excess over a quarter of the GPU.
 			oversized := excess > 0 && (wakeWouldStopNeighbours || e.missesSLO(s.now, restartMissRate) || !m.inUse(s.now)) ||
 				excess > w.capacity()/4 && e.idle()
 			// Wait a few rounds for another worker, unless the restart is quick.
 			waitedEnough := e.missizedRounds > 3 || m.timesOn(w).Start < m.TTFT/2
 			if waitedEnough && (oversized || e.kvStarved(s.now, restartMissRate)) {
 				e.retired = true
-				m.reservedSlot = e.slot
+				m.reservedSlot = e.slot // The model is served first on the GPUs that it frees.
 				e.noteReplacement(s.now)
 			}
 		}
@@ -160,9 +171,9 @@ func (e *engine) noteReplacement(now work.Time) {
 // worthRestartingElsewhere reports whether an engine should stop and start elsewhere, because its replacement has no
 // room to start in the background. That pays if it would soon save more requests than have to wait for the start.
 func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
-	var late, totalSensitivity float64
+	var recentMisses, totalSensitivity float64
 	for _, d := range e.devices() {
-		late = max(late, d.sloMisses.recent(now))
+		recentMisses = max(recentMisses, d.sloMisses.recent(now))
 	}
 	for _, x := range e.occupants() {
 		totalSensitivity += x.model.contentionSensitivity()
@@ -173,7 +184,8 @@ func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 	m := e.model
 	// Estimate the SLO misses that the restart would avoid: the recent ones, times the share that involves this model,
 	// times the relative drop in interference. For example, 20 misses × 0.5 × 0.6 gives 6.
-	saved := late * min(2*m.contentionSensitivity()/totalSensitivity, 1) * (1 - next.interference()/e.interference())
+	modelShare := min(2*m.contentionSensitivity()/totalSensitivity, 1)
+	saved := recentMisses * modelShare * (1 - next.interference()/e.interference())
 
 	// Count half of the requests that arrive while the old engine drains and the new one starts as delayed.
 	delayed := 0.5 * m.requestsPerSecond * (m.timesOn(next.worker).Start.Seconds() + m.meanRequestSeconds)

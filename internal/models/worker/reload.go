@@ -8,6 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
+// A takeover avoids a cold start: one model's replica reuses the running engine process of another (the donor), and
+// loads its own weights into it. The donor becomes cold, which means that it has no process.
+
 // canTakeOver reports whether the donor's running engine could serve e by loading e's weights. The scheduler has
 // already checked that the two models have the same architecture and tokenizer.
 func canTakeOver(e protocol.Engine, donor *replica) bool {

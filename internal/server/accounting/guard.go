@@ -43,21 +43,21 @@ func isResumed(t *engine.Task) bool {
 	return t.State == work.StateRunning && t.Lease() != nil && t.Lease().ResumedFromEpoch != 0
 }
 
-// updateTaskCounts updates the detector's counts of the tasks that have a lease (active), and of those that are running
+// updateTaskCounts updates the detector's counts of the tasks that have a lease (leased), and of those that are running
 // again after being parked (woken). ent remembers what this task has contributed to each count, 0 or 1.
 func (p *pool) updateTaskCounts(t *engine.Task, ent *entry, now work.Time) {
-	active, woken := 0, 0
+	leased, woken := 0, 0
 	if t.Lease() != nil {
-		active = 1
+		leased = 1
 	}
 	if isResumed(t) {
 		woken = 1
 	}
-	if detector := &p.guard.Detector; active != ent.leased || woken != ent.woken {
+	if detector := &p.guard.Detector; leased != ent.leased || woken != ent.woken {
 		detector.advance(now, p.guardLimits().Window)
-		detector.LeasedTasks += active - ent.leased
+		detector.LeasedTasks += leased - ent.leased
 		detector.Woken += woken - ent.woken
-		ent.leased = active
+		ent.leased = leased
 		ent.woken = woken
 	}
 }
@@ -80,11 +80,11 @@ func (ent *entry) trackUserPark(t *engine.Task, f engine.Fact) bool {
 
 // observeMove records the state change f if it starts, completes or fails a park, wake, resize or restart.
 //
-// Call it after the engine has applied f, and before updateTaskCounts. It recognises a completed wake by a task that is
-// running again while its entry does not count it as woken yet.
+// Call it after the engine has applied f, and before updateTaskCounts. The order matters: a wake has just completed if
+// the task is running again, but updateTaskCounts has not yet counted it as woken.
 func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 	if ent := lg.tasks[t.ID]; ent != nil && ent.trackUserPark(t, f) {
-		return
+		return // A user's park and the wake after it do not count.
 	}
 
 	move := bucket{Moves: 1}
@@ -122,6 +122,7 @@ func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 	case engine.StateChanged:
 		switch ent := lg.tasks[t.ID]; {
 		case f.State == work.Yielding && (f.Reason.Code == work.Resized || f.Reason.Code == work.Migrated):
+			// The task is being stopped (Yielding), to restart with another size or placement.
 			lg.recordMove(t, move, "is restarted", f.Reason.Msg)
 		case isResumed(t) && ent != nil && ent.woken == 0: // A wake is complete. Count its wait, without a log entry.
 			lg.recordMove(t, bucket{Wakes: 1, WaitTime: lg.e.Now().Sub(t.QueuedAt)}, "", "")

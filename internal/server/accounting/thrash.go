@@ -18,7 +18,7 @@ type bucket struct {
 	Wakes         int           `json:"wakes,omitempty"`  // woken tasks that resumed
 	WaitTime      time.Duration `json:"waited,omitempty"` // their total wait
 	RunTime       time.Duration `json:"ran,omitempty"`    // total run time of woken tasks
-	TaskTime      time.Duration `json:"tasks,omitempty"`  // total time of active tasks
+	TaskTime      time.Duration `json:"tasks,omitempty"`  // time with a lease (GPU allocation), summed over tasks
 }
 
 func (b *bucket) add(x bucket) {
@@ -47,7 +47,7 @@ const (
 	maxSliceFailures    = 100 // above the highest configurable limit
 	minMoves            = 20  // minimum sample for the move rate
 	minMovesForFailures = 10  // minimum sample, in moves, for the failure ratio
-	minWakes            = 20  // minimum sample for the slowdown
+	minWakes            = 20  // minimum sample for the ratio of wait time to run time
 )
 
 // guardWithDefaults returns g with defaults for its zero fields.
@@ -72,10 +72,10 @@ func (d *thrashDetector) advance(now work.Time, window time.Duration) {
 	width := window / bucketsPerWindow
 	from := max(d.At, now.Add(-window))
 	for from < now {
-		c := d.bucketAt(int64(from) / int64(width))
-		to := min(now, work.Time((c.Index+1)*int64(width)))
-		c.TaskTime += time.Duration(d.LeasedTasks) * to.Sub(from)
-		c.RunTime += time.Duration(d.Woken) * to.Sub(from)
+		b := d.bucketAt(int64(from) / int64(width))
+		to := min(now, work.Time((b.Index+1)*int64(width)))
+		b.TaskTime += time.Duration(d.LeasedTasks) * to.Sub(from)
+		b.RunTime += time.Duration(d.Woken) * to.Sub(from)
 		from = to
 	}
 	d.At = max(d.At, now)
@@ -112,11 +112,12 @@ func (d *thrashDetector) recordSliceFailure(now work.Time) {
 
 // sum returns the totals of the window that ends at now.
 func (d *thrashDetector) sum(now work.Time, window time.Duration) (out bucket) {
-	for _, c := range d.Buckets {
-		if c.Index > int64(now)/int64(window/bucketsPerWindow)-bucketsPerWindow {
-			out.add(c)
+	for _, b := range d.Buckets {
+		if b.Index > int64(now)/int64(window/bucketsPerWindow)-bucketsPerWindow {
+			out.add(b)
 		}
 	}
+	// Include the task time since the last advance, which is in no bucket yet.
 	unaccrued := now.Sub(max(d.At, now.Add(-window)))
 	out.TaskTime += time.Duration(d.LeasedTasks) * unaccrued
 	out.RunTime += time.Duration(d.Woken) * unaccrued
@@ -127,7 +128,7 @@ func (d *thrashDetector) sum(now work.Time, window time.Duration) (out bucket) {
 // window, so a pool that has just become dynamic may park all its idle tasks at once.
 func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
 	g = guardWithDefaults(g)
-	s := d.sum(now, g.Window)
+	total := d.sum(now, g.Window)
 	sliceFailures := 0
 	for _, at := range d.SliceFailureTimes {
 		if at >= now.Add(-sliceFailureWindow) {
@@ -136,23 +137,27 @@ func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
 	}
 
 	// For example, 40 moves by an average of 2 tasks in a window of 30 minutes are 40 moves per task and hour.
-	meanTasks := float64(s.TaskTime) / float64(max(min(now.Sub(d.Since), g.Window), time.Second))
-	rate := float64(s.Moves) / max(meanTasks, 1) / g.Window.Hours()
+	meanTasks := float64(total.TaskTime) / float64(max(min(now.Sub(d.Since), g.Window), time.Second))
+	moveRate := float64(total.Moves) / max(meanTasks, 1) / g.Window.Hours()
 
 	within := " in " + work.FormatDuration(g.Window)
 	switch {
 	case g.MaxSliceFailures > 0 && sliceFailures > g.MaxSliceFailures:
 		return fmt.Sprintf("%d slice creations failed in %s, the limit is %d",
 			sliceFailures, work.FormatDuration(sliceFailureWindow), g.MaxSliceFailures)
-	case g.MaxFailedMoveRatio > 0 && s.Moves >= minMovesForFailures && float64(s.Failed) > g.MaxFailedMoveRatio*float64(s.Moves):
-		return fmt.Sprintf("%d of %d moves failed%s, the limit is %.3g %%", s.Failed, s.Moves, within, 100*g.MaxFailedMoveRatio)
-	case g.MaxMovesPerTaskHour > 0 && s.Moves >= minMoves && rate > g.MaxMovesPerTaskHour:
+	case g.MaxFailedMoveRatio > 0 && total.Moves >= minMovesForFailures &&
+		float64(total.Failed) > g.MaxFailedMoveRatio*float64(total.Moves):
+		return fmt.Sprintf("%d of %d moves failed%s, the limit is %.3g %%",
+			total.Failed, total.Moves, within, 100*g.MaxFailedMoveRatio)
+	case g.MaxMovesPerTaskHour > 0 && total.Moves >= minMoves && moveRate > g.MaxMovesPerTaskHour:
 		return fmt.Sprintf("%.3g moves per task per hour, the limit is %.3g: %d moves of %.3g tasks%s",
-			rate, g.MaxMovesPerTaskHour, s.Moves, meanTasks, within)
-	case g.MaxWaitToRunRatio > 0 && s.Wakes >= minWakes && float64(s.WaitTime) > g.MaxWaitToRunRatio*float64(s.RunTime):
+			moveRate, g.MaxMovesPerTaskHour, total.Moves, meanTasks, within)
+	case g.MaxWaitToRunRatio > 0 && total.Wakes >= minWakes &&
+		float64(total.WaitTime) > g.MaxWaitToRunRatio*float64(total.RunTime):
 		return fmt.Sprintf("woken tasks waited %s to resume and then ran for %s%s: a ratio of %.3g, the limit is %.3g",
-			work.FormatDuration(s.WaitTime.Round(time.Second)), work.FormatDuration(s.RunTime.Round(time.Second)), within,
-			float64(s.WaitTime)/max(float64(s.RunTime), 1), g.MaxWaitToRunRatio)
+			work.FormatDuration(total.WaitTime.Round(time.Second)),
+			work.FormatDuration(total.RunTime.Round(time.Second)), within,
+			float64(total.WaitTime)/max(float64(total.RunTime), 1), g.MaxWaitToRunRatio)
 	}
 	return ""
 }

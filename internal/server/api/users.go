@@ -21,7 +21,8 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	t, exists := s.loop.Auth().Tenants[id.DefaultTenant]
 	if !exists {
 		t = work.Tenant{Name: id.DefaultTenant, LimitGPUs: s.cfg.UserTenantLimit}
-	} else if t.Source == work.FromDefaults && s.cfg.UserTenantLimit > 0 { // The tenant was removed from the configuration before its user's first request.
+	} else if t.Source == work.FromDefaults && s.cfg.UserTenantLimit > 0 {
+		// The tenant was removed from the configuration before its user's first request.
 		t.LimitGPUs = max(s.cfg.UserTenantLimit, t.GuaranteeGPUs)
 	}
 	switch t.Owner {
@@ -60,6 +61,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	if isRootWorker && (c.User == nil || c.User.UID != 0) { // The operator role must not give root access.
 		return work.Errorf(work.CodeForbidden, "task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
 	}
+	// c.User is the Unix user that the caller's tasks run as, or nil for the server's default.
 	if u == nil || // the task has no Unix user of its own
 		c.Role.AtLeast(asOperator) ||
 		c.User != nil && c.User.UID == u.UID || // the caller is that user
@@ -69,7 +71,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)
 }
 
-// defaultTenant is the tenant of a caller's submissions that name none, or "" if it has none.
+// defaultTenant returns the tenant to use when a submission names none. It is "" if the caller has no default.
 func (s *server) defaultTenant(c caller) string {
 	if c.DefaultTenant == "" && c.Kind == auth.KindUser && s.loop.Auth().HasTenant(DefaultTenant) {
 		return DefaultTenant

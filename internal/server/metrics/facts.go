@@ -139,7 +139,8 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 	pool := t.Spec.Pool
 	tenant := m.tenants.value(t.Spec.Tenant)
 
-	// If the allocation or the spec has changed, replace the task's contribution to its pool's staticUse.
+	// If the allocation or the spec has changed, replace the task's contribution to its pool's staticUse: the GPUs
+	// that the pool would hold without sharing or parking (suspending idle tasks).
 	if t.Lease != c.Before.Lease || t.Spec != c.Before.Spec {
 		m.addStatic(&c.Before, -1, c.At)
 		m.addStatic(t, 1, c.At)
@@ -180,7 +181,7 @@ func (m *Metrics) countTaskFact(c *lifecycle.Change) {
 		case f.State.Terminal():
 			v.ended.WithLabelValues(pool, classOf(t.Spec), string(f.State), string(f.Reason.Code)).Inc()
 			v.tenantEnded.WithLabelValues(tenant, string(f.State)).Inc()
-			if t.StartedAt != 0 {
+			if t.StartedAt != 0 { // A task that never started has no run time.
 				observeWithTask(v.run.WithLabelValues(pool, classOf(t.Spec)), t.PriorRunTime, t.ID)
 			}
 		}

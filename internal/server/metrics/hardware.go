@@ -11,7 +11,8 @@ const mib = 1 << 20
 // gpuGroup groups the GPUs of one model in one pool.
 type gpuGroup struct{ pool, model string }
 
-// sliceGroup groups the slices of one profile.
+// sliceGroup groups the slices of one profile. A slice is an allocation on one GPU: the whole GPU, a MIG instance, or
+// an MPS or time-sliced share.
 type sliceGroup struct {
 	gpuGroup
 	profile string
@@ -204,7 +205,7 @@ func (sums *groupSums) addGPU(v *loop.View, g *loop.GPUView, state string, r rea
 	switch state {
 	case "free":
 		sums.freeMilli += 1000
-		sums.masks[0]++
+		sums.masks[0]++ // No MIG slot is occupied.
 	case "part":
 		sums.freeMilli += 1000 - g.Milli
 		sums.strandedMilli += 1000 - g.Milli
@@ -222,8 +223,8 @@ func (m *Metrics) collectHardware(s sink) {
 		for _, state := range gpuStates() {
 			s.gauge(m.state.gpus, float64(sums.states[state]), k.pool, k.model, state)
 		}
-		for _, w := range verdictKeys() {
-			s.gauge(m.state.verdicts, float64(sums.verdicts[w]), k.pool, k.model, w.by, string(w.verdict))
+		for _, key := range verdictKeys() {
+			s.gauge(m.state.verdicts, float64(sums.verdicts[key]), k.pool, k.model, key.by, string(key.verdict))
 		}
 		s.gauge(m.state.heldGPUs, float64(sums.heldMilli)/1000, k.pool, k.model)
 		s.gauge(m.state.maxFreeOnHost, float64(sums.maxFreeOnHost), k.pool, k.model)
@@ -238,18 +239,18 @@ func (m *Metrics) collectHardware(s sink) {
 		}
 		s.gauge(m.state.placeable, float64(sums.free), k.pool, k.model, "whole")
 		// For each MIG profile, count the instances that still fit beside the occupied slots of each GPU.
-		geo := v.Models[k.model]
-		for i, p := range geo.Model.Profiles {
+		geometry := v.Models[k.model]
+		for i, p := range geometry.Model.Profiles {
 			n := 0
 			for mask, gpus := range sums.masks {
-				n += gpus * geo.Count(i, mask)
+				n += gpus * geometry.Count(i, mask)
 			}
 			s.gauge(m.state.placeable, float64(n), k.pool, k.model, p.Name)
 		}
 	}
-	for c, x := range bySlice {
-		s.gauge(m.state.sliceUtil, x.compute/float64(x.n), c.pool, c.model, c.profile)
-		s.gauge(m.state.sliceMem, float64(x.memMiB)*mib, c.pool, c.model, c.profile)
+	for group, usage := range bySlice {
+		s.gauge(m.state.sliceUtil, usage.compute/float64(usage.n), group.pool, group.model, group.profile)
+		s.gauge(m.state.sliceMem, float64(usage.memMiB)*mib, group.pool, group.model, group.profile)
 	}
 }
 

@@ -11,9 +11,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A rollout changes the mode of pools one step at a time. With pools A and B it takes three periods: the baseline of A
-// (Current is -1), the trial of A and the baseline of B (Current is 0), and the trial of B (Current is 1). If a trial
-// is worse than its baseline by more than the limits, all steps so far are rolled back.
+// A rollout changes the mode of pools one step at a time. Each pool is measured for one period in its old mode (the
+// baseline), and for one in the new mode (the trial). With pools A and B, Rollout.Current goes through three periods:
+//
+//	-1  the baseline of A
+//	 0  the trial of A, and the baseline of B
+//	 1  the trial of B
+//
+// If a trial is worse than its baseline by more than the limits, all steps so far are rolled back.
 
 // Start and Stop are sent through the server's event loop like the engine's own events. They embed engine.Tick, so the
 // engine only advances its clock; Decide then acts on them.
@@ -106,7 +111,8 @@ func (ev Start) plan(e *engine.Engine) (Rollout, error) {
 	case r.Period < minPeriod || r.Period > maxPeriod:
 		return r, work.Errorf(work.CodeInvalid, "a step of %s is out of range: expected %s to %s",
 			r.Period, work.FormatDuration(minPeriod), work.FormatDuration(maxPeriod))
-	case !(r.MaxWaitRatio >= 1) || math.IsInf(r.MaxWaitRatio, 0) || !(r.MaxMoreFailures >= 0 && r.MaxMoreFailures <= 1): // also NaN
+	case !(r.MaxWaitRatio >= 1) || math.IsInf(r.MaxWaitRatio, 0) ||
+		!(r.MaxMoreFailures >= 0 && r.MaxMoreFailures <= 1): // The negated forms also reject NaN.
 		return r, work.Errorf(work.CodeInvalid, "expected a wait ratio of 1 or more and a failure rate from 0 to 1, got %g and %g",
 			r.MaxWaitRatio, r.MaxMoreFailures)
 	case len(ev.Pools) == 0:
@@ -166,7 +172,9 @@ func (r *Rollout) externalModeChange(e *engine.Engine, ev engine.Event) (pool, r
 			if ev.Pool == s.Pool {
 				return s.Pool, fmt.Sprintf("%s set pool %s to %s", ev.By, s.Pool, ev.Mode)
 			}
-		case engine.SetPools: // a changed mode in the configuration drops the overrides
+		case engine.SetPools:
+			// A rollout sets modes by overriding the configured ones, and a change of the configured mode drops the
+			// overrides. Detect that by comparing each step's override with the one that it should have by now.
 			want := s.Previous
 			if i <= r.Current {
 				want = r.Mode

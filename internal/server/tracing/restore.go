@@ -22,6 +22,7 @@ func (t *Tracer) Start(now work.Time) {
 
 // Stop discards the open spans. Call it when the server becomes a follower, because only the leader exports.
 func (t *Tracer) Stop() {
+	// Read is called only for its lock, so that this runs between two commits.
 	t.tasks.Read(func(map[work.TaskID]*lifecycle.Task) { t.traces = nil })
 }
 
@@ -51,11 +52,12 @@ func (tt *taskTrace) reopen(now work.Time) {
 	earliestStart := cmp.Or(max(t.LastMovedAt, lease.Since), now)
 	lowerBoundAttr := stringAttr("gpupool.begun", "not before")
 
+	// A yielding task is being preempted, resized or migrated. A parked task is suspended, with its GPUs lent out.
 	switch {
 	case lease.Closing && t.State != work.Yielding:
 		tt.begin(earliestStart, "stop", lowerBoundAttr)
 	case lease.Closing:
-		tt.begin(earliestStart, "yield", lowerBoundAttr) // The task is being preempted.
+		tt.begin(earliestStart, "yield", lowerBoundAttr)
 	case lease.HasPartIn(engine.PhaseCreatingSlices):
 		tt.begin(lease.Since, "carve") // This is the exported name of the span for slice creation.
 	case lease.HasPartIn(engine.PhaseSuspending):

@@ -41,9 +41,10 @@ func readSockets(pid int, parked bool) (*sockets, error) {
 	if parked {
 		request := make([]byte, 24) // struct unix_diag_req of linux/unix_diag.h
 		request[0] = unix.AF_UNIX
-		binary.NativeEndian.PutUint32(request[4:], ^uint32(0))                                 // udiag_states: all
-		binary.NativeEndian.PutUint32(request[12:], unixShowName|unixShowQueues)               // udiag_show
-		if err := dump(fd, request, out.addUnix); err != nil && !errors.Is(err, unix.ENOENT) { // no module unix_diag
+		binary.NativeEndian.PutUint32(request[4:], ^uint32(0))                   // udiag_states: all
+		binary.NativeEndian.PutUint32(request[12:], unixShowName|unixShowQueues) // udiag_show
+		// ENOENT means that the kernel module unix_diag is missing. Unix sockets are then left out.
+		if err := dump(fd, request, out.addUnix); err != nil && !errors.Is(err, unix.ENOENT) {
 			return nil, fmt.Errorf("cannot list Unix sockets: %w", err)
 		}
 	}
@@ -180,6 +181,7 @@ func isPseudoTerminal(st *unix.Stat_t) bool {
 // unreadInput returns the number of unread bytes on the standard input of a process, if that is a terminal or an
 // unnamed pipe. Otherwise it returns 0, because opening a device or a named pipe has side effects.
 func unreadInput(pid int) int {
+	// O_PATH pins the file without really opening it. Its type is checked, and then that same file is opened for reading.
 	pathFD, err := unix.Open(proc.Path(pid, "fd/0"), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return 0
@@ -187,7 +189,8 @@ func unreadInput(pid int) int {
 	defer unix.Close(pathFD) //nolint:errcheck // only held
 	var st unix.Stat_t
 	var fs unix.Statfs_t
-	if unix.Fstat(pathFD, &st) != nil || unix.Fstatfs(pathFD, &fs) != nil || !isPseudoTerminal(&st) && fs.Type != unix.PIPEFS_MAGIC {
+	if unix.Fstat(pathFD, &st) != nil || unix.Fstatfs(pathFD, &fs) != nil ||
+		(!isPseudoTerminal(&st) && fs.Type != unix.PIPEFS_MAGIC) {
 		return 0
 	}
 	fd, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", pathFD), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)

@@ -30,8 +30,8 @@ func (w *watch) executeTracked(ctx context.Context, request work.Command) (devic
 	return devices, err
 }
 
-// watchActivity registers a task's main process with the activity watcher. If the request names no GPU allocation, an
-// earlier server may have parked (suspended) the task.
+// watchActivity registers a task's main process with the activity watcher. To park a task is to suspend it and lend
+// out its GPUs. If the request names no GPU allocation (SlicesOwner), an earlier server may have parked the task.
 func (w *watch) watchActivity(request work.Command) {
 	reporter, ok := w.reports.(site.ActivityReports)
 	isAuxiliary := request.ProgramIndex != 0 // Program 0 is the task's own command.

@@ -24,7 +24,9 @@ func (s Spec) CUDADevices(fenced bool) (uuids []string, numbers []int) {
 	case len(s.GPUs) != len(s.Devices), // The physical GPU of some device is not known.
 		hasMIG && len(s.GPUs) > 1: // A MIG instance gets a number only if it is the only device.
 		return s.Devices, nil
-	case !fenced && (hasMIG || indexUnknown || s.MPS != nil): // an MPS daemon renumbers the GPUs for its clients, but not for NVML
+	case !fenced && (hasMIG || indexUnknown || s.MPS != nil):
+		// Without a fence, the number would be the GPU's index on the host. A MIG instance has no such index, and an
+		// MPS daemon renumbers the GPUs for its clients, but not for NVML.
 		return s.Devices, nil
 	}
 	order := make([]int, len(s.GPUs))

@@ -1,6 +1,7 @@
 // Package shim is the process between the server and a task's program (gpupool __shim DIR). It
 // outlives the server, captures the program's output, reaps all its descendants and records how it
-// ended. There is one shim for each member, and site/shim/protocol is all that it shares with the server.
+// ended. There is one shim for each member of a gang; a plain task has one member. The shim shares only the package
+// site/shim/protocol with the server.
 //
 // The shim runs as the server's user, which is root on a shared machine. So does the subcommand "shutdown", which
 // systemd calls. The other subcommands start as that user, and then permanently switch to the task's user:
@@ -130,6 +131,7 @@ func (s *shim) run() error {
 	}
 
 	s.log = tasklog.NewWriter(string(s.dir), int64(s.launch.LogMaxMiB)<<20, s.launch.LogFiles)
+	// program.Foreground is a marker for the shim, and is not passed on to the program.
 	if spec := &s.launch.Spec; slices.Contains(spec.Env, program.Foreground) {
 		spec.Env = slices.DeleteFunc(spec.Env, func(kv string) bool { return kv == program.Foreground })
 		// The submitter is reading the output, so throttle the first member's output to that reader's speed.

@@ -56,7 +56,7 @@ func (s *shim) serve(c *net.UnixConn) error {
 		return err
 	}
 	switch req.Op {
-	case protocol.OpWait:
+	case protocol.OpWait: // Hold the connection open. The server learns of the shim's exit when it closes.
 		<-disconnected(in)
 		return nil
 	case protocol.OpFollow:
@@ -78,12 +78,12 @@ func (s *shim) serve(c *net.UnixConn) error {
 	case protocol.OpExec:
 		return s.exec(c, in, req.Exec)
 	case protocol.OpDial:
-		to, err := s.dial(req.Port)
+		socket, err := s.dial(req.Port)
 		if err != nil {
 			return err
 		}
-		defer to.Close()
-		protocol.Respond(c, protocol.Response{}, to)
+		defer socket.Close()
+		protocol.Respond(c, protocol.Response{}, socket) // This passes the connected socket's descriptor to the server.
 		return nil
 	default:
 		err = fmt.Errorf("the task's shim is from another release and does not support %q: restart the task", req.Op)
@@ -111,7 +111,7 @@ func disconnected(c io.Reader) <-chan struct{} {
 	return done
 }
 
-// notifyOutput serves OpFollow.
+// notifyOutput serves OpFollow. It sends one byte whenever the log has more output, until the server disconnects.
 func (s *shim) notifyOutput(c *net.UnixConn) {
 	more, stop := s.log.Subscribe()
 	defer stop()
@@ -129,6 +129,7 @@ func (s *shim) notifyOutput(c *net.UnixConn) {
 }
 
 // signal serves OpSignal. Like a terminal, it signals the program's whole process group.
+// The loop repeats only for a container whose program cannot be found yet.
 func (s *shim) signal(name string) error {
 	sig, err := protocol.ParseSignal(name)
 	for err == nil {
@@ -174,8 +175,8 @@ func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
 		_, _ = io.Copy(in.file, from) // It ends with the connection or the terminal.
 		return nil
 	}
-	if before := in.latestConn.Swap(c); before != nil {
-		_ = before.CloseRead() // Its sender may have vanished. What it has sent is still forwarded.
+	if previous := in.latestConn.Swap(c); previous != nil {
+		_ = previous.CloseRead() // Its sender may have vanished. What it has sent is still forwarded.
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()

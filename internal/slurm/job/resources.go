@@ -62,7 +62,7 @@ func (r *Resources) parseGPUs(opts Options) error {
 	for _, gres := range (Options{opts.Last("gres")}).List("gres") {
 		kind, rest, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(gres, "gres:"), "gres/"), ":")
 		switch {
-		case strings.EqualFold(kind, "none"):
+		case strings.EqualFold(kind, "none"): // --gres=none requests nothing.
 		case kind == "gpu":
 			requests = append(requests, Option{Name: "gres", Value: cmp.Or(rest, "1")})
 		default:
@@ -70,20 +70,20 @@ func (r *Resources) parseGPUs(opts Options) error {
 		}
 	}
 	counts := map[string]*int{"gpus": &r.GPUs, "gpus-per-node": &r.GPUsPerNode, "gres": &r.GPUsPerNode, "gpus-per-task": &r.GPUsPerTask}
-	for _, s := range requests {
-		if s.Name == "" { // The option was not given.
+	for _, request := range requests {
+		if request.Name == "" { // The option was not given.
 			continue
 		}
-		gpuType, n, ok := parseGPUCount(s.Value)
+		gpuType, n, ok := parseGPUCount(request.Value)
 		if !ok {
 			return console.Failf("Invalid generic resource (gres) specification %q in --%s: expected [TYPE:]COUNT, such as 2 for any two GPUs",
-				s.Value, s.Name)
+				request.Value, request.Name)
 		}
 		if gpuType != "" && r.GPUType != "" && gpuType != r.GPUType {
 			return fmt.Errorf("GPU types %s and %s are both requested: a job has GPUs of one type", r.GPUType, gpuType)
 		}
 		r.GPUType = cmp.Or(gpuType, r.GPUType)
-		*counts[s.Name] = max(*counts[s.Name], n)
+		*counts[request.Name] = max(*counts[request.Name], n)
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func parseGPUCount(text string) (gpuType string, count int, ok bool) {
 	gpuType, number, typed := strings.Cut(text, ":")
 	if !typed {
 		gpuType, number = "", text
-		if strings.Trim(text, "+-.0123456789") != "" {
+		if strings.Trim(text, "+-.0123456789") != "" { // It does not look like a number, so it is a type.
 			gpuType, number = text, "1"
 		}
 	}
@@ -122,25 +122,25 @@ func (r Resources) Layout() Layout {
 			l.Nodes = CeilDiv(r.GPUs, r.GPUsPerNode)
 		}
 	}
-	gpus := max(r.GPUs, r.GPUsPerNode*l.Nodes)
+	totalGPUs := max(r.GPUs, r.GPUsPerNode*l.Nodes)
 	switch {
-	case l.Tasks > 0:
+	case l.Tasks > 0: // --ntasks was given.
 	case r.TasksPerNode > 0:
 		l.Tasks = r.TasksPerNode * l.Nodes
-	case r.TasksPerGPU > 0 && gpus > 0:
-		l.Tasks = r.TasksPerGPU * gpus
+	case r.TasksPerGPU > 0 && totalGPUs > 0:
+		l.Tasks = r.TasksPerGPU * totalGPUs
 	case r.GPUsPerTask > 0 && r.GPUs > 0:
 		l.Tasks = max(r.GPUs/r.GPUsPerTask, 1)
 	default:
 		l.Tasks = l.Nodes
 	}
 	l.Nodes = min(l.Nodes, l.Tasks)
-	tasks := l.TasksOn(0)
-	l.GPUs = max(r.GPUsPerNode, CeilDiv(r.GPUs, l.Nodes), r.GPUsPerTask*tasks)
+	firstNodeTasks := l.TasksOn(0)
+	l.GPUs = max(r.GPUsPerNode, CeilDiv(r.GPUs, l.Nodes), r.GPUsPerTask*firstNodeTasks)
 	if r.TasksPerGPU > 0 {
-		l.GPUs = max(l.GPUs, CeilDiv(tasks, r.TasksPerGPU))
+		l.GPUs = max(l.GPUs, CeilDiv(firstNodeTasks, r.TasksPerGPU))
 	}
-	l.CPUs = max(tasks*max(r.CPUsPerTask, 1), r.CPUsPerGPU*l.GPUs, r.MinCPUs)
+	l.CPUs = max(firstNodeTasks*max(r.CPUsPerTask, 1), r.CPUsPerGPU*l.GPUs, r.MinCPUs)
 	return l
 }
 

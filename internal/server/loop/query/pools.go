@@ -39,13 +39,13 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 			x.TTL = work.FormatDuration(p.TTL)
 		}
 		addModes(&x, p, scope)
-		x.Shadow, _ = st.shadow(p.Name) // A dynamic pool has none.
+		x.Shadow, _ = st.shadow(p.Name) // what the pool would need in dynamic mode; nil if it is dynamic already
 		out = append(out, x)
 	}
 
-	for _, d := range st.Ledger.LoanBalances() { // A balance sums up the GPUs that one pool has lent to another.
-		if i, ok := index[d.Lender]; ok {
-			out[i].Lent = append(out[i].Lent, loanToAPI(d))
+	for _, balance := range st.Ledger.LoanBalances() { // A balance sums up the GPUs that one pool has lent to another.
+		if i, ok := index[balance.Lender]; ok {
+			out[i].Lent = append(out[i].Lent, loanToAPI(balance))
 		}
 	}
 

@@ -39,7 +39,7 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 	for _, t := range st.Tasks() {
 		i, ok := index[t.Spec.Tenant]
 		switch {
-		case !ok:
+		case !ok: // Its tenant is not listed.
 		case t.State == work.Queued:
 			out[i].Waiting++
 		case t.Lease() != nil:

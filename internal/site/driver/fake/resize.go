@@ -11,6 +11,7 @@ import (
 
 // resize atomically resizes an existing part (one task member's GPU slices) and returns the simulated latency. The
 // part's GPUs and MIG instances cannot change.
+// A board is one fake GPU, and old.boards[i] is the board of slice i.
 func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 	if len(p.Slices) != len(old.boards) {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner",
@@ -78,7 +79,7 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 			})
 		}
 	}
-	for _, g := range b.gis {
+	for _, g := range b.gis { // MIG GPU instances
 		if g.owner == o {
 			hasMIG = true
 			collectAndCompare(g.holder, func(s *driver.Slice) bool {

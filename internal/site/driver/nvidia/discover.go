@@ -37,8 +37,8 @@ func (d *Driver) discover(ctx context.Context) error {
 	}
 	d.opts.Log.Info("NVML is initialized", "driver", d.version.Driver, "nvml", d.version.NVML, "gpus", d.gpuCount)
 
-	for _, k := range d.host.GPUs {
-		d.cards[k.UUID] = &card{gpuRecord: k, absent: true}
+	for _, record := range d.host.GPUs {
+		d.cards[record.UUID] = &card{gpuRecord: record, absent: true}
 	}
 	for i := range d.gpuCount {
 		if addErr := d.addGPU(ctx, i); addErr != nil {
@@ -53,12 +53,13 @@ func (d *Driver) discover(ctx context.Context) error {
 		return fmt.Errorf("cannot identify any of the %d GPUs: %w; see nvidia-smi", d.gpuCount, err)
 	}
 
-	for _, k := range d.host.GPUs {
-		d.learnGeometry(ctx, d.cards[k.UUID])
-		d.learnPeers(ctx, d.cards[k.UUID])
+	for _, record := range d.host.GPUs {
+		d.learnGeometry(ctx, d.cards[record.UUID])
+		d.learnPeers(ctx, d.cards[record.UUID])
 	}
-	for _, k := range d.host.GPUs { // a later GPU of the same model may have listed its profiles
-		if c := d.cards[k.UUID]; !c.GeometryFromNVML {
+	// In a second pass, a GPU whose MIG profiles NVML did not list can copy them from a later GPU of the same model.
+	for _, record := range d.host.GPUs {
+		if c := d.cards[record.UUID]; !c.GeometryFromNVML {
 			d.learnGeometry(ctx, c)
 		}
 	}
@@ -109,10 +110,10 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 			return cmp.Compare(a.MemoryMiB, b.MemoryMiB)
 		}).MemoryMiB
 	}
-	m, fromNVML, err := modelOf(c.info, resp.Profiles)
+	model, fromNVML, err := modelOf(c.info, resp.Profiles)
 	if err != nil {
 		d.opts.Log.Warn("the driver's MIG profiles are inconsistent and are ignored", "gpu", c.UUID, "err", err)
-		m, fromNVML, _ = modelOf(c.info, nil) // This cannot fail without profiles.
+		model, fromNVML, _ = modelOf(c.info, nil) // This cannot fail without profiles.
 	}
 
 	d.mu.Lock()
@@ -120,8 +121,8 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 	// If NVML neither listed placements nor refused to, CAP_SYS_ADMIN decides whether MIG can be managed.
 	d.migDenied = d.migDenied || resp.Unprivileged ||
 		c.info.HasMIG && !fromNVML && lacksSysAdmin(d.opts.Root)
-	if !fromNVML && c.GeometryFromNVML && c.Model.Key == m.Key {
-		m = c.Model
+	if !fromNVML && c.GeometryFromNVML && c.Model.Key == model.Key {
+		model = c.Model
 		fromNVML = true // Keep the geometry that was learned while MIG was on.
 	}
 
@@ -129,24 +130,25 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 	// it replaces this GPU's fallback. If both come from NVML and have MIG profiles, this GPU is disabled.
 	for _, other := range d.cards {
 		if other == c || other.geometry == nil || other.disabledReason != "" || // not another usable GPU
-			other.Model.Key != m.Key || // a different model
-			!other.GeometryFromNVML || sameGeometry(other.Model, m) { // nothing to learn from it
+			other.Model.Key != model.Key || // a different model
+			!other.GeometryFromNVML || sameGeometry(other.Model, model) { // nothing to learn from it
 			continue
 		}
 		switch {
 		case !fromNVML:
-			m, fromNVML = other.Model, true
-		case m.HasMIG() && other.Model.HasMIG():
+			model, fromNVML = other.Model, true
+		case model.HasMIG() && other.Model.HasMIG():
 			c.disabledReason = "its MIG profiles differ from those of GPU " + other.UUID + ", which has the same name and memory"
 		}
 	}
 
-	if difference := diffFromBuiltin(m); fromNVML && difference != "" {
-		d.opts.Log.Warn("the driver's MIG profiles differ from the built-in table, and are used", "model", m.Key, "difference", difference)
+	if difference := diffFromBuiltin(model); fromNVML && difference != "" {
+		d.opts.Log.Warn("the driver's MIG profiles differ from the built-in table, and are used",
+			"model", model.Key, "difference", difference)
 	}
-	c.Model = m
+	c.Model = model
 	c.GeometryFromNVML = fromNVML
-	c.geometry = gpu.NewGeometry(m)
+	c.geometry = gpu.NewGeometry(model)
 }
 
 func (d *Driver) listProfiles(ctx context.Context, c *card) protocol.Response {
@@ -257,8 +259,8 @@ func (d *Driver) saveMachine() error {
 	d.saveMu.Lock()
 	defer d.saveMu.Unlock()
 	d.mu.Lock()
-	for i, k := range d.host.GPUs {
-		d.host.GPUs[i] = d.cards[k.UUID].gpuRecord
+	for i, record := range d.host.GPUs {
+		d.host.GPUs[i] = d.cards[record.UUID].gpuRecord
 	}
 	host := d.host
 	host.GPUs = slices.Clone(host.GPUs)
@@ -269,5 +271,5 @@ func (d *Driver) saveMachine() error {
 // matches reports whether an index or UUID from the configuration names the GPU.
 func (c *card) matches(indexOrUUID string) bool {
 	n, err := strconv.Atoi(indexOrUUID)
-	return err == nil && !c.absent && n == c.info.Index || strings.EqualFold(indexOrUUID, c.UUID)
+	return (err == nil && !c.absent && n == c.info.Index) || strings.EqualFold(indexOrUUID, c.UUID)
 }

@@ -29,6 +29,7 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 	err := d.switchMode(ctx, plan, mig)
 	if err == nil {
 		d.opts.Log.Info("changed the MIG mode", "gpu", plan.card.UUID, "enabled", mig)
+		// migLastUsed is set only if gpupool has enabled MIG. It tells disableMIGIfUnused to turn MIG off later.
 		plan.card.migLastUsed = time.Time{}
 		if mig {
 			plan.card.migLastUsed = time.Now()
@@ -70,6 +71,7 @@ func (d *Driver) disableMIGIfUnused(ctx context.Context, c *card, state *protoco
 
 var errModeUnchanged = errors.New("the driver accepted the new mode but did not apply it")
 
+// switchMode asks NVML for the new MIG mode, refreshes plan.state, and checks that the mode has taken effect.
 func (d *Driver) switchMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 	id := plan.card.UUID
 	_, err := d.nvml.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, MIG: mig})
@@ -113,12 +115,13 @@ func (d *Driver) refreshAfterModeChange(ctx context.Context, c *card, mig bool) 
 
 // checkProfile checks a planned MIG instance against the GPU's current profiles. The plan may rest on the built-in
 // table, while NVML reported different profiles once MIG was enabled.
-func (plan *gpuPlan) checkProfile(p *sliceRecord) error {
-	if !p.isMIG() {
+func (plan *gpuPlan) checkProfile(planned *sliceRecord) error {
+	if !planned.isMIG() {
 		return nil
 	}
-	q, ok := profileByID(plan.card.Model, p.ProfileID)
-	if ok && q.Name == p.Profile && q.MemoryUnits == p.Size && slices.Contains(q.Starts, p.Start) {
+	profile, ok := profileByID(plan.card.Model, planned.ProfileID)
+	if ok && profile.Name == planned.Profile &&
+		profile.MemoryUnits == planned.Size && slices.Contains(profile.Starts, planned.Start) {
 		return nil
 	}
 	return driver.Errorf(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on",

@@ -37,18 +37,19 @@ func (in *Intake) syncDisruptionBudgets(ctx context.Context) {
 	newestFirst := slices.SortedFunc(maps.Keys(running), func(a, b work.Owner) int { return cmp.Compare(b.Task, a.Task) })
 	for _, budget := range list.Items {
 		allowed := budget.Status.DisruptionsAllowed
-		for _, o := range newestFirst {
-			p := running[o]
-			if p.Namespace != budget.Metadata.Namespace || !podinfo.Selects(budget.Spec.Selector, p.Labels) {
+		for _, member := range newestFirst {
+			pod := running[member]
+			if pod.Namespace != budget.Metadata.Namespace || !podinfo.Selects(budget.Spec.Selector, pod.Labels) {
 				continue
 			}
 			allowed--
 			// Once the budget is used up, a pod is protected if its workload cannot be suspended.
 			// A Job that was split into several tasks is also protected, because its pods are evicted individually.
-			g := in.groups[p.Annotations[podinfo.AnnotationAdopted]] // The annotation names the pod's group.
-			preemptedByEviction := g != nil && (g.SuspendField == nil || g.Gang.MaybeIndependent && len(g.tasks) > 1)
+			group := in.groups[pod.Annotations[podinfo.AnnotationAdopted]] // The annotation names the pod's group.
+			preemptedByEviction := group != nil &&
+				(group.SuspendField == nil || (group.Gang.MaybeIndependent && len(group.tasks) > 1))
 			if allowed < 0 && preemptedByEviction {
-				protected[o.Task] = true
+				protected[member.Task] = true
 			}
 		}
 	}

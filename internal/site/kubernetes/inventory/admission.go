@@ -23,14 +23,15 @@ func (inv *Inventory) DRAClaimResources() string {
 	// Collect all GPU resources, and mark those that are left to the device plugin. The rest are the result.
 	leftToPlugin := map[string]bool{}
 	for _, n := range inv.byName { // map order is irrelevant: a set
-		for r := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: as above
+		for r := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: a set
 			usesDevicePlugin := n.rawDRANode == nil
 			leftToPlugin[string(r)] = leftToPlugin[string(r)] || usesDevicePlugin
 		}
 	}
 	// gpupool chooses whole GPUs only with kubernetes.exact_devices.
 	leftToPlugin[string(podinfo.ResourceGPU)] = !inv.poolChoosesDevices
-	return strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(leftToPlugin)), func(r string) bool { return leftToPlugin[r] }), ",")
+	claimed := slices.DeleteFunc(slices.Sorted(maps.Keys(leftToPlugin)), func(r string) bool { return leftToPlugin[r] })
+	return strings.Join(claimed, ",")
 }
 
 // MIGProfiles is the value of webhook.AnnotationMIGProfiles: the profiles that nodes offer as
@@ -44,8 +45,8 @@ func (inv *Inventory) MIGProfiles() string {
 		milli int
 	}
 	all := map[string]profileSize{}
-	for _, n := range inv.byName { // map order is irrelevant: the least of all counts
-		for _, m := range n.models { // map order is irrelevant: as above
+	for _, n := range inv.byName { // map order is irrelevant: a minimum
+		for _, m := range n.models { // map order is irrelevant: a minimum
 			// Skip GPUs that are offered only as nvidia.com/gpu, since pods cannot request their profiles by name.
 			if slices.Equal(resourcesOf(n, m), []corev1.ResourceName{podinfo.ResourceGPU}) {
 				continue

@@ -37,7 +37,7 @@ func (inv *Inventory) WhyBlocked(p *corev1.Pod) string {
 // Eligibility is the set of nodes that have a pod's kind of GPU and match its selectors, tolerations, volumes and
 // other resources.
 type Eligibility struct {
-	All   bool     // every such node; Names is then nil
+	All   bool     // every node with that kind of GPU matches; Names is then nil
 	Names []string // sorted, and shared between pods
 	Key   string   // the same for pods with the same constraints
 }
@@ -54,9 +54,9 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 	requested, _ := podinfo.GPUsOf(p).Only()
 	required := podinfo.RequiredNodeAffinity(p)
 	other := podinfo.OtherRequests(p)
-	avoided := inv.avoidedDomains(p)
+	avoided := inv.avoidedDomains(p) // the topology domains that its pod anti-affinity rules out
 
-	// These types always marshal.
+	// The cache key is the JSON of all the pod's constraints. These types always marshal.
 	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, localVolumes, requested, usesClaims, other, p.Spec.Tolerations, avoided})
 	if e, known := inv.eligible[string(key)]; known {
 		return e
@@ -66,13 +66,13 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 	selector := nodeaffinity.GetRequiredNodeAffinity(p)
 	for name, n := range inv.byName { // map order is irrelevant: sorted below
 		if podinfo.Amount(n.Status.Capacity, requested) == 0 && !n.awaitsPlugin(requested) {
-			continue
+			continue // A node without this kind of GPU does not count against e.All.
 		}
 		// A pod with claims needs a node whose GPUs are published through DRA. A pod without claims can use such a node
 		// only if its limit requests whole GPUs.
 		isDRANode := n.rawDRANode != nil
 		wholeGPUsByLimit := !usesClaims && requested == podinfo.ResourceGPU
-		usable := usesClaims == isDRANode || wholeGPUsByLimit
+		usable := (usesClaims == isDRANode) || wholeGPUsByLimit
 		usable = usable && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)
 		if fits, err := selector.Match(n.Node); err == nil && fits && usable &&
 			insufficientResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(localVolumes, n.Node) {
@@ -155,10 +155,11 @@ func (inv *Inventory) MayPreemptOtherNamespace(p *corev1.Pod) bool {
 	if priority <= inv.lowestPriority || !podinfo.MayPreempt(p) {
 		return false
 	}
-	for _, all := range inv.boundPods { // map order is irrelevant: any one is enough
-		for _, r := range all { // map order is irrelevant: as above
-			// Only gpupool's pods have an owner. r.name is NAMESPACE/NAME.
-			if r.owner != (work.Owner{}) && r.priority < priority && !strings.HasPrefix(r.name, p.Namespace+"/") {
+	for _, podsOnNode := range inv.boundPods { // map order is irrelevant: any one is enough
+		for _, bound := range podsOnNode { // map order is irrelevant: any one is enough
+			// Only gpupool's pods have an owner. bound.name is NAMESPACE/NAME.
+			if bound.owner != (work.Owner{}) && bound.priority < priority &&
+				!strings.HasPrefix(bound.name, p.Namespace+"/") {
 				return true
 			}
 		}
@@ -202,8 +203,10 @@ func (inv *Inventory) checkOtherResources(p *corev1.Pod, node string) error {
 	}
 	// Find a resource, such as an RDMA device, of which too little is left for p. Then see who uses it.
 	exhausted := insufficientResource(podinfo.OtherRequests(p), n.Node, residents)
-	for _, r := range residents { // map order is irrelevant: any one is enough
-		if exhausted != "" && r.otherRequests[exhausted] > 0 && r.owner != (work.Owner{}) && !strings.HasPrefix(r.name, p.Namespace+"/") {
+	for _, bound := range residents { // map order is irrelevant: any one is enough
+		if exhausted != "" && bound.otherRequests[exhausted] > 0 &&
+			bound.owner != (work.Owner{}) && // gpupool manages the pod.
+			!strings.HasPrefix(bound.name, p.Namespace+"/") {
 			return fmt.Errorf("pods of another namespace are using the %s that pod %s needs on node %s", exhausted, p.Name, node)
 		}
 	}

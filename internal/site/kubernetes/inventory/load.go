@@ -38,7 +38,7 @@ type boundPod struct {
 	otherRequests podinfo.Amounts
 	priority      int32
 	pod           *corev1.Pod // only a summary, unless it has GPUs
-	name          string      // with its namespace
+	name          string      // NAMESPACE/NAME; empty unless it has GPUs
 	owner         work.Owner  // zero: it is not gpupool's
 }
 
@@ -51,7 +51,7 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	// Track the pods that are gated or belong to a task. A gated or ended pod has the zero owner.
 	isMember := o != work.Owner{}
 	switch {
-	case gone || !isMember && !podinfo.IsGated(p):
+	case gone || (!isMember && !podinfo.IsGated(p)):
 		delete(inv.memberByPod, p.UID)
 	case podinfo.IsTerminal(p): // its claims are about to be released
 		inv.memberByPod[p.UID] = work.Owner{}
@@ -71,7 +71,7 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	if node == "" {
 		return
 	}
-	r := boundPod{
+	bound := boundPod{
 		HostRequests:  podinfo.HostRequestsOf(p),
 		gpus:          podinfo.GPUsOf(p),
 		otherRequests: podinfo.OtherRequests(p),
@@ -80,14 +80,14 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 		pod:           p,
 	}
 	if isMember {
-		inv.lowestPriority = min(inv.lowestPriority, r.priority)
+		inv.lowestPriority = min(inv.lowestPriority, bound.priority)
 	}
 	if !isMember && p.Spec.Priority != nil && *p.Spec.Priority < 0 {
 		// kube-scheduler preempts such a pod for any ordinary one, so its CPU and memory count as free.
-		r.HostRequests = podinfo.HostRequests{}
+		bound.HostRequests = podinfo.HostRequests{}
 	}
 
-	usesNothing := r.HostRequests == (podinfo.HostRequests{}) && r.gpus == nil && r.otherRequests == nil
+	usesNothing := bound.HostRequests == (podinfo.HostRequests{}) && bound.gpus == nil && bound.otherRequests == nil
 	if gone || podinfo.IsTerminal(p) || usesNothing {
 		delete(inv.boundPods[node], p.UID)
 		if len(inv.boundPods[node]) == 0 {
@@ -95,13 +95,13 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 		}
 		return
 	}
-	if r.gpus != nil {
-		r.name = p.Namespace + "/" + p.Name
+	if bound.gpus != nil {
+		bound.name = p.Namespace + "/" + p.Name
 	}
 	if inv.boundPods[node] == nil {
 		inv.boundPods[node] = map[types.UID]boundPod{}
 	}
-	inv.boundPods[node][p.UID] = r
+	inv.boundPods[node][p.UID] = bound
 }
 
 // freeCPUAndMemory returns a node's free CPU and memory, and the capacity to report to the scheduling engine. That
@@ -109,28 +109,28 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 func (inv *Inventory) freeCPUAndMemory(n *node) (free, capacity podinfo.HostRequests) {
 	free = podinfo.HostRequests{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), MemoryBytes: n.Status.Allocatable.Memory().Value()}
 	var leased podinfo.HostRequests
-	for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
-		free.CPUMilli -= r.CPUMilli
-		free.MemoryBytes -= r.MemoryBytes
-		p, assigned := inv.assignments[r.owner]
-		if !assigned || p.Host != n.Name {
+	for _, bound := range inv.boundPods[n.Name] { // map order is irrelevant: sums
+		free.CPUMilli -= bound.CPUMilli
+		free.MemoryBytes -= bound.MemoryBytes
+		assignment, assigned := inv.assignments[bound.owner]
+		if !assigned || assignment.Host != n.Name {
 			continue
 		}
-		if p.budget != nil { // Count no more than the engine allocated (the budget), even if the pod requests more.
-			r.HostRequests = podinfo.HostRequests{
-				CPUMilli:    min(r.CPUMilli, p.budget.CPUMilli),
-				MemoryBytes: min(r.MemoryBytes, p.budget.MemoryBytes),
+		if assignment.budget != nil { // Count no more than the engine allocated (the budget), even if the pod requests more.
+			bound.HostRequests = podinfo.HostRequests{
+				CPUMilli:    min(bound.CPUMilli, assignment.budget.CPUMilli),
+				MemoryBytes: min(bound.MemoryBytes, assignment.budget.MemoryBytes),
 			}
 		}
-		leased.CPUMilli += r.CPUMilli
-		leased.MemoryBytes += r.MemoryBytes
+		leased.CPUMilli += bound.CPUMilli
+		leased.MemoryBytes += bound.MemoryBytes
 	}
 	return podinfo.HostRequests{CPUMilli: max(0, free.CPUMilli), MemoryBytes: max(0, free.MemoryBytes)},
 		podinfo.HostRequests{CPUMilli: max(0, free.CPUMilli+leased.CPUMilli), MemoryBytes: max(0, free.MemoryBytes+leased.MemoryBytes)}
 }
 
-// workerMemoryPercent is how much a model worker requests of its share of the node's memory, which is proportional to
-// its GPUs. The rest is left for DaemonSets.
+// workerMemoryPercent scales the memory request of a model worker (a pod that runs inference engines). A worker with
+// 2 of a node's 8 GPUs requests 75 % of a quarter of the node's memory. The rest is left for DaemonSets.
 const workerMemoryPercent = 75
 
 // ReserveMemory sizes a worker's host memory, which holds the weights of sleeping models. The limit is the most that
@@ -154,7 +154,7 @@ func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string,
 		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(limitMiB*podinfo.MiB, resource.BinarySI)
 		requestMiB := min(share, free.MemoryBytes/podinfo.MiB)
 		requests := corev1.ResourceList{corev1.ResourceMemory: *resource.NewQuantity(requestMiB*podinfo.MiB, resource.BinarySI)}
-		maps.Copy(requests, r.Requests)
+		maps.Copy(requests, r.Requests) // An existing memory request takes precedence.
 		r.Requests = requests
 	}
 }

@@ -43,7 +43,8 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 		profile != "" && (n > 1 || len(mig) == 0), // It requests several MIG instances, or a profile that no node offers.
 		!whole && len(mig) > 0 && n > 1:           // It requests several MIG instances under the name nvidia.com/gpu.
 		return r, false, nil
-	case n > 1 && inv.hasOnlyReplicas(nodes): // The device plugin decides whether a pod may have several.
+	case n > 1 && inv.hasOnlyReplicas(nodes):
+		// The nodes offer only the device plugin's replicas of shared GPUs. The plugin decides if a pod may have several.
 		return r, false, nil
 	case profile != "":
 		r.Profile = profile
@@ -93,7 +94,7 @@ func (inv *Inventory) QuotaFor(counts podinfo.GPUCounts) (milli int) {
 				}
 			}
 		}
-		if milliPerDevice == 0 {
+		if milliPerDevice == 0 { // Anything but a known MIG profile counts as a whole GPU.
 			milliPerDevice = 1000
 		}
 		milli += n * milliPerDevice
@@ -119,7 +120,8 @@ func (inv *Inventory) RequestInputsOf(pods []*corev1.Pod) RequestInputs {
 	return RequestInputs{strings.Join(all, " "), inv.generation}
 }
 
-// AnyAwaitsPlugin reports whether a node that suits a pod lacks its GPUs only until the device plugin is back.
+// AnyAwaitsPlugin reports whether one of a pod's eligible nodes is waiting for its device plugin to register the GPUs
+// again, as after a restart of the kubelet.
 func (inv *Inventory) AnyAwaitsPlugin(p *corev1.Pod) bool {
 	requested, _ := podinfo.GPUsOf(p).Only()
 	nodes := inv.EligibleNodes(p, false /* usesClaims */)

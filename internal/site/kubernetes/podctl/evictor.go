@@ -60,23 +60,23 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	// that event on their job.
 	action, firstForTask := "", true
 
-	// The rest of the job can keep running if its gang is elastic, or if its pods may be independent (see
-	// workload.Gang).
+	// If the pod is a task by itself, the rest of its job can keep running in two cases: the gang is elastic, or the
+	// owner is a plain Job (MaybeIndependent) whose podFailurePolicy ignores evictions.
 	evictPodOnly := eviction.SoleMember && (job.Gang.Elastic || job.Gang.MaybeIndependent && job.IgnoresDisruptions)
-	// A gang is inferred if its owner is a plain Job (MaybeIndependent) or its size is unknown, so its pods may not
-	// need each other. If the scheduler gives no reason for the stop, or a node was lost, only this pod is affected.
+	// A gang is inferred if its owner is a plain Job or its size is unknown, so its pods may not need each other.
+	// If the scheduler gives no reason for the stop, or a node was lost, only this pod is affected.
 	if job.Gang.Inferred() && (eviction.Reason.Code == "" || eviction.Reason.Code == work.HostLost) {
 		evictPodOnly = true
 	}
 	if job.Gang.MaybeIndependent && p.DeletionTimestamp != nil && !eviction.NoRestart {
-		// A suspension would only hit its Job's healthy pods.
+		// The pod is already terminating, so a suspension would only hit its Job's healthy pods.
 		return nil
 	}
 
 	suspends := job.SuspendField != nil && !evictPodOnly
 	switch {
 	case err != nil: // The pod's owners could not be read, which is handled below.
-	case suspends && eviction.NoRestart: // Without gpupool's annotation, only its user resumes it.
+	case suspends && eviction.NoRestart: // The job stays suspended until its user resumes it.
 		action, err = "suspended", e.patch(ctx, job.Path,
 			workload.SuspendPatch(job.SuspendField, true /* suspend */, false /* autoResume */))
 		if err == nil {
@@ -262,35 +262,36 @@ func (e *Evictor) patchStatus(ctx context.Context, p *corev1.Pod, status kubeapi
 
 // ResumeAll resumes the jobs of a collection that gpupool has suspended, except those whose paths
 // are listed.
-func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]bool) (n int, err error) {
+func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]bool) (resumed int, err error) {
 	text, err := e.api.GetJSON(ctx, path)
 	if kubeapi.StatusCode(err) == http.StatusNotFound { // the cluster has no such kind
 		return 0, nil
 	}
-	var l struct {
+	var list struct {
 		metav1.TypeMeta
 		Items []struct{ Metadata metav1.ObjectMeta }
 	}
 	if err == nil {
-		err = json.Unmarshal(text, &l)
+		err = json.Unmarshal(text, &list)
 	}
 	if err != nil {
 		return 0, err
 	}
-	version, plural := stdpath.Split(path)
-	field := workload.SuspendFieldOf(metav1.TypeMeta{APIVersion: l.APIVersion, Kind: strings.TrimSuffix(l.Kind, "List")})
-	for i := range l.Items {
-		m := &l.Items[i].Metadata
-		job := version + "namespaces/" + m.Namespace + "/" + plural + "/" + m.Name
-		if m.Annotations[workload.AnnotationSuspended] == "" || except[job] {
+	apiPrefix, plural := stdpath.Split(path)
+	itemType := metav1.TypeMeta{APIVersion: list.APIVersion, Kind: strings.TrimSuffix(list.Kind, "List")}
+	field := workload.SuspendFieldOf(itemType)
+	for i := range list.Items {
+		m := &list.Items[i].Metadata
+		jobPath := apiPrefix + "namespaces/" + m.Namespace + "/" + plural + "/" + m.Name
+		if m.Annotations[workload.AnnotationSuspended] == "" || except[jobPath] {
 			continue
 		}
-		switch resumeErr := e.SetSuspended(ctx, job, field, false /* suspend */); {
+		switch resumeErr := e.SetSuspended(ctx, jobPath, field, false /* suspend */); {
 		case resumeErr == nil:
-			n++
+			resumed++
 		case kubeapi.StatusCode(resumeErr) != http.StatusNotFound: // Keep the error, and continue with the other jobs.
 			err = errors.Join(err, resumeErr)
 		}
 	}
-	return n, err
+	return resumed, err
 }

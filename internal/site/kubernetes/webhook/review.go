@@ -55,6 +55,8 @@ func (s *Server) handleReview(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// respond admits a Pod or a Job with a JSON patch. published holds the annotations of gpupool's ServiceAccount, in
+// which the server publishes what admission must know about the cluster, such as its MIG profiles.
 func respond(request *reviewRequest, published map[string]string) (*reviewResponse, error) {
 	if request == nil {
 		return nil, errors.New("it has no request")

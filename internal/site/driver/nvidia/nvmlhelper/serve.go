@@ -85,6 +85,8 @@ func (s *server) dispatch(r protocol.Request) protocol.Response {
 		s.mu.Unlock()
 		return out
 	}
+
+	// The remaining operations act on one GPU. GI is a MIG GPU instance, and CI is a compute instance.
 	d, failure := s.deviceByUUID(r.GPU)
 	if failure != nil {
 		out.Err = failure
@@ -308,7 +310,9 @@ func (s *server) watchXIDs() {
 	subscribed := false
 	for i := range n {
 		if d, _, failure := s.deviceByIndex(i); failure == nil {
-			subscribed = d.RegisterEvents(nvml.EventTypeXidCriticalError, set) == nvml.SUCCESS || subscribed
+			if d.RegisterEvents(nvml.EventTypeXidCriticalError, set) == nvml.SUCCESS {
+				subscribed = true
+			}
 		}
 	}
 	if subscribed {
