@@ -198,8 +198,8 @@ func (p *packing) add(s workerShape) *bin {
 	return b
 }
 
-// place packs d.count copies of a request, and plans new nodes for any that do not fit. CPU-only requests never
-// cause a launch. It returns d if no worker can satisfy it.
+// place packs d.count copies of a request, and plans new nodes for any that do not fit. It returns d if no worker
+// can satisfy it. A CPU-only request never causes a launch, and only one copy of it is packed.
 func (p *packing) place(d demand) (infeasible []demand) {
 	if d.needs[gpus] == 0 {
 		p.firstFit(d)
@@ -209,6 +209,7 @@ func (p *packing) place(d demand) (infeasible []demand) {
 		if p.firstFit(d) {
 			continue
 		}
+		// No bin has room, so plan a node that is sized for this request.
 		s := workerShape{
 			slice: p.slice,
 			gpus:  ceilCount(d.needs[gpus]),

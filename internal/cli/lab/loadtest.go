@@ -131,7 +131,8 @@ func checkLoad(o loadtest.Options, soak int) error {
 	return requirePositive(map[string]int{"--queries": o.Queries})
 }
 
-// poolCapacity counts the GPUs and the largest hosts of a pool, or of all pools if none is named.
+// poolCapacity measures a pool, or all pools if none is named. In the result, GPUs is the total, PerHost is the most
+// GPUs on one host, and Hosts counts only the hosts of that size.
 func poolCapacity(ctx context.Context, api *client.Client, pool string) (s loadtest.PoolSize, _ error) {
 	hosts, err := client.All(api.Hosts(ctx))
 	for _, h := range hosts {

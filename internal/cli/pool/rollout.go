@@ -14,6 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// rolloutCmd returns gpupool rollout. A pool's mode is static (tasks hold whole GPUs until they end), dynamic (GPUs are
+// shared, and idle ones are lent), or shadow (like static, with a report of what dynamic would have done).
 func (a *app) rolloutCmd() *cobra.Command {
 	status := &cobra.Command{
 		Use:   "status",

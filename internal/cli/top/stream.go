@@ -24,7 +24,7 @@ type eventMsg struct {
 	ended  bool
 }
 
-// follow opens a stream. Its arguments are those of Source.Events.
+// follow streams the events after a sequence number, or all retained ones if after is 0. A task of 0 means all tasks.
 func (m *model) follow(task, after uint64) *stream {
 	ctx, cancel := context.WithCancel(m.ctx)
 	s := &stream{ch: make(chan apitype.Event, maxEventBatch), stop: cancel}

@@ -148,7 +148,7 @@ func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work
 		return 0, false
 	}
 	holders := bp.leasesOnGPU(g.Number)
-	for _, t := range bp.guarantees.leases.parkedTasksByGPU[g.Number] { // parked tasks that may reclaim this GPU
+	for _, t := range bp.guarantees.leases.parkedTasksByGPU[g.Number] { // Suspended (parked) tasks may reclaim this GPU.
 		holders = append(holders, t.lease)
 	}
 	for _, l := range holders {
@@ -176,8 +176,8 @@ func (bp *bookingPolicy) end(b *booking.Entry, reason string) {
 	bp.release(b, BookingEnded{ID: b.ID, Reason: reason})
 }
 
-// release emits f, which removes GPUs from a booking, and cancels the pending requests to release external leases
-// on those GPUs.
+// release emits f, a fact (journal record) that ends or shrinks a booking. External programs that lease the booked GPUs
+// may have been asked to give them back, and release withdraws the requests that are no longer needed.
 func (bp *bookingPolicy) release(b *booking.Entry, f Fact) {
 	conflicting := bp.lifecycle.conflictingLeases(b)
 	bp.emit(f)
@@ -195,38 +195,38 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 		return !slices.ContainsFunc(bp.cluster.GPUs[n].Allocations, func(h placement.Allocation) bool { return h.Tenant == b.Tenant })
 	})
 
-	f := BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}
+	reviewed := BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}
 	unusedSince := max(b.UnusedSince, bp.recoveryGraceEnd) // server downtime is not held against the tenant
 	switch {
 	case bp.now < b.From: // the notice period
 		bp.replaceFailedGPUs(b)
 		bp.warnConflictingTasks(b)
-		f.ReviewAt = b.From
+		reviewed.ReviewAt = b.From
 	case bp.now >= b.To:
 		bp.end(b, "it reached its end time")
 		return
 	case len(used.GPUs) == len(b.GPUs): // All GPUs are in use.
-		f.ReviewAt = bp.now.Add(unusedTimeout)
-		f.UnusedSince = 0
+		reviewed.ReviewAt = bp.now.Add(unusedTimeout)
+		reviewed.UnusedSince = 0
 	case b.UnusedSince == 0: // Some are newly unused: start the timeout.
-		f.ReviewAt = bp.now.Add(unusedTimeout)
-		f.UnusedSince = bp.now
+		reviewed.ReviewAt = bp.now.Add(unusedTimeout)
+		reviewed.UnusedSince = bp.now
 	case bp.now < unusedSince.Add(unusedTimeout): // The timeout is still running.
-		f.ReviewAt = unusedSince.Add(unusedTimeout)
-	case len(used.GPUs) == 0:
+		reviewed.ReviewAt = unusedSince.Add(unusedTimeout)
+	case len(used.GPUs) == 0: // The timeout has passed, and no GPU is in use.
 		bp.end(b, "unused for "+work.FormatDuration(unusedTimeout))
 		return
 	default: // The timeout has passed: keep only the GPUs in use.
 		bp.release(b, Booked{Booking: used})
-		f.ReviewAt = bp.now.Add(unusedTimeout)
-		f.UnusedSince = 0
+		reviewed.ReviewAt = bp.now.Add(unusedTimeout)
+		reviewed.UnusedSince = 0
 	}
 
 	if bp.now >= b.From && slices.ContainsFunc(bp.lifecycle.conflictingLeases(b), (*Lease).waking) {
-		f.ReviewAt = min(f.ReviewAt, bp.now.Add(time.Minute)) // a waking task is evicted once it runs
+		reviewed.ReviewAt = min(reviewed.ReviewAt, bp.now.Add(time.Minute)) // a waking task is evicted once it runs
 	}
-	f.ReviewAt = min(f.ReviewAt, b.To)
-	bp.emit(f)
+	reviewed.ReviewAt = min(reviewed.ReviewAt, b.To)
+	bp.emit(reviewed)
 	if bp.now >= b.From {
 		bp.evictConflictingTasks(b)
 	}

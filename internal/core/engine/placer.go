@@ -44,6 +44,8 @@ func (pl *placer) query(t *Task) placement.Query {
 
 // choose finds the parts for a task, in its own pool or in a pool that lends to it. If a quota forbids the parts that
 // it found, it returns the reason instead.
+//
+// A training task cannot use a pool's latency reserve, which is the GPU capacity kept for inference.
 func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) {
 	var parts []work.Part
 	if !pl.blockedByLatencyReserve(t) {
@@ -61,8 +63,8 @@ func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) 
 		return parts, reason
 	}
 
-	// Retry on fewer GPUs, which may satisfy the quota. Placement spreads a gang's slices, and does not know that using
-	// a GPU that non-preemptible work already holds takes nothing more from other tenants' guarantees.
+	// Package placement may have spread a gang's slices, so retry on fewer GPUs, which may satisfy the quota. If the
+	// obstacle is other tenants' guaranteed quota, a GPU that already runs non-preemptible work costs them nothing more.
 	alreadyNonPreemptible := func(g int) bool {
 		return reason.Code == work.WaitGuarantee && pl.guarantees.nonPreemptibleUsage().UsesGPU(g)
 	}
@@ -189,7 +191,8 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 		return nil
 	}
 	for _, name := range p.BorrowFrom {
-		if lender := pl.pools.byName[name]; lender != nil && lender != p && lender.queue.Len() == 0 && len(lender.Reservations) == 0 {
+		if lender := pl.pools.byName[name]; lender != nil && lender != p &&
+			lender.queue.Len() == 0 && len(lender.Reservations) == 0 { // None of the lender's own tasks waits.
 			q.Pool = name
 			q.BlockedModels = pl.query(t).BlockedModels
 			q.Request = lender.requestOf(t)
@@ -254,8 +257,11 @@ func (pl *placer) hideForbidden(t *Task) (unhide func()) {
 // needsOriginalGPUs reports whether a woken task must resume on the GPUs that it had before parking: either the driver
 // cannot resume it on others, or the old and new GPUs together would exceed its tenant's quota limit.
 func (pl *placer) needsOriginalGPUs(t *Task) bool {
-	if t.PinnedToOriginalGPUs || !pl.quota.HasLimits(t.Spec.Tenant) {
-		return t.PinnedToOriginalGPUs
+	if t.PinnedToOriginalGPUs {
+		return true
+	}
+	if !pl.quota.HasLimits(t.Spec.Tenant) {
+		return false
 	}
 	original := t.lease.Parts[0].originalParts()
 	// Drop the task's claim on its old GPUs until this returns, and check whether as many new ones fit the limit.

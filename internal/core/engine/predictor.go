@@ -32,6 +32,7 @@ func (pr *predictor) queuedRunTime(t *Task) forecast.Forecast {
 
 // timeLeft predicts how much longer a running task will run.
 func (pr *predictor) timeLeft(t *Task) forecast.Forecast {
+	// Count the checkpointed work of earlier attempts, and this attempt's run time before it was last suspended (parked).
 	ran := t.SavedRunTime + t.RunTimeBeforePark
 	if t.State == work.StateRunning {
 		ran += pr.now.Sub(t.StartedAt)
@@ -66,10 +67,10 @@ func (pr *predictor) expectedEnd(l *Lease) work.Time {
 // minSamples is how many finished tasks a p90 must be based on before backfill uses it.
 const minSamples = 8
 
-// lastBackfillStart is the last time at which t may start on the capacity reserved by r. Normally t's time limit must
-// expire before the reservation starts. A preemptible task that sets no limit may also start if it is predicted to end
-// by then, or is more urgent than r's task; it is preempted if it runs too long. The result is 0 if none of these
-// applies.
+// lastBackfillStart is the last time at which t may start on the capacity reserved by r. It is 0 if t may not.
+//   - Normally, t's time limit must expire before the reservation starts.
+//   - A preemptible GPU task that sets no limit may also start if it is predicted to end by then, or if it is more
+//     urgent than r's task. It is preempted if it runs too long.
 func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time) {
 	if end := pr.latestReleaseTime(t); end < never {
 		// end - now is the longest that t can hold its GPUs: the rest of its time limit, plus its grace period. If that
@@ -82,7 +83,8 @@ func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time)
 		// For these tasks only the time limit counts.
 	case t.moreUrgentThan(pr.tasks[r.Task]):
 		return r.At - 1 // It may start at any time before the reservation does.
-	case !t.Spec.IsExternalLease() && predicted.HasEvidence() && (predicted.Samples >= minSamples || predicted.Basis == forecast.Estimate):
+	case !t.Spec.IsExternalLease() && predicted.HasEvidence() &&
+		(predicted.Samples >= minSamples || predicted.Basis == forecast.Estimate):
 		return max(last, r.At.Add(-predicted.P90))
 	}
 	return last

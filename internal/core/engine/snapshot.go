@@ -160,6 +160,7 @@ func restore(cfg Config, s snapshot) (e *Engine, err error) {
 		return nil, fmt.Errorf("the snapshot is not usable: %w", err)
 	}
 	e.now = s.Now
+	// Deadlines are not enforced for a grace period after a restart. The first Step sets the real end of that period.
 	e.recoveryGraceEnd = never
 	for _, m := range s.Models {
 		if err := m.Validate(); err != nil { // an invalid model could make its placement tables huge

@@ -1,8 +1,8 @@
 // Package redis stores a journal in Redis 7 or Valkey, for high availability. It consists of a stream of records,
 // the latest snapshot, and the leader's lease. All keys share a hash tag, so a Cluster keeps them in one slot.
 //
-// Each leader gets a fencing token that every write checks, so a deposed leader cannot write. An append states the
-// record that it follows, which makes a retry after a lost reply idempotent. Records form a hash chain, which
+// Each leader gets a fencing token that every write checks, so a deposed leader cannot write. Each append names the
+// preceding record, which makes a retry after a lost reply idempotent. Records form a hash chain, which
 // reveals a store that was rolled back or has diverged.
 //
 // An Append is one round trip, including the wait for replicas. Each server caches the latest 32 MiB of records.
@@ -132,6 +132,7 @@ func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) 
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	// The cache holds consecutive records, so empty it if the new ones do not follow its last.
 	if j.cache.end() != t.tail {
 		j.cache.reset(t.tail)
 	}

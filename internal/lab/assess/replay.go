@@ -19,6 +19,9 @@ import (
 // This file estimates how many GPUs the recorded work needs. It converts each pod's allocation to a task, and replays
 // the tasks in the simulator on clusters of different sizes. It does so for two strategies: parking, which suspends
 // idle pods and lends out their GPUs, and parking together with slices, which gives small pods a fraction of a GPU.
+//
+// Each strategy gets two estimates. The optimistic one parks a pod after eagerIdleTimeout, and the conservative one
+// after Options.IdleAfter. A pool here is all GPUs of one model, and is sized on its own.
 
 // Parameters of a replay.
 const (
@@ -105,7 +108,7 @@ func (c *Capacity) add(x Capacity) {
 }
 
 // findMinGPUs bisects for the fewest GPUs, at most upperBound.GPUs, on which a simulated replay finishes all work
-// within maxLateFraction. It returns upperBound if no size does.
+// and at most maxLateFraction of the busy periods start late. It returns upperBound if no size does.
 func (h *usageHistory) findMinGPUs(ctx context.Context, p *pool, withSlices bool, parkAfter time.Duration, upperBound Capacity) (Capacity, error) {
 	t, pods := h.trace(p, withSlices)
 	if len(t.Tasks) == 0 {

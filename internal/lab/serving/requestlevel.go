@@ -70,7 +70,7 @@ func (l *requestLevel) onArrival(req *request) {
 		return
 	}
 	l.queue = append(l.queue, req)
-	if i < 0 {
+	if i < 0 { // No GPU is loading the model, so switch an idle one.
 		free := -1 // the GPU that has been idle longest
 		for i, g := range l.gpus {
 			idle := g.loaded < 0 || (g.ready && len(g.running) == 0)

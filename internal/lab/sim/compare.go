@@ -11,6 +11,8 @@ import (
 )
 
 // Comparison is the result of replaying one trace with static and with pooled allocation on the same cluster.
+// With static allocation, a task holds whole GPUs until it ends. Pooled allocation (work.Dynamic) also grants fractions
+// of a GPU, and lends idle GPUs to other tasks.
 type Comparison struct {
 	Trace         string       `json:"trace"`
 	Synthetic     string       `json:"synthetic,omitempty"` // describes the generated parts of the trace

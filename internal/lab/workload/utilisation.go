@@ -21,10 +21,10 @@ type CDF struct {
 
 type cdfPoint struct{ utilisation, cumulative float64 }
 
-// Tolerances for published CDFs. That of Alibaba's PAI cluster decreases slightly in its first rows, and ends at 99.7
-// %.
+// Tolerances for published CDFs. The CDF of Alibaba's PAI cluster decreases slightly in its first rows,
+// and ends at 99.7 %.
 const (
-	cdfSlack = 0.5 // per cent
+	cdfSlack = 0.5 // percentage points by which a row may fall below earlier ones
 	cdfEnd   = 99  // per cent that the last row must reach
 )
 
@@ -54,7 +54,7 @@ func parseCDF(path string, r io.Reader) (*CDF, error) {
 			Msg:  fmt.Sprintf("the last row covers %g %% of the samples: expected %d or more", cumulative, cdfEnd),
 		}
 	}
-	for i := range c.points {
+	for i := range c.points { // Rescale, so that the distribution ends at exactly 1.
 		c.points[i].cumulative /= cumulative / 100
 	}
 	return c, nil

@@ -70,7 +70,7 @@ type Gateway struct {
 func (g *Gateway) ServeInference(w http.ResponseWriter, r *http.Request, c Caller) {
 	path := r.URL.EscapedPath()
 	if strings.HasPrefix(path, versionless) {
-		path = path[len(versionless)-1:] // Strip the prefix, but keep its final slash.
+		path = path[len(versionless)-1:] // For an engine whose API has no /v1: /v/PATH becomes /PATH.
 	}
 	g.serve(w, &exchange{gateway: g, r: r, caller: c, path: path})
 }
@@ -101,7 +101,8 @@ func (x *exchange) routeByPath() error {
 		return x.gateway.unknownModel(name, x.caller)
 	}
 	// Metrics reveal all tenants' activity, so they need access to all models.
-	if !exposed(x.model.Engine, x.r.Method, x.path) && !(x.path == "/metrics" && x.isPoll() && x.caller.AllModels) {
+	permittedMetricsRead := x.path == "/metrics" && x.isPoll() && x.caller.AllModels
+	if !exposed(x.model.Engine, x.r.Method, x.path) && !permittedMetricsRead {
 		return &Error{
 			Status:  http.StatusNotFound,
 			Code:    "not_found",
@@ -156,7 +157,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 	}
 }
 
-// route finds the request's model, and the worker that has the stored response which it refers to.
+// route finds the request's model. If the request refers to a stored response, route also finds that response's engine.
 //
 // With the Responses API, an engine stores a response so that later requests can fetch or continue it by its ID. Those
 // requests must go to the same engine.
@@ -179,7 +180,7 @@ func (x *exchange) route() error {
 	return nil
 }
 
-// baseOf returns the model whose engines serve a name, or nil.
+// baseOf returns the named model or, if that is a LoRA adapter, its base model. It returns nil for an unknown name.
 func (g *Gateway) baseOf(name string) *endpoint.Model {
 	all := g.Endpoint.Catalogue()
 	m := all.Find(name, "")

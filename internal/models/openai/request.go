@@ -98,7 +98,7 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 	if x.r.ContentLength == 0 {
 		return nil
 	}
-	// curl -d sends JSON as a form, so any other type may be JSON.
+	// Any Content-Type but multipart/form-data may be JSON, because curl -d labels JSON as a URL-encoded form.
 	mediaType, params, _ := mime.ParseMediaType(x.r.Header.Get("Content-Type"))
 	body := &bodyReader{body: x.r.Body, conn: http.NewResponseController(w), admitted: admitted, onDisk: mediaType == "multipart/form-data"}
 	isForm := body.onDisk
@@ -132,7 +132,7 @@ func (x *exchange) urlNamesModel() bool { return x.modelInPath != "" || x.r.URL.
 // prepare parses and routes a request that has been read, and returns what the scheduler needs to know of it.
 func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 	q := &x.req
-	if q.spool != nil {
+	if q.spool != nil { // Read a large body back from disk. The lock keeps only one of those in memory at a time.
 		x.gateway.memory.parsing.Lock()
 		defer x.gateway.memory.parsing.Unlock()
 		q.raw = make([]byte, q.spool.size)
@@ -159,6 +159,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 	}
 	m := x.model
 	// A model that cannot start is still served by an engine that it already has, unless it is a LoRA adapter (m.Base).
+	// The ticket is created only to check for such an engine, and queues nothing.
 	if m.UnreadyReason != "" && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {
 		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.UnreadyReason, time.Second)
 	}
@@ -172,7 +173,9 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		Key:          x.caller.Key,
 		Weight:       x.caller.Weight,
 	}
-	x.reservedTokens = arrival.PromptTokens*3/2 + 32 // The estimate knows neither the tokenizer nor the chat template.
+	// reservedTokens counts against the rate limits until the actual usage is known. It has a margin, because the
+	// estimate knows neither the tokenizer nor the chat template.
+	x.reservedTokens = arrival.PromptTokens*3/2 + 32
 	if generatesText(x.path) {
 		const defaultMaxTokens = 1024
 		maxPerChoice := q.maxNumber("max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict")
@@ -228,8 +231,8 @@ func (q *request) promptTokens() (n int) {
 	return n / 4
 }
 
-// isBase64 tells encoded media from text, which has spaces or characters beyond ASCII. JSON may escape the latter,
-// but some encoders also escape the plus signs of base64.
+// isBase64 tells encoded media from text, which has spaces or characters beyond ASCII. JSON may write such
+// characters as \uXXXX, so many escapes also indicate text. A few do not: some encoders escape base64's plus signs.
 func isBase64(text []byte) bool {
 	return !bytes.ContainsFunc(text, func(r rune) bool { return r == ' ' || r > '~' }) && bytes.Count(text, []byte(`\u`)) < len(text)/16
 }

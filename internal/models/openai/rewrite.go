@@ -60,9 +60,10 @@ func (q *request) applyPresets(m *endpoint.Model, modelInPath string) {
 	if q.json.fields == nil {
 		return
 	}
+	// set sets the field at a dotted path, or deletes it if value is nil. The model field cannot be overridden.
 	set := func(path string, value json.RawMessage) {
 		if name, _, _ := strings.Cut(path, "."); name != "model" {
-			// Engines written in Go ignore case.
+			// Delete other spellings of the field, such as "Temperature", because engines written in Go ignore case.
 			maps.DeleteFunc(q.json.fields, func(other string, _ json.RawMessage) bool {
 				return other != name && strings.EqualFold(other, name)
 			})
@@ -93,13 +94,14 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 			x.model.Name, e.Kind, truncate(x.path))
 	}
 
+	// Change a copy, because the request may be retried on another engine that needs other changes.
 	body := object{fields: map[string]json.RawMessage{}, order: q.json.order}
-	maps.Copy(body.fields, q.json.fields) // The next engine may need other changes.
+	maps.Copy(body.fields, q.json.fields)
 	kind.SetTarget(body.fields, x.upstreamName(e, list), e.Adapter, e.LoRA)
 	x.rename = newRenamer(body.text("model"), q.model)
 	if q.json.fields != nil {
 		x.hideUsage = !list.dialect.StreamsTimings && x.requestUsage(body)
-		if q.spool != nil {
+		if q.spool != nil { // The rest of a large body is on disk.
 			return q.spool.joined(body.encode()), nil
 		}
 		return payloadOf(body.encode()), nil

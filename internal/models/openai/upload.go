@@ -17,7 +17,7 @@ import (
 type spoolFile struct {
 	file             *os.File
 	size             int64
-	modelFieldOffset int64           // 0 if the body names no model
+	modelFieldOffset int64           // where to insert the model's name; 0 if the body names no model
 	hasLoRA          bool            // a form field could select a LoRA adapter
 	fields           map[string]bool // the names of a form's fields; nil for another body
 }
@@ -92,7 +92,7 @@ func (x *exchange) copyForm(body io.Reader, boundary string) error {
 		return invalid("expected a boundary of 1 to 70 characters in the Content-Type of a multipart form, got %q", truncate(boundary))
 	}
 	const maxParts, maxPartHeader = 1000, 32 << 10
-	for range maxParts + 1 {
+	for range maxParts + 1 { // The extra iteration finds the end of the form.
 		limited.N = maxPartHeader // mime/multipart alone would buffer a header of up to 10 MiB.
 		part, err := in.NextRawPart()
 		if limited.N == 0 {

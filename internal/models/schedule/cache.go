@@ -10,9 +10,10 @@ import (
 
 // KV cache sizing. An engine's caches are sized when it starts, so resizing means replacing the engine. An engine's
 // footprint is the memory that it holds on each GPU, its neighbours are other models' engines on the same GPUs, and a
-// slot is the GPUs that it runs on.
+// slot is the GPUs that it runs on. An engine is awake (weights on the GPU) or asleep (weights in host memory, with a
+// small footprint). A model without an engine is cold.
 
-// defaultEngine returns an engine of a model's default size for a slot, without entering it in the ledgers.
+// defaultEngine returns an engine of a model's default size for a slot, without reserving any memory for it.
 func defaultEngine(gpus slot, m *model) *engine {
 	e := &engine{model: m, slot: gpus, state: Cold, desired: Cold}
 	e.setKVCacheSize(0)
@@ -33,7 +34,8 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		reservedMiB = gpus.worker.capacity() // The user declared its size, so reserve the rest for other models.
 	}
 
-	// The footprint is the smallest of its shares of its GPUs. swaps says that it may have to sleep for other models.
+	// The engine has the same footprint on all its GPUs, so take the smallest share that any of them offers. swaps is
+	// true if the engine may have to sleep to make room for other models.
 	footprintMiB, swaps := e.maxFootprintMiB(s.sortedModels), reservedMiB > 0
 	for _, d := range gpus.devices() {
 		share, fits := e.shareOf(e.neighbours(d), reservedMiB)
@@ -41,19 +43,23 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		swaps = swaps || !fits
 	}
 	memory := m.memory()
-	if footprintMiB == gpus.worker.capacity() { // A low estimate would hurt no other engine, so it needs no margin.
-		footprintMiB += min(e.awakeMiB-e.kvMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
+	nonKVMiB := e.awakeMiB - e.kvMiB // weights, overhead and safety margins
+	// If the engine has its GPUs to itself, a low estimate hurts no other engine. Let the KV cache also use the margin
+	// that setKVCacheSize adds to an unmeasured estimate.
+	if footprintMiB == gpus.worker.capacity() {
+		footprintMiB += min(nonKVMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
 	}
 
 	_, neededFootprintMiB := e.footprints()
-	neededKVMiB := neededFootprintMiB - (e.awakeMiB - e.kvMiB)
+	neededKVMiB := neededFootprintMiB - nonKVMiB
 	e.setKVCacheSize(min(
-		footprintMiB-e.awakeMiB+e.kvMiB,                                        // the KV cache that fills the footprint
-		cmp.Or(m.maxKVMiB, footprintMiB),                                       // the limit learned from running out of memory, if any
+		footprintMiB-nonKVMiB,            // the KV cache that fills the footprint
+		cmp.Or(m.maxKVMiB, footprintMiB), // the limit learned from running out of memory, if any
 		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), footprintMiB), e.kvMiB), // the most that the engine would use, if known
 	))
 
-	// A host cache is of use only if it holds much of what a sleep discards.
+	// Sleeping discards the KV cache on the GPU. Offload it to host memory, but only if at least half of the needed
+	// cache fits there.
 	totalKVMiB := max(neededKVMiB, memory.TokensMiB(4*cost.TypicalRequestTokens)) * int64(e.gpuCount)
 	if swaps && m.Memory.CanOffloadKV && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
 		e.offloadMiB = min(spareHostMiB, 3*totalKVMiB)
@@ -82,7 +88,7 @@ func (e *engine) maxFootprintMiB(models []*model) int64 {
 // asleep.
 func (e *engine) setKVCacheSize(kvMiB int64) {
 	w, m := e.worker, e.model
-	if w.UsableGPUMiB == 0 {
+	if w.UsableGPUMiB == 0 { // The size of the worker's GPUs is unknown.
 		return
 	}
 	size := m.memory().Size(w.DeviceMiB, w.UsableGPUMiB)
@@ -208,6 +214,7 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 		}
 	}
 
+	// Add up what the other models without a usable engine would need.
 	for _, m := range s.sortedModels {
 		if m == e.model || slices.ContainsFunc(m.engines, (*engine).usable) {
 			continue
@@ -217,7 +224,7 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 		coldModels++
 		if w.canRun(m) && !m.unloaded {
 			neededMiB := cmp.Or(size.AwakeMiB, w.UsableGPUMiB/2)
-			if neededMiB+e.awakeMiB > w.UsableGPUMiB {
+			if neededMiB+e.awakeMiB > w.UsableGPUMiB { // It cannot be awake beside e, so leave it only room to sleep.
 				neededMiB = size.AsleepMiB
 			}
 			gpuMiB += neededMiB * int64(m.class.gpuCount())
@@ -246,7 +253,7 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 }
 
 // kvStarved reports whether more than the given share of the model's recent requests had to wait for this engine's KV
-// cache.
+// cache. Three waits beyond that share are tolerated.
 func (e *engine) kvStarved(now work.Time, share float64) bool {
 	return e.kvCacheWaits.recent(now) > 3+share*e.model.arrivals.recent(now)
 }

@@ -15,10 +15,12 @@ type adapterSet struct {
 	loaded  map[string]engine.LoadedAdapter // by name; includes those that failed
 	pending map[string]bool                 // names that are being loaded or unloaded
 	calls   *sync.WaitGroup                 // load and unload calls in flight
-	pathOf  map[string]string               // by every ID ever used in this engine; "" marks an ID that must not be reused
+	pathOf  map[string]string               // the adapter's path for each ID ever used; "" means never reuse the ID
 	static  []engine.Adapter                // loaded by the user's command, and never unloaded
 }
 
+// newAdapterSet returns the set of a new engine. taken lists the model names that the engine already serves, which
+// idFor must avoid.
 func newAdapterSet(taken []string, static []engine.Adapter) adapterSet {
 	s := adapterSet{
 		loaded:  map[string]engine.LoadedAdapter{},
@@ -98,7 +100,7 @@ func (w *worker) syncAdapters(r *replica) {
 				Adapter: a,
 				Failure: fmt.Sprintf("engine %q serves no adapters: use vLLM, SGLang or llama.cpp", p.kind.Name),
 			}
-		case static && !p.kind.LoRAFixedAtStart:
+		case static && !p.kind.LoRAFixedAtStart: // The user's command has loaded it already, under name.
 			set.loaded[a.Name] = engine.LoadedAdapter{Adapter: a, ID: name}
 		default:
 			w.loadAdapter(r, engine.LoadedAdapter{Adapter: a, ID: set.idFor(a)})
@@ -117,7 +119,7 @@ func (w *worker) loadAdapter(r *replica, l engine.LoadedAdapter) {
 		id, err := p.kind.LoadAdapter(ctx, p.client, l)
 		w.runInLoop(func() {
 			if err != nil {
-				set.pathOf[l.ID] = "" // the engine may have it after all
+				set.pathOf[l.ID] = "" // Never reuse the ID: the engine may have loaded the adapter despite the error.
 				id, l.Failure = "", fmt.Sprintf("cannot load the adapter %s: %s", l.Path, err)
 			}
 			l.ID = id
@@ -138,7 +140,7 @@ func (w *worker) unloadAdapter(r *replica, l engine.LoadedAdapter) {
 		err := p.kind.UnloadAdapter(ctx, p.client, l.ID)
 		w.runInLoop(func() {
 			if err != nil {
-				set.pathOf[l.ID] = "" // the engine may still have it
+				set.pathOf[l.ID] = "" // Never reuse the ID: the engine may still have the adapter.
 				w.o.logf("%s: cannot unload the adapter %s: %s", model, l.Name, err)
 			}
 			delete(set.pending, l.Name)

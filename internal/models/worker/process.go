@@ -47,7 +47,7 @@ type process struct {
 	knownPIDs       atomic.Pointer[[]int]         // its processes when it was last measured
 	listener        atomic.Pointer[proc.Listener] // the socket on which the engine was last found listening
 
-	// See external.go.
+	// These are for an external engine, which runs outside the command's processes, as in a container (external.go).
 	stopCommand []string
 	container   *engine.Container
 	label       string // of the container; "" if it could not be given one
@@ -102,8 +102,8 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	p.command = engine.Command{Args: e.Command, Env: env, Dir: dir}
 	p.output = &output{log: w.o.Log, model: e.ReplicaName}
 
-	// people.As runs p.run as the engine's Unix user. started receives either the error of a failed start, or nil from
-	// p.run itself. In the second case the goroutine sends again when the engine exits, into the buffer.
+	// people.As runs p.run as the engine's Unix user. started first receives the error of a failed start, or nil from
+	// p.run. After a nil, the goroutine sends again when the engine exits; nobody reads that, so the channel is buffered.
 	started := make(chan error, 1)
 	go func() {
 		started <- people.As(user, func() error { return p.run(setup, started) })

@@ -50,7 +50,7 @@ func (a *authenticator) signInRoutes(mux *http.ServeMux) {
 	})
 	handle("GET /auth/login", beginSignIn)
 	handle("GET "+signInCallbackPath, a.finishSignIn)
-	// Unlike POST /v1/session, this serves viewers too.
+	// This route exchanges the sign-in link for a session. Unlike POST /v1/session, it serves viewers too.
 	handle("POST "+signInSessionPath, func(w http.ResponseWriter, r *http.Request, _ signInProvider) error {
 		c, err := a.sessionCaller(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), r)
 		if err != nil || !c.viaLink {

@@ -75,7 +75,7 @@ func (s *tokenAPI) tokenInfo(t work.Token) apitype.TokenInfo {
 		Expires:  query.OptionalTime(t.Expires),
 		Expired:  t.Expired(work.TimeOf(s.now())),
 	}
-	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 {
+	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 { // Some limit is set.
 		out.Limits = &apitype.TokenLimits{Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute}
 	}
 	used, _ := s.authn.lastUsed.Load(t.ID)
@@ -186,8 +186,10 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	}
 
 	at := work.TimeOf(now)
-	lifetime := defaultExpiry // By default, the token keeps its original lifetime.
-	if t.Expires != 0 {       // 0 means that it never expires.
+	// Unless the request gives ExpiresIn, the token's original lifetime starts again now. A token that never expires
+	// (Expires is 0) then stays that way.
+	lifetime := defaultExpiry
+	if t.Expires != 0 {
 		lifetime = t.Expires.Sub(max(t.Created, t.Rotated))
 		overlap = max(0, min(overlap, t.Expires.Sub(at))) // The old secret must not outlive its own expiry.
 	}

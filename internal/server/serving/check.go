@@ -123,8 +123,10 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 	return s.Loop.CheckFeasible(&spec)
 }
 
-// checkAdapters rejects a base model that is no longer compatible with its LoRA adapters. It also rejects an alias that
-// has the name of an adapter in the engine's command, if the base model would answer requests for that alias.
+// checkAdapters rejects a base model that is no longer compatible with its LoRA adapters.
+//
+// The engine's command may load adapters too. If the engine's adapters are fixed at start, an alias must not have the
+// name of one of those: requests for the alias would reach the base model, not the adapter.
 func (p proposal) checkAdapters(m *resolvedModel) error {
 	for i := range p.all {
 		x := &p.all[i]

@@ -75,7 +75,7 @@ func (s *Serving) saveValid(ctx context.Context, p proposal, updates []storedMod
 // sealKeys encrypts the engine API keys that earlier releases stored in clear text. The engines keep running.
 func (s *Serving) sealKeys(ctx context.Context) error {
 	for _, def := range s.storedModels() {
-		if def.SealedKey == nil {
+		if def.SealedKey == nil { // Saving the model encrypts its key.
 			if err := s.save(ctx, def); err != nil {
 				return err
 			}

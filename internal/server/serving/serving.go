@@ -163,6 +163,7 @@ func (s *Serving) awaitFiles(ctx context.Context) {
 	defer cancel()
 	models, _ := s.resolveAll(s.storedModels())
 	for _, d := range models {
+		// fileReadUsed is the background read of the model's files. It is nil if this server cannot read them.
 		if d.fileReadUsed != nil && !d.fileReadUsed.wait(ctx) {
 			return
 		}

@@ -2,7 +2,8 @@
 // GPUs. A driver manages this machine or, in package fake, any number of simulated hosts.
 //
 // A slice is a whole GPU, a MIG instance or a share (a fraction under MPS or time-slicing). A part is the set of
-// slices that one member of a task holds, and its owner is that task, epoch and member.
+// slices that one member of a task holds; only a gang has several members. The part's owner is the triple of task,
+// epoch and member, where the epoch increases with each new allocation of the task.
 //
 // Every call is idempotent, so it can be retried after a lost response or a restart. The cost of Observe and Usage
 // grows with the number of hosts; they are polled every few seconds, off the scheduling path.

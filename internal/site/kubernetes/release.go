@@ -30,6 +30,8 @@ const (
 
 // ReleaseCluster removes the admission objects, ungates all queued pods, and resumes the jobs that gpupool
 // has suspended. It needs a cluster admin's permissions and no server, and is idempotent.
+//
+// gpupool queues a pod by giving it a scheduling gate at admission, so this hands the cluster back to kube-scheduler.
 func ReleaseCluster(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 	a, _, err := kubeapi.Connect(kubeconfig)
 	if err != nil {
@@ -68,9 +70,9 @@ func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err
 	}
 
 	for _, path := range workload.SuspendableCollections() {
-		n, e := c.evictor.ResumeAll(ctx, path, nil /* except */)
+		n, resumeErr := c.evictor.ResumeAll(ctx, path, nil /* except */)
 		jobs += n
-		err = errors.Join(err, e)
+		err = errors.Join(err, resumeErr)
 	}
 	if err != nil {
 		err = fmt.Errorf("could not resume all suspended jobs: %w; try again", err)

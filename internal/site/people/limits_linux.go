@@ -74,8 +74,8 @@ func SetLimits(limits map[int]secrets.Limit) error { return applyLimits(limits, 
 // SetLateLimits applies the limits that SetLimits skips. Call it immediately before exec.
 func SetLateLimits(limits map[int]secrets.Limit) error { return applyLimits(limits, true) }
 
-// applyLimits sets the limits for which breaksGoRuntime equals late. A limit that this process may not raise is
-// capped at the current hard limit.
+// applyLimits sets the limits that could crash the Go runtime if late is true, and all the others if it is false.
+// A limit that this process may not raise is capped at the current hard limit.
 func applyLimits(limits map[int]secrets.Limit, late bool) error {
 	for r, l := range limits {
 		if breaksGoRuntime(r) != late {

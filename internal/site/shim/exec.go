@@ -26,13 +26,13 @@ const hangUpGrace = 10 * time.Second
 // processes can be found.
 const execVariable = "GPUPOOL_EXEC"
 
-// execProcess is a command that runs inside the member, as with gpupool exec.
+// execProcess is a command that runs inside a task member (one rank of a task), as with gpupool exec.
 type execProcess struct {
 	runner.Exec
 	*streams
 	marker  string   // the value of execVariable
-	envFile *os.File // for the runtime; nil outside a container
-	pid     int      // of the command, or in a container of the runtime
+	envFile *os.File // the container runtime's --env-file; nil outside a container
+	pid     int      // of the command or, for a container, of the runtime's exec command
 }
 
 // exec serves a request to run a command inside the task member that this shim supervises. The command runs until it

@@ -98,7 +98,7 @@ func queryJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs
 			continue
 		}
 		switch {
-		case j.User != "":
+		case j.User != "": // Keep the user that the server recorded.
 		case j.Redacted: // The caller may not see the task's details.
 			j.User = j.Tenant
 		default:

@@ -26,8 +26,9 @@ const productMIG = "-MIG-"
 
 // resourcesOf lists the resource names under which a node offers a GPU of model m.
 func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
-	// The GPU is not partitioned, or the device plugin uses the strategy "single".
-	if !m.ExternallyPartitioned() || n.rawDRANode == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
+	// The GPU is not partitioned, or the node has no DRA devices and its device plugin uses the strategy "single".
+	if !m.ExternallyPartitioned() ||
+		n.rawDRANode == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
 		return []corev1.ResourceName{podinfo.ResourceGPU}
 	}
 	if m.MIGOnlyBaseKey == "" { // The GPU has no fixed MIG layout, so it is also available whole.
@@ -103,7 +104,7 @@ func (inv *Inventory) countMIGModels(r work.Request) int {
 	r.Models = nil // Ignore the request's own restriction to certain models.
 	seen := map[string]bool{}
 	for _, n := range inv.byName { // map order is irrelevant: a set
-		for key, m := range n.models { // map order is irrelevant: as above
+		for key, m := range n.models { // map order is irrelevant: a set
 			if m.ExternallyPartitioned() && !seen[key] && len(r.FractionalFits(m)) > 0 {
 				seen[key] = true
 			}
@@ -150,7 +151,7 @@ func (inv *Inventory) FreeResources() string {
 		if inv.migNodes == 0 || !isReady(n.Node) || inv.whyUnschedulable(n.Node) != "" {
 			continue
 		}
-		for r := range podinfo.GPUsIn(n.Status.Allocatable) { // map order is irrelevant: as above
+		for r := range podinfo.GPUsIn(n.Status.Allocatable) { // map order is irrelevant: sorted below
 			if inv.freeGPUs(n, r) > 0 {
 				all = append(all, string(r))
 			}

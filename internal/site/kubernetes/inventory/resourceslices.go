@@ -20,6 +20,9 @@ import (
 //
 // This file groups those devices by physical GPU, and records which memory slices each occupies (its footprint). For
 // example, gpu-3 occupies all of GPU 3, and so conflicts with gpu-3-mig-1g10gb-19-4, which occupies its slice 4.
+//
+// "Pool" has two meanings here. draPool is a DRA resource pool. In poolChoosesDevices it means gpupool, which then picks
+// the exact device for a pod instead of leaving that to kube-scheduler.
 
 // device is the cached part of a published device. A node publishes hundreds, of several kilobytes each.
 type device struct {
@@ -58,7 +61,7 @@ func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 		}
 		// An on-demand instance consumes one counter named memory-slice-N for each memory slice that it occupies.
 		for _, consumption := range d.ConsumesCounters {
-			for counter := range consumption.Counters { // map order is irrelevant: the least counts
+			for counter := range consumption.Counters { // map order is irrelevant: a count and a minimum
 				if n, err := strconv.Atoi(strings.TrimPrefix(counter, "memory-slice-")); err == nil {
 					x.units++
 					if x.start < 0 || n < x.start {
@@ -126,7 +129,8 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 	if gone {
 		delete(p.slices, s.Name)
 	}
-	s.Spec.Devices, s.Spec.SharedCounters = nil, nil // The informer caches it, and only its deletion needs the cached copy.
+	// Shrink s to save memory in the informer's cache. The cached copy is needed only to report its deletion.
+	s.Spec.Devices, s.Spec.SharedCounters = nil, nil
 	p.rebuild(name, inv.poolChoosesDevices)
 	if n := inv.byName[name]; n != nil {
 		// Rebuild the node from the Node object as it was before addTo added GPUs to it.
@@ -233,8 +237,10 @@ func (p *draPool) add(g *draGPU, devices []device) {
 // modelOf returns the model of the GPU that has these devices. The result's Key is empty if the model cannot be
 // determined.
 //
-// It tries three kinds of GPU in order: one that is partitioned on demand, which requires that gpupool chooses its
-// devices, a whole GPU, and one with a static MIG layout.
+// It tries three kinds of GPU in order:
+//  1. a GPU that is partitioned on demand, but only if gpupool chooses its devices;
+//  2. a whole GPU;
+//  3. a GPU with a static MIG layout.
 func modelOf(devices []device, poolChoosesDevices bool) gpu.Model {
 	first := devices[0]
 	m, whole := nvidia.ModelNamed(first.product, first.memMiB), first.profile == ""

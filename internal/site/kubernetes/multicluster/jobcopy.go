@@ -73,6 +73,9 @@ func remoteJobName(j *batchv1.Job) string {
 
 // buildRemoteJob builds the copy of a Job. It is created suspended, so that a delayed create request does
 // no harm.
+//
+// The copy's activeDeadlineSeconds serves as a lease. This cluster keeps extending it, so the copy stops by itself if
+// the two clusters lose contact.
 func (n *neighbour) buildRemoteJob(j *batchv1.Job) *batchv1.Job {
 	lease := int64(n.Lease / time.Second)
 	t := *j.Spec.Template.DeepCopy()
@@ -152,7 +155,7 @@ func clearNeighbourLabel(ctx context.Context, a *kubeapi.Client, j *batchv1.Job)
 	return kubeapi.IgnoreStatus(err, http.StatusNotFound, http.StatusUnprocessableEntity)
 }
 
-// setFinalStatus gives a pod that was never scheduled the final status of its counterpart.
+// setFinalStatus copies the final status of a remote pod to its local counterpart p, which was never scheduled.
 func setFinalStatus(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, remote corev1.PodStatus) error {
 	status := kubeapi.MergePatch{
 		"phase":             remote.Phase,

@@ -229,8 +229,11 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 		return err
 	}
 	recording, err := c.recordedLines(ctx)
-	if err != nil || c.endedCleanly && recording.coversEndOf(log) {
+	if err != nil {
 		return err
+	}
+	if c.endedCleanly && recording.coversEndOf(log) { // No output is missing.
+		return nil
 	}
 
 	c.endedCleanly = false
@@ -250,8 +253,9 @@ func (c *logCopy) copyOnce(ctx context.Context, follow bool) error {
 	}
 	if !certain {
 		c.note(noteGap)
+		// Mark no gap in a new, empty recording of a command that this recorder did not start. In that case, only a
+		// client that has read another replica's recording lacks output.
 		if !empty || c.resumedAfterRestart || c.sentStartToWrapper {
-			// Otherwise only a client that has read another replica's recording lacks output.
 			c.out.MarkGap()
 		}
 		recording.unfinished = [2][]byte{}

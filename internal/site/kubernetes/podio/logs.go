@@ -2,7 +2,6 @@ package podio
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -125,7 +124,10 @@ func tailOffset(in io.Reader, maxLines int, maxBytes int64) (int64, error) {
 		}
 		previous = b
 	}
-	offset := size - cmp.Or(max(maxBytes, 0), size) // This is 0 without a byte limit.
+	var offset int64
+	if maxBytes > 0 {
+		offset = size - maxBytes
+	}
 	if len(starts) > 0 {
 		offset = max(offset, starts[0])
 	}
