@@ -81,7 +81,8 @@ func (c *Client) Unbook(ctx context.Context, id uint64) error {
 }
 
 // SetMode sets a pool's mode to "static", "shadow" or "dynamic", and returns the pool. It requires the
-// operator role.
+// operator role. A static pool gives each task whole GPUs until it ends. A dynamic pool allocates fractions
+// and lends idle GPUs. A shadow pool acts as a static one, and reports what a dynamic one would have done.
 func (c *Client) SetMode(ctx context.Context, pool, mode string) (apitype.Pool, error) {
 	return fetch[apitype.Pool](ctx, c, put("/v1/pools/"+url.PathEscape(pool)+"/mode", apitype.PoolMode{Mode: mode}))
 }

@@ -98,7 +98,7 @@ func (so strictOrder) schedulePool(p *pool) {
 	}
 }
 
-// attemptUnblocked tries to start t on a GPU model that is not blocked. A parked task ignores the blocks.
+// attemptUnblocked tries to start t on a GPU model that is not blocked. A parked (suspended) task ignores the blocks.
 func (so strictOrder) attemptUnblocked(p *pool, t *Task, blocked placement.ModelSet) outcome {
 	if len(blocked) == 0 || t.State == work.Parked {
 		return so.attempt(p, t)
@@ -138,7 +138,7 @@ func (la leastAttained) preemptFor(t *Task) bool {
 
 	x := &preemptor{preemption: la.preemption, task: t, withinGuarantee: true, retryAt: never}
 	candidateFor := func(o work.Owner) (recall.Candidate, bool) {
-		c, ok := x.candidate(o)
+		c, ok := x.candidate(o) // gpupool's own verdict, which stands unless the baseline overrides it below
 		l := la.leaseAt(o.Task, o.Epoch)
 		if l == nil || !l.runningSteadily() ||
 			l.task.nonPreemptible() ||

@@ -13,11 +13,16 @@ import (
 )
 
 // Fact is a state change, as recorded in the journal. Only facts change the engine's durable state, so replaying them
-// reproduces it. The kinds and JSON keys are persisted; do not rename them. A "part" below is the allocation of one
-// gang member, which a work.Owner identifies.
+// reproduces it. The kinds and JSON keys are persisted; do not rename them.
+//
+// The facts use these terms:
+//   - A lease is one allocation of a task, and its epoch numbers it among that task's leases.
+//   - A part is the allocation of one gang member, which a work.Owner identifies.
+//   - A slice is a whole GPU, a MIG instance or a share of a GPU.
+//   - To park a task is to suspend it and lend its GPUs. To wake it is to resume it.
 type Fact interface{ Kind() string }
 
-// These facts and their parts are defined by the components that apply them.
+// These facts and their related types are defined by the components that apply them.
 //
 //nolint:revive // each is documented where it is defined
 type (

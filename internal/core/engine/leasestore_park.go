@@ -12,8 +12,9 @@ import (
 // lent: the task (the lender) keeps a claim on them, which lets it reclaim them when it wakes.
 //
 // Parking goes through the phases running, suspending, vacating and parked. Waking goes through creating slices,
-// resuming and running. A task wakes with a new lease, because slices are never created twice for one epoch. The runner
-// still knows its process by the old epoch (Lease.ResumedFromEpoch).
+// resuming and running. A slice is a whole GPU or a fraction of one, and an epoch numbers a task's leases (allocations).
+// A task wakes with a new lease, because slices are never created twice for one epoch. The runner still knows its
+// process by the old epoch (Lease.ResumedFromEpoch). Gangs are never parked, so a parked lease has only Parts[0].
 //
 // An in-place resize takes additional capacity at once and returns it on failure. Capacity that it gives up is free
 // only when the driver confirms it.
@@ -73,7 +74,8 @@ func (ls *leaseStore) applyMoveFailed(f MoveFailed) {
 	t.FailedMoves++
 	t.LastMovedAt = ls.now
 	// A task that failed to resume on other GPUs may from now on wake only on its original ones.
-	t.PinnedToOriginalGPUs = t.PinnedToOriginalGPUs || t.OriginalSlices != nil && t.lease.Parts[0].Phase == PhaseResuming
+	t.PinnedToOriginalGPUs = t.PinnedToOriginalGPUs ||
+		t.OriginalSlices != nil && t.lease.Parts[0].Phase == PhaseResuming // It has OriginalSlices only on other GPUs.
 	if f.Move == work.MoveResizeInPlace {
 		ls.undoResize(t)
 	}
@@ -119,7 +121,7 @@ func (ls *leaseStore) addLender(t *Task, p *Part) {
 // removeLender dequeues a parked task that wakes or ends, and drops its claim on its old GPUs.
 func (ls *leaseStore) removeLender(l *Lease) {
 	t, p := l.task, l.Parts[0]
-	if len(p.ParkedSlices) == 0 {
+	if len(p.ParkedSlices) == 0 { // It has lent no GPUs.
 		t.WakeRequested = false
 		return
 	}

@@ -35,7 +35,7 @@ func (lc *lifecycle) place(t *Task, parts []work.Part, b Backfill) {
 			lc.send(t.lease, i, work.CreateSlices)
 		}
 	}
-	lc.quarantine.startProbation(t.lease)
+	lc.quarantine.startProbation(t.lease) // On a GPU with recent crashes, this task is the test, and others are kept off.
 	lc.advance(t.lease)
 }
 
@@ -95,7 +95,7 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 		before = append(before, p.Phase)
 	}
 	if !l.Closing {
-		l.notice.closedWithoutSignalAt = lc.now
+		l.notice.closedWithoutSignalAt = lc.now // Lease.finished needs this to recognise an exit before the stop signal.
 	}
 
 	// A task that loses its host after the state Starting may already have run. If it is the on-end command of another
@@ -251,7 +251,7 @@ func (lc *lifecycle) watchProcess(l *Lease, i int) {
 func (lc *lifecycle) preempt(r recall.Victim, reason work.Reason, preemptor work.TaskID) {
 	v := lc.tasks[r.Task]
 	switch r.Action {
-	case alreadyLeaving:
+	case alreadyLeaving: // Its lease is being released anyway.
 	case work.MoveResizeInPlace:
 		lc.resizeInPlace(v, r.ShrinkTo, reason)
 	case work.MovePark:
@@ -295,7 +295,7 @@ func (lc *lifecycle) park(t *Task, reason work.Reason, preemptor work.TaskID) {
 	lc.send(t.lease, 0, work.Suspend)
 }
 
-// parkOrEnd takes the GPUs of a task that has reached an idle limit.
+// parkOrEnd parks a task at its idle limit, or cancels it if it is not parkable or a recent park, wake or resize failed.
 func (lc *lifecycle) parkOrEnd(t *Task, reason work.Reason, resumeHint string) {
 	if lc.parkable(t) && t.FailedMoves == 0 {
 		reason.Msg = "parked because " + reason.Msg + resumeHint

@@ -8,7 +8,9 @@ import (
 )
 
 // This file checks the limits that can block a task even though capacity is free: the limits of its tenant and its
-// array, and the guarantees of other tenants.
+// array, and the guaranteed quotas of other tenants.
+//
+// A parked task is suspended and has lent its GPUs until it wakes. Those GPUs still count against its tenant's limit.
 
 // whyBlocked explains why a task may not start regardless of free capacity. Like the other why functions here, it
 // returns the zero Reason if nothing blocks the task.
@@ -41,8 +43,12 @@ func (pl *placer) whyOverLimit(t *Task) work.Reason {
 	return work.Reason{}
 }
 
-// whyOverQuota checks, in order: the tenant's overall limits, the quota kept for its preemptors, its limits by GPU
-// model, the GPUs that it is charged for without holding them, and the GPUs that its CPU and memory would strand.
+// whyOverQuota says which quota of its tenant stops t, if any. It checks, in order:
+//   - the tenant's overall limits;
+//   - the quota set aside for the tenant's tasks that are preempting others;
+//   - the limits by GPU model;
+//   - the GPU limit, including GPUs that the tenant is charged for but does not hold;
+//   - the GPU limit, applied to the GPUs that the tenant's CPU and memory use would leave unusable.
 func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	need := pl.demandOf(t)
 	if reason := pl.quota.WhyOverLimit(t.Spec.Tenant, need); reason.Code != "" {
@@ -110,7 +116,8 @@ func (pl *placer) whyWakeForbidden(t *Task) work.Reason {
 	return pl.whyPlacementForbidden(t, original)
 }
 
-// mayGrow reports whether limits allow a running task to grow by milli thousandths of a GPU.
+// mayGrow reports whether limits allow a running task to grow by milli thousandths of a GPU. One of them is the
+// latency reserve: the GPU capacity that a pool sets aside for inference and interactive work.
 func (pl *placer) mayGrow(t *Task, milli int) bool {
 	p := t.lease.Parts[0]
 	// Check the growth as an allocation of its own: on the task's first GPU, or as quota only if it has no slices.

@@ -56,7 +56,7 @@ func (ts *taskStore) apply(f Fact) {
 		ts.applyTerminalAttached(f)
 	case TasksPurged:
 		ts.applyPurged(f.Tasks)
-	case ShadowDecision:
+	case ShadowDecision: // A pool in shadow (dry-run) mode only records what it would have done.
 		ts.tasks[f.Task].Shadow.WouldPark = f.Move == work.MovePark
 	case SizeSet:
 		t := ts.tasks[f.Task]
@@ -135,7 +135,7 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 	ts.deferStart(t)
 	ts.pools.countWaiting(t, 1)
 	ts.cluster.RecordDemand(p.Name, p.effectiveRequest(f.Spec, f.Spec.Request))
-	if !t.gated() {
+	if !t.gated() { // A gated task is on hold, or waits for its dependencies or its start time.
 		ts.pools.enqueueArrival(t)
 	}
 }
@@ -144,7 +144,7 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 func (ts *taskStore) index(t *Task) {
 	ts.tasks[t.ID] = t
 	ts.ids = append(ts.ids, t.ID)
-	if t.Spec.IdempotencyKey != "" && (t.Array == 0 || t.Array == t.ID) {
+	if t.Spec.IdempotencyKey != "" && (t.Array == 0 || t.Array == t.ID) { // An array's ID is that of its first task.
 		ts.keys[idempotencyKey(t.Spec)] = t.ID
 		t.hasKey = true
 	}
@@ -210,7 +210,7 @@ func (ts *taskStore) applyStateChanged(f StateChanged) {
 		ts.deadlines.setRunLimitTimer(t)
 	case f.State.Terminal():
 		t.Ended = ts.now
-		t.window = nil
+		t.window = nil // Discard its GPU usage samples.
 		ts.ended = append(ts.ended, t.ID)
 		if oldState == work.Queued {
 			ts.pools.withdraw(t)

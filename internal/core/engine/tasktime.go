@@ -8,6 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// A parked task is suspended and has given up its GPUs. Waking it continues the same attempt.
+//
 // Task.StartedAt is reset whenever a task starts running, including after a wake. Each stretch of running is added to
 // PriorRunTime when it ends. Two other fields are parts of PriorRunTime, not additions to it:
 //
@@ -81,7 +83,8 @@ func (t *Task) limitLeft() time.Duration {
 // A requeue at the time limit always does. With LimitPerAttempt so does any other, except for a resize or a move, which
 // continues the same attempt.
 func (t *Task) renewsLimit(code work.Code) bool {
-	return code == work.TimeLimitReached || t.Spec.LimitPerAttempt && code != work.Resized && code != work.Migrated
+	return code == work.TimeLimitReached ||
+		t.Spec.LimitPerAttempt && code != work.Resized && code != work.Migrated
 }
 
 // losesPosition reports whether a requeued task goes to the back of the queue. It does if a user requeued it, or if its

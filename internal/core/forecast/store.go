@@ -8,15 +8,15 @@ const (
 	errorWindow = 32 // samples over which estimates are compared with history
 )
 
-// entry holds the run-time statistics of one kind of task.
+// entry holds the run-time statistics of one kind of task. Its times are on a logarithmic scale (logTime).
 type entry struct {
 	key       key
 	samples   int
 	runTimes  histogram
 	shortMean logTime // moving average over shortWindow samples
 	longMean  logTime // moving average over Config.DecaySamples samples
-	// For Basis Estimate only: the mean absolute errors of two predictors on the same tasks. One is the user's
-	// estimate, corrected for the tenant's usual bias. The other is the history of similar tasks.
+	// The mean absolute errors of two predictors on the same tasks. One is the user's estimate, corrected for the
+	// tenant's usual bias. The other is the history of similar tasks. They are set only if key.Basis is Estimate.
 	estimateError, historyError logTime
 
 	element *list.Element // in store.probationary or store.protected

@@ -10,9 +10,10 @@ import (
 )
 
 // A GPU whose capabilities limit what fits on it is indexed under a variant of its model, with a model number of its
-// own (gpu.Model.WithLimits). The search then needs no check for each GPU.
+// own (gpu.Model.WithLimits). The search then needs no check for each GPU. For example, an A100 that is fixed in MIG
+// mode is a variant, and the A100 without limits is its base model.
 //
-// Capabilities can change while slices are allocated. Slices are always measured with the unlimited
+// Capabilities can change while slices are allocated. Slices are always measured with the base
 // model, so they stay valid under any variant.
 
 // ensureModelVariant returns the model number under which a GPU is indexed. It adds a variant to the cluster's models
@@ -35,9 +36,10 @@ func (c *Cluster) ensureModelVariant(info gpu.GPUInfo) int {
 // were first seen, which a snapshot does not keep, so their numbers must not break a tie.
 func (c *Cluster) compareModels(a, b int) int {
 	x, y := &c.models[a].Model, &c.models[b].Model
-	i, baseX := c.Model(x.Key)
-	k, baseY := c.Model(y.Key)
-	return cmp.Or(cmp.Compare(baseX.Model.MemoryMiB, baseY.Model.MemoryMiB), i-k, x.Limits.Compare(y.Limits))
+	baseNumberX, baseX := c.Model(x.Key)
+	baseNumberY, baseY := c.Model(y.Key)
+	return cmp.Or(cmp.Compare(baseX.Model.MemoryMiB, baseY.Model.MemoryMiB), baseNumberX-baseNumberY,
+		x.Limits.Compare(y.Limits))
 }
 
 // ModelOf returns the model number of a GPU, as CandidateModels and ModelSet use it.

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// ModelSet is a set of model numbers of a Cluster.
+// ModelSet is a set of GPU models, by their numbers in a Cluster.
 type ModelSet map[int]bool
 
 // Query is a request to be placed, with the constraints of this attempt.
@@ -125,7 +125,7 @@ type search struct {
 // option is a way to place a gang member. It applies equally to every host or GPU in a bucket of the index.
 type option struct {
 	model        *modelIndex
-	loss         int64    // the increase in fragmentation loss, plus the scarcity cost
+	loss         int64    // the increase in fragmentation loss, plus a cost for using a GPU model in high demand
 	milli        int64    // thousandths of GPUs that it takes
 	spare        int64    // capacity left idle on the GPU, or free GPUs left on the host; less wins a tie
 	gpus         int      // whole GPUs; 0 for a fraction
@@ -156,8 +156,8 @@ func (c *Cluster) newSearch(p *poolIndex, q Query) *search {
 	return s
 }
 
-// samplesPerBin is how many hosts or GPUs of a cpuBin are scored. On Alibaba's openb trace, scoring two packs nearly as
-// well as scoring all.
+// samplesPerBin is how many hosts or GPUs are scored in each cpuBin, a subdivision of a bucket by free CPU. On
+// Alibaba's openb trace, a sample of two gives nearly as tight a packing as scoring all.
 const samplesPerBin = 2
 
 // scanBucket scores an option on a sample of the bucket's hosts or GPUs. fits, if not nil, filters them.
@@ -171,8 +171,8 @@ func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
 
 	// Visit the bins that are not empty, starting with the first whose hosts may have enough free CPU.
 	low := cpuLevelOf(s.need.cpu)
-	for used := b.nonEmpty >> low << low; used != 0; used &= used - 1 {
-		bin := b.bins[bits.TrailingZeros32(used)]
+	for binMask := b.nonEmpty >> low << low; binMask != 0; binMask &= binMask - 1 {
+		bin := b.bins[bits.TrailingZeros32(binMask)]
 		left := samplesPerBin
 		for n := s.cluster.nextFit(bin, 0, s.need); n >= 0; n = s.cluster.nextFit(bin, n+1, s.need) {
 			if fits != nil && !fits(n) ||
@@ -209,7 +209,7 @@ func (s *search) consider(o *option, hostOrGPU int, isGPU bool) {
 
 // better reports whether an option on a host beats the best so far. It prefers the lower loss, then
 // the fuller GPU, then the lower MIG start, then the fuller host.
-func (s *search) better(loss, idle int64, o *option) bool {
+func (s *search) better(loss, hostUnallocatedMilli int64, o *option) bool {
 	best := &s.best
 	switch {
 	case loss != best.loss:
@@ -219,7 +219,7 @@ func (s *search) better(loss, idle int64, o *option) bool {
 	case o.start != best.start:
 		return o.start < best.start
 	}
-	return idle < best.hostUnallocatedMilli
+	return hostUnallocatedMilli < best.hostUnallocatedMilli
 }
 
 // result turns the best candidate into a part.
@@ -285,7 +285,7 @@ func (dg *deviceGroup) pickFree(n int) []work.Slice {
 }
 
 func (mi *modelIndex) newSlice(n int, fit work.Fit, start int) work.Slice {
-	if fit.Profile < 0 {
+	if fit.Profile < 0 { // The fraction is a share of the GPU, and has no MIG profile.
 		share := fit.Share
 		return work.Slice{GPU: n, Mode: gpu.ModeShared, Share: &share, Milli: fit.Milli}
 	}
@@ -331,7 +331,7 @@ func (s *search) scanWhole(mi *modelIndex, index *hostIndex, n int, sameNVLinkDo
 		if index.counts[free] == 0 {
 			continue
 		}
-		for maxLinked, b := range index.buckets[free] {
+		for maxLinked, b := range index.buckets[free] { // maxLinked is the most free GPUs in one NVLink domain.
 			if b == nil || b.size == 0 || (maxLinked >= n) != sameNVLinkDomain {
 				continue
 			}

@@ -106,7 +106,8 @@ func multiGPUFraction(t *workload.Trace) float64 {
 	return multi / max(all, 1e-9)
 }
 
-// findMinCluster returns the outcome on the fewest hosts that meet maxSlowdown.
+// findMinCluster returns the outcome on the fewest hosts that keep the p95 slowdown (completion time over run time)
+// within maxSlowdown.
 func (s *trainingSearch) findMinCluster(ctx context.Context, t *workload.Trace, mode work.PoolMode, policy work.PoolElastic) (*sim.Outcome, error) {
 	try := func(hosts int) (*sim.Outcome, bool, error) {
 		s.runs++

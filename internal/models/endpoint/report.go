@@ -14,6 +14,9 @@ import (
 
 // applyReport turns a worker's report into events for the scheduler.
 //
+// A worker is a task that holds GPUs and runs inference engines on them. An engine is awake (weights on the GPU),
+// asleep (weights in host memory) or cold (no process).
+//
 // A report is the worker's whole observed state, and l.slots holds the desired state of each engine. The first report
 // also registers the worker, with any engines that it kept running while no server was connected.
 func (l *workerLink) applyReport(r protocol.Report) {
@@ -67,6 +70,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		l.e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: work.TimeOf(r.ExitDeadline)})
 	}
 
+	// A ticket is a client's request. Those dispatched to this worker can proceed if their engine is now ready.
 	for _, t := range l.e.tickets { // map order is irrelevant: the iterations are independent
 		if t.worker == l {
 			t.deliver()
@@ -139,7 +143,9 @@ func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 func (l *workerLink) forwardEngineState(s *engineSlot) {
 	status := statusOf(l.report, s.ReplicaName)
 	if status.Port != 0 && status.StateRevision >= s.StateRevision && s.StateRevision != 0 {
-		s.ReloadFrom = "" // The process was taken over. A later restart must not repeat the takeover.
+		// ReloadFrom asks the worker to load this model's weights into another engine's process. The engine now has its
+		// process, and a later restart must not ask for that again.
+		s.ReloadFrom = ""
 	}
 	acknowledged := s.StateRevision != 0 && l.report.Revision >= s.StateRevision
 	// A failure is stale if it predates the current request to wake the engine.
@@ -213,13 +219,13 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 }
 
 // statusOf returns the status of an engine. One that is not reported is cold.
-func statusOf(r protocol.Report, model string) protocol.Status {
+func statusOf(r protocol.Report, replicaName string) protocol.Status {
 	for _, s := range r.Engines {
-		if s.ReplicaName == model {
+		if s.ReplicaName == replicaName {
 			return s
 		}
 	}
-	return protocol.Status{ReplicaName: model, State: schedule.Cold}
+	return protocol.Status{ReplicaName: replicaName, State: schedule.Cold}
 }
 
 // capacity is the memory that the scheduler may allocate to a worker's engines.
@@ -237,10 +243,10 @@ func (l *workerLink) measureCapacity() capacity {
 	// known.
 	c.hostMiB = cmp.Or(l.e.HostMiBOverride, min(c.machineMiB, r.HostMiB), r.HostMiB)
 	switch {
-	case r.ProtocolVersion == 0: // A worker this old cannot size engines, so one is awake at a time.
+	case r.ProtocolVersion == 0: // A worker this old cannot size engines. With gpuMiB 0, one is awake at a time.
 	case r.FakeGPUs:
 		c.gpuMiB = cost.Usable(l.SliceMiB)
-	case r.GPUMiB > 0: // On a shared GPU the driver also reports the neighbours' free memory.
+	case r.GPUMiB > 0: // Cap it at the worker's slice: on a shared GPU, the report includes other tasks' free memory.
 		c.gpuMiB = cost.Usable(min(r.GPUMiB, cmp.Or(l.SliceMiB, r.GPUMiB)))
 	}
 	return c

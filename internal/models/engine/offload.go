@@ -21,9 +21,11 @@ import (
 const (
 	vllmConnector = "--kv-transfer-config"
 
-	// vllmOffloadConfig takes the size in bytes for all ranks together (v1/kv_offload/cpu/spec.py). By default vLLM
-	// would not keep generated tokens, which are part of the next turn's prompt, and would load asynchronously, which
-	// can fail a sleep (see sleepVLLM), and would fail a request whose blocks cannot be loaded.
+	// vllmOffloadConfig takes the size in bytes for all ranks together (v1/kv_offload/cpu/spec.py). It overrides
+	// three of vLLM's defaults:
+	//   - Generated tokens are kept too, because they are part of the next turn's prompt.
+	//   - Loads are synchronous, because an asynchronous one can fail a sleep (see sleepVLLM).
+	//   - Blocks that cannot be loaded are recomputed, so that their request does not fail.
 	vllmOffloadConfig = `{"kv_connector":"OffloadingConnector","kv_role":"kv_both","kv_load_failure_policy":"recompute",` +
 		`"kv_connector_extra_config":{"cpu_bytes_to_use":%[1]d,"offload_prompt_only":false,"sync_load_budget_bytes":%[1]d}}`
 
@@ -45,7 +47,7 @@ func (o *Options) readVLLMOffload(f flags) {
 		o.HostKVMiB = cmp.Or(o.HostKVMiB, parseCount(size[1])>>20)
 	}
 	o.HostKVMiB = min(o.HostKVMiB, 1<<40) * int64(max(o.DataParallel, 1))
-	o.CanOffloadKV = o.DataParallel == 0 &&
+	o.CanOffloadKV = o.DataParallel == 0 && // It is 0 for a single replica.
 		f.value("--runner") != "pooling" && // A pooling model generates no tokens.
 		!f.has("--kv-offloading-s|ize", "--kv-tr|ansfer-config", // The user has set up a connector.
 			"--config", // gpupool does not read this file, which could set any of these.
@@ -57,8 +59,8 @@ func (o *Options) readVLLMOffload(f flags) {
 // Mamba layers synchronously, which 0.36 avoids because those loads are not ordered
 // (distributed/kv_transfer/kv_connector/v1/offloading/state.py).
 //
-// The cache is in /dev/shm, of which it leaves half to NCCL and other engines. vLLM unlinks the files before it fills
-// them, so an engine that is killed leaks no memory (v1/kv_offload/cpu/shared_offload_region.py).
+// The cache takes at most half of the free /dev/shm, which NCCL and other engines also use. vLLM unlinks the files
+// before it fills them, so an engine that is killed leaks no memory (v1/kv_offload/cpu/shared_offload_region.py).
 func offloadVLLM(c *Command, shmFreeMiB int64) {
 	mib := min(c.setup.OffloadMiB, shmFreeMiB/2)
 	if mib < minOffloadMiB ||

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// engine is a process that serves one model on some GPUs of a worker.
+// engine is a process that serves one model on some GPUs of a worker. While Asleep, its weights are in host memory.
 //
 // The scheduler sets desired, and state follows when the worker reports. The usual combinations are:
 //
@@ -37,8 +37,8 @@ type engine struct {
 	lastSuspension    time.Duration // length of the last suspension of its start
 	suspendedStartMiB int64         // GPU memory held at that suspension
 	stalled           bool          // its start makes no progress
-	reloading         bool
-	coldStart         bool // requests waited for its start
+	reloading         bool          // its process is switching to this model's weights; see reload
+	coldStart         bool          // requests waited for its start
 	hasSlept          bool
 
 	// The memory accounted to the engine. During a state change, gpuMiB covers the larger of the two states.
@@ -78,12 +78,12 @@ func (e *engine) idle() bool { return len(e.requests) == 0 }
 // usable reports whether the engine can be counted on for future requests.
 func (e *engine) usable() bool { return e.desired != Cold && !e.retired && e.worker.schedulable() }
 
-// busy reports whether the engine serves requests, is getting ready for some, or is pinned.
+// busy reports whether the engine serves requests, is getting ready for some, or is pinned (kept always awake).
 func (e *engine) busy() bool {
 	return !e.idle() || e.desired == Awake && (e.model.Pinned || e.state != Awake && e.neededAwake())
 }
 
-// neededAwake reports whether requests depend on this engine becoming awake.
+// neededAwake reports whether the engine must be awake, for its own requests or because its model has a queue or is pinned.
 func (e *engine) neededAwake() bool {
 	return !e.idle() || e.replaces == nil && !e.retired && (len(e.model.queue) > 0 || e.model.Pinned)
 }
@@ -132,7 +132,7 @@ func (s *Scheduler) command(e *engine, desired State, reloadFrom string) {
 	e.desired, e.stateChangedAt = desired, s.now
 	e.draining = false
 	e.admissionLimit = 0
-	s.dueOrSetTimer(e.changeDeadline())
+	s.dueOrSetTimer(e.changeDeadline()) // Only sets the timer, in case the worker does not report in time.
 	s.emit(SetEngineState{
 		Worker:      e.worker.ID,
 		EngineName:  e.name,
@@ -164,7 +164,7 @@ func (s *Scheduler) sleep(e *engine) {
 		e.hostMiB = e.sleepHostMiB()
 		for _, r := range e.requests {
 			r.timeSlicesWithoutToken++
-			if r.lastToken > e.stateChangedAt {
+			if r.lastToken > e.stateChangedAt { // It got a token since the engine woke.
 				r.timeSlicesWithoutToken = 0
 			}
 		}
@@ -185,15 +185,15 @@ func (s *Scheduler) stop(e *engine) {
 
 // reload loads the weights of m into an idle engine of another model with the same Model.Family.
 func (s *Scheduler) reload(e *engine, m *model) {
-	from, name := e.model, e.name
-	from.engines, m.engines = without(from.engines, e), append(m.engines, e)
+	oldModel, oldName := e.model, e.name
+	oldModel.engines, m.engines = without(oldModel.engines, e), append(m.engines, e)
 	e.model = m
 	e.reloading = true
 	e.state = Asleep
 	e.replaces = nil
 	e.name = e.worker.unusedEngineName(m)
 	e.successor = nil
-	s.wake(e, name)
+	s.wake(e, oldName)
 }
 
 // stopRetired stops retired engines that have finished their requests. It also stops the starts on a worker that is
@@ -288,7 +288,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		delete(e.worker.backoff, m.Name)
 	}
 	if old := e.replaces; old != nil {
-		old.retired = old.retired || old.model == m // It stays if another model has taken it over meanwhile.
+		old.retired = old.retired || old.model == m // Keep it if it has since reloaded another model's weights.
 		e.replaces = nil
 	}
 }
@@ -307,7 +307,7 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 
 	// Update the GPU memory.
 	switch {
-	case !e.startComplete:
+	case !e.startComplete: // Its start is suspended.
 		e.gpuMiB = ev.GPUMiB
 		e.suspendedStartMiB = ev.GPUMiB
 		return
@@ -366,13 +366,13 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 		}
 	}
 	e.setKVCacheSize(ev.KVMiB)
-	e.kvMiB = ev.KVMiB
+	e.kvMiB = ev.KVMiB // Keep the reported size even where setKVCacheSize chose the default or did nothing.
 	m.usedUntil = max(m.usedUntil, s.now.Add(s.cfg.WorkerIdleTimeout))
 	e.register()
 
 	// Account for the state that the engine is in, and then for the one that it is changing to.
 	if ev.State != Cold {
-		ev.Took = 0
+		ev.Took = 0 // This keeps the change out of the average durations.
 		s.completeChange(e, ev)
 		e.applyMeasurements(ev)
 	}

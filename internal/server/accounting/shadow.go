@@ -10,9 +10,10 @@ import (
 )
 
 // shadow estimates the GPUs that a pool in static or shadow (dry-run) mode would need in dynamic mode, where idle tasks
-// are parked (suspended) and their GPUs lent. A task counts at its requested size, except while it would be parked. A
-// simulated park takes effect once the task has been idle for as long as a park and a wake take, plus the time to
-// suspend it. The time to resume the task is accounted for by delaying its next park.
+// are parked (suspended) and their GPUs lent. A task counts at its requested size, except while it would be parked.
+//
+// A simulated park begins once the task has been idle for as long as a park and a wake take together, and frees the
+// GPUs after the time to suspend it. A simulated wake is instant, so the time to resume delays the next park instead.
 //
 // Static pools keep the estimate too. It is cheap, and shows the savings before any mode is changed.
 //
@@ -47,18 +48,18 @@ func (p pendingPark) compare(b pendingPark) int {
 
 // updateShadow updates a task's contribution to its pool's shadow estimate.
 func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
-	counted := t.Lease() != nil && t.State != work.Parked && p.mode != work.Dynamic
-	if !counted && ent.shadow.DynamicMilli == 0 {
+	shouldCount := t.Lease() != nil && t.State != work.Parked && p.mode != work.Dynamic
+	if !shouldCount && ent.shadow.DynamicMilli == 0 { // The task stays out of the estimate.
 		return
 	}
 
 	s, now := &p.shadow, lg.e.Now()
 	s.advance(now)
-	switch tracked := ent.shadow.DynamicMilli > 0; {
-	case !counted: // The task leaves the estimate.
+	switch alreadyCounted := ent.shadow.DynamicMilli > 0; {
+	case !shouldCount: // The task leaves the estimate.
 		s.remove(t.ID, &ent.shadow)
 		return
-	case !tracked: // The task enters the estimate.
+	case !alreadyCounted: // The task enters the estimate.
 		milli := lg.e.MilliIfDynamic(t)
 		if milli == 0 { // The task requests no GPU.
 			return
@@ -76,7 +77,7 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	case !idle && ent.shadow.ParkAt == 0: // It stays active.
 	case idle && s.isParked(&ent.shadow): // It stays parked.
 	case !idle:
-		s.markActive(t.ID, &ent.shadow, t.Utilisation.Kind != elastic.Unknown)
+		s.markActive(t.ID, &ent.shadow, t.Utilisation.Kind != elastic.Unknown /* measured */)
 	default:
 		cost := lg.e.ParkCost(t)
 		// Utilisation.Since is when the task became idle, and cost.Total is the time of a park and a wake.

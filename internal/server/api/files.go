@@ -14,7 +14,8 @@ import (
 
 // fileRoutes registers file transfer. A client uploads a working directory in chunks, which it may retry, before
 // it submits the task. Later it can download the files that the task wrote there.
-
+//
+// s.cfg.Secrets stores uploads as well as secrets.
 func (s *streamAPI) fileRoutes() {
 	register(s.server, op{
 		id:      "put-upload",
@@ -51,7 +52,7 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)",
 			work.FormatMiB(in.Size>>20), work.FormatMiB(s.cfg.UploadMiB))
 	}
-	if in.At == 0 { // Abandoned uploads would fill the disk.
+	if in.At == 0 { // At the start of each upload, delete abandoned ones, which would otherwise fill the disk.
 		s.cfg.Secrets.PruneUploads(nil) //nolint:errcheck // The next request retries.
 	}
 	c := callerFrom(ctx)

@@ -130,6 +130,7 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 		}
 		errByLease[id] = nil
 	}
+	// One event renews all the leases, so there is one reply.
 	reply := s.loop.ApplyAll(ctx, s.loop.PlanRenewal(scopeOf(ctx), in.Body.Leases))[0]
 	for _, r := range reply.Refused {
 		errByLease[r.Task] = r.Err

@@ -9,7 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// rule is the permission that an operation requires.
+// rule is the permission that an operation requires. From least to most privileged, the roles are inference, viewer,
+// tenant, operator and admin.
 type rule struct {
 	minRole    work.Role
 	allTenants bool // the caller must see all tenants

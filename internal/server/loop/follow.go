@@ -22,7 +22,8 @@ func (l *Loop) Follow(ctx context.Context, from journal.Shared) error {
 	l.isFollower.Store(true)
 	ctx, l.cancel = context.WithCancel(ctx)
 	l.background.Go(func() { l.publishViews(ctx) })
-	err := from.Follow(ctx, l.LastEvent(), func(uint64, []byte) error { return ErrFarBehind }, l.replayRecord)
+	refuseSnapshot := func(uint64, []byte) error { return ErrFarBehind }
+	err := from.Follow(ctx, l.LastEvent(), refuseSnapshot, l.replayRecord)
 	l.shutDown() // Not deferred, so that a panic ends the process; see run.
 	if errors.Is(err, context.Canceled) {
 		return nil

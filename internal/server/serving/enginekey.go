@@ -28,7 +28,7 @@ type keyCipher struct {
 // rotated.
 func EngineSecret(dataDir string, log *slog.Logger) []byte {
 	// On Kubernetes, always derive the secret: all replicas get the same token, but each has its own volume, so their
-	// files could differ.
+	// files could differ. An installation ID that is supplied as a credential marks such a deployment.
 	if token := datadir.Credential(datadir.AdminToken); token != "" && datadir.Credential(datadir.InstallationFile) != "" {
 		return []byte(hash([]byte("engine keys "), []byte(token)))
 	}

@@ -54,8 +54,8 @@ func readUsage(file string, log *slog.Logger) *usage {
 	}
 	for model, tenants := range stored { // map order is irrelevant: the iterations are independent
 		u.byModel[model] = tenants
-		for name, t := range tenants { // map order is irrelevant: as above
-			if t.Keys == nil {
+		for name, t := range tenants { // map order is irrelevant: the iterations are independent
+			if t.Keys == nil { // The file has only the total, so attribute all of it to the empty key.
 				tenants[name] = tenantUsage{t.ModelUsage, map[string]apitype.KeyUsage{"": {ModelUsage: t.ModelUsage}}}
 			}
 		}
@@ -165,7 +165,7 @@ func (s *Serving) MergeRevokedUsage(isRevoked func(key string) bool) {
 	s.usage.mu.Lock()
 	defer s.usage.mu.Unlock()
 	for _, tenants := range s.usage.byModel { // map order is irrelevant: the iterations are independent
-		for _, t := range tenants { // map order is irrelevant: as above
+		for _, t := range tenants { // map order is irrelevant: the iterations are independent
 			rows := slices.SortedFunc(maps.Values(t.Keys), func(a, b apitype.KeyUsage) int { return cmp.Compare(b.Requests, a.Requests) })
 			rows = slices.DeleteFunc(rows, func(x apitype.KeyUsage) bool { return !isRevoked(x.Key) })
 			for _, x := range rows[min(maxRows, len(rows)):] {
@@ -185,8 +185,8 @@ func (s *Serving) UsageByKey() []apitype.KeyUsage {
 	defer s.usage.mu.Unlock()
 	all := []apitype.KeyUsage{}
 	for model, tenants := range s.usage.byModel { // map order is irrelevant: sorted below
-		for _, t := range tenants { // map order is irrelevant: as above
-			for _, x := range t.Keys { // map order is irrelevant: as above
+		for _, t := range tenants { // map order is irrelevant: sorted below
+			for _, x := range t.Keys { // map order is irrelevant: sorted below
 				x.Model = model
 				all = append(all, x)
 			}
@@ -206,6 +206,7 @@ func (u *usage) requests(model string) (n int64) {
 	return n
 }
 
+// forModel lists a model's totals for one tenant, or for every tenant if tenant is "".
 func (u *usage) forModel(model, tenant string) (out []apitype.ModelUsage) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -93,8 +93,11 @@ func Exists(path string) bool {
 }
 
 // SiteID identifies where this server's tasks run: its machine and data directory. Only servers of the same site
-// can access each other's tasks. A Kubernetes cluster is one site from any machine, except with shared homes,
-// whose tasks keep their environments in the data directory.
+// can access each other's tasks.
+//
+// On Kubernetes the ID omits the machine, so that all replicas are one site. That requires an installation ID that is
+// supplied as a credential. It does not apply with kubernetes.shared_home, because tasks then keep their environments
+// in one server's data directory.
 func SiteID(c config.Config) (string, error) {
 	id, err := datadir.Installation(c.Server.Data)
 	if err != nil {

@@ -84,7 +84,7 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 	if len(c.nodes.ChosenDevices(s)) > 0 {
 		podctl.UseDeferredClaim(p)
 	}
-	if c.usesHostFS(s) {
+	if c.usesHostFS(s) { // With shared home directories, a task without an image runs in its node's file system.
 		c.applyHostFS(p, s)
 	}
 	if len(s.Secrets) > 0 && !c.usesHostFS(s) {
@@ -114,11 +114,11 @@ const defaultRendezvousPort = 29500
 // setRendezvous sets a gang's rendezvous port and, with host networking, its peer addresses. Pods with their own
 // network have no addresses yet, and get those of their peers later from the startup script (package wrapper).
 func (c *Cluster) setRendezvous(s *runner.Spec) {
-	if len(s.Gang.Hosts) < 2 || s.AdoptedWorkload != "" {
+	if len(s.Gang.Hosts) < 2 || s.AdoptedWorkload != "" { // An adopted workload's pods are created by another controller.
 		return
 	}
 	s.Gang.Port = defaultRendezvousPort
-	if !c.usesHostFS(*s) {
+	if !c.usesHostFS(*s) { // Only pods that use the node's file system also use its network.
 		return
 	}
 	for _, host := range s.Gang.Hosts {

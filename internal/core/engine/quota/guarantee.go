@@ -56,9 +56,12 @@ const (
 	resourceMemory
 )
 
-// NonPreemptibleUsage tracks the capacity that preemption cannot reclaim: bookings and the allocations of
-// non-preemptible tasks. Guaranteed quotas are enforced by preemption, so this usage must leave enough capacity for all
-// of them. In the comments below, what a tenant holds is only its non-preemptible usage.
+// NonPreemptibleUsage tracks the capacity that preemption cannot reclaim: bookings (advance reservations) and the
+// allocations of non-preemptible tasks. Guaranteed quotas are enforced by preemption, so this usage must leave enough
+// capacity for all of them. In the comments below, what a tenant holds is only its non-preemptible usage.
+//
+// All amounts are in thousandths of a GPU. CPU and memory are converted at the hosts' ratio: with 16 cores per GPU,
+// 8 cores count as 500.
 type NonPreemptibleUsage struct {
 	ledger        *Ledger
 	held          [3]map[string]int // GPUs, CPU and memory, each by tenant, in the units of Charge
@@ -182,7 +185,8 @@ func (p *NonPreemptibleUsage) whyTooFewWholeGPUs(tenant string, nonPreemptibleGP
 		wholeMilliByTenant[p.wholeGPUOwner[gpu]] += 1000
 	}
 
-	left, owed := max(total-1000*len(nonPreemptibleGPUs)-p.unplaced, 0), p.guaranteedToOthers(tenant, wholeMilliByTenant, 1000)
+	left := max(total-1000*len(nonPreemptibleGPUs)-p.unplaced, 0)
+	owed := p.guaranteedToOthers(tenant, wholeMilliByTenant, 1000 /* unit */)
 	if left >= owed {
 		return ""
 	}

@@ -46,7 +46,7 @@ type Usage struct {
 	CPUMilli, MemMiB int64
 	Waiting          int // queued tasks
 	Running          int // tasks with a lease
-	OnEnd            int // of those, on-end commands
+	OnEnd            int // of those, on-end commands: hooks that run after another task ends
 }
 
 // Plus returns the sum of two usages.
@@ -108,6 +108,8 @@ func (q *Ledger) Apply(f any) {
 			}
 		}
 	}
+
+	// Recompute what is derived from the set of tenants.
 	for _, s := range q.pools {
 		s.sumWeights()
 	}
@@ -143,7 +145,7 @@ func (q *Ledger) WithDefaults(t work.Tenant) work.Tenant {
 		t.LimitGPUs = max(d.LimitGPUs, t.GuaranteeGPUs)
 	}
 	if t.GuaranteeGPUs == 0 {
-		t.GuaranteeGPUs = min(d.GuaranteeGPUs, cmp.Or(t.LimitGPUs, d.GuaranteeGPUs))
+		t.GuaranteeGPUs = min(d.GuaranteeGPUs, cmp.Or(t.LimitGPUs, d.GuaranteeGPUs)) // at most its limit, if it has one
 	}
 	if len(t.LimitModels) == 0 {
 		t.LimitModels = d.LimitModels

@@ -15,7 +15,7 @@ type TaskStatus struct {
 	Purged         bool       // it has ended and is no longer retained
 	State          work.State
 	Epoch          uint32 // increases with each new allocation
-	ProcessEpoch   uint32 // the epoch at which its processes started; waking a parked task changes only Epoch
+	ProcessEpoch   uint32 // the epoch at which its processes started; resuming a suspended task changes only Epoch
 	HasRun         bool
 	Suspended      bool
 	HoldsResources bool
@@ -32,7 +32,7 @@ func (r Reader) Status(id work.TaskID) TaskStatus {
 	if t := st.Task(id); t != nil {
 		return statusOf(t)
 	}
-	return TaskStatus{Purged: id <= st.LastTask()}
+	return TaskStatus{Purged: id <= st.LastTask()} // IDs are issued in sequence.
 }
 
 func statusOf(t *engine.Task) TaskStatus {
@@ -139,9 +139,9 @@ func (r Reader) UnfinishedOfArray(scope Scope, id work.TaskID) (queued, others [
 	if t.Array == 0 {
 		return nil, nil, work.Errorf(work.CodeInvalid, "task %d is not part of an array: cancel it individually", id)
 	}
-	for i := range t.Spec.Array.Size() {
+	for i := range t.Spec.Array.Size() { // The tasks of an array have consecutive IDs, starting at t.Array.
 		switch x := st.Task(t.Array + work.TaskID(i)); {
-		case x == nil || x.State.Terminal():
+		case x == nil || x.State.Terminal(): // It has ended, and may have been purged.
 		case x.State == work.Queued:
 			queued = append(queued, x.ID)
 		default:

@@ -30,12 +30,15 @@ func (d *Driver) queryState(ctx context.Context, c *card) (*protocol.GPUState, e
 
 // findInstance returns the MIG instance of a slice, or nil. If the instance's IDs were never recorded, as after a
 // crash, it returns the instance at the planned placement, unless that existed before the plan was made.
+//
+// The record r is that plan: the driver stores it before it creates any instance, and marks it partActive once all exist.
 func (r *partRecord) findInstance(slice *sliceRecord, state *protocol.GPUState) *protocol.GPUInstance {
 	for i := range state.GIs {
 		instance := &state.GIs[i]
 		// The placement and the profile must match. The placement of a static instance, which gpupool did not create,
 		// is not compared, because locateInstances may have guessed it.
-		if !slice.StaticInstance && instance.Start != slice.Start || instance.Profile != slice.ProfileID {
+		if !slice.StaticInstance && instance.Start != slice.Start ||
+			instance.Profile != slice.ProfileID {
 			continue
 		}
 

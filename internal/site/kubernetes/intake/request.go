@@ -26,6 +26,7 @@ const maxGracePeriod = 10 * time.Minute
 
 // taskSpecFor builds the task spec for a gang of size members. pods are those that exist so far.
 func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods ...*corev1.Pod) (s work.Spec, err error) {
+	// The pod with the highest priority represents the gang.
 	p := slices.MaxFunc(pods, func(a, b *corev1.Pod) int { return cmp.Compare(podinfo.PriorityOf(a), podinfo.PriorityOf(b)) })
 	annotation := func(key string) (value string) { // The first value on any of the gang's pods or templates.
 		for _, x := range pods {
@@ -119,7 +120,8 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	quotaOnly = quotaOnly ||
 		pods[0].Spec.NodeName != "" || // The pod already runs.
 		len(pods) == 1 && in.Nodes.NodeForPreemption(pods[0]) != "" // It fits only if kube-scheduler preempts pods without GPUs.
-	if !placeable || quotaOnly || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
+	if !placeable || quotaOnly ||
+		mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
 		return work.Request{QuotaOnlyMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}
 
@@ -182,6 +184,7 @@ func (in *Intake) refreshRequest(ctx context.Context, g workload.Gang, task *pod
 	if in.defineNodeSets(ctx) != nil {
 		return
 	}
+	// Send the request if it has changed, and remember its inputs only once the scheduling engine has it.
 	if reflect.DeepEqual(r, task.Request) || in.q.Amend(ctx, task.Task, r) == nil { // Amend fails if the task has just started.
 		task.requestInputs, task.Request = inputs, r
 	}

@@ -22,7 +22,7 @@ type member struct {
 	pod               *corev1.Pod  // nil while it is being created, or if there never was one
 	exit              *runner.Exit // nil while it may still run
 	stopRequested     bool
-	resyncsUnobserved int           // starts at 1 with its pod and grows at each resync; 0 once the informer has the pod
+	resyncsUnobserved int           // 1 + the resyncs at which the informer still lacked the pod; 0 once it has the pod
 	startFailure      string        // why there never was a pod
 	updated           chan struct{} // closed and replaced at each change
 
@@ -137,8 +137,8 @@ func (m *member) state() runner.State {
 	return runner.Starting
 }
 
-// adoptedExit turns the exit of an adopted pod into that of its member. The member ends with its
-// pod if that has succeeded, was stopped, or has no controller. Otherwise it keeps its GPUs for the next pod:
+// adoptedExit turns the exit of an adopted pod into that of its member. The member ends if the pod
+// has succeeded, was stopped, or has no controller. Otherwise the member keeps its GPUs for the next pod:
 // adoptedExit records in the member that it waits for a replacement, and returns nil.
 func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 	owner := metav1.GetControllerOf(m.pod)

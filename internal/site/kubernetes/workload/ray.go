@@ -46,7 +46,7 @@ func (c *rayCluster) Gang(p *corev1.Pod, _ Gang) Gang {
 // SuspendField implements Kind.
 func (*rayCluster) SuspendField() []string { return []string{"spec", "suspend"} }
 
-// State implements Kind.
+// State implements Kind. A cluster never completes, so it is either active or suspended.
 func (c *rayCluster) State() State { return conditions(nil).state(c.Spec.Suspend) }
 
 // rayJob is a RayJob, which runs on a RayCluster of its own.
@@ -59,7 +59,7 @@ type rayJob struct {
 }
 
 // Gang implements Kind. KubeRay submits the job only once all replicas are ready. Without an autoscaler to remove
-// replicas, the gang must therefore include all of them.
+// replicas, the gang must therefore include all of them. childGang is the gang of the job's RayCluster.
 func (j *rayJob) Gang(_ *corev1.Pod, childGang Gang) Gang {
 	if !j.Spec.RayClusterSpec.EnableInTreeAutoscaling && len(childGang.Roles) > 0 {
 		for i := range childGang.Roles {
@@ -79,7 +79,7 @@ func (j *rayJob) SuspendField() []string {
 	return []string{"spec", "suspend"}
 }
 
-// State implements Kind.
+// State implements Kind. It treats the deployment status, such as "Complete" or "Failed", as a condition that is true.
 func (j *rayJob) State() State {
 	return conditions{{j.Status.JobDeploymentStatus, string(corev1.ConditionTrue)}}.state(j.Spec.Suspend)
 }
