@@ -177,7 +177,8 @@ func (t *Table) Each(f func() error) error {
 		switch {
 		case t.endsWithHeader(t.row):
 			t.skip("the header is repeated")
-		case rows == 0 && t.parseUnitsRow(), t.isComment(): // These are skipped without a note.
+		case rows == 0 && t.parseUnitsRow(), t.isComment():
+			// These are skipped without a note. parseUnitsRow has stored the units, if the row had any.
 		case last && rows > 0 && t.isTotal():
 			t.skip("it is a row of totals")
 		default:
@@ -223,7 +224,7 @@ func (t *Table) endsWithHeader(r record) bool {
 	for i, want := range t.header {
 		cell := r.cells[extra+i]
 		if i > 0 && cell != "" && '0' <= cell[0] && cell[0] <= '9' {
-			return false // the usual case, decided cheaply
+			return false // A cell that starts with a digit is data. This decides the usual case cheaply.
 		}
 		// The first cell need only end with its name, because it may begin with the remains of the truncated line.
 		if got := ColumnName(cell); got != want && (i > 0 || !strings.HasSuffix(got, want)) {

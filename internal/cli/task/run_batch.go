@@ -62,7 +62,8 @@ func beginTime(text string, now time.Time) (string, error) {
 		return "", nil
 	}
 	if strings.EqualFold(text, "now") {
-		return time.Unix(0, 0).UTC().Format(time.RFC3339), nil // the server's clock may be behind this one
+		// Use a time long past, because the current time may still be in the future by the server's clock.
+		return time.Unix(0, 0).UTC().Format(time.RFC3339), nil
 	}
 	at, err := cmdenv.ParseFutureTime(strings.TrimPrefix(text, "now+"), now)
 	if err != nil {

@@ -68,6 +68,7 @@ func (t table) widths(cells [][]string, width int) []int {
 			out[c] = max(out[c], ansi.StringWidth(row[c]))
 		}
 	}
+	// The last column counts for at most minLastWidth here. table.line truncates it to the width that remains.
 	const minLastWidth = 12
 	total := func() (sum int) {
 		for c, w := range out {
@@ -171,6 +172,6 @@ type cursor struct{ row, top int }
 // moveTo selects a row and scrolls it into view.
 func (c *cursor) moveTo(row, rows, visible int) {
 	c.row = min(max(row, 0), max(rows-1, 0))
-	c.top = min(max(c.top, c.row-visible+1), c.row)
-	c.top = max(min(c.top, rows-visible), 0)
+	c.top = min(max(c.top, c.row-visible+1), c.row) // Scroll just far enough to show the row.
+	c.top = max(min(c.top, rows-visible), 0)        // Do not scroll past the last row.
 }

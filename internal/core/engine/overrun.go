@@ -15,21 +15,25 @@ const maxOverrunRequeues = 3
 // preemptOverruns preempts tasks that use so much more than their share of a GPU's memory that a neighbour could not
 // allocate its own. Neither the minimum run time nor --no-preempt protects them.
 func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
+	// Find the shared GPUs on which a task uses more memory than its share. Only allocations of a single slice
+	// count, and only in pools where gpupool enforces the sizes of shares (CanPartition).
 	var overrunGPUs []int // GPU numbers
 	for _, s := range samples {
-		if l, p := ip.part(s.Owner); l != nil && len(p.Slices) == 1 && l.task.pool.CanPartition() {
-			if x := p.Slices[0]; x.Mode == gpu.ModeShared && s.MemMiB > x.Share.MemMiB && !slices.Contains(overrunGPUs, x.GPU) {
-				overrunGPUs = append(overrunGPUs, x.GPU)
+		if lease, part := ip.part(s.Owner); lease != nil && len(part.Slices) == 1 && lease.task.pool.CanPartition() {
+			slice := part.Slices[0]
+			if slice.Mode == gpu.ModeShared && s.MemMiB > slice.Share.MemMiB && !slices.Contains(overrunGPUs, slice.GPU) {
+				overrunGPUs = append(overrunGPUs, slice.GPU)
 			}
 		}
 	}
 
 	for _, n := range overrunGPUs {
-		for _, v := range elastic.Overruns(ip.cluster.Geometry(n).Model.MemoryMiB, ip.memoryShares(n, samples)) {
-			if t := ip.tasks[v.Task]; t.PreemptionCount < maxOverrunRequeues {
-				ip.lifecycle.closeLost(t.lease, v.Reason) // As after a lost host: requeue a task, or fail an external lease.
+		for _, victim := range elastic.Overruns(ip.cluster.Geometry(n).Model.MemoryMiB, ip.memoryShares(n, samples)) {
+			if t := ip.tasks[victim.Task]; t.PreemptionCount < maxOverrunRequeues {
+				// As after a lost host: requeue a task, or fail an external lease.
+				ip.lifecycle.closeLost(t.lease, victim.Reason)
 			} else {
-				ip.lifecycle.close(t.lease, work.Failed, v.Reason)
+				ip.lifecycle.close(t.lease, work.Failed, victim.Reason)
 			}
 		}
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // This file holds the preemption rules (see victims.go) that shrink or migrate a running task instead of requeueing it.
-// The preemptor, x.task, is the queued task that needs capacity. Each consider method reports whether a running task is
+// The preemptor, pr.task, is the queued task that needs capacity. Each consider method reports whether a running task is
 // an acceptable victim, and if so fills in candidate with the action and its cost.
 
 // considerShrink accepts, at no cost, a lightly used task of the same tenant whose share can shrink in place. A share
@@ -20,12 +20,12 @@ import (
 func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bool {
 	pe, preemptorRequest := pr.preemption, pr.task.pool.requestOf(pr.task)
 	slice, hasOneSlice := victim.onlySlice()
-	light := victim.Utilisation.Kind == elastic.Light || victim.Utilisation.Kind == elastic.Idle
+	underused := victim.Utilisation.Kind == elastic.Light || victim.Utilisation.Kind == elastic.Idle
 	withoutMIG := func(f work.Fit) bool { return f.Profile < 0 }
 
 	// The two tasks will share the victim's GPU. So they must belong to one tenant, the victim must allow sharing, and
 	// the preemptor must request a fraction that this GPU can serve without MIG.
-	eligible := pr.mayResize && hasOneSlice && light &&
+	eligible := pr.mayResize && hasOneSlice && underused &&
 		victim.PlannedRestart == nil &&
 		victim.Utilisation.MemMiB > 0 && // Its memory use has been measured.
 		victim.Spec.Tenant == pr.task.Spec.Tenant && !victim.Spec.NoShare &&
@@ -119,6 +119,8 @@ func (pe *preemption) smallerRequest(victim *Task, preemptorRequest work.Request
 		CPUMilli:  smaller.CPUMilli,
 		MemMiB:    smaller.MemMiB,
 	}
+	// Give up if the fraction is too large, or if this GPU has no MIG instance or share for it that is smaller than
+	// the victim's current slice.
 	if needed > cmp.Or(policy.MaxSliceMilli, 500) ||
 		!slices.ContainsFunc(smaller.FractionalFits(pe.cluster.Geometry(s.GPU).Model), func(f work.Fit) bool { return f.Milli < s.Milli }) {
 		return nil

@@ -2,8 +2,9 @@ package placement
 
 import "math/bits"
 
-// bucket holds the hosts, or the GPUs, that are in one state, binned by their hosts' free CPU. The
-// score of a placement depends on that CPU, so a few samples from each bin are nearly as good as all.
+// bucket holds the hosts, or the GPUs, that are in one state, such as all hosts with three free GPUs. The score of a
+// placement also depends on the host's free CPU, so the members are binned by it. Scoring a few members of each bin is
+// then nearly as good as scoring all of them.
 type bucket struct {
 	ofGPUs   bool // the members are GPU numbers, not host numbers
 	size     int
@@ -33,6 +34,7 @@ func (b *bucket) update(h *Host, member, sign int) {
 	}
 }
 
+// insert adds host or GPU number i to the bin of a CPU level. total is all the CPU and memory of its host.
 func (b *bucket) insert(level, i int, total resources) {
 	if b.bins[level] == nil {
 		b.bins[level] = &cpuBin{ofGPUs: b.ofGPUs}
@@ -55,11 +57,12 @@ func (b *bucket) remove(level, i int) {
 type hostIndex struct {
 	buckets [][]*bucket     // [free][linked]
 	counts  []int           // [free] is the number of hosts
-	domain  *topologyDomain // nil in the index of a whole pool
+	domain  *topologyDomain // the rack or other domain that is indexed; nil in the index of a whole pool
 }
 
 func (hi *hostIndex) bucketFor(free, linked int) *bucket {
 	for len(hi.buckets) <= free {
+		// Row n has n+1 buckets, because linked ranges from 0 to free.
 		hi.buckets = append(hi.buckets, make([]*bucket, len(hi.buckets)+1))
 		hi.counts = append(hi.counts, 0)
 	}

@@ -13,7 +13,8 @@ import (
 // a 2-unit instance at start 2 turns the layout 0b0001 into 0b1101. "Milli" amounts are thousandths of a GPU.
 
 // findFraction places a fractional GPU. A fraction can take two forms (work.Fit): a MIG instance, or a share if Profile
-// is negative. On partitioned and shared GPUs it tries every form, and on free GPUs only the model's preferred form.
+// is negative. On partitioned and shared GPUs it tries every form, and on free GPUs only the preferred form, which
+// FractionalFits lists first.
 func (s *search) findFraction() {
 	for _, m := range s.pool.modelsByMemory { // the pool's GPU models, smallest memory first
 		mi := s.pool.byModel[m]
@@ -39,12 +40,14 @@ func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
 		return
 	}
 	p := &mi.geo.Model.Profiles[fit.Profile]
-	var belowLimit func(int) bool // Checked per GPU: the mask does not show limits such as one +me instance.
+	// A variant profile has its own limit, such as one 1g.10gb+me (media extensions) per GPU. A layout does not show
+	// which profiles it holds, so the limit is checked for each GPU.
+	var belowLimit func(int) bool
 	if p.Variant != "" {
 		belowLimit = func(n int) bool { return mi.belowInstanceLimit(s.cluster.GPUs[n], p) }
 	}
 	scan := func(from gpu.Mask) {
-		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeMIG, mask: from}, 0)
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeMIG, mask: from}, 0 /* hostFreeGPUs */)
 		s.scanBucket(mi.byLayout[from], &o, belowLimit)
 	}
 	if !s.gpuBound { // Host CPU and memory affect the score too, so no layout can be ruled out in advance.
@@ -105,7 +108,7 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
 	}
 	fits := func(n int) bool { return mi.shareFits(s.cluster.GPUs[n], fit, s.cluster.MaxSharers) }
 	for freeMilli := shares.freeMilli.next(minFree); freeMilli >= 0; freeMilli = shares.freeMilli.next(freeMilli + 1) {
-		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, unallocatedMilli: freeMilli}, 0)
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, unallocatedMilli: freeMilli}, 0 /* hostFreeGPUs */)
 		s.scanBucket(shares.buckets[freeMilli], &o, fits)
 	}
 }

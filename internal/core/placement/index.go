@@ -103,7 +103,7 @@ func (c *Cluster) usable(g *GPU) bool {
 // afterwards (1). The caller must then call reindexGroup.
 func (c *Cluster) updateIndexForGPU(g *GPU, sign int) {
 	h := c.Hosts[g.Host]
-	h.generation++
+	h.generation++ // This invalidates the host's cached score.
 	if sign > 0 {
 		g.SharingKey = h.pool.sharingKeyOf(g)
 	}
@@ -154,7 +154,7 @@ func (mi *modelIndex) unallocatedMilli(g *GPU) int64 {
 		return mi.unallocatedMIGMilli(g.Mask)
 	case gpu.ModeShared:
 		return int64(1000 - g.AllocatedMilli)
-	case gpu.ModeWhole:
+	case gpu.ModeWhole: // One task holds all of it.
 	}
 	return 0
 }
@@ -175,11 +175,11 @@ func (mi *modelIndex) layoutBucket(m gpu.Mask) *bucket {
 	return mi.byLayout[m]
 }
 
-func (mi *modelIndex) shareIndexOf(tenant string) *shareIndex {
-	if mi.bySharingKey[tenant] == nil {
-		mi.bySharingKey[tenant] = &shareIndex{buckets: map[int]*bucket{}}
+func (mi *modelIndex) shareIndexOf(sharingKey string) *shareIndex {
+	if mi.bySharingKey[sharingKey] == nil {
+		mi.bySharingKey[sharingKey] = &shareIndex{buckets: map[int]*bucket{}}
 	}
-	return mi.bySharingKey[tenant]
+	return mi.bySharingKey[sharingKey]
 }
 
 // chargeHost subtracts CPU and memory from a host, or returns them if they are negative. It moves the

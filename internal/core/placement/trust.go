@@ -6,20 +6,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// A shared GPU serves one tenant, or all tenants if its pool allows cross-tenant sharing. Its sharing key is that
-// tenant's name or one of these, which cannot collide because tenants' names have no slash.
+// A shared GPU serves one tenant, or all tenants if its pool allows cross-tenant sharing. The index groups such GPUs by
+// a sharing key, which says who may join them: a tenant's name, or one of these constants. The two cannot collide,
+// because tenants' names have no slash.
 const (
 	allTenants = "/everyone"
 	noTenant   = "/nobody" // several tenants share the GPU, but the pool no longer allows that
 )
 
 // SetCrossTenantSharing sets whether different tenants of a pool may share a GPU. Existing shares are not affected.
-func (c *Cluster) SetCrossTenantSharing(pool string, trust bool) {
+func (c *Cluster) SetCrossTenantSharing(pool string, allow bool) {
 	p := c.ensurePool(pool)
-	if p.crossTenantSharing == trust {
+	if p.crossTenantSharing == allow {
 		return
 	}
-	p.crossTenantSharing = trust
+	p.crossTenantSharing = allow
 	for _, h := range c.Hosts {
 		if h.pool == p {
 			c.changeHost(h, func() {}) // reindexes the host under the new sharing keys

@@ -121,11 +121,11 @@ func engineSize(ctx context.Context, gpus int) (EngineSize, error) {
 	}
 	out := EngineSize{GPUs: gpus, Hosts: gpus / 8}
 	before := liveHeapBytes()
-	w := newChurnCluster(gpus)
-	w.fill()
+	churn := newChurnCluster(gpus)
+	churn.fill()
 	out.BytesPerGPU = float64(liveHeapBytes()-before) / float64(gpus)
-	out.DecisionsPerS, out.ReleasesPerS, out.PlacedShare = w.measure()
-	runtime.KeepAlive(w)
+	out.DecisionsPerS, out.ReleasesPerS, out.PlacedShare = churn.measure()
+	runtime.KeepAlive(churn)
 
 	newSaturatedCluster(gpus).measure(&out)
 	err := ctx.Err()
@@ -229,17 +229,17 @@ func (c *churnCluster) fill() {
 
 // measure alternates placement decisions and releases at constant allocation, and returns their rates. It takes the
 // fastest sample, because on a shared machine slower samples mostly measure other processes.
-func (c *churnCluster) measure() (decisions, releases, placed float64) {
+func (c *churnCluster) measure() (decisions, releases, placedShare float64) {
 	const (
 		minDuration      = time.Second
 		batch            = 16
 		batchesPerSample = 256
 	)
 	var decisionsPerS, releasesPerS []float64
-	n, successes := 0, 0
+	attempts, successes := 0, 0
 	for began := time.Now(); time.Since(began) < minDuration || len(decisionsPerS) < 5; {
-		var deciding, ending time.Duration
-		ended := 0
+		var deciding, releasing time.Duration
+		released := 0
 		for range batchesPerSample {
 			t0 := time.Now()
 			for range batch {
@@ -248,15 +248,15 @@ func (c *churnCluster) measure() (decisions, releases, placed float64) {
 				}
 			}
 			t1 := time.Now()
-			for ; c.used > c.capacity*3/4; ended++ {
+			for ; c.used > c.capacity*3/4; released++ {
 				c.releaseRandom()
 			}
 			deciding += t1.Sub(t0)
-			ending += time.Since(t1)
+			releasing += time.Since(t1)
 		}
-		n += batchesPerSample * batch
+		attempts += batchesPerSample * batch
 		decisionsPerS = append(decisionsPerS, batchesPerSample*batch/deciding.Seconds())
-		releasesPerS = append(releasesPerS, float64(ended)/ending.Seconds())
+		releasesPerS = append(releasesPerS, float64(released)/releasing.Seconds())
 	}
-	return slices.Max(decisionsPerS), slices.Max(releasesPerS), float64(successes) / float64(n)
+	return slices.Max(decisionsPerS), slices.Max(releasesPerS), float64(successes) / float64(attempts)
 }

@@ -57,10 +57,10 @@ type MIGLoad struct {
 // The rules that MIG compares, in the order of MIGResult.Rules.
 const (
 	migGpupool  = "gpupool"
-	migLowest   = "lowest-start"
-	migBinpack  = "fixed-order-binpack"
-	migTemplate = "template-locked"
-	migSpread   = "spread"
+	migLowest   = "lowest-start"        // InstaSlice: the first GPU that fits, at its lowest legal position
+	migBinpack  = "fixed-order-binpack" // HAMi from v2.10, preferring the fullest GPU
+	migTemplate = "template-locked"     // Volcano: a GPU's first instance fixes its layout until it is empty
+	migSpread   = "spread"              // HAMi from v2.10, preferring the emptiest GPU
 )
 
 // migWarmUp is the uncounted start of a stream, in mean run times. It lets the empty cluster reach steady state.

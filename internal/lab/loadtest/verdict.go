@@ -121,8 +121,8 @@ func maxSlow(n int, p float64) int {
 	return sort.Search(n, func(slow int) bool { return !isConfident(slow+1, n, p) })
 }
 
-// earlyStoppingEstimate is LoadGen's upper estimate of a percentile: it discards as many of the
-// slowest queries as isConfident allows. It returns false if there are too few queries.
+// earlyStoppingEstimate is LoadGen's upper estimate of a percentile. If isConfident allows k slow queries, the estimate
+// is the latency of the k-th slowest. It returns false if there are too few queries.
 func earlyStoppingEstimate(sorted []time.Duration, p float64) (time.Duration, bool) {
 	if slow := maxSlow(len(sorted), p); slow > 0 {
 		return sorted[len(sorted)-slow], true
@@ -199,7 +199,7 @@ func (r *Result) setVerdict(o Options, sorted []time.Duration, elapsed time.Dura
 		inTime, _ := slices.BinarySearch(sorted, o.LatencyLimit+1)
 		r.Late = len(sorted) - inTime
 		v.checkLimit("latency", o.LatencyLimit, r.Latency.P99, r.Late, len(sorted))
-	case Offline:
+	case Offline: // It measures throughput, and has no latency condition.
 	}
 	v.finalize(o, r.Queries, elapsed)
 }

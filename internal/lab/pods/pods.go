@@ -225,7 +225,8 @@ func (c *cluster) round(ctx context.Context, variant string, pods int, cpu []tim
 		defer c.StopComponent(controlplane.Kueue, syscall.SIGTERM)
 	}
 	if strings.HasPrefix(variant, "gpupool") {
-		if err := c.startServer(ctx, variant == variantExact || c.opts.ExactDevices && variant == "gpupool-dra"); err != nil {
+		exactDevices := variant == variantExact || c.opts.ExactDevices && variant == "gpupool-dra"
+		if err := c.startServer(ctx, exactDevices); err != nil {
 			return 0, err
 		}
 		defer c.stopServer()
@@ -261,7 +262,7 @@ func (c *cluster) place(ctx context.Context, namespace string, pods int) error {
 	if strings.HasSuffix(namespace, jobsSuffix) {
 		create = c.makeJobs
 	}
-	if err := create(ctx, namespace, pods, 1); err != nil {
+	if err := create(ctx, namespace, pods, 1 /* gpus */); err != nil {
 		return err
 	}
 	return <-bound

@@ -63,7 +63,7 @@ type Traffic struct {
 
 // The load and the goal of the main model-serving benchmark.
 const (
-	DefaultRatePerModel = 0.037 // requests per second per model, as in Aegaeon's evaluation
+	DefaultRatePerModel = 0.037 // requests per second per model, as in the Aegaeon paper (SOSP '25)
 	GoodputGoal         = 0.95  // target share of good requests: those answered in full within the latency SLOs
 )
 
@@ -81,6 +81,7 @@ func (t *Traffic) base(model int) int {
 // profile returns one of four models. Step times are fitted to the H800 profiles in Aegaeon's artifact
 // (Apache-2.0), where the 14B is Qwen1.5. Sizes are those of the published files at their default
 // context length. The indices 0 to 3 select the 7B, 9B, 13B and 14B model.
+// The numbers that multiply attentionPerWidth are the model's layers and hidden size.
 func profile(i int) Model {
 	memory := func(weightsMiB, kvKiB int64, context int) cost.Model {
 		return cost.Model{
@@ -196,8 +197,8 @@ func (m *Model) EnableLoRA() {
 	m.Prefill.perToken *= loraPrefill
 }
 
-// Adapters returns the same requests for LoRA adapters of rank 32 on a 7B, a 9B and a 14B base model, and
-// for the same models with their adapters merged, which is what policies without LoRA serve.
+// Adapters returns two variants of the traffic, with the same requests. In adapters, the models are LoRA adapters of
+// rank 32 on a 7B, a 9B and a 14B base model. In merged, each is a full model of its own, for policies without LoRA.
 func (t *Traffic) Adapters() (adapters, merged *Traffic) {
 	adapters, merged = new(*t), new(*t)
 	adapters.Models = nil

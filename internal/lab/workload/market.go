@@ -61,32 +61,33 @@ func Market(dir string, o MarketOptions) (*Trace, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
-	s := fittedParams(o.Seed)
+	params := fittedParams(o.Seed)
 	t := &Trace{Name: "market", Source: "gpupool's formulas, fitted to Alibaba's genai2026 and ServeGen", Licence: "Apache-2.0"}
 	description := "a market of models drawn from formulas fitted to Alibaba's genai2026 and ServeGen"
 	if dir != "" {
 		var err error
-		if s, err = readMarketParams(dir); err != nil {
+		if params, err = readMarketParams(dir); err != nil {
 			return nil, err
 		}
 		t.Source = "Alibaba genai2026 (GenTD26) and ServeGen"
 		t.Licence = "genai2026: research and study only, do not ship; ServeGen: Apache-2.0"
 		description = "a market of models drawn from measured popularity, times, memory (genai2026) and arrivals (ServeGen)"
 	}
-	if s.duty >= maxDuty {
-		return nil, fmt.Errorf("a market of mean duty %g whose services have at most %g is not possible", s.duty, maxDuty)
+	if params.duty >= maxDuty {
+		return nil, fmt.Errorf("a market of mean duty %g whose services have at most %g is not possible",
+			params.duty, maxDuty)
 	}
 
-	shares, source := s.popularity(o.Models)
-	busy := busyGPUs(shares, s.duty)
-	if n := busy * o.Length.Seconds() / s.meanServiceTime; n > maxRequests {
+	shares, source := params.popularity(o.Models)
+	busy := busyGPUs(shares, params.duty)
+	if n := busy * o.Length.Seconds() / params.meanServiceTime; n > maxRequests {
 		return nil, fmt.Errorf("this market has %.0f requests: expected at most %d; draw fewer models or a shorter time", n, maxRequests)
 	}
 	for i, share := range shares {
-		t.Tasks = append(t.Tasks, s.modelTasks(i, busy*share, o)...)
+		t.Tasks = append(t.Tasks, params.modelTasks(i, busy*share, o)...)
 	}
 	t.Synthetic = fmt.Sprintf("%s: %d models as %d services of one GPU, mean duty %.3g, popularity %s (seed %d)",
-		description, o.Models, len(t.Tasks), s.duty, source, o.Seed)
+		description, o.Models, len(t.Tasks), params.duty, source, o.Seed)
 	return t.finalize("market")
 }
 
@@ -125,8 +126,8 @@ func replicas(w float64) int { return max(1, int(math.Ceil(w/maxDuty-1e-9))) }
 // popular models get replicas, so it solves W = duty·GPUs(W) by bisection.
 //
 // A model with load w has at most w/maxDuty+1 GPUs, which gives the upper limit of the search.
-// GPUs(W) only jumps upwards, so W overtakes the right side at a continuous point and an exact solution
-// exists.
+// An exact solution exists although GPUs(W) is a step function: its steps only go up, so W can catch up with
+// duty·GPUs(W) only between two steps.
 func busyGPUs(shares []float64, duty float64) float64 {
 	maxLoad := duty * float64(len(shares)) / (1 - duty/maxDuty)
 	_, high := bisect(0, maxLoad, 60, func(w float64) bool {
@@ -161,8 +162,8 @@ func (p *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 
 	// Pick the client whose relative rank matches the model's, with a jitter of one rank.
 	relativeRank := (float64(i) + rng.Float64()) / float64(o.Models)
-	k := min(int(relativeRank*float64(len(p.clients))), len(p.clients)-1)
-	c := p.clients[k].randomDay(rng, o.Length)
+	client := min(int(relativeRank*float64(len(p.clients))), len(p.clients)-1)
+	pattern := p.clients[client].randomDay(rng, o.Length)
 
 	// Create the replicas, and distribute the requests among them round-robin.
 	out := make([]Task, replicas(w))
@@ -173,7 +174,7 @@ func (p *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
 			out[r].Name += fmt.Sprintf("-%d", r+1)
 		}
 	}
-	for j, at := range c.arrivals(rng, n, o.Length) {
+	for j, at := range pattern.arrivals(rng, n, o.Length) {
 		replica := &out[j%len(out)]
 		replica.Requests = append(replica.Requests, Request{At: at, Duration: max(time.Millisecond, seconds(p.serviceTime(rng)))})
 	}

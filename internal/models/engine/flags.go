@@ -15,9 +15,9 @@ type flag struct {
 	values []string // every word up to the next option
 }
 
-// flags is an engine's command line, without the program and whatever launches it.
+// flags is an engine's parsed command line.
 type flags struct {
-	program    []string // up to and including the subcommand or the Python module
+	program    []string // any launcher and the program, up to and including the subcommand or the Python module
 	positional []string // before the first option
 	options    []flag
 }
@@ -40,7 +40,7 @@ func parseFlags(command []string, isProgram func(word string) bool) flags {
 				option.values = []string{value}
 			}
 			f.options = append(f.options, option)
-		case last < 0:
+		case last < 0: // There has been no option yet.
 			f.positional = append(f.positional, word)
 		default:
 			f.options[last].values = append(f.options[last].values, word)
@@ -95,7 +95,7 @@ func (f flags) last(spellings ...string) []string {
 // value returns the value of an option, or "".
 func (f flags) value(spellings ...string) string { return first(f.last(spellings...)) }
 
-// valueIfAboveOne returns the value of an option that defaults to 1, or 0 if it is 1.
+// valueIfAboveOne returns the value of an option that defaults to 1, or 0 if it is absent or 1.
 func (f flags) valueIfAboveOne(spellings ...string) int {
 	if n := f.product(spellings); n > 1 {
 		return n
@@ -103,7 +103,8 @@ func (f flags) valueIfAboveOne(spellings ...string) int {
 	return 0
 }
 
-// maxConcurrency returns an engine's limit of concurrent requests, or 0 if a configuration file may set it.
+// maxConcurrency returns an engine's limit of concurrent requests. Without the option it returns defaultLimit, or 0
+// (unknown) if a configuration file may set the limit.
 func (f flags) maxConcurrency(defaultLimit int, spellings ...string) int {
 	if f.has("--config") {
 		defaultLimit = 0

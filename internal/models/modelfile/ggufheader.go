@@ -56,13 +56,13 @@ func parseGGUF(file *io.SectionReader) (ggufHeader, error) {
 	}
 	const maxKeys = 1 << 14
 	h := ggufHeader{metadata: object{}, perLayer: map[string][]int64{}, tensors: map[string]tensor{}}
-	tensors := r.readBoundedUint(8, maxTensors, "tensors")
-	keys := r.readBoundedUint(8, maxKeys, "metadata keys")
-	for ; keys > 0 && r.err == nil; keys-- {
+	tensorsLeft := r.readBoundedUint(8, maxTensors, "tensors")
+	keysLeft := r.readBoundedUint(8, maxKeys, "metadata keys")
+	for ; keysLeft > 0 && r.err == nil; keysLeft-- {
 		r.readKey(&h)
 	}
 	var dataEnd int64
-	for ; tensors > 0 && r.err == nil; tensors-- {
+	for ; tensorsLeft > 0 && r.err == nil; tensorsLeft-- {
 		name, t, end := r.readTensor()
 		h.tensors[name] = t
 		dataEnd = max(dataEnd, end)
@@ -109,7 +109,7 @@ func (r *ggufReader) readKey(h *ggufHeader) {
 	}
 }
 
-// ggufWidth is the size of a number or a boolean, and 0 for other types.
+// ggufWidth returns the size in bytes of a number or a boolean of the given type, and 0 for other types.
 func ggufWidth(kind uint64) int {
 	if widths := []int{1, 1, 2, 2, 4, 4, 4, 1, 0, 0, 8, 8, 8}; kind < uint64(len(widths)) {
 		return widths[kind]
@@ -117,7 +117,8 @@ func ggufWidth(kind uint64) int {
 	return 0
 }
 
-// readValue returns nil for floats, which no estimate needs.
+// readValue reads a value that is not an array. Integers become float64, as in decoded JSON. Floats are skipped and
+// returned as nil, because no estimate needs them.
 func (r *ggufReader) readValue(kind uint64) any {
 	switch kind {
 	case 0, 1, 2, 3, 4, 5: // unsigned and signed integers of 1, 2 and 4 bytes
@@ -138,7 +139,7 @@ func (r *ggufReader) readValue(kind uint64) any {
 	return nil
 }
 
-// readTensor also returns the offset at which the tensor's data ends.
+// readTensor reads a tensor's description. end is where its data ends, counted from the start of all tensors' data.
 func (r *ggufReader) readTensor() (name string, t tensor, end int64) {
 	name = r.readString()
 	for n := r.readBoundedUint(4, 4, "dimensions"); n > 0; n-- {
@@ -205,7 +206,7 @@ func (r *ggufReader) skip(n int64) {
 	const maxHeaderBytes = 64 << 20 // The largest vocabularies take 16 MiB.
 	r.offset += n
 	switch {
-	case r.err != nil:
+	case r.err != nil: // Keep the first error.
 	case r.offset > r.size:
 		r.err = truncated(r.offset, r.size)
 	case r.offset > maxHeaderBytes:

@@ -31,8 +31,9 @@ const (
 	storedIndexSize = 50_000 // The index is cut back to this many when it has twice as many.
 )
 
-// storedIndex holds the newest stored responses. It is appended to a file, because engines outlive the
-// server. An entry that is lost makes its response unreachable, never public.
+// storedIndex holds the newest stored responses. Its entries are also appended to a file, because engines outlive the
+// server. An entry that is lost makes its response unreachable, never public. Its methods take the file's directory;
+// with "" the index is kept only in memory.
 type storedIndex struct {
 	mu   sync.Mutex
 	byID map[string]*storedResponse // nil until the file has been read
@@ -86,6 +87,7 @@ func (s *storedIndex) add(dir string, r *storedResponse) error {
 	for _, r := range added {
 		s.byID[r.ID] = r
 		line, _ := json.Marshal(r) // It holds nothing that could fail.
+		// The newline comes first, so that an entry is never joined to a line that a crash has torn.
 		lines = append(append(lines, '\n'), line...)
 	}
 	if dir == "" {
@@ -120,7 +122,8 @@ func isResponsesPath(escaped string) bool {
 	return ok
 }
 
-// responseID is the stored response that a path names, if any.
+// responseID returns the ID of the stored response that a path names, or "". input_tokens and compact are endpoints,
+// not IDs.
 func responseID(escaped string) string {
 	rest, _ := responsesRoute(escaped)
 	if len(rest) == 0 || len(rest) == 1 && (rest[0] == "input_tokens" || rest[0] == "compact") {
@@ -191,7 +194,8 @@ func (x *exchange) indexResponse(document []byte) {
 	}
 }
 
-// indexResponseID must be called before the client can learn the ID.
+// indexResponseID records the caller's tenant as the owner of a new response. It must be called before the client can
+// learn the ID.
 func (x *exchange) indexResponseID(id string) {
 	const maxID = 256
 	if id == "" || x.indexed {

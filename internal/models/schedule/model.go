@@ -73,6 +73,7 @@ func (s *Scheduler) setModels(all []Model) {
 		x.StartTimeout = cmp.Or(x.StartTimeout, DefaultStartTimeout)
 		m := cmp.Or(old[x.Name], &model{conversations: map[uint64]*conversation{}})
 		if m.LaunchFingerprint != x.LaunchFingerprint || m.Class.Name != x.Class.Name {
+			// The model is new or is launched differently, so forget its measurements and drain its engines.
 			m.learned = learned{}
 			for _, e := range m.engines {
 				e.retired = true
@@ -142,7 +143,8 @@ func (m *model) memory() cost.Model {
 // fakeSwitchTime is what pausing a process is expected to take on fake GPUs.
 const fakeSwitchTime = 20 * time.Millisecond
 
-// timesOn returns the expected start, sleep, wake and reload times of the model on a worker.
+// timesOn returns the expected start, sleep, wake and reload times of the model on a worker. Measured times take
+// precedence over estimates. The first sleep is the slowest, so once it is measured it caps the estimate for later ones.
 func (m *model) timesOn(w *worker) cost.Times {
 	guess := m.Times
 	if w.Fake && !m.Memory.CanSleep {
@@ -160,7 +162,7 @@ func (m *model) timesOn(w *worker) cost.Times {
 	}
 }
 
-// updateAverage folds a new duration into a moving average.
+// updateAverage folds a new duration into a moving average, with a weight of 1/4. The first one replaces a mean of 0.
 func updateAverage(mean *time.Duration, took time.Duration) {
 	if took > 0 {
 		*mean = (3*cmp.Or(*mean, took) + took) / 4

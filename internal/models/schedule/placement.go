@@ -24,7 +24,8 @@ const (
 	tolerableInterference = 0.5 // Below this score an engine need not move.
 )
 
-// staysOnGPUs reports whether the engine is to stay on its GPUs.
+// staysOnGPUs reports whether the engine is to stay on its GPUs: it is usable, and no other engine is taking over from
+// it. A successor whose desired state is Cold (stopped) does not count.
 func (e *engine) staysOnGPUs() bool {
 	return e.usable() && (e.successor == nil || e.successor.desired == Cold)
 }
@@ -121,11 +122,16 @@ func (e *engine) interference() (sum float64) {
 }
 
 // missesSLO reports whether more than the given share of recent requests on one of the slot's GPUs missed an SLO.
+// One miss beyond that share is tolerated.
 func (sl slot) missesSLO(now work.Time, share float64) bool {
 	return slices.ContainsFunc(sl.devices(), func(d *device) bool { return d.sloMisses.recent(now) > 1+share*d.requests.recent(now) })
 }
 
-// overcrowded reports whether an engine and its neighbours would be served better on separate GPUs.
+// overcrowded reports whether an engine and its neighbours would be served better on separate GPUs. That is so if
+// a neighbour's model is in use, and one of these holds:
+//   - too many requests miss their SLOs;
+//   - one of the engines cannot wake unless another is stopped;
+//   - one of the engines is always busy.
 func (e *engine) overcrowded(now work.Time) bool {
 	return slices.ContainsFunc(e.devices(), func(d *device) bool {
 		others := e.neighbours(d)
@@ -148,14 +154,15 @@ func (e *engine) interferesLittle(now work.Time) bool {
 // is about to grant.
 //
 // It sets a timer for the end of either wait, and sets the class's startDeferred while it waits for a worker.
-func (s *Scheduler) coldStartCandidates(d waitingModel) (all []*engine) {
-	m, minInterference := d.model, math.Inf(1)
+func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
+	m, minInterference := waiting.model, math.Inf(1)
 	for _, w := range s.workers {
 		for _, gpus := range w.slots(m.class) {
 			if !s.accepts(w, m) || m.runsOn(gpus, nil) {
 				continue
 			}
-			if e := defaultEngine(gpus, m); !e.blockedByPinned() && (!d.extraReplica || e.interferesLittle(s.now)) {
+			e := defaultEngine(gpus, m)
+			if !e.blockedByPinned() && (!waiting.extraReplica || e.interferesLittle(s.now)) {
 				all = append(all, e)
 				minInterference = min(minInterference, e.interference())
 			}
@@ -166,23 +173,25 @@ func (s *Scheduler) coldStartCandidates(d waitingModel) (all []*engine) {
 	}
 
 	start := m.timesOn(all[0].worker).Start
-	// If every slot is crowded and the pool may still grant a worker, wait up to 5 s for it. d.due less the TTFT limit
-	// is about when the first request arrived.
-	if minInterference > tolerableInterference && m.class.awaitingGPUsSince == 0 &&
-		!s.dueOrSetTimer(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
+	// If every slot is crowded and the pool may still grant a worker, wait up to 5 s for it. waiting.due less the TTFT
+	// limit is about when the first request arrived.
+	poolMayGrantWorker := m.class.awaitingGPUsSince == 0
+	if minInterference > tolerableInterference && poolMayGrantWorker &&
+		!s.dueOrSetTimer(waiting.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
 		m.class.startDeferred = true
 		return nil
 	}
 
 	// Offer only the slots that are nearly the best, until the model is overdue by three start times.
 	return slices.DeleteFunc(all, func(e *engine) bool {
-		return e.interference() > minInterference+tolerableInterference/12 && !s.dueOrSetTimer(d.due.Add(3*start))
+		return e.interference() > minInterference+tolerableInterference/12 && !s.dueOrSetTimer(waiting.due.Add(3*start))
 	})
 }
 
-// isPackingTarget reports whether w is the worker of its class onto which a borrowing class's models should be packed,
-// when the borrower has no workers and cannot get any. The target is on the host with the most workers, because the
-// borrower's models need less host memory than multi-GPU models do.
+// isPackingTarget reports whether the models of another class, the borrower, should be packed onto w. A class is a set
+// of interchangeable workers. There is a target only if the borrower has no workers and cannot get any, and w's class has
+// more than two. The target is that class's worker on the host with the most workers, because the borrower's models need
+// less host memory than multi-GPU models do.
 func (w *worker) isPackingTarget(borrower *class) bool {
 	all := w.class.workers
 	return len(all) > 2 && len(borrower.workers) == 0 && borrower.awaitingGPUsSince != 0 &&

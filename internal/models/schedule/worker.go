@@ -7,7 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// worker is a task that holds GPUs and runs engines on them.
+// worker is a task that holds GPUs and runs engines (inference servers such as vLLM) on them. Interchangeable workers
+// form a class, which is autoscaled as a unit.
 //
 // Its host memory is accounted at two levels. w.hostMemory is the ledger of the workers under one memory limit, such as
 // a pod's. w.hostMemory.machine is the ledger of all workers on the physical machine, whose name is w.Host.
@@ -39,6 +40,7 @@ func (w *worker) schedulable() bool { return w.exitDeadline == 0 && !w.draining 
 
 func (w *worker) allGPUs() slot { return slot{w, 0, len(w.devices)} }
 
+// busy reports whether a model is waiting for one of the worker's GPUs, or one of its engines is busy.
 func (w *worker) busy() bool {
 	return w.allGPUs().contended() || slices.ContainsFunc(w.engines, (*engine).busy)
 }
@@ -79,22 +81,28 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	if !known {
 		// Share the ledger of a worker under the same memory limit. Otherwise open a new one, which shares only the
 		// machine ledger with the other workers on that machine.
-		h := &hostMemoryLedger{machine: &hostMemoryLedger{}}
+		ledger := &hostMemoryLedger{machine: &hostMemoryLedger{}}
 		for _, w := range s.workers {
 			if w.Host == ev.Host && w.MemoryLimitKey == ev.MemoryLimitKey {
-				h = w.hostMemory
+				ledger = w.hostMemory
 			} else if w.Host == ev.Host {
-				h.machine = w.hostMemory.machine
+				ledger.machine = w.hostMemory.machine
 			}
 		}
-		w := &worker{class: s.class(ev.Class), hostMemory: h, joinedAt: s.now, lastUsed: s.now, backoff: map[string]backoff{}}
+		w := &worker{
+			class:      s.class(ev.Class),
+			hostMemory: ledger,
+			joinedAt:   s.now,
+			lastUsed:   s.now,
+			backoff:    map[string]backoff{},
+		}
 		for range max(ev.Devices, 1) {
 			w.devices = append(w.devices, &device{})
 		}
 		s.workers = slices.Insert(s.workers, i, w)
-		h.workers = append(h.workers, w)
+		ledger.workers = append(ledger.workers, w)
 		w.class.workers = append(w.class.workers, w)
-		h.machine.workers = append(h.machine.workers, w)
+		ledger.machine.workers = append(ledger.machine.workers, w)
 	}
 
 	w := s.workers[i]
@@ -123,13 +131,13 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	for _, e := range slices.Clone(w.engines) {
 		s.removeEngine(e)
 	}
-	c := w.class
 	w.released = true
 	s.workers = without(s.workers, w)
-	c.workers = without(c.workers, w)
+	w.class.workers = without(w.class.workers, w)
 	w.hostMemory.workers = without(w.hostMemory.workers, w)
 	w.hostMemory.machine.workers = without(w.hostMemory.machine.workers, w)
 	for _, c := range s.classes {
+		// minSlots is 0 if the class has no requests and no pinned models.
 		if c.ownsOrBorrows(w) && s.minSlots(c) == 0 {
 			c.resetLoad(s.now) // A worker that is lost while idle is not replaced until a request comes.
 		}

@@ -38,7 +38,7 @@ type entry struct {
 	gpus        []int          // the GPU of each of its slices
 	borrowed    map[string]int // milli-GPUs borrowed, by lending pool
 	reclaimedAt work.Time      // when the lender began to reclaim them
-	shadow      shadowUsage    // its share of the estimate for dynamic mode
+	shadow      shadowUsage    // its share of the pool's shadow estimate; see syncPools
 
 	leased, woken int  // 1 if counted in the thrash detector's LeasedTasks and Woken, respectively
 	parkedByUser  bool // cleared when the task runs again
@@ -344,7 +344,7 @@ func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
 
 	s.migrate(e)
 	lg = NewLedger(e)
-	lg.movedSinceCheck = true
+	lg.movedSinceCheck = true // The flag is not saved, so assume that the thrash guard has a check due.
 	for i, v := range e.Pools()[:len(s.Ledger.Pools)] {
 		lg.pools[v.Name].restore(s.Ledger.Pools[i])
 	}

@@ -44,6 +44,7 @@ func (s *bookingAPI) listBookings(ctx context.Context, in *PageQuery) (*response
 }
 
 func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.BookingSpec }) (*response[apitype.Booking], error) {
+	// The tenant and the pool are resolved as for a task, which is all that this spec is for.
 	spec := work.Spec{Tenant: in.Body.Tenant, Pool: in.Body.Pool}
 	if err := s.resolveTenant(ctx, &spec); err != nil {
 		return nil, err
@@ -70,6 +71,7 @@ func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.B
 func (s *bookingAPI) deleteBooking(ctx context.Context, in *struct {
 	ID uint64 `path:"id" minimum:"1" doc:"ID of the booking"`
 }) (*struct{}, error) {
+	// The lookup is the ownership check: it fails for a booking outside the caller's scope.
 	if _, err := s.loop.Booking(scopeOf(ctx), in.ID); err != nil {
 		return nil, err
 	}

@@ -54,7 +54,8 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 	}
 	huma.Register(s.api, h, func(ctx context.Context, in *I) (*O, error) {
 		out, err := handle(ctx, in)
-		// After a failed commit, the handler may have read an empty state.
+		// If a journal commit fails, the event loop discards its state. The handler may then have read an empty state,
+		// so the loop's error overrides the handler's result.
 		if err := cmp.Or(s.loop.Err(), err); err != nil {
 			return nil, s.problemOf(ctx, err)
 		}

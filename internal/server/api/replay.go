@@ -43,9 +43,10 @@ func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	if begin < 0 {
 		return nil
 	}
+	// Make the live stream continue where the history ends, without sending the tail again.
 	a.resumeAt = apitype.Place{Epoch: epoch, At: begin + int64(len(history))}
 	a.tailBytes = 0
-	if begin > 0 { // The output may start inside an escape sequence.
+	if begin > 0 { // The output may start inside an escape sequence, so drop its first line.
 		history = history[bytes.IndexByte(history, '\n')+1:]
 	}
 	for chunk := range slices.Chunk(withoutQueries(history), apitype.StreamLimit/2) {

@@ -67,7 +67,8 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 	return respond(out, nil)
 }
 
-// visibleUsage filters a pool's usage for a caller. For a tenant, its own usage replaces the pool's totals.
+// visibleUsage filters a pool's usage for a caller. For a tenant, its own usage replaces the pool's totals. It
+// returns false if the tenant has no usage in the pool.
 func visibleUsage(p accounting.PoolUsage, c caller) (accounting.PoolUsage, bool) {
 	if c.seesAllTenants() {
 		return p, true
@@ -81,7 +82,8 @@ func visibleUsage(p accounting.PoolUsage, c caller) (accounting.PoolUsage, bool)
 	return p, true
 }
 
-// reportBuilder builds a report from the pools' daily usage.
+// reportBuilder builds a report from the pools' daily usage. The report compares the allocated GPU time with a static
+// baseline, in which the same tasks hold whole GPUs even while they are suspended.
 type reportBuilder struct {
 	from, to     int // day numbers, inclusive
 	now          work.Time

@@ -43,7 +43,7 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 		if err != nil {
 			return // Accept has written the response.
 		}
-		conn.SetReadLimit(apitype.StreamLimit + 1)
+		conn.SetReadLimit(apitype.StreamLimit + 1) // The extra byte is the channel.
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
 		c := socket{&apitype.Line{Conn: conn}, ctx}

@@ -36,7 +36,8 @@ func (m *Member) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (m *Member) setHandler(h http.Handler) { m.activeHandler.Store(&h) }
 
-// serveAs installs the handler of a follower, or of the leader if lag is nil. Its streams end with ctx.
+// serveAs installs the handler of a follower, or of the leader if lag is nil. The handler's requests, including
+// streams, are cancelled when ctx ends.
 func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 	local := m.Handler(l)
 	untilRoleEnds := func(next http.Handler) http.Handler {
@@ -69,6 +70,7 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 			return
 		}
 
+		// Task logs are on the site: the machine or Kubernetes cluster that runs the tasks.
 		canReadLogs := !m.OnlyLeaderWatchesSite && !m.remoteSite.Load()
 		if followerCanServe(r) && (canReadLogs || !strings.HasSuffix(r.URL.Path, "/logs")) {
 			local.ServeHTTP(w, r)

@@ -11,7 +11,7 @@ import (
 )
 
 // describeMove describes a fact (a journaled state change) about suspending, resuming, resizing or changing a task. It
-// returns "" for other facts.
+// returns "" for other facts. A move is a suspension (park), a resumption (wake), a resize or a migration.
 func describeMove(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.UtilisationClassified:
@@ -87,7 +87,7 @@ func describeMove(f engine.Fact) string {
 		return withReason(memberPrefix(f.Owner)+"is being resized to "+FormatSlices(f.Slices)+" in place", f.Reason)
 	case engine.Resized:
 		return memberPrefix(f.Owner) + "is resized"
-	case engine.ShadowDecision:
+	case engine.ShadowDecision: // The pool is in shadow (dry-run) mode, so the action was not taken.
 		return withReason("a dynamic pool would "+string(f.Move)+" it", f.Reason)
 	}
 	return ""

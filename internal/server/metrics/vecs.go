@@ -3,6 +3,9 @@ package metrics
 import "github.com/prometheus/client_golang/prometheus"
 
 // vecs holds the counters and histograms that are updated as events occur.
+//
+// In the metrics' names, a carve is the creation of a slice (a whole GPU, a MIG instance or a share of a GPU). A move is
+// the suspension (park), resumption (wake), resizing or migration of a task.
 type vecs struct {
 	submitted, rejected, ended, requeued           *prometheus.CounterVec
 	tenantSubmitted, tenantEnded, tenantPlaced     *prometheus.CounterVec

@@ -24,7 +24,7 @@ func NewJSONClient(kubeconfig string) (*JSONClient, error) {
 func (c *JSONClient) Where() string { return c.api.Config.Host }
 
 // Request makes one call, decodes the reply into response, and returns the HTTP status, or 0 if there was no reply.
-// body and response may be nil.
+// Any success is reported as 200. body and response may be nil.
 func (c *JSONClient) Request(ctx context.Context, method, path string, body, response any) (int, error) {
 	r := c.api.Verb(method).RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON)
 	if body != nil {

@@ -19,7 +19,7 @@ import (
 // mpsDeadline limits the total time spent on MPS control commands before a signal is sent.
 const mpsDeadline = 5 * time.Second
 
-// terminateMPSClients ends the GPU work of the member's processes that sig is about to kill. A client that
+// terminateMPSClients ends the GPU work of the task's processes that sig is about to kill. A client that
 // dies with work in flight can leave the MPS server and its other clients in an undefined state, unless
 // terminate_client has returned first (NVIDIA's MPS guide, "Client Early Termination"). A process that
 // handles the signal keeps its CUDA context, so that it can write a checkpoint.
@@ -44,7 +44,8 @@ func (s *shim) terminateMPSClients(sig syscall.Signal, recipients func(syscall.S
 	}
 }
 
-// stopRecipients lists the processes that signalAll reaches.
+// stopRecipients lists the processes that a stop signal reaches (see signalAll): all descendants of the shim, which
+// supervises the task, or only the program's first process (the leader).
 func (s *shim) stopRecipients(sig syscall.Signal) []int {
 	switch {
 	case !s.leaderOnly(sig):
@@ -56,7 +57,8 @@ func (s *shim) stopRecipients(sig syscall.Signal) []int {
 	return []int{first}
 }
 
-// signalRecipients lists the processes that a signal from the task's user reaches.
+// signalRecipients lists the processes that a signal from the task's user reaches. Outside a container, they are the
+// program's process group.
 func (s *shim) signalRecipients(sig syscall.Signal) []int {
 	if s.launch.Container != nil {
 		return s.stopRecipients(sig)

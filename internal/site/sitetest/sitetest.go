@@ -39,26 +39,46 @@ type Fixture struct {
 type Check struct {
 	Name      string
 	Supported func(Fixture) bool // reports whether the site supports this check
-	Run       func(ctx context.Context, p Fixture) error
+	Run       func(ctx context.Context, f Fixture) error
 }
 
 // Checks returns all conformance tests.
 func Checks() []Check {
 	always := func(Fixture) bool { return true }
-	suspends := func(p Fixture) bool { return !p.WholeGPUsOnly }
+	suspends := func(f Fixture) bool { return !f.WholeGPUsOnly }
 	return []Check{
 		{"repeated requests are idempotent", always, withHarness(checkIdempotence)},
 		{"stale requests are rejected", always, withHarness(checkStaleRequests)},
 		{"a stopped program never starts", always, withHarness(checkStopBeforeStart)},
-		{"a failed stop frees no slices", func(p Fixture) bool { return p.SetRunnerBroken != nil }, withHarness(checkErrorsFreeNothing)},
+		{
+			"a failed stop frees no slices",
+			func(f Fixture) bool { return f.SetRunnerBroken != nil },
+			withHarness(checkErrorsFreeNothing),
+		},
 		{"slices are held until they are freed", suspends, withHarness(checkSlicesHeldUntilFreed)},
-		{"an unreachable host keeps its programs", func(p Fixture) bool { return p.SetUnreachable != nil }, withHarness(checkUnreachableHost)},
-		{"a partial inventory is marked", func(p Fixture) bool { return p.PartialInventory != nil }, withHarness(checkPartialInventory)},
-		{"a missing program is reported as lost", func(p Fixture) bool { return p.LoseProgram != nil }, withHarness(checkLostProgram)},
+		{
+			"an unreachable host keeps its programs",
+			func(f Fixture) bool { return f.SetUnreachable != nil },
+			withHarness(checkUnreachableHost),
+		},
+		{
+			"a partial inventory is marked",
+			func(f Fixture) bool { return f.PartialInventory != nil },
+			withHarness(checkPartialInventory),
+		},
+		{
+			"a missing program is reported as lost",
+			func(f Fixture) bool { return f.LoseProgram != nil },
+			withHarness(checkLostProgram),
+		},
 		{"an unstored exit is reported again", always, withHarness(checkUnstoredExit)},
 		{"a program keeps its identity when its slices change", suspends, withHarness(checkResumeOnNewSlices)},
 		{"auxiliary programs share a lease", always, withHarness(checkAuxiliaryPrograms)},
-		{"a slow start reports progress", func(p Fixture) bool { return p.SetStartDelay != nil }, withHarness(checkSlowStart)},
+		{
+			"a slow start reports progress",
+			func(f Fixture) bool { return f.SetStartDelay != nil },
+			withHarness(checkSlowStart),
+		},
 	}
 }
 
@@ -68,11 +88,11 @@ func Run(t *testing.T, wrap func(*testing.T, func(*testing.T)), open func(*testi
 	for _, c := range Checks() {
 		t.Run(c.Name, func(t *testing.T) {
 			wrap(t, func(t *testing.T) {
-				p := open(t)
-				if !c.Supported(p) {
+				f := open(t)
+				if !c.Supported(f) {
 					t.Skip("the site does not support this check")
 				}
-				if err := c.Run(t.Context(), p); err != nil {
+				if err := c.Run(t.Context(), f); err != nil {
 					t.Error(err)
 				}
 			})
@@ -99,8 +119,8 @@ type violation struct{ error }
 
 // withHarness turns a check into a function that returns its violation.
 func withHarness(check func(*harness)) func(context.Context, Fixture) error {
-	return func(ctx context.Context, p Fixture) (err error) {
-		h := &harness{Fixture: p, ctx: ctx}
+	return func(ctx context.Context, f Fixture) (err error) {
+		h := &harness{Fixture: f, ctx: ctx}
 		h.watch()
 		defer func() {
 			r := recover()
@@ -165,44 +185,45 @@ func (h *harness) sliceRequest(do work.Action, o work.Owner, milli int) work.Com
 
 // programRequest builds a request for a program on an owner's slices.
 func (h *harness) programRequest(do work.Action, o work.Owner, command []string) work.Command {
-	w := h.sliceRequest(do, o, 500)
-	w.SlicesOwner = o
-	w.Devices = []string{h.hosts[0].GPUs[0].ID}
-	w.Spec = &work.Spec{Tenant: "a", Pool: "p", Command: command}
-	return w
+	req := h.sliceRequest(do, o, 500)
+	req.SlicesOwner = o
+	req.Devices = []string{h.hosts[0].GPUs[0].ID}
+	req.Spec = &work.Spec{Tenant: "a", Pool: "p", Command: command}
+	return req
 }
 
 // expectDone sends requests that must succeed.
 func (h *harness) expectDone(all ...work.Command) {
-	for _, w := range all {
-		x := h.send(w)
-		h.require(x.kind == "done", "%s %s: want success, got %q: %v", w.Action, w.Owner, x.kind, x.err)
+	for _, req := range all {
+		x := h.send(req)
+		h.require(x.kind == "done", "%s %s: want success, got %q: %v", req.Action, req.Owner, x.kind, x.err)
 	}
 }
 
 // expectFailed sends a request that must be accepted and then fail.
-func (h *harness) expectFailed(reason string, w work.Command) {
-	x := h.send(w)
-	h.require(x.kind == "failed", "%s %s was %s; want it to fail, as %s", w.Action, w.Owner, x.kind, reason)
+func (h *harness) expectFailed(reason string, req work.Command) {
+	x := h.send(req)
+	h.require(x.kind == "failed", "%s %s was %s; want it to fail, as %s", req.Action, req.Owner, x.kind, reason)
 }
 
 // expectStale sends requests that must be rejected as stale.
 func (h *harness) expectStale(all ...work.Command) {
-	for _, w := range all {
-		h.require(h.Site.EnqueueCommand(w) != nil, "%s %s of revision %d was accepted, want it rejected as stale",
-			w.Action, w.Owner, w.Revision)
+	for _, req := range all {
+		h.require(h.Site.EnqueueCommand(req) != nil, "%s %s of revision %d was accepted, want it rejected as stale",
+			req.Action, req.Owner, req.Revision)
 	}
 }
 
-func (h *harness) send(w work.Command) report {
+// send enqueues a request, which the site must accept, and waits for its result.
+func (h *harness) send(req work.Command) report {
 	from := h.recorder.count()
-	err := h.Site.EnqueueCommand(w)
-	h.require(err == nil, "%s %s was rejected: %v", w.Action, w.Owner, err)
-	return h.awaitReport(from, fmt.Sprintf("answer to %s %s", w.Action, w.Owner), func(x report) bool {
+	err := h.Site.EnqueueCommand(req)
+	h.require(err == nil, "%s %s was rejected: %v", req.Action, req.Owner, err)
+	return h.awaitReport(from, fmt.Sprintf("answer to %s %s", req.Action, req.Owner), func(x report) bool {
 		return x.kind != "progress" &&
-			x.command.Action == w.Action &&
-			x.command.Owner == w.Owner &&
-			x.command.ProgramIndex == w.ProgramIndex
+			x.command.Action == req.Action &&
+			x.command.Owner == req.Owner &&
+			x.command.ProgramIndex == req.ProgramIndex
 	})
 }
 

@@ -21,7 +21,7 @@ type Inventory struct {
 	health    map[int]GPUHealthChanged
 	faults    map[int]GPUFaults
 	downSince map[int]work.Time // by host; only hosts that are down
-	dirty     []int             // see MarkDirty
+	dirty     []int             // GPUs whose leases must be reconciled with their health
 }
 
 // New returns an empty inventory that maintains the hosts and GPUs of c.
@@ -138,7 +138,7 @@ func (inv *Inventory) Restore(hosts []Host, d Devices) {
 	for i, h := range hosts {
 		inv.cluster.SetHost(i, h.Info, h.Pool, h.GPUs)
 		inv.cluster.SetUsable(i, h.Up, false) // false: it is not cordoned
-		if !h.Up && h.Info.Name != "" {
+		if !h.Up && h.Info.Name != "" {       // A host without a name has been removed.
 			inv.downSince[i] = h.DownSince
 		}
 	}
@@ -186,7 +186,7 @@ type (
 	}
 
 	// GPUHealthChanged states the complete health record of a GPU. The inventory and its snapshots store the latest one
-	// as the GPU's current state.
+	// as the GPU's current state. A verdict is a request by an operator or a driver, such as to cordon or drain the GPU.
 	GPUHealthChanged struct {
 		GPU              int        `json:"gpu"`
 		Health           gpu.Health `json:"health"`
@@ -207,7 +207,8 @@ type (
 		Sharing string `json:"sharing,omitempty"`
 	}
 
-	// NodeSetChanged states the hosts of a node set, sorted. Without hosts the set is dropped.
+	// NodeSetChanged states the hosts of a node set, sorted. A node set is a group of hosts that a request can name.
+	// Without hosts the set is dropped.
 	NodeSetChanged struct {
 		Name  string   `json:"name"`
 		Hosts []string `json:"hosts,omitempty"`

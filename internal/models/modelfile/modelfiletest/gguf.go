@@ -41,7 +41,7 @@ func writeGGUF(t testing.TB, path string, tensors []tensor, texts map[string]str
 		u64(int64(len(s)))
 		b = append(b, s...)
 	}
-	u32(3)
+	u32(3) // the version
 	u64(int64(len(tensors)))
 	u64(int64(len(texts) + len(numbers)))
 	for _, key := range slices.Sorted(maps.Keys(texts)) {
@@ -63,6 +63,7 @@ func writeGGUF(t testing.TB, path string, tensors []tensor, texts map[string]str
 		}
 		u32(typeF16)
 		u64(offset)
+		// An element takes 2 bytes, and each tensor is padded to the alignment.
 		offset += (2*tensor.elements() + alignment - 1) / alignment * alignment
 	}
 	b = append(b, make([]byte, (alignment-len(b)%alignment)%alignment)...)

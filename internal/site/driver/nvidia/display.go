@@ -30,7 +30,9 @@ func isIgnored(p protocol.Process, patterns []string) bool {
 		byTruncatedComm := len(comm) == commLength && strings.HasPrefix(pattern, comm)
 		return byComm || byArgv0 || byTruncatedComm
 	}
-	desktop := p.Graphics && p.UsedMiB <= maxDesktopMiB || p.UsedMiB > 0 && p.UsedMiB < negligibleMiB
+	// UsedMiB is -1 if NVML does not report it, so a graphics process of unknown size counts as part of the desktop.
+	desktop := p.Graphics && p.UsedMiB <= maxDesktopMiB ||
+		p.UsedMiB > 0 && p.UsedMiB < negligibleMiB
 	return (desktop || slices.ContainsFunc(patterns, matches)) && !startedByUs(p.PID)
 }
 

@@ -25,16 +25,16 @@ const (
 func (in *Intake) dueForExplanation() (due []*podTask) {
 	stale := time.Now().Add(-explainEvery)
 	for _, g := range in.groups { // map order is irrelevant: they are sorted
-		for _, k := range g.tasks {
+		for _, task := range g.tasks {
 			// Skip tasks that are not queued, lack pods, or were explained recently.
-			if !k.Queued || !k.incompleteSince.IsZero() || k.explainedAt.After(stale) {
+			if !task.Queued || !task.incompleteSince.IsZero() || task.explainedAt.After(stale) {
 				continue
 			}
 			// Insert the task in order, and keep only the first maxExplainedPerTick.
-			at, _ := slices.BinarySearchFunc(due, k, func(a, b *podTask) int {
+			at, _ := slices.BinarySearchFunc(due, task, func(a, b *podTask) int {
 				return cmp.Or(a.explainedAt.Compare(b.explainedAt), cmp.Compare(b.Task, a.Task))
 			})
-			due = slices.Insert(due, at, k)
+			due = slices.Insert(due, at, task)
 			due = due[:min(len(due), maxExplainedPerTick)]
 		}
 	}
@@ -47,15 +47,15 @@ func (in *Intake) explain(tasks []*podTask) {
 		return
 	}
 	ids := make([]work.TaskID, len(tasks))
-	for i, k := range tasks {
-		ids[i] = k.Task
-		k.explainedAt = time.Now()
+	for i, task := range tasks {
+		ids[i] = task.Task
+		task.explainedAt = time.Now()
 	}
 	reasons := in.q.PendingReasons(ids)
-	for _, k := range tasks {
-		pods, _ := in.Pods.GatedPodsOf(k.TaskPods)
+	for _, task := range tasks {
+		pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
 		for _, p := range pods {
-			if text := reasons[k.Task]; text != "" {
+			if text := reasons[task.Task]; text != "" {
 				in.recordEvent(p, text)
 			}
 		}

@@ -16,15 +16,15 @@ import (
 )
 
 // With NVIDIA's DRA driver in place of the device plugin, a node's GPUs are in ResourceSlices. Pods still request
-// nvidia.com/gpu, or claim devices by a template. gpupool chooses MIG instances itself, and whole GPUs with
-// kubernetes.exact_devices. Otherwise kube-scheduler chooses them, and gpupool only counts.
+// nvidia.com/gpu, or claim devices by a template. gpupool always chooses MIG instances itself. It chooses whole GPUs only
+// if kubernetes.exact_devices is set. Otherwise kube-scheduler chooses those, and gpupool only counts them.
 
 // allocation is the devices of a ResourceClaim, and the pods that it is reserved for.
 type allocation struct {
 	namespace            string
 	devices              []string
 	pods                 []resourcev1.ResourceClaimConsumerReference
-	fromExtendedResource bool // kube-scheduler created it for a limit of nvidia.com/gpu, which is counted instead
+	fromExtendedResource bool // kube-scheduler created it for a pod's nvidia.com/gpu limit, so only that limit is counted
 }
 
 // UpdateResourceClaim records which devices a claim has.
@@ -90,6 +90,7 @@ func (inv *Inventory) GPUsOfClaim(claim resourcev1.DeviceClaim) podinfo.ClaimedG
 			out.KubeSchedulerChooses = out.KubeSchedulerChooses || len(claim.Constraints) > 0
 			continue
 		}
+		// A request has either alternatives (FirstAvailable) or one exact form, which is treated as the only alternative.
 		choices, maxCount := r.FirstAvailable, 0
 		if x := r.Exactly; x != nil && (x.AdminAccess == nil || !*x.AdminAccess) { // Admin access does not consume a device.
 			choices = []resourcev1.DeviceSubRequest{{DeviceClassName: x.DeviceClassName, AllocationMode: x.AllocationMode, Count: x.Count}}
@@ -178,7 +179,7 @@ func (inv *Inventory) AllocatedMilli() map[types.UID]int {
 func (inv *Inventory) ChosenDevices(s runner.Spec) (names []string) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	if n := inv.byName[s.Host]; n == nil || n.rawDRANode == nil {
+	if n := inv.byName[s.Host]; n == nil || n.rawDRANode == nil { // The node is unknown, or uses the device plugin.
 		return nil
 	}
 	for _, id := range s.Devices {
@@ -189,8 +190,8 @@ func (inv *Inventory) ChosenDevices(s runner.Spec) (names []string) {
 	return names
 }
 
-// CheckUnallocated returns an error if another pod's claim overlaps some devices. A claim keeps its
-// devices a moment longer than its pod.
+// CheckUnallocated returns an error if another pod's claim overlaps any of the given devices. That can happen because a
+// claim keeps its devices a moment longer than its pod.
 func (inv *Inventory) CheckUnallocated(node string, devices []string, pod types.UID) error {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -221,7 +222,7 @@ func (inv *Inventory) ClaimsOfSinglePods() (all []PodClaim) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for _, nodeClaims := range inv.allocated { // map order is irrelevant: the result is unordered
-		for name, a := range nodeClaims { // map order is irrelevant: as above
+		for name, a := range nodeClaims { // map order is irrelevant: the result is unordered
 			if len(a.pods) == 1 {
 				all = append(all, PodClaim{a.namespace, path.Base(name), a.pods[0].UID})
 			}

@@ -11,7 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 )
 
-// script is a running network.sh or node.sh.
+// script is a running network.sh or node.sh. Each sets up Linux namespaces, prints a PID, and keeps the namespaces until
+// its stdin is closed. Meanwhile node.sh runs each line of its stdin as a command, and prints the exit code.
 type script struct {
 	pid int // of the process that holds the namespaces
 	log string
@@ -20,7 +21,7 @@ type script struct {
 	out *bufio.Reader
 }
 
-// startScript waits until the script has set up its namespaces.
+// startScript starts a script and waits until it has set up its namespaces. Its stderr is appended to the file log.
 func startScript(log string, argv ...string) (*script, error) {
 	stderr, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -99,13 +99,13 @@ func Decode(text []byte) (*Object, error) {
 // State says whether the object still creates pods. One that gpupool has suspended counts as active, because
 // gpupool will resume it.
 func (o *Object) State() State {
-	_, stopped := o.Metadata.Annotations[AnnotationStopped]
+	_, stopped := o.Metadata.Annotations[AnnotationStopped] // Kubeflow sets it to stop a notebook.
 	switch s := o.kind.State(); {
 	case o.gone || o.Metadata.DeletionTimestamp != nil:
 		return Failed
 	case stopped:
 		return Suspended
-	case s == Suspended && o.ResumeField() != nil:
+	case s == Suspended && o.ResumeField() != nil: // gpupool has suspended it.
 		return Active
 	default:
 		return s
@@ -130,27 +130,27 @@ func (o *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time)
 	var top, gangOwner *Object // gangOwner is the highest owner that has set w.Gang.
 	ref := metav1.GetControllerOf(p)
 	for depth := 0; ref != nil && depth < maxDepth; depth++ {
-		x, err := o.object(ctx, p.Namespace, ref, since)
+		owner, err := o.object(ctx, p.Namespace, ref, since)
 		if err != nil {
 			return w, err
 		}
 		if depth == 0 {
-			w.noteController(x, ref)
+			w.noteController(owner, ref)
 		}
 		// An owner of unknown kind defines the gang only if it controls the pod directly.
-		isReadableController := depth == 0 && !x.forbidden && !x.gone
-		if x.known || isReadableController {
-			w.Gang, gangOwner = x.kind.Gang(p, w.Gang), x
+		isReadableController := depth == 0 && !owner.forbidden && !owner.gone
+		if owner.known || isReadableController {
+			w.Gang, gangOwner = owner.kind.Gang(p, w.Gang), owner
 		}
 		w.Name = ref.Kind + "/" + ref.Name
 		if ref.Kind != "CronJob" { // Each Job of a CronJob is a separate workload, and takes only the CronJob's name.
-			w.Path = x.path
+			w.Path = owner.path
 			w.UID = ref.UID
-			w.State = x.State()
-			top = x
+			w.State = owner.State()
+			top = owner
 			w.Ref = corev1.ObjectReference{APIVersion: ref.APIVersion, Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name, UID: ref.UID}
 		}
-		ref = metav1.GetControllerOfNoCopy(&x.Metadata)
+		ref = metav1.GetControllerOfNoCopy(&owner.Metadata)
 	}
 
 	if gangOwner != nil && gangOwner != top {

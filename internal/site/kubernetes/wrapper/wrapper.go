@@ -67,7 +67,8 @@ func Wrap(p *corev1.Pod, s runner.Spec) {
 	case !container.Stdin:
 		script += " </dev/null"
 	}
-	// Some shells do not pass on variables whose names they cannot use themselves, such as a.b.
+	// Some shells do not pass on variables whose names they cannot use themselves, such as a.b. Those are set again
+	// with env(1).
 	var nonShellVars []string
 	shellName := regexp.MustCompile(`^[A-Za-z_]\w*$`)
 	for _, v := range container.Env {
@@ -88,7 +89,8 @@ func Wrap(p *corev1.Pod, s runner.Spec) {
 	// uses the host's network, and needs none.
 	p.Annotations[Annotation] = "0"
 	if !p.Spec.HostPID {
-		// As process 1, the program would ignore every signal that it does not handle.
+		// Sharing the PID namespace keeps the program from being process 1, which ignores every signal that it does not
+		// handle.
 		p.Spec.ShareProcessNamespace = new(true)
 		p.Annotations[Annotation] = fmt.Sprint(len(s.Gang.Hosts))
 	}

@@ -38,15 +38,17 @@ func testStopSignalSentOnce(s *suite) {
 	if got := s.awaitFile("heard"); got != "USR1" {
 		s.Errorf("it received %q, want only USR1 before the kill", got)
 	}
+
 	s.must(os.Remove(signalLog))
 	id = s.startSleeper(traps("exit 9"))
 	s.stop(id, time.Hour, "USR1")
 	s.awaitFile("heard")
+	// s.open returns a second runner on the same state, as after a server restart.
 	s.must(s.open().Stop(s.ctx, id, time.Hour, ""))
 	s.expectExit(id, 9, "")
 }
 
-// The chosen signal is also used after a server restart, and for a suspended member.
+// The chosen signal is also used after a server restart, and for a suspended program.
 func testStopSignalAfterRestart(s *suite) {
 	id := s.startSleeper("trap 'exit 7' USR1; trap 'exit 8' TERM")
 	s.must(s.open().Stop(s.ctx, id, time.Hour, "USR1"))

@@ -22,9 +22,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
 )
 
-// ExecSpec describes how to set up and execute a task's program. The shim's subcommands "enter" (local processes) and
-// "home" (pods) read it from descriptor 3. They drop privileges before resolving any path: root could reveal files that
-// are hidden from the user, and NFS with root squashing may deny root the user's own files.
+// ExecSpec describes how to set up and execute a task's program. Two subcommands of the shim (the program's supervisor)
+// read it from descriptor 3: "enter" for local processes, and "home" for pods. They drop privileges before resolving any
+// path: root could reveal files that are hidden from the user, and NFS with root squashing may deny root the user's own
+// files.
 type ExecSpec struct {
 	Command          []string              `json:"command"`
 	Dir              string                `json:"dir"`
@@ -74,16 +75,15 @@ type BatchSetup struct {
 	Scripts []work.Script    `json:"scripts,omitempty"`
 }
 
-// BatchSetupOf returns the output files and scripts of a member.
+// BatchSetupOf returns the output files and scripts of a task, or of one member of a gang.
 func BatchSetupOf(s runner.Spec) BatchSetup {
 	b := BatchSetup{Scripts: s.Scripts}
 	if !s.Redirected() {
 		return b
 	}
-	// A later attempt continues the output of the earlier ones.
 	b.Output = s.OutputFile
 	b.Error = s.ErrorFile
-	b.Append = s.AppendOutput || s.ID.Epoch > 1
+	b.Append = s.AppendOutput || s.ID.Epoch > 1 // A later attempt continues the output of the earlier ones.
 	b.Names = work.OutputNames{
 		Task:   work.TaskID(s.ID.Task),
 		Array:  work.TaskID(s.ID.Task),

@@ -171,7 +171,7 @@ type Profile struct {
 	SMs          int         `json:"sms"`
 	MemoryMiB    int64       `json:"memory_mib"`
 	Placements   []Placement `json:"places,omitempty"` // some drivers list none while MIG is off
-	Attr         string      `json:"attr,omitempty"`
+	Attr         string      `json:"attr,omitempty"`   // the variant, such as "me" in 1g.10gb+me; "" for a plain profile
 }
 
 // Placement is a range of memory slices that an instance of a profile may occupy.
