@@ -57,6 +57,8 @@ const (
 
 // Classify classifies a task, given its previous class. For hysteresis, a light or hot task keeps its class until it
 // crosses TargetUtilisation. By default, a task becomes light at 60 % or less, and stays light up to 70 %.
+//
+// Light is judged by the p95 over the whole window (Horizon), and hot by the median over the last minSustained.
 func (t Thresholds) Classify(w *Window, now work.Time, previous Utilisation) Utilisation {
 	if w.LastSampleAt() == 0 || w.unknown || w.LastSampleAt() < now-work.Time(time.Minute) { // no recent measurement
 		return Utilisation{Kind: Unknown, Since: now}
@@ -95,9 +97,9 @@ func (t Thresholds) Classify(w *Window, now work.Time, previous Utilisation) Uti
 // journaled. Memory use counts as changed once it has grown by more than 25 %, the headroom that the scheduler leaves
 // when it shrinks a task's GPU share.
 func (u Utilisation) Changed(previous Utilisation) bool {
-	const step = 0.1
+	const minComputeChange = 0.1
 	return u.Kind != previous.Kind ||
 		u.Kind == Idle && u.Since != previous.Since || // a new idle period
 		u.MemMiB > previous.MemMiB*5/4 ||
-		u.Kind == Light && (u.Compute > previous.Compute+step || u.Compute < previous.Compute-step)
+		u.Kind == Light && (u.Compute > previous.Compute+minComputeChange || u.Compute < previous.Compute-minComputeChange)
 }

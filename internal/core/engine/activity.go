@@ -32,8 +32,9 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 	case ev.PendingRequest != "":
 		ip.emit(WakeRequested{Task: t.ID, By: ev.PendingRequest})
 	case t.window != nil && t.window.IdleSince() != 0 && ip.activityDefersIdle(t):
-		// No request is blocked, but the task counted as idle, which this activity would have prevented. Unlike
-		// GPUsIdleSince, IdleSince takes non-GPU activity into account.
+		// No request is blocked, but the task would not have counted as idle if this activity had arrived earlier, so
+		// wake it. IdleSince is 0 unless the task is idle. Unlike GPUsIdleSince, it takes non-GPU activity into
+		// account.
 		ip.emit(WakeRequested{Task: t.ID, By: "its user, who returned while it was being parked"})
 	}
 }

@@ -55,8 +55,11 @@ func (c Config) withDefaults() Config {
 
 // Engine routes events to policies and facts to stores (docs/adr/022-engine-components.md). It is
 // not safe for concurrent use.
+//
+// A lease is a task's allocation from one placement. An external lease holds GPUs for a program that a client runs
+// itself. A booking is an advance reservation of GPUs. A parked task is suspended, and its GPUs are lent to others.
 type Engine struct {
-	step
+	step // the time, the shared indexes and the output of the current Step
 
 	// Stores own the durable state. Each applies its facts and snapshots itself; none can emit a fact.
 	inventory *inventory.Inventory
@@ -227,7 +230,8 @@ func (e *Engine) Step(now work.Time, ev Event) Output {
 	ev.apply(e)
 	e.hardware.reconcileHealth()
 
-	// Schedule at least once. A preemption can end a task, so repeat while on-end commands remain to be submitted.
+	// Schedule at least once. A task may have an on-end command, which is submitted as a new task when it ends.
+	// Scheduling can end a task by preempting it, so repeat until no such command is due.
 	for again := true; again; again = !e.taskStore.onEndDue.empty() {
 		e.taskControl.cancelUnsatisfiable()
 		e.admission.submitOnEnd()
@@ -246,7 +250,8 @@ func (st *step) emit(f Fact) {
 	st.record(f)
 }
 
-// record applies a fact. The pass triggers come first because they need the state before the change.
+// record applies a fact. passTriggers, which decides whether a pool needs a scheduling pass, sees the fact first
+// because it needs the state before the change.
 func (e *Engine) record(f Fact) {
 	e.passTriggers.observe(f)
 	e.apply(f)
@@ -324,7 +329,7 @@ func (e *Engine) apply(fact Fact) {
 // resendAfterRecovery repeats every command that may have been lost in a restart or a failover.
 func (e *Engine) resendAfterRecovery() {
 	for _, l := range e.leases.sorted() {
-		if l.Expires != 0 && !l.Closing {
+		if l.Expires != 0 && !l.Closing { // Only external leases expire.
 			e.externalLeases.extend(l)
 		}
 		for i := range l.Parts {
@@ -358,7 +363,8 @@ func (e *Engine) Replay(at work.Time, f Fact) (err error) {
 			err = fmt.Errorf("fact %s is inconsistent with the state (%v): the journal is damaged or out of order", f.Kind(), r)
 		}
 	}()
-	e.recoveryGraceEnd = never
+	e.recoveryGraceEnd = never // The next Step starts the grace period.
+
 	if at > e.now { // timers that were due have fired, and their results are in the journal
 		e.now = at
 		for e.timers.Due(at) {

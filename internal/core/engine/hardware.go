@@ -15,6 +15,9 @@ import (
 
 // hardware reconciles the inventory with what drivers report, and leases with the health of their
 // hosts and GPUs (health.go).
+//
+// A lease is a task's allocation, with one part for each gang member. A verdict is a driver's or an operator's ruling
+// on a GPU, such as broken or cordoned. A parked task is suspended, and its GPUs are lent to others.
 type hardware struct {
 	*step
 	inventory  *inventory.Inventory
@@ -54,7 +57,7 @@ func (hw *hardware) sync(ev Inventory) error {
 			if h.Up {
 				hw.markDown(h.Number, work.Reasonf(work.HostUnreachable, "host %s is unreachable: its tasks keep running", name))
 			}
-		case !ev.Partial:
+		case !ev.Partial: // A full report omits the host, so it is gone.
 			hw.handleLostHost(h.Number, work.Reasonf(work.HostLost, "driver %s no longer reports host %s", ev.Site, name))
 			if p := hw.pools.byName[h.Pool]; p != nil && p.HasEphemeralHosts() && !hw.hasOperatorVerdict(h) {
 				hw.purgeHost(h.Number, "its node was deleted")
@@ -233,7 +236,7 @@ func (hw *hardware) resendHostCommands(host int) {
 // markDown marks a host as unreachable. Its tasks keep running, and its closing leases stop waiting for it.
 func (hw *hardware) markDown(n int, reason work.Reason) {
 	hw.moveUnbound(n)
-	hw.emit(HostAvailabilityChanged{Host: n, Reason: reason})
+	hw.emit(HostAvailabilityChanged{Host: n, Reason: reason}) // Up is false.
 	for _, l := range hw.leases.leasesOnHost(n) {
 		if l.Closing {
 			hw.lifecycle.finishClose(l)
@@ -249,8 +252,8 @@ func (hw *hardware) handleLostHost(n int, reason work.Reason) {
 	for _, l := range hw.leases.leasesOnHost(n) {
 		survivor := slices.IndexFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && hw.cluster.Hosts[p.Host].Up })
 		switch {
-		case l.Closing:
-		case l.task.Spec.InferredGang && survivor >= 0: // Such a gang continues with its remaining members.
+		case l.Closing: // It needs no second close.
+		case l.task.Spec.InferredGang && survivor >= 0: // Pods that were grouped heuristically may outlive each other.
 			hw.retireMembers(l, n, l.Parts[survivor].Host)
 		default:
 			hw.lifecycle.closeLost(l, reason)
@@ -258,18 +261,17 @@ func (hw *hardware) handleLostHost(n int, reason work.Reason) {
 	}
 }
 
-// retireMembers ends the members on a lost host without failing the task, for gangs that tolerate that; their
-// replacements become new tasks. An open lease must not contain freed parts, so each member keeps an empty allocation
-// on the placeholder host.
-func (hw *hardware) retireMembers(l *Lease, lost, placeholder int) {
+// retireMembers ends the gang members on lostHost without failing the task. Their replacements become new tasks. An
+// open lease must not contain freed parts, so each ended member keeps an empty allocation on survivingHost.
+func (hw *hardware) retireMembers(l *Lease, lostHost, survivingHost int) {
 	for i, p := range l.Parts {
-		if p.Host != lost {
+		if p.Host != lostHost {
 			continue
 		}
 		if p.Phase.live() {
 			hw.emit(Exited{Owner: l.owner(i)})
 		}
-		hw.emit(PodBindingChanged{l.owner(i), work.Part{Host: placeholder}})
+		hw.emit(PodBindingChanged{l.owner(i), work.Part{Host: survivingHost}})
 	}
 }
 

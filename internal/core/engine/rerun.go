@@ -47,8 +47,8 @@ func (ad *admission) newestRerun(t *Task) *Task {
 	return t
 }
 
-// planRerun prepares the resubmission of an ended task. With wholeArray it includes all failed and expired tasks
-// of its array, which keep their indices and their limit.
+// planRerun prepares the resubmission of an ended task. With wholeArray it includes all failed and expired tasks of its
+// job array. They keep their indices, and the array's limit on how many run at once.
 func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	switch {
 	case t.Spec.IsExternalLease():
@@ -126,6 +126,7 @@ func (ad *admission) rerunnable(t *Task, wholeArray bool) (out []*Task, err erro
 			t.ID, t.State)
 	}
 	for _, id := range ad.arrays[t.Array].tasks {
+		// If the newest rerun still has a RerunTask, it was rerun by a task that is no longer retained.
 		if x := ad.newestRerun(ad.tasks[id]); x.RerunTask == 0 && x.State.Rerunnable(x.Reason.Code) {
 			out = append(out, x)
 		}

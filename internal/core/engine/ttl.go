@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// ttlPolicy expires queued tasks. A TTL counts only the time that a task is blocked by other tenants:
-// it could not start even if all that its own tenant holds or has reserved were free.
+// ttlPolicy expires queued tasks. A TTL counts only the time for which a task is blocked by other tenants. A task is
+// blocked if it could not start even with all of its own tenant's leases (allocations) and reservations freed.
 //
 // A sub-queue (queue.SubQueue) holds the tasks with the same tenant and request. They are blocked together, so each
 // sub-queue has one stopwatch, and each task records the reading at which it joined. Only expiries are journaled, not
@@ -125,7 +125,7 @@ func (tt *ttlPolicy) updateTTLs() {
 		return
 	}
 	if len(tt.leases.byKey)+len(tt.stopwatches) > maxItemsForExactTTL && tt.now < tt.nextUpdate {
-		if !tt.stale {
+		if !tt.stale { // Otherwise the timer is already set.
 			tt.timers.Add(tt.nextUpdate, timer.TTLStopwatches, work.Owner{})
 		}
 		tt.stale = true
@@ -137,8 +137,8 @@ func (tt *ttlPolicy) updateTTLs() {
 	// The first task of each sub-queue stands for all of its tasks.
 	byTenant := map[string][]*Task{}
 	for key := range tt.stopwatches { // map order is irrelevant: each sub-queue is judged by itself
-		if l := key.pool.queue.SubQueue(key.subQueueKey); l != nil {
-			byTenant[l.Tenant] = append(byTenant[l.Tenant], tt.tasks[l.First().ID])
+		if subQueue := key.pool.queue.SubQueue(key.subQueueKey); subQueue != nil {
+			byTenant[subQueue.Tenant] = append(byTenant[subQueue.Tenant], tt.tasks[subQueue.First().ID])
 		} else {
 			delete(tt.stopwatches, key)
 		}
@@ -155,7 +155,7 @@ func (tt *ttlPolicy) ensureStopwatch(t *Task) {
 		w = &stopwatch{isExempt: tt.isExempt}
 		tt.stopwatches[key] = w
 	}
-	if t.subQueueKey.Array == 0 {
+	if t.subQueueKey.Array == 0 { // It is not in a throttled array, one that limits how many tasks run at once.
 		tt.attach(w, t)
 	}
 }
@@ -237,11 +237,11 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 		need := tt.pools.quota.Demand(t.pool.Name, tt.demandOf(t))
 		return max(need.BlockedMilli, need.CPUAsGPUMilli, need.MemoryAsGPUMilli, 1)
 	}
-	ahead := 0                                   // the total size of the tenant's tasks that are ahead of t
-	for l := range t.pool.queue.AllSubQueues() { // map order is irrelevant: a sum of whole numbers
-		if l.Tenant == t.Spec.Tenant {
-			n, _ := slices.BinarySearchFunc(l.Items(), t.item, queue.Item.Compare)
-			ahead += n * size(tt.tasks[l.First().ID])
+	ahead := 0                                          // the total size of the tenant's tasks that are ahead of t
+	for subQueue := range t.pool.queue.AllSubQueues() { // map order is irrelevant: a sum of whole numbers
+		if subQueue.Tenant == t.Spec.Tenant {
+			n, _ := slices.BinarySearchFunc(subQueue.Items(), t.item, queue.Item.Compare)
+			ahead += n * size(tt.tasks[subQueue.First().ID])
 		}
 	}
 
@@ -334,7 +334,7 @@ func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func())
 }
 
 // fits reports whether t fits on the GPUs that other tenants neither hold nor have booked. For a non-preemptible task,
-// it also excludes the GPUs lent by their parked tasks.
+// it also excludes the GPUs lent by other tenants' parked (suspended) tasks.
 func (tt *ttlPolicy) fits(t *Task) bool {
 	defer tt.hideFromPlacement(tt.placer.bookedGPUs(t))()
 	ofOtherTenant := func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }
@@ -346,7 +346,7 @@ func (tt *ttlPolicy) fits(t *Task) bool {
 }
 
 // othersFillTrainingCapacity reports whether other tenants' training alone leaves too little for t, given the GPUs that
-// the pool sets aside for inference and interactive work. own is the leases of t's tenant.
+// the pool sets aside for inference and interactive work (its latency reserve). own is the leases of t's tenant.
 func (tt *ttlPolicy) othersFillTrainingCapacity(t *Task, own []*Lease) bool {
 	p := t.pool
 	need := tt.minMilli(t)

@@ -19,6 +19,7 @@ type State struct {
 }
 
 // Kind is the stored form of an entry: the run-time statistics of one group of similar tasks.
+// A logTime is a run time on a logarithmic scale.
 type Kind struct {
 	key
 	Samples       int      `json:"samples"`
@@ -134,6 +135,7 @@ func (k *Kind) entry() (*entry, error) {
 	}, nil
 }
 
+// histogramOf validates and converts a stored histogram. Its arguments are Kind.Newest and Kind.Buckets.
 func histogramOf(newest uint32, pairs []uint32) (histogram, error) {
 	h := histogram{newest: newest}
 	if newest < unitWeight || newest >= 2*unitWeight {
@@ -146,7 +148,8 @@ func histogramOf(newest uint32, pairs []uint32) (histogram, error) {
 	previous := -1
 	for i := 0; i < len(pairs); i += 2 {
 		index, weight := pairs[i], pairs[i+1]
-		if int64(index) <= int64(previous) || index > uint32(maxLogTime>>fractionBits) || weight < minWeight || weight > maxWeight {
+		if int64(index) <= int64(previous) || index > uint32(maxLogTime>>fractionBits) ||
+			weight < minWeight || weight > maxWeight {
 			return h, fmt.Errorf("bucket %d of weight %d after bucket %d: expected buckets in order up to %d, of weight %d to %d",
 				index, weight, previous, maxLogTime>>fractionBits, minWeight, maxWeight)
 		}

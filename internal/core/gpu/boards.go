@@ -2,6 +2,8 @@ package gpu
 
 import "slices"
 
+// These values record the evidence for each MIG profile's NVML ID, placements and size.
+//
 // The figures below come from NVIDIA's MIG user guide and from published driver captures. Where no source gives a
 // profile's memory, it is a safe lower bound: twice that of the profile with half the memory units.
 var (

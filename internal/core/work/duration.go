@@ -11,8 +11,8 @@ import (
 
 // Patterns of a duration in lower case.
 var (
-	clockDuration = regexp.MustCompile(`^(?:(\d+)-)?(\d+):([0-5]\d):([0-5]\d)$`)
-	durationTerm  = regexp.MustCompile(`^(\d+(?:[.,]\d+)?|\.\d+) *([a-zµ]+) *`)
+	clockDuration = regexp.MustCompile(`^(?:(\d+)-)?(\d+):([0-5]\d):([0-5]\d)$`) // [DAYS-]HOURS:MM:SS
+	durationTerm  = regexp.MustCompile(`^(\d+(?:[.,]\d+)?|\.\d+) *([a-zµ]+) *`)  // a number and its unit
 )
 
 // ParseDuration reads a duration: 30s, 1h30m, 2d, 90min, "1.5 hours", or Slurm's 4:00:00 and

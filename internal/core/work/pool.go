@@ -67,7 +67,8 @@ func (p *Pool) RunsPods() bool { return p.OnKubernetes }
 // HasEphemeralHosts reports whether hosts are routinely deleted, for example by a cluster autoscaler.
 func (p *Pool) HasEphemeralHosts() bool { return p.OnKubernetes }
 
-// PoolRemoved is the ConfigPosition of a pool that was removed from the configuration. In older journals it is 0.
+// PoolRemoved is the ConfigPosition of a pool that was removed from the configuration. A ConfigPosition of 0 comes only
+// from older journals.
 const PoolRemoved = -1
 
 // TimeLimit caps the run time and the idle time of the matching tasks of a pool.

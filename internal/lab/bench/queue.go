@@ -19,6 +19,9 @@ import (
 )
 
 // QueueOptions configures Queue.
+//
+// itp and philly are public cluster traces from Microsoft, and openb is one from Alibaba. itp+openb is itp with the
+// requests of its one-GPU tasks drawn from openb.
 type QueueOptions struct {
 	Trace   string    // a trace, or a directory with itp, philly and openb
 	Demands []float64 // mean GPU demand / cluster size; empty = DefaultDemands
@@ -44,7 +47,7 @@ const (
 	policyFIFO     = "fifo"
 	policyBackfill = "fifo-backfill"
 	policyFair     = "fair"
-	policyLAS      = "las"
+	policyLAS      = "las" // least attained service
 	policyOracle   = "sjf-oracle"
 	policyGpupool  = "gpupool"
 )

@@ -69,7 +69,7 @@ func (c *Command) dropRejectedGuessedOptions() {
 			c.Optional = append(c.Optional, option)
 		}
 	}
-	if slices.Contains(c.setup.RejectedOptions, toolParser) { // vLLM refuses one without the other.
+	if slices.Contains(c.setup.RejectedOptions, toolParser) { // vLLM refuses autoToolChoice without a tool parser.
 		c.Args = slices.DeleteFunc(c.Args, func(arg string) bool { return arg == autoToolChoice })
 	}
 }
@@ -94,6 +94,8 @@ func (c *Command) addCommon(r Recipe, contextOption string) {
 //
 // The first matching rule wins. Two kinds of marker are not in templates, but are appended by Recipe.parser:
 // "architecture:NAME" and "prompt:<think>".
+//
+// For example, {"<arg_key>", "glm45|glm"} selects glm45 for vLLM and glm for SGLang if the template contains <arg_key>.
 type parserRule struct{ markers, name string }
 
 var (

@@ -54,7 +54,7 @@ func ReadLocalOrRemote(ctx context.Context, source, revision string, env []strin
 	return info, err
 }
 
-// Layout is the prefix of the weights to prefer in a repository that has several sets.
+// Layout is the file name prefix of the weights to prefer in a repository that has several sets.
 type Layout string
 
 // The layouts.
@@ -92,8 +92,9 @@ func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, er
 	wantsAdapter := layout == PEFT
 	var fileBytes, downcastSavings int64
 	switch {
-	case err != nil:
-	case len(needed) > 0: // Skip other index files, or engines would look for the weights that they list.
+	case err != nil: // It is returned below.
+	case len(needed) > 0: // There is a checkpoint.
+		// Add its support files. Skip other index files, or engines would look for the weights that they list.
 		needed = append(needed, filter(names, func(name string) bool { return supportFile().MatchString(name) && !isIndex(name) })...)
 		downcastSavings = 2 * repo.Stats.Parameters["F32"] // Engines load float32 as 16 bits, which saves 2 bytes each.
 	case len(ggufModels(names)) == 0 && isAdapter != wantsAdapter:
@@ -138,6 +139,8 @@ func checkpointFiles(ctx context.Context, repo *hub.Repo, repoFiles map[string]h
 	if len(weights) == 0 || !isIndex(weights[0]) {
 		return weights, nil
 	}
+
+	// weights[0] is an index, which lists the shards to download.
 	var index object
 	data, err := repo.ReadPrefix(ctx, repoFiles[weights[0]], maxJSONBytes)
 	if err := cmp.Or(err, json.Unmarshal(data, &index)); err != nil {

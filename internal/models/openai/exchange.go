@@ -147,8 +147,8 @@ func roundTrip(ctx context.Context, e endpoint.Engine, method, target string, he
 		req.ContentLength, req.Body = body.size, io.NopCloser(body.open())
 		req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(body.open()), nil }
 	}
-	// An engine that wakes closes the connections from before its sleep. A nil value is not sent, but lets
-	// the transport retry on a new connection.
+	// An engine that wakes closes the connections from before its sleep. net/http retries a POST on a new connection
+	// only if the header map has this key. Assigning nil adds the key, but sends no header.
 	if header["Idempotency-Key"] == nil {
 		header["Idempotency-Key"] = nil
 	}

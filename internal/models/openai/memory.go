@@ -14,8 +14,8 @@ const (
 	maxTotalHeld   = 64 << 20 // requests and whole responses in memory
 	maxTotalUnread = 64 << 20 // responses that their clients have not read yet
 
-	maxHeldBody   = 1 << 20
-	maxHeldFields = 256 // A parsed field takes more memory than its text.
+	maxHeldBody   = 1 << 20 // A larger request is always spooled.
+	maxHeldFields = 256     // So is one with more JSON fields: a parsed field takes more memory than its text.
 )
 
 // bodyMemory is what the bodies of all requests take together.
@@ -35,7 +35,8 @@ func (x *exchange) reserveMemory(n int64) bool {
 	return true
 }
 
-// reserveForResponse reports whether a response of n bytes may be read whole.
+// reserveForResponse reports whether a response of n bytes may be read whole, and reserves the memory for it. A
+// response that fits in one read buffer (maxRead) needs no reservation.
 func (x *exchange) reserveForResponse(n int64) bool { return n <= maxRead || x.reserveMemory(n) }
 
 // readJSON reads a body into memory if it is small, and otherwise into a file.
@@ -66,47 +67,47 @@ func (x *exchange) readJSON(body io.Reader) (err error) {
 // x.req.spool. spoolFile.joined puts the two together again when the request is sent.
 func (x *exchange) spill() (err error) {
 	const maxKept = 16 << 10
-	q := &x.req
+	req := &x.req
 	switch {
-	case q.spool == nil && len(q.json.fields) <= maxHeldFields: // The body is small enough for memory.
+	case req.spool == nil && len(req.json.fields) <= maxHeldFields: // The body is small enough for memory.
 		return nil
-	case q.json.fields == nil: // Not a JSON object, so it is forwarded unchanged.
-		q.upload = q.spool
-		q.spool = nil
-		q.raw = nil
+	case req.json.fields == nil: // Not a JSON object, so it is forwarded unchanged.
+		req.upload = req.spool
+		req.spool = nil
+		req.raw = nil
 		return nil
-	case q.spool == nil: // The body is short, but has too many fields.
-		if q.spool, err = newSpoolFile(x.gateway.Dir); err != nil {
+	case req.spool == nil: // The body is short, but has too many fields.
+		if req.spool, err = newSpoolFile(x.gateway.Dir); err != nil {
 			return x.uploadError(err)
 		}
 	}
 	kept, _ := parseObject([]byte("{}"))
 	for _, name := range []string{"model", "lora", "lora_path", "lora_id", "stream_options", "store"} {
-		if value := q.json.fields[name]; len(value) > maxKept {
+		if value := req.json.fields[name]; len(value) > maxKept {
 			return invalid("%s: expected at most %d bytes, got %d", name, maxKept, len(value))
 		} else if value != nil {
 			kept.fields[name] = bytes.Clone(value)
-			delete(q.json.fields, name)
+			delete(req.json.fields, name)
 		}
 	}
 	// Overwrite the file with the remaining fields.
-	if _, err := q.spool.file.Seek(0, io.SeekStart); err != nil {
+	if _, err := req.spool.file.Seek(0, io.SeekStart); err != nil {
 		return x.uploadError(err)
 	}
-	q.spool.size = 0
-	out := bufio.NewWriter(q.spool)
-	q.json.writeTo(out)
-	q.json, q.raw = kept, nil
+	req.spool.size = 0
+	out := bufio.NewWriter(req.spool)
+	req.json.writeTo(out)
+	req.json, req.raw = kept, nil
 	return x.uploadError(out.Flush())
 }
 
 // joined returns a JSON object with the fields that spill wrote, followed by those of another object.
 func (f *spoolFile) joined(other []byte) payload {
-	head, tail := f.size-1, other[1:] // without the braces between them
-	if head > 1 && len(tail) > 1 {    // Both objects have fields.
+	headSize, tail := f.size-1, other[1:] // without the braces between them
+	if headSize > 1 && len(tail) > 1 {    // Both objects have fields.
 		tail = append([]byte(","), tail...)
 	}
-	return payload{size: head + int64(len(tail)), open: func() io.Reader {
-		return io.MultiReader(io.NewSectionReader(f.file, 0, head), bytes.NewReader(tail))
+	return payload{size: headSize + int64(len(tail)), open: func() io.Reader {
+		return io.MultiReader(io.NewSectionReader(f.file, 0, headSize), bytes.NewReader(tail))
 	}}
 }

@@ -9,9 +9,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// class is a set of interchangeable workers, and the state of their autoscaler. The autoscaler counts in slots: a slot
-// is the GPUs that one engine of the class runs on. Each of the class's own workers is one slot, and a worker of a
-// fallback class with more GPUs provides several.
+// class is a set of interchangeable workers, and the state of their autoscaler. A worker is a task that holds GPUs and
+// runs inference engines on them. A fallback class is another class whose workers can also run this class's models.
+//
+// The autoscaler counts in slots: a slot is the GPUs that one engine of the class runs on. Each of the class's own
+// workers is one slot, and a worker of a fallback class with more GPUs provides several.
 type class struct {
 	Class
 	workers           []*worker
@@ -58,6 +60,7 @@ func (s *Scheduler) class(name string) *class {
 	return s.classes[i]
 }
 
+// setBlocked records whether the pool lacks GPUs for another worker. A wait that continues keeps its start time.
 func (c *class) setBlocked(blocked bool, now work.Time) {
 	c.awaitingGPUsSince = cmp.Or(c.awaitingGPUsSince, now)
 	if !blocked {
@@ -70,12 +73,13 @@ func (c *class) setBlocked(blocked bool, now work.Time) {
 // c.Milli is that number in thousandths of a GPU. A fraction of a GPU counts as one.
 func (c *class) gpuCount() int { return max(c.Milli/1000, 1) }
 
-// ownsOrBorrows reports whether a worker's slots count as the class's own.
+// ownsOrBorrows reports whether a worker's slots count as the class's own. A class of whole GPUs borrows a worker of a
+// fallback class if that worker has more GPUs than the class needs, and is not restricted to certain models.
 func (c *class) ownsOrBorrows(w *worker) bool {
 	return w.class == c ||
-		c.Milli >= 1000 && // A class of whole GPUs also borrows any worker that
-			len(w.devices) > c.gpuCount() && // has more GPUs than its own,
-			w.OnlyModels == nil && // is not restricted to certain models, and is of a fallback class.
+		c.Milli >= 1000 &&
+			len(w.devices) > c.gpuCount() &&
+			w.OnlyModels == nil &&
 			slices.Contains(c.fallbackClasses, w.Class)
 }
 
@@ -134,14 +138,14 @@ func (s *Scheduler) scale(c *class) {
 		if !w.schedulable() || !c.ownsOrBorrows(w) {
 			continue
 		}
-		slots := w.slots(c)
+		workerSlots := w.slots(c)
 		if w.class == c {
 			currentSlots++
 		} else if w.surplusSince == 0 { // Another class's worker counts unless it is being scaled down.
-			currentSlots += len(slots)
-			borrowed += len(slots)
+			currentSlots += len(workerSlots)
+			borrowed += len(workerSlots)
 		}
-		busy += count(slots, func(gpus slot) bool {
+		busy += count(workerSlots, func(gpus slot) bool {
 			modelWaits := w.class == c && c.gpuCount() == 1 && gpus.contended()
 			return modelWaits ||
 				slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.gpuCount >= gpus.gpuCount && e.busy() })
@@ -153,18 +157,18 @@ func (s *Scheduler) scale(c *class) {
 	}
 
 	// Scale up to the slots that keep the mean load under maxUtilisation. An excess of up to 0.2 slots is tolerated.
-	slots := max(c.lowerBound, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
-	saturated := busy >= currentSlots && 4*c.slotShortfall >= float64(currentSlots)
+	needed := max(c.lowerBound, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
+	saturated := busy >= currentSlots && 4*c.slotShortfall >= float64(currentSlots) // all busy, and at least 25 % short
 	allGranted := currentSlots >= c.desiredSlots
 	if c.slotShortfall > 0 && allGranted && (saturated || c.hasUnplaceableModel || c.startDeferred) {
-		slots = max(slots, currentSlots+1) // The backlog is too large to wait for the mean.
+		needed = max(needed, currentSlots+1) // The backlog is too large to wait for the mean.
 	}
 
 	// Scale down only as far as the recent peak, which is computed with the lower threshold. For example, a mean load
 	// of 3 slots scales up to 4, but keeps 5 if the class has them.
-	c.peak.add(s.now, s.cfg.WorkerIdleTimeout, max(slots, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
+	c.peak.add(s.now, s.cfg.WorkerIdleTimeout, max(needed, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
 	retained := min(c.desiredSlots, c.peak.max())
-	c.desiredSlots = min(max(slots, retained), borrowed+c.upperBound)
+	c.desiredSlots = min(max(needed, retained), borrowed+c.upperBound)
 
 	// Request a worker for each slot that is not borrowed.
 	desired := max(c.desiredSlots-borrowed, 0)
@@ -183,8 +187,9 @@ func (s *Scheduler) scale(c *class) {
 }
 
 // updateSlotBounds computes a class's bounds from its models in use. The lower bound covers the GPU memory that their
-// engines keep while asleep, and grows by a slot while engines are overcrowded. The upper bound is the sum of their
-// replica limits, plus one during a resize.
+// engines keep while asleep. It grows by a slot while engines are overcrowded, meaning that they would be served better
+// on separate GPUs. The upper bound is the sum of the models' replica limits, plus one while an engine needs a larger
+// KV cache or is being replaced.
 func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	c.boundsValid = true
 	c.upperBound = 0
@@ -329,6 +334,7 @@ type movingMean struct {
 	at          work.Time
 }
 
+// add folds the previous value into the mean, weighted by how long it lasted, and makes value the current one.
 func (m *movingMean) add(now work.Time, value float64) {
 	m.mean += (m.value - m.mean) * -math.Expm1(-float64(now-m.at)/float64(loadWindow))
 	m.value, m.at = value, now

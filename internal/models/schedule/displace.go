@@ -23,49 +23,50 @@ func (d *displacement) caps(other *class) bool { return other != d.class && othe
 
 const (
 	blockedGrace    = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
-	grantTimeout    = 10 * time.Second // It gets this long to hand over the freed GPUs.
+	grantTimeout    = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
 	minServeTime    = 5 * time.Second  // A busy worker serves at least this long, plus as long as it took to start.
-	firstStartGrace = 2 * time.Minute  // It may spend this long on its first start, doubled each time it was cut short.
+	firstStartGrace = 2 * time.Minute  // A worker gets this long for its first start, doubled after each aborted start.
 )
 
 // advanceDisplacement advances the current displacement, or begins one. Victims are drained one at a time, since the
 // pool may have some of the GPUs free already.
 func (s *Scheduler) advanceDisplacement() {
 	// End the displacement if its class no longer waits for GPUs, or no longer needs any.
-	if c := s.displacement; c != nil && (c.class.awaitingGPUsSince == 0 || s.minSlots(c.class) == 0) {
-		if len(c.victims) > 0 {
-			c.victims[0].draining = false
+	if d := s.displacement; d != nil && (d.class.awaitingGPUsSince == 0 || s.minSlots(d.class) == 0) {
+		if len(d.victims) > 0 {
+			d.victims[0].draining = false
 			s.dueOrSetTimer(s.now + 1) // Run another cycle at once.
 		}
-		c.class.failedDisplacements = 0
+		d.class.failedDisplacements = 0
 		s.displacement = nil
 	}
 	if s.displacement == nil && !s.beginDisplacement() {
 		return
 	}
 
-	c := s.displacement
+	d := s.displacement
 	for _, w := range s.workers {
-		overCap := c.caps(w.class) && w.class.size() > c.maxWorkers[w.class]
+		overCap := d.caps(w.class) && w.class.size() > d.maxWorkers[w.class]
 		if w.schedulable() && overCap && w == w.class.workers[len(w.class.workers)-1] {
 			w.draining = true // The pool granted this worker before the cap took effect.
 		}
 	}
 
 	// Drop the victims that have exited.
-	for len(c.victims) > 0 && s.worker(c.victims[0].ID) == nil {
-		c.victims = c.victims[1:]
-		c.freedAt = s.now
+	for len(d.victims) > 0 && s.worker(d.victims[0].ID) == nil {
+		d.victims = d.victims[1:]
+		d.freedAt = s.now
 	}
-	if len(c.victims) > 0 {
-		if c.victims[0].schedulable() && s.dueOrSetTimer(c.freedAt.Add(blockedGrace)) {
-			s.drain(c.victims[0])
+	if len(d.victims) > 0 {
+		if d.victims[0].schedulable() && s.dueOrSetTimer(d.freedAt.Add(blockedGrace)) {
+			s.drain(d.victims[0])
 		}
-	} else if s.dueOrSetTimer(c.freedAt.Add(grantTimeout)) { // Tasks took the GPUs, or they were of no use.
-		c.class.nextDisplacementAt = s.now.Add(grantTimeout << min(c.class.failedDisplacements, 5))
-		c.class.failedDisplacements++
+	} else if s.dueOrSetTimer(d.freedAt.Add(grantTimeout)) {
+		// All victims have exited, but the class got no worker: tasks took the GPUs, or they were of no use. Back off.
+		d.class.nextDisplacementAt = s.now.Add(grantTimeout << min(d.class.failedDisplacements, 5))
+		d.class.failedDisplacements++
 		s.displacement = nil
-		s.dueOrSetTimer(c.class.nextDisplacementAt)
+		s.dueOrSetTimer(d.class.nextDisplacementAt)
 	}
 }
 
@@ -90,9 +91,10 @@ func (s *Scheduler) beginDisplacement() bool {
 
 // chooseWorkersToDrain picks the cheapest workers to drain for the needy class, all on one host, or nil.
 //
-// If needy has a model that cannot be placed at all, even busy workers are eligible. If needy is only slow, workers
-// with engines in use are spared, unless their models can also run on needy's larger workers and needy misses many SLOs
-// or lacks host memory.
+// If needy has a model that cannot be placed at all, even busy workers are eligible. If needy is only slow, a worker
+// with engines in use is eligible only if both of these hold:
+//   - Its models can also run on needy's larger workers.
+//   - needy misses many SLOs or lacks host memory.
 func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 	lacksMemory := needy.lacksHostMemory(s.now)
 	// Start from all workers, and remove those that must be spared: the function returns true to spare w.
@@ -145,12 +147,13 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 	return best
 }
 
-// servedMinTime reports whether a worker has served long enough to pay for its start.
+// servedMinTime reports whether a worker has served long enough to pay for its start. If not, it sets a timer for
+// that time.
 func (s *Scheduler) servedMinTime(w *worker) bool {
 	switch {
 	case !w.busy():
 		return true
-	case w.firstServedAt == 0:
+	case w.firstServedAt == 0: // It has not served a request yet.
 		return s.dueOrSetTimer(w.joinedAt.Add(firstStartGrace << min(w.class.abortedStarts, 4)))
 	}
 	return s.dueOrSetTimer(w.firstServedAt.Add(minServeTime + min(w.firstServedAt.Sub(w.joinedAt), slowStartTime)))
@@ -168,6 +171,7 @@ func (s *Scheduler) drain(w *worker) {
 }
 
 // lacksHostMemory reports whether a class's models in use cannot all sleep on the hosts of its workers.
+// It is false if the class has a worker for each model, since no model then has to sleep.
 func (c *class) lacksHostMemory(now work.Time) bool {
 	var hosts []*hostMemoryLedger
 	var shortfallMiB int64

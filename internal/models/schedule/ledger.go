@@ -69,9 +69,9 @@ func (s *Scheduler) Ledgers() []Ledger {
 				x.GPUMiB = e.gpuMiB
 			}
 			if e.desired == Asleep {
-				// Plan a wake for an imaginary request, without executing it. false says that the engine is not a new
-				// one.
-				if p := s.planFor(waitingModel{model: e.model, due: s.now.Add(e.model.TTFT)}, e, false); p != nil {
+				// Plan a wake for an imaginary request, without executing it.
+				p := s.planFor(waitingModel{model: e.model, due: s.now.Add(e.model.TTFT)}, e, false /* isNew */)
+				if p != nil {
 					x.Switch = p.readyAt().Sub(s.now)
 					for _, v := range p.victims {
 						x.Displaces = append(x.Displaces, v.model.Name)

@@ -33,8 +33,10 @@ type load struct {
 
 	finishedRequests int
 
-	// These are moving averages per request: its seconds on an awake engine, the same if the engine had not shared its
-	// GPUs, and its KV tokens times its seconds.
+	// These are moving averages per request:
+	//   - meanRequestSeconds is its time on an awake engine.
+	//   - meanSoloSeconds is what that time would be if the engine had not shared its GPUs.
+	//   - meanTokenSeconds is its tokens in the KV cache multiplied by its time.
 	meanRequestSeconds, meanSoloSeconds, meanTokenSeconds float64
 
 	// Set by estimateLoads, for each replica.
@@ -74,14 +76,16 @@ func (r *request) recordEnd(now work.Time) {
 	m.meanSoloSeconds += weight * (e.busySeconds.solo - r.engineClockAtDispatch.solo - m.meanSoloSeconds)
 	m.meanTokenSeconds += weight * (seconds*float64(m.Memory.CacheTokens(r.PromptTokens+r.outputTokens/2)) - m.meanTokenSeconds)
 
-	// An SLO miss does not count if a cold start on the same GPUs explains it: one that requests still wait for, or one
-	// that ended less than two TTFT limits before this request arrived.
+	// A request misses its SLO if a token was late or its stream stalled. The miss does not count if a cold start on
+	// the same GPUs explains it. That is so if requests still wait for the start, or if it ended less than two TTFT
+	// limits before this request arrived.
 	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool {
-		return !x.startComplete && x.neededAwake() || x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
+		return !x.startComplete && x.neededAwake() ||
+			x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
 	})
 
-	// Count the request against the size of the KV cache if the cache was full, the engine was past its warm-up, and
-	// the request suffered for a reason other than a sleep or wake.
+	// Record that the KV cache is too small if it was full, the engine was past its warm-up, and the request was
+	// delayed for a reason other than a sleep or wake.
 	missedWhileAwake := missed && e.stateChangedAt < r.arrived
 	queuedLong := r.dispatchedAt > max(r.arrived, e.stateChangedAt).Add(m.TTFT/2)
 	if r.exceedsKVCache && r.arrived > e.readyAt.Add(m.TTFT) && (missedWhileAwake || queuedLong) {
@@ -130,7 +134,7 @@ func (s *Scheduler) estimateLoads() {
 		c.models = slices.DeleteFunc(slices.Clone(s.sortedModels), func(m *model) bool { return m.class != c })
 
 		// First estimate each model's request rate from its own arrivals, and take the means of the class.
-		var mean, meanSquare, meanRate, classSoloSeconds, modelsServed float64
+		var meanCount, meanSquaredCount, meanRate, classSoloSeconds, modelsServed float64
 		n := float64(len(c.models))
 		for _, m := range c.models {
 			recent := m.arrivals.recent(s.now)
@@ -139,13 +143,14 @@ func (s *Scheduler) estimateLoads() {
 			windowCovered := -math.Expm1(-math.Ln2 * float64(s.now.Sub(m.firstUsed)+time.Minute) / float64(halfLife))
 			m.requestsPerSecond = recent * math.Ln2 / halfLife.Seconds() / windowCovered
 			if longTermRate := float64(m.requestsSinceFirstUse) / (s.now.Sub(m.firstUsed) + time.Minute).Seconds(); recent > 0 {
-				// The mean since its first use is more precise, as long as the recent rate differs from it only by
-				// chance.
+				// Move towards the more precise long-term rate if the two rates differ only by chance. zSquared is the
+				// square of their difference in standard deviations. At 0 the long-term rate wins; at 10 it counts
+				// half.
 				zSquared := (longTermRate/m.requestsPerSecond - 1) * (longTermRate/m.requestsPerSecond - 1) * recent
 				m.requestsPerSecond += (longTermRate - m.requestsPerSecond) / (1 + zSquared/10)
 			}
-			mean += recent / n
-			meanSquare += recent * recent / n
+			meanCount += recent / n
+			meanSquaredCount += recent * recent / n
 			meanRate += m.requestsPerSecond / n
 			classSoloSeconds += m.meanSoloSeconds
 			modelsServed += float64(min(m.finishedRequests, 1))
@@ -155,7 +160,7 @@ func (s *Scheduler) estimateLoads() {
 		// Then estimate how much of the difference between the models is noise.
 		noise := 0.0 // the share of the variance between the models' counts that chance explains
 		if n >= 4 {  // A decayed Poisson count has 0.5 to 1 times its mean as variance.
-			noise = min(0.7*mean/max(meanSquare-mean*mean, 1e-9), maxNoise)
+			noise = min(0.7*meanCount/max(meanSquaredCount-meanCount*meanCount, 1e-9), maxNoise)
 		}
 		c.rateSkew = 1 - noise/maxNoise
 		c.meanInFlight = 0
@@ -188,10 +193,10 @@ func (s *Scheduler) estimateLoads() {
 // at once, and halves in 40 minutes of lighter use.
 func (m *model) estimateCache(now work.Time) {
 	if m.finishedRequests >= 10 && m.meanRequestSeconds > 0 && m.inUse(now) {
-		n := m.requestsPerSecond * m.meanRequestSeconds
-		running := int((n + 5*math.Sqrt(n)) * m.meanTokenSeconds / m.meanRequestSeconds)
+		inFlight := m.requestsPerSecond * m.meanRequestSeconds
+		runningTokens := int((inFlight + 5*math.Sqrt(inFlight)) * m.meanTokenSeconds / m.meanRequestSeconds)
 		// This runs about every 10 s, so 0.3 % per call gives that half-life. Cached conversations get a 25 % margin.
-		m.kvTokens = max(m.kvTokens*997/1000, m.calibrateKV(max(running, m.historyTokens*5/4)))
+		m.kvTokens = max(m.kvTokens*997/1000, m.calibrateKV(max(runningTokens, m.historyTokens*5/4)))
 	}
 }
 

@@ -7,6 +7,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file tracks the cold starts of inference engines. A start is running while the engine's desired state is Awake,
+// and suspended while it is Asleep. It is stalled if it has stopped making progress. engine.startElapsed is the time
+// that it had run before its last suspension.
+
 func (m *model) hasReadyEngine() bool {
 	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.startComplete && e.desired != Cold })
 }
@@ -51,11 +55,13 @@ func (s *Scheduler) mayAbandon(e *engine) bool {
 	if !e.neededAwake() || e.stalled && e.startElapsed >= allowed {
 		return true
 	}
+	// A running start uses up the rest of its allowance at this time. If that is still ahead, a timer is set for it.
 	return e.stalled && e.desired == Awake && s.dueOrSetTimer(e.stateChangedAt.Add(allowed-e.startElapsed))
 }
 
-// startsWillFree reports whether the memory that a plan lacks is held by starts that requests wait for and that should
-// end soon. Waiting for them is then better than stopping sleeping engines, which would need a cold start later.
+// startsWillFree reports whether a plan can get the GPU memory that it lacks by waiting for other engines to finish
+// starting. A start counts only if requests wait for it and it should end soon. Waiting is then better than stopping
+// sleeping engines, which would need a cold start later.
 func (s *Scheduler) startsWillFree(gpu *device, p *plan, shortfallMiB int64, victims []victim) bool {
 	// Subtract what the victims that have completed their start can free.
 	for _, v := range victims {

@@ -11,8 +11,9 @@ import (
 // a margin for estimation error.
 const sleepHeadroomMiB = 5 * cost.AsleepOverheadMiB
 
-// Choose completes a recipe with the fewest GPUs, up to maxGPUs, on which the model is expected to fit with a useful
-// context, and the longest context that leaves other models room to sleep there. Of in.Options only WeightBits is used.
+// Choose sets the GPU count and the context length of a recipe, from which an engine's command is generated. It takes
+// the fewest GPUs, up to maxGPUs, on which the model is expected to fit with a useful context. It then takes the
+// longest context that leaves sleepHeadroomMiB free for other models. Of in.Options only WeightBits is used.
 func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Recipe {
 	bits := in.Options.WeightBits
 	// Double the GPUs until the model fits or cannot be split further. The last iteration also chooses the context, and

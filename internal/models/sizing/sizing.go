@@ -16,7 +16,7 @@ type Input struct {
 	Options  engine.Options
 	Files    modelfile.Info // the zero value if they cannot be read
 	GPUs     int            // number of GPUs to split it over, unless Options.Devices is set
-	Parallel int
+	Parallel int            // concurrent requests to size the KV cache for
 }
 
 // Lengths of contexts, in tokens.
@@ -77,7 +77,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	}
 
 	m.AutoContext = (o.AutoContext || in.Kind.SharedContext) && m.UserKVMiB == 0
-	if in.Kind.SharedContext { // An assumption: a CUDA context, and buffers that grow with the batch and the context.
+	if in.Kind.SharedContext { // Assume 1 GiB for CUDA, plus buffers that grow with the batch and the context length.
 		m.OverheadMiB = 1024 + int64(o.BatchTokens/4+min(cmp.Or(o.KVTokens, in.Files.ContextTokens)/128, 2048))
 		m.FailsWhenKVFull = !o.SplitContext // A full cache fails all running requests, unless each has its own part.
 	}
@@ -124,10 +124,10 @@ func (in Input) gpuLayerShare() float64 {
 func (in Input) weightsMiB() int64 {
 	o, f := in.Options, in.Files
 	total, experts := float64(f.WeightsMiB), float64(f.ExpertsMiB)
-	switch scale := o.WeightBits / 16; { // Unquantized files count as 16-bit. 0 means no conversion.
-	case scale > 1 && !f.Quantized:
+	switch scale := o.WeightBits / 16; { // Unquantized files count as 16-bit. WeightBits is 0 without a conversion.
+	case scale > 1 && !f.Quantized: // The engine widens all weights, as to float32.
 		total, experts = total*scale, experts*scale
-	case scale > 0 && !f.Quantized: // Embeddings keep their 16 bits.
+	case scale > 0 && !f.Quantized: // The engine quantizes on load, but embeddings keep their 16 bits.
 		total = (total-float64(f.EmbeddingsMiB))*scale + float64(f.EmbeddingsMiB)
 		experts *= scale
 	}

@@ -14,6 +14,9 @@ import (
 )
 
 // replica is one engine of a model on this worker. Only the worker's loop touches it.
+//
+// A replica is awake (serving), asleep (its process has given up GPU memory) or cold (it has no process). In a
+// takeover, a cold replica gets another replica's process and reloads it with its own weights.
 type replica struct {
 	protocol.Status
 	want protocol.Engine // the zero value once it is no longer wanted awake or asleep
@@ -105,14 +108,14 @@ func (r *replica) needsStart() bool {
 func (w *worker) reconcile(r *replica) {
 	want := r.want.State
 	switch starting := r.process != nil && !r.ready; {
-	case r.ChangingTo == schedule.Cold:
+	case r.ChangingTo == schedule.Cold: // Let the stop finish.
 		return
 	case r.process == nil:
 		r.ChangingTo = "" // it may have been waiting to take over another engine
 		if r.needsStart() {
 			w.bringUp(r)
 		}
-	case want != schedule.Awake && w.hasPendingTakeover(r):
+	case want != schedule.Awake && w.hasPendingTakeover(r): // Keep the process for the replica that takes it over.
 		return
 	case want == "" || !r.satisfies(r.want):
 		w.stop(r, nil)
@@ -166,18 +169,19 @@ func (w *worker) begin(r *replica, op operation) {
 	go func() {
 		defer cancel()
 		err := op.do(ctx)
-		took, s := time.Since(began), sample{}
+		took := time.Since(began)
+		memory := sample{}
 		if !op.skipMemoryCheck {
-			s = w.o.measure(context.Background(), p)
+			memory = w.o.measure(context.Background(), p)
 		}
 		w.runInLoop(func() {
-			w.record(s)
+			w.record(memory)
 			switch {
 			case r.generation != generation: // A later operation has superseded this one.
 			case err != nil:
 				w.handleFailure(r, err)
 			default:
-				w.complete(r, op, took, s.usage[p])
+				w.complete(r, op, took, memory.usage[p])
 			}
 		})
 	}()
@@ -207,7 +211,7 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 // canSkipMemoryCheck reports whether the engine has slept and woken before. Checkpoints are always measured, because
 // each takes host memory anew.
 func (r *replica) canSkipMemoryCheck() bool {
-	_, hasWoken := r.gpuMiBByState[schedule.Asleep]
+	_, hasWoken := r.gpuMiBByState[schedule.Asleep] // The entry is written when the engine leaves that state.
 	return hasWoken && !r.checkpointed
 }
 
@@ -237,7 +241,7 @@ func (w *worker) stop(r *replica, cause error) {
 			r.processState = processState{}
 			if cause == nil {
 				r.attempt = attempt{}
-			} else if ready || !w.retryStart(r, spec, p) {
+			} else if ready || !w.retryStart(r, spec, p) { // Only a failed start is retried. retryStart prepares the retry.
 				r.fail(cause, p.output.failureLines(), revision)
 				p.output.note("%s", cause)
 			}
@@ -245,18 +249,18 @@ func (w *worker) stop(r *replica, cause error) {
 	})
 }
 
-// fail records why a replica is cold. c holds the error lines from the engine's output. Collect them only after its
-// processes have ended, because an engine may log the cause after it has returned an error.
-func (r *replica) fail(cause error, c failureLines, revision uint64) {
+// fail records why a replica is cold. logged holds the error lines from the engine's output. Collect them only after
+// its processes have ended, because an engine may log the cause after it has returned an error.
+func (r *replica) fail(cause error, logged failureLines, revision uint64) {
 	r.Failure = cause.Error()
 	r.failedRevision = revision
 	r.attempt = attempt{}
 	_, r.FailureIsPermanent = errors.AsType[permanentError](cause)
 	causeIsOOM, need := engine.OutOfMemory(r.Failure)
-	r.OutOfMemory = causeIsOOM || c.outOfMemory != ""
-	r.NeedKVMiB = cmp.Or(c.needKVMiB, need)
+	r.OutOfMemory = causeIsOOM || logged.outOfMemory != ""
+	r.NeedKVMiB = cmp.Or(logged.needKVMiB, need)
 	if r.OutOfMemory && !causeIsOOM {
-		r.Failure = "out of GPU memory: " + c.outOfMemory + "; " + r.Failure
+		r.Failure = "out of GPU memory: " + logged.outOfMemory + "; " + r.Failure
 	}
 }
 

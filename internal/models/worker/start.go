@@ -12,8 +12,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// bringUp gives a cold replica an engine. It takes over the one named by Engine.ReloadFrom if it can, and otherwise
-// starts a new one.
+// bringUp gives an engine process to a cold replica, one that has none. If Engine.ReloadFrom names another replica (the
+// donor), it tries a takeover: r gets the donor's running process and loads its own weights into it. Otherwise it
+// starts a new process.
 func (w *worker) bringUp(r *replica) {
 	r.Failure = ""
 	r.FailureIsPermanent = false
@@ -22,11 +23,13 @@ func (w *worker) bringUp(r *replica) {
 	r.failedRevision = 0
 	donor := w.replicas[r.want.ReloadFrom]
 	switch {
-	case donor == nil || donor.process == nil || donor.want.State == schedule.Awake:
+	case donor == nil || donor.process == nil || donor.want.State == schedule.Awake: // No process is available.
 		w.start(r)
 	case donor.ChangingTo == "" && canTakeOver(r.want, donor):
 		w.takeOver(r, donor)
-	default: // the donor holds this replica's memory until it has finished its change, or has stopped
+	default:
+		// The donor is changing state or is incompatible, and holds the memory that r needs. Wait for a later
+		// reconcile, and stop the donor if it is incompatible.
 		r.ChangingTo = schedule.Awake
 		if donor.ChangingTo != schedule.Cold && !canTakeOver(r.want, donor) {
 			w.stop(donor, nil)
@@ -34,6 +37,8 @@ func (w *worker) bringUp(r *replica) {
 	}
 }
 
+// start launches a new engine process for r. If free memory must be measured first, it only begins the measurement, and
+// a later reconcile calls it again.
 func (w *worker) start(r *replica) {
 	r.attempt.memoryWaitSince = cmp.Or(r.attempt.memoryWaitSince, time.Now())
 	// The memory sample is stale if it predates both the last unmeasured sleep or wake and the request for this start.
@@ -59,7 +64,7 @@ func (w *worker) start(r *replica) {
 		Version:         w.versions[commandKey(e)],
 	})
 	if err != nil {
-		r.fail(err, failureLines{}, max(w.want.Revision, 1))
+		r.fail(err, failureLines{}, max(w.want.Revision, 1)) // Revision 0 would mean no failure.
 		w.o.logf("%s: gpupool: %s", e.ReplicaName, err)
 		return
 	}
@@ -141,7 +146,8 @@ func (w *worker) suspendStart(r *replica) {
 	w.beginSleep(r, w.freezer(r).Freeze)
 }
 
-// retryStart reports whether a failed start deserves another try, and prepares that.
+// retryStart reports whether a failed start should be retried. If so, it records what the next attempt must do
+// differently, in r.attempt and w.unsupported.
 func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 	next := attempt{useMaxBudget: r.attempt.useMaxBudget, rejectedOptions: r.attempt.rejectedOptions, noOffload: r.attempt.noOffload}
 	rejected := p.output.rejectedOptions()
@@ -151,8 +157,9 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 		p.output.note("the engine rejected %s; starting it without", strings.Join(slices.Compact(rejected), " and "))
 		for _, entry := range rejected {
 			if strings.HasPrefix(entry, "--") || entry == engine.PinnedMemoryRoundingOption {
+				// The engine lacks this option, so omit it from every later start of the command.
 				w.unsupported[commandKey(e)] = append(w.unsupported[commandKey(e)], entry)
-			} else { // an adapter's file may be repaired before the next start
+			} else { // It is a LoRA adapter. Omit it from this start only, since its file may be repaired.
 				next.rejectedOptions = append(next.rejectedOptions, entry)
 			}
 		}
@@ -160,7 +167,8 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 		p.output.note("the engine failed with a prefix cache in host memory; starting it without")
 		next.noOffload = true
 	// Neither the server nor the user sized the engine, and the worker's default budget was too small.
-	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 && !next.useMaxBudget && w.usableMiB() > 0 && isSizedByWorker(p.kind, e):
+	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 &&
+		!next.useMaxBudget && w.usableMiB() > 0 && isSizedByWorker(p.kind, e):
 		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%",
 			e.ReplicaName, defaultBudgetPercent, maxBudgetPercent)
 		next.useMaxBudget = true

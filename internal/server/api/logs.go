@@ -55,7 +55,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	streamCtx, cancel := context.WithCancel(ctx)
 	r, err := lr.open(streamCtx, t)
 	switch {
-	case err != nil || r != nil: // The other cases explain why there is no log.
+	case err != nil || r != nil: // It failed or found a log. The other cases explain why there is none.
 	case in.RequestedAttempt > 0:
 		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d",
 			in.RequestedAttempt, in.ID, t.ProcessEpoch)
@@ -65,7 +65,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 		err = work.Errorf(work.CodeNotFound, "the output of task %d is no longer retained", in.ID)
 	case t.State.Terminal():
 		err = work.Errorf(work.CodeNotFound, "task %d has no output: it ended before it ran", in.ID)
-	case !in.Follow && t.MemberPhases == nil: // A starting task gets an empty log instead.
+	case !in.Follow && t.MemberPhases == nil: // It is queued or stopping. A starting task gets an empty log instead.
 		err = work.Errorf(work.CodeNotFound, "task %d has not started and has no output yet: follow it to wait", in.ID)
 	}
 	if err != nil {
@@ -170,7 +170,8 @@ func (lr *logReader) member() runner.ID {
 	return runner.ID{Task: lr.ID, Epoch: lr.lastOpenedAttempt, Member: lr.Member}
 }
 
-// forEachLog calls send with r, unless it is nil, and when following, with the log of each later attempt.
+// forEachLog calls send with the log r, if r is not nil. When following, it then waits for each later attempt and sends
+// its log too, until the task ends or the member has exited in the latest attempt.
 func (lr *logReader) forEachLog(ctx context.Context, r runner.Log, send func(runner.Log) error) error {
 	for {
 		if r != nil {

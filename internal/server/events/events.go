@@ -35,6 +35,7 @@ func Of(seq uint64, at work.Time, f engine.Fact, tenant string) apitype.Event {
 		f = x
 	case engine.ModelDefinitionSet: // A model's environment may contain secrets.
 		x.Model = x.Model[:0]
+		// Describe the original fact: Text would take the emptied copy for a removal.
 		return apitype.Event{Seq: seq, At: at.Std(), Kind: f.Kind(), Text: Text(f), Fact: x}
 	}
 	return apitype.Event{Seq: seq, At: at.Std(), Kind: f.Kind(), Task: uint64(engine.TaskOf(f)), Tenant: tenant, Text: Text(f), Fact: f}
@@ -111,7 +112,7 @@ func describeReservation(f engine.ReservationSet) string {
 	return text
 }
 
-// describeLease describes a fact about a lease or its members, or returns "".
+// describeLease describes a fact about a lease (a task's allocation) or its gang members, or returns "".
 func describeLease(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.Placed:

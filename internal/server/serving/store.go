@@ -22,8 +22,8 @@ type storedModel struct {
 	UserName string `json:"user_name,omitempty"` // holds ModelSpec.User, whose JSON key is shadowed by User below
 
 	Created    time.Time  `json:"created"`
-	SealedKey  []byte     `json:"sealed_key,omitempty"` // the API key of its engines, which outlive the server
-	Key        string     `json:"key,omitempty"`        // the same in clear text, which only earlier releases stored
+	SealedKey  []byte     `json:"sealed_key,omitempty"` // the encrypted API key of its engines, which outlive the server
+	Key        string     `json:"key,omitempty"`        // SealedKey decrypted; save omits it, but old records have it
 	User       *work.User `json:"user,omitempty"`       // the Unix user of its engines; nil is the default
 	FromConfig bool       `json:"fixed,omitempty"`      // defined in the configuration file
 
@@ -115,13 +115,16 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 		switch {
 		case slices.Contains(u.Fields, "user"):
 			def.User, err = s.Machine.resolveUser(def.ModelSpec.User, caller)
-		case changesProgram && def.User != nil: // Otherwise any operator could run a command as that user.
+		case changesProgram && def.User != nil:
+			// Check that the caller may act as the model's user. Otherwise any operator could run a command as that
+			// user.
 			_, err = s.Machine.resolveUser(def.User.Name, caller)
 		}
 		if changesProgram {
 			def.Revision = rand.Text()
 		}
-		return def, changesProgram || slices.Contains(u.Fields, "user") || slices.Contains(changed, "gpus"), err
+		checkFiles = changesProgram || slices.Contains(u.Fields, "user") || slices.Contains(changed, "gpus")
+		return def, checkFiles, err
 	})
 }
 
@@ -134,9 +137,12 @@ func affectsProgram(field string) bool {
 	}, field)
 }
 
-// change validates and stores the version of a model that next returns. File checks may hang, so they run without a
-// lock, and change starts over if the model was modified meanwhile. It then updates the endpoint itself, because the
-// caller may send a request before Run has seen the change.
+// change is a read-modify-write of one model. next gets the stored version, or nil, and returns the new version and
+// whether its files must be checked. File checks may hang, so they run without a lock, and change starts over if the
+// model was modified meanwhile.
+//
+// change also updates the inference endpoint, because the caller may send a request before Run has seen the new
+// version.
 func (s *Serving) change(ctx context.Context, name string, next func(old *storedModel) (def storedModel, checkFiles bool, err error)) error {
 	for {
 		all := s.storedModels()

@@ -41,7 +41,7 @@ func (p Processes) runAction(ctx context.Context, pid int, action string, extraA
 // that is reported as gpuNone. stateOf fails if the command cannot run, crashes, refuses or hangs.
 func (p Processes) stateOf(ctx context.Context, pid int) (string, error) {
 	out, err := p.run(ctx, callDeadline, "--get-state", "--pid", strconv.Itoa(pid))
-	// The exit code is -1 if a signal killed the command.
+	// Any exit code but these three means that the process does not use CUDA. -1 means that a signal killed the command.
 	if x, exited := errors.AsType[*exec.ExitError](err); exited &&
 		!slices.Contains([]int{-1, protocol.ExitUsage, protocol.ExitRefused}, x.ExitCode()) {
 		return gpuNone, nil

@@ -1,5 +1,5 @@
-// Package freeze suspends and resumes the processes of a parked task or a sleeping inference engine. Its cost is
-// dominated by copying their GPU memory to host memory and back.
+// Package freeze suspends and resumes the processes of a parked task (one that is suspended to lend its GPUs) or a
+// sleeping inference engine. Its cost is dominated by copying their GPU memory to host memory and back.
 package freeze
 
 import (
@@ -94,6 +94,8 @@ func (p Processes) sendStop() (running int) {
 		running++
 		proc.Signal(syscall.SIGSTOP, pid)
 	}
+
+	// Continue the stopped children of parents in uninterruptible sleep, since those parents may be in vfork.
 	for _, pid := range all {
 		if st := proc.Stat(pid); len(st) > 1 && st[0] == "T" && uninterruptible[st[1]] {
 			proc.Signal(syscall.SIGCONT, pid)

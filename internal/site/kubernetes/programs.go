@@ -97,7 +97,7 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[strin
 			return nil, err
 		}
 	}
-	if c.recorders.Wraps(want.Spec.Containers[0].Image) {
+	if c.recorders.Wraps(want.Spec.Containers[0].Image) { // The wrapper delays the command until the server attaches.
 		wrapper.Wrap(want, s)
 	}
 	if c.isWorker(s) && !hasRelay(want) { // The worker's stdin must stay open across a server restart.
@@ -161,6 +161,8 @@ func (c *Cluster) secretData(s runner.Spec) (map[string][]byte, error) {
 
 // awaitBinding waits until kube-scheduler has bound a pinned pod to its node. If that fails, the pod is removed so that
 // the task is placed again. An adopted pod that no controller would recreate is left pending instead.
+//
+// It returns an error only once the pod is gone, so nil does not guarantee that the pod is bound.
 func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.Pod) error {
 	c.pods.NoteStarted(s.ID, pod)
 	if s.AdoptedWorkload != "" {
@@ -264,8 +266,8 @@ func (c *Cluster) Status(id runner.ID) (runner.Status, error) { return c.pods.St
 // List implements runner.Runner.
 func (c *Cluster) List(context.Context) ([]runner.Status, error) { return c.pods.List(), nil }
 
-// Forget implements runner.Runner. A pod is kept for its output until many later ones have ended.
-// Adopted pods are left to their controllers.
+// Forget implements runner.Runner. It labels the pod as ended and keeps it for its output. Once too many ended pods are
+// kept, it deletes the oldest (podToPrune). Adopted pods are left to their controllers.
 func (c *Cluster) Forget(ctx context.Context, id runner.ID) error {
 	pod, containerCreated, podToPrune, err := c.pods.Forget(id)
 	if pod == nil || pod.Annotations[podinfo.AnnotationAdopted] != "" {

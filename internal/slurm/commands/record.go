@@ -23,7 +23,7 @@ const null = "(null)"
 // record is a task in Slurm's terms: one line of a listing.
 type record struct {
 	*apitype.Task
-	indices   []string // the array indices that a collapsed line covers; otherwise nil
+	indices   []string // set on a collapsed line, which stands for several tasks of an array, as in 7_[1-4]
 	batchStep bool     // the line is sacct's JOB.batch
 }
 
@@ -188,6 +188,7 @@ func (j record) isMail() bool {
 
 func (j record) dependencyFailed() bool { return j.Reason.Code == string(work.DependencyFailed) }
 
+// isBatch reports whether the job came from sbatch, with a script or with --wrap.
 func (j record) isBatch() bool {
 	args := j.supervisorArgs()
 	return len(args) > 0 && job.HasAnyPrefix(args[0], scriptArgument, wrapArgument)
@@ -280,6 +281,7 @@ func (j record) timeLimit() time.Duration {
 	return limit
 }
 
+// formatLimit formats what is left of the time limit after used.
 func (j record) formatLimit(format func(time.Duration) string, used time.Duration) string {
 	if j.timeLimit() == 0 {
 		return "UNLIMITED"

@@ -10,6 +10,9 @@ import (
 
 // Board simulates one GPU: its MIG mode, GPU instances, compute instances and processes. It enforces the
 // hardware's constraints.
+//
+// A slice is one owner's allocation: the whole GPU, a MIG GPU instance (GI) with its compute instance (CI), or a share,
+// which is a fraction of the GPU without MIG.
 type Board struct {
 	geo          *gpu.Geometry
 	host         string
@@ -78,7 +81,7 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s has no profile %s", b.geo.Model.Key, profile)
 	}
 	p := b.geo.Model.Profiles[i]
-	// With the state 0, the mask holds the memory units at which the profile may start on an empty GPU.
+	// The mask has a bit for each memory unit at which the profile may start. The argument 0 stands for an empty GPU.
 	if start < 0 || start >= b.geo.Model.MemoryUnits || b.geo.FreeStartsMask(i, 0)&(1<<start) == 0 {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
 	}

@@ -84,11 +84,13 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 	for _, name := range slices.Sorted(maps.Keys(in.groups)) {
 		g := in.groups[name]
 		for _, task := range g.tasks {
-			if pods, _ := in.Pods.GatedPodsOf(task.TaskPods); task.Queued && task.incompleteSince.IsZero() && len(pods) > 0 {
+			pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
+			hasAllPods := task.incompleteSince.IsZero()
+			if task.Queued && hasAllPods && len(pods) > 0 {
 				all = append(all, queuedGang{g, task.Task, pods})
 			}
 		}
-		if !g.rejectedAt.IsZero() {
+		if !g.rejectedAt.IsZero() { // Rejected pods have no task, so split them into gangs here.
 			for pods := range slices.Chunk(g.unassigned, max(g.Gang.Size, 1)) {
 				all = append(all, queuedGang{g, 0, pods})
 			}
@@ -116,8 +118,8 @@ func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod
 
 		pods := gang.pods
 		gangMilli := 0
+		// In a staggered gang, some pods are created only once others run. Copies of the first pod stand in for them.
 		for gang.group.Gang.Staggered && len(pods) < min(gang.group.Gang.Size, in.MaxScaleUpGPUs) {
-			// A staggered gang's other pods do not exist yet, so copies of the first stand in.
 			clone := *pods[0]
 			clone.UID += types.UID(fmt.Sprint("-", len(pods)))
 			pods = append(slices.Clip(pods), &clone)

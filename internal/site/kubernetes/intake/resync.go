@@ -14,6 +14,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
+// The intake submits pods that wait behind gpupool's scheduling gate as tasks. A group is a set of interchangeable pods
+// of one workload. Its unassigned pods belong to no task yet.
+
 // resync compares all pods with all tasks, because a change of either may have been missed.
 func (in *Intake) resync(ctx context.Context) {
 	clear(in.claimCache)
@@ -55,7 +58,7 @@ func (in *Intake) resync(ctx context.Context) {
 	maps.DeleteFunc(in.groupOf, noLongerGated)
 	maps.DeleteFunc(in.lastEvent, noLongerGated)
 	if in.resyncCount%int(repeatEventsEvery/resyncEvery) == 0 {
-		clear(in.lastEvent)
+		clear(in.lastEvent) // Let unchanged Kubernetes events be recorded again.
 	}
 	in.pruneReplicaGroups()
 }
@@ -88,8 +91,9 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 	}
 	for _, name := range groups {
 		g := in.groups[name]
-		g.ownerStatus = nil
-		if in.RemoteJobs.IsDispatched(g.UID) {
+		g.ownerStatus = nil // It is cached for one reconciliation only.
+
+		if in.RemoteJobs.IsDispatched(g.UID) { // The job runs in another cluster.
 			continue
 		}
 		if len(g.unassigned) > 0 || g.Gang.Inferred() {
@@ -125,6 +129,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 }
 
 // ungateIfUninstalled leaves all gated pods to kube-scheduler once the gate's admission objects are removed.
+// It reports whether it did so.
 func (in *Intake) ungateIfUninstalled(ctx context.Context) bool {
 	gated := in.Pods.AllGated()
 	if len(gated) == 0 || !in.API.GateRemoved(ctx) {

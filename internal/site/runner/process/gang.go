@@ -13,8 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// dirPorts holds a symbolic link for each gang. Its name is the gang's port, and its target is
-// TASK.EPOCH.MEMBERS. A link is created atomically, and survives a restart of the server.
+// dirPorts is the directory that reserves each gang's rendezvous port with a symbolic link. The link's name is the
+// port, and its target is TASK.EPOCH.MEMBERS: the task, its attempt and its member count. A link is created atomically,
+// and survives a restart of the server.
 const dirPorts = "ports"
 
 // minPortReservation is the least time for which a port stays reserved. It covers the start of a gang, when
