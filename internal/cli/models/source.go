@@ -44,6 +44,7 @@ func modelSource(word string) (_ source, name string) {
 	ggufInLocalDir := ownerDirErr == nil && filepath.Ext(word) == ".gguf"
 	switch {
 	case isHubID && !exists && !ggufInLocalDir:
+		// The default name is ID, or ID:VARIANT without a .gguf extension.
 		return source{Source: hubSource}, strings.TrimSuffix(strings.TrimSuffix(hubSource.ID+":"+hubSource.Variant, ".gguf"), ":")
 	case strings.Contains(word, "://"): // any other URL is not a source
 	case filepath.Ext(word) == ".gguf",
@@ -257,7 +258,7 @@ func (s sourceResolver) check(ctx context.Context, chosen modelfile.Selection, c
 
 // setCommand builds the engine's command line and stores it in the spec, sized for the GPUs that the model can get.
 func (s sourceResolver) setCommand(kind engine.Kind, files modelfile.Info) {
-	r := engine.Recipe{
+	recipe := engine.Recipe{
 		Program:      s.host.Programs[kind.Name],
 		Path:         files.Path,
 		Name:         s.spec.Name,
@@ -268,8 +269,9 @@ func (s sourceResolver) setCommand(kind engine.Kind, files modelfile.Info) {
 	}
 	deviceMiB, maxGPUs := s.host.GPUMiB, s.maxGPUsPerHost
 	// --gpus fixes the size. It is parsed as a task's request, in which Milli is a fraction of a GPU in thousandths.
-	if task, err := (apitype.TaskSpec{GPUs: s.spec.GPUs, Command: []string{r.Program}}).Work(); err == nil && s.spec.GPUs != "" {
-		r.GPUs = task.Request.GPUs
+	if task, err := (apitype.TaskSpec{GPUs: s.spec.GPUs, Command: []string{recipe.Program}}).Work(); err == nil &&
+		s.spec.GPUs != "" {
+		recipe.GPUs = task.Request.GPUs
 		maxGPUs = 0 // Choose must not add GPUs.
 		// Use the requested memory, or else the requested fraction of the GPU's. Milli is 0 for whole GPUs.
 		deviceMiB = cmp.Or(task.Request.GPUMemMiB, deviceMiB*int64(cmp.Or(task.Request.Milli, 1000))/1000)
@@ -278,12 +280,12 @@ func (s sourceResolver) setCommand(kind engine.Kind, files modelfile.Info) {
 	if s.spec.FP8 {
 		in.Options.WeightBits = 8
 	}
-	r = in.Choose(r, deviceMiB, maxGPUs)
-	c := kind.Compose(r)
+	recipe = in.Choose(recipe, deviceMiB, maxGPUs)
+	c := kind.Compose(recipe)
 	s.spec.Engine, s.spec.Command = kind.Name, c.Args
 	s.spec.Env = append(s.spec.Env, c.Env...)
-	if r.GPUs > 1 && kind.Options(c.Args, nil).Devices == 0 { // The command has no GPU count, so put it in the spec.
-		s.spec.GPUs = cmp.Or(s.spec.GPUs, strconv.Itoa(r.GPUs))
+	if recipe.GPUs > 1 && kind.Options(c.Args, nil).Devices == 0 { // The command has no GPU count, so put it in the spec.
+		s.spec.GPUs = cmp.Or(s.spec.GPUs, strconv.Itoa(recipe.GPUs))
 	}
 }
 

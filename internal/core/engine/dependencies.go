@@ -7,13 +7,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// array is the bookkeeping of a job array.
+// array is the bookkeeping of a job array. Its tasks have consecutive IDs, and the first task's ID names the array.
 type array struct {
 	tasks   []work.TaskID // the tasks that are still retained, in order
-	size    int
-	limit   int // maximum running tasks; 0 means unlimited
-	running int // tasks with a lease
-	waiting int // queued tasks; counted only if there is a limit
+	size    int           // tasks submitted, including those that are no longer retained
+	limit   int           // maximum running tasks; 0 means unlimited
+	running int           // tasks with a lease
+	waiting int           // queued tasks; counted only if there is a limit
 }
 
 // freeSlots is how many more tasks an array with a limit may start now.
@@ -57,7 +57,7 @@ func (ts *taskStore) unmetDependency(t *Task) (work.Reason, bool) {
 
 // allSucceeded reports whether task id is known to have succeeded. If id names an array, all of its tasks must have.
 func (ts *taskStore) allSucceeded(id work.TaskID) bool {
-	if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size {
+	if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size { // The results of purged tasks are unknown.
 		return false
 	}
 	for _, member := range slices.Backward(ts.arrays.members(id)) { // later tasks are more likely to be unfinished

@@ -23,7 +23,7 @@ import (
 //	any                            an idle task                     park or requeue      considerIdle
 //	needs a share of a GPU         its tenant's lightly used task   shrink in place      considerShrink
 //	any, in a dynamic pool         a task that agreed to restarts   restart or move      considerRestart
-//	within its guaranteed quota    a tenant above its own           requeue              considerByEntitlement
+//	within its guaranteed quota    a tenant above its guarantee     requeue              considerByEntitlement
 //	its pool has lent GPUs         a borrower from another pool     requeue              considerByEntitlement
 //	its reservation is due         a task that backfilled it        requeue              considerByEntitlement
 //	may preempt by priority        its tenant's lower priorities    requeue              considerByEntitlement
@@ -32,14 +32,13 @@ import (
 // A victim of considerByEntitlement that is not running yet costs nothing (considerStarting). rights.go has the
 // searches that follow when these rules find no victims.
 //
-// A candidate is a recall.Candidate. Its Cost is in GPU milliseconds, mostly of work that would be lost. "Milli" means
-// thousandths of a GPU, and to park is to suspend a process and free its GPUs.
+// A candidate is a recall.Candidate. Its Cost is in GPU milliseconds, mostly of work that would be lost. A lease is one
+// allocation of a task. To park is to suspend a process and free its GPUs; a woken task waits to get GPUs back.
 //
 // GPUs are lent in two ways. A pool lends free GPUs to the tasks of another pool (reclaimsLoan), and a parked task
 // lends its GPUs until it wakes (hasLentTo). In both cases the task that uses them is a borrower.
 //
-// Each consider method reports whether the task v may be a victim of the preemptor x, and writes the action and its
-// cost into the candidate c.
+// Each consider method reports whether the task v may be a victim, and writes the action and its cost into c.
 
 // preemptor is a queued task that is searching for victims.
 type preemptor struct {
@@ -70,8 +69,8 @@ const (
 	minIdleForWake = 2 * time.Second
 	// borrowerGrace is how long a woken task waits for a parkable borrower to go idle by itself.
 	borrowerGrace = 10 * time.Second
-	// minRunAfterWakeFactor, multiplied by a woken task's park and resume time, is how long it runs before the task
-	// that it displaced may preempt it.
+	// minRunAfterWakeFactor protects a resumed task from the task that it displaced. For example, if parking and
+	// resuming it take 3 s together, it may run for 30 s.
 	minRunAfterWakeFactor = 10
 )
 
@@ -141,7 +140,8 @@ func (pr *preemptor) isQuotaOrLoanVictim(r recall.Victim) bool {
 	return r.Action == work.MovePreempt && !pr.woken && !pr.preemptsUnconditionally(pr.preemption.tasks[r.Task])
 }
 
-// search finds the cheapest victims that make q fit. For a woken task it searches only the host of that task.
+// search finds the cheapest victims that make q fit. It hides the GPUs that the task may not use until it returns.
+// For a woken task it searches only the host of that task.
 func (pr *preemptor) search(q placement.Query) (recall.Plan, bool) {
 	pe, t := pr.preemption, pr.task
 	defer pe.placer.hideForbidden(t)()
@@ -150,7 +150,7 @@ func (pr *preemptor) search(q placement.Query) (recall.Plan, bool) {
 		params.Query = pe.placer.wakeQuery(t)
 	}
 	if pr.withinGuarantee {
-		defer pe.assumePendingChanges()()
+		defer pe.assumePendingChanges()() // Meanwhile, quotas count closing leases as released and bookings as claimed.
 		params.Allows = pr.quotasAllow
 	}
 	if pr.lastResort {
@@ -281,7 +281,7 @@ func (pr *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
 	c.Action = work.MovePreempt
 	c.Cost = max(1, v.gpuTime(v.unsavedWork(pe.now))) // a task that has not started is always cheaper
 	switch {
-	case pr.preemptsUnconditionally(v):
+	case pr.preemptsUnconditionally(v): // v has overrun its backfill window, or has the same tenant and a lower priority.
 		return true
 	case pr.woken && pr.hasLentTo(v):
 		return pr.considerBorrower(v, c)

@@ -2,13 +2,15 @@ package placement
 
 import "math/bits"
 
-// cpuBin is the members of a bucket whose hosts have about the same free CPU. It finds the next
-// member with enough CPU and memory without visiting each, by keeping an upper bound for every word
-// of the bitset and for every block of 64 words.
+// cpuBin is one part of a bucket, which is a set of hosts or GPUs in the same state, such as all hosts with three free
+// GPUs. The bin holds the members whose hosts have about the same free CPU.
+//
+// It finds the next member with enough CPU and memory without visiting each. For that it keeps an upper bound on the
+// free resources for every word of the bitset, and for every block of 64 words.
 //
 // Bounds are maintained lazily. They start at the hosts' totals, and a search that fails on a whole
-// word lowers that word's bound to what is really free. It marks those hosts, which raise the bound
-// again when they get resources back. While nothing is short, allocations do not touch the bounds.
+// word lowers that word's bound to what is really free. The search sets boundLowered on the word's hosts, so that
+// the bound is raised again when they get resources back. While nothing is short, allocations do not touch the bounds.
 //
 // Member i is in word i>>6 and block i>>12. A bound of {-1, -1} is the initial value, before any host has raised it.
 type cpuBin struct {

@@ -18,7 +18,7 @@ type packingInput struct {
 type packingWorkload struct {
 	name      string
 	pods      []published.Task
-	published map[string]float64
+	published map[string]float64 // the published mean GPU allocation in percent, by policy
 }
 
 func (in *packingInput) gpus() (n int) {

@@ -23,12 +23,12 @@ func MeasuredModel(name string, o Objectives, prefill time.Duration, promptToken
 	}
 }
 
-// Predict simulates traffic on a replica of a real server's state: its workers, and its engines with their placement,
+// Predict simulates traffic on a copy of a real server's state: its workers, and its engines with their placement,
 // memory sizes and sleep and wake times. workers is the server's report on each worker. Models are matched by name.
 func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	const kvMiB = 256 // Arbitrary: the server reports the KV cache in tokens, and KVBytesPerToken is scaled to match.
 	byName := map[string]int{}
-	costs := ClusterConfig{NoPause: true} // It is cleared below if any real engine can pause its requests to sleep.
+	config := ClusterConfig{NoPause: true} // It is cleared below if any real engine can pause its requests to sleep.
 	for i, m := range t.Models {
 		byName[m.Name] = i
 	}
@@ -65,7 +65,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 				OffloadMiB:  e.OffloadMiB,
 			}
 			engines[workerIndex] = append(engines[workerIndex], command)
-			costs.NoPause = costs.NoPause && !e.Pauses
+			config.NoPause = config.NoPause && !e.Pauses
 		}
 	}
 	for i, m := range t.Models {
@@ -75,19 +75,19 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	}
 
 	// Then rebuild the workers with those engines asleep. The huge idle timeout keeps workers from being released.
-	p := newCluster(t, costs, Objectives{TTFT: time.Minute, ITL: time.Second},
+	simulation := newCluster(t, config, Objectives{TTFT: time.Minute, ITL: time.Second},
 		schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, NoPrewarm: true}))
 	for workerIndex, worker := range workers {
-		w := p.addWorker(schedule.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
+		w := simulation.addWorker(schedule.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
 		w.HostMiB = worker.HostCapacityMiB
 		w.DeviceMiB = worker.CapacityMiB
 		w.UsableGPUMiB = worker.CapacityMiB
 		for _, command := range engines[workerIndex] {
-			w.Engines = append(w.Engines, p.addSleepingEngine(command))
+			w.Engines = append(w.Engines, simulation.addSleepingEngine(command))
 		}
-		p.send(w.WorkerUpdated)
+		simulation.send(w.WorkerUpdated)
 	}
-	return p.run(), nil
+	return simulation.run(), nil
 }
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

@@ -32,7 +32,7 @@ func newCatalogue(all []Model) *Catalogue {
 	return c
 }
 
-// IsLoaded reports whether the models have been loaded yet.
+// IsLoaded reports whether the model definitions are known yet. It says nothing about weights on GPUs.
 func (c *Catalogue) IsLoaded() bool { return c.byNameOrAlias != nil }
 
 // Find returns the model with a name or alias if the tenant may use it, or nil.
@@ -57,7 +57,7 @@ func (c *Catalogue) SimilarNames(name, tenant string) (names []string) {
 		}
 		distance := input.EditDistance(lower, strings.ToLower(known))
 		if knownLower := strings.ToLower(known); strings.Contains(knownLower, lower) || strings.Contains(lower, knownLower) {
-			distance = min(distance, 2)
+			distance = min(distance, 2) // A substring always counts as a close match.
 		}
 		if distance <= max(3, len(name)/3) {
 			all = append(all, candidate{known, distance})

@@ -174,7 +174,7 @@ func (e *Endpoint) flush() {
 // changes state.
 func (e *Endpoint) sweep() {
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
-		for _, s := range l.slots { // map order is irrelevant: as above
+		for _, s := range l.slots { // map order is irrelevant: the iterations are independent
 			l.publishLearnedMemory(s.observed)
 			if s.evictAdapters() {
 				e.dirty[l] = true

@@ -12,7 +12,7 @@ import (
 )
 
 // provisioning is the state for keeping each class (a set of interchangeable workers) at the size that the scheduler
-// wants. All maps are keyed by class name.
+// wants. A worker is a task that holds GPUs and runs inference engines. All maps are keyed by class name.
 type provisioning struct {
 	classes           map[string]*Model   // one representative model
 	fallbackClasses   map[string][]string // other classes whose workers can run its models
@@ -23,7 +23,7 @@ type provisioning struct {
 	shortageReason    map[string]work.Reason // why it has fewer workers than it needs
 	forecasts         map[string]forecast
 	backoff           map[string]*time.Timer // until the next submission
-	faultByClass      map[string]fault       // they last until the backoff ends
+	faultByClass      map[string]fault       // a permanent failure to get a worker; cleared when the backoff ends
 
 	blocked, reportedBlocked map[string]bool // whether it waits for GPUs, and what the scheduler was last told
 }
@@ -105,8 +105,8 @@ func (e *Endpoint) removeWorker(l *workerLink) {
 	e.requeue(l, "")
 }
 
-// requeue queues again the requests that were dispatched to an engine that is gone and have not reached
-// it. The name "" stands for all engines of the worker.
+// requeue is called when an engine is gone. It puts the engine's requests back in the queue, except those that have
+// already reached it. The name "" stands for all engines of the worker.
 func (e *Endpoint) requeue(l *workerLink, engine string) {
 	for _, t := range e.tickets { // map order is irrelevant: the scheduler keeps its own
 		if t.worker == l && !t.engineDelivered && (engine == "" || t.engine == engine) {
@@ -199,7 +199,7 @@ func (e *Endpoint) countWorkersAndRecordShortage(class string) (count int, pendi
 			count++
 			pending = append(pending, t)
 			e.shortageReason[class] = t.Reason
-		case id > e.lastHealthyWorker[class]:
+		case id > e.lastHealthyWorker[class]: // It has failed, and no newer worker has been healthy.
 			failed = append(failed, t)
 			e.shortageReason[class] = t.Reason
 		}

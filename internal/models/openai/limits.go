@@ -52,7 +52,7 @@ func newBudget(limit float64, format string, args ...any) *tokenBudget {
 	return &tokenBudget{balance: perMinute(limit), errorMessage: fmt.Sprintf(format, args...)}
 }
 
-// perMinute returns a bucket that holds one minute's worth, or nil for no limit.
+// perMinute returns a token bucket that refills at n per minute and holds at most n, or nil for no limit.
 func perMinute(n float64) *rate.Limiter {
 	if n < 1 {
 		return nil
@@ -65,7 +65,9 @@ func waitFor(bucket *rate.Limiter, n float64, now time.Time) time.Duration {
 	return time.Duration((n - bucket.TokensAt(now)) / float64(bucket.Limit()) * float64(time.Second))
 }
 
-// admission is one request's part of its tenant's load.
+// admission is one request's part of its tenant's load. admit creates it, reserveBytes counts the body as it is read,
+// and reserveTokens sets aside an estimate of the tokens. At the end, settle charges the actual tokens, and release
+// frees the rest.
 type admission struct {
 	limits         *Limits
 	tenant         string

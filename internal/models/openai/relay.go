@@ -36,6 +36,7 @@ func (x *exchange) relay(resp *http.Response) error {
 	streamBegun := x.client.stopKeepAlive()
 	// Simple servers send JSON without a type, or as text.
 	isJSON := readable && (strings.Contains(mediaType, "json") || mediaType == "" || mediaType == "text/plain")
+	// The last clause reserves memory for the whole body. If there is too little, the body is streamed instead.
 	isDocument := isJSON && mediaType == "application/json" &&
 		resp.ContentLength >= 0 && resp.ContentLength <= maxBuffered && !x.req.stream &&
 		x.reserveForResponse(resp.ContentLength)
@@ -46,7 +47,7 @@ func (x *exchange) relay(resp *http.Response) error {
 		x.usage.Error = (&Error{Status: resp.StatusCode}).label()
 	}
 	if !isJSON {
-		x.rename = renamer{}
+		x.rename = renamer{} // The model's name is replaced only in JSON.
 	}
 	if x.rename.from != nil { // Replacing the model's name changes the length.
 		resp.Header.Del("Content-Length")
@@ -74,7 +75,7 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 		x.client.sendDocument(resp, completeEngineError(body, e, x.client.dialect))
 		return nil
 	}
-	x.indexResponse(body)
+	x.indexResponse(body) // For the Responses API, record the ID of this response.
 	x.usage.countDocument(body)
 	body = x.rename.apply(body, 1) // Restore the requested name in the first model field.
 	if !streamBegun {
@@ -94,7 +95,8 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 
 // streamFilter observes the pieces of a response on their way to the client.
 type streamFilter interface {
-	// filter appends to out what the client gets for a piece.
+	// filter appends to out what the client gets for a piece. It also returns where that output ends in the
+	// server-sent event syntax, such as between two events.
 	filter(out, piece []byte) ([]byte, position)
 	// finish appends what was held back. It reports whether the response is complete.
 	finish(out []byte) (_ []byte, complete bool)
@@ -109,7 +111,8 @@ const (
 )
 
 // relayStream relays a response piece by piece. The status is held back until the first piece, so that
-// another engine can take over until then.
+// another engine can take over until then. The pieces go through a pacer, which may hold tokens back so that the
+// client keeps receiving some while the scheduler pauses the engine.
 func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
 	in := make([]byte, minRead)
 	out := []byte(nil)
@@ -162,7 +165,7 @@ const tailBytes = 64 << 10
 
 func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	if len(piece) > 0 {
-		f.exchange.unreportedTokens++
+		f.exchange.unreportedTokens++ // Each piece counts as one token of progress for the scheduler.
 		// f.tail is nil at the first piece, whose first byte shows whether the body can be JSON.
 		f.isJSON = f.isJSON && (f.tail != nil || bytes.ContainsAny(piece[:1], "{[ \t\r\n"))
 	}
@@ -187,6 +190,8 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 
 func (*chunkFilter) takeTokens() int { return 0 }
 
+// finish also records the token usage of a JSON response. It parses the whole document if that was kept and is valid,
+// and otherwise searches the tail for a usage field.
 func (f *chunkFilter) finish(out []byte) ([]byte, bool) {
 	if f.isJSON && (f.truncated || !f.exchange.usage.countDocument(f.tail)) {
 		f.exchange.usage.countTail(f.tail)

@@ -46,7 +46,7 @@ const maxIdleTimeouts = 6
 // cause.
 const maxLostEngines = 3
 
-// enqueue queues a request. It reports whether anything is left to plan.
+// enqueue queues a request. It reports whether the scheduler must plan again.
 func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	m, previous := s.models[ev.Model], s.requests[ev.Request]
 	if previous != nil && previous.queued {
@@ -79,6 +79,7 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	m.queue = slices.Insert(m.queue, i, r)
 
 	m.recordArrival(s.now)
+	// This is a moving average, in which each request weighs a sixteenth. The first request initialises it.
 	m.class.meanPromptTokens = (15*cmp.Or(m.class.meanPromptTokens, ev.PromptTokens) + ev.PromptTokens) / 16
 	m.unloaded = false
 	if ev.IsLoadCommand && previous == nil {
@@ -119,7 +120,7 @@ func (s *Scheduler) dispatch(m *model) {
 			m.calibrateKV(e.historyTokens) > e.kvTokens() // Cached conversations exceed it.
 		w.inFlight++
 		w.firstServedAt = cmp.Or(w.firstServedAt, s.now)
-		m.recordTurn(r, s.now)
+		m.recordTurn(r, s.now) // Note that this engine now caches the request's conversation.
 		s.emit(DispatchRequest{r.Request, w.ID, e.name})
 		s.updateBuffering(r)
 	}
@@ -142,6 +143,8 @@ func (m *model) nextRequest() (next *request, target *engine) {
 
 // recordTokens advances a request's deadline and notes whether it was late or stalled. It also updates the model's
 // moving averages of token and prefill time, in which each sample weighs an eighth.
+//
+// ev.Buffered is how long the gateway's buffered tokens would last the client. It is positive only for a stream.
 func (s *Scheduler) recordTokens(ev TokensGenerated) {
 	r := s.requests[ev.Request]
 	if r == nil || ev.Tokens <= 0 {
@@ -163,7 +166,8 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 		}
 	}
 
-	// Of several tokens in one report, the first came earlier.
+	// A report can batch several tokens, so its first token may be older than the report. Allow one reporting interval
+	// for each further token, up to three, before counting a stall.
 	reportingDelay := time.Duration(min(ev.Tokens-1, 3)) * ReportEvery
 	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(reportingDelay) < s.now
 	// A response that is not streamed reports all its tokens at its end, so the last token's deadline applies.
@@ -234,7 +238,9 @@ func (s *Scheduler) rejectStale(m *model) {
 
 	timeout, countFrom := cmp.Or(m.QueueTimeout, s.cfg.QueueTimeout), work.Time(0)
 	// Nothing times out behind an engine's own concurrency limit, while an engine is full or the queue still moves.
-	if m.ParallelFromEngine && (slices.ContainsFunc(m.engines, func(e *engine) bool { return e.isServing() && !e.canAdmit() }) ||
+	// The queue moves if its last dispatch (lastStart) was within the timeout.
+	isFull := func(e *engine) bool { return e.isServing() && !e.canAdmit() }
+	if m.ParallelFromEngine && (slices.ContainsFunc(m.engines, isFull) ||
 		m.fair.lastStart != 0 && !s.dueOrSetTimer(m.fair.lastStart.Add(timeout))) {
 		return // Without the limit these requests would wait inside the engine.
 	}
@@ -247,11 +253,12 @@ func (s *Scheduler) rejectStale(m *model) {
 		if r.IsLoadCommand {
 			limit += m.StartTimeout
 		}
-		switch {
 		// The wait counts from the last progress of an engine start, but that adds at most StartTimeout.
-		case s.dueOrSetTimer(min(max(r.arrived, countFrom), r.arrived.Add(m.StartTimeout)).Add(limit)):
+		waitingSince := min(max(r.arrived, countFrom), r.arrived.Add(m.StartTimeout))
+		switch {
+		case s.dueOrSetTimer(waitingSince.Add(limit)):
 			s.refuse(r, m.timeoutReason(s.now.Sub(r.arrived).Round(time.Second)), timeout)
-		case r.IsLoadCommand:
+		case r.IsLoadCommand: // Its limit is longer, so later requests may still have timed out.
 			i++
 		default: // The others arrived later.
 			return

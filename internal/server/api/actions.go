@@ -86,7 +86,7 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 
 // applyToTask applies an event to a task that the caller may see, and shows the result.
 func (s *taskAPI) applyToTask(ctx context.Context, id work.TaskID, ev engine.Event) (*response[apitype.Task], error) {
-	if _, err := s.taskStatus(ctx, id); err != nil {
+	if _, err := s.taskStatus(ctx, id); err != nil { // This is the access check.
 		return nil, err
 	}
 	if _, err := s.loop.Apply(ctx, ev); err != nil {

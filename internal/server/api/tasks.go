@@ -80,7 +80,7 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 	PageQuery
 	query.TaskFilter
 }) (*response[apitype.Page[apitype.Task]], error) {
-	in.Everyone = in.Everyone && !s.cfg.PrivateQueue
+	in.Everyone = in.Everyone && !s.cfg.PrivateQueue // Everyone adds other tenants' tasks, redacted.
 	tasks := s.loop.Tasks(scopeOf(ctx), in.TaskFilter, in.first(), in.Limit)
 	nameWorker := s.workerNamer()
 	for i := range tasks {
@@ -102,6 +102,7 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 	Until string `query:"until" enum:"running,ended" default:"ended" doc:"Condition to wait for: that the task has started running, or has ended"`
 }) (*response[apitype.Task], error) {
 	err := s.longPoll(ctx, work.TaskID(in.ID), in.WaitQuery, func(t query.TaskStatus) bool {
+		// Keep waiting while the task is queued or starting, and with until=ended also until it has ended.
 		return t.Pending() || in.Until != "running" && !t.State.Terminal()
 	})
 	if err != nil {

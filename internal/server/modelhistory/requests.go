@@ -26,7 +26,8 @@ func OpenLog(dataDir string, log *slog.Logger) (*audit.Log, error) {
 	return audit.Open(filepath.Join(dataDir, "requests"), audit.Options{Name: "requests", MaxMiB: 16, Files: 15, Log: log})
 }
 
-// History holds recent requests, engine spans and daily savings. It is safe for concurrent use.
+// History holds recent requests, engine spans and a ledger of daily totals, such as GPU hours. It is safe for
+// concurrent use.
 type History struct {
 	requests *audit.Log // may be nil
 	sample   Sampler
@@ -93,7 +94,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	}
 }
 
-// seconds rounds to tenths of a millisecond, which keeps the log's lines short.
+// seconds truncates to tenths of a millisecond, which keeps the log's lines short.
 func seconds(d time.Duration) float64 { return float64(d.Microseconds()/100) / 1e4 }
 
 // appendBounded appends x, and drops the oldest element if the list would exceed limit.
@@ -101,8 +102,8 @@ func appendBounded[T any](list []T, x T, limit int) []T {
 	return append(list[max(len(list)+1-limit, 0):], x)
 }
 
-// Activity returns the spans of the last period, and a tenant's latest requests. If tenant is empty, it returns
-// everything. Otherwise the names of models that are not in visible are blanked.
+// Activity returns the spans of the last period, and a tenant's latest requests. If tenant is empty, it covers
+// all tenants. Otherwise a span's model name is blanked unless visible contains it.
 func (h *History) Activity(period time.Duration, tenant string, visible map[string]bool) apitype.ModelActivity {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -17,7 +17,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// Machine is the configuration of the host on which engines run.
+// Machine is the configuration of the host on which inference engines run. Engines are started by a worker, which is a
+// task that holds GPUs for them.
 type Machine struct {
 	DefaultUser   *people.Account // for workers and engines; nil is the server's own user
 	DefaultImage  string          // for tasks without an image
@@ -44,7 +45,7 @@ func (m Machine) userOf(u *work.User) *work.User {
 }
 
 // home returns the home directory of a user's engines, in which they cache downloads and compiled kernels.
-// It outlives workers. If the user has none, or it is not in their container, gpupool manages one.
+// The directory outlives workers. gpupool manages one if the user has no home, or the engine runs in a container.
 func (m Machine) home(u *work.User, inContainer bool) (dir string, managed bool) {
 	u = m.userOf(u)
 	if u == nil {
@@ -155,7 +156,7 @@ func (m Machine) secretEnv(names []string) ([]string, error) {
 // checkStart refuses a model whose engine could not start.
 func (s *Serving) checkStart(ctx context.Context, d *resolvedModel) error {
 	_, err := d.SecretEnv()
-	if err == nil && d.Base == "" {
+	if err == nil && d.Base == "" { // A LoRA adapter (Base is set) has no command to check.
 		err = cmp.Or(checkCommand(d), s.Programs.ValidateContainer(containerOf(d.Class)), s.checkPaths(ctx, d))
 	}
 	if err != nil {

@@ -48,7 +48,7 @@ type Watcher struct {
 
 	mu       sync.Mutex
 	programs map[runner.ID]*program
-	sampling bool
+	sampling bool // the goroutine of run is active
 }
 
 // NewWatcher returns a watcher that works until ctx ends.
@@ -199,7 +199,7 @@ func (w *Watcher) run() {
 func (w *Watcher) sample(p *program, cache socketCache, due bool) {
 	var polledPIDs []int
 	switch {
-	case p.samplingPaused.Load():
+	case p.samplingPaused.Load(): // It is being suspended, resumed or released.
 	case p.parkedAt.IsZero(): // It is running.
 		if due {
 			w.sampleRunning(p, cache)
@@ -227,7 +227,7 @@ func (w *Watcher) sample(p *program, cache socketCache, due bool) {
 
 func (w *Watcher) sampleRunning(p *program, cache socketCache) {
 	switch {
-	case !p.locate():
+	case !p.locate(): // It has not started, or runs on another machine.
 	case !p.MayPark():
 		p.reset()
 	case p.scan() && p.sampleUse(time.Now(), w.sockets(cache, p)):

@@ -128,7 +128,7 @@ func (u UnpackOptions) extract(root *os.Root, in io.Reader, h *tar.Header) error
 	switch h.Typeflag {
 	case tar.TypeSymlink:
 		return root.Symlink(h.Linkname, name)
-	case tar.TypeReg:
+	case tar.TypeReg: // Its content is written below.
 	default:
 		return nil
 	}

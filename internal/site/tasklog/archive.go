@@ -18,6 +18,8 @@ import (
 
 // Archive stores the output of task members that run elsewhere, such as in pods, in the same format as local logs. Its
 // size is bounded, because it shares a volume with the journal.
+//
+// A member is one rank of a task. Each member has a directory, in which its log is a series of segment files.
 type Archive struct {
 	root  string
 	limit int64 // total bytes; one member may use at most a quarter
@@ -200,7 +202,7 @@ func (a *Archive) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (
 			return fmt.Errorf("the output of member %s was removed to free disk space", id)
 		case r == nil || !o.Follow:
 			return io.EOF
-		case more == nil:
+		case more == nil: // This is the first wait, so subscribe to new output.
 			var stop func()
 			more, stop = r.out.Subscribe()
 			context.AfterFunc(ctx, stop)

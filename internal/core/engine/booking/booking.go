@@ -18,7 +18,8 @@ type (
 		Booking work.Booking `json:"booking"`
 	}
 
-	// BookingReviewed records a review of a booking. Its fields are those of Entry.
+	// BookingReviewed records a review: a timed check in which the engine warns or evicts other tenants' tasks, or
+	// releases unused GPUs. Its fields are those of Entry.
 	BookingReviewed struct {
 		ID          uint64    `json:"id"`
 		ReviewAt    work.Time `json:"look"`
@@ -65,7 +66,7 @@ func New(c *placement.Cluster, timers *timer.Heap) *Calendar {
 	return &Calendar{cluster: c, timers: timers}
 }
 
-// Apply applies one of this package's facts.
+// Apply applies a journaled state change: Booked, BookingReviewed or BookingEnded.
 func (c *Calendar) Apply(now work.Time, f any) {
 	switch f := f.(type) {
 	case Booked:

@@ -11,9 +11,9 @@ import (
 // maxQueuedChecked bounds the queued tasks that WorkerToRelease checks. It runs every second while a worker idles.
 const maxQueuedChecked = 200
 
-// WorkerToRelease returns one of a tenant's idle model workers (tasks that run inference engines) whose GPUs a queued
-// task needs, and that task. It returns zeros if there is none. Workers within the tenant's guaranteed quota are never
-// released.
+// WorkerToRelease looks for an idle model worker (a task that runs inference engines) that blocks another tenant's
+// queued task. It returns the worker and that task, or zeros if there is none. tenant owns the workers, and those
+// within its guaranteed quota are never released.
 func (r Reader) WorkerToRelease(tenant string, idle []work.TaskID) (worker, task work.TaskID) {
 	st := r.lock()
 	defer st.Unlock()

@@ -25,7 +25,8 @@ type loadOverrides struct {
 
 // LoadFile returns an Options.Load that a text file controls, so that demos and tests can make a task idle or
 // busy. Each line is TASK COMPUTE [MEMORY], where TASK is an ID or *, and the others are fractions from 0 to 1. A
-// MEMORY above 1 overruns a share. The last line for a task wins, and unlisted tasks get LoadOf.
+// MEMORY above 1 makes the task use more GPU memory than it was allocated. The last line for a task wins. An unlisted
+// task gets the load of the * line, or else the default from LoadOf.
 //
 // The file is optional, and is reloaded when it changes. onError is called once for each invalid version.
 func LoadFile(path string, onError func(error)) func(driver.Part) Load {
@@ -90,7 +91,7 @@ func parseLoad(r io.Reader) (loadOverrides, error) {
 		for i, field := range fields[1:] {
 			limit := limits[i]
 			x, err := strconv.ParseFloat(field, 64)
-			if err != nil || !(x >= 0 && x <= limit) {
+			if err != nil || !(x >= 0 && x <= limit) { // This form also rejects NaN.
 				return s, fmt.Errorf("line %d: expected a share from 0 to %g, got %q", n, limit, field)
 			}
 			*columns[i] = x

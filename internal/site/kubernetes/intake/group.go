@@ -115,7 +115,7 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 		requestKey += fmt.Sprintf("#%.4x", sha256.Sum256([]byte(policy.String())))
 	}
 
-	if g.Staggered {
+	if g.Staggered { // MarkStaggered ends with the separating space.
 		return string(w.UID) + " " + requestKey + podinfo.MarkStaggered + w.Path
 	}
 	return string(w.UID) + " " + requestKey + " " + w.Path
@@ -136,7 +136,7 @@ func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
 			slots += k.Members
 		}
 	}
-	if len(g.unassigned) >= slots {
+	if len(g.unassigned) >= slots { // Those tasks have enough pods waiting already.
 		return ""
 	}
 	return name
@@ -365,8 +365,8 @@ func (in *Intake) recordRejection(pods []*corev1.Pod, err error) {
 	}
 }
 
-// fillVacancies gives the unassigned pods of a group to its tasks that lack pods. In a rollout of gangs, the newest
-// task is filled first, because the older tasks are about to end.
+// fillVacancies gives the unassigned pods of a group to its tasks that lack pods. For a staggered gang, the newest
+// task is filled first, because in a rollout the older tasks are about to end.
 func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	g.unassigned = slices.DeleteFunc(g.unassigned, func(p *corev1.Pod) bool { return !in.Pods.IsGated(p.UID) })
 	slices.SortFunc(g.unassigned, func(a, b *corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
@@ -376,26 +376,26 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	}
 
 	var complete []*podTask // These tasks no longer lack pods, so their holds are released below.
-	for _, k := range tasks {
-		if len(g.unassigned) > 0 || k.Inferred {
-			g.unassigned = in.Pods.FillVacancies(ctx, k.TaskPods, g.unassigned)
+	for _, task := range tasks {
+		if len(g.unassigned) > 0 || task.Inferred {
+			g.unassigned = in.Pods.FillVacancies(ctx, task.TaskPods, g.unassigned)
 		}
-		if k.incompleteSince.IsZero() {
+		if task.incompleteSince.IsZero() { // It was not marked as lacking pods.
 			continue
 		}
-		_, vacant := in.Pods.UnfinishedMembers(k.TaskPods)
-		if _, enough := in.Pods.GatedPodsOf(k.TaskPods); enough || !vacant {
-			complete = append(complete, k)
+		_, vacant := in.Pods.UnfinishedMembers(task.TaskPods)
+		if _, enough := in.Pods.GatedPodsOf(task.TaskPods); enough || !vacant {
+			complete = append(complete, task)
 		}
 	}
 	if in.RemoteJobs.IsDispatched(g.UID) { // The job runs in another cluster, so its tasks stay on hold.
 		return
 	}
-	for _, k := range complete {
-		in.refreshRequest(ctx, g.Gang, k)
-		if in.q.Hold(ctx, k.Task, false /* hold */) == nil || !k.Queued {
-			k.incompleteSince = time.Time{}
-			k.heldByIntake = false
+	for _, task := range complete {
+		in.refreshRequest(ctx, g.Gang, task)
+		if in.q.Hold(ctx, task.Task, false /* hold */) == nil || !task.Queued { // Release the hold.
+			task.incompleteSince = time.Time{}
+			task.heldByIntake = false
 		}
 	}
 }

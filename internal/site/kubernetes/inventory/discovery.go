@@ -37,22 +37,23 @@ type gfdLabels struct {
 func gfdLabelsOf(n *corev1.Node, r corev1.ResourceName) gfdLabels {
 	label := func(suffix string) string { return n.Labels[string(r)+"."+suffix] }
 	product, shared := strings.CutSuffix(label("product"), "-SHARED")
-	a := gfdLabels{
+	labels := gfdLabels{
 		memMiB:   max(podinfo.ParseCount(label("memory")), 0),
 		replicas: int(podinfo.ParseCount(label("replicas"))),
 		mps:      label("sharing-strategy") == "mps",
 	}
-	a.board, a.profile, _ = strings.Cut(product, productMIG)
-	if a.profile != "" {
-		a.profile = podinfo.ProfileOf(podinfo.ResourceMIG + corev1.ResourceName(a.profile))
+	labels.board, labels.profile, _ = strings.Cut(product, productMIG)
+	if labels.profile != "" {
+		labels.profile = podinfo.ProfileOf(podinfo.ResourceMIG + corev1.ResourceName(labels.profile))
 	}
 	if shared {
-		a.replicas = max(a.replicas, 2)
+		labels.replicas = max(labels.replicas, 2)
 	}
-	if a.mps && a.replicas > 1 { // The plugin divides the memory equally (its cmd/mps-control-daemon/mps/daemon.go).
-		a.memMiB /= int64(a.replicas)
+	if labels.mps && labels.replicas > 1 {
+		// The plugin divides the memory equally (its cmd/mps-control-daemon/mps/daemon.go).
+		labels.memMiB /= int64(labels.replicas)
 	}
-	return a
+	return labels
 }
 
 // gpusIn returns the models of a node's whole and MIG-partitioned GPUs. Nodes report only instance counts, so the
@@ -68,12 +69,12 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 		return nil, inferLayouts(board, map[string]int{gpuLabels.profile: advertised}, 0, gpuLabels.replicas > 1)
 	}
 
-	// Otherwise nvidia.com/gpu stands for whole GPUs of model m, and each MIG profile is a resource of its own.
-	m := nvidia.ModelNamed(gpuLabels.board, podinfo.ParseCount(n.Labels[labelMemory]))
-	memory := map[string]int64{}                          // MiB per instance, by MIG profile
-	instances := map[string]int{}                         // the number of exclusive instances, by profile
-	replicated := map[string]int{}                        // the number of replicas of shared instances, by profile
-	for r, k := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: the iterations are independent
+	// Otherwise nvidia.com/gpu stands for whole GPUs, and each MIG profile is a resource of its own.
+	wholeModel := nvidia.ModelNamed(gpuLabels.board, podinfo.ParseCount(n.Labels[labelMemory]))
+	memory := map[string]int64{}                              // MiB per instance, by MIG profile
+	instances := map[string]int{}                             // the number of exclusive instances, by profile
+	replicated := map[string]int{}                            // the number of replicas of shared instances, by profile
+	for r, count := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: the iterations are independent
 		profile := podinfo.ProfileOf(r)
 		if profile == "" || strings.HasSuffix(string(r), ".shared") { // Pods that request a .shared resource are admitted by quota alone.
 			continue
@@ -81,14 +82,14 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 		migLabels := gfdLabelsOf(n, r)
 		memory[profile] = migLabels.memMiB
 		if migLabels.replicas > 1 {
-			replicated[profile] = k
+			replicated[profile] = count
 		} else {
-			instances[profile] = k
+			instances[profile] = count
 		}
 	}
 
 	if len(memory) > 0 {
-		board := withProfiles(m, memory)
+		board := withProfiles(wholeModel, memory)
 		// The physical GPUs that are not offered whole are the partitioned ones.
 		boards := int(podinfo.ParseCount(n.Labels[labelCount])) - advertised/max(gpuLabels.replicas, 1)
 		mig = append(
@@ -99,9 +100,13 @@ func gpusIn(n *corev1.Node) (whole, mig []gpu.Model) {
 
 	// An MPS replica gets a model of its own, because it has only a share of the GPU's memory.
 	if gpuLabels.mps && gpuLabels.replicas > 1 {
-		m = gpu.Model{Key: fmt.Sprintf("%s-MPS-%d", m.Key, gpuLabels.replicas), Arch: m.Arch, MemoryMiB: gpuLabels.memMiB}
+		wholeModel = gpu.Model{
+			Key:       fmt.Sprintf("%s-MPS-%d", wholeModel.Key, gpuLabels.replicas),
+			Arch:      wholeModel.Arch,
+			MemoryMiB: gpuLabels.memMiB,
+		}
 	}
-	return slices.Repeat([]gpu.Model{m}, advertised), mig
+	return slices.Repeat([]gpu.Model{wholeModel}, advertised), mig
 }
 
 // maxBoards caps an implausible nvidia.com/gpu.count label.
@@ -220,7 +225,8 @@ func podCapabilities() gpu.Capabilities {
 	return gpu.Capabilities{NoCheckpointReason: "pods cannot be parked", NoMIGChangeReason: "the cluster manages its MIG layout"}
 }
 
-// hasOnlyReplicas reports whether some nodes offer nvidia.com/gpu, and all of them as replicas.
+// hasOnlyReplicas reports whether some nodes offer nvidia.com/gpu, and all of them offer it as time-sliced or MPS
+// replicas.
 func (inv *Inventory) hasOnlyReplicas(nodes Eligibility) (found bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()

@@ -33,6 +33,7 @@ func (inv *Inventory) untoleratedReason(n *corev1.Node, tolerations []corev1.Tol
 		return "the node is cordoned (kubectl uncordon " + n.Name + ")"
 	}
 	for _, t := range n.Spec.Taints {
+		// For a node-condition taint, only the default tolerations count, not the pod's own.
 		if isConditionTaint(t.Key) && !inv.tolerates(nil, t) {
 			return "the node has the taint " + t.ToString()
 		}

@@ -35,7 +35,7 @@ const (
 	logSyncTimeout = 10 * time.Second
 )
 
-// recorder copies the output of one pod into the archive: from an attach stream that was there
+// recorder copies the output of one pod into the archive: from an attach stream that was opened
 // before the command started, or else from the kubelet's log (logcopy.go).
 type recorder struct {
 	parent               *Recorders
@@ -212,7 +212,7 @@ func (r *recorder) explainFailedStart() bool {
 	switch {
 	case reason == "" || !r.containerEnded.fired():
 		return false
-	case r.out.Offset() > 0:
+	case r.out.Offset() > 0: // There is other output, so add no note.
 	case wrapper.LacksShell(pod):
 		r.note("the image has no " + wrapper.Shell + ", so the task is restarted without it: its output comes in whole lines, on one stream")
 	default:
@@ -347,7 +347,8 @@ func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err
 // IsForeground reports whether a variable marks a pod whose submitter reads its output.
 func IsForeground(v corev1.EnvVar) bool { return v.Name+"="+v.Value == program.Foreground }
 
-// runHandshake is the server's side of the handshake. It reports whether the command has started.
+// runHandshake is the server's side of the handshake. It sends newlines until the wrapper replies, then sends
+// startLine, and waits for the wrapper to confirm. It reports whether the command has started.
 func (r *recorder) runHandshake(ctx context.Context, h *handshake, stdin io.Writer, startLine string, sent *atomic.Bool) bool {
 	for !h.attached.fired() {
 		if _, err := io.WriteString(stdin, "\n"); err != nil || !h.attached.await(ctx, retryPause) {
@@ -367,8 +368,7 @@ func (r *recorder) runHandshake(ctx context.Context, h *handshake, stdin io.Writ
 	}
 }
 
-// followTerminal records a terminal until its pod ends. The kubelet's log cannot fill its gaps, since
-// that lacks prompts.
+// followTerminal records a terminal until its pod ends. The kubelet's log lacks prompts, so it cannot fill any gaps.
 func (r *recorder) followTerminal(ctx context.Context, wasAttached, endedCleanly bool) {
 	r.caughtUp.fire()
 	if endedCleanly && r.containerEnded.fired() {
