@@ -18,6 +18,14 @@ import (
 
 // env is what every component may read: the configuration, the time of the Step, and the indexes of
 // hardware and tasks. Its methods are queries that several components share.
+//
+// Terms in this file:
+//   - A Step is one call of the engine, which handles one event.
+//   - A lease is a task's allocation. It has a part for each gang member, and a part holds slices: whole GPUs, MIG
+//     instances or shares of a GPU.
+//   - An external lease is a task without a command, whose GPUs a client uses.
+//   - To park a task is to suspend it, move its GPU memory to the host and lend its GPUs. To wake it is to resume it.
+//   - A move is parking, waking, resizing or migrating a task.
 type env struct {
 	cfg          Config
 	now          work.Time
@@ -73,7 +81,7 @@ func (en *env) activeTask(id work.TaskID) (*Task, error) {
 }
 
 // leaseAt returns a lease that still holds resources, or nil. Going through the task is faster than a map of leases.
-// A lease is the allocation from one placement of a task, and the epoch numbers those placements.
+// Each placement of a task creates a lease, and the epoch numbers those placements.
 func (en *env) leaseAt(id work.TaskID, epoch uint32) *Lease {
 	t := en.tasks[id]
 	if t == nil {
@@ -216,7 +224,8 @@ func (en *env) restartCost(t *Task) (int64, elastic.Cost) {
 // parkable reports whether a running task can be suspended. Gangs cannot, because their members wait for each other.
 // Fractional GPUs cannot, because a process on a MIG instance or under MPS cannot be moved off it.
 func (en *env) parkable(t *Task) bool {
-	if t.State != work.StateRunning || !t.pool.CanPark() || t.Spec.IsExternalLease() || !t.hasOpenLease() || len(t.lease.Parts) != 1 {
+	if t.State != work.StateRunning || !t.pool.CanPark() || t.Spec.IsExternalLease() ||
+		!t.hasOpenLease() || len(t.lease.Parts) != 1 {
 		return false
 	}
 	p := t.lease.Parts[0]
@@ -249,8 +258,11 @@ func (en *env) mayPark(t *Task) bool {
 
 // mayResizeOrMigrate reports whether a running task may be resized or migrated now.
 func (en *env) mayResizeOrMigrate(t *Task) bool {
-	if t.State != work.StateRunning || !t.pool.slicesGPUsFor(t.Spec.Tenant) || t.exemptFromReclaim() ||
-		!t.hasOpenLease() || t.SizePinnedBy != "" ||
+	if t.State != work.StateRunning ||
+		!t.pool.slicesGPUsFor(t.Spec.Tenant) ||
+		t.exemptFromReclaim() ||
+		!t.hasOpenLease() ||
+		t.SizePinnedBy != "" || // A user has fixed its size.
 		t.LastMovedAt != 0 && en.now < t.LastMovedAt.Add(t.cooldown()) { // It was moved too recently.
 		return false
 	}

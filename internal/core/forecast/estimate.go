@@ -27,8 +27,8 @@ func mulDiv(a, b, c time.Duration) time.Duration {
 	return time.Duration(min(q, uint64(maxRunTime)))
 }
 
-// estimateRatios returns the statistics on the accuracy of the tenant's estimates. It is nil if there are none, or if
-// the job has no estimate.
+// estimateRatios returns the statistics on the accuracy of the tenant's estimates, as an entry whose run times are
+// ratios. It is nil if there are none, or if the job has no estimate.
 func (f *Forecaster) estimateRatios(j *Job, k *features) *entry {
 	if j.Estimate <= 0 {
 		return nil
@@ -36,9 +36,11 @@ func (f *Forecaster) estimateRatios(j *Job, k *features) *entry {
 	return f.store.entries[k.ratiosKey()]
 }
 
-// prefersEstimate reports whether to use the user's estimate rather than history. History is used only if it comes from
-// runs of the same command, and has been more accurate than the tenant's estimates or, when that is undecided, has
-// enough samples.
+// prefersEstimate reports whether to use the user's estimate rather than history. The first rule that applies
+// decides:
+//   - The estimate wins if history has too few samples, or does not come from runs of the same command.
+//   - If neither is known to be more accurate, history wins once it has enoughSamples.
+//   - The one with the smaller error on the tenant's past tasks wins.
 func (f *Forecaster) prefersEstimate(j *Job, history, ratios *entry) bool {
 	if j.Estimate <= 0 {
 		return false

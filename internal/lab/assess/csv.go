@@ -44,29 +44,29 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 	}
 
 	// The first pass surveys the file for its time range and sampling interval.
-	s, err := surveyOf(ctx, path, from)
+	surveyed, err := surveyOf(ctx, path, from)
 	if err != nil {
 		return nil, err
 	}
 	if _, err := seeker.Seek(start, io.SeekStart); err != nil {
 		return nil, fmt.Errorf("%s cannot be read again: %w", path, err)
 	}
-	w, err := s.window(&o)
+	period, err := surveyed.window(&o)
 	if err != nil {
 		return nil, err
 	}
 
 	// The second pass reduces the samples to the history of each device in equal time steps.
-	r := newUsageHistory(w, o.IdleBelow)
-	if err := r.fill(ctx, path, seeker, s); err != nil {
+	history := newUsageHistory(period, o.IdleBelow)
+	if err := history.fill(ctx, path, seeker, surveyed); err != nil {
 		return nil, err
 	}
-	if len(r.devices) == 0 {
+	if len(history.devices) == 0 {
 		return nil, fmt.Errorf("%s has no reading between %s and %s", path, formatTime(o.From), formatTime(o.To))
 	}
-	result, err := analyse(ctx, r, o, path, []string{"utilisation"}, "")
+	result, err := analyse(ctx, history, o, path, []string{"utilisation"}, "")
 	if err == nil {
-		result.Notes = append(s.notes, result.Notes...)
+		result.Notes = append(surveyed.notes, result.Notes...)
 	}
 	return result, err
 }
@@ -93,6 +93,7 @@ func (h *usageHistory) fill(ctx context.Context, path string, from io.Reader, s 
 			return nil
 		}
 		dev := h.device(x.deviceInfo)
+		// A board is the physical GPU that the device belongs to.
 		if b := h.boards[h.devices[dev].board]; x.totalMiB > 0 {
 			b.memMiB = x.totalMiB
 		}

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// addNotes adds caveats about missing data and the limits of the model.
+// addNotes adds caveats about missing data and the limits of the replay, which is the simulation of the measured
+// workload under gpupool.
 func (res *Result) addNotes(pools []*pool, o Options) {
 	addNote := func(format string, args ...any) { res.Notes = append(res.Notes, fmt.Sprintf(format, args...)) }
 	h := res.Hours
@@ -40,6 +41,7 @@ func (res *Result) addNotes(pools []*pool, o Options) {
 		addNote("%d GPUs are shared already (several pods at once for more than a step): "+
 			"each counts as allocated to one pod with their combined utilisation.", shared)
 	}
+	// The assessment is based on DCGM's profiling metric (under either of its names), but some devices lack it.
 	if unprofiled > 0 && (res.Metrics[0] == engineActive || res.Metrics[0] == engineRatio) {
 		addNote("%d devices have %s only, without profiling metrics: it shows whether any kernel ran, not how much of the GPU it used.",
 			unprofiled, gpuUtil)

@@ -43,7 +43,7 @@ const (
 	expertsPerRequest = 3e-4    // replaces stepPerRequest for MoE models: a larger batch reads more experts
 	attentionPerWidth = 3.4e-15 // per token squared; assumes 60 % of the peak FLOPS
 	kvBytesPerSecond  = 2.7e12  // 80 % of the memory bandwidth
-	tensorEfficiency  = 0.85
+	tensorEfficiency  = 0.85    // tensor parallelism over n GPUs is 0.85 × n times as fast as one GPU
 )
 
 // SizeFor sizes a model as "gpupool models add" and the server do for vLLM, on hosts with the given GPUs.
@@ -124,30 +124,31 @@ const ClientTimeout = 10 * time.Minute
 // their model's context length.
 func (d Deployment) Generate(seed uint64, length time.Duration) (*Traffic, ClusterConfig, error) {
 	known := readCatalogue()
-	c := ClusterConfig{GPU: known.GPUs[d.GPU], HostMiB: d.HostGiB << 10}
-	t := &Traffic{From: leadIn, FollowUpsUntil: leadIn + length, Timeout: ClientTimeout}
+	cluster := ClusterConfig{GPU: known.GPUs[d.GPU], HostMiB: d.HostGiB << 10}
+	traffic := &Traffic{From: leadIn, FollowUpsUntil: leadIn + length, Timeout: ClientTimeout}
 	rng := rand.New(rand.NewPCG(seed, 7))
-	for _, g := range d.Groups {
-		m := known.Models[g.ModelKey].SizeFor(c.GPU, min(d.GPUs, gpusPerHost))
-		if m.Memory.WeightsMiB == 0 || !m.Memory.Fits(c.GPU.MiB) || m.devices() > d.GPUs {
-			return nil, c, fmt.Errorf("expected a known model that fits %d GPUs of kind %q, got %q", d.GPUs, d.GPU, g.ModelKey)
+	for _, group := range d.Groups {
+		m := known.Models[group.ModelKey].SizeFor(cluster.GPU, min(d.GPUs, gpusPerHost))
+		if m.Memory.WeightsMiB == 0 || !m.Memory.Fits(cluster.GPU.MiB) || m.devices() > d.GPUs {
+			return nil, cluster, fmt.Errorf("expected a known model that fits %d GPUs of kind %q, got %q",
+				d.GPUs, d.GPU, group.ModelKey)
 		}
-		m.Name = g.ModelKey + ":" + string(g.Clients)
-		m.MaxReplicas = g.MaxReplicas
-		for range g.Count {
-			for _, first := range g.Clients.Draw(rng, g.Load, length) {
+		m.Name = group.ModelKey + ":" + string(group.Clients)
+		m.MaxReplicas = group.MaxReplicas
+		for range group.Count {
+			for _, first := range group.Clients.Draw(rng, group.Load, length) {
 				for r := &first; r != nil; r = r.Next { // Next links an agent's follow-up requests.
-					r.Model = len(t.Models)
+					r.Model = len(traffic.Models)
 					m.truncate(r)
 				}
 				first.At += leadIn
-				t.Requests = append(t.Requests, first)
+				traffic.Requests = append(traffic.Requests, first)
 			}
-			t.Models = append(t.Models, m)
+			traffic.Models = append(traffic.Models, m)
 		}
 	}
-	workload.SortByTime(t.Requests)
-	return t, c, nil
+	workload.SortByTime(traffic.Requests)
+	return traffic, cluster, nil
 }
 
 func (m *Model) truncate(r *workload.LLMRequest) {

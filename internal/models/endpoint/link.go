@@ -13,10 +13,12 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// workerLink is the endpoint's side of one worker: what it should run, and what it last reported.
+// workerLink is the model gateway's side of one worker: what it should run, and what it last reported.
 //
 // A worker is a task that holds GPUs and runs inference engines on them. The scheduler's commands edit the slots, and
 // sendDesiredState sends all of them under a new revision, which the worker's reports acknowledge.
+//
+// An engine is awake (weights on the GPU), asleep (weights in host memory) or cold (no process).
 type workerLink struct {
 	Task
 	e    *Endpoint
@@ -79,7 +81,8 @@ func (l *workerLink) canRun(m *Model) bool {
 		l.serves(m.Class.String())
 }
 
-// serves reports whether the worker belongs to the given class or to one of that class's fallback classes.
+// serves reports whether the worker belongs to the given class or to one of that class's fallback classes. A class
+// is a kind of worker, with a certain pool, image and GPU request.
 func (l *workerLink) serves(class string) bool {
 	return l.Class == class || slices.Contains(l.e.fallbackClasses[class], l.Class)
 }
@@ -89,7 +92,8 @@ func (l *workerLink) newSlot(name string) *engineSlot {
 	s := &engineSlot{adapters: map[string]*loadedAdapter{}}
 	if m := l.e.modelOf(name); l.canRun(m) {
 		s.Engine = m.engineSpec()
-		if values, err := m.SecretEnv(); err == nil && len(values) > 0 { // Without them, the worker refuses to start it.
+		// If the secrets cannot be read, none are sent, and the worker refuses to start the engine.
+		if values, err := m.SecretEnv(); err == nil && len(values) > 0 {
 			s.SealedSecrets = protocol.Seal(l.report.PublicKey, values)
 		}
 	}
@@ -179,7 +183,7 @@ func (l *workerLink) release() {
 	l.sendDesiredState()
 	time.AfterFunc(releaseTimeout, func() {
 		l.e.runInLoop(func() {
-			if l.e.workers[l.workerID()] == l {
+			if l.e.workers[l.workerID()] == l { // The worker is still there.
 				go l.e.cancel(l.workerID())
 			}
 		})

@@ -33,7 +33,7 @@ type Kind struct {
 	GGUF             bool // its models and adapters are GGUF files, not Hugging Face directories
 	FP8              bool // it takes --quantization fp8
 	SharedContext    bool // all requests share one context, which is its KV cache
-	SplitsExperts    bool // its data-parallel replicas hold one copy of the experts together
+	SplitsExperts    bool // an MoE model's experts are sharded across its data-parallel replicas
 	QuickStart       bool // it compiles nothing, so start time is the time to read the weights
 
 	// The options that error messages suggest for using more GPUs and for shortening the context.
@@ -44,8 +44,8 @@ type Kind struct {
 
 	Dialect Dialect
 
-	// KVSetup describes how the engine caches sliding-window attention layers on GPUs of deviceMiB. 0 stands for a
-	// large GPU.
+	// KVSetup describes how the engine caches sliding-window attention layers on GPUs with deviceMiB of memory. A
+	// deviceMiB of 0 stands for a large GPU.
 	KVSetup func(o Options, deviceMiB int64) modelfile.KVSetup
 
 	// Layout is the checkpoint format that the engine prefers when a model ships several.
@@ -82,6 +82,7 @@ type Kind struct {
 	adapterPaths    []string // the APIs that honour SetTarget; nil means all
 	progressMetrics []string // see Client.Progress
 
+	// The hooks after isModule are the kind-specific parts of Options, Compose, Prepare and SetTarget.
 	isModule     func(word string) bool // recognises the Python modules that stand for Program
 	parseOptions func(f flags, env []string) Options
 	compose      func(c *Command, r Recipe)

@@ -22,7 +22,8 @@ const (
 )
 
 // fail stops an engine that failed. Its model is tried on another worker at once, and on this one
-// after a backoff.
+// after a backoff. The failure does not count if the engine was due to stop anyway, or if it ran out of GPU memory and
+// adjustAfterOOM has found a remedy.
 func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 	w, m := e.worker, e.model
 	inService := e.desired != Cold && !e.retired
@@ -39,7 +40,7 @@ func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 		s.refuseLoads(m, m.brokenReason())
 	}
 	s.stop(e)
-	if ev.State == Cold {
+	if ev.State == Cold { // Its process is already gone.
 		s.removeEngine(e)
 	}
 }
@@ -90,7 +91,7 @@ func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 // DefaultStartTimeout is how long by default a worker gives an engine to start, which may include a download.
 const DefaultStartTimeout = 30 * time.Minute
 
-// changeTimeout is how long any other change may take. Workers give up sooner and report why.
+// changeTimeout is how long a sleep, a wake or a stop may take. Workers give up sooner and report why.
 const changeTimeout = 3 * time.Minute
 
 // changeDeadline is when the worker should have reported on the engine's present change.
@@ -107,8 +108,9 @@ func (s *Scheduler) expireChanges() {
 	for _, w := range s.workers {
 		for _, e := range slices.Backward(w.engines) {
 			switch {
-			case e.inDesiredState() || w.released || !s.dueOrSetTimer(e.changeDeadline()):
-			case e.desired == Cold:
+			case e.inDesiredState() || w.released: // No confirmation is expected.
+			case !s.dueOrSetTimer(e.changeDeadline()): // The worker still has time, and a timer is now set for the deadline.
+			case e.desired == Cold: // It is the stop that timed out.
 				s.release(w)
 			default:
 				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.desired, s.now.Sub(e.stateChangedAt))})

@@ -12,6 +12,9 @@ import (
 // When busy models do not fit in GPU memory together, they are swapped: each is awake for a time slice. A switch is one
 // engine's sleep plus the next one's wake. In this file, a slice is always a time slice, never a part of a GPU. The
 // first two constants are those of Aegaeon (SOSP '25).
+//
+// An awake engine has its weights on the GPU, and an asleep one in host memory. A paused engine is asleep with requests
+// in flight. A victim is an engine that must give up its GPU memory for a waiting model.
 const (
 	usualSliceSeconds = 4.0  // normal upper bound on the slowest model's slice
 	minAlpha          = 0.5  // lower bound on alpha; see exclusiveTimeSlice
@@ -38,13 +41,14 @@ func (e *engine) timeSliceEnd(now work.Time, waiting waitingModel, switchTime ti
 // For example, two models each generate five times as fast as their SLO (a requiredAwakeFraction of 0.2), and each
 // takes 1 s to sleep and wake. Slices of 4 s make a round of 10 s, and yield tokens for 20 s, so alpha below is 0.5.
 func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duration) time.Duration {
-	var totalShare, maxShare, switchSeconds float64
+	var totalAwakeFraction, maxAwakeFraction, switchSeconds float64
 	add := func(m *model) {
 		times := m.timesOn(e.worker)
-		totalShare += m.requiredAwakeFraction()
-		maxShare = max(maxShare, m.requiredAwakeFraction())
+		totalAwakeFraction += m.requiredAwakeFraction()
+		maxAwakeFraction = max(maxAwakeFraction, m.requiredAwakeFraction())
 		switchSeconds += (times.Sleep + times.Wake).Seconds()
 	}
+	// A round consists of the paused models on the engine's GPUs, the engine's own model and the waiting model.
 	for _, x := range e.occupants() {
 		if x.desired == Asleep && !x.idle() && x.model != waiting.model {
 			add(x.model)
@@ -56,16 +60,20 @@ func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duratio
 	// alpha is the length of one round of slices, divided by how long the tokens generated in it last at the SLO's
 	// pace. Above 1, streams fall behind.
 	// Aim for a longest slice of usualSliceSeconds, and allow up to maxSliceSeconds if streams would fall behind.
-	alpha := max(switchSeconds*maxShare/usualSliceSeconds+totalShare, minAlpha)
+	alpha := max(switchSeconds*maxAwakeFraction/usualSliceSeconds+totalAwakeFraction, minAlpha)
 	if alpha > 1 {
-		alpha = max(switchSeconds*maxShare/maxSliceSeconds+totalShare, 1)
+		alpha = max(switchSeconds*maxAwakeFraction/maxSliceSeconds+totalAwakeFraction, 1)
 	}
 
 	slice := switchTime * 3 / 2 // Shorter slices would be mostly switching.
-	if alpha > totalShare && !waiting.wantsFirstToken() {
-		balancedSlice := time.Duration(switchSeconds * e.model.requiredAwakeFraction() / (alpha - totalShare) * float64(time.Second))
+	if alpha > totalAwakeFraction && !waiting.wantsFirstToken() {
+		// Each model gets requiredAwakeFraction/alpha of a round, and the switches take the rest. Solving that for the
+		// slice gives, in the example, 2 s × 0.2 / (0.5 − 0.4) = 4 s.
+		balancedSeconds := switchSeconds * e.model.requiredAwakeFraction() / (alpha - totalAwakeFraction)
+		balancedSlice := time.Duration(balancedSeconds * float64(time.Second))
 		slice = max(slice, min(amortizedSwitches*switchTime, balancedSlice))
 	}
+	// Allow less than prefillTimeSlice only if the waiting model needs a first token and no request of this engine does.
 	if !waiting.wantsFirstToken() || slices.ContainsFunc(e.requests, func(r *request) bool { return r.outputTokens == 0 }) {
 		slice = max(slice, prefillTimeSlice)
 	}
@@ -91,8 +99,9 @@ func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
 	if e.offloadMiB > 0 && hasGenerated { // It restores the KV cache from host memory instead.
 		slice /= 2
 	}
-	stretch := time.Duration(min(1+emptySlices, 16)) // Attention over a long prompt can take far longer.
-	slice *= stretch                                 //nolint:durationcheck // stretch is a count.
+	// Attention over a long prompt can take far longer, so each slice that produced no token lengthens the next.
+	stretch := time.Duration(min(1+emptySlices, 16))
+	slice *= stretch //nolint:durationcheck // stretch is a count.
 
 	if hasStreams && !hasGenerated { // It is still in prefill, so extend the slice to the next report.
 		slice = now.Sub(e.stateChangedAt) + ReportEvery
@@ -130,18 +139,20 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 	// Find the last pause that lets the waiting model meet its SLO, with a safety margin. For example, with a TTFT SLO
 	// of 10 s and a delay of 1 s, that is 1 + 2.5 s before its first token is due.
 	margin := waiting.model.TTFT / 4
-	if waiting.pausedEngine != nil {
+	if waiting.pausedEngine != nil { // Its paused streams must also keep the gap between two tokens within slo.MaxGap.
 		margin = max(margin, slo.MaxGap*3/4+otherSwitches)
 	}
-	lastPauseForSLO, forcedPauseAt := waiting.due.Add(-delay-margin), waiting.due.Add(lateYieldTime)
-	shortestPause := 3*switchTime + otherSwitches/2 + time.Second
+	lastPauseForSLO := waiting.due.Add(-delay - margin)
+	forcedPauseAt := waiting.due.Add(lateYieldTime)               // the end of any wait for buffers to fill
+	shortestPause := 3*switchTime + otherSwitches/2 + time.Second // the least that the buffers should cover
 
 	// Stop admitting requests shortly before a forced pause, because they would have no buffered tokens.
 	v.drainAt = max(v.timeSliceEndsAt, forcedPauseAt.Add(-2*prefillTimeSlice))
 
 	if delay > waiting.model.TTFT { // The SLO is lost anyway, and the pause may be long.
 		lastPauseForSLO = waiting.due.Add(-waiting.model.TTFT / 2)
-		if awake == 1 && !e.worker.Fake { // Once the start has taken its memory, nothing can end the pause.
+		// On a real GPU with no other awake engine to displace, the victim stays paused while the waiting model starts.
+		if awake == 1 && !e.worker.Fake {
 			shortestPause = max(shortestPause, delay)
 			forcedPauseAt = max(forcedPauseAt, waiting.due.Add(delay/3))
 		}
@@ -163,7 +174,8 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 	v.availableAt = max(now, v.timeSliceEndsAt, min(harmlessPauseAt, lastPauseForSLO))
 }
 
-// countEngines returns how many of the slot's engines are awake, and how many are paused.
+// countEngines returns how many of the slot's engines are awake, and how many are paused. A slot is the range of GPUs
+// on which an engine runs, and type engine embeds it.
 func (sl slot) countEngines() (awake, paused int) {
 	for _, e := range sl.occupants() {
 		if e.desired == Awake && e.startComplete {

@@ -31,7 +31,7 @@ type sample struct {
 	usage       map[*process]usage
 }
 
-// usage is the memory that one engine holds.
+// usage is the memory that one engine holds, and the signs of activity by which a stalled start is detected.
 type usage struct {
 	deviceMiB []int64 // by index in sample.devices
 	gpuMiB    int64   // the largest of those
@@ -68,7 +68,8 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 	groups := sync.OnceValue(proc.SnapshotGroups)
 	for _, p := range processes {
 		u, hostKiB := usage{deviceMiB: make([]int64, len(s.devices))}, int64(0)
-		cacheKiB := p.command.OffloadMiB << 10 // Every rank maps the whole host cache, which must count only once.
+		// Every rank maps the whole KV cache that is offloaded to host memory, but it must count only once.
+		cacheKiB := p.command.OffloadMiB << 10
 		var pids []int
 		if last := p.knownPIDs.Load(); reusePIDs && last != nil {
 			pids = proc.WithDescendants(*last)
@@ -122,7 +123,7 @@ func (w *worker) measureInBackground() {
 			}
 			if changes == w.stateChangeCount { // No state change began or ended during the measurement.
 				w.updateCapacity(s)
-			} else if w.isSettled() {
+			} else if w.isSettled() { // The sample is stale, but no engine is changing state now.
 				w.measureInBackground()
 			}
 		})
@@ -150,9 +151,11 @@ func ignoreJitter(old, latest int64) int64 {
 	return latest
 }
 
-// updateCapacity sets the capacity to free GPU memory plus what the engines hold. It keeps the old value if that sum is
-// unreliable: while an engine changes state, the two terms are inconsistent, and if an engine seems to hold nothing,
-// NVML probably reports it under PIDs of another namespace.
+// updateCapacity sets the capacity to free GPU memory plus what the engines hold, on the device where that sum is
+// smallest. It keeps the old value in two cases in which the sum is unreliable:
+//   - An engine is changing state, so the two terms are inconsistent.
+//   - An engine seems to hold nothing, although its GPU memory was not checkpointed to the host. NVML then probably
+//     reports it under PIDs of another namespace.
 func (w *worker) updateCapacity(s sample) {
 	if len(s.devices) == 0 || !w.isSettled() {
 		return
@@ -201,7 +204,7 @@ func (w *worker) memoryFor(e protocol.Engine, useMaxBudget bool) engine.Memory {
 		m.TotalMiB = max(m.TotalMiB, d.TotalMiB)
 	}
 	switch {
-	case m.BudgetMiB > 0:
+	case m.BudgetMiB > 0: // The desired state gives a budget.
 	case useMaxBudget:
 		m.BudgetMiB = w.usableMiB() * maxBudgetPercent / 100
 	default:

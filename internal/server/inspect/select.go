@@ -15,7 +15,7 @@ import (
 // Filter selects facts, the state changes that the journal records. The zero value selects all that are stored.
 type Filter struct {
 	Task     uint64
-	From, To uint64 // sequence numbers, inclusive
+	From, To uint64 // sequence numbers, inclusive; a To of 0 is no limit
 	Tail     int    // only this many of the newest stored facts
 	Follow   bool   // go on with new facts until ctx ends; needs a shared journal
 }
@@ -39,6 +39,7 @@ func Select(ctx context.Context, cfg engine.Config, j journal.Journal, f Filter,
 		return nil
 	}
 	s.Tail = 0 // From now on, show each event as it arrives.
+	// The first callback receives a snapshot, which means that records after s.last are gone.
 	return shared.Follow(ctx, s.last, func(uint64, []byte) error {
 		return errors.New("the journal was compacted faster than it was read: run the command again")
 	}, s.onRecord)
@@ -51,7 +52,7 @@ type selector struct {
 	show    func(apitype.Event) error
 	tenants map[work.TaskID]string
 	tail    []apitype.Event // held back until all stored records are read
-	last    uint64
+	last    uint64          // sequence number of the latest record or snapshot read
 }
 
 func (s *selector) onSnapshot(seq uint64, state []byte) error {

@@ -19,17 +19,17 @@ type View struct {
 	GPUs          []GPUView   // by number
 	Slices        []SliceView // allocated slices, grouped by GPU
 	Pools         []engine.PoolView
-	QueueExpiries []engine.Expiry
+	QueueExpiries []engine.Expiry // queued tasks whose queue TTL is running
 	Tenants       []TenantView
 	Loans         []accounting.LoanBalance // GPUs lent between pools
-	Models        map[string]*gpu.Geometry
-	Samples       [][]driver.Sample // the latest utilisation samples, by backend
+	Models        map[string]*gpu.Geometry // by GPU model
+	Samples       [][]driver.Sample        // the latest utilisation samples, by backend
 }
 
 // HostView is a host in a View.
 type HostView struct {
 	Name, Pool string
-	Up         bool
+	Up         bool // up and not cordoned
 }
 
 // GPUView is a GPU in a View.
@@ -38,14 +38,14 @@ type GPUView struct {
 	Host                   int // index into View.Hosts
 	Health                 gpu.Health
 	Mode                   gpu.Mode
-	MIGUnits               gpu.Mask // the occupied MIG memory slices
-	Milli                  int      // allocated thousandths of the GPU
-	OperatorVerdict        gpu.Verdict
-	DriverVerdict          gpu.Verdict
-	FirstSlice, SliceCount int // the range of View.Slices that holds its slices
+	MIGUnits               gpu.Mask    // the occupied MIG memory slices
+	Milli                  int         // allocated thousandths of the GPU
+	OperatorVerdict        gpu.Verdict // an operator's cordon or drain; set only while the GPU is out of service
+	DriverVerdict          gpu.Verdict // the driver's counterpart of OperatorVerdict
+	FirstSlice, SliceCount int         // the range of View.Slices that holds its slices
 }
 
-// SliceView is an allocated slice in a View.
+// SliceView is an allocated slice in a View. A slice is a whole GPU, a MIG instance, or a share of a GPU.
 type SliceView struct {
 	Owner   work.Owner
 	Mode    gpu.Mode

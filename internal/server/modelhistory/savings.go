@@ -33,7 +33,8 @@ type Size struct {
 	Share float64 // fraction of each GPU's memory
 }
 
-// Sampler returns the GPUs that the workers hold now, and the size of each model that has engines of its own.
+// Sampler returns the GPUs that model serving holds now, and the size of each model that has inference engines of its
+// own (a LoRA adapter has none).
 type Sampler func() (held float64, sizes map[string]Size)
 
 // ledger is the persistent part of a History.
@@ -105,15 +106,18 @@ func (h *History) Sample() (held, static, dedicated float64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
-	replicas := map[string]int{}
+
+	// A span is a period that one engine spent in one state, so the open spans give the engines' current states.
 	maps.DeleteFunc(h.spans, func(_ string, all []*span) bool {
 		return !slices.ContainsFunc(all, func(s *span) bool { return s.within(spanRetention) })
 	})
+	awakeReplicas := map[string]int{}
 	for _, s := range h.openSpans { // map order is irrelevant: sums
 		if s.State == awake {
-			replicas[s.Model]++
+			awakeReplicas[s.Model]++
 		}
 	}
+
 	var inUse []Size
 	for name, last := range h.ledger.LastUsed { // map order is irrelevant: pack sorts them
 		if now.Sub(last) > inUseWindow {
@@ -121,7 +125,7 @@ func (h *History) Sample() (held, static, dedicated float64) {
 			continue
 		}
 		size := sizes[name] // It is zero for a removed model.
-		size.GPUs *= max(replicas[name], 1)
+		size.GPUs *= max(awakeReplicas[name], 1)
 		inUse = append(inUse, size)
 		dedicated += float64(size.GPUs)
 	}
@@ -163,8 +167,8 @@ func addSavings(sum *apitype.ModelSavings, x apitype.ModelSavings) {
 	sum.HeldHours += x.HeldHours
 	sum.StaticHours += x.StaticHours
 	sum.DedicatedHours += x.DedicatedHours
-	sum.Judged += x.Judged
-	sum.Good += x.Good
+	sum.Judged += x.Judged // requests evaluated against the SLOs
+	sum.Good += x.Good     // those that met the SLOs
 }
 
 // Report adds up the days from one date to another; an empty date is no bound. It returns nil if there are none.

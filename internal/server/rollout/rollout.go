@@ -2,6 +2,9 @@
 // gets worse. Each step has a baseline period in the old mode and a trial period in the new one. The
 // baseline of a step is measured while the previous step is on trial.
 //
+// A mode is static (tasks keep whole GPUs), dynamic (GPUs are shared, and idle ones are reclaimed) or shadow (static,
+// with a dry run of dynamic).
+//
 // A rollout runs outside the scheduling core: it observes the engine's facts (journaled state changes), sends the
 // engine mode changes, and keeps its own records in the same journal, so it survives restarts and failovers. A fact
 // costs one task look-up; the end of a period costs a walk over all tasks.

@@ -21,7 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-// This file turns a stored model definition (def) into a resolvedModel (d) in two steps: resolve parses its command and
+// This file turns a stored model definition into a resolvedModel in two steps: resolve parses its command and
 // reads its files, and sizeForPool sizes it for the GPUs of its pool. An engine is an inference server such as vLLM. A
 // LoRA adapter is a model too, but it runs in the engines of its base model.
 
@@ -122,51 +122,52 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 
 // loadFileMetadata fills in a model's file metadata. If that is not cached, it starts a background read and marks the
 // model as unready. base is the model whose engines serve it.
-func (s *Serving) loadFileMetadata(d, base *resolvedModel) {
-	d.filesKey = fmt.Sprint(d.Name, "\x00", d.stored.Revision, base.stored.Revision, base.user)
-	d.fileReadUsed = s.files.get(d.filesKey, func() (f fileMetadata) {
+func (s *Serving) loadFileMetadata(rm, base *resolvedModel) {
+	rm.filesKey = fmt.Sprint(rm.Name, "\x00", rm.stored.Revision, base.stored.Revision, base.user)
+	rm.fileReadUsed = s.files.get(rm.filesKey, func() (f fileMetadata) {
 		q := inspect.Request{
 			User:     s.Machine.userOf(base.user),
 			Dir:      base.Dir,
 			Env:      s.engineEnv(base.stored),
 			Source:   base.options.Source,
 			Revision: base.options.Revision,
-			Adapter:  d.Adapter,
+			Adapter:  rm.Adapter,
 		}
 		f.Files, f.err = q.Run(context.Background(), s.Machine.Executable)
-		if f.err == nil && d != base && base.kind.GGUF != (f.Adapter.Format == modelfile.GGUF) {
+		isAdapter := rm != base
+		if f.err == nil && isAdapter && base.kind.GGUF != (f.Adapter.Format == modelfile.GGUF) {
 			f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory",
-				d.Adapter, f.Adapter.Format, base.Engine)
+				rm.Adapter, f.Adapter.Format, base.Engine)
 		}
 		return f
 	})
-	d.files = d.fileReadUsed.result()
-	if errors.Is(d.files.err, errReading) {
-		d.UnreadyReason = errReading.Error()
+	rm.files = rm.fileReadUsed.result()
+	if errors.Is(rm.files.err, errReading) {
+		rm.UnreadyReason = errReading.Error()
 	}
 }
 
 // sizeForPool adds the properties that depend on the pool's GPUs, and on the model's adapters or base.
-func (s *Serving) sizeForPool(d resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
-	if base != nil {
-		d.Class = base.Class
-		d.Finalize()
-		return &d
+func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
+	if base != nil { // An adapter has no engines of its own to size.
+		rm.Class = base.Class
+		rm.Finalize()
+		return &rm
 	}
-	d.LoRA = lora
-	s.applyLearned(&d)
-	d.chooseGPUs(s.devices(d.Class))
+	rm.LoRA = lora
+	s.applyLearned(&rm)
+	rm.chooseGPUs(s.devices(rm.Class))
 
 	// Models of one family differ only in their weights, so one engine can switch between them by reloading weights.
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
-	hasNoAdapters := d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0
-	if d.files.Family != "" && d.options.EngineSharingKey != "" && hasNoAdapters {
-		d.Family = digest(d.files.Family, d.options.EngineSharingKey, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(),
-			d.Class.String(), d.Parallel, d.Memory.DeclaredShare, d.Memory.DeclaredLimitMiB)
-		d.Weights = d.files.Path
+	hasNoAdapters := rm.LoRA.Slots == 0 && len(rm.options.StaticAdapters) == 0
+	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters {
+		rm.Family = digest(rm.files.Family, rm.options.EngineSharingKey, rm.Env, rm.Health, rm.Dir, rm.StopCommand,
+			rm.Identity(), rm.Class.String(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB)
+		rm.Weights = rm.files.Path
 	}
-	d.Finalize()
-	return &d
+	rm.Finalize()
+	return &rm
 }
 
 // runsDirectlyOnServerHost reports whether the engines of a worker class (a pool, image and GPU request) see the same
@@ -183,7 +184,8 @@ func (s *Serving) engineEnv(def storedModel) []string {
 
 // contextTokens is the longest context that the engine will accept, or 0 if only the engine can tell.
 func (rm *resolvedModel) contextTokens() int {
-	if rm.kind.SharedContext || rm.options.AutoContext { // Without a context flag (llama.cpp's -c), the engine shortens its context to fit.
+	// These engines fit the context to their KV cache, whose size is known only if a flag sets it (llama.cpp's -c).
+	if rm.kind.SharedContext || rm.options.AutoContext {
 		return rm.options.KVTokens
 	}
 	return cmp.Or(max(rm.options.ContextTokens, 0), rm.files.ContextTokens)
@@ -194,9 +196,9 @@ func (rm *resolvedModel) sizing() sizing.Input {
 }
 
 // estimate builds the memory model from the files, the command, the declared size and earlier measurements.
-func (rm *resolvedModel) estimate(v device) cost.Model {
-	m := rm.sizing().Estimate(v.sliceMiB)
-	r := rm.Class.Request
+func (rm *resolvedModel) estimate(gpu device) cost.Model {
+	m := rm.sizing().Estimate(gpu.sliceMiB)
+	request := rm.Class.Request
 	m.AdaptersMiB = m.AdapterSlotsMiB(rm.LoRA.Rank)
 	m.MeasuredMiB = rm.learnedMemory.MeasuredMiB
 	m.MinKVMiB = rm.learnedMemory.MinKVMiB
@@ -204,10 +206,10 @@ func (rm *resolvedModel) estimate(v device) cost.Model {
 	m.KVDemandTokens = rm.learnedMemory.KVDemandTokens
 	switch {
 	case rm.stored.GPUs == "": // The user declared no size.
-	case r.Milli > 0: // a fraction, in thousandths of a GPU
-		m.DeclaredShare = float64(r.Milli) / 1000
-	case r.GPUs == 0 && r.GPUMemMiB > 0: // an amount of GPU memory
-		m.DeclaredLimitMiB = r.GPUMemMiB
+	case request.Milli > 0: // a fraction, in thousandths of a GPU
+		m.DeclaredShare = float64(request.Milli) / 1000
+	case request.GPUs == 0 && request.GPUMemMiB > 0: // an amount of GPU memory
+		m.DeclaredLimitMiB = request.GPUMemMiB
 	default: // whole GPUs, or all of a MIG instance
 		m.DeclaredShare = 1
 	}
@@ -215,8 +217,8 @@ func (rm *resolvedModel) estimate(v device) cost.Model {
 }
 
 // resolveAdapter fills in an adapter.
-func (s *Serving) resolveAdapter(d, base *resolvedModel) error {
-	def := d.stored
+func (s *Serving) resolveAdapter(rm, base *resolvedModel) error {
+	def := rm.stored
 	switch {
 	case base == nil:
 		return work.Errorf(work.CodeNotFound, "adapter %s needs the base model %q, and there is no model of that name with an engine: add it first",
@@ -227,24 +229,24 @@ func (s *Serving) resolveAdapter(d, base *resolvedModel) error {
 			def.Name, strings.Join(supported[:len(supported)-1], ", "), supported[len(supported)-1], base.Name, base.Engine)
 	}
 
-	d.files.err = modelfile.ErrNotLocal
+	rm.files.err = modelfile.ErrNotLocal
 	if s.runsDirectlyOnServerHost(base.Class) {
-		s.loadFileMetadata(d, base)
+		s.loadFileMetadata(rm, base)
 	}
 
 	// The adapter's name inside the engine must not be guessable by other tenants, and changes when the adapter is
 	// added again.
-	d.AdapterID = "adapter-" + digest(def.Key, def.Revision)
-	d.Engine = base.Engine
-	d.Class = base.Class
-	d.TTFTLimit = base.TTFTLimit
-	d.ITLLimit = base.ITLLimit
-	d.user = base.user
-	d.ContextLength = cmp.Or(d.ContextLength, base.ContextLength)
-	if len(d.Tenants) == 0 {
-		d.Tenants = base.Tenants
+	rm.AdapterID = "adapter-" + digest(def.Key, def.Revision)
+	rm.Engine = base.Engine
+	rm.Class = base.Class
+	rm.TTFTLimit = base.TTFTLimit
+	rm.ITLLimit = base.ITLLimit
+	rm.user = base.user
+	rm.ContextLength = cmp.Or(rm.ContextLength, base.ContextLength)
+	if len(rm.Tenants) == 0 {
+		rm.Tenants = base.Tenants
 	}
-	if err := d.files.fatalErr(); err != nil && base.kind.LoRAFixedAtStart {
+	if err := rm.files.fatalErr(); err != nil && base.kind.LoRAFixedAtStart {
 		return work.Errorf(work.CodeInvalid, "adapter %s: %s", def.Name, err) // It would keep the base from starting.
 	}
 	return nil

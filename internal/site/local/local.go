@@ -100,7 +100,7 @@ func (s *Site) EnqueueCommand(req work.Command) error {
 	}
 	if waiting, busy := w.queues[req.Owner]; busy {
 		w.queues[req.Owner] = append(waiting, req)
-		w.interruptTransition(req.Owner)
+		w.interruptTransition(req.Owner) // A queued stop cancels a suspend or resume in progress.
 		return nil
 	}
 	w.queues[req.Owner] = nil // The empty entry marks the owner as busy.
@@ -140,7 +140,7 @@ func (w *watch) execute(req work.Command) {
 	devices, err := w.executeTracked(ctx, req)
 	done()
 	switch {
-	case w.ctx.Err() != nil:
+	case w.ctx.Err() != nil: // The watch has ended, so nothing is reported.
 	case err != nil:
 		w.reports.Failed(req, err)
 	case req.Action == work.Start:
@@ -237,6 +237,7 @@ func (w *watch) pollGPUs() {
 			w.opts.Log.Warn("cannot measure GPU utilization", "err", err)
 		}
 		now := time.Now() // Report even without samples, so that unmeasured tasks stop counting as idle.
+		// warn notifies the tasks that misuse a GPU, and returns the samples of allocated GPUs.
 		w.reports.ReportUsage(w.warn(samples, warned), min(now.Sub(lastSampledAt), 2*w.opts.PollInterval))
 		lastSampledAt = now
 		select {
@@ -259,7 +260,7 @@ func (w *watch) pollPrograms() {
 		}
 		var owners []work.Owner
 		for _, x := range statuses {
-			if x.ID.Program == 0 {
+			if x.ID.Program == 0 { // the member's main program; any other is auxiliary
 				owners = append(owners, OwnerOf(x.ID))
 			} else if x.State != runner.Exited {
 				w.executor.adoptAuxiliary(x.ID)

@@ -20,8 +20,9 @@ type option struct {
 // abbreviated, and optional values may be attached to short options.
 type optionTable []option
 
-// newOptionTable reads words of the form [S,]NAME[|ALIAS...][=|=?], where = marks a required value
+// newOptionTable reads words of the form [SHORT,]NAME[|ALIAS...][=|=?], where = marks a required value
 // and =? an optional one. Of two options with the same letter, the first keeps it.
+// For example, "n,name|jobname=" accepts -n VALUE, --name VALUE and --jobname VALUE.
 func newOptionTable(spec string) optionTable {
 	var table optionTable
 	for word := range strings.FieldsSeq(spec) {
@@ -66,6 +67,8 @@ func (t optionTable) parse(args []string, interspersed bool) (opts job.Options, 
 	return opts, operands, nil
 }
 
+// parseLong parses one long option without its dashes. rest holds the arguments after it, and is returned without the
+// value that the option may have consumed.
 func (t optionTable) parseLong(word string, rest []string) (job.Options, []string, error) {
 	name, value, attached := strings.Cut(word, "=")
 	o, err := t.findLong(name)
@@ -103,6 +106,7 @@ func (t optionTable) findLong(name string) (option, error) {
 	return found, fmt.Errorf("option '--%s' is ambiguous: %s", name, strings.Join(candidates, ", "))
 }
 
+// parseShort is like parseLong for a group of short options, such as the "vN2" of -vN2.
 func (t optionTable) parseShort(letters string, rest []string) (job.Options, []string, error) {
 	var opts job.Options
 	for i, letter := range letters {

@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/stepd"
 )
 
+// scancelOptions is in the syntax of newOptionTable: [SHORT,]NAME[|ALIAS], followed by = if the option takes a value.
 const scancelOptions = `u,user= me n,name|jobname= p,partition= A,account= q,qos= t,states|state= w,nodelist= s,signal= b,batch f,full
 	Q,quiet M,clusters|cluster=`
 
@@ -40,7 +41,8 @@ func (inv *invocation) scancel(ctx context.Context, opts job.Options, operands [
 	if !ok {
 		return console.Failf("Unknown job signal: %s", opts.Get("signal"))
 	}
-	// Filters select only the caller's own jobs, but naming another user's is an error.
+	// Filters select only the caller's own jobs. Job IDs are looked up among everyone's, so that naming another user's
+	// job gives a permission error.
 	api, active, err := inv.findJobs(ctx, client.TaskQuery{States: []string{activeStates}, Everyone: refs != nil}, refs)
 	if err != nil {
 		return err
@@ -77,6 +79,7 @@ func wholeArrays(refs []jobRef, active, selected []record) map[uint64]bool {
 	}
 	whole := map[uint64]bool{}
 	for array, n := range unselected {
+		// active holds all of an array's tasks only if the query was not limited to some of them.
 		listedWhole := refs == nil || slices.ContainsFunc(refs, func(r jobRef) bool { return r.id == array && r.indices == nil })
 		whole[array] = array != 0 && n == 0 && listedWhole
 	}
@@ -117,7 +120,7 @@ func signalJob(ctx context.Context, api *client.Client, j record, to job.SignalT
 		return nil // A signal for an array applies only to its running tasks.
 	case j.State == string(work.Queued):
 		return console.Failf(pendingJob)
-	case j.supervisorArgs() == nil:
+	case j.supervisorArgs() == nil: // It was not submitted with a Slurm command, so it has no steps.
 		return api.Signal(ctx, j.ID, strings.TrimPrefix(unix.SignalName(sig), "SIG"))
 	}
 	for node := range j.nodes() {
@@ -142,7 +145,7 @@ func (inv *invocation) forEachJob(jobs []record, failureFormat string, do func(r
 	slots := make(chan struct{}, 16)
 	var all sync.WaitGroup
 	for i, j := range jobs {
-		if j.Redacted {
+		if j.Redacted { // It belongs to another tenant.
 			errs[i] = console.Failf("Access/permission denied")
 			continue
 		}

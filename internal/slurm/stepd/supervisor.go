@@ -87,10 +87,10 @@ func (prog *Program) Supervise(ctx context.Context, args []string) error {
 	case s.FromSalloc && s.countRestarts(ctx) > 0:
 		err = errors.New("the allocation was interrupted, and is not granted again: run salloc again")
 	case s.FromSalloc:
-		s.mailStart(ctx, 0)
+		s.mailStart(ctx, 0 /* restarts */)
 		run = s.prepareSalloc(args)
 	default: // srun
-		s.mailStart(ctx, 0)
+		s.mailStart(ctx, 0 /* restarts */)
 		name = launcherName
 		run, err = s.prepareStep(args)
 	}
@@ -112,7 +112,7 @@ func (prog *Program) Supervise(ctx context.Context, args []string) error {
 // prepareStep sets up a job of srun, which consists of one step.
 func (s *supervisor) prepareStep(command []string) (func(context.Context) (status, error), error) {
 	s.Name = "srun"
-	// The job's task has already applied these.
+	// These options were already applied to the gpupool task that runs the job, so the step must not apply them again.
 	opts := slices.DeleteFunc(slices.Clone(s.Options), func(o job.Option) bool {
 		return slices.Contains([]string{"chdir", "export", "time", "nodes", "nodelist", "exclude", "relative"}, o.Name)
 	})
@@ -221,7 +221,7 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 			switch sig, _ := received.(syscall.Signal); {
 			case sig == syscall.SIGTERM:
 				stopping = s.terminate(ctx)
-				if s.node > 0 {
+				if s.node > 0 { // This node runs only awaitFirstNode, which no signal ends.
 					cancel()
 				}
 			case s.Options.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT):
@@ -273,11 +273,11 @@ func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal
 		due = s.began.Add(limit - warning.Lead) // in case the server cannot be reached
 	}
 	var started *time.Time // the server's time for s.began
-	// A job that is shorter than the lead time should get as far as installing its handler. Slurm checks
-	// limits every 30 seconds, which has that effect.
+	// If the time limit is shorter than the lead time, the signal is due at once. The first pause lets such a job
+	// install its signal handler. Slurm checks limits every 30 seconds, which has the same effect.
 	for pause := 10 * time.Second; console.Sleep(ctx, pause); {
 		if task, err := s.task(ctx); err == nil && task.RunsUntil != nil && task.Started != nil {
-			started = cmp.Or(started, task.Started) // Waking a parked job resets Started.
+			started = cmp.Or(started, task.Started) // Keep the first value: resuming a suspended job resets Started.
 			due = s.began.Add(task.RunsUntil.Sub(*started) - warning.Lead)
 		} else if err == nil { // The server reports no time limit. If it cannot be reached, due stays as it is.
 			due = time.Time{}

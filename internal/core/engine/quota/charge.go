@@ -36,13 +36,13 @@ type holding struct {
 }
 
 // gpuUse is a tenant's allocations on one GPU: their total size, and the number of non-MIG shares and of claims. A
-// claim is a booking, or a parked task's right to get the GPU back.
+// claim is a booking (an advance reservation), or a parked task's right to get the GPU back.
 type gpuUse struct{ milli, shares, claims int }
 
 // add counts a slice (sign 1) or removes it (sign -1). A slice without a size is a claim on the whole GPU.
 func (h *holding) add(s work.Slice, sign int) {
 	use := h.gpus[s.GPU]
-	h.countRemainder(use, -1)
+	h.countRemainder(use, -1) // The GPU's old remainder is replaced by its new one.
 	use.milli += sign * s.Milli
 	if s.Mode == gpu.ModeShared {
 		use.shares += sign
@@ -115,6 +115,7 @@ func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
 // guarantee up to a whole number of GPUs, such as 500 for a guarantee of 1500.
 func (q *Ledger) MayPreempt(tenant string, victims [][]work.Part, measure func(charge Charge, slack int) int, allowBelow bool) bool {
 	guarantee := q.Guarantee(tenant)
+	// excess is how far the tenant is above its guarantee at the time of the call.
 	excess := func() int {
 		return max(q.Usage(tenant).Milli, measure(q.Charged(tenant), roundUp(guarantee)-guarantee)) - guarantee
 	}
@@ -122,13 +123,17 @@ func (q *Ledger) MayPreempt(tenant string, victims [][]work.Part, measure func(c
 	// Subtract all victims from the tenant's usage. Then look for one that, if added back, lifts the tenant above its
 	// guarantee: it can be preempted last. Each ChargeWithUndo takes effect at once, and only its undo is deferred.
 	defer q.ChargeWithUndo(tenant, slices.Concat(victims...), -1)()
-	return (allowBelow || excess() >= 0) && slices.ContainsFunc(victims, func(last []work.Part) bool {
+	if !allowBelow && excess() < 0 {
+		return false
+	}
+	return slices.ContainsFunc(victims, func(last []work.Part) bool {
 		defer q.ChargeWithUndo(tenant, last, 1)()
 		return excess() > 0
 	})
 }
 
 // ChargeWithUndo temporarily adds parts to a tenant's usage (sign 1) or removes them (sign -1), until undo is called.
+// A part is one gang member's allocation. Parts on hosts that are down are skipped.
 func (q *Ledger) ChargeWithUndo(tenant string, parts []work.Part, sign int) (undo func()) {
 	for _, p := range parts {
 		if q.cluster.Hosts[p.Host].Up {

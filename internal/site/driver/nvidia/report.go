@@ -123,8 +123,8 @@ func writeState(b *strings.Builder, g ProbedGPU, c *card) {
 	}
 }
 
-// writeRawQueries writes each raw answer as a comment, and a fail line for each query that failed and that
-// the mock would otherwise answer.
+// writeRawQueries writes each raw answer as a comment. For each NVML function that failed here but would succeed in the
+// mock, it also writes a fail line, "fail FUNCTION ERROR 0 GPU", which makes the mock always return that error.
 func writeRawQueries(b *strings.Builder, c *card, answers []protocol.RawQuery) {
 	// A function gets no fail line if any call of any of its versions has succeeded.
 	skip := map[string]bool{}

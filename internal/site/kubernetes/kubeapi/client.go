@@ -101,9 +101,9 @@ func (c *Client) CreatePod(ctx context.Context, p *corev1.Pod) (*corev1.Pod, err
 	return &created, err
 }
 
-// ownedByInstallation makes gpupool's ServiceAccount an owner of a pod in its namespace. Kubernetes
-// then deletes the pod on helm uninstall, which leaves the namespace. The UID is not cached, since a
-// pod with a stale owner would be deleted at once.
+// ownedByInstallation makes gpupool's ServiceAccount an owner of p, if p is in gpupool's namespace. Kubernetes then
+// deletes the pod on helm uninstall, which deletes the account but not the namespace. The account's UID is not cached,
+// since a pod with a stale owner would be deleted at once.
 func (c *Client) ownedByInstallation(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
 	if p.Namespace != "gpupool" {
 		return p, nil
@@ -181,8 +181,8 @@ const AdmissionAPI = "/apis/admissionregistration.k8s.io/v1"
 // that support it.
 const PolicyBinding = AdmissionAPI + "/mutatingadmissionpolicybindings/gpupool"
 
-// GateRemoved reports whether neither the webhook nor the policy is installed. Any error other
-// than "not found" leaves that unknown, and pods stay gated.
+// GateRemoved reports whether new pods no longer get gpupool's scheduling gate, because neither the webhook nor the
+// admission policy is installed. On any error other than "not found" it returns false, so that pods stay gated.
 func (c *Client) GateRemoved(ctx context.Context) bool {
 	for _, path := range []string{webhook.ConfigurationPath, PolicyBinding} {
 		_, err := c.GetJSON(ctx, path)

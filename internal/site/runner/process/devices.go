@@ -19,7 +19,7 @@ func probeFence(f Fence, limitsCgroup string) (*Fence, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("the server is not root (sudo gpupool service install)")
 	}
-	if _, err := fence.OtherGPUs(f.Root, nil); err != nil {
+	if _, err := fence.OtherGPUs(f.Root, nil); err != nil { // This only checks that the GPUs have device nodes.
 		return nil, err
 	}
 	if f.Parent.Dir == "" {

@@ -67,7 +67,8 @@ func recordMovable(ctx context.Context, dir protocol.Dir, l protocol.Launch, pro
 	os.WriteFile(dir.Path(protocol.FileMovable), nil, 0o600) //nolint:errcheck // it resumes on its own GPUs, then
 }
 
-// PinnedDevices implements runner.Supervisor.
+// PinnedDevices implements runner.Supervisor. It returns the devices on which a suspended member must resume, or nil if
+// any will do.
 func (r *Runner) PinnedDevices(id runner.ID) []string {
 	dir := r.dir(id)
 	var l protocol.Launch
@@ -116,13 +117,13 @@ func rootPID(dir protocol.Dir) int {
 	return max(dir.ShimPID(), 0)
 }
 
-// checkSuspendable returns an error if a member's GPU memory cannot be moved to host memory.
+// checkSuspendable returns an error if suspending is unavailable, or if it would have to checkpoint a fractional GPU.
 func (r *Runner) checkSuspendable(s runner.Spec) error {
 	mig := slices.IndexFunc(s.Devices, func(d string) bool { return strings.HasPrefix(d, "MIG-") })
 	switch {
 	case r.opts.NoSuspendReason != "":
 		return errors.New(r.opts.NoSuspendReason)
-	case len(r.opts.CheckpointCommand) == 0:
+	case len(r.opts.CheckpointCommand) == 0: // The processes are only frozen, which works on any kind of GPU allocation.
 		return nil
 	case mig >= 0:
 		return fmt.Errorf("it has the MIG instance %s, and the driver checkpoints only whole GPUs", s.Devices[mig])

@@ -106,7 +106,7 @@ func testInput(s *suite) {
 			s.mustUnlessExited(in.End(s.ctx))
 		}
 		s.must(in.Close())
-		s.r = s.open()
+		s.r = s.open() // Simulate a restart of the server.
 	}
 	s.expectExit(id, 3, "")
 	if out := s.output(id); strings.TrimSpace(out) != "300003" {
@@ -191,8 +191,8 @@ func testExec(s *suite) {
 	s.awaitFile("gone")
 
 	_, err = s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/no/such"}})
-	_, hasInit := s.r.(HostPIDs) // In a container, Exec cannot detect a missing program in advance.
-	if notExecuted, ok := errors.AsType[*runner.NotExecutedError](err); !hasInit && (!ok || notExecuted.Code != 127) {
+	_, inContainer := s.r.(HostPIDs) // In a container, Exec cannot detect a missing program in advance.
+	if notExecuted, ok := errors.AsType[*runner.NotExecutedError](err); !inContainer && (!ok || notExecuted.Code != 127) {
 		s.Errorf("a missing program: %v", err)
 	}
 	p, err = s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/bin/sh", "-c", "echo; exec sleep 1000"}})
