@@ -33,6 +33,8 @@ type spelling struct {
 
 // spellings returns every way to write an option of vLLM 0.35 if extensibleRelease is set, and otherwise of 0.33. Each
 // line of optionTable is NAME KIND [SHORT] [RELEASE], with a RELEASE if only that one has the option.
+//
+// extensibleRelease means that the imitated release has the extensible KV cache, which came with 0.34.
 func spellings(extensibleRelease bool) map[string]spelling {
 	otherRelease := "0.35"
 	if extensibleRelease {

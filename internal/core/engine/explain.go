@@ -15,6 +15,10 @@ import (
 )
 
 // explainer describes why a task is in its current state. It changes no state.
+//
+// A parked task is one that has been suspended, with its GPU memory moved to the host. Its GPUs are lent to other tasks
+// until it is woken (resumed). A booking is a tenant's advance reservation of GPUs for a period, whereas a reservation
+// holds GPUs for one queued task.
 type explainer struct {
 	*env
 	inventory *inventory.Inventory
@@ -85,6 +89,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 }
 
 // whyWaiting explains why a queued task has not been placed, including the relevant quantities.
+// It tests the possible obstacles in turn, and reports the first that applies.
 func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if t.gated() {
 		return ex.whyGated(t)
@@ -160,6 +165,7 @@ func (ex *explainer) whyModelLimitOrHostReserve(t *Task, q placement.Query) work
 // for Kubernetes pods that gpupool did not create.
 func (ex *explainer) whyGated(t *Task) work.Reason {
 	if t.OnHold {
+		// Spec.Hold means that the task was submitted on hold, and not put on hold later.
 		if t.Spec.AdoptedWorkload != "" && t.Spec.Hold {
 			return work.Reasonf(work.WaitHeld, "the pod before it was stopped at a time limit or for idling: to run again, delete this pod, or run gpupool task release %d", t.ID)
 		}
@@ -277,6 +283,7 @@ func truncateToMinute(at work.Time) work.Time { return at - at%work.Time(time.Mi
 // is advice only, and empty if neither would help. recall.Find is the scheduler's search for preemption victims.
 func (ex *explainer) suggestPreemption(t *Task) string {
 	q := ex.placer.query(t)
+	// Setting RestartAs makes the search find a new place for the victim.
 	asMigration := func(o work.Owner) (recall.Candidate, bool) {
 		candidate, ok := ex.asVictim(o)
 		if v := ex.tasks[o.Task]; ok {
@@ -284,18 +291,22 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 		}
 		return candidate, ok
 	}
-	if m, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: work.High, CandidateFor: asMigration}); ok && len(m.Victims) > 0 {
-		return fmt.Sprintf("; it would fit if %s migrated", taskList(tasksOf(m.Victims), ex.visibleTo(t)))
+	if migration, ok := recall.Find(ex.cluster, recall.SearchParams{
+		Query: q, MaxVictimPriority: work.High, CandidateFor: asMigration,
+	}); ok && len(migration.Victims) > 0 {
+		return fmt.Sprintf("; it would fit if %s migrated", taskList(tasksOf(migration.Victims), ex.visibleTo(t)))
 	}
 
 	below := t.Spec.Priority + 1 // A larger number is a lower priority.
 	if below >= work.NumPriorities {
 		return ""
 	}
-	if y, ok := recall.Find(ex.cluster, recall.SearchParams{Query: q, MaxVictimPriority: below, CandidateFor: ex.asVictim}); ok && len(y.Victims) > 0 {
-		lostGPUHours := float64(y.Cost) / 3.6e6 // Cost is in GPU-milliseconds.
+	if preemption, ok := recall.Find(ex.cluster, recall.SearchParams{
+		Query: q, MaxVictimPriority: below, CandidateFor: ex.asVictim,
+	}); ok && len(preemption.Victims) > 0 {
+		lostGPUHours := float64(preemption.Cost) / 3.6e6 // Cost is in GPU-milliseconds.
 		return fmt.Sprintf("; it would fit if lower-priority %s were preempted, losing %.1f GPU hours of work",
-			taskList(tasksOf(y.Victims), ex.visibleTo(t)), lostGPUHours)
+			taskList(tasksOf(preemption.Victims), ex.visibleTo(t)), lostGPUHours)
 	}
 	return ""
 }

@@ -14,6 +14,7 @@ import (
 // The latency reserve is only an amount. A reservation, in contrast, holds particular GPUs for one queued task.
 
 // latencyReserve is how much of its pool a task may not use, in thousandths of GPUs.
+// It is positive only for a training task in a pool with a reserve, which is what latencyReserve() > 0 tests below.
 func (t *Task) latencyReserve() int {
 	if t.Spec.Class.LatencySensitive() {
 		return 0
@@ -43,7 +44,8 @@ func (en *env) trainingCommitted(t *Task) int {
 	milli := t.pool.trainingMilli
 	for _, r := range t.pool.Reservations {
 		if owner := en.tasks[r.Task]; r.inForce && owner != t && owner.latencyReserve() > 0 {
-			// A backfill reservation counts only what is idle on its GPUs. A preemptor's counts its whole request.
+			// A reservation that waits for tasks to end counts the unallocated part of its GPUs, up to its owner's
+			// request. A reservation that preempts tasks counts the whole request.
 			reserved := 0
 			for _, g := range gpusOf(r.Parts) {
 				reserved += 1000 - en.cluster.GPUs[g].AllocatedMilli

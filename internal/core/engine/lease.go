@@ -25,6 +25,8 @@ const (
 	PhaseFreeing        Phase = "freeing"  // the driver frees the slices
 	PhaseFreed          Phase = "freed"
 
+	// Parking suspends a running member and frees its GPUs for other tasks. Waking it later creates slices again, and
+	// resumes the same process.
 	PhaseSuspending Phase = "suspending" // the runner was asked to suspend the member
 	PhaseVacating   Phase = "vacating"   // it is suspended, the driver frees its slices
 	PhaseParked     Phase = "parked"     // it is suspended and holds no slices
@@ -62,6 +64,9 @@ type Part struct {
 
 // Lease is a task's allocation at one epoch. Every placement starts a new epoch. The JSON keys of Lease and Part are
 // persisted; do not rename them.
+//
+// A lease is closing from the decision to end it until its resources are freed. An external client is a program that
+// holds a lease without a command, as with salloc, and must renew it.
 type Lease struct {
 	Task           work.TaskID `json:"task"`
 	Epoch          uint32      `json:"epoch"`
@@ -230,10 +235,11 @@ func (l *Lease) ExpiresAt() work.Time {
 func (l *Lease) finished() (work.Reason, bool) {
 	unfinished := func(p *Part) bool { return p.Exit == nil || !p.Exit.OK() || p.Exit.KilledExternally }
 	switch {
-	case l.NextState != work.Queued || l.Reason.Code == work.Retried:
+	case l.NextState != work.Queued || l.Reason.Code == work.Retried: // It is not to be requeued, or it has failed.
 		return work.Reason{}, false
 	case l.task.DeclaredFinished:
 		return work.Reasonf(work.Finished, "it was told to stop, and had declared itself finished"), true
+	// No member learned of the stop from a signal or from a renewal, and all of them exited with code 0.
 	case l.notice.closedWithoutSignalAt != 0 && !l.notice.stopRequestedInRenewal && !slices.ContainsFunc(l.Parts, unfinished):
 		return work.Reasonf(work.ExitZero, "exited with code 0 before it was told to stop"), true
 	}
@@ -266,6 +272,8 @@ func (l *Lease) Enforcement() (out work.Enforcement) {
 	return out
 }
 
+// enforcementOf returns the isolation of a slice. With gpu.SharingReplicas, Kubernetes' device plugin offers each
+// device several times, so even a whole GPU or a MIG instance is shared.
 func enforcementOf(m gpu.Mode, sharing string) work.Enforcement {
 	switch {
 	case m == gpu.ModeMIG && sharing != gpu.SharingReplicas:

@@ -90,7 +90,7 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	if err != nil {
 		return nil, err
 	}
-	if static, pooled, err = equalSplit.findMinPool(ctx, 1); err != nil {
+	if static, pooled, err = equalSplit.findMinPool(ctx, 1 /* maxIdle */); err != nil {
 		return nil, err
 	}
 	s.Runs += equalSplit.runs
@@ -250,7 +250,7 @@ func (w *mixedWorkload) run(ctx context.Context, notebookGPUs, trainingGPUs int)
 		hosts = append(hosts, trainingHosts...)
 		mode = work.Static
 	} else {
-		borrower.BacklogThreshold = 1
+		borrower.BacklogThreshold = 1 // The pool borrows while more than one task is queued.
 		borrower.BorrowFrom = []string{notebookPool}
 	}
 	return sim.Run(ctx, sim.Setup{

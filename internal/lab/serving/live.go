@@ -56,7 +56,7 @@ func (l *Live) requests() (all []liveRequest) {
 	return all
 }
 
-// engineFlags are given to every engine of both systems.
+// engineFlags are given to every llama-server, whichever system under test starts it.
 func engineFlags() []string {
 	return []string{"--threads", "1", "--parallel", strconv.Itoa(parallel), "--ctx-size", strconv.Itoa(parallel * 1024)}
 }
@@ -77,11 +77,12 @@ func (l *Live) measure(ctx context.Context, api *client.Client) (Score, error) {
 			break
 		}
 		clients.Go(func() {
+			// The meter uses the simulator's clock, which begins at epoch, so real times become offsets from that.
 			m := meter{arrival: epoch.Add(q.at)}
 			err := streamCompletion(ctx, api, q, func() {
 				mu.Lock()
 				defer mu.Unlock()
-				m.addTokens(l.Objectives, epoch.Add(time.Since(start)), 0, 1, board)
+				m.addTokens(l.Objectives, epoch.Add(time.Since(start)), 0 /* interval */, 1 /* token */, board)
 			})
 			mu.Lock()
 			defer mu.Unlock()

@@ -10,12 +10,15 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// Statuses returns the state of each model, and how often engines were started or woken. Of each model only
-// the state, its reason, the replicas, the cache and the requests are filled in.
+// Statuses returns the state of each model, and how often engines were started or woken. It fills in only
+// each model's runtime status: its state and reason, replicas, cache metrics and request counts.
+//
+// A model is awake (on a GPU), asleep (its engine has released GPU memory) or cold (it has no engine).
 func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 	all = map[string]apitype.Model{}
 	e.runInLoopAndWait(func() {
 		switches = e.switches
+		// Count the requests. Each has a ticket, and counts as running once it has been given an engine.
 		for _, t := range e.tickets { // map order is irrelevant: a sum
 			s := all[t.Model.Name]
 			s.State = string(schedule.Cold)
@@ -62,7 +65,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	// model. Otherwise explain why requests are waiting, if any are.
 	s.Reason = cmp.Or(s.Reason, e.faultByClass[class].reason, e.failureByModel[m.Name], e.failureByModel[m.Base])
 	switch {
-	case s.Reason != "" || s.Waiting == 0:
+	case s.Reason != "" || s.Waiting == 0: // There is a failure to report, or no wait to explain.
 	case starting:
 		s.Reason = "waiting for its engine to listen on $PORT and pass its health check"
 	case e.hasWorker(class):
@@ -75,24 +78,24 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 
 // replicas lists a model's engines by task. For an adapter, they are the engines that have it loaded.
 func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
-	for _, l := range e.workers { // map order is irrelevant: sorted below
-		for _, x := range l.report.Engines {
-			if schedule.ModelOf(x.ReplicaName) != m.engineName() {
+	for _, worker := range e.workers { // map order is irrelevant: sorted below
+		for _, replica := range worker.report.Engines {
+			if schedule.ModelOf(replica.ReplicaName) != m.engineName() {
 				continue
 			}
-			if x.StartSuspended { // It was paused partway through its start, so show it as still starting.
-				x.State, x.ChangingTo = schedule.Cold, schedule.Awake
+			if replica.StartSuspended { // It was paused partway through its start, so show it as still starting.
+				replica.State, replica.ChangingTo = schedule.Cold, schedule.Awake
 			}
-			liveOrFailed := x.State != schedule.Cold || x.ChangingTo != "" || x.Failure != ""
-			if liveOrFailed && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
-				spent, expected := e.Scheduler.StartProgress(now(), l.workerID(), x.ReplicaName)
+			liveOrFailed := replica.State != schedule.Cold || replica.ChangingTo != "" || replica.Failure != ""
+			if liveOrFailed && (m.Base == "" || hasAdapter(replica, m.AsAdapter())) {
+				spent, expected := e.Scheduler.StartProgress(now(), worker.workerID(), replica.ReplicaName)
 				all = append(all, apitype.ModelCopy{
-					Task:      l.ID.Task,
-					Host:      l.Host,
-					State:     string(x.State),
-					Changes:   string(x.ChangingTo),
-					Why:       x.Failure,
-					Version:   x.Version,
+					Task:      worker.ID.Task,
+					Host:      worker.Host,
+					State:     string(replica.State),
+					Changes:   string(replica.ChangingTo),
+					Why:       replica.Failure,
+					Version:   replica.Version,
 					StartingS: spent.Seconds(),
 					StartS:    expected.Seconds(),
 				})
@@ -107,7 +110,7 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
 	var kv, hits, queries float64
 	for _, l := range e.workers { // map order is irrelevant: sums
-		for _, s := range l.slots { // map order is irrelevant: as above
+		for _, s := range l.slots { // map order is irrelevant: sums
 			if schedule.ModelOf(s.usage.Engine) == model {
 				kv = max(kv, s.usage.KV)
 				hits += float64(s.usage.Hits)

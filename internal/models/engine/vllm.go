@@ -80,6 +80,7 @@ func vllmKVSetup(o Options, deviceMiB int64) modelfile.KVSetup {
 	return modelfile.KVSetup{HybridKVManager: true, InFlightTokens: 2 * cmp.Or(o.BatchTokens, batch)}
 }
 
+// composeVLLM builds the "vllm serve" command line for a recipe.
 func composeVLLM(c *Command, r Recipe) {
 	if r.ContextMayNotFit {
 		r.ContextTokens = -1 // the longest that fits
@@ -97,6 +98,8 @@ func composeVLLM(c *Command, r Recipe) {
 	c.addGuess(reasoningParser, r.parser(reasoningRules, forSGLang))
 }
 
+// prepareVLLM adds the options and variables that gpupool needs to control the engine. c.add leaves an option alone if
+// the user has given it. c.addOptional does the same, and also omits an option that this engine has rejected.
 func prepareVLLM(c *Command, s Setup) error {
 	if IsScript(c.Args) {
 		return errors.New("expected vLLM's own command, got a shell script, to which the options that protect it cannot be added: remove the shell")
@@ -140,7 +143,8 @@ func prepareVLLMSleep(c *Command) {
 	// has, and fails.
 	c.addOptional("--mm-processor-cache-gb", "0")
 
-	name := "PYTORCH_CUDA_ALLOC_CONF" // It overrides the newer name.
+	// Append PinnedMemoryRoundingOption to the allocator settings that are in effect.
+	name := "PYTORCH_CUDA_ALLOC_CONF" // If both are set, PyTorch prefers it to the newer PYTORCH_ALLOC_CONF.
 	if program.Getenv(c.Env, name) == "" && program.Getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
 		name = "PYTORCH_ALLOC_CONF"
 	}
@@ -166,6 +170,7 @@ func sizeVLLM(c *Command, s Setup) {
 	switch {
 	case s.FakeGPU: // There is no GPU memory to divide.
 	case m.TotalMiB > 0 && m.BudgetMiB > 0:
+		// The fraction covers the budget, capped at the free memory if that is known, minus the CUDA context.
 		c.add(vllmMemFractionFlag, formatShare(min(m.BudgetMiB, cmp.Or(m.FreeMiB, m.BudgetMiB))-cudaContextMiB, m.TotalMiB))
 	case hasKVSize:
 		c.add(vllmMemFractionFlag, "0.05") // The fraction only has to pass the check at start.
@@ -191,8 +196,9 @@ func enableVLLMAdapters(c *Command, lora LoRA) {
 	}
 }
 
-// inspectVLLM goes by the version, because vLLM ignores query parameters that it does not know: before 0.17,
-// mode=keep would be accepted and the requests lost.
+// inspectVLLM finds out what a running vLLM supports. Sleeping with requests in flight (mode=keep) is inferred from the
+// version and cannot be probed, because vLLM ignores unknown query parameters: before 0.17, it would accept mode=keep
+// and lose the requests.
 func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	var info struct {
 		Version string `json:"version"`
@@ -234,7 +240,8 @@ func sleepOrWakeVLLM(ctx context.Context, c *Client, path string, wantAsleep boo
 	})
 }
 
-// reloadVLLM also resets the prefix cache and its copy in host memory, which hold what the old weights computed.
+// reloadVLLM replaces the engine's weights. It then resets the prefix cache and its copy in host memory, which hold
+// what the old weights computed.
 func reloadVLLM(ctx context.Context, c *Client, weights string) error {
 	call := map[string]any{"method": "reload_weights", "kwargs": map[string]string{"weights_path": weights}}
 	if err := c.post(ctx, "/collective_rpc", call, nil); err != nil {

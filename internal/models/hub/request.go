@@ -39,7 +39,7 @@ const maxAttempts, maxOfflineAttempts = 10, 4
 func (r *Repo) get(ctx context.Context, path string, w io.Writer, from, to int64) (http.Header, error) {
 	for failures := 1; ; failures++ {
 		header, copied, err := r.attempt(ctx, path, w, from, to)
-		t, retryable := errors.AsType[transientError](err)
+		transient, retryable := errors.AsType[transientError](err)
 		if !retryable || ctx.Err() != nil {
 			return header, cmp.Or(ctx.Err(), err)
 		}
@@ -49,11 +49,12 @@ func (r *Repo) get(ctx context.Context, path string, w io.Writer, from, to int64
 			from += copied
 			failures = 1 // Progress restarts the count.
 		}
-		seemsOffline := r.Commit == "" && t.offline // The hub's first answer sets Commit.
+		seemsOffline := r.Commit == "" && transient.offline // The hub's first answer sets Commit.
 		if failures == maxAttempts || failures >= maxOfflineAttempts && seemsOffline {
 			return nil, fmt.Errorf("%w; check the network, HTTPS_PROXY and HF_ENDPOINT, and run the same command again, which resumes", err)
 		}
-		pause := max(t.retryAfter, min(time.Second/8<<failures, 8*time.Second)) // The backoff doubles from 250 ms to 8 s.
+		// The backoff doubles from 250 ms to 8 s.
+		pause := max(transient.retryAfter, min(time.Second/8<<failures, 8*time.Second))
 		fmt.Fprintf(r.log, "%s; trying again in %s\n", err, pause)
 		select {
 		case <-ctx.Done():
@@ -115,8 +116,8 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	defer resp.Body.Close()
 	body := watchedBody{resp.Body, func() { deadline.Reset(idleTimeout) }}
 	switch resp.StatusCode {
-	case http.StatusPartialContent:
-	case http.StatusOK: // The server ignored Range, so skip to the offset.
+	case http.StatusPartialContent: // The body already starts at the offset.
+	case http.StatusOK: // The body starts at 0: no Range was sent, or the server ignored it. Skip to the offset.
 		_, err = io.CopyN(io.Discard, body, from)
 	default:
 		err = r.statusError(resp)
@@ -156,7 +157,7 @@ func (r *Repo) statusError(resp *http.Response) error {
 		retryHeaders += " " + resp.Header.Get("Ratelimit")
 	}
 	if seconds := waitSeconds().FindStringSubmatch(retryHeaders); seconds != nil {
-		t.retryAfter, _ = time.ParseDuration(seconds[1] + "s") // An overflow is no wait.
+		t.retryAfter, _ = time.ParseDuration(seconds[1] + "s") // If it overflows, it is 0.
 	}
 	return t
 }

@@ -23,7 +23,7 @@ func readGGUFModel(path string) (Info, error) {
 		return Info{}, fmt.Errorf("%s: missing shard: expected %d files named NAME-00001-of-%05d.gguf and so on, got %d",
 			path, n, n, len(paths))
 	}
-	nameBytes := 0
+	nameBytes := 0 // the running total of tensor name lengths, which checkTensors limits
 	for _, shard := range paths[1:] {
 		more, err := parseFile(shard, parseGGUF)
 		if err != nil {
@@ -39,7 +39,7 @@ func readGGUFModel(path string) (Info, error) {
 		return Info{}, fmt.Errorf("%s: expected a model, got a GGUF file without tensors or architecture", path)
 	}
 	info := h.info(paths[0])
-	info.addProjector()
+	info.addProjector() // A multimodal model has its projector in a separate file.
 	return info, nil
 }
 
@@ -76,7 +76,8 @@ func (h ggufHeader) task() Task {
 
 func (h ggufHeader) architecture() string { return h.metadata.text("general.architecture") }
 
-// count returns a setting of the model's architecture.
+// count returns an integer setting of the model's architecture, such as llama.block_count for the key block_count. It
+// returns 0 if the setting is missing.
 func (h ggufHeader) count(key string) int64 {
 	return h.metadata.firstPositiveInt(h.architecture() + "." + key)
 }
@@ -98,7 +99,7 @@ func (h ggufHeader) kvCache() (cache KVCache) {
 	heads := h.count("attention.head_count")
 	arch := h.architecture()
 	switch {
-	case h.metadata[arch+".attention.causal"] == false: // An encoder caches nothing.
+	case h.metadata[arch+".attention.causal"] == false: // An encoder caches nothing. A missing key is nil, not false.
 		return cache
 	case heads == 0 || h.count("block_count") == 0:
 		return KVCache{Unknown: "no layers or attention heads"}

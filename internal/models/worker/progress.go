@@ -11,8 +11,8 @@ const (
 	// nothing.
 	startStallTimeout = 20 * time.Second
 
-	// CPU use (as a share of one core) and memory growth between measurements count as progress only above these
-	// thresholds. A process that merely polls stays below both.
+	// CPU use (as a share of one core) and growth of host memory between measurements count as progress only above
+	// these thresholds. A process that merely polls stays below both.
 	minProgressCPUShare = 0.05
 	minProgressMiB      = 8
 )
@@ -20,9 +20,9 @@ const (
 // startWatch tracks the progress of an engine's start from one measurement to the next.
 type startWatch struct {
 	last    usage
-	lines   int
+	lines   int // lines of output at the last measurement
 	sampled time.Time
-	idle    time.Duration // since its last progress, without suspensions
+	idle    time.Duration // time since the engine's last progress, excluding time spent suspended
 }
 
 // watchStart decides whether a start has stalled. An engine makes progress while it writes output, computes,
@@ -33,11 +33,12 @@ func (r *replica) watchStart(u usage, now time.Time) {
 	}
 	w, lines := &r.attempt.watch, r.process.output.lineCount()
 	computes := float64(u.cpu-w.last.cpu) > minProgressCPUShare*float64(now.Sub(w.sampled))
-	if w.sampled.Before(r.attempt.resumedAt) {
+	if w.sampled.Before(r.attempt.resumedAt) { // Count idle time only from when the start began or was resumed.
 		w.sampled = r.attempt.resumedAt
 	}
 	w.idle += now.Sub(w.sampled)
-	if computes || u.waitsForDisk || lines != w.lines || u.gpuMiB > w.last.gpuMiB || u.hostMiB > w.last.hostMiB+minProgressMiB {
+	if computes || u.waitsForDisk || lines != w.lines ||
+		u.gpuMiB > w.last.gpuMiB || u.hostMiB > w.last.hostMiB+minProgressMiB {
 		w.idle = 0
 	}
 	w.last = u

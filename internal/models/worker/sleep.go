@@ -69,7 +69,10 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 // but not for a KV cache, which takes many seconds each way and as much host memory. vLLM, SGLang and llama.cpp all
 // preallocate a KV cache, so they are excluded.
 func (w *worker) canCheckpoint(r *replica) bool {
-	if w.o.CheckpointCommand == nil || w.limitMiB() > 0 || r.process.kind.CanSetKVSize || r.process.isExternal() {
+	if w.o.CheckpointCommand == nil ||
+		w.limitMiB() > 0 || // The worker has only a share of its GPUs.
+		r.process.kind.CanSetKVSize || // The engine preallocates a KV cache.
+		r.process.isExternal() { // The engine is not the worker's child, as with a container.
 		return false
 	}
 	if len(selectDevices(w.lastSample.devices, r.spec.Placement)) > 1 { // The driver does not checkpoint memory that GPUs share.
@@ -79,9 +82,12 @@ func (w *worker) canCheckpoint(r *replica) bool {
 	if held == 0 { // not measured
 		held = r.want.GPUMiB
 	}
+	// Accept a small engine, or one that holds little more than its weights: 25 % extra, plus its CUDA context.
 	return held > 0 && held <= max(alwaysCheckpointMiB, r.weightsMiB*5/4+maxAsleepMiB)
 }
 
+// freezer returns the handle that suspends and resumes a replica's processes, with a CUDA checkpoint if r.checkpointed
+// is set.
 func (w *worker) freezer(r *replica) freeze.Processes {
 	f := freeze.Processes{List: r.process.pids}
 	if r.checkpointed {
@@ -107,7 +113,7 @@ func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities 
 
 	before := o.measure(ctx, p).usage[p].gpuMiB
 	if err := p.kind.Sleep(ctx, p.client, abilities); err != nil || before <= maxAsleepMiB {
-		return err
+		return err // It is nil if the engine slept, but held too little memory for a drop to show.
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.HealthInterval/2)
 	defer cancel()

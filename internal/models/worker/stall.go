@@ -12,11 +12,11 @@ import (
 )
 
 const (
-	// An engine that is using the CPU gets busyStallFactor times DefaultStallTimeout, and only its metrics can show
-	// that it is stuck: a deadlocked collective spins, but so does a long prefill or the rendering of an image.
+	// busyStallFactor multiplies DefaultStallTimeout for an engine that is using the CPU. CPU use proves nothing either
+	// way: a deadlocked collective spins, but so does a long prefill or the rendering of an image.
 	busyStallFactor = 5
 
-	// Health checks use less than this share of a core.
+	// minBusyCPUShare is the share of a core above which an engine counts as using the CPU. Health checks use less.
 	minBusyCPUShare = 0.02
 )
 
@@ -38,7 +38,10 @@ type stallWatch struct {
 	progressAt, cpuActiveAt time.Duration // when its metrics last moved, and when it last used the CPU
 }
 
-// observe adds a sample and reports whether the engine is stuck. A timeout of 0 selects the default rules.
+// observe adds a sample and reports whether the engine is stuck. With a timeout, the engine is stuck once its metrics
+// have not moved for that long. With a timeout of 0, it is stuck in either of two cases:
+//   - It has shown neither progress nor CPU use for DefaultStallTimeout. Unknown CPU use counts as use.
+//   - It has a progress metric, which has not moved for busyStallFactor times as long.
 func (s *stallWatch) observe(a activity, timeout time.Duration) bool {
 	last := s.last
 	s.last = a
@@ -72,9 +75,9 @@ func (w *worker) checkProgress(r *replica) {
 		return
 	}
 	r.stall.probedAt = waitSinceOutput
-	timeout := min(cmp.Or(r.want.StallTimeout, protocol.DefaultStallTimeout)/12, probeTimeout)
+	sampleTimeout := min(cmp.Or(r.want.StallTimeout, protocol.DefaultStallTimeout)/12, probeTimeout)
 	go func() {
-		a := p.sampleActivity(max(timeout, time.Second))
+		a := p.sampleActivity(max(sampleTimeout, time.Second))
 		a.waitSinceOutput = waitSinceOutput
 		w.runInLoop(func() {
 			stillValid := r.process == p && r.generation == generation && r.State == schedule.Awake &&
@@ -94,7 +97,7 @@ func (p *process) sampleActivity(timeout time.Duration) (a activity) {
 	a.progress, a.hasProgressMetric = p.client.Progress(ctx)
 	for _, pid := range p.pids() {
 		a.cpu += proc.CPUTime(pid)
-		a.knowsCPU = !p.isExternal()
+		a.knowsCPU = !p.isExternal() // An external engine, such as a container, is not among these processes.
 	}
 	return a
 }

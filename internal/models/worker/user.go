@@ -21,11 +21,13 @@ func resolveUser(e protocol.Engine) (*work.User, []string, error) {
 	if u == nil || int(u.UID) == os.Geteuid() {
 		return nil, os.Environ(), nil
 	}
+	// A named user must still have the same UID on this machine, because UIDs can be reassigned. A UID without a name
+	// needs no account.
 	local, err := people.Resolve(u.User)
-	if err != nil && u.Name != "" { // The UID may have been reassigned to another user.
+	if err != nil && u.Name != "" {
 		return nil, nil, err
 	}
-	if !local.OwnsHome() {
+	if !local.OwnsHome() { // u.Home is the fallback for a user without a home directory.
 		local.Home = u.Home
 		if err := people.MakeHome(u.Home, &u.User); err != nil {
 			return nil, nil, fmt.Errorf("cannot create the home directory of its engines: %w", err)
@@ -36,7 +38,7 @@ func resolveUser(e protocol.Engine) (*work.User, []string, error) {
 }
 
 // newCmd returns a command with the engine's PATH, directory, environment and user. Call it, and start the command,
-// within people.As.
+// within people.As, so that files are accessed with that user's permissions.
 func (p *process) newCmd(ctx context.Context, args []string) (*exec.Cmd, error) {
 	path, err := engine.LookPath(args[0], p.dir, p.command.Env)
 	if err != nil {

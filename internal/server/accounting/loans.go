@@ -10,8 +10,10 @@ import (
 )
 
 // LoanBalance records the GPUs that one pool has lent to another. A lender reclaims them when one of its own tasks is
-// waiting. The reclaim waits for the lender's minimum run time, the borrowing task's grace period and the release of
-// its GPUs. The preemption budget does not apply. The JSON keys are persisted; do not rename them.
+// waiting. The borrowing task is preempted once it has run for the lender's minimum run time, regardless of the
+// preemption budget. The reclaim is complete when that task has stopped and its GPUs are freed.
+//
+// The JSON keys are persisted; do not rename them.
 type LoanBalance struct {
 	Lender         string        `json:"lender"`
 	Borrower       string        `json:"borrower"`
@@ -35,13 +37,13 @@ func (b LoanBalance) asOf(now work.Time) LoanBalance {
 // accrues the GPU time up to now, so that a change of Milli applies only from now on.
 func (lg *Ledger) loanBalance(lender, borrower string) *LoanBalance {
 	p := lg.pools[lender]
-	d := p.loanBalances[borrower]
-	if d == nil {
-		d = &LoanBalance{Lender: lender, Borrower: borrower, At: lg.e.Now()}
-		p.loanBalances[borrower] = d
+	balance := p.loanBalances[borrower]
+	if balance == nil {
+		balance = &LoanBalance{Lender: lender, Borrower: borrower, At: lg.e.Now()}
+		p.loanBalances[borrower] = balance
 	}
-	*d = d.asOf(lg.e.Now())
-	return d
+	*balance = balance.asOf(lg.e.Now())
+	return balance
 }
 
 // updateLoanBalances updates the balances between pools, given the milli-GPUs that a task now borrows from each pool.
@@ -52,26 +54,26 @@ func (lg *Ledger) updateLoanBalances(t *engine.Task, ent *entry, borrowed map[st
 	_, placed := f.(engine.Placed)
 	_, freed := f.(engine.Freed)
 
-	for name := range lg.pools { // map order is irrelevant: the lenders are independent
-		before := ent.borrowed[name]
-		after := borrowed[name]
+	for lender := range lg.pools { // map order is irrelevant: the lenders are independent
+		before := ent.borrowed[lender]
+		after := borrowed[lender]
 		reclaimed := closing.Reason.Code == work.Preempted
 		if before == after && (after == 0 || !reclaimed) { // The loan from this pool, if any, neither changes nor is reclaimed.
 			continue
 		}
 
-		d := lg.loanBalance(name, t.Spec.Pool)
-		d.Milli += after - before
+		balance := lg.loanBalance(lender, t.Spec.Pool)
+		balance.Milli += after - before
 		switch {
 		case reclaimed:
-			d.Reclaims++
+			balance.Reclaims++
 			ent.reclaimedAt = lg.e.Now()
 		case placed && before == 0:
-			d.Loans++
-		case freed && after == 0 && ent.reclaimedAt != 0:
+			balance.Loans++
+		case freed && after == 0 && ent.reclaimedAt != 0: // The last GPU of a reclaimed loan is back.
 			took := lg.e.Now().Sub(ent.reclaimedAt)
-			d.ReclaimTime += took
-			d.MaxReclaimTime = max(d.MaxReclaimTime, took)
+			balance.ReclaimTime += took
+			balance.MaxReclaimTime = max(balance.MaxReclaimTime, took)
 		}
 	}
 	ent.borrowed = borrowed

@@ -19,8 +19,9 @@ import (
 // permissions as reading that directory.
 const socketName = "backup.sock"
 
-// Serve answers each connection until ctx ends: it calls flush, and sends the export of j unless that is nil.
-// With a nil j, the client receives an empty export.
+// Serve opens the backup socket, and serves it in the background until ctx ends. For each connection it calls flush,
+// and then sends an export of j. If several servers share the journal, a backup reads it directly: j is then nil, and
+// the export is empty.
 func Serve(ctx context.Context, dataDir string, j journal.Journal, flush func()) error {
 	l, err := datadir.Listen(ctx, filepath.Join(dataDir, socketName), 0o600)
 	if err != nil {

@@ -31,7 +31,7 @@ func (f fileMetadata) fatalErr() error {
 
 // fileRead is a background read of a model's files.
 type fileRead struct {
-	read func() fileMetadata
+	read func() fileMetadata // kept so that refresh can repeat the read
 
 	began time.Time
 	done  chan struct{}
@@ -83,6 +83,8 @@ func (f *fileReader) get(key string, read func() fileMetadata) *fileRead {
 	return f.reads[key]
 }
 
+// start runs read in the background. The caller adds the result to the cache. If the read times out, the key's entry is
+// removed, so that the next get starts another read.
 func (f *fileReader) start(key string, read func() fileMetadata) *fileRead {
 	r := &fileRead{read: read, began: time.Now(), done: make(chan struct{})}
 	go func() {

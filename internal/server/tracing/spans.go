@@ -35,6 +35,9 @@ func (p *phase) event(at work.Time, name string, attrs ...*commonpb.KeyValue) {
 }
 
 // taskTrace holds the open spans of a task that is unfinished or still holds resources.
+//
+// The root span covers the task's whole life. Its children are consecutive phases, such as queue, start and run. Spans
+// for resizing and for freeing GPUs may overlap those. Each span is exported when it ends.
 type taskTrace struct {
 	tracer *Tracer
 	task   *lifecycle.Task
@@ -98,8 +101,10 @@ func (tt *taskTrace) newPhase(at work.Time, name string, salt work.Time, attrs [
 // begin ends the current span and opens the next.
 func (tt *taskTrace) begin(at work.Time, name string, attrs ...*commonpb.KeyValue) {
 	tt.end(at)
+	// The start time keeps the IDs of repeated phases apart. An epoch's first run span has the fixed salt 0 instead,
+	// because its ID must match the traceparent that the task's process was given.
 	salt := at
-	if name == "run" && !tt.hasRunSpan[tt.task.Epoch] { // The first run span must have the ID in the process's traceparent.
+	if name == "run" && !tt.hasRunSpan[tt.task.Epoch] {
 		tt.hasRunSpan[tt.task.Epoch] = true
 		salt = 0
 	}

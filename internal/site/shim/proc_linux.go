@@ -70,9 +70,9 @@ func emptyInput() (programEnd, shimEnd *os.File, err error) {
 	}
 	shimEnd = os.NewFile(uintptr(fd), "no-input")
 	path := "/proc/self/fd/" + strconv.Itoa(fd)
-	_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW)
+	_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW) // Keep the file empty.
 	if err == nil {
-		err = unix.Utimes(path, make([]unix.Timeval, 2))
+		err = unix.Utimes(path, make([]unix.Timeval, 2)) // Set the access time to 0, which wasRead takes as unread.
 	}
 	if err == nil {
 		programEnd, err = os.Open(path)

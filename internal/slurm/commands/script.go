@@ -17,7 +17,8 @@ import (
 
 const directivePrefix = "#SBATCH"
 
-// maxScript keeps a submission, which encodes the script twice, below the API's limit of 1 MiB.
+// maxScript keeps a submission below the API's limit of 1 MiB. The script grows on the way, because it is
+// base64-encoded twice: into environment variables, and again with the environment in JSON.
 const maxScript = 400 << 10
 
 // checkScript rejects the batch scripts that Slurm's sbatch rejects.
@@ -86,11 +87,12 @@ func parseDirective(text string, table optionTable) (job.Options, error) {
 	return nil, console.BadOption("Invalid directive found in batch script: %s", operands[0])
 }
 
-// splitDirective splits at blanks, with quotes and backslashes as in a shell. An unquoted # starts a comment.
+// splitDirective splits at blanks, except inside single or double quotes. A backslash escapes the next character,
+// even inside quotes. An unquoted # starts a comment.
 func splitDirective(text string) ([]string, error) {
 	var words []string
 	var word []byte
-	var quote byte
+	var quote byte // the quote that is open, or 0
 	inWord := false
 	for i := 0; i < len(text) && (quote != 0 || text[i] != '#'); i++ {
 		switch b := text[i]; {

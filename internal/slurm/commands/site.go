@@ -23,7 +23,8 @@ import (
 // node types, and the admin's aliases for Slurm names. The result is empty if no option needs it, or if the server is
 // too old. Names are then sent unchanged.
 func fetchSite(ctx context.Context, api *client.Client, opts job.Options) (apitype.SlurmSite, error) {
-	if opts.Last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks", "gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
+	if opts.Last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks",
+		"gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" { // None of them was given.
 		return apitype.SlurmSite{}, nil
 	}
 	site, err := api.SlurmSite(ctx)
@@ -134,7 +135,8 @@ func constraintTerms(text string) (terms [][]string) {
 	return terms
 }
 
-// applyConstraint narrows the node types. A feature is an alias, or describes a GPU that the pool has.
+// applyConstraint narrows s.nodeTypes to those that satisfy every term of --constraint. A feature counts if it is an
+// alias, or describes a GPU that the pool has. A term without such a feature is ignored with a warning.
 func (inv *invocation) applyConstraint(s *submission, terms [][]string) error {
 	const advice = "an admin can map it to a pool or a GPU model with slurm.constraints in the server's configuration"
 	inPool := slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool {
@@ -153,7 +155,7 @@ func (inv *invocation) applyConstraint(s *submission, terms [][]string) error {
 		case models == nil:
 			inv.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
 		case slices.Contains(models, "") || len(s.nodeTypes) == 0:
-		// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
+			// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
 		case !s.filterByGPU(models...): // The call narrows s.nodeTypes, unless no node type would be left.
 			return fmt.Errorf("%sno node has the feature %s and also meets the job's other constraints; %s",
 				console.ImpossibleRequest, term, advice)

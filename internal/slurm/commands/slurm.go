@@ -118,6 +118,8 @@ func (c CLI) Main(ctx context.Context, args []string) int {
 	return in.Report(in.dispatch(ctx, args[1:]))
 }
 
+// dispatch runs the command named by inv.Name. The first switch handles the internal commands that jobs run. Each of
+// them takes the name of the corresponding Slurm program, for its messages.
 func (inv *invocation) dispatch(ctx context.Context, args []string) error {
 	switch inv.Name {
 	case job.SupervisorCommand:
@@ -143,7 +145,7 @@ func (inv *invocation) dispatch(ctx context.Context, args []string) error {
 	submits := inv.Name == "sbatch" || inv.Name == "srun" || inv.Name == "salloc"
 	table := newOptionTable(command.options + " h,help usage V,version")
 	// In a submission the first operand ends the options, because the rest belongs to the user's command.
-	opts, operands, err := table.parse(args, !submits)
+	opts, operands, err := table.parse(args, !submits /* interspersed */)
 	switch {
 	case err != nil && submits:
 		return console.BadOption("%s; see %s --help", err, inv.Name)

@@ -14,6 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/stepd"
 )
 
+// srun runs a command in one of three ways: as a step of the job that it is called from, in the job that --jobid names,
+// or else as a new job.
 func (inv *invocation) srun(ctx context.Context, given job.Options, command []string) error {
 	if len(command) == 0 {
 		return console.Failf("No command given to execute.")
@@ -56,15 +58,15 @@ func (inv *invocation) prepareAttached(ctx context.Context, opts job.Options, na
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := s.attachEnvironment(nil); err != nil {
+	if err := s.attachEnvironment(nil /* script */); err != nil {
 		return nil, nil, err
 	}
 	inv.hintNoGPU(s.job)
 	return s, api, inv.setDependencies(ctx, api, &s.spec, opts.Get("dependency"))
 }
 
-// srunInOtherJob runs a step in an allocation of salloc. In any other job it runs one task on the first
-// node, as in srun --jobid=N --pty bash.
+// srunInOtherJob runs a command in the job that --jobid names. If salloc created that job, the command runs as a full
+// step. Otherwise it runs as one task on the job's first node, as in srun --jobid=N --pty bash.
 func (inv *invocation) srunInOtherJob(ctx context.Context, opts job.Options, command []string) error {
 	refs, err := parseJobRefs([]string{opts.Get("jobid")})
 	if err != nil {

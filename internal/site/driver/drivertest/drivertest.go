@@ -59,6 +59,8 @@ func Checks() []Check {
 //	share(300, 1000)            300/1000 of a GPU's compute, and 1000 MiB
 //	fx.smallMIG(n)              the smallest MIG instance, at placement n
 //	fx.createSlices(part)       allocates the part, or resizes it if its owner has one
+//	fx.expectDevices(part, d)   calls createSlices, and requires that it returns the devices d
+//	fx.expectObserved(parts...) requires that exactly these parts are allocated
 
 // checkCreateSlices allocates every kind of slice. Each must get a device name, which only shares may have in common.
 func checkCreateSlices(fx *fixture) {
@@ -78,7 +80,7 @@ func checkCreateSlices(fx *fixture) {
 
 func checkIdempotence(fx *fixture) {
 	p := fx.part(fx.newOwner(), 0, fx.smallMIG(0), fx.smallMIG(0))
-	fx.expectDevices(p, fx.createSlices(p))
+	fx.expectDevices(p, fx.createSlices(p)) // This creates p twice.
 	fx.free(p, p)
 	fx.expectObserved()
 	q := fx.part(fx.newOwner(), 0, whole(), whole()) // The GPUs are free again.

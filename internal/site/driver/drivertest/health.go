@@ -10,6 +10,9 @@ import (
 )
 
 // Injector makes the GPUs of a driver unhealthy.
+//
+// A verdict is the action that a GPU's health calls for: cordon it, drain it, or treat it as broken. A fault is an
+// error of an application on the GPU.
 type Injector struct {
 	Verdict func(id string, v gpu.Verdict) // gpu.VerdictNone repairs the GPU
 	Fault   func(id string, o work.Owner)  // injects an application fault on the owner's slice
@@ -27,7 +30,7 @@ func HealthChecks(inject Injector) []Check {
 
 // checkVerdict makes one GPU of four unhealthy, and repairs it.
 func (inject Injector) checkVerdict(fx *fixture, want gpu.Verdict) {
-	p := fx.partOnGPU(1, 0, whole())
+	p := fx.partOnGPU(1 /* host */, 0 /* GPU */, whole())
 	fx.createSlices(p)
 	id := p.Slices[0].GPUID
 
@@ -47,7 +50,7 @@ func (inject Injector) checkVerdict(fx *fixture, want gpu.Verdict) {
 
 // checkFaults injects two faults on one GPU. The report of the first must not change after the second is injected.
 func (inject Injector) checkFaults(fx *fixture) {
-	p := fx.partOnGPU(0, 0, whole())
+	p := fx.partOnGPU(0 /* host */, 0 /* GPU */, whole())
 	fx.createSlices(p)
 	id := p.Slices[0].GPUID
 
@@ -71,7 +74,7 @@ func (inject Injector) checkFaults(fx *fixture) {
 func (fx *fixture) observeHealth() (map[string]gpu.Verdict, map[string][]driver.Fault) {
 	inv := fx.observe()
 	listed := map[string]bool{}
-	last := map[string]time.Time{}
+	lastFaultAt := map[string]time.Time{}
 	verdicts := map[string]gpu.Verdict{}
 	faults := map[string][]driver.Fault{}
 	for _, h := range inv.Hosts {
@@ -89,9 +92,9 @@ func (fx *fixture) observeHealth() (map[string]gpu.Verdict, map[string][]driver.
 		verdicts[v.GPUID] = v.Action
 	}
 	for _, f := range inv.Faults {
-		fx.require(listed[f.GPUID] && f.Code != "" && f.At.After(last[f.GPUID]),
-			"fault %+v: want a listed GPU, a code, and a time after the previous fault's %v", f, last[f.GPUID])
-		last[f.GPUID] = f.At
+		fx.require(listed[f.GPUID] && f.Code != "" && f.At.After(lastFaultAt[f.GPUID]),
+			"fault %+v: want a listed GPU, a code, and a time after the previous fault's %v", f, lastFaultAt[f.GPUID])
+		lastFaultAt[f.GPUID] = f.At
 		faults[f.GPUID] = append(faults[f.GPUID], f)
 	}
 	return verdicts, faults

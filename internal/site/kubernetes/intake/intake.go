@@ -126,6 +126,9 @@ const (
 )
 
 // Run queues pods until ctx ends. It adds its background goroutines to wg.
+//
+// Pod arrivals and departures are handled at once. When none are pending, each tick submits the deferred groups and
+// records on gated pods why they are queued. Every resyncEvery, a tick also does the periodic work.
 func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	if in.RemoteJobs.Start(ctx, wg, func(p *corev1.Pod, message string) { in.queueEvent(p, message) }) != nil {
 		return // ctx has ended
@@ -135,11 +138,13 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	knownJobPaths := map[string]bool{}
 	for _, pods := range in.Pods.StartTracking(in.q) {
 		g := in.group(pods.Name)
-		k := &podTask{TaskPods: pods}
-		if k.Queued && !k.HeldAfterLimit { // The previous server may have put it on hold.
-			k.incompleteSince = time.Now()
+		task := &podTask{TaskPods: pods}
+		if task.Queued && !task.HeldAfterLimit {
+			// The previous server may have put the task on hold for a missing pod. Marking the task as incomplete gets
+			// that hold released once all its pods are present.
+			task.incompleteSince = time.Now()
 		}
-		g.tasks = append(g.tasks, k)
+		g.tasks = append(g.tasks, task)
 		knownJobPaths[g.Path] = true
 	}
 	for _, path := range workload.SuspendableCollections() { // An earlier installation may have left suspended jobs, which have no pods.
@@ -149,13 +154,13 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	}
 
 	wg.Go(func() { in.sendEvents(ctx) })
-	in.publish(ctx)
+	in.publish(ctx) // Tell the admission webhook which GPU resources the cluster has.
 	tick := time.NewTicker(explainTick)
 	resynced := time.Now()
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		changes := in.Pods.TakeChanges()
-		if changes.Misplaced {
+		if changes.Misplaced { // kube-scheduler bound a pod to another node than gpupool chose.
 			in.syncBindings(ctx)
 		}
 		in.admitArrivals(ctx, changes.Arrived)
@@ -173,7 +178,7 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 				queued := in.queuedGangs()
 				in.syncPlaceholders(ctx, queued)
 				in.recreatePodForFreeDevice(ctx, queued)
-				in.dispatchToNeighbours(ctx)
+				in.dispatchToNeighbours(ctx) // Offer queued Jobs to other clusters.
 				resynced = time.Now()
 			}
 			in.explainedSinceTick = 0

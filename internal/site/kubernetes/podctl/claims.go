@@ -85,7 +85,7 @@ func (b *Binder) AllocateClaims(ctx context.Context, p *corev1.Pod, s runner.Spe
 }
 
 // ensureClaims creates the claims that a pod lacks, and distributes devices among all its claims.
-// Without devices, kube-scheduler chooses them.
+// Each claim takes its devices from the front of the list. If the list is empty, kube-scheduler chooses the devices.
 func (b *Binder) ensureClaims(ctx context.Context, p *corev1.Pod, node string, devices []string) error {
 	var ordinaryClaims []string
 	for i, podClaim := range p.Spec.ResourceClaims {
@@ -125,8 +125,8 @@ func (b *Binder) ensureClaims(ctx context.Context, p *corev1.Pod, node string, d
 }
 
 // allocateChecked allocates a claim, and checks before and after that no other claim has its
-// devices, since kube-scheduler may race with it. Each check waits until the informer has delivered
-// this claim, and so all earlier changes.
+// devices, since kube-scheduler may race with it. Each check first waits until the informer has delivered
+// this claim, because the informer has then also delivered all earlier changes to other claims.
 func (b *Binder) allocateChecked(ctx context.Context, claim *resourcev1.ResourceClaim, p *corev1.Pod, node string, devices []string) (remaining []string, err error) {
 	if len(devices) == 0 {
 		return nil, nil
@@ -266,7 +266,7 @@ func (b *Binder) ReleaseStaleClaims(ctx context.Context, isGated func(types.UID)
 	ctx, done := context.WithTimeout(ctx, 5*time.Second)
 	defer done()
 	for _, a := range stale {
-		if _, busy := b.busy.LoadOrStore(a.Pod, true); busy {
+		if _, busy := b.busy.LoadOrStore(a.Pod, true); busy { // Lock the pod, or skip it if it is being ungated.
 			continue
 		}
 		var k resourcev1.ResourceClaim

@@ -31,6 +31,7 @@ func (s *server) setMIG(d nvml.Device, on bool) *protocol.Error {
 const maxProfiles = 64
 
 // eachProfile calls visit for each GPU instance profile that the GPU supports.
+// enum is the profile's GPU_INSTANCE_PROFILE_* constant, which differs from its ID in info.
 func (s *server) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error) *protocol.Error {
 	if failure := s.requireSymbol("nvmlDeviceGetGpuInstanceProfileInfo"); failure != nil {
 		return failure
@@ -147,11 +148,12 @@ func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) 
 	// in 1g.20gb on an H100 (NVIDIA/go-nvlib, pull request 85).
 	var whole nvml.ComputeInstanceProfileInfo
 	for p := range nvml.COMPUTE_INSTANCE_PROFILE_COUNT {
-		if info, ret := g.GetComputeInstanceProfileInfo(p, nvml.COMPUTE_INSTANCE_ENGINE_PROFILE_SHARED); ret == nvml.SUCCESS && info.MultiprocessorCount > whole.MultiprocessorCount {
+		info, ret := g.GetComputeInstanceProfileInfo(p, nvml.COMPUTE_INSTANCE_ENGINE_PROFILE_SHARED)
+		if ret == nvml.SUCCESS && info.MultiprocessorCount > whole.MultiprocessorCount {
 			whole = info
 		}
 	}
-	if whole.SliceCount == 0 {
+	if whole.SliceCount == 0 { // No profile was found.
 		return 0, "", &protocol.Error{
 			Call: "nvmlGpuInstanceGetComputeInstanceProfileInfo",
 			Code: protocol.NotSupported,
@@ -213,7 +215,8 @@ type migDevice struct {
 }
 
 func (s *server) migDevices(d nvml.Device) (out []migDevice, failure *protocol.Error) {
-	if failure := s.requireAll("nvmlDeviceGetMaxMigDeviceCount", "nvmlDeviceGetMigDeviceHandleByIndex", "nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId"); failure != nil {
+	if failure := s.requireAll("nvmlDeviceGetMaxMigDeviceCount", "nvmlDeviceGetMigDeviceHandleByIndex",
+		"nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId"); failure != nil {
 		return nil, failure
 	}
 	n, ret := d.GetMaxMigDeviceCount()
@@ -222,7 +225,7 @@ func (s *server) migDevices(d nvml.Device) (out []migDevice, failure *protocol.E
 	}
 	for i := range n {
 		h, ret := d.GetMigDeviceHandleByIndex(i)
-		if ret == nvml.ERROR_NOT_FOUND || ret == nvml.ERROR_INVALID_ARGUMENT {
+		if ret == nvml.ERROR_NOT_FOUND || ret == nvml.ERROR_INVALID_ARGUMENT { // No MIG device has this index.
 			continue
 		}
 		if failure := callError("nvmlDeviceGetMigDeviceHandleByIndex", ret); failure != nil {
