@@ -8,8 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Judged is the utilisation class (idle, light, steady or hot) that the scheduler has derived from a task's recent GPU
-// use.
+// Judged is the utilisation class that the scheduler has derived from a task's recent GPU use. With the default
+// thresholds, a task is idle below 5 % compute utilisation, light if it stays below 60 %, hot if it stays above 90 %,
+// and otherwise steady.
 type Judged struct {
 	Kind      string    `json:"kind" doc:"idle, light, steady or hot. Later versions may add values" example:"idle"`
 	Since     time.Time `json:"since"`

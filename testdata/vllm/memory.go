@@ -138,7 +138,7 @@ func (e *engine) allocateAtStart() error {
 	if err := e.allocate(e.size.activations + e.size.graphs); err != nil {
 		return err
 	}
-	if !e.model.generates() {
+	if !e.model.generates() { // An encoder has no KV cache.
 		return nil
 	}
 	available, err := e.availableKVBytes(initialFree, requested)
@@ -161,7 +161,7 @@ func (e *engine) waitForLoad() {
 			fmt.Fprintf(os.Stderr, "Loading safetensors checkpoint shards: %d%% Completed\n", 100-100*left/e.env.startTime)
 		}
 	}
-	for exists(e.env.stall) {
+	for exists(e.env.stall) { // Loading hangs for as long as this file exists.
 		time.Sleep(10 * tick) // A stalled engine uses next to no CPU.
 	}
 }

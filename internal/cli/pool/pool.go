@@ -122,6 +122,8 @@ func (a *app) poolsCmd() *cobra.Command {
 	return c
 }
 
+// poolTable lists pools, and writes their notes to standard error. HELD counts allocated GPUs, and PARKED counts
+// suspended tasks whose GPUs are lent to others.
 func (a *app) poolTable(w io.Writer, pools []apitype.Pool, _ bool) {
 	var rows [][]string
 	for _, p := range pools {

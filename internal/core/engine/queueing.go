@@ -7,6 +7,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// This file keeps each pool's queue and defines its order. Tasks are ordered by rank class (see rank), and within a
+// class by sort key minus their tenant's fair-share head start. A sort key is a point in time, and earlier goes first.
+//
+// A parked task is suspended and has lent its GPUs. Waking it puts it in the queue, still in state Parked, to get GPUs
+// again. Only such a woken task has a non-zero NegatedWokenTaskID in its sub-queue key.
+
 // enqueue computes a task's sort key and adds it to its pool's queue.
 func (ps *poolStore) enqueue(t *Task) {
 	p := t.pool
@@ -24,7 +30,7 @@ func (ps *poolStore) insert(t *Task) {
 		Priority:         t.Spec.Priority,
 		SubPriority:      t.Spec.SubPriority,
 		LatencySensitive: t.Spec.Class.LatencySensitive(),
-		OnEnd:            t.OnEndOf != 0,
+		OnEnd:            t.OnEndOf != 0, // It is the command that runs after another task ends.
 	}
 	if t.State == work.Parked { // A woken task needs specific GPUs, so it gets a sub-queue of its own.
 		t.subQueueKey.NegatedWokenTaskID = -int(t.ID)
@@ -106,9 +112,10 @@ func (ps *poolStore) queuedTasks(p *pool) (all []*Task) {
 	return all
 }
 
-// startTTL notes that a task was enqueued or that its TTL changed.
+// startTTL has updateTTLs start the clock of a task's queue TTL (its maximum wait) at the end of this Step. Time
+// already used in the current wait still counts. Call it when a task is enqueued or its TTL changes.
 func (ps *poolStore) startTTL(t *Task) {
-	// recoveryGraceEnd is never while the state is being recovered. restartTTLs starts all TTLs afterwards.
+	// recoveryGraceEnd == never means that the state is being recovered. restartTTLs starts all TTLs afterwards.
 	if ps.recoveryGraceEnd == never || !t.mayExpire() {
 		return
 	}
@@ -154,15 +161,15 @@ func (ps *poolStore) headStart(p *pool, tenant string) work.Time {
 // high-priority tasks have classes of their own; the rest are classed by their tenant's fair-share usage. The sort key,
 // which users can influence, matters only within a class.
 func (ps *poolStore) rank(p *pool) func(*queue.SubQueue, queue.Item) queue.Rank {
-	return func(l *queue.SubQueue, x queue.Item) queue.Rank {
-		used, entitled, effective := p.shares.FairShare(ps.now, l.Tenant)
-		r := queue.Rank{SortKey: x.SortKey - ps.headStartOf(used, entitled, p.priorityWeight()), ID: x.ID}
+	return func(subQueue *queue.SubQueue, item queue.Item) queue.Rank {
+		used, entitled, effective := p.shares.FairShare(ps.now, subQueue.Tenant)
+		r := queue.Rank{SortKey: item.SortKey - ps.headStartOf(used, entitled, p.priorityWeight()), ID: item.ID}
 		switch {
-		case l.NegatedWokenTaskID < 0:
+		case subQueue.NegatedWokenTaskID < 0:
 			r.Class = queue.Woken
-		case ps.quota.Guarantee(l.Tenant) > 0 && ps.withinGuarantee(ps.tasks[x.ID]):
+		case ps.quota.Guarantee(subQueue.Tenant) > 0 && ps.withinGuarantee(ps.tasks[item.ID]):
 			r.Class = queue.Guaranteed
-		case l.Priority == work.High && p.HighPriority.Restricted:
+		case subQueue.Priority == work.High && p.HighPriority.Restricted: // The pool limits who may use high priority.
 			r.Class = queue.RestrictedHigh
 		default:
 			r.Class = ps.fairShareClassOf(effective / entitled)
@@ -173,7 +180,8 @@ func (ps *poolStore) rank(p *pool) func(*queue.SubQueue, queue.Item) queue.Rank 
 
 // withinGuarantee reports whether a task's tenant stays within its guaranteed quota if the task starts.
 func (ps *poolStore) withinGuarantee(t *Task) bool {
-	// Its replacement pod would reclaim the GPUs only to idle again.
+	// A Kubernetes workload that was evicted for idleness does not count as within its quota. Otherwise its replacement
+	// pod would reclaim the GPUs only to idle again.
 	evictedAsIdle := t.Spec.AdoptedWorkload != "" && t.Reason.Code == work.Idle
 	return !evictedAsIdle && ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
 }

@@ -13,7 +13,10 @@ import (
 //
 // A pool has a reservation for each task that waits for its victims to leave (Reservation.preempts), and at most one
 // backfill reservation, which waits for tasks to end by themselves. Suspending a reservation lets placement see its
-// GPUs. A task that is in the queue with state Parked has been woken: its process is suspended and needs GPUs again.
+// GPUs, and enforcing it hides them again.
+//
+// A parked task is suspended and has lent its GPUs. Waking it puts it in the queue, still in state Parked, to get GPUs
+// again. So in this file, State == Parked means a woken task.
 type scheduler struct {
 	*step
 	pools      *poolStore
@@ -45,7 +48,8 @@ const (
 	unschedulable         // no usable host could hold it, so it blocks no other task
 )
 
-// run schedules every pool that has new tasks or needs a full pass, then lets backlogged pools borrow.
+// run schedules every pool that has new tasks or needs a full pass. A backlogged pool, whose queue is longer than its
+// BacklogThreshold, then gets another pass if it may borrow GPUs from another pool.
 func (sc *scheduler) run() {
 	for _, p := range sc.pools.all {
 		if p.ConfigPosition == work.PoolRemoved && (p.needsPass || len(p.arrivals) > 0) {
@@ -101,8 +105,8 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 	return result == noCapacity && sc.needsPassFor(p, t)
 }
 
-// needsPassFor reports whether an arrival that does not fit needs a full pass. Preemption that depends on no quota is
-// done here instead.
+// needsPassFor reports whether a new task that does not fit needs a full pass. As a side effect it may preempt for t:
+// preemption that depends on no quota needs no pass.
 func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	r := p.backfillReservation()
 	if r != nil && sc.pools.mayTakeReservationOf(t, sc.tasks[r.Task]) || // It may take the reserved GPUs.
@@ -152,7 +156,8 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		}
 
 		// Note each sub-queue that does not fit, once, for backfillShortTasks.
-		if result == noCapacity && t.State != work.Parked && (item == subQueue.First() || !slices.Contains(p.backfillSubQueues, subQueue)) {
+		if result == noCapacity && t.State != work.Parked &&
+			(item == subQueue.First() || !slices.Contains(p.backfillSubQueues, subQueue)) {
 			p.backfillSubQueues = append(p.backfillSubQueues, subQueue)
 		}
 		switch {
@@ -200,9 +205,9 @@ func (sc *scheduler) attempt(p *pool, t *Task) outcome {
 	return result
 }
 
-// wakeDespitePreemptors tries to place a woken task, and reports whether it did. If there is no capacity, it cancels
-// the reservations of preemptors that are about to borrow t's original GPUs, since t would preempt them as soon as they
-// started.
+// wakeDespitePreemptors tries to place a woken task, and reports whether it did. If there is no capacity, queued
+// preemptors may have reserved the GPUs that t held before it was parked. Their reservations are then cancelled, since
+// t would preempt those tasks as soon as they started.
 func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 	result := sc.tryWake(t)
 	for _, r := range slices.Clone(t.pool.Reservations) {
@@ -216,9 +221,9 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 	return result == placed
 }
 
-// tryPlaceOverriding is tryPlace with the pool's backfill reservation suspended if it is the task's own, or if the task
-// may take it from its owner and fits nowhere else. The caller must pass the suspended reservation, or nil, to
-// backfill.restoreOrCancel.
+// tryPlaceOverriding is like tryPlace, but suspends the pool's backfill reservation in two cases: t owns it, or t fits
+// nowhere else and may take it from its owner. It returns the reservation that it suspended, or nil. The caller must
+// pass that to backfill.restoreOrCancel.
 func (sc *scheduler) tryPlaceOverriding(p *pool, t *Task) (outcome, *Reservation) {
 	r := p.backfillReservation()
 	if r == nil || r.Task != t.ID {
@@ -242,7 +247,7 @@ func (sc *scheduler) tryPreemptors(p *pool) {
 		sc.suspendReservation(r)
 		result, suspended := sc.tryPlaceOverriding(p, t)
 		switch {
-		case result == placed:
+		case result == placed: // The reservation has served its purpose.
 		case (result == noCapacity || result == overQuota && sc.preemption.awaitsOwnQuota(r)) && sc.backfill.stillValid(r):
 			// The victims have not yet released their GPUs or their quota, so keep waiting.
 			sc.enforceReservation(r)
@@ -361,18 +366,19 @@ func (sc *scheduler) requestScaleOut(p *pool) {
 		return
 	}
 
-	n, milli := 0, 0
-	for l := range p.queue.AllSubQueues() { // map order is irrelevant: sums of whole numbers
-		if t := sc.tasks[l.First().ID]; sc.placer.whyBlocked(t).Code != work.WaitLimit { // more GPUs do not help a tenant at its limit
-			runnable := l.Len()
-			if a := sc.arrays[l.Array]; a != nil {
+	waiting, milli := 0, 0
+	for subQueue := range p.queue.AllSubQueues() { // map order is irrelevant: sums of whole numbers
+		// More GPUs do not help a tenant that is at its quota limit.
+		if t := sc.tasks[subQueue.First().ID]; sc.placer.whyBlocked(t).Code != work.WaitLimit {
+			runnable := subQueue.Len()
+			if a := sc.arrays[subQueue.Array]; a != nil {
 				runnable = min(runnable, a.freeSlots())
 			}
-			n += runnable
+			waiting += runnable
 			milli += runnable * sc.minMilli(t)
 		}
 	}
-	if n > p.BacklogThreshold {
-		sc.emit(ScaleOutRequested{Pool: p.Name, Waiting: n, GPUs: milliToGPUs(milli)})
+	if waiting > p.BacklogThreshold {
+		sc.emit(ScaleOutRequested{Pool: p.Name, Waiting: waiting, GPUs: milliToGPUs(milli)})
 	}
 }

@@ -11,6 +11,10 @@ import (
 )
 
 // taskControl handles requests about existing tasks, failed dependencies, and retention.
+//
+// A task's lease is its current allocation, so t.lease == nil means that the task is queued or has ended. Closing a
+// lease stops the task, which then enters the given state. An external lease is a task without a command, which holds
+// GPUs for a client. A booking is a tenant's advance reservation.
 type taskControl struct {
 	*step
 	bookings  *booking.Calendar
@@ -98,8 +102,8 @@ func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	}
 	if ev.MaxRuntime != nil {
 		amendment.MaxRuntime = *ev.MaxRuntime
-		// A user keeps an exemption from the pool's limit only by not raising the task's limit. An operator grants one
-		// by exceeding the pool's limit.
+		// RuntimeLimitExempt lets the task exceed the pool's time limit. If a user raises the task's limit, the task
+		// loses the exemption. If an operator sets the limit, the task is exempt whenever that exceeds the pool's.
 		amendment.RuntimeLimitExempt = amendment.RuntimeLimitExempt && !longerLimit(amendment.MaxRuntime, original.MaxRuntime)
 		if ev.Operator {
 			amendment.RuntimeLimitExempt = longerLimit(amendment.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun)
@@ -134,18 +138,20 @@ func specChangeFromCurrent(t *Task, pool string) SpecChanged {
 	}
 }
 
-func (tc *taskControl) validateChange(t *Task, f *SpecChanged, operator bool) error {
+// validateChange checks the spec that would result from a change. Operators are exempt from the pool's priority rules
+// and from checkExtension.
+func (tc *taskControl) validateChange(t *Task, change *SpecChanged, operator bool) error {
 	proposed := *t // the task as it would be
-	proposed.Spec = f.ApplyTo(t.Spec)
+	proposed.Spec = change.ApplyTo(t.Spec)
 	if err := cmp.Or(proposed.Spec.Validate(), t.pool.validateTimeLimit(proposed.Spec)); err != nil {
 		return err
 	}
-	if err := t.pool.checkPriority(proposed.Spec); err != nil && f.Priority != t.Spec.Priority && !operator {
+	if err := t.pool.checkPriority(proposed.Spec); err != nil && change.Priority != t.Spec.Priority && !operator {
 		return err
 	}
 	ran, limit := t.LimitUsed(tc.now), proposed.runTimeLimit()
 	switch {
-	case f.MaxRuntime == t.Spec.MaxRuntime:
+	case change.MaxRuntime == t.Spec.MaxRuntime:
 		return nil
 	case limit > 0 && limit <= ran:
 		return work.Errorf(work.CodeConflict, "task %d has already run for %s, so that limit would stop it now: set a longer one, or stop it with gpupool cancel %d",
@@ -201,7 +207,7 @@ func (tc *taskControl) checkExtension(t *Task) error {
 	return nil
 }
 
-// enforceTimeLimit stops a task that has reached its time limit. It fails unless it has requeues left.
+// enforceTimeLimit stops a task that has reached its time limit. The task fails unless it has requeues left.
 func (tc *taskControl) enforceTimeLimit(t *Task) {
 	reason, nextState := work.Reasonf(work.TimeLimitReached, "reached its time limit of %s", t.describeLimit()), work.Failed
 	if t.TimeoutRequeueCount < t.Spec.TimeoutRequeues {
@@ -212,6 +218,8 @@ func (tc *taskControl) enforceTimeLimit(t *Task) {
 	tc.lifecycle.close(t.lease, nextState, reason)
 }
 
+// warnOfTimeLimit announces when a task will be stopped. The announced time is at least warningLead from now, even if
+// the task's limit ends sooner.
 func (tc *taskControl) warnOfTimeLimit(t *Task) {
 	tc.emit(Warned{
 		t.ID,

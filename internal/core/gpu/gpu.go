@@ -11,8 +11,8 @@ import (
 	"slices"
 )
 
-// Mask is a set of a GPU's MIG memory units: bit i is unit i. Seven-slice boards have eight units, and the RTX PRO
-// 6000 has twelve.
+// Mask is a set of a GPU's MIG memory units (NVIDIA's memory slices): bit i is unit i. GPUs with seven compute slices
+// have eight units, and the RTX PRO 6000 has twelve.
 type Mask uint16
 
 // Mode is how a GPU is currently divided. A free GPU can enter any mode that its model supports.
@@ -94,8 +94,8 @@ type Model struct {
 	MinDriver           string    `json:"min_driver,omitempty"`
 	MIGChangeNeedsReset bool      `json:"slow_mode,omitempty"` // true for Ampere
 	Profiles            []Profile `json:"profiles,omitempty"`
-	// MIGOnlyBaseKey is the key of the base model if this one is a GPU with a fixed MIG layout (see StaticLayouts).
-	// Such a GPU is never allocated whole or shared.
+	// MIGOnlyBaseKey is set on a derived model that offers only MIG instances, and is the key of the original model.
+	// StaticLayouts, PartitionedOnDemand and WithLimits derive such models.
 	MIGOnlyBaseKey string `json:"cut,omitempty"`
 	// OnDemand is set if an external driver creates MIG instances on demand (see PartitionedOnDemand).
 	OnDemand bool `json:"on_demand,omitempty"`
@@ -107,8 +107,8 @@ type Model struct {
 
 // ExternallyPartitioned reports whether the model has MIG instances that gpupool does not create.
 func (m Model) ExternallyPartitioned() bool {
-	// A model is MIG-only either because it has a fixed layout, or because WithLimits keeps it in MIG mode. Only the
-	// first counts here, and only the second has Limits.MIG set.
+	// WithLimits also sets MIGOnlyBaseKey, for a GPU that must stay in MIG mode. Such a model has Limits.MIG set, and
+	// does not count here.
 	return m.MIGOnlyBaseKey != "" && m.Limits.MIG == "" || m.OnDemand
 }
 

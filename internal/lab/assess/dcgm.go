@@ -233,26 +233,28 @@ func (s *source) read(ctx context.Context) error {
 
 // fetchChunk runs every query for the steps in [from, to).
 func (s *source) fetchChunk(ctx context.Context, from, to int) error {
-	r := s.history
+	history := s.history
 	for _, q := range s.queries {
 		// The range is a millisecond shorter than the step, so that no sample is counted in two steps.
-		query := fmt.Sprintf("%s(%s[%s])", q.function, q.metric, promTime(r.step-time.Millisecond))
-		m, err := s.matrix(ctx, query, r.at(from+1), r.at(to), r.step)
+		query := fmt.Sprintf("%s(%s[%s])", q.function, q.metric, promTime(history.step-time.Millisecond))
+		m, err := s.matrix(ctx, query, history.at(from+1), history.at(to), history.step)
 		if err != nil {
-			return fmt.Errorf("%s, at %s: %w", q.metric, r.at(from).UTC().Format("2006-01-02 15:04"), err)
+			return fmt.Errorf("%s, at %s: %w", q.metric, history.at(from).UTC().Format("2006-01-02 15:04"), err)
 		}
-		for _, x := range m.Result {
-			into, ok := s.row(x.Metric)
+		for _, series := range m.Result {
+			into, ok := s.row(series.Metric)
 			if !ok {
 				continue
 			}
 			cells := into.cells(q.quantity, to-from)
-			for _, y := range x.Values {
-				secondsIntoPeriod := y.at - float64(r.from.UnixMilli())/1000
-				step := int(math.Round(secondsIntoPeriod/r.step.Seconds())) - 1 // A sample's timestamp is the end of its step.
+			for _, point := range series.Values {
+				secondsIntoPeriod := point.at - float64(history.from.UnixMilli())/1000
+				// A sample's timestamp is the end of its step.
+				step := int(math.Round(secondsIntoPeriod/history.step.Seconds())) - 1
 				i := step - from
-				if i >= 0 && i < len(cells) && y.value >= 0 && y.value < 1e12 { // DCGM encodes blank values as huge numbers.
-					cells[i] = max(float32(y.value*q.scale), cells[i]) // Keep the maximum over replicas.
+				// DCGM encodes blank values as huge numbers.
+				if i >= 0 && i < len(cells) && point.value >= 0 && point.value < 1e12 {
+					cells[i] = max(float32(point.value*q.scale), cells[i]) // Keep the maximum over replicas.
 				}
 			}
 		}
@@ -271,23 +273,23 @@ func (r *row) cells(s quantity, n int) []float32 {
 }
 
 // row returns the row for a series' labels. It returns false if they name no GPU.
-func (s *source) row(m map[string]string) (*row, bool) {
-	host := cmp.Or(m["Hostname"], m["hostname"])
-	gpu := m["UUID"]
-	if gpu == "" && m["gpu"] != "" {
-		gpu = cmp.Or(host, m["instance"]) + "/" + m["gpu"]
+func (s *source) row(labels map[string]string) (*row, bool) {
+	host := cmp.Or(labels["Hostname"], labels["hostname"])
+	gpu := labels["UUID"]
+	if gpu == "" && labels["gpu"] != "" {
+		gpu = cmp.Or(host, labels["instance"]) + "/" + labels["gpu"]
 	}
 	if gpu == "" {
 		return nil, false
 	}
 	k := rowKey{device: deviceKey{gpu: gpu}}
-	if id := m["GPU_I_ID"]; id != "" {
+	if id := labels["GPU_I_ID"]; id != "" {
 		k.device.instance = "/" + id
 	}
-	k.pod = s.holder(m)
+	k.pod = s.holder(labels)
 	if s.rows[k] == nil {
 		s.rows[k] = &row{
-			device: s.history.device(deviceInfo{k.device, host, m["modelName"], m["GPU_I_PROFILE"]}),
+			device: s.history.device(deviceInfo{k.device, host, labels["modelName"], labels["GPU_I_PROFILE"]}),
 			pod:    s.history.pod(k.pod),
 		}
 	}
@@ -296,16 +298,16 @@ func (s *source) row(m map[string]string) (*row, bool) {
 
 // holder returns the pod or job that a series' labels name, or the zero key. It ignores the exporter's own pod,
 // which Prometheus adds as a target label.
-func (s *source) holder(m map[string]string) podKey {
-	name := m[s.podLabel]
-	namespace := m[strings.TrimSuffix(s.podLabel, "pod")+"namespace"] // exported_namespace or namespace, to match podLabel
-	if job := m["hpc_job"]; name == "" && job != "" {                 // Slurm or another HPC scheduler
+func (s *source) holder(labels map[string]string) podKey {
+	name := labels[s.podLabel]
+	namespace := labels[strings.TrimSuffix(s.podLabel, "pod")+"namespace"] // exported_namespace or namespace
+	if job := labels["hpc_job"]; name == "" && job != "" {                 // Slurm or another HPC scheduler
 		name, namespace = "job "+job, ""
 	}
 	if name == "" || s.podLabel == "pod" && strings.Contains(name, "dcgm-exporter") {
 		return podKey{}
 	}
-	return podKey{m["cluster"], namespace, name}
+	return podKey{labels["cluster"], namespace, name}
 }
 
 // recordChunk adds the fetched chunk to the history.

@@ -28,7 +28,7 @@ func (res *Result) summary() []string {
 	h := res.Hours
 	known := h.All - h.NoData
 	var out []string
-	if res.HoldersKnown {
+	if res.HoldersKnown { // The metrics say which pod or job held each GPU.
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.",
 			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.UsedUnallocated, known),
 			optionalClause(h.Unknown, known, "allocated with an unknown use")))
@@ -36,9 +36,9 @@ func (res *Result) summary() []string {
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not identify pods or jobs.",
 			percent(h.Idle, known), percent(h.Busy, known), optionalClause(h.Unknown, known, "unknown")))
 	}
-	if known := h.Idle + h.Busy; res.HoldersKnown && known > 0 {
+	if measured := h.Idle + h.Busy; res.HoldersKnown && measured > 0 {
 		out = append(out, fmt.Sprintf("While a GPU was allocated and its use known, it was idle for %s of the time.",
-			percent(h.Idle, known)))
+			percent(h.Idle, measured)))
 	}
 	minGPUs, maxGPUs := res.RequiredGPUs()
 	out = append(out, fmt.Sprintf("The same work would have needed %s of the %d GPUs%s. "+
@@ -85,9 +85,11 @@ func percent(x, total float64) string {
 
 func hours(h float64) string { return strconv.FormatFloat(h, 'f', 1, 64) }
 
-// capacityTable shows how many GPUs the same work would need under each strategy, such as parking idle pods. The column
-// MEANS names the strategy. The first pair of columns GPUS and PODS is the optimistic estimate, and the pair under
-// CAUTIOUS is the conservative one. PODS counts the pods that the strategy affects.
+// capacityTable shows how many GPUs the same work would need under each strategy, such as parking idle pods (suspending
+// them to free their GPUs).
+//
+// The column MEANS names the strategy. The first pair of columns GPUS and PODS is the optimistic estimate, and the pair
+// under CAUTIOUS is the conservative one. PODS counts the pods that the strategy affects.
 func (res *Result) capacityTable() htmlreport.Section {
 	t := htmlreport.Section{
 		Title: "GPUs that the same work needs (each row includes those above it)",

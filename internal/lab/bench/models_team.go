@@ -33,18 +33,18 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 	runs := map[string]ModelsRun{}                      // by baseline key; "" is gpupool
 	seeds := []uint64{o.Seed, o.Seed + 1, o.Seed + 100} // Seed+100 is held out: the scheduler was tuned on low seeds only.
 	for _, seed := range seeds[:min(o.Seeds, len(seeds))] {
-		t, costs, err := team.Generate(seed, serving.TeamLength)
+		traffic, costs, err := team.Generate(seed, serving.TeamLength)
 		if err != nil {
 			return nil, nil, err
 		}
 		for name, serve := range map[string]serving.Policy{"": serving.Gpupool, keyLRU: serving.LRU, keyStaticPacking: serving.Static} { // map order is irrelevant: the runs are independent
-			s := serve(t, team.GPUs, costs, objectives)
-			r := modelsRun(team.Name, t, team.GPUs, s)
+			score := serve(traffic, team.GPUs, costs, objectives)
+			r := modelsRun(team.Name, traffic, team.GPUs, score)
 			previous := runs[name] // the merged result of the earlier seeds
-			r.ClientLatency = &s.ClientSLO
+			r.ClientLatency = &score.ClientSLO
 			// The measured period is one hour, so its request count is also RequestsPerHour.
-			worst := &ModelsGoodput{s.ClientSLO.Good, map[string]float64{}, s.ClientSLO.Requests}
-			for kind, x := range s.ByModel { // map order is irrelevant: copies into a map
+			worst := &ModelsGoodput{score.ClientSLO.Good, map[string]float64{}, score.ClientSLO.Requests}
+			for kind, x := range score.ByModel { // map order is irrelevant: copies into a map
 				worst.GoodByKind[kind] = x.Good
 			}
 
@@ -66,8 +66,8 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 			r.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{
 				Seed:       seed,
 				GPUs:       team.GPUs,
-				Attainment: s.Attainment,
-				Good:       s.ClientSLO.Good,
+				Attainment: score.Attainment,
+				Good:       score.ClientSLO.Good,
 			})
 			runs[name] = r
 		}

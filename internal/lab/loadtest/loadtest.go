@@ -76,7 +76,8 @@ type Result struct {
 	DurationS  float64  `json:"lasted_s"`
 	AckedPerS  float64  `json:"acknowledged_per_s"`
 	Latency    Latency  `json:"latency_ms"` // of queries
-	// EstimateMS is the early stopping estimate of the scenario's percentile; 0 if there is none.
+	// EstimateMS is LoadGen's "early stopping" estimate of the latency percentile (see verdict.go). It is set only in
+	// SingleStream and MultiStream, and only if the run had enough queries.
 	EstimateMS float64 `json:"estimate_ms,omitempty"`
 	QPS        float64 `json:"qps,omitempty"`      // target rate in Server
 	BoundMS    float64 `json:"bound_ms,omitempty"` // in Server
@@ -213,8 +214,8 @@ func (l *loadRun) stream(ctx context.Context, samples int) (time.Duration, error
 	return issued, nil
 }
 
-// query submits some tasks at once, and cancels them outside the measured time. Its latency counts only if all
-// were acknowledged.
+// query submits one task for each sample, concurrently, and cancels them outside the measured time. Its latency runs
+// from due, its scheduled start, and is recorded only if all submissions were acknowledged.
 func (l *loadRun) query(ctx context.Context, due time.Time, samples int) {
 	ids, acked := make([]uint64, samples), make([]bool, samples)
 	var others sync.WaitGroup

@@ -127,7 +127,8 @@ func awaitStart(ctx context.Context, api ModelAPI, m apitype.Model) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Hour)
 	defer cancel()
 	for {
-		if _, err := sendChat(ctx, api, m, 8, 4, time.Now()); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+		_, err := sendChat(ctx, api, m, 8 /* prompt */, 4 /* output */, time.Now())
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return err
 		}
 	}

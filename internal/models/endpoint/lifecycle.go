@@ -8,6 +8,11 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
+// This file loads and unloads models on command, releases idle workers, and fails requests that no worker can serve.
+//
+// A worker is a task that holds GPUs and runs inference engines on them. A model's class describes the workers that can
+// run it (pool, image, GPUs). A Ticket follows one request through the scheduler.
+
 // Load starts or wakes a model as a request would, and returns without waiting. Status.Loading is set
 // until the model is awake or has failed.
 func (e *Endpoint) Load(m *Model) {
@@ -67,14 +72,16 @@ func (l *workerLink) drain() {
 	l.e.step(schedule.DrainWorker{Worker: l.workerID()})
 }
 
-// refuseUnservable refuses the queued requests of classes that have no worker and cannot get one.
+// refuseUnservable refuses the queued requests of each class that has no worker and has failed to get one. A request
+// stays queued if its model already has an engine.
 func (e *Endpoint) refuseUnservable() {
 	for class, f := range e.faultByClass { // map order is irrelevant: the iterations are independent
 		if e.hasWorker(class) {
 			continue
 		}
-		for _, t := range e.tickets { // map order is irrelevant: as above
-			if t.worker == nil && t.Model.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
+		for _, t := range e.tickets { // map order is irrelevant: the iterations are independent
+			if t.worker == nil && // The request is still queued.
+				t.Model.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
 				t.refuseStart(f.reason)
 			}
 		}

@@ -46,13 +46,15 @@ func checkExecutable(path string) error {
 	return nil
 }
 
-// IsInputFile reports whether a word's extension says that an engine reads it: weights, a script or a template.
+// IsInputFile reports whether a word of an engine's command names weights, a script or a template, judging by its
+// extension. Words that may not be plain paths, such as variables, globs and URLs, do not count.
 func IsInputFile(word string) bool {
 	extensions := []string{".gguf", ".safetensors", ".bin", ".pt", ".onnx", ".py", ".sh", ".jinja"}
 	return slices.Contains(extensions, filepath.Ext(word)) && !strings.ContainsAny(word, "$*=,:{\n")
 }
 
-// FixedPort returns the port that the command of a known engine gives in place of $PORT, or "".
+// FixedPort returns the port that a command hard-codes instead of using $PORT, such as "8000" for --port 8000. It
+// returns "" if there is none. Unknown engines, scripts and container commands are not inspected.
 func (k Kind) FixedPort(command []string) string {
 	if k.Program == "" || IsScript(command) || FindContainer(command) != nil {
 		return ""

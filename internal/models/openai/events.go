@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// eventFilter observes a stream of server-sent events line by line. It holds back an incomplete field, so
-// that an error event can follow cleanly if the engine dies within it.
+// eventFilter processes a stream of server-sent events line by line, on its way from the inference engine to the
+// client. It counts tokens, rewrites the model's name, drops a usage event that the client did not request, and tracks
+// whether the stream reached its final event.
 //
-// On the way from the engine to the client it counts tokens, rewrites the model's name, drops a usage event that the
-// client did not request, and tracks whether the stream reached its final event.
+// It holds back an incomplete line, so that the gateway can still send a well-formed error event if the engine dies in
+// the middle of that line.
 type eventFilter struct {
 	exchange       *exchange // the request and its response
 	closeDelimited bool      // the response ends with its connection, so a crash looks like its end
@@ -163,7 +164,9 @@ func (f *eventFilter) observe(data []byte) bool {
 	x := f.exchange
 	var e event
 	if err := json.Unmarshal(data, &e); err != nil {
-		if _, wrongType := errors.AsType[*json.UnmarshalTypeError](err); !wrongType { // Otherwise the other fields were read.
+		// After a type mismatch, Unmarshal has still decoded the other fields, so the event is usable. Any other error
+		// means that the data is not JSON, like OpenAI's final [DONE].
+		if _, wrongType := errors.AsType[*json.UnmarshalTypeError](err); !wrongType {
 			f.ended = f.ended || string(data) == "[DONE]"
 			x.unreportedTokens++
 			return true

@@ -19,6 +19,8 @@ import (
 // stopTimeout bounds the stop command, and each call of a container client.
 const stopTimeout = 30 * time.Second
 
+// isExternal reports whether the engine is taken to run outside the worker's process tree. The signs are a container
+// command, a stop command, or a relay (see startRelay).
 func (p *process) isExternal() bool {
 	return p.container != nil || len(p.stopCommand) > 0 || p.relay.Load() != nil
 }
@@ -31,8 +33,8 @@ func (p *process) servingPort() int {
 	return p.port
 }
 
-// startRelay forwards a port of the worker to the engine's. The server connects only to ports that the
-// task's own processes hold.
+// startRelay opens a port in the worker and proxies it to the engine's port. The server connects only to ports held by
+// processes of the worker's task, so it cannot reach an external engine directly.
 func (p *process) startRelay() error {
 	relay, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -83,8 +85,9 @@ func (p *process) runStopCommand() {
 	}
 }
 
-// stopContainer ends the container of a command such as docker run. One that carries the engine's label is
-// removed. If the command could not be given a label, the container that publishes its port is killed.
+// stopContainer ends the container of a command such as docker run. It finds the container by the engine's label, kills
+// it and removes it. If the command could not be given a label, it finds the container by the engine's published port,
+// and only kills it.
 func (p *process) stopContainer() {
 	if p.container == nil {
 		return

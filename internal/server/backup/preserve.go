@@ -37,12 +37,12 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 	} else { // The backup is of another installation, so the current tokens and IDs are unrelated.
 		currentExport = nil
 	}
-	state, seq, err := snapshotOf(ctx, c, s.export)
+	backupState, seq, err := snapshotOf(ctx, c, s.export)
 	if err != nil || seq == 0 { // A sequence number of 0 means that the journal is empty.
 		return "", err
 	}
 	var restored, latest preservedState
-	if err := json.Unmarshal(state, &restored); err != nil {
+	if err := json.Unmarshal(backupState, &restored); err != nil {
 		return "", err
 	}
 	currentState, currentSeq, currentErr := snapshotOf(ctx, c, currentExport)
@@ -57,11 +57,11 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 	if reflect.DeepEqual(restored, merged) { // Nothing changed: keep the staged journal as it is.
 		return warning, nil
 	}
-	if state, err = merged.applyTo(state); err != nil {
+	if backupState, err = merged.applyTo(backupState); err != nil {
 		return "", err
 	}
 	return warning, fsutil.Replace(filepath.Join(s.Dir, JournalName), 0o600, func(w io.Writer) error {
-		_, err := portable.Export(ctx, &exportJournal{state: state, seq: seq}, w, nil)
+		_, err := portable.Export(ctx, &exportJournal{state: backupState, seq: seq}, w, nil)
 		return err
 	})
 }
@@ -81,7 +81,8 @@ type preservedState struct {
 	Tokens      []work.Token `json:"tokens"`
 }
 
-// merge returns the highest IDs, and the tokens that both states have, with their current secrets.
+// merge combines the backup's state s with the latest one. It takes the higher of each ID counter. It keeps only the
+// tokens that are in both states, with their latest secrets.
 func (s preservedState) merge(latest preservedState) preservedState {
 	backedUp := map[string]bool{}
 	for _, t := range s.Tokens {

@@ -34,9 +34,11 @@ type Task struct {
 	QueuedAt         work.Time     // when it was last queued, released or woken
 	StartedAt        work.Time     // when it last began to run
 	LastMovedAt      work.Time     // when it was last suspended or resized
-	PriorRunTime     time.Duration // before Started
+	PriorRunTime     time.Duration // total of its finished periods of running
 
-	moveStarts map[work.MoveKind]work.Time // of moves in progress; lacks those that began before Tracker.Seed
+	// moveStarts holds the start time of each move (parking, waking, resizing or migrating) in progress. It lacks the
+	// moves that began before Tracker.Seed.
+	moveStarts map[work.MoveKind]work.Time
 }
 
 // Lease is a task's allocation at one epoch.

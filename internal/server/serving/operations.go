@@ -129,11 +129,11 @@ func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64,
 // prefix. It returns the position at which it stopped.
 func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions, model string, handle func(line []byte)) int64 {
 	position, _ := client.ScanLines(ctx, s.Programs, id, o, func(line []byte, _ bool) { // A log that cannot be read counts as empty.
-		// A line is "MODEL: text", or "MODEL\tN: text" for a further replica. ModelOf strips the "\tN", so anything
-		// that it leaves belongs to the longer name of another model.
+		// A line is "MODEL: text", or "MODEL\tN: text" for a further replica. So the suffix after the name must be ""
+		// or "\tN", for both of which ModelOf returns "". For the model "chat", this rejects "chat-large: text".
 		rest, hasPrefix := bytes.CutPrefix(line, []byte(model)) // The name itself may contain a colon.
-		replica, text, ok := bytes.Cut(rest, []byte(": "))
-		if hasPrefix && ok && schedule.ModelOf(string(replica)) == "" {
+		suffix, text, ok := bytes.Cut(rest, []byte(": "))
+		if hasPrefix && ok && schedule.ModelOf(string(suffix)) == "" {
 			handle(text)
 		}
 	})

@@ -71,9 +71,12 @@ func unexpectedStateError(pid int, state string) error {
 }
 
 // restore moves checkpointed memory back to the GPUs and unlocks the processes. remapArgs, from deviceMap, selects
-// other GPUs (driver 580 and later). A process that fails to be restored stays locked: the driver may have broken it,
-// and a retry does not help (NVIDIA/cuda-checkpoint issue 44). If the driver refuses to remap the first process,
-// nothing has changed yet, so all processes are stopped again and ErrCannotMove is returned.
+// other GPUs (driver 580 and later). Restoring a process can fail in two ways:
+//
+//   - The driver refuses to remap it, and no process has resumed yet. All processes are then stopped again, and restore
+//     returns ErrCannotMove.
+//   - After any other failure, the process stays locked and restore goes on to the next. The driver may have broken the
+//     process, and a retry does not help (NVIDIA/cuda-checkpoint issue 44).
 func (p Processes) restore(ctx context.Context, remapArgs []string) (err error) {
 	if len(p.CheckpointCommand) == 0 {
 		return nil
@@ -102,6 +105,8 @@ func (p Processes) restore(ctx context.Context, remapArgs []string) (err error) 
 			err = errors.Join(err, unexpectedStateError(pid, state))
 			continue
 		}
+
+		// The process is locked, and its memory is on the GPU.
 		noneResumed = false
 		err = errors.Join(err, p.runAction(ctx, pid, protocol.Unlock))
 	}

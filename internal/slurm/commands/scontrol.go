@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	scontrolOptions  = `o,oneliner d,details a,all local M,clusters|cluster=`
+	scontrolOptions  = `o,oneliner d,details a,all local M,clusters|cluster=` // in the syntax of newOptionTable
 	scontrolOperands = `COMMAND
 
   show job|node|partition [NAME]    show hostnames|hostlist [LIST]    show config    ping
@@ -135,7 +135,7 @@ func (inv *invocation) update(ctx context.Context, args []string) error {
 			jobs = append(jobs, value)
 		case "timelimit":
 			change.MaxRuntime, extension, ok = parseNewLimit(value)
-		case "timelimit+", "timelimit-":
+		case "timelimit+", "timelimit-": // TimeLimit+=30 means TimeLimit=+30.
 			change.MaxRuntime, extension, ok = parseNewLimit(key[len(key)-1:] + value)
 		case "starttime":
 			var at time.Time

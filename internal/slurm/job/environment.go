@@ -26,6 +26,7 @@ func WithoutJobVariables(env []string) []string {
 	}
 	var kept []string
 	for _, entry := range env {
+		// The job may have put its state directory on PATH, with links to srun and the other Slurm commands.
 		if path, ok := strings.CutPrefix(entry, "PATH="); ok {
 			entry = "PATH=" + strings.Join(slices.DeleteFunc(filepath.SplitList(path),
 				func(dir string) bool { return dir == stateDir }), ":")
@@ -63,6 +64,7 @@ func ExportedEnvironment(env []string, export string) []string {
 }
 
 // splitUnquoted splits at the commas outside quotes, and drops the quotes.
+// A quote that is never closed is an ordinary character.
 func splitUnquoted(list string) []string {
 	var items []string
 	var item strings.Builder
@@ -88,7 +90,7 @@ func splitUnquoted(list string) []string {
 func GangVariables(env []string) []string {
 	names := []string{"MASTER_ADDR", "MASTER_PORT", "NODE_RANK", "NNODES", "RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"}
 	for _, entry := range env {
-		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "PET_") {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "PET_") { // These set the options of torchrun.
 			names = append(names, name)
 		}
 	}

@@ -160,6 +160,7 @@ func (prog *Program) execNodeStep(ctx context.Context, id uint64, node int, step
 }
 
 // isNodeVariable reports whether gpupool sets an environment entry for each node.
+// A remote step takes such entries from its own node, and all others from srun.
 func isNodeVariable(entry string) bool {
 	return job.HasAnyPrefix(entry, "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "NVIDIA_VISIBLE_DEVICES=", "CUDA_MPS_") &&
 		!job.HasAnyPrefix(entry, job.StateVariable, job.ScriptVariable, job.NodesVariable)

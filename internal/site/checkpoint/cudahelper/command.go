@@ -48,7 +48,8 @@ func Main(args []string, out, errs io.Writer) int {
 // runIn is Main with the file system from which /proc and /sys are read.
 func runIn(root fs.FS, args []string, out, errs io.Writer) int {
 	if len(args) == 2 && args[0] == protocol.KernelFlag {
-		trialMiB, _ := strconv.ParseUint(args[1], 10, 32) // Anything else means no trial.
+		// The self-test first tries to allocate trialMiB, to test a memory cap. A non-number gives 0, which skips that.
+		trialMiB, _ := strconv.ParseUint(args[1], 10, 32)
 		// The self-test runs until it is killed, so runKernels returns only with an error.
 		_ = json.NewEncoder(out).Encode(protocol.KernelResult{Error: runKernels(trialMiB, out).Error()})
 		return protocol.ExitFailed
@@ -139,7 +140,7 @@ func (c command) run() (output string, err error) {
 		return "", lib.copyError(c, lib.Checkpoint(int32(c.pid), nil))
 	case protocol.Restore:
 		return "", c.restore(lib, version)
-	default:
+	default: // protocol.Unlock
 		return "", actionError(c, lib.Unlock(int32(c.pid), nil))
 	}
 }
@@ -243,7 +244,7 @@ func wholeGPUs(root fs.FS, pid int) (devices []string, err error) {
 		switch {
 		case name == "CUDA_MPS_PIPE_DIRECTORY":
 			return nil, refuse("process %d shares its GPU through MPS: the driver checkpoints only processes that have whole GPUs", pid)
-		case value == "":
+		case value == "": // An empty variable names no GPUs.
 		case name == "GPUPOOL_GPU_UUIDS", name == "CUDA_VISIBLE_DEVICES" && devices == nil:
 			// Prefer the UUIDs; CUDA_VISIBLE_DEVICES may hold indexes.
 			devices = strings.Split(value, ",")

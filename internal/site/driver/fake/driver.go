@@ -36,6 +36,9 @@ func LoadOf(p driver.Part) Load {
 }
 
 // Driver is a driver.Driver over simulated hardware, with latencies and fault injection.
+//
+// It allocates parts. A part is the set of slices of one task member (its work.Owner), and a slice is a whole GPU, a
+// MIG instance, or a share (a fraction of a GPU without MIG).
 type Driver struct {
 	load func(driver.Part) Load
 
@@ -152,23 +155,23 @@ func (d *Driver) createSlices(p driver.Part) ([]string, time.Duration, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	x := d.hw.parts[p.Owner]
+	stored := d.hw.parts[p.Owner]
 	// Keep the request and its device names, for Observe, Usage, Access and repeated calls.
-	if x.created == nil {
-		x.created = &createdPart{Part: p}
+	if stored.created == nil {
+		stored.created = &createdPart{Part: p}
 	}
-	x.created.Slices = slices.Clone(p.Slices) // A resize changes them.
+	stored.created.Slices = slices.Clone(p.Slices) // A resize changes them.
 	if failHalfway {
-		x.partiallyApplied = true
+		stored.partiallyApplied = true
 		return nil, 0, driver.Errorf(driver.ErrPartiallyApplied, "%d slices of %s were made, then the driver failed",
 			len(p.Slices), p.Owner)
 	}
-	if x.created.devices == nil {
+	if stored.created.devices == nil {
 		for _, s := range p.Slices {
-			x.created.devices = append(x.created.devices, device(p.Owner, s))
+			stored.created.devices = append(stored.created.devices, device(p.Owner, s))
 		}
 	}
-	return x.created.devices, took, nil
+	return stored.created.devices, took, nil
 }
 
 // device names a slice as CUDA_VISIBLE_DEVICES does.
@@ -196,6 +199,8 @@ func (d *Driver) Free(ctx context.Context, host string, o work.Owner) error {
 	return d.sleep(ctx, took)
 }
 
+// free releases a part and returns the simulated latency. An injected partial failure destroys the MIG compute
+// instances (CIs) that have no processes, and leaves their GPU instances (GIs). d.mu is held.
 func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 	p := d.hw.parts[o]
 	if p != nil && d.faults.partialFreeFailures > 0 {
@@ -288,22 +293,22 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 		}
 		load := d.load(p.created.Part)
 		for _, s := range p.created.Slices {
-			x := driver.Sample{At: now, GPUID: s.GPUID, Owner: o, Compute: -1, MemMiB: -1, Procs: -1}
+			sample := driver.Sample{At: now, GPUID: s.GPUID, Owner: o, Compute: -1, MemMiB: -1, Procs: -1} // -1 = unknown
 			if s.Share != nil {
-				x.ShareMiB = s.Share.MemMiB
+				sample.ShareMiB = s.Share.MemMiB
 			}
 			if b := d.hw.boards[s.GPUID]; b.lostReason == "" { // The usage of a lost GPU stays unknown.
 				wobble := 1 + 0.2*math.Sin(float64(now.Unix())/7+float64(o.Task))
-				x.Compute = min(max(load.Compute*wobble, 0), 1)
+				sample.Compute = min(max(load.Compute*wobble, 0), 1)
 				limit := memoryOf(b, s)
-				x.MemMiB = int64(load.Memory * float64(limit))
+				sample.MemMiB = int64(load.Memory * float64(limit))
 				if s.Share != nil { // A share can overrun its memory, up to the GPU's.
 					limit = b.geo.Model.MemoryMiB
 				}
-				x.MemMiB = min(x.MemMiB, limit)
-				x.Procs = 1
+				sample.MemMiB = min(sample.MemMiB, limit)
+				sample.Procs = 1
 			}
-			out = append(out, x)
+			out = append(out, sample)
 		}
 	}
 	return out, nil
@@ -317,7 +322,7 @@ func memoryOf(b *Board, s driver.Slice) int64 {
 		}
 	case gpu.ModeShared:
 		return s.Share.MemMiB
-	case gpu.ModeWhole, gpu.ModeFree:
+	case gpu.ModeWhole, gpu.ModeFree: // All of the GPU's memory counts.
 	}
 	return b.geo.Model.MemoryMiB
 }

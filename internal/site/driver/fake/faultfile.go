@@ -159,7 +159,7 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 	for n := 1; lines.Scan(); n++ {
 		text, _, _ := strings.Cut(lines.Text(), "#")
 		switch words := strings.Fields(text); {
-		case len(words) == 0:
+		case len(words) == 0: // a blank line or a comment
 		case len(words) == 1 && words[0] == "carve":
 			config.failCreateSlices = true
 		case len(words) == 1 && words[0] == "free":
@@ -170,7 +170,7 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 			config.mps = true
 		case len(words) >= 2 && (words[0] == "cordon" || words[0] == "drain") && f.hasGPU(words[1]):
 			config.verdicts = append(config.verdicts, f.parseVerdict(words))
-		case len(words) == 3 && words[0] == "xid" && f.hasGPU(words[1]) && isNumber(words[2]):
+		case len(words) == 3 && words[0] == "xid" && f.hasGPU(words[1]) && isPositiveInt(words[2]):
 			code, _ := strconv.Atoi(words[2])
 			config.xids = append(config.xids, xidLine{words[1], code})
 		default:
@@ -193,7 +193,7 @@ func (f *faultFileDriver) parseVerdict(words []string) driver.Verdict {
 	return v
 }
 
-func isNumber(s string) bool {
+func isPositiveInt(s string) bool {
 	n, err := strconv.Atoi(s)
 	return err == nil && n > 0
 }

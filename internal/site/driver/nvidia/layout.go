@@ -71,28 +71,29 @@ func profileOfSize(m gpu.Model, compute int, memMiB int64) (gpu.Profile, bool) {
 	return slices.MinFunc(matches, func(a, b gpu.Profile) int { return cmp.Compare(distance(a), distance(b)) }), true
 }
 
-// resolveSlice maps a requested slice to the hardware. A whole GPU that is fixed in MIG mode becomes its largest
-// instance, and on a static layout the slice is marked to use an existing instance.
+// resolveSlice maps a requested slice (a whole GPU, a MIG instance or a share) to the hardware. If the GPU cannot leave
+// MIG mode, a request for all of it becomes a request for its largest MIG profile. On a static layout, a MIG slice is
+// marked to claim an existing instance.
 func (d *Driver) resolveSlice(s driver.Slice, plan *gpuPlan) sliceRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p := sliceRecord{Slice: s}
+	record := sliceRecord{Slice: s}
 	caps := d.capabilities(plan.card, time.Now())
 	limits := caps.Limits(plan.card.Model)
 	if largest, ok := plan.card.Model.WithLimits(limits).Largest(); ok && s.Mode == gpu.ModeWhole && limits.MIG == gpu.MIGOn {
-		p.Mode = gpu.ModeMIG
-		p.Profile = largest.Name
-		p.Start = largest.Starts[0]
-		p.WholeGPURequested = true
+		record.Mode = gpu.ModeMIG
+		record.Profile = largest.Name
+		record.Start = largest.Starts[0]
+		record.WholeGPURequested = true
 	}
-	if p.isMIG() {
-		profile, _ := plan.card.Model.Profile(p.Profile)
-		p.ProfileID = profile.ID
-		p.Size = profile.MemoryUnits
-		p.CI = -1 // It has no compute instance yet.
-		p.StaticInstance = limits.Layout != ""
+	if record.isMIG() {
+		profile, _ := plan.card.Model.Profile(record.Profile)
+		record.ProfileID = profile.ID
+		record.Size = profile.MemoryUnits
+		record.CI = -1 // It has no compute instance yet.
+		record.StaticInstance = limits.Layout != ""
 	}
-	return p
+	return record
 }
 
 // claimStaticInstance assigns an existing instance to a slice.

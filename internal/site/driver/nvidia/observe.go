@@ -12,7 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// Observe implements driver.Driver.
+// Observe implements driver.Driver. It reads new XID errors, polls all GPUs concurrently, and builds the inventory from
+// the results. Along the way it repairs the allocation records, MPS daemons and device permissions.
 func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 	if err := d.checkCall(ctx, ""); err != nil {
 		return driver.Inventory{}, err
@@ -47,7 +48,7 @@ func (d *Driver) hostGPUs() []gpuRecord {
 }
 
 // pollGPU refreshes the state of one GPU. It backs off from an unresponsive GPU, because each call that hangs
-// restarts the helper.
+// restarts the helper process through which the driver calls NVML.
 func (d *Driver) pollGPU(ctx context.Context, c *card) {
 	release, err := d.locks.lock(ctx, c.UUID)
 	if err != nil {
@@ -156,7 +157,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		h.Sharing = gpu.SharingMPS
 	}
 
-	verdicts := map[string]diagnosis{}
+	diagnoses := map[string]diagnosis{}
 	var hostProblem string // cordons every GPU of the machine
 	healthChanged := false
 	domains := d.nvlinkDomains()
@@ -181,12 +182,12 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		if diag.hostWide {
 			hostProblem = fmt.Sprintf("GPU %d of this machine: %s", c.info.Index, diag.Reason)
 		}
-		verdicts[k.UUID] = diag
+		diagnoses[k.UUID] = diag
 	}
 
 	// Report the verdicts in a second pass, because any GPU may have revealed a problem of the whole host.
 	for _, k := range d.host.GPUs {
-		diag := verdicts[k.UUID]
+		diag := diagnoses[k.UUID]
 		if hostProblem != "" {
 			diag.escalate(gpu.VerdictCordon, hostProblem, "reboot the machine")
 		}
@@ -231,7 +232,7 @@ func (d *Driver) modelByKey(key string) (m gpu.Model) {
 	for _, k := range d.host.GPUs {
 		c := d.cards[k.UUID]
 		switch {
-		case c.Model.Key != key:
+		case c.Model.Key != key: // Skip GPUs of other models.
 		case c.GeometryFromNVML && c.disabledReason == "" && c.Model.HasMIG():
 			return c.Model
 		case !m.HasMIG(): // Fall back to the first model that has MIG profiles, or else to the last.

@@ -90,7 +90,8 @@ func (inv *Inventory) unassignLocked(o work.Owner) {
 	delete(inv.assignments, o)
 }
 
-// SetCPUAndMemoryBudget records the CPU and memory that the engine has given to an adopted member.
+// SetCPUAndMemoryBudget records the CPU and memory that the engine has given to an adopted member, which is a pod that
+// gpupool did not create.
 func (inv *Inventory) SetCPUAndMemoryBudget(o work.Owner, s runner.Spec) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()

@@ -49,7 +49,8 @@ func (p *plugin) serve(ctx context.Context, dir string) {
 		}
 		server := &http.Server{Protocols: &h2c, Handler: p, ReadHeaderTimeout: time.Minute}
 		go server.Serve(l) //nolint:errcheck // it is closed below
-		// A starting kubelet removes all sockets, which tells plugins to register again.
+		// Register once, and then poll until the socket disappears. A starting kubelet removes all sockets, which tells
+		// plugins to register again.
 		for err = register(ctx, dir, &h2c); err == nil && pause(); {
 			_, err = os.Stat(socket)
 		}
@@ -63,6 +64,7 @@ func register(ctx context.Context, dir string, h2c *http.Protocols) error {
 		return new(net.Dialer).DialContext(ctx, "unix", dir+"/kubelet.sock")
 	}}
 	defer transport.CloseIdleConnections()
+	// The fields of a RegisterRequest are version, endpoint and resource_name.
 	body := grpcFrame(encodeField(1, "v1beta1") + encodeField(2, "gpu.sock") + encodeField(3, "nvidia.com/gpu"))
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost/v1beta1.Registration/Register",
 		bytes.NewReader(body))

@@ -153,10 +153,13 @@ func (e *exporter) record(at time.Time, usages []dcgm.Usage, err error) {
 	e.scrapes = append(e.scrapes[max(0, len(e.scrapes)-scrapeWindow+1):], latest)
 }
 
-// usageOf returns the recent utilisation of each of a pod's GPUs, or nil unless every scrape has
-// all of them and is from after the pod began.
+// usageOf returns, for each of a pod's GPUs, the peak compute utilisation in the window and the latest memory use. It
+// returns nil if the window is incomplete or stale, if it began before the pod started, or if any scrape has a
+// different number of GPUs for the pod.
 func (e *exporter) usageOf(pod string, startedAt time.Time, gpus int, now time.Time) []dcgm.Usage {
-	if len(e.scrapes) < scrapeWindow || now.Sub(e.scrapes[scrapeWindow-1].at) > maxScrapeAge || e.scrapes[0].at.Before(startedAt) {
+	if len(e.scrapes) < scrapeWindow ||
+		now.Sub(e.scrapes[scrapeWindow-1].at) > maxScrapeAge ||
+		e.scrapes[0].at.Before(startedAt) {
 		return nil
 	}
 	var out []dcgm.Usage
@@ -215,13 +218,13 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 	exporterByNode := e.byNode()
 	pods := e.pods.Started()
 	now := time.Now()
-	for o, p := range e.nodes.Assignments() { // map order is irrelevant: the server sorts them
+	for owner, assignment := range e.nodes.Assignments() { // map order is irrelevant: the server sorts them
 		var usages []dcgm.Usage
-		if x, pod := exporterByNode[p.Host], pods[o]; x != nil && pod != nil {
-			usages = x.usageOf(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(p.GPUs), now)
+		if x, pod := exporterByNode[assignment.Host], pods[owner]; x != nil && pod != nil {
+			usages = x.usageOf(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(assignment.GPUs), now)
 		}
-		for i, id := range p.GPUs {
-			s := driver.Sample{At: now, GPUID: inventory.GPUOf(id), Owner: o, Compute: -1, MemMiB: -1}
+		for i, id := range assignment.GPUs {
+			s := driver.Sample{At: now, GPUID: inventory.GPUOf(id), Owner: owner, Compute: -1, MemMiB: -1}
 			if usages != nil {
 				s.Compute, s.MemMiB = usages[i].Compute, usages[i].MemMiB
 			}

@@ -59,7 +59,7 @@ type Server struct {
 	endpoint    clientConfig // how the API server reaches it
 	http        *http.Server
 	certificate atomic.Pointer[tls.Certificate]
-	account     cache.Store // gpupool's ServiceAccount
+	account     cache.Store // gpupool's ServiceAccount; see serviceAccountAnnotations
 	watch       cache.Controller
 	stop        context.CancelFunc
 	running     sync.WaitGroup
@@ -162,7 +162,8 @@ func (s *Server) maintain(ctx context.Context) {
 	defer tick.Stop()
 	watching := false
 	for {
-		// Before the first registration the RBAC rules may be missing, and the watch would fill the log.
+		// Start the watch only once registration has produced a certificate. Before that the RBAC rules may be missing,
+		// and the watch would fill the log.
 		if !watching && s.certificate.Load() != nil {
 			watching = true
 			s.running.Go(func() { s.watch.RunWithContext(ctx) })
@@ -185,7 +186,7 @@ func (s *Server) sync(ctx context.Context) {
 	lostRace := func(err error) bool { return apierrors.IsConflict(err) || apierrors.IsAlreadyExists(err) }
 	err := retry.OnError(retry.DefaultRetry, lostRace, func() error { return s.register(bounded, time.Now()) })
 	switch {
-	case ctx.Err() != nil:
+	case ctx.Err() != nil: // A cancelled sync is not worth logging.
 	case err == nil && s.lastError != "":
 		s.lastError = ""
 		s.o.Log.Info("the admission webhook is registered")
@@ -195,8 +196,8 @@ func (s *Server) sync(ctx context.Context) {
 	}
 }
 
-// getCertificate completes a handshake only once the ServiceAccount has been read. A pod admitted
-// before that would get a whole GPU in place of a MIG instance.
+// getCertificate completes a handshake only once the ServiceAccount has been read, because its annotations list the
+// cluster's MIG profiles. A pod admitted without them would get a whole GPU in place of a MIG instance.
 func (s *Server) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	certificate := s.certificate.Load()
 	ctx, cancel := context.WithTimeout(hello.Context(), timeout)

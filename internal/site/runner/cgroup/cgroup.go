@@ -2,7 +2,7 @@
 // parent group. Each member of a task has a supervisor process, the shim, which creates the member's group under that
 // parent.
 //
-// Both run this code as the server's user, who must be root or have a delegated cgroup from systemd.
+// Server and shim run this code as the server's user, who must be root or have a delegated cgroup from systemd.
 // make test-server runs it under real kernels and systemd.
 package cgroup
 
@@ -45,9 +45,9 @@ func DefaultParent() (path, reason string) {
 	return findParent(mountPoint, string(self))
 }
 
-// serverGroup is the subgroup of its service in which systemd starts the server (DelegateSubgroup=, from
-// systemd 254). A group can only have children with limits while it holds no process itself, and only
-// then can systemd restart the server while tasks run.
+// serverGroup is the subgroup of the service's cgroup in which systemd starts the server (DelegateSubgroup=, from
+// systemd 254). This keeps processes out of the service's own cgroup, which cgroup v2 requires of a group whose
+// children have limits. It also lets systemd restart the server while tasks run.
 const serverGroup = "server"
 
 // findParent uses the group that systemd has delegated to the service, or else a new one at the top,
@@ -230,10 +230,10 @@ func Remove(path string) {
 }
 
 func removeDirs(path string) error {
-	entries, _ := os.ReadDir(path) // Remove reports the same error.
+	entries, _ := os.ReadDir(path) // If this fails, os.Remove below reports the problem.
 	for _, e := range entries {
 		if e.IsDir() {
-			_ = removeDirs(filepath.Join(path, e.Name())) // As above.
+			_ = removeDirs(filepath.Join(path, e.Name())) // A subgroup that remains makes os.Remove fail.
 		}
 	}
 	return os.Remove(path)

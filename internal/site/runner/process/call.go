@@ -18,25 +18,25 @@ import (
 // If the shim rejects the request, its reason becomes the error.
 func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (*protocol.Conn, error) {
 	dir := r.dir(id)
-	c, err := dir.Dial(ctx)
+	socket, err := dir.Dial(ctx)
 	for err != nil && ctx.Err() == nil { // The shim may be starting, so retry for as long as the member is alive.
-		if st, known, e := r.status(id); e != nil || !known || st.State == runner.Exited {
+		if st, known, statusErr := r.status(id); statusErr != nil || !known || st.State == runner.Exited {
 			break
 		}
 		if hasFormat1Shim(dir) {
 			return nil, errFormat1Shim
 		}
 		time.Sleep(pollInterval)
-		c, err = dir.Dial(ctx)
+		socket, err = dir.Dial(ctx)
 	}
 
 	var conn *protocol.Conn
 	if err == nil {
-		stop := context.AfterFunc(ctx, func() { _ = c.Close() })
+		stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
 		defer stop()
-		conn, err = protocol.Call(c, req)
+		conn, err = protocol.Call(socket, req)
 		if err != nil || conn.Response.RefusalReason != "" {
-			_ = c.Close()
+			_ = socket.Close()
 		}
 	}
 	switch {
@@ -78,7 +78,7 @@ func subscribe(ctx context.Context, dir protocol.Dir, op string) *subscription {
 // or is from release 0.1.0.
 const pollInterval = 20 * time.Millisecond
 
-// wait returns after a notification, the shim's exit or pollInterval.
+// wait returns after a notification or the shim's exit. Without a connection, it returns after pollInterval.
 func (s *subscription) wait() error {
 	if s.conn != nil {
 		if _, err := s.conn.Read(s.buf[:]); err != nil {
@@ -178,7 +178,7 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 			}
 		},
 	}
-	if x.Terminal == (work.Terminal{}) {
+	if x.Terminal == (work.Terminal{}) { // No terminal was requested.
 		s.Out, s.Err = conn.Files[1], conn.Files[2]
 	} else {
 		s.Resize = func(size work.Terminal) error { return protocol.Resize(conn.Files[0], size) }
