@@ -20,13 +20,14 @@ import (
 type Mirror interface {
 	// PutFile stores a file. With a ttl of 0 it never expires.
 	PutFile(ctx context.Context, name string, b []byte, ttl time.Duration) error
+	// RemoveFile removes a file. A tombstone records the removal, so that other servers remove their copies too.
 	RemoveFile(ctx context.Context, name string, tombstone bool) error
 	File(ctx context.Context, name string) ([]byte, error)
 	// ListFiles maps the name of each file to true, and that of each tombstone to false.
 	ListFiles(ctx context.Context) (map[string]bool, error)
 }
 
-// mirrorPrefix precedes the path of a file below Store.Dir in its mirrored name.
+// mirrorPrefix starts the name of each mirrored file. The rest is the file's path relative to Store.Dir.
 const mirrorPrefix = "secrets/"
 
 // The mirror shares Redis's memory with the journal, so uploads beyond these limits stay local.

@@ -50,7 +50,7 @@ func metricsOptions(c config.Config, version string) metrics.Options {
 			"memory_below":        float64(c.Agent.Memory) * (1 << 20),
 			"overdue_above":       time.Duration(c.Alerts.FreeOverdue).Seconds(),
 			"waited_of_ttl_above": float64(c.Alerts.TTLUsed),
-			"carves_failed_above": float64(c.Alerts.SliceFailures),
+			"carves_failed_above": float64(c.Alerts.SliceFailures), // A carve is the creation of a GPU slice.
 		},
 	}
 }

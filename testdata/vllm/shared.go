@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// If STANDIN_SHARED names a directory, the mock engines of one machine are as slow as real ones, and contend for each
-// GPU's compute and PCIe link and for host memory. They coordinate through ledgers: subdirectories in which each engine
-// has one file, which is named after its pid and holds a number.
+// If STANDIN_SHARED (e.env.shared) names a directory, the mock engines of one machine are as slow as real ones, and
+// contend for each GPU's compute and PCIe link and for host memory. They coordinate through ledgers: subdirectories in
+// which each engine has one file, which is named after its pid and holds a number.
 //
 //	host/PID        the MiB of host memory that the engine holds
 //	gpu-DEVICE/PID  exists while the engine is computing on that GPU

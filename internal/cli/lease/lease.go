@@ -29,7 +29,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	lease := a.leaseCmd()
 	// "lease exec" and "lease list" are hidden names from earlier releases.
-	// exec is the run subcommand of a second command tree, renamed.
+	// exec is a copy of "lease run", made by building the command tree again and renaming its run subcommand.
 	exec := cmdenv.DetachAs(a.leaseCmd(), "run", "exec")
 	exec.Flags().SetInterspersed(true)
 	list := cmdenv.AliasOfParent(lease, "list", cobra.NoArgs)

@@ -69,7 +69,7 @@ func (s section) adaptPort(spec *apitype.ModelSpec, proxy string) error {
 		if port != "" {
 			s.note("proxy", "ignored its port %s, because cmd uses ${PORT}", port)
 		}
-	case port != "" && replacePort(spec, port):
+	case port != "" && replacePort(spec, port): // On a match, replacePort has rewritten spec.
 		s.note("proxy", "replaced the fixed port with ${PORT}")
 	case !isContainer(spec.Command) && slices.Contains([]string{"llama-server", "vllm"}, filepath.Base(spec.Command[0])):
 		spec.Command = append(spec.Command, "--port", portMacro)
@@ -163,8 +163,9 @@ func (s section) adaptGPUs(spec *apitype.ModelSpec) {
 	}
 }
 
-// adaptPaths keeps relative paths working. It sets the working directory if anything in the commands
-// names a file there, and makes whole arguments absolute so that the server can read the model's files.
+// adaptPaths keeps paths that are relative to s.Dir working. If the commands or the environment name a file in s.Dir, it
+// becomes the working directory. Arguments that consist of such a path are also made absolute,
+// so that the server can read the model's files.
 func (s section) adaptPaths(spec *apitype.ModelSpec) {
 	exists := func(path string) bool {
 		if path == "" || filepath.IsAbs(path) {

@@ -33,25 +33,25 @@ type uploadSet struct {
 }
 
 // listUpload lists a directory, except for .git and ignored files.
-func listUpload(dir string) (c uploadSet, err error) {
-	if c.dir, err = cmdenv.AbsolutePath(dir); err != nil {
-		return c, err
+func listUpload(dir string) (files uploadSet, err error) {
+	if files.dir, err = cmdenv.AbsolutePath(dir); err != nil {
+		return files, err
 	}
-	if info, err := os.Stat(c.dir); err != nil || !info.IsDir() {
-		return c, cmdenv.Usagef("--upload %s: expected a directory, such as . for the current one", dir)
+	if info, err := os.Stat(files.dir); err != nil || !info.IsDir() {
+		return files, cmdenv.Usagef("--upload %s: expected a directory, such as . for the current one", dir)
 	}
-	repoRoot := c.dir // The repository's ignore files apply too.
-	for d := c.dir; d != filepath.Dir(d); d = filepath.Dir(d) {
+	repoRoot := files.dir // The repository's ignore files apply too.
+	for d := files.dir; d != filepath.Dir(d); d = filepath.Dir(d) {
 		if _, err := os.Stat(filepath.Join(d, ".git")); err == nil {
 			repoRoot = d
 			break
 		}
 	}
-	start, err := filepath.Rel(repoRoot, c.dir)
+	start, err := filepath.Rel(repoRoot, files.dir)
 	if err != nil {
-		return c, err
+		return files, err
 	}
-	c.sizeByEntry = map[string]int64{}
+	files.sizeByEntry = map[string]int64{}
 	err = gitignore.WalkFrom(repoRoot, start, func(path string, d fs.DirEntry) error {
 		name, err := filepath.Rel(start, path)
 		if err != nil || name == "." {
@@ -62,17 +62,17 @@ func listUpload(dir string) (c uploadSet, err error) {
 			return nil
 		}
 		if err == nil && info.Mode().IsRegular() {
-			c.size += info.Size()
+			files.size += info.Size()
 			first, _, _ := strings.Cut(name, string(filepath.Separator))
-			c.sizeByEntry[first] += info.Size()
+			files.sizeByEntry[first] += info.Size()
 		}
-		c.names = append(c.names, name)
+		files.names = append(files.names, name)
 		return err
 	})
 	if err != nil {
 		err = fmt.Errorf("%w: list files to exclude in .gitignore", err)
 	}
-	return c, err
+	return files, err
 }
 
 // largest names up to three of the largest top-level entries, leaving out any below a tenth of the total size.
@@ -92,28 +92,30 @@ func (s uploadSet) largest() string {
 
 // upload uploads a directory, so that the task runs in a copy of it.
 func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *apitype.TaskSpec) error {
-	c, err := listUpload(dir)
+	files, err := listUpload(dir)
 	if err != nil {
 		return err
 	}
-	bar := a.ByteProgress("uploading "+filepath.Base(c.dir), c.size)
+	bar := a.ByteProgress("uploading "+filepath.Base(files.dir), files.size)
 	reader, writer := io.Pipe()
 	go func() {
 		z := gzip.NewWriter(writer)
-		err := parcel.Pack(io.MultiWriter(z, bar), c.dir, c.names)
+		err := parcel.Pack(io.MultiWriter(z, bar), files.dir, files.names)
 		writer.CloseWithError(errors.Join(err, z.Close()))
 	}()
-	name, err := api.Upload(ctx, reader, c.size)
+	uploadID, err := api.Upload(ctx, reader, files.size)
 	reader.Close() //nolint:errcheck // This stops the writer.
 	bar.Finish()   //nolint:errcheck // The bar is only decoration.
 	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Code == work.CodeLimit {
-		return fmt.Errorf("%s; the largest entries: %s. List files to exclude in .gitignore", refused.Detail, c.largest())
+		return fmt.Errorf("%s; the largest entries: %s. List files to exclude in .gitignore",
+			refused.Detail, files.largest())
 	}
 	if err != nil {
 		return err
 	}
+	// A Shell holds the task's environment and working directory. The upload replaces that directory.
 	spec.Shell = cmp.Or(LocalShell(api), &apitype.Shell{})
-	spec.Shell.Dir, spec.Shell.Upload = "", name
+	spec.Shell.Dir, spec.Shell.Upload = "", uploadID
 	return nil
 }
 

@@ -22,14 +22,16 @@ type admission struct {
 	taskStore *taskStore
 }
 
-// maxArrayBytes bounds what one submission writes to the journal: each task in full.
+// maxArrayBytes bounds what one array submission writes to the journal, which stores the full spec of each task.
 const maxArrayBytes = 64 << 20
 
 // submit validates a submission and creates its tasks from a copy of s. For a rerun, rerunOf lists the ended task that
 // each new task replaces; otherwise it is empty.
 func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
+	// An adopted task stands for Kubernetes pods that another controller has created. Rejecting its priority would leave
+	// those pods pending, so lower the priority instead.
 	if p := ad.pools.byName[s.Pool]; s.AdoptedWorkload != "" && p != nil && p.checkPriority(s) != nil {
-		s.Priority = work.Normal // An adopted task's Kubernetes pods exist already; a rejection would leave them pending.
+		s.Priority = work.Normal
 	}
 	if s.IdempotencyKey != "" {
 		if id, ok := ad.taskStore.keys[idempotencyKey(s)]; ok {
@@ -116,6 +118,8 @@ func (p *pool) checkPriority(s *work.Spec) error {
 }
 
 // checkFeasible returns an error if the task's pool has hosts and none could ever hold it.
+// That includes a task that would need capacity that the pool sets aside: the CPUs and memory that go with a host's
+// GPUs (checkHostShare), or the GPUs for latency-sensitive tasks (checkLatencyReserve).
 func (ad *admission) checkFeasible(s *work.Spec) error {
 	p := ad.pools.byName[s.Pool]
 	if p == nil {
@@ -205,9 +209,11 @@ const (
 )
 
 // checkQueueCapacity rejects n tasks if the tenant's limit or the pool's queue has no space for them. A throttled array
-// takes queue capacity only for the tasks that it may start. A tenant below its equal share of the queue is admitted
-// even if the queue is full, so k tenants can grow it to 1 + 1/2 + … + 1/k of its capacity. For example, if one tenant
-// has filled a queue of 100, a second may still add 50 tasks, and a third 33.
+// (one with a concurrency limit, as in 0-999%10) takes queue capacity only for the tasks that it may start.
+//
+// A tenant below its equal share of the queue is admitted even if the queue is full, so k tenants can grow it to
+// 1 + 1/2 + … + 1/k of its capacity. For example, if one tenant has filled a queue of 100, a second may still add
+// 50 tasks, and a third 33.
 func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	if retry, err := ad.quota.CheckQueued(s.Tenant, n); err != nil {
 		if retry {
@@ -223,7 +229,7 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 	tenants := others + 1 // this tenant, and the others that have queued tasks
 	tenantThrottled, allThrottled := ad.pools.throttledTasks(p, s.Tenant)
 	tenantQueued := p.shares.Waiting(s.Tenant) - tenantThrottled
-	waiting := p.waiting - allThrottled
+	poolQueued := p.waiting - allThrottled
 
 	backlogged := p.BacklogThreshold > 0 && tenantQueued >= p.BacklogThreshold
 	meantToWait := s.TTL < 0 // It was submitted with --ttl none.
@@ -240,15 +246,16 @@ func (ad *admission) checkQueueCapacity(p *pool, s *work.Spec, n int) error {
 		capacity = int(float64(p.MaxQueueLength) * p.BackPressureFraction)
 	}
 	// Take the larger of the space in the whole queue and the space in the tenant's equal share.
-	free := max(capacity-waiting, capacity/tenants-tenantQueued)
+	free := max(capacity-poolQueued, capacity/tenants-tenantQueued)
 	if p.MaxQueueLength == 0 || n <= free {
 		return nil
 	}
 
-	message := fmt.Sprintf("the queue of pool %s is full: %d tasks are queued, and its capacity is %d", p.Name, waiting, p.MaxQueueLength)
+	message := fmt.Sprintf("the queue of pool %s is full: %d tasks are queued, and its capacity is %d",
+		p.Name, poolQueued, p.MaxQueueLength)
 	if capacity < p.MaxQueueLength {
 		message = fmt.Sprintf("pool %s accepts only high-priority tasks beyond %d queued tasks (%g %% of %d), and %d are queued",
-			p.Name, capacity, p.BackPressureFraction*100, p.MaxQueueLength, waiting)
+			p.Name, capacity, p.BackPressureFraction*100, p.MaxQueueLength, poolQueued)
 	}
 	if tenants > 1 {
 		message += fmt.Sprintf("; a tenant below its share of the queue is still admitted: with %d tenants that share is %d, and %s has %d",

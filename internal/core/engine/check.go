@@ -98,7 +98,7 @@ func (ls *leaseStore) checkParked() error {
 			}
 			for _, s := range p.ParkedSlices {
 				for _, h := range ls.cluster.GPUs[s.GPU].Allocations {
-					// A borrower may be non-preemptible only if it was woken, and so has a claim of its own, or if its
+					// A borrower may be non-preemptible in two cases: it was itself parked and has resumed here, or its
 					// guaranteed quota let it take the GPU.
 					borrower := ls.leaseAt(h.Owner.Task, h.Owner.Epoch)
 					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.TookLentGPUsByGuarantee {
@@ -128,7 +128,7 @@ func (ls *leaseStore) checkResizesAndRestarts() error {
 				return fmt.Errorf("%s: member %d is resized from %v to %v, but holds only the smaller size", l, i, p.ResizeFrom, p.ResizeTo)
 			}
 		}
-		// In dynamic mode, the current lease of a no-share task must not be a share of a GPU.
+		// In a pool that shares GPUs (dynamic mode), the current lease of a no-share task must not be a share of a GPU.
 		if s, ok := l.task.onlySlice(); ok &&
 			l.task.lease == l &&
 			l.task.Spec.NoShare &&
@@ -232,7 +232,7 @@ func (l *Lease) vacating() bool {
 	return l.Closing || l.ReleaseRequested || p == PhaseSuspending || p == PhaseVacating
 }
 
-// checkBookings verifies that no other tenant's task was placed on a GPU during its booking.
+// checkBookings verifies that no other tenant's task was placed on a GPU during a booking (an advance reservation).
 func (e *Engine) checkBookings() error {
 	for _, b := range e.bookings.All() {
 		if e.now < b.From || e.now >= b.To {

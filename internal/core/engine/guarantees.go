@@ -10,9 +10,9 @@ import (
 )
 
 // guarantees keeps non-preemptible work off the capacity that is guaranteed to other tenants. It collects the GPUs that
-// preemption cannot reclaim in a quota.NonPreemptibleUsage, which checks them against the guaranteed quotas. A
-// booking's GPUs count as soon as it is made, because it keeps long tasks off them from then on. The result is cached;
-// the first query after a state change walks all leases.
+// preemption cannot reclaim in a quota.NonPreemptibleUsage, which checks them against the guaranteed quotas. The GPUs
+// of a booking (an advance reservation) count as soon as it is made, because long tasks are kept off them from then on.
+// The result is cached; the first query after a state change walks all leases.
 type guarantees struct {
 	*env
 	quota    *quota.Ledger
@@ -24,12 +24,13 @@ type guarantees struct {
 }
 
 // whyForbidden explains why allocating parts to t would violate another tenant's guaranteed quota, or returns the zero
-// Reason. Only non-preemptible tasks are checked. Parked tasks are exempt, because their GPUs still count as
-// non-preemptible usage.
+// Reason. Only non-preemptible tasks are checked. Parked (suspended) tasks are exempt, because their GPUs still count as
+// non-preemptible usage. Each part is the allocation of one gang member.
 func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	if !gu.quota.AnyGuarantee() || len(gu.cluster.Hosts) == 0 || !t.nonPreemptible() || t.State == work.Parked {
 		return work.Reason{}
 	}
+	// The latency reserve is the capacity that t must leave for latency-sensitive tasks.
 	reason := gu.nonPreemptibleUsage().WhyCannotAdd(t.Spec.Tenant, parts, t.latencyReserve())
 	if reason == "" {
 		return work.Reason{}
@@ -53,6 +54,7 @@ func (gu *guarantees) whyForbiddenBySize(t *Task) work.Reason {
 		slices.ContainsFunc(gu.bookings.All(), func(b *booking.Entry) bool { return b.Tenant == t.Spec.Tenant }) {
 		return work.Reason{}
 	}
+	// This part has only a size, in thousandths of a GPU, and names no GPUs.
 	return gu.whyForbidden(t, []work.Part{{QuotaOnlyMilli: gu.minMilli(t)}})
 }
 

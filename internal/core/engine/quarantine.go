@@ -62,6 +62,7 @@ func failedEarly(ran time.Duration, exit *work.Exit) bool {
 func (qu *quarantine) quarantineGPUIfAtFault(l *Lease, exit *work.Exit) bool {
 	t := l.task
 	n := t.SoleGPUPlusOne - 1
+	// Ignore a task that had no single GPU, was resumed after a suspension, or did not fail early.
 	if n < 0 || l.ResumedFromEpoch != 0 || !failedEarly(qu.now.Sub(t.StartedAt), exit) {
 		return false
 	}

@@ -143,8 +143,8 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 	ev.Exit.BeforeStopSignal = false // it is not journaled
 	sr.memberEnded(l, ev.Owner.Member, ev.Exit)
 	if l.Closing {
-		// A program may exit with code 0 in response to the stop signal, without having finished its work. If this
-		// member may have received the signal, the lease no longer counts as closed without one.
+		// A program may exit with code 0 in response to the stop signal, without having finished its work. Clearing
+		// closedWithoutSignalAt records that a member may have received the signal, so code 0 does not prove success.
 		if !beforeStopSignal {
 			l.notice.closedWithoutSignalAt = 0
 		}
@@ -193,7 +193,7 @@ func (sr *siteReports) memberEnded(l *Lease, i int, exit work.Exit) {
 	exit.Used = exit.Used.Plus(l.task.unjournaledUsage)
 	l.task.unjournaledUsage = nil
 	sr.emit(Exited{l.owner(i), exit})
-	if l.Parts[i].Phase == PhaseFreeing {
+	if l.Parts[i].Phase == PhaseFreeing { // emit has already applied the exit, which may have changed the phase.
 		sr.lifecycle.free(l, i)
 	}
 }
@@ -212,8 +212,8 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 	}
 	r.Msg += l.task.faultBeforeExit(sr.now)
 
-	// If the GPU caused the failure, it is quarantined in any case. The task is then requeued without using a retry, if
-	// it meets the other conditions.
+	// The first call quarantines a GPU that caused the failure. If the other conditions hold too, the task is requeued
+	// without using one of its retries.
 	if sr.quarantine.quarantineGPUIfAtFault(l, &ev.Exit) &&
 		l.task.GPUFailures == 0 && // A task is not requeued for this twice in a row.
 		!l.task.DeclaredFinished &&
@@ -283,8 +283,8 @@ const (
 	// maxProcessRetryInterval caps the back-off for a process whose state is unknown, since other tasks may be waiting
 	// for it to exit.
 	maxProcessRetryInterval = time.Minute
-	// maxResumes bounds the precautionary resumes after a failed park (Lease.mayBeSuspended). A bound is needed because
-	// they always fail on a site that cannot suspend.
+	// maxResumes bounds precautionary resumes. After a failed park the process may be suspended anyway, so it is sent a
+	// resume (Lease.mayBeSuspended). A bound is needed because resumes always fail on a site that cannot suspend.
 	maxResumes = 4
 )
 

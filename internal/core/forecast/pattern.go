@@ -103,6 +103,7 @@ func isGeneratedID(s string) bool {
 
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
+// isLetter accepts ASCII letters (c|0x20 is the lower case) and all bytes beyond ASCII.
 func isLetter(c byte) bool { return 'a' <= c|0x20 && c|0x20 <= 'z' || c >= utf8.RuneSelf }
 
 func isHex(c byte) bool { return isDigit(c) || 'a' <= c|0x20 && c|0x20 <= 'f' }

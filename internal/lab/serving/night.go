@@ -35,6 +35,7 @@ const (
 )
 
 // OvernightTraffic generates traffic that starts at 18:00, falls until 03:00 and rises until 10:00.
+// rate is the peak rate of each model, in requests per second.
 func OvernightTraffic(seed uint64, models int, rate float64) *Traffic {
 	rng := rand.New(rand.NewPCG(seed, 0x19247))
 	log := &workload.RequestLog{Models: models}
@@ -91,14 +92,14 @@ type poolEvent struct {
 // Overnight simulates serving and training in one pool. Serving has a guaranteed quota of all GPUs, and releases
 // the ones that it does not need. Training borrows them until it is preempted.
 func Overnight(t *Traffic, c ClusterConfig, o Objectives) (*OvernightResult, error) {
-	l := &sharedPool{
+	pool := &sharedPool{
 		writer:      loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}),
 		tasks:       map[work.TaskID]*poolTask{},
-		accountedAt: epoch,
+		accountedAt: epoch, // the start of virtual time
 		result:      OvernightResult{GPUs: nightGPUs, MinHeld: nightGPUs},
 	}
-	l.serving = newCluster(t, c, o, schedule.New(schedule.Config{}))
-	l.serving.provider = l
+	pool.serving = newCluster(t, c, o, schedule.New(schedule.Config{}))
+	pool.serving.provider = pool
 	hosts, _ := fake.ParseHosts("2x8xH100-80GB") // nightGPUs in total
 	evs := []engine.Event{
 		engine.SetPools{Pools: []work.Pool{{Name: "all", Mode: work.Static}}},
@@ -118,14 +119,15 @@ func Overnight(t *Traffic, c ClusterConfig, o Objectives) (*OvernightResult, err
 			Grace:              time.Minute,
 		}})
 	}
-	l.apply(epoch, evs...)
-	l.result.Score = l.serving.run()
-	l.accountGPUTime(l.serving.now)
-	hours := time.Duration(l.serving.now - epoch).Hours()
-	l.result.MeanHeld /= hours // Until here it was the sum of serving's GPU hours.
-	return &l.result, l.err
+	pool.apply(epoch, evs...)
+	pool.result.Score = pool.serving.run()
+	pool.accountGPUTime(pool.serving.now)
+	hours := time.Duration(pool.serving.now - epoch).Hours()
+	pool.result.MeanHeld /= hours // Until here it was the sum of serving's GPU hours.
+	return &pool.result, pool.err
 }
 
+// next returns the time of the pool's next action, or 0 if there is none.
 func (p *sharedPool) next() work.Time {
 	if p.demandChanged {
 		return p.serving.now
@@ -234,31 +236,31 @@ func (p *sharedPool) scheduleEvent(now work.Time, d time.Duration, ev engine.Eve
 // execute simulates one command of the pool's engine.
 func (p *sharedPool) execute(now work.Time, c work.Command) {
 	id := c.Owner.Task
-	x := p.tasks[id]
+	task := p.tasks[id]
 	switch c.Action {
 	case work.CreateSlices, work.Free:
-		if c.Action == work.Free && x != nil && x.owner == c.Owner { // A training task has completed.
+		if c.Action == work.Free && task != nil && task.owner == c.Owner { // A training task has completed.
 			p.removeTask(now, id)
 		}
 		p.scheduleEvent(now, time.Second, engine.SuccessEvent(c, nil))
 	case work.Start:
 		p.accountGPUTime(now)
-		if x == nil {
+		if task == nil {
 			// This is a training task, since workers are tracked from submission. It runs for the time that its
 			// checkpoints have not yet covered.
-			x = &poolTask{}
-			p.tasks[id] = x
+			task = &poolTask{}
+			p.tasks[id] = task
 			p.scheduleEvent(now, trainingDuration-p.writer.Engine.Task(id).SavedRunTime, engine.ProcessExited{Owner: c.Owner})
 		}
-		x.owner = c.Owner
-		x.running = true
+		task.owner = c.Owner
+		task.running = true
 		p.scheduleEvent(now, 0, engine.SuccessEvent(c, nil))
-		if x.worker {
+		if task.worker {
 			p.serving.joinWorker(id, c.Host, 1)
 		}
 		p.result.MaxHeld = max(p.result.MaxHeld, p.held(workerTasks))
 	case work.Stop:
-		if x != nil && x.worker {
+		if task != nil && task.worker {
 			p.serving.send(schedule.WorkerPreempted{Worker: id, Deadline: now.Add(c.Grace)})
 			return
 		}

@@ -61,6 +61,7 @@ func (s *simulation) scheduleIdleScan(now work.Time) {
 }
 
 // scanIdle samples all idle tasks, like a driver's periodic poll.
+// An idle task is a running service or notebook (a task whose trace has requests) with no request in flight.
 func (s *simulation) scanIdle(now work.Time, evs *eventBatch) {
 	s.idleScanScheduled = false
 	var all []engine.UsageSample

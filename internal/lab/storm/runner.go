@@ -25,7 +25,7 @@ type fakeRunner struct {
 	failNext        bool      // makes the next call of injectedError fail
 }
 
-// member is a simulated process.
+// member is the simulated process of one gang member in one epoch (one allocation of its task).
 type member struct {
 	id          runner.ID
 	host        string
@@ -62,10 +62,10 @@ func (r *fakeRunner) Start(_ context.Context, s runner.Spec) error {
 	switch {
 	case m != nil && m.startFailed:
 		return errors.New("it was refused before")
-	case m != nil:
+	case m != nil: // Start is idempotent.
 		return nil
 	}
-	if r.members[s.ID] != nil {
+	if r.members[s.ID] != nil { // The member has run before, and was forgotten.
 		r.duplicateStarts++
 	}
 	m = &member{id: s.ID, host: s.Host}

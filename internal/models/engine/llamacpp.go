@@ -31,7 +31,7 @@ func llamaCPP() Kind {
 		ContextOption:        "-c",
 		SplitRatioOptions:    []string{"-ts", "--tensor-split"},
 		Dialect:              Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
-		// It caches one sliding window per slot, plus one batch.
+		// With sliding-window attention, llama.cpp caches one window per slot, plus one batch of tokens.
 		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{InFlightTokens: 4096} },
 		compose: composeLlamaCPP,
 		SlotsEnv: func(n int) []string { // 256 is LLAMA_MAX_SEQ.
@@ -87,21 +87,22 @@ func composeLlamaCPP(c *Command, r Recipe) {
 	}
 }
 
-// prepareLlamaCPP prefers environment variables to flags: they pass through a shell, old versions ignore unknown ones,
+// prepareLlamaCPP adds the API key, port, memory limits and LoRA adapters to a command.
+// It prefers environment variables to flags: they pass through a shell, old versions ignore unknown ones,
 // and the user's flags override them.
 func prepareLlamaCPP(c *Command, s Setup) error {
 	c.Env = append(c.Env, "LLAMA_API_KEY="+s.Key, "LLAMA_ARG_ENDPOINT_METRICS=1")
-	if !c.userFlags.has("--port") { // With both, it logs a warning.
+	if !c.userFlags.has("--port") { // llama.cpp logs a warning if it gets both the flag and the variable.
 		c.setEnvDefault("LLAMA_ARG_PORT", program.Getenv(c.Env, "PORT"))
 	}
 	if m := s.Memory; m.KVTokens > 0 {
 		c.setEnvDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
-		c.setEnvDefault("LLAMA_ARG_KV_UNIFIED", "1") // With -np, each slot would get only its fraction.
+		c.setEnvDefault("LLAMA_ARG_KV_UNIFIED", "1") // Otherwise -np would divide the cache among the slots.
 	} else if margin := m.FreeMiB - m.BudgetMiB; m.BudgetMiB > 0 && margin > 1024 {
 		// llama.cpp's --fit fills the GPU except for a margin, 1024 MiB by default. Widen it to enforce the budget.
 		c.setEnvDefault("LLAMA_ARG_FIT_TARGET", strconv.FormatInt(margin, 10))
 	}
-	if s.LoRA.IsZero() || IsScript(c.Args) {
+	if s.LoRA.IsZero() || IsScript(c.Args) { // Flags cannot be appended to sh -c.
 		return nil
 	}
 	c.setEnvDefault("LLAMA_ARG_CACHE_RAM", "0") // the host prompt cache would reuse a prompt across adapters

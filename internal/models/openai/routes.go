@@ -53,7 +53,7 @@ func Routes() []string {
 // exposed reports whether clients may call a path of an engine. It is an allowlist, because engines keep
 // adding routes that stop them, change them or show other tenants' requests.
 func exposed(kind, method, path string) bool {
-	if kind == "command" { // The admin who wrote the command knows its routes.
+	if kind == "command" { // The engine is a custom program, whose routes only the admin knows.
 		return true
 	}
 	path = strings.TrimSuffix(path, "/")

@@ -15,7 +15,7 @@ import (
 func (e *engine) kvTokens() int {
 	m := &e.model.Memory
 	if m.EngineSizesKVCache(e.kvMiB) {
-		return max(m.Tokens(e.kvMiB), 4096) // llama.cpp's --fit-ctx
+		return max(m.Tokens(e.kvMiB), 4096) // llama.cpp shrinks its context no further than this (--fit-ctx).
 	}
 	return cmp.Or(m.Tokens(cmp.Or(e.kvMiB, m.UserKVMiB)), math.MaxInt32)
 }
@@ -61,11 +61,14 @@ func (e *engine) isServing() bool {
 // canAdmit reports whether the engine takes another request now.
 func (e *engine) canAdmit() bool {
 	n := len(e.requests)
-	return e.isServing() && n < cmp.Or(e.model.Parallel, math.MaxInt) && n < cmp.Or(e.admissionLimit, math.MaxInt) && !e.cacheFull()
+	return e.isServing() &&
+		n < cmp.Or(e.model.Parallel, math.MaxInt) &&
+		n < cmp.Or(e.admissionLimit, math.MaxInt) &&
+		!e.cacheFull()
 }
 
-// recordUsage uses an engine's metrics to correct the estimate of its KV cache usage, which knows neither the tokenizer
-// nor shared prefixes, and then to adjust its admission limit.
+// recordUsage uses an engine's metrics to correct the estimate of its KV cache usage, and to adjust its admission limit.
+// The estimate needs correcting because the scheduler knows neither the tokenizer nor which prefixes are shared.
 //
 // It reports whether the model has queued requests, which the new figures may allow to be dispatched.
 func (s *Scheduler) recordUsage(ev EngineUsage) bool {
@@ -84,7 +87,7 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 		// divided by the running requests' share of usedTokens.
 		m.kvBytesPerToken = int64(ev.KVCacheUsage*float64(e.kvMiB<<20)) * int64(e.gpuCount*len(e.requests)) / int64(usedTokens*running)
 		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // This size is known to hold the model's context.
-		m.restoreLearned()
+		m.restoreLearned()                    // This copies kvBytesPerToken into m.Memory.
 	}
 
 	e.reportsFull = ev.KVCacheUsage > 0.8 && ev.QueuedInEngine > 0
@@ -135,10 +138,11 @@ func (s *Scheduler) shedLoad(m *model) {
 		if !e.startComplete || e.isServing() && !e.reportsUsage {
 			return
 		}
-		start := m.timesOn(e.worker).Start
-		warmedUpAt = max(warmedUpAt, e.readyAt.Add(start/2))
+		coldStart := m.timesOn(e.worker).Start
+		warmedUpAt = max(warmedUpAt, e.readyAt.Add(coldStart/2))
 		if m.Memory.HasResizableKVCache() && e.awakeFootprint() < e.worker.capacity()*2/3 {
-			waitBeforeShedding = max(waitBeforeShedding, m.TTFT+2*start) // The engine may still be restarted with a larger cache.
+			// The engine may still be restarted with a larger cache.
+			waitBeforeShedding = max(waitBeforeShedding, m.TTFT+2*coldStart)
 		}
 	}
 
@@ -146,7 +150,7 @@ func (s *Scheduler) shedLoad(m *model) {
 	for len(m.queue) > 0 {
 		r, wait := m.queue[0], waitBeforeShedding
 		if s.now < m.shedsUntil { // A request was shed recently, so the overload is established.
-			wait = m.TTFT / 3 // Its prefill and the engine's queue take time too.
+			wait = m.TTFT / 3 // The rest of the TTFT limit is needed for the engine's queue and the prefill.
 		} else if len(m.queue) < minQueueToShed {
 			return
 		}

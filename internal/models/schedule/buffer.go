@@ -8,15 +8,18 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// To hide a pause of an engine from clients, the gateway buffers a stream's tokens beforehand and keeps sending them
+// An engine is paused when it is put to sleep with requests in flight, so that another model can use its GPU memory.
+// To hide the pause from clients, the gateway buffers a stream's tokens beforehand and keeps sending them
 // during the pause. The scheduler decides which streams are buffered, and delays a pause until their buffers are large
 // enough.
 
 // ReportEvery is how often the gateway reports a stream's progress and buffer.
 const ReportEvery = 100 * time.Millisecond
 
-// updateAllBuffering tells the gateway which streams to buffer: those whose engine is paused or stalls often, and all
-// on a GPU where a waiting model needs a busy engine's memory, since any engine there may be chosen as the victim.
+// updateAllBuffering tells the gateway which streams to buffer. It buffers those of an engine that:
+//   - is paused, or is about to be;
+//   - stalls often; or
+//   - may be chosen as the victim, because a waiting model needs a busy engine's memory on the same GPU.
 func (s *Scheduler) updateAllBuffering() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
@@ -53,8 +56,8 @@ func (s *Scheduler) updateBuffering(r *request) {
 	}
 }
 
-// neededBy is when a paused request needs its engine awake again, so that its next token is neither late nor too long
-// after the last. It allows for repeating the prefill.
+// neededBy is when a paused request needs its engine awake again, with time to repeat its prefill. Its next token must
+// come before its SLO deadline, and before stallsAt, when the buffer has run out and the client sees a stall.
 func (r *request) neededBy() work.Time {
 	if r.stallsAt == 0 { // The gateway has reported no buffer for it.
 		return r.deadline
@@ -62,9 +65,9 @@ func (r *request) neededBy() work.Time {
 	return min(r.deadline, r.stallsAt).Add(-r.prefill)
 }
 
-// buffersCoverPauseAt estimates when all streams of an awake engine will have buffered enough to hide a pause of the
-// given length. A request without a token yet gets a moment to produce one. Responses that cannot be paced are not
-// waited for.
+// buffersCoverPauseAt returns now if all streams of an awake engine have buffered enough to hide a pause of the given
+// length. Otherwise it returns the time to check again, at most three reports ahead. A request without a token yet gets
+// up to prefillTimeSlice to produce one. A response that cannot be buffered (stallsAt is 0) is not waited for.
 func (e *engine) buffersCoverPauseAt(now work.Time, pause time.Duration) work.Time {
 	at := now
 	for _, r := range e.requests {
@@ -75,7 +78,7 @@ func (e *engine) buffersCoverPauseAt(now work.Time, pause time.Duration) work.Ti
 		if r.outputTokens == 0 {
 			at = max(at, min(r.dispatchedAt.Add(prefillTimeSlice), now.Add(3*ReportEvery)))
 		} else if shortfall := now.Add(pause).Sub(coveredUntil); r.stallsAt != 0 && shortfall > 0 {
-			// Look again after one to three reports, the later the more is missing.
+			// Look again after one to three reports. A larger shortfall gives a longer wait.
 			at = max(at, now.Add(min(ReportEvery+shortfall/20, 3*ReportEvery)))
 		}
 	}

@@ -4,7 +4,7 @@ package slo
 
 import "time"
 
-// MaxGap is the longest time between two tokens of a good request.
+// MaxGap is the longest time between two tokens of a request that meets its SLOs (see Good).
 const MaxGap = time.Second
 
 // Stream follows the tokens that reach one client. Its times count from the arrival of the request.
@@ -30,7 +30,8 @@ func (s *Stream) Add(at, interval time.Duration, n int) {
 	s.Tokens, s.Last = s.Tokens+n, at+rest*interval                               //nolint:durationcheck // rest is a count.
 }
 
-// due is when the next token must have reached the client.
+// due is when the next token must have reached the client. The deadlines are cumulative, so early tokens earn slack for
+// later ones: with limits of 2 s and 100 ms, the 11th token is due at 3 s.
 func (s *Stream) due() time.Duration { return s.TTFTLimit + time.Duration(s.Tokens)*s.ITLLimit }
 
 // Good reports whether every token came when it was due, and none after a gap over MaxGap. The request
@@ -50,6 +51,7 @@ const (
 )
 
 // ReleaseAt returns when to send the next token, given the number that are held. A first token is never held.
+// A result of s.Last, the time of the previous token, means at once.
 func (s *Stream) ReleaseAt(held int) time.Duration {
 	if s.Tokens == 0 || held > MaxHeld {
 		return s.Last

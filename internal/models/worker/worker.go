@@ -41,8 +41,8 @@ type Options struct {
 	Devices  func(ctx context.Context) ([]Device, error) // measures GPU memory; nil if nothing can
 	LimitMiB int64                                       // the default of DesiredState.LimitMiB
 
-	HostMiB       int64        // see Report
-	MemoryLimitID string       // see Report
+	HostMiB       int64        // host memory for the engines
+	MemoryLimitID string       // identifies the cgroup whose limit HostMiB is; "" for the host itself
 	HostFree      func() int64 // measures Report.HostFreeMiB; may be nil
 
 	HealthInterval time.Duration // interval and timeout of health checks; default 20 s
@@ -55,7 +55,7 @@ func (o *Options) logf(format string, args ...any) { fmt.Fprintf(o.Log, format+"
 // Signals are the events that reach a worker beside its input.
 type Signals struct {
 	Preempted <-chan os.Signal // the task is being preempted
-	Continued <-chan os.Signal // all processes of the task got SIGCONT, including frozen engines
+	Continued <-chan os.Signal // all processes of the task got SIGCONT, including engines that were stopped for a sleep
 }
 
 const (
@@ -68,7 +68,7 @@ const (
 // time runs in other goroutines, which hand their results to the loop through runInLoop.
 type worker struct {
 	o            Options
-	key          hpke.PrivateKey
+	key          hpke.PrivateKey // decrypts the secrets in a desired state
 	want         protocol.DesiredState
 	replicas     map[string]*replica
 	exitDeadline time.Time // set when the task is preempted
@@ -121,7 +121,8 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 		}
 		w.report(out)
 
-		var poll <-chan time.Time // A ticker without a receiver does not wake the process.
+		// Poll quickly only while an engine's load is changing. Otherwise poll is nil, and an idle worker is not woken.
+		var poll <-chan time.Time
 		if slices.ContainsFunc(w.sortedReplicas(), (*replica).isLoadChanging) {
 			poll = ticks
 		}
@@ -168,7 +169,7 @@ func (w *worker) read(in io.Reader) {
 			continue
 		}
 		w.runInLoop(func() {
-			if want.Revision == 0 { // a request for a report
+			if want.Revision == 0 { // Revision 0 requests a report. Forgetting what was sent makes the loop send it again.
 				w.lastReport = protocol.Report{}
 				for _, r := range w.replicas { // map order is irrelevant: each is reset alone
 					r.load = usageWatch{}
@@ -193,7 +194,7 @@ func (w *worker) step() {
 	wanted, cold := map[string]protocol.Engine{}, map[string]bool{}
 	for _, e := range w.want.Engines {
 		switch {
-		case w.want.Exit:
+		case w.want.Exit: // No engine is wanted, so reconcile stops them all.
 		case e.State == schedule.Cold: // It starts next, so read its files into the page cache.
 			cold[e.ReplicaName] = true
 			if !w.readAhead[e.ReplicaName] {
@@ -215,6 +216,7 @@ func (w *worker) step() {
 	for _, r := range replicas {
 		w.reconcile(r)
 	}
+	// Forget the replicas that have stopped and are no longer wanted.
 	maps.DeleteFunc(w.replicas, func(_ string, r *replica) bool { return r.process == nil && r.want.State == "" })
 }
 

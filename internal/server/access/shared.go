@@ -79,7 +79,7 @@ func (s sealedFiles) File(ctx context.Context, name string) ([]byte, error) {
 // EnableMirror replicates secrets, environments and sessions to the journal, if it is shared.
 func (a *Access) EnableMirror(j journal.Journal) (err error) {
 	if a.secrets, err = SharedSecrets(a.config, j); a.secrets.Mirror == nil {
-		return err
+		return err // It is nil if the journal is simply not shared.
 	}
 	if a.config.Journal.EncryptionKeyFile == "" {
 		a.log.Info("secrets and task environments are stored unencrypted in Redis: set journal.encryption_key_file to encrypt them")
@@ -135,5 +135,5 @@ func (a *Access) SyncSecretsAsLeader(ctx context.Context) error {
 			return err
 		}
 	}
-	return a.publishAdminHash(ctx, a.admin.Hashes(time.Now())[0])
+	return a.publishAdminHash(ctx, a.admin.Hashes(time.Now())[0]) // The first hash is the current token's.
 }

@@ -44,7 +44,7 @@ func Installation(dataDir string) (string, error) {
 	return Token(filepath.Join(dataDir, InstallationFile), "installation", rand.Text)
 }
 
-// Token reads the token at path, or generates and stores one. A credential of the same name takes precedence, and
+// Token reads the token at path, or generates and stores one. A Credential with the file's name takes precedence, and
 // is not stored. kind names the token in errors.
 func Token(path, kind string, generate func() string) (string, error) {
 	if t := Credential(filepath.Base(path)); t != "" {
@@ -61,6 +61,7 @@ func Token(path, kind string, generate func() string) (string, error) {
 		return "", fmt.Errorf("the %s token cannot be read: %w", kind, err)
 	}
 	t := generate()
+	// Unlike a rename, a link fails if the file exists.
 	if err := fsutil.Publish(path, []byte(t+"\n"), os.Link); errors.Is(err, fs.ErrExist) { // Another server won the race.
 		return Token(path, kind, generate)
 	} else if err != nil {

@@ -18,11 +18,12 @@ type Change struct {
 	Lease  *Lease // the lease that the fact is about, if any
 	Part   *Part  // the gang member's allocation that the fact is about, if any
 
-	Move         work.MoveKind // the park, wake, resize or restart that the fact completes, if any
+	Move         work.MoveKind // the suspend, resume, resize or restart that the fact completes, if any
 	MoveDuration time.Duration // set with Move
 }
 
-// Tracker is a loop.Watcher that keeps the state of tasks.
+// Tracker is a loop.Watcher that rebuilds the state of tasks from committed facts, and passes each Change to its
+// observers. It forgets a task once the task has ended and holds no lease (allocation).
 type Tracker struct {
 	mu         sync.Mutex
 	observers  []func(*Change)

@@ -99,7 +99,7 @@ func (r siteReporter) MayPark(o work.Owner) (may bool) {
 }
 
 // ReportActivity implements site.ActivityReports.
-// The program is in use even if its GPUs are idle. If it is suspended, waiting describes the pending request.
+// The program is in use even if its GPUs are idle. If it is suspended, wakeReason describes the pending request.
 func (r siteReporter) ReportActivity(o work.Owner, wakeReason string) {
 	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, PendingRequest: wakeReason})
 }
@@ -127,7 +127,7 @@ func (r siteReporter) Failed(command work.Command, err error) {
 		return
 	}
 	r.loop.cfg.Log.Warn("a site command failed", "site", r.site, "do", command.Action, "owner", command.Owner.String(), "err", err)
-	if errors.Is(err, freeze.ErrCannotMove) {
+	if errors.Is(err, freeze.ErrCannotMove) { // The suspended process can resume only on its original GPUs.
 		r.loop.post(r.ctx, engine.ResumeRefused{Owner: command.Owner, Err: validUTF8(err.Error())})
 		return
 	}

@@ -104,7 +104,7 @@ func (s *shim) programExited(status unix.WaitStatus) runner.Exit {
 // machine shuts down, which is handled as a preemption.
 func (s *shim) handleSignal(sig os.Signal) {
 	switch spec := s.launch.Spec; {
-	case s.readStopRequest():
+	case s.readStopRequest(): // This stores the request in s.stop.
 		s.sendStopSignal()
 	case sig == syscall.SIGTERM && !s.shuttingDown:
 		s.shuttingDown = true
@@ -142,7 +142,7 @@ func (s *shim) kill() {
 }
 
 // signalAll signals the program's process group and every descendant outside it, or only the leader.
-// It reports false if the program is about to start, and the caller should try again.
+// It reports false if the program cannot be found in its container yet; the caller should then try again.
 func (s *shim) signalAll(sig syscall.Signal) bool {
 	if s.launch.Container != nil {
 		return s.signalContainer(sig)

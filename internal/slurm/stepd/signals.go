@@ -20,7 +20,7 @@ import (
 )
 
 // The supervisor and srun set these process names, so that they can be found in /proc. A signal for a job is sent only
-// to their descendants: they would forward it, and a program would get it twice.
+// to their descendants. The supervisor and srun forward signals, so including them would signal a program twice.
 const (
 	supervisorName = "gpupool-job"
 	launcherName   = "gpupool-step"

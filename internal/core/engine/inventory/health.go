@@ -45,7 +45,7 @@ func (x GPUHealthChanged) health(empty bool) (gpu.Health, string) {
 			return gpu.HealthBroken, v.Reason
 		case v.Action == gpu.VerdictCordon:
 			return gpu.HealthCordoned, v.Reason
-		case empty:
+		case empty: // The verdict is a drain, which is complete once the GPU is empty.
 			return gpu.HealthDrained, v.Reason
 		}
 		return gpu.HealthDraining, v.Reason
@@ -102,7 +102,7 @@ func (inv *Inventory) ClearAllocFailures(n int) {
 	}
 }
 
-// MarkDirty queues a GPU whose leases must be reconciled with its health in this Step.
+// MarkDirty queues a GPU whose leases must be reconciled with its health before the engine's current Step ends.
 func (inv *Inventory) MarkDirty(n int) { inv.dirty = append(inv.dirty, n) }
 
 // MarkDirtyIfOutOfService calls MarkDirty for the slices' GPUs that are out of service.
@@ -188,7 +188,8 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 // Check verifies that each GPU's health is what its sources imply.
 func (inv *Inventory) Check() error {
 	for _, g := range inv.cluster.GPUs {
-		if health, reason := inv.health[g.Number].health(len(g.Allocations) == 0); !g.Removed() && (g.Health != health || g.HealthReason != reason) {
+		if health, reason := inv.health[g.Number].health(len(g.Allocations) == 0); !g.Removed() &&
+			(g.Health != health || g.HealthReason != reason) {
 			return fmt.Errorf("GPU %d is %s (%s), and its verdicts make it %s (%s)", g.Number, g.Health, g.HealthReason, health, reason)
 		}
 	}

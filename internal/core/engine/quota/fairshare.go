@@ -26,7 +26,7 @@ type Shares struct {
 type account struct {
 	weight          int64 // caches Shares.weight
 	allocated       resources
-	sharedRemainder int       // the rest of the GPUs that it has shares of, in thousandths: a share of 300 leaves 700
+	sharedRemainder int       // in thousandths, the rest of its partly held GPUs: holding 300 of a GPU leaves 700
 	waiting         int       // queued tasks, including those on hold
 	dominantShare   float64   // the largest fraction of any resource that it holds
 	decayed         float64   // the exponentially weighted mean of dominantShare
@@ -105,11 +105,11 @@ func (s *Shares) AddWaiting(tenant string, n int) {
 // Refresh brings a tenant's account up to date after Ledger.Charge.
 func (s *Shares) Refresh(now work.Time, tenant string) {
 	s.update(tenant, func(a *account) {
-		h := s.ledger.usage[tenant].pools[s.pool]
-		a.allocated = h.resources
-		a.sharedRemainder = h.sharedRemainder
+		held := s.ledger.usage[tenant].pools[s.pool]
+		a.allocated = held.resources
+		a.sharedRemainder = held.sharedRemainder
 		milli, cpu, mem := s.ledger.cluster.Capacity(s.pool)
-		share := max(fraction(h.milli, int64(milli)), fraction(h.cpu, cpu), fraction(h.mem, mem))
+		share := max(fraction(held.milli, int64(milli)), fraction(held.cpu, cpu), fraction(held.mem, mem))
 		s.total.setShare(now, s.total.dominantShare+share-a.dominantShare)
 		a.setShare(now, share)
 	})
@@ -136,7 +136,7 @@ func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, effect
 	a := s.accounts[tenant]
 	used = a.decayedAt(now)
 	effective = max(a.dominantShare, used/max(s.total.decayedAt(now), epsilon))
-	// Where tenants may not share a GPU with each other, a share occupies its whole GPU.
+	// Where tenants may not share a GPU with each other, a fraction of a GPU counts as the whole GPU.
 	if a.sharedRemainder > 0 && !s.ledger.cluster.AllowsCrossTenantSharing(s.pool) {
 		capacity, _, _ := s.ledger.cluster.Capacity(s.pool)
 		effective = max(effective, fraction(a.allocated.milli+int64(a.sharedRemainder), int64(capacity)))
@@ -159,7 +159,7 @@ func (s *Shares) CountOtherTenants(tenant string) (waiting, holding int) {
 	return rest.waitingTenants, rest.allocatedTenants
 }
 
-// HeldMilli is how much of the pool's GPUs all tenants hold.
+// HeldMilli is how much of the pool all tenants hold, in thousandths of a GPU.
 func (s *Shares) HeldMilli() (milli int) {
 	for _, a := range s.accounts { // map order is irrelevant: a sum of whole numbers
 		milli += int(a.allocated.milli)

@@ -27,7 +27,7 @@ type Options struct {
 	Env     []string      // additional environment of the helper
 	Timeout time.Duration // for one NVML call; default 10 s, tripled for MIG instances and sixfold for a mode change
 	Host    string        // the name of this machine in the pool; default its host name
-	Adopt   []string      // GPUs, by index or UUID, whose idle foreign MIG instances are destroyed
+	Adopt   []string      // GPUs, by index or UUID, whose idle foreign (not gpupool's) MIG instances are destroyed
 	Exclude []string      // GPUs to leave alone
 	MPS     MPS
 	DCGM    string                         // URL of dcgm-exporter's metrics; "" = none
@@ -47,6 +47,7 @@ type Options struct {
 }
 
 // Driver is a driver.Driver over the GPUs of this machine.
+// It calls NVML through a separate process, the helper.
 type Driver struct {
 	opts   Options
 	nvml   nvmlClient
@@ -166,7 +167,7 @@ func open(ctx context.Context, o Options, lib nvmlClient) (*Driver, error) {
 	if err == nil && o.Lock {
 		err = errors.Join(writeModprobeConfig(o.Root), d.syncDeviceACLs())
 	} else if err == nil && os.Geteuid() == 0 {
-		err = Unlock(o.Root)
+		err = Unlock(o.Root) // An earlier run with Lock may have restricted the device nodes.
 	}
 	if err != nil {
 		lib.close()

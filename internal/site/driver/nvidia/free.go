@@ -23,6 +23,8 @@ func (d *Driver) Free(ctx context.Context, host string, o work.Owner) error {
 	return nil
 }
 
+// freePart frees an owner's part (one task member's allocation). It marks the owner as freed even if it has no part, so
+// that a late request to create the part is refused.
 func (d *Driver) freePart(ctx context.Context, host string, o work.Owner) error {
 	release, err := d.lockPart(ctx, host, o, nil)
 	if err != nil {
@@ -39,6 +41,7 @@ func (d *Driver) freePart(ctx context.Context, host string, o work.Owner) error 
 	return nil
 }
 
+// free records the intent on disk before it changes the hardware, so that an interrupted call can be resumed.
 func (d *Driver) free(ctx context.Context, r *partRecord) error {
 	if r.State == partActive {
 		r = r.clone()
@@ -57,8 +60,7 @@ func (d *Driver) free(ctx context.Context, r *partRecord) error {
 	return nil
 }
 
-// tearDown destroys the MIG instances of a part (one task member's allocation) in reverse order. It destroys nothing
-// while any slice is in use.
+// tearDown destroys the MIG instances of a part in reverse order. It destroys nothing while any slice is in use.
 func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 	states := map[string]*protocol.GPUState{}
 	for _, id := range r.gpuIDs() {
@@ -86,10 +88,10 @@ func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 
 	// A static instance was not created by gpupool, so it is not destroyed.
 	for i := range slices.Backward(r.Slices) {
-		p := &r.Slices[i]
-		if state := states[p.GPUID]; state != nil && p.isMIG() && !p.StaticInstance {
-			if g := r.findInstance(p, state); g != nil {
-				if err := d.destroyInstance(ctx, p.GPUID, *g); err != nil {
+		slice := &r.Slices[i]
+		if state := states[slice.GPUID]; state != nil && slice.isMIG() && !slice.StaticInstance {
+			if g := r.findInstance(slice, state); g != nil {
+				if err := d.destroyInstance(ctx, slice.GPUID, *g); err != nil {
 					stuck := r.clone()
 					stuck.Failure = err.Error() // This cordons the GPU, so that users see why it is not free.
 					return cmp.Or(d.parts.put(stuck), err)
@@ -100,24 +102,24 @@ func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 	return nil
 }
 
-// checkUnused returns ErrInUse if a process is using slice p of part r. Processes of other tasks do not count.
-func (d *Driver) checkUnused(r *partRecord, p *sliceRecord, state *protocol.GPUState) error {
+// checkUnused returns ErrInUse if a process is using a slice of part r. Processes of other tasks do not count.
+func (d *Driver) checkUnused(r *partRecord, slice *sliceRecord, state *protocol.GPUState) error {
 	var procs []protocol.Process
-	switch p.Mode {
+	switch slice.Mode {
 	case gpu.ModeMIG:
-		if g := r.findInstance(p, state); g != nil {
+		if g := r.findInstance(slice, state); g != nil {
 			procs = g.Procs
 		}
 	case gpu.ModeWhole:
 		procs = state.Procs
 	case gpu.ModeShared:
-		procs = d.parts.onGPU(p.GPUID).procsOf(r.Owner, state.Procs)
+		procs = d.parts.onGPU(slice.GPUID).procsOf(r.Owner, state.Procs)
 	case gpu.ModeFree:
 	}
 	procs = withoutOtherTasks(r.Owner, procs)
 	if len(procs) > 0 {
 		return driver.Errorf(driver.ErrInUse, "%d processes still use the slice of %s on GPU %s (%s)",
-			len(procs), r.Owner, p.GPUID, formatPIDs(procs))
+			len(procs), r.Owner, slice.GPUID, formatPIDs(procs))
 	}
 	return nil
 }

@@ -95,7 +95,7 @@ func (s *Stub) RoundTrip(r *http.Request) (*http.Response, error) {
 
 	status := http.StatusOK
 	switch reply := reply.(type) {
-	case nil:
+	case nil: // A write echoes its request body.
 	case int:
 		status, body = reply, nil
 	case string:

@@ -20,6 +20,8 @@ import (
 // TaskPods maps the members of an adopted task, whose pods another controller creates, to those pods. Each member has
 // one pod slot, and an empty slot is a vacancy. Only package intake changes the Adopted field, through Table.Update.
 //
+// A gated pod still has gpupool's scheduling gate, so kube-scheduler ignores it.
+//
 // Once a member is started, its state is in Table.members. It has ended if its exit is set. If its podMissingSince is
 // set, it is waiting for a replacement pod, and lastExit says how the previous one ended.
 type TaskPods struct {
@@ -31,11 +33,11 @@ type TaskPods struct {
 
 // NewTaskPods assigns pods to the first members of a task. Call Table.Add to register the result.
 func NewTaskPods(a site.Adopted, pods []*corev1.Pod) *TaskPods {
-	k := &TaskPods{Adopted: a, pods: make([]types.UID, a.Members)}
+	task := &TaskPods{Adopted: a, pods: make([]types.UID, a.Members)}
 	for i, p := range pods {
-		k.pods[i] = p.UID
+		task.pods[i] = p.UID
 	}
-	return k
+	return task
 }
 
 func (p *TaskPods) memberID(member int) runner.ID {
@@ -47,10 +49,15 @@ func (t *Table) Restore(all []site.Adopted) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, a := range all {
-		k := NewTaskPods(a, nil)
-		t.tasks[a.Task] = k
+		task := NewTaskPods(a, nil)
+		t.tasks[a.Task] = task
 		for i, p := range a.Parts { // A part is one member's allocation.
-			s := runner.Spec{ID: k.memberID(i), Host: p.Host, Devices: inventory.DevicesOf(p.Slices), AdoptedWorkload: a.Name}
+			s := runner.Spec{
+				ID:              task.memberID(i),
+				Host:            p.Host,
+				Devices:         inventory.DevicesOf(p.Slices),
+				AdoptedWorkload: a.Name,
+			}
 			s.CPUMilli = a.Request.CPUMilli
 			s.MemoryMiB = a.Request.MemMiB
 			s.Members = a.Members
@@ -60,7 +67,7 @@ func (t *Table) Restore(all []site.Adopted) {
 			t.nodes.Assign(OwnerOfMember(s.ID), inventory.Assignment{Host: p.Host, GPUs: s.Devices})
 			t.nodes.SetCPUAndMemoryBudget(OwnerOfMember(s.ID), s)
 			if m := t.members[s.ID]; m != nil && m.pod != nil {
-				k.pods[i] = m.pod.UID
+				task.pods[i] = m.pod.UID
 				m.spec = s
 			} else if m == nil && p.Ungated { // Its pod disappeared while the server was down.
 				t.members[s.ID] = &member{spec: s, podMissingSince: time.Now(), updated: make(chan struct{})}
@@ -70,10 +77,10 @@ func (t *Table) Restore(all []site.Adopted) {
 }
 
 // Add records a task that the engine has accepted.
-func (t *Table) Add(k *TaskPods) {
+func (t *Table) Add(task *TaskPods) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.tasks[k.Task] = k
+	t.tasks[task.Task] = task
 	t.notify() // A start may already be waiting in AwaitGated.
 }
 
@@ -87,65 +94,65 @@ func (t *Table) Update(task *TaskPods, latest site.Adopted) {
 }
 
 // Remove drops a task that has ended, and returns its pods that are still gated.
-func (t *Table) Remove(k *TaskPods) []*corev1.Pod {
+func (t *Table) Remove(task *TaskPods) []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	delete(t.tasks, k.Task)
-	pods, _ := t.gatedPodsLocked(k)
+	delete(t.tasks, task.Task)
+	pods, _ := t.gatedPodsLocked(task)
 	return pods
 }
 
-// Abandon fails the starts that wait for a task's pods.
-func (t *Table) Abandon(k *TaskPods) {
+// Abandon records that a task's controller creates no more pods. Members that wait for a pod then fail to start.
+func (t *Table) Abandon(task *TaskPods) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k.abandoned = true
+	task.abandoned = true
 	t.notify()
 }
 
 // GatedPodsOf returns the gated pods of a task, and whether they are enough for it to be placed.
-func (t *Table) GatedPodsOf(k *TaskPods) (pods []*corev1.Pod, enough bool) {
+func (t *Table) GatedPodsOf(task *TaskPods) (pods []*corev1.Pod, enough bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.gatedPodsLocked(k)
+	return t.gatedPodsLocked(task)
 }
 
-func (t *Table) gatedPodsLocked(k *TaskPods) (pods []*corev1.Pod, enough bool) {
-	for _, uid := range k.pods {
+func (t *Table) gatedPodsLocked(task *TaskPods) (pods []*corev1.Pod, enough bool) {
+	for _, uid := range task.pods {
 		if p := t.gated[uid]; p != nil {
 			pods = append(pods, p)
 		}
 	}
 	// One pod is enough for a staggered gang, whose other pods are created only once the first ones run.
-	return pods, len(pods) == len(k.pods) || len(pods) > 0 && podinfo.IsStaggered(k.Name)
+	return pods, len(pods) == len(task.pods) || len(pods) > 0 && podinfo.IsStaggered(task.Name)
 }
 
 // UnfinishedMembers counts the members of a task that have not succeeded, and reports whether any member lacks a pod.
-func (t *Table) UnfinishedMembers(k *TaskPods) (n int, vacant bool) {
+func (t *Table) UnfinishedMembers(task *TaskPods) (n int, vacant bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return k.Members - len(k.succeeded), slices.Contains(k.pods, "")
+	return task.Members - len(task.succeeded), slices.Contains(task.pods, "")
 }
 
 // VacateUngated frees the slots of a queued task whose pods are no longer gated.
-func (t *Table) VacateUngated(k *TaskPods) {
+func (t *Table) VacateUngated(task *TaskPods) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i, uid := range k.pods {
+	for i, uid := range task.pods {
 		if t.gated[uid] == nil {
-			k.pods[i] = ""
+			task.pods[i] = ""
 		}
 	}
 }
 
 // HasTerminatingPod reports whether a pod of a gang is terminating, so that its slot will soon need a replacement.
-func (t *Table) HasTerminatingPod(k *TaskPods) bool {
+func (t *Table) HasTerminatingPod(task *TaskPods) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := range k.pods {
-		m := t.members[k.memberID(i)]
+	for i := range task.pods {
+		m := t.members[task.memberID(i)]
 		hasActivePod := m != nil && m.exit == nil && !m.stopRequested && m.podMissingSince.IsZero() && m.pod != nil
-		if k.Members > 1 && hasActivePod && m.pod.DeletionTimestamp != nil {
+		if task.Members > 1 && hasActivePod && m.pod.DeletionTimestamp != nil {
 			return true
 		}
 	}
@@ -224,19 +231,19 @@ func (t *Table) whyLeaseNotReusable(task *TaskPods, m *member) string {
 }
 
 // vacate frees a pod's slot in its task for the replacement, which may arrive immediately.
-func (t *Table) vacate(task work.TaskID, member int, pod types.UID) {
-	if k := t.tasks[task]; k != nil && member < len(k.pods) && k.pods[member] == pod {
-		k.pods[member] = ""
+func (t *Table) vacate(taskID work.TaskID, member int, pod types.UID) {
+	if task := t.tasks[taskID]; task != nil && member < len(task.pods) && task.pods[member] == pod {
+		task.pods[member] = ""
 	}
 }
 
 // markSucceeded records that a member has succeeded. It gets no further pod unless its task is requeued.
 func (t *Table) markSucceeded(id runner.ID) {
-	if k := t.tasks[work.TaskID(id.Task)]; k != nil {
-		if k.succeeded == nil {
-			k.succeeded = map[int]uint32{}
+	if task := t.tasks[work.TaskID(id.Task)]; task != nil {
+		if task.succeeded == nil {
+			task.succeeded = map[int]uint32{}
 		}
-		k.succeeded[id.Member] = id.Epoch
+		task.succeeded[id.Member] = id.Epoch
 	}
 }
 

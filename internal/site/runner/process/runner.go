@@ -64,7 +64,7 @@ type Options struct {
 type Runner struct {
 	root          string
 	opts          Options
-	lostAtStartup map[protocol.Dir]bool // see findLost
+	lostAtStartup map[protocol.Dir]bool // members whose shims were killed while no server ran
 
 	gangPortMu sync.Mutex // held while a gang's port is chosen
 	coresMu    sync.Mutex // held while a member's cores are chosen
@@ -217,14 +217,14 @@ func (r *Runner) Stop(_ context.Context, id runner.ID, grace time.Duration, sign
 	dir := r.dir(id)
 	switch {
 	case !dir.Has(protocol.FileSpec):
-		return checkNoOrphans(dir)
+		return checkNoOrphans(dir) // The member is unknown, which is an error only if it still has processes.
 	case dir.Has(protocol.FileExit):
 		return nil
 	}
 	want := protocol.StopRequest{KillAt: time.Now().Add(grace), Signal: signal}
 	var before protocol.StopRequest
 	if dir.Read(protocol.FileStop, &before) == nil && before.KillAt.Before(want.KillAt) {
-		want.KillAt = before.KillAt
+		want.KillAt = before.KillAt // A repeated Stop never extends the grace period.
 	}
 	if err := dir.Write(protocol.FileStop, want); err != nil {
 		return fmt.Errorf("member %s could not be stopped: %w", id, err)
@@ -232,8 +232,8 @@ func (r *Runner) Stop(_ context.Context, id runner.ID, grace time.Duration, sign
 	if exited, err := r.recordLostExit(dir); err != nil || exited {
 		return err
 	}
-	// A shim is alive, since its lock is held. If it has not written its pid yet, it needs no signal: it checks for a
-	// stop request after writing the pid.
+	// recordLostExit found the shim alive. SIGUSR1 makes it read the stop request. A shim that has not written its pid
+	// yet needs no signal, because it checks for a request after writing the pid.
 	if pid := dir.ShimPID(); pid > 0 {
 		if err := syscall.Kill(pid, syscall.SIGUSR1); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("the shim of member %s could not be signalled: %w", id, err)

@@ -69,7 +69,7 @@ func (l *queryLog) recordMIG(d nvml.Device) {
 		current, pending, ret := d.GetMigMode()
 		return fmt.Sprintf("current %d, pending %d", current, pending), ret
 	})
-	if l.queries[len(l.queries)-1].Code != 0 {
+	if l.queries[len(l.queries)-1].Code != 0 { // The MIG mode query failed, as it does on a GPU without MIG.
 		return
 	}
 	for enum := range nvml.GPU_INSTANCE_PROFILE_COUNT {
