@@ -121,8 +121,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 		}
 		w.report(out)
 
-		// Poll quickly only while an engine's load is changing. Otherwise poll is nil, and an idle worker is not woken.
-		var poll <-chan time.Time
+		var poll <-chan time.Time // It stays nil unless an engine's load is changing, so that an idle worker polls less.
 		if slices.ContainsFunc(w.sortedReplicas(), (*replica).isLoadChanging) {
 			poll = ticks
 		}
