@@ -76,7 +76,7 @@ type flagGroup struct {
 // flagGroupsOf returns the visible flags of c in the groups that its annotations name. Flags in no
 // group come last.
 func flagGroupsOf(c *cobra.Command) (groups []flagGroup) {
-	listed := []string{"help"}
+	listed := []string{"help"} // --help counts as listed already, so that it is not shown.
 	add := func(title string, names []string) {
 		flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 		flags.SortFlags = false
@@ -89,6 +89,7 @@ func flagGroupsOf(c *cobra.Command) (groups []flagGroup) {
 		}
 	}
 	add("Flags", strings.Fields(c.Annotations[cmdenv.MainFlags]))
+	// Each line is a title and flag names, such as "Container: network volume".
 	for line := range strings.Lines(c.Annotations[cmdenv.FlagGroups]) {
 		title, names, _ := strings.Cut(line, ":")
 		add(title, strings.Fields(names))

@@ -34,7 +34,7 @@ func detectLayout(path, sample string, o TableOptions) (layout, error) {
 		return layout{}, errorAt(path, 0, "this is a spreadsheet or a zip archive: export it as CSV")
 	case strings.HasPrefix(sample, "PAR1"), strings.HasPrefix(sample, "\x00\x00"): // Parquet, and other binary data
 		return layout{}, errorAt(path, 0, "this is a binary file: expected CSV")
-	case o.Columns != nil:
+	case o.Columns != nil: // The caller names the columns, because the file has no header.
 		return layout{separator: ','}, nil
 	}
 	l, header := findHeader(sample, o.Known)
@@ -104,8 +104,12 @@ func findHeader(sample string, known []string) (best layout, header []string) {
 
 // headerScore rates how likely a line with these cell names is to be the header. Higher is more likely.
 //
-// Two or more known names beat any line without them, and count double if the separator is not a space. Next comes a
-// line with several names and such a separator (2), then a line with any name (1).
+// A space is weak evidence of a separator, because titles and prose have spaces too. The scores are:
+//
+//   - 6 or more: at least two known names, with a separator other than a space.
+//   - 3 or more: at least two known names, separated by spaces.
+//   - 2: any two or more names, with a separator other than a space.
+//   - 1: any name.
 func headerScore(names, known []string, separator rune) int {
 	named, matches := 0, map[string]bool{}
 	for _, name := range names {

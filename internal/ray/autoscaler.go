@@ -23,7 +23,7 @@ const Label = "ray"
 // the cluster's label, and each Ray node's instance ID names its task.
 type autoscaler struct {
 	Cluster
-	gcs    *gcs
+	gcs    *gcs // client of the Ray head's Global Control Service
 	limits limits
 
 	workers       map[uint64]*worker // by task ID
@@ -52,21 +52,21 @@ func (a *autoscaler) run(ctx context.Context) {
 // reconcile compares Ray's demand with the current workers, and submits or cancels the difference.
 func (a *autoscaler) reconcile(ctx context.Context) error {
 	now := time.Now()
-	s, err := a.gcs.state(ctx)
+	rayState, err := a.gcs.state(ctx)
 	if err != nil {
 		return err
 	}
-	a.reportPreemptedPods(ctx, s, now)
+	a.reportPreemptedPods(ctx, rayState, now)
 	tasks, err := a.activeWorkers(ctx)
 	if err != nil {
 		return err
 	}
-	ws := a.syncWorkers(ctx, s, tasks)
-	p := a.limits.plan(s, ws)
+	workers := a.syncWorkers(ctx, rayState, tasks)
+	p := a.limits.plan(rayState, workers)
 	if err := a.report(ctx, tasks, p); err != nil {
 		return err
 	}
-	a.releaseIdlePods(ctx, s)
+	a.releaseIdlePods(ctx, rayState)
 	for id, w := range a.workers { // map order is irrelevant: workers are independent
 		if !slices.Contains(p.unneeded, id) {
 			w.unneededPolls = 0
@@ -85,7 +85,8 @@ func (a *autoscaler) reconcile(ctx context.Context) error {
 	return nil
 }
 
-// submitAll submits a worker of each shape. A shape that the server rejects does not block the others.
+// submitAll submits a worker of each shape (its GPUs, CPUs and number of nodes). A shape that the server rejects does
+// not block the others.
 func (a *autoscaler) submitAll(ctx context.Context, shapes []workerShape) {
 	for _, shape := range shapes {
 		if time.Now().Before(a.retryAt) {
@@ -95,6 +96,7 @@ func (a *autoscaler) submitAll(ctx context.Context, shapes []workerShape) {
 			continue
 		}
 		err := a.submit(ctx, shape)
+		// A rejection that a retry would not cure pauses only this shape. Any other error pauses all submissions.
 		if e, ok := errors.AsType[*client.Error](err); ok && e.RetryAfter == 0 &&
 			slices.Contains([]work.Code{work.CodeImpossible, work.CodeInvalid, work.CodeLimit}, e.Code) {
 			a.limits.rejectedUntil[shape] = time.Now().Add(time.Minute) // The pool may have changed by then.
@@ -115,15 +117,15 @@ func (c Cluster) workerName() string { return c.Name + " worker" }
 
 // task returns the ID of the task that runs the node, or 0 if gpupool did not start it.
 func (n node) task() uint64 {
-	task, _, _ := strings.Cut(n.instance, ".")
-	id, _ := strconv.ParseUint(task, 10, 64) // 0 on error
+	task, _, _ := strings.Cut(n.instance, ".") // The instance ID is TASK.EPOCH.MEMBER.
+	id, _ := strconv.ParseUint(task, 10, 64)   // 0 on error
 	return id
 }
 
 // syncWorkers updates a.workers from Ray's nodes and the server's tasks, and returns the active workers. It backs off
 // if a worker failed without ever joining.
 func (a *autoscaler) syncWorkers(ctx context.Context, s State, tasks []apitype.Task) (out []worker) {
-	joined := map[uint64]int{}
+	joined := map[uint64]int{} // the number of usable Ray nodes, by task ID
 	for _, n := range s.nodes {
 		if n.usable() {
 			joined[n.task()]++

@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
-// A backup runs in its own process. It holds these file locks so that the files that it copies are consistent with
-// the journal that it has read.
+// A backup runs in its own process. It pins the store by holding these file locks exclusively, so that the copied files
+// match its copy of the journal. Writers take the same locks in shared mode, and so do not block each other.
 const (
 	valuesLock = ".values.lock"
 	shellsLock = ".shells.lock"

@@ -53,7 +53,7 @@ func (s *Server) reconcile(l *loop.Loop) error {
 		// Adopted tasks are workloads that gpupool queues but did not create, such as Kubernetes pods.
 		s.site.Adopter.Recover(l.Adopted())
 	}
-	l.Inspect(s.access.Shells.Seed)
+	l.Inspect(s.access.Shells.Seed) // Shells cleans up the environments that were saved when tasks were submitted.
 	if s.traces != nil {
 		s.traces.Start(l.View().At)
 	}
@@ -95,7 +95,7 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		s.opts.Log.Warn("GPUPOOL_MODELS_HOST_MEMORY is ignored", "err", err)
 	}
 	models := s.newServing(serving.Options{
-		Remote:        s.site.Adopter != nil,
+		Remote:        s.site.Adopter != nil, // Only Kubernetes has an Adopter, and its workers run on other machines.
 		HostMiB:       hostMiB,
 		NoPrewarm:     !c.PrewarmModels,
 		Loop:          l,

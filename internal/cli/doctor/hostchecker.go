@@ -50,20 +50,20 @@ type proc struct {
 }
 
 func newHostChecker(ctx context.Context, o Options) *hostChecker {
-	e := &hostChecker{ctx: ctx, opts: o}
-	e.moduleVersion = parseDriverVersion(e.readFile("proc/driver/nvidia/version"))
-	e.pciAddresses = e.nvidiaPCI()
-	e.credentials = parseCredentials(e.readFile("proc/self/status"))
-	e.procs = e.processes()
-	e.discoverGPUs()
+	hc := &hostChecker{ctx: ctx, opts: o}
+	hc.moduleVersion = parseDriverVersion(hc.readFile("proc/driver/nvidia/version"))
+	hc.pciAddresses = hc.nvidiaPCI()
+	hc.credentials = parseCredentials(hc.readFile("proc/self/status"))
+	hc.procs = hc.processes()
+	hc.discoverGPUs()
 	if o.Data != "" {
-		e.diskInfo, e.diskErr = o.System.Disk(o.Data)
+		hc.diskInfo, hc.diskErr = o.System.Disk(o.Data)
 	}
-	e.serverErr = errNoServer
+	hc.serverErr = errNoServer
 	if o.Server != nil {
-		e.serverURL, e.serverErr = o.Server(ctx)
+		hc.serverURL, hc.serverErr = o.Server(ctx)
 	}
-	return e
+	return hc
 }
 
 // discoverGPUs queries NVML, and falls back to nvidia-smi and then to /proc/driver/nvidia.
@@ -194,23 +194,24 @@ func onOff(s string) string {
 }
 
 // parseCredentials reads /proc/self/status.
-func parseCredentials(s string) (st credentials) {
-	st.uid = -1
-	for line := range strings.Lines(s) {
+func parseCredentials(status string) (creds credentials) {
+	creds.uid = -1
+	for line := range strings.Lines(status) {
 		f := strings.Fields(line)
 		if len(f) < 2 {
 			continue
 		}
 		switch f[0] {
 		case "Uid:":
-			if n, err := strconv.Atoi(f[min(2, len(f)-1)]); err == nil { // the effective UID
-				st.uid = n
+			// The line is "Uid: REAL EFFECTIVE SAVED FS". Take the effective UID, or the only one.
+			if n, err := strconv.Atoi(f[min(2, len(f)-1)]); err == nil {
+				creds.uid = n
 			}
 		case "CapEff:":
-			st.caps, _ = strconv.ParseUint(f[1], 16, 64)
+			creds.caps, _ = strconv.ParseUint(f[1], 16, 64)
 		}
 	}
-	return st
+	return creds
 }
 
 // processes finds MPS daemons, Fabric Manager, and every process that has an NVIDIA device open.

@@ -28,7 +28,7 @@ func explainElastic(t apitype.Task) (out []string) {
 	return out
 }
 
-// Explanation returns the sentences that show prints below a task's reason.
+// Explanation returns the sentences that gpupool show prints below a task's reason.
 func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 	addLine := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	t := x.Task
@@ -134,7 +134,7 @@ func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
 	switch {
 	case t.ExpectedStart == nil && !ineligible:
 		addLine("expected start: unknown")
-	case t.ExpectedStart == nil:
+	case t.ExpectedStart == nil: // The previous line has said that it is not eligible.
 	case t.ExpectedStartLate == nil:
 		addLine("expected start: about %s, based on time limits and earlier runs", Clock(*t.ExpectedStart, now))
 	default:

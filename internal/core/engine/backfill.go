@@ -33,8 +33,8 @@ type backfill struct {
 const (
 	// reviewInterval is the minimum time before a reservation is recomputed.
 	reviewInterval = 5 * time.Minute
-	// reserveHorizon is how far ahead GPUs are reserved, since they may idle until then. For a task
-	// that has waited longer, the horizon is a quarter of its waiting time, up to starvingAfter.
+	// reserveHorizon is how far ahead GPUs are reserved, since they may idle until then. Once a task has waited four
+	// times this long, its horizon is a quarter of its waiting time, until it has waited for starvingAfter.
 	reserveHorizon = time.Hour
 	// starvingAfter is the waiting time after which the horizon is twice the waiting time, and a reservation moves to
 	// whichever GPUs become free. That idles many GPUs, but shortens the longest waits.
@@ -125,8 +125,8 @@ func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
 		return
 	}
 
-	// If r is t's own reservation, it was not renewed. own is then r itself, so the first condition holds and r is
-	// cancelled.
+	// If r belongs to t, it was not renewed, or it would be in force. own is then r, which conflicts with itself and so
+	// is cancelled.
 	own := t.reservation()
 	if own != nil && r.conflictsWith(own.Parts) || // t has reserved some of r's resources.
 		started && r.conflictsWith(t.lease.heldParts()) { // t has started on some of them.
@@ -142,8 +142,8 @@ func (bf *backfill) canStarve(p *pool, t *Task) bool {
 	return r.GPUs*r.MemberCount() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.CanBeStarved(p.Name, r)
 }
 
-// anyBlockingLease reports whether predicate holds for any lease on the GPUs of parts that t must wait for. Leases that
-// are closing, or that t may preempt because they backfilled its reservation, are ignored.
+// anyBlockingLease reports whether predicate holds for any lease (a task's allocation) on the GPUs of parts. It ignores
+// the leases that do not block t: those that are closing, and those that backfilled t's reservation, which t may preempt.
 func (bf *backfill) anyBlockingLease(t *Task, parts []work.Part, predicate func(*Lease) bool) bool {
 	matches := func(l *Lease) bool { return !l.Closing && !l.backfills(t) && predicate(l) }
 	return anyGPU(parts, func(g int) bool { return slices.ContainsFunc(bf.leasesOnGPU(g), matches) })
@@ -160,7 +160,7 @@ func (bf *backfill) stillValid(r *Reservation) bool {
 	lost := func(g int) bool {
 		return bf.cluster.GPUs[g].Reserved || // r is suspended, so something else is withholding the GPU.
 			!bf.cluster.Usable(g) ||
-			slices.Contains(forbidden, g) // A parked task has lent it, and r's task may not borrow it.
+			slices.Contains(forbidden, g) // A parked (suspended) task has lent it, and r's task may not borrow it.
 	}
 	return bf.now < r.reviewAt() && !anyGPU(r.Parts, lost)
 }

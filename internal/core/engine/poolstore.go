@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// poolStore owns the pools: their configuration and modes, queues, reservations, and the lists of
-// idle and resizable tasks.
+// poolStore owns the pools: their configuration, modes (whether GPUs are sliced), queues, reservations, and the lists of
+// idle and resizable tasks. A Step is the engine's handling of one event, and a part is one gang member's resources.
 type poolStore struct {
 	*env
 	quota     *quota.Ledger
@@ -75,7 +75,7 @@ func (ps *poolStore) applyPool(p work.Pool) {
 }
 
 // applyMode overrides the mode of a pool, or of one tenant in it. A pool-wide override clears the per-tenant ones.
-// Parked tasks stay parked.
+// An empty f.Mode removes the override. Parked tasks (suspended, with their GPUs lent) stay parked.
 func (ps *poolStore) applyMode(f ModeSet) {
 	p := ps.byName[f.Pool]
 	defer ps.rebuildQueue(p)
@@ -92,7 +92,7 @@ func (ps *poolStore) applyMode(f ModeSet) {
 	p.Override = f.Mode
 	p.TenantModes = nil
 	p.ModeHistory.Change = &ModeChange{ps.now, f.By, f.Reason, f.Log}
-	if f.By == ByThrashGuard {
+	if f.By == ByThrashGuard { // The pool was thrashing, and has fallen back to static mode.
 		p.ModeHistory.Fallbacks++
 	}
 }
@@ -138,7 +138,7 @@ func (ps *poolStore) charge(t *Task, part work.Part, sign int) {
 	}
 	p.shares.Refresh(ps.now, t.Spec.Tenant)
 	switch {
-	case t.pool != p:
+	case t.pool != p: // t borrows a host of another pool.
 		p.borrowers += sign
 		p.lentMilli += sign * part.Milli()
 	case !t.Spec.Class.LatencySensitive():
@@ -222,7 +222,7 @@ func (ps *poolStore) applyReservationSet(f ReservationSet) {
 		Uncertain:      f.Uncertain,
 	}
 
-	for _, p := range ps.all { // needed for journal replay; a live scheduling pass has already suspended them
+	for _, p := range ps.all { // Suspend overlapping reservations, for journal replay. A live pass has done so already.
 		for _, o := range p.Reservations {
 			if o.overlaps(r.Parts) {
 				ps.suspendReservation(o)
@@ -236,7 +236,7 @@ func (ps *poolStore) applyReservationSet(f ReservationSet) {
 	ps.deadlines.setReservationTimers(r)
 }
 
-// quotaVictims counts the victims that are not borrowers from another pool.
+// quotaVictims counts the tasks that are preempted to reclaim quota. Borrowers from another pool do not count.
 func (ps *poolStore) quotaVictims(f ReservationSet) (n int) {
 	for _, id := range f.ReclaimVictims {
 		if v := ps.tasks[id]; v.lease != nil && !ps.borrows(v.lease) {

@@ -12,16 +12,18 @@ import (
 // A victim is a lease: the allocation of a running task, identified by a work.Owner. The search first frees GPU
 // capacity, and then adds victims until the host has enough CPU and memory too.
 //
-// x.candidates describes each lease that cacheCandidate has seen; any other lease reads as not preemptible. If a
+// sr.candidates describes each lease that cacheCandidate has seen; any other lease reads as not preemptible. If a
 // candidate's ShrinkTo is set, it would keep that smaller allocation instead of leaving.
 
 // cheapestInGroup finds the cheapest victims for one member among a host's GPUs of one model.
 func (sr *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
-	if q.Request.GPUs > 0 {
+	if q.Request.GPUs > 0 { // The request is for whole GPUs.
 		if best, ok = sr.freeGPUsKnapsack(group, q.Request.GPUs); !ok {
 			best, ok = sr.freeGPUsGreedy(group, q.Request.GPUs)
 		}
 	} else {
+		// A fit is one way to serve a fractional request: a MIG profile or, if fit.Profile is -1, a share of a GPU
+		// under MPS or time-slicing. Try each fit on each GPU.
 		for _, fit := range q.Request.FractionalFits(group.Model.Model) {
 			for _, n := range group.GPUs {
 				for _, victims := range sr.victimSetsOnGPU(group, sr.cluster.GPUs[n], fit, q.Tenant) {
@@ -277,9 +279,9 @@ func (sr *search) addForHostResources(h *placement.Host, set victimSet, r work.R
 	cpu, mem := h.FreeCPUMilli-r.CPUMilli, h.FreeMemMiB-r.MemMiB
 	enough := func() bool { return (r.CPUMilli == 0 || cpu >= 0) && (r.MemMiB == 0 || mem >= 0) }
 	addFreed := func(o work.Owner) {
-		k := sr.candidates[o]
-		for _, part := range k.Parts {
-			if part.Host == h.Number && k.ShrinkTo == nil {
+		candidate := sr.candidates[o]
+		for _, part := range candidate.Parts {
+			if part.Host == h.Number && candidate.ShrinkTo == nil {
 				cpu += part.CPUMilli
 				mem += part.MemMiB
 			}

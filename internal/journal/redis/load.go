@@ -22,6 +22,10 @@ const (
 	chunkTTL      = 10 * time.Minute // uncommitted chunks expire after this time
 )
 
+// The journal's records are a Redis stream, and its snapshot is a Redis hash of numbered chunks. Lua scripts do the
+// writes. Each takes t.holder, which identifies this server's term as the leader, so that Redis can reject a deposed
+// leader. reply[0] is a script's status: "ok", or a reason for refusing, such as "sequence" for a wrong sequence number.
+
 // Snapshot implements journal.Journal. It uploads the state in chunks under a new key. One script then makes that
 // key the current snapshot, and deletes the old snapshot and the records up to seq.
 func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error {
@@ -248,17 +252,17 @@ func (j *Journal) readSnapshot(ctx context.Context, m metadata) ([]byte, error) 
 		return nil, j.translate("read", err)
 	}
 	var state []byte
-	for pos := uint64(0); pos < m.snapChunks; pos += chunksPerRead {
+	for first := uint64(0); first < m.snapChunks; first += chunksPerRead {
 		var names []string
-		for n := pos; n < min(pos+chunksPerRead, m.snapChunks); n++ {
+		for n := first; n < min(first+chunksPerRead, m.snapChunks); n++ {
 			names = append(names, strconv.FormatUint(n, 10))
 		}
 		chunks, err := node.HMGet(ctx, m.snapKey, names...).Result()
 		if err != nil {
 			return nil, j.translate("read", err)
 		}
-		for _, p := range chunks {
-			text, _ := p.(string) // A missing chunk fails the checksum.
+		for _, chunk := range chunks {
+			text, _ := chunk.(string) // A missing chunk fails the checksum.
 			state = append(state, text...)
 		}
 	}

@@ -12,15 +12,15 @@ import (
 
 // Page renders the runs and the targets. If wide is set, it adds more columns.
 func (r *QueueResult) Page(wide bool) htmlreport.Page {
-	p := htmlreport.Page{Title: "Waiting under six policies", Notes: r.Notes}
-	s := htmlreport.Section{Title: "gpupool beside its targets", Head: []string{"trace", "demand", "GPUs"}}
+	page := htmlreport.Page{Title: "Waiting under six policies", Notes: r.Notes}
+	summary := htmlreport.Section{Title: "gpupool beside its targets", Head: []string{"trace", "demand", "GPUs"}}
 	goals := queueGoals()
 	wanted := []string{"wanted", "", ""}
 	for i := range goals {
-		s.Head = append(s.Head, goals[i].head)
+		summary.Head = append(summary.Head, goals[i].head)
 		wanted = append(wanted, goals[i].describe(goals[i].format))
 	}
-	s.Rows = append(s.Rows, wanted)
+	summary.Rows = append(summary.Rows, wanted)
 
 	total := 0
 	var missed, orderingGains []string
@@ -35,28 +35,29 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 			}
 			row = append(row, cell)
 		}
-		s.Rows = append(s.Rows, row)
+		summary.Rows = append(summary.Rows, row)
 		missed = append(missed, run.misses()...)
 		// fifo-backfill differs from gpupool only in queue order, so this reduction in mean wait is due to the order.
 		if x := run.MeanBelowBackfill; x != nil {
 			orderingGains = append(orderingGains, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.TargetLoad, 100*(*x)))
 		}
-		total += len(run.MetByTarget) // This counts the missed targets too.
-		p.Sections = append(p.Sections, run.section(wide))
+		total += len(run.MetByTarget) // It has an entry for each measured target, whether met or missed.
+		page.Sections = append(page.Sections, run.section(wide))
 		if run.Fairness != nil {
-			p.Sections = append(p.Sections, run.Fairness.section(run))
+			page.Sections = append(page.Sections, run.Fairness.section(run))
 		}
 	}
 
-	s.Conclusions = append([]string{fmt.Sprintf("targets met: %d of %d", total-len(missed), total)}, missed...)
+	summary.Conclusions = append([]string{fmt.Sprintf("targets met: %d of %d", total-len(missed), total)}, missed...)
 	if len(orderingGains) > 0 {
-		s.Conclusions = append(s.Conclusions, "gain from ordering alone, as mean wait below fifo-backfill (negative is worse):")
+		summary.Conclusions = append(summary.Conclusions,
+			"gain from ordering alone, as mean wait below fifo-backfill (negative is worse):")
 		for chunk := range slices.Chunk(orderingGains, 3) {
-			s.Conclusions = append(s.Conclusions, "  "+strings.Join(chunk, ", "))
+			summary.Conclusions = append(summary.Conclusions, "  "+strings.Join(chunk, ", "))
 		}
 	}
-	p.Sections = append(p.Sections, s)
-	return p
+	page.Sections = append(page.Sections, summary)
+	return page
 }
 
 // section shows one trace at one demand, with a row for each policy. "its p99" is the p99 slowdown, "mean to end" is

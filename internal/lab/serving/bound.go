@@ -6,10 +6,12 @@ import (
 	"time"
 )
 
-// MinGPUs returns a lower bound on the GPUs with which any policy delivers every token on time. Switching is free, and
-// overlapping requests to one model are assumed to batch perfectly, so only non-overlapping requests are charged. If
-// o.GoodputGoal is set, only that fraction of requests must meet the SLOs, so the longest requests beyond it are
-// dropped.
+// MinGPUs returns a lower bound on the GPUs with which any policy delivers every token on time. It assumes the best case:
+//
+//   - Swapping models takes no time.
+//   - Overlapping requests to one model, or to its LoRA adapters, batch perfectly. So each model is charged only for
+//     its most expensive set of requests that do not overlap.
+//   - If o.GoodputGoal is set, the most expensive requests may go unserved: with a goal of 0.9, the top 10 %.
 func MinGPUs(t *Traffic, o Objectives) int {
 	var gpuTimes []time.Duration
 	type span struct{ from, to, gpuTime time.Duration }
@@ -27,7 +29,7 @@ func MinGPUs(t *Traffic, o Objectives) int {
 		end = max(end, x.to)
 		gpuTimes = append(gpuTimes, x.gpuTime)
 	}
-	sum := time.Duration(0)
+	totalGPUTime := time.Duration(0)
 	for _, list := range spansByModel {
 		// Weighted interval scheduling finds the heaviest set of disjoint spans.
 		slices.SortFunc(list, func(a, b span) int { return int(a.to - b.to) })
@@ -43,19 +45,20 @@ func MinGPUs(t *Traffic, o Objectives) int {
 			})
 			best[i+1] = max(best[i], best[before]+x.gpuTime)
 		}
-		sum += best[len(list)]
+		totalGPUTime += best[len(list)]
 	}
 	slices.Sort(gpuTimes)
 	if o.GoodputGoal > 0 {
 		for _, x := range gpuTimes[int(o.GoodputGoal*float64(len(gpuTimes))):] {
-			sum -= x
+			totalGPUTime -= x
 		}
 	}
 	// The GPU time divided by the length of the run is the mean number of busy GPUs.
-	return max(1, int(math.Ceil(float64(sum)/float64(end-t.From))))
+	return max(1, int(math.Ceil(float64(totalGPUTime)/float64(end-t.From))))
 }
 
-// MaxAttainment returns an upper bound for Steady traffic on one GPU. It charges decode steps but no switches.
+// MaxAttainment returns an upper bound on the SLO attainment of one GPU under Steady traffic, which is one endless
+// request for each model. It charges decode steps but no model swaps.
 func MaxAttainment(t *Traffic, o Objectives) Score {
 	busy := 0.0 // the fraction of the GPU's time that all requests need to meet the inter-token latency SLO
 	for i := range t.Requests {

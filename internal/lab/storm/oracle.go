@@ -97,7 +97,8 @@ func (w *world) checkFact(f engine.Fact) {
 			}
 		}
 	case engine.StateChanged:
-		wasQueued := w.oracle.queued[f.Task] // A queued task's old lease may be stranded on a lost host.
+		// Do not check a task that was queued already: a process of its old lease may be stranded on a lost host.
+		wasQueued := w.oracle.queued[f.Task]
 		w.oracle.queued[f.Task] = f.State == work.Queued
 		if !wasQueued && (f.State.Terminal() || f.State == work.Queued) {
 			w.checkTaskEnd(f)
@@ -177,12 +178,12 @@ func (w *world) checkTaskEnd(f engine.StateChanged) {
 }
 
 // checkAcknowledged checks that every acknowledged task exists until retention drops it, and that acknowledged
-// cancellations hold.
+// cancellations hold. Each client request puts a unique marker into its spec, which ties a task to its request.
 func (w *world) checkAcknowledged(e *engine.Engine) {
 	for _, id := range w.clients.tasks {
 		r := w.clients.byTask[id]
 		switch t := e.Task(id); {
-		case t == nil && w.oracle.purged[id]:
+		case t == nil && w.oracle.purged[id]: // Retention has dropped it.
 		case t == nil:
 			fail("lost", "task %d was acknowledged, and is not known", id)
 		case markerOf(t.Spec) != r.marker:

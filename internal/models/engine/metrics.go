@@ -77,8 +77,10 @@ func (c *Client) sumMetrics(ctx context.Context, names ...string) (int, error) {
 	return int(m.sum(names...)), err
 }
 
-// vllmUsage also reads the older names, which start with gpu_ and which some releases export beside the new ones.
-// The host cache is queried only for what the GPU lacked (v1/core/sched/scheduler.py), so only its hits are added.
+// vllmUsage reads the load of a vLLM engine. Older releases name the metrics gpu_*, and some export both names.
+//
+// The "external" prefix cache is in host memory. vLLM queries it only for the tokens that missed on the GPU
+// (v1/core/sched/scheduler.py). So its hits are added, but not its queries, which would count those tokens twice.
 func vllmUsage(ctx context.Context, c *Client) (Usage, error) {
 	gauges := []string{"vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"}
 	m, err := c.scrape(ctx, gauges...)

@@ -8,6 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// An engine is an inference server, such as vLLM, for one model. It is awake with its weights on a GPU, or asleep with
+// them in host memory. A worker is a task that holds GPUs and runs engines, and interchangeable workers form a class.
+
 // unload retires a model's engines, which stop once their requests have finished. The model is not
 // prewarmed until it is requested again.
 func (s *Scheduler) unload(m *model) {
@@ -36,6 +39,7 @@ func (s *Scheduler) Retiring(name string) bool {
 	return m != nil && slices.ContainsFunc(m.engines, func(e *engine) bool { return e.retired })
 }
 
+// refuseLoads rejects operators' queued commands to load a model. Inference requests stay queued.
 func (s *Scheduler) refuseLoads(m *model, reason work.Reason) {
 	for _, r := range slices.Clone(m.queue) {
 		if r.IsLoadCommand {
@@ -52,7 +56,8 @@ func (s *Scheduler) clearFailures(m *model) {
 	}
 }
 
-// expireIdle unloads the models whose TTL has passed. A start is allowed to complete first.
+// expireIdle unloads the models that have been unused for their TTL, and sets a timer for the other idle ones. An engine
+// that is still starting does not trigger the unload.
 func (s *Scheduler) expireIdle() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
@@ -102,7 +107,7 @@ func (s *Scheduler) IdleWorkers(now work.Time, minIdle time.Duration) []WorkerID
 	var all []*worker
 	for _, w := range s.workers {
 		switch {
-		case !w.schedulable() && w.inFlight == 0:
+		case !w.schedulable() && w.inFlight == 0: // It is draining, preempted or released, and has nothing left to finish.
 			return nil
 		case w.schedulable() && !w.busy() && !w.hasPinned() && w.lastUsed.Add(minIdle) <= now && !s.hasQueue(w.class):
 			all = append(all, w)

@@ -14,16 +14,17 @@ import (
 const (
 	pollEvery = time.Second
 
-	// After idlePolls polls without a change, an engine is polled only when its memory is measured. Rendering its
-	// metrics takes CPU time, which would also hide a stall, and wake-ups are most of what an idle worker costs.
+	// idlePolls is the number of polls without a change after which an engine is polled only when its memory is measured.
+	// There are two reasons. Rendering metrics takes CPU time, which makes a stalled engine look busy. And timer
+	// wake-ups are most of what an idle worker costs.
 	idlePolls = 4
 )
 
-// usageWatch follows the load of an engine while it is awake.
+// usageWatch follows the load of an engine while it is awake, that is, has its weights on a GPU.
 type usageWatch struct {
-	last      protocol.Usage
-	unchanged int // polls since then
-	polling   bool
+	last      protocol.Usage // the load that was last reported
+	unchanged int            // polls since then
+	polling   bool           // a poll is in flight
 }
 
 func (r *replica) reportsUsage() bool {
@@ -53,10 +54,13 @@ func (w *worker) pollUsage(r *replica, out io.Writer) {
 				Queries: u.PrefixQueries,
 				Hits:    u.PrefixHits,
 			}
-			// Report a new value, unless the engine changed state (generation) during the poll. That also resets
-			// unchanged.
-			if err == nil && r.generation == generation && latest != r.load.last && json.NewEncoder(out).Encode(latest) == nil {
-				r.load = usageWatch{last: latest}
+			if err != nil ||
+				r.generation != generation || // The engine changed state during the poll.
+				latest == r.load.last {
+				return
+			}
+			if json.NewEncoder(out).Encode(latest) == nil {
+				r.load = usageWatch{last: latest} // This resets the count of unchanged polls.
 			}
 		})
 	}()

@@ -20,12 +20,12 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := callerFrom(r.Context())
 		recorderOf(r.Context()).operation = inferenceOp
-		// An inference key ranks below the tenant role that the rule requires, but calling models is its purpose.
+		// The rule requires the tenant role. An inference key has a lower role, but is exempt: it exists to call models.
 		if err := ruleOf(inferenceOp).permits(c, true /* writes */); err != nil && c.Role != work.RoleInference {
 			writeError(w, err)
 			return
 		}
-		if wrapped, ok := w.(*modelErrorWriter); ok { // An engine's own problem documents pass unchanged.
+		if wrapped, ok := w.(*modelErrorWriter); ok { // Unwrap it, so that an engine's own errors are not rewritten.
 			w = wrapped.ResponseWriter
 		}
 		serve(s.cfg.Models.Gateway, w, r, s.gatewayCaller(c))

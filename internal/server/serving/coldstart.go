@@ -13,10 +13,10 @@ import (
 func (s *Serving) Warnings() (warnings []string) {
 	all, _ := s.resolveAll(s.storedModels())
 	var pools []string
-	for _, d := range all {
-		if !slices.Contains(pools, d.Class.Pool) {
-			pools = append(pools, d.Class.Pool)
-			warnings = append(warnings, s.coldStartWarnings(d.Class.Pool, all)...)
+	for _, model := range all {
+		if !slices.Contains(pools, model.Class.Pool) {
+			pools = append(pools, model.Class.Pool)
+			warnings = append(warnings, s.coldStartWarnings(model.Class.Pool, all)...)
 		}
 	}
 	return warnings
@@ -25,36 +25,36 @@ func (s *Serving) Warnings() (warnings []string) {
 // coldStartWarnings checks whether all models of a pool can keep an engine running, given all its GPUs. A sleeping
 // engine needs host memory for its weights, and still holds a small fixed amount of GPU memory.
 func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings []string) {
-	milli, _, availableHostMiB := s.Loop.Capacity(pool)
-	gpus := int64(milli / 1000)
+	gpuMilli, _, availableHostMiB := s.Loop.Capacity(pool)
+	gpus := int64(gpuMilli / 1000)
 	var neededHostMiB, shards, leastFreeMiB int64
 	var awakeGPUs float64        // the GPUs needed to have all models awake at once
 	var tightest *resolvedModel  // the model that leaves the least GPU memory (leastFreeMiB) when awake
 	counted := map[string]bool{} // Models that differ only in their weights (a family) share one engine.
-	for _, d := range all {
-		if d.Class.Pool != pool ||
-			!d.Memory.CanSleep ||
-			d.Memory.BaseMiB() == 0 || // its size is unknown
-			d.largestDevice.sliceMiB == 0 || // no suitable GPU is known
-			counted[cmp.Or(d.Family, d.Name)] {
+	for _, model := range all {
+		if model.Class.Pool != pool ||
+			!model.Memory.CanSleep ||
+			model.Memory.BaseMiB() == 0 || // its size is unknown
+			model.largestDevice.sliceMiB == 0 || // no suitable GPU is known
+			counted[cmp.Or(model.Family, model.Name)] {
 			continue
 		}
-		counted[cmp.Or(d.Family, d.Name)] = true
-		size := d.largestDevice.size(d.Memory)
-		gpusPerReplica := int64(max(d.Memory.Devices, 1))
-		usable := cost.Usable(d.largestDevice.totalMiB)
+		counted[cmp.Or(model.Family, model.Name)] = true
+		size := model.largestDevice.size(model.Memory)
+		gpusPerReplica := int64(max(model.Memory.Devices, 1))
+		usable := cost.Usable(model.largestDevice.totalMiB)
 		neededHostMiB += size.HostMiB
 		shards += gpusPerReplica
 		awakeGPUs += float64(gpusPerReplica*size.AwakeMiB) / float64(usable)
 		if free := usable - size.AwakeMiB; tightest == nil || free < leastFreeMiB {
-			tightest, leastFreeMiB = d, free
+			tightest, leastFreeMiB = model, free
 		}
 	}
 	if gpus == 0 || awakeGPUs <= float64(gpus) { // No model has to sleep.
 		return nil
 	}
 
-	availableHostMiB = cmp.Or(s.HostMiB, availableHostMiB)
+	availableHostMiB = cmp.Or(s.HostMiB, availableHostMiB) // A configured amount overrides what the hosts report.
 	if availableHostMiB > 0 && neededHostMiB > availableHostMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: the models of pool %s need %s of host memory to "+
 			"sleep, and it has %s. Add host memory or GPUs, or use quantised weights (--fp8)",

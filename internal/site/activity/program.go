@@ -96,14 +96,14 @@ func (p *program) sampleUse(now time.Time, s *sockets) bool {
 	}
 
 	for _, r := range p.traffic.update(now, s.tcp, p.holders, false /* parked */) {
-		use := hasBaseline && p.polls.isUserActivity(now, r)
-		if !use {
+		fromUser := hasBaseline && p.polls.isUserActivity(now, r)
+		if !fromUser {
 			r.conn.pendingSince = time.Time{} // An unanswered poll must not count as use.
 		}
-		if use && r.bytesPerSegment >= minBrowserSize {
+		if fromUser && r.bytesPerSegment >= minBrowserSize { // A request this large is taken to be a browser's.
 			p.lastBrowserUse = now
 		}
-		used = used || use
+		used = used || fromUser
 		p.polls.record(now, r, false /* wakes */)
 	}
 
@@ -255,10 +255,10 @@ func (p *program) restore(ctx context.Context, now time.Time) {
 	if !p.scan() || errors.Is(err, fs.ErrNotExist) && slices.ContainsFunc(p.pids, running) {
 		return
 	}
-	var s parkedState
-	if json.Unmarshal(b, &s) == nil && !slices.Contains(s.Polls, nil) { // Otherwise the polls are learned again.
-		p.polls = s.Polls
-		p.polls.postpone(now.Sub(s.At))
+	var saved parkedState
+	if json.Unmarshal(b, &saved) == nil && !slices.Contains(saved.Polls, nil) { // Otherwise the polls are learned again.
+		p.polls = saved.Polls
+		p.polls.postpone(now.Sub(saved.At))
 	}
 	p.parkedAt = now
 	p.freeze(ctx)

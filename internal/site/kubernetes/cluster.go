@@ -4,10 +4,14 @@
 //
 // GPUs are scheduled as the cluster offers them, whole or as MIG instances, by count per node. kube-scheduler counts
 // them, and the device plugin chooses which ones a pod gets. With DRA, gpupool can choose them itself
-// (podctl/claims.go). All pods and volumes are watched, since any pod may use GPUs, CPU or memory, and a few kilobytes
-// are cached for each. API calls grow with the pods that start and end, not with those that run. A change in a node's
-// unmanaged pods costs one journal record, at most every 5 s. When nodes change, the eligible nodes of about 100 queued
-// tasks per second are recomputed.
+// (podctl/claims.go).
+//
+// The costs are:
+//
+//   - All pods and volumes are watched, since any pod may use GPUs, CPU or memory. A few kilobytes are cached for each.
+//   - API calls grow with the pods that start and end, not with those that run.
+//   - A change in a node's unmanaged pods costs one journal record, at most every 5 s.
+//   - When nodes change, the eligible nodes of about 100 queued tasks per second are recomputed.
 package kubernetes
 
 import (
@@ -147,7 +151,7 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 	draErr := c.checkListable(syncCtx, a.DRA, "resourceslices")
 	c.withoutDRA = kubeapi.StatusCode(draErr) == http.StatusNotFound
 	if draErr == nil && c.canList(syncCtx, a.DRA, "resourceclaims") { // With only one of them, devices would be assigned twice.
-		// Slices sync before their nodes, and claims after their pods.
+		// The informers sync one by one, in order. Put ResourceSlices before nodes, and ResourceClaims after pods.
 		informers = slices.Insert(informers, 0, newInformer(a.DRA, "resourceslices", &resourcev1.ResourceSlice{}, inv.UpdateResourceSlice))
 		informers = append(informers, newInformer(a.DRA, "resourceclaims", &resourcev1.ResourceClaim{}, inv.UpdateResourceClaim))
 	}
@@ -204,7 +208,7 @@ func (c *Cluster) checkListable(ctx context.Context, client *rest.RESTClient, re
 			err = list(client, resource)
 		}
 		if kubeapi.HasStatus(err, http.StatusForbidden, http.StatusNotFound) {
-			unlistable, err = err, nil
+			unlistable, err = err, nil // The answer is final, so stop retrying.
 		}
 		return err
 	})

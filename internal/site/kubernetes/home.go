@@ -66,6 +66,7 @@ func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 	container.Image = cmp.Or(c.opts.Image, homeImage)
 	container.Command = nil
 	container.WorkingDir = ""
+	// The task's environment is in the packed spec. Keep only the marker that the submitter reads this pod's output.
 	container.Env = slices.DeleteFunc(container.Env, func(v corev1.EnvVar) bool { return !podio.IsForeground(v) })
 	for _, word := range c.opts.SharedHome.chrootCommand(startScript) {
 		container.Command = append(container.Command, podinfo.EscapeVariables(word))
@@ -108,8 +109,8 @@ func (c *Cluster) deleteSecret(ctx context.Context, p *corev1.Pod) error {
 		return nil
 	}
 	err := c.api.Delete().Namespace(p.Namespace).Resource("secrets").Name(p.Name).Do(ctx).Error()
-	// A Secret that the server may not delete is garbage-collected with its pod. That is an error only for a
-	// shared-home pod.
+	// Ignore a missing permission, because the Secret is garbage-collected with its pod. For a shared-home pod,
+	// however, report it.
 	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) && p.Annotations[podinfo.AnnotationSharedHome] == "" {
 		return nil
 	}

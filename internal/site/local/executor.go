@@ -25,9 +25,11 @@ type Runner interface {
 	Status(id runner.ID) (runner.Status, error)
 }
 
-// Executor executes the scheduling engine's requests (work.Command) against a GPU driver and a runner. An owner is one
-// member of a task in one allocation, its slices are its GPUs or GPU fractions, and a program is a command that runs on
-// them: number 0 is the task's own, and the others are auxiliary.
+// Executor executes the scheduling engine's requests (work.Command) against a GPU driver and a runner.
+//
+//   - An owner is one gang member of a task in one allocation. The epoch numbers the task's allocations.
+//   - An owner's slices are its GPUs or GPU fractions.
+//   - A program is a command that runs on those slices. Number 0 is the task's own, and the others are auxiliary.
 //
 // A request's Owner identifies the program, and its SlicesOwner the slices that the program uses now. For example, a
 // program that starts at epoch 1, is suspended, and resumes on new slices at epoch 2 keeps the Owner of epoch 1, and
@@ -108,7 +110,7 @@ func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, 
 }
 
 // noteSignal records that a program is about to get its stop signal, unless it has already exited with a known
-// status.
+// status. ExitOf uses that record to tell a program that ended by itself from one that was stopped.
 func (e *Executor) noteSignal(id runner.ID) {
 	if st, err := e.Programs.Status(id); err == nil && st.Exit != nil && st.Exit.LostReason == "" {
 		return
@@ -198,7 +200,7 @@ func (e *Executor) stopAuxiliaries(ctx context.Context, o work.Owner) error {
 				Msg:  fmt.Sprintf("program %s may still run on the slices of %s: end it first", id, o),
 			}
 		}
-		if err := e.Programs.Stop(ctx, id, 0, ""); err != nil {
+		if err := e.Programs.Stop(ctx, id, 0 /* grace */, "" /* signal */); err != nil {
 			return err
 		}
 	}
@@ -213,22 +215,22 @@ func (e *Executor) stopAuxiliaries(ctx context.Context, o work.Owner) error {
 
 // start starts a program with the device nodes, mounts and variables that its slices require.
 func (e *Executor) start(ctx context.Context, req work.Command) error {
-	s := specOf(req)
+	spec := specOf(req)
 	if len(req.Slices) > 0 {
-		a, err := e.GPUs.Access(ctx, req.Host, req.SlicesOwner)
+		access, err := e.GPUs.Access(ctx, req.Host, req.SlicesOwner)
 		if err != nil {
-			return e.errUnlessStarted(ctx, s.ID, fmt.Errorf("cannot determine the task's devices: %w", err))
+			return e.errUnlessStarted(ctx, spec.ID, fmt.Errorf("cannot determine the task's devices: %w", err))
 		}
 		if !req.Spec.Request.CapsCompute() {
-			a.Env = program.Unsetenv(a.Env, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE")
+			access.Env = program.Unsetenv(access.Env, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE")
 		}
-		s.Env = append(slices.Clip(s.Env), a.Env...)
-		s.DeviceNodes = a.DeviceNodes
-		s.HostMounts = a.Mounts
-		s.GPUs = a.GPUs
-		s.MPS = a.MPS
+		spec.Env = append(slices.Clip(spec.Env), access.Env...)
+		spec.DeviceNodes = access.DeviceNodes
+		spec.HostMounts = access.Mounts
+		spec.GPUs = access.GPUs
+		spec.MPS = access.MPS
 	}
-	return e.Programs.Start(ctx, s)
+	return e.Programs.Start(ctx, spec)
 }
 
 // errUnlessStarted returns cause, or nil if the program was already started. The engine repeats a start whose

@@ -17,7 +17,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// streams holds both ends of a program's standard streams.
+// streams holds both ends of a program's standard streams. in, out and err are the ends that the shim, the program's
+// supervisor process, keeps.
 type streams struct {
 	programEnds [3]*os.File // its standard input (nil = /dev/null), output and error
 	terminal    bool        // all three are one terminal
@@ -28,18 +29,18 @@ type streams struct {
 // newStreams creates pipes, or a terminal if size is not zero. If u is not nil, it becomes their owner, because the
 // program may reopen them as /dev/stderr or by the terminal's name.
 // For pipes, stdin says whether the program gets an input, and split whether standard error gets its own pipe.
-func newStreams(stdin, split bool, size work.Terminal, u *people.Account) (x *streams, err error) {
-	x = &streams{}
+func newStreams(stdin, split bool, size work.Terminal, u *people.Account) (s *streams, err error) {
+	s = &streams{}
 	if size != (work.Terminal{}) {
-		err = x.openTerminal(size, u)
+		err = s.openTerminal(size, u)
 	} else {
-		err = x.openPipes(stdin, split, u)
+		err = s.openPipes(stdin, split, u)
 	}
 	if err != nil {
-		x.closeProgramEnds()
-		x.close()
+		s.closeProgramEnds()
+		s.close()
 	}
-	return x, err
+	return s, err
 }
 
 func (s *streams) openPipes(stdin, split bool, u *people.Account) (err error) {
@@ -107,6 +108,7 @@ func (s *streams) attach(cmd *exec.Cmd) *exec.Cmd {
 	}
 	cmd.Stdout, cmd.Stderr = s.programEnds[1], s.programEnds[2]
 	if s.terminal {
+		// Start a new session, whose controlling terminal is descriptor 0. A session leader may not call setpgid.
 		a := cmd.SysProcAttr
 		a.Setpgid = false
 		a.Setsid = true

@@ -141,28 +141,28 @@ func (r *reader) openNext() (bool, error) {
 	if i < len(all)-1 && all[i].begin+all[i].size() <= r.offset { // The offset is in a gap of lost output, so skip to the next segment.
 		i++
 	}
-	p := all[i]
-	if r.file != nil && p.begin <= r.begin {
+	seg := all[i]
+	if r.file != nil && seg.begin <= r.begin {
 		return false, nil
 	}
-	file, err := os.Open(p.path)
+	file, err := os.Open(seg.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return true, nil // It has just been deleted, so let the caller try again.
 	}
 	if err != nil {
 		return false, err
 	}
-	if r.foreground {
+	if r.foreground { // The shared lock makes the writer wait for this reader.
 		_ = syscall.Flock(int(file.Fd()), syscall.LOCK_SH) // On error the writer does not wait, and lost output shows as a gap.
 	}
-	if p.begin > r.offset { // Let LastReadPosition reveal the gap even if the new segment is empty.
-		r.last = p.begin
+	if seg.begin > r.offset { // Let LastReadPosition reveal the gap even if the new segment is empty.
+		r.last = seg.begin
 	}
 	r.closeFiles()
-	r.stderrRanges, _ = os.Open(p.stderrRangesPath) // Without this file, everything is standard output.
+	r.stderrRanges, _ = os.Open(seg.stderrRangesPath) // Without this file, everything is standard output.
 	r.file = file
-	r.begin = p.begin
-	r.offset = max(r.offset, p.begin) // This skips what was deleted.
+	r.begin = seg.begin
+	r.offset = max(r.offset, seg.begin) // This skips what was deleted.
 	return true, nil
 }
 
@@ -178,11 +178,11 @@ func (r *reader) sameStream(n int) (int, bool) {
 	if i == count {
 		return n, false
 	}
-	m := r.readStderrRange(i)
-	if m.From <= r.offset {
-		return int(min(int64(n), m.To-r.offset)), true
+	stderr := r.readStderrRange(i)
+	if stderr.From <= r.offset {
+		return int(min(int64(n), stderr.To-r.offset)), true
 	}
-	return int(min(int64(n), m.From-r.offset)), false
+	return int(min(int64(n), stderr.From-r.offset)), false
 }
 
 func (r *reader) readStderrRange(i int) stderrRange {
@@ -196,8 +196,8 @@ func (r *reader) readStderrRange(i int) stderrRange {
 // tail returns the offset of the last lines of a log. It reads backwards, and only as far as it must.
 func tail(all []segment, lines int) (at int64, err error) {
 	foundEnd := false
-	for _, p := range slices.Backward(all) {
-		f, err := os.Open(p.path)
+	for _, seg := range slices.Backward(all) {
+		f, err := os.Open(seg.path)
 		if errors.Is(err, fs.ErrNotExist) {
 			break // It has just been deleted.
 		}
@@ -214,7 +214,7 @@ func tail(all []segment, lines int) (at int64, err error) {
 			from, lines, err = scanBack(f, end, lines)
 		}
 		_ = f.Close()
-		at = p.begin + from
+		at = seg.begin + from
 		if err != nil || lines == 0 {
 			return at, err
 		}

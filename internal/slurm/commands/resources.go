@@ -102,7 +102,8 @@ func (s *submission) requestLayout() (err error) {
 	return nil
 }
 
-// chooseLayout returns the layout on the fewest nodes that the options allow and that can hold the job.
+// chooseLayout returns the layout on the fewest nodes that the options allow and that can hold the job. If none fits a
+// node type, it returns the layout with the fewest nodes. request.Nodes is 0 if the job gave no node count.
 func (s *submission) chooseLayout(opts job.Options, memory job.Option) job.Layout {
 	request := s.job.Request
 	if listed, _ := hostlist.Expand(opts.Get("nodelist")); request.Nodes == 0 && len(listed) > 1 {

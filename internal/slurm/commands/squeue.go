@@ -16,12 +16,16 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
+// squeueOptions lists squeue's options, each as [LETTER,]NAME[|ALIAS]. The suffix = marks a required value, and =? an
+// optional one.
 const squeueOptions = `j,jobs|job=? u,user|users= me n,name= p,partition|partitions= A,account|accounts= q,qos= t,states|state=
 	w,nodelist|nodes= o,format= O,Format= l,long start h,noheader r,array S,sort= i,iterate= a,all local noconvert M,clusters|cluster=`
 
 // minJobAge is how long squeue --states=all shows a job after its end.
 const minJobAge = 5 * time.Minute
 
+// squeueFields lists the columns that squeue can print. Each has its letter in --format (0 for none), its name in
+// --Format, its header and its value.
 func squeueFields() []field[record] {
 	number := func(value func(record) int) func(record) string {
 		return func(j record) string { return strconv.Itoa(value(j)) }

@@ -65,7 +65,8 @@ func (r *Registry) Apply(f any) {
 	}
 }
 
-// SetLegacyTokens replaces a tenant's legacy tokens, which older releases stored as bare hashes.
+// SetLegacyTokens replaces a tenant's legacy tokens, which older releases stored as bare hashes. They are the
+// only tokens without a creation time.
 func (r *Registry) SetLegacyTokens(tenant string, hashes []string) {
 	maps.DeleteFunc(r.tokens, func(_ string, t work.Token) bool { return t.Tenant == tenant && t.Created == 0 })
 	for _, h := range hashes {

@@ -26,7 +26,8 @@ type Programs interface {
 	Dial(ctx context.Context, id runner.ID, port int) (net.Conn, error)
 }
 
-// Conn is the connection to one worker.
+// Conn is the connection to one worker, a task that runs inference engines. The protocol is JSON lines: desired states
+// go to the worker's standard input, and reports are read from its standard output, through the task's log.
 type Conn struct {
 	HTTP *http.Transport // to its engines
 
@@ -98,9 +99,10 @@ func (c *Conn) receive(ctx context.Context, handle func(protocol.Report)) {
 // again on each new connection, so nothing is lost if that report is further back.
 const tailBytes = 1 << 20
 
-// read follows reports from an offset in the output, or from the latest one if the offset is negative.
+// read follows reports from an offset in the output, or from the latest one if the offset is negative. It advances
+// *from, so that the next call continues where this one stopped.
 func (c *Conn) read(ctx context.Context, from *int64, handle func(protocol.Report)) (err error) {
-	reports := func(o runner.LogOptions, handle func(protocol.Report)) (int64, error) {
+	scanReports := func(o runner.LogOptions, handle func(protocol.Report)) (int64, error) {
 		return ScanLines(ctx, c.programs, c.id, o, func(line []byte, stderr bool) {
 			if r, ok := protocol.ParseReport(line); ok && !stderr {
 				handle(r)
@@ -111,7 +113,7 @@ func (c *Conn) read(ctx context.Context, from *int64, handle func(protocol.Repor
 	}
 	if *from < 0 {
 		var last *protocol.Report
-		end, err := reports(runner.LogOptions{TailBytes: tailBytes}, func(r protocol.Report) { last = &r })
+		end, err := scanReports(runner.LogOptions{TailBytes: tailBytes}, func(r protocol.Report) { last = &r })
 		if !errors.Is(err, io.EOF) {
 			return err
 		}
@@ -120,7 +122,7 @@ func (c *Conn) read(ctx context.Context, from *int64, handle func(protocol.Repor
 			handle(*last)
 		}
 	}
-	*from, err = reports(runner.LogOptions{Follow: true, From: *from}, handle)
+	*from, err = scanReports(runner.LogOptions{Follow: true, From: *from}, handle)
 	return err
 }
 
@@ -180,7 +182,8 @@ func (c *Conn) transmit(ctx context.Context) {
 				in = nil
 			}
 		}
-		line = slices.Concat([]byte("\n"), newest) // A pod's input can lose a line without an error.
+		// Unless a newer state arrives, repeat this one, because a pod's input can lose a line without an error.
+		line = slices.Concat([]byte("\n"), newest)
 		select {
 		case <-ctx.Done():
 		case w := <-c.pending:

@@ -56,8 +56,8 @@ func (d *Driver) capabilities(c *card, now time.Time) gpu.Capabilities {
 	return caps
 }
 
-// migMode returns the MIG mode of a GPU, and the reason why gpupool cannot change it, or "" if there is none. d.mu is
-// held.
+// migMode returns the MIG mode of a GPU, and the reason why gpupool cannot change it, or "" if there is none. The mode
+// is "" if the GPU's state is unknown, or its model has no MIG. d.mu is held.
 func (d *Driver) migMode(c *card, now time.Time) (gpu.MIGMode, string) {
 	if c.state == nil {
 		return "", ""
@@ -102,10 +102,12 @@ func (d *Driver) fixedInMIG(c *card, now time.Time) bool {
 	return mode == gpu.MIGOn && reason != ""
 }
 
-// limitToInstances fills in the capabilities of a GPU that cannot leave MIG mode. A smaller instance may serve a
-// whole-GPU request only if the machine has no whole GPU or full-size instance: waiting is better than running on a
-// seventh of a GPU. Likewise, since NCCL does not support MIG, full-size instances serve multi-GPU tasks only if fewer
-// than two GPUs can run without MIG. d.mu is held.
+// limitToInstances fills in the capabilities of a GPU that cannot leave MIG mode. d.mu is held.
+//
+//   - An instance that is smaller than its GPU serves a whole-GPU request only if the machine has no whole GPU or
+//     full-size instance. Waiting is better than running on a seventh of a GPU.
+//   - Full-size instances serve multi-GPU tasks only if fewer than two GPUs can run without MIG, because NCCL does not
+//     support MIG.
 func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time) {
 	caps.NoMPSReason = "MIG is on, so fractions are MIG instances"
 	if d.usesStaticLayout(c) {
@@ -117,7 +119,7 @@ func (d *Driver) limitToInstances(c *card, caps *gpu.Capabilities, now time.Time
 	undivided, fullSize := 0, 0
 	for _, other := range d.cards {
 		switch {
-		case other.absent || other.disabledReason != "":
+		case other.absent || other.disabledReason != "": // It cannot run tasks.
 		case !d.fixedInMIG(other, now):
 			undivided++
 		case d.hasFullSize(other):

@@ -106,8 +106,10 @@ func startedByUs(pid int) bool {
 }
 
 // ownerOfProcess returns the task, epoch and member for which gpupool started a process or its nearest such ancestor.
-// The epoch may be outdated: a task that was parked and resumed holds its slices under a later one. GPUPOOL_TASK takes
-// precedence over partVar, because tasks without GPUs and commands run under a lease either lack partVar or inherit it
+// The epoch numbers a task's allocations, and may be outdated: a task that was suspended and resumed has a later one.
+//
+// $GPUPOOL_TASK takes precedence over $GPUPOOL_PART (partVar), which can be missing or wrong. A task without GPUs lacks
+// it. A command that runs under a lease (an allocation held by an external program) either lacks it too, or inherits it
 // from the task that took the lease.
 func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 	for ; pid > 1; pid = parentPID(pid) {

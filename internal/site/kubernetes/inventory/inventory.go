@@ -176,7 +176,7 @@ func nodeOf(n *corev1.Node) *node {
 	}
 	whole, mig := gpusIn(n)
 	capabilities := podCapabilities()
-	if gfdLabelsOf(n, podinfo.ResourceGPU).replicas > 1 {
+	if gfdLabelsOf(n, podinfo.ResourceGPU).replicas > 1 { // The device plugin advertises each GPU several times.
 		h.Sharing = gpu.SharingReplicas
 		capabilities.NoMultiGPUReason = replicaNoMultiGPUReason
 	}
@@ -250,12 +250,12 @@ func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 	// one backwards, and subtract their unassigned devices until none are missing.
 	var busy []string
 	for _, g := range slices.Backward(n.host.GPUs) {
-		reason, poolChoosesDevices := deviceReasons[g.ID]
+		reason, judgedIndividually := deviceReasons[g.ID] // The map lists such a GPU even if it has no problem.
 		reason = cmp.Or(nodeReason, reason)
 		if reason != "" {
 			out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Reason: reason})
 		}
-		if reason != "" || poolChoosesDevices {
+		if reason != "" || judgedIndividually {
 			continue
 		}
 		if inv.isAssigned(g.ID) {
@@ -291,17 +291,17 @@ func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, reason st
 		}
 	}
 	var podReasons []string
-	for _, x := range inv.boundPods[n.Name] { // map order is irrelevant: sums, and the least text
-		if x.gpus == nil || inv.holdsDevices(x.owner, n.Name) {
+	for _, pod := range inv.boundPods[n.Name] { // map order is irrelevant: sums, and the least text
+		if pod.gpus == nil || inv.holdsDevices(pod.owner, n.Name) { // It has no GPUs, or the engine counts them already.
 			continue
 		}
-		for r, k := range x.gpus { // map order is irrelevant: sums
-			missing[r] += k
+		for r, count := range pod.gpus { // map order is irrelevant: sums
+			missing[r] += count
 		}
-		if x.owner == (work.Owner{}) {
-			podReasons = append(podReasons, "pod "+x.name+" uses it, and is not managed by gpupool")
+		if pod.owner == (work.Owner{}) {
+			podReasons = append(podReasons, "pod "+pod.name+" uses it, and is not managed by gpupool")
 		} else {
-			podReasons = append(podReasons, "pod "+x.name+" uses it, and was placed by kube-scheduler")
+			podReasons = append(podReasons, "pod "+pod.name+" uses it, and was placed by kube-scheduler")
 		}
 	}
 	if len(podReasons) > 0 {
@@ -310,12 +310,12 @@ func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, reason st
 	// Add the devices of ResourceClaims that neither the loop above nor the engine has counted. GPUs whose devices
 	// gpupool chooses are left to poolChosenGPUProblems.
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
-		a, p := inv.allocated[n.Name][name], inv.draPools[n.Name]
-		if p == nil || a.fromExtendedResource || inv.isAccounted(a, n.Name) {
+		claim, pool := inv.allocated[n.Name][name], inv.draPools[n.Name]
+		if pool == nil || claim.fromExtendedResource || inv.isAccounted(claim, n.Name) {
 			continue
 		}
-		for _, d := range a.devices {
-			if fp, known := p.footprints[d]; known && (!fp.poolChoosesDevices || n.rawDRANode == nil) {
+		for _, d := range claim.devices {
+			if fp, known := pool.footprints[d]; known && (!fp.poolChoosesDevices || n.rawDRANode == nil) {
 				missing[podinfo.ResourceGPU]++
 				reason = cmp.Or(reason, "the ResourceClaim "+name+" uses it, and belongs to no pod that gpupool has placed")
 			}

@@ -24,7 +24,9 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// RemoteJobs tracks the Jobs of this cluster that are dispatched to neighbours. Their local pods stay gated.
+// RemoteJobs tracks the Jobs of this cluster that are dispatched to neighbours. A dispatched Job runs as a copy in
+// the neighbour, while its local pods stay behind a scheduling gate. The local Job's LabelNeighbour names the neighbour,
+// so that a restarted server can find the copy.
 type RemoteJobs struct {
 	api          *kubeapi.Client
 	pods         *members.Table
@@ -107,8 +109,7 @@ func (r *RemoteJobs) IsDispatched(job types.UID) bool {
 	return r.dispatched[job] != nil
 }
 
-// Available returns the neighbours that are reachable, and have admitted every Job that was sent to
-// them.
+// Available returns the neighbours that are reachable, and have started all pods of every Job that was sent to them.
 func (r *RemoteJobs) Available() (all []Neighbour) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -180,7 +181,7 @@ func (r *RemoteJobs) gatedPodsOf(job types.UID) []*corev1.Pod {
 // sentence for kubectl describe.
 func (r *RemoteJobs) setStatus(ctx context.Context, j *batchv1.Job, conditionReason, message string) {
 	for _, p := range r.gatedPodsOf(j.UID) {
-		// kubectl already shows SchedulingGated for a gated pod.
+		// Leave the pod's own reason empty in place of SchedulingGated, which kubectl already shows for a gated pod.
 		reason := strings.TrimPrefix(conditionReason, corev1.PodReasonSchedulingGated)
 		scheduled := kubeapi.MergePatch{
 			"type":    corev1.PodScheduled,
