@@ -3,10 +3,10 @@ package apitype
 import "time"
 
 // RolloutSpec is the request to start a rollout, which changes the mode of pools or tenants one at a
-// time.
+// time. In dynamic mode a pool suspends idle tasks and lends their GPUs. Shadow mode is a dry run of that.
 //
-// Each is first measured in its old mode (the baseline), and then in the new one (the trial). If queue times or
-// failures rise by more than the limits below, the change is rolled back.
+// Each pool or tenant is first measured in its old mode (the baseline), and then in the new one (the trial). If queue
+// times or failures rise by more than the limits below, the change is rolled back.
 type RolloutSpec struct {
 	Pools           []string `json:"pools" minItems:"1" maxItems:"100" doc:"Pools to change, in this order; exactly one if tenants are named"`
 	Tenants         []string `json:"tenants,omitempty" maxItems:"1000" doc:"Tenants of the one pool to change, in this order"`
@@ -32,7 +32,8 @@ type Rollout struct {
 	Summary         []string      `json:"words" doc:"One line for the rollout, then one for each step"`
 }
 
-// RolloutStep is a pool, or a tenant of a pool, in a rollout.
+// RolloutStep is a pool, or a tenant of a pool, in a rollout. Its State is "kept" if the rollout was stopped at this
+// step without a rollback.
 type RolloutStep struct {
 	Pool     string   `json:"pool"`
 	Tenant   string   `json:"tenant,omitempty"`

@@ -51,7 +51,7 @@ func (w Worker) Run(ctx context.Context) (code int, err error) {
 	ctx = context.WithoutCancel(ctx) // SIGTERM starts a drain instead.
 	sigterm := make(chan os.Signal, 1)
 	signal.Notify(sigterm, syscall.SIGTERM)
-	g := newGCS(w.Address, authToken())
+	g := newGCS(w.Address, authToken()) // a client of the head's Global Control Service
 	if _, err := g.state(ctx); err != nil {
 		fmt.Fprintf(w.Log, "gpupool: the cluster has stopped, so this worker exits: %s\n", err)
 		return exitDone, nil
@@ -61,7 +61,9 @@ func (w Worker) Run(ctx context.Context) (code int, err error) {
 		return 0, err
 	}
 	defer dir.remove()
-	if !older(os.Getenv(versionVariable), "2.55") { // Older versions ignore --temp-dir, so they hold the lock until they join.
+	// newTempDir took a lock that keeps this user's other nodes from starting. Older versions of Ray ignore --temp-dir,
+	// and nodes that start together in one directory choose the same socket name, so they hold the lock until they join.
+	if !older(os.Getenv(versionVariable), "2.55") {
 		dir.releaseStartLock()
 	}
 	l := ownLease()
@@ -136,33 +138,33 @@ func (ns *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signa
 				return ns.exit("it is idle")
 			}
 		case <-tick.C:
-			s, err := ns.gcs.state(ctx)
+			state, err := ns.gcs.state(ctx)
 			switch {
 			case err == nil:
 				ns.lastContact = time.Now()
 			case time.Since(ns.lastContact) > headTimeout || ns.clusterEnded(ctx):
 				return ns.exit("the head is unreachable: " + err.Error())
 			}
-			n, found := s.node(ns.instance)
+			self, found := state.node(ns.instance)
 			if found && !ns.joined {
 				ns.joined = true
 				ns.dir.releaseStartLock()
 			}
-			releasable := found && n.status == idling && !s.neededForMinimum(n, ns.MinGPUs)
+			releasable := found && self.status == idling && !state.neededForMinimum(self, ns.MinGPUs)
 			switch {
-			case found && n.status == dead:
+			case found && self.status == dead:
 				return ns.exit("it is drained")
 			case !ns.drainDeadline.IsZero() && time.Now().After(ns.drainDeadline):
 				return ns.exit("its grace period is over")
 			case !ns.joined && time.Since(ns.startedAt) > startTimeout:
 				return 0, fmt.Errorf("ray has not joined its cluster within %s", startTimeout)
-			case releasable && n.idle > ns.IdleTimeout && ns.drainDeadline.IsZero():
-				ns.drainIfIdle(ctx, n)
+			case releasable && self.idle > ns.IdleTimeout && ns.drainDeadline.IsZero():
+				ns.drainIfIdle(ctx, self)
 			default: // A node that is starting or awaiting its first work reports itself busy.
-				ns.reportLoad(ctx, releasable && n.idle > idleSettleTime)
+				ns.reportLoad(ctx, releasable && self.idle > idleSettleTime)
 			}
 			// Every node fetches all nodes, so large clusters poll less.
-			tick.Reset(time.Second + time.Duration(len(s.nodes))*20*time.Millisecond)
+			tick.Reset(time.Second + time.Duration(len(state.nodes))*20*time.Millisecond)
 		}
 	}
 }
@@ -192,7 +194,7 @@ func (ns *nodeSupervisor) reportLoad(ctx context.Context, idle bool) {
 	ns.API.RenewLeases(ctx, []apitype.Held{ns.lease}) //nolint:errcheck // the report is repeated
 }
 
-// remainingGrace returns the time until the server kills this worker.
+// remainingGrace returns the time until the server kills this worker. It learns that from the reply to a lease renewal.
 func (ns *nodeSupervisor) remainingGrace(ctx context.Context) time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

@@ -191,7 +191,7 @@ func (a *app) cancelCmd() *cobra.Command {
 			return fmt.Sprintf("array %d has ended", t.Array)
 		case array:
 			return fmt.Sprintf("array %d is being cancelled", t.Array)
-		case t.Size > 1 && t.ID == t.Array:
+		case t.Size > 1 && t.ID == t.Array: // An array has the ID of its first task, so the user may have meant all of it.
 			return fmt.Sprintf("task %d %s; the other %d tasks of its array continue: --array cancels them all", t.ID, status, t.Size-1)
 		}
 		return fmt.Sprintf("task %d %s", t.ID, status)
@@ -199,7 +199,7 @@ func (a *app) cancelCmd() *cobra.Command {
 	c := &cobra.Command{Use: "cancel [TASK...]", Short: "Cancel tasks: SIGTERM, then SIGKILL after the grace period"}
 	c.Example = "  gpupool cancel 12 train\n  gpupool cancel --all"
 	c.Args = func(_ *cobra.Command, args []string) error {
-		if all == (len(args) > 0) {
+		if all == (len(args) > 0) { // Both were given, or neither.
 			return cmdenv.Usagef("expected tasks, or --all for all of yours")
 		}
 		return nil

@@ -49,8 +49,14 @@ func (m *model) handleKey(k tea.KeyPressMsg) tea.Cmd {
 // moveCursor handles a navigation key, and reports whether name was one.
 func (m *model) moveCursor(name string) bool {
 	c, page := &m.cursors[m.tab], m.visibleRows()
-	targets := map[string]int{"j": c.row + 1, "down": c.row + 1, "k": c.row - 1, "up": c.row - 1, "g": 0, "home": 0, "G": m.rows(), "end": m.rows(),
-		"pgdown": c.row + page, "space": c.row + page, "ctrl+f": c.row + page, "pgup": c.row - page, "ctrl+b": c.row - page}
+	targets := map[string]int{
+		"j": c.row + 1, "down": c.row + 1,
+		"k": c.row - 1, "up": c.row - 1,
+		"g": 0, "home": 0,
+		"G": m.rows(), "end": m.rows(),
+		"pgdown": c.row + page, "space": c.row + page, "ctrl+f": c.row + page,
+		"pgup": c.row - page, "ctrl+b": c.row - page,
+	}
 	row, ok := targets[name]
 	if ok {
 		c.moveTo(row, m.rows(), page)
@@ -148,7 +154,7 @@ func (m *model) openSelected() tea.Cmd {
 	case tasksTab:
 		return m.openTask(m.tasks[row].ID)
 	case eventsTab:
-		if id := m.events[len(m.events)-1-row].Task; id != 0 {
+		if id := m.events[len(m.events)-1-row].Task; id != 0 { // The table shows the newest event first.
 			return m.openTask(id)
 		}
 	case gpusTab:

@@ -9,6 +9,9 @@ import (
 )
 
 // deadlines derives timers from the state of tasks, leases and pools.
+//
+// Timers are never cancelled. A change of state just adds a new timer, and isCurrent discards those that no longer match
+// the state. A lease is a task's allocation. To park a task is to suspend it and lend its GPUs until it is woken.
 type deadlines struct {
 	*env
 }
@@ -56,14 +59,16 @@ func (dl *deadlines) setPoolTimers(p *pool) {
 // idle limit, or the end of its cooldown.
 func (dl *deadlines) setIdleTimers(t *Task) {
 	o := t.owner()
+	// The first is when the task has been idle for as long as it takes to park and wake it.
 	times := []work.Time{t.Utilisation.Since.Add(dl.parkCost(t).Total())}
 	if until := t.idleDeadline(); until > 0 {
 		times = append(times, until, until.Add(-warningLead(until.Sub(t.Utilisation.Since))))
 	}
 	if after := t.pool.Elastic.IdleTimeout[classOf(t)]; after > 0 {
+		// If the task's terminal was detached later, the timeout also runs from then.
 		times = append(times, t.Utilisation.Since.Add(after), t.detachedDeadline())
 	}
-	if t.LastMovedAt != 0 {
+	if t.LastMovedAt != 0 { // A move (a park, wake, resize or migration) starts a cooldown before the next one.
 		times = append(times, t.LastMovedAt.Add(t.cooldown()))
 	}
 	for _, at := range times {
@@ -76,9 +81,11 @@ func (dl *deadlines) setIdleTimers(t *Task) {
 // idleRecheck is how often an idle task is reconsidered while nothing can be done with it.
 const idleRecheck = time.Minute
 
+// recheckIdle sets a timer to reconsider an idle task, if its idle action or a deadline can still take its GPUs away.
 func (dl *deadlines) recheckIdle(t *Task) {
 	action := t.idleAction()
-	releasesGPUs := action == work.IdlePark || action == work.IdleStop || action == work.IdleYield
+	releasesGPUs := action == work.IdlePark || action == work.IdleStop ||
+		action == work.IdleYield // It is requeued when another task needs its GPUs.
 	if releasesGPUs || t.idleDeadline() > 0 || t.detachedDeadline() > 0 {
 		dl.timers.Add(dl.now.Add(idleRecheck), timer.Idle, t.owner())
 	}
@@ -94,7 +101,8 @@ func (dl *deadlines) setResizeTimer(p *pool) {
 	}
 }
 
-// setReservationTimers sets the timers for a reservation's review and for its start, when backfilled tasks must leave.
+// setReservationTimers sets the timers for a reservation's review, when it is recomputed, and for its start, when
+// backfilled tasks must leave.
 func (dl *deadlines) setReservationTimers(r *Reservation) {
 	dl.timers.Add(r.reviewAt(), timer.ReservationReview, work.Owner{Task: r.Task})
 	// Only a backfill reservation needs the second timer, and only if its start (At) comes before its review.
@@ -254,7 +262,7 @@ func (e *Engine) fire(t timer.Timer) {
 		e.quarantine.release(t.Owner.Member)
 	case timer.Booking:
 		e.bookingPolicy.review(e.bookings.Get(uint64(t.Owner.Task)))
-	case timer.RecoveryGraceEnd:
+	case timer.RecoveryGraceEnd: // Set the leases' timers again, because fireTimers dropped those that came due.
 		for _, t := range e.tasks { // map order is irrelevant: the timer heap sorts them
 			if t.lease != nil {
 				e.deadlines.setLeaseTimers(t.lease)

@@ -12,6 +12,10 @@ import (
 
 // This file holds the preemption rules that enforce guaranteed quotas, backfill reservations and priorities within a
 // tenant, regardless of how other tenants behave.
+//
+// The preemptor is the queued task that needs GPUs, and its victims are the tasks that lose theirs. A lease is a task's
+// allocation, with one part for each gang member. A parked task is suspended: it has lent its GPUs, but still holds its
+// CPUs and memory.
 
 // mayPreemptAt is when the pool's minimum run time stops protecting victim from t. It counts from the victim's start or
 // t's arrival, whichever is earlier; otherwise a stream of short tasks could starve t.
@@ -46,6 +50,7 @@ func (pr *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	}
 
 	// During the search, ignore the reservations of other tenants' preemptors that are outside their guaranteed quotas.
+	// DeleteFunc removes from the list those that stay in force.
 	overridable := pe.suspendReservations(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
 		owner := pe.tasks[r.Task]
 		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
@@ -81,8 +86,8 @@ func (pr *preemptor) quotasAllow(victims []recall.Victim) bool {
 }
 
 // blockingUsage is how much capacity a tenant with this charge makes unavailable to the preemptor, in thousandths of a
-// GPU. slack rounds the tenant's guarantee up to whole GPUs, so that two tenants that are guaranteed half a GPU each do
-// not preempt each other in a loop.
+// GPU. slack is the distance from the tenant's guarantee up to whole GPUs, such as 500 for a guarantee of 1500. It is
+// subtracted so that two tenants that are guaranteed half a GPU each do not preempt each other in a loop.
 //
 // Normally only the capacity that no other request can use counts. As a last resort, every GPU of which the tenant has
 // any part may count in full, and so do its CPU and memory if the preemptor needs those. For example, two half-GPU MIG
@@ -121,7 +126,8 @@ func (pe *preemption) assumePendingChanges() (undo func()) {
 			}
 		}
 		for _, b := range pe.placer.bookings.All() {
-			// gpusOnly drops the sizes of the slices, which makes the ledger count them as claims.
+			// gpusOnly drops the sizes of the slices, which makes the ledger count them as claims: GPUs that the
+			// tenant has a right to, but does not hold.
 			pe.quota.ChargeWithUndo(b.Tenant, gpusOnly(pe.placer.guarantees.wholeParts(pe.placer.bookings.GPUs(b))), sign)
 		}
 	}
@@ -135,8 +141,8 @@ func (pr *preemptor) preemptsUnconditionally(v *Task) bool {
 	return pr.checkBackfillOverrun(v) || pr.includeLowerPriority && pr.task.mayPreemptByPriority(v)
 }
 
-// checkBackfillOverrun reports whether v backfilled the preemptor's reservation and has run past its start. If that
-// start is still ahead, it also brings the next search forward to it.
+// checkBackfillOverrun reports whether v backfilled the preemptor's reservation and is still running at the
+// reservation's start (Backfill.Until). If that time is still ahead, it schedules the next victim search for no later.
 func (pr *preemptor) checkBackfillOverrun(v *Task) bool {
 	if !pr.reservationOverstayed || !v.lease.backfills(pr.task) {
 		return false
@@ -153,7 +159,8 @@ func (pr *preemptor) hostsWithBackfillOverrun() (hosts []int) {
 		return nil
 	}
 	overdue := func(l *Lease) bool { return l.backfills(pr.task) && pr.preemption.now >= l.task.Backfill.Until }
-	if !slices.ContainsFunc(r.Parts, func(p work.Part) bool { return slices.ContainsFunc(pr.preemption.leases.onHost[p.Host], overdue) }) {
+	hostHasOverdue := func(p work.Part) bool { return slices.ContainsFunc(pr.preemption.leases.onHost[p.Host], overdue) }
+	if !slices.ContainsFunc(r.Parts, hostHasOverdue) {
 		return nil
 	}
 	for _, p := range r.Parts {
@@ -207,7 +214,7 @@ func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
 		return false
 	}
 
-	x := &preemptor{preemption: pe, task: t, hasLowerPriorityVictims: true, includeLowerPriority: true, retryAt: never}
+	pr := &preemptor{preemption: pe, task: t, hasLowerPriorityVictims: true, includeLowerPriority: true, retryAt: never}
 	q := pe.placer.query(t)
 	clear(q.BlockedModels) // Victims can free the quota for any model that the tenant may use at all.
 	for _, m := range pe.cluster.CandidateModels(q.Pool, q.Request) {
@@ -216,11 +223,11 @@ func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
 		}
 	}
 
-	plan, ok := x.search(q)
+	plan, ok := pr.search(q)
 	if ok {
-		plan.Victims, ok = x.addVictims(plan, lower, x.withinLimitsWithout)
+		plan.Victims, ok = pr.addVictims(plan, lower, pr.withinLimitsWithout)
 	}
-	return x.executePlan(plan, ok)
+	return pr.executePlan(plan, ok)
 }
 
 // addVictims extends a plan's victims with leases from candidates until sufficient returns true, then drops the
@@ -233,7 +240,8 @@ func (pr *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficien
 		}
 		c, ok := pr.candidate(l.owner(0))
 		extended := append(slices.Clip(victims), recall.Victim{Owner: l.owner(0), Candidate: c})
-		if ok && !slices.ContainsFunc(victims, func(r recall.Victim) bool { return r.Owner == l.owner(0) }) && pr.quotasAllow(extended) {
+		alreadyVictim := slices.ContainsFunc(victims, func(v recall.Victim) bool { return v.Owner == l.owner(0) })
+		if ok && !alreadyVictim && pr.quotasAllow(extended) {
 			victims = extended
 		}
 	}
@@ -251,15 +259,16 @@ func (pr *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficien
 }
 
 // withinLimitsWithout reports whether quota limits would allow the preemptor to take parts once the victims are gone.
+// It subtracts the victims from the quota ledger for the check, and the deferred calls add them back.
 func (pr *preemptor) withinLimitsWithout(victims []recall.Victim, parts []work.Part) bool {
 	pe, t := pr.preemption, pr.task
-	for _, r := range victims {
+	for _, v := range victims {
 		// A victim that loses its current lease no longer counts as a running task. One that is parked still does.
-		if l := pe.leaseAt(r.Task, r.Epoch); l.task.lease == l && r.Action != work.MovePark {
-			pe.quota.AddUsage(r.Tenant, quota.Usage{Running: -1})
-			defer pe.quota.AddUsage(r.Tenant, quota.Usage{Running: 1}) //nolint:gocritic // All victims are gone until it returns.
+		if l := pe.leaseAt(v.Task, v.Epoch); l.task.lease == l && v.Action != work.MovePark {
+			pe.quota.AddUsage(v.Tenant, quota.Usage{Running: -1})
+			defer pe.quota.AddUsage(v.Tenant, quota.Usage{Running: 1}) //nolint:gocritic // All victims are gone until it returns.
 		}
-		defer pe.quota.ChargeWithUndo(r.Tenant, r.Parts, -1)() //nolint:gocritic // The same.
+		defer pe.quota.ChargeWithUndo(v.Tenant, v.Parts, -1)() //nolint:gocritic // The same.
 	}
 	return pe.placer.whyBlocked(t).Code == "" && pe.placer.whyPlacementForbidden(t, parts).Code == ""
 }

@@ -13,10 +13,10 @@ import (
 // Journal keeps records in memory. Like a file, it can be reopened after Close.
 type Journal struct {
 	mu       sync.Mutex
-	records  [][]byte
-	last     uint64 // sequence number of the last record
-	snapSeq  uint64
-	snapshot []byte
+	records  [][]byte // those after the snapshot
+	last     uint64   // sequence number of the last record
+	snapSeq  uint64   // sequence number of the last record that the snapshot covers
+	snapshot []byte   // nil if there is none; an empty snapshot is not nil
 	closed   bool
 	fail     func(op string) error
 }

@@ -20,7 +20,8 @@ func (j *Journal) Risks(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, j.translate("inspect", err)
 	}
-	// A leader needs permission for EVAL, and for WAIT if replicas are required.
+	// Test with no-op calls that this user may run what gpupool's leader needs: EVAL, and WAIT if replicas are required.
+	// With Fsync it uses WAITAOF instead, which checkFsyncSupport tests.
 	err = node.Eval(callCtx, "return 1", []string{j.keys.meta}).Err()
 	if err == nil && j.opts.MinReplicas > 0 && !j.opts.Fsync {
 		err = node.Do(callCtx, "wait", 0, 1).Err()
@@ -48,7 +49,7 @@ func (j *Journal) Risks(ctx context.Context) ([]string, error) {
 
 // risksFromConfig evaluates the result of CONFIG GET. replicas is -1 if unknown.
 func (j *Journal) risksFromConfig(config map[string]string, replicas int) (out []string) {
-	replicated := j.opts.MinReplicas > 0
+	waitsForReplicas := j.opts.MinReplicas > 0
 	switch {
 	case config["appendonly"] != "yes" && config["save"] == "":
 		out = append(out, "Redis keeps nothing on disk (appendonly no, save \"\"): a restart of it loses everything. "+
@@ -63,11 +64,11 @@ func (j *Journal) risksFromConfig(config map[string]string, replicas int) (out [
 	case config["appendfsync"] == "no" && !j.opts.Fsync:
 		out = append(out, "a crash of the Redis host loses unsynced writes, up to half a minute (appendfsync no). Set appendfsync always")
 	}
-	if !replicated && replicas != 0 {
+	if !waitsForReplicas && replicas != 0 { // Redis has replicas, or may have.
 		out = append(out, "a failover to a replica loses unreplicated writes; "+
 			"a running gpupool server restores them, and otherwise none becomes leader. Set journal.min_replicas to 1 or more")
 	}
-	if replicated && replicas >= 0 && replicas < j.opts.MinReplicas {
+	if waitsForReplicas && replicas >= 0 && replicas < j.opts.MinReplicas {
 		out = append(out, fmt.Sprintf("journal.min_replicas is %d and Redis has %d replicas now: nothing can be stored until there are more",
 			j.opts.MinReplicas, replicas))
 	}
@@ -79,7 +80,7 @@ func evictionRisk(policy, maxmemory string) []string {
 		return nil
 	}
 	victim := "the journal"
-	if strings.HasPrefix(policy, "volatile") {
+	if strings.HasPrefix(policy, "volatile") { // These policies evict only keys with an expiry.
 		victim = "the leader's lease"
 	}
 	return []string{fmt.Sprintf("Redis evicts keys when its memory is full (maxmemory-policy %s): it would evict %s. Set noeviction",

@@ -23,7 +23,7 @@ import (
 type Options struct{ Log, Config, Hosts, HostMemory string }
 
 // The placement strategies that a plan compares. The goal for each is 95 % good requests: those answered in full within
-// the latency SLOs.
+// the latency SLOs. An awake model has its weights on a GPU, and a sleeping one has them in host memory.
 const (
 	pooled    = "gpupool"   // models share GPUs and sleep when idle
 	static    = "static"    // all models stay awake, packed onto shared GPUs
@@ -54,7 +54,7 @@ type Run struct {
 // Model is a model's estimated size and its latency results.
 type Model struct {
 	Name       string `json:"name"`
-	GPUs       int    `json:"gpus"` // of one replica; 0 for an adapter
+	GPUs       int    `json:"gpus"` // of one replica; 0 for a LoRA adapter
 	WeightsMiB int64  `json:"weights_mib"`
 	slo.Summary
 }
@@ -65,8 +65,8 @@ type planner struct {
 	costs    serving.ClusterConfig
 	progress io.Writer
 
-	gpus          int // how many GPUs the hosts have in total
-	dedicatedGPUs int
+	gpus          int   // how many GPUs the hosts have in total
+	dedicatedGPUs int   // how many are needed if each replica has its own
 	asleepMiB     int64 // host memory with every model asleep
 	tooLarge      bool  // a model fits no host
 }
@@ -136,6 +136,7 @@ func (p *planner) addModel(m serving.Model, adapter bool) {
 	}
 }
 
+// meetsGoal reports whether a run reached its end with enough good requests, and never ran a GPU or a host out of memory.
 func meetsGoal(s serving.Score) bool {
 	return !s.EndedEarly && s.Overcommits == 0 && s.ClientSLO.Good >= serving.GoodputGoal
 }
@@ -177,8 +178,8 @@ func (p *planner) compare(ctx context.Context) {
 	}
 
 	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, earlyStop))
-	staticGPUs := search(static, serving.Static, 1)
-	search(pooled, serving.Gpupool, staticGPUs/3)
+	staticGPUs := search(static, serving.Static, 1 /* guess */)
+	search(pooled, serving.Gpupool, staticGPUs/3 /* guess */)
 	p.AllHostsRun = p.record(pooled, p.gpus, <-onHosts)
 	if r := p.Placements[pooled]; r != nil && r.GPUs <= staticGPUs {
 		return

@@ -44,6 +44,7 @@ func (b *batcher) decodeTime() time.Duration {
 	return b.model.Decode.duration(tokens, requests)
 }
 
+// stepTime is decodeTime, slowed by the other busy engines on the GPU.
 func (b *batcher) stepTime() time.Duration {
 	return time.Duration(float64(b.decodeTime()) * slowdown(b.neighbours))
 }
@@ -85,12 +86,12 @@ func (b *batcher) setNeighbours(now work.Time, others int) {
 func (b *batcher) add(now work.Time, req *request) {
 	b.runUntil(now)
 	b.generation++
-	noPrefill := b.prefilling() == nil
+	noPrefillRunning := b.prefilling() == nil
 	b.running = append(b.running, req)
-	if noPrefill && !req.prefilled {
+	if noPrefillRunning && !req.prefilled { // Its prefill starts at once.
 		b.at = now
 		b.prefillLeft = b.prefillTime(req)
-	} else if len(b.running) == 1 {
+	} else if len(b.running) == 1 { // The engine was idle, so decoding starts now.
 		b.at = now
 	}
 }
@@ -153,7 +154,7 @@ func (b *batcher) runUntil(now work.Time) {
 			req.prefilled = req.cached == b.sim.contextLength(req)
 			for _, x := range b.running {
 				if x.prefilled {
-					b.emit(x, b.at, 0, 1)
+					b.emit(x, b.at, 0 /* interval */, 1 /* token */)
 				}
 			}
 			if next := b.prefilling(); next != nil {

@@ -32,7 +32,7 @@ const (
 	gpusPerHost = 8
 	maxHostGPUs = 64
 	h100MiB     = 81559 // an H100 80GB, as NVML reports it
-	switchMiB   = 17285 // the mean weights of the models for which Aegaeon's switch time is given
+	switchMiB   = 17285 // mean size of the weights of the models whose switch time the Aegaeon paper (SOSP '25) gives
 )
 
 func (c ClusterConfig) hostGPUs() int { return cmp.Or(c.HostGPUs, gpusPerHost) }
@@ -44,7 +44,8 @@ func (c ClusterConfig) scaleTransfer(d time.Duration) time.Duration {
 	return time.Duration(float64(d) * max(c.GPU.Link, 1))
 }
 
-// times returns a model's start, sleep and wake times.
+// times returns a model's start, sleep and wake times. A sleep moves its weights to host memory, and a wake moves them
+// back to the GPU.
 func (c ClusterConfig) times(m *Model) cost.Times {
 	if m.times != nil {
 		return *m.times
@@ -80,7 +81,7 @@ type cluster struct {
 	inbox       []schedule.Event
 	nextTimeout int // index of the oldest request that has not reached its timeout
 
-	overcommits int
+	overcommits int // moments at which a GPU or a host would have been out of memory
 	peakHostMiB int64
 
 	lastTurn                        map[uint64]*request // by session
@@ -101,17 +102,17 @@ func Gpupool(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 		return newQuotaCluster(t, gpus, c, o, schedule.New(schedule.Config{})).run()
 	}
 	// The huge idle timeout keeps workers from being released.
-	p := newCluster(t, c, o, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60}))
+	cl := newCluster(t, c, o, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60}))
 	for i := range gpus {
-		p.joinWorker(schedule.WorkerID(i+1), strconv.Itoa(i/c.hostGPUs()), 1)
+		cl.joinWorker(schedule.WorkerID(i+1), strconv.Itoa(i/c.hostGPUs()), 1)
 	}
-	return p.run()
+	return cl.run()
 }
 
 // newCluster returns a cluster whose models are registered with the scheduler as the real model endpoint would register
 // them. A worker class is named after its number of GPUs per worker.
 func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster {
-	p := &cluster{
+	cl := &cluster{
 		simulation: newSimulation(t, c, o),
 		sched:      s,
 		workers:    map[schedule.WorkerID]*simWorker{},
@@ -120,7 +121,7 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 	var all []schedule.Model
 	for i, m := range t.Models {
 		// The scheduler gets the default time estimates, which may differ from the times that the simulation uses.
-		x := schedule.Model{
+		model := schedule.Model{
 			Name:               engineName(i),
 			Memory:             m.Memory,
 			Times:              ClusterConfig{}.times(&m),
@@ -136,18 +137,18 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 		}
 		// A model may also run on any worker with more GPUs than it needs.
 		for n := m.devices() + 1; n <= c.hostGPUs(); n++ {
-			x.FallbackClasses = append(x.FallbackClasses, strconv.Itoa(n))
+			model.FallbackClasses = append(model.FallbackClasses, strconv.Itoa(n))
 		}
 		if c.WholeGPU {
-			x.Memory.DeclaredShare = 1
+			model.Memory.DeclaredShare = 1
 		}
 		if t.base(i) == i { // A LoRA adapter is not registered: its requests go to its base model.
-			all = append(all, x)
+			all = append(all, model)
 		}
 	}
 	// Queued, not sent: pinned models request workers at once, and provider is not set yet.
-	p.inbox = append(p.inbox, schedule.ModelsChanged{All: all})
-	return p
+	cl.inbox = append(cl.inbox, schedule.ModelsChanged{All: all})
+	return cl
 }
 
 func engineName(model int) string { return fmt.Sprintf("%05d", model) }
@@ -292,7 +293,7 @@ func (cl *cluster) send(ev schedule.Event) {
 
 // flush delivers the inbox to the scheduler and executes its commands, until no events remain.
 func (cl *cluster) flush() {
-	for i := 0; i < len(cl.inbox); i++ {
+	for i := 0; i < len(cl.inbox); i++ { // Commands may append to the inbox.
 		for _, c := range cl.sched.Step(cl.now, cl.inbox[i]) {
 			switch c := c.(type) {
 			case schedule.SetEngineState:

@@ -16,9 +16,9 @@ const epoch = work.Time(time.Second)
 
 // request is the state of one simulated inference request.
 type request struct {
-	meter
+	meter // measures its SLO attainment: how much of the response was on time, from 0 to 1
 	*workload.LLMRequest
-	client    relay
+	client    relay      // the token stream as the client sees it
 	engine    *simEngine // nil until it is routed
 	id        int
 	prefilled bool
@@ -133,14 +133,16 @@ func (sim *simulation) shouldContinue(at work.Time) bool {
 
 	// A goal is within reach while the shortfall so far is no more than the whole run may have. For example, a
 	// GoodputGoal of 0.95 allows 50 of 1,000 requests to fail or miss an SLO. A goal of 0 is disabled.
-	canMeetAttainment := o.AttainmentGoal > 0 && float64(sim.scoreboard.recorded)-sim.attainmentSum <= (1-o.AttainmentGoal)*float64(n)
+	canMeetAttainment := o.AttainmentGoal > 0 &&
+		float64(sim.scoreboard.recorded)-sim.attainmentSum <= (1-o.AttainmentGoal)*float64(n)
 	canMeetGoodput := o.GoodputGoal > 0 && float64(sim.failedOrMissedSLO) <= (1-o.GoodputGoal)*float64(sim.scoredRequests)
 	missedAllGoals := o.AttainmentGoal+o.GoodputGoal > 0 && !canMeetAttainment && !canMeetGoodput
 
 	sim.aborted = missedAllGoals ||
 		// A run without a fixed end gets an hour to finish its last requests.
-		sim.traffic.Until == 0 && at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.FollowUpsUntil)+time.Hour)
-	sim.aborted = sim.aborted || o.Cancelled != nil && o.Cancelled() != nil
+		(sim.traffic.Until == 0 &&
+			at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.FollowUpsUntil)+time.Hour)) ||
+		(o.Cancelled != nil && o.Cancelled() != nil)
 	if sim.aborted {
 		return false
 	}
@@ -150,7 +152,7 @@ func (sim *simulation) shouldContinue(at work.Time) bool {
 		(sim.traffic.Until == 0 || at <= epoch.Add(sim.traffic.Until))
 }
 
-// result returns the score. Unfinished requests count with their progress so far.
+// result returns the score. Unfinished requests count with their progress so far, unless the run was aborted.
 func (sim *simulation) result(batchers []*batcher) Score {
 	if sim.unfinished == 0 || sim.aborted {
 		s := sim.score()
@@ -158,8 +160,8 @@ func (sim *simulation) result(batchers []*batcher) Score {
 		return s
 	}
 	end := epoch.Add(sim.traffic.Until)
-	for _, m := range batchers {
-		m.runUntil(end)
+	for _, b := range batchers {
+		b.runUntil(end)
 	}
 	for _, req := range sim.requests {
 		if !req.finished {

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// Page renders a result of Compare.
+// Page renders a result of Compare. It ignores its argument, which asks for the wide form of a report.
 func (c *Comparison) Page(bool) htmlreport.Page {
 	p := htmlreport.Page{Title: c.Trace + " on " + c.Cluster, Notes: c.Notes}
 	if c.Synthetic != "" {
@@ -31,7 +31,7 @@ func (c *Comparison) Page(bool) htmlreport.Page {
 
 // rows returns the table of static and pooled figures.
 func (c *Comparison) rows() (out [][]string) {
-	a, b := &c.Static, &c.Pooled
+	static, pooled := &c.Static, &c.Pooled
 	add := func(name, format string, x, y any) {
 		out = append(out, []string{name, fmt.Sprintf(format, x), fmt.Sprintf(format, y)})
 	}
@@ -41,27 +41,27 @@ func (c *Comparison) rows() (out [][]string) {
 		}
 	}
 	seconds := func(name string, x, y float64) { add(name, "%s", Seconds(x), Seconds(y)) }
-	add("tasks", "%d", a.Tasks, b.Tasks)
-	add("finished", "%d", a.Finished, b.Finished)
-	addNonZero("rejected", a.Rejected, b.Rejected)
-	addNonZero("expired", a.Expired, b.Expired)
-	addNonZero("failed", a.Failed, b.Failed)
-	addNonZero("still waiting", a.Waiting, b.Waiting)
-	addNonZero("still running", a.Running, b.Running)
-	addNonZero("preemptions", a.Preemptions, b.Preemptions)
-	addNonZero("resizes", a.Resizes, b.Resizes)
-	add("GPUs in the cluster", "%d", a.GPUs, b.GPUs)
-	add("GPUs in use, peak", "%d", a.GPUsPeak, b.GPUsPeak)
-	add("GPUs in use, mean", "%.1f", a.GPUsMean, b.GPUsMean)
-	add("GPU hours held", "%.0f", a.HoursHeld, b.HoursHeld)
-	add("GPU hours used by requests", "%.0f", a.HoursUsed, b.HoursUsed)
-	add("idle share of held", "%.1f %%", 100*a.IdleFraction, 100*b.IdleFraction)
-	seconds("wait, mean", a.WaitMean, b.WaitMean)
-	seconds("wait, median", a.WaitP50, b.WaitP50)
-	seconds("wait, 95th percentile", a.WaitP95, b.WaitP95)
-	seconds("wait, 99th percentile", a.WaitP99, b.WaitP99)
-	seconds("start-up, mean", a.StartupMean, b.StartupMean)
-	seconds("submission to end, mean", a.JCTMean, b.JCTMean)
+	add("tasks", "%d", static.Tasks, pooled.Tasks)
+	add("finished", "%d", static.Finished, pooled.Finished)
+	addNonZero("rejected", static.Rejected, pooled.Rejected)
+	addNonZero("expired", static.Expired, pooled.Expired)
+	addNonZero("failed", static.Failed, pooled.Failed)
+	addNonZero("still waiting", static.Waiting, pooled.Waiting)
+	addNonZero("still running", static.Running, pooled.Running)
+	addNonZero("preemptions", static.Preemptions, pooled.Preemptions)
+	addNonZero("resizes", static.Resizes, pooled.Resizes)
+	add("GPUs in the cluster", "%d", static.GPUs, pooled.GPUs)
+	add("GPUs in use, peak", "%d", static.GPUsPeak, pooled.GPUsPeak)
+	add("GPUs in use, mean", "%.1f", static.GPUsMean, pooled.GPUsMean)
+	add("GPU hours held", "%.0f", static.HoursHeld, pooled.HoursHeld)
+	add("GPU hours used by requests", "%.0f", static.HoursUsed, pooled.HoursUsed)
+	add("idle share of held", "%.1f %%", 100*static.IdleFraction, 100*pooled.IdleFraction)
+	seconds("wait, mean", static.WaitMean, pooled.WaitMean)
+	seconds("wait, median", static.WaitP50, pooled.WaitP50)
+	seconds("wait, 95th percentile", static.WaitP95, pooled.WaitP95)
+	seconds("wait, 99th percentile", static.WaitP99, pooled.WaitP99)
+	seconds("start-up, mean", static.StartupMean, pooled.StartupMean)
+	seconds("submission to end, mean", static.JCTMean, pooled.JCTMean)
 	return out
 }
 

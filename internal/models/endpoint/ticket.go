@@ -13,6 +13,10 @@ import (
 )
 
 // Ticket follows one request through the scheduler. Its owner must call Finish.
+//
+// WaitForEngine queues the request. The scheduler then dispatches it to an inference engine on a worker, which is a task
+// that holds GPUs. Once that engine is awake (its weights are on the GPU), deliver lets WaitForEngine return. The owner
+// sends the request to the engine itself, and reports the tokens with Progress.
 type Ticket struct {
 	Model     *Model
 	e         *Endpoint
@@ -99,16 +103,16 @@ func (t *Ticket) queue() {
 	t.e.step(t.arrival)
 }
 
-// deliver hands a dispatched request its engine, once that is awake and has the request's adapter.
+// deliver hands a dispatched request its engine, once the engine is awake and has the request's adapter.
 func (t *Ticket) deliver() {
-	l := t.worker
-	s, status := l.slots[t.engine], statusOf(l.report, t.engine)
-	if t.engineDelivered || !s.isAwake(status) {
+	worker := t.worker
+	slot, status := worker.slots[t.engine], statusOf(worker.report, t.engine)
+	if t.engineDelivered || !slot.isAwake(status) {
 		return
 	}
-	r := reply{engine: l.address(s, s.transport)}
+	r := reply{engine: worker.address(slot, slot.transport)}
 	if t.Model.Base != "" { // The model is a LoRA adapter.
-		r.engine.Adapter, r.err = t.loadAdapter(s, status)
+		r.engine.Adapter, r.err = t.loadAdapter(slot, status)
 		if r.engine.Adapter == nil && r.err == nil {
 			return // It is still loading. deliver is called again after the worker's next report.
 		}
@@ -146,7 +150,7 @@ func (t *Ticket) HasEngine() (has bool) {
 
 func (e *Endpoint) hasEngine(model string) bool {
 	for _, l := range e.workers { // map order is irrelevant: any will do
-		for name, s := range l.slots { // map order is irrelevant: as above
+		for name, s := range l.slots { // map order is irrelevant: any will do
 			if schedule.ModelOf(name) == model && s.State != schedule.Cold {
 				return true
 			}

@@ -12,8 +12,8 @@ import (
 
 // Options holds the model and memory settings parsed from a user's engine command. Zero values mean not specified.
 type Options struct {
-	HostKVMiB    int64 // KV cache in host memory, by the command's own options
-	CanOffloadKV bool  // nothing in the command rules out a KV cache in host memory that gpupool adds
+	HostKVMiB    int64 // KV cache that the command itself offloads to host memory
+	CanOffloadKV bool  // gpupool may add KV cache offloading, because no option conflicts with it
 
 	Source   string // model path or Hugging Face id, as given
 	Revision string
@@ -22,13 +22,13 @@ type Options struct {
 	KVMiB             int64   // --kv-cache-memory-bytes, for each device
 	KVTokens          int     // llama.cpp's -c, SGLang's --max-total-tokens
 	ContextTokens     int     // --max-model-len or --context-length
-	Devices           int     // tensor × pipeline × data parallel; 0 for kinds that use whatever they are given
+	Devices           int     // tensor × pipeline × data parallel; 0 for engines that use all visible GPUs
 
 	TensorParallel, DataParallel int  // factors of Devices; set only if they are above 1
-	AutoContext                  bool // it shortens its context to fit
+	AutoContext                  bool // the engine shortens its context to fit its memory
 	BatchTokens                  int  // --max-num-batched-tokens, or llama.cpp's -ub
 	SplitContext                 bool // each of llama.cpp's slots has its own part of KVTokens
-	MaxConcurrency               int  // requests that it runs at a time, by its command or by default; the others wait inside it
+	MaxConcurrency               int  // requests that the engine runs at a time, as set or by default; it queues the rest
 
 	WeightBits, KVBits float64 // bits per value after conversion from 16 bits
 	FullWindows        bool    // sliding-window layers keep all tokens
@@ -47,8 +47,9 @@ type Options struct {
 	StaticAdapters []Adapter // named in the command
 }
 
-// Detect returns the name of the kind of engine that a command starts. A script for a shell is a "command", because
-// gpupool cannot add options to it.
+// Detect returns the name of the kind of engine that a command starts. If the command names several engines, the
+// first wins. The generic kind "command" stands for an unknown engine, and for a script or container, to which gpupool
+// cannot add options.
 func Detect(command []string) string {
 	name, earliest := "command", len(command)
 	if IsScriptOrContainer(command) {
@@ -77,8 +78,9 @@ func (k Kind) Options(command, env []string) Options {
 	return k.parseOptions(parseFlags(command, k.isProgram), env)
 }
 
-// The engines' default limits on concurrent requests. vLLM allows 1,024 on the largest GPUs, and SGLang derives its
-// limit from its KV cache, but the KV caches that gpupool gives them hold fewer.
+// The default limits on concurrent requests, for vLLM and SGLang (the Python engines) and for llama.cpp. The first is an
+// approximation: vLLM allows 1,024 on the largest GPUs, and SGLang derives its limit from its KV cache. However, the KV
+// caches that gpupool gives them hold fewer requests than that.
 const defaultPythonSlots, defaultLlamaSlots = 256, 4
 
 // readPrecision reads the options of vLLM and SGLang that change the size of weights and KV cache.

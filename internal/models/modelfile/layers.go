@@ -17,7 +17,11 @@ const (
 	noAttention      = "mlp"
 )
 
-// kvCache works out what each layer caches. Its rules are checked against vLLM's results in testdata.
+// kvCache works out from a model's config.json what each layer caches. Its rules are checked against vLLM's results in
+// testdata. An attention layer caches heads × width elements for each token, and a recurrent layer a state of fixed size.
+// If the result may be wrong, cache.Unknown says why.
+//
+// Architectures name the same setting differently, so firstPositiveInt takes several keys. It returns 0 if none is set.
 func (c config) kvCache() (cache KVCache) {
 	if c.isEncoder() {
 		return cache
@@ -91,12 +95,17 @@ func (c config) layerKinds() (kindOf func(layer int64) string, unknown string) {
 	case t.firstPositiveInt("attention_chunk_size") > 0: // Llama 4
 		return fullEvery(4, 3, chunkedAttention), ""
 	case t.firstPositiveInt("sliding_window_pattern") > 0:
-		return fullEvery(t.firstPositiveInt("sliding_window_pattern"), t.firstPositiveInt("sliding_window_pattern")-1, slidingAttention), ""
+		return fullEvery(t.firstPositiveInt("sliding_window_pattern"),
+			t.firstPositiveInt("sliding_window_pattern")-1, slidingAttention), ""
 	}
 	// No known setting applies. If another one suggests a hybrid model, assume full attention and name that setting.
-	hints := []string{"mamba", "ssm", "linear_att", "attn_layer", "attn_type", "hybrid", "swa_", "window_pattern", "block_types", "cla_share", "state_size"}
+	hints := []string{
+		"mamba", "ssm", "linear_att", "attn_layer", "attn_type", "hybrid",
+		"swa_", "window_pattern", "block_types", "cla_share", "state_size",
+	}
 	for _, key := range slices.Sorted(maps.Keys(t)) {
-		if t[key] != nil && t[key] != false && slices.ContainsFunc(hints, func(hint string) bool { return strings.Contains(key, hint) }) {
+		if t[key] != nil && t[key] != false &&
+			slices.ContainsFunc(hints, func(hint string) bool { return strings.Contains(key, hint) }) {
 			return allFull, fmt.Sprintf("%.40s", key)
 		}
 	}
@@ -148,6 +157,7 @@ func (c config) attention(layer int64) cacheLayer {
 	}
 	headDim := cmp.Or(t.firstPositiveInt("head_dim", "kv_channels", "d_kv", "attention_head_dim"),
 		t.firstPositiveInt("hidden_size", "n_embd", "d_model", "dim")/heads)
+	// Each head caches a key and a value, which have the same size unless v_head_dim is set.
 	return cacheLayer{heads: kvHeads, width: headDim + cmp.Or(t.firstPositiveInt("v_head_dim"), headDim)}
 }
 

@@ -12,11 +12,11 @@ type pool struct {
 	Began          work.Time // when accounting started
 	Total          Account
 	Tenants        map[string]*Account
-	ExceededStatic bool                    // a task has held more than its static allocation
+	ExceededStatic bool                    // a task has held more than the whole GPUs of its static allocation
 	slicesOnGPU    map[int]int             // number of this pool's slices on each GPU
-	loanBalances   map[string]*LoanBalance // by borrower
-	shadow         shadow                  // estimates the pool's needs in dynamic mode
-	guard          thrashGuard
+	loanBalances   map[string]*LoanBalance // GPUs lent to other pools, by borrower
+	shadow         shadow                  // estimates the GPUs needed if idle tasks lent theirs (dynamic mode)
+	guard          thrashGuard             // can make a thrashing pool fall back to static mode
 
 	mode        work.PoolMode // the effective mode
 	tenantModes map[string]work.PoolMode
@@ -38,7 +38,7 @@ func (p *pool) tenant(name string) *Account {
 }
 
 // updateAccounts advances the pool's and the tenant's accounts to now, and calls update on each. On a new day it also
-// prunes all accounts, so that inactive tenants' days do not outlive the pool's.
+// drops daily totals older than RetentionDays. It does so for all tenants, because an inactive one is never updated.
 func (p *pool) updateAccounts(tenant string, now work.Time, update func(*Account)) {
 	last := len(p.Total.Days) - 1
 	sameDay := last >= 0 && p.Total.Days[last].Day == DayOf(now)
@@ -140,6 +140,7 @@ func (p *pool) restore(s poolState) {
 		p.shadow = shadow{Tally: *s.Shadow}
 	}
 	if s.Guard != nil {
+		// Snapshots omit these two counts, so keep the values that were rebuilt from the current allocations.
 		s.Guard.Detector.LeasedTasks = p.guard.Detector.LeasedTasks
 		s.Guard.Detector.Woken = p.guard.Detector.Woken
 		p.guard = *s.Guard

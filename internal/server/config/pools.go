@@ -58,7 +58,9 @@ func (c Config) workPool(p Pool) work.Pool {
 			MaxIdle: time.Duration(x.MaxIdle),
 		})
 	}
-	if c.Kubernetes.Serve { // Use the cluster's own GPU partitions, and no queue limits: a rejected pod would still exist.
+	// On Kubernetes, the pool uses the cluster's own GPU partitions. Its queue limits are off (0), because a pod would
+	// still exist after its task was rejected.
+	if c.Kubernetes.Serve {
 		out.OnKubernetes = true
 		out.MaxQueueLength = 0
 		out.BacklogThreshold = 0

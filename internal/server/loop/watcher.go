@@ -12,6 +12,8 @@ import (
 // Watcher receives every commit and view, whereas a subscriber that calls Loop.Watch can fall behind and miss events. A
 // Watcher must not modify its arguments. It is called on the writer's goroutine, so wrap one that can block in an
 // AsyncWatcher.
+//
+// A view is an immutable snapshot for metrics. The writer is the goroutine that applies requests to the engine.
 type Watcher interface {
 	Commit(Commit)
 	Published(*View)

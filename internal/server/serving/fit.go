@@ -52,9 +52,9 @@ func (rm *resolvedModel) chooseGPUs(all []device) {
 		m := rm.estimate(dev)
 		m.MeasuredMiB = 0 // Ignore measurements, so that they never exclude a GPU that the engine has run on.
 		// An engine that gpupool cannot size may use small GPUs until it has run out of memory on one.
-		if dev.sliceMiB == biggest.sliceMiB ||
-			dev.sliceMiB > rm.learnedMemory.OOMDeviceMiB && // larger than any that proved too small
-				(!m.CanSetKVSize || m.WeightsMiB > 0 && m.Fits(dev.sliceMiB)) { // not sizable, or known to fit
+		provedTooSmall := dev.sliceMiB <= rm.learnedMemory.OOMDeviceMiB
+		mayFit := !m.CanSetKVSize || (m.WeightsMiB > 0 && m.Fits(dev.sliceMiB))
+		if dev.sliceMiB == biggest.sliceMiB || (mayFit && !provedTooSmall) {
 			fitting = append(fitting, dev.name)
 		}
 	}
@@ -94,30 +94,30 @@ func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 const cudaContextMiB = 512
 
 // checkFit refuses a model whose files cannot be read, or that certainly cannot fit.
-func (s *Serving) checkFit(d *resolvedModel) error {
-	if err := d.files.fatalErr(); err != nil {
-		return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, err)
+func (s *Serving) checkFit(rm *resolvedModel) error {
+	if err := rm.files.fatalErr(); err != nil {
+		return work.Errorf(work.CodeInvalid, "model %s: %s", rm.Name, err)
 	}
-	if d.Base != "" {
+	if rm.Base != "" { // A LoRA adapter runs in the engines of its base model.
 		return nil
 	}
-	if r := d.Class.Request; d.options.Devices > max(r.GPUs, 1) {
+	if r := rm.Class.Request; rm.options.Devices > max(r.GPUs, 1) {
 		return work.Errorf(work.CodeInvalid, "model %s is split over %d GPUs by its command, and --gpus gives it %s: leave out --gpus",
-			d.Name, d.options.Devices, r)
+			rm.Name, rm.options.Devices, r)
 	}
-	if o := d.options; o.TensorParallel > 0 && d.files.Heads%o.TensorParallel != 0 && !o.EstimateUnreliable {
+	if o := rm.options; o.TensorParallel > 0 && rm.files.Heads%o.TensorParallel != 0 && !o.EstimateUnreliable {
 		return work.Errorf(work.CodeInvalid, "model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them",
-			d.Name, d.files.Heads, o.TensorParallel)
+			rm.Name, rm.files.Heads, o.TensorParallel)
 	}
 
-	dev := d.largestDevice
+	dev := rm.largestDevice
 	// Reject only if the estimate is certain. It is not for llama.cpp, which offloads what does not fit to host memory,
 	// nor with flags such as --quantization, which shrink a model. The engines that can sleep, such as vLLM, are also
 	// those that do not offload, so CanSleep identifies them.
-	estimateIsCertain := d.kind.CanSleep && !d.options.EstimateUnreliable
-	reason := d.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String())
+	estimateIsCertain := rm.kind.CanSleep && !rm.options.EstimateUnreliable
+	reason := rm.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String())
 	if reason != "" && estimateIsCertain {
-		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", d.Name, reason)
+		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", rm.Name, reason)
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func (rm *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText st
 		kv = rm.sizing().LeastKVMiB()
 	}
 	neededMiB := weights + kv + cudaContextMiB
-	if dev.sliceMiB == 0 || weights == 0 || neededMiB <= haveMiB {
+	if dev.sliceMiB == 0 || weights == 0 || neededMiB <= haveMiB { // A size of 0 is unknown.
 		return ""
 	}
 
@@ -150,49 +150,53 @@ func (rm *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText st
 }
 
 // fit reports how much memory a model needs, and which models can be awake on the same GPU.
-func (s *Serving) fit(d *resolvedModel, all []*resolvedModel) *apitype.ModelFit {
-	fit := &apitype.ModelFit{Engine: d.Engine}
-	if d.Base != "" {
-		fit.Summary = fmt.Sprintf("It is loaded on demand into the engines of %s, and needs no GPU memory of its own.", d.Base)
-		if w := d.files.Adapter.Warning; w != "" {
+func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit {
+	fit := &apitype.ModelFit{Engine: rm.Engine}
+	if rm.Base != "" { // It is a LoRA adapter.
+		fit.Summary = fmt.Sprintf("It is loaded on demand into the engines of %s, and needs no GPU memory of its own.",
+			rm.Base)
+		if w := rm.files.Adapter.Warning; w != "" {
 			fit.Warnings = append(fit.Warnings, w)
 		}
 		return fit
 	}
 
-	fit.Warnings = append(d.warnings(d.largestDevice, d.largestDevice.size(d.Memory)), s.coldStartWarnings(d.Class.Pool, all)...)
-	dev := cmp.Or(s.devices(d.Class)...) // The first is the smallest, which the pool prefers.
-	size := dev.size(d.Memory)
+	fit.Warnings = append(rm.warnings(rm.largestDevice, rm.largestDevice.size(rm.Memory)),
+		s.coldStartWarnings(rm.Class.Pool, all)...)
+	dev := cmp.Or(s.devices(rm.Class)...) // The first is the smallest, which the pool prefers.
+	size := dev.size(rm.Memory)
 	if dev.sliceMiB == 0 || // no suitable GPU is known
 		size.AwakeMiB == 0 ||
-		d.Memory.BaseMiB() == 0 && d.Memory.UserGPUMemoryFraction == 0 { // neither files, measurements nor a flag give its size
-		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + learnedText(d.learnedMemory)
+		rm.Memory.BaseMiB() == 0 && rm.Memory.UserGPUMemoryFraction == 0 { // no file, measurement or flag gives its size
+		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." +
+			learnedText(rm.learnedMemory)
 		return fit
 	}
 
 	fit.AwakeMiB = size.AwakeMiB
-	fit.KVMiB = cmp.Or(size.KVMiB, d.Memory.UserKVMiB)
-	fit.WeightsMiB = d.Memory.WeightsMiB
+	fit.KVMiB = cmp.Or(size.KVMiB, rm.Memory.UserKVMiB)
+	fit.WeightsMiB = rm.Memory.WeightsMiB
 	fit.Summary = fmt.Sprintf("Awake it takes %s of %s", gib(size.AwakeMiB), dev)
-	if d.Memory.Devices > 1 {
-		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)", gib(size.AwakeMiB), d.Memory.Devices, dev.name)
+	if rm.Memory.Devices > 1 {
+		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)",
+			gib(size.AwakeMiB), rm.Memory.Devices, dev.name)
 	}
-	fit.Summary += d.kvText(fit.KVMiB, size.AwakeMiB) + "."
-	if d.Memory.HasResizableKVCache() {
+	fit.Summary += rm.kvText(fit.KVMiB, size.AwakeMiB) + "."
+	if rm.Memory.HasResizableKVCache() {
 		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
 	}
-	if d.Memory.CanSleep {
+	if rm.Memory.CanSleep {
 		fit.AsleepMiB = size.AsleepMiB
 		fit.HostMiB = size.HostMiB
 		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(size.AsleepMiB), gib(size.HostMiB))
 	}
-	d.addColocation(fit, dev, all)
+	rm.addColocation(fit, dev, all)
 
 	// KV.Unknown names the part of the model's configuration for which the cache size cannot be computed.
-	if why := d.files.KV.Unknown; why != "" && d.learnedMemory.MinKVMiB == 0 {
+	if why := rm.files.KV.Unknown; why != "" && rm.learnedMemory.MinKVMiB == 0 {
 		fit.Summary += fmt.Sprintf(" The KV cache that it needs is unknown (its configuration has %s): its engine will say if this is too little.", why)
 	}
-	fit.Summary += learnedText(d.learnedMemory)
+	fit.Summary += learnedText(rm.learnedMemory)
 	return fit
 }
 
@@ -270,7 +274,8 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 	command := strings.Join(rm.Command, " ")
 	sleepCapableEngines := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
 	// The engine was not recognized, but its command mentions one that can sleep, as in sh -c "vllm serve ...".
-	if rm.kind.Program == "" && slices.ContainsFunc(sleepCapableEngines, func(name string) bool { return strings.Contains(command, name) }) {
+	if rm.kind.Program == "" &&
+		slices.ContainsFunc(sleepCapableEngines, func(name string) bool { return strings.Contains(command, name) }) {
 		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give the engine's command itself, without a shell")
 	}
 	return all

@@ -14,7 +14,7 @@ import (
 // without any state.
 type idGenerator struct {
 	installation string
-	sample       float64
+	sample       float64 // fraction of derived traces to sample, from 0 to 1
 }
 
 // traceContext identifies a task's trace and its sampling decision.
@@ -66,7 +66,7 @@ func (g idGenerator) traceFor(task work.TaskID, parent string) traceContext {
 	return t
 }
 
-// span returns a span ID. at distinguishes spans with the same name and epoch.
+// span returns a span ID. at distinguishes spans with the same name and epoch (the task's allocation number).
 func (g idGenerator) span(task work.TaskID, epoch uint32, name string, at work.Time) []byte {
 	return g.hash("span", task, epoch, name, at)[:8]
 }

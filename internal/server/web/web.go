@@ -67,7 +67,7 @@ func assetName(p string) string {
 		if !hasRest {
 			return "index.html"
 		}
-	case "tasks":
+	case "tasks": // /tasks, or /tasks/ID with a numeric ID
 		if !hasRest || rest != "" && strings.Trim(rest, "0123456789") == "" {
 			return "index.html"
 		}

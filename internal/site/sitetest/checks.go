@@ -11,6 +11,7 @@ import (
 // These checks send the scheduler's requests to a site (an execution backend). An owner is one member of a task.
 // work.CreateSlices allocates its slices (GPUs or GPU fractions), and work.Free releases them. Sizes such as 500 are
 // thousandths of a GPU, and all owners share one GPU. In awaitExit, program 0 is the task's own command.
+// RunCommand runs until it is stopped, and FailCommand exits with code 3.
 //
 // A request gets its revision when it is built, not when it is sent. It is stale once the site has accepted a later
 // revision for the same slices or program.
@@ -151,7 +152,7 @@ func checkUnstoredExit(h *harness) {
 	h.free(o)
 }
 
-// checkResumeOnNewSlices suspends a program, and resumes it on the slices of a later epoch.
+// checkResumeOnNewSlices suspends a program, and resumes it on the slices of a later epoch (a new allocation).
 func checkResumeOnNewSlices(h *harness) {
 	o := h.launch(500, h.RunCommand)
 	later := o
@@ -193,7 +194,7 @@ func checkAuxiliaryPrograms(h *harness) {
 	h.awaitExit(o, 2)
 }
 
-// checkSlowStart requires progress reports during a slow start, because the engine times out after 30 s of
+// checkSlowStart requires progress reports during a slow start, because the scheduler times out after 30 s of
 // silence.
 func checkSlowStart(h *harness) {
 	h.SetStartDelay(40 * time.Second)

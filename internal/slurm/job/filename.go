@@ -30,7 +30,7 @@ func (v PatternValues) Expand(pattern, dir string) string {
 		return os.DevNull
 	}
 	path := strings.ReplaceAll(pattern, `\`, "")
-	if path == pattern {
+	if path == pattern { // It has no backslash.
 		path = v.replace(pattern)
 	}
 	if filepath.IsAbs(path) {
@@ -49,6 +49,7 @@ func (v PatternValues) replace(pattern string) string {
 		if !found {
 			return b.String()
 		}
+		// For "%4j.out", rest is "4j.out" and tail is "j.out".
 		tail := strings.TrimLeft(rest, "0123456789")
 		if tail == "" || v[tail[0]] == "" {
 			b.WriteByte('%')

@@ -14,6 +14,9 @@ import (
 // Sizes named milli are in thousandths of a GPU. Quota limits apply both to what a tenant holds and to its charge,
 // which is the capacity that it keeps from other tenants (Charge.BlockedOrLentMilli). For example, a tenant that has a
 // quarter of a GPU without MIG holds 250, but is charged 1000 unless the pool lets tenants share a GPU.
+//
+// A share is such a fraction of a GPU without MIG. A part is the allocation of one member of a gang. A parked task is
+// suspended, and lends its GPUs until it resumes.
 
 const (
 	// maxGPUs keeps a limit, in thousandths, far from overflow.
@@ -89,7 +92,8 @@ func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
 		return work.Reason{}
 	}
 	for _, name := range slices.Sorted(maps.Keys(limits.LimitModels)) {
-		if held, limit := q.HeldOfModel(tenant, name), limits.LimitModels[name]; work.MatchesModel(name, key) && float64(held+milli) > limit*1000 {
+		held, limit := q.HeldOfModel(tenant, name), limits.LimitModels[name]
+		if work.MatchesModel(name, key) && float64(held+milli) > limit*1000 {
 			return work.Reasonf(work.WaitLimit, "tenant %s uses %g %s GPUs of its quota limit of %g; this task needs %g more",
 				tenant, gpus(held), name, limit, gpus(milli))
 		}
@@ -97,7 +101,8 @@ func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
 	return work.Reason{}
 }
 
-// ExhaustedModels returns the GPU models of which a tenant may not use milli more, or nil if it has no limits by model.
+// ExhaustedModels returns the GPU models for which adding milli would exceed a limit of the tenant. It returns nil if
+// the tenant has no limits by model.
 func (q *Ledger) ExhaustedModels(tenant string, milli int) placement.ModelSet {
 	if x := q.tenants[tenant]; x == nil || len(x.LimitModels) == 0 {
 		return nil
@@ -130,8 +135,8 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 		defer q.ChargeWithUndo(tenant, parts[i:i+1], 1 /* sign */)() //nolint:gocritic // It counts until all parts are checked.
 	}
 
-	// If the parts raise the charge, and it is more than the tenant holds, check the charge against the limits too. The
-	// parts are already counted, so nothing is added.
+	// The checks above cover what the tenant holds. Check its charge too, if the parts have raised the charge and it now
+	// exceeds what the tenant holds. The parts are already counted, so nothing is added.
 	if after := q.Charged(tenant).BlockedOrLentMilli; reason.Code == "" && after > max(before, q.Usage(tenant).Milli) {
 		_, reason = q.OverLimitGPUs(tenant, 0 /* milli */)
 	}
@@ -143,7 +148,7 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reason work.Reason) {
 	check := func(model string, limit float64) {
 		var notFullyCharged []int
-		claimed := 0 // the tenant's charge on the GPUs of this model
+		charged := 0 // the tenant's charge on the GPUs of this model
 		for _, g := range q.cluster.GPUs {
 			if model != "" && !work.MatchesModel(model, g.Model) || g.Removed() {
 				continue
@@ -152,21 +157,21 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 			// A GPU counts whole if the tenant may reclaim it, as when its parked task has lent it, or if the tenant
 			// has a share of it that keeps other tenants off.
 			if use.claims > 0 || (use.shares > 0 && !q.cluster.AllowsCrossTenantSharing(q.cluster.Hosts[g.Host].Pool)) {
-				claimed += 1000
+				charged += 1000
 			} else {
-				claimed += use.milli
+				charged += use.milli
 				notFullyCharged = append(notFullyCharged, g.Number)
 			}
 		}
 
-		// A check of the current charge alone (milli is 0) rounds the limit up to whole GPUs, because a share counts
-		// whole.
+		// If milli is 0, only the current charge is checked, against the limit rounded up to whole GPUs. Without
+		// rounding, a tenant with a limit of 0.5 could never have a share that is charged as a whole GPU.
 		limitMilli := int(limit * 1000)
-		if claimed+milli > limitMilli && (milli > 0 || claimed > roundUp(limitMilli)) {
+		if charged+milli > limitMilli && (milli > 0 || charged > roundUp(limitMilli)) {
 			forbidden = append(forbidden, notFullyCharged...)
 			reason = work.Reasonf(work.WaitLimit, "with this task, tenant %s would keep %g GPUs or more from others, "+
 				"and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
-				tenant, gpus(claimed+milli), limit)
+				tenant, gpus(charged+milli), limit)
 		}
 	}
 	limits := q.tenants[tenant]
@@ -191,6 +196,8 @@ func (q *Ledger) HeldOn(tenant string, gpu int) int { return q.useOf(tenant, gpu
 
 // WhyStrandsGPUs blocks a GPU task if its tenant would then hold the CPU or memory that goes with more GPUs than its
 // quota limit, leaving those GPUs unusable. An explicit limit on CPUs or memory replaces this rule.
+//
+// For example, on hosts with 16 CPUs per GPU, a tenant with a limit of 2 GPUs may hold up to 32 CPUs.
 func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason {
 	limits := q.tenants[tenant]
 	check := func(resource string, used, need int, explicitLimit int64) work.Reason {
@@ -277,7 +284,7 @@ func (q *Ledger) CheckQueued(tenant string, n int) (retry bool, err *work.Error)
 		tenant, queued, x.MaxWaiting, n)
 }
 
-// CheckBooked rejects bookings of n GPUs at one time if that exceeds the tenant's quota limit.
+// CheckBooked rejects bookings (advance reservations) of n GPUs at one time if that exceeds the tenant's quota limit.
 func (q *Ledger) CheckBooked(tenant string, n int) error {
 	if x := q.tenants[tenant]; x.LimitGPUs > 0 && float64(n) > x.LimitGPUs {
 		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %g GPUs, and would have %d booked at that time",

@@ -106,7 +106,9 @@ func (k *kernel) setUp(trialMiB uint64) error {
 	if err := check("compile the kernel", k.cu.SetCurrent(primary), k.cu.Load(&module, kernelPTX)); err != nil {
 		return err
 	}
-	switch k.cu.Alloc(&k.buffer, trialMiB<<20) { // Other errors are ignored: size 0 means no trial, and real failures recur below.
+	// Test the memory cap: it works if the trial allocation runs out of memory. Other errors are ignored, because a size
+	// of 0 means no trial, and real failures recur below.
+	switch k.cu.Alloc(&k.buffer, trialMiB<<20) {
 	case success:
 		k.cu.Free(k.buffer)
 	case outOfMemory:
@@ -122,7 +124,12 @@ func (k *kernel) setUp(trialMiB uint64) error {
 // memory that was lost between runs.
 func (k *kernel) run() error {
 	k.result.Runs++
-	if err := check("launch the kernel", k.cu.Launch(k.function, kernelWords/blockThreads, 1, 1, blockThreads, 1, 1, 0, 0, new(&k.buffer), 0)); err != nil {
+	launched := k.cu.Launch(k.function,
+		kernelWords/blockThreads, 1, 1, // grid: one thread for each word
+		blockThreads, 1, 1, // block
+		0, 0, // no shared memory, default stream
+		new(&k.buffer), 0) // The buffer is the kernel's only parameter.
+	if err := check("launch the kernel", launched); err != nil {
 		return err
 	}
 	const chunkWords = 1 << 20

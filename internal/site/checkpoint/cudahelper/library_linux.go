@@ -13,7 +13,7 @@ import (
 func open() (*library, cudaVersion, error) {
 	lib := &library{}
 	err := bindLibrary(lib)
-	if lib.Version == nil {
+	if lib.Version == nil { // Not even the version can be read. Otherwise lib may be partly bound.
 		return nil, 0, err
 	}
 	// Check the version before returning err: for an old driver it gives a clearer message than a missing symbol.
@@ -28,9 +28,11 @@ func open() (*library, cudaVersion, error) {
 	return lib, v, err
 }
 
-// bindLibrary loads libcuda, and binds each field of the struct that functions points to, in order, to the symbol
-// in its tag. All are resolved up front, because calling a missing one would crash the process.
-// purego also works without cgo, but the binary would no longer be static (ADR 10).
+// bindLibrary loads libcuda, and fills in functions, a pointer to a struct of func fields. It binds each field to the
+// symbol in its "c" tag, in order, and stops at the first missing symbol. All are resolved up front, because calling a
+// missing one would crash the process.
+//
+// This file is built only with cgo. purego also works without it, but that binary would no longer be static (ADR 10).
 func bindLibrary(functions any) error {
 	// dlerror's message belongs to the thread that failed, and purego reads it in a separate call.
 	runtime.LockOSThread()

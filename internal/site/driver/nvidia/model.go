@@ -20,17 +20,17 @@ import (
 var reported = gpu.Confidence{ID: "reported", Placement: "reported", Size: "reported"}
 
 // modelOf builds a GPU's model from NVML's data, and fails if that is inconsistent. NVML lists no placements
-// without privileges, and driver 535 lists no profiles at all while MIG is off. They are then taken from the
-// built-in table or derived, and fromNVML is false.
+// without privileges, and driver 535 lists no profiles at all while MIG is off. The missing data is then taken from the
+// built-in table or from withDefaultPlacements, and fromNVML is false.
 func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML bool, err error) {
-	known, isKnown := builtinModel(g)
+	builtin, isBuiltin := builtinModel(g)
 	m = gpu.Model{Key: modelKey(g), Arch: g.Arch, MemoryMiB: g.MemoryMiB, SMs: g.SMs}
-	if isKnown {
-		m.Key = known.Key
-		m.Arch = known.Arch
-		m.SMs = known.SMs
-		m.MinDriver = known.MinDriver
-		m.MIGChangeNeedsReset = known.MIGChangeNeedsReset
+	if isBuiltin {
+		m.Key = builtin.Key
+		m.Arch = builtin.Arch
+		m.SMs = builtin.SMs
+		m.MinDriver = builtin.MinDriver
+		m.MIGChangeNeedsReset = builtin.MIGChangeNeedsReset
 	}
 	m.MIGChangeNeedsReset = m.MIGChangeNeedsReset || m.Arch == "Ampere"
 	if !g.HasMIG { // There are no profiles to learn, so NVML's data is complete.
@@ -38,10 +38,10 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, fromNVML b
 	}
 
 	fromNVML = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Placements) > 0 })
-	if !fromNVML && (known.HasMIG() || len(ps) == 0) { // Use the built-in geometry, which is empty for an unknown model.
-		m.MemoryUnits = known.MemoryUnits
-		m.ComputeSlices = known.ComputeSlices
-		m.Profiles = known.Profiles
+	if !fromNVML && (builtin.HasMIG() || len(ps) == 0) { // Use the built-in geometry, which is empty for an unknown model.
+		m.MemoryUnits = builtin.MemoryUnits
+		m.ComputeSlices = builtin.ComputeSlices
+		m.Profiles = builtin.Profiles
 		return m, false, m.Validate()
 	}
 	if !fromNVML {

@@ -20,15 +20,15 @@ import (
 // expected to create a replacement. That is judged by comparing the existing pods with the owner's desired count.
 //
 // The owner is the controller's object, such as a Job. A group holds the pods of one gang that have the same request
-// and policy, and the tasks that were submitted for them.
+// and policy, and the tasks that were submitted for them. A gated pod still has gpupool's scheduling gate.
 
 // rolloutWait is how long a new gang in a rolling update may wait for capacity while the pods that it replaces still
 // run.
 const rolloutWait = 10 * time.Second
 
 // inferredGangWait applies to inferred gangs: pods that gpupool grouped heuristically, and that may be independent. It
-// is how long such a gang waits for pods that a ResourceQuota blocks, or for GPUs that no finishing pod will free. Its
-// pods then start as they would without gpupool.
+// is how long such a gang waits before its pods start as they would without gpupool. Otherwise it could wait forever: a
+// ResourceQuota may block some of its pods, or no finishing pod may free the GPUs that it needs.
 const inferredGangWait = 20 * time.Second
 
 // ownerStatus predicts whether a group's owner will create more pods.
@@ -46,43 +46,43 @@ func (in *Intake) syncOwner(ctx context.Context, g *group) *ownerStatus {
 	if g.ownerStatus != nil {
 		return g.ownerStatus
 	}
-	o := &ownerStatus{}
+	status := &ownerStatus{}
 	began := time.Now()
-	g.ownerStatus = o
+	g.ownerStatus = status
 	if g.Path == "" { // The pods have no controller, so nothing will replace them.
-		o.state = workload.Failed
-		return o
+		status.state = workload.Failed
+		return status
 	}
-	top, err := in.Owners.Read(ctx, g.Workload)
+	owner, err := in.Owners.Read(ctx, g.Workload)
 	if err != nil {
-		return o
+		return status
 	}
-	o.state = top.State()
-	if o.state != workload.Active {
-		return o
+	status.state = owner.State()
+	if status.state != workload.Active {
+		return status
 	}
-	if field := top.ResumeField(); field != nil {
+	if field := owner.ResumeField(); field != nil { // gpupool has suspended it.
 		if err := in.Evictor.SetSuspended(ctx, g.Path, field, false /* suspend */); err != nil {
 			in.Log.Warn("cannot resume a preempted job yet", "job", g.Path, "err", err)
 		}
-		return o
+		return status
 	}
 
 	// Compare the existing pods with the number that the owner wants now.
 	if g.samplePod == nil {
-		return o
+		return status
 	}
 	if w, err := in.workloadOf(ctx, g.samplePod, began); err == nil && w.UID == g.UID {
 		g.Workload = w
-		o.hasDesiredCount = w.Gang.DesiredPods != workload.DesiredPodsUnknown
-		o.surplus = in.countPods(ctx, g) - w.Gang.DesiredPods
+		status.hasDesiredCount = w.Gang.DesiredPods != workload.DesiredPodsUnknown
+		status.surplus = in.countPods(ctx, g) - w.Gang.DesiredPods
 	}
-	if !o.hasDesiredCount || o.surplus != 0 {
+	if !status.hasDesiredCount || status.surplus != 0 {
 		g.atDesiredCountSince = time.Time{}
 	} else if g.atDesiredCountSince.IsZero() {
 		g.atDesiredCountSince = began
 	}
-	return o
+	return status
 }
 
 // countPods counts the pods that count towards the owner's desired number (see replicaGroupKey). A gated pod is counted
@@ -122,9 +122,11 @@ func (in *Intake) pruneReplicaGroups() {
 	})
 }
 
-// isAbandoned reports whether a missing pod is no longer expected to be replaced. A queued task holds no GPUs, so it
-// gets the longer timeout if its owner has a desired pod count, or may be resuming from a suspension.
-// A Job always gets the longer timeout, because it backs off before it replaces a pod.
+// isAbandoned reports whether a missing pod is no longer expected to be replaced. The wait for a replacement is
+// limited to replacementWait, or to the longer jobReplacementWait in two cases:
+//
+//   - The owner is a Job, which backs off before it replaces a pod.
+//   - The task is queued, and so holds no GPUs, and its owner has a desired pod count or may be resuming from suspension.
 func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.Time, queued bool) bool {
 	o := in.syncOwner(ctx, g)
 	timeout := replacementWait
@@ -133,7 +135,7 @@ func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.T
 	}
 	return o.state != workload.Active ||
 		o.hasAllPods() ||
-		g.UnreadableOwner != "" && !g.Gang.SizeFromAnnotation ||
+		g.UnreadableOwner != "" && !g.Gang.SizeFromAnnotation || // Neither the owner nor an annotation promises a new pod.
 		time.Since(missingSince) > timeout
 }
 
@@ -141,13 +143,13 @@ func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.T
 // completed, or started before gpupool was installed. On the pods of other incomplete gangs it records an event.
 func (in *Intake) submitUndersizedGangs(ctx context.Context) {
 	var names []string
-	for name, g := range in.groups { // map order is irrelevant: any; the others come next time
+	for name, g := range in.groups { // map order is irrelevant: groups beyond the read budget get another chance
 		if n := len(g.unassigned); n == 0 || n >= g.Gang.Size ||
 			g.Gang.Elastic && in.countSlots(g) >= g.Gang.Size || // Its tasks already cover the gang's minimum size.
 			podinfo.IsStaggered(name) { // Such a gang is submitted before all of its pods exist anyway.
 			continue
 		}
-		in.ownerReadsLeft--
+		in.ownerReadsLeft-- // Each resync may read only so many owners.
 		plainJobTimedOut := g.Gang.MaybeIndependent && time.Since(g.lastArrival) > inferredGangWait
 		if plainJobTimedOut || in.ownerReadsLeft >= 0 && in.syncOwner(ctx, g).hasAllPods() {
 			g.submitUndersized = true
@@ -162,13 +164,14 @@ func (in *Intake) submitUndersizedGangs(ctx context.Context) {
 }
 
 // reconcileQueuedTask puts a queued task on hold while it lacks pods, and ends it if they will not come. Only a queued
-// task can be held, so one that has just started is left alone. If the task has enough pods, it is instead broken up
-// where waiting as a gang would block them.
+// task can be held, so one that has just started is left alone. A task that has enough pods is not held, but it is
+// broken up if waiting as a gang would block those pods.
 func (in *Intake) reconcileQueuedTask(ctx context.Context, g *group, task *podTask) {
 	pods, enough := in.Pods.GatedPodsOf(task.TaskPods)
 	if enough {
 		// No pod is missing, but the gang may have to be split if only some of its pods can get GPUs.
-		if task.Inferred && !task.Held && time.Since(g.lastArrival) > inferredGangWait && in.Nodes.FitsPartially(pods[0], task.Members) {
+		if task.Inferred && !task.Held && time.Since(g.lastArrival) > inferredGangWait &&
+			in.Nodes.FitsPartially(pods[0], task.Members) {
 			in.breakUp(ctx, g, task, true /* singly */)
 		} else {
 			in.unblockRollout(ctx, g, task, len(pods))
@@ -268,8 +271,8 @@ func (g *group) continuesWithout(v members.Vacancy) bool {
 }
 
 // cancelAbandoned ends a task whose controller creates no more pods for it.
-func (in *Intake) cancelAbandoned(ctx context.Context, k *podTask) {
-	if in.q.Cancel(ctx, k.Task) == nil {
-		in.Log.Info("ending a task, because its controller no longer creates pods", "task", k.Task, "of", k.Name)
+func (in *Intake) cancelAbandoned(ctx context.Context, task *podTask) {
+	if in.q.Cancel(ctx, task.Task) == nil {
+		in.Log.Info("ending a task, because its controller no longer creates pods", "task", task.Task, "of", task.Name)
 	}
 }

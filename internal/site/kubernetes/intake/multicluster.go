@@ -45,7 +45,8 @@ func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 	}
 }
 
-// dispatch puts a task on hold and sends its Job to a neighbour, unless it depends on this cluster.
+// dispatch puts a task on hold and sends its Job to a neighbour, unless the Job depends on this cluster. The hold
+// keeps the task from also starting here.
 func (in *Intake) dispatch(ctx context.Context, to multicluster.Neighbour, task *podTask) {
 	// Send calls the function just before it sends the Job, and sends nothing if the result is false.
 	localOnly, err := in.RemoteJobs.Send(ctx, to.Name, in.groups[task.Name].Path, func() bool {

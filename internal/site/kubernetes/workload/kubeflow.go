@@ -77,8 +77,8 @@ func (j *kubeflowJob) Gang(p *corev1.Pod, _ Gang) Gang {
 	g.Size = max(1, min(g.Size, g.DesiredPods-optionalPods))
 	g.Elastic = g.Size < g.DesiredPods
 
-	g.CountsSucceeded = true
-	// An MPI launcher may be created only once the workers are ready.
+	g.CountsSucceeded = true // A pod that has succeeded still counts towards DesiredPods.
+	// In a staggered gang, some pods are created only once others run. An MPI launcher may wait for its workers that way.
 	g.Staggered = j.Kind == "MPIJob" && slices.ContainsFunc(g.Roles, func(r Role) bool { return r.Name == "launcher" })
 	return g
 }

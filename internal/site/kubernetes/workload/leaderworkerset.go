@@ -12,7 +12,8 @@ const (
 	labelWorkerIndex = "leaderworkerset.sigs.k8s.io/worker-index"
 )
 
-// leaderWorkerSet is a LeaderWorkerSet. Each group is a gang. It has no suspend field, so a group is evicted.
+// leaderWorkerSet is a LeaderWorkerSet. Each group is a gang. It has no suspend field, so gpupool preempts a group by
+// evicting its pods.
 type leaderWorkerSet struct {
 	Spec struct {
 		Replicas             *int
@@ -24,8 +25,8 @@ type leaderWorkerSet struct {
 	}
 }
 
-// Gang implements Kind. The gang is staggered, because workers are created only once their leader exists, is scheduled
-// or is ready, depending on the configuration.
+// Gang implements Kind. The gang is staggered (its pods do not all appear at once), because workers are created only
+// once their leader exists, is scheduled or is ready, depending on the configuration.
 func (s *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 	t := &s.Spec.LeaderWorkerTemplate
 	workers := max(valueOr(t.Size, 1)-1, 0) // Size includes the leader.

@@ -32,7 +32,7 @@ func readCores(path string) (cores protocol.Cores) {
 // orderCores puts the hardware threads of one physical core next to each other, so that they go to the
 // same task.
 func orderCores(sysfs string, cores protocol.Cores) protocol.Cores {
-	physical := map[int]int{}
+	physical := map[int]int{} // for each thread, the lowest-numbered thread of its physical core
 	for _, core := range cores {
 		siblings := readCores(fmt.Sprintf("%s/devices/system/cpu/cpu%d/topology/thread_siblings_list", sysfs, core))
 		physical[core] = slices.Min(append(siblings, core))
@@ -41,7 +41,7 @@ func orderCores(sysfs string, cores protocol.Cores) protocol.Cores {
 	return cores
 }
 
-// nearCores returns the cores on the NUMA nodes of a member's GPUs.
+// nearCores returns the cores on the NUMA nodes of a member's GPUs. A member is one rank of a task.
 func nearCores(sysfs string, s runner.Spec) (near protocol.Cores) {
 	for _, g := range s.GPUs {
 		// NVML pads the PCI domain to eight digits, and sysfs to four.
@@ -55,8 +55,9 @@ func nearCores(sysfs string, s runner.Spec) (near protocol.Cores) {
 	return near
 }
 
-// pickCores chooses the cores for a CPU request in millicores, or none if it needs all. The request is spread evenly:
-// 1500m takes 750m on each of two cores. load has the millicores that are already claimed on each core.
+// pickCores chooses the cores for a CPU request in millicores, or returns nil (no pinning) if the request needs all
+// cores. The request is spread evenly: 1500m takes 750m on each of two cores. load has the millicores that are already
+// claimed on each core.
 func pickCores(all, near protocol.Cores, load map[int]int64, milli int64) protocol.Cores {
 	n := (milli + 999) / 1000
 	if n == 0 || n >= int64(len(all)) {
