@@ -233,6 +233,7 @@ type ModelGone struct {
 }
 
 // AsksModel reports whether a path is an inference route. Such requests may take long, and have limits of their own.
+// The route /v is not a typo: /v/PATH reaches /PATH on an engine whose API has no /v1 prefix.
 func AsksModel(path string) bool {
 	routes := []string{
 		"/v1/chat", "/v1/completions", "/v1/responses", "/v1/embeddings", "/v1/messages", "/v1/moderations", "/v1/audio", "/v1/images",

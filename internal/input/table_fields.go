@@ -71,8 +71,8 @@ func (t *Table) Missing(column string) bool {
 	case "", "-", "--", "n/a", "na", "nan", "null", "(null)", "nil", "none", "<none>", "<na>", `\n`, "#n/a":
 		return true
 	}
-	return s[0] == '[' && s[len(s)-1] == ']' && !strings.ContainsAny(s, "0123456789") ||
-		s[0] == '#' && strings.ContainsAny(s[len(s)-1:], "!?")
+	return s[0] == '[' && s[len(s)-1] == ']' && !strings.ContainsAny(s, "0123456789") || // [Not Supported]
+		s[0] == '#' && strings.ContainsAny(s[len(s)-1:], "!?") // #DIV/0! or #NAME?
 }
 
 // Unit returns the unit of a field, or else that of its column, in lower case. It may be "".
@@ -99,7 +99,8 @@ func (t *Table) Quantity(column string, limit float64, units Units) (f float64, 
 	}
 	number, ownUnit := splitUnit(s)
 	// Spreadsheets use semicolons in locales with a decimal comma, so in such a file 1.234 may mean 1234.
-	f, err = parseNumber(number, t.layout.marks, t.layout.separator != ';')
+	assumeDecimalPoint := t.layout.separator != ';'
+	f, err = parseNumber(number, t.layout.marks, assumeDecimalPoint)
 	if _, ambiguous := errors.AsType[*ambiguousError](err); ambiguous {
 		return 0, false, t.RowError("%s: %s", column, err)
 	}
@@ -107,7 +108,8 @@ func (t *Table) Quantity(column string, limit float64, units Units) (f float64, 
 	if known {
 		f *= factor
 	}
-	if err != nil || ownUnit != "" && !known || f < 0 || f > limit {
+	unknownFieldUnit := ownUnit != "" && !known // An unknown unit in the header is ignored.
+	if err != nil || unknownFieldUnit || f < 0 || f > limit {
 		return 0, false, t.RowError("%s: expected a number from 0 to %g, got %s", column, limit, quote(s))
 	}
 	return f, true, nil

@@ -66,7 +66,7 @@ type Reports interface {
 
 // ActivityReports is an optional extension of Reports, for sites that can detect whether a program is in use.
 type ActivityReports interface {
-	// MayPark reports whether a program is a candidate for idle parking. Activity matters only then.
+	// MayPark reports whether a program may be parked (suspended) when it is idle. Activity matters only then.
 	MayPark(o work.Owner) bool
 	// ReportActivity reports that a program is in use, even if its GPUs are idle. For a suspended program, wakeReason
 	// describes the pending request, and the report is repeated until the program is resumed.

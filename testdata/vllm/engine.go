@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// garbage names the weights of an engine that was woken from level 2 and not reloaded.
+// garbage names invalid weights, such as those of an engine that was woken from sleep level 2 and not reloaded.
 const garbage = "garbage"
 
 // engine is the state of a mock of vLLM's engine core. It computes nothing: weights are only a name, which appears in
@@ -48,7 +48,7 @@ type engine struct {
 	adapters  map[string]string // path by name
 	prefixes  map[string]string // the prefix cache: for each prompt, the weights that computed it
 
-	hostPrefixes map[string]string // its copy in host memory
+	hostPrefixes map[string]string // the copy of the prefix cache in host memory
 	waiting      int               // number of admitted requests that wait for KV blocks
 	heldTokens   int               // tokens that requests hold in the KV cache
 	stats        cacheStats
@@ -197,10 +197,10 @@ func (e *engine) touchWeights() {
 
 // reload follows reload_weights in model_executor/model_loader/reload/inplace.py. It leaves the served
 // names, the adapters and the prefix cache as they are, and running requests go on with the new weights.
-func (e *engine) reload(tag string) error {
+func (e *engine) reload(modelName string) error {
 	e.control.Lock()
 	defer e.control.Unlock()
-	next, err := readModel(cmp.Or(tag, e.opts.model), e.env.hub)
+	next, err := readModel(cmp.Or(modelName, e.opts.model), e.env.hub)
 	if err != nil {
 		return err
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/systemd"
 )
 
-// preferExistingFile resolves the ambiguity between a legacy subcommand and a file argument of its parent. If a file
-// has the alias's name, the parent command reads that file.
+// preferExistingFile resolves the ambiguity between a hidden legacy subcommand (an alias) and a file argument of its
+// parent. For example, "gpupool config rules" reads the file ./rules if it exists, and otherwise runs the alias.
 func preferExistingFile(aliases []*cobra.Command) []*cobra.Command {
 	for _, c := range aliases {
 		check, run := c.Args, c.RunE

@@ -38,8 +38,8 @@ func deviceNumbers(ctx context.Context, api *client.Client, l apitype.Lease) (nu
 }
 
 // gpusByBus lists the UUIDs of this machine's GPUs in PCI bus order, and reports whether NVIDIA's kernel driver is
-// loaded. The list is empty if any GPU cannot be opened, as with nvidia.lock: CUDA skips such GPUs, so the
-// numbering could change before the program starts.
+// loaded. The list is empty if any GPU cannot be opened, as when the server's nvidia.lock option restricts the device
+// files. CUDA skips such GPUs, so the numbering could change before the program starts.
 func gpusByBus(root fs.FS, canOpen func(node string) bool) (uuids []string, hasDriver bool) {
 	files, _ := fs.Glob(root, "proc/driver/nvidia/gpus/*/information") // named by PCI address, and sorted
 	for _, file := range files {

@@ -170,7 +170,7 @@ func (m *model) keyLine() string {
 	switch {
 	case m.help:
 		return "any key closes this"
-	case m.detail != nil && m.detail.id != 0:
+	case m.detail != nil && m.detail.id != 0: // the details of a task
 		return "j/k scroll  G log  c cancel  p park  w wake  h hold  esc back  ? help"
 	case m.detail != nil:
 		return "j/k scroll  esc back  ? help"

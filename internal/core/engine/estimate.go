@@ -17,9 +17,11 @@ import (
 //
 // The simulation jumps from one release of GPUs to the next. At each, it starts the queued tasks that fit, which adds
 // their own releases. For example, if 4 GPUs are released at 10:00 and two one-hour tasks need 4 each, they start at
-// 10:00 and 11:00. Bookings (advance reservations) and backfill reservations restrict who may use a GPU, so GPUs with
-// the same restrictions form a group, and each task has a latest start for each group. The constant never is the
-// largest possible time, so a latest start of never means that the task may start there at any time.
+// 10:00 and 11:00.
+//
+// Bookings (advance reservations) and backfill reservations restrict who may use a GPU. GPUs with the same restrictions
+// form a group, and each task has a latest start for each group. The constant never is the largest possible time, so a
+// latest start of never means that the task may start there at any time.
 type estimator struct {
 	*env
 	bookings  *booking.Calendar
@@ -218,35 +220,36 @@ func (sim *simulation) addRelease(after time.Duration, model, milli, group int) 
 func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 	requests := map[*queue.SubQueue]*subQueueRequest{}
 	for w := p.queue.Walk(es.pools.rank(p)); len(likely.queue) < maxEstimates; w.SkipTask() {
-		l, item, ok := w.Next()
+		subQueue, item, ok := w.Next()
 		if !ok {
 			return
 		}
 		t := es.tasks[item.ID]
-		request := requests[l]
-		// A task that waits for its own old slices is blocked when the rest of its sub-queue is not, so it bypasses the
-		// cache.
+		request := requests[subQueue]
+		// A task that restarts for a resize or a move is blocked until its old slices are free. The rest of its sub-queue
+		// is not, so such a task neither reads nor fills the cache of requests.
 		if request == nil || es.awaitsOwnGPUs(t) {
 			r := p.requestOf(t)
 			request = &subQueueRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.CandidateModels(p.Name, r)}
 			request.unschedulable = request.milli == 0 ||
-				es.blockedByLatencyReserve(t) ||
+				es.blockedByLatencyReserve(t) || // It would need capacity set aside for inference and interactive work.
 				es.placer.whyBlocked(t).Code != "" ||
 				!es.cluster.Feasible(p.Name, r, true) // It would not fit even if the usable hosts were empty.
 		}
 		if !es.awaitsOwnGPUs(t) {
-			requests[l] = request
+			requests[subQueue] = request
 		}
 
 		median, p90 := es.runTimeOrLimit(t, es.predictor.queuedRunTime(t))
-		var latest, latestBackfillStart []work.Time
-		for _, x := range likely.groups {
-			latestBackfillStart = append(latestBackfillStart, es.latestBackfill(t, x.reservation))
+		var latestBeforeBooking, latestBackfillStart []work.Time
+		for _, group := range likely.groups {
+			latestBackfillStart = append(latestBackfillStart, es.latestBackfill(t, group.reservation))
 			switch {
-			case x.booking == nil || x.booking.Tenant == t.Spec.Tenant:
-				latest = append(latest, never) // It may start there at any time.
+			case group.booking == nil || group.booking.Tenant == t.Spec.Tenant:
+				latestBeforeBooking = append(latestBeforeBooking, never) // It may start there at any time.
 			default:
-				latest = append(latest, min(es.placer.latestStart(t, x.booking), x.booking.From-1))
+				latestBeforeBooking = append(latestBeforeBooking,
+					min(es.placer.latestStart(t, group.booking), group.booking.From-1))
 			}
 		}
 
@@ -254,7 +257,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 			subQueueRequest:          request,
 			id:                       t.ID,
 			runTime:                  work.Time(median),
-			latestStartBeforeBooking: latest,
+			latestStartBeforeBooking: latestBeforeBooking,
 			latestBackfillStart:      latestBackfillStart,
 		}
 		if r := t.reservation(); r != nil {
@@ -298,7 +301,7 @@ func (sim *simulation) run(allowBackfill bool) {
 			steps++
 			mustWaitForHead := headBlocked && !sim.fitsOwnBooking(x, at)
 			if mustWaitForHead || !sim.tryStart(x, max(at, sim.now)) {
-				headBlocked = !allowBackfill
+				headBlocked = !allowBackfill // Without backfill, this task holds up those behind it.
 				return false
 			}
 			return true
@@ -337,41 +340,41 @@ func (sim *simulation) fitsOwnBooking(x *queuedTask, at work.Time) bool {
 }
 
 // tryStart starts a task if it fits. It takes reserved and booked GPUs first, which other tasks may be unable to use.
-func (sim *simulation) tryStart(x *queuedTask, at work.Time) bool {
-	if at < x.notBefore {
+func (sim *simulation) tryStart(task *queuedTask, at work.Time) bool {
+	if at < task.notBefore {
 		return false
 	}
 	mayUseGroup := func(i int) bool {
 		// Without a booking there is no latest start, so the first test passes and the nil booking is not read.
-		bookingAllows := at <= x.latestStartBeforeBooking[i] || at >= sim.groups[i].booking.To
-		return bookingAllows && (sim.groups[i].reservation == nil || at <= x.latestBackfillStart[i])
+		bookingAllows := at <= task.latestStartBeforeBooking[i] || at >= sim.groups[i].booking.To
+		return bookingAllows && (sim.groups[i].reservation == nil || at <= task.latestBackfillStart[i])
 	}
-	for _, m := range x.models {
+	for _, m := range task.models {
 		free := 0
 		for i, group := range sim.groups {
 			if mayUseGroup(i) {
 				free += group.free[m]
 			}
 		}
-		if free < x.milli {
+		if free < task.milli {
 			continue
 		}
 
-		x.start = at
+		task.start = at
 		// Go backwards, because the unrestricted GPUs are group 0.
-		for i, left := len(sim.groups)-1, x.milli; left > 0; i-- {
+		for i, left := len(sim.groups)-1, task.milli; left > 0; i-- {
 			if take := min(left, sim.groups[i].free[m]); take > 0 && mayUseGroup(i) {
 				sim.groups[i].free[m] -= take
 				left -= take
-				if x.runTime > 0 {
-					end := gpuRelease{at + x.runTime, m, take, i}
+				if task.runTime > 0 { // A task with an unknown run time never releases its GPUs.
+					end := gpuRelease{at + task.runTime, m, take, i}
 					n, _ := slices.BinarySearchFunc(sim.simulatedReleases, end, gpuRelease.compare)
 					sim.simulatedReleases = slices.Insert(sim.simulatedReleases, n, end)
 				}
 			}
 		}
 		for i, group := range sim.groups {
-			if group.reservation != nil && group.reservation.Task == x.id {
+			if group.reservation != nil && group.reservation.Task == task.id {
 				sim.groups[i].reservation = nil
 			}
 		}

@@ -9,7 +9,8 @@ import (
 
 // Event is an input to the engine: an API call, or a report from a site (a backend that allocates GPUs and runs
 // processes). Reports may be delivered more than once. A "part" below is the allocation of one gang member, which a
-// work.Owner identifies.
+// work.Owner identifies. It consists of slices, each a whole GPU, a MIG instance or a share of a GPU. A lease is all
+// the parts of one placement of a task, and is numbered by its epoch.
 //
 // The events of a task's usual life (Submit, CreateSlicesDone, StartDone, ProcessExited,
 // FreeDone) may also be given by pointer. Step keeps no pointer to an event, so the
@@ -117,7 +118,7 @@ type (
 	}
 	// Usage is new samples of GPU use. A missing or negative sample is unknown and never counts as idle.
 	Usage struct{ Samples []UsageSample }
-	// Wake resumes a parked task once it has GPUs. A running task is marked as not idle.
+	// Wake resumes a parked (suspended) task once it has GPUs. A running task is marked as not idle.
 	Wake taskRequest
 	// Park suspends a running task at a user's request, and lends its GPUs.
 	Park taskRequest
@@ -166,12 +167,12 @@ type (
 		Duration     time.Duration
 		By           string
 	}
-	// Unbook cancels a booking.
+	// Unbook cancels an advance reservation.
 	Unbook struct {
 		ID uint64
 		By string
 	}
-	// SetMode overrides a pool's mode until the configuration names another.
+	// SetMode overrides a pool's mode (static or dynamic allocation) until the configuration names another.
 	SetMode struct {
 		Pool   string
 		Mode   work.PoolMode

@@ -25,9 +25,11 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: "+
 			"it returns to service once the cause is fixed%s",
 			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.DriverVerdict.Reason, strings.TrimSuffix(": "+health.DriverVerdict.Remedy, ": "))
-	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil, // There is nothing to lift, or the verdict is a repeat.
-		health.OperatorVerdict != nil && health.OperatorVerdict.Action == ev.Action && health.OperatorVerdict.Reason == ev.Reason:
-		return nil
+	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil:
+		return nil // There is nothing to lift.
+	case health.OperatorVerdict != nil &&
+		health.OperatorVerdict.Action == ev.Action && health.OperatorVerdict.Reason == ev.Reason:
+		return nil // The verdict is a repeat.
 	}
 
 	hw.quarantine.updateHealth(ev.GPU, func(x *GPUHealthChanged) {
@@ -89,7 +91,8 @@ func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 	}
 }
 
-// handleBrokenGPU requeues the tasks on a broken GPU.
+// handleBrokenGPU requeues the tasks on a broken GPU. A task fails instead if Config.AllocRetries GPUs in a row have
+// failed soon after it started.
 func (hw *hardware) handleBrokenGPU(n int, reason string) {
 	for _, l := range hw.leasesOnGPU(n) {
 		switch streak := l.task.gpuFailureStreak(hw.now); {
@@ -104,8 +107,8 @@ func (hw *hardware) handleBrokenGPU(n int, reason string) {
 	}
 }
 
-// reconcileHealth evicts tasks from draining GPUs, and cancels the requests to release external leases on GPUs that
-// have recovered. It visits only the GPUs that changed in this Step.
+// reconcileHealth evicts tasks from draining GPUs. An external client is only asked to release its lease (allocation),
+// and that request is withdrawn if the GPU recovers. It visits only the GPUs that changed during the current event.
 func (hw *hardware) reconcileHealth() {
 	for dirty := hw.inventory.TakeDirty(); len(dirty) > 0; dirty = hw.inventory.TakeDirty() {
 		for _, n := range dirty {
@@ -138,7 +141,7 @@ func (hw *hardware) reconcileGPU(n int) {
 // task, the task may be the cause, so it fails instead of being requeued.
 func (hw *hardware) drainLease(l *Lease, n int) {
 	if l.Closing || l.Parts[0].Phase == PhaseSuspending || l.Parts[0].Phase == PhaseVacating {
-		return
+		return // The lease is already giving up its GPUs, because it is ending or its task is being suspended.
 	}
 	reason := work.Reasonf(work.Drained, "GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))
 	// A drain counts as a GPU failure if the verdict in force is the driver's.
@@ -153,7 +156,7 @@ func (hw *hardware) drainLease(l *Lease, n int) {
 	hw.lifecycle.evict(l, work.MovePreempt, reason)
 }
 
-// requeueIfStranded requeues a parked task whose host has too few usable GPUs left for it to wake.
+// requeueIfStranded requeues a parked (suspended) task whose host has too few usable GPUs left for it to resume.
 func (hw *hardware) requeueIfStranded(t *Task, n int) {
 	if !t.isParked() || t.lease.Closing {
 		return

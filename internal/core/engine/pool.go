@@ -30,15 +30,15 @@ type pool struct {
 	trainingMilli     int // thousandths of GPUs held by its tasks that are neither inference nor interactive
 	lentMilli         int // thousandths of its GPUs that borrowers hold
 	departures        departures
-	borrowers         int               // parts on its hosts that belong to other pools' tasks
+	borrowers         int               // allocations on its hosts that belong to other pools' tasks
 	backfillSubQueues []*queue.SubQueue // sub-queues whose first task did not fit in this pass
 	number            int               // index in poolStore.all
 
 	idle           taskSet
 	resizable      taskSet     // running tasks that may be resized or moved
 	nextReserveAt  work.Time   // limits the rate of searches for a reservation
-	nextResizeAt   work.Time   // see timer.Resize
-	parked         int         // its parked tasks
+	nextResizeAt   work.Time   // when its tasks are next considered for resizing
+	parked         int         // its tasks that are suspended, with their GPUs lent out
 	prepartitioned []gpu.Model // models that an administrator has partitioned with MIG
 }
 
@@ -140,12 +140,11 @@ func (p *pool) effectiveRequest(s *work.Spec, r work.Request) work.Request {
 	case p.slicesGPUsFor(s.Tenant):
 		return dynamicRequest(s, r)
 	case r.IsFractional() && r.Isolation != work.IsolationShared:
-		// Prefer an existing MIG instance to a whole GPU. AdoptedWorkload is set for a task that represents Kubernetes
-		// pods.
+		// Prefer an existing MIG instance to a whole GPU.
 		switch restricted := p.onPrepartitioned(r); {
 		case len(restricted.Models) > 0:
 			return restricted
-		case s.AdoptedWorkload != "": // its pods request exactly that slice, so a whole GPU would not do
+		case s.AdoptedWorkload != "": // The task stands for Kubernetes pods, which request exactly that slice.
 			restricted.Models = []string{"cut-by-MIG"} // No GPU model has this name, so the request cannot be placed.
 			return restricted
 		}
@@ -161,15 +160,16 @@ func (p *pool) onPrepartitioned(r work.Request) work.Request {
 	if r.Isolation != work.IsolationMIG {
 		restricted.Isolation = work.IsolationDefault // also accept time-sliced replicas of MIG instances
 	}
-	replicas := false
+	anyTimeSliced := false
 	for _, m := range p.prepartitioned {
+		// A GPU with a fixed MIG layout is a model of its own. A request may also name the unpartitioned base model.
 		allowed := len(r.Models) == 0 || slices.Contains(r.Models, m.Key) || slices.Contains(r.Models, m.MIGOnlyBaseKey)
 		if allowed && len(restricted.FractionalFits(m)) > 0 {
 			restricted.Models = append(restricted.Models, m.Key)
-			replicas = replicas || m.TimeSlicedReplica
+			anyTimeSliced = anyTimeSliced || m.TimeSlicedReplica
 		}
 	}
-	if !replicas {
+	if !anyTimeSliced {
 		restricted.Isolation = work.IsolationMIG
 	}
 	return restricted
@@ -255,7 +255,7 @@ func (r *Reservation) ExpectedAt(now work.Time) work.Time {
 // rely on that time.
 func (r *Reservation) reviewAt() work.Time {
 	switch {
-	case r.At >= never:
+	case r.At >= never: // The GPUs have no expected release time.
 		return r.CreatedAt.Add(reviewInterval)
 	case r.preempts():
 		return max(r.CreatedAt, r.At).Add(reviewInterval)

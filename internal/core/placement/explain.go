@@ -73,9 +73,9 @@ func (c *Cluster) describeFree(pool string, models []int, r work.Request) string
 		}
 		var size, suffix string
 		counts := fmt.Sprintf("%d free, %d partitioned", mi.free, mi.partitioned)
-		if fit := r.FractionalFits(mi.geo.Model)[0]; fit.Profile >= 0 {
+		if fit := r.FractionalFits(mi.geo.Model)[0]; fit.Profile >= 0 { // a MIG instance
 			size = mi.geo.Model.Profiles[fit.Profile].Name
-		} else {
+		} else { // a share of a GPU without MIG
 			size = fmt.Sprintf("%d%% and %s", fit.Milli/10, work.FormatMiB(fit.Share.MemMiB))
 			counts = fmt.Sprintf("%d free", mi.free)
 			suffix = sharingNote

@@ -51,9 +51,11 @@ func (c *Cluster) SetPool(n int, pool string) {
 	c.SetHost(n, h.Info, pool, h.GPUs)
 }
 
-// SetHost replaces the inventory of a host and the numbers of its GPUs. Allocations on the GPUs that
-// remain are kept, and the other GPUs must have none. An inventory without a name removes the host.
-// The numbers of removed hosts and GPUs can be reused.
+// SetHost replaces the inventory of host number n. A host's number is its index in c.Hosts, and a GPU's number is its
+// index in c.GPUs. gpus[i] is the number for info.GPUs[i].
+//
+// Allocations on the GPUs that remain are kept, and the other GPUs must have none. An inventory without a name removes
+// the host. The numbers of removed hosts and GPUs can be reused.
 func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 	for len(c.Hosts) <= n {
 		h := &Host{Number: len(c.Hosts), pool: c.ensurePool("")}
@@ -78,7 +80,8 @@ func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 	h.pool.shapes = slices.DeleteFunc(h.pool.shapes, func(s *hostShape) bool { return s.hostCount+s.usableHostCount == 0 })
 }
 
-// setInventory sets the CPU, memory and GPUs of a host that is not indexed.
+// setInventory sets the CPU, memory and GPUs of a host. Call it inside changeHost, which takes the host out of the
+// search index during the change.
 func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	delete(c.byName, h.Info.Name)
 	if info.Name != "" {

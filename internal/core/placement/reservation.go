@@ -35,8 +35,7 @@ func (c *Cluster) setReserved(p work.Part, on bool) {
 	})
 }
 
-// Usable reports whether a GPU is healthy, not reserved, and on a schedulable host. It may be
-// allocated.
+// Usable reports whether a GPU is healthy, not reserved, and on a schedulable host, whether or not it is in use.
 func (c *Cluster) Usable(n int) bool { return c.usable(c.GPUs[n]) }
 
 // CanBeStarved reports whether smaller fractional requests could starve this one by taking whatever becomes
@@ -200,7 +199,7 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 		ends[i] = max(rs.holders.ExpectedEnd(g.Allocations[i].Owner), rs.now)
 		best = max(best, ends[i])
 	}
-	if rs.q.Request.GPUs > 0 {
+	if rs.q.Request.GPUs > 0 { // a request for whole GPUs
 		return best
 	}
 
@@ -210,18 +209,20 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 	for _, fit := range rs.q.Request.FractionalFits(m) {
 		switch {
 		case g.Mode == gpu.ModeMIG && fit.Profile >= 0:
-			p := &m.Profiles[fit.Profile]
-			for _, start := range p.Starts {
+			profile := &m.Profiles[fit.Profile]
+			for _, start := range profile.Starts {
 				at := rs.now
-				for i, h := range g.Allocations {
+				for i, alloc := range g.Allocations {
 					// A profile with a single instance conflicts with itself at any position.
-					if rs.c.sliceMask(h.Slice)&p.Mask(start) != 0 || p.MaxPerGPU == 1 && h.Slice.Profile == p.Name {
+					if rs.c.sliceMask(alloc.Slice)&profile.Mask(start) != 0 ||
+						profile.MaxPerGPU == 1 && alloc.Slice.Profile == profile.Name {
 						at = max(at, ends[i])
 					}
 				}
 				best = min(best, at)
 			}
 		case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == rs.c.pools[rs.q.Pool].sharingKey(rs.q.Tenant):
+			// The fit is a share rather than a MIG profile, and this tenant may join the GPU's current users.
 			best = min(best, rs.shareReadyAt(g, ends, fit, m.MemoryMiB))
 		}
 	}
@@ -229,6 +230,7 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 }
 
 // shareReadyAt returns when enough shares of a GPU will have ended to admit one more.
+// ends[i] is the expected end of g.Allocations[i], and memMiB is the GPU's total memory.
 func (rs *reservationSearch) shareReadyAt(g *GPU, ends []work.Time, fit work.Fit, memMiB int64) work.Time {
 	order := make([]int, len(ends))
 	for i := range order {

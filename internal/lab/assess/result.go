@@ -14,8 +14,8 @@ type Result struct {
 	From         time.Time `json:"from"`
 	To           time.Time `json:"to"`
 	Step         string    `json:"step"`
-	IdleBelow    float64   `json:"idle_below"` // share of the GPU
-	IdleFor      string    `json:"idle_for"`
+	IdleBelow    float64   `json:"idle_below"` // utilisation below which a GPU is idle, from 0 to 1
+	IdleFor      string    `json:"idle_for"`   // minimum length of an idle period
 	Metrics      []string  `json:"metrics"`
 	HoldersKnown bool      `json:"holders_known"` // the data names pods or jobs
 
@@ -96,7 +96,8 @@ type Holder struct {
 	steps     int
 }
 
-// Strategy is the capacity required with one saving technique and all earlier ones.
+// Strategy is a technique that saves GPUs, and the capacity that is required with it. Strategies are cumulative: each
+// includes those before it in Result.Strategies. The two estimates differ in their idle timeout.
 type Strategy struct {
 	Name         string   `json:"name"`
 	Description  string   `json:"what"`
@@ -141,39 +142,41 @@ type Cost struct {
 var idleSpanBuckets = []time.Duration{0, 5 * time.Minute, 30 * time.Minute, 2 * time.Hour, 8 * time.Hour}
 
 // analyse computes the result from a complete usage history.
-func analyse(ctx context.Context, r *usageHistory, o Options, source string, metrics []string, note string) (*Result, error) {
-	x := &Result{
+func analyse(
+	ctx context.Context, history *usageHistory, o Options, source string, metrics []string, note string,
+) (*Result, error) {
+	res := &Result{
 		Source:    source,
-		From:      r.from.UTC(),
-		To:        r.at(r.stepCount).UTC(),
-		Step:      formatDuration(r.step),
+		From:      history.from.UTC(),
+		To:        history.at(history.stepCount).UTC(),
+		Step:      formatDuration(history.step),
 		IdleBelow: o.IdleBelow,
-		IdleFor:   formatDuration(max(o.IdleFor, r.step)),
+		IdleFor:   formatDuration(max(o.IdleFor, history.step)),
 		Metrics:   metrics,
-		history:   r,
-		GPUs:      len(r.boards), // A board is a physical GPU.
+		history:   history,
+		GPUs:      len(history.boards), // A board is a physical GPU.
 		Notes:     []string{},
 	}
 	if note != "" {
-		x.Notes = append(x.Notes, note)
+		res.Notes = append(res.Notes, note)
 	}
 
-	x.HoldersKnown = r.finalize()
-	r.dropShortIdleSpans(r.steps(o.IdleFor))
-	pools := r.pools()
-	x.Utilisation = quantiles(r.allocated.use)
-	x.Memory = quantiles(r.allocated.memory)
-	x.addHours()
-	x.addModels(pools)
-	x.addHolders()
-	if err := x.addRequiredGPUs(ctx, pools, o); err != nil {
+	res.HoldersKnown = history.finalize()
+	history.dropShortIdleSpans(history.steps(o.IdleFor))
+	pools := history.pools() // one for each GPU model
+	res.Utilisation = quantiles(history.allocated.use)
+	res.Memory = quantiles(history.allocated.memory)
+	res.addHours()
+	res.addModels(pools)
+	res.addHolders()
+	if err := res.addRequiredGPUs(ctx, pools, o); err != nil {
 		return nil, err
 	}
 	if o.Price > 0 {
-		x.addCosts(o)
+		res.addCosts(o)
 	}
-	x.addNotes(pools, o)
-	return x, nil
+	res.addNotes(pools, o)
+	return res, nil
 }
 
 // quantiles summarises a histogram with one bin for each percent. It returns nil if the histogram is empty.
@@ -206,14 +209,14 @@ func (h *usageHistory) weight(d *device) float64 {
 
 // addHours sets Hours, IdleSpans and Hosts.
 func (res *Result) addHours() {
-	r := res.history
+	history := res.history
 	res.IdleSpans = make([]IdleSpan, len(idleSpanBuckets))
 	for i, minLength := range idleSpanBuckets {
-		res.IdleSpans[i] = IdleSpan{MinLength: formatDuration(max(minLength, r.step)), minLength: minLength}
+		res.IdleSpans[i] = IdleSpan{MinLength: formatDuration(max(minLength, history.step)), minLength: minLength}
 	}
 
 	hosts := map[string]bool{}
-	for _, b := range r.boards {
+	for _, b := range history.boards {
 		hosts[b.host] = true
 	}
 	delete(hosts, "")
@@ -229,20 +232,20 @@ func (res *Result) addHours() {
 		busy:            &all.Busy,
 		idle:            &all.Idle,
 	}
-	for _, d := range r.devices {
-		w := r.weight(d)
+	for _, d := range history.devices {
+		weight := history.weight(d)
 		for _, s := range d.spans {
-			h := w * r.hours(s.steps())
-			known += h
-			*byState[s.state] += h
+			gpuHours := weight * history.hours(s.steps())
+			known += gpuHours
+			*byState[s.state] += gpuHours
 			if s.state == idle {
-				res.addIdleSpan(r.duration(s.steps()), h)
+				res.addIdleSpan(history.duration(s.steps()), gpuHours)
 			}
 		}
 	}
 
 	res.Hours.Allocated = res.Hours.Idle + res.Hours.Busy + res.Hours.Unknown
-	res.Hours.All = r.hours(r.stepCount * len(r.boards))
+	res.Hours.All = history.hours(history.stepCount * len(history.boards))
 	res.Hours.NoData = max(0, res.Hours.All-known)
 }
 

@@ -188,8 +188,8 @@ func replayOn(ctx context.Context, gpus int, s sim.Setup, mode work.PoolMode) (*
 	return sim.Run(ctx, s, mode)
 }
 
-// busiestWindow reads a trace and returns the part that starts with its busiest week, shifted to
-// time 0, and where that part starts in the trace.
+// busiestWindow reads a trace and returns a window of the given length that starts with its busiest week. The window's
+// times are shifted to start at 0, and the second result is its offset in the trace.
 func (o *ElasticOptions) busiestWindow(name string, length time.Duration) (*workload.Trace, time.Duration, error) {
 	t, err := workload.Read(filepath.Join(o.Trace, name), workload.Options{Seed: o.Seed})
 	if err != nil {

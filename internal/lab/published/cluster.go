@@ -89,7 +89,7 @@ func (t *Task) Key() TaskKey {
 	return key
 }
 
-// class is a distinct task and its score on every host.
+// class stands for all tasks with the same request, and caches their score on every host.
 type class struct {
 	task     Task
 	score    []int // noFit is permanent, because tasks never end

@@ -57,10 +57,10 @@ type Outcome struct {
 	Predicted     int                // finished tasks that had a run-time prediction at submission
 	WithinP90     int                // predicted tasks that finished within their p90
 	Shadow        *accounting.Shadow // a static run's estimate for dynamic mode; may be nil
-	Parks, Wakes  int
-	Resuming      time.Duration // total time spent resuming parked tasks
-	Savings       Savings       // as computed by the usage ledger
-	Aborted       bool          // if set, the figures are incomplete
+	Parks, Wakes  int                // how often tasks were suspended, and resumed
+	Resuming      time.Duration      // total time spent resuming parked tasks
+	Savings       Savings            // as computed by the usage ledger
+	Aborted       bool               // if set, the figures are incomplete
 
 	tenantWaits map[string][]float64 // seconds
 }
@@ -79,7 +79,7 @@ type taskRow struct {
 
 	submittedAt            work.Time // the trace's submission time
 	queuedAt               work.Time // when it last began to wait
-	placedAt, runningSince work.Time // 0 = not yet
+	placedAt, runningSince work.Time // 0 if never placed, and 0 while not running
 	waited                 time.Duration
 	requestedMilli         int32
 	utilisation            float64       // the fraction of the request in use
@@ -239,7 +239,7 @@ func (r *recorder) recordRelease(o work.Owner) {
 
 func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 	row := &r.rows[f.Task-1]
-	if row.runningSince != 0 && f.State != work.StateRunning {
+	if row.runningSince != 0 && f.State != work.StateRunning { // The task stops running.
 		r.chargeLostWork(row, now, f.Reason)
 		r.recordRunTime(row, now)
 		r.sim.setDemand(now, f.Task, 0)
@@ -288,7 +288,7 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 		r.out.Failed++
 	case work.Failed:
 		r.out.Failed++
-	case work.Starting, work.Parked:
+	case work.Starting, work.Parked: // recordPlacement and setParked do the counting for these.
 	}
 }
 

@@ -114,8 +114,8 @@ func (l *RequestLog) normalize() error {
 	switch length := l.Requests[len(l.Requests)-1].At - first; {
 	case length > 400*24*time.Hour:
 		return errors.New("its times span more than 400 days: look for a row with a wrong date or none")
-	// Spreadsheets store dates as days since 1900, which requestTime reads as seconds. This case matches what would be
-	// a log of under 400 days that starts between 2020 and 2050.
+	// Spreadsheets store dates as days since 1900, which requestTime reads as seconds. Days 44,000 to 55,000 are the
+	// years 2020 to 2050, and a log of 400 days would seem to last 400 seconds.
 	case first > 44_000*time.Second && first < 55_000*time.Second && length < 400*time.Second:
 		return errors.New("its times may be seconds or a spreadsheet's day numbers: write them as 2026-11-30 12:00:00")
 	}

@@ -7,7 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// hostMemoryLedger accounts for the host memory of the workers that share one limit.
+// hostMemoryLedger accounts for the host memory of the workers that share one limit. A worker holds GPUs and runs
+// inference engines on them. An engine is Awake, Asleep (its weights are in host memory) or Cold (stopped).
 //
 // There are two levels of ledgers, both of this type. For example, two worker pods on one Kubernetes node each have a
 // ledger for the pod's memory limit, and both point to one machine ledger for the node's memory. An engine must fit in
@@ -55,6 +56,7 @@ func (h *hostMemoryLedger) freeMiB() (freeNow, freeSoon int64) {
 func (h *hostMemoryLedger) freeMiBIfAllAsleep() int64 {
 	spare := h.capacityMiB
 	for e := range h.engines {
+		// Until an engine has started, rely on whether its model is expected to be able to sleep.
 		if e.CanSleep || !e.startComplete && e.model.Memory.CanSleep {
 			spare -= e.sleepHostMiB()
 		} else {
@@ -67,10 +69,10 @@ func (h *hostMemoryLedger) freeMiBIfAllAsleep() int64 {
 	return spare
 }
 
-// keepPriority ranks engines for eviction by how often their model is requested. A second replica is worth
-// far less than any model's only one.
+// keepPriority ranks engines for eviction, lowest first, by how often their model is requested. An engine ranks far
+// lower if it will get no more requests, or if its model has another replica that has started.
 func (e *engine) keepPriority(now work.Time) float64 {
-	priority := e.model.arrivals.recent(now) + 0.1
+	priority := e.model.arrivals.recent(now) + 0.1 // above 0, so that the division below always lowers it
 	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.startComplete }) {
 		priority /= 1e6
 	}
@@ -82,8 +84,8 @@ func (e *engine) evictable() bool {
 	return e.inDesiredState() && !e.neededAwake() && !e.neededByWaitingModel
 }
 
-// evictions chooses the engines to stop so that mib more host memory is free, among the eligible
-// ones. It reports whether they suffice.
+// evictions chooses eligible engines to stop so that mib of host memory will be free, and reports whether they suffice.
+// The memory of engines that are already stopping counts as free.
 func (h *hostMemoryLedger) evictions(mib int64, now work.Time, eligible func(*engine) bool) ([]*engine, bool) {
 	_, free := h.freeMiB()
 	// free is negative on an overcommitted host. Asking for 0 then evicts until the host is within its limit.

@@ -36,13 +36,14 @@ type output struct {
 
 	mu       sync.Mutex
 	model    string
-	partial  []byte
+	partial  []byte    // output after the last complete line
 	redrawn  time.Time // when a progress bar was last logged
 	last     string    // the last line that is not blank
-	rejected []string
-	lines    int // without those that log health checks
+	rejected []string  // the entries of optional that the engine has rejected
+	lines    int       // lines seen, except blank ones and those that log a GET, such as a health check
 
-	// Engines also log errors that they recover from, so these lines are forgotten after two signs of health.
+	// Engines also log errors that they recover from, so these lines expire. Each call of noteHealthy drops earlier
+	// and moves recent into its place.
 	recent, earlier failureLines
 }
 
@@ -50,8 +51,8 @@ type output struct {
 type failureLines struct {
 	exception   string   // the first Python exception
 	errors      []string // the first and the last lines that report an error
-	outOfMemory string
-	needKVMiB   int64
+	outOfMemory string   // the first line that reports a lack of GPU memory
+	needKVMiB   int64    // the KV cache size that the engine says it needs, or 0
 }
 
 // Write never fails, because an engine must not die of a broken log.
@@ -66,13 +67,15 @@ func (o *output) Write(b []byte) (int, error) {
 			return len(b), nil
 		}
 		line = bytes.TrimRight(line, "\r")
-		o.scan(string(line[bytes.LastIndexByte(line, '\r')+1:]))
+		o.scan(string(line[bytes.LastIndexByte(line, '\r')+1:])) // A carriage return overwrites the text before it.
 		o.partial = rest
 	}
 }
 
 // skipRedraws drops the states of a progress bar that a carriage return has overwritten, and logs one from time to
 // time.
+//
+// For example, "10%\r20%\r30" becomes "30", and "20%" may be logged.
 func (o *output) skipRedraws() {
 	end := bytes.LastIndexByte(bytes.TrimRight(o.partial, "\r"), '\r')
 	if end < 0 {
@@ -102,6 +105,7 @@ func (o *output) flush() {
 	}
 }
 
+// scan logs a line, and records what it says about a failure. The caller holds o.mu.
 func (o *output) scan(line string) {
 	if strings.Contains(line, `"GET /metrics HTTP/1.1" 200`) { // The worker's own polls would fill the log.
 		return
@@ -116,7 +120,7 @@ func (o *output) scan(line string) {
 		o.lines++
 	}
 	o.rejected = append(o.rejected, engine.Rejected(line, o.optional)...)
-	if is, need := engine.OutOfMemory(line); is {
+	if isOOM, need := engine.OutOfMemory(line); isOOM {
 		o.recent.outOfMemory = cmp.Or(o.recent.outOfMemory, o.last)
 		o.recent.needKVMiB = max(o.recent.needKVMiB, need)
 	}

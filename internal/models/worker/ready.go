@@ -24,7 +24,7 @@ var errPortTaken = errors.New("the engine itself must listen there")
 
 func (p *process) address() string { return "127.0.0.1:" + strconv.Itoa(p.port) }
 
-// ownsPort reports whether one of the engine's processes listens on its port.
+// ownsPort reports whether one of the engine's processes listens on its port, and caches that socket in p.listener.
 func (p *process) ownsPort() bool {
 	if proc.Stat(os.Getpid()) == nil { // without /proc there is no way to tell
 		return true
@@ -45,8 +45,10 @@ func (p *process) checkListener() error {
 		return nil
 	}
 	owners := proc.PortOwners(p.port) // UIDs
-	// For most of a start nothing listens, and then the process table need not be read at every poll.
+	// ownsPort reads the process table, so skip it while nothing listens, which is most of a start. Without /proc
+	// (Stat returns nil), an empty list of owners proves nothing.
 	mayListen := len(owners) > 0 || proc.Stat(os.Getpid()) == nil
+	// An engine in a container is not checked, because its processes are not the worker's descendants.
 	if p.container != nil || mayListen && p.ownsPort() {
 		return nil
 	}
@@ -84,6 +86,7 @@ func (p *process) checkHealth(ctx context.Context, timeout time.Duration) error 
 func (p *process) awaitReady(ctx context.Context, misconfigTimeout time.Duration) (abilities engine.Abilities, err error) {
 	err = p.awaitHealthy(ctx, misconfigTimeout)
 	if err == nil && !p.ownsPort() {
+		// A container or a daemon holds the port. The server connects only to ports of the worker's own processes.
 		err = p.startRelay()
 	}
 	if err == nil {

@@ -117,7 +117,7 @@ func (a *authenticator) authenticate(next http.Handler) http.Handler {
 			a.rejectCaller(w, r, err)
 			return
 		}
-		recorderOf(r.Context()).caller = c
+		recorderOf(r.Context()).caller = c  // for the audit log
 		if !apitype.AsksModel(r.URL.Path) { // Inference has limits of its own.
 			done, err := a.limits.admit(c, a.now())
 			if err != nil {
@@ -136,6 +136,7 @@ func (a *authenticator) rejectCaller(w http.ResponseWriter, r *http.Request, err
 	if !hasCode(err, work.CodeUnauthed, work.CodeForbidden) {
 		err = &work.Error{Code: work.CodeUnavailable, Msg: err.Error(), Retry: retryAfter}
 	}
+	// If the address has failed too often, the rate limit error takes the place of err.
 	writeError(w, cmp.Or(a.limits.countAuthFailure(r.RemoteAddr, a.now()), err))
 }
 
@@ -202,6 +203,7 @@ func (a *authenticator) externalCaller(id auth.Identity) (caller, error) {
 // stillValid reports whether a caller's token, session and tenant still exist and have not expired.
 func (a *authenticator) stillValid(c caller) bool {
 	if c.sessionHash != "" {
+		// This consumes nothing, because a caller that presented a sign-in link has no sessionHash.
 		if _, valid := a.sessions.findOrConsumeLink(c.sessionHash, a.now()); !valid {
 			return false
 		}

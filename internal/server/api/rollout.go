@@ -9,6 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/rollout"
 )
 
+// rolloutRoutes registers the rollout API. A rollout switches pools or tenants between static and dynamic allocation,
+// one in each step. A step compares a trial period in the new mode with a baseline period in the old one.
 func (s *poolAPI) rolloutRoutes() {
 	const tag, path = "pool", "/v1/rollout"
 	register(s.server, op{

@@ -84,7 +84,7 @@ func (s *tenantAPI) ensureModelsTenant(ctx context.Context, tenant string) error
 	if tenant != serving.WorkerTenant || s.loop.Auth().HasTenant(tenant) {
 		return nil
 	}
-	if mayAddModels := ruleOf("put-model").permits(callerFrom(ctx), true) == nil; !mayAddModels {
+	if mayAddModels := ruleOf("put-model").permits(callerFrom(ctx), true /* writes */) == nil; !mayAddModels {
 		return nil
 	}
 	return s.cfg.Models.EnsureTenant(ctx)

@@ -102,8 +102,8 @@ func (o *OIDC) discover(ctx context.Context) (*oidc.IDTokenVerifier, error) {
 	if !o.failedAt.IsZero() && o.opts.Now().Sub(o.failedAt) < issuerRetryInterval {
 		return nil, o.discoveryErr
 	}
-	// The result is shared, so one caller's cancellation must not abort the request. The issuer is compared below,
-	// ignoring a trailing slash.
+	// The result is shared, so one caller's cancellation must not abort the request. InsecureIssuerURLContext turns
+	// off go-oidc's exact comparison of the issuer. It is compared below instead, ignoring a trailing slash.
 	p, err := oidc.NewProvider(oidc.InsecureIssuerURLContext(oidc.ClientContext(context.WithoutCancel(ctx), o.client), o.opts.Issuer),
 		o.opts.Issuer)
 	var discovery struct {
@@ -205,20 +205,22 @@ func (k *keySet) cached() (*oidc.StaticKeySet, time.Time) {
 func (k *keySet) VerifySignature(ctx context.Context, jwt string) ([]byte, error) {
 	keys, fetchedAt := k.cached()
 	payload, err := keys.VerifySignature(ctx, jwt)
-	// If verification failed, wait for a refresh. If the keys are merely stale, refresh them unless a fetch is in
-	// progress.
 	switch {
-	case err != nil:
+	case err != nil: // The issuer may have rotated its keys, so wait for a refresh.
 		k.fetchMu.Lock()
-	case k.now().Sub(fetchedAt) < keyTTL || !k.fetchMu.TryLock():
+	case k.now().Sub(fetchedAt) < keyTTL:
+		return payload, nil
+	case !k.fetchMu.TryLock(): // The keys are stale, but another caller is refreshing them.
 		return payload, nil
 	}
+	// fetchMu is now held, through either Lock or TryLock.
 	fetchErr := k.refresh(ctx, keys)
 	k.fetchMu.Unlock()
 	if fetchErr == nil {
 		keys, _ = k.cached()
 		return keys.VerifySignature(ctx, jwt)
 	}
+	// The refresh failed, so the result from the cached keys stands. If they rejected the token, tell Verify why.
 	if errOut, ok := ctx.Value(fetchErrKey{}).(*error); ok && err != nil {
 		*errOut = fetchErr
 	}

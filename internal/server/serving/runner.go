@@ -25,8 +25,8 @@ const (
 	ContainerLoader = containerDir + "/ld.so"
 )
 
-// workerRunner starts model workers on this machine. It gives them a persistent home directory, and mounts the gpupool
-// binary into their containers.
+// workerRunner starts model workers (tasks that run inference engines) on this machine. It gives them a persistent home
+// directory, and mounts the gpupool binary into their containers.
 type workerRunner struct {
 	local.Runner
 	machine       Machine
@@ -46,7 +46,7 @@ func (r workerRunner) Start(ctx context.Context, s runner.Spec) error {
 	containers, hasPodman := r.Runner.(*podman.Runner)
 	inContainer := hasPodman && cmp.Or(s.Image, r.machine.DefaultImage) != ""
 	home, managed := r.machine.home(s.User, inContainer)
-	if !managed {
+	if !managed { // The worker can use its user's own home directory.
 		return r.Runner.Start(ctx, s)
 	}
 	if err := people.MakeHome(home, r.machine.userOf(s.User)); err != nil {
@@ -79,7 +79,7 @@ func MountProgram(path string) (mounts []work.Volume, command []string, err erro
 	const program, libraries = containerDir + "/gpupool", containerDir + "/lib"
 	mount(path, program)
 	i := slices.IndexFunc(f.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP })
-	if i < 0 {
+	if i < 0 { // The executable is statically linked.
 		return mounts, []string{program}, nil
 	}
 	loader, readErr := io.ReadAll(f.Progs[i].Open())

@@ -77,7 +77,8 @@ type polls []*series
 // connectionSeriesSize matches only itself.
 func (p polls) find(port uint16, size int) *series {
 	tolerance := sameSizeTolerance
-	if size >= minBrowserSize { // A tab's different polls have nearly the same size. Merging them would underestimate the period.
+	if size >= minBrowserSize {
+		// A browser tab's different polls have nearly the same size. Merging them would underestimate the period.
 		tolerance = 0
 	}
 	for _, s := range p {
@@ -126,12 +127,14 @@ func (p polls) hasPoll(now time.Time, port uint16, match func(size int) bool) bo
 	periodicConnections := p.find(port, connectionSeriesSize).periodic(now)
 	return slices.ContainsFunc(p, func(s *series) bool {
 		return s.Port == port &&
-			s.Size > 0 && match(s.Size) && // not the connection series
+			s.Size > 0 && // not the connection series
+			match(s.Size) &&
 			(s.periodic(now) || s.AssumedPoll && periodicConnections) // a learned or an assumed poll
 	})
 }
 
-// isPoll reports whether a request matches a known poll.
+// isPoll reports whether a request is a pong or matches a known poll. A request of unknown size matches if the port
+// gets new connections periodically.
 func (p polls) isPoll(now time.Time, r request) bool {
 	if r.bytesPerSegment == unknownSize {
 		return p.find(r.port, connectionSeriesSize).periodic(now)

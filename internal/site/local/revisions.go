@@ -17,13 +17,13 @@ type revisionTracker struct {
 // them.
 type target struct {
 	owner   work.Owner
-	program int // -1 for the owner's slices
+	program int // the program's index, or -1 for the owner's slices
 }
 
 type targetState struct {
 	revision uint64
 	final    bool // stopped or freed; only another stop, free or watch request is accepted
-	exited   bool
+	exited   bool // the program has exited, so later requests must not mark its slices as in use
 }
 
 // maxTombstones bounds the number of finalized targets. Stale requests arrive only seconds late, so old entries can

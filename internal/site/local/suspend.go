@@ -27,7 +27,7 @@ func (e *Executor) suspend(ctx context.Context, req work.Command) (pinned []stri
 	return e.pinnedDevices(id), nil
 }
 
-// The driver may list a process for a moment after its checkpoint.
+// The driver may list a process for a moment after the CUDA checkpoint that suspends it.
 const (
 	releaseChecks = 5
 	releasePause  = 400 * time.Millisecond
@@ -76,7 +76,7 @@ func (e *Executor) pinnedDevices(id runner.ID) []string {
 	return nil
 }
 
-// supervisor returns nil unless a program is a process of this machine.
+// supervisor returns the handle to a program's local supervisor, or nil if the program is not a process of this machine.
 func (e *Executor) supervisor(id runner.ID) runner.Supervisor {
 	st, _ := e.Programs.Status(id) // Supervisor is set even if the program's state is unknown.
 	return st.Supervisor
@@ -97,7 +97,7 @@ func (w *watch) beginTransition(req work.Command) (context.Context, func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.transitions[req.Owner] = transition{req.ProgramIndex, cancel}
-	w.interruptTransition(req.Owner)
+	w.interruptTransition(req.Owner) // A stop may be queued already.
 	return ctx, func() {
 		cancel(nil)
 		w.mu.Lock()

@@ -31,7 +31,7 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 		"afterany":   &spec.AfterAny,
 		"afternotok": &spec.AfterFailure,
 		"aftercorr":  &spec.AfterEach,
-		"after":      &spec.AfterAny,
+		"after":      &spec.AfterAny, // an approximation; see resolveDependency
 	}
 	for item := range strings.SplitSeq(text, ",") {
 		kind, jobs, _ := strings.Cut(strings.ToLower(item), ":")
@@ -47,6 +47,7 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 			kind, jobs = "afterany", item
 		}
 		list, known := lists[kind]
+		// JOB_* means the whole array, as JOB alone does.
 		refs, err := parseJobRefs(strings.Split(strings.ReplaceAll(jobs, "_*", ""), ":"))
 		if !known || err != nil {
 			return fmt.Errorf("%s%q is not singleton, or afterok, afternotok, afterany, aftercorr or after with :JOB[:JOB...]",
@@ -64,6 +65,7 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 }
 
 // resolveDependency returns the tasks that a job has to wait for because of one reference.
+// ref.indices is nil if the reference is to a whole job or array, such as 7 rather than 7_3.
 func (inv *invocation) resolveDependency(ctx context.Context, api *client.Client, kind string, ref jobRef) ([]uint64, error) {
 	if ref.indices == nil && kind != "after" {
 		return []uint64{ref.id}, nil

@@ -22,15 +22,15 @@ const (
 	RunLimit                      // a task has reached its time limit
 	ReservationReview             // a reservation is recomputed
 	Preempt                       // a queued task may search for victims again
-	Idle                          // an idle task may be worth parking
+	Idle                          // an idle task may be worth parking (suspending)
 	Resize                        // a pool's tasks are considered for resizing; Owner.Member is the pool's number
 	PlannedRestart                // an announced restart is due
 	QuarantineEnd                 // a GPU's quarantine ends; Owner.Member is the GPU
 	Warn                          // a task is warned of its time limit
-	Booking                       // a booking is reviewed; Owner.Task is its ID
+	Booking                       // a booking (advance reservation) is reviewed; Owner.Task is its ID
 	Backoff                       // a task whose allocations failed may be placed again
 	RecoveryGraceEnd              // deadlines are enforced again after a server restart
-	TTLStopwatches                // the TTL stopwatches are updated
+	TTLStopwatches                // the clocks that count queue time against TTLs are started or stopped
 	Begin                         // a task's start time has come
 )
 

@@ -62,16 +62,17 @@ func (h *helper) call(ctx context.Context, r protocol.Request) (protocol.Respons
 			return protocol.Response{}, err
 		}
 		resp, err := s.call(ctx, r, h.timeoutFor(r.Op))
-		noResponse, ok := errors.AsType[*noResponseError](err)
+		noResponse, unanswered := errors.AsType[*noResponseError](err)
 		switch {
 		case err == nil && resp.Err != nil:
 			return protocol.Response{}, resp.Err
 		case err == nil:
 			h.resetBackoff()
 			return resp, nil
-		case !ok || noResponse.hung || protocol.Mutates(r.Op) || retried:
+		case !unanswered || noResponse.hung || protocol.Mutates(r.Op) || retried:
 			return protocol.Response{}, err
 		}
+		// The helper died during a read-only call, so try again with a new one.
 	}
 }
 
@@ -120,21 +121,21 @@ func (h *helper) session(ctx context.Context) (*session, error) {
 
 // awaitRestart waits for the backoff or for the previous process to exit. A process that is stuck in the kernel is not
 // replaced, because its call may still take effect.
-func (h *helper) awaitRestart(ctx context.Context, old *session, d time.Duration) error {
-	timer := time.NewTimer(max(d, h.opts.Timeout))
-	defer timer.Stop()
+func (h *helper) awaitRestart(ctx context.Context, old *session, backoff time.Duration) error {
+	giveUp := time.NewTimer(max(backoff, h.opts.Timeout))
+	defer giveUp.Stop()
 	// Only one of these two channels is replaced below. The other never becomes ready.
 	exited := make(<-chan struct{})
 	backoffElapsed := make(<-chan time.Time)
 	if old != nil && !old.reaped() {
 		exited = old.exited
 	} else {
-		backoffElapsed = time.After(d)
+		backoffElapsed = time.After(backoff)
 	}
 	select {
 	case <-backoffElapsed:
 	case <-exited:
-	case <-timer.C:
+	case <-giveUp.C:
 		return &noResponseError{
 			op:     "a call",
 			reason: "the previous helper was killed but is stuck in the NVIDIA kernel driver; if that persists, reboot the machine",

@@ -47,7 +47,8 @@ func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 
 func probe(ctx context.Context, o Options, lib nvmlClient) (ProbeResult, error) {
 	d := newDriver(o, lib)
-	d.parts.records, _ = readRecords(o.Dir) // Best effort: without them, a running server's instances appear static.
+	// Best effort: without a running server's allocation records, its MIG instances seem to be an administrator's.
+	d.parts.records, _ = readRecords(o.Dir)
 	var err error
 	d.mps, err = openMPS(d.opts.MPS, o.Dir, o.Log)
 	if err != nil {
@@ -60,6 +61,7 @@ func probe(ctx context.Context, o Options, lib nvmlClient) (ProbeResult, error) 
 		return ProbeResult{}, err
 	}
 	p := ProbeResult{Driver: d.version.Driver}
+	// Start with a placeholder for each index. The next loop replaces those of the GPUs that were discovered.
 	for i := range d.gpuCount {
 		p.GPUs = append(p.GPUs, ProbedGPU{Index: i, Minor: -1, Problem: "NVML cannot identify it"})
 	}

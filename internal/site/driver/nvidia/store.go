@@ -46,10 +46,10 @@ type partRecord struct {
 type sliceRecord struct {
 	driver.Slice
 	ProfileID         int    `json:"profile_id,omitempty"`
-	Size              int    `json:"size,omitempty"`
+	Size              int    `json:"size,omitempty"` // of its MIG placement, in memory slices
 	GIKnown           bool   `json:"made,omitempty"` // the IDs below are valid; GI is -1 if no instance was created
-	GI                int    `json:"gi,omitempty"`
-	CI                int    `json:"ci,omitempty"`
+	GI                int    `json:"gi,omitempty"`   // GPU instance ID
+	CI                int    `json:"ci,omitempty"`   // compute instance ID
 	UUID              string `json:"uuid,omitempty"`
 	WholeGPURequested bool   `json:"whole,omitempty"`    // a whole GPU was requested, and this is its largest instance
 	StaticInstance    bool   `json:"borrowed,omitempty"` // the instance already existed (see layout.go), and Free leaves it
@@ -121,7 +121,8 @@ func removeTempFiles(dir string) error {
 	return err
 }
 
-// readRecords reads all records. An unreadable file is an error, because its instances would appear foreign.
+// readRecords reads all records. An unreadable file is an error, because its MIG instances would otherwise seem not to
+// be gpupool's.
 func readRecords(dir string) (map[work.Owner]*partRecord, error) {
 	names, err := filepath.Glob(filepath.Join(dir, "parts", "*.json"))
 	if err != nil {
@@ -149,6 +150,8 @@ func readJSON(name string, v any) error {
 	return nil
 }
 
+// writeJSON replaces a file through a temporary one. It holds a shared lock on the directory meanwhile, so that another
+// server's removeTempFiles does not delete that temporary file.
 func writeJSON(name string, v any) error {
 	b, err := json.MarshalIndent(v, "", " ")
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 )
 
 // A pod can request GPUs through DRA ResourceClaims instead of limits. This file counts those GPUs, and determines
-// whether kube-scheduler must choose the devices instead of gpupool. It must for any GPU claim that the pod names
-// directly, and not through a template.
+// whether kube-scheduler must choose the devices instead of gpupool. kube-scheduler always chooses them if the pod
+// names a ResourceClaim for GPUs directly, rather than a ResourceClaimTemplate.
 
 // countClaims reads the claims of a gated pod, and returns a copy that asks for their GPUs as limits.
 func (in *Intake) countClaims(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
@@ -50,6 +50,7 @@ func (in *Intake) readClaim(ctx context.Context, namespace string, podClaim core
 		kind = "ResourceClaimTemplate"
 	}
 	key := namespace + "/" + kind + "/" + name
+	// In a cluster without DRA, x is the zero value, so the claim counts as no GPUs.
 	if x, known := in.claimCache[key]; known || in.WithoutDRA {
 		return x
 	}
@@ -64,7 +65,7 @@ func (in *Intake) readClaim(ctx context.Context, namespace string, podClaim core
 		}
 		out = in.Nodes.GPUsOfClaim(x.Spec.Devices)
 		out.KubeSchedulerChooses = len(out.GPUs) > 0
-	case deferred: // The template does not exist: its name encodes the request.
+	case deferred: // gpupool's webhook wrote this name, which encodes the request. No such template exists.
 		out = in.Nodes.GPUsOfClaim(deviceClaim)
 	default:
 		var x resourcev1.ResourceClaimTemplate
@@ -81,9 +82,9 @@ func (in *Intake) readClaim(ctx context.Context, namespace string, podClaim core
 	return out
 }
 
-// resolveClasses rewrites requests that get NVIDIA's GPUs through another DeviceClass into requests for
-// NVIDIA's class with selectors, so that they are counted. Selectors are CEL, and are only searched for
-// the driver's name.
+// resolveClasses makes requests countable that reach NVIDIA GPUs through a custom DeviceClass. It rewrites each in
+// place to use NVIDIA's own class, and adds the custom class's selectors. The CEL selectors are not evaluated: a request
+// is rewritten if the text of one contains the name of NVIDIA's driver, which equals podinfo.ClassGPU.
 func (in *Intake) resolveClasses(ctx context.Context, requests []resourcev1.DeviceRequest) error {
 	var errs []error
 	resolve := func(class *string, selectors *[]resourcev1.DeviceSelector) {

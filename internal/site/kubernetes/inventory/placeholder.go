@@ -23,8 +23,9 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 		selector = nil
 	}
 	requests := resource.PodRequests(p, resource.PodResourcesOptions{})
+	// PodRequests omits the GPUs that p requests through DRA ResourceClaims.
 	for r, n := range podinfo.GPUsOf(p) { // map order is irrelevant: the iterations are independent
-		requests[r] = *apiresource.NewQuantity(int64(n), apiresource.DecimalSI) // Claimed GPUs are not among its requests.
+		requests[r] = *apiresource.NewQuantity(int64(n), apiresource.DecimalSI)
 	}
 	return &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{

@@ -60,7 +60,7 @@ func (s *Server) register(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return fmt.Errorf("cannot maintain the Secret %s/%s: %w", namespace, secretName, err)
 	}
-	if s.advertise {
+	if s.advertise { // Outside the cluster, only the leader points the API server at itself.
 		if err := s.updateConfiguration(ctx, &config, cas.bundle()); err != nil {
 			return fmt.Errorf("cannot update the MutatingWebhookConfiguration: %w", err)
 		}

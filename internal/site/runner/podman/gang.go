@@ -45,6 +45,7 @@ func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.C
 	return r.StartIn(ctx, s, c)
 }
 
+// createPod creates the pod of a member's gang unless it exists, and starts the pod's infra container.
 func (r *Runner) createPod(ctx context.Context, s runner.Spec) error {
 	if err := os.MkdirAll(r.podRecordDir, 0o700); err != nil {
 		return err
@@ -55,7 +56,7 @@ func (r *Runner) createPod(ctx context.Context, s runner.Spec) error {
 	}
 	defer record.Close()
 	name := r.podName(s.ID)
-	if r.run(ctx, nil, "pod", "exists", name) != nil {
+	if r.run(ctx, nil, "pod", "exists", name) != nil { // The command fails if the pod does not exist.
 		err := r.run(ctx, record, "pod", "create", "--name", name, "--infra-name", name+"-infra", "--network",
 			s.Network, "--share", "net", "--share-parent=false")
 		if err != nil {

@@ -30,7 +30,8 @@ type Request struct {
 	Text     string        `json:"text,omitempty"`
 }
 
-// The operations of a Request. All but the first two are answered with a Response.
+// The operations of a Request. All but OpWait and OpFollow are answered with a Response. "The member" is the gang
+// member that the shim supervises.
 const (
 	OpWait       = "end"    // keeps the connection open until the shim exits
 	OpFollow     = "news"   // sends a byte whenever there is more output
