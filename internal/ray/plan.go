@@ -276,7 +276,8 @@ func (p *packing) ensureMinGPUs(n int) {
 	}
 }
 
-// takeLaunches returns the nodes planned since the last call, as separate workers or as one gang.
+// takeLaunches returns the nodes planned since the last call, as separate workers or as one gang. It sets atLimit
+// if enlarging the gang's members to one size exceeds maxGPUs.
 func (p *packing) takeLaunches(gang bool) (out []workerShape) {
 	for _, b := range p.bins {
 		switch {
@@ -284,10 +285,13 @@ func (p *packing) takeLaunches(gang bool) (out []workerShape) {
 			continue
 		case gang && len(out) > 0: // Gang members are identical, so take the largest.
 			g := &out[0]
+			p.gpuCount -= g.totalGPUs() + b.gpus
 			g.gpus = max(g.gpus, b.gpus)
 			g.cpus = max(g.cpus, b.cpus)
 			g.members++
 			g.slice = cmp.Or(g.slice, b.slice)
+			p.gpuCount += g.totalGPUs()
+			p.atLimit = p.atLimit || p.gpuCount > p.maxGPUs
 		default:
 			out = append(out, b.workerShape)
 		}
