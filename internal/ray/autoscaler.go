@@ -152,7 +152,9 @@ func (a *autoscaler) syncWorkers(ctx context.Context, s State, tasks []apitype.T
 			continue
 		}
 		t, err := a.API.Task(ctx, id)
-		if err != nil {
+		e, ok := errors.AsType[*client.Error](err)
+		purged := ok && e.Code == work.CodeNotFound
+		if err != nil && !purged {
 			continue // Retry at the next poll.
 		}
 		delete(a.workers, id)
