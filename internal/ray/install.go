@@ -56,8 +56,11 @@ func checkVersion(ctx context.Context, path string) error {
 		out, err := exec.CommandContext(ctx, path, "--version").CombinedOutput()
 		output := strings.TrimSpace(string(out))
 		_, after, found := strings.Cut(output, "version ")
-		if err != nil || !found {
+		if err != nil {
 			return fmt.Errorf("%s did not print a Ray version: %s %w", path, output, err)
+		}
+		if !found {
+			return fmt.Errorf("%s did not print a Ray version: %s", path, output)
 		}
 		version = after
 	}

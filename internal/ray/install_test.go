@@ -56,3 +56,15 @@ func TestFindRay(t *testing.T) {
 		})
 	}
 }
+
+func TestCheckVersionWithoutVersion(t *testing.T) {
+	for code, want := range []string{": hello", ": hello exit status 1"} {
+		path := filepath.Join(t.TempDir(), "ray")
+		if err := os.WriteFile(path, fmt.Appendf(nil, "#!/bin/sh\necho hello\nexit %d\n", code), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := checkVersion(t.Context(), path); err == nil || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("got %v, want the suffix %q", err, want)
+		}
+	}
+}
