@@ -133,7 +133,9 @@ func (t optionTable) parseShort(letters string, rest []string) (job.Options, []s
 func (t optionTable) help() string {
 	var b strings.Builder
 	for _, o := range t {
-		if noEffectReason(o.names[0]) != "" || unsupportedAdvice(o.names[0]) != "" || isHint(o.names[0]) {
+		name := o.names[0]
+		signalsShell := name == "batch" && !o.takesValue // This is scancel's --batch. Only sbatch's is a hint.
+		if noEffectReason(name) != "" || unsupportedAdvice(name) != "" || isHint(name) && !signalsShell {
 			continue
 		}
 		short, value := "   ", ""
@@ -145,7 +147,7 @@ func (t optionTable) help() string {
 		} else if o.takesValue {
 			value = "=VALUE"
 		}
-		fmt.Fprintf(&b, "  %s --%s%s\n", short, o.names[0], value)
+		fmt.Fprintf(&b, "  %s --%s%s\n", short, name, value)
 	}
 	return b.String()
 }

@@ -154,6 +154,16 @@ func TestHelpOmitsIgnoredOptions(t *testing.T) {
 	}
 }
 
+func TestHelpListsBatchWhereItWorks(t *testing.T) {
+	for command, want := range map[string]bool{"scancel": true, "sbatch": false} {
+		var out strings.Builder
+		CLI{Out: &out, Err: &out}.Main(t.Context(), []string{command, "--help"})
+		if got := strings.Contains(out.String(), "--batch"); got != want {
+			t.Errorf("%s --help lists --batch: %t, want %t", command, got, want)
+		}
+	}
+}
+
 func TestUserFilter(t *testing.T) {
 	for option, want := range map[job.Option]string{{Name: "me"}: job.CurrentUser(), {Name: "user", Value: "0"}: "root"} {
 		if f, err := newJobFilter(job.Options{option}); err != nil || !cmp.Equal(f.users, []string{want}) {
