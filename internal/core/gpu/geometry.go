@@ -27,7 +27,8 @@ func NewGeometry(m Model) *Geometry {
 	g.freeScore = make([]int16, n)
 	for _, p := range m.Profiles {
 		starts, count := make([]Mask, n), make([]int8, n)
-		for state := range Mask(n) {
+		for i := range n { // With 16 memory units, n does not fit in a Mask.
+			state := Mask(i)
 			for _, s := range p.Starts {
 				if state&p.Mask(s) == 0 {
 					starts[state] |= 1 << s

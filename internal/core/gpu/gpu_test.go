@@ -274,3 +274,17 @@ func FuzzLegal(f *testing.F) {
 		}
 	})
 }
+
+func TestGeometryWithSixteenUnits(t *testing.T) {
+	half := Profile{Name: "half", MemoryUnits: 8, ComputeSlices: 1, MaxPerGPU: 2, Starts: []int{0, 8}}
+	m := Model{Key: "wide", MemoryUnits: 16, ComputeSlices: 2, Profiles: []Profile{half}}
+	if err := m.Validate(); err != nil {
+		t.Fatal(err)
+	}
+	g := NewGeometry(m)
+	for state, want := range map[Mask]int{0: 2, 0xff00: 1, 0xffff: 0} {
+		if got := g.Count(0, state); got != want {
+			t.Errorf("%d instances fit in state %b, want %d", got, state, want)
+		}
+	}
+}
