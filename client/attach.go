@@ -137,11 +137,13 @@ func (a *attachment) serveConnection(ctx context.Context, onConnected func()) er
 	defer conn.CloseNow() //nolint:errcheck // It is usually closed already.
 	onConnected()
 
+	var resizing sync.WaitGroup
+	defer resizing.Wait() // The next connection takes over a.size and a.Resized.
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	go conn.Live(ctx) // Send keepalives.
 	if a.Input && a.Resized != nil {
-		go a.resize(ctx, conn)
+		resizing.Go(func() { a.resize(ctx, conn) })
 	}
 
 	sending := false // Input is sent only after the server has said where to resume it.
