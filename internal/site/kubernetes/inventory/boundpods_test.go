@@ -99,3 +99,21 @@ func TestNodeToClear(t *testing.T) {
 		}
 	}
 }
+
+func TestPodWithoutGPUsBelongsToItsNamespace(t *testing.T) {
+	inv, holder := twoNodes(nil), kubetest.Pod("holder", 0, 1)
+	holder.Namespace = "team"
+	holder.Spec.NodeName = "a"
+	holder.Spec.Containers[0].Ports = []corev1.ContainerPort{{HostPort: 80}}
+	inv.UpdatePod(holder, work.Owner{Task: 1}, false)
+	for namespace, want := range map[string]bool{"team": false, "other": true} {
+		p := kubetest.Pod("p", 1, 1)
+		p.Namespace = namespace
+		p.Spec.Priority = new(int32(100))
+		p.Spec.Containers[0].Ports = holder.Spec.Containers[0].Ports
+		got := []bool{inv.MayPreemptOtherNamespace(p), inv.checkOtherResources(p, "a") != nil}
+		if slices.Contains(got, !want) {
+			t.Errorf("a pod in %s may preempt another namespace, and needs its port: %v; want both %t", namespace, got, want)
+		}
+	}
+}

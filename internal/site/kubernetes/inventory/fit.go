@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
@@ -157,9 +156,9 @@ func (inv *Inventory) MayPreemptOtherNamespace(p *corev1.Pod) bool {
 	}
 	for _, podsOnNode := range inv.boundPods { // map order is irrelevant: any one is enough
 		for _, bound := range podsOnNode { // map order is irrelevant: any one is enough
-			// Only gpupool's pods have an owner. bound.name is NAMESPACE/NAME.
+			// Only gpupool's pods have an owner.
 			if bound.owner != (work.Owner{}) && bound.priority < priority &&
-				!strings.HasPrefix(bound.name, p.Namespace+"/") {
+				bound.pod.Namespace != p.Namespace {
 				return true
 			}
 		}
@@ -206,7 +205,7 @@ func (inv *Inventory) checkOtherResources(p *corev1.Pod, node string) error {
 	for _, bound := range residents { // map order is irrelevant: any one is enough
 		if exhausted != "" && bound.otherRequests[exhausted] > 0 &&
 			bound.owner != (work.Owner{}) && // gpupool manages the pod.
-			!strings.HasPrefix(bound.name, p.Namespace+"/") {
+			bound.pod.Namespace != p.Namespace {
 			return fmt.Errorf("pods of another namespace are using the %s that pod %s needs on node %s", exhausted, p.Name, node)
 		}
 	}
