@@ -41,9 +41,13 @@ func ReleaseCluster(ctx context.Context, kubeconfig string) (pods, jobs int, err
 }
 
 func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err error) {
-	if remoteJobs, err := a.ListJobs(ctx, "", multicluster.LabelNeighbour); err != nil || len(remoteJobs) > 0 {
-		return 0, 0, errors.Join(err, fmt.Errorf("%d jobs run in other clusters and would start here too: wait for them, or delete them (kubectl get jobs -A -l %s)",
-			len(remoteJobs), multicluster.LabelNeighbour))
+	remoteJobs, err := a.ListJobs(ctx, "", multicluster.LabelNeighbour)
+	if err != nil {
+		return 0, 0, fmt.Errorf("cannot check for jobs in other clusters: %w", err)
+	}
+	if len(remoteJobs) > 0 {
+		return 0, 0, fmt.Errorf("%d jobs run in other clusters and would start here too: wait for them, or delete them (kubectl get jobs -A -l %s)",
+			len(remoteJobs), multicluster.LabelNeighbour)
 	}
 	for _, path := range admissionObjectPaths {
 		if err := a.Delete().AbsPath(path).Do(ctx).Error(); err != nil && kubeapi.StatusCode(err) != http.StatusNotFound {

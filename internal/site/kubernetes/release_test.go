@@ -17,6 +17,7 @@ func TestLeaveReportsEveryFailure(t *testing.T) {
 	}{
 		{"DELETE gpupool", http.StatusNotFound, ""},
 		{"GET jobs", `{"items": [{}]}`, "1 jobs run in other clusters"},
+		{"GET jobs", http.StatusForbidden, "cannot check for jobs in other clusters"},
 		{"DELETE gpupool", http.StatusForbidden, "cannot remove the scheduling gate"},
 		{"GET pods", http.StatusServiceUnavailable, "could not ungate all pods"},
 		{"GET rayjobs", http.StatusForbidden, "could not resume all suspended jobs"},
