@@ -92,19 +92,27 @@ func (h *hostMemoryLedger) evictions(mib int64, now work.Time, eligible func(*en
 	if mib <= max(free, 0) && (mib > 0 || free >= 0) {
 		return nil, true
 	}
+	var forOwnLimit []*engine
 	if h.sharesMachine() {
 		if _, machineFree := h.machine.freeMiB(); machineFree == free {
-			h = h.machine // It is the machine that is short, so any of its engines will do.
+			// The machine is tighter, but this ledger may be short too, and only its own engines help with that.
+			alone := hostMemoryLedger{capacityMiB: h.capacityMiB, workers: h.workers}
+			var enough bool
+			if forOwnLimit, enough = alone.evictions(mib, now, eligible); !enough {
+				return forOwnLimit, false
+			}
+			h = h.machine // For the rest, any of the machine's engines will do.
 		}
 	}
 
 	var all []*engine
 	for e := range h.engines {
-		if e.evictable() && eligible(e) {
+		if e.evictable() && eligible(e) && !slices.Contains(forOwnLimit, e) {
 			all = append(all, e)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *engine) int { return cmp.Compare(a.keepPriority(now), b.keepPriority(now)) })
+	all = slices.Concat(forOwnLimit, all)
 	for i, e := range all {
 		free += e.hostMiB
 		if free >= mib {

@@ -1,0 +1,37 @@
+package schedule
+
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestEvictionsSatisfyPodAndMachine(t *testing.T) {
+	// The machine is full with three engines of 10 MiB. Only c is in the pod, and it would be evicted last.
+	own, other := &worker{}, &worker{}
+	asleep := func(name string, w *worker) *engine {
+		return &engine{name: name, model: &model{}, slot: slot{worker: w}, state: Asleep, desired: Asleep, hostMiB: 10}
+	}
+	other.engines = []*engine{asleep("a", other), asleep("b", other)}
+	own.engines = []*engine{asleep("c", own)}
+	machine := &hostMemoryLedger{capacityMiB: 30, workers: []*worker{other, own}}
+	for name, c := range map[string]struct {
+		podMiB, wantedMiB int64
+		victims           string
+		enough            bool
+	}{
+		"only the machine is short": {20, 10, "a", true},
+		"one engine relieves both":  {15, 10, "c", true},
+		"the machine needs more":    {20, 20, "ca", true},
+		"the pod is too small":      {15, 20, "c", false},
+	} {
+		pod := &hostMemoryLedger{capacityMiB: c.podMiB, workers: []*worker{own}, machine: machine}
+		victims, enough := pod.evictions(c.wantedMiB, 0, func(*engine) bool { return true })
+		var names []byte
+		for _, e := range victims {
+			names = append(names, e.name...)
+		}
+		unittest.Equal(t, name+": victims", string(names), c.victims)
+		unittest.Equal(t, name+": enough", enough, c.enough)
+	}
+}
