@@ -49,7 +49,7 @@ func (c config) dtype() string {
 
 func (c config) quantized() bool {
 	return c.root.child("quantization_config", "compression_config", "quantization") != nil ||
-		c.textModel.child("quantization_config") != nil
+		c.textModel.child("quantization_config", "compression_config") != nil
 }
 
 // isEncoder tells whether the model reads its input in one pass and so has no KV cache. Embedding

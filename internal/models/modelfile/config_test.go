@@ -71,3 +71,12 @@ func TestGroupedLayersArePadded(t *testing.T) {
 	unittest.Equal(t, "plain", cache.Bytes(KVSetup{}, 10), 5*20+4*100)
 	unittest.Equal(t, "grouped", cache.Bytes(KVSetup{HybridKVManager: true}, 10), 5*20+5*230)
 }
+
+func TestQuantizedTextModel(t *testing.T) {
+	for key, want := range map[string]bool{"quantization_config": true, "compression_config": true, "rope_scaling": false} {
+		c := newConfig(object{"text_config": map[string]any{key: map[string]any{"quant_method": "compressed-tensors"}}})
+		if got := c.quantized(); got != want {
+			t.Errorf("with text_config.%s: quantized is %t, want %t", key, got, want)
+		}
+	}
+}
