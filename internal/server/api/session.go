@@ -30,6 +30,8 @@ const (
 type sessions struct {
 	mu     sync.Mutex
 	byHash map[string]session
+
+	redeemMu sync.Mutex // held while a link is checked and removed in the shared journal
 }
 
 // sharedSession is a session as it is stored in a shared journal. The field names are persisted as JSON keys; do not
@@ -106,14 +108,20 @@ func (a *authenticator) findSessionOrConsumeLink(ctx context.Context, hash strin
 
 	var shared sharedSession
 	b, err := sharedJournal.File(ctx, sharedSessionName(hash))
-	if errors.Is(err, fs.ErrNotExist) {
-		return sess, false, nil
-	}
 	if err == nil {
 		err = json.Unmarshal(b, &shared)
 	}
 	if err == nil && shared.Link {
-		err = sharedJournal.RemoveFile(ctx, sharedSessionName(hash), false /* tombstone */)
+		// Check again under the lock, because a concurrent request may have consumed the link. Only the leader can remove
+		// files, so a local lock is enough. The first read is outside it, so that unknown tokens cannot delay sign-ins.
+		a.sessions.redeemMu.Lock()
+		defer a.sessions.redeemMu.Unlock()
+		if _, err = sharedJournal.File(ctx, sharedSessionName(hash)); err == nil {
+			err = sharedJournal.RemoveFile(ctx, sharedSessionName(hash), false /* tombstone */)
+		}
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return sess, false, nil
 	}
 	if err != nil {
 		return sess, false, fmt.Errorf("cannot look up the session: %w", err)

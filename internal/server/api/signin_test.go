@@ -119,3 +119,26 @@ func TestSessionsAcrossReplicas(t *testing.T) {
 	w.expect(w.adminToken, "DELETE /v1/tenants/alice/tokens", 204, "")
 	a.expect(session, "GET /v1/whoami", 401, "expired")
 }
+
+// interleavedFiles calls afterRead between reading a file and returning it.
+type interleavedFiles struct {
+	sharedFiles
+	afterRead func()
+}
+
+func (m *interleavedFiles) File(ctx context.Context, name string) ([]byte, error) {
+	defer m.afterRead()
+	return m.sharedFiles.File(ctx, name)
+}
+
+func TestOverlappingRequestsRedeemLinkOnce(t *testing.T) {
+	plain := start(t, options{})
+	mirror := &interleavedFiles{sharedFiles: sharedFiles{files: map[string][]byte{}}}
+	w := plain.replica(func(c *api.Config) { c.Secrets.Mirror = mirror })
+	link := sessionToken(t, w.expect(plain.aliceToken, "POST /v1/session", 200, ""))
+	mirror.afterRead = func() {
+		mirror.afterRead = func() {}
+		w.expect(link, "POST /v1/session", 200, "")
+	}
+	w.expect(link, "POST /v1/session", 401, "expired")
+}
