@@ -97,6 +97,9 @@ func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*response[apit
 			after = ""
 		}
 	}
+	if after != "" {
+		return nil, work.Errorf(work.CodeConflict, "the cursor's token %q no longer exists: list the tokens again from the start", after)
+	}
 	return pageOf(items, in.Limit, func(t apitype.TokenInfo) string { return t.ID }), nil
 }
 

@@ -202,3 +202,11 @@ func TestTokensOverRestart(t *testing.T) {
 		}
 	}
 }
+
+func TestRevokedCursorIsAnError(t *testing.T) {
+	w := start(t, options{})
+	var page apitype.Page[apitype.TokenInfo]
+	decode(t, w.call(w.adminToken, "GET", "/v1/tokens?limit=1", ""), &page)
+	ok(t, w.admin.RevokeToken(t.Context(), page.Next))
+	w.expect(w.adminToken, "GET /v1/tokens?after="+page.Next, 409, "list the tokens again")
+}
