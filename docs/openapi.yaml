@@ -2986,7 +2986,7 @@ components:
         expires_in:
           description: "Lifetime of the new value; default: the token's original lifetime"
           maxLength: 32
-          pattern: ^([1-9][0-9]{0,4}(s|m|h)(0m)?(0s)?|never)?$
+          pattern: ^(([1-9][0-9]{0,4}|[0-9]{1,5}\.[0-9]{1,3})(s|m|h)([0-9]{1,2}m)?([0-9]{1,2}s)?|never)?$
           patternDescription: a duration such as 12h or 2160h, or never
           type:
             - string
@@ -4395,7 +4395,7 @@ components:
           examples:
             - 720h
           maxLength: 32
-          pattern: ^([1-9][0-9]{0,4}(s|m|h)(0m)?(0s)?|never)?$
+          pattern: ^(([1-9][0-9]{0,4}|[0-9]{1,5}\.[0-9]{1,3})(s|m|h)([0-9]{1,2}m)?([0-9]{1,2}s)?|never)?$
           patternDescription: a duration such as 12h or 2160h, or never
           type:
             - string

@@ -203,7 +203,7 @@ func expandDays(durations ...*string) error {
 		if err != nil || d < 0 || d > 3650 {
 			return cmdenv.Usagef("invalid duration %q: expected a value such as 90d, 12h or never", *text)
 		}
-		*text = time.Duration(d * 24 * float64(time.Hour)).String()
+		*text = time.Duration(d * 24 * float64(time.Hour)).Round(time.Second).String()
 	}
 	return nil
 }

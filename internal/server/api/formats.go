@@ -41,7 +41,7 @@ func stringFormats() map[string]stringFormat {
 	return map[string]stringFormat{
 		"span":          {`^(0|` + duration + `)?$`, "a duration such as 30s, 1h30m or 2d"},
 		"span-or-none":  {`^(0|` + duration + `|none)?$`, "a duration such as 30s, 1h30m or 2d, or none"},
-		"span-or-never": {`^([1-9][0-9]{0,4}(s|m|h)(0m)?(0s)?|never)?$`, "a duration such as 12h or 2160h, or never"},
+		"span-or-never": {`^(([1-9][0-9]{0,4}|[0-9]{1,5}\.[0-9]{1,3})(s|m|h)([0-9]{1,2}m)?([0-9]{1,2}s)?|never)?$`, "a duration such as 12h or 2160h, or never"},
 		"lease-span":    {`^([1-9][0-9]{0,4}(s|m|h))?$`, "a duration of 1s or more, such as 30s, 10m or 1h"},
 		"size":          {`^(0|` + size + `)?$`, "a number and a unit, such as 512MiB, 20GiB or 80GB"},
 		// The alternatives are 0, a count (2 or 2x), a range (2..4), a fraction, a MIG profile and a memory size. GPU
