@@ -112,9 +112,9 @@ func (l *Log) lockSlot() (n int, err error) {
 // once and does not fail the request. A full disk will stop the journal, and so the server, anyway.
 func (l *Log) Add(e any) {
 	b, err := json.Marshal(e)
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	if err == nil {
-		l.mu.Lock()
-		defer l.mu.Unlock()
 		_, err = l.out.Write(append(b, '\n'))
 		l.dirty = true
 	}

@@ -212,3 +212,26 @@ func TestExportErrors(t *testing.T) {
 		t.Errorf("a rotated file is unreadable: got %v", err)
 	}
 }
+
+// lockProbe records whether a Log's mutex was held when it reported a failure.
+type lockProbe struct {
+	log  *Log
+	held bool
+}
+
+func (p *lockProbe) Write(b []byte) (int, error) {
+	p.held = !p.log.mu.TryLock()
+	if !p.held {
+		p.log.mu.Unlock()
+	}
+	return len(b), nil
+}
+
+func TestMarshalFailureIsRecordedUnderLock(t *testing.T) {
+	var probe lockProbe
+	probe.log = open(t, t.TempDir(), Options{Log: slog.New(slog.NewTextHandler(&probe, nil))})
+	probe.log.Add(make(chan int))
+	if !probe.held {
+		t.Error("the failure was not recorded under the lock")
+	}
+}
