@@ -161,3 +161,16 @@ func BenchmarkAdd(b *testing.B) {
 	}
 	b.ReportMetric(float64(size)/(1<<20), "disk-MiB")
 }
+
+func TestFailedSaveIsRetried(t *testing.T) {
+	h := New(nil, nil)
+	log := slog.New(slog.DiscardHandler)
+	h.ledger.today(time.Now())
+	h.file = filepath.Join(t.TempDir(), "invalid\x00name")
+	h.Save(log)
+	h.file = filepath.Join(t.TempDir(), "savings.json")
+	h.Save(log)
+	if _, err := os.Stat(h.file); err != nil {
+		t.Error(err)
+	}
+}

@@ -96,6 +96,9 @@ func (h *History) Save(log *slog.Logger) {
 	}
 	if err != nil {
 		log.Warn("the models' savings cannot be stored", "err", err)
+		h.mu.Lock()
+		h.ledger.changed = true // The next Save tries again.
+		h.mu.Unlock()
 	}
 }
 
