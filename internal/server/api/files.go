@@ -48,9 +48,9 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 	RawBody []byte `contentType:"application/octet-stream"`
 }) (*struct{}, error) {
 	maxBytes := s.cfg.UploadMiB << 20
-	if max(in.Size, in.At+int64(len(in.RawBody))) > maxBytes {
+	if size := max(in.Size, in.At+int64(len(in.RawBody))); size > maxBytes {
 		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)",
-			work.FormatMiB(in.Size>>20), work.FormatMiB(s.cfg.UploadMiB))
+			work.FormatMiB(size>>20), work.FormatMiB(s.cfg.UploadMiB))
 	}
 	if in.At == 0 { // At the start of each upload, delete abandoned ones, which would otherwise fill the disk.
 		s.cfg.Secrets.PruneUploads(nil) //nolint:errcheck // The next request retries.

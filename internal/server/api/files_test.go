@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/client"
@@ -28,4 +29,12 @@ func TestUnusedUploadsAreLimited(t *testing.T) {
 	w.submit(w.alice, apitype.TaskSpec{Shell: &apitype.Shell{Upload: name}})
 	_, err = send(w.alice)
 	ok(t, err)
+}
+
+func TestOversizedUploadWithoutDeclaredSize(t *testing.T) {
+	w := start(t, options{})
+	a := w.call(w.aliceToken, "PUT", "/v1/uploads/abcdefghijklmnopqrst?at=2097152", "x", "Content-Type", "application/octet-stream")
+	if !strings.Contains(a.body, "the directory has 2MiB") {
+		t.Errorf("got %d %s, want the size so far", a.status, a.body)
+	}
 }
