@@ -83,7 +83,7 @@ func (f *fileReader) get(key string, read func() fileMetadata) *fileRead {
 	return f.reads[key]
 }
 
-// start runs read in the background. The caller adds the result to the cache. If the read times out, the key's entry is
+// start runs read in the background. The caller adds the result to the cache. If the read times out, its own entry is
 // removed, so that the next get starts another read.
 func (f *fileReader) start(key string, read func() fileMetadata) *fileRead {
 	r := &fileRead{read: read, began: time.Now(), done: make(chan struct{})}
@@ -95,7 +95,9 @@ func (f *fileReader) start(key string, read func() fileMetadata) *fileRead {
 		r.files = read()
 		if errors.Is(r.files.err, errReading) { // Timeouts are not cached.
 			f.mu.Lock()
-			delete(f.reads, key)
+			if f.reads[key] == r { // A refresh leaves the old entry in place.
+				delete(f.reads, key)
+			}
 			f.mu.Unlock()
 		}
 		close(r.done)

@@ -227,6 +227,9 @@ func (s *Serving) onDownloaded(name string) {
 		// No change is proposed here: propose only serves to resolve the stored models and index them by name.
 		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.fileReadUsed != nil {
 			s.files.refresh(d.filesKey, d.fileReadUsed)
+			if s.files.current(d.filesKey) == d.fileReadUsed { // The read timed out, so the next call repeats it.
+				s.reread.Delete(name)
+			}
 			s.requestSync()
 		}
 	}()
