@@ -104,19 +104,20 @@ func (l *requestLevel) handleEvent(x event) {
 	if x.generation != g.generation { // The GPU has changed since the event was scheduled.
 		return
 	}
-	if !g.ready { // The model has loaded, so move its queued requests into the batch.
+	if !g.ready { // The model has loaded.
 		g.ready = true
 		g.wake(l.now, &l.traffic.Models[g.loaded], nil)
-		l.queue = slices.DeleteFunc(l.queue, func(req *request) bool {
-			if req.Model != g.loaded || len(g.running) == l.traffic.Models[req.Model].MaxBatch {
-				return false
-			}
-			g.add(l.now, req)
-			return true
-		})
 	} else {
 		g.runUntil(l.now)
 	}
+	// Move the model's queued requests into the free batch slots.
+	l.queue = slices.DeleteFunc(l.queue, func(req *request) bool {
+		if req.Model != g.loaded || len(g.running) == l.traffic.Models[req.Model].MaxBatch {
+			return false
+		}
+		g.add(l.now, req)
+		return true
+	})
 	if len(g.running) == 0 {
 		g.idleSince = l.now
 		l.switchModel(x.gpu)
