@@ -196,7 +196,7 @@ func (s *simulation) handleProcessEvent(now work.Time, act *activity, kind event
 			s.nextPhase(now, act, evs)
 			return
 		}
-		s.serve(now, act, evs)
+		s.resumeRequests(now, act, evs)
 	case requestServed:
 		i := slices.IndexFunc(act.inFlight, func(r request) bool { return r.end <= now })
 		if i < 0 {
@@ -331,6 +331,11 @@ func (s *simulation) resumeActivity(now work.Time, act *activity, evs *eventBatc
 		s.setDemand(now, act.task, act.trace.Phases[act.phase].Compute)
 		return
 	}
+	s.resumeRequests(now, act, evs)
+}
+
+// resumeRequests reschedules the requests that a suspension or a stop interrupted, and then starts queued ones.
+func (s *simulation) resumeRequests(now work.Time, act *activity, evs *eventBatch) {
 	for i := range act.inFlight {
 		act.inFlight[i].end = now.Add(act.inFlight[i].remaining)
 		s.events.add(now, act.inFlight[i].remaining, requestServed, act.eventOwner())

@@ -50,3 +50,18 @@ func TestSingleRequest(t *testing.T) {
 	near(t, "idle", o.IdleOfAllocated, 0.8)
 	near(t, "within", o.StartedWithin10s, 1)
 }
+
+// A request of 2,000 s is preempted at 1,000 s. After 100 s for the preemptor, it runs again in full.
+func TestRequestRestartsAfterPreemption(t *testing.T) {
+	service := task(0, 5000, 1, 0)
+	service.Requests = []workload.Request{{Duration: 2000 * time.Second}}
+	preemptor := task(1000, 100, 1, 0)
+	preemptor.Tenant = "b"
+	s := setup(t, "1xH100-80GB", service, preemptor)
+	s.Guarantees = map[string]int{"b": 1}
+	o := run(t, s, work.Static)
+	if o.Preemptions != 1 {
+		t.Fatalf("%d preemptions, want 1", o.Preemptions)
+	}
+	near(t, "slowdown", o.RequestSlowdownP95, 3100./2000)
+}
