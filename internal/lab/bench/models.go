@@ -236,11 +236,13 @@ func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 				gpus = k
 			}
 			r := modelsRun(name, t, gpus, s)
-			// Accumulate the means of the attainment and p99 latencies, and the total of the switches.
+			// Accumulate the means of the attainment and latency percentiles, and the totals of switches and failures.
 			r.Attainment = min(r.Attainment/draws+sum[policy].Attainment, 1)
+			r.TTFTP50 = r.TTFTP50/draws + sum[policy].TTFTP50
 			r.TTFTP99 = r.TTFTP99/draws + sum[policy].TTFTP99
 			r.ITLP99 = r.ITLP99/draws + sum[policy].ITLP99
 			r.Switches += sum[policy].Switches
+			r.Failed += sum[policy].Failed
 			sum[policy] = r
 		}
 	}
