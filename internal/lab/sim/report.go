@@ -130,9 +130,10 @@ func downsample(ps []Point, total time.Duration, n int) []Point {
 	out := make([]Point, 0, n+1)
 	value := ps[0].Value
 	next := 0
+	width := total / time.Duration(n) // Divide first, because total * n can overflow.
 	for i := range n {
-		from := total * time.Duration(i) / time.Duration(n)
-		to := total * time.Duration(i+1) / time.Duration(n)
+		from := width * time.Duration(i)
+		to := from + width
 		peak := value
 		for next < len(ps) && ps[next].At < to {
 			value = ps[next].Value
