@@ -65,7 +65,7 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 	for _, d := range s.pending {
 		out.infeasible = append(out.infeasible, byFree.place(d)...)
 	}
-	out.launch = byFree.takeLaunches(false /* gang */)
+	out.launch = byFree.takeLaunches()
 	out.atLimit = byFree.atLimit
 	byFree.atLimit = false
 
@@ -76,7 +76,7 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 		for _, d := range mergeColocated(gang) {
 			out.infeasible = append(out.infeasible, byFree.place(d)...)
 		}
-		shapes := byFree.takeLaunches(true /* gang */)
+		shapes := byFree.asGang(byFree.takeLaunches())
 		if byFree.atLimit || len(shapes) > 0 && l.rejected(shapes[0]) { // Roll this placement group back.
 			out.atLimit = out.atLimit || byFree.atLimit
 			byFree.atLimit = false
@@ -99,7 +99,7 @@ func (l limits) plan(s State, ws []worker) (out plan) {
 		out.infeasible = append(out.infeasible, byTotal.place(d)...)
 	}
 	byTotal.ensureMinGPUs(l.minGPUs)
-	out.launch = append(out.launch, byTotal.takeLaunches(false /* gang */)...)
+	out.launch = append(out.launch, byTotal.takeLaunches()...)
 	out.atLimit = out.atLimit || byTotal.atLimit
 
 	for _, w := range ws {
@@ -276,28 +276,33 @@ func (p *packing) ensureMinGPUs(n int) {
 	}
 }
 
-// takeLaunches returns the nodes planned since the last call, as separate workers or as one gang. It sets atLimit
-// if enlarging the gang's members to one size exceeds maxGPUs.
-func (p *packing) takeLaunches(gang bool) (out []workerShape) {
+// takeLaunches returns the nodes planned since the last call, as separate workers.
+func (p *packing) takeLaunches() (out []workerShape) {
 	for _, b := range p.bins {
-		switch {
-		case !b.needsLaunch:
-			continue
-		case gang && len(out) > 0: // Gang members are identical, so take the largest.
-			g := &out[0]
-			p.gpuCount -= g.totalGPUs() + b.gpus
-			g.gpus = max(g.gpus, b.gpus)
-			g.cpus = max(g.cpus, b.cpus)
-			g.members++
-			g.slice = cmp.Or(g.slice, b.slice)
-			p.gpuCount += g.totalGPUs()
-			p.atLimit = p.atLimit || p.gpuCount > p.maxGPUs
-		default:
+		if b.needsLaunch {
 			out = append(out, b.workerShape)
+			b.needsLaunch = false
 		}
-		b.needsLaunch = false
 	}
 	return out
+}
+
+// asGang merges planned workers into one gang. Its members are identical, so each is enlarged to the largest. If that
+// would exceed maxGPUs, the workers stay separate: the placement group can still run, but gets its nodes one by one.
+func (p *packing) asGang(workers []workerShape) []workerShape {
+	gang := workerShape{members: len(workers)}
+	otherGPUs := p.gpuCount
+	for _, w := range workers {
+		gang.gpus = max(gang.gpus, w.gpus)
+		gang.cpus = max(gang.cpus, w.cpus)
+		gang.slice = cmp.Or(gang.slice, w.slice)
+		otherGPUs -= w.gpus
+	}
+	if len(workers) == 0 || otherGPUs+gang.totalGPUs() > p.maxGPUs {
+		return workers
+	}
+	p.gpuCount = otherGPUs + gang.totalGPUs()
+	return []workerShape{gang}
 }
 
 func (p *packing) uses(task uint64) bool {

@@ -61,7 +61,7 @@ func TestPlan(t *testing.T) {
 		{"a gang that is too large", limits{maxGPUs: 2}, State{gangs: [][]demand{{one, one, one}, {one}}}, nil, "1x1 full"},
 		{"a gang that is too large does not block the next", limits{maxGPUs: 2}, State{gangs: [][]demand{{spread(fraction(0.5)), spread(fraction(0.5)), spread(fraction(0.5))}, {fraction(0.5)}}}, nil, "1x1 full"},
 		{"an uneven gang at the maximum", limits{maxGPUs: 4}, State{gangs: [][]demand{{fraction(2), one}}}, nil, "2x2/2"},
-		{"an uneven gang over the maximum", limits{maxGPUs: 3}, State{gangs: [][]demand{{fraction(2), one}, {one}}}, nil, "1x1 full"},
+		{"an uneven gang that fits only as separate workers", limits{maxGPUs: 3}, State{gangs: [][]demand{{fraction(2), one}, {one}}}, nil, "1x2/2 1x1 full"},
 		{"an uneven gang counts in full", limits{maxGPUs: 5}, State{gangs: [][]demand{{one, fraction(2)}, {fraction(2)}}}, nil, "2x2/2 full"},
 		{"a gang on one node", limits{}, State{gangs: [][]demand{{packed(one), packed(one)}}}, nil, "1x2/2"},
 		{"a gang of fractions", limits{}, State{gangs: [][]demand{{fraction(0.5), fraction(0.5)}}}, nil, "1x1"},
