@@ -281,11 +281,11 @@ sharing:
 
 # Reclaiming idle GPUs (docs/idle.md).
 elastic:
-  # Utilisation below which a task is light: its GPU share may be shrunk while other tasks are queued.
+  # Utilisation below which a task is underutilised (light): its GPU share may be shrunk while other tasks are queued.
   low_mark: 60%
-  # Utilisation above which a task is hot: its share grows into unused capacity.
+  # Utilisation above which a task is saturated (hot): its share grows into unused capacity.
   high_mark: 90%
-  # Hysteresis: a task stays light until it exceeds this utilisation, and hot until it falls below it.
+  # Utilisation that a resize aims for. A task stays underutilised until it exceeds this, and saturated until it falls below it.
   idle_mark: 70%
   # Utilisation below which a task is idle.
   idle_below: 5%

@@ -53,8 +53,8 @@ func (s Store) lockBestEffort(name string, flockMode int) (unlock func(), err er
 	return unlock, nil
 }
 
-// lockValues waits until no backup is reading the named secrets.
-func (s Store) lockValues() (unlock func()) {
+// lockAgainstBackup waits until no backup is reading the named secrets.
+func (s Store) lockAgainstBackup() (unlock func()) {
 	unlock, _ = s.lockBestEffort(valuesLock, syscall.LOCK_SH)
 	return unlock
 }

@@ -80,7 +80,7 @@ func (s Store) Set(tenant, name, value string) error {
 		return work.Errorf(work.CodeConflict, "tenant %s has %d secrets, which is the limit: remove some",
 			tenant, maxSecrets)
 	}
-	defer s.lockValues()()
+	defer s.lockAgainstBackup()()
 	if err := s.put(tenant, name, []byte(value)); err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func (s Store) Remove(tenant, name string) error {
 	if s.Dir == "" || !work.ValidSecretName(tenant) || !work.ValidSecretName(name) {
 		return unknownSecret(tenant, name)
 	}
-	defer s.lockValues()()
+	defer s.lockAgainstBackup()()
 	file := filepath.Join(s.tenantDir(tenant), name)
 	if _, err := os.Lstat(file); err == nil {
 		if err := s.unmirrorWithTombstone(tenant, name); err != nil {
@@ -139,7 +139,7 @@ func (s Store) RemoveAll(tenant string) error {
 	if s.Dir == "" || !work.ValidSecretName(tenant) {
 		return nil
 	}
-	defer s.lockValues()()
+	defer s.lockAgainstBackup()()
 	entries, _ := os.ReadDir(s.tenantDir(tenant)) // A new tenant has none.
 	for _, e := range entries {
 		if err := s.unmirrorWithTombstone(tenant, e.Name()); err != nil {

@@ -157,7 +157,7 @@ func (la leastAttained) preemptFor(t *Task) bool {
 		MaxVictimPriority: work.High,
 		CandidateFor:      candidateFor,
 	})
-	if ok && allVictimsAlreadyReleasing(plan) { // This baseline does not reserve GPUs that are already being released.
+	if ok && allVictimsAlreadyLeaving(plan) { // This baseline does not reserve GPUs that are already being released.
 		return x.scheduleRetry(true /* capacityBeingFreed */) // This always returns false.
 	}
 	return x.executePlan(plan, ok)

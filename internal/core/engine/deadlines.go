@@ -81,8 +81,8 @@ func (dl *deadlines) setIdleTimers(t *Task) {
 // idleRecheck is how often an idle task is reconsidered while nothing can be done with it.
 const idleRecheck = time.Minute
 
-// recheckIdle sets a timer to reconsider an idle task, if its idle action or a deadline can still take its GPUs away.
-func (dl *deadlines) recheckIdle(t *Task) {
+// setIdleRecheckTimer sets a timer to reconsider an idle task, if its idle action or a deadline can still take its GPUs away.
+func (dl *deadlines) setIdleRecheckTimer(t *Task) {
 	action := t.idleAction()
 	releasesGPUs := action == work.IdlePark || action == work.IdleStop ||
 		action == work.IdleYield // It is requeued when another task needs its GPUs.

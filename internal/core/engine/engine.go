@@ -340,7 +340,7 @@ func (e *Engine) resendAfterRecovery() {
 	e.taskControl.retainedForArrays = 0
 	for _, p := range e.pools.all {
 		for _, t := range p.idle {
-			e.deadlines.recheckIdle(t)
+			e.deadlines.setIdleRecheckTimer(t)
 		}
 		e.deadlines.setResizeTimer(p)
 	}

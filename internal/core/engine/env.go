@@ -283,9 +283,9 @@ func (en *env) backoffUntil(t *Task) work.Time {
 	return t.QueuedAt.Add(backoff(1 + t.AllocFailures - en.cfg.AllocRetries))
 }
 
-// awaitsOwnGPUs reports whether a task that restarts for a resize or a move still holds its old slices. It is placed
+// awaitsOldSlices reports whether a task that restarts for a resize or a move still holds its old slices. It is placed
 // only when they are free, because it may need them again.
-func (en *env) awaitsOwnGPUs(t *Task) bool {
+func (en *env) awaitsOldSlices(t *Task) bool {
 	restarting := t.State == work.Queued && (t.Reason.Code == work.Resized || t.Reason.Code == work.Migrated)
 	if t.newestLease == nil || !restarting {
 		return false

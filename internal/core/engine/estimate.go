@@ -228,7 +228,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		request := requests[subQueue]
 		// A task that restarts for a resize or a move is blocked until its old slices are free. The rest of its sub-queue
 		// is not, so such a task neither reads nor fills the cache of requests.
-		if request == nil || es.awaitsOwnGPUs(t) {
+		if request == nil || es.awaitsOldSlices(t) {
 			r := p.requestOf(t)
 			request = &subQueueRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.CandidateModels(p.Name, r)}
 			request.unschedulable = request.milli == 0 ||
@@ -236,7 +236,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 				es.placer.whyBlocked(t).Code != "" ||
 				!es.cluster.Feasible(p.Name, r, true) // It would not fit even if the usable hosts were empty.
 		}
-		if !es.awaitsOwnGPUs(t) {
+		if !es.awaitsOldSlices(t) {
 			requests[subQueue] = request
 		}
 

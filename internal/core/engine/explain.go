@@ -102,7 +102,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if ex.blockedByLatencyReserve(t) {
 		return work.Reasonf(work.WaitLatencyReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; "+
 			"other tasks use or have reserved %g, and this task needs %g more",
-			p.Name, p.LatencyReserveGPUs, milliToGPUs(ex.trainingCapacity(p)+t.latencyReserve()),
+			p.Name, p.LatencyReserveGPUs, milliToGPUs(ex.trainingCapacity(p)+t.milliReservedForInference()),
 			milliToGPUs(ex.trainingCommitted(t)), milliToGPUs(ex.minMilli(t)))
 	}
 	if reason := ex.whyBooked(t); reason.Code != "" {

@@ -31,7 +31,7 @@ func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 		return work.Reason{}
 	}
 	// The latency reserve is the capacity that t must leave for latency-sensitive tasks.
-	reason := gu.nonPreemptibleUsage().WhyCannotAdd(t.Spec.Tenant, parts, t.latencyReserve())
+	reason := gu.nonPreemptibleUsage().WhyCannotAdd(t.Spec.Tenant, parts, t.milliReservedForInference())
 	if reason == "" {
 		return work.Reason{}
 	}

@@ -256,7 +256,7 @@ func (hw *hardware) handleLostHost(n int, reason work.Reason) {
 		case l.task.Spec.InferredGang && survivor >= 0: // Pods that were grouped heuristically may outlive each other.
 			hw.retireMembers(l, n, l.Parts[survivor].Host)
 		default:
-			hw.lifecycle.closeLost(l, reason)
+			hw.lifecycle.requeueOrFailLost(l, reason)
 		}
 	}
 }

@@ -102,7 +102,7 @@ func (hw *hardware) handleBrokenGPU(n int, reason string) {
 				"GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued",
 				n, reason, streak))
 		default:
-			hw.lifecycle.closeLost(l, work.Reasonf(work.GPUFailed, "GPU %d failed: %s", n, reason))
+			hw.lifecycle.requeueOrFailLost(l, work.Reasonf(work.GPUFailed, "GPU %d failed: %s", n, reason))
 		}
 	}
 }

@@ -157,7 +157,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 		return
 	}
 	p := t.pool
-	ip.deadlines.recheckIdle(t)
+	ip.deadlines.setIdleRecheckTimer(t)
 	idle := ip.now.Sub(t.Utilisation.Since)
 	idleTimeout := p.Elastic.IdleTimeout[classOf(t)]
 	timedOut := idleTimeout > 0 && idle >= idleTimeout

@@ -13,9 +13,9 @@ import (
 //
 // The latency reserve is only an amount. A reservation, in contrast, holds particular GPUs for one queued task.
 
-// latencyReserve is how much of its pool a task may not use, in thousandths of GPUs.
-// It is positive only for a training task in a pool with a reserve, which is what latencyReserve() > 0 tests below.
-func (t *Task) latencyReserve() int {
+// milliReservedForInference is how much of its pool a task may not use, in thousandths of GPUs.
+// It is positive only for a training task in a pool with a reserve, which is what milliReservedForInference() > 0 tests below.
+func (t *Task) milliReservedForInference() int {
 	if t.Spec.Class.LatencySensitive() {
 		return 0
 	}
@@ -30,12 +30,12 @@ func (en *env) trainingCapacity(p *pool) int {
 
 // blockedByLatencyReserve reports whether a queued training task could start only by using the latency reserve.
 func (en *env) blockedByLatencyReserve(t *Task) bool {
-	return t.latencyReserve() > 0 && en.minMilli(t) > 0 && en.overLatencyReserve(t, en.minMilli(t))
+	return t.milliReservedForInference() > 0 && en.minMilli(t) > 0 && en.overLatencyReserve(t, en.minMilli(t))
 }
 
 // overLatencyReserve reports whether giving t another milli thousandths of a GPU would cut into the latency reserve.
 func (en *env) overLatencyReserve(t *Task, milli int) bool {
-	return t.latencyReserve() > 0 && en.trainingCommitted(t)+milli > en.trainingCapacity(t.pool)
+	return t.milliReservedForInference() > 0 && en.trainingCommitted(t)+milli > en.trainingCapacity(t.pool)
 }
 
 // trainingCommitted is the capacity of t's pool that training tasks hold, plus what is reserved for training tasks
@@ -43,7 +43,7 @@ func (en *env) overLatencyReserve(t *Task, milli int) bool {
 func (en *env) trainingCommitted(t *Task) int {
 	milli := t.pool.trainingMilli
 	for _, r := range t.pool.Reservations {
-		if owner := en.tasks[r.Task]; r.inForce && owner != t && owner.latencyReserve() > 0 {
+		if owner := en.tasks[r.Task]; r.inForce && owner != t && owner.milliReservedForInference() > 0 {
 			// A reservation that waits for tasks to end counts the unallocated part of its GPUs, up to its owner's
 			// request. A reservation that preempts tasks counts the whole request.
 			reserved := 0
@@ -64,7 +64,7 @@ func (en *env) trainingCommitted(t *Task) int {
 func (en *env) latencyGPUs(t *Task) (out []int) {
 	isTraining := func(l *Lease) bool { return !l.task.Spec.Class.LatencySensitive() }
 	for _, g := range slices.Backward(en.cluster.GPUs) {
-		if 1000*len(out) >= t.latencyReserve() {
+		if 1000*len(out) >= t.milliReservedForInference() {
 			break
 		}
 		if en.cluster.Hosts[g.Host].Pool == t.pool.Name &&

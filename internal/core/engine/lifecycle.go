@@ -126,8 +126,8 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 	lc.finishClose(l)
 }
 
-// closeLost closes a lease whose hardware is gone: a task is requeued, and an external lease fails.
-func (lc *lifecycle) closeLost(l *Lease, reason work.Reason) {
+// requeueOrFailLost closes a lease whose hardware is gone: a task is requeued, and an external lease fails.
+func (lc *lifecycle) requeueOrFailLost(l *Lease, reason work.Reason) {
 	if l.task.Spec.IsExternalLease() {
 		lc.close(l, work.Failed, reason)
 		return

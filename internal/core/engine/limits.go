@@ -19,7 +19,7 @@ func (pl *placer) whyBlocked(t *Task) work.Reason {
 	case pl.now < pl.backoffUntil(t):
 		return work.Reasonf(work.WaitRetry, "its allocation failed %d times in a row, which does not count as a task failure; next attempt at %s",
 			t.AllocFailures, pl.backoffUntil(t).Text())
-	case pl.awaitsOwnGPUs(t):
+	case pl.awaitsOldSlices(t):
 		return work.Reasonf(work.WaitTurn, "it is restarting to be resized or moved, and its previous slices are being freed")
 	}
 	if reason := pl.whyOverLimit(t); reason.Code != "" {

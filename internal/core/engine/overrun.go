@@ -31,7 +31,7 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 		for _, victim := range elastic.Overruns(ip.cluster.Geometry(n).Model.MemoryMiB, ip.memoryShares(n, samples)) {
 			if t := ip.tasks[victim.Task]; t.PreemptionCount < maxOverrunRequeues {
 				// As after a lost host: requeue a task, or fail an external lease.
-				ip.lifecycle.closeLost(t.lease, victim.Reason)
+				ip.lifecycle.requeueOrFailLost(t.lease, victim.Reason)
 			} else {
 				ip.lifecycle.close(t.lease, work.Failed, victim.Reason)
 			}

@@ -74,7 +74,7 @@ func (pe *preemption) preemptFor(t *Task) bool {
 // guaranteed quota; other tasks get such capacity in queue order.
 func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	pe, t := pr.preemption, pr.task
-	allAlreadyLeaving := allVictimsAlreadyReleasing(plan)
+	allAlreadyLeaving := allVictimsAlreadyLeaving(plan)
 	claimsQuota := pr.withinGuarantee && len(plan.Victims) > 0
 	if !found || (allAlreadyLeaving && !claimsQuota) {
 		capacityBeingFreed := found // A plan that gets here needs only capacity that is already being released.
@@ -109,7 +109,7 @@ func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	return true
 }
 
-func allVictimsAlreadyReleasing(plan recall.Plan) bool {
+func allVictimsAlreadyLeaving(plan recall.Plan) bool {
 	return !slices.ContainsFunc(plan.Victims, func(r recall.Victim) bool { return r.Action != alreadyLeaving })
 }
 

@@ -307,7 +307,7 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 	}
 
 	if !sc.cluster.Feasible(p.Name, q.Request, true /* onlyUsable */) || // It would not fit even if the usable hosts were empty.
-		t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) { // It would need GPUs that are kept for inference.
+		t.milliReservedForInference() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) { // It would need GPUs that are kept for inference.
 		return unschedulable
 	}
 	return noCapacity

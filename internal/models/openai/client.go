@@ -35,7 +35,7 @@ const (
 	beforeData             // an event has a name, but no data yet
 	afterData              // an event has data, but not yet the blank line that ends it
 	withinLine             // the last line is incomplete
-	notEvents              // the response has another format
+	notSSE                 // the response has another format
 )
 
 // client writes a response to the HTTP client. It buffers what has not been read yet, so that a slow reader does not
@@ -117,7 +117,7 @@ func (c *client) begin(status int, header http.Header) {
 	if h["Content-Type"] == nil {
 		h["Content-Type"] = nil // This keeps net/http from guessing one.
 	}
-	if c.pos != notEvents {
+	if c.pos != notSSE {
 		delete(h, "Content-Length") // Events may be added.
 	}
 	if h["Content-Length"] == nil {
@@ -129,7 +129,7 @@ func (c *client) begin(status int, header http.Header) {
 // send relays a piece of a response. pos is the position at the end of the piece.
 func (c *client) send(resp *http.Response, piece []byte, pos position) error {
 	limit := maxUnreadEvents
-	if pos == notEvents {
+	if pos == notSSE {
 		limit = maxUnreadOther
 	}
 	c.mu.Lock()
@@ -207,7 +207,7 @@ func (c *client) sendDocument(resp *http.Response, body []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	resp.Header.Set("Content-Length", strconv.Itoa(len(body)))
-	c.pos = notEvents
+	c.pos = notSSE
 	c.begin(resp.StatusCode, resp.Header)
 	c.err = c.write(body)
 }
@@ -222,7 +222,7 @@ func (c *client) fail(e *Error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch c.pos {
-	case notEvents, withinLine:
+	case notSSE, withinLine:
 		return http.ErrAbortHandler
 	case afterData:
 		c.enqueue([]byte("\n")) // End the open event first.

@@ -101,7 +101,7 @@ func (x *exchange) routeByPath() error {
 		return x.gateway.unknownModel(name, x.caller)
 	}
 	// Metrics reveal all tenants' activity, so they need access to all models.
-	permittedMetricsRead := x.path == "/metrics" && x.isPoll() && x.caller.AllModels
+	permittedMetricsRead := x.path == "/metrics" && x.isHealthOrMetrics() && x.caller.AllModels
 	if !exposed(x.model.Engine, x.r.Method, x.path) && !permittedMetricsRead {
 		return &Error{
 			Status:  http.StatusNotFound,
@@ -121,7 +121,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		return
 	}
 	defer admitted.release()
-	if x.model != nil && x.isPoll() { // A status request, such as for metrics, must not start or wake the model.
+	if x.model != nil && x.isHealthOrMetrics() { // A status request, such as for metrics, must not start or wake the model.
 		x.poll(w)
 		return
 	}

@@ -28,8 +28,8 @@ const (
 	maxPollBytes = 4 << 20
 )
 
-// isPoll reports whether the request is a health check or a metrics scrape.
-func (x *exchange) isPoll() bool {
+// isHealthOrMetrics reports whether the request is a health check or a metrics scrape.
+func (x *exchange) isHealthOrMetrics() bool {
 	names := []string{"metrics", "health", "healthz", "healthcheck", "ping", "ready", "readyz", "live", "livez"}
 	return (x.r.Method == http.MethodGet || x.r.Method == http.MethodHead) && slices.Contains(names, path.Base(x.path))
 }
@@ -53,7 +53,7 @@ func (x *exchange) poll(w http.ResponseWriter) {
 		defer resp.Body.Close()
 		c := newClient(w, x.r, &x.gateway.memory.unread)
 		defer c.close()
-		c.pos = notEvents // The response is not a stream of server-sent events.
+		c.pos = notSSE // The response is not a stream of server-sent events.
 		c.begin(resp.StatusCode, resp.Header)
 		_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 		_, _ = io.Copy(w, resp.Body) // After an error, the poller asks again.

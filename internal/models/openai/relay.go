@@ -170,7 +170,7 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 		f.isJSON = f.isJSON && (f.tail != nil || bytes.ContainsAny(piece[:1], "{[ \t\r\n"))
 	}
 	if !f.isJSON {
-		return append(out, piece...), notEvents
+		return append(out, piece...), notSSE
 	}
 	if len(f.tail) > 2*tailBytes {
 		f.tail = append(f.tail[:0], f.tail[len(f.tail)-tailBytes:]...)
@@ -185,7 +185,7 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	out = f.exchange.rename.apply(append(append(out, f.held...), piece...), -1)
 	ready := len(out) - f.exchange.rename.partialMatch(out)
 	f.held = append(f.held[:0], out[ready:]...)
-	return out[:ready], notEvents
+	return out[:ready], notSSE
 }
 
 func (*chunkFilter) takeTokens() int { return 0 }

@@ -87,7 +87,7 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 		// divided by the running requests' share of usedTokens.
 		m.kvBytesPerToken = int64(ev.KVCacheUsage*float64(e.kvMiB<<20)) * int64(e.gpuCount*len(e.requests)) / int64(usedTokens*running)
 		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // This size is known to hold the model's context.
-		m.restoreLearned()                    // This copies kvBytesPerToken into m.Memory.
+		m.applyLearnedMemory()                // This copies kvBytesPerToken into m.Memory.
 	}
 
 	e.reportsFull = ev.KVCacheUsage > 0.8 && ev.QueuedInEngine > 0

@@ -21,10 +21,10 @@ const (
 	followUpWindow   = 2 * time.Minute
 )
 
-// recordTurn notes that a request's conversation is now cached on its engine.
+// recordConversationTurn notes that a request's conversation is now cached on its engine.
 //
 // r.AffinityKey is a hash that all turns of a conversation share, or 0 if the request has none.
-func (m *model) recordTurn(r *request, now work.Time) {
+func (m *model) recordConversationTurn(r *request, now work.Time) {
 	previous := m.conversations[r.AffinityKey]
 	if r.AffinityKey == 0 || previous == nil && len(m.conversations) >= maxConversations {
 		return

@@ -60,8 +60,8 @@ func (s *Scheduler) class(name string) *class {
 	return s.classes[i]
 }
 
-// setBlocked records whether the pool lacks GPUs for another worker. A wait that continues keeps its start time.
-func (c *class) setBlocked(blocked bool, now work.Time) {
+// setAwaitingGPUs records whether the pool lacks GPUs for another worker. A wait that continues keeps its start time.
+func (c *class) setAwaitingGPUs(blocked bool, now work.Time) {
 	c.awaitingGPUsSince = cmp.Or(c.awaitingGPUsSince, now)
 	if !blocked {
 		c.awaitingGPUsSince = 0

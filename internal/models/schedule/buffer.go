@@ -65,10 +65,10 @@ func (r *request) neededBy() work.Time {
 	return min(r.deadline, r.stallsAt).Add(-r.prefill)
 }
 
-// buffersCoverPauseAt returns now if all streams of an awake engine have buffered enough to hide a pause of the given
+// nextBufferCheckAt returns now if all streams of an awake engine have buffered enough to hide a pause of the given
 // length. Otherwise it returns the time to check again, at most three reports ahead. A request without a token yet gets
 // up to prefillTimeSlice to produce one. A response that cannot be buffered (stallsAt is 0) is not waited for.
-func (e *engine) buffersCoverPauseAt(now work.Time, pause time.Duration) work.Time {
+func (e *engine) nextBufferCheckAt(now work.Time, pause time.Duration) work.Time {
 	at := now
 	for _, r := range e.requests {
 		coveredUntil := r.neededBy()

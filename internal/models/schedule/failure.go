@@ -102,9 +102,9 @@ func (e *engine) changeDeadline() work.Time {
 	return e.stateChangedAt.Add(changeTimeout)
 }
 
-// expireChanges handles state changes that a worker has not confirmed in time. The engine is marked as failed and told
+// timeOutStateChanges handles state changes that a worker has not confirmed in time. The engine is marked as failed and told
 // to stop. If the stop also times out, the worker is released.
-func (s *Scheduler) expireChanges() {
+func (s *Scheduler) timeOutStateChanges() {
 	for _, w := range s.workers {
 		for _, e := range slices.Backward(w.engines) {
 			switch {

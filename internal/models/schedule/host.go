@@ -146,9 +146,9 @@ func (s *Scheduler) obtainHostMemory(h *hostMemoryLedger, mib int64, eligible fu
 	return hostMemoryBeingFreed
 }
 
-// trimHosts stops sleeping engines on hosts that are overcommitted, because an engine turned out larger than estimated
+// relieveHostMemory stops sleeping engines on hosts that are overcommitted, because an engine turned out larger than estimated
 // or other programs took memory.
-func (s *Scheduler) trimHosts() {
+func (s *Scheduler) relieveHostMemory() {
 	for _, w := range s.workers {
 		if w.hostMemory.workers[0] != w { // Visit each ledger only once.
 			continue

@@ -84,7 +84,7 @@ func (s *Scheduler) setModels(all []Model) {
 		}
 		m.Model = x
 		m.class = s.class(x.Class.Name)
-		m.restoreLearned()
+		m.applyLearnedMemory()
 		m.class.Class, m.class.fallbackClasses = x.Class, x.FallbackClasses
 		s.models[x.Name] = m
 	}

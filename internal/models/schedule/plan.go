@@ -75,13 +75,13 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 }
 
 // rank is a demand's sort key: its deadline, with two exceptions. A demand that is already late is pushed back by
-// lateYieldTime, or each late demand would make the next one late too. Late cold models are ordered by the total
+// latePenalty, or each late demand would make the next one late too. Late cold models are ordered by the total
 // waiting time of their requests.
 func (s *Scheduler) rank(d waitingModel) work.Time {
 	if d.canBeOnTime(s.now) {
 		return d.due
 	}
-	rank := d.due.Add(lateYieldTime)
+	rank := d.due.Add(latePenalty)
 	if d.pausedEngine != nil {
 		for _, r := range d.pausedEngine.requests {
 			if r.stallsAt > s.now { // The stream is late, but a visible stall can still be avoided.

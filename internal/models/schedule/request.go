@@ -120,7 +120,7 @@ func (s *Scheduler) dispatch(m *model) {
 			m.calibrateKV(e.historyTokens) > e.kvTokens() // Cached conversations exceed it.
 		w.inFlight++
 		w.firstServedAt = cmp.Or(w.firstServedAt, s.now)
-		m.recordTurn(r, s.now) // Note that this engine now caches the request's conversation.
+		m.recordConversationTurn(r, s.now) // Note that this engine now caches the request's conversation.
 		s.emit(DispatchRequest{r.Request, w.ID, e.name})
 		s.updateBuffering(r)
 	}

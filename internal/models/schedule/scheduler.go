@@ -83,7 +83,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 			s.sleepIdle(m)
 		}
 	case ClassBlocked:
-		s.class(ev.Class).setBlocked(ev.Blocked, s.now)
+		s.class(ev.Class).setAwaitingGPUs(ev.Blocked, s.now)
 	case EngineObserved:
 		s.observe(ev)
 	case StartStalled:
@@ -114,7 +114,7 @@ func (s *Scheduler) schedule() {
 	s.nextTick = 0 // The steps below set it again through dueOrSetTimer.
 
 	// Handle timeouts, send queued requests to the engines that can take them, and release what is no longer needed.
-	s.expireChanges()
+	s.timeOutStateChanges()
 	for _, m := range s.active {
 		s.dispatch(m)
 	}
@@ -140,7 +140,7 @@ func (s *Scheduler) schedule() {
 	}
 
 	// Adjust capacity: relieve overcommitted host memory, start engines ahead of demand, and autoscale the workers.
-	s.trimHosts()
+	s.relieveHostMemory()
 	s.startInBackground()
 	s.advanceDisplacement()
 	s.updateAllBuffering()

@@ -119,9 +119,9 @@ const (
 	// ampleBuffer is how long a pause the gateway's token buffers must cover before an engine is paused early.
 	ampleBuffer = 5 * time.Second
 
-	// lateYieldTime is how long a waiting model that has missed its SLO yields to requests that can still meet theirs.
+	// latePenalty is how long a waiting model that has missed its SLO yields to requests that can still meet theirs.
 	// After that it goes first, and pauses even streams that are too slow to fill a buffer.
-	lateYieldTime = 10 * time.Second
+	latePenalty = 10 * time.Second
 )
 
 // schedulePause sets when a busy engine is paused so that a waiting model can use its memory. delay is the time from
@@ -143,7 +143,7 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 		margin = max(margin, slo.MaxGap*3/4+otherSwitches)
 	}
 	lastPauseForSLO := waiting.due.Add(-delay - margin)
-	forcedPauseAt := waiting.due.Add(lateYieldTime)               // the end of any wait for buffers to fill
+	forcedPauseAt := waiting.due.Add(latePenalty)                 // the end of any wait for buffers to fill
 	shortestPause := 3*switchTime + otherSwitches/2 + time.Second // the least that the buffers should cover
 
 	// Stop admitting requests shortly before a forced pause, because they would have no buffered tokens.
@@ -167,10 +167,10 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 	} else if delay < waiting.model.TTFT && switchTime <= typicalRequestTime/2 {
 		harmlessPauseAt = now
 	}
-	harmlessPauseAt = max(harmlessPauseAt, e.buffersCoverPauseAt(now, max(ampleBuffer, shortestPause)))
+	harmlessPauseAt = max(harmlessPauseAt, e.nextBufferCheckAt(now, max(ampleBuffer, shortestPause)))
 
 	// Even the pause for the SLO waits until the buffers cover the shortest pause, but not beyond forcedPauseAt.
-	lastPauseForSLO = max(lastPauseForSLO, min(e.buffersCoverPauseAt(now, shortestPause), forcedPauseAt))
+	lastPauseForSLO = max(lastPauseForSLO, min(e.nextBufferCheckAt(now, shortestPause), forcedPauseAt))
 	v.availableAt = max(now, v.timeSliceEndsAt, min(harmlessPauseAt, lastPauseForSLO))
 }
 

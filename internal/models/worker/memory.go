@@ -101,7 +101,7 @@ func (w *worker) measureInBackground() {
 	}
 	w.measuring = true
 	processes, changes := w.processes(), w.stateChangeCount
-	reusePIDs := w.isSettled() && time.Since(w.lastFullScan) < rescanEvery
+	reusePIDs := w.noEngineChanging() && time.Since(w.lastFullScan) < rescanEvery
 	if !reusePIDs {
 		w.lastFullScan = time.Now()
 	}
@@ -123,7 +123,7 @@ func (w *worker) measureInBackground() {
 			}
 			if changes == w.stateChangeCount { // No state change began or ended during the measurement.
 				w.updateCapacity(s)
-			} else if w.isSettled() { // The sample is stale, but no engine is changing state now.
+			} else if w.noEngineChanging() { // The sample is stale, but no engine is changing state now.
 				w.measureInBackground()
 			}
 		})
@@ -157,7 +157,7 @@ func ignoreJitter(old, latest int64) int64 {
 //   - An engine seems to hold nothing, although its GPU memory was not checkpointed to the host. NVML then probably
 //     reports it under PIDs of another namespace.
 func (w *worker) updateCapacity(s sample) {
-	if len(s.devices) == 0 || !w.isSettled() {
+	if len(s.devices) == 0 || !w.noEngineChanging() {
 		return
 	}
 	for _, r := range w.replicas { // map order is irrelevant: any match will do

@@ -241,7 +241,7 @@ func (w *worker) stop(r *replica, cause error) {
 			r.processState = processState{}
 			if cause == nil {
 				r.attempt = attempt{}
-			} else if ready || !w.retryStart(r, spec, p) { // Only a failed start is retried. retryStart prepares the retry.
+			} else if ready || !w.prepareRetry(r, spec, p) { // Only a failed start is retried. prepareRetry prepares the retry.
 				r.fail(cause, p.output.failureLines(), revision)
 				p.output.note("%s", cause)
 			}

@@ -146,9 +146,9 @@ func (w *worker) suspendStart(r *replica) {
 	w.beginSleep(r, w.freezer(r).Freeze)
 }
 
-// retryStart reports whether a failed start should be retried. If so, it records what the next attempt must do
+// prepareRetry reports whether a failed start should be retried. If so, it records what the next attempt must do
 // differently, in r.attempt and w.unsupported.
-func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
+func (w *worker) prepareRetry(r *replica, e protocol.Engine, p *process) bool {
 	next := attempt{useMaxBudget: r.attempt.useMaxBudget, rejectedOptions: r.attempt.rejectedOptions, noOffload: r.attempt.noOffload}
 	rejected := p.output.rejectedOptions()
 	outOfMemory := p.output.failureLines().outOfMemory != ""

@@ -23,7 +23,7 @@ func TestUsageIsWrittenWhenItChanges(t *testing.T) {
 func TestStartIsTriedAgainWithoutOffloading(t *testing.T) {
 	for _, mib := range []int64{0, 1024} {
 		r, p := &replica{}, &process{command: engine.Command{OffloadMiB: mib}, output: &output{log: t.Output()}}
-		if again := new(worker).retryStart(r, protocol.Engine{}, p); again != (mib > 0) || r.attempt.noOffload != again {
+		if again := new(worker).prepareRetry(r, protocol.Engine{}, p); again != (mib > 0) || r.attempt.noOffload != again {
 			t.Errorf("with %d MiB: tried again: %t, as %+v", mib, again, r.attempt)
 		}
 	}

@@ -232,7 +232,7 @@ func (w *worker) processes() (all []*process) {
 	return all
 }
 
-func (w *worker) isSettled() bool {
+func (w *worker) noEngineChanging() bool {
 	return !slices.ContainsFunc(w.sortedReplicas(), func(r *replica) bool { return r.ChangingTo != "" })
 }
 

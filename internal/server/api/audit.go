@@ -28,8 +28,8 @@ func requestIDOf(r *http.Request) string {
 
 type recorderKey struct{}
 
-// recorderOf returns the request's audit record, which recordRequests attaches to every request.
-func recorderOf(ctx context.Context) *recorder {
+// auditRecordOf returns the request's audit record, which recordRequests attaches to every request.
+func auditRecordOf(ctx context.Context) *recorder {
 	rec, _ := ctx.Value(recorderKey{}).(*recorder)
 	return rec
 }

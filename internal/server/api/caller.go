@@ -117,8 +117,8 @@ func (a *authenticator) authenticate(next http.Handler) http.Handler {
 			a.rejectCaller(w, r, err)
 			return
 		}
-		recorderOf(r.Context()).caller = c  // for the audit log
-		if !apitype.AsksModel(r.URL.Path) { // Inference has limits of its own.
+		auditRecordOf(r.Context()).caller = c // for the audit log
+		if !apitype.AsksModel(r.URL.Path) {   // Inference has limits of its own.
 			done, err := a.limits.admit(c, a.now())
 			if err != nil {
 				writeError(w, err)

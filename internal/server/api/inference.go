@@ -19,7 +19,7 @@ const inferenceOp = "ask-model"
 func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *http.Request, openai.Caller)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := callerFrom(r.Context())
-		recorderOf(r.Context()).operation = inferenceOp
+		auditRecordOf(r.Context()).operation = inferenceOp
 		// The rule requires the tenant role. An inference key has a lower role, but is exempt: it exists to call models.
 		if err := ruleOf(inferenceOp).permits(c, true /* writes */); err != nil && c.Role != work.RoleInference {
 			writeError(w, err)

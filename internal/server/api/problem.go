@@ -85,7 +85,7 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 		p.Status = http.StatusConflict
 		p.Title = http.StatusText(http.StatusConflict)
 	}
-	recorderOf(ctx).code = p.Code
+	auditRecordOf(ctx).code = p.Code
 	if p.Status == http.StatusServiceUnavailable {
 		p.Retry = ceilSeconds(retryAfter)
 	}

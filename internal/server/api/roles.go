@@ -133,7 +133,7 @@ func (r rule) describe() string {
 func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 	r := ruleOf(id)
 	return func(ctx huma.Context, next func(huma.Context)) {
-		rec := recorderOf(ctx.Context())
+		rec := auditRecordOf(ctx.Context())
 		rec.operation, rec.mutates = id, writes
 		if err := r.permits(callerFrom(ctx.Context()), writes); err != nil {
 			_, w := humago.Unwrap(ctx)
@@ -147,7 +147,7 @@ func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 // authorizeWrite is for a read request whose parameters make it a write, such as an attach with input. It marks the
 // request for the audit log, and checks it against the rule of operationID.
 func authorizeWrite(ctx context.Context, operationID string) error {
-	recorderOf(ctx).mutates = true
+	auditRecordOf(ctx).mutates = true
 	return ruleOf(operationID).permits(callerFrom(ctx), true)
 }
 

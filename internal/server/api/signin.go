@@ -56,7 +56,7 @@ func (a *authenticator) signInRoutes(mux *http.ServeMux) {
 		if err != nil || !c.viaLink {
 			return unauthenticated("this sign-in has expired: sign in again")
 		}
-		rec := recorderOf(r.Context())
+		rec := auditRecordOf(r.Context())
 		rec.caller = c
 		rec.operation = "open-session"
 		rec.mutates = true

@@ -71,7 +71,7 @@ func TestDefaults(t *testing.T) {
 		name      string
 		got, want any
 	}{
-		{"low mark", c.Elastic.LowMark, Percent(0.6)}, {"high mark", c.Elastic.HighMark, Percent(0.9)}, {"idle mark", c.Elastic.HysteresisMark, Percent(0.7)},
+		{"low mark", c.Elastic.LowMark, Percent(0.6)}, {"high mark", c.Elastic.HighMark, Percent(0.9)}, {"idle mark", c.Elastic.TargetUtilisation, Percent(0.7)},
 		{"smallest slice", c.Allocation.SmallestSlice, "1/7"}, {"largest slice", c.Allocation.LargestSlice, "1/2"},
 		{"allocation timeout", c.Allocation.Timeout, Duration(30 * time.Second)}, {"queue TTL", c.Queue.TTL, Duration(time.Hour)},
 		{"backlog threshold", c.Queue.BacklogThreshold, 10}, {"back-pressure", c.Queue.BackPressure, Percent(0.8)},

@@ -10,14 +10,16 @@ import (
 
 // Elastic configures idle reclaim and automatic resizing.
 //
-// HysteresisMark (the key idle_mark) becomes work.PoolElastic.TargetUtilisation, and has two uses. It keeps a task from
-// flapping in and out of the classes light and hot, and it is the utilisation that a resize aims for. At 70 %, a task
-// that uses 35 % of a whole GPU needs half a GPU.
+// Utilisation is relative to a task's GPU share. By default a task is idle below 5 %, underutilised below 60 % and
+// saturated above 90 %. The API and the CLI print the last two as "light" and "hot".
+//
+// TargetUtilisation is what a resize aims for: at 70 %, a task that uses 35 % of a whole GPU needs half a GPU. It is
+// also the hysteresis threshold. Despite its key, idle_mark, it has no effect on idleness.
 type Elastic struct {
-	LowMark        Percent `yaml:"low_mark" default:"60%" doc:"Utilisation below which a task is light: its GPU share may be shrunk while other tasks are queued."`
-	HighMark       Percent `yaml:"high_mark" default:"90%" doc:"Utilisation above which a task is hot: its share grows into unused capacity."`
-	HysteresisMark Percent `yaml:"idle_mark" default:"70%" doc:"Hysteresis: a task stays light until it exceeds this utilisation, and hot until it falls below it."`
-	IdleBelow      Percent `yaml:"idle_below" default:"5%" doc:"Utilisation below which a task is idle."`
+	LowMark           Percent `yaml:"low_mark" default:"60%" doc:"Utilisation below which a task is underutilised (light): its GPU share may be shrunk while other tasks are queued."`
+	HighMark          Percent `yaml:"high_mark" default:"90%" doc:"Utilisation above which a task is saturated (hot): its share grows into unused capacity."`
+	TargetUtilisation Percent `yaml:"idle_mark" default:"70%" doc:"Utilisation that a resize aims for. A task stays underutilised until it exceeds this, and saturated until it falls below it."`
+	IdleBelow         Percent `yaml:"idle_below" default:"5%" doc:"Utilisation below which a task is idle."`
 
 	OnIdle              OnIdle       `yaml:"on_idle" doc:"What a dynamic pool does with idle tasks that have no --on-idle: keep, share (place the tenant's other tasks on their GPUs), park (suspend them and lend their GPUs), yield (preempt them when a task is queued) or stop."`
 	IdleAfter           IdleTimeouts `yaml:"idle_after" doc:"Idle time after which on_idle applies even if no task is queued. With a queued task it applies once the idle time exceeds the time to park and wake."`
@@ -101,7 +103,7 @@ func (x Elastic) workElastic() work.PoolElastic {
 	return work.PoolElastic{
 		LowUtilisation:         float64(x.LowMark),
 		HighUtilisation:        float64(x.HighMark),
-		TargetUtilisation:      float64(x.HysteresisMark),
+		TargetUtilisation:      float64(x.TargetUtilisation),
 		IdleBelow:              float64(x.IdleBelow),
 		Cooldown:               time.Duration(x.Cooldown),
 		Exempt:                 x.Exempt,

@@ -151,13 +151,13 @@ func (c *catalogue) prune() {
 func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedModel) *cacheEntry {
 	if entry != nil && def.raw != nil && bytes.Equal(entry.raw, def.raw) && entry.base == base {
 		// An entry that used no model files cannot go stale.
-		if entry.partial == nil || entry.partial.fileReadUsed == nil {
+		if entry.partial == nil || entry.partial.metadataRead == nil {
 			return entry
 		}
 		r := s.files.current(entry.partial.filesKey)
 		// Files are read in the background, and the result is errReading until that is done. The entry is stale if a
 		// newer read has replaced the one that it used, or if that read was pending then and has finished since.
-		if r == entry.partial.fileReadUsed &&
+		if r == entry.partial.metadataRead &&
 			(!errors.Is(entry.partial.files.err, errReading) || errors.Is(r.result().err, errReading)) {
 			return entry
 		}

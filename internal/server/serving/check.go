@@ -55,7 +55,7 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 		stillReadingFiles := d.UnreadyReason != ""
 		if stillReadingFiles && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
-			if !d.fileReadUsed.wait(ctx) {
+			if !d.metadataRead.wait(ctx) {
 				return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, errReading)
 			}
 		}

@@ -37,8 +37,8 @@ type resolvedModel struct {
 	largestDevice device // the largest GPU or slice that its workers can get
 
 	files        fileMetadata
-	filesKey     string    // the key of fileReadUsed in the cache Serving.files
-	fileReadUsed *fileRead // nil if the files cannot be read here
+	filesKey     string    // the key of metadataRead in the cache Serving.files
+	metadataRead *fileRead // nil if the files cannot be read here
 }
 
 func digest(parts ...any) string {
@@ -124,7 +124,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 // model as unready. base is the model whose engines serve it.
 func (s *Serving) loadFileMetadata(rm, base *resolvedModel) {
 	rm.filesKey = fmt.Sprint(rm.Name, "\x00", rm.stored.Revision, base.stored.Revision, base.user)
-	rm.fileReadUsed = s.files.get(rm.filesKey, func() (f fileMetadata) {
+	rm.metadataRead = s.files.get(rm.filesKey, func() (f fileMetadata) {
 		q := inspect.Request{
 			User:     s.Machine.userOf(base.user),
 			Dir:      base.Dir,
@@ -141,7 +141,7 @@ func (s *Serving) loadFileMetadata(rm, base *resolvedModel) {
 		}
 		return f
 	})
-	rm.files = rm.fileReadUsed.result()
+	rm.files = rm.metadataRead.result()
 	if errors.Is(rm.files.err, errReading) {
 		rm.UnreadyReason = errReading.Error()
 	}

@@ -163,8 +163,8 @@ func (s *Serving) awaitFiles(ctx context.Context) {
 	defer cancel()
 	models, _ := s.resolveAll(s.storedModels())
 	for _, d := range models {
-		// fileReadUsed is the background read of the model's files. It is nil if this server cannot read them.
-		if d.fileReadUsed != nil && !d.fileReadUsed.wait(ctx) {
+		// metadataRead is the background read of the model's files. It is nil if this server cannot read them.
+		if d.metadataRead != nil && !d.metadataRead.wait(ctx) {
 			return
 		}
 	}
@@ -225,9 +225,9 @@ func (s *Serving) onDownloaded(name string) {
 	}
 	go func() {
 		// No change is proposed here: propose only serves to resolve the stored models and index them by name.
-		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.fileReadUsed != nil {
-			s.files.refresh(d.filesKey, d.fileReadUsed)
-			if s.files.current(d.filesKey) == d.fileReadUsed { // The read timed out, so the next call repeats it.
+		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.metadataRead != nil {
+			s.files.refresh(d.filesKey, d.metadataRead)
+			if s.files.current(d.filesKey) == d.metadataRead { // The read timed out, so the next call repeats it.
 				s.reread.Delete(name)
 			}
 			s.requestSync()

@@ -29,7 +29,7 @@ const placeholdersPerResync = 32
 func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 	want := in.wantedPlaceholders(queued)
 	noneWanted := len(want) == 0
-	if noneWanted && in.placeholdersSynced { // An earlier call has deleted them all.
+	if noneWanted && in.noPlaceholdersLeft { // An earlier call has deleted them all.
 		return
 	}
 
@@ -66,7 +66,7 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 	}
 
 	// Once all placeholders are deleted, later calls need not list them until one is wanted again.
-	in.placeholdersSynced = noneWanted && err == nil
+	in.noPlaceholdersLeft = noneWanted && err == nil
 	if err != nil {
 		in.Log.Warn("cannot request more nodes from the cluster autoscaler", "err", err)
 	}

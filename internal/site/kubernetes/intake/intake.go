@@ -80,7 +80,7 @@ type Intake struct {
 	events               chan podEvent        // waiting to be sent
 	explainedSinceTick   int                  // tasks that were explained on arrival since the last tick
 	publishedAnnotations map[string]string    // what was last written on the server's ServiceAccount, by annotation
-	placeholdersSynced   bool                 // no placeholder pod is left
+	noPlaceholdersLeft   bool                 // no placeholder pod is left
 	retryPause           time.Duration        // between two submissions of a rejected group
 	resyncCount          int                  // spreads periodic work over several resyncs
 	ownerReadsLeft       int                  // this resync's remaining budget; see readsPerResync

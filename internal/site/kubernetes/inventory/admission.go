@@ -24,12 +24,12 @@ func (inv *Inventory) DRAClaimResources() string {
 	leftToPlugin := map[string]bool{}
 	for _, n := range inv.byName { // map order is irrelevant: a set
 		for r := range podinfo.GPUsIn(n.Status.Capacity) { // map order is irrelevant: a set
-			usesDevicePlugin := n.rawDRANode == nil
+			usesDevicePlugin := n.nodeBeforeDRA == nil
 			leftToPlugin[string(r)] = leftToPlugin[string(r)] || usesDevicePlugin
 		}
 	}
 	// gpupool chooses whole GPUs only with kubernetes.exact_devices.
-	leftToPlugin[string(podinfo.ResourceGPU)] = !inv.poolChoosesDevices
+	leftToPlugin[string(podinfo.ResourceGPU)] = !inv.gpupoolChoosesDevices
 	claimed := slices.DeleteFunc(slices.Sorted(maps.Keys(leftToPlugin)), func(r string) bool { return leftToPlugin[r] })
 	return strings.Join(claimed, ",")
 }

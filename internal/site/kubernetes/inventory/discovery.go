@@ -225,9 +225,9 @@ func podCapabilities() gpu.Capabilities {
 	return gpu.Capabilities{NoCheckpointReason: "pods cannot be parked", NoMIGChangeReason: "the cluster manages its MIG layout"}
 }
 
-// hasOnlyReplicas reports whether some nodes offer nvidia.com/gpu, and all of them offer it as time-sliced or MPS
+// hasOnlySharedGPUReplicas reports whether some nodes offer nvidia.com/gpu, and all of them offer it as time-sliced or MPS
 // replicas.
-func (inv *Inventory) hasOnlyReplicas(nodes Eligibility) (found bool) {
+func (inv *Inventory) hasOnlySharedGPUReplicas(nodes Eligibility) (found bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for name, n := range inv.byName { // map order is irrelevant: any one is enough

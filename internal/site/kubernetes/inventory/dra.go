@@ -179,7 +179,7 @@ func (inv *Inventory) AllocatedMilli() map[types.UID]int {
 func (inv *Inventory) ChosenDevices(s runner.Spec) (names []string) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	if n := inv.byName[s.Host]; n == nil || n.rawDRANode == nil { // The node is unknown, or uses the device plugin.
+	if n := inv.byName[s.Host]; n == nil || n.nodeBeforeDRA == nil { // The node is unknown, or uses the device plugin.
 		return nil
 	}
 	for _, id := range s.Devices {

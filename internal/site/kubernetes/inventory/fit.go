@@ -69,7 +69,7 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 		}
 		// A pod with claims needs a node whose GPUs are published through DRA. A pod without claims can use such a node
 		// only if its limit requests whole GPUs.
-		isDRANode := n.rawDRANode != nil
+		isDRANode := n.nodeBeforeDRA != nil
 		wholeGPUsByLimit := !usesClaims && requested == podinfo.ResourceGPU
 		usable := (usesClaims == isDRANode) || wholeGPUsByLimit
 		usable = usable && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)

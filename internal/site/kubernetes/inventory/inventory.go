@@ -23,9 +23,9 @@ import (
 
 // Inventory is the cache. It is safe for concurrent use, and calls no other component.
 type Inventory struct {
-	namespace          string   // gpupool's own
-	tolerate           []string // keys of the taints that managed pods tolerate
-	poolChoosesDevices bool     // with DRA, gpupool chooses whole GPUs as well as MIG instances
+	namespace             string   // gpupool's own
+	tolerate              []string // keys of the taints that managed pods tolerate
+	gpupoolChoosesDevices bool     // with DRA, gpupool chooses whole GPUs as well as MIG instances
 
 	latestClaimVersion atomic.Int64 // the newest resource version that the watch of claims has delivered
 
@@ -47,34 +47,34 @@ type Inventory struct {
 }
 
 // New returns an empty inventory. namespace is gpupool's own, and tolerate lists the keys of the taints that managed
-// pods tolerate. With poolChoosesDevices gpupool also chooses the whole GPUs that DRA offers.
-func New(namespace string, tolerate []string, poolChoosesDevices bool) *Inventory {
+// pods tolerate. With gpupoolChoosesDevices gpupool also chooses the whole GPUs that DRA offers.
+func New(namespace string, tolerate []string, gpupoolChoosesDevices bool) *Inventory {
 	return &Inventory{
-		namespace:          namespace,
-		tolerate:           tolerate,
-		poolChoosesDevices: poolChoosesDevices,
-		byName:             map[string]*node{},
-		draPools:           map[string]*draPool{},
-		allocated:          map[string]map[string]*allocation{},
-		boundPods:          map[string]map[types.UID]boundPod{},
-		memberByPod:        map[types.UID]work.Owner{},
-		assignments:        map[work.Owner]Assignment{},
-		holder:             map[string]work.Owner{},
-		customTolerations:  map[types.UID][]corev1.Toleration{},
+		namespace:             namespace,
+		tolerate:              tolerate,
+		gpupoolChoosesDevices: gpupoolChoosesDevices,
+		byName:                map[string]*node{},
+		draPools:              map[string]*draPool{},
+		allocated:             map[string]map[string]*allocation{},
+		boundPods:             map[string]map[types.UID]boundPod{},
+		memberByPod:           map[types.UID]work.Owner{},
+		assignments:           map[work.Owner]Assignment{},
+		holder:                map[string]work.Owner{},
+		customTolerations:     map[types.UID][]corev1.Toleration{},
 	}
 }
 
 // ChoosesDevices reports whether gpupool also chooses the whole GPUs that DRA offers.
-func (inv *Inventory) ChoosesDevices() bool { return inv.poolChoosesDevices }
+func (inv *Inventory) ChoosesDevices() bool { return inv.gpupoolChoosesDevices }
 
 // node is a Kubernetes node together with its description as a host for the engine.
 type node struct {
 	*corev1.Node
 
-	rawDRANode *corev1.Node // the node before GPUs from ResourceSlices were added; nil with the device plugin
-	host       gpu.HostInfo
-	models     map[string]gpu.Model // of its GPUs
-	hasMIG     bool                 // some of its GPUs are partitioned
+	nodeBeforeDRA *corev1.Node // the node before GPUs from ResourceSlices were added; nil with the device plugin
+	host          gpu.HostInfo
+	models        map[string]gpu.Model // of its GPUs
+	hasMIG        bool                 // some of its GPUs are partitioned
 }
 
 // Observe lists the nodes with GPUs as hosts.
@@ -153,7 +153,7 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 	}
 	oldGPUs := podinfo.GPUsIn(old.Status.Capacity)
 	newGPUs := podinfo.GPUsIn(updated.Status.Capacity)
-	switchedToOrFromDRA := (old.rawDRANode == nil) != (updated.rawDRANode == nil)
+	switchedToOrFromDRA := (old.nodeBeforeDRA == nil) != (updated.nodeBeforeDRA == nil)
 	// The cache of eligible nodes is stale if the node's GPUs have changed, or the labels or spec of a GPU node.
 	if !maps.Equal(oldGPUs, newGPUs) || switchedToOrFromDRA ||
 		newGPUs != nil && !(maps.Equal(old.Labels, updated.Labels) && reflect.DeepEqual(old.Spec, updated.Spec)) {
@@ -315,7 +315,7 @@ func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, reason st
 			continue
 		}
 		for _, d := range claim.devices {
-			if fp, known := pool.footprints[d]; known && (!fp.poolChoosesDevices || n.rawDRANode == nil) {
+			if fp, known := pool.footprints[d]; known && (!fp.gpupoolChoosesDevices || n.nodeBeforeDRA == nil) {
 				missing[podinfo.ResourceGPU]++
 				reason = cmp.Or(reason, "the ResourceClaim "+name+" uses it, and belongs to no pod that gpupool has placed")
 			}

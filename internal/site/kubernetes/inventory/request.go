@@ -43,7 +43,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 		profile != "" && (n > 1 || len(mig) == 0), // It requests several MIG instances, or a profile that no node offers.
 		!whole && len(mig) > 0 && n > 1:           // It requests several MIG instances under the name nvidia.com/gpu.
 		return r, false, nil
-	case n > 1 && inv.hasOnlyReplicas(nodes):
+	case n > 1 && inv.hasOnlySharedGPUReplicas(nodes):
 		// The nodes offer only the device plugin's replicas of shared GPUs. The plugin decides if a pod may have several.
 		return r, false, nil
 	case profile != "":

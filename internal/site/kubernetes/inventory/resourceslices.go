@@ -21,7 +21,7 @@ import (
 // This file groups those devices by physical GPU, and records which memory slices each occupies (its footprint). For
 // example, gpu-3 occupies all of GPU 3, and so conflicts with gpu-3-mig-1g10gb-19-4, which occupies its slice 4.
 //
-// "Pool" has two meanings here. draPool is a DRA resource pool. In poolChoosesDevices it means gpupool, which then picks
+// "Pool" has two meanings here. draPool is a DRA resource pool. In gpupoolChoosesDevices it means gpupool, which then picks
 // the exact device for a pod instead of leaving that to kube-scheduler.
 
 // device is the cached part of a published device. A node publishes hundreds, of several kilobytes each.
@@ -95,11 +95,11 @@ type resourceSlice struct {
 
 // draGPU is a GPU in a ResourceSlice.
 type draGPU struct {
-	id                 string
-	model              gpu.Model
-	isReplica          bool   // it is one of several replicas of a GPU
-	poolChoosesDevices bool   // if false, kube-scheduler chooses them, and gpupool only counts
-	unavailableReason  string // "" if all its devices are available
+	id                    string
+	model                 gpu.Model
+	isReplica             bool   // it is one of several replicas of a GPU
+	gpupoolChoosesDevices bool   // if false, kube-scheduler chooses them, and gpupool only counts
+	unavailableReason     string // "" if all its devices are available
 }
 
 // footprint is the part of a GPU that a device occupies.
@@ -131,10 +131,10 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 	}
 	// Shrink s to save memory in the informer's cache. The cached copy is needed only to report its deletion.
 	s.Spec.Devices, s.Spec.SharedCounters = nil, nil
-	p.rebuild(name, inv.poolChoosesDevices)
+	p.rebuild(name, inv.gpupoolChoosesDevices)
 	if n := inv.byName[name]; n != nil {
 		// Rebuild the node from the Node object as it was before addTo added GPUs to it.
-		inv.setNode(cmp.Or(n.rawDRANode, n.Node), false /* gone */)
+		inv.setNode(cmp.Or(n.nodeBeforeDRA, n.Node), false /* gone */)
 	} else if len(p.slices) == 0 {
 		delete(inv.draPools, name)
 	}
@@ -142,8 +142,8 @@ func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool
 
 // rebuild derives a node's GPUs from its slices. An incomplete generation changes nothing. If all
 // slices are gone, as during an upgrade of the driver, the node keeps its GPUs but offers none.
-// If poolChoosesDevices is false, kube-scheduler chooses whole GPUs, and gpupool chooses only among MIG instances.
-func (p *draPool) rebuild(node string, poolChoosesDevices bool) {
+// If gpupoolChoosesDevices is false, kube-scheduler chooses whole GPUs, and gpupool chooses only among MIG instances.
+func (p *draPool) rebuild(node string, gpupoolChoosesDevices bool) {
 	// Collect the devices of the pool's newest generation, which may span several ResourceSlices.
 	var newest resourcev1.ResourcePool
 	var devices []device
@@ -194,18 +194,18 @@ func (p *draPool) rebuild(node string, poolChoosesDevices bool) {
 		number, _, _ := strings.Cut(strings.TrimPrefix(d.name, "gpu-"), "-mig-")
 		if d.profile != "" {
 			number = "mig-" + number
-		} else if !poolChoosesDevices {
+		} else if !gpupoolChoosesDevices {
 			number = strconv.Itoa(nextIndex)
 			nextIndex++
 		}
-		p.add(&draGPU{id: DeviceID(node, number), poolChoosesDevices: poolChoosesDevices || d.profile != ""}, byGPU[d.gpu])
+		p.add(&draGPU{id: DeviceID(node, number), gpupoolChoosesDevices: gpupoolChoosesDevices || d.profile != ""}, byGPU[d.gpu])
 	}
 }
 
 // add records a GPU with its devices, of which the whole GPU, if offered, is the first. A GPU whose
 // instances are not understood is left to kube-scheduler.
 func (p *draPool) add(g *draGPU, devices []device) {
-	g.model = modelOf(devices, g.poolChoosesDevices)
+	g.model = modelOf(devices, g.gpupoolChoosesDevices)
 	if g.model.Key == "" {
 		return
 	}
@@ -214,7 +214,7 @@ func (p *draPool) add(g *draGPU, devices []device) {
 	for _, d := range devices {
 		fp := footprint{draGPU: g, mask: wholeMask, whole: d.profile == ""}
 		switch profile, known := g.model.Profile(d.profile); {
-		case d.profile == "" && g.poolChoosesDevices:
+		case d.profile == "" && g.gpupoolChoosesDevices:
 			fp.deviceID = g.id
 		case known && g.model.ExternallyPartitioned():
 			if !g.model.OnDemand { // Static instances never overlap, so any placement will do.
@@ -241,7 +241,7 @@ func (p *draPool) add(g *draGPU, devices []device) {
 //  1. a GPU that is partitioned on demand, but only if gpupool chooses its devices;
 //  2. a whole GPU;
 //  3. a GPU with a static MIG layout.
-func modelOf(devices []device, poolChoosesDevices bool) gpu.Model {
+func modelOf(devices []device, gpupoolChoosesDevices bool) gpu.Model {
 	first := devices[0]
 	m, whole := nvidia.ModelNamed(first.product, first.memMiB), first.profile == ""
 	memory := map[string]int64{}
@@ -261,7 +261,7 @@ func modelOf(devices []device, poolChoosesDevices bool) gpu.Model {
 		return slices.ContainsFunc(devices, func(d device) bool { return d.profile == profile && d.start == start })
 	})
 	switch {
-	case ok && poolChoosesDevices && len(onDemand.Profiles) > 0:
+	case ok && gpupoolChoosesDevices && len(onDemand.Profiles) > 0:
 		return onDemand
 	case whole:
 		return nvidia.ModelNamed(first.product, first.memMiB)
@@ -279,9 +279,9 @@ func modelOf(devices []device, poolChoosesDevices bool) gpu.Model {
 
 // addTo adds the published GPUs to a node, as if a device plugin had reported them.
 func (p *draPool) addTo(n *node) {
-	// Change only a copy of the Node object, and keep the original in rawDRANode.
+	// Change only a copy of the Node object, and keep the original in nodeBeforeDRA.
 	augmented := *n.Node
-	n.rawDRANode, n.Node = n.Node, &augmented
+	n.nodeBeforeDRA, n.Node = n.Node, &augmented
 	capacity, allocatable := podinfo.GPUCounts{}, podinfo.GPUCounts{}
 	for _, g := range p.gpus {
 		capabilities := podCapabilities()
@@ -294,7 +294,7 @@ func (p *draPool) addTo(n *node) {
 			capacity[r]++
 			// An unavailable GPU lowers the allocatable count only if kube-scheduler chooses the devices. Otherwise
 			// poolChosenGPUProblems reports that particular GPU.
-			if g.poolChoosesDevices || g.unavailableReason == "" {
+			if g.gpupoolChoosesDevices || g.unavailableReason == "" {
 				allocatable[r]++
 			}
 		}
@@ -307,12 +307,12 @@ func (p *draPool) addTo(n *node) {
 // unavailable, or to "". The caller holds the lock.
 func (inv *Inventory) poolChosenGPUProblems(n *node) map[string]string {
 	p := inv.draPools[n.Name]
-	if n.rawDRANode == nil || len(p.names) == 0 {
+	if n.nodeBeforeDRA == nil || len(p.names) == 0 {
 		return nil
 	}
 	out := map[string]string{}
 	for _, g := range p.gpus {
-		if g.poolChoosesDevices {
+		if g.gpupoolChoosesDevices {
 			out[g.id] = g.unavailableReason
 		}
 	}
@@ -321,7 +321,7 @@ func (inv *Inventory) poolChosenGPUProblems(n *node) map[string]string {
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a := inv.allocated[n.Name][name]
 		for _, d := range a.devices {
-			if fp, known := p.footprints[d]; known && fp.poolChoosesDevices &&
+			if fp, known := p.footprints[d]; known && fp.gpupoolChoosesDevices &&
 				(!inv.isAccounted(a, n.Name) || !inv.isAssigned(fp.deviceID)) {
 				out[fp.id] = "the ResourceClaim " + name + " has " + d + ", which gpupool did not assign to it"
 			}

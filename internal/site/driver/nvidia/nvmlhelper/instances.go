@@ -71,7 +71,7 @@ func (s *server) listInstances(d nvml.Device) (out []protocol.GPUInstance, failu
 	if failure := s.requireAll("nvmlDeviceGetGpuInstances", "nvmlGpuInstanceGetInfo", "nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceGetComputeInstances"); failure != nil {
 		return nil, failure
 	}
-	if failure := s.requireSymbol("nvmlComputeInstanceGetInfo_v2", "nvmlComputeInstanceGetInfo"); failure != nil {
+	if failure := s.requireAnySymbol("nvmlComputeInstanceGetInfo_v2", "nvmlComputeInstanceGetInfo"); failure != nil {
 		return nil, failure
 	}
 	seen := map[uint32]bool{}

@@ -13,7 +13,7 @@ import (
 // setMIG switches the MIG mode. NVML returns two codes: whether it accepted the mode, and whether
 // the mode is in force.
 func (s *server) setMIG(d nvml.Device, on bool) *protocol.Error {
-	if failure := s.requireSymbol("nvmlDeviceSetMigMode"); failure != nil {
+	if failure := s.requireAnySymbol("nvmlDeviceSetMigMode"); failure != nil {
 		return failure
 	}
 	mode := nvml.DEVICE_MIG_DISABLE
@@ -33,7 +33,7 @@ const maxProfiles = 64
 // eachProfile calls visit for each GPU instance profile that the GPU supports.
 // enum is the profile's GPU_INSTANCE_PROFILE_* constant, which differs from its ID in info.
 func (s *server) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error) *protocol.Error {
-	if failure := s.requireSymbol("nvmlDeviceGetGpuInstanceProfileInfo"); failure != nil {
+	if failure := s.requireAnySymbol("nvmlDeviceGetGpuInstanceProfileInfo"); failure != nil {
 		return failure
 	}
 	for enum := range maxProfiles {
@@ -56,7 +56,7 @@ func (s *server) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuIn
 // profiles lists the MIG profiles of a GPU. Their placements are missing where NVML does not give them:
 // without privileges, and on some drivers while MIG is off.
 func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged bool, failure *protocol.Error) {
-	if failure := s.requireSymbol("nvmlDeviceGetGpuInstancePossiblePlacements_v2", "nvmlDeviceGetGpuInstancePossiblePlacements"); failure != nil {
+	if failure := s.requireAnySymbol("nvmlDeviceGetGpuInstancePossiblePlacements_v2", "nvmlDeviceGetGpuInstancePossiblePlacements"); failure != nil {
 		return nil, false, failure
 	}
 	failure = s.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
@@ -124,7 +124,7 @@ func (s *server) createGI(d nvml.Device, r protocol.Request) (int, *protocol.Err
 }
 
 func (s *server) gpuInstance(d nvml.Device, gi int) (nvml.GpuInstance, *protocol.Error) {
-	if failure := s.requireSymbol("nvmlDeviceGetGpuInstanceById"); failure != nil {
+	if failure := s.requireAnySymbol("nvmlDeviceGetGpuInstanceById"); failure != nil {
 		return nil, failure
 	}
 	g, ret := d.GetGpuInstanceById(gi)
@@ -201,7 +201,7 @@ func (s *server) destroyCI(d nvml.Device, gi, ci int) *protocol.Error {
 
 func (s *server) destroyGI(d nvml.Device, gi int) *protocol.Error {
 	g, failure := s.gpuInstance(d, gi)
-	if failure := cmp.Or(failure, s.requireSymbol("nvmlGpuInstanceDestroy")); failure != nil {
+	if failure := cmp.Or(failure, s.requireAnySymbol("nvmlGpuInstanceDestroy")); failure != nil {
 		return failure
 	}
 	return callError("nvmlGpuInstanceDestroy", g.Destroy())

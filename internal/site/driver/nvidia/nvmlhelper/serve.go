@@ -144,8 +144,8 @@ func (s *server) hasSymbol(symbols ...string) bool {
 	return false
 }
 
-// requireSymbol returns an error unless the library has one of these versions of a function.
-func (s *server) requireSymbol(symbols ...string) *protocol.Error {
+// requireAnySymbol returns an error unless the library has one of these versions of a function.
+func (s *server) requireAnySymbol(symbols ...string) *protocol.Error {
 	if s.hasSymbol(symbols...) {
 		return nil
 	}
@@ -159,7 +159,7 @@ func (s *server) requireSymbol(symbols ...string) *protocol.Error {
 // requireAll returns the error of the first of these functions that the library lacks.
 func (s *server) requireAll(symbols ...string) *protocol.Error {
 	for _, name := range symbols {
-		if failure := s.requireSymbol(name); failure != nil {
+		if failure := s.requireAnySymbol(name); failure != nil {
 			return failure
 		}
 	}
@@ -191,7 +191,7 @@ func (s *server) initialize() *protocol.Error {
 }
 
 func (s *server) count() (int, *protocol.Error) {
-	if failure := s.requireSymbol("nvmlDeviceGetCount_v2", "nvmlDeviceGetCount"); failure != nil {
+	if failure := s.requireAnySymbol("nvmlDeviceGetCount_v2", "nvmlDeviceGetCount"); failure != nil {
 		return 0, failure
 	}
 	n, ret := s.lib.DeviceGetCount()
@@ -254,7 +254,7 @@ func (s *server) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 
 // peers lists the GPUs that a GPU reaches over NVLink, directly or through an NVSwitch.
 func (s *server) peers(d nvml.Device, uuid string) (peers []string, failure *protocol.Error) {
-	if failure := s.requireSymbol("nvmlDeviceGetP2PStatus"); failure != nil {
+	if failure := s.requireAnySymbol("nvmlDeviceGetP2PStatus"); failure != nil {
 		return nil, failure
 	}
 	s.mu.Lock()

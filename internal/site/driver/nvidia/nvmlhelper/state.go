@@ -73,7 +73,7 @@ func (s *server) whyNoUtilization(d nvml.Device, mig bool) string {
 		}
 		return "NVML reports the utilization of MIG instances only on Hopper and later: set nvidia.dcgm"
 	}
-	failure := s.requireSymbol("nvmlDeviceGetUtilizationRates")
+	failure := s.requireAnySymbol("nvmlDeviceGetUtilizationRates")
 	if failure == nil {
 		_, ret := d.GetUtilizationRates()
 		failure = callError("nvmlDeviceGetUtilizationRates", ret)
@@ -113,7 +113,7 @@ func (s *server) memory(d nvml.Device) (total, used int64, failure *protocol.Err
 
 // processes lists the compute processes of a device. Pure graphics processes are not among them.
 func (s *server) processes(d nvml.Device) (out []protocol.Process, failure *protocol.Error) {
-	if failure := s.requireSymbol("nvmlDeviceGetComputeRunningProcesses_v3", "nvmlDeviceGetComputeRunningProcesses_v2", "nvmlDeviceGetComputeRunningProcesses"); failure != nil {
+	if failure := s.requireAnySymbol("nvmlDeviceGetComputeRunningProcesses_v3", "nvmlDeviceGetComputeRunningProcesses_v2", "nvmlDeviceGetComputeRunningProcesses"); failure != nil {
 		return nil, failure
 	}
 	infos, ret := d.GetComputeRunningProcesses()
