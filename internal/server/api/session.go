@@ -130,7 +130,7 @@ func (a *authenticator) findSessionOrConsumeLink(ctx context.Context, hash strin
 	sess = session{caller: caller{Identity: shared.Identity}, isLink: shared.Link, expires: shared.Ends, maxExpiry: shared.Last}
 	if shared.TokenHash != "" { // The session was opened with a token, which must still be valid.
 		if sess.caller, err = a.tokenCaller(sess.ID, shared.TokenHash); err != nil {
-			return sess, false, nil //nolint:nilerr // The session has ended with its token.
+			return sess, false, nil // The session has ended with its token.
 		}
 	}
 	if !sess.isLink { // Cache the session for later requests.

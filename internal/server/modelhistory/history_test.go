@@ -166,7 +166,7 @@ func TestFailedSaveIsRetried(t *testing.T) {
 	h := New(nil, nil)
 	log := slog.New(slog.DiscardHandler)
 	h.ledger.today(time.Now())
-	h.file = filepath.Join(t.TempDir(), "invalid\x00name")
+	h.file = t.TempDir() + "/invalid\x00name"
 	h.Save(log)
 	h.file = filepath.Join(t.TempDir(), "savings.json")
 	h.Save(log)
