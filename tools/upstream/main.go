@@ -106,7 +106,9 @@ func mpiJobs(ctx context.Context, m ctrl.Manager) error {
 	kube := kubernetes.NewForConfigOrDie(m.GetConfig())
 	jobs := mpiclient.NewForConfigOrDie(m.GetConfig())
 	kubeInformers := informers.NewSharedInformerFactory(kube, 0)
-	jobInformers := mpiinformers.NewSharedInformerFactory(jobs, 0)
+	// The controller backs off exponentially on every event, not only on failures (enqueueMPIJob). After a burst of events
+	// it can therefore leave a finished job's workers running for minutes. A resync bounds that delay.
+	jobInformers := mpiinformers.NewSharedInformerFactory(jobs, 5*time.Second)
 	core := kubeInformers.Core().V1()
 	c, err := mpi.NewMPIJobController(ctx, kube, jobs, nil, nil, core.ConfigMaps(), core.Secrets(), core.Services(),
 		kubeInformers.Batch().V1().Jobs(), core.Pods(),

@@ -85,7 +85,8 @@ func TestUpstreamNVIDIA(t *testing.T) {
 				gpus, err := client.All(pool.GPUs(c.ctx, client.GPUQuery{}))
 				var models []string
 				for _, g := range gpus {
-					if g.Host == "node2" && g.Health == "ok" {
+					// Until the next scan, the previous layout is listed. Two whole GPUs differ from two replicas only in Replica.
+					if g.Host == "node2" && g.Health == "ok" && g.Replica == (l.isolation == "soft") {
 						models = append(models, g.Model)
 					}
 				}
