@@ -31,7 +31,10 @@ with wave.open(sound, "wb") as out:
 answer = client.audio.transcriptions.create(model=model, file=("a.wav", sound.getvalue()), language="en")
 assert isinstance(answer.text, str), answer`},
 	} {
-		t.Log(s.mustRun("models", "add", c.model, "--env", "OMP_NUM_THREADS=1", "--env", "VLLM_CPU_OMP_THREADS_BIND=nobind", "--env", "TORCH_COMPILE_DISABLE=1"))
+		// The KV cache would fill the mock GPU's 80 GB, which vLLM's CPU build takes from host memory. VLLM_CPU_KVCACHE_SPACE
+		// overrides that size (vllm/platforms/cpu.py).
+		t.Log(s.mustRun("models", "add", c.model, "--env", "VLLM_CPU_KVCACHE_SPACE=1",
+			"--env", "OMP_NUM_THREADS=1", "--env", "VLLM_CPU_OMP_THREADS_BIND=nobind", "--env", "TORCH_COMPILE_DISABLE=1"))
 		sdk := exec.CommandContext(s.ctx, filepath.Join(s.install, "bin", "python"), "-c", "import openai, sys\nclient, model = openai.OpenAI(timeout=1800), sys.argv[1]"+c.call, c.model)
 		sdk.Env = append(os.Environ(), "OPENAI_BASE_URL="+s.api.url+"/v1", "OPENAI_API_KEY="+key)
 		if out, err := sdk.CombinedOutput(); err != nil {
