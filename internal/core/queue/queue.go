@@ -171,7 +171,7 @@ func (q *Queue) SubQueue(k SubQueueKey) *SubQueue { return q.subQueues[k] }
 
 // Rank orders tasks of different sub-queues: by class, then by sort key, then by ID.
 type Rank struct {
-	Class   int // lower goes first; the values are in turn.go
+	Class   int // lower goes first; the values are in score.go
 	SortKey work.Time
 	ID      work.TaskID
 }

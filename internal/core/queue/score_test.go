@@ -9,9 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// bound is the age at which a task outranks every new one. Priority and class span 1.5 times weight·Horizon
-// forward and 1 backward. Fair share moves a task by at most (1-weight)·Horizon either way, and length by half of
-// that.
+// bound is the age at which a task outranks every new one. Priority and latency sensitivity add between -weight and
+// 1.5·weight to the score. Fair share adds or takes at most 1-weight, and length takes up to half of that.
 func bound(weight float64) time.Duration {
 	return time.Duration((2.5*weight+2.5*(1-weight))*float64(WaitPerScorePoint)) + time.Second
 }
@@ -45,26 +44,54 @@ func TestAgeWins(t *testing.T) {
 	})
 }
 
-// TestPriorityFirst: with the default weight nothing but age and deadlines puts a task
-// before one of higher priority.
+// TestPriorityFirst checks two tasks of equal age with the default weight. The one of higher priority goes first, with
+// one exception that follows from the score in docs/scheduling.md: fair share and length together are worth up to 0.75,
+// and a priority level 0.7. Neither is enough alone.
 func TestPriorityFirst(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		at := work.Time(rapid.Int64Range(1<<59, 1<<60).Draw(t, "at"))
-		a, b := drawJob(t, at), drawJob(t, at)
-		a.LatestStart = 0
-		b.LatestStart = 0
-		b.LatencySensitive = a.LatencySensitive
-		if a.Priority == b.Priority {
-			t.Skip("alike")
+		higher, lower := drawJob(t, at), drawJob(t, at)
+		higher.LatestStart = 0
+		lower.LatestStart = 0
+		lower.LatencySensitive = higher.LatencySensitive
+		if higher.Priority == lower.Priority {
+			t.Skip("equal priorities")
 		}
-		before := SortKey(a, DefaultWeight)-drawStart(t, DefaultWeight) < SortKey(b, DefaultWeight)-drawStart(t, DefaultWeight)
-		if before != (a.Priority < b.Priority) {
-			t.Fatalf("%+v goes before %+v: %v", a, b, before)
+		higherStart, lowerStart := drawStart(t, DefaultWeight), drawStart(t, DefaultWeight)
+		if higher.Priority > lower.Priority { // High is the smallest value.
+			higher, lower = lower, higher
+			higherStart, lowerStart = lowerStart, higherStart
+		}
+
+		const day = 24 * time.Hour
+		priorityLead := 0.7 * float64(lower.Priority-higher.Priority)
+		shareDeficit := float64(lowerStart-higherStart) / float64(4*day)
+		lengthDeficit := 0.15 * (min(higher.RunTime.Hours(), 6) - min(lower.RunTime.Hours(), 6)) / 6
+		want := time.Duration((priorityLead - shareDeficit - lengthDeficit) * float64(4*day))
+		lead := (SortKey(lower, DefaultWeight) - lowerStart).Sub(SortKey(higher, DefaultWeight) - higherStart)
+		if (lead - want).Abs() > time.Microsecond {
+			t.Fatalf("%+v leads %+v by %s, want %s", higher, lower, lead, want)
+		}
+		mayLose := higherStart < 0 && lowerStart > 0 && higher.RunTime > lower.RunTime && lower.Priority-higher.Priority == 1
+		if lead <= 0 && !mayLose {
+			t.Fatalf("%+v goes before %+v", lower, higher)
 		}
 	})
 }
 
-func TestTurn(t *testing.T) {
+// TestShareAndLengthOutweighOneLevel covers the exception in TestPriorityFirst, which random draws rarely reach.
+func TestShareAndLengthOutweighOneLevel(t *testing.T) {
+	atTwiceItsShare, unused := HeadStart(1, 0.5, DefaultWeight), HeadStart(0, 0.5, DefaultWeight)
+	normal := SortKey(Job{Priority: work.Normal}, DefaultWeight) - unused
+	for runTime, wantFirst := range map[time.Duration]bool{3 * time.Hour: true, 5 * time.Hour: false} {
+		high := SortKey(Job{Priority: work.High, RunTime: runTime}, DefaultWeight) - atTwiceItsShare
+		if first := high < normal; first != wantFirst {
+			t.Errorf("a high-priority task of %s goes first: %v, want %v", runTime, first, wantFirst)
+		}
+	}
+}
+
+func TestSortKey(t *testing.T) {
 	const at = work.Time(1 << 60)
 	base := Job{Since: at, Priority: work.Normal}
 	w := DefaultWeight
