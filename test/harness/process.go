@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // Process is a server, a shim or a process of a task.
@@ -35,7 +37,7 @@ func Processes(data string) (found []Process) {
 	return found
 }
 
-// KillAll kills the Processes of a data directory, and waits until none is left.
+// KillAll kills the Processes of a data directory and their descendants, and waits until none is left.
 func KillAll(t testing.TB, data string) {
 	t.Helper()
 	if !filepath.IsAbs(data) {
@@ -43,9 +45,12 @@ func KillAll(t testing.TB, data string) {
 	}
 	Until(context.Background(), t, "no process of "+data+" is left", func() bool {
 		left := Processes(data)
+		var pids []int
 		for _, p := range left {
-			p.Kill()
+			// Processes misses a child that has overwritten its environment, as vLLM's do with setproctitle.
+			pids = append(append(pids, p.PID), proc.Descendants(p.PID)...)
 		}
+		proc.Signal(syscall.SIGKILL, pids...)
 		return len(left) == 0
 	})
 }
