@@ -28,6 +28,7 @@ var rules = []struct {
 	{"methods", checkMethods},
 	{"owners", checkOwners},
 	{"state", checkStateAccess},
+	{"phase", checkPhaseWriters},
 }
 
 // TestModule checks the module against every rule.

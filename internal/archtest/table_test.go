@@ -41,7 +41,10 @@ var table = []row{
 	{"models", "models site core/gpu core/work client/apitype", "a client of the pool; what it needs of the server comes by an interface"},
 	{"models/cost", "", "figures and arithmetic only"},
 	{"models/slo", "", "arithmetic only"},
-	{"models/schedule", "core/work models/cost models/slo", "decides, and so is as pure as the core"},
+	{"models/schedule", "core/work models/cost models/slo models/phase models/schedule", "decides, and so is as pure as the core"},
+	{"models/phase", "core/work", "state lies below the policies"},
+	{"models/schedule/ledger", "", "state lies below the policies"},
+	{"models/schedule/load", "core/work", "state lies below the policies"},
 
 	{"ray", "ray client site/program core/gpu core/work", "the Ray controller is a client of the API"},
 	{"slurm", "slurm client site/proc site/program core/work", "Slurm's commands are clients of the API"},
@@ -90,7 +93,7 @@ func layerOf(pkg string) int {
 
 // isCore reports whether the package decides, and so must be pure.
 func isCore(pkg string) bool {
-	return below(pkg, "core") || below(pkg, "models/schedule") || below(pkg, "models/cost")
+	return below(pkg, "core") || below(pkg, "models/schedule") || below(pkg, "models/cost") || pkg == "models/phase"
 }
 
 // isSuite reports whether the package is made for tests (drivertest, podmantest): never for the product.

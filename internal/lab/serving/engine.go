@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
@@ -35,11 +36,11 @@ type simGPU struct {
 // 0, and its next wake continues the startup.
 type simEngine struct {
 	batcher
-	startCmd                       schedule.SetEngineState
-	worker                         *simWorker
-	gpus                           []*simGPU
-	spec                           *Model
-	state, desired                 schedule.State
+	startCmd schedule.SetEngineState
+	worker   *simWorker
+	gpus     []*simGPU
+	spec     *Model
+	phase.Lifecycle
 	transitionSeq                  uint64 // the event that ends the current transition
 	transitionStart, transitionEnd work.Time
 	lastPolled                     work.Time // when its worker last read its metrics
@@ -77,7 +78,6 @@ func (cl *cluster) addEngine(c schedule.SetEngineState) *simEngine {
 		worker:   w,
 		gpus:     w.gpus[c.FirstDevice:][:m.devices()],
 		spec:     m,
-		state:    schedule.Cold,
 		hostMiB:  m.Memory.ProcessMiB() + c.OffloadMiB,
 	}
 	w.engines[c.EngineName] = e
@@ -88,11 +88,12 @@ func (cl *cluster) addEngine(c schedule.SetEngineState) *simEngine {
 	return e
 }
 
+func (cl *cluster) transition(e *simEngine, to phase.Phase) { e.Enter(cl.now, to) }
+
 // addSleepingEngine adds an engine that is already asleep, and returns its status report.
 func (cl *cluster) addSleepingEngine(c schedule.SetEngineState) schedule.EngineObserved {
 	e := cl.addEngine(c)
-	e.state = schedule.Asleep
-	e.desired = schedule.Asleep
+	cl.transition(e, phase.Sleeping)
 	e.hasSlept = true
 	e.gpuMiB = e.asleepGPUMiB()
 	e.hostMiB += e.spec.Memory.WeightsMiB
@@ -138,13 +139,13 @@ func (cl *cluster) startTransition(c schedule.SetEngineState) {
 	case e == nil:
 		e = cl.addEngine(c)
 		e.startupLeft = times.Start
-	case e.startupLeft > 0 && e.desired == schedule.Awake: // A start is interrupted: remember how much remains.
+	case e.Phase() == phase.Starting: // A start is interrupted: remember how much remains.
 		e.startupLeft = max(e.transitionEnd.Sub(cl.now), 1) // At least 1 ns, because 0 means ready.
 	}
 	cl.pause(e)
 
 	// Work out how long the transition takes, and which memory the engine holds during it.
-	e.desired = c.State
+	cl.transition(e, e.Toward(c.State))
 	e.transitionStart = cl.now
 	e.transitionEnd = cl.now
 	switch {
@@ -157,7 +158,7 @@ func (cl *cluster) startTransition(c schedule.SetEngineState) {
 			transfer = times.Wake
 		}
 		cl.countSwitch(cl.now)
-	case e.startupLeft > 0: // The start is suspended, which takes no time.
+	case e.Phase() == phase.Suspending: // That takes no time.
 	case e.hasSlept: // It goes to sleep again.
 		transfer = times.Sleep
 	default:
@@ -241,11 +242,11 @@ func (cl *cluster) handleEvent(x event) {
 		}
 		return
 	}
-	e.state = e.desired
+	cl.transition(e, phase.Of(e.Desired(), "", e.Phase() == phase.Suspending))
 	switch {
-	case e.state == schedule.Cold:
+	case e.Phase() == phase.Stopped:
 		defer cl.removeEngine(e) // The status report below goes first, before the events for its requests.
-	case e.state == schedule.Awake:
+	case e.Phase() == phase.Serving:
 		e.startupLeft = 0
 		e.wake(cl.now, e.spec, nil)
 		cl.advance(e)
@@ -266,9 +267,9 @@ func (cl *cluster) status(e *simEngine) schedule.EngineObserved {
 		FirstDevice: c.FirstDevice,
 		KVMiB:       c.KVMiB,
 		OffloadMiB:  c.OffloadMiB,
-		State:       e.state,
+		State:       e.State(),
 		Took:        e.transitionEnd.Sub(e.transitionStart),
-		Suspended:   e.state == schedule.Asleep && e.startupLeft > 0,
+		Suspended:   e.Phase() == phase.Suspended,
 		GPUMiB:      e.gpuMiB,
 		HostMiB:     e.hostMiB,
 		Abilities:   schedule.Abilities{CanSleep: e.spec.Memory.CanSleep, CanSleepMidRequest: e.spec.Memory.CanSleep && !cl.costs.NoPause},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -27,5 +28,5 @@ func (e *Endpoint) AwakeEngines(name string) (all []Engine) {
 
 // isAwake reports whether there is an engine that can answer now, and is meant to stay awake.
 func (s *engineSlot) isAwake(status protocol.Status) bool {
-	return s != nil && s.State == schedule.Awake && status.State == schedule.Awake && status.ChangingTo == "" && s.port != 0
+	return s != nil && s.State == schedule.Awake && status.Phase() == phase.Serving && s.port != 0
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -118,7 +119,7 @@ func (l *workerLink) announce(existing []schedule.EngineObserved) {
 // adoptEngines takes what a worker already runs as its desired state.
 func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 	for _, status := range l.report.Engines {
-		if status.State == schedule.Cold && status.ChangingTo == "" {
+		if status.Phase() == phase.Stopped {
 			continue
 		}
 		s := l.newSlot(status.ReplicaName)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -86,7 +87,7 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 			if replica.StartSuspended { // It was paused partway through its start, so show it as still starting.
 				replica.State, replica.ChangingTo = schedule.Cold, schedule.Awake
 			}
-			liveOrFailed := replica.State != schedule.Cold || replica.ChangingTo != "" || replica.Failure != ""
+			liveOrFailed := replica.Phase() != phase.Stopped || replica.Failure != ""
 			if liveOrFailed && (m.Base == "" || hasAdapter(replica, m.AsAdapter())) {
 				spent, expected := e.Scheduler.StartProgress(now(), worker.workerID(), replica.ReplicaName)
 				all = append(all, apitype.ModelCopy{

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // Admission control. When an engine's KV cache is full, requests wait in the gateway instead of inside the engine. In
@@ -43,7 +44,6 @@ func (e *engine) cacheFull() bool {
 // which would fail all of them. Prompt lengths are estimates, so they get a 50 % margin. MaxTokens is capped, because
 // agents set it far above what they generate.
 func (e *engine) wouldOverflow(next *request) bool {
-	const defaultOutputTokens, maxOutputTokens = 512, 4096
 	if !e.model.Memory.FailsWhenKVFull || e.idle() {
 		return false
 	}
@@ -55,7 +55,7 @@ func (e *engine) wouldOverflow(next *request) bool {
 }
 
 func (e *engine) isServing() bool {
-	return e.state == Awake && e.desired == Awake && e.usable() && !e.draining
+	return e.Phase() == phase.Serving && e.usable() && !e.draining
 }
 
 // canAdmit reports whether the engine takes another request now.
@@ -72,7 +72,6 @@ func (e *engine) canAdmit() bool {
 //
 // It reports whether the model has queued requests, which the new figures may allow to be dispatched.
 func (s *Scheduler) recordUsage(ev EngineUsage) bool {
-	const smallBatch = 8
 	e := s.engine(ev.Worker, ev.EngineName)
 	if e == nil || !e.isServing() {
 		return false
@@ -81,7 +80,7 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	usedTokens := e.usedKVTokens()
 
 	// KVCacheUsage is the fraction of the cache in use, from 0 to 1.
-	measurable := e.kvMiB > 0 && ev.KVCacheUsage > 0.25 && usedTokens > 0 && running > 0
+	measurable := e.kvMiB > 0 && ev.KVCacheUsage > measurableCacheUsage && usedTokens > 0 && running > 0
 	if m.Memory.KVBytesPerToken == 0 && measurable {
 		// The model's files are unreadable, so infer the bytes per token: the cache in use on all the engine's GPUs,
 		// divided by the running requests' share of usedTokens.
@@ -90,7 +89,7 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 		m.applyLearnedMemory()                // This copies kvBytesPerToken into m.Memory.
 	}
 
-	e.reportsFull = ev.KVCacheUsage > 0.8 && ev.QueuedInEngine > 0
+	e.reportsFull = ev.KVCacheUsage > fullCacheUsage && ev.QueuedInEngine > 0
 	if ev.QueuedInEngine == 0 && ev.KVCacheUsage > 0 && usedTokens > e.kvTokens()/4 {
 		// Compare the reported usage with the estimate, and fold the error into a moving average. If the engine holds
 		// 6,000 tokens and the estimate is 8,000, the error is -0.25.
@@ -103,7 +102,7 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 	switch {
 	// The model has been fast enough for its inter-token SLO, and is too slow with this batch. Shrink the batch.
 	case m.canOutpaceSLO && m.requiredAwakeFraction() > 1 && running > 2*smallBatch && m.QueueTimeout == 0:
-		e.admissionLimit = running - running/16
+		e.admissionLimit = running - running/batchShrinkDivisor
 	case ev.QueuedInEngine > 0: // Let the engine queue only enough to last until its next reports.
 		e.admissionLimit = running + max(2*e.finishedSinceReport, smallBatch)
 	case len(m.queue) > 0 && e.admissionLimit > 0: // The engine keeps up, so allow a larger margin.
@@ -122,7 +121,6 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 // more capacity is coming. Nothing is shed unless the engines report their usage, nor if the user has set a queue
 // timeout or a concurrency limit.
 func (s *Scheduler) shedLoad(m *model) {
-	const minQueueToShed = 8
 	userSetLimit := m.QueueTimeout != 0 || m.Parallel > 0 && !m.ParallelFromEngine
 	if len(m.queue) == 0 || userSetLimit || !slices.ContainsFunc(m.engines, (*engine).isServing) {
 		return
@@ -132,10 +130,10 @@ func (s *Scheduler) shedLoad(m *model) {
 	var warmedUpAt work.Time
 	waitBeforeShedding := m.TTFT
 	if 2*len(m.queue) < m.outstandingRequests { // A queue that is shorter than the batch may be a burst that passes.
-		waitBeforeShedding *= 3
+		waitBeforeShedding *= burstPatience
 	}
 	for _, e := range m.engines {
-		if !e.startComplete || e.isServing() && !e.reportsUsage {
+		if !e.Started() || e.isServing() && !e.reportsUsage {
 			return
 		}
 		coldStart := m.timesOn(e.worker).Start

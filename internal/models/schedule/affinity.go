@@ -3,9 +3,9 @@ package schedule
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
 // conversation is a chat history in an engine's prefix cache, which a follow-up request could reuse.
@@ -15,11 +15,6 @@ type conversation struct {
 	lastUsed  work.Time
 	multiTurn bool // it has had a follow-up request, so another is likely
 }
-
-const (
-	maxConversations = 16 << 10 // far more than a model's prefix caches hold
-	followUpWindow   = 2 * time.Minute
-)
 
 // recordConversationTurn notes that a request's conversation is now cached on its engine.
 //
@@ -44,7 +39,7 @@ func (m *model) refreshHistoryTokens(now work.Time) (sum int) {
 		e.historyTokens = 0
 	}
 	for key, c := range m.conversations { // map order is irrelevant: sums
-		if age := now.Sub(c.lastUsed); age > halfLife { // Here halfLife serves as a plain TTL.
+		if age := now.Sub(c.lastUsed); age > load.HalfLife {
 			delete(m.conversations, key)
 		} else if c.multiTurn && age < followUpWindow {
 			c.engine.historyTokens += c.tokens
@@ -72,9 +67,9 @@ func (m *model) chooseReplica(r *request, available []*engine) *engine {
 	best := slices.MinFunc(available, func(a, b *engine) int {
 		return cmp.Or(cmp.Compare(cacheUse(a, 0), cacheUse(b, 0)), len(a.requests)-len(b.requests))
 	})
-	// Move the conversation only if the best replica, with the conversation added, is 30 percentage points less full.
+	// Move the conversation only if the best replica, with the conversation added, is affinityMargin less full.
 	c := m.conversations[r.AffinityKey]
-	if c != nil && slices.Contains(available, c.engine) && cacheUse(c.engine, 0) < 0.3+cacheUse(best, c.tokens) {
+	if c != nil && slices.Contains(available, c.engine) && cacheUse(c.engine, 0) < affinityMargin+cacheUse(best, c.tokens) {
 		return c.engine
 	}
 	return best
@@ -85,7 +80,7 @@ func (r *request) boundTo(e *engine) bool {
 	// An empty r.Engine matches any engine of the worker.
 	namesEngine := r.Worker == e.worker.ID && cmp.Or(r.Engine, e.name) == e.name
 	// The binding lapses if the engine is leaving, or if pinned (always awake) models leave it no memory to wake.
-	return namesEngine && e.startComplete && e.usable() && (e.desired == Awake || !e.blockedByPinned())
+	return namesEngine && e.Started() && e.usable() && (e.Desired() == Awake || !e.blockedByPinned())
 }
 
 // hasBoundRequests reports whether queued requests need this replica rather than any of the model's.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
 // class is a set of interchangeable workers, and the state of their autoscaler. A worker is a task that holds GPUs and
@@ -38,8 +39,8 @@ type class struct {
 
 	desiredWorkers    int       // as last sent in SetDesiredWorkers
 	awaitingGPUsSince work.Time // since when the pool has had no GPU for another worker; 0 if not waiting
-	load              movingMean
-	peak              windowMax // recent maximum of the slots that load justified; delays scale-down
+	load              load.Mean
+	peak              load.Peak // recent maximum of the slots that load justified; delays scale-down
 	desiredSlots      int       // as of the last cycle
 
 	// Set by each cycle.
@@ -84,19 +85,13 @@ func (c *class) ownsOrBorrows(w *worker) bool {
 }
 
 // size counts the class's schedulable workers.
-func (c *class) size() (n int) {
-	for _, w := range c.workers {
-		if w.schedulable() {
-			n++
-		}
-	}
-	return n
-}
+func (c *class) size() int { return count(c.workers, (*worker).schedulable) }
 
 // resetLoad forgets load beyond the workers that are left, so that lost ones are not replaced.
 func (c *class) resetLoad(now work.Time) {
-	c.load.mean = min(c.load.mean, float64(c.size())*minUtilisation)
-	c.peak = windowMax{since: now, current: c.size()}
+	c.load.Cap(float64(c.size()) * minUtilisation)
+	c.peak = load.Peak{}
+	c.peak.Add(now, 0, c.size())
 	c.contentionFloor.slots = 0
 	c.boundsValid = false
 }
@@ -110,14 +105,6 @@ func (s *Scheduler) gpuShare(m *model) float64 {
 	e := defaultEngine(s.workers[i].allGPUs(), m)
 	return float64(cmp.Or(e.awakeMiB, e.worker.capacity())) / float64(e.worker.capacity())
 }
-
-const (
-	releaseLeadTime = 2 * time.Second // A preempted worker is released this long before its deadline.
-	loadWindow      = 30 * time.Second
-	maxUtilisation  = 0.9  // Above this share of busy workers, more are requested.
-	minUtilisation  = 0.6  // Below this share, some are released.
-	maxMissRate     = 0.01 // The share of requests that may miss an SLO before GPUs count as overcrowded.
-)
 
 // scale requests workers before requests wait too long, and releases those that have not been needed for
 // Config.WorkerIdleTimeout. Slots borrowed on a fallback class's workers reduce the number of workers requested.
@@ -151,13 +138,13 @@ func (s *Scheduler) scale(c *class) {
 				slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return e.gpuCount >= gpus.gpuCount && e.busy() })
 		})
 	}
-	c.load.add(s.now, float64(busy)+c.slotShortfall)
+	meanLoad := c.load.Add(s.now, loadWindow, float64(busy)+c.slotShortfall)
 	if !c.boundsValid {
 		s.updateSlotBounds(c, currentSlots)
 	}
 
-	// Scale up to the slots that keep the mean load under maxUtilisation. An excess of up to 0.2 slots is tolerated.
-	needed := max(c.lowerBound, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
+	// Scale up to the slots that keep the mean load under maxUtilisation.
+	needed := max(c.lowerBound, s.minSlots(c), int(math.Ceil(meanLoad/maxUtilisation-scaleUpSlack)))
 	saturated := busy >= currentSlots && 4*c.slotShortfall >= float64(currentSlots) // all busy, and at least 25 % short
 	allGranted := currentSlots >= c.desiredSlots
 	if c.slotShortfall > 0 && allGranted && (saturated || c.hasUnplaceableModel || c.startDeferred) {
@@ -166,8 +153,8 @@ func (s *Scheduler) scale(c *class) {
 
 	// Scale down only as far as the recent peak, which is computed with the lower threshold. For example, a mean load
 	// of 3 slots scales up to 4, but keeps 5 if the class has them.
-	c.peak.add(s.now, s.cfg.WorkerIdleTimeout, max(needed, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
-	retained := min(c.desiredSlots, c.peak.max())
+	peak := c.peak.Add(s.now, s.cfg.WorkerIdleTimeout, max(needed, int(math.Ceil(meanLoad/minUtilisation-scaleDownSlack))))
+	retained := min(c.desiredSlots, peak)
 	c.desiredSlots = min(max(needed, retained), borrowed+c.upperBound)
 
 	// Request a worker for each slot that is not borrowed.
@@ -198,8 +185,8 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	for _, w := range s.workers {
 		for _, d := range w.devices {
 			if c.ownsOrBorrows(w) {
-				late += d.sloMisses.recent(s.now)
-				requests += d.requests.recent(s.now)
+				late += d.sloMisses.Recent(s.now)
+				requests += d.requests.Recent(s.now)
 			}
 		}
 	}
@@ -245,7 +232,7 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 			c.contentionFloor.slots++
 		}
 		c.contentionFloor.inFlight, c.contentionFloor.at = c.meanInFlight, s.now
-	} else if c.meanInFlight < c.contentionFloor.inFlight/2 || s.now > c.contentionFloor.at.Add(time.Hour) {
+	} else if c.meanInFlight < c.contentionFloor.inFlight/2 || s.now > c.contentionFloor.at.Add(contentionMemory) {
 		c.contentionFloor.slots = 0
 	}
 	c.lowerBound = max(int(math.Ceil(slotsForSleeping)), c.contentionFloor.slots)
@@ -301,6 +288,7 @@ func (s *Scheduler) shrink(c *class, excess int) {
 		if w.surplusSince == 0 {
 			continue
 		}
+		w.exitReason = because(ScaledDown, "the load needs %d of %d workers", c.desiredWorkers, len(c.workers))
 		// A multi-GPU worker with an unused GPU is drained after a timeout, even if its engines could not be moved
 		// because the pool is full. Restarting them is better than holding idle GPUs.
 		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool {
@@ -319,40 +307,11 @@ func (s *Scheduler) shrink(c *class, excess int) {
 func isLastReplicaInUse(now work.Time) func(*engine) bool {
 	return func(e *engine) bool {
 		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool {
-			return x != e && x.startComplete && x.usable() && x.worker.surplusSince == 0
+			return x != e && x.Started() && x.usable() && x.worker.surplusSince == 0
 		})
 	}
 }
 
 func (w *worker) hasPinned() bool {
-	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned && e.desired != Cold })
+	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned && e.Desired() != Cold })
 }
-
-// movingMean is the exponential mean over loadWindow of a value that changes in steps.
-type movingMean struct {
-	mean, value float64
-	at          work.Time
-}
-
-// add folds the previous value into the mean, weighted by how long it lasted, and makes value the current one.
-func (m *movingMean) add(now work.Time, value float64) {
-	m.mean += (m.value - m.mean) * -math.Expm1(-float64(now-m.at)/float64(loadWindow))
-	m.value, m.at = value, now
-}
-
-// windowMax is the maximum over the last one to two windows.
-type windowMax struct {
-	since             work.Time
-	current, previous int
-}
-
-func (m *windowMax) add(now work.Time, window time.Duration, n int) {
-	if now >= m.since.Add(window) {
-		m.since = now
-		m.previous = m.current
-		m.current = 0
-	}
-	m.current = max(m.current, n)
-}
-
-func (m *windowMax) max() int { return max(m.current, m.previous) }

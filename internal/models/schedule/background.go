@@ -7,19 +7,14 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // Background starts are engine starts that no request waits for: prewarming a cold model, adding a replica, and
 // replacing an engine by one on other GPUs or with another KV cache size. They use only spare memory, so they never
 // stop another model's engine.
 //
-// An engine is an inference server process, and a worker is a task that holds GPUs for engines. A start that is in the way
-// of a request can be suspended and resumed later. A retired engine finishes its requests and then stops.
-const (
-	backgroundInterval = 10 * time.Second
-	sleepMemoryDivisor = 3 // Sleeping engines may together keep 1/sleepMemoryDivisor of a GPU's memory.
-	minPopularRequests = 3 // recent requests at which a model is prewarmed even if it could reload another's engine
-)
+// A start that is in the way of a request can be suspended and resumed later.
 
 // startInBackground plans at most one background start for each GPU, and advances the planned starts. It plans anew every
 // backgroundInterval.
@@ -54,7 +49,7 @@ func (w *worker) mayPrewarmAt() work.Time {
 func (s *Scheduler) prewarmsEarly(w *worker) bool {
 	fast := w.class.meanStartDuration != 0 && w.class.meanStartDuration < backgroundInterval
 	return fast && w.prewarmDoneAt < w.lastUsed && !w.busy() && s.dueOrSetTimer(w.mayPrewarmAt()) &&
-		!slices.ContainsFunc(w.engines, func(e *engine) bool { return !e.inDesiredState() })
+		!slices.ContainsFunc(w.engines, func(e *engine) bool { return !e.Settled() })
 }
 
 func (w *worker) mayPrewarm(now work.Time) bool { return !w.busy() && w.mayPrewarmAt() <= now }
@@ -69,22 +64,22 @@ type candidate struct {
 func (s *Scheduler) planBackground() {
 	var all []candidate
 	for _, m := range s.sortedModels {
-		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.startComplete })
+		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.Started() })
 		if i < 0 {
 			all = append(all, s.candidates(m)...)
 			continue
 		}
 		// The model has an engine whose start is incomplete. Such an engine is in its desired state only if it was told
-		// to sleep, so inDesiredState below means that the start is suspended.
+		// to sleep, so Settled below means that the start is suspended.
 		e := m.engines[i]
 		if e.replaces != nil && !e.replaces.usable() {
 			e.replaces = nil
 		}
-		overdue := e.replaces != nil && s.now > e.backgroundStartedAt.Add(4*m.timesOn(e.worker).Start)
-		if overdue && e.inDesiredState() { // Give up a replacement whose start keeps being suspended.
-			e.retired = true
-		} else if e.inDesiredState() &&
-			(e.worker.mayPrewarm(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
+		overdue := e.replaces != nil && s.now > e.backgroundStartedAt.Add(maxSuspendedStarts*m.timesOn(e.worker).Start)
+		if overdue && e.Settled() { // Give up a replacement whose start keeps being suspended.
+			e.retire(because(GPUMemory, "its start was suspended for too long"))
+		} else if e.Settled() &&
+			(e.worker.mayPrewarm(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpu.MiB() <= e.freeMiB()) {
 			// Resume the start: the worker has been idle for long enough, the engine is a replacement, or the rest of
 			// it fits in free memory.
 			s.plannedStarts = append(s.plannedStarts, e)
@@ -107,12 +102,13 @@ func (s *Scheduler) planBackground() {
 			s.plannedStarts = append(s.plannedStarts, e)
 		} else if old := c.replaces; toColdMove == nil && old != nil &&
 			old.slot != c.slot && old.worthRestartingElsewhere(s.now, e) {
-			toColdMove = old
+			toColdMove = e
 		}
 	}
 	if toColdMove != nil && len(s.plannedStarts) == 0 {
-		toColdMove.retired = true
-		toColdMove.noteReplacement(s.now)
+		old := toColdMove.replaces
+		old.retire(old.replacementReason(toColdMove))
+		old.noteReplacement(s.now)
 	}
 }
 
@@ -130,7 +126,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 		}
 	}
 
-	recent := m.arrivals.recent(s.now)
+	recent := m.Recent(s.now)
 	if m.brokenUntil > s.now {
 		return nil
 	}
@@ -147,7 +143,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 			continue
 		}
 		for _, gpus := range w.slots(m.class) {
-			if gpus.contended() || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.startComplete }) {
+			if gpus.contended() || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.Started() }) {
 				continue
 			}
 			e := defaultEngine(gpus, m)
@@ -176,7 +172,7 @@ func (m *model) wantsReplica(now work.Time) bool {
 	n := count(m.engines, (*engine).usable)
 	return n > 0 && n < m.MaxReplicas && m.outstandingRequests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
 		return e.usable() &&
-			(m.calibrateKV(m.historyTokens) > e.kvTokens()*3/4 || m.dutyCycle > busyDutyCycle && e.missesSLO(now, maxMissRate))
+			(m.calibrateKV(m.historyTokens) > e.kvTokens()*3/4 || m.DutyCycle() > busyDutyCycle && e.missesSLO(now, maxMissRate))
 	})
 }
 
@@ -186,7 +182,7 @@ func (s *Scheduler) familyIsWarm(m *model) bool {
 	for _, w := range s.workers {
 		if m.Family != "" &&
 			slices.ContainsFunc(w.engines, func(e *engine) bool {
-				return e.model.Family == m.Family && e.usable() && (e.CanReloadWeights || !e.startComplete)
+				return e.model.Family == m.Family && e.usable() && (e.CanReloadWeights || !e.Started())
 			}) {
 			return true
 		}
@@ -195,12 +191,11 @@ func (s *Scheduler) familyIsWarm(m *model) bool {
 }
 
 // fitsInSpareMemory reports whether a new engine fits in GPU and host memory without another engine being stopped. Others
-// may have to sleep, except the busy ones: those that are pinned or needed more than half of the time. It sets e.hostMiB.
+// may have to sleep, except the busy ones: those that are pinned or needed more than half of the time.
 func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 	w, m := e.worker, e.model
-	e.hostMiB = e.startHostMiB()
 	if fits := e.awakeFootprint() <= e.freeMiB(); !m.Memory.CanSleep && !w.Fake { // It cannot sleep, so it must fit while awake.
-		return fits && e.hostMiB <= w.hostMemory.freeMiBIfAllAsleep()
+		return fits && e.startHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()
 	}
 
 	for _, d := range e.devices() {
@@ -212,9 +207,9 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			asleepMiB += other.asleepMiB
 			wakeMiB := other.awakeMiB - other.asleepMiB
 			largestWakeMiB = max(largestWakeMiB, wakeMiB)
-			if other.model.dutyCycle > 0.5 || other.model.Pinned {
+			if other.model.DutyCycle() > mostlyAwake || other.model.Pinned {
 				busyMiB += wakeMiB
-			} else if e.replaces != nil && other.model.requestsPerSecond*m.timesOn(w).Start.Seconds() > 0.3 {
+			} else if e.replaces != nil && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
 				// The other engine is likely to get a request during the start.
 				interruptingMiB = max(interruptingMiB, wakeMiB)
 			}
@@ -228,7 +223,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 	// It needs host memory for sleeping too, unless it can stay awake or replaces an engine on the same host.
 	free, _ := w.hostMemory.freeMiB()
 	if e.awakeFootprint() <= e.freeMiB() || e.replaces != nil && e.replaces.worker.hostMemory == w.hostMemory {
-		return e.hostMiB <= free
+		return e.startHostMiB() <= free
 	}
 	return e.sleepHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()
 }
@@ -238,8 +233,8 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 func (s *Scheduler) advanceBackground(e *engine) bool {
 	m := e.model
 	old := e.replaces
-	isNew := e.stateChangedAt == 0 // It is only planned so far. Otherwise its start was suspended.
-	if e.contended() || m.unloaded || !e.worker.schedulable() || !isNew && e.desired != Asleep {
+	isNew := e.Phase() == phase.Planned // Otherwise its start was suspended.
+	if e.contended() || m.unloaded || !e.worker.schedulable() || !isNew && e.Desired() != Asleep {
 		return false
 	}
 	obsolete := isNew && (m.runsOn(e.slot, old) || !s.accepts(e.worker, m) ||
@@ -255,7 +250,7 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 		return false
 	}
 	// Keep waiting until all the engines that must sleep (the victims) are ready and idle.
-	if p.awaitsEvent || slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() || !v.startComplete }) {
+	if p.awaitsEvent || slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() || !v.Started() }) {
 		return true
 	}
 

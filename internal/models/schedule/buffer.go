@@ -6,15 +6,13 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // An engine is paused when it is put to sleep with requests in flight, so that another model can use its GPU memory.
 // To hide the pause from clients, the gateway buffers a stream's tokens beforehand and keeps sending them
 // during the pause. The scheduler decides which streams are buffered, and delays a pause until their buffers are large
 // enough.
-
-// ReportEvery is how often the gateway reports a stream's progress and buffer.
-const ReportEvery = 100 * time.Millisecond
 
 // updateAllBuffering tells the gateway which streams to buffer. It buffers those of an engine that:
 //   - is paused, or is about to be;
@@ -23,7 +21,7 @@ const ReportEvery = 100 * time.Millisecond
 func (s *Scheduler) updateAllBuffering() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			runsSteadily := e.state == Awake && e.desired == Awake && !e.stallsOften(s.now)
+			runsSteadily := e.Phase() == phase.Serving && !e.stallsOften(s.now)
 			if runsSteadily && !e.mayBePaused() {
 				e.bufferingSince = 0
 			} else {
@@ -45,8 +43,9 @@ func (e *engine) mayBePaused() bool {
 // a prefill step to over a second. Buffering hides such stalls too.
 func (e *engine) stallsOften(now work.Time) bool {
 	// Tolerate two recent stalls, plus half of the SLO misses that the model is allowed. For example, 1,000 recent
-	// requests at a maxMissRate of 1 % tolerate 2 + 5 stalls. stalls.count is a cheap upper bound on stalls.recent.
-	return e.stalls.count > 2 && len(e.occupants()) > 1 && e.stalls.recent(now) > 2+maxMissRate/2*e.model.arrivals.recent(now)
+	// requests at a maxMissRate of 1 % tolerate 2 + 5 stalls.
+	stalls := e.stalls.Recent(now)
+	return stalls > 2 && len(e.occupants()) > 1 && stalls > 2+maxMissRate/2*e.model.Recent(now)
 }
 
 func (s *Scheduler) updateBuffering(r *request) {

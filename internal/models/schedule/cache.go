@@ -15,7 +15,7 @@ import (
 
 // defaultEngine returns an engine of a model's default size for a slot, without reserving any memory for it.
 func defaultEngine(gpus slot, m *model) *engine {
-	e := &engine{model: m, slot: gpus, state: Cold, desired: Cold}
+	e := &engine{model: m, slot: gpus}
 	e.setKVCacheSize(0)
 	return e
 }
@@ -60,9 +60,9 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 
 	// Sleeping discards the KV cache on the GPU. Offload it to host memory, but only if at least half of the needed
 	// cache fits there.
-	totalKVMiB := max(neededKVMiB, memory.TokensMiB(4*cost.TypicalRequestTokens)) * int64(e.gpuCount)
+	totalKVMiB := max(neededKVMiB, memory.TokensMiB(spareRequests*cost.TypicalRequestTokens)) * int64(e.gpuCount)
 	if swaps && m.Memory.CanOffloadKV && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
-		e.offloadMiB = min(spareHostMiB, 3*totalKVMiB)
+		e.offloadMiB = min(spareHostMiB, hostCacheFactor*totalKVMiB)
 	}
 	return e
 }
@@ -136,7 +136,9 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	leftAtMinSizes := capacity - minMiB                  // left with e at its minimum and all neighbours asleep
 
 	// An engine's weight is the KV cache that its traffic needs, plus four typical requests.
-	weight := func(x *engine) int64 { return x.model.Memory.TokensMiB(x.model.kvTokens + 4*cost.TypicalRequestTokens) }
+	weight := func(x *engine) int64 {
+		return x.model.Memory.TokensMiB(x.model.kvTokens + spareRequests*cost.TypicalRequestTokens)
+	}
 	totalWeight, fitTogether := weight(e)+reservedMiB/8, true
 	for _, x := range neighbours {
 		otherMin, otherNeeded := x.footprints()
@@ -167,7 +169,7 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 		eightPromptsMiB := m.Memory.TokensMiB(m.Memory.CacheTokens(m.class.meanPromptTokens) * 8)
 		wantedExtra = max(wantedExtra, min(eightPromptsMiB-e.minKVMiB, e.minKVMiB*3/5))
 	}
-	if e.model.meanInFlight > 4*alwaysBusyInFlight { // Its neighbours will move away, and a second resize would be costly.
+	if e.model.InFlight() > 4*alwaysBusyInFlight { // Its neighbours will move away, and a second resize would be costly.
 		wantedExtra = max(wantedExtra, leftAtMinSizes/2)
 	}
 
@@ -176,7 +178,7 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	for _, x := range neighbours {
 		switch otherMin, otherNeeded := x.footprints(); {
 		case otherMin-x.asleepMiB > leftAtMinSizes: // It cannot be awake beside e anyway.
-		case x.model.dutyCycle > busyDutyCycle:
+		case x.model.DutyCycle() > busyDutyCycle:
 			leftAtMinSizes -= otherMin - x.asleepMiB
 			totalWantedExtra += otherNeeded - otherMin
 			leftBesideBusy -= x.awakeFootprint() - x.asleepMiB
@@ -255,7 +257,7 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 // kvStarved reports whether more than the given share of the model's recent requests had to wait for this engine's KV
 // cache. Three waits beyond that share are tolerated.
 func (e *engine) kvStarved(now work.Time, share float64) bool {
-	return e.kvCacheWaits.recent(now) > 3+share*e.model.arrivals.recent(now)
+	return e.kvCacheWaits.Recent(now) > 3+share*e.model.Recent(now)
 }
 
 // movableMiB returns the footprint of the largest engine on another GPU, d, that could move next to e. It returns 0 if

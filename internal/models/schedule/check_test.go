@@ -57,7 +57,7 @@ func (w *worker) check(place func(*request, string) error) error {
 		return fmt.Errorf("worker %d is overbooked: %d MiB of %d", w.ID, booked, w.capacity())
 	}
 	// An engine may turn out larger than its estimate, but then no idle sleeper is kept beside it.
-	if _, free := w.hostMemory.freeMiB(); free < 0 && slices.ContainsFunc(w.engines, func(e *engine) bool { return e.state == Asleep && e.evictable() }) {
+	if _, free := w.hostMemory.freeMiB(); free < 0 && slices.ContainsFunc(w.engines, func(e *engine) bool { return e.State() == Asleep && e.evictable() }) {
 		return fmt.Errorf("host %s is overbooked by %d MiB", w.Host, -free)
 	}
 	return nil
@@ -68,7 +68,7 @@ func (w *worker) bookedMiB() (most int64) {
 	for _, d := range w.devices {
 		var sum int64
 		for _, e := range d.engines {
-			sum += e.gpuMiB
+			sum += e.gpu.MiB()
 		}
 		most = max(most, sum)
 	}

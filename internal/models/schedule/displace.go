@@ -3,7 +3,6 @@ package schedule
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -13,6 +12,7 @@ import (
 // their models too. Classes that cannot share workers, as with different images, hold the GPUs alternately.
 type displacement struct {
 	class      *class
+	reason     Reason
 	maxWorkers map[*class]int // Other classes may not grow meanwhile, or they would take the GPUs back.
 	victims    []*worker      // on one host, in the order in which they are drained
 	freedAt    work.Time      // when the latest victim exited
@@ -20,13 +20,6 @@ type displacement struct {
 
 // caps reports whether maxWorkers applies to a class.
 func (d *displacement) caps(other *class) bool { return other != d.class && other.Pool == d.class.Pool }
-
-const (
-	blockedGrace    = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
-	grantTimeout    = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
-	minServeTime    = 5 * time.Second  // A busy worker serves at least this long, plus as long as it took to start.
-	firstStartGrace = 2 * time.Minute  // A worker gets this long for its first start, doubled after each aborted start.
-)
 
 // advanceDisplacement advances the current displacement, or begins one. Victims are drained one at a time, since the
 // pool may have some of the GPUs free already.
@@ -48,7 +41,7 @@ func (s *Scheduler) advanceDisplacement() {
 	for _, w := range s.workers {
 		overCap := d.caps(w.class) && w.class.size() > d.maxWorkers[w.class]
 		if w.schedulable() && overCap && w == w.class.workers[len(w.class.workers)-1] {
-			w.draining = true // The pool granted this worker before the cap took effect.
+			w.draining, w.exitReason = true, d.reason // The pool granted this worker before the cap took effect.
 		}
 	}
 
@@ -81,6 +74,11 @@ func (s *Scheduler) beginDisplacement() bool {
 		}
 		if victims := s.chooseWorkersToDrain(c); victims != nil {
 			s.displacement = &displacement{class: c, victims: victims, maxWorkers: map[*class]int{}}
+			for _, m := range s.active {
+				if m.class == c {
+					s.displacement.reason = because(Reclaimed, "another kind of worker needs %d GPUs", c.gpuCount()).inFavourOf(m)
+				}
+			}
 			for _, other := range s.classes {
 				s.displacement.maxWorkers[other] = other.size()
 			}
@@ -110,7 +108,7 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 		// failing if it lacks host memory, or if one of its workers misses over 10 % of its SLOs with more than twice
 		// the load of w.
 		failing := lacksMemory || slices.ContainsFunc(needy.workers, func(x *worker) bool {
-			return x.allGPUs().missesSLO(s.now, 0.1) && x.pressure() > 2*w.pressure()
+			return x.allGPUs().missesSLO(s.now, failingMissRate) && x.pressure() > 2*w.pressure()
 		})
 		modelsCanMove := slices.Contains(w.class.fallbackClasses, needy.Name)
 		if modelsCanMove && (needy.hasUnplaceableModel || failing && needy.gpuCount() > w.class.gpuCount()) {
@@ -166,7 +164,7 @@ func (s *Scheduler) drain(w *worker) {
 	if w.firstServedAt != 0 {
 		c.abortedStarts = 0
 	}
-	s.retireWorker(w)
+	s.retireWorker(w, s.displacement.reason)
 	s.displacement.maxWorkers[c] = c.size()
 }
 

@@ -7,9 +7,10 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
-// WorkerID is identifies a worker: a task that holds GPUs and runs inference engines, such as vLLM, on them.
+// WorkerID identifies a worker: a task that holds GPUs and runs inference engines, such as vLLM, on them.
 type WorkerID = work.TaskID
 
 // RequestID numbers requests in order of arrival.
@@ -27,14 +28,10 @@ func ModelOf(engine string) string {
 func EngineName(model string, n int) string { return model + "\t" + strconv.Itoa(n) }
 
 // State is the state of an engine.
-type State string
+type State = phase.State
 
 // The states of an engine.
-const (
-	Cold   State = "cold"   // no process, or one that is still starting
-	Asleep State = "asleep" // weights in host memory; requests in flight are paused
-	Awake  State = "awake"  // serving
-)
+const Cold, Asleep, Awake = phase.Cold, phase.Asleep, phase.Awake
 
 // Class describes workers that are interchangeable: the same GPUs and image.
 type Class struct {
@@ -131,7 +128,10 @@ type (
 	WorkerExited struct{ Worker WorkerID }
 
 	// DrainWorker asks for a worker to be released once its requests have finished.
-	DrainWorker struct{ Worker WorkerID }
+	DrainWorker struct {
+		Worker WorkerID
+		Reason Reason
+	}
 
 	// UnloadModel asks for a model's engines to be stopped once their requests have finished.
 	UnloadModel struct{ Model string }
@@ -252,6 +252,13 @@ type (
 		FirstDevice, DeviceCount int   // index of its first GPU on the worker, and its number of GPUs
 		OffloadMiB               int64 // host memory to start it with for a prefix cache that outlives sleeps, for all its GPUs together
 	}
+	// Transition says that an engine has entered a phase. It asks for nothing.
+	Transition struct {
+		Worker     WorkerID
+		EngineName string
+		Phase      phase.Phase
+		Reason
+	}
 	// Prefetch says that a cold model starts next on a worker, so its files may be read ahead.
 	Prefetch struct {
 		Worker WorkerID
@@ -284,6 +291,7 @@ type (
 )
 
 func (SetEngineState) command()    {}
+func (Transition) command()        {}
 func (Prefetch) command()          {}
 func (DispatchRequest) command()   {}
 func (SetBuffering) command()      {}

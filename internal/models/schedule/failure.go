@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // backoff is a delay that doubles each time.
@@ -15,18 +15,12 @@ type backoff struct {
 	count int // times in a row
 }
 
-const (
-	firstBackoff = 5 * time.Second // It doubles with each failure.
-	maxBackoff   = 5 * time.Minute
-	maxFailures  = 3 // in a row, after which requests are refused until the backoff ends
-)
-
 // fail stops an engine that failed. Its model is tried on another worker at once, and on this one
 // after a backoff. The failure does not count if the engine was due to stop anyway, or if it ran out of GPU memory and
 // adjustAfterOOM has found a remedy.
 func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 	w, m := e.worker, e.model
-	inService := e.desired != Cold && !e.retired
+	inService := e.Desired() != Cold && !e.retired()
 	remedied := inService && ev.OutOfMemory && m.adjustAfterOOM(e, ev)
 	if inService && !remedied {
 		b := w.backoff[m.Name]
@@ -39,9 +33,10 @@ func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 		}
 		s.refuseLoads(m, m.brokenReason())
 	}
-	s.stop(e)
+	why := because(Failed, "%s", ev.Failure)
+	s.stop(e, why)
 	if ev.State == Cold { // Its process is already gone.
-		s.removeEngine(e)
+		s.removeEngine(e, why)
 	}
 }
 
@@ -58,11 +53,6 @@ type oomRemedy struct {
 	oomRetries             int
 }
 
-const (
-	maxOOMRetries = 6
-	marginStepMiB = 1024
-)
-
 // adjustAfterOOM chooses a remedy for an engine that ran out of GPU memory. It reports false if none is
 // left, so that the failure counts.
 func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
@@ -74,7 +64,7 @@ func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 	case e.kvMiB > 0 && ev.NeedKVMiB > e.kvMiB && ev.NeedKVMiB > m.minKVMiB:
 		// The engine said how large a KV cache it needs. Give it 2 % more, and drop the upper limit.
 		m.minKVMiB, m.maxKVMiB = ev.NeedKVMiB+ev.NeedKVMiB/50+1, 0
-	case e.state == Awake: // It failed while serving.
+	case e.State() == Awake: // It failed while serving.
 		m.marginMiB += marginStepMiB
 	case e.awakeMiB > 0: // It failed to start or wake with its estimated size.
 		m.startWithOthersAsleep = true
@@ -88,18 +78,12 @@ func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 	return true
 }
 
-// DefaultStartTimeout is how long by default a worker gives an engine to start, which may include a download.
-const DefaultStartTimeout = 30 * time.Minute
-
-// changeTimeout is how long a sleep, a wake or a stop may take. Workers give up sooner and report why.
-const changeTimeout = 3 * time.Minute
-
 // changeDeadline is when the worker should have reported on the engine's present change.
 func (e *engine) changeDeadline() work.Time {
-	if e.desired != Cold && (!e.startComplete || e.reloading) {
-		return e.stateChangedAt.Add(cmp.Or(e.model.StartTimeout, DefaultStartTimeout) + changeTimeout)
+	if e.Desired() != Cold && (!e.Started() || e.Phase() == phase.Reloading) {
+		return e.Since().Add(cmp.Or(e.model.StartTimeout, DefaultStartTimeout) + changeTimeout)
 	}
-	return e.stateChangedAt.Add(changeTimeout)
+	return e.Since().Add(changeTimeout)
 }
 
 // timeOutStateChanges handles state changes that a worker has not confirmed in time. The engine is marked as failed and told
@@ -108,12 +92,12 @@ func (s *Scheduler) timeOutStateChanges() {
 	for _, w := range s.workers {
 		for _, e := range slices.Backward(w.engines) {
 			switch {
-			case e.inDesiredState() || w.released: // No confirmation is expected.
+			case e.Settled() || w.released: // No confirmation is expected.
 			case !s.dueOrSetTimer(e.changeDeadline()): // The worker still has time, and a timer is now set for the deadline.
-			case e.desired == Cold: // It is the stop that timed out.
+			case e.Desired() == Cold: // It is the stop that timed out.
 				s.release(w)
 			default:
-				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.desired, s.now.Sub(e.stateChangedAt))})
+				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.Desired(), s.now.Sub(e.Since()))})
 			}
 		}
 	}

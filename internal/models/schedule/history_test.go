@@ -47,7 +47,7 @@ func history(seed uint64, mutate func(*world) bool) *world {
 // drainUnderLoad checks that a drain ends while requests keep arriving.
 func (w *world) drainUnderLoad(rng *rand.Rand, request RequestID) {
 	id, _ := oneOf(rng, w.workers)
-	w.step(DrainWorker{id})
+	w.step(DrainWorker{id, because(Reclaimed, "test")})
 	for began := w.now; w.workers[id] != nil && w.err == nil; request++ {
 		if w.now.Sub(began) > time.Hour { // Even a start that hangs is given up sooner.
 			w.violate("the drain of worker %d never ends", id)
@@ -190,14 +190,14 @@ func TestMutations(t *testing.T) {
 		bug, want string
 		mutate    func(*world) bool
 	}{
-		{"awake engines are not booked", "out of GPU memory", engines(func(_ *world, e *engine) bool { e.gpuMiB = 0; return false })},
-		{"memory is booked twice", "worker", engines(func(_ *world, e *engine) bool { e.gpuMiB += e.worker.capacity() + 1; return true })},
+		{"awake engines are not booked", "out of GPU memory", engines(func(_ *world, e *engine) bool { e.book(0, e.host.MiB()); return false })},
+		{"memory is booked twice", "worker", engines(func(_ *world, e *engine) bool { e.book(e.worker.capacity()+1, e.host.MiB()); return true })},
 		{"an engine that cannot pause is paused", "cannot sleep", engines(func(_ *world, e *engine) bool { e.CanSleepMidRequest = true; return false })},
 		{"host memory is overbooked", "host", engines(func(w *world, e *engine) bool {
-			if e.state != Asleep || !e.evictable() {
+			if e.State() != Asleep || !e.evictable() {
 				return false
 			}
-			e.hostMiB = e.worker.hostMemory.capacityMiB + 1
+			e.book(e.gpu.MiB(), e.worker.hostMemory.capacityMiB+1)
 			w.err = w.s.check()
 			return true
 		})},

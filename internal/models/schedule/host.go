@@ -5,15 +5,16 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/ledger"
 )
 
-// hostMemoryLedger accounts for the host memory of the workers that share one limit. A worker holds GPUs and runs
-// inference engines on them. An engine is Awake, Asleep (its weights are in host memory) or Cold (stopped).
+// hostMemoryLedger accounts for the host memory of the workers that share one limit.
 //
 // There are two levels of ledgers, both of this type. For example, two worker pods on one Kubernetes node each have a
 // ledger for the pod's memory limit, and both point to one machine ledger for the node's memory. An engine must fit in
 // both.
 type hostMemoryLedger struct {
+	ledger.Ledger
 	capacityMiB int64
 	workers     []*worker
 	machine     *hostMemoryLedger // the ledger of all workers on its machine; nil in that ledger itself
@@ -38,13 +39,7 @@ func (h *hostMemoryLedger) engines(yield func(*engine) bool) {
 
 // freeMiB returns the host memory that is free now, and what will be free once stopping engines have exited.
 func (h *hostMemoryLedger) freeMiB() (freeNow, freeSoon int64) {
-	freeNow, freeSoon = h.capacityMiB, h.capacityMiB
-	for e := range h.engines {
-		freeNow -= e.hostMiB
-		if e.desired != Cold {
-			freeSoon -= e.hostMiB
-		}
-	}
+	freeNow, freeSoon = h.Free(h.capacityMiB)
 	if h.sharesMachine() {
 		machineNow, machineSoon := h.machine.freeMiB()
 		return min(freeNow, machineNow), min(freeSoon, machineSoon)
@@ -57,10 +52,10 @@ func (h *hostMemoryLedger) freeMiBIfAllAsleep() int64 {
 	spare := h.capacityMiB
 	for e := range h.engines {
 		// Until an engine has started, rely on whether its model is expected to be able to sleep.
-		if e.CanSleep || !e.startComplete && e.model.Memory.CanSleep {
+		if e.CanSleep || !e.Started() && e.model.Memory.CanSleep {
 			spare -= e.sleepHostMiB()
 		} else {
-			spare -= e.hostMiB
+			spare -= e.host.MiB()
 		}
 	}
 	if h.sharesMachine() {
@@ -72,8 +67,8 @@ func (h *hostMemoryLedger) freeMiBIfAllAsleep() int64 {
 // keepPriority ranks engines for eviction, lowest first, by how often their model is requested. An engine ranks far
 // lower if it will get no more requests, or if its model has another replica that has started.
 func (e *engine) keepPriority(now work.Time) float64 {
-	priority := e.model.arrivals.recent(now) + 0.1 // above 0, so that the division below always lowers it
-	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.startComplete }) {
+	priority := e.model.Recent(now) + 0.1 // above 0, so that the division below always lowers it
+	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.Started() }) {
 		priority /= 1e6
 	}
 	return priority
@@ -81,7 +76,7 @@ func (e *engine) keepPriority(now work.Time) float64 {
 
 // evictable reports whether an engine can be stopped without failing or delaying a request.
 func (e *engine) evictable() bool {
-	return e.inDesiredState() && !e.neededAwake() && !e.neededByWaitingModel
+	return e.Settled() && !e.neededAwake() && !e.neededByWaitingModel
 }
 
 // evictions chooses eligible engines to stop so that mib of host memory will be free, and reports whether they suffice.
@@ -96,7 +91,7 @@ func (h *hostMemoryLedger) evictions(mib int64, now work.Time, eligible func(*en
 	if h.sharesMachine() {
 		if _, machineFree := h.machine.freeMiB(); machineFree == free {
 			// The machine is tighter, but this ledger may be short too, and only its own engines help with that.
-			alone := hostMemoryLedger{capacityMiB: h.capacityMiB, workers: h.workers}
+			alone := hostMemoryLedger{Ledger: h.Ledger, capacityMiB: h.capacityMiB, workers: h.workers}
 			var enough bool
 			if forOwnLimit, enough = alone.evictions(mib, now, eligible); !enough {
 				return forOwnLimit, false
@@ -114,7 +109,7 @@ func (h *hostMemoryLedger) evictions(mib int64, now work.Time, eligible func(*en
 	slices.SortStableFunc(all, func(a, b *engine) int { return cmp.Compare(a.keepPriority(now), b.keepPriority(now)) })
 	all = slices.Concat(forOwnLimit, all)
 	for i, e := range all {
-		free += e.hostMiB
+		free += e.host.MiB()
 		if free >= mib {
 			return all[:i+1], true
 		}
@@ -131,9 +126,11 @@ const (
 	hostMemoryFull
 )
 
-// obtainHostMemory stops eligible engines until mib of host memory is free.
-func (s *Scheduler) obtainHostMemory(h *hostMemoryLedger, mib int64, eligible func(*engine) bool) hostMemoryResult {
-	if free, _ := h.freeMiB(); mib <= max(free, 0) {
+// obtainHostMemory stops eligible engines until mib of host memory is free for another.
+func (s *Scheduler) obtainHostMemory(needy *engine, mib int64, eligible func(*engine) bool) hostMemoryResult {
+	h := needy.worker.hostMemory
+	free, _ := h.freeMiB()
+	if mib <= max(free, 0) {
 		return hostMemoryAvailable
 	}
 	victims, enough := h.evictions(mib, s.now, eligible)
@@ -141,7 +138,7 @@ func (s *Scheduler) obtainHostMemory(h *hostMemoryLedger, mib int64, eligible fu
 		return hostMemoryFull
 	}
 	for _, e := range victims {
-		s.stop(e)
+		s.stop(e, because(HostMemory, "%d MiB of host memory were needed, and %d were free", mib, free).inFavourOf(needy.model))
 	}
 	return hostMemoryBeingFreed
 }
@@ -153,9 +150,9 @@ func (s *Scheduler) relieveHostMemory() {
 		if w.hostMemory.workers[0] != w { // Visit each ledger only once.
 			continue
 		}
-		victims, _ := w.hostMemory.evictions(0, s.now, func(e *engine) bool { return e.state == Asleep })
+		victims, _ := w.hostMemory.evictions(0, s.now, func(e *engine) bool { return e.State() == Asleep })
 		for _, e := range victims {
-			s.stop(e)
+			s.stop(e, because(HostMemory, "the engines exceed the %d MiB of their host", w.hostMemory.capacityMiB))
 		}
 	}
 }

@@ -3,18 +3,23 @@ package schedule
 import (
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestEvictionsSatisfyPodAndMachine(t *testing.T) {
 	// The machine is full with three engines of 10 MiB. Only c is in the pod, and it would be evicted last.
 	own, other := &worker{}, &worker{}
+	machine := &hostMemoryLedger{capacityMiB: 30, workers: []*worker{other, own}}
 	asleep := func(name string, w *worker) *engine {
-		return &engine{name: name, model: &model{}, slot: slot{worker: w}, state: Asleep, desired: Asleep, hostMiB: 10}
+		e := &engine{name: name, model: &model{}, slot: slot{worker: w}}
+		e.Enter(1, phase.Sleeping)
+		e.book(0, 10)
+		e.host.Join(&machine.Ledger)
+		return e
 	}
 	other.engines = []*engine{asleep("a", other), asleep("b", other)}
 	own.engines = []*engine{asleep("c", own)}
-	machine := &hostMemoryLedger{capacityMiB: 30, workers: []*worker{other, own}}
 	for name, c := range map[string]struct {
 		podMiB, wantedMiB int64
 		victims           string
@@ -26,6 +31,7 @@ func TestEvictionsSatisfyPodAndMachine(t *testing.T) {
 		"the pod is too small":      {15, 20, "c", false},
 	} {
 		pod := &hostMemoryLedger{capacityMiB: c.podMiB, workers: []*worker{own}, machine: machine}
+		own.engines[0].host.Join(&pod.Ledger)
 		victims, enough := pod.evictions(c.wantedMiB, 0, func(*engine) bool { return true })
 		var names []byte
 		for _, e := range victims {

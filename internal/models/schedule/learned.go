@@ -27,9 +27,9 @@ func (m *model) applyLearnedMemory() {
 	for _, e := range m.engines {
 		base := m.memory().BaseMiB() // GPU memory without the KV cache
 		onlyKVSizeKnown := e.awakeMiB == 0 && e.kvMiB > 0
-		if e.startComplete && onlyKVSizeKnown && base > 0 && !e.retired {
+		if e.Started() && onlyKVSizeKnown && base > 0 && !e.retired() {
 			e.awakeMiB = min(base+e.kvMiB, e.worker.UsableGPUMiB)
-			e.gpuMiB = min(e.gpuMiB, e.awakeMiB)
+			e.book(min(e.gpu.MiB(), e.awakeMiB), e.host.MiB())
 		}
 	}
 }

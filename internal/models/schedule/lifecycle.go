@@ -6,18 +6,16 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
-
-// An engine is an inference server, such as vLLM, for one model. It is awake with its weights on a GPU, or asleep with
-// them in host memory. A worker is a task that holds GPUs and runs engines, and interchangeable workers form a class.
 
 // unload retires a model's engines, which stop once their requests have finished. The model is not
 // prewarmed until it is requested again.
-func (s *Scheduler) unload(m *model) {
+func (s *Scheduler) unload(m *model, why Reason) {
 	m.unloaded = true
 	s.refuseLoads(m, work.Reasonf(work.CodeConflict, "model %s was unloaded before it was ready", m.Name))
 	for _, e := range m.engines {
-		e.retired = true
+		e.retire(why)
 		e.worker.releaseIfEmpty = true // See releaseEmptiedWorkers.
 	}
 }
@@ -27,8 +25,8 @@ func (s *Scheduler) unload(m *model) {
 func (s *Scheduler) sleepIdle(m *model) {
 	for _, e := range m.engines {
 		free, _ := e.worker.hostMemory.freeMiB()
-		if e.CanSleep && e.state == Awake && e.inDesiredState() && e.idle() && e.sleepHostMiB()-e.hostMiB <= free {
-			s.sleep(e)
+		if e.CanSleep && e.Phase() == phase.Serving && e.idle() && e.sleepHostMiB()-e.host.MiB() <= free {
+			s.sleep(e, because(Operator, "it was told to sleep"))
 		}
 	}
 }
@@ -36,7 +34,7 @@ func (s *Scheduler) sleepIdle(m *model) {
 // Retiring reports whether a model has engines that were unloaded or replaced, and have not stopped yet.
 func (s *Scheduler) Retiring(name string) bool {
 	m := s.models[name]
-	return m != nil && slices.ContainsFunc(m.engines, func(e *engine) bool { return e.retired })
+	return m != nil && slices.ContainsFunc(m.engines, (*engine).retired)
 }
 
 // refuseLoads rejects operators' queued commands to load a model. Inference requests stay queued.
@@ -63,8 +61,8 @@ func (s *Scheduler) expireIdle() {
 		for _, e := range w.engines {
 			m := e.model
 			if m.TTL > 0 && m.outstandingRequests == 0 && !m.Pinned &&
-				e.startComplete && !e.retired && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
-				s.unload(m)
+				e.Started() && !e.retired() && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
+				s.unload(m, because(Expired, "it was unused for its TTL of %s", m.TTL))
 			}
 		}
 	}
@@ -73,12 +71,12 @@ func (s *Scheduler) expireIdle() {
 // releaseEmptiedWorkers releases workers whose last engine was unloaded, without waiting for Config.WorkerIdleTimeout.
 func (s *Scheduler) releaseEmptiedWorkers() {
 	for _, w := range s.workers {
-		if !w.releaseIfEmpty || slices.ContainsFunc(w.engines, func(e *engine) bool { return e.retired }) {
+		if !w.releaseIfEmpty || slices.ContainsFunc(w.engines, (*engine).retired) {
 			continue
 		}
 		w.releaseIfEmpty = false
 		if len(w.engines) == 0 && !s.hasQueue(w.class) {
-			s.retireWorker(w)
+			s.retireWorker(w, Reason{})
 		}
 	}
 }
@@ -92,8 +90,8 @@ func (s *Scheduler) hasQueue(c *class) bool {
 
 // retireWorker releases a worker once its requests have finished, and does not replace it until load
 // calls for that.
-func (s *Scheduler) retireWorker(w *worker) {
-	w.draining = true
+func (s *Scheduler) retireWorker(w *worker, why Reason) {
+	w.draining, w.exitReason = true, why
 	for _, c := range s.classes {
 		if c.ownsOrBorrows(w) {
 			c.resetLoad(s.now)

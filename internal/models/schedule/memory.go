@@ -2,12 +2,16 @@ package schedule
 
 import (
 	"slices"
+
+	"github.com/gpupool/gpupool/internal/models/schedule/ledger"
+	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
 // device is one GPU of a worker (a task that runs inference engines), with its memory ledger.
 type device struct {
+	ledger.Ledger
 	engines             []*engine
-	requests, sloMisses decayedCount // requests that finished here, and those that missed an SLO
+	requests, sloMisses load.Counter // requests that finished here, and those that missed an SLO
 	scratch             []*engine    // reused buffer for the result of engine.neighbours
 
 	// GPU memory left in this cycle's plan: right now, and once the state changes under way are complete. The memory
@@ -65,7 +69,7 @@ func (sl slot) contended() bool {
 // wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep.
 func (sl slot) transferring(to State) bool {
 	return !sl.worker.Fake &&
-		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.startComplete && e.desired == to && e.state != to })
+		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.Started() && e.Desired() == to && e.State() != to })
 }
 
 // capacity is the memory of each of the worker's GPUs. If that is unknown, it is 1. An awake engine takes that whole
@@ -75,34 +79,21 @@ func (w *worker) capacity() int64 { return max(w.UsableGPUMiB, 1) }
 // resetPlan starts a cycle's plan from the ledgers.
 func (w *worker) resetPlan() {
 	for _, d := range w.devices {
-		d.freeNow, d.freeSoon = w.capacity(), w.capacity()
+		d.freeNow, d.freeSoon = d.Free(w.capacity())
 		d.contended, d.pausePlanned = false, false
 		for _, e := range d.engines {
 			e.neededByWaitingModel, e.draining = false, false
-			d.freeNow -= e.gpuMiB
-			d.freeSoon -= e.targetMiB()
 		}
 	}
-}
-
-// targetMiB is the GPU memory that the engine will hold once it reaches its desired state.
-func (e *engine) targetMiB() int64 {
-	switch {
-	case e.desired == Cold:
-		return 0
-	case e.desired == Asleep && e.state != Asleep:
-		return e.afterSleepMiB()
-	}
-	return e.gpuMiB
 }
 
 // afterSleepMiB is the GPU memory that the engine is expected to keep if it is told to sleep. An engine that is still
 // starting is suspended instead, and is expected to keep what it held at its last suspension.
 func (e *engine) afterSleepMiB() int64 {
-	if !e.startComplete {
+	if !e.Started() {
 		return e.suspendedStartMiB
 	}
-	return min(e.asleepMiB, e.gpuMiB)
+	return min(e.asleepMiB, e.gpu.MiB())
 }
 
 // availableMiB is the memory left for the engine on its fullest GPU, if each other engine x there holds heldMiB(x).
@@ -111,7 +102,7 @@ func (e *engine) availableMiB(heldMiB func(*engine) int64) int64 {
 	for _, d := range e.devices() {
 		var sum int64
 		for _, x := range d.engines {
-			if x != e && x.desired != Cold {
+			if x != e && x.Desired() != Cold {
 				sum += heldMiB(x)
 			}
 		}
@@ -128,7 +119,7 @@ func (e *engine) awakeFootprint() int64 {
 	}
 	left := e.availableMiB(func(x *engine) int64 {
 		// An engine that sleeps, or whose start is suspended, keeps some memory. One that is stopped keeps none.
-		if (x.CanSleep || !x.startComplete) && !e.model.startWithOthersStopped {
+		if (x.CanSleep || !x.Started()) && !e.model.startWithOthersStopped {
 			return x.afterSleepMiB()
 		}
 		return 0
@@ -139,8 +130,8 @@ func (e *engine) awakeFootprint() int64 {
 // blockedByPinned reports whether pinned (always awake) models leave the engine no room to be awake.
 func (e *engine) blockedByPinned() bool {
 	return e.awakeFootprint() > e.availableMiB(func(x *engine) int64 {
-		if x.model.Pinned && x.desired == Awake && !x.retired {
-			return x.gpuMiB
+		if x.model.Pinned && x.Desired() == Awake && !x.retired() {
+			return x.gpu.MiB()
 		}
 		return 0
 	})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
 // model is a model with its queue and its engines.
@@ -21,7 +22,10 @@ type model struct {
 	queue               []*request // not dispatched yet, in order of arrival
 	outstandingRequests int        // queued and in flight
 	engines             []*engine
-	load
+	load.Traffic
+	totalRequests int
+	usedUntil     work.Time                // it counts as in use until then
+	historyTokens int                      // KV tokens of cached conversations that are likely to continue, on each replica
 	conversations map[uint64]*conversation // by RequestArrived.AffinityKey
 	shedsUntil    work.Time                // it counts as overloaded until then; see shedLoad
 	fair          fairQueue
@@ -56,12 +60,6 @@ type learned struct {
 	brokenUntil     work.Time // until then requests are refused at once
 }
 
-const (
-	defaultTTFT      = 10 * time.Second
-	defaultITL       = 100 * time.Millisecond
-	defaultTokenTime = 20 * time.Millisecond
-)
-
 // setModels replaces the set of models.
 func (s *Scheduler) setModels(all []Model) {
 	old := s.models
@@ -76,7 +74,7 @@ func (s *Scheduler) setModels(all []Model) {
 			// The model is new or is launched differently, so forget its measurements and drain its engines.
 			m.learned = learned{}
 			for _, e := range m.engines {
-				e.retired = true
+				e.retire(because(Changed, "its definition changed"))
 			}
 			for _, w := range s.workers {
 				delete(w.backoff, x.Name)
@@ -112,7 +110,7 @@ func (s *Scheduler) removeModel(m *model) {
 		s.refuse(m.queue[0], work.Reasonf(work.CodeNotFound, "model %s was removed", m.Name), 0)
 	}
 	for _, e := range m.engines {
-		e.retired = true
+		e.retire(because(Removed, "the model was removed"))
 	}
 	s.updateActive(m)
 }
@@ -139,9 +137,6 @@ func (m *model) memory() cost.Model {
 	x.KVDemandTokens = m.kvTokens
 	return x
 }
-
-// fakeSwitchTime is what pausing a process is expected to take on fake GPUs.
-const fakeSwitchTime = 20 * time.Millisecond
 
 // timesOn returns the expected start, sleep, wake and reload times of the model on a worker. Measured times take
 // precedence over estimates. The first sleep is the slowest, so once it is measured it caps the estimate for later ones.

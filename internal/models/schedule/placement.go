@@ -6,32 +6,21 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // Placement chooses the GPUs (the slot) for a new engine. It uses two load estimates per replica: dutyCycle is the
 // share of the time for which it must be awake, and meanInFlight is its mean number of concurrent requests. An engine's
 // footprints are its memory per GPU with the smallest KV cache, and with the one that its load needs.
 
-// Weights for engine.interference, which scores how badly engines on the same GPU would hinder each other.
-const (
-	computeWeight   = 0.4
-	memoryWeight    = 2   // for two engines that just fill a GPU
-	exclusiveWeight = 4   // for two that do not fit together
-	awakeWeight     = 0.3 // multiplier if all engines on the GPU can be awake together
-	coldWeight      = 10  // used instead if waking one engine requires stopping another
-	widthWeight     = 2   // multiplier for different GPU counts: a multi-GPU engine waits for its slowest GPU
-
-	tolerableInterference = 0.5 // Below this score an engine need not move.
-)
-
 // staysOnGPUs reports whether the engine is to stay on its GPUs: it is usable, and no other engine is taking over from
 // it. A successor whose desired state is Cold (stopped) does not count.
 func (e *engine) staysOnGPUs() bool {
-	return e.usable() && (e.successor == nil || e.successor.desired == Cold)
+	return e.usable() && (e.successor == nil || e.successor.Desired() == Cold)
 }
 
 // readyAndResident reports whether the engine has completed its start and is to stay on its GPUs.
-func (e *engine) readyAndResident() bool { return e.startComplete && e.staysOnGPUs() }
+func (e *engine) readyAndResident() bool { return e.Started() && e.staysOnGPUs() }
 
 // neighbours returns the other models' engines that stay on one of an engine's GPUs. The list is valid until the next
 // call.
@@ -50,7 +39,7 @@ func (e *engine) neighbours(d *device) []*engine {
 //
 // For example, a duty cycle of 1 with two requests in flight beyond alwaysBusyInFlight gives 1 + 3×2 = 7.
 func (m *model) contentionSensitivity() float64 {
-	return m.dutyCycle + 3*max(m.meanInFlight-alwaysBusyInFlight, 0)
+	return m.DutyCycle() + concurrencyWeight*max(m.InFlight()-alwaysBusyInFlight, 0)
 }
 
 // pressure measures a worker's load, as the total contentionSensitivity of the engines that stay on its GPUs.
@@ -83,9 +72,9 @@ func (e *engine) wakeHeadroom(neighbours []*engine) (room, needed int64, mustSto
 func (e *engine) interference() (sum float64) {
 	m := e.model
 	_, size := e.footprints()
-	// An engine that is only planned (its state has never changed) could not sleep if its host lacks the memory for its
+	// An engine that is only planned could not sleep if its host lacks the memory for its
 	// weights. That applies only to the model's first engine on the host.
-	hostFull := e.stateChangedAt == 0 &&
+	hostFull := e.Phase() == phase.Planned &&
 		m.Memory.CanSleep && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
 		!slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.hostMemory == e.worker.hostMemory })
 
@@ -108,23 +97,23 @@ func (e *engine) interference() (sum float64) {
 			if x.gpuCount != e.gpuCount {
 				conflict *= widthWeight
 			}
-			mutualExposure := m.contentionSensitivity()*x.model.dutyCycle + x.model.contentionSensitivity()*m.dutyCycle
+			mutualExposure := m.contentionSensitivity()*x.model.DutyCycle() + x.model.contentionSensitivity()*m.DutyCycle()
 			sum += (computeWeight + conflict) * mutualExposure / float64(min(e.gpuCount, x.gpuCount))
 		}
 	}
 
 	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) {
 		// Penalise borrowing another class's worker, because that class's cold models will need it.
-		sum += 2 * m.dutyCycle * c.coldModelsDutyCycle * memoryWeight * widthWeight / float64(len(c.workers))
+		sum += 2 * m.DutyCycle() * c.coldModelsDutyCycle * memoryWeight * widthWeight / float64(len(c.workers))
 	}
 	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.
-	return sum / (m.dutyCycle + m.contentionSensitivity())
+	return sum / (m.DutyCycle() + m.contentionSensitivity())
 }
 
 // missesSLO reports whether more than the given share of recent requests on one of the slot's GPUs missed an SLO.
 // One miss beyond that share is tolerated.
 func (sl slot) missesSLO(now work.Time, share float64) bool {
-	return slices.ContainsFunc(sl.devices(), func(d *device) bool { return d.sloMisses.recent(now) > 1+share*d.requests.recent(now) })
+	return slices.ContainsFunc(sl.devices(), func(d *device) bool { return d.sloMisses.Recent(now) > 1+share*d.requests.Recent(now) })
 }
 
 // overcrowded reports whether an engine and its neighbours would be served better on separate GPUs. That is so if
@@ -140,7 +129,7 @@ func (e *engine) overcrowded(now work.Time) bool {
 		}
 		_, _, mustStop := e.wakeHeadroom(others)
 		return e.missesSLO(now, maxMissRate) || mustStop ||
-			slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.meanInFlight > alwaysBusyInFlight })
+			slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.InFlight() > alwaysBusyInFlight })
 	})
 }
 
@@ -184,7 +173,7 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 
 	// Offer only the slots that are nearly the best, until the model is overdue by three start times.
 	return slices.DeleteFunc(all, func(e *engine) bool {
-		return e.interference() > minInterference+tolerableInterference/12 && !s.dueOrSetTimer(waiting.due.Add(3*start))
+		return e.interference() > minInterference+nearlyBestInterference && !s.dueOrSetTimer(waiting.due.Add(bestSlotPatience*start))
 	})
 }
 

@@ -14,9 +14,7 @@ import (
 // memory, and puts the engines in the way (the victims) to sleep or stops them (execute). Plans are not stored: the
 // next cycle computes them again.
 //
-// An engine is an inference server process, such as vLLM. It is Awake (weights on the GPU), Asleep (weights in host memory,
-// requests in flight paused) or Cold (stopped). A worker holds GPUs, and a slot is the range of them that one engine uses.
-// A class is a set of interchangeable workers. Its slotShortfall tells the autoscaler how many more slots are needed.
+// A class's slotShortfall tells the autoscaler how many more slots are needed.
 //
 // In conditions, s.dueOrSetTimer(t) reports whether t has come. If not, it also schedules a cycle for t.
 
@@ -42,16 +40,16 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 	for _, m := range s.active {
 		replicas, wakePending := 0, false
 		for _, e := range m.engines {
-			mustWake := e.desired == Asleep && !e.idle()
+			mustWake := e.Desired() == Asleep && !e.idle()
 			if mustWake {
 				all = append(all, waitingModel{model: m, pausedEngine: e, due: min(e.deadline(), m.queueDeadline())})
-			} else if e.desired == Asleep && e.hasBoundRequests() { // Queued requests need this particular replica.
+			} else if e.Desired() == Asleep && e.hasBoundRequests() { // Queued requests need this particular replica.
 				all = append(all, waitingModel{model: m, pausedEngine: e, due: m.queueDeadline()})
 				mustWake = true
 			}
-			if e.usable() && e.replaces == nil && (mustWake || e.desired == Awake) {
+			if e.usable() && e.replaces == nil && (mustWake || e.Desired() == Awake) {
 				replicas++
-				wakePending = wakePending || e.state != Awake || mustWake
+				wakePending = wakePending || e.State() != Awake || mustWake
 			}
 		}
 		switch {
@@ -179,9 +177,9 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 	// Consider waking one of the model's own engines.
 	skipColdStart := false
 	for _, e := range m.engines {
-		if e.usable() && e.desired == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
+		if e.usable() && e.Desired() == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
 			// Prefer waking: a slow cold start would hold other models' memory for longer than this demand has to wait.
-			skipColdStart = skipColdStart || !e.startComplete || m.timesOn(e.worker).Start > m.TTFT/2
+			skipColdStart = skipColdStart || !e.Started() || m.timesOn(e.worker).Start > m.TTFT/2
 			consider(s.planFor(d, e, false /* isNew */))
 		}
 	}
@@ -238,7 +236,7 @@ func (s *Scheduler) accepts(w *worker, m *model) bool {
 	//   - the worker is of an older release, which supports only one (OnlyModels is set); or
 	//   - the engine runs in a container (RunByDaemon), whose name could clash.
 	e := w.engineOf(m.Name)
-	mayAddEngine := e == nil || (e.desired != Cold || e.retired) && w.OnlyModels == nil && !m.RunByDaemon
+	mayAddEngine := e == nil || (e.Desired() != Cold || e.retired()) && w.OnlyModels == nil && !m.RunByDaemon
 	return s.isEligible(w, m) && mayAddEngine && s.dueOrSetTimer(w.backoff[m.Name].until)
 }
 
@@ -252,25 +250,19 @@ func (s *Scheduler) canReload(e *engine, d waitingModel) bool {
 	if !compatible || !available || needsOwnEngine {
 		return false
 	}
-	if e.inDesiredState() && !e.neededAwake() {
+	if e.Settled() && !e.neededAwake() {
 		return true
 	}
 	// d.due minus the TTFT SLO is roughly when the demand began to wait.
-	return e.desired == Awake && !s.dueOrSetTimer(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
+	return e.Desired() == Awake && !s.dueOrSetTimer(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
 }
-
-// Weights of a plan's score, beside the demand's own delay.
-const (
-	typicalRequestTime = 3 * time.Second // GPU time of one request, which is also the wait for a busy engine
-	interferenceCost   = 5               // penalty per unit of engine.interference, in multiples of the start time
-)
 
 // planFor plans to make one engine awake for a demand. It returns nil if there is no memory for it.
 // isNew says that e has no process yet, so the plan is a cold start.
 func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 	w, m := e.worker, d.model
 	times := m.timesOn(w)
-	p := &plan{engine: e, isNew: isNew, needMiB: max(e.awakeFootprint()-e.targetMiB(), 0), startAt: s.now}
+	p := &plan{engine: e, isNew: isNew, needMiB: max(e.awakeFootprint()-e.gpu.TargetMiB(), 0), startAt: s.now}
 	switch {
 	case isNew:
 		// A start holds its memory for long without serving, so it counts twice: here, and in readyAt below.
@@ -282,21 +274,21 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 	case e.model != m: // Load the weights into another model's engine.
 		// The engine's model pays for a reload of its own if it is requested again soon.
 		p.duration = times.Reload
-		p.score = time.Duration(e.model.dutyCycle * float64(times.Reload))
-		if e.desired == Asleep {
+		p.score = time.Duration(e.model.DutyCycle() * float64(times.Reload))
+		if e.Desired() == Asleep {
 			p.duration += times.Wake
 		}
 		if e.neededAwake() {
 			p.startAt, p.awaitsEvent = s.now.Add(typicalRequestTime), true
 		}
-	case !e.startComplete: // Resume a suspended start.
+	case !e.Started(): // Resume a suspended start.
 		p.duration = max(times.Start-e.startElapsed, times.Start/10)
-		d.due = max(d.due, e.stateChangedAt.Add(m.TTFT)) // An overdue start must still share the GPU with other demands.
+		d.due = max(d.due, e.Since().Add(m.TTFT)) // An overdue start must still share the GPU with other demands.
 	default:
 		p.duration = times.Wake
 	}
-	if !isNew && !e.inDesiredState() { // Its current state change must finish first.
-		p.startAt, p.awaitsEvent = max(p.startAt, e.stateChangedAt.Add(times.Sleep)), true
+	if !isNew && !e.Settled() { // Its current state change must finish first.
+		p.startAt, p.awaitsEvent = max(p.startAt, e.Since().Add(times.Sleep)), true
 	}
 	if !s.chooseVictims(d, p) { // This fills in p.victims.
 		return nil
@@ -330,7 +322,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		}
 		if canDisplaceNow {
 			m.reservedSlot = e.slot
-			s.displaceEngine(v)
+			s.displaceEngine(v, because(GPUMemory, "%d MiB of GPU memory were needed, and it frees %d", p.needMiB, v.freesMiB).inFavourOf(m))
 		} else if v.drainAt != 0 && s.dueOrSetTimer(v.drainAt) {
 			v.draining = true
 		}
@@ -351,14 +343,16 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		return false
 	}
 
+	why := because(Requested, "%d requests wait", len(m.queue)+len(e.requests))
+	if e.replaces != nil {
+		why = e.replaces.replacementReason(e)
+	} else if d.background || m.outstandingRequests == 0 {
+		why = because(Prewarmed, "there is room for it, and it had %.0f recent requests", m.Recent(s.now))
+	}
 	if p.isNew {
 		e.register()
 	}
-	if e.model != m {
-		s.reload(e, m)
-	} else {
-		s.wake(e, "")
-	}
+	s.wake(e, m, why)
 	e.neededByWaitingModel = false // Later demands may plan to displace it when its time slice ends.
 	return true
 }
@@ -366,7 +360,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 // admitToHost reports whether a host has memory for one more engine's processes, and frees some if not.
 func (s *Scheduler) admitToHost(added *engine) bool {
 	h := added.worker.hostMemory
-	result := s.obtainHostMemory(h, added.startHostMiB(), func(*engine) bool { return true })
+	result := s.obtainHostMemory(added, added.startHostMiB(), func(*engine) bool { return true })
 	if result != hostMemoryFull {
 		return result == hostMemoryAvailable
 	}
@@ -374,17 +368,17 @@ func (s *Scheduler) admitToHost(added *engine) bool {
 	// unpinned engine to stop, the new one is admitted anyway, because its memory need is only an estimate.
 	var leastUsed *engine
 	for e := range h.engines {
-		if e.retired || e.desired == Cold { // One is leaving already, so wait for its memory.
+		if e.retired() || e.Desired() == Cold { // One is leaving already, so wait for its memory.
 			return false
 		}
 		if !e.model.Pinned && (leastUsed == nil || e.keepPriority(s.now) < leastUsed.keepPriority(s.now)) {
 			leastUsed = e
 		}
 	}
-	if leastUsed != nil && leastUsed.startComplete && s.dueOrSetTimer(leastUsed.stateChangedAt.Add(typicalRequestTime)) {
-		leastUsed.retired = true
+	if leastUsed != nil && leastUsed.Started() && s.dueOrSetTimer(leastUsed.Since().Add(typicalRequestTime)) {
+		leastUsed.retire(because(HostMemory, "a start needs %d MiB of host memory", added.startHostMiB()).inFavourOf(added.model))
 		if leastUsed.idle() {
-			s.stop(leastUsed)
+			s.stop(leastUsed, leastUsed.retirement)
 		}
 	}
 	return leastUsed == nil

@@ -13,9 +13,6 @@ import (
 // A slot is the range of a worker's GPUs on which an engine runs, and its neighbours are the other engines on those
 // GPUs. A retired engine takes no new requests, and stops once it has none.
 
-// restartMissRate is the SLO miss rate above which restarting an engine does less harm than keeping it.
-const restartMissRate = 0.04
-
 // replacementGain scores the benefit of replacing an engine; 0 means that it is not worthwhile. The interference scores
 // say how much each of the two engines and its neighbours would hinder each other (engine.interference).
 func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, newInterference float64) float64 {
@@ -32,7 +29,7 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 	//
 	// For example, with a duty cycle of 0.3, equal rates and an interference of 1, baseMargin is 0.05. The margin is
 	// then 0.25 for the first replacement, and 0.35 for the second.
-	baseMargin := min(0.1*m.dutyCycle+0.02+m.class.rateSkew*(0.6*m.dutyCycle+0.08), oldInterference/3)
+	baseMargin := min(0.1*m.DutyCycle()+0.02+m.class.rateSkew*(0.6*m.DutyCycle()+0.08), oldInterference/3)
 	margin := 2*baseMargin*float64(1+m.replaceBackoff.count) + 0.15*oldInterference
 	margin = min(margin, 0.7*oldInterference)
 
@@ -42,11 +39,20 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 	case oldInterference-newInterference > margin &&
 		replacement.slot != old.slot &&
 		(oldInterference > tolerableInterference || old.overcrowded(s.now)):
-		return (m.dutyCycle + m.contentionSensitivity()) * (oldInterference - newInterference) // Move to less crowded GPUs.
+		return (m.DutyCycle() + m.contentionSensitivity()) * (oldInterference - newInterference) // Move to less crowded GPUs.
 	case newInterference <= oldInterference+margin && s.needsResize(old, replacement.slot):
 		return 1 / (1 + newInterference) // Resize, on GPUs that are not clearly worse.
 	}
 	return 0
+}
+
+// replacementReason says what a successor improves.
+func (e *engine) replacementReason(next *engine) Reason {
+	if next.slot == e.slot {
+		return because(Resized, "its KV cache goes from %d to %d MiB", e.kvMiB, next.kvMiB)
+	}
+	return because(Moved, "its interference score goes from %.2f to %.2f, and its KV cache from %d to %d MiB",
+		e.interference(), next.interference(), e.kvMiB, next.kvMiB)
 }
 
 // needsResize reports whether it is worth starting a replacement on gpus to change the size of an engine's KV cache.
@@ -64,7 +70,7 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 	}
 	// An engine shrinks only on its own GPUs, and only if it has memory to spare, or is busy and misses its SLO.
 	mayBeTooLarge := gpus == e.slot &&
-		(e.awakeMiB-needed > marginStepMiB || e.model.dutyCycle > busyDutyCycle && e.missesSLO(s.now, restartMissRate))
+		(e.awakeMiB-needed > marginStepMiB || e.model.DutyCycle() > busyDutyCycle && e.missesSLO(s.now, restartMissRate))
 	return mayBeTooLarge && s.excessMiB(e) > 0
 }
 
@@ -85,7 +91,7 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 	fitsBesideAll := replacementMiB <= roomBesideAll
 	// roomBesideBusy is what is left if only the busy neighbours are awake.
 	roomBesideBusy := e.availableMiB(func(x *engine) int64 {
-		if x.model.dutyCycle > busyDutyCycle {
+		if x.model.DutyCycle() > busyDutyCycle {
 			return x.awakeMiB
 		}
 		return x.asleepMiB
@@ -112,7 +118,7 @@ func (s *Scheduler) restartInPlace() {
 		for _, e := range w.engines {
 			m := e.model
 			if e.readyAndResident() && s.shouldRetire(e, unplaced) {
-				e.retired = true
+				e.retire(because(GPUMemory, "other models need its %d MiB more than it does", e.awakeMiB))
 			}
 			if e.kvStarved(s.now, restartMissRate) {
 				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
@@ -124,7 +130,7 @@ func (s *Scheduler) restartInPlace() {
 
 			e.missizedRounds++
 			excess := s.excessMiB(e)
-			wakeWouldStopNeighbours := e.state == Asleep &&
+			wakeWouldStopNeighbours := e.State() == Asleep &&
 				e.idle() &&
 				e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
 				// Any excess is too much if it does harm, or if the model is not in use. Otherwise the engine must be idle,
@@ -132,9 +138,9 @@ func (s *Scheduler) restartInPlace() {
 			oversized := excess > 0 && (wakeWouldStopNeighbours || e.missesSLO(s.now, restartMissRate) || !m.inUse(s.now)) ||
 				excess > w.capacity()/4 && e.idle()
 			// Wait a few rounds for another worker, unless the restart is quick.
-			waitedEnough := e.missizedRounds > 3 || m.timesOn(w).Start < m.TTFT/2
+			waitedEnough := e.missizedRounds > roundsBeforeRestart || m.timesOn(w).Start < m.TTFT/2
 			if waitedEnough && (oversized || e.kvStarved(s.now, restartMissRate)) {
-				e.retired = true
+				e.retire(e.replacementReason(s.newEngine(e.slot, m, e)))
 				m.reservedSlot = e.slot // The model is served first on the GPUs that it frees.
 				e.noteReplacement(s.now)
 			}
@@ -147,7 +153,7 @@ func (s *Scheduler) restartInPlace() {
 func (s *Scheduler) shouldRetire(e *engine, unplaced []*model) bool {
 	m := e.model
 	replicas := float64(count(m.engines, (*engine).readyAndResident))
-	oneFewerSuffices := m.meanInFlight*replicas < alwaysBusyInFlight*(replicas-1)
+	oneFewerSuffices := m.InFlight()*replicas < alwaysBusyInFlight*(replicas-1)
 	if oneFewerSuffices && e.overcrowded(s.now) {
 		return true
 	}
@@ -164,7 +170,7 @@ func (e *engine) noteReplacement(now work.Time) {
 	b.until = now.Add(time.Minute << min(b.count, 5))
 	b.count++
 	for _, d := range e.devices() {
-		d.sloMisses.count /= 2
+		d.sloMisses.Halve()
 	}
 }
 
@@ -173,11 +179,11 @@ func (e *engine) noteReplacement(now work.Time) {
 func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 	var recentMisses, totalSensitivity float64
 	for _, d := range e.devices() {
-		recentMisses = max(recentMisses, d.sloMisses.recent(now))
+		recentMisses = max(recentMisses, d.sloMisses.Recent(now))
 	}
 	for _, x := range e.occupants() {
 		totalSensitivity += x.model.contentionSensitivity()
-		if !x.startComplete || x.retired {
+		if !x.Started() || x.retired() {
 			return false
 		}
 	}
@@ -188,6 +194,6 @@ func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 	saved := recentMisses * modelShare * (1 - next.interference()/e.interference())
 
 	// Count half of the requests that arrive while the old engine drains and the new one starts as delayed.
-	delayed := 0.5 * m.requestsPerSecond * (m.timesOn(next.worker).Start.Seconds() + m.meanRequestSeconds)
+	delayed := 0.5 * m.Rate() * (m.timesOn(next.worker).Start.Seconds() + m.RequestSeconds())
 	return saved > 1+delayed
 }

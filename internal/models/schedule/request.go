@@ -38,14 +38,6 @@ type request struct {
 	lostEngines            int // engines that ended while they had it
 }
 
-// After its last request, a model counts as in use for (1 + requests so far) times Config.WorkerIdleTimeout.
-// maxIdleTimeouts caps that factor.
-const maxIdleTimeouts = 6
-
-// maxLostEngines is how many engines may die while serving one request before the request is rejected as the likely
-// cause.
-const maxLostEngines = 3
-
 // enqueue queues a request. It reports whether the scheduler must plan again.
 func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	m, previous := s.models[ev.Model], s.requests[ev.Request]
@@ -78,7 +70,10 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
 
-	m.recordArrival(s.now)
+	first := !m.inUse(s.now) || m.totalRequests == 0
+	m.class.boundsValid = m.class.boundsValid && !first
+	m.Arrive(s.now, first)
+	m.totalRequests++
 	// This is a moving average, in which each request weighs a sixteenth. The first request initialises it.
 	m.class.meanPromptTokens = (15*cmp.Or(m.class.meanPromptTokens, ev.PromptTokens) + ev.PromptTokens) / 16
 	m.unloaded = false
@@ -151,15 +146,15 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 		return
 	}
 	// Sample the time per token only if the engine has not slept since the previous report.
-	if e, m := r.engine, r.model; e != nil && r.outputTokens > 0 && r.lastToken >= e.stateChangedAt {
+	if e, m := r.engine, r.model; e != nil && r.outputTokens > 0 && r.lastToken >= e.Since() {
 		m.tokenTime = (7*cmp.Or(m.tokenTime, defaultTokenTime) + s.now.Sub(r.lastToken)/time.Duration(ev.Tokens)) / 8
-		m.canOutpaceSLO = m.canOutpaceSLO || m.finishedRequests > 0 && m.requiredAwakeFraction() < 0.5
+		m.canOutpaceSLO = m.canOutpaceSLO || m.RequestSeconds() > 0 && m.requiredAwakeFraction() < 0.5
 	}
 	if r.outputTokens == 0 && r.engine != nil && r.engine.neededByWaitingModel {
 		s.dueOrSetTimer(s.now + 1) // Replan: a pause of the engine may have been waiting for this token.
 	}
 	if r.outputTokens == 0 && r.engine != nil {
-		r.prefill = min(s.now.Sub(max(r.dispatchedAt, r.engine.stateChangedAt)), r.model.TTFT/2)
+		r.prefill = min(s.now.Sub(max(r.dispatchedAt, r.engine.Since())), r.model.TTFT/2)
 		if m := r.model; ev.Buffered > 0 { // Only a stream shows its first token.
 			m.prefill += (r.prefill - m.prefill) / 8
 			m.promptTokens += (float64(r.PromptTokens) - m.promptTokens) / 8
@@ -268,14 +263,14 @@ func (s *Scheduler) rejectStale(m *model) {
 
 func (m *model) timeoutReason(waited time.Duration) work.Reason {
 	switch {
-	case slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.startComplete && e.desired != Cold }):
+	case slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.Started() && e.Desired() != Cold }):
 		return work.Reasonf(work.CodeUnavailable,
 			"model %s has not been ready in %s, and is still starting: try again later, or see its log",
 			m.Name, waited)
 	case m.failures > 0:
 		return m.brokenReason()
 	case m.Parallel > 0 &&
-		slices.ContainsFunc(m.engines, func(e *engine) bool { return e.state == Awake && len(e.requests) >= m.Parallel }):
+		slices.ContainsFunc(m.engines, func(e *engine) bool { return e.State() == Awake && len(e.requests) >= m.Parallel }):
 		return work.Reasonf(work.CodeQueueFull,
 			"model %s was at its limit of %d concurrent requests for %s: try again later, or raise --parallel or --copies",
 			m.Name, m.Parallel, waited)

@@ -91,7 +91,7 @@ func (w *world) directive(d *datadriven.TestData) error {
 	case "blocked", "granted": // [class=]
 		w.step(ClassBlocked{o["class"], d.Cmd == "blocked"})
 	case "drain": // ID
-		w.step(DrainWorker{WorkerID(id(0))})
+		w.step(DrainWorker{WorkerID(id(0)), because(Reclaimed, "test")})
 	case "unload": // MODEL
 		w.step(UnloadModel{args[0]})
 	case "idle":

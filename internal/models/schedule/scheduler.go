@@ -67,16 +67,17 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 	case WorkerPreempted:
 		if w := s.worker(ev.Worker); w != nil {
 			w.exitDeadline = max(ev.Deadline, 1) // At least 1, since 0 means that it is not preempted.
+			w.exitReason = because(Reclaimed, "its worker, task %d, was preempted or cancelled", w.ID)
 		}
 	case WorkerExited:
 		s.removeWorker(ev.Worker)
 	case DrainWorker:
 		if w := s.worker(ev.Worker); w != nil {
-			s.retireWorker(w)
+			s.retireWorker(w, ev.Reason)
 		}
 	case UnloadModel:
 		if m := s.models[ev.Model]; m != nil {
-			s.unload(m)
+			s.unload(m, because(Operator, "it was unloaded"))
 		}
 	case SleepModel:
 		if m := s.models[ev.Model]; m != nil {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // This file tracks the cold starts of inference engines. A start is running while the engine's desired state is Awake,
@@ -12,11 +13,11 @@ import (
 // that it had run before its last suspension.
 
 func (m *model) hasReadyEngine() bool {
-	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.startComplete && e.desired != Cold })
+	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.Started() && e.Desired() != Cold })
 }
 
 // startProgressing reports whether the engine is starting, and neither suspended nor stalled.
-func (e *engine) startProgressing() bool { return !e.startComplete && e.desired == Awake && !e.stalled }
+func (e *engine) startProgressing() bool { return e.Phase() == phase.Starting && !e.stalled }
 
 func (s *Scheduler) setStalled(ev StartStalled) {
 	if e := s.engine(ev.Worker, ev.EngineName); e != nil {
@@ -30,12 +31,12 @@ func (s *Scheduler) setStalled(ev StartStalled) {
 // lastStartProgress returns the last time of progress among the engine starts that a model's queue depends on: the
 // model's own, and those that hold memory which it needs.
 func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
-	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.startComplete && e.desired == Awake && e.stalled })
+	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return e.Phase() == phase.Starting && e.stalled })
 	for _, w := range s.workers {
 		// Skip the workers that the model does not depend on. A model without engines depends on every worker that can
 		// run it. A model with engines depends only on the workers where one of them is cold or asleep.
 		if !w.canRun(m) ||
-			len(m.engines) > 0 && !slices.ContainsFunc(m.engines, func(e *engine) bool { return e.worker == w && e.state != Awake }) {
+			len(m.engines) > 0 && !slices.ContainsFunc(m.engines, func(e *engine) bool { return e.worker == w && e.State() != Awake }) {
 			continue
 		}
 		if !stalled && slices.ContainsFunc(w.engines, (*engine).startProgressing) {
@@ -56,7 +57,7 @@ func (s *Scheduler) mayAbandon(e *engine) bool {
 		return true
 	}
 	// A running start uses up the rest of its allowance at this time. If that is still ahead, a timer is set for it.
-	return e.stalled && e.desired == Awake && s.dueOrSetTimer(e.stateChangedAt.Add(allowed-e.startElapsed))
+	return e.stalled && e.Desired() == Awake && s.dueOrSetTimer(e.Since().Add(allowed-e.startElapsed))
 }
 
 // startsWillFree reports whether a plan can get the GPU memory that it lacks by waiting for other engines to finish
@@ -65,22 +66,19 @@ func (s *Scheduler) mayAbandon(e *engine) bool {
 func (s *Scheduler) startsWillFree(gpu *device, p *plan, shortfallMiB int64, victims []victim) bool {
 	// Subtract what the victims that have completed their start can free.
 	for _, v := range victims {
-		if v.startComplete {
+		if v.Started() {
 			shortfallMiB -= v.freesMiB
 		}
 	}
 	for _, e := range gpu.engines {
 		spent, expected := e.startProgress(s.now) // Both are 0 unless e is starting.
 		endsSoon := !e.stalled && spent < 2*expected
-		if e != p.engine && e.desired != Cold && e.neededAwake() && endsSoon {
-			shortfallMiB -= e.targetMiB() - e.asleepMiB // It can free this much by sleeping once it has started.
+		if e != p.engine && e.Desired() != Cold && e.neededAwake() && endsSoon {
+			shortfallMiB -= e.gpu.TargetMiB() - e.asleepMiB // It can free this much by sleeping once it has started.
 		}
 	}
 	return shortfallMiB <= 0
 }
-
-// slowStartTime is how long a start runs before other starts may interrupt it.
-const slowStartTime = 90 * time.Second
 
 // StartProgress returns how long an engine on a worker has been starting, and how long a start is expected
 // to take. Both are 0 unless it is starting.
@@ -92,12 +90,12 @@ func (s *Scheduler) StartProgress(now work.Time, id WorkerID, name string) (spen
 }
 
 func (e *engine) startProgress(now work.Time) (spent, expected time.Duration) {
-	if e.startComplete || e.desired == Cold {
+	if e.Started() || e.Desired() == Cold {
 		return 0, 0
 	}
 	spent = e.startElapsed
-	if e.desired == Awake {
-		spent += now.Sub(e.stateChangedAt)
+	if e.Desired() == Awake {
+		spent += now.Sub(e.Since())
 	}
 	return spent, e.model.timesOn(e.worker).Start
 }

@@ -10,29 +10,19 @@ import (
 )
 
 // When busy models do not fit in GPU memory together, they are swapped: each is awake for a time slice. A switch is one
-// engine's sleep plus the next one's wake. In this file, a slice is always a time slice, never a part of a GPU. The
-// first two constants are those of Aegaeon (SOSP '25).
+// engine's sleep plus the next one's wake. In this file, a slice is always a time slice, never a part of a GPU.
 //
 // An awake engine has its weights on the GPU, and an asleep one in host memory. A paused engine is asleep with requests
 // in flight. A victim is an engine that must give up its GPU memory for a waiting model.
-const (
-	usualSliceSeconds = 4.0  // normal upper bound on the slowest model's slice
-	minAlpha          = 0.5  // lower bound on alpha; see exclusiveTimeSlice
-	maxSliceSeconds   = 30.0 // the bound used when usual slices would miss the inter-token SLO
-
-	shortSlice        = 500 * time.Millisecond // used when other engines keep the GPU busy during a switch
-	prefillTimeSlice  = time.Second            // An engine gets this long for first tokens, however cheap a switch is.
-	amortizedSwitches = 20                     // After this many switch times awake, an engine may be paused early.
-)
 
 // timeSliceEnd is the earliest time at which a busy engine may be displaced by a model that waits for its memory. The
-// time slice begins when the engine wakes (e.stateChangedAt).
+// time slice begins when the engine wakes (e.Since()).
 func (e *engine) timeSliceEnd(now work.Time, waiting waitingModel, switchTime time.Duration) work.Time {
 	slice := max(shortSlice, 3*(switchTime-time.Second)) // Slow switches would otherwise saturate the PCIe link.
 	if awake, _ := e.countEngines(); awake <= 1 || !e.CanSleepMidRequest {
 		slice = exclusiveTimeSlice(e, waiting, switchTime)
 	}
-	return e.stateChangedAt.Add(max(slice, e.minTimeSliceForPrefill(now)))
+	return e.Since().Add(max(slice, e.minTimeSliceForPrefill(now)))
 }
 
 // exclusiveTimeSlice is the time slice of an engine whose GPU would sit idle during a switch. It is sized so that each
@@ -50,7 +40,7 @@ func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duratio
 	}
 	// A round consists of the paused models on the engine's GPUs, the engine's own model and the waiting model.
 	for _, x := range e.occupants() {
-		if x.desired == Asleep && !x.idle() && x.model != waiting.model {
+		if x.Desired() == Asleep && !x.idle() && x.model != waiting.model {
 			add(x.model)
 		}
 	}
@@ -83,7 +73,6 @@ func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duratio
 // minTimeSliceForPrefill is the minimum slice that amortizes repeating the prefill of the engine's requests after a
 // pause. Without it, long conversations could spend every slice on prefill and generate nothing.
 func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
-	const tokensPerStep = 100 // About 400 tokens are prefilled per decode step, so prefill takes a quarter of the slice.
 	tokens := 0
 	hasStreams := false
 	hasGenerated := false
@@ -92,7 +81,7 @@ func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
 		emptySlices = max(emptySlices, r.timeSlicesWithoutToken)
 		tokens += r.PromptTokens + r.outputTokens
 		hasStreams = hasStreams || r.stallsAt != 0 // Only a stream has a stallsAt.
-		hasGenerated = hasGenerated || r.lastToken > e.stateChangedAt
+		hasGenerated = hasGenerated || r.lastToken > e.Since()
 	}
 
 	slice := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
@@ -104,7 +93,7 @@ func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
 	slice *= stretch //nolint:durationcheck // stretch is a count.
 
 	if hasStreams && !hasGenerated { // It is still in prefill, so extend the slice to the next report.
-		slice = now.Sub(e.stateChangedAt) + ReportEvery
+		slice = now.Sub(e.Since()) + ReportEvery
 	}
 	return min(slice, stretch*maxSliceSeconds*time.Second) //nolint:durationcheck // as above
 }
@@ -114,15 +103,6 @@ func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
 func (m *model) requiredAwakeFraction() float64 {
 	return float64(cmp.Or(m.tokenTime, defaultTokenTime)) / float64(m.ITL)
 }
-
-const (
-	// ampleBuffer is how long a pause the gateway's token buffers must cover before an engine is paused early.
-	ampleBuffer = 5 * time.Second
-
-	// latePenalty is how long a waiting model that has missed its SLO yields to requests that can still meet theirs.
-	// After that it goes first, and pauses even streams that are too slow to fill a buffer.
-	latePenalty = 10 * time.Second
-)
 
 // schedulePause sets when a busy engine is paused so that a waiting model can use its memory. delay is the time from
 // the pause until that model is awake. The gateway hides a pause from clients by sending them tokens that it has
@@ -159,7 +139,7 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 	}
 
 	// Find the first pause that does little harm: the switch is cheap or amortized, and the buffers are ample.
-	harmlessPauseAt := e.stateChangedAt.Add(amortizedSwitches * switchTime)
+	harmlessPauseAt := e.Since().Add(amortizedSwitches * switchTime)
 	if !waiting.wantsFirstToken() {
 		// Wait until the victim's streams are as far ahead of their deadlines as the waiting model's are.
 		behind := max(waiting.due-e.deadline(), 0)
@@ -178,9 +158,9 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 // on which an engine runs, and type engine embeds it.
 func (sl slot) countEngines() (awake, paused int) {
 	for _, e := range sl.occupants() {
-		if e.desired == Awake && e.startComplete {
+		if e.Desired() == Awake && e.Started() {
 			awake++
-		} else if e.desired == Asleep && !e.idle() {
+		} else if e.Desired() == Asleep && !e.idle() {
 			paused++
 		}
 	}

@@ -77,7 +77,7 @@ func (s *Scheduler) victimsOn(gpu *device, waiting waitingModel, p *plan, shortf
 	for _, e := range gpu.engines {
 		switch v, ok := s.asVictim(e, waiting, p); {
 		case !ok || p.displaces(e): // It cannot be displaced, or is already a victim for another GPU.
-		case !e.startComplete && (e.neededAwake() || e.replaces != nil):
+		case !e.Started() && (e.neededAwake() || e.replaces != nil):
 			startingEngines = append(startingEngines, v)
 		default:
 			candidates = append(candidates, v)
@@ -144,15 +144,15 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 		}
 	}
 	for _, e := range gpu.engines {
-		if e != p.engine && e.desired == Asleep && !e.neededByWaitingModel && e.idle() && !p.displaces(e) {
-			candidates = append(candidates, victim{engine: e, freesMiB: e.gpuMiB - e.targetMiB(), availableAt: s.now})
+		if e != p.engine && e.Desired() == Asleep && !e.neededByWaitingModel && e.idle() && !p.displaces(e) {
+			candidates = append(candidates, victim{engine: e, freesMiB: e.gpu.MiB() - e.gpu.TargetMiB(), availableAt: s.now})
 		}
 	}
 
 	slices.SortStableFunc(candidates, func(a, b victim) int {
 		return cmp.Or(
 			trueFirst(!a.neededAwake(), !b.neededAwake()), // first those that no request waits for
-			trueFirst(!a.startComplete, !b.startComplete), // then unfinished starts
+			trueFirst(!a.Started(), !b.Started()),         // then unfinished starts
 			cmp.Compare(a.keepPriority(s.now), b.keepPriority(s.now)),
 		)
 	})
@@ -160,17 +160,16 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 	// Mark engines to be stopped, in that order, until the shortfall is covered.
 	for i := range candidates {
 		v := &candidates[i]
-		if v.desired == Asleep {
+		if v.Desired() == Asleep {
 			v.freesMiB = 0 // The shortfall already allows for its sleep.
 		}
-		keptAsleepMiB := v.targetMiB() - v.freesMiB
-		if shortfallMiB > 0 && keptAsleepMiB > 0 && (v.startComplete || s.mayAbandon(v.engine)) {
+		keptAsleepMiB := v.gpu.TargetMiB() - v.freesMiB
+		if shortfallMiB > 0 && keptAsleepMiB > 0 && (v.Started() || s.mayAbandon(v.engine)) {
 			shortfallMiB -= keptAsleepMiB
 			v.freesMiB += keptAsleepMiB
 			v.mustStop = true
-			// The expected delay of a cold start is weighted four times, which favours plans that stop no engine. With
-			// a duty cycle of 0.1 and a start of 90 s, it adds 36 s.
-			v.delayCost += time.Duration(v.model.dutyCycle * float64(v.model.timesOn(v.worker).Start) * 4)
+			// With a duty cycle of 0.1 and a start of 90 s, it adds 36 s.
+			v.delayCost += time.Duration(v.model.DutyCycle() * float64(v.model.timesOn(v.worker).Start) * stopWeight)
 			v.mustDrain = true
 			v.drainAt = max(v.timeSliceEndsAt, 1) // At least 1, since 0 means never.
 			v.awaitsEvent = v.awaitsEvent || !v.idle()
@@ -182,9 +181,6 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 	return slices.DeleteFunc(candidates, func(v victim) bool { return v.freesMiB == 0 })
 }
 
-// stopTime is about how long an engine takes to exit.
-const stopTime = 2 * time.Second
-
 // asVictim computes when and at what cost an awake engine could be displaced for a waiting model. It reports false if
 // it cannot be.
 //
@@ -192,29 +188,29 @@ const stopTime = 2 * time.Second
 // A retired engine takes no new requests, and stops when it has none.
 func (s *Scheduler) asVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
 	// A pinned (always awake) model is displaced only to resume paused requests, which cannot move to another worker.
-	protected := e.model.Pinned && !e.retired && waiting.pausedEngine == nil
-	if e == p.engine || e.desired != Awake || e.neededByWaitingModel || protected {
+	protected := e.model.Pinned && !e.retired() && waiting.pausedEngine == nil
+	if e == p.engine || e.Desired() != Awake || e.neededByWaitingModel || protected {
 		return victim{}, false
 	}
-	if !e.startComplete {
+	if !e.Started() {
 		return s.startingEngineAsVictim(e, waiting, p)
 	}
 
 	// Decide whether it can sleep or must stop, and what that frees and costs.
 	times := e.model.timesOn(e.worker)
-	v := victim{engine: e, freesMiB: e.gpuMiB - e.afterSleepMiB(), availableAt: s.now, evictionTime: times.Sleep}
+	v := victim{engine: e, freesMiB: e.gpu.MiB() - e.afterSleepMiB(), availableAt: s.now, evictionTime: times.Sleep}
 	resumeTime := times.Wake
 	if !e.hasSlept {
 		v.evictionTime = times.FirstSleep
 	}
 	v.mustStop = !e.CanSleep || !e.hostCanHold(s.now)
 	if v.mustStop {
-		v.freesMiB = e.gpuMiB
+		v.freesMiB = e.gpu.MiB()
 		v.evictionTime = min(stopTime, times.Start/10)
 		resumeTime = times.Start
 	}
 	// The chance that the model is requested again soon, times the delay that it then suffers.
-	v.delayCost = time.Duration(e.model.dutyCycle * float64(v.evictionTime+resumeTime))
+	v.delayCost = time.Duration(e.model.DutyCycle() * float64(v.evictionTime+resumeTime))
 
 	// Decide whether its requests must finish first, and when its time slice ends.
 	v.mustDrain = v.mustStop || !e.CanSleepMidRequest ||
@@ -231,11 +227,11 @@ func (s *Scheduler) asVictim(e *engine, waiting waitingModel, p *plan) (victim, 
 	}
 
 	// An idle engine is available now. Any other must first complete its change of state, drain, or be paused.
-	if e.idle() && e.inDesiredState() {
+	if e.idle() && e.Settled() {
 		return v, true
 	}
 	v.delayCost += typicalRequestTime + resumeTime
-	v.awaitsEvent = !e.inDesiredState()
+	v.awaitsEvent = !e.Settled()
 	if v.awaitsEvent {
 		v.availableAt = max(v.timeSliceEndsAt, s.now).Add(times.Wake)
 		return v, true
@@ -253,12 +249,12 @@ func (s *Scheduler) asVictim(e *engine, waiting waitingModel, p *plan) (victim, 
 // can do that, and continues later. Otherwise it is abandoned.
 func (s *Scheduler) startingEngineAsVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
 	w := e.worker
-	v := victim{engine: e, freesMiB: e.gpuMiB - e.suspendedStartMiB, availableAt: s.now, delayCost: typicalRequestTime}
+	v := victim{engine: e, freesMiB: e.gpu.MiB() - e.suspendedStartMiB, availableAt: s.now, delayCost: typicalRequestTime}
 	// A suspended start keeps the GPU memory that it has allocated. If that cannot be measured, it must stop instead.
 	memoryUnmeasured := !w.Fake && !w.reportsGPUMemory && w.UsableGPUMiB > 0
 	v.mustStop = !w.CanSuspendStart || e.model.RunByDaemon || memoryUnmeasured
 	if v.mustStop {
-		v.freesMiB = e.gpuMiB
+		v.freesMiB = e.gpu.MiB()
 	}
 
 	if !e.neededAwake() { // No request waits for this start, so it can be displaced now.
@@ -268,7 +264,7 @@ func (s *Scheduler) startingEngineAsVictim(e *engine, waiting waitingModel, p *p
 		// Let the start finish, unless it is stalled and overdue.
 		v.awaitsEvent = !s.mayAbandon(e)
 		if v.awaitsEvent {
-			v.availableAt = max(e.stateChangedAt.Add(e.model.timesOn(w).Start), s.now.Add(typicalRequestTime))
+			v.availableAt = max(e.Since().Add(e.model.timesOn(w).Start), s.now.Add(typicalRequestTime))
 		}
 		return v, true
 	}
@@ -278,16 +274,16 @@ func (s *Scheduler) startingEngineAsVictim(e *engine, waiting waitingModel, p *p
 	if waiting.pausedEngine != nil { // These requests were probably paused for this start.
 		slice = waiting.model.TTFT / 2
 	}
-	if !p.engine.startComplete { // Two starts gain nothing by alternating, unless this one is unusually slow.
+	if !p.engine.Started() { // Two starts gain nothing by alternating, unless this one is unusually slow.
 		slice = min(3*p.duration, slowStartTime)
 	}
-	v.availableAt = max(s.now, e.stateChangedAt.Add(slice))
+	v.availableAt = max(s.now, e.Since().Add(slice))
 	return v, true
 }
 
 // hostCanHold reports whether host memory can be found for an engine to sleep.
 func (e *engine) hostCanHold(now work.Time) bool {
-	extra := e.sleepHostMiB() - e.hostMiB
+	extra := e.sleepHostMiB() - e.host.MiB()
 	if extra == 0 {
 		return true
 	}
@@ -302,22 +298,22 @@ func (e *engine) cheaperToStop(now work.Time) func(*engine) bool {
 
 // displaceEngine puts a victim to sleep or stops it. If that must wait for host memory or for another engine's wake, a
 // later cycle retries.
-func (s *Scheduler) displaceEngine(v victim) {
+func (s *Scheduler) displaceEngine(v victim, why Reason) {
 	result := hostMemoryAvailable
-	if v.startComplete && !v.mustStop {
+	if v.Started() && !v.mustStop {
 		if v.transferring(Awake) {
 			return
 		}
-		result = s.obtainHostMemory(v.worker.hostMemory, v.sleepHostMiB()-v.hostMiB, v.engine.cheaperToStop(s.now))
+		result = s.obtainHostMemory(v.engine, v.sleepHostMiB()-v.host.MiB(), v.engine.cheaperToStop(s.now))
 	}
 	switch {
 	case v.mustStop || result == hostMemoryFull && v.idle():
-		if !v.startComplete && v.neededAwake() {
+		if !v.Started() && v.neededAwake() {
 			v.model.abandonedStarts++
 		}
-		s.stop(v.engine)
+		s.stop(v.engine, why)
 	case result == hostMemoryAvailable:
-		s.sleep(v.engine)
+		s.sleep(v.engine, why)
 	case result == hostMemoryFull: // Another victim took the memory.
 		v.draining = true // Once its requests have finished, it can be stopped.
 	}

@@ -30,7 +30,8 @@ type worker struct {
 	surplusSince   work.Time // when the autoscaler chose it for scale-down; 0 if it has not
 	draining       bool      // it is released once its requests have finished
 	released       bool
-	releaseIfEmpty bool // an engine here was unloaded, so the worker is released if that was its last
+	exitReason     Reason // why it was last chosen to leave
+	releaseIfEmpty bool   // an engine here was unloaded, so the worker is released if that was its last
 
 	prewarmDoneAt work.Time // set to mayPrewarmAt when nothing is left to prewarm; see prewarmsEarly
 }
@@ -129,7 +130,7 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 		return
 	}
 	for _, e := range slices.Clone(w.engines) {
-		s.removeEngine(e)
+		s.removeEngine(e, cmp.Or(w.exitReason, because(Failed, "its worker ended")))
 	}
 	w.released = true
 	s.workers = without(s.workers, w)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -107,8 +108,8 @@ func (r *replica) needsStart() bool {
 // empty desired state means that the server no longer wants the engine.
 func (w *worker) reconcile(r *replica) {
 	want := r.want.State
-	switch starting := r.process != nil && !r.ready; {
-	case r.ChangingTo == schedule.Cold: // Let the stop finish.
+	switch current := phase.Of(r.State, r.ChangingTo, !r.ready); {
+	case current == phase.Stopping: // Let the stop finish.
 		return
 	case r.process == nil:
 		r.ChangingTo = "" // it may have been waiting to take over another engine
@@ -120,16 +121,16 @@ func (w *worker) reconcile(r *replica) {
 	case want == "" || !r.satisfies(r.want):
 		w.stop(r, nil)
 		return
-	case starting && want == schedule.Asleep && r.ChangingTo == schedule.Awake:
+	case current == phase.Starting && want == schedule.Asleep && !r.ready: // A reload cannot be suspended.
 		w.suspendStart(r)
 	case r.ChangingTo != "": // Let the change under way finish.
-	case starting && want == schedule.Awake:
+	case current == phase.Suspended && want == schedule.Awake:
 		w.resumeAndAwaitReady(r)
-	case want == schedule.Awake && r.State == schedule.Asleep:
+	case current == phase.Sleeping && want == schedule.Awake:
 		w.wake(r)
-	case want == schedule.Asleep && r.State == schedule.Awake:
+	case current == phase.Serving && want == schedule.Asleep:
 		w.sleep(r)
-	case r.State == schedule.Awake:
+	case current == phase.Serving:
 		w.syncAdapters(r)
 		w.checkProgress(r)
 	}

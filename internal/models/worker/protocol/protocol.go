@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
@@ -218,3 +219,6 @@ type Status struct {
 	Placement
 	OffloadMiB int64 `json:"offload_mib,omitempty"` // the part of Engine.OffloadMiB that it got
 }
+
+// Phase returns the phase that the status encodes. A reload looks like a start.
+func (s *Status) Phase() phase.Phase { return phase.Of(s.State, s.ChangingTo, s.StartSuspended) }

@@ -45,9 +45,8 @@ func (s *Scheduler) Ledgers() []Ledger {
 	var all []Ledger
 	for _, w := range s.workers {
 		l := Ledger{Worker: w.ID, CapacityMiB: w.UsableGPUMiB, HostCapacityMiB: w.hostMemory.capacityMiB}
-		for e := range w.hostMemory.engines {
-			l.HostReservedMiB += e.hostMiB
-		}
+		free, _ := w.hostMemory.Free(0)
+		l.HostReservedMiB = -free
 		l.DeviceReservedMiB = make([]int64, len(w.devices))
 		for _, e := range w.engines {
 			x := Entry{
@@ -56,9 +55,9 @@ func (s *Scheduler) Ledgers() []Ledger {
 				FirstDevice: e.firstDevice,
 				DeviceCount: e.gpuCount,
 				OffloadMiB:  e.offloadMiB,
-				State:       e.state,
-				Desired:     e.desired,
-				HostMiB:     e.hostMiB,
+				State:       e.State(),
+				Desired:     e.Desired(),
+				HostMiB:     e.host.MiB(),
 				Abilities:   e.Abilities,
 				Times:       e.model.timesOn(w),
 				AwakeMiB:    e.awakeMiB,
@@ -66,9 +65,9 @@ func (s *Scheduler) Ledgers() []Ledger {
 				KVTokens:    e.model.Memory.Tokens(e.kvMiB),
 			}
 			if w.UsableGPUMiB > 0 {
-				x.GPUMiB = e.gpuMiB
+				x.GPUMiB = e.gpu.MiB()
 			}
-			if e.desired == Asleep {
+			if e.Desired() == Asleep {
 				// Plan a wake for an imaginary request, without executing it.
 				p := s.planFor(waitingModel{model: e.model, due: s.now.Add(e.model.TTFT)}, e, false /* isNew */)
 				if p != nil {

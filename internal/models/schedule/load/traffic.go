@@ -1,0 +1,115 @@
+// Package load estimates the models' traffic. The scheduler reports arrivals and ends, and its policies read the
+// estimates, which they cannot change. An update costs time in proportion to the models.
+package load
+
+import (
+	"math"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// The estimator's own parameters. Those of the policies are in the scheduler's tuning.go.
+const (
+	window        = 200  // The means cover this many requests, because their lengths have a long tail.
+	priorRequests = 10   // A model needs this many before its own mean counts as much as its class's.
+	baseDuty      = 0.04 // Even a model without requests so far is likely to get some.
+	maxNoise      = 0.9  // A model's own rate always counts a little.
+)
+
+// Traffic holds one model's statistics.
+type Traffic struct {
+	arrivals              Counter
+	firstUsed             work.Time // start of its current period of use
+	requestsSinceFirstUse int
+	finished              int
+
+	seconds, soloSeconds, tokenSeconds float64 // means for each request; see Finish
+	rate, inFlight, dutyCycle          float64 // for each replica, as of the last Estimate
+}
+
+// Arrive counts a request. first says that it begins a period of use.
+func (t *Traffic) Arrive(now work.Time, first bool) {
+	if first {
+		t.firstUsed, t.requestsSinceFirstUse = now, 0
+	}
+	t.arrivals.Add(now)
+	t.requestsSinceFirstUse++
+}
+
+// Finish counts a request that held KV tokens on an awake engine for some seconds. It would have taken soloSeconds if
+// the engine had not shared its GPUs.
+func (t *Traffic) Finish(seconds, soloSeconds float64, tokens int) {
+	t.finished++
+	weight := 1 / float64(min(t.finished, window))
+	t.seconds += weight * (seconds - t.seconds)
+	t.soloSeconds += weight * (soloSeconds - t.soloSeconds)
+	t.tokenSeconds += weight * (seconds*float64(tokens) - t.tokenSeconds)
+}
+
+// Recent is the decayed number of requests.
+func (t *Traffic) Recent(now work.Time) float64 { return t.arrivals.Recent(now) }
+
+// Rate is a replica's requests per second.
+func (t *Traffic) Rate() float64 { return t.rate }
+
+// RequestSeconds is a request's mean time on an awake engine, or 0 before the first has finished.
+func (t *Traffic) RequestSeconds() float64 { return t.seconds }
+
+// InFlight is a replica's mean number of concurrent requests if it did not share its GPUs.
+func (t *Traffic) InFlight() float64 { return t.inFlight }
+
+// DutyCycle is the share of the time for which a replica must be awake.
+func (t *Traffic) DutyCycle() float64 { return t.dutyCycle }
+
+// PeakTokens estimates the KV cache that a replica's running requests need, once enough have finished. Their number is
+// modelled as Poisson, with its mean from Little's law. Five standard deviations are added, since lengths vary too.
+func (t *Traffic) PeakTokens() (tokens int, known bool) {
+	n := t.rate * t.seconds
+	return int((n + 5*math.Sqrt(n)) * t.tokenSeconds / t.seconds), t.finished >= priorRequests && t.seconds > 0
+}
+
+// Replicated is a model's traffic, and the number of replicas that share it.
+type Replicated struct {
+	*Traffic
+	Replicas int
+}
+
+// Estimate updates the models of one class. typical is the request time to assume at first. Each model's rate is shrunk
+// towards the mean to the extent that the differences look like Poisson noise, so that noise does not move engines.
+// It returns how far the rates differ beyond chance, from 0 to 1.
+func Estimate(now work.Time, all []Replicated, typical time.Duration) (skew float64) {
+	var meanCount, meanSquaredCount, meanRate, classSeconds, modelsServed float64
+	n := float64(len(all))
+	for _, t := range all {
+		recent, inUse := t.Recent(now), now.Sub(t.firstUsed)+time.Minute
+		// At a steady rate, the decayed count approaches rate * HalfLife / ln 2. covered is the share of that which it
+		// can have reached since the model's first use. Note that -Expm1(-x) is 1 - exp(-x).
+		covered := -math.Expm1(-math.Ln2 * float64(inUse) / float64(HalfLife))
+		t.rate = recent * math.Ln2 / HalfLife.Seconds() / covered
+		if longTermRate := float64(t.requestsSinceFirstUse) / inUse.Seconds(); recent > 0 {
+			// Move towards the more precise long-term rate if the two differ only by chance.
+			zSquared := (longTermRate/t.rate - 1) * (longTermRate/t.rate - 1) * recent
+			t.rate += (longTermRate - t.rate) / (1 + zSquared/10)
+		}
+		meanCount += recent / n
+		meanSquaredCount += recent * recent / n
+		meanRate += t.rate / n
+		classSeconds += t.soloSeconds
+		modelsServed += float64(min(t.finished, 1))
+	}
+	classSeconds = (classSeconds + typical.Seconds()) / (modelsServed + 1)
+
+	noise := 0.0 // the share of the variance between the models' counts that chance explains
+	if n >= 4 {  // A decayed Poisson count has 0.5 to 1 times its mean as variance.
+		noise = min(0.7*meanCount/max(meanSquaredCount-meanCount*meanCount, 1e-9), maxNoise)
+	}
+	for _, t := range all {
+		t.rate = (t.rate + noise*(meanRate-t.rate)) / float64(t.Replicas)
+		t.inFlight = t.rate * (t.soloSeconds + (classSeconds-t.soloSeconds)*priorRequests/float64(priorRequests+t.finished))
+		// With Poisson arrivals, an engine has requests for 1 - exp(-inFlight) of the time. Here each request counts as
+		// 1.5 times its length plus half a second.
+		t.dutyCycle = baseDuty - math.Expm1(-1.5*t.inFlight-t.rate/2)
+	}
+	return 1 - noise/maxNoise
+}

@@ -1,0 +1,185 @@
+package schedule
+
+import (
+	"cmp"
+
+	"github.com/gpupool/gpupool/internal/models/phase"
+)
+
+// observe applies a worker's report on one engine.
+func (s *Scheduler) observe(ev EngineObserved) {
+	w := s.worker(ev.Worker)
+	if w == nil {
+		return
+	}
+	w.advanceBusySeconds(s.now)
+	e := w.engineOf(ev.EngineName)
+	switch {
+	case e == nil:
+		s.adopt(w, ev)
+	case ev.Failure != "":
+		s.fail(e, ev)
+	case ev.State == Cold && e.Desired() == Awake: // The worker restarts it, because its command changed.
+		e.hasSlept = false
+		s.transition(e, phase.Starting, because(Changed, "its worker restarted it"))
+	case ev.State == Cold: // It was told to stop, or to sleep and could not.
+		s.stop(e, e.reason)
+		s.removeEngine(e, e.reason)
+	case ev.State == e.Desired():
+		if e.State() != e.Desired() {
+			s.completeChange(e, ev)
+		}
+		e.applyMeasurements(ev)
+	}
+}
+
+// completeChange records that an engine has reached its desired state, and how long that took.
+func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
+	m, started := e.model, !e.Started() && !ev.Suspended
+	if started || e.Phase() == phase.Reloading {
+		e.coldStart = e.neededAwake()
+		m.lastUsed = s.now
+		e.worker.startProgressAt = s.now
+		e.stalled = false
+		e.readyAt = s.now
+		e.offloadMiB = ev.OffloadMiB
+	}
+
+	// Learn how long this kind of change takes.
+	switch {
+	case ev.Suspended || e.retired(): // Its duration does not predict future changes.
+	case started && ev.State == Awake:
+		updateAverage(&m.times.Start, e.startElapsed+ev.Took)
+		updateAverage(&m.class.meanStartDuration, e.startElapsed+ev.Took)
+	case e.Phase() == phase.Reloading:
+		updateAverage(&m.times.Reload, ev.Took)
+	case ev.State == Awake:
+		updateAverage(&m.times.Wake, ev.Took)
+	case e.hasSlept:
+		updateAverage(&m.times.Sleep, ev.Took)
+	default:
+		updateAverage(&m.times.FirstSleep, ev.Took)
+	}
+
+	s.transition(e, phase.Of(ev.State, "", ev.Suspended), e.reason)
+	if ev.Suspended {
+		return
+	}
+
+	e.hasSlept = e.hasSlept || ev.State == Asleep
+	e.Abilities = ev.Abilities
+	if e.worker.Fake {
+		e.CanSleep, e.CanSleepMidRequest = true, true
+	}
+	if ev.State == Awake && !e.retired() { // The model works, so reset its failure and out-of-memory retry state.
+		m.failures = 0
+		m.abandonedStarts = 0
+		m.oomRetries = 0
+		m.startWithOthersAsleep = false
+		m.startWithOthersStopped = false
+		delete(e.worker.backoff, m.Name)
+	}
+	if old := e.replaces; old != nil {
+		if old.model == m { // Keep it if it has since reloaded another model's weights.
+			old.retire(e.reason)
+		}
+		e.replaces = nil
+	}
+}
+
+// applyMeasurements updates an engine's accounted memory, and its model's estimates, from a worker's report. The engine
+// must be in its desired state.
+func (e *engine) applyMeasurements(ev EngineObserved) {
+	w, learned := e.worker, &e.model.learned
+	if e.retired() {
+		learned = new(e.model.learned) // Update a throwaway copy: the model's command may have changed.
+	}
+	if w.UsableGPUMiB == 0 {
+		ev.GPUMiB = 0
+	}
+	w.reportsGPUMemory = w.reportsGPUMemory || ev.GPUMiB > 0
+
+	// Update the GPU memory.
+	gpuMiB, hostMiB := e.gpu.MiB(), e.host.MiB()
+	switch {
+	case !e.Started(): // Its start is suspended.
+		e.book(ev.GPUMiB, hostMiB)
+		e.suspendedStartMiB = ev.GPUMiB
+		return
+	case e.State() == Asleep && ev.GPUMiB > 0:
+		e.asleepMiB, learned.asleepGPUMiB = ev.GPUMiB, ev.GPUMiB
+	case e.State() == Asleep && w.reportsGPUMemory: // A CUDA checkpoint frees all its GPU memory.
+		e.asleepMiB = 0
+	case ev.GPUMiB > 0:
+		e.awakeMiB = ev.GPUMiB + learned.marginMiB
+		if !e.model.Memory.EngineSizesKVCache(e.kvMiB) { // Otherwise it has filled its budget with a KV cache of unknown size.
+			learned.measuredMiB = max(ev.GPUMiB-e.kvMiB, 1)
+		}
+		// A margin that has grown since the wake was planned is reserved from the next wake on.
+		gpuMiB = max(ev.GPUMiB, min(gpuMiB, e.awakeMiB))
+	}
+	if e.State() == Asleep {
+		gpuMiB = e.asleepMiB
+	}
+
+	// Update the host memory.
+	switch {
+	case ev.HostMiB == 0: // Not measured.
+	case e.State() == Asleep:
+		hostMiB, learned.asleepHostMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
+	case e.hasSlept: // Its page-locked host buffers stay reserved for the next sleep.
+		hostMiB = max(hostMiB, ev.HostMiB)
+	default:
+		hostMiB, learned.processMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
+	}
+	e.book(gpuMiB, hostMiB)
+}
+
+// adopt registers an engine that was started before the server restarted.
+func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
+	m, desired := s.models[ModelOf(ev.EngineName)], cmp.Or(ev.ChangingTo, ev.State)
+	if desired == Cold && ev.State == Cold {
+		return
+	}
+
+	unwanted := m == nil || !w.canRun(m)
+	if m == nil { // It holds memory until it has stopped.
+		m = &model{Model: Model{Name: ev.EngineName}, class: w.class}
+	}
+	e := &engine{
+		model:      m,
+		name:       ev.EngineName,
+		slot:       w.allGPUs(),
+		reason:     because(Adopted, "it outlived the last server"),
+		offloadMiB: ev.OffloadMiB,
+	}
+	if unwanted {
+		e.retire(because(Removed, "no model uses its worker"))
+	}
+	for _, gpus := range w.slots(m.class) {
+		if gpus.firstDevice == ev.FirstDevice && !unwanted {
+			e.slot = gpus
+		}
+	}
+	e.setKVCacheSize(ev.KVMiB)
+	e.kvMiB = ev.KVMiB // Keep the reported size even where setKVCacheSize chose the default or did nothing.
+	m.usedUntil = max(m.usedUntil, s.now.Add(s.cfg.WorkerIdleTimeout))
+	e.register()
+
+	// Account for the state that the engine is in, and then for the one that it is changing to.
+	if ev.State != Cold {
+		ev.Took = 0 // This keeps the change out of the average durations.
+		s.completeChange(e, ev)
+		e.applyMeasurements(ev)
+	}
+	if desired != Cold && desired != ev.State {
+		s.transition(e, e.Toward(desired), e.reason)
+	}
+	becomingAwake := desired == Awake && e.State() != Awake
+	if becomingAwake || e.State() == Awake && e.gpu.MiB() == 0 {
+		e.book(e.awakeFootprint(), e.host.MiB())
+	}
+	if desired == Cold {
+		s.command(e, phase.Stopping, e.reason, "")
+	}
+}

@@ -1,0 +1,146 @@
+package schedule
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/models/phase"
+)
+
+// This file is the only way from the policies to an engine's phase and to the ledgers.
+
+// transition moves an engine to a phase.
+func (s *Scheduler) transition(e *engine, to phase.Phase, why Reason) {
+	e.Enter(s.now, to)
+	e.reason = why
+	e.book(e.gpu.MiB(), e.host.MiB())
+	s.emit(Transition{e.worker.ID, e.name, to, why})
+}
+
+// book sets the memory that an engine holds. Its phase decides how much of that it will keep.
+func (e *engine) book(gpuMiB, hostMiB int64) {
+	e.gpu.Set(gpuMiB, gpuMiB)
+	e.host.Set(hostMiB, hostMiB)
+	if e.Desired() == Cold {
+		e.gpu.Set(gpuMiB, 0)
+		e.host.Set(hostMiB, 0)
+	} else if e.Desired() == Asleep && !e.Settled() {
+		e.gpu.Set(gpuMiB, e.afterSleepMiB())
+	}
+}
+
+// retire makes an engine finish its requests and then stop. The first reason counts.
+func (e *engine) retire(why Reason) { e.retirement = cmp.Or(e.retirement, why) }
+
+// register adds a new engine to its GPUs, its worker and its model, so that its memory is accounted for.
+func (e *engine) register() {
+	e.name = cmp.Or(e.name, e.worker.unusedEngineName(e.model))
+	e.book(0, e.startHostMiB())
+	e.host.Join(&e.worker.hostMemory.Ledger)
+	e.host.Join(&e.worker.hostMemory.machine.Ledger)
+	for _, d := range e.devices() {
+		e.gpu.Join(&d.Ledger)
+		d.engines = append(d.engines, e)
+	}
+	e.worker.engines = append(e.worker.engines, e)
+	e.model.engines = append(e.model.engines, e)
+}
+
+// removeEngine forgets an engine that has no process. The caller of Step reports what becomes of its
+// requests.
+func (s *Scheduler) removeEngine(e *engine, why Reason) {
+	w := e.worker
+	w.engines, e.model.engines = without(w.engines, e), without(e.model.engines, e)
+	for _, d := range e.devices() {
+		d.engines = without(d.engines, e)
+	}
+	for _, r := range e.requests {
+		r.engine = nil
+	}
+	w.inFlight -= len(e.requests)
+	e.requests = nil
+	if e.Desired() == Cold { // It was stopping for a reason of its own.
+		why = e.reason
+	}
+	s.transition(e, phase.Stopped, why)
+	e.book(0, 0)
+}
+
+// command tells the worker to begin a phase of an engine. reloadFrom names the engine whose process it takes over by
+// reloading weights, or is empty.
+func (s *Scheduler) command(e *engine, to phase.Phase, why Reason, reloadFrom string) {
+	e.worker.advanceBusySeconds(s.now)
+	s.transition(e, to, why)
+	e.draining = false
+	e.admissionLimit = 0
+	s.dueOrSetTimer(e.changeDeadline()) // Only sets the timer, in case the worker does not report in time.
+	s.emit(SetEngineState{
+		Worker:      e.worker.ID,
+		EngineName:  e.name,
+		State:       e.Desired(),
+		Busy:        !e.idle(),
+		ReloadFrom:  reloadFrom,
+		FirstDevice: e.firstDevice,
+		DeviceCount: e.gpuCount,
+		GPUMiB:      e.awakeMiB,
+		KVMiB:       e.kvMiB,
+		OffloadMiB:  e.offloadMiB,
+	})
+}
+
+// wake starts, resumes or wakes an engine. The memory must be free.
+// If m is another model of its family, the engine loads that model's weights.
+func (s *Scheduler) wake(e *engine, m *model, why Reason) {
+	to, reloadFrom := e.Toward(Awake), ""
+	if e.Phase() == phase.Suspended {
+		e.lastSuspension = max(s.now.Sub(e.Since()), time.Second)
+	}
+	if e.model != m {
+		to, reloadFrom = phase.Reloading, e.name
+		s.transition(e, phase.Stopped, because(GPUMemory, "its idle engine loads other weights").inFavourOf(m))
+		e.model.engines, m.engines = without(e.model.engines, e), append(m.engines, e)
+		e.model, e.replaces, e.successor = m, nil, nil
+		e.name = e.worker.unusedEngineName(m)
+	}
+	e.book(max(e.gpu.MiB(), e.awakeFootprint()), e.host.MiB())
+	m.reservedSlot, m.prefetchedOn = slot{}, nil
+	s.command(e, to, why, reloadFrom)
+}
+
+// sleep takes an engine off the GPU, or suspends its start. The host memory must be free.
+func (s *Scheduler) sleep(e *engine, why Reason) {
+	if e.Started() {
+		e.book(e.gpu.MiB(), e.sleepHostMiB())
+		for _, r := range e.requests {
+			r.timeSlicesWithoutToken++
+			if r.lastToken > e.Since() { // It got a token since the engine woke.
+				r.timeSlicesWithoutToken = 0
+			}
+		}
+	} else {
+		e.startElapsed += s.now.Sub(e.Since())
+		if e.startProgressing() {
+			e.worker.startProgressAt = s.now
+		}
+	}
+	s.command(e, e.Toward(Asleep), why, "")
+}
+
+func (s *Scheduler) stop(e *engine, why Reason) {
+	if e.Desired() != Cold {
+		s.command(e, phase.Stopping, why, "")
+	}
+}
+
+// stopRetired stops retired engines that have finished their requests. It also stops the starts on a worker that is
+// leaving, which would never serve, and whose memory its paused requests may need.
+func (s *Scheduler) stopRetired() {
+	for _, w := range s.workers {
+		for _, e := range w.engines {
+			startsOnLeavingWorker := !e.Started() && !w.schedulable() && !w.released
+			if (e.retired() || startsOnLeavingWorker) && e.idle() {
+				s.stop(e, cmp.Or(e.retirement, w.exitReason))
+			}
+		}
+	}
+}

@@ -1,0 +1,112 @@
+package schedule
+
+import "time"
+
+// The policies' thresholds, weights and timeouts. DESIGN.md says on which runs they were chosen.
+
+// Defaults and first guesses.
+const (
+	defaultTTFT        = 10 * time.Second // This and the next are the SLOs of Aegaeon (SOSP '25).
+	defaultITL         = 100 * time.Millisecond
+	defaultTokenTime   = 20 * time.Millisecond // A mid-sized model decodes at about this pace.
+	typicalRequestTime = 3 * time.Second       // A chat answer takes about this long, and so does the wait for a busy engine.
+	stopTime           = 2 * time.Second       // An engine exits in about this time.
+	fakeSwitchTime     = 20 * time.Millisecond // On fake GPUs a pause is only a signal.
+
+	// DefaultStartTimeout is how long a worker gives an engine to start, which may include a download.
+	DefaultStartTimeout = 30 * time.Minute
+	// ReportEvery is how often the gateway reports a stream's progress and buffer: once a token at the default SLO.
+	ReportEvery = 100 * time.Millisecond
+)
+
+// Admission and routing.
+const (
+	smallBatch           = 8               // An engine may always queue this many, so that it does not idle between two reports.
+	batchShrinkDivisor   = 16              // A batch that is too slow loses this part at each report; larger steps would overshoot.
+	fullCacheUsage       = 0.8             // Above this, an engine's own queue is due to its KV cache rather than to prefill.
+	measurableCacheUsage = 0.25            // Below this, rounding to blocks distorts the bytes per token.
+	minQueueToShed       = 8               // A shorter queue arises by chance.
+	burstPatience        = 3               // A burst gets this many TTFT limits to pass before it counts as overload.
+	defaultOutputTokens  = 512             // Most chat answers are shorter.
+	maxOutputTokens      = 4096            // Agents set max_tokens far above what they generate.
+	affinityMargin       = 0.3             // A conversation moves only for this share of a KV cache, since it must be prefilled again.
+	maxConversations     = 16 << 10        // This is far more than a model's prefix caches hold.
+	followUpWindow       = 2 * time.Minute // A conversation that pauses for longer has probably ended.
+)
+
+// Plans and time slices.
+const (
+	interferenceCost  = 5   // Interference lasts, so each unit counts as this many starts.
+	stopWeight        = 4   // A victim's cold start also delays its neighbours, so it counts this many times.
+	usualSliceSeconds = 4.0 // This and the next are Aegaeon's.
+	minAlpha          = 0.5
+	maxSliceSeconds   = 30.0                   // No buffer hides a longer pause.
+	shortSlice        = 500 * time.Millisecond // It suffices when other engines keep the GPU busy during a switch.
+	prefillTimeSlice  = time.Second            // An engine gets this long for first tokens, however cheap a switch is.
+	amortizedSwitches = 20                     // After this many switch times awake, a pause costs only 5 %.
+	tokensPerStep     = 100                    // About 400 tokens are prefilled per decode step, so prefill takes a quarter of the slice.
+	ampleBuffer       = 5 * time.Second        // Buffers of this length hide a typical request of another model, and both switches.
+	latePenalty       = 10 * time.Second       // A late demand yields this long to those that can still meet their SLOs, but no longer.
+	slowStartTime     = 90 * time.Second       // Most starts end sooner, so only a slower one is interrupted by another start.
+)
+
+// Placement: the weights of engine.interference, and when it matters.
+const (
+	computeWeight     = 0.4 // Sharing compute slows streams, but they have room within the SLO.
+	memoryWeight      = 2   // Two engines that just fill a GPU must sleep for any third.
+	exclusiveWeight   = 4   // Two that do not fit together pause each other.
+	awakeWeight       = 0.3 // Memory matters little if all engines on the GPU can be awake together.
+	coldWeight        = 10  // Stopping one engine to wake another costs a start.
+	widthWeight       = 2   // A multi-GPU engine waits for its slowest GPU.
+	concurrencyWeight = 3   // A pause of an engine that is always busy stalls each of its streams.
+
+	tolerableInterference  = 0.5                        // Below this score a move would not pay for its start.
+	nearlyBestInterference = tolerableInterference / 12 // Smaller differences are noise.
+	bestSlotPatience       = 3                          // A model waits this many starts for a good slot, since moving later costs more.
+	alwaysBusyInFlight     = 1.5                        // With this many requests in flight on average, an engine hardly ever has none.
+	busyDutyCycle          = 0.4                        // Above this, an engine should stay awake instead of being swapped.
+)
+
+// Caches, background starts and replacements.
+const (
+	spareRequests       = 4                // Even a quiet model gets cache for a burst of this many.
+	hostCacheFactor     = 3                // The host cache also holds conversations between their turns.
+	cacheDecayPerMille  = 997              // At one step a round, the demand for KV cache halves in 40 minutes of lighter use.
+	backgroundInterval  = 10 * time.Second // A round looks at every model and slot, and a start takes several times as long.
+	sleepMemoryDivisor  = 3                // Sleeping engines may together keep this part of a GPU, which leaves room for two to be awake.
+	minPopularRequests  = 3                // With fewer recent requests, reloading another model's engine is good enough.
+	mostlyAwake         = 0.5              // An engine with a higher duty cycle cannot sleep through another's start.
+	likelyRequests      = 0.3              // Nor can one that expects this many requests during it.
+	maxSuspendedStarts  = 4                // A successor that takes this many starts only holds memory.
+	roundsBeforeRestart = 3                // The pool gets this many rounds to grant a worker for a successor.
+	restartMissRate     = 0.04             // Above this, restarting an engine does less harm than keeping it.
+)
+
+// Workers.
+const (
+	loadWindow       = 30 * time.Second // A shorter burst ends before a new worker could serve.
+	maxUtilisation   = 0.9              // Above this share of busy workers, more are requested.
+	minUtilisation   = 0.6              // Below this share, some are released. The gap prevents flapping.
+	scaleUpSlack     = 0.2              // One slot that is always busy is not a reason for a second.
+	scaleDownSlack   = 0.5              // A load that decays would otherwise keep a slot for ever.
+	maxMissRate      = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
+	failingMissRate  = 0.1              // Only this many misses justify restarting another class's engines.
+	contentionMemory = time.Hour        // Finding out again that engines interfere costs SLO misses and moves.
+	maxIdleTimeouts  = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
+	releaseLeadTime  = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
+	blockedGrace     = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
+	grantTimeout     = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
+	minServeTime     = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
+	firstStartGrace  = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
+)
+
+// Failures.
+const (
+	firstBackoff   = 5 * time.Second // It lets the driver free the memory, and doubles with each failure.
+	maxBackoff     = 5 * time.Minute // A repaired host is used again within this time.
+	maxFailures    = 3               // After this many in a row, a refusal serves clients better than a wait.
+	maxLostEngines = 3               // A request with which this many engines died is the likely cause.
+	maxOOMRetries  = 6               // This lets each remedy be tried.
+	marginStepMiB  = 1024            // Activation peaks and errors of the estimate are of this order.
+	changeTimeout  = 3 * time.Minute // Workers give up a sleep, a wake or a stop sooner, and report why.
+)
