@@ -30,7 +30,6 @@ type ClusterConfig struct {
 
 const (
 	gpusPerHost = 8
-	maxHostGPUs = 64
 	h100MiB     = 81559 // an H100 80GB, as NVML reports it
 	switchMiB   = 17285 // mean size of the weights of the models whose switch time the Aegaeon paper (SOSP '25) gives
 )
@@ -77,9 +76,12 @@ type cluster struct {
 	sched       scheduler
 	workers     map[schedule.WorkerID]*simWorker
 	engines     []*simEngine
-	provider    workerProvider // nil if the workers are fixed
+	pool        *pool // nil if the workers are fixed
 	inbox       []schedule.Event
 	nextTimeout int // index of the oldest request that has not reached its timeout
+
+	// startFault returns the error with which an engine's start fails, and after what share of its time. It may be nil.
+	startFault func(schedule.SetEngineState) (failure string, share float64)
 
 	overcommits int // moments at which a GPU or a host would have been out of memory
 	peakHostMiB int64
@@ -88,18 +90,10 @@ type cluster struct {
 	historyTokens, recomputedTokens int                 // tokens of conversation history: total, and recomputed
 }
 
-// workerProvider is the pool from which the model scheduler gets its workers.
-type workerProvider interface {
-	next() work.Time // the time of its next action; 0 = none
-	advanceTo(now work.Time)
-	setDemand(schedule.SetDesiredWorkers)
-	release(schedule.WorkerID)
-}
-
 // Gpupool serves traffic with gpupool's scheduler, on at most the given number of GPUs.
 func Gpupool(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 	if !c.Warm {
-		return newQuotaCluster(t, gpus, c, o, schedule.New(schedule.Config{})).run()
+		return newPool(t, gpus, c, o).run()
 	}
 	// The huge idle timeout keeps workers from being released.
 	cl := newCluster(t, c, o, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60}))
@@ -146,7 +140,7 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 			all = append(all, model)
 		}
 	}
-	// Queued, not sent: pinned models request workers at once, and provider is not set yet.
+	// Queued, not sent: pinned models request workers at once, and pool is not set yet.
 	cl.inbox = append(cl.inbox, schedule.ModelsChanged{All: all})
 	return cl
 }
@@ -243,17 +237,17 @@ func (cl *cluster) arrivalEvent(req *request) schedule.RequestArrived {
 	}
 }
 
-// run simulates the traffic to its end. Each iteration handles whichever is due first: an action of the worker
-// provider, a new request, an engine's event or the scheduler's timer. Ties go in that order. A time of 0 means never.
+// run simulates the traffic to its end. Each iteration handles whichever is due first: an action of the
+// pool, a new request, an engine's event or the scheduler's timer. Ties go in that order. A time of 0 means never.
 func (cl *cluster) run() Score {
 	cl.flush()
 	for {
 		nextArrival := cl.nextArrival()
 		at := earliest(earliest(cl.events.next(), cl.sched.Next()), nextArrival)
-		if cl.provider != nil {
-			if t := cl.provider.next(); t != 0 && t <= at {
+		if cl.pool != nil {
+			if t := cl.pool.next(); t != 0 && t <= at && cl.unfinished > 0 {
 				cl.now = max(cl.now, t)
-				cl.provider.advanceTo(cl.now)
+				cl.pool.step()
 				continue
 			}
 		}
@@ -307,13 +301,9 @@ func (cl *cluster) flush() {
 				cl.setBuffering(cl.requests[c.Request], c.Enabled)
 			case schedule.RejectRequest:
 				cl.finish(cl.requests[c.Request], false)
-			case schedule.SetDesiredWorkers:
-				if cl.provider != nil {
-					cl.provider.setDemand(c)
-				}
 			case schedule.ReleaseWorker:
-				if cl.provider != nil {
-					cl.provider.release(c.Worker)
+				if cl.pool != nil {
+					cl.pool.release(c.Worker)
 				}
 			}
 		}

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -97,7 +98,15 @@ type Endpoint struct {
 	tickets          map[schedule.RequestID]*Ticket
 	cachedMachineMiB map[string]int64 // by host name, the last reliable figure of host memory for engines
 	switches         uint64           // number of engine starts and wakes
-	provisioning
+	control          *control.Controller
+	began            time.Time // see now
+
+	// By the name of a class.
+	classes         map[string]*Model   // one representative model
+	fallbackClasses map[string][]string // other classes whose workers can run its models
+	hasLegacyWorker map[string]bool     // the last worker to connect was of release 0.4.0 or earlier
+	lastRefusal     map[string]string   // of a worker by the pool, which has been logged
+	forecasts       map[string]forecast
 }
 
 // New returns an endpoint without models. It serves once Run is called.
@@ -112,8 +121,12 @@ func New(o Options) *Endpoint {
 		tickets:          map[schedule.RequestID]*Ticket{},
 		cachedMachineMiB: map[string]int64{},
 		loading:          map[string]bool{},
-		provisioning:     newProvisioning(),
+		began:            time.Now(),
+		hasLegacyWorker:  map[string]bool{},
+		lastRefusal:      map[string]string{},
+		forecasts:        map[string]forecast{},
 	}
+	e.control = control.New(o.Scheduler, controlledPool{e})
 	e.catalogue.Store(&Catalogue{})
 	return e
 }
@@ -147,23 +160,23 @@ func (e *Endpoint) Run(ctx context.Context) {
 			e.sweep()
 		case <-watch.C:
 			e.reportStallTimes()
-			e.reclaimIdleWorker()
 		}
 		e.flush()
 		wait := time.Hour
-		if at := e.Scheduler.Next(); at != 0 {
-			wait = max(at.Sub(now()), 0)
+		if at := e.control.Next(); at != 0 {
+			wait = max(at.Sub(e.now()), 0)
 		}
 		timer.Reset(wait)
 	}
 }
 
-func now() work.Time { return work.TimeOf(time.Now()) }
+// now is the scheduler's clock. It is monotonic, so that a step of the wall clock times nothing out.
+func (e *Endpoint) now() work.Time { return work.TimeOf(e.began).Add(time.Since(e.began)) }
 
 // flush sends what has changed to the workers and to the scheduler.
 func (e *Endpoint) flush() {
+	e.step(nil)
 	e.refuseUnservable()
-	e.reportBlocked()
 	for l := range e.dirty { // map order is irrelevant: the iterations are independent
 		l.sendDesiredState()
 	}
@@ -223,7 +236,6 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 		for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 			e.releaseIfUnused(l)
 		}
-		e.provisionAll()
 	})
 }
 
@@ -265,7 +277,7 @@ func (e *Endpoint) Catalogue() *Catalogue { return e.catalogue.Load() }
 
 // step gives the scheduler an event and carries out its commands.
 func (e *Endpoint) step(ev schedule.Event) {
-	for _, c := range e.Scheduler.Step(now(), ev) {
+	for _, c := range e.control.Step(e.now(), ev) {
 		switch c := c.(type) {
 		case schedule.SetEngineState:
 			if l := e.workers[c.Worker]; l != nil {
@@ -299,15 +311,12 @@ func (e *Endpoint) step(ev schedule.Event) {
 					if !e.hasEngine(t.arrival.Model) {
 						c.RetryAfter = e.retryAfter(class, c.RetryAfter)
 					}
-					if reason := e.shortageReason[class].Msg; reason != "" {
+					if reason := e.control.Shortage(class).Reason.Msg; reason != "" {
 						c.Reason.Msg += " (the next worker is queued: " + reason + ")"
 					}
 				}
 				t.respond(reply{err: &work.Error{Code: c.Reason.Code, Msg: c.Reason.Msg, Retry: c.RetryAfter}})
 			}
-		case schedule.SetDesiredWorkers:
-			e.desiredWorkers[c.Class] = c.Workers
-			e.provision(c.Class)
 		case schedule.ReleaseWorker:
 			if l := e.workers[c.Worker]; l != nil {
 				l.release()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -166,7 +167,7 @@ func TestIdleWorkerYieldsToQueuedTask(t *testing.T) {
 		f := newFixture(t, testModel("m"))
 		f.FindReclaimable = func(idle []work.TaskID) (worker, task work.TaskID) { return idle[0], 9 }
 		f.serveOne().Finish()
-		time.Sleep(minIdleBeforeReclaim - time.Second)
+		time.Sleep(control.MinIdle - time.Second)
 		unittest.Equal(t, "ends early", f.desired().Exit, false)
 		time.Sleep(3 * time.Second)
 		unittest.Equal(t, "ends", f.desired().Exit, true)
@@ -231,7 +232,7 @@ func TestStartFailuresReachTheClient(t *testing.T) {
 		unittest.Contains(t, "refused worker", outcome(f.request("m")), "cannot start: over quota")
 
 		f.pool.onSubmit = func(task *Task) error {
-			task.FailedAt, task.Reason = now(), work.Reasonf(work.StartFailed, "no image")
+			task.FailedAt, task.Reason = work.TimeOf(time.Now()), work.Reasonf(work.StartFailed, "no image")
 			return nil
 		}
 		unittest.Contains(t, "failed worker", outcome(f.request("m")), "its worker failed: no image")

@@ -2,13 +2,13 @@ package endpoint
 
 import (
 	"context"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// This file loads and unloads models on command, releases idle workers, and fails requests that no worker can serve.
+// This file loads and unloads models on command, and fails requests that no worker can serve.
 //
 // A worker is a task that holds GPUs and runs inference engines on them. A model's class describes the workers that can
 // run it (pool, image, GPUs). A Ticket follows one request through the scheduler.
@@ -23,7 +23,7 @@ func (e *Endpoint) Load(m *Model) {
 		t := e.NewTicket(m, schedule.RequestArrived{IsLoadCommand: true})
 		e.loading[m.Name] = true
 		delete(e.failureByModel, m.Name)
-		e.retryNow(m.Class.String())
+		e.control.Retry(m.Class.String())
 		t.queue()
 		go e.awaitLoad(e.ctx, t)
 	})
@@ -50,39 +50,18 @@ func (e *Endpoint) Sleep(name string) {
 	e.runInLoopAndWait(func() { e.step(schedule.SleepModel{Model: name}) })
 }
 
-// minIdleBeforeReclaim is how long a worker must have had no request before a queued task gets its GPUs. It is
-// short, but outlasts the pauses of a client that sends one request after another.
-const minIdleBeforeReclaim = 10 * time.Second
-
-// reclaimIdleWorker releases one idle worker whose GPUs would let a queued task start.
-func (e *Endpoint) reclaimIdleWorker() {
-	idle := e.Scheduler.IdleWorkers(now(), minIdleBeforeReclaim)
-	if len(idle) == 0 || e.FindReclaimable == nil {
-		return
-	}
-	if worker, task := e.FindReclaimable(idle); e.workers[worker] != nil {
-		e.Log.Info("releasing an idle model worker for a queued task", "worker", worker, "task", task)
-		e.workers[worker].drain()
-	}
-}
-
-// drain has the scheduler release the worker once its requests have finished.
-func (l *workerLink) drain() {
-	l.draining = true
-	l.e.step(schedule.DrainWorker{Worker: l.workerID()})
-}
-
 // refuseUnservable refuses the queued requests of each class that has no worker and has failed to get one. A request
 // stays queued if its model already has an engine.
 func (e *Endpoint) refuseUnservable() {
-	for class, f := range e.faultByClass { // map order is irrelevant: the iterations are independent
-		if e.hasWorker(class) {
+	for class := range e.classes { // map order is irrelevant: the iterations are independent
+		fault := e.control.Shortage(class).Fault
+		if fault == "" || e.hasWorker(class) {
 			continue
 		}
 		for _, t := range e.tickets { // map order is irrelevant: the iterations are independent
 			if t.worker == nil && // The request is still queued.
 				t.Model.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
-				t.refuseStart(f.reason)
+				t.refuseStart(fault)
 			}
 		}
 	}
@@ -93,7 +72,7 @@ func (t *Ticket) refuseStart(reason string) {
 	delete(t.e.tickets, t.arrival.Request)
 	t.e.step(schedule.RequestFinished{Request: t.arrival.Request})
 	err := work.Errorf(work.CodeUnavailable, "model %s cannot start: %s", t.Model.Name, reason)
-	err.Retry = submitBackoff
+	err.Retry = control.SubmitBackoff
 	t.respond(reply{err: err})
 }
 

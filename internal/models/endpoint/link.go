@@ -26,7 +26,6 @@ type workerLink struct {
 
 	slots         map[string]*engineSlot // by the engine's name
 	prefetch      string                 // the cold model that starts next
-	draining      bool                   // it takes no new requests, and ends after its last
 	exitRequested bool
 	revision      uint64 // of the last desired state sent
 

@@ -31,7 +31,7 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			pool := fullPool{}
 			if x.free != 0 {
-				pool.until = now().Add(x.free)
+				pool.until = work.TimeOf(time.Now()).Add(x.free)
 			}
 			e := New(Options{Pool: pool, Scheduler: schedule.New(schedule.Config{})})
 			go e.Run(t.Context())
@@ -113,7 +113,7 @@ func TestRefusedWorkerIsResubmitted(t *testing.T) {
 func TestFailingWorkersBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &scriptedPool{onSubmit: func(t *Task) error {
-			t.FailedAt, t.Reason = now(), work.Reason{Msg: "there is no secret"}
+			t.FailedAt, t.Reason = work.TimeOf(time.Now()), work.Reason{Msg: "there is no secret"}
 			return nil
 		}}
 		if asked, why := c.after(t, time.Hour); asked < 10 || asked > 20 || why != "there is no secret" {

@@ -5,8 +5,8 @@ import (
 	"crypto/rand"
 	"maps"
 	"slices"
+	"time"
 
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -39,7 +39,6 @@ func (l *workerLink) applyReport(r protocol.Report) {
 			delete(l.e.cachedMachineMiB, l.Host) // The cached capacity omits these engines' memory.
 		}
 		l.e.hasLegacyWorker[l.Class] = r.ProtocolVersion < 2 // Before protocol version 2, engines cannot have separate secrets.
-		l.e.lastHealthyWorker[l.Class] = max(l.e.lastHealthyWorker[l.Class], l.workerID())
 	}
 
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.
@@ -68,7 +67,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		}
 	}
 	if !r.ExitDeadline.IsZero() && !r.ExitDeadline.Equal(before.ExitDeadline) {
-		l.e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: work.TimeOf(r.ExitDeadline)})
+		l.e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: l.e.now().Add(time.Until(r.ExitDeadline))})
 	}
 
 	// A ticket is a client's request. Those dispatched to this worker can proceed if their engine is now ready.

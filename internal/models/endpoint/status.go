@@ -64,7 +64,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 
 	// Report a failure if there is one: of a replica, of the workers of the model's class, of the model, or of its base
 	// model. Otherwise explain why requests are waiting, if any are.
-	s.Reason = cmp.Or(s.Reason, e.faultByClass[class].reason, e.failureByModel[m.Name], e.failureByModel[m.Base])
+	s.Reason = cmp.Or(s.Reason, e.control.Shortage(class).Fault, e.failureByModel[m.Name], e.failureByModel[m.Base])
 	switch {
 	case s.Reason != "" || s.Waiting == 0: // There is a failure to report, or no wait to explain.
 	case starting:
@@ -72,7 +72,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	case e.hasWorker(class):
 		s.Reason = "waiting for GPU memory"
 	default:
-		s.Reason = e.shortageReason[class].Msg
+		s.Reason = e.control.Shortage(class).Reason.Msg
 	}
 	return s
 }
@@ -89,7 +89,7 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 			}
 			liveOrFailed := replica.Phase() != phase.Stopped || replica.Failure != ""
 			if liveOrFailed && (m.Base == "" || hasAdapter(replica, m.AsAdapter())) {
-				spent, expected := e.Scheduler.StartProgress(now(), worker.workerID(), replica.ReplicaName)
+				spent, expected := e.Scheduler.StartProgress(e.now(), worker.workerID(), replica.ReplicaName)
 				all = append(all, apitype.ModelCopy{
 					Task:      worker.ID.Task,
 					Host:      worker.Host,

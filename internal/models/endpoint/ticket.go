@@ -92,8 +92,8 @@ func (t *Ticket) queue() {
 	}
 
 	// If the pool rejected the last worker submitted for this model's class, try again without waiting for the backoff.
-	if len(t.e.faultByClass) > 0 && t.e.faultByClass[t.Model.Class.String()].refused {
-		t.e.retryNow(t.Model.Class.String())
+	if t.e.control.Shortage(t.Model.Class.String()).Refused {
+		t.e.control.Retry(t.Model.Class.String())
 	}
 	t.releaseAdapter()
 	t.buffering.Store(false)

@@ -151,7 +151,7 @@ type (
 		EngineName string
 		State      State
 		ChangingTo State         // set only in WorkerUpdated.Engines
-		Took       time.Duration // duration of the change that led here
+		Took       time.Duration // duration of the change that led here; for a start, of all its parts
 
 		Abilities
 		Suspended bool // it is asleep with its start incomplete

@@ -49,8 +49,8 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	switch {
 	case ev.Suspended || e.retired(): // Its duration does not predict future changes.
 	case started && ev.State == Awake:
-		updateAverage(&m.times.Start, e.startElapsed+ev.Took)
-		updateAverage(&m.class.meanStartDuration, e.startElapsed+ev.Took)
+		updateAverage(&m.times.Start, ev.Took)
+		updateAverage(&m.class.meanStartDuration, ev.Took)
 	case e.Phase() == phase.Reloading:
 		updateAverage(&m.times.Reload, ev.Took)
 	case ev.State == Awake:

@@ -48,3 +48,15 @@ func TestAdoptedEngineOfRemovedModelIsStopped(t *testing.T) {
 		unittest.Equal(t, "stopped", slices.Contains(commands, Command(SetEngineState{Worker: 1, EngineName: "removed", State: Cold, DeviceCount: 1})), true)
 	}
 }
+
+func TestSuspendedStartIsCountedOnce(t *testing.T) {
+	w := startedWorld()
+	w.wait(6 * time.Second)
+	w.step(Tick{})
+	w.s.sleep(w.s.engine(1, "m"), because(Operator, "test"))
+	for _, c := range slices.Clone(w.s.out) {
+		w.apply(c)
+	}
+	w.wait(time.Minute)
+	unittest.Equal(t, "learned start time", w.s.models["m"].times.Start, 10*time.Second)
+}

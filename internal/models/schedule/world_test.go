@@ -221,6 +221,9 @@ func (w *world) run(c SetEngineState) {
 			w.checkGPU(on, slot{firstDevice: c.FirstDevice + i, gpuCount: 1})
 		}
 	}
+	if verb == "start" {
+		takes = e.start // A worker reports all parts of a suspended start together (worker/start.go).
+	}
 	w.cancel(c.Worker, c.EngineName)
 	w.pending = append(w.pending, change{e.ends, EngineObserved{Worker: c.Worker, EngineName: c.EngineName, State: c.State, Took: takes}})
 }

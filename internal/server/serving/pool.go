@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/server/loop"
@@ -24,9 +25,6 @@ import (
 const classLabel = "worker"
 
 func isWorker(s *work.Spec) bool { return s.Tenant == WorkerTenant && s.Labels[classLabel] != "" }
-
-// workerGracePeriod is the time in which a preempted worker finishes its requests and stops its engines.
-const workerGracePeriod = 30 * time.Second
 
 // workerPool implements endpoint.Pool by running workers as tasks.
 type workerPool struct {
@@ -153,19 +151,8 @@ func locate(t *endpoint.Task, w query.Worker) {
 
 // spec returns the task spec of a worker.
 func (p *workerPool) spec(c endpoint.Class) work.Spec {
-	s := work.Spec{
-		Name:    "models",
-		Tenant:  WorkerTenant,
-		Pool:    c.Pool,
-		Class:   work.Inference, // the scheduler's workload class, which is unrelated to the worker class c
-		Request: c.Request,
-		Command: p.opts.WorkerCommand,
-		Secrets: c.Secrets,
-		User:    c.User,
-		Grace:   workerGracePeriod,
-		TTL:     -1, // It never expires in the queue.
-	}
-	s.Priority = work.Normal
+	s := control.WorkerSpec(c.Pool, c.Request, p.opts.WorkerCommand)
+	s.Secrets, s.User = c.Secrets, c.User
 	if c.AnyUser && p.opts.Machine.DefaultUser != nil { // Without a default user, the task runs as root anyway.
 		s.User = &work.User{Name: "root"}
 	}
@@ -179,7 +166,6 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	s.Stdin = true
 	s.SeparateStderr = true
 	s.Labels = map[string]string{classLabel: c.String()}
-	s.OnIdle = work.IdleKeep // The endpoint releases idle workers itself.
 	return s
 }
 

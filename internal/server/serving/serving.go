@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -24,7 +25,7 @@ import (
 )
 
 // WorkerTenant owns the workers. Its quotas and secrets are those of the endpoint.
-const WorkerTenant = "models"
+const WorkerTenant = control.WorkerTenant
 
 // tenantOwner prevents a Unix user named "models" from claiming the tenant.
 const tenantOwner = "the endpoint for models"

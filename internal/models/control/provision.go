@@ -1,0 +1,174 @@
+package control
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+)
+
+// WorkerTenant owns the workers. Its quotas and secrets are those of the endpoint.
+const WorkerTenant = "models"
+
+// WorkerSpec returns what the pool's scheduler sees of a worker.
+func WorkerSpec(pool string, request work.Request, command []string) work.Spec {
+	s := work.Spec{
+		Name:     "models",
+		Tenant:   WorkerTenant,
+		Pool:     pool,
+		Class:    work.Inference, // the workload class, which is unrelated to the worker's class
+		Priority: work.Normal,
+		Request:  request,
+		Command:  command,
+		Grace:    30 * time.Second, // In this time a preempted worker finishes its requests and stops its engines.
+		TTL:      -1,               // It never expires in the queue.
+	}
+	s.OnIdle = work.IdleKeep // The controller releases idle workers itself.
+	return s
+}
+
+// Worker is the pool's task that runs one worker.
+type Worker struct {
+	ID       work.TaskID
+	Class    string
+	Starting bool // it has its GPUs
+	Running  bool
+	Failed   bool
+	Reason   work.Reason // why it is not running
+}
+
+// Shortage says why a class has fewer workers than it needs.
+type Shortage struct {
+	Reason  work.Reason
+	Pending []Worker // submitted, and not running yet
+
+	// Fault is a failure that a retry would repeat, such as an image that cannot be pulled. It ends with the backoff.
+	Fault   string
+	Refused bool // The fault is that the pool rejected the submission, which is cheap to repeat.
+}
+
+// class is the state of provisioning for a set of interchangeable workers.
+type class struct {
+	Shortage
+	desired    int
+	submitting bool
+	blocked    bool        // whether it waits for GPUs, as the scheduler was last told
+	retryAt    work.Time   // the end of its backoff; 0 if there is none
+	lastFailed work.TaskID // the newest worker whose failure has led to a backoff
+	forgiven   work.TaskID // the failures of workers up to this one do not count
+}
+
+// SubmitBackoff is the wait after the pool refused a worker, or one failed. It doubles with each failure.
+const SubmitBackoff = 5 * time.Second
+
+const maxSubmitBackoff = 5 * time.Minute
+
+func (c *Controller) class(name string) *class {
+	if c.classes[name] == nil {
+		c.classes[name] = &class{}
+	}
+	return c.classes[name]
+}
+
+func (cl *class) forgetFailures(upTo work.TaskID) { cl.forgiven = max(cl.forgiven, upTo) }
+
+// Shortage returns the shortage of a class, which is zero if it has its workers.
+func (c *Controller) Shortage(name string) Shortage { return c.class(name).Shortage }
+
+func (c *Controller) provisionAll() {
+	c.stale, c.retryAt = false, 0
+	workers := c.pool.Workers()
+	for _, name := range slices.Sorted(maps.Keys(c.classes)) {
+		cl := c.classes[name]
+		c.provision(name, cl, workers)
+		c.retryAt = earliest(c.retryAt, cl.retryAt)
+		blocked := len(cl.Pending) > 0 && !slices.ContainsFunc(cl.Pending, func(w Worker) bool { return w.Starting })
+		if blocked != cl.blocked {
+			cl.blocked = blocked
+			c.apply(schedule.ClassBlocked{Class: name, Blocked: blocked})
+		}
+	}
+}
+
+// provision submits workers one at a time until a class has as many as it needs, and cancels queued ones beyond that.
+// Running workers are released by the scheduler.
+func (c *Controller) provision(name string, cl *class, workers []Worker) {
+	if cl.retryAt <= c.now {
+		cl.retryAt, cl.Shortage = 0, Shortage{}
+	}
+	var failed []Worker
+	missing := cl.desired
+	cl.Pending = nil
+	for _, w := range workers {
+		switch {
+		case w.Class != name || c.leaving[w.ID] || w.Failed && w.ID <= cl.forgiven:
+		case w.Failed:
+			failed, cl.Reason = append(failed, w), w.Reason
+		case w.Running:
+			missing--
+		default:
+			missing--
+			cl.Pending, cl.Reason = append(cl.Pending, w), w.Reason
+		}
+	}
+	for last := len(cl.Pending) - 1; missing < 0 && last >= 0; last-- {
+		c.pool.Cancel(cl.Pending[last].ID)
+		cl.Pending = cl.Pending[:last]
+		missing++
+	}
+
+	switch last := len(failed) - 1; {
+	case missing <= 0 && len(cl.Pending) == 0:
+		cl.Reason = work.Reason{}
+	case missing <= 0 || cl.submitting || cl.retryAt != 0:
+	case last >= 0 && failed[last].ID > cl.lastFailed:
+		cl.lastFailed = failed[last].ID
+		cl.retryAt = c.now.Add(min(SubmitBackoff<<min(last, 10), maxSubmitBackoff))
+		if isPermanent(failed[last].Reason.Code) {
+			c.pool.Diagnose(failed[last])
+		}
+	default:
+		cl.submitting = true
+		c.pool.Submit(name)
+	}
+}
+
+// Submitted notes the outcome of Pool.Submit.
+func (c *Controller) Submitted(now work.Time, name string, err error) {
+	cl := c.class(name)
+	cl.submitting, c.stale = false, true
+	if err == nil {
+		return
+	}
+	refusal := &work.Error{Code: work.CodeUnavailable, Msg: err.Error()}
+	errors.As(err, &refusal)
+	cl.Reason = work.Reason{Code: refusal.Code, Msg: refusal.Msg}
+	cl.retryAt = now.Add(max(SubmitBackoff, refusal.Retry))
+	if isPermanent(refusal.Code) {
+		cl.Fault, cl.Refused = refusal.Msg, true
+	}
+}
+
+// Diagnosed notes the outcome of Pool.Diagnose. That is out of date if the backoff has ended, or a newer worker has
+// reported.
+func (c *Controller) Diagnosed(w Worker, fault string) {
+	if cl := c.class(w.Class); cl.retryAt != 0 && w.ID > cl.forgiven {
+		cl.Fault, c.stale = fault, true
+	}
+}
+
+// Retry forgets a class's failed workers and ends its backoff.
+func (c *Controller) Retry(name string) {
+	cl := c.class(name)
+	cl.forgetFailures(cl.lastFailed)
+	cl.retryAt, c.stale = 0, true
+}
+
+// isPermanent reports whether a retry would fail in the same way, for a worker that was rejected or that failed before
+// its first report.
+func isPermanent(code work.Code) bool {
+	return slices.Contains([]work.Code{work.CodeInvalid, work.CodeImpossible, work.CodeLimit, work.CodeForbidden, work.CodeNotFound, work.ExitCode, work.StartFailed}, code)
+}
