@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the disk images that make test-server boots, in bin/vm/SUITE: Debian with its own kernel,
-# systemd, logind, sshd and podman, and the users ann and bob. Needs root and Debian's apt.
+# systemd, logind, sshd, podman and Docker, and the users ann and bob. Needs root and Debian's apt.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -8,7 +8,7 @@ if ! command -v qemu-system-x86_64 >/dev/null || ! command -v mmdebstrap >/dev/n
   apt-get install -qq -y --no-install-recommends qemu-system-x86 qemu-utils mmdebstrap e2fsprogs openssh-client >/dev/null
 fi
 packages=systemd,systemd-sysv,dbus,udev,libpam-systemd,kmod,linux-image-cloud-amd64,tiny-initramfs
-packages+=,openssh-server,procps,python3,podman,crun,catatonit,busybox-static,sudo,curl,python3-venv
+packages+=,openssh-server,procps,python3,podman,crun,catatonit,busybox-static,sudo,curl,python3-venv,docker.io
 # The host's mirror, where it names one.
 mirror=$(awk '/^URIs:/ {print $2; exit}' /etc/apt/sources.list.d/debian.sources 2>/dev/null || true)
 
@@ -17,7 +17,8 @@ for suite in ${GPUPOOL_VM_SUITES:-bookworm trixie}; do
   [[ $(cat "$dir/packages" 2>/dev/null) != "$packages" ]] || continue
   echo "building $dir/base.img: a few minutes, once"
   rm -rf "${dir:?}" && mkdir -p "$dir"
-  mmdebstrap --quiet --variant=minbase --include="$packages" --dpkgopt=force-unsafe-io \
+  client=$([[ $suite == bookworm ]] || echo ,docker-cli) # A package of its own since Debian 13.
+  mmdebstrap --quiet --variant=minbase --include="$packages$client" --dpkgopt=force-unsafe-io \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' "$suite" "$root" ${mirror:+"$mirror"}
   rm "$root/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
 
@@ -27,6 +28,7 @@ for suite in ${GPUPOOL_VM_SUITES:-bookworm trixie}; do
   for user in ann bob; do chroot "$root" useradd --create-home --shell /bin/bash --password '*' $user; done
   printf '[Match]\nType=ether\n[Network]\nDHCP=ipv4\n' >"$root/etc/systemd/network/10-ether.network"
   chroot "$root" systemctl -q enable systemd-networkd ssh
+  chroot "$root" systemctl -q disable docker.service docker.socket containerd # Only Docker's own test pays for them.
   echo gpu1 >"$root/etc/hostname"
   : >"$root/etc/resolv.conf"
 
