@@ -26,7 +26,9 @@ type Kind struct {
 	HealthPath string // path that answers 200 once the engine is ready
 
 	// Static capabilities, assumed before an engine has run. Abilities holds what a running engine reports.
-	CanSetKVSize     bool
+	CanSetKVSize     bool // gpupool can choose the size of its KV cache
+	PreallocatesKV   bool // it takes its whole KV cache at start, however few requests it has
+	MustFitGPU       bool // it fails to start, rather than spill to host memory, if its weights and context do not fit
 	CanSleep         bool // it can free its GPU memory without exiting
 	SupportsLoRA     bool
 	LoRAFixedAtStart bool // it serves only the adapters that were in LoRA.All when it started
@@ -135,7 +137,7 @@ func Find(name string) (Kind, error) {
 func Names() []string { return NamesWhere(func(Kind) bool { return true }) }
 
 // Supported lists the kinds that gpupool knows by their program, which is all but "command".
-func Supported() []string { return NamesWhere(func(k Kind) bool { return k.Program != "" }) }
+func Supported() []string { return NamesWhere(Kind.IsKnown) }
 
 // NamesWhere lists the kinds that have a property.
 func NamesWhere(has func(Kind) bool) (names []string) {
@@ -146,6 +148,9 @@ func NamesWhere(has func(Kind) bool) (names []string) {
 	}
 	return names
 }
+
+// IsKnown reports whether gpupool knows the engine's program and its options, unlike those of kind "command".
+func (k Kind) IsKnown() bool { return k.Program != "" }
 
 // isProgram reports whether a word of a command names this engine.
 func (k Kind) isProgram(word string) bool {

@@ -22,6 +22,7 @@ func llamaCPP() Kind {
 		Install:              "conda install -c conda-forge llama.cpp",
 		HealthPath:           "/health",
 		CanSetKVSize:         true,
+		PreallocatesKV:       true,
 		SupportsLoRA:         true,
 		LoRAFixedAtStart:     true,
 		GGUF:                 true,

@@ -56,7 +56,7 @@ func IsInputFile(word string) bool {
 // FixedPort returns the port that a command hard-codes instead of using $PORT, such as "8000" for --port 8000. It
 // returns "" if there is none. Unknown engines, scripts and container commands are not inspected.
 func (k Kind) FixedPort(command []string) string {
-	if k.Program == "" || IsScript(command) || FindContainer(command) != nil {
+	if !k.IsKnown() || IsScript(command) || FindContainer(command) != nil {
 		return ""
 	}
 	if port := parseFlags(command, k.isProgram).value("--port"); !strings.Contains(port, "PORT") {
@@ -69,7 +69,7 @@ func (k Kind) FixedPort(command []string) string {
 func Installed() map[string]string {
 	found := map[string]string{}
 	for _, k := range kinds() {
-		if path, err := LookPath(k.Program, "", nil); k.Program != "" && err == nil {
+		if path, err := LookPath(k.Program, "", nil); k.IsKnown() && err == nil {
 			found[k.Name] = path
 		}
 	}

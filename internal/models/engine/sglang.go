@@ -28,6 +28,8 @@ func sgLang() Kind {
 		Install:              "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
 		HealthPath:           "/health", // generates a token, and takes at least a second
 		CanSetKVSize:         true,
+		PreallocatesKV:       true,
+		MustFitGPU:           true,
 		CanSleep:             true,
 		SupportsLoRA:         true,
 		FP8:                  true,

@@ -36,6 +36,8 @@ func vLLM() Kind {
 		Install:              "python3 -m venv ~/vllm && . ~/vllm/bin/activate && pip install vllm",
 		HealthPath:           "/health", // also answers 200 while it sleeps
 		CanSetKVSize:         true,
+		PreallocatesKV:       true,
+		MustFitGPU:           true,
 		CanSleep:             true,
 		SupportsLoRA:         true,
 		FP8:                  true,

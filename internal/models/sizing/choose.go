@@ -38,7 +38,7 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 
 		r.ContextMayNotFit = !m.Fits(deviceMiB)
 		// Halve the context until sleeping engines have room, unless the command fixes the size of the KV cache.
-		for in.Kind.CanSleep && !m.Fits(deviceMiB-sleepHeadroomMiB) && m.ContextTokens >= 2*minUsefulContext && o.KVTokens == 0 {
+		for in.Kind.MustFitGPU && !m.Fits(deviceMiB-sleepHeadroomMiB) && m.ContextTokens >= 2*minUsefulContext && o.KVTokens == 0 {
 			in.Options.ContextTokens = m.ContextTokens / 2
 			m = in.Estimate(deviceMiB)
 		}

@@ -87,7 +87,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 // LeastKVMiB is a lower bound on the KV cache per GPU that the engine needs to start, or 0 if there is none.
 func (in Input) LeastKVMiB() int64 {
 	o := in.Options
-	if in.Files.KV.Unknown != "" || o.AutoContext || !in.Kind.CanSleep {
+	if in.Files.KV.Unknown != "" || o.AutoContext || !in.Kind.MustFitGPU {
 		return 0
 	}
 	least := in.kvBytes(modelfile.KVSetup{Bits: o.KVBits, TensorParallel: o.TensorParallel},

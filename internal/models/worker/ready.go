@@ -52,9 +52,8 @@ func (p *process) checkListener() error {
 	if p.container != nil || mayListen && p.ownsPort() {
 		return nil
 	}
-	// CanSetKVSize identifies the built-in kinds: vLLM, SGLang and llama.cpp. They must hold the port themselves, so no
-	// daemon is accepted for them.
-	if len(owners) == 0 || p.kind.CanSetKVSize {
+	// A known engine holds its port itself, so no daemon is accepted for it.
+	if len(owners) == 0 || p.kind.IsKnown() {
 		return fmt.Errorf("it does not listen on port %d ($PORT)", p.port)
 	}
 	for _, uid := range owners {
@@ -140,9 +139,8 @@ func (p *process) detectMisconfiguration(ctx context.Context, healthErr error) e
 		return fmt.Errorf("the engine listens, but its health path %s returns status 404: give --health PATH, or --health none",
 			p.healthPath)
 	}
-	// Look for an engine that answers on the wrong port, unless it is of a built-in kind (which CanSetKVSize
-	// identifies) or its command mentions PORT.
-	if p.kind.CanSetKVSize || slices.ContainsFunc(p.command.Args, func(arg string) bool { return strings.Contains(arg, "PORT") }) {
+	// Look for an engine that answers on the wrong port, unless gpupool or its command gives it the port.
+	if p.kind.IsKnown() || slices.ContainsFunc(p.command.Args, func(arg string) bool { return strings.Contains(arg, "PORT") }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)

@@ -71,7 +71,7 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 func (w *worker) canCheckpoint(r *replica) bool {
 	if w.o.CheckpointCommand == nil ||
 		w.limitMiB() > 0 || // The worker has only a share of its GPUs.
-		r.process.kind.CanSetKVSize || // The engine preallocates a KV cache.
+		r.process.kind.PreallocatesKV ||
 		r.process.isExternal() { // The engine is not the worker's child, as with a container.
 		return false
 	}

@@ -112,9 +112,8 @@ func (s *Serving) checkFit(rm *resolvedModel) error {
 
 	dev := rm.largestDevice
 	// Reject only if the estimate is certain. It is not for llama.cpp, which offloads what does not fit to host memory,
-	// nor with flags such as --quantization, which shrink a model. The engines that can sleep, such as vLLM, are also
-	// those that do not offload, so CanSleep identifies them.
-	estimateIsCertain := rm.kind.CanSleep && !rm.options.EstimateUnreliable
+	// nor with flags such as --quantization, which shrink a model.
+	estimateIsCertain := rm.kind.MustFitGPU && !rm.options.EstimateUnreliable
 	reason := rm.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String())
 	if reason != "" && estimateIsCertain {
 		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", rm.Name, reason)
@@ -274,7 +273,7 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 	command := strings.Join(rm.Command, " ")
 	sleepCapableEngines := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
 	// The engine was not recognized, but its command mentions one that can sleep, as in sh -c "vllm serve ...".
-	if rm.kind.Program == "" &&
+	if !rm.kind.IsKnown() &&
 		slices.ContainsFunc(sleepCapableEngines, func(name string) bool { return strings.Contains(command, name) }) {
 		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give the engine's command itself, without a shell")
 	}
