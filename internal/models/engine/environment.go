@@ -16,7 +16,7 @@ var (
 		`(CUDA|CUDNN_|CUBLAS_|NVCC_|NCCL_|NVSHMEM_|GLOO_|UCX_|OMP_|(PY)?TORCH|TRITON_|FLASHINFER_|VLLM_|SGL(ANG)?_|GGML_)\w+)=.`)
 
 	// withheldVariable matches secrets, URLs with credentials, and the devices and ports, which gpupool assigns.
-	withheldVariable = lazyregexp.New(`^\w*(TOKEN(_\w+)?|_(API)?KEYS?(_ID)?|(SECRET|PASSW|_PASS|CREDENTIAL|_AUTH)\w*|VISIBLE_DEVICES|DEVICE_ORDER|_MPS_\w+|_PORT)=|://[^/]*@`)
+	withheldVariable = lazyregexp.New(`^\w*(TOKEN(_\w+)?|_(API)?KEYS?\d*(_\w+)?|(SECRET|PASSW|_PASS|CREDENTIAL|_AUTH)\w*|VISIBLE_DEVICES|DEVICE_ORDER|_MPS_\w+|_PORT)=|://[^/]*@`)
 )
 
 // ShellEnv returns the variables of a user's shell that an engine needs to run as it would in that shell. It uses an

@@ -5,6 +5,7 @@
 // A worker is a task that holds GPUs and runs inference engines, such as vLLM, on them. An engine is awake (weights on the
 // GPU), asleep (weights in host memory) or cold (not running).
 //
+// The server reaches both streams through one connection (runner.ChannelPort), or else reads the task's log.
 // A client that connects begins with an empty line, which ends any half-written line and asks for a
 // report. After ten minutes without a client the shim ends the input, and the worker exits.
 //
@@ -95,6 +96,9 @@ type Engine struct {
 	// DefaultStallTimeout, extended for an engine that is using the CPU.
 	WaitSinceOutput time.Duration `json:"silence,omitempty"`
 	StallTimeout    time.Duration `json:"stall,omitempty"`
+
+	// OutputEpoch changes every few seconds while the server receives the engine's output, which counts as health.
+	OutputEpoch int64 `json:"output,omitempty"`
 
 	// StateRevision is the revision in which State was last requested. A failed engine stays cold until this increases,
 	// so that a broken model is not restarted in a loop.

@@ -13,8 +13,8 @@ func NewKey() hpke.PrivateKey {
 }
 
 // Seal encrypts environment variables with a worker's public key, or returns nil if the key is invalid. Encryption is
-// needed because a DesiredState crosses the pod network in clear text. The key can be trusted because it comes through
-// the Kubernetes API server.
+// needed because a DesiredState crosses the pod network in clear text. It does not protect against an attacker who
+// can also write to that network.
 func Seal(publicKey []byte, env []string) (sealed []byte) {
 	if key, err := hpke.DHKEM(ecdh.P256()).NewPublicKey(publicKey); err == nil {
 		sealed, _ = hpke.Seal(key, hpke.HKDFSHA256(), hpke.AES256GCM(), nil, []byte(strings.Join(env, "\x00"))) // The key is valid.
