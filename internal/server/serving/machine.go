@@ -20,10 +20,11 @@ import (
 // Machine is the configuration of the host on which inference engines run. Engines are started by a worker, which is a
 // task that holds GPUs for them.
 type Machine struct {
-	DefaultUser   *people.Account // for workers and engines; nil is the server's own user
-	DefaultImage  string          // for tasks without an image
-	Secrets       secrets.Store
-	SwitchesUsers bool // a worker outside a container may be root, and run each engine as its own user
+	DefaultUser     *people.Account // for workers and engines; nil is the server's own user
+	DefaultImage    string          // for tasks without an image
+	Secrets         secrets.Store
+	ImagesUseDocker bool // podman is missing, so a model's image is run by Docker
+	SwitchesUsers   bool // a worker outside a container may be root, and run each engine as its own user
 
 	// WorkDir holds the home directories that gpupool creates for engines that run as other users. DataDir holds the
 	// one for the server's own user.
