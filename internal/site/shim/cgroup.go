@@ -3,6 +3,7 @@ package shim
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -33,7 +34,9 @@ func cgroupLimits(l protocol.Launch) (required, optional map[string]string) {
 	if l.Container != nil { // podman sets the limits on the container's own group, below this one.
 		return required, optional
 	}
-	optional["memory.oom.group"] = "1"
+	if !slices.Contains(l.Spec.Command, "__worker") { // A model worker cleans up a killed engine, and keeps the others.
+		optional["memory.oom.group"] = "1"
+	}
 	optional["pids.max"] = strconv.Itoa(pidLimit())
 	if l.Spec.CPUMilli > 0 {
 		quota := max(l.Spec.CPUMilli*cgroupPeriod/1000, 1000) // µs of each period; the kernel wants 1 ms at least

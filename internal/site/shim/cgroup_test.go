@@ -55,3 +55,9 @@ func TestContainerLimitsAreLeftToPodman(t *testing.T) {
 		t.Errorf("got %v and %v, want only memory.low", required, optional)
 	}
 }
+
+func TestWorkerIsNotKilledWithItsEngine(t *testing.T) {
+	if _, optional := cgroupLimits(protocol.Launch{Spec: runner.Spec{Command: []string{"gpupool", "__worker"}}}); optional["memory.oom.group"] != "" {
+		t.Errorf("got %v", optional)
+	}
+}
