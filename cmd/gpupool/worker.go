@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/relay"
+	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 // workerMain runs a model worker, the task that holds GPUs and runs inference engines on them. It returns the exit
@@ -34,7 +35,8 @@ func workerMain(args []string) int {
 		}
 		return 0
 	}
-	if err := prepareWorkerPod(); err != nil {
+	var channel runner.Channel
+	if err := prepareWorkerPod(&channel); err != nil {
 		fmt.Fprintln(os.Stderr, "cannot listen for the server:", err)
 		return 1
 	}
@@ -48,6 +50,7 @@ func workerMain(args []string) int {
 	}
 	monitor := nvidia.NewMemoryMonitor(slices.Concat(selfCommand, []string{nvmlCommand}))
 	return worker.Main(args, worker.Tools{
+		Reports:    io.MultiWriter(&channel, os.Stdout),
 		Checkpoint: slices.Concat(selfCommand, []string{checkpointCommand}),
 		Devices: func(ctx context.Context, ids []string) (devices []worker.Device, err error) {
 			found, err := monitor.Memory(ctx, ids)
@@ -120,7 +123,7 @@ func copyExecutable(source, target string) error {
 
 // prepareWorkerPod starts the TCP relay through which the server reaches a worker in a pod, and replaces standard input
 // with the input that the relay receives. It does nothing if no relay is configured.
-func prepareWorkerPod() error {
+func prepareWorkerPod(channel *runner.Channel) error {
 	hash := os.Getenv(relay.TokenHashEnv)
 	if hash == "" {
 		return nil
@@ -134,6 +137,6 @@ func prepareWorkerPod() error {
 		return err
 	}
 	os.Stdin = stdin
-	go relay.Serve(l, hash, input)
+	go relay.Serve(l, hash, input, channel)
 	return nil
 }

@@ -67,6 +67,7 @@ const (
 // worker brings its engines to their desired state. One goroutine, the loop in Run, owns all of it. Whatever takes
 // time runs in other goroutines, which hand their results to the loop through runInLoop.
 type worker struct {
+	findings
 	o            Options
 	key          hpke.PrivateKey // decrypts the secrets in a desired state
 	want         protocol.DesiredState
@@ -209,6 +210,9 @@ func (w *worker) step() {
 	w.readAhead = cold
 	replicas := w.sortedReplicas()
 	for _, r := range replicas {
+		if wanted[r.ReplicaName].OutputEpoch != r.want.OutputEpoch { // A loaded engine may be too busy for health checks.
+			r.missedChecks = 0
+		}
 		r.want = wanted[r.ReplicaName]
 		r.adapters.forgetFailures(r.want.Adapters)
 	}

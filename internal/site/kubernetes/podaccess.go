@@ -87,6 +87,9 @@ func (c *Cluster) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, e
 	if hasRelay(pod) && port != relay.StdinPort {
 		return c.dialRelay(ctx, pod, port)
 	}
+	if port == runner.ChannelPort {
+		return nil, errors.ErrUnsupported
+	}
 	return podio.PortForward(c.api, pod, port)
 }
 

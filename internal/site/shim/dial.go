@@ -5,17 +5,18 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"slices"
-	"strconv"
-	"strings"
-	"time"
+	"syscall"
 
 	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 // dial connects to a port on which a process of the member listens. It refuses the machine's other ports,
 // because access to a task must not give access to them.
 func (s *shim) dial(port int) (*os.File, error) {
+	if port == runner.ChannelPort {
+		return s.openChannel()
+	}
 	root := os.Getpid()
 	if s.launch.Container != nil {
 		root = s.containerInit()
@@ -23,36 +24,38 @@ func (s *shim) dial(port int) (*os.File, error) {
 			return nil, fmt.Errorf("its container is not running")
 		}
 	}
-	pids := proc.ScanDescendants(root)
-	if len(pids) == 0 {
-		return nil, fmt.Errorf("it has no running process that could listen on port %d", port)
+	p, err := proc.FindPort(proc.ScanDescendants(root), port)
+	if err != nil {
+		return nil, err
 	}
-	listeners := proc.Listening(pids)
-	i := slices.IndexFunc(listeners, func(l proc.Listener) bool { return l.Port == port })
-	if i < 0 {
-		var ports []string
-		for _, l := range listeners {
-			ports = append(ports, strconv.Itoa(l.Port))
-		}
-		slices.Sort(ports)
-		if len(ports) == 0 {
-			return nil, fmt.Errorf("it does not listen on port %d, nor on any other yet", port)
-		}
-		return nil, fmt.Errorf("it does not listen on port %d, but on %s", port, strings.Join(slices.Compact(ports), ", "))
+	conn, err := p.Dial(context.Background())
+	if err != nil {
+		return nil, err
 	}
-	return dialIn(pids[0], net.JoinHostPort(listeners[i].IP.String(), strconv.Itoa(port)))
+	defer conn.Close()
+	return conn.File()
 }
 
-// dialIn connects to an address in the network namespace of a process.
-func dialIn(pid int, addr string) (f *os.File, err error) {
-	err = proc.InNetwork(pid, "its container has a network of its own, which only a server that is root can enter", func() error {
-		c, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(context.Background(), "tcp", addr)
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		f, err = c.(*net.TCPConn).File()
-		return err
-	})
-	return f, err
+// openChannel returns a socket that writes to the program's standard input, and reads its standard output.
+func (s *shim) openChannel() (*os.File, error) {
+	syscall.ForkLock.RLock() // No child may inherit the descriptors.
+	defer syscall.ForkLock.RUnlock()
+	pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
+	if err != nil {
+		return nil, err
+	}
+	syscall.CloseOnExec(pair[1])
+	ours, theirs := os.NewFile(uintptr(pair[0]), "channel"), os.NewFile(uintptr(pair[1]), "channel")
+	defer ours.Close()
+	conn, err := net.FileConn(ours)
+	if err != nil {
+		closeAll(theirs)
+		return nil, err
+	}
+	s.channel.Attach(conn)
+	go func() {
+		defer conn.Close()
+		_ = s.forwardInput(conn.(*net.UnixConn), conn) // The server skips its Response, like any line that is not a report.
+	}()
+	return theirs, nil
 }

@@ -75,6 +75,8 @@ type shim struct {
 	log    *tasklog.Writer
 	stdin  *inputSink // nil if the program has no input
 
+	channel runner.Channel // see openChannel
+
 	// These are set when the program is launched.
 	childPID int      // of the program or the container's runtime; also its process group
 	env      []string // the program's environment

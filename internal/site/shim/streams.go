@@ -127,7 +127,7 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 	split := std.err != nil
 	if split {
 		stderr = std.err
-		copies.Go(func() { _, _ = io.Copy(s.log.Stream(false /* stderr */), std.out) })
+		copies.Go(func() { _, _ = io.Copy(io.MultiWriter(&s.channel, s.log.Stream(false /* stderr */)), std.out) })
 	}
 	// If the streams are merged, this copies both, and logs them as standard output.
 	copies.Go(func() { _, _ = io.Copy(io.MultiWriter(s.log.Stream(split), &tail), stderr) })

@@ -3,6 +3,7 @@
 package client
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -13,6 +14,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -27,26 +29,29 @@ type Programs interface {
 }
 
 // Conn is the connection to one worker, a task that runs inference engines. The protocol is JSON lines: desired states
-// go to the worker's standard input, and reports are read from its standard output, through the task's log.
+// go to the worker's standard input, and reports are read from its standard output.
 type Conn struct {
 	HTTP *http.Transport // to its engines
 
 	programs Programs
 	id       runner.ID
 	log      *slog.Logger
+	onReport func(protocol.Report)
 	onUsage  func(protocol.Usage)
 	stop     context.CancelFunc
 	pending  chan protocol.DesiredState // holds the newest desired state until it is transmitted
+	newest   []byte                     // the desired state that was transmitted last
+	dials    chan struct{}              // has an element for each dial in progress
 }
 
 // Connect follows a worker until ctx ends or the connection is closed. It calls onReport with each report, beginning
 // with the latest, and onUsage with each new Usage.
 func Connect(ctx context.Context, p Programs, id runner.ID, log *slog.Logger, onReport func(protocol.Report), onUsage func(protocol.Usage)) *Conn {
-	c := &Conn{programs: p, id: id, log: log, onUsage: onUsage, pending: make(chan protocol.DesiredState, 1)}
+	c := &Conn{programs: p, id: id, log: log, onReport: onReport, onUsage: onUsage}
+	c.pending, c.dials = make(chan protocol.DesiredState, 1), make(chan struct{}, maxDials)
 	c.HTTP = &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: c.dial}
 	ctx, c.stop = context.WithCancel(ctx)
-	go c.receive(ctx, onReport)
-	go c.transmit(ctx)
+	go c.retry(ctx, func() error { return c.session(ctx) })
 	return c
 }
 
@@ -65,6 +70,9 @@ func (c *Conn) Close() {
 	c.HTTP.CloseIdleConnections()
 }
 
+// maxDials bounds the dials in progress, because the first to each engine searches for its socket.
+const maxDials = 8
+
 // dial reaches an engine, which listens in the network of its worker.
 func (c *Conn) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	_, text, err := net.SplitHostPort(address)
@@ -75,18 +83,19 @@ func (c *Conn) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.dials <- struct{}{}
+	defer func() { <-c.dials }()
 	return c.programs.Dial(ctx, c.id, port)
 }
 
 // reconnectPause is the wait before a failed connection to a worker is tried again.
 const reconnectPause = time.Second
 
-func (c *Conn) receive(ctx context.Context, handle func(protocol.Report)) {
-	from := int64(-1) // A negative offset begins at the latest report.
+// retry calls f until ctx ends.
+func (c *Conn) retry(ctx context.Context, f func() error) {
 	for ctx.Err() == nil {
-		err := c.read(ctx, &from, handle)
-		if ctx.Err() == nil && err != nil && !errors.Is(err, io.EOF) {
-			c.log.Debug("cannot read a worker's reports", "task", c.id.Task, "err", err)
+		if err := f(); ctx.Err() == nil && err != nil {
+			c.log.Debug("the connection to a worker failed", "task", c.id.Task, "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -95,34 +104,67 @@ func (c *Conn) receive(ctx context.Context, handle func(protocol.Report)) {
 	}
 }
 
+// session exchanges messages until the connection fails. The worker's channel needs neither a disk nor the Kubernetes
+// API. If the worker's input can be reached and its channel cannot, it has none, and its reports are read from its log.
+func (c *Conn) session(ctx context.Context) error {
+	in, err := c.programs.Input(ctx, c.id)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	var reader sync.WaitGroup
+	defer reader.Wait() // Reports of two sessions must not overtake each other.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	channel, err := c.programs.Dial(ctx, c.id, runner.ChannelPort)
+	if err != nil {
+		from := int64(-1)
+		reader.Go(func() { c.retry(ctx, func() error { return c.readLog(ctx, &from) }) })
+		return c.transmit(ctx, in)
+	}
+	defer channel.Close()
+	reader.Go(func() {
+		defer cancel()
+		lines := bufio.NewScanner(channel)
+		for lines.Buffer(nil, 64<<20); lines.Scan(); {
+			c.receive(lines.Bytes(), false /* stderr */)
+		}
+	})
+	_, _ = io.WriteString(channel, "\n") // It ends any half-written line. If it fails, so does the next write.
+	return c.transmit(ctx, channel)
+}
+
+func (c *Conn) receive(line []byte, stderr bool) {
+	if r, ok := protocol.ParseReport(line); ok && !stderr {
+		c.onReport(r)
+	} else if u, ok := protocol.ParseUsage(line); ok && !stderr {
+		c.onUsage(u)
+	}
+}
+
 // tailBytes is how much of an existing worker's output is searched for its latest report. It reports
 // again on each new connection, so nothing is lost if that report is further back.
 const tailBytes = 1 << 20
 
-// read follows reports from an offset in the output, or from the latest one if the offset is negative. It advances
+// readLog follows reports from an offset in the output, or from the latest one if the offset is negative. It advances
 // *from, so that the next call continues where this one stopped.
-func (c *Conn) read(ctx context.Context, from *int64, handle func(protocol.Report)) (err error) {
-	scanReports := func(o runner.LogOptions, handle func(protocol.Report)) (int64, error) {
-		return ScanLines(ctx, c.programs, c.id, o, func(line []byte, stderr bool) {
-			if r, ok := protocol.ParseReport(line); ok && !stderr {
-				handle(r)
-			} else if u, ok := protocol.ParseUsage(line); ok && !stderr && o.Follow {
-				c.onUsage(u)
-			}
-		})
-	}
+func (c *Conn) readLog(ctx context.Context, from *int64) (err error) {
 	if *from < 0 {
 		var last *protocol.Report
-		end, err := scanReports(runner.LogOptions{TailBytes: tailBytes}, func(r protocol.Report) { last = &r })
+		end, err := ScanLines(ctx, c.programs, c.id, runner.LogOptions{TailBytes: tailBytes}, func(line []byte, stderr bool) {
+			if r, ok := protocol.ParseReport(line); ok && !stderr {
+				last = &r
+			}
+		})
 		if !errors.Is(err, io.EOF) {
 			return err
 		}
 		*from = end
 		if last != nil {
-			handle(*last)
+			c.onReport(*last)
 		}
 	}
-	*from, err = scanReports(runner.LogOptions{Follow: true, From: *from}, handle)
+	*from, err = ScanLines(ctx, c.programs, c.id, runner.LogOptions{Follow: true, From: *from}, c.receive)
 	return err
 }
 
@@ -161,40 +203,21 @@ const keepAlive = time.Minute
 
 // transmit sends the newest desired state, and repeats it on each new connection, because the old one
 // may have lost it.
-func (c *Conn) transmit(ctx context.Context) {
-	var in runner.Input
-	var newest, line []byte // the newest desired state, and what to write next
-	for ctx.Err() == nil {
-		var err error
-		if in == nil {
-			in, err = c.programs.Input(ctx, c.id)
-			line = slices.Concat([]byte("\n"), newest) // The newline ends any half-written line.
+func (c *Conn) transmit(ctx context.Context, to io.Writer) (err error) {
+	prefix := "\n" // An empty line asks for a report.
+	for err == nil {
+		if _, err = to.Write(append([]byte(prefix), c.newest...)); err != nil {
+			break
 		}
-		if err == nil {
-			_, err = in.Write(line)
-		}
-		wait := keepAlive
-		if err != nil {
-			c.log.Debug("cannot write to a worker", "task", c.id.Task, "err", err)
-			wait = reconnectPause
-			if in != nil {
-				in.Close() //nolint:errcheck // it failed already
-				in = nil
-			}
-		}
-		// Unless a newer state arrives, repeat this one, because a pod's input can lose a line without an error.
-		line = slices.Concat([]byte("\n"), newest)
 		select {
 		case <-ctx.Done():
+			return nil
 		case w := <-c.pending:
-			if b, err := json.Marshal(w); err == nil {
-				b = append(b, '\n')
-				newest, line = b, b
-			}
-		case <-time.After(wait):
+			c.newest, err = json.Marshal(w)
+			c.newest, prefix = append(c.newest, '\n'), ""
+		case <-time.After(keepAlive): // A pod's input can lose a line without an error.
+			prefix = "\n"
 		}
 	}
-	if in != nil {
-		in.Close() //nolint:errcheck // nothing is left to say
-	}
+	return err
 }

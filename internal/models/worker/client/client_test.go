@@ -2,11 +2,17 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
+	"log/slog"
+	"net"
 	"slices"
 	"testing"
+	"testing/synctest"
 
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -56,4 +62,43 @@ func TestScanLinesNeverResumesWithinAReport(t *testing.T) {
 			t.Errorf("%v: got %v, the offset %d and %v; want %v and %d", c.pieces, lines, next, err, c.lines, c.next)
 		}
 	}
+}
+
+// channels is a worker that has a channel. Reading its log panics.
+type channels struct {
+	Programs
+	accepted chan net.Conn
+}
+
+type unusedInput struct{ runner.Input }
+
+func (unusedInput) Close() error { return nil }
+
+func (channels) Input(context.Context, runner.ID) (runner.Input, error) { return unusedInput{}, nil }
+
+func (c channels) Dial(context.Context, runner.ID, int) (net.Conn, error) {
+	server, worker := net.Pipe()
+	c.accepted <- worker
+	return server, nil
+}
+
+func TestChannelNeedsNoLogAndRepeatsTheDesiredState(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		worker, reports := channels{accepted: make(chan net.Conn)}, make(chan protocol.Report)
+		c := Connect(t.Context(), worker, runner.ID{}, slog.New(slog.DiscardHandler), func(r protocol.Report) { reports <- r }, nil)
+		defer c.Close()
+		c.Send(protocol.DesiredState{Revision: 7})
+		for range 2 {
+			conn := <-worker.accepted
+			var want protocol.DesiredState
+			if err := json.NewDecoder(conn).Decode(&want); err != nil {
+				t.Fatal(err)
+			}
+			fmt.Fprintf(conn, "the tail of a line\n{\"revision\":%d}\n", want.Revision)
+			if r := <-reports; r.Revision != 7 {
+				t.Errorf("got %+v", r)
+			}
+			_ = conn.Close()
+		}
+	})
 }

@@ -3,8 +3,8 @@
 // servers of its own gpupool installation.
 //
 // A connection begins with one line, "TOKEN PORT", and is answered with one line that is empty on
-// success. Port 0 is the worker's standard input. The pod knows only the token's hash, so reading
-// its spec gives no access. Each connection costs two goroutines in the worker.
+// success. Port 0 is the worker's standard input, and runner.ChannelPort adds its standard output. The pod knows
+// only the token's hash, so reading its spec gives no access. Each connection costs two goroutines in the worker.
 //
 // Dial runs in the server, and Serve in the worker, as the user of the worker's pod. Pods outlive an upgrade of the
 // server, so the handshake must not change. Worker pods of release 0.4.0 are the exception: they end with their server.
@@ -23,6 +23,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 const (
@@ -42,7 +44,7 @@ func Hash(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(t
 
 // Serve relays connections until the listener is closed. input, the worker's stdin, stays open across server restarts.
 // A new stdin connection replaces the previous one, because a dead leader's connection may never close by itself.
-func Serve(l net.Listener, hash string, input io.Writer) {
+func Serve(l net.Listener, hash string, input io.Writer, output *runner.Channel) {
 	var inputMu sync.Mutex
 	var newest atomic.Pointer[net.Conn]
 	for {
@@ -59,7 +61,7 @@ func Serve(l net.Listener, hash string, input io.Writer) {
 			switch port, err := authenticate(conn, hash); {
 			case err != nil:
 				fmt.Fprintln(conn, err)
-			case port != StdinPort:
+			case port > StdinPort:
 				forward(conn, port)
 			default:
 				if old := newest.Swap(&conn); old != nil {
@@ -68,6 +70,9 @@ func Serve(l net.Listener, hash string, input io.Writer) {
 				inputMu.Lock()
 				defer inputMu.Unlock()
 				fmt.Fprintln(conn)
+				if port == runner.ChannelPort {
+					output.Attach(conn)
+				}
 				io.Copy(input, conn) //nolint:errcheck // however it ends
 			}
 		}()

@@ -5,6 +5,8 @@ import (
 	"net"
 	"strings"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 func listen(t *testing.T) net.Listener {
@@ -20,7 +22,8 @@ func listen(t *testing.T) net.Listener {
 func TestRelay(t *testing.T) {
 	relay, engine := listen(t), listen(t)
 	stdin, input := io.Pipe()
-	go Serve(relay, Hash("secret"), input)
+	var output runner.Channel
+	go Serve(relay, Hash("secret"), input, &output)
 	go func() {
 		if conn, err := engine.Accept(); err == nil {
 			_, _ = io.WriteString(conn, "tokens")
@@ -42,7 +45,7 @@ func TestRelay(t *testing.T) {
 	}
 	// The first server exits, the second hangs with its connection open, and the third takes over.
 	for _, server := range []string{"first", "second", "third"} {
-		conn, err := Dial(t.Context(), address, "secret", StdinPort)
+		conn, err := Dial(t.Context(), address, "secret", map[bool]int{false: StdinPort, true: runner.ChannelPort}[server == "third"])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -51,6 +54,12 @@ func TestRelay(t *testing.T) {
 		said := make([]byte, len(server))
 		if _, err := io.ReadFull(stdin, said); string(said) != server {
 			t.Errorf("from the %s server the worker read %q: %v", server, said, err)
+		}
+		_, _ = output.Write(said)
+		if server == "third" {
+			if _, err := io.ReadFull(conn, said); err != nil || string(said) != server {
+				t.Errorf("the channel brought %q: %v", said, err)
+			}
 		}
 		if server == "first" {
 			_ = conn.Close()

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
@@ -149,8 +151,45 @@ func (r *Runner) callAndClose(ctx context.Context, id runner.ID, req protocol.Re
 	return err
 }
 
-// Dial implements runner.TaskAccess.
+type memberPort struct {
+	id   runner.ID
+	port int
+}
+
+// findPort returns a member's listening socket, or nil. It searches once for each socket, because most requests to a
+// model open a new connection.
+func (r *Runner) findPort(id runner.ID, port int) *proc.Port {
+	if p, known := r.ports.Load(memberPort{id, port}); known && p.(*proc.Port).Held() {
+		return p.(*proc.Port)
+	}
+	for key, p := range r.ports.Range {
+		if !p.(*proc.Port).Held() {
+			r.ports.Delete(key)
+		}
+	}
+	dir := r.dir(id)
+	shim := dir.ShimPID()
+	if shim <= 0 || port == runner.ChannelPort {
+		return nil
+	}
+	pids := proc.Descendants(shim)
+	if containerInit := proc.ReadInt(dir.Path(protocol.FileInit)); slices.Contains(pids, containerInit) {
+		pids = proc.Descendants(containerInit)
+	}
+	p, err := proc.FindPort(pids, port)
+	if err == nil {
+		r.ports.Store(memberPort{id, port}, p)
+	}
+	return p
+}
+
+// Dial implements runner.TaskAccess. If a direct connection fails, the shim searches thoroughly or explains why.
 func (r *Runner) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, error) {
+	if p := r.findPort(id, port); p != nil {
+		if conn, err := p.Dial(ctx); err == nil {
+			return conn, nil
+		}
+	}
 	conn, err := r.call(ctx, id, protocol.Request{Op: protocol.OpDial, Port: port})
 	if err != nil {
 		return nil, err

@@ -68,6 +68,8 @@ type Runner struct {
 
 	gangPortMu sync.Mutex // held while a gang's port is chosen
 	coresMu    sync.Mutex // held while a member's cores are chosen
+
+	ports sync.Map // *proc.Port by memberPort; see findPort
 }
 
 // New returns a runner for a directory, which it creates if necessary. It takes over the members that an
