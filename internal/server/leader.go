@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -106,6 +107,7 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		Limits: &openai.Limits{
 			MaxInFlight:     c.Limits.ModelRequests,
 			TokensPerMinute: c.Limits.ModelTokensPerMinute,
+			MaxOpen:         maxOpenRequests(),
 			MaxBodyBytes:    512 << 20,
 		},
 		Metrics:     s.metrics,
@@ -116,6 +118,14 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 	})
 	s.serving.Store(models)
 	return models
+}
+
+// maxOpenRequests bounds one key's model requests. Each takes about 50 KiB and a connection, and TCP connections may
+// use half of the file descriptors.
+func maxOpenRequests() int {
+	var files syscall.Rlimit
+	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // It fails only for an unknown resource.
+	return int(min(files.Cur/3, 20_000))
 }
 
 // publishAddress writes this server's address to the data directory, where local clients find it.

@@ -22,6 +22,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // tokenInterval is the pace of the mock engine's long streams.
@@ -35,7 +36,8 @@ type route struct {
 
 // BenchmarkProxy measures what the real gpupool serve adds to direct calls of a mock engine. If LLAMA_SWAP
 // is the path of llama-swap, it is measured in the same run and in front of the same engine, without API
-// keys or filters. Memory is read from Linux's /proc.
+// keys or filters. So is nginx. The host has 2,000 more processes, and the engine closes each connection after one
+// response, as vLLM does with those that are idle for 5 s. Memory is read from Linux's /proc.
 //
 //	LLAMA_SWAP=… go test ./internal/models/openai -run '^$' -bench Proxy -benchtime 1x
 func BenchmarkProxy(b *testing.B) {
@@ -43,10 +45,15 @@ func BenchmarkProxy(b *testing.B) {
 	if path := os.Getenv("LLAMA_SWAP"); path != "" {
 		routes = append(routes, startLlamaSwap(b, path, routes[0]))
 	}
+	routes = append(routes, startNginx(b, routes[0]))
+	for range 2000 {
+		startProcess(b, "sleep", "3600")
+	}
 	for _, size := range []int{100, 100_000} {
 		b.Run(fmt.Sprintf("ttft/prompt=%dB", size), func(b *testing.B) { benchmarkTTFT(b, routes, size) })
 	}
 	for _, r := range routes[1:] {
+		b.Run("tokens/"+r.name, func(b *testing.B) { benchmarkTokens(b, r) })
 		b.Run("upload/"+r.name, func(b *testing.B) { benchmarkUpload(b, r) })
 		b.Run("streams/"+r.name, func(b *testing.B) { benchmarkStreams(b, r) })
 	}
@@ -59,7 +66,7 @@ func benchmarkTTFT(b *testing.B, routes []route, promptBytes int) {
 	samples := make([][]time.Duration, len(routes))
 	for range rounds * b.N {
 		for _, i := range rand.Perm(len(routes)) {
-			body := fmt.Sprintf(`{"model":%q,"stream":true,"messages":[{"role":"user","content":%q}]}`, routes[i].model, prompt)
+			body := fmt.Sprintf(`{"model":%q,"stream":true,"user":"close","messages":[{"role":"user","content":%q}]}`, routes[i].model, prompt)
 			time.Sleep(time.Millisecond) // The previous proxy finishes its bookkeeping.
 			began := time.Now()
 			resp, err := routes[i].post(b.Context(), "/v1/chat/completions", "application/json", strings.NewReader(body))
@@ -82,6 +89,27 @@ func benchmarkTTFT(b *testing.B, routes []route, promptBytes int) {
 	for i := 1; i < len(routes); i++ {
 		b.ReportMetric(median(i)-median(0), routes[i].name+"-added-ms")
 	}
+}
+
+// benchmarkTokens reports the tokens that the proxy relays in a second of CPU time. Each arrives by itself.
+func benchmarkTokens(b *testing.B, r route) {
+	const streams, tokens = 500, 100
+	before := proc.CPUTime(r.pid)
+	var readers sync.WaitGroup
+	for range streams {
+		body := fmt.Sprintf(`{"model":%q,"stream":true,"user":"paced","max_tokens":%d}`, r.model, tokens)
+		resp, err := r.post(b.Context(), "/v1/chat/completions", "application/json", strings.NewReader(body))
+		check(b, err)
+		readers.Go(func() {
+			defer resp.Body.Close()
+			if text, err := io.ReadAll(resp.Body); strings.Count(string(text), "delta") != tokens {
+				b.Errorf("a stream ended early: %v", err)
+			}
+		})
+	}
+	readers.Wait()
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(streams*tokens/(proc.CPUTime(r.pid)-before).Seconds(), "tokens/core-s")
 }
 
 // benchmarkUpload reports how far a 100 MB form raises the proxy's peak resident memory.
@@ -225,10 +253,27 @@ func startGpupool(b *testing.B) []route {
 func startLlamaSwap(b *testing.B, program string, direct route) route {
 	config := filepath.Join(b.TempDir(), "config.yaml")
 	check(b, os.WriteFile(config, fmt.Appendf(nil, "models: {%q: {cmd: sleep 3600, proxy: %q, concurrencyLimit: 2000}}", direct.model, direct.url), 0o600))
+	address := freeAddress(b)
+	return awaitRoute(b, route{name: "llama-swap", url: "http://" + address, model: direct.model, pid: startProcess(b, program, "-config", config, "-listen", address)})
+}
+
+func startNginx(b *testing.B, direct route) route {
+	dir, address := b.TempDir(), freeAddress(b)
+	check(b, os.WriteFile(filepath.Join(dir, "conf"), fmt.Appendf(nil, `daemon off; master_process off; pid pid; events { worker_connections 4000; }
+		http { access_log off; client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t; scgi_temp_path t;
+		client_max_body_size 0; proxy_buffering off; server { listen %s; location / { proxy_pass %s; } } }`, address, direct.url), 0o600))
+	pid := startProcess(b, "prlimit", "--nofile=4000", "/usr/sbin/nginx", "-p", dir, "-c", "conf", "-e", "stderr")
+	return awaitRoute(b, route{name: "nginx", url: "http://" + address, model: direct.model, pid: pid})
+}
+
+func freeAddress(b *testing.B) string {
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	check(b, err)
 	check(b, free.Close())
-	r := route{name: "llama-swap", url: "http://" + free.Addr().String(), model: direct.model, pid: startProcess(b, program, "-config", config, "-listen", free.Addr().String())}
+	return free.Addr().String()
+}
+
+func awaitRoute(b *testing.B, r route) route {
 	retry(b, func() error {
 		resp, err := r.post(b.Context(), "/v1/chat/completions", "application/json", strings.NewReader(marshal(map[string]string{"model": r.model})))
 		if err == nil {

@@ -55,6 +55,11 @@ func (e *Error) typeIn(d dialect) string {
 	return "api_error"
 }
 
+// isServerFault reports whether the error is a failure or a lack of capacity, rather than the client's mistake.
+func (e *Error) isServerFault() bool {
+	return e.Status >= http.StatusInternalServerError || e.Status == http.StatusTooManyRequests
+}
+
 // label names the error in usage records.
 func (e *Error) label() string { return cmp.Or(e.Code, e.typeIn(openAI)) }
 

@@ -167,7 +167,8 @@ func (f *eventFilter) observe(data []byte) bool {
 		// After a type mismatch, Unmarshal has still decoded the other fields, so the event is usable. Any other error
 		// means that the data is not JSON, like OpenAI's final [DONE].
 		if _, wrongType := errors.AsType[*json.UnmarshalTypeError](err); !wrongType {
-			f.ended = f.ended || string(data) == "[DONE]"
+			x.sawDone = string(data) == "[DONE]"
+			f.ended = f.ended || x.sawDone
 			x.unreportedTokens++
 			return true
 		}

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptrace"
 	"slices"
 	"strings"
 	"time"
@@ -22,6 +24,7 @@ type exchange struct {
 	gateway       *Gateway
 	r             *http.Request
 	caller        Caller
+	admitted      *admission
 	model         *endpoint.Model // nil until the body is read, unless modelInPath is set
 	modelInPath   string          // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
 	path          string          // the escaped URL path to request from the engine
@@ -42,6 +45,8 @@ type exchange struct {
 	unreportedTokens int // not yet reported to the scheduler
 	lastReport       time.Time
 	released         bool
+	sawDone          bool // the stream has had OpenAI's final event
+	deliveries       int  // attempts that reached an engine
 	indexed          bool // the response's ID is in the index of stored responses
 }
 
@@ -54,10 +59,11 @@ var errEngineLost = errors.New("the engine is gone")
 func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived) error {
 	m := x.model
 	x.usage = Usage{
-		Model:  m.Name,
-		Tenant: x.caller.Tenant,
-		Began:  time.Now(),
-		stream: slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit},
+		Model:   m.Name,
+		Tenant:  x.caller.Tenant,
+		Began:   time.Now(),
+		backlog: x.usage.backlog,
+		stream:  slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit},
 	}
 	x.ticket = x.gateway.Endpoint.NewTicket(m, arrival)
 	x.client = newClient(w, x.r, &x.gateway.memory.unread)
@@ -72,8 +78,9 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived)
 	if err != nil {
 		err = x.fail(err)
 	}
-	// Estimate the usage if the engine did work but reported none, as after a disconnect.
 	u := &x.usage
+	u.judge(time.Now(), x.req.stream, arrival.MaxTokens)
+	// Estimate the usage if the engine did work but reported none, as after a disconnect.
 	engineDidWork := u.OutputTokens > 0 ||
 		u.Disconnected && !u.Sent.IsZero() || // The client left after the request was sent.
 		u.Error == "" && generatesText(x.path)
@@ -90,12 +97,17 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived)
 // firstRetryPause gives a worker the time to notice that its engine has ended.
 const firstRetryPause = 100 * time.Millisecond
 
-// tryEngines sends the request to one engine after another. The scheduler limits the attempts.
+// tryEngines sends the request to one engine after another. It replays it only once, because the request may be
+// what kills them. The scheduler limits the attempts that reach no engine.
 func (x *exchange) tryEngines(ctx context.Context) error {
 	for pause := firstRetryPause; ; pause *= 5 {
-		e, err := x.ticket.WaitForEngine(ctx)
+		e, err := x.admitted.waitForEngine(ctx, x.ticket.WaitForEngine)
 		if err != nil {
-			return err
+			refusal := *asError(err)
+			if refusal.Status == http.StatusServiceUnavailable && !x.caller.AllModels { // It may quote other tenants' prompts.
+				refusal.Message = fmt.Sprintf("model %[1]s is unavailable: retry later; an operator sees why with gpupool models show %[1]s", x.model.Name)
+			}
+			return &refusal
 		}
 		x.usage.Sent = time.Now()
 		x.usage.Worker, x.usage.Engine = e.Worker, e.Name
@@ -104,6 +116,9 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 			return err
 		}
 		x.gateway.Log.Warn("an engine was lost before it responded", "model", x.model.Name, "at", e.URL, "err", err)
+		if x.deliveries > 1 {
+			return Refusal(work.CodeUnavailable, "2 engines of model "+x.model.Name+" ended while they had this request: see gpupool models logs", 0)
+		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -129,6 +144,9 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) error {
 	if x.r.URL.RawQuery != "" {
 		target += "?" + x.r.URL.RawQuery
 	}
+	// net/http may try several connections, which count as one delivery.
+	delivery := x.deliveries + 1
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { x.deliveries = delivery }})
 	resp, err := roundTrip(ctx, e, x.r.Method, target, forwardedHeader(x.r.Header), body)
 	if err != nil {
 		return errors.Join(errEngineLost, err)
@@ -198,8 +216,8 @@ func (x *exchange) fail(err error) error {
 	e := asError(err)
 	if x.r.Context().Err() != nil { // Either the client has left and reads nothing, or the server is stopping.
 		e = Refusal(work.CodeUnavailable, "the server is stopping: retry in a moment", time.Second)
-		x.usage.Disconnected = true
+		x.usage.Disconnected = !errors.Is(context.Cause(x.r.Context()), http.ErrServerClosed)
 	}
-	x.usage.Error = e.label()
+	x.usage.setError(e)
 	return x.client.fail(e)
 }

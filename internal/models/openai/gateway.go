@@ -23,7 +23,7 @@ import (
 // Caller is the authenticated sender of a request.
 type Caller struct {
 	Tenant    string  // is charged for the request, and owns the responses that it stores
-	AllModels bool    // may use every model
+	AllModels bool    // an operator, who may use every model and see its engines' output
 	Weight    float64 // the tenant's weight in fair queuing; 0 means 1
 
 	Key, KeyName string // the token or user within the tenant
@@ -121,6 +121,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		return
 	}
 	defer admitted.release()
+	x.admitted = admitted
 	if x.model != nil && x.isHealthOrMetrics() { // A status request, such as for metrics, must not start or wake the model.
 		x.poll(w)
 		return
@@ -135,8 +136,13 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		return
 	}
 	arrival, err := x.prepare()
+	if err == nil { // A request for a stored response waits for one replica, and would block a lane.
+		x.usage.backlog, err = admitted.enter(x.model.Name, !x.req.stream && x.worker == 0)
+	}
 	if err == nil {
 		err = admitted.reserveTokens(x.reservedTokens, time.Now())
+	} else if e := asError(err); x.model != nil && e.isServerFault() {
+		g.record(c, Usage{Model: x.model.Name, Tenant: c.Tenant, Began: time.Now(), Error: e.label()})
 	}
 	if err != nil {
 		x.req.raw, x.req.json = nil, object{} // Free the body now, as the client may be slow to read the error.
@@ -146,14 +152,18 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 	err = x.proxy(w, arrival)
 	// Replace the tokens that were reserved against the rate limits with the actual count.
 	admitted.settle(x.usage.PromptTokens+x.usage.OutputTokens, time.Now())
-	if g.Account != nil {
-		g.Account(c, x.usage)
-	}
-	if g.Recorder != nil {
-		g.Recorder.RecordUsage(x.usage)
-	}
+	g.record(c, x.usage)
 	if errors.Is(err, http.ErrAbortHandler) {
 		panic(http.ErrAbortHandler) // Only a broken connection tells this client that the response is incomplete.
+	}
+}
+
+func (g *Gateway) record(c Caller, u Usage) {
+	if g.Account != nil {
+		g.Account(c, u)
+	}
+	if g.Recorder != nil {
+		g.Recorder.RecordUsage(u)
 	}
 }
 

@@ -213,8 +213,11 @@ func TestLimits(t *testing.T) {
 	if status, got := w.ask("/v1/chat/completions", `{"model":"m"}`); status != 429 || !strings.Contains(got, "limits.model_requests") {
 		t.Errorf("second concurrent request: got %d %s", status, got)
 	}
+	if u := <-w.used; !u.Unserved() {
+		t.Errorf("the refusal counts as %+v", u)
+	}
 	w.limits.MaxInFlight, w.limits.MaxBodyBytes = 0, 1<<20
-	if status, got := w.ask("/v1/chat/completions", `{"model":"m","user":"`+strings.Repeat("x", 1<<20)+`"}`); status != 429 || !strings.Contains(got, "over 1 MiB together") {
+	if status, got := w.ask("/v1/chat/completions", `{"model":"m","user":"`+strings.Repeat("x", 1<<20)+`"}`); status != 429 || !strings.Contains(got, "over 1 MiB for this key") {
 		t.Errorf("body over the buffer limit: got %d %s", status, got)
 	}
 	w.limits.MaxInFlight = 1
@@ -225,6 +228,7 @@ func TestLimits(t *testing.T) {
 	const in = `{"model":"m","max_tokens":113}` // 120 tokens
 	status, got := w.ask("/v1/chat/completions", in)
 	for strings.Contains(got, "limits.model_requests") { // the first is told of before it is counted out
+		<-w.used
 		status, got = w.ask("/v1/chat/completions", in)
 	}
 	if status != 200 {

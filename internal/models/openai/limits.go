@@ -1,7 +1,9 @@
 package openai
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -11,23 +13,37 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Limits apply to each tenant, across all of its API keys. 0 means no limit.
+// Limits bound what a tenant and each of its API keys may ask for. 0 means no limit.
 type Limits struct {
-	MaxInFlight     int     // requests in flight
-	TokensPerMinute float64 // prompt and output tokens per minute
-	MaxBodyBytes    int     // JSON bodies of the requests in flight; uploads may take diskFactor times as much
+	MaxInFlight     int     // a tenant's requests in flight, apart from backlogs
+	TokensPerMinute float64 // a tenant's prompt and output tokens per minute
+
+	// These bound one key's open requests, backlog included. A tenant may have tenantFactor times as much.
+	MaxOpen      int
+	MaxBodyBytes int // JSON bodies; uploads may take diskFactor times as much
 
 	mu      sync.Mutex
 	tenants map[string]*tenantLoad
 	keys    map[string]keyLoad // of the keys that have limits of their own
+	lanes   map[laneID]*lane
 }
 
-const diskFactor = 8
+const diskFactor, tenantFactor = 8, 2
+
+// openRequests counts requests, and the bytes of their bodies.
+type openRequests struct{ count, memory, disk int }
+
+func (o *openRequests) add(x openRequests) {
+	o.count += x.count
+	o.memory += x.memory
+	o.disk += x.disk
+}
 
 type tenantLoad struct {
-	requests     int
-	memory, disk int // bytes
-	tokens       *tokenBudget
+	open     openRequests
+	byKey    map[string]*openRequests
+	inFlight int // see MaxInFlight
+	tokens   *tokenBudget
 }
 
 // keyLoad is what a key has left of its limits.
@@ -66,35 +82,38 @@ func waitFor(bucket *rate.Limiter, n float64, now time.Time) time.Duration {
 }
 
 // admission is one request's part of its tenant's load. admit creates it, reserveBytes counts the body as it is read,
-// and reserveTokens sets aside an estimate of the tokens. At the end, settle charges the actual tokens, and release
+// enter queues it, and reserveTokens sets aside an estimate of the tokens. At the end, settle charges the actual tokens, and release
 // frees the rest.
 type admission struct {
-	limits         *Limits
-	tenant         string
+	limits *Limits
+	laneID
 	load           *tenantLoad
 	budgets        []*tokenBudget
 	reservedTokens int
-	memory, disk   int
+	own            openRequests
+
+	lane     *lane // nil unless it is queued in one
+	inFlight bool  // it counts in tenantLoad.inFlight
+	running  bool  // it has an element in lane.running
 }
 
-// admit counts a request as in flight until it is released, or refuses it.
+// admit counts a request as open until it is released, or refuses it.
 func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 	tenant := c.Tenant
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.tenants == nil {
-		l.tenants, l.keys = map[string]*tenantLoad{}, map[string]keyLoad{}
+		l.tenants, l.keys, l.lanes = map[string]*tenantLoad{}, map[string]keyLoad{}, map[laneID]*lane{}
 	}
 	load := l.tenants[tenant]
 	if load == nil {
-		load = &tenantLoad{tokens: newBudget(l.TokensPerMinute,
+		load = &tenantLoad{byKey: map[string]*openRequests{}, tokens: newBudget(l.TokensPerMinute,
 			"tenant %s has exceeded its limit of %g tokens per minute (limits.model_tokens)",
 			tenant, l.TokensPerMinute)}
 		l.tenants[tenant] = load
 	}
-	if l.MaxInFlight > 0 && load.requests >= l.MaxInFlight {
-		return nil, Refusal(work.CodeRate, fmt.Sprintf("tenant %s has %d requests in flight, which is its limit (limits.model_requests): retry when some have finished",
-			tenant, load.requests), time.Second)
+	if l.MaxOpen > 0 && load.open.count >= tenantFactor*l.MaxOpen {
+		return nil, tooMany("tenant %s has %d open requests, which is its limit", tenant, load.open.count)
 	}
 	key, known := l.keys[c.Key]
 	if !known && c.RequestsPerMinute+c.TokensPerMinute > 0 {
@@ -104,7 +123,7 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 		}
 		l.keys[c.Key] = key
 	}
-	a := &admission{limits: l, tenant: tenant, load: load}
+	a := &admission{limits: l, laneID: laneID{tenant: tenant, key: c.Key}, load: load}
 	a.budgets = slices.DeleteFunc([]*tokenBudget{load.tokens, key.tokens}, func(b *tokenBudget) bool { return b == nil })
 	if err := a.checkBudgets(now); err != nil {
 		return nil, err
@@ -113,8 +132,47 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 		return nil, Refusal(work.CodeRate, fmt.Sprintf("this key has reached its limit of %d requests per minute",
 			c.RequestsPerMinute), waitFor(key.requests, 1, now))
 	}
-	load.requests++
+	load.byKey[c.Key] = cmp.Or(load.byKey[c.Key], &openRequests{})
+	a.add(openRequests{count: 1})
 	return a, nil
+}
+
+func (a *admission) add(x openRequests) {
+	a.own.add(x)
+	a.load.open.add(x)
+	a.load.byKey[a.key].add(x)
+}
+
+func tooMany(format string, args ...any) error {
+	return Refusal(work.CodeRate, fmt.Sprintf(format, args...)+": retry when some have finished", time.Second)
+}
+
+// enter gives a parsed request a place among its tenant's requests in flight, or in its key's backlog.
+func (a *admission) enter(model string, useLane bool) (backlog bool, err error) {
+	l := a.limits
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	a.model = model
+	queue := l.lanes[a.laneID]
+	backlog = useLane && queue != nil && queue.open >= batchSize
+	switch {
+	case l.MaxOpen > 0 && a.load.byKey[a.key].count > l.MaxOpen:
+		return false, tooMany("this key has %d open requests, which is its limit", l.MaxOpen)
+	case backlog:
+	case l.MaxInFlight > 0 && a.load.inFlight >= l.MaxInFlight:
+		return false, tooMany("tenant %s has %d requests in flight, which is its limit (limits.model_requests)", a.tenant, a.load.inFlight)
+	default:
+		a.inFlight = true
+		a.load.inFlight++
+	}
+	if useLane {
+		if queue == nil {
+			queue = &lane{first: make(chan struct{}, 1), running: make(chan struct{}, cmp.Or(l.MaxInFlight, math.MaxInt32))}
+		}
+		a.lane, l.lanes[a.laneID] = queue, queue
+		queue.open++
+	}
+	return backlog, nil
 }
 
 // checkBudgets refuses a request if no token is left for it. The caller holds the lock.
@@ -151,22 +209,17 @@ func (a *admission) setReserved(tokens int) {
 func (a *admission) reserveBytes(n int, onDisk bool) error {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
-	what := "requests"
-	limit := a.limits.MaxBodyBytes
-	total := &a.load.memory // all of the tenant's requests
-	own := &a.memory        // this request
+	key, tenant := a.load.byKey[a.key], a.load.open
+	what, limit, more := "requests", a.limits.MaxBodyBytes, openRequests{memory: n}
+	used := max(key.memory+n, (tenant.memory+n)/tenantFactor)
 	if onDisk {
-		what = "uploads"
-		limit = diskFactor * a.limits.MaxBodyBytes
-		total = &a.load.disk
-		own = &a.disk
+		what, limit, more = "uploads", diskFactor*limit, openRequests{disk: n}
+		used = max(key.disk+n, (tenant.disk+n)/tenantFactor)
 	}
-	if limit > 0 && *total+n > limit {
-		return Refusal(work.CodeRate, fmt.Sprintf("the %s that tenant %s has in flight are over %d MiB together: retry when some have finished",
-			what, a.tenant, limit>>20), time.Second)
+	if limit > 0 && used > limit {
+		return tooMany("the %s in flight are over %d MiB for this key, or %d MiB for tenant %s", what, limit>>20, tenantFactor*limit>>20, a.tenant)
 	}
-	*total += n
-	*own += n
+	a.add(more)
 	return nil
 }
 
@@ -174,9 +227,22 @@ func (a *admission) release() {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
 	a.setReserved(0)
-	a.load.requests--
-	a.load.memory -= a.memory
-	a.load.disk -= a.disk
+	a.add(openRequests{-1, -a.own.memory, -a.own.disk})
+	if a.load.byKey[a.key].count == 0 {
+		delete(a.load.byKey, a.key)
+	}
+	if a.inFlight {
+		a.load.inFlight--
+	}
+	if a.running {
+		<-a.lane.running
+	}
+	if a.lane != nil {
+		a.lane.open--
+		if a.lane.open == 0 {
+			delete(a.limits.lanes, a.laneID)
+		}
+	}
 }
 
 // settle releases the reservation and charges the tokens actually used, even if that makes a balance negative.

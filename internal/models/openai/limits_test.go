@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 func TestBurstPassesTokenLimitByAtMostOneRequest(t *testing.T) {
@@ -55,5 +57,14 @@ func TestRequestThatTimesOutIsCounted(t *testing.T) {
 	leave()
 	if u := <-w.used; !u.Disconnected || u.PromptTokens < 100 {
 		t.Errorf("got %+v", u)
+	}
+}
+
+func TestRequestThatKillsItsEngineIsReplayedOnce(t *testing.T) {
+	hosttest.Long(t) // A failed engine is restarted after a backoff.
+	t.Parallel()
+	w := start(t, 1, model("m"))
+	if status, got := w.ask("/v1/chat/completions", `{"model":"m","user":"die"}`); status != http.StatusServiceUnavailable || !strings.Contains(got, "2 engines") {
+		t.Errorf("got %d %s", status, got)
 	}
 }

@@ -44,7 +44,7 @@ func (x *exchange) relay(resp *http.Response) error {
 	case streamBegun, readable && resp.StatusCode >= http.StatusBadRequest, isDocument:
 		return x.relayDocument(resp, streamBegun)
 	case resp.StatusCode >= http.StatusBadRequest:
-		x.usage.Error = (&Error{Status: resp.StatusCode}).label()
+		x.usage.setError(&Error{Status: resp.StatusCode})
 	}
 	if !isJSON {
 		x.rename = renamer{} // The model's name is replaced only in JSON.
@@ -63,6 +63,7 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 	}
 	body := buffer.Bytes()
 	if resp.StatusCode == http.StatusServiceUnavailable && bytes.Contains(body, []byte("Loading model")) { // llama.cpp is restarting.
+		x.deliveries--
 		return errEngineLost
 	}
 	x.release() // Tell the scheduler that the engine has finished the request.
@@ -71,7 +72,7 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 		if streamBegun {
 			return e
 		}
-		x.usage.Error = e.label()
+		x.usage.setError(e)
 		x.client.sendDocument(resp, completeEngineError(body, e, x.client.dialect))
 		return nil
 	}
@@ -124,7 +125,7 @@ func (x *exchange) relayStream(resp *http.Response, f streamFilter) error {
 		var pos position
 		out, pos = f.filter(out[:0], in[:n])
 		complete := false
-		if errors.Is(err, io.EOF) {
+		if errors.Is(err, io.EOF) || err != nil && x.sawDone { // Many clients hang up as soon as they read [DONE].
 			out, complete = f.finish(out)
 		}
 		if complete {

@@ -1,11 +1,13 @@
 package openai
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"io/fs"
 	"mime/multipart"
 	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 
@@ -22,7 +24,17 @@ type spoolFile struct {
 	fields           map[string]bool // the names of a form's fields; nil for another body
 }
 
+func freeBytes(dir string) float64 {
+	var disk syscall.Statfs_t
+	_ = syscall.Statfs(dir, &disk) // A missing directory has no space.
+	return float64(disk.Bavail) * float64(disk.Bsize)
+}
+
+// newSpoolFile creates a file in dir, or in memory while that disk is nearly full.
 func newSpoolFile(dir string) (*spoolFile, error) {
+	if free := freeBytes(cmp.Or(dir, os.TempDir())); free < diskReserve+maxUpload && free < freeBytes("/dev/shm") {
+		dir = "/dev/shm"
+	}
 	file, err := os.CreateTemp(dir, ".upload-*")
 	if err != nil {
 		return nil, err
@@ -38,11 +50,9 @@ const (
 )
 
 func (f *spoolFile) Write(p []byte) (int, error) {
-	var disk syscall.Statfs_t
 	// Check when this write takes the size to or past a multiple of checkDiskEvery.
 	checkDue := (f.size+int64(len(p)))/checkDiskEvery > f.size/checkDiskEvery
-	if checkDue && syscall.Fstatfs(int(f.file.Fd()), &disk) == nil &&
-		float64(disk.Bavail)*float64(disk.Bsize) < diskReserve {
+	if checkDue && freeBytes(filepath.Dir(f.file.Name())) < diskReserve {
 		return 0, &fs.PathError{Op: "write", Path: f.file.Name(), Err: syscall.ENOSPC}
 	}
 	n, err := f.file.Write(p)

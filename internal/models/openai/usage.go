@@ -34,17 +34,47 @@ type Usage struct {
 	stream         slo.Stream     // with the model's SLOs
 	nextTokenDue   time.Time
 	lastTokenAt    time.Time
+
+	backlog     bool // see batchSize
+	serverFault bool // of Error
+	overdue     bool // at its end; see judge
 }
 
-// CountsTowardSLO reports whether the request enters SLO attainment: it is a stream that its client read to the end, or
-// it failed through no fault of the client.
-func (u *Usage) CountsTowardSLO() bool {
-	serverFaults := []string{typeServer, string(work.CodeUnavailable), Refusal(work.CodeQueueFull, "", 0).label()}
-	return !u.Disconnected && (u.TTFT > 0 || slices.Contains(serverFaults, u.Error))
+func (u *Usage) setError(e *Error) { u.Error, u.serverFault = e.label(), e.isServerFault() }
+
+// judge decides whether a request that ends now has missed its SLOs.
+func (u *Usage) judge(now time.Time, stream bool, maxTokens int) {
+	s, took := &u.stream, now.Sub(u.Began)
+	switch {
+	case u.Disconnected && (stream || u.Sent.IsZero()):
+		u.overdue = s.Overdue(took)
+	case u.Disconnected:
+		u.overdue = took > s.Due(maxTokens)
+	case u.TTFT > 0 || u.backlog: // A stream is judged token by token, and a backlog waits by design.
+	case u.OutputTokens > 0: // A whole response is due with its last token.
+		u.overdue = took > s.Due(u.OutputTokens)
+	default: // The SLOs say nothing of the time that an image or a transcription takes.
+		u.overdue = u.Sent.Sub(u.Began) > s.TTFTLimit
+	}
 }
+
+// Unserved reports whether the request was refused for lack of capacity, failed or was cut through no fault of its
+// client, or was abandoned after it had missed its SLOs.
+func (u *Usage) Unserved() bool {
+	if u.Disconnected {
+		return u.overdue
+	}
+	return u.serverFault || slices.Contains([]string{typeServer, string(work.CodeUnavailable), Refusal(work.CodeQueueFull, "", 0).label()}, u.Error)
+}
+
+// CountsTowardSLO reports whether the request enters SLO attainment. Invalid requests do not, nor those that their
+// clients cancel in time.
+func (u *Usage) CountsTowardSLO() bool { return u.Unserved() || !u.Disconnected && u.Error == "" }
 
 // MetSLOs reports whether the request was answered in full, within the model's SLOs and without a stall.
-func (u *Usage) MetSLOs() bool { return !u.Disconnected && u.Error == "" && u.stream.Good() }
+func (u *Usage) MetSLOs() bool {
+	return !u.Disconnected && u.Error == "" && !u.overdue && (u.TTFT == 0 || u.stream.Good())
+}
 
 // timeToken records when a token of a stream went to the client.
 func (u *Usage) timeToken(now time.Time) {

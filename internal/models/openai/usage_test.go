@@ -3,6 +3,9 @@ package openai
 import (
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
 // Tokens are counted in every engine's format, in whole responses and in streams.
@@ -40,5 +43,37 @@ func TestCounts(t *testing.T) {
 func TestFullSharedCacheIsNotTheClientsFault(t *testing.T) {
 	if e := parseEngineError(500, []byte(`{"error":{"message":"Context size has been exceeded."}}`)); e.Code != "" {
 		t.Errorf("got the code %s, on which agents discard their history", e.Code)
+	}
+}
+
+func TestVerdicts(t *testing.T) {
+	began := time.Now()
+	for _, c := range []struct {
+		name    string
+		usage   Usage
+		seconds int
+		stream  bool
+		want    string
+	}{
+		{"cancelled in time", Usage{Disconnected: true}, 9, true, ""},
+		{"abandoned late", Usage{Disconnected: true}, 11, true, "bad"},
+		{"abandoned in the queue", Usage{Disconnected: true}, 11, false, "bad"},
+		{"cancelled during a long answer", Usage{Disconnected: true, Sent: began}, 11, false, ""},
+		{"cut", Usage{Error: "unavailable"}, 1, true, "bad"},
+		{"invalid", Usage{Error: "invalid_request_error"}, 1, true, ""},
+		{"whole and in time", Usage{OutputTokens: 100}, 19, false, "good"},
+		{"whole and late", Usage{OutputTokens: 100}, 21, false, "bad"},
+		{"of a backlog", Usage{OutputTokens: 100, backlog: true}, 3600, false, "good"},
+		{"a slow image", Usage{Sent: began}, 60, false, "good"},
+	} {
+		u, got := c.usage, ""
+		u.Began, u.stream = began, slo.Stream{TTFTLimit: 10 * time.Second, ITLLimit: 100 * time.Millisecond}
+		u.judge(began.Add(time.Duration(c.seconds)*time.Second), c.stream, 100)
+		if u.CountsTowardSLO() {
+			got = map[bool]string{true: "good", false: "bad"}[u.MetSLOs()]
+		}
+		if got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
 	}
 }

@@ -342,6 +342,8 @@ func answer(w http.ResponseWriter, r *http.Request, do string, stream bool, toke
 		w.WriteHeader(http.StatusBadRequest)
 		fmt.Fprint(w, `{"object":"error","message":"This model's maximum context length is 10 tokens.","type":"BadRequestError","code":400}`)
 		return
+	case "close":
+		w.Header().Set("Connection", "close")
 	case "never":
 		<-r.Context().Done()
 		return

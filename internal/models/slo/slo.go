@@ -32,7 +32,17 @@ func (s *Stream) Add(at, interval time.Duration, n int) {
 
 // due is when the next token must have reached the client. The deadlines are cumulative, so early tokens earn slack for
 // later ones: with limits of 2 s and 100 ms, the 11th token is due at 3 s.
-func (s *Stream) due() time.Duration { return s.TTFTLimit + time.Duration(s.Tokens)*s.ITLLimit }
+func (s *Stream) due() time.Duration { return s.Due(s.Tokens) }
+
+// Due is when the token after the first n must have reached the client.
+func (s *Stream) Due(n int) time.Duration { return s.TTFTLimit + time.Duration(n)*s.ITLLimit }
+
+// Overdue reports whether an unfinished stream could no longer be good, even if its next token came at time at.
+func (s *Stream) Overdue(at time.Duration) bool {
+	next := *s
+	next.Add(at, 0, 1)
+	return !next.Good()
+}
 
 // Good reports whether every token came when it was due, and none after a gap over MaxGap. The request
 // is good if it was also answered in full.

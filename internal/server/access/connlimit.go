@@ -36,7 +36,11 @@ func (l *connLimiter) add(c net.Conn, uid int64) {
 	defer l.mu.Unlock()
 	l.owner[c] = uid
 	l.open[uid]++
-	if l.open[uid] > l.limit {
+	limit := l.limit
+	if uid == remoteUID { // Batches of model requests wait on open connections.
+		limit *= 2
+	}
+	if l.open[uid] > limit {
 		_ = c.Close()
 	}
 }

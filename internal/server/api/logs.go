@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
+	"github.com/gpupool/gpupool/internal/server/serving"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -101,6 +102,9 @@ func (lr *logReader) status(ctx context.Context) (query.TaskStatus, error) {
 	}
 	if t.Spec.IsExternalLease() {
 		return t, work.Errorf(work.CodeNotFound, "task %d is a lease: gpupool does not run its program and has no output for it", lr.ID)
+	}
+	if t.Spec.Tenant == serving.WorkerTenant && t.Spec.Labels["worker"] != "" && !callerFrom(ctx).Role.AtLeast(asOperator) {
+		return t, work.Errorf(work.CodeForbidden, "task %d runs engines, whose output may hold any tenant's prompts: only operators may read it", lr.ID)
 	}
 	return t, checkMember(lr.ID, lr.Member, t.Spec.Request.MemberCount())
 }

@@ -99,6 +99,13 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 		model.ContextLength = cmp.Or(model.Spec.ContextLength, m.Gateway.ContextLength(model.ID), model.ContextLength)
 		if !c.seesAllTenants() || !c.Role.AtLeast(asOperator) {
 			model.Spec = nil
+			// A failure quotes the engine's output, which may hold other tenants' prompts.
+			if model.Reason != "" {
+				model.Reason = "an operator can see why it is not ready"
+			}
+			for j := range model.Copies {
+				model.Copies[j].Why = ""
+			}
 		}
 		if c.Role == work.RoleInference { // An inference key may be shared outside the tenant.
 			model.Usage = nil

@@ -1,18 +1,22 @@
 package metrics
 
 import (
+	"cmp"
+	"time"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
 // modelMetrics holds the metrics of the model gateway.
 type modelMetrics struct {
-	requests, sloVerdicts, tokens, sloSeconds *prometheus.CounterVec
-	ttft, interToken                          *prometheus.HistogramVec
-	states, kvUse, prefixHits, gpus           *prometheus.GaugeVec
-	waiting, switches                         prometheus.Gauge
+	requests, sloVerdicts, tokens, sloSeconds  *prometheus.CounterVec
+	ttft, interToken                           *prometheus.HistogramVec
+	states, kvUse, prefixHits, gpus, keyExpiry *prometheus.GaugeVec
+	waiting, switches                          prometheus.Gauge
 
 	names labelLimiter // limits the model label; guarded by Metrics.mu
 }
@@ -25,7 +29,7 @@ func (m *Metrics) newModels() *modelMetrics {
 		requests: m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).",
 			"model", "tenant", "result"),
 		sloVerdicts: m.counter("gpupool_model_good_requests_total",
-			"Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.",
+			"Requests by verdict: good (answered in full within the SLOs) or bad (late, refused, cut, or abandoned late).",
 			"model", "verdict"),
 		tokens: m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
 		sloSeconds: m.counter("gpupool_model_objective_seconds_total",
@@ -41,8 +45,9 @@ func (m *Metrics) newModels() *modelMetrics {
 			"Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
 		gpus: m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), and that the models in use would need packed "+
 			"by memory (static) or each on its own (dedicated).", "placement"),
-		waiting:  m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
-		switches: m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
+		keyExpiry: m.gauge("gpupool_key_expiry_seconds", "Time until a tenant's next inference key expires.", "tenant"),
+		waiting:   m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
+		switches:  m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
 	}
 }
 
@@ -63,10 +68,11 @@ func (m *Metrics) RecordUsage(u openai.Usage) {
 	x.requests.WithLabelValues(model, tenant, result).Inc()
 	x.tokens.WithLabelValues(model, tenant, "prompt").Add(float64(u.PromptTokens))
 	x.tokens.WithLabelValues(model, tenant, "answer").Add(float64(u.OutputTokens))
+	bad := x.sloVerdicts.WithLabelValues(model, "bad") // It must exist as 0, or rate() misses the first failures.
 	if u.MetSLOs() {
 		x.sloVerdicts.WithLabelValues(model, "good").Inc()
 	} else if u.CountsTowardSLO() {
-		x.sloVerdicts.WithLabelValues(model, "bad").Inc()
+		bad.Inc()
 	}
 	if u.TTFT == 0 { // No token latencies were measured.
 		return
@@ -106,4 +112,19 @@ func (m *Metrics) SetModelGPUs(held, static, dedicated float64) {
 	m.models.gpus.WithLabelValues("held").Set(held)
 	m.models.gpus.WithLabelValues("static").Set(static)
 	m.models.gpus.WithLabelValues("dedicated").Set(dedicated)
+}
+
+// SetKeys sets the time that inference keys have left.
+func (m *Metrics) SetKeys(tokens map[string]work.Token) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.models.keyExpiry.Reset()
+	soonest := map[string]time.Duration{}
+	for _, t := range tokens { // map order is irrelevant: minimums
+		if left := t.Expires.Sub(work.TimeOf(time.Now())); t.Role == work.RoleInference && left > 0 {
+			tenant := m.tenants.value(t.Tenant)
+			soonest[tenant] = min(cmp.Or(soonest[tenant], left), left)
+			m.models.keyExpiry.WithLabelValues(tenant).Set(soonest[tenant].Seconds())
+		}
+	}
 }

@@ -3,6 +3,7 @@ package metrics
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -17,6 +18,12 @@ func TestModelSeries(t *testing.T) {
 	m.RecordUsage(openai.Usage{Model: "a", Tenant: "t", Disconnected: true, TTFT: time.Second, Gaps: []time.Duration{1, 2}})
 	m.RecordUsage(openai.Usage{Model: "b", Tenant: "u", PromptTokens: 7})
 	m.SetModels(map[string]apitype.Model{"a": {State: "awake", Cache: &apitype.ModelCache{KVUse: 0.5}}, "b": {State: "cold", Waiting: 3}}, 0)
+	key := func(left time.Duration) work.Token {
+		return work.Token{Role: work.RoleInference, Tenant: "t", Expires: work.TimeOf(time.Now().Add(left))}
+	}
+	synctest.Test(t, func(*testing.T) {
+		m.SetKeys(map[string]work.Token{"a": key(-time.Hour), "b": key(time.Minute), "c": key(time.Hour)})
+	})
 	got := m.scrape(t, "")
 	for _, want := range []string{
 		`gpupool_model_requests_total{model="a",result="failed",tenant="t"} 1`,
@@ -26,6 +33,7 @@ func TestModelSeries(t *testing.T) {
 		`gpupool_model_first_token_seconds_count{model="a"} 1`,
 		`gpupool_model_next_token_seconds_count{model="a"} 2`,
 		`gpupool_model_kv_cache_usage_ratio{model="a"} 0.5`,
+		`gpupool_key_expiry_seconds{tenant="t"} 60`,
 		`gpupool_models{state="cold"} 1`,
 		`gpupool_model_requests_waiting 3`,
 	} {

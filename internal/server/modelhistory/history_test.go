@@ -67,7 +67,7 @@ func TestSavings(t *testing.T) {
 		file, log := filepath.Join(t.TempDir(), "savings"), slog.New(slog.DiscardHandler)
 		start := func() *History {
 			h := New(nil, func() (float64, map[string]Size) {
-				return 1, map[string]Size{"a": {1, 0.4}, "b": {1, 0.7}, "wide": {2, 0.5}, "unused": {8, 1}, "broken": {8, 1}}
+				return 1, map[string]Size{"a": {1, 0.4, false}, "b": {1, 0.7, false}, "wide": {2, 0.5, false}, "unused": {8, 1, false}, "broken": {8, 1, false}}
 			})
 			go h.Run(t.Context(), file, log)
 			synctest.Wait()
@@ -89,7 +89,7 @@ func TestSavings(t *testing.T) {
 		h.file = "" // Two days of writes would take long.
 		h.mu.Unlock()
 		time.Sleep(48 * time.Hour)
-		for day, want := range map[string]string{"2000-01-01": "24 72 96 1", "2000-01-02": "24 0 0 0"} {
+		for day, want := range map[string]string{"2000-01-01": "24 72 96 5", "2000-01-02": "24 0 0 0"} {
 			r := h.Report(day, day)
 			if got := fmt.Sprint(math.Round(r.HeldHours), math.Round(r.StaticHours), math.Round(r.DedicatedHours), r.Judged); got != want {
 				t.Errorf("%s: held, static, dedicated and judged are %s, want %s", day, got, want)
@@ -173,4 +173,23 @@ func TestFailedSaveIsRetried(t *testing.T) {
 	if _, err := os.Stat(h.file); err != nil {
 		t.Error(err)
 	}
+}
+
+func TestOutageSavesNothing(t *testing.T) {
+	size := Size{GPUs: 4, Share: 1}
+	h := New(nil, func() (float64, map[string]Size) { return 1, map[string]Size{"m": size} })
+	want := func(when string, baseline float64) {
+		t.Helper()
+		if _, static, dedicated := h.Sample(); static != baseline || dedicated != baseline {
+			t.Errorf("%s: the baselines are %g and %g, want %g", when, static, dedicated, baseline)
+		}
+	}
+	h.Add(openai.Caller{}, openai.Usage{}, "m")
+	want("after an answer", 4)
+	h.Add(openai.Caller{}, openai.Usage{Error: "unavailable"}, "m")
+	want("after a refusal", 1)
+	report(h, "m", schedule.Awake, "")
+	want("after a start", 4)
+	size.Starved = true
+	want("while requests wait", 1)
 }

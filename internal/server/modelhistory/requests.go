@@ -36,6 +36,7 @@ type History struct {
 	recent    []apitype.ModelRequest
 	spans     map[string][]*span // by model, oldest first
 	openSpans map[engineID]*span
+	unserved  map[string]bool // models whose last request went unserved, until an engine of theirs wakes
 	ledger    ledger
 	file      string // where the ledger is saved
 	sampledAt time.Time
@@ -48,6 +49,7 @@ func New(requests *audit.Log, sample Sampler) *History {
 		sample:    sample,
 		spans:     map[string][]*span{},
 		openSpans: map[engineID]*span{},
+		unserved:  map[string]bool{},
 		ledger:    ledger{LastUsed: map[string]time.Time{}},
 	}
 }
@@ -77,6 +79,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	if u.CountsTowardSLO() {
 		r.Verdict = "bad"
 		day.Judged++
+		h.unserved[base] = u.Unserved()
 	}
 	if u.MetSLOs() {
 		r.Verdict = "good"

@@ -31,6 +31,8 @@ const (
 type Size struct {
 	GPUs  int
 	Share float64 // fraction of each GPU's memory
+
+	Starved bool // requests wait for the model, and it has no awake engine
 }
 
 // Sampler returns the GPUs that model serving holds now, and the size of each model that has inference engines of its
@@ -121,7 +123,8 @@ func (h *History) Sample() (held, static, dedicated float64) {
 		}
 	}
 
-	var inUse []Size
+	var inUse, served []Size
+	var servedGPUs float64
 	for name, last := range h.ledger.LastUsed { // map order is irrelevant: pack sorts them
 		if now.Sub(last) > inUseWindow {
 			delete(h.ledger.LastUsed, name)
@@ -131,8 +134,14 @@ func (h *History) Sample() (held, static, dedicated float64) {
 		size.GPUs *= max(awakeReplicas[name], 1)
 		inUse = append(inUse, size)
 		dedicated += float64(size.GPUs)
+		if !size.Starved && !h.unserved[name] {
+			served = append(served, size)
+			servedGPUs += float64(size.GPUs)
+		}
 	}
-	static = float64(pack(inUse))
+	// A model that goes unserved saves nothing: it raises the baselines only as far as the GPUs that are held.
+	static = max(float64(pack(served)), min(float64(pack(inUse)), held))
+	dedicated = max(servedGPUs, min(dedicated, held))
 	hours := now.Sub(cmp.Or(h.sampledAt, now)).Hours() // 0 if there is no earlier sample
 	if held+dedicated > 0 {
 		addSavings(h.ledger.today(now), apitype.ModelSavings{

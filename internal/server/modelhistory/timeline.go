@@ -91,6 +91,9 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 				s.Devices = append(s.Devices, id)
 			}
 		}
+		if s.State == awake {
+			delete(h.unserved, s.Model)
+		}
 		h.openSpans[s.engine] = s
 		h.spans[s.Model] = appendBounded(h.spans[s.Model], s, maxSpans)
 	}

@@ -29,6 +29,7 @@ func (s *Serving) sampleGPUs() (heldGPUs float64, sizes map[string]modelhistory.
 		heldGPUs += float64(len(w.Devices)) * float64(w.SliceMiB) / float64(max(w.DeviceMiB, 1))
 	}
 
+	statuses, _ := s.endpoint.Statuses()
 	s.loadedMu.Lock()
 	defer s.loadedMu.Unlock()
 	sizes = map[string]modelhistory.Size{}
@@ -42,7 +43,9 @@ func (s *Serving) sampleGPUs() (heldGPUs float64, sizes map[string]modelhistory.
 		} else if m.HasResizableKVCache() { // Count only what it needs to start.
 			mib = m.BaseMiB() + m.RequiredKVMiB()
 		}
-		sizes[d.Name] = modelhistory.Size{GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable)}
+		status := statuses[d.Name]
+		starved := status.Waiting > 0 && status.State != "awake"
+		sizes[d.Name] = modelhistory.Size{GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable), Starved: starved}
 	}
 	return heldGPUs, sizes
 }
