@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -42,6 +43,9 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	hangups := make(chan os.Signal, 1) // A signal during start-up is handled afterwards.
 	signal.Notify(hangups, syscall.SIGHUP)
 	defer signal.Stop(hangups)
+	var running atomic.Pointer[server.Server]
+	ctx, cancel := afterDrain(ctx, &running)
+	defer cancel()
 	if err := configureReplica(&o.Config); err != nil {
 		return err
 	}
@@ -62,6 +66,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	site := server.Site{WorkDirs: storage.WorkDirs(o.Config.Process.WorkDir, dataDir)}
 	var s *server.Server
 	ready := func(url string) {
+		running.Store(s)
 		o.Ready(url, dataDir, site.Hardware)
 		go reloadOnSignal(ctx, hangups, o, s, log)
 	}
@@ -96,6 +101,21 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 		Log:          log,
 	})
 	return s.Serve(ctx, j, site)
+}
+
+// afterDrain returns a context that ends once stop has ended and the server, if it runs by then, has finished its
+// model requests. A second signal cuts them short.
+func afterDrain(stop context.Context, running *atomic.Pointer[server.Server]) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
+	context.AfterFunc(stop, func() {
+		defer cancel()
+		if s := running.Load(); s != nil {
+			untilSignal, release := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+			defer release()
+			s.Drain(untilSignal)
+		}
+	})
+	return ctx, cancel
 }
 
 // openSite opens the GPU driver and task runner of a Kubernetes cluster or of this machine, and describes that backend

@@ -29,6 +29,7 @@ spec:
     spec:
       serviceAccountName: gpupool
       priorityClassName: gpupool
+      terminationGracePeriodSeconds: 90 # Open model requests get a minute to finish.
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       # A cluster may have only GPU nodes, and all of them tainted.
       tolerations: [{key: gpupool.dev/managed, operator: Exists}, {key: nvidia.com/gpu, operator: Exists}]
@@ -51,6 +52,7 @@ spec:
         # Recovery may take an hour. After it, a server whose event loop is stuck for two minutes is restarted.
         startupProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 3600}
         livenessProbe: {httpGet: {path: "/healthz?loop", port: api}, periodSeconds: 20, timeoutSeconds: 20, failureThreshold: 6}
+        lifecycle: {preStop: {sleep: {seconds: 2}}} # The Service stops sending connections first.
         resources: {requests: {cpu: 100m, memory: 128Mi}}
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         volumeMounts: [{name: data, mountPath: /var/lib/gpupool}, {name: settings, mountPath: /etc/gpupool}]

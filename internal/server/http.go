@@ -20,12 +20,15 @@ const (
 
 // newHTTPServer returns an HTTP server whose requests and streams are cancelled when ctx ends.
 func newHTTPServer(ctx context.Context, h http.Handler, log *slog.Logger) *http.Server {
+	// The cause tells the model gateway that the server cut a request, not its client.
+	base, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	context.AfterFunc(ctx, func() { cancel(http.ErrServerClosed) })
 	return &http.Server{
 		Handler:           withBodyTimeout(h),
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		BaseContext:       func(net.Listener) context.Context { return ctx },
+		BaseContext:       func(net.Listener) context.Context { return base },
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 }

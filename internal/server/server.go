@@ -71,6 +71,7 @@ type Server struct {
 	tasks        *lifecycle.Tracker // shared by metrics and traces
 	watchers     *loop.AsyncWatcher // delivers commits to metrics, tasks and others
 	purged       purgeWatcher
+	drainer      drainer
 
 	site        Site
 	loopConfig  loop.Config
@@ -125,7 +126,11 @@ func (s *Server) open(ctx context.Context) (err error) {
 // and all users can reach the Unix socket, the server falls back to a free port; see rebindPort.
 func (s *Server) listen(ctx context.Context) (err error) {
 	addr := s.opts.Config.Server.Listen
-	s.listener, err = new(net.ListenConfig).Listen(ctx, "tcp", addr)
+	if s.opts.Config.Journal.Shared() { // A replica that is down must refuse connections, so that they go to another.
+		s.listener, err = new(net.ListenConfig).Listen(ctx, "tcp", addr)
+	} else {
+		s.listener, err = notify.Listen(ctx, addr)
+	}
 	s.portInUse = errors.Is(err, syscall.EADDRINUSE)
 	// A socket inside the data directory is private to the server's user.
 	hasPublicSocket := s.unixListener != nil && filepath.Dir(s.socket) != filepath.Clean(s.opts.Config.Server.Data)
@@ -193,6 +198,7 @@ func (s *Server) metricsHandler() http.Handler {
 		if models := s.serving.Load(); models != nil {
 			s.metrics.SetModels(models.Statuses())
 			s.metrics.SetModelGPUs(models.History.Sample())
+			s.metrics.SetKeys(models.Loop.Auth().Tokens)
 		}
 		h.ServeHTTP(w, r)
 	})
@@ -297,7 +303,7 @@ func (s *Server) runStandalone(ctx context.Context) error {
 	return err
 }
 
-// shutdownWait is the grace period for requests in flight.
+// shutdownWait is the time in which cancelled requests send their errors.
 const shutdownWait = 5 * time.Second
 
 // rebindInterval is the interval between attempts to bind a port that is in use.
@@ -308,9 +314,12 @@ const rebindInterval = 10 * time.Second
 func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, alive, run func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	srv := newHTTPServer(ctx, withLiveness(h, alive), s.opts.Log)
+	srv := newHTTPServer(ctx, s.drainer.track(withLiveness(h, alive)), s.opts.Log)
 	srv.ConnContext = s.access.ConnContext
-	srv.ConnState = s.access.ConnState
+	srv.ConnState = func(c net.Conn, state http.ConnState) {
+		s.access.ConnState(c, state)
+		s.drainer.connState(c, state)
+	}
 	if s.unixListener != nil {
 		go srv.Serve(s.unixListener) //nolint:errcheck // It always returns an error at shutdown.
 	}
@@ -318,8 +327,8 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 		go s.rebindPort(ctx, srv, rebindInterval)
 	}
 	go func() {
-		defer cancel()
-		if err := s.access.Serve(srv, s.listener); err != nil && !errors.Is(err, http.ErrServerClosed) {
+		if err := s.access.Serve(srv, s.listener); !s.drainer.draining.Load() && !errors.Is(err, http.ErrServerClosed) {
+			cancel()
 			s.opts.Log.Error("the API stopped", "err", err)
 		}
 	}()
@@ -332,7 +341,7 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 	notifyStopping := notify.Serving(ctx, alive, url, s.opts.Log)
 	err := run(ctx)
 
-	// Shut down, giving requests in flight some time to finish.
+	// The requests that Drain has left are cancelled by now.
 	s.addressFile.Close() //nolint:errcheck // It has no buffered data.
 	notifyStopping()
 	shutdownCtx, cancelShutdown := context.WithTimeout(context.WithoutCancel(ctx), shutdownWait)

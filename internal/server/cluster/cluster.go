@@ -50,7 +50,7 @@ type Member struct {
 // New returns a member that responds with 503 until Run has loaded the state.
 func New(c Config) *Member {
 	m := &Member{Config: c}
-	m.setHandler(unavailable("this server has just started: try again in a moment"))
+	m.setHandler(leaderless("this server has just started: try again in a moment"))
 	return m
 }
 
@@ -199,7 +199,7 @@ type fatalError struct{ error }
 // lead runs the event loop until leadership is lost or ctx ends.
 func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	began := time.Now()
-	m.setHandler(unavailable("this server is becoming leader: try again in a moment"))
+	m.setHandler(leaderless("this server is becoming leader: try again in a moment"))
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func(done <-chan struct{}) {
@@ -236,7 +236,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	}
 
 	cancel()
-	m.setHandler(unavailable("this server is no longer the leader: try again in a moment"))
+	m.setHandler(leaderless("this server is no longer the leader: try again in a moment"))
 	m.ReportRole(false /* isLeader */, 0, 0)
 	select {
 	case e := <-ended:

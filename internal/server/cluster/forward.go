@@ -8,12 +8,14 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/http/httputil"
 	"net/url"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/client"
@@ -29,11 +31,6 @@ const (
 	headerForwarded = "Gpupool-Forwarded" // prevents a request from being forwarded twice
 )
 
-// ServeHTTP implements http.Handler.
-func (m *Member) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	(*m.activeHandler.Load()).ServeHTTP(w, r)
-}
-
 func (m *Member) setHandler(h http.Handler) { m.activeHandler.Store(&h) }
 
 // serveAs installs the handler of a follower, or of the leader if lag is nil. The handler's requests, including
@@ -42,9 +39,9 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 	local := m.Handler(l)
 	untilRoleEnds := func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			requestCtx, cancel := context.WithCancel(r.Context())
-			defer cancel()
-			defer context.AfterFunc(ctx, cancel)()
+			requestCtx, cancel := context.WithCancelCause(r.Context())
+			defer cancel(nil)
+			defer context.AfterFunc(ctx, func() { cancel(http.ErrServerClosed) })()
 			next.ServeHTTP(w, r.WithContext(requestCtx))
 		})
 	}
@@ -143,7 +140,7 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 			unavailable("this server is no longer the leader: try again in a moment").ServeHTTP(w, r)
 			return
 		case leader == nil:
-			unavailable("there is no leader: try again in a moment").ServeHTTP(w, r)
+			leaderless("there is no leader: try again in a moment").ServeHTTP(w, r)
 			return
 		}
 		target, err := url.Parse(*leader)
@@ -169,6 +166,8 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 			return
 		}
 
+		var connected atomic.Bool
+		r = r.WithContext(httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}))
 		proxy := &httputil.ReverseProxy{
 			FlushInterval: -1,
 			Transport:     transport,
@@ -187,6 +186,10 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 				return nil
 			},
 			ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
+				if !connected.Load() && hold(r) {
+					m.leaderURL.CompareAndSwap(leader, nil) // Await the next poll: that server may return as a follower.
+					return
+				}
 				unavailable(fmt.Sprintf("the leader does not respond (%s): the request may or may not have taken effect; retry with the same Idempotency-Key", err)).ServeHTTP(w, r)
 			},
 		}

@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/server/loop"
@@ -62,4 +63,21 @@ func TestForward(t *testing.T) {
 	m.serveAs(t.Context(), nil, newLagTracker(time.Now().Add(-time.Minute)))
 	status, body = ask("GET", "/v1/tasks")
 	expect("a read from a follower that is a minute stale", status, body, http.StatusServiceUnavailable, "has had no contact")
+}
+
+func TestModelRequestsWaitForALeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		echo := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) })
+		m := New(Config{Lease: time.Hour, Log: slog.New(slog.DiscardHandler), Handler: func(*loop.Loop) http.Handler { return echo }})
+		m.serveAs(t.Context(), nil, newLagTracker(time.Now()))
+		m.leaderURL.Store(new("http://127.0.0.1:99999")) // No dial can succeed.
+		time.AfterFunc(holdTimeout+time.Minute, func() { m.serveAs(t.Context(), nil, nil) })
+		for _, want := range []string{"there is no leader", "the prompt"} {
+			w := httptest.NewRecorder()
+			m.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/v1/chat/completions", strings.NewReader("the prompt")))
+			if !strings.Contains(w.Body.String(), want) {
+				t.Errorf("got %q, want %q", w.Body, want)
+			}
+		}
+	})
 }

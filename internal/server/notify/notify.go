@@ -28,7 +28,7 @@ func NewNotifier(getenv func(string) string, pid int) (Notifier, error) {
 	if socket[0] != '/' && socket[0] != '@' {
 		return Notifier{}, fmt.Errorf("$NOTIFY_SOCKET is %q: expected a path or an abstract name (@...)", socket)
 	}
-	n := Notifier{send: func(state string) error { return sendDatagram(socket, state) }}
+	n := Notifier{send: func(state string) error { return sendDatagram(socket, state, nil) }}
 	usec := getenv("WATCHDOG_USEC")
 	if usec == "" {
 		return n, nil
@@ -43,14 +43,15 @@ func NewNotifier(getenv func(string) string, pid int) (Notifier, error) {
 	return n, nil
 }
 
-// sendDatagram sends one message. Like systemd, package net treats a leading @ as an abstract socket.
-func sendDatagram(socket, state string) error {
-	c, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
+// sendDatagram sends one message, with any descriptors in rights.
+// Like systemd, package net treats a leading @ as an abstract socket.
+func sendDatagram(socket, state string, rights []byte) error {
+	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{}) // WriteMsgUnix refuses a connected socket.
 	if err != nil {
 		return fmt.Errorf("cannot notify systemd: %w", err)
 	}
 	defer c.Close()
-	if _, err := c.Write([]byte(state)); err != nil {
+	if _, _, err := c.WriteMsgUnix([]byte(state), rights, &net.UnixAddr{Name: socket, Net: "unixgram"}); err != nil {
 		return fmt.Errorf("cannot notify systemd: %w", err)
 	}
 	return nil

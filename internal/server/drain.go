@@ -1,0 +1,78 @@
+package server
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+const (
+	// drainTimeout is how long open model requests may delay an exit. The systemd unit and the Helm chart allow more.
+	drainTimeout = time.Minute
+
+	// A client that has just connected, or just got a response, may be sending a request that an exit would lose.
+	firstRequestWait = 2 * time.Second
+	nextRequestWait  = 250 * time.Millisecond
+)
+
+// drainer tracks what an exit must wait for. http.Server.Shutdown cannot do that: it drops the requests that it has
+// not read yet, and waits for streams of logs and events, which never end.
+type drainer struct {
+	draining atomic.Bool
+	open     atomic.Int64 // model requests, each counted until nextRequestWait after its end
+	accepted sync.Map     // the time at which each net.Conn was accepted, until its first request
+}
+
+func (d *drainer) track(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if d.draining.Load() {
+			w.Header().Set("Connection", "close") // The client's next request goes to the next server.
+		}
+		if apitype.AsksModel(r.URL.Path) {
+			d.open.Add(1)
+			defer time.AfterFunc(nextRequestWait, func() { d.open.Add(-1) })
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func (d *drainer) connState(c net.Conn, state http.ConnState) {
+	if state == http.StateNew {
+		d.accepted.Store(c, time.Now())
+	} else {
+		d.accepted.Delete(c)
+	}
+}
+
+func (d *drainer) busy() bool {
+	for _, at := range d.accepted.Range {
+		if time.Since(at.(time.Time)) < firstRequestWait {
+			return true
+		}
+	}
+	return d.open.Load() > 0
+}
+
+// Drain stops accepting TCP connections, and returns when the open model requests have finished, after a minute, or
+// when ctx ends. Everything else keeps running meanwhile, since those requests may need a swap or a new worker.
+func (s *Server) Drain(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	s.drainer.draining.Store(true)
+	_ = s.listener.Close() // If systemd holds the socket, new connections wait in its backlog.
+	if n := s.drainer.open.Load(); n > 0 {
+		s.opts.Log.Info("finishing open model requests; a second signal exits at once", "requests", n, "timeout", drainTimeout)
+	}
+	// A request is in neither count for a moment after its header was read, so one idle poll proves nothing.
+	for idlePolls := 0; idlePolls < 3 && ctx.Err() == nil; idlePolls++ {
+		time.Sleep(5 * time.Millisecond)
+		if s.drainer.busy() {
+			idlePolls = 0
+		}
+	}
+}

@@ -1,0 +1,51 @@
+package notify
+
+import (
+	"context"
+	"net"
+	"os"
+	"strconv"
+	"syscall"
+)
+
+// Listen listens on a TCP address. Under systemd the socket is kept in the service's file descriptor store, so that
+// connections wait during a restart. Unlike a socket unit, that leaves the address to gpupool's configuration.
+func Listen(ctx context.Context, address string) (net.Listener, error) {
+	want, err := net.ResolveTCPAddr("tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	if l := inherited(want); l != nil {
+		return l, nil
+	}
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
+	if socket := os.Getenv("NOTIFY_SOCKET"); err == nil && socket != "" {
+		// The listener is open, so only sending can fail. Serving then warns that systemd cannot be reached.
+		raw, _ := l.(*net.TCPListener).SyscallConn()
+		_ = raw.Control(func(fd uintptr) { _ = sendDatagram(socket, "FDSTORE=1", syscall.UnixRights(int(fd))) })
+	}
+	return l, err
+}
+
+// inherited returns the listener that systemd has passed for an address, or nil (sd_listen_fds(3)).
+func inherited(want *net.TCPAddr) (found net.Listener) {
+	const first = 3
+	count, _ := strconv.Atoi(os.Getenv("LISTEN_FDS"))
+	for fd := first; fd < first+count && os.Getenv("LISTEN_PID") == strconv.Itoa(os.Getpid()); fd++ {
+		file := os.NewFile(uintptr(fd), "listener")
+		if l, err := net.FileListener(file); err == nil && sameAddress(l.Addr(), want) {
+			found = l
+		} else if err == nil { // The address has changed. This frees the port at once, and makes systemd drop the socket.
+			_ = syscall.Shutdown(fd, syscall.SHUT_RDWR)
+			_ = l.Close()
+		}
+		_ = file.Close() // FileListener has made a copy, which tasks do not inherit.
+	}
+	return found
+}
+
+func sameAddress(addr net.Addr, want *net.TCPAddr) bool {
+	got, ok := addr.(*net.TCPAddr)
+	return ok && (got.Port == want.Port || want.Port == 0) &&
+		(got.IP.Equal(want.IP) || got.IP.IsUnspecified() && (want.IP == nil || want.IP.IsUnspecified()))
+}
