@@ -240,7 +240,8 @@ func (d decoder) decodeList(n *Node, key string, to reflect.Value) error {
 	if words, ok := reflect.TypeAssert[*[]string](to.Addr()); ok {
 		switch name := key[strings.LastIndex(key, ".")+1:]; {
 		case name == "command" && n.Kind == Scalar:
-			if *words, ok = splitCommand(n.Text); !ok {
+			// gpupool itself fills in the $PORT of a model.
+			if *words, ok = splitCommand(n.Text, strings.HasPrefix(key, "models")); !ok {
 				return n.Errorf("%s: this line needs a shell, and none is involved: write a list of words, or [sh, -c, %s]",
 					key, quote(n.Text))
 			}

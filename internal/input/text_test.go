@@ -147,12 +147,12 @@ func TestSplitCommand(t *testing.T) {
 		`sh -c 'echo $A | wc' ""`:    {"sh", "-c", "echo $A | wc", ""},
 		"a \\\n  b\\ c \"d\\\"\\n\"": {"a", "b c", `d"\n`},
 	} {
-		if got, ok := splitCommand(line); !ok || !slices.Equal(got, want) {
+		if got, ok := splitCommand(line, false); !ok || !slices.Equal(got, want) {
 			t.Errorf("%q: got %q, %v, want %q", line, got, ok, want)
 		}
 	}
 	for _, line := range []string{"a | b", "a > f", "a $B", `a "$B"`, "a *.py", "a ~/f", "A=1 a", "a\nb", "a 'b", "a # b"} {
-		if got, ok := splitCommand(line); ok {
+		if got, ok := splitCommand(line, false); ok {
 			t.Errorf("%q needs a shell, and gives %q", line, got)
 		}
 	}
@@ -162,7 +162,7 @@ func TestSplitCommand(t *testing.T) {
 func FuzzSplitCommand(f *testing.F) {
 	f.Add(`a 'b c' "d\"" e\ f`)
 	f.Fuzz(func(t *testing.T, line string) {
-		words, ok := splitCommand(line)
+		words, ok := splitCommand(line, false)
 		if !ok {
 			return
 		}
@@ -170,8 +170,16 @@ func FuzzSplitCommand(f *testing.F) {
 		for _, w := range words {
 			quoted += " '" + strings.ReplaceAll(w, "'", `'\''`) + "'"
 		}
-		if again, ok := splitCommand(quoted); !ok || !slices.Equal(again, words) {
+		if again, ok := splitCommand(quoted, false); !ok || !slices.Equal(again, words) {
 			t.Errorf("%q gives %q, and quoted %q", line, words, again)
 		}
 	})
+}
+
+func TestPortNeedsNoShell(t *testing.T) {
+	for line, want := range map[string]bool{"x --port $PORT": true, `x "--port=${PORT}"`: true, "x ${PORT}": true, "x $PORTS": false, "x $PORT $HOME": false} {
+		if got, ok := splitCommand(line, true); ok != want || ok && !slices.Equal(got, strings.Fields(strings.ReplaceAll(line, `"`, ""))) {
+			t.Errorf("%s: got %q and %v", line, got, ok)
+		}
+	}
 }

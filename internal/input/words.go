@@ -3,16 +3,21 @@ package input
 import (
 	"strings"
 	"unicode"
+
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
+
+var portVariable = lazyregexp.New(`^\$(PORT\b|\{PORT})`)
 
 // splitCommand splits a command line into words, with a shell's quotes and backslashes. It
 // reports false if the line needs a shell: for a pipe, a redirection, a variable, a pattern or
-// several commands.
-func splitCommand(line string) (words []string, ok bool) {
+// several commands. With keepPort, $PORT and ${PORT} are ordinary text.
+func splitCommand(line string, keepPort bool) (words []string, ok bool) {
 	var word strings.Builder
 	var openQuote rune // 0 outside quotes
 	inWord, afterBackslash := false, false
-	for _, c := range strings.TrimSpace(line) {
+	line = strings.TrimSpace(line)
+	for i, c := range line {
 		switch {
 		case afterBackslash:
 			afterBackslash = false
@@ -31,6 +36,8 @@ func splitCommand(line string) (words []string, ok bool) {
 		case c == '\\':
 			afterBackslash = true
 			continue
+		case keepPort && (portVariable().MatchString(line[i:]) || i > 0 && strings.HasPrefix(line[i-1:], "${PORT}")):
+			word.WriteRune(c)
 		case c == '$', c == '`': // A shell expands these even in double quotes.
 			return nil, false
 		case openQuote == '"':

@@ -3,8 +3,10 @@ package models
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
+	"iter"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -37,17 +39,41 @@ includes those. PAUSED is how long its engine was swapped out during the answer.
 				return format.CSV(a.Out, api.ModelRequests(ctx, ""),
 					"at model tenant key key_name status verdict prompt_tokens completion_tokens queue_s start_s wake_s ttft_s paused_s total_s")
 			}
-			since := "24h"
 			if a.Structured() {
-				since = ""
+				return a.printRequests(api.ModelRequests(ctx, ""))
 			}
-			all, err := client.All(api.ModelRequests(ctx, since))
-			if err != nil {
-				return err
+			var last []apitype.ModelRequest
+			for r, err := range api.ModelRequests(ctx, "24h") {
+				if err != nil {
+					return err
+				}
+				last = append(last[max(len(last)-99, 0):], r)
 			}
-			return a.Print(all, func(w io.Writer, _ bool) { showRequests(w, all[max(len(all)-100, 0):]) })
+			showRequests(a.Out, last)
+			return nil
 		}),
 	}
+}
+
+// printRequests prints a JSON or YAML list one element at a time, because the log can be larger than memory.
+func (a *app) printRequests(all iter.Seq2[apitype.ModelRequest, error]) error {
+	separator, end := "[", "[]\n"
+	for r, err := range all {
+		switch {
+		case err != nil:
+		case a.Flags.Output == "yaml": // Lists in a row are one list.
+			err, end = a.Print([]apitype.ModelRequest{r}, nil), ""
+		default:
+			text, _ := json.MarshalIndent(r, "  ", "  ") // It was decoded from JSON.
+			_, err = fmt.Fprintf(a.Out, "%s\n  %s", separator, text)
+			separator, end = ",", "\n]\n"
+		}
+		if err != nil {
+			return err
+		}
+	}
+	_, err := io.WriteString(a.Out, end)
+	return err
 }
 
 func showRequests(w io.Writer, all []apitype.ModelRequest) {

@@ -105,7 +105,7 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 	if token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
-	if from > 0 {
+	if from > 0 || to != anyLength && to > 0 { // The hub refuses its largest files without a range.
 		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", from))
 	}
 	resp, err := http.DefaultClient.Do(req)
