@@ -36,7 +36,7 @@ type TaskSpec struct {
 	Volumes   []Volume `json:"volumes,omitempty" maxItems:"64" doc:"Host directories to mount in the container; the server restricts which are allowed"`
 	Network   string   `json:"network,omitempty" enum:"none,host,bridge" doc:"Container network; default: set by the server"`
 	Grace     string   `json:"grace,omitempty" format:"span" maxLength:"32" doc:"Grace period between SIGTERM and SIGKILL" example:"10s"`
-	SignalTo  string   `json:"signal,omitempty" enum:"all,leader" doc:"Which processes get SIGTERM: all (default), or only the first"`
+	SignalTo  string   `json:"signal,omitempty" enum:"all,leader" doc:"Which processes get SIGTERM: all at once, or only the first. By default, those that handle it, and then the rest"`
 	TTL       string   `json:"ttl,omitempty" format:"span-or-none" maxLength:"32" doc:"Queue TTL, after which the task expires; default: the pool's; none for no limit" example:"1h"`
 
 	MaxRuntime string            `json:"max_runtime,omitempty" format:"span" maxLength:"32" doc:"Time limit over all attempts, after which the task is stopped and fails; default: no limit" example:"4h"`

@@ -51,7 +51,8 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	out.Stdin = s.Stdin
 	out.SeparateStderr = s.Split
 	out.SignalLeaderOnly = s.SignalTo == "leader"
-	if !out.SignalLeaderOnly && s.SignalTo != "" && s.SignalTo != "all" {
+	out.SignalAll = s.SignalTo == "all"
+	if !out.SignalLeaderOnly && s.SignalTo != "" && !out.SignalAll {
 		return out, work.Errorf(work.CodeInvalid, "unknown signal target %q: use all or leader", s.SignalTo)
 	}
 	if out.Terminal, err = work.ParseTerminal(s.Terminal); err != nil {

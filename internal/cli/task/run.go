@@ -55,7 +55,7 @@ func (s *specFlags) register(c *cobra.Command) {
 	f.StringVar(&s.upload, "upload", "", "upload this directory, except what .gitignore lists, and run in the copy")
 	f.StringArrayVarP(&s.env, "env", "e", nil, "set KEY=VALUE in the environment; KEY alone copies the current value")
 	f.StringVar(&s.spec.Grace, "grace", "", "grace period between SIGTERM and SIGKILL, such as 30s")
-	f.StringVar(&s.spec.SignalTo, "signal", "", "which processes get SIGTERM: all (default), or leader for the first process only")
+	f.StringVar(&s.spec.SignalTo, "signal", "", "which processes get SIGTERM: all, or leader for the first only (default: those that handle it, then the rest)")
 	f.StringVar(&s.spec.TTL, "ttl", "", "queue TTL: expire after waiting this long behind other tenants, such as 1h, or none")
 	f.StringVar(&s.spec.MaxRuntime, "max-runtime", "", "time limit, such as 4h or 1-12:00:00 (default: none)")
 	wrapTimeLimitFlag(c, "")

@@ -82,7 +82,7 @@ func (n *neighbourhood) rarerOptions(s *work.Spec) {
 func TestTenancyDrawsEveryOption(t *testing.T) {
 	notDrawn := strings.Fields(strings.Join([]string{
 		// These reach only the runner or the user.
-		"Spec.Dir Spec.Env Spec.Secrets Spec.IdempotencyKey Spec.Trace Spec.User Spec.ShellEnvName Spec.Webhook Spec.Scripts Spec.SignalLeaderOnly Spec.Container Spec.Streams Elastic.Signal",
+		"Spec.Dir Spec.Env Spec.Secrets Spec.IdempotencyKey Spec.Trace Spec.User Spec.ShellEnvName Spec.Webhook Spec.Scripts Spec.SignalLeaderOnly Spec.SignalAll Spec.Container Spec.Streams Elastic.Signal",
 		// These keep a task out of the queue, as Begin and Hold do.
 		"Spec.After Spec.AfterAny Spec.AfterFailure Spec.AfterEach",
 		// A user cannot set these, or they have no effect without an admin's exemption.

@@ -176,6 +176,8 @@ type Spec struct {
 	// SignalLeaderOnly sends the stop signal only to the task's main process, which must stop the other processes. All
 	// are killed at the end of the grace period.
 	SignalLeaderOnly bool `json:"leader,omitempty"`
+	// SignalAll sends it to all processes at once. By default, those that handle it get it before the others.
+	SignalAll bool `json:"signal_all,omitempty"`
 
 	Container
 	Elastic

@@ -262,6 +262,7 @@ func specOf(req work.Command) runner.Spec {
 		CPUMilli:           req.Spec.Request.CPUMilli,
 		MemoryMiB:          req.Spec.Request.MemMiB,
 		SignalLeaderOnly:   req.Spec.SignalLeaderOnly,
+		SignalAll:          req.Spec.SignalAll,
 		Scripts:            req.Spec.Scripts,
 		Container:          req.Spec.Container,
 		Streams:            req.Spec.Streams,

@@ -22,6 +22,15 @@ func statFields(stat string) []string {
 	return strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
 }
 
+// Parent returns a process's parent, and whether the process was forked without executing a program since.
+func Parent(pid int) (parent int, forked bool) {
+	const forkNoExec = 0x40 // PF_FORKNOEXEC in linux/sched.h
+	if f := parseInts(Stat(pid)); len(f) > 5 {
+		return f[0], f[5]&forkNoExec != 0
+	}
+	return 0, false
+}
+
 // Alive reports whether a process exists and is not a zombie.
 func Alive(pid int) bool {
 	f := Stat(pid)
@@ -135,8 +144,15 @@ func ResidentKiB(pid int) int64 {
 
 // CatchesOrIgnores reports whether a process catches or ignores a signal.
 func CatchesOrIgnores(pid int, sig syscall.Signal) bool {
+	return Catches(pid, sig) || inSignalMask(pid, "SigIgn:", sig)
+}
+
+// Catches reports whether a process has a handler for a signal.
+func Catches(pid int, sig syscall.Signal) bool { return inSignalMask(pid, "SigCgt:", sig) }
+
+func inSignalMask(pid int, name string, sig syscall.Signal) bool {
 	for line := range strings.Lines(Read(pid, "status")) {
-		if f := strings.Fields(line); len(f) == 2 && (f[0] == "SigCgt:" || f[0] == "SigIgn:") {
+		if f := strings.Fields(line); len(f) == 2 && f[0] == name {
 			if mask, err := strconv.ParseUint(f[1], 16, 64); err == nil && mask&(1<<(sig-1)) != 0 {
 				return true
 			}

@@ -76,7 +76,8 @@ type Spec struct {
 	GPUs []driver.Device `json:"gpus,omitempty"` // the physical GPU of each device; empty if unknown
 	MPS  *driver.MPS     `json:"mps,omitempty"`  // the MPS daemon that its processes connect to
 
-	SignalLeaderOnly bool `json:"leader,omitempty"` // send the stop signal only to the first process
+	SignalLeaderOnly bool `json:"leader,omitempty"`     // send the stop signal only to the first process
+	SignalAll        bool `json:"signal_all,omitempty"` // send it to all processes at once, instead of to its handlers first
 
 	Gang Gang `json:"gang,omitzero"` // see WithGangEnv
 

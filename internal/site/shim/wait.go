@@ -78,6 +78,8 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 			s.updateOOMScore()
 		case <-s.signalTimer: // The stop signal could not be delivered yet, so try again.
 			s.sendStopSignal()
+		case <-s.handlerTimer:
+			s.pollHandlers()
 		case <-s.killTimer:
 			s.kill()
 			s.killTimer = time.After(50 * time.Millisecond)
@@ -85,13 +87,17 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 	}
 }
 
-// programExited returns the program's exit, and kills the processes that it has left behind.
+// programExited returns the program's exit, and kills the processes that it has left behind. During a stop they
+// keep their grace period, unless it was up to the program to stop them. Only Linux lets the shim wait for them.
 func (s *shim) programExited(status unix.WaitStatus) runner.Exit {
 	s.childReaped = true
 	exit := exitOf(status)
 	// If the container runtime exited before the program did, its exit code is not the program's.
 	if s.launch.Container != nil && s.runtimeExitedEarly(exit) {
 		exit = protocol.Terminated()
+	}
+	if s.lastSignal != 0 && !s.launch.Spec.SignalLeaderOnly && s.launch.Container == nil && runtime.GOOS == "linux" {
+		return exit
 	}
 	// Repeat the kill on a timer to catch processes forked in the meantime. Rescanning after each child's exit would
 	// take quadratic time.
@@ -123,13 +129,22 @@ func (s *shim) sendStopSignal() {
 	if sig == s.lastSignal { // The server has repeated its request, as after a restart.
 		return
 	}
+	s.handlerTimer = nil
+	if s.signalHandlers(sig) || s.signalRest(sig) {
+		s.lastSignal = sig
+	} else {
+		s.signalTimer = time.After(10 * time.Millisecond)
+	}
+}
+
+// signalRest sends the stop signal to all its recipients at once. Its result is that of signalAll.
+func (s *shim) signalRest(sig syscall.Signal) bool {
 	s.terminateMPSClients(sig, s.stopRecipients)
 	if !s.signalAll(sig) {
-		s.signalTimer = time.After(10 * time.Millisecond)
-		return
+		return false
 	}
-	s.lastSignal = sig
 	s.signalAll(syscall.SIGCONT) // A suspended member gets to use its grace period.
+	return true
 }
 
 // kill sends SIGKILL to all processes of the member.
