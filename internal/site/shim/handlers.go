@@ -23,7 +23,17 @@ var (
 	launchers = lazyregexp.New(`^(torchrun|torch\.distributed\..*|accelerate|deepspeed(\..*)?|(micro)?mamba|conda|uv|pixi|timeout|mpirun|mpiexec)$`)
 )
 
-const handlerPollInterval = 50 * time.Millisecond
+const (
+	handlerPollInterval = 50 * time.Millisecond
+	maxDrainPolls       = 20 // A process that stays busy for longer does more than copy output.
+)
+
+// firstStage is the state of a stop while only the handlers have got the signal.
+type firstStage struct {
+	handlers     []int // those that still run
+	handlerTimer <-chan time.Time
+	drainPolls   int // polls since the last handler exited
+}
 
 // signalHandlers begins the first stage, and reports whether the member has any handler.
 func (s *shim) signalHandlers(sig syscall.Signal) bool {
@@ -48,13 +58,15 @@ func (s *shim) signalHandlers(sig syscall.Signal) bool {
 	return true
 }
 
-// pollHandlers begins the second stage one interval after the last handler has exited, which lets pipes drain.
+// pollHandlers begins the second stage once the last handler has exited, and its output has left the pipes.
 func (s *shim) pollHandlers() {
-	if len(s.handlers) == 0 {
-		s.signalRest(s.lastSignal)
-		return
-	}
 	s.handlers = slices.DeleteFunc(s.handlers, func(pid int) bool { return !proc.Alive(pid) })
+	if len(s.handlers) == 0 {
+		if s.drainPolls++; s.drainPolls > maxDrainPolls || !slices.ContainsFunc(s.descendants(os.Getpid()), proc.HasActiveThread) {
+			s.signalRest(s.lastSignal)
+			return
+		}
+	}
 	s.handlerTimer = time.After(handlerPollInterval)
 }
 

@@ -90,12 +90,12 @@ type shim struct {
 	lastSignal      syscall.Signal             // the stop signal that was sent last
 	killTimer       <-chan time.Time
 	signalTimer     <-chan time.Time // fires when the stop signal is to be tried again
-	handlers        []int            // the processes that got the stop signal first, and still run
-	handlerTimer    <-chan time.Time
-	childReaped     bool // childPID may have been reused since
-	shuttingDown    bool // SIGTERM came from outside gpupool, as when the machine shuts down
-	overEntitlement bool // the member uses more host memory than it is entitled to
-	mpsTerminated   bool // its MPS clients were terminated for SIGKILL
+	childReaped     bool             // childPID may have been reused since
+	shuttingDown    bool             // SIGTERM came from outside gpupool, as when the machine shuts down
+	overEntitlement bool             // the member uses more host memory than it is entitled to
+	mpsTerminated   bool             // its MPS clients were terminated for SIGKILL
+
+	firstStage
 
 	descendants func(root int) []int // proc.Descendants; a test counts the calls
 }

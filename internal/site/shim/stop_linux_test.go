@@ -69,6 +69,26 @@ sh -c 'echo up; exec sleep 1000' & wait`
 	})
 }
 
+func TestHandlerStopsBeforeItsScript(t *testing.T) {
+	// Under another name, a shell stands for any program. It needs the cat behind it to be heard.
+	const script = `exec 2>/dev/null; bash -c 'exec -a train sh -c "trap \"sleep 0.1; echo saved; exit\" TERM; echo up
+while :; do sleep 0.02; done"' | cat; echo went on`
+	forEachKind(t, script, func(_ *testing.T, m *member) {
+		m.start().awaitOutput("up")
+		m.stop(time.Hour, "")
+		m.expectExit(143, "up\nsaved\n")
+	})
+}
+
+func TestStopWaitsForAllProcesses(t *testing.T) {
+	t.Parallel()
+	m := newMember(t, `sh -c 'trap "sleep 0.1; echo saved; exit" TERM`+idle+`'; true`)
+	m.Spec.SignalAll = true
+	m.start().awaitOutput("up")
+	m.stop(time.Hour, "")
+	m.expectExit(143, "up\nsaved\n")
+}
+
 func TestStopSignalIsSentOnce(t *testing.T) {
 	const script = `trap 'echo USR1' USR1; trap 'echo HUP' HUP; trap 'exit 0' TERM` + idle
 	forEachKind(t, script, func(_ *testing.T, m *member) {

@@ -129,7 +129,7 @@ func (s *shim) sendStopSignal() {
 	if sig == s.lastSignal { // The server has repeated its request, as after a restart.
 		return
 	}
-	s.handlerTimer = nil
+	s.firstStage = firstStage{}
 	if s.signalHandlers(sig) || s.signalRest(sig) {
 		s.lastSignal = sig
 	} else {

@@ -36,6 +36,7 @@ func TestSameAsShell(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	var rounds sync.WaitGroup
+	rounds.Go(func() { t.Run("stops", drawStops) })
 	slots := make(chan struct{}, roundsAtOnce)
 	for seed := range hosttest.Scaled(t, 200/jobsPerRound) {
 		slots <- struct{}{}
