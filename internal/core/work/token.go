@@ -37,6 +37,9 @@ type Token struct {
 	Rotated         Time   `json:"rotated,omitempty"`
 	Expires         Time   `json:"expires,omitempty"` // 0 = never
 
+	// Creator identifies the user who created this inference key for themselves. It is empty if an admin issued it.
+	Creator string `json:"creator,omitempty"`
+
 	// The limits of an inference key. Zero values mean none.
 	Models            []string `json:"models,omitempty"` // names or aliases
 	RequestsPerMinute int      `json:"requests_per_minute,omitempty"`

@@ -98,10 +98,10 @@ var rules = map[string]rule{
 	"delete-tenant":   {asAdmin, true},
 	"create-token":    {asAdmin, true},
 	"revoke-tokens":   {asAdmin, true},
-	"list-tokens":     {asAdmin, true},
-	"make-token":      {asAdmin, true},
+	"list-tokens":     {asTenant, false},
+	"make-token":      {asTenant, false},
 	"rotate-token":    {asAdmin, true},
-	"revoke-token":    {asAdmin, true},
+	"revoke-token":    {asTenant, false},
 	"get-audit":       {asAdmin, true},
 }
 
@@ -135,7 +135,11 @@ func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 	return func(ctx huma.Context, next func(huma.Context)) {
 		rec := auditRecordOf(ctx.Context())
 		rec.operation, rec.mutates = id, writes
-		if err := r.permits(callerFrom(ctx.Context()), writes); err != nil {
+		c, r := callerFrom(ctx.Context()), r
+		if managesOwnKeys(id) && !c.signedIn() {
+			r = rule{asAdmin, true}
+		}
+		if err := r.permits(c, writes); err != nil {
 			_, w := humago.Unwrap(ctx)
 			writeError(w, err)
 			return

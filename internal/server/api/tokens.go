@@ -32,12 +32,13 @@ func (s *tokenAPI) routes() {
 	const tag, tokenPath = "tokens", "/v1/tokens/{id}" //nolint:gosec // This is a route, not a credential.
 	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", summary: "List tokens by age", tag: tag}, s.listTokens)
 	register(s.server, op{
-		id:      "make-token",
-		method:  post,
-		path:    "/v1/tokens",
-		tag:     tag,
-		status:  201,
-		summary: "Create a token, which is returned only once",
+		id:          "make-token",
+		method:      post,
+		path:        "/v1/tokens",
+		tag:         tag,
+		status:      201,
+		summary:     "Create a token, which is returned only once",
+		description: "Other than admins, only signed-in users may, and only inference keys of their own tenant.",
 	}, s.makeToken)
 	register(s.server, op{
 		id:          "rotate-token",
@@ -85,12 +86,12 @@ func (s *tokenAPI) tokenInfo(t work.Token) apitype.TokenInfo {
 	return out
 }
 
-func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*response[apitype.Page[apitype.TokenInfo]], error) {
+func (s *tokenAPI) listTokens(ctx context.Context, in *NamesQuery) (*response[apitype.Page[apitype.TokenInfo]], error) {
 	var items []apitype.TokenInfo
 	after := in.After // the last ID of the previous page; cleared once the loop has passed it
 	for _, t := range s.loop.Auth().TokensByAge {
 		// One item beyond the limit tells pageOf that there is another page.
-		if after == "" && len(items) <= in.Limit {
+		if after == "" && len(items) <= in.Limit && callerFrom(ctx).manages(t) {
 			items = append(items, s.tokenInfo(t))
 		}
 		if t.ID == after {
@@ -129,6 +130,11 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (issu
 		t.Models = l.Models
 		t.RequestsPerMinute = l.RequestsPerMinute
 		t.TokensPerMinute = l.TokensPerMinute
+	}
+	if c := callerFrom(ctx); c.Role != asAdmin {
+		if err := s.restrictToCaller(&t, c); err != nil {
+			return issued, err
+		}
 	}
 	if t.Role == work.RoleInference && t.Tenant == "" {
 		t.Tenant = DefaultTenant
@@ -228,6 +234,9 @@ func (s *tokenAPI) rotateAdmin(now time.Time, overlap time.Duration) (*response[
 }
 
 func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, error) {
+	if !callerFrom(ctx).manages(s.loop.Auth().Tokens[in.ID]) {
+		return nil, work.Errorf(work.CodeNotFound, "you have no token %q: gpupool tokens lists yours", in.ID)
+	}
 	if in.ID == adminID {
 		return nil, work.Errorf(work.CodeConflict,
 			"the admin token cannot be revoked, only rotated: gpupool tokens rotate admin --overlap 0s")

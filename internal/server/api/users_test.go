@@ -56,6 +56,22 @@ func TestPeople(t *testing.T) {
 		}
 		return a
 	}
+	const key = `{"role":"inference"}`
+	var own apitype.NewToken
+	ok(t, json.Unmarshal([]byte(call("ann", "POST", "/v1/tokens", key, 201, `"tenant":"ann"`).body), &own))
+	call("ann", "POST", "/v1/tokens", `{"role":"tenant"}`, 403, "inference keys of tenant ann")
+	call("ann", "POST", "/v1/tokens", `{"role":"inference","tenant":"alice"}`, 403, "inference keys of tenant ann")
+	call("ann", "POST", "/v1/tokens", `{"role":"inference","expires_in":"never"}`, 403, "90 days")
+	call("ann confined", "POST", "/v1/tokens", key, 403, "only an admin")
+	for _, token := range []string{own.Token, w.aliceToken} {
+		if a := w.call(token, "POST", "/v1/tokens", key); a.status != 403 {
+			t.Errorf("a token creates a key: got %d, want 403", a.status)
+		}
+	}
+	call("ann", "GET", "/v1/tokens", "", 200, own.ID)
+	call("bob", "GET", "/v1/tokens", "", 200, `"items":[]`)
+	call("bob", "DELETE", "/v1/tokens/"+own.ID, "", 404, "no token")
+	call("ann", "DELETE", "/v1/tokens/"+own.ID, "", 204, "")
 	submit := func(who, body string) *work.Spec {
 		t.Helper()
 		var task apitype.Task
