@@ -107,11 +107,13 @@ func runsAsRoot(u systemd.Unit) bool { return u.User == "" || u.User == "root" }
 // initialConfig returns the configuration file for a new installation. If the service runs as root, tenants without a
 // Unix user run as nobody, and inference engines run as a separate unprivileged user.
 func initialConfig(u systemd.Unit) string {
+	text := strings.Replace(config.Example(), "\n  ttl: 1h\n",
+		"\n  # On one server, jobs wait overnight for each other, and the built-in TTL of 1h would discard them.\n  ttl: none\n", 1)
 	if !runsAsRoot(u) {
-		return config.Example()
+		return text
 	}
 	users := "\n  default_user: nobody\n  users: {models: " + systemd.ModelsUser + "}\n"
-	return strings.Replace(config.Example(), "\n  default_user: \"\"\n", users, 1)
+	return strings.Replace(text, "\n  default_user: \"\"\n", users, 1)
 }
 
 func (a *app) printNextSteps(u systemd.Unit) {
