@@ -254,6 +254,25 @@ func TestTenancy(t *testing.T) {
 	t.Logf("%d histories exercised the properties: %v", seeds, tested)
 }
 
+// TestTenancyLong plays histories ten times as long, in which usage decays and distant bookings begin.
+func TestTenancyLong(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	all := []uint64{50028, 50037} // In these, a task's end moves into a booking after it has started.
+	for seed := range uint64(hosttest.Scaled(t, *tenancySeeds/25)) {
+		all = append(all, 50000+seed)
+	}
+	for _, seed := range all {
+		n := newTenancy(seed, nil)
+		for range 10 {
+			if err := n.play(); err != nil {
+				t.Errorf("seed %d: %v", seed, err)
+				break
+			}
+		}
+	}
+}
+
 // TestTenancyMutations shows that the check of each promise catches a bug.
 func TestTenancyMutations(t *testing.T) {
 	hosttest.Long(t)
