@@ -63,6 +63,7 @@ type TaskSpec struct {
 	Begin           string   `json:"begin,omitempty" format:"time" maxLength:"64" doc:"Earliest start (RFC 3339). Until then the task is queued, and its TTL does not count" example:"2026-12-03T22:00:00Z"`
 	AfterFailure    []uint64 `json:"after_failure,omitempty" maxItems:"1000" doc:"Like after, but each must end without success; an array counts as failed if any of its tasks is"`
 	AfterEach       []uint64 `json:"after_each,omitempty" maxItems:"1000" doc:"Arrays whose task with the same index must succeed first; without such a task, like after"`
+	AfterSingle     []uint64 `json:"after_single,omitempty" maxItems:"1000" doc:"Those dependencies that mean only the first task of an array, not the whole array"`
 	LimitPerAttempt bool     `json:"limit_per_attempt,omitempty" doc:"The time limit starts again whenever the task is requeued, except for a resize or a migration"`
 	TimeoutRequeues int      `json:"timeout_requeues,omitempty" minimum:"0" maximum:"1000" doc:"How many times to requeue the task at its time limit, with a new limit, before it fails"`
 	OutputFile      string   `json:"output_file,omitempty" format:"file-pattern" maxLength:"4096" doc:"File for standard output and error, written as the task's user and relative to its directory. Placeholders: %j task, %A array, %a index, %t member, %x name, %u user, %N host. Not for containers" example:"logs/%j.out"`
@@ -211,9 +212,11 @@ type Task struct {
 	Size      int    `json:"size,omitempty" doc:"Number of tasks in its array; their IDs are consecutive"`
 	ArraySpec string `json:"array_spec,omitempty" doc:"The array specification as submitted" example:"0-99%10"`
 
-	Borrowed string `json:"borrowed,omitempty" doc:"Whose GPUs it borrows and when that leads to preemption; absent if it borrows none, and in lists"`
-	RerunOf  uint64 `json:"rerun_of,omitempty" doc:"The ended task of which this is a rerun"`
-	RerunAs  uint64 `json:"rerun_as,omitempty" doc:"The task that reruns this one"`
+	AboveFloor bool   `json:"above_floor,omitempty" doc:"It is a model worker that gets only GPUs which no other task wants"`
+	Notice     string `json:"notice,omitempty" doc:"What happens to a task that cannot fit beside the GPUs that are kept for models"`
+	Borrowed   string `json:"borrowed,omitempty" doc:"Whose GPUs it borrows and when that leads to preemption; absent if it borrows none, and in lists"`
+	RerunOf    uint64 `json:"rerun_of,omitempty" doc:"The ended task of which this is a rerun"`
+	RerunAs    uint64 `json:"rerun_as,omitempty" doc:"The task that reruns this one"`
 
 	User       string  `json:"user,omitempty" doc:"Unix user that it runs as; absent if the server's configuration decides"`
 	Dir        string  `json:"dir,omitempty" doc:"Working directory, if the submission named one"`
@@ -328,6 +331,7 @@ type Lease struct {
 	Enforcement string `json:"enforcement,omitempty" enum:"exclusive,hard,memory-capped,soft" doc:"Isolation: whole GPUs, MIG, MPS or time-slicing; absent while it holds no GPU"`
 	First       uint64 `json:"first,omitempty" doc:"For a lease with optional members: ID of the lease that has the required ones"`
 	GivesBack   bool   `json:"gives_back,omitempty" doc:"The client releases the lease when it is preempted"`
+	Borrowed    string `json:"borrowed,omitempty" doc:"Whose GPUs it borrows, and when it may be preempted"`
 	Recalled    bool   `json:"recalled,omitempty" doc:"The lease is being preempted (see reason): it cannot be renewed and is revoked when it expires"`
 }
 

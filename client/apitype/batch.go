@@ -40,6 +40,7 @@ type TaskEnded struct {
 // script digests and the earliest start.
 func (s TaskSpec) addBatch(out *work.Spec) (err error) {
 	out.AfterFailure, out.AfterEach = taskIDs(s.AfterFailure), taskIDs(s.AfterEach)
+	out.AfterSingle = taskIDs(s.AfterSingle)
 	out.LimitPerAttempt = s.LimitPerAttempt
 	out.TimeoutRequeues = s.TimeoutRequeues
 	out.OutputFile = s.OutputFile

@@ -27,14 +27,17 @@ type Host struct {
 // An operator and the driver (gpupool's backend for the hardware, such as nvidia or kubernetes) can each take a GPU out
 // of service. The fields Operator and Driver record those decisions, and Mend is the command that repairs the GPU.
 type GPU struct {
-	GPU       int       `json:"gpu" doc:"Number in this installation"`
-	ID        string    `json:"id" doc:"UUID"`
-	Model     string    `json:"model" example:"H100-80GB"`
-	Host      string    `json:"host"`
-	Pool      string    `json:"pool"`
-	Health    string    `json:"health" enum:"ok,suspect,cordoned,draining,drained,broken" doc:"Only a GPU that is ok gets new tasks; the tasks of a draining GPU are requeued"`
-	Why       string    `json:"why,omitempty" doc:"Reason for a health other than ok"`
-	Mode      string    `json:"mode" enum:"free,whole,mig,shared"`
+	GPU    int    `json:"gpu" doc:"Number in this installation"`
+	ID     string `json:"id" doc:"UUID"`
+	Model  string `json:"model" example:"H100-80GB"`
+	Host   string `json:"host"`
+	Pool   string `json:"pool"`
+	Health string `json:"health" enum:"ok,suspect,cordoned,draining,drained,broken" doc:"Only a GPU that is ok gets new tasks; the tasks of a draining GPU are requeued"`
+	Why    string `json:"why,omitempty" doc:"Reason for a health other than ok"`
+	Mode   string `json:"mode" enum:"free,whole,mig,shared"`
+
+	Reclaimable bool `json:"reclaimable,omitempty" doc:"Models use it above their floor, until any task wants it"`
+
 	Units     int       `json:"units" doc:"Number of MIG memory slices of the GPU; 0 without MIG"`
 	Taken     []int     `json:"taken" nullable:"false" doc:"Indices of the allocated MIG memory slices; all of them if the whole GPU is allocated"`
 	Milli     int       `json:"milli" doc:"Thousandths of its compute that are held"`

@@ -39,6 +39,8 @@ type MapGPU struct {
 	Model  int       `json:"model"`
 	Health string    `json:"health,omitempty" doc:"suspect, cordoned, draining, drained or broken; absent when it is ok"`
 	Slices [][]int64 `json:"slices" nullable:"false" doc:"One array per slice: task (0 = another tenant's), epoch, member, tenant (-1 = another), mode (0 whole, 1 mig, 2 shared), first memory slice, memory slices, thousandths of the GPU's compute, utilisation in percent (-1 = unknown)"`
+
+	Reclaimable bool `json:"reclaimable,omitempty" doc:"Models use it above their floor, until any task wants it"`
 }
 
 // MapSlice is one element of [MapGPU.Slices], with named fields.

@@ -8,6 +8,8 @@ type TenantSpec struct {
 	MaxRunning int     `json:"max_running,omitempty" minimum:"0" doc:"Most tasks that hold resources at once; 0 = no limit"`
 	Weight     float64 `json:"weight,omitempty" minimum:"0" doc:"Fair-share weight; default: 1"`
 
+	ZeroGuarantee *bool `json:"zero_guarantee,omitempty" doc:"For the tenant models: a guarantee of 0 is meant, and turns the default floor off. If absent, the current choice is kept"`
+
 	Limits *Resources `json:"limits,omitempty" doc:"Quota limits on other resources. A value of 0 means no limit, except for a GPU model, where it forbids that model. If absent, the current limits are kept"`
 }
 
@@ -33,6 +35,7 @@ type Tenant struct {
 
 	Limits     *Resources `json:"limits,omitempty" doc:"Further quota limits, if it has any"`
 	Held       *Resources `json:"held,omitempty" doc:"The tenant's current allocation of the resources covered by limits"`
+	FloorGPUs  int        `json:"floor_gpus,omitempty" doc:"For the tenant models: the GPUs that are kept from other tasks"`
 	Configured bool       `json:"configured,omitempty" doc:"It is defined in the server's configuration file, and cannot be changed through the API"`
 	Warning    string     `json:"warning,omitempty" doc:"Warnings about names that the server does not know, such as GPU models, one per line; only in the response to an update"`
 }

@@ -115,10 +115,11 @@ type quotaFlags struct {
 	models map[string]string
 	cpus   float64
 	memory string
+	none   map[string]bool // the flags whose value is the word none
 }
 
 func newQuotaFlags(c *cobra.Command) *quotaFlags {
-	q, f := &quotaFlags{cmd: c}, c.Flags()
+	q, f := &quotaFlags{cmd: c, none: map[string]bool{}}, c.Flags()
 	f.Float64Var(&q.spec.LimitGPUs, "limit", 0, "quota limit: most GPUs held at once, or none")
 	f.Float64Var(&q.spec.Guarantee, "guarantee", 0, "guaranteed quota in GPUs: lent while unused, reclaimed by preemption")
 	f.StringToStringVar(&q.models, "limit-model", nil,
@@ -131,7 +132,7 @@ func newQuotaFlags(c *cobra.Command) *quotaFlags {
 	f.Lookup("limit-model").DefValue = ""
 	for _, name := range []string{"limit", "guarantee", "limit-cpus", "max-waiting", "max-running"} {
 		flag := f.Lookup(name)
-		flag.Value = limitOrNone{flag.Value}
+		flag.Value = limitOrNone{flag.Value, func() { q.none[name] = true }}
 	}
 	cmdenv.AddFlagAliases(c, "gpus=limit nominal-quota=guarantee max-queued=max-waiting max-jobs=max-running fairshare=weight cpus=limit-cpus memory=limit-memory")
 	return q
@@ -159,6 +160,9 @@ func (q *quotaFlags) put(ctx context.Context, api *client.Client, name string, c
 	setIfGiven(q.cmd, "max-waiting", &spec.MaxWaiting, q.spec.MaxWaiting)
 	setIfGiven(q.cmd, "max-running", &spec.MaxRunning, q.spec.MaxRunning)
 	setIfGiven(q.cmd, "weight", &spec.Weight, q.spec.Weight)
+	if f := q.cmd.Flag("guarantee"); f.Changed && name == work.ModelsTenant && spec.Guarantee == 0 {
+		spec.ZeroGuarantee = new(!q.none[f.Name]) // The word none restores the default floor.
+	}
 	return api.PutTenant(ctx, name, spec)
 }
 
@@ -196,12 +200,16 @@ func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
 }
 
 // limitOrNone is a numeric limit that also accepts the word none.
-type limitOrNone struct{ pflag.Value }
+type limitOrNone struct {
+	pflag.Value
+	onNone func()
+}
 
 // Set implements pflag.Value.
 func (n limitOrNone) Set(text string) error {
 	if cmdenv.IsUnlimited(text) {
 		text = "0"
+		n.onNone()
 	}
 	if n.Value.Set(text) != nil {
 		return errors.New("expected a number such as 4, or none")

@@ -12,7 +12,7 @@ func TestOrNone(t *testing.T) {
 		c := &cobra.Command{}
 		c.Flags().Float64Var(&got, "limit", 0, "")
 		f := c.Flags().Lookup("limit")
-		f.Value = (limitOrNone{f.Value})
+		f.Value = (limitOrNone{f.Value, func() {}})
 		if c.Flags().Set("limit", text) != nil {
 			got = -1
 		}

@@ -77,6 +77,11 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 			format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), fmt.Sprint(t.Tokens), resourceLimits(t)}[:len(head)])
 	}
 	format.Table(w, head, rows)
+	for _, t := range tenants {
+		if t.FloorGPUs > 0 {
+			fmt.Fprintf(w, "\n%s have a floor of %s, which is kept from other tasks\n", t.Name, quotaText(float64(t.FloorGPUs)))
+		}
+	}
 }
 
 // tenantCreateOrSetCmd builds "tenants create" if create is true, and otherwise "tenants set".

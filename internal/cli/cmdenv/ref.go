@@ -84,6 +84,25 @@ func (r TaskRef) IsWholeArray(t apitype.Task) bool {
 	return t.Array != 0 && !r.indexed && (t.ID == t.Array || r.name != "")
 }
 
+// IsFirstIndex reports whether r, which resolves to id, names the index whose task has the array's own ID.
+func (r TaskRef) IsFirstIndex(id uint64) bool { return r.indexed && r.id >= id }
+
+// Select returns the tasks to which a change applies. The name of an array selects its unfinished tasks, and any other
+// reference only id, to which it resolves.
+func (r TaskRef) Select(ctx context.Context, api *client.Client, id uint64) (ids []uint64, err error) {
+	if r.name != "" {
+		var tasks []apitype.Task
+		tasks, err = client.All(api.Tasks(ctx, client.TaskQuery{IDs: []uint64{id}, States: []string{"active"}, Brief: true}))
+		for _, t := range tasks {
+			ids = append(ids, t.ID)
+		}
+	}
+	if len(ids) == 0 {
+		ids = append(ids, id)
+	}
+	return ids, err
+}
+
 // findByName returns the unfinished task with a name, or else the latest that had it. Several unfinished tasks are an
 // error, unless they form one array. It searches only the caller's own tenant, even for an admin, so that
 // cancelling a common name cannot hit another tenant's task.

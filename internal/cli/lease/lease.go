@@ -159,6 +159,9 @@ func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wa
 	if err == nil && wait && l.State != "running" {
 		return l, fmt.Errorf("lease %d %s: %s", l.ID, l.State, format.LocalTimes(l.Reason.Message))
 	}
+	if l.Borrowed != "" {
+		fmt.Fprintf(a.Err, "lease %d: %s\n", l.ID, format.LocalTimes(l.Borrowed))
+	}
 	return l, err
 }
 

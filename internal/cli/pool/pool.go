@@ -63,6 +63,9 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 		if g.Health != "ok" {
 			holders = strings.TrimSpace(whyUnhealthy(g) + " " + holders)
 		}
+		if g.Reclaimable {
+			holders += " (reclaimable)"
+		}
 		if g.Replica { // a time-sliced replica from a Kubernetes device plugin
 			g.Model += " (replica)"
 		}

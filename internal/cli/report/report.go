@@ -154,6 +154,9 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 	for _, line := range s.modelSummaryLines() {
 		fmt.Fprintln(w, line)
 	}
+	if s.ReclaimableGPUs > 0 {
+		fmt.Fprintf(w, "Reclaimable now: %d GPU(s) that keep models warm until a task wants them.\n", s.ReclaimableGPUs)
+	}
 	fmt.Fprintln(w, s.summaryLines()[0]) // The headline goes above the table, and the other lines below it.
 	if s.empty() {
 		return

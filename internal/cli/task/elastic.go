@@ -63,10 +63,10 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 		if err != nil {
 			return cmdenv.Usage(err)
 		}
-		resize := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
+		resize := func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
 			return api.Resize(ctx, id, size)
 		}
-		return forEachTask(a, c, args[:1], resize, func(t apitype.Task) string {
+		return a.changeTasks(c, args[:1], resize, func(t apitype.Task) string {
 			if milli == 0 {
 				return fmt.Sprintf("task %d is sized automatically", t.ID)
 			}

@@ -172,6 +172,7 @@ func checkUTF8(spec apitype.TaskSpec) error {
 
 // resolveDependencies resolves the task's dependencies to IDs.
 func (s *specFlags) resolveDependencies(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
+	single := map[uint64]bool{}
 	for _, x := range []struct {
 		from []string
 		to   *[]uint64
@@ -189,6 +190,12 @@ func (s *specFlags) resolveDependencies(ctx context.Context, api *client.Client,
 				return err
 			}
 			*x.to = append(*x.to, id)
+			if was, seen := single[id]; seen && was != r.IsFirstIndex(id) {
+				return cmdenv.Usagef("a task cannot depend on both array %d and its first index: name the indices, or only the array", id)
+			}
+			if single[id] = r.IsFirstIndex(id); single[id] {
+				spec.AfterSingle = append(spec.AfterSingle, id)
+			}
 		}
 	}
 	return nil

@@ -46,6 +46,9 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 		}
 		return t, err
 	})
+	if t.Notice != "" {
+		fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, t.Notice)
+	}
 	a.warnBorrowed(t)
 	return t, err
 }

@@ -4,6 +4,7 @@ package task
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -70,10 +71,41 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 	return nil
 }
 
+// changeTasks applies a change to the tasks that each argument selects, and reports the first. Within an array, it skips
+// the tasks whose state does not allow the change, such as the running ones for a hold.
+func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.Context, *client.Client, uint64) (apitype.Task, error), describe func(apitype.Task) string) error {
+	return forEachTask(a, c, args, func(ctx context.Context, api *client.Client, r cmdenv.TaskRef, id uint64) (first apitype.Task, skipped error) {
+		ids, err := r.Select(ctx, api, id)
+		if err != nil {
+			return first, err
+		}
+		changed := 0
+		for _, id := range ids {
+			t, err := change(ctx, api, id)
+			if refused, ok := errors.AsType[*client.Error](err); ok && refused.Code == client.Code(work.CodeConflict) {
+				skipped = err
+			} else if err != nil {
+				return first, err
+			} else if changed++; changed == 1 {
+				first = t
+			}
+		}
+		switch {
+		case changed == 0:
+			return first, skipped
+		case len(ids) > 1:
+			fmt.Fprintf(a.Err, "array %d: applied to %d of its %d unfinished tasks\n", first.Array, changed, len(ids))
+		case first.Size > 1 && r.IsWholeArray(first) && c.Name() != "saved" && c.Name() != "finished":
+			fmt.Fprintf(a.Err, "array %d: applied only to its first task; the array's name selects all unfinished tasks\n", first.Array)
+		}
+		return first, nil
+	}, describe)
+}
+
 // actionCmd returns a command that applies the API action verb to each named task. ID and STATE in message are
 // replaced with the task's.
 func (a *app) actionCmd(name, verb, short, long, message string) *cobra.Command {
-	do := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
+	do := func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
 		return api.Act(ctx, id, verb)
 	}
 	describe := func(t apitype.Task) string {
@@ -84,7 +116,7 @@ func (a *app) actionCmd(name, verb, short, long, message string) *cobra.Command 
 		Short: short,
 		Long:  long,
 		Args:  cobra.MinimumNArgs(1),
-		RunE:  func(c *cobra.Command, args []string) error { return forEachTask(a, c, args, do, describe) },
+		RunE:  func(c *cobra.Command, args []string) error { return a.changeTasks(c, args, do, describe) },
 	}
 }
 
@@ -125,7 +157,7 @@ func (a *app) taskCmd() *cobra.Command {
 
 func (a *app) setTaskCmd() *cobra.Command {
 	var update apitype.TaskChange
-	change := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
+	change := func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
 		return api.Change(ctx, id, update)
 	}
 	c := &cobra.Command{
@@ -137,7 +169,7 @@ func (a *app) setTaskCmd() *cobra.Command {
 		if update.Begin, err = beginTime(update.Begin, time.Now()); err != nil {
 			return err
 		}
-		return forEachTask(a, c, args, change, describeChange)
+		return a.changeTasks(c, args, change, describeChange)
 	}
 	c.Long = "A running task's time limit can always be lowered, and raised unless its GPUs are reserved for that\ntime. " +
 		"Priority, TTL and start time can be changed while a task is queued."

@@ -20,6 +20,7 @@ type admission struct {
 	predictor *predictor
 	pools     *poolStore
 	taskStore *taskStore
+	placer    *placer
 }
 
 // maxArrayBytes bounds what one array submission writes to the journal, which stores the full spec of each task.
@@ -50,7 +51,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 		return err
 	}
 	p := ad.pools.byName[s.Pool]
-	if err := ad.checkQuota(p, s); err != nil {
+	if err := cmp.Or(ad.checkQuota(p, s), ad.placer.checkPinned(p, s)); err != nil {
 		return err
 	}
 

@@ -48,7 +48,7 @@ const (
 // may take its GPUs.
 func (bf *backfill) reserve(p *pool, t *Task) {
 	existing := p.backfillReservation()
-	if existing != nil && existing.Task != t.ID && !bf.mayReplaceReservation(t, existing) {
+	if bf.pools.aboveFloor(t) || existing != nil && existing.Task != t.ID && !bf.mayReplaceReservation(t, existing) {
 		return
 	}
 	unhideForbidden := bf.placer.hideForbidden(t) // The search must skip the GPUs that t may not use.
@@ -145,7 +145,7 @@ func (bf *backfill) canStarve(p *pool, t *Task) bool {
 // anyBlockingLease reports whether predicate holds for any lease (a task's allocation) on the GPUs of parts. It ignores
 // the leases that do not block t: those that are closing, and those that backfilled t's reservation, which t may preempt.
 func (bf *backfill) anyBlockingLease(t *Task, parts []work.Part, predicate func(*Lease) bool) bool {
-	matches := func(l *Lease) bool { return !l.Closing && !l.backfills(t) && predicate(l) }
+	matches := func(l *Lease) bool { return !l.Closing && !l.backfills(t) && !l.yieldsTo(t) && predicate(l) }
 	return anyGPU(parts, func(g int) bool { return slices.ContainsFunc(bf.leasesOnGPU(g), matches) })
 }
 

@@ -109,7 +109,7 @@ func (so strictOrder) attemptUnblocked(p *pool, t *Task, blocked placement.Model
 	if parts == nil {
 		return noCapacity
 	}
-	so.lifecycle.place(t, parts, Backfill{})
+	so.lifecycle.place(t, parts, Backfill{}, "")
 	return placed
 }
 

@@ -21,6 +21,7 @@ type bookingPolicy struct {
 	predictor  *predictor
 	pools      *poolStore
 	guarantees *guarantees
+	placer     *placer
 	lifecycle  *lifecycle
 }
 
@@ -45,7 +46,7 @@ func (bp *bookingPolicy) book(ev Book) error {
 	b.GPUs = bp.chooseGPUs(b, ev.GPUs)
 	if len(b.GPUs) < ev.GPUs {
 		return work.Errorf(work.CodeConflict, "cannot book %d GPUs: only %d are available in pool %s at that time; "+
-			"gpupool book lists other bookings; a booking never preempts a task that has already started, "+
+			"gpupool book lists other bookings; a booking has GPUs of one kind, spares the models' floor, and never preempts a task that has already started, "+
 			"so it gets GPUs only if their tasks' time limits end in time",
 			ev.GPUs, len(b.GPUs), p.Name)
 	}
@@ -88,8 +89,30 @@ func (bp *bookingPolicy) checkLimits(p *pool, tenant *work.Tenant, b *work.Booki
 	return bp.quota.CheckBooked(tenant.Name, n+booked)
 }
 
-// chooseGPUs picks up to n GPUs on as few hosts as possible, preferring those expected to be free first.
-func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
+// chooseGPUs picks up to n GPUs of one model, since a task cannot mix models. Like an oversized task, it takes GPUs of the
+// models' floor only if the pool is too small otherwise.
+func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) (best []int) {
+	p := bp.pools.byName[b.Pool]
+	kept := bp.placer.floorGPUs(p)
+	if len(kept) > 0 {
+		beside := bp.placer.floorBeside(p, work.Request{GPUs: 1, Members: n}, true /* onlyUsable */)
+		kept = kept[:min(max(beside, p.Floor.PinnedGPUs), len(kept))]
+	}
+	tried := map[string]bool{}
+	for _, first := range bp.cluster.GPUs {
+		if !tried[first.Model] {
+			tried[first.Model] = true
+			allowed := func(g int) bool { return bp.cluster.GPUs[g].Model == first.Model && !slices.Contains(kept, g) }
+			if gpus := bp.chooseAmong(b, n, allowed); len(gpus) > len(best) {
+				best = gpus
+			}
+		}
+	}
+	return best
+}
+
+// chooseAmong picks up to n GPUs on as few hosts as possible, preferring those expected to be free first.
+func (bp *bookingPolicy) chooseAmong(b *work.Booking, n int, allowed func(gpu int) bool) []int {
 	type candidate struct {
 		gpu    int
 		freeAt work.Time
@@ -111,7 +134,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) []int {
 		for _, g := range h.GPUs {
 			at, bookable := bp.availableAt(b, bp.cluster.GPUs[g])
 			// The tenant's quota must allow n GPUs of this model. Quota is counted in thousandths of a GPU.
-			if bookable && bp.quota.MayEverUse(b.Tenant, bp.cluster.GPUs[g].Model, 1000*n) {
+			if bookable && allowed(g) && bp.quota.MayEverUse(b.Tenant, bp.cluster.GPUs[g].Model, 1000*n) {
 				if bp.quota.AnyGuarantee() && bp.guarantees.nonPreemptibleUsage().Covers(b.Tenant, g) {
 					at = -1 // Sort it first: it is non-preemptible already, so no guaranteed quota is affected.
 				}
@@ -155,8 +178,8 @@ func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work
 		at = max(at, bp.predictor.expectedEnd(l))
 		// Another tenant's task blocks the booking unless its time limit ends first; a predicted end is not enough. The
 		// exception is a preemptible task on a GPU that b already has: it started subject to the booking.
-		mayOverlap := l.task.Spec.Tenant != b.Tenant && !l.Closing && bp.latestReleaseTime(l.task) > b.From
-		if mayOverlap && (l.task.nonPreemptible() || !slices.Contains(b.GPUs, g.Number)) {
+		mayOverlap := l.task.Spec.Tenant != b.Tenant && !l.Closing && !l.task.Spec.IsModelWorker() && bp.latestReleaseTime(l.task) > b.From
+		if mayOverlap && (l.task.Spec.NoPreempt || !slices.Contains(b.GPUs, g.Number)) {
 			return at, false
 		}
 	}

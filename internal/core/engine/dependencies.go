@@ -22,7 +22,7 @@ func (a *array) freeSlots() int { return max(a.limit-a.running, 0) }
 // dependencies lists the tasks that must end before t starts, with arrays expanded.
 func (ts *taskStore) dependencies(t *Task) (out []work.TaskID) {
 	for _, id := range slices.Concat(t.Spec.After, t.Spec.AfterAny, t.Spec.AfterFailure) {
-		out = append(out, ts.arrays.members(id)...)
+		out = append(out, ts.arrays.members(t.Spec, id)...)
 	}
 	for _, id := range t.Spec.AfterEach {
 		out = append(out, ts.counterparts(t, id)...)
@@ -39,13 +39,13 @@ func (ts *taskStore) counterparts(t *Task, id work.TaskID) []work.TaskID {
 			return []work.TaskID{id + work.TaskID(i)}
 		}
 	}
-	return ts.arrays.members(id)
+	return ts.arrays.members(t.Spec, id)
 }
 
 // unmetDependency explains a dependency of t that can no longer be met, if there is one.
 func (ts *taskStore) unmetDependency(t *Task) (work.Reason, bool) {
-	if i := slices.IndexFunc(t.Spec.AfterFailure, ts.allSucceeded); i >= 0 {
-		return work.Reasonf(work.DependencyFailed, "it was to run if task %d failed, and that succeeded", t.Spec.AfterFailure[i]), true
+	if id := ts.unwantedSuccess(t.Spec); id != 0 {
+		return work.Reasonf(work.DependencyFailed, "it was to run if task %d failed, and that succeeded", id), true
 	}
 	for _, id := range ts.dependencies(t) {
 		if o := ts.tasks[id]; o != nil && o.State.Terminal() && o.State != work.Succeeded && ts.mustSucceed(t, o) {
@@ -55,17 +55,22 @@ func (ts *taskStore) unmetDependency(t *Task) (work.Reason, bool) {
 	return work.Reason{}, false
 }
 
-// allSucceeded reports whether task id is known to have succeeded. If id names an array, all of its tasks must have.
-func (ts *taskStore) allSucceeded(id work.TaskID) bool {
-	if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size { // The results of purged tasks are unknown.
-		return false
-	}
-	for _, member := range slices.Backward(ts.arrays.members(id)) { // later tasks are more likely to be unfinished
-		if o := ts.tasks[member]; o == nil || o.State != work.Succeeded {
-			return false
+// unwantedSuccess returns a dependency that had to fail and is known to have succeeded, or 0. If it is an array, all of
+// its tasks must have.
+func (ts *taskStore) unwantedSuccess(s *work.Spec) work.TaskID {
+next:
+	for _, id := range s.AfterFailure {
+		if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size { // The results of purged tasks are unknown.
+			continue
 		}
+		for _, member := range slices.Backward(ts.arrays.members(s, id)) { // later tasks are more likely to be unfinished
+			if o := ts.tasks[member]; o == nil || o.State != work.Succeeded {
+				continue next
+			}
+		}
+		return id
 	}
-	return true
+	return 0
 }
 
 // registerDependencies counts the task's unfinished dependencies and subscribes it to them.
@@ -88,7 +93,7 @@ func (ts *taskStore) notifyDependents(t *Task) {
 		}
 		succeeded := t.State == work.Succeeded
 		if !succeeded && ts.mustSucceed(dependent, t) || // It needed t to succeed.
-			succeeded && slices.ContainsFunc(dependent.Spec.AfterFailure, ts.allSucceeded) { // It needed a failure.
+			succeeded && ts.unwantedSuccess(dependent.Spec) != 0 { // It needed a failure.
 			ts.unsatisfiable.add(id)
 		}
 		dependent.PendingDependencies--
@@ -99,7 +104,9 @@ func (ts *taskStore) notifyDependents(t *Task) {
 
 // mustSucceed reports whether dependent requires t to succeed, not only to end.
 func (ts *taskStore) mustSucceed(dependent, t *Task) bool {
-	matches := func(id work.TaskID) bool { return id == t.ID || id == t.Array }
+	matches := func(id work.TaskID) bool {
+		return id == t.ID || id == t.Array && !slices.Contains(dependent.Spec.AfterSingle, id)
+	}
 	corresponds := func(id work.TaskID) bool { return matches(id) && slices.Contains(ts.counterparts(dependent, id), t.ID) }
 	return slices.ContainsFunc(dependent.Spec.After, matches) || slices.ContainsFunc(dependent.Spec.AfterEach, corresponds)
 }
@@ -124,9 +131,8 @@ func (ts *taskStore) validateDependencies(s *work.Spec) error {
 			return dependencyError(work.CodeNotFound, "dependency task %d not found; ended tasks are retained only for a while", id)
 		}
 	}
-	if i := slices.IndexFunc(s.AfterFailure, ts.allSucceeded); i >= 0 {
-		return dependencyError(work.CodeConflict, "dependency task %d has already succeeded: use after-any to run regardless",
-			s.AfterFailure[i])
+	if id := ts.unwantedSuccess(s); id != 0 {
+		return dependencyError(work.CodeConflict, "dependency task %d has already succeeded: use after-any to run regardless", id)
 	}
 	for _, id := range slices.Concat(s.After, s.AfterEach) {
 		if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size { // Earlier releases dropped the tasks of an array one by one.
@@ -136,7 +142,7 @@ func (ts *taskStore) validateDependencies(s *work.Spec) error {
 		}
 	}
 	for _, id := range s.After {
-		for _, id := range ts.arrays.members(id) {
+		for _, id := range ts.arrays.members(s, id) {
 			if o := ts.tasks[id]; o != nil && o.State.Terminal() && o.State != work.Succeeded {
 				return dependencyError(work.CodeConflict,
 					"dependency task %d has already ended in state %s: use after-any to run regardless", id, o.State)

@@ -168,8 +168,8 @@ func New(cfg Config) *Engine {
 	e.externalLeases = &externalLeases{st, e.lifecycle, e.idle}
 	e.elasticity = &elasticity{st, e.predictor, e.deadlines, e.pools, e.leases, e.placer, e.lifecycle}
 	e.hardware = &hardware{st, e.inventory, e.pools, e.leases, e.quarantine, e.lifecycle}
-	e.bookingPolicy = &bookingPolicy{st, e.quota, e.bookings, e.predictor, e.pools, e.guarantees, e.lifecycle}
-	e.admission = &admission{st, e.quota, e.predictor, e.pools, e.taskStore}
+	e.bookingPolicy = &bookingPolicy{st, e.quota, e.bookings, e.predictor, e.pools, e.guarantees, e.placer, e.lifecycle}
+	e.admission = &admission{st, e.quota, e.predictor, e.pools, e.taskStore, e.placer}
 	e.taskControl = &taskControl{
 		step:      st,
 		bookings:  e.bookings,
@@ -308,7 +308,7 @@ func (e *Engine) apply(fact Fact) {
 		e.taskStore.applyFaulted(f)
 	case Booked, BookingReviewed, BookingEnded:
 		e.bookings.Apply(e.now, fact)
-	case PoolSet, ModeSet, ReservationSet, UtilisationClassified, ScaleOutRequested:
+	case PoolSet, ModeSet, FloorSet, ReservationSet, UtilisationClassified, ScaleOutRequested:
 		e.pools.apply(fact)
 	case Submitted, StateChanged, HoldChanged, Checkpointed, SpecChanged, SizeSet, RestartPlanned, ShadowDecision,
 		Warned, TerminalAttached, TasksPurged, StartTimeReached, WebhookFinished, StatusNoted:

@@ -56,9 +56,10 @@ type taskIndex map[work.TaskID]*Task
 // arrayIndex finds an array by its first task, for as long as any of its tasks is retained.
 type arrayIndex map[work.TaskID]*array
 
-// members returns the tasks of array id, or just id if it is not an array.
-func (i arrayIndex) members(id work.TaskID) []work.TaskID {
-	if a := i[id]; a != nil {
+// members returns the tasks of array id, or just id if it is not an array or the dependent spec s means only
+// its first task.
+func (i arrayIndex) members(s *work.Spec, id work.TaskID) []work.TaskID {
+	if a := i[id]; a != nil && !slices.Contains(s.AfterSingle, id) {
 		return a.tasks
 	}
 	return []work.TaskID{id}

@@ -63,6 +63,9 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 			x.Suggestions = ex.estimator.alternatives(t)
 			x.Ahead = t.pool.queue.Ahead(t.pool.queue.SubQueue(t.subQueueKey), t.item, ex.pools.rank(t.pool))
 		}
+		if note := ex.placer.describeOversized(t); note != "" {
+			x.Reason.Msg += "; " + note
+		}
 		if t.Reason.Code != "" { // it has been placed before
 			x.Reason.Msg += "; previously: " + t.Reason.Msg
 		}
@@ -105,7 +108,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 			p.Name, p.LatencyReserveGPUs, milliToGPUs(ex.trainingCapacity(p)+t.milliReservedForInference()),
 			milliToGPUs(ex.trainingCommitted(t)), milliToGPUs(ex.minMilli(t)))
 	}
-	if reason := ex.whyBooked(t); reason.Code != "" {
+	if reason := cmp.Or(ex.whyBooked(t), ex.placer.whyFloor(t)); reason.Code != "" {
 		return reason
 	}
 
@@ -332,8 +335,14 @@ func tasksOf(victims []recall.Victim) []work.TaskID {
 // borrows none.
 func (ex *explainer) describeBorrowing(t *Task) string {
 	l := t.lease
-	if l == nil || l.Closing || t.nonPreemptible() || l.milli() == 0 {
+	if l == nil || l.Closing || t.Spec.NoPreempt || l.milli() == 0 {
 		return ""
+	}
+	if t.nonPreemptible() {
+		return ex.describeBooking(l)
+	}
+	if t.Loan == floorLoan {
+		return "its GPU is borrowed from the models' floor: it is preempted when a request needs it"
 	}
 	if o := ex.tasks[t.Backfill.For]; o != nil && o.State == work.Queued && ex.latestReleaseTime(t) > t.Backfill.Until {
 		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it may be preempted if it still runs at %s",
@@ -346,25 +355,21 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 		return fmt.Sprintf("its GPU is borrowed from pool %s: it is preempted when that pool needs it",
 			ex.cluster.Hosts[l.Parts[0].Host].Pool)
 	}
+	booked := ex.describeBooking(l)
+	if booked == "" && ex.placer.usesOthersGuarantee(t, 0) {
+		return "its GPU is borrowed from another tenant's guaranteed quota: it may be preempted when that tenant needs it"
+	}
+	return booked
+}
+
+// describeBooking warns of a booking that may begin while a lease still holds its GPUs.
+func (ex *explainer) describeBooking(l *Lease) string {
 	holds := func(gpu int) bool { return slices.Contains(ex.leasesOnGPU(gpu), l) }
 	for _, b := range ex.bookings.All() {
-		if b.Tenant != t.Spec.Tenant && ex.now < b.From && ex.latestReleaseTime(t) > b.From && slices.ContainsFunc(b.GPUs, holds) {
+		if b.Tenant != l.task.Spec.Tenant && ex.now < b.From && ex.latestReleaseTime(l.task) > b.From && slices.ContainsFunc(b.GPUs, holds) {
 			return fmt.Sprintf("its GPU is borrowed until another tenant's booking begins: it is preempted if it still runs at %s",
 				b.From.Text())
 		}
 	}
-	if ex.usesOthersGuarantee(t) {
-		return "its GPU is borrowed from another tenant's guaranteed quota: it may be preempted when that tenant needs it"
-	}
 	return ""
-}
-
-// usesOthersGuarantee reports whether a task's tenant is above its own guaranteed quota while the
-// free GPUs of the pool do not cover what other tenants could still claim.
-func (ex *explainer) usesOthersGuarantee(t *Task) bool {
-	if ex.quota.Headroom(t.Spec.Tenant) >= 0 {
-		return false
-	}
-	capacity, _, _ := ex.cluster.Capacity(t.pool.Name)
-	return ex.quota.UnusedGuarantees() > max(capacity-t.pool.shares.HeldMilli(), 0)
 }

@@ -119,6 +119,7 @@ type (
 		ResumedFromEpoch uint32      `json:"runs,omitempty"` // for a woken task, the epoch at which its processes started; otherwise 0
 
 		Backfill Backfill `json:"backfill,omitzero"`
+		Loan     Loan     `json:"loan,omitempty"`
 	}
 	// SlicesCreated states that the GPU slices of a part were created.
 	SlicesCreated struct {

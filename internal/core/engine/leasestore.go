@@ -105,6 +105,7 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	if freshStart {
 		t.OriginalSlices = nil
 		t.Backfill = f.Backfill
+		t.Loan = f.Loan
 	} else {
 		// A parked task wakes. If it gets other GPUs, OriginalSlices remembers the old ones in case it cannot resume.
 		if t.OriginalSlices == nil { // set already if an earlier wake failed

@@ -26,9 +26,9 @@ type lifecycle struct {
 }
 
 // place gives a queued task a lease on parts, one for each gang member, and asks for their GPU slices to be created.
-func (lc *lifecycle) place(t *Task, parts []work.Part, b Backfill) {
+func (lc *lifecycle) place(t *Task, parts []work.Part, b Backfill, loan Loan) {
 	epoch := t.Epoch + 1
-	lc.emit(Placed{Task: t.ID, Epoch: epoch, Parts: parts, Backfill: b})
+	lc.emit(Placed{Task: t.ID, Epoch: epoch, Parts: parts, Backfill: b, Loan: loan})
 	lc.emit(StateChanged{t.ID, work.Starting, placedReason(lc.now.Sub(t.QueuedAt))})
 	for i, p := range t.lease.Parts {
 		if p.Phase == PhaseCreatingSlices {
@@ -401,10 +401,11 @@ func (lc *lifecycle) mustVacate(l *Lease) bool {
 }
 
 // conflictingLeases lists the preemptible leases of other tenants on a booking's GPUs.
+// Any external lease counts, because it can only have started there subject to the booking; see distantBooking.
 func (lc *lifecycle) conflictingLeases(b *booking.Entry) (out []*Lease) {
 	for _, n := range lc.bookings.GPUs(b) {
 		for _, l := range lc.leasesOnGPU(n) {
-			if l.task.Spec.Tenant != b.Tenant && !l.Closing && !l.task.nonPreemptible() && !slices.Contains(out, l) {
+			if l.task.Spec.Tenant != b.Tenant && !l.Closing && !l.task.Spec.NoPreempt && !slices.Contains(out, l) {
 				out = append(out, l)
 			}
 		}

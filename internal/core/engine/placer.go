@@ -155,6 +155,21 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 	if parts := pl.findBooked(t, q); parts != nil {
 		return parts
 	}
+	if len(pl.bookings.All()) > 0 && (t.Spec.IsModelWorker() || t.nonPreemptible() && !t.Spec.NoPreempt) {
+		// These have no end in sight, so they use other tenants' booked GPUs last.
+		var booked []int
+		for _, b := range pl.bookings.All() {
+			if b.Tenant != t.Spec.Tenant {
+				booked = append(booked, pl.bookings.GPUs(b)...)
+			}
+		}
+		unhide := pl.hideFromPlacement(booked)
+		parts := pl.cluster.Find(q)
+		unhide()
+		if parts != nil {
+			return parts
+		}
+	}
 	if len(pl.leases.parkedTasksByGPU) == 0 {
 		return pl.cluster.Find(q)
 	}
@@ -241,8 +256,8 @@ func (pl *placer) wakeQuery(t *Task) placement.Query {
 	}
 }
 
-// hideForbidden hides from placement the GPUs that t may not use because of bookings, parked tasks' claims or quota
-// limits, until unhide is called.
+// hideForbidden hides from placement the GPUs that t may not use because of bookings, parked tasks' claims, quota
+// limits or the models' floor, until unhide is called.
 func (pl *placer) hideForbidden(t *Task) (unhide func()) {
 	var forbidden []int
 	if t.State != work.Parked {
@@ -251,7 +266,7 @@ func (pl *placer) hideForbidden(t *Task) (unhide func()) {
 		// Forbid all GPUs of its host except those that it had before.
 		forbidden = slices.DeleteFunc(slices.Clone(pl.cluster.Hosts[p.Host].GPUs), p.heldBeforeParking)
 	}
-	return pl.hideFromPlacement(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t)))
+	return pl.hideFromPlacement(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t), pl.forbiddenFloorGPUs(t)))
 }
 
 // needsOriginalGPUs reports whether a woken task must resume on the GPUs that it had before parking: either the driver
@@ -303,6 +318,8 @@ func (pl *placer) mayStartLate(t *Task, b *booking.Entry) bool {
 // checkpoints and can be preempted cheaply.
 func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 	switch {
+	case t.nonPreemptible() && !t.Spec.NoPreempt: // It is an external lease, which has no time limit.
+		return b.From.Add(-distantBooking)
 	case t.nonPreemptible():
 		if end := pl.latestReleaseTime(t); end < never {
 			// end - now is what is left of its time limit, plus its grace period.
@@ -319,6 +336,10 @@ func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 	// Work that checkpoints have saved need not be done again.
 	return b.From.Add(-(runTime - min(t.SavedRunTime, runTime)))
 }
+
+// distantBooking is how far off a booking must be for an external lease to start on its GPUs. The lease is told, and is
+// revoked if it is still there when the booking begins.
+const distantBooking = 24 * time.Hour
 
 // assumedRunTime stands in for the run time of a task that has no prediction and no limit.
 const assumedRunTime = time.Hour

@@ -29,6 +29,7 @@ type pool struct {
 	shares            *quota.Shares
 	trainingMilli     int // thousandths of GPUs held by its tasks that are neither inference nor interactive
 	lentMilli         int // thousandths of its GPUs that borrowers hold
+	workerMilli       int // thousandths of GPUs held by its model workers
 	departures        departures
 	borrowers         int               // allocations on its hosts that belong to other pools' tasks
 	backfillSubQueues []*queue.SubQueue // sub-queues whose first task did not fit in this pass
@@ -40,6 +41,10 @@ type pool struct {
 	nextResizeAt   work.Time   // when its tasks are next considered for resizing
 	parked         int         // its tasks that are suspended, with their GPUs lent out
 	prepartitioned []gpu.Model // models that an administrator has partitioned with MIG
+	floorCache     struct {
+		gpus []int
+		at   uint64 // 1 + env.factsApplied when placer.floorGPUs computed it
+	}
 }
 
 // taskSet is a set of tasks, sorted by ID.
@@ -65,6 +70,7 @@ type poolState struct {
 	Restarts     []work.Time              `json:"again,omitempty"`    // for resizes and moves, within the last hour
 	TenantModes  map[string]work.PoolMode `json:"tenants,omitempty"`  // overrides; replaced, never modified, as views share it
 	ModeHistory  modeHistory              `json:"guard,omitzero"`
+	Floor        *work.Floor              `json:"floor,omitempty"` // nil if it has no models
 }
 
 // modeHistory is the history of a pool's mode override.
@@ -99,7 +105,7 @@ func (p *pool) backfillReservation() *Reservation {
 // exempts the task from all later entries.
 func (p *pool) timeLimit(s *work.Spec) (limit work.TimeLimit) {
 	for _, entry := range p.TimeLimits {
-		if !entry.AppliesTo(s) {
+		if !entry.AppliesTo(s) || s.IsModelWorker() && len(entry.Tenants) == 0 { // Only a rule that names the models limits them.
 			continue
 		}
 		if entry.MaxRun == 0 && entry.MaxIdle == 0 {

@@ -42,6 +42,12 @@ func (ps *poolStore) apply(f Fact) {
 		ps.applyReservationSet(f)
 	case UtilisationClassified:
 		ps.setUtilisation(f)
+	case FloorSet:
+		p := ps.byName[f.Pool]
+		if (p.Floor == nil) != (f.Floor == nil) {
+			defer ps.rebuildQueue(p) // Only a pool with a floor queues its borrowers apart.
+		}
+		p.Floor = f.Floor
 	case ScaleOutRequested:
 		ps.byName[f.Pool].ScaleOutAt = ps.now
 	}
@@ -141,6 +147,8 @@ func (ps *poolStore) charge(t *Task, part work.Part, sign int) {
 	case t.pool != p: // t borrows a host of another pool.
 		p.borrowers += sign
 		p.lentMilli += sign * part.Milli()
+	case t.Spec.IsModelWorker():
+		p.workerMilli += sign * part.Milli()
 	case !t.Spec.Class.LatencySensitive():
 		p.trainingMilli += sign * part.Milli()
 	}

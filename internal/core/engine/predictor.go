@@ -105,7 +105,7 @@ type leaseForecasts struct {
 // when it can be preempted.
 func (f leaseForecasts) ExpectedEnd(o work.Owner) work.Time {
 	switch l := f.leaseAt(o.Task, o.Epoch); {
-	case l == nil:
+	case l == nil || l.yieldsTo(f.task):
 		return f.now
 	case l.backfills(f.task):
 		return l.task.Backfill.Until
@@ -113,6 +113,10 @@ func (f leaseForecasts) ExpectedEnd(o work.Owner) work.Time {
 		return f.expectedEnd(l)
 	}
 }
+
+// yieldsTo reports whether a lease is that of a model worker, which leaves once the rest of t's GPUs are free. Searches
+// do not see the GPUs that the floor keeps from t.
+func (l *Lease) yieldsTo(t *Task) bool { return l.task.Spec.IsModelWorker() && !t.Spec.IsModelWorker() }
 
 // Part returns o's allocation, or nil.
 func (f leaseForecasts) Part(o work.Owner) *work.Part {

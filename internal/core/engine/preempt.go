@@ -185,7 +185,9 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 	case victimTask.Spec.IsExternalLease():
 		return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPU", preemptorName)
 
-	// These victims are preempted regardless of quotas.
+		// These victims are preempted regardless of quotas.
+	case victim.Action == work.MovePreempt && pr.lentFloorTo(victimTask):
+		return work.Reasonf(work.Preempted, "preempted by the models, whose floor it had borrowed; it is requeued and keeps its queue position")
 	case victim.Action == work.MovePreempt && pr.checkBackfillOverrun(victimTask):
 		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position",
 			preemptorName)
@@ -252,7 +254,7 @@ func (pr *preemptor) hostStateHash() (hash uint64, cacheable bool) {
 		}
 	}
 
-	dependsOnOtherState := pr.withinGuarantee || pr.reclaimsLoan || pr.mayResize ||
+	dependsOnOtherState := pr.withinGuarantee || pr.reclaimsLoan || pr.reclaimsFloor || pr.mayResize ||
 		pr.hasLowerPriorityVictims || pr.reservationOverstayed
 	return hash, !dependsOnOtherState
 }
@@ -271,7 +273,7 @@ func (pr *preemptor) scheduleRetry(capacityBeingFreed bool) bool {
 		if pr.woken || capacityBeingFreed {
 			t.nextPreemptAt = pe.now.Add(urgentSearchInterval)
 		}
-		if pr.withinGuarantee || pr.reservationOverstayed || pr.hasLowerPriorityVictims { // Retry as soon as a victim becomes eligible.
+		if pr.withinGuarantee || pr.reclaimsFloor || pr.reservationOverstayed || pr.hasLowerPriorityVictims { // Retry as soon as a victim becomes eligible.
 			t.nextPreemptAt = min(t.nextPreemptAt, pr.retryAt)
 		}
 		pe.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})

@@ -36,6 +36,7 @@ func (ps *poolStore) insert(t *Task) {
 		t.subQueueKey.NegatedWokenTaskID = -int(t.ID)
 	} else {
 		t.subQueueKey.NonPreemptible = t.nonPreemptible()
+		t.subQueueKey.MayBorrowFloor = t.pool.Floor != nil && ps.mayBorrowFloor(t)
 		t.subQueueKey.Request = queue.ShapeOf(t.pool.requestOf(t))
 		if a := ps.arrays[t.Array]; a != nil && a.limit > 0 {
 			t.subQueueKey.Array = t.Array
@@ -169,6 +170,10 @@ func (ps *poolStore) rank(p *pool) func(*queue.SubQueue, queue.Item) queue.Rank 
 			r.Class = queue.Woken
 		case ps.quota.Guarantee(subQueue.Tenant) > 0 && ps.withinGuarantee(ps.tasks[item.ID]):
 			r.Class = queue.Guaranteed
+		case p.Floor != nil && ps.withinFloor(ps.tasks[item.ID]):
+			r.Class = queue.Guaranteed
+		case p.Floor != nil && ps.aboveFloor(ps.tasks[item.ID]):
+			r.Class = queue.AboveFloor
 		case subQueue.Priority == work.High && p.HighPriority.Restricted: // The pool limits who may use high priority.
 			r.Class = queue.RestrictedHigh
 		default:
@@ -205,5 +210,5 @@ func (ps *poolStore) mayTakeReservationOf(t, owner *Task) bool {
 	}
 	// Between tenants, high priority counts only if the pool restricts who may use it.
 	outranks := t.pool.HighPriority.Restricted && t.Spec.Priority == work.High && owner.Spec.Priority != work.High
-	return ps.withinGuarantee(t) || (outranks && !ps.withinGuarantee(owner))
+	return ps.withinGuarantee(t) || ((outranks || ps.withinFloor(t)) && !ps.withinGuarantee(owner))
 }

@@ -97,10 +97,11 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	}
 
 	// These two kinds of dependency do not require success, so a failed one is no obstacle.
-	s.AfterAny, _ = ad.remapDependencies(s.AfterAny)
-	s.AfterFailure, _ = ad.remapDependencies(s.AfterFailure)
+	s.AfterSingle = nil
+	s.AfterAny, _ = ad.remapDependencies(tasks[0].Spec, s, s.AfterAny)
+	s.AfterFailure, _ = ad.remapDependencies(tasks[0].Spec, s, s.AfterFailure)
 	var failed, failedEach *Task
-	s.After, failed = ad.remapDependencies(s.After)
+	s.After, failed = ad.remapDependencies(tasks[0].Spec, s, s.After)
 	s.AfterEach, failedEach = ad.remapIndexDependencies(tasks)
 	failed = cmp.Or(failed, failedEach)
 	if failed != nil {
@@ -157,9 +158,9 @@ func indexList(tasks []*Task) (list string, n int) {
 
 // remapDependencies translates dependencies for a rerun: those that have ended are dropped, and those that are being
 // rerun are replaced by their reruns. failed is a dependency that ended without success, if there is one.
-func (ad *admission) remapDependencies(after []work.TaskID) (out []work.TaskID, failed *Task) {
+func (ad *admission) remapDependencies(old, rerun *work.Spec, after []work.TaskID) (out []work.TaskID, failed *Task) {
 	for _, id := range after {
-		ids := ad.arrays.members(id)
+		ids := ad.arrays.members(old, id)
 		noneRerun := !slices.ContainsFunc(ids, func(id work.TaskID) bool { return ad.tasks[id] != nil && ad.tasks[id].RerunTask != 0 })
 		for _, member := range ids {
 			t := ad.tasks[member]
@@ -170,10 +171,13 @@ func (ad *admission) remapDependencies(after []work.TaskID) (out []work.TaskID, 
 			case x.State == work.Succeeded: // There is nothing left to wait for.
 			case x.State.Terminal():
 				failed = cmp.Or(failed, x)
+			case len(ids) == 1 || !noneRerun && x == t: // Depend on this task alone, since the rest of its array may fail.
+				out = append(out, x.ID)
+				if x.ID == x.Array {
+					rerun.AfterSingle = append(rerun.AfterSingle, x.ID)
+				}
 			case noneRerun: // Keep the original dependency, which may be a whole array.
 				out = append(out, id)
-			case x == t: // other tasks of its array were rerun, so depend on this task alone
-				out = append(out, member)
 			default: // Depend on the rerun, or on its array if it has one.
 				out = append(out, cmp.Or(x.Array, x.ID))
 			}

@@ -135,11 +135,14 @@ func (pe *preemption) assumePendingChanges() (undo func()) {
 	return func() { adjust(-1) }
 }
 
-// preemptsUnconditionally reports whether v may be preempted regardless of quotas and the minimum run time: either v
-// backfilled the preemptor's reservation and has run past its start, or v has the same tenant and a lower priority.
+// preemptsUnconditionally reports whether v may be preempted regardless of quotas and the minimum run time: v borrows
+// the models' floor, or v backfilled the preemptor's reservation and has run past its start, or v has the same
+// tenant and a lower priority.
 func (pr *preemptor) preemptsUnconditionally(v *Task) bool {
-	return pr.checkBackfillOverrun(v) || pr.includeLowerPriority && pr.task.mayPreemptByPriority(v)
+	return pr.lentFloorTo(v) || pr.checkBackfillOverrun(v) || pr.includeLowerPriority && pr.task.mayPreemptByPriority(v)
 }
+
+func (pr *preemptor) lentFloorTo(v *Task) bool { return pr.reclaimsFloor && v.Loan == floorLoan }
 
 // checkBackfillOverrun reports whether v backfilled the preemptor's reservation and is still running at the
 // reservation's start (Backfill.Until). If that time is still ahead, it schedules the next victim search for no later.

@@ -111,7 +111,7 @@ func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	r := p.backfillReservation()
 	if r != nil && sc.pools.mayTakeReservationOf(t, sc.tasks[r.Task]) || // It may take the reserved GPUs.
 		t.State == work.Parked && len(p.Reservations) > 0 || // It was woken, and its GPUs may be reserved.
-		sc.preemption.mayClaimQuota(t) || // It may preempt by quota.
+		sc.preemption.mayClaimQuota(t) || sc.pools.withinFloor(t) || // It may preempt by quota, or for the floor.
 		p.borrowers > 0 { // It may reclaim GPUs that the pool has lent.
 		return true
 	}
@@ -297,12 +297,14 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 	switch parts, reason := sc.placer.choose(t, q); {
 	case reason.Code != "":
 		return overQuota
+	case parts != nil && sc.pools.aboveFloor(t) && sc.placer.gathersGPUs(p):
+		return backingOff
 	case parts != nil:
 		var b Backfill
 		if backfilling != nil && backfilling.conflictsWith(parts) {
 			b = Backfill{For: backfilling.Task, Until: backfilling.At}
 		}
-		sc.lifecycle.place(t, parts, b)
+		sc.lifecycle.place(t, parts, b, sc.placer.loanFor(t, parts))
 		return placed
 	}
 

@@ -91,6 +91,7 @@ type leaseState struct {
 	Exit           *work.Exit  `json:"exit,omitempty"`  // of the member that determined the task's result
 	Used           *work.Usage `json:"used,omitempty"`  // by the members that have ended
 	Backfill       Backfill    `json:"backfill,omitzero"`
+	Loan           Loan        `json:"loan,omitempty"` // as of its last start
 	SoleGPUPlusOne int         `json:"only,omitempty"` // 1 + the number of the GPU of its last lease; 0 if that had none or several
 
 	WakeRequested        bool         `json:"awake,omitempty"` // it is parked and has been woken

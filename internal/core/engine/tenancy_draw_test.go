@@ -84,7 +84,7 @@ func TestTenancyDrawsEveryOption(t *testing.T) {
 		// These reach only the runner or the user.
 		"Spec.Dir Spec.Env Spec.Secrets Spec.IdempotencyKey Spec.Trace Spec.User Spec.ShellEnvName Spec.Webhook Spec.Scripts Spec.SignalLeaderOnly Spec.SignalAll Spec.Container Spec.Streams Elastic.Signal",
 		// These keep a task out of the queue, as Begin and Hold do.
-		"Spec.After Spec.AfterAny Spec.AfterFailure Spec.AfterEach",
+		"Spec.After Spec.AfterAny Spec.AfterFailure Spec.AfterEach Spec.AfterSingle",
 		// A user cannot set these, or they have no effect without an admin's exemption.
 		"Spec.RuntimeLimitExempt Spec.TTLIsPoolDefault Spec.AdoptedWorkload Spec.InferredGang Request.QuotaOnlyMilli Elastic.Labels",
 		// These choose among hosts, models and pools, and a guarantee promises none in particular.

@@ -24,6 +24,7 @@ import (
 //	needs a share of a GPU         its tenant's lightly used task   shrink in place      considerShrink
 //	any, in a dynamic pool         a task that agreed to restarts   restart or move      considerRestart
 //	within its guaranteed quota    a tenant above its guarantee     requeue              considerByEntitlement
+//	a worker within the floor      a borrower of the floor          requeue              considerByEntitlement
 //	its pool has lent GPUs         a borrower from another pool     requeue              considerByEntitlement
 //	its reservation is due         a task that backfilled it        requeue              considerByEntitlement
 //	may preempt by priority        its tenant's lower priorities    requeue              considerByEntitlement
@@ -47,6 +48,7 @@ type preemptor struct {
 	woken                   bool      // it was parked, and has a claim on GPUs of its host
 	withinGuarantee         bool      // it may reclaim its tenant's guaranteed quota
 	reclaimsLoan            bool      // tasks of other pools run on its pool's GPUs
+	reclaimsFloor           bool      // it is a model worker within the floor
 	mayResize               bool      // running tasks may be shrunk or restarted for it
 	reservationOverstayed   bool      // tasks have backfilled its reservation
 	hasLowerPriorityVictims bool      // its tenant has lower-priority tasks that it may preempt
@@ -55,6 +57,7 @@ type preemptor struct {
 	blockedByMinRuntime     bool      // a victim was rejected only for its minimum run time
 	hosts                   []int     // where to search; nil means the whole pool
 	retryAt                 work.Time // the earliest time at which a rejected candidate becomes eligible
+	borrowersShieldedUntil  work.Time // when the minimum run time stops protecting the last borrower of a quota
 }
 
 const (
@@ -63,6 +66,8 @@ const (
 	// idleOwnerPenalty is added to the cost of a victim whose user would later wait for it to wake, so that borrowers
 	// with little unsaved work are preempted first.
 	idleOwnerPenalty = 10 * time.Minute
+	// lastChoicePenalty is a cost that outweighs any lost work.
+	lastChoicePenalty = 1 << 46
 	// crowdingPenalty is multiplied by a host's parkable tasks per GPU; see crowdingCost.
 	crowdingPenalty = 10 * time.Minute
 	// minIdleForWake is how long a task must be idle before a woken task may take its GPU.
@@ -93,9 +98,10 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 		x.hasLowerPriorityVictims = len(pe.lowerPriorityLeases(t)) > 0
 	}
 
+	x.reclaimsFloor = pe.pools.withinFloor(t)
 	overstaying := x.hostsWithBackfillOverrun()
 	x.reservationOverstayed = len(overstaying) > 0
-	if x.withinGuarantee || x.reclaimsLoan || x.hasLowerPriorityVictims {
+	if x.withinGuarantee || x.reclaimsLoan || x.reclaimsFloor || x.hasLowerPriorityVictims {
 		return new(x)
 	}
 	x.hosts = x.candidateHosts(overstaying)
@@ -152,6 +158,11 @@ func (pr *preemptor) search(q placement.Query) (recall.Plan, bool) {
 	if pr.withinGuarantee {
 		defer pe.assumePendingChanges()() // Meanwhile, quotas count closing leases as released and bookings as claimed.
 		params.Allows = pr.quotasAllow
+		for _, l := range pe.leases.byKey { // map order is irrelevant: a maximum
+			if v := l.task; v.Loan == quotaLoan && v.pool == t.pool && v.Spec.Tenant != t.Spec.Tenant && l.runningSteadily() {
+				pr.borrowersShieldedUntil = max(pr.borrowersShieldedUntil, t.mayPreemptAt(v))
+			}
+		}
 	}
 	if pr.lastResort {
 		params.LeasesOnHost = func(host int) (all []work.Owner) {
@@ -190,7 +201,7 @@ func (pr *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 			excludeHostResources(c.Parts)
 		}
 		// Any preemptor may count on GPUs that parking frees. For other releases it needs an entitlement.
-		return c, suspended || pr.woken || pr.withinGuarantee || pr.reclaimsLoan ||
+		return c, suspended || pr.woken || pr.withinGuarantee || pr.reclaimsLoan || pr.reclaimsFloor ||
 			pr.reservationOverstayed || pr.includeLowerPriority
 	case pr.lastResort && l.task.isParked() && l.task.lease == l: // A parked task still holds CPU and memory.
 		eligible := pr.considerByEntitlement(l.task, &c)
@@ -281,7 +292,7 @@ func (pr *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
 	c.Action = work.MovePreempt
 	c.Cost = max(1, v.gpuTime(v.unsavedWork(pe.now))) // a task that has not started is always cheaper
 	switch {
-	case pr.preemptsUnconditionally(v): // v has overrun its backfill window, or has the same tenant and a lower priority.
+	case pr.preemptsUnconditionally(v):
 		return true
 	case pr.woken && pr.hasLentTo(v):
 		return pr.considerBorrower(v, c)
@@ -292,6 +303,15 @@ func (pr *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
 	// The claim rests on a quota or a pool's loan, so the victim may still be protected by its minimum run time.
 	c.UnprotectedByQuota = pe.borrows(l) && pr.reclaimsLoan
 	until := pr.task.mayPreemptAt(v)
+	switch {
+	case pe.placer.reclaimable(l): // It loses no work.
+		c.Cost, until = 1, 0
+	case v.Spec.IsModelWorker() && pe.placer.onFloor(v.pool, c.Parts):
+		c.Cost += 2 * lastChoicePenalty
+	case v.Loan == "" && !pe.borrows(l): // Those that were told that they borrow go first, even if that means waiting.
+		c.Cost += lastChoicePenalty
+		until = max(until, pr.borrowersShieldedUntil)
+	}
 	pr.retryNoLaterThan(until)
 	pr.blockedByMinRuntime = pr.blockedByMinRuntime || pe.now < until
 	return pe.now >= until

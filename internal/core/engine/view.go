@@ -120,8 +120,8 @@ func (e *Engine) Bookings() []work.Booking {
 // PoolView is a pool and its counters.
 type PoolView struct {
 	work.Pool
-	EffectiveMode  work.PoolMode // its current mode, which may be an override
-	Waiting        int
+	EffectiveMode  work.PoolMode            // its current mode, which may be an override
+	Waiting        int                      // queued tasks, without model workers above the floor
 	Idle           int                      // running tasks that are idle
 	Parked         int                      // tasks that are suspended
 	TenantModes    map[string]work.PoolMode // tenants with a mode of their own; read only
@@ -136,7 +136,7 @@ func (e *Engine) Pools() (out []PoolView) {
 		out = append(out, PoolView{
 			Pool:           p.Pool,
 			EffectiveMode:  p.mode(),
-			Waiting:        p.waiting,
+			Waiting:        p.waiting - e.pools.wishes(p),
 			Idle:           len(p.idle),
 			Parked:         p.parked,
 			TenantModes:    p.TenantModes,

@@ -16,6 +16,7 @@ const (
 	NoUsage               // its tenant has almost no recent usage
 	BelowShare            // its tenant is below its fair share
 	AboveShare
+	AboveFloor // a model worker beyond the models' floor
 )
 
 // FairShareClass returns the class for a tenant whose usage is usageRatio times its fair share.

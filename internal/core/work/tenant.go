@@ -13,6 +13,9 @@ type Tenant struct {
 	Tokens        []string `json:"tokens,omitempty"`         // hashes, in older journals: see Token
 	Owner         string   `json:"owner,omitempty"`          // the account that the tenant was created for, "uid 1001" or "gid 1001"; names can be reused
 
+	// ZeroGuarantee says that an admin set the guarantee of ModelsTenant to 0, which turns the default floor off.
+	ZeroGuarantee bool `json:"zero_guarantee,omitempty"`
+
 	// LimitModels limits GPUs by model; see MatchesModel. Here zero is a limit, which forbids the model.
 	LimitModels   map[string]float64 `json:"limit_models,omitempty"`
 	LimitCPUMilli int64              `json:"limit_cpu_milli,omitempty"`

@@ -163,6 +163,7 @@ type Spec struct {
 	Begin           Time     `json:"begin,omitempty"`             // earliest start; 0 = at once
 	AfterFailure    []TaskID `json:"after_failure,omitempty"`     // starts once these have ended without success
 	AfterEach       []TaskID `json:"after_each,omitempty"`        // each index starts once the same index of these arrays has succeeded
+	AfterSingle     []TaskID `json:"after_single,omitempty"`      // the dependencies that mean only the first task of an array, not all of it
 	LimitPerAttempt bool     `json:"limit_per_attempt,omitempty"` // MaxRuntime starts again whenever the task is requeued
 	TimeoutRequeues int      `json:"timeout_requeues,omitempty"`  // how many times it is requeued at its time limit before it fails
 	OnEnd           []string `json:"on_end,omitempty"`            // a command that runs as a task of its own when this one ends

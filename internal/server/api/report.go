@@ -63,6 +63,11 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 	out := r.report(in.By)
 	if !r.singleTenant {
 		out.Models = s.cfg.Models.History.Report(in.From, in.To)
+		for _, g := range s.loop.View().GPUs {
+			if g.Reclaimable {
+				out.ReclaimableGPUs++
+			}
+		}
 	}
 	return respond(out, nil)
 }

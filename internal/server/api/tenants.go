@@ -93,6 +93,7 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		Weight:        b.Weight,
 		Owner:         old.Owner,
 	}
+	t.ZeroGuarantee = b.Guarantee == 0 && *cmp.Or(b.ZeroGuarantee, &old.ZeroGuarantee)
 	if b.Limits != nil {
 		t.LimitModels = b.Limits.Models
 		t.LimitCPUMilli = int64(math.Ceil(b.Limits.CPUs * 1000))

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -13,7 +14,7 @@ import (
 // Tenant is a tenant's quotas. A limit of 0 means none.
 type Tenant struct {
 	Name        string             `yaml:"name" doc:"Name, or * for the defaults of new tenants."`
-	Guarantee   float64            `yaml:"guarantee_gpus,omitempty" range:"0..1000000" doc:"Guaranteed quota: lent to others while unused, and reclaimed by preemption."`
+	Guarantee   *float64           `yaml:"guarantee_gpus,omitempty" range:"0..1000000" doc:"Guaranteed quota: lent to others while unused, and reclaimed by preemption."`
 	LimitGPUs   float64            `yaml:"limit_gpus,omitempty" range:"0..1000000" doc:"Quota limit: most GPUs held at once."`
 	LimitModels map[string]float64 `yaml:"limit_models,omitempty" doc:"Quota limits by GPU model or family, such as {H100: 2}. Here 0 forbids the model."`
 	LimitCPUs   float64            `yaml:"limit_cpus,omitempty" range:"0..100000000" doc:"Most CPUs that its tasks request at once."`
@@ -39,12 +40,15 @@ const exampleTenant = `# tenants:
 #     limit_gpus: 2
 `
 
+func (t Tenant) guarantee() float64 { return *cmp.Or(t.Guarantee, new(0.0)) }
+
 // WorkTenants converts the tenants for the engine.
 func (c Config) WorkTenants() (out []work.Tenant) {
 	for _, t := range c.Tenants {
 		out = append(out, work.Tenant{
 			Name:          t.Name,
-			GuaranteeGPUs: t.Guarantee,
+			GuaranteeGPUs: t.guarantee(),
+			ZeroGuarantee: t.Name == work.ModelsTenant && t.Guarantee != nil && *t.Guarantee == 0,
 			LimitGPUs:     t.LimitGPUs,
 			LimitModels:   t.LimitModels,
 			LimitCPUMilli: int64(math.Ceil(t.LimitCPUs * 1000)),
@@ -75,8 +79,8 @@ func (c Config) checkTenants() error {
 			return keyErrorf(keyPrefix+"name", `expected letters, digits and . _ -, or "*" for the defaults, got %q`, t.Name)
 		case names[t.Name]:
 			return keyErrorf(keyPrefix+"name", "tenant %s is named twice", t.Name)
-		case t.LimitGPUs > 0 && t.Guarantee > t.LimitGPUs:
-			return keyErrorf(keyPrefix+"guarantee_gpus", "expected at most limit_gpus (%g), got %g", t.LimitGPUs, t.Guarantee)
+		case t.LimitGPUs > 0 && t.guarantee() > t.LimitGPUs:
+			return keyErrorf(keyPrefix+"guarantee_gpus", "expected at most limit_gpus (%g), got %g", t.LimitGPUs, t.guarantee())
 		case t.Name == work.TenantDefaultsName && len(t.Namespaces) > 0:
 			return keyErrorf(keyPrefix+"namespaces", "the defaults cannot have namespaces: give them to a named tenant")
 		}

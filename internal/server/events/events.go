@@ -169,6 +169,11 @@ func describeCluster(f engine.Fact) string {
 		return fmt.Sprintf("booking %d is not in use", f.ID)
 	case engine.BookingEnded:
 		return fmt.Sprintf("booking %d has ended: %s", f.ID, f.Reason)
+	case engine.FloorSet:
+		if f.Floor == nil {
+			return fmt.Sprintf("pool %s has no models", f.Pool)
+		}
+		return fmt.Sprintf("the models of pool %s regularly need %d GPU(s), and recently needed %d of those", f.Pool, f.Floor.GPUs, min(f.Floor.Needed, f.Floor.GPUs))
 	case engine.ScaleOutRequested:
 		return fmt.Sprintf("pool %s requested more GPUs: %d queued tasks need %g GPUs", f.Pool, f.Waiting, f.GPUs)
 	case engine.ModeSet:

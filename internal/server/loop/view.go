@@ -42,6 +42,7 @@ type GPUView struct {
 	Milli                  int         // allocated thousandths of the GPU
 	OperatorVerdict        gpu.Verdict // an operator's cordon or drain; set only while the GPU is out of service
 	DriverVerdict          gpu.Verdict // the driver's counterpart of OperatorVerdict
+	Reclaimable            bool        // models use it above their floor
 	FirstSlice, SliceCount int         // the range of View.Slices that holds its slices
 }
 
@@ -132,6 +133,7 @@ func (v *View) copyFrom(e *engine.Engine) {
 			FirstSlice: len(v.Slices),
 			SliceCount: len(g.Allocations),
 		}
+		view.Reclaimable = e.Reclaimable(g.Number)
 		if g.Health.OutOfService() {
 			view.OperatorVerdict, view.DriverVerdict = e.VerdictsOn(g.Number)
 		}

@@ -54,7 +54,7 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 				dependencyProblem, item)
 		}
 		for _, ref := range refs {
-			ids, err := inv.resolveDependency(ctx, api, kind, ref)
+			ids, err := inv.resolveDependency(ctx, api, spec, kind, ref)
 			if err != nil {
 				return err
 			}
@@ -66,7 +66,7 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 
 // resolveDependency returns the tasks that a job has to wait for because of one reference.
 // ref.indices is nil if the reference is to a whole job or array, such as 7 rather than 7_3.
-func (inv *invocation) resolveDependency(ctx context.Context, api *client.Client, kind string, ref jobRef) ([]uint64, error) {
+func (inv *invocation) resolveDependency(ctx context.Context, api *client.Client, spec *apitype.TaskSpec, kind string, ref jobRef) ([]uint64, error) {
 	if ref.indices == nil && kind != "after" {
 		return []uint64{ref.id}, nil
 	}
@@ -91,7 +91,7 @@ func (inv *invocation) resolveDependency(ctx context.Context, api *client.Client
 	var ids []uint64
 	for _, j := range jobs {
 		if j.ID == j.Array && j.Size > 1 { // An array has the ID of its first task.
-			inv.Warnf("a dependency on %s, the first task of its array, waits for the whole array", j.jobID())
+			spec.AfterSingle = append(spec.AfterSingle, j.ID)
 		}
 		ids = append(ids, j.ID)
 	}

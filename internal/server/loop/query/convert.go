@@ -20,6 +20,7 @@ func (st *State) taskToAPI(t *engine.Task) apitype.Task {
 	out := apitype.Task{
 		ID:         uint64(t.ID),
 		Name:       t.Spec.Name,
+		AboveFloor: st.AboveFloor(t),
 		Tenant:     t.Spec.Tenant,
 		Pool:       t.Spec.Pool,
 		Priority:   t.Spec.Priority.String(),

@@ -141,6 +141,7 @@ func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 
 	out.Capabilities = capabilities(st.Cluster(), n)
 	out.Replica = h.Info.Sharing == gpu.SharingReplicas // a device plugin's time-sliced replica of a physical GPU
+	out.Reclaimable = st.Reclaimable(n)
 	st.addHealth(&out, n, scope)
 	for _, held := range g.Allocations {
 		out.Holders = append(out.Holders, st.holdingToAPI(held.Owner, held.Slice, scope))

@@ -67,6 +67,7 @@ func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 	}
 	out.Members = st.membersToAPI(l)
 	out.Enforcement = string(l.Enforcement())
+	out.Borrowed = st.DescribeBorrowing(t)
 	out.Recalled = l.ReleaseRequested // It is being preempted, and cannot be renewed.
 	if t.State == work.StateRunning && !l.Closing {
 		out.Expires = OptionalTime(l.ExpiresAt())

@@ -41,7 +41,7 @@ func (r Reader) Map(scope Scope) apitype.Map {
 			b.out.GPUs = append(b.out.GPUs, apitype.MapGPU{Host: -1, Slices: [][]int64{}})
 			continue
 		}
-		x := apitype.MapGPU{Host: g.Host, Model: b.modelIndex(g.Number, g.Model), Slices: [][]int64{}}
+		x := apitype.MapGPU{Host: g.Host, Model: b.modelIndex(g.Number, g.Model), Slices: [][]int64{}, Reclaimable: b.Reclaimable(g.Number)}
 		if g.Health != gpu.HealthOK {
 			x.Health = string(g.Health)
 		}

@@ -107,6 +107,7 @@ func (st *State) Submitted(id work.TaskID) Submitted {
 // borrowed GPU.
 func (st *State) submittedTask(first *engine.Task) apitype.Task {
 	out := st.taskWithReason(first)
+	out.Notice = st.DescribeOversized(first)
 	for t := range st.TasksAfter(first.ID) {
 		if out.Borrowed != "" || t.Array != first.ID || t.Lease() == nil {
 			break

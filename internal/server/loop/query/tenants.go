@@ -34,12 +34,18 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 		}
 		x.Configured = t.Source == work.FromConfig
 		x.Limits, x.Held = st.resourcesOf(t)
+		if t.Name == work.ModelsTenant {
+			for _, p := range st.Pools() {
+				_, gpus := st.Floor(p.Name)
+				x.FloorGPUs += len(gpus)
+			}
+		}
 		out = append(out, x)
 	}
 	for _, t := range st.Tasks() {
 		i, ok := index[t.Spec.Tenant]
 		switch {
-		case !ok: // Its tenant is not listed.
+		case !ok, t.State == work.Queued && st.AboveFloor(t): // Its tenant is not listed, or it only wishes for spare GPUs.
 		case t.State == work.Queued:
 			out[i].Waiting++
 		case t.Lease() != nil:

@@ -62,19 +62,19 @@ function card(fleet, g, tasks, why) {
 function holders(g, tasks) {
   return el('ul', null, g.slices.map((s) => {
     const t = tasks.get(s.task), use = t?.usage;
-    const idle = use?.kind === 'idle' || !use && s.use >= 0 && s.use < 5;
+    const idle = !g.reclaimable && (use?.kind === 'idle' || !use && s.use >= 0 && s.use < 5);
     const busy = s.use < 0 ? 'utilisation unknown' : idle ? `idle${use ? ' for ' + ago(use.since) : ''}` : `${Math.round(s.use)} % busy`;
     return el('li', { class: idle ? 'idle' : null },
       el('strong', null, s.tenant || 'another tenant'),
       s.task ? link('/tasks/' + s.task, { 'data-key': `card${g.n}.${s.owner}.${s.start}` }, t?.name || t?.command?.join(' ') || `task ${s.task}`) : null,
-      el('span', { class: 'dim' }, [s.mode === 'whole' ? '' : num(s.milli / 1000) + ' GPU', busy, t?.started ? `running for ${ago(t.started)}` : ''].filter(Boolean).join(' · ')),
+      el('span', { class: 'dim' }, [s.mode === 'whole' ? '' : num(s.milli / 1000) + ' GPU', g.reclaimable ? 'reclaimable' : '', busy, t?.started ? `running for ${ago(t.started)}` : ''].filter(Boolean).join(' · ')),
       s.use >= 0 ? bar([{ share: s.use / 100, class: 'held', name: busy }]) : null);
   }));
 }
 
 // drawLine says who is next, and when.
 function drawLine(box, store, tasks) {
-  const waiting = tasks.filter((t) => t.state === 'queued');
+  const waiting = tasks.filter((t) => t.state === 'queued' && !t.above_floor);
   const when = (t) => (t.expected_start ? Date.parse(t.expected_start) : Infinity);
   waiting.sort((a, b) => when(a) - when(b) || a.id - b.id);
   const seen = store.tenants.reduce((n, t) => n + t.waiting, 0); // of which tasks has only the oldest

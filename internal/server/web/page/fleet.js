@@ -26,7 +26,7 @@ export class Fleet {
     this.owners.clear();
     this.byNumber = m.gpus.map((g, n) => {
       if (g.host < 0) return null;
-      const gpu = { n, host: g.host, model: m.models[g.model], health: g.health || 'ok', slices: [] };
+      const gpu = { n, host: g.host, model: m.models[g.model], health: g.health || 'ok', reclaimable: Boolean(g.reclaimable), slices: [] };
       this.hosts[g.host].gpus.push(gpu);
       for (const [task, epoch, member, tenant, mode, start, units, milli, use] of g.slices) {
         this.put(gpu, { task, owner: `${task}.${epoch}.${member}`, tenant: tenant < 0 ? '' : m.tenants[tenant], mode: modes[mode], start, units, milli, use });
@@ -52,6 +52,7 @@ export class Fleet {
     for (const n of this.owners.get(owner) || []) {
       const gpu = this.byNumber[n];
       if (!gpu) continue;
+      gpu.reclaimable = false;
       gpu.slices = gpu.slices.filter((s) => {
         if (s.owner === owner) use = s.use;
         return s.owner !== owner;
@@ -132,17 +133,19 @@ export function busy(gpu) {
   return known ? sum : -1;
 }
 
-// stateOf is one word for a GPU: free, held, idle (held, and nothing on it is used) or unusable.
+// stateOf is one word for a GPU: free, held, idle (held, and nothing on it is used), reclaimable
+// (models use it until a task wants it) or unusable.
 export function stateOf(fleet, gpu) {
   if (!fleet.usable(gpu)) return 'unusable';
   if (gpu.slices.length === 0) return 'free';
+  if (gpu.reclaimable) return 'reclaimable';
   return gpu.slices.every((s) => s.use >= 0 && s.use < 5) ? 'idle' : 'held';
 }
 
 // totals counts over GPUs, for the strip at the top and for savings. What static would
 // hold: a whole GPU for every slice, as silos without slices give it out.
 export function totals(fleet, pool) {
-  const t = { gpus: 0, free: 0, held: 0, idle: 0, unusable: 0, heldGPUs: 0, staticGPUs: 0, busyGPUs: 0, known: 0 };
+  const t = { gpus: 0, free: 0, held: 0, idle: 0, reclaimable: 0, unusable: 0, heldGPUs: 0, staticGPUs: 0, busyGPUs: 0, known: 0 };
   for (const g of fleet.gpus) {
     if (pool && fleet.hosts[g.host].pool !== pool) continue;
     t.gpus++;

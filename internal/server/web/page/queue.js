@@ -17,7 +17,7 @@ export function queue(root, store, at) {
     for (const k of ['tenant', 'pool']) if (filters[k]) q.set(k, filters[k]);
     try {
       const page = await call('/v1/tasks?' + q);
-      items = page.items;
+      items = page.items.filter((t) => !t.above_floor);
       more = Boolean(page.next);
       fault = '';
     } catch (e) { fault = e.message; }

@@ -27,6 +27,7 @@ function draw(box, store) {
     ['GPUs', num(t.gpus)],
     ['allocated', `${num(t.heldGPUs)}`, t.gpus ? percent(t.heldGPUs / t.gpus) : ''],
     ['free', num(t.free)],
+    ...t.reclaimable > 0 ? [['reclaimable', num(t.reclaimable)]] : [],
     ['idle', num(t.idle), '', t.idle > 0],
     ['utilisation', t.known > 0 ? percent(t.busyGPUs / t.known) : '–', t.known > 0 ? 'of allocated GPUs' : ''],
     ['queued', num(waiting), '', waiting > 0],

@@ -1,0 +1,318 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/placement"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// The floor is the GPUs that a pool keeps for its models. The model endpoint says how many it needs (work.Floor), and
+// floorGPUs picks them. Placement, reservations and victim searches do not see them, with three exceptions (keptFrom):
+//
+//   - A task that agreed to be preempted borrows those that have long been unneeded.
+//   - An oversized task, which cannot fit beside the floor, takes as few as it must.
+//   - A guaranteed quota that cannot be honoured otherwise overrides the default floor.
+
+// FloorSet replaces what the models of a pool need. It is an event as well as a fact.
+type FloorSet struct {
+	Pool  string      `json:"pool"`
+	Floor *work.Floor `json:"floor,omitempty"` // nil if the pool has no models
+}
+
+// Kind names the fact in the journal and in the event stream.
+func (FloorSet) Kind() string { return "pool.floor" }
+
+func (ev FloorSet) apply(e *Engine) {
+	if p := e.pools.byName[ev.Pool]; p != nil && !reflect.DeepEqual(p.Floor, ev.Floor) {
+		e.emit(ev)
+	}
+}
+
+// Loan says whose GPUs a task was told at its start that it borrows.
+type Loan string
+
+const (
+	floorLoan Loan = "floor"
+	quotaLoan Loan = "quota" // another tenant's guaranteed quota
+)
+
+// hasFloor reports whether a pool has models, and no admin has turned their floor off.
+func (ps *poolStore) hasFloor(p *pool) bool {
+	return p.Floor != nil && ps.quota.Tenant(work.ModelsTenant) != nil && !ps.quota.Tenant(work.ModelsTenant).ZeroGuarantee
+}
+
+func (ps *poolStore) floorIsGuaranteed() bool { return ps.quota.Guarantee(work.ModelsTenant) > 0 }
+
+// floorSize is the number of GPUs in a pool's floor.
+func (ps *poolStore) floorSize(p *pool) int {
+	if p.Floor == nil {
+		return 0
+	}
+	if !ps.hasFloor(p) {
+		return p.Floor.PinnedGPUs
+	}
+	capacity, _, _ := ps.cluster.Capacity(p.Name)
+	size := min(p.Floor.GPUs, max(capacity/1000-1, p.Floor.Request.GPUs, 1))
+	if left := (ps.quota.Guarantee(work.ModelsTenant) + 999) / 1000; left > 0 {
+		// A guarantee spans all pools. Each gets what its models need, and the first gets what is left.
+		var first *pool
+		for _, o := range slices.Backward(ps.all) {
+			if o.Floor != nil {
+				share := min(o.Floor.GPUs, left)
+				first, left = o, left-share
+				if o == p {
+					size = share
+				}
+			}
+		}
+		if p == first {
+			size += left
+		}
+	}
+	size = max(size, p.Floor.PinnedGPUs)
+	if limit := ps.quota.Tenant(work.ModelsTenant).LimitGPUs; limit > 0 {
+		size = min(size, int(limit+0.999))
+	}
+	return size
+}
+
+// withinFloor reports whether a queued task is a model worker that the floor has room for.
+func (ps *poolStore) withinFloor(t *Task) bool {
+	return t.Spec.IsModelWorker() && ps.hasFloor(t.pool) &&
+		t.pool.workerMilli+ps.pendingDemand(t).Milli+ps.minMilli(t) <= 1000*ps.floorSize(t.pool)
+}
+
+// aboveFloor reports whether a queued task is a model worker that gets only GPUs which no other task wants.
+func (ps *poolStore) aboveFloor(t *Task) bool {
+	return t.Spec.IsModelWorker() && ps.hasFloor(t.pool) && !ps.withinFloor(t) && !ps.withinGuarantee(t)
+}
+
+// floorGPUs lists the GPUs of a pool's floor, starting with those that are given up last. While other tasks hold some
+// of them, the floor moves to the next GPUs that become free. The first call after a state change walks all GPUs.
+func (pl *placer) floorGPUs(p *pool) []int {
+	if p.Floor == nil {
+		return nil
+	}
+	if c := &p.floorCache; c.at != pl.factsApplied+1 {
+		c.gpus, c.at = pl.chooseFloor(p, pl.pools.floorSize(p)), pl.factsApplied+1
+	}
+	return p.floorCache.gpus
+}
+
+func (pl *placer) chooseFloor(p *pool, size int) (gpus []int) {
+	for _, l := range pl.modelWorkers(p) {
+		if len(gpus) < size || slices.Contains(p.Floor.PinnedWorkers, l.Task) {
+			gpus = append(gpus, slices.DeleteFunc(gpusOf(l.heldParts()), func(g int) bool { return slices.Contains(gpus, g) })...)
+		}
+	}
+	if len(gpus) >= size {
+		return gpus
+	}
+
+	var free, lent, taken []int
+	onHost := map[int]int{} // GPUs that a worker could have at once
+	for _, g := range slices.Backward(pl.suitableGPUs(p, p.Floor.Request)) {
+		jobs := slices.DeleteFunc(pl.leasesOnGPU(g.Number), func(l *Lease) bool { return l.task.Spec.IsModelWorker() })
+		booked := func(b *booking.Entry) bool { return pl.now >= b.From && slices.Contains(b.GPUs, g.Number) }
+		switch {
+		case !pl.inService(g) || slices.Contains(gpus, g.Number) || slices.ContainsFunc(pl.bookings.All(), booked):
+		case len(pl.leases.parkedTasksByGPU[g.Number]) > 0 || slices.ContainsFunc(jobs, func(l *Lease) bool { return l.task.Loan != floorLoan }):
+			taken = append(taken, g.Number)
+		case len(jobs) > 0:
+			lent = append(lent, g.Number)
+			onHost[g.Host]++
+		default:
+			free = append(free, g.Number)
+			onHost[g.Host]++
+		}
+	}
+	// A worker needs all its GPUs on one host.
+	slices.SortStableFunc(free, func(a, b int) int { return onHost[pl.cluster.GPUs[b].Host] - onHost[pl.cluster.GPUs[a].Host] })
+	// For the part of the floor that may be lent, a borrower's GPU is as good as a free one, which other tasks can use.
+	needed := min(max(p.Floor.Needed-len(gpus), 0), len(free))
+	gpus = slices.Concat(gpus, free[:needed], lent, free[needed:], taken)
+	return gpus[:min(size, len(gpus))]
+}
+
+// modelWorkers lists the open leases of a pool's model workers: pinned ones first, then the largest, then the oldest.
+func (pl *placer) modelWorkers(p *pool) (out []*Lease) {
+	for _, l := range pl.leases.byKey { // map order is irrelevant: sorted below
+		if l.task.pool == p && l.task.Spec.IsModelWorker() && !l.Closing && !pl.borrows(l) && pl.cluster.Hosts[l.Parts[0].Host].Up {
+			out = append(out, l)
+		}
+	}
+	pinned := p.Floor.PinnedWorkers
+	slices.SortFunc(out, func(a, b *Lease) int {
+		return cmp.Or(slices.Index(pinned, b.Task)-slices.Index(pinned, a.Task), b.milli()-a.milli(), a.compare(b))
+	})
+	return out
+}
+
+func (en *env) suitableGPUs(p *pool, r work.Request) []*placement.GPU {
+	models := en.cluster.CandidateModels(p.Name, r)
+	return slices.DeleteFunc(slices.Clone(en.cluster.GPUs), func(g *placement.GPU) bool {
+		return g.Removed() || en.cluster.Hosts[g.Host].Pool != p.Name || !slices.Contains(models, en.cluster.ModelOf(g.Number)) ||
+			!en.cluster.AllowsHost(&r, en.cluster.Hosts[g.Host])
+	})
+}
+
+func (en *env) inService(g *placement.GPU) bool {
+	return !g.Health.OutOfService() && en.cluster.Hosts[g.Host].Up
+}
+
+// floorBeside is how many of the floor's GPUs can stay while a request runs on the pool's other GPUs. If the request
+// does not fit even without a floor, all stay.
+func (pl *placer) floorBeside(p *pool, r work.Request, onlyUsable bool) int {
+	floor := pl.floorGPUs(p)
+	if len(floor) == 0 || r.NeedsNoGPU() || r.QuotaOnlyMilli > 0 {
+		return len(floor)
+	}
+	missing, width := r.MemberCount(), max(r.GPUs, 1)
+	if r.IsFractional() { // Its members can share GPUs.
+		missing = (pl.cluster.MinMilli(p.Name, r) + 999) / 1000
+	}
+	groups := map[[2]int]int{} // by host and GPU model
+	fitsWith := func(g *placement.GPU) bool {
+		group := [2]int{g.Host, pl.cluster.ModelOf(g.Number)}
+		if groups[group]++; groups[group]%width == 0 {
+			missing--
+		}
+		return missing <= 0
+	}
+	suitable := pl.suitableGPUs(p, r)
+	for _, g := range suitable {
+		if (!onlyUsable || pl.inService(g)) && !slices.Contains(floor, g.Number) && fitsWith(g) {
+			return len(floor)
+		}
+	}
+	for i, n := range slices.Backward(floor) {
+		if g := pl.cluster.GPUs[n]; slices.Contains(suitable, g) && fitsWith(g) {
+			return i
+		}
+	}
+	return len(floor)
+}
+
+// oversized reports whether a task cannot fit beside its pool's floor.
+func (pl *placer) oversized(t *Task) bool {
+	return t.pool.Floor != nil && !t.Spec.IsModelWorker() &&
+		pl.floorBeside(t.pool, t.pool.requestOf(t), true /* onlyUsable */) < len(pl.floorGPUs(t.pool))
+}
+
+// mayBorrowFloor reports whether a task agreed to be preempted, and leaves within the default grace period.
+func (en *env) mayBorrowFloor(t *Task) bool {
+	grace := en.grace(t)
+	if t.Spec.IsExternalLease() {
+		grace = t.releaseGrace()
+	}
+	return (t.Spec.CheckpointInterval > 0 || t.Spec.OnResize == work.ResizeRestart || t.Spec.Revocable) &&
+		!t.nonPreemptible() && grace <= en.cfg.Grace
+}
+
+// keptFrom lists the GPUs of p's floor that a queued task may not have.
+func (pl *placer) keptFrom(t *Task, p *pool) []int {
+	floor := pl.floorGPUs(p)
+	if len(floor) == 0 || t.Spec.IsModelWorker() || t.State == work.Parked {
+		return nil
+	}
+	if p != t.pool {
+		return floor
+	}
+	guaranteed := pl.pools.floorIsGuaranteed()
+	if !guaranteed && pl.pools.withinGuarantee(t) && pl.now >= t.QueuedAt.Add(p.MinRuntime) {
+		return nil
+	}
+	keep := pl.floorBeside(p, p.requestOf(t), true /* onlyUsable */)
+	evictable := keep == len(floor) || guaranteed
+	if p.Floor.Busy { // An oversized task's reservation would idle GPUs with no end in sight.
+		keep = len(floor)
+	}
+	if evictable && pl.mayBorrowFloor(t) {
+		keep = min(keep, p.Floor.Needed)
+	}
+	return floor[:min(max(keep, p.Floor.PinnedGPUs), len(floor))]
+}
+
+// forbiddenFloorGPUs lists the GPUs of all floors that a task may not use. It may use what a worker leaves of a GPU.
+func (pl *placer) forbiddenFloorGPUs(t *Task) (gpus []int) {
+	for _, p := range pl.pools.all {
+		gpus = append(gpus, pl.keptFrom(t, p)...)
+	}
+	return slices.DeleteFunc(gpus, func(g int) bool {
+		return t.pool.requestOf(t).IsFractional() &&
+			slices.ContainsFunc(pl.leasesOnGPU(g), func(l *Lease) bool { return l.task.Spec.IsModelWorker() && l.milli() < 1000 })
+	})
+}
+
+func (pl *placer) onFloor(p *pool, parts []work.Part) bool {
+	return p.Floor != nil && anyGPU(parts, func(g int) bool { return slices.Contains(pl.floorGPUs(p), g) })
+}
+
+// loanFor says whose GPUs a queued task would borrow if it started on parts.
+func (pl *placer) loanFor(t *Task, parts []work.Part) Loan {
+	if t.nonPreemptible() || pl.pools.withinGuarantee(t) {
+		return ""
+	}
+	if !t.Spec.IsModelWorker() && pl.onFloor(t.pool, parts) {
+		if oversized := pl.oversized(t); oversized && pl.pools.floorIsGuaranteed() || !oversized && pl.mayBorrowFloor(t) {
+			return floorLoan
+		}
+	}
+	if milli := work.TotalMilli(parts); milli > 0 && pl.quota.AnyGuarantee() && pl.usesOthersGuarantee(t, milli) {
+		return quotaLoan
+	}
+	return ""
+}
+
+// usesOthersGuarantee reports whether, with extraMilli more, a task's tenant is above its own guaranteed quota while the
+// free GPUs of the pool do not cover what other tenants could still claim.
+func (pl *placer) usesOthersGuarantee(t *Task, extraMilli int) bool {
+	headroom := pl.quota.Headroom(t.Spec.Tenant)
+	capacity, _, _ := pl.cluster.Capacity(t.pool.Name)
+	return headroom < extraMilli && pl.quota.UnusedGuarantees()-max(headroom, 0) > max(capacity-t.pool.shares.HeldMilli()-extraMilli, 0)
+}
+
+// checkPinned rejects a task that could run only on the GPUs of pinned models. A cluster may still grow.
+func (pl *placer) checkPinned(p *pool, s *work.Spec) error {
+	r := p.effectiveRequest(s, s.Request)
+	if p.Floor == nil || p.RunsPods() || s.IsModelWorker() || r.IsFractional() && p.Floor.Request.IsFractional() {
+		return nil
+	}
+	if pinned := min(p.Floor.PinnedGPUs, len(pl.floorGPUs(p))); pl.floorBeside(p, r, false /* onlyUsable */) < pinned {
+		total := len(pl.suitableGPUs(p, work.Request{GPUs: 1}))
+		return work.Errorf(work.CodeImpossible, "pinned models keep %d of the %d GPUs of pool %s, which leaves %d, and this task needs %s: "+
+			"request less, or ask an admin to unpin a model (gpupool models set NAME --pinned=false)", pinned, total, p.Name, total-pinned, r)
+	}
+	return nil
+}
+
+// describeOversized says what happens to a task that cannot fit beside the floor, or returns "" for any other.
+func (pl *placer) describeOversized(t *Task) string {
+	if !pl.oversized(t) {
+		return ""
+	}
+	outcome := "it is not preempted for them, so requests that need its GPUs are refused until it ends"
+	if pl.pools.floorIsGuaranteed() {
+		outcome = "the floor is guaranteed, so it is preempted when a request needs its GPUs"
+	}
+	return fmt.Sprintf("it does not fit beside the models' floor of %d GPU(s), and starts once the models are idle; %s",
+		len(pl.floorGPUs(t.pool)), outcome)
+}
+
+// whyFloor explains why a task waits if it would fit but for the floor. Otherwise it returns the zero Reason.
+func (pl *placer) whyFloor(t *Task) work.Reason {
+	kept := pl.keptFrom(t, t.pool)
+	if len(kept) == 0 || pl.find(t, pl.query(t)) != nil {
+		return work.Reason{}
+	}
+	if plan, ok := pl.fitWithoutWorkers(t, func(*Lease) bool { return true }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
+		return work.Reason{}
+	}
+	return work.Reasonf(work.WaitGPUs, "needs %s, and %s kept for models (their floor; see gpupool quota); while they are unused, "+
+		"a task with --checkpoint-every and the default grace period can borrow them", t.pool.requestOf(t), gpusAre(kept))
+}

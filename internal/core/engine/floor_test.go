@@ -1,0 +1,208 @@
+package engine
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// floorLab is one host whose models have a floor.
+type floorLab struct {
+	*harness
+	t *testing.T
+}
+
+func newFloorLab(t *testing.T, gpus int, floor work.Floor, tenants ...work.Tenant) floorLab {
+	cfg := testConfig()
+	cfg.KeepEnded = 100
+	l := floorLab{newHarness(1, cfg, nil), t}
+	pool := work.Pool{MinRuntime: 10 * time.Minute, Booking: work.BookingRules{MaxDuration: time.Hour, MaxAdvance: 999 * time.Hour, MaxPerTenant: 9}}
+	l.setUp(pool, 1, gpus, append([]work.Tenant{{Name: work.ModelsTenant}, {Name: "a"}, {Name: "b"}}, tenants...)...)
+	floor.Request.GPUs = 1
+	l.step(FloorSet{"p", &floor})
+	t.Cleanup(func() {
+		if err := l.e.Check(); err != nil || l.err != nil {
+			t.Error(err, l.err)
+		}
+	})
+	return l
+}
+
+func (l floorLab) job(gpus int, s work.Spec) *Task {
+	s.Request.GPUs = gpus
+	if s.Tenant == "" {
+		s.Tenant = "a"
+	}
+	return l.e.tasks[l.submit(s, 999*time.Hour)]
+}
+
+func (l floorLab) worker() *Task {
+	return l.job(1, work.Spec{Tenant: work.ModelsTenant, Class: work.Inference, Elastic: work.Elastic{Labels: map[string]string{work.WorkerLabel: "1"}}})
+}
+
+func (l floorLab) expect(state work.State, tasks ...*Task) {
+	l.t.Helper()
+	for _, t := range tasks {
+		if t.State != state {
+			l.t.Fatalf("task %d is %s (%s), want %s", t.ID, t.State, l.e.StateReason(t).Msg, state)
+		}
+	}
+}
+
+func (l floorLab) says(got, want string) {
+	l.t.Helper()
+	if !strings.Contains(got, want) {
+		l.t.Errorf("got %q, want %q in it", got, want)
+	}
+}
+
+func (l floorLab) reclaims(idle []work.TaskID, want ...work.TaskID) {
+	l.t.Helper()
+	if _, got := l.e.Reclaim("p", idle); !slices.Equal(got, want) {
+		l.t.Fatalf("workers %v are reclaimed, want %v", got, want)
+	}
+}
+
+func TestFloorIsLentOnlyWithConsent(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{GPUs: 5, Needed: 1})
+	checkpoints := work.Spec{CheckpointInterval: time.Minute}
+	first, plain := l.job(1, checkpoints), l.job(1, work.Spec{})
+	slow, borrower := l.job(1, work.Spec{CheckpointInterval: time.Minute, Grace: time.Minute}), l.job(1, checkpoints)
+	l.expect(work.Queued, plain, slow, borrower)
+	l.says(l.e.StateReason(plain).Msg, "kept for models")
+
+	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
+	l.expect(work.StateRunning, first, borrower)
+	l.says(l.e.DescribeBorrowing(borrower), "the models' floor")
+	l.expect(work.StateRunning, l.worker(), first)
+	l.expect(work.Queued, plain, slow, borrower, l.worker())
+}
+
+func TestFloorGrowsAsJobsEnd(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{})
+	a, b, next := l.job(1, work.Spec{}), l.job(1, work.Spec{}), l.job(1, work.Spec{Tenant: "b"})
+	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	worker, wish := l.worker(), l.worker()
+	l.pass(l.now.Add(time.Hour))
+	l.expect(work.Queued, worker)
+	l.step(Cancel{Task: a.ID})
+	l.expect(work.StateRunning, worker)
+	l.step(Cancel{Task: b.ID})
+	l.expect(work.StateRunning, next)
+	if !l.e.AboveFloor(wish) || l.e.AboveFloor(worker) {
+		t.Error("only the second worker is above the floor")
+	}
+}
+
+func TestWorkersAboveFloorAreReclaimed(t *testing.T) {
+	l := newFloorLab(t, 3, work.Floor{GPUs: 1, Needed: 1})
+	floor, extra := l.worker(), l.worker()
+	job := l.job(2, work.Spec{})
+	l.expect(work.Queued, job, l.worker())
+	l.reclaims(nil, extra.ID)
+	l.step(Cancel{Task: extra.ID})
+	l.expect(work.StateRunning, job)
+	l.job(1, work.Spec{})
+	l.reclaims([]work.TaskID{floor.ID})
+}
+
+func TestOversizedJob(t *testing.T) {
+	for guarantee, want := range []work.State{work.StateRunning, work.Queued} {
+		l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1}, work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: float64(guarantee)})
+		worker := l.worker()
+		job := l.job(2, work.Spec{CheckpointInterval: time.Minute})
+		l.says(l.e.DescribeOversized(job), []string{"is not preempted", "is preempted"}[guarantee])
+		l.reclaims(nil)
+		l.reclaims([]work.TaskID{worker.ID}, worker.ID)
+		l.step(Cancel{Task: worker.ID})
+		l.expect(work.StateRunning, job)
+		l.worker()
+		l.expect(want, job)
+	}
+}
+
+func TestZeroGuaranteeKeepsNothing(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1}, work.Tenant{Name: work.ModelsTenant, ZeroGuarantee: true})
+	worker := l.worker()
+	l.job(1, work.Spec{})
+	l.job(1, work.Spec{})
+	l.reclaims(nil)
+	l.reclaims([]work.TaskID{worker.ID}, worker.ID)
+}
+
+func TestPinnedModelsMakeJobImpossible(t *testing.T) {
+	l := newFloorLab(t, 4, work.Floor{PinnedGPUs: 1})
+	l.expect(work.StateRunning, l.job(3, work.Spec{}))
+	l.job(4, work.Spec{})
+	l.says(l.err.Error(), "keep 1 of the 4 GPUs of pool p, which leaves 3")
+	l.err = nil
+}
+
+func TestGuaranteeOverridesDefaultFloorLast(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1}, work.Tenant{Name: "b", GuaranteeGPUs: 2})
+	worker, borrower := l.worker(), l.job(1, work.Spec{})
+	for _, victim := range []*Task{borrower, worker} {
+		l.expect(work.StateRunning, worker)
+		owner := l.job(1, work.Spec{Tenant: "b"})
+		l.pass(l.now.Add(10*time.Minute + time.Second))
+		l.expect(work.StateRunning, owner)
+		l.expect(work.Queued, victim)
+	}
+}
+
+func TestVictimsWereToldThatTheyBorrow(t *testing.T) {
+	l := newFloorLab(t, 3, work.Floor{}, work.Tenant{Name: "b", GuaranteeGPUs: 1})
+	old := l.job(2, work.Spec{CheckpointInterval: time.Second})
+	l.pass(l.now.Add(time.Hour))
+	told, owner := l.job(1, work.Spec{}), l.job(1, work.Spec{Tenant: "b"})
+	l.pass(l.now.Add(11 * time.Minute))
+	l.expect(work.StateRunning, old, owner)
+	l.expect(work.Queued, told)
+}
+
+func TestBookingTakesWorkersAboveFloor(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1})
+	floor, extra := l.worker(), l.worker()
+	l.step(Book{Tenant: "a", Pool: "p", GPUs: 1, Duration: time.Hour})
+	l.pass(l.now.Add(time.Second))
+	l.expect(work.StateRunning, floor)
+	l.expect(work.Queued, extra)
+}
+
+func TestBookingHasGPUsOfOneKind(t *testing.T) {
+	l := newFloorLab(t, 3, work.Floor{})
+	host := l.e.Hosts()[0].Info
+	host.Name, host.GPUs = "mixed", slices.Clone(host.GPUs)
+	for i := range host.GPUs {
+		host.GPUs[i].ID += "m"
+	}
+	host.GPUs[0].Model = "T4"
+	l.step(Inventory{Site: "test", Hosts: []gpu.HostInfo{host}})
+	l.step(Book{Tenant: "a", Pool: "p", GPUs: 3, Duration: time.Hour})
+	l.says(l.err.Error(), "only 2 are available")
+	l.err = nil
+}
+
+func TestLeaseRunsUntilDistantBooking(t *testing.T) {
+	l := newFloorLab(t, 1, work.Floor{})
+	l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(48 * time.Hour), Duration: time.Hour})
+	lease := l.e.tasks[l.step(Submit{work.Spec{Tenant: "a", Pool: "p", LeaseTTL: 99 * time.Hour, Grace: time.Second, Request: work.Request{GPUs: 1}}})]
+	l.says(l.e.DescribeBorrowing(lease), "booking begins")
+	l.pass(l.now.Add(48*time.Hour + time.Minute))
+	l.expect(work.Failed, lease)
+}
+
+func TestDependencyOnFirstIndex(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{})
+	array, _ := work.ParseArray("0-1")
+	first := []work.TaskID{l.submit(work.Spec{Tenant: "a", Array: &array, Request: work.Request{GPUs: 1}}, time.Minute)}
+	single, whole := l.job(1, work.Spec{After: first, AfterSingle: first}), l.job(1, work.Spec{After: first})
+	l.step(Cancel{Task: first[0] + 1})
+	l.pass(l.now.Add(time.Hour))
+	l.expect(work.StateRunning, single)
+	l.expect(work.StateCancelled, whole)
+}
