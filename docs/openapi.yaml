@@ -330,6 +330,9 @@ components:
           description: Cordon or drain by an operator; only an operator lifts it
         pool:
           type: string
+        reclaimable:
+          description: Models use it above their floor, until any task wants it
+          type: boolean
         replica:
           description: It is one of several time-sliced replicas of a physical GPU, as a Kubernetes device plugin offers them
           type: boolean
@@ -637,6 +640,9 @@ components:
     Lease:
       additionalProperties: false
       properties:
+        borrowed:
+          description: Whose GPUs it borrows, and when it may be preempted
+          type: string
         devices:
           description: Values for CUDA_VISIBLE_DEVICES, for all members
           items:
@@ -952,6 +958,9 @@ components:
         model:
           format: int64
           type: integer
+        reclaimable:
+          description: Models use it above their floor, until any task wants it
+          type: boolean
         slices:
           description: "One array per slice: task (0 = another tenant's), epoch, member, tenant (-1 = another), mode (0 whole, 1 mig, 2 shared), first memory slice, memory slices, thousandths of the GPU's compute, utilisation in percent (-1 = unknown)"
           items:
@@ -2603,6 +2612,10 @@ components:
         models:
           $ref: "#/components/schemas/ModelReport"
           description: GPU hours and SLO attainment of model serving, once models have run; only for callers who see all tenants. The rows include the model workers as ordinary tasks
+        reclaimable_gpus:
+          description: GPUs that models now use above their floor, until any task wants them
+          format: int64
+          type: integer
         rows:
           items:
             $ref: "#/components/schemas/ReportRow"
@@ -3322,6 +3335,9 @@ components:
     Task:
       additionalProperties: false
       properties:
+        above_floor:
+          description: It is a model worker that gets only GPUs which no other task wants
+          type: boolean
         after:
           description: Starts once these have succeeded
           items:
@@ -3507,6 +3523,9 @@ components:
           type: boolean
         no_share:
           type: boolean
+        notice:
+          description: What happens to a task that cannot fit beside the GPUs that are kept for models
+          type: string
         on_end:
           description: Command that runs when it ends
           items:
@@ -3739,6 +3758,17 @@ components:
             - "null"
         after_failure:
           description: Like after, but each must end without success; an array counts as failed if any of its tasks is
+          items:
+            format: int64
+            maximum: 9007199254740992
+            minimum: 0
+            type: integer
+          maxItems: 1000
+          type:
+            - array
+            - "null"
+        after_single:
+          description: Those dependencies that mean only the first task of an array, not the whole array
           items:
             format: int64
             maximum: 9007199254740992
@@ -4097,7 +4127,7 @@ components:
           $ref: "#/components/schemas/Shell"
           description: The submitting shell on the server's machine. It is visible only to the task's program, and is deleted when the task ends
         signal:
-          description: "Which processes get SIGTERM: all (default), or only the first"
+          description: "Which processes get SIGTERM: all at once, or only the first. By default, those that handle it, and then the rest"
           enum:
             - all
             - leader
@@ -4179,6 +4209,10 @@ components:
         configured:
           description: It is defined in the server's configuration file, and cannot be changed through the API
           type: boolean
+        floor_gpus:
+          description: "For the tenant models: the GPUs that are kept from other tasks"
+          format: int64
+          type: integer
         guarantee_gpus:
           description: Guaranteed quota in GPUs
           format: double
@@ -4277,6 +4311,11 @@ components:
           minimum: 0
           type:
             - number
+            - "null"
+        zero_guarantee:
+          description: "For the tenant models: a guarantee of 0 is meant, and turns the default floor off. If absent, the current choice is kept"
+          type:
+            - boolean
             - "null"
       type: object
     Term:
@@ -7160,7 +7199,7 @@ paths:
         - tenants
   /v1/tokens:
     get:
-      description: For admins only.
+      description: For tenants, operators and admins.
       operationId: list-tokens
       parameters:
         - description: Maximum items per page
@@ -7199,7 +7238,7 @@ paths:
       tags:
         - tokens
     post:
-      description: For admins only.
+      description: For tenants, operators and admins. Other than admins, only signed-in users may, and only inference keys of their own tenant.
       operationId: make-token
       requestBody:
         content:
@@ -7225,7 +7264,7 @@ paths:
         - tokens
   /v1/tokens/{id}:
     delete:
-      description: For admins only.
+      description: For tenants, operators and admins.
       operationId: revoke-token
       parameters:
         - description: ID of the token

@@ -274,7 +274,7 @@ func (bp *bookingPolicy) replaceFailedGPUs(b *booking.Entry) {
 
 func (bp *bookingPolicy) warnConflictingTasks(b *booking.Entry) {
 	for _, l := range bp.lifecycle.conflictingLeases(b) {
-		bp.emit(Warned{l.Task, b.From, work.Reasonf(work.Preempted, "%s booked by %s from that time", gpusAre(b.GPUs), b.Tenant)})
+		bp.emit(Warned{l.Task, b.From, work.Reasonf(work.Preempted, "%s booked by %s from that time", gpusAre(b.GPUs), b.Tenant), true /* ForBooking */})
 	}
 }
 

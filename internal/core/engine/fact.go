@@ -244,6 +244,8 @@ type (
 		Task   work.TaskID `json:"task"`
 		At     work.Time   `json:"at"`
 		Reason work.Reason `json:"reason"`
+
+		ForBooking bool `json:"booking,omitempty"` // a booking begins then, and no limit ends
 	}
 	// RestartPlanned announces a restart, which happens at PlannedRestart.At if it is still useful.
 	RestartPlanned struct {

@@ -194,9 +194,9 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 		// A late warning postpones the deadline, so that the task always gets the full notice.
 		deadline = max(deadline, ip.now.Add(warningLead(maxIdle)))
 		ip.emit(Warned{
-			t.ID,
-			deadline,
-			work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s",
+			Task: t.ID,
+			At:   deadline,
+			Reason: work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s",
 				work.FormatDuration(maxIdle), t.pool.Name),
 		})
 		return false

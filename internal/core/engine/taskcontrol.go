@@ -222,9 +222,9 @@ func (tc *taskControl) enforceTimeLimit(t *Task) {
 // the task's limit ends sooner.
 func (tc *taskControl) warnOfTimeLimit(t *Task) {
 	tc.emit(Warned{
-		t.ID,
-		max(t.runDeadline(), tc.now.Add(warningLead(t.runTimeLimit()))),
-		work.Reasonf(work.TimeLimitReached, "it will reach its time limit of %s", t.describeLimit()),
+		Task:   t.ID,
+		At:     max(t.runDeadline(), tc.now.Add(warningLead(t.runTimeLimit()))),
+		Reason: work.Reasonf(work.TimeLimitReached, "it will reach its time limit of %s", t.describeLimit()),
 	})
 }
 

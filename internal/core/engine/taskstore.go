@@ -260,7 +260,7 @@ func (ts *taskStore) finishRun(t *Task, f StateChanged) {
 // applyWarned records the idle or run-time deadline that a task was warned of, and sets the timer that enforces it.
 func (ts *taskStore) applyWarned(f Warned) {
 	t := ts.tasks[f.Task]
-	if f.Reason.Code == work.Preempted { // A booking's warning must not extend the time limit.
+	if f.ForBooking { // It must not extend the time limit.
 		return
 	}
 	if f.Reason.Code == work.Idle {

@@ -97,6 +97,7 @@ var descriptions = []struct {
 	{engine.BookingReviewed{ID: 3}, "booking 3 is in use"},
 	{engine.BookingReviewed{ID: 3, UnusedSince: soon}, "booking 3 is not in use"},
 	{engine.BookingEnded{ID: 3, Reason: "nobody came"}, "booking 3 has ended: nobody came"},
+	{engine.FloorSet{Pool: "main", Floor: &work.Floor{GPUs: 2, Needed: 1}}, "the models of pool main regularly need 2 GPU(s), and recently needed 1 of those"},
 	{engine.ScaleOutRequested{Pool: "main", Waiting: 12, GPUs: 3.5}, "pool main requested more GPUs: 12 queued tasks need 3.5 GPUs"},
 	{engine.ModeSet{Pool: "p", Mode: work.Static, By: engine.ByThrashGuard, Reason: "9 of 10 moves failed", Log: []string{"x"}}, "pool p is static: automatic fallback: 9 of 10 moves failed; gpupool pools shows the last moves"},
 	{engine.ModeSet{Pool: "p", Mode: work.Shadow, By: "ann"}, "pool p is shadow, set by ann"},

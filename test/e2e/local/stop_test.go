@@ -47,7 +47,11 @@ func stopAndCompare(t *testing.T, s *harness.Server, program, script, stop, want
 	args := append(append([]string{"run", "-d", "--grace", "5m"}, flags...), "bash", "-c", "cd "+dir+"; "+script+"; echo went on >>notes")
 	id := strings.TrimSpace(s.Run(args...).Stdout)
 	harness.Until(t.Context(), t, "the program is ready", func() bool { return notes() != "" })
-	s.MustRun(append(strings.Fields(stop), id)...)
+	seconds := 0 // A time limit must be longer than the task has run.
+	harness.Until(t.Context(), t, "the stop is accepted", func() bool {
+		seconds += 2
+		return s.Run(append(strings.Fields(strings.Replace(stop, "N", fmt.Sprint(seconds), 1)), id)...).Code == 0
+	})
 	harness.Until(t.Context(), t, "the program has written as much as in a shell, or has ended", func() bool {
 		return len(notes()) >= len(want) || s.Run("wait", "--timeout", "300ms", id).Code != 124
 	})
@@ -65,7 +69,7 @@ func drawStops(t *testing.T) {
 	if _, err := exec.LookPath("micromamba"); err == nil {
 		launchers = append(launchers, "mkdir -p env/conda-meta; micromamba run -p ./env %s")
 	}
-	stops := []string{"cancel", "task requeue", "task set --max-runtime 1s"}
+	stops := []string{"cancel", "task requeue", "task set --max-runtime Ns"}
 	s, random := harness.Serve(t, "2x8xH100-80GB"), rand.New(rand.NewPCG(1, 2))
 	var all sync.WaitGroup
 	for i, launcher := range launchers {
