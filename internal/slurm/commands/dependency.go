@@ -33,6 +33,7 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 		"aftercorr":  &spec.AfterEach,
 		"after":      &spec.AfterAny, // an approximation; see resolveDependency
 	}
+	var whole []uint64
 	for item := range strings.SplitSeq(text, ",") {
 		kind, jobs, _ := strings.Cut(strings.ToLower(item), ":")
 		switch {
@@ -59,8 +60,13 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 				return err
 			}
 			*list = append(*list, ids...)
+			if ref.indices == nil {
+				whole = append(whole, ids...)
+			}
 		}
 	}
+	// An array and its first task have one ID. If both are named, the job waits for the whole array.
+	spec.AfterSingle = slices.DeleteFunc(spec.AfterSingle, func(id uint64) bool { return slices.Contains(whole, id) })
 	return nil
 }
 
