@@ -62,7 +62,7 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived)
 		Model:   m.Name,
 		Tenant:  x.caller.Tenant,
 		Began:   time.Now(),
-		backlog: x.usage.backlog,
+		backlog: arrival.Backlog,
 		stream:  slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit},
 	}
 	x.ticket = x.gateway.Endpoint.NewTicket(m, arrival)

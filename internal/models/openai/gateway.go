@@ -137,7 +137,10 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 	}
 	arrival, err := x.prepare()
 	if err == nil { // A request for a stored response waits for one replica, and would block a lane.
-		x.usage.backlog, err = admitted.enter(x.model.Name, !x.req.stream && x.worker == 0)
+		arrival.Backlog, err = admitted.enter(x.model.Name, arrival.Unstreamed && x.worker == 0)
+	}
+	if arrival.Backlog {
+		arrival.AffinityKey = 0 // Conversations count toward the size of a KV cache.
 	}
 	if err == nil {
 		err = admitted.reserveTokens(x.reservedTokens, time.Now())

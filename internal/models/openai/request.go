@@ -171,6 +171,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		Engine:       x.replica,
 		Tenant:       x.caller.Tenant,
 		Key:          x.caller.Key,
+		Unstreamed:   !q.stream,
 		Weight:       x.caller.Weight,
 	}
 	// reservedTokens counts against the rate limits until the actual usage is known. It has a margin, because the

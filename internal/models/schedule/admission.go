@@ -145,8 +145,12 @@ func (s *Scheduler) shedLoad(m *model) {
 	}
 
 	// Reject the requests at the head of the queue that have waited too long.
-	for len(m.queue) > 0 {
-		r, wait := m.queue[0], waitBeforeShedding
+	for i := 0; i < len(m.queue); {
+		r, wait := m.queue[i], waitBeforeShedding
+		if r.Unstreamed {
+			i++
+			continue
+		}
 		if s.now < m.shedsUntil { // A request was shed recently, so the overload is established.
 			wait = m.TTFT / 3 // The rest of the TTFT limit is needed for the engine's queue and the prefill.
 		} else if len(m.queue) < minQueueToShed {

@@ -188,6 +188,9 @@ type (
 		// IsLoadCommand marks an operator's request to load the model. It ends any backoff, waits for as long as a
 		// start may take, and is refused at the first failure.
 		IsLoadCommand bool
+
+		Unstreamed bool // its client waits for the whole response, so it is never shed
+		Backlog    bool // it is part of a batch; see backlog.go
 	}
 	// TokensGenerated reports the tokens that a request has produced since the last report.
 	TokensGenerated struct {

@@ -15,6 +15,8 @@ type fairQueue struct {
 	meanSeconds float64   // moving average of a request's time on an engine
 	starts      uint64    // requests so far
 	lastStart   work.Time // when the last one started, in real rather than virtual time
+	lastEnd     work.Time // when one last left an engine
+	extraWindow int       // see adjustBacklogWindow
 }
 
 // fairNode is a node of a fairQueue's tree: the root, a tenant, or an API key.
@@ -92,6 +94,7 @@ func (q *fairQueue) start(r *fairEntry, now work.Time) {
 // reset.
 func (q *fairQueue) leave(r fairEntry, now work.Time) {
 	if r.charged > 0 { // The request had started.
+		q.lastEnd = now
 		took := max(now.Sub(r.started).Seconds(), 0.001)
 		r.tenant.nextStart += (took - r.charged) / r.tenant.weight
 		r.key.nextStart += took - r.charged
@@ -99,6 +102,6 @@ func (q *fairQueue) leave(r fairEntry, now work.Time) {
 	}
 	q.requests--
 	if q.requests == 0 {
-		q.root = fairNode{}
+		q.root, q.extraWindow = fairNode{}, 0
 	}
 }

@@ -137,7 +137,8 @@ func (p *plan) readyAt() work.Time { return p.startAt.Add(p.duration) }
 func (s *Scheduler) serve(d waitingModel) {
 	m := d.model
 	p := s.bestPlan(d)
-	if p == nil {
+	forBacklog := d.extraReplica && len(m.queue) > 0 && m.queue[0].Backlog // That takes no memory from models in use.
+	if p == nil || forBacklog && slices.ContainsFunc(p.victims, func(v victim) bool { return v.model.inUse(s.now) }) {
 		m.reservedSlot = slot{}
 		m.class.hasUnplaceableModel = m.class.hasUnplaceableModel || !s.isPlaceable(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.

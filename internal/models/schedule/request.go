@@ -67,12 +67,18 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	r.deadline = r.arrived.Add(m.TTFT)
 	s.requests[ev.Request] = r
 	r.fairQueueEntry = m.fair.join(ev.Tenant, ev.Key, ev.Weight)
-	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
+	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int {
+		return cmp.Or(trueFirst(!a.Backlog, !b.Backlog), cmp.Compare(a.Request, b.Request))
+	})
 	m.queue = slices.Insert(m.queue, i, r)
 
 	first := !m.inUse(s.now) || m.totalRequests == 0
 	m.class.boundsValid = m.class.boundsValid && !first
-	m.Arrive(s.now, first)
+	if ev.Backlog {
+		r.deadline = r.deadline.Add(backlogPatience)
+	} else {
+		m.Arrive(s.now, first)
+	}
 	m.totalRequests++
 	// This is a moving average, in which each request weighs a sixteenth. The first request initialises it.
 	m.class.meanPromptTokens = (15*cmp.Or(m.class.meanPromptTokens, ev.PromptTokens) + ev.PromptTokens) / 16
@@ -126,8 +132,14 @@ func (s *Scheduler) dispatch(m *model) {
 func (m *model) nextRequest() (next *request, target *engine) {
 	available := slices.DeleteFunc(slices.Clone(m.engines), func(e *engine) bool { return !e.canAdmit() })
 	for _, r := range m.queue {
-		if next != nil && !m.fair.before(r.fairQueueEntry, next.fairQueueEntry) {
+		if next != nil && (r.Backlog != next.Backlog || !m.fair.before(r.fairQueueEntry, next.fairQueueEntry)) {
 			continue
+		}
+		if r.Backlog { // The rest of the queue is backlog too.
+			available = slices.DeleteFunc(available, func(e *engine) bool { return !e.hasRoomForBacklog(r) })
+		}
+		if len(available) == 0 {
+			break
 		}
 		if e := m.chooseReplica(r, available); e != nil {
 			next, target = r, e
@@ -203,7 +215,11 @@ func (s *Scheduler) forget(r *request) {
 	}
 	if e := r.engine; e != nil {
 		e.worker.advanceBusySeconds(s.now)
-		r.recordEnd(s.now)
+		if r.Backlog {
+			r.adjustBacklogWindow(s.now)
+		} else {
+			r.recordEnd(s.now)
+		}
 		e.requests = without(e.requests, r)
 		if e.idle() {
 			e.admissionLimit = 0
@@ -250,10 +266,16 @@ func (s *Scheduler) rejectStale(m *model) {
 		}
 		// The wait counts from the last progress of an engine start, but that adds at most StartTimeout.
 		waitingSince := min(max(r.arrived, countFrom), r.arrived.Add(m.StartTimeout))
+		patient := r.Unstreamed && m.QueueTimeout == 0 // It waits for as long as the model answers others.
+		if patient {
+			waitingSince = max(waitingSince, m.fair.lastEnd)
+		}
 		switch {
+		case patient && m.outstandingRequests > len(m.queue):
+			i++
 		case s.dueOrSetTimer(waitingSince.Add(limit)):
 			s.refuse(r, m.timeoutReason(s.now.Sub(r.arrived).Round(time.Second)), timeout)
-		case r.IsLoadCommand: // Its limit is longer, so later requests may still have timed out.
+		case r.IsLoadCommand || patient: // Its limit is longer, so later requests may still have timed out.
 			i++
 		default: // The others arrived later.
 			return

@@ -34,6 +34,14 @@ const (
 	followUpWindow       = 2 * time.Minute // A conversation that pauses for longer has probably ended.
 )
 
+// Backlogs.
+const (
+	backlogPatience     = time.Minute // This long after its SLO, a backlog takes its turn even from streams without a buffer.
+	backlogSpareDivisor = 16          // This part of an engine's slots stays free for people, which costs a batch at most 6 %.
+	backlogCachePercent = 85          // People are admitted until 90 % of the KV cache is full.
+	minBacklogWindow    = 32          // An engine that batches at all runs about this many requests.
+)
+
 // Plans and time slices.
 const (
 	interferenceCost  = 5   // Interference lasts, so each unit counts as this many starts.
@@ -105,7 +113,7 @@ const (
 	firstBackoff   = 5 * time.Second // It lets the driver free the memory, and doubles with each failure.
 	maxBackoff     = 5 * time.Minute // A repaired host is used again within this time.
 	maxFailures    = 3               // After this many in a row, a refusal serves clients better than a wait.
-	maxLostEngines = 3               // A request with which this many engines died is the likely cause.
+	maxLostEngines = 3               // The gateway replays a request once; one more attempt may have reached no engine.
 	maxOOMRetries  = 6               // This lets each remedy be tried.
 	marginStepMiB  = 1024            // Activation peaks and errors of the estimate are of this order.
 	changeTimeout  = 3 * time.Minute // Workers give up a sleep, a wake or a stop sooner, and report why.

@@ -11,7 +11,7 @@ import (
 
 // Models lists the models that a tenant may use, sorted by name. An empty tenant selects all models.
 func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
-	statuses, _ := s.endpoint.Statuses()
+	statuses, _ := s.Statuses()
 	out := []apitype.Model{}
 	all := s.storedModels()
 	visible := visibleTo(tenant, all)
@@ -51,7 +51,14 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 
 // Statuses returns the state of each model, and the number of model swaps on GPUs.
 func (s *Serving) Statuses() (all map[string]apitype.Model, switches uint64) {
-	return s.endpoint.Statuses()
+	all, switches = s.endpoint.Statuses()
+	for name, m := range all { // map order is irrelevant: the iterations are independent
+		if m.Waiting+m.Running > 0 && s.Limits != nil {
+			m.Waiting += s.Limits.Waiting(name)
+			all[name] = m
+		}
+	}
+	return all, switches
 }
 
 // AwakeByWorker returns the names of the awake models (those with weights on a GPU), by the task ID of their worker.
