@@ -188,3 +188,20 @@ func (l *workerLink) release() {
 		})
 	})
 }
+
+// AwaitWorkers gives the running workers two seconds to report. Otherwise the requests that waited through a restart
+// would start engines on the first that does, although another has them.
+func (e *Endpoint) AwaitWorkers() {
+	for range 200 {
+		silent := false
+		e.runInLoopAndWait(func() {
+			for _, l := range e.workers { // map order is irrelevant: any will do
+				silent = silent || !l.registered
+			}
+		})
+		if !silent {
+			return
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}

@@ -14,6 +14,9 @@ import (
 // watchInterval is how often the loop checks for stalled engines and for queued tasks that need an idle worker's GPUs.
 const watchInterval = time.Second
 
+// outputEpoch is how often a worker is told of an engine's output. Three missed health checks span twice as long.
+const outputEpoch = 20 * time.Second
+
 // stallTransport is the HTTP transport of one engine, instrumented to detect stalls. It tracks whether inference
 // requests are blocked on the engine, and whether any output arrives. Time in which the gateway does not read, as for a
 // slow client, does not count.
@@ -70,10 +73,14 @@ func (e *Endpoint) reportStallTimes() {
 			}
 
 			switch {
-			case slot.transport == nil || slot.StallTimeout < 0: // A negative timeout disables stall detection.
+			case slot.transport == nil:
 				continue
 			case slot.transport.sawOutput.Swap(false): // This also clears the flag for the next interval.
 				slot.transport.waitSinceOutput = 0
+				if epoch := int64(e.now()) / int64(outputEpoch); epoch != slot.OutputEpoch {
+					slot.OutputEpoch, e.dirty[link] = epoch, true
+				}
+			case slot.StallTimeout < 0: // A negative timeout disables stall detection.
 			case slot.transport.waiting.Load() > 0 && slot.State == schedule.Awake && slot.observed.State == schedule.Awake:
 				// Waiting counts only while both the desired and the observed state are awake.
 				slot.transport.waitSinceOutput += watchInterval

@@ -116,7 +116,9 @@ func (s *Serving) Run(ctx context.Context) {
 	wg.Go(func() { s.endpoint.Run(ctx) })
 	wg.Go(func() { s.History.Run(ctx, s.SavingsFile, s.Log) })
 	s.awaitFiles(ctx)
+	s.pool.resync()
 	s.syncEndpoint()
+	s.endpoint.AwaitWorkers()
 	close(s.ready)
 
 	wg.Go(func() { s.warnUnstartable(ctx) })
