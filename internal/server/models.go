@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 
@@ -34,6 +35,9 @@ func (s *Server) machine() serving.Machine {
 	m.DataDir, _ = filepath.Abs(c.Server.Data) // The server has opened it already.
 	if c.Server.Runner != "process" {
 		m.DefaultImage = c.Podman.Image
+		_, noPodman := exec.LookPath(cmp.Or(cmp.Or(c.Podman.Command...), "podman"))
+		_, noDocker := exec.LookPath("docker")
+		m.ImagesUseDocker = noPodman != nil && noDocker == nil && m.DefaultImage == "" && c.Server.Runner != "podman"
 	}
 	if name := cmp.Or(c.Process.Users[serving.WorkerTenant], c.Process.DefaultUser); name != "" {
 		if user, err := people.Parse(name); err == nil { // Otherwise the runner refuses to start.

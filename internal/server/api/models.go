@@ -216,6 +216,9 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 			return nil, work.Errorf(work.CodeForbidden, "%s", err)
 		}
 	}
+	if err := s.checkContainerRight(ctx, in.Body); err != nil {
+		return nil, err
+	}
 	if in.DryRun {
 		return respond(apitype.Model{
 			ID:     in.Body.Name,
@@ -228,6 +231,14 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 		return nil, err
 	}
 	return s.getModel(ctx, &ModelPath{in.Body.Name})
+}
+
+// checkContainerRight refuses a model that starts a container to anyone but an admin.
+func (s *modelAPI) checkContainerRight(ctx context.Context, spec apitype.ModelSpec) error {
+	if s.cfg.Models.StartsContainer(spec) && !callerFrom(ctx).Role.AtLeast(asAdmin) {
+		return work.Errorf(work.CodeForbidden, "model %s starts a container, which can act as root on the server's machine: ask an admin", spec.Name)
+	}
+	return nil
 }
 
 func (s *modelAPI) deleteModel(ctx context.Context, in *ModelPath) (*response[apitype.ModelGone], error) {
