@@ -307,3 +307,35 @@ tests:
       - expr: gpupool:saved_gpus:ratio_1h
         eval_time: 70m
         exp_samples: [{labels: 'gpupool:saved_gpus:ratio_1h{job="gpupool", pool="p"}', value: 0.75}]
+
+  - name: GpupoolModelRequestsBad
+    interval: 1m
+    input_series:
+      - series: 'gpupool_model_good_requests_total{job="gpupool", model="m", verdict="bad"}'
+        values: '0 1x20 2+1x40'
+      - series: 'gpupool_model_good_requests_total{job="gpupool", model="m", verdict="good"}'
+        values: '0+1x60'
+    alert_rule_test:
+      - {alertname: GpupoolModelRequestsBad, eval_time: 12m, exp_alerts: []}
+      - alertname: GpupoolModelRequestsBad
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: gpupool, model: m}
+            exp_annotations:
+              summary: Model m has 50% bad requests.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodelrequestsbad
+
+  - name: GpupoolKeyExpiresSoon
+    interval: 1m
+    input_series:
+      - series: 'gpupool_key_expiry_seconds{job="gpupool", tenant="t"}'
+        values: '606000-60x60'
+    alert_rule_test:
+      - {alertname: GpupoolKeyExpiresSoon, eval_time: 10m, exp_alerts: []}
+      - alertname: GpupoolKeyExpiresSoon
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: gpupool, tenant: t}
+            exp_annotations:
+              summary: An inference key of tenant t expires within a week.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolkeyexpiressoon

@@ -134,3 +134,18 @@ groups:
         annotations:
           summary: Model streams miss their token latency SLO {{ $value | humanizePercentage }} of the time.
           runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodelslate
+
+      - alert: GpupoolModelRequestsBad
+        expr: sum by (job, model) (rate(gpupool_model_good_requests_total{verdict="bad"}[5m])) / sum by (job, model) (rate(gpupool_model_good_requests_total[5m])) > 0.1
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: Model {{ $labels.model }} has {{ $value | humanizePercentage }} bad requests.
+          runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodelrequestsbad
+
+      - alert: GpupoolKeyExpiresSoon
+        expr: min by (job, tenant) (gpupool_key_expiry_seconds) < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: An inference key of tenant {{ $labels.tenant }} expires within a week.
+          runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolkeyexpiressoon

@@ -116,13 +116,15 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 	})
 	defer requests.Wait()
 	defer end()
-	s.awaitFiring(modelsLate)
+	_, err = s.client.MakeToken(ctx, apitype.TokenSpec{Role: "inference", ExpiresIn: "24h"})
+	harness.Must(t, err)
+	s.awaitFiring(strings.Fields(modelAlerts)...)
 	s.checkDashboards(ctx, modelsBoard, "savings.json")
 }
 
-// The alert and the dashboard that need a served model.
+// The alerts and the dashboard that need a served model.
 const (
-	modelsLate  = "GpupoolModelsLate"
+	modelAlerts = "GpupoolModelsLate GpupoolModelRequestsBad GpupoolKeyExpiresSoon"
 	modelsBoard = "models.json"
 )
 
@@ -260,7 +262,7 @@ func (s *monitoredServer) allFired() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(rules), -1) {
-		if !s.everFired[m[1]] && m[1] != modelsLate {
+		if !s.everFired[m[1]] && !strings.Contains(modelAlerts, m[1]) {
 			s.T.Errorf("alert %s never fired in this test", m[1])
 		}
 	}
