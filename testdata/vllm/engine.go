@@ -140,6 +140,9 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 			return err
 		}
 	}
+	if envEnabled("STANDIN_LIGHT_LOAD") { // A sleep empties PyTorch's cache (device_allocator/cumem.py), and only full batches refill it.
+		e.size.activations = 0
+	}
 	e.record("sleep", fmt.Sprintf("level=%d mode=%s running=%d", level, mode, running))
 	// The weights are lost only if this call has freed their memory, which needs --enable-sleep-mode.
 	if level == 2 && tags != nil && e.releasable("weights") > 0 {

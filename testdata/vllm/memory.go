@@ -122,6 +122,9 @@ func (e *engine) allocateAtStart() error {
 	}
 	e.size = e.overheads()
 	e.size.weights = (e.model.weightsBytes + e.model.loraBytes(e.opts)) / e.opts.ranks / mebibyte
+	if os.Getenv("STANDIN_WAKE_FAULT") == "load" && e.opts.enabled("--enable-sleep-mode") { // vLLM issues 48680 and 34877
+		return errors.New("RuntimeError: CUDA Error: invalid argument at /workspace/csrc/cumem_allocator.cpp:119")
+	}
 	if err := e.allocate(e.size.context); err != nil {
 		return outOfMemory("torch.AcceleratorError: CUDA error: out of memory")
 	}
@@ -204,7 +207,22 @@ func (e *engine) sizeKVCache(available int64) error {
 	}
 	e.kvTokens = int(blocks * blockTokens)
 	e.size.kv = blocks * blockBytes / mebibyte
-	return nil
+	return e.checkStateBlocks(available)
+}
+
+// checkStateBlocks follows config/compilation.py (line 1686 in 0.36): CUDA graphs need a cache block for each sequence
+// of a hybrid model. The default number of sequences is that of get_batch_defaults in engine/arg_utils.py.
+func (e *engine) checkStateBlocks(available int64) error {
+	fallback := "256"
+	if e.ranks[0].totalMiB >= 70<<10 {
+		fallback = "1024"
+	}
+	sequences, err := parseSize(e.opts.text("--max-num-seqs", fallback))
+	if block := e.model.stateBlockBytes(e.opts); block > 0 && sequences > available/block && !e.opts.enabled("--enforce-eager") {
+		return fmt.Errorf("ValueError: max_num_seqs (%d) exceeds available Mamba cache blocks (%d). "+
+			"Please lower max_num_seqs to at most %[2]d or increase gpu_memory_utilization", sequences, available/block)
+	}
+	return err
 }
 
 // releasable returns the MiB that a sleep frees for one of vLLM's memory tags, "weights" or "kv_cache". Memory can be

@@ -24,6 +24,12 @@ type model struct {
 	KVHeads       int64    `json:"num_key_value_heads"`
 	HeadSize      int64    `json:"head_dim"`
 	Positions     int64    `json:"max_position_embeddings"`
+
+	// These describe the linear attention of a hybrid model, such as Qwen3.5.
+	LayerTypes []string `json:"layer_types"`
+	ValueHeads int64    `json:"linear_num_value_heads"`
+	KeySize    int64    `json:"linear_key_head_dim"`
+	ValueSize  int64    `json:"linear_value_head_dim"`
 }
 
 func baseName(path string) string { return filepath.Base(path) }
@@ -114,7 +120,17 @@ func (m *model) kvBytesPerToken(o *options) int64 {
 	if strings.HasPrefix(o.text("--kv-cache-dtype", ""), "fp8") {
 		elementBytes = 1
 	}
-	return 2 * m.Layers / o.pipelineStages * max(1, m.KVHeads/o.tensorParallel) * m.HeadSize * elementBytes
+	return 2 * m.attentionLayers() / o.pipelineStages * max(1, m.KVHeads/o.tensorParallel) * m.HeadSize * elementBytes
+}
+
+func (m *model) attentionLayers() int64 {
+	return m.Layers - int64(strings.Count(fmt.Sprint(m.LayerTypes), "linear_attention"))
+}
+
+// stateBlockBytes is the size of a hybrid model's cache block on one rank, or 0. Each page is enlarged to hold a
+// recurrent state in float32 (platforms/interface.py, _align_hybrid_block_size). The small convolution state is left out.
+func (m *model) stateBlockBytes(o *options) int64 {
+	return m.attentionLayers() * m.ValueHeads * m.KeySize * m.ValueSize * 4 / o.ranks
 }
 
 // loraBytes is the size of the adapter slots, which are allocated with the weights: two 16-bit

@@ -29,6 +29,9 @@ var errRankDied = errors.New("EngineDeadError: a worker process died")
 func visibleDevices() []string {
 	isComma := func(r rune) bool { return r == ',' }
 	devices := strings.FieldsFunc(os.Getenv("CUDA_VISIBLE_DEVICES"), isComma)
+	if _, set := os.LookupEnv("CUDA_VISIBLE_DEVICES"); !set { // A container has only the GPUs that NVIDIA's hook has added.
+		return strings.FieldsFunc(os.Getenv("NVIDIA_VISIBLE_DEVICES"), isComma)
+	}
 	if uuids := strings.FieldsFunc(os.Getenv("GPUPOOL_GPU_UUIDS"), isComma); len(uuids) == len(devices) {
 		return uuids
 	}

@@ -28,13 +28,16 @@ int open_allocations(struct allocations *a, int create) {
 
 static struct flock lock_of(unsigned slot) { return (struct flock){.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = slot, .l_len = 1}; }
 
-int is_live(const struct allocations *a, unsigned slot) {
-	struct flock lock = lock_of(slot);
-	if (a->slot[slot].pid == 0) return 0;
-	if (&a->slot[slot] == mine) return 1;
-	/* A slot that was just taken over still has its last owner's PID and memory. */
-	return fcntl(a->fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK && (unsigned)lock.l_pid == a->slot[slot].pid;
+/* holder returns the PID of a slot's owner as the caller sees it, 0 if it is in another container, and -1 if there is none. */
+static int holder(const struct allocations *a, unsigned slot) {
+	/* A slot that was just taken over still has its last owner's memory, so its owner takes a second lock when it is ready. */
+	struct flock lock = lock_of(MAX_ALLOCATIONS + slot);
+	if (a->slot[slot].pid == 0) return -1;
+	if (&a->slot[slot] == mine) return getpid();
+	return fcntl(a->fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK ? lock.l_pid : -1;
 }
+
+int is_live(const struct allocations *a, unsigned slot) { return holder(a, slot) >= 0; }
 
 struct allocation *claim_allocation(struct place p) {
 	if (!open_allocations(&owned, 1)) return NULL;
@@ -47,7 +50,8 @@ struct allocation *claim_allocation(struct place p) {
 		mine->gi = p.gi;
 		mine->ci = p.ci;
 		mine->pid = (unsigned)getpid();
-		return mine;
+		lock = lock_of(MAX_ALLOCATIONS + i);
+		return fcntl(owned.fd, F_SETLK, &lock) == 0 ? mine : NULL;
 	}
 	return NULL;
 }
@@ -57,7 +61,8 @@ unsigned add_allocations(unsigned gpu, struct proc out[MAX_PROCS], unsigned n) {
 	if (!mine && !open_allocations(&a, 0)) return n;
 	for (unsigned i = 0; i < MAX_ALLOCATIONS && n < MAX_PROCS; i++) {
 		struct allocation *s = &a.slot[i];
-		if (s->gpu == gpu && is_live(&a, i)) out[n++] = (struct proc){s->pid, gpu, s->gi, s->ci, s->mib, 0, 0};
+		int pid = s->gpu == gpu ? holder(&a, i) : -1;
+		if (pid >= 0) out[n++] = (struct proc){(unsigned)pid, gpu, s->gi, s->ci, s->mib, 0, 0};
 	}
 	if (!mine) munmap(a.slot, SIZE), close(a.fd);
 	return n;

@@ -52,7 +52,7 @@ struct settings {
 	struct board custom[MAX_GPUS]; /* of board lines */
 	unsigned customs;
 	char driver[32], seed[64];
-	int cuda, root, immediate, scan;
+	int cuda, root, immediate, scan, foreign_pids, no_process_memory;
 	struct fault {
 		enum { FAIL = 1, HANG, ABORT } kind;
 		char call[96];

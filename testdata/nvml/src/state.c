@@ -187,6 +187,8 @@ static int obey(char **w, unsigned n, struct line *line) {
 	if (is(w[0], "seed") && n == 2) return snprintf(settings.seed, sizeof settings.seed, "%s", w[1]) > 0;
 	if (is(w[0], "cuda") && n == 2) return settings.cuda = atoi(w[1]), 1;
 	if (is(w[0], "root") && n == 2) return settings.root = is(w[1], "yes"), 1;
+	if (is(w[0], "pids") && n == 2) return settings.foreign_pids = is(w[1], "foreign"), 1;
+	if (is(w[0], "process-memory") && n == 2) return settings.no_process_memory = is(w[1], "no"), 1;
 	if (is(w[0], "scan-proc") && n == 2) return settings.scan = is(w[1], "yes"), 1;
 	if (is(w[0], "mode-change") && n == 2) return settings.immediate = is(w[1], "immediate"), 1;
 	if (is(w[0], "fail") || is(w[0], "hang") || is(w[0], "abort")) {

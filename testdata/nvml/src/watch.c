@@ -28,11 +28,15 @@ static nvmlReturn_t list(const char *call, nvmlDevice_t device, unsigned *count,
 		if (kind == COMPUTE || on[i].graphics) on[n++] = on[i];
 	*count = n;
 	if (n > room) return NVML_ERROR_INSUFFICIENT_SIZE;
-	for (unsigned i = 0; i < n; i++)
+	for (unsigned i = 0; i < n; i++) {
+		unsigned pid = on[i].pid + (settings.foreign_pids ? 1u << 22 : 0); /* beyond Linux's PID_MAX_LIMIT */
+		/* nvml.h, usedGpuMemory: it is not available under WDDM. */
+		unsigned long long bytes = settings.no_process_memory ? (unsigned long long)NVML_VALUE_NOT_AVAILABLE : (unsigned long long)on[i].mib << 20;
 		if (v1)
-			((nvmlProcessInfo_v1_t *)rows)[i] = (nvmlProcessInfo_v1_t){on[i].pid, (unsigned long long)on[i].mib << 20};
+			((nvmlProcessInfo_v1_t *)rows)[i] = (nvmlProcessInfo_v1_t){pid, bytes};
 		else
-			((nvmlProcessInfo_t *)rows)[i] = (nvmlProcessInfo_t){on[i].pid, (unsigned long long)on[i].mib << 20, on[i].gi, on[i].ci};
+			((nvmlProcessInfo_t *)rows)[i] = (nvmlProcessInfo_t){pid, bytes, on[i].gi, on[i].ci};
+	}
 	return NVML_SUCCESS;
 }
 
