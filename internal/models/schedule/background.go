@@ -207,7 +207,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			asleepMiB += other.asleepMiB
 			wakeMiB := other.awakeMiB - other.asleepMiB
 			largestWakeMiB = max(largestWakeMiB, wakeMiB)
-			if other.model.DutyCycle() > mostlyAwake || other.model.Pinned {
+			if other.model.DutyCycle() > mostlyAwake || other.model.Pinned || other.Started() && !other.CanSleep {
 				busyMiB += wakeMiB
 			} else if e.replaces != nil && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
 				// The other engine is likely to get a request during the start.

@@ -34,6 +34,7 @@ type engine struct {
 	// Its footprints on each device. awakeMiB 0 means that it needs every other engine asleep.
 	awakeMiB, asleepMiB, kvMiB int64
 
+	peakMiB    int64 // the most that it was measured at
 	minKVMiB   int64 // the smallest KV cache that a replacement could have
 	offloadMiB int64 // its prefix cache in host memory
 

@@ -162,6 +162,7 @@ type (
 
 		FirstDevice int   // as in the SetEngineState that started it
 		OffloadMiB  int64 // how much of SetEngineState.OffloadMiB it got; 0 if its version cannot offload safely
+		SizedItself bool  // it chose its own KV cache
 
 		Failure     string // why it failed; "" if it did not
 		Permanent   bool   // trying again will not help

@@ -3,6 +3,7 @@ package schedule
 import (
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule/ledger"
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
@@ -112,27 +113,41 @@ func (e *engine) availableMiB(heldMiB func(*engine) int64) int64 {
 }
 
 // awakeFootprint is the memory per GPU that the engine needs to be awake. If its size is unknown, it takes all that is
-// left with the other engines asleep.
+// left with the other engines asleep. Pinned ones stay awake, unless it is known to need more than they leave.
 func (e *engine) awakeFootprint() int64 {
 	if e.awakeMiB > 0 {
 		return min(e.awakeMiB, e.worker.capacity())
 	}
+	m, room := e.model.memory(), e.availableMiB((*engine).pinnedMiB)
+	needed := max(m.BaseMiB()+m.UserKVMiB, int64(m.UserGPUMemoryFraction*float64(e.worker.DeviceMiB)), cost.WorkspaceMiB)
+	if !m.EngineSizesKVCache(e.kvMiB) {
+		needed += e.kvMiB
+	}
+	if needed > room || e.model.startWithOthersStopped {
+		room = e.worker.capacity()
+	}
 	left := e.availableMiB(func(x *engine) int64 {
+		if mib := x.pinnedMiB(); mib > 0 && room < e.worker.capacity() {
+			return mib
+		}
 		// An engine that sleeps, or whose start is suspended, keeps some memory. One that is stopped keeps none.
 		if (x.CanSleep || !x.Started()) && !e.model.startWithOthersStopped {
 			return x.afterSleepMiB()
 		}
 		return 0
 	})
-	return max(left, (e.worker.capacity()+1)/2) // At least half the GPU, even if sleeping engines must be stopped.
+	return max(left, (room+1)/2) // At least half, even if sleeping engines must be stopped.
 }
 
 // blockedByPinned reports whether pinned (always awake) models leave the engine no room to be awake.
 func (e *engine) blockedByPinned() bool {
-	return e.awakeFootprint() > e.availableMiB(func(x *engine) int64 {
-		if x.model.Pinned && x.Desired() == Awake && !x.retired() {
-			return x.gpu.MiB()
-		}
-		return 0
-	})
+	return e.awakeFootprint() > e.availableMiB((*engine).pinnedMiB)
+}
+
+// pinnedMiB is the GPU memory that the engine will not give up.
+func (e *engine) pinnedMiB() int64 {
+	if e.model.Pinned && e.Desired() == Awake && !e.retired() {
+		return e.gpu.MiB()
+	}
+	return 0
 }

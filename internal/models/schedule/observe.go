@@ -111,10 +111,16 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 	case e.State() == Asleep && w.reportsGPUMemory: // A CUDA checkpoint frees all its GPU memory.
 		e.asleepMiB = 0
 	case ev.GPUMiB > 0:
-		e.awakeMiB = ev.GPUMiB + learned.marginMiB
-		if !e.model.Memory.EngineSizesKVCache(e.kvMiB) { // Otherwise it has filled its budget with a KV cache of unknown size.
-			learned.measuredMiB = max(ev.GPUMiB-e.kvMiB, 1)
+		// Keep the maximum: an engine frees its activations when it sleeps, and takes them again only under load.
+		e.peakMiB = max(e.peakMiB, ev.GPUMiB)
+		if m := e.model.Memory; !ev.SizedItself && !m.EngineSizesKVCache(e.kvMiB) { // Otherwise it has filled its budget with a KV cache of unknown size.
+			// Earlier engines count too, unless the size follows the GPU's, or differs only by the rounding of the cache.
+			if known := learned.measuredMiB + e.kvMiB; known > e.peakMiB*101/100 && m.UserGPUMemoryFraction == 0 {
+				e.peakMiB = known
+			}
+			learned.measuredMiB = max(e.peakMiB-e.kvMiB, 1)
 		}
+		e.awakeMiB = e.peakMiB + learned.marginMiB
 		// A margin that has grown since the wake was planned is reserved from the next wake on.
 		gpuMiB = max(ev.GPUMiB, min(gpuMiB, e.awakeMiB))
 	}
