@@ -19,7 +19,7 @@ if [[ ! -e $out/audio-ready ]]; then
   printf '%s\n' 'Metadata-Version: 2.1' 'Name: vllm' 'Version: 0.32.0+cpu' >"$metadata/METADATA"
   touch "$out/audio-ready"
 fi
-if [[ ! -e $out/models/ready ]]; then
+if [[ ! -e $out/models/ready || ! -e $out/models/noise ]]; then
   HF_HOME=$out/hf "$out/bin/python" internal/models/worker/testdata/vllm_models.py "$out/models"
   rm -rf "$out/hf"
   touch "$out/models/ready"

@@ -120,6 +120,8 @@ type ModelFit struct {
 	AsleepMiB  int64 `json:"asleep_mib,omitempty" doc:"Memory that the model keeps on each GPU while asleep"`
 	HostMiB    int64 `json:"host_mib,omitempty" doc:"Host memory while asleep"`
 
+	CannotSleep string `json:"cannot_sleep,omitempty" doc:"Why its engines are stopped instead of put to sleep, if a check of their sleep has failed"`
+
 	Beside    []string `json:"beside,omitempty" doc:"Models that each fit on one GPU together with this model while both are awake"`
 	NotBeside []string `json:"not_beside,omitempty" doc:"Models that cannot be awake on the same GPU as this model, or whose size is unknown"`
 	Family    []string `json:"family,omitempty" doc:"Models that share engines with it by reloading weights"`

@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/task"
 	"github.com/gpupool/gpupool/internal/cli/top"
 	"github.com/gpupool/gpupool/internal/models/inspect"
+	"github.com/gpupool/gpupool/internal/models/worker"
 	"github.com/gpupool/gpupool/internal/site/checkpoint/cudahelper"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/nvmlhelper"
@@ -59,6 +60,8 @@ func run() int {
 			return cudahelper.Main(args, os.Stdout, os.Stderr)
 		case workerCommand: // runs inference engines on a GPU, as a task of the pool
 			return workerMain(args)
+		case worker.LaunchCommand: // adds the worker's options to the engine's line in a script
+			return worker.Launch(args)
 		case inspect.Command: // reads a model's files for the server, as the engine's user
 			return inspect.Main()
 		}

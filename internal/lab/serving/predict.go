@@ -44,6 +44,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 			m := &t.Models[i]
 			m.Memory = cost.Model{
 				CanSetKVSize:     true,
+				Python:           true,
 				CanSleep:         true,
 				Devices:          cmp.Or(e.Devices, len(worker.Devices), 1),
 				DeclaredLimitMiB: cmp.Or(e.AwakeMiB, worker.CapacityMiB*2/3), // If its size is unknown, assume that only one fits.

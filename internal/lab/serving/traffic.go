@@ -89,6 +89,7 @@ func profile(i int) Model {
 			KVBytesPerToken: kvKiB << 10,
 			ContextTokens:   context,
 			CanSetKVSize:    true,
+			Python:          true,
 			CanSleep:        true,
 			CanOffloadKV:    true,
 		}

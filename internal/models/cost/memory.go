@@ -15,6 +15,9 @@ const (
 	// 14-15 GiB models show peaks of 1.4-2.0 GiB.
 	WorkspaceMiB = 2048
 
+	// NoGPUMiB is the measurement of an engine that holds no GPU memory, because 0 means unknown.
+	NoGPUMiB = 1
+
 	ncclMiB   = 1024 // added to AsleepOverheadMiB for each GPU of a multi-GPU engine (vLLM pull request 51485)
 	pythonMiB = 4096 // host memory of vLLM's or SGLang's processes, without the weights; an assumption
 	nativeMiB = 512  // the same for other engines, until it is measured
@@ -48,6 +51,10 @@ type Model struct {
 	CanSetKVSize bool `json:"sizable,omitempty"` // gpupool can set the size of its KV cache
 	NoKV         bool `json:"no_kv,omitempty"`   // it is an encoder, which needs no KV cache
 	CanSleep     bool `json:"sleeps,omitempty"`  // it keeps its weights in host memory while it is off the GPU
+	Python       bool `json:"python,omitempty"`  // its processes take gigabytes of host memory, whatever the model
+
+	// StateKiB is one block of the KV cache on each device, if the model has recurrent layers.
+	StateKiB int64 `json:"state_kib,omitempty"`
 
 	CanOffloadKV bool `json:"offloads,omitempty"` // gpupool may give it a prefix cache in host memory
 
@@ -235,7 +242,7 @@ func (m Model) Tokens(kvMiB int64) int {
 
 // ProcessMiB is the host memory of an engine that has not slept yet.
 func (m Model) ProcessMiB() int64 {
-	if m.CanSleep {
+	if m.Python {
 		return pythonMiB + m.UserOffloadMiB
 	}
 	return nativeMiB

@@ -9,7 +9,7 @@ const h100MiB = 81559
 
 func TestSize(t *testing.T) {
 	// Qwen3-8B: 36 layers of 8 KV heads of 128 dimensions, so 144 KiB a token.
-	qwen := Model{WeightsMiB: 15667, KVBytesPerToken: 144 << 10, ContextTokens: 40960, CanSetKVSize: true, CanSleep: true}
+	qwen := Model{WeightsMiB: 15667, KVBytesPerToken: 144 << 10, ContextTokens: 40960, CanSetKVSize: true, CanSleep: true, Python: true}
 	for _, c := range []struct {
 		name      string
 		change    func(*Model)

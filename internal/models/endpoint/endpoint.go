@@ -188,7 +188,7 @@ func (e *Endpoint) flush() {
 func (e *Endpoint) sweep() {
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 		for _, s := range l.slots { // map order is irrelevant: the iterations are independent
-			l.publishLearnedMemory(s.observed)
+			l.publishLearnedMemory(s.observed, false /* usesNoGPU */)
 			if s.evictAdapters() {
 				e.dirty[l] = true
 			}
@@ -259,7 +259,7 @@ func (e *Endpoint) setModels(all []*Model) {
 		}
 	}
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
-		if l.registered && l.lacksEngineIsolation() {
+		if l.registered && (l.lacksEngineIsolation() || l.report.ProtocolVersion < 3) {
 			l.announce(nil) // The list of models that this worker can run may have changed.
 		}
 	}

@@ -1,6 +1,11 @@
 package endpoint
 
-import "github.com/gpupool/gpupool/internal/models/schedule"
+import (
+	"time"
+
+	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+)
 
 // LearnedMemory holds the memory figures that were learned from a model's engines, for each GPU. Zero means unknown.
 type LearnedMemory struct {
@@ -9,10 +14,13 @@ type LearnedMemory struct {
 	MaxKVMiB       int64 `json:"max_kv_mib,omitempty"`    // it ran out of memory with a larger KV cache
 	OOMDeviceMiB   int64 `json:"too_small_mib,omitempty"` // it ran out of memory on a GPU or slice of this size, whatever was tried
 	KVDemandTokens int   `json:"busy_tokens,omitempty"`   // KV cache demand of its requests and their conversation histories
+
+	CannotSleep string `json:"cannot_sleep,omitempty"` // see protocol.Status
+	UsesNoGPU   bool   `json:"no_gpu,omitempty"`       // it has answered without any GPU memory
 }
 
 // publishLearnedMemory passes the scheduler's current memory figures for a model to Model.OnMemoryLearned.
-func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
+func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved, usesNoGPU bool) {
 	m := l.e.modelOf(ev.EngineName)
 	if m == nil || m.OnMemoryLearned == nil {
 		return
@@ -23,6 +31,8 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
 		MinKVMiB:       memory.MinKVMiB,
 		MaxKVMiB:       memory.MaxKVMiB,
 		KVDemandTokens: memory.KVDemandTokens,
+		CannotSleep:    statusOf(l.report, ev.EngineName).CannotSleep,
+		UsesNoGPU:      usesNoGPU && memory.MeasuredMiB <= cost.NoGPUMiB,
 	}
 
 	// The device counts as too small only once the scheduler has tried every remedy, such as a smaller KV cache.
@@ -30,4 +40,25 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
 		learned.OOMDeviceMiB = l.SliceMiB
 	}
 	m.OnMemoryLearned(learned)
+}
+
+// watchForGPUUse follows an engine that holds no GPU memory. Some take theirs only for the first request, so the model
+// is taken to need no GPU only if a measurement after an answer still shows none.
+func (l *workerLink) watchForGPUUse(s *engineSlot) {
+	const measureInterval = 6 * time.Second // a little more than the worker's
+	observed, hasAnswered := s.observed, s.OutputEpoch != 0
+	if observed.GPUMiB != cost.NoGPUMiB || observed.State != schedule.Awake {
+		return
+	}
+	time.AfterFunc(measureInterval, func() {
+		l.e.runInLoop(func() {
+			switch {
+			case l.slots[s.ReplicaName] != s || s.observed != observed || l.e.workers[l.workerID()] != l: // A later report has its own watch.
+			case hasAnswered:
+				l.publishLearnedMemory(observed, true)
+			default:
+				l.watchForGPUUse(s)
+			}
+		})
+	})
 }

@@ -45,9 +45,18 @@ func (e *Endpoint) Unload(name string) {
 	e.runInLoopAndWait(func() { e.step(schedule.UnloadModel{Model: name}) })
 }
 
-// Sleep puts a model's idle engines to sleep, and returns without waiting.
+// Sleep puts a model's idle engines to sleep, and returns without waiting. Their next wake is checked.
 func (e *Endpoint) Sleep(name string) {
-	e.runInLoopAndWait(func() { e.step(schedule.SleepModel{Model: name}) })
+	e.runInLoopAndWait(func() {
+		for _, l := range e.workers { // map order is irrelevant: the iterations are independent
+			for replica, s := range l.slots { // map order is irrelevant: as above
+				if schedule.ModelOf(replica) == name {
+					s.CheckRevision = l.revision
+				}
+			}
+		}
+		e.step(schedule.SleepModel{Model: name})
+	})
 }
 
 // refuseUnservable refuses the queued requests of each class that has no worker and has failed to get one. A request

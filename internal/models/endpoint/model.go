@@ -33,6 +33,8 @@ type Model struct {
 	AdapterID string
 
 	EngineAPIKey string
+	NoSleep      bool // see protocol.Engine
+	Wrapped      bool // its worker must reach into a container or a script, which takes protocol version 3
 	LoRA         engine.LoRA
 
 	RunAs       *people.Account                        // its engines' Unix user; nil is the worker's
@@ -198,5 +200,7 @@ func (m *Model) engineSpec() protocol.Engine {
 		StallTimeout: t.Stall,
 		Secrets:      m.Secrets,
 		RunAs:        m.RunAs,
+		StateKiB:     m.Memory.StateKiB,
+		NoSleep:      m.NoSleep,
 	}
 }

@@ -103,13 +103,16 @@ func (l *workerLink) announce(existing []schedule.EngineObserved) {
 		CanSuspendStart: l.report.ProtocolVersion > 0,
 		Engines:         existing,
 	}
-	if l.lacksEngineIsolation() {
+	if l.lacksEngineIsolation() || l.report.ProtocolVersion < 3 {
 		// A worker from an earlier release can run only some models. A nil list would mean no restriction.
 		w.OnlyModels = []string{}
 		for _, name := range slices.Sorted(maps.Keys(l.e.models)) {
-			if l.canRun(l.e.models[name]) {
+			if m := l.e.models[name]; l.canRun(m) && (!m.Wrapped || l.report.ProtocolVersion >= 3) {
 				w.OnlyModels = append(w.OnlyModels, name)
 			}
+		}
+		if !l.lacksEngineIsolation() && len(w.OnlyModels) == len(l.e.models) {
+			w.OnlyModels = nil
 		}
 	}
 	l.e.step(w)
@@ -180,7 +183,8 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 		l.e.dirty[l] = true
 	}
 	l.e.step(ev)
-	l.publishLearnedMemory(ev)
+	l.publishLearnedMemory(ev, false /* usesNoGPU */)
+	l.watchForGPUUse(s)
 	if ev.State == schedule.Cold {
 		l.e.requeue(l, s.ReplicaName)
 	}
@@ -198,6 +202,7 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 		Suspended:   s.StartSuspended,
 		FirstDevice: s.FirstDevice,
 		OffloadMiB:  s.OffloadMiB,
+		SizedItself: s.SizedItself,
 		Abilities: schedule.Abilities{
 			CanSleep:             s.CanSleep,
 			CanSleepMidRequest:   s.CanSleepMidRequest,
@@ -244,6 +249,8 @@ func (l *workerLink) measureCapacity() capacity {
 	c.hostMiB = cmp.Or(l.e.HostMiBOverride, min(c.machineMiB, r.HostMiB), r.HostMiB)
 	switch {
 	case r.ProtocolVersion == 0: // A worker this old cannot size engines. With gpuMiB 0, one is awake at a time.
+	case r.FakeGPUs && l.DeviceMiB == 0: // It has no GPU, so any number of its engines can be awake.
+		c.gpuMiB = 1000 * cost.NoGPUMiB
 	case r.FakeGPUs:
 		c.gpuMiB = cost.Usable(l.SliceMiB)
 	case r.GPUMiB > 0: // Cap it at the worker's slice: on a shared GPU, the report includes other tasks' free memory.

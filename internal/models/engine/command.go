@@ -13,7 +13,7 @@ import (
 type Command struct {
 	Args []string
 	Env  []string // KEY=VALUE; the last one counts
-	Dir  string   // a directory of its own, which only its user can enter; it exists only if there are Files
+	Dir  string   // a directory of its own, which only its user and its container can reach
 
 	// Set by Prepare.
 	Files         map[string]string // to be written to Dir
@@ -23,8 +23,12 @@ type Command struct {
 	// OffloadMiB is how much of Setup.OffloadMiB the engine was given. It excludes Options.HostKVMiB.
 	OffloadMiB int64
 
-	userFlags flags // as the user gave them
-	setup     Setup
+	SizesItself bool // it chooses its KV cache, although Memory.KVMiB is set
+
+	installed  string   // the version of vLLM beside its program, or ""
+	engineArgs []string // Args without any container or script around the engine
+	userFlags  flags    // as the user gave them
+	setup      Setup
 }
 
 // Setup is what gpupool wants of an engine beyond the user's command. The user's own options always win.
@@ -43,6 +47,15 @@ type Setup struct {
 	// FakeGPU says that the engine runs on a CPU and is paused by a signal, so it needs no options for a GPU.
 	FakeGPU bool
 
+	// NoSleep leaves out the options for sleeping and offloading.
+	NoSleep bool
+
+	// MaxSequences is the most concurrent requests that an earlier start said its KV cache allows, or 0.
+	MaxSequences int
+
+	// Label is KEY=VALUE, by which the engine's container is found.
+	Label string
+
 	// RejectedOptions lists entries of Command.Optional that an earlier start rejected.
 	RejectedOptions []string
 }
@@ -52,6 +65,8 @@ type Memory struct {
 	BudgetMiB int64 // all that it may hold
 	KVMiB     int64
 	KVTokens  int
+	StateKiB  int64 // see cost.Model
+	WholeGPU  bool  // the budget is all that engines may use
 
 	TotalMiB int64 // of the GPU or MIG instance
 	FreeMiB  int64
@@ -64,13 +79,28 @@ const cudaContextMiB = 640
 // Prepare extends a user's command so that the engine requires the key, keeps to its memory, and can sleep and serve
 // adapters where its kind can.
 func (k Kind) Prepare(c Command, s Setup) (Command, error) {
-	c.userFlags = parseFlags(c.Args, k.isProgram)
-	c.setup = s
+	if container := FindContainer(c.Args); container != nil && container.Image != "" {
+		return container.prepare(k, c, s)
+	}
 	c.Args, c.Env = slices.Clone(c.Args), slices.Clone(c.Env)
-	c.dropRejectedGuessedOptions() // Remove generated options that an earlier start rejected.
 	c.extendPath()
-	err := k.prepare(&c, s)
+	c.installed = installedVLLM(&c)
+	err := k.prepareEngine(&c, s)
 	return c, err
+}
+
+func (k Kind) prepareEngine(c *Command, s Setup) error {
+	c.userFlags = parseFlags(slices.Clone(c.Args), k.isProgram)
+	c.setup = s
+	c.dropRejectedGuessedOptions() // Remove generated options that an earlier start rejected.
+	err := k.prepare(c, s)
+	c.engineArgs = c.Args
+	return err
+}
+
+// HasSleepOptions reports whether Prepare added what Setup.NoSleep leaves out.
+func (c *Command) HasSleepOptions() bool {
+	return slices.Contains(c.Optional, "--enable-sleep-mode") || slices.Contains(c.Optional, "--enable-memory-saver")
 }
 
 // add appends an option, unless the user gave it. A "|" in spelling marks the shortest accepted abbreviation; see

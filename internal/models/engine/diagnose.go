@@ -33,6 +33,12 @@ func OutOfMemory(line string) (isOOM bool, needKVMiB int64) {
 	), 0
 }
 
+// SequenceLimit returns the highest --max-num-seqs that vLLM's error allows, or 0 for any other text.
+func SequenceLimit(text string) int {
+	_, rest, _ := strings.Cut(text, "max_num_seqs to at most ")
+	return int(parseCount(first(strings.Fields(rest))))
+}
+
 // parserError matches an error about a tool-call or reasoning parser, or about the tokenizer that one needs.
 var parserError = lazyregexp.New(`[Ee]rror[:,] .*(?i:(tool|reasoning|command).{0,8}parser|tokens? in the tokenizer|mistraltokenizer).*`)
 

@@ -30,6 +30,7 @@ type Kind struct {
 	PreallocatesKV   bool // it takes its whole KV cache at start, however few requests it has
 	MustFitGPU       bool // it fails to start, rather than spill to host memory, if its weights and context do not fit
 	CanSleep         bool // it can free its GPU memory without exiting
+	Python           bool // see cost.Model
 	SupportsLoRA     bool
 	LoRAFixedAtStart bool // it serves only the adapters that were in LoRA.All when it started
 	GGUF             bool // its models and adapters are GGUF files, not Hugging Face directories
@@ -81,6 +82,7 @@ type Kind struct {
 	// Reload replaces the weights of an awake, idle engine.
 	Reload func(ctx context.Context, c *Client, weights string) error
 
+	entrypoint      []string // the start of its command, which its images imply
 	adapterPaths    []string // the APIs that honour SetTarget; nil means all
 	progressMetrics []string // see Client.Progress
 

@@ -31,8 +31,8 @@ func ShellEnv(env []string) []string {
 // programPath returns the path of the command's executable inside its virtualenv, or "". Symlinks are resolved, because
 // pipx and uv install links to a script there. A Python interpreter's symlink is not resolved, because it points
 // outside the virtualenv.
-func (c *Command) programPath() string {
-	path, err := LookPath(first(c.Args), "", c.Env)
+func programPath(command, env []string) string {
+	path, err := LookPath(first(command), "", env)
 	if err == nil && !strings.HasPrefix(filepath.Base(path), "python") {
 		path, err = filepath.EvalSymlinks(path)
 	}
@@ -44,7 +44,7 @@ func (c *Command) programPath() string {
 
 // extendPath lets an engine find the programs beside its own, such as the ninja with which it compiles kernels.
 func (c *Command) extendPath() {
-	dir := filepath.Dir(c.programPath()) // "." if the program was not found
+	dir := filepath.Dir(programPath(c.Args, c.Env)) // "." if the program was not found
 	path := program.Getenv(c.Env, "PATH")
 	if dir != "." && path != "" && !slices.Contains(filepath.SplitList(path), dir) {
 		c.Env = append(c.Env, "PATH="+dir+":"+path)

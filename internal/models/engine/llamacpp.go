@@ -56,6 +56,7 @@ func llamaCPP() Kind {
 		LoadAdapter:     findLlamaAdapter,
 		adapterPaths:    []string{"/v1/chat/completions", "/v1/completions", "/v1/responses"},
 		progressMetrics: []string{"llamacpp:n_decode_total"},
+		entrypoint:      []string{"llama-server"},
 		parseOptions:    llamaOptions,
 		prepare:         prepareLlamaCPP,
 		setTarget:       setLlamaCPPTarget,

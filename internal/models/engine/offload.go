@@ -68,14 +68,15 @@ func offloadVLLM(c *Command, shmFreeMiB int64) {
 		slices.Contains(c.setup.RejectedOptions, "--enable-sleep-mode") {
 		return
 	}
-	installed := installedVLLM(c)
-	// Every known version must be at least 0.36. cmp.Or replaces an unknown one ("") with the other, so a single known
-	// version decides alone.
-	newEnough := versionAtLeast(cmp.Or(installed, c.setup.Version), 0, 36) &&
-		versionAtLeast(cmp.Or(c.setup.Version, installed), 0, 36)
-	if newEnough && c.addOptional(vllmConnector, fmt.Sprintf(vllmOffloadConfig, mib<<20)) {
+	if c.isVLLMAtLeast(36) && c.addOptional(vllmConnector, fmt.Sprintf(vllmOffloadConfig, mib<<20)) {
 		c.OffloadMiB = mib
 	}
+}
+
+// isVLLMAtLeast reports whether every known version is at least 0.minor. cmp.Or replaces an unknown one ("") with the
+// other, so a single known version decides alone.
+func (c *Command) isVLLMAtLeast(minor int) bool {
+	return versionAtLeast(cmp.Or(c.installed, c.setup.Version), 0, minor) && versionAtLeast(cmp.Or(c.setup.Version, c.installed), 0, minor)
 }
 
 func freeSharedMemoryMiB() int64 {
@@ -87,7 +88,7 @@ func freeSharedMemoryMiB() int64 {
 // installedVLLM returns the version of the package beside the command's program, or "" if that is uncertain. It only
 // lists directories, because the caller may be root and the files another user's.
 func installedVLLM(c *Command) string {
-	path := c.programPath()
+	path := programPath(c.Args, c.Env)
 	if name := filepath.Base(path); name != "vllm" && !strings.HasPrefix(name, "python") { // A launcher chooses its own environment.
 		return ""
 	}

@@ -28,6 +28,7 @@ type Options struct {
 	AutoContext                  bool // the engine shortens its context to fit its memory
 	BatchTokens                  int  // --max-num-batched-tokens, or llama.cpp's -ub
 	SplitContext                 bool // each of llama.cpp's slots has its own part of KVTokens
+	CacheBlocks                  int  // vLLM's --max-num-seqs: a model with recurrent layers needs as many blocks
 	MaxConcurrency               int  // requests that the engine runs at a time, as set or by default; it queues the rest
 
 	WeightBits, KVBits float64 // bits per value after conversion from 16 bits
@@ -48,10 +49,13 @@ type Options struct {
 }
 
 // Detect returns the name of the kind of engine that a command starts. If the command names several engines, the
-// first wins. The generic kind "command" stands for an unknown engine, and for a script or container, to which gpupool
-// cannot add options.
+// first wins. The generic kind "command" stands for an unknown engine, and for one to which gpupool cannot add options.
 func Detect(command []string) string {
+	_, command = ScriptCall(command)
 	name, earliest := "command", len(command)
+	if c := FindContainer(command); c != nil && c.Image != "" && !slices.Contains(c.CLI, "ssh") {
+		return cmp.Or(first(NamesWhere(c.runs)), name)
+	}
 	if IsScriptOrContainer(command) {
 		return name
 	}
@@ -64,18 +68,24 @@ func Detect(command []string) string {
 }
 
 // IsScriptOrContainer reports whether a command is a script, or starts its engine in another file system. Its paths can
-// then be neither checked nor rewritten, and no option can be added.
+// then be neither checked nor rewritten.
 func IsScriptOrContainer(command []string) bool {
 	launchers := []string{"docker", "podman", "nerdctl", "ssh", "srun", "apptainer", "singularity"}
-	return IsScript(command) || FindContainer(command) != nil || slices.Contains(launchers, filepath.Base(first(command)))
+	call, _ := ScriptCall(command)
+	return call != "" || IsScript(command) || FindContainer(command) != nil || slices.Contains(launchers, filepath.Base(first(command)))
 }
 
 // Options reads a command and its environment.
 func (k Kind) Options(command, env []string) Options {
-	if k.parseOptions == nil || IsScript(command) {
+	args, env := k.Unwrap(command, env)
+	if k.parseOptions == nil || IsScript(args) {
 		return Options{}
 	}
-	return k.parseOptions(parseFlags(command, k.isProgram), env)
+	o := k.parseOptions(parseFlags(args, k.isProgram), env)
+	if IsScriptOrContainer(command) { // It may not see another model's files, or may be set up differently for them.
+		o.EngineSharingKey = ""
+	}
+	return o
 }
 
 // The default limits on concurrent requests, for vLLM and SGLang (the Python engines) and for llama.cpp. The first is an
@@ -122,7 +132,9 @@ func parseAdapter(text, nameKey, pathKey string) Adapter {
 
 // WithFP8 returns a command that quantises the weights to FP8 as they load.
 func (k Kind) WithFP8(command []string) ([]string, error) {
-	switch {
+	switch call, _ := ScriptCall(command); {
+	case call != "":
+		return nil, errors.New("--fp8 does not reach into a script: add --quantization fp8 there")
 	case !k.FP8:
 		return nil, errors.New("--fp8 needs vLLM or SGLang; for llama.cpp use a quantised GGUF file")
 	case parseFlags(command, k.isProgram).has("-q", "--quantization"):

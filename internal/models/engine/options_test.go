@@ -22,7 +22,7 @@ func kindOf(t testing.TB, name string) Kind {
 func TestDetect(t *testing.T) {
 	for command, want := range map[string]string{
 		"vllm serve Qwen/Qwen3-8B":                                 "vllm",
-		"docker run --network host image vllm serve m":             "command",
+		"docker run --network host image vllm serve m":             "vllm",
 		"uv run --with vllm /opt/bin/vllm serve m":                 "vllm",
 		"python3 -m vllm.entrypoints.openai.api_server --model m":  "vllm",
 		"python -m sglang.launch_server --model-path /models/vllm": "sglang",

@@ -56,7 +56,7 @@ func IsInputFile(word string) bool {
 // FixedPort returns the port that a command hard-codes instead of using $PORT, such as "8000" for --port 8000. It
 // returns "" if there is none. Unknown engines, scripts and container commands are not inspected.
 func (k Kind) FixedPort(command []string) string {
-	if !k.IsKnown() || IsScript(command) || FindContainer(command) != nil {
+	if !k.IsKnown() || IsScriptOrContainer(command) {
 		return ""
 	}
 	if port := parseFlags(command, k.isProgram).value("--port"); !strings.Contains(port, "PORT") {

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Options that gpupool both reads and sets. SGLang accepts abbreviated options, so throughout this file a "|" marks the
@@ -30,6 +31,7 @@ func sgLang() Kind {
 		CanSetKVSize:         true,
 		PreallocatesKV:       true,
 		MustFitGPU:           true,
+		Python:               true,
 		CanSleep:             true,
 		SupportsLoRA:         true,
 		FP8:                  true,
@@ -53,6 +55,7 @@ func sgLang() Kind {
 		adapterPaths:    []string{"/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/v1/score", "/v1/messages"},
 		progressMetrics: []string{"sglang:generation_tokens_total", "sglang:num_used_tokens"},
 		isModule:        func(word string) bool { return word == "sglang.launch_server" },
+		entrypoint:      []string{"sglang", "serve"},
 		parseOptions:    sglangOptions,
 		prepare:         prepareSGLang,
 		setTarget:       setSGLangTarget,
@@ -88,7 +91,14 @@ func prepareSGLang(c *Command, s Setup) error {
 
 	c.add("--port", "$PORT")
 	c.add("--enable-metrics")
-	if !s.FakeGPU {
+	// SGLang refuses GPUs whose free memory differs by a tenth, as it does beside a one-GPU model (model_runner.py).
+	c.setEnvDefault("SGLANG_ENABLE_TP_MEMORY_INBALANCE_CHECK", "0")
+	if !s.FakeGPU && !s.NoSleep {
+		for _, name := range []string{"PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF"} { // torch_memory_saver refuses this setting.
+			if before, after, found := strings.Cut(program.Getenv(c.Env, name), "expandable_segments:True"); found {
+				c.Env = append(c.Env, name+"="+before+"expandable_segments:False"+after)
+			}
+		}
 		c.addOptional("--enable-memory-saver")
 		c.addOptional("--enable-weights-cpu-backup") // without it SGLang wakes with garbage for weights
 
@@ -126,7 +136,7 @@ func sizeSGLang(c *Command, s Setup) {
 	}
 	switch {
 	case s.FakeGPU: // There is no GPU memory to divide.
-	case hasTokenLimit:
+	case hasTokenLimit && m.StateKiB == 0: // Recurrent states take nearly half of the fraction, whatever the token limit.
 		c.add(sglangMemFractionFlag, "0.95")
 	case m.BudgetMiB > 0 && m.FreeMiB > cudaContextMiB:
 		// Divide the memory for weights and KV cache by the memory that is free once the CUDA context exists. A budget
@@ -146,7 +156,7 @@ func inspectSGLang(ctx context.Context, c *Client, started Command) Abilities {
 	if c.getJSON(ctx, "/server_info", &info) != nil {
 		c.getJSON(ctx, "/get_server_info", &info) //nolint:errcheck // no version counts as an old one
 	}
-	f := parseFlags(started.Args, sgLang().isProgram)
+	f := parseFlags(started.engineArgs, sgLang().isProgram)
 	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
 	abilities.CanSleep = f.has("--enable-memory-saver") && f.has("--enable-weights-cpu-backup")
 	abilities.CanSleepMidRequest = abilities.CanSleep && versionAtLeast(info.Version, 1, 0)

@@ -5,6 +5,7 @@ import (
 	"context"
 	_ "embed" // guard.py
 	"errors"
+	"math/bits"
 	"os"
 	"slices"
 	"strconv"
@@ -23,6 +24,7 @@ const (
 	vllmSleepModeFlag   = "--enable-sleep|-mode"      // --enable-sleep-mode
 	vllmMemFractionFlag = "--gpu-mem|ory-utilization" // --gpu-memory-utilization
 	vllmKVBytesFlag     = "--kv-cache-mem|ory-bytes"  // --kv-cache-memory-bytes
+	vllmSequencesFlag   = "--max-num-s|eqs"           // --max-num-seqs
 	servedNameFlag      = "--served|-model-name"      // --served-model-name
 )
 
@@ -38,6 +40,7 @@ func vLLM() Kind {
 		CanSetKVSize:         true,
 		PreallocatesKV:       true,
 		MustFitGPU:           true,
+		Python:               true,
 		CanSleep:             true,
 		SupportsLoRA:         true,
 		FP8:                  true,
@@ -65,6 +68,7 @@ func vLLM() Kind {
 		Reload:          reloadVLLM,
 		progressMetrics: []string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total", "vllm:kv_cache_usage_perc"},
 		isModule:        func(word string) bool { return strings.HasPrefix(word, "vllm.entrypoints.") },
+		entrypoint:      []string{"vllm", "serve"},
 		parseOptions:    vllmOptions,
 		prepare:         prepareVLLM,
 	}
@@ -119,12 +123,13 @@ func prepareVLLM(c *Command, s Setup) error {
 
 	c.add("--host", "127.0.0.1") // the default is every address
 	c.add("--port", "$PORT")
-	if !s.FakeGPU && !c.userFlags.has("--no-enable-sleep|-mode") {
+	if !s.FakeGPU && !s.NoSleep && !c.userFlags.has("--no-enable-sleep|-mode") {
 		c.addOptional(vllmSleepModeFlag)
 		prepareVLLMSleep(c)
 		offloadVLLM(c, freeSharedMemoryMiB())
 	}
 	sizeVLLM(c, s)
+	limitVLLMSequences(c, s)
 	if !s.LoRA.IsZero() {
 		enableVLLMAdapters(c, s.LoRA)
 	}
@@ -166,7 +171,10 @@ func sizeVLLM(c *Command, s Setup) {
 	}
 	m := s.Memory
 	hasKVSize := c.userFlags.has(vllmKVBytesFlag)
-	if !hasKVSize && m.KVMiB > 0 {
+	// From 0.34 on, vLLM measures its own overhead and keeps a margin, unless it is given a size. That beats an estimate,
+	// but another engine that allocates meanwhile would distort it.
+	c.SizesItself = m.WholeGPU && !hasKVSize && c.isVLLMAtLeast(34)
+	if !hasKVSize && m.KVMiB > 0 && !c.SizesItself {
 		hasKVSize = c.addOptional(vllmKVBytesFlag, strconv.FormatInt(m.KVMiB<<20, 10))
 	}
 	switch {
@@ -178,6 +186,18 @@ func sizeVLLM(c *Command, s Setup) {
 		c.add(vllmMemFractionFlag, "0.05") // The fraction only has to pass the check at start.
 	default:
 		c.add(vllmMemFractionFlag, "0.7")
+	}
+}
+
+// limitVLLMSequences lets a model with recurrent layers start. vLLM needs a cache block for each of --max-num-seqs, which
+// is 1,024 by default on large GPUs (config/compilation.py). Powers of two keep compile caches valid across resizes.
+func limitVLLMSequences(c *Command, s Setup) {
+	blocks := int64(cmp.Or(s.MaxSequences, defaultPythonSlots))
+	if m := s.Memory; m.StateKiB > 0 && m.KVMiB > 0 {
+		blocks = min(blocks, m.KVMiB<<10/m.StateKiB)
+	}
+	if s.Memory.StateKiB > 0 || s.MaxSequences > 0 {
+		c.addOptional(vllmSequencesFlag, strconv.Itoa(min(1<<bits.Len64(uint64(blocks/2)), defaultPythonSlots)))
 	}
 }
 
@@ -213,7 +233,7 @@ func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	abilities.CanSleepMidRequest = abilities.CanSleep && modern
 	abilities.CanReloadWeights = err == nil && modern &&
 		vllmOptions(started.userFlags, nil).EngineSharingKey != "" && // The user's flags allow a reload.
-		!parseFlags(started.Args, vLLM().isProgram).has("--enable-lora")
+		!parseFlags(started.engineArgs, vLLM().isProgram).has("--enable-lora")
 	return abilities
 }
 
@@ -299,7 +319,8 @@ func vllmOptions(f flags, _ []string) Options {
 		BatchTokens:    int(min(parseCount(f.value("--max-num-b|atched-tokens")), 1<<30)),
 		FullWindows:    f.has("--disable-hybrid|-kv-cache-manager"),
 	}
-	o.MaxConcurrency = f.maxConcurrency(defaultPythonSlots, "--max-num-s|eqs") * max(o.DataParallel, 1)
+	o.MaxConcurrency = f.maxConcurrency(defaultPythonSlots, vllmSequencesFlag) * max(o.DataParallel, 1)
+	o.CacheBlocks = f.maxConcurrency(0, vllmSequencesFlag)
 	o.readPrecision(f)
 	o.readVLLMOffload(f)
 	for _, module := range f.last("--lora-mod|ules") {

@@ -40,6 +40,10 @@ type Request struct {
 	Program string   // must be executable
 	Paths   []string // must be readable
 
+	// These are for engine.Kind.Preflight.
+	Engine, Driver string
+	Command        []string
+
 	Source, Revision string // of a model; see modelfile.Read
 	Adapter          string // of that model
 }
@@ -130,6 +134,11 @@ func (q Request) read() (f Files, err error) {
 		default:
 			return f, fmt.Errorf("%s: %w", path, err)
 		}
+	}
+	if kind, err := engine.Find(q.Engine); err == nil {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout/6)
+		defer cancel()
+		return f, kind.Preflight(ctx, q.Command, q.Env, q.Driver)
 	}
 	if source := q.Source; source != "" {
 		// Resolve a relative source against Dir only if it exists there, since it may also be a Hugging Face model ID.

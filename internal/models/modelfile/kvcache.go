@@ -85,6 +85,16 @@ func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
 	return int64(min(sum, maxFileBytes))
 }
 
+// StateBlockBytes is about the size of one block of vLLM's cache, summed over the GPUs, or 0 for a model without
+// recurrent layers. A block has a page for each layer of a group (see padding), and a page holds one state.
+func (c KVCache) StateBlockBytes() int64 {
+	state, groupSize := int64(0), int64(maxLayers)
+	for l, count := range c.Layers { // map order is irrelevant: a maximum and a minimum
+		state, groupSize = max(state, l.stateBytes), min(groupSize, count)
+	}
+	return state * groupSize * 21 / 20 // Pages are rounded up.
+}
+
 // group returns the key under which padding counts a layer: its window and state size, whatever its heads.
 func (l cacheLayer) group() cacheLayer { return cacheLayer{window: l.window, stateBytes: l.stateBytes} }
 

@@ -170,5 +170,6 @@ func parseModel(words []string) truth {
 		m.Memory = cost.Model{CanSleep: m.CanSleep, CanSetKVSize: true, WeightsMiB: m.gpuMiB - cost.AsleepOverheadMiB - cost.WorkspaceMiB, KVBytesPerToken: 256 << 10, ContextTokens: 8192,
 			CanOffloadKV: o.has("offloads"), FailsWhenKVFull: o.has("overflows"), KVDemandTokens: int(o.number("busy", 0))}
 	}
+	m.Memory.Python = m.CanSleep
 	return m
 }

@@ -36,6 +36,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	setup := in.kvSetup(deviceMiB)
 	m := cost.Model{
 		CanSetKVSize:          in.Kind.CanSetKVSize,
+		Python:                in.Kind.Python,
 		CanSleep:              in.Kind.CanSleep,
 		Parallel:              in.Parallel,
 		Devices:               cmp.Or(o.Devices, in.GPUs),
@@ -50,6 +51,8 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	if in.Files.WeightsMiB > 0 {
 		m.WeightsMiB = in.weightsMiB()
 		m.NoKV = kv.None()
+		m.StateKiB = kv.StateBlockBytes() >> 10 / int64(max(o.TensorParallel, 1))
+		m.MinKVMiB = m.StateKiB * int64(o.CacheBlocks) >> 10
 		m.KVBytesPerToken = in.kvBytes(setup, cost.TypicalRequestTokens) / cost.TypicalRequestTokens
 		m.ContextTokens = cmp.Or(o.ContextTokens, in.Files.ContextTokens)
 	}

@@ -116,7 +116,11 @@ func (w *worker) loadAdapter(r *replica, l engine.LoadedAdapter) {
 	set.calls.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), switchTimeout)
 		defer cancel()
-		id, err := p.kind.LoadAdapter(ctx, p.client, l)
+		inside := l
+		if p.container != nil && !p.kind.LoRAFixedAtStart {
+			inside.Path = p.container.PathInside(l.Path)
+		}
+		id, err := p.kind.LoadAdapter(ctx, p.client, inside)
 		w.runInLoop(func() {
 			if err != nil {
 				set.pathOf[l.ID] = "" // Never reuse the ID: the engine may have loaded the adapter despite the error.

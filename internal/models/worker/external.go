@@ -11,10 +11,11 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // This file is about engines that are not the worker's children, such as containers. The worker cannot
-// measure, freeze or kill them.
+// freeze or kill them by a signal.
 
 // stopTimeout bounds the stop command, and each call of a container client.
 const stopTimeout = 30 * time.Second
@@ -92,12 +93,11 @@ func (p *process) stopContainer() {
 	if p.container == nil {
 		return
 	}
-	client := func(args ...string) (string, error) { return p.runInEngineEnv(slices.Concat(p.container.CLI, args)) }
 	list := []string{"ps", "--format", "{{.ID}} {{.Ports}}"}
 	if p.label != "" {
 		list = append(list, "--all", "--filter", "label="+p.label)
 	}
-	listed, err := client(list...)
+	listed, err := p.runClient(list...)
 	if err != nil {
 		p.output.note("cannot look for its container: %s", err)
 		return
@@ -108,11 +108,32 @@ func (p *process) stopContainer() {
 			continue
 		}
 		// Both fail harmlessly if the container has just ended or removed itself. rm alone would wait 10 s.
-		client("kill", id) //nolint:errcheck // see above
+		p.runClient("kill", id) //nolint:errcheck // see above
 		if p.label != "" {
-			client("rm", "--force", id) //nolint:errcheck // see above
+			p.runClient("rm", "--force", id) //nolint:errcheck // see above
 		}
 	}
+}
+
+func (p *process) runClient(args ...string) (string, error) {
+	return p.runInEngineEnv(slices.Concat(p.container.Client(p.kind), args))
+}
+
+// findContainerPID looks up the first process of the engine's container, from which all its others descend. On an
+// error, or before the container runs, the PID stays 0.
+func (p *process) findContainerPID() {
+	if p.label == "" || p.containerPID.Load() != 0 {
+		return
+	}
+	if id, _ := p.runClient("ps", "-q", "--filter", "label="+p.label); id != "" {
+		text, _ := p.runClient("inspect", "--format", "{{.State.Pid}}", strings.TrimSpace(id))
+		pid, _ := strconv.ParseInt(strings.TrimSpace(text), 10, 64)
+		p.containerPID.Store(pid)
+	}
+}
+
+func (p *process) containerPIDs() []int {
+	return proc.WithDescendants([]int{int(p.containerPID.Load())})
 }
 
 // runInEngineEnv runs a short command in the engine's environment, and returns its standard output.

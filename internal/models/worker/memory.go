@@ -3,9 +3,11 @@ package worker
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
@@ -13,10 +15,18 @@ import (
 
 // Device is the memory of a GPU or MIG instance at one moment.
 type Device struct {
-	ID       string
-	TotalMiB int64
-	UsedMiB  int64
-	ByPID    map[int]int64 // MiB by process; inside a PID namespace it is empty or has host PIDs
+	ID          string
+	TotalMiB    int64
+	UsedMiB     int64
+	ByPID       map[int]int64 // MiB by process; inside a PID namespace it is empty or has host PIDs
+	ReservedMiB int64         // by the driver, beside UsedMiB
+	Unified     bool          // the memory is the host's
+}
+
+func (d Device) freeMiB() int64 { return d.TotalMiB - d.ReservedMiB - d.UsedMiB }
+
+func (w *worker) hasUnifiedMemory() bool {
+	return len(w.lastSample.devices) > 0 && w.lastSample.devices[0].Unified
 }
 
 // measureEvery is the interval between measurements, besides those after an engine's start and its first sleep and
@@ -74,7 +84,8 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 		if last := p.knownPIDs.Load(); reusePIDs && last != nil {
 			pids = proc.WithDescendants(*last)
 		} else {
-			pids = groups()(p.cmd.Process.Pid)
+			pids = append(groups()(p.cmd.Process.Pid), p.containerPIDs()...)
+			pids = slices.Compact(slices.Sorted(slices.Values(pids)))
 		}
 		p.knownPIDs.Store(&pids)
 		for _, pid := range pids {
@@ -89,6 +100,13 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 			}
 		}
 		u.hostMiB = (hostKiB + cacheKiB) >> 10
+		if u.gpuMiB > 0 {
+			p.named.Store(true)
+			if s.devices[0].Unified {
+				u.gpuMiB += u.hostMiB
+				u.deviceMiB[0] += u.hostMiB
+			}
+		}
 		s.usage[p] = u
 	}
 	return s
@@ -118,7 +136,10 @@ func (w *worker) measureInBackground() {
 				sampleIsCurrent := r.ChangingTo == "" && r.changedAt.Before(s.began)
 				nvmlFailed := s.devices == nil && w.o.Devices != nil
 				if measured && sampleIsCurrent && !nvmlFailed {
-					r.GPUMiB, r.HostMiB = u.gpuMiB, ignoreJitter(r.HostMiB, u.hostMiB)
+					r.HostMiB = ignoreJitter(r.HostMiB, u.hostMiB)
+					if r.process.named.Load() {
+						r.GPUMiB = u.gpuMiB
+					}
 				}
 			}
 			if changes == w.stateChangeCount { // No state change began or ended during the measurement.
@@ -157,6 +178,7 @@ func ignoreJitter(old, latest int64) int64 {
 //   - An engine seems to hold nothing, although its GPU memory was not checkpointed to the host. NVML then probably
 //     reports it under PIDs of another namespace.
 func (w *worker) updateCapacity(s sample) {
+	w.inferMemory(s, nil)
 	if len(s.devices) == 0 || !w.noEngineChanging() {
 		return
 	}
@@ -166,11 +188,14 @@ func (w *worker) updateCapacity(s sample) {
 		}
 	}
 	for i, d := range s.devices {
-		usable := d.TotalMiB - d.UsedMiB
+		usable := d.freeMiB()
 		for _, u := range s.usage { // map order is irrelevant: a sum
 			usable += u.deviceMiB[i]
 		}
 		usable = max(min(usable, d.TotalMiB), 1)
+		if d.Unified { // Every process of the host moves it a little.
+			usable = ignoreJitter(w.capacityMiB, usable)
+		}
 		if i == 0 || usable < w.capacityMiB {
 			w.capacityMiB = usable
 		}
@@ -196,9 +221,10 @@ const (
 
 // memoryFor computes an engine's memory budget on each of its devices.
 func (w *worker) memoryFor(e protocol.Engine, useMaxBudget bool) engine.Memory {
-	m := engine.Memory{BudgetMiB: e.GPUMiB, KVMiB: e.KVMiB, KVTokens: e.KVTokens}
+	m := engine.Memory{BudgetMiB: e.GPUMiB, KVMiB: e.KVMiB, KVTokens: e.KVTokens, StateKiB: e.StateKiB}
+	m.WholeGPU = w.capacityMiB > 0 && e.GPUMiB >= cost.Usable(w.capacityMiB) && !w.hasUnifiedMemory()
 	for i, d := range selectDevices(w.lastSample.devices, e.Placement) {
-		if free := max(d.TotalMiB-d.UsedMiB, 1); i == 0 || free < m.FreeMiB {
+		if free := max(d.freeMiB(), 1); i == 0 || free < m.FreeMiB {
 			m.FreeMiB = free
 		}
 		m.TotalMiB = max(m.TotalMiB, d.TotalMiB)

@@ -95,7 +95,7 @@ func TestCapacity(t *testing.T) {
 		h.want(as(a, asleep), as(b, awake))
 		h.await("a", at(asleep))
 		s := h.await("b", at(awake))
-		if got := h.report().GPUMiB; got != mockGPUMiB-5000 || (s.GPUMiB == 0) != (pidOffset > 0) {
+		if got := h.report().GPUMiB; got != mockGPUMiB-5000 || s.GPUMiB == 0 && pidOffset == 0 {
 			t.Errorf("PID offset %d: got a capacity of %d MiB and an engine of %d", pidOffset, got, s.GPUMiB)
 		}
 		foreign("1000")

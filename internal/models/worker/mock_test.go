@@ -24,6 +24,9 @@ import (
 
 // TestMain lets this binary play an engine that cannot run here, or one that fails as real ones do.
 func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == LaunchCommand {
+		os.Exit(Launch(os.Args[2:]))
+	}
 	if kind := os.Getenv("MOCK_KIND"); kind != "" {
 		runMock(kind, os.Args[1:])
 	}
@@ -126,6 +129,16 @@ func runMock(kind string, args []string) {
 		die("sglang serve: error: argument --tool-call-parser: qwen25 was removed in SGLang 1.0; use qwen")
 	case m.fault == "cpu" && slices.Contains(args, "--enable-sleep-mode"): // vllm/config/model.py
 		die("  Value error, Sleep mode is not supported on current platform. [type=value_error]")
+	case slices.Contains(args, "--enable-memory-saver") && strings.Contains(os.Getenv("PYTORCH_CUDA_ALLOC_CONF"), "expandable_segments:True"):
+		die("RuntimeError: TorchMemorySaver is disabled for the current process") // torch_memory_saver/entrypoint.py
+	case m.fault == "unbalanced" && os.Getenv("SGLANG_ENABLE_TP_MEMORY_INBALANCE_CHECK") != "0": // srt/model_executor/model_runner.py
+		die("RuntimeError: The memory capacity is unbalanced.")
+	case m.fault == "hybrid" && option(args, "--mem-fraction-static") == "0.95": // --mamba-full-memory-ratio in srt/server_args.py
+		die("torch.OutOfMemoryError: its states take 47 % of the GPU")
+	case m.fault == "hybrid" && kind == "vllm" && option(args, "--max-num-seqs") != "64": // vllm/config/compilation.py
+		die("ValueError: Please lower max_num_seqs to at most 100 or increase gpu_memory_utilization.")
+	case m.fault == "no sleep mode" && slices.Contains(args, "--enable-sleep-mode"): // vLLM issue 48680
+		die("RuntimeError: CUDA Error: invalid argument")
 	case m.fault == "large" && share < 0.9: // vllm/v1/core/kv_cache_planning.py
 		die("ValueError: No available memory for the cache blocks.")
 	}
@@ -193,7 +206,7 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			http.Error(w, "cannot reload", http.StatusInternalServerError)
 		}
 	case "/reset_prefix_cache":
-		m.cached = ""
+		m.cached = map[string]string{"reloads garbage": "garbage"}[m.fault]
 	case "/completions":
 		m.cached = cmp.Or(m.cached, m.weights)
 		fmt.Fprintf(w, `{"choices":[{"text":%q}]}`, m.cached+m.adapters[cmp.Or(body.Path, body.Model)])
@@ -201,6 +214,8 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		m.requests++
 	case "/end":
 		m.requests--
+	case "/corrupt":
+		m.cached = "garbage"
 	case "/hang":
 		m.fault = "unhealthy"
 	case "/crash":
@@ -229,6 +244,9 @@ func (m *mockEngine) serveSleep(w http.ResponseWriter, r *http.Request, mode str
 	case "/sleep", "/release_memory_occupation": // vllm/v1/engine/core.py: any other mode aborts requests
 		if kept := m.paused || r.URL.Query().Get("mode") == "keep"; m.requests > 0 && (!kept || !modern) {
 			die("requests were lost")
+		}
+		if m.fault == "dies sleeping" { // SGLang issue 24697
+			die("CUDA error: an illegal memory access was encountered")
 		}
 		m.hold(true)
 	case "/wake_up", "/resume_memory_occupation":

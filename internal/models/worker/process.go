@@ -43,15 +43,19 @@ type process struct {
 	output          *output
 	exited          chan struct{}                 // closed once its first process has exited
 	dir             string                        // working directory
+	scratch         string                        // temporary directory, which only its user can enter
+	named           atomic.Bool                   // NVML has shown GPU memory under one of its PIDs
+	probeTokens     atomic.Int64                  // prompt tokens of the worker's own requests
 	user            *work.User                    // nil is the worker's own
 	knownPIDs       atomic.Pointer[[]int]         // its processes when it was last measured
 	listener        atomic.Pointer[proc.Listener] // the socket on which the engine was last found listening
 
 	// These are for an external engine, which runs outside the command's processes, as in a container (external.go).
-	stopCommand []string
-	container   *engine.Container
-	label       string // of the container; "" if it could not be given one
-	relay       atomic.Pointer[net.TCPListener]
+	stopCommand  []string
+	container    *engine.Container
+	label        string       // of the container; "" if it could not be given one
+	containerPID atomic.Int64 // of the container's first process; 0 until it is found
+	relay        atomic.Pointer[net.TCPListener]
 }
 
 // launch starts an engine on a port of its own.
@@ -91,6 +95,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 		exited:          make(chan struct{}),
 		client:          &engine.Client{BaseURL: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.APIKey},
 		dir:             e.Dir,
+		scratch:         dir,
 		user:            user,
 		stopCommand:     e.StopCommand,
 		container:       engine.FindContainer(e.Command),
@@ -99,7 +104,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 		p.dir = cmp.Or(e.Dir, dir)
 	}
 	env = slices.Concat(env, expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
-	p.command = engine.Command{Args: e.Command, Env: env, Dir: dir}
+	p.command = engine.Command{Args: e.Command, Env: env, Dir: filepath.Join(dir, "files")}
 	p.output = &output{log: w.o.Log, model: e.ReplicaName}
 
 	// people.As runs p.run as the engine's Unix user. started first receives the error of a failed start, or nil from
@@ -132,20 +137,26 @@ func scratchDir(user *work.User) string {
 // run starts the engine, and sends nil to started if that succeeds. It then waits for the engine's exit, because the
 // engine is killed when this thread ends.
 func (p *process) run(setup engine.Setup, started chan<- error) (err error) {
-	if p.command, err = p.kind.Prepare(p.command, setup); err != nil {
-		return err
+	if c := p.container; c != nil && c.Image != "" {
+		p.label = "gpupool.engine=" + rand.Text()
+		setup.Label = p.label
+		if p.kind.IsKnown() && c.Name() != "" && strings.Contains(fmt.Sprint(p.stopCommand), c.Name()) {
+			p.stopCommand = nil // This container does not get that name, so one that has it is somebody else's.
+		}
 	}
-	if label := "gpupool.engine=" + rand.Text(); p.container != nil && p.container.Prepare(&p.command, label, setup.Key) {
-		p.label = label
+	if err := p.prepare(setup); err != nil {
+		return err
 	}
 	p.output.optional = p.command.Optional
 	if len(p.command.Files) > 0 || p.user != nil {
-		if err := os.Mkdir(p.command.Dir, 0o700); err != nil {
+		// A container may have any user. It mounts the inner directory, which the outer one hides from the host's users.
+		if err := cmp.Or(os.Mkdir(p.scratch, 0o700), os.Mkdir(p.command.Dir, 0o700), os.Chmod(p.command.Dir, 0o755)); err != nil { //nolint:gosec // See above.
 			return err
 		}
 	}
 	for name, text := range p.command.Files { // map order is irrelevant: the iterations are independent
-		if err := os.WriteFile(filepath.Join(p.command.Dir, name), []byte(text), 0o600); err != nil {
+		path := filepath.Join(p.command.Dir, name)
+		if err := cmp.Or(os.WriteFile(path, []byte(text), 0o600), os.Chmod(path, 0o644)); err != nil { //nolint:gosec // See above.
 			return err
 		}
 	}
@@ -229,6 +240,6 @@ func (p *process) stop(graceful bool) {
 }
 
 func (p *process) cleanUp() {
-	p.portReservation.Close()                                              //nolint:errcheck // nothing was written
-	people.As(p.user, func() error { return os.RemoveAll(p.command.Dir) }) //nolint:errcheck // a temporary directory
+	p.portReservation.Close()                                          //nolint:errcheck // nothing was written
+	people.As(p.user, func() error { return os.RemoveAll(p.scratch) }) //nolint:errcheck // a temporary directory
 }

@@ -17,7 +17,8 @@ func readAhead(e protocol.Engine, cacheMiB int64) (mib int64) {
 		return 0
 	}
 	people.As(user, func() error { //nolint:errcheck // The engine's start reports it.
-		files, bytes := engine.Weights(e.Command, append(env, e.Env...)), int64(0)
+		kind, _ := engine.Find(e.Kind) // The start reports an unknown one.
+		files, bytes := engine.Weights(kind.Unwrap(e.Command, append(env, e.Env...))), int64(0)
 		for _, name := range files {
 			if info, err := os.Stat(name); err == nil {
 				bytes += info.Size()

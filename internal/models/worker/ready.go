@@ -87,6 +87,7 @@ func (p *process) awaitReady(ctx context.Context, misconfigTimeout time.Duration
 	if err == nil && !p.ownsPort() {
 		// A container or a daemon holds the port. The server connects only to ports of the worker's own processes.
 		err = p.startRelay()
+		p.findContainerPID()
 	}
 	if err == nil {
 		err = p.checkRequiresKey(ctx)
@@ -119,6 +120,7 @@ func (p *process) awaitHealthy(ctx context.Context, misconfigTimeout time.Durati
 			return false, nil
 		}
 		lastCheck = time.Now()
+		p.findContainerPID() // Its processes show whether the start makes progress.
 		misconfigCount++
 		if misconfig := p.detectMisconfiguration(ctx, err); misconfig == nil {
 			misconfigCount = 0

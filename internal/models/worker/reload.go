@@ -3,6 +3,8 @@ package worker
 import (
 	"cmp"
 	"context"
+	"errors"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -62,7 +64,15 @@ func (w *worker) takeOver(r, donor *replica) {
 	p.output.rename(r.ReplicaName)
 
 	// Wake the engine and load the weights, outside the worker's loop.
-	weights := r.spec.Weights
+	weights, abilities, h := r.spec.Weights, r.abilities, w.historyOf(r.spec)
+	answer := h.answer
+	if answer.IsZero() && r.answer.HasLogprobs() {
+		// The model has never run here, but fine-tunes nearly always agree on the probe. One that does not starts cold
+		// once, which records its own answer.
+		answer = r.answer
+	}
+	verify := r.verifier(answer)
+	r.checkedAt = time.Time{} // These weights have not been through a sleep.
 	w.begin(r, operation{
 		to: schedule.Awake, timeout: cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout),
 		do: func(ctx context.Context) error {
@@ -71,9 +81,19 @@ func (w *worker) takeOver(r, donor *replica) {
 			}
 			return p.kind.Reload(ctx, p.client, weights)
 		},
-		done: p.output.clearFailureLines, // The engine works, so errors that it logged earlier must not explain a later failure.
+		verify: func(ctx context.Context) (err error) {
+			if err = verify(ctx); err == nil {
+				answer, err = p.probe(ctx, abilities)
+			}
+			return err
+		},
+		done: func() {
+			r.answer = answer
+			p.output.clearFailureLines() // The engine works, so errors that it logged earlier must not explain a later failure.
+		},
 		failed: func(err error) {
 			w.o.logf("%s: cannot load %s into the engine of %s, so it starts cold: %s", r.ReplicaName, weights, donor.ReplicaName, err)
+			r.reloadMismatched = errors.Is(err, errMismatch)
 			w.stop(r, nil)
 		},
 	})

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -23,13 +24,14 @@ type replica struct {
 	want protocol.Engine // the zero value once it is no longer wanted awake or asleep
 	processState
 
-	failedRevision uint64 // the revision of the server's desired state at which it failed; 0 if it did not
-	load           usageWatch
-	attempt        attempt
-	cancel         context.CancelFunc // of the change under way
-	onFailure      func(error)        // of that change; see operation
-	generation     int                // counts state changes, so that the result of a superseded one is dropped
-	changedAt      time.Time          // when the last one ended
+	failedRevision   uint64 // the revision of the server's desired state at which it failed; 0 if it did not
+	reloadMismatched bool   // its reloaded weights failed their check, so it starts cold
+	load             usageWatch
+	attempt          attempt
+	cancel           context.CancelFunc // of the change under way
+	onFailure        func(error)        // of that change; see operation
+	generation       int                // counts state changes, so that the result of a superseded one is dropped
+	changedAt        time.Time          // when the last one ended
 }
 
 // processState is the state that belongs to an engine's process, and moves with it when another model takes it over.
@@ -47,6 +49,12 @@ type processState struct {
 	missedChecks         int
 	stall                stallWatch
 
+	inferredMiB map[inferredKey]int64 // see infer.go
+
+	answer         engine.Answer // to the probe, before any sleep; see verify.go
+	checkedAt      time.Time     // when that was last compared; zero until its first wake
+	uncheckedWakes int
+
 	adapters adapterSet
 }
 
@@ -56,6 +64,7 @@ type attempt struct {
 	resumedAt            time.Time
 	wasSuspended         bool
 	useMaxBudget         bool      // it ran out of memory with the default budget
+	noSleep              bool      // it failed repeatedly with the options for sleeping
 	noOffload            bool      // it failed with a prefix cache in host memory
 	rejectedOptions      []string  // see engine.Setup
 	memoryWaitSince      time.Time // when it began to wait for a measurement of free memory
@@ -133,6 +142,7 @@ func (w *worker) reconcile(r *replica) {
 	case current == phase.Serving:
 		w.syncAdapters(r)
 		w.checkProgress(r)
+		w.recheck(r)
 	}
 
 	// Acknowledge the server's request, unless the engine is still busy with an earlier one.
@@ -148,6 +158,7 @@ type operation struct {
 	skipMemoryCheck bool // a repeated sleep or wake, whose memory need not be measured again
 	timeout         time.Duration
 	do              func(ctx context.Context) error // must not touch the replica
+	verify          func(ctx context.Context) error // may follow do, and does not count towards its duration
 	done            func()                          // in the loop, after success
 	failed          func(err error)                 // in the loop; nil stops the engine and reports the failure
 }
@@ -171,6 +182,9 @@ func (w *worker) begin(r *replica, op operation) {
 		defer cancel()
 		err := op.do(ctx)
 		took := time.Since(began)
+		if err == nil && op.verify != nil {
+			err = op.verify(ctx)
+		}
 		memory := sample{}
 		if !op.skipMemoryCheck {
 			memory = w.o.measure(context.Background(), p)
@@ -183,6 +197,7 @@ func (w *worker) begin(r *replica, op operation) {
 				w.handleFailure(r, err)
 			default:
 				w.complete(r, op, took, memory.usage[p])
+				w.inferMemory(memory, r)
 			}
 		})
 	}()
@@ -205,6 +220,9 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 		return
 	}
 	r.GPUMiB, r.HostMiB = u.gpuMiB, u.hostMiB
+	if op.to == schedule.Asleep && r.ready && !r.frozen && !r.process.named.Load() && w.o.Devices != nil {
+		r.GPUMiB = cost.AsleepOverheadMiB // Until it can be inferred: 0 would mean that it holds nothing.
+	}
 	op.done()
 	w.measureInBackground()
 }
@@ -271,13 +289,20 @@ func (w *worker) status(r *replica) protocol.Status {
 	s.Stalled = r.attempt.stalled
 	s.Placement = cmp.Or(r.spec.Placement, r.want.Placement)
 	if r.process != nil {
-		s.OffloadMiB = r.process.command.OffloadMiB
+		s.OffloadMiB, s.SizedItself = r.process.command.OffloadMiB, r.process.command.SizesItself
 	}
+	if w.hasUnifiedMemory() { // It is part of GPUMiB, and must be booked only once. 0 would mean unknown.
+		s.HostMiB = min(s.HostMiB, 1)
+	}
+	s.CannotSleep = w.historyOf(r.want).cannotSleep
 	if r.ready {
 		s.Version, s.CanReloadWeights = r.abilities.Version, r.abilities.CanReloadWeights
 		s.RoundsUpPinnedMemory = r.roundsUpPinnedMemory
 		s.CanSleep = w.o.FakeGPUs || r.abilities.CanSleep || w.canCheckpoint(r)
 		s.CanSleepMidRequest = w.o.FakeGPUs || r.abilities.CanSleepMidRequest
+		if !w.maySleep(r.want) {
+			s.CanSleep, s.CanSleepMidRequest, s.CanReloadWeights = false, false, false
+		}
 		s.Adapters = r.adapters.report(r.want.Adapters)
 	}
 	return s

@@ -33,6 +33,9 @@ func (w *worker) sleep(r *replica) {
 	case w.o.FakeGPUs:
 		r.frozen = true
 		freeGPU = w.freezer(r).Freeze
+	case !w.maySleep(r.want) && !r.want.Busy: // A pause that the scheduler has already planned must keep its requests.
+		w.stop(r, nil)
+		return
 	case abilities.CanSleep:
 		freeGPU = func(ctx context.Context) error { return w.o.sleepThroughEngine(ctx, p, abilities, skipMemoryCheck) }
 	case w.canCheckpoint(r) && !r.want.Busy:
@@ -60,6 +63,7 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 		done: func() { r.StartSuspended = !r.ready }, // An engine that is not ready was frozen during its start.
 		failed: func(err error) { // stopping frees its memory too, so this is not a failure of the model
 			w.o.logf("%s: the engine cannot sleep, so it is stopped: %s", r.ReplicaName, err)
+			w.blameSleep(r, err)
 			w.stop(r, nil)
 		},
 	})
@@ -142,12 +146,24 @@ func drain(ctx context.Context, p *process) error {
 }
 
 func (w *worker) wake(r *replica) {
+	var verify func(context.Context) error
+	r.uncheckedWakes++
+	if r.checkedAt.IsZero() || r.want.CheckRevision > r.spec.CheckRevision {
+		r.spec.CheckRevision = r.want.CheckRevision
+		verify = r.verifier(r.answer)
+	}
 	w.begin(r, operation{
 		to:              schedule.Awake,
 		skipMemoryCheck: r.canSkipMemoryCheck(),
 		timeout:         switchTimeout,
 		do:              w.waker(r),
+		verify:          verify,
+		failed: func(err error) {
+			w.blameSleep(r, err)
+			w.stop(r, err)
+		},
 		done: func() {
+			w.historyOf(r.spec).switchFailures = 0
 			r.frozen = false
 			r.checkpointed = false
 			r.missedChecks = 0

@@ -11,11 +11,16 @@ import (
 // sends SIGTERM to every process of the task, so engines start with it blocked and can finish their requests within the
 // grace period.
 func spawn(cmd *exec.Cmd) error {
-	var term unix.Sigset_t
-	term.Val[0] = 1 << (uint(unix.SIGTERM) - 1)
-	if err := unix.PthreadSigmask(unix.SIG_BLOCK, &term, nil); err != nil {
+	if err := blockSIGTERM(); err != nil {
 		return err
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	return cmd.Start()
+}
+
+// blockSIGTERM blocks the signal in this thread, and in the programs that it starts.
+func blockSIGTERM() error {
+	var term unix.Sigset_t
+	term.Val[0] = 1 << (uint(unix.SIGTERM) - 1)
+	return unix.PthreadSigmask(unix.SIG_BLOCK, &term, nil)
 }

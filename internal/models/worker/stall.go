@@ -95,9 +95,9 @@ func (p *process) sampleActivity(timeout time.Duration) (a activity) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	a.progress, a.hasProgressMetric = p.client.Progress(ctx)
-	for _, pid := range p.pids() {
+	for _, pid := range append(p.pids(), p.containerPIDs()...) {
 		a.cpu += proc.CPUTime(pid)
-		a.knowsCPU = !p.isExternal() // An external engine, such as a container, is not among these processes.
+		a.knowsCPU = !p.isExternal() || p.containerPID.Load() != 0 // Any other external engine is not among these processes.
 	}
 	return a
 }

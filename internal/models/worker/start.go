@@ -59,6 +59,8 @@ func (w *worker) start(r *replica) {
 		Memory:          w.memoryFor(e, r.attempt.useMaxBudget),
 		LoRA:            e.LoRA,
 		FakeGPU:         w.o.FakeGPUs,
+		NoSleep:         r.attempt.noSleep || !w.maySleep(e),
+		MaxSequences:    w.historyOf(e).maxSequences,
 		RejectedOptions: rejected,
 		OffloadMiB:      e.OffloadMiB,
 		Version:         w.versions[commandKey(e)],
@@ -70,7 +72,7 @@ func (w *worker) start(r *replica) {
 	}
 
 	e.Weights = "" // In r.spec, Weights is set only after a reload.
-	r.processState = processState{process: p, spec: e, gpuMiBByState: map[schedule.State]int64{}}
+	r.processState = processState{process: p, spec: e, gpuMiBByState: map[schedule.State]int64{}, inferredMiB: map[inferredKey]int64{}}
 	r.Port = p.port
 	r.KVMiB = e.KVMiB
 	r.roundsUpPinnedMemory = slices.Contains(rejected, engine.PinnedMemoryRoundingOption)
@@ -113,8 +115,11 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 	}
 	r.attempt.resumedAt = time.Now()
 	r.frozen = false
+	clear(r.inferredMiB) // What a suspended start held says nothing about its next sleep.
 	var abilities engine.Abilities
 	var weightsMiB int64
+	var answer engine.Answer
+	needsAnswer := w.maySleep(e)
 	w.begin(r, operation{
 		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.elapsedBeforeSuspend,
 		do: func(ctx context.Context) (err error) {
@@ -124,7 +129,18 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			}
 			return err
 		},
+		verify: func(ctx context.Context) error {
+			if abilities.CanSleep && needsAnswer {
+				ctx, cancel := context.WithTimeout(ctx, switchTimeout) // The first request may compile kernels.
+				defer cancel()
+				if answer, _ = p.probe(ctx, abilities); answer.IsZero() {
+					p.output.note("the engine gave no completion, embedding or score, so its wakes cannot be checked")
+				}
+			}
+			return nil
+		},
 		done: func() {
+			w.recordStart(r, answer)
 			r.Took += r.attempt.elapsedBeforeSuspend
 			r.Port = p.servingPort()
 			r.ready = true
@@ -152,7 +168,11 @@ func (w *worker) prepareRetry(r *replica, e protocol.Engine, p *process) bool {
 	next := attempt{useMaxBudget: r.attempt.useMaxBudget, rejectedOptions: r.attempt.rejectedOptions, noOffload: r.attempt.noOffload}
 	rejected := p.output.rejectedOptions()
 	outOfMemory := p.output.failureLines().outOfMemory != ""
+	h, sequences := w.historyOf(e), engine.SequenceLimit(p.output.summary())
 	switch {
+	case sequences > 0 && sequences < cmp.Or(h.maxSequences, sequences+1):
+		p.output.note("the engine's KV cache has %d blocks; starting it with fewer concurrent requests", sequences)
+		h.maxSequences = sequences
 	case len(rejected) > 0 && !outOfMemory:
 		p.output.note("the engine rejected %s; starting it without", strings.Join(slices.Compact(rejected), " and "))
 		for _, entry := range rejected {
@@ -174,6 +194,9 @@ func (w *worker) prepareRetry(r *replica, e protocol.Engine, p *process) bool {
 		next.useMaxBudget = true
 	case r.attempt.wasSuspended && !outOfMemory: // the engine's own timeouts kept running
 		w.o.logf("%s: the engine failed after its start was suspended; starting it again", e.ReplicaName)
+	case !r.attempt.noSleep && h.suspectsSleepOptions(p):
+		p.output.note("the engine failed again; starting it without the options for sleeping")
+		next.noSleep = true
 	default:
 		return false
 	}

@@ -51,7 +51,7 @@ func (w *worker) pollUsage(r *replica, out io.Writer) {
 				Engine:  r.ReplicaName,
 				KV:      math.Round(u.KV*1000) / 1000,
 				Waiting: u.Waiting,
-				Queries: u.PrefixQueries,
+				Queries: max(u.PrefixQueries-p.probeTokens.Load(), u.PrefixHits),
 				Hits:    u.PrefixHits,
 			}
 			if err != nil ||

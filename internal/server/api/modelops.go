@@ -6,6 +6,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
@@ -60,6 +61,12 @@ func (s *modelAPI) updateModel(ctx context.Context, in *struct {
 	before, err := s.getModel(ctx, &in.ModelPath)
 	if err != nil {
 		return nil, err
+	}
+	if old := before.Body.Spec; old != nil && !callerFrom(ctx).Role.AtLeast(asAdmin) {
+		// Update reports a bad field.
+		if next, _ := in.Body.Apply(*old); s.cfg.Models.StartsContainer(next) || s.cfg.Models.StartsContainer(*old) {
+			return nil, work.Errorf(work.CodeForbidden, "model %s starts a container, which can act as root on the server's machine: ask an admin", old.Name)
+		}
 	}
 	name := before.Body.ID // The path may have an alias that the update removes.
 	if err := s.cfg.Models.Update(ctx, name, in.Body, callerFrom(ctx).User); err != nil {

@@ -63,7 +63,8 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	resolved.EngineAPIKey = def.Key
 	// A model without a revision was stored by a release that did not detect the kind of engine. Its engines may still
 	// be running, so it keeps the generic kind "command".
-	if def.Revision == "" {
+	// The same goes for a container that was stored before engines were detected in those.
+	if def.Revision == "" || !def.ReadsWrappers && engine.FindContainer(def.Command) != nil {
 		resolved.Engine = cmp.Or(def.Engine, "command")
 	}
 	if resolved.kind, err = engine.Find(resolved.Engine); err != nil {
@@ -75,6 +76,10 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 		}
 	}
 
+	container, err := s.resolveContainer(resolved)
+	if err != nil {
+		return nil, err
+	}
 	resolved.options = resolved.kind.Options(resolved.Command, def.Env)
 	// Raise the engine's number of concurrent requests (slots) to def.Parallel, unless its context would be divided
 	// among them.
@@ -99,18 +104,12 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	// Models of the same class can share workers, which are the tasks that hold GPUs and run engines.
 	resolved.Class, resolved.RunAs = s.sharedClass(endpoint.Class{
 		Pool:    cmp.Or(def.Pool, s.DefaultPool),
-		Image:   def.Image,
+		Image:   container.Image,
+		Volumes: container.Volumes,
 		Request: task.Request,
 		User:    def.User,
-		Network: def.Network,
+		Network: container.Network,
 	})
-	for _, text := range def.Volumes {
-		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
-		resolved.Class.Volumes = append(resolved.Class.Volumes, volume)
-	}
-	if err := containerOf(resolved.Class).Validate(); err != nil {
-		return nil, err
-	}
 
 	resolved.files.err = modelfile.ErrNotLocal
 	if resolved.options.Source != "" && s.runsDirectlyOnServerHost(resolved.Class) {
@@ -133,8 +132,12 @@ func (s *Serving) loadFileMetadata(rm, base *resolvedModel) {
 			Revision: base.options.Revision,
 			Adapter:  rm.Adapter,
 		}
+		_, q.Env = base.kind.Unwrap(base.Command, q.Env)
 		f.Files, f.err = q.Run(context.Background(), s.Machine.Executable)
 		isAdapter := rm != base
+		if f.fatalErr() != nil && !isAdapter && engine.IsScriptOrContainer(base.Command) {
+			f.err = modelfile.ErrNotLocal // They may be in the image, or the script may fetch them.
+		}
 		if f.err == nil && isAdapter && base.kind.GGUF != (f.Adapter.Format == modelfile.GGUF) {
 			f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory",
 				rm.Adapter, f.Adapter.Format, base.Engine)
@@ -156,12 +159,21 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	}
 	rm.LoRA = lora
 	s.applyLearned(&rm)
+	rm.NoSleep = rm.learnedMemory.CannotSleep != ""
+	// A pod without a GPU lacks the driver's libraries too, with which its engine may be linked.
+	if rm.stored.GPUs == "" && s.runsDirectlyOnServerHost(rm.Class) &&
+		(rm.learnedMemory.UsesNoGPU || rm.stored.ReadsWrappers && rm.kind.NeedsNoGPU(rm.Command, rm.Env)) {
+		rm.Class.Request.GPUs = 0
+	}
 	rm.chooseGPUs(s.devices(rm.Class))
+	if rm.hasNoGPU() {
+		rm.Memory.CanSetKVSize, rm.Memory.MeasuredMiB, rm.GPUKinds = false, cost.NoGPUMiB, nil
+	}
 
 	// Models of one family differ only in their weights, so one engine can switch between them by reloading weights.
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
 	hasNoAdapters := rm.LoRA.Slots == 0 && len(rm.options.StaticAdapters) == 0
-	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters {
+	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters && !rm.NoSleep {
 		rm.Family = digest(rm.files.Family, rm.options.EngineSharingKey, rm.Env, rm.Health, rm.Dir, rm.StopCommand,
 			rm.Identity(), rm.Class.String(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB)
 		rm.Weights = rm.files.Path
@@ -191,6 +203,10 @@ func (rm *resolvedModel) contextTokens() int {
 	return cmp.Or(max(rm.options.ContextTokens, 0), rm.files.ContextTokens)
 }
 
+func (rm *resolvedModel) hasNoGPU() bool {
+	return rm.Class.Request.GPUs == 0 && !rm.Class.Request.IsFractional()
+}
+
 func (rm *resolvedModel) sizing() sizing.Input {
 	return sizing.Input{Kind: rm.kind, Options: rm.options, Files: rm.files.Info, GPUs: rm.Class.Request.GPUs, Parallel: rm.Parallel}
 }
@@ -200,8 +216,9 @@ func (rm *resolvedModel) estimate(gpu device) cost.Model {
 	m := rm.sizing().Estimate(gpu.sliceMiB)
 	request := rm.Class.Request
 	m.AdaptersMiB = m.AdapterSlotsMiB(rm.LoRA.Rank)
+	m.CanSleep, m.CanOffloadKV = m.CanSleep && !rm.NoSleep, m.CanOffloadKV && !rm.NoSleep
 	m.MeasuredMiB = rm.learnedMemory.MeasuredMiB
-	m.MinKVMiB = rm.learnedMemory.MinKVMiB
+	m.MinKVMiB = max(m.MinKVMiB, rm.learnedMemory.MinKVMiB)
 	m.MaxKVMiB = rm.learnedMemory.MaxKVMiB
 	m.KVDemandTokens = rm.learnedMemory.KVDemandTokens
 	switch {

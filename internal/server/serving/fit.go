@@ -150,13 +150,18 @@ func (rm *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText st
 
 // fit reports how much memory a model needs, and which models can be awake on the same GPU.
 func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit {
-	fit := &apitype.ModelFit{Engine: rm.Engine}
+	fit := &apitype.ModelFit{Engine: rm.Engine, CannotSleep: rm.learnedMemory.CannotSleep}
 	if rm.Base != "" { // It is a LoRA adapter.
 		fit.Summary = fmt.Sprintf("It is loaded on demand into the engines of %s, and needs no GPU memory of its own.",
 			rm.Base)
 		if w := rm.files.Adapter.Warning; w != "" {
 			fit.Warnings = append(fit.Warnings, w)
 		}
+		return fit
+	}
+
+	if rm.hasNoGPU() {
+		fit.Summary = "It runs without a GPU, and waits for none. Give --gpus to change that."
 		return fit
 	}
 
@@ -167,7 +172,7 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	if dev.sliceMiB == 0 || // no suitable GPU is known
 		size.AwakeMiB == 0 ||
 		rm.Memory.BaseMiB() == 0 && rm.Memory.UserGPUMemoryFraction == 0 { // no file, measurement or flag gives its size
-		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." +
+		fit.Summary = "Its size is not known yet. It is measured at its first start, for which only pinned models stay on its GPU." +
 			learnedText(rm.learnedMemory)
 		return fit
 	}
@@ -270,12 +275,10 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 		all = append(all, "its command splits it over several GPUs, and it gets one: give --gpus with their number")
 	}
 
-	command := strings.Join(rm.Command, " ")
-	sleepCapableEngines := engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
-	// The engine was not recognized, but its command mentions one that can sleep, as in sh -c "vllm serve ...".
-	if !rm.kind.IsKnown() &&
-		slices.ContainsFunc(sleepCapableEngines, func(name string) bool { return strings.Contains(command, name) }) {
-		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give the engine's command itself, without a shell")
+	// The engine was not recognized, but its command mentions one, as in sh -c "vllm serve ...".
+	if name := engine.ImageKind(strings.Join(rm.Command, " ")); !rm.kind.IsKnown() && name != "" && rm.stored.Engine == "" {
+		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give models add the engine's command itself, "+
+			"or its docker run line, with --engine "+name+" if the image's entry point passes options on to that")
 	}
 	return all
 }

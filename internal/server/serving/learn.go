@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -45,6 +46,7 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	// The engine refused to start with less KV cache than MinKVMiB, and ran out of memory with more than MaxKVMiB. On a
 	// device of OOMDeviceMiB it ran out of memory whatever its KV cache.
 	l.MinKVMiB = max(l.MinKVMiB, next.MinKVMiB)
+	l.CannotSleep, l.UsesNoGPU = cmp.Or(l.CannotSleep, next.CannotSleep), l.UsesNoGPU || next.UsesNoGPU
 	l.MaxKVMiB = next.MaxKVMiB
 	l.OOMDeviceMiB = max(l.OOMDeviceMiB, next.OOMDeviceMiB)
 	if next.OOMDeviceMiB > 0 { // The model moves to a larger GPU, where the KV cache needs no cap.
@@ -107,6 +109,9 @@ func learnedText(l endpoint.LearnedMemory) string {
 		if part.mib > 0 {
 			parts = append(parts, fmt.Sprintf(part.format, gib(part.mib)))
 		}
+	}
+	if l.CannotSleep != "" {
+		parts = append(parts, "it cannot sleep, and is drained and stopped instead, because "+l.CannotSleep)
 	}
 	if len(parts) == 0 {
 		return ""

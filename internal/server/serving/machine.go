@@ -125,7 +125,7 @@ func (s *Serving) runsAs(def storedModel) string {
 	if u == nil && s.Machine.DefaultUser != nil {
 		u = &s.Machine.DefaultUser.User
 	}
-	inContainer := s.Remote || cmp.Or(def.Image, s.Machine.DefaultImage) != ""
+	inContainer := s.Remote || cmp.Or(def.Image, s.Machine.DefaultImage) != "" && !s.Machine.ImagesUseDocker
 	podWithOwnImage := s.Remote && def.Image != ""
 	switch {
 	case def.Base != "": // A LoRA adapter has no engines of its own.
@@ -173,9 +173,6 @@ func checkCommand(d *resolvedModel) error {
 	if last := d.Command[len(d.Command)-1]; last == "--port" { // The user's shell has expanded an unset $PORT.
 		return errors.New("--port has no value: write --port '$PORT', in single quotes")
 	}
-	if c := engine.FindContainer(d.Command); c != nil && c.Detached {
-		return errors.New("the command must run for as long as its engine does: leave out -d")
-	}
 	return nil
 }
 
@@ -192,6 +189,16 @@ func (s *Serving) checkPaths(ctx context.Context, d *resolvedModel) error {
 		paths = append(paths, s.Machine.Executable)
 	}
 	q := inspect.Request{User: s.Machine.userOf(d.user), Dir: d.Dir, Env: d.Env, Program: d.Command[0], Paths: append(paths, d.Dir)}
+	driver, _ := os.ReadFile(os.Getenv("GPUPOOL_NVIDIA_ROOT") + "/proc/driver/nvidia/version") //nolint:gosec // It is absent with fake GPUs.
+	q.Engine, q.Command, q.Driver = d.Engine, d.Command, string(driver)
+	q.Env = s.engineEnv(d.stored) // Docker's client finds its context in the home directory.
+	if c := engine.FindContainer(d.Command); c != nil && c.Image != "" {
+		q.Program = c.Client(d.kind)[0]
+		s.Machine.noteContainers()
+	}
+	if call, _ := engine.ScriptCall(d.Command); call != "" {
+		q.Program, q.Paths = d.Command[2], append(q.Paths, s.Machine.Executable)
+	}
 	_, err = q.Run(ctx, s.Machine.Executable)
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/local"
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 )
@@ -43,6 +44,8 @@ func (r workerRunner) Start(ctx context.Context, s runner.Spec) error {
 	if s.Tenant != WorkerTenant || !slices.Equal(s.Command, r.workerCommand) {
 		return r.Runner.Start(ctx, s)
 	}
+	s.Env = append(slices.Clip(s.Env), proc.WorkerVariable+"="+r.machine.workerName(s.ID))
+	defer os.WriteFile(r.machine.workerFile(s.ID), nil, 0o600) //nolint:errcheck // It fails only if the start has.
 	containers, hasPodman := r.Runner.(*podman.Runner)
 	inContainer := hasPodman && cmp.Or(s.Image, r.machine.DefaultImage) != ""
 	home, managed := r.machine.home(s.User, inContainer)

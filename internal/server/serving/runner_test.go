@@ -3,6 +3,7 @@ package serving
 import (
 	"context"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -18,7 +19,11 @@ type envRecorder struct {
 }
 
 func (r *envRecorder) Start(_ context.Context, s runner.Spec) error {
-	r.env = s.Env
+	for _, entry := range s.Env {
+		if strings.HasPrefix(entry, "HOME=") {
+			r.env = append(r.env, entry)
+		}
+	}
 	return nil
 }
 

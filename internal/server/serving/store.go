@@ -31,6 +31,10 @@ type storedModel struct {
 	// stored by earlier releases have none.
 	Revision string `json:"revision,omitempty"`
 
+	// ReadsWrappers is false if release 0.5.0 or earlier stored the model. Its command is then read as that release did,
+	// so that an upgrade restarts no engine.
+	ReadsWrappers bool `json:"reads_wrappers,omitempty"`
+
 	Learned *learnedRecord `json:"learned,omitempty"`
 
 	raw json.RawMessage // the encoded record; nil if it is not stored yet
@@ -60,11 +64,12 @@ func findByName(all []storedModel, name string) *storedModel {
 // newStored makes the next revision of a model. old is nil for a new one.
 func newStored(spec apitype.ModelSpec, user *work.User, old *storedModel) storedModel {
 	def := storedModel{
-		ModelSpec: spec,
-		Created:   time.Now().UTC().Truncate(time.Second),
-		Key:       rand.Text(),
-		User:      user,
-		Revision:  rand.Text(),
+		ModelSpec:     spec,
+		ReadsWrappers: true,
+		Created:       time.Now().UTC().Truncate(time.Second),
+		Key:           rand.Text(),
+		User:          user,
+		Revision:      rand.Text(),
 	}
 	if old != nil {
 		def.Created = old.Created
@@ -121,7 +126,7 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 			_, err = s.Machine.resolveUser(def.User.Name, caller)
 		}
 		if changesProgram {
-			def.Revision = rand.Text()
+			def.Revision, def.ReadsWrappers = rand.Text(), true
 		}
 		checkFiles = changesProgram || slices.Contains(u.Fields, "user") || slices.Contains(changed, "gpus")
 		return def, checkFiles, err

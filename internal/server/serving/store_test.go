@@ -24,7 +24,6 @@ func TestPutRefusesWhatCannotStart(t *testing.T) {
 		"HF_TOKEN is not set":                {Command: []string{"sleep"}, Secrets: []string{"HF_TOKEN"}},
 		"is not known to the server":         {Command: []string{"sleep"}, User: "no-such-user"},
 		"replace --port 8080":                {Command: []string{"llama-server", "--port", "8080"}},
-		"leave out -d":                       {Command: []string{"docker", "run", "--rm", "-d", "image"}},
 	} {
 		spec.Name = "m"
 		if err := s.Put(t.Context(), spec, nil); err == nil || !strings.Contains(err.Error(), want) {

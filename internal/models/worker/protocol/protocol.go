@@ -27,8 +27,9 @@ import (
 
 // Version is this worker's Report.ProtocolVersion. Workers of version 0 keep one engine awake unless they measured room
 // for more, cannot suspend a start, and support neither adapters nor reloading. Workers of version 1 run every
-// engine on all their GPUs, with their own secrets and Unix user.
-const Version = 2
+// engine on all their GPUs, with their own secrets and Unix user. Those of version 2 know an engine in a container
+// or a script only as kind "command", and check no sleep.
+const Version = 3
 
 // DefaultStallTimeout is how long an engine may leave requests without output while it is not computing.
 const DefaultStallTimeout = time.Minute
@@ -116,6 +117,12 @@ type Engine struct {
 
 	// RunAs is its Unix user; nil is the worker's. Its Home is created and used only if the user has none.
 	RunAs *people.Account `json:"run_as,omitempty"`
+
+	StateKiB int64 `json:"state_kib,omitempty"` // see cost.Model
+	NoSleep  bool  `json:"no_sleep,omitempty"`  // a worker has reported Status.CannotSleep for this model
+
+	// CheckRevision is raised to have the next wake checked like the first.
+	CheckRevision uint64 `json:"check,omitempty"`
 }
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
@@ -222,6 +229,10 @@ type Status struct {
 
 	Placement
 	OffloadMiB int64 `json:"offload_mib,omitempty"` // the part of Engine.OffloadMiB that it got
+
+	// CannotSleep says why the model's engines must be stopped instead of put to sleep, or is "".
+	CannotSleep string `json:"cannot_sleep,omitempty"`
+	SizedItself bool   `json:"sized_itself,omitempty"` // it filled its GPU, so KVMiB is only an estimate
 }
 
 // Phase returns the phase that the status encodes. A reload looks like a start.

@@ -34,6 +34,13 @@ var (
 		`"freezes":true`, `"freezes":true,"memory_limit":"1","public_key":"AQ=="`).Replace(report1)
 )
 
+// So does version 3.
+var (
+	want3 = strings.NewReplacer(`"stall":8`, `"stall":8,"output":1`,
+		`"home":"/h"}`, `"home":"/h"},"state_kib":1,"no_sleep":true,"check":2`).Replace(want2)
+	report3 = strings.Replace(report2, `"offload_mib":3`, `"offload_mib":3,"cannot_sleep":"w","sized_itself":true`, 1)
+)
+
 func TestEncodedForm(t *testing.T) {
 	for _, c := range []struct {
 		line    string
@@ -42,7 +49,8 @@ func TestEncodedForm(t *testing.T) {
 	}{
 		{want0, &DesiredState{}, false}, {report0, &Report{}, false},
 		{want1, &DesiredState{}, false}, {report1, &Report{}, false},
-		{want2, &DesiredState{}, true}, {report2, &Report{}, true},
+		{want2, &DesiredState{}, false}, {report2, &Report{}, false},
+		{want3, &DesiredState{}, true}, {report3, &Report{}, true},
 		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {

@@ -36,3 +36,11 @@ for seed in 1, 2:
     save_file(tensors, adapter / "adapter_model.safetensors")
     config = {"peft_type": "LORA", "r": RANK, "lora_alpha": RANK, "target_modules": ["o_proj"], "bias": "none"}
     (adapter / "adapter_config.json").write_text(json.dumps(config))
+
+# Random weights in bfloat16, which is the upper half of a float32, under the same header.
+shutil.copytree(out / "instruct", out / "noise", dirs_exist_ok=True)
+with open(out / "noise" / "model.safetensors", "r+b") as noise:
+    start = 8 + int.from_bytes(noise.read(8), "little")
+    values = np.random.default_rng(0).standard_normal((noise.seek(0, 2) - start) // 2, np.float32) / 10
+    noise.seek(start)
+    noise.write((values.view(np.uint32) >> 16).astype(np.uint16).tobytes())

@@ -112,7 +112,11 @@ func startedByUs(pid int) bool {
 // it. A command that runs under a lease (an allocation held by an external program) either lacks it too, or inherits it
 // from the task that took the lease.
 func ownerOfProcess(pid int) (o work.Owner, ours bool) {
-	for ; pid > 1; pid = parentPID(pid) {
+	parse := func(name string) bool {
+		n, _ := fmt.Sscanf(name, "%d.%d.%d", &o.Task, &o.Epoch, &o.Member)
+		return n == 3
+	}
+	for pid := pid; pid > 1; pid = parentPID(pid) {
 		// An owner is written TASK.EPOCH.MEMBER, which is the format of $GPUPOOL_PART (partVar).
 		name := processEnv(pid, partVar)
 		if task := processEnv(pid, "GPUPOOL_TASK"); task != "" {
@@ -123,9 +127,13 @@ func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 		if _, dir, isShim := strings.Cut(proc.Read(pid, "cmdline"), "\x00__shim\x00"); isShim {
 			name = filepath.Base(dir)
 		}
-		if n, _ := fmt.Sscanf(name, "%d.%d.%d", &o.Task, &o.Epoch, &o.Member); n == 3 {
+		if parse(name) {
 			return o, true
 		}
+	}
+	// A model's container descends from Docker's daemon instead.
+	if _, name, _ := strings.Cut(proc.Read(pid, "mountinfo"), " "+proc.WorkerMount); parse(name) {
+		return o, true
 	}
 	return work.Owner{}, false
 }

@@ -1,6 +1,7 @@
 package nvidia
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // MemoryMonitor reports GPU memory usage by process. It is read-only, for use by processes other than the server.
@@ -20,10 +22,12 @@ type MemoryMonitor struct {
 
 // DeviceMemory is the memory of a GPU or a MIG instance.
 type DeviceMemory struct {
-	ID       string
-	TotalMiB int64
-	UsedMiB  int64
-	ByPID    map[int]int64
+	ID          string
+	TotalMiB    int64
+	UsedMiB     int64
+	ByPID       map[int]int64
+	ReservedMiB int64 // not available to programs, beside UsedMiB
+	Unified     bool  // the memory is the host's
 }
 
 // NewMemoryMonitor takes the command line of the NVML helper.
@@ -57,7 +61,12 @@ func (m *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 			return nil, err
 		}
 		if wanted(g.UUID) && !r.State.MIG {
-			devices = append(devices, deviceMemory(g.UUID, g.MemoryMiB, r.State.UsedMiB, r.State.Procs))
+			d := deviceMemory(g.UUID, g.MemoryMiB, r.State.UsedMiB, r.State.Procs)
+			d.ReservedMiB = g.ReservedMiB
+			if g.Unified && memoryByName(g.Name) == 0 {
+				d.shareWithHost(proc.ReadCounters("/proc/meminfo"))
+			}
+			devices = append(devices, d)
 		}
 		for _, gi := range r.State.GIs {
 			i := slices.IndexFunc(gi.CIs, func(ci protocol.ComputeInstance) bool { return wanted(ci.UUID) })
@@ -72,6 +81,15 @@ func (m *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 		}
 	}
 	return slices.DeleteFunc(devices, func(d DeviceMemory) bool { return d.TotalMiB <= 0 }), nil
+}
+
+// shareWithHost describes a GPU such as the GB10, which allocates from the host's memory. Running out of that stalls the
+// whole machine, so a part is reserved for the system, and for the processes of an engine that is not measured yet.
+func (d *DeviceMemory) shareWithHost(meminfo map[string]int64) {
+	d.Unified = true
+	d.TotalMiB = meminfo["MemTotal:"] >> 10
+	d.UsedMiB = max(d.UsedMiB, d.TotalMiB-cmp.Or(meminfo["MemAvailable:"]>>10, d.TotalMiB))
+	d.ReservedMiB = d.TotalMiB / 16
 }
 
 // deviceMemory builds a DeviceMemory. If usedMiB is unknown (negative), it uses the sum over the processes.

@@ -240,6 +240,10 @@ func (s *server) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 		_, _, ret := d.GetMigMode()
 		g.HasMIG = ret == nvml.SUCCESS
 	}
+	if s.hasSymbol("nvmlDeviceGetMemoryInfo_v2") {
+		m, _ := d.GetMemoryInfo_v2() // If it fails, the older call counts the reservation as used.
+		g.ReservedMiB = int64(m.Reserved >> 20)
+	}
 	g.MemoryMiB, _, failure = s.memory(d)
 	if failure != nil && failure.Fatal() {
 		return nil, failure

@@ -104,8 +104,9 @@ type GPUInfo struct {
 	MemoryMiB   int64  `json:"memory_mib"`
 	SMs         int    `json:"sms"` // 0 = not known
 	HasMIG      bool   `json:"has_mig"`
-	MemoryError string `json:"no_memory,omitempty"` // why NVML gave no MemoryMiB
-	Unified     bool   `json:"unified,omitempty"`   // the GPU shares the host's memory
+	MemoryError string `json:"no_memory,omitempty"`    // why NVML gave no MemoryMiB
+	ReservedMiB int64  `json:"reserved_mib,omitempty"` // held by the driver, and not counted as used
+	Unified     bool   `json:"unified,omitempty"`      // the GPU shares the host's memory
 }
 
 // GPUState holds the properties of a GPU that can change. A number is -1 if NVML does not report it.

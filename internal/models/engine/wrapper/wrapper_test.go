@@ -1,0 +1,62 @@
+package wrapper
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func trace(t *testing.T, text string) (marked []string, advice, dir string) {
+	dir = t.TempDir()
+	unittest.Contains(t, "script", os.WriteFile(dir+"/serve.sh", []byte("#!/usr/bin/env bash\nset -euo pipefail\n"+text), 0o600), "")
+	marked, advice = Trace([]string{dir + "/serve.sh", "m"}, dir, os.Environ())
+	return marked, advice, dir
+}
+
+// The launcher is echo, so the real shell shows the command that the dry run must have found.
+func TestDryRunAgreesWithTheShell(t *testing.T) {
+	for _, text := range []string{
+		`X=1 exec vllm serve "$1" --port ${P:-80}`,
+		`dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd); "$dir/llama-server" -m "$dir/m.gguf" 2>&1 | cat`,
+		`cmd=(python3 -m sglang.launch_server); cmd+=(--model "$@"); main() { "${cmd[@]}"; }; trap : TERM; main`,
+		`case $1 in x) vllm serve x;; m) nohup vllm serve m & pid=$!;; esac`,
+		`cmd="docker run -d vllm/vllm-openai --model m"; eval $cmd`,
+	} {
+		marked, advice, dir := trace(t, text)
+		rewritten, run, err := Rewrite(marked, dir, nil, "echo env", dir+"/copy")
+		if err != nil {
+			t.Errorf("%s: %v; %s", text, err, advice)
+			continue
+		}
+		unittest.Contains(t, "copy", os.WriteFile(dir+"/copy", []byte(rewritten), 0o600), "")
+		out, _ := exec.Command(run[0], run[1:]...).CombinedOutput()
+		_, traced := engine.ScriptCall(marked)
+		unittest.Contains(t, text, strings.Join(traced, " ")+"\n", strings.TrimPrefix(string(out), "env"))
+		unittest.Contains(t, text, string(out), "env ")
+	}
+}
+
+func TestDryRunChangesAndRevealsNothing(t *testing.T) {
+	marked, _, dir := trace(t, "rm serve.sh; touch a; echo >b; docker run -e HF_TOKEN=secret vllm --model m --api-key secret")
+	files, _ := os.ReadDir(dir)
+	if len(files) != 1 || engine.Detect(marked) != "vllm" || strings.Contains(marked[1], "secret") {
+		t.Errorf("got the files %v and the command %q", files, marked)
+	}
+}
+
+func TestOtherScriptsStayAsTheyAre(t *testing.T) {
+	for text, want := range map[string]string{
+		"vllm serve m & python proxy.py": "move this out of the script: python proxy.py",
+		"test -e absent\nvllm serve m":   "line 4 (vllm serve m)",
+		"python app.py":                  "",
+	} {
+		marked, advice, _ := trace(t, text)
+		if len(marked) != 2 || !strings.Contains(advice, want) || want == "" && advice != "" {
+			t.Errorf("%s: got %q and the advice %q", text, marked, advice)
+		}
+	}
+}

@@ -1,0 +1,91 @@
+package worker
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"syscall"
+
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/engine/wrapper"
+	"github.com/gpupool/gpupool/internal/site/program"
+)
+
+// LaunchCommand is the first argument with which gpupool runs Launch.
+const LaunchCommand = "__launch"
+
+const launchVariable = "GPUPOOL_LAUNCH"
+
+// launchOrder is what the worker tells the launcher in a script. After an upgrade the launcher is of a later release,
+// so this type and engine.Setup only ever gain fields.
+type launchOrder struct {
+	Kind, Dir string
+	Setup     engine.Setup
+	Env       []string // overrides what the script has set
+}
+
+// prepare extends p.command for its start. Package wrapper explains the case of a script.
+func (p *process) prepare(setup engine.Setup) (err error) {
+	script := p.command
+	call, traced := engine.ScriptCall(script.Args)
+	p.command.Args = traced
+	if p.command, err = p.kind.Prepare(p.command, setup); err != nil || call == "" {
+		return err
+	}
+
+	// The traced command has shown which files and options the engine will get. The launcher prepares the real one.
+	setup.OffloadMiB, setup.Memory.WholeGPU = p.command.OffloadMiB, p.command.SizesItself
+	order := launchOrder{p.kind.Name, script.Dir, setup, []string{"PORT=" + strconv.Itoa(p.port)}}
+	if devices := program.Getenv(script.Env, visibleDevices); devices != "" {
+		order.Env = append(order.Env, visibleDevices+"="+devices)
+	}
+	encoded, _ := json.Marshal(order) // It has only strings and numbers.
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	p.command.Env = append(slices.Clip(script.Env), launchVariable+"="+string(encoded), "GPUPOOL_LAUNCHER="+self)
+	path := filepath.Join(script.Dir, "script")
+	text, run, err := wrapper.Rewrite(script.Args, p.dir, script.Env, `"$GPUPOOL_LAUNCHER" `+LaunchCommand, path)
+	if err != nil {
+		return permanentError{err}
+	}
+	files := map[string]string{"script": text}
+	maps.Copy(files, p.command.Files)
+	p.command.Args, p.command.Files = run, files
+	return nil
+}
+
+// Launch replaces this process with a command of a script, and adds gpupool's options if it is the engine's.
+// It returns only if that fails, with a shell's exit code for a missing program.
+func Launch(args []string) int {
+	fmt.Fprintln(os.Stderr, "gpupool: cannot start the script's command:", execPrepared(engine.Command{Args: args, Env: os.Environ()}))
+	return 127
+}
+
+func execPrepared(c engine.Command) error {
+	var order launchOrder
+	if err := json.Unmarshal([]byte(os.Getenv(launchVariable)), &order); err != nil || len(c.Args) == 0 {
+		return err
+	}
+	if kind, err := engine.Find(order.Kind); err == nil && engine.ServerKind(c.Args, c.Env) != "" {
+		c.Dir, c.Env = order.Dir, append(c.Env, order.Env...)
+		if c, err = kind.PrepareCall(c, order.Setup); err != nil {
+			return err
+		}
+		c.Args = expand(c.Args, "PORT", program.Getenv(c.Env, "PORT"))
+	}
+	cmd, err := (&process{command: c}).newCmd(context.Background(), c.Args)
+	if err != nil {
+		return err
+	}
+	runtime.LockOSThread()
+	return cmp.Or(blockSIGTERM(), syscall.Exec(cmd.Path, c.Args, cmd.Environ())) //nolint:gosec // It is the script's own command.
+}
