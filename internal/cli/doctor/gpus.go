@@ -169,6 +169,10 @@ func (hc *hostChecker) checkDriverVersion() Result {
 			withFix(append(hc.driverInstallCommands(), "sudo reboot")...).
 			withDetail(lines...)
 	}
+	if lessVersion(installed, "580") {
+		return ok("driver %s runs %s, but engines must be built for CUDA 12: pip install vllm brings CUDA 13, which needs driver 580",
+			installed, plural(len(hc.gpus), "GPU")).withDetail(lines...)
+	}
 	return ok("driver %s is new enough for %s", installed, plural(len(hc.gpus), "GPU")).withDetail(lines...)
 }
 

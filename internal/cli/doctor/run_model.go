@@ -3,8 +3,6 @@ package doctor
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -42,6 +40,9 @@ func (s *SmokeTest) checkModelSleep(ctx context.Context) Result {
 			continue
 		}
 
+		if m.Fit.CannotSleep != "" {
+			return fail(Degraded, "model %s cannot sleep: %s", m.ID, m.Fit.CannotSleep)
+		}
 		result, err := s.sleepAndWake(ctx, m.ID)
 		if mayStart {
 			_, _ = s.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // If this fails, the idle worker is released later.
@@ -55,13 +56,12 @@ func (s *SmokeTest) checkModelSleep(ctx context.Context) Result {
 	return skip("it needs the operator role, and an idle model of vLLM or SGLang that is not pinned")
 }
 
-// sleepAndWake checks that a model gives the same completion before and after a sleep. The Result counts only if the
-// error is nil.
+// sleepAndWake takes a model through a sleep. Its worker fails the wake if the engine then answers differently than
+// after its start. The Result counts only if the error is nil.
 func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, error) {
 	if _, err := s.transitionModel(ctx, name, s.API.LoadModel, "awake"); err != nil {
 		return Result{}, err
 	}
-	before := s.sampleCompletion(ctx, name)
 	list, _ := s.API.ModelList(ctx)  // On error, the next request fails too.
 	var expected apitype.ModelEngine // the server's estimates of the engine's size and of its sleep and wake times
 	for _, g := range list.GPUs {
@@ -77,9 +77,6 @@ func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 		return Result{}, fmt.Errorf("%w (a sleep needs the engine's support, free host memory, and no requests)", err)
 	}
 	wake, err := s.transitionModel(ctx, name, s.API.LoadModel, "awake")
-	if err == nil && s.sampleCompletion(ctx, name) != before {
-		err = errors.New("it answers differently after the wake")
-	}
 	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s)",
 		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS), err
 }
@@ -105,19 +102,4 @@ func (s *SmokeTest) transitionModel(ctx context.Context, name string, act func(c
 		time.Sleep(20 * time.Millisecond)
 	}
 	return 0, err
-}
-
-// sampleCompletion returns a short completion at temperature 0, for comparison. If the request fails, as it does for a
-// model without chat support, it returns the error's text.
-func (s *SmokeTest) sampleCompletion(ctx context.Context, name string) string {
-	body, err := s.API.ChatCompletion(ctx, map[string]any{
-		"model": name, "temperature": 0, "max_tokens": 8, "messages": json.RawMessage(`[{"role": "user", "content": "Count to ten."}]`),
-	})
-	if err != nil {
-		return err.Error()
-	}
-	defer body.Close()
-	var answer struct{ Choices []struct{ Message any } }
-	err = json.NewDecoder(body).Decode(&answer)
-	return fmt.Sprint(answer, err)
 }

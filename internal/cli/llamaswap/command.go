@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 const portMacro = "${PORT}"
@@ -74,6 +75,7 @@ func (s section) adaptPort(spec *apitype.ModelSpec, proxy string) error {
 	case !isContainer(spec.Command) && slices.Contains([]string{"llama-server", "vllm"}, filepath.Base(spec.Command[0])):
 		spec.Command = append(spec.Command, "--port", portMacro)
 		s.note("cmd", "added --port ${PORT}")
+	case isContainer(spec.Command) && engine.Detect(spec.Command) != "command": // gpupool publishes its port.
 	case !slices.ContainsFunc(spec.Env, usesPort):
 		return errors.New("cmd does not set the engine's port: gpupool assigns it, so pass ${PORT} to the engine or to the script that starts it")
 	}
@@ -153,6 +155,9 @@ func (s section) adaptGPUs(spec *apitype.ModelSpec) {
 		count = max(count, len(strings.FieldsFunc(spec.Command[i+1], func(r rune) bool { return r == ',' || r == '/' })))
 	}
 	for _, match := range selectsGPUs().FindAllStringSubmatch(strings.Join(spec.Command, " "), -1) {
+		if c := engine.FindContainer(spec.Command); c != nil && c.Image != "" && (match[1] == "--gpus" || strings.HasSuffix(match[1], "DEVICES")) {
+			continue // The worker replaces these.
+		}
 		s.note("cmd", "kept %s: check that it selects only the GPUs that the pool assigns ($CUDA_VISIBLE_DEVICES)", match[1])
 	}
 	switch {

@@ -102,7 +102,7 @@ func TestCommands(t *testing.T) {
 	const fixed = `proxy: "http://127.0.0.1:8080", `
 	for _, c := range []struct{ settings, command, gpus, note string }{
 		{`cmd: 'x --port ${PORT} --path "" a\ b $HOME ''{"k": 1}'''`, `x|--port|${PORT}|--path||a b|$HOME|{"k": 1}`, "", ""},
-		{fixed + `cmd: "docker run --rm -p 8080:8080 --gpus all img --port 8080"`, "docker|run|--rm|-p|${PORT}:8080|--gpus|all|img|--port|8080", "", "kept --gpus"},
+		{fixed + `cmd: "docker run --rm -p 8080:8080 --gpus all img --port 8080"`, "docker|run|--rm|-p|${PORT}:8080|--gpus|all|img|--port|8080", "", "replaced the fixed port"},
 		{fixed + `cmd: "podman run --publish=127.0.0.1:8080:80 img"`, "podman|run|--publish=127.0.0.1:${PORT}:80|img", "", "replaced the fixed port"},
 		{fixed + `cmd: "docker run --network host img --port 8080"`, "docker|run|--network|host|img|--port|${PORT}", "", ""},
 		{fixed + `cmd: "x --bind 0.0.0.0:8080 --admin-port 80800"`, "x|--bind|0.0.0.0:${PORT}|--admin-port|80800", "", ""},

@@ -3,6 +3,7 @@ package models
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/engine/wrapper"
 )
 
 // modelFlags are the flags of models add and models set.
@@ -156,7 +158,18 @@ func addArguments(s *apitype.ModelSpec, args []string) (err error) {
 		return cmdenv.Usagef("cannot resolve relative paths: %w", err)
 	}
 	ResolvePaths(s, dir)
+	if advice := traceScript(s); advice != "" {
+		fmt.Fprintln(os.Stderr, "warning:", advice)
+	}
 	return nil
+}
+
+// traceScript marks a script that ends in an engine, unless --engine command asks to leave it alone.
+func traceScript(s *apitype.ModelSpec) (advice string) {
+	if s.Image == "" && s.Engine != "command" {
+		s.Command, advice = wrapper.Trace(s.Command, s.Dir, append(os.Environ(), s.Env...))
+	}
+	return advice
 }
 
 // ResolvePaths makes a model's relative paths absolute, because its engine runs in another directory.

@@ -118,6 +118,9 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 		m.Spec.User = flags.user
 		m.Spec.Tenants = flags.tenants
 		m.Spec.Env = slices.Concat(shellEnv, m.Spec.Env)
+		if advice := traceScript(&m.Spec); advice != "" {
+			result.Notes = append(result.Notes, llamaswap.Note{Setting: "cmd", Models: []string{m.Spec.Name}, Message: advice})
+		}
 		result.Models = append(result.Models, importModel(ctx, api, m, flags.dryRun))
 	}
 	// Retry the failures once. If an alias moved to a model that comes earlier in the file, it became free only when

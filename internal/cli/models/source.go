@@ -111,9 +111,9 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	if err != nil {
 		return err
 	}
-	if !isThisHost(host) || spec.Image != "" {
+	if !isThisHost(host) {
 		return fmt.Errorf("its engine would not see this machine's files: "+
-			"run this on the server's machine without an image, or give the command, "+
+			"run this on the server's machine, or give the command, "+
 			"as in gpupool models add NAME -- vllm serve %s --port '$PORT'",
 			from.ID+from.path)
 	}
@@ -123,6 +123,13 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	}
 	// Programs maps each engine to its executable. Those in this shell's PATH override the server's.
 	host.Programs = merged(host.Programs, engine.Installed())
+	if spec.Image != "" { // The engine is in the image, whose name may say which.
+		spec.Engine = cmp.Or(spec.Engine, engine.ImageKind(spec.Image))
+		for _, name := range engine.Supported() {
+			kind, _ := engine.Find(name) // Cannot fail.
+			host.Programs[name] = kind.Program
+		}
+	}
 	s := sourceResolver{a, api, spec, host, perHost}
 	if from.ID != "" {
 		if from.path, err = s.download(ctx, from.Source); err != nil {
@@ -142,6 +149,13 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 		return err
 	}
 	s.setCommand(kind, files)
+	if spec.Image != "" {
+		dir, _, cached := strings.Cut(files.Path, "/snapshots/") // A snapshot's files are links to the blobs beside it.
+		if kind.GGUF && !cached {                                // It may have further parts, or a projector.
+			dir = filepath.Dir(dir)
+		}
+		spec.Volumes = append(spec.Volumes, dir+":ro")
+	}
 	fmt.Fprintln(a.Err, "command:", strings.ReplaceAll(quoteWords(spec.Command), "$PORT", "'$PORT'"))
 	return nil
 }
