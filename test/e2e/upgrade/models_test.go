@@ -66,11 +66,17 @@ func (h modelHost) wantOneStartEach(models ...string) {
 	}
 }
 
-// TestLiveUpgradeOfModelWorkers replaces the server of 0.4.0, which had separate workers for each GPU count and each
-// set of secrets. Those workers go on running the old binary.
+// TestLiveUpgradeOfModelWorkers replaces the server of a release while it serves models. 0.4.0 had separate workers for
+// each GPU count and each set of secrets. The workers go on running the old binary.
 func TestLiveUpgradeOfModelWorkers(t *testing.T) {
 	hosttest.Long(t)
-	_, exe := buildRelease(t, "a7e8ce80")
+	for _, commit := range []string{"a7e8ce80", "7162af34"} {
+		t.Run(commit, func(t *testing.T) { upgradeModelWorkers(t, commit) })
+	}
+}
+
+func upgradeModelWorkers(t *testing.T, commit string) {
+	_, exe := buildRelease(t, commit)
 	for _, c := range []struct {
 		name string
 		gpus int

@@ -81,12 +81,12 @@ func recordSurface(t *testing.T, tree, exe, out string) {
 }
 
 func recordHistories(t *testing.T, tree, out string) {
-	const hooked = "func (l *Ledger) Add(e *Engine, facts []Fact) error {\n"
+	const hooked = "func (h *HistoryChecker) Add(e *Engine, facts []Fact) error {\n"
 	var pkg string
 	err := filepath.WalkDir(filepath.Join(tree, "internal"), func(path string, _ fs.DirEntry, err error) error {
 		if source, _ := os.ReadFile(path); bytes.Contains(source, []byte(hooked)) {
 			pkg = filepath.Dir(path)
-			writeRecord(t, pkg, filepath.Base(path), bytes.Replace(source, []byte(hooked), []byte(hooked+"recordHistory(l, e, facts)\n"), 1))
+			writeRecord(t, pkg, filepath.Base(path), bytes.Replace(source, []byte(hooked), []byte(hooked+"recordHistory(h, e, facts)\n"), 1))
 		}
 		return err
 	})
