@@ -34,7 +34,7 @@ type ModelSpec struct {
 	Pinned   bool     `json:"pinned,omitempty" yaml:"pinned,omitempty" doc:"Keep it awake"`
 	Copies   int      `json:"copies,omitempty" yaml:"copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that may be awake at a time; default 1"`
 	Parallel int      `json:"parallel,omitempty" yaml:"parallel,omitempty" minimum:"0" maximum:"100000" doc:"Concurrent requests for each replica; default: the engine's own limit"`
-	Tenants  []string `json:"tenants,omitempty" yaml:"tenants,omitempty" maxItems:"1000" doc:"Tenants that may use it; default: all"`
+	Tenants  []string `json:"tenants,omitempty" yaml:"tenants,omitempty" maxItems:"1000" doc:"Tenants that may use it; default: all. A model that is added again keeps its tenants unless this is given"`
 
 	FirstToken string `json:"first_token,omitempty" yaml:"first_token,omitempty" format:"span" maxLength:"32" doc:"TTFT SLO; default 10s" example:"10s"`
 	NextToken  string `json:"next_token,omitempty" yaml:"next_token,omitempty" format:"span" maxLength:"32" doc:"Inter-token latency SLO; default 100ms" example:"100ms"`
@@ -78,6 +78,9 @@ type Model struct {
 	Loading       bool   `json:"loading,omitempty" doc:"A load is under way; it ends when the model is awake or has failed"`
 	Unloading     bool   `json:"unloading,omitempty" doc:"Engines that were unloaded or replaced have not stopped yet"`
 	RunsAs        string `json:"runs_as,omitempty" doc:"Unix user of its engines; for operators and admins"`
+
+	Revision    *ModelRevision    `json:"revision,omitempty" doc:"The state of its latest change, until that has replaced all engines; for operators and admins"`
+	Transitions []ModelTransition `json:"transitions,omitempty" doc:"What its engines did lately, and why, oldest first; not in lists"`
 
 	Cache *ModelCache `json:"cache,omitempty" doc:"KV cache and prefix cache statistics; absent unless the engines report them, as vLLM and SGLang do"`
 }

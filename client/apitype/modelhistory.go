@@ -30,6 +30,9 @@ type ModelSpan struct {
 	Devices []string  `json:"devices" doc:"IDs of its GPUs"`
 	From    time.Time `json:"from"`
 	To      time.Time `json:"to,omitzero" required:"false" doc:"When the engine left this state; absent if it is still in it"`
+
+	Why      string `json:"why,omitempty" doc:"Why the engine entered this state; for callers who see all tenants"`
+	WhyEnded string `json:"why_ended,omitempty" doc:"Why it then slept or stopped"`
 }
 
 // ModelActivity is the recent past of the models. It is kept in memory.

@@ -16,12 +16,15 @@ import (
 // newServing adds this machine's details to o and creates the model gateway.
 func (s *Server) newServing(o serving.Options) *serving.Serving {
 	o.Machine = s.machine()
+	o.CountTransition = s.metrics.CountTransition
+	o.PodTemplate, _ = os.ReadFile(s.opts.Config.Kubernetes.PodTemplate) // The site has reported any error.
 	o.Machine.URL = s.address().URL
 	if len(o.WorkerCommand) > 0 {
 		o.Machine.Executable = o.WorkerCommand[0]
 	}
 	if previous := s.serving.Load(); previous != nil { // Keep the models of the latest configuration reload.
 		o.ConfigModels = previous.Configured()
+		o.PodTemplate = previous.PodTemplate // The site reads it only once.
 	}
 	return serving.New(o)
 }

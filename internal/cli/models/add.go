@@ -9,12 +9,10 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
-	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 func (a *app) modelAdd() *cobra.Command {
@@ -72,6 +70,10 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	before, _ := api.Model(ctx, s.Name)   // PutModel reports any error that matters.
 	host, _ := api.ModelHost(ctx, s.Pool) // An older server lacks this route, and is treated as remote.
 	a.passShellEnv(host, &s)
+	if before.ID == s.Name && before.Spec != nil && len(s.Tenants) == 0 && len(before.Spec.Tenants) > 0 {
+		s.Tenants = before.Spec.Tenants
+		fmt.Fprintf(a.Err, "note: it stays restricted to %s; models set --unset for opens it to all tenants\n", strings.Join(s.Tenants, ", "))
+	}
 	m, err := api.PutModel(ctx, s)
 	if err != nil {
 		return err
@@ -100,9 +102,6 @@ func (a *app) warnDropped(before, after apitype.ModelSpec) {
 		fmt.Fprintf(a.Err, "warning: model %s was replaced and lost its %s; use models set to change only some settings\n",
 			after.Name, strings.Join(dropped, ", "))
 	}
-	if len(before.Tenants) > 0 && len(after.Tenants) == 0 && after.Base == "" {
-		fmt.Fprintf(a.Err, "warning: it was for %s only, and is now open to all tenants\n", strings.Join(before.Tenants, ", "))
-	}
 }
 
 // reportModel prints a model that was added or changed. With wait, it loads the model first.
@@ -122,6 +121,9 @@ func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Mod
 	}
 	return a.Print(m, func(w io.Writer, _ bool) {
 		fmt.Fprintln(w, headline)
+		if text := revisionText(m); text != "" {
+			fmt.Fprintln(a.Err, "note:", text)
+		}
 		if m.RunsAs != "" {
 			fmt.Fprintf(w, "Its engine runs as %s.\n", m.RunsAs)
 		}
@@ -129,128 +131,4 @@ func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Mod
 			fmt.Fprintln(w, line)
 		}
 	})
-}
-
-func (a *app) modelSet() *cobra.Command {
-	var flags modelFlags
-	var unset []string
-	c := &cobra.Command{
-		Use:   "set NAME [-- COMMAND [ARG...]]",
-		Short: "Change some settings of a model and keep the others",
-		Args:  cobra.MinimumNArgs(1),
-		Long: `Changes only what is named. --env, --secret, --param and --preset change single entries; other
-lists, such as --for and --alias, are replaced. Running requests finish on the old engine.
-A model that does not exist yet is added.`,
-		Example: `  gpupool models set chat --parallel 16 --ttl 30m
-  gpupool models set chat --unset for,env
-  gpupool models set chat --wait -- vllm serve Qwen/Qwen3-14B --port '$PORT'`,
-	}
-	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
-		before, lookupErr := api.Model(ctx, args[0]) // The error is checked after the flags.
-		if before.Spec != nil && !c.Flags().Changed("image") && !slices.Contains(unset, "image") {
-			flags.spec.Image = before.Spec.Image // With an image, parse leaves the command's paths unresolved.
-		}
-		given, flagErr := flags.parse(args)
-		if flagErr == nil {
-			flagErr = a.resolveSource(ctx, api, &given, flags.hubAdapter())
-		}
-		switch {
-		case flagErr != nil:
-			return flagErr
-		case cmdenv.IsNotFound(lookupErr) && (len(given.Command) > 0 || given.Base != ""): // Add a new model or adapter.
-			if err := finishModelSpec(&given); err != nil {
-				return err
-			}
-			return a.addModel(ctx, api, given, flags.wait)
-		case lookupErr != nil:
-			return lookupErr
-		}
-		update, err := modelUpdate(c.LocalNonPersistentFlags(), before, given, unset)
-		if err != nil {
-			return err
-		}
-		m, err := api.UpdateModel(ctx, before.ID, update)
-		if err != nil {
-			return err
-		}
-		headline := "model " + m.ID + " is unchanged"
-		if before.Spec != nil && m.Spec != nil && len(m.Spec.Diff(*before.Spec)) > 0 {
-			headline = "model " + m.ID + ": changed " + strings.Join(m.Spec.Diff(*before.Spec), ", ")
-		}
-		return a.reportModel(ctx, api, m, flags.wait, headline)
-	})
-	flags.register(c.Flags())
-	c.Flags().StringSliceVar(&unset, "unset", nil, "flags to return to their defaults, such as for or ttl")
-	return c
-}
-
-// modelUpdate lists the fields that the flags change, and merges single entries into the present ones.
-// For example, --env B=2 on a model with A=1 gives Fields ["env"] and Env [A=1 B=2]. With --unset env as well, Env is
-// [B=2].
-func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.ModelSpec, unset []string) (u apitype.ModelUpdate, err error) {
-	isSetting := func(name string) bool {
-		return flags.Lookup(name) != nil && name != "wait" && name != "unset" && name != "help"
-	}
-	for _, name := range unset {
-		name = strings.TrimLeft(name, "-")
-		if !isSetting(name) {
-			return u, cmdenv.Usagef("--unset: expected the name of a flag of models set, such as for or ttl, got %q", name)
-		}
-		u.Fields = append(u.Fields, modelField(name))
-	}
-	var old apitype.ModelSpec
-	if before.Spec != nil {
-		old = *before.Spec
-	}
-	if old, err = u.Apply(old); err != nil { // This clears the fields of --unset.
-		return u, err
-	}
-	flags.VisitAll(func(f *pflag.Flag) {
-		if f.Changed && isSetting(f.Name) {
-			u.Fields = append(u.Fields, modelField(f.Name))
-		}
-	})
-	u.Spec = given
-	u.Spec.Name = before.ID
-	if len(given.Command) > 0 {
-		u.Fields = append(u.Fields, "command")
-	}
-	if given.Dir != "" { // ResolvePaths may set Dir even without --dir.
-		u.Fields = append(u.Fields, "dir")
-	}
-	// Each preset's name becomes an alias, so the aliases change too. Start from the existing ones.
-	if len(given.Presets) > 0 && !slices.Contains(u.Fields, "aliases") {
-		u.Fields = append(u.Fields, "aliases")
-		u.Spec.Aliases = old.Aliases
-	}
-	aliasPresets(&u.Spec)
-	u.Spec.Env = mergeEntries(old.Env, given.Env, func(entry string) (string, string) {
-		name, value, _ := strings.Cut(entry, "=")
-		return name, value
-	})
-	u.Spec.Secrets = mergeEntries(old.Secrets, given.Secrets, work.SplitSecret)
-	u.Spec.SetParams = merged(old.SetParams, given.SetParams)
-	u.Spec.Presets = mergedPresets(old.Presets, given.Presets)
-	if len(u.Fields) == 0 {
-		return u, cmdenv.Usagef("nothing to change: give a flag or a command")
-	}
-	return u, nil
-}
-
-// mergeEntries replaces the entries that set the same variable, and appends the others.
-func mergeEntries(entries, update []string, split func(string) (variable, value string)) []string {
-	entries = slices.Clone(entries)
-	for _, entry := range update {
-		variable, _ := split(entry)
-		i := slices.IndexFunc(entries, func(old string) bool {
-			other, _ := split(old)
-			return other == variable
-		})
-		if i < 0 {
-			entries = append(entries, entry)
-		} else {
-			entries[i] = entry
-		}
-	}
-	return entries
 }

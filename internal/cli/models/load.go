@@ -62,11 +62,13 @@ func (a *app) loadModel(ctx context.Context, api *client.Client, name string) (a
 			shown = m.Reason
 			fmt.Fprintf(progress, "gpupool: loading %s (%s): %s\n", m.ID, time.Since(began).Round(time.Second), m.Reason)
 		}
-		return !m.Loading
+		return !m.Loading && (m.Revision == nil || m.Revision.State != "rolling_out")
 	})
 	switch {
 	case err != nil:
 		return m, err
+	case m.Revision != nil && m.Revision.State == "failed":
+		return m, fmt.Errorf("model %s: %s", m.ID, revisionText(m))
 	case m.State == "cold" && m.Reason != "": // "asleep" is success: the model loaded and was then swapped out.
 		return m, fmt.Errorf("model %s did not load: %s", m.ID, m.Reason)
 	}

@@ -91,7 +91,18 @@ func reasonOf(m apitype.Model) string {
 			return strings.TrimSuffix(fmt.Sprintf("starting, %.0f s of about %.0f s; %s", c.StartingS, c.StartS, m.Reason), "; ")
 		}
 	}
-	return m.Reason
+	return cmp.Or(revisionText(m), m.Reason)
+}
+
+// revisionText describes a rollout that is under way or has failed, or returns "".
+func revisionText(m apitype.Model) string {
+	switch r := cmp.Or(m.Revision, &apitype.ModelRevision{}); r.State {
+	case "failed":
+		return "its new revision failed, so the previous one keeps serving: " + r.Failure
+	case "rolling_out":
+		return "rolling out its new revision, which takes over once it answers"
+	}
+	return ""
 }
 
 // showWarmUp counts the models by state, while any is starting.
@@ -153,6 +164,9 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 		rows = append(rows, []string{"Aliases", strings.Join(m.Aliases, ", ")})
 	}
 	rows = append(rows, specRows(m)...)
+	if r := m.Revision; r != nil && r.Previous != nil {
+		rows = append(rows, []string{"Last worked", strings.TrimSpace(r.Previous.Image + " " + quoteWords(r.Previous.Command))})
+	}
 
 	for _, c := range m.Copies {
 		text := fmt.Sprintf("%s in task %d on %s", c.State, c.Task, c.Host)
@@ -185,6 +199,9 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 		})
 	}
 	rows = append(rows, []string{"Added", time.Unix(m.Created, 0).Format("2006-01-02 15:04")})
+	for _, t := range m.Transitions {
+		rows = append(rows, []string{"Transition", fmt.Sprintf("%s %s (%s)", t.At.Local().Format("01-02 15:04:05"), t.Phase, t.Why())})
+	}
 	format.Table(w, nil, rows)
 }
 

@@ -287,6 +287,7 @@ func (cl *cluster) status(e *simEngine) schedule.EngineObserved {
 		Worker:      c.Worker,
 		EngineName:  c.EngineName,
 		FirstDevice: c.FirstDevice,
+		DeviceCount: len(e.gpus),
 		KVMiB:       c.KVMiB,
 		OffloadMiB:  c.OffloadMiB,
 		State:       e.State(),

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -38,6 +39,9 @@ type Worker struct {
 	Running  bool
 	Failed   bool
 	Reason   work.Reason // why it is not running
+
+	// StartFailure is why it was queued again after it had got its GPUs, as a pod is whose image cannot be pulled.
+	StartFailure string
 }
 
 // Shortage says why a class has fewer workers than it needs.
@@ -85,7 +89,12 @@ func (c *Controller) provisionAll() {
 		cl := c.classes[name]
 		c.provision(name, cl, workers)
 		c.retryAt = earliest(c.retryAt, cl.retryAt)
-		blocked := len(cl.Pending) > 0 && !slices.ContainsFunc(cl.Pending, func(w Worker) bool { return w.Starting })
+		hasWorker := slices.ContainsFunc(workers, func(w Worker) bool { return w.Class == name && w.Running })
+		if failure := cmp.Or(cl.Fault, cmp.Or(cl.Pending...).StartFailure); failure != "" && !hasWorker {
+			c.apply(schedule.ClassFailed{Class: name, Failure: failure})
+		}
+		blocked := cl.Refused && hasWorker ||
+			len(cl.Pending) > 0 && !slices.ContainsFunc(cl.Pending, func(w Worker) bool { return w.Starting })
 		if blocked != cl.blocked {
 			cl.blocked = blocked
 			c.apply(schedule.ClassBlocked{Class: name, Blocked: blocked})

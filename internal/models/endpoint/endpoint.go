@@ -47,10 +47,13 @@ type Task struct {
 	Reason   work.Reason // why it is not running
 	FailedAt work.Time   // when it failed; 0 if it has not
 
+	StartFailure string // see control.Worker
+
 	Host      string
 	Devices   []string // IDs of its GPUs
-	DeviceMiB int64    // memory of each; 0 means unknown
-	SliceMiB  int64    // how much of that is the worker's
+	GPUKind   string
+	DeviceMiB int64 // memory of each; 0 means unknown
+	SliceMiB  int64 // how much of that is the worker's
 
 	// NoEngineIsolation marks a worker that an earlier release submitted. It can only run engines whose secrets and
 	// Unix user are Secrets and RunAs.
@@ -74,6 +77,9 @@ type Options struct {
 	// OnReport is called with a worker's engines after each of its reports, and with none once it is gone. It must
 	// not block, and may be nil.
 	OnReport func(Task, []protocol.Status)
+	// OnTransition and OnTried pass on the scheduler's commands. They must not block, and may be nil.
+	OnTransition func(schedule.Transition)
+	OnTried      func(schedule.RevisionTried)
 	// FindReclaimable returns the first of the idle workers whose GPUs a queued task could use, and that task; 0 means
 	// none. It may be nil.
 	FindReclaimable func(idle []work.TaskID) (worker, task work.TaskID)
@@ -229,7 +235,7 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 		maps.DeleteFunc(e.failureByModel, func(name, _ string) bool {
 			m, previous := c.byNameOrAlias[name], before.byNameOrAlias[name]
 			return m == nil || previous == nil ||
-				previous.launchFingerprint() != m.launchFingerprint() ||
+				previous.Launch != m.Launch ||
 				previous.AsAdapter() != m.AsAdapter()
 		})
 		e.setModels(c.All)
@@ -258,18 +264,19 @@ func (e *Endpoint) setModels(all []*Model) {
 			}
 		}
 	}
-	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
-		if l.registered && (l.lacksEngineIsolation() || l.report.ProtocolVersion < 3) {
-			l.announce(nil) // The list of models that this worker can run may have changed.
-		}
-	}
 
 	models := make([]schedule.Model, len(all))
 	for i, m := range all {
 		models[i] = m.schedulerModel()
 		models[i].FallbackClasses = e.fallbackClasses[m.Class.String()]
 	}
-	e.step(schedule.ModelsChanged{All: models})
+	changed := schedule.ModelsChanged{All: models}
+	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
+		if l.registered {
+			changed.Workers = append(changed.Workers, l.describe(nil))
+		}
+	}
+	e.step(changed)
 }
 
 // Catalogue returns the present models.
@@ -286,6 +293,14 @@ func (e *Endpoint) step(ev schedule.Event) {
 				}
 				l.applyCommand(c)
 				e.dirty[l] = true
+			}
+		case schedule.Transition:
+			if e.OnTransition != nil {
+				e.OnTransition(c)
+			}
+		case schedule.RevisionTried:
+			if e.OnTried != nil {
+				e.OnTried(c)
 			}
 		case schedule.Prefetch:
 			if l := e.workers[c.Worker]; l != nil {

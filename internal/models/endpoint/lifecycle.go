@@ -68,8 +68,9 @@ func (e *Endpoint) refuseUnservable() {
 			continue
 		}
 		for _, t := range e.tickets { // map order is irrelevant: the iterations are independent
-			if t.worker == nil && // The request is still queued.
-				t.Model.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
+			m := e.models[t.arrival.Model] // One that is on trial returns to its previous revision instead.
+			if t.worker == nil &&          // The request is still queued.
+				m != nil && m.Previous == nil && m.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
 				t.refuseStart(fault)
 			}
 		}

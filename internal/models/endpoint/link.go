@@ -39,12 +39,13 @@ type engineSlot struct {
 	// Engine keeps the command that the engine was started with, so that a change of the model does not restart it
 	// under running requests. Its StateRevision is 0 until the current State has been sent to the worker.
 	protocol.Engine
-	observed  schedule.EngineObserved // as the scheduler was last told
-	usage     protocol.Usage
-	port      int                       // of the present instance
-	transport *stallTransport           // carries HTTP requests to that instance
-	instance  string                    // random ID that changes with the engine's process or weights
-	adapters  map[string]*loadedAdapter // by the engine's name for each
+	observed     schedule.EngineObserved // as the scheduler was last told
+	usage        protocol.Usage
+	upstreamName string                    // of its revision
+	port         int                       // of the present instance
+	transport    *stallTransport           // carries HTTP requests to that instance
+	instance     string                    // random ID that changes with the engine's process or weights
+	adapters     map[string]*loadedAdapter // by the engine's name for each
 }
 
 func (e *Endpoint) newLink(t Task) *workerLink {
@@ -90,7 +91,7 @@ func (l *workerLink) serves(class string) bool {
 func (l *workerLink) newSlot(name string) *engineSlot {
 	s := &engineSlot{adapters: map[string]*loadedAdapter{}}
 	if m := l.e.modelOf(name); l.canRun(m) {
-		s.Engine = m.engineSpec()
+		s.Engine, s.upstreamName = m.engineSpec(), m.UpstreamName
 		// If the secrets cannot be read, none are sent, and the worker refuses to start the engine.
 		if values, err := m.SecretEnv(); err == nil && len(values) > 0 {
 			s.SealedSecrets = protocol.Seal(l.report.PublicKey, values)

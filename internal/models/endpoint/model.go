@@ -32,6 +32,10 @@ type Model struct {
 	// AdapterID is the engines' name for an adapter. An adapter has none of the fields below.
 	AdapterID string
 
+	Launch   string // the result of LaunchID, before anything that was learned changed the class
+	Files    string // changes with its weight files
+	Previous *Model // while this revision is on trial, the last one that worked
+
 	EngineAPIKey string
 	NoSleep      bool // see protocol.Engine
 	Wrapped      bool // its worker must reach into a container or a script, which takes protocol version 3
@@ -78,13 +82,14 @@ func (m *Model) engineName() string { return cmp.Or(m.Base, m.Name) }
 // Class describes the workers that can run a model. A worker is a task that holds GPUs and runs inference engines
 // on them. The class's JSON is stored in a label of each worker.
 type Class struct {
-	Pool    string        `json:"pool,omitempty"`
-	Image   string        `json:"image,omitempty"` // "" is the server's default
-	Volumes []work.Volume `json:"volumes,omitempty"`
-	Network string        `json:"network,omitempty"`
-	Request work.Request  `json:"request"`
-	User    *work.User    `json:"user,omitempty"`     // the worker's Unix user; nil is the server's default
-	AnyUser bool          `json:"any_user,omitempty"` // the worker is root, and runs each engine as its own user
+	Pool     string        `json:"pool,omitempty"`
+	Image    string        `json:"image,omitempty"` // "" is the server's default
+	Volumes  []work.Volume `json:"volumes,omitempty"`
+	Network  string        `json:"network,omitempty"`
+	Request  work.Request  `json:"request"`
+	User     *work.User    `json:"user,omitempty"`     // the worker's Unix user; nil is the server's default
+	AnyUser  bool          `json:"any_user,omitempty"` // the worker is root, and runs each engine as its own user
+	Template string        `json:"template,omitempty"` // a digest of the pod template
 
 	// Secrets is set only when submitting a worker, and is not part of the class's identity; see
 	// Endpoint.workerSecrets.
@@ -136,13 +141,15 @@ func (m *Model) schedulerModel() schedule.Model {
 	}
 	t, _ := m.Timeouts() // The server has checked them.
 	x := schedule.Model{
-		Name:              m.Name,
-		Class:             schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()},
-		LaunchFingerprint: m.launchFingerprint(),
-		Family:            m.Family,
-		Memory:            m.Memory,
-		Times:             m.Memory.ExpectedTimes(),
-		PastRequests:      m.PastRequests,
+		Name:         m.Name,
+		Class:        schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()},
+		Launch:       m.Launch,
+		OnTrial:      m.Previous != nil,
+		OnePerHost:   m.hasFixedName(),
+		Family:       m.Family,
+		Memory:       m.Memory,
+		Times:        m.Memory.ExpectedTimes(),
+		PastRequests: m.PastRequests,
 		// An engine queues excess requests in FIFO order, so keep them in the scheduler's fair queue instead.
 		Parallel:           cmp.Or(m.Parallel, m.EngineConcurrency),
 		ParallelFromEngine: m.Parallel == 0 && m.EngineConcurrency > 0,
@@ -162,16 +169,6 @@ func (m *Model) schedulerModel() schedule.Model {
 	return x
 }
 
-// launchFingerprint summarises how the engine is launched. If two versions of a model have the same fingerprint, a
-// running engine can serve both.
-func (m *Model) launchFingerprint() string {
-	if m.cachedModel != nil {
-		return m.cachedModel.LaunchFingerprint
-	}
-	return fmt.Sprintf("%q %q %q %q %q %q %q %v %s", m.Engine, m.Command, m.Env, m.Health, m.EngineAPIKey, m.Dir,
-		m.StopCommand, m.LoRA, m.Identity())
-}
-
 // Identity returns a key for comparing the secrets and Unix user of two models of a class.
 func (m *Model) Identity() string { return fmt.Sprint(m.Secrets, m.RunAs) }
 
@@ -188,6 +185,7 @@ func (m *Model) engineSpec() protocol.Engine {
 	t, _ := m.Timeouts() // The server has checked them.
 	return protocol.Engine{
 		ReplicaName:  m.Name,
+		Launch:       m.Launch,
 		Kind:         m.Engine,
 		Command:      m.Command,
 		Env:          m.Env,

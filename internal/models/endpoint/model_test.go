@@ -46,7 +46,7 @@ func TestOldWorkerRunsOnlyWhatItWasStartedFor(t *testing.T) {
 			}
 		}
 	}
-	if own.launchFingerprint() == secret.launchFingerprint() || own.launchFingerprint() == user.launchFingerprint() {
+	if own.LaunchID() == secret.LaunchID() || own.LaunchID() == user.LaunchID() {
 		t.Error("other secrets or another user would not replace running engines")
 	}
 }

@@ -21,8 +21,12 @@ type controlledPool struct{ *Endpoint }
 func (p controlledPool) Workers() (all []control.Worker) {
 	tasks, _ := p.Pool.Tasks()
 	for _, t := range tasks {
+		if l := p.workers[work.TaskID(t.ID.Task)]; l != nil {
+			t.Class = l.Class // See classify.
+		}
 		all = append(all, control.Worker{
-			ID: work.TaskID(t.ID.Task), Class: t.Class, Starting: t.Starting, Running: t.Running, Failed: t.FailedAt != 0, Reason: t.Reason,
+			StartFailure: t.StartFailure,
+			ID:           work.TaskID(t.ID.Task), Class: t.Class, Starting: t.Starting, Running: t.Running, Failed: t.FailedAt != 0, Reason: t.Reason,
 		})
 	}
 	return all

@@ -50,7 +50,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	}
 	if c := l.measureCapacity(); first || c != l.capacity {
 		l.capacity = c
-		l.announce(existing)
+		l.e.step(l.describe(existing))
 	}
 	if first {
 		l.sendDesiredState() // The models may have changed while no server was connected.
@@ -86,12 +86,14 @@ func (l *workerLink) applyUsage(u protocol.Usage) {
 	}
 }
 
-// announce tells the scheduler the worker's capacity, and which models it can run.
-func (l *workerLink) announce(existing []schedule.EngineObserved) {
+// describe returns the worker's capacity, and which models it can run.
+func (l *workerLink) describe(existing []schedule.EngineObserved) schedule.WorkerUpdated {
+	also := l.classify()
 	c := l.capacity
 	w := schedule.WorkerUpdated{
 		ID:              l.workerID(),
 		Class:           l.Class,
+		AlsoClasses:     also,
 		Host:            l.Host,
 		MemoryLimitKey:  l.memoryLimitKey(),
 		HostMiB:         c.hostMiB,
@@ -115,7 +117,7 @@ func (l *workerLink) announce(existing []schedule.EngineObserved) {
 			w.OnlyModels = nil
 		}
 	}
-	l.e.step(w)
+	return w
 }
 
 // adoptEngines takes what a worker already runs as its desired state.
@@ -125,6 +127,7 @@ func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 			continue
 		}
 		s := l.newSlot(status.ReplicaName)
+		l.keepRevision(s, status.Launch)
 		s.State = cmp.Or(status.ChangingTo, status.State)
 		s.KVMiB = status.KVMiB
 		s.observed = l.engineEvent(status)
@@ -135,6 +138,7 @@ func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 			s.APIKey = origin.EngineAPIKey
 		}
 		all = append(all, s.observed)
+		all[len(all)-1].Launch = s.Launch
 	}
 	return all
 }
@@ -201,6 +205,7 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 		Took:        s.Took,
 		Suspended:   s.StartSuspended,
 		FirstDevice: s.FirstDevice,
+		DeviceCount: s.DeviceCount,
 		OffloadMiB:  s.OffloadMiB,
 		SizedItself: s.SizedItself,
 		Abilities: schedule.Abilities{

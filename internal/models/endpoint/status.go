@@ -47,6 +47,9 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	s.Loading = e.loading[m.Name]
 	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)
+	if pending, failure := e.Scheduler.Rollout(m.Name); pending {
+		s.Revision = &apitype.ModelRevision{State: "rolling_out", Failure: failure}
+	}
 
 	class := m.Class.String()
 	starting := false

@@ -47,6 +47,8 @@ type Engine struct {
 	Name     string // on that worker; see schedule.ModelOf
 	Instance string // differs for each engine process, and after each reload of weights
 
+	UpstreamName string // see apitype.ModelSpec
+
 	LoRA    engine.LoRA           // as the engine was started
 	Adapter *engine.LoadedAdapter // that the request must select; nil for the base model
 }
@@ -95,6 +97,7 @@ func (t *Ticket) queue() {
 	if t.e.control.Shortage(t.Model.Class.String()).Refused {
 		t.e.control.Retry(t.Model.Class.String())
 	}
+	t.arrival.NeedsCurrent = t.arrival.IsLoadCommand || t.e.lacksAdapter(t.Model)
 	t.releaseAdapter()
 	t.buffering.Store(false)
 	t.e.tickets[t.arrival.Request] = t
@@ -123,15 +126,19 @@ func (t *Ticket) deliver() {
 
 // address describes how to reach an engine. The URL is local to the worker, so it must be used with client.
 func (l *workerLink) address(s *engineSlot, client http.RoundTripper) Engine {
+	if m := l.e.modelOf(s.ReplicaName); m != nil && m.Launch == s.Launch {
+		s.upstreamName = m.UpstreamName
+	}
 	return Engine{
-		URL:      "http://127.0.0.1:" + strconv.Itoa(s.port),
-		Worker:   l.ID.Task,
-		Name:     s.ReplicaName,
-		Instance: s.instance,
-		Kind:     s.Kind,
-		Key:      s.APIKey,
-		Client:   client,
-		LoRA:     s.LoRA,
+		UpstreamName: s.upstreamName,
+		URL:          "http://127.0.0.1:" + strconv.Itoa(s.port),
+		Worker:       l.ID.Task,
+		Name:         s.ReplicaName,
+		Instance:     s.instance,
+		Kind:         s.Kind,
+		Key:          s.APIKey,
+		Client:       client,
+		LoRA:         s.LoRA,
 	}
 }
 

@@ -30,25 +30,6 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 	return changed
 }
 
-// releaseIfUnused releases a worker that no model can run on. One that still has requests of a changed
-// or removed model finishes them first.
-func (e *Endpoint) releaseIfUnused(l *workerLink) {
-	if _, used := e.classes[l.Class]; used {
-		return
-	}
-	for _, t := range e.tickets { // map order is irrelevant: any will do
-		if t.worker == l {
-			e.step(schedule.DrainWorker{Worker: l.workerID()})
-			return
-		}
-	}
-	if l.registered {
-		// To make the scheduler stop using the worker, report a preemption without a grace period.
-		e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: e.now()})
-	}
-	l.release()
-}
-
 func (e *Endpoint) removeWorker(l *workerLink) {
 	l.conn.Close()
 	delete(e.workers, l.workerID())
@@ -69,5 +50,12 @@ func (e *Endpoint) requeue(l *workerLink, engine string) {
 		if t.worker == l && !t.engineDelivered && (engine == "" || t.engine == engine) {
 			t.queue()
 		}
+	}
+}
+
+// releaseIfUnused releases a worker that has not reported, once no model is left. The scheduler releases the others.
+func (e *Endpoint) releaseIfUnused(l *workerLink) {
+	if !l.registered && len(e.models) == 0 {
+		l.release()
 	}
 }

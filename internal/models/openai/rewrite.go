@@ -131,8 +131,8 @@ func (x *exchange) upstreamName(e endpoint.Engine, list *listing) string {
 	switch {
 	case requested == "" && !hasAdapters:
 		return ""
-	case x.model.UpstreamName != "" && e.Adapter == nil:
-		return x.model.UpstreamName
+	case e.UpstreamName != "" && e.Adapter == nil:
+		return e.UpstreamName
 	case len(list.names) == 0: // The engine lists no models.
 		return requested
 	case !slices.Contains(list.names, requested): // The engine knows the model by another name.

@@ -127,7 +127,7 @@ func (s *Scheduler) shedLoad(m *model) {
 	}
 
 	// Decide how long a request may wait before the model counts as overloaded.
-	var warmedUpAt work.Time
+	warmedUpAt := m.rolledOutAt
 	waitBeforeShedding := m.TTFT
 	if 2*len(m.queue) < m.outstandingRequests { // A queue that is shorter than the batch may be a burst that passes.
 		waitBeforeShedding *= burstPatience

@@ -52,6 +52,11 @@ func (m *model) refreshHistoryTokens(now work.Time) (sum int) {
 // chooseReplica returns the available engine that a request should go to, or nil if it has to wait. A conversation
 // stays where it is cached, unless another replica's KV cache is clearly less full.
 func (m *model) chooseReplica(r *request, available []*engine) *engine {
+	if r.NeedsCurrent {
+		if available = slices.DeleteFunc(slices.Clone(available), (*engine).outdated); len(available) == 0 {
+			return nil
+		}
+	}
 	// A request whose state is stored on one replica waits for that replica.
 	if i := slices.IndexFunc(m.engines, r.boundTo); i >= 0 {
 		if slices.Contains(available, m.engines[i]) {

@@ -43,7 +43,11 @@ type class struct {
 	peak              load.Peak // recent maximum of the slots that load justified; delays scale-down
 	desiredSlots      int       // as of the last cycle
 
+	spareSlots int // a minimum of slots until spareUntil; see askForSpareSlot
+	spareUntil work.Time
+
 	// Set by each cycle.
+	slots               int     // that it has
 	slotShortfall       float64 // slots needed by waiting models that will be late or cannot be placed
 	startDeferred       bool    // a cold start waits for another worker
 	hasUnplaceableModel bool    // a waiting model has no worker that could serve it
@@ -77,7 +81,7 @@ func (c *class) gpuCount() int { return max(c.Milli/1000, 1) }
 // ownsOrBorrows reports whether a worker's slots count as the class's own. A class of whole GPUs borrows a worker of a
 // fallback class if that worker has more GPUs than the class needs, and is not restricted to certain models.
 func (c *class) ownsOrBorrows(w *worker) bool {
-	return w.class == c ||
+	return w.class == c || slices.Contains(w.AlsoClasses, c.Name) ||
 		c.Milli >= 1000 &&
 			len(w.devices) > c.gpuCount() &&
 			w.OnlyModels == nil &&
@@ -92,8 +96,13 @@ func (c *class) resetLoad(now work.Time) {
 	c.load.Cap(float64(c.size()) * minUtilisation)
 	c.peak = load.Peak{}
 	c.peak.Add(now, 0, c.size())
-	c.contentionFloor.slots = 0
+	c.contentionFloor.slots, c.spareSlots = 0, 0
 	c.boundsValid = false
+}
+
+// askForSpareSlot requests one more slot than the class has, whatever its load.
+func (c *class) askForSpareSlot(now work.Time) {
+	c.spareSlots, c.spareUntil = c.slots+1, now.Add(spareSlotTime)
 }
 
 // gpuShare is the part of a slot that the model takes while it is awake.
@@ -156,6 +165,10 @@ func (s *Scheduler) scale(c *class) {
 	peak := c.peak.Add(s.now, s.cfg.WorkerIdleTimeout, max(needed, int(math.Ceil(meanLoad/minUtilisation-scaleDownSlack))))
 	retained := min(c.desiredSlots, peak)
 	c.desiredSlots = min(max(needed, retained), borrowed+c.upperBound)
+	c.slots = currentSlots
+	if s.now < c.spareUntil && len(c.models) > 0 {
+		c.desiredSlots = max(c.desiredSlots, c.spareSlots)
+	}
 
 	// Request a worker for each slot that is not borrowed.
 	desired := max(c.desiredSlots-borrowed, 0)
@@ -294,6 +307,10 @@ func (s *Scheduler) shrink(c *class, excess int) {
 		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool {
 			return !slices.ContainsFunc(d.engines, isLastReplicaInUse(s.now))
 		})
+		hasSuccessor := slices.ContainsFunc(w.engines, func(e *engine) bool { return e.replaces != nil && e.replaces.outdated() })
+		if hasSuccessor {
+			continue
+		}
 		if !w.busy() && !slices.ContainsFunc(w.engines, isLastReplicaInUse(s.now)) {
 			s.release(w)
 		} else if hasUnusedGPU && len(w.devices) > 1 && s.dueOrSetTimer(w.surplusSince.Add(s.cfg.WorkerIdleTimeout)) {
@@ -313,5 +330,5 @@ func isLastReplicaInUse(now work.Time) func(*engine) bool {
 }
 
 func (w *worker) hasPinned() bool {
-	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned && e.Desired() != Cold })
+	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned && e.Desired() != Cold && !e.retired() })
 }

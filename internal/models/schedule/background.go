@@ -35,6 +35,7 @@ func (s *Scheduler) startInBackground() {
 			}
 		}
 	}
+	s.rollOut()
 	s.plannedStarts = slices.DeleteFunc(s.plannedStarts, func(e *engine) bool { return !s.advanceBackground(e) })
 }
 
@@ -107,7 +108,7 @@ func (s *Scheduler) planBackground() {
 	}
 	if toColdMove != nil && len(s.plannedStarts) == 0 {
 		old := toColdMove.replaces
-		old.retire(old.replacementReason(toColdMove))
+		s.giveWay(old, old.replacementReason(toColdMove))
 		old.noteReplacement(s.now)
 	}
 }
@@ -127,7 +128,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	}
 
 	recent := m.Recent(s.now)
-	if m.brokenUntil > s.now {
+	if pending, _ := s.Rollout(m.Name); pending || m.brokenUntil > s.now {
 		return nil
 	}
 	skipPrewarm := existing == nil && (s.cfg.NoPrewarm ||
@@ -239,7 +240,7 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	}
 	obsolete := isNew && (m.runsOn(e.slot, old) || !s.accepts(e.worker, m) ||
 		old == nil && count(m.engines, (*engine).usable) >= m.MaxReplicas || // The model has all its replicas by now.
-		old != nil && (!old.usable() || old.model != m)) // The engine to replace is leaving, or serves another model.
+		old != nil && (!old.usable() || old.model.current != m)) // The engine to replace is leaving, or serves another model.
 	if obsolete {
 		return false
 	}
@@ -259,7 +260,9 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	if started && isNew && old != nil {
 		old.successor = e
 		e.backgroundStartedAt = s.now
-		old.noteReplacement(s.now)
+		if !old.outdated() {
+			old.noteReplacement(s.now)
+		}
 	}
 	return !started
 }

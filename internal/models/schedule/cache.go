@@ -43,7 +43,10 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		swaps = swaps || !fits
 	}
 	memory := m.memory()
-	nonKVMiB := e.awakeMiB - e.kvMiB // weights, overhead and safety margins
+	nonKVMiB := e.awakeMiB - e.kvMiB                                                            // weights, overhead and safety margins
+	if old := cmp.Or(replaces, m.standby); old != nil && old.model != m && old.overlaps(gpus) { // Let it sleep here.
+		footprintMiB = min(footprintMiB, gpus.worker.capacity()-old.asleepMiB)
+	}
 	// If the engine has its GPUs to itself, a low estimate hurts no other engine. Let the KV cache also use the margin
 	// that setKVCacheSize adds to an unmeasured estimate.
 	if footprintMiB == gpus.worker.capacity() {
@@ -73,7 +76,7 @@ func (e *engine) maxFootprintMiB(models []*model) int64 {
 	minMiB, _ := e.footprints()
 	limit := e.worker.capacity()
 	for _, m := range models {
-		if e.model.Pinned && m != e.model && e.worker.canRun(m) {
+		if e.model.Pinned && m != e.model.current && e.worker.canRun(m) {
 			if left := e.worker.capacity() - defaultEngine(e.slot, m).awakeFootprint(); left >= minMiB {
 				limit = min(limit, left)
 			}

@@ -74,9 +74,10 @@ func (s *Scheduler) beginDisplacement() bool {
 		}
 		if victims := s.chooseWorkersToDrain(c); victims != nil {
 			s.displacement = &displacement{class: c, victims: victims, maxWorkers: map[*class]int{}}
+			s.displacement.reason = because(Reclaimed, "another kind of worker needs %d GPUs", c.gpuCount())
 			for _, m := range s.active {
 				if m.class == c {
-					s.displacement.reason = because(Reclaimed, "another kind of worker needs %d GPUs", c.gpuCount()).inFavourOf(m)
+					s.displacement.reason.ForModel = m.Name
 				}
 			}
 			for _, other := range s.classes {

@@ -20,6 +20,7 @@ type engine struct {
 	phase.Lifecycle
 	reason              Reason    // for its present phase, or for its planned start
 	backgroundStartedAt work.Time // when it was started in the background
+	successorPlannedAt  work.Time // when a rollout first found room for its successor
 	readyAt             work.Time // when its start was complete
 	requests            []*request
 
@@ -73,7 +74,7 @@ func (e *engine) busy() bool {
 
 // neededAwake reports whether the engine must be awake, for its own requests or because its model has a queue or is pinned.
 func (e *engine) neededAwake() bool {
-	return !e.idle() || e.replaces == nil && !e.retired() && (len(e.model.queue) > 0 || e.model.Pinned)
+	return !e.idle() || e.replaces == nil && !e.retired() && (len(e.model.queue) > 0 || e.model.mustRun())
 }
 
 // deadline is the earliest time at which a request in flight needs the engine awake. The engine must not be idle.

@@ -50,9 +50,12 @@ type Model struct {
 	// used only while the pool has no GPU for its own class.
 	FallbackClasses []string
 
-	// LaunchFingerprint identifies the command. When it changes, running engines finish their requests and are
-	// replaced, and what was learned from them is forgotten.
-	LaunchFingerprint string
+	// Launch identifies the revision: all that is fixed when an engine starts. Engines of another revision serve until
+	// a successor has taken over.
+	Launch string
+	// OnTrial says that the revision has never answered, and that the caller returns to an earlier one if it fails. Its
+	// failure therefore refuses no request.
+	OnTrial bool
 
 	// Family is equal for models that one engine can serve by reloading weights; "" means none.
 	Family string
@@ -77,6 +80,8 @@ type Model struct {
 
 	// RunByDaemon says that a daemon runs its engines, as with docker run, so a start cannot be suspended.
 	RunByDaemon bool
+	// OnePerHost says that two of its engines would clash on a host, as containers of one name do.
+	OnePerHost bool
 }
 
 // Abilities is what a running engine was found to be able to do.
@@ -94,13 +99,19 @@ type Event interface{ event() }
 // The events.
 type (
 	// ModelsChanged replaces the set of models.
-	ModelsChanged struct{ All []Model }
+	ModelsChanged struct {
+		All     []Model
+		Workers []WorkerUpdated // which models a worker can run may change with them
+	}
 
 	// WorkerUpdated adds a worker, or updates its capacity.
 	WorkerUpdated struct {
 		ID    WorkerID
 		Class string
 		Host  string
+
+		// AlsoClasses names the classes that differ from Class only in accepting fewer kinds of GPUs, including its own.
+		AlsoClasses []string
 
 		// OnlyModels restricts a worker of an earlier release to the models that it was started for; nil means any.
 		OnlyModels []string
@@ -145,12 +156,16 @@ type (
 		Blocked bool
 	}
 
+	// ClassFailed says that a class has no worker, and cannot get one although there may be GPUs.
+	ClassFailed struct{ Class, Failure string }
+
 	// EngineObserved carries the state of an engine as its worker reported it. Zero measurements mean unknown.
 	EngineObserved struct {
 		Worker     WorkerID
 		EngineName string
 		State      State
 		ChangingTo State         // set only in WorkerUpdated.Engines
+		Launch     string        // "" is the current revision
 		Took       time.Duration // duration of the change that led here; for a start, of all its parts
 
 		Abilities
@@ -160,9 +175,9 @@ type (
 		HostMiB int64
 		KVMiB   int64 // the size that its KV cache was given
 
-		FirstDevice int   // as in the SetEngineState that started it
-		OffloadMiB  int64 // how much of SetEngineState.OffloadMiB it got; 0 if its version cannot offload safely
-		SizedItself bool  // it chose its own KV cache
+		FirstDevice, DeviceCount int   // as in the SetEngineState that started it
+		OffloadMiB               int64 // how much of SetEngineState.OffloadMiB it got; 0 if its version cannot offload safely
+		SizedItself              bool  // it chose its own KV cache
 
 		Failure     string // why it failed; "" if it did not
 		Permanent   bool   // trying again will not help
@@ -192,6 +207,8 @@ type (
 
 		Unstreamed bool // its client waits for the whole response, so it is never shed
 		Backlog    bool // it is part of a batch; see backlog.go
+		// NeedsCurrent keeps it from engines of earlier revisions.
+		NeedsCurrent bool
 	}
 	// TokensGenerated reports the tokens that a request has produced since the last report.
 	TokensGenerated struct {
@@ -229,6 +246,7 @@ func (WorkerExited) event()    {}
 func (DrainWorker) event()     {}
 func (UnloadModel) event()     {}
 func (SleepModel) event()      {}
+func (ClassFailed) event()     {}
 func (ClassBlocked) event()    {}
 func (EngineObserved) event()  {}
 func (RequestArrived) event()  {}
@@ -263,6 +281,8 @@ type (
 		Phase      phase.Phase
 		Reason
 	}
+	// RevisionTried says that an engine of a model's current revision has answered, or why none can.
+	RevisionTried struct{ Model, Launch, Failure string }
 	// Prefetch says that a cold model starts next on a worker, so its files may be read ahead.
 	Prefetch struct {
 		Worker WorkerID
@@ -296,6 +316,7 @@ type (
 
 func (SetEngineState) command()    {}
 func (Transition) command()        {}
+func (RevisionTried) command()     {}
 func (Prefetch) command()          {}
 func (DispatchRequest) command()   {}
 func (SetBuffering) command()      {}

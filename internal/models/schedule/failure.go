@@ -23,21 +23,31 @@ func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 	inService := e.Desired() != Cold && !e.retired()
 	remedied := inService && ev.OutOfMemory && m.adjustAfterOOM(e, ev)
 	if inService && !remedied {
-		b := w.backoff[m.Name]
+		b := w.backoff[m]
 		b.until = s.now.Add(min(maxBackoff, firstBackoff<<min(b.count, 10)))
 		b.count++
-		w.backoff[m.Name] = b
-		m.failures, m.lastFailure = m.failures+1, ev.Failure
+		w.backoff[m] = b
+		m.failures++
 		if m.failures >= maxFailures || ev.Permanent {
 			m.brokenUntil = b.until
 		}
-		s.refuseLoads(m, m.brokenReason())
+		if m.times.Start > 0 && m.failures == maxFailures-1 { // It has worked before, so this worker may be at fault.
+			m.class.askForSpareSlot(s.now)
+		}
+		if m == m.current {
+			s.failRevision(m, ev.Failure)
+		}
 	}
 	why := because(Failed, "%s", ev.Failure)
 	s.stop(e, why)
 	if ev.State == Cold { // Its process is already gone.
 		s.removeEngine(e, why)
 	}
+}
+
+// broken reports whether the model's requests are refused, because it keeps failing and has nothing to fall back on.
+func (m *model) broken(now work.Time) bool {
+	return m.brokenUntil > now && !m.OnTrial && !m.hasReadyEngine()
 }
 
 func (m *model) brokenReason() work.Reason {
@@ -93,8 +103,11 @@ func (s *Scheduler) timeOutStateChanges() {
 		for _, e := range slices.Backward(w.engines) {
 			switch {
 			case e.Settled() || w.released: // No confirmation is expected.
+			case e.model.OnTrial && e.stalled && e.Phase() == phase.Starting && e.neededAwake() && s.mayAbandon(e):
+				s.fail(e, EngineObserved{Failure: "its start made no progress, and the model had no other engine"})
 			case !s.dueOrSetTimer(e.changeDeadline()): // The worker still has time, and a timer is now set for the deadline.
 			case e.Desired() == Cold: // It is the stop that timed out.
+				w.exitReason = because(Failed, "its worker could not stop an engine")
 				s.release(w)
 			default:
 				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.Desired(), s.now.Sub(e.Since()))})

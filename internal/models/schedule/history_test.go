@@ -210,7 +210,7 @@ func TestMutations(t *testing.T) {
 		{"a request is dropped", "is nowhere", queued(func(_ *world, m *model) { m.queue = m.queue[1:] })},
 		{"a request is queued twice", "and queued", queued(func(_ *world, m *model) { m.queue = append(m.queue, m.queue[0]) })},
 		{"a request is sent to no engine", "is not awake", queued(func(w *world, m *model) { w.apply(DispatchRequest{Request: m.queue[0].Request}) })},
-		{"a model is not scheduled", "has been queued since", queued(func(w *world, m *model) { w.s.active = without(w.s.active, m) })},
+		{"a model is not scheduled", "has been queued since", func(w *world) bool { w.s.active = nil; return false }},
 	} {
 		t.Run(x.bug, func(t *testing.T) {
 			for seed := range uint64(100) {

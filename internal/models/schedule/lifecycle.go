@@ -13,7 +13,9 @@ import (
 // prewarmed until it is requested again.
 func (s *Scheduler) unload(m *model, why Reason) {
 	m.unloaded = true
-	s.refuseLoads(m, work.Reasonf(work.CodeConflict, "model %s was unloaded before it was ready", m.Name))
+	s.endStandby(m.current, false)
+	s.refuseWhere(m, work.Reasonf(work.CodeConflict, "model %s was unloaded before it was ready", m.Name),
+		func(r *request) bool { return r.IsLoadCommand })
 	for _, e := range m.engines {
 		e.retire(why)
 		e.worker.releaseIfEmpty = true // See releaseEmptiedWorkers.
@@ -37,10 +39,10 @@ func (s *Scheduler) Retiring(name string) bool {
 	return m != nil && slices.ContainsFunc(m.engines, (*engine).retired)
 }
 
-// refuseLoads rejects operators' queued commands to load a model. Inference requests stay queued.
-func (s *Scheduler) refuseLoads(m *model, reason work.Reason) {
+// refuseWhere rejects some of a model's queued requests.
+func (s *Scheduler) refuseWhere(m *model, reason work.Reason, selected func(*request) bool) {
 	for _, r := range slices.Clone(m.queue) {
-		if r.IsLoadCommand {
+		if selected(r) {
 			s.refuse(r, reason, 0)
 		}
 	}
@@ -48,9 +50,9 @@ func (s *Scheduler) refuseLoads(m *model, reason work.Reason) {
 
 // clearFailures lets a model be tried again at once, on any worker.
 func (s *Scheduler) clearFailures(m *model) {
-	m.failures, m.brokenUntil = 0, 0
+	m.failures, m.lastFailure, m.brokenUntil = 0, "", 0
 	for _, w := range s.workers {
-		delete(w.backoff, m.Name)
+		delete(w.backoff, m)
 	}
 }
 
@@ -68,15 +70,20 @@ func (s *Scheduler) expireIdle() {
 	}
 }
 
-// releaseEmptiedWorkers releases workers whose last engine was unloaded, without waiting for Config.WorkerIdleTimeout.
+// releaseEmptiedWorkers releases workers whose last engine was unloaded or replaced, without waiting for
+// Config.WorkerIdleTimeout.
 func (s *Scheduler) releaseEmptiedWorkers() {
 	for _, w := range s.workers {
+		if len(w.class.models) == 0 && w.schedulable() &&
+			!slices.ContainsFunc(w.engines, (*engine).usable) && !slices.ContainsFunc(s.sortedModels, w.canRun) {
+			s.retireWorker(w, because(Removed, "no model uses its worker"))
+		}
 		if !w.releaseIfEmpty || slices.ContainsFunc(w.engines, (*engine).retired) {
 			continue
 		}
 		w.releaseIfEmpty = false
 		if len(w.engines) == 0 && !s.hasQueue(w.class) {
-			s.retireWorker(w, Reason{})
+			s.retireWorker(w, because(ScaledDown, "its worker was empty"))
 		}
 	}
 }

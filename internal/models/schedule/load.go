@@ -10,7 +10,7 @@ import (
 
 // inUse reports whether the model has requests, had some recently, or is pinned.
 func (m *model) inUse(now work.Time) bool {
-	return m.outstandingRequests > 0 || m.Pinned || now < m.usedUntil && !m.unloaded
+	return m.outstandingRequests > 0 || m.mustRun() || now < m.usedUntil && !m.unloaded
 }
 
 // recordEnd counts a request that an engine has finished with.

@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
-// model is a model with its queue and its engines.
+// model is one revision of a model. Requests and the scheduler refer to the current one, and each engine to its own.
 //
 // The embedded Model is its definition, so m.Times and m.Memory are the initial estimates. m.times holds the measured
 // times, and m.memory() corrects the estimate with measurements. Likewise, m.Class describes the workers that it needs,
@@ -18,7 +18,17 @@ import (
 type model struct {
 	Model
 	learned
-	class               *class
+	class *class
+	*service
+}
+
+// service is what the revisions of a model share: its queue, its load and its engines.
+type service struct {
+	current     *model
+	standby     *engine // it has given way to a successor that has not answered yet; see giveWay
+	gaveWayAt   work.Time
+	rolledOutAt work.Time // when a rollout last held back its capacity
+
 	queue               []*request // not dispatched yet, in order of arrival
 	outstandingRequests int        // queued and in flight
 	engines             []*engine
@@ -36,8 +46,7 @@ type model struct {
 	prefetchedOn *hostMemoryLedger // where its files were read ahead for its next start; nil if nowhere
 }
 
-// learned is what has been measured from a model's engines. It is reset when the model's LaunchFingerprint or class
-// changes.
+// learned is what has been measured from a model's engines. Each revision has its own.
 type learned struct {
 	times           cost.Times    // moving averages; 0 means not seen yet
 	tokenTime       time.Duration // between two tokens of a request
@@ -60,6 +69,15 @@ type learned struct {
 	brokenUntil     work.Time // until then requests are refused at once
 }
 
+func newModel(x Model) *model {
+	m := &model{Model: x, service: &service{conversations: map[uint64]*conversation{}}}
+	m.current = m
+	return m
+}
+
+// mustRun reports whether the model needs an awake engine even without requests.
+func (m *model) mustRun() bool { return m.Pinned || m.standby != nil }
+
 // setModels replaces the set of models.
 func (s *Scheduler) setModels(all []Model) {
 	old := s.models
@@ -69,18 +87,8 @@ func (s *Scheduler) setModels(all []Model) {
 		x.ITL = cmp.Or(x.ITL, defaultITL)
 		x.MaxReplicas = max(x.MaxReplicas, 1)
 		x.StartTimeout = cmp.Or(x.StartTimeout, DefaultStartTimeout)
-		m := cmp.Or(old[x.Name], &model{conversations: map[uint64]*conversation{}})
-		if m.LaunchFingerprint != x.LaunchFingerprint || m.Class.Name != x.Class.Name {
-			// The model is new or is launched differently, so forget its measurements and drain its engines.
-			m.learned = learned{}
-			for _, e := range m.engines {
-				e.retire(because(Changed, "its definition changed"))
-			}
-			for _, w := range s.workers {
-				delete(w.backoff, x.Name)
-			}
-		}
-		m.Model = x
+		m := cmp.Or(old[x.Name], newModel(x))
+		s.revise(m, x)
 		m.class = s.class(x.Class.Name)
 		m.applyLearnedMemory()
 		m.class.Class, m.class.fallbackClasses = x.Class, x.FallbackClasses
@@ -105,7 +113,7 @@ func (s *Scheduler) setModels(all []Model) {
 
 // removeModel rejects a model's queued requests. Its engines stop once their requests in flight have finished.
 func (s *Scheduler) removeModel(m *model) {
-	m.Pinned = false
+	m.Pinned, m.standby = false, nil
 	for len(m.queue) > 0 {
 		s.refuse(m.queue[0], work.Reasonf(work.CodeNotFound, "model %s was removed", m.Name), 0)
 	}
@@ -115,10 +123,10 @@ func (s *Scheduler) removeModel(m *model) {
 	s.updateActive(m)
 }
 
-// updateActive keeps a model in s.active exactly while it has requests or is pinned.
+// updateActive keeps a model in s.active exactly while it has requests or must run.
 func (s *Scheduler) updateActive(m *model) {
 	isActive := slices.Contains(s.active, m)
-	shouldBeActive := m.outstandingRequests > 0 || m.Pinned
+	shouldBeActive := m.outstandingRequests > 0 || m.mustRun()
 	switch {
 	case shouldBeActive && !isActive:
 		s.active = append(s.active, m)

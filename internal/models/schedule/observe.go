@@ -36,7 +36,8 @@ func (s *Scheduler) observe(ev EngineObserved) {
 // completeChange records that an engine has reached its desired state, and how long that took.
 func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	m, started := e.model, !e.Started() && !ev.Suspended
-	if started || e.Phase() == phase.Reloading {
+	loaded := started || e.Phase() == phase.Reloading
+	if loaded {
 		e.coldStart = e.neededAwake()
 		m.lastUsed = s.now
 		e.worker.startProgressAt = s.now
@@ -72,28 +73,23 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		e.CanSleep, e.CanSleepMidRequest = true, true
 	}
 	if ev.State == Awake && !e.retired() { // The model works, so reset its failure and out-of-memory retry state.
-		m.failures = 0
+		m.failures, m.lastFailure, m.brokenUntil = 0, "", 0
 		m.abandonedStarts = 0
 		m.oomRetries = 0
 		m.startWithOthersAsleep = false
 		m.startWithOthersStopped = false
-		delete(e.worker.backoff, m.Name)
+		delete(e.worker.backoff, m)
 	}
-	if old := e.replaces; old != nil {
-		if old.model == m { // Keep it if it has since reloaded another model's weights.
-			old.retire(e.reason)
-		}
-		e.replaces = nil
+	if loaded && e.usable() && !e.outdated() {
+		s.takeOver(e)
 	}
+	e.replaces = nil
 }
 
 // applyMeasurements updates an engine's accounted memory, and its model's estimates, from a worker's report. The engine
 // must be in its desired state.
 func (e *engine) applyMeasurements(ev EngineObserved) {
 	w, learned := e.worker, &e.model.learned
-	if e.retired() {
-		learned = new(e.model.learned) // Update a throwaway copy: the model's command may have changed.
-	}
 	if w.UsableGPUMiB == 0 {
 		ev.GPUMiB = 0
 	}
@@ -148,24 +144,26 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 		return
 	}
 
-	unwanted := m == nil || !w.canRun(m)
+	unwanted := m == nil || w.OnlyModels != nil && !w.canRun(m)
 	if m == nil { // It holds memory until it has stopped.
-		m = &model{Model: Model{Name: ev.EngineName}, class: w.class}
+		m = newModel(Model{Name: ev.EngineName})
+		m.class = w.class
+	} else if ev.Launch != "" && ev.Launch != m.Launch { // The current definition stands in until it has been measured.
+		m = new(*m)
+		m.Launch, m.Family, m.learned = ev.Launch, "", learned{}
 	}
 	e := &engine{
 		model:      m,
 		name:       ev.EngineName,
-		slot:       w.allGPUs(),
+		slot:       slot{w, ev.FirstDevice, cmp.Or(ev.DeviceCount, len(w.devices))},
 		reason:     because(Adopted, "it outlived the last server"),
 		offloadMiB: ev.OffloadMiB,
 	}
 	if unwanted {
 		e.retire(because(Removed, "no model uses its worker"))
 	}
-	for _, gpus := range w.slots(m.class) {
-		if gpus.firstDevice == ev.FirstDevice && !unwanted {
-			e.slot = gpus
-		}
+	if e.firstDevice+e.gpuCount > len(w.devices) {
+		e.slot = w.allGPUs()
 	}
 	e.setKVCacheSize(ev.KVMiB)
 	e.kvMiB = ev.KVMiB // Keep the reported size even where setKVCacheSize chose the default or did nothing.

@@ -27,7 +27,7 @@ func (e *engine) readyAndResident() bool { return e.Started() && e.staysOnGPUs()
 func (e *engine) neighbours(d *device) []*engine {
 	d.scratch = d.scratch[:0]
 	for _, x := range d.engines {
-		if x.model != e.model && x.staysOnGPUs() {
+		if x.model.service != e.model.service && x.staysOnGPUs() {
 			d.scratch = append(d.scratch, x)
 		}
 	}

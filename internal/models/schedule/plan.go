@@ -53,11 +53,11 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 			}
 		}
 		switch {
-		case wakePending || replicas >= m.MaxReplicas || m.brokenUntil > s.now && len(m.queue) > 0:
+		case wakePending || replicas >= m.MaxReplicas || m.broken(s.now) && len(m.queue) > 0:
 			// Ask for no further engine: one is on its way, the replica limit is reached, or the model is failing.
 		case len(m.queue) > 0:
-			all = append(all, waitingModel{model: m, due: m.queueDeadline(), extraReplica: replicas > 0})
-		case m.Pinned && replicas == 0:
+			all = append(all, waitingModel{model: m, due: m.queueDeadline(), extraReplica: replicas > 0 && m.standby == nil})
+		case m.Pinned && replicas == 0 || m.standby != nil:
 			all = append(all, waitingModel{model: m, due: s.now})
 		}
 	}
@@ -232,13 +232,14 @@ func (m *model) runsOn(gpus slot, except *engine) bool {
 
 // accepts reports whether a new engine of a model may be placed on a worker now.
 func (s *Scheduler) accepts(w *worker, m *model) bool {
-	// A worker may get a second engine of a model, unless:
-	//   - the first is being stopped without having been retired (drained);
-	//   - the worker is of an older release, which supports only one (OnlyModels is set); or
-	//   - the engine runs in a container (RunByDaemon), whose name could clash.
-	e := w.engineOf(m.Name)
-	mayAddEngine := e == nil || (e.Desired() != Cold || e.retired()) && w.OnlyModels == nil && !m.RunByDaemon
-	return s.isEligible(w, m) && mayAddEngine && s.dueOrSetTimer(w.backoff[m.Name].until)
+	// A further engine must wait for one that clashes with it on the host, or on a worker of an older release, which
+	// supports only one (OnlyModels is set). It also waits for one that is being evicted from the worker.
+	inTheWay := func(e *engine) bool {
+		return e.worker.Host == w.Host && (m.OnePerHost || e.model.OnePerHost) ||
+			e.worker == w && (w.OnlyModels != nil || e.name == m.Name && e.Desired() == Cold && !e.retired())
+	}
+	trialFailed := m.OnTrial && m.lastFailure != ""
+	return s.isEligible(w, m) && !trialFailed && !slices.ContainsFunc(m.engines, inTheWay) && s.dueOrSetTimer(w.backoff[m].until)
 }
 
 // canReload reports whether another model's engine may load the demanded model's weights, now or when it has finished
@@ -272,7 +273,7 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 		if w.surplusSince != 0 || !m.class.ownsOrBorrows(w) { // The worker is being scaled down, or is another class's.
 			p.score += times.Start
 		}
-	case e.model != m: // Load the weights into another model's engine.
+	case e.model.current != m: // Load the weights into another model's engine.
 		// The engine's model pays for a reload of its own if it is requested again soon.
 		p.duration = times.Reload
 		p.score = time.Duration(e.model.DutyCycle() * float64(times.Reload))
@@ -347,6 +348,8 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 	why := because(Requested, "%d requests wait", len(m.queue)+len(e.requests))
 	if e.replaces != nil {
 		why = e.replaces.replacementReason(e)
+	} else if m.standby != nil && !e.Started() {
+		why = m.standby.retirement
 	} else if d.background || m.outstandingRequests == 0 {
 		why = because(Prewarmed, "there is room for it, and it had %.0f recent requests", m.Recent(s.now))
 	}

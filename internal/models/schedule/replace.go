@@ -48,6 +48,9 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 
 // replacementReason says what a successor improves.
 func (e *engine) replacementReason(next *engine) Reason {
+	if e.outdated() {
+		return because(Changed, "revision %.8s takes over from %.8s", next.model.Launch, e.model.Launch)
+	}
 	if next.slot == e.slot {
 		return because(Resized, "its KV cache goes from %d to %d MiB", e.kvMiB, next.kvMiB)
 	}
@@ -116,6 +119,9 @@ func (s *Scheduler) restartInPlace() {
 	})
 	for _, w := range s.workers {
 		for _, e := range w.engines {
+			if e.outdated() {
+				continue
+			}
 			m := e.model
 			if e.readyAndResident() && s.shouldRetire(e, unplaced) {
 				e.retire(because(GPUMemory, "other models need its %d MiB more than it does", e.awakeMiB))
@@ -140,7 +146,7 @@ func (s *Scheduler) restartInPlace() {
 			// Wait a few rounds for another worker, unless the restart is quick.
 			waitedEnough := e.missizedRounds > roundsBeforeRestart || m.timesOn(w).Start < m.TTFT/2
 			if waitedEnough && (oversized || e.kvStarved(s.now, restartMissRate)) {
-				e.retire(e.replacementReason(s.newEngine(e.slot, m, e)))
+				s.giveWay(e, e.replacementReason(s.newEngine(e.slot, m, e)))
 				m.reservedSlot = e.slot // The model is served first on the GPUs that it frees.
 				e.noteReplacement(s.now)
 			}

@@ -243,7 +243,7 @@ func (s *Scheduler) refuse(r *request, reason work.Reason, retryAfter time.Durat
 // rejectStale refuses the queued requests of a broken model, and those that have waited too long. Its calls of
 // dueOrSetTimer also request a Tick for the next timeout that has not expired yet.
 func (s *Scheduler) rejectStale(m *model) {
-	for len(m.queue) > 0 && m.brokenUntil > s.now {
+	for len(m.queue) > 0 && m.broken(s.now) {
 		s.refuse(m.queue[0], m.brokenReason(), m.brokenUntil.Sub(s.now))
 	}
 
@@ -289,7 +289,7 @@ func (m *model) timeoutReason(waited time.Duration) work.Reason {
 		return work.Reasonf(work.CodeUnavailable,
 			"model %s has not been ready in %s, and is still starting: try again later, or see its log",
 			m.Name, waited)
-	case m.failures > 0:
+	case m.failures > 0 && !m.hasReadyEngine():
 		return m.brokenReason()
 	case m.Parallel > 0 &&
 		slices.ContainsFunc(m.engines, func(e *engine) bool { return e.State() == Awake && len(e.requests) >= m.Parallel }):

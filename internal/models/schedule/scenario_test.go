@@ -75,10 +75,10 @@ func (w *world) directive(d *datadriven.TestData) error {
 		x := WorkerUpdated{ID: WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
 			UsableGPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimitKey: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake"), CanSuspendStart: !o.has("old")}
 		if m, ok := w.models[o["awake"]]; ok {
-			x.Engines = append(x.Engines, EngineObserved{EngineName: m.Name, State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
+			x.Engines = append(x.Engines, EngineObserved{EngineName: m.Name, Launch: o["program"], DeviceCount: max(m.Class.Milli/1000, 1), State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
 		}
 		if m, ok := w.models[o["asleep"]]; ok {
-			x.Engines = append(x.Engines, EngineObserved{EngineName: m.Name, State: Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
+			x.Engines = append(x.Engines, EngineObserved{EngineName: m.Name, Launch: o["program"], DeviceCount: max(m.Class.Milli/1000, 1), State: Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
 		}
 		if o.has("only") {
 			x.OnlyModels = []string{o["only"]}
@@ -99,7 +99,7 @@ func (w *world) directive(d *datadriven.TestData) error {
 	case "ask", "load": // MODEL ID... [prompt=] [conversation=] [worker=] [whole] [backlog] [then=DURATION]
 		for i := 1; i < len(args) && id(i) != 0; i++ {
 			w.clients[RequestID(id(i))] = &client{model: args[0], queued: w.now, patient: d.Cmd == "load" || o.has("whole") || o.has("backlog")}
-			w.step(RequestArrived{Request: RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), IsLoadCommand: d.Cmd == "load",
+			w.step(RequestArrived{Request: RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), IsLoadCommand: d.Cmd == "load", NeedsCurrent: d.Cmd == "load",
 				Unstreamed: o.has("whole") || o.has("backlog"), Backlog: o.has("backlog"),
 				AffinityKey: uint64(o.number("conversation", 0)), Worker: WorkerID(o.number("worker", 0))})
 		}
@@ -110,7 +110,7 @@ func (w *world) directive(d *datadriven.TestData) error {
 	case "usage": // WORKER MODEL kv=PERCENT [waiting=]
 		w.step(EngineUsage{WorkerID(id(0)), args[1], float64(o.number("kv", 0)) / 100, int(o.number("waiting", 0))})
 	case "stalled": // WORKER MODEL
-		w.step(StartStalled{WorkerID(id(0)), args[1], true})
+		w.step(StartStalled{WorkerID(id(0)), strings.ReplaceAll(args[1], "/", "\t"), true})
 	case "no-prewarming":
 		w.s.cfg.NoPrewarm = true
 	case "over": // ID...
@@ -118,9 +118,11 @@ func (w *world) directive(d *datadriven.TestData) error {
 			w.over(RequestID(id(i)))
 		}
 	case "fail": // WORKER MODEL [oom] [kv=GiB] [permanent]
-		w.report(EngineObserved{Worker: WorkerID(id(0)), EngineName: args[1], State: Cold, Failure: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
+		w.report(EngineObserved{Worker: WorkerID(id(0)), EngineName: strings.ReplaceAll(args[1], "/", "\t"), State: Cold, Failure: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
 	case "hang": // No change that is under way is ever reported.
 		w.pending = nil
+	case "reasons": // From here on, transitions are logged.
+		w.logsReasons = true
 	case "ledger":
 		w.logLedgers()
 	case "wait":
@@ -148,7 +150,7 @@ func (w *world) logLedgers() {
 }
 
 // parseModel reads: NAME [gpu=GiB] [ram=GiB] [loaded=GiB] [start=] [class=] [milli=] [guest=CLASS+...] [family=] [program=]
-// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [overflows] [busy=TOKENS] [ttl=] [patience=] [external] [demand=] [transfer=].
+// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [overflows] [busy=TOKENS] [ttl=] [patience=] [external] [named] [trial] [demand=] [transfer=].
 // Its size is declared unless it is unknown.
 // One that is sized has a KV cache on top of gpu.
 func parseModel(words []string) truth {
@@ -156,9 +158,9 @@ func parseModel(words []string) truth {
 	m := truth{gpuMiB: o.number("gpu", 30) << 10, residueMiB: 1536, sleeperMiB: o.number("ram", 16) << 10, loadedMiB: o.number("loaded", 0) << 10,
 		start: o.duration("start", 10*time.Second), transfer: o.duration("transfer", time.Second),
 		Abilities: Abilities{CanSleep: o.has("sleeps") || o.has("pauses"), CanSleepMidRequest: o.has("pauses"), CanReloadWeights: o.has("family")}}
-	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, FallbackClasses: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], LaunchFingerprint: o["program"],
+	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, FallbackClasses: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], Launch: o["program"],
 		Parallel: int(o.number("parallel", 0)), MaxReplicas: int(o.number("copies", 0)), Pinned: o.has("pinned"),
-		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), RunByDaemon: o.has("external"), PastRequests: o.number("demand", 0),
+		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), RunByDaemon: o.has("external"), OnePerHost: o.has("named"), OnTrial: o.has("trial"), PastRequests: o.number("demand", 0),
 		Memory: cost.Model{CanSleep: m.CanSleep, DeclaredLimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
 		Times:  cost.Times{Start: cost.ColdStart, Sleep: m.transfer, Wake: m.transfer, Reload: 5 * time.Second}}
 	switch {

@@ -44,6 +44,7 @@ type Scheduler struct {
 
 	displacement        *displacement  // the class for which other classes' workers are being drained
 	lastBackgroundRound work.Time      // when background starts (those that no request waits for) were last considered
+	nextRollout         work.Time      // when outdated engines are next considered
 	plannedStarts       []*engine      // background starts for which room is being made
 	waitingModels       []waitingModel // scratch space
 }
@@ -61,6 +62,9 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 	replan := true
 	switch ev := ev.(type) {
 	case ModelsChanged:
+		for _, w := range ev.Workers {
+			s.setWorker(w)
+		}
 		s.setModels(ev.All)
 	case WorkerUpdated:
 		s.setWorker(ev)
@@ -85,6 +89,12 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		}
 	case ClassBlocked:
 		s.class(ev.Class).setAwaitingGPUs(ev.Blocked, s.now)
+	case ClassFailed:
+		for _, m := range s.class(ev.Class).models {
+			if pending, _ := s.Rollout(m.Name); pending || m.OnTrial {
+				s.failRevision(m, ev.Failure)
+			}
+		}
 	case EngineObserved:
 		s.observe(ev)
 	case StartStalled:

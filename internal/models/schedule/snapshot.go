@@ -69,7 +69,7 @@ func (s *Scheduler) Ledgers() []Ledger {
 			}
 			if e.Desired() == Asleep {
 				// Plan a wake for an imaginary request, without executing it.
-				p := s.planFor(waitingModel{model: e.model, due: s.now.Add(e.model.TTFT)}, e, false /* isNew */)
+				p := s.planFor(waitingModel{model: e.model.current, due: s.now.Add(e.model.TTFT)}, e, false /* isNew */)
 				if p != nil {
 					x.Switch = p.readyAt().Sub(s.now)
 					for _, v := range p.victims {

@@ -31,6 +31,9 @@ func (s *Scheduler) setStalled(ev StartStalled) {
 // lastStartProgress returns the last time of progress among the engine starts that a model's queue depends on: the
 // model's own, and those that hold memory which it needs.
 func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
+	if m.standby != nil { // Its last streams may take long.
+		return s.now
+	}
 	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return e.Phase() == phase.Starting && e.stalled })
 	for _, w := range s.workers {
 		// Skip the workers that the model does not depend on. A model without engines depends on every worker that can

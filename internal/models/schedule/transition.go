@@ -95,7 +95,7 @@ func (s *Scheduler) wake(e *engine, m *model, why Reason) {
 	if e.Phase() == phase.Suspended {
 		e.lastSuspension = max(s.now.Sub(e.Since()), time.Second)
 	}
-	if e.model != m {
+	if e.model.current != m {
 		to, reloadFrom = phase.Reloading, e.name
 		s.transition(e, phase.Stopped, because(GPUMemory, "its idle engine loads other weights").inFavourOf(m))
 		e.model.engines, m.engines = without(e.model.engines, e), append(m.engines, e)
@@ -138,7 +138,10 @@ func (s *Scheduler) stopRetired() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			startsOnLeavingWorker := !e.Started() && !w.schedulable() && !w.released
-			if (e.retired() || startsOnLeavingWorker) && e.idle() {
+			// An engine of the current revision need not stand by, since it could be started again.
+			m := e.model.current
+			standsBy := m.standby == e && e.model != m && s.accepts(w, m)
+			if (e.retired() && !standsBy || startsOnLeavingWorker) && e.idle() {
 				s.stop(e, cmp.Or(e.retirement, w.exitReason))
 			}
 		}

@@ -90,6 +90,14 @@ const (
 	restartMissRate     = 0.04             // Above this, restarting an engine does less harm than keeping it.
 )
 
+// Rollouts.
+const (
+	maxSuccessors   = 3                // More starts at once would compete for the disk, and a bad change would hold more memory.
+	rolloutInterval = time.Second      // An operator waits, and llama.cpp starts in about this time.
+	maxStandby      = 90 * time.Second // It leaves time to start the old revision again before its requests time out.
+	spareSlotTime   = time.Minute      // An extra worker is asked for this long; its engines then justify it.
+)
+
 // Workers.
 const (
 	loadWindow       = 30 * time.Second // A shorter burst ends before a new worker could serve.

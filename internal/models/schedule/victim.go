@@ -215,7 +215,7 @@ func (s *Scheduler) asVictim(e *engine, waiting waitingModel, p *plan) (victim, 
 	// Decide whether its requests must finish first, and when its time slice ends.
 	v.mustDrain = v.mustStop || !e.CanSleepMidRequest ||
 		waiting.model.Pinned || // A pinned model keeps the memory, so the pause would have no natural end.
-		e.model == waiting.model ||
+		e.model.current == waiting.model ||
 		e.model.Pinned && waiting.pausedEngine == nil
 	switchTime := min(v.evictionTime, times.Sleep) + min(p.duration, waiting.model.TTFT/2)
 	if p.isNew && !v.mustDrain && p.duration < waiting.model.TTFT/2 {

@@ -20,7 +20,7 @@ type worker struct {
 	engines          []*engine
 	inFlight         int                // requests on all its engines
 	reportsGPUMemory bool               // it can measure GPU memory, so a reported 0 means none rather than unknown
-	backoff          map[string]backoff // by model
+	backoff          map[*model]backoff // by revision
 
 	joinedAt, firstServedAt, lastUsed work.Time
 	clocksAdvancedAt                  work.Time // see advanceBusySeconds
@@ -91,24 +91,24 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 			}
 		}
 		w := &worker{
-			class:      s.class(ev.Class),
+			class:      &class{},
 			hostMemory: ledger,
 			joinedAt:   s.now,
 			lastUsed:   s.now,
-			backoff:    map[string]backoff{},
+			backoff:    map[*model]backoff{},
 		}
 		for range max(ev.Devices, 1) {
 			w.devices = append(w.devices, &device{})
 		}
 		s.workers = slices.Insert(s.workers, i, w)
 		ledger.workers = append(ledger.workers, w)
-		w.class.workers = append(w.class.workers, w)
 		ledger.machine.workers = append(ledger.machine.workers, w)
 	}
 
 	w := s.workers[i]
-	if known {
-		ev.Class, ev.Host = w.Class, w.Host // An update cannot change these.
+	if c := s.class(ev.Class); c != w.class {
+		w.class.workers, c.workers = without(w.class.workers, w), append(c.workers, w)
+		w.class = c
 	}
 	w.WorkerUpdated = ev
 	w.hostMemory.capacityMiB = ev.HostMiB
@@ -130,7 +130,7 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 		return
 	}
 	for _, e := range slices.Clone(w.engines) {
-		s.removeEngine(e, cmp.Or(w.exitReason, because(Failed, "its worker ended")))
+		s.removeEngine(e, cmp.Or(e.retirement, w.exitReason, because(Failed, "its worker ended")))
 	}
 	w.released = true
 	s.workers = without(s.workers, w)
@@ -163,6 +163,6 @@ func (s *Scheduler) engine(id WorkerID, name string) *engine {
 // canRun reports whether the worker is of the model's class or of a fallback class, and is not restricted to other
 // models.
 func (w *worker) canRun(m *model) bool {
-	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class)) &&
+	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class) || slices.Contains(w.AlsoClasses, m.class.Name)) &&
 		(w.OnlyModels == nil || slices.Contains(w.OnlyModels, m.Name))
 }

@@ -14,16 +14,17 @@ import (
 // world surrounds a scheduler with workers and clients. It keeps its own account of memory and checks
 // every command against it.
 type world struct {
-	s       *Scheduler
-	now     work.Time
-	models  map[string]truth
-	workers map[WorkerID]*testWorker
-	clients map[RequestID]*client
-	pending []change
-	log     []string
-	err     error // the first violation
-	lastID  WorkerID
-	started work.Time // when a start was last under way
+	s           *Scheduler
+	now         work.Time
+	models      map[string]truth
+	workers     map[WorkerID]*testWorker
+	clients     map[RequestID]*client
+	pending     []change
+	log         []string
+	err         error // the first violation
+	lastID      WorkerID
+	logsReasons bool
+	started     work.Time // when a start was last under way
 }
 
 // truth is a model together with how its engines really behave.
@@ -91,7 +92,7 @@ func (w *world) setModels(all []truth) {
 	for _, m := range all {
 		w.models[m.Name], models = m, append(models, m.Model)
 	}
-	w.step(ModelsChanged{models})
+	w.step(ModelsChanged{All: models})
 }
 
 func (w *world) addWorker(x WorkerUpdated) {
@@ -130,12 +131,26 @@ func (w *world) noteStarts() {
 			w.started = w.now
 		}
 	}
+	if slices.ContainsFunc(w.s.active, func(m *model) bool { return m.standby != nil }) {
+		w.started = w.now
+	}
 }
 
 func (w *world) apply(c Command) {
 	switch c := c.(type) {
 	case SetEngineState:
 		w.run(c)
+	case Transition:
+		if c.Code == "" || c.Detail == "" {
+			w.violate("%s is %s for no reason", c.EngineName, c.Phase)
+		}
+		if w.logsReasons {
+			w.logf("%s is %s (%s): %s%s", c.EngineName, c.Phase, c.Code, c.Detail, strings.TrimSuffix("; for "+c.ForModel, "; for "))
+		}
+	case RevisionTried:
+		if w.models[c.Model].OnTrial {
+			w.logf("> revision %s of %s: %s", c.Launch, c.Model, cmp.Or(c.Failure, "works"))
+		}
 	case Prefetch:
 		w.logf("> prefetch %s on %d", c.Model, c.Worker)
 	case DispatchRequest:

@@ -76,6 +76,9 @@ type attempt struct {
 // are no reason to restart it.
 func (p *processState) satisfies(e protocol.Engine) bool {
 	s := p.spec
+	if s.Launch != "" && e.Launch != "" { // Servers up to 0.5.0 send none.
+		return s.Launch == e.Launch && s.APIKey == e.APIKey && s.Placement == e.Placement && p.servesLoRA(e.LoRA)
+	}
 	startedAs := p.process.command.Args
 	// An engine that has reloaded other weights also matches the command that it was started with.
 	sameCommand := slices.Equal(s.Command, e.Command) ||
@@ -286,6 +289,7 @@ func (r *replica) fail(cause error, logged failureLines, revision uint64) {
 // status completes the replica's report.
 func (w *worker) status(r *replica) protocol.Status {
 	s := r.Status
+	s.Launch = r.spec.Launch
 	s.Stalled = r.attempt.stalled
 	s.Placement = cmp.Or(r.spec.Placement, r.want.Placement)
 	if r.process != nil {

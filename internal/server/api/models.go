@@ -98,7 +98,7 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 		model := &all[i]
 		model.ContextLength = cmp.Or(model.Spec.ContextLength, m.Gateway.ContextLength(model.ID), model.ContextLength)
 		if !c.seesAllTenants() || !c.Role.AtLeast(asOperator) {
-			model.Spec = nil
+			model.Spec, model.Revision = nil, nil
 			// A failure quotes the engine's output, which may hold other tenants' prompts.
 			if model.Reason != "" {
 				model.Reason = "an operator can see why it is not ready"
@@ -203,6 +203,9 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 	m := all[i]
 	if m.Spec != nil { // Only operators and admins see the spec.
 		m.Fit = s.cfg.Models.Fit(m.ID)
+	}
+	if callerFrom(ctx).Role != work.RoleInference {
+		m.Transitions = s.cfg.Models.History.Transitions(m.ID, time.Unix(m.Created, 0), m.Spec != nil)
 	}
 	return respond(m, nil)
 }

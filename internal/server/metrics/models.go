@@ -14,6 +14,7 @@ import (
 // modelMetrics holds the metrics of the model gateway.
 type modelMetrics struct {
 	requests, sloVerdicts, tokens, sloSeconds  *prometheus.CounterVec
+	transitions                                *prometheus.CounterVec
 	ttft, interToken                           *prometheus.HistogramVec
 	states, kvUse, prefixHits, gpus, keyExpiry *prometheus.GaugeVec
 	waiting, switches                          prometheus.Gauge
@@ -31,6 +32,8 @@ func (m *Metrics) newModels() *modelMetrics {
 		sloVerdicts: m.counter("gpupool_model_good_requests_total",
 			"Requests by verdict: good (answered in full within the SLOs) or bad (late, refused, cut, or abandoned late).",
 			"model", "verdict"),
+		transitions: m.counter("gpupool_model_engine_transitions_total", "Times that an engine entered a phase, by reason.",
+			"model", "phase", "reason"),
 		tokens: m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
 		sloSeconds: m.counter("gpupool_model_objective_seconds_total",
 			"Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
@@ -83,6 +86,15 @@ func (m *Metrics) RecordUsage(u openai.Usage) {
 	}
 	x.sloSeconds.WithLabelValues(model, "kept").Add(u.OnTime.Seconds())
 	x.sloSeconds.WithLabelValues(model, "missed").Add(u.Late.Seconds())
+}
+
+// CountTransition counts an engine's transition. A model's count of failures begins at 0, so that increase sees the first.
+func (m *Metrics) CountTransition(model string, t apitype.ModelTransition) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	model = m.models.names.value(model)
+	m.models.transitions.WithLabelValues(model, "stopped", "failed")
+	m.models.transitions.WithLabelValues(model, t.Phase, t.Reason).Inc()
 }
 
 // SetModels sets the model gauges from the models' statuses and the number of swaps.

@@ -32,25 +32,29 @@ type History struct {
 	requests *audit.Log // may be nil
 	sample   Sampler
 
-	mu        sync.Mutex
-	recent    []apitype.ModelRequest
-	spans     map[string][]*span // by model, oldest first
-	openSpans map[engineID]*span
-	unserved  map[string]bool // models whose last request went unserved, until an engine of theirs wakes
-	ledger    ledger
-	file      string // where the ledger is saved
-	sampledAt time.Time
+	mu          sync.Mutex
+	recent      []apitype.ModelRequest
+	spans       map[string][]*span // by model, oldest first
+	openSpans   map[engineID]*span
+	phases      map[engineID]explainedPhase
+	transitions map[string][]transition // by model
+	unserved    map[string]bool         // models whose last request went unserved, until an engine of theirs wakes
+	ledger      ledger
+	file        string // where the ledger is saved
+	sampledAt   time.Time
 }
 
 // New returns an empty history. The request log may be nil.
 func New(requests *audit.Log, sample Sampler) *History {
 	return &History{
-		requests:  requests,
-		sample:    sample,
-		spans:     map[string][]*span{},
-		openSpans: map[engineID]*span{},
-		unserved:  map[string]bool{},
-		ledger:    ledger{LastUsed: map[string]time.Time{}},
+		requests:    requests,
+		sample:      sample,
+		spans:       map[string][]*span{},
+		phases:      map[engineID]explainedPhase{},
+		transitions: map[string][]transition{},
+		openSpans:   map[engineID]*span{},
+		unserved:    map[string]bool{},
+		ledger:      ledger{LastUsed: map[string]time.Time{}},
 	}
 }
 
@@ -115,6 +119,9 @@ func (h *History) Activity(period time.Duration, tenant string, visible map[stri
 	for _, spans := range h.spans { // map order is irrelevant: clients sort them
 		for _, s := range spans {
 			x := s.ModelSpan
+			if tenant != "" {
+				x.Why, x.WhyEnded = "", ""
+			}
 			if tenant != "" && !visible[x.Model] {
 				x.Model = ""
 			}

@@ -8,6 +8,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -50,15 +51,13 @@ func (s *span) overlap(from, to time.Time) time.Duration {
 // stateOf returns the span state of an engine, taking any transition in progress into account. It returns "" for an
 // engine that is not running or is stopping.
 func stateOf(s protocol.Status) string {
-	switch {
-	case cmp.Or(s.ChangingTo, s.State) == schedule.Cold:
+	switch p := s.Phase(); p {
+	case phase.Stopping, phase.Stopped:
 		return ""
-	case s.ChangingTo != schedule.Awake: // It is in a steady state, or going to sleep.
-		return string(cmp.Or(s.ChangingTo, s.State))
-	case s.State == schedule.Asleep && !s.StartSuspended: // Resuming a suspended start counts as starting.
-		return waking
+	case phase.Starting, phase.Waking, phase.Serving:
+		return p.String()
 	}
-	return starting
+	return string(schedule.Asleep)
 }
 
 // Observe records the states of a worker's engines. It is the endpoint.Options.OnReport callback.
@@ -94,6 +93,7 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 		if s.State == awake {
 			delete(h.unserved, s.Model)
 		}
+		s.Why = h.phases[s.engine].why
 		h.openSpans[s.engine] = s
 		h.spans[s.Model] = appendBounded(h.spans[s.Model], s, maxSpans)
 	}

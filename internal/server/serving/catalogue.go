@@ -163,7 +163,7 @@ func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedMod
 		}
 	}
 	entry = &cacheEntry{raw: def.raw, base: base}
-	entry.partial, entry.err = s.resolve(*def, base)
+	entry.partial, entry.err = s.resolve(def.served(), base)
 	return entry
 }
 

@@ -74,7 +74,7 @@ func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	s, spec := New(o), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Put(t.Context(), spec, nil))
 	s.described("m").OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, KVDemandTokens: 200_000})
-	s.storeLearned(t.Context(), <-s.memoryUpdates)
+	s.storeLearned(<-s.memoryUpdates)
 
 	s = New(o)
 	d := s.described("m")

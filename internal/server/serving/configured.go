@@ -36,8 +36,10 @@ func (s *Serving) applyConfigured(ctx context.Context) error {
 	refuse := func(name string, err error) {
 		s.Log.Error("a model of the configuration cannot be served", "model", name, "err", err)
 	}
+	stampCtx, cancel := context.WithTimeout(ctx, stampTimeout)
+	defer cancel()
 	for _, spec := range basesFirst(s.ConfigModels) {
-		def, changed, err := s.configure(spec, all)
+		def, changed, err := s.configure(stampCtx, spec, all)
 		if err != nil {
 			refuse(spec.Name, err)
 			continue
@@ -140,8 +142,10 @@ func (s *Serving) planReload(ctx context.Context, all []storedModel, specs []api
 			return nil, work.Errorf(work.CodeConflict, "model %s is the base of adapter %s: remove that first", def.Base, def.Name)
 		}
 	}
+	stampCtx, cancel := context.WithTimeout(ctx, stampTimeout)
+	defer cancel()
 	for _, spec := range basesFirst(specs) {
-		def, changed, err := s.configure(spec, all)
+		def, changed, err := s.configure(stampCtx, spec, all)
 		if err != nil {
 			return nil, err
 		}
@@ -155,7 +159,7 @@ func (s *Serving) planReload(ctx context.Context, all []storedModel, specs []api
 }
 
 // configure returns the stored form of a configured model, and whether that differs from the present one.
-func (s *Serving) configure(spec apitype.ModelSpec, all []storedModel) (def storedModel, changed bool, err error) {
+func (s *Serving) configure(ctx context.Context, spec apitype.ModelSpec, all []storedModel) (def storedModel, changed bool, err error) {
 	user, err := s.Machine.resolveUser(spec.User, &work.User{Name: "root"}) // The configuration file has root's authority.
 	if err != nil {
 		return def, false, err
@@ -163,12 +167,21 @@ func (s *Serving) configure(spec apitype.ModelSpec, all []storedModel) (def stor
 	old := findByName(all, spec.Name)
 	def = newStored(spec, user, old)
 	def.FromConfig = true
-	if old != nil && old.FromConfig && len(old.Diff(spec)) == 0 {
-		if reflect.DeepEqual(old.User, user) {
-			return *old, false, nil
+	def.Files = stampFiles(ctx, spec, "")
+	if old != nil && old.FromConfig {
+		// Files that cannot be seen now, or were not seen before, are not known to have changed.
+		known := cmp.Or(old.Files, old.FirstFiles, def.Files)
+		if cmp.Or(def.Files, known) == known {
+			def.Files, def.FirstFiles = old.Files, known
+			if len(old.Diff(spec)) == 0 {
+				if reflect.DeepEqual(old.User, user) && known == cmp.Or(old.Files, old.FirstFiles) {
+					return *old, false, nil
+				}
+				def.Revision, def.ReadsWrappers = old.Revision, old.ReadsWrappers // The definition itself is the same.
+			}
 		}
-		def.Revision = old.Revision // Only the resolved Unix user has changed, so the definition keeps its revision.
 	}
+	def.follow(old)
 	return def, true, nil
 }
 

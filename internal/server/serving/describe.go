@@ -48,7 +48,7 @@ func digest(parts ...any) string {
 // resolve derives the properties that depend on neither other models nor the pool. base is nil except for an
 // adapter.
 func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resolvedModel, err error) {
-	resolved = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec}}
+	resolved = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec, Files: def.Files}}
 	if resolved.TTFTLimit, resolved.ITLLimit, err = def.Objectives(); err != nil {
 		return nil, err
 	}
@@ -103,12 +103,13 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 
 	// Models of the same class can share workers, which are the tasks that hold GPUs and run engines.
 	resolved.Class, resolved.RunAs = s.sharedClass(endpoint.Class{
-		Pool:    cmp.Or(def.Pool, s.DefaultPool),
-		Image:   container.Image,
-		Volumes: container.Volumes,
-		Request: task.Request,
-		User:    def.User,
-		Network: container.Network,
+		Pool:     cmp.Or(def.Pool, s.DefaultPool),
+		Image:    container.Image,
+		Volumes:  container.Volumes,
+		Request:  task.Request,
+		User:     def.User,
+		Network:  container.Network,
+		Template: s.templateDigest(),
 	})
 
 	resolved.files.err = modelfile.ErrNotLocal
@@ -158,6 +159,12 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 		return &rm
 	}
 	rm.LoRA = lora
+	rm.Launch = rm.LaunchID()
+	if rm.stored.OnTrial() {
+		if previous, err := s.resolve(rm.stored.reverted(), nil); err == nil {
+			rm.Previous = &s.sizeForPool(*previous, nil, lora).Model
+		}
+	}
 	s.applyLearned(&rm)
 	rm.NoSleep = rm.learnedMemory.CannotSleep != ""
 	// A pod without a GPU lacks the driver's libraries too, with which its engine may be linked.
@@ -174,8 +181,9 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
 	hasNoAdapters := rm.LoRA.Slots == 0 && len(rm.options.StaticAdapters) == 0
 	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters && !rm.NoSleep {
-		rm.Family = digest(rm.files.Family, rm.options.EngineSharingKey, rm.Env, rm.Health, rm.Dir, rm.StopCommand,
-			rm.Identity(), rm.Class.String(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB)
+		shared := rm.Model
+		shared.Command, shared.Files = []string{rm.options.EngineSharingKey}, rm.files.Family
+		rm.Family = digest(shared.LaunchID(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB)
 		rm.Weights = rm.files.Path
 	}
 	rm.Finalize()

@@ -7,6 +7,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/server/modelhistory"
 )
 
@@ -53,4 +54,20 @@ func (s *Serving) sampleGPUs() (heldGPUs float64, sizes map[string]modelhistory.
 // Activity returns the recent history that is visible to a tenant. The tenant "" sees everything.
 func (s *Serving) Activity(period time.Duration, tenant string) apitype.ModelActivity {
 	return s.History.Activity(period, tenant, visibleTo(tenant, s.storedModels()))
+}
+
+// recordTransition records and counts an engine's transition. Starts, stops and failures are logged too.
+func (s *Serving) recordTransition(t schedule.Transition) {
+	model := schedule.ModelOf(t.EngineName)
+	x, notable := s.History.Explain(t)
+	if s.CountTransition != nil {
+		s.CountTransition(model, x)
+	}
+	log := s.Log.Info
+	if t.Code == schedule.Failed {
+		log = s.Log.Warn
+	}
+	if notable {
+		log("an engine is "+x.Phase, "model", model, "task", x.Task, "why", x.Why())
+	}
 }

@@ -2,7 +2,6 @@ package serving
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"strings"
 
@@ -16,7 +15,7 @@ import (
 // learnedRecord is the stored form of the memory figures that a model's engines have reported.
 type learnedRecord struct {
 	endpoint.LearnedMemory
-	SettingsDigest string `json:"for"` // the figures are valid only for this command and settings
+	SettingsDigest string `json:"for"` // the figures are valid only for this endpoint.Model.Launch
 }
 
 // memoryUpdate is a pending update of one model's figures.
@@ -58,11 +57,10 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 // applyLearned applies the stored figures if they match the model's current command, and sets the callback that
 // queues new figures for storeLearned.
 func (s *Serving) applyLearned(model *resolvedModel) {
-	known := learnedRecord{
-		SettingsDigest: digest(model.Engine, model.Command, model.Env, model.Dir, model.Class.Image,
-			model.stored.GPUs, model.LoRA.Rank),
-	}
-	if l := model.stored.Learned; l != nil && l.SettingsDigest == known.SettingsDigest {
+	known := learnedRecord{SettingsDigest: model.Launch}
+	// Releases up to 0.5.0 stored the figures under this digest.
+	legacy := digest(model.Engine, model.Command, model.Env, model.Dir, model.Class.Image, model.stored.GPUs, model.LoRA.Rank)
+	if l := model.stored.Learned; l != nil && (l.SettingsDigest == model.Launch || l.SettingsDigest == legacy && model.Files == "") {
 		known = *l
 	}
 	model.learnedMemory = known.LearnedMemory
@@ -77,23 +75,12 @@ func (s *Serving) applyLearned(model *resolvedModel) {
 }
 
 // storeLearned merges an update into its model's journal record.
-func (s *Serving) storeLearned(ctx context.Context, update memoryUpdate) {
-	s.changeMu.Lock()
-	defer s.changeMu.Unlock()
-	old := findByName(s.storedModels(), update.model)
-	if old == nil {
-		return
-	}
-	def, before := *old, learnedRecord{}
-	if old.Learned != nil {
-		before = *old.Learned
-	}
-	def.Learned = new(before.merge(update.learnedRecord))
-	if *def.Learned != before {
-		if err := s.save(ctx, def); err != nil && ctx.Err() == nil {
-			s.Log.Warn("cannot store what was learned about a model's memory", "model", def.Name, "err", err)
-		}
-	}
+func (s *Serving) storeLearned(update memoryUpdate) {
+	s.amend(update.model, func(def *storedModel) bool {
+		before := *cmp.Or(def.Learned, &learnedRecord{})
+		def.Learned = new(before.merge(update.learnedRecord))
+		return *def.Learned != before
+	})
 }
 
 // learnedText formats the learned figures for users, or returns "" if there are none.

@@ -26,10 +26,18 @@ func (s *Serving) find(name string) (*endpoint.Model, error) {
 	return nil, unknownModel(name)
 }
 
-// Load starts or wakes a model. It does not wait.
+// Load starts or wakes a model, and tries a failed revision again. It does not wait.
 func (s *Serving) Load(name string) error {
 	m, err := s.find(name)
-	if err == nil {
+	if err != nil {
+		return err
+	}
+	s.amend(m.Name, func(def *storedModel) (failed bool) {
+		failed, def.Failure = def.Failure != "", ""
+		return failed
+	})
+	s.syncEndpoint()
+	if m, err = s.find(name); err == nil {
 		s.endpoint.Load(m)
 	}
 	return err

@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -111,7 +112,7 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 		locate(&task, w)
 		switch w.State {
 		case work.Queued:
-			task.Reason = w.Reason
+			task.Reason, task.StartFailure = w.Reason, w.StartFailure
 		case work.Failed:
 			task.Reason = work.Reasonf(w.Reason.Code, "task %d: %s (gpupool logs %d)", w.ID, w.Reason.Msg, w.ID)
 			task.FailedAt = w.Ended
@@ -132,11 +133,14 @@ func (p *workerPool) classify(t *endpoint.Task, s *work.Spec) {
 	t.Secrets = s.Secrets
 	// A worker of such an earlier release can run only engines that have its secrets and its user.
 	t.NoEngineIsolation = t.Class != s.Labels[classLabel] || len(s.Secrets) > 0
+	c.Template = cmp.Or(c.Template, p.opts.templateDigest()) // Releases up to 0.5.0 did not record it.
+	t.Class = c.String()
 }
 
 // locate fills in where a worker runs, and how much GPU memory it has there.
 func locate(t *endpoint.Task, w query.Worker) {
 	t.Host = w.Part.Host
+	t.GPUKind = w.GPU.Key
 	t.DeviceMiB = w.GPU.MemoryMiB
 	for _, slice := range w.Part.Slices {
 		t.Devices = append(t.Devices, slice.GPUID)

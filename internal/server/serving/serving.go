@@ -47,6 +47,9 @@ type Options struct {
 	SavingsFile   string               // stores the GPU hours; "" means none
 	Requests      *audit.Log           // the request log; may be nil
 	Log           *slog.Logger
+
+	PodTemplate     []byte                                        // of remote workers
+	CountTransition func(model string, t apitype.ModelTransition) // may be nil
 }
 
 // Serving is a server's model gateway, with its model definitions and workers. Gateway handles the HTTP requests, and
@@ -98,6 +101,8 @@ func New(o Options) *Serving {
 		OnDownloaded:    s.onDownloaded,
 		FindReclaimable: s.pool.workerToRelease,
 		OnReport:        s.History.Observe,
+		OnTransition:    s.recordTransition,
+		OnTried:         func(t schedule.RevisionTried) { go s.storeTried(t) },
 	})
 	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Recorder: o.Metrics, Account: s.recordRequest, Log: o.Log}
 	if o.UsageFile != "" {
@@ -128,7 +133,7 @@ func (s *Serving) Run(ctx context.Context) {
 			case <-ctx.Done():
 				return
 			case update := <-s.memoryUpdates:
-				s.storeLearned(ctx, update)
+				s.storeLearned(update)
 			}
 		}
 	})

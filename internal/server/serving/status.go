@@ -27,6 +27,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m.Created = def.Created.Unix()
 		m.OwnedBy = "gpupool"
 		m.Aliases = def.Aliases
+		m.Revision = def.describeRevision(m.Revision)
 		m.Fixed = def.FromConfig
 		m.Unlisted = def.Unlisted
 		m.ContextLength = def.ContextLength

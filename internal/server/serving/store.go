@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/control"
 )
 
 // storedModel is a model's definition as it is stored in the journal. The JSON keys are persisted; do not rename them.
@@ -34,6 +35,12 @@ type storedModel struct {
 	// ReadsWrappers is false if release 0.5.0 or earlier stored the model. Its command is then read as that release did,
 	// so that an upgrade restarts no engine.
 	ReadsWrappers bool `json:"reads_wrappers,omitempty"`
+
+	// Files is the stamp of its weights when the definition was given; see stampFiles. A configured model that an earlier
+	// release stored has none. It gets FirstFiles instead, which is no part of its launch, so that no engine restarts.
+	Files      string `json:"files,omitempty"`
+	FirstFiles string `json:"first_files,omitempty"`
+	control.Revisions[revision]
 
 	Learned *learnedRecord `json:"learned,omitempty"`
 
@@ -76,6 +83,7 @@ func newStored(spec apitype.ModelSpec, user *work.User, old *storedModel) stored
 		def.Key = old.Key
 		def.SealedKey = old.SealedKey
 		def.Learned = old.Learned
+		def.Files = old.Files
 	}
 	return def
 }
@@ -88,7 +96,11 @@ func configuredError(name string) error {
 func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
 	return s.change(ctx, spec.Name, func(old *storedModel) (def storedModel, checkFiles bool, err error) {
 		user, err := s.Machine.resolveUser(spec.User, caller)
-		return newStored(spec, user, old), true /* checkFiles */, err
+		def = newStored(spec, user, old)
+		if old != nil && spec.Tenants == nil { // Forgetting a flag must not open the model to everyone.
+			def.Tenants = old.Tenants
+		}
+		return def, true /* checkFiles */, err
 	})
 }
 
@@ -112,11 +124,12 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 			return def, false, unknownModel(name)
 		}
 		def = *old
+		def.Revisions = control.Revisions[revision]{} // The checks are for the new definition, not its fallback.
 		if def.ModelSpec, err = u.Apply(old.ModelSpec); err != nil {
 			return def, false, err
 		}
 		changed := old.Diff(def.ModelSpec)
-		changesProgram := slices.ContainsFunc(changed, affectsProgram)
+		changesProgram := slices.ContainsFunc(changed, affectsProgram) || slices.Contains(u.Fields, "command") // Its files may be new.
 		switch {
 		case slices.Contains(u.Fields, "user"):
 			def.User, err = s.Machine.resolveUser(def.ModelSpec.User, caller)
@@ -131,15 +144,6 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 		checkFiles = changesProgram || slices.Contains(u.Fields, "user") || slices.Contains(changed, "gpus")
 		return def, checkFiles, err
 	})
-}
-
-// affectsProgram reports whether a field of apitype.ModelSpec changes the program that runs, as opposed to its
-// scheduling or access.
-func affectsProgram(field string) bool {
-	return !slices.Contains([]string{
-		"aliases", "gpus", "pool", "pinned", "copies", "parallel", "tenants", "first_token", "next_token", "ttl", "start_timeout", "wait_timeout",
-		"stall_timeout", "unlisted", "upstream_name", "context_length", "strip_params", "set_params", "presets",
-	}, field)
 }
 
 // change is a read-modify-write of one model. next gets the stored version, or nil, and returns the new version and
@@ -162,6 +166,12 @@ func (s *Serving) change(ctx context.Context, name string, next func(old *stored
 		if err != nil {
 			return err
 		}
+		if m := s.propose(nil, affectedBy(all, def)).models[name]; checkFiles && m != nil {
+			stampCtx, cancel := context.WithTimeout(ctx, filesTimeout)
+			def.Files = stampFiles(stampCtx, def.ModelSpec, m.files.Path)
+			cancel()
+		}
+		def.follow(old)
 		if upToDate, err := s.compareAndSave(ctx, old, def); upToDate {
 			s.syncEndpoint()
 			return err

@@ -130,8 +130,8 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 func TestMeasurementsAccumulate(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
 	for _, l := range []endpoint.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, OOMDeviceMiB: 900}} {
-		s.storeLearned(t.Context(), memoryUpdate{"removed", learnedRecord{LearnedMemory: l}})
-		s.storeLearned(t.Context(), memoryUpdate{"m", learnedRecord{LearnedMemory: l}})
+		s.storeLearned(memoryUpdate{"removed", learnedRecord{LearnedMemory: l}})
+		s.storeLearned(memoryUpdate{"m", learnedRecord{LearnedMemory: l}})
 	}
 	unittest.Equal(t, "stored", s.storedModels()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, OOMDeviceMiB: 900})
 }

@@ -10,7 +10,8 @@
 // report. After ten minutes without a client the shim ends the input, and the worker exits.
 //
 // Workers outlive server upgrades and are copied into images, so each side must understand every release
-// that has a worker: 0.2.0 (version 0), 0.3.0 and 0.4.0 (version 1). Both messages only ever gain fields, including
+// that has a worker: 0.2.0 (version 0), 0.3.0 and 0.4.0 (version 1), 0.5.0 (version 2).
+// Both messages only ever gain fields, including
 // the types that they take from packages engine, schedule and people. The tests pin their encoded form.
 package protocol
 
@@ -60,6 +61,9 @@ type Engine struct {
 
 	Dir         string   `json:"dir,omitempty"`          // working directory; "" is the worker's
 	StopCommand []string `json:"stop_command,omitempty"` // runs before the engine is signalled
+
+	// Launch identifies the revision. A running engine with the same Launch stays, whatever the fields above say.
+	Launch string `json:"launch,omitempty"`
 
 	// State is where the engine should be. Asleep for an engine that is still starting suspends the
 	// start (Status.StartSuspended), and Awake resumes it. An engine that is told to sleep and cannot is
@@ -210,6 +214,8 @@ type Status struct {
 	// RoundsUpPinnedMemory says that the engine's PyTorch rounds up its page-locked host buffers, so that sleeping
 	// takes up to twice the size of the weights in host memory.
 	RoundsUpPinnedMemory bool `json:"rounds_pinned,omitempty"`
+
+	Launch string `json:"launch,omitempty"` // the Engine.Launch that it was started with
 
 	// StartedAs is the model that the process was started for, if it has been reloaded since. It is also set if a
 	// reload became a cold start, because the engine then requires that model's key all the same.

@@ -76,6 +76,8 @@ type Worker struct {
 	Ended  work.Time
 	Part   site.Part
 	GPU    gpu.Model
+
+	StartFailure string // why it is queued again, if its allocation failed
 }
 
 // Workers returns the listed tasks, except those that are no longer retained.
@@ -90,6 +92,9 @@ func (r Reader) Workers(ids []work.TaskID) (workers []Worker) {
 		w := Worker{TaskStatus: statusOf(t), Reason: t.Reason, Ended: t.Ended}
 		if t.State == work.Queued {
 			w.Reason = st.StateReason(t)
+			if t.AllocFailures > 0 {
+				w.StartFailure = t.Reason.Msg
+			}
 		}
 		if l := t.Lease(); l != nil && len(l.Parts) > 0 {
 			w.Part = st.sitePart(t, l.Parts[0])

@@ -66,7 +66,8 @@ function swapBar(s, { from, to, match, onModel, width }) {
   const faded = match && !match(s.model);
   const bar = el('span', {
     class: `swap ${s.state} ${s.model ? 'c' + colourOf(s.model) : ''} ${faded ? 'faded' : ''}`,
-    title: `${nameOf(s)}: ${states[s.state]} from ${clock(s.from, true)} for ${span((s.to - s.from) / 1000)}`,
+    title: `${nameOf(s)}: ${states[s.state]} from ${clock(s.from, true)} for ${span((s.to - s.from) / 1000)}`
+      + (s.why ? `\nBegan: ${s.why}` : '') + (s.why_ended ? `\nEnded: ${s.why_ended}` : ''),
     onclick: () => onModel(s.model),
   }, !faded && share * width > 36 ? nameOf(s).split('/').at(-1) : null);
   bar.style.left = `${100 * left}%`;

@@ -1,0 +1,37 @@
+package apitype
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// ModelRevision is the state of a change to how a model's engines are launched.
+type ModelRevision struct {
+	State    string     `json:"state" enum:"untried,rolling_out,failed" doc:"untried: the model has no engine to replace. failed: the last revision that worked serves instead"`
+	Failure  string     `json:"failure,omitempty" doc:"The error of its engine or worker"`
+	Previous *ModelSpec `json:"previous,omitempty" doc:"The last definition that worked"`
+}
+
+// ModelTransition says that an engine entered a phase. Only operators and admins get the fields after Reason.
+type ModelTransition struct {
+	At     time.Time `json:"at"`
+	Phase  string    `json:"phase" example:"stopping"`
+	Reason string    `json:"reason" doc:"A code; docs/model-changes.md lists them" example:"gpu_memory"`
+
+	Task     uint64 `json:"task,omitempty" doc:"ID of the engine's worker"`
+	Detail   string `json:"detail,omitempty" doc:"The figures that decided it, or the engine's error"`
+	ForModel string `json:"for_model,omitempty" doc:"The model that gained"`
+	ForTask  uint64 `json:"for_task,omitempty" doc:"The task that gained"`
+}
+
+// Why returns the reason as text.
+func (t ModelTransition) Why() string {
+	text := t.Reason
+	if t.ForModel != "" {
+		text += " for model " + t.ForModel
+	} else if t.ForTask != 0 {
+		text += fmt.Sprint(" for task ", t.ForTask)
+	}
+	return strings.TrimSuffix(text+": "+t.Detail, ": ")
+}

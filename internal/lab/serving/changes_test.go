@@ -1,0 +1,449 @@
+package serving
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/control"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/slo"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+)
+
+// operator changes the models of a simulated server, stores their revisions as the server does, and checks what the
+// clients get. It sits between the cluster and the controller.
+type operator struct {
+	*pool
+	models   []definition
+	launches map[*simEngine]string
+	known    []schedule.Model // as the scheduler was last told
+
+	restarting                  bool
+	held                        []schedule.RequestArrived
+	restartWaits, restartsDrawn int
+	restartedAt                 work.Time
+
+	lastRevision      int
+	changedAt         work.Time
+	rolledOutAt       work.Time // when a rollout was last pending
+	restarts          int
+	replicasFailUntil work.Time
+	superseded        map[string]bool // revisions whose rollout has ended
+	stale             int             // requests that went to those
+	refusals          map[int]string
+	bug               string
+}
+
+type definition struct {
+	schedule.Model
+	control.Revisions[schedule.Model]
+}
+
+func newOperator(t *Traffic, gpus int, c ClusterConfig, o Objectives) *operator {
+	op := &operator{
+		pool: newPool(t, gpus, c, o), launches: map[*simEngine]string{},
+		superseded: map[string]bool{}, refusals: map[int]string{},
+	}
+	for _, m := range op.inbox[0].(schedule.ModelsChanged).All {
+		m.Launch = "first"
+		op.models = append(op.models, definition{Model: m})
+	}
+	op.inbox, op.sched, op.brokenClasses = nil, op, map[string]bool{}
+	op.startFault = op.start
+	op.publish()
+	return op
+}
+
+func (d *definition) served() schedule.Model {
+	if d.Failure != "" {
+		return *d.Previous
+	}
+	m := d.Model
+	m.OnTrial = d.Revisions.OnTrial()
+	return m
+}
+
+func (op *operator) publish() {
+	var all []schedule.Model
+	for _, d := range op.models {
+		all = append(all, d.served())
+	}
+	op.inbox = append(op.inbox, schedule.ModelsChanged{All: all})
+}
+
+// start decides the fate of a new engine. A typo ends it at once, and bad weights near the end of its start.
+func (op *operator) start(c schedule.SetEngineState) (failure string, share float64) {
+	e, name := op.workers[c.Worker].engines[c.EngineName], schedule.ModelOf(c.EngineName)
+	launch := op.known[parseNumericName(name)].Launch
+	op.launches[e] = launch
+	switch {
+	case strings.HasPrefix(launch, "typo"):
+		return "unrecognized arguments", 0.1
+	case strings.HasPrefix(launch, "corrupt"):
+		return "cannot load the weights", 0.9
+	case op.now < op.replicasFailUntil && slices.ContainsFunc(op.engines, func(x *simEngine) bool {
+		return x.spec == e.spec && x.Started() && x.Settled() && op.launches[x] == launch
+	}):
+		return "CUDA driver initialization failed", 0.2
+	}
+	return "", 1
+}
+
+// change gives one model, or all if that is -1, a new revision.
+func (op *operator) change(model int, kind string) {
+	op.lastRevision++
+	op.changedAt = op.now
+	for i := range op.models {
+		d := &op.models[i]
+		if model >= 0 && i != model {
+			continue
+		}
+		next := d.served()
+		next.OnTrial, next.Launch = false, fmt.Sprint(kind, op.lastRevision)
+		if strings.HasSuffix(kind, "image") {
+			rename := func(class string) string { return strings.Split(class, "-")[0] + "-" + next.Launch }
+			next.Class.Name, next.FallbackClasses = rename(next.Class.Name), slices.Clone(next.FallbackClasses)
+			for j, class := range next.FallbackClasses {
+				next.FallbackClasses[j] = rename(class)
+			}
+			op.brokenClasses[next.Class.Name] = kind == "badimage"
+		}
+		if op.bug != "no revision is kept" {
+			d.Change(d.Model)
+		}
+		d.Model = next
+		if op.bug == "engines stop first" || op.bug == "no revision is kept" {
+			op.inbox = append(op.inbox, schedule.UnloadModel{Model: d.Name})
+		}
+	}
+	op.publish()
+}
+
+// restart replaces the controller and the scheduler. As on a server, the requests in flight finish first, new ones
+// wait, and only the stored revisions and the workers' reports reach the new scheduler.
+func (op *operator) restart() {
+	op.restarting = true
+	open := 0
+	for _, r := range op.requests {
+		if !r.finished && !slices.ContainsFunc(op.held, func(ev schedule.RequestArrived) bool { return int(ev.Request) == r.id }) {
+			open++
+		}
+	}
+	if op.restartWaits++; open > 0 && op.restartWaits < 60 {
+		op.after(time.Second, op.restart)
+		return
+	}
+	if open == 0 { // Otherwise the restart would cut requests whatever the models do, so it is left out, and counted.
+		op.restarts++
+		op.restartedAt = op.now
+		op.replaceController()
+	}
+	for _, ev := range op.held {
+		if !op.requests[ev.Request].finished {
+			op.inbox = append(op.inbox, ev)
+		}
+	}
+	op.restarting, op.restartWaits, op.held = false, 0, nil
+}
+
+func (op *operator) replaceController() {
+	for i := range op.models { // The server stores what it has learned.
+		op.models[i].Memory, _ = op.control.Memory(op.models[i].Name)
+	}
+	op.control = control.New(schedule.New(schedule.Config{}), op.pool)
+	op.publish()
+	for _, id := range slices.Sorted(maps.Keys(op.workers)) {
+		w := op.workers[id].WorkerUpdated
+		for _, e := range op.engines {
+			if e.worker.ID == id {
+				status := op.status(e)
+				if status.Launch = op.launches[e]; !e.Settled() {
+					status.ChangingTo = e.Desired()
+				}
+				w.Engines = append(w.Engines, status)
+			}
+		}
+		op.inbox = append(op.inbox, w)
+	}
+}
+
+func (op *operator) Next() work.Time { return op.control.Next() }
+
+func (op *operator) Step(now work.Time, ev schedule.Event) []schedule.Command {
+	switch ev := ev.(type) {
+	case schedule.RequestArrived:
+		if op.restarting {
+			op.held = append(op.held, ev)
+			return nil
+		}
+	case schedule.ModelsChanged:
+		op.known = slices.Clone(ev.All)
+		for i := range ev.All {
+			if op.bug == "the change is ignored" && op.models[i].Untried {
+				ev.All[i].Launch = "first"
+				op.superseded[ev.All[i].Name+"first"] = true // With nothing to roll out, the change counts as done.
+			}
+		}
+	}
+	out := op.control.Step(now, ev)
+	for _, c := range out {
+		op.watch(c)
+	}
+	return out
+}
+
+func (op *operator) watch(c schedule.Command) {
+	switch c := c.(type) {
+	case schedule.RevisionTried:
+		d := &op.models[parseNumericName(c.Model)]
+		if c.Launch == d.Launch && d.Tried(c.Failure) {
+			op.publish()
+		}
+		// The takeover is complete with a model's only replica, or else once the scheduler says so.
+		pending, _ := op.control.Rollout(c.Model)
+		for e, launch := range op.launches {
+			if c.Failure == "" && (d.MaxReplicas <= 1 || !pending) && launch != c.Launch && schedule.ModelOf(e.startCmd.EngineName) == c.Model && op.now > op.restartedAt {
+				op.superseded[c.Model+launch] = true
+			}
+		}
+	case schedule.DispatchRequest:
+		if op.superseded[schedule.ModelOf(c.Engine)+op.launches[op.workers[c.Worker].engines[c.Engine]]] {
+			op.stale++
+		}
+	case schedule.RejectRequest:
+		op.refusals[int(c.Request)] = c.Reason.Msg
+	case schedule.Transition:
+		if c.Code == schedule.Changed {
+			op.rolledOutAt = op.now
+		}
+		if op.bug == "a change cuts streams" && c.Code == schedule.Changed && c.Phase == phase.Serving {
+			op.after(0, func() { op.killOutdated(schedule.ModelOf(c.EngineName)) })
+		}
+		if os.Getenv("GPUPOOL_TRACE") != "" && (c.Phase <= phase.Suspending || c.Phase == phase.Stopped || c.Code == schedule.Changed) {
+			fmt.Println((op.now.Sub(epoch) - leadIn).Round(time.Second), c)
+		}
+	}
+}
+
+func (op *operator) killOutdated(model string) {
+	for _, e := range slices.Clone(op.engines) {
+		if schedule.ModelOf(e.startCmd.EngineName) == model && op.launches[e] != op.known[parseNumericName(model)].Launch {
+			op.fail(e, "killed")
+		}
+	}
+}
+
+// pending counts the models whose rollout has not ended.
+func (op *operator) pending() (n int) {
+	for _, d := range op.models {
+		if pending, _ := op.control.Rollout(d.Name); pending {
+			n++
+		}
+	}
+	return n
+}
+
+// losses counts the requests after the warm-up that got no token, and the streams that were cut.
+func (op *operator) losses() (failed, cut int, example string) {
+	for _, r := range op.requests {
+		switch {
+		case r.At < leadIn+op.objectives.WarmUp || r.generated >= r.Output:
+		case r.generated > 0:
+			cut++
+		default:
+			failed++
+			example = cmp.Or(example, fmt.Sprintf("at %s to %d: %.90s", (r.At-leadIn).Round(time.Second), r.Model, cmp.Or(op.refusals[r.id], "the client gave up")))
+		}
+	}
+	return failed, cut, example
+}
+
+// changeRun is one drawn deployment, with and without its changes.
+type changeRun struct {
+	story       string
+	hasRoom     bool
+	with, plain *operator
+	loss        float64 // in good requests
+	stuck       bool
+}
+
+// drawChanges draws a deployment that gpupool serves without failures, and one to four events for it. Half of the
+// deployments have three hosts. There is room for successors if the run without changes leaves one of them unused.
+func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
+	const warmUp, length = 20 * time.Minute, 70 * time.Minute
+	rng := rand.New(rand.NewPCG(seed, 66))
+	models := int(math.Pow(31, rng.Float64()))
+	for {
+		d := drawDeployment(rng, models)
+		t, c, err := d.Generate(seed, length)
+		if err != nil || len(t.Requests) == 0 {
+			continue
+		}
+		run.story = fmt.Sprint(d)
+		o := teamObjectives
+		o.WarmUp, o.GoodputGoal = warmUp, GoodputGoal
+		run.plain = newOperator(t, d.GPUs, c, o)
+		o.GoodputGoal = 0
+		run.with = newOperator(t, d.GPUs, c, o)
+		run.with.bug = bug
+		hosts := slices.Repeat([]int{d.GPUs}, 1+int(1-seed%2)*2)
+		run.plain.setHosts(hosts...)
+		run.with.setHosts(hosts...)
+		run.hasRoom = true
+		checkRoom := func(work.Command) {
+			used := map[string]bool{}
+			for _, w := range run.plain.workers {
+				used[w.Host] = true
+			}
+			run.hasRoom = run.hasRoom && len(used) < len(hosts)
+		}
+		run.plain.observe = checkRoom
+		run.drawEvents(rng, leadIn+warmUp, hosts)
+		plain := run.plain.run()
+		checkRoom(work.Command{})
+		if plain.EndedEarly || plain.ClientSLO.Failed > 0 {
+			overloaded++
+			continue
+		}
+		with := run.with.run()
+		run.loss, run.stuck = plain.ClientSLO.Good-with.ClientSLO.Good, with.EndedEarly || with.Overcommits > plain.Overcommits
+		return run, overloaded
+	}
+}
+
+// drawEvents gives both runs the same restarts, hosts and failing replicas. Only one gets the changes.
+func (run *changeRun) drawEvents(rng *rand.Rand, at time.Duration, hosts []int) {
+	for i := range 1 + rng.IntN(4) {
+		at += time.Duration(rng.Float64() * rng.Float64() * float64(10*time.Minute))
+		kind := oneOf(rng, "flag", "flag", "image", "typo", "corrupt", "badimage")
+		if i > 0 {
+			kind = oneOf(rng, kind, kind, kind, "restart", "restart", "host", "replicas")
+		}
+		model := oneOf(rng, -1, rng.IntN(len(run.with.models)))
+		run.story += fmt.Sprintf("; %s %s %d", (at - leadIn).Round(time.Second), kind, model)
+		for _, op := range []*operator{run.plain, run.with} {
+			op.after(at, func() {
+				switch {
+				case kind == "restart":
+					if op.restartsDrawn++; !op.restarting {
+						op.restart()
+					}
+				case kind == "host":
+					op.setHosts(append(hosts, hosts[0])...)
+				case kind == "replicas" && op == run.with:
+					op.replicasFailUntil = op.now.Add(10 * time.Minute)
+				case op == run.with:
+					op.change(model, kind)
+				}
+			})
+		}
+	}
+}
+
+// violation returns the first property that a run breaks, or "".
+func (run *changeRun) violation() string {
+	failed, cut, example := run.with.losses()
+	switch {
+	case run.stuck:
+		return "it is stuck or out of memory"
+	case cut > 0:
+		return fmt.Sprint("streams were cut: ", cut)
+	case run.with.stale > 0:
+		return fmt.Sprint("an old revision took requests: ", run.with.stale)
+	case failed > 0:
+		return fmt.Sprint("requests failed: ", failed, ", ", example)
+	case run.hasRoom && run.loss > 0.02:
+		return fmt.Sprintf("good requests fell: %.1f points", 100*run.loss)
+	}
+	return ""
+}
+
+// TestChanges compares drawn deployments with and without changes to their models. GPUPOOL_SEED selects others, and
+// GPUPOOL_RUNS their number. GPUPOOL_TRACE prints the starts and stops.
+func TestChanges(t *testing.T) {
+	n := 6
+	if !testing.Short() {
+		hosttest.Long(t)
+		n = 100
+	}
+	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
+	if runs, err := strconv.Atoi(os.Getenv("GPUPOOL_RUNS")); err == nil {
+		n = runs
+	}
+	var redrawn, restarts, restartsDrawn, unfinished, requests, withRoom int
+	for seed := first; seed < first+uint64(n); seed++ {
+		run, overloaded := drawChanges(seed, "")
+		if v := run.violation(); v != "" {
+			t.Errorf("seed %d: %s: %s", seed, v, run.story)
+		}
+		if run.with.pending() > 0 {
+			unfinished++
+			t.Logf("seed %d: the traffic ended before the rollout: %s", seed, run.story)
+		}
+		if run.hasRoom {
+			withRoom++
+		}
+		redrawn, requests = redrawn+overloaded, requests+len(run.with.requests)
+		restarts, restartsDrawn = restarts+run.with.restarts, restartsDrawn+run.with.restartsDrawn
+	}
+	t.Logf("%d deployments (%d with room), %d requests; %d others were overloaded without changes; %d of %d restarts took place; %d rollouts outlasted the traffic",
+		n, withRoom, requests, redrawn, restarts, restartsDrawn, unfinished)
+}
+
+func TestChangesCatchBugs(t *testing.T) {
+	hosttest.Long(t)
+	for bug, want := range map[string]string{
+		"no revision is kept":   "requests failed",
+		"a change cuts streams": "streams were cut",
+		"engines stop first":    "good requests fell",
+		"the change is ignored": "an old revision took requests",
+	} {
+		t.Run(bug, func(t *testing.T) {
+			for seed := uint64(0); seed < 100; seed += 2 {
+				if run, _ := drawChanges(seed, bug); strings.HasPrefix(run.violation(), want) {
+					t.Logf("seed %d: %s", seed, run.violation())
+					return
+				}
+			}
+			t.Errorf("no run reported %q", want)
+		})
+	}
+}
+
+// TestFortyModelsGetNewEngine upgrades the README's models on five GPUs, when a sixth becomes free.
+func TestFortyModelsGetNewEngine(t *testing.T) {
+	hosttest.Long(t)
+	for _, kind := range []string{"virtualenv", "image"} {
+		for seed := uint64(1); seed <= 3; seed++ {
+			traffic := Poisson(seed, 40, DefaultRatePerModel, 140*time.Minute).WithOneServerMix(seed)
+			op := newOperator(traffic, 5, ClusterConfig{HostMiB: 950 << 10}, teamObjectives)
+			op.after(traffic.From+45*time.Minute, func() {
+				op.setHosts(6)
+				op.change(-1, kind)
+			})
+			score := op.run()
+			var during slo.Tally
+			for _, r := range op.requests {
+				if op.changedAt <= r.arrival && r.arrival <= op.rolledOutAt {
+					during.Add(&r.client.Stream, r.generated >= r.Output)
+				}
+			}
+			took, good := op.rolledOutAt.Sub(op.changedAt).Round(time.Minute), during.Summary().Good
+			t.Logf("new %s, seed %d: %.1f %% good during a rollout of %s; %d failed", kind, seed, 100*good, took, score.Failed)
+			if good < GoodputGoal || took > 90*time.Minute || score.Failed+op.pending()+op.stale > 0 {
+				t.Errorf("want 95 %% and 90 minutes; %d models are pending", op.pending())
+			}
+		}
+	}
+}

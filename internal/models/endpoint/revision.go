@@ -1,0 +1,84 @@
+package endpoint
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+)
+
+// LaunchID is the one definition of "the same engine": a digest of all that is fixed when one starts. Engines keep it
+// across upgrades of the server, so it must not change for a definition that an earlier release could have.
+func (m *Model) LaunchID() string {
+	b, _ := json.Marshal([]any{ // It holds nothing that could fail.
+		m.Engine, m.Health, m.Dir, m.Files, m.Class, m.LoRA, m.RunAs,
+		fmt.Sprintf("%q", [][]string{m.Command, m.Env, m.StopCommand, m.Secrets}),
+	})
+	return fmt.Sprintf("%.8x", sha256.Sum256(b))
+}
+
+// hasFixedName reports whether the model's stop command, or the name of its container, would also match a second engine.
+// An operator who asks for replicas has presumably seen to that.
+func (m *Model) hasFixedName() bool {
+	names := strings.Join(m.StopCommand, " ")
+	if _, rest, found := strings.Cut(strings.Join(m.Command, " "), " --name"); found && engine.FindContainer(m.Command) != nil {
+		names, _, _ = strings.Cut(strings.TrimSpace(rest), " ")
+	} else if m.Copies > 1 {
+		return false
+	}
+	return names != "" && !strings.Contains(names, "PORT") && !strings.Contains(names, "PID")
+}
+
+// keepRevision gives an adopted engine the revision that it runs, so that its worker does not restart it. A worker of
+// 0.5.0 or earlier does not say which that is; the last one that worked is the likeliest.
+func (l *workerLink) keepRevision(s *engineSlot, launch string) {
+	if m := l.e.modelOf(s.ReplicaName); m != nil && l.canRun(m.Previous) && (launch == "" || launch == m.Previous.Launch) {
+		spec := m.Previous.engineSpec()
+		spec.ReplicaName = s.ReplicaName
+		s.Engine, s.upstreamName = spec, m.Previous.UpstreamName
+	}
+	s.Launch = cmp.Or(launch, s.Launch)
+}
+
+// lacksAdapter reports whether an engine of an earlier revision was started without what an adapter needs.
+func (e *Endpoint) lacksAdapter(adapter *Model) bool {
+	base := e.models[adapter.Base]
+	if base == nil {
+		return false
+	}
+	for _, l := range e.workers { // map order is irrelevant: any will do
+		for name, s := range l.slots { // map order is irrelevant: any will do
+			if schedule.ModelOf(name) == base.Name && s.Launch != base.Launch &&
+				(s.LoRA.Rank < base.LoRA.Rank || base.LoRA.All != nil && !slices.Contains(s.LoRA.All, adapter.AsAdapter())) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// classify returns the other classes to which the pool could have granted the worker. The kinds of GPUs in a class change
+// as hosts join, which must not restart an engine. So if no model has the worker's own class, it joins one of those.
+func (l *workerLink) classify() (also []string) {
+	var own Class
+	_ = json.Unmarshal([]byte(l.Class), &own) // A bad label matches no class.
+	for _, name := range slices.Sorted(maps.Keys(l.e.classes)) {
+		m, current := l.e.classes[name], l.e.classes[l.Class]
+		own.Request.Models = m.Class.Request.Models
+		switch {
+		case own.String() != name || !slices.Contains(m.GPUKinds, l.GPUKind):
+		case current == nil:
+			l.Class = name
+			return l.classify()
+		case len(m.GPUKinds) < len(current.GPUKinds):
+			also = append(also, name)
+		}
+	}
+	return also
+}

@@ -1,0 +1,180 @@
+package schedule
+
+import (
+	"cmp"
+	"slices"
+)
+
+// A rollout replaces outdated engines in the way that moves and resizes do. The successor starts in the background, and
+// takes over once it answers. Only if there is no room for both does the old engine give way first.
+
+// revise makes x the current revision of m. Engines keep the revision that they were started with, so that returning to
+// it restarts nothing.
+func (s *Scheduler) revise(m *model, x Model) {
+	previous := *m
+	if m.Launch != x.Launch {
+		m.learned = learned{kvTokens: m.kvTokens} // The traffic stays the same.
+		s.clearFailures(m)
+		s.endStandby(m, true)
+	}
+	for _, e := range m.engines {
+		if e.model == m {
+			e.model = &previous
+		}
+		if e.model.Launch == x.Launch {
+			m.learned, e.model, e.successorPlannedAt = e.model.learned, m, 0
+			if x.OnTrial && e.readyAndResident() {
+				s.emit(RevisionTried{x.Name, x.Launch, ""})
+			}
+		}
+		e.model.Pinned, e.model.TTL = x.Pinned, x.TTL
+	}
+	m.Model = x
+}
+
+// outdated reports whether an engine in service has an earlier revision, or a GPU that its model no longer accepts.
+func (e *engine) outdated() bool {
+	return (e.model != e.model.current || !e.worker.canRun(e.model)) && e.usable()
+}
+
+// Rollout reports whether a model has engines left to replace, and the failure that holds this up, if any.
+func (s *Scheduler) Rollout(name string) (pending bool, failure string) {
+	if m := s.models[name]; m != nil && (m.standby != nil || slices.ContainsFunc(m.engines, (*engine).outdated)) {
+		return true, m.lastFailure
+	}
+	return false, ""
+}
+
+// rollOut replaces a few outdated engines at a time. It goes worker by worker, so that each one that it empties makes
+// room for the next.
+func (s *Scheduler) rollOut() {
+	if !s.dueOrSetTimer(s.nextRollout) {
+		return
+	}
+	slots := maxSuccessors
+	for _, m := range slices.Backward(s.active) { // Backward, because a model may leave the list.
+		if m.standby == nil {
+			continue
+		}
+		slots, m.rolledOutAt = 0, s.now // Its requests wait, so no other start may compete.
+		if s.dueOrSetTimer(m.gaveWayAt.Add(maxStandby)) && m.standby.worker.inFlight == 0 && !s.isPlaceable(m) {
+			s.failRevision(m, "the pool has no room for it, even without its old engine")
+		}
+	}
+	var waiting []*engine
+	for _, w := range s.workers {
+		for _, e := range w.engines {
+			if !e.outdated() {
+				continue
+			}
+			m := e.model.current
+			s.nextRollout = s.now.Add(rolloutInterval)
+			s.dueOrSetTimer(s.nextRollout)
+			if !e.Started() {
+				if !m.OnTrial || e.model.OnTrial || !e.neededAwake() { // Otherwise requests wait for a revision that works.
+					s.stop(e, because(Changed, "its revision is no longer wanted"))
+				}
+			} else if !e.staysOnGPUs() {
+				slots--
+			} else if m.brokenUntil <= s.now {
+				waiting = append(waiting, e)
+			}
+		}
+	}
+	for _, e := range waiting[:min(max(slots, 0), len(waiting))] {
+		if !s.replaceOutdated(e) {
+			return
+		}
+	}
+}
+
+// replaceOutdated plans a successor where it harms nobody, or else asks the pool for a GPU. If the pool has none, any
+// spare memory will do, and failing that the engine gives way. It reports whether the rollout may go on.
+func (s *Scheduler) replaceOutdated(old *engine) bool {
+	m := old.model.current
+	c := m.class
+	var best *engine
+	var hasEmptySlot, mayGetRoom bool
+	poolIsFull := c.awaitingGPUsSince != 0 && c.awaitingGPUsSince.Add(blockedGrace) <= s.now
+	for _, w := range s.workers {
+		for _, gpus := range w.slots(c) {
+			for _, e := range slices.Concat(gpus.occupants(), s.plannedStarts) {
+				if e.model == m && !e.Started() {
+					return true // A model replaces one replica at a time.
+				}
+			}
+			if !s.accepts(w, m) || m.runsOn(gpus, old) {
+				continue
+			}
+			if slices.ContainsFunc(slices.Concat(w.engines, s.plannedStarts), func(e *engine) bool {
+				return e.overlaps(gpus) && (e.replaces != nil || e.retired())
+			}) {
+				mayGetRoom = true
+				continue
+			}
+			hasEmptySlot = hasEmptySlot || len(gpus.occupants()) == 0
+			e := s.newEngine(gpus, m, old)
+			harmless := e.awakeFootprint() <= e.freeMiB() && e.interference() < old.interference()+tolerableInterference
+			if (harmless || poolIsFull) && s.fitsInSpareMemory(e) && (best == nil || e.interference() < best.interference()) {
+				best = e
+			}
+		}
+	}
+
+	patience := maxSuspendedStarts*m.timesOn(old.worker).Start + backgroundInterval
+	switch {
+	case best != nil && (s.now < cmp.Or(old.successorPlannedAt, s.now).Add(patience) || !poolIsFull):
+		old.successorPlannedAt = cmp.Or(old.successorPlannedAt, s.now)
+		s.plannedStarts = append(s.plannedStarts, best)
+	case mayGetRoom || m.lastFailure != "":
+	case poolIsFull || hasEmptySlot || m.OnePerHost || old.model.OnePerHost:
+		s.giveWay(old, because(Changed, "there is no room for its successor beside it"))
+		return false
+	default:
+		c.askForSpareSlot(s.now)
+	}
+	return true
+}
+
+// giveWay takes an engine out of service before its successor starts. Meanwhile it stands by: it sleeps or stops only as
+// far as its memory is needed.
+func (s *Scheduler) giveWay(e *engine, why Reason) {
+	m := e.model.current
+	e.retire(why)
+	if m.standby == nil && count(m.engines, (*engine).usable) < m.MaxReplicas && (why.Code == Changed || m.inUse(s.now)) {
+		m.standby, m.gaveWayAt = e, s.now
+		s.updateActive(m)
+	}
+	s.dueOrSetTimer(s.now + 1)
+}
+
+// endStandby lets a model's standby engine stop, or puts it back in service.
+func (s *Scheduler) endStandby(m *model, comesBack bool) {
+	if m.standby != nil && comesBack {
+		m.standby.retirement = Reason{}
+	}
+	m.standby = nil
+	s.updateActive(m)
+}
+
+// takeOver retires the engines that e, which has just completed its start, makes unnecessary.
+func (s *Scheduler) takeOver(e *engine) {
+	m := e.model
+	upToDate := count(m.engines, func(x *engine) bool { return x.readyAndResident() && !x.outdated() })
+	for _, old := range m.engines {
+		if old == e.replaces || old.outdated() && upToDate >= m.MaxReplicas {
+			old.worker.releaseIfEmpty = old.worker.releaseIfEmpty || old.outdated()
+			old.retire(old.replacementReason(e))
+		}
+	}
+	s.endStandby(m, false)
+	s.emit(RevisionTried{m.Name, m.Launch, ""})
+}
+
+// failRevision notes that a model's current revision could not be run.
+func (s *Scheduler) failRevision(m *model, failure string) {
+	m.lastFailure = failure
+	s.endStandby(m, true)
+	s.refuseWhere(m, m.brokenReason(), func(r *request) bool { return r.IsLoadCommand || r.NeedsCurrent })
+	s.emit(RevisionTried{m.Name, m.Launch, failure})
+}
