@@ -78,7 +78,8 @@ func slowdown(others int) float64 {
 func (b *batcher) setNeighbours(now work.Time, others int) {
 	b.runUntil(now)
 	b.generation++
-	b.prefillLeft = time.Duration(float64(b.prefillLeft) * slowdown(others) / slowdown(b.neighbours))
+	// A remainder that is rounded to 0 would never end, since runUntil needs time to pass.
+	b.prefillLeft = max(time.Duration(float64(b.prefillLeft)*slowdown(others)/slowdown(b.neighbours)), 1)
 	b.neighbours = others
 }
 

@@ -21,9 +21,7 @@ type class struct {
 	meanStartDuration time.Duration // moving average over its models, for those that have not started yet
 
 	models              []*model
-	meanPromptTokens    int // moving average
 	fallbackClasses     []string
-	rateSkew            float64 // how far its models' request rates differ beyond chance, from 0 to 1
 	coldModelsDutyCycle float64 // total dutyCycle of its models that have no engine
 	meanInFlight        float64 // total mean requests in flight of its models
 
@@ -49,7 +47,6 @@ type class struct {
 	// Set by each cycle.
 	slots               int     // that it has
 	slotShortfall       float64 // slots needed by waiting models that will be late or cannot be placed
-	startDeferred       bool    // a cold start waits for another worker
 	hasUnplaceableModel bool    // a waiting model has no worker that could serve it
 
 	nextDisplacementAt  work.Time // backoff after failing to take other classes' GPUs; see displacement
@@ -156,7 +153,7 @@ func (s *Scheduler) scale(c *class) {
 	needed := max(c.lowerBound, s.minSlots(c), int(math.Ceil(meanLoad/maxUtilisation-scaleUpSlack)))
 	saturated := busy >= currentSlots && 4*c.slotShortfall >= float64(currentSlots) // all busy, and at least 25 % short
 	allGranted := currentSlots >= c.desiredSlots
-	if c.slotShortfall > 0 && allGranted && (saturated || c.hasUnplaceableModel || c.startDeferred) {
+	if c.slotShortfall > 0 && allGranted && (saturated || c.hasUnplaceableModel) {
 		needed = max(needed, currentSlots+1) // The backlog is too large to wait for the mean.
 	}
 

@@ -15,14 +15,12 @@ import (
 // enough.
 
 // updateAllBuffering tells the gateway which streams to buffer. It buffers those of an engine that:
-//   - is paused, or is about to be;
-//   - stalls often; or
+//   - is paused, or is about to be; or
 //   - may be chosen as the victim, because a waiting model needs a busy engine's memory on the same GPU.
 func (s *Scheduler) updateAllBuffering() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			runsSteadily := e.Phase() == phase.Serving && !e.stallsOften(s.now)
-			if runsSteadily && !e.mayBePaused() {
+			if e.Phase() == phase.Serving && !e.mayBePaused() {
 				e.bufferingSince = 0
 			} else {
 				e.bufferingSince = cmp.Or(e.bufferingSince, s.now)
@@ -37,15 +35,6 @@ func (s *Scheduler) updateAllBuffering() {
 // mayBePaused reports whether the engine can be paused, and a waiting model plans a pause on one of its GPUs.
 func (e *engine) mayBePaused() bool {
 	return e.CanSleepMidRequest && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausePlanned })
-}
-
-// stallsOften reports whether the engine's streams keep stalling on a shared GPU, as they do when another engine slows
-// a prefill step to over a second. Buffering hides such stalls too.
-func (e *engine) stallsOften(now work.Time) bool {
-	// Tolerate two recent stalls, plus half of the SLO misses that the model is allowed. For example, 1,000 recent
-	// requests at a maxMissRate of 1 % tolerate 2 + 5 stalls.
-	stalls := e.stalls.Recent(now)
-	return stalls > 2 && len(e.occupants()) > 1 && stalls > 2+maxMissRate/2*e.model.Recent(now)
 }
 
 func (s *Scheduler) updateBuffering(r *request) {

@@ -168,23 +168,17 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 	// Not all fit, so the engines will be swapped. Leave room for all busy neighbours, and for one rarely used
 	// neighbour at a time.
 	wantedExtra := max(needed, e.awakeMiB) - minMiB
-	if m := e.model; m.kvTokens == 0 { // Until its load is known, long prompts in its class suggest a larger cache.
-		eightPromptsMiB := m.Memory.TokensMiB(m.Memory.CacheTokens(m.class.meanPromptTokens) * 8)
-		wantedExtra = max(wantedExtra, min(eightPromptsMiB-e.minKVMiB, e.minKVMiB*3/5))
-	}
 	if e.model.InFlight() > 4*alwaysBusyInFlight { // Its neighbours will move away, and a second resize would be costly.
 		wantedExtra = max(wantedExtra, leftAtMinSizes/2)
 	}
 
 	totalWantedExtra, largestQuietNeighbourMiB := wantedExtra, int64(0)
-	leftBesideBusy := leftAtMinSizes // left with e at its minimum and busy neighbours awake at their current sizes
 	for _, x := range neighbours {
 		switch otherMin, otherNeeded := x.footprints(); {
 		case otherMin-x.asleepMiB > leftAtMinSizes: // It cannot be awake beside e anyway.
 		case x.model.DutyCycle() > busyDutyCycle:
 			leftAtMinSizes -= otherMin - x.asleepMiB
 			totalWantedExtra += otherNeeded - otherMin
-			leftBesideBusy -= x.awakeFootprint() - x.asleepMiB
 		default:
 			largestQuietNeighbourMiB = max(largestQuietNeighbourMiB, otherMin-x.asleepMiB)
 		}
@@ -195,27 +189,18 @@ func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) 
 
 	// Divide what is left in proportion to what e and its busy neighbours want beyond their minimums. If 6 GiB are
 	// left, e wants 4 and they want 8, e gets 2.
-	share := min(wantedExtra, max(leftAtMinSizes, 0)*wantedExtra/max(totalWantedExtra, 1))
-	if leftBesideBusy >= share/4 { // Swapping hurts busy engines more than a smaller cache does.
-		share = min(share, leftBesideBusy)
-	}
-	return minMiB + share, false
+	return minMiB + min(wantedExtra, max(leftAtMinSizes, 0)*wantedExtra/max(totalWantedExtra, 1)), false
 }
 
-// reserveForOthers returns the memory per GPU that a new engine should leave for models without an engine, and for
-// engines that may move here. It also returns the engine's share of the host memory that would be left with all models
+// reserveForOthers returns the memory per GPU that a new engine should leave for models without an engine.
+// It also returns the engine's share of the host memory that would be left with all models
 // asleep, less a sixth as margin.
 func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 	w := e.worker
-	var gpus, hostMiB, coldModels, incomingMiB int64
+	var gpus, hostMiB, coldModels int64
 	for _, x := range s.workers {
 		if x == w || x.schedulable() && x.canRun(e.model) {
 			gpus += int64(len(x.devices))
-		}
-		for _, d := range x.devices {
-			if !slices.Contains(e.devices(), d) {
-				incomingMiB += e.movableMiB(s.now, d)
-			}
 		}
 	}
 
@@ -254,28 +239,11 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 	if w.hostMemory.sharesMachine() {
 		spareHostMiB = min(spareHostMiB, hostShare(w.hostMemory.machine))
 	}
-	return gpuMiB/gpus + incomingMiB, spareHostMiB
+	return gpuMiB / gpus, spareHostMiB
 }
 
 // kvStarved reports whether more than the given share of the model's recent requests had to wait for this engine's KV
 // cache. Three waits beyond that share are tolerated.
 func (e *engine) kvStarved(now work.Time, share float64) bool {
 	return e.kvCacheWaits.Recent(now) > 3+share*e.model.Recent(now)
-}
-
-// movableMiB returns the footprint of the largest engine on another GPU, d, that could move next to e. It returns 0 if
-// all engines on d can be awake together.
-func (e *engine) movableMiB(now work.Time, d *device) int64 {
-	var sum, largest int64
-	for _, x := range e.neighbours(d) {
-		_, needed := x.footprints()
-		sum += needed
-		if needed+e.awakeMiB <= e.worker.capacity() && x.model.inUse(now) && e.worker.canRun(x.model) {
-			largest = max(largest, needed)
-		}
-	}
-	if sum <= e.worker.capacity() {
-		return 0
-	}
-	return largest
 }

@@ -41,7 +41,6 @@ type engine struct {
 
 	busySeconds               busySeconds
 	historyTokens             int          // KV tokens of cached conversations that are likely to continue
-	stalls                    load.Counter // streams that stalled although it stayed awake
 	kvCacheWaits              load.Counter // requests that waited long for its KV cache
 	missizedRounds            int          // consecutive background rounds in which its KV cache needed a resize
 	reportsUsage, reportsFull bool

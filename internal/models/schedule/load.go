@@ -37,9 +37,6 @@ func (r *request) recordEnd(now work.Time) {
 	if r.exceedsKVCache && r.arrived > e.readyAt.Add(m.TTFT) && (missedWhileAwake || queuedLong) {
 		e.kvCacheWaits.Add(now)
 	}
-	if r.stalled && e.Since() < r.dispatchedAt {
-		e.stalls.Add(now)
-	}
 	for _, d := range e.devices() {
 		d.requests.Add(now)
 		if missed {
@@ -78,7 +75,7 @@ func (s *Scheduler) estimateLoads() {
 		for _, m := range c.models {
 			all = append(all, load.Replicated{Traffic: &m.Traffic, Replicas: max(count(m.engines, (*engine).staysOnGPUs), 1)})
 		}
-		c.rateSkew = load.Estimate(s.now, all, typicalRequestTime)
+		load.Estimate(s.now, all, typicalRequestTime)
 		c.meanInFlight, c.coldModelsDutyCycle, c.boundsValid = 0, 0, false
 		for i, m := range c.models {
 			m.historyTokens = m.refreshHistoryTokens(s.now) / all[i].Replicas

@@ -50,8 +50,6 @@ type service struct {
 type learned struct {
 	times           cost.Times    // moving averages; 0 means not seen yet
 	tokenTime       time.Duration // between two tokens of a request
-	prefill         time.Duration // moving average of the prefill time
-	promptTokens    float64       // moving average of the prompt length
 	measuredMiB     int64         // see cost.Model.MeasuredMiB
 	asleepGPUMiB    int64
 	processMiB      int64   // host memory before the first sleep

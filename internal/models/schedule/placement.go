@@ -3,7 +3,6 @@ package schedule
 import (
 	"math"
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
@@ -139,10 +138,7 @@ func (e *engine) interferesLittle(now work.Time) bool {
 }
 
 // coldStartCandidates returns the candidate new engines for a waiting model. Moving an engine later is expensive, so
-// for a limited time it leaves out GPUs with high interference, and waits for better ones or for a worker that the pool
-// is about to grant.
-//
-// It sets a timer for the end of either wait, and sets the class's startDeferred while it waits for a worker.
+// for a limited time it leaves out GPUs with high interference, and waits for better ones.
 func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	m, minInterference := waiting.model, math.Inf(1)
 	for _, w := range s.workers {
@@ -162,15 +158,6 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	}
 
 	start := m.timesOn(all[0].worker).Start
-	// If every slot is crowded and the pool may still grant a worker, wait up to 5 s for it. waiting.due less the TTFT
-	// limit is about when the first request arrived.
-	poolMayGrantWorker := m.class.awaitingGPUsSince == 0
-	if minInterference > tolerableInterference && poolMayGrantWorker &&
-		!s.dueOrSetTimer(waiting.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
-		m.class.startDeferred = true
-		return nil
-	}
-
 	// Offer only the slots that are nearly the best, until the model is overdue by three start times.
 	return slices.DeleteFunc(all, func(e *engine) bool {
 		return e.interference() > minInterference+nearlyBestInterference && !s.dueOrSetTimer(waiting.due.Add(bestSlotPatience*start))

@@ -95,15 +95,12 @@ func (s *Scheduler) rank(d waitingModel) work.Time {
 	return rank
 }
 
-// queueDeadline is when the first queued request needs an engine, in order to finish its prefill in time.
+// queueDeadline is when the first queued request needs an engine.
 func (m *model) queueDeadline() work.Time {
 	if len(m.queue) == 0 {
 		return math.MaxInt64
 	}
-	r := m.queue[0]
-	// Scale the mean prefill time to this prompt's length, and add 50 %.
-	paddedPrefill := time.Duration(1.5 * float64(m.prefill) * float64(r.PromptTokens) / max(m.promptTokens, 1))
-	return r.deadline.Add(-min(paddedPrefill, m.TTFT/2))
+	return m.queue[0].deadline
 }
 
 // trueFirst is a comparison that sorts true before false.

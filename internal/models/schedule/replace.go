@@ -23,16 +23,7 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 		return 0
 	}
 
-	// A move costs a start and a first sleep, so the interference must fall by a margin of 15 to 70 %. The margin grows
-	// with the share of time that the model must be awake (dutyCycle), with the differences between the models' request
-	// rates (rateSkew), and with each recent replacement. The coefficients were tuned in simulation.
-	//
-	// For example, with a duty cycle of 0.3, equal rates and an interference of 1, baseMargin is 0.05. The margin is
-	// then 0.25 for the first replacement, and 0.35 for the second.
-	baseMargin := min(0.1*m.DutyCycle()+0.02+m.class.rateSkew*(0.6*m.DutyCycle()+0.08), oldInterference/3)
-	margin := 2*baseMargin*float64(1+m.replaceBackoff.count) + 0.15*oldInterference
-	margin = min(margin, 0.7*oldInterference)
-
+	margin := moveMargin * oldInterference
 	switch {
 	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now) && !replacement.overcrowded(s.now):
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.

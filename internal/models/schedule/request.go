@@ -80,8 +80,6 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 		m.Arrive(s.now, first)
 	}
 	m.totalRequests++
-	// This is a moving average, in which each request weighs a sixteenth. The first request initialises it.
-	m.class.meanPromptTokens = (15*cmp.Or(m.class.meanPromptTokens, ev.PromptTokens) + ev.PromptTokens) / 16
 	m.unloaded = false
 	if ev.IsLoadCommand && previous == nil {
 		s.clearFailures(m)
@@ -149,7 +147,7 @@ func (m *model) nextRequest() (next *request, target *engine) {
 }
 
 // recordTokens advances a request's deadline and notes whether it was late or stalled. It also updates the model's
-// moving averages of token and prefill time, in which each sample weighs an eighth.
+// moving average of the token time, in which each sample weighs an eighth.
 //
 // ev.Buffered is how long the gateway's buffered tokens would last the client. It is positive only for a stream.
 func (s *Scheduler) recordTokens(ev TokensGenerated) {
@@ -167,10 +165,6 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 	}
 	if r.outputTokens == 0 && r.engine != nil {
 		r.prefill = min(s.now.Sub(max(r.dispatchedAt, r.engine.Since())), r.model.TTFT/2)
-		if m := r.model; ev.Buffered > 0 { // Only a stream shows its first token.
-			m.prefill += (r.prefill - m.prefill) / 8
-			m.promptTokens += (float64(r.PromptTokens) - m.promptTokens) / 8
-		}
 	}
 
 	// A report can batch several tokens, so its first token may be older than the report. Allow one reporting interval

@@ -139,7 +139,7 @@ func (s *Scheduler) schedule() {
 	}
 	for _, c := range s.classes {
 		c.slotShortfall = 0
-		c.hasUnplaceableModel, c.startDeferred = false, false
+		c.hasUnplaceableModel = false
 	}
 	for _, d := range s.collectWaitingModels() {
 		s.serve(d)

@@ -20,54 +20,13 @@ import (
 func (e *engine) timeSliceEnd(now work.Time, waiting waitingModel, switchTime time.Duration) work.Time {
 	slice := max(shortSlice, 3*(switchTime-time.Second)) // Slow switches would otherwise saturate the PCIe link.
 	if awake, _ := e.countEngines(); awake <= 1 || !e.CanSleepMidRequest {
-		slice = exclusiveTimeSlice(e, waiting, switchTime)
-	}
-	return e.Since().Add(max(slice, e.minTimeSliceForPrefill(now)))
-}
-
-// exclusiveTimeSlice is the time slice of an engine whose GPU would sit idle during a switch. It is sized so that each
-// of the swapped models generates enough tokens in its slice to supply its clients until its next slice.
-//
-// For example, two models each generate five times as fast as their SLO (a requiredAwakeFraction of 0.2), and each
-// takes 1 s to sleep and wake. Slices of 4 s make a round of 10 s, and yield tokens for 20 s, so alpha below is 0.5.
-func exclusiveTimeSlice(e *engine, waiting waitingModel, switchTime time.Duration) time.Duration {
-	var totalAwakeFraction, maxAwakeFraction, switchSeconds float64
-	add := func(m *model) {
-		times := m.timesOn(e.worker)
-		totalAwakeFraction += m.requiredAwakeFraction()
-		maxAwakeFraction = max(maxAwakeFraction, m.requiredAwakeFraction())
-		switchSeconds += (times.Sleep + times.Wake).Seconds()
-	}
-	// A round consists of the paused models on the engine's GPUs, the engine's own model and the waiting model.
-	for _, x := range e.occupants() {
-		if x.Desired() == Asleep && !x.idle() && x.model != waiting.model {
-			add(x.model)
+		slice = switchTime * 3 / 2 // The GPU idles during a switch, so shorter slices would be mostly switching.
+		// Allow less than prefillTimeSlice only if the waiting model needs a first token and no request of this engine does.
+		if !waiting.wantsFirstToken() || slices.ContainsFunc(e.requests, func(r *request) bool { return r.outputTokens == 0 }) {
+			slice = max(slice, prefillTimeSlice)
 		}
 	}
-	add(e.model)
-	add(waiting.model)
-
-	// alpha is the length of one round of slices, divided by how long the tokens generated in it last at the SLO's
-	// pace. Above 1, streams fall behind.
-	// Aim for a longest slice of usualSliceSeconds, and allow up to maxSliceSeconds if streams would fall behind.
-	alpha := max(switchSeconds*maxAwakeFraction/usualSliceSeconds+totalAwakeFraction, minAlpha)
-	if alpha > 1 {
-		alpha = max(switchSeconds*maxAwakeFraction/maxSliceSeconds+totalAwakeFraction, 1)
-	}
-
-	slice := switchTime * 3 / 2 // Shorter slices would be mostly switching.
-	if alpha > totalAwakeFraction && !waiting.wantsFirstToken() {
-		// Each model gets requiredAwakeFraction/alpha of a round, and the switches take the rest. Solving that for the
-		// slice gives, in the example, 2 s × 0.2 / (0.5 − 0.4) = 4 s.
-		balancedSeconds := switchSeconds * e.model.requiredAwakeFraction() / (alpha - totalAwakeFraction)
-		balancedSlice := time.Duration(balancedSeconds * float64(time.Second))
-		slice = max(slice, min(amortizedSwitches*switchTime, balancedSlice))
-	}
-	// Allow less than prefillTimeSlice only if the waiting model needs a first token and no request of this engine does.
-	if !waiting.wantsFirstToken() || slices.ContainsFunc(e.requests, func(r *request) bool { return r.outputTokens == 0 }) {
-		slice = max(slice, prefillTimeSlice)
-	}
-	return slice
+	return e.Since().Add(max(slice, e.minTimeSliceForPrefill(now)))
 }
 
 // minTimeSliceForPrefill is the minimum slice that amortizes repeating the prefill of the engine's requests after a

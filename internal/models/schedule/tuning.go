@@ -44,10 +44,8 @@ const (
 
 // Plans and time slices.
 const (
-	interferenceCost  = 5   // Interference lasts, so each unit counts as this many starts.
-	stopWeight        = 4   // A victim's cold start also delays its neighbours, so it counts this many times.
-	usualSliceSeconds = 4.0 // This and the next are Aegaeon's.
-	minAlpha          = 0.5
+	interferenceCost  = 5                      // Interference lasts, so each unit counts as this many starts.
+	stopWeight        = 4                      // A victim's cold start also delays its neighbours, so it counts this many times.
 	maxSliceSeconds   = 30.0                   // No buffer hides a longer pause.
 	shortSlice        = 500 * time.Millisecond // It suffices when other engines keep the GPU busy during a switch.
 	prefillTimeSlice  = time.Second            // An engine gets this long for first tokens, however cheap a switch is.
@@ -70,6 +68,7 @@ const (
 
 	tolerableInterference  = 0.5                        // Below this score a move would not pay for its start.
 	nearlyBestInterference = tolerableInterference / 12 // Smaller differences are noise.
+	moveMargin             = 0.4                        // A move costs a start and a first sleep, so the interference must fall by this share.
 	bestSlotPatience       = 3                          // A model waits this many starts for a good slot, since moving later costs more.
 	alwaysBusyInFlight     = 1.5                        // With this many requests in flight on average, an engine hardly ever has none.
 	busyDutyCycle          = 0.4                        // Above this, an engine should stay awake instead of being swapped.

@@ -14,15 +14,13 @@ const (
 	window        = 200  // The means cover this many requests, because their lengths have a long tail.
 	priorRequests = 10   // A model needs this many before its own mean counts as much as its class's.
 	baseDuty      = 0.04 // Even a model without requests so far is likely to get some.
-	maxNoise      = 0.9  // A model's own rate always counts a little.
 )
 
 // Traffic holds one model's statistics.
 type Traffic struct {
-	arrivals              Counter
-	firstUsed             work.Time // start of its current period of use
-	requestsSinceFirstUse int
-	finished              int
+	arrivals  Counter
+	firstUsed work.Time // start of its current period of use
+	finished  int
 
 	seconds, soloSeconds, tokenSeconds float64 // means for each request; see Finish
 	rate, inFlight, dutyCycle          float64 // for each replica, as of the last Estimate
@@ -31,10 +29,9 @@ type Traffic struct {
 // Arrive counts a request. first says that it begins a period of use.
 func (t *Traffic) Arrive(now work.Time, first bool) {
 	if first {
-		t.firstUsed, t.requestsSinceFirstUse = now, 0
+		t.firstUsed = now
 	}
 	t.arrivals.Add(now)
-	t.requestsSinceFirstUse++
 }
 
 // Finish counts a request that held KV tokens on an awake engine for some seconds. It would have taken soloSeconds if
@@ -75,41 +72,22 @@ type Replicated struct {
 	Replicas int
 }
 
-// Estimate updates the models of one class. typical is the request time to assume at first. Each model's rate is shrunk
-// towards the mean to the extent that the differences look like Poisson noise, so that noise does not move engines.
-// It returns how far the rates differ beyond chance, from 0 to 1.
-func Estimate(now work.Time, all []Replicated, typical time.Duration) (skew float64) {
-	var meanCount, meanSquaredCount, meanRate, classSeconds, modelsServed float64
-	n := float64(len(all))
+// Estimate updates the models of one class. typical is the request time to assume at first.
+func Estimate(now work.Time, all []Replicated, typical time.Duration) {
+	classSeconds, samples := typical.Seconds(), 1
 	for _, t := range all {
-		recent, inUse := t.Recent(now), now.Sub(t.firstUsed)+time.Minute
+		classSeconds += t.soloSeconds
+		samples += min(t.finished, 1)
+	}
+	classSeconds /= float64(samples)
+	for _, t := range all {
 		// At a steady rate, the decayed count approaches rate * HalfLife / ln 2. covered is the share of that which it
 		// can have reached since the model's first use. Note that -Expm1(-x) is 1 - exp(-x).
-		covered := -math.Expm1(-math.Ln2 * float64(inUse) / float64(HalfLife))
-		t.rate = recent * math.Ln2 / HalfLife.Seconds() / covered
-		if longTermRate := float64(t.requestsSinceFirstUse) / inUse.Seconds(); recent > 0 {
-			// Move towards the more precise long-term rate if the two differ only by chance.
-			zSquared := (longTermRate/t.rate - 1) * (longTermRate/t.rate - 1) * recent
-			t.rate += (longTermRate - t.rate) / (1 + zSquared/10)
-		}
-		meanCount += recent / n
-		meanSquaredCount += recent * recent / n
-		meanRate += t.rate / n
-		classSeconds += t.soloSeconds
-		modelsServed += float64(min(t.finished, 1))
-	}
-	classSeconds = (classSeconds + typical.Seconds()) / (modelsServed + 1)
-
-	noise := 0.0 // the share of the variance between the models' counts that chance explains
-	if n >= 4 {  // A decayed Poisson count has 0.5 to 1 times its mean as variance.
-		noise = min(0.7*meanCount/max(meanSquaredCount-meanCount*meanCount, 1e-9), maxNoise)
-	}
-	for _, t := range all {
-		t.rate = (t.rate + noise*(meanRate-t.rate)) / float64(t.Replicas)
+		covered := -math.Expm1(-math.Ln2 * float64(now.Sub(t.firstUsed)+time.Minute) / float64(HalfLife))
+		t.rate = t.Recent(now) * math.Ln2 / HalfLife.Seconds() / covered / float64(t.Replicas)
 		t.inFlight = t.rate * (t.soloSeconds + (classSeconds-t.soloSeconds)*priorRequests/float64(priorRequests+t.finished))
 		// With Poisson arrivals, an engine has requests for 1 - exp(-inFlight) of the time. Here each request counts as
 		// 1.5 times its length plus half a second.
 		t.dutyCycle = baseDuty - math.Expm1(-1.5*t.inFlight-t.rate/2)
 	}
-	return 1 - noise/maxNoise
 }
