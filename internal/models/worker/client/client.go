@@ -42,6 +42,12 @@ type Conn struct {
 	pending  chan protocol.DesiredState // holds the newest desired state until it is transmitted
 	newest   []byte                     // the desired state that was transmitted last
 	dials    chan struct{}              // has an element for each dial in progress
+	failures sync.Map                   // the last dialFailure, by port
+}
+
+type dialFailure struct {
+	at  time.Time
+	err error
 }
 
 // Connect follows a worker until ctx ends or the connection is closed. It calls onReport with each report, beginning
@@ -71,7 +77,7 @@ func (c *Conn) Close() {
 }
 
 // maxDials bounds the dials in progress, because the first to each engine searches for its socket.
-const maxDials = 8
+const maxDials = 4
 
 // dial reaches an engine, which listens in the network of its worker.
 func (c *Conn) dial(ctx context.Context, _, address string) (net.Conn, error) {
@@ -83,9 +89,18 @@ func (c *Conn) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	began := time.Now()
 	c.dials <- struct{}{}
 	defer func() { <-c.dials }()
-	return c.programs.Dial(ctx, c.id, port)
+	// When an engine dies, all its requests dial at once. Those that waited share a failure, which took a search.
+	if last, ok := c.failures.Load(port); ok && last.(dialFailure).at.After(began) {
+		return nil, last.(dialFailure).err
+	}
+	conn, err := c.programs.Dial(ctx, c.id, port)
+	if err != nil && ctx.Err() == nil {
+		c.failures.Store(port, dialFailure{time.Now(), err})
+	}
+	return conn, err
 }
 
 // reconnectPause is the wait before a failed connection to a worker is tried again.

@@ -9,8 +9,10 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -100,5 +102,27 @@ func TestChannelNeedsNoLogAndRepeatsTheDesiredState(t *testing.T) {
 			}
 			_ = conn.Close()
 		}
+	})
+}
+
+type deadEngine struct{ Programs }
+
+func (deadEngine) Dial(context.Context, runner.ID, int) (net.Conn, error) {
+	time.Sleep(time.Second)
+	return nil, io.EOF
+}
+
+func TestDialsToADeadEngineFailTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, began := &Conn{programs: deadEngine{}, dials: make(chan struct{}, maxDials)}, time.Now()
+		var all sync.WaitGroup
+		for range 100 {
+			all.Go(func() {
+				if _, err := c.dial(t.Context(), "tcp", "127.0.0.1:1"); err == nil || time.Since(began) > time.Second {
+					t.Errorf("got %v after %s", err, time.Since(began))
+				}
+			})
+		}
+		all.Wait()
 	})
 }
