@@ -28,7 +28,7 @@ import (
 const (
 	HeaderRole      = "Gpupool-Role"      // "leader" or "follower"
 	headerSeq       = "Gpupool-Fact"      // the leader's last sequence number, in the response to a forwarded write
-	headerForwarded = "Gpupool-Forwarded" // prevents a request from being forwarded twice
+	headerForwarded = "Gpupool-Forwarded" // one value for each hop, which prevents loops
 )
 
 func (m *Member) setHandler(h http.Handler) { m.activeHandler.Store(&h) }
@@ -134,9 +134,10 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 	noTimeout := transport.Clone() // Cold starts of models and long polls need more time.
 	noTimeout.ResponseHeaderTimeout = 0
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		leader := m.leaderURL.Load()
+		leader, hops := m.leaderURL.Load(), len(r.Header[headerForwarded])
 		switch {
-		case r.Header.Get(headerForwarded) != "":
+		// A model request may take a second hop, because the first may lead to a leader that has just been restarted.
+		case hops > 1 || hops == 1 && !apitype.OfModels(r.URL.Path):
 			unavailable("this server is no longer the leader: try again in a moment").ServeHTTP(w, r)
 			return
 		case leader == nil:
@@ -176,7 +177,7 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 				r.SetURL(target)
 				r.Out.Host = r.In.Host
 				r.SetXForwarded()
-				r.Out.Header.Set(headerForwarded, m.URL)
+				r.Out.Header.Add(headerForwarded, m.URL)
 			},
 			ModifyResponse: func(r *http.Response) error {
 				if seq, err := strconv.ParseUint(r.Header.Get(headerSeq), 10, 64); err == nil {

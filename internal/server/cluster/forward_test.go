@@ -56,6 +56,8 @@ func TestForward(t *testing.T) {
 	}
 	status, body = ask("POST", "/v1/tasks", headerForwarded, "http://other")
 	expect("an already forwarded write", status, body, http.StatusServiceUnavailable, "is no longer the leader")
+	status, body = ask("POST", "/v1/completions", headerForwarded, "http://other")
+	expect("an already forwarded model request", status, body, http.StatusOK, "leader heard POST")
 	m.remoteSite.Store(true)
 	status, body = ask("POST", "/v1/tasks")
 	expect("a remote leader that advertises 127.0.0.1", status, body, http.StatusServiceUnavailable, "journal.advertise")
