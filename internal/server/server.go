@@ -18,6 +18,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal"
+	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/api"
 	"github.com/gpupool/gpupool/internal/server/audit"
@@ -315,7 +316,9 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	srv := newHTTPServer(ctx, s.drainer.track(withLiveness(h, alive)), s.opts.Log)
-	srv.ConnContext = s.access.ConnContext
+	srv.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
+		return s.access.ConnContext(openai.ConnContext(ctx, c), c)
+	}
 	srv.ConnState = func(c net.Conn, state http.ConnState) {
 		s.access.ConnState(c, state)
 		s.drainer.connState(c, state)

@@ -18,6 +18,7 @@ type laneID struct{ tenant, key, model string }
 // costs it nothing, and the wait limit counts from the last time that the lane advanced.
 type lane struct {
 	open    int           // guarded by Limits.mu
+	isBatch atomic.Bool   // it has had a backlog
 	waiting atomic.Int64  // behind the first
 	first   chan struct{} // has an element while a request is the first, which then owns the last two fields
 	running chan struct{} // bounds the requests in engines by Limits.MaxInFlight

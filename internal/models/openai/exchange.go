@@ -59,11 +59,10 @@ var errEngineLost = errors.New("the engine is gone")
 func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived) error {
 	m := x.model
 	x.usage = Usage{
-		Model:   m.Name,
-		Tenant:  x.caller.Tenant,
-		Began:   time.Now(),
-		backlog: arrival.Backlog,
-		stream:  slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit},
+		Model:  m.Name,
+		Tenant: x.caller.Tenant,
+		Began:  arrivalTime(x.r.Context()),
+		stream: slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit},
 	}
 	x.ticket = x.gateway.Endpoint.NewTicket(m, arrival)
 	x.client = newClient(w, x.r, &x.gateway.memory.unread)
@@ -79,6 +78,7 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived)
 		err = x.fail(err)
 	}
 	u := &x.usage
+	u.inBatch = x.admitted.lane != nil && x.admitted.lane.isBatch.Load()
 	u.judge(time.Now(), x.req.stream, arrival.MaxTokens)
 	// Estimate the usage if the engine did work but reported none, as after a disconnect.
 	engineDidWork := u.OutputTokens > 0 ||

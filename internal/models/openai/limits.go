@@ -159,6 +159,7 @@ func (a *admission) enter(model string, useLane bool) (backlog bool, err error) 
 	case l.MaxOpen > 0 && a.load.byKey[a.key].count > l.MaxOpen:
 		return false, tooMany("this key has %d open requests, which is its limit", l.MaxOpen)
 	case backlog:
+		queue.isBatch.Store(true)
 	case l.MaxInFlight > 0 && a.load.inFlight >= l.MaxInFlight:
 		return false, tooMany("tenant %s has %d requests in flight, which is its limit (limits.model_requests)", a.tenant, a.load.inFlight)
 	default:

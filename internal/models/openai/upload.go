@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // spoolFile is a body in an unlinked file. The value of a form's model field is left out, so that each
@@ -24,18 +25,9 @@ type spoolFile struct {
 	fields           map[string]bool // the names of a form's fields; nil for another body
 }
 
-func freeBytes(dir string) float64 {
-	var disk syscall.Statfs_t
-	_ = syscall.Statfs(dir, &disk) // A missing directory has no space.
-	return float64(disk.Bavail) * float64(disk.Bsize)
-}
-
 // newSpoolFile creates a file in dir, or in memory while that disk is nearly full.
 func newSpoolFile(dir string) (*spoolFile, error) {
-	if free := freeBytes(cmp.Or(dir, os.TempDir())); free < diskReserve+maxUpload && free < freeBytes("/dev/shm") {
-		dir = "/dev/shm"
-	}
-	file, err := os.CreateTemp(dir, ".upload-*")
+	file, err := os.CreateTemp(fsutil.OrMemory(cmp.Or(dir, os.TempDir()), diskReserve+maxUpload), ".upload-*")
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +44,7 @@ const (
 func (f *spoolFile) Write(p []byte) (int, error) {
 	// Check when this write takes the size to or past a multiple of checkDiskEvery.
 	checkDue := (f.size+int64(len(p)))/checkDiskEvery > f.size/checkDiskEvery
-	if checkDue && freeBytes(filepath.Dir(f.file.Name())) < diskReserve {
+	if checkDue && fsutil.FreeBytes(filepath.Dir(f.file.Name())) < diskReserve {
 		return 0, &fs.PathError{Op: "write", Path: f.file.Name(), Err: syscall.ENOSPC}
 	}
 	n, err := f.file.Write(p)

@@ -35,7 +35,7 @@ type Usage struct {
 	nextTokenDue   time.Time
 	lastTokenAt    time.Time
 
-	backlog     bool // see batchSize
+	inBatch     bool // see batchSize
 	serverFault bool // of Error
 	overdue     bool // at its end; see judge
 }
@@ -50,7 +50,7 @@ func (u *Usage) judge(now time.Time, stream bool, maxTokens int) {
 		u.overdue = s.Overdue(took)
 	case u.Disconnected:
 		u.overdue = took > s.Due(maxTokens)
-	case u.TTFT > 0 || u.backlog: // A stream is judged token by token, and a backlog waits by design.
+	case u.TTFT > 0 || u.inBatch: // A stream is judged token by token, and a batch waits by design.
 	case u.OutputTokens > 0: // A whole response is due with its last token.
 		u.overdue = took > s.Due(u.OutputTokens)
 	default: // The SLOs say nothing of the time that an image or a transcription takes.

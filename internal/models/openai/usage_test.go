@@ -63,7 +63,7 @@ func TestVerdicts(t *testing.T) {
 		{"invalid", Usage{Error: "invalid_request_error"}, 1, true, ""},
 		{"whole and in time", Usage{OutputTokens: 100}, 19, false, "good"},
 		{"whole and late", Usage{OutputTokens: 100}, 21, false, "bad"},
-		{"of a backlog", Usage{OutputTokens: 100, backlog: true}, 3600, false, "good"},
+		{"of a backlog", Usage{OutputTokens: 100, inBatch: true}, 3600, false, "good"},
 		{"a slow image", Usage{Sent: began}, 60, false, "good"},
 	} {
 		u, got := c.usage, ""

@@ -1,0 +1,25 @@
+package openai
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"time"
+)
+
+type acceptDelayKey struct{}
+
+// ConnContext is an http.Server.ConnContext hook. With it, the time that a client has waited for a restarting server
+// counts against the SLOs of its first request.
+func ConnContext(ctx context.Context, c net.Conn) context.Context {
+	var delay atomic.Int64
+	delay.Store(int64(acceptDelay(c).Truncate(50 * time.Millisecond))) // The kernel's clock is coarse.
+	return context.WithValue(ctx, acceptDelayKey{}, &delay)
+}
+
+func arrivalTime(ctx context.Context) time.Time {
+	if delay, ok := ctx.Value(acceptDelayKey{}).(*atomic.Int64); ok {
+		return time.Now().Add(-time.Duration(delay.Swap(0)))
+	}
+	return time.Now()
+}
