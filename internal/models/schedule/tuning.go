@@ -37,7 +37,7 @@ const (
 // Backlogs.
 const (
 	backlogPatience     = time.Minute // This long after its SLO, a backlog takes its turn even from streams without a buffer.
-	backlogSpareDivisor = 16          // This part of an engine's slots stays free for people, which costs a batch at most 6 %.
+	backlogSpareDivisor = 32          // This part of an engine's slots stays free for people, which costs a batch about 3 %.
 	backlogCachePercent = 85          // People are admitted until 90 % of the KV cache is full.
 	minBacklogWindow    = 32          // An engine that batches at all runs about this many requests.
 )
