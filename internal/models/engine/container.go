@@ -21,8 +21,9 @@ type Container struct {
 	// Image is "" if the command has no place for gpupool's options, as with docker compose or inside sh -c.
 	Image string
 
-	run  flags    // the options of "run", each with at most one value
-	args []string // the words after the image
+	clientAt int      // in CLI
+	run      flags    // the options of "run", each with at most one value
+	args     []string // the words after the image
 }
 
 var (
@@ -54,7 +55,7 @@ func FindContainer(command []string) *Container {
 			return nil
 		}
 		verbAt += clientAt
-		c := &Container{CLI: slices.Clone(words[:verbAt])}
+		c := &Container{CLI: slices.Clone(words[:verbAt]), clientAt: clientAt}
 		switch {
 		case script: // Its other words may need a shell to be understood.
 			c.CLI = []string{word}
@@ -95,7 +96,7 @@ func (c *Container) parseRun(words []string) {
 // variables, which sudo would drop, so its user must have access without sudo.
 func (c *Container) Client(k Kind) []string {
 	if k.IsKnown() && slices.Contains(c.CLI, "sudo") {
-		return c.CLI[len(c.CLI)-1:]
+		return c.CLI[c.clientAt:]
 	}
 	return c.CLI
 }

@@ -40,6 +40,7 @@ func (c *Container) prepare(k Kind, outer Command, s Setup) (Command, error) {
 	options := c.commonOptions(k, outer.Env, s)
 	if k.IsKnown() {
 		command, implied, launcher := c.engineCommand(k)
+		options = append(options, "--sig-proxy=false") // The engine finishes its requests after the SIGTERM of a preemption.
 		host := "127.0.0.1"
 		if c.run.value("--net|work") != "host" {
 			host = "0.0.0.0"

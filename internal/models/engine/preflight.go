@@ -25,7 +25,7 @@ var (
 func (k Kind) Preflight(ctx context.Context, command, env []string, driver string) error {
 	_, command = ScriptCall(command)
 	var cuda13 bool
-	if c := FindContainer(command); c != nil && c.Image != "" {
+	if c := FindContainer(command); c != nil && c.Image != "" && filepath.Base(c.CLI[c.clientAt]) == "docker" {
 		imageEnv, err := c.preflight(ctx, k, env, driver != "")
 		if err != nil {
 			return err

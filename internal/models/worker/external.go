@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -127,8 +128,11 @@ func (p *process) findContainerPID() {
 	}
 	if id, _ := p.runClient("ps", "-q", "--filter", "label="+p.label); id != "" {
 		text, _ := p.runClient("inspect", "--format", "{{.State.Pid}}", strings.TrimSpace(id))
-		pid, _ := strconv.ParseInt(strings.TrimSpace(text), 10, 64)
-		p.containerPID.Store(pid)
+		pid, _ := strconv.Atoi(strings.TrimSpace(text))
+		// The daemon may be in another PID namespace, and the number is then that of an unrelated process here.
+		if worker := os.Getenv(proc.WorkerVariable); worker != "" && strings.Contains(proc.Read(pid, "mountinfo")+proc.Read(pid, "environ"), worker) {
+			p.containerPID.Store(int64(pid))
+		}
 	}
 }
 

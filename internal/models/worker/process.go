@@ -168,7 +168,10 @@ func (p *process) run(setup engine.Setup, started chan<- error) (err error) {
 		return err
 	}
 	started <- nil
-	p.cmd.Wait() //nolint:errcheck // exitError reads the outcome from ProcessState
+	p.cmd.Wait()                                 //nolint:errcheck // exitError reads the outcome from ProcessState
+	for proc.Alive(int(p.containerPID.Load())) { // A preemption, or a restart of the daemon, may end only the client.
+		time.Sleep(100 * time.Millisecond)
+	}
 	p.output.flush()
 	close(p.exited)
 	return nil
@@ -218,6 +221,8 @@ func (p *process) stop(graceful bool) {
 		syscall.Kill(-group, syscall.SIGCONT) //nolint:errcheck // A frozen client could hold its container's lock.
 		p.runStopCommand()
 		p.stopContainer()
+		proc.Signal(syscall.SIGKILL, p.containerPIDs()...) // The daemon may be down.
+		p.containerPID.Store(0)
 		graceful = true // The container CLI may forward the signal.
 	}
 	if stat := proc.Stat(group); graceful && len(stat) > 0 && stat[0] != "T" { // State T means stopped by a signal.

@@ -21,6 +21,9 @@ func (w *worker) bringUp(r *replica) {
 	r.OutOfMemory = false
 	r.NeedKVMiB = 0
 	r.failedRevision = 0
+	if h := w.historyOf(r.want); r.want.ReloadFrom == "" && !r.reloadMismatched && h.apiKey != r.want.APIKey {
+		*h = history{apiKey: r.want.APIKey}
+	}
 	donor := w.replicas[r.want.ReloadFrom]
 	switch {
 	case donor == nil || donor.process == nil || donor.want.State == schedule.Awake: // No process is available.

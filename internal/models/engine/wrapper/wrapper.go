@@ -29,6 +29,8 @@ import (
 var (
 	shellName = lazyregexp.New(`(^|[/ ])(ba|da)?sh($| )`)
 
+	delegation = lazyregexp.New(`^((ba)?sh )?\S+\.sh\b|compose .*\bup\b`)
+
 	// readOnlyTool matches the programs that a dry run really runs, because scripts compute paths with them.
 	readOnlyTool = lazyregexp.New(`^(dirname|basename|realpath|readlink|cat|grep|cut|tr|head|wc|ls|seq|id|uname|nproc)$`)
 
@@ -87,7 +89,7 @@ func read(command []string, dir string, env []string) *script {
 // program returns the source text of the word that names a command's program, and its offset.
 func (s *script) program(call *syntax.CallExpr) (string, uint) {
 	word := call.Args[0]
-	if len(call.Args) > 1 && (word.Lit() == "exec" || word.Lit() == "eval") {
+	if len(call.Args) > 1 && slices.Contains([]string{"exec", "eval", "command"}, word.Lit()) {
 		word = call.Args[1]
 	}
 	return s.text[word.Pos().Offset():word.End().Offset()], word.Pos().Offset()
@@ -105,8 +107,8 @@ func Rewrite(command []string, dir string, env []string, launcher, path string) 
 				copied = at
 			}
 		}
-		if text != "" { // The script may leave its engine in the background.
-			return text + s.text[copied:], slices.Concat(s.shell, []string{"-c", ". '" + path + "'; status=$?; wait; exit $status"}, s.args), nil
+		if text != "" { // The shell must outlast the SIGTERM of a preemption, and an engine that it left in the background.
+			return text + s.text[copied:], slices.Concat(s.shell, []string{"-c", "trap '' TERM; . '" + path + "'; status=$?; wait; exit $status"}, s.args), nil
 		}
 	}
 	return "", nil, fmt.Errorf("expected a readable shell script that runs %s, as when the model was added: add the model again", program)
@@ -133,6 +135,9 @@ func Trace(command []string, dir string, env []string) (marked []string, advice 
 	if t.call != "" {
 		return command, limits + "the script must end in it, so move this out of the script: " + t.follower
 	}
+	if t.delegate != "" {
+		return command, limits + "gpupool cannot follow the line " + t.delegate + ". Give models add the script or the docker run line behind it"
+	}
 	for i, line := range slices.Backward(strings.Split(s.text, "\n")) {
 		if line = strings.TrimSpace(line); engine.ImageKind(line) != "" && line[0] != '#' && !strings.HasPrefix(line, "echo") {
 			return command, fmt.Sprintf(limits+"a dry run of the script did not reach it. "+
@@ -149,6 +154,7 @@ type tracer struct {
 	call     string   // the engine's program, as the script spells it
 	engine   []string // its command
 	follower string   // a later command that may be another server
+	delegate string   // the last command that hands over to another script, or to Compose
 }
 
 // callKey is the variable that holds the source text of the current command's program. Each subshell has its own.
@@ -173,6 +179,9 @@ func (t *tracer) run(ctx context.Context, dir string, env []string) {
 		interp.CallHandler(func(_ context.Context, args []string) ([]string, error) {
 			if slices.Contains([]string{"trap", "ulimit", "umask", "kill", "wait", "disown", "hash"}, args[0]) { // It lacks these, or parts of them.
 				args = []string{"true"}
+			}
+			if args[0] == "set" && len(args) > 1 && strings.HasPrefix(args[1], "-") && args[1] != "--" {
+				args = []string{"set", "+eu"} // Lines fail here that depend on what an earlier program would have done.
 			}
 			return args, nil
 		}),
@@ -218,6 +227,8 @@ func (t *tracer) record(shell interp.HandlerContext, args []string) error {
 		return errors.New("the script restarts its engine in a loop")
 	case t.call == "" && isServer:
 		t.call, t.engine = call, command
+	case t.call == "" && delegation().MatchString(strings.Join(args, " ")):
+		t.delegate = strings.Join(args, " ")
 	case t.call != "" && (isServer || !watchingTool().MatchString(args[0])):
 		t.follower = cmp.Or(t.follower, strings.Join(args[:min(3, len(args))], " "))
 	}

@@ -24,6 +24,7 @@ func TestDryRunAgreesWithTheShell(t *testing.T) {
 		`dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd); "$dir/llama-server" -m "$dir/m.gguf" 2>&1 | cat`,
 		`cmd=(python3 -m sglang.launch_server); cmd+=(--model "$@"); main() { "${cmd[@]}"; }; trap : TERM; main`,
 		`case $1 in x) vllm serve x;; m) nohup vllm serve m & pid=$!;; esac`,
+		`cd "$(env echo /)/"; test -n "$(env echo x)"; vllm serve m`,
 		`cmd="docker run -d vllm/vllm-openai --model m"; eval $cmd`,
 	} {
 		marked, advice, dir := trace(t, text)
@@ -50,9 +51,11 @@ func TestDryRunChangesAndRevealsNothing(t *testing.T) {
 
 func TestOtherScriptsStayAsTheyAre(t *testing.T) {
 	for text, want := range map[string]string{
-		"vllm serve m & python proxy.py": "move this out of the script: python proxy.py",
-		"test -e absent\nvllm serve m":   "line 4 (vllm serve m)",
-		"python app.py":                  "",
+		"vllm serve m & python proxy.py":       "move this out of the script: python proxy.py",
+		"test -e absent || exit\nvllm serve m": "line 4 (vllm serve m)",
+		"exec bash inner.sh":                   "cannot follow the line bash inner.sh",
+		"docker compose up -d":                 "cannot follow the line docker compose up -d",
+		"python app.py":                        "",
 	} {
 		marked, advice, _ := trace(t, text)
 		if len(marked) != 2 || !strings.Contains(advice, want) || want == "" && advice != "" {
