@@ -64,7 +64,7 @@ A model that does not exist yet is added.`,
 			return err
 		}
 		if from != (source{}) {
-			update.Fields = append(update.Fields, "engine", "env", "gpus")
+			update.Fields = append(update.Fields, "engine", "env", "gpus", "volumes")
 		}
 		m, err := api.UpdateModel(ctx, before.ID, update)
 		if err != nil {
@@ -104,6 +104,7 @@ func (a *app) setSource(ctx context.Context, api *client.Client, flags *pflag.Fl
 	fmt.Fprintln(a.Err, "replaces:", quoteWords(before.Spec.Command))
 	err = a.resolveSource(ctx, api, &next, from)
 	given.Engine, given.Command, given.Env, given.GPUs = next.Engine, next.Command, next.Env, next.GPUs
+	given.Volumes = next.Volumes
 	return err
 }
 

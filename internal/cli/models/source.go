@@ -154,7 +154,9 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 		if kind.GGUF && !cached {                                // It may have further parts, or a projector.
 			dir = filepath.Dir(dir)
 		}
-		spec.Volumes = append(spec.Volumes, dir+":ro")
+		if !slices.Contains(spec.Volumes, dir+":ro") && !slices.Contains(spec.Volumes, dir) {
+			spec.Volumes = append(spec.Volumes, dir+":ro")
+		}
 	}
 	fmt.Fprintln(a.Err, "command:", strings.ReplaceAll(quoteWords(spec.Command), "$PORT", "'$PORT'"))
 	return nil

@@ -31,8 +31,9 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved, usesNoGPU 
 		MinKVMiB:       memory.MinKVMiB,
 		MaxKVMiB:       memory.MaxKVMiB,
 		KVDemandTokens: memory.KVDemandTokens,
-		CannotSleep:    statusOf(l.report, ev.EngineName).CannotSleep,
-		UsesNoGPU:      usesNoGPU && memory.MeasuredMiB <= cost.NoGPUMiB,
+	}
+	if status := statusOf(l.report, ev.EngineName); status.Launch == m.Launch { // The engine may be of an earlier revision.
+		learned.CannotSleep, learned.UsesNoGPU = status.CannotSleep, usesNoGPU && memory.MeasuredMiB <= cost.NoGPUMiB
 	}
 
 	// The device counts as too small only once the scheduler has tried every remedy, such as a smaller KV cache.

@@ -27,7 +27,11 @@ func (m *Model) LaunchID() string {
 // An operator who asks for replicas has presumably seen to that.
 func (m *Model) hasFixedName() bool {
 	names := strings.Join(m.StopCommand, " ")
-	if _, rest, found := strings.Cut(strings.Join(m.Command, " "), " --name"); found && engine.FindContainer(m.Command) != nil {
+	_, command := engine.ScriptCall(m.Command)
+	if _, rest, found := strings.Cut(strings.Join(command, " "), " --name"); found && engine.FindContainer(command) != nil {
+		if kind, _ := engine.Find(m.Engine); kind.IsKnown() && m.Wrapped { // Its worker leaves the name out.
+			return false
+		}
 		names, _, _ = strings.Cut(strings.TrimSpace(rest), " ")
 	} else if m.Copies > 1 {
 		return false

@@ -290,6 +290,9 @@ func (r *replica) fail(cause error, logged failureLines, revision uint64) {
 func (w *worker) status(r *replica) protocol.Status {
 	s := r.Status
 	s.Launch = r.spec.Launch
+	if r.process == nil { // Its failure belongs to the revision that is wanted.
+		s.Launch = r.want.Launch
+	}
 	s.Stalled = r.attempt.stalled
 	s.Placement = cmp.Or(r.spec.Placement, r.want.Placement)
 	if r.process != nil {

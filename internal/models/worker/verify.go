@@ -32,11 +32,11 @@ var errMismatch = errors.New("it answers differently after the wake or reload")
 
 // findings is what a worker has learned about its commands and its GPUs. The zero value is ready for use.
 type findings struct {
-	histories  map[string]*history // by model and commandKey
+	histories  map[string]*history // by model and revision
 	foreignMiB map[string]int64    // by device: memory that was in use before its unnamed engines started
 }
 
-// history is what the worker has learned from the engines of one command.
+// history is what the worker has learned from the engines of one revision.
 type history struct {
 	apiKey         string        // changes if the model is removed and added again
 	answer         engine.Answer // after the last start
@@ -50,7 +50,7 @@ func (w *worker) historyOf(e protocol.Engine) *history {
 	if w.histories == nil {
 		w.histories = map[string]*history{}
 	}
-	key := schedule.ModelOf(e.ReplicaName) + commandKey(e)
+	key := schedule.ModelOf(e.ReplicaName) + e.Launch + commandKey(e)
 	w.histories[key] = cmp.Or(w.histories[key], &history{})
 	return w.histories[key]
 }

@@ -19,7 +19,7 @@ func TestMemory(t *testing.T) {
 	if err != nil || len(all) != 2 {
 		t.Fatalf("got %+v, %v; want a GPU and an instance", all, err)
 	}
-	if d := all[0]; d.TotalMiB < 80000 || d.UsedMiB < 5300 || !maps.Equal(d.ByPID, map[int]int64{70: 5000, 71: 300}) {
+	if d := all[0]; d.TotalMiB < 80000 || d.UsedMiB < 5300 || d.ReservedMiB == 0 || !maps.Equal(d.ByPID, map[int]int64{70: 5000, 71: 300}) {
 		t.Errorf("whole GPU: got %+v", d)
 	}
 	if d := all[1]; d.TotalMiB < 9000 || d.TotalMiB > 10240 || d.UsedMiB < 4000 || !maps.Equal(d.ByPID, map[int]int64{73: 4000}) {
@@ -32,5 +32,13 @@ func TestMemory(t *testing.T) {
 	}
 	if got, err := h.Memory(t.Context(), []string{"GPU-fa4e0000", "MIG-fa4e0000"}); err != nil || len(got) != 0 {
 		t.Errorf("fake devices: got %+v, %v", got, err)
+	}
+}
+
+func TestUnifiedMemoryIsTheHosts(t *testing.T) {
+	d := DeviceMemory{UsedMiB: 100}
+	d.shareWithHost(map[string]int64{"MemTotal:": 1600 << 10, "MemAvailable:": 1000 << 10})
+	if d.TotalMiB != 1600 || d.UsedMiB != 600 || d.ReservedMiB != 100 {
+		t.Errorf("got %+v", d)
 	}
 }
