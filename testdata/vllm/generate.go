@@ -28,6 +28,7 @@ type request struct {
 	Model     string          `json:"model"`
 	Messages  json.RawMessage `json:"messages"`
 	Prompt    json.RawMessage `json:"prompt"`
+	Salt      string          `json:"cache_salt"` // part of the first block's hash (v1/core/kv_cache_utils.py)
 	MaxTokens int64           `json:"max_tokens"`
 	Stream    bool            `json:"stream"`
 	Options   struct {
@@ -59,7 +60,7 @@ func (e *engine) resolve(w http.ResponseWriter, req request) (s sequence, ok boo
 		refuse(w, http.StatusNotFound, fmt.Sprintf("The model %#q does not exist.", req.Model))
 		return s, false
 	}
-	s.prompt = s.adapter + string(req.Messages) + string(req.Prompt)
+	s.prompt = s.adapter + req.Salt + string(req.Messages) + string(req.Prompt)
 	s.promptTokens = max(strings.Count(s.prompt, " "), minPromptTokens)
 	return s, true
 }

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/people"
@@ -86,7 +87,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	if err != nil {
 		return nil, err
 	}
-	dir := filepath.Join(scratchDir(user), "gpupool-engine-"+rand.Text())
+	dir := filepath.Join(fsutil.OrMemory(scratchDir(user), 16<<20), "gpupool-engine-"+rand.Text())
 	p := &process{
 		kind:            kind,
 		healthPath:      cmp.Or(e.HealthPath, kind.HealthPath),
