@@ -339,3 +339,20 @@ tests:
             exp_annotations:
               summary: An inference key of tenant t expires within a week.
               runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolkeyexpiressoon
+
+  - name: GpupoolEnginesFail
+    interval: 1m
+    input_series:
+      - series: 'gpupool_model_engine_transitions_total{job="gpupool", model="m", phase="stopped", reason="failed"}'
+        values: '1x20 2x10 3x30'
+      - series: 'gpupool_model_engine_transitions_total{job="gpupool", model="m", phase="stopped", reason="idle"}'
+        values: '0+1x60'
+    alert_rule_test:
+      - {alertname: GpupoolEnginesFail, eval_time: 25m, exp_alerts: []}
+      - alertname: GpupoolEnginesFail
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: gpupool, model: m}
+            exp_annotations:
+              summary: Engines of model m keep failing.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolenginesfail

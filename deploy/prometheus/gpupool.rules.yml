@@ -149,3 +149,10 @@ groups:
         annotations:
           summary: An inference key of tenant {{ $labels.tenant }} expires within a week.
           runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolkeyexpiressoon
+
+      - alert: GpupoolEnginesFail
+        expr: sum by (job, model) (increase(gpupool_model_engine_transitions_total{phase="stopped", reason="failed"}[1h])) >= 2
+        labels: {severity: warning}
+        annotations:
+          summary: Engines of model {{ $labels.model }} keep failing.
+          runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolenginesfail

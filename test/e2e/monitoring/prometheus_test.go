@@ -114,6 +114,13 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 			}
 		}
 	})
+	_, err = s.client.PutModel(ctx, apitype.ModelSpec{Name: "broken", GPUs: "0", Command: []string{"false"}})
+	harness.Must(t, err)
+	requests.Go(func() {
+		for ; loadCtx.Err() == nil; time.Sleep(time.Second) {
+			s.Run("models", "load", "broken") // Each load ends the backoff.
+		}
+	})
 	defer requests.Wait()
 	defer end()
 	_, err = s.client.MakeToken(ctx, apitype.TokenSpec{Role: "inference", ExpiresIn: "24h"})
@@ -124,7 +131,7 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 
 // The alerts and the dashboard that need a served model.
 const (
-	modelAlerts = "GpupoolModelsLate GpupoolModelRequestsBad GpupoolKeyExpiresSoon"
+	modelAlerts = "GpupoolModelsLate GpupoolModelRequestsBad GpupoolKeyExpiresSoon GpupoolEnginesFail"
 	modelsBoard = "models.json"
 )
 
