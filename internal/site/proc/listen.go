@@ -2,12 +2,16 @@ package proc
 
 import (
 	"cmp"
+	"context"
 	"encoding/hex"
+	"errors"
 	"net"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 )
 
 // Listener is a listening TCP socket.
@@ -32,9 +36,16 @@ func Listening(pids []int) []Listener {
 // again, for which the kernel walks a hash table that grows with the machine's memory.
 func (l Listener) IsHeldBy(pids []int) bool { return SocketHolders(pids)[l.inode] != nil }
 
-// PortOwners returns the UID of each socket that listens on a TCP port in this process's network. Unlike
+// PortOwners returns the UID of each socket that listens on a TCP port of this process's loopback. Unlike
 // Listening, it needs no access to the processes that hold them.
 func PortOwners(port int) (uids []int) {
+	// A starting engine is polled often, and a refused connection costs a hundredth of reading the table.
+	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(context.Background(), "tcp", "127.0.0.1:"+strconv.Itoa(port))
+	if err == nil {
+		_ = conn.Close()
+	} else if errors.Is(err, syscall.ECONNREFUSED) {
+		return nil
+	}
 	for _, l := range listeners("/proc/self/net") {
 		if l.Port == port {
 			uids = append(uids, l.uid)
