@@ -12,12 +12,12 @@ import (
 // hasRoomForBacklog reports whether the engine can take r and still start a person's request at once.
 func (e *engine) hasRoomForBacklog(r *request) bool {
 	m, n := e.model, len(e.requests)
-	slots := m.Parallel
-	if m.fair.meanSeconds == 0 || m.fair.meanSeconds > m.TTFT.Seconds()/4 { // Otherwise a slot is soon free anyway.
-		slots -= (slots + backlogSpareDivisor/2) / backlogSpareDivisor
+	spare := (m.Parallel + backlogSpareDivisor/2) / backlogSpareDivisor
+	if m.fair.meanSeconds < m.TTFT.Seconds()/4 { // Slots come free quickly, so those that people hold count as spare.
+		spare = max(spare-count(e.requests, func(x *request) bool { return !x.Unstreamed }), 0)
 	}
 	unseenOutput := n * min(cmp.Or(r.MaxTokens, defaultOutputTokens), defaultOutputTokens) / 2
-	return n == 0 || n < cmp.Or(slots, minBacklogWindow+m.fair.extraWindow) &&
+	return n == 0 || n < cmp.Or(m.Parallel-spare, minBacklogWindow+m.fair.extraWindow) &&
 		!e.reportsFull && m.calibrateKV(e.usedKVTokens())+unseenOutput < e.kvTokens()/100*backlogCachePercent
 }
 
