@@ -166,8 +166,17 @@ func addArguments(s *apitype.ModelSpec, args []string) (err error) {
 
 // traceScript marks a script that ends in an engine, unless --engine command asks to leave it alone.
 func traceScript(s *apitype.ModelSpec) (advice string) {
-	if s.Image == "" && s.Engine != "command" {
-		s.Command, advice = wrapper.Trace(s.Command, s.Dir, append(os.Environ(), s.Env...))
+	if s.Image != "" || s.Engine == "command" {
+		return ""
+	}
+	// A script that is called from its own project runs there. The engine's user may be unable to enter other directories.
+	dir := s.Dir
+	if here, err := os.Getwd(); err == nil && slices.ContainsFunc(s.Command, func(word string) bool { return strings.HasPrefix(word, here+"/") }) {
+		dir = cmp.Or(dir, here)
+	}
+	marked, advice := wrapper.Trace(s.Command, cmp.Or(dir, "/"), append(os.Environ(), s.Env...))
+	if !slices.Equal(marked, s.Command) || advice != "" {
+		s.Command, s.Dir = marked, dir
 	}
 	return advice
 }

@@ -31,6 +31,7 @@ func TestServerWithDocker(t *testing.T) {
 			m.setUpDocker()
 			m.testSharedGPU()
 			m.testNoContainerIsLeft()
+			m.testNoContainerAfterReboots()
 		})
 	}
 }
@@ -91,13 +92,18 @@ func (m *vm) testSharedGPU() {
 		"5 starts, 0 out of memory, 4 containers", "cordons: 0", "NVIDIA_VISIBLE_DEVICES=GPU-", "without the key: 401")
 }
 
+// clean is what the shell function of that name must print.
+const clean = "cordons: 0 bystanders: 1"
+
 func (m *vm) testNoContainerIsLeft() {
-	const clean = "cordons: 0 bystanders: 1"
 	m.expect("root", dockerHelpers+`ask c; kill -KILL $(pgrep -f '^[^ ]*gpupool __worker'); clean
 		ask a; docker exec $(ours) busybox cat /root/.cache/kernel`, clean, "kept")
 	// A preemption signals Docker's client too, and the engine must go on serving.
 	m.expect("root", dockerHelpers+`before=$(count start); kill $(pgrep -f '^docker run'); sleep 5; ask a; echo new starts: $(($(count start) - before))`, "new starts: 0")
 	m.expect("root", dockerHelpers+`ask b c; systemctl restart docker; clean; ask a d; cp /proc/sys/kernel/random/boot_id boot_id`, clean)
+}
+
+func (m *vm) testNoContainerAfterReboots() {
 	_, _ = m.try("root", "reboot", nil) // The connection may break first.
 	m.until("root", "if cmp -s /proc/sys/kernel/random/boot_id boot_id; then exit 1; fi; docker ps; gpupool gpus")
 	m.expect("root", dockerHelpers+`clean; ask a; sync`, clean)
