@@ -99,6 +99,7 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		Remote:        s.site.Adopter != nil, // Only Kubernetes has an Adopter, and its workers run on other machines.
 		HostMiB:       hostMiB,
 		NoPrewarm:     !c.PrewarmModels,
+		FixedNodes:    c.Kubernetes.MaxAutoscaleGPUs == 0,
 		Loop:          l,
 		Programs:      s.site,
 		WorkerCommand: s.opts.Worker,

@@ -207,7 +207,7 @@ type limitOrNone struct {
 
 // Set implements pflag.Value.
 func (n limitOrNone) Set(text string) error {
-	if cmdenv.IsUnlimited(text) {
+	if text != "0" && cmdenv.IsUnlimited(text) {
 		text = "0"
 		n.onNone()
 	}

@@ -48,7 +48,10 @@ const (
 // may take its GPUs.
 func (bf *backfill) reserve(p *pool, t *Task) {
 	existing := p.backfillReservation()
-	if bf.pools.aboveFloor(t) || existing != nil && existing.Task != t.ID && !bf.mayReplaceReservation(t, existing) {
+	if t.Spec.IsModelWorker() && bf.pools.hasFloor(p) { // The floor gathers its GPUs, and smaller workers can use them meanwhile.
+		return
+	}
+	if existing != nil && existing.Task != t.ID && !bf.mayReplaceReservation(t, existing) {
 		return
 	}
 	unhideForbidden := bf.placer.hideForbidden(t) // The search must skip the GPUs that t may not use.

@@ -75,8 +75,8 @@ func (ps *poolStore) floorSize(p *pool) int {
 		}
 	}
 	size = max(size, p.Floor.PinnedGPUs)
-	if limit := ps.quota.Tenant(work.ModelsTenant).LimitGPUs; limit > 0 {
-		size = min(size, int(limit+0.999))
+	if limit := ps.quota.LimitMilli(work.ModelsTenant); limit > 0 {
+		size = min(size, (limit+999)/1000)
 	}
 	return size
 }
@@ -89,7 +89,7 @@ func (ps *poolStore) withinFloor(t *Task) bool {
 
 // aboveFloor reports whether a queued task is a model worker that gets only GPUs which no other task wants.
 func (ps *poolStore) aboveFloor(t *Task) bool {
-	return t.Spec.IsModelWorker() && ps.hasFloor(t.pool) && !ps.withinFloor(t) && !ps.withinGuarantee(t)
+	return t.Spec.IsModelWorker() && ps.hasFloor(t.pool) && !t.Spec.Request.NeedsNoGPU() && !ps.withinFloor(t) && !ps.withinGuarantee(t)
 }
 
 // floorGPUs lists the GPUs of a pool's floor, starting with those that are given up last. While other tasks hold some
@@ -310,7 +310,7 @@ func (pl *placer) whyFloor(t *Task) work.Reason {
 	if len(kept) == 0 || pl.find(t, pl.query(t)) != nil {
 		return work.Reason{}
 	}
-	if plan, ok := pl.fitWithoutWorkers(t, func(*Lease) bool { return true }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
+	if plan, ok := pl.fitWithout(t, func(l *Lease) bool { return l.task.Spec.IsModelWorker() }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
 		return work.Reason{}
 	}
 	return work.Reasonf(work.WaitGPUs, "needs %s, and %s kept for models (their floor; see gpupool quota); while they are unused, "+

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"testing"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // floorLab is one host whose models have a floor.
@@ -205,4 +207,49 @@ func TestDependencyOnFirstIndex(t *testing.T) {
 	l.pass(l.now.Add(time.Hour))
 	l.expect(work.StateRunning, single)
 	l.expect(work.StateCancelled, whole)
+}
+
+// TestFloorAmongNeighbours plays the model endpoint in TestTenancy's neighbourhoods. The invariants must hold, and a
+// worker without a guarantee must preempt only borrowers of the floor.
+func TestFloorAmongNeighbours(t *testing.T) {
+	t.Parallel()
+	seeds := uint64(10)
+	if !testing.Short() {
+		seeds = uint64(hosttest.Scaled(t, *tenancySeeds/2))
+	}
+	for seed := range seeds {
+		n := newTenancy(seed, nil)
+		guarantee := pickOf[float64](n.rng, 0, 0, 2)
+		n.step(SetTenant{work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: guarantee}})
+		n.e.Follow(func(f Fact) {
+			if c, ok := f.(LeaseClosing); ok && c.Reason.Code == work.Preempted && guarantee == 0 {
+				if by := n.e.pools.preemptorOf(c.Task); by != nil && by.Spec.IsModelWorker() {
+					n.expect("consent", n.e.mayBorrowFloor(n.e.tasks[c.Task]), n.e.tasks[c.Task])
+				}
+			}
+		})
+		for i := 0; i < 50 && n.err == nil; i++ {
+			n.misbehave()
+			r := work.Request{GPUs: 1 + n.rng.IntN(2)}
+			if i%5 == 0 {
+				n.step(FloorSet{"p", &work.Floor{GPUs: n.rng.IntN(5), Needed: n.rng.IntN(3), Request: r}})
+				n.try(func() { n.submit(*n.e.trialWorker("p", n.e.Leftover("p", r, 1024)).Spec, n.minutes(30)) })
+			}
+			var idle []work.TaskID
+			for _, task := range n.e.Tasks() {
+				if n.e.StateReason(task); task.Spec.IsModelWorker() && n.e.GPUsInSight(task.ID) {
+					idle = append(idle, task.ID)
+				}
+			}
+			_, workers := n.e.Reclaim("p", idle)
+			for _, id := range workers {
+				n.try(func() { n.step(Cancel{Task: id}) })
+			}
+			n.pass(n.now.Add(n.minutes(3)))
+			n.err = cmp.Or(n.err, n.e.Check())
+		}
+		if n.err != nil {
+			t.Errorf("seed %d: %v", seed, n.err)
+		}
+	}
 }

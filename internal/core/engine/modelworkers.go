@@ -2,6 +2,8 @@ package engine
 
 import (
 	"slices"
+	"sort"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/recall"
@@ -21,13 +23,12 @@ func (pl *placer) reclaim(p *pool, idle func(work.TaskID) bool) (work.TaskID, []
 		return 0, nil
 	}
 	var heads []*Task
-	for w := p.queue.Walk(pl.pools.rank(p)); len(heads) < maxReclaimSearches; w.SkipSubQueue() {
-		_, item, ok := w.Next()
-		if !ok {
-			break
-		}
-		heads = append(heads, pl.tasks[item.ID])
+	// This also runs during a scheduling pass, and a queue has only one Walk.
+	for subQueue := range p.queue.AllSubQueues() { // map order is irrelevant: sorted below
+		heads = append(heads, pl.tasks[subQueue.First().ID])
 	}
+	sort.Slice(heads, func(i, j int) bool { return pl.pools.ranksBefore(heads[i], heads[j]) })
+	heads = heads[:min(len(heads), maxReclaimSearches)]
 	if r := p.backfillReservation(); r != nil { // Its task may no longer be the first of its sub-queue.
 		heads = append(heads, pl.tasks[r.Task])
 	}
@@ -49,8 +50,8 @@ func (pl *placer) workersInTheWay(t *Task, idle func(work.TaskID) bool) []work.T
 	}
 	defer pl.hideForbidden(t)()
 	kept := pl.keptFrom(t, p)
-	plan, ok := pl.fitWithoutWorkers(t, func(l *Lease) bool {
-		return pl.reclaimable(l) || idle(l.Task) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
+	plan, ok := pl.fitWithout(t, func(l *Lease) bool {
+		return pl.reclaimable(l) || l.task.Spec.IsModelWorker() && idle(l.Task) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
 			anyGPU(l.heldParts(), func(g int) bool { return !slices.Contains(kept, g) })
 	})
 	if !ok || pl.whyPlacementForbidden(t, plan.Parts).Code != "" {
@@ -59,16 +60,16 @@ func (pl *placer) workersInTheWay(t *Task, idle func(work.TaskID) bool) []work.T
 	return tasksOf(plan.Victims)
 }
 
-// fitWithoutWorkers finds where a task would fit once closing leases and the fewest model workers have left.
-func (pl *placer) fitWithoutWorkers(t *Task, mayLeave func(*Lease) bool) (recall.Plan, bool) {
+// fitWithout finds where a task would fit once closing leases and the fewest others have left.
+func (pl *placer) fitWithout(t *Task, mayLeave func(*Lease) bool) (recall.Plan, bool) {
 	return recall.Find(pl.cluster, recall.SearchParams{Query: pl.query(t), CandidateFor: func(o work.Owner) (recall.Candidate, bool) {
 		l := pl.leaseAt(o.Task, o.Epoch)
 		if l == nil {
 			return recall.Candidate{}, false
 		}
 		c := recall.Candidate{Parts: l.heldParts()}
-		if releasing, _ := l.releasing(); releasing || !l.task.Spec.IsModelWorker() {
-			return c, releasing
+		if releasing, _ := l.releasing(); releasing {
+			return c, true
 		}
 		c.Cost = 1<<40 - int64(l.Task) // The newest goes first.
 		if !pl.reclaimable(l) {
@@ -92,21 +93,74 @@ func (pl *placer) gathersGPUs(p *pool) bool {
 // Reclaim returns a queued task of a pool that would start if model workers left, and the tasks that it waits for: those
 // workers, and tasks that are ending anyway. idle lists the workers that have no requests.
 func (e *Engine) Reclaim(pool string, idle []work.TaskID) (task work.TaskID, workers []work.TaskID) {
-	if p := e.pools.byName[pool]; p != nil {
-		return e.placer.reclaim(p, func(id work.TaskID) bool { return slices.Contains(idle, id) })
+	p := e.pools.byName[pool]
+	if p == nil {
+		return 0, nil
 	}
-	return 0, nil
+	// A search that failed is repeated only after a change, or after searchInterval.
+	state := [3]uint64{e.factsApplied, uint64(len(idle)), uint64(e.now) / uint64(searchInterval)} //nolint:gosec // Time is positive.
+	if state != p.failedReclaim {
+		if task, workers = e.placer.reclaim(p, func(id work.TaskID) bool { return slices.Contains(idle, id) }); task == 0 {
+			p.failedReclaim = state
+		}
+	}
+	return task, workers
+}
+
+// trialWorker returns a model worker that has not been submitted, for searches. Its pool is nil if there is none.
+func (e *Engine) trialWorker(pool string, r work.Request) *Task {
+	s := &work.Spec{Tenant: work.ModelsTenant, Request: r, Class: work.Inference}
+	s.Labels = map[string]string{work.WorkerLabel: "any"}
+	return &Task{Spec: s, State: work.Queued, pool: e.pools.byName[pool]}
 }
 
 // HasSpareGPUs reports whether a model worker would start at once, on GPUs that no queued task is about to use.
 func (e *Engine) HasSpareGPUs(pool string, r work.Request) bool {
-	t := &Task{Spec: &work.Spec{Tenant: work.ModelsTenant, Request: r, Class: work.Inference}, State: work.Queued, pool: e.pools.byName[pool]}
-	t.Spec.Labels = map[string]string{work.WorkerLabel: "any"}
+	t := e.trialWorker(pool, r)
 	if t.pool == nil || e.placer.whyOverLimit(t).Code != "" {
 		return false
 	}
 	parts := e.placer.find(t, e.placer.query(t))
 	return parts != nil && e.placer.whyPlacementForbidden(t, parts).Code == "" && !e.placer.gathersGPUs(t.pool)
+}
+
+// GPUsInSight reports false if a queued model worker waits for tasks that it cannot preempt, and that are not known to
+// end within the time for which a request waits by default.
+func (e *Engine) GPUsInSight(worker work.TaskID) bool {
+	t := e.tasks[worker]
+	return t == nil || t.State != work.Queued || t.Spec.Request.NeedsNoGPU() || e.inSight(t)
+}
+
+func (e *Engine) inSight(t *Task) bool {
+	const patience = 5 * time.Minute
+	p, own := t.pool, t.reservation()
+	if own != nil && own.preempts() || e.pools.withinGuarantee(t) || !e.pools.hasFloor(p) || !e.cluster.Feasible(p.Name, p.requestOf(t), true /* onlyUsable */) {
+		return true
+	}
+	defer e.reinstateReservations(p, e.suspendReservations(p.Reservations))
+	defer e.placer.hideForbidden(t)()
+	_, ok := e.placer.fitWithout(t, func(l *Lease) bool {
+		left := e.predictor.timeLeft(l.task)
+		return l.task.Spec.IsModelWorker() || l.task.Loan == floorLoan || e.borrows(l) ||
+			e.latestReleaseTime(l.task) < e.now.Add(patience) || left.HasEvidence() && left.P90 < patience
+	})
+	return ok
+}
+
+// Leftover returns the request for a pool's next model worker. If no whole GPU is in sight for the first, that is the
+// largest part of a GPU that other tasks leave, provided that it has minMiB of memory.
+func (e *Engine) Leftover(pool string, whole work.Request, minMiB int64) work.Request {
+	t := e.trialWorker(pool, whole)
+	if t.pool == nil || whole.GPUs != 1 || minMiB == 0 || t.pool.workerMilli > 0 || !t.pool.slicesGPUsFor(work.ModelsTenant) || e.inSight(t) {
+		return whole
+	}
+	part := whole
+	for part.GPUs, part.GPUMemMiB = 0, 512<<10; part.GPUMemMiB >= minMiB; part.GPUMemMiB -= 1 << 10 {
+		if e.HasSpareGPUs(pool, part) {
+			return part
+		}
+	}
+	return whole
 }
 
 // Floor returns what the models of a pool need, or nil, and the GPUs that are kept for them.

@@ -41,6 +41,7 @@ type pool struct {
 	nextResizeAt   work.Time   // when its tasks are next considered for resizing
 	parked         int         // its tasks that are suspended, with their GPUs lent out
 	prepartitioned []gpu.Model // models that an administrator has partitioned with MIG
+	failedReclaim  [3]uint64   // the state in which Engine.Reclaim last found nothing
 	floorCache     struct {
 		gpus []int
 		at   uint64 // 1 + env.factsApplied when placer.floorGPUs computed it

@@ -125,7 +125,7 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 			ParallelFromEngine: m.Memory.Parallel == 0,
 			TTL:                m.timeouts.TTL,
 			QueueTimeout:       m.timeouts.Wait,
-			Class:              schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()},
+			Class:              schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices(), Pool: poolName, Request: work.Request{GPUs: m.devices()}},
 			TTFT:               cmp.Or(m.ttft, o.TTFT),
 			ITL:                cmp.Or(m.itl, o.ITL),
 		}
@@ -233,6 +233,7 @@ func (cl *cluster) arrivalEvent(req *request) schedule.RequestArrived {
 		Request:      schedule.RequestID(req.id),
 		Model:        engineName(cl.traffic.base(req.Model)),
 		PromptTokens: req.Prompt,
+		Key:          strconv.Itoa(req.User),
 		AffinityKey:  req.session(),
 	}
 }
@@ -245,7 +246,7 @@ func (cl *cluster) run() Score {
 		nextArrival := cl.nextArrival()
 		at := earliest(earliest(cl.events.next(), cl.sched.Next()), nextArrival)
 		if cl.pool != nil {
-			if t := cl.pool.next(); t != 0 && t <= at && cl.unfinished > 0 {
+			if t := cl.pool.next(); t != 0 && t == earliest(t, at) && cl.unfinished > 0 {
 				cl.now = max(cl.now, t)
 				cl.pool.step()
 				continue

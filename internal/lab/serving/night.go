@@ -86,7 +86,6 @@ func Overnight(t *Traffic, c ClusterConfig, o Objectives) (*OvernightResult, err
 			Command:            []string{"train"},
 			Request:            work.Request{GPUs: 1},
 			CheckpointInterval: time.Minute,
-			Grace:              time.Minute,
 		}})
 		if reply.Err != nil {
 			return nil, reply.Err

@@ -21,10 +21,11 @@ import (
 // compete with any jobs. Only the site is simulated here.
 type pool struct {
 	*cluster
-	control *control.Controller
-	writer  *loop.Writer
-	reader  query.Reader
-	due     []poolEvent // in time order
+	control  *control.Controller
+	writer   *loop.Writer
+	reader   query.Reader
+	due      []poolEvent // in time order
+	commands int         // of the core, so far
 
 	workerIDs []work.TaskID
 	running   map[work.TaskID]work.Owner     // workers and jobs
@@ -49,7 +50,8 @@ const (
 func newPool(t *Traffic, gpus int, c ClusterConfig, o Objectives) *pool {
 	p := &pool{writer: loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}), running: map[work.TaskID]work.Owner{}}
 	p.reader = query.NewReader(&query.State{Engine: p.writer.Engine})
-	p.control = control.New(schedule.New(schedule.Config{}), p)
+	p.control = control.New(schedule.New(schedule.Config{KeepWarm: true}), p)
+	p.control.Sharing = sharing{p.reader, p}
 	p.cluster = newCluster(t, c, o, p.control)
 	p.cluster.pool = p
 	p.apply(engine.SetPools{Pools: []work.Pool{{Name: poolName, Mode: work.Static}}})
@@ -99,8 +101,8 @@ func (p *pool) step() {
 		do := p.due[0].do
 		p.due = p.due[1:]
 		do()
-	} else {
-		p.apply(engine.Tick{})
+	} else if before := p.commands; p.apply(engine.Tick{}).Err == nil && p.commands == before {
+		return
 	}
 	p.control.PoolChanged()
 	p.send(nil)
@@ -116,6 +118,7 @@ func (p *pool) apply(ev engine.Event) loop.Reply {
 }
 
 func (p *pool) execute(c work.Command) {
+	p.commands++
 	if p.observe != nil {
 		p.observe(c)
 	}
@@ -139,7 +142,7 @@ func (p *pool) execute(c work.Command) {
 		p.inbox = append(p.inbox, schedule.WorkerPreempted{Worker: id, Deadline: p.now.Add(c.Grace)})
 	case c.Action == work.Stop:
 		delete(p.running, id)
-		p.applyAfter(checkpointTime, engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
+		p.applyAfter(min(checkpointTime, c.Grace), engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
 	case c.Action == work.CreateSlices || c.Action == work.Free:
 		delete(p.running, id)
 		p.applyAfter(grantTime, engine.SuccessEvent(c, nil))
@@ -192,7 +195,13 @@ func (p *pool) Diagnose(w control.Worker) {
 	p.after(0, func() { p.control.Diagnosed(w, w.Reason.Msg) })
 }
 
-// Reclaimable implements control.Pool.
-func (p *pool) Reclaimable(idle []work.TaskID) (worker, task work.TaskID) {
-	return p.reader.WorkerToRelease(control.WorkerTenant, idle)
+// sharing implements control.Sharing.
+type sharing struct {
+	query.Reader
+	pool *pool
+}
+
+// SetFloor implements control.Sharing.
+func (s sharing) SetFloor(pool string, floor *work.Floor) {
+	s.pool.applyAfter(0, engine.FloorSet{Pool: pool, Floor: floor})
 }

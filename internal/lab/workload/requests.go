@@ -18,6 +18,7 @@ type LLMRequest struct {
 	Model  int
 	Prompt int // tokens
 	Output int // output tokens
+	User   int // whose key sends it
 
 	Session uint64      // conversation id: the prompt extends that conversation's previous request; 0 = none
 	Shared  int         // leading tokens that all requests of its model have in common

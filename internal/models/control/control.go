@@ -1,6 +1,6 @@
 // Package control connects the model scheduler to the GPU pool: it submits the workers that the scheduler wants, and
-// gives idle ones back. It is as pure as the scheduler, so the server and the simulator both run it. It looks at all
-// workers whenever one of them, or the demand for them, changes.
+// shares GPUs with other tasks. It is as pure as the scheduler, so the server and the simulator both run it. It looks
+// at all workers whenever one of them, or the demand for them, changes.
 package control
 
 import (
@@ -20,27 +20,37 @@ type Pool interface {
 	Cancel(id work.TaskID)
 	// Diagnose finds out why a worker failed. The answer is a call of Controller.Diagnosed.
 	Diagnose(w Worker)
-	// Reclaimable returns the first of the idle workers whose GPUs a queued task could use, and that task; 0 means none.
-	Reclaimable(idle []work.TaskID) (worker, task work.TaskID)
 }
 
 // Controller wraps a scheduler. Its other methods only take note; the next Step acts on them.
 type Controller struct {
 	*schedule.Scheduler
+	Sharing    Sharing // nil if no other tasks use the pool
+	Autoscaled bool    // the pool can gain and lose nodes, so no GPU is kept for later
+
 	pool Pool
 	now  work.Time
 	out  []schedule.Command
 
-	classes     map[string]*class
-	leaving     map[work.TaskID]bool // workers that no longer count towards their class
-	stale       bool                 // the classes must be provisioned again
-	retryAt     work.Time            // the end of the earliest backoff; 0 if there is none
-	reclaimedAt work.Time            // when queued tasks were last offered the idle workers
+	classes map[string]*class
+	leaving map[work.TaskID]bool // workers that no longer count towards their class
+	stale   bool                 // the classes must be provisioned again
+	retryAt work.Time            // the end of the earliest backoff; 0 if there is none
+
+	floors  map[string]*floor // by pool
+	models  map[string]*schedule.Model
+	open    map[schedule.RequestID]openRequest
+	classOf map[work.TaskID]*class // of the workers that the scheduler knows
+	shareAt work.Time              // when share runs next
 }
 
 // New returns a controller without models or workers.
 func New(s *schedule.Scheduler, pool Pool) *Controller {
-	return &Controller{Scheduler: s, pool: pool, classes: map[string]*class{}, leaving: map[work.TaskID]bool{}}
+	return &Controller{
+		Scheduler: s, pool: pool, classes: map[string]*class{}, leaving: map[work.TaskID]bool{},
+		floors: map[string]*floor{}, models: map[string]*schedule.Model{},
+		open: map[schedule.RequestID]openRequest{}, classOf: map[work.TaskID]*class{},
+	}
 }
 
 // Step applies an event, which may be nil, and returns the commands for workers and requests. They are valid until the
@@ -50,23 +60,33 @@ func (c *Controller) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	if ev != nil {
 		c.apply(ev)
 	}
-	c.reclaimIdleWorker()
-	for c.stale || c.retryAt != 0 && c.retryAt <= now {
+	for c.share(); c.stale || c.retryAt != 0 && c.retryAt <= now; c.share() {
 		c.provisionAll()
+		c.Poll()
 	}
 	return c.out
 }
 
 // Next is when a Tick is wanted if nothing else happens first; 0 means never.
-func (c *Controller) Next() work.Time { return earliest(c.Scheduler.Next(), c.retryAt) }
+func (c *Controller) Next() work.Time {
+	next := earliest(c.Scheduler.Next(), c.retryAt)
+	if c.Sharing != nil && len(c.models) > 0 { // The floor changes with time, even without workers.
+		next = earliest(next, max(c.shareAt, c.now.Add(time.Second)))
+	}
+	return next
+}
 
 func earliest(a, b work.Time) work.Time { return cmp.Or(min(a, b), a, b) }
+
+// Poll notes that the pool's other tasks may have changed.
+func (c *Controller) Poll() { c.shareAt = 0 }
 
 // PoolChanged notes that Pool.Workers may have changed.
 func (c *Controller) PoolChanged() { c.stale = true }
 
 // apply passes an event to the scheduler, and notes what it and the commands mean for provisioning.
 func (c *Controller) apply(ev schedule.Event) {
+	c.observe(ev)
 	switch ev := ev.(type) {
 	case schedule.WorkerUpdated:
 		c.class(ev.Class).forgetFailures(ev.ID)
@@ -81,6 +101,12 @@ func (c *Controller) apply(ev schedule.Event) {
 		switch command := command.(type) {
 		case schedule.SetDesiredWorkers:
 			c.class(command.Class).desired, c.stale = command.Workers, true
+		case schedule.DispatchRequest:
+			if r, ok := c.open[command.Request]; ok {
+				r.floor.countDispatch(c.now, r)
+			}
+		case schedule.RejectRequest:
+			delete(c.open, command.Request)
 		case schedule.ReleaseWorker:
 			c.setLeaving(command.Worker)
 		}
@@ -89,21 +115,3 @@ func (c *Controller) apply(ev schedule.Event) {
 }
 
 func (c *Controller) setLeaving(id work.TaskID) { c.leaving[id], c.stale = true, true }
-
-// MinIdle is how long a worker must have had no request before a queued task gets its GPUs. It is short, but outlasts
-// the pauses of a client that sends one request after another.
-const MinIdle = 10 * time.Second
-
-// reclaimIdleWorker releases one idle worker whose GPUs would let a queued task start. It looks at most once a second.
-func (c *Controller) reclaimIdleWorker() {
-	if c.now < c.reclaimedAt.Add(time.Second) {
-		return
-	}
-	c.reclaimedAt = c.now
-	if idle := c.IdleWorkers(c.now, MinIdle); len(idle) > 0 {
-		if worker, task := c.pool.Reclaimable(idle); worker != 0 {
-			why := schedule.Reason{Code: schedule.Reclaimed, Detail: "its worker had been idle for " + MinIdle.String(), ForTask: task}
-			c.apply(schedule.DrainWorker{Worker: worker, Reason: why})
-		}
-	}
-}

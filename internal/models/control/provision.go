@@ -12,7 +12,7 @@ import (
 )
 
 // WorkerTenant owns the workers. Its quotas and secrets are those of the endpoint.
-const WorkerTenant = "models"
+const WorkerTenant = work.ModelsTenant
 
 // WorkerSpec returns what the pool's scheduler sees of a worker.
 func WorkerSpec(pool string, request work.Request, command []string) work.Spec {
@@ -27,6 +27,7 @@ func WorkerSpec(pool string, request work.Request, command []string) work.Spec {
 		Grace:    30 * time.Second, // In this time a preempted worker finishes its requests and stops its engines.
 		TTL:      -1,               // It never expires in the queue.
 	}
+	s.Labels = map[string]string{work.WorkerLabel: request.String()}
 	s.OnIdle = work.IdleKeep // The controller releases idle workers itself.
 	return s
 }
@@ -56,6 +57,7 @@ type Shortage struct {
 
 // class is the state of provisioning for a set of interchangeable workers.
 type class struct {
+	schedule.Class
 	Shortage
 	desired    int
 	submitting bool
@@ -63,6 +65,11 @@ type class struct {
 	retryAt    work.Time   // the end of its backoff; 0 if there is none
 	lastFailed work.TaskID // the newest worker whose failure has led to a backoff
 	forgiven   work.TaskID // the failures of workers up to this one do not count
+
+	starved  bool      // as the scheduler was last told
+	lost     int       // workers that tasks took, and that have not been replaced
+	rewarmAt work.Time // when one of those is replaced if its GPUs stay free
+	rewarmTo int       // the number of workers with that replacement; 0 unless it is starting
 }
 
 // SubmitBackoff is the wait after the pool refused a worker, or one failed. It doubles with each failure.
@@ -109,14 +116,21 @@ func (c *Controller) provision(name string, cl *class, workers []Worker) {
 		cl.retryAt, cl.Shortage = 0, Shortage{}
 	}
 	var failed []Worker
-	missing := cl.desired
+	for _, w := range workers {
+		if w.Class == name && cl.rewarmTo > 0 && w.Failed && w.ID > cl.forgiven {
+			cl.rewarmTo, cl.lost = 0, 0
+		} else if w.Class == name && !w.Starting && !w.Running && !w.Failed { // A task was faster.
+			cl.rewarmTo = 0
+		}
+	}
+	missing := max(cl.desired, cl.rewarmTo)
 	cl.Pending = nil
 	for _, w := range workers {
 		switch {
 		case w.Class != name || c.leaving[w.ID] || w.Failed && w.ID <= cl.forgiven:
 		case w.Failed:
 			failed, cl.Reason = append(failed, w), w.Reason
-		case w.Running:
+		case w.Running || w.Starting && c.classOf[w.ID] != nil:
 			missing--
 		default:
 			missing--

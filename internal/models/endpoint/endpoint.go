@@ -80,9 +80,9 @@ type Options struct {
 	// OnTransition and OnTried pass on the scheduler's commands. They must not block, and may be nil.
 	OnTransition func(schedule.Transition)
 	OnTried      func(schedule.RevisionTried)
-	// FindReclaimable returns the first of the idle workers whose GPUs a queued task could use, and that task; 0 means
-	// none. It may be nil.
-	FindReclaimable func(idle []work.TaskID) (worker, task work.TaskID)
+	// Sharing and Autoscaled are those of control.Controller.
+	Sharing    control.Sharing
+	Autoscaled bool
 }
 
 // Endpoint is the loop between requests, the scheduler and the workers.
@@ -133,6 +133,7 @@ func New(o Options) *Endpoint {
 		forecasts:        map[string]forecast{},
 	}
 	e.control = control.New(o.Scheduler, controlledPool{e})
+	e.control.Sharing, e.control.Autoscaled = o.Sharing, o.Autoscaled
 	e.catalogue.Store(&Catalogue{})
 	return e
 }
@@ -166,6 +167,7 @@ func (e *Endpoint) Run(ctx context.Context) {
 			e.sweep()
 		case <-watch.C:
 			e.reportStallTimes()
+			e.control.Poll()
 		}
 		e.flush()
 		wait := time.Hour

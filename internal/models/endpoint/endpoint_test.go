@@ -13,7 +13,6 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -159,18 +158,6 @@ func TestWorkerOfRemovedModelFinishesItsRequests(t *testing.T) {
 		time.Sleep(releaseTimeout + time.Second)
 		f.runInLoopAndWait(func() { f.syncWorkers() })
 		unittest.Equal(t, "workers left", len(f.workers), 0)
-	})
-}
-
-func TestIdleWorkerYieldsToQueuedTask(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, testModel("m"))
-		f.FindReclaimable = func(idle []work.TaskID) (worker, task work.TaskID) { return idle[0], 9 }
-		f.serveOne().Finish()
-		time.Sleep(control.MinIdle - time.Second)
-		unittest.Equal(t, "ends early", f.desired().Exit, false)
-		time.Sleep(3 * time.Second)
-		unittest.Equal(t, "ends", f.desired().Exit, true)
 	})
 }
 

@@ -94,6 +94,8 @@ type Class struct {
 	// Secrets is set only when submitting a worker, and is not part of the class's identity; see
 	// Endpoint.workerSecrets.
 	Secrets []string `json:"-"`
+	// MinGPUMiB is also set only then. It is the smallest part of a GPU on which each of its models can run.
+	MinGPUMiB int64 `json:"-"`
 	// HostMiB is also set only when submitting a worker. It is the host memory per GPU that its models can use.
 	HostMiB int64 `json:"-"`
 
@@ -142,7 +144,7 @@ func (m *Model) schedulerModel() schedule.Model {
 	t, _ := m.Timeouts() // The server has checked them.
 	x := schedule.Model{
 		Name:         m.Name,
-		Class:        schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()},
+		Class:        schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli(), Request: m.Class.Request},
 		Launch:       m.Launch,
 		OnTrial:      m.Previous != nil,
 		OnePerHost:   m.hasFixedName(),

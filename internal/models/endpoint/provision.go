@@ -6,11 +6,13 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"sort"
 	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/control"
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -44,6 +46,7 @@ func (p controlledPool) Submit(class string) {
 	for _, candidate := range p.models { // map order is irrelevant: a maximum
 		if candidate.CanRunOnWorkersOf(m) {
 			next.HostMiB = max(next.HostMiB, candidate.Memory.HostMiBPerGPU())
+			next.MinGPUMiB = max(next.MinGPUMiB, minGPUMiB(candidate.Memory))
 		}
 	}
 	go func() {
@@ -56,6 +59,11 @@ func (p controlledPool) Submit(class string) {
 			p.lastRefusal[class] = fmt.Sprint(err)
 		})
 	}()
+}
+
+// minGPUMiB is the smallest slice for a model. No slice is that large if its size is unknown or its user's choice.
+func minGPUMiB(m cost.Model) int64 {
+	return int64(sort.Search(1<<20, func(mib int) bool { return m.BaseMiB() > 0 && m.DeclaredShare == 0 && m.Fits(int64(mib)) }))
 }
 
 // Cancel implements control.Pool.
@@ -73,14 +81,6 @@ func (p controlledPool) Diagnose(w control.Worker) {
 		}
 		p.runInLoop(func() { p.control.Diagnosed(w, fault) })
 	}()
-}
-
-// Reclaimable implements control.Pool.
-func (p controlledPool) Reclaimable(idle []work.TaskID) (worker, task work.TaskID) {
-	if p.FindReclaimable == nil {
-		return 0, 0
-	}
-	return p.FindReclaimable(idle)
 }
 
 // lastOutput returns the end of a worker's log as one line, or "" if it cannot be read.

@@ -49,6 +49,7 @@ type class struct {
 	slotShortfall       float64 // slots needed by waiting models that will be late or cannot be placed
 	hasUnplaceableModel bool    // a waiting model has no worker that could serve it
 
+	starved             bool      // see ClassStarved
 	nextDisplacementAt  work.Time // backoff after failing to take other classes' GPUs; see displacement
 	failedDisplacements int
 	abortedStarts       int // times in a row that a worker was drained before its first request
@@ -270,7 +271,7 @@ func (s *Scheduler) minSlots(c *class) int {
 func (s *Scheduler) shrink(c *class, excess int) {
 	// Keep existing marks as far as the excess covers them, and clear the others.
 	for _, w := range c.workers {
-		if excess <= 0 || !w.schedulable() {
+		if excess <= 0 || !w.schedulable() || s.keepsWarm(w) {
 			w.surplusSince = 0
 		} else if w.surplusSince != 0 {
 			excess--
@@ -281,7 +282,7 @@ func (s *Scheduler) shrink(c *class, excess int) {
 	for ; excess > 0; excess-- {
 		var leastLoaded *worker
 		for _, w := range c.workers {
-			removable := w.schedulable() && w.surplusSince == 0 && !w.hasPinned() &&
+			removable := w.schedulable() && w.surplusSince == 0 && !w.hasPinned() && !s.keepsWarm(w) &&
 				s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout))
 			if removable && (leastLoaded == nil || w.pressure() <= leastLoaded.pressure()) {
 				leastLoaded = w
@@ -314,6 +315,10 @@ func (s *Scheduler) shrink(c *class, excess int) {
 			w.draining = true
 		}
 	}
+}
+
+func (s *Scheduler) keepsWarm(w *worker) bool {
+	return s.cfg.KeepWarm && slices.ContainsFunc(w.engines, (*engine).usable)
 }
 
 // isLastReplicaInUse returns a predicate for engines whose model is in use and has no other ready engine on a worker

@@ -38,6 +38,8 @@ type Class struct {
 	Name  string
 	Pool  string
 	Milli int // GPUs of one worker, in thousandths
+
+	Request work.Request // with which a worker is submitted
 }
 
 // Model is what the scheduler knows of a model.

@@ -26,6 +26,7 @@ type Config struct {
 
 	WorkerIdleTimeout time.Duration // how long an unneeded worker is kept at least; default 5 min
 	NoPrewarm         bool          // engines start only for requests
+	KeepWarm          bool          // a worker with engines stays until it is drained, however low the load
 }
 
 // Scheduler holds all models, workers and requests.
@@ -95,6 +96,8 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 				s.failRevision(m, ev.Failure)
 			}
 		}
+	case ClassStarved:
+		s.class(ev.Class).starved = ev.Starved
 	case EngineObserved:
 		s.observe(ev)
 	case StartStalled:
@@ -148,6 +151,7 @@ func (s *Scheduler) schedule() {
 		s.dispatch(m) // An engine that was draining may accept requests again.
 		s.shedLoad(m)
 		s.rejectStale(m)
+		s.refuseStarved(m)
 	}
 
 	// Adjust capacity: relieve overcommitted host memory, start engines ahead of demand, and autoscale the workers.

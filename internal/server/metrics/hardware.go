@@ -198,7 +198,7 @@ func (sums *groupSums) addGPU(v *loop.View, g *loop.GPUView, state string, r rea
 	}
 	sums.memory += v.Models[g.Model].Model.MemoryMiB
 	sums.used += r.memMiB
-	if r.compute >= 0 {
+	if r.compute >= 0 && !g.Reclaimable { // Models keep a reclaimable GPU only because no task wants it.
 		sums.compute += r.compute
 		sums.measuredGPUs++
 	}

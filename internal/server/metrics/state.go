@@ -167,6 +167,7 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 	ttlUsed := map[queueKey]float64{}
 	for _, t := range tasks {
 		switch key := (queueKey{t.Spec.Pool, t.Spec.Priority}); {
+		case t.Spec.IsModelWorker(): // The models' own metrics show when they lack GPUs.
 		case t.Gated(m.committed): // It is queued, but not yet eligible to start.
 			gated[key.pool]++
 		case t.Waiting():

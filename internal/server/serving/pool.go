@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -23,9 +24,9 @@ import (
 
 // classLabel is the task label that holds a worker's class: its pool, image, GPU request and user. A worker is a task
 // that holds GPUs and runs inference engines on them.
-const classLabel = "worker"
+const classLabel = work.WorkerLabel
 
-func isWorker(s *work.Spec) bool { return s.Tenant == WorkerTenant && s.Labels[classLabel] != "" }
+func isWorker(s *work.Spec) bool { return s.IsModelWorker() }
 
 // workerPool implements endpoint.Pool by running workers as tasks.
 type workerPool struct {
@@ -179,7 +180,9 @@ func containerOf(c endpoint.Class) work.Container {
 
 // Submit implements endpoint.Pool.
 func (p *workerPool) Submit(ctx context.Context, c endpoint.Class) error {
-	id, err := p.opts.Loop.Apply(ctx, engine.Submit{Spec: p.spec(c)})
+	spec := p.spec(c)
+	spec.Request = p.opts.Loop.Leftover(c.Pool, c.Request, c.MinGPUMiB)
+	id, err := p.opts.Loop.Apply(ctx, engine.Submit{Spec: spec})
 	if err == nil {
 		p.add(id)
 	}
@@ -200,7 +203,20 @@ func (p *workerPool) ExpectedStart(id work.TaskID) work.Time {
 	return 0
 }
 
-// workerToRelease returns an idle worker whose GPUs a queued task needs, and that task.
-func (p *workerPool) workerToRelease(idle []work.TaskID) (worker, task work.TaskID) {
-	return p.opts.Loop.WorkerToRelease(WorkerTenant, idle)
+// sharing implements control.Sharing.
+type sharing struct {
+	*loop.Loop
+	storing atomic.Bool
+}
+
+// SetFloor implements control.Sharing. It stores one floor at a time, so that none overtakes a later one.
+func (s *sharing) SetFloor(pool string, floor *work.Floor) {
+	if !s.storing.Swap(true) {
+		go func() {
+			defer s.storing.Store(false)
+			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+			defer cancel()
+			_, _ = s.Apply(ctx, engine.FloorSet{Pool: pool, Floor: floor}) // The controller tries again.
+		}()
+	}
 }

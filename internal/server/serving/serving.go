@@ -40,6 +40,7 @@ type Options struct {
 	Remote        bool                // workers run on other machines, so this server cannot read their files
 	HostMiB       int64               // see endpoint.Options
 	NoPrewarm     bool                // only requests start engines
+	FixedNodes    bool                // no autoscaler adds or removes nodes
 	Machine       Machine
 	Limits        *openai.Limits
 	Metrics       openai.UsageRecorder // may be nil
@@ -79,6 +80,7 @@ type Serving struct {
 
 // New returns a model gateway. Until Run is called, it only lists the models.
 func New(o Options) *Serving {
+	autoscaled := o.Remote && !o.FixedNodes
 	s := &Serving{
 		Options:       o,
 		pool:          newPool(o),
@@ -95,11 +97,12 @@ func New(o Options) *Serving {
 	s.endpoint = endpoint.New(endpoint.Options{
 		Pool:            s.pool,
 		Programs:        o.Programs,
-		Scheduler:       schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm}),
+		Scheduler:       schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm, KeepWarm: !autoscaled}),
 		Log:             o.Log,
 		HostMiBOverride: o.HostMiB,
 		OnDownloaded:    s.onDownloaded,
-		FindReclaimable: s.pool.workerToRelease,
+		Sharing:         &sharing{Loop: o.Loop},
+		Autoscaled:      autoscaled,
 		OnReport:        s.History.Observe,
 		OnTransition:    s.recordTransition,
 		OnTried:         func(t schedule.RevisionTried) { go s.storeTried(t) },

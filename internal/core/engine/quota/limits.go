@@ -296,3 +296,6 @@ func (q *Ledger) CheckBooked(tenant string, n int) error {
 func gpus(milli int) float64 { return float64(milli) / 1000 }
 
 func cores(milli int64) float64 { return float64(milli) / 1000 }
+
+// LimitMilli is an existing tenant's quota limit in thousandths of a GPU, or 0 if it has none.
+func (q *Ledger) LimitMilli(tenant string) int { return int(q.tenants[tenant].LimitGPUs * 1000) }

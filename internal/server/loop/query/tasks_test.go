@@ -193,32 +193,3 @@ func TestWorkers(t *testing.T) {
 	recent := f.RecentTasks("ann", 2)
 	f.expect(`1,2`, len(recent), recent[0].ID)
 }
-
-func TestWorkerToRelease(t *testing.T) {
-	for _, tc := range []struct {
-		name      string
-		guarantee float64
-		gpus      string
-		tenant    string
-		idle      []work.TaskID
-		want      string // the worker and the task
-	}{
-		{"needed", 0, "1", "bob", []work.TaskID{9, 2}, "2,3"},
-		{"both needed", 0, "2", "bob", []work.TaskID{1, 2}, "1,3"},
-		{"not enough", 0, "2", "bob", []work.TaskID{1}, "0,0"},
-		{"guaranteed", 2, "1", "bob", []work.TaskID{1, 2}, "0,0"},
-		{"partly guaranteed", 1, "2", "bob", []work.TaskID{1, 2}, "0,0"},
-		{"own task", 0, "1", "ann", []work.TaskID{1, 2}, "0,0"},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			f := newFixture(t, newHost("a", 2))
-			f.apply(engine.SetTenant{Tenant: work.Tenant{Name: "ann", GuaranteeGPUs: tc.guarantee}})
-			f.submit("1", work.Spec{})
-			f.submit("1", work.Spec{})
-			f.submit(tc.gpus, work.Spec{Tenant: tc.tenant})
-			f.submit(tc.gpus, work.Spec{Tenant: "bob", Hold: true})
-			worker, task := f.WorkerToRelease("ann", tc.idle)
-			f.expect(tc.want, worker, task)
-		})
-	}
-}

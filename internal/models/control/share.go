@@ -1,0 +1,179 @@
+package control
+
+import (
+	"cmp"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+)
+
+// Sharing is the scheduler core's side of sharing GPUs with other tasks. Package engine documents the queries.
+type Sharing interface {
+	// Floor returns the stored floor of a pool. It reports false instead of waiting for a busy core.
+	Floor(pool string) (floor *work.Floor, ok bool)
+	// PoolsWithFloor lists the pools that have a stored floor.
+	PoolsWithFloor() []string
+	// SetFloor stores a floor, some time later. It is called again until that has happened.
+	SetFloor(pool string, floor *work.Floor)
+	Reclaim(pool string, idle []work.TaskID) (task work.TaskID, workers []work.TaskID)
+	HasSpareGPUs(pool string, r work.Request) bool
+	GPUsInSight(worker work.TaskID) bool
+}
+
+const (
+	// MinIdle is how long a worker of the floor must have had no request before a task may get its GPUs. It is short, but
+	// outlasts the pauses of a client that sends one request after another.
+	MinIdle = 10 * time.Second
+	// minLateWait tells a cold start from a swap.
+	minLateWait = 10 * time.Second
+	// rewarmDelay outlasts the gap between two jobs of a script.
+	rewarmDelay = 3 * time.Second
+)
+
+// share keeps each pool's floor up to date, gives tasks the workers that they may have, and replaces those workers once
+// GPUs are free again. It runs when workers change, after Poll, and once a minute.
+func (c *Controller) share() {
+	if c.Sharing == nil || c.now < c.shareAt {
+		return
+	}
+	c.shareAt = c.now.Add(time.Minute)
+	idle := c.IdleWorkers(c.now, MinIdle)
+	for _, pool := range slices.Sorted(maps.Keys(c.floors)) {
+		stored, ok := c.Sharing.Floor(pool)
+		if !ok {
+			c.Poll()
+			return
+		}
+		f := c.floors[pool]
+		f.restore(stored)
+		load := c.loadOf(pool, idle)
+		floor := f.update(c.now, load)
+		if floor != nil && c.Autoscaled { // An empty GPU would keep its node, or hide from the autoscaler that one is needed.
+			floor.GPUs = min(floor.GPUs, ceil(max(load.held, load.desired)))
+		}
+		if !reflect.DeepEqual(floor, stored) {
+			c.Sharing.SetFloor(pool, floor)
+			continue // Any answer below would rest on the old floor.
+		}
+		task, workers := c.Sharing.Reclaim(pool, idle)
+		for _, id := range workers {
+			if c.classOf[id] != nil && !c.leaving[id] {
+				c.classOf[id].lost++
+				why := schedule.Reason{Code: schedule.Reclaimed, Detail: "a queued task needs its GPUs, and the floor does not keep them", ForTask: task}
+				c.apply(schedule.DrainWorker{Worker: id, Reason: why})
+			}
+		}
+		for _, name := range slices.Sorted(maps.Keys(c.classes)) {
+			if cl := c.classes[name]; cl.Pool == pool && !c.Autoscaled {
+				c.reportStarved(cl)
+				c.rewarm(cl, load.models)
+			}
+		}
+	}
+}
+
+func (c *Controller) loadOf(pool string, idle []work.TaskID) (l poolLoad) {
+	l.models, l.missRate = c.Demands(pool)
+	heldMilli, desiredMilli, pinned := 0, 0, l.pinnedWorkers()
+	for id, cl := range c.classOf { // map order is irrelevant: a sum of whole numbers
+		if cl.Pool == pool && !c.leaving[id] && !cl.Request.NeedsNoGPU() {
+			heldMilli += cl.Milli
+			l.busy = l.busy || !slices.Contains(idle, id) && !slices.Contains(pinned, id)
+		}
+	}
+	for _, cl := range c.classes { // map order is irrelevant: a sum of whole numbers
+		if cl.Pool == pool && !cl.Request.NeedsNoGPU() {
+			desiredMilli += cl.desired * cl.Milli
+		}
+	}
+	l.held, l.desired = float64(heldMilli)/1000, float64(desiredMilli)/1000
+	return l
+}
+
+func (c *Controller) reportStarved(cl *class) {
+	if starved := len(cl.Pending) > 0 && !c.Sharing.GPUsInSight(cl.Pending[0].ID); starved != cl.starved {
+		cl.starved = starved
+		c.apply(schedule.ClassStarved{Class: cl.Name, Starved: starved})
+	}
+}
+
+// rewarm asks for a worker in place of one that a task took, if models have been cold since. Such a worker is never
+// queued, so it preempts no task.
+func (c *Controller) rewarm(cl *class, models []schedule.Demand) {
+	cold := func(d schedule.Demand) bool {
+		return d.Cold && (d.Class.Name == cl.Name || slices.Contains(d.FallbackClasses, cl.Name))
+	}
+	switch {
+	case cl.lost == 0 || cl.rewarmTo > 0 || len(cl.Pending) > 0 || !slices.ContainsFunc(models, cold) || !c.Sharing.HasSpareGPUs(cl.Pool, cl.Request):
+		cl.rewarmAt = 0
+	case cl.rewarmAt == 0 || c.now < cl.rewarmAt:
+		cl.rewarmAt = cmp.Or(cl.rewarmAt, c.now.Add(rewarmDelay))
+		c.shareAt = min(c.shareAt, cl.rewarmAt)
+	default:
+		cl.rewarmTo, c.stale = 1, true
+		for id, other := range c.classOf { // map order is irrelevant: it only counts
+			if other == cl && !c.leaving[id] {
+				cl.rewarmTo++
+			}
+		}
+	}
+}
+
+type openRequest struct {
+	floor        *floor
+	model        string
+	arrived, due work.Time
+}
+
+// observe notes what an event means for the floors.
+func (c *Controller) observe(ev schedule.Event) {
+	switch ev := ev.(type) {
+	case schedule.ModelsChanged:
+		clear(c.models)
+		if c.Sharing != nil && len(c.floors) == 0 { // A pool may have lost its models while the server was down.
+			for _, pool := range c.Sharing.PoolsWithFloor() {
+				c.floors[pool] = newFloor(c.now)
+			}
+		}
+		c.Poll()
+		for _, cl := range c.classes { // map order is irrelevant: the iterations are independent
+			if !slices.ContainsFunc(ev.All, func(m schedule.Model) bool { return m.Class.Name == cl.Name }) {
+				cl.lost, cl.rewarmTo = 0, 0
+			}
+		}
+		for _, m := range ev.All {
+			c.class(m.Class.Name).Class = m.Class
+			if c.floors[m.Class.Pool] == nil {
+				c.floors[m.Class.Pool] = newFloor(c.now)
+			}
+			c.models[m.Name] = &m
+		}
+	case schedule.RequestArrived:
+		if m := c.models[ev.Model]; m != nil && !m.Class.Request.NeedsNoGPU() {
+			f := c.floors[m.Class.Pool]
+			f.count(c.now, ev)
+			if cl := c.class(m.Class.Name); cl.starved { // A task may just have ended.
+				c.reportStarved(cl)
+			}
+			if m.TTL == 0 { // Otherwise its cold starts are the admin's choice.
+				c.open[ev.Request] = openRequest{f, m.Name, c.now, c.now.Add(max(m.TTFT, minLateWait))}
+			}
+		}
+	case schedule.RequestFinished:
+		delete(c.open, ev.Request)
+	case schedule.WorkerUpdated:
+		if cl := c.class(ev.Class); c.classOf[ev.ID] == nil {
+			c.classOf[ev.ID], cl.lost, cl.rewarmTo = cl, max(cl.lost-1, 0), 0
+		}
+	case schedule.WorkerPreempted:
+		if cl := c.classOf[ev.Worker]; cl != nil && !c.leaving[ev.Worker] {
+			cl.lost++
+		}
+	case schedule.WorkerExited:
+		delete(c.classOf, ev.Worker)
+	}
+}

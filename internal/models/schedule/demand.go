@@ -1,0 +1,69 @@
+package schedule
+
+import (
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// ClassStarved reports whether other tasks hold the GPUs for a class's next worker, with no end in sight.
+type ClassStarved struct {
+	Class   string
+	Starved bool
+}
+
+func (ClassStarved) event() {}
+
+// Demand is what a model needs of its pool.
+type Demand struct {
+	*Model
+	AwakeGPUs  float64 // the memory of its replicas while they are awake
+	AsleepGPUs float64
+	DutyCycle  float64
+	Cold       bool       // it has no engine, and may be prewarmed
+	Workers    []WorkerID // where it has engines
+}
+
+// Demands lists the demand of each model, and counts the recent requests of a pool that missed their SLOs.
+func (s *Scheduler) Demands(pool string) (all []Demand, missRate float64) {
+	for _, m := range s.sortedModels {
+		if m.Class.Pool != pool {
+			continue
+		}
+		d := Demand{Model: &m.Model, DutyCycle: m.DutyCycle(), Cold: len(m.engines) == 0 && !m.unloaded && m.TTL == 0 && !s.cfg.NoPrewarm}
+		for _, e := range m.engines {
+			if e.staysOnGPUs() {
+				d.Workers = append(d.Workers, e.worker.ID)
+			}
+		}
+		gpus := float64(max(len(d.Workers), 1)*m.Class.Milli) / 1000
+		d.AwakeGPUs = gpus * min(s.gpuShare(m), 1)
+		if i := slices.IndexFunc(s.workers, m.class.ownsOrBorrows); i >= 0 && m.Memory.CanSleep {
+			d.AsleepGPUs = gpus * float64(m.Memory.AsleepMiB()) / float64(max(s.workers[i].UsableGPUMiB, 1))
+		}
+		all = append(all, d)
+	}
+	late, requests := -1.0, 1.0 // One late request is chance.
+	for _, w := range s.workers {
+		for _, d := range w.devices {
+			if w.class.Pool == pool {
+				late, requests = late+d.sloMisses.Recent(s.now), requests+d.requests.Recent(s.now)
+			}
+		}
+	}
+	return all, late / requests
+}
+
+// refuseStarved rejects the requests that have no GPU in sight, unless their model has a wait timeout.
+func (s *Scheduler) refuseStarved(m *model) {
+	if len(m.queue) > 0 && m.class.starved && m.QueueTimeout == 0 && !slices.ContainsFunc(s.workers, func(w *worker) bool { return w.canRun(m) }) {
+		why := work.Reasonf(work.CodeQueueFull, "model %s has no GPU, because tasks that cannot be preempted for it hold them: "+
+			"try again later, or ask an admin to guarantee GPUs to models (gpupool quota set models --guarantee N)", m.Name)
+		for _, r := range slices.Clone(m.queue) {
+			if !r.IsLoadCommand {
+				s.refuse(r, why, time.Minute)
+			}
+		}
+	}
+}
