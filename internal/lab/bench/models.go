@@ -58,6 +58,8 @@ type ModelsScenario struct {
 	TTFTLimitS           float64 `json:"ttft_limit_s,omitempty"`     // of the one-server scenarios
 	TargetGPUsForGoodput int     `json:"target_good_gpus,omitempty"` // target for ModelsRun.GPUsForGoodput
 	TargetGoodput        float64 `json:"target_good,omitempty"`      // target share of good requests in the team scenarios (models_team.go)
+
+	*ModelsJobs // in the lab scenarios
 }
 
 // ModelsRun is one policy's result.
@@ -161,7 +163,7 @@ type modelsRunner struct {
 func (o *ModelsOptions) runners() []modelsRunner {
 	var all []modelsRunner
 	if !o.SkipFixedSizeScenarios {
-		all = o.oneServerRunners()
+		all = append(o.oneServerRunners(), o.labRunner(4), o.labRunner(8))
 		for _, d := range serving.Teams() {
 			all = append(all, modelsRunner{d.Name, func() ([]ModelsScenario, []string, error) { return o.runTeam(d) }})
 		}

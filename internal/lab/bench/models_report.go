@@ -63,7 +63,7 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 		s.Title = "90 % attainment"
 		p.Sections = append(p.Sections, good)
 	}
-	p.Sections = slices.DeleteFunc(append(p.Sections, s, r.teamSection()), func(s htmlreport.Section) bool { return len(s.Rows) == 0 })
+	p.Sections = slices.DeleteFunc(append(p.Sections, s, r.teamSection(), r.labSection()), func(s htmlreport.Section) bool { return len(s.Rows) == 0 })
 	return p
 }
 

@@ -86,7 +86,7 @@ func (r *ModelsResult) teamSection() htmlreport.Section {
 	}
 	percent := htmlreport.Percent
 	for _, x := range r.Scenarios {
-		if x.ModelsGoodput == nil {
+		if x.ModelsGoodput == nil || x.ModelsJobs != nil {
 			continue
 		}
 		worstKind := slices.Min(slices.Collect(maps.Values(x.GoodByKind)))
