@@ -253,3 +253,11 @@ func TestFloorAmongNeighbours(t *testing.T) {
 		}
 	}
 }
+
+func TestTenantsShareWhatModelsLeave(t *testing.T) {
+	l := newFloorLab(t, 4, work.Floor{GPUs: 2, Needed: 2})
+	l.expect(work.StateRunning, l.worker(), l.worker(), l.job(1, work.Spec{}), l.job(1, work.Spec{Tenant: "b"}))
+	if _, entitled, _ := l.e.pools.all[0].shares.FairShare(l.now, "a"); entitled != 0.25 {
+		t.Errorf("a fair share of %g, want a quarter", entitled)
+	}
+}

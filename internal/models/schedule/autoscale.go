@@ -271,7 +271,7 @@ func (s *Scheduler) minSlots(c *class) int {
 func (s *Scheduler) shrink(c *class, excess int) {
 	// Keep existing marks as far as the excess covers them, and clear the others.
 	for _, w := range c.workers {
-		if excess <= 0 || !w.schedulable() || s.keepsWarm(w) {
+		if excess <= 0 || !w.schedulable() || s.cfg.keepsWarm(w) {
 			w.surplusSince = 0
 		} else if w.surplusSince != 0 {
 			excess--
@@ -282,7 +282,7 @@ func (s *Scheduler) shrink(c *class, excess int) {
 	for ; excess > 0; excess-- {
 		var leastLoaded *worker
 		for _, w := range c.workers {
-			removable := w.schedulable() && w.surplusSince == 0 && !w.hasPinned() && !s.keepsWarm(w) &&
+			removable := w.schedulable() && w.surplusSince == 0 && !w.hasPinned() && !s.cfg.keepsWarm(w) &&
 				s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout))
 			if removable && (leastLoaded == nil || w.pressure() <= leastLoaded.pressure()) {
 				leastLoaded = w
@@ -317,8 +317,8 @@ func (s *Scheduler) shrink(c *class, excess int) {
 	}
 }
 
-func (s *Scheduler) keepsWarm(w *worker) bool {
-	return s.cfg.KeepWarm && slices.ContainsFunc(w.engines, (*engine).usable)
+func (c Config) keepsWarm(w *worker) bool {
+	return c.KeepWarm && slices.ContainsFunc(w.engines, (*engine).usable)
 }
 
 // isLastReplicaInUse returns a predicate for engines whose model is in use and has no other ready engine on a worker

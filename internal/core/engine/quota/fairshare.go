@@ -135,13 +135,21 @@ func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, effect
 	const epsilon = 1e-9 // Below this, the total is rounding error.
 	a := s.accounts[tenant]
 	used = a.decayedAt(now)
-	effective = max(a.dominantShare, used/max(s.total.decayedAt(now), epsilon))
+	// The other tenants share what the models leave. Beside a large floor, all would otherwise be below their shares.
+	total, weights, left := s.total.decayedAt(now), s.weights, 1.0
+	if m := s.accounts[work.ModelsTenant]; m != nil && m != a {
+		total -= m.decayedAt(now)
+		if m.active() {
+			weights, left = weights-m.weight, max(1-m.dominantShare, 0.01)
+		}
+	}
+	effective = max(a.dominantShare, left*used/max(total, epsilon))
 	// Where tenants may not share a GPU with each other, a fraction of a GPU counts as the whole GPU.
 	if a.sharedRemainder > 0 && !s.ledger.cluster.AllowsCrossTenantSharing(s.pool) {
 		capacity, _, _ := s.ledger.cluster.Capacity(s.pool)
 		effective = max(effective, fraction(a.allocated.milli+int64(a.sharedRemainder), int64(capacity)))
 	}
-	return used, fraction(a.weight, s.weights), effective
+	return used, left * fraction(a.weight, weights), effective
 }
 
 // Waiting counts a tenant's queued tasks.
