@@ -136,6 +136,11 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	// Add a release for each GPU slice that is allocated in the pool.
 	for _, l := range es.leases.byKey { // map order is irrelevant: sorted below
 		median, p90 := es.timeToRelease(l)
+		if es.placer.reclaimable(l) {
+			median, p90 = time.Second, time.Second
+		} else if l.task.Spec.IsModelWorker() && es.pools.hasFloor(p) { // It stays.
+			continue
+		}
 		for _, part := range l.Parts {
 			if part.Phase == PhaseFreed || len(part.Slices) == 0 || es.cluster.Hosts[part.Host].Pool != p.Name {
 				continue

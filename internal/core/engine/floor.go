@@ -139,16 +139,18 @@ func (pl *placer) chooseFloor(p *pool, size int) (gpus []int) {
 	return gpus[:min(size, len(gpus))]
 }
 
-// modelWorkers lists the open leases of a pool's model workers: pinned ones first, then the largest, then the oldest.
+// modelWorkers lists the open leases of a pool's model workers: pinned ones first, then the largest, then those
+// with engines, then the oldest.
 func (pl *placer) modelWorkers(p *pool) (out []*Lease) {
 	for _, l := range pl.leases.byKey { // map order is irrelevant: sorted below
 		if l.task.pool == p && l.task.Spec.IsModelWorker() && !l.Closing && !pl.borrows(l) && pl.cluster.Hosts[l.Parts[0].Host].Up {
 			out = append(out, l)
 		}
 	}
-	pinned := p.Floor.PinnedWorkers
+	pinned, empty := p.Floor.PinnedWorkers, p.Floor.EmptyWorkers
 	slices.SortFunc(out, func(a, b *Lease) int {
-		return cmp.Or(slices.Index(pinned, b.Task)-slices.Index(pinned, a.Task), b.milli()-a.milli(), a.compare(b))
+		return cmp.Or(slices.Index(pinned, b.Task)-slices.Index(pinned, a.Task), b.milli()-a.milli(),
+			slices.Index(empty, a.Task)-slices.Index(empty, b.Task), a.compare(b))
 	})
 	return out
 }

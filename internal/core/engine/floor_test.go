@@ -106,6 +106,8 @@ func TestWorkersAboveFloorAreReclaimed(t *testing.T) {
 	job := l.job(2, work.Spec{})
 	l.expect(work.Queued, job, l.worker())
 	l.reclaims(nil, extra.ID)
+	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}, EmptyWorkers: []work.TaskID{floor.ID}}})
+	l.reclaims(nil, floor.ID)
 	l.step(Cancel{Task: extra.ID})
 	l.expect(work.StateRunning, job)
 	l.job(1, work.Spec{})

@@ -19,4 +19,5 @@ type Floor struct {
 
 	PinnedGPUs    int      `json:"pinned_gpus,omitempty"` // needed by pinned models, and never given up
 	PinnedWorkers []TaskID `json:"pinned_workers,omitempty"`
+	EmptyWorkers  []TaskID `json:"empty_workers,omitempty"` // have no engines, so they are given up first
 }

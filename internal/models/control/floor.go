@@ -58,6 +58,7 @@ type poolLoad struct {
 	models        []schedule.Demand
 	held, desired float64
 	missRate      float64
+	empty         []work.TaskID // workers without engines
 	busy          bool
 }
 
@@ -142,7 +143,7 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 	if f.usedAt == 0 && l.held > 0 { // An earlier release, which stored no floor, has left workers.
 		f.usedAt, f.minutes = now, []float64{restoredMinutes}
 	}
-	out := &work.Floor{UsedAt: f.usedAt - f.usedAt%work.Time(time.Hour), PinnedWorkers: l.pinnedWorkers(), Request: l.models[0].Class.Request}
+	out := &work.Floor{UsedAt: f.usedAt - f.usedAt%work.Time(time.Hour), PinnedWorkers: l.pinnedWorkers(), EmptyWorkers: l.empty, Request: l.models[0].Class.Request}
 	var used, pinned []schedule.Demand
 	most, pinnedGPUs, widest := 0.0, 0.0, 0
 	for _, d := range l.models {

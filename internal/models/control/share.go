@@ -79,9 +79,12 @@ func (c *Controller) share() {
 func (c *Controller) loadOf(pool string, idle []work.TaskID) (l poolLoad) {
 	l.models, l.missRate = c.Demands(pool)
 	heldMilli, desiredMilli, pinned := 0, 0, l.pinnedWorkers()
-	for id, cl := range c.classOf { // map order is irrelevant: a sum of whole numbers
+	for id, cl := range c.classOf { // map order is irrelevant: a sum of whole numbers, and a list that is sorted below
 		if cl.Pool == pool && !c.leaving[id] && !cl.Request.NeedsNoGPU() {
 			heldMilli += cl.Milli
+			if !slices.ContainsFunc(l.models, func(d schedule.Demand) bool { return slices.Contains(d.Workers, id) }) {
+				l.empty = append(l.empty, id)
+			}
 			l.busy = l.busy || !slices.Contains(idle, id) && !slices.Contains(pinned, id)
 		}
 	}
@@ -90,6 +93,7 @@ func (c *Controller) loadOf(pool string, idle []work.TaskID) (l poolLoad) {
 			desiredMilli += cl.desired * cl.Milli
 		}
 	}
+	slices.Sort(l.empty)
 	l.held, l.desired = float64(heldMilli)/1000, float64(desiredMilli)/1000
 	return l
 }
