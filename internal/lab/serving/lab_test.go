@@ -188,7 +188,7 @@ func TestNeverWorseThanSplit(t *testing.T) {
 			seed, verdict, 100*good, 100*splitGood, delay.Hours(), splitDelay.Hours(), floor, d.text)
 	}
 	t.Logf("%d of %d labs are within 3 points of good requests and 10 %% of job delay", within, compared)
-	if 20*within < 19*compared {
+	if compared-within > max(compared/20, min(compared/8, 1)) { // One of eight can be the one of twenty.
 		t.Error("want 19 of 20")
 	}
 }

@@ -17,6 +17,7 @@ const (
 	busyAfter   = 15 * time.Minute   // Models without a pause for this long are unlikely to have one soon.
 
 	regularMinutes  = 15        // A shorter peak is over before a job would have ended for it.
+	settleMinutes   = 30        // Engines take this long to spread over a new GPU, and the miss rate to follow.
 	regularShare    = 0.06      // Most requests are still good in the minutes with a higher need.
 	restoredMinutes = 500       // A floor from before a restart weighs as much as a working day.
 	minuteDecay     = 1 - 1/3e3 // The memory is about a working week of minutes with requests.
@@ -35,9 +36,10 @@ type floor struct {
 	minutes  []float64   // minutes[n] counts the minutes with requests in which more than n GPUs were needed
 	neededAt []work.Time // neededAt[n] is when more than n GPUs were last needed, bursts included
 
-	size         int                  // as last returned
-	servedSince  map[string]work.Time // by model, its first answer since the floor could last be lent
-	served, late int                  // requests in this minute, and those that waited too long for a model that had answered
+	size          int                  // as last returned
+	filledMinutes int                  // minutes with requests since the models last had fewer GPUs than that
+	servedSince   map[string]work.Time // by model, its first answer since the floor could last be lent
+	served, late  int                  // requests in this minute, and those that waited too long for a model that had answered
 
 	modelUsedAt map[string]work.Time
 	requests    load.Counter
@@ -189,9 +191,14 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 
 // correct adjusts an estimate by how requests have fared in the last minute, and rounds it up to whole workers.
 func (f *floor) correct(gpus int, used []schedule.Demand, l poolLoad) int {
+	if f.filledMinutes++; ceil(l.held) < f.size {
+		f.filledMinutes = 0
+	}
 	switch misses := max(l.missRate, float64(f.late)/float64(max(f.served, 1))) > maxMissRate; {
-	case misses && ceil(l.held) >= f.size:
+	case misses && f.filledMinutes > settleMinutes:
 		gpus = max(gpus, f.size+1)
+	case l.missRate > maxMissRate/2 && f.filledMinutes <= settleMinutes: // Overload inflates the estimate by up to a fifth.
+		gpus = min(gpus, f.size)
 	case !misses && f.served > 0 && len(f.servedSince) > len(used)/2: // The GPUs in use are enough.
 		gpus = min(gpus, ceil(l.held))
 	}
