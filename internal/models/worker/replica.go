@@ -159,6 +159,7 @@ func (w *worker) reconcile(r *replica) {
 type operation struct {
 	to              schedule.State
 	skipMemoryCheck bool // a repeated sleep or wake, whose memory need not be measured again
+	remeasured      bool // see finish
 	timeout         time.Duration
 	do              func(ctx context.Context) error // must not touch the replica
 	verify          func(ctx context.Context) error // may follow do, and does not count towards its duration
@@ -188,22 +189,32 @@ func (w *worker) begin(r *replica, op operation) {
 		if err == nil && op.verify != nil {
 			err = op.verify(ctx)
 		}
-		memory := sample{}
-		if !op.skipMemoryCheck {
-			memory = w.o.measure(context.Background(), p)
-		}
-		w.runInLoop(func() {
-			w.record(memory)
-			switch {
-			case r.generation != generation: // A later operation has superseded this one.
-			case err != nil:
-				w.handleFailure(r, err)
-			default:
-				w.complete(r, op, took, memory.usage[p])
-				w.inferMemory(memory, r)
-			}
-		})
+		w.finish(r, p, generation, op, took, err)
 	}()
+}
+
+// finish measures an engine after an operation, and applies the outcome in the worker's loop.
+func (w *worker) finish(r *replica, p *process, generation int, op operation, took time.Duration, err error) {
+	memory := sample{}
+	if !op.skipMemoryCheck {
+		memory = w.o.measure(context.Background(), p)
+	}
+	w.runInLoop(func() {
+		w.record(memory)
+		switch {
+		case r.generation != generation: // A later operation has superseded this one.
+		case err != nil:
+			w.handleFailure(r, err)
+		case !op.remeasured && memory.devices != nil && !p.named.Load() &&
+			slices.ContainsFunc(w.sortedReplicas(), func(x *replica) bool { return x.changedAt.After(memory.began) }):
+			// inferMemory needs a newer sample, and the server may begin the next change as soon as it hears of this one.
+			op.remeasured = true
+			go w.finish(r, p, generation, op, took, nil)
+		default:
+			w.complete(r, op, took, memory.usage[p])
+			w.inferMemory(memory, r)
+		}
+	})
 }
 
 // complete records that an operation has succeeded.

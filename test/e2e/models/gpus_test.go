@@ -46,7 +46,8 @@ type gpuHost struct {
 
 func newGPUHost(t *testing.T, gpus int, version string) *gpuHost {
 	t.Helper()
-	dir, env := harness.MockGPUs(t, fmt.Sprintf("gpu %d H100-80GB", gpus))
+	// GPUPOOL_TEST_NVML adds a line for the mock, such as "pids foreign" or "process-memory no".
+	dir, env := harness.MockGPUs(t, fmt.Sprintf("gpu %d H100-80GB\n%s", gpus, os.Getenv("GPUPOOL_TEST_NVML")))
 	lib := hosttest.BuildMock(t, "nvml")
 	bin := filepath.Join(filepath.Dir(lib), "mock-vllm")
 	if out, err := exec.CommandContext(t.Context(), "../../../testdata/vllm/build.sh", bin).CombinedOutput(); err != nil {
