@@ -52,7 +52,7 @@ func (c *Container) prepare(k Kind, outer Command, s Setup) (Command, error) {
 		if err := k.prepareEngine(&inner, s); err != nil {
 			return outer, err
 		}
-		inner.Args = append(launcher, inner.Args[implied:]...) //nolint:gocritic // launcher is not used again.
+		inner.Args = append(launcher, inner.Args[implied:]...)
 		options = append(options, c.storageOptions(inner, program.Getenv(outer.Env, "HOME"))...)
 	} else {
 		inner.Env = append(inner.Env, "API_KEY="+s.Key, "LLAMA_API_KEY="+s.Key, "VLLM_API_KEY="+s.Key)

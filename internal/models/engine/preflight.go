@@ -47,7 +47,7 @@ func (k Kind) Preflight(ctx context.Context, command, env []string, driver strin
 // preflight asks the daemon about the image, and returns the image's variables as text.
 func (c *Container) preflight(ctx context.Context, k Kind, env []string, hasDriver bool) (string, error) {
 	ask := func(args ...string) string {
-		cmd := exec.CommandContext(ctx, "env", slices.Concat(c.Client(k), args)...) //nolint:gosec // The engine runs the same client.
+		cmd := exec.CommandContext(ctx, "env", slices.Concat(c.Client(k), args)...)
 		cmd.Env = append(os.Environ(), env...)
 		out, _ := cmd.CombinedOutput() // The client's exit code is 1 for every failure.
 		return string(out)

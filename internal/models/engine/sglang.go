@@ -92,7 +92,7 @@ func prepareSGLang(c *Command, s Setup) error {
 	c.add("--port", "$PORT")
 	c.add("--enable-metrics")
 	// SGLang refuses GPUs whose free memory differs by a tenth, as it does beside a one-GPU model (model_runner.py).
-	c.setEnvDefault("SGLANG_ENABLE_TP_MEMORY_INBALANCE_CHECK", "0")
+	c.setEnvDefault("SGLANG_ENABLE_TP_MEMORY_INBALANCE_CHECK", "0") //nolint:misspell // SGLang spells it so.
 	if !s.FakeGPU && !s.NoSleep {
 		for _, name := range []string{"PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF"} { // torch_memory_saver refuses this setting.
 			if before, after, found := strings.Cut(program.Getenv(c.Env, name), "expandable_segments:True"); found {

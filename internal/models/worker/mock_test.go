@@ -131,7 +131,7 @@ func runMock(kind string, args []string) {
 		die("  Value error, Sleep mode is not supported on current platform. [type=value_error]")
 	case slices.Contains(args, "--enable-memory-saver") && strings.Contains(os.Getenv("PYTORCH_CUDA_ALLOC_CONF"), "expandable_segments:True"):
 		die("RuntimeError: TorchMemorySaver is disabled for the current process") // torch_memory_saver/entrypoint.py
-	case m.fault == "unbalanced" && os.Getenv("SGLANG_ENABLE_TP_MEMORY_INBALANCE_CHECK") != "0": // srt/model_executor/model_runner.py
+	case m.fault == "unbalanced" && os.Getenv("SGLANG_ENABLE_TP_MEMORY_INBALANCE_CHECK") != "0": //nolint:misspell // srt/model_executor/model_runner.py
 		die("RuntimeError: The memory capacity is unbalanced.")
 	case m.fault == "hybrid" && option(args, "--mem-fraction-static") == "0.95": // --mamba-full-memory-ratio in srt/server_args.py
 		die("torch.OutOfMemoryError: its states take 47 % of the GPU")

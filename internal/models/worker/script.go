@@ -87,5 +87,5 @@ func execPrepared(c engine.Command) error {
 		return err
 	}
 	runtime.LockOSThread()
-	return cmp.Or(blockSIGTERM(), syscall.Exec(cmd.Path, c.Args, cmd.Environ())) //nolint:gosec // It is the script's own command.
+	return cmp.Or(blockSIGTERM(), syscall.Exec(cmd.Path, c.Args, cmd.Environ()))
 }

@@ -84,7 +84,7 @@ func (r *replica) verifier(want engine.Answer) func(context.Context) error {
 		for range 2 {
 			switch got, err := p.probe(ctx, abilities); {
 			case ctx.Err() != nil:
-				return nil //nolint:nilerr // See above.
+				return nil
 			case err != nil || want.Matches(got):
 				return err
 			}

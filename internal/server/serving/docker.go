@@ -57,9 +57,9 @@ func (m Machine) removeContainers(ctx context.Context, worker string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
 	if _, err := os.Stat(m.containersFile()); err == nil {
-		ids, _ := exec.CommandContext(ctx, "docker", "ps", "-aq", "--filter", "label="+proc.WorkerVariable+"="+worker).Output() //nolint:gosec // The name is the server's own.
+		ids, _ := exec.CommandContext(ctx, "docker", "ps", "-aq", "--filter", "label="+proc.WorkerVariable+"="+worker).Output()
 		for id := range strings.FieldsSeq(string(ids)) {
-			exec.CommandContext(ctx, "docker", "rm", "--force", id).Run() //nolint:errcheck,gosec // See above.
+			exec.CommandContext(ctx, "docker", "rm", "--force", id).Run() //nolint:errcheck // See above.
 		}
 	}
 	// This reaches the containers of podman, of a rootless daemon and of one that is down. They remove themselves.
