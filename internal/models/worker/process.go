@@ -46,6 +46,7 @@ type process struct {
 	dir             string                        // working directory
 	scratch         string                        // temporary directory, which only its user can enter
 	named           atomic.Bool                   // NVML has shown GPU memory under one of its PIDs
+	inconclusive    atomic.Bool                   // its last check timed out or was cancelled, and is still due
 	probeTokens     atomic.Int64                  // prompt tokens of the worker's own requests
 	user            *work.User                    // nil is the worker's own
 	knownPIDs       atomic.Pointer[[]int]         // its processes when it was last measured

@@ -75,6 +75,7 @@ func (r *replica) verifier(want engine.Answer) func(context.Context) error {
 		timeout = busyProbeTimeout
 	}
 	r.checkedAt, r.uncheckedWakes = time.Now(), 0
+	p.inconclusive.Store(false)
 	return func(ctx context.Context) error {
 		if want.IsZero() {
 			return nil
@@ -84,6 +85,7 @@ func (r *replica) verifier(want engine.Answer) func(context.Context) error {
 		for range 2 {
 			switch got, err := p.probe(ctx, abilities); {
 			case ctx.Err() != nil:
+				p.inconclusive.Store(true)
 				return nil
 			case err != nil || want.Matches(got):
 				return err
@@ -95,7 +97,7 @@ func (r *replica) verifier(want engine.Answer) func(context.Context) error {
 
 // recheck verifies an awake engine beside its requests, if that is due. A change of state cancels it.
 func (w *worker) recheck(r *replica) {
-	if r.uncheckedWakes == 0 || r.uncheckedWakes < recheckWakes && time.Since(r.checkedAt) < recheckAfter {
+	if r.uncheckedWakes == 0 && !r.process.inconclusive.Load() || r.uncheckedWakes < recheckWakes && time.Since(r.checkedAt) < recheckAfter {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())

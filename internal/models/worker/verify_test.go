@@ -3,6 +3,7 @@ package worker
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"os"
 	"strings"
 	"testing"
@@ -42,6 +43,18 @@ func TestGarbageIsCaught(t *testing.T) {
 		})
 		h.wantCannotSleep(e, "answers differently")
 	}
+}
+
+func TestInconclusiveCheckStaysDue(t *testing.T) {
+	r := &replica{processState: processState{process: &process{client: &engine.Client{}}}}
+	var want engine.Answer
+	unittest.Contains(t, "answer", json.Unmarshal([]byte(`{"choices":[{}]}`), &want), "")
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	unittest.Contains(t, "check", r.verifier(want)(ctx), "")
+	r.checkedAt = time.Now().Add(-recheckAfter)
+	new(worker).recheck(r)
+	unittest.Equal(t, "checked again", r.cancel != nil, true)
 }
 
 func TestGarbageAfterAReloadIsCaught(t *testing.T) {
