@@ -149,6 +149,8 @@ func (d *drawnLab) pooled(t *testing.T) (good float64, delay time.Duration, floo
 	return goodShare(p), delay, floor
 }
 
+func (d *drawnLab) splittable() bool { return !d.wholeServer || d.gpus-d.modelGPUs >= gpusPerHost }
+
 func (d *drawnLab) split() (good float64, delay time.Duration) {
 	traffic := *d.traffic
 	traffic.Requests = slices.Clone(traffic.Requests)
@@ -174,12 +176,21 @@ func TestNeverWorseThanSplit(t *testing.T) {
 	compared, within := 0, 0
 	for seed := first; seed < first+labs; seed++ {
 		d := drawLab(seed)
+		var splitGood float64
+		var splitDelay time.Duration
+		for d.splittable() { // The split must serve the whole week too, as long as that leaves jobs a GPU.
+			if splitGood, splitDelay = d.split(); splitGood >= GoodputGoal || d.modelGPUs+1 == d.gpus {
+				break
+			}
+			d.modelGPUs, d.text, d.jobs = d.modelGPUs+1, "1 + "+d.text, nil
+			d.traffic.Requests = slices.DeleteFunc(d.traffic.Requests, func(r workload.LLMRequest) bool { return r.User == carelessUser })
+			d.drawWork(d.rng)
+		}
 		good, delay, floor := d.pooled(t)
-		if d.wholeServer && d.gpus-d.modelGPUs < gpusPerHost {
+		if !d.splittable() {
 			t.Logf("seed %d, no split runs its jobs: %.1f %% good, delay %.1f h: %s", seed, 100*good, delay.Hours(), d.text)
 			continue
 		}
-		splitGood, splitDelay := d.split()
 		verdict := "WORSE"
 		if compared++; good >= splitGood-0.03 && delay <= splitDelay*11/10 {
 			verdict, within = "within", within+1
