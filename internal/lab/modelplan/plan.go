@@ -191,6 +191,6 @@ func (p *planner) compare(ctx context.Context) {
 	}
 	if meetsGoal(p.record(pooled, staticGPUs, serving.Gpupool(t, staticGPUs, p.costs, earlyStop)).score) {
 		p.addSummaryf("This plan needs pinned: true for every model. " +
-			"Otherwise too many requests meet a model that is swapped out, or was stopped because it idled or host memory was short.")
+			"Otherwise too many requests meet a model that is swapped out, or was stopped because host memory was short.")
 	}
 }

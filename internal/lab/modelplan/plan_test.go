@@ -92,7 +92,7 @@ func TestPlans(t *testing.T) {
 		{"one busy model", h100s, models(1, small), poisson(1, 1, time.Minute), []string{gpus(1, 1, 1), "saves nothing"}},
 		{"one request", h100s, models(1, small), header + "12:00:00,m0,5,5\n", []string{gpus(1, 1, 1), `"requests":1,`}},
 		{"unused models save nothing", h100s, models(9, large), quiet(1), []string{gpus(1, 1, 1), "8 configured models"}},
-		{"rare requests meet cold starts", h100s, models(2, small), poisson(2, 1e-4, 24*time.Hour), []string{gpus(1, 1, 2), "pinned: true", "saves nothing"}},
+		{"rare requests find warm engines", h100s, models(2, small), poisson(2, 1e-4, 24*time.Hour), []string{gpus(1, 1, 2), "saves nothing"}},
 		{"pinned models are not swapped", h100s, models(4, large+", pinned: true"), quiet(4), []string{gpus(2, 2, 4)}},
 		{"mixed widths", "2x2xH100-80GB", models(3, wide, small, small), quiet(3), []string{gpus(2, 2, 4)}},
 		{"adapters need no GPU", h100s, models(3, small, "base: m0, adapter: /a", "base: m0, adapter: /b"), quiet(3), []string{gpus(1, 1, 1)}},
