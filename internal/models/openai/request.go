@@ -7,7 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/fnv"
+	"hash/crc32"
 	"io"
 	"mime"
 	"net/http"
@@ -241,9 +241,9 @@ func isBase64(text []byte) bool {
 // affinityKey returns a hash that is the same for all turns of a conversation, or 0 if there is no prompt. It covers
 // the text up to the first user message, but no other fields, because clients move cache_control from turn to turn.
 func (q *request) affinityKey(tenant string) uint64 {
-	const promptPrefix = 256 // bytes of a plain prompt, which has no boundary between turns
-	h, f := fnv.New64a(), q.json.fields
-	_, _ = io.WriteString(h, tenant) // A hash cannot fail.
+	const promptPrefix = 256               // bytes of a plain prompt, which has no boundary between turns
+	h, f := crc32.NewIEEE(), q.json.fields // CPUs accelerate it, and a collision costs at most a prefill.
+	_, _ = io.WriteString(h, tenant)       // A hash cannot fail.
 	switch {
 	case q.json.text("prompt_cache_key") != "":
 		h.Write(f["prompt_cache_key"])
@@ -256,7 +256,7 @@ func (q *request) affinityKey(tenant string) uint64 {
 	default:
 		return 0
 	}
-	return h.Sum64()
+	return uint64(h.Sum32())
 }
 
 // writeOpening writes the text of a conversation up to and including its first user message.
