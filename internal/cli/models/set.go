@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 func (a *app) modelSet() *cobra.Command {
@@ -25,7 +27,8 @@ func (a *app) modelSet() *cobra.Command {
 		Short: "Change some settings of a model and keep the others",
 		Args:  cobra.MinimumNArgs(1),
 		Long: `Changes only what is named. --env, --secret, --param and --preset change single entries; other
-lists, such as --for and --alias, are replaced. SOURCE replaces the command, as in models add.
+lists, such as --for and --alias, are replaced. SOURCE replaces the weights in the command;
+another architecture gets a new command, as in models add.
 The old engine serves until the new one answers, and stays if that fails.
 A model that does not exist yet is added.`,
 		Example: `  gpupool models set chat --parallel 16 --ttl 30m
@@ -102,10 +105,29 @@ func (a *app) setSource(ctx context.Context, api *client.Client, flags *pflag.Fl
 	}
 	next, _ := update.Apply(*before.Spec) // modelUpdate names only known fields.
 	fmt.Fprintln(a.Err, "replaces:", quoteWords(before.Spec.Command))
+	if !flags.Changed("engine") && next.Image == before.Spec.Image {
+		from.replaces = before.Spec
+	}
 	err = a.resolveSource(ctx, api, &next, from)
 	given.Engine, given.Command, given.Env, given.GPUs = next.Engine, next.Command, next.Env, next.GPUs
 	given.Volumes = next.Volumes
 	return err
+}
+
+// withWeights returns a model's command with other weights of the same shape, such as a new checkpoint, for which its
+// options still hold. It returns nil for any others.
+func withWeights(spec *apitype.ModelSpec, files modelfile.Info) []string {
+	if spec == nil {
+		return nil
+	}
+	kind, _ := engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command))) // The server has checked it.
+	o := kind.Options(spec.Command, spec.Env)
+	old, _ := modelfile.Read(o.Source, o.Revision, append(os.Environ(), spec.Env...)) // Files that are gone match nothing.
+	i := slices.Index(spec.Command, o.Source)
+	if i < 0 || old.Architecture != files.Architecture || old.Layers != files.Layers || old.Heads != files.Heads || old.Projector != files.Projector {
+		return nil
+	}
+	return slices.Replace(slices.Clone(spec.Command), i, i+1, files.Path)
 }
 
 // modelUpdate lists the fields that the flags change, and merges single entries into the present ones.

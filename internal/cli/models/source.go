@@ -28,6 +28,8 @@ import (
 type source struct {
 	hub.Source
 	path string
+
+	replaces *apitype.ModelSpec // the present definition, in models set
 }
 
 // modelSource parses an argument as a hub ID or a model's path, and derives a default name. The name is "" if the
@@ -144,14 +146,18 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	if err != nil {
 		return err
 	}
-	kind, err := s.chooseEngine(files.Format == modelfile.GGUF)
-	if err != nil {
-		return err
+	if command := withWeights(from.replaces, files); command != nil {
+		spec.Command = append(command, spec.Command[1:]...)
+	} else {
+		kind, err := s.chooseEngine(files.Format == modelfile.GGUF)
+		if err != nil {
+			return err
+		}
+		s.setCommand(kind, files)
 	}
-	s.setCommand(kind, files)
 	if spec.Image != "" {
 		dir, _, cached := strings.Cut(files.Path, "/snapshots/") // A snapshot's files are links to the blobs beside it.
-		if kind.GGUF && !cached {                                // It may have further parts, or a projector.
+		if files.Format == modelfile.GGUF && !cached {           // It may have further parts, or a projector.
 			dir = filepath.Dir(dir)
 		}
 		if !slices.Contains(spec.Volumes, dir+":ro") && !slices.Contains(spec.Volumes, dir) {

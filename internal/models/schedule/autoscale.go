@@ -282,7 +282,8 @@ func (s *Scheduler) shrink(c *class, excess int) {
 	for ; excess > 0; excess-- {
 		var leastLoaded *worker
 		for _, w := range c.workers {
-			removable := w.schedulable() && w.surplusSince == 0 && !w.hasPinned() && !s.cfg.keepsWarm(w) &&
+			servesOtherClass := w.AlsoClasses != nil && slices.ContainsFunc(w.engines, isLastReplicaInUse(s.now))
+			removable := !servesOtherClass && w.schedulable() && w.surplusSince == 0 && !w.hasPinned() && !s.cfg.keepsWarm(w) &&
 				s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout))
 			if removable && (leastLoaded == nil || w.pressure() <= leastLoaded.pressure()) {
 				leastLoaded = w

@@ -1,0 +1,58 @@
+package control
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// listedPool has the workers that the test gives it, and notes the calls.
+type listedPool struct {
+	workers []Worker
+	calls   []string
+}
+
+func (p *listedPool) Workers() []Worker     { return p.workers }
+func (p *listedPool) Submit(class string)   { p.calls = append(p.calls, "submit "+class) }
+func (p *listedPool) Cancel(id work.TaskID) { p.calls = append(p.calls, fmt.Sprint("cancel ", id)) }
+func (p *listedPool) Diagnose(w Worker)     { p.calls = append(p.calls, fmt.Sprint("diagnose ", w.ID)) }
+
+func (p *listedPool) Reclaimable([]work.TaskID) (worker, task work.TaskID) { return 0, 0 }
+
+func TestWorkerThatCannotStartFailsItsRevision(t *testing.T) {
+	for _, w := range []Worker{
+		{ID: 1, Class: "new", Failed: true, Reason: work.Reason{Code: work.StartFailed}},
+		{ID: 1, Class: "new", StartFailure: "no such image"},
+	} {
+		p := &listedPool{}
+		c := New(schedule.New(schedule.Config{}), p)
+		c.Step(1, schedule.ModelsChanged{All: []schedule.Model{{Name: "m", Class: schedule.Class{Name: "new"}, Pinned: true, OnTrial: true}}})
+		p.workers = []Worker{w}
+		c.Submitted(1, "new", nil)
+		out, last := c.Step(1, nil), "cancel 1"
+		if w.Failed {
+			unittest.Equal(t, "backoff", c.Next(), work.Time(1).Add(SubmitBackoff))
+			c.Diagnosed(w, "no such image")
+			out, last = c.Step(1, nil), "diagnose 1"
+		}
+		unittest.Equal(t, "failed", slices.Contains(out, schedule.Command(schedule.RevisionTried{Model: "m", Failure: "no such image"})), true)
+		c.Step(2, schedule.ModelsChanged{})
+		unittest.Equal(t, "calls", p.calls, []string{"submit new", last})
+	}
+}
+
+func TestLastRevisionThatWorkedIsKept(t *testing.T) {
+	r := Revisions[string]{Untried: true}
+	r.Change("never worked")
+	unittest.Equal(t, "a failure without a fallback is stored", r.Tried("typo"), false)
+	unittest.Equal(t, "a success is stored", r.Tried(""), true)
+	r.Change("worked")
+	r.Tried("typo")
+	unittest.Equal(t, "after a failure", fmt.Sprint(r.OnTrial(), r.Failure), "falsetypo")
+	r.Change("failed")
+	unittest.Equal(t, "after another change", fmt.Sprint(r.OnTrial(), *r.Previous), "trueworked")
+}

@@ -1,0 +1,67 @@
+package endpoint
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// Running engines have this digest. If it changed, an upgrade of the server would replace them all.
+func TestLaunchIDIsStable(t *testing.T) {
+	m := testModel("m")
+	m.Class.Request.GPUs = 1
+	unittest.Equal(t, "digest", m.LaunchID(), "69161a6d0a1081ff")
+}
+
+func TestAdoptedEngineKeepsItsRevision(t *testing.T) {
+	for _, reported := range []string{"old", "" /* by a worker of 0.5.0 */} {
+		synctest.Test(t, func(t *testing.T) {
+			old, m := testModel("m"), testModel("m")
+			old.Launch, old.UpstreamName = "old", "old name"
+			m.Launch, m.Command, m.Previous = "new", []string{"typo"}, &old
+			f := newFixture(t, m)
+			ticket, running := f.request("m"), awake()
+			running.Launch = reported
+			f.pool.onSubmit = func(*Task) error { return nil } // Further workers stay queued.
+			f.report(running)
+			unittest.Equal(t, "command", f.desired().Engines[0].Command, old.Command)
+			unittest.Equal(t, "engine", (<-ticket.reply).engine.UpstreamName, "old name")
+			unittest.Equal(t, "revision", f.status("m").Revision.State, "rolling_out")
+		})
+	}
+}
+
+func TestEngineStaysWhenSmallerGPUsJoin(t *testing.T) {
+	for _, others := range [][]Model{nil, {testModel("small")}} {
+		synctest.Test(t, func(t *testing.T) {
+			m := testModel("m")
+			f := newFixture(t, m)
+			f.serveOne()
+			f.runInLoopAndWait(func() { f.workers[1].GPUKind = "H100" })
+			m.Class.Request.Models, m.GPUKinds = []string{"H100"}, []string{"H100"}
+			for i := range others {
+				others[i].GPUKinds = []string{"L4", "H100"}
+			}
+			f.ReplaceModels(append(others, m))
+			time.Sleep(20 * time.Minute)
+			unittest.Equal(t, "engine", outcome(f.request("m")), "http://127.0.0.1:1")
+			workers, _ := f.pool.Tasks()
+			unittest.Equal(t, "workers", len(workers), 1)
+		})
+	}
+}
+
+func TestFixedNames(t *testing.T) {
+	for line, want := range map[string]bool{
+		"serve;": false, "serve;kill $PID": false, "serve;systemctl stop llm": true,
+		"docker run --name llm image;": true, "docker run --name=llm-$PORT image;docker stop llm-$PORT": false, "serve --name llm;": false,
+	} {
+		command, stop, _ := strings.Cut(line, ";")
+		m := testModel("m")
+		m.Command, m.StopCommand = strings.Fields(command), strings.Fields(stop)
+		unittest.Equal(t, line, m.hasFixedName(), want)
+	}
+}
