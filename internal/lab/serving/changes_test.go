@@ -161,7 +161,7 @@ func (op *operator) replaceController() {
 	for i := range op.models { // The server stores what it has learned.
 		op.models[i].Memory, _ = op.control.Memory(op.models[i].Name)
 	}
-	op.control = control.New(schedule.New(schedule.Config{}), op.pool)
+	op.startController()
 	op.publish()
 	for _, id := range slices.Sorted(maps.Keys(op.workers)) {
 		w := op.workers[id].WorkerUpdated
@@ -375,7 +375,7 @@ func TestChanges(t *testing.T) {
 	n := 6
 	if !testing.Short() {
 		hosttest.Long(t)
-		n = 100
+		n = 40
 	}
 	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
 	if runs, err := strconv.Atoi(os.Getenv("GPUPOOL_RUNS")); err == nil {

@@ -50,8 +50,7 @@ const (
 func newPool(t *Traffic, gpus int, c ClusterConfig, o Objectives) *pool {
 	p := &pool{writer: loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}), running: map[work.TaskID]work.Owner{}}
 	p.reader = query.NewReader(&query.State{Engine: p.writer.Engine})
-	p.control = control.New(schedule.New(schedule.Config{KeepWarm: true}), p)
-	p.control.Sharing = sharing{p.reader, p}
+	p.startController()
 	p.cluster = newCluster(t, c, o, p.control)
 	p.cluster.pool = p
 	p.apply(engine.SetPools{Pools: []work.Pool{{Name: poolName, Mode: work.Static}}})
@@ -62,6 +61,11 @@ func newPool(t *Traffic, gpus int, c ClusterConfig, o Objectives) *pool {
 	}
 	p.setHosts(hosts...)
 	return p
+}
+
+func (p *pool) startController() {
+	p.control = control.New(schedule.New(schedule.Config{KeepWarm: true}), p)
+	p.control.Sharing = sharing{p.reader, p}
 }
 
 // setHosts gives the pool hosts with these numbers of GPUs. The core only counts whole GPUs, so their kind is arbitrary.

@@ -21,8 +21,6 @@ func (p *listedPool) Submit(class string)   { p.calls = append(p.calls, "submit 
 func (p *listedPool) Cancel(id work.TaskID) { p.calls = append(p.calls, fmt.Sprint("cancel ", id)) }
 func (p *listedPool) Diagnose(w Worker)     { p.calls = append(p.calls, fmt.Sprint("diagnose ", w.ID)) }
 
-func (p *listedPool) Reclaimable([]work.TaskID) (worker, task work.TaskID) { return 0, 0 }
-
 func TestWorkerThatCannotStartFailsItsRevision(t *testing.T) {
 	for _, w := range []Worker{
 		{ID: 1, Class: "new", Failed: true, Reason: work.Reason{Code: work.StartFailed}},

@@ -104,7 +104,7 @@ func (c *class) askForSpareSlot(now work.Time) {
 }
 
 // gpuShare is the part of a slot that the model takes while it is awake.
-func (s *Scheduler) gpuShare(m *model) float64 {
+func (s *workerSet) gpuShare(m *model) float64 {
 	i := slices.IndexFunc(s.workers, m.class.ownsOrBorrows)
 	if i < 0 {
 		return 1 / float64(max(m.class.desiredWorkers, 1)+2) // Worker size is still unknown, so start by requesting one.

@@ -179,7 +179,7 @@ func (m *model) wantsReplica(now work.Time) bool {
 
 // familyIsWarm reports whether an engine of m's family (models that can share an engine by reloading weights) could load
 // m's weights. An engine that is still starting is assumed to be able to.
-func (s *Scheduler) familyIsWarm(m *model) bool {
+func (s *workerSet) familyIsWarm(m *model) bool {
 	for _, w := range s.workers {
 		if m.Family != "" &&
 			slices.ContainsFunc(w.engines, func(e *engine) bool {

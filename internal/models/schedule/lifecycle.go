@@ -49,7 +49,7 @@ func (s *Scheduler) refuseWhere(m *model, reason work.Reason, selected func(*req
 }
 
 // clearFailures lets a model be tried again at once, on any worker.
-func (s *Scheduler) clearFailures(m *model) {
+func (s *workerSet) clearFailures(m *model) {
 	m.failures, m.lastFailure, m.brokenUntil = 0, "", 0
 	for _, w := range s.workers {
 		delete(w.backoff, m)

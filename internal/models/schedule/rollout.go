@@ -97,6 +97,11 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 	var hasEmptySlot, mayGetRoom bool
 	poolIsFull := c.awaitingGPUsSince != 0 && c.awaitingGPUsSince.Add(blockedGrace) <= s.now
 	for _, w := range s.workers {
+		if (w.releaseIfEmpty || w.draining) && !slices.ContainsFunc(w.engines, (*engine).usable) {
+			poolIsFull = false // It is about to get these GPUs back.
+		}
+	}
+	for _, w := range s.workers {
 		for _, gpus := range w.slots(c) {
 			for _, e := range slices.Concat(gpus.occupants(), s.plannedStarts) {
 				if e.model == m && !e.Started() {

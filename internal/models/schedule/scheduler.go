@@ -31,13 +31,13 @@ type Config struct {
 
 // Scheduler holds all models, workers and requests.
 type Scheduler struct {
-	cfg      Config
-	now      work.Time
-	nextTick work.Time // when a Tick is wanted; 0 means never
-	out      []Command
+	*clock
+	workerSet
+	victimSelector
+	cfg Config
+	out []Command
 
-	classes      []*class  // sorted by name
-	workers      []*worker // sorted by ID
+	classes      []*class // sorted by name
 	models       map[string]*model
 	sortedModels []*model
 	active       []*model // those that have requests or are pinned (always awake)
@@ -54,7 +54,8 @@ type Scheduler struct {
 func New(cfg Config) *Scheduler {
 	cfg.QueueTimeout = cmp.Or(cfg.QueueTimeout, 5*time.Minute)
 	cfg.WorkerIdleTimeout = cmp.Or(cfg.WorkerIdleTimeout, 5*time.Minute)
-	return &Scheduler{cfg: cfg, models: map[string]*model{}, requests: map[RequestID]*request{}}
+	c := &clock{}
+	return &Scheduler{clock: c, victimSelector: victimSelector{c}, cfg: cfg, models: map[string]*model{}, requests: map[RequestID]*request{}}
 }
 
 // Step applies an event and returns the commands that follow. They are valid until the next Step.
@@ -119,8 +120,14 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 	return s.out
 }
 
+// clock is the time of the present step, and the timer that the policies set.
+type clock struct {
+	now      work.Time
+	nextTick work.Time // 0 means never
+}
+
 // Next is when a Tick is wanted if nothing else happens first; 0 means never.
-func (s *Scheduler) Next() work.Time { return s.nextTick }
+func (s *clock) Next() work.Time { return s.nextTick }
 
 // schedule is the scheduling cycle. It plans from the present state alone, so no decision depends on
 // which event led to it.
@@ -167,7 +174,7 @@ func (s *Scheduler) schedule() {
 func (s *Scheduler) emit(c Command) { s.out = append(s.out, c) }
 
 // dueOrSetTimer reports whether t has come. If not, it requests a Tick at t.
-func (s *Scheduler) dueOrSetTimer(t work.Time) bool {
+func (s *clock) dueOrSetTimer(t work.Time) bool {
 	if t > s.now && (s.nextTick == 0 || t < s.nextTick) {
 		s.nextTick = t
 	}

@@ -53,7 +53,7 @@ func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
 // mayAbandon reports whether a starting engine may be stopped to free its memory. If requests wait for it, it must be
 // both stalled and well over its expected start time. The allowance doubles with each abandoned attempt, so that a
 // start completes eventually.
-func (s *Scheduler) mayAbandon(e *engine) bool {
+func (s *victimSelector) mayAbandon(e *engine) bool {
 	m := e.model
 	allowed := max(m.timesOn(e.worker).Start*3/2, m.TTFT) << min(m.abandonedStarts, 10)
 	if !e.neededAwake() || e.stalled && e.startElapsed >= allowed {
@@ -66,7 +66,7 @@ func (s *Scheduler) mayAbandon(e *engine) bool {
 // startsWillFree reports whether a plan can get the GPU memory that it lacks by waiting for other engines to finish
 // starting. A start counts only if requests wait for it and it should end soon. Waiting is then better than stopping
 // sleeping engines, which would need a cold start later.
-func (s *Scheduler) startsWillFree(gpu *device, p *plan, shortfallMiB int64, victims []victim) bool {
+func (s *victimSelector) startsWillFree(gpu *device, p *plan, shortfallMiB int64, victims []victim) bool {
 	// Subtract what the victims that have completed their start can free.
 	for _, v := range victims {
 		if v.Started() {

@@ -29,9 +29,12 @@ type victim struct {
 	delayCost    time.Duration // expected delay to its own requests
 }
 
+// victimSelector is the policy that chooses victims. It sees only the time and a plan's GPUs, and cannot give commands.
+type victimSelector struct{ *clock }
+
 // chooseVictims adds to a plan the engines that must give up memory for it, GPU by GPU. It reports whether enough
 // can be freed. A plan is one way to get an awake engine (p.engine) for the waiting model.
-func (s *Scheduler) chooseVictims(waiting waitingModel, p *plan) bool {
+func (s *victimSelector) chooseVictims(waiting waitingModel, p *plan) bool {
 	var longest time.Duration // Eviction times add up on one GPU, and the slowest GPU decides.
 	for _, gpu := range p.engine.devices() {
 		shortfallMiB := p.needMiB - gpu.freeSoon
@@ -72,7 +75,7 @@ func (s *Scheduler) chooseVictims(waiting waitingModel, p *plan) bool {
 //  1. It spares a starting engine if requests wait for it, or if it is to replace another engine.
 //  2. It includes those starting engines if the other victims free too little memory, or free it too late.
 //  3. If that is still too little, it stops engines that could otherwise sleep.
-func (s *Scheduler) victimsOn(gpu *device, waiting waitingModel, p *plan, shortfallMiB int64) []victim {
+func (s *victimSelector) victimsOn(gpu *device, waiting waitingModel, p *plan, shortfallMiB int64) []victim {
 	var candidates, startingEngines []victim
 	for _, e := range gpu.engines {
 		switch v, ok := s.asVictim(e, waiting, p); {
@@ -132,7 +135,7 @@ func cheapest(all []victim, shortfallMiB int64) []victim {
 // escalateToStops is for when putting all candidates to sleep frees too little, because sleeping engines keep some GPU
 // memory. It also marks the least requested engines to be stopped, and returns the victims, or nil if even that is not
 // enough.
-func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, shortfallMiB int64) []victim {
+func (s *victimSelector) escalateToStops(gpu *device, candidates []victim, p *plan, shortfallMiB int64) []victim {
 	for _, v := range candidates {
 		shortfallMiB -= v.freesMiB
 	}
@@ -186,7 +189,7 @@ func (s *Scheduler) escalateToStops(gpu *device, candidates []victim, p *plan, s
 //
 // A model's dutyCycle is the share of the time for which it must be awake, and its TTFT is its SLO for the first token.
 // A retired engine takes no new requests, and stops when it has none.
-func (s *Scheduler) asVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
+func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
 	// A pinned (always awake) model is displaced only to resume paused requests, which cannot move to another worker.
 	protected := e.model.Pinned && !e.retired() && waiting.pausedEngine == nil
 	if e == p.engine || e.Desired() != Awake || e.neededByWaitingModel || protected {
@@ -247,7 +250,7 @@ func (s *Scheduler) asVictim(e *engine, waiting waitingModel, p *plan) (victim, 
 
 // startingEngineAsVictim is asVictim for an engine that is starting. The start is suspended where the worker
 // can do that, and continues later. Otherwise it is abandoned.
-func (s *Scheduler) startingEngineAsVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
+func (s *victimSelector) startingEngineAsVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
 	w := e.worker
 	v := victim{engine: e, freesMiB: e.gpu.MiB() - e.suspendedStartMiB, availableAt: s.now, delayCost: typicalRequestTime}
 	// A suspended start keeps the GPU memory that it has allocated. If that cannot be measured, it must stop instead.

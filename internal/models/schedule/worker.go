@@ -65,11 +65,14 @@ func (w *worker) unusedEngineName(m *model) string {
 	return name
 }
 
-func (s *Scheduler) workerIndex(id WorkerID) (int, bool) {
+// workerSet holds all workers, sorted by ID.
+type workerSet struct{ workers []*worker }
+
+func (s *workerSet) workerIndex(id WorkerID) (int, bool) {
 	return slices.BinarySearchFunc(s.workers, id, func(w *worker, id WorkerID) int { return cmp.Compare(w.ID, id) })
 }
 
-func (s *Scheduler) worker(id WorkerID) *worker {
+func (s *workerSet) worker(id WorkerID) *worker {
 	if i, ok := s.workerIndex(id); ok {
 		return s.workers[i]
 	}
@@ -134,6 +137,9 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	}
 	w.released = true
 	s.workers = without(s.workers, w)
+	if s.nextRollout >= s.now { // Its GPUs may come back as room for a successor.
+		s.nextRollout = s.now.Add(2 * blockedGrace)
+	}
 	w.class.workers = without(w.class.workers, w)
 	w.hostMemory.workers = without(w.hostMemory.workers, w)
 	w.hostMemory.machine.workers = without(w.hostMemory.machine.workers, w)
@@ -153,7 +159,7 @@ func (s *Scheduler) release(w *worker) {
 }
 
 // engine returns a worker's engine of that name, or nil.
-func (s *Scheduler) engine(id WorkerID, name string) *engine {
+func (s *workerSet) engine(id WorkerID, name string) *engine {
 	if w := s.worker(id); w != nil {
 		return w.engineOf(name)
 	}
