@@ -1138,6 +1138,9 @@ components:
         reason:
           description: Why it is not awake, unless it simply has no requests
           type: string
+        revision:
+          $ref: "#/components/schemas/ModelRevision"
+          description: The state of its latest change, until that has replaced all engines; for operators and admins
         running:
           description: Requests in flight
           format: int64
@@ -1155,6 +1158,13 @@ components:
             - asleep
             - cold
           type: string
+        transitions:
+          description: What its engines did lately, and why, oldest first; not in lists
+          items:
+            $ref: "#/components/schemas/ModelTransition"
+          type:
+            - array
+            - "null"
         unlisted:
           description: It is left out of the model list that clients see
           type: boolean
@@ -1349,6 +1359,9 @@ components:
           type:
             - array
             - "null"
+        cannot_sleep:
+          description: Why its engines are stopped instead of put to sleep, if a check of their sleep has failed
+          type: string
         engine:
           description: Kind of inference engine, as configured or as detected from the command
           type: string
@@ -1636,6 +1649,25 @@ components:
         - paused_s
         - total_s
       type: object
+    ModelRevision:
+      additionalProperties: false
+      properties:
+        failure:
+          description: The error of its engine or worker
+          type: string
+        previous:
+          $ref: "#/components/schemas/ModelSpec"
+          description: The last definition that worked
+        state:
+          description: "untried: the model has no engine to replace. failed: the last revision that worked serves instead"
+          enum:
+            - untried
+            - rolling_out
+            - failed
+          type: string
+      required:
+        - state
+      type: object
     ModelSavings:
       additionalProperties: false
       properties:
@@ -1701,6 +1733,12 @@ components:
         to:
           description: When the engine left this state; absent if it is still in it
           format: date-time
+          type: string
+        why:
+          description: Why the engine entered this state; for callers who see all tenants
+          type: string
+        why_ended:
+          description: Why it then slept or stopped
           type: string
       required:
         - model
@@ -1940,7 +1978,7 @@ components:
             - array
             - "null"
         tenants:
-          description: "Tenants that may use it; default: all"
+          description: "Tenants that may use it; default: all. A model that is added again keeps its tenants unless this is given"
           items:
             type: string
           maxItems: 1000
@@ -1996,6 +2034,42 @@ components:
             - "null"
       required:
         - name
+      type: object
+    ModelTransition:
+      additionalProperties: false
+      properties:
+        at:
+          format: date-time
+          type: string
+        detail:
+          description: The figures that decided it, or the engine's error
+          type: string
+        for_model:
+          description: The model that gained
+          type: string
+        for_task:
+          description: The task that gained
+          format: int64
+          minimum: 0
+          type: integer
+        phase:
+          examples:
+            - stopping
+          type: string
+        reason:
+          description: A code; docs/model-changes.md lists them
+          examples:
+            - gpu_memory
+          type: string
+        task:
+          description: ID of the engine's worker
+          format: int64
+          minimum: 0
+          type: integer
+      required:
+        - at
+        - phase
+        - reason
       type: object
     ModelUpdate:
       additionalProperties: false
