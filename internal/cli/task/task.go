@@ -82,7 +82,7 @@ func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.C
 		changed := 0
 		for _, id := range ids {
 			t, err := change(ctx, api, id)
-			if refused, ok := errors.AsType[*client.Error](err); ok && refused.Code == client.Code(work.CodeConflict) {
+			if refused, ok := errors.AsType[*client.Error](err); ok && refused.Code == work.CodeConflict {
 				skipped = err
 			} else if err != nil {
 				return first, err

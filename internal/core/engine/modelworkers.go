@@ -98,7 +98,7 @@ func (e *Engine) Reclaim(pool string, idle []work.TaskID) (task work.TaskID, wor
 		return 0, nil
 	}
 	// A search that failed is repeated only after a change, or after searchInterval.
-	state := [3]uint64{e.factsApplied, uint64(len(idle)), uint64(e.now) / uint64(searchInterval)} //nolint:gosec // Time is positive.
+	state := [3]uint64{e.factsApplied, uint64(len(idle)), uint64(e.now) / uint64(searchInterval)}
 	if state != p.failedReclaim {
 		if task, workers = e.placer.reclaim(p, func(id work.TaskID) bool { return slices.Contains(idle, id) }); task == 0 {
 			p.failedReclaim = state
