@@ -85,7 +85,7 @@ func TestFailedRevisionOutlivesTheServer(t *testing.T) {
 	t.Parallel()
 	s := newModelServer(t, 2, vllmTakesAll)
 	s.addModel("m", unrelatedModel(0), "--wait")
-	if r := s.run("models", "set", "m", "--wait", "--", "sh", "-c", "echo error: no such flag; exit 2"); r.Code == 0 {
+	if r := s.run("models", "set", "m", "--wait", "--engine", "command", "--", "sh", "-c", "echo error: no such flag; exit 2"); r.Code == 0 {
 		t.Fatal(r)
 	}
 	s.server.StopWith(syscall.SIGTERM)
@@ -93,6 +93,8 @@ func TestFailedRevisionOutlivesTheServer(t *testing.T) {
 	s.server.Ready(s.ctx)
 	s.api.url = s.server.WaitURL(s.ctx)
 	s.ask("m")
-	s.waitFor("the failure is shown", func() bool { return strings.Contains(s.mustRun("models"), "no such flag") })
+	if list := s.mustRun("models"); !strings.Contains(list, "no such flag") {
+		t.Errorf("the failure is not shown:\n%s", list)
+	}
 	s.wantStarts("m", 1)
 }
