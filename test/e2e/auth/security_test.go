@@ -141,8 +141,11 @@ func TestSecureServer(t *testing.T) {
 	for who, claims := range map[string]map[string]any{"tenant ann": {"gpupool_tenant": "ann"}, "an operator": {"groups": []string{"gpu-ops"}}} {
 		token := "GPUPOOL_TOKEN=" + sign(claims)
 		s.RunEnv([]string{token}, "ps").OK(t)
-		if out := s.RunEnv([]string{token}, "tokens"); out.Code == 0 || !strings.Contains(out.Output(), who) {
-			t.Errorf("%s by OIDC lists tokens: %s", who, out)
+		if out := s.RunEnv([]string{token}, "tokens"); out.Stdout != "" {
+			t.Errorf("%s by OIDC lists others' tokens: %s", who, out)
+		}
+		if out := s.RunEnv([]string{token}, "audit"); out.Code == 0 || !strings.Contains(out.Output(), who) {
+			t.Errorf("%s by OIDC reads the audit log: %s", who, out)
 		}
 	}
 	if out := s.RunEnv([]string{"GPUPOOL_TOKEN=" + sign(map[string]any{"gpupool_tenant": "nobody"})}, "ps"); out.Code == 0 || !strings.Contains(out.Output(), "tenant does not exist") {
