@@ -48,6 +48,8 @@ echo "This program includes the third-party software below. To get the source co
 echo "go mod download MODULE@VERSION."
 heading "The Go standard library, $(go env GOVERSION)"
 go_licence
+heading "A sample of the Philly trace, in lab bench"
+echo "By Microsoft (https://github.com/msr-fiddle/philly-traces), under CC BY 4.0. It is sampled and converted."
 [[ -n $files ]] || exit 0
 while IFS=$'\t' read -r module root file; do
   if [[ $file == *.h ]]; then
