@@ -25,8 +25,8 @@ type model struct {
 // service is what the revisions of a model share: its queue, its load and its engines.
 type service struct {
 	current     *model
-	standby     *engine // it has given way to a successor that has not answered yet; see giveWay
-	gaveWayAt   work.Time
+	standby     *engine   // it has given way to a successor that has not answered yet; see giveWay
+	gaveWayAt   work.Time // since when no successor has been in sight
 	rolledOutAt work.Time // when a rollout last held back its capacity
 
 	queue               []*request // not dispatched yet, in order of arrival

@@ -37,6 +37,8 @@ func (e *engine) outdated() bool {
 	return (e.model != e.model.current || !e.worker.canRun(e.model)) && e.usable()
 }
 
+func (e *engine) upToDate() bool { return e.readyAndResident() && !e.outdated() }
+
 // Rollout reports whether a model has engines left to replace, and the failure that holds this up, if any.
 func (s *Scheduler) Rollout(name string) (pending bool, failure string) {
 	if m := s.models[name]; m != nil && (m.standby != nil || slices.ContainsFunc(m.engines, (*engine).outdated)) {
@@ -57,9 +59,7 @@ func (s *Scheduler) rollOut() {
 			continue
 		}
 		slots, m.rolledOutAt = 0, s.now // Its requests wait, so no other start may compete.
-		if s.dueOrSetTimer(m.gaveWayAt.Add(maxStandby)) && m.standby.worker.inFlight == 0 && !s.isPlaceable(m) {
-			s.failRevision(m, "the pool has no room for it, even without its old engine")
-		}
+		s.limitStandby(m)
 	}
 	var waiting []*engine
 	for _, w := range s.workers {
@@ -70,6 +70,11 @@ func (s *Scheduler) rollOut() {
 			m := e.model.current
 			s.nextRollout = s.now.Add(rolloutInterval)
 			s.dueOrSetTimer(s.nextRollout)
+			for _, next := range m.engines { // A restart of the server has lost the link to its successor.
+				if next.model == m && next.reason.Code == Adopted && !next.Started() && next.replaces == nil && e.readyAndResident() {
+					next.replaces, next.backgroundStartedAt, e.successor = e, s.now, next
+				}
+			}
 			if !e.Started() {
 				if !m.OnTrial || e.model.OnTrial || !e.neededAwake() { // Otherwise requests wait for a revision that works.
 					s.stop(e, because(Changed, "its revision is no longer wanted"))
@@ -153,6 +158,20 @@ func (s *Scheduler) giveWay(e *engine, why Reason) {
 	s.dueOrSetTimer(s.now + 1)
 }
 
+// limitStandby ends a standby for which no successor is in sight.
+func (s *Scheduler) limitStandby(m *model) {
+	switch {
+	case !m.standby.idle() || s.displacement != nil && m.standby.worker.inFlight > 0 ||
+		slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.Started() }):
+		m.gaveWayAt = s.now
+	case !s.dueOrSetTimer(m.gaveWayAt.Add(maxStandby)):
+	case slices.ContainsFunc(m.engines, (*engine).upToDate): // Another replica serves, and its load may add more.
+		s.endStandby(m, false)
+	case !s.isPlaceable(m) || slices.ContainsFunc(m.engines, (*engine).usable):
+		s.failRevision(m, "the pool has no room for it, even without its old engine")
+	}
+}
+
 // endStandby lets a model's standby engine stop, or puts it back in service.
 func (s *Scheduler) endStandby(m *model, comesBack bool) {
 	if m.standby != nil && comesBack {
@@ -165,7 +184,7 @@ func (s *Scheduler) endStandby(m *model, comesBack bool) {
 // takeOver retires the engines that e, which has just completed its start, makes unnecessary.
 func (s *Scheduler) takeOver(e *engine) {
 	m := e.model
-	upToDate := count(m.engines, func(x *engine) bool { return x.readyAndResident() && !x.outdated() })
+	upToDate := count(m.engines, (*engine).upToDate)
 	for _, old := range m.engines {
 		if old == e.replaces || old.outdated() && upToDate >= m.MaxReplicas {
 			old.worker.releaseIfEmpty = old.worker.releaseIfEmpty || old.outdated()
