@@ -143,7 +143,7 @@ func TestDescribe(t *testing.T) {
 	}
 	second := describe(1)
 	wantEqual(t, second, protocol.GPUInfo{
-		Index: 1, UUID: second.UUID, Name: "NVIDIA H100 80GB HBM3", PCI: "00000000:2B:00.0", Minor: 1, Arch: "Hopper", MemoryMiB: 81559, HasMIG: true,
+		Index: 1, UUID: second.UUID, Name: "NVIDIA H100 80GB HBM3", PCI: "00000000:2B:00.0", Minor: 1, Arch: "Hopper", MemoryMiB: 81559, ReservedMiB: 480, HasMIG: true,
 	})
 	if g := describe(2); !g.Unified || g.HasMIG || g.MemoryError == "" {
 		t.Errorf("GB10: got %+v", g)
