@@ -127,7 +127,7 @@ func (s *Scheduler) shedLoad(m *model) {
 	}
 
 	// Decide how long a request may wait before the model counts as overloaded.
-	warmedUpAt := m.rolledOutAt
+	warmedUpAt := max(m.rolledOutAt, s.rollingAt) // The shortage that a rollout causes will pass.
 	waitBeforeShedding := m.TTFT
 	if 2*len(m.queue) < m.outstandingRequests { // A queue that is shorter than the batch may be a burst that passes.
 		waitBeforeShedding *= burstPatience

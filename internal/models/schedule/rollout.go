@@ -70,6 +70,9 @@ func (s *Scheduler) rollOut() {
 			m := e.model.current
 			s.nextRollout = s.now.Add(rolloutInterval)
 			s.dueOrSetTimer(s.nextRollout)
+			if m.lastFailure == "" {
+				s.rollingAt = s.nextRollout
+			}
 			for _, next := range m.engines { // A restart of the server has lost the link to its successor.
 				if next.model == m && next.reason.Code == Adopted && !next.Started() && next.replaces == nil && e.readyAndResident() {
 					next.replaces, next.backgroundStartedAt, e.successor = e, s.now, next

@@ -46,6 +46,7 @@ type Scheduler struct {
 	displacement        *displacement  // the class for which other classes' workers are being drained
 	lastBackgroundRound work.Time      // when background starts (those that no request waits for) were last considered
 	nextRollout         work.Time      // when outdated engines are next considered
+	rollingAt           work.Time      // when a rollout was last under way; it may take memory from any model
 	plannedStarts       []*engine      // background starts for which room is being made
 	waitingModels       []waitingModel // scratch space
 }
