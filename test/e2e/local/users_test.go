@@ -164,7 +164,7 @@ func TestUnixUsersAreIsolated(t *testing.T) {
 	m.wantFailure("eve", "cat /proc/"+pid+"/environ", "ermission denied")
 	m.wantFailure("eve", "ls "+data, "ermission denied")
 	m.wantFailure("eve", "cat "+data+"/run/"+task+".1.0/log*", "ermission denied")
-	m.wantFailure("eve", "gpupool tokens", "only an admin")
+	m.wantFailure("eve", "gpupool tokens rotate admin", "only an admin")
 	m.wantFailure("eve", "cd /home/bob/work && gpupool run --gpus 1/7 cat model", "ermission denied")
 	if output := m.mustRun("eve", "gpupool ps -a; gpupool events --since 1h 2>/dev/null | head -50; ps axww -o args"); strings.Contains(output, "of-bob") {
 		t.Errorf("eve sees bob's data: %s", output)
