@@ -31,7 +31,11 @@ func EngineName(model string, n int) string { return model + "\t" + strconv.Itoa
 type State = phase.State
 
 // The states of an engine.
-const Cold, Asleep, Awake = phase.Cold, phase.Asleep, phase.Awake
+const (
+	Cold   = phase.Cold
+	Asleep = phase.Asleep
+	Awake  = phase.Awake
+)
 
 // Class describes workers that are interchangeable: the same GPUs and image.
 type Class struct {

@@ -136,6 +136,9 @@ func (e *engine) awakeFootprint() int64 {
 		}
 		return 0
 	})
+	if room < e.worker.capacity() { // Beside pinned engines, sleepers may leave less than it is known to need.
+		left = max(left, needed)
+	}
 	return max(left, (room+1)/2) // At least half, even if sleeping engines must be stopped.
 }
 

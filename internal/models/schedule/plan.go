@@ -343,11 +343,12 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 	}
 
 	why := because(Requested, "%d requests wait", len(m.queue)+len(e.requests))
-	if e.replaces != nil {
+	switch {
+	case e.replaces != nil:
 		why = e.replaces.replacementReason(e)
-	} else if m.standby != nil && !e.Started() {
+	case m.standby != nil && !e.Started():
 		why = m.standby.retirement
-	} else if d.background || m.outstandingRequests == 0 {
+	case d.background || m.outstandingRequests == 0:
 		why = because(Prewarmed, "there is room for it, and it had %.0f recent requests", m.Recent(s.now))
 	}
 	if p.isNew {

@@ -78,13 +78,14 @@ func (s *Scheduler) rollOut() {
 					next.replaces, next.backgroundStartedAt, e.successor = e, s.now, next
 				}
 			}
-			if !e.Started() {
+			switch {
+			case !e.Started():
 				if !m.OnTrial || e.model.OnTrial || !e.neededAwake() { // Otherwise requests wait for a revision that works.
 					s.stop(e, because(Changed, "its revision is no longer wanted"))
 				}
-			} else if !e.staysOnGPUs() {
+			case !e.staysOnGPUs():
 				slots--
-			} else if m.brokenUntil <= s.now {
+			case m.brokenUntil <= s.now:
 				waiting = append(waiting, e)
 			}
 		}

@@ -95,7 +95,7 @@ func (s *Scheduler) wake(e *engine, m *model, why Reason) {
 	if e.Phase() == phase.Suspended {
 		e.lastSuspension = max(s.now.Sub(e.Since()), time.Second)
 	}
-	if e.model.current != m {
+	if e.model.current != m.current {
 		to, reloadFrom = phase.Reloading, e.name
 		s.transition(e, phase.Stopped, because(GPUMemory, "its idle engine loads other weights").inFavourOf(m))
 		e.model.engines, m.engines = without(e.model.engines, e), append(m.engines, e)
