@@ -95,7 +95,7 @@ func sectionSchema(t reflect.Type) schema {
 		}
 		if yamlKey(f) == "command" || yamlKey(f) == "env" { // These lists have short forms.
 			delete(s, "type")
-			s["pattern"] = `^(?s:[^$|&;<>'"\\]|\\.|'[^']*'|"([^$"\\]|\\.)*")*$` // A command line must not need a shell.
+			s["pattern"] = `^(?s:[^$|&;<>'"\\]|\$\{?PORT|\\.|'[^']*'|"([^$"\\]|\$\{?PORT|\\.)*")*$` // A command line must not need a shell.
 		}
 		keys["(?i)^"+strings.ReplaceAll(yamlKey(f), "_", "[_-]")+"$"] = s
 	}
