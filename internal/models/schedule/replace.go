@@ -24,6 +24,9 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 	}
 
 	margin := moveMargin * oldInterference
+	if times := m.timesOn(old.worker); times.Sleep+times.Wake > slowSwitchTime {
+		margin = slowMoveMargin * oldInterference
+	}
 	switch {
 	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now) && !replacement.overcrowded(s.now):
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.

@@ -69,6 +69,8 @@ const (
 	tolerableInterference  = 0.5                        // Below this score a move would not pay for its start.
 	nearlyBestInterference = tolerableInterference / 12 // Smaller differences are noise.
 	moveMargin             = 0.4                        // A move costs a start and a first sleep, so the interference must fall by this share.
+	slowMoveMargin         = 0.25                       // Interference costs more where switches are slow, so a move pays sooner.
+	slowSwitchTime         = 3 * time.Second            // A sleep and a wake then take a third of the default TTFT limit.
 	bestSlotPatience       = 3                          // A model waits this many starts for a good slot, since moving later costs more.
 	alwaysBusyInFlight     = 1.5                        // With this many requests in flight on average, an engine hardly ever has none.
 	busyDutyCycle          = 0.4                        // Above this, an engine should stay awake instead of being swapped.
