@@ -19,6 +19,8 @@ type ClusterConfig struct {
 	HostMiB  int64         // memory of each host
 	HostGPUs int           // 0 means gpusPerHost
 
+	ReloadPerGiB time.Duration // for reading weights from the disk of a host; 0 leaves it to package cost
+
 	Pods     bool // each worker has the memory limit that its pod would get on Kubernetes
 	NoPause  bool // engines sleep only between requests
 	WholeGPU bool // every model is declared with --gpus 1

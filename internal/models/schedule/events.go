@@ -94,6 +94,7 @@ type Model struct {
 type Abilities struct {
 	CanSleep           bool // it can free its GPU memory without exiting
 	CanSleepMidRequest bool // it can sleep with requests in flight
+	CanRestOnDisk      bool // it can sleep without a copy in host memory, and read its weights again to wake
 	CanReloadWeights   bool // it can load the weights of another model of its family
 
 	RoundsUpPinnedMemory bool // PyTorch rounds up its pinned buffers, so sleeping takes up to twice its weights in host memory
@@ -175,6 +176,7 @@ type (
 		Took       time.Duration // duration of the change that led here; for a start, of all its parts
 
 		Abilities
+		OnDisk    bool // it is asleep without a copy of its weights, or is on its way to or from that state
 		Suspended bool // it is asleep with its start incomplete
 
 		GPUMiB  int64 // held now on each device
@@ -275,6 +277,7 @@ type (
 		GPUMiB     int64  // its awake footprint on each device; 0 means that it has the GPU to itself
 		KVMiB      int64  // the KV cache to start it with; 0 leaves that to the engine
 		Busy       bool   // it has requests in flight
+		ToDisk     bool   // it sleeps without a copy of its weights, and frees an earlier one; it is never Busy then
 		ReloadFrom string // another engine, whose process it reuses by loading its own weights there
 
 		FirstDevice, DeviceCount int   // index of its first GPU on the worker, and its number of GPUs
@@ -289,7 +292,7 @@ type (
 	}
 	// RevisionTried says that an engine of a model's current revision has answered, or why none can.
 	RevisionTried struct{ Model, Launch, Failure string }
-	// Prefetch says that a cold model starts next on a worker, so its files may be read ahead.
+	// Prefetch says that a model starts or wakes from disk next on a worker, so its files may be read ahead.
 	Prefetch struct {
 		Worker WorkerID
 		Model  string

@@ -25,6 +25,7 @@ type Entry struct {
 	FirstDevice, DeviceCount int    // see SetEngineState
 	OffloadMiB               int64
 	State, Desired           State // the reported and the desired state
+	OnDisk                   bool  // see EngineObserved
 	GPUMiB, HostMiB          int64
 
 	// Measured values, or estimates where nothing has been measured yet.
