@@ -48,11 +48,11 @@ type Model struct {
 	Devices         int   `json:"devices,omitempty"`            // GPUs that it is split over; 0 means 1
 	Parallel        int   `json:"parallel,omitempty"`           // concurrent requests that it is meant for
 
-	CanSetKVSize  bool `json:"sizable,omitempty"` // gpupool can set the size of its KV cache
-	NoKV          bool `json:"no_kv,omitempty"`   // it is an encoder, which needs no KV cache
-	CanSleep      bool `json:"sleeps,omitempty"`  // it keeps its weights in host memory while it is off the GPU
-	CanRestOnDisk bool // it is expected to be able to sleep without a copy of its weights
-	Python        bool `json:"python,omitempty"` // its processes take gigabytes of host memory, whatever the model
+	CanSetKVSize  bool `json:"sizable,omitempty"`       // gpupool can set the size of its KV cache
+	NoKV          bool `json:"no_kv,omitempty"`         // it is an encoder, which needs no KV cache
+	CanSleep      bool `json:"sleeps,omitempty"`        // it keeps its weights in host memory while it is off the GPU
+	CanRestOnDisk bool `json:"rests_on_disk,omitempty"` // it is expected to be able to sleep without a copy of its weights
+	Python        bool `json:"python,omitempty"`        // its processes take gigabytes of host memory, whatever the model
 
 	// StateKiB is one block of the KV cache on each device, if the model has recurrent layers.
 	StateKiB int64 `json:"state_kib,omitempty"`
