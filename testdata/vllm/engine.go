@@ -33,8 +33,9 @@ type engine struct {
 
 	// control serialises sleeping, waking and loading, as the core's single loop does. It guards heldMiB.
 	control sync.Mutex
-	heldMiB int64 // GPU memory allocated on each device
-	pinned  bool  // it has a host copy of its weights
+	heldMiB int64  // GPU memory allocated on each device
+	source  string // of the last reload
+	pinned  bool   // it has a host copy of its weights
 
 	mu        sync.Mutex
 	changed   *sync.Cond
@@ -134,7 +135,12 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 			}
 		}
 	})
-	e.transfer(true /* toHost */) // Wait as long as copying the weights would take.
+	if level < 2 {
+		e.transfer(true /* toHost */) // Wait as long as copying the weights would take.
+	} else if tags != nil { // An earlier copy is freed (_put_to_sleep in device_allocator/cumem.py of 0.36).
+		e.pinned = false
+		e.reserveHostMemory(processMiB)
+	}
 	for _, tag := range tags {
 		if err := e.allocate(-e.releasable(tag)); err != nil { // A negative amount frees memory.
 			return err
@@ -167,7 +173,9 @@ func (e *engine) wake(tags []string) error {
 		}
 		e.update(func() { e.unmapped = slices.DeleteFunc(e.unmapped, func(t string) bool { return t == tag }) })
 	}
-	e.transfer(false /* toHost */)
+	if e.pinned || e.env.shared == "" {
+		e.transfer(false /* toHost */)
+	}
 	switch os.Getenv("STANDIN_WAKE_FAULT") {
 	case "garbage":
 		e.update(func() { e.weights = garbage })
@@ -203,7 +211,8 @@ func (e *engine) touchWeights() {
 func (e *engine) reload(modelName string) error {
 	e.control.Lock()
 	defer e.control.Unlock()
-	next, err := readModel(cmp.Or(modelName, e.opts.model), e.env.hub)
+	e.source = cmp.Or(modelName, e.source, e.opts.model) // A path replaces the model's for later reloads too.
+	next, err := readModel(e.source, e.env.hub)
 	if err != nil {
 		return err
 	}
@@ -215,6 +224,10 @@ func (e *engine) reload(modelName string) error {
 		return errors.New("AssertionError: the shape of a weight differs from that of its parameter")
 	}
 	time.Sleep(e.env.switchTime)
+	e.readFromDisk()
+	if os.Getenv("STANDIN_WAKE_FAULT") == "reload" {
+		next.name = garbage
+	}
 	e.update(func() { e.weights = next.name })
 	e.record("reload", "")
 	return nil

@@ -67,18 +67,19 @@ func (e *engine) die(cause error) {
 
 // settings are the stand-in's own environment variables. README.md describes them.
 type settings struct {
-	version    string        // the vLLM release to imitate
-	events     string        // file to which events are appended
-	hub        string        // directory that replaces the Hugging Face Hub
-	stall      string        // loading does not finish while this file exists
-	throttle   string        // tokens are slow while this file exists
-	shared     string        // directory through which engines contend for GPUs and host memory
-	extraMiB   int64         // additional activation memory
-	hostMiB    int64         // host memory for all engines together; 0 = unlimited
-	shmMiB     int64         // free space in /dev/shm; 0 = unlimited
-	startTime  time.Duration // to load the weights
-	tokenTime  time.Duration // to generate one token
-	switchTime time.Duration // to sleep and wake, or to reload the weights
+	version      string        // the vLLM release to imitate
+	events       string        // file to which events are appended
+	hub          string        // directory that replaces the Hugging Face Hub
+	stall        string        // loading does not finish while this file exists
+	throttle     string        // tokens are slow while this file exists
+	shared       string        // directory through which engines contend for GPUs and host memory
+	extraMiB     int64         // additional activation memory
+	hostMiB      int64         // host memory for all engines together; 0 = unlimited
+	shmMiB       int64         // free space in /dev/shm; 0 = unlimited
+	startTime    time.Duration // to load the weights
+	tokenTime    time.Duration // to generate one token
+	switchTime   time.Duration // to sleep and wake, or to reload the weights
+	reloadPerGiB time.Duration // to read the weights again
 }
 
 func readSettings() (s settings, err error) {
@@ -95,7 +96,9 @@ func readSettings() (s settings, err error) {
 			return s, fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	for name, d := range map[string]*time.Duration{"STANDIN_START_TIME": &s.startTime, "STANDIN_TOKEN_TIME": &s.tokenTime, "STANDIN_SWITCH_TIME": &s.switchTime} {
+	for name, d := range map[string]*time.Duration{
+		"STANDIN_RELOAD_PER_GIB": &s.reloadPerGiB, "STANDIN_START_TIME": &s.startTime, "STANDIN_TOKEN_TIME": &s.tokenTime, "STANDIN_SWITCH_TIME": &s.switchTime,
+	} {
 		if *d, err = time.ParseDuration(cmp.Or(os.Getenv(name), "0")); err != nil {
 			return s, fmt.Errorf("%s: %w", name, err)
 		}

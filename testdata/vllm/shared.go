@@ -121,7 +121,21 @@ func (e *engine) transfer(toHost bool) {
 		duration = firstSleepPerGiB * time.Duration(e.size.weights) / 1024
 		e.reserveHostMemory(processMiB + e.size.weights)
 	}
-	for _, ledger := range e.gpuLedgers() { // The ranks copy their shards at the same time.
+	e.occupy(e.gpuLedgers(), duration) // The ranks copy their shards at the same time.
+}
+
+// readFromDisk blocks for as long as a reload reads. The engines of one machine are assumed to share one disk.
+func (e *engine) readFromDisk() {
+	var disk []string
+	if e.env.shared != "" {
+		disk = append(disk, e.ledgerDir("disk"))
+	}
+	e.occupy(disk, e.env.reloadPerGiB*time.Duration(e.size.weights*e.opts.ranks)/1024)
+}
+
+// occupy waits for the links that the ledgers stand for, and holds them for a time.
+func (e *engine) occupy(ledgers []string, duration time.Duration) {
+	for _, ledger := range ledgers {
 		link, err := os.Open(ledger)
 		if err == nil {
 			defer link.Close() //nolint:gocritic // Every link stays locked until the copy ends.

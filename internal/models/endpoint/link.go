@@ -25,7 +25,7 @@ type workerLink struct {
 	conn *client.Conn
 
 	slots         map[string]*engineSlot // by the engine's name
-	prefetch      string                 // the cold model that starts next
+	prefetch      string                 // the model that starts or wakes from disk next
 	exitRequested bool
 	revision      uint64 // of the last desired state sent
 
@@ -137,6 +137,10 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	s.GPUMiB = c.GPUMiB
 	s.KVMiB = c.KVMiB
 	s.Busy = c.Busy
+	if s.ToDisk && l.prefetch == schedule.ModelOf(c.EngineName) { // Its next sleep must not begin another read-ahead.
+		l.prefetch = ""
+	}
+	s.ToDisk = c.ToDisk
 	s.StateRevision = 0            // not sent yet
 	if c.State != schedule.Awake { // A sleep empties the cache.
 		s.usage.KV = 0
@@ -163,7 +167,7 @@ func (l *workerLink) sendDesiredState() {
 		}
 	}
 	// List the model that starts next as cold, so that the worker can prefetch its weights.
-	if m := l.e.models[l.prefetch]; l.canRun(m) && l.slots[l.prefetch] == nil {
+	if m, s := l.e.models[l.prefetch], l.slots[l.prefetch]; l.canRun(m) && (s == nil || s.ToDisk) {
 		next := m.engineSpec()
 		next.State = schedule.Cold
 		desired.Engines = append(desired.Engines, next)

@@ -130,6 +130,7 @@ func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
 		l.keepRevision(s, status.Launch)
 		s.State = cmp.Or(status.ChangingTo, status.State)
 		s.KVMiB = status.KVMiB
+		s.ToDisk = status.OnDisk
 		s.observed = l.engineEvent(status)
 		s.Placement = status.Placement
 		s.OffloadMiB = status.OffloadMiB
@@ -208,10 +209,12 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 		DeviceCount: s.DeviceCount,
 		OffloadMiB:  s.OffloadMiB,
 		SizedItself: s.SizedItself,
+		OnDisk:      s.OnDisk,
 		Abilities: schedule.Abilities{
 			CanSleep:             s.CanSleep,
 			CanSleepMidRequest:   s.CanSleepMidRequest,
 			CanReloadWeights:     s.CanReloadWeights,
+			CanRestOnDisk:        s.CanRestOnDisk,
 			RoundsUpPinnedMemory: s.RoundsUpPinnedMemory,
 		},
 		GPUMiB:      s.GPUMiB,

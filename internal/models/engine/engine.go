@@ -66,7 +66,11 @@ type Kind struct {
 
 	// Sleep frees the engine's GPU memory, and Wake takes it back. Running requests survive only with
 	// Abilities.CanSleepMidRequest.
-	Sleep, Wake func(ctx context.Context, c *Client, abilities Abilities) error
+	Sleep, Wake Switch
+
+	// SleepToDisk is Sleep without a copy of the weights. WakeWeights, Reload and Wake, in that order, undo it. SGLang
+	// has neither, because an option at its start decides whether all its sleeps keep a copy.
+	SleepToDisk, WakeWeights Switch
 
 	// CountRequests counts the requests that are running or queued. Only kinds that sleep need it.
 	CountRequests func(ctx context.Context, c *Client) (int, error)
@@ -79,7 +83,7 @@ type Kind struct {
 	LoadAdapter   func(ctx context.Context, c *Client, a LoadedAdapter) (id string, err error)
 	UnloadAdapter func(ctx context.Context, c *Client, id string) error
 
-	// Reload replaces the weights of an awake, idle engine.
+	// Reload replaces the weights of an idle engine that has memory for them. "" reads the present ones again.
 	Reload func(ctx context.Context, c *Client, weights string) error
 
 	entrypoint      []string // the start of its command, which its images imply
@@ -93,6 +97,9 @@ type Kind struct {
 	prepare      func(c *Command, s Setup) error
 	setTarget    func(fields map[string]json.RawMessage, servedName string, adapter *LoadedAdapter)
 }
+
+// Switch puts an engine to sleep, or wakes it.
+type Switch func(ctx context.Context, c *Client, abilities Abilities) error
 
 // Dialect lists an engine's deviations from OpenAI's API that the gateway compensates for.
 type Dialect struct {
@@ -119,6 +126,7 @@ type Abilities struct {
 	CanSleep           bool
 	CanSleepMidRequest bool // it sleeps with requests in flight, and finishes them after it wakes
 	CanReloadWeights   bool
+	CanRestOnDisk      bool     // see Kind.SleepToDisk
 	Models             []string // model and adapter names that it already serves
 }
 

@@ -62,7 +62,7 @@ func TestOptions(t *testing.T) {
 		command := strings.Fields(c.command)
 		got := kindOf(t, Detect(command)).Options(command, strings.Fields(c.env))
 		got.EngineSharingKey, got.MaxConcurrency = "", 0
-		got.CanOffloadKV = false
+		got.CanOffloadKV, got.CanRestOnDisk = false, false
 		if !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s:\n got %+v\nwant %+v", c.command, got, c.want)
 		}

@@ -53,6 +53,13 @@ func vLLM() Kind {
 		Inspect:              inspectVLLM,
 		Usage:                vllmUsage,
 		Sleep:                sleepVLLM,
+		// Level 2 also frees the copy of an earlier sleep (_put_to_sleep in device_allocator/cumem.py).
+		SleepToDisk: func(ctx context.Context, c *Client, _ Abilities) error {
+			return sleepOrWakeVLLM(ctx, c, "/sleep?level=2&reset_connector=false&mode=keep", true)
+		},
+		WakeWeights: func(ctx context.Context, c *Client, _ Abilities) error {
+			return c.post(ctx, "/wake_up?tags=weights", nil, nil)
+		},
 		Wake: func(ctx context.Context, c *Client, _ Abilities) error {
 			return sleepOrWakeVLLM(ctx, c, "/wake_up", false)
 		},
@@ -231,8 +238,11 @@ func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
 	abilities.CanSleep = err == nil && !started.userFlags.has("--no-enable-sleep|-mode")
 	abilities.CanSleepMidRequest = abilities.CanSleep && modern
+	o := vllmOptions(started.userFlags, nil)
+	// Since 0.36, level 2 discards only what a reload rewrites (_discardable_parameters in v1/worker/gpu_worker.py).
+	abilities.CanRestOnDisk = abilities.CanSleep && o.CanRestOnDisk && versionAtLeast(info.Version, 0, 36)
 	abilities.CanReloadWeights = err == nil && modern &&
-		vllmOptions(started.userFlags, nil).EngineSharingKey != "" && // The user's flags allow a reload.
+		o.EngineSharingKey != "" && // The user's flags allow a reload.
 		!parseFlags(started.engineArgs, vLLM().isProgram).has("--enable-lora")
 	return abilities
 }
@@ -265,8 +275,11 @@ func sleepOrWakeVLLM(ctx context.Context, c *Client, path string, wantAsleep boo
 // reloadVLLM replaces the engine's weights. It then resets the prefix cache and its copy in host memory, which hold
 // what the old weights computed.
 func reloadVLLM(ctx context.Context, c *Client, weights string) error {
-	call := map[string]any{"method": "reload_weights", "kwargs": map[string]string{"weights_path": weights}}
-	if err := c.post(ctx, "/collective_rpc", call, nil); err != nil {
+	call := map[string]any{"method": "reload_weights"}
+	if weights != "" { // Without a path, vLLM keeps to the hub commit that it resolved at its start (config/model.py).
+		call["kwargs"] = map[string]string{"weights_path": weights}
+	}
+	if err := c.post(ctx, "/collective_rpc", call, nil); err != nil || weights == "" {
 		return err
 	}
 	return Poll(ctx, func() (bool, error) {
@@ -326,6 +339,12 @@ func vllmOptions(f flags, _ []string) Options {
 	for _, module := range f.last("--lora-mod|ules") {
 		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(module, "name", "path"))
 	}
+
+	// A reload restores no separate draft model, offloaded weights or pooled Engram tables. Other loaders and experts
+	// that move between GPUs are not known to be safe, and a configuration file could ask for any of these.
+	o.CanRestOnDisk = !strings.Contains(strings.ToLower(o.Source), "gguf") && o.WeightsOffloadMiB == 0 &&
+		!f.has("-sc", "--speculative|-config", "--spec-m|odel", "--spec-me|thod", "--offload-g|roup-size", "--engram|-config",
+			"--load-f|ormat", "--enable-eplb", "--config", "--no-enable-sleep|-mode")
 
 	// Models with the same EngineSharingKey can share an engine by reloading weights. A reload keeps the first model's
 	// quantization, draft model and adapters, and takes no revision, so commands with such options get no key.

@@ -38,6 +38,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		CanSetKVSize:          in.Kind.CanSetKVSize,
 		Python:                in.Kind.Python,
 		CanSleep:              in.Kind.CanSleep,
+		CanRestOnDisk:         o.CanRestOnDisk,
 		Parallel:              in.Parallel,
 		Devices:               cmp.Or(o.Devices, in.GPUs),
 		UserGPUMemoryFraction: o.GPUMemoryFraction,

@@ -47,6 +47,7 @@ type mockEngine struct {
 
 	mu       sync.Mutex
 	weights  string
+	source   string // of the last reload
 	cached   string // the weights that filled the prefix cache
 	asleep   bool
 	paused   bool
@@ -202,7 +203,13 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if m.fault == "dies reloading" { // a child keeps the connection open, so the exit is noticed first
 			dieHoldingConnection(w)
 		}
-		if m.weights = body.Kwargs["weights_path"]; m.asleep || m.fault == "cannot reload" {
+		m.source = cmp.Or(body.Kwargs["weights_path"], m.source, option(os.Args, "--model"))
+		if m.fault == "files change" {
+			os.WriteFile(m.source+"/model.safetensors", []byte("other"), 0o600) //nolint:errcheck // The test then fails.
+		} else if m.fault == "reloads garbage" {
+			m.cached = "garbage"
+		}
+		if m.weights = m.source; m.asleep || m.fault == "cannot reload" {
 			http.Error(w, "cannot reload", http.StatusInternalServerError)
 		}
 	case "/reset_prefix_cache":
@@ -226,7 +233,7 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (m *mockEngine) serveSleep(w http.ResponseWriter, r *http.Request, mode string) {
-	modern := m.version == "0.35.0" || m.version == "1.0.1"
+	modern := m.version == "0.35.0" || m.version == "0.36.0" || m.version == "1.0.1"
 	switch r.URL.Path {
 	case "/metrics": // vllm/v1/engine/async_llm.py has no loggers with --disable-log-stats
 		if !slices.Contains(os.Args, "--disable-log-stats") {
@@ -247,6 +254,9 @@ func (m *mockEngine) serveSleep(w http.ResponseWriter, r *http.Request, mode str
 		}
 		if m.fault == "dies sleeping" { // SGLang issue 24697
 			die("CUDA error: an illegal memory access was encountered")
+		}
+		if r.URL.Query().Get("level") == "2" { // vllm/v1/worker/gpu_worker.py
+			m.weights, m.cached = "garbage", ""
 		}
 		m.hold(true)
 	case "/wake_up", "/resume_memory_occupation":

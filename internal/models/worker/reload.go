@@ -58,7 +58,8 @@ func (w *worker) takeOver(r, donor *replica) {
 	p := r.process
 	clear(r.gpuMiBByState) // Other weights may take other memory.
 	r.spec = r.want
-	r.frozen = false
+	files := &weightFiles{spec: r.want}
+	r.files, r.frozen, r.sleptToDisk = files, false, false
 	r.stall = stallWatch{}
 	r.spec.Weights = cmp.Or(r.want.Weights, p.kind.Options(r.want.Command, r.want.Env).Source)
 	p.output.rename(r.ReplicaName)
@@ -79,6 +80,7 @@ func (w *worker) takeOver(r, donor *replica) {
 			if err := wake(ctx); err != nil {
 				return err
 			}
+			_ = files.check() // This records them.
 			return p.kind.Reload(ctx, p.client, weights)
 		},
 		verify: func(ctx context.Context) (err error) {

@@ -49,6 +49,9 @@ type processState struct {
 	missedChecks         int
 	stall                stallWatch
 
+	files       *weightFiles
+	sleptToDisk bool // its present or last sleep kept no copy of its weights
+
 	inferredMiB map[inferredKey]int64 // see infer.go
 
 	answer         engine.Answer // to the probe, before any sleep; see verify.go
@@ -321,6 +324,7 @@ func (w *worker) status(r *replica) protocol.Status {
 		if !w.maySleep(r.want) {
 			s.CanSleep, s.CanSleepMidRequest, s.CanReloadWeights = false, false, false
 		}
+		s.CanRestOnDisk, s.OnDisk = w.canRestOnDisk(r), r.sleptToDisk && s.Phase() != phase.Serving
 		s.Adapters = r.adapters.report(r.want.Adapters)
 	}
 	return s

@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,16 +29,31 @@ func (w *worker) sleep(r *replica) {
 	var freeGPU func(context.Context) error
 	p := r.process
 	abilities := r.abilities
+	if r.sleptToDisk != r.want.ToDisk { // What was measured and checked holds only for the other kind of sleep.
+		r.sleptToDisk, r.checkedAt = r.want.ToDisk, time.Time{}
+		clear(r.gpuMiBByState)
+	}
 	skipMemoryCheck := r.canSkipMemoryCheck()
 	switch {
 	case w.o.FakeGPUs:
 		r.frozen = true
 		freeGPU = w.freezer(r).Freeze
-	case !w.maySleep(r.want) && !r.want.Busy: // A pause that the scheduler has already planned must keep its requests.
+	case !w.maySleep(r.want) && !r.want.Busy, // A pause that the scheduler has already planned must keep its requests.
+		r.want.ToDisk && !w.canRestOnDisk(r):
 		w.stop(r, nil)
 		return
 	case abilities.CanSleep:
-		freeGPU = func(ctx context.Context) error { return w.o.sleepThroughEngine(ctx, p, abilities, skipMemoryCheck) }
+		sleep, gpus := p.kind.Sleep, w.locksOf(r)
+		if r.want.ToDisk {
+			sleep = p.kind.SleepToDisk
+		}
+		freeGPU = func(ctx context.Context) error {
+			for _, gpu := range gpus {
+				gpu.RLock()
+				defer gpu.RUnlock() //nolint:gocritic // All stay locked until the sleep ends.
+			}
+			return w.o.sleepThroughEngine(ctx, p, sleep, abilities, skipMemoryCheck)
+		}
 	case w.canCheckpoint(r) && !r.want.Busy:
 		r.frozen, r.checkpointed = true, true
 		freeGPU = w.freezer(r).Freeze
@@ -105,18 +121,18 @@ func (w *worker) freezer(r *replica) freeze.Processes {
 // sleepThroughEngine asks an engine to sleep, and checks the first time that it has freed its memory.
 //
 // skipMemoryCheck is set if the engine has slept and woken before.
-func (o *Options) sleepThroughEngine(ctx context.Context, p *process, abilities engine.Abilities, skipMemoryCheck bool) error {
+func (o *Options) sleepThroughEngine(ctx context.Context, p *process, sleep engine.Switch, abilities engine.Abilities, skipMemoryCheck bool) error {
 	if !abilities.CanSleepMidRequest {
 		if err := drain(ctx, p); err != nil {
 			return err
 		}
 	}
 	if skipMemoryCheck {
-		return p.kind.Sleep(ctx, p.client, abilities)
+		return sleep(ctx, p.client, abilities)
 	}
 
 	before := o.measure(ctx, p).usage[p].gpuMiB
-	if err := p.kind.Sleep(ctx, p.client, abilities); err != nil || before <= maxAsleepMiB {
+	if err := sleep(ctx, p.client, abilities); err != nil || before <= maxAsleepMiB {
 		return err // It is nil if the engine slept, but held too little memory for a drop to show.
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.HealthInterval/2)
@@ -148,15 +164,20 @@ func drain(ctx context.Context, p *process) error {
 func (w *worker) wake(r *replica) {
 	var verify func(context.Context) error
 	r.uncheckedWakes++
-	if r.checkedAt.IsZero() || r.want.CheckRevision > r.spec.CheckRevision {
+	wake, timeout := w.waker(r), switchTimeout
+	if r.sleptToDisk {
+		wake, timeout = w.diskWaker(r), cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout)
+	}
+	// Every reload is checked, because a probe costs little beside it.
+	if r.sleptToDisk || r.checkedAt.IsZero() || r.want.CheckRevision > r.spec.CheckRevision {
 		r.spec.CheckRevision = r.want.CheckRevision
 		verify = r.verifier(r.answer)
 	}
 	w.begin(r, operation{
 		to:              schedule.Awake,
 		skipMemoryCheck: r.canSkipMemoryCheck(),
-		timeout:         switchTimeout,
-		do:              w.waker(r),
+		timeout:         timeout,
+		do:              wake,
 		verify:          verify,
 		failed: func(err error) {
 			w.blameSleep(r, err)

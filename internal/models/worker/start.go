@@ -76,6 +76,7 @@ func (w *worker) start(r *replica) {
 
 	e.Weights = "" // In r.spec, Weights is set only after a reload.
 	r.processState = processState{process: p, spec: e, gpuMiBByState: map[schedule.State]int64{}, inferredMiB: map[inferredKey]int64{}}
+	r.files = &weightFiles{spec: e}
 	r.Port = p.port
 	r.KVMiB = e.KVMiB
 	r.roundsUpPinnedMemory = slices.Contains(rejected, engine.PinnedMemoryRoundingOption)
@@ -112,7 +113,7 @@ func (w *worker) start(r *replica) {
 // resumeAndAwaitReady thaws a suspended start if needed, and waits for the engine to become ready within the rest of
 // its start timeout.
 func (w *worker) resumeAndAwaitReady(r *replica) {
-	p, e := r.process, r.spec
+	p, e, files := r.process, r.spec, r.files
 	if r.frozen { // Thaw synchronously, or it could race with the next suspension.
 		w.freezer(r).Thaw(context.Background(), nil, nil) //nolint:errcheck // only restoring a checkpoint can fail
 	}
@@ -126,9 +127,13 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 	w.begin(r, operation{
 		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.elapsedBeforeSuspend,
 		do: func(ctx context.Context) (err error) {
+			if p.kind.SleepToDisk != nil { // The second check finds files that the engine downloaded, or that changed meanwhile.
+				_ = files.check()
+				defer files.check() //nolint:errcheck // canRestOnDisk reads the outcome.
+			}
 			abilities, err = p.awaitReady(ctx, w.o.HealthInterval/2)
 			if w.o.CheckpointCommand != nil {
-				weightsMiB = readAhead(e, -1) // With a negative limit, it only adds up the files' sizes.
+				_, weightsMiB = readAhead(e, -1) // With a negative limit, it only adds up the files' sizes.
 			}
 			return err
 		},

@@ -41,6 +41,7 @@ type history struct {
 	apiKey         string        // changes if the model is removed and added again
 	answer         engine.Answer // after the last start
 	cannotSleep    string        // see protocol.Status
+	reloadFailed   bool          // a sleep to disk or a wake from it failed, so its sleeps keep a copy
 	switchFailures int           // failed sleeps and wakes since the last good wake
 	startFailures  int           // failed starts in a row
 	maxSequences   int           // see engine.Setup
@@ -119,6 +120,11 @@ func (w *worker) recheck(r *replica) {
 // another process took some during its sleep.
 func (w *worker) blameSleep(r *replica, err error) {
 	h := w.historyOf(r.spec)
+	if r.sleptToDisk {
+		h.reloadFailed = !errors.Is(err, errFilesChanged)
+		r.process.output.note("its weights cannot rest on disk: %s", err)
+		return
+	}
 	isOOM, _ := engine.OutOfMemory(err.Error() + r.process.output.failureLines().outOfMemory)
 	if errors.Is(err, errMismatch) {
 		h.cannotSleep = err.Error()

@@ -23,6 +23,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -81,6 +82,8 @@ type worker struct {
 	versions    map[string]string   // by commandKey: see engine.Setup
 	keyOwners   map[string]string   // by API key: the model that it belongs to
 
+	gpuLocks map[string]*sync.RWMutex // by device; see locksOf
+
 	lastSample             sample
 	capacityMiB            int64
 	measuring              bool
@@ -102,6 +105,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 		unsupported: map[string][]string{},
 		keyOwners:   map[string]string{},
 		versions:    map[string]string{},
+		gpuLocks:    map[string]*sync.RWMutex{},
 		results:     make(chan func()),
 		exited:      make(chan struct{}),
 	}
@@ -245,6 +249,9 @@ func (w *worker) checkHealth() {
 	for _, r := range w.replicas { // map order is irrelevant: each is probed alone
 		if r.State != schedule.Awake || r.ChangingTo != "" {
 			continue
+		}
+		if w.canRestOnDisk(r) {
+			go r.files.check() //nolint:errcheck // If they have changed, the next report withdraws the ability.
 		}
 		p, generation := r.process, r.generation
 		go func() {

@@ -36,7 +36,7 @@ const Version = 3
 const DefaultStallTimeout = time.Minute
 
 // DesiredState lists what a worker should run. An engine that is not listed is stopped. An engine listed as cold will
-// start next, so its files are read ahead.
+// start next, so its files are read ahead. One that will wake from disk is listed both as asleep and as cold.
 //
 // The scheduler accounts for GPU memory: it asks for an engine to be awake only after the engines in its way are reported
 // asleep or stopped. So the worker begins every change at once, in parallel.
@@ -127,6 +127,10 @@ type Engine struct {
 
 	// CheckRevision is raised to have the next wake checked like the first.
 	CheckRevision uint64 `json:"check,omitempty"`
+
+	// ToDisk has an awake engine sleep without a copy of its weights. It is sent only for an engine that has reported
+	// Status.CanRestOnDisk, which those of earlier workers never do.
+	ToDisk bool `json:"to_disk,omitempty"`
 }
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
@@ -239,6 +243,9 @@ type Status struct {
 	// CannotSleep says why the model's engines must be stopped instead of put to sleep, or is "".
 	CannotSleep string `json:"cannot_sleep,omitempty"`
 	SizedItself bool   `json:"sized_itself,omitempty"` // it filled its GPU, so KVMiB is only an estimate
+
+	CanRestOnDisk bool `json:"rests_on_disk,omitempty"` // see Engine.ToDisk
+	OnDisk        bool `json:"on_disk,omitempty"`       // it sleeps without a copy, or is on its way to or from that state
 }
 
 // Phase returns the phase that the status encodes. A reload looks like a start.

@@ -37,8 +37,8 @@ var (
 // So does version 3.
 var (
 	want3 = strings.NewReplacer(`"stall":8`, `"stall":8,"output":1`, `["s"]`, `["s"],"launch":"l"`,
-		`"home":"/h"}`, `"home":"/h"},"state_kib":1,"no_sleep":true,"check":2`).Replace(want2)
-	report3 = strings.NewReplacer(`"offload_mib":3`, `"offload_mib":3,"cannot_sleep":"w","sized_itself":true`,
+		`"home":"/h"}`, `"home":"/h"},"state_kib":1,"no_sleep":true,"check":2,"to_disk":true`).Replace(want2)
+	report3 = strings.NewReplacer(`"offload_mib":3`, `"offload_mib":3,"cannot_sleep":"w","sized_itself":true,"rests_on_disk":true,"on_disk":true`,
 		`"started_as"`, `"launch":"l","started_as"`).Replace(report2)
 )
 
