@@ -115,6 +115,13 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 		}
 	}
 
+	if preferred := q; len(t.Spec.PreferHosts) > 0 {
+		preferred.Request.Hosts = t.Spec.PreferHosts
+		if parts := pl.find(t, preferred); parts != nil && pl.whyPlacementForbidden(t, parts).Code == "" {
+			return parts
+		}
+	}
+
 	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && // It can use more whole GPUs.
 		t.SizePinnedBy == "" && // No user has fixed its size.
 		p.queue.Len() <= 1 && len(p.Reservations) == 0 && // No other task waits.

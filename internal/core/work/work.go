@@ -142,19 +142,20 @@ type Spec struct {
 	LeaseTTL         time.Duration `json:"lease_ttl,omitempty"` // how long an external lease lasts without renewal; see IsExternalLease
 	IdempotencyKey   string        `json:"key,omitempty"`       // unique per tenant
 
-	MaxRuntime         time.Duration `json:"max_runtime,omitempty"` // time limit over all attempts; 0 = none
-	RuntimeLimitExempt bool          `json:"granted,omitempty"`     // an operator has exempted MaxRuntime from the pool's limit
-	Retries            int           `json:"retries,omitempty"`     // how many times it is requeued after its command fails
-	Estimate           time.Duration `json:"estimate,omitempty"`    // the user's estimate of the run time; 0 = none
-	CheckpointInterval time.Duration `json:"checkpoint,omitempty"`  // 0 = none
-	Deadline           Time          `json:"deadline,omitempty"`    // when it should have finished; 0 = none
-	After              []TaskID      `json:"after,omitempty"`       // starts once these have succeeded
-	AfterAny           []TaskID      `json:"after_any,omitempty"`   // starts once these have ended in any state
-	Hold               bool          `json:"hold,omitempty"`        // waits until it is released
-	Array              *Array        `json:"array,omitempty"`       // one task for each index
-	Trace              string        `json:"trace,omitempty"`       // the client's trace context; opaque to the core
-	User               *User         `json:"user,omitempty"`        // nil = the configured user
-	AdoptedWorkload    string        `json:"adopted,omitempty"`     // the site's name for the task's existing pods; starting the task removes their scheduling gate
+	MaxRuntime         time.Duration `json:"max_runtime,omitempty"`  // time limit over all attempts; 0 = none
+	RuntimeLimitExempt bool          `json:"granted,omitempty"`      // an operator has exempted MaxRuntime from the pool's limit
+	Retries            int           `json:"retries,omitempty"`      // how many times it is requeued after its command fails
+	Estimate           time.Duration `json:"estimate,omitempty"`     // the user's estimate of the run time; 0 = none
+	CheckpointInterval time.Duration `json:"checkpoint,omitempty"`   // 0 = none
+	Deadline           Time          `json:"deadline,omitempty"`     // when it should have finished; 0 = none
+	After              []TaskID      `json:"after,omitempty"`        // starts once these have succeeded
+	AfterAny           []TaskID      `json:"after_any,omitempty"`    // starts once these have ended in any state
+	Hold               bool          `json:"hold,omitempty"`         // waits until it is released
+	Array              *Array        `json:"array,omitempty"`        // one task for each index
+	Trace              string        `json:"trace,omitempty"`        // the client's trace context; opaque to the core
+	User               *User         `json:"user,omitempty"`         // nil = the configured user
+	PreferHosts        []string      `json:"prefer_hosts,omitempty"` // tried first, because they have its files
+	AdoptedWorkload    string        `json:"adopted,omitempty"`      // the site's name for the task's existing pods; starting the task removes their scheduling gate
 	// InferredGang marks adopted pods that were grouped into a gang heuristically. They start together, but each may
 	// outlive the others.
 	InferredGang bool   `json:"loose,omitempty"`

@@ -65,6 +65,8 @@ type Model struct {
 
 	// Family is equal for models that one engine can serve by reloading weights; "" means none.
 	Family string
+	// FilesOn lists the hosts whose own disks have its files; nil means that all hosts have them.
+	FilesOn []string
 
 	Memory cost.Model
 	Times  cost.Times // estimates, used until the model's own have been measured
@@ -122,6 +124,8 @@ type (
 
 		// OnlyModels restricts a worker of an earlier release to the models that it was started for; nil means any.
 		OnlyModels []string
+		// Cordoned says that its node is being emptied; see evacuate.
+		Cordoned bool
 
 		// MemoryLimitKey is the same for the workers of a host that share one host memory limit. Each pod has its own.
 		MemoryLimitKey string

@@ -74,6 +74,7 @@ func (s *Scheduler) expireIdle() {
 // Config.WorkerIdleTimeout.
 func (s *Scheduler) releaseEmptiedWorkers() {
 	for _, w := range s.workers {
+		s.evacuate(w)
 		if len(w.class.models) == 0 && w.schedulable() &&
 			!slices.ContainsFunc(w.engines, (*engine).usable) && !slices.ContainsFunc(s.sortedModels, w.canRun) {
 			s.retireWorker(w, because(Removed, "no model uses its worker"))

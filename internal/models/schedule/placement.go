@@ -70,6 +70,9 @@ func (e *engine) wakeHeadroom(neighbours []*engine) (room, needed int64, mustSto
 // more often the more GPU memory they need together.
 func (e *engine) interference() (sum float64) {
 	m := e.model
+	if m.FilesOn != nil && e.Phase() == phase.Planned && !slices.Contains(m.FilesOn, e.worker.Host) {
+		sum = tolerableInterference / 2 // It would have to download them first.
+	}
 	_, size := e.footprints()
 	// An engine that is only planned could not sleep if its host lacks the memory for its
 	// weights. That applies only to the model's first engine on the host.

@@ -84,6 +84,10 @@ func (w *world) directive(d *datadriven.TestData) error {
 			x.OnlyModels = []string{o["only"]}
 		}
 		w.addWorker(x)
+	case "cordon", "uncordon": // ID
+		x := w.s.worker(WorkerID(id(0))).WorkerUpdated
+		x.Cordoned = d.Cmd == "cordon"
+		w.step(x)
 	case "leave": // ID in=
 		w.step(WorkerPreempted{WorkerID(id(0)), w.now.Add(o.duration("in", 0))})
 	case "gone": // ID
@@ -163,6 +167,9 @@ func parseModel(words []string) truth {
 		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), RunByDaemon: o.has("external"), OnePerHost: o.has("named"), OnTrial: o.has("trial"), PastRequests: o.number("demand", 0),
 		Memory: cost.Model{CanSleep: m.CanSleep, DeclaredLimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
 		Times:  cost.Times{Start: cost.ColdStart, Sleep: m.transfer, Wake: m.transfer, Reload: 5 * time.Second}}
+	if o.has("files") {
+		m.FilesOn = []string{o["files"]}
+	}
 	switch {
 	case o.has("unknown"):
 		m.Memory.DeclaredLimitMiB = 0

@@ -29,6 +29,7 @@ type worker struct {
 	exitDeadline   work.Time // when it must exit after a preemption; 0 if it is not preempted
 	surplusSince   work.Time // when the autoscaler chose it for scale-down; 0 if it has not
 	draining       bool      // it is released once its requests have finished
+	evacuating     bool      // it is cordoned, and its models have another worker to go to
 	released       bool
 	exitReason     Reason // why it was last chosen to leave
 	releaseIfEmpty bool   // an engine here was unloaded, so the worker is released if that was its last
@@ -169,6 +170,6 @@ func (s *workerSet) engine(id WorkerID, name string) *engine {
 // canRun reports whether the worker is of the model's class or of a fallback class, and is not restricted to other
 // models.
 func (w *worker) canRun(m *model) bool {
-	return (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class) || slices.Contains(w.AlsoClasses, m.class.Name)) &&
+	return !w.evacuating && (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class) || slices.Contains(w.AlsoClasses, m.class.Name)) &&
 		(w.OnlyModels == nil || slices.Contains(w.OnlyModels, m.Name))
 }

@@ -1,0 +1,26 @@
+package schedule
+
+import "slices"
+
+// evacuate empties a cordoned worker by a rollout, for which its engines count as outdated. That begins only once they have
+// another worker to go to. Until then the worker serves as before, because a cordon alone must stop no model.
+func (s *Scheduler) evacuate(w *worker) {
+	if w.evacuating = w.Cordoned && w.schedulable(); !w.evacuating {
+		return
+	}
+	hasOther := func(c *class) bool {
+		return slices.ContainsFunc(s.workers, func(x *worker) bool { return !x.Cordoned && x.schedulable() && c.ownsOrBorrows(x) })
+	}
+	w.evacuating = hasOther(w.class) || len(w.engines) > 0 || !s.hasQueue(w.class)
+	for _, e := range w.engines {
+		if m := e.model.current; !hasOther(m.class) {
+			w.evacuating = false
+			if s.cfg.KeepWarm || m.inUse(s.now) { // An idle model is not worth a new node.
+				m.class.askForSpareSlot(s.now)
+			}
+		}
+	}
+	if w.evacuating && len(w.engines) == 0 {
+		s.retireWorker(w, because(Moved, "its node is cordoned"))
+	}
+}
