@@ -151,6 +151,8 @@ podman:
 
 # Models to serve (docs/models.md), in addition to those from gpupool models add.
 # models:
+#   - name: chat
+#     source: Qwen/Qwen3-8B  # gpupool downloads it and chooses the command
 #   - name: qwen-7b
 #     engine: vllm       # or sglang, llama.cpp; command for any other server with a health endpoint
 #     command: [vllm, serve, Qwen/Qwen2.5-7B-Instruct, --port, $PORT]

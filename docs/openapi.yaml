@@ -1488,6 +1488,9 @@ components:
         hostname:
           description: Hostname of the server, whose file system the engines use; absent if they run in containers or on other machines
           type: string
+        pods:
+          description: An engine with an image runs in a pod, and sees none of the server's files
+          type: boolean
         programs:
           additionalProperties:
             type: string
@@ -1942,6 +1945,14 @@ components:
           description: Parameters to set in each JSON request, over the client's; a dot selects a nested key
           type:
             - object
+            - "null"
+        source:
+          description: A Hugging Face ID or URL, or an absolute path that the engine sees. The server downloads it and chooses the command; command then holds only further flags
+          maxLength: 4096
+          pattern: ^[^\x00]*$
+          patternDescription: a string without a zero byte
+          type:
+            - string
             - "null"
         stall_timeout:
           description: Restart an engine that has requests and makes no progress for this long, or none; default 1m, and longer while it is computing

@@ -12,6 +12,7 @@ import (
 type ModelSpec struct {
 	Name    string   `json:"name" yaml:"name" minLength:"1" maxLength:"256" doc:"The name that requests use; it may contain spaces" example:"qwen-7b"`
 	Engine  string   `json:"engine,omitempty" yaml:"engine,omitempty" doc:"Kind of engine, which decides how it is sized and put to sleep; detected from the command by default"`
+	Source  string   `json:"source,omitempty" yaml:"source,omitempty" format:"no-zero" maxLength:"4096" doc:"A Hugging Face ID or URL, or an absolute path that the engine sees. The server downloads it and chooses the command; command then holds only further flags"`
 	Command []string `json:"command" yaml:"command,omitempty" required:"false" format:"no-zero" maxItems:"4096" doc:"Starts the engine, which must listen on 127.0.0.1 at $PORT. An adapter has none" example:"[\"vllm\",\"serve\",\"Qwen/Qwen2.5-7B-Instruct\",\"--port\",\"$PORT\"]"`
 	GPUs    string   `json:"gpus,omitempty" yaml:"gpus,omitempty" format:"gpus" maxLength:"256" doc:"A count, a fraction, a MIG profile or an amount of memory; by default the engine is sized from the model's files and shares a GPU" example:"20GiB"`
 	Pool    string   `json:"pool,omitempty" yaml:"pool,omitempty" maxLength:"128" doc:"Pool to run in; default: the first"`
@@ -172,6 +173,7 @@ type UsageList struct {
 
 // ModelHost describes where the engines of a new model would run.
 type ModelHost struct {
+	Pods     bool              `json:"pods,omitempty" doc:"An engine with an image runs in a pod, and sees none of the server's files"`
 	Hostname string            `json:"hostname,omitempty" doc:"Hostname of the server, whose file system the engines use; absent if they run in containers or on other machines"`
 	UID      int               `json:"uid" doc:"ID of the Unix user that the engines would run as"`
 	GPUMiB   int64             `json:"gpu_mib,omitempty" doc:"Memory of the pool's largest GPU"`

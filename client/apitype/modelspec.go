@@ -34,10 +34,10 @@ func (s ModelSpec) checkNames() error {
 	return nil
 }
 
-// checkKind requires either a command, or a base and an adapter. An adapter may not set fields that configure an
+// checkKind requires either a command or a source, or a base and an adapter. An adapter may not set fields that configure an
 // engine.
 func (s ModelSpec) checkKind() error {
-	if s.Base == "" && s.Adapter == "" && len(s.Command) > 0 {
+	if s.Base == "" && s.Adapter == "" && (len(s.Command) > 0 || s.Source != "") {
 		return nil
 	}
 	adapterFields := []string{"name", "aliases", "tenants", "base", "adapter", "unlisted", "context_length", "strip_params", "set_params", "presets"}
@@ -59,6 +59,8 @@ func (s ModelSpec) checkKind() error {
 
 func (s ModelSpec) checkEngine() error {
 	switch {
+	case s.Source != "" && len(s.Command) > 0 && !strings.HasPrefix(s.Command[0], "-"):
+		return fmt.Errorf("expected only flags in the command of a model with a source, got %q: leave out the source to give a whole command", s.Command[0])
 	case s.Dir != "" && !strings.HasPrefix(s.Dir, "/"):
 		return fmt.Errorf("expected an absolute path for the working directory, got %q", s.Dir)
 	case s.Health != "" && s.Health != "none" && !strings.HasPrefix(s.Health, "/"):

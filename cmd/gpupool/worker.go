@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
+	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/worker"
 	"github.com/gpupool/gpupool/internal/server/config"
 	modelserving "github.com/gpupool/gpupool/internal/server/serving"
@@ -35,23 +38,21 @@ func workerMain(args []string) int {
 		}
 		return 0
 	}
+	if dir := os.Getenv(kubernetes.ScratchVariable); dir != "" {
+		adaptToPod(dir)
+	}
+	if request := os.Getenv(kubernetes.InspectVariable); request != "" {
+		return inspect.Main(strings.NewReader(request))
+	}
 	var channel runner.Channel
 	if err := prepareWorkerPod(&channel); err != nil {
 		fmt.Fprintln(os.Stderr, "cannot listen for the server:", err)
 		return 1
 	}
-	selfCommand := []string{exe}
-	if exe == modelserving.ContainerLoader { // In a container, gpupool is started through the host's dynamic loader.
-		// Reuse this process's arguments up to workerCommand. The file separates them with zero bytes.
-		if cmdline, err := os.ReadFile("/proc/self/cmdline"); err == nil {
-			prefix, _, _ := strings.Cut(string(cmdline), "\x00"+workerCommand)
-			selfCommand = strings.Split(prefix, "\x00")
-		}
-	}
-	monitor := nvidia.NewMemoryMonitor(slices.Concat(selfCommand, []string{nvmlCommand}))
+	monitor := nvidia.NewMemoryMonitor(worker.Self(nvmlCommand))
 	return worker.Main(args, worker.Tools{
 		Reports:    io.MultiWriter(&channel, os.Stdout),
-		Checkpoint: slices.Concat(selfCommand, []string{checkpointCommand}),
+		Checkpoint: worker.Self(checkpointCommand),
 		Devices: func(ctx context.Context, ids []string) (devices []worker.Device, err error) {
 			found, err := monitor.Memory(ctx, ids)
 			for _, d := range found {
@@ -60,6 +61,24 @@ func workerMain(args []string) int {
 			return devices, err
 		},
 	})
+}
+
+// adaptToPod completes the environment for an image that runs under any UID, or with a read-only root file system.
+//
+//nolint:errcheck,gosec // Setenv fails only for a malformed name.
+func adaptToPod(scratch string) {
+	const writable = 2 // W_OK
+	home := os.Getenv("HOME")
+	if syscall.Access(home, writable) != nil && syscall.Access(home+"/.cache/huggingface", writable) != nil {
+		os.Setenv("HOME", scratch)
+	}
+	if syscall.Access(os.TempDir(), writable) != nil {
+		os.Setenv("TMPDIR", scratch)
+	}
+	// PyTorch calls getpass.getuser, which fails for a UID that /etc/passwd lacks unless this is set.
+	os.Setenv("USER", cmp.Or(os.Getenv("USER"), "gpupool"))
+	// GKE mounts the driver here, and does not run ldconfig.
+	os.Setenv("LD_LIBRARY_PATH", strings.TrimPrefix(os.Getenv("LD_LIBRARY_PATH")+":/usr/local/nvidia/lib64", ":"))
 }
 
 // installFlag makes the worker command copy gpupool into the pod and exit. The init container of a worker's pod uses
@@ -72,6 +91,7 @@ func podWorkers(k config.Kubernetes) (w kubernetes.WorkerOptions, err error) {
 	if err != nil {
 		return w, err
 	}
+	w.BinaryDir = filepath.Dir(modelserving.ContainerLoader)
 	w.Tenant = modelserving.WorkerTenant
 	w.Command = []string{exe, workerCommand}
 	if k.PodTemplate != "" {
@@ -88,7 +108,6 @@ func podWorkers(k config.Kubernetes) (w kubernetes.WorkerOptions, err error) {
 	}
 	// An engine's image need not contain gpupool: an init container copies it into BinaryDir, and the worker runs that
 	// copy.
-	w.BinaryDir = filepath.Dir(modelserving.ContainerLoader)
 	w.InstallCommand = []string{exe, workerCommand, installFlag}
 	w.RunCommand = append(command, workerCommand) //nolint:gocritic // command is not used again.
 	w.ServerPod, err = os.Hostname()
@@ -124,17 +143,25 @@ func copyExecutable(source, target string) error {
 // prepareWorkerPod starts the TCP relay through which the server reaches a worker in a pod, and replaces standard input
 // with the input that the relay receives. It does nothing if no relay is configured.
 func prepareWorkerPod(channel *runner.Channel) error {
-	hash := os.Getenv(relay.TokenHashEnv)
+	hash, port := os.Getenv(relay.TokenHashEnv), relay.Port
+	if hash == "" {
+		hash, port = os.Getenv(relay.HostTokenHashEnv), 0
+	}
 	if hash == "" {
 		return nil
 	}
-	l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: relay.Port})
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: port})
 	if err != nil {
 		return err
 	}
 	stdin, input, err := os.Pipe()
 	if err != nil {
 		return err
+	}
+	if port == 0 {
+		go io.Copy(input, os.Stdin) //nolint:errcheck // The server uses it if it cannot reach the relay.
+		_, chosen, _ := net.SplitHostPort(l.Addr().String())
+		_ = errors.Join(os.WriteFile(relay.PortFile, []byte(chosen), 0o600), os.Chmod(relay.PortFile, 0o644)) //nolint:gosec // It is no secret.
 	}
 	os.Stdin = stdin
 	go relay.Serve(l, hash, input, channel)

@@ -53,6 +53,7 @@ kind: Role
 metadata: {name: gpupool, namespace: gpupool}
 rules:
 - {apiGroups: [""], resources: [pods], verbs: [create, delete]}
+- {apiGroups: [""], resources: [events], verbs: [list]} # They say why a volume cannot be mounted.
 - {apiGroups: [""], resources: [serviceaccounts], resourceNames: [gpupool], verbs: [get, list, watch, patch]}
 # Keep the webhook's CA, and hand tasks their secrets. RBAC cannot restrict create to a name.
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
@@ -64,3 +65,10 @@ kind: RoleBinding
 metadata: {name: gpupool, namespace: gpupool}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: gpupool}
 subjects: [{kind: ServiceAccount, name: gpupool, namespace: gpupool}]
+---
+# A drain waits for a model worker, which ends once its models have moved. maxUnavailable: 0 would
+# need a controller with a replica count.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: gpupool-workers, namespace: gpupool}
+spec: {minAvailable: 1000000, unhealthyPodEvictionPolicy: AlwaysAllow, selector: {matchLabels: {gpupool.dev/worker: "true"}}}

@@ -13,6 +13,11 @@ nodeSelector: {}
 priorityClassName: ""
 # The default is a request of 100m CPU and 128Mi memory, without limits.
 resources: {}
+# The volume for models' weights and compile caches, which workers mount at /cache. It is any volume
+# source: {persistentVolumeClaim: {claimName: models}} (ReadWriteMany), or {hostPath: {path: /mnt/models}}.
+modelCache: {}
+# With a host, an Ingress leads to the API and the web UI. ingress-nginx is told not to buffer streams.
+ingress: {host: "", className: "", tlsSecret: "", annotations: {}}
 # The configuration, as in config.example.yaml. A change of tenants or models needs no restart.
 settings: {}
 # Files that the configuration refers to, by their names in /etc/gpupool.

@@ -55,7 +55,7 @@ var table = []row{
 	{"server/web", "client core/gpu core/work", "the web UI is a client of the API"},
 
 	{"lab", "lab server client models site journal core", "measures the real thing; nothing below needs it"},
-	{"cli", "cli ray slurm client server/config server/datadir models/engine models/hub models/modelfile models/sizing site/parcel site/program core/gpu core/work deploy",
+	{"cli", "cli ray slurm client server/config server/datadir models/engine models/hub models/modelfile models/prepare site/parcel site/program core/gpu core/work deploy",
 		"a client of the API, never of the engine, the loop or a driver"},
 	{"cli/doctor", "cli client site/checkpoint/protocol core/elastic core/gpu core/work deploy", "a client of the API that reads its GPU probe's results, and compares them with the assumed times"},
 	{"cli/hostcheck", "cli client server site/kubernetes journal", "connects doctor to the server's own dependencies"},

@@ -18,6 +18,8 @@ func (s *Server) newServing(o serving.Options) *serving.Serving {
 	o.Machine = s.machine()
 	o.CountTransition = s.metrics.CountTransition
 	o.PodTemplate, _ = os.ReadFile(s.opts.Config.Kubernetes.PodTemplate) // The site has reported any error.
+	o.Pods, _ = s.site.Adopter.(serving.Pods)
+	o.SharedHome = s.opts.Config.Kubernetes.SharedHome
 	o.Machine.URL = s.address().URL
 	if len(o.WorkerCommand) > 0 {
 		o.Machine.Executable = o.WorkerCommand[0]

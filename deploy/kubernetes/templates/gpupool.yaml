@@ -20,6 +20,27 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /* modelCache is added to the workers' pod template, whose own variables win. */}}
+{{- with .Values.modelCache }}
+{{- $path := dig "kubernetes" "pod_template" "" $.Values.settings | default "/etc/gpupool/model-cache.yaml" }}
+{{- $pod := get $.Values.files (base $path) | default "{}" | fromYaml }}
+{{- if or $pod.Error (ne (dir $path) "/etc/gpupool") }}
+{{- fail (printf "modelCache: expected settings.kubernetes.pod_template to name YAML in files, under /etc/gpupool, got %s %s" $path ($pod.Error | default "")) }}
+{{- end }}
+{{- $spec := $pod.spec | default dict }}
+{{- $containers := $spec.containers | default (list dict) }}
+{{- $worker := first $containers }}
+{{- $env := list }}
+{{- range $name, $dir := dict "XDG_CACHE_HOME" "" "HF_HOME" "/huggingface" "VLLM_CACHE_ROOT" "/vllm" "TRITON_CACHE_DIR" "/triton" "TORCHINDUCTOR_CACHE_DIR" "/inductor" "FLASHINFER_WORKSPACE_BASE" "/flashinfer" "CUDA_CACHE_PATH" "/cuda" }}
+{{- $env = append $env (dict "name" $name "value" (print "/cache" $dir)) }}
+{{- end }}
+{{- $_ := set $worker "env" (concat $env ($worker.env | default list)) }}
+{{- $_ := set $worker "volumeMounts" (append ($worker.volumeMounts | default list) (dict "name" "model-cache" "mountPath" "/cache")) }}
+{{- $_ := set $spec "containers" $containers }}
+{{- $_ := set $spec "volumes" (append ($spec.volumes | default list) (merge (dict "name" "model-cache") .)) }}
+{{- $_ := set $.Values.files (base $path) (set $pod "spec" $spec | toYaml) }}
+{{- $_ := merge $.Values.settings (dict "kubernetes" (dict "pod_template" $path)) }}
+{{- end }}
 {{- $files := list "rights.yaml" "gate.yaml" "server.yaml" }}
 {{- if .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" }}
 {{- $files = append $files "policy.yaml" }}

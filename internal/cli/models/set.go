@@ -54,7 +54,7 @@ A model that does not exist yet is added.`,
 		switch {
 		case flagErr != nil:
 			return flagErr
-		case cmdenv.IsNotFound(lookupErr) && (len(given.Command) > 0 || given.Base != ""): // Add a new model or adapter.
+		case cmdenv.IsNotFound(lookupErr) && (len(given.Command) > 0 || given.Base+given.Source != ""): // Add a new model or adapter.
 			if err := finishModelSpec(&given); err != nil {
 				return err
 			}
@@ -67,7 +67,10 @@ A model that does not exist yet is added.`,
 			return err
 		}
 		if from != (source{}) {
-			update.Fields = append(update.Fields, "engine", "env", "gpus", "volumes")
+			update.Fields = append(update.Fields, "engine", "env", "gpus", "volumes", "command")
+		}
+		if given.Source != "" {
+			update.Fields = append(update.Fields, "source")
 		}
 		m, err := api.UpdateModel(ctx, before.ID, update)
 		if err != nil {
@@ -104,13 +107,16 @@ func (a *app) setSource(ctx context.Context, api *client.Client, flags *pflag.Fl
 		return err
 	}
 	next, _ := update.Apply(*before.Spec) // modelUpdate names only known fields.
-	fmt.Fprintln(a.Err, "replaces:", quoteWords(before.Spec.Command))
+	fmt.Fprintln(a.Err, "replaces:", cmp.Or(before.Spec.Source, quoteWords(before.Spec.Command)))
 	if !flags.Changed("engine") && next.Image == before.Spec.Image {
 		from.replaces = before.Spec
 	}
 	err = a.resolveSource(ctx, api, &next, from)
 	given.Engine, given.Command, given.Env, given.GPUs = next.Engine, next.Command, next.Env, next.GPUs
-	given.Volumes = next.Volumes
+	given.Volumes, given.Source = next.Volumes, next.Source
+	if given.Source != "" && before.Spec.Source != "" && len(given.Command) == 0 { // It keeps its flags.
+		given.Command = before.Spec.Command
+	}
 	return err
 }
 

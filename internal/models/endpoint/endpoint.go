@@ -50,6 +50,7 @@ type Task struct {
 	StartFailure string // see control.Worker
 
 	Host      string
+	Cordoned  bool     // its node is being emptied
 	Devices   []string // IDs of its GPUs
 	GPUKind   string
 	DeviceMiB int64 // memory of each; 0 means unknown
@@ -100,6 +101,7 @@ type Endpoint struct {
 	failureByModel   map[string]string // the last failure of each model, until it runs again
 	loading          map[string]bool   // models for which Load is under way
 	workers          map[work.TaskID]*workerLink
+	fresh            map[work.TaskID]bool // workers that started under this endpoint
 	dirty            map[*workerLink]bool // workers whose desired state must be sent again
 	tickets          map[schedule.RequestID]*Ticket
 	cachedMachineMiB map[string]int64 // by host name, the last reliable figure of host memory for engines
@@ -251,7 +253,7 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 //
 // A class's fallback classes are the other classes whose workers can run its models.
 func (e *Endpoint) setModels(all []*Model) {
-	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" })
+	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" || m.Unprepared })
 	e.models, e.classes = map[string]*Model{}, map[string]*Model{}
 	for _, m := range all {
 		e.models[m.Name] = m

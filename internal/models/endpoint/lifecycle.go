@@ -71,6 +71,7 @@ func (e *Endpoint) refuseUnservable() {
 			m := e.models[t.arrival.Model] // One that is on trial returns to its previous revision instead.
 			if t.worker == nil &&          // The request is still queued.
 				m != nil && m.Previous == nil && m.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
+				e.failureByModel[m.Name] = fault // The class forgets it when its backoff ends.
 				t.refuseStart(fault)
 			}
 		}

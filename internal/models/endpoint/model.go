@@ -24,7 +24,9 @@ type Model struct {
 	apitype.ModelSpec
 
 	Class         Class
-	UnreadyReason string // why it cannot be started now, or ""
+	UnreadyReason string   // why it cannot be started now, or ""
+	Unprepared    bool     // it has no command yet, so the scheduler does not know it
+	FilesOn       []string // see schedule.Model
 
 	TTFTLimit time.Duration // time-to-first-token SLO
 	ITLLimit  time.Duration // inter-token latency SLO
@@ -96,6 +98,8 @@ type Class struct {
 	Secrets []string `json:"-"`
 	// MinGPUMiB is also set only then. It is the smallest part of a GPU on which each of its models can run.
 	MinGPUMiB int64 `json:"-"`
+	// PreferHosts is also set only then. These have the files of a model that waits for it.
+	PreferHosts []string `json:"-"`
 	// HostMiB is also set only when submitting a worker. It is the host memory per GPU that its models can use.
 	HostMiB int64 `json:"-"`
 
@@ -149,6 +153,7 @@ func (m *Model) schedulerModel() schedule.Model {
 		OnTrial:      m.Previous != nil,
 		OnePerHost:   m.hasFixedName(),
 		Family:       m.Family,
+		FilesOn:      m.FilesOn,
 		Memory:       m.Memory,
 		Times:        m.Memory.ExpectedTimes(),
 		PastRequests: m.PastRequests,

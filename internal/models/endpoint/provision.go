@@ -25,6 +25,9 @@ func (p controlledPool) Workers() (all []control.Worker) {
 	for _, t := range tasks {
 		if l := p.workers[work.TaskID(t.ID.Task)]; l != nil {
 			t.Class = l.Class // See classify.
+			// A new worker that has never reported has no engines. It counts as starting, so that it does not keep its node
+			// once it is unwanted.
+			t.Running = t.Running && (l.registered || !p.fresh[l.workerID()] || !p.Autoscaled)
 		}
 		all = append(all, control.Worker{
 			StartFailure: t.StartFailure,
@@ -43,6 +46,12 @@ func (p controlledPool) Submit(class string) {
 	}
 	next := m.Class
 	next.Secrets = p.workerSecrets(next)
+	next.PreferHosts = m.FilesOn
+	for _, t := range p.tickets { // map order is irrelevant: any will do
+		if t.worker == nil && t.Model.Class.String() == class {
+			next.PreferHosts = t.Model.FilesOn
+		}
+	}
 	for _, candidate := range p.models { // map order is irrelevant: a maximum
 		if candidate.CanRunOnWorkersOf(m) {
 			next.HostMiB = max(next.HostMiB, candidate.Memory.HostMiBPerGPU())

@@ -1,6 +1,8 @@
 package endpoint
 
 import (
+	"time"
+
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
@@ -9,16 +11,19 @@ import (
 // It returns a channel that is closed when it should be called again.
 func (e *Endpoint) syncWorkers() <-chan struct{} {
 	tasks, changed := e.Pool.Tasks()
-	running := map[work.TaskID]bool{}
+	running, fresh := map[work.TaskID]bool{}, map[work.TaskID]bool{}
 	for _, t := range tasks {
 		id := work.TaskID(t.ID.Task)
 		if l := e.workers[id]; l != nil && l.ID != t.ID { // The same task has a new process.
 			e.removeWorker(l)
 		}
-		running[id] = t.Running
+		running[id], fresh[id] = t.Running, e.fresh[id] || !t.Running
 		if t.Running && e.workers[id] == nil {
 			e.workers[id] = e.newLink(t)
 			e.releaseIfUnused(e.workers[id])
+		}
+		if l := e.workers[id]; l != nil && (t.Cordoned != l.Cordoned || t.Cordoned && !l.registered) {
+			l.setCordoned(t.Cordoned)
 		}
 	}
 	for id, l := range e.workers { // map order is irrelevant: the iterations are independent
@@ -26,8 +31,24 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 			e.removeWorker(l)
 		}
 	}
+	e.fresh = fresh
 	e.control.PoolChanged()
 	return changed
+}
+
+// setCordoned has the scheduler move the worker's models. A worker that stays silent has none to move, and must not hold
+// up a drain.
+func (l *workerLink) setCordoned(cordoned bool) {
+	if l.Cordoned = cordoned; l.registered {
+		l.e.step(l.describe(nil))
+	}
+	time.AfterFunc(releaseTimeout, func() {
+		l.e.runInLoop(func() {
+			if l.Cordoned && !l.registered && l.e.workers[l.workerID()] == l {
+				go l.e.cancel(l.workerID())
+			}
+		})
+	})
 }
 
 func (e *Endpoint) removeWorker(l *workerLink) {

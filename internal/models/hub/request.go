@@ -121,6 +121,9 @@ func (r *Repo) attempt(ctx context.Context, path string, w io.Writer, from, to i
 		_, err = io.CopyN(io.Discard, body, from)
 	default:
 		err = r.statusError(resp)
+		if said := resp.Header.Get("X-Error-Message"); said != "" {
+			err = fmt.Errorf("%w (the hub says: %.300q)", err, said)
+		}
 	}
 	if err == nil {
 		copied, err = io.CopyN(w, body, to-from)
@@ -164,6 +167,6 @@ func (r *Repo) statusError(resp *http.Response) error {
 
 func (r *Repo) gatedError() error {
 	return fmt.Errorf("%[1]s is gated: accept its terms at %[2]s/%[1]s, create a token at %[2]s/settings/tokens, "+
-		"and run this again after export HF_TOKEN=TOKEN",
+		"and run this again after export HF_TOKEN=TOKEN; if the server downloads it, give the model the secret HF_TOKEN",
 		r.ID, endpointURL(r.env))
 }

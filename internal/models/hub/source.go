@@ -2,6 +2,7 @@ package hub
 
 import (
 	"cmp"
+	"fmt"
 	"net/url"
 	"path/filepath"
 	"slices"
@@ -49,4 +50,12 @@ func ParseSource(text string, env []string) (s Source, ok bool) {
 
 func endpointURL(env []string) string {
 	return strings.TrimSuffix(cmp.Or(program.Getenv(env, "HF_ENDPOINT"), "https://huggingface.co"), "/")
+}
+
+// CheckSource validates the source of a model's definition, which may be "".
+func CheckSource(text string) error {
+	if _, ok := ParseSource(text, nil); ok || text == "" || filepath.IsAbs(text) {
+		return nil
+	}
+	return fmt.Errorf("expected a Hugging Face ID such as Qwen/Qwen3-8B, its URL, or an absolute path, got %q", text)
 }

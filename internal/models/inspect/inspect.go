@@ -1,25 +1,30 @@
 // Package inspect reads a model's files for the server, in a child process that runs as the engine's Unix user. A hung
 // mount then blocks only the child, and no error can quote a file that the user cannot read. Each call starts one
-// short-lived process of the same executable, so the messages need no versioning.
+// short-lived process of the same executable, so the messages need no versioning. On Kubernetes the child is a pod.
 package inspect
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/prepare"
 )
 
 // Command is the first argument with which gpupool runs Main.
@@ -46,12 +51,17 @@ type Request struct {
 
 	Source, Revision string // of a model; see modelfile.Read
 	Adapter          string // of that model
+
+	// Job is a source to prepare instead, which may take hours. Progress gets each line of the child's output.
+	Job      *prepare.Job
+	Progress func(string) `json:"-"`
 }
 
 // Files describes the model of a Request, and its adapter.
 type Files struct {
 	modelfile.Info
 	Adapter modelfile.AdapterInfo
+	Job     prepare.Job // with the command that was chosen
 }
 
 type reply struct {
@@ -66,19 +76,46 @@ func (q Request) Run(ctx context.Context, program string) (Files, error) {
 	if program == "" {
 		return q.read()
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	input, _ := json.Marshal(q)                         // It has only strings and numbers.
-	child := exec.CommandContext(ctx, program, Command) //nolint:gosec // It is gpupool itself.
-	child.Stdin = bytes.NewReader(input)
-	child.Env = []string{"PATH=" + os.Getenv("PATH")}
-	output, err := child.Output()
-	var r reply
-	switch err = cmp.Or(err, json.Unmarshal(output, &r)); {
-	case ctx.Err() != nil:
-		err = ErrTimeout
+	if q.Job == nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	return q.RunWith(func(input []byte, onLine func(string)) error {
+		child := exec.CommandContext(ctx, program, Command) //nolint:gosec // It is gpupool itself.
+		child.Stdin = bytes.NewReader(input)
+		child.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool {
+			name, _, _ := strings.Cut(strings.ToUpper(entry), "=")
+			return name != "PATH" && (q.Job == nil || !strings.HasSuffix(name, "_PROXY"))
+		})
+		output, err := child.StdoutPipe()
+		if err = cmp.Or(err, child.Start()); err == nil {
+			lines := bufio.NewScanner(output)
+			for lines.Buffer(nil, 64<<20); lines.Scan(); {
+				onLine(lines.Text())
+			}
+			err = child.Wait()
+		}
+		if ctx.Err() != nil {
+			return ErrTimeout
+		} else if err != nil {
+			return fmt.Errorf("the process that reads its files failed: %w", err)
+		}
+		return nil
+	})
+}
+
+// RunWith answers a request by a function that runs Main, and passes on at least the last line of its output.
+func (q Request) RunWith(run func(input []byte, onLine func(string)) error) (Files, error) {
+	input, _ := json.Marshal(q) // It holds nothing that could fail.
+	r := reply{Error: "the process that reads its files gave no answer: its gpupool may be older than the server"}
+	err := run(input, func(line string) {
+		if json.Unmarshal([]byte(line), &r) != nil && line != "" && q.Progress != nil {
+			q.Progress(line)
+		}
+	})
+	switch {
 	case err != nil:
-		err = fmt.Errorf("the process that reads its files failed: %w", err)
 	case r.NotLocal:
 		err = modelfile.ErrNotLocal
 	case r.Error != "":
@@ -88,11 +125,13 @@ func (q Request) Run(ctx context.Context, program string) (Files, error) {
 }
 
 // Main is the child. It drops its privileges itself, because the user may be unable to execute gpupool's file.
-func Main() int {
-	time.AfterFunc(2*timeout, func() { os.Exit(1) }) // The server may have died.
+func Main(input io.Reader) int {
 	var q Request
 	var r reply
-	err := json.NewDecoder(os.Stdin).Decode(&q)
+	err := json.NewDecoder(input).Decode(&q)
+	if q.Job == nil { // The server may have died. A download then ends with its next line of progress.
+		time.AfterFunc(2*timeout, func() { os.Exit(1) })
+	}
 	if u := q.User; u != nil {
 		var groups []int
 		for _, group := range u.Groups {
@@ -101,6 +140,13 @@ func Main() int {
 		// All three calls run in order, and the first error is kept. Setuid gives up root, so it comes last.
 		err = cmp.Or(err, syscall.Setgroups(groups), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID)))
 	}
+	if q.Job != nil { // Proxies and certificates are read from the process's environment.
+		for _, entry := range q.Env {
+			name, value, _ := strings.Cut(entry, "=")
+			err = cmp.Or(err, os.Setenv(name, value))
+		}
+	}
+	q.Env = append(os.Environ(), q.Env...) // A pod has the variables of its image and its template.
 	if err == nil {
 		r.Files, err = q.read()
 	}
@@ -118,6 +164,11 @@ func Main() int {
 }
 
 func (q Request) read() (f Files, err error) {
+	if q.Job != nil {
+		f.Job = *q.Job
+		f.Info, err = f.Job.Run(context.Background())
+		return f, err
+	}
 	if q.Program != "" {
 		program, err := engine.LookPath(q.Program, q.Dir, q.Env)
 		if err != nil {

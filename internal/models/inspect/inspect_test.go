@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if slices.Contains(os.Args, Command) {
-		os.Exit(Main())
+		os.Exit(Main(os.Stdin))
 	}
 	os.Exit(m.Run())
 }

@@ -99,6 +99,8 @@ const examplePool = `# pools:
 `
 
 const exampleModel = `# models:
+#   - name: chat
+#     source: Qwen/Qwen3-8B  # gpupool downloads it and chooses the command
 #   - name: qwen-7b
 #     engine: vllm       # or sglang, llama.cpp; command for any other server with a health endpoint
 #     command: [vllm, serve, Qwen/Qwen2.5-7B-Instruct, --port, $PORT]

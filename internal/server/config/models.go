@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
 // checkModels validates the model definitions, except for whether they fit the GPUs.
@@ -22,7 +23,7 @@ func (c Config) checkModels() error {
 		_, _, sloErr := m.Objectives()
 		_, sizeErr := work.ParseGPUs(cmp.Or(m.GPUs, "1"))
 		// An entry is either a model with a command, or a LoRA adapter of a base model. CheckForm validates both.
-		hasDefinition := m.Base != "" || m.Adapter != "" || len(m.Command) > 0
+		hasDefinition := m.Base+m.Adapter+m.Source != "" || len(m.Command) > 0
 		switch {
 		case m.Name == "":
 			return keyErrorf(key+".name", "expected the name that requests use")
@@ -32,8 +33,10 @@ func (c Config) checkModels() error {
 			return keyErrorf(key+".engine", "expected %s or command, got %q", strings.Join(engine.Supported(), ", "), m.Engine)
 		case hasDefinition && m.CheckForm() != nil:
 			return keyErrorf(key, "%v", m.CheckForm())
-		case len(m.Command) == 0 && m.Base == "":
-			return keyErrorf(key+".command", "expected the program that runs model %s, such as [vllm, serve, …, --port, $PORT]", m.Name)
+		case !hasDefinition:
+			return keyErrorf(key+".command", "expected the program that runs model %s, such as [vllm, serve, …, --port, $PORT], or a source", m.Name)
+		case hub.CheckSource(m.Source) != nil:
+			return keyErrorf(key+".source", "%v", hub.CheckSource(m.Source))
 		case sloErr != nil || sizeErr != nil:
 			return keyErrorf(key, "%v", cmp.Or(sloErr, sizeErr))
 		}

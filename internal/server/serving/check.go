@@ -3,6 +3,7 @@ package serving
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -51,8 +52,7 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 	p := s.propose(all, affected)
 	waited := false
 	for _, d := range p.models {
-		// A resolved model is unready only while its files are being read in the background.
-		stillReadingFiles := d.UnreadyReason != ""
+		stillReadingFiles := errors.Is(d.files.err, errReading)
 		if stillReadingFiles && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
 			if !d.metadataRead.wait(ctx) {

@@ -48,12 +48,14 @@ func digest(parts ...any) string {
 // resolve derives the properties that depend on neither other models nor the pool. base is nil except for an
 // adapter.
 func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resolvedModel, err error) {
+	if err := cmp.Or(def.CheckForm(), hub.CheckSource(def.Source)); err != nil {
+		return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
+	}
+	given := def
+	def.ModelSpec = def.withCommand()
 	resolved = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec, Files: def.Files}}
 	if resolved.TTFTLimit, resolved.ITLLimit, err = def.Objectives(); err != nil {
 		return nil, err
-	}
-	if err := def.CheckForm(); err != nil {
-		return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
 	}
 	if def.Base != "" {
 		return resolved, s.resolveAdapter(resolved, base)
@@ -113,8 +115,13 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	})
 
 	resolved.files.err = modelfile.ErrNotLocal
-	if resolved.options.Source != "" && s.runsDirectlyOnServerHost(resolved.Class) {
+	switch {
+	case given.lacksCommand():
+		resolved.Unprepared, resolved.UnreadyReason = true, "its files are not ready: gpupool models show says why"
+	case resolved.options.Source != "" && s.runsDirectlyOnServerHost(resolved.Class):
 		s.loadFileMetadata(resolved, resolved) // A model that is not an adapter is its own base.
+	case given.isPrepared() && def.Prepared.Files.Path != "":
+		resolved.files, resolved.FilesOn = fileMetadata{Files: inspect.Files{Info: def.Prepared.Files}}, def.Prepared.Hosts
 	}
 	resolved.ContextLength = cmp.Or(def.ContextLength, resolved.contextTokens())
 	return resolved, nil
@@ -136,8 +143,8 @@ func (s *Serving) loadFileMetadata(rm, base *resolvedModel) {
 		_, q.Env = base.kind.Unwrap(base.Command, q.Env)
 		f.Files, f.err = q.Run(context.Background(), s.Machine.Executable)
 		isAdapter := rm != base
-		if f.fatalErr() != nil && !isAdapter && engine.IsScriptOrContainer(base.Command) {
-			f.err = modelfile.ErrNotLocal // They may be in the image, or the script may fetch them.
+		if f.fatalErr() != nil && (s.Remote || !isAdapter && engine.IsScriptOrContainer(base.Command)) {
+			f.err = modelfile.ErrNotLocal // They may be on the nodes' own disks or in the image, or the script may fetch them.
 		}
 		if f.err == nil && isAdapter && base.kind.GGUF != (f.Adapter.Format == modelfile.GGUF) {
 			f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory",
@@ -180,7 +187,7 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	// Models of one family differ only in their weights, so one engine can switch between them by reloading weights.
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
 	hasNoAdapters := rm.LoRA.Slots == 0 && len(rm.options.StaticAdapters) == 0
-	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters && !rm.NoSleep {
+	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters && !rm.NoSleep && rm.FilesOn == nil {
 		shared := rm.Model
 		shared.Command, shared.Files = []string{rm.options.EngineSharingKey}, rm.files.Family
 		rm.Family = digest(shared.LaunchID(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB)
@@ -193,7 +200,10 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 // runsDirectlyOnServerHost reports whether the engines of a worker class (a pool, image and GPU request) see the same
 // files as this server.
 func (o *Options) runsDirectlyOnServerHost(c endpoint.Class) bool {
-	return !o.Remote && cmp.Or(c.Image, o.Machine.DefaultImage) == ""
+	if o.Remote {
+		return o.SharedHome && c.Image == ""
+	}
+	return cmp.Or(c.Image, o.Machine.DefaultImage) == ""
 }
 
 // engineEnv is the part of an engine's environment that says where its Hugging Face cache is.
@@ -263,6 +273,9 @@ func (s *Serving) resolveAdapter(rm, base *resolvedModel) error {
 	// added again.
 	rm.AdapterID = "adapter-" + digest(def.Key, def.Revision)
 	rm.Engine = base.Engine
+	if base.Unprepared {
+		rm.Unprepared, rm.UnreadyReason = true, base.UnreadyReason
+	}
 	rm.Class = base.Class
 	rm.TTFTLimit = base.TTFTLimit
 	rm.ITLLimit = base.ITLLimit

@@ -160,6 +160,13 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		return fit
 	}
 
+	if rm.Unprepared {
+		fit.Summary = "Its command and size follow from its files, which are prepared in the background: gpupool models load waits for that."
+		return fit
+	}
+	if rm.Source != "" {
+		defer func() { fit.Summary += " Its command is: " + strings.Join(rm.Command, " ") }()
+	}
 	if rm.hasNoGPU() {
 		fit.Summary = "It runs without a GPU, and waits for none. Give --gpus to change that."
 		return fit

@@ -14,7 +14,7 @@ import (
 // EngineHost describes the host and the user on which the engines would run, if the caller added a model to a pool.
 func (s *Serving) EngineHost(pool string, caller *work.User) apitype.ModelHost {
 	class := endpoint.Class{Pool: cmp.Or(pool, s.DefaultPool), Request: work.Request{GPUs: 1}}
-	h := apitype.ModelHost{URL: s.Machine.URL, UID: os.Geteuid(), GPUMiB: largest(s.devices(class)).sliceMiB}
+	h := apitype.ModelHost{Pods: s.Remote, URL: s.Machine.URL, UID: os.Geteuid(), GPUMiB: largest(s.devices(class)).sliceMiB}
 	if !s.runsDirectlyOnServerHost(class) {
 		return h
 	}

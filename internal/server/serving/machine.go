@@ -73,7 +73,7 @@ func (o *Options) sharedClass(c endpoint.Class) (_ endpoint.Class, runAs *people
 		c.User = nil
 	}
 	// A worker can switch users only on this machine and outside a container.
-	if !o.Machine.SwitchesUsers || !o.runsDirectlyOnServerHost(c) {
+	if o.Remote || !o.Machine.SwitchesUsers || !o.runsDirectlyOnServerHost(c) {
 		return c, nil
 	}
 	if u := o.Machine.userOf(c.User); u != nil {
@@ -178,7 +178,7 @@ func checkCommand(d *resolvedModel) error {
 
 // checkPaths checks that the engine's user can run its program and read its inputs.
 func (s *Serving) checkPaths(ctx context.Context, d *resolvedModel) error {
-	if !s.runsDirectlyOnServerHost(d.Class) {
+	if s.Remote || d.Unprepared || !s.runsDirectlyOnServerHost(d.Class) { // A node may have programs that this machine lacks.
 		return nil
 	}
 	paths, err := inputFiles(d)

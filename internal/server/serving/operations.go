@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
@@ -26,18 +27,23 @@ func (s *Serving) find(name string) (*endpoint.Model, error) {
 	return nil, unknownModel(name)
 }
 
-// Load starts or wakes a model, and tries a failed revision again. It does not wait.
+// Load starts or wakes a model, and tries a failed revision or download again. It does not wait.
 func (s *Serving) Load(name string) error {
 	m, err := s.find(name)
 	if err != nil {
 		return err
 	}
-	s.amend(m.Name, func(def *storedModel) (failed bool) {
+	waits := false
+	s.amend(cmp.Or(m.Base, m.Name), func(def *storedModel) (failed bool) {
+		if waits = def.lacksCommand() || def.Source != "" && def.Prepared.Expired; waits {
+			s.preparations.update(def, func(p *preparation) { p.load, p.failure, p.retryAt = true, "", time.Time{} })
+			s.requestSync()
+		}
 		failed, def.Failure = def.Failure != "", ""
-		return failed
+		return failed && m.Base == ""
 	})
 	s.syncEndpoint()
-	if m, err = s.find(name); err == nil {
+	if m, err = s.find(name); err == nil && !waits {
 		s.endpoint.Load(m)
 	}
 	return err

@@ -54,6 +54,8 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 			if isWorker(f.Spec) {
 				p.add(f.Task)
 			}
+		case engine.GPUHealthChanged: // A node may have been cordoned.
+			p.update(func() {})
 		default:
 			if ev.Tenant == WorkerTenant {
 				p.update(func() {}) // Only wake the waiters.
@@ -111,9 +113,13 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 		}
 		p.classify(&task, w.Spec)
 		locate(&task, w)
+		task.Cordoned = p.opts.Pods != nil && p.opts.Pods.IsCordoned(task.Host)
 		switch w.State {
 		case work.Queued:
 			task.Reason, task.StartFailure = w.Reason, w.StartFailure
+			if w.Reason.Code == work.WaitRetry {
+				task.Reason.Msg = w.StartFailure
+			}
 		case work.Failed:
 			task.Reason = work.Reasonf(w.Reason.Code, "task %d: %s (gpupool logs %d)", w.ID, w.Reason.Msg, w.ID)
 			task.FailedAt = w.Ended
@@ -169,6 +175,7 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	}
 	s.Container = containerOf(c)
 	s.Stdin = true
+	s.PreferHosts = c.PreferHosts
 	s.SeparateStderr = true
 	s.Labels = map[string]string{classLabel: c.String()}
 	return s

@@ -33,7 +33,12 @@ type revision struct {
 	ID    string            `json:"id,omitempty"`
 	Files string            `json:"files,omitempty"`
 
-	ReadsWrappers bool `json:"reads_wrappers,omitempty"`
+	ReadsWrappers bool      `json:"reads_wrappers,omitempty"`
+	Prepared      *prepared `json:"prepared,omitempty"`
+}
+
+func (def *storedModel) revision() revision {
+	return revision{def.ModelSpec, def.User, def.Revision, def.Files, def.ReadsWrappers, def.Prepared}
 }
 
 // follow makes def the definition after old, which may be nil. A LoRA adapter has no engines to replace.
@@ -45,7 +50,7 @@ func (def *storedModel) follow(old *storedModel) {
 	def.Revisions = old.Revisions
 	if slices.ContainsFunc(old.Diff(def.ModelSpec), isRevised) || def.Files != old.Files ||
 		def.ReadsWrappers != old.ReadsWrappers || !reflect.DeepEqual(def.User, old.User) {
-		def.Change(revision{old.ModelSpec, old.User, old.Revision, old.Files, old.ReadsWrappers})
+		def.Change(old.revision())
 	} else if def.Revision != old.Revision { // It was added again, perhaps after the cause was removed.
 		def.Failure = ""
 	}
@@ -56,12 +61,13 @@ func (def *storedModel) reverted() storedModel {
 	x, p := *def, def.Previous
 	x.ModelSpec, _ = apitype.ModelUpdate{Fields: liveFields, Spec: def.ModelSpec}.Apply(p.Spec) // The fields exist.
 	x.User, x.Revision, x.Files, x.ReadsWrappers, x.Previous = p.User, p.ID, p.Files, p.ReadsWrappers, nil
+	x.Prepared = p.Prepared
 	return x
 }
 
 // served returns the definition that new engines get.
 func (def *storedModel) served() storedModel {
-	if def.Failure != "" && def.Previous != nil {
+	if (def.Failure != "" || def.lacksCommand()) && def.Previous != nil {
 		return def.reverted()
 	}
 	return *def
@@ -81,8 +87,9 @@ func (def *storedModel) describeRevision(r *apitype.ModelRevision) *apitype.Mode
 
 // storeTried stores whether a model's latest revision works. If it does not, the model returns to the previous one.
 func (s *Serving) storeTried(t schedule.RevisionTried) {
+	defer s.noteHosts(t.Model)
 	s.amend(t.Model, func(def *storedModel) bool {
-		if def.Failure != "" || !def.Tried(t.Failure) {
+		if def.Failure != "" || def.lacksCommand() || !def.Tried(t.Failure) {
 			return false
 		}
 		m := s.propose(nil, s.storedModels()).models[t.Model]

@@ -49,6 +49,8 @@ type Options struct {
 	Requests      *audit.Log           // the request log; may be nil
 	Log           *slog.Logger
 
+	Pods            Pods                                          // nil unless Remote
+	SharedHome      bool                                          // remote workers without an image see the same files as this server
 	PodTemplate     []byte                                        // of remote workers
 	CountTransition func(model string, t apitype.ModelTransition) // may be nil
 }
@@ -73,6 +75,9 @@ type Serving struct {
 	memoryUpdates chan memoryUpdate
 	ready         chan struct{} // closed when Run has passed the models to the endpoint
 
+	preparations     preparations
+	preparationSlots [2]chan struct{} // semaphores for commands and for sources
+
 	loadedMu sync.Mutex
 	loaded   []*resolvedModel // as last passed to the endpoint; nil before that
 	skipped  map[string]error // the unusable models, which have been logged
@@ -92,6 +97,8 @@ func New(o Options) *Serving {
 		ready:         make(chan struct{}),
 	}
 	s.catalogue.resolved = map[string]*cacheEntry{}
+	s.preparations.byModel = map[string]*preparation{}
+	s.preparationSlots = [2]chan struct{}{make(chan struct{}, maxPreparations), make(chan struct{}, maxPreparations)}
 	s.files = newFileReader(s.requestSync)
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
 	s.endpoint = endpoint.New(endpoint.Options{
@@ -148,6 +155,7 @@ func (s *Serving) Run(ctx context.Context) {
 			case <-s.reload:
 				began := time.Now()
 				s.syncEndpoint()
+				s.syncPreparations(ctx, &wg)
 				time.Sleep(min(10*time.Since(began), 100*time.Millisecond)) // Debounce, because file reads finish in bursts.
 			}
 		}
@@ -235,6 +243,7 @@ func (s *Serving) onDownloaded(name string) {
 		return
 	}
 	go func() {
+		s.amend(name, func(def *storedModel) bool { return def.Source == "" && def.expirePrepared() })
 		// No change is proposed here: propose only serves to resolve the stored models and index them by name.
 		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.metadataRead != nil {
 			s.files.refresh(d.filesKey, d.metadataRead)

@@ -24,7 +24,7 @@ func stampFiles(ctx context.Context, spec apitype.ModelSpec, source string) stri
 	result := make(chan string, 1)
 	go func() {
 		var stamps []string
-		for _, path := range slices.Concat(words, spec.Command, []string{source}) {
+		for _, path := range slices.Concat(words, spec.Command, []string{source, spec.Source}) {
 			if path != "" && !filepath.IsAbs(path) {
 				path = filepath.Join(spec.Dir, path)
 			}

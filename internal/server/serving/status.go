@@ -28,6 +28,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m.OwnedBy = "gpupool"
 		m.Aliases = def.Aliases
 		m.Revision = def.describeRevision(m.Revision)
+		s.preparations.describe(&def, &m)
 		m.Fixed = def.FromConfig
 		m.Unlisted = def.Unlisted
 		m.ContextLength = def.ContextLength

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -42,7 +43,8 @@ type storedModel struct {
 	FirstFiles string `json:"first_files,omitempty"`
 	control.Revisions[revision]
 
-	Learned *learnedRecord `json:"learned,omitempty"`
+	Prepared *prepared      `json:"prepared,omitempty"`
+	Learned  *learnedRecord `json:"learned,omitempty"`
 
 	raw json.RawMessage // the encoded record; nil if it is not stored yet
 }
@@ -84,6 +86,7 @@ func newStored(spec apitype.ModelSpec, user *work.User, old *storedModel) stored
 		def.SealedKey = old.SealedKey
 		def.Learned = old.Learned
 		def.Files = old.Files
+		def.Prepared = old.Prepared
 	}
 	return def
 }
@@ -97,6 +100,7 @@ func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.
 	return s.change(ctx, spec.Name, func(old *storedModel) (def storedModel, checkFiles bool, err error) {
 		user, err := s.Machine.resolveUser(spec.User, caller)
 		def = newStored(spec, user, old)
+		def.expirePrepared()
 		if old != nil && spec.Tenants == nil { // Forgetting a flag must not open the model to everyone.
 			def.Tenants = old.Tenants
 		}
@@ -127,6 +131,11 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 		def.Revisions = control.Revisions[revision]{} // The checks are for the new definition, not its fallback.
 		if def.ModelSpec, err = u.Apply(old.ModelSpec); err != nil {
 			return def, false, err
+		}
+		if slices.Contains(u.Fields, "source") {
+			def.expirePrepared()
+		} else if len(def.Command) > 0 && !strings.HasPrefix(def.Command[0], "-") { // A whole command replaces a source.
+			def.Source = ""
 		}
 		changed := old.Diff(def.ModelSpec)
 		changesProgram := slices.ContainsFunc(changed, affectsProgram) || slices.Contains(u.Fields, "command") // Its files may be new.

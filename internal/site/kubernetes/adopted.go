@@ -240,6 +240,7 @@ func (c *Cluster) intake(q site.Queue) *intake.Intake {
 		Exporters:      c.exporters,
 		UpdatePod:      c.updatePod,
 		DetachFromTask: c.detachFromTask,
+		WorkerTemplate: c.opts.Workers.Template,
 		Log:            c.opts.Log,
 		Namespace:      c.opts.Namespace,
 		Installation:   c.opts.Installation,

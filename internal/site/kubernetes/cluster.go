@@ -81,7 +81,8 @@ type Cluster struct {
 	recorders  *podio.Recorders
 	exporters  *utilisation.Exporters
 	remoteJobs *multicluster.RemoteJobs
-	withoutDRA bool // the cluster does not serve resource.k8s.io/v1; set by StartInformers
+	hostRelays sync.Map // addresses by runner.ID; see dialHostRelay
+	withoutDRA bool     // the cluster does not serve resource.k8s.io/v1; set by StartInformers
 }
 
 func newCluster(a *kubeapi.Client, o Options) *Cluster {
@@ -170,6 +171,7 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 		}
 	}
 	c.pods.MarkListed()
+	c.deleteInspections(syncCtx)
 	return nil
 }
 

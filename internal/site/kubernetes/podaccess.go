@@ -35,6 +35,9 @@ func (c *Cluster) OutputFiles(context.Context, runner.ID) (io.ReadCloser, error)
 // its recorder, the goroutine that stores the pod's output.
 func (c *Cluster) Input(ctx context.Context, id runner.ID) (runner.Input, error) {
 	pod, err := c.pods.Running(id)
+	if conn := c.dialHostRelay(ctx, id, pod, relay.StdinPort); conn != nil {
+		return relayInput{conn}, nil
+	}
 	if err != nil || !hasRelay(pod) { // The recorder can also wait for a pod that is not running yet.
 		return c.recorders.Input(ctx, id)
 	}
@@ -86,6 +89,11 @@ func (c *Cluster) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, e
 	}
 	if hasRelay(pod) && port != relay.StdinPort {
 		return c.dialRelay(ctx, pod, port)
+	}
+	if _, known := c.hostRelays.Load(id); known && port != relay.StdinPort { // Input has looked for it.
+		if conn := c.dialHostRelay(ctx, id, pod, port); conn != nil {
+			return conn, nil
+		}
 	}
 	if port == runner.ChannelPort {
 		return nil, errors.ErrUnsupported

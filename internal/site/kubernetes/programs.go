@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/relay"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -43,6 +45,9 @@ func (c *Cluster) ValidateContainer(x work.Container) error {
 // and returns once the pod is bound.
 func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	c.setRendezvous(&s)
+	if c.isWorker(s) {
+		c.failIfStuck(s.ID)
+	}
 	if pod, known := c.pods.Register(s); known {
 		// Start is idempotent, and this member was started before, so there is usually nothing to do. The exception is
 		// a pending pod that gpupool created: it may still wait for its Secret or its ResourceClaims.
@@ -71,6 +76,10 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	} else {
 		err = c.createAndStartPod(ctx, s, secret)
 	}
+	if c.isWorker(s) && kubeapi.HasStatus(err, http.StatusBadRequest, http.StatusForbidden, http.StatusUnprocessableEntity) {
+		c.pods.FailWithoutPod(s.ID, err) // Another node would not help, and requests are waiting for an answer.
+		return nil
+	}
 	if err != nil {
 		c.pods.Drop(s.ID)
 	}
@@ -93,9 +102,14 @@ func (c *Cluster) createAndStartPod(ctx context.Context, s runner.Spec, secret m
 func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[string][]byte) (pod *corev1.Pod, err error) {
 	want := c.podFor(s)
 	if c.isWorker(s) {
-		if err := c.applyWorker(ctx, want, s); err != nil {
+		want.Labels[podinfo.LabelWorker] = "true"
+	}
+	ownImage := c.isWorker(s) && !c.usesHostFS(s)
+	if ownImage {
+		if err := c.applyWorker(ctx, want); err != nil {
 			return nil, err
 		}
+		c.reserveWorkerMemory(want, s)
 	}
 	if c.recorders.Wraps(want.Spec.Containers[0].Image) { // The wrapper delays the command until the server attaches.
 		wrapper.Wrap(want, s)
@@ -106,18 +120,30 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[strin
 	if err := c.nodes.CheckFit(want, s.Host); err != nil {
 		return nil, err
 	}
-	err = kubeapi.Retry(ctx, func() error {
-		pod, err = c.api.CreatePod(ctx, want)
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("the cluster rejected its pod: %w", err)
+	if pod, err = c.submitPod(ctx, want, ownImage); err != nil {
+		return nil, err
 	}
 	if err := c.provision(ctx, pod, s, secret); err != nil {
 		// The task will be placed again, so delete this pod before it can start.
 		return nil, errors.Join(err, c.api.DeletePod(context.WithoutCancel(ctx), pod, 0))
 	}
 	return pod, nil
+}
+
+// submitPod creates a pod. If Pod Security admission rejects it, it may try again without root.
+func (c *Cluster) submitPod(ctx context.Context, want *corev1.Pod, mayRestrict bool) (pod *corev1.Pod, err error) {
+	err = kubeapi.Retry(ctx, func() error {
+		pod, err = c.api.CreatePod(ctx, want)
+		return err
+	})
+	if err == nil {
+		return pod, nil
+	}
+	if mayRestrict && strings.Contains(err.Error(), "violates PodSecurity") { // That error has no reason of its own.
+		restrict(want)
+		return c.submitPod(ctx, want, false)
+	}
+	return nil, fmt.Errorf("the cluster rejected its pod: %w", err)
 }
 
 // provision creates the claims and the Secret that one of gpupool's own pods waits for.
@@ -141,6 +167,9 @@ func (c *Cluster) secretData(s runner.Spec) (map[string][]byte, error) {
 		return nil, err
 	}
 	if c.usesHostFS(s) {
+		if c.isWorker(s) {
+			s.Env = append(slices.Clip(s.Env), relay.HostTokenHashEnv+"="+relay.Hash(c.relayToken(c.podName(s.ID))))
+		}
 		packed, err := c.opts.SharedHome.Pack(s)
 		return map[string][]byte{packedSpecKey: packed}, err
 	}
@@ -269,6 +298,7 @@ func (c *Cluster) List(context.Context) ([]runner.Status, error) { return c.pods
 // Forget implements runner.Runner. It labels the pod as ended and keeps it for its output. Once too many ended pods are
 // kept, it deletes the oldest (podToPrune). Adopted pods are left to their controllers.
 func (c *Cluster) Forget(ctx context.Context, id runner.ID) error {
+	c.hostRelays.Delete(id)
 	pod, containerCreated, podToPrune, err := c.pods.Forget(id)
 	if pod == nil || pod.Annotations[podinfo.AnnotationAdopted] != "" {
 		return err

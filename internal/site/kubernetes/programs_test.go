@@ -166,6 +166,28 @@ func TestOwnPodSpec(t *testing.T) {
 	})
 }
 
+func TestWorkerPod(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "pod.yaml")
+	kubetest.Must(t, os.WriteFile(file, []byte(`spec:
+  securityContext: {runAsUser: 7}
+  volumes: [{name: shm, emptyDir: {}}, {name: all, nfs: {server: s, path: /}}, {name: own, hostPath: {path: /x}}]
+  containers: [{volumeMounts: [{name: shm, mountPath: /dev/shm/}, {name: own, mountPath: /cache/local}, {name: all, mountPath: /cache}]}]
+`), 0o600))
+	template, err := ReadPodTemplate(file)
+	kubetest.Must(t, err)
+	scenario(t, "template", func(f *fixture) {
+		f.spec.Command = []string{"worker"}
+		f.opts.Workers = WorkerOptions{Command: f.spec.Command, BinaryDir: "/.gpupool", Template: template}
+		p := f.startOwnPod()
+		restrict(p)
+		unittest.Equal(f.t, "volumes and mounts", []int{len(p.Spec.Volumes), len(p.Spec.Containers[0].VolumeMounts)}, []int{4, 4})
+		unittest.Equal(f.t, "user", *p.Spec.SecurityContext.RunAsUser, int64(7))
+		for path, want := range map[string]bool{"/cache": true, "/cache/m": true, "/cache/local/m": false, "/cached": false} {
+			unittest.Equal(f.t, path+" is shared", f.IsShared(path), want)
+		}
+	})
+}
+
 func TestReadPodTemplate(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pod.yaml")
 	for text, want := range map[string]string{

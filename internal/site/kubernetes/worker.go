@@ -10,8 +10,10 @@ import (
 	"maps"
 	"net"
 	"os"
+	"path"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/goccy/go-yaml"
 	corev1 "k8s.io/api/core/v1"
@@ -37,17 +39,20 @@ type WorkerOptions struct {
 	Secret func() []byte // the key for deriving relay tokens; stable across restarts and failovers
 }
 
+// ScratchVariable names a directory of a worker's pod to which any user can write.
+const ScratchVariable = "GPUPOOL_POD_SCRATCH"
+
 const annotationRelay = "gpupool.dev/relay" // the hash of the pod's relay token, if it has a relay
 
 // relayToken returns the token that authenticates the server to a pod's relay, the TCP proxy inside a worker (package
 // relay).
-func (c *Cluster) relayToken(p *corev1.Pod) string {
-	return relay.Hash("relay " + p.Name + " " + string(c.opts.Workers.Secret()))
+func (c *Cluster) relayToken(pod string) string {
+	return relay.Hash("relay " + pod + " " + string(c.opts.Workers.Secret()))
 }
 
 func (c *Cluster) isWorker(s runner.Spec) bool {
 	w := c.opts.Workers
-	return len(w.Command) > 0 && s.Tenant == w.Tenant && slices.Equal(s.Command, w.Command) && !c.usesHostFS(s)
+	return len(w.Command) > 0 && s.Tenant == w.Tenant && slices.Equal(s.Command, w.Command)
 }
 
 // ReadPodTemplate reads the template for worker pods. Its first container configures the worker's container.
@@ -73,27 +78,28 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 }
 
 // applyWorker completes the pod of a worker.
-func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec) error {
+func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod) error {
 	w := c.opts.Workers
+	container, mount := &p.Spec.Containers[0], corev1.VolumeMount{Name: "gpupool", MountPath: w.BinaryDir}
+	p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{
+		Name:         mount.Name,
+		VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}},
+	})
+	container.VolumeMounts = append(container.VolumeMounts, mount)
+	container.Env = append(container.Env, corev1.EnvVar{Name: ScratchVariable, Value: w.BinaryDir})
 	// An init container copies gpupool's binary from the server's image. The relay then replaces the pod's stdin.
 	if w.ServerPod != "" {
 		server, err := c.api.GetPod(ctx, c.opts.Namespace, w.ServerPod)
 		if err != nil {
 			return fmt.Errorf("cannot read the server's own pod, whose image has the worker's binary: %w", err)
 		}
-		container, serverContainer := &p.Spec.Containers[0], server.Spec.Containers[0]
-		mount := corev1.VolumeMount{Name: "gpupool", MountPath: w.BinaryDir}
-		p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{
-			Name:         mount.Name,
-			VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}},
-		})
+		serverContainer := server.Spec.Containers[0]
 		p.Spec.ImagePullSecrets = server.Spec.ImagePullSecrets
 		p.Spec.InitContainers = []corev1.Container{{
 			Name: "gpupool", Image: serverContainer.Image, ImagePullPolicy: serverContainer.ImagePullPolicy, Command: w.InstallCommand,
 			VolumeMounts: []corev1.VolumeMount{mount}, SecurityContext: container.SecurityContext,
 		}}
-		hash := relay.Hash(c.relayToken(p))
-		container.VolumeMounts = append(container.VolumeMounts, mount)
+		hash := relay.Hash(c.relayToken(p.Name))
 		container.Env = append(container.Env, corev1.EnvVar{Name: relay.TokenHashEnv, Value: hash})
 		container.Command = w.RunCommand
 		container.Stdin = false
@@ -103,7 +109,11 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 	if w.Template != nil {
 		mergeTemplate(p, w.Template.DeepCopy())
 	}
-	// If the pod specifies no memory, derive it from the task's variable GPUPOOL_HOST_MIB_PER_GPU.
+	return nil
+}
+
+// reserveWorkerMemory gives a worker's pod that specifies no memory what the task's variable GPUPOOL_HOST_MIB_PER_GPU asks for.
+func (c *Cluster) reserveWorkerMemory(p *corev1.Pod, s runner.Spec) {
 	if r := &p.Spec.Containers[0].Resources; r.Limits.Memory().IsZero() && r.Requests.Memory().IsZero() {
 		var mibPerGPU int64
 		for _, entry := range s.Env {
@@ -113,7 +123,40 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 	}
 	// Whatever the pod requests beyond its task's budget is subtracted from the node's capacity.
 	c.nodes.SetCPUAndMemoryBudget(members.OwnerOfMember(s.ID), s)
-	return nil
+}
+
+// restrict makes a pod meet the restricted Pod Security Standard. It is not the default, because volumes and images that
+// were set up for root would stop working.
+func restrict(p *corev1.Pod) {
+	const user int64 = 65532 // as the server's pod
+	pod := cmp.Or(p.Spec.SecurityContext, &corev1.PodSecurityContext{})
+	p.Spec.SecurityContext = pod
+	pod.RunAsNonRoot, pod.RunAsUser, pod.FSGroup = new(true), cmp.Or(pod.RunAsUser, new(user)), cmp.Or(pod.FSGroup, new(user))
+	pod.FSGroupChangePolicy = new(corev1.FSGroupChangeOnRootMismatch)
+	pod.SeccompProfile = cmp.Or(pod.SeccompProfile, &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault})
+	for _, container := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
+		if x := container.SecurityContext; x != nil {
+			x.AllowPrivilegeEscalation = cmp.Or(x.AllowPrivilegeEscalation, new(false))
+			x.Capabilities = cmp.Or(x.Capabilities, &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}})
+		}
+	}
+}
+
+// failIfStuck ends a worker whose pod stays pending with a warning, as for a volume that cannot be mounted. Otherwise it
+// would hold its GPUs for good.
+func (c *Cluster) failIfStuck(id runner.ID) {
+	ctx := c.lifetimeCtx
+	time.AfterFunc(c.opts.StartTimeout/10, func() {
+		if ctx == nil || ctx.Err() != nil || c.pods.Status(id).State != runner.Starting {
+			return
+		}
+		if p, err := c.api.GetPod(ctx, c.opts.Namespace, c.podName(id)); err == nil {
+			if why, hopeless := c.whyPending(ctx, p); hopeless {
+				c.pods.FailPending(id, why)
+			}
+		}
+		c.failIfStuck(id)
+	})
 }
 
 // mergeTemplate overlays the fields that gpupool must set on a pod template.
@@ -138,7 +181,11 @@ func mergeTemplate(p, template *corev1.Pod) {
 	dst.Stdin = src.Stdin
 	dst.StdinOnce = src.StdinOnce
 	dst.Env = append(dst.Env, src.Env...)
-	dst.VolumeMounts = append(dst.VolumeMounts, src.VolumeMounts...)
+	for i, mount := range src.VolumeMounts { // Each has the volume of the same index. Templates often have their own /dev/shm.
+		if !slices.ContainsFunc(dst.VolumeMounts, func(m corev1.VolumeMount) bool { return path.Clean(m.MountPath) == mount.MountPath }) {
+			dst.VolumeMounts, merged.Volumes = append(dst.VolumeMounts, mount), append(merged.Volumes, generated.Volumes[i])
+		}
+	}
 	dst.SecurityContext = cmp.Or(dst.SecurityContext, src.SecurityContext)
 	dst.Resources.Claims = append(dst.Resources.Claims, src.Resources.Claims...)
 	limits := corev1.ResourceList{}
@@ -152,7 +199,6 @@ func mergeTemplate(p, template *corev1.Pod) {
 	merged.AutomountServiceAccountToken = cmp.Or(merged.AutomountServiceAccountToken, generated.AutomountServiceAccountToken)
 	merged.EnableServiceLinks = cmp.Or(merged.EnableServiceLinks, generated.EnableServiceLinks)
 	merged.InitContainers = append(generated.InitContainers, merged.InitContainers...)
-	merged.Volumes = append(merged.Volumes, generated.Volumes...)
 	merged.Tolerations = append(merged.Tolerations, generated.Tolerations...)
 	merged.ResourceClaims = append(merged.ResourceClaims, generated.ResourceClaims...)
 	merged.ImagePullSecrets = append(merged.ImagePullSecrets, generated.ImagePullSecrets...)
@@ -161,7 +207,7 @@ func mergeTemplate(p, template *corev1.Pod) {
 
 // dialRelay connects to a port of a worker's pod by the pod's IP address.
 func (c *Cluster) dialRelay(ctx context.Context, pod *corev1.Pod, port int) (net.Conn, error) {
-	token := c.relayToken(pod)
+	token := c.relayToken(pod.Name)
 	// A pod that expects another token can never be reached, so it is deleted.
 	if pod.Annotations[annotationRelay] != relay.Hash(token) {
 		return nil, errors.Join(errors.New("the worker's pod was created with another secret, or by release 0.4.0 or earlier"),

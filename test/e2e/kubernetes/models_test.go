@@ -116,10 +116,8 @@ func TestUpstreamLlamaServer(t *testing.T) {
 	hosttest.RequireMakeTarget(t, "test-operators")
 	t.Parallel()
 	engine, model := hosttest.LanguageModel(t)
-	sources, err := filepath.Abs("../../../testdata/llamacpp")
-	harness.Must(t, err)
-	c := newNodeCluster(t, nodetest.Options{Nodes: 1, GPUs: 1, Mounts: append(pythonMounts(t, "python3"), filepath.Dir(engine), sources)})
-	model, err = filepath.EvalSymlinks(model)
+	c := newNodeCluster(t, nodetest.Options{Nodes: 1, GPUs: 1, Mounts: append(pythonMounts(t, "python3"), filepath.Dir(engine))})
+	model, err := filepath.EvalSymlinks(model)
 	harness.Must(t, err)
 	template := filepath.Join(c.real.Scratch, "worker.yaml")
 	harness.Must(t, os.WriteFile(template, []byte(`spec:

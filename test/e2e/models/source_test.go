@@ -1,17 +1,21 @@
 package models
 
 import (
+	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestAddFromHub takes a model and an adapter from their IDs to their removal.
@@ -45,4 +49,34 @@ func TestAddFromHub(t *testing.T) {
 	expect("set sql --adapter org/sql", "unchanged", true)
 	expect("add other org/m@v2", "HF_HUB_OFFLINE", false)
 	expect("remove sql", "its files remain in "+hub.RepoDir(hub.Cache(s.env), "org/sql")+" (", true)
+}
+
+// TestConfiguredSource: the server downloads a source of its configuration, and needs no hub after a restart.
+func TestConfiguredSource(t *testing.T) {
+	t.Parallel()
+	s := newModelServer(t, 1, vllmTakesAll)
+	env, err := json.Marshal(append(s.standInEnv, "PATH="+filepath.Dir(s.vllm)))
+	harness.Must(t, err)
+	config, adapter := filepath.Join(s.dir, "config.yaml"), modelfiletest.WriteAdapter(t, t.TempDir(), modelfiletest.Tiny(), 8)
+	harness.Must(t, os.WriteFile(config, fmt.Appendf(nil, `models:
+- {name: chat, source: org/m, command: [--trust-remote-code], env: %s}
+- {name: sql, base: chat, adapter: %q}
+- {name: absent, source: /no/such/model}
+`, env, adapter), 0o600))
+	s.server.Flags = []string{"--config", config}
+	s.server.Env = append(s.server.Env, hubtest.Serve(t, hubtest.Directory(t, s.writeModel("m", modelfiletest.Tiny())))...)
+	for _, offline := range []string{"", "1"} {
+		s.server.StopWith(syscall.SIGKILL)
+		s.server.Env = append(s.server.Env, "HF_HUB_OFFLINE="+offline)
+		s.server.Start()
+		s.server.Ready(s.ctx)
+		s.mustRun("models", "load", "chat")
+		s.mustRun("models", "load", "sql")
+	}
+	if shown := s.mustRun("models", "show", "chat"); !strings.Contains(shown, hubtest.Commit) || !strings.Contains(shown, "awake") {
+		t.Errorf("got %s", shown)
+	}
+	if got := s.run("models", "load", "absent"); got.Code == 0 || !strings.Contains(got.Stderr, "/no/such/model") {
+		t.Errorf("a missing directory: %s", got)
+	}
 }

@@ -137,3 +137,16 @@ func (r Reader) NeedsCapacity(id work.TaskID) bool {
 	}
 	return slices.Contains(capacityCodes, r.whyQueued(id).Code)
 }
+
+// QueuedWorkers returns the requests of the queued model workers.
+func (r Reader) QueuedWorkers() map[work.TaskID]work.Request {
+	st := r.lock()
+	defer st.Unlock()
+	all := map[work.TaskID]work.Request{}
+	for _, t := range st.Tasks() {
+		if t.State == work.Queued && t.Spec.IsModelWorker() {
+			all[t.ID] = t.Spec.Request
+		}
+	}
+	return all
+}

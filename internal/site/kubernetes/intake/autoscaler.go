@@ -74,9 +74,10 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 
 // queuedGang is a set of gated pods that must start together.
 type queuedGang struct {
-	group *group
-	task  work.TaskID // 0 if the scheduler rejected the submission
-	pods  []*corev1.Pod
+	group  *group
+	task   work.TaskID // 0 if the scheduler rejected the submission
+	pods   []*corev1.Pod
+	tenant string // "" is that of the pods' namespace
 }
 
 // queuedGangs lists the complete gangs that wait, oldest first, and then those that were rejected.
@@ -87,12 +88,12 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 			pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
 			hasAllPods := task.incompleteSince.IsZero()
 			if task.Queued && hasAllPods && len(pods) > 0 {
-				all = append(all, queuedGang{g, task.Task, pods})
+				all = append(all, queuedGang{g, task.Task, pods, ""})
 			}
 		}
 		if !g.rejectedAt.IsZero() { // Rejected pods have no task, so split them into gangs here.
 			for pods := range slices.Chunk(g.unassigned, max(g.Gang.Size, 1)) {
-				all = append(all, queuedGang{g, 0, pods})
+				all = append(all, queuedGang{g, 0, pods, ""})
 			}
 		}
 	}
@@ -102,6 +103,18 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 		// Task IDs grow over time. Rejected gangs have ID 0, and sort last.
 		return cmp.Compare(cmp.Or(a.task, math.MaxInt64), cmp.Or(b.task, math.MaxInt64))
 	})
+	return all
+}
+
+// queuedWorkers stands in a pod for each queued model worker, which has none until it is placed.
+func (in *Intake) queuedWorkers() (all []queuedGang) {
+	requests := in.q.QueuedWorkers()
+	for _, id := range slices.Sorted(maps.Keys(requests)) {
+		p := cmp.Or(in.WorkerTemplate, &corev1.Pod{}).DeepCopy()
+		p.Namespace, p.UID = in.Namespace, types.UID(fmt.Sprint("worker-", id))
+		in.Nodes.Require(p, requests[id])
+		all = append(all, queuedGang{&group{}, id, []*corev1.Pod{p}, work.ModelsTenant})
+	}
 	return all
 }
 
@@ -128,7 +141,7 @@ func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod
 			gangMilli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
 		}
 
-		tenant, headroomMilli := in.q.Headroom(pods[0].Namespace)
+		tenant, headroomMilli := in.q.Headroom(cmp.Or(gang.tenant, pods[0].Namespace))
 		rejectedAsTooLarge := gang.task == 0 && gang.group.exceedsCluster
 		// A gang gets placeholders only if it stays within its tenant's quota limit and more GPUs would help it. They
 		// help if it was rejected as too large for the cluster, or if it is queued for lack of capacity.

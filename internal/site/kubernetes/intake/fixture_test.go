@@ -243,3 +243,5 @@ func (f *fixture) expectExit(member, want int) {
 	exit := f.Pods.Status(runner.ID{Task: 1, Epoch: 1, Member: member}).Exit
 	unittest.Equal(f.t, "exit code", cmp.Or(exit, &runner.Exit{Code: -1}).Code, want)
 }
+
+func (*recordingQueue) QueuedWorkers() map[work.TaskID]work.Request { return nil }

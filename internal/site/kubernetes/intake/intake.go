@@ -55,6 +55,7 @@ type Deps struct {
 	Exporters      *utilisation.Exporters
 	UpdatePod      func(p *corev1.Pod, gone bool)           // feeds all components, as the watch does
 	DetachFromTask func(context.Context, *corev1.Pod) error // takes a running pod out of its task
+	WorkerTemplate *corev1.Pod                              // may be nil
 	Log            *slog.Logger
 
 	Namespace, Installation string
@@ -176,7 +177,7 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 				in.publish(ctx)
 				in.resync(ctx)
 				queued := in.queuedGangs()
-				in.syncPlaceholders(ctx, queued)
+				in.syncPlaceholders(ctx, append(in.queuedWorkers(), queued...))
 				in.recreatePodForFreeDevice(ctx, queued)
 				in.dispatchToNeighbours(ctx) // Offer queued Jobs to other clusters.
 				resynced = time.Now()

@@ -215,6 +215,16 @@ func (inv *Inventory) IsUnreachable(name string) bool {
 	})
 }
 
+// Node returns a node, which must not be modified. It is empty if there is none of that name.
+func (inv *Inventory) Node(name string) *corev1.Node {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	if n := inv.byName[name]; n != nil {
+		return n.Node
+	}
+	return &corev1.Node{}
+}
+
 // AcceptsPods reports whether a node exists, and is neither cordoned nor tainted against gpupool's pods.
 func (inv *Inventory) AcceptsPods(name string) bool {
 	inv.mu.Lock()

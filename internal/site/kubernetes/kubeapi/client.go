@@ -21,6 +21,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
@@ -119,6 +120,8 @@ func (c *Client) ownedByInstallation(ctx context.Context, p *corev1.Pod) (*corev
 		Kind:       "ServiceAccount",
 		Name:       account.Name,
 		UID:        account.UID,
+		// The gateway replaces these pods, and kubectl drain refuses those without a controller.
+		Controller: new(p.Labels[podinfo.LabelWorker]+p.Labels[podinfo.LabelPrepares] != ""),
 	})
 	return p, err
 }

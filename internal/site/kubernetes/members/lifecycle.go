@@ -46,6 +46,16 @@ func (t *Table) FailWithoutPod(id runner.ID, cause error) {
 	})
 }
 
+// FailPending gives up on a member whose containers have not been created. Forget then has its pod deleted.
+func (t *Table) FailPending(id runner.ID, why string) {
+	t.withMember(id, func(m *member) {
+		if m.state() == runner.Starting {
+			m.startFailure = why
+			t.end(id, m, &runner.Exit{Code: exitCannotStart, Ended: time.Now()})
+		}
+	})
+}
+
 // Drop removes a member whose start has returned an error. For a member that has ended, use Forget.
 func (t *Table) Drop(id runner.ID) {
 	t.withMember(id, func(*member) { delete(t.members, id) })

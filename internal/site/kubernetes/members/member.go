@@ -23,7 +23,7 @@ type member struct {
 	exit              *runner.Exit // nil while it may still run
 	stopRequested     bool
 	resyncsUnobserved int           // 1 + the resyncs at which the informer still lacked the pod; 0 once it has the pod
-	startFailure      string        // why there never was a pod
+	startFailure      string        // why there never was a pod, or why it was given up
 	updated           chan struct{} // closed and replaced at each change
 
 	spec            runner.Spec  // kept for starting a replacement pod
@@ -67,10 +67,11 @@ func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
 			if exit.Code == 0 {
 				exit.Code, exit.OOM = int(t.ExitCode), t.Reason == "OOMKilled"
 			}
-		} else if w := s.State.Waiting; w != nil && !adopted && podinfo.IsStartError(w.Reason) && !awaitsSecret(p, w) {
-			exit.Code = exitCannotStart
-			return &exit
 		}
+	}
+	if !adopted && podinfo.StartError(p) != nil {
+		exit.Code = exitCannotStart
+		return &exit
 	}
 	switch p.Status.Phase {
 	case corev1.PodSucceeded:
@@ -89,19 +90,13 @@ func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
 	return nil
 }
 
-// awaitsSecret reports whether a container is waiting only because the pod's Secret has not been created yet. The
-// kubelet retries.
-func awaitsSecret(p *corev1.Pod, w *corev1.ContainerStateWaiting) bool {
-	return p.Annotations[podinfo.AnnotationSecrets] != "" && strings.Contains(w.Message, `secret "`+p.Name+`" not found`)
-}
-
 // exitCannotStart is the exit code of a container that could not be created, as in podman and
 // docker.
 const exitCannotStart = 125
 
 // waitReason returns Kubernetes' message about why a member's pod is not running, or "".
 func (m *member) waitReason() string {
-	if m.pod == nil {
+	if m.pod == nil || m.startFailure != "" {
 		return m.startFailure
 	}
 	if text := podinfo.CrashLoop(m.pod); text != "" {

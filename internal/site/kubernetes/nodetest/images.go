@@ -20,6 +20,7 @@ import (
 const (
 	Busybox      = "busybox:1"
 	Python       = "python:1"     // the machine's own /usr, with python3 and bash
+	NextPython   = "python:2"     // the same image
 	Distroless   = "distroless:1" // the machine's own /usr, and no /bin/sh
 	Gpupool      = "gpupool:latest"
 	MissingImage = "127.0.0.1:5999/none:1" // cannot be pulled: nothing listens there on a node
@@ -59,7 +60,7 @@ func writeImages(file, busybox string) error {
 	}{
 		{[]string{"pause:1"}, [][]byte{base}, object{"Entrypoint": []string{"/bin/sh", "-c", "trap exit TERM INT; sleep 2147483647 & wait"}}},
 		{[]string{Busybox}, [][]byte{base}, object{"Env": []string{path}, "Cmd": []string{"sh"}}},
-		{[]string{Python}, [][]byte{base, python}, object{"Env": []string{path}, "Cmd": []string{"python3"}}},
+		{[]string{Python, NextPython}, [][]byte{base, python}, object{"Env": []string{path}, "Cmd": []string{"python3"}}},
 		{[]string{Distroless}, [][]byte{distroless}, object{"Env": []string{path}}},
 		{[]string{Gpupool, "gpupool:2"}, [][]byte{base, gpupool}, object{ // as in deploy/package/Containerfile
 			"Env": []string{path, "GPUPOOL_DATA=/var/lib/gpupool"}, "Volumes": object{"/var/lib/gpupool": object{}}, "Entrypoint": []string{"gpupool"},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 )
 
 // serviceAddress is the cluster IP and port of the Service "kubernetes".
@@ -28,6 +29,14 @@ func (c *Cluster) Forward(target func() string) string {
 	l := c.listen("127.0.0.1:0")
 	c.forward(l, target)
 	return l.Addr().String()
+}
+
+// Serve runs an HTTP server that pods can reach until the test ends, and returns its URL.
+func (c *Cluster) Serve(h http.Handler) string {
+	var l net.Listener
+	c.must(c.inNetwork(func() { l = c.listen(ControlIP + ":0") }))
+	go http.Serve(l, h) //nolint:errcheck,gosec // It ends with its listener, and has only the test's clients.
+	return "http://" + l.Addr().String()
 }
 
 func (c *Cluster) listen(addr string) net.Listener {

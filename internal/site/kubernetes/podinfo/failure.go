@@ -65,3 +65,13 @@ func CrashLoop(p *corev1.Pod) string {
 	}
 	return ""
 }
+
+// Termination returns the runtime's words for how a pod's container ended, such as OOMKilled.
+func Termination(p *corev1.Pod) string {
+	for _, s := range p.Status.ContainerStatuses {
+		if t := s.State.Terminated; t != nil {
+			return strings.TrimSpace(t.Reason + " " + t.Message)
+		}
+	}
+	return ""
+}

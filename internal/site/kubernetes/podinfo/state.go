@@ -98,9 +98,19 @@ const BindTimeout = 35 * time.Second
 
 // IsStuck reports whether a pending pod will not start by just waiting.
 func IsStuck(p *corev1.Pod) bool {
-	return CannotBind(p) || slices.ContainsFunc(slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses), func(s corev1.ContainerStatus) bool {
-		return s.State.Waiting != nil && IsStartError(s.State.Waiting.Reason)
-	})
+	return CannotBind(p) || StartError(p) != nil
+}
+
+// StartError returns the state of a container that cannot start, or nil. One that only waits for gpupool to create the
+// pod's Secret does not count.
+func StartError(p *corev1.Pod) *corev1.ContainerStateWaiting {
+	for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
+		if w := s.State.Waiting; w != nil && IsStartError(w.Reason) &&
+			(p.Annotations[AnnotationSecrets] == "" || !strings.Contains(w.Message, `secret "`+p.Name+`" not found`)) {
+			return w
+		}
+	}
+	return nil
 }
 
 // IsBoundWithoutTask reports whether a pod uses GPUs of a node without belonging to any task.

@@ -24,6 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -32,6 +33,10 @@ const (
 	Port = 60999
 	// TokenHashEnv is the environment variable that gives a pod the Hash of its token.
 	TokenHashEnv = "GPUPOOL_RELAY" //nolint:gosec // This is a variable's name, not a credential.
+	// HostTokenHashEnv replaces TokenHashEnv in the node's network. The relay then writes its port to PortFile.
+	HostTokenHashEnv = "GPUPOOL_HOST_RELAY" //nolint:gosec // As above.
+	// PortFile is in a volume of the pod.
+	PortFile = program.PodScratch + "/relay-port"
 	// StdinPort is the pseudo-port that selects the worker's standard input.
 	StdinPort = 0
 

@@ -1,0 +1,181 @@
+// Package prepare turns a model's source into a command: it downloads the files, chooses an engine, and sizes it. It runs
+// where the engine will find the files: in the CLI, in a child of the server, or in a pod without a GPU.
+package prepare
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/sizing"
+)
+
+// Job is the preparation of one model.
+type Job struct {
+	Spec     apitype.ModelSpec // Its Command has only the user's flags, until SetCommand.
+	Programs map[string]string // the executable of each installed engine
+	GPUMiB   int64             // of the pool's largest GPU; 0 means unknown
+	HostGPUs int               // of the pool's largest host
+	Commit   string            // for Run: replaces the source's branch or tag, unless it is ""
+}
+
+// UseImage assumes that the engine is in the model's image, whose name may say which it is.
+func (j *Job) UseImage() {
+	j.Spec.Engine, j.Programs = cmp.Or(j.Spec.Engine, engine.ImageKind(j.Spec.Image)), map[string]string{}
+	for _, name := range engine.Supported() {
+		kind, _ := engine.Find(name) // Cannot fail.
+		j.Programs[name] = kind.Program
+	}
+}
+
+// ErrWrongEngine means that the engine that the user named cannot read the model's format.
+var ErrWrongEngine = errors.New("--engine")
+
+// chooseEngine returns the first installed engine for a model's format, GGUF or not. --engine narrows the choice to
+// one.
+func (j *Job) chooseEngine(gguf bool) (engine.Kind, error) {
+	compatible := engine.NamesWhere(func(k engine.Kind) bool { return k.Program != "" && k.GGUF == gguf })
+	if wanted := j.Spec.Engine; wanted != "" {
+		if !slices.Contains(compatible, wanted) {
+			return engine.Kind{}, fmt.Errorf("%w: expected %s for this model's format, got %s",
+				ErrWrongEngine, strings.Join(compatible, " or "), wanted)
+		}
+		compatible = []string{wanted}
+	}
+	for _, name := range compatible {
+		if j.Programs[name] != "" {
+			return engine.Find(name)
+		}
+	}
+	kind, _ := engine.Find(compatible[0]) // Cannot fail: the name came from NamesWhere.
+	advice := "neither in your PATH nor in the server's; activate its environment, or install it: " + kind.Install
+	if user := os.Getenv("SUDO_USER"); j.Spec.Source != "" {
+		advice = "not in the PATH of its image or server; give an image that has it, or set PATH in the model's env"
+	} else if user != "" && os.Geteuid() == 0 {
+		advice += "\nsudo resets PATH. To add models without it: sudo usermod -aG gpupool " + user + ", then log in again"
+	}
+	return kind, fmt.Errorf("no engine for this model is installed: %s is %s", strings.Join(compatible, " or "), advice)
+}
+
+// Begin is called before any weights are downloaded, with the engine's executable. It may refuse, or else returns a writer
+// that gets a copy of what arrives.
+type Begin func(program, cache string, missingBytes int64) (io.WriteCloser, error)
+
+// Download fetches a model or an adapter into the cache that env names, and returns its path.
+func (j *Job) Download(ctx context.Context, from hub.Source, env []string, log io.Writer, begin Begin) (string, error) {
+	cache, err := filepath.Abs(hub.Cache(env))
+	if err = cmp.Or(err, os.MkdirAll(hub.Cache(env), 0o755)); err != nil { //nolint:gosec // The engine may have another user.
+		return "", fmt.Errorf("cannot create the cache %q to download into: export HF_HOME=DIRECTORY (%w)", hub.Cache(env), err)
+	}
+
+	// The format is not known yet, so assume that it is not GGUF. check reports a missing engine later.
+	kind, _ := j.chooseEngine(false)
+	if j.Spec.Adapter != "" {
+		kind.Layout = modelfile.PEFT
+	}
+	from.Revision = cmp.Or(from.Revision, j.options(kind).Revision)
+	repo, err := hub.Find(ctx, from, env, log)
+	if err != nil {
+		if cached := modelfile.Cached(from, cache); cached != "" && errors.Is(err, hub.ErrUnreachable) {
+			return cached, nil
+		}
+		return "", err
+	}
+	chosen, err := modelfile.Select(ctx, repo, kind.Layout)
+	if err == nil && j.Spec.Adapter == "" {
+		kind, err = j.check(chosen)
+	}
+	if err != nil {
+		return "", err
+	}
+
+	files := slices.Collect(maps.Values(chosen.Files)) // map order is irrelevant: they are fetched in parallel
+	progress, err := begin(j.Programs[kind.Name], cache, repo.MissingBytes(files, cache))
+	if err != nil {
+		return "", err
+	}
+	defer progress.Close()
+	dir, err := repo.Download(ctx, files, cache, progress)
+	return filepath.Join(dir, chosen.GGUF), err
+}
+
+func (j *Job) options(kind engine.Kind) engine.Options {
+	return kind.Options(append([]string{kind.Program}, j.Spec.Command...), nil)
+}
+
+// check runs the validations that do not need the model's files.
+func (j *Job) check(chosen modelfile.Selection) (engine.Kind, error) {
+	kind, err := j.chooseEngine(chosen.GGUF != "")
+	if j.Spec.FP8 {
+		chosen.LoadedMiB /= 2 // FP8 halves 16-bit weights.
+	}
+	capacityMiB := j.GPUMiB * int64(j.HostGPUs)
+	// A larger model may still run on llama.cpp (GGUF), which offloads layers to host memory, or with flags that quantise
+	// or offload weights, which make the estimate unreliable.
+	if err == nil && capacityMiB > 0 && chosen.LoadedMiB > capacityMiB && !kind.GGUF && !j.options(kind).EstimateUnreliable {
+		err = fmt.Errorf("model %s can never fit: its weights take %.1f GiB, and the GPUs of a host have at most %.1f GiB together: use a quantised version",
+			j.Spec.Name, float64(chosen.LoadedMiB)/1024, float64(capacityMiB)/1024)
+	}
+	return kind, err
+}
+
+// SetCommand builds the engine's command line and stores it in the spec, sized for the GPUs that the model can get.
+func (j *Job) SetCommand(files modelfile.Info) error {
+	kind, err := j.chooseEngine(files.Format == modelfile.GGUF)
+	if err != nil {
+		return err
+	}
+	recipe := engine.Recipe{
+		Program:      j.Programs[kind.Name],
+		Path:         files.Path,
+		Name:         j.Spec.Name,
+		ChatTemplate: modelfile.ChatTemplate(files.Path),
+		Files:        files,
+		GPUs:         1,
+		Flags:        j.Spec.Command,
+	}
+	deviceMiB, maxGPUs := j.GPUMiB, j.HostGPUs
+	// --gpus fixes the size. It is parsed as a task's request, in which Milli is a fraction of a GPU in thousandths.
+	if task, err := (apitype.TaskSpec{GPUs: j.Spec.GPUs, Command: []string{recipe.Program}}).Work(); err == nil &&
+		j.Spec.GPUs != "" {
+		recipe.GPUs = task.Request.GPUs
+		maxGPUs = 0 // Choose must not add GPUs.
+		// Use the requested memory, or else the requested fraction of the GPU's. Milli is 0 for whole GPUs.
+		deviceMiB = cmp.Or(task.Request.GPUMemMiB, deviceMiB*int64(cmp.Or(task.Request.Milli, 1000))/1000)
+	}
+	in := sizing.Input{Kind: kind, Files: files}
+	if j.Spec.FP8 {
+		in.Options.WeightBits = 8
+	}
+	recipe = in.Choose(recipe, deviceMiB, maxGPUs)
+	c := kind.Compose(recipe)
+	j.Spec.Engine, j.Spec.Command = kind.Name, c.Args
+	j.Spec.Env = append(j.Spec.Env, c.Env...)
+	if recipe.GPUs > 1 && kind.Options(c.Args, nil).Devices == 0 { // The command has no GPU count, so put it in the spec.
+		j.Spec.GPUs = cmp.Or(j.Spec.GPUs, strconv.Itoa(recipe.GPUs))
+	}
+	return nil
+}
+
+// Mount adds the volume through which a container on this machine sees a model's files.
+func Mount(spec *apitype.ModelSpec, files modelfile.Info) {
+	dir, _, cached := strings.Cut(files.Path, "/snapshots/") // A snapshot's files are links to the blobs beside it.
+	if files.Format == modelfile.GGUF && !cached {           // It may have further parts, or a projector.
+		dir = filepath.Dir(dir)
+	}
+	if !slices.Contains(spec.Volumes, dir+":ro") && !slices.Contains(spec.Volumes, dir) {
+		spec.Volumes = append(slices.Clip(spec.Volumes), dir+":ro")
+	}
+}

@@ -1,0 +1,75 @@
+package prepare
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+)
+
+// JobVariable holds a Job as JSON, in the environment of an engine whose node may lack its files.
+const JobVariable = "GPUPOOL_FETCH"
+
+// Run prepares Spec.Source in this process's environment, and writes its progress to standard output.
+func (j *Job) Run(ctx context.Context) (files modelfile.Info, err error) {
+	if j.Programs == nil {
+		j.Programs = engine.Installed()
+	}
+	path, err := j.fetch(ctx)
+	if err == nil {
+		files, err = modelfile.Read(path, "", nil)
+	}
+	if err == nil {
+		err = j.SetCommand(files)
+	}
+	return files, err
+}
+
+// fetch returns the path of the source, and sets Commit. A commit that it has fetched before needs no hub.
+func (j *Job) fetch(ctx context.Context) (string, error) {
+	env := os.Environ()
+	from, onHub := hub.ParseSource(j.Spec.Source, env)
+	if !onHub {
+		return j.Spec.Source, nil
+	}
+	from.Revision = cmp.Or(j.Commit, from.Revision)
+	// The weights alone prove nothing, because the tokenizer may be missing. A ref is written after all files.
+	refs := filepath.Join(hub.RepoDir(hub.Cache(env), from.ID), "refs")
+	if _, err := os.ReadFile(filepath.Join(refs, j.Commit)); err == nil {
+		if path := modelfile.Cached(from, hub.Cache(env)); path != "" {
+			return path, nil
+		}
+	}
+	path, err := j.Download(ctx, from, env, os.Stdout, func(_, _ string, missingBytes int64) (io.WriteCloser, error) {
+		return &progress{total: missingBytes}, nil
+	})
+	if err == nil {
+		_, snapshot, _ := strings.Cut(path, "/snapshots/")
+		j.Commit, _, _ = strings.Cut(snapshot, "/")
+		_ = os.WriteFile(filepath.Join(refs, j.Commit), []byte(j.Commit), 0o644) //nolint:gosec // Without it, the hub is asked again.
+	}
+	return path, err
+}
+
+// progress writes a line for every 128 MiB.
+type progress struct {
+	total int64
+	done  atomic.Int64
+}
+
+func (p *progress) Write(b []byte) (int, error) {
+	if done := p.done.Add(int64(len(b))); done%(128<<20) <= int64(len(b)) {
+		fmt.Fprintf(os.Stdout, "downloaded %d of %d MiB\n", done>>20, p.total>>20)
+	}
+	return len(b), nil
+}
+
+func (*progress) Close() error { return nil }
