@@ -1314,11 +1314,22 @@ components:
           description: Host memory assigned to the engine for a prefix cache that is kept while it sleeps
           format: int64
           type: integer
+        on_disk:
+          description: It sleeps without a copy of its weights in host memory
+          type: boolean
         pauses:
           description: It can sleep with requests in flight
           type: boolean
+        reload_s:
+          description: Seconds that a wake from disk takes, as measured or else estimated; absent if its weights cannot rest on disk
+          format: double
+          type: number
         sleep_s:
           description: Seconds that a sleep takes, as measured or else estimated
+          format: double
+          type: number
+        start_s:
+          description: Seconds that a cold start takes, as measured or else estimated
           format: double
           type: number
         state:

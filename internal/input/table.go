@@ -69,12 +69,11 @@ func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, errorAt(path, 0, "it cannot be read: %s", err)
 	}
-	if start := jsonStart().FindSubmatch(sample); o.JSON && start != nil {
-		inArray := start[1] != nil
-		return newJSONTable(path, text, inArray, o)
+	if o.JSON && jsonStart().Match(sample) {
+		return newJSONTable(path, text, o)
 	}
 
-	t := &Table{path: path, options: o, source: &rowLimiter{from: text}, columns: map[string]int{}, skipped: map[string]skippedLines{}}
+	t := &Table{path: path, options: o, source: &rowLimiter{from: text, limit: MaxRowBytes}, columns: map[string]int{}, skipped: map[string]skippedLines{}}
 	if t.layout, err = detectLayout(path, string(sample), o); err != nil {
 		return nil, err
 	}
@@ -116,20 +115,21 @@ func newCSVReader(r io.Reader, separator rune) *csv.Reader {
 	return c
 }
 
-// rowLimiter fails once a row takes more than MaxRowBytes, as after a quote that is never closed.
+// rowLimiter fails once a row takes more than limit bytes, as after a quote that is never closed.
 type rowLimiter struct {
-	from io.Reader
-	read int  // bytes read since the row began; approximate, because the CSV reader buffers
-	last byte // the last byte read so far
+	from  io.Reader
+	limit int
+	read  int  // bytes read since the row began; approximate, because the CSV reader buffers
+	last  byte // the last byte read so far
 }
 
 var errRowTooLong = errors.New("row too long")
 
 func (l *rowLimiter) Read(p []byte) (int, error) {
-	if l.read > MaxRowBytes {
+	if l.read > l.limit {
 		return 0, errRowTooLong
 	}
-	n, err := l.from.Read(p)
+	n, err := l.from.Read(p[:min(len(p), 64<<10)]) // A larger read would count later rows towards this one.
 	l.read += n
 	if n > 0 {
 		l.last = p[n-1]

@@ -2,59 +2,135 @@ package input
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/csv"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
+
+	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// jsonStart matches the start of JSON Lines, a JSON array or a paginated API response.
-var jsonStart = lazyregexp.New(`^\s*(\{\s*"data"\s*:\s*\[|\[)?\s*\{\s*"`)
+// maxRecordBytes is larger than MaxRowBytes, because a JSON record may include a request's prompt and images.
+const maxRecordBytes = 32 << 20
 
-// newJSONTable reads JSON records as a table by converting them to CSV in memory. The columns are the keys of the first
-// record that o.Known lists.
-func newJSONTable(path string, r io.Reader, inArray bool, o TableOptions) (*Table, error) {
-	in := json.NewDecoder(r)
-	in.UseNumber()
-	// If the records are in an array, skip everything up to and including its opening bracket.
-	for skipping := inArray; skipping; {
-		token, err := in.Token()
-		skipping = err == nil && token != json.Delim('[')
+// jsonStart matches the start of JSON Lines, a JSON array or a paginated API response.
+var jsonStart = lazyregexp.New(`^[\s\[\]]*\{\s*"`)
+
+// jsonRecords converts JSON records to CSV, with one column for each known key.
+type jsonRecords struct {
+	source  rowLimiter
+	in      *jsontext.Decoder
+	out     *csv.Writer // Its writes go to memory, and do not fail.
+	known   []string
+	header  []string // the known keys as they are written; "" for those that no record has
+	records int
+
+	// The records that all first pages announce together, and the fewest that any page does.
+	total, leastTotal int
+}
+
+// newJSONTable reads any sequence of records, arrays, and pages with an array under "data", as LiteLLM and llama-swap
+// serve them.
+func newJSONTable(path string, r io.Reader, o TableOptions) (*Table, error) {
+	var head, rows bytes.Buffer
+	j := jsonRecords{source: rowLimiter{from: r, limit: maxRecordBytes}, out: csv.NewWriter(&rows), known: o.Known, header: make([]string, len(o.Known))}
+	j.in = jsontext.NewDecoder(&j.source, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	var err error
+	for err == nil {
+		err = j.readValue()
 	}
-	var text bytes.Buffer
-	var keys []string
-	out := csv.NewWriter(&text) // Writes to memory do not fail.
-	for n := 1; in.More(); n++ {
-		var record map[string]any
-		if err := in.Decode(&record); err != nil {
-			return nil, errorAt(path, 0, "record %d: expected a JSON object: %s", n, err)
-		}
-		if n == 1 {
-			for key := range record { // map order is irrelevant: columns are looked up by name
-				if slices.Contains(o.Known, ColumnName(key)) {
-					keys = append(keys, key)
-				}
-			}
-			_ = out.Write(append(keys, "record")) // The extra, empty column ensures that the header has several fields.
-		}
-		row := make([]string, len(keys)+1)
-		for i, key := range keys {
-			if record[key] != nil {
-				row[i] = fmt.Sprint(record[key])
-			}
-		}
-		_ = out.Write(row)
+	switch total := max(j.total, j.leastTotal); {
+	case errors.Is(err, errRowTooLong):
+		return nil, errorAt(path, 0, "record %d is larger than the limit of %d MiB: export it without prompts and responses", j.records+1, maxRecordBytes>>20)
+	case !errors.Is(err, io.EOF):
+		return nil, errorAt(path, 0, "record %d: expected a JSON object: %s", j.records+1, err)
+	case j.records < total:
+		return nil, errorAt(path, 0, "it is a partial export: its pages announce at least %d records, and hold %d: "+
+			"append every page, or pass it through jq .data to use only these", total, j.records)
 	}
-	out.Flush()
-	if _, err := io.Copy(io.Discard, r); err != nil { // Decoder.More hides read errors, so check for one here.
-		return nil, errorAt(path, 0, "it cannot be read: %s", err)
-	}
-	t, err := NewTable(path, &text, o)
+	j.out.Flush()
+	_ = csv.NewWriter(&head).WriteAll([][]string{append(j.header, "record")}) // The extra column keeps the header from being blank.
+	t, err := NewTable(path, io.MultiReader(&head, &rows), o)
 	if err == nil {
 		t.layout.lines-- // Discount the generated header, so that line numbers in errors are record numbers.
 	}
 	return t, err
+}
+
+// readValue reads an array, a page or a record.
+func (j *jsonRecords) readValue() error {
+	j.source.read = 0
+	if j.in.PeekKind() == '[' {
+		return j.readEach(j.readValue)
+	}
+	fields := map[string]string{}
+	if err := j.readFields(fields); err != nil {
+		return err
+	}
+	if fields["data"] == "[" { // It is a page.
+		total, _ := strconv.Atoi(fields["total"])
+		if fields["total_is_capped"] == "true" { // LiteLLM counts only the first 10,000.
+			total++
+		}
+		if fields["page"] == "1" { // Each export counts once, and its total may grow while it is fetched.
+			j.total += total
+		}
+		j.leastTotal = min(cmp.Or(j.leastTotal, total), total)
+		return nil
+	}
+	row := make([]string, len(j.known)+1)
+	for i, name := range j.known {
+		row[i] = fields[name]
+	}
+	j.records++
+	return j.out.Write(row)
+}
+
+// readFields collects an object's values by ColumnName, including those that llama-swap nests under "tokens". An array
+// or object counts as its opening bracket.
+func (j *jsonRecords) readFields(fields map[string]string) error {
+	return j.readEach(func() error {
+		token, err := j.in.ReadToken()
+		key := token.String()
+		name, kind := ColumnName(key), j.in.PeekKind()
+		if i := slices.Index(j.known, name); i >= 0 {
+			j.header[i] = key
+		}
+		switch {
+		case err != nil:
+		case name == "tokens" && kind == '{':
+			err = j.readFields(fields)
+		case name == "data" && kind == '[':
+			fields[name], err = "[", j.readValue()
+		case kind == 'n':
+			err = j.in.SkipValue()
+		case kind == '[', kind == '{':
+			fields[name], err = kind.String(), j.in.SkipValue()
+		default:
+			token, err = j.in.ReadToken()
+			fields[name] = token.String()
+		}
+		return err
+	})
+}
+
+// readEach reads an array or an object, and calls read for each of its members.
+func (j *jsonRecords) readEach(read func() error) error {
+	open, err := j.in.ReadToken()
+	if err == nil && open.Kind() != '[' && open.Kind() != '{' {
+		return fmt.Errorf("got %.40q", open)
+	}
+	for err == nil {
+		if kind := j.in.PeekKind(); kind == ']' || kind == '}' {
+			_, err = j.in.ReadToken()
+			break
+		}
+		err = read()
+	}
+	return err
 }

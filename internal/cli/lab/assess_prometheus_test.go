@@ -21,13 +21,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// startPrometheus loads a file of samples into a real Prometheus, and returns its address.
-func startPrometheus(t *testing.T, openMetrics string) string {
+// startPrometheus loads a file of samples into a real Prometheus, and returns its address. config is added to its own.
+func startPrometheus(t *testing.T, openMetrics string, config ...string) string {
 	t.Helper()
 	hosttest.RequirePrograms(t, "prometheus", "promtool")
 	dir := t.TempDir()
 	data, settings := filepath.Join(dir, "data"), filepath.Join(dir, "prometheus.yml")
-	if err := os.WriteFile(settings, []byte("global: {}\n"), 0o600); err != nil {
+	if err := os.WriteFile(settings, []byte("global: {}\n"+strings.Join(config, "\n")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// One block for the week: promtool reads the whole file again for each.

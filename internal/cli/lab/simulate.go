@@ -9,7 +9,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
-	"github.com/gpupool/gpupool/internal/lab/modelplan"
 	"github.com/gpupool/gpupool/internal/lab/sim"
 	"github.com/gpupool/gpupool/internal/lab/storm"
 	"github.com/gpupool/gpupool/internal/lab/workload"
@@ -106,57 +105,6 @@ Slurm's accounting data works too:
 	s.register(c)
 	c.Flags().StringVar(&s.trace, "trace", "", "trace to replay")
 	c.Flags().StringVar(&s.report, "report", "", "write an HTML report with plots to this file")
-	return c
-}
-
-func (a *app) planCmd() *cobra.Command {
-	var s simFlags
-	var o modelplan.Options
-	c := &cobra.Command{
-		Use:   "plan {LOG --config CONFIG | TRACE}",
-		Short: "Find the fewest GPUs for a log of model requests, or a trace of tasks",
-		Args:  cobra.ExactArgs(1),
-		Long: `With --config, replays a request log to the configuration's models with the production scheduler. It
-prints the fewest GPUs for 95 % good requests, beside static and dedicated placement. The log is a
-table of time, model, prompt_tokens and completion_tokens, LiteLLM's spend log, or that of gpupool
-models requests. No server, engine or weights are needed. --hosts defaults to 1x8xH100-80GB.
-
-For a trace of tasks, finds the smallest cluster of the given host shape on which the mean and p99
-queue wait are no worse than with static allocation on the full cluster. It searches once for static
-and once for pooled allocation and compares the two, so an oversized cluster does not count as a
-saving. The lower bound holds for any scheduler that gives every task its full request.`,
-		Example: `  gpupool lab plan requests.csv --config gpupool.yaml --hosts 1x8xH100-80GB --host-memory 950GiB
-  gpupool lab plan testdata/traces/itp+openb --hosts 60x8xH100-80GB`,
-		RunE: func(c *cobra.Command, args []string) error {
-			if o.Config != "" {
-				o.Log, o.Hosts = args[0], cmp.Or(s.hosts, "1x8xH100-80GB")
-				p, err := modelplan.Make(c.Context(), o, a.Err)
-				if err != nil {
-					return err
-				}
-				return a.printResult(p)
-			}
-			setup, cluster, err := s.setup(args[0], a.Err)
-			if err != nil {
-				return fmt.Errorf("%w (a log of model requests needs --config)", err)
-			}
-			bar := a.Progress("planning")
-			p, err := sim.MakePlan(c.Context(), setup, cluster, func(what string) {
-				bar.Describe(what)
-				_ = bar.Add(1)
-			})
-			_ = bar.Exit()
-			if err != nil {
-				return err
-			}
-			return a.printResult(p)
-		},
-	}
-	s.register(c)
-	c.Flags().StringVar(&o.Config, "config", "", "configuration whose models the request log names")
-	c.Flags().StringVar(&o.HostMemory, "host-memory", "950GiB", "memory of each host that models may use, with --config")
-	c.MarkFlagsMutuallyExclusive("config", "scale-load")
-	c.MarkFlagsMutuallyExclusive("config", "until")
 	return c
 }
 

@@ -163,7 +163,8 @@ func (p *prometheus) statusError(resp *http.Response) error {
 	_ = json.Unmarshal(b, &reply)
 	switch code := resp.StatusCode; {
 	case code == http.StatusUnauthorized, code == http.StatusForbidden:
-		return backoff.Permanent(fmt.Errorf("the Prometheus at %s requires authentication (%s): give --token-file or --basic-auth-file",
+		return backoff.Permanent(fmt.Errorf("the Prometheus at %s requires authentication (%s): "+
+			"put USER:PASSWORD@ in its URL or, with assess, give --token-file or --basic-auth-file",
 			p.base.Redacted(), resp.Status))
 	case code == http.StatusNotFound:
 		return backoff.Permanent(fmt.Errorf("there is no Prometheus at %s (%s): expected the base URL of /api/v1/query_range",

@@ -1,26 +1,34 @@
 // Package modelplan predicts how many GPUs a team's models need, by replaying its request log in the simulator of
-// package serving. A plan takes about a dozen runs, and the cost of each is linear in the requests, up to 200,000.
+// package serving. A plan takes one to three dozen runs, and the cost of each is linear in the requests, up to 200,000.
 package modelplan
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/lab/serving"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/slo"
 	"github.com/gpupool/gpupool/internal/server/config"
-	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
-// Options are the arguments of gpupool lab plan.
-type Options struct{ Log, Config, Hosts, HostMemory string }
+// Options are the arguments of gpupool lab plan. Hardware that they leave out is the server's, or else eight H100s.
+type Options struct {
+	Log        *workload.RequestLog
+	Prometheus string // where Log comes from, unless that is a file
+	Config     string
+	Server     *client.Client // used if there is no Config
+	Progress   func(step string)
+
+	Hosts, HostMemory, ReloadSpeed string
+}
+
+// DefaultHostMemory is what a server with 1 TiB leaves to its models.
+const DefaultHostMemory = "950GiB"
 
 // The placement strategies that a plan compares. The goal for each is 95 % good requests: those answered in full within
 // the latency SLOs. An awake model has its weights on a GPU, and a sleeping one has them in host memory.
@@ -41,7 +49,8 @@ type Plan struct {
 	HostMiB int64   `json:"host_memory_mib"`
 	Models  []Model `json:"models"`
 
-	Assumptions []string `json:"assumptions"`
+	Alternatives []Alternative `json:"alternatives,omitempty"`
+	Assumptions  []string      `json:"assumptions"`
 }
 
 // Run is the result of simulating one placement on a given number of GPUs.
@@ -61,45 +70,38 @@ type Model struct {
 
 type planner struct {
 	Plan
-	traffic  serving.Traffic
-	costs    serving.ClusterConfig
-	progress io.Writer
+	Options
+	traffic   serving.Traffic
+	costs     serving.ClusterConfig
+	earlyStop serving.Objectives // for runs that end once they cannot reach the goal
+	measured  map[string]serving.Measured
+	noReloads bool
 
 	gpus          int   // how many GPUs the hosts have in total
 	dedicatedGPUs int   // how many are needed if each replica has its own
 	asleepMiB     int64 // host memory with every model asleep
+	needsPins     bool  // the goal is met only if no model is swapped
 	tooLarge      bool  // a model fits no host
 }
 
-// Make computes the plan for a request log, and writes a line of progress for each step.
-func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
-	hosts, hostsErr := fake.ParseHosts(o.Hosts)
-	hostMiB, memoryErr := work.ParseMiB(o.HostMemory)
-	if memoryErr != nil || hostMiB < 1024 {
-		memoryErr = fmt.Errorf("--host-memory: expected at least 1GiB, such as 950GiB, got %q", o.HostMemory)
+// Make computes the plan for a request log.
+func Make(ctx context.Context, o Options) (_ *Plan, err error) {
+	p, log := planner{Options: o, measured: map[string]serving.Measured{}}, o.Log
+	var c config.Config
+	if o.Config != "" {
+		c, err = config.Load(o.Config)
+	} else {
+		c.Models, err = p.readServer(ctx)
 	}
-	c, configErr := config.Load(o.Config)
-	log, logErr := workload.ReadRequestLog(o.Log, 1) // The seed is fixed, so that plans are reproducible.
-	if err := cmp.Or(hostsErr, memoryErr, configErr, logErr); err != nil {
+	if err != nil {
 		return nil, err
 	}
-
-	gpus := hosts[0].GPUs
-	for _, h := range hosts {
-		if len(h.GPUs) != len(gpus) || h.GPUs[0].Model != gpus[0].Model {
-			return nil, fmt.Errorf("--hosts: expected hosts of one kind, got %s: plan each kind with its own models", o.Hosts)
-		}
-	}
-
-	p := planner{
-		progress: progress,
-		gpus:     len(hosts) * len(gpus),
-		costs:    serving.ClusterConfig{GPU: serving.KnownGPU(gpus[0].Model), HostMiB: hostMiB, HostGPUs: len(gpus)},
+	machine, err := p.parseMachine()
+	if err != nil {
+		return nil, err
 	}
 	p.GPUs = map[string]*int{pooled: nil, static: nil, dedicated: nil}
 	p.Placements = map[string]*Run{}
-	p.addSummaryf("%d requests in %s, on %s with %s of memory each.",
-		len(log.Requests), log.Requests[len(log.Requests)-1].At.Round(time.Second), o.Hosts, gib(hostMiB))
 	if err := p.loadModels(ctx, c.Models, log); err != nil {
 		return nil, err
 	}
@@ -114,20 +116,27 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 		p.compare(ctx)
 		p.summarize()
 	}
+	p.addSummaryf("%d requests in %s, on %s.", len(log.Requests), log.Requests[len(log.Requests)-1].At.Round(time.Second), machine)
 	return &p.Plan, ctx.Err()
 }
 
 // addModel adds a model's dedicated GPUs and host memory to the totals, and checks that it fits a host.
-func (p *planner) addModel(m serving.Model, adapter bool) {
+func (p *planner) addModel(m serving.Model, adapter bool, cpuMiB int64) {
 	x := Model{Name: m.Name}
 	memory := m.Memory
 	if !adapter {
 		x.GPUs = max(memory.Devices, 1)
 		x.WeightsMiB = memory.WeightsMiB
 		p.dedicatedGPUs += x.GPUs * max(m.MaxReplicas, 1)
-		p.asleepMiB += memory.ProcessMiB() + memory.WeightsMiB
+		p.asleepMiB += (memory.ProcessMiB() + memory.WeightsMiB) * int64(max(m.MaxReplicas, 1))
 	}
 	p.Models = append(p.Models, x)
+	if cpuMiB > p.costs.HostMiB {
+		p.tooLarge = true
+		p.addSummaryf("Model %s does not fit: beside the GPU, its weights need %s of RAM.", m.Name, gib(cpuMiB))
+	} else if cpuMiB > 0 && !adapter {
+		p.Log.Notes = append(p.Log.Notes, fmt.Sprintf("Model %s also needs %s of RAM for weights on the CPU, which is assumed to read 50 GiB/s.", m.Name, gib(cpuMiB)))
+	}
 	if !adapter && (!memory.Fits(p.costs.GPU.MiB) || x.GPUs > p.costs.HostGPUs) {
 		p.tooLarge = true
 		p.addSummaryf("Model %s does not fit: it needs %d x %s of GPU memory, and a host has %d x %s. "+
@@ -145,9 +154,7 @@ func meetsGoal(s serving.Score) bool {
 // name is the placement, and gpus is the number of GPUs that the run simulated.
 func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 	r := &Run{gpus, s.ClientSLO, s}
-	verdict := "not enough"
 	if meetsGoal(s) {
-		verdict = "enough"
 		if smallest := p.Placements[name]; smallest == nil || gpus <= smallest.GPUs {
 			p.Placements[name] = r
 			if gpus <= p.gpus { // The run needs no more GPUs than the hosts have.
@@ -155,7 +162,7 @@ func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 			}
 		}
 	}
-	fmt.Fprintf(p.progress, "%s on %d GPUs: %s\n", name, gpus, verdict)
+	p.Progress(name + " on " + gpuCount(gpus))
 	return r
 }
 
@@ -167,17 +174,17 @@ func (p *planner) compare(ctx context.Context) {
 	onHosts := make(chan serving.Score)
 	go func() { onHosts <- serving.Gpupool(t, p.gpus, p.costs, fullRun) }()
 
-	earlyStop := fullRun
-	earlyStop.GoodputGoal = serving.GoodputGoal // These runs stop once they cannot reach the goal.
+	p.earlyStop = fullRun
+	p.earlyStop.GoodputGoal = serving.GoodputGoal
 	// search returns the fewest GPUs on which a placement meets the goal, or dedicatedGPUs+1 if even dedicatedGPUs are
 	// too few. It tries guess first, and records every run.
 	search := func(name string, policy serving.Policy, guess int) int {
 		return serving.FewestGPUs(guess, 1, p.dedicatedGPUs+1, func(gpus int) bool {
-			return meetsGoal(p.record(name, gpus, policy(t, gpus, p.costs, earlyStop)).score)
+			return meetsGoal(p.record(name, gpus, policy(t, gpus, p.costs, p.earlyStop)).score)
 		})
 	}
 
-	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, earlyStop))
+	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, p.earlyStop))
 	staticGPUs := search(static, serving.Static, 1 /* guess */)
 	search(pooled, serving.Gpupool, staticGPUs/3 /* guess */)
 	p.AllHostsRun = p.record(pooled, p.gpus, <-onHosts)
@@ -186,10 +193,8 @@ func (p *planner) compare(ctx context.Context) {
 	}
 
 	// Swapping did worse than static placement, so try gpupool again with every model pinned awake.
-	for i := range t.Models {
-		t.Models[i].Pinned = true
-	}
-	if meetsGoal(p.record(pooled, staticGPUs, serving.Gpupool(t, staticGPUs, p.costs, earlyStop)).score) {
+	if meetsGoal(p.record(pooled, staticGPUs, p.simulate(p.vary(func(m *serving.Model) { m.Pinned = true }), staticGPUs)).score) {
+		p.needsPins = true
 		p.addSummaryf("This plan needs pinned: true for every model. " +
 			"Otherwise too many requests meet a model that is swapped out, or was stopped because host memory was short.")
 	}

@@ -32,8 +32,12 @@ func setup(t testing.TB, hosts, models, log string) Options {
 		"$14B", modelfiletest.Write(t, filepath.Join(dir, "14b"), modelfiletest.Qwen14B()),
 		"$GGUF", modelfiletest.WriteGGUF(t, filepath.Join(dir, "7b.gguf"), modelfiletest.Qwen7B()),
 	).Replace(models)
-	o := Options{Log: filepath.Join(dir, "log"), Config: filepath.Join(dir, "config"), Hosts: hosts, HostMemory: "950GiB"}
-	if err := errors.Join(os.WriteFile(o.Log, []byte(log), 0o600), os.WriteFile(o.Config, []byte("models:\n"+models), 0o600)); err != nil {
+	o := Options{Config: filepath.Join(dir, "config"), Hosts: hosts, Progress: func(string) {}}
+	if err := errors.Join(os.WriteFile(dir+"/log", []byte(log), 0o600), os.WriteFile(o.Config, []byte("models:\n"+models), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	var err error
+	if o.Log, err = workload.ReadRequestLog(dir+"/log", 1); err != nil {
 		t.Fatal(err)
 	}
 	return o
@@ -60,7 +64,7 @@ func poisson(models int, rate float64, length time.Duration) string {
 // outcome is the JSON of a plan, or its error.
 func outcome(t testing.TB, o Options) string {
 	t.Helper()
-	p, err := Make(t.Context(), o, io.Discard)
+	p, err := Make(t.Context(), o)
 	if err != nil {
 		return err.Error()
 	}
@@ -104,6 +108,15 @@ func TestPlans(t *testing.T) {
 		{"unknown models", h100s, models(1, small), quiet(3), []string{`"m1"`, `"m2"`, "configuration lacks"}},
 		{"an unknown size", h100s, models(1, "command: [./serve]"), quiet(1), []string{"model m0: its size is unknown"}},
 		{"an unknown base", h100s, models(1, "base: x, adapter: /a"), quiet(1), []string{`base model "x"`}},
+		{"remote models", h100s, models(1, small), header + "1,m0,5,5\n2,gpt-4o,5,5\n3,anthropic/x,5,5\n", []string{`"requests":1,`, "2 rows were left out"}},
+		{"a served name", h100s, models(1, "command: [vllm, serve, $7B, --served-model-name=x]"), header + "1,x,5,5\n", []string{gpus(1, 1, 1)}},
+		{"a GPU by its size", "2x48GB", models(1, large), quiet(1), []string{gpus(1, 1, 1), "as fast as an L40S"}},
+		{"an unknown GPU", "1xZ9", models(1, small), quiet(1), []string{"Z9-24GB"}},
+		{"unified memory holds no sleeper", "4x1xGB10", models(4, large+", next_token: 1s"), poisson(4, 0.001, time.Hour), []string{gpus(2, 2, 4), "no engine sleeps"}},
+		{"llama.cpp spills to the CPU", "1x3060", models(1, "command: [llama-server, -m, $GGUF], next_token: 1s"), header + "1,m0,500,500\n", []string{gpus(1, 1, 1), "weights on the CPU"}},
+		{"which is slow", "1x3070", models(1, "command: [llama-server, -m, $GGUF]"), quiet(1), []string{"looser SLOs"}},
+		{"unless it is told not to", "1x3060", models(1, "command: [llama-server, -m, $GGUF, -ngl, '99']"), quiet(1), []string{"m0 does not fit"}},
+		{"sleepers' memory decides", "2x4090", models(5, small), poisson(5, 0.002, time.Hour), []string{`"change":"sleep_memory","gpus":1`}},
 		{"mixed hosts", "8xL4,8xL40S", models(1, small), quiet(1), []string{"one kind"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -119,13 +132,13 @@ func TestPlans(t *testing.T) {
 
 func TestLittleHostMemoryCostsGPUs(t *testing.T) {
 	o := setup(t, h100s, models(6, large), poisson(6, 0.01, 30*time.Minute))
-	o.HostMemory = "32GiB"
-	if got := outcome(t, o); !strings.Contains(got, `"gpupool":3`) {
-		t.Errorf("no model can sleep, so want the 3 GPUs of static placement in %.900s", got)
+	o.HostMemory, o.ReloadSpeed = "32GiB", "0"
+	if got := outcome(t, o); !strings.Contains(got, `"gpupool":3`) || !strings.Contains(got, `"change":"host_memory","gpus":1`) {
+		t.Errorf("no model can sleep, so want the 3 GPUs of static placement, and advice, in %.900s", got)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := Make(ctx, o, io.Discard); !errors.Is(err, context.Canceled) {
+	if _, err := Make(ctx, o); !errors.Is(err, context.Canceled) {
 		t.Errorf("a cancelled plan returned %v", err)
 	}
 }
@@ -164,6 +177,18 @@ func TestSampleKeepsRatesAndShares(t *testing.T) {
 	got := sample(log)
 	if len(got) != 200_000 || got[0].At != 0 || got[199_999].At != 199_980*time.Second || got[99_999].Model != 0 || got[100_000].Model != 1 {
 		t.Errorf("got %d requests from %v to %v", len(got), got[0], got[len(got)-1])
+	}
+}
+
+func TestGPUNames(t *testing.T) {
+	for name, want := range map[string]int64{
+		"4090": 24564, "NVIDIA GeForce RTX 4090": 24564, "rtx_4090-48gb": 48 << 10, "NVIDIA A100-SXM4-80GB": 81920, "NVIDIA H100 80GB HBM3": 81559,
+		"H100": 81559, "NVIDIA RTX 6000 Ada Generation": 49140, "A6000": 49140, "A10G": 23028, "Tesla V100-PCIE-32GB": 32768, "GB10": 112 << 10,
+		"NVIDIA RTX PRO 6000 Blackwell Server Edition": 97280, "H200-141GB": 143360, "H100-80GB 79.5 GiB": 81408,
+	} {
+		if g, known, err := serving.FindGPU(name); g.MiB != want || !known || err != nil {
+			t.Errorf("%s: got %+v, %t, %v", name, g, known, err)
+		}
 	}
 }
 

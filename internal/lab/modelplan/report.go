@@ -9,7 +9,7 @@ import (
 )
 
 const assumptions = slo.Definition + ` The limits are each model's first_token and next_token: 10 s and 100 ms by default.
-This is a simulation with the real scheduler, and has not been checked on a real GPU. Step times are extrapolated from published H800 profiles by each model's size and the GPU's data sheet. Starts, sleeps and wakes take vLLM's published times.
+This is a simulation with the real scheduler, and has not been checked on a real GPU. Step times are extrapolated from published H800 profiles by each model's size and the GPU's data sheet. Unless measured or given, starts, sleeps, wakes and reloads take vLLM's published times. Reloads need vLLM 0.36.
 The server is already running: an hour of warm-up, which repeats the start of the log, does not count.
 Every request streams and computes its whole prompt, so agents and long conversations will do better. Fine-tunes do not share engines.
 Static placement keeps every model awake, packed as tightly as memory and load allow, whatever its memory flags. Dedicated placement gives each of a model's copies its own GPUs.`
@@ -25,23 +25,33 @@ func (p *Plan) addSummaryf(format string, args ...any) {
 // within their SLOs. A placement's run is nil if it does not reach that goal.
 func (p *planner) summarize() {
 	pooledRun, staticRun := p.Placements[pooled], p.Placements[static]
+	caveats, needed := p.Summary, p.dedicatedGPUs+1
+	p.Summary = nil // The answer comes first.
+	if pooledRun != nil {
+		needed = pooledRun.GPUs
+		p.addSummaryf("gpupool needs %s, and the hosts have %d.", gpuCount(needed), p.gpus)
+	}
 	switch {
 	case pooledRun == nil:
 		p.addSummaryf("gpupool saves nothing here: it reaches 95 %% good requests on no number of GPUs. " +
 			"Give the slow models more copies, a larger tensor-parallel size or looser SLOs.")
 	case staticRun == nil:
-		p.addSummaryf("GPUs needed with gpupool: %d. Static placement misses the goal on any number.", pooledRun.GPUs)
+		p.addSummaryf("Static placement misses the goal on any number.")
 	case pooledRun.GPUs >= staticRun.GPUs:
 		p.addSummaryf("gpupool saves nothing here: static placement needs as few GPUs (%d against %d).", staticRun.GPUs, pooledRun.GPUs)
 	default:
 		p.addSummaryf("gpupool saves %d of the %d GPUs that static placement needs.", staticRun.GPUs-pooledRun.GPUs, staticRun.GPUs)
 	}
+	p.Summary = append(p.Summary, caveats...)
+	p.advise(needed)
 
 	// Describe gpupool's smallest run that meets the goal or, if there is none, its run on all hosts.
 	score := cmp.Or(pooledRun, p.AllHostsRun).score
 	p.HostMiB = score.HostMiB
-	p.addSummaryf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.",
-		gib(p.HostMiB), gib(p.asleepMiB))
+	if !p.costs.GPU.Unified {
+		p.addSummaryf("Host memory needed: %s on the fullest host; %s in all keeps every model in RAM.",
+			gib(p.HostMiB), gib(p.asleepMiB))
+	}
 	var poorlyServed []string
 	for i, m := range p.Models {
 		served := score.ByModel[m.Name]
@@ -55,8 +65,8 @@ func (p *planner) summarize() {
 	}
 }
 
-// Page shows the placements and the models.
-func (p *Plan) Page(bool) htmlreport.Page {
+// Page shows the placements and the models. Only the wide form has the gaps and total times.
+func (p *Plan) Page(wide bool) htmlreport.Page {
 	page := htmlreport.Page{Title: "GPUs for 95 % good requests", Intro: p.Summary, Notes: p.Assumptions}
 	if p.AllHostsRun == nil { // A model does not fit, so there are no runs to show.
 		return page
@@ -68,7 +78,7 @@ func (p *Plan) Page(bool) htmlreport.Page {
 		if r := p.Placements[name]; r != nil {
 			row = r.row(name)
 			if p.GPUs[name] == nil { // The placement reached the goal only with extra hosts.
-				row[1] += " (more than the hosts have)"
+				row[1] += " (more hosts)"
 			}
 		}
 		placements.Rows = append(placements.Rows, row)
@@ -81,6 +91,13 @@ func (p *Plan) Page(bool) htmlreport.Page {
 			m.Cells()...))
 	}
 	page.Sections = []htmlreport.Section{placements, models}
+	for i := 0; !wide && i < len(page.Sections); i++ {
+		s := &page.Sections[i]
+		s.Head = s.Head[:len(s.Head)-2]
+		for j, row := range s.Rows {
+			s.Rows[j] = row[:len(s.Head)]
+		}
+	}
 	return page
 }
 

@@ -25,21 +25,29 @@ func findModel(specs []apitype.ModelSpec, logged string) int {
 			}
 		}
 	}
-	return -1
+	// vLLM's metrics have the source or the served name, which are words of the command.
+	return slices.IndexFunc(specs, func(s apitype.ModelSpec) bool {
+		return strings.Contains(strings.ReplaceAll(strings.Join(s.Command, " "), "=", " ")+" ", " "+logged+" ")
+	})
 }
 
 // loadModels sizes the models that have requests or are pinned, and updates the model indices in the log's requests to
 // match.
 func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log *workload.RequestLog) error {
-	var missing []string
+	var missing, foreign []string
 	used, bases := map[string]bool{}, map[string]bool{} // the models in the log, and the base models of its LoRA adapters
 	for _, name := range log.Names {
 		if i := findModel(specs, name); i >= 0 {
 			used[specs[i].Name] = true
 			bases[specs[i].Base] = true
-		} else {
+		} else if p.Config != "" && p.Prometheus == "" && !workload.IsRemote(name) { // Servers also remember removed models.
 			missing = append(missing, name)
+		} else {
+			foreign = append(foreign, name)
 		}
+	}
+	if len(used) == 0 {
+		missing = log.Names
 	}
 	if missing != nil {
 		return fmt.Errorf("the log's column \"model\" has %.256q, which the configuration lacks: "+
@@ -47,33 +55,44 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 			missing[:min(len(missing), 20)])
 	}
 
+	if before := len(log.Requests); foreign != nil {
+		log.Requests = slices.DeleteFunc(log.Requests, func(r workload.LLMRequest) bool { return slices.Contains(foreign, log.Names[r.Model]) })
+		log.Notes = append(log.Notes, fmt.Sprintf("%d rows were left out: their models are remote or not served here, such as %.80q.",
+			before-len(log.Requests), foreign[:min(len(foreign), 5)]))
+	}
+
 	configured := len(specs)
 	specs = slices.DeleteFunc(specs, func(s apitype.ModelSpec) bool { return !used[s.Name] && !bases[s.Name] && !s.Pinned })
 	log.NoteCountIfAny(configured-len(specs), "%d configured models have no request in the log, and count in no placement.")
 	for i, s := range specs {
-		fmt.Fprintln(p.progress, "sizing", s.Name)
+		p.Progress("sizing models")
 		base := findModel(specs, cmp.Or(s.Base, s.Name))
 		if base < 0 {
 			return fmt.Errorf("adapter %s needs the base model %q: add that under models", s.Name, s.Base)
 		}
-		m, err := serving.ModelFromSpec(ctx, specs[base], p.costs.GPU)
+		m, cpuMiB, err := serving.ModelFromSpec(ctx, specs[base], p.costs.GPU, p.measured[specs[base].Name])
 		if err != nil {
 			return fmt.Errorf("model %s: %w", s.Name, err)
 		}
 		m.Name = s.Name
+		m.Memory.CanRestOnDisk = m.Memory.CanRestOnDisk && !p.noReloads
 		if bases[s.Name] {
 			m.EnableLoRA()
 		}
 		p.traffic.Models = append(p.traffic.Models, m)
 		p.traffic.Base = append(p.traffic.Base, base)
 		isAdapter := base != i
-		p.addModel(m, isAdapter)
+		p.addModel(m, isAdapter, cpuMiB)
 	}
 
+	var indices []int
+	for _, name := range log.Names {
+		indices = append(indices, findModel(specs, name))
+	}
 	truncated := 0
 	for i := range log.Requests {
 		r := &log.Requests[i]
-		r.Model = findModel(specs, log.Names[r.Model])
+		r.Model = indices[r.Model]
 		// A limit of 0 is unknown. One extra token is allowed, because the last output token never enters the context.
 		if limit := p.traffic.Models[r.Model].ContextTokens; limit > 1 && r.Prompt+r.Output > limit+1 {
 			r.Output = min(r.Output, limit/2)

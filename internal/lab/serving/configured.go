@@ -6,18 +6,27 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
+// Measured is what a running server knows of a model. Engine is the zero value if the model has none.
+type Measured struct {
+	Fit    apitype.ModelFit
+	Engine apitype.ModelEngine
+}
+
 // ModelFromSpec sizes a model from a validated spec as the server would, using its local files or else the Hugging Face
-// Hub.
-func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model, err error) {
+// Hub. It also returns the weights that llama.cpp keeps in host memory.
+func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU, known Measured) (m Model, cpuMiB int64, err error) {
 	size, _ := work.ParseGPUs(spec.GPUs) // It is zero if none is declared.
 	in := sizing.Input{GPUs: size.GPUs, Parallel: spec.Parallel}
 	in.Kind, _ = engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command)))
@@ -27,18 +36,28 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model,
 	}
 
 	source := in.Options.Source
-	if source == "" {
-		return m, errors.New("its size is unknown: expected a command of vLLM, SGLang or llama.cpp that names its weights, " +
-			"such as [vllm, serve, Qwen/Qwen3-8B]")
-	}
-	if _, err := os.Stat(filepath.Join(spec.Dir, source)); err == nil {
+	if _, err := os.Stat(filepath.Join(spec.Dir, source)); err == nil && source != "" {
 		source = filepath.Join(spec.Dir, source)
 	}
-	if in.Files, err = modelfile.ReadLocalOrRemote(ctx, source, in.Options.Revision, append(os.Environ(), spec.Env...)); err != nil {
-		return m, err
+	_, env := in.Kind.Unwrap(spec.Command, append(os.Environ(), spec.Env...))
+	in.Files, err = modelfile.ReadLocalOrRemote(ctx, source, in.Options.Revision, env)
+	switch weights := cmp.Or(known.Fit.WeightsMiB, known.Fit.AwakeMiB); {
+	case err == nil:
+	case weights > 0: // Only the server sees its files, so it gets the layers of a common model.
+		in.Files = modelfile.Describe(readCatalogue().Models["8b"].Config)
+		in.Files.WeightsMiB, in.Files.Quantized, in.Options.AutoContext = weights, in.Options.WeightBits > 0, true
+	case source == "":
+		return m, 0, errors.New("its size is unknown: expected a command of vLLM, SGLang or llama.cpp that names its weights, " +
+			"such as [vllm, serve, Qwen/Qwen3-8B]")
+	default:
+		return m, 0, err
 	}
 
+	if in.Kind.GGUF && !g.Unified {
+		cpuMiB = fitWithCPU(&in, g, spec.Command)
+	}
 	m = definitionOf(in).model(in, g)
+	m.addCPUTimes(float64(cpuMiB)/1024, in.Files, g)
 	m.MaxReplicas = spec.Copies
 	m.Pinned = spec.Pinned
 	m.ContextTokens = cmp.Or(max(in.Options.ContextTokens, 0), in.Files.ContextTokens)
@@ -54,7 +73,72 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model,
 		m.times = new(m.Memory.ExpectedTimes())
 		m.times.Start = m.times.Reload + time.Second
 	}
-	return m, nil
+	if g.Unified {
+		m.setBase(m.Memory.BaseMiB() + m.Memory.ProcessMiB())
+	}
+	if g.Unified || known.Fit.CannotSleep != "" {
+		m.Memory.CanSleep, m.Memory.CanRestOnDisk = false, false
+	}
+	if kv := cmp.Or(known.Fit.KVMiB, m.Memory.UserKVMiB); !in.Kind.CanSetKVSize {
+		m.Memory = cost.Model{MeasuredMiB: known.Fit.AwakeMiB, WeightsMiB: m.Memory.WeightsMiB, Devices: m.Memory.Devices}
+	} else if kv > 0 && known.Fit.AwakeMiB > 0 && cpuMiB == 0 { // Otherwise the engine fills whatever it is given.
+		m.setBase(known.Fit.AwakeMiB - kv)
+	}
+	m.applyMeasured(known.Engine)
+	return m, cpuMiB, nil
+}
+
+// setBase corrects the estimate of the memory that an engine takes on each GPU beside its KV cache.
+func (m *Model) setBase(mib int64) {
+	m.Memory.OverheadMiB = cmp.Or(mib-m.Memory.WeightsMiB/int64(m.devices()), 1)
+}
+
+func (m *Model) applyMeasured(e apitype.ModelEngine) {
+	if e.Model != "" {
+		m.asleepGPUMiB, m.Memory.CanRestOnDisk = e.AsleepMiB, e.ReloadS > 0
+		m.times = new(m.Memory.ExpectedTimes())
+		m.times.Start, m.times.Sleep, m.times.Wake = cmp.Or(seconds(e.StartS), m.times.Start), seconds(e.SleepS), seconds(e.WakeS)
+	}
+}
+
+// fitWithCPU does what llama.cpp's --fit does unless the command places the layers: it shortens the context, and then
+// leaves weights in host memory. It returns all weights that are there.
+func fitWithCPU(in *sizing.Input, g GPU, command []string) int64 {
+	for !in.Estimate(g.MiB).Fits(g.MiB) && in.Options.KVTokens == 0 && in.Files.ContextTokens > 8<<10 {
+		in.Files.ContextTokens /= 2
+	}
+	if m := in.Estimate(g.MiB); !regexp.MustCompile(` (-ngl|--(n-)?gpu-layers)[ =]\d|-fit[ =]off`).MatchString(strings.Join(command, " ")) {
+		in.Options.WeightsOffloadMiB = max(m.BaseMiB()+max(m.UserKVMiB, m.RequiredKVMiB())-cost.Usable(g.MiB), 0) * int64(max(m.Devices, 1))
+	}
+	return max(in.Files.WeightsMiB-in.Estimate(g.MiB).WeightsMiB, 0)
+}
+
+// addCPUTimes charges for weights in host memory. The CPU reads the active ones for each token, and a prefill copies all
+// of them to the GPU for each batch.
+func (m *Model) addCPUTimes(gib float64, f modelfile.Info, g GPU) {
+	const cpuGiBPerSecond, linkGiBPerSecond, batchTokens = 50, 44, 512 // assumed: two channels of DDR5, and PCIe 5
+	m.Prefill.perToken += gib * g.Link / linkGiBPerSecond / batchTokens
+	if f.Experts > 0 { // Each request has its own experts.
+		m.Decode.perRequest += gib * float64(f.ActiveExperts) / float64(f.Experts) / cpuGiBPerSecond
+	} else {
+		m.Decode.base += gib / cpuGiBPerSecond
+	}
+}
+
+// AssumeLightSleep gives an engine that was not measured a CUDA context as small as owners of small GPUs report.
+func (m *Model) AssumeLightSleep() {
+	if m.asleepGPUMiB == 0 && m.Memory.CanSleep {
+		m.asleepGPUMiB = 768
+		m.setBase(m.Memory.BaseMiB() - m.Memory.AdaptersMiB/int64(m.devices()) - m.Memory.AsleepMiB() + m.asleepGPUMiB)
+	}
+}
+
+// ScaleStepTimes multiplies the times of prefill and decode.
+func (m *Model) ScaleStepTimes(factor float64) {
+	m.attention *= factor
+	for _, f := range []*latencyFit{&m.Prefill, &m.Decode} {
+		*f = latencyFit{f.base * factor, f.perToken * factor, f.perRequest * factor}
+	}
 }
 
 // definitionOf estimates the compute and memory traffic of a decode step from a model's files. Its constants are ratios

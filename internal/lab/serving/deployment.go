@@ -18,6 +18,7 @@ import (
 type GPU struct {
 	MiB                      int64
 	Compute, Bandwidth, Link float64 // 1 is an H100; 2 takes twice as long
+	Unified                  bool    // its memory is the host's
 }
 
 // Definition describes a model independently of the GPU that it runs on.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -16,13 +17,33 @@ import (
 )
 
 // requestColumns has one line per column of a request log: the canonical name, then its aliases in gpupool's own log,
-// LiteLLM's spend log and the public traces.
-const requestColumns = `time at request_time starttime start_time timestamp created_at datetime gmt_create date
+// LiteLLM's spend log, llama-swap's activity and the public traces.
+const requestColumns = `time at request_time starttime start_time timestamp created_at datetime gmt_create timestamp_ms time_ms date
 model model_name checkpoint_model_version_id model_id
 prompt_tokens input_tokens input_length request_tokens contexttokens tokens_in
 completion_tokens output_tokens output_length response_tokens generatedtokens tokens_out
+status resp_status_code status_code
+id request_id
 model_group
-cache_hit`
+cache_hit
+custom_llm_provider
+api_base
+duration_ms
+hash_ids
+chat_id`
+
+var (
+	// answered matches the status of a request that was served.
+	answered = lazyregexp.New(`(?i)^(ok|succe|complete|finish|done|2\d\d)`)
+
+	// remote matches LiteLLM's prefixes for cloud providers, their hosts, and models whose weights are not published.
+	remote = lazyregexp.New(`^(anthropic|azure|bedrock|sagemaker|vertex_ai|gemini|cohere|mistral|codestral|groq|deepseek|xai|openrouter|together_ai|fireworks_ai|perplexity|cerebras|sambanova|deepinfra|replicate|databricks|watsonx|voyage|dashscope|moonshot|nebius|novita|cloudflare|ai21|github)(_\w+)?/|` +
+		`^https://[^/]*(openai\.com|anthropic\.com|openrouter\.ai|googleapis\.com|openai\.azure\.com|groq\.com|mistral\.ai|deepseek\.com|together\.xyz)\b|` +
+		`^(openai/)?(gpt-[3-9]|gpt-image|chatgpt|o[1-9]\b|claude|gemini|grok-|text-embedding-(3|ada)|dall-e|whisper-1|tts-1)`)
+)
+
+// IsRemote reports whether a model's name or address is that of a cloud provider.
+func IsRemote(name string) bool { return remote().MatchString(name) }
 
 // maxTokens is a sanity limit on a request's token counts.
 const maxTokens = 10_000_000
@@ -54,46 +75,87 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 		t.recordErr(t.Require("time", "prompt_tokens", "completion_tokens"))
 	}
 
-	modelIndex := map[string]int{}
-	skipped := 0
+	unit, unitNote := "s", `The time unit is ambiguous: %d times were read as seconds. For milliseconds, name their column "time (ms)".`
+	// Mooncake's traces count milliseconds. Qwen's have the same columns and a chat_id, and count seconds.
+	if t.Name("time") == "timestamp" && t.Has("input_length") && !t.Has("chat_id") && (t.Has("hash_ids") || !t.Has("model")) ||
+		strings.HasSuffix(t.Name("time"), "_ms") {
+		unit, unitNote = "ms", `%d times were read as milliseconds, as in Mooncake's traces. For seconds, name their column "time (s)".`
+	}
+
+	notes, seen := map[string]int{}, map[string]bool{}
 	err := t.eachRow(func() {
 		name := cmp.Or(t.Text("model_group"), t.Text("model")) // LiteLLM's group is the name that clients use.
-		lacksModel := name == "" && t.Has("model")             // A log without the column is taken to have one unnamed model.
-		if lacksModel || strings.EqualFold(t.Text("cache_hit"), "true") {
-			skipped++
-			return
-		}
-		r := LLMRequest{At: t.requestTime(), Prompt: t.tokens("prompt_tokens"), Output: t.tokens("completion_tokens")}
+		r := LLMRequest{Prompt: t.tokens("prompt_tokens"), Output: t.tokens("completion_tokens")}
 		if generateTokens {
 			r.Prompt, r.Output = Tokens(rng)
 		}
-		if len(out.Requests) == maxRequests {
-			t.reject("expected at most %d requests: use a shorter period", maxRequests)
-		}
-		if t.err != nil {
+		if why := t.whyNoDemand(name, r, seen); why != "" {
+			notes["%d rows were left out: "+why]++
 			return
 		}
-		if _, ok := modelIndex[name]; !ok {
-			modelIndex[name] = len(modelIndex)
-			out.Names = append(out.Names, name)
+		var lacksUnit bool
+		if r.At, lacksUnit = t.requestTime(unit); lacksUnit {
+			notes[unitNote]++
 		}
-		r.Model = modelIndex[name]
-		out.Requests = append(out.Requests, r)
+		if t.err == nil {
+			t.recordErr(out.Add(name, r))
+		}
 	})
-	if err == nil && len(out.Requests) == 0 {
-		err = &Error{Path: path, Msg: "it holds no request that names a model"}
-	}
 	if err != nil {
 		return nil, err
 	}
 
-	out.Models = len(modelIndex)
 	out.Notes = append(out.Notes, t.Notes()...)
-	out.NoteCountIfAny(skipped, "%d rows were skipped, because they name no model or were answered from a cache.")
-	if err := out.normalize(); err != nil {
+	if len(seen) == 10_000 && t.Has("starttime") {
+		notes["The export may be partial: it has %d rows, at which LiteLLM's /spend/logs stops. Use /spend/logs/v2."] = len(seen)
+	}
+	for _, note := range slices.Sorted(maps.Keys(notes)) {
+		out.NoteCountIfAny(notes[note], note)
+	}
+	if out.Requests == nil {
+		return nil, &Error{Path: path, Msg: strings.Join(append([]string{"it holds no request that names a model and was answered."}, out.Notes...), " ")}
+	}
+	if err := out.Normalize(); err != nil {
 		return nil, t.HeaderError("%s", err)
 	}
 	return out, nil
+}
+
+// whyNoDemand says why the current row is no work for a GPU, or returns "". seen collects the rows that have an ID.
+func (t *table) whyNoDemand(name string, r LLMRequest, seen map[string]bool) string {
+	if !t.Missing("id") {
+		id := fmt.Sprintln(t.Text("id"), t.Text("time"), name, r.Prompt, r.Output) // IDs may begin again after a restart.
+		if seen[id] {
+			return "they repeat an earlier row, as in pages that overlap."
+		}
+		seen[id] = true
+	}
+	switch address, model := t.Text("api_base"), t.Text("model"); {
+	case name == "" && t.Has("model"), // A log without the column is taken to have one unnamed model.
+		name == "unknown-model", // LiteLLM's placeholder
+		strings.EqualFold(t.Text("cache_hit"), "true"):
+		return "they name no model, or were answered from a cache."
+	case r.Output == 0 && !answered().MatchString(t.Text("status")) && (r.Prompt == 0 || !t.Missing("status")):
+		return "they were refused or got no answer. A retry counts once it is answered."
+	case !strings.HasPrefix(address, "http://") && // A local engine may speak a provider's API.
+		(IsRemote(address) || IsRemote(t.Text("custom_llm_provider")+"/") || model != name && IsRemote(model)):
+		return "remote providers answered them."
+	}
+	return ""
+}
+
+// Add appends a recorded request to the named model.
+func (l *RequestLog) Add(name string, r LLMRequest) error {
+	const maxModels = 10_000 // This bounds the search for the name.
+	if r.Model = slices.Index(l.Names, name); r.Model < 0 {
+		r.Model = l.Models
+		l.Names = append(l.Names, name)
+		l.Models++
+	}
+	if l.Requests = append(l.Requests, r); len(l.Requests) > maxRequests || l.Models > maxModels {
+		return fmt.Errorf("expected at most %d requests to %d models: use a log of a shorter period", maxRequests, maxModels)
+	}
+	return nil
 }
 
 // NoteCountIfAny formats count into a note and adds it to Notes. It does nothing if count is 0.
@@ -103,9 +165,9 @@ func (l *RequestLog) NoteCountIfAny(count int, format string) {
 	}
 }
 
-// normalize sorts the requests and shifts their times to start at 0. A request without tokens is taken to have failed.
-// It still represents demand, so it gets the token counts of its model's previous request.
-func (l *RequestLog) normalize() error {
+// Normalize sorts the requests and shifts their times to start at 0. A request without tokens, such as a stream
+// that reported no usage, gets the token counts of its model's previous request.
+func (l *RequestLog) Normalize() error {
 	slices.SortFunc(l.Requests, func(x, y LLMRequest) int {
 		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(l.Names[x.Model], l.Names[y.Model]), x.Prompt-y.Prompt, x.Output-y.Output)
 	})
@@ -135,7 +197,7 @@ func (l *RequestLog) normalize() error {
 		previous[r.Model] = r
 		l.Requests[i] = LLMRequest{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Output: max(r.Output, 1)}
 	}
-	l.NoteCountIfAny(withoutTokens, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
+	l.NoteCountIfAny(withoutTokens, "%d requests were answered without token counts. Each gets the lengths of its model's previous request.")
 	l.NoteCountIfAny(wholeMinuteCount, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
 	return nil
 }
@@ -157,12 +219,13 @@ func (t *table) tokens(column string) int {
 	return int(t.count(column, maxTokens))
 }
 
-// requestTime reads a date and time, a time of day, or the seconds since the log began.
-// A date becomes the time since 1970. The origin does not matter, because normalize shifts all times.
-func (t *table) requestTime() time.Duration {
+// requestTime reads a date and time, a time of day, or the time since the log began.
+// A date becomes the time since 1970. The origin does not matter, because Normalize shifts all times.
+func (t *table) requestTime(defaultUnit string) (_ time.Duration, lacksUnit bool) {
 	const maxRelative = 2e7 // Larger numbers are dates such as 20261116, or Unix times.
-	if s, present, _ := t.Quantity("time", maxRelative, input.Seconds); present {
-		return time.Duration(s * float64(time.Second)).Round(time.Microsecond)
+	units := func(unit string) (float64, bool) { return input.Seconds(cmp.Or(unit, defaultUnit)) }
+	if s, present, _ := t.Quantity("time", maxRelative, units); present {
+		return time.Duration(s * float64(time.Second)).Round(time.Microsecond), t.Unit("time") == ""
 	}
 	at, err := t.Time("time")
 	if err != nil && t.Has("date") { // The date may be in a column of its own.
@@ -176,5 +239,8 @@ func (t *table) requestTime() time.Duration {
 	if at.Unix() < 0 || at.Unix() > maxUnixTime {
 		t.reject("time: expected one from 1970 to 2096, got %q", t.Text("time"))
 	}
-	return time.Duration(at.UnixNano())
+	if t.Has("resp_status_code") { // llama-swap records when a request ended.
+		at = at.Add(-time.Duration(t.count("duration_ms", 1e12)) * time.Millisecond)
+	}
+	return time.Duration(at.UnixNano()), false
 }

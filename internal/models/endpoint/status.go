@@ -164,6 +164,11 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 					Device:     entry.FirstDevice,
 					Devices:    entry.DeviceCount,
 					OffloadMiB: entry.OffloadMiB,
+					StartS:     entry.Times.Start.Seconds(),
+					OnDisk:     entry.OnDisk,
+				}
+				if entry.CanRestOnDisk {
+					x.ReloadS = entry.Times.Reload.Seconds()
 				}
 				// An engine that should be cold and is still listed is stopping.
 				if entry.Desired != entry.State || entry.Desired == schedule.Cold {

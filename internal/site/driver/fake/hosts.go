@@ -2,6 +2,7 @@ package fake
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -26,11 +27,18 @@ const (
 // "200x8xH100-80GB" is 200 such hosts.
 func ParseHosts(shape string) ([]gpu.HostInfo, error) {
 	var out []gpu.HostInfo
+	var known []string
+	for _, m := range gpu.Builtin() {
+		known = append(known, m.Key)
+	}
 	total := 0
 	for item := range strings.SplitSeq(shape, ",") {
-		hosts, gpus, model, err := parseShape(strings.TrimSpace(item))
+		hosts, gpus, model, err := ParseShape(strings.TrimSpace(item))
 		if err != nil {
 			return nil, err
+		}
+		if !slices.Contains(known, model) {
+			return nil, fmt.Errorf("hosts %q: GPU model %q is not known: there are %s", strings.TrimSpace(item), model, strings.Join(known, ", "))
 		}
 		total += hosts * gpus
 		if len(out)+hosts > maxHosts || total > maxGPUs {
@@ -57,7 +65,8 @@ func fakeHost(n, gpus int, model string) gpu.HostInfo {
 	return h
 }
 
-func parseShape(s string) (hosts, gpus int, model string, err error) {
+// ParseShape splits one item of ParseHosts, whatever its GPU model.
+func ParseShape(s string) (hosts, gpus int, model string, err error) {
 	first, model, cut := strings.Cut(s, "x")
 	gpus, err = strconv.Atoi(first)
 	if err != nil || !cut {
@@ -76,12 +85,5 @@ func parseShape(s string) (hosts, gpus int, model string, err error) {
 	case gpus < 1 || gpus > maxGPUsPerHost:
 		return 0, 0, "", fmt.Errorf("hosts %q: %d GPUs in one host is out of range: expected 1 to %d", s, gpus, maxGPUsPerHost)
 	}
-	var known []string
-	for _, m := range gpu.Builtin() {
-		if m.Key == model {
-			return hosts, gpus, model, nil
-		}
-		known = append(known, m.Key)
-	}
-	return 0, 0, "", fmt.Errorf("hosts %q: GPU model %q is not known: there are %s", s, model, strings.Join(known, ", "))
+	return hosts, gpus, model, nil
 }

@@ -1,0 +1,78 @@
+package assess
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/url"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/workload"
+)
+
+// VLLMRequests rebuilds the requests of the past week from the token histograms of vLLM, which keeps no log of them.
+// It reads the scraped samples themselves, because rates would smooth away the bursts.
+func VLLMRequests(ctx context.Context, a Access) (*workload.RequestLog, error) {
+	const (
+		window = 4 * time.Hour
+		// Both histograms count a request when it ends (PrometheusStatLogger.record in v1/metrics/loggers.py).
+		count, prompts, outputs = "vllm:request_prompt_tokens_count", "vllm:request_prompt_tokens_sum", "vllm:request_generation_tokens_sum"
+	)
+	type scrape struct{ at, requests, prompts, outputs float64 }
+	type key struct {
+		name, engine string
+		at           float64
+	}
+	p, err := a.connect()
+	if err != nil {
+		return nil, err
+	}
+	log := &workload.RequestLog{Notes: []string{"Requests are rebuilt from up to 7 days of vLLM's counters: those that ended between two scrapes " +
+		"arrive at random in that interval, with their mean lengths. Adapters count as their base model."}}
+	previous := map[string]scrape{}
+	for now, ago := time.Now(), 7*24*time.Hour-window; ago >= 0; ago -= window {
+		query := fmt.Sprintf(`{__name__=~"%s|%s|%s"}[%s]`, count, prompts, outputs, window)
+		m, err := get[matrix](ctx, p, "api/v1/query", url.Values{"query": {query}, "time": {formatUnixSeconds(now.Add(-ago))}}, 1<<30)
+		if err != nil {
+			return nil, err
+		}
+		values := map[key]float64{}
+		for _, series := range m.Result {
+			name := series.Metric["__name__"]
+			delete(series.Metric, "__name__")
+			engine := fmt.Sprint(series.Metric)
+			for _, s := range series.Values {
+				values[key{name, engine, s.at}] = s.value
+			}
+		}
+		for _, series := range m.Result {
+			engine := fmt.Sprint(series.Metric)
+			for _, s := range series.Values {
+				last, seen := previous[engine]
+				if s.at <= last.at { // Another of the engine's three series has covered it.
+					continue
+				}
+				next := scrape{s.at, values[key{count, engine, s.at}], values[key{prompts, engine, s.at}], values[key{outputs, engine, s.at}]}
+				previous[engine] = next
+				if next.requests < last.requests || next.prompts < last.prompts { // The engine has restarted.
+					last = scrape{at: last.at}
+				}
+				rng := rand.New(rand.NewPCG(uint64(next.prompts), uint64(next.outputs))) // The same samples give the same plan.
+				// An engine's first scrape counts requests of unknown times.
+				for i, n := 1.0, next.requests-last.requests; seen && i <= n; i++ {
+					if err := log.Add(series.Metric["model_name"], workload.LLMRequest{
+						At:     time.Duration(1e9 * (last.at + rng.Float64()*(next.at-last.at))),
+						Prompt: int((next.prompts - last.prompts) / n),
+						Output: int((next.outputs - last.outputs) / n),
+					}); err != nil {
+						return nil, err
+					}
+				}
+			}
+		}
+	}
+	if log.Requests == nil {
+		return nil, fmt.Errorf("the Prometheus at %s shows no rise of %s in the past 7 days: have it scrape vLLM's /metrics", p.base.Redacted(), count)
+	}
+	return log, log.Normalize()
+}
