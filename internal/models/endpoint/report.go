@@ -94,6 +94,7 @@ func (l *workerLink) describe(existing []schedule.EngineObserved) schedule.Worke
 		ID:              l.workerID(),
 		Class:           l.Class,
 		AlsoClasses:     also,
+		Cordoned:        l.Cordoned,
 		Host:            l.Host,
 		MemoryLimitKey:  l.memoryLimitKey(),
 		HostMiB:         c.hostMiB,

@@ -162,7 +162,7 @@ func (p *process) run(setup engine.Setup, started chan<- error) (err error) {
 			return err
 		}
 	}
-	if p.cmd, err = p.newCmd(context.Background(), expand(p.command.Args, "PORT", strconv.Itoa(p.port))); err != nil {
+	if p.cmd, err = p.newCmd(context.Background(), expand(withFetch(p.command), "PORT", strconv.Itoa(p.port))); err != nil {
 		return err
 	}
 	p.cmd.Stdout, p.cmd.Stderr = p.output, p.output
