@@ -41,7 +41,8 @@ func (p *planner) readServer(ctx context.Context) (specs []apitype.ModelSpec, er
 			p.costs.ReloadPerGiB = time.Duration(1e9 * reloadS / reloadGiB)
 		}
 	}
-	p.Log.Notes = append(p.Log.Notes, "Sizes and times are the running server's: measured where its engines have run, and otherwise estimated.")
+	p.Log.Notes = append(p.Log.Notes, "Sizes and times are the running server's: measured where its engines have run, and otherwise estimated. "+
+		"A model whose files cannot be read from here gets the KV cache of an 8B model.")
 
 	models, hosts := map[int]string{}, []string{}
 	for g, err := range p.Server.GPUs(ctx, client.GPUQuery{}) {

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/lab/serving"
 	"github.com/gpupool/gpupool/internal/lab/workload"
@@ -109,11 +110,12 @@ func TestPlans(t *testing.T) {
 		{"an unknown size", h100s, models(1, "command: [./serve]"), quiet(1), []string{"model m0: its size is unknown"}},
 		{"an unknown base", h100s, models(1, "base: x, adapter: /a"), quiet(1), []string{`base model "x"`}},
 		{"remote models", h100s, models(1, small), header + "1,m0,5,5\n2,gpt-4o,5,5\n3,anthropic/x,5,5\n", []string{`"requests":1,`, "2 rows were left out"}},
+		{"a source gets the GPUs that it needs", "4x4090", models(2, "source: $14B", "source: $GGUF"), header + "1,m0,5,5\n900,m1,5,5\n", []string{`"dedicated":3`}},
 		{"a served name", h100s, models(1, "command: [vllm, serve, $7B, --served-model-name=x]"), header + "1,x,5,5\n", []string{gpus(1, 1, 1)}},
 		{"a GPU by its size", "2x48GB", models(1, large), quiet(1), []string{gpus(1, 1, 1), "as fast as an L40S"}},
 		{"an unknown GPU", "1xZ9", models(1, small), quiet(1), []string{"Z9-24GB"}},
 		{"unified memory holds no sleeper", "4x1xGB10", models(4, large+", next_token: 1s"), poisson(4, 0.001, time.Hour), []string{gpus(2, 2, 4), "no engine sleeps"}},
-		{"llama.cpp spills to the CPU", "1x3060", models(1, "command: [llama-server, -m, $GGUF], next_token: 1s"), header + "1,m0,500,500\n", []string{gpus(1, 1, 1), "weights on the CPU"}},
+		{"llama.cpp spills to the CPU", "1x3060", models(1, "command: [llama-server, -m, $GGUF, -c, '8192'], next_token: 1s"), header + "1,m0,500,500\n", []string{gpus(1, 1, 1), "weights on the CPU"}},
 		{"which is slow", "1x3070", models(1, "command: [llama-server, -m, $GGUF]"), quiet(1), []string{"looser SLOs"}},
 		{"unless it is told not to", "1x3060", models(1, "command: [llama-server, -m, $GGUF, -ngl, '99']"), quiet(1), []string{"m0 does not fit"}},
 		{"sleepers' memory decides", "2x4090", models(5, small), poisson(5, 0.002, time.Hour), []string{`"change":"sleep_memory","gpus":1`}},
@@ -163,7 +165,7 @@ func TestHubModelsNeedNoWeights(t *testing.T) {
 	t.Setenv("HF_ENDPOINT", hub.URL)
 	t.Setenv("HF_HUB_OFFLINE", "")
 	t.Setenv("HF_HUB_CACHE", t.TempDir())
-	got := outcome(t, setup(t, "2x8xH100-80GB", models(2, "command: [vllm, serve, example/235B, -tp, '8']"), poisson(2, 0.002, time.Hour)))
+	got := outcome(t, setup(t, "2x8xH100-80GB", models(2, "command: [vllm, serve, example/235B, -tp, '8']", "source: hf.co/example/235B"), poisson(2, 0.002, time.Hour)))
 	if !strings.Contains(got, `"gpus":{"dedicated":16,"gpupool":8,"static":16}`) {
 		t.Errorf("got %.900s", got)
 	}
@@ -177,6 +179,16 @@ func TestSampleKeepsRatesAndShares(t *testing.T) {
 	got := sample(log)
 	if len(got) != 200_000 || got[0].At != 0 || got[199_999].At != 199_980*time.Second || got[99_999].Model != 0 || got[100_000].Model != 1 {
 		t.Errorf("got %d requests from %v to %v", len(got), got[0], got[len(got)-1])
+	}
+}
+
+func TestServerSizesModelsWhoseFilesAreUnseen(t *testing.T) {
+	known := serving.Measured{Fit: apitype.ModelFit{WeightsMiB: 9000, AwakeMiB: 15000, KVMiB: 4000}, Engine: apitype.ModelEngine{Model: "m"}}
+	for command, want := range map[string]int64{"vllm serve /unseen": 11000, "./serve": 15000} {
+		spec, c := apitype.ModelSpec{Command: strings.Fields(command)}, serving.ClusterConfig{GPU: serving.KnownGPU("L4")}
+		if m, _, err := serving.ModelFromSpec(t.Context(), spec, c, known); err != nil || m.Memory.BaseMiB() != want || m.Memory.CanRestOnDisk {
+			t.Errorf("%s: got %+v, %v", command, m.Memory, err)
+		}
 	}
 }
 

@@ -27,7 +27,7 @@ func findModel(specs []apitype.ModelSpec, logged string) int {
 	}
 	// vLLM's metrics have the source or the served name, which are words of the command.
 	return slices.IndexFunc(specs, func(s apitype.ModelSpec) bool {
-		return strings.Contains(strings.ReplaceAll(strings.Join(s.Command, " "), "=", " ")+" ", " "+logged+" ")
+		return slices.Contains(strings.Fields(s.Source+" "+strings.ReplaceAll(strings.Join(s.Command, " "), "=", " ")), logged)
 	})
 }
 
@@ -70,7 +70,7 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 		if base < 0 {
 			return fmt.Errorf("adapter %s needs the base model %q: add that under models", s.Name, s.Base)
 		}
-		m, cpuMiB, err := serving.ModelFromSpec(ctx, specs[base], p.costs.GPU, p.measured[specs[base].Name])
+		m, cpuMiB, err := serving.ModelFromSpec(ctx, specs[base], p.costs, p.measured[specs[base].Name])
 		if err != nil {
 			return fmt.Errorf("model %s: %w", s.Name, err)
 		}

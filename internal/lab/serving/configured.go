@@ -14,7 +14,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/prepare"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
@@ -26,31 +28,24 @@ type Measured struct {
 
 // ModelFromSpec sizes a model from a validated spec as the server would, using its local files or else the Hugging Face
 // Hub. It also returns the weights that llama.cpp keeps in host memory.
-func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU, known Measured) (m Model, cpuMiB int64, err error) {
+func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, c ClusterConfig, known Measured) (m Model, cpuMiB int64, err error) {
+	g := c.GPU
+	files, err := readFiles(ctx, spec, known.Fit)
+	if err == nil && spec.Source != "" {
+		job := prepare.Job{Spec: spec, GPUMiB: g.MiB, HostGPUs: c.hostGPUs()}
+		job.UseImage() // Any engine counts as installed.
+		err = job.SetCommand(files)
+		spec = job.Spec
+	}
+	if err != nil {
+		return m, 0, err
+	}
 	size, _ := work.ParseGPUs(spec.GPUs) // It is zero if none is declared.
-	in := sizing.Input{GPUs: size.GPUs, Parallel: spec.Parallel}
+	in := sizing.Input{Files: files, GPUs: size.GPUs, Parallel: spec.Parallel}
 	in.Kind, _ = engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command)))
 	in.Options = in.Kind.Options(spec.Command, spec.Env)
 	if spec.FP8 {
 		in.Options.WeightBits = 8
-	}
-
-	source := in.Options.Source
-	if _, err := os.Stat(filepath.Join(spec.Dir, source)); err == nil && source != "" {
-		source = filepath.Join(spec.Dir, source)
-	}
-	_, env := in.Kind.Unwrap(spec.Command, append(os.Environ(), spec.Env...))
-	in.Files, err = modelfile.ReadLocalOrRemote(ctx, source, in.Options.Revision, env)
-	switch weights := cmp.Or(known.Fit.WeightsMiB, known.Fit.AwakeMiB); {
-	case err == nil:
-	case weights > 0: // Only the server sees its files, so it gets the layers of a common model.
-		in.Files = modelfile.Describe(readCatalogue().Models["8b"].Config)
-		in.Files.WeightsMiB, in.Files.Quantized, in.Options.AutoContext = weights, in.Options.WeightBits > 0, true
-	case source == "":
-		return m, 0, errors.New("its size is unknown: expected a command of vLLM, SGLang or llama.cpp that names its weights, " +
-			"such as [vllm, serve, Qwen/Qwen3-8B]")
-	default:
-		return m, 0, err
 	}
 
 	if in.Kind.GGUF && !g.Unified {
@@ -86,6 +81,28 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, g GPU, known Mea
 	}
 	m.applyMeasured(known.Engine)
 	return m, cpuMiB, nil
+}
+
+// readFiles describes a model's files. If only the server sees them, it assumes the layers of a common model.
+func readFiles(ctx context.Context, spec apitype.ModelSpec, fit apitype.ModelFit) (modelfile.Info, error) {
+	kind, _ := engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command)))
+	o := kind.Options(spec.Command, spec.Env)
+	_, env := kind.Unwrap(spec.Command, append(os.Environ(), spec.Env...))
+	source := cmp.Or(spec.Source, o.Source)
+	if s, ok := hub.ParseSource(spec.Source, env); ok {
+		source, o.Revision = strings.TrimSuffix(s.ID+":"+s.Variant, ":"), s.Revision
+	} else if _, err := os.Stat(filepath.Join(spec.Dir, source)); err == nil && source != "" {
+		source = filepath.Join(spec.Dir, source)
+	}
+	files, err := modelfile.ReadLocalOrRemote(ctx, source, o.Revision, env)
+	if weights := cmp.Or(fit.WeightsMiB, fit.AwakeMiB); err != nil && weights > 0 {
+		files, err = modelfile.Describe(readCatalogue().Models["8b"].Config), nil
+		files.WeightsMiB, files.Quantized, files.ContextTokens = weights, spec.FP8 || o.WeightBits > 0, 8<<10
+	} else if source == "" {
+		err = errors.New("its size is unknown: expected a source, or a command of vLLM, SGLang or llama.cpp that names its weights, " +
+			"such as [vllm, serve, Qwen/Qwen3-8B]")
+	}
+	return files, err
 }
 
 // setBase corrects the estimate of the memory that an engine takes on each GPU beside its KV cache.
