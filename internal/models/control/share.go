@@ -79,10 +79,16 @@ func (c *Controller) share() {
 func (c *Controller) loadOf(pool string, idle []work.TaskID) (l poolLoad) {
 	l.models, l.missRate = c.Demands(pool)
 	heldMilli, desiredMilli, pinned := 0, 0, l.pinnedWorkers()
+	hasEngines := map[work.TaskID]bool{}
+	for _, d := range l.models {
+		for _, id := range d.Workers {
+			hasEngines[id] = true
+		}
+	}
 	for id, cl := range c.classOf { // map order is irrelevant: a sum of whole numbers, and a list that is sorted below
 		if cl.Pool == pool && !c.leaving[id] && !cl.Request.NeedsNoGPU() {
 			heldMilli += cl.Milli
-			if !slices.ContainsFunc(l.models, func(d schedule.Demand) bool { return slices.Contains(d.Workers, id) }) {
+			if !hasEngines[id] {
 				l.empty = append(l.empty, id)
 			}
 			l.busy = l.busy || !slices.Contains(idle, id) && !slices.Contains(pinned, id)

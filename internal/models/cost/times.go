@@ -28,8 +28,10 @@ const (
 	transferPerGiB   = 22500 * time.Microsecond
 	firstSleepPerGiB = 400 * time.Millisecond
 
-	// vLLM's level 2 wake, which reads the weights again, takes 6.84 s for Qwen3-8B on an A100.
-	reloadPerGiB = 447 * time.Millisecond
+	// ReloadPerGiB comes from vLLM's level 2 wake, which reads the weights again in 6.84 s for Qwen3-8B on an A100.
+	ReloadPerGiB = 447 * time.Millisecond
+	// DiscardTime is a sleep at level 2, which copies no weights. It is an assumption.
+	DiscardTime = 310 * time.Millisecond
 
 	referenceMiB = 15667 // Qwen3-8B's weights, assumed for a model of unknown size
 
@@ -57,6 +59,11 @@ func (m Model) ExpectedTimes() Times {
 		FirstSleep: max(scale(firstSleepPerGiB, mib), transfer),
 		Sleep:      transfer,
 		Wake:       transfer,
-		Reload:     scale(reloadPerGiB, mib),
+		Reload:     scale(ReloadPerGiB, mib),
 	}
+}
+
+// ReadTime is the time to read all the model's weights from one disk.
+func (m Model) ReadTime(perGiB time.Duration) time.Duration {
+	return time.Duration(int64(perGiB) * m.WeightsMiB >> 10)
 }

@@ -25,6 +25,7 @@ const (
 	Suspended // its start is frozen, and keeps the GPU memory that it has taken
 	Serving
 	FallingAsleep
+	Discarding // it falls asleep without a copy of its weights
 	Sleeping
 	Waking
 	Reloading // its process loads the weights of another model
@@ -43,6 +44,7 @@ var table = [...]struct {
 	Suspended:     {"suspended", Asleep, Asleep},
 	Serving:       {"awake", Awake, Awake},
 	FallingAsleep: {"falling_asleep", Awake, Asleep},
+	Discarding:    {"discarding", Awake, Asleep},
 	Sleeping:      {"asleep", Asleep, Asleep},
 	Waking:        {"waking", Asleep, Awake},
 	Reloading:     {"reloading", Asleep, Awake},
@@ -77,7 +79,7 @@ func Of(state, changingTo State, midStart bool) Phase {
 	return Serving
 }
 
-// Place is where an engine's weights rest. While they move, it is the place that they leave.
+// Place is where an engine's weights rest. While they move, it is the place that they leave; discarded weights do not move.
 type Place int
 
 // The places.
@@ -85,6 +87,7 @@ const (
 	NotLoaded Place = iota
 	OnGPU
 	InHostMemory
+	OnDisk
 )
 
 // Lifecycle is the phase of one engine. The zero value is Planned.
@@ -102,8 +105,10 @@ func (l *Lifecycle) Enter(now work.Time, p Phase) {
 		l.weights = NotLoaded
 	case Serving:
 		l.weights = OnGPU
+	case Discarding:
+		l.weights = OnDisk
 	case Sleeping:
-		l.weights = InHostMemory
+		l.weights = max(l.weights, InHostMemory)
 	}
 }
 
@@ -112,6 +117,9 @@ func (l *Lifecycle) Toward(desired State) Phase { return Of(l.State(), desired, 
 
 // Phase is the present phase.
 func (l *Lifecycle) Phase() Phase { return l.phase }
+
+// Weights is where its weights rest.
+func (l *Lifecycle) Weights() Place { return l.weights }
 
 // Since is when the present phase began.
 func (l *Lifecycle) Since() work.Time { return l.since }
@@ -122,7 +130,7 @@ func (l *Lifecycle) Desired() State { return table[l.phase].desired }
 // State is the state that was last reported. An engine that is stopping is still where its weights are.
 func (l *Lifecycle) State() State {
 	if l.phase == Stopping {
-		return [...]State{Cold, Awake, Asleep}[l.weights]
+		return [...]State{Cold, Awake, Asleep, Asleep}[l.weights]
 	}
 	return table[l.phase].state
 }

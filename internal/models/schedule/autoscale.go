@@ -41,6 +41,8 @@ type class struct {
 	peak              load.Peak // recent maximum of the slots that load justified; delays scale-down
 	desiredSlots      int       // as of the last cycle
 
+	evictedSleepers int // stopped for their GPU memory since its last worker joined; see planLayout
+
 	spareSlots int // a minimum of slots until spareUntil; see askForSpareSlot
 	spareUntil work.Time
 
@@ -230,16 +232,11 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	}
 	c.upperBound += resizeSlots
 
-	hasEmptySlot := slices.ContainsFunc(s.workers, func(w *worker) bool {
-		return w.schedulable() && c.ownsOrBorrows(w) && slices.ContainsFunc(w.slots(c), func(gpus slot) bool {
-			return !slices.ContainsFunc(gpus.occupants(), (*engine).readyAndResident)
-		})
-	})
 	// While engines are overcrowded, keep all slots, and add one unless one is still empty. Forget this floor once the
 	// load has halved, or after an hour.
 	if overcrowded {
 		c.contentionFloor.slots = currentSlots
-		if !hasEmptySlot {
+		if !s.hasEmptySlot(c) {
 			c.contentionFloor.slots++
 		}
 		c.contentionFloor.inFlight, c.contentionFloor.at = c.meanInFlight, s.now
@@ -249,15 +246,23 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	c.lowerBound = max(int(math.Ceil(slotsForSleeping)), c.contentionFloor.slots)
 }
 
+func (s *workerSet) hasEmptySlot(c *class) bool {
+	return slices.ContainsFunc(s.workers, func(w *worker) bool {
+		return w.schedulable() && c.ownsOrBorrows(w) && slices.ContainsFunc(w.slots(c), func(gpus slot) bool {
+			return !slices.ContainsFunc(gpus.occupants(), (*engine).readyAndResident)
+		})
+	})
+}
+
 // minSlots returns the fewest slots that a class needs: one if it has requests, and enough to keep its pinned models
 // awake.
 func (s *Scheduler) minSlots(c *class) int {
 	minimum, pinned := 0, 0.0
 	for _, m := range s.active {
 		if m.class == c {
-			minimum = 1
+			minimum = max(minimum, m.MinReplicas, 1)
 			if m.Pinned {
-				pinned += s.gpuShare(m)
+				pinned += s.gpuShare(m) * float64(max(m.MinReplicas, 1))
 			}
 		}
 	}
@@ -333,5 +338,5 @@ func isLastReplicaInUse(now work.Time) func(*engine) bool {
 }
 
 func (w *worker) hasPinned() bool {
-	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned && e.Desired() != Cold && !e.retired() })
+	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.pinned() && e.Desired() != Cold && !e.retired() })
 }

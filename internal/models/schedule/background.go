@@ -23,6 +23,7 @@ func (s *Scheduler) startInBackground() {
 		s.lastBackgroundRound = s.now
 		s.plannedStarts = nil
 		s.estimateLoads()
+		s.allotCopies()
 		s.planBackground()
 		s.restartInPlace()
 	}
@@ -64,7 +65,7 @@ type candidate struct {
 // planBackground resumes suspended starts, and then plans the most useful new ones that do not affect each other.
 func (s *Scheduler) planBackground() {
 	var all []candidate
-	for _, m := range s.sortedModels {
+	for _, m := range s.backgroundModels() {
 		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.Started() })
 		if i < 0 {
 			all = append(all, s.candidates(m)...)
@@ -139,28 +140,23 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 		return nil
 	}
 
-	for _, w := range s.workers {
-		if !m.class.ownsOrBorrows(w) || !s.accepts(w, m) {
-			continue
+	quiet := func(gpus slot) bool {
+		return m.class.ownsOrBorrows(gpus.worker) && !gpus.contended() && !slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.Started() })
+	}
+	for _, gpus := range s.shortlist(m, quiet) {
+		w, e := gpus.worker, defaultEngine(gpus, m)
+		interference := e.interference()
+		switch {
+		case w.surplusSince != 0 || m.runsOn(gpus, nil): // The worker is being scaled down, or the model runs here already.
+		case existing == nil && (recent >= minPopularRequests || w.mayPrewarm(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
+			// Prewarm the model. Request counts from earlier runs only break ties.
+			all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000})
+		case m.wantsReplica(s.now) && e.interferesLittle(s.now):
+			all = append(all, candidate{e, 10 - interference})
 		}
-		for _, gpus := range w.slots(m.class) {
-			if gpus.contended() || slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.Started() }) {
-				continue
-			}
-			e := defaultEngine(gpus, m)
-			interference := e.interference()
-			switch {
-			case w.surplusSince != 0 || m.runsOn(gpus, nil): // The worker is being scaled down, or the model runs here already.
-			case existing == nil && (recent >= minPopularRequests || w.mayPrewarm(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
-				// Prewarm the model. Request counts from earlier runs only break ties.
-				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000})
-			case m.wantsReplica(s.now) && e.interferesLittle(s.now):
-				all = append(all, candidate{e, 10 - interference})
-			}
-			for _, old := range existing {
-				if gain := s.replacementGain(old.engine, e, old.gain, interference); gain > 0 {
-					all = append(all, candidate{&engine{model: m, slot: gpus, replaces: old.engine}, gain})
-				}
+		for _, old := range existing {
+			if gain := s.replacementGain(old.engine, e, old.gain, interference); gain > 0 {
+				all = append(all, candidate{&engine{model: m, slot: gpus, replaces: old.engine}, gain})
 			}
 		}
 	}
@@ -208,7 +204,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			asleepMiB += other.asleepMiB
 			wakeMiB := other.awakeMiB - other.asleepMiB
 			largestWakeMiB = max(largestWakeMiB, wakeMiB)
-			if other.model.DutyCycle() > mostlyAwake || other.model.Pinned || other.Started() && !other.CanSleep {
+			if other.model.DutyCycle() > mostlyAwake || other.pinned() || other.Started() && !other.CanSleep {
 				busyMiB += wakeMiB
 			} else if e.replaces != nil && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
 				// The other engine is likely to get a request during the start.
@@ -216,14 +212,14 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			}
 		}
 		peakMiB := asleepMiB + max(largestWakeMiB, ownWakeMiB+busyMiB+interruptingMiB)
-		if asleepMiB > w.capacity()/sleepMemoryDivisor || peakMiB > w.capacity() {
+		if asleepMiB > w.capacity()/sleepMemoryDivisor && m.home == nil || peakMiB > w.capacity() {
 			return false
 		}
 	}
 
-	// It needs host memory for sleeping too, unless it can stay awake or replaces an engine on the same host.
+	// It needs host memory for sleeping too, unless it can stay awake, rests on disk, or replaces an engine on the same host.
 	free, _ := w.hostMemory.freeMiB()
-	if e.awakeFootprint() <= e.freeMiB() || e.replaces != nil && e.replaces.worker.hostMemory == w.hostMemory {
+	if e.awakeFootprint() <= e.freeMiB() || e.mayRestOnDisk() || e.replaces != nil && e.replaces.worker.hostMemory == w.hostMemory {
 		return e.startHostMiB() <= free
 	}
 	return e.sleepHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()

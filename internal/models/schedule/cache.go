@@ -205,19 +205,21 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 	}
 
 	// Add up what the other models without a usable engine would need.
-	for _, m := range s.sortedModels {
+	stride := int64(len(s.sortedModels)/maxSampledModels | 1) // In a large catalogue, each one sampled stands for this many.
+	for i := 0; i < len(s.sortedModels); i += int(stride) {
+		m := s.sortedModels[i]
 		if m == e.model || slices.ContainsFunc(m.engines, (*engine).usable) {
 			continue
 		}
 		size := m.Memory.Size(w.DeviceMiB, w.UsableGPUMiB)
-		hostMiB += size.HostMiB
-		coldModels++
+		hostMiB += stride * size.HostMiB
+		coldModels += stride
 		if w.canRun(m) && !m.unloaded {
 			neededMiB := cmp.Or(size.AwakeMiB, w.UsableGPUMiB/2)
 			if neededMiB+e.awakeMiB > w.UsableGPUMiB { // It cannot be awake beside e, so leave it only room to sleep.
 				neededMiB = size.AsleepMiB
 			}
-			gpuMiB += neededMiB * int64(m.class.gpuCount())
+			gpuMiB += stride * neededMiB * int64(m.class.gpuCount())
 		}
 	}
 

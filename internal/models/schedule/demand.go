@@ -37,7 +37,7 @@ func (s *Scheduler) Demands(pool string) (all []Demand, missRate float64) {
 				d.Workers = append(d.Workers, e.worker.ID)
 			}
 		}
-		gpus := float64(max(len(d.Workers), 1)*m.Class.Milli) / 1000
+		gpus := float64(max(len(d.Workers), m.MinReplicas, 1)*m.Class.Milli) / 1000
 		d.AwakeGPUs = gpus * min(s.gpuShare(m), 1)
 		if i := slices.IndexFunc(s.workers, m.class.ownsOrBorrows); i >= 0 && m.Memory.CanSleep {
 			d.AsleepGPUs = gpus * float64(m.Memory.AsleepMiB()) / float64(max(s.workers[i].UsableGPUMiB, 1))

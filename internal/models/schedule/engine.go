@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -11,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
-// engine is a process that serves one model on some GPUs of a worker. While Asleep, its weights are in host memory.
+// engine is a process that serves one model on some GPUs of a worker. While Asleep, its weights are in host memory or on disk.
 type engine struct {
 	model *model
 	name  string // the model's name, with a suffix for its further engines on one worker
@@ -29,7 +30,8 @@ type engine struct {
 	suspendedStartMiB int64         // GPU memory held at that suspension
 	stalled           bool          // its start makes no progress
 	coldStart         bool          // requests waited for its start
-	hasSlept          bool
+	hasCopy           bool          // of its weights in host memory, which stays allocated while it is awake
+	deniedCopy        bool          // see allotCopies
 
 	gpu, host ledger.Claim // written only by book
 	// Its footprints on each device. awakeMiB 0 means that it needs every other engine asleep.
@@ -61,6 +63,16 @@ type engine struct {
 
 func (e *engine) retired() bool { return e.retirement.Code != "" }
 
+// pinned reports whether the engine must stay awake. With a minimum of replicas, the oldest awake ones must.
+func (e *engine) pinned() bool {
+	m := e.model
+	if m.MinReplicas == 0 {
+		return m.Pinned
+	}
+	older := m.engines[:max(slices.Index(m.engines, e), 0)]
+	return e.Desired() != Asleep && count(older, func(x *engine) bool { return x.usable() && x.Desired() == Awake }) < m.MinReplicas
+}
+
 func (e *engine) idle() bool { return len(e.requests) == 0 }
 
 // usable reports whether the engine can be counted on for future requests.
@@ -68,12 +80,12 @@ func (e *engine) usable() bool { return e.Desired() != Cold && !e.retired() && e
 
 // busy reports whether the engine serves requests, is getting ready for some, or is pinned (kept always awake).
 func (e *engine) busy() bool {
-	return !e.idle() || e.Desired() == Awake && (e.model.Pinned || e.State() != Awake && e.neededAwake())
+	return !e.idle() || e.Desired() == Awake && (e.pinned() || e.State() != Awake && e.neededAwake())
 }
 
 // neededAwake reports whether the engine must be awake, for its own requests or because its model has a queue or is pinned.
 func (e *engine) neededAwake() bool {
-	return !e.idle() || e.replaces == nil && !e.retired() && (len(e.model.queue) > 0 || e.model.mustRun())
+	return !e.idle() || e.replaces == nil && !e.retired() && (len(e.model.queue) > 0 || e.pinned() || e.model.standby != nil)
 }
 
 // deadline is the earliest time at which a request in flight needs the engine awake. The engine must not be idle.
@@ -94,7 +106,7 @@ func (e *engine) startHostMiB() int64 {
 func (e *engine) sleepHostMiB() int64 {
 	m, held := e.model, cmp.Or(e.host.MiB(), e.startHostMiB()) // A planned engine holds nothing yet.
 	switch {
-	case e.hasSlept || e.worker.Fake:
+	case e.hasCopy || e.worker.Fake:
 		return held
 	case m.asleepHostMiB > 0:
 		return max(held, m.asleepHostMiB+e.offloadMiB)

@@ -73,6 +73,7 @@ type Model struct {
 
 	Parallel    int  // maximum requests in flight on one engine; 0 means no limit
 	MaxReplicas int  // maximum engines awake at a time; 0 means 1
+	MinReplicas int  // how many of them are Pinned; 0 means all that its load starts
 	Pinned      bool // always awake
 
 	ParallelFromEngine bool // Parallel is the engine's own limit, so requests queued behind it do not time out
@@ -159,7 +160,10 @@ type (
 	UnloadModel struct{ Model string }
 
 	// SleepModel asks for a model's idle engines to sleep, where they can and host memory is free.
-	SleepModel struct{ Model string }
+	SleepModel struct {
+		Model  string
+		ToDisk bool // those that can keep no copy
+	}
 
 	// ClassBlocked says whether a class's request for another worker is waiting for lack of GPUs.
 	ClassBlocked struct {

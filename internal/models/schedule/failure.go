@@ -90,7 +90,7 @@ func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 
 // changeDeadline is when the worker should have reported on the engine's present change.
 func (e *engine) changeDeadline() work.Time {
-	if e.Desired() != Cold && (!e.Started() || e.Phase() == phase.Reloading) {
+	if e.Desired() != Cold && (!e.Started() || e.Phase() == phase.Reloading || e.readsDisk()) {
 		return e.Since().Add(cmp.Or(e.model.StartTimeout, DefaultStartTimeout) + changeTimeout)
 	}
 	return e.Since().Add(changeTimeout)

@@ -111,6 +111,12 @@ func randomModels(rng *rand.Rand) (all []truth) {
 		default:
 			words = append(words, "guest=two+four", "offloads")
 		}
+		if i < 6 && rng.IntN(2) == 0 {
+			words = append(words, "disk")
+		}
+		if rng.IntN(24) == 0 {
+			words = append(words, "min=2", "copies=3")
+		}
 		if rng.IntN(12) == 0 {
 			words = append(words, "pinned")
 		}

@@ -3,6 +3,7 @@ package schedule
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule/ledger"
@@ -18,6 +19,9 @@ type hostMemoryLedger struct {
 	capacityMiB int64
 	workers     []*worker
 	machine     *hostMemoryLedger // the ledger of all workers on its machine; nil in that ledger itself
+
+	reloadPerGiB time.Duration // in the ledger of a machine, the moving average of its wakes from disk
+	reloadedAt   work.Time     // when the last of them ended
 }
 
 // sharesMachine reports whether workers with other limits use the same machine. Pods' limits may add up to more than it
@@ -67,7 +71,7 @@ func (h *hostMemoryLedger) freeMiBIfAllAsleep() int64 {
 // keepPriority ranks engines for eviction, lowest first, by how often their model is requested. An engine ranks far
 // lower if it will get no more requests, or if its model has another replica that has started.
 func (e *engine) keepPriority(now work.Time) float64 {
-	priority := e.model.Recent(now) + 0.1 // above 0, so that the division below always lowers it
+	priority := e.model.Recent(now) + e.model.Popularity(now)/popularityDivisor // above 0, so that the division below always lowers it
 	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.Started() }) {
 		priority /= 1e6
 	}

@@ -24,10 +24,13 @@ func (s *Scheduler) unload(m *model, why Reason) {
 
 // sleepIdle puts a model's idle engines to sleep if enough host memory is free. It never evicts another engine to free
 // some.
-func (s *Scheduler) sleepIdle(m *model) {
+func (s *Scheduler) sleepIdle(m *model, toDisk bool) {
 	for _, e := range m.engines {
+		if toDisk && e.CanRestOnDisk && e.Phase() == phase.Serving && e.idle() {
+			s.command(e, phase.Discarding, because(Operator, "it was told to sleep"), "")
+		}
 		free, _ := e.worker.hostMemory.freeMiB()
-		if e.CanSleep && e.Phase() == phase.Serving && e.idle() && e.sleepHostMiB()-e.host.MiB() <= free {
+		if e.CanSleep && e.Phase() == phase.Serving && e.idle() && (e.sleepsToDisk() || e.sleepHostMiB()-e.host.MiB() <= free) {
 			s.sleep(e, because(Operator, "it was told to sleep"))
 		}
 	}

@@ -76,6 +76,7 @@ func (s *Scheduler) estimateLoads() {
 			all = append(all, load.Replicated{Traffic: &m.Traffic, Replicas: max(count(m.engines, (*engine).staysOnGPUs), 1)})
 		}
 		load.Estimate(s.now, all, typicalRequestTime)
+		c.planLayout()
 		c.meanInFlight, c.coldModelsDutyCycle, c.boundsValid = 0, 0, false
 		for i, m := range c.models {
 			m.historyTokens = m.refreshHistoryTokens(s.now) / all[i].Replicas

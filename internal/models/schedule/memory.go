@@ -67,10 +67,11 @@ func (sl slot) contended() bool {
 }
 
 // transferring reports whether an engine is moving its weights in order to reach a state. Sleeps and
-// wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep.
+// wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep. A reload
+// takes too long to wait for, so the worker keeps its allocations apart from sleeps.
 func (sl slot) transferring(to State) bool {
 	return !sl.worker.Fake &&
-		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.Started() && e.Desired() == to && e.State() != to })
+		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.Started() && e.Desired() == to && e.State() != to && !e.readsDisk() })
 }
 
 // capacity is the memory of each of the worker's GPUs. If that is unknown, it is 1. An awake engine takes that whole
@@ -142,6 +143,11 @@ func (e *engine) awakeFootprint() int64 {
 	return max(left, (room+1)/2) // At least half, even if sleeping engines must be stopped.
 }
 
+// canStayAwake reports whether the engine fits beside all the others on its GPUs while they are awake.
+func (e *engine) canStayAwake() bool {
+	return e.awakeFootprint() <= e.availableMiB((*engine).awakeFootprint)
+}
+
 // blockedByPinned reports whether pinned (always awake) models leave the engine no room to be awake.
 func (e *engine) blockedByPinned() bool {
 	return e.awakeFootprint() > e.availableMiB((*engine).pinnedMiB)
@@ -149,7 +155,7 @@ func (e *engine) blockedByPinned() bool {
 
 // pinnedMiB is the GPU memory that the engine will not give up.
 func (e *engine) pinnedMiB() int64 {
-	if e.model.Pinned && e.Desired() == Awake && !e.retired() {
+	if e.pinned() && e.Desired() == Awake && !e.retired() {
 		return e.gpu.MiB()
 	}
 	return 0

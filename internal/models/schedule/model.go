@@ -42,6 +42,7 @@ type service struct {
 	lastUsed      work.Time // when a request last ended, or an engine completed its start
 	unloaded      bool      // by an operator or by its TTL, and not requested since
 
+	home         *worker           // see planLayout; nil without a layout
 	reservedSlot slot              // engines there were displaced for this model, so it is served first
 	prefetchedOn *hostMemoryLedger // where its files were read ahead for its next start; nil if nowhere
 }
@@ -84,6 +85,7 @@ func (s *Scheduler) setModels(all []Model) {
 		x.TTFT = cmp.Or(x.TTFT, defaultTTFT)
 		x.ITL = cmp.Or(x.ITL, defaultITL)
 		x.MaxReplicas = max(x.MaxReplicas, 1)
+		x.Pinned = x.Pinned || x.MinReplicas > 0
 		x.StartTimeout = cmp.Or(x.StartTimeout, DefaultStartTimeout)
 		m := cmp.Or(old[x.Name], newModel(x))
 		s.revise(m, x)
@@ -111,7 +113,7 @@ func (s *Scheduler) setModels(all []Model) {
 
 // removeModel rejects a model's queued requests. Its engines stop once their requests in flight have finished.
 func (s *Scheduler) removeModel(m *model) {
-	m.Pinned, m.standby = false, nil
+	m.Pinned, m.MinReplicas, m.standby = false, 0, nil
 	for len(m.queue) > 0 {
 		s.refuse(m.queue[0], work.Reasonf(work.CodeNotFound, "model %s was removed", m.Name), 0)
 	}

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"cmp"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/models/phase"
 )
@@ -20,7 +21,7 @@ func (s *Scheduler) observe(ev EngineObserved) {
 	case ev.Failure != "":
 		s.fail(e, ev)
 	case ev.State == Cold && e.Desired() == Awake: // The worker restarts it, because its command changed.
-		e.hasSlept = false
+		e.hasCopy = false
 		s.transition(e, phase.Starting, because(Changed, "its worker restarted it"))
 	case ev.State == Cold: // It was told to stop, or to sleep and could not.
 		s.stop(e, e.reason)
@@ -30,6 +31,7 @@ func (s *Scheduler) observe(ev EngineObserved) {
 			s.completeChange(e, ev)
 		}
 		e.applyMeasurements(ev)
+		e.CanRestOnDisk = ev.CanRestOnDisk // It loses this if its files change.
 	}
 }
 
@@ -54,9 +56,14 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		updateAverage(&m.class.meanStartDuration, ev.Took)
 	case e.Phase() == phase.Reloading:
 		updateAverage(&m.times.Reload, ev.Took)
+	case e.readsDisk():
+		machine := e.worker.hostMemory.machine
+		updateAverage(&machine.reloadPerGiB, min(ev.Took, s.now.Sub(machine.reloadedAt))<<10/time.Duration(max(m.Memory.WeightsMiB, 1))) // It may have queued behind the last.
+		machine.reloadedAt = s.now
+	case e.onDisk():
 	case ev.State == Awake:
 		updateAverage(&m.times.Wake, ev.Took)
-	case e.hasSlept:
+	case e.hasCopy:
 		updateAverage(&m.times.Sleep, ev.Took)
 	default:
 		updateAverage(&m.times.FirstSleep, ev.Took)
@@ -67,7 +74,10 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		return
 	}
 
-	e.hasSlept = e.hasSlept || ev.State == Asleep
+	e.hasCopy = !e.onDisk() && (e.hasCopy || ev.State == Asleep)
+	if e.onDisk() {
+		e.book(e.gpu.MiB(), e.startHostMiB())
+	}
 	e.Abilities = ev.Abilities
 	if e.worker.Fake {
 		e.CanSleep, e.CanSleepMidRequest = true, true
@@ -127,9 +137,11 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 	// Update the host memory.
 	switch {
 	case ev.HostMiB == 0: // Not measured.
+	case e.onDisk():
+		hostMiB = ev.HostMiB
 	case e.State() == Asleep:
 		hostMiB, learned.asleepHostMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
-	case e.hasSlept: // Its page-locked host buffers stay reserved for the next sleep.
+	case e.hasCopy: // Its page-locked host buffers stay reserved for the next sleep.
 		hostMiB = max(hostMiB, ev.HostMiB)
 	default:
 		hostMiB, learned.processMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
@@ -173,10 +185,15 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 	// Account for the state that the engine is in, and then for the one that it is changing to.
 	if ev.State != Cold {
 		ev.Took = 0 // This keeps the change out of the average durations.
+		if ev.OnDisk {
+			s.transition(e, phase.Discarding, e.reason)
+		}
 		s.completeChange(e, ev)
 		e.applyMeasurements(ev)
 	}
-	if desired != Cold && desired != ev.State {
+	if ev.OnDisk && ev.ChangingTo == Asleep {
+		s.transition(e, phase.Discarding, e.reason)
+	} else if desired != Cold && desired != ev.State {
 		s.transition(e, e.Toward(desired), e.reason)
 	}
 	becomingAwake := desired == Awake && e.State() != Awake

@@ -77,7 +77,7 @@ func (e *engine) interference() (sum float64) {
 	// An engine that is only planned could not sleep if its host lacks the memory for its
 	// weights. That applies only to the model's first engine on the host.
 	hostFull := e.Phase() == phase.Planned &&
-		m.Memory.CanSleep && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
+		m.Memory.CanSleep && !e.mayRestOnDisk() && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
 		!slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.hostMemory == e.worker.hostMemory })
 
 	for _, d := range e.devices() {
@@ -144,18 +144,16 @@ func (e *engine) interferesLittle(now work.Time) bool {
 // for a limited time it leaves out GPUs with high interference, and waits for better ones.
 func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	m, minInterference := waiting.model, math.Inf(1)
-	for _, w := range s.workers {
-		for _, gpus := range w.slots(m.class) {
-			if !s.accepts(w, m) || m.runsOn(gpus, nil) {
-				continue
-			}
-			e := defaultEngine(gpus, m)
-			if !e.blockedByPinned() && (!waiting.extraReplica || e.interferesLittle(s.now)) {
-				all = append(all, e)
-				minInterference = min(minInterference, e.interference())
-			}
+	s.shortlist(m, func(gpus slot) bool {
+		e := defaultEngine(gpus, m)
+		suits := !m.runsOn(gpus, nil) && !e.blockedByPinned() && (!waiting.extraReplica || e.interferesLittle(s.now))
+		if suits {
+			all = append(all, e)
+			minInterference = min(minInterference, e.interference())
 		}
-	}
+		return suits
+	})
+	s.scoredSlots += len(all)
 	if len(all) == 0 {
 		return nil
 	}

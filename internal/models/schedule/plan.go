@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
 // Each scheduling cycle lists the models that wait for an engine (collectWaitingModels). For each in turn, it compares waking
@@ -38,7 +39,7 @@ func (m waitingModel) wantsFirstToken() bool { return m.pausedEngine == nil || l
 func (s *Scheduler) collectWaitingModels() []waitingModel {
 	all := s.waitingModels[:0]
 	for _, m := range s.active {
-		replicas, wakePending := 0, false
+		replicas, wakePending, unserved := 0, false, len(m.queue)
 		for _, e := range m.engines {
 			mustWake := e.Desired() == Asleep && !e.idle()
 			if mustWake {
@@ -49,15 +50,20 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 			}
 			if e.usable() && e.replaces == nil && (mustWake || e.Desired() == Awake) {
 				replicas++
-				wakePending = wakePending || e.State() != Awake || mustWake
+				wakePending = wakePending || e.Started() && e.State() != Awake || mustWake
+				if !e.Started() {
+					unserved -= e.firstBatch()
+				}
 			}
 		}
 		switch {
 		case wakePending || replicas >= m.MaxReplicas || m.broken(s.now) && len(m.queue) > 0:
 			// Ask for no further engine: one is on its way, the replica limit is reached, or the model is failing.
-		case len(m.queue) > 0:
+		case replicas < m.MinReplicas && !m.broken(s.now):
+			all = append(all, waitingModel{model: m, due: min(s.now, m.queueDeadline())})
+		case unserved > 0:
 			all = append(all, waitingModel{model: m, due: m.queueDeadline(), extraReplica: replicas > 0 && m.standby == nil})
-		case m.Pinned && replicas == 0 || m.standby != nil:
+		case m.Pinned && replicas == 0 || m.standby != nil && unserved == len(m.queue):
 			all = append(all, waitingModel{model: m, due: s.now})
 		}
 	}
@@ -70,6 +76,19 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 	})
 	s.waitingModels = all
 	return all
+}
+
+// firstBatch is how many queued requests an engine that is starting can be expected to take. The rest need another.
+func (e *engine) firstBatch() int {
+	return max(min(firstBatchRounds*cmp.Or(e.model.Parallel, maxFirstBatch), e.kvTokens()*firstBatchRounds/cost.TypicalRequestTokens, maxFirstBatch), 1)
+}
+
+// missingReplicas is how many more replicas the queue would fill.
+func (m *model) missingReplicas() float64 {
+	if len(m.engines) == 0 {
+		return 0
+	}
+	return float64(min(len(m.queue)/m.engines[0].firstBatch()-count(m.engines, (*engine).startProgressing), m.MaxReplicas-len(m.engines)))
 }
 
 // rank is a demand's sort key: its deadline, with two exceptions. A demand that is already late is pushed back by
@@ -133,17 +152,28 @@ func (p *plan) readyAt() work.Time { return p.startAt.Add(p.duration) }
 // autoscaler whether the demand is served in time.
 func (s *Scheduler) serve(d waitingModel) {
 	m := d.model
+	if s.scoredSlots > maxScoredSlots && len(m.engines) == 0 && m.reservedSlot.worker == nil { // More urgent ones go first.
+		m.class.slotShortfall += s.gpuShare(m)
+		return
+	}
 	p := s.bestPlan(d)
 	forBacklog := d.extraReplica && len(m.queue) > 0 && m.queue[0].Backlog // That takes no memory from models in use.
 	if p == nil || forBacklog && slices.ContainsFunc(p.victims, func(v victim) bool { return v.model.inUse(s.now) }) {
 		m.reservedSlot = slot{}
 		m.class.hasUnplaceableModel = m.class.hasUnplaceableModel || !s.isPlaceable(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.
-			m.class.slotShortfall += s.gpuShare(m)
+			m.class.slotShortfall += max(s.gpuShare(m), m.missingReplicas())
 		}
 		return
 	}
+	if p.engine.waitsForDisk() && m.reservedSlot.worker == nil {
+		m.class.slotShortfall += s.gpuShare(m)
+		return
+	}
 	started := s.execute(d, p)
+	if started && m.MaxReplicas > 1 {
+		s.dueOrSetTimer(s.now + 1) // The next cycle may add another.
+	}
 	deferred := !started && (p.awaitsEvent || p.startAt > s.now)
 	if deferred && (p.readyAt() > d.due || p.worthAnotherWorker(m)) {
 		m.class.slotShortfall += s.gpuShare(m)
@@ -191,7 +221,7 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 	}
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			if s.accepts(w, m) && s.canReload(e, d) && !m.runsOn(e.slot, nil) {
+			if m.Family != "" && e.model.Family == m.Family && s.accepts(w, m) && s.canReload(e, d) && !m.runsOn(e.slot, nil) {
 				consider(s.planFor(d, e, false /* isNew */))
 			}
 		}
@@ -239,14 +269,13 @@ func (s *Scheduler) accepts(w *worker, m *model) bool {
 	return s.isEligible(w, m) && !trialFailed && !slices.ContainsFunc(m.engines, inTheWay) && s.dueOrSetTimer(w.backoff[m].until)
 }
 
-// canReload reports whether another model's engine may load the demanded model's weights, now or when it has finished
+// canReload reports whether an engine of its family may load the demanded model's weights, now or when it has finished
 // its requests. The demand waits for a busy engine for at most a quarter of the cold start time.
 func (s *Scheduler) canReload(e *engine, d waitingModel) bool {
 	m := d.model
-	compatible := m.Family != "" && e.model.Family == m.Family && e.CanReloadWeights
 	available := e.usable() && !e.neededByWaitingModel && !e.model.Pinned
 	needsOwnEngine := m.startWithOthersAsleep || m.Pinned
-	if !compatible || !available || needsOwnEngine {
+	if !e.CanReloadWeights || !available || needsOwnEngine {
 		return false
 	}
 	if e.Settled() && !e.neededAwake() {
@@ -283,6 +312,8 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 	case !e.Started(): // Resume a suspended start.
 		p.duration = max(times.Start-e.startElapsed, times.Start/10)
 		d.due = max(d.due, e.Since().Add(m.TTFT)) // An overdue start must still share the GPU with other demands.
+	case e.onDisk():
+		p.duration = e.diskWakeTime()
 	default:
 		p.duration = times.Wake
 	}
@@ -335,7 +366,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		gpu.contended = gpu.contended || mustWait && !d.background
 	}
 	if mustWait {
-		if p.isNew && m.prefetchedOn != w.hostMemory {
+		if (p.isNew || e.onDisk()) && m.prefetchedOn != w.hostMemory {
 			m.prefetchedOn = w.hostMemory
 			s.emit(Prefetch{w.ID, m.Name})
 		}

@@ -28,6 +28,8 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 		margin = slowMoveMargin * oldInterference
 	}
 	switch {
+	case old.awayFromHome(), old.onDisk() && replacement.slot != old.slot && replacement.canStayAwake():
+		return 1 / (1 + newInterference)
 	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now) && !replacement.overcrowded(s.now):
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.
 	case oldInterference-newInterference > margin &&
@@ -47,6 +49,12 @@ func (e *engine) replacementReason(next *engine) Reason {
 	}
 	if e.outdated() {
 		return because(Changed, "revision %.8s takes over from %.8s", next.model.Launch, e.model.Launch)
+	}
+	if e.awayFromHome() {
+		return because(Moved, "the sleeping engines of all %d models fit only in another layout", len(e.model.class.models))
+	}
+	if e.onDisk() && next.slot != e.slot && next.canStayAwake() {
+		return because(Moved, "it can stay awake there, instead of reloading for %s", e.diskWakeTime().Round(time.Second))
 	}
 	if next.slot == e.slot {
 		return because(Resized, "its KV cache goes from %d to %d MiB", e.kvMiB, next.kvMiB)
@@ -156,7 +164,7 @@ func (s *Scheduler) restartInPlace() {
 func (s *Scheduler) shouldRetire(e *engine, unplaced []*model) bool {
 	m := e.model
 	replicas := float64(count(m.engines, (*engine).readyAndResident))
-	oneFewerSuffices := m.InFlight()*replicas < alwaysBusyInFlight*(replicas-1)
+	oneFewerSuffices := int(replicas) > m.MinReplicas && m.InFlight()*replicas < alwaysBusyInFlight*(replicas-1)
 	if oneFewerSuffices && e.overcrowded(s.now) {
 		return true
 	}
@@ -198,5 +206,5 @@ func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 
 	// Count half of the requests that arrive while the old engine drains and the new one starts as delayed.
 	delayed := 0.5 * m.Rate() * (m.timesOn(next.worker).Start.Seconds() + m.RequestSeconds())
-	return saved > 1+delayed
+	return saved > 1+delayed || e.awayFromHome() && now > m.lastUsed.Add(followUpWindow)
 }

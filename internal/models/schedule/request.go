@@ -190,9 +190,10 @@ func (s *Scheduler) finish(id RequestID) bool {
 	if r == nil {
 		return false
 	}
-	e := r.engine
+	e, queued := r.engine, len(r.model.queue)
 	s.forget(r)
-	return e == nil || len(e.requests) == 0 || len(r.model.queue) > 0
+	s.dispatch(r.model) // The next cycle may be some time away.
+	return e == nil || len(e.requests) == 0 || queued > 0
 }
 
 // forget removes a request from wherever it is.

@@ -27,7 +27,7 @@ func (s *Scheduler) revise(m *model, x Model) {
 				s.emit(RevisionTried{x.Name, x.Launch, ""})
 			}
 		}
-		e.model.Pinned, e.model.TTL = x.Pinned, x.TTL
+		e.model.Pinned, e.model.MinReplicas, e.model.TTL = x.Pinned, x.MinReplicas, x.TTL
 	}
 	m.Model = x
 }

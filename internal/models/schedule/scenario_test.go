@@ -115,6 +115,8 @@ func (w *world) directive(d *datadriven.TestData) error {
 		w.step(EngineUsage{WorkerID(id(0)), args[1], float64(o.number("kv", 0)) / 100, int(o.number("waiting", 0))})
 	case "stalled": // WORKER MODEL
 		w.step(StartStalled{WorkerID(id(0)), strings.ReplaceAll(args[1], "/", "\t"), true})
+	case "keep-warm":
+		w.s.cfg.KeepWarm = true
 	case "no-prewarming":
 		w.s.cfg.NoPrewarm = true
 	case "over": // ID...
@@ -154,16 +156,16 @@ func (w *world) logLedgers() {
 }
 
 // parseModel reads: NAME [gpu=GiB] [ram=GiB] [loaded=GiB] [start=] [class=] [milli=] [guest=CLASS+...] [family=] [program=]
-// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [overflows] [busy=TOKENS] [ttl=] [patience=] [external] [named] [trial] [demand=] [transfer=].
+// [parallel=] [copies=] [min=] [disk[=RELOAD]] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [overflows] [busy=TOKENS] [ttl=] [patience=] [external] [named] [trial] [demand=] [transfer=].
 // Its size is declared unless it is unknown.
 // One that is sized has a KV cache on top of gpu.
 func parseModel(words []string) truth {
 	o := parseOptions(words[1:])
 	m := truth{gpuMiB: o.number("gpu", 30) << 10, residueMiB: 1536, sleeperMiB: o.number("ram", 16) << 10, loadedMiB: o.number("loaded", 0) << 10,
 		start: o.duration("start", 10*time.Second), transfer: o.duration("transfer", time.Second),
-		Abilities: Abilities{CanSleep: o.has("sleeps") || o.has("pauses"), CanSleepMidRequest: o.has("pauses"), CanReloadWeights: o.has("family")}}
+		Abilities: Abilities{CanSleep: o.has("sleeps") || o.has("pauses"), CanSleepMidRequest: o.has("pauses"), CanRestOnDisk: o.has("disk"), CanReloadWeights: o.has("family")}}
 	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, FallbackClasses: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], Launch: o["program"],
-		Parallel: int(o.number("parallel", 0)), MaxReplicas: int(o.number("copies", 0)), Pinned: o.has("pinned"),
+		Parallel: int(o.number("parallel", 0)), MaxReplicas: int(o.number("copies", 0)), MinReplicas: int(o.number("min", 0)), Pinned: o.has("pinned"),
 		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), RunByDaemon: o.has("external"), OnePerHost: o.has("named"), OnTrial: o.has("trial"), PastRequests: o.number("demand", 0),
 		Memory: cost.Model{CanSleep: m.CanSleep, DeclaredLimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
 		Times:  cost.Times{Start: cost.ColdStart, Sleep: m.transfer, Wake: m.transfer, Reload: 5 * time.Second}}
@@ -179,6 +181,6 @@ func parseModel(words []string) truth {
 		m.Memory = cost.Model{CanSleep: m.CanSleep, CanSetKVSize: true, WeightsMiB: m.gpuMiB - cost.AsleepOverheadMiB - cost.WorkspaceMiB, KVBytesPerToken: 256 << 10, ContextTokens: 8192,
 			CanOffloadKV: o.has("offloads"), FailsWhenKVFull: o.has("overflows"), KVDemandTokens: int(o.number("busy", 0))}
 	}
-	m.Memory.Python = m.CanSleep
+	m.Memory.Python, m.Memory.CanRestOnDisk, m.reload = m.CanSleep, m.CanRestOnDisk, o.duration("disk", 5*time.Second)
 	return m
 }

@@ -6,8 +6,8 @@
 // or cold (no engine).
 //
 // Like core/engine, the package is pure: Step takes an event and returns commands, with no clock, goroutine,
-// I/O or randomness, so the server and the simulator run the same code. A step costs time in proportion
-// to the engines and to the models that have requests, not to all models.
+// I/O or randomness, so the server and the simulator run the same code. A cycle costs time in proportion
+// to the engines and to the models that have requests; shortlist.go bounds the rest.
 package schedule
 
 import (
@@ -49,6 +49,12 @@ type Scheduler struct {
 	rollingAt           work.Time      // when a rollout was last under way; it may take memory from any model
 	plannedStarts       []*engine      // background starts for which room is being made
 	waitingModels       []waitingModel // scratch space
+
+	// See shortlist.go.
+	lastCycle        work.Time
+	byLoad           []*worker
+	scoredSlots      int // for cold starts, in this cycle
+	backgroundRounds int
 }
 
 // New returns an empty scheduler.
@@ -88,7 +94,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		}
 	case SleepModel:
 		if m := s.models[ev.Model]; m != nil {
-			s.sleepIdle(m)
+			s.sleepIdle(m, ev.ToDisk)
 		}
 	case ClassBlocked:
 		s.class(ev.Class).setAwaitingGPUs(ev.Blocked, s.now)
@@ -115,7 +121,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		replan = s.finish(ev.Request)
 	case Tick: // Only the time has changed.
 	}
-	if replan {
+	if replan && s.dueOrPostpone(s.lastCycle.Add(s.cycleInterval())) {
 		s.schedule()
 	}
 	return s.out
@@ -133,6 +139,7 @@ func (s *clock) Next() work.Time { return s.nextTick }
 // schedule is the scheduling cycle. It plans from the present state alone, so no decision depends on
 // which event led to it.
 func (s *Scheduler) schedule() {
+	s.lastCycle, s.byLoad, s.scoredSlots = s.now, nil, 0
 	s.nextTick = 0 // The steps below set it again through dueOrSetTimer.
 
 	// Handle timeouts, send queued requests to the engines that can take them, and release what is no longer needed.
@@ -179,6 +186,12 @@ func (s *clock) dueOrSetTimer(t work.Time) bool {
 	if t > s.now && (s.nextTick == 0 || t < s.nextTick) {
 		s.nextTick = t
 	}
+	return t <= s.now
+}
+
+// dueOrPostpone reports whether t has come. If not, it moves the next Tick to t.
+func (s *clock) dueOrPostpone(t work.Time) bool {
+	s.nextTick = t
 	return t <= s.now
 }
 

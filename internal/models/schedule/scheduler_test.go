@@ -34,10 +34,10 @@ func TestSleepOnRequestSparesBusyEngines(t *testing.T) {
 	spent, _ := w.s.StartProgress(w.now.Add(time.Second), 1, "m")
 	unittest.Equal(t, "time spent starting", spent, time.Second)
 	w.wait(time.Minute)
-	w.step(SleepModel{"m"})
+	w.step(SleepModel{Model: "m"})
 	unittest.Equal(t, "busy", w.s.Ledgers()[0].Engines[0].Desired, Awake)
 	w.over(1)
-	w.step(SleepModel{"m"})
+	w.step(SleepModel{Model: "m"})
 	unittest.Equal(t, "idle", w.s.Ledgers()[0].Engines[0].Desired, Asleep)
 	unittest.Contains(t, "invariants", w.err, "")
 }

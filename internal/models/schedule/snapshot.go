@@ -59,11 +59,15 @@ func (s *Scheduler) Ledgers() []Ledger {
 				State:       e.State(),
 				Desired:     e.Desired(),
 				HostMiB:     e.host.MiB(),
+				OnDisk:      e.onDisk(),
 				Abilities:   e.Abilities,
 				Times:       e.model.timesOn(w),
 				AwakeMiB:    e.awakeMiB,
 				AsleepMiB:   e.asleepMiB,
 				KVTokens:    e.model.Memory.Tokens(e.kvMiB),
+			}
+			if e.CanRestOnDisk {
+				x.Times.Reload = e.diskWakeTime()
 			}
 			if w.UsableGPUMiB > 0 {
 				x.GPUMiB = e.gpu.MiB()

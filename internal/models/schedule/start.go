@@ -36,6 +36,7 @@ func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
 	}
 	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return e.Phase() == phase.Starting && e.stalled })
 	for _, w := range s.workers {
+		at = max(at, w.hostMemory.machine.reloadedAt) // Reloads hold memory as starts do.
 		// Skip the workers that the model does not depend on. A model without engines depends on every worker that can
 		// run it. A model with engines depends only on the workers where one of them is cold or asleep.
 		if !w.canRun(m) ||

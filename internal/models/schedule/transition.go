@@ -12,7 +12,7 @@ import (
 // transition moves an engine to a phase.
 func (s *Scheduler) transition(e *engine, to phase.Phase, why Reason) {
 	e.Enter(s.now, to)
-	e.reason = why
+	e.reason, e.draining = why, false // Otherwise a slow wake could end with its time slice over, and serve nobody.
 	e.book(e.gpu.MiB(), e.host.MiB())
 	s.emit(Transition{e.worker.ID, e.name, to, why})
 }
@@ -71,7 +71,6 @@ func (s *Scheduler) removeEngine(e *engine, why Reason) {
 func (s *Scheduler) command(e *engine, to phase.Phase, why Reason, reloadFrom string) {
 	e.worker.advanceBusySeconds(s.now)
 	s.transition(e, to, why)
-	e.draining = false
 	e.admissionLimit = 0
 	s.dueOrSetTimer(e.changeDeadline()) // Only sets the timer, in case the worker does not report in time.
 	s.emit(SetEngineState{
@@ -79,6 +78,7 @@ func (s *Scheduler) command(e *engine, to phase.Phase, why Reason, reloadFrom st
 		EngineName:  e.name,
 		State:       e.Desired(),
 		Busy:        !e.idle(),
+		ToDisk:      to == phase.Discarding,
 		ReloadFrom:  reloadFrom,
 		FirstDevice: e.firstDevice,
 		DeviceCount: e.gpuCount,
@@ -107,8 +107,12 @@ func (s *Scheduler) wake(e *engine, m *model, why Reason) {
 	s.command(e, to, why, reloadFrom)
 }
 
-// sleep takes an engine off the GPU, or suspends its start. The host memory must be free.
+// sleep takes an engine off the GPU, or suspends its start. The host memory must be free, unless it sleeps to disk.
 func (s *Scheduler) sleep(e *engine, why Reason) {
+	if e.Started() && e.idle() && e.sleepsToDisk() {
+		s.command(e, phase.Discarding, why, "")
+		return
+	}
 	if e.Started() {
 		e.book(e.gpu.MiB(), e.sleepHostMiB())
 		for _, r := range e.requests {

@@ -45,7 +45,9 @@ const (
 // Plans and time slices.
 const (
 	interferenceCost  = 5                      // Interference lasts, so each unit counts as this many starts.
-	stopWeight        = 4                      // A victim's cold start also delays its neighbours, so it counts this many times.
+	maxFirstBatch     = 256                    // vLLM runs so many requests at once.
+	firstBatchRounds  = 3                      // So many typical requests in a row end within the default TTFT limit.
+	stopWeight        = 4                      // A victim's cold start or reload also delays its neighbours, so it counts this many times.
 	maxSliceSeconds   = 30.0                   // No buffer hides a longer pause.
 	shortSlice        = 500 * time.Millisecond // It suffices when other engines keep the GPU busy during a switch.
 	prefillTimeSlice  = time.Second            // An engine gets this long for first tokens, however cheap a switch is.
@@ -71,6 +73,7 @@ const (
 	moveMargin             = 0.4                        // A move costs a start and a first sleep, so the interference must fall by this share.
 	slowMoveMargin         = 0.25                       // Interference costs more where switches are slow, so a move pays sooner.
 	slowSwitchTime         = 3 * time.Second            // A sleep and a wake then take a third of the default TTFT limit.
+	minEvictionsForLayout  = 2                          // One may be due to a cache that is about to shrink.
 	bestSlotPatience       = 3                          // A model waits this many starts for a good slot, since moving later costs more.
 	alwaysBusyInFlight     = 1.5                        // With this many requests in flight on average, an engine hardly ever has none.
 	busyDutyCycle          = 0.4                        // Above this, an engine should stay awake instead of being swapped.
@@ -89,6 +92,24 @@ const (
 	maxSuspendedStarts  = 4                // A successor that takes this many starts only holds memory.
 	roundsBeforeRestart = 3                // The pool gets this many rounds to grant a worker for a successor.
 	restartMissRate     = 0.04             // Above this, restarting an engine does less harm than keeping it.
+)
+
+// Host memory and disk.
+const (
+	lateReloadWeight  = 5         // A reload within the TTFT limit is still late one time in five, behind another.
+	slowDiskMemory    = time.Hour // Trying a slow disk again costs each sleeper one slow wake.
+	copyHysteresis    = 2         // A copy goes to another model only if that gains twice as much, since making one stalls a GPU.
+	popularityDivisor = 32        // The requests of the last hours then weigh about as much as those of the last minutes.
+)
+
+// Clusters; see shortlist.go.
+const (
+	maxCandidateSlots   = 16               // The best of so many lightly loaded slots is about as good as the best of all.
+	maxScoredSlots      = 400              // Cold models may score this many in a cycle, which takes a few milliseconds.
+	startPressure       = 0.2              // A start under way counts as one more lightly used model.
+	maxSampledModels    = 64               // So many give the mean size of a catalogue.
+	maxBackgroundModels = 128              // A thousand models then each get a turn within the time of a start.
+	cycleTimePerWorker  = time.Millisecond // A cycle costs some microseconds for each worker.
 )
 
 // Rollouts.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
 // victim is an engine that would give up GPU memory, by sleeping or stopping, for a model that is waiting for an awake
@@ -25,6 +26,7 @@ type victim struct {
 	timeSliceEndsAt work.Time // end of its guaranteed time slice
 	drainAt         work.Time // it takes no new requests from then on; 0 means never
 
+	reluctance   time.Duration // how much longer it pays to wait for another victim
 	evictionTime time.Duration // to sleep or exit
 	delayCost    time.Duration // expected delay to its own requests
 }
@@ -111,7 +113,7 @@ func (p *plan) displaces(e *engine) bool {
 // together do not free enough.
 func cheapest(all []victim, shortfallMiB int64) []victim {
 	slices.SortStableFunc(all, func(a, b victim) int {
-		return cmp.Or(cmp.Compare(a.availableAt, b.availableAt), cmp.Compare(a.delayCost, b.delayCost))
+		return cmp.Or(cmp.Compare(a.availableAt.Add(a.reluctance), b.availableAt.Add(b.reluctance)), cmp.Compare(a.delayCost, b.delayCost))
 	})
 	n := 0
 	for ; shortfallMiB > 0 && n < len(all); n++ {
@@ -191,7 +193,7 @@ func (s *victimSelector) escalateToStops(gpu *device, candidates []victim, p *pl
 // A retired engine takes no new requests, and stops when it has none.
 func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
 	// A pinned (always awake) model is displaced only to resume paused requests, which cannot move to another worker.
-	protected := e.model.Pinned && !e.retired() && waiting.pausedEngine == nil
+	protected := e.pinned() && !e.retired() && waiting.pausedEngine == nil
 	if e == p.engine || e.Desired() != Awake || e.neededByWaitingModel || protected {
 		return victim{}, false
 	}
@@ -203,10 +205,14 @@ func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *plan) (vic
 	times := e.model.timesOn(e.worker)
 	v := victim{engine: e, freesMiB: e.gpu.MiB() - e.afterSleepMiB(), availableAt: s.now, evictionTime: times.Sleep}
 	resumeTime := times.Wake
-	if !e.hasSlept {
+	if !e.hasCopy {
 		v.evictionTime = times.FirstSleep
 	}
-	v.mustStop = !e.CanSleep || !e.hostCanHold(s.now)
+	toDisk := e.sleepsToDisk()
+	if toDisk {
+		v.evictionTime, resumeTime = cost.DiscardTime, e.diskWakeTime()
+	}
+	v.mustStop = !e.CanSleep || !toDisk && !e.hostCanHold(s.now)
 	if v.mustStop {
 		v.freesMiB = e.gpu.MiB()
 		v.evictionTime = min(stopTime, times.Start/10)
@@ -216,15 +222,18 @@ func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *plan) (vic
 	v.delayCost = time.Duration(e.model.DutyCycle() * float64(v.evictionTime+resumeTime))
 
 	// Decide whether its requests must finish first, and when its time slice ends.
-	v.mustDrain = v.mustStop || !e.CanSleepMidRequest ||
+	v.mustDrain = v.mustStop || toDisk || !e.CanSleepMidRequest ||
 		waiting.model.Pinned || // A pinned model keeps the memory, so the pause would have no natural end.
 		e.model.current == waiting.model ||
-		e.model.Pinned && waiting.pausedEngine == nil
+		e.pinned() && waiting.pausedEngine == nil
 	switchTime := min(v.evictionTime, times.Sleep) + min(p.duration, waiting.model.TTFT/2)
 	if p.isNew && !v.mustDrain && p.duration < waiting.model.TTFT/2 {
 		switchTime = times.Sleep + times.Wake // The start is unavoidable, so count only the pause.
 	}
 	v.timeSliceEndsAt = e.timeSliceEnd(s.now, waiting, switchTime)
+	if toDisk {
+		v.reluctance = stopWeight * v.delayCost
+	}
 	if v.mustDrain {
 		v.drainAt = v.timeSliceEndsAt
 	}
@@ -294,9 +303,12 @@ func (e *engine) hostCanHold(now work.Time) bool {
 	return enough
 }
 
-// cheaperToStop selects the engines that may be stopped so that this one can sleep.
+// cheaperToStop selects the engines that may be stopped so that this one can sleep. Those that get by without a copy
+// free too little for that.
 func (e *engine) cheaperToStop(now work.Time) func(*engine) bool {
-	return func(x *engine) bool { return x != e && (e.neededAwake() || x.keepPriority(now) < e.keepPriority(now)) }
+	return func(x *engine) bool {
+		return x != e && (x.hasCopy || !x.CanRestOnDisk) && (e.neededAwake() || x.keepPriority(now) < e.keepPriority(now))
+	}
 }
 
 // displaceEngine puts a victim to sleep or stops it. If that must wait for host memory or for another engine's wake, a
@@ -307,17 +319,25 @@ func (s *Scheduler) displaceEngine(v victim, why Reason) {
 		if v.transferring(Awake) {
 			return
 		}
-		result = s.obtainHostMemory(v.engine, v.sleepHostMiB()-v.host.MiB(), v.engine.cheaperToStop(s.now))
+		if !v.idle() || !v.sleepsToDisk() {
+			result = s.obtainHostMemory(v.engine, v.sleepHostMiB()-v.host.MiB(), v.engine.cheaperToStop(s.now))
+		}
 	}
 	switch {
 	case v.mustStop || result == hostMemoryFull && v.idle():
 		if !v.Started() && v.neededAwake() {
 			v.model.abandonedStarts++
 		}
+		if c := v.model.class; v.Started() && v.CanSleep && v.State() == Asleep && c.awaitingGPUsSince != 0 {
+			c.evictedSleepers++
+		}
 		s.stop(v.engine, why)
 	case result == hostMemoryAvailable:
 		s.sleep(v.engine, why)
 	case result == hostMemoryFull: // Another victim took the memory.
 		v.draining = true // Once its requests have finished, it can be stopped.
+	}
+	if s.cfg.KeepWarm && v.Started() && !v.retired() && (v.Desired() == Cold || v.onDisk()) && !s.hasEmptySlot(v.model.class) {
+		v.model.class.askForSpareSlot(s.now) // Its next request would wait long, which a free GPU can prevent.
 	}
 }

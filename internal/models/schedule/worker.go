@@ -34,6 +34,7 @@ type worker struct {
 	exitReason     Reason // why it was last chosen to leave
 	releaseIfEmpty bool   // an engine here was unloaded, so the worker is released if that was its last
 
+	sortKey       float64   // see workersByLoad
 	prewarmDoneAt work.Time // set to mayPrewarmAt when nothing is left to prewarm; see prewarmsEarly
 }
 
@@ -112,7 +113,7 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	w := s.workers[i]
 	if c := s.class(ev.Class); c != w.class {
 		w.class.workers, c.workers = without(w.class.workers, w), append(c.workers, w)
-		w.class = c
+		w.class, c.evictedSleepers = c, 0
 	}
 	w.WorkerUpdated = ev
 	w.hostMemory.capacityMiB = ev.HostMiB

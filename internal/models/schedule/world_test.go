@@ -33,7 +33,7 @@ type truth struct {
 	Abilities
 	gpuMiB, residueMiB, sleeperMiB int64
 	loadedMiB                      int64 // held by a suspended start
-	start, transfer                time.Duration
+	start, transfer, reload        time.Duration
 }
 
 type testWorker struct {
@@ -44,6 +44,7 @@ type testWorker struct {
 type testEngine struct {
 	truth
 	state, want       State
+	onDisk            bool
 	startLeft         time.Duration
 	ends              work.Time
 	held, hostMiB     int64
@@ -127,7 +128,7 @@ func (w *world) step(ev Event) {
 
 func (w *world) noteStarts() {
 	for _, x := range w.s.workers {
-		if slices.ContainsFunc(x.engines, (*engine).startProgressing) {
+		if slices.ContainsFunc(x.engines, func(e *engine) bool { return e.startProgressing() || e.readsDisk() }) {
 			w.started = w.now
 		}
 	}
@@ -213,13 +214,19 @@ func (w *world) run(c SetEngineState) {
 		takes, verb = 0, "suspend"
 	case c.State == Asleep && (busy != c.Busy || busy && !e.CanSleepMidRequest && !on.Fake):
 		w.violate("%s cannot sleep on worker %d: busy is %t, and was said to be %t", c.EngineName, c.Worker, busy, c.Busy)
+	case c.ToDisk && (busy || !e.CanRestOnDisk || e.state != Awake):
+		w.violate("%s cannot discard its weights on worker %d", c.EngineName, c.Worker)
+	case c.ToDisk:
+		e.onDisk, e.hostMiB, verb = true, processMiB, "discard"
+	case e.onDisk:
+		takes, verb = e.reload, "read"
 	case c.State == Asleep:
 		if e.hostMiB = e.sleeperMiB; busy {
 			verb = "pause"
 		}
 	}
 	for name, other := range on.engines { // map order is irrelevant: any violation will do
-		if moving := other.state != other.want && other.startLeft == 0; moving && other != e && other.at.overlaps(e.at) && !on.Fake && e.startLeft == 0 &&
+		if moving := other.state != other.want && other.startLeft == 0 && (!other.onDisk || other.want != Awake); moving && other != e && other.at.overlaps(e.at) && !on.Fake && e.startLeft == 0 &&
 			other.want != Cold && c.State != Cold && other.want != c.State {
 			w.violate("%s is to be %s on worker %d while %s is changing the other way", c.EngineName, c.State, c.Worker, name)
 		}
@@ -309,7 +316,7 @@ func (w *world) report(ev EngineObserved) {
 		delete(on.engines, ev.EngineName)
 		e.held, e.hostMiB = 0, 0
 	case ev.State == Awake:
-		e.startLeft = 0
+		e.startLeft, e.onDisk = 0, false
 	case on.Fake:
 		e.held, ev.Suspended = 0, e.startLeft > 0
 	case e.startLeft > 0:
@@ -318,7 +325,7 @@ func (w *world) report(ev EngineObserved) {
 		e.held = e.residueMiB
 	}
 	ev.Abilities, ev.GPUMiB, ev.HostMiB = e.Abilities, e.held, e.hostMiB+e.offloadMiB
-	ev.OffloadMiB = e.offloadMiB
+	ev.OffloadMiB, ev.OnDisk = e.offloadMiB, e.onDisk
 	if ev.Failure != "" || ev.State == Awake {
 		w.logf("%s", strings.TrimSuffix(fmt.Sprintf("%s is %s on %d: %s", ev.EngineName, ev.State, ev.Worker, ev.Failure), ": "))
 	}

@@ -11,14 +11,16 @@ import (
 
 // The estimator's own parameters. Those of the policies are in the scheduler's tuning.go.
 const (
-	window        = 200  // The means cover this many requests, because their lengths have a long tail.
-	priorRequests = 10   // A model needs this many before its own mean counts as much as its class's.
-	baseDuty      = 0.04 // Even a model without requests so far is likely to get some.
+	window         = 200  // The means cover this many requests, because their lengths have a long tail.
+	priorRequests  = 10   // A model needs this many before its own mean counts as much as its class's.
+	longTermFactor = 24   // Popularity halves in four hours, so that a night does not erase it.
+	baseDuty       = 0.04 // Even a model without requests so far is likely to get some.
 )
 
 // Traffic holds one model's statistics.
 type Traffic struct {
 	arrivals  Counter
+	longTerm  Counter   // the same, on a slower clock
 	firstUsed work.Time // start of its current period of use
 	finished  int
 
@@ -32,6 +34,7 @@ func (t *Traffic) Arrive(now work.Time, first bool) {
 		t.firstUsed = now
 	}
 	t.arrivals.Add(now)
+	t.longTerm.Add(now / longTermFactor)
 }
 
 // Finish counts a request that held KV tokens on an awake engine for some seconds. It would have taken soloSeconds if
@@ -46,6 +49,11 @@ func (t *Traffic) Finish(seconds, soloSeconds float64, tokens int) {
 
 // Recent is the decayed number of requests.
 func (t *Traffic) Recent(now work.Time) float64 { return t.arrivals.Recent(now) }
+
+// Popularity is the number of requests over the last hours, and never 0.
+func (t *Traffic) Popularity(now work.Time) float64 {
+	return priorRequests + t.longTerm.Recent(now/longTermFactor)
+}
 
 // Rate is a replica's requests per second.
 func (t *Traffic) Rate() float64 { return t.rate }

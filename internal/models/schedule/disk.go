@@ -1,0 +1,86 @@
+package schedule
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
+)
+
+// Where host memory cannot hold a copy of every engine's weights, the others sleep without one, and reload their weights
+// from disk when they wake. Making a copy takes about as long as a reload, so copies change hands rarely.
+
+func (e *engine) onDisk() bool { return e.Weights() == phase.OnDisk }
+
+// readsDisk reports whether the engine is waking from disk.
+func (e *engine) readsDisk() bool { return e.onDisk() && e.Desired() == Awake }
+
+// diskWakeTime is how long a wake from disk is expected to take, by the reloads that its host has made.
+func (e *engine) diskWakeTime() time.Duration {
+	return e.model.Memory.ReadTime(cmp.Or(e.worker.hostMemory.machine.reloadPerGiB, cost.ReloadPerGiB))
+}
+
+// mayRestOnDisk reports whether the engine can sleep without a copy, and would then wake sooner than it starts.
+func (e *engine) mayRestOnDisk() bool {
+	m := e.model
+	able := e.CanRestOnDisk || !e.Started() && m.Memory.CanRestOnDisk
+	return able && !e.worker.Fake && m.Memory.WeightsMiB > 0 && e.diskWakeTime() < m.timesOn(e.worker).Start
+}
+
+// sleepsToDisk reports whether the engine would keep no copy if it went to sleep now.
+func (e *engine) sleepsToDisk() bool {
+	_, free := e.worker.hostMemory.freeMiB()
+	return (e.deniedCopy || e.sleepHostMiB()-e.host.MiB() > free) && e.mayRestOnDisk()
+}
+
+// waitsForDisk reports whether a wake would only queue behind another reload, while it kept GPU memory from engines that
+// can serve.
+func (e *engine) waitsForDisk() bool {
+	return e.onDisk() && slices.ContainsFunc(e.worker.hostMemory.machine.workers, func(w *worker) bool {
+		return slices.ContainsFunc(w.engines, (*engine).readsDisk)
+	})
+}
+
+// copyValue is the waiting that each MiB of a copy saves. A wait beyond the TTFT limit counts several times.
+func (s *Scheduler) copyValue(e *engine) float64 {
+	value := e.model.Popularity(s.now)
+	if e.diskWakeTime() > e.model.TTFT*9/10 {
+		value *= lateReloadWeight
+	}
+	if e.hasCopy {
+		value *= copyHysteresis
+	}
+	return value
+}
+
+// allotCopies gives each machine's memory to the engines' processes, those of cold models included, and the rest to the
+// most valuable copies. An engine that is denied one frees it at its next sleep.
+func (s *Scheduler) allotCopies() {
+	var coldMiB int64
+	for _, m := range s.sortedModels {
+		if len(m.engines) == 0 && m.Memory.CanRestOnDisk && !m.unloaded {
+			coldMiB += m.Memory.ProcessMiB()
+		}
+	}
+	for _, w := range s.workers {
+		h := w.hostMemory
+		if s.now > h.machine.reloadedAt.Add(slowDiskMemory) { // The disk may only have been busy.
+			h.machine.reloadPerGiB = min(h.machine.reloadPerGiB, cost.ReloadPerGiB)
+		}
+		if h.sharesMachine() {
+			h = h.machine
+		}
+		if h.workers[0] != w { // Visit each ledger only once.
+			continue
+		}
+		spare := h.freeMiBIfAllAsleep() - coldMiB*int64(len(h.workers))/int64(len(s.workers))
+		for _, e := range slices.SortedStableFunc(h.engines, func(a, b *engine) int { return cmp.Compare(s.copyValue(a), s.copyValue(b)) }) {
+			e.deniedCopy = spare < 0 && e.mayRestOnDisk()
+			if e.deniedCopy {
+				spare += e.sleepHostMiB() - e.startHostMiB()
+			}
+		}
+	}
+}
