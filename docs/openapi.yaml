@@ -1887,6 +1887,14 @@ components:
           type:
             - string
             - "null"
+        min_copies:
+          description: Replicas that are always awake; at most copies
+          format: int64
+          maximum: 1000
+          minimum: 0
+          type:
+            - integer
+            - "null"
         name:
           description: The name that requests use; it may contain spaces
           examples:

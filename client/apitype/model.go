@@ -32,10 +32,11 @@ type ModelSpec struct {
 	Base    string `json:"base,omitempty" yaml:"base,omitempty" maxLength:"256" doc:"For a LoRA adapter: the model whose engines load it"`
 	Adapter string `json:"adapter,omitempty" yaml:"adapter,omitempty" format:"no-zero" maxLength:"4096" doc:"For a LoRA adapter: the absolute path of its PEFT directory or GGUF file"`
 
-	Pinned   bool     `json:"pinned,omitempty" yaml:"pinned,omitempty" doc:"Keep it awake"`
-	Copies   int      `json:"copies,omitempty" yaml:"copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that may be awake at a time; default 1"`
-	Parallel int      `json:"parallel,omitempty" yaml:"parallel,omitempty" minimum:"0" maximum:"100000" doc:"Concurrent requests for each replica; default: the engine's own limit"`
-	Tenants  []string `json:"tenants,omitempty" yaml:"tenants,omitempty" maxItems:"1000" doc:"Tenants that may use it; default: all. A model that is added again keeps its tenants unless this is given"`
+	Pinned    bool     `json:"pinned,omitempty" yaml:"pinned,omitempty" doc:"Keep it awake"`
+	Copies    int      `json:"copies,omitempty" yaml:"copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that may be awake at a time; default 1"`
+	MinCopies int      `json:"min_copies,omitempty" yaml:"min_copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that are always awake; at most copies"`
+	Parallel  int      `json:"parallel,omitempty" yaml:"parallel,omitempty" minimum:"0" maximum:"100000" doc:"Concurrent requests for each replica; default: the engine's own limit"`
+	Tenants   []string `json:"tenants,omitempty" yaml:"tenants,omitempty" maxItems:"1000" doc:"Tenants that may use it; default: all. A model that is added again keeps its tenants unless this is given"`
 
 	FirstToken string `json:"first_token,omitempty" yaml:"first_token,omitempty" format:"span" maxLength:"32" doc:"TTFT SLO; default 10s" example:"10s"`
 	NextToken  string `json:"next_token,omitempty" yaml:"next_token,omitempty" format:"span" maxLength:"32" doc:"Inter-token latency SLO; default 100ms" example:"100ms"`

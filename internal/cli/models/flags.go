@@ -20,10 +20,10 @@ import (
 
 // modelFlags are the flags of models add and models set.
 type modelFlags struct {
-	spec            apitype.ModelSpec
-	stopCommand     string
-	params, presets []string
-	wait            bool
+	spec                apitype.ModelSpec
+	stopCommand, copies string
+	params, presets     []string
+	wait                bool
 }
 
 func (m *modelFlags) register(f *pflag.FlagSet) {
@@ -47,7 +47,7 @@ func (m *modelFlags) register(f *pflag.FlagSet) {
 	f.StringSliceVar(&s.Secrets, "secret", nil, "environment from a secret of tenant models: NAME, or VARIABLE=NAME")
 	f.StringVar(&s.Health, "health", "", "path that returns 200 once the engine is ready, or none (default /health)")
 	f.BoolVar(&s.Pinned, "pinned", false, "keep it awake")
-	f.IntVar(&s.Copies, "copies", 0, "replicas that may be awake at a time; one more wakes when all are at --parallel (default 1)")
+	f.StringVar(&m.copies, "copies", "", "replicas that may be awake, added when slots or KV cache are full; 2..8 keeps two awake (default 1)")
 	f.IntVar(&s.Parallel, "parallel", 0, "concurrent requests for each replica (default: the engine's own limit)")
 	f.StringSliceVar(&s.Tenants, "for", nil, "tenants that may use it (default: all; for an adapter, those of its base)")
 	f.StringVar(&s.FirstToken, "first-token", "", "TTFT SLO (default 10s)")
@@ -82,6 +82,13 @@ func modelField(flag string) string {
 // parse returns the spec that the flags and arguments describe. The caller must still call aliasPresets.
 func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 	s := m.spec
+	least, most, isRange := strings.Cut(m.copies, "..")
+	if !isRange {
+		least, most = "0", cmp.Or(least, "0")
+	}
+	if _, err := fmt.Sscanln(least+" "+most, &s.MinCopies, &s.Copies); err != nil || s.MinCopies < 0 || s.MinCopies > s.Copies {
+		return s, cmdenv.Usagef("--copies: expected a maximum or MIN..MAX, such as 4 or 2..8, got %q", m.copies)
+	}
 	if m.stopCommand != "" {
 		s.StopCommand = []string{"sh", "-c", m.stopCommand}
 	}

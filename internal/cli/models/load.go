@@ -130,7 +130,7 @@ func (a *app) unloadModels(ctx context.Context, api *client.Client, names []stri
 			return err
 		}
 		for _, m := range models {
-			if m.Base == "" && (m.Spec == nil || !m.Spec.Pinned) { // Skip LoRA adapters and pinned models.
+			if m.Base == "" && (m.Spec == nil || !m.Spec.StaysAwake()) { // Skip LoRA adapters and pinned models.
 				names = append(names, m.ID)
 			}
 		}

@@ -166,6 +166,9 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 			u.Fields = append(u.Fields, modelField(f.Name))
 		}
 	})
+	if slices.Contains(u.Fields, "copies") && given.MinCopies != old.MinCopies { // An older server lacks the field.
+		u.Fields = append(u.Fields, "min_copies")
+	}
 	u.Spec = given
 	u.Spec.Name = before.ID
 	if len(given.Command) > 0 {

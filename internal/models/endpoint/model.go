@@ -161,6 +161,7 @@ func (m *Model) schedulerModel() schedule.Model {
 		Parallel:           cmp.Or(m.Parallel, m.EngineConcurrency),
 		ParallelFromEngine: m.Parallel == 0 && m.EngineConcurrency > 0,
 		Pinned:             m.Pinned,
+		MinReplicas:        m.MinCopies,
 		MaxReplicas:        m.Copies,
 		TTFT:               m.TTFTLimit,
 		ITL:                m.ITLLimit,

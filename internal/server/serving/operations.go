@@ -66,6 +66,8 @@ func (s *Serving) Unload(name string) error {
 		return err
 	case m.Base != "":
 		return work.Errorf(work.CodeConflict, "%s is an adapter and has no engine of its own: unload its base model %s", m.Name, m.Base)
+	case m.MinCopies > 0:
+		return work.Errorf(work.CodeConflict, "model %s keeps a minimum of replicas: first run gpupool models set %q --copies %d", m.Name, m.Name, m.Copies)
 	case m.Pinned:
 		return work.Errorf(work.CodeConflict, "model %s is pinned and would start again at once: first run gpupool models set %q --pinned=false",
 			m.Name, m.Name)
