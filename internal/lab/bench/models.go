@@ -84,7 +84,8 @@ type ModelsRun struct {
 	// size.
 	GPUsForGoodput    int          `json:"good_gpus,omitempty"`
 	ClientLatency     *slo.Summary `json:"clients,omitempty"`
-	RecomputedHistory float64      `json:"reread,omitempty"` // fraction of conversation history that was prefilled again
+	GoodFromStart     float64      `json:"good_from_start,omitempty"` // share of good requests, including the warm-up
+	RecomputedHistory float64      `json:"reread,omitempty"`          // fraction of conversation history that was prefilled again
 
 	*ModelsGoodput // in the team scenarios
 }
@@ -164,7 +165,7 @@ func (o *ModelsOptions) runners() []modelsRunner {
 	var all []modelsRunner
 	if !o.SkipFixedSizeScenarios {
 		all = append(o.oneServerRunners(), o.labRunner(4), o.labRunner(8))
-		for _, d := range serving.Teams() {
+		for _, d := range serving.Scenarios() {
 			all = append(all, modelsRunner{d.Name, func() ([]ModelsScenario, []string, error) { return o.runTeam(d) }})
 		}
 	}

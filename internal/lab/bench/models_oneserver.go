@@ -161,7 +161,7 @@ func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.ClusterConfi
 		r.GPUsForGoodput, score = search(gpus, 1 /* minGPUs */, func(x serving.Score) bool {
 			return x.Overcommits == 0 && x.Failed == 0 && x.ClientSLO.Good >= serving.GoodputGoal
 		})
-		r.ClientLatency = &score.ClientSLO
+		r.ClientLatency, r.GoodFromStart = &score.ClientSLO, score.GoodFromStart
 		r.RecomputedHistory = score.RecomputedHistory
 	}
 	return r
@@ -179,7 +179,7 @@ func mergeWorstRun(previous, r ModelsRun, seed uint64) ModelsRun {
 		worstForGood = previous
 	}
 	worst.GPUsForGoodput = worstForGood.GPUsForGoodput
-	worst.ClientLatency = worstForGood.ClientLatency
+	worst.ClientLatency, worst.GoodFromStart = worstForGood.ClientLatency, worstForGood.GoodFromStart
 	worst.RecomputedHistory = worstForGood.RecomputedHistory
 	worst.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{seed, r.GPUs, r.Attainment, r.GPUsForGoodput, goodShare(r)})
 	return worst

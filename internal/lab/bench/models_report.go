@@ -20,11 +20,12 @@ func modelsNotes() []string {
 		"gpupool, lru and static_packing run on the same simulated workers and pay every cost: " +
 			"1.75 GiB of residue for each sleeper (2.75 with tensor parallel), 2 GiB of workspace, " +
 			"4 GiB of host memory for each process, cold starts of 48 s + 1.18 s for each GiB, first sleeps of 0.4 s for each GiB, " +
+			"one disk a host for starts and reloads, at 0.447 s for each GiB, " +
 			"a KV cache that limits the batch, chunked prefill, and after a sleep a second prefill of what host memory has not kept",
 		"published (Aegaeon's policy) and between_requests pay only for switches: " +
 			"they reuse one engine on each GPU and wake any model anywhere, which stock engines cannot do. " +
 			"Three in eight of Aegaeon's GPUs do prefill; in the active scenarios those are not counted",
-		"outside one-server and team, hosts have 2 TiB for eight GPUs, and engines are started before the first request",
+		"outside one-server, team, office and cluster, hosts have 2 TiB for eight GPUs, and engines are started before the first request",
 		"the bound is for every token on time, with free switches and one step for all overlapping requests of a model. " +
 			"At 90 % attainment a policy can come below it. For good requests the longest 5 % of the answers are left out",
 		"the saving is over a GPU for each model; a model that is busy all day saves nothing",
@@ -72,13 +73,13 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 func (r *ModelsResult) goodRequestsSection() htmlreport.Section {
 	s := htmlreport.Section{
 		Title:       "95 % good requests",
-		Head:        append([]string{"scenario", "policy", "gpus"}, slo.Columns()...),
+		Head:        append([]string{"scenario", "policy", "gpus", "from minute 0"}, slo.Columns()...),
 		Conclusions: []string{slo.Definition},
 	}
 	add := func(name, policy string, r ModelsRun) {
-		cells := make([]string, len(slo.Columns()))
+		cells := make([]string, 1+len(slo.Columns()))
 		if r.ClientLatency != nil {
-			cells = r.ClientLatency.Cells()
+			cells = append([]string{htmlreport.Percent(r.GoodFromStart)}, r.ClientLatency.Cells()...)
 		}
 		s.Rows = append(s.Rows, append([]string{name, policy, fmt.Sprint(r.GPUsForGoodput)}, cells...))
 	}

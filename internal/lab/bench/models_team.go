@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 	"github.com/gpupool/gpupool/internal/lab/serving"
@@ -11,10 +12,12 @@ import (
 
 const (
 	teamNote = "team: fixed GPUs and default flags (team-replicas has --copies 4), for 90 minutes from a cold start, " +
-		"of which the last 60 count. " +
+		"of which the last 60 count. office: two days of assumed chat on one server, from the first request; " +
+		"office-forty-fast assumes reloads at 6 GB/s, and office-even-480 is one-server-even with 480 GiB. " +
+		"cluster: pods that cannot measure GPU memory, from minute 30 (market) or 15 (production). " +
 		"Lengths are drawn from the quantiles of public traces, and agents are synthetic. " +
 		"Step times are extrapolated from H800 profiles. " +
-		"The baselines know each model's mean load, start warm and have no prefix cache in host memory. " +
+		"The baselines know each model's mean load, start warm, and use spare host memory as a prefix cache. " +
 		"Each figure is that of the worst seed"
 )
 
@@ -24,26 +27,38 @@ type ModelsGoodput struct {
 	Good            float64            `json:"good"` // share of the requests; 0 if the models do not fit
 	GoodByKind      map[string]float64 `json:"good_by_kind,omitempty"`
 	RequestsPerHour int                `json:"requests_per_hour"` // lower on a slow server, because agents wait for each response
+
+	GPUsHeld          int `json:"gpus_held,omitempty"`           // at the peak
+	GPUsStaticPacking int `json:"gpus_static_packing,omitempty"` // the fewest on which that gives 95 % good requests, on the first seed
 }
 
 // runTeam runs every policy on one team's deployment.
-func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, error) {
+func (o *ModelsOptions) runTeam(team serving.Scenario) ([]ModelsScenario, []string, error) {
 	objectives := modelsObjectives
-	objectives.WarmUp = serving.TeamWarmUp
+	objectives.WarmUp = team.WarmUp
+	policies := map[string]serving.Policy{"": serving.Gpupool, keyLRU: serving.LRU, keyStaticPacking: serving.Static}
+	if strings.HasPrefix(team.Name, "office") {
+		policies["without_disk"] = serving.WithoutDisk
+	}
+	staticGPUs := 0
 	runs := map[string]ModelsRun{}                      // by baseline key; "" is gpupool
 	seeds := []uint64{o.Seed, o.Seed + 1, o.Seed + 100} // Seed+100 is held out: the scheduler was tuned on low seeds only.
 	for _, seed := range seeds[:min(o.Seeds, len(seeds))] {
-		traffic, costs, err := team.Generate(seed, serving.TeamLength)
+		traffic, costs, err := team.Generate(seed)
 		if err != nil {
 			return nil, nil, err
 		}
-		for name, serve := range map[string]serving.Policy{"": serving.Gpupool, keyLRU: serving.LRU, keyStaticPacking: serving.Static} { // map order is irrelevant: the runs are independent
+		if seed == o.Seed && !strings.HasPrefix(team.Name, "team") {
+			staticGPUs = serving.StaticGPUs(traffic, traffic.DedicatedGPUs()/3, costs, objectives)
+		}
+		for name, serve := range policies { // map order is irrelevant: the runs are independent
 			score := serve(traffic, team.GPUs, costs, objectives)
 			r := modelsRun(team.Name, traffic, team.GPUs, score)
 			previous := runs[name] // the merged result of the earlier seeds
 			r.ClientLatency = &score.ClientSLO
-			// The measured period is one hour, so its request count is also RequestsPerHour.
-			worst := &ModelsGoodput{score.ClientSLO.Good, map[string]float64{}, score.ClientSLO.Requests}
+			perHour := float64(score.ClientSLO.Requests) / (traffic.Length() - team.WarmUp).Hours()
+			failed, fromStart := max(r.Failed, previous.Failed), score.GoodFromStart
+			worst := &ModelsGoodput{score.ClientSLO.Good, map[string]float64{}, int(perHour), score.PeakGPUs, staticGPUs}
 			for kind, x := range score.ByModel { // map order is irrelevant: copies into a map
 				worst.GoodByKind[kind] = x.Good
 			}
@@ -56,13 +71,14 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 					r = previous
 					worst.Good = previous.Good
 				}
+				fromStart, worst.GPUsHeld = min(fromStart, previous.GoodFromStart), max(worst.GPUsHeld, previous.GPUsHeld)
 				worst.RequestsPerHour = min(worst.RequestsPerHour, previous.RequestsPerHour)
 				for kind, good := range worst.GoodByKind { // map order is irrelevant: the entries are independent
 					worst.GoodByKind[kind] = min(good, previous.GoodByKind[kind])
 				}
 			}
 
-			r.ModelsGoodput = worst
+			r.ModelsGoodput, r.Failed, r.GoodFromStart = worst, failed, fromStart
 			r.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{
 				Seed:       seed,
 				GPUs:       team.GPUs,
@@ -81,8 +97,8 @@ func (o *ModelsOptions) runTeam(team serving.Team) ([]ModelsScenario, []string, 
 
 func (r *ModelsResult) teamSection() htmlreport.Section {
 	s := htmlreport.Section{
-		Title: "Good requests of teams' workloads",
-		Head:  []string{"scenario", "models", "gpus", "gpupool", "its worst kind of model", keyLRU, keyStaticPacking, "requests/h"},
+		Title: "Good requests on a given number of GPUs",
+		Head:  []string{"scenario", "models", "gpus", "gpupool", "from minute 0", "failed", "worst model", keyLRU, keyStaticPacking, "requests/h"},
 	}
 	percent := htmlreport.Percent
 	for _, x := range r.Scenarios {
@@ -90,13 +106,17 @@ func (r *ModelsResult) teamSection() htmlreport.Section {
 			continue
 		}
 		worstKind := slices.Min(slices.Collect(maps.Values(x.GoodByKind)))
-		row := []string{x.Name, fmt.Sprint(x.Models), fmt.Sprint(x.GPUs), percent(x.Good), percent(worstKind)}
+		row := []string{x.Name, fmt.Sprint(x.Models), fmt.Sprint(x.GPUs), percent(x.Good), percent(x.GoodFromStart), fmt.Sprint(x.Failed), percent(worstKind)}
 		for _, name := range []string{keyLRU, keyStaticPacking} {
 			if b := x.Baselines[name]; b.RequestsPerHour > 0 {
 				row = append(row, percent(b.Good))
 			} else {
 				row = append(row, "does not fit")
 			}
+		}
+		if x.GPUsStaticPacking > 0 {
+			s.Conclusions = append(s.Conclusions, fmt.Sprintf("%s held %d GPUs; static packing needs %d, and dedicated placement %d.",
+				x.Name, x.GPUsHeld, x.GPUsStaticPacking, x.GPUsStatic))
 		}
 		s.Rows = append(s.Rows, append(row, fmt.Sprint(x.RequestsPerHour)))
 	}

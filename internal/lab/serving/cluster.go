@@ -21,9 +21,10 @@ type ClusterConfig struct {
 
 	ReloadPerGiB time.Duration // for reading weights from the disk of a host; 0 leaves it to package cost
 
-	Pods     bool // each worker has the memory limit that its pod would get on Kubernetes
-	NoPause  bool // engines sleep only between requests
-	WholeGPU bool // every model is declared with --gpus 1
+	Pods       bool // each worker has the memory limit that its pod would get on Kubernetes
+	Unmeasured bool // workers cannot tell how much GPU memory an engine holds
+	NoPause    bool // engines sleep only between requests
+	WholeGPU   bool // every model is declared with --gpus 1
 
 	// Warm gives gpupool all its GPUs and time to start engines before the first request. Otherwise it
 	// begins with no worker and no engine, as a new server does.
@@ -85,8 +86,10 @@ type cluster struct {
 	// startFault returns the error with which an engine's start fails, and after what share of its time. It may be nil.
 	startFault func(schedule.SetEngineState) (failure string, share float64)
 
-	overcommits int // moments at which a GPU or a host would have been out of memory
-	peakHostMiB int64
+	overcommits        int // moments at which a GPU or a host would have been out of memory
+	peakHostMiB        int64
+	heldGPUs, peakGPUs int
+	diskFreeAt         map[string]work.Time // by host
 
 	lastTurn                        map[uint64]*request // by session
 	historyTokens, recomputedTokens int                 // tokens of conversation history: total, and recomputed
@@ -112,6 +115,7 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 		simulation: newSimulation(t, c, o),
 		sched:      s,
 		workers:    map[schedule.WorkerID]*simWorker{},
+		diskFreeAt: map[string]work.Time{},
 		lastTurn:   map[uint64]*request{},
 	}
 	var all []schedule.Model
@@ -123,6 +127,7 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 			Times:              ClusterConfig{}.times(&m),
 			MaxReplicas:        m.MaxReplicas,
 			Pinned:             m.Pinned,
+			MinReplicas:        m.MinReplicas,
 			Parallel:           cmp.Or(m.slots, maxSeqs),
 			ParallelFromEngine: m.Memory.Parallel == 0,
 			TTL:                m.timeouts.TTL,
@@ -189,6 +194,8 @@ func (cl *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWo
 		w.gpus = append(w.gpus, &simGPU{})
 	}
 	cl.workers[id] = w
+	cl.heldGPUs += gpus
+	cl.peakGPUs = max(cl.peakGPUs, cl.heldGPUs)
 	return w
 }
 
@@ -199,6 +206,9 @@ func (cl *cluster) removeWorker(id schedule.WorkerID) {
 		if e.worker.ID == id {
 			cl.removeEngine(e)
 		}
+	}
+	if w := cl.workers[id]; w != nil {
+		cl.heldGPUs -= w.Devices
 	}
 	delete(cl.workers, id)
 	cl.flush()
@@ -278,6 +288,7 @@ func (cl *cluster) finalScore() Score {
 	}
 	s := cl.result(batchers)
 	s.Overcommits = cl.overcommits
+	s.PeakGPUs = cl.peakGPUs
 	s.HostMiB = cl.peakHostMiB
 	s.RecomputedHistory = float64(cl.recomputedTokens) / float64(max(cl.historyTokens, 1))
 	return s

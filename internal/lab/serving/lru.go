@@ -37,6 +37,7 @@ type lruEngine struct {
 	memory                  cost.Model
 	gpus                    []lruGPU
 	load                    float64 // mean requests in flight
+	pinned                  bool
 	actualState             schedule.State
 	evictedState            schedule.State // Asleep, or Cold if its weights do not fit in host memory
 	queue                   []schedule.RequestID
@@ -58,6 +59,7 @@ func Static(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 // runFixedPlacement simulates a fixed assignment of engines to GPUs, with as many replicas as fit. It tries a
 // load-balanced placement first, then one that relies on swapping (if allowed), and finally first-fit packing.
 func runFixedPlacement(t *Traffic, gpus int, c ClusterConfig, o Objectives, allowSwap bool) Score {
+	c.Pods = false // Its one worker has the whole host.
 	mostReplicated := slices.MaxFunc(t.Models, func(a, b Model) int { return a.MaxReplicas - b.MaxReplicas })
 	for replicas := max(mostReplicated.MaxReplicas, 1); replicas > 0; replicas-- {
 		l := newLRU(t, c, replicas, allowSwap)
@@ -86,7 +88,7 @@ func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
 
 	// Estimate each model's mean number of requests in flight.
 	loads := make([]float64, len(t.Models))
-	length := max(t.FollowUpsUntil, t.Requests[len(t.Requests)-1].At) - t.From
+	length := t.Length()
 	for _, r := range t.Requests {
 		m := &t.Models[r.Model]
 		load := agentLoad
@@ -101,6 +103,7 @@ func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
 		name := engineName(i)
 		for k := 0; k < n && t.base(i) == i; k++ { // A LoRA adapter gets no engine of its own.
 			e := &lruEngine{
+				pinned:       m.Pinned,
 				memory:       m.Memory,
 				load:         loads[i]/float64(n) + 1e-3, // never 0, because start divides by the load
 				actualState:  schedule.Cold,
@@ -136,6 +139,11 @@ func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 	for _, e := range l.engines {
 		bestScore := math.Inf(1)
 		asleepMiB := e.memory.AsleepMiB()
+		if e.pinned {
+			asleepMiB = e.GPUMiB
+		} else if !e.memory.CanSleep {
+			asleepMiB = 0
+		}
 		for i := 0; i+e.DeviceCount <= gpus; i++ {
 			device := i % l.hostGPUs
 			// An engine takes an aligned block of GPUs on one host.
@@ -179,22 +187,28 @@ func (l *lru) place(gpus int, balance float64, allowSwap bool) bool {
 // start divides each GPU's spare memory among its engines in proportion to load, and starts them before the first
 // request.
 func (l *lru) start(sim *cluster, allowSwap bool) *cluster {
-	usedHostMiB := map[schedule.WorkerID]int64{}
+	type byHost = map[schedule.WorkerID]int64
+	usedHostMiB, asleepMiB, engines := byHost{}, byHost{}, byHost{}
 	for _, e := range l.engines {
 		usedHostMiB[e.Worker] += e.memory.ProcessMiB()
+		asleepMiB[e.Worker] += e.memory.ProcessMiB() + e.memory.WeightsMiB
+		engines[e.Worker]++
 		sim.addWorker(e.Worker, strconv.Itoa(int(e.Worker)), l.hostGPUs)
 	}
 	for _, e := range l.engines {
+		if e.memory.CanOffloadKV { // The engines share what their copies leave as prefix caches.
+			e.OffloadMiB = max(sim.costs.HostMiB-asleepMiB[e.Worker], 0) / engines[e.Worker]
+		}
 		spare := l.usableMiB
 		for _, g := range e.gpus {
 			spare = min(spare, int64(float64(max(l.usableMiB-g.awakeMiB, 0))*e.load/g.load))
 		}
 		e.GPUMiB += spare
 		e.KVMiB += spare
-		if !allowSwap {
+		if !allowSwap || e.pinned {
 			e.State = schedule.Awake
 			sim.startTransition(e.SetEngineState)
-		} else if usedHostMiB[e.Worker]+e.memory.WeightsMiB <= sim.costs.HostMiB {
+		} else if e.memory.CanSleep && usedHostMiB[e.Worker]+e.memory.WeightsMiB <= sim.costs.HostMiB {
 			// Its weights fit in host memory, so it begins asleep and sleeps when evicted. Other engines stay cold.
 			usedHostMiB[e.Worker] += e.memory.WeightsMiB
 			e.evictedState = sim.addSleepingEngine(e.SetEngineState).State
@@ -273,7 +287,7 @@ func (l *lru) wakeOrEvict(candidate *lruEngine) bool {
 				wakeUnderWay = wakeUnderWay || e.actualState == schedule.Asleep
 			case e.hasWaitingRequests() && e.queue[0] < candidate.queue[0]: // It has an older request.
 				return false
-			case e.actualState == schedule.Awake && e.requests == 0 && (victim == nil || e.lastUsed < victim.lastUsed):
+			case e.actualState == schedule.Awake && e.requests == 0 && !e.pinned && (victim == nil || e.lastUsed < victim.lastUsed):
 				victim = e
 			}
 		}

@@ -37,6 +37,8 @@ type Score struct {
 	RecomputedHistory       float64                // fraction of conversation history that was prefilled again
 	ByModel                 map[string]slo.Summary // the same summary as ClientSLO, for each Model.Name
 	HostMiB                 int64                  // peak on the fullest host, excluding offloaded prefix caches
+	PeakGPUs                int                    // held by workers
+	GoodFromStart           float64                // share of good requests, including the warm-up
 	EndedEarly              bool                   // if set, the figures are partial
 }
 
@@ -116,8 +118,8 @@ type scoreboard struct {
 	recorded          int
 	switches          int
 	sloTally          slo.Tally
-	failedOrMissedSLO int // among the requests in sloTally
-	failed            int
+	failedOrMissedSLO int      // among the requests in sloTally
+	failed, good      int      // from the first request
 	windows           []window // by arrival time
 }
 
@@ -143,11 +145,12 @@ func (b *scoreboard) record(m *meter) {
 
 func (b *scoreboard) score() Score {
 	s := Score{
-		Attainment: b.attainmentSum / float64(max(b.recorded, 1)),
-		Switches:   b.switches,
-		Requests:   b.recorded,
-		Failed:     b.failed,
-		ClientSLO:  b.sloTally.Summary(),
+		Attainment:    b.attainmentSum / float64(max(b.recorded, 1)),
+		GoodFromStart: float64(b.good) / float64(max(b.recorded, 1)),
+		Switches:      b.switches,
+		Requests:      b.recorded,
+		Failed:        b.failed,
+		ClientSLO:     b.sloTally.Summary(),
 	}
 	for _, w := range b.windows {
 		if w.n > 0 {

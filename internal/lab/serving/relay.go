@@ -60,12 +60,15 @@ func (r *relay) timeUntilStall(now time.Duration) time.Duration {
 	return max(r.StallsAt(r.buffered)-now, 1)
 }
 
-// recordSLO counts a request that has ended, unless it came during the warm-up.
+// recordSLO counts a request that has ended. One of the warm-up counts only towards Score.GoodFromStart.
 func (sim *simulation) recordSLO(req *request, complete bool) {
+	req.client.flush(req.lastToken.Sub(req.arrival))
+	if complete && req.client.Good() {
+		sim.good++
+	}
 	if req.At < sim.traffic.From+sim.objectives.WarmUp {
 		return
 	}
-	req.client.flush(req.lastToken.Sub(req.arrival))
 	modelName := sim.traffic.Models[req.Model].Name
 	if sim.byModel[modelName] == nil {
 		sim.byModel[modelName] = &slo.Tally{}

@@ -53,3 +53,10 @@ func FewestGPUs(guess, minGPUs, maxGPUs int, try func(int) bool) int {
 	}
 	return high
 }
+
+// StaticGPUs is the fewest GPUs on which static placement reaches GoodputGoal.
+func StaticGPUs(t *Traffic, guess int, c ClusterConfig, o Objectives) int {
+	o.GoodputGoal = GoodputGoal
+	n, _ := NewSearch(Static, t, c, o)(guess, 1, func(s Score) bool { return s.ClientSLO.Good >= GoodputGoal })
+	return n
+}

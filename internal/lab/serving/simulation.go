@@ -141,7 +141,7 @@ func (sim *simulation) shouldContinue(at work.Time) bool {
 	sim.aborted = missedAllGoals ||
 		// A run without a fixed end gets an hour to finish its last requests.
 		(sim.traffic.Until == 0 &&
-			at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.FollowUpsUntil)+time.Hour)) ||
+			at > epoch.Add(sim.traffic.From+sim.traffic.Length()+time.Hour)) ||
 		(o.Cancelled != nil && o.Cancelled() != nil)
 	if sim.aborted {
 		return false

@@ -23,6 +23,7 @@ type Model struct {
 	Decode      latencyFit // time for one step of a batch
 	MaxBatch    int        // concurrent requests on a dedicated GPU
 	MaxReplicas int        // --copies of "gpupool models add"
+	MinReplicas int
 	Pinned      bool
 
 	ContextTokens int // of a configured model; 0 means unknown
@@ -91,6 +92,7 @@ func profile(i int) Model {
 			CanSetKVSize:    true,
 			Python:          true,
 			CanSleep:        true,
+			CanRestOnDisk:   true,
 			CanOffloadKV:    true,
 		}
 	}
@@ -248,4 +250,9 @@ func Steady(seed uint64, models int, length time.Duration) *Traffic {
 	t.Until = leadIn + length
 	t.MaxContext = 1024
 	return t
+}
+
+// Length is the time for which requests arrive.
+func (t *Traffic) Length() time.Duration {
+	return max(t.FollowUpsUntil, t.Requests[len(t.Requests)-1].At) - t.From
 }

@@ -35,8 +35,7 @@ func (k TrafficKind) Draw(rng *rand.Rand, load float64, length time.Duration) (a
 		r := LLMRequest{At: at}
 		switch k {
 		case Chat:
-			r.Prompt = sampleWithTail(rng, 2, 207, 387, 403, 703, 1020, 1071, 1130, 1315, 2735, 4083, 4142, 6212)
-			r.Output = sampleWithTail(rng, 7, 54, 77, 91, 103, 129, 177, 384, 400, 424, 451, 601, 954)
+			r.Prompt, r.Output = chatTokens(rng)
 		case Code:
 			r.Prompt = sampleWithTail(rng, 3, 147, 385, 770, 1075, 1469, 1909, 2433, 3193, 5194, 7315, 7436, 7437)
 			r.Output = sampleWithTail(rng, 6, 7, 8, 9, 11, 13, 16, 20, 29, 55, 90, 252, 831)
@@ -113,4 +112,9 @@ func agent(rng *rand.Rand, length time.Duration) LLMRequest {
 			r.Next.Session = rng.Uint64()
 		}
 	}
+}
+
+func chatTokens(rng *rand.Rand) (prompt, output int) {
+	return sampleWithTail(rng, 2, 207, 387, 403, 703, 1020, 1071, 1130, 1315, 2735, 4083, 4142, 6212),
+		sampleWithTail(rng, 7, 54, 77, 91, 103, 129, 177, 384, 400, 424, 451, 601, 954)
 }

@@ -1,0 +1,73 @@
+package serving
+
+import (
+	_ "embed" // office.json
+	"encoding/json"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/sizing"
+)
+
+//go:embed office.json
+var officeJSON []byte
+
+// office is one server with two days of chat. Its shapes and rates are assumptions.
+type office struct {
+	gpu           string
+	gpus          int
+	hostGiB       int64
+	contextTokens float64
+	models        string // keys of office.json, by falling popularity
+	days          workload.OfficeDays
+	reloadPerGiB  time.Duration
+}
+
+func officeScenarios() []Scenario {
+	forty := strings.Repeat("7b 7b 9b 7b 14b 7b 7b 9b 7b 12b ", 4)
+	type days = workload.OfficeDays
+	return []Scenario{
+		office{"H100-80GB", 4, 240, 16384, forty, days{Requests: 4000}, 0}.scenario("office-forty", 0.95),
+		office{"H100-80GB", 3, 240, 16384, forty, days{Requests: 4000}, 170 * time.Millisecond}.scenario("office-forty-fast", 0.99),
+		office{"H100-80GB", 2, 240, 16384, "8b 14b oss20 7b 4b", days{Requests: 200}, 0}.scenario("office-all-fit", 0.99),
+		office{"RTX-4090", 2, 116, 8192, "8b8 14b4 oss20 7b 4b 8b4 9b8 3b", days{Requests: 2000}, 0}.scenario("office-two-4090", 0.99),
+		office{"RTX-4090", 1, 56, 8192, "8b8 14b4 oss20 7b 4b 8b4", days{Requests: 200, OneUser: true}, 0}.scenario("office-one-4090", 0.91),
+		office{"RTX-PRO-6000-Blackwell", 3, 240, 32768, "oss120 27b 7b 26a4b next8/2 12b 8b 14b 27b/2 3b ocr", days{Requests: 10000}, 0}.
+			scenario("office-short-of-ram", 0),
+		{"office-even-480", 0, 8, 0, evenLoad(40, 3*time.Hour, ClusterConfig{HostMiB: 480 << 10})},
+	}
+}
+
+func (o office) scenario(name string, target float64) Scenario {
+	return Scenario{name, target, o.gpus, 0, o.generate}
+}
+
+func (o office) generate(seed uint64) (*Traffic, ClusterConfig, error) {
+	var shapes map[string]struct {
+		GiB, KVKiB, ActiveExperts float64
+		Bits, GPUs                int
+	}
+	err := json.Unmarshal(officeJSON, &shapes)
+	c := ClusterConfig{GPU: readCatalogue().GPUs[o.gpu], HostMiB: o.hostGiB << 10, HostGPUs: o.gpus, ReloadPerGiB: o.reloadPerGiB}
+	t := &Traffic{From: leadIn, Timeout: ClientTimeout}
+	for key := range strings.FieldsSeq(o.models) {
+		shape := shapes[key]
+		in := sizing.Input{Files: modelfile.Describe(map[string]any{
+			"head_dim": 128., "num_attention_heads": 32., "num_key_value_heads": 8., // That is 4 KiB of KV cache a layer.
+			"num_hidden_layers": shape.KVKiB / 4, "max_position_embeddings": o.contextTokens,
+			"num_experts": 128 * min(shape.ActiveExperts, 1), "num_experts_per_tok": shape.ActiveExperts,
+		})}
+		in.Files.WeightsMiB, in.Files.Quantized, in.Files.EightBit = int64(shape.GiB*1024), shape.Bits > 0, shape.Bits == 8
+		in.Kind, _ = engine.Find("vllm") // It is built in.
+		in.Options = in.Kind.Options(in.Kind.ServeCommand(engine.Recipe{Program: "vllm", Path: "model", GPUs: max(shape.GPUs, 1)}), nil)
+		m := definitionOf(in).model(in, c.GPU)
+		m.Name = key
+		t.Models = append(t.Models, m)
+	}
+	t.Requests = o.days.Draw(rand.New(rand.NewPCG(seed, 70)), len(t.Models), leadIn)
+	return t, c, err
+}
