@@ -13,7 +13,7 @@ func (c *class) planLayout() {
 		m.home = nil
 	}
 	if c.evictedSleepers < minEvictionsForLayout || len(c.workers) < 2 || len(c.workers) > maxCandidateSlots ||
-		slices.ContainsFunc(c.workers, (*worker).hasPinned) {
+		slices.ContainsFunc(c.workers, (*worker).hasFixedEngine) {
 		return
 	}
 	var left []*engine
@@ -42,6 +42,11 @@ func (c *class) planLayout() {
 			e.model.home = e.worker
 		}
 	}
+}
+
+// hasFixedEngine reports whether the worker has an engine that its class's layout cannot move.
+func (w *worker) hasFixedEngine() bool {
+	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned || e.model.class != w.class })
 }
 
 // awayFromHome reports whether a layout wants the engine elsewhere.
