@@ -55,14 +55,19 @@ func TestBatchBesidePeople(t *testing.T) {
 	done.Store(true)
 	people.Wait()
 
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.server.Cmd.Process.Pid))
-	harness.Must(t, err)
-	var peakKiB int
-	_, field, _ := strings.Cut(string(status), "VmHWM:")
-	_, _ = fmt.Sscan(field, &peakKiB) // Some sandboxes lack the field.
+	peakKiB := s.peakKiB()
 	t.Logf("%d requests at %.1f %% of the engine's throughput, in %d MiB; %d of %d chats were good", size, 100*throughput, peakKiB>>10, good.Load(), chats.Load())
 	if atFullSize() && (throughput < 0.9 || peakKiB == 0 || peakKiB > 500<<10 || good.Load()*100 < chats.Load()*95) {
 		t.Error("want 90 %, 500 MiB and 95 %")
 	}
 	s.wantStarts("m", 1)
+}
+
+// peakKiB is the most memory that the server has used.
+func (s *modelServer) peakKiB() (kib int) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.server.Cmd.Process.Pid))
+	harness.Must(s.t, err)
+	_, field, _ := strings.Cut(string(status), "VmHWM:")
+	_, _ = fmt.Sscan(field, &kib) // Some sandboxes lack the field.
+	return kib
 }
