@@ -61,10 +61,10 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), footprintMiB), e.kvMiB), // the most that the engine would use, if known
 	))
 
-	// Sleeping discards the KV cache on the GPU. Offload it to host memory, but only if at least half of the needed
-	// cache fits there.
+	// Sleeping discards the KV cache on the GPU, and conversations may not fit in it. Offload it to host memory then, but
+	// only if at least half of the needed cache fits there.
 	totalKVMiB := max(neededKVMiB, memory.TokensMiB(spareRequests*cost.TypicalRequestTokens)) * int64(e.gpuCount)
-	if swaps && m.Memory.CanOffloadKV && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
+	if (swaps || m.historyTokens > e.kvTokens()) && m.Memory.CanOffloadKV && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
 		e.offloadMiB = min(spareHostMiB, hostCacheFactor*totalKVMiB)
 	}
 	return e

@@ -25,7 +25,7 @@ func (e *engine) diskWakeTime() time.Duration {
 // mayRestOnDisk reports whether the engine can sleep without a copy, and would then wake sooner than it starts.
 func (e *engine) mayRestOnDisk() bool {
 	m := e.model
-	able := e.CanRestOnDisk || !e.Started() && m.Memory.CanRestOnDisk
+	able := e.CanRestOnDisk || !e.Started() && m.Memory.CanRestOnDisk && !m.needsCopy
 	return able && !e.worker.Fake && m.Memory.WeightsMiB > 0 && e.diskWakeTime() < m.timesOn(e.worker).Start
 }
 

@@ -49,18 +49,20 @@ type service struct {
 
 // learned is what has been measured from a model's engines. Each revision has its own.
 type learned struct {
-	times           cost.Times    // moving averages; 0 means not seen yet
-	tokenTime       time.Duration // between two tokens of a request
-	measuredMiB     int64         // see cost.Model.MeasuredMiB
-	asleepGPUMiB    int64
-	processMiB      int64   // host memory before the first sleep
-	asleepHostMiB   int64   // host memory after the first sleep
-	kvTokens        int     // the KV cache that its traffic needs, on each replica
-	kvBytesPerToken int64   // inferred from engine metrics when the model's files are unreadable
-	kvError         float64 // relative error of the KV usage estimate; positive if engines use more
-	canOutpaceSLO   bool    // an engine has written tokens at twice the pace of the SLO
-	replaceBackoff  backoff // until an engine may be moved or resized again
-	oomRemedy               // the reaction to running out of memory
+	times            cost.Times    // moving averages; 0 means not seen yet
+	tokenTime        time.Duration // between two tokens of a request
+	measuredMiB      int64         // see cost.Model.MeasuredMiB
+	asleepGPUMiB     int64
+	processMiB       int64   // host memory before the first sleep
+	asleepHostMiB    int64   // host memory after the first sleep
+	kvTokens         int     // the KV cache that its traffic needs, on each replica
+	kvBytesPerToken  int64   // inferred from engine metrics when the model's files are unreadable
+	kvError          float64 // relative error of the KV usage estimate; positive if engines use more
+	needsCopy        bool    // its last engine could not rest on disk, as those of older versions cannot
+	refusesHostCache bool    // an engine did not take the one that it was offered
+	canOutpaceSLO    bool    // an engine has written tokens at twice the pace of the SLO
+	replaceBackoff   backoff // until an engine may be moved or resized again
+	oomRemedy                // the reaction to running out of memory
 
 	abandonedStarts int // starts in a row that were stopped while requests waited
 	failures        int // in a row

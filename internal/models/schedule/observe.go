@@ -45,6 +45,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		e.worker.startProgressAt = s.now
 		e.stalled = false
 		e.readyAt = s.now
+		m.refusesHostCache = m.refusesHostCache || ev.OffloadMiB < e.offloadMiB
 		e.offloadMiB = ev.OffloadMiB
 	}
 
@@ -78,7 +79,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	if e.onDisk() {
 		e.book(e.gpu.MiB(), e.startHostMiB())
 	}
-	e.Abilities = ev.Abilities
+	e.Abilities, m.needsCopy = ev.Abilities, !ev.CanRestOnDisk
 	if e.worker.Fake {
 		e.CanSleep, e.CanSleepMidRequest = true, true
 	}

@@ -57,7 +57,7 @@ func (e *engine) replacementReason(next *engine) Reason {
 		return because(Moved, "it can stay awake there, instead of reloading for %s", e.diskWakeTime().Round(time.Second))
 	}
 	if next.slot == e.slot {
-		return because(Resized, "its KV cache goes from %d to %d MiB", e.kvMiB, next.kvMiB)
+		return because(Resized, "its KV cache goes from %d to %d MiB, with %d more in host memory", e.kvMiB, next.kvMiB, next.offloadMiB)
 	}
 	return because(Moved, "its interference score goes from %.2f to %.2f, and its KV cache from %d to %d MiB",
 		e.interference(), next.interference(), e.kvMiB, next.kvMiB)
@@ -71,10 +71,14 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 		return false
 	}
 	// needed and e.awakeMiB are memory per GPU, including the KV cache (e.kvMiB). The cache is too small if requests
-	// wait for it, or if the load needs over 50 % more. A replacement must add over 25 %.
+	// wait for it, or if the load needs over 50 % more. A replacement must add over 25 %, or a host cache.
 	tooSmall := e.kvStarved(s.now, maxMissRate) || needed > e.awakeMiB+e.kvMiB/2
-	if tooSmall && s.newEngine(gpus, e.model, e).kvMiB > e.kvMiB*5/4 {
-		return true
+	if tooSmall {
+		next := s.newEngine(gpus, e.model, e)
+		gainsHostCache := next.offloadMiB > 0 && e.offloadMiB == 0 && !e.model.refusesHostCache && e.model.historyTokens > next.kvTokens()
+		if next.kvMiB > e.kvMiB*5/4 || gainsHostCache {
+			return true
+		}
 	}
 	// An engine shrinks only on its own GPUs, and only if it has memory to spare, or is busy and misses its SLO.
 	mayBeTooLarge := gpus == e.slot &&

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// These limits keep a step short on a cluster. A server or two never reach them.
+// These limits keep a step short on a cluster. Two servers never reach them.
 
 // shortlist returns the slots that are worth scoring for a new engine of a model. Among many workers, those are the
-// reserved one, those of its engines, and the least loaded that no other model waits for.
+// reserved one, those of its engines, the least loaded that no other model waits for, and some that have its files.
 func (s *Scheduler) shortlist(m *model, suits func(slot) bool) (all []slot) {
 	workers, many := s.workers, len(s.workers) > maxCandidateSlots
 	if m.home != nil && s.accepts(m.home, m) {
@@ -25,10 +25,8 @@ func (s *Scheduler) shortlist(m *model, suits func(slot) bool) (all []slot) {
 	}
 	limit := len(all) + maxCandidateSlots
 	for _, w := range workers {
-		if many && len(all) >= limit {
-			break
-		}
-		if s.accepts(w, m) {
+		wanted := !many || len(all) < limit || len(all) < 2*limit && slices.Contains(m.FilesOn, w.Host)
+		if wanted && s.accepts(w, m) {
 			all = append(all, slices.DeleteFunc(w.slots(m.class), func(gpus slot) bool { return many && gpus.contended() || !suits(gpus) })...)
 		}
 	}
