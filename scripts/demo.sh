@@ -2,8 +2,7 @@
 # make demo: serves twenty real language models on three fake GPUs, simulates two workloads, and runs three tenants' tasks
 # on eight fake H100s. It needs only Go, writes only to bin/, and leaves nothing running.
 #
-# The engine is llama.cpp where Python's pip can install it, and otherwise a slower one in Go (cmd/gpupool-demo).
-# DEMO_ENGINE=go chooses the latter.
+# scripts/setup.sh models chooses the engine. DEMO_ENGINE=go asks for the demo's own instead of llama.cpp.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -28,7 +27,7 @@ stop() {
 cleanup() {
   status=$?
   stop
-  rm -rf "$data"
+  rm -rf "${data:?}"
   exit "$status"
 }
 trap cleanup EXIT
@@ -51,27 +50,12 @@ serve() { # SHAPE
   exit 1
 }
 
-# Sets engine to the arguments of `models add`, or fails if no model can be had.
-choose_engine() {
-  if [[ ${DEMO_ENGINE:-} != go ]] && python3 -m pip --version >/dev/null 2>&1; then
-    ./scripts/setup.sh models
-    if [[ -e bin/llamacpp/version ]]; then
-      echo "Each model is SmolLM2-135M-Instruct in its own llama.cpp server, on the CPU."
-      engine=(--engine llama.cpp -- "$PWD/bin/llamacpp/llama-server" -m "$PWD/bin/llamacpp/small.gguf" --port '$PORT')
-      return
-    fi
-  fi
-  "$helper" download bin/smollm || return
-  echo "Each model is SmolLM2-135M-Instruct in its own process, on the CPU, run by the demo's engine in Go."
-  engine=(--engine command --health /health -- "$helper" engine "$PWD/bin/smollm" '$PORT')
-}
-
 serve_models() {
   local name
   serve 3xH100-80GB
   for name in legal support-de support-fr sql-helper code-review tickets notes-short notes-long translate-nl translate-pl \
     hr-faq sales-mail medical-terms contracts invoices search-rewrite safety-check summary-news poems chess-coach; do
-    "$gpupool" models add "$name" --gpus 1 "${engine[@]}" >/dev/null
+    "$gpupool" models add "$name" --gpus 1 -- bin/demo/serve '$PORT' >"$data/added" 2>&1 || { cat "$data/added" >&2 && exit 1; }
   done
   echo "Each declares a whole GPU, so they are swapped as requests arrive. Swaps on fake GPUs are free."
   echo
@@ -82,8 +66,7 @@ serve_models() {
 }
 
 title "Twenty language models behind one OpenAI-compatible endpoint, on three fake GPUs"
-CGO_ENABLED=0 go build -trimpath -o "$helper" ./cmd/gpupool-demo
-if choose_engine; then serve_models; else echo "Skipped, because the model could not be downloaded."; fi
+if ./scripts/setup.sh models; then serve_models; else echo "Skipped, because the model could not be downloaded."; fi
 
 title "GPUs saved: two workloads, simulated with the schedulers that the server runs"
 bench=$("$gpupool" lab bench models --only one-server-even --seeds 1 -o json)

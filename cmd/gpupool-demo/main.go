@@ -18,6 +18,7 @@ import (
 
 const usage = `usage:
   gpupool-demo download DIR      download SmolLM2-135M-Instruct, from $HF_ENDPOINT if that is set
+  gpupool-demo gguf DIR FILE     convert it for llama.cpp
   gpupool-demo engine DIR PORT   serve it on 127.0.0.1
   gpupool-demo load URL          send requests to all models of a gpupool server, with $GPUPOOL_TOKEN`
 
@@ -39,10 +40,23 @@ func run(args []string) error {
 	switch {
 	case len(args) == 2 && args[0] == "download":
 		return smollm.Download(ctx, cmp.Or(os.Getenv("HF_ENDPOINT"), "https://huggingface.co"), args[1], os.Stdout)
+	case len(args) == 3 && args[0] == "gguf":
+		return convertModel(args[1], args[2])
 	case len(args) == 2 && args[0] == "load":
 		return runLoad(ctx, args[1], os.Getenv("GPUPOOL_TOKEN"), os.Stdout)
 	}
 	return errors.New(usage)
+}
+
+func convertModel(dir, path string) error {
+	model, err := smollm.Load(dir)
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(path+".part", model.GGUF(), 0o600); err != nil {
+		return err
+	}
+	return os.Rename(path+".part", path)
 }
 
 func serveModel(dir, port string) error {

@@ -11,6 +11,8 @@ type matrix struct {
 	columns int // a multiple of 4
 }
 
+func (m matrix) rows() int { return len(m.data) / 2 / m.columns }
+
 func (m matrix) row(i int) []float32 {
 	row := make([]float32, m.columns)
 	for j := range row {
@@ -22,7 +24,7 @@ func (m matrix) row(i int) []float32 {
 // mulVec multiplies the matrix by a vector. It is the hot path, so the loop is unrolled into four independent sums.
 func (m matrix) mulVec(vector []float32) []float32 {
 	const upper = 0xffff0000
-	out := make([]float32, len(m.data)/2/m.columns)
+	out := make([]float32, m.rows())
 	for i := range out {
 		var a, b, c, d float32
 		row := m.data[2*i*m.columns:][:2*len(vector)]

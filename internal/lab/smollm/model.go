@@ -23,6 +23,7 @@ type Model struct {
 
 type config struct {
 	Layers   int     `json:"num_hidden_layers"`
+	Context  int     `json:"max_position_embeddings"`
 	Hidden   int     `json:"hidden_size"`
 	Heads    int     `json:"num_attention_heads"`
 	KVHeads  int     `json:"num_key_value_heads"`

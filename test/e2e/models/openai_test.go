@@ -24,7 +24,7 @@ func TestOpenAI(t *testing.T) {
 	s := &harness.Server{T: t, Data: filepath.Join(t.TempDir(), "data"), GPUs: "2xH100-80GB"}
 	s.Start()
 	api := s.Ready(ctx)
-	for name, more := range map[string][]string{"small": nil, "other": nil, "embed": {"--embeddings"}} {
+	for name, more := range map[string][]string{"small": nil, "other": nil, "embed": {"--embeddings", "--pooling", "mean"}} {
 		_, err := api.PutModel(ctx, apitype.ModelSpec{Name: name, Engine: "llama.cpp", Command: append([]string{engine, "-m", file, "--port", "$PORT", "-np", "4"}, more...)})
 		harness.Must(t, err)
 	}
