@@ -5,6 +5,7 @@ import "time"
 // ModelRequest is an entry of the request log. It holds no text of the prompt or the answer: Prompt and Answer are
 // their lengths in tokens.
 type ModelRequest struct {
+	ID      string    `json:"id,omitempty" doc:"Its X-Request-Id; only in the recent activity"`
 	At      time.Time `json:"at" doc:"When it arrived"`
 	Model   string    `json:"model"`
 	Tenant  string    `json:"tenant"`

@@ -27,6 +27,7 @@ type Caller struct {
 	Weight    float64 // the tenant's weight in fair queuing; 0 means 1
 
 	Key, KeyName string // the token or user within the tenant
+	RequestID    string // its X-Request-Id
 
 	// The limits of an inference key. Zero values mean none.
 	Models                             []string // names or aliases

@@ -28,7 +28,9 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 		if wrapped, ok := w.(*modelErrorWriter); ok { // Unwrap it, so that an engine's own errors are not rewritten.
 			w = wrapped.ResponseWriter
 		}
-		serve(s.cfg.Models.Gateway, w, r, s.gatewayCaller(c))
+		from := s.gatewayCaller(c)
+		from.RequestID = w.Header().Get(requestIDHeader)
+		serve(s.cfg.Models.Gateway, w, r, from)
 	}
 }
 

@@ -62,6 +62,7 @@ func New(requests *audit.Log, sample Sampler) *History {
 func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	now := time.Now()
 	r := apitype.ModelRequest{
+		ID:      c.RequestID,
 		At:      u.Began.UTC().Truncate(time.Millisecond),
 		Model:   u.Model,
 		Tenant:  u.Tenant,
@@ -97,6 +98,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	h.mu.Unlock()
 
 	if h.requests != nil {
+		r.ID = "" // It would shorten the history that fits into the log.
 		h.requests.Add(r)
 	}
 }

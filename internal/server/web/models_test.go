@@ -7,7 +7,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestModels sends a prompt from the UI to a real, cold model.
+// TestModels chats with a real, cold model, and loads and unloads another.
 func TestModels(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
@@ -19,10 +19,8 @@ func TestModels(t *testing.T) {
 	}
 	b := open(t, p, desktop, p.token, "/models")
 	b.sees("2 models: 2 cold")
-	b.click("main form button")
-	b.sees("tokens/s")
+	checkChat(b)
 	b.sees("1 awake")
-	b.screenshot("models-asked")
 	b.fits("models")
 	b.accessible("models")
 	b.click("[data-key=load-tickets]")
@@ -31,6 +29,7 @@ func TestModels(t *testing.T) {
 	b.click("dialog [value=yes]")
 	b.sees("1 cold")
 	b.checkConsole()
+	checkChatRights(t, p)
 	for _, name := range []string{"small", "tickets"} { // Otherwise the gateway would keep requesting workers during cleanup.
 		ok(t, p.admin.DeleteModel(t.Context(), name))
 	}

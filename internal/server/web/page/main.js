@@ -64,6 +64,7 @@ class Frame {
     const at = here();
     this.view?.close?.();
     this.at = at;
+    this.strip.hidden = at.view.path === '/models'; // It counts tasks, and that view has the same figures for requests.
     document.title = `${at.view.name} · gpupool`;
     fill(this.nav, views.map((v) => link(linkTo(v, at.filters), { 'data-key': 'nav' + v.path, 'aria-current': v.path === (at.view.parent || at.view.path) ? 'page' : null, title: `g ${v.key}` }, v.name)));
     filterBar(this.filters, this.store, at);

@@ -39,7 +39,8 @@ function status(r) {
   return r.verdict === 'bad' ? el('span', { class: 'poor' }, 'too slow') : r.verdict ?? 'ok';
 }
 
-function breakdown(r, longest) {
+// breakdown draws the phases of a request. A full bar is longest seconds.
+export function breakdown(r, longest) {
   const waited = r.queue_s + r.start_s + r.wake_s;
   const prefill = Math.max(r.ttft_s - waited, 0);
   const phases = Object.entries({ queue: r.queue_s, start: r.start_s, wake: r.wake_s, prefill, answer: r.total_s - waited - prefill - r.paused_s, paused: r.paused_s })

@@ -1,10 +1,11 @@
 // The language models behind the endpoint, and a box to try one.
 import { el, fill, link, table } from './dom.js';
-import { all as allOf, call, open } from './net.js';
+import { all as allOf, call } from './net.js';
 import { count, num, percent } from './words.js';
 import { matcher } from './filters.js';
 import { mayRun, maySubmit } from './roles.js';
 import { sure } from './actions.js';
+import { modelChat } from './modelchat.js';
 import { modelConnect } from './modelconnect.js';
 import { goodShare, requestTable, ttft } from './modelrequests.js';
 import { modelTimeline } from './modeltimeline.js';
@@ -14,12 +15,12 @@ import { modelUsage } from './modelusage.js';
 const every = 2000; // ms between two looks
 
 export function models(root, store, at) {
-  const list = el('section', { 'aria-label': 'Models' }), box = el('section', { 'aria-label': 'Try a model' });
-  let timer = null, closed = false, all = [], ledgers = [], usage = [], filters = at.filters, leave = null;
+  const list = el('section', { 'aria-label': 'Models' }), chat = maySubmit(store.self) ? modelChat() : null;
+  let timer = null, closed = false, all = [], ledgers = [], usage = [], filters = at.filters;
   let activity = {}, gpus = new Map(), names = '', chosen = '', onlyBad = false, expanded = false;
   const connect = el('div'), tiles = el('div', { class: 'tiles' }), timeline = modelTimeline(load, choose), refused = el('p', { role: 'alert', class: 'fault' });
-  const top = el('div', { hidden: true }, tiles, timeline.element, connect, refused);
-  fill(root, el('div', { class: 'models' }, top, list, box));
+  const top = el('div', { hidden: true }, tiles, chat?.element, timeline.element, connect, refused);
+  fill(root, el('div', { class: 'models' }, top, list));
 
   async function load() {
     clearTimeout(timer);
@@ -31,7 +32,6 @@ export function models(root, store, at) {
       if (unknown.length) gpus = new Map([...gpus, ...unknown.map((id) => [id]), ...(await allOf('/v1/gpus')).map((g) => [g.id, g])]);
       if (closed) return;
       render();
-      if (!box.firstChild && all.length && maySubmit(store.self)) tryOne();
     } catch (e) { if (!closed) fill(list, el('p', { role: 'alert', class: 'fault' }, e.message)); }
     clearTimeout(timer);
     if (!closed) timer = setTimeout(load, every * Math.ceil(timeline.minutes() / 10));
@@ -46,7 +46,10 @@ export function models(root, store, at) {
     const states = ['awake', 'asleep', 'cold'].map((s) => [s, all.filter((m) => m.state === s).length]).filter(([, n]) => n);
     const requests = (activity.requests ?? []).sort((a, b) => Date.parse(b.at) - Date.parse(a.at)), ids = all.map((m) => m.id);
     const lately = requests.filter((r) => r.verdict && Date.parse(activity.now) - Date.parse(r.at) - 1000 * r.total_s < timeline.minutes() * 60000), period = `last ${timeline.minutes()} min`;
-    if (names !== ids.join()) fill(connect, modelConnect(ids));
+    if (names !== ids.join()) {
+      fill(connect, modelConnect(ids));
+      chat?.setModels(ids);
+    }
     names = ids.join();
     fill(tiles, [
       [`${count(all.length, 'model')}: ${states.map(([s, n]) => `${n} ${s}`).join(', ')}`, `on ${count(new Set(ledgers.flatMap((l) => l.devices)).size, 'GPU')}`],
@@ -58,7 +61,7 @@ export function models(root, store, at) {
     fill(list,
       el('div', { class: 'row heading' }, el('h2', null, 'Models'), chosen && toggle('unchoose', 'Show all models', () => { chosen = ''; }),
         shown.length > fewRows && toggle('expand', expanded ? 'Show fewer' : `Show all ${shown.length}`, () => { expanded = !expanded; })),
-      table('Models', columns(requests, choose, mayRun(store.self) && act), expanded ? shown : shown.slice(0, fewRows), 'No model matches the search.'),
+      table('Models', columns(requests, choose, chat, mayRun(store.self) && act), expanded ? shown : shown.slice(0, fewRows), 'No model matches the search.'),
       el('div', { class: 'row heading' }, el('h2', null, 'Recent requests'), toggle('bad', onlyBad ? 'Show good ones too' : 'Show only slow and failed', () => { onlyBad = !onlyBad; })),
       requestTable(requests.filter((r) => (!match || match(r.model)) && (!onlyBad || r.verdict === 'bad' || r.status !== 'ok')).slice(0, match || onlyBad ? 50 : fewRows)),
       modelMemory(ledgers, store.fleet, match), modelUsage(usage, match));
@@ -76,48 +79,15 @@ export function models(root, store, at) {
     load();
   }
 
-  function tryOne() {
-    const said = el('output', { class: 'card answer', role: 'log', 'aria-live': 'polite' }), send = el('button', { class: 'main' }, 'Send');
-    const form = el('form', { class: 'card submit', onsubmit: (e) => { e.preventDefault(); leave ? leave.abort() : ask(form, said, send); } },
-      el('label', { class: 'field' }, el('span', null, 'Model'), el('select', { name: 'model' }, all.map((m) => el('option', { value: m.id }, m.id)))),
-      el('label', { class: 'field all' }, el('span', null, 'Message'), el('textarea', { name: 'text', rows: 2, required: true }, 'Say hello in three languages.')),
-      el('div', { class: 'row all' }, send));
-    fill(box, el('h2', null, 'Try a model'), form, said);
-  }
-
-  async function ask(form, said, send) {
-    const f = new FormData(form), began = performance.now();
-    leave = new AbortController();
-    send.textContent = 'Stop';
-    said.textContent = '…';
-    let text = '', first = 0, tokens = 0;
-    const speed = el('p', { class: 'dim' }), answer = el('span');
-    try {
-      for await (const piece of chat(f.get('model'), f.get('text'), leave.signal)) {
-        if (!first) {
-          first = performance.now() - began;
-          fill(said, answer, speed);
-        }
-        tokens++;
-        answer.textContent = text += piece;
-        speed.textContent = `TTFT ${num(first / 1000)} s, then ${num(1000 * (tokens - 1) / Math.max(1, performance.now() - began - first))} tokens/s`;
-      }
-      if (!first) said.textContent = 'The response was empty.';
-    } catch (e) { fill(said, text, el('p', { role: 'alert', class: e.name === 'AbortError' ? 'dim' : 'fault' }, e.name === 'AbortError' ? 'stopped' : e.message)); }
-    leave = null;
-    send.textContent = 'Send';
-    load();
-  }
-
   load();
-  return { update() {}, filter(f) { filters = f; render(); }, close() { closed = true; clearTimeout(timer); leave?.abort(); } };
+  return { update() {}, filter(f) { filters = f; render(); }, close() { closed = true; clearTimeout(timer); chat?.stop(); } };
 }
 
 const fewRows = 12;
 
 const used = (models, key) => models.flatMap((m) => m.usage ?? []).reduce((n, u) => n + (u[key] ?? 0), 0);
 
-const columns = (requests, choose, act) => [
+const columns = (requests, choose, chat, act) => [
   { name: 'Model', cell: (m) => el('button', { class: 'link', 'data-key': `model-${m.id}`, title: 'Show only this model', onclick: () => choose(m.id) }, m.id) },
   { name: 'State', class: 'state', cell: (m) => [el('span', { class: `badge ${m.state}` }, m.loading ? 'loading' : m.unloading ? 'unloading' : m.state), m.reason && el('small', null, ' ', m.reason)] },
   { name: 'On', cell: (m) => { const on = m.copies.filter((c) => c.state !== 'cold' || c.changes); return on.length ? on.flatMap((c, i) => [i ? ', ' : '', link(`/tasks/${c.task}`, null, `task ${c.task}`)]) : '–'; } },
@@ -127,26 +97,8 @@ const columns = (requests, choose, act) => [
   { name: 'Running / queued', class: 'n', cell: (m) => `${num(m.running)} / ${num(m.waiting)}` },
   { name: 'Requests', class: 'n', cell: (m) => num(used([m], 'requests')) },
   { name: 'Tokens', class: 'n', cell: (m) => num(used([m], 'prompt_tokens') + used([m], 'completion_tokens')) },
-  act && { name: 'Actions', class: 'n acts', cell: (m) => [
-    el('button', { 'data-key': `load-${m.id}`, disabled: m.state === 'awake' || m.loading, onclick: () => act(m, 'load') }, 'Load'), ' ',
-    el('button', { 'data-key': `unload-${m.id}`, disabled: Boolean(m.base) || m.state === 'cold' && !m.copies.length || m.unloading, onclick: () => act(m, 'unload') }, 'Unload')] },
+  chat && { name: 'Actions', class: 'n acts', cell: (m) => [
+    el('button', { 'data-key': `chat-${m.id}`, onclick: () => chat.openFor(m.id) }, 'Chat'), ' ',
+    act && el('button', { 'data-key': `load-${m.id}`, disabled: m.state === 'awake' || m.loading, onclick: () => act(m, 'load') }, 'Load'), ' ',
+    act && el('button', { 'data-key': `unload-${m.id}`, disabled: Boolean(m.base) || m.state === 'cold' && !m.copies.length || m.unloading, onclick: () => act(m, 'unload') }, 'Unload')] },
 ].filter(Boolean);
-
-// chat asks a model, as any client of OpenAI's API does, and gives the pieces of its answer.
-async function* chat(model, content, signal) {
-  const r = await open('/v1/chat/completions', { method: 'POST', signal, body: { model, stream: true, messages: [{ role: 'user', content }] } });
-  const reader = r.body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = ''; ;) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    const lines = (rest + value).split('\n');
-    rest = lines.pop();
-    for (const line of lines) {
-      if (!line.startsWith('data: {')) continue; // a comment while it wakes, or the end
-      const x = JSON.parse(line.slice(6));
-      if (x.error) throw new Error(x.error.message);
-      const piece = x.choices?.[0]?.delta?.content;
-      if (piece) yield piece;
-    }
-  }
-}
