@@ -63,6 +63,22 @@ func Terminal(stream any) *os.File {
 	return nil
 }
 
+// Width returns the columns of a terminal, and 0 for any other stream.
+func Width(stream any) (columns int) {
+	if f := Terminal(stream); f != nil {
+		columns, _, _ = term.GetSize(int(f.Fd()))
+	}
+	return columns
+}
+
+// TableWidth returns the width to which tables are fitted. It is 0, for no limit, in a pipe and with -o wide.
+func (env *Env) TableWidth() int {
+	if env.Flags.Output == "wide" {
+		return 0
+	}
+	return Width(env.Out)
+}
+
 // Colours is true if output may be coloured: on a terminal, unless NO_COLOR is set.
 type Colours bool
 

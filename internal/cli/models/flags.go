@@ -39,7 +39,7 @@ func (m *modelFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&s.Image, "image", "", "container image of the engine")
 	f.StringArrayVar(&s.Volumes, "volume", nil, "with --image: a host path to mount, SOURCE[:TARGET][:ro]")
 	f.StringVar(&s.Network, "network", "", "with --image: none, bridge or host (default: podman.network)")
-	f.StringVar(&s.User, "user", "", "Unix user of the engine (default: you; for root or a token, process.default_user)")
+	f.StringVar(&s.User, "user", "", "Unix user of the engine (default: you; for root or a token, process.users.models or process.default_user)")
 	f.StringVar(&s.Dir, "dir", "", "working directory of the engine")
 	f.StringVar(&m.stopCommand, "stop-command", "", "shell command that stops the engine; $PORT and $PID are filled in")
 	f.StringSliceVar(&s.Aliases, "alias", nil, "another name for the model")

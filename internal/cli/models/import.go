@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -64,7 +65,7 @@ If a model cannot be imported, the others still are, and the exit code is 1.`,
 			if err != nil {
 				return err
 			}
-			if err := a.Print(result, result.write); err != nil {
+			if err := a.Print(result, func(w io.Writer, wide bool) { result.write(w, wide, a.TableWidth()) }); err != nil {
 				return err
 			}
 			if slices.ContainsFunc(result.Models, func(m importedModel) bool { return m.Error != "" }) {
@@ -202,13 +203,14 @@ func (out *importedModel) apply(ctx context.Context, api *client.Client, m *llam
 	return nil
 }
 
-func (r *importResult) write(w io.Writer, wide bool) {
+func (r *importResult) write(w io.Writer, wide bool, width int) {
 	head := []string{"MODEL", "RESULT", "ALIASES", "TTL"}
 	if wide || r.DryRun {
 		head = append(head, "COMMAND")
 	}
 	var rows [][]string
 	var problems, notes []string
+	warned := map[string][]string{} // the models of each warning
 	for _, m := range r.Models {
 		row := []string{m.Name, m.Result, "", "", ""}
 		if len(m.Changed) > 0 {
@@ -224,8 +226,11 @@ func (r *importResult) write(w io.Writer, wide bool) {
 			problems = append(problems, m.Name+": "+m.Error)
 		}
 		for _, warning := range m.Warnings {
-			problems = append(problems, m.Name+": warning: "+warning)
+			warned[warning] = append(warned[warning], m.Name)
 		}
+	}
+	for _, warning := range slices.Sorted(maps.Keys(warned)) {
+		problems = append(problems, strings.Join(warned[warning], ", ")+": warning: "+warning)
 	}
 	for _, n := range r.Notes {
 		if len(n.Models) > 0 {
@@ -233,7 +238,7 @@ func (r *importResult) write(w io.Writer, wide bool) {
 		}
 		notes = append(notes, n.Setting+": "+n.Message)
 	}
-	format.Table(w, head, rows)
+	format.FitTable(w, width, head, rows)
 	writeIndented(w, "Dropped or changed:", notes)
 	writeIndented(w, "Problems:", problems)
 	if r.DryRun {

@@ -65,7 +65,7 @@ func switchColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 // showGPUMemory prints each GPU's memory by model and state.
 // TASK is the worker task that holds the GPU. The memory columns show the memory that is reserved for engines
 // (BookedMiB, which is unrelated to bookings of GPUs) and the capacity.
-func showGPUMemory(w io.Writer, gpus []apitype.ModelGPU) {
+func showGPUMemory(w io.Writer, width int, gpus []apitype.ModelGPU) {
 	var rows [][]string
 	for _, g := range format.ByGPU(gpus) {
 		engines := map[string][]string{}
@@ -84,7 +84,8 @@ func showGPUMemory(w io.Writer, gpus []apitype.ModelGPU) {
 	}
 	if len(rows) > 0 {
 		fmt.Fprintln(w)
-		format.Table(w, []string{"TASK", "HOST", "GPU", "GPU MEMORY", "HOST MEMORY", "AWAKE", "CHANGING", "ASLEEP"}, rows)
+		format.FitTable(w, width, []string{"TASK", "HOST", "GPU", "GPU MEMORY", "HOST MEMORY", "AWAKE", "CHANGING", "ASLEEP"},
+			rows, "GPU", "HOST", "CHANGING")
 	}
 }
 

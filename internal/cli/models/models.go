@@ -28,13 +28,13 @@ func (a *app) modelsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "models",
 		Aliases: []string{"model"},
-		Short:   "List or manage the models behind the endpoint",
+		Short:   "Serve models behind one OpenAI-compatible endpoint",
 		Args:    cobra.NoArgs,
 		Long: `Models share the pool's GPUs behind one OpenAI-compatible endpoint at the server's address. As many
 are awake on a GPU as fit in its memory; the others sleep in host memory or are cold.
 
 The list is followed by each GPU's memory by model. In a pipe that part goes to standard error,
-unless -o wide is given.`,
+unless -o wide is given, which also keeps the columns that a narrow terminal drops.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			list, err := api.ModelList(ctx)
 			if err != nil {
@@ -51,12 +51,14 @@ unless -o wide is given.`,
 						memoryColumn(m, list.GPUs), switchColumn(m, list.GPUs), cacheColumn(m), cmp.Or(reasonOf(m), "–")})
 				}
 				// ANSWERING and WAITING count running and queued requests. NEXT SWITCH is the expected time to wake.
-				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "KV CACHE", "REASON"}, rows)
+				format.FitTable(w, a.TableWidth(),
+					[]string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "KV CACHE", "REASON"},
+					rows, "TASKS", "TOKENS", "KV CACHE", "NEXT SWITCH", "GPU MEMORY")
 				if !wide && !cmdenv.IsTerminal(a.Out) { // Keep piped standard output to one line per model.
 					w = a.Err
 				}
 				showWarmUp(w, list.Data)
-				showGPUMemory(w, list.GPUs)
+				showGPUMemory(w, a.TableWidth(), list.GPUs)
 				for _, warning := range list.Warnings {
 					fmt.Fprintln(a.Err, "warning:", warning)
 				}

@@ -49,7 +49,7 @@ includes those. PAUSED is how long its engine was swapped out during the answer.
 				}
 				last = append(last[max(len(last)-99, 0):], r)
 			}
-			showRequests(a.Out, last)
+			showRequests(a.Out, a.TableWidth(), last)
 			return nil
 		}),
 	}
@@ -76,7 +76,7 @@ func (a *app) printRequests(all iter.Seq2[apitype.ModelRequest, error]) error {
 	return err
 }
 
-func showRequests(w io.Writer, all []apitype.ModelRequest) {
+func showRequests(w io.Writer, width int, all []apitype.ModelRequest) {
 	var rows [][]string
 	for _, r := range all {
 		row := []string{r.At.Local().Format("15:04:05"), r.Model, r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, r.Verdict}
@@ -84,5 +84,6 @@ func showRequests(w io.Writer, all []apitype.ModelRequest) {
 			r.Prompt, r.Answer, r.QueueS, r.StartS, r.WakeS, r.TTFTS, r.PausedS, r.TotalS)
 		rows = append(rows, append(row, strings.Fields(numbers)...))
 	}
-	format.Table(w, strings.Fields("TIME MODEL TENANT KEY STATUS VERDICT IN OUT QUEUE START WAKE TTFT PAUSED TOTAL"), rows)
+	format.FitTable(w, width, strings.Fields("TIME MODEL TENANT KEY STATUS VERDICT IN OUT QUEUE START WAKE TTFT PAUSED TOTAL"),
+		rows, "TENANT", "KEY", "IN", "OUT")
 }

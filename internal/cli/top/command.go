@@ -1,14 +1,13 @@
 package top
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"os"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
@@ -59,17 +58,7 @@ func watch(ctx context.Context, env *cmdenv.Env, api *client.Client, once bool) 
 		if env.Structured() {
 			return env.Print(s, nil)
 		}
-		return PrintOnce(env.Out, s, o, terminalWidth(env.Out), onceRows)
+		return PrintOnce(env.Out, s, o, cmp.Or(cmdenv.Width(env.Out), 120), onceRows)
 	}
 	return Run(ctx, o)
-}
-
-// terminalWidth returns the width of out, or a default if it is not a terminal.
-func terminalWidth(out io.Writer) int {
-	if f, ok := out.(*os.File); ok {
-		if w, _, err := term.GetSize(int(f.Fd())); err == nil && w > 0 {
-			return w
-		}
-	}
-	return 120
 }
