@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,7 +18,6 @@ import (
 
 const (
 	shipped = "../../../testdata/traces"
-	shared  = "../../../../shared/traces"
 )
 
 // running is a task between its submission and its end.
@@ -161,9 +161,11 @@ func TestTraces(t *testing.T) {
 	for _, x := range []struct {
 		path string
 		rank float64 // that of Typical is at least
-	}{{shipped + "/itp", 0.15}, {shared + "/itp", 0.29}, {shared + "/philly", 0.69}} {
-		t.Run(x.path[len("../../../"):], func(t *testing.T) {
-			hosttest.RequireDataset(t, x.path)
+	}{{shipped + "/itp", 0.15}, {"itp", 0.29}, {"philly", 0.69}} {
+		t.Run(strings.TrimLeft(x.path, "./"), func(t *testing.T) {
+			if !strings.HasPrefix(x.path, shipped) {
+				x.path = hosttest.Traces(t, x.path)
+			}
 			read, err := workload.Read(x.path, workload.Options{})
 			if err != nil {
 				t.Fatal(err)

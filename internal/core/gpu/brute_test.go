@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // rest is what boards.go takes from mig-profiles.json beside the geometry.
@@ -40,9 +38,7 @@ type rest struct {
 
 func readRest(t *testing.T) (x rest) {
 	t.Helper()
-	const file = "../../../../shared/mig-profiles.json"
-	hosttest.RequireDataset(t, file)
-	b, err := os.ReadFile(file)
+	b, err := os.ReadFile("testdata/mig-profiles.json")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // table is what this file needs of mig-profiles.json.
@@ -33,9 +31,7 @@ type table struct {
 
 func readTable(t *testing.T) table {
 	t.Helper()
-	const file = "../../../../shared/mig-profiles.json"
-	hosttest.RequireDataset(t, file)
-	b, err := os.ReadFile(file)
+	b, err := os.ReadFile("testdata/mig-profiles.json")
 	if err != nil {
 		t.Fatal(err)
 	}

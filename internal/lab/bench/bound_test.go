@@ -206,12 +206,10 @@ func TestBoundBadInput(t *testing.T) {
 	}
 }
 
-const boundTraces = "../../../../shared/traces/openb"
-
 // boundTable returns the rows of a published CSV file, by column.
 func boundTable(t *testing.T, name string) (rows []map[string]string) {
 	t.Helper()
-	hosttest.RequireDataset(t, boundTraces)
+	boundTraces := hosttest.Traces(t, "openb")
 	f, err := os.Open(filepath.Join(boundTraces, name))
 	if err != nil {
 		t.Fatal(err)

@@ -382,8 +382,7 @@ func TestSpread(t *testing.T) {
 // deliberately loose.
 func TestPackingOpenb(t *testing.T) {
 	hosttest.Long(t) // it places some 10,000 tasks twice
-	const openb = "../../../../shared/traces/openb"
-	hosttest.RequireDataset(t, openb)
+	openb := hosttest.Traces(t, "openb")
 	r, err := Packing(context.Background(), PackingOptions{Trace: openb, Seeds: 1, Workloads: []string{"default"}})
 	if err != nil {
 		t.Fatal(err)

@@ -13,12 +13,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-const openb = "../../../../shared/traces/openb"
-
 // readTable returns the rows of a CSV file, by column.
 func readTable(t *testing.T, name string) (rows []map[string]string) {
 	t.Helper()
-	hosttest.RequireDataset(t, openb)
+	openb := hosttest.Traces(t, "openb")
 	f, err := os.Open(filepath.Join(openb, name))
 	if err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -403,9 +404,9 @@ func TestHelpers(t *testing.T) {
 
 func TestFullTraces(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.RequireDataset(t, "../../../../shared/traces")
+	traces := hosttest.Traces(t, "")
 	for path, tasks := range map[string]int{"itp": 38878, "philly": 82247} {
-		x, err := workload.Read("../../../../shared/traces/"+path, workload.Options{})
+		x, err := workload.Read(filepath.Join(traces, path), workload.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -194,8 +194,8 @@ func TestMarketDescribed(t *testing.T) {
 // TestMarketFromRealData compares a generated market with the statistics of its source files.
 func TestMarketFromRealData(t *testing.T) {
 	hosttest.Long(t)
-	dir := filepath.Join(shared, "serving")
-	hosttest.RequireDataset(t, shared)
+	traces := hosttest.Traces(t, "")
+	dir := filepath.Join(traces, "serving")
 	for _, o := range []MarketOptions{{Seed: 1}, {Seed: 1, Models: 80}, {Seed: 1, Models: 1000}, {Seed: 1, Length: 7 * 24 * time.Hour}} {
 		t.Run(fmt.Sprint(o.Models, o.Length), func(t *testing.T) {
 			got, err := Market(dir, o)
@@ -212,7 +212,7 @@ func TestMarketFromRealData(t *testing.T) {
 			}
 		})
 	}
-	again, err := Read(filepath.Join(shared, "market"), Options{Seed: 1})
+	again, err := Read(filepath.Join(traces, "market"), Options{Seed: 1})
 	first, err2 := Market(dir, MarketOptions{Seed: 1})
 	if err != nil || err2 != nil || !reflect.DeepEqual(again, first) {
 		t.Errorf("reading DIR/market gave a different trace: %v, %v", err, err2)

@@ -19,7 +19,6 @@ import (
 
 const (
 	shipped = "../../../testdata/traces"
-	shared  = "../../../../shared/traces"
 )
 
 func mustRead(t testing.TB, path string, o Options) *Trace {
@@ -107,12 +106,12 @@ func TestMixed(t *testing.T) {
 
 func TestFullTraces(t *testing.T) {
 	hosttest.Long(t)
-	hosttest.RequireDataset(t, shared)
+	traces := hosttest.Traces(t, "")
 	for _, x := range []struct {
 		path           string
 		tasks, skipped int
 	}{{"itp", 38878, 0}, {"philly", 82247, 0}, {"openb", 8151, 1}} {
-		got := mustRead(t, filepath.Join(shared, x.path), Options{})
+		got := mustRead(t, filepath.Join(traces, x.path), Options{})
 		skipped := 0
 		for _, s := range got.Skipped {
 			skipped += s.Count
@@ -121,7 +120,7 @@ func TestFullTraces(t *testing.T) {
 			t.Errorf("%s: %d tasks and %d rows left out, want %d and %d", x.path, len(got.Tasks), skipped, x.tasks, x.skipped)
 		}
 	}
-	if got := mustRead(t, shared+"/openb", Options{OpenbPods: "openb_pod_list_gpuspec33.csv"}); !slices.ContainsFunc(got.Tasks, func(x Task) bool { return slices.Contains(x.Models, "V100-16GB") }) {
+	if got := mustRead(t, traces+"/openb", Options{OpenbPods: "openb_pod_list_gpuspec33.csv"}); !slices.ContainsFunc(got.Tasks, func(x Task) bool { return slices.Contains(x.Models, "V100-16GB") }) {
 		t.Error("no task of gpuspec33 asks for a V100")
 	}
 }

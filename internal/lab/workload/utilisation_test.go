@@ -107,10 +107,10 @@ func TestUtilise(t *testing.T) {
 }
 
 func TestUtiliseFromRealData(t *testing.T) {
-	hosttest.RequireDataset(t, shared)
+	traces := hosttest.Traces(t, "")
 	x := mustRead(t, shipped+"/itp", Options{})
 	for file, want := range map[string]float64{"pai_gpu_util_cdf.csv": 0.16, "philly_gpu_util_cdf.csv": 0.47} {
-		got, err := x.WithUtilisationFromFile(filepath.Join(shared, "utilisation", file), 1)
+		got, err := x.WithUtilisationFromFile(filepath.Join(traces, "utilisation", file), 1)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,7 +126,7 @@ func TestUtiliseFromRealData(t *testing.T) {
 			t.Errorf("%s: mean utilisation %.3f, published is %g", file, sum, want)
 		}
 	}
-	if _, err := x.WithUtilisationFromFile(filepath.Join(shared, "none.csv"), 1); err == nil {
+	if _, err := x.WithUtilisationFromFile(filepath.Join(traces, "none.csv"), 1); err == nil {
 		t.Error("reading a missing file succeeded")
 	}
 }

@@ -80,12 +80,14 @@ func SkipOptional(t testing.TB, reason string) {
 	t.Skip(skipPrefix + reason)
 }
 
-// RequireDataset skips a test if an optional data set, which is not shipped with gpupool, is missing.
-func RequireDataset(t testing.TB, path string) {
+// Traces returns a path in the directory $TRACES, which holds the public traces that are too large to ship. It skips the
+// test unless that variable is set.
+func Traces(t testing.TB, name string) string {
 	t.Helper()
-	if _, err := os.Stat(path); err != nil {
-		SkipOptional(t, "recorded data that does not come with gpupool ("+strings.TrimLeft(path, "./")+")")
+	if os.Getenv("TRACES") == "" {
+		SkipOptional(t, "the full public traces: set TRACES as in docs/numbers.md#traces")
 	}
+	return filepath.Join(os.Getenv("TRACES"), name)
 }
 
 // mockDirs maps each mock's source directory in testdata to its output directory in bin.
