@@ -13,7 +13,7 @@ var (
 	declared = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)[A-Za-z0-9]+)\(`)
 )
 
-// TestThreats checks that each threat in docs/security.md names at least one test, and that these tests exist.
+// TestThreats checks that each threat in SECURITY.md names at least one test, and that these tests exist.
 func TestThreats(t *testing.T) {
 	root := os.DirFS("../..")
 	there := map[string]bool{}
@@ -30,7 +30,7 @@ func TestThreats(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := fs.ReadFile(root, "docs/security.md")
+	page, err := fs.ReadFile(root, "SECURITY.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,11 +45,11 @@ func TestThreats(t *testing.T) {
 		}
 		for _, m := range tests {
 			if !there[m[1]] {
-				t.Errorf("docs/security.md names %s, which is not there: %s", m[1], row)
+				t.Errorf("SECURITY.md names %s, which is not there: %s", m[1], row)
 			}
 		}
 	}
 	if threats < 20 {
-		t.Errorf("%d threats were found in docs/security.md: has the list another shape now?", threats)
+		t.Errorf("%d threats were found in SECURITY.md: has the list another shape now?", threats)
 	}
 }

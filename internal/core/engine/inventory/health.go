@@ -12,7 +12,7 @@ import (
 
 // A GPU's health has three independent sources: an operator, its driver, and the engine's own quarantine. A verdict is
 // a source's request to take the GPU out of service. No source can lift another's verdict, and the most severe wins
-// (docs/adr/013-health.md). GPUHealthChanged is both the journaled change and the stored health record of a GPU.
+// (../DESIGN.md). GPUHealthChanged is both the journaled change and the stored health record of a GPU.
 
 // VerdictRecord is the verdict of an operator or a driver on a GPU.
 type VerdictRecord struct {
