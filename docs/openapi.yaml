@@ -1604,6 +1604,9 @@ components:
         completion_tokens:
           format: int64
           type: integer
+        id:
+          description: Its X-Request-Id; only in the recent activity
+          type: string
         key:
           description: ID of the API token, or of the user if authenticated without one
           type: string

@@ -14,7 +14,8 @@ func TestModels(t *testing.T) {
 	engine, file := hosttest.LanguageModel(t)
 	p := serve(t, "1x2xH100-80GB", "")
 	for _, name := range []string{"small", "tickets"} {
-		_, err := p.admin.PutModel(t.Context(), apitype.ModelSpec{Name: name, Engine: "llama.cpp", Command: []string{engine, "-m", file, "--port", "$PORT"}})
+		// A TTL keeps it from being prewarmed.
+		_, err := p.admin.PutModel(t.Context(), apitype.ModelSpec{Name: name, TTL: "1h", Engine: "llama.cpp", Command: []string{engine, "-m", file, "--port", "$PORT"}})
 		ok(t, err)
 	}
 	b := open(t, p, desktop, p.token, "/models")
