@@ -60,8 +60,7 @@ type Reports interface {
 	// Ended reports that all processes of a program have exited. An unknown program is reported as lost. A nil
 	// result means that the exit is stored and the site may forget it. After an error, the site must report the
 	// exit again on the next command for that program.
-	// program distinguishes the programs of one owner (task, epoch and member). The main one is 0.
-	Ended(o work.Owner, program int, exit work.Exit) error
+	Ended(o work.Owner, exit work.Exit) error
 }
 
 // ActivityReports is an optional extension of Reports, for sites that can detect whether a program is in use.

@@ -15,8 +15,6 @@ type Command struct {
 	// Owner identifies the target of the command by task, lease epoch and gang member. A program keeps the owner under
 	// which it started, even after it has been resumed on other slices.
 	Owner Owner
-	// ProgramIndex distinguishes the programs of one owner. The task's main program is 0.
-	ProgramIndex int
 	// Revision increases with each command. A site rejects one that is older than the newest it has seen for the
 	// same slices or program.
 	Revision uint64

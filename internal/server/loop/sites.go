@@ -143,7 +143,7 @@ func (r siteReporter) applyReport(ev engine.Event) {
 }
 
 // Ended implements site.Reports. It returns once the exit is durable.
-func (r siteReporter) Ended(o work.Owner, _ int, exit work.Exit) error {
+func (r siteReporter) Ended(o work.Owner, exit work.Exit) error {
 	_, err := r.loop.Apply(r.ctx, engine.ProcessExited{Owner: o, Exit: exit})
 	return err
 }

@@ -160,7 +160,6 @@ type Sample struct {
 
 	ShareMiB int64   // memory promised to a share; 0 for other slices
 	Strays   []Stray // other tasks' processes on the slice; their memory is not in MemMiB
-	Warning  string  // for the task's user; set by the site, not by drivers
 }
 
 // Stray is a process on a GPU that its task does not hold.

@@ -34,8 +34,7 @@ func (w *watch) executeTracked(ctx context.Context, request work.Command) (devic
 // out its GPUs. If the request names no GPU allocation (SlicesOwner), an earlier server may have parked the task.
 func (w *watch) watchActivity(request work.Command) {
 	reporter, ok := w.reports.(site.ActivityReports)
-	isAuxiliary := request.ProgramIndex != 0 // Program 0 is the task's own command.
-	if !ok || isAuxiliary || request.Action == work.Stop {
+	if !ok || request.Action == work.Stop {
 		return
 	}
 	id := IDOf(request)

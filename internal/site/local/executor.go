@@ -29,7 +29,7 @@ type Runner interface {
 //
 //   - An owner is one gang member of a task in one allocation. The epoch numbers the task's allocations.
 //   - An owner's slices are its GPUs or GPU fractions.
-//   - A program is a command that runs on those slices. Number 0 is the task's own, and the others are auxiliary.
+//   - Its program is the command that runs on those slices.
 //
 // A request's Owner identifies the program, and its SlicesOwner the slices that the program uses now. For example, a
 // program that starts at epoch 1, is suspended, and resumes on new slices at epoch 2 keeps the Owner of epoch 1, and
@@ -57,7 +57,7 @@ func (e *Executor) Accept(req work.Command) error {
 	}
 	// Mark the slices as in use now, so that they cannot be freed while the request is queued.
 	usesSlices := req.SlicesOwner != work.Owner{}
-	if usesSlices && !e.revisions.latest[target{req.Owner, req.ProgramIndex}].exited {
+	if usesSlices && !e.revisions.latest[target{owner: req.Owner}].exited {
 		e.bindSlices(IDOf(req), req.SlicesOwner)
 	}
 	return nil
@@ -82,7 +82,7 @@ func (e *Executor) Do(ctx context.Context, req work.Command) (devices []string, 
 		}
 		return e.GPUs.CreateSlices(ctx, p)
 	case work.Free:
-		if err := e.stopAuxiliaries(ctx, req.Owner); err != nil {
+		if err := e.checkUnused(req.Owner); err != nil {
 			return nil, err
 		}
 		return nil, e.GPUs.Free(ctx, req.Host, req.Owner)
@@ -136,14 +136,14 @@ func (e *Executor) Reset() {
 func (e *Executor) hasExited(req work.Command) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.revisions.latest[target{req.Owner, req.ProgramIndex}].exited
+	return e.revisions.latest[target{owner: req.Owner}].exited
 }
 
 // MarkExited records that a program has exited. Later requests cannot mark its slices as in use again.
 func (e *Executor) MarkExited(id runner.ID) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	key := target{OwnerOf(id), id.Program}
+	key := target{owner: OwnerOf(id)}
 	state := e.revisions.latest[key]
 	state.exited = true
 	e.revisions.set(key, state)
@@ -153,7 +153,7 @@ func (e *Executor) MarkExited(id runner.ID) {
 // Forget discards the state of a program whose exit has been stored.
 func (e *Executor) Forget(ctx context.Context, id runner.ID) error {
 	e.mu.Lock()
-	e.revisions.finalize(target{OwnerOf(id), id.Program})
+	e.revisions.finalize(target{owner: OwnerOf(id)})
 	delete(e.signalled, id)
 	e.mu.Unlock()
 	return e.Programs.Forget(ctx, id)
@@ -174,43 +174,28 @@ func (e *Executor) unbindSlices(id runner.ID) {
 	delete(e.sliceOwnerOf, id)
 }
 
-// adoptAuxiliary tracks an auxiliary program that an earlier server started, so that it is stopped when its
-// owner's slices are freed.
-func (e *Executor) adoptAuxiliary(id runner.ID) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.bindSlices(id, OwnerOf(id))
-}
-
-// stopAuxiliaries kills the auxiliary programs on an owner's slices, and waits for them. It fails unless the main
-// program has exited or is suspended.
-func (e *Executor) stopAuxiliaries(ctx context.Context, o work.Owner) error {
-	e.mu.Lock()
-	var running []runner.ID
-	for id, owner := range e.sliceOwnerOf {
-		if owner == o {
-			running = append(running, id)
+// checkUnused fails unless the program on an owner's slices has exited or is suspended.
+func (e *Executor) checkUnused(o work.Owner) error {
+	if id, running := e.programOn(o); running {
+		return &driver.Error{
+			Code: driver.ErrInUse,
+			Msg:  fmt.Sprintf("program %s may still run on the slices of %s: end it first", id, o),
 		}
-	}
-	e.mu.Unlock()
-	for _, id := range running {
-		if id.Program == 0 {
-			return &driver.Error{
-				Code: driver.ErrInUse,
-				Msg:  fmt.Sprintf("program %s may still run on the slices of %s: end it first", id, o),
-			}
-		}
-		if err := e.Programs.Stop(ctx, id, 0 /* grace */, "" /* signal */); err != nil {
-			return err
-		}
-	}
-	for _, id := range running {
-		if _, err := e.Programs.Wait(ctx, id); err != nil {
-			return err
-		}
-		e.MarkExited(id)
 	}
 	return nil
+}
+
+// programOn returns the ID of the program on an owner's slices, or else of the owner's own. A resumed task keeps the ID
+// of its original allocation, so the epochs can differ.
+func (e *Executor) programOn(o work.Owner) (_ runner.ID, running bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for id, owner := range e.sliceOwnerOf {
+		if owner == o {
+			return id, true
+		}
+	}
+	return IDOf(work.Command{Owner: o}), false
 }
 
 // start starts a program with the device nodes, mounts and variables that its slices require.
@@ -285,7 +270,7 @@ func specOf(req work.Command) runner.Spec {
 
 // IDOf returns the runner's ID for the program of a request.
 func IDOf(req work.Command) runner.ID {
-	return runner.ID{Task: uint64(req.Owner.Task), Epoch: req.Owner.Epoch, Member: req.Owner.Member, Program: req.ProgramIndex}
+	return runner.ID{Task: uint64(req.Owner.Task), Epoch: req.Owner.Epoch, Member: req.Owner.Member}
 }
 
 // OwnerOf returns the owner of a program.

@@ -34,7 +34,7 @@ func TestStaleRequests(t *testing.T) {
 func TestTombstonesAreBounded(t *testing.T) {
 	var revisions revisionTracker
 	for program := range maxTombstones + 10 {
-		revisions.finalize(target{program: program})
+		revisions.finalize(target{owner: work.Owner{Member: program}})
 	}
 	if got := len(revisions.latest); got != maxTombstones {
 		t.Errorf("got %d entries, want %d", got, maxTombstones)
@@ -96,7 +96,7 @@ type recoveryRecorder struct {
 
 func (r *recoveryRecorder) ReportPrograms(owners []work.Owner) { r.owners = owners }
 
-func (r *recoveryRecorder) Ended(_ work.Owner, _ int, exit work.Exit) error {
+func (r *recoveryRecorder) Ended(_ work.Owner, exit work.Exit) error {
 	r.exit = exit
 	return nil
 }
@@ -121,7 +121,8 @@ func TestExitWhileNoServerRan(t *testing.T) {
 func TestWarningsFollowAWokenProgram(t *testing.T) {
 	var h Executor
 	resume := work.Command{Action: work.Resume, Owner: work.Owner{Task: 1, Epoch: 1}, SlicesOwner: work.Owner{Task: 1, Epoch: 2}}
-	if err := h.Accept(resume); err != nil || h.mainProgramOn(resume.SlicesOwner) != IDOf(resume) {
-		t.Errorf("got %s, %v; want %s", h.mainProgramOn(resume.SlicesOwner), err, IDOf(resume))
+	err := h.Accept(resume)
+	if got, _ := h.programOn(resume.SlicesOwner); err != nil || got != IDOf(resume) {
+		t.Errorf("got %s, %v; want %s", got, err, IDOf(resume))
 	}
 }

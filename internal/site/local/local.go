@@ -55,10 +55,10 @@ type watch struct {
 	activity *activity.Watcher
 
 	mu          sync.Mutex
-	queues      map[work.Owner][]work.Command // pending requests; an owner has an entry while its goroutine runs
-	transitions map[work.Owner]transition     // the suspend or resume in progress for each owner
-	exitWatched map[runner.ID]bool            // programs for which watchExit has a goroutine
-	closed      bool                          // no new goroutine may start
+	queues      map[work.Owner][]work.Command          // pending requests; an owner has an entry while its goroutine runs
+	transitions map[work.Owner]context.CancelCauseFunc // the suspend or resume in progress for each owner
+	exitWatched map[runner.ID]bool                     // programs for which watchExit has a goroutine
+	closed      bool                                   // no new goroutine may start
 }
 
 // Watch implements site.Site.
@@ -68,7 +68,7 @@ func (s *Site) Watch(ctx context.Context, reports site.Reports) (wait func()) {
 		ctx:         ctx,
 		reports:     reports,
 		queues:      map[work.Owner][]work.Command{},
-		transitions: map[work.Owner]transition{},
+		transitions: map[work.Owner]context.CancelCauseFunc{},
 		exitWatched: map[runner.ID]bool{},
 	}
 	w.activity = activity.NewWatcher(ctx, s.opts.Log)
@@ -206,7 +206,7 @@ func (w *watch) watchExit(req work.Command) {
 			exit.ReportDelay = time.Since(e.Ended)
 		}
 		// If the exit cannot be stored, keep the program's state, so that it can be reported again.
-		if w.reports.Ended(req.Owner, req.ProgramIndex, exit) != nil {
+		if w.reports.Ended(req.Owner, exit) != nil {
 			return
 		}
 		if err := w.executor.Forget(w.ctx, id); err != nil {
@@ -260,11 +260,7 @@ func (w *watch) pollPrograms() {
 		}
 		var owners []work.Owner
 		for _, x := range statuses {
-			if x.ID.Program == 0 { // the member's main program; any other is auxiliary
-				owners = append(owners, OwnerOf(x.ID))
-			} else if x.State != runner.Exited {
-				w.executor.adoptAuxiliary(x.ID)
-			}
+			owners = append(owners, OwnerOf(x.ID))
 		}
 		if w.ctx.Err() == nil {
 			w.reports.ReportPrograms(owners)

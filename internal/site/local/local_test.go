@@ -28,7 +28,7 @@ func (h recorder) Progress(work.Command, string)              {}
 func (h recorder) Failed(w work.Command, err error) {
 	h.results <- string(w.Action) + " failed: " + err.Error()
 }
-func (h recorder) Ended(work.Owner, int, work.Exit) error {
+func (h recorder) Ended(work.Owner, work.Exit) error {
 	h.results <- "ended"
 	return nil
 }

@@ -13,11 +13,11 @@ type revisionTracker struct {
 	tombstones []target // finalized targets, oldest first
 }
 
-// target is what a request acts on: the slices (GPUs or GPU fractions) of a task's member, or a program that runs on
+// target is what a request acts on: the slices (GPUs or GPU fractions) of a task's member, or the program that runs on
 // them.
 type target struct {
-	owner   work.Owner
-	program int // the program's index, or -1 for the owner's slices
+	owner  work.Owner
+	slices bool // false for its program
 }
 
 type targetState struct {
@@ -32,12 +32,8 @@ const maxTombstones = 1 << 14
 
 // accept records a request, or returns an error if it is stale.
 func (t *revisionTracker) accept(req work.Command) error {
-	key := target{req.Owner, req.ProgramIndex}
-	final := req.Action == work.Stop
-	if req.Action.AppliesToSlices() {
-		key.program = -1
-		final = req.Action == work.Free
-	}
+	key := target{req.Owner, req.Action.AppliesToSlices()}
+	final := req.Action == work.Stop || req.Action == work.Free
 	previous := t.latest[key]
 	switch {
 	case req.Revision < previous.revision:

@@ -149,7 +149,7 @@ type mutantReports struct {
 	saw      func(*driver.Inventory)
 	failed   func(site.Reports, work.Command) bool // returns true if it replaced the report
 	progress func()
-	ended    func(*work.Owner, *int, *work.Exit)
+	ended    func(*work.Owner, *work.Exit)
 }
 
 func (l mutantReports) ReportInventory(inv driver.Inventory) {
@@ -171,11 +171,11 @@ func (l mutantReports) Progress(w work.Command, what string) {
 	}
 }
 
-func (l mutantReports) Ended(o work.Owner, program int, x work.Exit) error {
+func (l mutantReports) Ended(o work.Owner, x work.Exit) error {
 	if l.ended != nil {
-		l.ended(&o, &program, &x)
+		l.ended(&o, &x)
 	}
-	return l.Reports.Ended(o, program, x)
+	return l.Reports.Ended(o, x)
 }
 
 // acceptStale disables the rejection of stale requests.
@@ -211,14 +211,13 @@ func TestSuiteCatches(t *testing.T) {
 		"stale requests are rejected":    {want: acceptStale},
 		"a stopped program never starts": {want: acceptStale},
 		"a failed stop frees no slices": {reports: mutantReports{failed: func(to site.Reports, w work.Command) bool {
-			return w.Action == work.Stop && to.Ended(w.Owner, 0, work.Exit{LostReason: "it does not answer"}) == nil
+			return w.Action == work.Stop && to.Ended(w.Owner, work.Exit{LostReason: "it does not answer"}) == nil
 		}}},
 		"slices are held until they are freed":                {reports: mutantReports{failed: freed}},
 		"an unreachable host keeps its programs":              {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Unreachable = nil }}},
 		"a partial inventory is marked":                       {reports: mutantReports{saw: func(inv *driver.Inventory) { inv.Partial = false }}},
-		"a missing program is reported as lost":               {reports: mutantReports{ended: func(_ *work.Owner, _ *int, x *work.Exit) { x.LostReason = "" }}},
-		"a program keeps its identity when its slices change": {reports: mutantReports{ended: func(o *work.Owner, _ *int, _ *work.Exit) { o.Epoch++ }}},
-		"auxiliary programs share a lease":                    {reports: mutantReports{ended: func(_ *work.Owner, n *int, _ *work.Exit) { *n = 0 }}},
+		"a missing program is reported as lost":               {reports: mutantReports{ended: func(_ *work.Owner, x *work.Exit) { x.LostReason = "" }}},
+		"a program keeps its identity when its slices change": {reports: mutantReports{ended: func(o *work.Owner, _ *work.Exit) { o.Epoch++ }}},
 		"a slow start reports progress":                       {reports: mutantReports{progress: func() {}}},
 	}
 	for _, c := range sitetest.Checks() {

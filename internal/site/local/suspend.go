@@ -82,13 +82,8 @@ func (e *Executor) supervisor(id runner.ID) runner.Supervisor {
 	return st.Supervisor
 }
 
-// transition is a suspend or resume in progress. It can take minutes, so a stop interrupts it.
-type transition struct {
-	program int
-	cancel  context.CancelCauseFunc
-}
-
-// beginTransition returns the context in which to execute req, and a function to call afterwards.
+// beginTransition returns the context in which to execute req, and a function to call afterwards. A transition,
+// which is a suspend or a resume, can take minutes, so a stop interrupts it.
 func (w *watch) beginTransition(req work.Command) (context.Context, func()) {
 	if req.Action != work.Suspend && req.Action != work.Resume {
 		return w.ctx, func() {}
@@ -96,7 +91,7 @@ func (w *watch) beginTransition(req work.Command) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(w.ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.transitions[req.Owner] = transition{req.ProgramIndex, cancel}
+	w.transitions[req.Owner] = cancel
 	w.interruptTransition(req.Owner) // A stop may be queued already.
 	return ctx, func() {
 		cancel(nil)
@@ -106,12 +101,11 @@ func (w *watch) beginTransition(req work.Command) (context.Context, func()) {
 	}
 }
 
-// interruptTransition cancels an owner's transition if a stop of the same program is queued. The caller must hold
-// w.mu.
+// interruptTransition cancels an owner's transition if a stop is queued. The caller must hold w.mu.
 func (w *watch) interruptTransition(o work.Owner) {
-	t, inProgress := w.transitions[o]
+	cancel, inProgress := w.transitions[o]
 	if inProgress &&
-		slices.ContainsFunc(w.queues[o], func(req work.Command) bool { return req.Action == work.Stop && req.ProgramIndex == t.program }) {
-		t.cancel(freeze.ErrStopping)
+		slices.ContainsFunc(w.queues[o], func(req work.Command) bool { return req.Action == work.Stop }) {
+		cancel(freeze.ErrStopping)
 	}
 }

@@ -32,13 +32,11 @@ const (
 )
 
 // warn notifies tasks that exceed their GPU memory share, that use a GPU which is not theirs, or whose GPU another task
-// is using in that way. It returns the samples of allocated GPUs, with their Warning set. history carries the
+// is using in that way. It returns the samples of allocated GPUs. history carries the
 // deduplication state between calls.
 func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState) []driver.Sample {
-	warningByTask := map[work.TaskID]string{}
 	// raise records a warning for a task, and delivers it unless that was done before.
 	raise := func(to runner.ID, text string) {
-		warningByTask[work.TaskID(to.Task)] = text
 		x := warning{to, text}
 		state := history[x]
 		if state == nil {
@@ -56,8 +54,13 @@ func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState)
 		}
 	}
 	for _, s := range samples {
-		if s.ShareMiB > 0 && s.MemMiB > s.ShareMiB {
-			raise(w.executor.mainProgramOn(s.Owner), fmt.Sprintf(
+		overShare := s.ShareMiB > 0 && s.MemMiB > s.ShareMiB
+		if !overShare && len(s.Strays) == 0 {
+			continue
+		}
+		holder, _ := w.executor.programOn(s.Owner)
+		if overShare {
+			raise(holder, fmt.Sprintf(
 				"this task uses more GPU memory than its share of %s, and may be preempted if another task on the GPU needs it; "+
 					"request more with --gpu-memory",
 				work.FormatMiB(s.ShareMiB)))
@@ -69,18 +72,14 @@ func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState)
 				"this task runs a process on %s, which it does not hold; "+
 					"use only the GPUs in CUDA_VISIBLE_DEVICES (deepspeed --num_gpus ignores it)", s.GPUID))
 			if s.Owner != (work.Owner{}) {
-				raise(w.executor.mainProgramOn(s.Owner), fmt.Sprintf("task %d runs a process on this task's %s, and takes memory and compute from it",
+				raise(holder, fmt.Sprintf("task %d runs a process on this task's %s, and takes memory and compute from it",
 					stray.Owner.Task, s.GPUID))
 			}
 		}
 	}
 	maps.DeleteFunc(history, func(_ warning, r *warningState) bool { return time.Since(r.lastSeen) > warnAgainAfter })
 	// Drop the samples that only report strays on an unallocated GPU.
-	samples = slices.DeleteFunc(samples, func(s driver.Sample) bool { return s.Owner == work.Owner{} && len(s.Strays) > 0 })
-	for i := range samples {
-		samples[i].Warning = warningByTask[samples[i].Owner.Task]
-	}
-	return samples
+	return slices.DeleteFunc(samples, func(s driver.Sample) bool { return s.Owner == work.Owner{} && len(s.Strays) > 0 })
 }
 
 func (w *watch) deliver(x warning) error {
@@ -91,17 +90,4 @@ func (w *watch) deliver(x warning) error {
 	ctx, cancel := context.WithTimeout(w.ctx, warnDeadline)
 	defer cancel()
 	return supervisor.Warn(ctx, x.to, x.text)
-}
-
-// mainProgramOn returns the ID of the task's main program on the GPU allocation o. A resumed task keeps the ID of its
-// original allocation, so the epochs can differ.
-func (e *Executor) mainProgramOn(o work.Owner) runner.ID {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for id, owner := range e.sliceOwnerOf {
-		if owner == o && id.Program == 0 {
-			return id
-		}
-	}
-	return IDOf(work.Command{Owner: o})
 }

@@ -19,12 +19,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// ID identifies one attempt (epoch) of a task's member, or an auxiliary program on that member's slices.
+// ID identifies one attempt (epoch) of a task's member.
 type ID struct {
 	Task    uint64 `json:"task"`
 	Epoch   uint32 `json:"epoch"`
 	Member  int    `json:"member"`
-	Program int    `json:"program,omitempty"` // 0 for the main program
+	Program int    `json:"program,omitempty"` // always 0; part of the shim's protocol
 }
 
 func (id ID) String() string {

@@ -10,7 +10,7 @@ import (
 
 // These checks send the scheduler's requests to a site (an execution backend). An owner is one member of a task.
 // work.CreateSlices allocates its slices (GPUs or GPU fractions), and work.Free releases them. Sizes such as 500 are
-// thousandths of a GPU, and all owners share one GPU. In awaitExit, program 0 is the task's own command.
+// thousandths of a GPU, and all owners share one GPU.
 // RunCommand runs until it is stopped, and FailCommand exits with code 3.
 //
 // A request gets its revision when it is built, not when it is sent. It is stale once the site has accepted a later
@@ -68,7 +68,7 @@ func checkStopBeforeStart(h *harness) {
 	o := h.newOwner()
 	start := h.programRequest(work.Start, o, h.RunCommand)
 	h.expectDone(h.sliceRequest(work.CreateSlices, o, 500), h.programRequest(work.Stop, o, nil))
-	x := h.awaitExit(o, 0)
+	x := h.awaitExit(o)
 	h.require(x.LostReason != "", "a program that never started ended with %+v; want it lost", x)
 	h.expectStale(start)
 	h.free(o)
@@ -132,7 +132,7 @@ func checkLostProgram(h *harness) {
 	h.LoseProgram(o)
 	h.watch()
 	h.expectDone(h.programRequest(work.Watch, o, nil))
-	x := h.awaitExit(o, 0)
+	x := h.awaitExit(o)
 	h.require(x.LostReason != "", "a program that vanished ended with %+v; want it lost", x)
 	h.free(o)
 }
@@ -143,11 +143,11 @@ func checkLostProgram(h *harness) {
 func checkUnstoredExit(h *harness) {
 	h.recorder.rejectExits.Store(true)
 	o := h.launch(500, h.FailCommand)
-	h.awaitExit(o, 0)
+	h.awaitExit(o)
 	h.unwatch()
 	h.watch()
 	h.expectDone(h.programRequest(work.Start, o, h.RunCommand))
-	x := h.awaitExit(o, 0)
+	x := h.awaitExit(o)
 	h.require(x.Code == 3, "it ended with %+v; want code 3 from a single run", x)
 	h.free(o)
 }
@@ -165,33 +165,9 @@ func checkResumeOnNewSlices(h *harness) {
 	h.expectDone(resume)
 	h.expectFailed("the program uses it now", h.sliceRequest(work.Free, later, 0))
 	h.expectDone(stop)
-	x := h.awaitExit(o, 0)
+	x := h.awaitExit(o)
 	h.require(x.LostReason == "", "it ended with %+v", x)
 	h.free(later)
-}
-
-// checkAuxiliaryPrograms runs two programs on one lease. Freeing its slices must stop them.
-func checkAuxiliaryPrograms(h *harness) {
-	o := h.newOwner()
-	failing := h.programRequest(work.Start, o, h.FailCommand)
-	longRunning := h.programRequest(work.Start, o, h.RunCommand)
-	failing.ProgramIndex = 1
-	longRunning.ProgramIndex = 2
-	h.expectDone(h.sliceRequest(work.CreateSlices, o, 500))
-	if !h.WholeGPUsOnly { // Two programs cannot use one whole GPU at the same time.
-		h.expectDone(longRunning)
-	}
-	h.expectDone(failing)
-	x := h.awaitExit(o, 1)
-	h.require(x.Code == 3, "the first ended with %+v; want code 3", x)
-	for _, x := range h.recorder.snapshot() {
-		h.require(x.kind != "ended" || x.command.ProgramIndex == 1, "the second ended with the first")
-	}
-	if h.WholeGPUsOnly {
-		h.expectDone(longRunning)
-	}
-	h.free(o)
-	h.awaitExit(o, 2)
 }
 
 // checkSlowStart requires progress reports during a slow start, because the scheduler times out after 30 s of

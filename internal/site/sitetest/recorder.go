@@ -16,7 +16,7 @@ import (
 type report struct {
 	kind    string // inventory, done, failed, progress, ended
 	at      time.Time
-	command work.Command // for "ended", only Owner and ProgramIndex are set
+	command work.Command // for "ended", only Owner is set
 	err     error
 	exit    work.Exit
 	inv     driver.Inventory
@@ -91,8 +91,8 @@ func (r *recorder) Failed(w work.Command, err error) {
 }
 
 // Ended implements site.Reports.
-func (r *recorder) Ended(o work.Owner, program int, x work.Exit) error {
-	r.add(report{kind: "ended", command: work.Command{Owner: o, ProgramIndex: program}, exit: x})
+func (r *recorder) Ended(o work.Owner, x work.Exit) error {
+	r.add(report{kind: "ended", command: work.Command{Owner: o}, exit: x})
 	if r.rejectExits.Load() {
 		return errors.New("the journal is unavailable")
 	}

@@ -73,7 +73,6 @@ func Checks() []Check {
 		},
 		{"an unstored exit is reported again", always, withHarness(checkUnstoredExit)},
 		{"a program keeps its identity when its slices change", suspends, withHarness(checkResumeOnNewSlices)},
-		{"auxiliary programs share a lease", always, withHarness(checkAuxiliaryPrograms)},
 		{
 			"a slow start reports progress",
 			func(f Fixture) bool { return f.SetStartDelay != nil },
@@ -222,8 +221,7 @@ func (h *harness) send(req work.Command) report {
 	return h.awaitReport(from, fmt.Sprintf("answer to %s %s", req.Action, req.Owner), func(x report) bool {
 		return x.kind != "progress" &&
 			x.command.Action == req.Action &&
-			x.command.Owner == req.Owner &&
-			x.command.ProgramIndex == req.ProgramIndex
+			x.command.Owner == req.Owner
 	})
 }
 
@@ -238,16 +236,16 @@ func (h *harness) free(o work.Owner) { h.expectDone(h.sliceRequest(work.Free, o,
 
 // awaitExit waits for a program's exit.
 // Program 0 is the task's own command.
-func (h *harness) awaitExit(o work.Owner, program int) work.Exit {
+func (h *harness) awaitExit(o work.Owner) work.Exit {
 	return h.awaitReport(0, "end of "+o.String(), func(x report) bool {
-		return x.kind == "ended" && x.command.Owner == o && x.command.ProgramIndex == program
+		return x.kind == "ended" && x.command.Owner == o
 	}).exit
 }
 
 // stop ends a program and frees its slices.
 func (h *harness) stop(o work.Owner) {
 	h.expectDone(h.programRequest(work.Stop, o, nil))
-	x := h.awaitExit(o, 0)
+	x := h.awaitExit(o)
 	h.require(x.LostReason == "", "%s was stopped, and exited with %+v", o, x)
 	h.free(o)
 }

@@ -162,9 +162,7 @@ func (r *Runner) groupName(id runner.ID) string {
 // Burstable pods, it falls with the member's share of host memory: a member that is entitled to a quarter gets 750.
 func oomScoreAdj(s runner.Spec, hostMiB int64) int {
 	entitledMiB := protocol.EntitledMiB(s, hostMiB)
-	// An auxiliary program, such as an inference engine, may be covered by the memory budget of its task.
-	usesTaskBudget := s.ID.Program != 0 && entitledMiB == 0
-	if hostMiB <= 0 || usesTaskBudget {
+	if hostMiB <= 0 {
 		return 0
 	}
 	return int(max(1, protocol.MaxOOMScoreAdj-entitledMiB*protocol.MaxOOMScoreAdj/hostMiB))

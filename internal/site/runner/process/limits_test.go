@@ -20,7 +20,6 @@ func TestTaskOverItsShareIsTheFirstVictim(t *testing.T) {
 	for what, other := range map[string]int64{
 		"a larger task within its share": badness(runner.Spec{HostMemoryShareMiB: 500 << 10}, 499),
 		"a larger task within its limit": badness(runner.Spec{MemoryMiB: 300 << 10}, 300),
-		"a model's engine":               badness(runner.Spec{ID: runner.ID{Program: 1}}, 600),
 	} {
 		if other >= hog {
 			t.Errorf("%s has badness %d, and the task over its share only %d", what, other, hog)
