@@ -2,7 +2,6 @@ package models
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -163,9 +162,7 @@ func importModel(ctx context.Context, api *client.Client, m *llamaswap.Model, dr
 
 func (out *importedModel) apply(ctx context.Context, api *client.Client, m *llamaswap.Model, dryRun bool) error {
 	stored, err := api.Model(ctx, m.Spec.Name)
-	apiErr, ok := errors.AsType[*client.Error](err)
-	notFound := ok && apiErr.Code == client.CodeNotFound
-	if err != nil && !notFound {
+	if err != nil && !cmdenv.IsNotFound(err) {
 		return err
 	}
 	update := apitype.ModelUpdate{Spec: m.Spec, Fields: m.Fields()}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // feature is a capability under the name that gpus -o wide gives it.
@@ -68,18 +69,4 @@ func writeLimitations(w io.Writer, gpus []apitype.GPU) {
 }
 
 // numberRanges writes numbers as in 0-3,6.
-func numberRanges(numbers []int) string {
-	var ranges []string
-	for i := 0; i < len(numbers); i++ {
-		first := numbers[i]
-		for i+1 < len(numbers) && numbers[i+1] == numbers[i]+1 {
-			i++
-		}
-		if numbers[i] == first {
-			ranges = append(ranges, fmt.Sprint(first))
-		} else {
-			ranges = append(ranges, fmt.Sprintf("%d-%d", first, numbers[i]))
-		}
-	}
-	return strings.Join(ranges, ",")
-}
+func numberRanges(numbers []int) string { return strings.Join(work.FormatRanges(numbers), ",") }

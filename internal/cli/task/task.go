@@ -4,7 +4,6 @@ package task
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -82,7 +81,7 @@ func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.C
 		changed := 0
 		for _, id := range ids {
 			t, err := change(ctx, api, id)
-			if refused, ok := errors.AsType[*client.Error](err); ok && refused.Code == work.CodeConflict {
+			if isConflict(err) {
 				skipped = err
 			} else if err != nil {
 				return first, err

@@ -155,7 +155,7 @@ func parseRange(s string) (a Array, ok bool) {
 // arrayOfIndices returns the array of ascending indices, without a List if they are evenly spaced.
 func arrayOfIndices(indices []int) Array {
 	a := Array{First: indices[0], Last: indices[len(indices)-1]}
-	ranges := formatRanges(indices)
+	ranges := FormatRanges(indices)
 	// Assume that the first gap is the step, and fall back to a List if any index disagrees.
 	if len(ranges) > 1 {
 		a.Step = indices[1] - indices[0]
@@ -170,8 +170,8 @@ func arrayOfIndices(indices []int) Array {
 	return a
 }
 
-// formatRanges writes ascending numbers as ranges: 1, 2, 3 and 7 become "1-3" and "7".
-func formatRanges(sorted []int) (ranges []string) {
+// FormatRanges writes ascending numbers as ranges: 1, 2, 3 and 7 become "1-3" and "7".
+func FormatRanges(sorted []int) (ranges []string) {
 	for i, n := range sorted {
 		switch {
 		case i == 0 || n != sorted[i-1]+1: // n starts a range.

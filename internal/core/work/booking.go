@@ -32,7 +32,7 @@ type BookingRules struct {
 
 // GPUList formats GPU numbers for messages, as in "GPUs 0-3, 6".
 func GPUList(gpus []int) string {
-	list := strings.Join(formatRanges(slices.Sorted(slices.Values(gpus))), ", ")
+	list := strings.Join(FormatRanges(slices.Sorted(slices.Values(gpus))), ", ")
 	if len(gpus) == 1 {
 		return "GPU " + list
 	}

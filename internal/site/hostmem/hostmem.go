@@ -31,15 +31,10 @@ func Available(root fs.FS, pid int) (mib int64, explanation string, err error) {
 	if err != nil {
 		return 0, "", fmt.Errorf("the cgroup of process %d cannot be read: %w", pid, err)
 	}
-	for line := range strings.Lines(string(b)) {
-		// The cgroup v2 line is "0::PATH". Visit that cgroup and each of its ancestors, and skip other lines.
-		group, more := strings.CutPrefix(strings.TrimSpace(line), "0::")
-		for ; more; group = path.Dir(group) {
-			if left, limit, limited := cgroupAvailable(root, group); limited && left < mib {
-				mib = left
-				explanation = fmt.Sprintf("Its cgroup %s has %d MiB left of its limit of %d MiB", group, left, limit)
-			}
-			more = group != path.Dir(group) // in a container the root has a limit too
+	for _, group := range cgroupAndAncestors(b) {
+		if left, limit, limited := cgroupAvailable(root, group); limited && left < mib {
+			mib = left
+			explanation = fmt.Sprintf("Its cgroup %s has %d MiB left of its limit of %d MiB", group, left, limit)
 		}
 	}
 	return mib, explanation, nil
@@ -55,18 +50,25 @@ func Capacity(root fs.FS, pid int) (mib int64, limitID string, err error) {
 	}
 	mib = max(info["MemTotal:"]/1024-reserveMiB(info), 0)
 	b, _ := fs.ReadFile(root, fmt.Sprintf("proc/%d/cgroup", pid)) // Without a cgroup there is no limit.
-	for line := range strings.Lines(string(b)) {
-		// The cgroup v2 line is "0::PATH". Visit that cgroup and each of its ancestors, and skip other lines.
-		group, more := strings.CutPrefix(strings.TrimSpace(line), "0::")
-		for ; more; group = path.Dir(group) {
-			if _, limit, limited := cgroupAvailable(root, group); limited && limit <= mib {
-				mib = limit
-				limitID = cgroupID(root, group)
-			}
-			more = group != path.Dir(group) // in a container the root has a limit too
+	for _, group := range cgroupAndAncestors(b) {
+		if _, limit, limited := cgroupAvailable(root, group); limited && limit <= mib {
+			mib = limit
+			limitID = cgroupID(root, group)
 		}
 	}
 	return mib, limitID, nil
+}
+
+// cgroupAndAncestors reads /proc/PID/cgroup, whose line for cgroup v2 is "0::PATH". The root is included, because in a
+// container it has a limit too.
+func cgroupAndAncestors(file []byte) (groups []string) {
+	for line := range strings.Lines(string(file)) {
+		for group, more := strings.CutPrefix(strings.TrimSpace(line), "0::"); more; group = path.Dir(group) {
+			groups = append(groups, group)
+			more = group != path.Dir(group)
+		}
+	}
+	return groups
 }
 
 // cgroupID identifies a cgroup by its inode. The path is ambiguous, because every container sees its own cgroup as "/".

@@ -116,7 +116,7 @@ func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 		n, _ := fmt.Sscanf(name, "%d.%d.%d", &o.Task, &o.Epoch, &o.Member)
 		return n == 3
 	}
-	for pid := pid; pid > 1; pid = parentPID(pid) {
+	for pid := pid; pid > 1; pid, _ = proc.Parent(pid) {
 		// An owner is written TASK.EPOCH.MEMBER, which is the format of $GPUPOOL_PART (partVar).
 		name := processEnv(pid, partVar)
 		if task := processEnv(pid, "GPUPOOL_TASK"); task != "" {
@@ -136,16 +136,6 @@ func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 		return o, true
 	}
 	return work.Owner{}, false
-}
-
-// parentPID returns the parent of a process, or 0 if it is unknown.
-func parentPID(pid int) int {
-	f := proc.Stat(pid)
-	if len(f) < 2 {
-		return 0
-	}
-	n, _ := strconv.Atoi(f[1]) // The kernel writes a number.
-	return n
 }
 
 // describeProcesses lists the user, name and PID of the first few processes.
