@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"mvdan.cc/sh/v3/syntax"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
@@ -167,7 +168,7 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 	}
 	rows = append(rows, specRows(m)...)
 	if r := m.Revision; r != nil && r.Previous != nil {
-		rows = append(rows, []string{"Last worked", strings.TrimSpace(r.Previous.Image + " " + quoteWords(r.Previous.Command))})
+		rows = append(rows, []string{"Last worked", strings.TrimSpace(r.Previous.Image + " " + format.List(r.Previous.Command, " ", shellWord))})
 	}
 
 	for _, c := range m.Copies {
@@ -205,6 +206,12 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 		rows = append(rows, []string{"Transition", fmt.Sprintf("%s %s (%s)", t.At.Local().Format("01-02 15:04:05"), t.Phase, t.Why())})
 	}
 	format.Table(w, nil, rows)
+}
+
+// shellWord quotes a word so that it can be pasted into a shell, which would otherwise expand $PORT.
+func shellWord(word string) string {
+	quoted, _ := syntax.Quote(word, syntax.LangBash) // It fails only for a zero byte, which the API refuses.
+	return quoted
 }
 
 // specRows returns table rows for a model's definition and memory fit. The server sends these only to operators.
