@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/charmbracelet/x/ansi"
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
@@ -69,10 +70,12 @@ func finishModelSpec(s *apitype.ModelSpec) error {
 func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelSpec, wait bool) error {
 	before, _ := api.Model(ctx, s.Name)   // PutModel reports any error that matters.
 	host, _ := api.ModelHost(ctx, s.Pool) // An older server lacks this route, and is treated as remote.
-	a.passShellEnv(host, &s)
+	var notes strings.Builder
+	defer fmt.Fprint(a.Err, &notes) // Notes follow the answer.
+	passShellEnv(&notes, host, &s)
 	if before.ID == s.Name && before.Spec != nil && len(s.Tenants) == 0 && len(before.Spec.Tenants) > 0 {
 		s.Tenants = before.Spec.Tenants
-		fmt.Fprintf(a.Err, "note: it stays restricted to %s; models set --unset for opens it to all tenants\n", strings.Join(s.Tenants, ", "))
+		fmt.Fprintf(&notes, "note: it stays restricted to %s; models set --unset for opens it to all tenants\n", strings.Join(s.Tenants, ", "))
 	}
 	m, err := api.PutModel(ctx, s)
 	if err != nil {
@@ -104,8 +107,7 @@ func (a *app) warnDropped(before, after apitype.ModelSpec) {
 	}
 }
 
-// reportModel prints a model that was added or changed. With wait, it loads the model first.
-func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Model, wait bool, headline string) (err error) {
+func (a *app) warnAbout(m apitype.Model) {
 	if m.Fit != nil {
 		for _, warning := range m.Fit.Warnings {
 			fmt.Fprintln(a.Err, "warning:", warning)
@@ -114,7 +116,14 @@ func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Mod
 	if m.RunsAs == "root" && m.Spec != nil && m.Spec.User == "" {
 		fmt.Fprintln(a.Err, "warning: its engine runs as root: give --user, or set process.default_user in the server's configuration")
 	}
-	if wait {
+}
+
+// reportModel prints a model that was added or changed. With wait, it loads the model first.
+func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Model, wait bool, headline string) (err error) {
+	if !wait {
+		defer a.warnAbout(m)
+	} else {
+		a.warnAbout(m) // A warning may save the wait.
 		if m, err = a.loadModel(ctx, api, m.ID); err != nil {
 			return fmt.Errorf("%w\nthe model is saved: change it with gpupool models set, or remove it", err)
 		}
@@ -128,7 +137,7 @@ func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Mod
 			fmt.Fprintf(w, "Its engine runs as %s.\n", m.RunsAs)
 		}
 		for _, line := range fitLines(m.Fit) {
-			fmt.Fprintln(w, line)
+			fmt.Fprintln(w, ansi.Wordwrap(line, a.TableWidth(), ""))
 		}
 	})
 }

@@ -2,6 +2,7 @@ package models
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"strings"
@@ -12,7 +13,7 @@ import (
 )
 
 // passShellEnv passes this shell's toolchain and Hugging Face variables to an engine that runs on this machine.
-func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
+func passShellEnv(notes io.Writer, host apitype.ModelHost, s *apitype.ModelSpec) {
 	if s.Base != "" || s.Image != "" {
 		return
 	}
@@ -27,7 +28,7 @@ func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 	if os.Getenv("HF_TOKEN") != "" &&
 		!given("HF_TOKEN") &&
 		!slices.ContainsFunc(s.Command, func(word string) bool { return strings.Contains(word, "/snapshots/") }) {
-		fmt.Fprintln(a.Err, "note: your HF_TOKEN is not passed on. "+
+		fmt.Fprintln(notes, "note: your HF_TOKEN is not passed on. "+
 			"If the engine needs it: gpupool secrets set HF_TOKEN --tenant models, and add --secret HF_TOKEN")
 	}
 	variables := slices.DeleteFunc(engine.ShellEnv(os.Environ()), func(entry string) bool {
@@ -38,8 +39,8 @@ func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 	case len(variables) == 0:
 	case isThisHost(host):
 		s.Env = append(variables, s.Env...)
-		fmt.Fprintln(a.Err, "note: its engine gets your", names)
+		fmt.Fprintln(notes, "note: its engine gets your", names)
 	case names != "PATH": // PATH alone is not worth a note.
-		fmt.Fprintf(a.Err, "note: its engine runs elsewhere, and does not get your %s: pass on what it needs with -e\n", names)
+		fmt.Fprintf(notes, "note: its engine runs elsewhere, and does not get your %s: pass on what it needs with -e\n", names)
 	}
 }

@@ -53,7 +53,7 @@ const columns = [
 // The server withholds the name of a model that the caller may not use.
 function modelName(name) { return name || "(another tenant's)"; }
 
-function stateText(engine) { return engine.changes ? `${engine.state} → ${engine.changes}` : engine.state; }
+function stateText(engine) { return engine.changes ? `${engine.state} → ${engine.changes}` : engine.state + (engine.on_disk ? ' (disk)' : ''); }
 
 function segmentClass(engine) {
   if (engine.changes) return 'over';
