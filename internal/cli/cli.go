@@ -89,15 +89,11 @@ func rootCmd(env *cmdenv.Env) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "gpupool",
 		Short: "GPU scheduler and model gateway",
-		Long: `gpupool is a GPU scheduler and model gateway. Prefix a command with gpupool run to schedule it:
+		Long: `gpupool is a GPU scheduler and model gateway. It runs commands and serves models on shared GPUs:
 
   gpupool run --gpus 1 python3 train.py      on a whole GPU, as soon as one is free
   gpupool run --gpus 1/7 python3 test.py     on a seventh of a GPU
-  gpupool run -d --gpus 2 ./long.sh          in the background; see gpupool ps
-
-Or serve a model, which shares its GPU with others:
-
-  gpupool models add chat Qwen/Qwen3-8B      then try it in the web UI: gpupool open`,
+  gpupool models add chat Qwen/Qwen3-8B      serve a model; try it with gpupool open`,
 		SilenceErrors: true, SilenceUsage: true,
 		Version: env.Version,
 	}

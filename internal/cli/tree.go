@@ -13,8 +13,7 @@ import (
 
 // sections list the top-level commands in the order in which help shows them.
 var sections = []struct{ title, commands string }{
-	{"Everyday commands", "run ps queue show logs attach exec forward wait cancel gpus book top events open"},
-	{"Model serving", "models"},
+	{"Everyday commands", "run models ps queue show logs attach exec forward wait cancel gpus book top events open"},
 	{"Workloads", "task ray slurm lease secrets"},
 	{"Administration", "pools rollout hosts tenants quota tokens report assess"},
 	{"Server", "serve doctor service config backup restore journal audit loadtest"},

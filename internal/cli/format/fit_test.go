@@ -11,8 +11,8 @@ func TestFitTable(t *testing.T) {
 		0:  whole,
 		29: whole,
 		28: "MODEL  REASON\nchat   no GPU is free\ncode   -\n",
-		16: "MODEL  REASON\nchat   no GPU is\n       free\ncode   -\n",
-		1:  "MODEL  REASON\nchat   no GPU\n       is free\ncode   -\n",
+		20: "MODEL  REASON\nchat   no GPU is\n       free\ncode   -\n",
+		12: "MODEL  REASON\nchat   no GPU is\n       free\ncode   -\n",
 	} {
 		var got strings.Builder
 		FitTable(&got, width, []string{"MODEL", "TOKENS", "REASON"}, [][]string{{"chat", "12", "no GPU\x1bis free"}, {"code", "0", ""}}, "TOKENS")

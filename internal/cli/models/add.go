@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/charmbracelet/x/ansi"
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 func (a *app) modelAdd() *cobra.Command {
@@ -137,7 +137,7 @@ func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Mod
 			fmt.Fprintf(w, "Its engine runs as %s.\n", m.RunsAs)
 		}
 		for _, line := range fitLines(m.Fit) {
-			fmt.Fprintln(w, ansi.Wordwrap(line, a.TableWidth(), ""))
+			fmt.Fprintln(w, strings.Join(format.Wrap(line, a.TableWidth()), "\n"))
 		}
 	})
 }
