@@ -43,7 +43,7 @@ func TestSamples(t *testing.T) {
 		"fixed-ports.yaml": {[]apitype.ModelSpec{
 			{Name: "chat", Command: []string{server, "--port", "${PORT}", "-c", "8192", "-m", weights, "-np", "1"}, Dir: dir,
 				Aliases: []string{"gpt-4o-mini"}, TTL: "300s", StartTimeout: "600s", WaitTimeout: "600s"},
-			{Name: "Small Coder", Command: []string{server, "--model=models/small.gguf", "--port=${PORT}", "-c", "512"}, Dir: dir,
+			{Name: "Small Coder", Command: []string{server, "--model", "models/small.gguf", "--port", "${PORT}", "-c", "512"}, Dir: dir,
 				Unlisted: true, StripParams: []string{"temperature", "top_p"}, StartTimeout: "600s", WaitTimeout: "600s"},
 		}, "logRequests profiles proxy env checkEndpoint"},
 		"macros.yaml": {[]apitype.ModelSpec{
@@ -103,6 +103,7 @@ func TestCommands(t *testing.T) {
 	for _, c := range []struct{ settings, command, gpus, note string }{
 		{`cmd: 'x --port ${PORT} --path "" a\ b $HOME ''{"k": 1}'''`, `x|--port|${PORT}|--path||a b|$HOME|{"k": 1}`, "", ""},
 		{fixed + `cmd: "docker run --rm -p 8080:8080 --gpus all img --port 8080"`, "docker|run|--rm|-p|${PORT}:8080|--gpus|all|img|--port|8080", "", "replaced the fixed port"},
+		{fixed + `cmd: "vllm serve m --port=8080"`, "vllm|serve|m|--port=${PORT}", "", "replaced the fixed port"},
 		{fixed + `cmd: "podman run --publish=127.0.0.1:8080:80 img"`, "podman|run|--publish=127.0.0.1:${PORT}:80|img", "", "replaced the fixed port"},
 		{fixed + `cmd: "docker run --network host img --port 8080"`, "docker|run|--network|host|img|--port|${PORT}", "", ""},
 		{fixed + `cmd: "x --bind 0.0.0.0:8080 --admin-port 80800"`, "x|--bind|0.0.0.0:${PORT}|--admin-port|80800", "", ""},

@@ -15,8 +15,8 @@ models:
   "Small Coder":
     cmd: >
       ./llama-server
-      --model=models/small.gguf
-      --port=9503 -c 512
+      --model models/small.gguf
+      --port 9503 -c 512
     proxy: "http://localhost:9503"
     checkEndpoint: none
     unlisted: yes
