@@ -226,10 +226,10 @@ func specRows(m apitype.Model) (rows [][]string) {
 		rows = [][]string{
 			{"Engine", cmp.Or(fit.Engine, s.Engine, "command")},
 			{"GPUs", cmp.Or(s.GPUs, "sized automatically")},
-			{"Command", strings.Join(s.Command, " ")},
 		}
 	}
 	for _, row := range [][]string{
+		{"Source", s.Source}, {"Command", strings.Join(s.Command, " ")},
 		{"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},
 		{"Idle TTL", s.TTL}, {"Start timeout", s.StartTimeout}, {"Wait timeout", s.WaitTimeout}, {"Stall timeout", s.StallTimeout}, {"For", strings.Join(s.Tenants, ", ")},
 	} {
