@@ -72,10 +72,11 @@ title "GPUs saved: two workloads, simulated with the schedulers that the server 
 bench=$("$gpupool" lab bench models --only one-server-even --seeds 1 -o json)
 awk -v dedicated="$(number gpus_static <<<"$bench")" -v packed="$(sed -n '/"static_packing": {/,$p' <<<"$bench" | number gpus)" \
   -v pooled="$(number gpus <<<"$bench")" -v saving="$(number saving <<<"$bench")" -v attainment="$(number attainment <<<"$bench")" 'BEGIN {
-  printf "%d models of 7-14B on H100s, each with light and even traffic (one seed):\n", dedicated
+  printf "%d models of 7-14B on H100s, each with light and even traffic:\n", dedicated
   printf "  %4d GPUs   with a dedicated GPU for each model\n", dedicated
   printf "  %4d GPUs   with static packing, the best without gpupool\n", packed
   printf "  %4d GPUs   with gpupool: %.1f %% fewer than dedicated, at %.0f %% SLO attainment\n", pooled, 100 * saving, 100 * attainment }'
+echo "That is one random draw of the traffic. The README gives the worst of five, which can need a GPU more."
 training=$("$gpupool" lab simulate --trace testdata/traces/itp+openb --hosts 60x8xH100-80GB -o json)
 awk -v whole="$(number wait_mean_s 1 <<<"$training")" -v pooled="$(number wait_mean_s 2 <<<"$training")" 'BEGIN {
   print "\n3,094 training jobs from a Microsoft trace, on 480 GPUs:"
