@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 		os.Exit(worker.Main(os.Args[2:], worker.Tools{}))
 	}
 	if len(os.Args) > 1 && os.Args[1] == inspect.Command {
-		os.Exit(inspect.Main())
+		os.Exit(inspect.Main(os.Stdin))
 	}
 	code := m.Run()
 	if browser.ctx != nil {
