@@ -1,14 +1,19 @@
 package smollm
 
 import (
+	"context"
+	"encoding/json"
+	"errors"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -44,19 +49,42 @@ func randomModel() *Model {
 
 func TestLlamaCPPContinuesTheGGUFAlike(t *testing.T) {
 	server, _ := hosttest.LanguageModel(t)
-	m, path := randomModel(), filepath.Join(t.TempDir(), "random.gguf")
-	must(t, os.WriteFile(path, m.GGUF(), 0o600))
-	want := "abcdef"
+	t.Chdir(t.TempDir()) // A socket's path must be short.
+	m := randomModel()
+	must(t, os.WriteFile("random.gguf", m.GGUF(), 0o600))
+	want := ""
 	for token := range m.generate(t.Context(), []int{2, 3, 4, 5, 6, 7}) {
-		if want += m.tokenizer.words[token]; len(want) == 12 {
+		if want += m.tokenizer.words[token]; len(want) == 6 {
 			break
 		}
 	}
-	var log strings.Builder
-	cmd := exec.CommandContext(t.Context(), filepath.Join(filepath.Dir(server), "conda", "bin", "llama-completion"),
-		"-m", path, "-p", "abcdef", "-n", "6", "--temp", "0", "-t", "1", "-no-cnv")
-	cmd.Stderr = &log
-	if got, err := cmd.Output(); err != nil || strings.TrimSpace(string(got)) != want {
-		t.Errorf("got %q, %v; want %q\n%s", got, err, want, &log)
+	running, exited := context.WithCancelCause(context.Background())
+	t.Cleanup(func() { <-running.Done() })
+	go func() {
+		log, err := exec.CommandContext(t.Context(), server, "-m", "random.gguf", "--host", "llama.sock").CombinedOutput()
+		exited(errors.Join(err, errors.New(string(log))))
+	}()
+	for ; running.Err() == nil; time.Sleep(20 * time.Millisecond) {
+		if got, ready := completeAt(t, "llama.sock", `{"prompt": "abcdef", "n_predict": 6, "temperature": 0}`); ready {
+			if got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+			return
+		}
 	}
+	t.Fatal(context.Cause(running))
+}
+
+// completeAt returns llama-server's completion, or false while it is still starting.
+func completeAt(t *testing.T, socket, body string) (text string, ready bool) {
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://localhost/completion", strings.NewReader(body))
+	must(t, err)
+	response, err := (&http.Transport{DialContext: client.BySocket(socket), DisableKeepAlives: true}).RoundTrip(request)
+	if err != nil {
+		return "", false
+	}
+	defer response.Body.Close()
+	var answer struct{ Content string }
+	must(t, json.NewDecoder(response.Body).Decode(&answer))
+	return answer.Content, response.StatusCode != http.StatusServiceUnavailable
 }
