@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 
@@ -98,6 +99,35 @@ func TestUpstreamKarpenter(t *testing.T) {
 	_, err := c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs?propagationPolicy=Background", nil)
 	harness.Must(t, err)
 	expect("both are deleted", 0, 0)
+}
+
+// TestUpstreamKarpenterForModels: a model that is only defined brings no node. One that is loaded does, keeps it through
+// consolidation, and lets it go when it is unloaded.
+func TestUpstreamKarpenterForModels(t *testing.T) {
+	hosttest.RequireMakeTarget(t, "test-operators")
+	t.Parallel()
+	c := newCluster(t, 0)
+	c.Ready(c.ctx)
+	c.startKarpenter()
+	expect := func(what string, n int) {
+		holds := func() bool {
+			run, _ := c.countPods("gpupool")
+			return run == n && len(listItems[object](c, "/api/v1/nodes")) == n
+		}
+		c.until(what, holds)
+		for range 30 { // Karpenter consolidates after 10 s, and checks its decision for 15 s.
+			if time.Sleep(time.Second); !holds() {
+				t.Fatalf("%s: that did not last, the pods are %+v", what, c.pods("gpupool"))
+			}
+		}
+		t.Logf("%s: %d workers on %[2]d nodes", what, n)
+	}
+	c.MustRun("models", "add", "chat", "--image", "engine:1", "--", "vllm", "serve", "org/chat", "--port", "$PORT")
+	expect("the model is defined", 0)
+	c.MustRun("models", "load", "chat", "-d")
+	expect("it is loaded", 1)
+	c.MustRun("models", "unload", "chat")
+	expect("it is unloaded", 0)
 }
 
 func (c *realCluster) startKarpenter() {

@@ -75,6 +75,12 @@ func TestKubernetesChart(t *testing.T) {
 	if shown, said := show("gpupool", two); !strings.Contains(shown, "replicas: 2\n") {
 		t.Errorf("two replicas: Helm printed %q and rendered\n%s", said, shown)
 	}
+	shown, said = show("gpupool", "{ingress: {host: a.example, tlsSecret: tls}, modelCache: {nfs: {server: s, path: /}}}")
+	for _, want := range []string{`proxy-buffering":"off"`, `secretName: "tls"`, "pod_template: /etc/gpupool/model-cache.yaml", "value: /cache/huggingface", "server: s"} {
+		if !strings.Contains(shown, want) {
+			t.Errorf("an Ingress and a model cache: no %s in what Helm rendered; it printed %q", want, said)
+		}
+	}
 	if _, said := show("else", ""); !strings.Contains(said, "give --namespace gpupool") {
 		t.Errorf("another namespace: Helm printed %q", said)
 	}

@@ -69,6 +69,10 @@ type object = map[string]any
 // manageNamespace creates a managed namespace, and waits until the API server gates its pods.
 func (c *realCluster) manageNamespace(name string) {
 	harness.Must(c.T, c.Create(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": "true"}}}))
+	c.awaitGate(name)
+}
+
+func (c *realCluster) awaitGate(name string) {
 	c.until("new pods are gated", func() bool {
 		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+name+"/pods?dryRun=All", object{"metadata": object{"name": "try"}, "spec": template(1, "train")})
 		return err == nil && strings.Contains(string(text), "gpupool.dev/placement")

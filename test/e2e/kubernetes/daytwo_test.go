@@ -58,7 +58,7 @@ type dayTwo struct {
 
 // add creates a workload of one pod with one GPU.
 func (x dayTwo) add(namespace, kind string, budget bool) {
-	for _, o := range (drawnWorkload{Name: kind, Kind: kind, Pods: 1, GPUs: 1, Budget: budget}).objects(x.name) {
+	for _, o := range (drawnWorkload{Name: kind, Kind: kind, Pods: 1, GPUs: 1, Budget: budget}).objects(x.name, "default") {
 		o["metadata"] = object{"name": kind, "namespace": namespace}
 		harness.Must(x.T, x.Create(x.ctx, o))
 	}

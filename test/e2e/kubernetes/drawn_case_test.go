@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 )
 
 const (
@@ -10,6 +11,7 @@ const (
 	labelZone     = "topology.kubernetes.io/zone"
 	labelHostname = "kubernetes.io/hostname"
 	drawnPriority = "drawn-high"
+	rival         = "-rival" // the second tenant of a side
 	nodeCPUs      = 16
 )
 
@@ -20,6 +22,7 @@ type drawnCase struct {
 	Workloads []drawnWorkload
 	Quota     int // GPUs of a ResourceQuota, or 0
 	Fault     string
+	Restart   string // the step of the run before which the server is killed, or ""
 }
 
 type drawnNode struct {
@@ -31,6 +34,7 @@ type drawnWorkload struct {
 	Name, Kind, Wish        string
 	Pods, GPUs, CPUs        int
 	Tolerates, High, Budget bool
+	Tenant                  string // the suffix of its namespace
 }
 
 func oneOf[T any](r *rand.Rand, all ...T) T { return all[r.IntN(len(all))] }
@@ -58,10 +62,27 @@ func drawCase(seed int) drawnCase {
 		hog := drawnWorkload{Name: "cpus", Kind: "deployment", Pods: 2, CPUs: 12}
 		c.Workloads = append([]drawnWorkload{hog}, c.Workloads...)
 	}
+	for i := range c.Workloads {
+		c.Workloads[i].Tenant = oneOf(r, "", "", rival)
+	}
+	c.Restart = oneOf(r, "", "workload 1", "workload 3", "recovery", "completion")
+	if r.IntN(2) == 0 { // Without gpupool, a model is a Deployment. No ResourceQuota covers it, as none covers a worker.
+		c.Workloads = slices.Insert(c.Workloads, r.IntN(len(c.Workloads)+1), drawnWorkload{Name: "model", Kind: "model", Pods: 1, GPUs: 1, Tenant: rival})
+	}
 	return c
 }
 
-func (w drawnWorkload) ends() bool { return w.Kind != "deployment" && w.Kind != "statefulset" }
+// pool is the pool of the case's managed nodes. A model has no node selector, so it needs a pool of its own.
+func (c drawnCase) pool() string {
+	if slices.ContainsFunc(c.Workloads, func(w drawnWorkload) bool { return w.Kind == "model" }) {
+		return fmt.Sprint("managed", c.Seed)
+	}
+	return "default"
+}
+
+func (w drawnWorkload) ends() bool {
+	return w.Kind != "deployment" && w.Kind != "statefulset" && w.Kind != "model"
+}
 
 func (n drawnNode) object(side string, i int) object {
 	name := fmt.Sprint(side, "-", i)
@@ -107,17 +128,18 @@ func (w drawnWorkload) podSpec(side string, same object) object {
 	return spec
 }
 
-func (w drawnWorkload) objects(side string) (all []object) {
+func (w drawnWorkload) objects(side, pool string) (all []object) {
+	annotations := object{"gpupool.dev/pool": pool}
 	labels := object{"app": w.Name}
 	same := object{"matchLabels": labels}
 	add := func(version, kind string, spec object) {
-		all = append(all, object{"apiVersion": version, "kind": kind, "spec": spec, "metadata": object{"name": w.Name, "namespace": side, "labels": labels}})
+		all = append(all, object{"apiVersion": version, "kind": kind, "spec": spec, "metadata": object{"name": w.Name, "namespace": side + w.Tenant, "labels": labels, "annotations": annotations}})
 	}
 	if w.Budget {
 		add("policy/v1", "PodDisruptionBudget", object{"minAvailable": 1, "selector": same})
 	}
 	pod := w.podSpec(side, same)
-	of := object{"metadata": object{"labels": labels}, "spec": pod}
+	of := object{"metadata": object{"labels": labels, "annotations": annotations}, "spec": pod}
 	switch w.Kind {
 	case "pod":
 		add("v1", "Pod", pod)
@@ -128,7 +150,7 @@ func (w drawnWorkload) objects(side string) (all []object) {
 	case "gang":
 		pod["subdomain"] = w.Name
 		add("batch/v1", "Job", object{"parallelism": w.Pods, "completions": w.Pods, "completionMode": "Indexed", "template": of})
-	case "deployment":
+	case "deployment", "model":
 		add("apps/v1", "Deployment", object{"replicas": w.Pods, "selector": same, "template": of})
 	case "statefulset":
 		add("apps/v1", "StatefulSet", object{"replicas": w.Pods, "selector": same, "template": of})

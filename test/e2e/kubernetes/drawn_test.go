@@ -6,7 +6,9 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
+	"os"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -28,7 +30,8 @@ var (
 const seedsPerCluster = 25
 
 // TestKubernetesDrawn runs each drawn case in a managed and an unmanaged namespace, on equal nodes of their own. What runs
-// or finishes without gpupool must do so with it, no healthy pod outside a real gang may be killed, and no GPU may stay held.
+// or finishes without gpupool must do so with it, no healthy pod may be killed unless a higher priority needs its place,
+// and no GPU may stay held. Each side has two tenants. On simulated nodes, a model gets no further than its worker's pod.
 //
 // Two schedulers fill nodes differently. So a managed workload may stay behind if no node has room for it, which is
 // counted. The pauses only give faults time to show: a slow machine makes the test wait longer, and never fail.
@@ -63,10 +66,13 @@ type side struct {
 	pods    []*corev1.Pod
 	healthy map[string]*corev1.Pod // by UID: pods that have run, and that the test has not ended
 	done    map[string]int         // by workload: pods that the test has let succeed
+	created int                    // workloads
+	struck  bool
+	excused map[string]bool // by UID, and for a real gang by name: why it ended is known
 }
 
 func newSide(c drawnCase, kind string) *side {
-	return &side{drawnCase: c, name: fmt.Sprint(kind, c.Seed), healthy: map[string]*corev1.Pod{}, done: map[string]int{}}
+	return &side{drawnCase: c, name: fmt.Sprint(kind, c.Seed), healthy: map[string]*corev1.Pod{}, done: map[string]int{}, excused: map[string]bool{}}
 }
 
 func (r *drawnRun) each(do func(*side)) {
@@ -76,8 +82,31 @@ func (r *drawnRun) each(do func(*side)) {
 	}
 }
 
+// restartBefore kills the server and starts it again, if one of the cases has drawn that for a step.
+func (r *drawnRun) restartBefore(step string) {
+	if r.pool == nil || slices.ContainsFunc(r.pairs, func(pair [2]*side) bool { return pair[0].Restart == step }) {
+		r.T.Log("the server restarts before", step)
+		r.StopWith(syscall.SIGKILL)
+		r.Start()
+		r.pool = r.Ready(r.ctx)
+		r.awaitGate(r.pairs[0][1].name)
+	}
+}
+
 func (r *drawnRun) run(breaksWatches bool) {
-	r.pool = r.Ready(r.ctx)
+	settings := "queue: {min_runtime: 0s}\npools:\n"
+	r.Ready(r.ctx)
+	for _, pair := range r.pairs {
+		for _, tenant := range []string{"", rival} {
+			harness.Must(r.T, r.Create(r.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": pair[0].name + tenant}}))
+			r.manageNamespace(pair[1].name + tenant)
+		}
+		if name := pair[1].pool(); name != "default" {
+			settings += fmt.Sprintf("- {name: %s, hosts: ['%[1]s-*']}\n", name)
+		}
+	}
+	harness.Must(r.T, os.WriteFile(r.Flags[len(r.Flags)-1], []byte(settings+"- {name: default}\n"), 0o600))
+	r.restartBefore("all, to read its pools")
 	r.create()
 	r.observe(25 * time.Second)
 	if breaksWatches { // A new API server has none of the events that the stopped server has missed, so that must relist.
@@ -93,17 +122,24 @@ func (r *drawnRun) run(breaksWatches bool) {
 		r.Signal(syscall.SIGCONT)
 		harness.Must(r.T, r.StartComponent(r.ctx, controlplane.Controller))
 	}
+	r.restartBefore("recovery")
 	// The pod garbage collector takes up to a minute, and the healthy pods must still be running when it is done.
 	r.observe(75 * time.Second)
+	r.restartBefore("completion")
 	r.compare()
 	if r.T.Failed() {
 		return
 	}
 	r.each(func(s *side) {
-		for _, kind := range []string{"/apis/batch/v1%sjobs", "/apis/apps/v1%sdeployments", "/apis/apps/v1%sreplicasets", "/apis/apps/v1%sstatefulsets"} {
-			r.try(http.MethodDelete, fmt.Sprintf(kind, "/namespaces/"+s.name+"/")+"?propagationPolicy=Background", nil)
+		if s.name == s.pool() {
+			r.MustRun("models", "rm", s.name)
 		}
-		r.try(http.MethodDelete, "/api/v1/namespaces/"+s.name+"/pods?gracePeriodSeconds=0", nil)
+		for _, namespace := range []string{s.name, s.name + rival} {
+			for _, kind := range []string{"/apis/batch/v1%sjobs", "/apis/apps/v1%sdeployments", "/apis/apps/v1%sreplicasets", "/apis/apps/v1%sstatefulsets"} {
+				r.try(http.MethodDelete, fmt.Sprintf(kind, "/namespaces/"+namespace+"/")+"?propagationPolicy=Background", nil)
+			}
+			r.try(http.MethodDelete, "/api/v1/namespaces/"+namespace+"/pods?gracePeriodSeconds=0", nil)
+		}
 	})
 	r.until("no task is left, and no GPU is held", func() bool {
 		active, err := client.All(r.pool.Tasks(r.ctx, client.TaskQuery{States: []string{"active"}}))
@@ -125,10 +161,6 @@ func (r *drawnRun) try(method, path string, body any) bool {
 func (r *drawnRun) create() {
 	add := func(x object) { harness.Must(r.T, r.Create(r.ctx, x)) }
 	add(object{"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": object{"name": drawnPriority}, "value": 100})
-	for _, pair := range r.pairs {
-		add(object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": pair[0].name}})
-		r.manageNamespace(pair[1].name)
-	}
 	r.each(func(s *side) {
 		for i, n := range s.Nodes {
 			add(n.object(s.name, i))
@@ -138,12 +170,17 @@ func (r *drawnRun) create() {
 		}
 	})
 	r.observe(6 * time.Second)
-	for i := range 5 {
+	for i := range 6 {
+		r.restartBefore(fmt.Sprint("workload ", i))
 		r.each(func(s *side) {
 			if i >= len(s.Workloads) {
 				return
 			}
-			for _, x := range s.Workloads[i].objects(s.name) {
+			if s.created++; s.Workloads[i].Kind == "model" && s.name == s.pool() {
+				r.MustRun("models", "add", s.name, "--pool", s.name, "--pinned", "--image", "engine:1", "--", "serve", "$PORT")
+				return
+			}
+			for _, x := range s.Workloads[i].objects(s.name, s.pool()) {
 				if err := r.Create(r.ctx, x); x["kind"] != "Pod" { // A ResourceQuota may refuse a bare pod.
 					harness.Must(r.T, err)
 				}
@@ -168,9 +205,15 @@ func (r *drawnRun) observe(period time.Duration) {
 }
 
 func (s *side) update(all []corev1.Pod) {
+	defer s.explainLosses(s.pods)
 	s.pods = nil
 	for i := range all {
-		if p := &all[i]; p.Namespace == s.name && p.DeletionTimestamp == nil && !podinfo.IsTerminal(p) && p.Annotations["done"] == "" {
+		p := &all[i]
+		isWorker := p.Labels[podinfo.LabelWorker] != "" && strings.HasPrefix(p.Spec.NodeName, s.name+"-")
+		if isWorker {
+			p.Labels["app"] = "model"
+		}
+		if (isWorker || strings.TrimSuffix(p.Namespace, rival) == s.name) && p.DeletionTimestamp == nil && !podinfo.IsTerminal(p) && p.Annotations["done"] == "" {
 			s.pods = append(s.pods, p)
 			if p.Status.Phase == corev1.PodRunning {
 				s.healthy[string(p.UID)] = p
@@ -196,6 +239,7 @@ func podPath(p *corev1.Pod) string { return "/api/v1/namespaces/" + p.Namespace 
 
 func (r *drawnRun) strike(s *side) {
 	node := s.name + "-0"
+	s.struck = true
 	switch s.Fault {
 	case "drain":
 		r.try(http.MethodPatch, "/api/v1/nodes/"+node, object{"spec": object{"unschedulable": true}})
@@ -290,18 +334,6 @@ func (r *drawnRun) compare() {
 	}
 }
 
-// killed lists the pods that are gone for none of these reasons: the fault, their real gang, or a higher priority.
-func (s *side) killed() (pods []*corev1.Pod) {
-	anyHigh := slices.ContainsFunc(s.Workloads, func(w drawnWorkload) bool { return w.High })
-	for _, p := range s.healthy { // map order is irrelevant: of no matter
-		excused := p.Spec.NodeName == s.name+"-0" || p.Spec.Subdomain != "" || anyHigh && podinfo.PriorityOf(p) == 0
-		if !excused && !slices.ContainsFunc(s.pods, func(x *corev1.Pod) bool { return x.UID == p.UID }) {
-			pods = append(pods, p)
-		}
-	}
-	return pods
-}
-
 // lacksRoom reports whether a workload could not get further without gpupool either, from where its pods are now.
 func (s *side) lacksRoom(w drawnWorkload) bool {
 	running, waiting := s.podsOf(w)
@@ -310,12 +342,15 @@ func (s *side) lacksRoom(w drawnWorkload) bool {
 		needed = w.Pods - len(running) - s.done[w.Name]
 	}
 	for _, p := range s.pods {
-		used += podinfo.GPUsOf(p)[podinfo.ResourceGPU]
+		if p.Namespace == s.name {
+			used += podinfo.GPUsOf(p)[podinfo.ResourceGPU]
+		}
 	}
-	if len(waiting) < needed { // Nothing recreates a bare pod.
-		return w.Kind == "pod" || s.Quota > 0 && used+w.GPUs > s.Quota
+	hasPods := w.Kind != "model"          // A worker gets its pod once it is placed.
+	if hasPods && len(waiting) < needed { // Nothing recreates a bare pod.
+		return w.Kind == "pod" || s.Quota > 0 && w.Tenant == "" && used+w.GPUs > s.Quota
 	}
-	if !slices.ContainsFunc(waiting, func(p *corev1.Pod) bool {
+	if hasPods && !slices.ContainsFunc(waiting, func(p *corev1.Pod) bool {
 		return podinfo.IsGated(p) || podinfo.IsPinned(p) || !podinfo.IsUnschedulable(p)
 	}) {
 		return true // That is kube-scheduler's own verdict.
@@ -328,7 +363,7 @@ func (s *side) lacksRoom(w drawnWorkload) bool {
 
 // placesOn counts the further pods of a workload that a node could take, also by preemption.
 func (s *side) placesOn(i int, w drawnWorkload) int {
-	if i == 0 && s.Fault != "pods deleted" || s.Nodes[i].Tainted && !w.Tolerates || w.Wish == "zone" && i%2 == 0 {
+	if !s.accepts(i, w) {
 		return 0
 	}
 	gpus, cpus, own := s.Nodes[i].GPUs, nodeCPUs, 0
@@ -352,9 +387,10 @@ func (s *side) placesOn(i int, w drawnWorkload) int {
 	return places
 }
 
-// isEvictable has the two documented differences from kube-scheduler: gpupool never violates a disruption budget, and
+// isEvictable has the two documented differences from kube-scheduler: gpupool never violates a disruption budget
+// (workers have one), and
 // a real gang does not preempt pods without GPUs.
 func (s *side) isEvictable(p *corev1.Pod, by drawnWorkload) bool {
 	i := slices.IndexFunc(s.Workloads, func(w drawnWorkload) bool { return w.Name == p.Labels["app"] })
-	return !s.Workloads[i].Budget && (s.Workloads[i].GPUs > 0 || by.Kind != "gang")
+	return !s.Workloads[i].Budget && s.Workloads[i].Kind != "model" && (s.Workloads[i].GPUs > 0 || by.Kind != "gang")
 }

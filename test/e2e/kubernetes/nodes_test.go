@@ -116,9 +116,11 @@ func (c *nodeCluster) adminSocket() string {
 }
 
 // serverAddress is the address of gpupool-0, or empty while it is not ready.
-func (c *nodeCluster) serverAddress(ctx context.Context) string {
+func (c *nodeCluster) serverAddress(ctx context.Context) string { return c.addressOf(ctx, "gpupool-0") }
+
+func (c *nodeCluster) addressOf(ctx context.Context, server string) string {
 	var pod corev1.Pod
-	text, err := c.Call(ctx, http.MethodGet, "/api/v1/namespaces/gpupool/pods/gpupool-0", nil)
+	text, err := c.Call(ctx, http.MethodGet, "/api/v1/namespaces/gpupool/pods/"+server, nil)
 	if err != nil || json.Unmarshal(text, &pod) != nil || pod.DeletionTimestamp != nil {
 		return ""
 	}

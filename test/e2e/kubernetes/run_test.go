@@ -47,6 +47,7 @@ func TestKubernetesRunOnNodes(t *testing.T) {
 		{"server restart", (*labCluster).survivesRestart},
 		{"gang", (*labCluster).runsGang},
 		{"shared homes", (*labCluster).runsAtHome},
+		{"model by source", (*labCluster).servesSource},
 		{"adopted pod", (*labCluster).showsAdoptedLogs},
 	} {
 		t.Run(x.name, func(t *testing.T) { x.run(&labCluster{c.in(t), c.log}) })
