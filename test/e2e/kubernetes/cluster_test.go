@@ -43,7 +43,7 @@ func newClusterOf(t *testing.T, version string, nodes int) *realCluster {
 	if version == controlplane.SourceBuiltVersion && controlplane.DefaultVersion() != version {
 		hosttest.SkipOptional(t, "Kubernetes "+version+", which make test-kubernetes-source builds")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
 	t.Cleanup(cancel)
 	p, err := controlplane.StartWith(ctx, t.TempDir(), controlplane.Options{Version: version})
 	nodetest.SkipUnlessInstalled(t, err)

@@ -190,6 +190,13 @@ func (p *Plane) StartComponent(ctx context.Context, name string) error {
 		return err
 	}
 	p.running[name] = cmd
+	// Every informer reconnects with a TLS handshake of its own. On a busy machine those time out and are repeated, and the
+	// API server exits because it cannot reach itself. So its clients are paused until it is ready.
+	for other, client := range p.running { // map order is irrelevant: the iterations are independent
+		if name == APIServer && other != name && other != Etcd && client.Process.Signal(syscall.SIGSTOP) == nil {
+			defer client.Process.Signal(syscall.SIGCONT) //nolint:errcheck,gocritic // It may have ended.
+		}
+	}
 	return p.awaitReady(ctx, name)
 }
 
