@@ -9,12 +9,13 @@ if ! command -v qemu-system-x86_64 >/dev/null || ! command -v mmdebstrap >/dev/n
 fi
 packages=systemd,systemd-sysv,dbus,udev,libpam-systemd,kmod,linux-image-cloud-amd64,tiny-initramfs
 packages+=,openssh-server,procps,python3,podman,crun,catatonit,busybox-static,sudo,curl,python3-venv,docker.io
+recipe=$(sha256sum <scripts/setup-vm.sh)
 # The host's mirror, where it names one.
 mirror=$(awk '/^URIs:/ {print $2; exit}' /etc/apt/sources.list.d/debian.sources 2>/dev/null || true)
 
 for suite in ${GPUPOOL_VM_SUITES:-bookworm trixie}; do
   dir=bin/vm/$suite root=bin/vm/$suite/root
-  [[ $(cat "$dir/packages" 2>/dev/null) != "$packages" ]] || continue
+  [[ $(cat "$dir/recipe" 2>/dev/null) != "$recipe" ]] || continue
   echo "building $dir/base.img: a few minutes, once"
   rm -rf "${dir:?}" && mkdir -p "$dir"
   client=$([[ $suite == bookworm ]] || echo ,docker-cli) # A package of its own since Debian 13.
@@ -26,7 +27,8 @@ for suite in ${GPUPOOL_VM_SUITES:-bookworm trixie}; do
   install -m 644 "$dir/key.pub" "$root/etc/ssh/test_keys"
   echo 'AuthorizedKeysFile /etc/ssh/test_keys' >"$root/etc/ssh/sshd_config.d/test.conf"
   for user in ann bob; do chroot "$root" useradd --create-home --shell /bin/bash --password '*' $user; done
-  printf '[Match]\nType=ether\n[Network]\nDHCP=ipv4\n' >"$root/etc/systemd/network/10-ether.network"
+  # networkd would take the veth of a container out of Docker's bridge, so it gets only the machine's own interface.
+  printf '[Match]\nName=en*\n[Network]\nDHCP=ipv4\n' >"$root/etc/systemd/network/10-ether.network"
   chroot "$root" systemctl -q enable systemd-networkd ssh
   chroot "$root" systemctl -q disable docker.service docker.socket containerd # Only Docker's own test pays for them.
   echo gpu1 >"$root/etc/hostname"
@@ -38,6 +40,6 @@ for suite in ${GPUPOOL_VM_SUITES:-bookworm trixie}; do
   cp "$root/boot/initrd-test" "$dir/initrd"
   mke2fs -q -t ext4 -d "$root" "$dir/base.new" 6G >/dev/null
   mv "$dir/base.new" "$dir/base.img"
-  echo "$packages" >"$dir/packages"
+  echo "$recipe" >"$dir/recipe"
   rm -rf "${root:?}"
 done

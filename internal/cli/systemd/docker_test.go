@@ -60,8 +60,8 @@ func (m *vm) installOnMockGPU() {
 func (m *vm) setUpDocker() {
 	const add = "gpupool models add x /opt/models/a --image vllm/vllm-openai"
 	m.expect("root", add+" || true", "systemctl enable --now docker")
-	// Under emulation, the first docker info takes longer than models add waits for it.
-	m.expect("root", "systemctl -q enable --now docker; docker info >/dev/null; docker --version; "+add+" --user bob || "+add+" || true", "may not use Docker", "no NVIDIA runtime")
+	m.expect("root", "systemctl -q enable --now docker; docker --version; "+add+" --user bob || true", "may not use Docker")
+	m.until("root", add+" >advice 2>&1 || grep 'no NVIDIA runtime' advice") // models add skips this check while the daemon is slow.
 	m.expect("root", `printf '#!/bin/sh\ngrep -o "NVIDIA_VISIBLE_DEVICES=[A-Za-z0-9-]*" config.json >>/opt/gpu/hook\n' >/usr/bin/nvidia-container-runtime-hook
 		chmod +x /usr/bin/nvidia-container-runtime-hook; systemctl restart docker; `+add+" || true", "docker pull vllm/vllm-openai")
 	// The second image has no entry point. Its engine drops gpupool's variables, as setproctitle does.
