@@ -102,7 +102,9 @@ func TestModelSetChangesOnlyWhatIsNamed(t *testing.T) {
 	all, _, _ := parseModelLine(t, "m")
 	all.VisitAll(func(f *pflag.Flag) {
 		value := map[string]string{"int": "3", "bool": "true"}[f.Value.Type()]
-		if value == "" {
+		if f.Name == "copies" {
+			value = "3"
+		} else if value == "" {
 			value = "p:k=1"
 		}
 		if f.Name == "wait" || f.Name == "pinned" {
@@ -114,6 +116,9 @@ func TestModelSetChangesOnlyWhatIsNamed(t *testing.T) {
 	})
 	if s := apply("-e B -e C=3 --pinned=false -- other"); strings.Join(s.Env, " ") != "A=1 B=inherited C=3" || strings.Join(s.Diff(old), " ") != "command env pinned" {
 		t.Errorf("got %+v", s)
+	}
+	if old = apply("--copies 2..8"); old.MinCopies != 2 || apply("--copies 4").MinCopies != 0 || apply("", "copies").MinCopies != 0 {
+		t.Error("--copies must set and clear the minimum too")
 	}
 	if s := apply("-e C=3", "env", "for"); strings.Join(s.Env, " ") != "C=3" || s.Tenants != nil {
 		t.Errorf("got %+v", s)

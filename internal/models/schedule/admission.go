@@ -137,7 +137,7 @@ func (s *Scheduler) shedLoad(m *model) {
 			return
 		}
 		coldStart := m.timesOn(e.worker).Start
-		warmedUpAt = max(warmedUpAt, e.readyAt.Add(coldStart/2))
+		warmedUpAt = max(warmedUpAt, e.readyAt.Add(coldStart))
 		if m.Memory.HasResizableKVCache() && e.awakeFootprint() < e.worker.capacity()*2/3 {
 			// The engine may still be restarted with a larger cache.
 			waitBeforeShedding = max(waitBeforeShedding, m.TTFT+2*coldStart)

@@ -23,7 +23,7 @@ func (s *Scheduler) startInBackground() {
 		s.lastBackgroundRound = s.now
 		s.plannedStarts = nil
 		s.estimateLoads()
-		s.allotCopies()
+		s.allotCopies(s.now, s.sortedModels)
 		s.planBackground()
 		s.restartInPlace()
 	}

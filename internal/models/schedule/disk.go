@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/phase"
 )
@@ -44,8 +45,8 @@ func (e *engine) waitsForDisk() bool {
 }
 
 // copyValue is the waiting that each MiB of a copy saves. A wait beyond the TTFT limit counts several times.
-func (s *Scheduler) copyValue(e *engine) float64 {
-	value := e.model.Popularity(s.now)
+func (e *engine) copyValue(now work.Time) float64 {
+	value := e.model.Popularity(now)
 	if e.diskWakeTime() > e.model.TTFT*9/10 {
 		value *= lateReloadWeight
 	}
@@ -57,16 +58,16 @@ func (s *Scheduler) copyValue(e *engine) float64 {
 
 // allotCopies gives each machine's memory to the engines' processes, those of cold models included, and the rest to the
 // most valuable copies. An engine that is denied one frees it at its next sleep.
-func (s *Scheduler) allotCopies() {
+func (s *workerSet) allotCopies(now work.Time, models []*model) {
 	var coldMiB int64
-	for _, m := range s.sortedModels {
+	for _, m := range models {
 		if len(m.engines) == 0 && m.Memory.CanRestOnDisk && !m.unloaded {
 			coldMiB += m.Memory.ProcessMiB()
 		}
 	}
 	for _, w := range s.workers {
 		h := w.hostMemory
-		if s.now > h.machine.reloadedAt.Add(slowDiskMemory) { // The disk may only have been busy.
+		if now > h.machine.reloadedAt.Add(slowDiskMemory) { // The disk may only have been busy.
 			h.machine.reloadPerGiB = min(h.machine.reloadPerGiB, cost.ReloadPerGiB)
 		}
 		if h.sharesMachine() {
@@ -76,7 +77,7 @@ func (s *Scheduler) allotCopies() {
 			continue
 		}
 		spare := h.freeMiBIfAllAsleep() - coldMiB*int64(len(h.workers))/int64(len(s.workers))
-		for _, e := range slices.SortedStableFunc(h.engines, func(a, b *engine) int { return cmp.Compare(s.copyValue(a), s.copyValue(b)) }) {
+		for _, e := range slices.SortedStableFunc(h.engines, func(a, b *engine) int { return cmp.Compare(a.copyValue(now), b.copyValue(now)) }) {
 			e.deniedCopy = spare < 0 && e.mayRestOnDisk()
 			if e.deniedCopy {
 				spare += e.sleepHostMiB() - e.startHostMiB()

@@ -52,7 +52,6 @@ type Scheduler struct {
 
 	// See shortlist.go.
 	lastCycle        work.Time
-	byLoad           []*worker
 	scoredSlots      int // for cold starts, in this cycle
 	backgroundRounds int
 }

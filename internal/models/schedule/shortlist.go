@@ -34,7 +34,7 @@ func (s *Scheduler) shortlist(m *model, suits func(slot) bool) (all []slot) {
 }
 
 // workersByLoad sorts the workers at most once in a cycle.
-func (s *Scheduler) workersByLoad() []*worker {
+func (s *workerSet) workersByLoad() []*worker {
 	if s.byLoad == nil {
 		for _, w := range s.workers {
 			w.sortKey = (w.pressure() + startPressure*float64(count(w.engines, (*engine).startProgressing))) / float64(len(w.devices))
@@ -46,7 +46,7 @@ func (s *Scheduler) workersByLoad() []*worker {
 
 // cycleInterval is the least time between two cycles. A cycle visits every engine, so on a cluster one serves all the
 // events of this interval.
-func (s *Scheduler) cycleInterval() time.Duration {
+func (s *workerSet) cycleInterval() time.Duration {
 	return min(time.Duration(max(len(s.workers)-maxCandidateSlots, 0))*cycleTimePerWorker, ReportEvery)
 }
 

@@ -86,7 +86,7 @@ func (s *victimSelector) startsWillFree(gpu *device, p *plan, shortfallMiB int64
 
 // StartProgress returns how long an engine on a worker has been starting, and how long a start is expected
 // to take. Both are 0 unless it is starting.
-func (s *Scheduler) StartProgress(now work.Time, id WorkerID, name string) (spent, expected time.Duration) {
+func (s *workerSet) StartProgress(now work.Time, id WorkerID, name string) (spent, expected time.Duration) {
 	if e := s.engine(id, name); e != nil {
 		return e.startProgress(now)
 	}

@@ -287,7 +287,7 @@ func (s *victimSelector) startingEngineAsVictim(e *engine, waiting waitingModel,
 		slice = waiting.model.TTFT / 2
 	}
 	if !p.engine.Started() { // Two starts gain nothing by alternating, unless this one is unusually slow.
-		slice = min(3*p.duration, max(slowStartTime, p.duration*3/2))
+		slice = min(3*p.duration, max(slowStartTime, 2*p.duration))
 	}
 	v.availableAt = max(s.now, e.Since().Add(slice))
 	return v, true

@@ -68,7 +68,10 @@ func (w *worker) unusedEngineName(m *model) string {
 }
 
 // workerSet holds all workers, sorted by ID.
-type workerSet struct{ workers []*worker }
+type workerSet struct {
+	workers []*worker
+	byLoad  []*worker // see workersByLoad
+}
 
 func (s *workerSet) workerIndex(id WorkerID) (int, bool) {
 	return slices.BinarySearchFunc(s.workers, id, func(w *worker, id WorkerID) int { return cmp.Compare(w.ID, id) })
