@@ -13,6 +13,7 @@ import (
 	"os/signal"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/lab/smollm"
 )
 
@@ -53,10 +54,7 @@ func convertModel(dir, path string) error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(path+".part", model.GGUF(), 0o600); err != nil {
-		return err
-	}
-	return os.Rename(path+".part", path)
+	return fsutil.WriteFile(path, model.GGUF(), 0o644)
 }
 
 func serveModel(dir, port string) error {
