@@ -71,6 +71,13 @@ func (c *Client) SleepModel(ctx context.Context, name string) (apitype.Model, er
 	return fetch[apitype.Model](ctx, c, idempotentPost(modelPath(name, "sleep"), nil))
 }
 
+// SleepModelToDisk is SleepModel without a copy of the weights in host memory, for engines that can reload them.
+func (c *Client) SleepModelToDisk(ctx context.Context, name string) (apitype.Model, error) {
+	k := idempotentPost(modelPath(name, "sleep"), nil)
+	k.query = url.Values{"disk": {"true"}}
+	return fetch[apitype.Model](ctx, c, k)
+}
+
 // UnloadModel stops a model's engines once their requests in flight have finished. It returns at once,
 // and the next request starts the model again. It requires the operator role.
 func (c *Client) UnloadModel(ctx context.Context, name string) (apitype.Model, error) {

@@ -43,7 +43,7 @@ func (s *SmokeTest) checkModelSleep(ctx context.Context) Result {
 		if m.Fit.CannotSleep != "" {
 			return fail(Degraded, "model %s cannot sleep: %s", m.ID, m.Fit.CannotSleep)
 		}
-		result, err := s.sleepAndWake(ctx, m.ID)
+		result, err := s.sleepAndWake(ctx, m.ID, m.Fit.WeightsMiB)
 		if mayStart {
 			_, _ = s.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // If this fails, the idle worker is released later.
 		}
@@ -56,9 +56,9 @@ func (s *SmokeTest) checkModelSleep(ctx context.Context) Result {
 	return skip("it needs the operator role, and an idle model of vLLM or SGLang that is not pinned")
 }
 
-// sleepAndWake takes a model through a sleep. Its worker fails the wake if the engine then answers differently than
+// sleepAndWake takes a model through each kind of sleep. Its worker fails the wake if the engine then answers differently than
 // after its start. The Result counts only if the error is nil.
-func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, error) {
+func (s *SmokeTest) sleepAndWake(ctx context.Context, name string, weightsMiB int64) (Result, error) {
 	if _, err := s.transitionModel(ctx, name, s.API.LoadModel, "awake"); err != nil {
 		return Result{}, err
 	}
@@ -72,13 +72,22 @@ func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 		}
 	}
 
-	sleep, err := s.transitionModel(ctx, name, s.API.SleepModel, "asleep")
-	if err != nil {
-		return Result{}, fmt.Errorf("%w (a sleep needs the engine's support, free host memory, and no requests)", err)
+	cycle := func(act func(context.Context, string) (apitype.Model, error)) (sleep, wake float64, err error) {
+		if sleep, err = s.transitionModel(ctx, name, act, "asleep"); err != nil {
+			return 0, 0, fmt.Errorf("%w (a sleep needs the engine's support, free host memory, and no requests)", err)
+		}
+		wake, err = s.transitionModel(ctx, name, s.API.LoadModel, "awake")
+		return sleep, wake, err
 	}
-	wake, err := s.transitionModel(ctx, name, s.API.LoadModel, "awake")
-	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s)",
-		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS), err
+	sleep, wake, err := cycle(s.API.SleepModel)
+	disk := "its weights cannot rest on disk, which needs vLLM 0.36 and plain weights"
+	if err == nil && expected.ReloadS > 0 {
+		var reload float64
+		_, reload, err = cycle(s.API.SleepModelToDisk)
+		disk = fmt.Sprintf("it reloads in %.1f s, perhaps from the page cache (lab plan --reload-speed %.0fMiB/s)", reload, float64(weightsMiB)/reload)
+	}
+	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s); %s",
+		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS, disk), err
 }
 
 // transitionModel calls act once, then polls until the model is in the given state. It returns the elapsed seconds.

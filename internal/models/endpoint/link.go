@@ -210,3 +210,8 @@ func (e *Endpoint) AwaitWorkers() {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
+
+// SleepToDisk has a model's idle engines sleep without a copy of their weights, and returns without waiting.
+func (e *Endpoint) SleepToDisk(name string) {
+	e.runInLoopAndWait(func() { e.step(schedule.SleepModel{Model: name, ToDisk: true}) })
+}

@@ -43,7 +43,7 @@ func (s *modelAPI) modelOperationRoutes() {
 		tag:         tag,
 		summary:     "Put a model's idle engines to sleep",
 		description: "It returns at once. Engines that cannot sleep, or lack the host memory, stay awake. doctor --run uses it.",
-	}, s.actOnModel((*serving.Serving).Sleep))
+	}, s.sleepModel)
 	register(s.server, op{
 		id:         "model-logs",
 		method:     get,
@@ -52,6 +52,17 @@ func (s *modelAPI) modelOperationRoutes() {
 		streamType: "text/plain",
 		summary:    "Read the output of a model's engines",
 	}, s.modelLogs)
+}
+
+func (s *modelAPI) sleepModel(ctx context.Context, in *struct {
+	ModelPath
+	Disk bool `query:"disk" doc:"Keep no copy of the weights, if the engine can reload them"`
+}) (*response[apitype.Model], error) {
+	sleep := (*serving.Serving).Sleep
+	if in.Disk {
+		sleep = (*serving.Serving).SleepToDisk
+	}
+	return s.actOnModel(sleep)(ctx, &in.ModelPath)
 }
 
 func (s *modelAPI) updateModel(ctx context.Context, in *struct {

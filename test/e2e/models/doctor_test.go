@@ -12,12 +12,13 @@ func TestDoctorRunSleepsAModel(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	for fault, want := range map[string]string{
-		"none":    `ok +run-model +an engine of \d+ MiB answers the same`,
+		"none":    `ok +run-model +an engine of \d+ MiB answers the same.*reloads in`,
+		"reload":  `(?i)fail +run-model .* answers differently`,
 		"garbage": `(?i)fail +run-model .* answers differently`,
 		"exit":    `(?i)fail +run-model .* instead of awake`,
 	} {
 		t.Run(fault, func(t *testing.T) {
-			s := newModelServer(t, 1, vllmTakesAll)
+			s := newModelServer(t, 1, "0.36.0")
 			s.addModel("chat", unrelatedModel(0), "--env", "STANDIN_WAKE_FAULT="+fault, "--", fixedCache)
 			if fault != "garbage" { // That case begins with a cold model.
 				s.ask("chat")
@@ -27,6 +28,9 @@ func TestDoctorRunSleepsAModel(t *testing.T) {
 			}
 			if fault == "none" {
 				s.wantStarts("chat", 1)
+				if got := s.events("reload", "chat"); len(got) != 1 {
+					t.Errorf("want one reload, got %v", got)
+				}
 			}
 		})
 	}
