@@ -74,13 +74,13 @@ func (p *planner) advise(needed int) {
 			report("host_memory", v, func(*variant) int { return gpus }, "More RAM would do: with "+gib(v.HostMiB)+" for the models on each host")
 		}
 		if v = p.vary(nil); v.ReloadPerGiB == 0 {
-			v.ReloadPerGiB = 2 * cost.Model{WeightsMiB: 1024}.ExpectedTimes().Reload
+			v.ReloadPerGiB = 2 * cost.ReloadPerGiB
 			report("reload_speed", v, more, decides+"weights reload at half of 2.4 GB/s (see --reload-speed)")
 		}
 	}
 	if v, fast := p.vary(nil), 179*time.Millisecond; v.ReloadPerGiB == 0 || v.ReloadPerGiB > fast {
 		v.ReloadPerGiB = fast
-		report("reload_speed", v, fewer, "A faster disk would do: if weights load at 6 GB/s")
+		report("reload_speed", v, fewer, "A faster disk would do: if weights load at 6 GB/s, from it or from the page cache")
 	}
 	report("sleep_memory", p.vary((*serving.Model).AssumeLightSleep), fewer,
 		decides+"a sleeping engine keeps 0.75 GiB of each GPU, and not 1.75 to 2.75")

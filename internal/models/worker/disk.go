@@ -24,7 +24,7 @@ var errFilesChanged = errors.New("its weights changed or vanished on disk, so it
 
 // readAhead returns the weight files of an engine, by path, and their size. If they fit in cacheMiB, it reads them into
 // the page cache. On a network file system, reading them takes most of the start time.
-func readAhead(e protocol.Engine, cacheMiB int64) (files map[string]os.FileInfo, mib int64) {
+func readAhead(ctx context.Context, e protocol.Engine, cacheMiB int64) (files map[string]os.FileInfo, mib int64) {
 	user, env, err := resolveUser(e)
 	if err != nil {
 		return nil, 0
@@ -49,8 +49,10 @@ func readAhead(e protocol.Engine, cacheMiB int64) (files map[string]os.FileInfo,
 		}
 		for _, name := range names {
 			if f, err := os.Open(name); err == nil {
-				io.Copy(io.Discard, f) //nolint:errcheck // the engine reports unreadable files
-				f.Close()              //nolint:errcheck // only read
+				for err == nil && ctx.Err() == nil { // The engine reports unreadable files.
+					_, err = io.CopyN(io.Discard, f, 16<<20)
+				}
+				f.Close() //nolint:errcheck // only read
 			}
 		}
 		return nil
@@ -69,7 +71,7 @@ type weightFiles struct {
 func (f *weightFiles) check() error {
 	seen := make(chan map[string]os.FileInfo, 1)
 	go func() {
-		files, _ := readAhead(f.spec, -1)
+		files, _ := readAhead(context.Background(), f.spec, -1)
 		seen <- files
 	}()
 	var files map[string]os.FileInfo

@@ -27,6 +27,8 @@ func TestWeightsRestOnDisk(t *testing.T) {
 	want := h.complete(e, h.move(e, awake), nil, 1)
 	for _, e.ToDisk = range []bool{true, false, true} {
 		unittest.Equal(t, "on disk", h.move(e, asleep).OnDisk, e.ToDisk)
+		h.want(as(e, asleep), as(e, cold)) // This only asks for a read-ahead.
+		h.await("a", at(asleep))
 		s := h.move(e, awake)
 		unittest.Equal(t, "on disk while awake", s.OnDisk, false)
 		unittest.Equal(t, "answer", h.complete(e, s, nil, 1), want)
@@ -118,7 +120,7 @@ class Worker:
 	dir := t.TempDir()
 	unittest.Contains(t, "extension", os.WriteFile(dir+"/level2.py", []byte(extension), 0o600), "")
 	e.Command = append(e.Command, "--middleware", "level2.version", "--worker-extension-cls", "level2.Worker")
-	e.Env, e.ToDisk = append(e.Env, "PYTHONPATH="+dir), true
+	e.Env, e.ToDisk = append(e.Env, "PYTHONPATH="+dir, "TORCHDYNAMO_DISABLE=1", "TORCH_COMPILE_DISABLE=1"), true
 	h := newHarness(t, Options{HealthInterval: 5 * time.Minute})
 	h.patience = 30 * time.Minute
 	s := h.move(e, awake)

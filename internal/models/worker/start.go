@@ -133,7 +133,7 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			}
 			abilities, err = p.awaitReady(ctx, w.o.HealthInterval/2)
 			if w.o.CheckpointCommand != nil {
-				_, weightsMiB = readAhead(e, -1) // With a negative limit, it only adds up the files' sizes.
+				_, weightsMiB = readAhead(ctx, e, -1) // With a negative limit, it only adds up the files' sizes.
 			}
 			return err
 		},

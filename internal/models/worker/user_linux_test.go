@@ -51,9 +51,9 @@ func TestWorkerUsesOnlyTheRightsOfAnEnginesUser(t *testing.T) {
 	e, hidden := shellEngine("m", identify), shellEngine("hidden", "")
 	e.StopCommand = e.Command
 	hidden.Command = []string{weights, weights}
-	_, asRoot := readAhead(hidden, 1)
+	_, asRoot := readAhead(t.Context(), hidden, 1)
 	e.RunAs, hidden.RunAs = user, user
-	if _, asUser := readAhead(hidden, 1); asRoot != 1 || asUser != 0 {
+	if _, asUser := readAhead(t.Context(), hidden, 1); asRoot != 1 || asUser != 0 {
 		t.Errorf("found %d MiB of root's weights for root, and %d MiB for another user", asRoot, asUser)
 	}
 	h := newHarness(t, Options{})

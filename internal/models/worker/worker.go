@@ -77,10 +77,10 @@ type worker struct {
 	lastFullScan time.Time // see rescanEvery
 	lastReport   protocol.Report
 
-	readAhead   map[string]bool     // models whose files have been read since they were listed as cold
-	unsupported map[string][]string // by commandKey: options that the installed engine rejects
-	versions    map[string]string   // by commandKey: see engine.Setup
-	keyOwners   map[string]string   // by API key: the model that it belongs to
+	readAhead   map[string]context.CancelFunc // models whose files have been read since they were listed as cold
+	unsupported map[string][]string           // by commandKey: options that the installed engine rejects
+	versions    map[string]string             // by commandKey: see engine.Setup
+	keyOwners   map[string]string             // by API key: the model that it belongs to
 
 	gpuLocks map[string]*sync.RWMutex // by device; see locksOf
 
@@ -195,20 +195,27 @@ func (w *worker) runInLoop(f func()) {
 
 // step begins every change that is due.
 func (w *worker) step() {
-	wanted, cold := map[string]protocol.Engine{}, map[string]bool{}
+	wanted, cold := map[string]protocol.Engine{}, map[string]context.CancelFunc{}
 	for _, e := range w.want.Engines {
 		switch {
 		case w.want.Exit: // No engine is wanted, so reconcile stops them all.
 		case e.State == schedule.Cold: // It starts next, so read its files into the page cache.
-			cold[e.ReplicaName] = true
-			if !w.readAhead[e.ReplicaName] {
-				go readAhead(e, cmp.Or(w.lastSample.hostFreeMiB, w.o.HostMiB))
+			if cold[e.ReplicaName] = w.readAhead[e.ReplicaName]; cold[e.ReplicaName] == nil {
+				ctx, cancel := context.WithCancel(context.Background())
+				cold[e.ReplicaName] = cancel
+				go readAhead(ctx, e, cmp.Or(w.lastSample.hostFreeMiB, w.o.HostMiB))
 			}
 		default:
 			wanted[e.ReplicaName] = e
 			if w.replicas[e.ReplicaName] == nil {
 				w.replicas[e.ReplicaName] = &replica{Status: protocol.Status{ReplicaName: e.ReplicaName, State: schedule.Cold}}
 			}
+		}
+	}
+	for name, cancel := range w.readAhead { // map order is irrelevant: each is cancelled alone
+		// A start spends its first seconds on imports, but a reload needs the disk at once.
+		if r := w.replicas[name]; cold[name] == nil && r != nil && r.ready {
+			cancel()
 		}
 	}
 	w.readAhead = cold

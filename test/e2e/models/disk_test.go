@@ -30,7 +30,7 @@ func TestWeightsRestOnDisk(t *testing.T) {
 	}
 	restart()
 	s.standInEnv = append(s.standInEnv, "STANDIN_SHARED="+filepath.Join(s.dir, "shared"), "STANDIN_HOST_MIB=12288",
-		"STANDIN_START_TIME=3s", "STANDIN_RELOAD_PER_GIB=5ms")
+		"STANDIN_START_TIME=8s", "STANDIN_RELOAD_PER_GIB=5ms") // An engine that starts faster than a reload is expected to would be stopped.
 	s.addModel("a", unrelatedModel(0), "--gpus", "1")
 	s.addModel("b", unrelatedModel(4), "--gpus", "1")
 	s.ask("a", "b", "a", "b")
