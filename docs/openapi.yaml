@@ -1346,6 +1346,10 @@ components:
           description: Seconds that the engine takes to wake, as measured or else estimated
           format: double
           type: number
+        weights_mib:
+          description: Size of the weights that such a wake reads
+          format: int64
+          type: integer
       required:
         - model
         - state
@@ -5742,6 +5746,13 @@ paths:
             description: Name or alias of the model; a slash in it is written %2F
             maxLength: 256
             type: string
+        - description: Keep no copy of the weights, if the engine can reload them
+          explode: false
+          in: query
+          name: disk
+          schema:
+            description: Keep no copy of the weights, if the engine can reload them
+            type: boolean
       responses:
         "200":
           content:

@@ -228,9 +228,10 @@ type ModelEngine struct {
 	Pauses    bool    `json:"pauses,omitempty" doc:"It can sleep with requests in flight"`
 	KVTokens  int     `json:"kv_tokens,omitempty" doc:"Size of its KV cache, if gpupool set it"`
 
-	StartS  float64 `json:"start_s,omitempty" doc:"Seconds that a cold start takes, as measured or else estimated"`
-	ReloadS float64 `json:"reload_s,omitempty" doc:"Seconds that a wake from disk takes, as measured or else estimated; absent if its weights cannot rest on disk"`
-	OnDisk  bool    `json:"on_disk,omitempty" doc:"It sleeps without a copy of its weights in host memory"`
+	StartS     float64 `json:"start_s,omitempty" doc:"Seconds that a cold start takes, as measured or else estimated"`
+	ReloadS    float64 `json:"reload_s,omitempty" doc:"Seconds that a wake from disk takes, as measured or else estimated; absent if its weights cannot rest on disk"`
+	WeightsMiB int64   `json:"weights_mib,omitempty" doc:"Size of the weights that such a wake reads"`
+	OnDisk     bool    `json:"on_disk,omitempty" doc:"It sleeps without a copy of its weights in host memory"`
 
 	Device     int   `json:"device,omitempty" doc:"Index of its first GPU among the worker's devices"`
 	Devices    int   `json:"devices,omitempty" doc:"Number of its GPUs; absent means all of the worker's"`

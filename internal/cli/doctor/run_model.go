@@ -43,7 +43,7 @@ func (s *SmokeTest) checkModelSleep(ctx context.Context) Result {
 		if m.Fit.CannotSleep != "" {
 			return fail(Degraded, "model %s cannot sleep: %s", m.ID, m.Fit.CannotSleep)
 		}
-		result, err := s.sleepAndWake(ctx, m.ID, m.Fit.WeightsMiB)
+		result, err := s.sleepAndWake(ctx, m.ID)
 		if mayStart {
 			_, _ = s.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // If this fails, the idle worker is released later.
 		}
@@ -58,7 +58,7 @@ func (s *SmokeTest) checkModelSleep(ctx context.Context) Result {
 
 // sleepAndWake takes a model through each kind of sleep. Its worker fails the wake if the engine then answers differently than
 // after its start. The Result counts only if the error is nil.
-func (s *SmokeTest) sleepAndWake(ctx context.Context, name string, weightsMiB int64) (Result, error) {
+func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, error) {
 	if _, err := s.transitionModel(ctx, name, s.API.LoadModel, "awake"); err != nil {
 		return Result{}, err
 	}
@@ -84,7 +84,7 @@ func (s *SmokeTest) sleepAndWake(ctx context.Context, name string, weightsMiB in
 	if err == nil && expected.ReloadS > 0 {
 		var reload float64
 		_, reload, err = cycle(s.API.SleepModelToDisk)
-		disk = fmt.Sprintf("it reloads in %.1f s, perhaps from the page cache (lab plan --reload-speed %.0fMiB/s)", reload, float64(weightsMiB)/reload)
+		disk = fmt.Sprintf("it reloads in %.1f s, perhaps from the page cache (lab plan --reload-speed %.0fMiB/s)", reload, float64(expected.WeightsMiB)/reload)
 	}
 	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s); %s",
 		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS, disk), err

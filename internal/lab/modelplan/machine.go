@@ -26,20 +26,15 @@ func (p *planner) readServer(ctx context.Context) (specs []apitype.ModelSpec, er
 		p.HostMemory = cmp.Or(p.HostMemory, fmt.Sprint(max(g.HostCapacityMiB, 1024), "MiB"))
 		for _, e := range g.Engines {
 			engines[e.Model] = e
+			p.costs.ReloadPerGiB = max(p.costs.ReloadPerGiB, serving.ReloadPerGiB(e))
 		}
 	}
-	var reloadS, reloadGiB float64
 	for _, m := range list.Data {
 		if m, err = p.Server.Model(ctx, m.ID); err != nil || m.Spec == nil || m.Fit == nil { // Lists omit the sizes.
 			return nil, cmp.Or(err, errors.New("the server's models need the operator role: give --config instead"))
 		}
 		specs = append(specs, *m.Spec)
 		p.measured[m.ID] = serving.Measured{Fit: *m.Fit, Engine: engines[m.ID]}
-		if s := engines[m.ID].ReloadS; s > 0 && m.Fit.WeightsMiB > 0 {
-			reloadS += s
-			reloadGiB += float64(m.Fit.WeightsMiB) / 1024
-			p.costs.ReloadPerGiB = time.Duration(1e9 * reloadS / reloadGiB)
-		}
 	}
 	p.Log.Notes = append(p.Log.Notes, "Sizes and times are the running server's: measured where its engines have run, and otherwise estimated. "+
 		"A model whose files cannot be read from here gets the KV cache of an 8B model.")

@@ -96,10 +96,13 @@ func (cl *cluster) transition(e *simEngine, to phase.Phase) { e.Enter(cl.now, to
 // addSleepingEngine adds an engine that is already asleep, and returns its status report.
 func (cl *cluster) addSleepingEngine(c schedule.SetEngineState) schedule.EngineObserved {
 	e := cl.addEngine(c)
+	if e.hasCopy = !c.ToDisk; e.hasCopy {
+		e.hostMiB += e.spec.Memory.WeightsMiB
+	} else {
+		cl.transition(e, phase.Discarding)
+	}
 	cl.transition(e, phase.Sleeping)
-	e.hasCopy = true
 	e.gpuMiB = e.asleepGPUMiB()
-	e.hostMiB += e.spec.Memory.WeightsMiB
 	return cl.status(e)
 }
 

@@ -43,6 +43,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 			}
 			m := &t.Models[i]
 			m.Memory = cost.Model{
+				WeightsMiB:       e.WeightsMiB,
 				CanSetKVSize:     true,
 				Python:           true,
 				CanSleep:         true,
@@ -51,19 +52,18 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 			}
 			m.Memory.MeasuredMiB = max(m.Memory.DeclaredLimitMiB-kvMiB, 1)
 			m.Memory.KVBytesPerToken = max(int64(m.devices()*kvMiB<<20/cmp.Or(e.KVTokens, 1<<30)), 1) // unknown counts as unlimited
-			m.asleepGPUMiB = max(e.AsleepMiB, 1)
-			m.times = &cost.Times{
-				Start:      cost.ColdStart,
-				Sleep:      seconds(e.SleepS),
-				FirstSleep: seconds(e.SleepS),
-				Wake:       seconds(e.WakeS),
+			m.applyMeasured(e)
+			if e.WeightsMiB == 0 { // It has made its copy, and keeps it.
+				m.times.FirstSleep = m.times.Sleep
 			}
+			config.ReloadPerGiB = max(config.ReloadPerGiB, ReloadPerGiB(e))
 			command := schedule.SetEngineState{
 				Worker:      schedule.WorkerID(workerIndex + 1),
 				EngineName:  schedule.EngineName(engineName(i), len(engines[workerIndex])),
 				FirstDevice: e.Device,
 				KVMiB:       kvMiB,
 				OffloadMiB:  e.OffloadMiB,
+				ToDisk:      e.OnDisk || e.HostMiB-e.OffloadMiB < e.WeightsMiB, // An awake engine may have no copy either.
 			}
 			engines[workerIndex] = append(engines[workerIndex], command)
 			config.NoPause = config.NoPause && !e.Pauses
@@ -89,6 +89,11 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 		simulation.send(w.WorkerUpdated)
 	}
 	return simulation.run(), nil
+}
+
+// ReloadPerGiB returns the speed at which a real engine wakes from disk, or 0 if it cannot.
+func ReloadPerGiB(e apitype.ModelEngine) time.Duration {
+	return seconds(e.ReloadS * 1024 / float64(max(e.WeightsMiB, 1)))
 }
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

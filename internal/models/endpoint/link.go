@@ -137,7 +137,7 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	s.GPUMiB = c.GPUMiB
 	s.KVMiB = c.KVMiB
 	s.Busy = c.Busy
-	if s.ToDisk && l.prefetch == schedule.ModelOf(c.EngineName) { // Its next sleep must not begin another read-ahead.
+	if l.prefetch == schedule.ModelOf(c.EngineName) { // It has been acted on, and must not apply to a later sleep.
 		l.prefetch = ""
 	}
 	s.ToDisk = c.ToDisk

@@ -159,3 +159,33 @@ func TestCacheUseIsShown(t *testing.T) {
 		}
 	})
 }
+
+func TestSleeperOnDiskIsReadAheadOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := singleWorker{written: make(chan string, 1000)}
+		e := o.start(t)
+		e.reportEngine(protocol.Status{State: schedule.Asleep, OnDisk: true, Port: 1})
+		readsAhead := func(change func(*workerLink)) (listedCold bool) {
+			e.runInLoopAndWait(func() {
+				change(e.workers[1])
+				e.workers[1].sendDesiredState()
+			})
+			for synctest.Wait(); len(o.written) > 0; {
+				listedCold = strings.Contains(<-o.written, `"state":"cold"`)
+			}
+			return listedCold
+		}
+		if !readsAhead(func(l *workerLink) {
+			l.applyCommand(schedule.SetEngineState{EngineName: "m", State: schedule.Asleep, ToDisk: true})
+			l.prefetch = "m"
+		}) {
+			t.Error("a sleeper's files are not read ahead")
+		}
+		if readsAhead(func(l *workerLink) {
+			l.applyCommand(schedule.SetEngineState{EngineName: "m", State: schedule.Awake})
+			l.applyCommand(schedule.SetEngineState{EngineName: "m", State: schedule.Asleep, ToDisk: true})
+		}) {
+			t.Error("they are read again at its next sleep")
+		}
+	})
+}

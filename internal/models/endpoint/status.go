@@ -167,8 +167,8 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 					StartS:     entry.Times.Start.Seconds(),
 					OnDisk:     entry.OnDisk,
 				}
-				if entry.CanRestOnDisk {
-					x.ReloadS = entry.Times.Reload.Seconds()
+				if m := e.models[entry.Model]; m != nil && entry.CanRestOnDisk {
+					x.ReloadS, x.WeightsMiB = entry.Times.Reload.Seconds(), m.Memory.WeightsMiB
 				}
 				// An engine that should be cold and is still listed is stopping.
 				if entry.Desired != entry.State || entry.Desired == schedule.Cold {

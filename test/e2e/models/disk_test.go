@@ -15,26 +15,27 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
+func (s *modelServer) restartWithHostMemory(size string) {
+	s.server.Env = append(s.server.Env, "GPUPOOL_MODELS_HOST_MEMORY="+size)
+	s.server.StopWith(syscall.SIGTERM)
+	s.server.Start()
+	s.server.Ready(s.ctx)
+	s.api.url = s.server.WaitURL(s.ctx)
+}
+
 // TestWeightsRestOnDisk has two models take turns on a host whose memory holds their processes, but neither's weights.
 // The stand-in dies if the engines take more, and answers garbage if it wakes without a reload.
 func TestWeightsRestOnDisk(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	s := newModelServer(t, 1, "0.36.0")
-	s.server.Env = append(s.server.Env, "GPUPOOL_MODELS_HOST_MEMORY=12GiB")
-	restart := func() {
-		s.server.StopWith(syscall.SIGTERM)
-		s.server.Start()
-		s.server.Ready(s.ctx)
-		s.api.url = s.server.WaitURL(s.ctx)
-	}
-	restart()
+	s.restartWithHostMemory("12GiB")
 	s.standInEnv = append(s.standInEnv, "STANDIN_SHARED="+filepath.Join(s.dir, "shared"), "STANDIN_HOST_MIB=12288",
 		"STANDIN_START_TIME=8s", "STANDIN_RELOAD_PER_GIB=5ms") // An engine that starts faster than a reload is expected to would be stopped.
 	s.addModel("a", unrelatedModel(0), "--gpus", "1")
 	s.addModel("b", unrelatedModel(4), "--gpus", "1")
 	s.ask("a", "b", "a", "b")
-	restart()
+	s.restartWithHostMemory("12GiB")
 	s.ask("a", "b")
 	s.wantStarts("a", 1)
 	s.wantStarts("b", 1)
@@ -47,7 +48,7 @@ func TestWeightsRestOnDisk(t *testing.T) {
 	log := filepath.Join(s.dir, "requests.csv")
 	harness.Must(t, os.WriteFile(log, []byte(s.mustRun("models", "requests", "-o", "csv")), 0o600))
 	harness.Must(t, json.Unmarshal([]byte(s.mustRun("lab", "plan", log, "--json")), &plan))
-	t.Log(plan.Summary, plan.AllHostsRun)
+	t.Log(plan.Summary)
 	if text := strings.Join(plan.Summary, " "); len(plan.Models) != 2 || !strings.Contains(text, "1x1xH100-80GB") || !strings.Contains(text, "12.0 GiB of RAM") {
 		t.Errorf("got %+v", plan)
 	}

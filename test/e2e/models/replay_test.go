@@ -15,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/lab/loadtest"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/models/slo"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -55,7 +56,7 @@ func TestModelsReplay(t *testing.T) {
 func TestHeadlineAgreesWithSimulator(t *testing.T) {
 	s := newTimedServer(t, 5)
 	s.addHeadlineModels()
-	s.wantAgreement(40, 5, "5m")
+	s.wantRoundTrip(s.wantAgreement(40, "5m"), 5)
 }
 
 func (s *modelServer) addHeadlineModels() {
@@ -98,12 +99,29 @@ func TestHeadlineMixedAgreesWithSimulator(t *testing.T) {
 				"--", "--tensor-parallel-size", fmt.Sprint(k.gpus), "--max-model-len", "8192")
 		}
 	}
-	s.ask("70b-on-4-0", "70b-on-2-0") // Engines that started on narrower workers would have to start again.
-	s.wantAgreement(17, 4, "10m")     // In a short run, each request is worth a point.
+	s.ask("70b-on-4-0", "70b-on-2-0")              // Engines that started on narrower workers would have to start again.
+	s.wantRoundTrip(s.wantAgreement(17, "10m"), 4) // In a short run, each request is worth a point.
 	for _, k := range kinds[:2] {
 		if wakes := len(s.events("wake", k.name+"-0")); wakes < 2 {
 			t.Errorf("%s woke %d times, want it swapped with the other models", k.name, wakes)
 		}
+	}
+}
+
+// TestHeadlineShortOfRAMAgreesWithSimulator has host memory for the copies of half its models, and a disk of 6 GB/s.
+func TestHeadlineShortOfRAMAgreesWithSimulator(t *testing.T) {
+	hosttest.RequireMakeTarget(t, "check-headline")
+	s := newModelServer(t, 2, "0.36.0")
+	s.restartWithHostMemory("140GiB")
+	s.standInEnv = append(s.standInEnv, "STANDIN_SHARED="+filepath.Join(s.dir, "shared"), "STANDIN_HOST_MIB=143360",
+		"STANDIN_START_TIME=10s", "STANDIN_RELOAD_PER_GIB=179ms", "STANDIN_TOKEN_TIME=8.6ms")
+	for i := range 12 {
+		s.addModel(fmt.Sprint("model-", i), unrelatedModel(4*i))
+	}
+	s.wantAgreement(12, "5m")
+	reloads := len(s.events("reload", ""))
+	if t.Log(reloads, "reloads"); reloads < 10 {
+		t.Error("want weights to rest on disk")
 	}
 }
 
@@ -117,9 +135,8 @@ func newTimedServer(t *testing.T, gpus int) *modelServer {
 	return s
 }
 
-// wantAgreement replays the benchmark's requests to so many models, and compares the result with the simulator's
-// and the planner's.
-func (s *modelServer) wantAgreement(models, gpus int, duration string) {
+// wantAgreement replays the benchmark's requests to so many models, and compares the result with the simulator's.
+func (s *modelServer) wantAgreement(models int, duration string) slo.Summary {
 	s.t.Helper()
 	r := s.replay("--duration", cmp.Or(os.Getenv("HEADLINE_FOR"), duration), "--seed", cmp.Or(os.Getenv("HEADLINE_SEED"), "1"))
 	s.t.Logf("%d models on %d workers, %d requests, %d starts, %d wakes %v\nmeasured  %v\nsimulated %v", len(r.Models), r.Workers,
@@ -127,8 +144,8 @@ func (s *modelServer) wantAgreement(models, gpus int, duration string) {
 	if len(r.Models) != models || r.Measured.Failed > 0 || math.Abs(r.Measured.Good-r.Predicted.Good) > 0.03 {
 		s.t.Error("want no request failed, and good requests within 3 points of the simulator")
 	}
-	s.wantRoundTrip(r.Measured, gpus)
 	s.wantNoEngineFailures()
+	return r.Measured
 }
 
 // TestHeadlineSwitchOverhead compares requests that need a switch with requests that do not. The stand-ins switch in no
