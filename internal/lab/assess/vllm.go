@@ -74,5 +74,6 @@ func VLLMRequests(ctx context.Context, a Access) (*workload.RequestLog, error) {
 	if log.Requests == nil {
 		return nil, fmt.Errorf("the Prometheus at %s shows no rise of %s in the past 7 days: have it scrape vLLM's /metrics", p.base.Redacted(), count)
 	}
-	return log, log.Normalize()
+	err = log.Normalize()
+	return log, err
 }

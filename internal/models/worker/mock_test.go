@@ -206,7 +206,8 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		m.source = cmp.Or(body.Kwargs["weights_path"], m.source, option(os.Args, "--model"))
 		if m.fault == "files change" {
 			os.WriteFile(m.source+"/model.safetensors", []byte("other"), 0o600) //nolint:errcheck // The test then fails.
-		} else if m.fault == "reloads garbage" {
+		}
+		if m.fault == "reloads garbage" {
 			m.cached = "garbage"
 		}
 		if m.weights = m.source; m.asleep || m.fault == "cannot reload" {
