@@ -65,7 +65,7 @@ func workerMain(args []string) int {
 
 // adaptToPod completes the environment for an image that runs under any UID, or with a read-only root file system.
 //
-//nolint:errcheck,gosec // Setenv fails only for a malformed name.
+//nolint:errcheck // Setenv fails only for a malformed name.
 func adaptToPod(scratch string) {
 	const writable = 2 // W_OK
 	home := os.Getenv("HOME")

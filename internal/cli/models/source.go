@@ -143,7 +143,7 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 		return err
 	}
 	if command := withWeights(from.replaces, files); command != nil {
-		job.Spec.Command = append(command, spec.Command...)
+		job.Spec.Command = slices.Concat(command, spec.Command)
 	} else if err := job.SetCommand(files); err != nil {
 		return err
 	}

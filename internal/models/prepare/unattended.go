@@ -72,4 +72,5 @@ func (p *progress) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// Close implements io.Closer.
 func (*progress) Close() error { return nil }

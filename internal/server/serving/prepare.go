@@ -113,7 +113,7 @@ func (s *Serving) syncPreparations(ctx context.Context, wg *sync.WaitGroup) {
 			needed[def.Name] = true
 			all.update(&def, func(p *preparation) {
 				if p.cancel == nil && !time.Now().Before(p.retryAt) {
-					ctx, cancel := context.WithCancel(ctx) //nolint:gosec // runPreparation calls it.
+					ctx, cancel := context.WithCancel(ctx)
 					p.cancel = cancel
 					wg.Go(func() { s.runPreparation(ctx, def, p) })
 				}
@@ -170,7 +170,7 @@ func (s *Serving) prepare(ctx context.Context, def storedModel, progress func(st
 	p := &prepared{For: def.inputs(), Template: s.templateDigest(), GPUMiB: s.EngineHost(def.Pool, nil).GPUMiB}
 	m, err := s.resolve(def, nil)
 	secrets, secretErr := s.Machine.secretEnv(def.Secrets)
-	if err = cmp.Or(ctx.Err(), err, secretErr); err != nil {
+	if err := cmp.Or(ctx.Err(), err, secretErr); err != nil {
 		return p, err
 	}
 	job, hosts := s.jobFor(def, m.Class.Pool, p.GPUMiB)

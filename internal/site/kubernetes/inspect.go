@@ -82,7 +82,8 @@ func (c *Cluster) awaitInspection(ctx context.Context, name string, lastLine fun
 		lastLine(text)
 		if p.Status.Phase == corev1.PodSucceeded {
 			return p.Spec.NodeName, err
-		} else if p.Status.Phase == corev1.PodFailed {
+		}
+		if p.Status.Phase == corev1.PodFailed {
 			_, initFailure := podinfo.FailedInit(p)
 			return "", fmt.Errorf("its pod failed: %s", cmp.Or(p.Status.Message, initFailure, podinfo.Termination(p)+" "+text))
 		}

@@ -35,7 +35,7 @@ func (c *Cluster) Forward(target func() string) string {
 func (c *Cluster) Serve(h http.Handler) string {
 	var l net.Listener
 	c.must(c.inNetwork(func() { l = c.listen(ControlIP + ":0") }))
-	go http.Serve(l, h) //nolint:errcheck,gosec // It ends with its listener, and has only the test's clients.
+	go http.Serve(l, h) //nolint:errcheck // It ends with its listener.
 	return "http://" + l.Addr().String()
 }
 
