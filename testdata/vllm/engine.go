@@ -37,6 +37,8 @@ type engine struct {
 	source  string // of the last reload
 	pinned  bool   // it has a host copy of its weights
 
+	resident [][]byte // see showResident
+
 	mu        sync.Mutex
 	changed   *sync.Cond
 	weights   string            // name of the loaded weights, or garbage

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -97,6 +98,9 @@ func (e *engine) reserveHostMemory(mib int64) {
 		return
 	}
 	mib = mib*e.opts.ranks + e.hostCacheMiB
+	if envEnabled("STANDIN_RESIDENT") {
+		e.showResident(mib)
+	}
 	ledger := e.ledgerDir("host")
 	sum := mib
 	e.setEntry(ledger, mib)
@@ -105,6 +109,29 @@ func (e *engine) reserveHostMemory(mib int64) {
 	}
 	if e.env.hostMiB > 0 && sum > e.env.hostMiB {
 		e.die(outOfMemory(fmt.Sprintf("the engines need %d MiB of host memory, and there are %d", sum, e.env.hostMiB)))
+	}
+}
+
+// showResident makes /proc show about mib of resident memory, which is where gpupool measures it. RssShmem counts every
+// mapping of a page, so one small file is mapped many times, and only the page tables take memory.
+func (e *engine) showResident(mib int64) {
+	const fileMiB = 4
+	f, err := os.CreateTemp("/dev/shm", "standin")
+	if err != nil {
+		e.die(err)
+	}
+	defer f.Close()
+	err = errors.Join(os.Remove(f.Name()), f.Truncate(fileMiB*mebibyte))
+	for err == nil && int64(len(e.resident)) < mib/fileMiB {
+		var mapping []byte
+		mapping, err = syscall.Mmap(int(f.Fd()), 0, fileMiB*mebibyte, syscall.PROT_READ, syscall.MAP_SHARED|syscall.MAP_POPULATE)
+		e.resident = append(e.resident, mapping)
+	}
+	for last := len(e.resident) - 1; err == nil && int64(last) >= mib/fileMiB; last-- {
+		err, e.resident = syscall.Munmap(e.resident[last]), e.resident[:last]
+	}
+	if err != nil {
+		e.die(err)
 	}
 }
 

@@ -113,7 +113,7 @@ func TestHeadlineShortOfRAMAgreesWithSimulator(t *testing.T) {
 	hosttest.RequireMakeTarget(t, "check-headline")
 	s := newModelServer(t, 2, "0.36.0")
 	s.restartWithHostMemory("140GiB")
-	s.standInEnv = append(s.standInEnv, "STANDIN_SHARED="+filepath.Join(s.dir, "shared"), "STANDIN_HOST_MIB=143360",
+	s.standInEnv = append(s.standInEnv, "STANDIN_SHARED="+filepath.Join(s.dir, "shared"), "STANDIN_HOST_MIB=143360", "STANDIN_RESIDENT=1",
 		"STANDIN_START_TIME=10s", "STANDIN_RELOAD_PER_GIB=179ms", "STANDIN_TOKEN_TIME=8.6ms")
 	for i := range 12 {
 		s.addModel(fmt.Sprint("model-", i), unrelatedModel(4*i))
