@@ -88,7 +88,7 @@ func TestTenancyDrawsEveryOption(t *testing.T) {
 		// A user cannot set these, or they have no effect without an admin's exemption.
 		"Spec.RuntimeLimitExempt Spec.TTLIsPoolDefault Spec.AdoptedWorkload Spec.InferredGang Request.QuotaOnlyMilli Elastic.Labels",
 		// These choose among hosts, models and pools, and a guarantee promises none in particular.
-		"Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.ConfigPosition Pool.Successors",
+		"Spec.PreferHosts Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.ConfigPosition Pool.Successors",
 	}, " "))
 	n, drawn := newTenancy(1, nil), map[string]bool{}
 	for range 2000 {

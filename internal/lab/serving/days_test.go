@@ -33,7 +33,7 @@ func drawDays(rng *rand.Rand, seed uint64) (d drawnDays) {
 	d.gpu, d.gpus = oneOf(rng, "H100-80GB", "A100-80GB", "A100-40GB", "L40S", "RTX-4090", "RTX-4090", "L4"), oneOf(rng, 1, 1, 2, 2, 3, 4, 8)
 	d.hostGiB = int64(d.gpus) * oneOf[int64](rng, 16, 32, 48, 64, 128)
 	d.contextTokens = oneOf(rng, 8192., 16384)
-	d.reloadPerGiB = oneOf[time.Duration](rng, 170, 447, 447, 800, 2000) * time.Millisecond
+	d.reloadPerGiB = time.Duration(oneOf(rng, 170, 447, 447, 800, 2000)) * time.Millisecond
 	d.days = workload.OfficeDays{Requests: math.Round(100 * math.Pow(50, rng.Float64()))}
 	d.shiftsEvery, d.llamaShare = oneOf(rng, 0, 3*time.Hour), oneOf(rng, 0, 0, 0, 0.3, 1)
 	d.pinned, d.sizeError = rng.IntN(4) == 0, oneOf(rng, 0, 0, 0.2)
