@@ -211,8 +211,14 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 				interruptingMiB = max(interruptingMiB, wakeMiB)
 			}
 		}
+		// In a lull, a model that was stopped for its memory comes back even if a larger one's wake would stop it again. A
+		// stop takes seconds, and its own request would wait for a start.
+		comesBack := len(m.engines) == 0 && m.totalRequests > 0 && !w.busy() && s.now > w.lastUsed.Add(lullTime)
+		if comesBack {
+			largestWakeMiB = 0
+		}
 		peakMiB := asleepMiB + max(largestWakeMiB, ownWakeMiB+busyMiB+interruptingMiB)
-		if asleepMiB > w.capacity()/sleepMemoryDivisor && m.home == nil || peakMiB > w.capacity() {
+		if asleepMiB > w.capacity()/sleepMemoryDivisor && m.home == nil && !comesBack || peakMiB > w.capacity() {
 			return false
 		}
 	}

@@ -373,7 +373,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		return false
 	}
 
-	why := because(Requested, "%d requests wait", len(m.queue)+len(e.requests))
+	why := because(Requested, "requests waiting: %d", len(m.queue)+len(e.requests))
 	switch {
 	case e.replaces != nil:
 		why = e.replaces.replacementReason(e)

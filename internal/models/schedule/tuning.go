@@ -86,6 +86,7 @@ const (
 	cacheDecayPerMille  = 997              // At one step a round, the demand for KV cache halves in 40 minutes of lighter use.
 	backgroundInterval  = 10 * time.Second // A round looks at every model and slot, and a start takes several times as long.
 	sleepMemoryDivisor  = 3                // Sleeping engines may together keep this part of a GPU, which leaves room for two to be awake.
+	lullTime            = 5 * time.Minute  // A worker that is idle for this long is between sessions.
 	minPopularRequests  = 3                // With fewer recent requests, reloading another model's engine is good enough.
 	mostlyAwake         = 0.5              // An engine with a higher duty cycle cannot sleep through another's start.
 	likelyRequests      = 0.3              // Nor can one that expects this many requests during it.
