@@ -31,8 +31,9 @@ lower bound is shown too.
 
 The one-server scenarios have 40 or 100 models of 7-14B under even load, in FP8, in a skewed market,
 in conversations and as LoRA adapters. The team scenarios have reasoning models, coding agents,
-long prompts and mixed widths on fixed GPUs, and report their good requests. --models skips
-both. The others have 6 to 8 models that are always busy on one GPU, or --models models with
+long prompts and mixed widths on fixed GPUs, and report their good requests. So do office (ordinary
+servers), cluster (up to 1,000 models) and lab (jobs beside models). --models skips all of these.
+The others have 6 to 8 models that are always busy on one GPU, or --models models with
 switches of 0.5 to 30 s. All together take minutes; --only selects some.
 
 --trace is a directory with genai2026 (lora_request_trace.csv) and servegen (m-small-traces.tar.gz),
@@ -65,7 +66,7 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	f.StringVar(&o.Trace, "trace", "", "directory of public traces, or a file of requests (default: synthetic)")
 	f.IntVar(&o.Models, "models", 100, "number of models in the synthetic scenarios")
 	f.IntVar(&o.Seeds, "seeds", 5, "number of seeds for the one-server scenarios, starting at --seed (team scenarios use at most 3)")
-	f.StringVar(&o.Only, "only", "", "run only scenarios with this name prefix: one-server, one-server-even, team, lab, active, switch, no-pause, market, night")
+	f.StringVar(&o.Only, "only", "", "run only scenarios with this name prefix: one-server, one-server-even, team, office, cluster, lab, active, switch, no-pause, market, night")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
 	f.BoolVar(&live, "live", false, "run real engines on this machine")
 	f.StringVar(&liveOptions.Server, "engine", "llama-server", "llama.cpp's server, with router mode, for --live")

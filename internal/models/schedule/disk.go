@@ -77,7 +77,11 @@ func (s *workerSet) allotCopies(now work.Time, models []*model) {
 			continue
 		}
 		spare := h.freeMiBIfAllAsleep() - coldMiB*int64(len(h.workers))/int64(len(s.workers))
-		for _, e := range slices.SortedStableFunc(h.engines, func(a, b *engine) int { return cmp.Compare(a.copyValue(now), b.copyValue(now)) }) {
+		engines := slices.Collect(h.engines)
+		if spare < 0 { // Otherwise all get one, and ranking them would be a fifth of a round on a cluster.
+			slices.SortStableFunc(engines, func(a, b *engine) int { return cmp.Compare(a.copyValue(now), b.copyValue(now)) })
+		}
+		for _, e := range engines {
 			e.deniedCopy = spare < 0 && e.mayRestOnDisk()
 			if e.deniedCopy {
 				spare += e.sleepHostMiB() - e.startHostMiB()
