@@ -20,11 +20,14 @@ import (
 // backgroundInterval.
 func (s *Scheduler) startInBackground() {
 	if s.now >= s.lastBackgroundRound.Add(backgroundInterval) {
-		s.lastBackgroundRound = s.now
+		s.lastBackgroundRound, s.resizesDue = s.now, true
 		s.plannedStarts = nil
 		s.estimateLoads()
 		s.allotCopies(s.now, s.sortedModels)
 		s.planBackground()
+	}
+	if s.resizesDue && s.dueOrSetTimer(s.lastBackgroundRound.Add(s.cycleInterval())) { // On a cluster, this is a step of its own.
+		s.resizesDue = false
 		s.restartInPlace()
 	}
 	for _, w := range s.workers {

@@ -52,7 +52,8 @@ type Scheduler struct {
 
 	// See shortlist.go.
 	lastCycle        work.Time
-	scoredSlots      int // for cold starts, in this cycle
+	scoredSlots      int  // for cold starts, in this cycle
+	resizesDue       bool // the last background round has yet to run restartInPlace
 	backgroundRounds int
 }
 

@@ -53,7 +53,7 @@ func (s *workerSet) cycleInterval() time.Duration {
 // backgroundModels returns the models whose turn it is in a background round. Those that lack a replica never wait.
 func (s *Scheduler) backgroundModels() (all []*model) {
 	s.backgroundRounds++
-	turns := len(s.sortedModels)/maxBackgroundModels + 1
+	turns := len(s.sortedModels)/maxBackgroundModels*2 + 1
 	for i, m := range s.sortedModels {
 		if (i+s.backgroundRounds)%turns == 0 || m.MaxReplicas > 1 && m.wantsReplica(s.now) {
 			all = append(all, m)

@@ -109,7 +109,7 @@ const (
 	maxScoredSlots      = 400              // Cold models may score this many in a cycle, which takes a few milliseconds.
 	startPressure       = 0.2              // A start under way counts as one more lightly used model.
 	maxSampledModels    = 64               // So many give the mean size of a catalogue.
-	maxBackgroundModels = 128              // A thousand models then each get a turn within the time of a start.
+	maxBackgroundModels = 128              // Beyond this, a round takes half as many, and a thousand get a turn within two starts.
 	cycleTimePerWorker  = time.Millisecond // A cycle costs some microseconds for each worker.
 )
 
