@@ -27,7 +27,7 @@ type backfill struct {
 	pools     *poolStore
 	placer    *placer
 
-	needsReservation func(*pool, *Task) bool // canStarve, unless a benchmark baseline replaces it
+	needsReservation func(*Task) bool // canStarve, unless a benchmark baseline replaces it
 }
 
 const (
@@ -67,7 +67,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 		return
 	}
 	searchedRecently := bf.now < p.nextReserveAt || bf.now < t.nextReserveAt // set by retryLater
-	if (!isOwner && searchedRecently) || !bf.needsReservation(p, t) {
+	if (!isOwner && searchedRecently) || !bf.needsReservation(t) {
 		return
 	}
 
@@ -140,9 +140,9 @@ func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
 }
 
 // canStarve reports whether smaller tasks could keep taking the capacity that a task needs.
-func (bf *backfill) canStarve(p *pool, t *Task) bool {
-	r := p.requestOf(t)
-	return r.GPUs*r.MemberCount() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.CanBeStarved(p.Name, r)
+func (bf *backfill) canStarve(t *Task) bool {
+	r := t.request()
+	return r.GPUs*r.MemberCount() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.CanBeStarved(t.pool.Name, r)
 }
 
 // anyBlockingLease reports whether predicate holds for any lease (a task's allocation) on the GPUs of parts. It ignores

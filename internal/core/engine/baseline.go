@@ -51,7 +51,7 @@ func (r Rules) install(e *Engine) {
 		}
 	}
 	if r.Backfill != BackfillWithReservation {
-		e.backfill.needsReservation = func(*pool, *Task) bool { return false }
+		e.backfill.needsReservation = func(*Task) bool { return false }
 	}
 	if r.Backfill == BackfillNone {
 		e.scheduler.schedule = strictOrder{e.scheduler}.schedulePool
@@ -63,7 +63,7 @@ func (r Rules) install(e *Engine) {
 
 // attainedService is the GPU time that the task has received.
 func (t *Task) attainedService(now work.Time) time.Duration {
-	return time.Duration(float64(t.RunTime(now)) * milliToGPUs(nominalMilli(t.pool.requestOf(t))))
+	return time.Duration(float64(t.RunTime(now)) * milliToGPUs(nominalMilli(t.request())))
 }
 
 // strictOrder has head-of-line blocking: a task that does not fit blocks its GPU models for all tasks behind it.
@@ -80,7 +80,7 @@ func (so strictOrder) schedulePool(p *pool) {
 			return
 		}
 		t := so.tasks[item.ID]
-		switch so.attemptUnblocked(p, t, blocked) {
+		switch so.attemptUnblocked(t, blocked) {
 		case placed:
 			w.Advance()
 		case preempting, backingOff:
@@ -99,9 +99,9 @@ func (so strictOrder) schedulePool(p *pool) {
 }
 
 // attemptUnblocked tries to start t on a GPU model that is not blocked. A parked (suspended) task ignores the blocks.
-func (so strictOrder) attemptUnblocked(p *pool, t *Task, blocked placement.ModelSet) outcome {
+func (so strictOrder) attemptUnblocked(t *Task, blocked placement.ModelSet) outcome {
 	if len(blocked) == 0 || t.State == work.Parked {
-		return so.attempt(p, t)
+		return so.attempt(t)
 	}
 	q := so.placer.query(t)
 	q.BlockedModels = blocked
@@ -131,7 +131,7 @@ func (la leastAttained) preemptFor(t *Task) bool {
 	// Evaluate this before the first search, which moves t.nextPreemptAt when it fails.
 	searchDue := t.State == work.Queued && la.now >= t.nextPreemptAt &&
 		t.reservation() == nil &&
-		!t.pool.requestOf(t).NeedsNoGPU()
+		!t.request().NeedsNoGPU()
 	if preempted := la.preemption.preemptFor(t); preempted || !searchDue || !la.mayClaimQuota(t) {
 		return preempted
 	}
@@ -139,7 +139,7 @@ func (la leastAttained) preemptFor(t *Task) bool {
 	x := &preemptor{preemption: la.preemption, task: t, withinGuarantee: true, retryAt: never}
 	candidateFor := func(o work.Owner) (recall.Candidate, bool) {
 		c, ok := x.candidate(o) // gpupool's own verdict, which stands unless the baseline overrides it below
-		l := la.leaseAt(o.Task, o.Epoch)
+		l := la.leaseOf(o)
 		if l == nil || !l.runningSteadily() ||
 			l.task.nonPreemptible() ||
 			ok && c.Action != work.MovePreempt { // Its GPUs can be had without preempting it.

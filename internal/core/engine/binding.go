@@ -185,7 +185,7 @@ func (sr *siteReports) allocateToBoundPods(host int) {
 // slicesOn finds slices for one member of t on a host, or returns nil. It may pick whole GPUs that are reserved or
 // cordoned, because they are only accounting placeholders for the devices that the kubelet gave the pod.
 func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
-	h, r := sr.cluster.Hosts[host], t.pool.requestOf(t)
+	h, r := sr.cluster.Hosts[host], t.request()
 	if r.IsFractional() {
 		// The pod is on this host already, so ask only for one member's GPU slice.
 		r.Members = 0
@@ -218,7 +218,7 @@ func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
 	booked := slices.ContainsFunc(sr.lifecycle.bookings.All(), func(b *booking.Entry) bool {
 		return b.Tenant != t.Spec.Tenant && sr.now >= b.From && slices.Contains(b.GPUs, n)
 	})
-	healthy := g.Health == gpu.HealthOK || g.Health == gpu.HealthSuspect || g.Health == gpu.HealthCordoned
+	healthy := !g.Health.OutOfService() || g.Health == gpu.HealthCordoned
 	return len(g.Allocations) == 0 && healthy && !booked &&
 		sr.cluster.Geometry(n).Model.ServesWhole(1, 0) // one whole GPU, with no minimum of memory
 }

@@ -258,10 +258,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 
 // replaceFailedGPUs chooses a booking's GPUs anew if any is gone or out of service. The booking may get fewer.
 func (bp *bookingPolicy) replaceFailedGPUs(b *booking.Entry) {
-	unavailable := func(n int) bool {
-		g := bp.cluster.GPUs[n]
-		return g.Health.OutOfService() || !bp.cluster.Hosts[g.Host].Up
-	}
+	unavailable := func(n int) bool { return !bp.inService(bp.cluster.GPUs[n]) }
 	if existing := bp.bookings.GPUs(b); len(existing) == len(b.GPUs) && !slices.ContainsFunc(existing, unavailable) {
 		return
 	}
@@ -282,7 +279,7 @@ func (bp *bookingPolicy) warnConflictingTasks(b *booking.Entry) {
 // since they release their GPUs anyway, and tasks that are resuming, since they would lose their work.
 func (bp *bookingPolicy) evictConflictingTasks(b *booking.Entry) {
 	for _, l := range bp.lifecycle.conflictingLeases(b) {
-		if l.task.State == work.Parked || l.Parts[0].Phase == PhaseSuspending {
+		if l.task.State == work.Parked || l.phase() == PhaseSuspending {
 			continue
 		}
 		action := work.MovePreempt

@@ -100,7 +100,7 @@ func (ls *leaseStore) checkParked() error {
 				for _, h := range ls.cluster.GPUs[s.GPU].Allocations {
 					// A borrower may be non-preemptible in two cases: it was itself parked and has resumed here, or its
 					// guaranteed quota let it take the GPU.
-					borrower := ls.leaseAt(h.Owner.Task, h.Owner.Epoch)
+					borrower := ls.leaseOf(h.Owner)
 					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.TookLentGPUsByGuarantee {
 						return fmt.Errorf("task %d is on GPU %d, which a parked task may reclaim, and cannot be preempted",
 							borrower.Task, s.GPU)
@@ -203,7 +203,7 @@ func (e *Engine) checkHealth() error {
 		if l.ReleaseRequested && !l.Closing && !e.lifecycle.releaseStillNeeded(l) {
 			return fmt.Errorf("%s is being preempted, but none of its GPUs is being drained or booked, and it has no preemptor", l)
 		}
-		if l.Parts[0].Phase == PhaseParked && !l.Closing {
+		if l.phase() == PhaseParked && !l.Closing {
 			if left := e.leases.wakeableGPUs(l); left < len(l.Parts[0].ParkedSlices) {
 				return fmt.Errorf("task %d is suspended where %d GPUs are left for it to wake on, and needs %d",
 					l.Task, left, len(l.Parts[0].ParkedSlices))
@@ -228,7 +228,7 @@ func (e *Engine) checkHealth() error {
 // vacating reports whether the lease is giving up its GPUs: it is closing, its client was asked to release it, or its
 // task is being parked.
 func (l *Lease) vacating() bool {
-	p := l.Parts[0].Phase
+	p := l.phase()
 	return l.Closing || l.ReleaseRequested || p == PhaseSuspending || p == PhaseVacating
 }
 

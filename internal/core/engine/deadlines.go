@@ -129,7 +129,7 @@ const resumeSlack = 10 * time.Minute
 // allocDeadline is when a starting lease times out unless it reports progress.
 func (dl *deadlines) allocDeadline(l *Lease) work.Time {
 	deadline := max(l.Since, l.LastProgressAt).Add(dl.cfg.AllocTimeout)
-	if l.waking() && l.Parts[0].Phase == PhaseResuming {
+	if l.waking() && l.phase() == PhaseResuming {
 		// The default copy rate is used, because the measured one may change after the timer is set.
 		deadline = deadline.Add(elastic.ParkCost(dl.gpuMemory(l.task)).Resume + resumeSlack)
 	}
@@ -191,7 +191,7 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 	}
 
 	// All other kinds of timers are about a task.
-	task, l := e.tasks[t.Owner.Task], e.leaseAt(t.Owner.Task, t.Owner.Epoch)
+	task, l := e.tasks[t.Owner.Task], e.leaseOf(t.Owner)
 	if task == nil {
 		return false
 	}
@@ -233,7 +233,7 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 
 // fire routes a timer to the component that handles it.
 func (e *Engine) fire(t timer.Timer) {
-	task, l := e.tasks[t.Owner.Task], e.leaseAt(t.Owner.Task, t.Owner.Epoch)
+	task, l := e.tasks[t.Owner.Task], e.leaseOf(t.Owner)
 	switch t.Kind {
 	case timer.TTL:
 		e.ttl.checkTTL(task)

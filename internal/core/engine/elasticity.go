@@ -142,7 +142,7 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 	s, ok := t.onlySlice()
 	if !ok || s.Mode != gpu.ModeShared || size > 999 || // It must be a share both before and after.
-		t.lease.Parts[0].Phase != PhaseRunning ||
+		t.lease.phase() != PhaseRunning ||
 		t.lease.Parts[0].ResizeTo != nil { // Another resize is in progress.
 		return nil, false
 	}

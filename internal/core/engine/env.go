@@ -95,9 +95,12 @@ func (en *env) leaseAt(id work.TaskID, epoch uint32) *Lease {
 	return l
 }
 
+// leaseOf returns the lease that o is a member of, or nil.
+func (en *env) leaseOf(o work.Owner) *Lease { return en.leaseAt(o.Task, o.Epoch) }
+
 // part returns the lease that o identifies and the allocation of o's member in it, or nil for both.
 func (en *env) part(o work.Owner) (*Lease, *Part) {
-	l := en.leaseAt(o.Task, o.Epoch)
+	l := en.leaseOf(o)
 	if l == nil || o.Member < 0 || o.Member >= len(l.Parts) {
 		return nil, nil
 	}
@@ -131,7 +134,7 @@ func (en *env) partOfProcess(o work.Owner) (*Lease, *Part) {
 
 func (en *env) leasesOnGPU(n int) (out []*Lease) {
 	for _, h := range en.cluster.GPUs[n].Allocations {
-		if l := en.leaseAt(h.Owner.Task, h.Owner.Epoch); l != nil && !slices.Contains(out, l) {
+		if l := en.leaseOf(h.Owner); l != nil && !slices.Contains(out, l) {
 			out = append(out, l)
 		}
 	}
@@ -173,7 +176,7 @@ func (en *env) borrows(l *Lease) bool {
 }
 
 // minMilli is the smallest allocation that satisfies a task's request in its pool, in thousandths of a GPU.
-func (en *env) minMilli(t *Task) int { return en.cluster.MinMilli(t.pool.Name, t.pool.requestOf(t)) }
+func (en *env) minMilli(t *Task) int { return en.cluster.MinMilli(t.pool.Name, t.request()) }
 
 // grace is the time between a task's stop signal and SIGKILL.
 func (en *env) grace(t *Task) time.Duration {

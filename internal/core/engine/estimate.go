@@ -246,24 +246,14 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		}
 
 		median, p90 := es.runTimeOrLimit(t, es.predictor.queuedRunTime(t))
-		var latestBeforeBooking, latestBackfillStart []work.Time
+		x := queuedTask{subQueueRequest: request, id: t.ID, runTime: work.Time(median)}
 		for _, group := range likely.groups {
-			latestBackfillStart = append(latestBackfillStart, es.latestBackfill(t, group.reservation))
-			switch {
-			case group.booking == nil || group.booking.Tenant == t.Spec.Tenant:
-				latestBeforeBooking = append(latestBeforeBooking, never) // It may start there at any time.
-			default:
-				latestBeforeBooking = append(latestBeforeBooking,
-					min(es.placer.latestStart(t, group.booking), group.booking.From-1))
+			x.latestBackfillStart = append(x.latestBackfillStart, es.latestBackfill(t, group.reservation))
+			latest := never // It may start there at any time.
+			if b := group.booking; b != nil && b.Tenant != t.Spec.Tenant {
+				latest = min(es.placer.latestStart(t, b), b.From-1)
 			}
-		}
-
-		x := queuedTask{
-			subQueueRequest:          request,
-			id:                       t.ID,
-			runTime:                  work.Time(median),
-			latestStartBeforeBooking: latestBeforeBooking,
-			latestBackfillStart:      latestBackfillStart,
+			x.latestStartBeforeBooking = append(x.latestStartBeforeBooking, latest)
 		}
 		if r := t.reservation(); r != nil {
 			x.notBefore = r.ExpectedAt(es.now)

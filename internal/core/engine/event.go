@@ -314,19 +314,20 @@ func SuccessEvent(w work.Command, devices []string) Event {
 
 // FailureEvent is the event for a command that failed.
 func FailureEvent(w work.Command, reason string) Event {
+	f := failure{w.Owner, reason}
 	switch w.Action {
 	case work.CreateSlices:
-		return CreateSlicesFailed{w.Owner, reason}
+		return CreateSlicesFailed(f)
 	case work.Resize:
-		return ResizeFailed{w.Owner, reason}
+		return ResizeFailed(f)
 	case work.Free:
-		return FreeFailed{w.Owner, reason}
+		return FreeFailed(f)
 	case work.Start:
-		return StartFailed{w.Owner, reason}
+		return StartFailed(f)
 	case work.Suspend:
-		return SuspendFailed{w.Owner, reason}
+		return SuspendFailed(f)
 	case work.Resume:
-		return ResumeFailed{w.Owner, reason}
+		return ResumeFailed(f)
 	}
-	return ProcessControlFailed{w.Owner, reason}
+	return ProcessControlFailed(f)
 }

@@ -290,7 +290,7 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 	asMigration := func(o work.Owner) (recall.Candidate, bool) {
 		candidate, ok := ex.asVictim(o)
 		if v := ex.tasks[o.Task]; ok {
-			candidate.RestartAs = new(v.pool.requestOf(v))
+			candidate.RestartAs = new(v.request())
 		}
 		return candidate, ok
 	}
@@ -316,7 +316,7 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 
 // asVictim describes a running task as a preemption candidate, whose cost is the work that it would lose.
 func (ex *explainer) asVictim(o work.Owner) (recall.Candidate, bool) {
-	l := ex.leaseAt(o.Task, o.Epoch)
+	l := ex.leaseOf(o)
 	if l == nil || l.task.Spec.IsExternalLease() || !l.runningSteadily() {
 		return recall.Candidate{}, false
 	}

@@ -203,7 +203,7 @@ func (pl *placer) floorBeside(p *pool, r work.Request, onlyUsable bool) int {
 // oversized reports whether a task cannot fit beside its pool's floor.
 func (pl *placer) oversized(t *Task) bool {
 	return t.pool.Floor != nil && !t.Spec.IsModelWorker() &&
-		pl.floorBeside(t.pool, t.pool.requestOf(t), true /* onlyUsable */) < len(pl.floorGPUs(t.pool))
+		pl.floorBeside(t.pool, t.request(), true /* onlyUsable */) < len(pl.floorGPUs(t.pool))
 }
 
 // mayBorrowFloor reports whether a task agreed to be preempted, and leaves within the default grace period.
@@ -246,7 +246,7 @@ func (pl *placer) forbiddenFloorGPUs(t *Task) (gpus []int) {
 		gpus = append(gpus, pl.keptFrom(t, p)...)
 	}
 	return slices.DeleteFunc(gpus, func(g int) bool {
-		return t.pool.requestOf(t).IsFractional() &&
+		return t.request().IsFractional() &&
 			slices.ContainsFunc(pl.leasesOnGPU(g), func(l *Lease) bool { return l.task.Spec.IsModelWorker() && l.milli() < 1000 })
 	})
 }
@@ -316,5 +316,5 @@ func (pl *placer) whyFloor(t *Task) work.Reason {
 		return work.Reason{}
 	}
 	return work.Reasonf(work.WaitGPUs, "needs %s, and %s kept for models (their floor; see gpupool quota); while they are unused, "+
-		"a task with --checkpoint-every and the default grace period can borrow them", t.pool.requestOf(t), gpusAre(kept))
+		"a task with --checkpoint-every and the default grace period can borrow them", t.request(), gpusAre(kept))
 }

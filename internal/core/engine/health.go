@@ -140,7 +140,7 @@ func (hw *hardware) reconcileGPU(n int) {
 // drainLease evicts a lease from a draining GPU. If Config.AllocRetries GPUs in a row have failed while running the
 // task, the task may be the cause, so it fails instead of being requeued.
 func (hw *hardware) drainLease(l *Lease, n int) {
-	if l.Closing || l.Parts[0].Phase == PhaseSuspending || l.Parts[0].Phase == PhaseVacating {
+	if l.Closing || l.phase() == PhaseSuspending || l.phase() == PhaseVacating {
 		return // The lease is already giving up its GPUs, because it is ending or its task is being suspended.
 	}
 	reason := work.Reasonf(work.Drained, "GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))

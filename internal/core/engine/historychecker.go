@@ -305,7 +305,7 @@ func (h *HistoryChecker) checkPreemptorStillWaits(f Fact) error {
 	case Suspended:
 		if lease := t.lease; lease != nil && lease.Preemptor != 0 && e.pools.preemptorOf(t.ID) == nil && // Its preemptor has gone.
 			t.pool.queue.Len() == 0 && !e.onDrainingGPU(lease) && // Nothing else needs it to leave.
-			lease.Parts[0].Phase == PhaseSuspending {
+			lease.phase() == PhaseSuspending {
 			return fmt.Errorf("task %d stays suspended for task %d, which does not wait for it any more", t.ID, lease.Preemptor)
 		}
 	}

@@ -128,8 +128,8 @@ func (t *Task) usageWindow() *elastic.Window {
 func (t *Task) canCompute() bool {
 	return t.State == work.StateRunning &&
 		t.lease != nil &&
-		!t.lease.Parts[0].Phase.MayBeSuspended() &&
-		t.lease.Parts[0].Phase != PhaseResuming
+		!t.lease.phase().MayBeSuspended() &&
+		t.lease.phase() != PhaseResuming
 }
 
 // reclassify calls addSample to update the task's usage window, and records the new classification if it has changed.
@@ -291,12 +291,12 @@ func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 // wakeOnRequest wakes a task that is parked or being parked. A running task that is idle is marked as busy instead.
 func (ip *idlePolicy) wakeOnRequest(t *Task, ev Wake) error {
 	wakeable := t.hasOpenLease() &&
-		(t.WakeRequested || t.State == work.Parked || t.State == work.StateRunning || t.lease.Parts[0].Phase == PhaseSuspending)
+		(t.WakeRequested || t.State == work.Parked || t.State == work.StateRunning || t.lease.phase() == PhaseSuspending)
 	switch {
 	case !wakeable:
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a parked task can be woken", t.ID, t.State)
 	case t.WakeRequested: // It is already waking.
-	case t.State == work.Parked || t.lease.Parts[0].Phase == PhaseSuspending:
+	case t.State == work.Parked || t.lease.phase() == PhaseSuspending:
 		ip.emit(WakeRequested{t.ID, ev.By})
 	case t.Utilisation.Kind == elastic.Idle:
 		ip.setUtilisation(t, elastic.Utilisation{Kind: elastic.Steady, Since: ip.now})

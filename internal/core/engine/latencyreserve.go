@@ -109,9 +109,9 @@ func (pr *preemptor) respectsLatencyReserve(victims []recall.Victim, parts []wor
 	for _, v := range victims {
 		// A victim that restarts elsewhere (RestartAs) is not counted as freeing capacity. One that shrinks keeps
 		// ShrinkTo.
-		if v.RestartAs == nil && pr.preemption.trainsIn(pr.task.pool, pr.preemption.leaseAt(v.Task, v.Epoch)) {
+		if v.RestartAs == nil && pr.trainsIn(pr.task.pool, pr.leaseOf(v.Owner)) {
 			netMilli -= work.TotalMilli(v.Parts) - milli(v.ShrinkTo)
 		}
 	}
-	return !pr.preemption.overLatencyReserve(pr.task, netMilli)
+	return !pr.overLatencyReserve(pr.task, netMilli)
 }

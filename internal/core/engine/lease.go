@@ -193,6 +193,10 @@ func (l *Lease) allIn(phase Phase) bool {
 	return !slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != phase })
 }
 
+// phase is the phase of the first member. It stands for the whole lease in parking and waking, because a gang is
+// never parked.
+func (l *Lease) phase() Phase { return l.Parts[0].Phase }
+
 // startIfReady moves all parts to starting once all are ready: a gang starts whole or not at all.
 func (l *Lease) startIfReady() {
 	if l.task.Spec.IsExternalLease() || l.Closing || !l.allIn(PhaseReady) {
@@ -212,7 +216,7 @@ func (l *Lease) backfills(t *Task) bool {
 func (l *Lease) waking() bool {
 	return l.ResumedFromEpoch != 0 &&
 		l.task.State == work.Parked &&
-		(l.Parts[0].Phase == PhaseCreatingSlices || l.Parts[0].Phase == PhaseResuming)
+		(l.phase() == PhaseCreatingSlices || l.phase() == PhaseResuming)
 }
 
 // external reports whether an external client is using the lease now, whereas Spec.IsExternalLease is also true before

@@ -363,15 +363,14 @@ func (ls *leaseStore) leasesOnHost(host int) []*Lease {
 }
 
 func (ls *leaseStore) snapshot() []*Lease {
-	return copyAll(len(ls.byKey), maps.Values(ls.byKey), (*Lease).copyTo) // map order is irrelevant: sorted when encoded
-}
-
-func (l *Lease) copyTo(to *Lease) {
-	*to = *l
-	to.Parts = slices.Clone(l.Parts)
-	for i, p := range l.Parts {
-		to.Parts[i] = new(*p)
+	copies := copyAll(ls.byKey)
+	for _, l := range copies {
+		l.Parts = slices.Clone(l.Parts)
+		for i, p := range l.Parts {
+			l.Parts[i] = new(*p)
+		}
 	}
+	return copies
 }
 
 func (ls *leaseStore) restore(l *Lease) {

@@ -43,7 +43,7 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 	case WakeRequested:
 		t := ls.tasks[f.Task]
 		t.WakeRequested = true
-		if t.lease.Parts[0].Phase == PhaseParked {
+		if t.lease.phase() == PhaseParked {
 			ls.pools.enqueueWoken(t)
 		}
 	case Resuming:
@@ -75,7 +75,7 @@ func (ls *leaseStore) applyMoveFailed(f MoveFailed) {
 	t.LastMovedAt = ls.now
 	// A task that failed to resume on other GPUs may from now on wake only on its original ones.
 	t.PinnedToOriginalGPUs = t.PinnedToOriginalGPUs ||
-		t.OriginalSlices != nil && t.lease.Parts[0].Phase == PhaseResuming // It has OriginalSlices only on other GPUs.
+		t.OriginalSlices != nil && t.lease.phase() == PhaseResuming // It has OriginalSlices only on other GPUs.
 	if f.Move == work.MoveResizeInPlace {
 		ls.undoResize(t)
 	}

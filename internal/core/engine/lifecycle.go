@@ -58,7 +58,7 @@ func (lc *lifecycle) advance(l *Lease) {
 	t := l.task
 	// A woken task already has a process, which is resumed instead of started.
 	if l.ResumedFromEpoch != 0 && !l.Closing && t.State == work.Parked {
-		if l.Parts[0].Phase == PhaseResuming {
+		if l.phase() == PhaseResuming {
 			lc.send(l, 0, work.Resume)
 		}
 		return

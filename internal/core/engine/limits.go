@@ -68,7 +68,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 
 	// One candidate model within its limit is enough.
 	var reason work.Reason
-	for _, m := range pl.cluster.CandidateModels(t.pool.Name, t.pool.requestOf(t)) {
+	for _, m := range pl.cluster.CandidateModels(t.pool.Name, t.request()) {
 		reason = pl.quota.WhyOverModelLimit(t.Spec.Tenant, pl.cluster.ModelAt(m).Key, need.Milli)
 		if reason.Code == "" {
 			break
@@ -134,7 +134,7 @@ func (en *env) demandOf(t *Task) quota.Usage {
 	if t.State == work.Parked {
 		return quota.Usage{Milli: en.minMilli(t)}
 	}
-	return demand(t.pool.requestOf(t), en.minMilli(t)).Plus(quota.Usage{OnEnd: t.onEndCount()})
+	return demand(t.request(), en.minMilli(t)).Plus(quota.Usage{OnEnd: t.onEndCount()})
 }
 
 func demand(r work.Request, milli int) quota.Usage {

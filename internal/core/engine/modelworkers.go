@@ -63,7 +63,7 @@ func (pl *placer) workersInTheWay(t *Task, idle func(work.TaskID) bool) []work.T
 // fitWithout finds where a task would fit once closing leases and the fewest others have left.
 func (pl *placer) fitWithout(t *Task, mayLeave func(*Lease) bool) (recall.Plan, bool) {
 	return recall.Find(pl.cluster, recall.SearchParams{Query: pl.query(t), CandidateFor: func(o work.Owner) (recall.Candidate, bool) {
-		l := pl.leaseAt(o.Task, o.Epoch)
+		l := pl.leaseOf(o)
 		if l == nil {
 			return recall.Candidate{}, false
 		}
@@ -186,7 +186,7 @@ func (e *Engine) DescribeOversized(t *Task) string { return e.placer.describeOve
 func (e *Engine) Reclaimable(gpu int) bool {
 	held := e.cluster.GPUs[gpu].Allocations
 	return len(held) > 0 && !slices.ContainsFunc(held, func(a placement.Allocation) bool {
-		l := e.leaseAt(a.Owner.Task, a.Owner.Epoch)
+		l := e.leaseOf(a.Owner)
 		return l == nil || !e.placer.reclaimable(l)
 	})
 }

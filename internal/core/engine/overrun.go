@@ -61,7 +61,7 @@ func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elast
 
 // requestedMiB is the memory of GPU n that a task asked for, which is more than its share if it was shrunk.
 func (ip *idlePolicy) requestedMiB(t *Task, n int) int64 {
-	r, totalMiB := t.pool.requestOf(t), ip.cluster.Geometry(n).Model.MemoryMiB
+	r, totalMiB := t.request(), ip.cluster.Geometry(n).Model.MemoryMiB
 	switch {
 	case !r.IsFractional():
 		return totalMiB

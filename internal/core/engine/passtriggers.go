@@ -47,7 +47,7 @@ func (pt *passTriggers) observe(f Fact) {
 			pt.requestPassForHost(f.Parts[0].Host) // its parked lease releases host memory
 		}
 	case LeaseClosing:
-		if l := pt.leaseAt(f.Task, f.Epoch); l.Parts[0].Phase == PhaseParked {
+		if l := pt.leaseAt(f.Task, f.Epoch); l.phase() == PhaseParked {
 			pt.requestPassForHost(l.Parts[0].Host) // non-preemptible tasks may use its old GPUs now
 		}
 	case FreeRetry:

@@ -32,7 +32,7 @@ type placer struct {
 // query builds the placement query for a queued task. It excludes GPU models for which the tenant has reached its quota
 // limit. For a task without GPUs it also excludes the CPU and memory set aside for GPU tasks.
 func (pl *placer) query(t *Task) placement.Query {
-	q := placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.pool.requestOf(t)}
+	q := placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.request()}
 	if pl.quota.HasLimits(q.Tenant) {
 		q.BlockedModels = pl.quota.ExhaustedModels(q.Tenant, pl.minMilli(t))
 	}
@@ -49,7 +49,7 @@ func (pl *placer) query(t *Task) placement.Query {
 func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) {
 	var parts []work.Part
 	if !pl.blockedByLatencyReserve(t) {
-		parts = pl.findLargest(t.pool, t, q)
+		parts = pl.findLargest(t, q)
 	}
 	if parts == nil {
 		parts = pl.borrow(t.pool, t, q)
@@ -98,7 +98,7 @@ func (pl *placer) findAmong(t *Task, q placement.Query, allowed func(gpu int) bo
 
 // findLargest searches the task's own pool. It places an elastic task at the largest size that fits if nothing else is
 // queued, and any other task at its requested size.
-func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
+func (pl *placer) findLargest(t *Task, q placement.Query) []work.Part {
 	// A quota-only request is placed by kube-scheduler, so it gets a placeholder host and no slices.
 	if q.Request.QuotaOnlyMilli > 0 {
 		parts := pl.cluster.Find(q)
@@ -124,8 +124,8 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 
 	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && // It can use more whole GPUs.
 		t.SizePinnedBy == "" && // No user has fixed its size.
-		p.queue.Len() <= 1 && len(p.Reservations) == 0 && // No other task waits.
-		p.slicesGPUsFor(t.Spec.Tenant) { // The pool resizes tasks for this tenant.
+		t.pool.queue.Len() <= 1 && len(t.pool.Reservations) == 0 && // No other task waits.
+		t.pool.slicesGPUsFor(t.Spec.Tenant) { // The pool resizes tasks for this tenant.
 		for n := maxGPUs; n > q.Request.GPUs; n-- {
 			larger := q
 			larger.Request.GPUs = n
@@ -352,9 +352,9 @@ const distantBooking = 24 * time.Hour
 const assumedRunTime = time.Hour
 
 // tooLongForBooking reports whether only its run time keeps a task off GPUs that are booked for later.
-func (pl *placer) tooLongForBooking(p *pool, t *Task) bool {
+func (pl *placer) tooLongForBooking(t *Task) bool {
 	return slices.ContainsFunc(pl.bookings.All(), func(b *booking.Entry) bool {
-		return b.Pool == p.Name && pl.now < b.From && !pl.mayUseBooked(t, b)
+		return b.Pool == t.pool.Name && pl.now < b.From && !pl.mayUseBooked(t, b)
 	})
 }
 

@@ -104,7 +104,7 @@ type leaseForecasts struct {
 // ExpectedEnd returns when o's lease is expected to end. For a lease that backfilled the task's reservation, that is
 // when it can be preempted.
 func (f leaseForecasts) ExpectedEnd(o work.Owner) work.Time {
-	switch l := f.leaseAt(o.Task, o.Epoch); {
+	switch l := f.leaseOf(o); {
 	case l == nil || l.yieldsTo(f.task):
 		return f.now
 	case l.backfills(f.task):

@@ -73,7 +73,7 @@ func (pe *preemption) preemptFor(t *Task) bool {
 // another search. A plan that needs only capacity already being released is executed only for a task within its
 // guaranteed quota; other tasks get such capacity in queue order.
 func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
-	pe, t := pr.preemption, pr.task
+	t := pr.task
 	allAlreadyLeaving := allVictimsAlreadyLeaving(plan)
 	claimsQuota := pr.withinGuarantee && len(plan.Victims) > 0
 	if !found || (allAlreadyLeaving && !claimsQuota) {
@@ -85,10 +85,10 @@ func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	}
 
 	// Reserve the capacity for t. It is expected to be free when the slowest victim has released it.
-	reserved := ReservationSet{Task: t.ID, At: pe.now, Parts: gpusOnly(plan.Parts)}
+	reserved := ReservationSet{Task: t.ID, At: pr.now, Parts: gpusOnly(plan.Parts)}
 	reasons := make([]work.Reason, len(plan.Victims))
 	for i, victim := range plan.Victims {
-		v := pe.tasks[victim.Task]
+		v := pr.tasks[victim.Task]
 		switch {
 		case victim.Action == alreadyLeaving && !allAlreadyLeaving && !pr.includeLowerPriority:
 			// Do not list this victim, which is leaving anyway. A reservation counts as a preemption if it lists any
@@ -98,13 +98,13 @@ func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
 		default:
 			reserved.OtherVictims = append(reserved.OtherVictims, v.ID)
 		}
-		reserved.At = max(reserved.At, pe.now.Add(pe.timeToVacate(v, victim.Action)))
+		reserved.At = max(reserved.At, pr.now.Add(pr.timeToVacate(v, victim.Action)))
 		reasons[i] = pr.reasonFor(victim)
 	}
 
-	pe.emit(reserved)
+	pr.emit(reserved)
 	for i, victim := range plan.Victims {
-		pe.lifecycle.preempt(victim, reasons[i], t.ID)
+		pr.lifecycle.preempt(victim, reasons[i], t.ID)
 	}
 	return true
 }
@@ -130,7 +130,7 @@ func (pe *preemption) worthRestarts(t *Task, plan recall.Plan) bool {
 	if !ok || at >= never {
 		return true // it might wait for ever
 	}
-	return elastic.OutweighsCost(at.Sub(pe.now), max(nominalMilli(t.pool.requestOf(t)), pe.minMilli(t)), restartCost)
+	return elastic.OutweighsCost(at.Sub(pe.now), max(nominalMilli(t.request()), pe.minMilli(t)), restartCost)
 }
 
 // timeToVacate is how long a victim takes to release its capacity.
@@ -169,15 +169,15 @@ func gpusOnly(parts []work.Part) []work.Part {
 // reasonFor returns the reason that is shown to a victim's user. It depends on the victim's action and on why the
 // preemptor is entitled to the capacity. The first matching case wins.
 func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
-	pe, victimTask := pr.preemption, pr.preemption.tasks[victim.Task]
-	preemptorName := pe.nameFor(pr.task, victimTask)
+	victimTask := pr.tasks[victim.Task]
+	preemptorName := pr.nameFor(pr.task, victimTask)
 	switch {
 	case victim.Action == alreadyLeaving:
 		return work.Reason{}
 
 	case victim.Action == work.MoveRequeueIdle:
 		reason := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it",
-			formatSeconds(pe.now.Sub(victimTask.Utilisation.Since)), preemptorName)
+			formatSeconds(pr.now.Sub(victimTask.Utilisation.Since)), preemptorName)
 		if !victimTask.Spec.IsExternalLease() {
 			reason.Msg += "; it is requeued and keeps its queue position"
 		}
@@ -197,9 +197,9 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 
 	// An idle victim is parked.
 	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle && pr.woken:
-		return victimTask.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pe.now)
+		return victimTask.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pr.now)
 	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle:
-		return victimTask.whyParkedIdle(" and "+preemptorName+" needs them", pe.now)
+		return victimTask.whyParkedIdle(" and "+preemptorName+" needs them", pr.now)
 
 	// The victim borrowed the preemptor's GPU while the preemptor was parked.
 	case pr.woken && pr.hasLentTo(victimTask):
@@ -212,7 +212,7 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 	case victim.Action == work.MoveResizeByRestart && victim.RestartAs.GPUs > 0:
 		return work.Reasonf(work.Resized, "it can run on fewer GPUs, and %s needs the capacity", preemptorName)
 	case victim.Action != work.MovePreempt: // It shrinks because it underuses its GPU.
-		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pe.describeUtilisation(victimTask), preemptorName)
+		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pr.describeUtilisation(victimTask), preemptorName)
 	}
 	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position",
 		preemptorName)
@@ -237,18 +237,18 @@ type failedSearch struct {
 // unchanged. cacheable is false if the result also depends on quotas or on other hosts. Such a search is repeated
 // periodically instead.
 func (pr *preemptor) hostStateHash() (hash uint64, cacheable bool) {
-	pe, hosts := pr.preemption, pr.hosts
+	hosts := pr.hosts
 	if pr.woken {
 		hosts = []int{pr.task.lease.Parts[0].Host}
 	}
 
-	hash = pe.passTriggers.hostGenerations[-1] // the entry for cluster-wide changes
+	hash = pr.passTriggers.hostGenerations[-1] // the entry for cluster-wide changes
 	for _, h := range hosts {
 		hash = 31*hash + uint64(h)
-		hash = 31*hash + pe.passTriggers.hostGenerations[h]
-		for _, g := range pe.cluster.Hosts[h].GPUs {
+		hash = 31*hash + pr.passTriggers.hostGenerations[h]
+		for _, g := range pr.cluster.Hosts[h].GPUs {
 			hash *= 31
-			if pe.cluster.GPUs[g].Reserved {
+			if pr.cluster.GPUs[g].Reserved {
 				hash++
 			}
 		}
@@ -262,21 +262,21 @@ func (pr *preemptor) hostStateHash() (hash uint64, cacheable bool) {
 // searchWouldFail reports whether nothing has changed since the task's last search failed.
 func (pr *preemptor) searchWouldFail() bool {
 	hash, cacheable := pr.hostStateHash()
-	return cacheable && pr.preemption.now < pr.task.failedSearch.until && pr.task.failedSearch.hostStateHash == hash
+	return cacheable && pr.now < pr.task.failedSearch.until && pr.task.failedSearch.hostStateHash == hash
 }
 
 // scheduleRetry sets the time of the next search, unless one is already scheduled. It always returns false, which its
 // callers return to report that nothing was preempted.
 func (pr *preemptor) scheduleRetry(capacityBeingFreed bool) bool {
-	if pe, t := pr.preemption, pr.task; pe.now >= t.nextPreemptAt {
-		t.nextPreemptAt = pe.now.Add(searchInterval)
+	if t := pr.task; pr.now >= t.nextPreemptAt {
+		t.nextPreemptAt = pr.now.Add(searchInterval)
 		if pr.woken || capacityBeingFreed {
-			t.nextPreemptAt = pe.now.Add(urgentSearchInterval)
+			t.nextPreemptAt = pr.now.Add(urgentSearchInterval)
 		}
 		if pr.withinGuarantee || pr.reclaimsFloor || pr.reservationOverstayed || pr.hasLowerPriorityVictims { // Retry as soon as a victim becomes eligible.
 			t.nextPreemptAt = min(t.nextPreemptAt, pr.retryAt)
 		}
-		pe.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})
+		pr.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})
 	}
 	return false
 }

@@ -15,10 +15,9 @@ import (
 
 // enqueue computes a task's sort key and adds it to its pool's queue.
 func (ps *poolStore) enqueue(t *Task) {
-	p := t.pool
 	t.SortKey = ps.sortKeyOf(t)
 	if t.State == work.Queued && t.losesPosition() {
-		t.SortKey = ps.backOfQueueKey(p, t)
+		t.SortKey = ps.backOfQueueKey(t)
 	}
 	ps.insert(t)
 }
@@ -37,7 +36,7 @@ func (ps *poolStore) insert(t *Task) {
 	} else {
 		t.subQueueKey.NonPreemptible = t.nonPreemptible()
 		t.subQueueKey.MayBorrowFloor = t.pool.Floor != nil && ps.mayBorrowFloor(t)
-		t.subQueueKey.Request = queue.ShapeOf(t.pool.requestOf(t))
+		t.subQueueKey.Request = queue.ShapeOf(t.request())
 		if a := ps.arrays[t.Array]; a != nil && a.limit > 0 {
 			t.subQueueKey.Array = t.Array
 		}
@@ -141,12 +140,12 @@ func (ps *poolStore) sortKey(t *Task) work.Time {
 }
 
 // backOfQueueKey returns a sort key that puts t behind every task that is queued now.
-func (ps *poolStore) backOfQueueKey(p *pool, t *Task) work.Time {
+func (ps *poolStore) backOfQueueKey(t *Task) work.Time {
 	key := t.SortKey
-	for l := range p.queue.AllSubQueues() { // map order is irrelevant: it takes the maximum
+	for l := range t.pool.queue.AllSubQueues() { // map order is irrelevant: it takes the maximum
 		for _, x := range l.Items() {
 			// Tasks are compared by sort key minus their tenant's head start, so convert x's key to t's tenant.
-			key = max(key, x.SortKey-ps.headStart(p, l.Tenant)+ps.headStart(p, t.Spec.Tenant)+1)
+			key = max(key, x.SortKey-ps.headStart(t.pool, l.Tenant)+ps.headStart(t.pool, t.Spec.Tenant)+1)
 		}
 	}
 	return key

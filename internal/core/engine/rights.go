@@ -43,7 +43,7 @@ func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 //     blockingUsage.
 //   - Take GPUs that are being freed for a task outside its guaranteed quota.
 func (pr *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
-	pe, t := pr.preemption, pr.task
+	t := pr.task
 	pr.retryNoLaterThan(t.QueuedAt.Add(t.pool.MinRuntime))
 	if pr.blockedByMinRuntime { // Waiting may help: a victim was spared only for its minimum run time.
 		return recall.Plan{}, false
@@ -51,19 +51,19 @@ func (pr *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 
 	// During the search, ignore the reservations of other tenants' preemptors that are outside their guaranteed quotas.
 	// DeleteFunc removes from the list those that stay in force.
-	overridable := pe.suspendReservations(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
-		owner := pe.tasks[r.Task]
-		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
+	overridable := pr.suspendReservations(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
+		owner := pr.tasks[r.Task]
+		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pr.pools.withinGuarantee(owner)
 	}))
 	pr.lastResort = true
 	plan, ok := pr.chooseVictims()
 	ok = ok && len(plan.Victims) > 0
 
 	// Restore those reservations, and then cancel the ones whose GPUs the plan needs.
-	pe.reinstateReservations(t.pool, overridable)
+	pr.reinstateReservations(t.pool, overridable)
 	for _, r := range overridable {
 		if ok && r.conflictsWith(plan.Parts) {
-			pe.emit(ReservationSet{Task: r.Task}) // Without parts, this cancels the reservation.
+			pr.emit(ReservationSet{Task: r.Task}) // Without parts, this cancels the reservation.
 		}
 	}
 	return plan, ok
@@ -78,7 +78,7 @@ func (pr *preemptor) quotasAllow(victims []recall.Victim) bool {
 		}
 	}
 	for tenant, lost := range byTenant { // map order is irrelevant: the result is a boolean
-		if !pr.preemption.quota.MayPreempt(tenant, lost, pr.blockingUsage, pr.lastResort) {
+		if !pr.quota.MayPreempt(tenant, lost, pr.blockingUsage, pr.lastResort) {
 			return false
 		}
 	}
@@ -99,10 +99,10 @@ func (pr *preemptor) blockingUsage(charge quota.Charge, slack int) int {
 		return usage
 	}
 
-	r := t.pool.requestOf(t)
+	r := t.request()
 	if r.GPUs > 0 { // The preemptor needs whole GPUs.
 		usage = charge.WholeGPUMilli
-	} else if pr.preemption.quota.Charged(t.Spec.Tenant).WholeGPUMilli < pr.preemption.quota.Guarantee(t.Spec.Tenant) {
+	} else if pr.quota.Charged(t.Spec.Tenant).WholeGPUMilli < pr.quota.Guarantee(t.Spec.Tenant) {
 		// It needs a fraction, and its own tenant is on fewer GPUs than it is guaranteed.
 		usage = charge.WholeGPUMilli - slack
 	}
@@ -151,7 +151,7 @@ func (pr *preemptor) checkBackfillOverrun(v *Task) bool {
 		return false
 	}
 	pr.retryNoLaterThan(v.Backfill.Until)
-	return pr.preemption.now >= v.Backfill.Until
+	return pr.now >= v.Backfill.Until
 }
 
 // hostsWithBackfillOverrun lists the hosts of the preemptor's reservation if a task there has backfilled it and is
@@ -161,8 +161,8 @@ func (pr *preemptor) hostsWithBackfillOverrun() (hosts []int) {
 	if r == nil {
 		return nil
 	}
-	overdue := func(l *Lease) bool { return l.backfills(pr.task) && pr.preemption.now >= l.task.Backfill.Until }
-	hostHasOverdue := func(p work.Part) bool { return slices.ContainsFunc(pr.preemption.leases.onHost[p.Host], overdue) }
+	overdue := func(l *Lease) bool { return l.backfills(pr.task) && pr.now >= l.task.Backfill.Until }
+	hostHasOverdue := func(p work.Part) bool { return slices.ContainsFunc(pr.leases.onHost[p.Host], overdue) }
 	if !slices.ContainsFunc(r.Parts, hostHasOverdue) {
 		return nil
 	}
@@ -191,7 +191,7 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 		return nil
 	}
 	for _, l := range pe.leases.byKey { // map order is irrelevant: sorted below
-		if t.mayPreemptByPriority(l.task) && l.Parts[0].Phase != PhaseParked {
+		if t.mayPreemptByPriority(l.task) && l.phase() != PhaseParked {
 			out = append(out, l)
 		}
 	}
@@ -209,7 +209,7 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
 	if !t.preemptsLower() || t.State != work.Queued || !pe.quota.HasLimits(t.Spec.Tenant) ||
 		pe.now < t.nextPreemptAt || // Its last search was too recent.
-		t.pool.requestOf(t).NeedsNoGPU() {
+		t.request().NeedsNoGPU() {
 		return false
 	}
 	lower := pe.lowerPriorityLeases(t)
@@ -264,16 +264,16 @@ func (pr *preemptor) addVictims(plan recall.Plan, candidates []*Lease, sufficien
 // withinLimitsWithout reports whether quota limits would allow the preemptor to take parts once the victims are gone.
 // It subtracts the victims from the quota ledger for the check, and the deferred calls add them back.
 func (pr *preemptor) withinLimitsWithout(victims []recall.Victim, parts []work.Part) bool {
-	pe, t := pr.preemption, pr.task
+	t := pr.task
 	for _, v := range victims {
 		// A victim that loses its current lease no longer counts as a running task. One that is parked still does.
-		if l := pe.leaseAt(v.Task, v.Epoch); l.task.lease == l && v.Action != work.MovePark {
-			pe.quota.AddUsage(v.Tenant, quota.Usage{Running: -1})
-			defer pe.quota.AddUsage(v.Tenant, quota.Usage{Running: 1}) //nolint:gocritic // All victims are gone until it returns.
+		if l := pr.leaseOf(v.Owner); l.task.lease == l && v.Action != work.MovePark {
+			pr.quota.AddUsage(v.Tenant, quota.Usage{Running: -1})
+			defer pr.quota.AddUsage(v.Tenant, quota.Usage{Running: 1}) //nolint:gocritic // All victims are gone until it returns.
 		}
-		defer pe.quota.ChargeWithUndo(v.Tenant, v.Parts, -1)() //nolint:gocritic // The same.
+		defer pr.quota.ChargeWithUndo(v.Tenant, v.Parts, -1)() //nolint:gocritic // The same.
 	}
-	return pe.placer.whyBlocked(t).Code == "" && pe.placer.whyPlacementForbidden(t, parts).Code == ""
+	return pr.placer.whyBlocked(t).Code == "" && pr.placer.whyPlacementForbidden(t, parts).Code == ""
 }
 
 // awaitsOwnQuota reports whether r's task is still waiting for victims of its own tenant to release their quota.

@@ -98,7 +98,7 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 	if !t.inQueue {
 		return false
 	}
-	result := sc.tryPlace(p, t, nil)
+	result := sc.tryPlace(t, nil)
 	if result == overQuota {
 		sc.preemption.preemptForQuotaLimit(t)
 	}
@@ -122,7 +122,7 @@ func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 		return sc.backfill.mayBackfill(t, r)
 	}
 	// The pool has no backfill reservation, and only a full pass can make one for t.
-	return sc.now >= p.nextReserveAt && t.State != work.Parked && sc.backfill.needsReservation(p, t)
+	return sc.now >= p.nextReserveAt && t.State != work.Parked && sc.backfill.needsReservation(t)
 }
 
 // pass visits a pool's queue in rank order. The pass restarts whenever a reservation ends or moves, so that the
@@ -150,7 +150,7 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		if before != nil && before.Task == t.ID {
 			unvisited = nil
 		}
-		result := sc.attempt(p, t)
+		result := sc.attempt(t)
 		if before != nil && p.backfillReservation() != before {
 			return false
 		}
@@ -163,7 +163,7 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		switch {
 		case result == placed:
 			w.Advance()
-		case result == preempting || result == backingOff || sc.placer.tooLongForBooking(p, t):
+		case result == preempting || result == backingOff || sc.placer.tooLongForBooking(t):
 			w.SkipTask() // The next task of its sub-queue may still start, or preempt others.
 		default:
 			w.SkipSubQueue()
@@ -173,32 +173,32 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 	if unvisited == nil {
 		return true
 	}
-	sc.attempt(p, sc.tasks[unvisited.Task]) // The walk missed the reservation's task, which is no longer first in its sub-queue.
+	sc.attempt(sc.tasks[unvisited.Task]) // The walk missed the reservation's task, which is no longer first in its sub-queue.
 	return p.backfillReservation() == unvisited
 }
 
 // attempt places a task, or else preempts for it, or else reserves GPUs for it.
-func (sc *scheduler) attempt(p *pool, t *Task) outcome {
+func (sc *scheduler) attempt(t *Task) outcome {
 	if own := t.reservation(); own != nil && own.preempts() {
 		return preempting
 	}
 	if t.State == work.Parked && sc.wakeDespitePreemptors(t) {
 		return placed
 	}
-	result, suspended := sc.tryPlaceOverriding(p, t)
+	result, suspended := sc.tryPlaceOverriding(t)
 	switch {
 	case result == noCapacity && sc.preemption.preemptFor(t),
 		result == overQuota && sc.preemption.preemptForQuotaLimit(t):
 		result = preempting
 	case result == noCapacity && t.State != work.Parked:
-		sc.backfill.reserve(p, t)
+		sc.backfill.reserve(t.pool, t)
 		if r := t.reservation(); r != nil && r != suspended && r.At <= sc.now {
 			// The reservation is already due, so preempt overdue backfilled tasks.
 			sc.suspendReservation(r)
 			if sc.preemption.preemptFor(t) {
 				result = preempting
 			}
-			sc.reinstateReservations(p, []*Reservation{r})
+			sc.reinstateReservations(t.pool, []*Reservation{r})
 		}
 	}
 	sc.backfill.restoreOrCancel(suspended, t, result == placed)
@@ -224,17 +224,17 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 // tryPlaceOverriding is like tryPlace, but suspends the pool's backfill reservation in two cases: t owns it, or t fits
 // nowhere else and may take it from its owner. It returns the reservation that it suspended, or nil. The caller must
 // pass that to backfill.restoreOrCancel.
-func (sc *scheduler) tryPlaceOverriding(p *pool, t *Task) (outcome, *Reservation) {
-	r := p.backfillReservation()
+func (sc *scheduler) tryPlaceOverriding(t *Task) (outcome, *Reservation) {
+	r := t.pool.backfillReservation()
 	if r == nil || r.Task != t.ID {
-		result := sc.tryPlace(p, t, nil)
+		result := sc.tryPlace(t, nil)
 		retryOnReserved := r != nil && result == noCapacity && sc.pools.mayTakeReservationOf(t, sc.tasks[r.Task])
 		if !retryOnReserved {
 			return result, nil
 		}
 	}
 	sc.suspendReservation(r)
-	return sc.tryPlace(p, t, nil), r
+	return sc.tryPlace(t, nil), r
 }
 
 // tryPreemptors places the tasks for which others were preempted, and drops their stale reservations.
@@ -245,7 +245,7 @@ func (sc *scheduler) tryPreemptors(p *pool) {
 		}
 		t := sc.tasks[r.Task]
 		sc.suspendReservation(r)
-		result, suspended := sc.tryPlaceOverriding(p, t)
+		result, suspended := sc.tryPlaceOverriding(t)
 		switch {
 		case result == placed: // The reservation has served its purpose.
 		case (result == noCapacity || result == overQuota && sc.preemption.awaitsOwnQuota(r)) && sc.backfill.stillValid(r):
@@ -273,7 +273,7 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 	for _, subQueue := range p.backfillSubQueues {
 		// Iterate over a copy, because placing a task removes it from the sub-queue.
 		for _, x := range append(buf[:0], subQueue.Items()[:min(maxTries, subQueue.Len())]...) {
-			if t := sc.tasks[x.ID]; sc.backfill.mayBackfill(t, r) && sc.tryPlace(p, t, r) == noCapacity {
+			if t := sc.tasks[x.ID]; sc.backfill.mayBackfill(t, r) && sc.tryPlace(t, r) == noCapacity {
 				break
 			}
 		}
@@ -282,7 +282,7 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 }
 
 // tryPlace starts a task if it fits. backfilling is the suspended reservation whose capacity it may use, or nil.
-func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcome {
+func (sc *scheduler) tryPlace(t *Task, backfilling *Reservation) outcome {
 	if t.State == work.Parked {
 		return sc.tryWake(t)
 	}
@@ -297,7 +297,7 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 	switch parts, reason := sc.placer.choose(t, q); {
 	case reason.Code != "":
 		return overQuota
-	case parts != nil && sc.pools.aboveFloor(t) && sc.placer.gathersGPUs(p):
+	case parts != nil && sc.pools.aboveFloor(t) && sc.placer.gathersGPUs(t.pool):
 		return backingOff
 	case parts != nil:
 		var b Backfill
@@ -308,8 +308,8 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 		return placed
 	}
 
-	if !sc.cluster.Feasible(p.Name, q.Request, true /* onlyUsable */) || // It would not fit even if the usable hosts were empty.
-		t.milliReservedForInference() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) { // It would need GPUs that are kept for inference.
+	if !sc.cluster.Feasible(t.pool.Name, q.Request, true /* onlyUsable */) || // It would not fit even if the usable hosts were empty.
+		t.milliReservedForInference() > 0 && sc.minMilli(t) > sc.trainingCapacity(t.pool) { // It would need GPUs that are kept for inference.
 		return unschedulable
 	}
 	return noCapacity

@@ -84,7 +84,7 @@ func (sr *siteReports) allocTimedOut(l *Lease) {
 	}
 	if l.ResumedFromEpoch != 0 {
 		reason := "not running " + sr.now.Sub(l.Since).String() + " after it was given GPUs again"
-		if l.Parts[0].Phase == PhaseCreatingSlices {
+		if l.phase() == PhaseCreatingSlices {
 			sr.lifecycle.abortWake(l, reason)
 		} else { // The process is in an unknown state.
 			sr.resumeFailed(ResumeFailed{l.processOwner(0), reason})

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"slices"
 
@@ -110,19 +109,20 @@ func (e *Engine) smallState() smallState {
 func (e *Engine) bulkState() bulkState {
 	return bulkState{
 		e.inventory.SnapshotHosts(),
-		e.taskStore.snapshot(),
+		copyAll(e.tasks),
 		slices.Clone(e.taskStore.ended),
 		e.leases.snapshot(),
 		e.predictor.forecast.State(),
 	}
 }
 
-// copyAll copies the n values of all into a single backing array, and returns pointers to the copies.
-func copyAll[T any](n int, all iter.Seq[*T], copyTo func(from, to *T)) []*T {
-	backing, out := make([]T, n), make([]*T, 0, n)
-	for x := range all {
+// copyAll copies the values of all into a single backing array, and returns pointers to the copies.
+// No stored slice or pointer of a task is modified in place, so its copy can share them.
+func copyAll[K comparable, T any](all map[K]*T) []*T {
+	backing, out := make([]T, len(all)), make([]*T, 0, len(all))
+	for _, x := range all { // map order is irrelevant: sorted when encoded
 		to := &backing[len(out)]
-		copyTo(x, to)
+		*to = *x
 		out = append(out, to)
 	}
 	return out

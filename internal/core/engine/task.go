@@ -209,6 +209,9 @@ func (t *Task) moreUrgentThan(o *Task) bool {
 		(!o.Spec.Outranks(t.Spec) && t.Spec.Class.LatencySensitive() && !o.Spec.Class.LatencySensitive())
 }
 
+// request is the task's effective request in its own pool.
+func (t *Task) request() work.Request { return t.pool.requestOf(t) }
+
 func classOf(t *Task) work.Class {
 	return cmp.Or(t.Spec.Class, work.Training)
 }
@@ -225,7 +228,7 @@ func (t *Task) reservation() *Reservation {
 
 // isParked reports whether the task is suspended and has released its GPUs.
 func (t *Task) isParked() bool {
-	return t.State == work.Parked && t.lease != nil && t.lease.Parts[0].Phase == PhaseParked
+	return t.State == work.Parked && t.lease != nil && t.lease.phase() == PhaseParked
 }
 
 // idleAction is the task's idle action, or its pool's default for its class.

@@ -3,7 +3,6 @@ package engine
 import (
 	"fmt"
 	"iter"
-	"maps"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
@@ -343,13 +342,6 @@ func (ts *taskStore) retained(ids iter.Seq2[int, work.TaskID]) iter.Seq[*Task] {
 		}
 	}
 }
-
-func (ts *taskStore) snapshot() []*Task {
-	return copyAll(len(ts.tasks), maps.Values(ts.tasks), (*Task).copyTo) // map order is irrelevant: sorted when encoded
-}
-
-// copyTo copies a task for a snapshot. No stored slice or pointer is modified in place, so they can be shared.
-func (t *Task) copyTo(to *Task) { *to = *t }
 
 func (ts *taskStore) restore(s snapshot) {
 	ts.lastID = s.LastID

@@ -66,7 +66,7 @@ func TestTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	for now, want := range map[work.Time]int{1: 2, 4: 2, 5: 1, 8: 1, 9: 0} {
-		x, _ := e.Token("i")
+		x, _ := e.registry.Token("i")
 		if got := len(x.Hashes(now)); got != want {
 			t.Errorf("at %d %d secrets count, want %d", now, got, want)
 		}
@@ -78,13 +78,13 @@ func TestTokens(t *testing.T) {
 	if e, err = Restore(Config{}, b); err != nil {
 		t.Fatal(err)
 	}
-	if x, _ := e.Token("i"); !reflect.DeepEqual(x, rotated.Token) {
+	if x, _ := e.registry.Token("i"); !reflect.DeepEqual(x, rotated.Token) {
 		t.Errorf("token after a restore = %+v, want %+v", x, rotated.Token)
 	}
 	if err := do(RemoveTenant{"a"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, known := e.Token("i"); known {
+	if _, known := e.registry.Token("i"); known {
 		t.Error("a removed tenant's token still exists")
 	}
 	if err := do(RemoveToken{"i"}); err == nil {

@@ -43,7 +43,7 @@ import (
 
 // preemptor is a queued task that is searching for victims.
 type preemptor struct {
-	preemption              *preemption
+	*preemption
 	task                    *Task
 	woken                   bool      // it was parked, and has a claim on GPUs of its host
 	withinGuarantee         bool      // it may reclaim its tenant's guaranteed quota
@@ -121,20 +121,20 @@ func (pe *preemption) mayClaimQuota(t *Task) bool {
 // chooseVictims returns the cheapest victims and the capacity that they free. It fails if there are none, if the task
 // may not hold that capacity, or if they would exceed the pool's hourly limit on preemptions by quota.
 func (pr *preemptor) chooseVictims() (recall.Plan, bool) {
-	pe, t := pr.preemption, pr.task
-	plan, ok := pr.search(pe.placer.query(t))
-	if !ok || pe.placer.guarantees.whyForbidden(t, plan.Parts).Code != "" {
+	t := pr.task
+	plan, ok := pr.search(pr.placer.query(t))
+	if !ok || pr.placer.guarantees.whyForbidden(t, plan.Parts).Code != "" {
 		return recall.Plan{}, false
 	}
 
 	// Borrowers from other pools do not count against the hourly limit.
 	byQuota := 0
 	for _, r := range plan.Victims {
-		if v := pe.tasks[r.Task]; pr.isQuotaOrLoanVictim(r) && !pe.borrows(v.lease) {
+		if v := pr.tasks[r.Task]; pr.isQuotaOrLoanVictim(r) && !pr.borrows(v.lease) {
 			byQuota++
 		}
 	}
-	if !t.mayPreemptMore(byQuota, pe.now) {
+	if !t.mayPreemptMore(byQuota, pr.now) {
 		pr.retryNoLaterThan(t.exemptFromHourlyLimitAt())
 		return recall.Plan{}, false
 	}
@@ -143,22 +143,22 @@ func (pr *preemptor) chooseVictims() (recall.Plan, bool) {
 
 // isQuotaOrLoanVictim reports whether a victim is preempted for a guaranteed quota or as a borrower from another pool.
 func (pr *preemptor) isQuotaOrLoanVictim(r recall.Victim) bool {
-	return r.Action == work.MovePreempt && !pr.woken && !pr.preemptsUnconditionally(pr.preemption.tasks[r.Task])
+	return r.Action == work.MovePreempt && !pr.woken && !pr.preemptsUnconditionally(pr.tasks[r.Task])
 }
 
 // search finds the cheapest victims that make q fit. It hides the GPUs that the task may not use until it returns.
 // For a woken task it searches only the host of that task.
 func (pr *preemptor) search(q placement.Query) (recall.Plan, bool) {
-	pe, t := pr.preemption, pr.task
-	defer pe.placer.hideForbidden(t)()
+	t := pr.task
+	defer pr.placer.hideForbidden(t)()
 	params := recall.SearchParams{Query: q, Hosts: pr.hosts, MaxVictimPriority: work.High, CandidateFor: pr.candidate} // any priority
 	if pr.woken {
-		params.Query = pe.placer.wakeQuery(t)
+		params.Query = pr.placer.wakeQuery(t)
 	}
 	if pr.withinGuarantee {
-		defer pe.assumePendingChanges()() // Meanwhile, quotas count closing leases as released and bookings as claimed.
+		defer pr.assumePendingChanges()() // Meanwhile, quotas count closing leases as released and bookings as claimed.
 		params.Allows = pr.quotasAllow
-		for _, l := range pe.leases.byKey { // map order is irrelevant: a maximum
+		for _, l := range pr.leases.byKey { // map order is irrelevant: a maximum
 			if v := l.task; v.Loan == quotaLoan && v.pool == t.pool && v.Spec.Tenant != t.Spec.Tenant && l.runningSteadily() {
 				pr.borrowersShieldedUntil = max(pr.borrowersShieldedUntil, t.mayPreemptAt(v))
 			}
@@ -166,17 +166,17 @@ func (pr *preemptor) search(q placement.Query) (recall.Plan, bool) {
 	}
 	if pr.lastResort {
 		params.LeasesOnHost = func(host int) (all []work.Owner) {
-			for _, l := range pe.leases.onHost[host] {
+			for _, l := range pr.leases.onHost[host] {
 				all = append(all, l.owner(0))
 			}
 			return all
 		}
 	}
 
-	plan, ok := recall.Find(pe.cluster, params)
+	plan, ok := recall.Find(pr.cluster, params)
 	// The task fits, but training would cut into the GPUs kept for inference, so more training tasks may have to go.
-	if ok && !pr.woken && pe.blockedByLatencyReserve(t) {
-		others := slices.DeleteFunc(pe.leases.sorted(), func(l *Lease) bool { return !pe.trainsIn(t.pool, l) })
+	if ok && !pr.woken && pr.blockedByLatencyReserve(t) {
+		others := slices.DeleteFunc(pr.leases.sorted(), func(l *Lease) bool { return !pr.trainsIn(t.pool, l) })
 		slices.Reverse(others) // The newest tasks lose the least work.
 		plan.Victims, ok = pr.addVictims(plan, others, pr.respectsLatencyReserve)
 	}
@@ -185,9 +185,8 @@ func (pr *preemptor) search(q placement.Query) (recall.Plan, bool) {
 
 // candidate reports whether a lease may be preempted, and the cheapest action that the rules allow.
 func (pr *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
-	pe := pr.preemption
-	l := pe.leaseAt(o.Task, o.Epoch)
-	if l == nil || pe.pdbProtected[o.Task] && !l.Closing {
+	l := pr.leaseOf(o)
+	if l == nil || pr.pdbProtected[o.Task] && !l.Closing {
 		return recall.Candidate{}, false
 	}
 
@@ -211,7 +210,7 @@ func (pr *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 		return c, eligible
 	case !l.runningSteadily():
 		if !l.Closing && (pr.hasClaimOn(l.task) || pr.preemptsUnconditionally(l.task)) { // It will be running soon.
-			pr.retryNoLaterThan(pe.now.Add(urgentSearchInterval))
+			pr.retryNoLaterThan(pr.now.Add(urgentSearchInterval))
 		}
 		return c, false
 	}
@@ -241,16 +240,16 @@ func excludeHostResources(parts []work.Part) { parts[0].CPUMilli, parts[0].MemMi
 // considerIdle accepts a task that has been idle long enough to justify the cost of parking and waking it. The longer
 // it has been idle, the lower its cost as a victim.
 func (pr *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
-	pe, idleFor := pr.preemption, pr.preemption.now.Sub(v.Utilisation.Since)
+	idleFor := pr.now.Sub(v.Utilisation.Since)
 	// Note the times at which a rejection below could turn into an acceptance.
 	pr.retryNoLaterThan(v.LastMovedAt.Add(v.cooldown()))
 	pr.retryNoLaterThan(v.Utilisation.Since.Add(minIdleForWake))
-	pr.retryNoLaterThan(pe.recoveryGraceEnd)
-	if pe.now < pe.recoveryGraceEnd || !pr.mayReclaimIdle(v) {
+	pr.retryNoLaterThan(pr.recoveryGraceEnd)
+	if pr.now < pr.recoveryGraceEnd || !pr.mayReclaimIdle(v) {
 		return false
 	}
 
-	parkCost := pe.parkCost(v)
+	parkCost := pr.parkCost(v)
 	pr.retryNoLaterThan(v.Utilisation.Since.Add(parkCost.Total()))
 	if (pr.woken && idleFor < minIdleForWake) || (!pr.woken && !elastic.WorthParking(idleFor, parkCost)) {
 		return false
@@ -271,7 +270,6 @@ func (pr *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
 
 // mayReclaimIdle reports whether a task is idle and its idle action gives up its GPUs.
 func (pr *preemptor) mayReclaimIdle(v *Task) bool {
-	pe := pr.preemption
 	switch {
 	case v.Utilisation.Kind != elastic.Idle:
 		return false
@@ -279,18 +277,18 @@ func (pr *preemptor) mayReclaimIdle(v *Task) bool {
 		optedIn := v.Spec.AdoptedWorkload != "" && v.Spec.OnIdle == work.IdleYield // Even a pod without a controller may opt in.
 		return (optedIn || !v.nonPreemptible()) && v.mode() == work.Dynamic && !v.exemptFromReclaim()
 	}
-	return pe.mayPark(v) && !pr.lastResort && !pr.task.nonPreemptible() // the victim must be able to reclaim its GPUs when it wakes
+	return pr.mayPark(v) && !pr.lastResort && !pr.task.nonPreemptible() // the victim must be able to reclaim its GPUs when it wakes
 }
 
 // considerByEntitlement accepts a busy task that holds capacity to which the preemptor has a claim. The cost is its
 // work since the last checkpoint.
 func (pr *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
-	pe, l := pr.preemption, v.lease
+	l := v.lease
 	if v.nonPreemptible() && !pr.preemptsUnconditionally(v) {
 		return false
 	}
 	c.Action = work.MovePreempt
-	c.Cost = max(1, v.gpuTime(v.unsavedWork(pe.now))) // a task that has not started is always cheaper
+	c.Cost = max(1, v.gpuTime(v.unsavedWork(pr.now))) // a task that has not started is always cheaper
 	switch {
 	case pr.preemptsUnconditionally(v):
 		return true
@@ -301,64 +299,63 @@ func (pr *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
 	}
 
 	// The claim rests on a quota or a pool's loan, so the victim may still be protected by its minimum run time.
-	c.UnprotectedByQuota = pe.borrows(l) && pr.reclaimsLoan
+	c.UnprotectedByQuota = pr.borrows(l) && pr.reclaimsLoan
 	until := pr.task.mayPreemptAt(v)
 	switch {
-	case pe.placer.reclaimable(l): // It loses no work.
+	case pr.placer.reclaimable(l): // It loses no work.
 		c.Cost, until = 1, 0
-	case v.Spec.IsModelWorker() && pe.placer.onFloor(v.pool, c.Parts):
+	case v.Spec.IsModelWorker() && pr.placer.onFloor(v.pool, c.Parts):
 		c.Cost += 2 * lastChoicePenalty
-	case v.Loan == "" && !pe.borrows(l): // Those that were told that they borrow go first, even if that means waiting.
+	case v.Loan == "" && !pr.borrows(l): // Those that were told that they borrow go first, even if that means waiting.
 		c.Cost += lastChoicePenalty
 		until = max(until, pr.borrowersShieldedUntil)
 	}
 	pr.retryNoLaterThan(until)
-	pr.blockedByMinRuntime = pr.blockedByMinRuntime || pe.now < until
-	return pe.now >= until
+	pr.blockedByMinRuntime = pr.blockedByMinRuntime || pr.now < until
+	return pr.now >= until
 }
 
 // hasLentTo reports whether v runs on a GPU that the woken preemptor may reclaim. Another tenant's task that is within
 // its guaranteed quota and was preempted before is exempt, unless the preemptor is within its own guarantee. Otherwise
 // a notebook that wakes repeatedly could keep v from ever finishing.
 func (pr *preemptor) hasLentTo(v *Task) bool {
-	pe, l := pr.preemption, v.lease
-	if v.PreemptionCount > 0 && v.Spec.Tenant != pr.task.Spec.Tenant && !pr.withinGuarantee && pe.quota.Headroom(v.Spec.Tenant) >= 0 {
+	l := v.lease
+	if v.PreemptionCount > 0 && v.Spec.Tenant != pr.task.Spec.Tenant && !pr.withinGuarantee && pr.quota.Headroom(v.Spec.Tenant) >= 0 {
 		return false
 	}
-	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.parkedTasksByGPU[g.Number], pr.task) }
-	return pe.findGPU(l, claimed) != nil || // v is on a GPU that the preemptor had before parking.
-		(pe.borrows(l) && pe.cluster.Hosts[l.Parts[0].Host].Pool == pr.task.pool.Name) // v borrows from the preemptor's pool.
+	claimed := func(g *placement.GPU) bool { return slices.Contains(pr.leases.parkedTasksByGPU[g.Number], pr.task) }
+	return pr.findGPU(l, claimed) != nil || // v is on a GPU that the preemptor had before parking.
+		(pr.borrows(l) && pr.cluster.Hosts[l.Parts[0].Host].Pool == pr.task.pool.Name) // v borrows from the preemptor's pool.
 }
 
 // considerBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle
 // action is to park first gets borrowerGrace to become idle.
 func (pr *preemptor) considerBorrower(v *Task, c *recall.Candidate) bool {
-	pe := pr.preemption
 	if v.idleAction() != work.IdlePark {
 		return true
 	}
 	c.Cost += v.gpuTime(idleOwnerPenalty)
-	if v.FailedMoves == 0 && pe.parkable(v) {
+	if v.FailedMoves == 0 && pr.parkable(v) {
 		c.Action = work.MovePark // parking loses no work
 	}
 	pr.retryNoLaterThan(pr.task.QueuedAt.Add(borrowerGrace))
-	pr.retryNoLaterThan(pe.protectedAfterWakeUntil(v.lease))
-	return pe.now >= pr.task.QueuedAt.Add(borrowerGrace) &&
+	pr.retryNoLaterThan(pr.protectedAfterWakeUntil(v.lease))
+	return pr.now >= pr.task.QueuedAt.Add(borrowerGrace) &&
 		// If the preemptor was itself parked by a preemption, a woken borrower also gets its minimum time to run.
-		(pr.task.Reason.Code != work.Preempted || pe.now >= pe.protectedAfterWakeUntil(v.lease))
+		(pr.task.Reason.Code != work.Preempted || pr.now >= pr.protectedAfterWakeUntil(v.lease))
 }
 
 // considerStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled.
 // It loses no work, so it costs nothing and the minimum run time does not protect it.
 func (pr *preemptor) considerStarting(v *Task, c *recall.Candidate) bool {
 	c.Action = work.MovePreempt
-	c.UnprotectedByQuota = pr.preemption.borrows(v.lease) && pr.reclaimsLoan || pr.preemptsUnconditionally(v)
+	c.UnprotectedByQuota = pr.borrows(v.lease) && pr.reclaimsLoan || pr.preemptsUnconditionally(v)
 	return pr.preemptsUnconditionally(v) || !v.nonPreemptible() && pr.hasClaimOn(v)
 }
 
 // hasClaimOn reports whether the preemptor's guaranteed quota or its pool's loan entitles it to a task's GPUs.
 func (pr *preemptor) hasClaimOn(v *Task) bool {
-	return (pr.reclaimsLoan && pr.preemption.borrows(v.lease)) || (pr.withinGuarantee && v.Spec.Tenant != pr.task.Spec.Tenant)
+	return (pr.reclaimsLoan && pr.borrows(v.lease)) || (pr.withinGuarantee && v.Spec.Tenant != pr.task.Spec.Tenant)
 }
 
 // crowdingCost steers a parkable preemptor away from hosts that already have many parkable tasks. A parked task can
@@ -369,8 +366,8 @@ func (pr *preemptor) crowdingCost(l *Lease) int64 {
 		return 0
 	}
 	h := l.Parts[0].Host
-	return int64(pr.preemption.parkedOrParkableTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) /
-		int64(len(pr.preemption.cluster.Hosts[h].GPUs))
+	return int64(pr.parkedOrParkableTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) /
+		int64(len(pr.cluster.Hosts[h].GPUs))
 }
 
 // candidateHosts adds the hosts with idle or movable tasks to out, for a preemptor that has no claim on the whole pool.
@@ -385,7 +382,7 @@ func (pr *preemptor) candidateHosts(out []int) []int {
 	}
 	if pr.mayResize {
 		for _, v := range pr.task.pool.resizable {
-			add(v, v.PlannedRestart == nil && pr.preemption.mayResizeOrMigrate(v))
+			add(v, v.PlannedRestart == nil && pr.mayResizeOrMigrate(v))
 		}
 	}
 	return out
@@ -393,7 +390,7 @@ func (pr *preemptor) candidateHosts(out []int) []int {
 
 // retryNoLaterThan notes a time at which a rejected candidate may become eligible. Times that have passed are ignored.
 func (pr *preemptor) retryNoLaterThan(at work.Time) {
-	if at > pr.preemption.now {
+	if at > pr.now {
 		pr.retryAt = min(pr.retryAt, at)
 	}
 }

@@ -18,7 +18,7 @@ import (
 // considerShrink accepts, at no cost, a lightly used task of the same tenant whose share can shrink in place. A share
 // is a fraction of a GPU without MIG (MPS or time-slicing), so it can change while the task runs.
 func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bool {
-	pe, preemptorRequest := pr.preemption, pr.task.pool.requestOf(pr.task)
+	preemptorRequest := pr.task.request()
 	slice, hasOneSlice := victim.onlySlice()
 	underused := victim.Utilisation.Kind == elastic.Light || victim.Utilisation.Kind == elastic.Idle
 	withoutMIG := func(f work.Fit) bool { return f.Profile < 0 }
@@ -30,16 +30,16 @@ func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) b
 		victim.Utilisation.MemMiB > 0 && // Its memory use has been measured.
 		victim.Spec.Tenant == pr.task.Spec.Tenant && !victim.Spec.NoShare &&
 		preemptorRequest.IsFractional() &&
-		pe.mayResizeOrMigrate(victim) &&
-		slices.ContainsFunc(preemptorRequest.FractionalFits(pe.cluster.Geometry(slice.GPU).Model), withoutMIG)
+		pr.mayResizeOrMigrate(victim) &&
+		slices.ContainsFunc(preemptorRequest.FractionalFits(pr.cluster.Geometry(slice.GPU).Model), withoutMIG)
 	if !eligible {
 		return false
 	}
 
 	// Sizes are in thousandths of a GPU. The default minimum is an equal share among the most tasks that may share one:
 	// 250 if MaxSharers is 4.
-	minSize := cmp.Or(victim.Spec.MinMilli, 1000/max(pe.cfg.MaxSharers, 1))
-	mem := min(victim.Utilisation.MemMiB*5/4, pe.cluster.Geometry(slice.GPU).Model.MemoryMiB) // 25 % headroom
+	minSize := cmp.Or(victim.Spec.MinMilli, 1000/max(pr.cfg.MaxSharers, 1))
+	mem := min(victim.Utilisation.MemMiB*5/4, pr.cluster.Geometry(slice.GPU).Model.MemoryMiB) // 25 % headroom
 	switch sharesWhenIdle := victim.idleAction() == work.IdleShare; {
 	case slice.Mode == gpu.ModeShared:
 		// Shrink memory only if the task opted in: a CUDA allocation fails rather than waits.
@@ -49,12 +49,12 @@ func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) b
 		}
 	case slice.Mode == gpu.ModeWhole && sharesWhenIdle:
 		// A task that agreed to share its whole GPU may shrink to the default minimum even if its own is larger.
-		minSize = min(minSize, 1000/max(pe.cfg.MaxSharers, 1))
+		minSize = min(minSize, 1000/max(pr.cfg.MaxSharers, 1))
 	default:
 		return false
 	}
 
-	size := min(max(pe.neededMilli(victim, slice), minSize), 999) // in thousandths; a share is less than a whole GPU
+	size := min(max(pr.neededMilli(victim, slice), minSize), 999) // in thousandths; a share is less than a whole GPU
 	if size >= slice.Milli {
 		return false
 	}
@@ -68,22 +68,21 @@ func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) b
 
 // considerRestart accepts a task that agreed to restarts. It restarts smaller if it can, and otherwise elsewhere.
 func (pr *preemptor) considerRestart(victim *Task, candidate *recall.Candidate) bool {
-	pe := pr.preemption
 	if !pr.mayResize ||
 		victim.pool != pr.task.pool ||
 		victim.PlannedRestart != nil ||
-		!pe.mayResizeOrMigrate(victim) ||
-		!victim.mayRestart(pe.now) {
+		!pr.mayResizeOrMigrate(victim) ||
+		!victim.mayRestart(pr.now) {
 		return false
 	}
 
 	candidate.Action = work.MoveMigrate
-	candidate.RestartAs = new(victim.pool.requestOf(victim))
-	if to := pe.smallerRequest(victim, pr.task.pool.requestOf(pr.task)); to != nil {
+	candidate.RestartAs = new(victim.request())
+	if to := pr.smallerRequest(victim, pr.task.request()); to != nil {
 		candidate.Action = work.MoveResizeByRestart
 		candidate.RestartAs = to
 	}
-	candidate.Cost, _ = pe.restartCost(victim)
+	candidate.Cost, _ = pr.restartCost(victim)
 	return true
 }
 

@@ -80,9 +80,6 @@ func (e *Engine) HeldOfModel(tenant, name string) int { return e.quota.HeldOfMod
 // TenantOf is the tenant to which the pods of a Kubernetes namespace belong.
 func (e *Engine) TenantOf(namespace string) string { return e.quota.TenantOf(namespace) }
 
-// Token returns a token by its ID.
-func (e *Engine) Token(id string) (work.Token, bool) { return e.registry.Token(id) }
-
 // Tokens lists all tokens, oldest first.
 func (e *Engine) Tokens() []work.Token { return e.registry.Tokens() }
 
