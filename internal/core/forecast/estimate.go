@@ -49,10 +49,10 @@ func (f *Forecaster) prefersEstimate(j *Job, history, ratios *entry) bool {
 	switch {
 	case !f.hasEnoughSamples(history) || !history.key.Basis.taskSpecific():
 		return true
-	case !f.hasEnoughSamples(ratios) || ratios.estimateError == ratios.historyError:
+	case !f.hasEnoughSamples(ratios) || ratios.EstimateError == ratios.HistoryError:
 		return history.samples < enoughSamples
 	}
-	return ratios.estimateError < ratios.historyError
+	return ratios.EstimateError < ratios.HistoryError
 }
 
 // fromEstimate predicts the total run time from the user's estimate, corrected by the tenant's past ratios. Without

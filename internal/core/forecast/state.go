@@ -22,13 +22,10 @@ type State struct {
 // A logTime is a run time on a logarithmic scale.
 type Kind struct {
 	key
-	Samples       int      `json:"samples"`
-	Newest        uint32   `json:"newest"` // weight of the newest sample
-	ShortMean     logTime  `json:"recent"`
-	LongMean      logTime  `json:"lately"`
-	EstimateError logTime  `json:"guess,omitempty"`
-	HistoryError  logTime  `json:"history,omitempty"`
-	Buckets       []uint32 `json:"bars"` // bucket, weight, bucket, weight, …
+	Samples int    `json:"samples"`
+	Newest  uint32 `json:"newest"` // weight of the newest sample
+	averages
+	Buckets []uint32 `json:"bars"` // bucket, weight, bucket, weight, …
 }
 
 // State returns a snapshot.
@@ -47,13 +44,10 @@ func snapshotKinds(l *list.List) []Kind {
 	for element := l.Front(); element != nil; element = element.Next() {
 		e, _ := element.Value.(*entry)
 		k := Kind{
-			key:           e.key,
-			Samples:       e.samples,
-			Newest:        e.runTimes.newest,
-			ShortMean:     e.shortMean,
-			LongMean:      e.longMean,
-			EstimateError: e.estimateError,
-			HistoryError:  e.historyError,
+			key:      e.key,
+			Samples:  e.samples,
+			Newest:   e.runTimes.newest,
+			averages: e.averages,
 		}
 		k.Buckets = make([]uint32, 0, 2*len(e.runTimes.buckets))
 		for _, b := range e.runTimes.buckets {
@@ -125,13 +119,10 @@ func (k *Kind) entry() (*entry, error) {
 		return nil, err
 	}
 	return &entry{
-		key:           k.key,
-		samples:       k.Samples,
-		runTimes:      runTimes,
-		shortMean:     k.ShortMean,
-		longMean:      k.LongMean,
-		estimateError: k.EstimateError,
-		historyError:  k.HistoryError,
+		key:      k.key,
+		samples:  k.Samples,
+		runTimes: runTimes,
+		averages: k.averages,
 	}, nil
 }
 

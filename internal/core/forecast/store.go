@@ -10,16 +10,22 @@ const (
 
 // entry holds the run-time statistics of one kind of task. Its times are on a logarithmic scale (logTime).
 type entry struct {
-	key       key
-	samples   int
-	runTimes  histogram
-	shortMean logTime // moving average over shortWindow samples
-	longMean  logTime // moving average over Config.DecaySamples samples
-	// The mean absolute errors of two predictors on the same tasks. One is the user's estimate, corrected for the
-	// tenant's usual bias. The other is the history of similar tasks. They are set only if key.Basis is Estimate.
-	estimateError, historyError logTime
+	key      key
+	samples  int
+	runTimes histogram
+	averages
 
 	element *list.Element // in store.probationary or store.protected
+}
+
+// averages are the moving averages of an entry. Kind stores them unchanged.
+type averages struct {
+	ShortMean logTime `json:"recent"` // over shortWindow samples
+	LongMean  logTime `json:"lately"` // over Config.DecaySamples samples
+	// The mean absolute errors of two predictors on the same tasks. One is the user's estimate, corrected for the
+	// tenant's usual bias. The other is the history of similar tasks. They are set only if key.Basis is Estimate.
+	EstimateError logTime `json:"guess,omitempty"`
+	HistoryError  logTime `json:"history,omitempty"`
 }
 
 // store is a segmented LRU cache of entries. Keys that were seen only once are evicted first while they fill more
@@ -60,16 +66,16 @@ func (s *store) evict() {
 func (e *entry) addSample(p logTime, longWindow int) {
 	e.samples = min(e.samples+1, maxSamples)
 	e.runTimes.add(p, longWindow)
-	e.shortMean += (p - e.shortMean) / logTime(min(e.samples, shortWindow))
-	e.longMean += (p - e.longMean) / logTime(min(e.samples, longWindow))
+	e.ShortMean += (p - e.ShortMean) / logTime(min(e.samples, shortWindow))
+	e.LongMean += (p - e.LongMean) / logTime(min(e.samples, longWindow))
 }
 
 // typical averages the short-term and the long-term mean, which ranks tasks better than either alone.
-func (e *entry) typical() logTime { return (e.shortMean + e.longMean) / 2 }
+func (e *entry) typical() logTime { return (e.ShortMean + e.LongMean) / 2 }
 
 // recordErrors records the errors of the corrected estimate and of history for one task.
 func (e *entry) recordErrors(estimateError, historyError logTime) {
 	n := logTime(min(e.samples, errorWindow))
-	e.estimateError += (max(estimateError, -estimateError) - e.estimateError) / n
-	e.historyError += (max(historyError, -historyError) - e.historyError) / n
+	e.EstimateError += (max(estimateError, -estimateError) - e.EstimateError) / n
+	e.HistoryError += (max(historyError, -historyError) - e.HistoryError) / n
 }

@@ -99,7 +99,9 @@ func (p Profile) variant(name, attr string, id, maxInstances int) Profile {
 // The caller may modify the result.
 func Builtin() []Model {
 	models := slices.Concat(ampereBoards(), hopperBoards(), blackwellBoards(), assumedBoards(), boardsWithoutMIG())
-	for _, m := range models {
+	for n, m := range models {
+		whole, _ := m.Largest() // It spans the board, and is zero for a board without MIG.
+		models[n].MemoryUnits, models[n].ComputeSlices = whole.MemoryUnits, whole.ComputeSlices
 		for i, p := range m.Profiles {
 			m.Profiles[i].Starts = slices.Clone(p.Starts)
 		}
@@ -153,13 +155,11 @@ func ampereBoards() []Model {
 func hopperBoards() []Model {
 	return []Model{
 		{
-			Key:           "H100-80GB",
-			Arch:          "Hopper",
-			MemoryMiB:     81559,
-			SMs:           132,
-			MemoryUnits:   8,
-			ComputeSlices: 7,
-			MinDriver:     "525.85.12 (R525)",
+			Key:       "H100-80GB",
+			Arch:      "Hopper",
+			MemoryMiB: 81559,
+			SMs:       132,
+			MinDriver: "525.85.12 (R525)",
 			Profiles: []Profile{
 				mig1g.sized("1g.10gb", 16, 9984, captured),
 				mig1gMedia.sized("1g.10gb+me", 16, 9984, captured),
@@ -171,13 +171,11 @@ func hopperBoards() []Model {
 			},
 		},
 		{
-			Key:           "H100-94GB",
-			Arch:          "Hopper",
-			MemoryMiB:     95830,
-			SMs:           132,
-			MemoryUnits:   8,
-			ComputeSlices: 7,
-			MinDriver:     "525.85.12 (R525)",
+			Key:       "H100-94GB",
+			Arch:      "Hopper",
+			MemoryMiB: 95830,
+			SMs:       132,
+			MinDriver: "525.85.12 (R525)",
 			Profiles: []Profile{
 				mig1g.sized("1g.12gb", 16, 11008, derived),
 				mig1gMedia.sized("1g.12gb+me", 16, 11008, derived),
@@ -189,13 +187,11 @@ func hopperBoards() []Model {
 			},
 		},
 		{
-			Key:           "GH200-96GB",
-			Arch:          "Hopper",
-			MemoryMiB:     94208,
-			SMs:           132,
-			MemoryUnits:   8,
-			ComputeSlices: 7,
-			MinDriver:     "GH200: R535 (recalled); H20: 535.161.07",
+			Key:       "GH200-96GB",
+			Arch:      "Hopper",
+			MemoryMiB: 94208,
+			SMs:       132,
+			MinDriver: "GH200: R535 (recalled); H20: 535.161.07",
 			Profiles: []Profile{
 				mig1g.sized("1g.12gb", 16, 11264, derived),
 				mig1gMedia.sized("1g.12gb+me", 16, 11264, derived),
@@ -207,13 +203,11 @@ func hopperBoards() []Model {
 			},
 		},
 		{
-			Key:           "H200-141GB",
-			Arch:          "Hopper",
-			MemoryMiB:     143360,
-			SMs:           132,
-			MemoryUnits:   8,
-			ComputeSlices: 7,
-			MinDriver:     "550.90.07 (R550)",
+			Key:       "H200-141GB",
+			Arch:      "Hopper",
+			MemoryMiB: 143360,
+			SMs:       132,
+			MinDriver: "550.90.07 (R550)",
 			Profiles: []Profile{
 				mig1g.sized("1g.18gb", 16, 16384, derived),
 				mig1gMedia.sized("1g.18gb+me", 16, 16384, derived),
@@ -230,13 +224,11 @@ func hopperBoards() []Model {
 func blackwellBoards() []Model {
 	return []Model{
 		{
-			Key:           "B200-180GB",
-			Arch:          "Blackwell",
-			MemoryMiB:     183359,
-			SMs:           148,
-			MemoryUnits:   8,
-			ComputeSlices: 7,
-			MinDriver:     "570.133.20 (R570)",
+			Key:       "B200-180GB",
+			Arch:      "Blackwell",
+			MemoryMiB: 183359,
+			SMs:       148,
+			MinDriver: "570.133.20 (R570)",
 			Profiles: []Profile{
 				mig1g.sized("1g.23gb", 18, 22528, derived),
 				mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
@@ -248,12 +240,10 @@ func blackwellBoards() []Model {
 			},
 		},
 		{
-			Key:           "GB200-186GB",
-			Arch:          "Blackwell",
-			MemoryMiB:     189471,
-			MemoryUnits:   8,
-			ComputeSlices: 7,
-			MinDriver:     "570.133.20 (R570)",
+			Key:       "GB200-186GB",
+			Arch:      "Blackwell",
+			MemoryMiB: 189471,
+			MinDriver: "570.133.20 (R570)",
 			Profiles: []Profile{
 				mig1g.sized("1g.23gb", 18, 22528, derived),
 				mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
@@ -265,13 +255,11 @@ func blackwellBoards() []Model {
 			},
 		},
 		{
-			Key:           "RTX-PRO-6000-Blackwell",
-			Arch:          "Blackwell",
-			MemoryMiB:     97280,
-			SMs:           188,
-			MemoryUnits:   12,
-			ComputeSlices: 4,
-			MinDriver:     "575.51.03 (R575)",
+			Key:       "RTX-PRO-6000-Blackwell",
+			Arch:      "Blackwell",
+			MemoryMiB: 97280,
+			SMs:       188,
+			MinDriver: "575.51.03 (R575)",
 			Profiles: []Profile{
 				rtx1g,
 				rtx1g.variant("1g.24gb+me", "me", 21, 1),
@@ -293,12 +281,10 @@ func blackwellBoards() []Model {
 func assumedBoards() []Model {
 	return []Model{
 		{
-			Key:           "B300",
-			Arch:          "Blackwell",
-			MemoryMiB:     256538,
-			MemoryUnits:   8,
-			ComputeSlices: 7,
-			MinDriver:     "580.82.07 (R580)",
+			Key:       "B300",
+			Arch:      "Blackwell",
+			MemoryMiB: 256538,
+			MinDriver: "580.82.07 (R580)",
 			Profiles: []Profile{
 				mig1g.sized("1g.34gb", 0, 32424, assumed),
 				mig1gDouble.sized("1g.67gb", 0, 63896, assumed),
@@ -309,12 +295,10 @@ func assumedBoards() []Model {
 			},
 		},
 		{
-			Key:           "GB300",
-			Arch:          "Blackwell",
-			MemoryMiB:     284208,
-			MemoryUnits:   8,
-			ComputeSlices: 7,
-			MinDriver:     "595.58.03 (R595, DGX Station row)",
+			Key:       "GB300",
+			Arch:      "Blackwell",
+			MemoryMiB: 284208,
+			MinDriver: "595.58.03 (R595, DGX Station row)",
 			Profiles: []Profile{
 				mig1g.sized("1g.35gb", 0, 33378, assumed),
 				mig1gDouble.sized("1g.70gb", 0, 66757, assumed),
@@ -324,7 +308,7 @@ func assumedBoards() []Model {
 				mig7g.sized("7g.278gb", 0, 265121, assumed),
 			},
 		},
-		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, MemoryUnits: 8, ComputeSlices: 7, MinDriver: "unknown", Profiles: []Profile{
+		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, MinDriver: "unknown", Profiles: []Profile{
 			mig1g.sized("1g.18gb", 0, 17166, assumed),
 			mig1gDouble.sized("1g.36gb", 0, 34332, assumed),
 			mig2g.sized("2g.36gb", 0, 34332, assumed),

@@ -133,7 +133,7 @@ func (m Model) freePlacements(taken Mask) (n int) {
 	for _, p := range m.Profiles {
 		for _, start := range p.Starts {
 			if taken&p.Mask(start) == 0 {
-				n += bits.OnesCount16(uint16(p.Mask(start)))
+				n += p.MemoryUnits
 			}
 		}
 	}

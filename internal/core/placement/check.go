@@ -55,7 +55,6 @@ func (c *Cluster) checkSums() error {
 			free[mi]++
 		case gpu.ModeMIG:
 			partitioned[mi]++
-		case gpu.ModeWhole, gpu.ModeShared:
 		}
 	}
 

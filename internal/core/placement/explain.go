@@ -86,10 +86,7 @@ func (c *Cluster) describeFree(pool string, models []int, r work.Request) string
 		}
 		out = append(out, fmt.Sprintf("%s: it takes %s, and %s%s", mi.geo.Model.Label(), size, shortage, suffix))
 	}
-	if len(out) == 0 {
-		return "no host has enough free CPU and memory"
-	}
-	return strings.Join(out, "; ")
+	return cmp.Or(strings.Join(out, "; "), "no host has enough free CPU and memory")
 }
 
 func (c *Cluster) describeModels(pool string) string {

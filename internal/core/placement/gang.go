@@ -101,8 +101,9 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 	if !c.AllowsHost(&q.Request, h) || needsCPUOrMemory && !h.available().covers(s.need) {
 		return work.Part{}, false
 	}
+	part := work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}
 	if q.Request.NeedsNoGPU() {
-		return work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}, q.leavesHostHeadroom(h)
+		return part, q.leavesHostHeadroom(h)
 	}
 	for i := range h.groups {
 		dg := &h.groups[i]
@@ -112,7 +113,8 @@ func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 		}
 		if n := q.Request.GPUs; n > 0 {
 			if dg.freeCount() >= n {
-				return work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem, Slices: dg.pickFree(n)}, true
+				part.Slices = dg.pickFree(n)
+				return part, true
 			}
 			continue
 		}

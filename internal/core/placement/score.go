@@ -312,7 +312,6 @@ func (t *scoreTable) loss(x gpuState) int64 {
 		return t.migLoss[x.mask]
 	case gpu.ModeShared:
 		return t.sharedLoss[max(x.unallocatedMilli, 0)]
-	case gpu.ModeFree, gpu.ModeWhole:
 	}
 	return 0
 }
@@ -329,7 +328,6 @@ func (mi *modelIndex) classCapacity(class int, x gpuState) int64 {
 		if f.shareMilli > 0 {
 			return int64(x.unallocatedMilli / f.shareMilli * f.shareMilli)
 		}
-	case gpu.ModeFree, gpu.ModeWhole:
 	}
 	return 0
 }

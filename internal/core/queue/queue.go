@@ -220,7 +220,7 @@ func (q *Queue) Walk(rank func(*SubQueue, Item) Rank) *Walk {
 func (w *Walk) Next() (*SubQueue, Item, bool) {
 	for len(w.heap) > 0 {
 		top := &w.heap[0]
-		x := top.subQueue.items[top.subQueue.start+top.skipped]
+		x := top.subQueue.Items()[top.skipped]
 		// The task's rank may have moved back since it was cached. If so, restore the heap order and look again.
 		if current := w.rank(top.subQueue, x); top.rank.Before(current) {
 			top.rank = current
@@ -238,7 +238,7 @@ func (w *Walk) Advance() {
 	if top := &w.heap[0]; top.skipped >= top.subQueue.Len() {
 		w.SkipSubQueue()
 	} else {
-		top.rank = w.rank(top.subQueue, top.subQueue.items[top.subQueue.start+top.skipped])
+		top.rank = w.rank(top.subQueue, top.subQueue.Items()[top.skipped])
 		w.down(0)
 	}
 }

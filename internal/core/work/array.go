@@ -82,10 +82,7 @@ func (a Array) Validate() error {
 }
 
 func (a Array) String() string {
-	s := fmt.Sprintf("%d-%d", a.First, a.Last)
-	if a.List != "" {
-		s = a.List
-	}
+	s := cmp.Or(a.List, fmt.Sprintf("%d-%d", a.First, a.Last))
 	if a.Step > 1 {
 		s += ":" + strconv.Itoa(a.Step)
 	}
