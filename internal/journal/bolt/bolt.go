@@ -59,9 +59,7 @@ func (j *Journal) Append(ctx context.Context, records [][]byte) (last uint64, er
 				return nil
 			})
 		}
-		return j.update(func(tx *bbolt.Tx) error {
-			meta := tx.Bucket(bucketMeta)
-			recs := tx.Bucket(bucketRecords)
+		return j.update(func(meta, recs *bbolt.Bucket) error {
 			_, last = bounds(meta)
 			recs.FillPercent = 1 // Keys only increase, so pages can be filled completely.
 			for _, r := range records {
@@ -82,9 +80,7 @@ func (j *Journal) Append(ctx context.Context, records [][]byte) (last uint64, er
 // Snapshot implements journal.Journal.
 func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error {
 	return j.runLocked(ctx, "store a snapshot in", func() error {
-		return j.update(func(tx *bbolt.Tx) error {
-			meta := tx.Bucket(bucketMeta)
-			recs := tx.Bucket(bucketRecords)
+		return j.update(func(meta, recs *bbolt.Bucket) error {
 			snapSeq, last := bounds(meta)
 			if seq > last || seq < snapSeq {
 				return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %d to %d",
@@ -113,8 +109,7 @@ func putPaddingKey(meta *bbolt.Bucket) error { return meta.Put(keyPadding, []byt
 // Restore implements journal.Restorer.
 func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 	return j.runLocked(ctx, "import into", func() error {
-		return j.update(func(tx *bbolt.Tx) error {
-			meta := tx.Bucket(bucketMeta)
+		return j.update(func(meta, _ *bbolt.Bucket) error {
 			if _, last := bounds(meta); last > 0 || meta.Get(keySnapshot) != nil {
 				return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %d", j.path, last)
 			}
@@ -225,11 +220,11 @@ func (j *Journal) runLocked(ctx context.Context, op string, f func() error) (err
 
 // update runs a write transaction. A failed commit marks the journal as broken, because its outcome is unknown
 // until the file is reopened.
-func (j *Journal) update(f func(*bbolt.Tx) error) error {
+func (j *Journal) update(f func(meta, records *bbolt.Bucket) error) error {
 	committing := false
 	err := j.db.Update(func(tx *bbolt.Tx) error {
 		j.prealloc.ensure(j.path, tx.Size())
-		err := f(tx)
+		err := f(tx.Bucket(bucketMeta), tx.Bucket(bucketRecords))
 		committing = err == nil
 		return err
 	})

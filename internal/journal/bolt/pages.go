@@ -77,10 +77,10 @@ func checkPages(path string) error {
 			have, m.pageCount, m.pageSize), nil)
 	}
 	p := pageChecker{meta: m, f: f, used: make([]bool, m.pageCount)}
-	if err := p.checkTree(m.rootPage, p.checkBucket, nil, nil, 0); err != nil {
-		return corrupt(path, err.Error(), err)
+	if err = p.checkTree(m.rootPage, p.checkBucket, nil, nil, 0); err == nil {
+		err = p.checkFreelist()
 	}
-	if err := p.checkFreelist(); err != nil {
+	if err != nil {
 		return corrupt(path, err.Error(), err)
 	}
 	return nil

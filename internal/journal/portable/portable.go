@@ -44,56 +44,42 @@ const (
 // Export writes the journal to w and returns its last sequence number. If progress is not nil, it is called for
 // the snapshot and for each record.
 func Export(ctx context.Context, from journal.Journal, w io.Writer, progress func(seq uint64)) (last uint64, err error) {
-	out := &writer{w: bufio.NewWriterSize(w, 1<<20), sum: sha256.New()}
-	out.write([]byte(header))
+	buffered, sum := bufio.NewWriterSize(w, 1<<20), sha256.New()
+	out := io.MultiWriter(buffered, sum)
+	fmt.Fprint(out, header) // A bufio.Writer returns a failure again from each later call.
 	frame := func(kind byte) func(uint64, []byte) error {
 		return func(seq uint64, b []byte) error {
 			last = seq
 			if progress != nil {
 				progress(seq)
 			}
-			return out.writeFrame(kind, seq, b)
+			return writeFrame(out, kind, seq, b)
 		}
 	}
 	if err := from.Load(ctx, frame(kindSnapshot), frame(kindRecord)); err != nil {
 		return 0, err
 	}
-	if err := out.writeFrame(kindEnd, last, out.sum.Sum(nil)); err != nil {
+	if err := writeFrame(out, kindEnd, last, sum.Sum(nil)); err != nil {
 		return 0, err
 	}
-	return last, out.w.Flush()
+	return last, buffered.Flush()
 }
 
-type writer struct {
-	w   *bufio.Writer
-	sum hash.Hash
-	err error
-}
-
-func (w *writer) write(b []byte) {
-	if w.err == nil {
-		_, w.err = w.w.Write(b)
-	}
-	w.sum.Write(b)
-}
-
-func (w *writer) writeFrame(kind byte, seq uint64, b []byte) error {
+func writeFrame(w io.Writer, kind byte, seq uint64, b []byte) error {
 	if uint64(len(b)) > math.MaxUint32 {
 		return fmt.Errorf("record %d has %d bytes, and a frame holds at most %d", seq, len(b), uint32(math.MaxUint32))
 	}
-	h := frameHeader(kind, seq, len(b))
-	w.write(h)
-	w.write(b)
-	w.write(binary.BigEndian.AppendUint32(nil, frameChecksum(h, b)))
-	return w.err
+	h := binary.BigEndian.AppendUint64([]byte{kind}, seq)
+	h = binary.BigEndian.AppendUint32(h, uint32(len(b)))
+	for _, part := range [][]byte{h, b, binary.BigEndian.AppendUint32(nil, frameChecksum(h, b))} {
+		if _, err := w.Write(part); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 const frameHeaderSize = 13
-
-func frameHeader(kind byte, seq uint64, length int) []byte {
-	h := binary.BigEndian.AppendUint64([]byte{kind}, seq)
-	return binary.BigEndian.AppendUint32(h, uint32(length))
-}
 
 // File is an export, opened as a read-only journal.
 type File struct {
@@ -202,32 +188,21 @@ func (r *reader) damaged(format string, args ...any) error {
 }
 
 func (r *reader) readFrame() (kind byte, seq uint64, b []byte, err error) {
-	truncated := func() (byte, uint64, []byte, error) {
-		return 0, 0, nil, r.damaged("it is truncated after record %d", r.last)
-	}
+	in := io.TeeReader(r.r, r.sum)
 	h := make([]byte, frameHeaderSize)
-	if _, err := io.ReadFull(r.r, h); err != nil {
-		return truncated()
-	}
-	kind = h[0]
-	seq = binary.BigEndian.Uint64(h[1:])
 	// The buffer grows as data arrives, so that a corrupt length cannot cause a huge allocation.
 	var body bytes.Buffer
-	if _, err := io.CopyN(&body, r.r, int64(binary.BigEndian.Uint32(h[9:]))); err != nil {
-		return truncated()
+	var check uint32
+	if _, err = io.ReadFull(in, h); err == nil {
+		_, err = io.CopyN(&body, in, int64(binary.BigEndian.Uint32(h[9:])))
 	}
-	b = body.Bytes()
-	check := make([]byte, 4)
-	if _, err := io.ReadFull(r.r, check); err != nil {
-		return truncated()
+	if err != nil || binary.Read(in, binary.BigEndian, &check) != nil {
+		return 0, 0, nil, r.damaged("it is truncated after record %d", r.last)
 	}
-	if binary.BigEndian.Uint32(check) != frameChecksum(h, b) {
+	if check != frameChecksum(h, body.Bytes()) {
 		return 0, 0, nil, r.damaged("the frame after record %d does not match its checksum", r.last)
 	}
-	r.sum.Write(h)
-	r.sum.Write(b)
-	r.sum.Write(check)
-	return kind, seq, b, nil
+	return h[0], binary.BigEndian.Uint64(h[1:]), body.Bytes(), nil
 }
 
 // importBatchSize is the number of records in each Append.

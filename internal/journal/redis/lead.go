@@ -119,7 +119,7 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 	sentAt := time.Now()
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	reply, err := j.eval(callCtx, acquireScript, []string{j.keys.meta, j.keys.lease}, j.serverID, j.opts.Lease.Milliseconds(), url,
+	reply, err := j.eval(callCtx, acquireScript, j.keys.forLease(), j.serverID, j.opts.Lease.Milliseconds(), url,
 		j.opts.Site, formatVersion)
 	if err != nil {
 		return 0, err
@@ -169,14 +169,14 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 	err := j.loadWatermark() // Other servers that share the watermark file may have advanced it.
 
 	// Append the missing records again, one page at a time.
-	for n := 0; tailInCache && n < len(missing) && err == nil; n += pageRecords {
+	for n := 0; n < len(missing) && err == nil; n += pageRecords {
 		var records [][]byte
 		for _, k := range missing[n:min(n+pageRecords, len(missing))] {
 			records = append(records, k.data)
 		}
 		err = j.appendRecords(ctx, t, records)
 	}
-	if err == nil && tailInCache && len(missing) > 0 {
+	if err == nil && len(missing) > 0 {
 		j.opts.Log.Warn("restored records that Redis had lost from this server's cache", "records", len(missing), "last", t.tail.seq)
 	}
 
@@ -296,7 +296,7 @@ func (j *Journal) renew(ctx context.Context, t *term) ([]string, error) {
 	j.mu.Lock()
 	acked := j.watermark.seq
 	j.mu.Unlock()
-	return j.eval(ctx, renewScript, []string{j.keys.meta, j.keys.lease}, t.holder, t.leaseValue, j.opts.Lease.Milliseconds(),
+	return j.eval(ctx, renewScript, j.keys.forLease(), t.holder, t.leaseValue, j.opts.Lease.Milliseconds(),
 		formatSeq(acked))
 }
 
@@ -316,7 +316,7 @@ func (j *Journal) Resign(ctx context.Context) error {
 
 // releaseLease deletes the lease in Redis, if t still holds it.
 func (j *Journal) releaseLease(ctx context.Context, t *term) error {
-	_, err := j.eval(ctx, resignScript, []string{j.keys.meta, j.keys.lease}, t.holder)
+	_, err := j.eval(ctx, resignScript, j.keys.forLease(), t.holder)
 	return j.translate("resign from", err)
 }
 
@@ -328,7 +328,7 @@ func (j *Journal) Adopt(ctx context.Context) (previous string, err error) {
 	}
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	reply, err := j.eval(callCtx, adoptScript, []string{j.keys.meta, j.keys.lease}, j.opts.Site, formatVersion)
+	reply, err := j.eval(callCtx, adoptScript, j.keys.forLease(), j.opts.Site, formatVersion)
 	switch {
 	case err != nil:
 		return "", j.translate("move", err)
@@ -352,3 +352,5 @@ func (j *Journal) Status(ctx context.Context) (s journal.Status, err error) {
 	s, _, err = j.readStatus(callCtx)
 	return s, j.translate("read", err)
 }
+
+func (k keys) forLease() []string { return []string{k.meta, k.lease} }

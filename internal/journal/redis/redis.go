@@ -97,13 +97,10 @@ func (j *Journal) Append(ctx context.Context, records [][]byte) (uint64, error) 
 	j.writeMu.Lock()
 	defer j.writeMu.Unlock()
 	t, err := j.currentTerm(ctx)
+	if err == nil && len(records) > 0 {
+		err = j.appendRecords(ctx, t, records)
+	}
 	if err != nil {
-		return 0, err
-	}
-	if len(records) == 0 {
-		return t.tail.seq, nil
-	}
-	if err := j.appendRecords(ctx, t, records); err != nil {
 		return 0, err
 	}
 	return t.tail.seq, nil
