@@ -64,11 +64,7 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 	if len(history.devices) == 0 {
 		return nil, fmt.Errorf("%s has no reading between %s and %s", path, formatTime(o.From), formatTime(o.To))
 	}
-	result, err := analyse(ctx, history, o, path, []string{"utilisation"}, "")
-	if err == nil {
-		result.Notes = append(surveyed.notes, result.Notes...)
-	}
-	return result, err
+	return analyse(ctx, history, o, path, []string{"utilisation"}, surveyed.notes)
 }
 
 // stepAccumulator accumulates one device's samples in the current step.

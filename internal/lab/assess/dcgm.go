@@ -106,7 +106,7 @@ func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done
 	if err := s.discover(ctx, o); err != nil {
 		return nil, err
 	}
-	note, err := s.fitStep(ctx, &o)
+	notes, err := s.fitStep(ctx, &o)
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +119,7 @@ func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done
 		return nil, err
 	}
 	from := "Prometheus at " + p.base.Redacted()
-	return analyse(ctx, s.history, o, from, metricsOf(s.queries), note)
+	return analyse(ctx, s.history, o, from, metricsOf(s.queries), notes)
 }
 
 // discover finds the available metrics and the label that names pods.
@@ -168,15 +168,16 @@ func metricsOf(queries []metricQuery) (out []string) {
 }
 
 // fitStep raises the step to the scrape interval. Otherwise steps between scrapes would count as unmeasured.
-func (s *source) fitStep(ctx context.Context, o *Options) (note string, err error) {
+func (s *source) fitStep(ctx context.Context, o *Options) (notes []string, err error) {
 	const lookback = time.Hour
-	n, found, err := s.scalar(ctx, fmt.Sprintf("max(count_over_time(%s[%s]))", s.queries[0].metric, promTime(lookback)), o.To)
-	if err != nil || !found || n < 1 {
-		return "", err
+	query := fmt.Sprintf("max(count_over_time(%s[%s]))", s.queries[0].metric, promTime(lookback))
+	m, err := s.instant(ctx, query, o.To, 1<<20)
+	if err != nil || len(m.Result) == 0 || m.Result[0].Value.value < 1 {
+		return nil, err
 	}
-	interval := lookback / time.Duration(n)
+	interval := lookback / time.Duration(m.Result[0].Value.value)
 	if interval*9/10 <= o.Step { // The interval is an estimate, so allow it 10 % of error.
-		return "", nil
+		return nil, nil
 	}
 	requested := o.Step
 	for _, step := range []time.Duration{
@@ -188,8 +189,8 @@ func (s *source) fitStep(ctx context.Context, o *Options) (note string, err erro
 			break
 		}
 	}
-	return fmt.Sprintf("The scrape interval is %s, so the step is %s instead of %s. Shorter idle periods are invisible.",
-		interval.Round(time.Second), o.Step, requested), nil
+	return []string{fmt.Sprintf("The scrape interval is %s, so the step is %s instead of %s. Shorter idle periods are invisible.",
+		interval.Round(time.Second), o.Step, requested)}, nil
 }
 
 // Limits on the size of a chunk.

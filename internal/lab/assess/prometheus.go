@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -32,7 +33,7 @@ type Access struct {
 // prometheus is a minimal client of the Prometheus HTTP API.
 type prometheus struct {
 	base   *url.URL
-	auth   func(*http.Request)
+	auth   string // the Authorization header, if any
 	client *http.Client
 	tries  uint
 }
@@ -47,7 +48,7 @@ func (a Access) connect() (*prometheus, error) {
 	}
 	base.RawQuery = ""
 	base.Fragment = ""
-	p := &prometheus{base: base, auth: func(*http.Request) {}, tries: 5}
+	p := &prometheus{base: base, tries: 5}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	if a.CAFile != "" {
 		pem, err := os.ReadFile(a.CAFile)
@@ -72,17 +73,16 @@ func (a Access) connect() (*prometheus, error) {
 		if err != nil {
 			return nil, err
 		}
-		p.auth = func(r *http.Request) { r.Header.Set("Authorization", "Bearer "+token) }
+		p.auth = "Bearer " + token
 	case a.BasicFile != "":
 		pair, err := readSecret(a.BasicFile)
 		if err != nil {
 			return nil, err
 		}
-		user, password, ok := strings.Cut(pair, ":")
-		if !ok {
+		if !strings.Contains(pair, ":") {
 			return nil, fmt.Errorf("%s is malformed: expected one line, user:password", a.BasicFile)
 		}
-		p.auth = func(r *http.Request) { r.SetBasicAuth(user, password) }
+		p.auth = "Basic " + base64.StdEncoding.EncodeToString([]byte(pair))
 	}
 	return p, nil
 }
@@ -132,11 +132,13 @@ func (p *prometheus) request(ctx context.Context, path string, q url.Values, max
 		return backoff.Permanent(err)
 	}
 	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	p.auth(req)
+	if p.auth != "" {
+		req.Header.Set("Authorization", p.auth)
+	}
 	resp, err := p.client.Do(req)
 	if err != nil {
 		return fmt.Errorf("the Prometheus at %s does not answer: %w; is the address right, and can this machine reach it?",
-			p.base.Redacted(), unwrapURLError(err))
+			p.base.Redacted(), errors.Unwrap(err)) // The *url.Error around it would repeat the address.
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
@@ -146,14 +148,6 @@ func (p *prometheus) request(ctx context.Context, path string, q url.Values, max
 		return fmt.Errorf("the answer of %s is not a Prometheus response: %w", p.base.Redacted(), err)
 	}
 	return nil
-}
-
-// unwrapURLError strips the method and URL from an error, because our message has the address already.
-func unwrapURLError(err error) error {
-	if u, ok := errors.AsType[*url.Error](err); ok {
-		return u.Err
-	}
-	return err
 }
 
 // statusError converts a response other than 200 to an error, which is permanent unless a retry may help.
@@ -217,15 +211,6 @@ func (s *sample) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// scalar runs an instant query and returns its first value, if there is one.
-func (p *prometheus) scalar(ctx context.Context, query string, at time.Time) (v float64, found bool, err error) {
-	m, err := get[matrix](ctx, p, "api/v1/query", url.Values{"query": {query}, "time": {formatUnixSeconds(at)}}, 1<<20)
-	if err != nil || len(m.Result) == 0 {
-		return 0, false, err
-	}
-	return m.Result[0].Value.value, true, nil
-}
-
 // matrix runs a range query.
 func (p *prometheus) matrix(ctx context.Context, query string, from, to time.Time, step time.Duration) (matrix, error) {
 	q := url.Values{
@@ -239,4 +224,9 @@ func (p *prometheus) matrix(ctx context.Context, query string, from, to time.Tim
 
 func formatUnixSeconds(t time.Time) string {
 	return strconv.FormatFloat(float64(t.UnixMilli())/1000, 'f', 3, 64)
+}
+
+// instant runs an instant query.
+func (p *prometheus) instant(ctx context.Context, query string, at time.Time, maxBytes int64) (matrix, error) {
+	return get[matrix](ctx, p, "api/v1/query", url.Values{"query": {query}, "time": {formatUnixSeconds(at)}}, maxBytes)
 }

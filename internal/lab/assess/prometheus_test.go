@@ -217,7 +217,7 @@ func TestChunksStayBelowPointLimit(t *testing.T) {
 // Transient errors are retried with back-off.
 func TestRetries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &prometheus{auth: func(*http.Request) {}, tries: 5}
+		p := &prometheus{tries: 5}
 		p.base, _ = url.Parse("http://prometheus")
 		tried := 0
 		p.client = &http.Client{Transport: roundTrip(func(r *http.Request) *http.Response {

@@ -143,7 +143,7 @@ var idleSpanBuckets = []time.Duration{0, 5 * time.Minute, 30 * time.Minute, 2 * 
 
 // analyse computes the result from a complete usage history.
 func analyse(
-	ctx context.Context, history *usageHistory, o Options, source string, metrics []string, note string,
+	ctx context.Context, history *usageHistory, o Options, source string, metrics []string, notes []string,
 ) (*Result, error) {
 	res := &Result{
 		Source:    source,
@@ -155,10 +155,7 @@ func analyse(
 		Metrics:   metrics,
 		history:   history,
 		GPUs:      len(history.boards), // A board is a physical GPU.
-		Notes:     []string{},
-	}
-	if note != "" {
-		res.Notes = append(res.Notes, note)
+		Notes:     notes,
 	}
 
 	res.HoldersKnown = history.finalize()

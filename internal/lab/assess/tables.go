@@ -119,7 +119,8 @@ func (res *Result) hourTable() htmlreport.Section {
 		Title: "GPU hours",
 		Head:  []string{"", "GPU HOURS", "SHARE"},
 		Definitions: fmt.Sprintf("Allocated: a pod or job had the GPU. Idle: utilisation below %.3g %% for %s. "+
-			"No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute.",
+			"No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute. "+
+			"Stretches are counted under the longest bound that they reach.",
 			100*res.IdleBelow, res.IdleFor),
 	}
 	for _, r := range []struct {
@@ -149,7 +150,6 @@ func (res *Result) hourTable() htmlreport.Section {
 			})
 		}
 	}
-	t.Definitions += " Stretches are counted under the longest bound that they reach."
 	return t
 }
 

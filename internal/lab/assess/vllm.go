@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"net/url"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/workload"
@@ -32,7 +31,7 @@ func VLLMRequests(ctx context.Context, a Access) (*workload.RequestLog, error) {
 	previous := map[string]scrape{}
 	for now, ago := time.Now(), 7*24*time.Hour-window; ago >= 0; ago -= window {
 		query := fmt.Sprintf(`{__name__=~"%s|%s|%s"}[%s]`, count, prompts, outputs, window)
-		m, err := get[matrix](ctx, p, "api/v1/query", url.Values{"query": {query}, "time": {formatUnixSeconds(now.Add(-ago))}}, 1<<30)
+		m, err := p.instant(ctx, query, now.Add(-ago), 1<<30)
 		if err != nil {
 			return nil, err
 		}

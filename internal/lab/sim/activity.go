@@ -210,7 +210,6 @@ func (s *simulation) handleProcessEvent(now work.Time, act *activity, kind event
 		s.serve(now, act, evs)
 	case wakeNeeded:
 		s.wake(act, evs)
-	default:
 	}
 }
 

@@ -99,7 +99,7 @@ func MakePlan(ctx context.Context, s Setup, cluster string, report func(string))
 	if err != nil {
 		return nil, err
 	}
-	plan := &Plan{
+	return &Plan{
 		Trace:         s.Trace.Name,
 		Synthetic:     s.Trace.Synthetic,
 		Seed:          s.Seed,
@@ -116,8 +116,7 @@ func MakePlan(ctx context.Context, s Setup, cluster string, report func(string))
 		Static:        staticOutcome.PolicyResult,
 		Pooled:        pooledOutcome.PolicyResult,
 		Notes:         notes(s),
-	}
-	return plan, nil
+	}, nil
 }
 
 // fewestHosts finds the fewest hosts on which a mode meets the wait targets.

@@ -85,7 +85,7 @@ type taskRow struct {
 	utilisation            float64       // the fraction of the request in use
 	computing              bool          // utilisation is at least idleThreshold
 	waiting                bool          // queued or requeued
-	parked, wakePending    bool          // parked means suspended; a wake is pending while it waits for GPUs
+	parked                 bool          // suspended
 	leases                 []leaseRecord // not yet freed, oldest first
 }
 
@@ -114,6 +114,7 @@ type recorder struct {
 
 func newRecorder(s *simulation) *recorder {
 	r := &recorder{sim: s, updatedAt: simStart}
+	r.usage.pendingWakes = map[work.TaskID]bool{}
 	r.rows = make([]taskRow, 0, s.total())
 	r.out.Waits = make([]float64, 0, s.total())
 	r.slicesByGPU = make(sliceCounts, GPUCount(s.setup.Hosts))
@@ -187,7 +188,7 @@ func (r *recorder) recordPlacement(now work.Time, f engine.Placed) {
 	if f.ResumedFromEpoch != 0 { // A parked task resumes.
 		r.usage.moves++
 		row.resumeStartedAt = now
-		setFlagAndCount(&row.wakePending, false, &r.usage.pendingWakes)
+		delete(r.usage.pendingWakes, f.Task)
 	} else {
 		setFlagAndCount(&row.waiting, false, &r.queued)
 		r.out.Decisions++
@@ -248,7 +249,7 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 	wasParked := row.parked
 	r.setParked(row, f.State == work.Parked)
 	if f.State != work.Parked {
-		setFlagAndCount(&row.wakePending, false, &r.usage.pendingWakes)
+		delete(r.usage.pendingWakes, f.Task)
 	}
 
 	switch f.State {

@@ -52,10 +52,10 @@ type usageTotals struct {
 	moves          int
 	waits          []float64
 	slowdowns      []float64
-	busyMilli      float64 // compute in use now, in thousandths of a GPU
-	pendingWakes   int     // woken tasks that wait for a GPU
-	workGPUSeconds float64 // see Usage.WorkHours
-	parkedMilli    int64   // requested by the tasks that are parked (suspended) now, in thousandths of a GPU
+	busyMilli      float64              // compute in use now, in thousandths of a GPU
+	pendingWakes   map[work.TaskID]bool // woken tasks that wait for a GPU
+	workGPUSeconds float64              // see Usage.WorkHours
+	parkedMilli    int64                // requested by the tasks that are parked (suspended) now, in thousandths of a GPU
 
 	busyMilliGPUSeconds, parkedMilliGPUSeconds float64
 	nonIdleGPUSeconds                          float64
@@ -70,7 +70,7 @@ func (u *usageTotals) advance(dt float64, gpus, computing int, anyQueued bool) {
 	u.busyMilliGPUSeconds += u.busyMilli * dt
 	u.parkedMilliGPUSeconds += float64(u.parkedMilli) * dt
 	u.nonIdleGPUSeconds += float64(computing) * dt
-	if anyQueued || u.pendingWakes > 0 {
+	if anyQueued || len(u.pendingWakes) > 0 {
 		u.backlogGPUSeconds += float64(gpus) * dt
 		u.backlogNonIdleGPUSeconds += float64(computing) * dt
 		u.backlogUtilisedGPUSeconds += u.busyMilli / 1000 * dt
@@ -154,15 +154,15 @@ func (r *recorder) recordMove(f engine.Fact) {
 		r.out.Parks++
 		r.usage.moves++
 	case engine.WakeRequested:
-		setFlagAndCount(&r.rows[f.Task-1].wakePending, true, &r.usage.pendingWakes)
+		r.usage.pendingWakes[f.Task] = true
 	case engine.Resuming:
 		r.rows[f.Owner.Task-1].resumeStartedAt = r.updatedAt
 		r.usage.moves++
-		setFlagAndCount(&r.rows[f.Owner.Task-1].wakePending, false, &r.usage.pendingWakes)
+		delete(r.usage.pendingWakes, f.Owner.Task)
 	case engine.Resumed:
 		r.out.Wakes++
 		r.out.Resuming += r.updatedAt.Sub(r.rows[f.Owner.Task-1].resumeStartedAt)
-		setFlagAndCount(&r.rows[f.Owner.Task-1].wakePending, false, &r.usage.pendingWakes)
+		delete(r.usage.pendingWakes, f.Owner.Task)
 	}
 }
 

@@ -110,16 +110,18 @@ func (r *fakeRunner) Stop(_ context.Context, id runner.ID, _ time.Duration, _ st
 
 // Wait implements runner.Runner for a member that has ended.
 func (r *fakeRunner) Wait(_ context.Context, id runner.ID) (runner.Status, error) {
-	m := r.lookup(id)
-	switch {
+	status := runner.Status{ID: id, State: runner.Exited}
+	switch m := r.lookup(id); {
 	case m == nil:
-		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{LostReason: "not known"}}, nil
+		status.Exit = &runner.Exit{LostReason: "not known"}
 	case m.startFailed:
-		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{LostReason: "never started"}}, nil
+		status.Exit = &runner.Exit{LostReason: "never started"}
 	case m.exit == nil:
 		return runner.Status{}, fmt.Errorf("%s is still running, and Wait cannot block in a simulation", id)
+	default:
+		status.Exit = m.exit
 	}
-	return runner.Status{ID: id, State: runner.Exited, Exit: m.exit}, nil
+	return status, nil
 }
 
 // Status implements local.Runner. A start takes no time.
