@@ -129,16 +129,15 @@ func newJobFilter(opts job.Options) (f jobFilter, err error) {
 	}
 	for _, name := range opts.List("states") {
 		name = strings.ToUpper(name)
-		i := slices.IndexFunc(jobStates(), func(s jobState) bool { return name == s.name || name == s.code })
-		switch {
-		case name == "ALL":
-			for _, s := range jobStates() {
+		known := false
+		for _, s := range jobStates() {
+			if name == "ALL" || name == s.name || name == s.code {
 				f.states = append(f.states, s.name)
+				known = true
 			}
-		case i < 0:
+		}
+		if !known {
 			return f, console.Failf("Invalid job state specified: %s; expected a state such as PENDING, RUNNING, COMPLETED or all", name)
-		default:
-			f.states = append(f.states, jobStates()[i].name)
 		}
 	}
 	f.nodes, err = hostlist.Expand(opts.Get("nodelist"))

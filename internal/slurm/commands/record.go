@@ -74,9 +74,11 @@ func (j record) state() jobState {
 	return stateOfCode(code)
 }
 
+func (j record) pending() bool { return j.State == string(work.Queued) }
+
 // reason is Slurm's word for why a job is in its state.
 func (j record) reason() string {
-	if j.State != string(work.Queued) {
+	if !j.pending() {
 		return cmp.Or(map[string]string{
 			"F":   "NonZeroExitCode",
 			"TO":  "TimeLimit",
@@ -262,7 +264,7 @@ func (j record) tres() string {
 
 // startTime is the start of the current attempt, or nil while the job is pending.
 func (j record) startTime() *time.Time {
-	if j.State == string(work.Queued) {
+	if j.pending() {
 		return nil
 	}
 	return j.Started
@@ -298,7 +300,7 @@ func (j record) dependency() string {
 			items = append(items, fmt.Sprintf("%s:%d(unfulfilled)", kinds[i], id))
 		}
 	}
-	mayBeWaiting := j.State == string(work.Queued) && (j.Held || j.Reason.Code == string(work.WaitDependencies))
+	mayBeWaiting := j.pending() && (j.Held || j.Reason.Code == string(work.WaitDependencies))
 	if items == nil || !mayBeWaiting {
 		return null
 	}

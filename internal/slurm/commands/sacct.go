@@ -37,8 +37,7 @@ func (f accountingField) absWidth() int { return max(f.width, -f.width) }
 
 // accountingFields lists sacct's columns, each as {name, width, jobOnly, value}. units is the value of --units.
 func accountingFields(units string) []accountingField {
-	cpus := func(j record) string { return strconv.Itoa(j.cpus()) }
-	nodes := func(j record) string { return strconv.Itoa(j.nodes()) }
+	cpus, nodes := number(record.cpus), number(record.nodes)
 	cpuTime := func(j record) time.Duration { return j.elapsed().Truncate(time.Second) * time.Duration(j.cpus()) }
 	fields := []accountingField{
 		{"JobID", -12, false, func(j record) string { return j.jobID() + j.stepSuffix() }},
@@ -52,7 +51,7 @@ func accountingFields(units string) []accountingField {
 		{"ExitCode", 8, false, record.accountingExitCode},
 		{"DerivedExitCode", 15, true, record.accountingExitCode},
 		{"Reason", 22, true, func(j record) string {
-			if j.state().code == "PD" {
+			if j.pending() {
 				return j.reason()
 			}
 			return "None"

@@ -94,7 +94,7 @@ func (inv *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs 
 	for _, j := range slices.Backward(jobs) {
 		switch {
 		case whole[j.Array] && seen[j.Array]: // Another task already stands for this array.
-		case j.State == string(work.Queued) && !whole[j.Array]:
+		case j.pending() && !whole[j.Array]:
 			pending = append(pending, j)
 		default: // The job has started, or stands for a whole array, which may have running tasks.
 			running = append(running, j)
@@ -116,9 +116,9 @@ func (inv *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs 
 
 func signalJob(ctx context.Context, api *client.Client, j record, to job.SignalTarget, sig syscall.Signal) error {
 	switch {
-	case j.State == string(work.Queued) && j.Array != 0:
+	case j.pending() && j.Array != 0:
 		return nil // A signal for an array applies only to its running tasks.
-	case j.State == string(work.Queued):
+	case j.pending():
 		return console.Failf(pendingJob)
 	case j.supervisorArgs() == nil: // It was not submitted with a Slurm command, so it has no steps.
 		return api.Signal(ctx, j.ID, strings.TrimPrefix(unix.SignalName(sig), "SIG"))

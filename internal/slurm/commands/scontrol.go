@@ -35,7 +35,7 @@ func (inv *invocation) scontrol(ctx context.Context, opts job.Options, args []st
 		return inv.show(ctx, opts, args[1:])
 	case "hold", "uhold", "release":
 		return inv.changeJobs(ctx, args[1:], func(api *client.Client, j record) error {
-			if j.State != string(work.Queued) {
+			if !j.pending() {
 				return nil // As in Slurm, a running job is unaffected.
 			}
 			_, err := api.Act(ctx, j.ID, strings.TrimPrefix(verb, "u")) // uhold is the same as hold.
@@ -96,7 +96,7 @@ func requeue(ctx context.Context, api *client.Client, j record) error {
 	switch {
 	case j.State == string(work.Yielding):
 		return nil // It is already being stopped and requeued.
-	case j.State == string(work.Queued):
+	case j.pending():
 		return console.Failf(pendingJob)
 	case j.option("requeue") == "0":
 		return errors.New("it was submitted with --no-requeue")

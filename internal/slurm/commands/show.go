@@ -22,6 +22,7 @@ func (inv *invocation) show(ctx context.Context, opts job.Options, args []string
 	// Joining with = makes "job 7" and "job=7" equivalent.
 	given, name, _ := strings.Cut(strings.Join(args, "="), "=")
 	entity := strings.TrimSuffix(strings.ToLower(given), "s")
+	var describe func(context.Context, *client.Client, string) ([][]string, error) // set for what needs the server
 	switch entity {
 	case "hostname", "hostlist":
 		hosts, err := hostlist.Expand(cmp.Or(strings.ReplaceAll(name, "=", ","), os.Getenv("SLURM_JOB_NODELIST")))
@@ -39,7 +40,12 @@ func (inv *invocation) show(ctx context.Context, opts job.Options, args []string
 			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArraySize+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION",
 			slurmVersion)
 		return nil
-	case "job", "jobid", "node", "partition": // These need the server, and are handled below.
+	case "job", "jobid":
+		describe = describeJobs
+	case "node":
+		describe = describeNodes
+	case "partition":
+		describe = describePartitions
 	case "re", "reservation": // "re" is "res" with its s trimmed
 		return errors.New("reservations are bookings here: gpupool book lists them")
 	default:
@@ -49,9 +55,6 @@ func (inv *invocation) show(ctx context.Context, opts job.Options, args []string
 	if err != nil {
 		return err
 	}
-	describe := map[string]func(context.Context, *client.Client, string) ([][]string, error){
-		"job": describeJobs, "jobid": describeJobs, "node": describeNodes, "partition": describePartitions,
-	}[entity]
 	entries, err := describe(ctx, api, name)
 	for _, lines := range entries {
 		for i := range lines {

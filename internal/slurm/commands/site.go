@@ -78,7 +78,8 @@ func (inv *invocation) selectNodes(s *submission, opts job.Options) error {
 
 	// Start from all node types of that pool, and narrow them by GPU model.
 	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
-	s.nodeTypes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
+	inPool := slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
+	s.nodeTypes = inPool
 	if r.GPUType == "" && partition.Model != "" {
 		if matched := s.filterByGPU(partition.Model); !matched {
 			return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks",
@@ -92,7 +93,7 @@ func (inv *invocation) selectNodes(s *submission, opts job.Options) error {
 			r.GPUType = ""
 		}
 	}
-	return inv.applyConstraint(s, terms)
+	return inv.applyConstraint(s, terms, inPool)
 }
 
 // resolvePartition returns the pool and GPU model of the first known partition in a list.
@@ -137,11 +138,8 @@ func constraintTerms(text string) (terms [][]string) {
 
 // applyConstraint narrows s.nodeTypes to those that satisfy every term of --constraint. A feature counts if it is an
 // alias, or describes a GPU that the pool has. A term without such a feature is ignored with a warning.
-func (inv *invocation) applyConstraint(s *submission, terms [][]string) error {
+func (inv *invocation) applyConstraint(s *submission, terms [][]string, inPool []apitype.NodeType) error {
 	const advice = "an admin can map it to a pool or a GPU model with slurm.constraints in the server's configuration"
-	inPool := slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool {
-		return n.Pool != cmp.Or(s.spec.Pool, s.site.Pools[0])
-	})
 	for _, features := range terms {
 		var models []string
 		for _, feature := range features {

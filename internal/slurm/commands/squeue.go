@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -27,9 +26,6 @@ const minJobAge = 5 * time.Minute
 // squeueFields lists the columns that squeue can print. Each has its letter in --format (0 for none), its name in
 // --Format, its header and its value.
 func squeueFields() []field[record] {
-	number := func(value func(record) int) func(record) string {
-		return func(j record) string { return strconv.Itoa(value(j)) }
-	}
 	label := func(name, unset string) func(record) string {
 		return func(j record) string { return cmp.Or(j.option(name), unset) }
 	}
@@ -85,6 +81,11 @@ func squeueFields() []field[record] {
 		{0, "RestartCnt", "RESTART_COUNT", number(func(j record) int { return j.Restarts })},
 		{0, "Cluster", "CLUSTER", constant[record](job.ClusterName)},
 	}
+}
+
+// number formats an integer field of a job.
+func number(value func(record) int) func(record) string {
+	return func(j record) string { return strconv.Itoa(value(j)) }
 }
 
 const topPriority = 1_000_000
@@ -175,7 +176,7 @@ func (inv *invocation) squeue(ctx context.Context, given job.Options, operands [
 // queueOrder is squeue's default: by partition, pending jobs first, and those by priority.
 func queueOrder(a, b record) int {
 	rank := func(j record) int {
-		if j.State == string(work.Queued) {
+		if j.pending() {
 			return -1 - j.priority() // This is below 0 even for a held job, whose priority is 0.
 		}
 		return 0
