@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -117,25 +116,17 @@ const (
 
 // markPreempted unregisters a node as preempted, so that its interrupted tasks do not count as failed.
 func (g *gcs) markPreempted(ctx context.Context, node string) error {
-	id, err := hex.DecodeString(node)
-	if err != nil {
-		return err
-	}
 	const diedPreempted = 3
 	// The request has the node ID (1) and the cause of death (2), which consists of a reason (1) and a message (2).
 	death := appendBytes(appendNumber(nil, 1, diedPreempted), 2, []byte(preemptionMessage))
-	_, err = g.call(ctx, "NodeInfoGcsService/UnregisterNode", appendBytes(appendBytes(nil, 1, id), 2, death))
+	_, err := g.call(ctx, "NodeInfoGcsService/UnregisterNode", appendBytes(appendBytes(nil, 1, []byte(node)), 2, death))
 	return err
 }
 
 // drain requests that Ray move a node's work elsewhere by a deadline; the zero time means no deadline. If Ray
 // rejects the request, drain returns its reason.
 func (g *gcs) drain(ctx context.Context, node string, r drainReason, detail string, deadline time.Time) (rejection string, err error) {
-	id, err := hex.DecodeString(node)
-	if err != nil {
-		return "", err
-	}
-	m := appendBytes(nil, 1, id)
+	m := appendBytes(nil, 1, []byte(node))
 	m = appendNumber(m, 2, uint64(r))
 	m = appendBytes(m, 3, []byte(detail))
 	if !deadline.IsZero() {

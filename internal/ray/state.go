@@ -2,7 +2,6 @@ package ray
 
 import (
 	"cmp"
-	"encoding/hex"
 	"fmt"
 	"maps"
 	"math"
@@ -62,7 +61,7 @@ type labelConstraint struct {
 }
 
 type node struct {
-	id       string // Ray's node ID, in hex
+	id       string // Ray's node ID, as raw bytes
 	instance string // TASK.EPOCH.MEMBER, set by the worker
 	free     resources
 	total    resources
@@ -180,7 +179,7 @@ func parseState(reply message) State {
 func parseNode(m message) node {
 	idleMS := min(m.number(9), math.MaxInt64/uint64(time.Millisecond))
 	n := node{
-		id:       hex.EncodeToString(m.child(1)),
+		id:       m.text(1),
 		instance: m.text(2),
 		free:     parseAmounts(m, 4),
 		total:    parseAmounts(m, 5),
