@@ -59,6 +59,20 @@ func (r *breakableRunner) lose(t *testing.T, o work.Owner) {
 	}
 }
 
+// partialDriver reports a partial inventory, of its first host, while partial is set.
+type partialDriver struct {
+	driver.Driver
+	partial atomic.Bool
+}
+
+func (d *partialDriver) Observe(ctx context.Context) (driver.Inventory, error) {
+	inv, err := d.Driver.Observe(ctx)
+	if d.partial.Load() {
+		inv.Partial, inv.Hosts = true, inv.Hosts[:min(len(inv.Hosts), 1)]
+	}
+	return inv, err
+}
+
 // newFixture returns a site with two fake hosts.
 func newFixture(t *testing.T, r Runner, every time.Duration) sitetest.Fixture {
 	t.Helper()
@@ -70,8 +84,8 @@ func newFixture(t *testing.T, r Runner, every time.Duration) sitetest.Fixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &breakableRunner{Runner: r}
-	return sitetest.Fixture{Site: New(d, f, Options{PollInterval: every}), SetRunnerBroken: f.broken.Store, SetUnreachable: d.SetUnreachable, PartialInventory: d.SetPartial, LoseProgram: func(o work.Owner) { f.lose(t, o) }}
+	f, gpus := &breakableRunner{Runner: r}, &partialDriver{Driver: d}
+	return sitetest.Fixture{Site: New(gpus, f, Options{PollInterval: every}), SetRunnerBroken: f.broken.Store, SetUnreachable: d.SetUnreachable, PartialInventory: gpus.partial.Store, LoseProgram: func(o work.Owner) { f.lose(t, o) }}
 }
 
 // simulatedFixture returns a site whose programs are timers.

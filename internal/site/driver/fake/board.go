@@ -14,36 +14,24 @@ import (
 // A slice is one owner's allocation: the whole GPU, a MIG GPU instance (GI) with its compute instance (CI), or a share,
 // which is a fraction of the GPU without MIG.
 type Board struct {
-	geo          *gpu.Geometry
-	host         string
-	mig          bool
-	lostReason   string // why the GPU does not respond; empty if it does
-	gis          []*instance
-	shares       []share
-	whole        *holder // nil, or &wholeStorage
-	wholeStorage holder  // backs whole, to avoid a heap allocation
-	nextGI       int
+	geo        *gpu.Geometry
+	host       string
+	mig        bool
+	lostReason string      // why the GPU does not respond; empty if it does
+	held       []heldSlice // all in one mode, because the modes exclude each other
+	nextGI     int
 }
 
-// holder is the owner of a slice and the number of processes on it.
-type holder struct {
+// heldSlice is a slice with its owner and the number of processes on it.
+type heldSlice struct {
 	owner work.Owner
 	procs int
-}
+	mode  gpu.Mode
+	share work.Share // in ModeShared
 
-// instance is a GPU instance with at most one compute instance.
-type instance struct {
-	holder
-	id      int
-	profile int
-	start   int
-	hasCI   bool
-}
-
-type share struct {
-	holder
-	milli  int
-	memMiB int64
+	// In ModeMIG, it is a GPU instance with at most one compute instance.
+	id, profile, start int
+	hasCI              bool
 }
 
 // checkAlive returns ErrLost if the GPU is lost.
@@ -61,7 +49,7 @@ func (b *Board) SetMIG(on bool) error {
 		return b.checkAlive()
 	case !b.geo.Model.HasMIG():
 		return driver.Errorf(driver.ErrIllegal, "%s has no MIG", b.geo.Model.Key)
-	case b.mig != on && (len(b.gis) > 0 || len(b.shares) > 0 || b.whole != nil):
+	case b.mig != on && !b.empty():
 		return driver.Errorf(driver.ErrInUse, "MIG mode cannot change while the GPU is in use")
 	}
 	b.mig = on
@@ -81,13 +69,12 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s has no profile %s", b.geo.Model.Key, profile)
 	}
 	p := b.geo.Model.Profiles[i]
-	// The mask has a bit for each memory unit at which the profile may start. The argument 0 stands for an empty GPU.
-	if start < 0 || start >= b.geo.Model.MemoryUnits || b.geo.FreeStartsMask(i, 0)&(1<<start) == 0 {
+	if !slices.Contains(p.Starts, start) {
 		return 0, driver.Errorf(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
 	}
 
 	compute, sameProfile := p.ComputeSlices, 1
-	for _, g := range b.gis {
+	for _, g := range b.held {
 		q := b.geo.Model.Profiles[g.profile]
 		if q.Mask(g.start)&p.Mask(start) != 0 {
 			return 0, driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", profile, start, q.Name, g.start)
@@ -102,17 +89,17 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 	}
 
 	b.nextGI++
-	b.gis = append(b.gis, &instance{id: b.nextGI, profile: i, start: start})
+	b.held = append(b.held, heldSlice{mode: gpu.ModeMIG, id: b.nextGI, profile: i, start: start})
 	return b.nextGI, nil
 }
 
-func (b *Board) gi(id int) (*instance, error) {
+func (b *Board) gi(id int) (*heldSlice, error) {
 	if err := b.checkAlive(); err != nil {
 		return nil, err
 	}
-	for _, g := range b.gis {
-		if g.id == id {
-			return g, nil
+	for i := range b.held {
+		if b.mig && b.held[i].id == id {
+			return &b.held[i], nil
 		}
 	}
 	return nil, driver.Errorf(driver.ErrNoDevice, "there is no GPU instance %d", id)
@@ -155,7 +142,7 @@ func (b *Board) DestroyGI(gi int) error {
 	case g.hasCI:
 		return driver.Errorf(driver.ErrInUse, "GPU instance %d still has its compute instance", gi)
 	}
-	b.gis = slices.DeleteFunc(b.gis, func(x *instance) bool { return x == g })
+	b.held = slices.DeleteFunc(b.held, func(x heldSlice) bool { return x.id == gi })
 	return nil
 }
 
@@ -166,11 +153,10 @@ func (b *Board) takeWhole(o work.Owner) error {
 		return b.checkAlive()
 	case b.mig:
 		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
-	case b.whole != nil || len(b.shares) > 0:
+	case !b.empty():
 		return driver.Errorf(driver.ErrOverlap, "the GPU is in use")
 	}
-	b.wholeStorage = holder{owner: o}
-	b.whole = &b.wholeStorage
+	b.held = append(b.held, heldSlice{owner: o, mode: gpu.ModeWhole})
 	return nil
 }
 
@@ -179,16 +165,16 @@ func (b *Board) takeShare(o work.Owner, s work.Share) error {
 	// Add up the allocated compute, in thousandths of the GPU, and memory.
 	milli := 0
 	mem := int64(0)
-	for _, x := range b.shares {
-		milli += x.milli
-		mem += x.memMiB
+	for _, x := range b.held {
+		milli += x.share.Milli
+		mem += x.share.MemMiB
 	}
 	switch {
 	case b.lostReason != "":
 		return b.checkAlive()
 	case b.mig:
 		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
-	case b.whole != nil:
+	case !b.empty() && b.held[0].mode == gpu.ModeWhole:
 		return driver.Errorf(driver.ErrOverlap, "the GPU is in use as a whole")
 	case s.Milli < 1 || s.MemMiB < 0:
 		return driver.Errorf(driver.ErrIllegal, "a share of %d/1000 and %d MiB is invalid", s.Milli, s.MemMiB)
@@ -196,59 +182,29 @@ func (b *Board) takeShare(o work.Owner, s work.Share) error {
 		return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated",
 			s.Milli, s.MemMiB, milli, mem, b.geo.Model.MemoryMiB)
 	}
-	b.shares = append(b.shares, share{holder{owner: o}, s.Milli, s.MemMiB})
+	b.held = append(b.held, heldSlice{owner: o, mode: gpu.ModeShared, share: s})
 	return nil
 }
 
 // free releases an owner's slices, if it has any.
-func (b *Board) free(o work.Owner) error {
-	if b.whole != nil && b.whole.owner == o {
-		if b.whole.procs > 0 {
-			return driver.Errorf(driver.ErrInUse, "%d processes use the GPU", b.whole.procs)
-		}
-		b.whole = nil
-	}
-	for i := 0; i < len(b.shares); {
-		switch s := b.shares[i]; {
+func (b *Board) free(o work.Owner) (err error) {
+	for i := 0; i < len(b.held) && err == nil; {
+		switch s := &b.held[i]; {
 		case s.owner != o:
-			i++
-		case s.procs > 0:
-			return driver.Errorf(driver.ErrInUse, "%d processes use the share", s.procs)
+			i++ // The other cases take the slice apart, until the next one moves up.
+		case s.hasCI:
+			err = b.DestroyCI(s.id)
+		case s.mode == gpu.ModeMIG:
+			err = b.DestroyGI(s.id)
+		case s.procs == 0:
+			b.held = slices.Delete(b.held, i, i+1)
+		case s.mode == gpu.ModeWhole:
+			err = driver.Errorf(driver.ErrInUse, "%d processes use the GPU", s.procs)
 		default:
-			b.shares = append(b.shares[:i], b.shares[i+1:]...)
+			err = driver.Errorf(driver.ErrInUse, "%d processes use the share", s.procs)
 		}
 	}
-	for i := 0; i < len(b.gis); {
-		g := b.gis[i]
-		if g.owner != o {
-			i++
-			continue
-		}
-		if g.hasCI {
-			if err := b.DestroyCI(g.id); err != nil {
-				return err
-			}
-		}
-		if err := b.DestroyGI(g.id); err != nil { // This removes b.gis[i], so i does not advance.
-			return err
-		}
-	}
-	return nil
+	return err
 }
 
-// holders returns the holder of each slice.
-func (b *Board) holders() []*holder {
-	var out []*holder
-	if b.whole != nil {
-		out = append(out, b.whole)
-	}
-	for i := range b.shares {
-		out = append(out, &b.shares[i].holder)
-	}
-	for _, g := range b.gis {
-		out = append(out, &g.holder)
-	}
-	return out
-}
-
-func (b *Board) empty() bool { return b.whole == nil && len(b.shares) == 0 && len(b.gis) == 0 }
+func (b *Board) empty() bool { return len(b.held) == 0 }

@@ -56,7 +56,6 @@ type faults struct {
 	partialFreeFailures   int             // how many more Free calls fail halfway
 	removed               map[string]bool // by host
 	unreachable           map[string]bool // by host
-	partialInventory      bool            // Observe returns only the first host
 	delay                 time.Duration   // added to each call; if negative, calls hang until their context ends
 	verdicts              map[string]driver.Verdict
 	reported              map[string][]driver.Fault // by GPU, the oldest first
@@ -88,7 +87,7 @@ func New(hosts []gpu.HostInfo, models []gpu.Model, o Options) (*Driver, error) {
 }
 
 // sleep waits for t, or until ctx ends.
-func (d *Driver) sleep(ctx context.Context, t time.Duration) error {
+func sleep(ctx context.Context, t time.Duration) error {
 	if t <= 0 {
 		return ctx.Err()
 	}
@@ -110,7 +109,7 @@ func (d *Driver) beginCall(ctx context.Context, host string) error {
 	if delay < 0 {
 		<-ctx.Done()
 	}
-	if err := d.sleep(ctx, delay); err != nil {
+	if err := sleep(ctx, delay); err != nil {
 		return err
 	}
 	switch {
@@ -133,7 +132,7 @@ func (d *Driver) CreateSlices(ctx context.Context, p driver.Part) ([]string, err
 	if err != nil {
 		return nil, err
 	}
-	return devices, d.sleep(ctx, took)
+	return devices, sleep(ctx, took)
 }
 
 // createSlices allocates or resizes a part, and returns its device names and the simulated latency. Injected failures
@@ -158,7 +157,7 @@ func (d *Driver) createSlices(p driver.Part) ([]string, time.Duration, error) {
 	stored := d.hw.parts[p.Owner]
 	// Keep the request and its device names, for Observe, Usage, Access and repeated calls.
 	if stored.created == nil {
-		stored.created = &createdPart{Part: p}
+		stored.created = &p
 	}
 	stored.created.Slices = slices.Clone(p.Slices) // A resize changes them.
 	if failHalfway {
@@ -166,12 +165,11 @@ func (d *Driver) createSlices(p driver.Part) ([]string, time.Duration, error) {
 		return nil, 0, driver.Errorf(driver.ErrPartiallyApplied, "%d slices of %s were made, then the driver failed",
 			len(p.Slices), p.Owner)
 	}
-	if stored.created.devices == nil {
-		for _, s := range p.Slices {
-			stored.created.devices = append(stored.created.devices, device(p.Owner, s))
-		}
+	var devices []string
+	for _, s := range p.Slices {
+		devices = append(devices, device(p.Owner, s))
 	}
-	return stored.created.devices, took, nil
+	return devices, took, nil
 }
 
 // device names a slice as CUDA_VISIBLE_DEVICES does.
@@ -196,7 +194,7 @@ func (d *Driver) Free(ctx context.Context, host string, o work.Owner) error {
 	if err != nil {
 		return err
 	}
-	return d.sleep(ctx, took)
+	return sleep(ctx, took)
 }
 
 // free releases a part and returns the simulated latency. An injected partial failure destroys the MIG compute
@@ -207,9 +205,9 @@ func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 		d.faults.partialFreeFailures--
 		p.partiallyApplied = true // A repeated CreateSlices must not report success.
 		for _, b := range p.boards {
-			for _, g := range b.gis {
+			for i, g := range b.held {
 				if g.owner == o && g.procs == 0 {
-					g.hasCI = false // The GPU instance remains.
+					b.held[i].hasCI = false // The GPU instance remains.
 				}
 			}
 		}
@@ -247,12 +245,12 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	inv := driver.Inventory{Models: slices.Clone(d.hw.models), Partial: d.faults.partialInventory}
-	for i, h := range d.hw.hosts {
+	inv := driver.Inventory{Models: slices.Clone(d.hw.models)}
+	for _, h := range d.hw.hosts {
 		if d.faults.unreachable[h.Name] {
 			inv.Unreachable = append(inv.Unreachable, h.Name)
 		}
-		if !d.reachable(h.Name) || d.faults.partialInventory && i > 0 {
+		if !d.reachable(h.Name) {
 			continue
 		}
 		h.Sharing = d.faults.sharing
@@ -291,7 +289,7 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 		if !d.reachable(p.created.Host) {
 			continue
 		}
-		load := d.load(p.created.Part)
+		load := d.load(*p.created)
 		for _, s := range p.created.Slices {
 			sample := driver.Sample{At: now, GPUID: s.GPUID, Owner: o, Compute: -1, MemMiB: -1, Procs: -1} // -1 = unknown
 			if s.Share != nil {

@@ -39,18 +39,17 @@ type faultFileDriver struct {
 	path      string
 	onError   func(error)
 	mu        sync.Mutex
-	lost      []string         // GPUs that the file has marked lost
-	verdicts  []driver.Verdict // set by the file
-	xids      []xidLine        // reported already
+	applied   faultConfig // the file as it was last read
 	lastError string
 }
 
 // faultConfig is a parsed fault file.
 type faultConfig struct {
-	failCreateSlices, failFree, mps bool
-	lose                            []string
-	verdicts                        []driver.Verdict
-	xids                            []xidLine
+	failCreateSlices, failFree bool
+	sharing                    string
+	lose                       []string
+	verdicts                   []driver.Verdict
+	xids                       []xidLine
 }
 
 // xidLine is a parsed "xid GPU-ID CODE" line.
@@ -81,33 +80,32 @@ func (f *faultFileDriver) reload() faultConfig {
 		f.onError(fmt.Errorf("%s: %w", f.path, err))
 	}
 
-	for _, id := range f.lost {
+	for _, id := range f.applied.lose {
 		if !slices.Contains(config.lose, id) {
 			f.LoseGPU(id, "") // An empty reason brings the GPU back.
 		}
 	}
 	for _, id := range config.lose {
-		if !slices.Contains(f.lost, id) {
+		if !slices.Contains(f.applied.lose, id) {
 			f.LoseGPU(id, "lost, as the file "+f.path+" says")
 		}
 	}
-	f.lost = config.lose
 	f.applyHealth(config, modTime)
+	f.applied = config
 	return config
 }
 
 // applyHealth applies the file's verdicts (cordon and drain), new XIDs and sharing mode.
 func (f *faultFileDriver) applyHealth(config faultConfig, modTime time.Time) {
-	for _, v := range f.verdicts {
+	for _, v := range f.applied.verdicts {
 		f.SetVerdict(driver.Verdict{GPUID: v.GPUID}) // A verdict without an action clears the previous one.
 	}
 	for _, v := range config.verdicts {
 		f.SetVerdict(v)
 	}
-	f.verdicts = config.verdicts
 
 	// Inject only the XID lines that are new. Each old line matches one current line, so a duplicate is a new fault.
-	known := slices.Clone(f.xids)
+	known := slices.Clone(f.applied.xids)
 	for _, x := range config.xids {
 		if i := slices.Index(known, x); i >= 0 {
 			known = slices.Delete(known, i, i+1)
@@ -121,13 +119,8 @@ func (f *faultFileDriver) applyHealth(config faultConfig, modTime time.Time) {
 			Owner:       f.soleOwner(x.id),
 		})
 	}
-	f.xids = config.xids
 
-	if config.mps {
-		f.SetSharing(gpu.SharingMPS)
-	} else {
-		f.SetSharing("")
-	}
+	f.SetSharing(config.sharing)
 }
 
 // describeXID describes the most common application XIDs.
@@ -145,7 +138,7 @@ func describeXID(code int) string {
 func (f *faultFileDriver) soleOwner(id string) (o work.Owner) {
 	f.Driver.mu.Lock()
 	defer f.Driver.mu.Unlock()
-	for i, u := range f.hw.boards[id].holders() {
+	for i, u := range f.hw.boards[id].held {
 		if i > 0 && u.owner != o {
 			return work.Owner{}
 		}
@@ -167,7 +160,7 @@ func (f *faultFileDriver) parse(r io.Reader) (config faultConfig, err error) {
 		case len(words) == 2 && words[0] == "lose" && f.hasGPU(words[1]):
 			config.lose = append(config.lose, words[1])
 		case len(words) == 1 && words[0] == "mps":
-			config.mps = true
+			config.sharing = gpu.SharingMPS
 		case len(words) >= 2 && (words[0] == "cordon" || words[0] == "drain") && f.hasGPU(words[1]):
 			config.verdicts = append(config.verdicts, f.parseVerdict(words))
 		case len(words) == 3 && words[0] == "xid" && f.hasGPU(words[1]) && isPositiveInt(words[2]):

@@ -64,13 +64,6 @@ func (d *Driver) SetUnreachable(name string, unreachable bool) {
 	d.faults.unreachable[name] = unreachable
 }
 
-// SetPartial sets whether Observe returns a partial inventory.
-func (d *Driver) SetPartial(on bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.faults.partialInventory = on
-}
-
 // LoseHost removes a host from the inventory, or restores it with its allocations.
 func (d *Driver) LoseHost(name string, lost bool) {
 	d.mu.Lock()
@@ -109,9 +102,9 @@ func (d *Driver) SetProcesses(o work.Owner, procs int) {
 }
 
 func (b *Board) setProcesses(o work.Owner, procs int) {
-	for _, u := range b.holders() {
+	for i, u := range b.held {
 		if u.owner == o {
-			u.procs = procs
+			b.held[i].procs = procs
 		}
 	}
 }

@@ -53,13 +53,7 @@ type part struct {
 	boards           []*Board     // the GPU of each slice, in order
 	inline           [1]*Board    // backs boards for a single slice, to avoid an allocation
 	partiallyApplied bool         // a CreateSlices or Free failed halfway
-	created          *createdPart // set by Driver; nil in the simulator
-}
-
-// createdPart is the request and the result of Driver.CreateSlices.
-type createdPart struct {
-	driver.Part
-	devices []string
+	created          *driver.Part // set by Driver; nil in the simulator
 }
 
 // NewHardware returns hosts with no allocations. models must include the model of every GPU.
@@ -160,7 +154,7 @@ func (h *Hardware) createSlice(b *Board, o work.Owner, s *driver.Slice) (time.Du
 		if err != nil {
 			return 0, err
 		}
-		b.gis[len(b.gis)-1].owner = o // the GPU instance that CreateGI has just appended
+		b.held[len(b.held)-1].owner = o // the GPU instance that CreateGI has just appended
 		return took + h.times.Create, b.CreateCI(gi)
 	}
 	return 0, driver.Errorf(driver.ErrIllegal, "a slice cannot be made in mode %q", s.Mode)

@@ -59,71 +59,32 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 // resize changes an owner's slices on this GPU to want, keeping their processes. It returns a function that undoes
 // the change, or nil if nothing changed.
 func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err error) {
-	// Collect the owner's current slices in held, and compare each with the wanted slice at the same index. If all
-	// match, the call merely repeats an earlier one, which is allowed even for MIG instances.
-	var held []holder
-	unchanged := true
-	// collectAndCompare appends one slice to held, and clears unchanged if it differs from the wanted one.
-	collectAndCompare := func(u holder, matches func(*driver.Slice) bool) {
-		unchanged = unchanged && len(held) < len(want) && matches(want[len(held)])
-		held = append(held, u)
-	}
-	hasMIG := false
-	if b.whole != nil && b.whole.owner == o {
-		collectAndCompare(*b.whole, func(s *driver.Slice) bool { return s.Mode == gpu.ModeWhole })
-	}
-	for _, x := range b.shares {
-		if x.owner == o {
-			collectAndCompare(x.holder, func(s *driver.Slice) bool {
-				return s.Mode == gpu.ModeShared && s.Share != nil && *s.Share == work.Share{Milli: x.milli, MemMiB: x.memMiB}
-			})
-		}
-	}
-	for _, g := range b.gis { // MIG GPU instances
-		if g.owner == o {
-			hasMIG = true
-			collectAndCompare(g.holder, func(s *driver.Slice) bool {
-				return s.Mode == gpu.ModeMIG && s.Start == g.start && s.Profile == b.geo.Model.Profiles[g.profile].Name
-			})
-		}
-	}
-
+	held := slices.DeleteFunc(slices.Clone(b.held), func(x heldSlice) bool { return x.owner != o })
 	switch {
-	case unchanged && len(held) == len(want):
+	case slices.EqualFunc(held, want, b.matches): // The call repeats an earlier one, which even MIG instances allow.
 		return nil, nil
 	case b.lostReason != "":
 		return nil, b.checkAlive()
 	case len(held) != len(want): // The board was modified directly.
 		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s holds %d slices of the GPU where %d were made: free it",
 			o, len(held), len(want))
-	case hasMIG || slices.ContainsFunc(want, func(s *driver.Slice) bool { return s.Mode == gpu.ModeMIG }):
+	case b.mig || slices.ContainsFunc(want, func(s *driver.Slice) bool { return s.Mode == gpu.ModeMIG }):
 		return nil, driver.Errorf(driver.ErrIllegal, "a MIG instance cannot be resized: free %s and allocate for a new owner", o)
 	}
 	return b.replaceSlices(o, held, want)
 }
 
 // replaceSlices replaces an owner's whole GPU or shares. On failure the board is unchanged.
-func (b *Board) replaceSlices(o work.Owner, held []holder, want []*driver.Slice) (undo func(), err error) {
-	before := *b
-	before.shares = slices.Clone(b.shares)
-	undo = func() { *b = before }
-	if b.whole != nil && b.whole.owner == o {
-		b.whole = nil
-	}
-	b.shares = slices.DeleteFunc(b.shares, func(x share) bool { return x.owner == o })
+func (b *Board) replaceSlices(o work.Owner, held []heldSlice, want []*driver.Slice) (undo func(), err error) {
+	before := slices.Clone(b.held)
+	undo = func() { b.held = before }
+	b.held = slices.DeleteFunc(b.held, func(x heldSlice) bool { return x.owner == o })
 	for i, s := range want {
-		procs := held[i].procs
 		switch {
 		case s.Mode == gpu.ModeWhole:
 			err = b.takeWhole(o)
-			if err == nil {
-				b.whole.procs = procs
-			}
 		case s.Mode == gpu.ModeShared && s.Share != nil:
 			err = b.takeShare(o, *s.Share)
-			if err == nil {
-				b.shares[len(b.shares)-1].procs = procs
-			}
 		default:
 			err = driver.Errorf(driver.ErrIllegal, "mode %q with share %v is not a valid size for %s", s.Mode, s.Share, o)
 		}
@@ -131,6 +92,18 @@ func (b *Board) replaceSlices(o work.Owner, held []holder, want []*driver.Slice)
 			undo()
 			return nil, err
 		}
+		b.held[len(b.held)-1].procs = held[i].procs
 	}
 	return undo, nil
+}
+
+// matches reports whether a held slice already has the wanted size and placement.
+func (b *Board) matches(x heldSlice, want *driver.Slice) bool {
+	switch {
+	case x.mode != want.Mode:
+		return false
+	case x.mode == gpu.ModeMIG:
+		return want.Start == x.start && want.Profile == b.geo.Model.Profiles[x.profile].Name
+	}
+	return x.mode == gpu.ModeWhole || want.Share != nil && *want.Share == x.share
 }

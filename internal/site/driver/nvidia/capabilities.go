@@ -215,7 +215,7 @@ func (d *Driver) noteMIGFailure(c *card, f migFailure, err error) {
 // It is empty on a machine without NVLink. d.mu is held.
 func (d *Driver) nvlinkDomains() map[string]string {
 	domains := map[string]string{}
-	if !slices.ContainsFunc(d.host.GPUs, func(k gpuRecord) bool { return len(d.cards[k.UUID].peers) > 0 }) {
+	if !slices.ContainsFunc(d.gpus, func(c *card) bool { return len(c.peers) > 0 }) {
 		return domains
 	}
 	var join func(id, name string) // It assigns a domain to a GPU and, recursively, to its peers.
@@ -230,8 +230,8 @@ func (d *Driver) nvlinkDomains() map[string]string {
 			}
 		}
 	}
-	for i, k := range d.host.GPUs {
-		join(k.UUID, "nvlink-"+strconv.Itoa(i))
+	for i, c := range d.gpus {
+		join(c.UUID, "nvlink-"+strconv.Itoa(i))
 	}
 	return domains
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -147,11 +148,7 @@ func (r *partRecord) matches(p driver.Part) bool {
 
 // sameSlice compares the physical properties of two slices, ignoring the scheduler's bookkeeping.
 func sameSlice(a, b driver.Slice) bool {
-	if a.GPUID != b.GPUID || a.Mode != b.Mode || a.Profile != b.Profile || a.Start != b.Start ||
-		(a.Share == nil) != (b.Share == nil) {
-		return false
-	}
-	return a.Share == nil || *a.Share == *b.Share
+	return a.GPUID == b.GPUID && a.Mode == b.Mode && a.Profile == b.Profile && a.Start == b.Start && reflect.DeepEqual(a.Share, b.Share)
 }
 
 // applyPlan carries out the remaining steps of a plan, and rolls all of it back on failure.

@@ -38,7 +38,7 @@ func (d *Driver) discover(ctx context.Context) error {
 	d.opts.Log.Info("NVML is initialized", "driver", d.version.Driver, "nvml", d.version.NVML, "gpus", d.gpuCount)
 
 	for _, record := range d.host.GPUs {
-		d.cards[record.UUID] = &card{gpuRecord: record, absent: true}
+		d.addCard(record)
 	}
 	for i := range d.gpuCount {
 		if addErr := d.addGPU(ctx, i); addErr != nil {
@@ -53,13 +53,13 @@ func (d *Driver) discover(ctx context.Context) error {
 		return fmt.Errorf("cannot identify any of the %d GPUs: %w; see nvidia-smi", d.gpuCount, err)
 	}
 
-	for _, record := range d.host.GPUs {
-		d.learnGeometry(ctx, d.cards[record.UUID])
-		d.learnPeers(ctx, d.cards[record.UUID])
+	for _, c := range d.gpus {
+		d.learnGeometry(ctx, c)
+		d.learnPeers(ctx, c)
 	}
 	// In a second pass, a GPU whose MIG profiles NVML did not list can copy them from a later GPU of the same model.
-	for _, record := range d.host.GPUs {
-		if c := d.cards[record.UUID]; !c.GeometryFromNVML {
+	for _, c := range d.gpus {
+		if !c.GeometryFromNVML {
 			d.learnGeometry(ctx, c)
 		}
 	}
@@ -80,8 +80,7 @@ func (d *Driver) addGPU(ctx context.Context, index int) error {
 	g := *resp.GPU
 	c := d.cards[g.UUID]
 	if c == nil {
-		c = &card{gpuRecord: gpuRecord{UUID: g.UUID, Name: g.Name}}
-		d.cards[g.UUID] = c
+		c = d.addCard(gpuRecord{UUID: g.UUID, Name: g.Name})
 		d.host.GPUs = append(d.host.GPUs, c.gpuRecord)
 	}
 	if g.MemoryMiB == 0 {
@@ -183,20 +182,18 @@ func (d *Driver) learnPeers(ctx context.Context, c *card) {
 func sameGeometry(a, b gpu.Model) bool {
 	return a.MemoryUnits == b.MemoryUnits && a.ComputeSlices == b.ComputeSlices &&
 		slices.EqualFunc(a.Profiles, b.Profiles, func(p, q gpu.Profile) bool {
-			return p.Name == q.Name && p.ID == q.ID && p.MemoryUnits == q.MemoryUnits && p.ComputeSlices == q.ComputeSlices &&
-				p.MaxPerGPU == q.MaxPerGPU && p.MemoryMiB == q.MemoryMiB && slices.Equal(p.Starts, q.Starts)
+			return p.ID == q.ID && p.MemoryMiB == q.MemoryMiB && sameShape(p, q)
 		})
 }
 
 // claimGPUs applies --exclude and --adopt, and reads the initial state of the usable GPUs.
 func (d *Driver) claimGPUs(ctx context.Context) error {
 	for _, want := range slices.Concat(d.opts.Adopt, d.opts.Exclude) {
-		if !slices.ContainsFunc(d.host.GPUs, func(k gpuRecord) bool { return d.cards[k.UUID].matches(want) }) {
+		if !slices.ContainsFunc(d.gpus, func(c *card) bool { return c.matches(want) }) {
 			return fmt.Errorf("there is no GPU %q to adopt or exclude: give an index or a UUID as nvidia-smi -L shows them", want)
 		}
 	}
-	for _, k := range d.host.GPUs {
-		c := d.cards[k.UUID]
+	for _, c := range d.gpus {
 		if slices.ContainsFunc(d.opts.Exclude, c.matches) {
 			c.disabledReason = "excluded by the configuration (--exclude)"
 		}
@@ -259,8 +256,8 @@ func (d *Driver) saveMachine() error {
 	d.saveMu.Lock()
 	defer d.saveMu.Unlock()
 	d.mu.Lock()
-	for i, record := range d.host.GPUs {
-		d.host.GPUs[i] = d.cards[record.UUID].gpuRecord
+	for i, c := range d.gpus {
+		d.host.GPUs[i] = c.gpuRecord
 	}
 	host := d.host
 	host.GPUs = slices.Clone(host.GPUs)
@@ -272,4 +269,12 @@ func (d *Driver) saveMachine() error {
 func (c *card) matches(indexOrUUID string) bool {
 	n, err := strconv.Atoi(indexOrUUID)
 	return (err == nil && !c.absent && n == c.info.Index) || strings.EqualFold(indexOrUUID, c.UUID)
+}
+
+// addCard registers a GPU, which counts as absent until NVML describes it.
+func (d *Driver) addCard(record gpuRecord) *card {
+	c := &card{gpuRecord: record, absent: true}
+	d.cards[c.UUID] = c
+	d.gpus = append(d.gpus, c)
+	return c
 }

@@ -57,8 +57,9 @@ type Driver struct {
 	mps    *mpsManager
 
 	version  protocol.Versions
-	gpuCount int  // as NVML reports it, including GPUs that cannot be identified
-	wsl      bool // the machine is WSL2
+	gpuCount int     // as NVML reports it, including GPUs that cannot be identified
+	gpus     []*card // the values of cards, in the order of host.GPUs
+	wsl      bool    // the machine is WSL2
 
 	saveMu sync.Mutex // serializes writes of machine.json and health.json
 	aclMu  sync.Mutex // serializes updates of the device nodes' ACLs

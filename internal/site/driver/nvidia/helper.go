@@ -122,8 +122,7 @@ func (h *helper) session(ctx context.Context) (*session, error) {
 // awaitRestart waits for the backoff or for the previous process to exit. A process that is stuck in the kernel is not
 // replaced, because its call may still take effect.
 func (h *helper) awaitRestart(ctx context.Context, old *session, backoff time.Duration) error {
-	giveUp := time.NewTimer(max(backoff, h.opts.Timeout))
-	defer giveUp.Stop()
+	giveUp := time.After(max(backoff, h.opts.Timeout))
 	// Only one of these two channels is replaced below. The other never becomes ready.
 	exited := make(<-chan struct{})
 	backoffElapsed := make(<-chan time.Time)
@@ -135,7 +134,7 @@ func (h *helper) awaitRestart(ctx context.Context, old *session, backoff time.Du
 	select {
 	case <-backoffElapsed:
 	case <-exited:
-	case <-giveUp.C:
+	case <-giveUp:
 		return &noResponseError{
 			op:     "a call",
 			reason: "the previous helper was killed but is stuck in the NVIDIA kernel driver; if that persists, reboot the machine",

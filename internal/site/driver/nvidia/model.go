@@ -239,11 +239,7 @@ func diffFromBuiltin(m gpu.Model) string {
 			switch {
 			case !ok:
 				out = append(out, p.Name+" is not in the table")
-			case q.Name != p.Name ||
-				q.MemoryUnits != p.MemoryUnits ||
-				q.ComputeSlices != p.ComputeSlices ||
-				q.MaxPerGPU != p.MaxPerGPU ||
-				!slices.Equal(q.Starts, p.Starts):
+			case !sameShape(p, q):
 				out = append(out, fmt.Sprintf("%s takes %d units at %v, at most %d of it; the table's %s takes %d at %v, at most %d",
 					p.Name, p.MemoryUnits, p.Starts, p.MaxPerGPU,
 					q.Name, q.MemoryUnits, q.Starts, q.MaxPerGPU))
@@ -257,4 +253,10 @@ func diffFromBuiltin(m gpu.Model) string {
 		return strings.Join(out, "; ")
 	}
 	return ""
+}
+
+// sameShape reports whether two profiles have the same name and occupy a GPU alike.
+func sameShape(p, q gpu.Profile) bool {
+	return p.Name == q.Name && p.MemoryUnits == q.MemoryUnits && p.ComputeSlices == q.ComputeSlices &&
+		p.MaxPerGPU == q.MaxPerGPU && slices.Equal(p.Starts, q.Starts)
 }

@@ -247,14 +247,14 @@ func (m *mpsManager) stop(gpuID string) {
 	if p.alive() && m.enabled() {
 		if err := m.send(ctx, gpuID, "quit"); err != nil {
 			m.log.Warn("an MPS daemon does not quit and is killed", "gpu", gpuID, "err", err)
-			syscall.Kill(p.PID, syscall.SIGKILL) //nolint:errcheck // The loop below waits for the exit.
+			proc.Signal(syscall.SIGKILL, p.PID)
 		}
 	}
 	for p.alive() && ctx.Err() == nil {
 		time.Sleep(mpsPollInterval)
 	}
 	if p.alive() {
-		syscall.Kill(p.PID, syscall.SIGKILL) //nolint:errcheck // This is the last resort.
+		proc.Signal(syscall.SIGKILL, p.PID)
 	}
 	m.mu.Lock()
 	delete(m.running, gpuID)

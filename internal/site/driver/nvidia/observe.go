@@ -26,8 +26,8 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 		d.opts.Log.Warn("cannot read XID events", "err", err)
 	}
 	var wg sync.WaitGroup
-	for _, k := range d.hostGPUs() {
-		if c := d.card(k.UUID); !c.absent {
+	for _, c := range d.gpus {
+		if !c.absent {
 			wg.Go(func() { d.pollGPU(ctx, c) })
 		}
 	}
@@ -39,12 +39,6 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 		d.opts.Log.Error("cannot lock the device nodes: GPUs can be used outside gpupool", "err", err)
 	}
 	return d.inventory(time.Now())
-}
-
-func (d *Driver) hostGPUs() []gpuRecord {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return slices.Clone(d.host.GPUs)
 }
 
 // pollGPU refreshes the state of one GPU. It backs off from an unresponsive GPU, because each call that hangs
@@ -161,10 +155,9 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 	var hostProblem string // cordons every GPU of the machine
 	healthChanged := false
 	domains := d.nvlinkDomains()
-	for _, k := range d.host.GPUs {
-		c := d.cards[k.UUID]
+	for _, c := range d.gpus {
 		caps := d.capabilities(c, now)
-		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: k.UUID, Model: c.Model.Key, NVLink: domains[k.UUID], Capabilities: caps})
+		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: c.UUID, Model: c.Model.Key, NVLink: domains[c.UUID], Capabilities: caps})
 		if !slices.ContainsFunc(inv.Models, func(m gpu.Model) bool { return m.Key == c.Model.Key }) {
 			inv.Models = append(inv.Models, d.modelToReport(c.Model.Key, parts))
 		}
@@ -176,26 +169,26 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 			diag.escalate(gpu.VerdictCordon, caps.NoWholeReason, fmt.Sprintf("sudo nvidia-smi -i %d -mig 0", c.info.Index))
 		}
 		if resolved {
-			delete(d.health.Active, k.UUID)
+			delete(d.health.Active, c.UUID)
 			healthChanged = true
 		}
 		if diag.hostWide {
 			hostProblem = fmt.Sprintf("GPU %d of this machine: %s", c.info.Index, diag.Reason)
 		}
-		diagnoses[k.UUID] = diag
+		diagnoses[c.UUID] = diag
 	}
 
 	// Report the verdicts in a second pass, because any GPU may have revealed a problem of the whole host.
-	for _, k := range d.host.GPUs {
-		diag := diagnoses[k.UUID]
+	for _, c := range d.gpus {
+		diag := diagnoses[c.UUID]
 		if hostProblem != "" {
 			diag.escalate(gpu.VerdictCordon, hostProblem, "reboot the machine")
 		}
-		d.logVerdict(d.cards[k.UUID], diag.Verdict)
+		d.logVerdict(c, diag.Verdict)
 		if diag.Action != gpu.VerdictNone {
 			inv.Verdicts = append(inv.Verdicts, diag.Verdict)
 		}
-		for _, f := range d.health.faults[k.UUID] {
+		for _, f := range d.health.faults[c.UUID] {
 			if now.Sub(f.At) < faultRetention {
 				inv.Faults = append(inv.Faults, f)
 			}
@@ -229,8 +222,7 @@ func (d *Driver) modelToReport(key string, parts []*partRecord) gpu.Model {
 
 // modelByKey returns the model with a key, preferring a geometry that comes from NVML. d.mu is held.
 func (d *Driver) modelByKey(key string) (m gpu.Model) {
-	for _, k := range d.host.GPUs {
-		c := d.cards[k.UUID]
+	for _, c := range d.gpus {
 		switch {
 		case c.Model.Key != key: // Skip GPUs of other models.
 		case c.GeometryFromNVML && c.disabledReason == "" && c.Model.HasMIG():

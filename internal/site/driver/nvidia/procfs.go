@@ -70,10 +70,8 @@ func processEnv(pid int, name string) string {
 
 // processStartTime returns a process's start time in clock ticks since boot, or 0 if it has exited.
 func processStartTime(pid int) uint64 {
-	f := proc.Stat(pid) // f[0] is the state, Z for a zombie, and f[19] is the start time.
-	if len(f) < 20 || f[0] == "Z" {
+	if !proc.Alive(pid) {
 		return 0
 	}
-	t, _ := strconv.ParseUint(f[19], 10, 64) // The kernel writes a number.
-	return t
+	return proc.StartTime(pid)
 }

@@ -21,11 +21,10 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 		return nil, err
 	}
 	fromDCGM := readDCGM(ctx, d.opts.DCGM, d.opts.Log)
-	gpus := d.hostGPUs()
-	byGPU := make([][]driver.Sample, len(gpus))
+	byGPU := make([][]driver.Sample, len(d.gpus))
 	var wg sync.WaitGroup
-	for i, k := range gpus {
-		wg.Go(func() { byGPU[i] = d.sampleGPU(ctx, d.card(k.UUID), fromDCGM) })
+	for i, c := range d.gpus {
+		wg.Go(func() { byGPU[i] = d.sampleGPU(ctx, c, fromDCGM) })
 	}
 	wg.Wait()
 	if err := ctx.Err(); err != nil {

@@ -21,7 +21,17 @@ const (
 	remedyReplace
 )
 
-var nvlinkError = errorPolicy{description: "NVLink error", verdict: gpu.VerdictCordon, remedy: remedyReset}
+// drainAndReset is the policy for an error after which tasks must leave the GPU, so that it can be reset.
+func drainAndReset(description string) errorPolicy {
+	return errorPolicy{description: description, verdict: gpu.VerdictDrain, remedy: remedyReset}
+}
+
+// cordonAndReset is the policy for an error whose reset can wait for the running tasks to end.
+func cordonAndReset(description string) errorPolicy {
+	return errorPolicy{description: description, verdict: gpu.VerdictCordon, remedy: remedyReset}
+}
+
+var nvlinkError = cordonAndReset("NVLink error")
 
 // xids maps the advice in NVIDIA's XID catalogue (docs.nvidia.com/deploy/xid-errors) to verdicts. Application
 // errors (13, 31, 43, 45, 68, 109) do not affect a GPU's health; NVIDIA's Kubernetes device plugin ignores the
@@ -36,12 +46,12 @@ var xids = map[int]errorPolicy{
 	// error (internal/rm/health.go). If a reset is needed, the driver's recovery action says so.
 	109: {description: "context switch timeout", appFault: true},
 
-	48:  {description: "double-bit ECC error", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	95:  {description: "uncontained ECC error", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	171: {description: "uncorrectable DRAM error", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	172: {description: "uncorrectable SRAM error", verdict: gpu.VerdictDrain, remedy: remedyReset},
+	48:  drainAndReset("double-bit ECC error"),
+	95:  drainAndReset("uncontained ECC error"),
+	171: drainAndReset("uncorrectable DRAM error"),
+	172: drainAndReset("uncorrectable SRAM error"),
 	94:  {description: "contained ECC error", verdict: gpu.VerdictCordon, appFault: true, remedy: remedyReset},
-	63:  {description: "a memory row remapping is pending", verdict: gpu.VerdictCordon, remedy: remedyReset},
+	63:  cordonAndReset("a memory row remapping is pending"),
 	64:  {description: "memory row remapping failed", verdict: gpu.VerdictCordon, remedy: remedyReplace},
 
 	74:  nvlinkError,
@@ -53,17 +63,17 @@ var xids = map[int]errorPolicy{
 	149: nvlinkError,
 	150: nvlinkError,
 
-	46:  {description: "the GPU stopped processing", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	62:  {description: "internal micro-controller halt", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	110: {description: "security fault", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	119: {description: "GSP RPC timeout", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	120: {description: "GSP error", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	136: {description: "link training failed", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	140: {description: "unrecovered ECC error", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	143: {description: "GPU initialisation failed", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	155: {description: "NVLink software error", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	156: {description: "resource retirement", verdict: gpu.VerdictDrain, remedy: remedyReset},
-	158: {description: "fatal timeout", verdict: gpu.VerdictDrain, remedy: remedyReset},
+	46:  drainAndReset("the GPU stopped processing"),
+	62:  drainAndReset("internal micro-controller halt"),
+	110: drainAndReset("security fault"),
+	119: drainAndReset("GSP RPC timeout"),
+	120: drainAndReset("GSP error"),
+	136: drainAndReset("link training failed"),
+	140: drainAndReset("unrecovered ECC error"),
+	143: drainAndReset("GPU initialisation failed"),
+	155: drainAndReset("NVLink software error"),
+	156: drainAndReset("resource retirement"),
+	158: drainAndReset("fatal timeout"),
 
 	79:  {description: "the GPU has fallen off the bus", verdict: gpu.VerdictBroken, hostWide: true, remedy: remedyReboot},
 	151: {description: "key rotation error", verdict: gpu.VerdictCordon, hostWide: true, remedy: remedyReboot},
@@ -78,12 +88,12 @@ var xids = map[int]errorPolicy{
 
 // recoveryActions maps the values of NVML's field 230, the GPU recovery action, to verdicts.
 var recoveryActions = map[int]errorPolicy{
-	1: {description: "the driver requests a GPU reset", verdict: gpu.VerdictDrain, remedy: remedyReset},
+	1: drainAndReset("the driver requests a GPU reset"),
 	2: {description: "the driver requests a reboot", verdict: gpu.VerdictDrain, hostWide: true, remedy: remedyReboot},
-	3: {description: "the driver requests draining peer-to-peer traffic", verdict: gpu.VerdictCordon, remedy: remedyReset},
+	3: cordonAndReset("the driver requests draining peer-to-peer traffic"),
 	// This follows a contained error, for which the driver stops only the affected work. The rest may finish.
-	4: {description: "the driver requests a drain and reset", verdict: gpu.VerdictCordon, remedy: remedyReset},
+	4: cordonAndReset("the driver requests a drain and reset"),
 	5: {description: "the driver requests recovery of the IMEX domain", verdict: gpu.VerdictCordon, remedy: remedyNone},
-	6: {description: "the driver requests a bus reset", verdict: gpu.VerdictDrain, remedy: remedyReset},
+	6: drainAndReset("the driver requests a bus reset"),
 	7: {description: "the driver requests a system reboot", verdict: gpu.VerdictDrain, hostWide: true, remedy: remedyReboot},
 }

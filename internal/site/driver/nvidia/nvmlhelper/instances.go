@@ -34,7 +34,7 @@ func (s *server) readInstances(d nvml.Device, state *protocol.GPUState) *protoco
 			return c.ID == m.ci
 		}), protocol.ComputeInstance{ID: m.ci, UUID: m.uuid})
 		procs, failure := s.processes(m.handle)
-		if failure != nil && failure.Fatal() { // The GPU is lost or needs a reset.
+		if failure.Fatal() { // The GPU is lost or needs a reset.
 			return failure
 		}
 		g.Procs = append(g.Procs, procs...)

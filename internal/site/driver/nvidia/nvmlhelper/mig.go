@@ -21,10 +21,7 @@ func (s *server) setMIG(d nvml.Device, on bool) *protocol.Error {
 		mode = nvml.DEVICE_MIG_ENABLE
 	}
 	activation, ret := d.SetMigMode(mode)
-	if failure := callError("nvmlDeviceSetMigMode", ret); failure != nil {
-		return failure
-	}
-	return callError("nvmlDeviceSetMigMode (activation)", activation)
+	return cmp.Or(callError("nvmlDeviceSetMigMode", ret), callError("nvmlDeviceSetMigMode (activation)", activation))
 }
 
 // maxProfiles bounds the search for profiles; the nvml.h of 2026 defines 18.
@@ -231,17 +228,14 @@ func (s *server) migDevices(d nvml.Device) (out []migDevice, failure *protocol.E
 		if failure := callError("nvmlDeviceGetMigDeviceHandleByIndex", ret); failure != nil {
 			return nil, failure
 		}
-		m := migDevice{handle: h}
-		var rets [3]nvml.Return
-		m.gi, rets[0] = h.GetGpuInstanceId()
-		m.ci, rets[1] = h.GetComputeInstanceId()
-		m.uuid, rets[2] = h.GetUUID()
-		for k, call := range []string{"nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId", "nvmlDeviceGetUUID"} {
-			if failure := callError(call, rets[k]); failure != nil {
-				return nil, failure
-			}
+		gi, giRet := h.GetGpuInstanceId()
+		ci, ciRet := h.GetComputeInstanceId()
+		uuid, ret := h.GetUUID()
+		if failure := cmp.Or(callError("nvmlDeviceGetGpuInstanceId", giRet), callError("nvmlDeviceGetComputeInstanceId", ciRet),
+			callError("nvmlDeviceGetUUID", ret)); failure != nil {
+			return nil, failure
 		}
-		out = append(out, m)
+		out = append(out, migDevice{gi: gi, ci: ci, uuid: uuid, handle: h})
 	}
 	return out, nil
 }

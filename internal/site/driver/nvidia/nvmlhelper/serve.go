@@ -245,7 +245,7 @@ func (s *server) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 		g.ReservedMiB = int64(m.Reserved >> 20)
 	}
 	g.MemoryMiB, _, failure = s.memory(d)
-	if failure != nil && failure.Fatal() {
+	if failure.Fatal() {
 		return nil, failure
 	}
 	if failure != nil {

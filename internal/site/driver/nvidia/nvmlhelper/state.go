@@ -47,9 +47,9 @@ func (s *server) readUsage(d nvml.Device, state *protocol.GPUState) *protocol.Er
 	state.Procs, procsErr = s.processes(d)
 	_, state.UsedMiB, memoryErr = s.memory(d)
 	switch {
-	case procsErr != nil && procsErr.Fatal(): // The GPU is lost or needs a reset.
+	case procsErr.Fatal(): // The GPU is lost or needs a reset.
 		return procsErr
-	case memoryErr != nil && memoryErr.Fatal(),
+	case memoryErr.Fatal(),
 		// Both queries failed, and not merely because they are unsupported or not permitted.
 		memoryErr != nil && procsErr != nil && !memoryErr.Unavailable() && !procsErr.Unavailable():
 		return memoryErr

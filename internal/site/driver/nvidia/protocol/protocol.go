@@ -266,8 +266,8 @@ func (e *Error) Unavailable() bool {
 	return e.Code == NotSupported || e.Code == NoPermission || e.Code == FunctionNotFound
 }
 
-// Fatal reports whether the fault is about the GPU, not about the call.
-func (e *Error) Fatal() bool { return e.Code == GPULost || e.Code == ResetRequired }
+// Fatal reports whether the fault is about the GPU, not about the call. e may be nil.
+func (e *Error) Fatal() bool { return e != nil && (e.Code == GPULost || e.Code == ResetRequired) }
 
 // Usable reports whether a GPU instance corresponds to exactly one CUDA device. Without a compute instance CUDA cannot
 // use it, and with several, each has only a part of the profile's compute.
