@@ -167,13 +167,12 @@ func (w *Watcher) Resume(id runner.ID, resume func() error) (err error) {
 
 // run samples the programs until none is left.
 func (w *Watcher) run() {
-	tick := time.NewTicker(parkedInterval)
-	defer tick.Stop()
+	tick := time.Tick(parkedInterval)
 	for n := 1; ; n++ {
 		select {
 		case <-w.ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		}
 		w.mu.Lock()
 		maps.DeleteFunc(w.programs, func(_ runner.ID, p *program) bool { return p.remote.Load() })

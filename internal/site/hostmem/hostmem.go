@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // Available returns how many more MiB a process may allocate, and a sentence that explains the
@@ -110,11 +112,5 @@ func readNumbers(root fs.FS, name string) (map[string]int64, error) {
 	if err != nil {
 		return nil, fmt.Errorf("/%s cannot be read, so whether GPU memory would fit into host memory is not known: %w", name, err)
 	}
-	out := map[string]int64{}
-	for line := range strings.Lines(string(b)) {
-		if f := strings.Fields(line); len(f) > 1 {
-			out[f[0]], _ = strconv.ParseInt(f[1], 10, 64)
-		}
-	}
-	return out, nil
+	return proc.ParseCounters(string(b)), nil
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/intake"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -32,7 +31,7 @@ const ungateWait = 5 * time.Second
 // and continues in the background. Returning a timeout would be unsafe: the pod might have been ungated anyway, and
 // would then be evicted because it has no lease (GPU allocation).
 func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
-	c.nodes.SetCPUAndMemoryBudget(members.OwnerOfMember(s.ID), s)
+	c.nodes.SetCPUAndMemoryBudget(s.ID.Owner(), s)
 
 	// In a staggered gang, some pods are created only once others run, so the wait for the pod is part of the
 	// background work. Any other pod is awaited here.
@@ -70,18 +69,14 @@ func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
 
 // startWhenPodCreated starts a member of a staggered gang, whose pods are created one after another. The member's GPUs
 // stay reserved until its pod exists, or until the member is stopped, for example by the start timeout.
+//
+// The pod may not fit the member's node, for example if an operator has tied it to another pod's node. kube-scheduler
+// then chooses the node where that is safe, because failing the start would restart the whole gang.
 func (c *Cluster) startWhenPodCreated(s runner.Spec) error {
 	pod, err := c.pods.AwaitPodCreated(c.lifetimeCtx, s.ID)
 	if pod == nil {
 		return err
 	}
-	return c.startStaggeredPod(c.lifetimeCtx, s, pod)
-}
-
-// startStaggeredPod starts a pod that may have been created after its task was placed. The pod may not fit the member's
-// node, for example if an operator has tied it to another pod's node. kube-scheduler then chooses the node where that
-// is safe, because failing the start would restart the whole gang.
-func (c *Cluster) startStaggeredPod(ctx context.Context, s runner.Spec, pod *corev1.Pod) error {
 	var fitErr error
 	if len(s.Devices) > 0 {
 		fitErr = c.nodes.CheckFit(pod, s.Host)
@@ -92,7 +87,7 @@ func (c *Cluster) startStaggeredPod(ctx context.Context, s runner.Spec, pod *cor
 	if err := c.nodes.CheckNoEviction(pod, s); err != nil {
 		return err
 	}
-	return c.ungateAndBind(ctx, s, pod, fitErr == nil)
+	return c.ungateAndBind(c.lifetimeCtx, s, pod, fitErr == nil)
 }
 
 // ungateAndBind ungates a pod, and directs it to its member's node if it fits there.

@@ -28,6 +28,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
 	storagev1 "k8s.io/api/storage/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -150,7 +151,7 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 		newInformer(a.RESTClient, "pods", &corev1.Pod{}, c.updatePod),
 	}
 	draErr := c.checkListable(syncCtx, a.DRA, "resourceslices")
-	c.withoutDRA = kubeapi.StatusCode(draErr) == http.StatusNotFound
+	c.withoutDRA = apierrors.IsNotFound(draErr)
 	if draErr == nil && c.canList(syncCtx, a.DRA, "resourceclaims") { // With only one of them, devices would be assigned twice.
 		// The informers sync one by one, in order. Put ResourceSlices before nodes, and ResourceClaims after pods.
 		informers = slices.Insert(informers, 0, newInformer(a.DRA, "resourceslices", &resourcev1.ResourceSlice{}, inv.UpdateResourceSlice))
@@ -180,7 +181,7 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 func (c *Cluster) updatePod(p *corev1.Pod, gone bool) {
 	var o work.Owner
 	if id, ours := c.pods.MemberIDOf(p); ours {
-		o = members.OwnerOfMember(id)
+		o = id.Owner()
 		c.recorders.Observe(id, p, gone)
 	}
 	c.nodes.UpdatePod(p, o, gone)
@@ -201,7 +202,7 @@ func (c *Cluster) checkListable(ctx context.Context, client *rest.RESTClient, re
 	var unlistable error
 	kubeapi.Retry(ctx, func() error { //nolint:errcheck // The informer keeps trying.
 		err := list(client, resource)
-		if kubeapi.StatusCode(err) == http.StatusForbidden {
+		if apierrors.IsForbidden(err) {
 			// gpupool may always list nodes, so that call shows whether RBAC is loaded. If it is, try once more, in
 			// case it was loaded between the two calls.
 			if list(c.api.RESTClient, "nodes") != nil {
@@ -214,7 +215,7 @@ func (c *Cluster) checkListable(ctx context.Context, client *rest.RESTClient, re
 		}
 		return err
 	})
-	if kubeapi.StatusCode(unlistable) == http.StatusNotFound && client == c.api.DRA {
+	if apierrors.IsNotFound(unlistable) && client == c.api.DRA {
 		c.opts.Log.Info("this cluster does not serve resource.k8s.io/v1 (Kubernetes 1.34): GPUs of a DRA driver are not managed")
 	} else if unlistable != nil {
 		c.opts.Log.Warn("placing pods without considering this resource kind: apply rights.yaml", "kind", resource, "err", unlistable)

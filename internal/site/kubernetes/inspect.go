@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -72,7 +73,7 @@ func (c *Cluster) awaitInspection(ctx context.Context, name string, lastLine fun
 			lastLine(cmp.Or(why, "its pod is starting"))
 			continue
 		}
-		output, err := c.api.Get().Namespace(p.Namespace).Resource("pods").Name(name).SubResource("log").
+		output, err := c.api.PodRequest(http.MethodGet, p, "log").
 			Param("container", podinfo.ContainerName).Param("tailLines", "20").DoRaw(ctx) // The runtime splits long lines.
 		text := strings.TrimSpace(string(output))
 		if err != nil {
@@ -111,10 +112,9 @@ func (c *Cluster) whyPending(ctx context.Context, p *corev1.Pod) (why string, ho
 
 // deleteInspections deletes the pods that an earlier server has left. Their downloads are resumed.
 func (c *Cluster) deleteInspections(ctx context.Context) {
-	var left corev1.PodList
 	// Such pods end by themselves and hold no GPU, so errors are ignored.
-	_ = c.api.Get().Namespace(c.opts.Namespace).Resource("pods").Param("labelSelector", podinfo.LabelPrepares+"="+c.opts.Installation).Do(ctx).Into(&left)
-	for _, p := range left.Items {
+	left, _ := c.api.ListPods(ctx, c.opts.Namespace, podinfo.LabelPrepares+"="+c.opts.Installation)
+	for _, p := range left {
 		_ = c.api.DeletePod(ctx, &p, 1)
 	}
 }

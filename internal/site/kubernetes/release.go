@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/multicluster"
@@ -50,7 +51,7 @@ func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err
 			len(remoteJobs), multicluster.LabelNeighbour)
 	}
 	for _, path := range admissionObjectPaths {
-		if err := a.Delete().AbsPath(path).Do(ctx).Error(); err != nil && kubeapi.StatusCode(err) != http.StatusNotFound {
+		if err := a.Delete().AbsPath(path).Do(ctx).Error(); err != nil && !apierrors.IsNotFound(err) {
 			return 0, 0, fmt.Errorf("cannot remove the scheduling gate, so new pods are still gated: %w", err)
 		}
 	}

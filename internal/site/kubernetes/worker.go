@@ -17,8 +17,8 @@ import (
 
 	"github.com/goccy/go-yaml"
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/labels"
 
-	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/relay"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -122,7 +122,7 @@ func (c *Cluster) reserveWorkerMemory(p *corev1.Pod, s runner.Spec) {
 		c.nodes.ReserveMemory(r, s.Host, mibPerGPU)
 	}
 	// Whatever the pod requests beyond its task's budget is subtracted from the node's capacity.
-	c.nodes.SetCPUAndMemoryBudget(members.OwnerOfMember(s.ID), s)
+	c.nodes.SetCPUAndMemoryBudget(s.ID.Owner(), s)
 }
 
 // restrict makes a pod meet the restricted Pod Security Standard. It is not the default, because volumes and images that
@@ -163,12 +163,8 @@ func (c *Cluster) failIfStuck(id runner.ID) {
 // It stores the result in p, and modifies template.
 func mergeTemplate(p, template *corev1.Pod) {
 	// Merge the template's labels and annotations into p's. On a conflict, p's value wins.
-	for to, from := range map[*map[string]string]map[string]string{&p.Labels: template.Labels, &p.Annotations: template.Annotations} { // map order is irrelevant: the iterations are independent
-		all := map[string]string{}
-		maps.Copy(all, from)
-		maps.Copy(all, *to)
-		*to = all
-	}
+	p.Labels = labels.Merge(template.Labels, p.Labels)
+	p.Annotations = labels.Merge(template.Annotations, p.Annotations)
 	if len(template.Spec.Containers) == 0 {
 		template.Spec.Containers = make([]corev1.Container, 1)
 	}

@@ -177,10 +177,7 @@ func (e *Executor) unbindSlices(id runner.ID) {
 // checkUnused fails unless the program on an owner's slices has exited or is suspended.
 func (e *Executor) checkUnused(o work.Owner) error {
 	if id, running := e.programOn(o); running {
-		return &driver.Error{
-			Code: driver.ErrInUse,
-			Msg:  fmt.Sprintf("program %s may still run on the slices of %s: end it first", id, o),
-		}
+		return driver.Errorf(driver.ErrInUse, "program %s may still run on the slices of %s: end it first", id, o)
 	}
 	return nil
 }
@@ -195,7 +192,7 @@ func (e *Executor) programOn(o work.Owner) (_ runner.ID, running bool) {
 			return id, true
 		}
 	}
-	return IDOf(work.Command{Owner: o}), false
+	return runner.IDOf(o), false
 }
 
 // start starts a program with the device nodes, mounts and variables that its slices require.
@@ -270,12 +267,12 @@ func specOf(req work.Command) runner.Spec {
 
 // IDOf returns the runner's ID for the program of a request.
 func IDOf(req work.Command) runner.ID {
-	return runner.ID{Task: uint64(req.Owner.Task), Epoch: req.Owner.Epoch, Member: req.Owner.Member}
+	return runner.IDOf(req.Owner)
 }
 
 // OwnerOf returns the owner of a program.
 func OwnerOf(id runner.ID) work.Owner {
-	return work.Owner{Task: work.TaskID(id.Task), Epoch: id.Epoch, Member: id.Member}
+	return id.Owner()
 }
 
 // ExitOf converts a runner's status into the engine's exit record.

@@ -217,8 +217,7 @@ func (w *watch) watchExit(req work.Command) {
 
 // pollGPUs periodically reports the inventory and the utilization.
 func (w *watch) pollGPUs() {
-	tick := time.NewTicker(w.opts.PollInterval)
-	defer tick.Stop()
+	tick := time.Tick(w.opts.PollInterval)
 	lastSampledAt := time.Now().Add(-w.opts.PollInterval)
 	warned := map[warning]*warningState{}
 	for {
@@ -243,7 +242,7 @@ func (w *watch) pollGPUs() {
 		select {
 		case <-w.ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 }

@@ -68,7 +68,7 @@ func (w *watch) warn(samples []driver.Sample, history map[warning]*warningState)
 		// A stray is a task's process on a GPU that the task does not hold. Warn that task, and the GPU's holder if
 		// any.
 		for _, stray := range s.Strays {
-			raise(IDOf(work.Command{Owner: stray.Owner}), fmt.Sprintf(
+			raise(runner.IDOf(stray.Owner), fmt.Sprintf(
 				"this task runs a process on %s, which it does not hold; "+
 					"use only the GPUs in CUDA_VISIBLE_DEVICES (deepspeed --num_gpus ignores it)", s.GPUID))
 			if s.Owner != (work.Owner{}) {

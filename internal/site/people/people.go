@@ -3,6 +3,7 @@
 package people
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -156,4 +157,14 @@ func Resolve(submitter work.User) (Account, error) {
 		return local, fmt.Errorf("user %s, who submitted the task with UID %d, is not on this machine", submitter.Name, submitter.UID)
 	}
 	return local, nil
+}
+
+// Become makes the whole process run as a user, for good. The UID changes last, because the other steps need root.
+// All steps run even if one fails, so after an error the caller must only report it and exit.
+func Become(u work.User) error {
+	groups := make([]int, len(u.Groups))
+	for i, g := range u.Groups {
+		groups[i] = int(g)
+	}
+	return cmp.Or(syscall.Setgroups(groups), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID)))
 }

@@ -25,9 +25,12 @@ func ReadInt(path string) int {
 }
 
 // ReadCounters parses a file such as /proc/meminfo, whose lines start with a name and a number.
-func ReadCounters(path string) map[string]int64 {
+func ReadCounters(path string) map[string]int64 { return ParseCounters(readFile(path)) }
+
+// ParseCounters is ReadCounters for a file's content.
+func ParseCounters(text string) map[string]int64 {
 	counters := map[string]int64{}
-	for line := range strings.Lines(readFile(path)) {
+	for line := range strings.Lines(text) {
 		if f := strings.Fields(line); len(f) > 1 {
 			counters[f[0]], _ = strconv.ParseInt(f[1], 10, 64)
 		}

@@ -3,6 +3,7 @@
 package proc
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strconv"
@@ -22,6 +23,14 @@ func statFields(stat string) []string {
 	return strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
 }
 
+// State returns a process's state as ps shows it, such as "R" or "T", or "" if there is no such process.
+func State(pid int) string {
+	if f := Stat(pid); len(f) > 0 {
+		return f[0]
+	}
+	return ""
+}
+
 // Parent returns a process's parent, and whether the process was forked without executing a program since.
 func Parent(pid int) (parent int, forked bool) {
 	const forkNoExec = 0x40 // PF_FORKNOEXEC in linux/sched.h
@@ -33,8 +42,8 @@ func Parent(pid int) (parent int, forked bool) {
 
 // Alive reports whether a process exists and is not a zombie.
 func Alive(pid int) bool {
-	f := Stat(pid)
-	return len(f) > 0 && f[0] != "Z"
+	state := State(pid)
+	return state != "" && state != "Z"
 }
 
 // Signal sends a signal to processes or, for negative numbers, to process groups. It skips those that have exited.
@@ -151,12 +160,8 @@ func CatchesOrIgnores(pid int, sig syscall.Signal) bool {
 func Catches(pid int, sig syscall.Signal) bool { return inSignalMask(pid, "SigCgt:", sig) }
 
 func inSignalMask(pid int, name string, sig syscall.Signal) bool {
-	for line := range strings.Lines(Read(pid, "status")) {
-		if f := strings.Fields(line); len(f) == 2 && f[0] == name {
-			if mask, err := strconv.ParseUint(f[1], 16, 64); err == nil && mask&(1<<(sig-1)) != 0 {
-				return true
-			}
-		}
-	}
-	return false
+	_, rest, _ := strings.Cut(Read(pid, "status"), "\n"+name)
+	var mask uint64
+	_, _ = fmt.Sscanf(rest, "%x", &mask) // It stays 0 if the process is gone.
+	return mask&(1<<(sig-1)) != 0
 }

@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strconv"
@@ -35,8 +36,7 @@ const clockTick = 10 * time.Millisecond
 // CPUTime is the CPU time of a process and of the children that it has reaped.
 func CPUTime(pid int) (sum time.Duration) {
 	if f := Stat(pid); len(f) > 14 {
-		for _, field := range f[11:15] { // utime, stime, cutime and cstime
-			ticks, _ := strconv.ParseInt(field, 10, 64) // An invalid field counts as 0.
+		for _, ticks := range parseInts(f[11:15]) { // utime, stime, cutime, cstime
 			sum += time.Duration(ticks) * clockTick
 		}
 	}
@@ -44,14 +44,10 @@ func CPUTime(pid int) (sum time.Duration) {
 }
 
 // RunnableTime is how long the main thread of a process has run or waited for a CPU.
-func RunnableTime(pid int) (sum time.Duration) {
-	if f := strings.Fields(Read(pid, "schedstat")); len(f) > 1 { // The result is 0 on a kernel without schedstat.
-		for _, field := range f[:2] {
-			ns, _ := strconv.ParseInt(field, 10, 64) // An invalid field counts as 0.
-			sum += time.Duration(ns)
-		}
-	}
-	return sum
+func RunnableTime(pid int) time.Duration {
+	var running, waiting time.Duration
+	_, _ = fmt.Sscan(Read(pid, "schedstat"), &running, &waiting) // They stay 0 on a kernel without schedstat.
+	return running + waiting
 }
 
 // HasActiveThread reports whether a thread of a process runs, waits for a CPU or waits for a disk.

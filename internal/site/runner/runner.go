@@ -35,6 +35,14 @@ func (id ID) String() string {
 	return s
 }
 
+// IDOf returns the ID of an owner's program.
+func IDOf(o work.Owner) ID { return ID{Task: uint64(o.Task), Epoch: o.Epoch, Member: o.Member} }
+
+// Owner is the inverse of IDOf.
+func (id ID) Owner() work.Owner {
+	return work.Owner{Task: work.TaskID(id.Task), Epoch: id.Epoch, Member: id.Member}
+}
+
 // ParseID is the inverse of String.
 func ParseID(name string) (id ID, ok bool) {
 	_, _ = fmt.Sscanf(name, "%d.%d.%d.%d", &id.Task, &id.Epoch, &id.Member, &id.Program) // The last number is optional.
@@ -138,8 +146,7 @@ type Exit struct {
 type Status struct {
 	ID         ID
 	State      State
-	PID        int // of the program, while it runs; 0 = not known
-	Started    time.Time
+	PID        int    // of the program, while it runs; 0 = not known
 	Exit       *Exit  // when State is Exited
 	WaitReason string // why it is still Starting, if known
 

@@ -106,7 +106,7 @@ func setOOMScoreAdj(pid, adj int) {
 // over many processes.
 func (s *shim) updateOOMScore() {
 	root := os.Getpid()
-	if s.launch.Container != nil {
+	if s.inContainer() {
 		root = proc.ReadInt(s.launch.Container.PIDFile)
 		if root == 0 {
 			return

@@ -169,3 +169,6 @@ func (s *shim) decodeExitCode(exit *runner.Exit, stderr string) {
 		}
 	}
 }
+
+// inContainer reports whether the program runs in a container, rather than as a child of the shim.
+func (s *shim) inContainer() bool { return s.launch.Container != nil }

@@ -18,7 +18,7 @@ func (s *shim) dial(port int) (*os.File, error) {
 		return s.openChannel()
 	}
 	root := os.Getpid()
-	if s.launch.Container != nil {
+	if s.inContainer() {
 		root = s.containerInit()
 		if root == 0 {
 			return nil, fmt.Errorf("its container is not running")

@@ -175,12 +175,7 @@ func (e execSpec) restrictDevices() error {
 
 // dropPrivileges permanently switches this process to the user's groups, GID and UID.
 func dropPrivileges(u people.Account) error {
-	groups := make([]int, len(u.Groups))
-	for i, g := range u.Groups {
-		groups[i] = int(g)
-	}
-	// All three calls run, in this order, even if one fails. That is safe because the caller exits on an error.
-	if err := cmp.Or(syscall.Setgroups(groups), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
+	if err := people.Become(u.User); err != nil {
 		return fmt.Errorf("the task could not become user %s: %w", u, err)
 	}
 	return nil

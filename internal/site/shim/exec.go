@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -79,14 +78,14 @@ func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 // process group, or in a container to its topmost processes, to spare those that it left running on purpose.
 func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
 	// Signal the process group first, and then the processes that carry the command's marker.
-	if s.execs[p.pid] != nil && s.launch.Container == nil { // Once it is reaped, its pid may be reused.
+	if s.execs[p.pid] != nil && !s.inContainer() { // Once it is reaped, its pid may be reused.
 		proc.Signal(sig, -p.pid)
 	}
 	all := proc.WithEnv(execVariable, p.marker)
 	for _, pid := range all {
-		stat := proc.Stat(pid) // stat[1] is the parent's pid.
-		isTopmost := len(stat) > 1 && !slices.ContainsFunc(all, func(other int) bool { return stat[1] == strconv.Itoa(other) })
-		if sig != syscall.SIGKILL || (isTopmost && s.launch.Container != nil) {
+		parent, _ := proc.Parent(pid)
+		isTopmost := proc.Alive(pid) && !slices.Contains(all, parent)
+		if sig != syscall.SIGKILL || (isTopmost && s.inContainer()) {
 			proc.Signal(sig, pid)
 		}
 	}
@@ -95,8 +94,7 @@ func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
 // startExec starts a command with the user, directory, environment and cgroup or container of the member's
 // program. The loop in wait reaps it.
 func (s *shim) startExec(p *execProcess) (pid int, err error) {
-	stat := proc.Stat(s.childPID)
-	suspended := len(stat) > 0 && stat[0] == "T" // The state T means stopped by a signal.
+	suspended := proc.State(s.childPID) == "T" // The state T means stopped by a signal.
 	if s.childReaped || suspended {
 		return 0, errors.New("the task is parked or stopping: try again when it runs")
 	}

@@ -38,7 +38,7 @@ type firstStage struct {
 // signalHandlers begins the first stage, and reports whether the member has any handler.
 func (s *shim) signalHandlers(sig syscall.Signal) bool {
 	root := os.Getpid()
-	if s.launch.Container != nil {
+	if s.inContainer() {
 		root = s.containerInit()
 	}
 	if root == 0 || s.launch.Spec.SignalLeaderOnly || s.launch.Spec.SignalAll {

@@ -19,7 +19,7 @@ import (
 // launchProgram starts the task's command, as a process or in a container, and records its pid. The main loop,
 // shim.wait, reaps it.
 func (s *shim) launchProgram(std *streams) (err error) {
-	if s.launch.Container != nil {
+	if s.inContainer() {
 		s.childPID, err = s.launchContainer(std)
 	} else {
 		s.childPID, err = s.launchProcess(std)
@@ -32,7 +32,7 @@ func (s *shim) launchProgram(std *streams) (err error) {
 		PID:        s.childPID,
 		StartTicks: proc.StartTime(s.childPID),
 		Started:    time.Now(),
-		Container:  s.launch.Container != nil,
+		Container:  s.inContainer(),
 	}
 	if err := s.dir.WriteVolatile(protocol.FileState, state); err != nil {
 		fmt.Fprintln(os.Stderr, "state:", err) // Not fatal: the program runs, but its pid cannot be shown.

@@ -50,17 +50,17 @@ func (s *shim) stopRecipients(sig syscall.Signal) []int {
 	switch {
 	case !s.leaderOnly(sig):
 		return proc.ScanDescendants(os.Getpid())
-	case s.launch.Container == nil:
+	case !s.inContainer():
 		return []int{s.childPID}
 	}
-	first, _, _ := protocol.ContainerPID(s.launch.Container.PIDFile)
+	first, _ := protocol.ContainerPID(s.launch.Container.PIDFile)
 	return []int{first}
 }
 
 // signalRecipients lists the processes that a signal from the task's user reaches. Outside a container, they are the
 // program's process group.
 func (s *shim) signalRecipients(sig syscall.Signal) []int {
-	if s.launch.Container != nil {
+	if s.inContainer() {
 		return s.stopRecipients(sig)
 	}
 	return slices.DeleteFunc(proc.ScanDescendants(os.Getpid()), func(pid int) bool {

@@ -12,7 +12,7 @@ import (
 // input. To detect the read, it replaces /dev/null with an empty file. Call done after the program has exited.
 func (s *shim) hintOnStdinRead(std *streams) (done func()) {
 	hasStdin := std.programEnds[0] != nil
-	if hasStdin || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
+	if hasStdin || s.inContainer() || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
 		return func() {}
 	}
 	programEnd, shimEnd, err := emptyInput()
@@ -24,13 +24,12 @@ func (s *shim) hintOnStdinRead(std *streams) (done func()) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		defer shimEnd.Close()
-		tick := time.NewTicker(500 * time.Millisecond)
-		defer tick.Stop()
+		tick := time.Tick(500 * time.Millisecond)
 		for exited := false; !exited; { // Check on every tick, and once more after the exit.
 			select {
 			case <-ended:
 				exited = true
-			case <-tick.C:
+			case <-tick:
 			}
 			if wasRead(shimEnd) {
 				s.log.Printf("the program read its standard input, which is not connected to your terminal; to type into it, use gpupool run -it")

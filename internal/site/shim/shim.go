@@ -202,7 +202,7 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 func (s *shim) completeExit(exit runner.Exit, stderrTail func() string) runner.Exit {
 	tail := stderrTail()
 	exit.OOM = s.cgroup.OOMKilled()
-	if s.launch.Container != nil {
+	if s.inContainer() {
 		s.finishContainer(&exit, tail)
 	} else {
 		exit.Used = childrenUsage()

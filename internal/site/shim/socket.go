@@ -136,7 +136,7 @@ func (s *shim) signal(name string) error {
 		sent := true
 		s.inLoop(func() {
 			s.terminateMPSClients(sig, s.signalRecipients)
-			if s.launch.Container != nil {
+			if s.inContainer() {
 				sent = s.signalContainer(sig)
 			} else {
 				err = syscall.Kill(-s.childPID, sig)

@@ -93,10 +93,10 @@ func (s *shim) programExited(status unix.WaitStatus) runner.Exit {
 	s.childReaped = true
 	exit := exitOf(status)
 	// If the container runtime exited before the program did, its exit code is not the program's.
-	if s.launch.Container != nil && s.runtimeExitedEarly(exit) {
+	if s.inContainer() && s.runtimeExitedEarly(exit) {
 		exit = protocol.Terminated()
 	}
-	if s.lastSignal != 0 && !s.launch.Spec.SignalLeaderOnly && s.launch.Container == nil && runtime.GOOS == "linux" {
+	if s.lastSignal != 0 && !s.launch.Spec.SignalLeaderOnly && !s.inContainer() && runtime.GOOS == "linux" {
 		return exit
 	}
 	// Repeat the kill on a timer to catch processes forked in the meantime. Rescanning after each child's exit would
@@ -150,7 +150,7 @@ func (s *shim) signalRest(sig syscall.Signal) bool {
 // kill sends SIGKILL to all processes of the member.
 func (s *shim) kill() {
 	s.terminateMPSClients(syscall.SIGKILL, s.stopRecipients)
-	if s.launch.Container == nil { // A container's cgroup also holds conmon, which must live to report the exit.
+	if !s.inContainer() { // A container's cgroup also holds conmon, which must live to report the exit.
 		s.cgroup.Kill()
 	}
 	s.signalAll(syscall.SIGKILL)
@@ -159,7 +159,7 @@ func (s *shim) kill() {
 // signalAll signals the program's process group and every descendant outside it, or only the leader.
 // It reports false if the program cannot be found in its container yet; the caller should then try again.
 func (s *shim) signalAll(sig syscall.Signal) bool {
-	if s.launch.Container != nil {
+	if s.inContainer() {
 		return s.signalContainer(sig)
 	}
 	if s.leaderOnly(sig) {

@@ -64,8 +64,8 @@ func (a *Archive) Has(id runner.ID) (found, complete bool) {
 type Recording struct {
 	archive *Archive
 	id      runner.ID
-	out     *Writer
-	closed  chan struct{}
+	*Writer
+	closed chan struct{}
 }
 
 // Record begins or continues the output of a member. Only one recording of a member may be open.
@@ -77,8 +77,8 @@ func (a *Archive) Record(id runner.ID) (*Recording, error) {
 	}
 	r := &Recording{archive: a, id: id, closed: make(chan struct{})}
 	// The member's full segments and its current one add up to a quarter of the archive.
-	r.out = NewWriter(a.dir(id), a.limit/archiveSegments, archiveSegments/4-1)
-	r.out.offset = a.measure(id)
+	r.Writer = NewWriter(a.dir(id), a.limit/archiveSegments, archiveSegments/4-1)
+	r.offset = a.measure(id)
 	a.open[id] = r
 	a.finished = slices.DeleteFunc(a.finished, func(x runner.ID) bool { return x == id })
 	return r, nil
@@ -87,7 +87,7 @@ func (a *Archive) Record(id runner.ID) (*Recording, error) {
 // Stream returns a writer for standard output or standard error.
 func (r *Recording) Stream(stderr bool) io.Writer {
 	return writerFunc(func(b []byte) {
-		if rotated := r.out.writePaced(b, stderr); rotated {
+		if rotated := r.writePaced(b, stderr); rotated {
 			r.archive.mu.Lock()
 			defer r.archive.mu.Unlock()
 			r.archive.trim(r.id)
@@ -97,35 +97,31 @@ func (r *Recording) Stream(stderr bool) io.Writer {
 
 // Offset is the offset of the next byte.
 func (r *Recording) Offset() int64 {
-	r.out.mu.Lock()
-	defer r.out.mu.Unlock()
-	return r.out.offset
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.offset
 }
 
 // StartAt sets the offset of the first byte of an empty recording.
 func (r *Recording) StartAt(offset int64) {
-	r.out.mu.Lock()
-	defer r.out.mu.Unlock()
-	r.out.offset = offset
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.offset = offset
 }
-
-// SetBackpressure sets whether writes wait for a foreground reader; see Writer.SetBackpressure.
-func (r *Recording) SetBackpressure(on bool) { r.out.SetBackpressure(on) }
 
 // MarkGap records that an unknown amount of output is missing, as a gap of one byte.
 func (r *Recording) MarkGap() {
-	w := r.out
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.offset++
-	w.rotate()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.offset++
+	r.rotate()
 }
 
 // Close ends a recording. Unless complete is set, Record can continue it later, even in another server process.
 func (r *Recording) Close(complete bool) {
-	r.out.Close()
+	r.Writer.Close()
 	if complete {
-		_ = os.WriteFile(filepath.Join(r.out.dir, fileComplete), nil, 0o600) // On error, the recording just counts as incomplete.
+		_ = os.WriteFile(filepath.Join(r.dir, fileComplete), nil, 0o600) // On error, the recording just counts as incomplete.
 	}
 	a := r.archive
 	a.mu.Lock()
@@ -204,7 +200,7 @@ func (a *Archive) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (
 			return io.EOF
 		case more == nil: // This is the first wait, so subscribe to new output.
 			var stop func()
-			more, stop = r.out.Subscribe()
+			more, stop = r.Subscribe()
 			context.AfterFunc(ctx, stop)
 		}
 		select {

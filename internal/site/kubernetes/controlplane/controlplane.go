@@ -9,15 +9,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/x509"
-
-	"k8s.io/apimachinery/pkg/util/wait"
-
 	_ "embed"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"net"
@@ -26,10 +19,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"k8s.io/apimachinery/pkg/util/wait"
+	"k8s.io/client-go/util/keyutil"
 
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
@@ -133,21 +128,12 @@ func (p *Plane) prepare() error {
 			return err
 		}
 	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return err
-	}
-	private, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		return err
-	}
-	public, err := x509.MarshalPKIXPublicKey(&key.PublicKey)
+	key, err := keyutil.MakeEllipticPrivateKeyPEM()
 	if err != nil {
 		return err
 	}
 	for name, text := range map[string][]byte{
-		"sa.key":     pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}),
-		"sa.pub":     pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}),
+		"sa.key":     key,
 		"tokens.csv": []byte(p.token + ",admin,admin,system:masters\n"),
 		"kubeconfig": []byte(p.kubeconfig(p.token, "default")),
 		"kwok.yaml":  []byte(strings.ReplaceAll(stages, "$DIR", p.dir)),
@@ -201,12 +187,14 @@ func (p *Plane) StartComponent(ctx context.Context, name string) error {
 }
 
 // Address is the apiserver's address on loopback.
-func (p *Plane) Address() string { return fmt.Sprintf("127.0.0.1:%d", p.ports[APIServer]) }
+func (p *Plane) Address() string { return p.addressOf(APIServer) }
+
+func (p *Plane) addressOf(name string) string { return fmt.Sprintf("127.0.0.1:%d", p.ports[name]) }
 
 func (p *Plane) file(name string) string { return filepath.Join(p.dir, name) }
 
 func (p *Plane) args(name string) []string {
-	localURL := func(name string) string { return fmt.Sprintf("http://127.0.0.1:%d", p.ports[name]) }
+	localURL := func(name string) string { return "http://" + p.addressOf(name) }
 	port := fmt.Sprintf("--secure-port=%d", p.ports[name])
 	commonFlags := []string{
 		"--kubeconfig=kubeconfig", "--authentication-kubeconfig=kubeconfig", "--authorization-kubeconfig=kubeconfig",
@@ -223,7 +211,7 @@ func (p *Plane) args(name string) []string {
 		return []string{
 			"--etcd-servers=" + localURL(Etcd), "--cert-dir=apiserver", "--bind-address=127.0.0.1", port, "--advertise-address=127.0.0.1",
 			"--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24", "--allow-privileged=true", "--authorization-mode=RBAC",
-			"--token-auth-file=tokens.csv", "--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.pub",
+			"--token-auth-file=tokens.csv", "--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.key",
 			"--service-account-signing-key-file=sa.key", "--kubelet-preferred-address-types=InternalIP",
 		}
 	case Controller: // Simulated nodes need no node lifecycle controller.
@@ -234,13 +222,13 @@ func (p *Plane) args(name string) []string {
 		return []string{
 			"--config=kwok.yaml", "--kubeconfig=kubeconfig", "--manage-nodes-with-label-selector=!real", "--node-ip=127.0.0.1",
 			fmt.Sprintf("--node-port=%d", p.ports[Kwok]),
-			fmt.Sprintf("--server-address=127.0.0.1:%d", p.ports[Kwok]),
+			"--server-address=" + p.addressOf(Kwok),
 			"--tls-cert-file=apiserver/apiserver.crt", "--tls-private-key-file=apiserver/apiserver.key",
 		}
 	case Operators:
-		return []string{fmt.Sprintf("127.0.0.1:%d", p.ports[Operators]), filepath.Join(p.bin, "crds")}
+		return []string{p.addressOf(Operators), filepath.Join(p.bin, "crds")}
 	case Upstream:
-		return []string{fmt.Sprintf("127.0.0.1:%d", p.ports[Upstream]), filepath.Join(p.bin, "upstream-crds")}
+		return []string{p.addressOf(Upstream), filepath.Join(p.bin, "upstream-crds")}
 	case Kueue:
 		return []string{"--config=kueue.yaml", "--feature-gates=VisibilityOnDemand=false"}
 	}
@@ -314,14 +302,14 @@ const pollInterval = 100 * time.Millisecond
 
 // awaitReady waits until a program's health check passes.
 func (p *Plane) awaitReady(ctx context.Context, name string) error {
-	url := fmt.Sprintf("https://127.0.0.1:%d/healthz", p.ports[name])
+	url := "https://" + p.addressOf(name) + "/healthz"
 	switch name {
 	case Etcd:
-		url = fmt.Sprintf("http://127.0.0.1:%d/health", p.ports[name])
+		url = "http://" + p.addressOf(name) + "/health"
 	case APIServer:
-		url = fmt.Sprintf("https://127.0.0.1:%d/readyz", p.ports[name])
+		url = "https://" + p.addressOf(name) + "/readyz"
 	case Operators, Upstream, Kueue:
-		url = fmt.Sprintf("http://127.0.0.1:%d/healthz", p.ports[name])
+		url = "http://" + p.addressOf(name) + "/healthz"
 	}
 	err := wait.PollUntilContextTimeout(ctx, pollInterval, startWait, true, func(ctx context.Context) (bool, error) {
 		resp, err := p.send(ctx, http.MethodGet, url, nil)
@@ -371,12 +359,7 @@ func (p *Plane) StopComponent(name string, sig syscall.Signal) {
 // CPUTime is the processor time that one of the programs has used, or 0 if that is not known.
 func (p *Plane) CPUTime(name string) (used time.Duration) {
 	if cmd := p.running[name]; cmd != nil {
-		if f := proc.Stat(cmd.Process.Pid); len(f) > 12 {
-			for _, ticks := range f[11:13] { // utime and stime, in hundredths of a second
-				n, _ := strconv.Atoi(ticks) // The kernel writes a number.
-				used += time.Duration(n) * 10 * time.Millisecond
-			}
-		}
+		used = proc.CPUTime(cmd.Process.Pid)
 	}
 	return used
 }

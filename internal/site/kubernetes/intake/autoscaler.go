@@ -33,11 +33,9 @@ func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
 		return
 	}
 
-	var have corev1.PodList
-	err := in.API.Get().Namespace(in.Namespace).Resource("pods").Param("labelSelector",
-		podinfo.LabelPlaceholder+"="+in.Installation).Do(ctx).Into(&have)
-	for i := range have.Items {
-		p := &have.Items[i]
+	have, err := in.API.ListPods(ctx, in.Namespace, podinfo.LabelPlaceholder+"="+in.Installation)
+	for i := range have {
+		p := &have[i]
 		signalsAutoscaler := p.Spec.SchedulerName == podinfo.PlaceholderScheduler && podinfo.IsUnschedulable(p)
 		if want[p.Name] != nil && signalsAutoscaler {
 			delete(want, p.Name) // Keep it. What remains in want must be created.

@@ -5,14 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
-	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
@@ -93,7 +92,7 @@ func (in *Intake) resolveClasses(ctx context.Context, requests []resourcev1.Devi
 		}
 		var x resourcev1.DeviceClass
 		err := in.API.DRA.Get().Resource("deviceclasses").Name(*class).Do(ctx).Into(&x)
-		if err != nil && kubeapi.StatusCode(err) != http.StatusForbidden { // An older release's RBAC rules do not allow this read.
+		if err != nil && !apierrors.IsForbidden(err) { // An older release's RBAC rules do not allow this read.
 			errs = append(errs, fmt.Errorf("DeviceClass %s: %w", *class, err))
 		}
 		all := slices.Concat(x.Spec.Selectors, *selectors)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
 // An explanation is a Kubernetes event that says why a pod is still queued. To limit the API writes, each tick explains
@@ -98,7 +99,7 @@ func (in *Intake) sendEvents(ctx context.Context) {
 			return
 		case w := <-in.events:
 			if err := kubeapi.Retry(ctx, func() error { return in.API.RecordEvent(ctx, kubeapi.ReferenceTo(w.pod), w.text) }); err != nil {
-				in.Log.Debug("cannot record an event for a queued pod", "pod", w.pod.Namespace+"/"+w.pod.Name, "err", err)
+				in.Log.Debug("cannot record an event for a queued pod", "pod", podinfo.FullName(w.pod), "err", err)
 			}
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
 // excessGraceSeconds is Kubernetes' default grace period. The pod's own is ignored, because its tenant could set it
@@ -17,7 +18,7 @@ func (in *Intake) evictExcess(ctx context.Context) {
 	pods := in.Pods.OverAllocated(in.Nodes.AllocatedMilli())
 	for _, p := range pods {
 		if err := in.Evictor.Evict(ctx, p, excessGraceSeconds); err != nil {
-			in.Log.Warn("cannot evict a pod that holds more GPUs than it was admitted for", "pod", p.Namespace+"/"+p.Name, "err", err)
+			in.Log.Warn("cannot evict a pod that holds more GPUs than it was admitted for", "pod", podinfo.FullName(p), "err", err)
 			continue
 		}
 		in.Evictor.Record(ctx, kubeapi.ReferenceTo(p), "evicted by gpupool: its ResourceClaims hold more GPUs than it was admitted for; "+

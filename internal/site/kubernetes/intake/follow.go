@@ -71,7 +71,7 @@ func (in *Intake) endMembersOnUnreachableNodes(ctx context.Context) {
 			in.Pods.Observe(p, true /* gone */)
 		}
 		if err != nil {
-			in.Log.Warn("cannot end a pod of an unreachable node yet", "pod", p.Namespace+"/"+p.Name, "err", err)
+			in.Log.Warn("cannot end a pod of an unreachable node yet", "pod", podinfo.FullName(p), "err", err)
 		}
 	}
 }

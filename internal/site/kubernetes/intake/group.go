@@ -174,7 +174,7 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 
 	w, err := in.workloadOf(ctx, p, time.Now().Add(-ownerMaxAge))
 	if err != nil {
-		in.Log.Warn("cannot queue a gated pod yet", "pod", p.Namespace+"/"+p.Name, "err", err)
+		in.Log.Warn("cannot queue a gated pod yet", "pod", podinfo.FullName(p), "err", err)
 		in.recordEvent(p, "is not queued yet: "+err.Error())
 		return ""
 	}

@@ -8,12 +8,12 @@ import (
 	"context"
 	"log/slog"
 	"maps"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -156,9 +156,8 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 
 	wg.Go(func() { in.sendEvents(ctx) })
 	in.publish(ctx) // Tell the admission webhook which GPU resources the cluster has.
-	tick := time.NewTicker(explainTick)
+	tick := time.Tick(explainTick)
 	resynced := time.Now()
-	defer tick.Stop()
 	for ctx.Err() == nil {
 		changes := in.Pods.TakeChanges()
 		if changes.Misplaced { // kube-scheduler bound a pod to another node than gpupool chose.
@@ -172,7 +171,7 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 		select {
 		case <-ctx.Done():
 		case <-changes.Next:
-		case <-tick.C:
+		case <-tick:
 			if time.Since(resynced) >= resyncEvery {
 				in.publish(ctx)
 				in.resync(ctx)
@@ -231,7 +230,7 @@ func (in *Intake) ungateUnqueued(ctx context.Context, p *corev1.Pod, message str
 	err := in.Binder.RemoveGate(ctx, p)
 	if err == nil {
 		in.recordEvent(p, message)
-	} else if kubeapi.StatusCode(err) != http.StatusNotFound {
-		in.Log.Warn("cannot ungate a pod yet", "pod", p.Namespace+"/"+p.Name, "err", err)
+	} else if !apierrors.IsNotFound(err) {
+		in.Log.Warn("cannot ungate a pod yet", "pod", podinfo.FullName(p), "err", err)
 	}
 }

@@ -3,15 +3,14 @@ package intake
 import (
 	"context"
 	"maps"
-	"net/http"
 	"slices"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
 // The intake submits pods that wait behind gpupool's scheduling gate as tasks. A group is a set of interchangeable pods
@@ -68,7 +67,7 @@ func (in *Intake) resync(ctx context.Context) {
 func (in *Intake) detectMissedDeletions(ctx context.Context) {
 	for _, p := range in.Pods.UnobservedPods(readsPerResync) {
 		current, err := in.API.GetPod(ctx, p.Namespace, p.Name)
-		if kubeapi.StatusCode(err) == http.StatusNotFound || err == nil && current.UID != p.UID {
+		if apierrors.IsNotFound(err) || err == nil && current.UID != p.UID {
 			in.UpdatePod(p, true /* gone */)
 		}
 	}

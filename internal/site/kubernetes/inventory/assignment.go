@@ -27,14 +27,14 @@ func (inv *Inventory) AssignDevices(p driver.Part) ([]string, error) {
 	defer inv.mu.Unlock()
 	n := inv.byName[p.Host]
 	if n == nil {
-		return nil, &driver.Error{Code: driver.ErrNoDevice, Msg: "there is no node " + p.Host}
+		return nil, driver.Errorf(driver.ErrNoDevice, "there is no node %s", p.Host)
 	}
 	assignment := Assignment{Host: p.Host}
 	for _, s := range p.Slices {
 		i := slices.IndexFunc(n.host.GPUs, func(g gpu.GPUInfo) bool { return g.ID == s.GPUID })
 		switch {
 		case i < 0:
-			return nil, &driver.Error{Code: driver.ErrNoDevice, Msg: "there is no GPU " + s.GPUID}
+			return nil, driver.Errorf(driver.ErrNoDevice, "there is no GPU %s", s.GPUID)
 		case !sliceExists(n.models[n.host.GPUs[i].Model], s.Slice):
 			return nil, driver.Errorf(driver.ErrIllegal, "%s was requested, but gpupool does not repartition a cluster's GPUs", s.Slice)
 		}

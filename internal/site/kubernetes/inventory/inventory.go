@@ -183,26 +183,36 @@ func nodeOf(n *corev1.Node) *node {
 	if slices.ContainsFunc(mig, func(m gpu.Model) bool { return m.TimeSlicedReplica }) {
 		h.Sharing = gpu.SharingReplicas
 	}
-	x := &node{Node: n, models: map[string]gpu.Model{}, hasMIG: len(mig) > 0}
+	x := &node{Node: n, host: h, models: map[string]gpu.Model{}, hasMIG: len(mig) > 0}
 	for i, m := range whole {
-		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: DeviceID(n.Name, strconv.Itoa(i)), Model: m.Key, Capabilities: capabilities})
-		x.models[m.Key] = m
+		x.addGPU(DeviceID(n.Name, strconv.Itoa(i)), m, capabilities)
 	}
 	for i, m := range mig {
-		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: DeviceID(n.Name, "mig-"+strconv.Itoa(i)), Model: m.Key, Capabilities: podCapabilities()})
-		x.models[m.Key] = m
+		x.addGPU(DeviceID(n.Name, "mig-"+strconv.Itoa(i)), m, podCapabilities())
 	}
-	x.host = h
 	return x
+}
+
+func (n *node) addGPU(id string, m gpu.Model, capabilities gpu.Capabilities) {
+	n.host.GPUs = append(n.host.GPUs, gpu.GPUInfo{ID: id, Model: m.Key, Capabilities: capabilities})
+	n.models[m.Key] = m
 }
 
 // DeviceID returns the ID of a GPU or MIG instance, from its node and its node-local identifier.
 func DeviceID(node, number string) string { return node + "/" + number }
 
 func isReady(n *corev1.Node) bool {
-	return slices.ContainsFunc(n.Status.Conditions, func(c corev1.NodeCondition) bool {
-		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
-	})
+	return readiness(n) == corev1.ConditionTrue
+}
+
+// readiness returns the status of a node's Ready condition, or "" if it has none.
+func readiness(n *corev1.Node) corev1.ConditionStatus {
+	for _, c := range n.Status.Conditions {
+		if c.Type == corev1.NodeReady {
+			return c.Status
+		}
+	}
+	return ""
 }
 
 // IsUnreachable reports whether a node was deleted, or its kubelet has stopped reporting.
@@ -210,9 +220,7 @@ func (inv *Inventory) IsUnreachable(name string) bool {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	n := inv.byName[name]
-	return n == nil || slices.ContainsFunc(n.Status.Conditions, func(c corev1.NodeCondition) bool {
-		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionUnknown
-	})
+	return n == nil || readiness(n.Node) == corev1.ConditionUnknown
 }
 
 // Node returns a node, which must not be modified. It is empty if there is none of that name.
@@ -336,12 +344,7 @@ func (inv *Inventory) unavailable(n *node) (missing podinfo.GPUCounts, reason st
 
 // NodeAddress returns a node's internal IP address, else its external one, else its name.
 func (inv *Inventory) NodeAddress(name string) string {
-	inv.mu.Lock()
-	defer inv.mu.Unlock()
-	n := inv.byName[name]
-	if n == nil {
-		return name
-	}
+	n := inv.Node(name)
 	for _, kind := range []corev1.NodeAddressType{corev1.NodeInternalIP, corev1.NodeExternalIP} {
 		for _, a := range n.Status.Addresses {
 			if a.Type == kind {

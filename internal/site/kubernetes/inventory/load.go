@@ -96,7 +96,7 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 		return
 	}
 	if bound.gpus != nil {
-		bound.name = p.Namespace + "/" + p.Name
+		bound.name = podinfo.FullName(p)
 	}
 	if inv.boundPods[node] == nil {
 		inv.boundPods[node] = map[types.UID]boundPod{}

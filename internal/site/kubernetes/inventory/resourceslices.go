@@ -288,8 +288,7 @@ func (p *draPool) addTo(n *node) {
 		if g.isReplica {
 			n.host.Sharing, capabilities.NoMultiGPUReason = gpu.SharingReplicas, replicaNoMultiGPUReason
 		}
-		n.host.GPUs = append(n.host.GPUs, gpu.GPUInfo{ID: g.id, Model: g.model.Key, Capabilities: capabilities})
-		n.models[g.model.Key] = g.model
+		n.addGPU(g.id, g.model, capabilities)
 		for _, r := range resourcesOf(n, g.model) {
 			capacity[r]++
 			// An unavailable GPU lowers the allocatable count only if kube-scheduler chooses the devices. Otherwise

@@ -133,7 +133,7 @@ func (c *Client) DeletePod(ctx context.Context, p *corev1.Pod, seconds int64) er
 	if p.UID != "" {
 		o.Preconditions = &metav1.Preconditions{UID: &p.UID}
 	}
-	err := c.Delete().Namespace(p.Namespace).Resource("pods").Name(p.Name).Body(&o).Do(ctx).Error()
+	err := c.PodRequest(http.MethodDelete, p).Body(&o).Do(ctx).Error()
 	return IgnoreStatus(err, http.StatusNotFound, http.StatusConflict)
 }
 
@@ -189,9 +189,21 @@ const PolicyBinding = AdmissionAPI + "/mutatingadmissionpolicybindings/gpupool"
 func (c *Client) GateRemoved(ctx context.Context) bool {
 	for _, path := range []string{webhook.ConfigurationPath, PolicyBinding} {
 		_, err := c.GetJSON(ctx, path)
-		if StatusCode(err) != http.StatusNotFound {
+		if !apierrors.IsNotFound(err) {
 			return false
 		}
 	}
 	return true
+}
+
+// PodRequest begins a request to a pod, or to one of its subresources.
+func (c *Client) PodRequest(method string, p *corev1.Pod, subresource ...string) *rest.Request {
+	return c.Verb(method).Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(subresource...)
+}
+
+// ListPods returns the pods of a namespace that match a label selector.
+func (c *Client) ListPods(ctx context.Context, namespace, selector string) ([]corev1.Pod, error) {
+	var l corev1.PodList
+	err := c.Get().Namespace(namespace).Resource("pods").Param("labelSelector", selector).Do(ctx).Into(&l)
+	return l.Items, err
 }

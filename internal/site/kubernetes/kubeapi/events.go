@@ -2,7 +2,6 @@ package kubeapi
 
 import (
 	"context"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -15,7 +14,7 @@ func ReferenceTo(p *corev1.Pod) corev1.ObjectReference {
 
 // RecordEvent records an event on an object.
 func (c *Client) RecordEvent(ctx context.Context, object corev1.ObjectReference, message string) error {
-	now := metav1.NewTime(time.Now())
+	now := metav1.Now()
 	return c.Post().Namespace(object.Namespace).Resource("events").Body(&corev1.Event{
 		ObjectMeta:     metav1.ObjectMeta{GenerateName: object.Name + ".", Namespace: object.Namespace},
 		InvolvedObject: object,

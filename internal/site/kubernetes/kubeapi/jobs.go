@@ -77,7 +77,5 @@ func (c *Client) DeleteJob(ctx context.Context, j *batchv1.Job) error {
 
 // PodsOfJob lists the pods of a job.
 func (c *Client) PodsOfJob(ctx context.Context, namespace, job string) ([]corev1.Pod, error) {
-	var l corev1.PodList
-	err := c.Get().Namespace(namespace).Resource("pods").Param("labelSelector", batchv1.JobNameLabel+"="+job).Do(ctx).Into(&l)
-	return l.Items, err
+	return c.ListPods(ctx, namespace, batchv1.JobNameLabel+"="+job)
 }

@@ -105,7 +105,7 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, soleMember bool, err error)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[id]
-	if m == nil || m.exit != nil {
+	if !m.isLive() {
 		return nil, false, nil
 	}
 	t.markStopRequested(id, m)
@@ -173,8 +173,8 @@ func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, containerCreated bool, po
 func (t *Table) Free(o work.Owner) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[memberIDOfOwner(o)]; m != nil && m.exit == nil && m.pod != nil {
-		return &driver.Error{Code: driver.ErrInUse, Msg: "pod " + m.pod.Name + " still has the GPUs"}
+	if m := t.members[runner.IDOf(o)]; m.isLive() && m.pod != nil {
+		return driver.Errorf(driver.ErrInUse, "pod %s still has the GPUs", m.pod.Name)
 	}
 	t.nodes.Unassign(o)
 	return nil

@@ -82,7 +82,7 @@ func cancelled(t *testing.T) context.Context {
 
 func TestFreeRefusesWhilePodRuns(t *testing.T) {
 	f := newFixture(1).see(ownPod().RunningOn("n").Annotation(podinfo.AnnotationGPUNumbers, "2,3"))
-	owner := OwnerOfMember(memberID(0))
+	owner := memberID(0).Owner()
 	unittest.Contains(t, "Free", f.Free(owner), "pod p0 still has the GPUs")
 	unittest.Equal(t, "GPUs while it runs", f.nodes.Assignments()[owner].GPUs, []string{"n/2", "n/3"})
 	f.see(ownPod().Exited(0))

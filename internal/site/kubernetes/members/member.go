@@ -160,9 +160,15 @@ func (m *member) adoptedExit(podExit *runner.Exit, gone bool) *runner.Exit {
 	return nil
 }
 
+// isLive reports whether the member exists and has not ended.
+func (m *member) isLive() bool { return m != nil && m.exit == nil }
+
+// hasPod reports whether the member is live, and is waiting neither for its first pod nor for a replacement.
+func (m *member) hasPod() bool { return m.isLive() && m.pod != nil && m.podMissingSince.IsZero() }
+
 // isMisplaced reports whether an adopted pod's binding differs from its GPU allocation, which must then be moved.
 func (m *member) isMisplaced() bool {
-	hasActivePod := m.pod != nil && m.exit == nil && !m.stopRequested && m.podMissingSince.IsZero()
+	hasActivePod := m.hasPod() && !m.stopRequested
 	if m.spec.AdoptedWorkload == "" || !hasActivePod || podinfo.IsPinned(m.pod) {
 		return false
 	}

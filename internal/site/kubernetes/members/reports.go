@@ -49,7 +49,7 @@ func (t *Table) ReleaseMisplaced() (bindings []site.Binding, pods []*corev1.Pod)
 		if !m.isMisplaced() {
 			continue
 		}
-		b := site.Binding{Owner: OwnerOfMember(id), Host: m.pod.Spec.NodeName}
+		b := site.Binding{Owner: id.Owner(), Host: m.pod.Spec.NodeName}
 		if task := t.tasks[b.Owner.Task]; task != nil && task.Request.QuotaOnlyMilli > 0 && b.Host != "" {
 			b.Request = t.nodes.RequestOnNode(m.pod, task.Members)
 		}
@@ -66,7 +66,7 @@ func (t *Table) Rebind(parts map[work.Owner]site.Part) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for o, p := range parts { // map order is irrelevant: the iterations are independent
-		if m := t.members[memberIDOfOwner(o)]; m != nil && m.exit == nil {
+		if m := t.members[runner.IDOf(o)]; m.isLive() {
 			m.spec.Host = p.Host
 			m.spec.Devices = inventory.DevicesOf(p.Slices)
 			m.spec.CPUMilli = p.Request.CPUMilli
@@ -86,10 +86,10 @@ func (t *Table) Trim(task *TaskPods) []site.Binding {
 	for i, p := range task.Parts {
 		o := work.Owner{Task: task.Task, Epoch: task.Epoch, Member: i}
 		keep := len(p.Slices)
-		m := t.members[memberIDOfOwner(o)]
+		m := t.members[runner.IDOf(o)]
 		if p.SucceededEarly { // It needs no GPUs while the rest of its gang runs.
 			keep = 0
-		} else if m != nil && m.exit == nil && m.pod != nil && m.pod.Spec.NodeName == p.Host && len(m.pod.Spec.ResourceClaims) == 0 {
+		} else if m.isLive() && m.pod != nil && m.pod.Spec.NodeName == p.Host && len(m.pod.Spec.ResourceClaims) == 0 {
 			// Every member was sized for the gang's largest pod. Once bound, it keeps only what its own pod requests.
 			keep = cmp.Or(podinfo.GPUsOf(m.pod)[podinfo.ResourceGPU], keep)
 		}
@@ -149,7 +149,7 @@ func (t *Table) TerminatingOnUnreachableNodes() []*corev1.Pod {
 	defer t.mu.Unlock()
 	for _, m := range t.members { // map order is irrelevant: the iterations are independent
 		p := m.pod
-		terminating := p != nil && m.exit == nil && m.podMissingSince.IsZero() && p.DeletionTimestamp != nil
+		terminating := m.hasPod() && p.DeletionTimestamp != nil
 		if terminating && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
 			pods = append(pods, p)
 		}
@@ -196,7 +196,7 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang
 	backedOffTimeout := timeout << min(max(task.Epoch, 1)-1, maxDoublings)
 	for i := range task.pods {
 		m := t.members[task.memberID(i)]
-		if m == nil || m.exit != nil || m.stopRequested {
+		if !m.isLive() || m.stopRequested {
 			continue
 		}
 		if task.Inferred && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning {
@@ -216,7 +216,7 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang
 		}
 
 		holdsGPUs = holdsGPUs || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
-		pending := m.podMissingSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending
+		pending := m.hasPod() && m.pod.Status.Phase == corev1.PodPending
 		waited := time.Since(m.startedAt)
 		switch stuckTimeout := timeout / stuckDivisor; {
 		case pending && waited > stuckTimeout && podinfo.IsStuck(m.pod):
@@ -238,13 +238,4 @@ func (t *Table) Overdue(task *TaskPods, timeout time.Duration, waitsForOtherGang
 		result.Reason = ""
 	}
 	return result
-}
-
-// OwnerOfMember converts a member's runner.ID to the work.Owner by which the scheduling engine identifies it.
-func OwnerOfMember(id runner.ID) work.Owner {
-	return work.Owner{Task: work.TaskID(id.Task), Epoch: id.Epoch, Member: id.Member}
-}
-
-func memberIDOfOwner(o work.Owner) runner.ID {
-	return runner.ID{Task: uint64(o.Task), Epoch: o.Epoch, Member: o.Member}
 }

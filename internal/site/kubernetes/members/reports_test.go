@@ -28,7 +28,7 @@ func TestUnseen(t *testing.T) {
 func TestLeaseFollowsMisplacedPod(t *testing.T) {
 	f := newFixture(4).see(jobPod(0).BoundTo("other"), jobPod(1).BoundTo("n"), jobPod(2))
 	f.task.Request.QuotaOnlyMilli = 1000
-	owner := OwnerOfMember(memberID(0))
+	owner := memberID(0).Owner()
 	unittest.Equal(t, "the intake is notified", f.TakeChanges().Misplaced, true)
 	bindings, _ := f.ReleaseMisplaced()
 	unittest.Equal(t, "bindings", bindings, []site.Binding{{Owner: owner, Host: "other", Request: &work.Request{GPUs: 1, Members: 4}}})
@@ -42,8 +42,8 @@ func TestTrim(t *testing.T) {
 	two := make([]driver.Slice, 2)
 	f.task.Parts = []site.Part{{Host: "n", Slices: two}, {Host: "n", Slices: two}, {Host: "n", Slices: two, SucceededEarly: true}}
 	unittest.Equal(t, "bindings", f.Trim(f.task), []site.Binding{
-		{Owner: OwnerOfMember(memberID(1)), KeepGPUs: new(1)},
-		{Owner: OwnerOfMember(memberID(2)), KeepGPUs: new(0)},
+		{Owner: memberID(1).Owner(), KeepGPUs: new(1)},
+		{Owner: memberID(2).Owner(), KeepGPUs: new(0)},
 	})
 }
 
@@ -92,7 +92,7 @@ func TestOverdue(t *testing.T) {
 		"stopped":              {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.AbortBinding(memberID(0)) }},
 		"loose gang that runs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) { f.see(jobPod(1).RunningOn("n")).task.Inferred = true }},
 		"holds no GPUs": {pod: jobPod(0), wait: time.Hour, change: func(f *fixture) {
-			f.Rebind(map[work.Owner]site.Part{OwnerOfMember(memberID(0)): {}, OwnerOfMember(memberID(1)): {}})
+			f.Rebind(map[work.Owner]site.Part{memberID(0).Owner(): {}, memberID(1).Owner(): {}})
 		}},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -83,7 +83,7 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 	for {
 		t.mu.Lock()
 		changed := t.changed
-		if m := t.members[id]; m == nil || m.exit != nil {
+		if m := t.members[id]; !m.isLive() {
 			t.mu.Unlock()
 			return nil, errors.New("it was stopped before it had a pod")
 		}
@@ -144,18 +144,14 @@ func statusOf(id runner.ID, m *member) runner.Status {
 	if m == nil {
 		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{LostReason: "its pod does not exist"}}
 	}
-	st := runner.Status{ID: id, State: m.state(), Exit: m.exit, WaitReason: m.waitReason()}
-	if m.pod != nil && m.pod.Status.StartTime != nil {
-		st.Started = m.pod.Status.StartTime.Time
-	}
-	return st
+	return runner.Status{ID: id, State: m.state(), Exit: m.exit, WaitReason: m.waitReason()}
 }
 
 // Running returns the pod of a running member, or runner.ErrNotRunning.
 func (t *Table) Running(id runner.ID) (*corev1.Pod, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[id]; m != nil && m.pod != nil && m.podMissingSince.IsZero() && m.state() == runner.Running {
+	if m := t.members[id]; m.hasPod() && m.state() == runner.Running {
 		return m.pod, nil
 	}
 	return nil, runner.ErrNotRunning
@@ -167,8 +163,8 @@ func (t *Table) Started() map[work.Owner]*corev1.Pod {
 	defer t.mu.Unlock()
 	out := map[work.Owner]*corev1.Pod{}
 	for id, m := range t.members { // map order is irrelevant: the result is a map
-		if m.exit == nil && m.pod != nil && m.podMissingSince.IsZero() && m.pod.Status.StartTime != nil {
-			out[OwnerOfMember(id)] = m.pod
+		if m.hasPod() && m.pod.Status.StartTime != nil {
+			out[id.Owner()] = m.pod
 		}
 	}
 	return out

@@ -95,7 +95,7 @@ func (t *Table) update(p *corev1.Pod, gone bool) {
 	switch {
 	case stillGated, !ours: // There is no member to update.
 	case p.Labels[podinfo.LabelEnded] != "" && p.Namespace == t.namespace: // In other namespaces the label is not gpupool's.
-		t.updateEnded(id, p.Namespace+"/"+p.Name, gone)
+		t.updateEnded(id, podinfo.FullName(p), gone)
 	default:
 		t.updateMember(id, p, gone)
 	}
@@ -162,7 +162,7 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		t.memberEnded(id, m)
 	}
 	if m.exit == nil && p.Spec.NodeName != "" {
-		t.nodes.AssignIfUnknown(OwnerOfMember(id), inventory.Assignment{Host: p.Spec.NodeName, GPUs: deviceIDs(p)})
+		t.nodes.AssignIfUnknown(id.Owner(), inventory.Assignment{Host: p.Spec.NodeName, GPUs: deviceIDs(p)})
 	}
 	m.notify()
 }
@@ -228,9 +228,7 @@ func (t *Table) gangContinuesWithout(id runner.ID) bool {
 	}
 	other := id
 	for other.Member = range task.Members { // Step other through all members of the task.
-		m := t.members[other]
-		hasPod := m != nil && m.exit == nil && m.podMissingSince.IsZero() && m.pod != nil
-		if other != id && hasPod && m.pod.DeletionTimestamp == nil {
+		if m := t.members[other]; other != id && m.hasPod() && m.pod.DeletionTimestamp == nil {
 			return true
 		}
 	}
@@ -246,7 +244,7 @@ func (t *Table) memberEnded(id runner.ID, m *member) {
 	task := work.TaskID(id.Task)
 	if k := t.tasks[task]; k != nil {
 		for id.Member = range k.Members { // Step id through all members of the task.
-			if m := t.members[id]; m != nil && m.exit == nil {
+			if m := t.members[id]; m.isLive() {
 				return
 			}
 		}

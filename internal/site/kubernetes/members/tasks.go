@@ -64,8 +64,8 @@ func (t *Table) Restore(all []site.Adopted) {
 			if p.SucceededEarly {
 				t.markSucceeded(s.ID)
 			}
-			t.nodes.Assign(OwnerOfMember(s.ID), inventory.Assignment{Host: p.Host, GPUs: s.Devices})
-			t.nodes.SetCPUAndMemoryBudget(OwnerOfMember(s.ID), s)
+			t.nodes.Assign(s.ID.Owner(), inventory.Assignment{Host: p.Host, GPUs: s.Devices})
+			t.nodes.SetCPUAndMemoryBudget(s.ID.Owner(), s)
 			if m := t.members[s.ID]; m != nil && m.pod != nil {
 				task.pods[i] = m.pod.UID
 				m.spec = s
@@ -151,7 +151,7 @@ func (t *Table) HasTerminatingPod(task *TaskPods) bool {
 	defer t.mu.Unlock()
 	for i := range task.pods {
 		m := t.members[task.memberID(i)]
-		hasActivePod := m != nil && m.exit == nil && !m.stopRequested && m.podMissingSince.IsZero() && m.pod != nil
+		hasActivePod := m.hasPod() && !m.stopRequested
 		if task.Members > 1 && hasActivePod && m.pod.DeletionTimestamp != nil {
 			return true
 		}
@@ -188,7 +188,7 @@ func (t *Table) podForVacancy(task *TaskPods, i int, unassigned []*corev1.Pod) i
 		return -1
 	}
 	m := t.members[task.memberID(i)]
-	if m == nil || m.exit != nil || m.stopRequested || m.pod == nil || len(m.pod.Spec.ResourceClaims) > 0 {
+	if !m.isLive() || m.stopRequested || m.pod == nil || len(m.pod.Spec.ResourceClaims) > 0 {
 		// There is no earlier GPU limit to match, so the first pod will do.
 		return 0
 	}
@@ -202,7 +202,7 @@ func (t *Table) podForVacancy(task *TaskPods, i int, unassigned []*corev1.Pod) i
 func (t *Table) startReplacement(ctx context.Context, task *TaskPods, i int) {
 	id := task.memberID(i)
 	m := t.members[id]
-	if m == nil || m.exit != nil || m.podMissingSince.IsZero() || m.replacement == task.pods[i] {
+	if !m.isLive() || m.podMissingSince.IsZero() || m.replacement == task.pods[i] {
 		return
 	}
 	m.replacement = task.pods[i]
@@ -265,14 +265,14 @@ func (t *Table) ReconcileVacancies(ctx context.Context, task *TaskPods) (vacant 
 	for i := range task.pods {
 		id := task.memberID(i)
 		m := t.members[id]
-		if m == nil || m.exit != nil {
+		if !m.isLive() {
 			continue
 		}
 		sample = cmp.Or(sample, m.pod)
 		if t.gated[task.pods[i]] != nil { // The replacement may have arrived before Update recorded this epoch.
 			t.startReplacement(ctx, task, i)
 		}
-		if t.gated[task.pods[i]] != nil || m.podMissingSince.IsZero() && m.pod != nil {
+		if t.gated[task.pods[i]] != nil || m.hasPod() {
 			anyMemberHasPod = true
 			continue
 		}
@@ -297,7 +297,7 @@ func (t *Table) EndMemberWithoutPod(id runner.ID, exit *runner.Exit) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[id]
-	if m == nil || m.exit != nil {
+	if !m.isLive() {
 		return
 	}
 	if exit != nil {

@@ -29,7 +29,6 @@ func TestFailedPodIsReplacedInPlace(t *testing.T) {
 	running, err := f.Running(memberID(1))
 	kubetest.Must(t, err)
 	unittest.Equal(t, "running pod", running, started)
-	unittest.Equal(t, "start time", f.Status(memberID(1)).Started, started.Status.StartTime.Time)
 	unittest.Equal(t, "started pods", len(f.Started()), 2)
 }
 

@@ -20,6 +20,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 )
@@ -191,7 +192,7 @@ func (r *RemoteJobs) setStatus(ctx context.Context, j *batchv1.Job, conditionRea
 		}
 		patch := kubeapi.MergePatch{"status": kubeapi.MergePatch{"reason": reason, "conditions": []any{scheduled}}}
 		if err := r.api.PatchPod(ctx, p, patch, "status"); err != nil {
-			r.log.Debug("cannot record a pod's remote location", "pod", p.Namespace+"/"+p.Name, "err", err)
+			r.log.Debug("cannot record a pod's remote location", "pod", podinfo.FullName(p), "err", err)
 		}
 		r.recordEvent(p, message)
 	}

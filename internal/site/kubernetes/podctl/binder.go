@@ -8,12 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -131,7 +131,7 @@ func (b *Binder) Nominate(ctx context.Context, p *corev1.Pod, node string) {
 	ctx, done := context.WithTimeout(ctx, nominateWait)
 	defer done()
 	if err := b.api.PatchPodStatus(ctx, p, kubeapi.MergePatch{"nominatedNodeName": node}); err != nil {
-		b.log.Debug("cannot nominate a node for a pod", "pod", p.Namespace+"/"+p.Name, "err", err)
+		b.log.Debug("cannot nominate a node for a pod", "pod", podinfo.FullName(p), "err", err)
 	}
 }
 
@@ -185,7 +185,7 @@ func (b *Binder) RemoveAllGates(ctx context.Context) (n int, err error) {
 			switch e := b.RemoveGate(ctx, &l.Items[i]); {
 			case e == nil:
 				n++
-			case kubeapi.StatusCode(e) != http.StatusNotFound: // Keep the error, and continue with the other pods.
+			case !apierrors.IsNotFound(e): // Keep the error, and continue with the other pods.
 				err = e
 			}
 		}

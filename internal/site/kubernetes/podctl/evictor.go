@@ -15,6 +15,7 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -95,7 +96,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 			// The API server did not answer, or has failed. The scheduler retries the stop.
 			return err
 		}
-		e.log.Info("evicting a pod, because its job cannot be suspended", "pod", p.Namespace+"/"+p.Name, "err", err)
+		e.log.Info("evicting a pod, because its job cannot be suspended", "pod", podinfo.FullName(p), "err", err)
 	}
 
 	// Evict the pod if nothing above applied, or if the API server refused it.
@@ -217,7 +218,7 @@ func (e *Evictor) Evict(ctx context.Context, p *corev1.Pod, seconds int64) error
 	if err != nil {
 		return err
 	}
-	err = e.api.Post().Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource("eviction").
+	err = e.api.PodRequest(http.MethodPost, p, "eviction").
 		SetHeader("Content-Type", "application/json").Body(body).Do(ctx).Error()
 	return kubeapi.IgnoreStatus(err, http.StatusNotFound, http.StatusConflict)
 }
@@ -230,7 +231,7 @@ func (e *Evictor) MarkDisrupted(ctx context.Context, p *corev1.Pod, message stri
 		err = e.patchStatus(ctx, p, kubeapi.MergePatch{"conditions": disruption("NodeFailure", message)})
 	}
 	if err != nil {
-		e.log.Warn("a node's failure may count against a Job's backoffLimit", "pod", p.Namespace+"/"+p.Name, "err", err)
+		e.log.Warn("a node's failure may count against a Job's backoffLimit", "pod", podinfo.FullName(p), "err", err)
 	}
 }
 
@@ -264,7 +265,7 @@ func (e *Evictor) patchStatus(ctx context.Context, p *corev1.Pod, status kubeapi
 // are listed.
 func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]bool) (resumed int, err error) {
 	text, err := e.api.GetJSON(ctx, path)
-	if kubeapi.StatusCode(err) == http.StatusNotFound { // the cluster has no such kind
+	if apierrors.IsNotFound(err) { // the cluster has no such kind
 		return 0, nil
 	}
 	var list struct {
@@ -289,7 +290,7 @@ func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]
 		switch resumeErr := e.SetSuspended(ctx, jobPath, field, false /* suspend */); {
 		case resumeErr == nil:
 			resumed++
-		case kubeapi.StatusCode(resumeErr) != http.StatusNotFound: // Keep the error, and continue with the other jobs.
+		case !apierrors.IsNotFound(resumeErr): // Keep the error, and continue with the other jobs.
 			err = errors.Join(err, resumeErr)
 		}
 	}

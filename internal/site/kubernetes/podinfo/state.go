@@ -137,3 +137,6 @@ func Selects(selector *metav1.LabelSelector, set labels.Set) bool {
 	s, err := metav1.LabelSelectorAsSelector(selector)
 	return err == nil && s.Matches(set)
 }
+
+// FullName returns a pod's NAMESPACE/NAME.
+func FullName(p *corev1.Pod) string { return p.Namespace + "/" + p.Name }

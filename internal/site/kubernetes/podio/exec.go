@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/client-go/tools/remotecommand"
 	"k8s.io/client-go/transport/spdy"
 	"k8s.io/client-go/util/exec"
@@ -105,7 +106,7 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 
 // forbidden reports whether RBAC refused a stream. A refused upgrade has its status only in the text.
 func forbidden(err error) bool {
-	return kubeapi.StatusCode(err) == http.StatusForbidden || err != nil && strings.Contains(err.Error(), " is forbidden: ")
+	return apierrors.IsForbidden(err) || err != nil && strings.Contains(err.Error(), " is forbidden: ")
 }
 
 // withKubectlHint replaces an RBAC denial with an error that suggests the equivalent kubectl command. The server has no
@@ -119,14 +120,11 @@ func withKubectlHint(err error, p *corev1.Pod, command string) error {
 
 // exitFromError converts the result of an exec stream.
 func exitFromError(err error) (runner.Exit, error) {
-	var coded exec.CodeExitError
-	switch {
-	case err == nil:
-		return runner.Exit{Ended: time.Now()}, nil
-	case errors.As(err, &coded):
-		return runner.Exit{Code: coded.Code, Ended: time.Now()}, nil
+	coded, exited := errors.AsType[exec.CodeExitError](err)
+	if err != nil && !exited {
+		return runner.Exit{}, err
 	}
-	return runner.Exit{}, err
+	return runner.Exit{Code: coded.Code, Ended: time.Now()}, nil
 }
 
 // Signal sends a signal to a pod's program. Kubernetes has no call for that, so the container's own kill does it.
@@ -163,7 +161,7 @@ func PortForward(a *kubeapi.Client, pod *corev1.Pod, port int) (net.Conn, error)
 	if err != nil {
 		return nil, err
 	}
-	url := a.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("portforward").URL()
+	url := a.PodRequest(http.MethodPost, pod, "portforward").URL()
 	conn, _, err := spdy.NewDialer(upgrader, &http.Client{Transport: transport}, http.MethodPost, url).Dial(protocolForward)
 	if err != nil {
 		return nil, withKubectlHint(err, pod, fmt.Sprintf("port-forward %s %d", pod.Name, port))

@@ -33,7 +33,7 @@ var errNoExitStatus = errors.New("the connection closed before the command ended
 
 // newExecutor connects to a container by SPDY, or by WebSocket if a proxy in front of the API server rejects SPDY.
 func newExecutor(api *kubeapi.Client, pod *corev1.Pod, subresource string, options runtime.Object) (remotecommand.Executor, error) {
-	url := api.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource(subresource).
+	url := api.PodRequest(http.MethodPost, pod, subresource).
 		VersionedParams(options, api.Parameters).URL()
 	tlsConfig, err := rest.TLSConfigFor(api.Config)
 	if err != nil {

@@ -28,7 +28,7 @@ func (rs *Recorders) Logs(ctx context.Context, id runner.ID, startFailure string
 	switch {
 	// A pod whose image lacks a shell is the exception: its recording explains that the task is restarted.
 	case startFailure != "" && (pod == nil || !wrapper.LacksShell(pod)):
-		return &logReader{in: io.NopCloser(strings.NewReader(wrapper.NotePrefix + startFailure + "\n")), stderr: true}, nil
+		return &logReader{ReadCloser: io.NopCloser(strings.NewReader(wrapper.NotePrefix + startFailure + "\n")), stderr: true}, nil
 	case !recorded && pod == nil:
 		return nil, fmt.Errorf("there is no output of member %s: %w", id, fs.ErrNotExist)
 	case !recorded:
@@ -62,7 +62,7 @@ func mainContainer(p *corev1.Pod) string {
 // openLog opens the kubelet's log of a pod's main container.
 func openLog(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, o *corev1.PodLogOptions) (io.ReadCloser, error) {
 	o.Container = mainContainer(p)
-	return a.Get().Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource("log").VersionedParams(o, a.Parameters).Stream(ctx)
+	return a.PodRequest(http.MethodGet, p, "log").VersionedParams(o, a.Parameters).Stream(ctx)
 }
 
 // kubeletLog reads the log that kubectl logs shows. The API has no byte offsets, so they are counted from the start of
@@ -88,7 +88,7 @@ func kubeletLog(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, o runner.
 	if _, err := io.CopyN(io.Discard, in, from); err != nil && !errors.Is(err, io.EOF) {
 		return nil, errors.Join(logError(p, err), in.Close())
 	}
-	return &logReader{in: in, next: from}, nil
+	return &logReader{ReadCloser: in, next: from}, nil
 }
 
 // logError says why the log of a pod cannot be read, and how the user can try it themselves.
@@ -136,19 +136,16 @@ func tailOffset(in io.Reader, maxLines int, maxBytes int64) (int64, error) {
 
 // logReader is a runner.Log that reads from the kubelet.
 type logReader struct {
-	in       io.ReadCloser
+	io.ReadCloser
 	at, next int64 // byte offsets of the last read and of the next one
 	stderr   bool
 }
 
 func (l *logReader) Read(b []byte) (int, error) {
-	n, err := l.in.Read(b)
+	n, err := l.ReadCloser.Read(b)
 	l.at, l.next = l.next, l.next+int64(n)
 	return n, err
 }
 
 // LastReadPosition implements runner.Log.
 func (l *logReader) LastReadPosition() (at int64, stderr bool) { return l.at, l.stderr }
-
-// Close implements runner.Log.
-func (l *logReader) Close() error { return l.in.Close() }

@@ -4,20 +4,21 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
-	"github.com/gpupool/gpupool/internal/site/tasklog"
-
-	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
-	"github.com/gpupool/gpupool/internal/site/program"
-	"github.com/gpupool/gpupool/internal/site/runner"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/client-go/tools/remotecommand"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
+	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/tasklog"
 )
 
 const (
@@ -273,7 +274,7 @@ func (r *recorder) startAndRecordCommand(ctx context.Context) (endedCleanly bool
 			if r.out.Offset() == 0 {
 				r.note(fmt.Sprintf("cannot attach to pod %s, so the task is restarted and its log is read instead: %s", pod.Name, err))
 			}
-			_ = r.parent.api.Post().Namespace(pod.Namespace).Resource("pods").Name(pod.Name).SubResource("eviction").
+			_ = r.parent.api.PodRequest(http.MethodPost, pod, "eviction").
 				SetHeader("Content-Type", "application/json").
 				Body(fmt.Appendf(nil, `{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"name":%q}}`, pod.Name)).
 				Do(ctx).Error() // If this fails, the next iteration tries again.

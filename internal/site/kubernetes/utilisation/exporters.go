@@ -221,7 +221,7 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 	for owner, assignment := range e.nodes.Assignments() { // map order is irrelevant: the server sorts them
 		var usages []dcgm.Usage
 		if x, pod := exporterByNode[assignment.Host], pods[owner]; x != nil && pod != nil {
-			usages = x.usageOf(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(assignment.GPUs), now)
+			usages = x.usageOf(podinfo.FullName(pod), pod.Status.StartTime.Time, len(assignment.GPUs), now)
 		}
 		for i, id := range assignment.GPUs {
 			s := driver.Sample{At: now, GPUID: inventory.GPUOf(id), Owner: owner, Compute: -1, MemMiB: -1}

@@ -11,6 +11,8 @@ import (
 	"net"
 	"slices"
 	"time"
+
+	"k8s.io/client-go/util/keyutil"
 )
 
 // Replicas share certificate authorities (CAs), and each signs its own serving certificate. The
@@ -54,11 +56,11 @@ func parseAuthorities(text []byte) authorities {
 func (all authorities) encode() ([]byte, error) {
 	var text []byte
 	for i, ca := range all {
-		key, err := x509.MarshalECPrivateKey(ca.key)
+		key, err := keyutil.MarshalPrivateKeyToPEM(ca.key)
 		if err != nil {
 			return nil, err
 		}
-		text = slices.Concat(text, all[i:i+1].bundle(), pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: key}))
+		text = slices.Concat(text, all[i:i+1].bundle(), key)
 	}
 	return text, nil
 }

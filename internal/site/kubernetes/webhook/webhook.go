@@ -158,8 +158,7 @@ func (s *Server) Close() {
 
 // maintain repeats the registration, which renews certificates and repairs what a reinstall reset.
 func (s *Server) maintain(ctx context.Context) {
-	tick := time.NewTicker(syncEvery)
-	defer tick.Stop()
+	tick := time.Tick(syncEvery)
 	watching := false
 	for {
 		// Start the watch only once registration has produced a certificate. Before that the RBAC rules may be missing,
@@ -171,7 +170,7 @@ func (s *Server) maintain(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 			s.sync(ctx)
 		}
 	}

@@ -72,8 +72,7 @@ func (r *Runner) reservePort(gang string) (int, error) {
 func (r *Runner) hasMembers(gang string) bool {
 	id, _ := runner.ParseID(gang)
 	memberCount := id.Member
-	for i := memberCount; i > 0; i-- {
-		id.Member = i - 1
+	for id.Member = range memberCount {
 		if r.dir(id).Has(protocol.FileSpec) {
 			return true
 		}

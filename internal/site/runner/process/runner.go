@@ -268,10 +268,9 @@ func (r *Runner) status(id runner.ID) (st runner.Status, known bool, err error) 
 	if dir.Read(protocol.FileState, &p) == nil {
 		st.State = runner.Running
 		st.PID = p.PID
-		st.Started = p.Started
 		if p.Container {
 			var running bool
-			st.PID, st.Started, running = protocol.ContainerPID(dir.Path(protocol.FileInit))
+			st.PID, running = protocol.ContainerPID(dir.Path(protocol.FileInit))
 			if !running {
 				st.State = runner.Starting
 			}

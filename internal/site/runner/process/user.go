@@ -2,7 +2,6 @@ package process
 
 import (
 	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -60,6 +59,5 @@ func Instance(root string) string {
 	if abs, err := filepath.Abs(root); err == nil {
 		root = abs
 	}
-	sum := sha256.Sum256([]byte(root))
-	return hex.EncodeToString(sum[:4])
+	return fmt.Sprintf("%.4x", sha256.Sum256([]byte(root)))
 }

@@ -405,7 +405,7 @@ func testRecovery(s *suite) {
 	restarted := s.open()
 	all, err := restarted.List(s.ctx)
 	s.must(err)
-	if len(all) != 1 || all[0].ID != id || all[0].State != runner.Running || pid == 0 || all[0].PID != pid || all[0].Started.IsZero() {
+	if len(all) != 1 || all[0].ID != id || all[0].State != runner.Running || pid == 0 || all[0].PID != pid {
 		s.Fatalf("another runner sees %+v, want member %s running as %d", all, id, pid)
 	}
 	s.must(restarted.Stop(s.ctx, id, time.Hour, ""))

@@ -104,19 +104,18 @@ func runRuntime(command []string) (string, error) {
 	return strings.ToValidUTF8(string(out), "?"), err
 }
 
-// ContainerPID returns the pid of a container's program, which is the first child of its init, and when
-// the container was created. The pid is 0 if that child does not exist.
-func ContainerPID(pidFile string) (pid int, created time.Time, exists bool) {
-	info, err := os.Stat(pidFile)
+// ContainerPID returns the pid of a container's program, which is the first child of its init, and whether
+// the container exists. The pid is 0 if that child does not exist.
+func ContainerPID(pidFile string) (pid int, exists bool) {
 	init := proc.ReadInt(pidFile)
-	if err != nil || init == 0 {
-		return 0, time.Time{}, false
+	if init == 0 {
+		return 0, false
 	}
 	// Children takes a process and a thread. The main thread has the ID of its process.
 	if children := proc.Children(init, init); len(children) > 0 {
 		pid = children[0]
 	}
-	return pid, info.ModTime(), true
+	return pid, true
 }
 
 // RuntimeDir returns a private directory that is removed when the member ends, however it ends.

@@ -59,7 +59,7 @@ func TestCleanUp(t *testing.T) {
 
 func TestRefusedContainerNeedsNoCleanup(t *testing.T) {
 	c := Container{RejectReason: "no"}
-	_, _, exists := ContainerPID(c.PIDFile)
+	_, exists := ContainerPID(c.PIDFile)
 	if _, err := c.Destroy(); err != nil || exists {
 		t.Errorf("got %v, exists %t", err, exists)
 	}
