@@ -2,6 +2,7 @@ package endpoint
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -44,12 +45,8 @@ func (c *Catalogue) Find(name, tenant string) *Model {
 }
 
 // SimilarNames suggests the names most like an unknown one, among those that the tenant may use.
-func (c *Catalogue) SimilarNames(name, tenant string) (names []string) {
-	type candidate struct {
-		name     string
-		distance int
-	}
-	var all []candidate
+func (c *Catalogue) SimilarNames(name, tenant string) []string {
+	distances := map[string]int{}
 	lower := strings.ToLower(name)
 	for known, m := range c.byNameOrAlias { // map order is irrelevant: sorted below
 		if !m.AllowsTenant(tenant) {
@@ -60,12 +57,9 @@ func (c *Catalogue) SimilarNames(name, tenant string) (names []string) {
 			distance = min(distance, 2) // A substring always counts as a close match.
 		}
 		if distance <= max(3, len(name)/3) {
-			all = append(all, candidate{known, distance})
+			distances[known] = distance
 		}
 	}
-	slices.SortFunc(all, func(a, b candidate) int { return cmp.Or(a.distance-b.distance, cmp.Compare(a.name, b.name)) })
-	for _, x := range all[:min(3, len(all))] {
-		names = append(names, x.name)
-	}
-	return names
+	names := slices.SortedFunc(maps.Keys(distances), func(a, b string) int { return cmp.Or(distances[a]-distances[b], cmp.Compare(a, b)) })
+	return names[:min(3, len(names))]
 }

@@ -146,11 +146,9 @@ func (e *Endpoint) Run(ctx context.Context) {
 	e.ctx = ctx
 	e.running.Store(true)
 	timer := time.NewTimer(time.Hour)
-	sweep := time.NewTicker(time.Minute)
-	watch := time.NewTicker(watchInterval)
-	defer watch.Stop()
+	sweep := time.Tick(time.Minute)
+	watch := time.Tick(watchInterval)
 	defer timer.Stop()
-	defer sweep.Stop()
 	var changed <-chan struct{} // It is nil until the models are known, or every worker would look unused.
 	for {
 		select {
@@ -165,9 +163,9 @@ func (e *Endpoint) Run(ctx context.Context) {
 			}
 		case <-timer.C:
 			e.step(schedule.Tick{})
-		case <-sweep.C:
+		case <-sweep:
 			e.sweep()
-		case <-watch.C:
+		case <-watch:
 			e.reportStallTimes()
 			e.control.Poll()
 		}

@@ -54,7 +54,7 @@ func (l *workerLink) watchForGPUUse(s *engineSlot) {
 	time.AfterFunc(measureInterval, func() {
 		l.e.runInLoop(func() {
 			switch {
-			case l.slots[s.ReplicaName] != s || s.observed != observed || l.e.workers[l.workerID()] != l: // A later report has its own watch.
+			case l.slots[s.ReplicaName] != s || s.observed != observed || !l.isCurrent(): // A later report has its own watch.
 			case hasAnswered:
 				l.publishLearnedMemory(observed, true)
 			default:

@@ -58,6 +58,9 @@ func (e *Endpoint) newLink(t Task) *workerLink {
 
 func (l *workerLink) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task) }
 
+// isCurrent reports whether the link has been neither removed nor replaced.
+func (l *workerLink) isCurrent() bool { return l.e.workers[l.workerID()] == l }
+
 // modelOf returns the model of an engine, or nil if that has been removed.
 func (e *Endpoint) modelOf(engine string) *Model { return e.models[schedule.ModelOf(engine)] }
 
@@ -187,7 +190,7 @@ func (l *workerLink) release() {
 	l.sendDesiredState()
 	time.AfterFunc(releaseTimeout, func() {
 		l.e.runInLoop(func() {
-			if l.e.workers[l.workerID()] == l { // The worker is still there.
+			if l.isCurrent() { // The worker is still there.
 				go l.e.cancel(l.workerID())
 			}
 		})

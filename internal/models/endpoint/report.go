@@ -21,7 +21,7 @@ import (
 // A report is the worker's whole observed state, and l.slots holds the desired state of each engine. The first report
 // also registers the worker, with any engines that it kept running while no server was connected.
 func (l *workerLink) applyReport(r protocol.Report) {
-	if l.e.workers[l.workerID()] != l { // The worker has been removed or restarted since.
+	if !l.isCurrent() { // The worker has been removed or restarted since.
 		return
 	}
 	before := l.report
@@ -80,7 +80,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 
 // applyUsage forwards an engine's load to the scheduler, unless the engine is being put to sleep or stopped.
 func (l *workerLink) applyUsage(u protocol.Usage) {
-	if s := l.slots[u.Engine]; s != nil && s.State == schedule.Awake && l.e.workers[l.workerID()] == l {
+	if s := l.slots[u.Engine]; s != nil && s.State == schedule.Awake && l.isCurrent() {
 		s.usage = u
 		l.e.step(schedule.EngineUsage{Worker: l.workerID(), EngineName: u.Engine, KVCacheUsage: u.KV, QueuedInEngine: u.Waiting})
 	}

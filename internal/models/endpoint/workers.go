@@ -44,7 +44,7 @@ func (l *workerLink) setCordoned(cordoned bool) {
 	}
 	time.AfterFunc(releaseTimeout, func() {
 		l.e.runInLoop(func() {
-			if l.Cordoned && !l.registered && l.e.workers[l.workerID()] == l {
+			if l.Cordoned && !l.registered && l.isCurrent() {
 				go l.e.cancel(l.workerID())
 			}
 		})

@@ -1,5 +1,7 @@
 package engine
 
+import "context"
+
 // Adapter is a LoRA adapter of a base model.
 type Adapter struct {
 	Name string `json:"name"`
@@ -23,4 +25,15 @@ type LoadedAdapter struct {
 	Adapter
 	ID      string `json:"id,omitempty"`  // what selects it in a request to the engine
 	Failure string `json:"why,omitempty"` // why loading failed; "" on success
+}
+
+// adapterAPI is the path prefix of the routes for adapters, which are otherwise the same in vLLM and SGLang.
+type adapterAPI string
+
+func (prefix adapterAPI) load(ctx context.Context, c *Client, a LoadedAdapter) (string, error) {
+	return a.ID, c.post(ctx, string(prefix)+"load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
+}
+
+func (prefix adapterAPI) unload(ctx context.Context, c *Client, id string) error {
+	return c.post(ctx, string(prefix)+"unload_lora_adapter", map[string]string{"lora_name": id}, nil)
 }

@@ -8,8 +8,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // A sleep discards vLLM's KV cache on the GPU. Its OffloadingConnector keeps a copy in host memory, from which
@@ -80,9 +81,7 @@ func (c *Command) isVLLMAtLeast(minor int) bool {
 }
 
 func freeSharedMemoryMiB() int64 {
-	var shm syscall.Statfs_t
-	syscall.Statfs("/dev/shm", &shm) //nolint:errcheck // A host without it has none free.
-	return int64(float64(shm.Bavail)*float64(shm.Bsize)) >> 20
+	return int64(fsutil.FreeBytes("/dev/shm")) >> 20 // A host without it has none free.
 }
 
 // installedVLLM returns the version of the package beside the command's program, or "" if that is uncertain. It only

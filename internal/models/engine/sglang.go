@@ -39,19 +39,15 @@ func sgLang() Kind {
 		ContextOption:        "--context-length",
 		// By default its sliding-window KV pool holds 80 % as many tokens as the full-attention pool, so count it as
 		// full.
-		KVSetup:       func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },
-		compose:       composeSGLang,
-		Inspect:       inspectSGLang,
-		Sleep:         sleepSGLang,
-		Wake:          wakeSGLang,
-		CountRequests: countSGLangRequests,
-		Usage:         sglangUsage,
-		LoadAdapter: func(ctx context.Context, c *Client, a LoadedAdapter) (string, error) {
-			return a.ID, c.post(ctx, "/load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
-		},
-		UnloadAdapter: func(ctx context.Context, c *Client, id string) error {
-			return c.post(ctx, "/unload_lora_adapter", map[string]string{"lora_name": id}, nil)
-		},
+		KVSetup:         func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },
+		compose:         composeSGLang,
+		Inspect:         inspectSGLang,
+		Sleep:           sleepSGLang,
+		Wake:            wakeSGLang,
+		CountRequests:   countSGLangRequests,
+		Usage:           sglangUsage,
+		LoadAdapter:     adapterAPI("/").load,
+		UnloadAdapter:   adapterAPI("/").unload,
 		adapterPaths:    []string{"/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/v1/score", "/v1/messages"},
 		progressMetrics: []string{"sglang:generation_tokens_total", "sglang:num_used_tokens"},
 		isModule:        func(word string) bool { return word == "sglang.launch_server" },

@@ -66,12 +66,8 @@ func vLLM() Kind {
 		CountRequests: func(ctx context.Context, c *Client) (int, error) {
 			return c.sumMetrics(ctx, "vllm:num_requests_running", "vllm:num_requests_waiting")
 		},
-		LoadAdapter: func(ctx context.Context, c *Client, a LoadedAdapter) (string, error) {
-			return a.ID, c.post(ctx, "/v1/load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
-		},
-		UnloadAdapter: func(ctx context.Context, c *Client, id string) error {
-			return c.post(ctx, "/v1/unload_lora_adapter", map[string]string{"lora_name": id}, nil)
-		},
+		LoadAdapter:     adapterAPI("/v1/").load,
+		UnloadAdapter:   adapterAPI("/v1/").unload,
 		Reload:          reloadVLLM,
 		progressMetrics: []string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total", "vllm:kv_cache_usage_perc"},
 		isModule:        func(word string) bool { return strings.HasPrefix(word, "vllm.entrypoints.") },

@@ -25,6 +25,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/prepare"
+	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 // Command is the first argument with which gpupool runs Main.
@@ -132,13 +133,8 @@ func Main(input io.Reader) int {
 	if q.Job == nil { // The server may have died. A download then ends with its next line of progress.
 		time.AfterFunc(2*timeout, func() { os.Exit(1) })
 	}
-	if u := q.User; u != nil {
-		var groups []int
-		for _, group := range u.Groups {
-			groups = append(groups, int(group))
-		}
-		// All three calls run in order, and the first error is kept. Setuid gives up root, so it comes last.
-		err = cmp.Or(err, syscall.Setgroups(groups), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID)))
+	if q.User != nil {
+		err = cmp.Or(err, people.Become(*q.User))
 	}
 	if q.Job != nil { // Proxies and certificates are read from the process's environment.
 		for _, entry := range q.Env {

@@ -103,8 +103,7 @@ func normalize(o object) object {
 // digest hashes a JSON value. The order of keys does not matter.
 func digest(value any) string {
 	data, _ := json.Marshal(value) // it was decoded from JSON, or holds strings
-	sum := sha256.Sum256(data)
-	return hex.EncodeToString(sum[:16])
+	return fmt.Sprintf("%.16x", sha256.Sum256(data))
 }
 
 func hashContent(r *io.SectionReader) (string, error) {

@@ -121,10 +121,8 @@ func ggufWidth(kind uint64) int {
 // returned as nil, because no estimate needs them.
 func (r *ggufReader) readValue(kind uint64) any {
 	switch kind {
-	case 0, 1, 2, 3, 4, 5: // unsigned and signed integers of 1, 2 and 4 bytes
+	case 0, 1, 2, 3, 4, 5, ggufUint64, ggufInt64: // unsigned and signed integers of 1, 2, 4 and 8 bytes
 		return float64(r.readUint(ggufWidth(kind)))
-	case ggufUint64, ggufInt64:
-		return float64(r.readUint(8))
 	case ggufString:
 		return r.readString()
 	case ggufBool:

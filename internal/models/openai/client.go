@@ -194,7 +194,7 @@ func (c *client) drain() {
 
 func (c *client) write(b []byte) error {
 	for piece := range slices.Chunk(b, maxWrite) {
-		_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
+		c.renewDeadline()
 		if _, err := c.w.Write(piece); err != nil {
 			return err
 		}
@@ -215,7 +215,7 @@ func (c *client) sendDocument(resp *http.Response, body []byte) {
 // fail sends an error as a status or as an event. It returns http.ErrAbortHandler if neither is possible.
 func (c *client) fail(e *Error) error {
 	if statusSent := c.stopKeepAlive(); !statusSent {
-		_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
+		c.renewDeadline()
 		writeError(c.w, c.r, e)
 		return nil
 	}
@@ -240,6 +240,11 @@ func (c *client) close() {
 	for c.writing {
 		c.progress.Wait()
 	}
-	c.allUnread.Add(-int64(len(c.unread)))                    // Bytes remain only after a failed write.
-	_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout)) // for what net/http writes after the handler
+	c.allUnread.Add(-int64(len(c.unread))) // Bytes remain only after a failed write.
+	c.renewDeadline()                      // for what net/http writes after the handler
+}
+
+// renewDeadline gives the next write its full timeout.
+func (c *client) renewDeadline() {
+	_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout)) // Not every ResponseWriter has deadlines.
 }

@@ -91,9 +91,8 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 		for _, pid := range pids {
 			status := proc.ReadCounters(proc.Path(pid, "status"))
 			hostKiB += status["RssAnon:"] + max(status["RssShmem:"]-cacheKiB, 0)
-			stat := proc.Stat(pid)
 			u.cpu += proc.CPUTime(pid)
-			u.waitsForDisk = u.waitsForDisk || len(stat) > 0 && stat[0] == "D" // State D is uninterruptible sleep.
+			u.waitsForDisk = u.waitsForDisk || proc.State(pid) == "D" // State D is uninterruptible sleep.
 			for i, d := range s.devices {
 				u.deviceMiB[i] += d.ByPID[pid]
 				u.gpuMiB = max(u.gpuMiB, u.deviceMiB[i])

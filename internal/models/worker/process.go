@@ -203,7 +203,7 @@ func (p *process) quickPIDs() (all []int) {
 			all = append(append(all, pid), proc.Descendants(pid)...)
 		}
 	}
-	return slices.DeleteFunc(all, func(pid int) bool { stat := proc.Stat(pid); return len(stat) == 0 || stat[0] == "Z" })
+	return slices.DeleteFunc(all, func(pid int) bool { return !proc.Alive(pid) })
 }
 
 // exitError describes an exit that the worker did not cause. Call it after exited is closed.
@@ -227,7 +227,7 @@ func (p *process) stop(graceful bool) {
 		p.containerPID.Store(0)
 		graceful = true // The container CLI may forward the signal.
 	}
-	if stat := proc.Stat(group); graceful && len(stat) > 0 && stat[0] != "T" { // State T means stopped by a signal.
+	if state := proc.State(group); graceful && state != "" && state != "T" { // State T means stopped by a signal.
 		syscall.Kill(-group, syscall.SIGINT) //nolint:errcheck // already gone
 		select {
 		case <-p.exited:
@@ -235,9 +235,7 @@ func (p *process) stop(graceful bool) {
 		}
 	}
 	for pids := p.pids(); len(pids) > 0; pids = p.pids() {
-		for _, pid := range pids {
-			syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // already gone
-		}
+		proc.Signal(syscall.SIGKILL, pids...)
 		time.Sleep(time.Millisecond)
 	}
 	syscall.Kill(-group, syscall.SIGKILL) //nolint:errcheck // for systems that do not list processes

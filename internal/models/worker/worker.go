@@ -114,9 +114,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 	w.updateCapacity(w.lastSample)
 	go w.read(in)
 
-	healthTicker, measureTicker := time.NewTicker(o.HealthInterval), time.NewTicker(min(measureEvery, o.HealthInterval))
-	defer healthTicker.Stop()
-	defer measureTicker.Stop()
+	healthTicker, measureTicker := time.Tick(o.HealthInterval), time.Tick(min(measureEvery, o.HealthInterval))
 	ticks := time.Tick(min(pollEvery, o.HealthInterval))
 	var deadline <-chan time.Time
 	for {
@@ -141,7 +139,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 			w.want.Exit = true
 		case <-s.Continued:
 			w.refreeze()
-		case <-healthTicker.C:
+		case <-healthTicker:
 			w.checkHealth()
 		case <-poll:
 			for _, r := range w.replicas { // map order is irrelevant: each is polled alone
@@ -149,7 +147,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 					w.pollUsage(r, out)
 				}
 			}
-		case <-measureTicker.C:
+		case <-measureTicker:
 			for _, r := range w.replicas { // map order is irrelevant: each is polled alone
 				w.pollUsage(r, out)
 			}
