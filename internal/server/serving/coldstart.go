@@ -9,7 +9,7 @@ import (
 )
 
 // Warnings reports the pools that lack the memory to keep their models asleep (weights offloaded to host memory), so
-// that swaps become cold starts.
+// that swaps read from disk or become cold starts.
 func (s *Serving) Warnings() (warnings []string) {
 	all, _ := s.resolveAll(s.storedModels())
 	var pools []string
@@ -28,6 +28,7 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 	gpuMilli, _, availableHostMiB := s.Loop.Capacity(pool)
 	gpus := int64(gpuMilli / 1000)
 	var neededHostMiB, shards, leastFreeMiB int64
+	var leastHostMiB int64       // the host memory needed if every engine that can do so sleeps without a copy
 	var awakeGPUs float64        // the GPUs needed to have all models awake at once
 	var tightest *resolvedModel  // the model that leaves the least GPU memory (leastFreeMiB) when awake
 	counted := map[string]bool{} // Models that differ only in their weights (a family) share one engine.
@@ -44,6 +45,11 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 		gpusPerReplica := int64(max(model.Memory.Devices, 1))
 		usable := cost.Usable(model.largestDevice.totalMiB)
 		neededHostMiB += size.HostMiB
+		if model.Memory.CanRestOnDisk {
+			leastHostMiB += model.Memory.ProcessMiB()
+		} else {
+			leastHostMiB += size.HostMiB
+		}
 		shards += gpusPerReplica
 		awakeGPUs += float64(gpusPerReplica*size.AwakeMiB) / float64(usable)
 		if free := usable - size.AwakeMiB; tightest == nil || free < leastFreeMiB {
@@ -56,9 +62,13 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 
 	availableHostMiB = cmp.Or(s.HostMiB, availableHostMiB) // A configured amount overrides what the hosts report.
 	if availableHostMiB > 0 && neededHostMiB > availableHostMiB {
-		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: the models of pool %s need %s of host memory to "+
+		effect := "some wakes will read from disk"
+		if leastHostMiB > availableHostMiB {
+			effect = "some switches will be cold starts"
+		}
+		warnings = append(warnings, fmt.Sprintf("%s: the models of pool %s need %s of host memory to "+
 			"sleep, and it has %s. Add host memory or GPUs, or use quantised weights (--fp8)",
-			pool, gib(neededHostMiB), gib(availableHostMiB)))
+			effect, pool, gib(neededHostMiB), gib(availableHostMiB)))
 	}
 
 	// An engine has one shard on each of its GPUs. With 9 shards spread over 2 GPUs, the fuller GPU has 5: one awake,

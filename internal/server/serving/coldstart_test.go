@@ -14,10 +14,12 @@ func TestColdStartsAreAnnounced(t *testing.T) {
 		hostGiB       int64
 		context, want string
 	}{
-		"all are awake":      {2, 32, "8K", ""},
-		"room to sleep":      {4, 512, "8K", ""},
-		"little host memory": {4, 64, "8K", "of host memory to sleep, and it has 64.0 GiB"},
-		"a long context":     {4, 512, "280K", "Shorten its context (--max-model-len)"},
+		"all are awake":         {2, 32, "8K", ""},
+		"room to sleep":         {4, 512, "8K", ""},
+		"little host memory":    {4, 64, "8K", "of host memory to sleep, and it has 64.0 GiB"},
+		"no room for copies":    {4, 64, "8K", "some wakes will read from disk: the models"},
+		"no room for processes": {4, 8, "8K", "some switches will be cold starts: the models"},
+		"a long context":        {4, 512, "280K", "Shorten its context (--max-model-len)"},
 	} {
 		o := host(t)
 		o.DefaultPool, o.HostMiB = "main", c.hostGiB<<10
