@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
@@ -107,7 +108,7 @@ func (a *app) setSource(ctx context.Context, api *client.Client, flags *pflag.Fl
 		return err
 	}
 	next, _ := update.Apply(*before.Spec) // modelUpdate names only known fields.
-	fmt.Fprintln(a.Err, "replaces:", cmp.Or(before.Spec.Source, quoteWords(before.Spec.Command)))
+	fmt.Fprintln(a.Err, "replaces:", cmp.Or(before.Spec.Source, format.List(before.Spec.Command, " ", shellWord)))
 	if !flags.Changed("engine") && next.Image == before.Spec.Image {
 		from.replaces = before.Spec
 	}

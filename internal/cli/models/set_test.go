@@ -4,7 +4,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -31,4 +35,19 @@ func TestAnotherUserGetsNoPathsOfTheFirst(t *testing.T) {
 	update, _ := modelUpdate(flags, before, given, nil)
 	after, _ := update.Apply(*before.Spec)
 	unittest.Equal(t, "environment", after.Env, []string{"NCCL_DEBUG=INFO", "DATA=/data"})
+}
+
+func TestReplacedCommandCanBePasted(t *testing.T) {
+	var out strings.Builder
+	a := &app{&cmdenv.Env{Err: &out}}
+	before := apitype.Model{Spec: &apitype.ModelSpec{Command: []string{"vllm", "serve", "/my models/a", "--port", "$PORT"}}}
+	given := apitype.ModelSpec{Command: []string{"/b"}}
+	api, err := client.New(client.SocketPrefix+t.TempDir()+"/absent", "", client.WithRetry(0))
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The line is printed before the first request.
+	err = a.setSource(t.Context(), api, new(pflag.FlagSet), before, &given, nil, source{path: "/b"})
+	unittest.Equal(t, "unreachable", cmdenv.IsUnreachable(err), true)
+	unittest.Equal(t, "output", out.String(), "replaces: vllm serve '/my models/a' --port '$PORT'\n")
 }
