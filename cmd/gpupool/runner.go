@@ -36,8 +36,8 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 		WorkDirRoot: c.Process.WorkDir,
 		Secrets:     access.Secrets(c),
 		Dirs:        c.Tasks.Dirs,
+		Grace:       time.Duration(c.Allocation.Grace),
 	}
-	o.Grace = time.Duration(c.Allocation.Grace)
 	configureGPUs(ctx, &o, exe, c)
 	if o.Users, o.DefaultUser, err = resolveUsers(c.Process); err != nil {
 		return nil, err

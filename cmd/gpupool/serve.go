@@ -163,10 +163,10 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 		Tolerate:       k.Tolerate,
 		Installation:   strings.ToLower(id[:min(len(id), 8)]),
 		Log:            log,
+		OutputDir:      filepath.Join(c.Server.Data, datadir.Output),
+		StartTimeout:   time.Duration(k.StartTimeout),
+		Secrets:        access.Secrets(c).Env,
 	}
-	o.OutputDir = filepath.Join(c.Server.Data, datadir.Output)
-	o.StartTimeout = time.Duration(k.StartTimeout)
-	o.Secrets = access.Secrets(c).Env
 	if o.Workers, err = podWorkers(k); err != nil {
 		return nil, err
 	}

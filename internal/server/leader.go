@@ -95,7 +95,7 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 	if err != nil {
 		s.opts.Log.Warn("GPUPOOL_MODELS_HOST_MEMORY is ignored", "err", err)
 	}
-	models := s.newServing(serving.Options{
+	options := serving.Options{
 		Remote:        s.site.Adopter != nil, // Only Kubernetes has an Adopter, and its workers run on other machines.
 		HostMiB:       hostMiB,
 		NoPrewarm:     !c.PrewarmModels,
@@ -111,12 +111,26 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 			MaxOpen:         maxOpenRequests(),
 			MaxBodyBytes:    512 << 20,
 		},
-		Metrics:     s.metrics,
-		Log:         s.opts.Log,
-		UsageFile:   filepath.Join(c.Server.Data, datadir.ModelUsage),
-		SavingsFile: filepath.Join(c.Server.Data, "model-savings.json"),
-		Requests:    s.requests,
-	})
+		Metrics:         s.metrics,
+		Log:             s.opts.Log,
+		UsageFile:       filepath.Join(c.Server.Data, datadir.ModelUsage),
+		SavingsFile:     filepath.Join(c.Server.Data, "model-savings.json"),
+		Requests:        s.requests,
+		Machine:         s.machine(),
+		CountTransition: s.metrics.CountTransition,
+		SharedHome:      c.Kubernetes.SharedHome,
+	}
+	options.PodTemplate, _ = os.ReadFile(c.Kubernetes.PodTemplate) // The site has reported any error.
+	options.Pods, _ = s.site.Adopter.(serving.Pods)
+	options.Machine.URL = s.address().URL
+	if len(options.WorkerCommand) > 0 {
+		options.Machine.Executable = options.WorkerCommand[0]
+	}
+	if previous := s.serving.Load(); previous != nil { // Keep the models of the latest configuration reload.
+		options.ConfigModels = previous.Configured()
+		options.PodTemplate = previous.PodTemplate // The site reads it only once.
+	}
+	models := serving.New(options)
 	s.serving.Store(models)
 	return models
 }

@@ -13,24 +13,6 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// newServing adds this machine's details to o and creates the model gateway.
-func (s *Server) newServing(o serving.Options) *serving.Serving {
-	o.Machine = s.machine()
-	o.CountTransition = s.metrics.CountTransition
-	o.PodTemplate, _ = os.ReadFile(s.opts.Config.Kubernetes.PodTemplate) // The site has reported any error.
-	o.Pods, _ = s.site.Adopter.(serving.Pods)
-	o.SharedHome = s.opts.Config.Kubernetes.SharedHome
-	o.Machine.URL = s.address().URL
-	if len(o.WorkerCommand) > 0 {
-		o.Machine.Executable = o.WorkerCommand[0]
-	}
-	if previous := s.serving.Load(); previous != nil { // Keep the models of the latest configuration reload.
-		o.ConfigModels = previous.Configured()
-		o.PodTemplate = previous.PodTemplate // The site reads it only once.
-	}
-	return serving.New(o)
-}
-
 // machine describes the local machine to the model gateway.
 func (s *Server) machine() serving.Machine {
 	c := s.opts.Config

@@ -37,11 +37,12 @@ type previousToken struct {
 }
 
 func openAdminFile(path string) (*adminFile, error) {
-	token, err := datadir.Token(path, "admin", api.NewAdminToken)
+	a := &adminFile{path: path}
+	token, err := a.token()
 	if err != nil {
 		return nil, err
 	}
-	a := &adminFile{path: path, hash: api.HashToken(token)}
+	a.hash = api.HashToken(token)
 	a.fromCredential = datadir.Credential(filepath.Base(path)) != ""
 	if a.fromCredential {
 		return a, nil

@@ -3,6 +3,7 @@ package accounting
 import (
 	"math"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -166,14 +167,7 @@ func (t *Tally) minPoolSize(hostSize, wakes int) int {
 	for t.expectedMisses(high, hostSize) > allowedMisses {
 		low, high = high+1, 2*high
 	}
-	for low < high {
-		if mid := (low + high) / 2; t.expectedMisses(mid, hostSize) > allowedMisses {
-			low = mid + 1
-		} else {
-			high = mid
-		}
-	}
-	return high
+	return low + sort.Search(high-low, func(i int) bool { return t.expectedMisses(low+i, hostSize) <= allowedMisses })
 }
 
 // expectedMisses returns the expected number of wakes that find their host full, in a pool of equal hosts and one

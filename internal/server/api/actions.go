@@ -9,27 +9,20 @@ import (
 )
 
 // actionRoutes registers the operations that control an existing task.
-func (s *taskAPI) actionRoutes(tag string) {
-	const taskPath = "/v1/tasks/{id}"
-	register(s.server, op{
+func (s *taskAPI) actionRoutes(g group) {
+	register(g, op{
 		id:      "resize-task",
-		method:  post,
-		path:    taskPath + "/resize",
-		tag:     tag,
+		route:   "POST /v1/tasks/{id}/resize",
 		summary: "Resize a task, in place if possible, otherwise by a restart if the task allows that",
 	}, s.resizeTask)
-	register(s.server, op{
+	register(g, op{
 		id:      "change-task",
-		method:  post,
-		path:    taskPath + "/change",
-		tag:     tag,
+		route:   "POST /v1/tasks/{id}/change",
 		summary: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit",
 	}, s.changeTask)
-	register(s.server, op{
+	register(g, op{
 		id:      "rerun-task",
-		method:  post,
-		path:    taskPath + "/rerun",
-		tag:     tag,
+		route:   "POST /v1/tasks/{id}/rerun",
 		status:  201,
 		summary: "Submit an ended task again, or the failed and expired tasks of an array",
 	}, s.rerunTask)
@@ -48,9 +41,9 @@ func (s *taskAPI) actionRoutes(tag string) {
 			func(id work.TaskID, by string) engine.Event { return engine.Wake{Task: id, By: by} }},
 		{"preempt", "Preempt a running task and requeue it", func(id work.TaskID, by string) engine.Event { return engine.Requeue{Task: id, By: by} }},
 	} {
-		register(s.server, op{id: a.name + "-task", method: post, path: taskPath + "/" + a.name, summary: a.summary, tag: tag},
+		register(g, op{id: a.name + "-task", route: "POST /v1/tasks/{id}/" + a.name, summary: a.summary},
 			func(ctx context.Context, in *IDPath) (*response[apitype.Task], error) {
-				return s.applyToTask(ctx, work.TaskID(in.ID), a.event(work.TaskID(in.ID), callerFrom(ctx).String()))
+				return s.applyToTask(ctx, in.ID, a.event(in.ID, callerFrom(ctx).String()))
 			})
 	}
 }
@@ -72,7 +65,7 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	if !at.IsZero() {
 		begin = new(work.TimeOf(at))
 	}
-	id, by := work.TaskID(in.ID), callerFrom(ctx)
+	id, by := in.ID, callerFrom(ctx)
 	return s.applyToTask(ctx, id, engine.ChangeSpec{
 		Task:       id,
 		By:         by.String(),
@@ -89,7 +82,7 @@ func (s *taskAPI) applyToTask(ctx context.Context, id work.TaskID, ev engine.Eve
 	if _, err := s.taskStatus(ctx, id); err != nil { // This is the access check.
 		return nil, err
 	}
-	if _, err := s.loop.Apply(ctx, ev); err != nil {
+	if _, err := s.Loop.Apply(ctx, ev); err != nil {
 		return nil, err
 	}
 	return s.showTask(ctx, id)
@@ -99,7 +92,7 @@ func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 	IDPath
 	Array bool `query:"array" doc:"Cancel all unfinished tasks of its array"`
 }) (*response[apitype.Task], error) {
-	id := work.TaskID(in.ID)
+	id := in.ID
 	if !in.Array {
 		return s.applyToTask(ctx, id, cancelEvent(ctx, id))
 	}
@@ -117,7 +110,7 @@ func cancelEvent(ctx context.Context, id work.TaskID) engine.Cancel {
 // cancelArray cancels the unfinished tasks of an array. Queued tasks go first, so that none starts on the GPUs
 // that a cancelled one frees.
 func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID) error {
-	waiting, others, err := s.loop.UnfinishedOfArray(scopeOf(ctx), id)
+	waiting, others, err := s.Loop.UnfinishedOfArray(scopeOf(ctx), id)
 	if err != nil {
 		return err
 	}
@@ -133,7 +126,7 @@ func (s *taskAPI) cancelAll(ctx context.Context, ids []work.TaskID) error {
 	for _, id := range ids {
 		cancels = append(cancels, cancelEvent(ctx, id))
 	}
-	for _, reply := range s.loop.ApplyAll(ctx, cancels...) {
+	for _, reply := range s.Loop.ApplyAll(ctx, cancels...) {
 		if reply.Err != nil && !hasCode(reply.Err, work.CodeConflict, work.CodeNotFound) {
 			return reply.Err
 		}
@@ -149,6 +142,5 @@ func (s *taskAPI) resizeTask(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	id := work.TaskID(in.ID)
-	return s.applyToTask(ctx, id, engine.Resize{Task: id, Milli: milli, By: callerFrom(ctx).String()})
+	return s.applyToTask(ctx, in.ID, engine.Resize{Task: in.ID, Milli: milli, By: callerFrom(ctx).String()})
 }

@@ -89,9 +89,7 @@ const (
 
 // server is the core that the handlers of all resources share.
 type server struct {
-	cfg    Config
-	loop   *loop.Loop
-	log    *slog.Logger
+	Config
 	api    huma.API
 	limits *limiter
 
@@ -104,21 +102,21 @@ type server struct {
 // and long polls end when the event loop stops.
 func New(cfg Config) http.Handler {
 	mux := http.NewServeMux()
-	s := &server{cfg: cfg, loop: cfg.Loop, log: cfg.Log, api: humago.New(mux, humaConfig()), limits: newLimiter(cfg.Limits)}
+	s := &server{Config: cfg, api: humago.New(mux, humaConfig()), limits: newLimiter(cfg.Limits)}
 	authn := &authenticator{server: s, sessions: sessions{byHash: map[string]session{}}, crossOrigin: http.NewCrossOriginProtection()}
 	submit := &submitter{s}
 	pools := &poolAPI{s}
-	tokens := &tokenAPI{s, authn}
+	tokens := &tokenAPI{authn}
 	authn.sessionRoutes()
 	authn.signInRoutes(mux)
 	(&taskAPI{submit}).routes()
-	(&streamAPI{server: s, authn: authn}).routes()
+	(&streamAPI{authenticator: authn}).routes()
 	(&leaseAPI{submit}).routes()
 	(&bookingAPI{submit}).routes()
 	(&tenantAPI{s}).routes()
 	(&auditAPI{s}).routes()
-	(&eventAPI{s, authn}).routes()
-	(&modelAPI{s, authn}).routes(mux)
+	(&eventAPI{authn}).routes()
+	(&modelAPI{authn}).routes(mux)
 	pools.routes()
 	tokens.routes()
 	aliasRoutes(s, pools, tokens)
@@ -137,7 +135,7 @@ func (s *server) serveStatic(mux *http.ServeMux, path, contentType string, gener
 	mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
 		b, err := content()
 		if err != nil {
-			s.log.Error("cannot write a document", "path", path, "err", err)
+			s.Log.Error("cannot write a document", "path", path, "err", err)
 			writeError(w, err)
 			return
 		}
@@ -178,8 +176,8 @@ func humaConfig() huma.Config {
 }
 
 func (s *server) now() time.Time {
-	if s.cfg.Now != nil {
-		return s.cfg.Now()
+	if s.Now != nil {
+		return s.Now()
 	}
 	return time.Now()
 }

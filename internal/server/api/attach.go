@@ -26,63 +26,51 @@ const keepaliveDoc = "Empty text messages are keepalives."
 
 // streamAPI connects clients to the processes of tasks: logs, files, attach, exec, port forwarding and signals.
 type streamAPI struct {
-	*server
-	authn     *authenticator
+	*authenticator
 	terminals terminalUsers
 }
 
 func (s *streamAPI) routes() {
-	const tag, taskPath = "tasks", "/v1/tasks/{id}"
-	register(s.server, op{
+	g := s.group("tasks")
+	register(g, op{
 		id:         "task-logs",
-		method:     get,
-		path:       taskPath + "/logs",
-		tag:        tag,
+		route:      "GET /v1/tasks/{id}/logs",
 		streamType: "text/plain",
 		summary:    "Read a task member's output",
 	}, s.taskLogs)
-	register(s.server, op{
+	register(g, op{
 		id:        "attach-task",
-		method:    get,
-		path:      taskPath + "/attach",
-		tag:       tag,
+		route:     "GET /v1/tasks/{id}/attach",
 		webSocket: true,
 		summary:   "Attach to a task's retained and live output, and to its input",
 		description: streamDoc + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
 			"{\"lost\":true} reports a gap in the output. Viewers can only read.",
 	}, s.attachTask)
-	register(s.server, op{
+	register(g, op{
 		id:        "exec-task",
-		method:    get,
-		path:      taskPath + "/exec",
-		tag:       tag,
+		route:     "GET /v1/tasks/{id}/exec",
 		webSocket: true,
 		mutates:   true,
 		summary:   "Run a command inside a running task, with its GPUs",
 		description: streamDoc + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
 			"are optional. The last control message is {\"exit\":{\"code\":0}}. The command gets SIGHUP when the connection ends.",
 	}, s.execTask)
-	register(s.server, op{
+	register(g, op{
 		id:          "forward-task",
-		method:      get,
-		path:        taskPath + "/forward",
-		tag:         tag,
+		route:       "GET /v1/tasks/{id}/forward",
 		webSocket:   true,
 		mutates:     true,
 		summary:     "Connect to a TCP port that a task listens on",
 		description: "Upgrades to a WebSocket of binary messages. An empty message half-closes the connection. " + keepaliveDoc,
 	}, s.forwardTask)
-	register(s.server, op{
+	register(g, op{
 		id:          "signal-task",
-		method:      post,
-		path:        taskPath + "/signal",
-		tag:         tag,
-		status:      204,
+		route:       "POST /v1/tasks/{id}/signal",
 		summary:     "Send a signal to a task's processes",
 		description: "The processes may handle or ignore it. To stop a task, use cancel-task.",
 	}, s.signalTask)
-	s.fileRoutes()
+	s.fileRoutes(g)
 }
 
 type attachQuery struct {
@@ -114,9 +102,9 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 			Tail:   in.Tail,
 		},
 		foreground: in.Foreground,
+		resumeAt:   apitype.Place{Epoch: in.Epoch, At: in.At},
+		tailBytes:  in.Last,
 	}
-	lr.resumeAt = apitype.Place{Epoch: in.Epoch, At: in.At}
-	lr.tailBytes = in.Last
 	t, err := lr.status(ctx)
 	if err := cmp.Or(err, in.requireWebSocket()); err != nil {
 		return nil, err
@@ -130,10 +118,9 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 
 	return s.upgrade(func(c socket) error {
 		c.Silence = apitype.Silence // the keepalive timeout
-		a := &attachment{conn: c, logReader: lr, input: input, terminal: t.Spec.Terminal != work.Terminal{}}
-		a.ready.L = &a.mu
+		a := &attachment{conn: c, logReader: lr, input: input, terminal: t.Spec.Terminal != work.Terminal{}, ready: make(chan struct{})}
 		if input && a.terminal {
-			detach := s.terminals.attach(s.loop, work.TaskID(in.ID))
+			detach := s.terminals.attach(s.Loop, in.ID)
 			defer detach()
 		}
 		ctx, cancel := context.WithCancel(c.ctx)
@@ -194,11 +181,10 @@ type attachment struct {
 	terminal bool // the task has a terminal
 	partial  bool // the client does not expect all earlier output, so a gap before its first byte is not reported
 
-	mu     sync.Mutex
-	ready  sync.Cond    // signalled when stdin or closed is set
-	stdin  runner.Input // nil until the program accepts input
-	id     runner.ID    // the attempt that stdin belongs to
-	closed bool
+	mu    sync.Mutex
+	ready chan struct{} // closed once stdin and id are set, which happens at most once
+	stdin runner.Input  // nil until the program accepts input
+	id    runner.ID     // the attempt that stdin belongs to
 }
 
 // sendLog sends the output of one attempt, and connects its input.
@@ -266,7 +252,7 @@ func (a *attachment) sendOffset(expected, at int64) error {
 
 // connectInput opens an attempt's input once it runs, and sends the client the offset at which to resume.
 func (a *attachment) connectInput(ctx context.Context, id runner.ID) {
-	in, err := a.s.cfg.TaskIO.Input(ctx, id)
+	in, err := a.s.TaskIO.Input(ctx, id)
 	if err != nil {
 		return // The program has exited, so its output ends too.
 	}
@@ -279,7 +265,7 @@ func (a *attachment) connectInput(ctx context.Context, id runner.ID) {
 	if ctx.Err() == nil { // Otherwise the next attempt may have started.
 		a.stdin = in
 		a.id = id
-		a.ready.Broadcast()
+		close(a.ready)
 	}
 	a.mu.Unlock()
 	<-ctx.Done()
@@ -287,12 +273,6 @@ func (a *attachment) connectInput(ctx context.Context, id runner.ID) {
 
 // forwardInput forwards the client's input and terminal size until the connection ends.
 func (a *attachment) forwardInput(ctx context.Context) {
-	defer context.AfterFunc(ctx, func() { // When ctx ends, interrupt the wait for stdin below.
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		a.closed = true
-		a.ready.Broadcast()
-	})()
 	consumed := int64(-1) // bytes of input that the task has taken; -1 until stdin is connected
 	for {
 		kind, b, err := a.conn.receive()
@@ -302,30 +282,26 @@ func (a *attachment) forwardInput(ctx context.Context) {
 		if !a.input { // Keep reading, to notice when the connection ends.
 			continue
 		}
-		a.mu.Lock()
-		for a.stdin == nil && !a.closed {
-			a.ready.Wait()
-		}
-		stdin, id := a.stdin, a.id
-		a.mu.Unlock()
-		if stdin == nil { // ctx ended first.
+		select {
+		case <-a.ready:
+		case <-ctx.Done():
 			return
 		}
 		if consumed < 0 {
-			consumed, _ = stdin.BytesWritten()
+			consumed, _ = a.stdin.BytesWritten()
 		}
 		ended := false
 		switch kind {
 		case apitype.StreamIn:
-			n, err := stdin.Write(b)
+			n, err := a.stdin.Write(b)
 			consumed += int64(n)
 			ended = err != nil
 		case apitype.StreamClose:
-			ended = stdin.End(ctx) == nil
+			ended = a.stdin.End(ctx) == nil
 		case apitype.StreamResize:
 			var size apitype.Size
 			if json.Unmarshal(b, &size) == nil {
-				a.s.cfg.TaskIO.Resize(ctx, id, work.Terminal(size)) //nolint:errcheck // The program has exited.
+				a.s.TaskIO.Resize(ctx, a.id, work.Terminal(size)) //nolint:errcheck // The program has exited.
 			}
 			continue
 		}
@@ -351,7 +327,7 @@ func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, 
 	}
 	for i := 0; i < members && err == nil; i++ {
 		id.Member = i
-		if err = s.cfg.TaskIO.Signal(ctx, id, in.Body.Signal); errors.Is(err, runner.ErrNotRunning) && members > 1 {
+		if err = s.TaskIO.Signal(ctx, id, in.Body.Signal); errors.Is(err, runner.ErrNotRunning) && members > 1 {
 			err = nil // Other gang members may still run.
 		}
 	}
@@ -360,12 +336,12 @@ func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, 
 
 // runningAttempt waits briefly for a task to start, and returns the runner's ID of its current attempt and its number
 // of gang members. It fails if the task is not running or the caller may not access it.
-func (s *streamAPI) runningAttempt(ctx context.Context, task uint64, allowParked bool) (id runner.ID, members int, err error) {
+func (s *streamAPI) runningAttempt(ctx context.Context, task work.TaskID, allowParked bool) (id runner.ID, members int, err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	// Errors are reported below.
-	_ = s.waitWhile(waitCtx, work.TaskID(task), func(t query.TaskStatus) bool { return t.State == work.Starting })
-	t, err := s.taskStatus(ctx, work.TaskID(task))
+	_ = s.waitWhile(waitCtx, task, func(t query.TaskStatus) bool { return t.State == work.Starting })
+	t, err := s.taskStatus(ctx, task)
 	switch {
 	case err != nil:
 		return id, 0, err
@@ -374,11 +350,11 @@ func (s *streamAPI) runningAttempt(ctx context.Context, task uint64, allowParked
 	case t.State != work.StateRunning && (t.State != work.Parked || !allowParked):
 		return id, 0, work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
 	}
-	return runner.ID{Task: task, Epoch: t.ProcessEpoch}, t.Spec.Request.MemberCount(), s.checkTaskAccess(callerFrom(ctx), t)
+	return runner.ID{Task: uint64(task), Epoch: t.ProcessEpoch}, t.Spec.Request.MemberCount(), s.checkTaskAccess(callerFrom(ctx), t)
 }
 
 // runnerError converts a runner's error to an API error.
-func runnerError(task uint64, err error) error {
+func runnerError(task work.TaskID, err error) error {
 	switch {
 	case err == nil:
 		return nil

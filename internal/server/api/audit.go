@@ -40,11 +40,9 @@ func truncate(s string, limit int) string { return s[:min(len(s), limit)] }
 type auditAPI struct{ *server }
 
 func (s *auditAPI) routes() {
-	register(s.server, op{
+	register(s.group("audit"), op{
 		id:         "get-audit",
-		method:     get,
-		path:       "/v1/audit",
-		tag:        "audit",
+		route:      "GET /v1/audit",
 		streamType: "application/x-ndjson",
 		summary:    "Export the audit log",
 		description: "One JSON object per line, oldest first: every mutating request and every rejected one. " +
@@ -64,10 +62,10 @@ func (s *auditAPI) getAudit(ctx context.Context, in *struct {
 		return nil, err
 	}
 	q := audit.Query{Since: since, Until: until, Tenant: in.Tenant, By: in.By}
-	if s.cfg.Audit == nil {
+	if s.Audit == nil {
 		return nil, work.Errorf(work.CodeNotFound, "the audit log is disabled: audit.keep is false in the configuration")
 	}
-	return exportLog(ctx, s.cfg.Audit, q), nil
+	return exportLog(ctx, s.Audit, q), nil
 }
 
 func exportLog(ctx context.Context, l *audit.Log, q audit.Query) *huma.StreamResponse {

@@ -12,35 +12,28 @@ import (
 type bookingAPI struct{ *submitter }
 
 func (s *bookingAPI) routes() {
-	const tag = "bookings"
-	register(s.server, op{
+	g := s.group("bookings")
+	register(g, op{
 		id:          "list-bookings",
-		method:      get,
-		path:        "/v1/bookings",
-		tag:         tag,
+		route:       "GET /v1/bookings",
 		summary:     "List bookings by start time",
 		description: "All callers see all bookings, so that they can plan around them.",
 	}, s.listBookings)
-	register(s.server, op{
+	register(g, op{
 		id:      "make-booking",
-		method:  post,
-		path:    "/v1/bookings",
-		tag:     tag,
+		route:   "POST /v1/bookings",
 		status:  201,
 		summary: "Reserve GPUs in advance",
 	}, s.makeBooking)
-	register(s.server, op{
+	register(g, op{
 		id:      "delete-booking",
-		method:  del,
-		path:    "/v1/bookings/{id}",
-		tag:     tag,
-		status:  204,
+		route:   "DELETE /v1/bookings/{id}",
 		summary: "Cancel a booking",
 	}, s.deleteBooking)
 }
 
 func (s *bookingAPI) listBookings(ctx context.Context, in *PageQuery) (*response[apitype.Page[apitype.Booking]], error) {
-	return pageByIndex(s.loop.Bookings(), *in), nil
+	return pageByIndex(s.Loop.Bookings(), *in), nil
 }
 
 func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.BookingSpec }) (*response[apitype.Booking], error) {
@@ -54,7 +47,7 @@ func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.B
 	if err != nil {
 		return nil, err
 	}
-	id, err := s.loop.Apply(ctx, engine.Book{
+	id, err := s.Loop.Apply(ctx, engine.Book{
 		Tenant:   spec.Tenant,
 		Pool:     spec.Pool,
 		GPUs:     in.Body.GPUs,
@@ -65,16 +58,16 @@ func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.B
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.loop.Booking(scopeOf(ctx), uint64(id)))
+	return respond(s.Loop.Booking(scopeOf(ctx), uint64(id)))
 }
 
 func (s *bookingAPI) deleteBooking(ctx context.Context, in *struct {
 	ID uint64 `path:"id" minimum:"1" doc:"ID of the booking"`
 }) (*struct{}, error) {
 	// The lookup is the ownership check: it fails for a booking outside the caller's scope.
-	if _, err := s.loop.Booking(scopeOf(ctx), in.ID); err != nil {
+	if _, err := s.Loop.Booking(scopeOf(ctx), in.ID); err != nil {
 		return nil, err
 	}
-	_, err := s.loop.Apply(ctx, engine.Unbook{ID: in.ID, By: callerFrom(ctx).String()})
+	_, err := s.Loop.Apply(ctx, engine.Unbook{ID: in.ID, By: callerFrom(ctx).String()})
 	return nil, err
 }

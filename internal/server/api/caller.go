@@ -152,12 +152,12 @@ func (a *authenticator) callerOf(r *http.Request) (caller, error) {
 		}
 		return a.localCaller(r.Context(), id)
 	}
-	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && a.cfg.Certificate != nil {
+	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && a.Certificate != nil {
 		// A browser sends its certificate with cross-site requests too, so check for CSRF.
 		if err := a.crossOrigin.Check(r); err != nil {
 			return caller{}, work.Errorf(work.CodeForbidden, "a cross-site request cannot authenticate with a client certificate: %s", err)
 		}
-		id, err := a.cfg.Certificate(r.TLS.VerifiedChains[0][0])
+		id, err := a.Certificate(r.TLS.VerifiedChains[0][0])
 		if err != nil {
 			return caller{}, unauthenticated("%s", err)
 		}
@@ -173,13 +173,13 @@ func (a *authenticator) callerOf(r *http.Request) (caller, error) {
 	}
 
 	isJWT := strings.Count(token, ".") == 2
-	if a.cfg.OIDC != nil && !isJWT && !strings.HasPrefix(token, "gp") { // gpupool's own tokens start with gp.
+	if a.OIDC != nil && !isJWT && !strings.HasPrefix(token, "gp") { // gpupool's own tokens start with gp.
 		return caller{}, unauthenticated("the token is neither a gpupool token nor a JWT: send the OIDC ID token, not an opaque access token, or run gpupool login")
 	}
-	if a.cfg.OIDC == nil || !isJWT {
+	if a.OIDC == nil || !isJWT {
 		return a.tokenCaller(tokenID(token), HashToken(token))
 	}
-	id, err := a.cfg.OIDC.Verify(r.Context(), token)
+	id, err := a.OIDC.Verify(r.Context(), token)
 	switch {
 	case err == nil:
 		return a.externalCaller(id)
@@ -215,7 +215,7 @@ func (a *authenticator) stillValid(c caller) bool {
 	if !c.Expires.IsZero() && !a.now().Before(c.Expires) {
 		return false
 	}
-	return c.Tenant == "" || a.loop.Auth().HasTenant(c.Tenant)
+	return c.Tenant == "" || a.Loop.Auth().HasTenant(c.Tenant)
 }
 
 // localCaller is the caller for a local user, whose tenant is created at the first request.

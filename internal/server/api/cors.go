@@ -18,12 +18,12 @@ func isPreflight(r *http.Request) bool {
 // listed, and the request must be a GET or an inference request: web pages may list and call models, but not manage
 // them. Cookies and client certificates are never allowed, so a page needs a token.
 func (a *authenticator) allowOrigin(h http.Header, r *http.Request, method string) bool {
-	if len(a.cfg.CORSOrigins) == 0 {
+	if len(a.CORSOrigins) == 0 {
 		return false
 	}
 	h.Add("Vary", "Origin")
 	origin := r.Header.Get("Origin")
-	listed := slices.ContainsFunc(a.cfg.CORSOrigins, func(o string) bool {
+	listed := slices.ContainsFunc(a.CORSOrigins, func(o string) bool {
 		return o == "*" || strings.EqualFold(strings.TrimSuffix(o, "/"), origin)
 	})
 	isInference := apitype.AsksModel(r.URL.Path)

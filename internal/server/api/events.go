@@ -23,17 +23,12 @@ import (
 const kindGap = "gap"
 
 // eventAPI streams events.
-type eventAPI struct {
-	*server
-	authn *authenticator
-}
+type eventAPI struct{ *authenticator }
 
 func (s *eventAPI) routes() {
-	register(s.server, op{
+	register(s.group("events"), op{
 		id:         "events",
-		method:     get,
-		path:       "/v1/events",
-		tag:        "events",
+		route:      "GET /v1/events",
 		streamType: "text/event-stream",
 		summary:    "Stream events",
 		description: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. " +
@@ -43,10 +38,10 @@ func (s *eventAPI) routes() {
 }
 
 type eventQuery struct {
-	After  string `query:"after" format:"cursor" maxLength:"20" doc:"Resume after this sequence number, as far as events are retained; default: from now"`
-	Last   string `header:"Last-Event-ID" maxLength:"20" doc:"Like after, and takes precedence; sent by reconnecting clients"`
-	Task   uint64 `query:"task" doc:"Only this task's events"`
-	Follow bool   `query:"follow" default:"true" doc:"Keep streaming new events; if false, the response ends after the past ones"`
+	After  string      `query:"after" format:"cursor" maxLength:"20" doc:"Resume after this sequence number, as far as events are retained; default: from now"`
+	Last   string      `header:"Last-Event-ID" maxLength:"20" doc:"Like after, and takes precedence; sent by reconnecting clients"`
+	Task   work.TaskID `query:"task" doc:"Only this task's events"`
+	Follow bool        `query:"follow" default:"true" doc:"Keep streaming new events; if false, the response ends after the past ones"`
 }
 
 // after returns the sequence number to resume after.
@@ -63,17 +58,17 @@ func (q *eventQuery) after(latest uint64) (uint64, error) {
 }
 
 func (s *eventAPI) events(ctx context.Context, in *eventQuery) (*huma.StreamResponse, error) {
-	after, err := in.after(s.loop.LastEvent())
+	after, err := in.after(s.Loop.LastEvent())
 	if err != nil {
 		return nil, err
 	}
 	if in.Task > 0 {
-		if _, err := s.taskStatus(ctx, work.TaskID(in.Task)); err != nil {
+		if _, err := s.taskStatus(ctx, in.Task); err != nil {
 			return nil, err
 		}
 	}
 	return streamTo("text/event-stream", func(w stream) error {
-		es := &eventStream{s: s, c: callerFrom(ctx), task: work.TaskID(in.Task), out: w, seen: after}
+		es := &eventStream{s: s, c: callerFrom(ctx), task: in.Task, out: w, seen: after}
 		return es.run(ctx, in.Follow)
 	}), nil
 }
@@ -95,7 +90,7 @@ func (es *eventStream) run(ctx context.Context, follow bool) error {
 	defer keepalive.Stop()
 	sendEmpty := true // Send even without events: at the start, and as a keepalive.
 	for {
-		update := es.s.loop.Watch(es.seen)
+		update := es.s.Loop.Watch(es.seen)
 		if update.After > es.seen { // Some unseen events are no longer retained.
 			es.writeGap(update.After)
 		}
@@ -115,7 +110,7 @@ func (es *eventStream) run(ctx context.Context, follow bool) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-keepalive.C:
-			if !es.s.authn.stillValid(es.c) {
+			if !es.s.stillValid(es.c) {
 				return nil
 			}
 			sendEmpty = true
@@ -144,7 +139,7 @@ func (es *eventStream) writeGap(last uint64) {
 func (es *eventStream) write(ev apitype.Event) {
 	data, err := json.Marshal(ev)
 	if err != nil {
-		es.s.log.Error("cannot write an event", "seq", ev.Seq, "err", err)
+		es.s.Log.Error("cannot write an event", "seq", ev.Seq, "err", err)
 		return
 	}
 	fmt.Fprintf(&es.buf, "id: %d\nevent: %s\ndata: %s\n\n", ev.Seq, ev.Kind, data)

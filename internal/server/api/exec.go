@@ -48,7 +48,7 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 			ctx, cancel := context.WithCancel(c.ctx) // The command may use this context for its whole run, so it has no deadline.
 			defer cancel()
 			timeout := time.AfterFunc(connectTimeout, cancel)
-			process, err = s.cfg.TaskIO.Exec(ctx, id, request)
+			process, err = s.TaskIO.Exec(ctx, id, request)
 			timeout.Stop()
 		}
 		if failure, ok := errors.AsType[*runner.NotExecutedError](err); ok {
@@ -63,7 +63,7 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 }
 
 // runningMember returns the runner's ID of one gang member of a running or parked (suspended) task.
-func (s *streamAPI) runningMember(ctx context.Context, task uint64, member int) (runner.ID, error) {
+func (s *streamAPI) runningMember(ctx context.Context, task work.TaskID, member int) (runner.ID, error) {
 	id, members, err := s.runningAttempt(ctx, task, true /* allowParked */)
 	id.Member = member
 	return id, cmp.Or(err, checkMember(task, member, members))
@@ -202,7 +202,7 @@ func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.St
 	}
 	dialCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	taskConn, err := s.cfg.TaskIO.Dial(dialCtx, id, in.Port)
+	taskConn, err := s.TaskIO.Dial(dialCtx, id, in.Port)
 	if err != nil {
 		return nil, runnerError(in.ID, err)
 	}
@@ -214,7 +214,7 @@ func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.St
 // wakeFor resumes a task if it is parked, and otherwise resets its idle timer. Port forwarding does not call it: the
 // task's host already watches incoming connections, and can distinguish polling from real use.
 func (s *streamAPI) wakeFor(ctx context.Context, id runner.ID, cause string) error {
-	_, err := s.loop.Apply(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, PendingRequest: cause})
+	_, err := s.Loop.Apply(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, PendingRequest: cause})
 	return err
 }
 

@@ -15,21 +15,16 @@ import (
 // fileRoutes registers file transfer. A client uploads a working directory in chunks, which it may retry, before
 // it submits the task. Later it can download the files that the task wrote there.
 //
-// s.cfg.Secrets stores uploads as well as secrets.
-func (s *streamAPI) fileRoutes() {
-	register(s.server, op{
+// s.Secrets stores uploads as well as secrets.
+func (s *streamAPI) fileRoutes(g group) {
+	register(g, op{
 		id:      "put-upload",
-		method:  put,
-		path:    "/v1/uploads/{upload}",
-		tag:     "tasks",
-		status:  204,
+		route:   "PUT /v1/uploads/{upload}",
 		summary: "Upload a chunk of a gzipped tar archive, in which a task will run",
 	}, s.putUpload)
-	register(s.server, op{
+	register(g, op{
 		id:         "task-files",
-		method:     get,
-		path:       "/v1/tasks/{id}/files",
-		tag:        "tasks",
+		route:      "GET /v1/tasks/{id}/files",
 		streamType: "application/x-tar",
 		summary:    "Download the files that a task wrote in its own working directory",
 	}, s.taskFiles)
@@ -47,23 +42,23 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 	Size    int64  `query:"size" minimum:"0" doc:"Total size of all files, so that an oversized upload is rejected early"`
 	RawBody []byte `contentType:"application/octet-stream"`
 }) (*struct{}, error) {
-	maxBytes := s.cfg.UploadMiB << 20
+	maxBytes := s.UploadMiB << 20
 	if size := max(in.Size, in.At+int64(len(in.RawBody))); size > maxBytes {
 		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)",
-			work.FormatMiB(size>>20), work.FormatMiB(s.cfg.UploadMiB))
+			work.FormatMiB(size>>20), work.FormatMiB(s.UploadMiB))
 	}
 	if in.At == 0 { // At the start of each upload, delete abandoned ones, which would otherwise fill the disk.
-		s.cfg.Secrets.PruneUploads(nil) //nolint:errcheck // The next request retries.
+		s.Secrets.PruneUploads(nil) //nolint:errcheck // The next request retries.
 	}
 	c := callerFrom(ctx)
-	if c.Tenant != "" && s.cfg.Secrets.UnclaimedBytes(c.Tenant)+int64(len(in.RawBody)) > maxPendingUploads*maxBytes {
+	if c.Tenant != "" && s.Secrets.UnclaimedBytes(c.Tenant)+int64(len(in.RawBody)) > maxPendingUploads*maxBytes {
 		return nil, work.Errorf(work.CodeLimit, "tenant %s has %s of uploads that no task uses: they are deleted after an hour",
-			c.Tenant, work.FormatMiB(maxPendingUploads*s.cfg.UploadMiB))
+			c.Tenant, work.FormatMiB(maxPendingUploads*s.UploadMiB))
 	}
-	if err := s.cfg.CheckDisk(); err != nil {
+	if err := s.CheckDisk(); err != nil {
 		return nil, err
 	}
-	return nil, s.cfg.Secrets.WriteUpload(qualifiedUploadName(c, in.Upload), in.At, in.RawBody)
+	return nil, s.Secrets.WriteUpload(qualifiedUploadName(c, in.Upload), in.At, in.RawBody)
 }
 
 func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
@@ -74,7 +69,7 @@ func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	r, err := s.cfg.Logs.OutputFiles(ctx, runner.ID{Task: in.ID, Epoch: t.ProcessEpoch, Member: in.Member})
+	r, err := s.Logs.OutputFiles(ctx, runner.ID{Task: uint64(in.ID), Epoch: t.ProcessEpoch, Member: in.Member})
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, work.Errorf(work.CodeNotFound, "task %d has no files on the server: only tasks submitted with --upload or without a "+
 			"working directory do; others write to their user's directory", in.ID)

@@ -9,7 +9,7 @@ import (
 )
 
 // healthRoutes registers cordon, drain and uncordon.
-func (s *poolAPI) healthRoutes(tag string) {
+func (s *poolAPI) healthRoutes(g group) {
 	for _, action := range []struct {
 		name, summary string
 		verdict       gpu.Verdict
@@ -18,12 +18,10 @@ func (s *poolAPI) healthRoutes(tag string) {
 		{"drain", "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed", gpu.VerdictDrain},
 		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless its driver reports it unhealthy", gpu.VerdictNone},
 	} {
-		register(s.server, op{
+		register(g, op{
 			id:      action.name + "-gpu",
-			method:  post,
-			path:    "/v1/gpus/{gpu}/" + action.name,
+			route:   "POST /v1/gpus/{gpu}/" + action.name,
 			summary: action.summary,
-			tag:     tag,
 		},
 			func(ctx context.Context, in *struct {
 				GPUPath
@@ -45,17 +43,17 @@ type GPUPath struct {
 
 // setVerdict cordons, drains or uncordons the named GPU, and returns its new state.
 func (s *poolAPI) setVerdict(ctx context.Context, name string, ev engine.SetGPUVerdict) (*response[apitype.GPU], error) {
-	g, err := s.loop.GPU(scopeOf(ctx), name)
+	g, err := s.Loop.GPU(scopeOf(ctx), name)
 	if err != nil {
 		return nil, err
 	}
 	ev.GPU = g.GPU
-	if _, err := s.loop.Apply(ctx, ev); err != nil {
+	if _, err := s.Loop.Apply(ctx, ev); err != nil {
 		return nil, err
 	}
 	return s.getGPU(ctx, &GPUPath{name})
 }
 
 func (s *poolAPI) getGPU(ctx context.Context, in *GPUPath) (*response[apitype.GPU], error) {
-	return respond(s.loop.GPU(scopeOf(ctx), in.GPU))
+	return respond(s.Loop.GPU(scopeOf(ctx), in.GPU))
 }

@@ -30,13 +30,13 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 		}
 		from := s.gatewayCaller(c)
 		from.RequestID = w.Header().Get(requestIDHeader)
-		serve(s.cfg.Models.Gateway, w, r, from)
+		serve(s.Models.Gateway, w, r, from)
 	}
 }
 
 // gatewayCaller converts c for the model gateway, adding its tenant's fair-share weight and its API key's limits.
 func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
-	authState := s.loop.Auth()
+	authState := s.Loop.Auth()
 	out := openai.Caller{
 		Tenant:    cmp.Or(c.Tenant, c.DefaultTenant, DefaultTenant),
 		AllModels: c.seesAllTenants(),

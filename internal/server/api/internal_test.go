@@ -20,7 +20,7 @@ import (
 
 func TestPanic(t *testing.T) {
 	var log bytes.Buffer
-	s := &server{log: slog.New(slog.NewTextHandler(&log, nil))}
+	s := &server{Config: Config{Log: slog.New(slog.NewTextHandler(&log, nil))}}
 	srv := httptest.NewServer(s.recordRequests(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/late" {
 			_, _ = w.Write([]byte("half an answer"))

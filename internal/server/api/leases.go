@@ -14,42 +14,32 @@ import (
 type leaseAPI struct{ *submitter }
 
 func (s *leaseAPI) routes() {
-	const tag = "leases"
-	register(s.server, op{
+	g := s.group("leases")
+	register(g, op{
 		id:      "create-lease",
-		method:  post,
-		path:    "/v1/leases",
-		tag:     tag,
+		route:   "POST /v1/leases",
 		status:  201,
 		summary: "Request a lease on GPUs for an external program",
 	}, s.createLease)
-	register(s.server, op{id: "list-leases", method: get, path: "/v1/leases", summary: "List leases by ID", tag: tag}, s.listLeases)
-	register(s.server, op{
+	register(g, op{id: "list-leases", route: "GET /v1/leases", summary: "List leases by ID"}, s.listLeases)
+	register(g, op{
 		id:      "get-lease",
-		method:  get,
-		path:    "/v1/leases/{id}",
-		tag:     tag,
+		route:   "GET /v1/leases/{id}",
 		summary: "Show a lease, optionally waiting until it is granted or has ended",
 	}, s.getLease)
-	register(s.server, op{
+	register(g, op{
 		id:      "renew-lease",
-		method:  post,
-		path:    "/v1/leases/{id}/renew",
-		tag:     tag,
+		route:   "POST /v1/leases/{id}/renew",
 		summary: "Renew a lease for another TTL",
 	}, s.renewLease)
-	register(s.server, op{
+	register(g, op{
 		id:      "renew-leases",
-		method:  post,
-		path:    "/v1/leases/renew",
-		tag:     tag,
+		route:   "POST /v1/leases/renew",
 		summary: "Renew several leases or tasks, report their load, and learn which are being preempted",
 	}, s.renewLeases)
-	register(s.server, op{
+	register(g, op{
 		id:      "release-lease",
-		method:  del,
-		path:    "/v1/leases/{id}",
-		tag:     tag,
+		route:   "DELETE /v1/leases/{id}",
 		summary: "Release a lease, or cancel a queued one",
 	}, s.releaseLease)
 }
@@ -78,7 +68,7 @@ func (s *leaseAPI) leaseStatus(ctx context.Context, id work.TaskID) (query.TaskS
 }
 
 func (s *leaseAPI) showLease(ctx context.Context, id work.TaskID) (*response[apitype.Lease], error) {
-	return respond(s.loop.Lease(scopeOf(ctx), id))
+	return respond(s.Loop.Lease(scopeOf(ctx), id))
 }
 
 func (s *leaseAPI) listLeases(ctx context.Context, in *struct {
@@ -88,7 +78,7 @@ func (s *leaseAPI) listLeases(ctx context.Context, in *struct {
 	if len(in.State) == 0 {
 		in.State = []string{query.Active}
 	}
-	items := s.loop.Leases(scopeOf(ctx), in.State, in.first(), in.Limit)
+	items := s.Loop.Leases(scopeOf(ctx), in.State, in.first(), in.Limit)
 	return pageOf(items, in.Limit, func(l apitype.Lease) string { return strconv.FormatUint(l.ID, 10) }), nil
 }
 
@@ -96,28 +86,26 @@ func (s *leaseAPI) getLease(ctx context.Context, in *struct {
 	IDPath
 	WaitQuery
 }) (*response[apitype.Lease], error) {
-	id := work.TaskID(in.ID)
-	if _, err := s.leaseStatus(ctx, id); err != nil {
+	if _, err := s.leaseStatus(ctx, in.ID); err != nil {
 		return nil, err
 	}
-	if err := s.longPoll(ctx, id, in.WaitQuery, query.TaskStatus.Pending); err != nil {
+	if err := s.longPoll(ctx, in.ID, in.WaitQuery, query.TaskStatus.Pending); err != nil {
 		return nil, err
 	}
-	return s.showLease(ctx, id)
+	return s.showLease(ctx, in.ID)
 }
 
 func (s *leaseAPI) renewLease(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.Renewal
 }) (*response[apitype.Lease], error) {
-	id := work.TaskID(in.ID)
-	if _, err := s.leaseStatus(ctx, id); err != nil {
+	if _, err := s.leaseStatus(ctx, in.ID); err != nil {
 		return nil, err
 	}
-	if _, err := s.loop.Apply(ctx, engine.Renew{Task: id, Epoch: in.Body.Epoch}); err != nil {
+	if _, err := s.Loop.Apply(ctx, engine.Renew{Task: in.ID, Epoch: in.Body.Epoch}); err != nil {
 		return nil, err
 	}
-	return s.showLease(ctx, id)
+	return s.showLease(ctx, in.ID)
 }
 
 // renewLeases reports a result for each lease, so that one lost lease does not fail the others.
@@ -131,11 +119,11 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 		errByLease[id] = nil
 	}
 	// One event renews all the leases, so there is one reply.
-	reply := s.loop.ApplyAll(ctx, s.loop.PlanRenewal(scopeOf(ctx), in.Body.Leases))[0]
+	reply := s.Loop.ApplyAll(ctx, s.Loop.PlanRenewal(scopeOf(ctx), in.Body.Leases))[0]
 	for _, r := range reply.Refused {
 		errByLease[r.Task] = r.Err
 	}
-	return respond(s.loop.RenewalResults(scopeOf(ctx), in.Body.Leases, errByLease), reply.Err)
+	return respond(s.Loop.RenewalResults(scopeOf(ctx), in.Body.Leases, errByLease), reply.Err)
 }
 
 // releaseLease releases a lease that has been granted its GPUs, and cancels one that is still queued. The epoch numbers
@@ -144,7 +132,7 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	IDPath
 	Epoch uint32 `query:"epoch" doc:"Epoch of the lease; required once it is granted"`
 }) (*response[apitype.Lease], error) {
-	id := work.TaskID(in.ID)
+	id := in.ID
 	var ev engine.Event
 	switch t, err := s.leaseStatus(ctx, id); {
 	case err != nil:
@@ -157,7 +145,7 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 		return nil, work.Errorf(work.CodeInvalid,
 			"lease %d is granted: give its epoch, so that a newer grant is not released by mistake", id)
 	}
-	if _, err := s.loop.Apply(ctx, ev); err != nil {
+	if _, err := s.Loop.Apply(ctx, ev); err != nil {
 		return nil, err
 	}
 	return s.showLease(ctx, id)

@@ -80,7 +80,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		defer cancel()
 		if lr.Follow {
-			go s.authn.cancelOnRevoke(streamCtx, cancel, callerFrom(ctx))
+			go s.cancelOnRevoke(streamCtx, cancel, callerFrom(ctx))
 		}
 		err := lr.forEachLog(streamCtx, r, func(l runner.Log) error {
 			reportGap := lr.reportGap
@@ -96,7 +96,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 
 // status returns the task's status, or an error if the requested member cannot have a log.
 func (lr *logReader) status(ctx context.Context) (query.TaskStatus, error) {
-	t, err := lr.s.taskStatus(ctx, work.TaskID(lr.ID))
+	t, err := lr.s.taskStatus(ctx, lr.ID)
 	if err != nil {
 		return t, err
 	}
@@ -109,7 +109,7 @@ func (lr *logReader) status(ctx context.Context) (query.TaskStatus, error) {
 	return t, checkMember(lr.ID, lr.Member, t.Spec.Request.MemberCount())
 }
 
-func checkMember(task uint64, member, members int) error {
+func checkMember(task work.TaskID, member, members int) error {
 	if member >= members {
 		return work.Errorf(work.CodeNotFound, "task %d has no member %d: it has %d, numbered from 0", task, member, members)
 	}
@@ -123,7 +123,7 @@ func checkMember(task uint64, member, members int) error {
 func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, error) {
 	if at := lr.resumeAt; at.Epoch > 0 && lr.lastOpenedAttempt == 0 { // Finish the log that the client was reading.
 		lr.lastOpenedAttempt = at.Epoch
-		r, err := lr.s.cfg.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: lr.Follow, From: at.At, Foreground: lr.foreground})
+		r, err := lr.s.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: lr.Follow, From: at.At, Foreground: lr.foreground})
 		if !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
@@ -131,7 +131,7 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 
 	for lr.foreground && lr.lastOpenedAttempt+1 < t.ProcessEpoch { // These attempts ended while the reader was behind.
 		lr.lastOpenedAttempt++
-		if r, err := lr.s.cfg.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: true, Foreground: true}); !errors.Is(err, fs.ErrNotExist) {
+		if r, err := lr.s.Logs.Logs(ctx, lr.member(), runner.LogOptions{Follow: true, Foreground: true}); !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
 	}
@@ -147,8 +147,8 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 
 	// Try the attempts from the newest back, down to the first that has not been opened yet.
 	for epoch := newest; epoch > lr.lastOpenedAttempt; epoch-- {
-		id := runner.ID{Task: lr.ID, Epoch: epoch, Member: lr.Member}
-		r, err := lr.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{
+		id := runner.ID{Task: uint64(lr.ID), Epoch: epoch, Member: lr.Member}
+		r, err := lr.s.Logs.Logs(ctx, id, runner.LogOptions{
 			Follow:     lr.Follow,
 			Tail:       lr.Tail,
 			TailBytes:  lr.tailBytes,
@@ -171,7 +171,7 @@ func (lr *logReader) open(ctx context.Context, t query.TaskStatus) (runner.Log, 
 
 // member identifies the log that was opened last.
 func (lr *logReader) member() runner.ID {
-	return runner.ID{Task: lr.ID, Epoch: lr.lastOpenedAttempt, Member: lr.Member}
+	return runner.ID{Task: uint64(lr.ID), Epoch: lr.lastOpenedAttempt, Member: lr.Member}
 }
 
 // forEachLog calls send with the log r, if r is not nil. When following, it then waits for each later attempt and sends
@@ -189,7 +189,7 @@ func (lr *logReader) forEachLog(ctx context.Context, r runner.Log, send func(run
 			return nil
 		}
 		r = nil
-		err := lr.s.await(ctx, work.TaskID(lr.ID), func(t query.TaskStatus) (done bool, err error) {
+		err := lr.s.await(ctx, lr.ID, func(t query.TaskStatus) (done bool, err error) {
 			if r, err = lr.open(ctx, t); r != nil || err != nil {
 				return r != nil, err
 			}

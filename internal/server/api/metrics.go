@@ -31,13 +31,13 @@ func (a *authenticator) authorizeMetrics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 		switch {
-		case a.cfg.ScrapePolicy == ScrapesAll || a.cfg.ScrapePolicy == ScrapesLoopback && isLocalRequest(r, a.cfg.Proxied):
+		case a.ScrapePolicy == ScrapesAll || a.ScrapePolicy == ScrapesLoopback && isLocalRequest(r, a.Proxied):
 			// No token is needed.
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
 			writeProblem(w, problem(work.CodeUnauthed,
 				"no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return
-		case !containsHash(append(a.cfg.Admin.Hashes(a.now()), a.cfg.MetricsToken), HashToken(token)):
+		case !containsHash(append(a.Admin.Hashes(a.now()), a.MetricsToken), HashToken(token)):
 			writeProblem(w, problem(work.CodeForbidden,
 				"metrics cover all tenants: use the token in metrics-token in the data directory, or an admin token"))
 			return

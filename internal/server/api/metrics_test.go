@@ -32,7 +32,7 @@ func TestScrapes(t *testing.T) {
 		{"everyone", "10.0.0.7:5", "10.0.0.1:8470", "", "", ScrapesAll, 200},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			s := &authenticator{server: &server{cfg: Config{Admin: adminHash{hash: HashToken(admin)}, MetricsToken: HashToken(scraper), ScrapePolicy: x.scrapes}}}
+			s := &authenticator{server: &server{Config: Config{Admin: adminHash{hash: HashToken(admin)}, MetricsToken: HashToken(scraper), ScrapePolicy: x.scrapes}}}
 			r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody)
 			r.RemoteAddr, r.Host = x.from, x.host
 			if x.header != "" {

@@ -59,7 +59,7 @@ func (s *server) recordRequests(next http.Handler) http.Handler {
 		defer func() {
 			panicValue := recover()
 			if panicValue != nil && panicValue != http.ErrAbortHandler { //nolint:errorlint // net/http compares it the same way.
-				s.log.Error("a request panicked", "method", r.Method, "path", r.URL.Path, "panic", panicValue, "stack",
+				s.Log.Error("a request panicked", "method", r.Method, "path", r.URL.Path, "panic", panicValue, "stack",
 					string(debug.Stack()))
 				if rec.status == 0 {
 					writeProblem(rec, problem(codeInternal, "internal server error; see the server's log"))
@@ -67,7 +67,7 @@ func (s *server) recordRequests(next http.Handler) http.Handler {
 				}
 			}
 			s.writeAudit(r, rec, time.Since(start))
-			s.log.Debug("request", "id", rec.requestID, "method", r.Method, "path", r.URL.Path, "status",
+			s.Log.Debug("request", "id", rec.requestID, "method", r.Method, "path", r.URL.Path, "status",
 				rec.status, "took", time.Since(start), "by", rec.caller.String())
 			if panicValue != nil { // The response has begun, so only an aborted connection can signal the failure.
 				panic(http.ErrAbortHandler)
@@ -163,7 +163,7 @@ func (s stream) flush() error {
 func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) {
 	// Skip the requests that need no entry. Any one of the five conditions below is enough.
 	writes := rec.mutates || r.Method != http.MethodGet && r.Method != http.MethodHead
-	if s.cfg.Audit == nil || // auditing is off
+	if s.Audit == nil || // auditing is off
 		!requiresAuth(r.URL.Path) && !rec.mutates || // a public path that changes nothing
 		rec.operation == inferenceOp && rec.status < 400 || // a successful inference request
 		!writes && rec.status < 400 || // a successful read
@@ -202,5 +202,5 @@ func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) 
 	if rec.status >= 400 {
 		e.Code = cmp.Or(rec.code, string(codeOf(rec.status)))
 	}
-	s.cfg.Audit.Add(e)
+	s.Audit.Add(e)
 }

@@ -1,54 +1,43 @@
 package api
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
 // modelOperationRoutes registers the operations on an existing model.
-func (s *modelAPI) modelOperationRoutes() {
-	const tag, modelPath = "models", "/v1/models/{model}"
-	register(s.server, op{
+func (s *modelAPI) modelOperationRoutes(g group) {
+	register(g, op{
 		id:      "update-model",
-		method:  post,
-		path:    modelPath + "/update",
-		tag:     tag,
+		route:   "POST /v1/models/{model}/update",
 		summary: "Change some fields of a model and keep the others",
 	}, s.updateModel)
-	register(s.server, op{
+	register(g, op{
 		id:          "load-model",
-		method:      post,
-		path:        modelPath + "/load",
-		tag:         tag,
+		route:       "POST /v1/models/{model}/load",
 		summary:     "Start or wake a model",
 		description: "It returns at once. The model's field loading is set until it is awake or has failed.",
 	}, s.actOnModel((*serving.Serving).Load))
-	register(s.server, op{
+	register(g, op{
 		id:          "unload-model",
-		method:      post,
-		path:        modelPath + "/unload",
-		tag:         tag,
+		route:       "POST /v1/models/{model}/unload",
 		summary:     "Stop a model's engines once their requests have finished",
 		description: "It returns at once. The next request starts the model again.",
 	}, s.actOnModel((*serving.Serving).Unload))
-	register(s.server, op{
+	register(g, op{
 		id:          "sleep-model",
-		method:      post,
-		path:        modelPath + "/sleep",
-		tag:         tag,
+		route:       "POST /v1/models/{model}/sleep",
 		summary:     "Put a model's idle engines to sleep",
 		description: "It returns at once. Engines that cannot sleep, or lack the host memory, stay awake. doctor --run uses it.",
 	}, s.sleepModel)
-	register(s.server, op{
+	register(g, op{
 		id:         "model-logs",
-		method:     get,
-		path:       modelPath + "/logs",
-		tag:        tag,
+		route:      "GET /v1/models/{model}/logs",
 		streamType: "text/plain",
 		summary:    "Read the output of a model's engines",
 	}, s.modelLogs)
@@ -58,11 +47,10 @@ func (s *modelAPI) sleepModel(ctx context.Context, in *struct {
 	ModelPath
 	Disk bool `query:"disk" doc:"Keep no copy of the weights, if the engine can reload them"`
 }) (*response[apitype.Model], error) {
-	sleep := (*serving.Serving).Sleep
-	if in.Disk {
-		sleep = (*serving.Serving).SleepToDisk
+	if err := s.Models.Sleep(in.Model, in.Disk); err != nil {
+		return nil, err
 	}
-	return s.actOnModel(sleep)(ctx, &in.ModelPath)
+	return s.getModel(ctx, &in.ModelPath)
 }
 
 func (s *modelAPI) updateModel(ctx context.Context, in *struct {
@@ -73,14 +61,14 @@ func (s *modelAPI) updateModel(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if old := before.Body.Spec; old != nil && !callerFrom(ctx).Role.AtLeast(asAdmin) {
-		// Update reports a bad field.
-		if next, _ := in.Body.Apply(*old); s.cfg.Models.StartsContainer(next) || s.cfg.Models.StartsContainer(*old) {
-			return nil, work.Errorf(work.CodeForbidden, "model %s starts a container, which can act as root on the server's machine: ask an admin", old.Name)
+	if old := before.Body.Spec; old != nil {
+		next, _ := in.Body.Apply(*old) // Update reports a bad field.
+		if err := cmp.Or(s.checkContainerRight(ctx, *old), s.checkContainerRight(ctx, next)); err != nil {
+			return nil, err
 		}
 	}
 	name := before.Body.ID // The path may have an alias that the update removes.
-	if err := s.cfg.Models.Update(ctx, name, in.Body, callerFrom(ctx).User); err != nil {
+	if err := s.Models.Update(ctx, name, in.Body, callerFrom(ctx).User); err != nil {
 		return nil, err
 	}
 	return s.getModel(ctx, &ModelPath{name})
@@ -88,7 +76,7 @@ func (s *modelAPI) updateModel(ctx context.Context, in *struct {
 
 func (s *modelAPI) actOnModel(act func(*serving.Serving, string) error) func(context.Context, *ModelPath) (*response[apitype.Model], error) {
 	return func(ctx context.Context, in *ModelPath) (*response[apitype.Model], error) {
-		if err := act(s.cfg.Models, in.Model); err != nil {
+		if err := act(s.Models, in.Model); err != nil {
 			return nil, err
 		}
 		return s.getModel(ctx, in)
@@ -100,14 +88,14 @@ func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 	Follow bool `query:"follow" doc:"Keep sending new output, also of engines that start later"`
 	Tail   int  `query:"tail" minimum:"-1" doc:"Only the last lines; 0 means all, and -1 none"`
 }) (*huma.StreamResponse, error) {
-	write, err := s.cfg.Models.Logs(in.Model, in.Tail, in.Follow)
+	write, err := s.Models.Logs(in.Model, in.Tail, in.Follow)
 	if err != nil {
 		return nil, err
 	}
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		streamCtx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		go s.authn.cancelOnRevoke(streamCtx, cancel, callerFrom(ctx))
+		go s.cancelOnRevoke(streamCtx, cancel, callerFrom(ctx))
 		return write(streamCtx, w)
 	}), nil
 }

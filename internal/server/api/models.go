@@ -16,65 +16,50 @@ import (
 )
 
 // modelAPI manages models, and passes inference requests to the gateway.
-type modelAPI struct {
-	*server
-	authn *authenticator
-}
+type modelAPI struct{ *authenticator }
 
 // routes registers the model API, and the operations that manage models.
 func (s *modelAPI) routes(mux *http.ServeMux) {
-	const tag, listPath, modelPath = "models", "/v1/models", "/v1/models/{model}"
-	register(s.server, op{
+	g := s.group("models")
+	register(g, op{
 		id:          "list-models",
-		method:      get,
-		path:        listPath,
-		tag:         tag,
+		route:       "GET /v1/models",
 		summary:     "List the models that the caller may use, as OpenAI's API does",
 		description: "Each alias has an entry of its own, and unlisted models have none.",
 	}, s.listModels)
-	register(s.server, op{
+	register(g, op{
 		id:          "put-model",
-		method:      put,
-		path:        listPath,
-		tag:         tag,
+		route:       "PUT /v1/models",
 		summary:     "Add or replace a model",
 		description: "Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/.",
 	}, s.putModel)
-	register(s.server, op{id: "get-model", method: get, path: modelPath, summary: "Show a model", tag: tag}, s.getModel)
-	register(s.server, op{id: "delete-model", method: del, path: modelPath, summary: "Remove a model", tag: tag}, s.deleteModel)
-	register(s.server, op{
+	register(g, op{id: "get-model", route: "GET /v1/models/{model}", summary: "Show a model"}, s.getModel)
+	register(g, op{id: "delete-model", route: "DELETE /v1/models/{model}", summary: "Remove a model"}, s.deleteModel)
+	register(g, op{
 		id:          "model-usage",
-		method:      get,
-		path:        "/v1/model-usage",
-		tag:         tag,
+		route:       "GET /v1/model-usage",
 		summary:     "List the use of each model by each key",
 		description: "A tenant sees its own keys, and an inference key sees itself.",
 	}, s.modelUsage)
-	register(s.server, op{
+	register(g, op{
 		id:      "model-host",
-		method:  get,
-		path:    "/v1/model-host",
-		tag:     tag,
+		route:   "GET /v1/model-host",
 		summary: "Show where the engines of a new model would run",
 	}, s.modelHost)
-	register(s.server, op{
+	register(g, op{
 		id:          "model-requests",
-		method:      get,
-		path:        "/v1/model-requests",
-		tag:         tag,
+		route:       "GET /v1/model-requests",
 		streamType:  "application/x-ndjson",
 		summary:     "Export the request log",
 		description: "One ModelRequest per line, in the order in which they ended. A tenant sees only its own.",
 	}, s.modelRequests)
-	register(s.server, op{
+	register(g, op{
 		id:      "model-activity",
-		method:  get,
-		path:    "/v1/model-activity",
-		tag:     tag,
+		route:   "GET /v1/model-activity",
 		summary: "Show which models were awake on which GPU, and their latest requests",
 	}, s.modelActivity)
-	s.modelOperationRoutes()
-	mux.Handle("GET /metrics/engines", s.authn.authorizeMetrics(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
+	s.modelOperationRoutes(g)
+	mux.Handle("GET /metrics/engines", s.authorizeMetrics(http.HandlerFunc(s.Models.Gateway.EngineMetrics)))
 	for _, pattern := range openai.Routes() {
 		mux.HandleFunc(pattern, s.inference((*openai.Gateway).ServeInference))
 	}
@@ -89,7 +74,7 @@ type ModelPath struct {
 
 // visibleModels returns the models that the caller may use, without the fields that its role may not see.
 func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
-	m, c := s.cfg.Models, callerFrom(ctx)
+	m, c := s.Models, callerFrom(ctx)
 	permissions := s.gatewayCaller(c)
 	all := slices.DeleteFunc(m.Models(c.Tenant, true /* includeSpec */), func(x apitype.Model) bool {
 		return !permissions.Allows(x.ID, x.Aliases)
@@ -131,9 +116,9 @@ func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*response
 	}
 	list := apitype.ModelList{Object: "list", Data: all}
 	if c := callerFrom(ctx); c.Role != work.RoleInference {
-		list.GPUs = s.cfg.Models.MemoryLedgers(c.Tenant)
+		list.GPUs = s.Models.MemoryLedgers(c.Tenant)
 		if in.View == "manage" && c.Role.AtLeast(asOperator) {
-			list.Warnings = s.cfg.Models.Warnings()
+			list.Warnings = s.Models.Warnings()
 		}
 	}
 	return respond(list, nil)
@@ -144,26 +129,26 @@ func (s *modelAPI) modelUsage(ctx context.Context, _ *struct{}) (*response[apity
 	hidden := func(u apitype.KeyUsage) bool {
 		return !c.owns(u.Tenant) || c.Role == work.RoleInference && u.Key != c.ID
 	}
-	return respond(apitype.UsageList{Items: slices.DeleteFunc(s.cfg.Models.UsageByKey(), hidden)}, nil)
+	return respond(apitype.UsageList{Items: slices.DeleteFunc(s.Models.UsageByKey(), hidden)}, nil)
 }
 
 func (s *modelAPI) modelRequests(ctx context.Context, in *struct {
 	Since string `query:"since" format:"time-or-ago" maxLength:"64" example:"24h" doc:"Start of the period: an RFC 3339 time, or a duration ago"`
 }) (*huma.StreamResponse, error) {
 	since, err := s.parseTime("since", in.Since)
-	return exportLog(ctx, s.cfg.Models.Requests, audit.Query{Since: since, Tenant: callerFrom(ctx).Tenant}), err
+	return exportLog(ctx, s.Models.Requests, audit.Query{Since: since, Tenant: callerFrom(ctx).Tenant}), err
 }
 
 func (s *modelAPI) modelActivity(ctx context.Context, in *struct {
 	Minutes int `query:"minutes" minimum:"1" maximum:"60" default:"5" doc:"Length of the timeline"`
 }) (*response[apitype.ModelActivity], error) {
-	return respond(s.cfg.Models.Activity(time.Duration(in.Minutes)*time.Minute, callerFrom(ctx).Tenant), nil)
+	return respond(s.Models.Activity(time.Duration(in.Minutes)*time.Minute, callerFrom(ctx).Tenant), nil)
 }
 
 func (s *modelAPI) modelHost(ctx context.Context, in *struct {
 	Pool string `query:"pool" maxLength:"128" doc:"Default: the first"`
 }) (*response[apitype.ModelHost], error) {
-	return respond(s.cfg.Models.EngineHost(in.Pool, callerFrom(ctx).User), nil)
+	return respond(s.Models.EngineHost(in.Pool, callerFrom(ctx).User), nil)
 }
 
 // withAliases appends an entry for each alias. Alias entries have no usage counters, so that sums over the list count
@@ -202,10 +187,10 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 	}
 	m := all[i]
 	if m.Spec != nil { // Only operators and admins see the spec.
-		m.Fit = s.cfg.Models.Fit(m.ID)
+		m.Fit = s.Models.Fit(m.ID)
 	}
 	if callerFrom(ctx).Role != work.RoleInference {
-		m.Transitions = s.cfg.Models.History.Transitions(m.ID, time.Unix(m.Created, 0), m.Spec != nil)
+		m.Transitions = s.Models.History.Transitions(m.ID, time.Unix(m.Created, 0), m.Spec != nil)
 	}
 	return respond(m, nil)
 }
@@ -215,7 +200,7 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 	Body   apitype.ModelSpec
 }) (*response[apitype.Model], error) {
 	if in.Body.Base == "" { // An adapter runs in the image of its base model.
-		if err := s.cfg.CheckContainer(work.Container{Image: in.Body.Image}); err != nil {
+		if err := s.CheckContainer(work.Container{Image: in.Body.Image}); err != nil {
 			return nil, work.Errorf(work.CodeForbidden, "%s", err)
 		}
 	}
@@ -228,9 +213,9 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 			Object: "model",
 			State:  "cold",
 			Copies: []apitype.ModelCopy{},
-		}, s.cfg.Models.Check(ctx, in.Body, callerFrom(ctx).User))
+		}, s.Models.Check(ctx, in.Body, callerFrom(ctx).User))
 	}
-	if err := s.cfg.Models.Put(ctx, in.Body, callerFrom(ctx).User); err != nil {
+	if err := s.Models.Put(ctx, in.Body, callerFrom(ctx).User); err != nil {
 		return nil, err
 	}
 	return s.getModel(ctx, &ModelPath{in.Body.Name})
@@ -238,14 +223,14 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 
 // checkContainerRight refuses a model that starts a container to anyone but an admin.
 func (s *modelAPI) checkContainerRight(ctx context.Context, spec apitype.ModelSpec) error {
-	if s.cfg.Models.StartsContainer(spec) && !callerFrom(ctx).Role.AtLeast(asAdmin) {
+	if s.Models.StartsContainer(spec) && !callerFrom(ctx).Role.AtLeast(asAdmin) {
 		return work.Errorf(work.CodeForbidden, "model %s starts a container, which can act as root on the server's machine: ask an admin", spec.Name)
 	}
 	return nil
 }
 
 func (s *modelAPI) deleteModel(ctx context.Context, in *ModelPath) (*response[apitype.ModelGone], error) {
-	if err := s.cfg.Models.Remove(ctx, in.Model); err != nil {
+	if err := s.Models.Remove(ctx, in.Model); err != nil {
 		return nil, err
 	}
 	return respond(apitype.ModelGone{ID: in.Model, Object: "model", Deleted: true}, nil)

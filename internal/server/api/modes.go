@@ -12,11 +12,11 @@ func (s *poolAPI) setMode(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128"`
 	Body apitype.PoolMode
 }) (*response[apitype.Pool], error) {
-	if _, err := s.loop.Apply(ctx, engine.SetMode{Pool: in.Name, Mode: work.PoolMode(in.Body.Mode), By: callerFrom(ctx).String()}); err != nil {
+	if _, err := s.Loop.Apply(ctx, engine.SetMode{Pool: in.Name, Mode: work.PoolMode(in.Body.Mode), By: callerFrom(ctx).String()}); err != nil {
 		return nil, err
 	}
 	var out apitype.Pool
-	for _, p := range s.loop.Pools(scopeOf(ctx)) {
+	for _, p := range s.Loop.Pools(scopeOf(ctx)) {
 		if p.Name == in.Name {
 			out = p
 		}
@@ -28,7 +28,7 @@ func (s *poolAPI) setMode(ctx context.Context, in *struct {
 func (s *poolAPI) poolShadow(_ context.Context, in *struct {
 	Name string `path:"name" maxLength:"128"`
 }) (*response[apitype.Shadow], error) {
-	out, err := s.loop.Shadow(in.Name)
+	out, err := s.Loop.Shadow(in.Name)
 	if err != nil {
 		return nil, err
 	}

@@ -18,30 +18,39 @@ import (
 
 // op describes an API operation.
 type op struct {
-	id, method, path string
-	summary          string
-	description      string
-	tag              string
-	status           int    // on success; defaults to 200
-	streamType       string // content type, if the response is a stream
-	webSocket        bool   // it upgrades to a WebSocket
-	mutates          bool   // it changes something although it is a GET
+	id          string
+	route       string // method and path, as in a pattern of http.ServeMux
+	summary     string
+	description string
+	status      int    // on success; defaults to 200, or 204 without a body
+	streamType  string // content type, if the response is a stream
+	webSocket   bool   // it upgrades to a WebSocket
+	mutates     bool   // it changes something although it is a GET
 }
 
+// group is a set of operations that the OpenAPI document lists under one tag.
+type group struct {
+	*server
+	tag string
+}
+
+func (s *server) group(tag string) group { return group{s, tag} }
+
 // register adds an operation to the API and to the OpenAPI document.
-func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, error)) {
+func register[I, O any](g group, o op, handle func(context.Context, *I) (*O, error)) {
+	method, path, _ := strings.Cut(o.route, " ")
 	h := huma.Operation{
 		OperationID:     o.id,
-		Method:          o.method,
-		Path:            o.path,
+		Method:          method,
+		Path:            path,
 		Summary:         o.summary,
-		Tags:            []string{o.tag},
+		Tags:            []string{g.tag},
 		DefaultStatus:   o.status,
 		MaxBodyBytes:    maxBody,
 		BodyReadTimeout: bodyTimeout,
 	}
 	h.Description = strings.TrimSpace(ruleOf(o.id).describe() + " " + o.description)
-	h.Middlewares = huma.Middlewares{permit(o.id, o.mutates || o.method != get)}
+	h.Middlewares = huma.Middlewares{permit(o.id, o.mutates || method != http.MethodGet)}
 	if o.streamType != "" {
 		h.Responses = map[string]*huma.Response{"200": {
 			Description: "OK",
@@ -52,12 +61,12 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 		h.DefaultStatus = http.StatusSwitchingProtocols
 		h.Responses = map[string]*huma.Response{"101": {Description: "Switching Protocols"}}
 	}
-	huma.Register(s.api, h, func(ctx context.Context, in *I) (*O, error) {
+	huma.Register(g.api, h, func(ctx context.Context, in *I) (*O, error) {
 		out, err := handle(ctx, in)
 		// If a journal commit fails, the event loop discards its state. The handler may then have read an empty state,
 		// so the loop's error overrides the handler's result.
-		if err := cmp.Or(s.loop.Err(), err); err != nil {
-			return nil, s.problemOf(ctx, err)
+		if err := cmp.Or(g.Loop.Err(), err); err != nil {
+			return nil, g.problemOf(ctx, err)
 		}
 		return out, nil
 	})
@@ -145,12 +154,5 @@ func (q WaitQuery) duration() (time.Duration, error) {
 
 // IDPath identifies a task or lease.
 type IDPath struct {
-	ID uint64 `path:"id" minimum:"1" doc:"ID of the task"`
+	ID work.TaskID `path:"id" minimum:"1" doc:"ID of the task"`
 }
-
-const (
-	get  = http.MethodGet
-	post = http.MethodPost
-	put  = http.MethodPut
-	del  = http.MethodDelete
-)

@@ -27,7 +27,7 @@ func (s *tokenAPI) restrictToCaller(t *work.Token, c caller) error {
 	tenant := cmp.Or(c.Tenant, c.DefaultTenant, DefaultTenant)
 	t.Tenant, t.Creator = cmp.Or(t.Tenant, tenant), c.key()
 	owned := 0
-	for _, other := range s.loop.Auth().TokensByAge {
+	for _, other := range s.Loop.Auth().TokensByAge {
 		if c.manages(other) {
 			owned++
 		}

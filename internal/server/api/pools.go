@@ -13,66 +13,53 @@ import (
 type poolAPI struct{ *server }
 
 func (s *poolAPI) routes() {
-	const tag = "pool"
-	register(s.server, op{id: "list-hosts", method: get, path: "/v1/hosts", summary: "List hosts", tag: tag}, s.listHosts)
-	register(s.server, op{
+	g := s.group("pool")
+	register(g, op{id: "list-hosts", route: "GET /v1/hosts", summary: "List hosts"}, s.listHosts)
+	register(g, op{
 		id:      "delete-host",
-		method:  del,
-		path:    "/v1/hosts/{host}",
-		tag:     tag,
-		status:  204,
+		route:   "DELETE /v1/hosts/{host}",
 		summary: "Remove an unreachable host and requeue its tasks",
 	}, s.deleteHost)
-	register(s.server, op{
+	register(g, op{
 		id:      "list-gpus",
-		method:  get,
-		path:    "/v1/gpus",
-		tag:     tag,
+		route:   "GET /v1/gpus",
 		summary: "List GPUs with their slices and capabilities",
 	}, s.listGPUs)
-	register(s.server, op{
+	register(g, op{
 		id:      "get-gpu",
-		method:  get,
-		path:    "/v1/gpus/{gpu}",
-		tag:     tag,
+		route:   "GET /v1/gpus/{gpu}",
 		summary: "Show a GPU with its slices and capabilities",
 	}, s.getGPU)
-	s.healthRoutes(tag)
-	register(s.server, op{
+	s.healthRoutes(g)
+	register(g, op{
 		id:      "get-map",
-		method:  get,
-		path:    "/v1/map",
-		tag:     tag,
+		route:   "GET /v1/map",
 		summary: "Show all GPUs and their slices in a compact form",
 	}, s.getMap)
-	register(s.server, op{id: "list-pools", method: get, path: "/v1/pools", summary: "List pools in their order", tag: tag}, s.listPools)
-	register(s.server, op{
+	register(g, op{id: "list-pools", route: "GET /v1/pools", summary: "List pools in their order"}, s.listPools)
+	register(g, op{
 		id:      "set-pool-mode",
-		method:  put,
-		path:    "/v1/pools/{name}/mode",
-		tag:     tag,
+		route:   "PUT /v1/pools/{name}/mode",
 		summary: "Set a pool's mode, overriding the configuration until the mode there changes",
 	}, s.setMode)
-	register(s.server, op{
+	register(g, op{
 		id:      "get-slurm-site",
-		method:  get,
-		path:    "/v1/slurm",
-		tag:     tag,
+		route:   "GET /v1/slurm",
 		summary: "Show the node types, and the aliases that Slurm's commands apply",
 	}, s.slurmSite)
-	s.rolloutRoutes()
-	s.reportRoutes()
+	s.rolloutRoutes(g)
+	s.reportRoutes(g)
 }
 
 func (s *poolAPI) listHosts(_ context.Context, in *PageQuery) (*response[apitype.Page[apitype.Host]], error) {
-	items, last := s.loop.Hosts(in.first(), in.Limit)
+	items, last := s.Loop.Hosts(in.first(), in.Limit)
 	return pageOf(items, in.Limit, func(apitype.Host) string { return strconv.Itoa(last) }), nil
 }
 
 func (s *poolAPI) deleteHost(ctx context.Context, in *struct {
 	Host string `path:"host" maxLength:"256" doc:"Its name"`
 }) (*struct{}, error) {
-	_, err := s.loop.Apply(ctx, engine.RemoveHost{Host: in.Host, By: callerFrom(ctx).String()})
+	_, err := s.Loop.Apply(ctx, engine.RemoveHost{Host: in.Host, By: callerFrom(ctx).String()})
 	return nil, err
 }
 
@@ -80,17 +67,17 @@ func (s *poolAPI) listGPUs(ctx context.Context, in *struct {
 	PageQuery
 	query.GPUFilter
 }) (*response[apitype.Page[apitype.GPU]], error) {
-	items := s.loop.GPUs(scopeOf(ctx), in.GPUFilter, in.first(), in.Limit)
+	items := s.Loop.GPUs(scopeOf(ctx), in.GPUFilter, in.first(), in.Limit)
 	return pageOf(items, in.Limit, func(g apitype.GPU) string { return strconv.Itoa(g.GPU) }), nil
 }
 
 func (s *poolAPI) listPools(ctx context.Context, in *PageQuery) (*response[apitype.Page[apitype.Pool]], error) {
-	return pageByIndex(s.loop.Pools(scopeOf(ctx)), *in), nil
+	return pageByIndex(s.Loop.Pools(scopeOf(ctx)), *in), nil
 }
 
 func (s *poolAPI) getMap(ctx context.Context, _ *struct{}) (*response[apitype.Map], error) {
-	seq := s.loop.LastEvent() // Read this first, so that a client that watches from here misses no event.
-	out := s.loop.Map(scopeOf(ctx))
+	seq := s.Loop.LastEvent() // Read this first, so that a client that watches from here misses no event.
+	out := s.Loop.Map(scopeOf(ctx))
 	out.Seq = seq
 	return respond(out, nil)
 }

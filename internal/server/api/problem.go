@@ -78,7 +78,7 @@ func (s *server) problemOf(ctx context.Context, err error) error {
 	case ctx.Err() != nil: // The client has disconnected or timed out.
 		p = problem(work.CodeUnavailable, "the request was aborted: "+ctx.Err().Error())
 	default:
-		s.log.Error("an operation failed", "err", err)
+		s.Log.Error("an operation failed", "err", err)
 		p = problem(codeInternal, "internal server error; see the server's log")
 	}
 	if p.Status == http.StatusUnprocessableEntity { // 422 is reserved for schema violations, and this request passed validation.

@@ -18,8 +18,8 @@ const maxReplay = 1 << 20 // bytes
 // replay sends a terminal's recent output, followed by the offset of the live output. Terminal queries are
 // removed, because the client's terminal would answer them again, as input to the program.
 func (a *attachment) replay(ctx context.Context, epoch uint32) error {
-	id := runner.ID{Task: a.ID, Epoch: epoch, Member: a.Member}
-	l, err := a.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{TailBytes: min(a.tailBytes, maxReplay)})
+	id := runner.ID{Task: uint64(a.ID), Epoch: epoch, Member: a.Member}
+	l, err := a.s.Logs.Logs(ctx, id, runner.LogOptions{TailBytes: min(a.tailBytes, maxReplay)})
 	if err != nil {
 		return nil // There is no output yet.
 	}

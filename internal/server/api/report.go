@@ -12,12 +12,10 @@ import (
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
-func (s *poolAPI) reportRoutes() {
-	register(s.server, op{
+func (s *poolAPI) reportRoutes(g group) {
+	register(g, op{
 		id:          "report",
-		method:      get,
-		path:        "/v1/report",
-		tag:         "pool",
+		route:       "GET /v1/report",
 		summary:     "Report allocated GPU time, compared with static allocation for the same tasks",
 		description: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained.",
 	}, s.report)
@@ -47,7 +45,7 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 		return nil, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day",
 			in.To, in.From)
 	}
-	all, now := s.loop.DailyUsage(from, to)
+	all, now := s.Loop.DailyUsage(from, to)
 	today := accounting.DayOf(now)
 	r := reportBuilder{
 		from:         max(from, today-accounting.RetentionDays+1),
@@ -62,8 +60,8 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 	}
 	out := r.report(in.By)
 	if !r.singleTenant {
-		out.Models = s.cfg.Models.History.Report(in.From, in.To)
-		for _, g := range s.loop.View().GPUs {
+		out.Models = s.Models.History.Report(in.From, in.To)
+		for _, g := range s.Loop.View().GPUs {
 			if g.Reclaimable {
 				out.ReclaimableGPUs++
 			}

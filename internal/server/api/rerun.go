@@ -20,7 +20,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	ev, err := s.loop.PlanRerun(t.ID, in.Array)
+	ev, err := s.Loop.PlanRerun(t.ID, in.Array)
 	if err != nil {
 		return nil, err
 	}
@@ -34,7 +34,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	}
 	// If the saved working directory and environment of the submitting shell are gone, the task's owner may supply new
 	// ones.
-	if _, readErr := s.cfg.Secrets.Shell(ev.Spec.Tenant, ev.Spec.ShellEnvName); readErr != nil {
+	if _, readErr := s.Secrets.Shell(ev.Spec.Tenant, ev.Spec.ShellEnvName); readErr != nil {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(callerFrom(ctx), &ev.Spec) {
 			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: "+
 				"its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)

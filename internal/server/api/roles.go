@@ -23,92 +23,28 @@ const (
 	asAdmin    = work.RoleAdmin
 )
 
-// rules maps operation IDs to permissions. Handlers further restrict a tenant to its own resources.
-var rules = map[string]rule{
-	"whoami":          {work.RoleInference, false},
-	"report":          {asViewer, false},
-	"events":          {asViewer, false},
-	"list-hosts":      {asViewer, false},
-	"list-gpus":       {asViewer, false},
-	"get-gpu":         {asViewer, false},
-	"get-map":         {asViewer, false},
-	"list-pools":      {asViewer, false},
-	"get-slurm-site":  {asViewer, false},
-	"pool-shadow":     {asViewer, false},
-	"get-rollout":     {asViewer, true},
-	"list-tasks":      {asViewer, false},
-	"get-task":        {asViewer, false},
-	"explain-task":    {asViewer, false},
-	"task-logs":       {asViewer, false},
-	"attach-task":     {asViewer, false},
-	"task-files":      {asTenant, false},
-	"put-upload":      {asTenant, false},
-	"list-leases":     {asViewer, false},
-	"get-lease":       {asViewer, false},
-	"list-tenants":    {asViewer, false},
-	"get-tenant":      {asViewer, false},
-	"list-secrets":    {asViewer, false},
-	"open-session":    {asTenant, false},
-	"submit-task":     {asTenant, false},
-	"cancel-task":     {asTenant, false},
-	"hold-task":       {asTenant, false},
-	"release-task":    {asTenant, false},
-	"checkpoint-task": {asTenant, false},
-	"park-task":       {asTenant, false},
-	"wake-task":       {asTenant, false},
-	"resize-task":     {asTenant, false},
-	"preempt-task":    {asTenant, false},
-	"signal-task":     {asTenant, false},
-	"exec-task":       {asTenant, false},
-	"forward-task":    {asTenant, false},
-	"change-task":     {asTenant, false},
-	"finish-task":     {asTenant, false},
-	"rerun-task":      {asTenant, false},
-	"list-bookings":   {asViewer, false},
-	"make-booking":    {asTenant, false},
-	"delete-booking":  {asTenant, false},
-	"create-lease":    {asTenant, false},
-	"renew-lease":     {asTenant, false},
-	"renew-leases":    {asTenant, false},
-	"release-lease":   {asTenant, false},
-	"list-models":     {work.RoleInference, false},
-	"get-model":       {work.RoleInference, false},
-	"model-usage":     {work.RoleInference, false},
-	"model-host":      {asOperator, true},
-	"put-model":       {asOperator, true},
-	"delete-model":    {asOperator, true},
-	"ask-model":       {asTenant, false},
-	"update-model":    {asOperator, true},
-	"load-model":      {asOperator, true},
-	"unload-model":    {asOperator, true},
-	"model-logs":      {asOperator, true},
-	"sleep-model":     {asOperator, true},
-	"model-requests":  {asViewer, false},
-	"model-activity":  {asViewer, false},
-	"put-secret":      {asTenant, false},
-	"delete-secret":   {asTenant, false},
-	"delete-host":     {asOperator, true},
-	"cordon-gpu":      {asOperator, true},
-	"drain-gpu":       {asOperator, true},
-	"uncordon-gpu":    {asOperator, true},
-	"set-pool-mode":   {asOperator, true},
-	"start-rollout":   {asOperator, true},
-	"stop-rollout":    {asOperator, true},
-	"put-tenant":      {asAdmin, true},
-	"delete-tenant":   {asAdmin, true},
-	"create-token":    {asAdmin, true},
-	"revoke-tokens":   {asAdmin, true},
-	"list-tokens":     {asTenant, false},
-	"make-token":      {asTenant, false},
-	"rotate-token":    {asAdmin, true},
-	"revoke-token":    {asTenant, false},
-	"get-audit":       {asAdmin, true},
-}
-
-// ruleOf returns an operation's rule. Unlisted operations require an admin.
+// ruleOf returns an operation's rule. Unlisted operations, such as changes to tenants, require an admin. Handlers
+// further restrict a tenant to its own resources.
 func ruleOf(id string) rule {
-	if r, known := rules[id]; known {
-		return r
+	switch id {
+	case "whoami", "list-models", "get-model", "model-usage":
+		return rule{minRole: work.RoleInference}
+	case "report", "events", "list-hosts", "list-gpus", "get-gpu", "get-map", "list-pools", "get-slurm-site", "pool-shadow",
+		"list-tasks", "get-task", "explain-task", "task-logs", "attach-task", "list-leases", "get-lease", "list-tenants",
+		"get-tenant", "list-secrets", "list-bookings", "model-requests", "model-activity":
+		return rule{minRole: asViewer}
+	case "get-rollout":
+		return rule{minRole: asViewer, allTenants: true}
+	case "task-files", "put-upload", "open-session", "submit-task", "cancel-task", "hold-task", "release-task",
+		"checkpoint-task", "park-task", "wake-task", "resize-task", "preempt-task", "signal-task", "exec-task",
+		"forward-task", "change-task", "finish-task", "rerun-task", "make-booking", "delete-booking", "create-lease",
+		"renew-lease", "renew-leases", "release-lease", "ask-model", "put-secret", "delete-secret", "list-tokens",
+		"make-token", "revoke-token":
+		return rule{minRole: asTenant}
+	case "model-host", "put-model", "delete-model", "update-model", "load-model", "unload-model", "model-logs",
+		"sleep-model", "delete-host", "cordon-gpu", "drain-gpu", "uncordon-gpu", "set-pool-mode", "start-rollout",
+		"stop-rollout":
+		return rule{minRole: asOperator, allTenants: true}
 	}
 	return rule{asAdmin, true}
 }

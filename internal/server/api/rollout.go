@@ -11,27 +11,20 @@ import (
 
 // rolloutRoutes registers the rollout API. A rollout switches pools or tenants between static and dynamic allocation,
 // one in each step. A step compares a trial period in the new mode with a baseline period in the old one.
-func (s *poolAPI) rolloutRoutes() {
-	const tag, path = "pool", "/v1/rollout"
-	register(s.server, op{
+func (s *poolAPI) rolloutRoutes(g group) {
+	register(g, op{
 		id:      "start-rollout",
-		method:  post,
-		path:    path,
-		tag:     tag,
+		route:   "POST /v1/rollout",
 		summary: "Change the mode of pools or tenants in stages, with automatic rollback",
 	}, s.startRollout)
-	register(s.server, op{
+	register(g, op{
 		id:      "get-rollout",
-		method:  get,
-		path:    path,
-		tag:     tag,
+		route:   "GET /v1/rollout",
 		summary: "Show the running rollout, else the last one",
 	}, s.getRollout)
-	register(s.server, op{
+	register(g, op{
 		id:      "stop-rollout",
-		method:  del,
-		path:    path,
-		tag:     tag,
+		route:   "DELETE /v1/rollout",
 		summary: "Stop the rollout, and roll back or keep its changes",
 	}, s.stopRollout)
 }
@@ -52,7 +45,7 @@ func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.Rol
 			return nil, work.Errorf(work.CodeInvalid, "invalid step %q: expected a duration such as 1h", spec.Step)
 		}
 	}
-	if _, err := s.loop.Apply(ctx, start); err != nil {
+	if _, err := s.Loop.Apply(ctx, start); err != nil {
 		return nil, err
 	}
 	return s.getRollout(ctx, nil)
@@ -61,14 +54,14 @@ func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.Rol
 func (s *poolAPI) stopRollout(ctx context.Context, in *struct {
 	Keep bool `query:"keep" doc:"Keep the modes that it has set"`
 }) (*response[apitype.Rollout], error) {
-	if _, err := s.loop.Apply(ctx, rollout.Stop{Keep: in.Keep, By: callerFrom(ctx).String()}); err != nil {
+	if _, err := s.Loop.Apply(ctx, rollout.Stop{Keep: in.Keep, By: callerFrom(ctx).String()}); err != nil {
 		return nil, err
 	}
 	return s.getRollout(ctx, nil)
 }
 
 func (s *poolAPI) getRollout(context.Context, *struct{}) (*response[apitype.Rollout], error) {
-	r := s.loop.Rollout()
+	r := s.Loop.Rollout()
 	if r == nil {
 		return nil, work.Errorf(work.CodeNotFound, "there has been no rollout: start one with gpupool rollout start")
 	}

@@ -8,28 +8,20 @@ import (
 )
 
 func (s *tenantAPI) secretRoutes() {
-	const tag, secretsPath = "secrets", "/v1/tenants/{name}/secrets" //nolint:gosec // This is a route, not a credential.
-	register(s.server, op{
+	g := s.group("secrets")
+	register(g, op{
 		id:      "list-secrets",
-		method:  get,
-		path:    secretsPath,
-		tag:     tag,
+		route:   "GET /v1/tenants/{name}/secrets",
 		summary: "List the names of a tenant's secrets; values are never returned",
 	}, s.listSecrets)
-	register(s.server, op{
+	register(g, op{
 		id:      "put-secret",
-		method:  put,
-		path:    secretsPath + "/{secret}",
-		tag:     tag,
-		status:  204,
+		route:   "PUT /v1/tenants/{name}/secrets/{secret}",
 		summary: "Store a secret for the tenant's tasks",
 	}, s.putSecret)
-	register(s.server, op{
+	register(g, op{
 		id:      "delete-secret",
-		method:  del,
-		path:    secretsPath + "/{secret}",
-		tag:     tag,
-		status:  204,
+		route:   "DELETE /v1/tenants/{name}/secrets/{secret}",
 		summary: "Delete a secret; running tasks keep its value",
 	}, s.deleteSecret)
 }
@@ -42,7 +34,7 @@ type SecretPath struct {
 
 // checkOwnTenant reports another tenant as not found, so that its existence is not revealed.
 func (s *tenantAPI) checkOwnTenant(ctx context.Context, name string) error {
-	if !s.loop.Auth().HasTenant(name) || !callerFrom(ctx).owns(name) {
+	if !s.Loop.Auth().HasTenant(name) || !callerFrom(ctx).owns(name) {
 		return unknownTenant(name)
 	}
 	return nil
@@ -52,7 +44,7 @@ func (s *tenantAPI) listSecrets(ctx context.Context, in *NamePath) (*response[ap
 	if err := s.checkOwnTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
-	names, err := s.cfg.Secrets.List(in.Name)
+	names, err := s.Secrets.List(in.Name)
 	return respond(apitype.Page[string]{Items: names}, err)
 }
 
@@ -68,24 +60,24 @@ func (s *tenantAPI) putSecret(ctx context.Context, in *struct {
 	if err := s.checkOwnTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
-	return nil, s.cfg.Secrets.Set(in.Name, in.Secret, in.Body.Value)
+	return nil, s.Secrets.Set(in.Name, in.Secret, in.Body.Value)
 }
 
 func (s *tenantAPI) deleteSecret(ctx context.Context, in *SecretPath) (*struct{}, error) {
 	if err := s.checkOwnTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
-	return nil, s.cfg.Secrets.Remove(in.Name, in.Secret)
+	return nil, s.Secrets.Remove(in.Name, in.Secret)
 }
 
 // ensureModelsTenant creates the model gateway's own tenant, so that an operator can store secrets for it before adding
 // the first model. It does nothing for other tenants or callers.
 func (s *tenantAPI) ensureModelsTenant(ctx context.Context, tenant string) error {
-	if tenant != serving.WorkerTenant || s.loop.Auth().HasTenant(tenant) {
+	if tenant != serving.WorkerTenant || s.Loop.Auth().HasTenant(tenant) {
 		return nil
 	}
 	if mayAddModels := ruleOf("put-model").permits(callerFrom(ctx), true /* writes */) == nil; !mayAddModels {
 		return nil
 	}
-	return s.cfg.Models.EnsureTenant(ctx)
+	return s.Models.EnsureTenant(ctx)
 }

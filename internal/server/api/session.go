@@ -81,7 +81,7 @@ func (store *sessions) add(s session, now time.Time) string {
 // newSession stores a session, also in the shared journal if there is one, and returns its token.
 func (a *authenticator) newSession(ctx context.Context, sess session) (string, error) {
 	now := a.now()
-	sharedJournal := a.cfg.Secrets.Mirror
+	sharedJournal := a.Secrets.Mirror
 	token := a.sessions.add(sess, now)
 	if sharedJournal == nil {
 		return token, nil
@@ -100,7 +100,7 @@ func (a *authenticator) newSession(ctx context.Context, sess session) (string, e
 // so it works only once.
 func (a *authenticator) findSessionOrConsumeLink(ctx context.Context, hash string) (sess session, valid bool, err error) {
 	sess, valid = a.sessions.findOrConsumeLink(hash, a.now())
-	sharedJournal := a.cfg.Secrets.Mirror
+	sharedJournal := a.Secrets.Mirror
 	// A link that is in memory is checked in the shared journal too, because another server may have consumed it.
 	if sharedJournal == nil || valid && !sess.isLink {
 		return sess, valid, nil
@@ -176,18 +176,14 @@ func (a *authenticator) sessionCaller(token string, r *http.Request) (caller, er
 const sessionPath = "/v1/session"
 
 func (a *authenticator) sessionRoutes() {
-	register(a.server, op{
+	register(a.group("pool"), op{
 		id:      "whoami",
-		method:  get,
-		path:    "/v1/whoami",
-		tag:     "pool",
+		route:   "GET /v1/whoami",
 		summary: "Show the caller's identity and the server's version",
 	}, a.whoami)
-	register(a.server, op{
+	register(a.group("tokens"), op{
 		id:      "open-session",
-		method:  post,
-		path:    sessionPath,
-		tag:     "tokens",
+		route:   "POST " + sessionPath,
 		summary: "Create a single-use sign-in link for the web UI, or exchange one for a session token",
 	}, a.openSession)
 }
@@ -214,23 +210,23 @@ func (a *authenticator) issueLinkOrSession(ctx context.Context, c caller) (apity
 	// These fields of the embedded caller describe the current request, and must not carry over.
 	sess.sessionHash, sess.viaLink = "", false
 	token, err := a.newSession(ctx, sess)
-	return apitype.Session{Token: token, Expires: sess.expires.UTC(), URL: a.cfg.URL}, err
+	return apitype.Session{Token: token, Expires: sess.expires.UTC(), URL: a.URL}, err
 }
 
 func (a *authenticator) whoami(ctx context.Context, _ *struct{}) (*response[apitype.Self], error) {
 	c := callerFrom(ctx)
 	out := apitype.Self{
-		Role:     string(c.Role),
-		Tenant:   c.Tenant,
-		Pays:     a.defaultTenant(c), // the tenant that its tasks are charged to by default
-		ReadOnly: c.readOnly,
-		ID:       c.ID,
-		Name:     c.Name,
-		How:      string(c.Kind), // the authentication method
-		Version:  a.cfg.Version,
-		Hardware: a.cfg.Hardware,
+		Role:       string(c.Role),
+		Tenant:     c.Tenant,
+		Pays:       a.defaultTenant(c), // the tenant that its tasks are charged to by default
+		ReadOnly:   c.readOnly,
+		ID:         c.ID,
+		Name:       c.Name,
+		How:        string(c.Kind), // the authentication method
+		Version:    a.Version,
+		Hardware:   a.Hardware,
+		SharedHome: a.SharedHome,
 	}
-	out.SharedHome = a.cfg.SharedHome
 	if !c.Expires.IsZero() {
 		out.Expires = &c.Expires
 	}

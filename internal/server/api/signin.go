@@ -32,7 +32,7 @@ const (
 )
 
 func (a *authenticator) signInRoutes(mux *http.ServeMux) {
-	provider, ok := a.cfg.OIDC.(signInProvider)
+	provider, ok := a.OIDC.(signInProvider)
 	if !ok {
 		a.serveStatic(mux, apitype.LoginPath, "application/json", func() ([]byte, error) { return json.Marshal(apitype.LoginProvider{}) })
 		return

@@ -51,9 +51,9 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 			defer cancel()
 			c.Live(ctx) // It sends keepalives until the connection fails or ctx ends.
 		}()
-		go s.authn.cancelOnRevoke(ctx, cancel, callerFrom(ctx))
+		go s.cancelOnRevoke(ctx, cancel, callerFrom(ctx))
 		if err := f(c); err != nil {
-			s.log.Debug("a WebSocket was disconnected", "path", r.URL.Path, "err", err)
+			s.Log.Debug("a WebSocket was disconnected", "path", r.URL.Path, "err", err)
 			conn.CloseNow() //nolint:errcheck // The connection may be closed already.
 			return
 		}

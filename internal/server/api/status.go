@@ -10,7 +10,7 @@ import (
 
 // taskStatus returns the status of a task that the caller may see.
 func (s *server) taskStatus(ctx context.Context, id work.TaskID) (query.TaskStatus, error) {
-	if t := s.loop.Status(id); t.Spec != nil && callerFrom(ctx).owns(t.Spec.Tenant) {
+	if t := s.Loop.Status(id); t.Spec != nil && callerFrom(ctx).owns(t.Spec.Tenant) {
 		return t, nil
 	}
 	return query.TaskStatus{}, query.TaskNotFound(id)
@@ -18,7 +18,7 @@ func (s *server) taskStatus(ctx context.Context, id work.TaskID) (query.TaskStat
 
 // await calls ready now and after each state change of a task, until ready returns true or an error.
 func (s *server) await(ctx context.Context, id work.TaskID, ready func(query.TaskStatus) (bool, error)) error {
-	return s.loop.Await(ctx, func(ev loop.Event) (bool, error) {
+	return s.Loop.Await(ctx, func(ev loop.Event) (bool, error) {
 		// Skip other tasks' events. An event without a Fact comes at the start and after missed events.
 		if ev.Fact != nil && ev.Task != id {
 			return false, nil

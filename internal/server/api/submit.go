@@ -28,7 +28,7 @@ type submitter struct{ *server }
 
 // addHostDefaults fills in a request's CPUs and host memory from the configured per-GPU defaults, where they are unset.
 func (s *submitter) addHostDefaults(r *work.Request) {
-	perGPU := s.cfg.PerGPU
+	perGPU := s.PerGPU
 	if perGPU.CPUMilli == 0 && perGPU.MemMiB == 0 {
 		return
 	}
@@ -61,10 +61,10 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, idempotencyK
 // checkAdmission refuses a spec that the configuration forbids, or that there is no disk space for.
 func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	if spec.Priority == work.High && !c.seesAllTenants() {
-		err = s.loop.CheckPriority(spec)
+		err = s.Loop.CheckPriority(spec)
 	}
 	if err == nil && spec.Webhook != "" {
-		err = s.cfg.CheckWebhook(spec.Webhook)
+		err = s.CheckWebhook(spec.Webhook)
 	}
 	if err != nil {
 		return err
@@ -72,25 +72,25 @@ func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
 	if err := s.checkReferences(spec); err != nil {
 		return err
 	}
-	return s.cfg.CheckDisk()
+	return s.CheckDisk()
 }
 
 // enqueue applies an event that submits a spec. It releases the spec's stored environment (see storeSubmitEnv) if no
 // task can need it.
 func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event) (query.Submitted, error) {
-	out, err := s.loop.Submit(ctx, ev)
+	out, err := s.Loop.Submit(ctx, ev)
 	apiErr, ok := errors.AsType[*work.Error](err)
 	rejected := ok && apiErr.Code != work.CodeUnavailable // After CodeUnavailable, the task may have been stored.
 	ended := work.State(out.Task.State).Terminal()        // An idempotent retry can return a task that has ended.
 	if spec.ShellEnvName != "" && (rejected || ended) {
-		s.cfg.ReleaseShell(spec.Tenant, spec.ShellEnvName)
+		s.ReleaseShell(spec.Tenant, spec.ShellEnvName)
 	}
 	return out, err
 }
 
 // resolvePool fills in the default pool, or else the first, if the spec names none.
 func (s *submitter) resolvePool(spec *work.Spec) {
-	spec.Pool = s.loop.PoolOrFirst(cmp.Or(spec.Pool, s.cfg.DefaultPool))
+	spec.Pool = s.Loop.PoolOrFirst(cmp.Or(spec.Pool, s.DefaultPool))
 }
 
 // resolveTenant fills in a spec's tenant. A caller that is confined to one tenant can submit only for that one. Other
@@ -119,11 +119,11 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	// On Kubernetes every namespace becomes a tenant, so there are usually several.
-	if s.loop.OnKubernetes() && s.loop.Auth().HasTenant(DefaultTenant) {
+	if s.Loop.OnKubernetes() && s.Loop.Auth().HasTenant(DefaultTenant) {
 		spec.Tenant = DefaultTenant
 		return nil
 	}
-	tenants := slices.Collect(maps.Keys(s.loop.Auth().Tenants))
+	tenants := slices.Collect(maps.Keys(s.Loop.Auth().Tenants))
 	if len(tenants) != 1 {
 		return work.Errorf(work.CodeInvalid, "choose one of the %d tenants with --tenant: you are %s and have no default tenant",
 			len(tenants), c)
@@ -136,11 +136,11 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 // cannot choose the user. If neither is known, spec.User stays nil and the runner's configuration applies.
 func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 	spec.User = callerFrom(ctx).User
-	if spec.User != nil || !s.cfg.CanRunAsUsers {
+	if spec.User != nil || !s.CanRunAsUsers {
 		return nil
 	}
 	var uid uint32
-	if n, err := fmt.Sscanf(s.loop.Auth().Tenants[spec.Tenant].Owner, auth.OwnerFormat, &uid); n != 1 || err != nil {
+	if n, err := fmt.Sscanf(s.Loop.Auth().Tenants[spec.Tenant].Owner, auth.OwnerFormat, &uid); n != 1 || err != nil {
 		return nil //nolint:nilerr // The tenant belongs to a group, or has no owner.
 	}
 	p, err := people.ByID(uid)
@@ -174,7 +174,7 @@ func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, request
 			return work.Errorf(work.CodeConflict, "%s", err)
 		}
 	}
-	spec.ShellEnvName, err = s.cfg.Secrets.SaveShell(spec.Tenant, spec.IdempotencyKey, shell)
+	spec.ShellEnvName, err = s.Secrets.SaveShell(spec.Tenant, spec.IdempotencyKey, shell)
 	return err
 }
 
@@ -182,26 +182,26 @@ func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, request
 // that is not allowed. They are checked again when it starts.
 func (s *submitter) checkReferences(spec *work.Spec) error {
 	for _, x := range spec.Secrets {
-		if _, ref := work.SplitSecret(x); !s.cfg.Secrets.Has(spec.Tenant, ref) {
+		if _, ref := work.SplitSecret(x); !s.Secrets.Has(spec.Tenant, ref) {
 			return work.Errorf(work.CodeInvalid, "tenant %s has no secret %q: gpupool secrets set %s", spec.Tenant, ref, ref)
 		}
 	}
-	if err := s.cfg.CheckContainer(spec.Container); err != nil {
+	if err := s.CheckContainer(spec.Container); err != nil {
 		return work.Errorf(work.CodeForbidden, "%s", err)
 	}
-	if spec.Redirected() && s.cfg.HasDefaultImage {
+	if spec.Redirected() && s.HasDefaultImage {
 		return work.ErrOutputFileInContainer()
 	}
-	if spec.Dir == "" || spec.Image != "" || len(s.cfg.AllowedWorkDirs) == 0 {
+	if spec.Dir == "" || spec.Image != "" || len(s.AllowedWorkDirs) == 0 {
 		return nil // A directory inside an image is not a host path.
 	}
-	for _, d := range s.cfg.AllowedWorkDirs {
+	for _, d := range s.AllowedWorkDirs {
 		if rel, err := filepath.Rel(d, spec.Dir); err == nil && filepath.IsAbs(spec.Dir) && filepath.IsLocal(rel) {
 			return nil
 		}
 	}
 	return work.Errorf(work.CodeForbidden, "the working directory %s is not allowed (tasks.dirs): expected it in or below %s",
-		spec.Dir, strings.Join(s.cfg.AllowedWorkDirs, ", "))
+		spec.Dir, strings.Join(s.AllowedWorkDirs, ", "))
 }
 
 // submitsAs reports whether the caller's own submissions would have the same tenant and Unix user as spec. Only then

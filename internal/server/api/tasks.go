@@ -16,42 +16,32 @@ import (
 type taskAPI struct{ *submitter }
 
 func (s *taskAPI) routes() {
-	const tag = "tasks"
-	register(s.server, op{
+	g := s.group("tasks")
+	register(g, op{
 		id:      "submit-task",
-		method:  post,
-		path:    "/v1/tasks",
-		tag:     tag,
+		route:   "POST /v1/tasks",
 		status:  201,
 		summary: "Submit a task",
 	}, s.submitTask)
-	register(s.server, op{
+	register(g, op{
 		id:      "list-tasks",
-		method:  get,
-		path:    "/v1/tasks",
-		tag:     tag,
+		route:   "GET /v1/tasks",
 		summary: "List tasks by ID, including external leases",
 	}, s.listTasks)
-	register(s.server, op{
+	register(g, op{
 		id:      "get-task",
-		method:  get,
-		path:    "/v1/tasks/{id}",
-		tag:     tag,
+		route:   "GET /v1/tasks/{id}",
 		summary: "Show a task, optionally waiting for it to start or end",
 	}, s.getTask)
-	register(s.server, op{
+	register(g, op{
 		id:      "cancel-task",
-		method:  del,
-		path:    "/v1/tasks/{id}",
-		tag:     tag,
+		route:   "DELETE /v1/tasks/{id}",
 		summary: "Cancel a task: SIGTERM, then SIGKILL after the grace period",
 	}, s.cancelTask)
-	s.actionRoutes(tag)
-	register(s.server, op{
+	s.actionRoutes(g)
+	register(g, op{
 		id:      "explain-task",
-		method:  get,
-		path:    "/v1/tasks/{id}/explain",
-		tag:     tag,
+		route:   "GET /v1/tasks/{id}/explain",
 		summary: "Explain why a task is queued, where it runs, or how it ended",
 	}, s.explainTask)
 }
@@ -80,8 +70,8 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 	PageQuery
 	query.TaskFilter
 }) (*response[apitype.Page[apitype.Task]], error) {
-	in.Everyone = in.Everyone && !s.cfg.PrivateQueue // Everyone adds other tenants' tasks, redacted.
-	tasks := s.loop.Tasks(scopeOf(ctx), in.TaskFilter, in.first(), in.Limit)
+	in.Everyone = in.Everyone && !s.PrivateQueue // Everyone adds other tenants' tasks, redacted.
+	tasks := s.Loop.Tasks(scopeOf(ctx), in.TaskFilter, in.first(), in.Limit)
 	nameWorker := s.workerNamer()
 	for i := range tasks {
 		nameWorker(&tasks[i])
@@ -91,7 +81,7 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 
 // showTask responds with a task, including why it is queued.
 func (s *taskAPI) showTask(ctx context.Context, id work.TaskID) (*response[apitype.Task], error) {
-	out, err := s.loop.Task(scopeOf(ctx), id)
+	out, err := s.Loop.Task(scopeOf(ctx), id)
 	s.workerNamer()(&out)
 	return respond(out, err)
 }
@@ -101,18 +91,18 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 	WaitQuery
 	Until string `query:"until" enum:"running,ended" default:"ended" doc:"Condition to wait for: that the task has started running, or has ended"`
 }) (*response[apitype.Task], error) {
-	err := s.longPoll(ctx, work.TaskID(in.ID), in.WaitQuery, func(t query.TaskStatus) bool {
+	err := s.longPoll(ctx, in.ID, in.WaitQuery, func(t query.TaskStatus) bool {
 		// Keep waiting while the task is queued or starting, and with until=ended also until it has ended.
 		return t.Pending() || in.Until != "running" && !t.State.Terminal()
 	})
 	if err != nil {
 		return nil, err
 	}
-	return s.showTask(ctx, work.TaskID(in.ID))
+	return s.showTask(ctx, in.ID)
 }
 
 func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*response[apitype.Explanation], error) {
-	out, err := s.loop.Explain(scopeOf(ctx), work.TaskID(in.ID))
+	out, err := s.Loop.Explain(scopeOf(ctx), in.ID)
 	s.workerNamer()(&out.Task)
 	return respond(out, err)
 }
@@ -120,7 +110,7 @@ func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*response[apityp
 // workerNamer returns a function that extends the name of a model worker (a task that runs inference engines) with the
 // models loaded on its GPUs. Other tasks are left unchanged.
 func (s *taskAPI) workerNamer() func(*apitype.Task) {
-	awake := sync.OnceValue(s.cfg.Models.AwakeByWorker)
+	awake := sync.OnceValue(s.Models.AwakeByWorker)
 	return func(t *apitype.Task) {
 		if !t.Redacted && t.Tenant == serving.WorkerTenant && t.State == string(work.StateRunning) && len(awake()[t.ID]) > 0 {
 			t.Name += ": " + strings.Join(awake()[t.ID], ", ")

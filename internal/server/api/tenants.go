@@ -21,29 +21,21 @@ import (
 type tenantAPI struct{ *server }
 
 func (s *tenantAPI) routes() {
-	const tag = "tenants"
-	const tenantPath = "/v1/tenants/{name}"
-	register(s.server, op{
+	g := s.group("tenants")
+	register(g, op{
 		id:      "list-tenants",
-		method:  get,
-		path:    "/v1/tenants",
-		tag:     tag,
+		route:   "GET /v1/tenants",
 		summary: "List tenants by name; a tenant sees itself",
 	}, s.listTenants)
-	register(s.server, op{id: "get-tenant", method: get, path: tenantPath, summary: "Show a tenant", tag: tag}, s.getTenant)
-	register(s.server, op{
+	register(g, op{id: "get-tenant", route: "GET /v1/tenants/{name}", summary: "Show a tenant"}, s.getTenant)
+	register(g, op{
 		id:      "put-tenant",
-		method:  put,
-		path:    tenantPath,
-		tag:     tag,
+		route:   "PUT /v1/tenants/{name}",
 		summary: "Create or update a tenant; its tokens are kept",
 	}, s.putTenant)
-	register(s.server, op{
+	register(g, op{
 		id:      "delete-tenant",
-		method:  del,
-		path:    tenantPath,
-		tag:     tag,
-		status:  204,
+		route:   "DELETE /v1/tenants/{name}",
 		summary: "Remove a tenant that has no unfinished tasks",
 	}, s.deleteTenant)
 	s.secretRoutes()
@@ -55,7 +47,7 @@ type NamePath struct {
 }
 
 func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*response[apitype.Page[apitype.Tenant]], error) {
-	items := s.loop.Tenants(scopeOf(ctx), in.After)
+	items := s.Loop.Tenants(scopeOf(ctx), in.After)
 	return pageOf(items, in.Limit, func(t apitype.Tenant) string { return t.Name }), nil
 }
 
@@ -64,7 +56,7 @@ func unknownTenant(name string) error {
 }
 
 func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*response[apitype.Tenant], error) {
-	items := s.loop.Tenants(query.Scope{Tenant: in.Name}, "")
+	items := s.Loop.Tenants(query.Scope{Tenant: in.Name}, "")
 	if len(items) == 0 || !callerFrom(ctx).owns(in.Name) {
 		return nil, unknownTenant(in.Name)
 	}
@@ -77,9 +69,9 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 }) (*response[apitype.Tenant], error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	old, exists := s.loop.Auth().Tenants[in.Name]
+	old, exists := s.Loop.Auth().Tenants[in.Name]
 	if !exists { // An interrupted removal may have left secrets under this name.
-		if err := s.cfg.Secrets.RemoveAll(in.Name); err != nil {
+		if err := s.Secrets.RemoveAll(in.Name); err != nil {
 			return nil, err
 		}
 	}
@@ -92,8 +84,8 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		MaxRunning:    b.MaxRunning,
 		Weight:        b.Weight,
 		Owner:         old.Owner,
+		ZeroGuarantee: b.Guarantee == 0 && *cmp.Or(b.ZeroGuarantee, &old.ZeroGuarantee),
 	}
-	t.ZeroGuarantee = b.Guarantee == 0 && *cmp.Or(b.ZeroGuarantee, &old.ZeroGuarantee)
 	if b.Limits != nil {
 		t.LimitModels = b.Limits.Models
 		t.LimitCPUMilli = int64(math.Ceil(b.Limits.CPUs * 1000))
@@ -103,8 +95,8 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		t.LimitCPUMilli = old.LimitCPUMilli
 		t.LimitMemMiB = old.LimitMemMiB
 	}
-	warnings := QuotaWarnings(s.loop, []work.Tenant{t})
-	if _, err := s.loop.Apply(ctx, engine.SetTenant{Tenant: t}); err != nil {
+	warnings := QuotaWarnings(s.Loop, []work.Tenant{t})
+	if _, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t}); err != nil {
 		return nil, err
 	}
 	out, err := s.getTenant(ctx, &NamePath{in.Name})
@@ -117,11 +109,11 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	if _, err := s.loop.Apply(ctx, engine.RemoveTenant{Name: in.Name}); err != nil {
+	if _, err := s.Loop.Apply(ctx, engine.RemoveTenant{Name: in.Name}); err != nil {
 		return nil, err
 	}
-	s.cfg.Models.ForgetTenant(in.Name)
-	return nil, s.cfg.Secrets.RemoveAll(in.Name) // A later tenant of this name must not inherit them.
+	s.Models.ForgetTenant(in.Name)
+	return nil, s.Secrets.RemoveAll(in.Name) // A later tenant of this name must not inherit them.
 }
 
 // QuotaWarnings describes likely typing errors in quotas that are about to be set: GPU models that no host has, and new

@@ -67,13 +67,13 @@ var errUnknownToken = unauthenticated("the token is not known: it may have been 
 func (a *authenticator) tokenCaller(id, hash string) (caller, error) {
 	c := caller{Identity: auth.Identity{Kind: auth.KindToken, ID: id}, tokenHash: hash}
 	if id == adminID {
-		if containsHash(a.cfg.Admin.Hashes(a.now()), hash) {
+		if containsHash(a.Admin.Hashes(a.now()), hash) {
 			c.Role = asAdmin
 			return c, nil
 		}
 		return caller{}, errUnknownToken
 	}
-	t := a.loop.Auth().Tokens[id]
+	t := a.Loop.Auth().Tokens[id]
 	now := work.TimeOf(a.now())
 	switch {
 	case containsHash(t.Hashes(now), hash): // The token is valid.

@@ -23,38 +23,28 @@ const (
 )
 
 // tokenAPI manages tokens.
-type tokenAPI struct {
-	*server
-	authn *authenticator
-}
+type tokenAPI struct{ *authenticator }
 
 func (s *tokenAPI) routes() {
-	const tag, tokenPath = "tokens", "/v1/tokens/{id}" //nolint:gosec // This is a route, not a credential.
-	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", summary: "List tokens by age", tag: tag}, s.listTokens)
-	register(s.server, op{
+	g := s.group("tokens")
+	register(g, op{id: "list-tokens", route: "GET /v1/tokens", summary: "List tokens by age"}, s.listTokens)
+	register(g, op{
 		id:          "make-token",
-		method:      post,
-		path:        "/v1/tokens",
-		tag:         tag,
+		route:       "POST /v1/tokens",
 		status:      201,
 		summary:     "Create a token, which is returned only once",
 		description: "Other than admins, only signed-in users may, and only inference keys of their own tenant.",
 	}, s.makeToken)
-	register(s.server, op{
+	register(g, op{
 		id:          "rotate-token",
-		method:      post,
-		path:        tokenPath + "/rotate",
-		tag:         tag,
+		route:       "POST /v1/tokens/{id}/rotate",
 		summary:     "Rotate a token; the old value stays valid for an overlap period",
 		description: "The ID admin means the admin token in the server's data directory.",
 	}, s.rotateToken)
-	register(s.server, op{
+	register(g, op{
 		id:      "revoke-token",
-		method:  del,
-		path:    tokenPath,
+		route:   "DELETE /v1/tokens/{id}",
 		summary: "Revoke a token",
-		tag:     tag,
-		status:  204,
 	}, s.revokeToken)
 }
 
@@ -79,7 +69,7 @@ func (s *tokenAPI) tokenInfo(t work.Token) apitype.TokenInfo {
 	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 { // Some limit is set.
 		out.Limits = &apitype.TokenLimits{Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute}
 	}
-	used, _ := s.authn.lastUsed.Load(t.ID)
+	used, _ := s.lastUsed.Load(t.ID)
 	if at, ok := used.(work.Time); ok {
 		out.LastUsed = query.OptionalTime(at)
 	}
@@ -89,7 +79,7 @@ func (s *tokenAPI) tokenInfo(t work.Token) apitype.TokenInfo {
 func (s *tokenAPI) listTokens(ctx context.Context, in *NamesQuery) (*response[apitype.Page[apitype.TokenInfo]], error) {
 	var items []apitype.TokenInfo
 	after := in.After // the last ID of the previous page; cleared once the loop has passed it
-	for _, t := range s.loop.Auth().TokensByAge {
+	for _, t := range s.Loop.Auth().TokensByAge {
 		// One item beyond the limit tells pageOf that there is another page.
 		if after == "" && len(items) <= in.Limit && callerFrom(ctx).manages(t) {
 			items = append(items, s.tokenInfo(t))
@@ -149,7 +139,7 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (issu
 func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apitype.NewToken, error) {
 	secret := newSecret(t.ID)
 	t.Hash = HashToken(secret)
-	if _, err := s.loop.Apply(ctx, engine.SetToken{Token: t}); err != nil {
+	if _, err := s.Loop.Apply(ctx, engine.SetToken{Token: t}); err != nil {
 		return apitype.NewToken{}, err
 	}
 	return apitype.NewToken{TokenInfo: s.tokenInfo(t), Token: secret}, nil
@@ -158,15 +148,15 @@ func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apityp
 // prune deletes tokens that expired long ago, and lets the model gateway aggregate the usage records of deleted tokens.
 // It scans all tokens, so it runs at most once a minute. The caller holds tenantMu.
 func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
-	if now.Sub(s.authn.prunedAt) < time.Minute {
+	if now.Sub(s.prunedAt) < time.Minute {
 		return nil
 	}
-	s.authn.prunedAt = now
+	s.prunedAt = now
 	if err := s.removeTokens(ctx, func(t work.Token) bool { return t.Expired(now.Add(-expiredTokenRetention)) }); err != nil {
 		return err
 	}
-	authState := s.loop.Auth()
-	s.cfg.Models.MergeRevokedUsage(func(key string) bool {
+	authState := s.Loop.Auth()
+	s.Models.MergeRevokedUsage(func(key string) bool {
 		id, err := hex.DecodeString(key) // Keys that are not token IDs identify users.
 		_, exists := authState.Tokens[key]
 		return err == nil && len(id) == idBytes && !exists
@@ -189,7 +179,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t, known := s.loop.Auth().Tokens[in.ID]
+	t, known := s.Loop.Auth().Tokens[in.ID]
 	if !known {
 		return nil, work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", in.ID)
 	}
@@ -219,7 +209,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 
 // rotateAdmin rotates the admin token that is in a file of this server.
 func (s *tokenAPI) rotateAdmin(now time.Time, overlap time.Duration) (*response[apitype.NewToken], error) {
-	secret, err := s.cfg.Admin.Rotate(now.Add(overlap))
+	secret, err := s.Admin.Rotate(now.Add(overlap))
 	if err != nil {
 		return nil, err
 	}
@@ -234,7 +224,7 @@ func (s *tokenAPI) rotateAdmin(now time.Time, overlap time.Duration) (*response[
 }
 
 func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, error) {
-	if !callerFrom(ctx).manages(s.loop.Auth().Tokens[in.ID]) {
+	if !callerFrom(ctx).manages(s.Loop.Auth().Tokens[in.ID]) {
 		return nil, work.Errorf(work.CodeNotFound, "you have no token %q: gpupool tokens lists yours", in.ID)
 	}
 	if in.ID == adminID {
@@ -243,8 +233,8 @@ func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, e
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	_, err := s.loop.Apply(ctx, engine.RemoveToken{ID: in.ID})
-	s.authn.lastUsed.Delete(in.ID)
+	_, err := s.Loop.Apply(ctx, engine.RemoveToken{ID: in.ID})
+	s.lastUsed.Delete(in.ID)
 	return nil, err
 }
 
@@ -282,7 +272,7 @@ func (s *tokenAPI) createTenantToken(ctx context.Context, in *NamePath) (*respon
 func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struct{}, error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	if !s.loop.Auth().HasTenant(in.Name) {
+	if !s.Loop.Auth().HasTenant(in.Name) {
 		return nil, unknownTenant(in.Name)
 	}
 	return nil, s.removeTokens(ctx, func(t work.Token) bool { return t.Tenant == in.Name })
@@ -291,13 +281,13 @@ func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struc
 // removeTokens deletes the tokens that match. The caller holds tenantMu.
 func (s *tokenAPI) removeTokens(ctx context.Context, match func(work.Token) bool) (err error) {
 	var removals []engine.Event
-	for _, t := range s.loop.Auth().TokensByAge {
+	for _, t := range s.Loop.Auth().TokensByAge {
 		if match(t) {
 			removals = append(removals, engine.RemoveToken{ID: t.ID})
-			s.authn.lastUsed.Delete(t.ID)
+			s.lastUsed.Delete(t.ID)
 		}
 	}
-	for _, reply := range s.loop.ApplyAll(ctx, removals...) {
+	for _, reply := range s.Loop.ApplyAll(ctx, removals...) {
 		err = errors.Join(err, reply.Err)
 	}
 	return err

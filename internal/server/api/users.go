@@ -13,17 +13,17 @@ import (
 // ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
 // admin created has no owner yet, and becomes theirs.
 func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
-	if s.loop.Auth().Tenants[id.DefaultTenant].Owner == id.Owner {
+	if s.Loop.Auth().Tenants[id.DefaultTenant].Owner == id.Owner {
 		return nil
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t, exists := s.loop.Auth().Tenants[id.DefaultTenant]
+	t, exists := s.Loop.Auth().Tenants[id.DefaultTenant]
 	if !exists {
-		t = work.Tenant{Name: id.DefaultTenant, LimitGPUs: s.cfg.UserTenantLimit}
-	} else if t.Source == work.FromDefaults && s.cfg.UserTenantLimit > 0 {
+		t = work.Tenant{Name: id.DefaultTenant, LimitGPUs: s.UserTenantLimit}
+	} else if t.Source == work.FromDefaults && s.UserTenantLimit > 0 {
 		// The tenant was removed from the configuration before its user's first request.
-		t.LimitGPUs = max(s.cfg.UserTenantLimit, t.GuaranteeGPUs)
+		t.LimitGPUs = max(s.UserTenantLimit, t.GuaranteeGPUs)
 	}
 	switch t.Owner {
 	case id.Owner: // A concurrent request has created it.
@@ -35,18 +35,18 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 			t.Name, t.Owner, id.Owner, t.Name)
 	}
 	if !exists {
-		if err := s.cfg.Secrets.RemoveAll(t.Name); err != nil { // An interrupted removal may have left secrets under this name.
+		if err := s.Secrets.RemoveAll(t.Name); err != nil { // An interrupted removal may have left secrets under this name.
 			return err
 		}
 	}
 	t.Owner = id.Owner
-	_, err := s.loop.Apply(ctx, engine.SetTenant{Tenant: t})
+	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
 
 // accessibleTask is taskStatus followed by checkTaskAccess.
-func (s *server) accessibleTask(ctx context.Context, id uint64) (query.TaskStatus, error) {
-	t, err := s.taskStatus(ctx, work.TaskID(id))
+func (s *server) accessibleTask(ctx context.Context, id work.TaskID) (query.TaskStatus, error) {
+	t, err := s.taskStatus(ctx, id)
 	if err != nil {
 		return t, err
 	}
@@ -65,7 +65,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	if u == nil || // the task has no Unix user of its own
 		c.Role.AtLeast(asOperator) ||
 		c.User != nil && c.User.UID == u.UID || // the caller is that user
-		c.User == nil && s.loop.Auth().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) { // the caller's tenant is that user's own
+		c.User == nil && s.Loop.Auth().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) { // the caller's tenant is that user's own
 		return nil
 	}
 	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)
@@ -73,7 +73,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 
 // defaultTenant returns the tenant to use when a submission names none. It is "" if the caller has no default.
 func (s *server) defaultTenant(c caller) string {
-	if c.DefaultTenant == "" && c.Kind == auth.KindUser && s.loop.Auth().HasTenant(DefaultTenant) {
+	if c.DefaultTenant == "" && c.Kind == auth.KindUser && s.Loop.Auth().HasTenant(DefaultTenant) {
 		return DefaultTenant
 	}
 	return c.DefaultTenant

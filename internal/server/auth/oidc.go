@@ -195,10 +195,7 @@ type keySet struct {
 func (k *keySet) cached() (*oidc.StaticKeySet, time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.keys == nil {
-		return &oidc.StaticKeySet{}, time.Time{}
-	}
-	return k.keys, k.fetchedAt
+	return cmp.Or(k.keys, &oidc.StaticKeySet{}), k.fetchedAt
 }
 
 // VerifySignature implements oidc.KeySet.

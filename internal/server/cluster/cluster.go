@@ -159,13 +159,12 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 			}
 			return nil, followErr
 		case err := <-followDone:
+			stop()
 			if !errors.Is(err, loop.ErrFarBehind) {
-				stop()
 				return nil, err
 			}
 			m.Log.Warn("reloading the state from the journal", "why", err)
 		}
-		stop()
 	}
 }
 

@@ -161,9 +161,7 @@ func (s ScaleOut) check() error {
 	if len(s.Command) > 0 && s.Command[0] == "" {
 		return keyErrorf("queue.scale_out.command", "its first word is empty: give the program to run")
 	}
-	u, err := url.Parse(s.Webhook)
-	isHTTPURL := err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
-	if s.Webhook != "" && !isHTTPURL {
+	if s.Webhook != "" && !isHTTPURL(s.Webhook) {
 		// The URL is omitted because it may contain a secret.
 		return keyErrorf("queue.scale_out.webhook", "expected an address such as https://example.org/scale-out")
 	}
@@ -178,4 +176,9 @@ func (a Allocation) check() error {
 		}
 	}
 	return nil
+}
+
+func isHTTPURL(text string) bool {
+	u, err := url.Parse(text)
+	return err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
 }

@@ -64,3 +64,14 @@ func TestPoolTTLRoundTrip(t *testing.T) {
 		}
 	}
 }
+
+// MarshalText writes the duration.
+func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
+
+// MarshalText writes the TTL.
+func (t PoolTTL) MarshalText() ([]byte, error) {
+	if t == noTTL {
+		return []byte("none"), nil
+	}
+	return Duration(t).MarshalText()
+}

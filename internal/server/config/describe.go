@@ -20,15 +20,13 @@ import (
 
 // walk visits the fields of the struct that section points to, in pre-order. It does not descend into lists.
 func walk(section any, prefix string, visit func(path string, f reflect.StructField, v reflect.Value) error) error {
-	v := reflect.ValueOf(section).Elem()
-	for i := range v.NumField() {
-		f := v.Type().Field(i)
+	for f, v := range reflect.ValueOf(section).Elem().Fields() {
 		path := prefix + yamlKey(f)
-		if err := visit(path, f, v.Field(i)); err != nil {
+		if err := visit(path, f, v); err != nil {
 			return err
 		}
 		if f.Type.Kind() == reflect.Struct {
-			if err := walk(v.Field(i).Addr().Interface(), path+".", visit); err != nil {
+			if err := walk(v.Addr().Interface(), path+".", visit); err != nil {
 				return err
 			}
 		}
@@ -61,9 +59,7 @@ func Example() string {
 				gap = "\n"
 			}
 			fmt.Fprintf(&b, "%s%s# %s\n%s%s:\n", gap, indent, doc, indent, yamlKey(f))
-		case reflect.Map:
-			fmt.Fprintf(&b, "%s# %s\n%s# %s: %s\n", indent, doc, indent, yamlKey(f), f.Tag.Get("example"))
-		case reflect.Slice:
+		case reflect.Map, reflect.Slice:
 			if f.Type.Elem().Kind() == reflect.String || f.Tag.Get("example") != "" {
 				fmt.Fprintf(&b, "%s# %s\n%s# %s: %s\n", indent, doc, indent, yamlKey(f), f.Tag.Get("example"))
 				break

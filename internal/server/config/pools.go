@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -21,25 +22,25 @@ func (c Config) WorkPools() []work.Pool {
 
 func (c Config) workPool(p Pool) work.Pool {
 	q := c.Queue
-	weight := valueOr(p.PriorityWeight, q.PriorityWeight)
+	weight := *cmp.Or(p.PriorityWeight, &q.PriorityWeight)
 	out := work.Pool{
 		Name:                   p.Name,
 		Hosts:                  p.Hosts,
 		Mode:                   work.PoolMode(p.Mode),
 		TTL:                    time.Duration(q.TTL),
 		PriorityWeight:         &weight,
-		MaxQueueLength:         valueOr(p.Capacity, q.Capacity),
-		BackPressureFraction:   float64(valueOr(p.BackPressure, q.BackPressure)),
-		BacklogThreshold:       valueOr(p.BacklogThreshold, q.BacklogThreshold),
+		MaxQueueLength:         *cmp.Or(p.Capacity, &q.Capacity),
+		BackPressureFraction:   float64(*cmp.Or(p.BackPressure, &q.BackPressure)),
+		BacklogThreshold:       *cmp.Or(p.BacklogThreshold, &q.BacklogThreshold),
 		BorrowFrom:             p.BorrowFrom,
 		CrossTenantTimeSlicing: p.Trust,
 		LatencyReserveGPUs:     p.ReserveGPUs,
 		LendGPUs:               p.LendGPUs,
 		MinRuntime:             time.Duration(q.MinRuntime),
 		PreemptPerHour:         q.PreemptionsPerHour,
+		PreemptLower:           *cmp.Or(p.PreemptLower, &q.PreemptLower),
+		HostShare:              float64(c.Allocation.HostShare),
 	}
-	out.PreemptLower = valueOr(p.PreemptLower, q.PreemptLower)
-	out.HostShare = float64(c.Allocation.HostShare)
 	out.HighPriority = work.HighPriorityRule{
 		Restricted: q.HighPriority.Restricted || len(q.HighPriority.Tenants) > 0,
 		Tenants:    q.HighPriority.Tenants,
@@ -85,12 +86,4 @@ func milliGPUs(fraction string) int {
 		return 0
 	}
 	return r.Milli + 1000*r.GPUs
-}
-
-// valueOr returns *given, or fallback if given is nil.
-func valueOr[T any](given *T, fallback T) T {
-	if given != nil {
-		return *given
-	}
-	return fallback
 }

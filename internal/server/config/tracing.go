@@ -1,7 +1,5 @@
 package config
 
-import "net/url"
-
 // Tracing configures the OpenTelemetry exporter.
 type Tracing struct {
 	Endpoint    string  `yaml:"endpoint" default:"" doc:"OTLP/HTTP collector, such as http://127.0.0.1:4318; /v1/traces is appended if there is no path. Empty: $OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, else $OTEL_EXPORTER_OTLP_ENDPOINT, else none."`
@@ -10,9 +8,7 @@ type Tracing struct {
 }
 
 func (t Tracing) check() error {
-	u, err := url.Parse(t.Endpoint)
-	isHTTPURL := err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
-	if t.Endpoint != "" && !isHTTPURL {
+	if t.Endpoint != "" && !isHTTPURL(t.Endpoint) {
 		// The URL is omitted because it may contain a secret.
 		return keyErrorf("tracing.endpoint", "expected an address such as http://127.0.0.1:4318")
 	}

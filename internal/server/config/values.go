@@ -16,9 +16,6 @@ type Duration time.Duration
 
 func (d Duration) String() string { return work.FormatDuration(time.Duration(d)) }
 
-// MarshalText writes the duration.
-func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
-
 // UnmarshalText reads a duration.
 func (d *Duration) UnmarshalText(b []byte) error {
 	x, err := work.ParseDuration(string(b))
@@ -33,14 +30,6 @@ func (d *Duration) UnmarshalText(b []byte) error {
 type PoolTTL Duration
 
 const noTTL PoolTTL = -1
-
-// MarshalText writes the TTL.
-func (t PoolTTL) MarshalText() ([]byte, error) {
-	if t == noTTL {
-		return []byte("none"), nil
-	}
-	return Duration(t).MarshalText()
-}
 
 // UnmarshalText reads a duration, or none.
 func (t *PoolTTL) UnmarshalText(b []byte) error {
@@ -58,9 +47,6 @@ func (p Percent) String() string {
 	return strconv.FormatFloat(math.Round(float64(p)*1e6)/1e4, 'f', -1, 64) + "%"
 }
 
-// MarshalText writes the percentage.
-func (p Percent) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
-
 // UnmarshalText reads a percentage.
 func (p *Percent) UnmarshalText(b []byte) error {
 	s, isPercent := strings.CutSuffix(strings.TrimSpace(string(b)), "%")
@@ -76,9 +62,6 @@ func (p *Percent) UnmarshalText(b []byte) error {
 type Size int64
 
 func (s Size) String() string { return work.FormatMiB(int64(s)) }
-
-// MarshalText writes the size.
-func (s Size) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // UnmarshalText reads a size.
 func (s *Size) UnmarshalText(b []byte) error {

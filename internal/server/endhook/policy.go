@@ -6,6 +6,7 @@
 package endhook
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,10 +57,7 @@ func (p Policy) Check(rawURL string) error {
 
 // isListed reports whether Allow names the URL's host, alone or with its port.
 func (p Policy) isListed(u *url.URL) bool {
-	port := u.Port()
-	if port == "" {
-		port = map[string]string{"http": "80", "https": "443"}[u.Scheme]
-	}
+	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	return slices.ContainsFunc(p.Allow, func(entry string) bool {
 		return strings.EqualFold(entry, u.Hostname()) || strings.EqualFold(entry, net.JoinHostPort(u.Hostname(), port))
 	})

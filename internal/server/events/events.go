@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 // Of converts a fact to an event. tenant owns the fact's task, if there is one. Environments, webhook URLs and
 // token hashes are redacted.
 func Of(seq uint64, at work.Time, f engine.Fact, tenant string) apitype.Event {
+	text := Text(f) // Describe the original fact: a redacted model definition would look like a removal.
 	switch x := f.(type) {
 	case engine.Submitted:
 		spec := *x.Spec
@@ -35,10 +37,9 @@ func Of(seq uint64, at work.Time, f engine.Fact, tenant string) apitype.Event {
 		f = x
 	case engine.ModelDefinitionSet: // A model's environment may contain secrets.
 		x.Model = x.Model[:0]
-		// Describe the original fact: Text would take the emptied copy for a removal.
-		return apitype.Event{Seq: seq, At: at.Std(), Kind: f.Kind(), Text: Text(f), Fact: x}
+		f = x
 	}
-	return apitype.Event{Seq: seq, At: at.Std(), Kind: f.Kind(), Task: uint64(engine.TaskOf(f)), Tenant: tenant, Text: Text(f), Fact: f}
+	return apitype.Event{Seq: seq, At: at.Std(), Kind: f.Kind(), Task: uint64(engine.TaskOf(f)), Tenant: tenant, Text: text, Fact: f}
 }
 
 // Text describes a fact. A description of a task has no subject, as in "is running".
@@ -66,7 +67,7 @@ func Text(f engine.Fact) string {
 	case engine.ReservationSet:
 		return describeReservation(f)
 	case engine.StateChanged:
-		return withReason("is "+string(f.State), f.Reason)
+		return withReason("is "+string(f.State), f.Reason.Msg)
 	case engine.TasksPurged:
 		return fmt.Sprintf("%d ended tasks were deleted from the history", len(f.Tasks))
 	}
@@ -105,7 +106,7 @@ func describeReservation(f engine.ReservationSet) string {
 	if f.At > 0 && f.At < math.MaxInt64 && !f.Uncertain { // Show the time only if it is known, finite and not a guess.
 		text += ", free about " + formatMinute(f.At)
 	}
-	if victims := append(append([]work.TaskID{}, f.ReclaimVictims...), f.OtherVictims...); len(victims) > 0 {
+	if victims := slices.Concat(f.ReclaimVictims, f.OtherVictims); len(victims) > 0 {
 		ids := strings.Trim(fmt.Sprint(victims), "[]")
 		text += "; preempting task " + strings.ReplaceAll(ids, " ", ", ")
 	}
@@ -130,7 +131,7 @@ func describeLease(f engine.Fact) string {
 	case engine.Exited:
 		return memberPrefix(f.Owner) + f.Exit.Reason().Msg
 	case engine.LeaseClosing:
-		return withReason("is stopping and will be "+string(f.NextState), f.Reason)
+		return withReason("is stopping and will be "+string(f.NextState), f.Reason.Msg)
 	case engine.FreeRetry:
 		return memberPrefix(f.Owner) + "its slices could not be freed: " + f.Err + "; retrying at " + f.RetryAt.Text()
 	case engine.ProcessStateUnknown:
@@ -199,12 +200,12 @@ func describeCluster(f engine.Fact) string {
 		return fmt.Sprintf("host %s with %d GPUs joined pool %s", f.Host.Name, len(f.Host.GPUs), f.Pool)
 	case engine.HostInfoReplaced:
 		if f.Info.Name == "" {
-			return withReason(fmt.Sprintf("host %d is removed", f.Host), work.Reason{Msg: f.Reason})
+			return withReason(fmt.Sprintf("host %d is removed", f.Host), f.Reason)
 		}
 		return fmt.Sprintf("host %s has %d GPUs, %g CPUs and %s for tasks",
 			f.Info.Name, len(f.Info.GPUs), float64(f.Info.CPUMilli)/1000, work.FormatMiB(f.Info.MemMiB))
 	case engine.HostAvailabilityChanged:
-		return withReason(fmt.Sprintf("host %d %s be used", f.Host, map[bool]string{true: "can", false: "cannot"}[f.Up]), f.Reason)
+		return withReason(fmt.Sprintf("host %d %s be used", f.Host, map[bool]string{true: "can", false: "cannot"}[f.Up]), f.Reason.Msg)
 	case engine.HostPoolChanged:
 		return fmt.Sprintf("host %d belongs to pool %s", f.Host, f.Pool)
 	case engine.NodeSetChanged:
@@ -250,7 +251,7 @@ func describeMode(f engine.ModeSet) string {
 	} else {
 		text += ", set by " + f.By
 	}
-	text = withReason(text, work.Reason{Msg: f.Reason})
+	text = withReason(text, f.Reason)
 	if len(f.Log) > 0 {
 		text += "; gpupool pools shows the last moves"
 	}
@@ -262,7 +263,7 @@ func describeHealth(f engine.GPUHealthChanged) string {
 	if f.QuarantinedUntil > 0 && f.Health == gpu.HealthSuspect {
 		text += " until " + f.QuarantinedUntil.Text()
 	}
-	text = withReason(text, work.Reason{Msg: f.Reason})
+	text = withReason(text, f.Reason)
 	if s := f.OperatorVerdict; s != nil {
 		text += fmt.Sprintf(" (%s, by %s)", s.Action, s.By)
 	}
@@ -283,11 +284,11 @@ func memberPrefix(o work.Owner) string {
 	return fmt.Sprintf("member %d: ", o.Member)
 }
 
-func withReason(text string, reason work.Reason) string {
-	if reason.Msg == "" {
+func withReason(text, reason string) string {
+	if reason == "" {
 		return text
 	}
-	return text + ": " + reason.Msg
+	return text + ": " + reason
 }
 
 // formatParts lists the GPU slices of all gang members.
@@ -300,9 +301,9 @@ func formatParts(parts []work.Part) string {
 }
 
 // FormatSlices formats a list of GPU slices.
-func FormatSlices(slices []work.Slice) string {
+func FormatSlices(all []work.Slice) string {
 	var out []string
-	for _, s := range slices {
+	for _, s := range all {
 		out = append(out, s.String())
 	}
 	return cmp.Or(strings.Join(out, ", "), "CPU and memory only")

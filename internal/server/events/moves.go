@@ -17,7 +17,7 @@ func describeMove(f engine.Fact) string {
 	case engine.UtilisationClassified:
 		return DescribeUtilisation(f.Utilisation)
 	case engine.Suspending:
-		return withReason("is being suspended", f.Reason)
+		return withReason("is being suspended", f.Reason.Msg)
 	case engine.Suspended:
 		text := "is suspended; its GPUs are being freed"
 		if f.MemMiB > 0 {
@@ -84,11 +84,11 @@ func describeMove(f engine.Fact) string {
 	case engine.RestartCancelled:
 		return "the announced move is cancelled: " + f.Reason
 	case engine.Resizing:
-		return withReason(memberPrefix(f.Owner)+"is being resized to "+FormatSlices(f.Slices)+" in place", f.Reason)
+		return withReason(memberPrefix(f.Owner)+"is being resized to "+FormatSlices(f.Slices)+" in place", f.Reason.Msg)
 	case engine.Resized:
 		return memberPrefix(f.Owner) + "is resized"
 	case engine.ShadowDecision: // The pool is in shadow (dry-run) mode, so the action was not taken.
-		return withReason("a dynamic pool would "+string(f.Move)+" it", f.Reason)
+		return withReason("a dynamic pool would "+string(f.Move)+" it", f.Reason.Msg)
 	}
 	return ""
 }
@@ -125,5 +125,5 @@ func DescribePlan(p apitype.Plan) string {
 	if beneficiary := fmt.Sprintf("task %d", p.For); p.For != 0 && !strings.Contains(p.Reason.Message+" ", beneficiary+" ") {
 		text += ", to make room for " + beneficiary
 	}
-	return withReason(text, work.Reason{Msg: p.Reason.Message})
+	return withReason(text, p.Reason.Message)
 }

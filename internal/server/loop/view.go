@@ -1,6 +1,7 @@
 package loop
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -93,10 +94,7 @@ func (l *Loop) publishView() {
 }
 
 func (l *Loop) takeView() *View {
-	old := l.view.Load()
-	if old == nil {
-		old = &View{}
-	}
+	old := cmp.Or(l.view.Load(), &View{})
 	v := &View{ // Allocate before taking the lock, with the previous view's sizes plus some slack.
 		GPUs:   make([]GPUView, 0, len(old.GPUs)+64),
 		Slices: make([]SliceView, 0, len(old.Slices)+len(old.Slices)/8+64),
@@ -123,17 +121,17 @@ func (v *View) copyFrom(e *engine.Engine) {
 			v.Models[g.Model] = e.Cluster().Geometry(g.Number)
 		}
 		view := GPUView{
-			ID:         g.ID,
-			Model:      g.Model,
-			Host:       g.Host,
-			Health:     g.Health,
-			Mode:       g.Mode,
-			MIGUnits:   g.Mask,
-			Milli:      g.AllocatedMilli,
-			FirstSlice: len(v.Slices),
-			SliceCount: len(g.Allocations),
+			ID:          g.ID,
+			Model:       g.Model,
+			Host:        g.Host,
+			Health:      g.Health,
+			Mode:        g.Mode,
+			MIGUnits:    g.Mask,
+			Milli:       g.AllocatedMilli,
+			FirstSlice:  len(v.Slices),
+			SliceCount:  len(g.Allocations),
+			Reclaimable: e.Reclaimable(g.Number),
 		}
-		view.Reclaimable = e.Reclaimable(g.Number)
 		if g.Health.OutOfService() {
 			view.OperatorVerdict, view.DriverVerdict = e.VerdictsOn(g.Number)
 		}

@@ -21,8 +21,8 @@ type instrumentedDriver struct {
 }
 
 // record records a finished call. Cancelled calls are not the driver's fault, and are ignored.
-func (d instrumentedDriver) record(op string, start time.Time, err error) {
-	switch {
+func (d instrumentedDriver) record(op string, start time.Time, result *error) {
+	switch err := *result; {
 	case err == nil:
 		d.m.vecs.driverCalls.WithLabelValues(d.name, op).Observe(time.Since(start).Seconds())
 	case errors.Is(err, context.Canceled):
@@ -37,30 +37,30 @@ func (d instrumentedDriver) record(op string, start time.Time, err error) {
 
 // Observe implements driver.Driver.
 func (d instrumentedDriver) Observe(ctx context.Context) (inv driver.Inventory, err error) {
-	defer func(start time.Time) { d.record("observe", start, err) }(time.Now())
+	defer d.record("observe", time.Now(), &err)
 	return d.Driver.Observe(ctx)
 }
 
 // CreateSlices implements driver.Driver. Its label value in the metrics is "carve".
 func (d instrumentedDriver) CreateSlices(ctx context.Context, p driver.Part) (devices []string, err error) {
-	defer func(start time.Time) { d.record("carve", start, err) }(time.Now())
+	defer d.record("carve", time.Now(), &err)
 	return d.Driver.CreateSlices(ctx, p)
 }
 
 // Free implements driver.Driver.
 func (d instrumentedDriver) Free(ctx context.Context, host string, o work.Owner) (err error) {
-	defer func(start time.Time) { d.record("free", start, err) }(time.Now())
+	defer d.record("free", time.Now(), &err)
 	return d.Driver.Free(ctx, host, o)
 }
 
 // Usage implements driver.Driver.
 func (d instrumentedDriver) Usage(ctx context.Context) (s []driver.Sample, err error) {
-	defer func(start time.Time) { d.record("usage", start, err) }(time.Now())
+	defer d.record("usage", time.Now(), &err)
 	return d.Driver.Usage(ctx)
 }
 
 // Access implements driver.Driver.
 func (d instrumentedDriver) Access(ctx context.Context, host string, o work.Owner) (a driver.Access, err error) {
-	defer func(start time.Time) { d.record("access", start, err) }(time.Now())
+	defer d.record("access", time.Now(), &err)
 	return d.Driver.Access(ctx, host, o)
 }

@@ -7,7 +7,6 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 
-	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
@@ -32,8 +31,8 @@ func (c *gpuCache) setView(v *loop.View, rs []reading) {
 // gpuFamily is one of the metrics that each GPU has.
 type gpuFamily struct {
 	name, help string
-	labels     []string                                                       // in addition to gpuLabels
-	value      func(v *loop.View, g *loop.GPUView, r reading) (float64, bool) // false omits the series
+	labels     []string                        // in addition to gpuLabels
+	value      func(r reading) (float64, bool) // false omits the series
 }
 
 // gpuLabels returns the common labels, sorted as the exposition formats require.
@@ -42,19 +41,19 @@ func gpuLabels() []string { return []string{"gpu", "host", "model", "pool"} }
 func gpuFamilies() []gpuFamily {
 	return []gpuFamily{
 		{"gpupool_gpu_held_ratio", "Allocated fraction of a GPU.", nil,
-			func(_ *loop.View, g *loop.GPUView, _ reading) (float64, bool) { return float64(g.Milli) / 1000, true }},
+			func(r reading) (float64, bool) { return float64(r.heldMilli) / 1000, true }},
 		{"gpupool_gpu_info", "Always 1; the uuid label matches NVIDIA's tools.", []string{"uuid"},
-			func(*loop.View, *loop.GPUView, reading) (float64, bool) { return 1, true }},
+			func(reading) (float64, bool) { return 1, true }},
 		{"gpupool_gpu_memory_used_bytes", "GPU memory in use.", nil,
-			func(_ *loop.View, _ *loop.GPUView, r reading) (float64, bool) {
+			func(r reading) (float64, bool) {
 				return float64(r.memMiB) * mib, r.compute >= 0
 			}},
 		{"gpupool_gpu_usable", "1 if the GPU is schedulable, 0 if it is suspect, broken or unreachable.", nil,
-			func(v *loop.View, g *loop.GPUView, _ reading) (float64, bool) {
-				return boolToFloat(v.Hosts[g.Host].Up && g.Health == gpu.HealthOK), true
+			func(r reading) (float64, bool) {
+				return boolToFloat(r.usable), true
 			}},
 		{"gpupool_gpu_utilisation_ratio", "Compute utilisation of a GPU; 0 if unallocated, absent if not measured.", nil,
-			func(_ *loop.View, _ *loop.GPUView, r reading) (float64, bool) { return r.compute, r.compute >= 0 }},
+			func(r reading) (float64, bool) { return r.compute, r.compute >= 0 }},
 	}
 }
 
@@ -104,7 +103,7 @@ func buildGPUs(v *loop.View, rs []reading, limit int) []*dto.MetricFamily {
 			if v.GPUs[i].ID == "" { // The GPU was removed.
 				continue
 			}
-			x, known := f.value(v, &v.GPUs[i], rs[i])
+			x, known := f.value(rs[i])
 			if !known {
 				continue
 			}
@@ -132,7 +131,7 @@ func aggregateRemainingGPUs(f gpuFamily, v *loop.View, rs []reading, from int) (
 	counts := map[gpuGroup]float64{}
 	for i := from; i < len(v.GPUs); i++ {
 		g := &v.GPUs[i]
-		if x, known := f.value(v, g, rs[i]); known && g.ID != "" {
+		if x, known := f.value(rs[i]); known && g.ID != "" {
 			k := gpuGroup{v.Hosts[g.Host].Pool, g.Model}
 			sums[k] += x
 			counts[k]++

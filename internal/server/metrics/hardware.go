@@ -40,7 +40,6 @@ type groupSums struct {
 	states                   map[string]int
 	verdicts                 map[verdictKey]int
 	heldMilli, measuredGPUs  int // measuredGPUs counts those with samples
-	free                     int // whole GPUs
 	freeMilli, strandedMilli int // stranded: free, but on partly allocated GPUs
 	maxFreeOnHost            int
 	compute                  float64          // sum over the measured GPUs
@@ -51,8 +50,10 @@ type groupSums struct {
 
 // reading is the measured usage of one GPU.
 type reading struct {
-	compute float64 // fraction of the whole GPU; negative if unknown
-	memMiB  int64
+	heldMilli int
+	usable    bool
+	compute   float64 // fraction of the whole GPU; negative if unknown
+	memMiB    int64
 }
 
 // sliceSums holds the total usage of the n measured slices of a sliceGroup.
@@ -62,69 +63,57 @@ type sliceSums struct {
 	memMiB  int64
 }
 
+// plus adds a sample. A negative compute means not measured, and makes the sum so too.
+func (s sliceSums) plus(compute float64, memMiB int64) sliceSums {
+	s.n++
+	s.memMiB += memMiB
+	if compute < 0 || s.compute < 0 {
+		s.compute = -1
+	} else {
+		s.compute += compute
+	}
+	return s
+}
+
 // readings aggregates a view's samples by GPU and by slice profile.
 // The first result is indexed like v.GPUs.
 //
 // A sample is relative to its slice, so it is weighted by the slice's size: half a GPU at 80 % adds 0.4 to the GPU's
 // utilisation. If the utilisation of any slice is unknown, so is that of its GPU.
-func readings(v *loop.View) ([]reading, map[sliceGroup]*sliceSums) {
+func readings(v *loop.View) ([]reading, map[sliceGroup]sliceSums) {
 	type key struct {
 		owner work.Owner
 		gpu   string
 	}
 
 	// Sum the samples of each owner (a member of a task) on each GPU.
-	indexOf := map[key]int{} // index in sampleSums
-	type sampleSum struct {
-		compute float64
-		memMiB  int64
-		n       int
-	}
-	var sampleSums []sampleSum
+	samples := map[key]sliceSums{} // An owner may hold several slices of a GPU, which are averaged.
 	for _, siteSamples := range v.Samples {
 		for _, s := range siteSamples {
 			k := key{s.Owner, s.GPUID}
-			i, ok := indexOf[k]
-			if !ok { // An owner may hold several slices of a GPU, which are averaged.
-				i = len(sampleSums)
-				indexOf[k] = i
-				sampleSums = append(sampleSums, sampleSum{})
-			}
-			sampleSums[i].n++
-			if s.Compute < 0 || sampleSums[i].compute < 0 {
-				sampleSums[i].compute = -1 // unknown
-			} else {
-				sampleSums[i].compute += s.Compute
-			}
-			sampleSums[i].memMiB += max(0, s.MemMiB)
+			samples[k] = samples[k].plus(s.Compute, max(0, s.MemMiB))
 		}
 	}
 
 	// Add the mean sample of each allocated slice to the totals of its GPU and of its profile.
 	out := make([]reading, len(v.GPUs))
-	bySlice := map[sliceGroup]*sliceSums{}
+	bySlice := map[sliceGroup]sliceSums{}
 	for i := range v.GPUs {
 		g := &v.GPUs[i]
 		r := &out[i]
+		r.heldMilli = g.Milli
+		r.usable = g.ID != "" && v.Hosts[g.Host].Up && g.Health == gpu.HealthOK
 		for _, slice := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
-			k, ok := indexOf[key{slice.Owner, g.ID}]
-			if !ok || sampleSums[k].compute < 0 {
+			sampled, ok := samples[key{slice.Owner, g.ID}]
+			if !ok || sampled.compute < 0 {
 				r.compute = -1 // unknown
 				break
 			}
-			sampled := sampleSums[k]
 			compute := sampled.compute / float64(sampled.n)
 			r.compute += compute * float64(slice.Milli) / 1000
 			r.memMiB += sampled.memMiB / int64(sampled.n)
 			group := sliceGroup{gpuGroup{v.Hosts[g.Host].Pool, g.Model}, profileOf(slice.Mode, slice.Profile)}
-			sums := bySlice[group]
-			if sums == nil {
-				sums = &sliceSums{}
-				bySlice[group] = sums
-			}
-			sums.n++
-			sums.compute += compute
-			sums.memMiB += sampled.memMiB / int64(sampled.n)
+			bySlice[group] = bySlice[group].plus(compute, sampled.memMiB/int64(sampled.n))
 		}
 		r.compute = min(r.compute, 1)
 	}
@@ -183,7 +172,6 @@ func sumGroups(v *loop.View, byGPU []reading) map[gpuGroup]*groupSums {
 		}
 		sums.addGPU(v, g, state, byGPU[i])
 		if state == "free" {
-			sums.free++
 			freeByHost[hostGroup{k, g.Host}]++
 			sums.maxFreeOnHost = max(sums.maxFreeOnHost, freeByHost[hostGroup{k, g.Host}])
 		}
@@ -237,7 +225,7 @@ func (m *Metrics) collectHardware(s sink) {
 		for profile, n := range sums.profiles {
 			s.gauge(m.state.slicesHeld, float64(n), k.pool, k.model, profile)
 		}
-		s.gauge(m.state.placeable, float64(sums.free), k.pool, k.model, "whole")
+		s.gauge(m.state.placeable, float64(sums.states["free"]), k.pool, k.model, "whole")
 		// For each MIG profile, count the instances that still fit beside the occupied slots of each GPU.
 		geometry := v.Models[k.model]
 		for i, p := range geometry.Model.Profiles {

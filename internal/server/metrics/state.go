@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -125,15 +126,12 @@ func (s sink) counter(d *prometheus.Desc, x float64, labels ...string) {
 // collectPools exports the mode of each pool, its idle and parked tasks, and the GPUs that pools lend to each other.
 // The mode says whether a pool shares GPUs. A parked task is suspended, with its GPU memory moved to host memory.
 func (m *Metrics) collectPools(s sink) {
-	rank := map[work.PoolMode]int{} // A lower rank is a more conservative mode.
-	for i, mode := range work.Modes() {
-		rank[mode] = i
-	}
+	modes := work.Modes() // the most conservative first
 	for _, p := range m.view.Pools {
-		for _, mode := range work.Modes() {
+		for _, mode := range modes {
 			s.gauge(m.state.mode, boolToFloat(p.EffectiveMode == mode), p.Name, string(mode))
 		}
-		s.gauge(m.state.fallenBack, boolToFloat(rank[p.EffectiveMode] < rank[p.Mode]), p.Name)
+		s.gauge(m.state.fallenBack, boolToFloat(slices.Index(modes, p.EffectiveMode) < slices.Index(modes, p.Mode)), p.Name)
 		s.gauge(m.state.idle, float64(p.Idle), p.Name)
 		s.gauge(m.state.parked, float64(p.Parked), p.Name)
 	}
@@ -196,17 +194,14 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 // collectTenants exports quotas and usage. Tenants beyond the label limit are summed.
 func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) {
 	type sums struct{ held, limit, guarantee float64 }
-	all := map[string]*sums{}
+	all := map[string]sums{}
 	for _, t := range m.view.Tenants {
 		name := m.tenants.value(t.Name)
 		x := all[name]
-		if x == nil {
-			x = &sums{}
-			all[name] = x
-		}
 		x.held += float64(t.AllocatedMilliGPU) / 1000
 		x.limit += t.LimitGPUs
 		x.guarantee += t.GuaranteeGPUs
+		all[name] = x
 	}
 	m.gpuTime.accrue(m.view, now, &m.tenants)
 	used := m.gpuTime.byTenant

@@ -56,7 +56,7 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 		if stillReadingFiles && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
 			if !d.metadataRead.wait(ctx) {
-				return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, errReading)
+				return invalidModel(d.Name, errReading)
 			}
 		}
 	}
@@ -83,7 +83,7 @@ func (s *Serving) checkFiles(ctx context.Context, d *resolvedModel) error {
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, errReading)
+		return invalidModel(d.Name, errReading)
 	}
 }
 
@@ -149,4 +149,8 @@ func (p proposal) checkAdapters(m *resolvedModel) error {
 		}
 	}
 	return nil
+}
+
+func invalidModel(name string, cause error) error {
+	return work.Errorf(work.CodeInvalid, "model %s: %s", name, cause)
 }

@@ -49,7 +49,7 @@ func digest(parts ...any) string {
 // adapter.
 func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resolvedModel, err error) {
 	if err := cmp.Or(def.CheckForm(), hub.CheckSource(def.Source)); err != nil {
-		return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
+		return nil, invalidModel(def.Name, err)
 	}
 	given := def
 	def.ModelSpec = def.withCommand()
@@ -74,7 +74,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	}
 	if def.FP8 {
 		if resolved.Command, err = resolved.kind.WithFP8(def.Command); err != nil {
-			return nil, work.Errorf(work.CodeInvalid, "model %s: %s", def.Name, err)
+			return nil, invalidModel(def.Name, err)
 		}
 	}
 

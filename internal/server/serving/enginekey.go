@@ -6,10 +6,11 @@ import (
 	"crypto/cipher"
 	"crypto/rand"
 	"crypto/sha256"
-	"encoding/hex"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
@@ -58,8 +59,7 @@ func newKeyCipher(dataDir string, log *slog.Logger) keyCipher {
 }
 
 func hash(a, b []byte) string {
-	sum := sha256.Sum256(append(bytes.Clone(a), b...))
-	return hex.EncodeToString(sum[:])
+	return fmt.Sprintf("%x", sha256.Sum256(slices.Concat(a, b)))
 }
 
 func (c keyCipher) seal(key string) []byte { return c.aead.Seal(nil, nil, []byte(key), nil) } //nolint:gosec // NewGCMWithRandomNonce draws the nonce.

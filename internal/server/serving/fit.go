@@ -96,7 +96,7 @@ const cudaContextMiB = 512
 // checkFit refuses a model whose files cannot be read, or that certainly cannot fit.
 func (s *Serving) checkFit(rm *resolvedModel) error {
 	if err := rm.files.fatalErr(); err != nil {
-		return work.Errorf(work.CodeInvalid, "model %s: %s", rm.Name, err)
+		return invalidModel(rm.Name, err)
 	}
 	if rm.Base != "" { // A LoRA adapter runs in the engines of its base model.
 		return nil

@@ -161,7 +161,7 @@ func (s *Serving) checkStart(ctx context.Context, d *resolvedModel) error {
 		err = cmp.Or(checkCommand(d), s.Programs.ValidateContainer(containerOf(d.Class)), s.checkPaths(ctx, d))
 	}
 	if err != nil {
-		return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, err)
+		return invalidModel(d.Name, err)
 	}
 	return nil
 }

@@ -50,12 +50,18 @@ func (s *Serving) Load(name string) error {
 }
 
 // Sleep puts a model's idle engines to sleep. It does not wait.
-func (s *Serving) Sleep(name string) error {
+// With toDisk, engines that can reload their weights keep no copy of them.
+func (s *Serving) Sleep(name string, toDisk bool) error {
 	m, err := s.find(name)
-	if err == nil {
+	switch {
+	case err != nil:
+		return err
+	case toDisk:
+		s.endpoint.SleepToDisk(m.Name)
+	default:
 		s.endpoint.Sleep(m.Name)
 	}
-	return err
+	return nil
 }
 
 // Unload stops a model's engines once their requests have finished. It does not wait.
@@ -166,7 +172,7 @@ func (p *workerPool) recentWorkers() (ids []runner.ID) {
 	}
 	limit := len(ids) + maxEndedWorkers
 	for _, t := range p.opts.Loop.RecentTasks(WorkerTenant, maxTasksScanned) {
-		if len(ids) < limit && isWorker(t.Spec) && t.State.Terminal() {
+		if len(ids) < limit && t.Spec.IsModelWorker() && t.State.Terminal() {
 			ids = append(ids, runner.ID{Task: uint64(t.ID), Epoch: t.ProcessEpoch})
 		}
 	}

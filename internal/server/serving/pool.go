@@ -26,8 +26,6 @@ import (
 // that holds GPUs and runs inference engines on them.
 const classLabel = work.WorkerLabel
 
-func isWorker(s *work.Spec) bool { return s.IsModelWorker() }
-
 // workerPool implements endpoint.Pool by running workers as tasks.
 type workerPool struct {
 	opts Options
@@ -51,7 +49,7 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 			engine.HostJoined, engine.HostInfoReplaced, engine.HostPoolChanged, engine.HostAvailabilityChanged:
 			reloadModels()
 		case engine.Submitted:
-			if isWorker(f.Spec) {
+			if f.Spec.IsModelWorker() {
 				p.add(f.Task)
 			}
 		case engine.GPUHealthChanged: // A node may have been cordoned.
@@ -69,7 +67,7 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 func (p *workerPool) resync() {
 	var ids []work.TaskID
 	for _, t := range slices.Backward(p.opts.Loop.RecentTasks(WorkerTenant, math.MaxInt)) {
-		if isWorker(t.Spec) && !t.State.Terminal() {
+		if t.Spec.IsModelWorker() && !t.State.Terminal() {
 			ids = append(ids, t.ID)
 		}
 	}

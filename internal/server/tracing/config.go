@@ -69,15 +69,9 @@ func endpoint(configured string) (string, error) {
 		return "", nil
 	}
 	// The first URL that is set wins. isBase means that it may still lack the path /v1/traces.
-	rawURL, isBase := configured, true
-	if rawURL == "" {
-		rawURL = os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
-		isBase = false
-	}
-	if rawURL == "" {
-		rawURL = os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT")
-		isBase = true
-	}
+	tracesURL := os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
+	rawURL := cmp.Or(configured, tracesURL, os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT"))
+	isBase := configured != "" || tracesURL == ""
 	if rawURL == "" {
 		return "", nil
 	}

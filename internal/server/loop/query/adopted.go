@@ -31,9 +31,9 @@ func (r Reader) Adopted() (out []site.Adopted) {
 			Held:    t.OnHold,
 			Idle:    t.Utilisation.Kind == elastic.Idle,
 			Epoch:   t.Epoch,
+			Request: t.Spec.Request,
+			Tenant:  t.Spec.Tenant,
 		}
-		a.Request = t.Spec.Request
-		a.Tenant = t.Spec.Tenant
 		a.Inferred = t.Spec.InferredGang           // Its pods were grouped heuristically, and may outlive each other.
 		a.HeldAfterLimit = t.OnHold && t.Spec.Hold // A time limit or an idle policy ended the workload's previous task.
 		if lease := t.Lease(); lease != nil {

@@ -22,15 +22,16 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	if err != nil {
 		return out, err
 	}
+	t := explained.Task
 	out = apitype.Explanation{
-		Task:    st.taskToAPI(explained.Task),
+		Task:    st.taskToAPI(t),
 		Code:    string(explained.Reason.Code),
 		Message: explained.Reason.Msg,
 		Ahead:   explained.Ahead,
 	}
 	out.Task.Reason = reasonToAPI(explained.Reason)
-	out.Task.Borrowed = st.DescribeBorrowing(explained.Task)
-	if l := explained.Task.Lease(); l != nil {
+	out.Task.Borrowed = st.DescribeBorrowing(t)
+	if l := t.Lease(); l != nil {
 		for i, m := range out.Task.Members {
 			if p := l.Parts[i]; p.QuotaOnlyMilli > 0 { // kube-scheduler places this member; gpupool charges its quota, in milli-GPUs.
 				where := "kube-scheduler has not bound its pod yet"
@@ -50,11 +51,11 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		}
 	}
 	st.addQueueDetails(&out, explained)
-	if explained.Task.Array != 0 {
-		out.Array = st.arrayProgress(explained.Task)
+	if t.Array != 0 {
+		out.Array = st.arrayProgress(t)
 	}
-	if limit := st.MaxRun(explained.Task); limit > 0 && !explained.Task.State.Terminal() {
-		left := limit - explained.Task.LimitUsed(st.Now())
+	if limit := st.MaxRun(t); limit > 0 && !t.State.Terminal() {
+		left := limit - t.LimitUsed(st.Now())
 		out.RunLeft = work.FormatDuration(max(left, 0).Round(time.Second))
 	}
 	if explained.PoolFallback != "" {
@@ -63,11 +64,11 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	if explained.Faults != "" {
 		out.Detail = append(out.Detail, explained.Faults)
 	}
-	if n := explained.Task.DrainedAttempts; n > 0 {
+	if n := t.DrainedAttempts; n > 0 {
 		out.Detail = append(out.Detail, fmt.Sprintf("%d attempt(s) ended because a GPU was drained or failed", n))
 	}
-	if explained.Task.AllocFailures > 0 {
-		out.Detail = append(out.Detail, fmt.Sprintf("allocation or start failed %d time(s) so far", explained.Task.AllocFailures))
+	if t.AllocFailures > 0 {
+		out.Detail = append(out.Detail, fmt.Sprintf("allocation or start failed %d time(s) so far", t.AllocFailures))
 	}
 	return out, nil
 }

@@ -31,8 +31,8 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 			Weight:     cmp.Or(t.Weight, 1),
 			Tokens:     tokens[t.Name],
 			HeldGPUs:   float64(st.HeldMilli(t.Name)) / 1000,
+			Configured: t.Source == work.FromConfig,
 		}
-		x.Configured = t.Source == work.FromConfig
 		x.Limits, x.Held = st.resourcesOf(t)
 		if t.Name == work.ModelsTenant {
 			for _, p := range st.Pools() {
