@@ -62,11 +62,8 @@ func openBrowser(link string) error {
 		return err
 	}
 	_, err = fmt.Fprintf(f, `<!doctype html><meta name="referrer" content="no-referrer"><meta http-equiv="refresh" content="0; url=%s">`, link)
-	if e := f.Close(); err == nil {
-		err = e
+	if err := cmp.Or(err, f.Close()); err != nil {
+		return err
 	}
-	if err == nil {
-		err = exec.Command(program, f.Name()).Run() //nolint:noctx,gosec // It returns at once, and both words are ours.
-	}
-	return err
+	return exec.Command(program, f.Name()).Run() //nolint:noctx,gosec // It returns at once, and both words are ours.
 }

@@ -106,7 +106,7 @@ func (a *app) tokenCreate() *cobra.Command {
 	}
 	f := c.Flags()
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		if f.Changed("models") || f.Changed("requests-per-minute") || f.Changed("tokens-per-minute") {
+		if anyChanged(c, "models", "requests-per-minute", "tokens-per-minute") {
 			spec.Limits = &limits
 			if !f.Changed("role") {
 				spec.Role = "inference"

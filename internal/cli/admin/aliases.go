@@ -56,7 +56,7 @@ func (a *app) compactAlias() *cobra.Command {
 		Short: "Store a snapshot now and drop the records before it",
 		Args:  cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.runJournal(c.Context(), JournalOptions{Operation: JournalCompact}, args, c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
+			return a.runJournal(c, JournalOptions{Operation: JournalCompact}, args, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.LastSeq, r.Records)
 			})
 		},

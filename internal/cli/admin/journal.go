@@ -2,7 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"io"
 	"os"
@@ -59,7 +58,6 @@ type JournalReport struct {
 }
 
 func (a *app) journalCmd() *cobra.Command {
-	var configFile string
 	var facts bool
 	inspect := JournalOptions{Show: a.PrintEvent}
 	c := &cobra.Command{
@@ -81,37 +79,37 @@ stop the server first. Tasks keep running.`,
 			}
 			if facts || inspect.Follow || inspect.From > 0 || inspect.To > 0 || inspect.Tail > 0 {
 				inspect.Operation = JournalInspect
-				return a.runJournal(c.Context(), inspect, args, configFile, nil)
+				return a.runJournal(c, inspect, args, nil)
 			}
-			return a.runJournal(c.Context(), JournalOptions{Operation: JournalVerify}, args, configFile, func(w io.Writer, r JournalReport) {
+			return a.runJournal(c, JournalOptions{Operation: JournalVerify}, args, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s is intact: snapshot at %d, %d records after it, up to %d; %d tasks, all invariants hold\n",
 					r.Journal, r.Snapshot, r.Records, r.LastSeq, r.Tasks)
 			})
 		},
 	}
 	// add registers a subcommand that takes minArgs arguments and an optional ADDRESS.
-	add := func(use, short string, o JournalOptions, minArgs int, printReport func(w io.Writer, r JournalReport)) {
+	add := func(use, short, operation string, minArgs int, printReport func(w io.Writer, r JournalReport)) {
 		c.AddCommand(&cobra.Command{
 			Use:   use,
 			Short: short,
 			Args:  cobra.RangeArgs(minArgs, minArgs+1),
 			RunE: func(c *cobra.Command, args []string) error {
-				return a.runJournal(c.Context(), o, args, configFile, printReport)
+				return a.runJournal(c, JournalOptions{Operation: operation}, args, printReport)
 			},
 		})
 	}
-	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Operation: JournalExport}, 1, func(w io.Writer, r JournalReport) {
+	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalExport, 1, func(w io.Writer, r JournalReport) {
 		fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.LastSeq, r.Journal)
 	})
-	add("import FILE [ADDRESS]", "Import an export into an empty journal", JournalOptions{Operation: JournalImport}, 1, func(w io.Writer, r JournalReport) {
+	add("import FILE [ADDRESS]", "Import an export into an empty journal", JournalImport, 1, func(w io.Writer, r JournalReport) {
 		fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.LastSeq, r.File)
 	})
-	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone", JournalOptions{Operation: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
+	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone", JournalAdopt, 0, func(w io.Writer, r JournalReport) {
 		fmt.Fprintf(w, "%s: servers with this data directory can now become leader (previously %q). "+
 			"Tasks that ran there will be reported as lost\n",
 			r.Journal, r.Site)
 	})
-	c.PersistentFlags().StringVar(&configFile, "config", "", "server configuration file, for the journal's address and password")
+	c.PersistentFlags().String("config", "", "server configuration file, for the journal's address and password")
 	c.Flags().BoolVar(&facts, "facts", false, "print the journal's records")
 	c.Flags().Uint64Var(&inspect.Task, "task", 0, "with --facts: only this task's records")
 	c.Flags().Uint64Var(&inspect.From, "from", 0, "print facts from this record on")
@@ -125,9 +123,9 @@ stop the server first. Tasks keep running.`,
 // runJournal completes the options from the flags and the configuration, and runs the operation.
 // args holds FILE, if the operation takes one, and then an optional ADDRESS. printReport is nil if the operation
 // itself writes to standard output.
-func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, configFile string, printReport func(io.Writer, JournalReport)) (err error) {
+func (a *app) runJournal(c *cobra.Command, o JournalOptions, args []string, printReport func(io.Writer, JournalReport)) (err error) {
 	o.Config = config.Default()
-	configFile = a.serviceConfigFile(a.installer(false /* dryRun */).InstalledUnit(), configFile)
+	configFile := a.serviceConfigFile(a.installer(false /* dryRun */).InstalledUnit(), c.Flag("config").Value.String())
 	if configFile != "" {
 		if o.Config, err = a.loadConfig(configFile); err != nil {
 			return err
@@ -152,7 +150,7 @@ func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, c
 	}
 	bar := a.Progress(o.Operation)
 	o.Progress = func(n int) { bar.Add(n) } //nolint:errcheck // a bar is decoration
-	r, err := a.Journal(ctx, o)
+	r, err := a.Journal(c.Context(), o)
 	bar.Finish() //nolint:errcheck // a bar is decoration
 	if err != nil || printReport == nil {
 		return err
@@ -164,7 +162,6 @@ func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, c
 }
 
 func (a *app) backupCmd() *cobra.Command {
-	var configFile string
 	o := JournalOptions{Operation: JournalBackup}
 	c := &cobra.Command{
 		Use:   "backup FILE",
@@ -178,23 +175,22 @@ Run it on the server's machine, as root or as the server's user.`,
   sudo gpupool backup --no-logs - | age -r "$RECIPIENT" >gpupool.tar.gz.age`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if args[0] != "-" {
-				return a.runJournal(c.Context(), o, args, configFile, func(w io.Writer, r JournalReport) {
+				return a.runJournal(c, o, args, func(w io.Writer, r JournalReport) {
 					fmt.Fprintf(w, "%s holds %d tasks, and the journal up to record %d\n", r.File, r.Tasks, r.LastSeq)
 				})
 			}
 			if cmdenv.IsTerminal(a.Out) {
 				return cmdenv.Usagef("standard output is a terminal: redirect it, or name a file")
 			}
-			return a.runJournal(c.Context(), o, args, configFile, nil)
+			return a.runJournal(c, o, args, nil)
 		},
 	}
-	c.Flags().StringVar(&configFile, "config", "", "server configuration file (default: the installed service's)")
+	c.Flags().String("config", "", "server configuration file (default: the installed service's)")
 	c.Flags().BoolVar(&o.NoLogs, "no-logs", false, "leave out the output of tasks")
 	return c
 }
 
 func (a *app) restoreCmd() *cobra.Command {
-	var configFile string
 	c := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Replace the server's data with a backup",
@@ -204,12 +200,12 @@ data. What it replaces is kept in the data directory. Stop all servers first. A 
 standard input.`,
 		Example: `  sudo systemctl stop gpupool && sudo gpupool restore gpupool.tar.gz && sudo systemctl start gpupool`,
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.runJournal(c.Context(), JournalOptions{Operation: JournalRestore}, args, configFile, func(w io.Writer, r JournalReport) {
+			return a.runJournal(c, JournalOptions{Operation: JournalRestore}, args, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "restored %d tasks from %s, and ended %d that were running. The replaced data is in %s\n",
 					r.Tasks, r.File, r.EndedTasks, r.OldDataDir)
 			})
 		},
 	}
-	c.Flags().StringVar(&configFile, "config", "", "server configuration file (default: the installed service's)")
+	c.Flags().String("config", "", "server configuration file (default: the installed service's)")
 	return c
 }

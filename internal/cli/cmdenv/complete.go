@@ -25,49 +25,40 @@ func candidatesByPlaceholder() map[string]candidateFunc {
 	return map[string]candidateFunc{
 		"TASK":  tasksWhere(client.TaskQuery{States: []string{"active"}}),
 		"ENDED": tasksWhere(client.TaskQuery{Newest: true}),
-		"GPU": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
-			gpus, err := client.All(api.GPUs(ctx, client.GPUQuery{}))
-			return candidates(gpus, err, func(g apitype.GPU) string {
-				return fmt.Sprintf("%d\t%s on %s, %s", g.GPU, g.Model, g.Host, g.Health)
-			})
-		},
-		"HOST": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
-			hosts, err := client.All(api.Hosts(ctx))
-			return candidates(hosts, err, func(h apitype.Host) string { return fmt.Sprintf("%s\t%d GPUs", h.Name, len(h.GPUs)) })
-		},
-		"LEASE": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
-			leases, err := client.All(api.Leases(ctx))
-			return candidates(leases, err, func(l apitype.Lease) string {
-				return fmt.Sprintf("%d\t%s of %s %s", l.ID, l.Request, l.Tenant, l.Name)
-			})
-		},
-		"POOL": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
-			pools, err := api.Pools(ctx)
-			return candidates(pools, err, func(p apitype.Pool) string {
-				return fmt.Sprintf("%s\t%d of %d GPUs free", p.Name, p.FreeGPUs, p.GPUs)
-			})
-		},
-		"TENANT": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
-			tenants, err := api.Tenants(ctx)
-			return candidates(tenants, err, func(t apitype.Tenant) string {
-				return fmt.Sprintf("%s\t%s GPUs", t.Name, format.Count(t.HeldGPUs))
-			})
-		},
-		"TOKEN": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
-			tokens, err := api.Tokens(ctx)
-			return candidates(tokens, err, func(t apitype.TokenInfo) string {
-				return fmt.Sprintf("%s\t%s %s %s", t.ID, t.Role, t.Tenant, t.Name)
-			})
-		},
+		"GPU": candidates(func(api *client.Client, ctx context.Context) ([]apitype.GPU, error) {
+			return client.All(api.GPUs(ctx, client.GPUQuery{}))
+		}, func(g apitype.GPU) string {
+			return fmt.Sprintf("%d\t%s on %s, %s", g.GPU, g.Model, g.Host, g.Health)
+		}),
+		"HOST": candidates(func(api *client.Client, ctx context.Context) ([]apitype.Host, error) {
+			return client.All(api.Hosts(ctx))
+		}, func(h apitype.Host) string { return fmt.Sprintf("%s\t%d GPUs", h.Name, len(h.GPUs)) }),
+		"LEASE": candidates(func(api *client.Client, ctx context.Context) ([]apitype.Lease, error) {
+			return client.All(api.Leases(ctx))
+		}, func(l apitype.Lease) string {
+			return fmt.Sprintf("%d\t%s of %s %s", l.ID, l.Request, l.Tenant, l.Name)
+		}),
+		"POOL": candidates((*client.Client).Pools, func(p apitype.Pool) string {
+			return fmt.Sprintf("%s\t%d of %d GPUs free", p.Name, p.FreeGPUs, p.GPUs)
+		}),
+		"TENANT": candidates((*client.Client).Tenants, func(t apitype.Tenant) string {
+			return fmt.Sprintf("%s\t%s GPUs", t.Name, format.Count(t.HeldGPUs))
+		}),
+		"TOKEN": candidates((*client.Client).Tokens, func(t apitype.TokenInfo) string {
+			return fmt.Sprintf("%s\t%s %s %s", t.ID, t.Role, t.Tenant, t.Name)
+		}),
 	}
 }
 
 // candidates formats each item of a list as a completion, and passes the list's error on.
-func candidates[T any](all []T, err error, word func(T) string) (out []cobra.Completion, _ error) {
-	for _, x := range all {
-		out = append(out, strings.TrimSpace(word(x)))
+func candidates[T any](list func(*client.Client, context.Context) ([]T, error), word func(T) string) candidateFunc {
+	return func(ctx context.Context, api *client.Client) (out []cobra.Completion, _ error) {
+		all, err := list(api, ctx)
+		for _, x := range all {
+			out = append(out, strings.TrimSpace(word(x)))
+		}
+		return out, err
 	}
-	return out, err
 }
 
 // maxTaskCandidates limits the number of tasks that are completed.

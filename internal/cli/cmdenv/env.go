@@ -77,8 +77,7 @@ func Message(err error) string {
 
 // IsNotFound reports whether the server answered 404.
 func IsNotFound(err error) bool {
-	e, ok := errors.AsType[*client.Error](err)
-	return ok && e.Status == http.StatusNotFound
+	return APIError(err).Status == http.StatusNotFound
 }
 
 // Exit ends a command with an exit code, and without a message. It returns nil for 0.
@@ -90,4 +89,12 @@ func ExitWith(code int, err error) error {
 		return err
 	}
 	return &ExitError{code, err}
+}
+
+// APIError returns the API error in err's chain, or the zero value if there is none.
+func APIError(err error) client.Error {
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		return *e
+	}
+	return client.Error{}
 }

@@ -21,9 +21,10 @@ import (
 var Outputs = []string{"table", "wide", "json", "yaml"}
 
 // CheckOutput rejects an unknown output format.
-func (env *Env) CheckOutput() error {
+// alsoAllowed lists the formats that only this command has.
+func (env *Env) CheckOutput(alsoAllowed ...string) error {
 	switch {
-	case slices.Contains(Outputs, env.Flags.Output):
+	case slices.Contains(slices.Concat(Outputs, alsoAllowed), env.Flags.Output):
 		return nil
 	case strings.ContainsAny(env.Flags.Output, "./%"): // looks like a file name, as in sbatch -o
 		return Usagef("unknown output format %q: use table, wide, json or yaml; gpupool run --output-file writes a task's output to a file",

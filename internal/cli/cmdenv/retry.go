@@ -3,7 +3,6 @@ package cmdenv
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"io"
 	mathrand "math/rand/v2"
@@ -24,8 +23,8 @@ func RetrySubmission[T any](ctx context.Context, env *Env, key string, retryFor 
 	deadline := time.Now().Add(retryFor)
 	for {
 		t, err := submit(key)
-		apiErr, ok := errors.AsType[*client.Error](err)
-		if err == nil || !ok || apiErr.RetryAfter <= 0 {
+		apiErr := APIError(err)
+		if apiErr.RetryAfter <= 0 {
 			return t, err
 		}
 		// Add jitter, because many clients may have got the same Retry-After.
@@ -33,7 +32,7 @@ func RetrySubmission[T any](ctx context.Context, env *Env, key string, retryFor 
 		left := time.Until(deadline)
 		switch {
 		case retryFor == 0:
-			return t, offerRetry(apiErr)
+			return t, offerRetry(&apiErr)
 		case left <= 0:
 			return t, fmt.Errorf("%s; gave up after %s", apiErr.Detail, work.FormatDuration(retryFor))
 		}
@@ -71,8 +70,8 @@ func RetryUnreachable[T any](stderr io.Writer, id uint64, request func() (T, err
 
 // IsUnreachable reports whether the server is down or failing, as opposed to rejecting the request.
 func IsUnreachable(err error) bool {
-	e, ok := errors.AsType[*client.Error](err)
-	return ok && (e.Code == client.CodeUnreachable || e.Status >= http.StatusInternalServerError)
+	e := APIError(err)
+	return e.Code == client.CodeUnreachable || e.Status >= http.StatusInternalServerError
 }
 
 // ReportOutage returns a function that prints one message for each outage of the server. A nil error ends an

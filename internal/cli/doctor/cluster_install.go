@@ -222,10 +222,10 @@ func (cc *clusterChecker) checkTaints() Result {
 				w.Metadata.Namespace, kind, w.Metadata.Name, managedLabel))
 		}
 	}
-	for i := range daemons.Items {
-		name := daemons.Items[i].Metadata.Name
+	for _, daemon := range daemons.Items {
+		name := daemon.Metadata.Name
 		if slices.ContainsFunc([]string{"nvidia", "feature-discovery", "dcgm"}, func(word string) bool { return strings.Contains(name, word) }) {
-			check("daemonset", &daemons.Items[i])
+			check("daemonset", &daemon)
 		}
 	}
 	var server workload

@@ -11,71 +11,70 @@ import (
 )
 
 // explainElastic describes a task's utilisation, its size and any planned change.
-func explainElastic(t apitype.Task) (out []string) {
+func (out *lines) explainElastic(t apitype.Task) {
 	if t.Usage != nil {
-		out = append(out, LocalTimes(t.Usage.Text))
+		out.addf("%s", LocalTimes(t.Usage.Text))
 	}
 	if t.Resized != "" {
 		how := "automatically"
 		if t.ResizedBy != "" {
 			how = "by " + t.ResizedBy
 		}
-		out = append(out, fmt.Sprintf("submitted with %s, resized to %s, set %s", t.Request, t.Resized, how))
+		out.addf("submitted with %s, resized to %s, set %s", t.Request, t.Resized, how)
 	}
 	if t.Plan != nil { // A restart is planned, to resize or move the task.
-		out = append(out, LocalTimes(t.Plan.Text))
+		out.addf("%s", LocalTimes(t.Plan.Text))
 	}
-	return out
 }
 
 // Explanation returns the sentences that gpupool show prints below a task's reason.
-func Explanation(x apitype.Explanation, now time.Time) (out []string) {
-	addLine := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+func Explanation(x apitype.Explanation, now time.Time) []string {
+	var out lines
 	t := x.Task
 	if t.State == "queued" {
-		out = append(out, explainQueued(x, now)...)
+		out.explainQueued(x, now)
 	}
 	if t.State == "failed" && t.Exit != nil {
-		addLine("output: gpupool logs %d", t.ID)
+		out.addf("output: gpupool logs %d", t.ID)
 	}
-	out = append(out, explainReruns(t)...)
+	out.explainReruns(t)
 	if t.Borrowed != "" { // Borrowed is a sentence that says whose GPUs the task borrows.
-		addLine("%s", LocalTimes(t.Borrowed))
+		out.addf("%s", LocalTimes(t.Borrowed))
 	}
 
 	if f := t.Forecast; f != nil && f.Basis != "none" && !t.Terminal() {
-		addLine("expected run time: median %s, p90 %s, based on %s", f.P50, f.P90, explainBasis(*f))
+		out.addf("expected run time: median %s, p90 %s, based on %s", f.P50, f.P90, explainBasis(*f))
 	}
 	if x.RunLeft != "" {
-		addLine("time limit: %s, with %s left", t.MaxRuntime, x.RunLeft)
+		out.addf("time limit: %s, with %s left", t.MaxRuntime, x.RunLeft)
 	}
 	if t.Deadline != nil && !t.Terminal() {
-		addLine("deadline: %s", Until(*t.Deadline, now))
+		out.addf("deadline: %s", Until(*t.Deadline, now))
 	}
 	if e := explainIsolation(t.Enforcement); e != "" {
-		addLine("isolation: %s", e)
+		out.addf("isolation: %s", e)
 	}
 
 	if t.Preempted > 0 {
-		addLine("preempted and requeued %s", Times(t.Preempted))
+		out.addf("preempted and requeued %s", Times(t.Preempted))
 	}
 	if t.Retried > 0 {
-		addLine("retried %s after a failure", Times(t.Retried))
+		out.addf("retried %s after a failure", Times(t.Retried))
 	}
 	if t.TimeoutRequeues > 0 {
-		addLine("requeued at its time limit %d of at most %d times", t.TimedOut, t.TimeoutRequeues)
+		out.addf("requeued at its time limit %d of at most %d times", t.TimedOut, t.TimeoutRequeues)
 	}
-	out = append(out, explainEndHooks(t)...)
+	out.explainEndHooks(t)
 	if t.Epoch > 1 { // Epoch is the attempt number.
-		addLine("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
+		out.addf("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
 	}
 
-	out = append(out, explainElastic(t)...)
+	out.explainElastic(t)
 	if p := x.Array; p != nil {
-		addLine("array %d: %s", t.Array, arrayProgress(*p))
+		out.addf("array %d: %s", t.Array, arrayProgress(*p))
 	}
 	for _, d := range x.Detail {
-		addLine("%s", LocalTimes(d))
+		out.addf("%s", LocalTimes(d))
 	}
 	return out
 }
@@ -94,51 +93,48 @@ func arrayProgress(p apitype.Progress) string {
 }
 
 // explainReruns links a task to its reruns, or suggests the command to rerun it.
-func explainReruns(t apitype.Task) (out []string) {
+func (out *lines) explainReruns(t apitype.Task) {
 	if t.RerunOf != 0 {
-		out = append(out, fmt.Sprintf("a rerun of task %d", t.RerunOf))
+		out.addf("a rerun of task %d", t.RerunOf)
 	}
 	switch {
 	case t.RerunAs != 0:
-		out = append(out, fmt.Sprintf("was rerun as task %d", t.RerunAs))
+		out.addf("was rerun as task %d", t.RerunAs)
 	case t.State == "expired" && len(t.Command) > 0:
-		out = append(out, "it never ran; gpupool task rerun "+TaskRef(t)+" submits it again")
+		out.addf("it never ran; gpupool task rerun %s submits it again", TaskRef(t))
 	}
-	return out
 }
 
 // explainEndHooks describes the status of a task's on-end command and webhook.
-func explainEndHooks(t apitype.Task) (out []string) {
+func (out *lines) explainEndHooks(t apitype.Task) {
 	if t.OnEndOf != 0 {
-		out = append(out, fmt.Sprintf("the on-end command of task %d", t.OnEndOf))
+		out.addf("the on-end command of task %d", t.OnEndOf)
 	}
 	if t.OnEndAs != 0 {
-		out = append(out, fmt.Sprintf("its on-end command was submitted as task %d", t.OnEndAs))
+		out.addf("its on-end command was submitted as task %d", t.OnEndAs)
 	}
 	if w := t.Webhook; w != nil {
-		out = append(out, strings.TrimSuffix(fmt.Sprintf("webhook to %s: %s: %s", w.Host, w.State, w.Error), ": "))
+		out.addf("%s", strings.TrimSuffix(fmt.Sprintf("webhook to %s: %s: %s", w.Host, w.State, w.Error), ": "))
 	}
-	return out
 }
 
 // explainQueued describes a queued task: its position, expected start, reservation and TTL.
-func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
-	addLine := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+func (out *lines) explainQueued(x apitype.Explanation, now time.Time) {
 	t := x.Task
 	ineligible := t.Held || x.Code == string(work.WaitDependencies) || x.Code == string(work.WaitBegin) // it has no queue position
 	if ineligible {
-		addLine("not eligible to start yet; waiting for %s", Duration(now.Sub(t.Submitted)))
+		out.addf("not eligible to start yet; waiting for %s", Duration(now.Sub(t.Submitted)))
 	} else {
-		addLine("%d task(s) ahead of it in the queue; waiting for %s", x.Ahead, Duration(now.Sub(t.Submitted)))
+		out.addf("%d task(s) ahead of it in the queue; waiting for %s", x.Ahead, Duration(now.Sub(t.Submitted)))
 	}
 	switch {
 	case t.ExpectedStart == nil && !ineligible:
-		addLine("expected start: unknown")
+		out.addf("expected start: unknown")
 	case t.ExpectedStart == nil: // The previous line has said that it is not eligible.
 	case t.ExpectedStartLate == nil:
-		addLine("expected start: about %s, based on time limits and earlier runs", Clock(*t.ExpectedStart, now))
+		out.addf("expected start: about %s, based on time limits and earlier runs", Clock(*t.ExpectedStart, now))
 	default:
-		addLine("expected start: about %s (p90: %s), based on time limits and earlier runs",
+		out.addf("expected start: about %s (p90: %s), based on time limits and earlier runs",
 			Clock(*t.ExpectedStart, now), Clock(*t.ExpectedStartLate, now))
 	}
 
@@ -150,16 +146,15 @@ func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
 		if r.Yielding > 0 {
 			text += fmt.Sprintf("; %d task(s) are being preempted", r.Yielding)
 		}
-		out = append(out, text)
+		out.addf("%s", text)
 	}
 
 	for _, s := range x.Sooner { // Each is a suggestion that would shorten the wait.
-		addLine("to start sooner: %s", s)
+		out.addf("to start sooner: %s", s)
 	}
 	if t.WaitsUntil != nil { // This is when its queue TTL runs out.
-		addLine("expires at %s, if it is still queued behind other tenants", Until(*t.WaitsUntil, now))
+		out.addf("expires at %s, if it is still queued behind other tenants", Until(*t.WaitsUntil, now))
 	}
-	return out
 }
 
 func explainIsolation(kind string) string {
@@ -202,3 +197,8 @@ func explainBasis(f apitype.Forecast) string {
 	}
 	return text
 }
+
+// lines collects the lines of an explanation.
+type lines []string
+
+func (out *lines) addf(format string, args ...any) { *out = append(*out, fmt.Sprintf(format, args...)) }

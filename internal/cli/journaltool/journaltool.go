@@ -88,19 +88,16 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		defer from.Close()
 		r.LastSeq, err = portable.Import(ctx, from, j, func(uint64) { o.Progress(1) })
 		return r, err
-	case admin.JournalVerify:
+	case admin.JournalVerify, admin.JournalCompact:
 		var x inspect.Summary
-		err = retryRead(func() error {
-			x, err = inspect.Verify(ctx, server.EngineConfig(o.Config), j, o.Progress)
-			return err
-		})
-		r.Snapshot = x.Snapshot
-		r.Records = x.Records
-		r.LastSeq = x.LastSeq
-		r.Tasks = x.Tasks
-		return r, err
-	case admin.JournalCompact:
-		x, err := inspect.Compact(ctx, server.EngineConfig(o.Config), j, o.Progress)
+		if o.Operation == admin.JournalCompact {
+			x, err = inspect.Compact(ctx, server.EngineConfig(o.Config), j, o.Progress)
+		} else {
+			err = retryRead(func() error {
+				x, err = inspect.Verify(ctx, server.EngineConfig(o.Config), j, o.Progress)
+				return err
+			})
+		}
 		r.Snapshot = x.Snapshot
 		r.Records = x.Records
 		r.LastSeq = x.LastSeq

@@ -29,10 +29,7 @@ includes those. PAUSED is how long its engine was swapped out during the answer.
 		Example: `  gpupool models requests
   gpupool models requests -o csv >requests.csv`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { // overrides the root command's check, which rejects csv
-			if a.Flags.Output == "csv" {
-				return nil
-			}
-			return a.CheckOutput()
+			return a.CheckOutput("csv")
 		},
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			if a.Flags.Output == "csv" {

@@ -31,10 +31,7 @@ The format may be csv too.`,
 			if i := slices.IndexFunc(by, func(s string) bool { return s != "key" && s != "tenant" && s != "model" }); i >= 0 {
 				return cmdenv.Usagef("--by: expected key, tenant or model, got %q", by[i])
 			}
-			if a.Flags.Output == "csv" {
-				return nil
-			}
-			return a.CheckOutput()
+			return a.CheckOutput("csv")
 		},
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			all, err := api.ModelUsage(ctx)

@@ -48,10 +48,7 @@ func (r *reportFlags) readExportFlags(a *app, f *pflag.FlagSet) error {
 	case f.Changed("from") || f.Changed("to") && !f.Changed("since"):
 		r.since = r.From // if empty, the server counts back from --to
 	}
-	if a.Flags.Output == "csv" || a.Flags.Output == "html" {
-		return nil
-	}
-	return a.CheckOutput()
+	return a.CheckOutput("csv", "html")
 }
 
 // writeSavings writes a report in the chosen output format.

@@ -53,10 +53,8 @@ func (u Unit) render(text string) (string, error) {
 		return "", err
 	}
 	var b strings.Builder
-	if err := t.Execute(&b, u); err != nil {
-		return "", err
-	}
-	return b.String(), nil
+	err = t.Execute(&b, u)
+	return b.String(), err
 }
 
 // StateDirectory returns the value for StateDirectory=, or "" if systemd cannot manage the data directory.

@@ -254,8 +254,7 @@ func (r *signalRelay) cancel(ctx context.Context) error {
 }
 
 func isConflict(err error) bool {
-	e, ok := errors.AsType[*client.Error](err)
-	return ok && e.Code == work.CodeConflict
+	return cmdenv.APIError(err).Code == work.CodeConflict
 }
 
 // retryUnreachable repeats a request until the server answers, so that an outage does not lose a signal or a

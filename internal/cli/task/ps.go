@@ -3,7 +3,6 @@ package task
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -66,7 +65,7 @@ func (a *app) psCmd() *cobra.Command {
 			if since != "" {
 				var err error
 				if q.Since, err = cmdenv.ParsePastTime(since, time.Now()); err != nil {
-					return cmdenv.Usage(fmt.Errorf("--since %w", err))
+					return cmdenv.Usagef("--since %w", err)
 				}
 				all = true
 			}
@@ -226,8 +225,7 @@ func (a *app) followLogs(ctx context.Context, api *client.Client, id uint64, q c
 		return a.copyLogs(ctx, api, id, q)
 	}
 	_, err = a.follow(ctx, api, id, followOptions{logs: &q})
-	apiErr, ok := errors.AsType[*client.Error](err)
-	upgradeRefused := ok && apiErr.Code == work.CodeInvalid
+	upgradeRefused := cmdenv.APIError(err).Code == work.CodeInvalid
 	if !upgradeRefused {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -67,7 +66,7 @@ func beginTime(text string, now time.Time) (string, error) {
 	}
 	at, err := cmdenv.ParseFutureTime(strings.TrimPrefix(text, "now+"), now)
 	if err != nil {
-		return "", cmdenv.Usage(fmt.Errorf("--begin %w", err))
+		return "", cmdenv.Usagef("--begin %w", err)
 	}
 	return at.UTC().Format(time.RFC3339Nano), nil
 }

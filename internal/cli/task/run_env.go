@@ -105,10 +105,7 @@ func sharedHomeShell(ctx context.Context, api *client.Client) *apitype.Shell {
 }
 
 func currentShell() *apitype.Shell {
-	dir, err := os.Getwd()
-	if err != nil {
-		dir = "" // The directory was deleted; the server creates one for the task.
-	}
+	dir, _ := os.Getwd()         // It is empty if the directory was deleted; the server then creates one for the task.
 	mask := syscall.Umask(0o077) // The umask can be read only by setting it.
 	syscall.Umask(mask)
 	return &apitype.Shell{

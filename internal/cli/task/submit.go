@@ -2,7 +2,6 @@ package task
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -40,7 +39,7 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 	}
 	t, err := cmdenv.RetrySubmission(retryCtx, a.Env, s.idempotencyKey, s.retry, func(key string) (apitype.Task, error) {
 		t, err := api.Submit(ctx, spec, key)
-		if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
+		if cmdenv.APIError(err).Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
 			spec.Scripts = nil // an older server rejects this field
 			return api.Submit(ctx, spec, key)
 		}

@@ -106,7 +106,7 @@ func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *
 	uploadID, err := api.Upload(ctx, reader, files.size)
 	reader.Close() //nolint:errcheck // This stops the writer.
 	bar.Finish()   //nolint:errcheck // The bar is only decoration.
-	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Code == work.CodeLimit {
+	if refused := cmdenv.APIError(err); refused.Code == work.CodeLimit {
 		return fmt.Errorf("%s; the largest entries: %s. List files to exclude in .gitignore",
 			refused.Detail, files.largest())
 	}

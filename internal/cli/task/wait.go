@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"syscall"
 	"time"
 
@@ -128,15 +127,16 @@ func printOutcomes(w io.Writer, tasks []apitype.Task) {
 
 // exitStatusOf returns the exit status of the first task that did not succeed, as gpupool run would report it.
 func exitStatusOf(tasks []apitype.Task) error {
-	i := slices.IndexFunc(tasks, func(t apitype.Task) bool { return t.State != "succeeded" })
-	if i < 0 {
-		return nil
+	for _, t := range tasks {
+		switch {
+		case t.State == "succeeded":
+		case t.State == "cancelled":
+			return cmdenv.Exit(128 + int(syscall.SIGINT))
+		case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0: // Lost is set if the real exit status is unknown.
+			return cmdenv.Exit(t.Exit.Code)
+		default:
+			return cmdenv.Exit(cmdenv.ExitFailure)
+		}
 	}
-	switch t := tasks[i]; {
-	case t.State == "cancelled":
-		return cmdenv.Exit(128 + int(syscall.SIGINT))
-	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0: // Lost is set if the real exit status is unknown.
-		return cmdenv.Exit(t.Exit.Code)
-	}
-	return cmdenv.Exit(cmdenv.ExitFailure)
+	return nil
 }

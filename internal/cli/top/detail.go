@@ -51,10 +51,10 @@ func (m *model) closeDetail() {
 }
 
 func (m *model) fetchDetail() tea.Cmd {
-	id := m.detail.id
-	if id == 0 {
+	if m.detail == nil || m.detail.id == 0 { // A GPU's view has nothing to fetch.
 		return nil
 	}
+	id := m.detail.id
 	return func() tea.Msg {
 		d, err := m.opts.Source.Detail(m.ctx, id)
 		return detailMsg{id, d, err}

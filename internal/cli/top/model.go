@@ -217,11 +217,7 @@ func (m *model) refreshIfDue() tea.Cmd {
 	if now.Sub(m.fetchedAt) < interval {
 		return nil
 	}
-	cmds := []tea.Cmd{m.refresh()}
-	if m.detail != nil {
-		cmds = append(cmds, m.fetchDetail())
-	}
-	return tea.Batch(cmds...)
+	return tea.Batch(m.refresh(), m.fetchDetail())
 }
 
 // handleSnapshot stores the result of a refresh, and opens the event stream if it is not open.
