@@ -11,7 +11,7 @@ import (
 // Shadow estimates how many GPUs a pool would allocate in dynamic mode, which shares GPUs and reclaims idle ones.
 // It applies to pools in static or shadow mode, which allocate only whole GPUs.
 func (c *Client) Shadow(ctx context.Context, pool string) (apitype.Shadow, error) {
-	return fetch[apitype.Shadow](ctx, c, get("/v1/pools/"+url.PathEscape(pool)+"/shadow", nil))
+	return fetch[apitype.Shadow](ctx, c, get("/v1/pools/"+url.PathEscape(pool)+"/shadow"))
 }
 
 // CreateTenantToken creates a tenant token that never expires. Prefer [Client.MakeToken], whose tokens

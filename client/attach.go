@@ -110,7 +110,7 @@ func (a *attachment) query() url.Values {
 	q := values("input", strconv.FormatBool(a.Input), "member", strconv.Itoa(a.Member))
 	switch {
 	case a.next.Epoch > 0:
-		q.Set("epoch", strconv.FormatUint(uint64(a.next.Epoch), 10))
+		q.Set("epoch", number(uint64(a.next.Epoch)))
 		q.Set("at", strconv.FormatInt(a.next.At, 10))
 	case a.Last > 0:
 		q.Set("last", strconv.FormatInt(a.Last, 10))

@@ -356,8 +356,14 @@ func (c *Client) decodeError(resp *http.Response) *Error {
 	return e
 }
 
-func get(path string, q url.Values) call {
-	return call{method: http.MethodGet, path: path, query: q, idempotent: true}
+func get(path string) call {
+	return call{method: http.MethodGet, path: path, idempotent: true}
+}
+
+// with returns the call with query parameters.
+func (k call) with(query url.Values) call {
+	k.query = query
+	return k
 }
 
 func post(path string, body any) call {
@@ -387,8 +393,8 @@ func list[T any](ctx context.Context, c *Client, path string, q url.Values) iter
 			q.Set("limit", strconv.Itoa(maxPageSize))
 		}
 		for {
-			var page apitype.Page[T]
-			if err := c.do(ctx, get(path, q), &page); err != nil {
+			page, err := fetch[apitype.Page[T]](ctx, c, get(path).with(q))
+			if err != nil {
 				var zero T
 				yield(zero, err)
 				return

@@ -105,7 +105,7 @@ func (s *stream) connect(ctx context.Context) error {
 	if s.past {
 		q.Set("follow", "false")
 	}
-	k := get("/v1/events", q)
+	k := get("/v1/events").with(q)
 	k.accept = "text/event-stream"
 	if s.last != "" {
 		k.header = http.Header{"Last-Event-Id": {s.last}}

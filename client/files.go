@@ -40,5 +40,5 @@ func (c *Client) Upload(ctx context.Context, archive io.Reader, size int64) (nam
 // Files returns a tar archive of the files that a task wrote in its own working directory. The caller
 // must close it.
 func (c *Client) Files(ctx context.Context, id uint64) (io.ReadCloser, error) {
-	return c.openBody(ctx, get(taskPath(id)+"/files", nil))
+	return c.openBody(ctx, get(taskPath(id)+"/files"))
 }

@@ -22,7 +22,7 @@ func WithIdleConnections(n int) Option {
 // Memory returns the server's resident memory in bytes. It requires permission to read /metrics, and
 // fails unless the server runs on Linux.
 func (c *Client) Memory(ctx context.Context) (int64, error) {
-	k := get("/metrics", nil)
+	k := get("/metrics")
 	k.accept = "text/plain"
 	resp, err := c.open(ctx, k)
 	if err != nil {

@@ -16,5 +16,5 @@ func WithTokenSource(source func(context.Context) (string, error)) Option {
 // LoginProvider returns the OIDC provider at which the server's users log in. It requires no
 // authentication.
 func (c *Client) LoginProvider(ctx context.Context) (apitype.LoginProvider, error) {
-	return fetch[apitype.LoginProvider](ctx, c, get(apitype.LoginPath, nil))
+	return fetch[apitype.LoginProvider](ctx, c, get(apitype.LoginPath))
 }

@@ -20,14 +20,14 @@ func (c *Client) Models(ctx context.Context) ([]apitype.Model, error) {
 // ModelList returns the models together with the memory accounting of each worker. A worker is a task that
 // holds GPUs and runs inference engines on them.
 func (c *Client) ModelList(ctx context.Context) (apitype.ModelList, error) {
-	k := get("/v1/models", nil)
+	k := get("/v1/models")
 	k.header = http.Header{"Gpupool-View": {"manage"}} // This view has unlisted models, and no entries for aliases.
 	return fetch[apitype.ModelList](ctx, c, k)
 }
 
 // Model returns a served model by its name or an alias.
 func (c *Client) Model(ctx context.Context, name string) (apitype.Model, error) {
-	return fetch[apitype.Model](ctx, c, get("/v1/models/"+url.PathEscape(name), nil))
+	return fetch[apitype.Model](ctx, c, get("/v1/models/"+url.PathEscape(name)))
 }
 
 // PutModel adds a model, or replaces its whole definition. It requires the operator role.
@@ -44,7 +44,7 @@ func (c *Client) DeleteModel(ctx context.Context, name string) error {
 // it is -1. With follow, it goes on to stream new output. The caller must close it. It requires the
 // operator role.
 func (c *Client) ModelLogs(ctx context.Context, name string, lines int, follow bool) (io.ReadCloser, error) {
-	k := get(modelPath(name, "logs"), url.Values{"tail": {strconv.Itoa(lines)}, "follow": {strconv.FormatBool(follow)}})
+	k := get(modelPath(name, "logs")).with(url.Values{"tail": {strconv.Itoa(lines)}, "follow": {strconv.FormatBool(follow)}})
 	k.accept = "text/plain"
 	return c.openBody(ctx, k)
 }
@@ -73,9 +73,7 @@ func (c *Client) SleepModel(ctx context.Context, name string) (apitype.Model, er
 
 // SleepModelToDisk is SleepModel without a copy of the weights in host memory, for engines that can reload them.
 func (c *Client) SleepModelToDisk(ctx context.Context, name string) (apitype.Model, error) {
-	k := idempotentPost(modelPath(name, "sleep"), nil)
-	k.query = url.Values{"disk": {"true"}}
-	return fetch[apitype.Model](ctx, c, k)
+	return fetch[apitype.Model](ctx, c, idempotentPost(modelPath(name, "sleep"), nil).with(values("disk", "true")))
 }
 
 // UnloadModel stops a model's engines once their requests in flight have finished. It returns at once,
@@ -86,29 +84,23 @@ func (c *Client) UnloadModel(ctx context.Context, name string) (apitype.Model, e
 
 // ModelUsage returns the request and token counts for each model and each key that the caller may see.
 func (c *Client) ModelUsage(ctx context.Context) ([]apitype.KeyUsage, error) {
-	all, err := fetch[apitype.UsageList](ctx, c, get("/v1/model-usage", nil))
+	all, err := fetch[apitype.UsageList](ctx, c, get("/v1/model-usage"))
 	return all.Items, err
 }
 
 // ModelHost describes where the engines of a model would run if the caller added it to a pool. An
 // empty pool means the first. It requires the operator role.
 func (c *Client) ModelHost(ctx context.Context, pool string) (apitype.ModelHost, error) {
-	return fetch[apitype.ModelHost](ctx, c, get("/v1/model-host", url.Values{"pool": {pool}}))
+	return fetch[apitype.ModelHost](ctx, c, get("/v1/model-host").with(url.Values{"pool": {pool}}))
 }
 
 // CheckModel returns the error that PutModel would, and changes nothing. Servers before 0.5.0 refuse it.
 func (c *Client) CheckModel(ctx context.Context, spec apitype.ModelSpec) error {
-	return c.do(ctx, call{
-		method:     http.MethodPut,
-		path:       "/v1/models",
-		query:      url.Values{"dry_run": {"true"}},
-		body:       spec,
-		idempotent: true,
-	}, nil)
+	return c.do(ctx, put("/v1/models", spec).with(values("dry_run", "true")), nil)
 }
 
 // ModelRequests reads the request log, in the order in which the requests ended. A tenant gets only its own. since
 // is an RFC 3339 time, a duration ago such as "24h", or empty for the whole log.
 func (c *Client) ModelRequests(ctx context.Context, since string) iter.Seq2[apitype.ModelRequest, error] {
-	return jsonLines[apitype.ModelRequest](ctx, c, get("/v1/model-requests", values("since", since)))
+	return jsonLines[apitype.ModelRequest](ctx, c, get("/v1/model-requests").with(values("since", since)))
 }

@@ -11,7 +11,7 @@ import (
 
 // Whoami returns the caller's identity and role, and the server's version.
 func (c *Client) Whoami(ctx context.Context) (apitype.Self, error) {
-	return fetch[apitype.Self](ctx, c, get("/v1/whoami", nil))
+	return fetch[apitype.Self](ctx, c, get("/v1/whoami"))
 }
 
 // OpenSession creates a single-use link that signs a browser in to the web UI.
@@ -43,7 +43,7 @@ func (c *Client) GPUs(ctx context.Context, q GPUQuery) iter.Seq2[apitype.GPU, er
 
 // GPU returns a GPU by its number or UUID.
 func (c *Client) GPU(ctx context.Context, gpu string) (apitype.GPU, error) {
-	return fetch[apitype.GPU](ctx, c, get(gpuPath(gpu), nil))
+	return fetch[apitype.GPU](ctx, c, get(gpuPath(gpu)))
 }
 
 func gpuPath(gpu string) string { return "/v1/gpus/" + url.PathEscape(gpu) }
@@ -56,7 +56,7 @@ func (c *Client) JudgeGPU(ctx context.Context, gpu, verb, reason string) (apityp
 
 // Map returns all GPUs and their slices in one compact response.
 func (c *Client) Map(ctx context.Context) (apitype.Map, error) {
-	return fetch[apitype.Map](ctx, c, get("/v1/map", nil))
+	return fetch[apitype.Map](ctx, c, get("/v1/map"))
 }
 
 // Pools lists all pools. The first is the default.
@@ -97,7 +97,7 @@ type ReportQuery struct {
 // Report returns the GPU hours that were allocated, and those that static allocation would have needed
 // for the same tasks.
 func (c *Client) Report(ctx context.Context, q ReportQuery) (apitype.Report, error) {
-	return fetch[apitype.Report](ctx, c, get("/v1/report", values("from", q.From, "to", q.To, "by", q.By)))
+	return fetch[apitype.Report](ctx, c, get("/v1/report").with(values("from", q.From, "to", q.To, "by", q.By)))
 }
 
 // Tenants lists the tenants that the caller may see, by name.
@@ -107,7 +107,7 @@ func (c *Client) Tenants(ctx context.Context) ([]apitype.Tenant, error) {
 
 // Tenant returns a tenant's quotas and usage.
 func (c *Client) Tenant(ctx context.Context, name string) (apitype.Tenant, error) {
-	return fetch[apitype.Tenant](ctx, c, get(tenantPath(name), nil))
+	return fetch[apitype.Tenant](ctx, c, get(tenantPath(name)))
 }
 
 func tenantPath(name string) string { return "/v1/tenants/" + url.PathEscape(name) }

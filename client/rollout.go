@@ -2,8 +2,6 @@ package client
 
 import (
 	"context"
-	"net/http"
-	"net/url"
 	"strconv"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -19,15 +17,11 @@ func (c *Client) StartRollout(ctx context.Context, spec apitype.RolloutSpec) (ap
 
 // Rollout returns the current rollout, or else the last one.
 func (c *Client) Rollout(ctx context.Context) (apitype.Rollout, error) {
-	return fetch[apitype.Rollout](ctx, c, get(rolloutPath, nil))
+	return fetch[apitype.Rollout](ctx, c, get(rolloutPath))
 }
 
 // StopRollout ends the current rollout, and rolls it back unless keep is set. It requires the operator
 // role.
 func (c *Client) StopRollout(ctx context.Context, keep bool) (apitype.Rollout, error) {
-	return fetch[apitype.Rollout](ctx, c, call{
-		method: http.MethodDelete,
-		path:   rolloutPath,
-		query:  url.Values{"keep": {strconv.FormatBool(keep)}},
-	})
+	return fetch[apitype.Rollout](ctx, c, del(rolloutPath).with(values("keep", strconv.FormatBool(keep))))
 }

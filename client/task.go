@@ -44,10 +44,7 @@ func (c *Client) Submit(ctx context.Context, spec apitype.TaskSpec, key string) 
 }
 
 func submission(path string, spec any, key string) call {
-	if key == "" {
-		key = rand.Text()
-	}
-	return call{method: http.MethodPost, path: path, body: spec, header: http.Header{"Idempotency-Key": {key}}, idempotent: true}
+	return call{method: http.MethodPost, path: path, body: spec, header: http.Header{"Idempotency-Key": {cmp.Or(key, rand.Text())}}, idempotent: true}
 }
 
 // Tasks lists the matching tasks in the order of their IDs. It stops at the first error.
@@ -80,7 +77,7 @@ func (c *Client) Tasks(ctx context.Context, q TaskQuery) iter.Seq2[apitype.Task,
 // Task returns a task by its ID. The error has [CodeNotFound] if the task is unknown, no longer
 // retained, or another tenant's.
 func (c *Client) Task(ctx context.Context, id uint64) (apitype.Task, error) {
-	return fetch[apitype.Task](ctx, c, get(taskPath(id), nil))
+	return fetch[apitype.Task](ctx, c, get(taskPath(id)))
 }
 
 func taskPath(id uint64) string { return "/v1/tasks/" + number(id) }
@@ -130,7 +127,7 @@ func waitFor[T any](ctx context.Context, c *Client, path string, d time.Duration
 	for {
 		step := min(max(time.Until(end), 0), maxLongPoll)
 		var next T // Decoding into x would keep the fields that the response omits.
-		if err := c.do(ctx, get(path, values("wait", step.Round(time.Millisecond).String())), &next); err != nil {
+		if err := c.do(ctx, get(path).with(values("wait", step.Round(time.Millisecond).String())), &next); err != nil {
 			return x, err
 		}
 		x = next
@@ -161,7 +158,7 @@ func (c *Client) Cancel(ctx context.Context, id uint64) (apitype.Task, error) {
 // CancelArray is like [Client.Cancel] for all unfinished tasks of the array that id belongs to. It
 // returns the task whose ID was given.
 func (c *Client) CancelArray(ctx context.Context, id uint64) (apitype.Task, error) {
-	return fetch[apitype.Task](ctx, c, call{method: http.MethodDelete, path: taskPath(id), query: values("array", "true")})
+	return fetch[apitype.Task](ctx, c, del(taskPath(id)).with(values("array", "true")))
 }
 
 // Act applies an action to a task, and returns the task without waiting for the effect:
@@ -179,12 +176,7 @@ func (c *Client) Act(ctx context.Context, id uint64, what string) (apitype.Task,
 // Rerun submits an ended task again as a new task. With array set, it does so for all failed and
 // expired tasks of its array. It is not retried after a lost response.
 func (c *Client) Rerun(ctx context.Context, id uint64, array bool, spec apitype.RerunSpec) (apitype.Rerun, error) {
-	return fetch[apitype.Rerun](ctx, c, call{
-		method: http.MethodPost,
-		path:   taskPath(id) + "/rerun",
-		query:  values("array", strconv.FormatBool(array)),
-		body:   spec,
-	})
+	return fetch[apitype.Rerun](ctx, c, post(taskPath(id)+"/rerun", spec).with(values("array", strconv.FormatBool(array))))
 }
 
 // Resize changes the GPUs of each member to a count such as "4" or a fraction such as "1/7".
@@ -202,7 +194,7 @@ func (c *Client) Change(ctx context.Context, id uint64, to apitype.TaskChange) (
 
 // Explain returns why a task is queued, where it runs, or how it ended.
 func (c *Client) Explain(ctx context.Context, id uint64) (apitype.Explanation, error) {
-	return fetch[apitype.Explanation](ctx, c, get(taskPath(id)+"/explain", nil))
+	return fetch[apitype.Explanation](ctx, c, get(taskPath(id)+"/explain"))
 }
 
 // LogQuery selects part of a task's output. The zero value is all that the first member has written in
@@ -229,9 +221,9 @@ func (c *Client) Logs(ctx context.Context, id uint64, q LogQuery) (io.ReadCloser
 		v.Set("tail", strconv.Itoa(q.Tail))
 	}
 	if q.Attempt > 0 {
-		v.Set("attempt", strconv.FormatUint(uint64(q.Attempt), 10))
+		v.Set("attempt", number(uint64(q.Attempt)))
 	}
-	k := get(taskPath(id)+"/logs", v)
+	k := get(taskPath(id) + "/logs").with(v)
 	k.accept = "text/plain"
 	return c.openBody(ctx, k)
 }
@@ -249,7 +241,7 @@ func (c *Client) Leases(ctx context.Context) iter.Seq2[apitype.Lease, error] {
 
 // Lease returns a lease by its ID.
 func (c *Client) Lease(ctx context.Context, id uint64) (apitype.Lease, error) {
-	return fetch[apitype.Lease](ctx, c, get(leasePath(id), nil))
+	return fetch[apitype.Lease](ctx, c, get(leasePath(id)))
 }
 
 func leasePath(id uint64) string { return "/v1/leases/" + number(id) }

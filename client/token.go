@@ -42,7 +42,7 @@ func secretPath(tenant, name string) string {
 
 // Secrets lists the names of a tenant's secrets. Their values cannot be read back.
 func (c *Client) Secrets(ctx context.Context, tenant string) ([]string, error) {
-	page, err := fetch[apitype.Page[string]](ctx, c, get(tenantPath(tenant)+"/secrets", nil))
+	page, err := fetch[apitype.Page[string]](ctx, c, get(tenantPath(tenant)+"/secrets"))
 	return page.Items, err
 }
 
@@ -67,7 +67,7 @@ type AuditQuery struct {
 // error. It requires the admin role.
 func (c *Client) Audit(ctx context.Context, q AuditQuery) iter.Seq2[apitype.AuditEntry, error] {
 	return jsonLines[apitype.AuditEntry](ctx, c,
-		get("/v1/audit", values("since", q.Since, "until", q.Until, "tenant", q.Tenant, "by", q.By)))
+		get("/v1/audit").with(values("since", q.Since, "until", q.Until, "tenant", q.Tenant, "by", q.By)))
 }
 
 // jsonLines reads a response that has a JSON document on each line.
