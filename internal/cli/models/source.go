@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
@@ -150,7 +151,7 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	if *spec = job.Spec; spec.Image != "" {
 		prepare.Mount(spec, files)
 	}
-	fmt.Fprintln(a.Err, "command:", strings.ReplaceAll(quoteWords(spec.Command), "$PORT", "'$PORT'"))
+	fmt.Fprintln(a.Err, "command:", format.List(spec.Command, " ", shellWord))
 	return nil
 }
 
