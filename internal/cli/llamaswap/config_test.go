@@ -43,7 +43,7 @@ func TestSamples(t *testing.T) {
 		"fixed-ports.yaml": {[]apitype.ModelSpec{
 			{Name: "chat", Command: []string{server, "--port", "${PORT}", "-c", "8192", "-m", weights, "-np", "1"}, Dir: dir,
 				Aliases: []string{"gpt-4o-mini"}, TTL: "300s", StartTimeout: "600s", WaitTimeout: "600s"},
-			{Name: "Small Coder", Command: []string{server, "--model", filepath.Join(dir, "models/small.gguf"), "--port", "${PORT}", "-c", "512"}, Dir: dir,
+			{Name: "Small Coder", Command: []string{server, "--model", filepath.Join(dir, "models", "small.gguf"), "--port", "${PORT}", "-c", "512"}, Dir: dir,
 				Unlisted: true, StripParams: []string{"temperature", "top_p"}, StartTimeout: "600s", WaitTimeout: "600s"},
 		}, "logRequests profiles proxy env checkEndpoint"},
 		"macros.yaml": {[]apitype.ModelSpec{

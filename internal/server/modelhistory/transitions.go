@@ -51,7 +51,8 @@ func (h *History) Explain(t schedule.Transition) (_ apitype.ModelTransition, not
 		}
 	}
 	isSwap := t.Phase == phase.FallingAsleep || t.Phase == phase.Waking
-	all, swaps := append(h.transitions[model], transition{x, isSwap}), 0
+	all, swaps := h.transitions[model], 0
+	all = append(all, transition{x, isSwap})
 	for i, old := range slices.Backward(all) {
 		if old.isSwap {
 			if swaps++; swaps > maxSwaps {
