@@ -204,16 +204,18 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 		}
 	}
 
-	// Add up what the other models without a usable engine would need.
+	// Add up what the other models without a usable engine would need, and those that a rollout must move.
 	stride := int64(len(s.sortedModels)/maxSampledModels | 1) // In a large catalogue, each one sampled stands for this many.
 	for i := 0; i < len(s.sortedModels); i += int(stride) {
 		m := s.sortedModels[i]
-		if m == e.model || slices.ContainsFunc(m.engines, (*engine).usable) {
+		if m == e.model || slices.ContainsFunc(m.engines, func(x *engine) bool { return x.usable() && x.worker.canRun(m) }) {
 			continue
 		}
 		size := m.Memory.Size(w.DeviceMiB, w.UsableGPUMiB)
-		hostMiB += stride * size.HostMiB
-		coldModels += stride
+		if !slices.ContainsFunc(m.engines, (*engine).usable) {
+			hostMiB += stride * size.HostMiB
+			coldModels += stride
+		}
 		if w.canRun(m) && !m.unloaded {
 			neededMiB := cmp.Or(size.AwakeMiB, w.UsableGPUMiB/2)
 			if neededMiB+e.awakeMiB > w.UsableGPUMiB { // It cannot be awake beside e, so leave it only room to sleep.
