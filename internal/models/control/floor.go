@@ -17,7 +17,7 @@ const (
 	busyAfter   = 15 * time.Minute   // Models without a pause for this long are unlikely to have one soon.
 
 	regularMinutes  = 15        // A shorter peak is over before a job would have ended for it.
-	settleMinutes   = 30        // Engines take this long to spread over a new GPU, and the miss rate to follow.
+	settleMinutes   = 45        // Engines take this long to spread over a new GPU, and the miss rate to follow.
 	regularShare    = 0.06      // Most requests are still good in the minutes with a higher need.
 	restoredMinutes = 500       // A floor from before a restart weighs as much as a working day.
 	minuteDecay     = 1 - 1/3e3 // The memory is about a working week of minutes with requests.
