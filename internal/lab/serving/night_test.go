@@ -20,7 +20,8 @@ func TestOvernight(t *testing.T) {
 	if n.Attainment < 0.95 || n.Failed > 0 {
 		t.Errorf("SLO attainment = %.3f, %d requests failed", n.Attainment, n.Failed)
 	}
+	t.Logf("the endpoint held %d to %d GPUs, and training ran for %.0f GPU hours", n.MinHeld, n.MaxHeld, n.TrainingHours)
 	if n.MinHeld > 3 || n.MaxHeld < 9 || n.TrainingHours < 80 {
-		t.Errorf("the endpoint held %d to %d GPUs, and training ran for %.0f GPU hours", n.MinHeld, n.MaxHeld, n.TrainingHours)
+		t.Error("want from at most 3 to at least 9 GPUs, and 80 GPU hours")
 	}
 }

@@ -192,6 +192,9 @@ func (s *Scheduler) scale(c *class) {
 // KV cache or is being replaced.
 func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 	c.boundsValid = true
+	if s.cfg.KeepWarm && !s.cfg.NoPrewarm && c.lacksRoomToPrewarm(s.now) {
+		c.askForSpareSlot(s.now)
+	}
 	c.upperBound = 0
 
 	var late, requests float64
@@ -203,7 +206,9 @@ func (s *Scheduler) updateSlotBounds(c *class, currentSlots int) {
 			}
 		}
 	}
-	classMissesSLO := late > 1+maxMissRate*requests // Judged class-wide: among many GPUs, one always has a few late requests.
+	// This is judged class-wide, and the tolerance grows with the class. Otherwise the same three late requests, and those
+	// that each move causes, would add one GPU after another.
+	classMissesSLO := late > float64(1+currentSlots/slotsPerChanceMiss)+maxMissRate*requests
 
 	// Add up what the models in use need.
 	slotsForSleeping := 0.0

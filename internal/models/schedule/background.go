@@ -59,6 +59,22 @@ func (s *Scheduler) prewarmsEarly(w *worker) bool {
 
 func (w *worker) mayPrewarm(now work.Time) bool { return !w.busy() && w.mayPrewarmAt() <= now }
 
+func (m *model) awaitsPrewarm() bool { return len(m.engines) == 0 && !m.unloaded && m.TTL == 0 }
+
+// lacksRoomToPrewarm reports whether models are still cold after a lull, in which they could have started. It holds once
+// after each start, so that a GPU that is not granted or does not help is not asked for again and again.
+func (c *class) lacksRoomToPrewarm(now work.Time) bool {
+	var lastStart work.Time
+	for _, w := range c.workers {
+		lastStart = max(lastStart, w.startProgressAt)
+		if w.busy() || len(w.engines) == 0 || now < max(w.lastUsed, lastStart).Add(lullTime) {
+			return false
+		}
+	}
+	return lastStart > max(c.spareUntil.Add(-spareSlotTime), 0) &&
+		slices.ContainsFunc(c.models, func(m *model) bool { return m.awaitsPrewarm() && m.failures == 0 })
+}
+
 // candidate is a background start, and its gain: a score of how useful it would be.
 type candidate struct {
 	*engine

@@ -31,7 +31,7 @@ func (s *Scheduler) Demands(pool string) (all []Demand, missRate float64) {
 		if m.Class.Pool != pool {
 			continue
 		}
-		d := Demand{Model: &m.Model, DutyCycle: m.DutyCycle(), Cold: len(m.engines) == 0 && !m.unloaded && m.TTL == 0 && !s.cfg.NoPrewarm}
+		d := Demand{Model: &m.Model, DutyCycle: m.DutyCycle(), Cold: m.awaitsPrewarm() && !s.cfg.NoPrewarm}
 		for _, e := range m.engines {
 			if e.staysOnGPUs() {
 				d.Workers = append(d.Workers, e.worker.ID)

@@ -123,20 +123,21 @@ const (
 
 // Workers.
 const (
-	loadWindow       = 30 * time.Second // A shorter burst ends before a new worker could serve.
-	maxUtilisation   = 0.9              // Above this share of busy workers, more are requested.
-	minUtilisation   = 0.6              // Below this share, some are released. The gap prevents flapping.
-	scaleUpSlack     = 0.2              // One slot that is always busy is not a reason for a second.
-	scaleDownSlack   = 0.5              // A load that decays would otherwise keep a slot for ever.
-	maxMissRate      = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
-	failingMissRate  = 0.1              // Only this many misses justify restarting another class's engines.
-	contentionMemory = time.Hour        // Finding out again that engines interfere costs SLO misses and moves.
-	maxIdleTimeouts  = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
-	releaseLeadTime  = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
-	blockedGrace     = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
-	grantTimeout     = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
-	minServeTime     = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
-	firstStartGrace  = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
+	loadWindow         = 30 * time.Second // A shorter burst ends before a new worker could serve.
+	maxUtilisation     = 0.9              // Above this share of busy workers, more are requested.
+	minUtilisation     = 0.6              // Below this share, some are released. The gap prevents flapping.
+	scaleUpSlack       = 0.2              // One slot that is always busy is not a reason for a second.
+	scaleDownSlack     = 0.5              // A load that decays would otherwise keep a slot for ever.
+	maxMissRate        = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
+	slotsPerChanceMiss = 4                // So many GPUs have one late request by chance.
+	failingMissRate    = 0.1              // Only this many misses justify restarting another class's engines.
+	contentionMemory   = time.Hour        // Finding out again that engines interfere costs SLO misses and moves.
+	maxIdleTimeouts    = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
+	releaseLeadTime    = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
+	blockedGrace       = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
+	grantTimeout       = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
+	minServeTime       = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
+	firstStartGrace    = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
 )
 
 // Failures.
