@@ -192,13 +192,15 @@ func (e *engine) noteReplacement(now work.Time) {
 // worthRestartingElsewhere reports whether an engine should stop and start elsewhere, because its replacement has no
 // room to start in the background. That pays if it would soon save more requests than have to wait for the start.
 func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
+	// On a GPU that has collapsed, an engine can take half an hour to finish its requests, so the next does not wait.
+	collapsed := e.missesSLO(now, collapsedMissRate)
 	var recentMisses, totalSensitivity float64
 	for _, d := range e.devices() {
 		recentMisses = max(recentMisses, d.sloMisses.Recent(now))
 	}
 	for _, x := range e.occupants() {
 		totalSensitivity += x.model.contentionSensitivity()
-		if !x.Started() || x.retired() {
+		if (!x.Started() || x.retired()) && !collapsed {
 			return false
 		}
 	}

@@ -92,6 +92,7 @@ const (
 	likelyRequests      = 0.3              // Nor can one that expects this many requests during it.
 	maxSuspendedStarts  = 4                // A successor that takes this many starts only holds memory.
 	roundsBeforeRestart = 3                // The pool gets this many rounds to grant a worker for a successor.
+	collapsedMissRate   = 0.25             // Moving one engine away does not cure a GPU with so many misses.
 	restartMissRate     = 0.04             // Above this, restarting an engine does less harm than keeping it.
 )
 
