@@ -343,7 +343,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 	e.neededByWaitingModel = true // Later demands in this cycle must leave this engine alone.
 
 	// Displace the victims if the time has come. Until then, a victim that has reached drainAt takes no new requests.
-	canDisplaceNow := !p.awaitsEvent && s.dueOrSetTimer(p.startAt)
+	canDisplaceNow := !p.awaitsEvent && !p.clashesWithStart() && s.dueOrSetTimer(p.startAt)
 	for _, v := range p.victims {
 		v.neededByWaitingModel = true
 		for _, gpu := range v.devices() {

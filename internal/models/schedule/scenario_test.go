@@ -175,6 +175,8 @@ func parseModel(words []string) truth {
 	switch {
 	case o.has("unknown"):
 		m.Memory.DeclaredLimitMiB = 0
+	case o.has("fraction"):
+		m.Memory.CanSetKVSize, m.Memory.UserGPUMemoryFraction = true, float64(m.gpuMiB)/(80<<10)
 	case o.has("unread"):
 		m.Memory = cost.Model{CanSleep: m.CanSleep, CanSetKVSize: true}
 	case o.has("sized"):

@@ -19,6 +19,15 @@ func (m *model) hasReadyEngine() bool {
 // startProgressing reports whether the engine is starting, and neither suspended nor stalled.
 func (e *engine) startProgressing() bool { return e.Phase() == phase.Starting && !e.stalled }
 
+// clashesWithStart reports whether a planned start must let another on its GPUs end first. An engine that is given a
+// fraction of the GPU sizes its KV cache by how free memory falls during its start, and fails if others change that.
+func (p *plan) clashesWithStart() bool {
+	e := p.engine
+	return !e.Started() && !e.worker.Fake && slices.ContainsFunc(e.occupants(), func(x *engine) bool {
+		return x.startProgressing() && !p.displaces(x) && x.model.Memory.UserGPUMemoryFraction+e.model.Memory.UserGPUMemoryFraction > 0
+	})
+}
+
 func (s *Scheduler) setStalled(ev StartStalled) {
 	if e := s.engine(ev.Worker, ev.EngineName); e != nil {
 		if e.startProgressing() {
