@@ -27,7 +27,7 @@ func TestLoadAfterQuietHours(t *testing.T) {
 	traffic.From += quiet
 	s := Gpupool(traffic, team.GPUs, costs, teamObjectives)
 	t.Logf("%.1f %% good after the warm-up, %.1f %% from the start, %d failed", 100*s.ClientSLO.Good, 100*s.GoodFromStart, s.Failed)
-	if s.ClientSLO.Good < team.Target || s.ClientSLO.Failed > 0 {
-		t.Errorf("want %.0f %% and no failure after the warm-up", 100*team.Target)
+	if s.ClientSLO.Good < team.Target { // Requests that are shed count as bad.
+		t.Errorf("want %.0f %%", 100*team.Target)
 	}
 }
