@@ -14,6 +14,7 @@ import (
 const (
 	pingSize       = 16               // bytes; the maximum size of a WebSocket ping or a ZeroMQ heartbeat
 	minRequestSize = 60               // bytes; a shorter message on an open connection may be a keepalive that gets no answer
+	maxHandshake   = 280              // bytes in both directions; ZeroMQ exchanges 250 with a Jupyter client
 	greetingWait   = time.Second      // a new client silent for this long is assumed to wait for the server to speak first
 	timeWait       = 70 * time.Second // how long a closed connection is tracked; longer than the kernel's TIME_WAIT
 )
@@ -122,7 +123,9 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 
 	r.pending = bytesOut == 0 || s.unread > 0
 	expectsAnswer := r.firstOnConnection || bytesIn >= minRequestSize
-	if r.pending && expectsAnswer {
+	// A client's last message of a handshake gets no answer. If a sample falls just before it, it looks like a request.
+	endsHandshake := !parked && s.sent > 0 && s.sent+s.received <= maxHandshake && now.Sub(c.firstSeen) < minIdleTimeout
+	if r.pending && expectsAnswer && !endsHandshake {
 		c.pendingSince = now
 	}
 	closing := s.state == tcpPeerClosed && !r.firstOnConnection && bytesIn <= pingSize // such as the close frame of a WebSocket

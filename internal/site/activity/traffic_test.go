@@ -16,9 +16,14 @@ func TestRequestsFromCounters(t *testing.T) {
 		want       []int        // bytes of each request
 		unanswered bool
 	}{
-		"pending request":           {[]*tcpSocket{open(100, 0, 0)}, []int{100}, true},
-		"answered request":          {[]*tcpSocket{open(100, 0, 0), open(100, 0, 50)}, []int{100}, false},
-		"unread data is deferred":   {[]*tcpSocket{open(100, 100, 0)}, nil, false},
+		"pending request":         {[]*tcpSocket{open(100, 0, 0)}, []int{100}, true},
+		"answered request":        {[]*tcpSocket{open(100, 0, 0), open(100, 0, 50)}, []int{100}, false},
+		"unread data is deferred": {[]*tcpSocket{open(100, 100, 0)}, nil, false},
+		// A ZeroMQ handshake ends with a message from the client that gets no answer. The sizes are a Jupyter client's.
+		"sample within a handshake": {[]*tcpSocket{open(64, 0, 107), open(143, 0, 107)}, []int{64, 79}, false},
+		"handshake is read late":    {[]*tcpSocket{open(143, 79, 107), open(143, 0, 107)}, []int{143}, false},
+		"request after a handshake": {[]*tcpSocket{open(143, 0, 107), open(743, 0, 107)}, []int{143, 600}, true},
+		"second short request":      {[]*tcpSocket{open(70, 0, 160), open(140, 0, 160)}, []int{70, 70}, true},
 		"connection vanishes":       {[]*tcpSocket{open(100, 0, 0), nil}, []int{100}, false},
 		"address is reused":         {[]*tcpSocket{open(100, 0, 0), open(70, 0, 0)}, []int{100, 70}, true},
 		"local client closed first": {[]*tcpSocket{clientSide, clientSide}, []int{0}, false},
