@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // requests records the requests that a test server receives.
@@ -151,12 +151,7 @@ func TestRetryIsBounded(t *testing.T) {
 }
 
 func TestUnreachable(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := "http://" + l.Addr().String()
-	_ = l.Close() // only its address was wanted
+	addr := "http://" + hosttest.FreeAddress(t)
 	for _, server := range []string{addr, "http://no-such-host.invalid:1"} {
 		c, err := New(server, "gpa_x", WithRetry(0))
 		if err != nil {

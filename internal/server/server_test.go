@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // If another user has taken the API's port, a server with a public socket starts anyway, and binds the port once
 // it is free.
 func TestPortTaken(t *testing.T) {
-	other, err := net.Listen("tcp", "127.0.0.1:0")
+	other, err := net.Listen("tcp", hosttest.FreeAddress(t))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,13 +3,12 @@ package harness
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/http"
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/server/cluster"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // Replica is one of several servers that share a journal in Redis.
@@ -22,7 +21,7 @@ type Replica struct {
 // NewReplica prepares a replica with 16 fake GPUs. Its port is fixed, because replicas may share a data directory,
 // which names only one of them.
 func NewReplica(t testing.TB, data, journal string, flags ...string) *Replica {
-	addr := fmt.Sprint("127.0.0.1:", redistest.FreePort(t))
+	addr := hosttest.FreeAddress(t)
 	s := &Server{T: t, Data: data, GPUs: "2x8xH100-80GB", Addr: addr, Flags: append([]string{"--journal", journal}, flags...)}
 	return &Replica{Server: s, URL: "http://" + addr}
 }

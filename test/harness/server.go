@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"cmp"
 	"context"
 	"os"
 	"os/exec"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // Server is a real gpupool serve, which a test can start, kill and start again. T and Data are required.
@@ -46,7 +46,11 @@ func (s *Server) Start() {
 	if s.Cmd == nil {
 		s.T.Cleanup(s.Close)
 	}
-	args := slices.Concat(s.Wrapper, []string{Binary(s.T), "serve", "--data", s.Data, "--listen", cmp.Or(s.Addr, "127.0.0.1:0")})
+	addr := s.Addr
+	if addr == "" { // A port that the kernel has chosen could go to another test during a restart.
+		addr = hosttest.FreeAddress(s.T)
+	}
+	args := slices.Concat(s.Wrapper, []string{Binary(s.T), "serve", "--data", s.Data, "--listen", addr})
 	if s.GPUs != "" {
 		args = append(args, "--fake", s.GPUs)
 	}

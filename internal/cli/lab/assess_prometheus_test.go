@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -35,12 +34,7 @@ func startPrometheus(t *testing.T, openMetrics string, config ...string) string 
 	if out, err := load.CombinedOutput(); err != nil {
 		t.Fatalf("promtool: %v: %s", err, out)
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	address := l.Addr().String()
-	_ = l.Close()
+	address := hosttest.FreeAddress(t)
 	var log bytes.Buffer
 	run := exec.CommandContext(t.Context(), "prometheus", "--config.file="+settings, "--storage.tsdb.path="+data, "--storage.tsdb.retention.time=100y", "--web.listen-address="+address)
 	run.Stderr = &log

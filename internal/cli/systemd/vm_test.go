@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // images is where scripts/test-server.sh puts the disk images and the packages.
@@ -32,12 +33,7 @@ func newVM(t *testing.T, suite string) *vm {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	m := &vm{T: t, image: image, dir: t.TempDir(), port: strconv.Itoa(l.Addr().(*net.TCPAddr).Port)}
-	_ = l.Close()
+	m := &vm{T: t, image: image, dir: t.TempDir(), port: strconv.Itoa(hosttest.FreePort(t))}
 	m.onHost("qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", image+"/base.img", m.dir+"/disk")
 	t.Cleanup(m.cutPower)
 	m.powerOn()

@@ -6,21 +6,18 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // A local URL in a task's output is forwarded once, even if it is split across two writes.
 func TestAutoForward(t *testing.T) {
-	free, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, port, _ := net.SplitHostPort(free.Addr().String())
-	free.Close() //nolint:errcheck // it only found a port
+	port := strconv.Itoa(hosttest.FreePort(t))
 	ctx, end := context.WithCancel(t.Context())
 	defer end()
 	var out, output bytes.Buffer

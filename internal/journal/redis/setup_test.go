@@ -28,7 +28,7 @@ import (
 
 // Even a single-node Cluster rejects scripts whose keys are in different slots.
 func TestOnCluster(t *testing.T) {
-	s := redistest.Start(t, "cluster-enabled", "yes", "cluster-port", fmt.Sprint(redistest.FreePort(t)), "appendfsync", "everysec")
+	s := redistest.Start(t, "cluster-enabled", "yes", "cluster-port", fmt.Sprint(hosttest.FreePort(t)), "appendfsync", "everysec")
 	s.Do("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
 	for !strings.Contains(s.Do("CLUSTER", "INFO"), "cluster_state:ok") {
 		time.Sleep(10 * time.Millisecond)
@@ -54,7 +54,7 @@ func waitForReplica(replica *redistest.Server) {
 func TestOnTLSWithUser(t *testing.T) {
 	dir := t.TempDir()
 	ca, cert, key := certificate(t, dir)
-	s := redistest.Start(t, "tls-port", fmt.Sprint(redistest.FreePort(t)), "tls-cert-file", cert, "tls-key-file", key, "tls-ca-cert-file", ca,
+	s := redistest.Start(t, "tls-port", fmt.Sprint(hosttest.FreePort(t)), "tls-cert-file", cert, "tls-key-file", key, "tls-ca-cert-file", ca,
 		"tls-auth-clients", "yes", "appendfsync", "everysec", "user", "pool on >secret ~gpupool:{*}:* "+documentedACL(t))
 	port := strings.Fields(s.Do("CONFIG", "GET", "tls-port"))[1]
 	password := filepath.Join(dir, "password")
@@ -195,7 +195,7 @@ func TestSentinelFailover(t *testing.T) {
 // sentinel starts a Sentinel that monitors the primary, and returns its address.
 func sentinel(t *testing.T, primary int) string {
 	t.Helper()
-	dir, port := t.TempDir(), redistest.FreePort(t)
+	dir, port := t.TempDir(), hosttest.FreePort(t)
 	conf := fmt.Sprintf("port %d\nbind 127.0.0.1\ndir %s\nlogfile %s/log\nsentinel monitor primary 127.0.0.1 %d 2\nsentinel down-after-milliseconds primary 800\nsentinel failover-timeout primary 3000\n",
 		port, dir, dir, primary)
 	file := filepath.Join(dir, "sentinel.conf")

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -22,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
@@ -253,24 +253,17 @@ func startGpupool(b *testing.B) []route {
 func startLlamaSwap(b *testing.B, program string, direct route) route {
 	config := filepath.Join(b.TempDir(), "config.yaml")
 	check(b, os.WriteFile(config, fmt.Appendf(nil, "models: {%q: {cmd: sleep 3600, proxy: %q, concurrencyLimit: 2000}}", direct.model, direct.url), 0o600))
-	address := freeAddress(b)
+	address := hosttest.FreeAddress(b)
 	return awaitRoute(b, route{name: "llama-swap", url: "http://" + address, model: direct.model, pid: startProcess(b, program, "-config", config, "-listen", address)})
 }
 
 func startNginx(b *testing.B, direct route) route {
-	dir, address := b.TempDir(), freeAddress(b)
+	dir, address := b.TempDir(), hosttest.FreeAddress(b)
 	check(b, os.WriteFile(filepath.Join(dir, "conf"), fmt.Appendf(nil, `daemon off; master_process off; pid pid; events { worker_connections 4000; }
 		http { access_log off; client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t; scgi_temp_path t;
 		client_max_body_size 0; proxy_buffering off; server { listen %s; location / { proxy_pass %s; } } }`, address, direct.url), 0o600))
 	pid := startProcess(b, "prlimit", "--nofile=4000", "/usr/sbin/nginx", "-p", dir, "-c", "conf", "-e", "stderr")
 	return awaitRoute(b, route{name: "nginx", url: "http://" + address, model: direct.model, pid: pid})
-}
-
-func freeAddress(b *testing.B) string {
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	check(b, err)
-	check(b, free.Close())
-	return free.Addr().String()
 }
 
 func awaitRoute(b *testing.B, r route) route {

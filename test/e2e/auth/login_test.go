@@ -17,7 +17,6 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -90,7 +89,7 @@ func startKeycloak(t *testing.T, server string) string {
 	harness.Must(t, err)
 	harness.Must(t, os.MkdirAll(home+"/data/import", 0o700))
 	harness.Must(t, os.WriteFile(home+"/data/import/lab-realm.json", bytes.ReplaceAll(realm, []byte("SERVER"), []byte(server)), 0o600))
-	port := fmt.Sprint(redistest.FreePort(t))
+	port := fmt.Sprint(hosttest.FreePort(t))
 	var log harness.Buffer
 	cmd := exec.CommandContext(t.Context(), home+"/bin/kc.sh", "start-dev", "--import-realm", "--db", "dev-mem", "--http-host", "127.0.0.1", "--http-port", port)
 	cmd.Env = append(os.Environ(), "JAVA_OPTS_APPEND=-XX:TieredStopAtLevel=1")
@@ -126,7 +125,7 @@ func newBrowser(t *testing.T) func(...chromedp.Action[chromedp.Void]) {
 
 func TestKeycloak(t *testing.T) {
 	hosttest.RequireMakeTarget(t, "test-login")
-	addr := fmt.Sprint("127.0.0.1:", redistest.FreePort(t))
+	addr := hosttest.FreeAddress(t)
 	config := filepath.Join(t.TempDir(), "gpupool.yaml")
 	harness.Must(t, os.WriteFile(config, fmt.Appendf(nil, "auth: {oidc: {issuer: %q, groups_claim: realm_access.roles, admins: [gpu-admins]}}", startKeycloak(t, "http://"+addr)), 0o600))
 	admin := harness.Serve(t, "2x2xH100-80GB", "--config", config, "--listen", addr).Run

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -41,7 +40,7 @@ func TestLightningLaunchers(t *testing.T) {
 	for _, launcher := range [][]string{
 		{filepath.Join(bin, "torchrun"), "--standalone", "--local-addr", "127.0.0.1", "--nproc-per-node", "2"},
 		// Without GPUs, DeepSpeed takes the number of the machine's devices from LOCAL_SIZE.
-		{"env", "LOCAL_SIZE=3", filepath.Join(bin, "deepspeed"), "--master_port", fmt.Sprint(redistest.FreePort(t))},
+		{"env", "LOCAL_SIZE=3", filepath.Join(bin, "deepspeed"), "--master_port", fmt.Sprint(hosttest.FreePort(t))},
 	} {
 		got := s.Run(slices.Concat([]string{"run", "--gpus", "2", "-e", "GLOO_SOCKET_IFNAME=lo", "--"}, launcher, []string{script})...)
 		t.Logf("%s: %s", launcher, got)

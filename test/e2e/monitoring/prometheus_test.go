@@ -21,7 +21,6 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
@@ -159,8 +158,8 @@ func (s *monitoredServer) startMonitoring(ctx context.Context) {
 	s.T.Helper()
 	receiver := httptest.NewServer(http.HandlerFunc(s.receiveAlerts))
 	s.T.Cleanup(receiver.Close)
-	am := fmt.Sprint("127.0.0.1:", redistest.FreePort(s.T))
-	s.prom = fmt.Sprint("127.0.0.1:", redistest.FreePort(s.T))
+	am := hosttest.FreeAddress(s.T)
+	s.prom = hosttest.FreeAddress(s.T)
 	s.write("alertmanager.yml", `route: {receiver: us, group_by: ['...'], group_wait: 0s, group_interval: 1s, repeat_interval: 1h}
 receivers:
   - name: us

@@ -19,7 +19,6 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -192,7 +191,7 @@ func TestRecipeJupyterHub(t *testing.T) {
 	hosttest.RequirePrograms(t, "node")
 	l.write(".jupyter/jupyter_server_config.json", strings.Replace(jupyterConfig, `"port": 0, `, "", 1))
 	l.setLoad(0.9)
-	freeAddr := func() string { return fmt.Sprint("127.0.0.1:", redistest.FreePort(t)) }
+	freeAddr := func() string { return hosttest.FreeAddress(t) }
 	var url string
 	for url == "" && l.ctx.Err() == nil { // The hub exits if another test has taken one of its ports meanwhile.
 		addr := freeAddr()
@@ -250,7 +249,7 @@ func TestRecipeSSH(t *testing.T) {
 	var port string
 	var id uint64
 	for listens := false; !listens; { // sshd exits if another test has taken the port meanwhile.
-		port = fmt.Sprint(redistest.FreePort(t))
+		port = fmt.Sprint(hosttest.FreePort(t))
 		l.run("rm -rf .ssh; mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id\n" + strings.ReplaceAll(steps[0], "2222", port) +
 			"\nprintf 'AuthorizedKeysFile %s\\nStrictModes no\\n' ~/.ssh/id.pub >>.ssh/gpu_sshd_config\n" + steps[1])
 		id++

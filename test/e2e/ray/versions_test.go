@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -61,7 +60,7 @@ func TestRayServes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	port := fmt.Sprint(redistest.FreePort(t))
+	port := fmt.Sprint(hosttest.FreePort(t))
 	w.Env = append(w.Env, "PORT="+port)
 	ended, _ := w.run(fmt.Sprintf("import sys\nsys.argv[1:] = [%q, '-m', %q]\n", engine, file)+string(app), "--name=served")
 	harness.Until(w.ctx, t, "a task runs", func() bool { return len(w.tasks("running")) > 0 })

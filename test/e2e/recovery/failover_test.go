@@ -121,7 +121,7 @@ func redisCluster(t *testing.T) (url string, primary, replica *redistest.Server)
 	var addresses []string
 	firstBus := ""
 	for i := range 6 {
-		bus := fmt.Sprint(redistest.FreePort(t))
+		bus := fmt.Sprint(hosttest.FreePort(t))
 		node := redistest.Start(t, "cluster-enabled", "yes", "cluster-port", bus, "cluster-node-timeout", "3000", "cluster-replica-validity-factor", "0", "appendfsync", "everysec")
 		nodes = append(nodes, node)
 		addresses = append(addresses, fmt.Sprint("127.0.0.1:", node.Port))

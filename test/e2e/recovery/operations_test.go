@@ -165,9 +165,9 @@ func runScenario(t *testing.T, before, commands, after string) {
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second
 	cmd.Dir = dir
-	a, b := redistest.FreePort(t), redistest.FreePort(t)
+	a, b := hosttest.FreePort(t), hosttest.FreePort(t)
 	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "HOME="+dir, "W="+dir, "GPUPOOL_DATA="+data, "CONFIG="+config,
-		"BACKUPS="+filepath.Join(dir, "backups"), "JOURNAL="+r.URL(), fmt.Sprint("REDIS_PORT=", r.Port), fmt.Sprint("PORT=", redistest.FreePort(t)),
+		"BACKUPS="+filepath.Join(dir, "backups"), "JOURNAL="+r.URL(), fmt.Sprint("REDIS_PORT=", r.Port), fmt.Sprint("PORT=", hosttest.FreePort(t)),
 		fmt.Sprint("PORT_A=", a), fmt.Sprint("PORT_B=", b), fmt.Sprint("SERVER_A=http://127.0.0.1:", a), fmt.Sprint("SERVER_B=http://127.0.0.1:", b))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
