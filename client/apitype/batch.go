@@ -49,7 +49,7 @@ func (s TaskSpec) addBatch(out *work.Spec) (err error) {
 	out.OnEnd = s.OnEnd
 	out.Webhook = s.Webhook
 	if s.Webhook != "" && !isHTTPURL(s.Webhook) {
-		return work.Errorf(work.CodeInvalid, "the webhook is not a valid URL: expected one such as https://hooks.example.org/gpupool")
+		return work.Invalidf("the webhook is not a valid URL: expected one such as https://hooks.example.org/gpupool")
 	}
 	for _, x := range s.Scripts {
 		out.Scripts = append(out.Scripts, work.Script(x))

@@ -53,7 +53,7 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	out.SignalLeaderOnly = s.SignalTo == "leader"
 	out.SignalAll = s.SignalTo == "all"
 	if !out.SignalLeaderOnly && s.SignalTo != "" && !out.SignalAll {
-		return out, work.Errorf(work.CodeInvalid, "unknown signal target %q: use all or leader", s.SignalTo)
+		return out, work.Invalidf("unknown signal target %q: use all or leader", s.SignalTo)
 	}
 	if out.Terminal, err = work.ParseTerminal(s.Terminal); err != nil {
 		return out, err
@@ -141,7 +141,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 		// one optional member. For example, a lease of 2 to 5 members has the indices 0 to 3.
 		out.Array = &work.Array{Last: s.Most - minimum}
 	} else if s.Most > 0 && s.Most < minimum {
-		return out, work.Errorf(work.CodeInvalid, "a lease of %d members cannot have a maximum of %d", minimum, s.Most)
+		return out, work.Invalidf("a lease of %d members cannot have a maximum of %d", minimum, s.Most)
 	}
 	if out.TTL, err = parseTTL(s.TTL); err != nil {
 		return out, err
@@ -151,9 +151,9 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 	}
 	switch {
 	case s.Grace != "" && !s.GivesBack: // GivesBack means that the holder releases the lease when it is preempted.
-		return out, work.Errorf(work.CodeInvalid, "grace applies only to a preemptible lease: set gives_back, or omit grace")
+		return out, work.Invalidf("grace applies only to a preemptible lease: set gives_back, or omit grace")
 	case s.Grace != "" && out.Grace < time.Second:
-		return out, work.Errorf(work.CodeInvalid, "grace %s is too short: expected 1s or more", s.Grace)
+		return out, work.Invalidf("grace %s is too short: expected 1s or more", s.Grace)
 	}
 
 	if s.LeaseTTL != "" {
@@ -161,7 +161,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 			return out, err
 		}
 		if out.LeaseTTL < time.Second {
-			return out, work.Errorf(work.CodeInvalid, "lease_ttl %s is too short: expected 1s or more, and renew at half of it", s.LeaseTTL)
+			return out, work.Invalidf("lease_ttl %s is too short: expected 1s or more, and renew at half of it", s.LeaseTTL)
 		}
 	}
 	return out, nil
@@ -182,14 +182,14 @@ func parseRequest(gpus, gpuMemory, isolation string, members int, cpus float64, 
 	}
 	if gpuMemory != "" {
 		if r.GPUMemMiB > 0 {
-			return r, work.Errorf(work.CodeInvalid, "GPU memory is given twice, as gpus %s and as gpu_memory %s: omit one", gpus, gpuMemory)
+			return r, work.Invalidf("GPU memory is given twice, as gpus %s and as gpu_memory %s: omit one", gpus, gpuMemory)
 		}
 		if r.GPUMemMiB, err = work.ParseMiB(gpuMemory); err != nil {
 			return r, err
 		}
 	}
 	if math.IsNaN(cpus) || cpus < 0 || cpus > 1e6 {
-		return r, work.Errorf(work.CodeInvalid, "%g CPUs is out of range: expected 0 or more cores", cpus)
+		return r, work.Invalidf("%g CPUs is out of range: expected 0 or more cores", cpus)
 	}
 	r.CPUMilli = int64(math.Ceil(cpus * 1000))
 	if memory != "" {
@@ -244,7 +244,7 @@ func parseTTL(s string) (time.Duration, error) {
 func parseTime(field, s string) (work.Time, error) {
 	t, err := time.Parse(time.RFC3339, s)
 	if err != nil || t.Year() < 1970 || t.Year() > 2200 {
-		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a time in RFC 3339, such as 2026-12-03T08:00:00Z", field, s)
+		return 0, work.Invalidf("invalid %s %q: expected a time in RFC 3339, such as 2026-12-03T08:00:00Z", field, s)
 	}
 	return work.TimeOf(t), nil
 }
@@ -255,7 +255,7 @@ func parseDuration(field, s string) (time.Duration, error) {
 	}
 	d, err := work.ParseDuration(s)
 	if err != nil || d < 0 {
-		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a duration such as 30s, 1h30m or 2d", field, s)
+		return 0, work.Invalidf("invalid %s %q: expected a duration such as 30s, 1h30m or 2d", field, s)
 	}
 	return d, nil
 }

@@ -47,7 +47,7 @@ func (r Resize) Milli() (int, error) {
 	}
 	n, err := parseMilli("size", r.GPUs)
 	if err == nil && n == 0 {
-		err = work.Errorf(work.CodeInvalid, "missing size: expected a number of GPUs (2), a fraction of one (0.5, 1/7), or %s", SizeAuto)
+		err = work.Invalidf("missing size: expected a number of GPUs (2), a fraction of one (0.5, 1/7), or %s", SizeAuto)
 	}
 	return n, err
 }
@@ -61,9 +61,9 @@ func splitRange(gpus, maximum string) (string, string, error) {
 	case !isRange:
 		return gpus, maximum, nil
 	case maximum != "":
-		return "", "", work.Errorf(work.CodeInvalid, "the maximum is given twice, as gpus %s and as max %s: omit one", gpus, maximum)
+		return "", "", work.Invalidf("the maximum is given twice, as gpus %s and as max %s: omit one", gpus, maximum)
 	case low == "" || high == "" || strings.Contains(high, ".."):
-		return "", "", work.Errorf(work.CodeInvalid, "invalid GPU request %q: expected a range MIN..MAX, such as 2..8", gpus)
+		return "", "", work.Invalidf("invalid GPU request %q: expected a range MIN..MAX, such as 2..8", gpus)
 	case hasModel:
 		low += ":" + model
 	}
@@ -95,7 +95,7 @@ func parseMilli(field, text string) (int, error) {
 	r, err := work.ParseGPUs(text)
 	n := 1000*r.GPUs + r.Milli
 	if err != nil || n == 0 || len(r.Models) > 0 {
-		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a number of GPUs (2) or a fraction of one (0.5, 1/7)", field, text)
+		return 0, work.Invalidf("invalid %s %q: expected a number of GPUs (2) or a fraction of one (0.5, 1/7)", field, text)
 	}
 	return n, nil
 }

@@ -144,7 +144,7 @@ func (u ModelUpdate) Apply(to ModelSpec) (ModelSpec, error) {
 	for _, key := range u.Fields {
 		i, known := fields[key]
 		if !known {
-			return to, work.Errorf(work.CodeInvalid, "field %q cannot be changed: expected one of %s",
+			return to, work.Invalidf("field %q cannot be changed: expected one of %s",
 				key, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
 		}
 		reflect.ValueOf(&to).Elem().Field(i).Set(reflect.ValueOf(u.Spec).Field(i))

@@ -51,7 +51,7 @@ func nvidiaDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (dri
 	return nvidia.New(ctx, o)
 }
 
-func nvidiaDir(cfg config.Config) string { return filepath.Join(cfg.Server.Data, "nvidia") }
+func nvidiaDir(cfg config.Config) string { return cfg.DataPath("nvidia") }
 
 // nvidiaOptions configures the driver for the server and for doctor, so that both find the same
 // capabilities.

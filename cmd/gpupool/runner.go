@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -29,7 +28,7 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 	if err != nil {
 		return nil, fmt.Errorf("cannot find the gpupool executable, which tasks need as their shim: %w", err)
 	}
-	root := filepath.Join(c.Server.Data, "run")
+	root := c.DataPath("run")
 	o := process.Options{
 		ShimCommand: []string{exe, shimCommand},
 		Log:         log,

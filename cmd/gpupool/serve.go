@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -163,7 +162,7 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 		Tolerate:       k.Tolerate,
 		Installation:   strings.ToLower(id[:min(len(id), 8)]),
 		Log:            log,
-		OutputDir:      filepath.Join(c.Server.Data, datadir.Output),
+		OutputDir:      c.DataPath(datadir.Output),
 		StartTimeout:   time.Duration(k.StartTimeout),
 		Secrets:        access.Secrets(c).Env,
 	}

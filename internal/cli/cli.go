@@ -59,10 +59,10 @@ func Main(ctx context.Context, env *cmdenv.Env, args []string, extra ...CommandG
 		code = cmdenv.ExitUsage
 	}
 	if errors.Is(err, context.Canceled) {
-		fmt.Fprintln(env.Err, "gpupool: interrupted")
+		env.PrintErrln("gpupool: interrupted")
 		return 130
 	}
-	fmt.Fprintf(env.Err, "gpupool: %s\n", cmdenv.Message(err))
+	env.PrintErrf("gpupool: %s\n", cmdenv.Message(err))
 	return code
 }
 

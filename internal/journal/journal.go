@@ -125,7 +125,7 @@ func (e *Error) Error() string { return e.Msg }
 func (e *Error) Unwrap() error { return e.Err }
 
 // Errorf returns an Error with a formatted message.
-func Errorf(code Code, format string, args ...any) error {
+func (code Code) Errorf(format string, args ...any) error {
 	return Wrapf(nil, code, format, args...)
 }
 

@@ -42,7 +42,7 @@ func (s Store) mirror(dir, name string, b []byte) error {
 		return nil
 	}
 	if err := s.Mirror.PutFile(context.Background(), mirrorPrefix+dir+"/"+name, b, 0); err != nil {
-		return work.Errorf(work.CodeUnavailable, "cannot store a copy for the other servers: %s", err)
+		return work.Unavailablef("cannot store a copy for the other servers: %s", err)
 	}
 	return nil
 }
@@ -54,7 +54,7 @@ func (s Store) unmirrorWithTombstone(tenant, name string) error {
 		return nil
 	}
 	if err := s.Mirror.RemoveFile(context.Background(), mirrorPrefix+tenant+"/"+name, true); err != nil {
-		return work.Errorf(work.CodeUnavailable, "cannot remove the copy for the other servers: %s", err)
+		return work.Unavailablef("cannot remove the copy for the other servers: %s", err)
 	}
 	return nil
 }

@@ -64,12 +64,12 @@ func (s Store) Has(tenant, name string) bool {
 func (s Store) Set(tenant, name, value string) error {
 	switch {
 	case s.Dir == "":
-		return work.Errorf(work.CodeConflict, "this server keeps no secrets")
+		return work.Conflictf("this server keeps no secrets")
 	case !work.ValidSecretName(tenant) || !work.ValidSecretName(name):
-		return work.Errorf(work.CodeInvalid,
+		return work.Invalidf(
 			"invalid secret name %q: expected letters, digits and . _ -, beginning with a letter, a digit or _", name)
 	case value == "" || len(value) > MaxValue || strings.ContainsRune(value, 0):
-		return work.Errorf(work.CodeInvalid, "the value of secret %s is not usable: expected 1 to %d bytes, none of them zero",
+		return work.Invalidf("the value of secret %s is not usable: expected 1 to %d bytes, none of them zero",
 			name, MaxValue)
 	}
 	all, err := s.List(tenant)
@@ -77,7 +77,7 @@ func (s Store) Set(tenant, name, value string) error {
 		return err
 	}
 	if len(all) >= maxSecrets && !slices.Contains(all, name) {
-		return work.Errorf(work.CodeConflict, "tenant %s has %d secrets, which is the limit: remove some",
+		return work.Conflictf("tenant %s has %d secrets, which is the limit: remove some",
 			tenant, maxSecrets)
 	}
 	defer s.lockAgainstBackup()()
@@ -125,7 +125,7 @@ func (s Store) Remove(tenant, name string) error {
 	err := os.Remove(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && s.Has(tenant, name):
-		return work.Errorf(work.CodeConflict, "secret %s comes from the server's own credentials (systemd): it is removed there", name)
+		return work.Conflictf("secret %s comes from the server's own credentials (systemd): it is removed there", name)
 	case errors.Is(err, fs.ErrNotExist):
 		return unknownSecret(tenant, name)
 	case err != nil:
@@ -207,5 +207,5 @@ func readLimited(dir, file string, limit int) ([]byte, error) {
 }
 
 func unknownSecret(tenant, name string) error {
-	return work.Errorf(work.CodeNotFound, "tenant %s has no secret %q: gpupool secrets set %s", tenant, name, name)
+	return work.NotFoundf("tenant %s has no secret %q: gpupool secrets set %s", tenant, name, name)
 }

@@ -29,14 +29,14 @@ const maxShellBytes = 4 << 20
 // retried submission is identical to the original.
 func (s Store) SaveShell(tenant, submission string, shell Shell) (name string, err error) {
 	if s.Dir == "" || !work.ValidSecretName(tenant) {
-		return "", work.Errorf(work.CodeConflict, "this server cannot store an environment for tenant %s: omit the shell", tenant)
+		return "", work.Conflictf("this server cannot store an environment for tenant %s: omit the shell", tenant)
 	}
 	b, err := json.Marshal(shell)
 	if err != nil {
 		return "", err
 	}
 	if len(b) > maxShellBytes {
-		return "", work.Errorf(work.CodeInvalid, "the environment has %d bytes, which exceeds the limit for starting a program", len(b))
+		return "", work.Invalidf("the environment has %d bytes, which exceeds the limit for starting a program", len(b))
 	}
 	sum := sha256.Sum256(append([]byte(submission+"\x00"), b...))
 	name = shellPrefix + hex.EncodeToString(sum[:16])

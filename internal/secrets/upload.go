@@ -25,7 +25,7 @@ const unclaimedUploadTTL = time.Hour
 // WriteUpload writes a chunk of an upload at offset. Chunks may be repeated, but must not leave a gap.
 func (s Store) WriteUpload(name string, offset int64, chunk []byte) error {
 	if s.Dir == "" || !work.ValidSecretName(name) {
-		return work.Errorf(work.CodeInvalid, "invalid upload ID %q: expected random letters and digits", name)
+		return work.Invalidf("invalid upload ID %q: expected random letters and digits", name)
 	}
 	dir := filepath.Join(s.Dir, uploadsDir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -38,7 +38,7 @@ func (s Store) WriteUpload(name string, offset int64, chunk []byte) error {
 	defer f.Close()
 	info, err := f.Stat()
 	if err == nil && info.Size() < offset {
-		return work.Errorf(work.CodeConflict, "the upload has %d bytes, and this chunk begins at %d: send it again from the start",
+		return work.Conflictf("the upload has %d bytes, and this chunk begins at %d: send it again from the start",
 			info.Size(), offset)
 	}
 	if err == nil {

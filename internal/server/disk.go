@@ -5,7 +5,6 @@ import (
 	"errors"
 	"log/slog"
 	"math"
-	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -58,7 +57,7 @@ func diskPressureCheck(dataDir string, uploads secrets.Store, files *retention.F
 
 // taskFileRetention returns the retention manager for the files of tasks on this machine.
 func (s *Server) taskFileRetention(l *loop.Loop) *retention.Files {
-	run := filepath.Join(s.opts.Config.Server.Data, "run")
+	run := s.opts.Config.DataPath("run")
 	return &retention.Files{
 		RunDir: run, WorkDir: s.site.WorkDirs,
 		FreeBytes: func() int64 { return freeBytes(run) },

@@ -39,10 +39,10 @@ func (s *Server) openLoop(ctx context.Context) (*loop.Loop, error) {
 // reconcile aligns the recovered state with the site (the machine or Kubernetes cluster that runs the tasks), before
 // this server's loop starts as the leader.
 func (s *Server) reconcile(l *loop.Loop) error {
-	if err := checkJournalCurrent(l, filepath.Join(s.opts.Config.Server.Data, "run")); err != nil {
+	if err := checkJournalCurrent(l, s.opts.Config.DataPath("run")); err != nil {
 		return err
 	}
-	if err := discardUnknownOutput(l, filepath.Join(s.opts.Config.Server.Data, datadir.Output)); err != nil {
+	if err := discardUnknownOutput(l, s.opts.Config.DataPath(datadir.Output)); err != nil {
 		return err
 	}
 	if s.site.Recover != nil {
@@ -113,8 +113,8 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		},
 		Metrics:         s.metrics,
 		Log:             s.opts.Log,
-		UsageFile:       filepath.Join(c.Server.Data, datadir.ModelUsage),
-		SavingsFile:     filepath.Join(c.Server.Data, "model-savings.json"),
+		UsageFile:       c.DataPath(datadir.ModelUsage),
+		SavingsFile:     c.DataPath("model-savings.json"),
 		Requests:        s.requests,
 		Machine:         s.machine(),
 		CountTransition: s.metrics.CountTransition,

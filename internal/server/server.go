@@ -104,7 +104,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if err := s.access.CheckListenAddr(s.listener.Addr()); err != nil {
 		return err
 	}
-	if s.metricsToken, err = datadir.Token(filepath.Join(c.Server.Data, datadir.MetricsToken), "metrics", api.NewMetricsToken); err != nil {
+	if s.metricsToken, err = datadir.Token(c.DataPath(datadir.MetricsToken), "metrics", api.NewMetricsToken); err != nil {
 		return err
 	}
 	if s.requests, err = modelhistory.OpenLog(c.Server.Data, s.opts.Log); err != nil {

@@ -35,7 +35,7 @@ func (a *app) tenantTokenAlias() *cobra.Command {
 			return api.CreateTenantToken(ctx, args[0])
 		}, func(w io.Writer, t apitype.Token, _ bool) {
 			fmt.Fprintln(w, t.Token)
-			fmt.Fprintf(a.Err, "token for tenant %s, shown only once. Use it with: export GPUPOOL_TOKEN=…\n", t.Tenant)
+			a.PrintErrf("token for tenant %s, shown only once. Use it with: export GPUPOOL_TOKEN=…\n", t.Tenant)
 		}),
 	}
 }

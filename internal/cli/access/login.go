@@ -89,7 +89,7 @@ func (a *app) logIn(ctx context.Context, args []string, tokenFromStdin bool) err
 	}
 	// A server on this machine, whether the user's own or the system-wide one, takes precedence over a saved login.
 	if local, err := a.FindServer(); err == nil && local.URL != server && (local.Running || local.Socket == datadir.SystemSocket) {
-		fmt.Fprintf(a.Err, "gpupool: commands still go to the server on this machine, unless you export GPUPOOL_SERVER=%s\n", server)
+		a.PrintErrf("gpupool: commands still go to the server on this machine, unless you export GPUPOOL_SERVER=%s\n", server)
 	}
 	return a.Print(me, func(w io.Writer, _ bool) {
 		fmt.Fprintf(w, "logged in to %s as %s\n", server, strings.TrimSpace(me.Role+" "+me.Tenant))
@@ -111,7 +111,7 @@ func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Logi
 		if provider.DeviceURL != "" {
 			l.Provider = provider
 			return l.RunDeviceFlow(ctx, func(address, code string) {
-				fmt.Fprintf(a.Err, "Open %s in a browser, and confirm the code %s\n", address, code)
+				a.PrintErrf("Open %s in a browser, and confirm the code %s\n", address, code)
 			})
 		}
 	}
@@ -142,7 +142,7 @@ func (a *app) logoutCmd() *cobra.Command {
 					return errors.New("you are not logged in to " + cmp.Or(server, "any server"))
 				}
 				if err := stored.Revoke(c.Context()); err != nil {
-					fmt.Fprintf(a.Err, "gpupool: %s did not revoke your refresh token (%s): end the session there\n",
+					a.PrintErrf("gpupool: %s did not revoke your refresh token (%s): end the session there\n",
 						stored.Provider.Issuer, err)
 				}
 				delete(all.Servers, server)

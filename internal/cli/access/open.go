@@ -40,7 +40,7 @@ browser, prints the link.`,
 				fmt.Fprintln(w, link)
 				if u, err := url.Parse(s.URL); err == nil && u.Hostname() == "127.0.0.1" {
 					host, _ := os.Hostname() // On error, the hint shows a placeholder.
-					fmt.Fprintf(a.Err, "Single use, valid until %s. From another machine, first run: ssh -L %s:%s %s\n",
+					a.PrintErrf("Single use, valid until %s. From another machine, first run: ssh -L %s:%s %s\n",
 						s.Expires.Local().Format("15:04"), u.Port(), u.Host, cmp.Or(host, "HOST"))
 				}
 			})

@@ -104,7 +104,7 @@ func (a *app) readSecret(raw bool) (string, error) {
 	}
 	value, err := input.Secret("standard input", b)
 	if value != strings.TrimSpace(value) {
-		fmt.Fprintln(a.Err, "gpupool: warning: the value begins or ends with a space, which is kept")
+		a.PrintErrln("gpupool: warning: the value begins or ends with a space, which is kept")
 	}
 	return value, cmdenv.Usage(err)
 }

@@ -59,7 +59,7 @@ func fetchTenants(ctx context.Context, api *client.Client, names []string) ([]ap
 
 func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 	if len(tenants) == 0 {
-		fmt.Fprintln(a.Err, "no tenants yet: gpupool tenants create NAME")
+		a.PrintErrln("no tenants yet: gpupool tenants create NAME")
 		return
 	}
 	head := []string{"TENANT", "HELD GPUS", "LIMIT", "GUARANTEE", "WEIGHT", "RUNNING", "WAITING", "TOKENS"}

@@ -45,7 +45,7 @@ func (a *app) tokensCmd() *cobra.Command {
 
 func (a *app) tokenTable(w io.Writer, tokens []apitype.TokenInfo, _ bool) {
 	if len(tokens) == 0 {
-		fmt.Fprintln(a.Err, "no tokens yet: gpupool tokens create --role tenant --tenant NAME")
+		a.PrintErrln("no tokens yet: gpupool tokens create --role tenant --tenant NAME")
 		return
 	}
 	var rows [][]string
@@ -117,7 +117,7 @@ func (a *app) tokenCreate() *cobra.Command {
 		}
 		for _, name := range limits.Models {
 			if _, err := api.Model(ctx, name); err != nil {
-				fmt.Fprintln(a.Err, "warning:", err)
+				a.PrintErrln("warning:", err)
 			}
 		}
 		return a.makeToken(ctx, api, spec)
@@ -181,13 +181,13 @@ func (a *app) showToken(t apitype.NewToken) error {
 		if t.Role == "inference" {
 			variable = "OPENAI_API_KEY"
 		}
-		fmt.Fprintf(a.Err, "%s, which expires %s; it is shown only once. Use it with: export %s=…\n",
+		a.PrintErrf("%s, which expires %s; it is shown only once. Use it with: export %s=…\n",
 			describeToken(t.TokenInfo), expiryText(t.TokenInfo), variable)
 		if t.Expires != nil {
-			fmt.Fprintf(a.Err, "rotate it before then: gpupool tokens rotate %s\n", t.ID)
+			a.PrintErrf("rotate it before then: gpupool tokens rotate %s\n", t.ID)
 		}
 		if t.OldUntil != nil {
-			fmt.Fprintf(a.Err, "the old value is valid until %s\n", t.OldUntil.Format(time.RFC3339))
+			a.PrintErrf("the old value is valid until %s\n", t.OldUntil.Format(time.RFC3339))
 		}
 	})
 }

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"fmt"
 	"io"
 
 	"github.com/goccy/go-yaml"
@@ -49,7 +48,7 @@ func (a *app) configCmd() *cobra.Command {
 func (a *app) loadConfig(path string) (config.Config, error) {
 	cfg, err := config.Load(path)
 	for _, w := range cfg.Warnings() {
-		fmt.Fprintf(a.Err, "gpupool: warning: %s: %s\n", path, w)
+		a.PrintErrf("gpupool: warning: %s: %s\n", path, w)
 	}
 	return cfg, err
 }

@@ -79,7 +79,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				if err := os.WriteFile(reportFile, []byte(r.Export(a.Version)), 0o644); err != nil { //nolint:gosec // it has no secrets, and is often written by sudo
 					return fmt.Errorf("cannot write the report: %w", err)
 				}
-				fmt.Fprintf(a.Err, "wrote the hardware report to %s\n", reportFile)
+				a.PrintErrf("wrote the hardware report to %s\n", reportFile)
 			}
 			return cmdenv.Exit(r.ExitCode())
 		},
@@ -97,7 +97,7 @@ func (a *app) runGPUTests(ctx context.Context, r *doctor.Report) error {
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
-	fmt.Fprintln(a.Err, "running test tasks on the free GPUs; this can take a few minutes")
+	a.PrintErrln("running test tasks on the free GPUs; this can take a few minutes")
 	// The probe is part of the helper process __checkpoint, which loads the CUDA driver library.
 	return r.AddSmokeTest(ctx, doctor.SmokeTest{
 		API:  api,

@@ -156,7 +156,7 @@ func (a *app) runJournal(c *cobra.Command, o JournalOptions, args []string, prin
 		return err
 	}
 	if r.Warning != "" {
-		fmt.Fprintln(a.Err, "warning:", r.Warning)
+		a.PrintErrln("warning:", r.Warning)
 	}
 	return a.Print(r, func(w io.Writer, _ bool) { printReport(w, r) })
 }

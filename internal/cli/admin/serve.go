@@ -116,7 +116,7 @@ are reattached when it starts. SIGHUP reloads the tenants and models of the conf
 					dataFlag = "--data " + data + " "
 				}
 				if _, err := os.Stat(datadir.SystemSocket); err == nil && !systemWide {
-					fmt.Fprintln(a.Err, "gpupool: a system-wide server is already running. Your commands use this new one until you stop it")
+					a.PrintErrln("gpupool: a system-wide server is already running. Your commands use this new one until you stop it")
 				}
 				exampleFlags := "--gpus 1/7"
 				if o.Config.Kubernetes.Serve {

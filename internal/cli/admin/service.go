@@ -173,11 +173,11 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	}
 
 	if strings.HasPrefix(u.Binary, "/tmp/") || strings.HasPrefix(u.Binary, "/home/") || strings.HasPrefix(u.Binary, "/root/") {
-		fmt.Fprintf(a.Err, "gpupool: the unit runs %s, which others may change or remove: sudo install -m 755 %s /usr/local/bin/\n",
+		a.PrintErrf("gpupool: the unit runs %s, which others may change or remove: sudo install -m 755 %s /usr/local/bin/\n",
 			u.Binary, u.Binary)
 	}
 	if !runsAsRoot(u) {
-		fmt.Fprintf(a.Err, "gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
+		a.PrintErrf("gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
 	}
 
 	if installer.Booted() && !s.dryRun {

@@ -53,6 +53,12 @@ func (env *Env) PrintResult(v any, format string, args ...any) error {
 	return env.Print(v, func(w io.Writer, _ bool) { fmt.Fprintf(w, format+"\n", args...) })
 }
 
+// PrintErrf writes a note or a warning to standard error, like cobra's method of that name.
+func (env *Env) PrintErrf(format string, args ...any) { fmt.Fprintf(env.Err, format, args...) }
+
+// PrintErrln is PrintErrf for a line that needs no format.
+func (env *Env) PrintErrln(args ...any) { fmt.Fprintln(env.Err, args...) }
+
 // Structured reports whether the output format is JSON or YAML.
 func (env *Env) Structured() bool { return env.Flags.Output == "json" || env.Flags.Output == "yaml" }
 
@@ -139,7 +145,7 @@ func (env *Env) WriteReport(path string, write func(io.Writer) error) error {
 	if err := fsutil.Replace(path, 0o644, write); err != nil {
 		return fmt.Errorf("cannot write the report: %w", err)
 	}
-	fmt.Fprintf(env.Err, "report written to %s\n", path)
+	env.PrintErrf("report written to %s\n", path)
 	return nil
 }
 

@@ -37,7 +37,7 @@ func RetrySubmission[T any](ctx context.Context, env *Env, key string, retryFor 
 			return t, fmt.Errorf("%s; gave up after %s", apiErr.Detail, work.FormatDuration(retryFor))
 		}
 		wait = min(wait, left) // Make a last attempt at the deadline.
-		fmt.Fprintf(env.Err, "%s; retrying in %s, giving up in %s\n",
+		env.PrintErrf("%s; retrying in %s, giving up in %s\n",
 			apiErr.Detail, format.Duration(wait.Round(time.Second)), format.Duration(left))
 		select {
 		case <-time.After(wait):

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
@@ -66,6 +67,9 @@ func LocalTimes(message string) string {
 		return out
 	})
 }
+
+// Reason returns the message of a reason, with its times in the local zone.
+func Reason(r apitype.Reason) string { return LocalTimes(r.Message) }
 
 // Seconds is Duration for a number of seconds.
 func Seconds(s float64) string { return Duration(time.Duration(s * float64(time.Second))) }

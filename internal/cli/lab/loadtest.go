@@ -214,7 +214,7 @@ func (a *app) runModelLoad(ctx context.Context, f *pflag.FlagSet, o loadtest.Mod
 		if cmdenv.IsTerminal(a.Err) {
 			fmt.Fprint(a.Err, "\r\x1b[K") // Clear the progress bar.
 		}
-		fmt.Fprintln(a.Err, t)
+		a.PrintErrln(t)
 	}
 	return a.measure("loadtest", report, &o.Progress, func() (result, error) { return run(ctx, api, o) })
 }
@@ -238,6 +238,6 @@ func (a *app) runReplay(ctx context.Context, f *pflag.FlagSet, given loadtest.Mo
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(a.Err, "starting and timing the models first; gpupool models shows the progress")
+	a.PrintErrln("starting and timing the models first; gpupool models shows the progress")
 	return a.measure("loadtest", report, &o.Progress, func() (result, error) { return loadtest.Replay(ctx, api, o) })
 }

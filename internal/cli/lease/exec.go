@@ -29,7 +29,7 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 		releaseCtx, cancel := context.WithTimeout(detached, max(ttl/4, time.Second))
 		defer cancel()
 		if err := api.ReleaseLease(releaseCtx, l.ID, l.Epoch); err != nil {
-			fmt.Fprintf(a.Err, "gpupool: lease %d: %s\n", l.ID, cmdenv.Message(err))
+			a.PrintErrf("gpupool: lease %d: %s\n", l.ID, cmdenv.Message(err))
 		}
 	}()
 
@@ -75,7 +75,7 @@ func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.L
 	case errors.Is(err, errLost):
 		return fmt.Errorf("lease %d %w", l.ID, err)
 	case errors.Is(err, errPreempted): // The command ended in time, so its own exit code counts.
-		fmt.Fprintf(a.Err, "gpupool: lease %d was %s\n", l.ID, err)
+		a.PrintErrf("gpupool: lease %d was %s\n", l.ID, err)
 	}
 	code := cmd.ProcessState.ExitCode()
 	if status, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
@@ -136,7 +136,7 @@ func renewOnce(ctx context.Context, api *client.Client, l apitype.Lease) error {
 	if err != nil || results[0].Reason == nil {
 		return err
 	}
-	reason := errors.New(format.LocalTimes(results[0].Reason.Message))
+	reason := errors.New(format.Reason(*results[0].Reason))
 	switch {
 	case results[0].Expires == nil:
 		return fmt.Errorf("%w: %w", errEnded, reason)

@@ -141,7 +141,7 @@ func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wa
 	reported := false
 	for err == nil && wait && (l.State == "queued" || l.State == "starting") {
 		if l.State == "queued" && !reported {
-			fmt.Fprintf(a.Err, "lease %d is queued: %s\n", l.ID, format.LocalTimes(l.Reason.Message))
+			a.PrintErrf("lease %d is queued: %s\n", l.ID, format.Reason(l.Reason))
 			reported = true
 		}
 		id := l.ID
@@ -152,15 +152,15 @@ func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wa
 		l, err = cmdenv.RetryUnreachable(a.Err, id, func() (apitype.Lease, error) { return api.WaitLease(ctx, id, 30*time.Second) })
 		if err != nil && ctx.Err() != nil { // The user interrupted the wait.
 			if _, e := cancelLease(context.WithoutCancel(ctx), id); e != nil {
-				fmt.Fprintf(a.Err, "gpupool: lease %d was not cancelled: %s\n", id, cmdenv.Message(e))
+				a.PrintErrf("gpupool: lease %d was not cancelled: %s\n", id, cmdenv.Message(e))
 			}
 		}
 	}
 	if err == nil && wait && l.State != "running" {
-		return l, fmt.Errorf("lease %d %s: %s", l.ID, l.State, format.LocalTimes(l.Reason.Message))
+		return l, fmt.Errorf("lease %d %s: %s", l.ID, l.State, format.Reason(l.Reason))
 	}
 	if l.Borrowed != "" {
-		fmt.Fprintf(a.Err, "lease %d: %s\n", l.ID, format.LocalTimes(l.Borrowed))
+		a.PrintErrf("lease %d: %s\n", l.ID, format.LocalTimes(l.Borrowed))
 	}
 	return l, err
 }

@@ -86,7 +86,7 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	}
 	// Fit is the server's sizing result. Its engine is "command" for a program that is not a known inference engine.
 	if m.Fit != nil && m.Fit.Engine == "command" && !strings.Contains(strings.Join(slices.Concat(s.Command, s.Env), " "), "PORT") {
-		fmt.Fprintln(a.Err, "note: the command does not contain $PORT, so its engine must read the port from that environment variable")
+		a.PrintErrln("note: the command does not contain $PORT, so its engine must read the port from that environment variable")
 	}
 	address := api.Server()
 	if api.Here() { // The client uses the Unix socket, but OpenAI clients need an HTTP address.
@@ -102,7 +102,7 @@ func (a *app) warnDropped(before, after apitype.ModelSpec) {
 	kept := after.Diff(apitype.ModelSpec{})
 	dropped := slices.DeleteFunc(before.Diff(apitype.ModelSpec{}), func(field string) bool { return slices.Contains(kept, field) })
 	if len(dropped) > 0 {
-		fmt.Fprintf(a.Err, "warning: model %s was replaced and lost its %s; use models set to change only some settings\n",
+		a.PrintErrf("warning: model %s was replaced and lost its %s; use models set to change only some settings\n",
 			after.Name, strings.Join(dropped, ", "))
 	}
 }
@@ -110,11 +110,11 @@ func (a *app) warnDropped(before, after apitype.ModelSpec) {
 func (a *app) warnAbout(m apitype.Model) {
 	if m.Fit != nil {
 		for _, warning := range m.Fit.Warnings {
-			fmt.Fprintln(a.Err, "warning:", warning)
+			a.PrintErrln("warning:", warning)
 		}
 	}
 	if m.RunsAs == "root" && m.Spec != nil && m.Spec.User == "" {
-		fmt.Fprintln(a.Err, "warning: its engine runs as root: give --user, or set process.default_user in the server's configuration")
+		a.PrintErrln("warning: its engine runs as root: give --user, or set process.default_user in the server's configuration")
 	}
 }
 
@@ -131,7 +131,7 @@ func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Mod
 	return a.Print(m, func(w io.Writer, _ bool) {
 		fmt.Fprintln(w, headline)
 		if text := revisionText(m); text != "" {
-			fmt.Fprintln(a.Err, "note:", text)
+			a.PrintErrln("note:", text)
 		}
 		if m.RunsAs != "" {
 			fmt.Fprintf(w, "Its engine runs as %s.\n", m.RunsAs)

@@ -103,7 +103,7 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 	case serverErr != nil && !flags.dryRun:
 		return nil, serverErr
 	case serverErr != nil: // A dry run works without a server.
-		fmt.Fprintln(a.Err, "note: not compared with the server's models:", serverErr)
+		a.PrintErrln("note: not compared with the server's models:", serverErr)
 		api = nil
 	}
 	result := &importResult{DryRun: flags.dryRun, Notes: append([]llamaswap.Note{}, config.Notes...)}

@@ -147,7 +147,7 @@ func (a *app) unloadModels(ctx context.Context, api *client.Client, names []stri
 			break
 		}
 		if m.Running > 0 {
-			fmt.Fprintf(a.Err, "gpupool: waiting for the running requests of %s (%d)\n", m.ID, m.Running)
+			a.PrintErrf("gpupool: waiting for the running requests of %s (%d)\n", m.ID, m.Running)
 		}
 		var err error
 		if models[i], err = awaitModel(ctx, api, m, func(m apitype.Model) bool { return !m.Unloading }); err != nil {
@@ -187,7 +187,7 @@ func (a *app) modelLogs() *cobra.Command {
 				return nil // Ctrl-C is the normal way to end --follow.
 			}
 			if n == 0 && err == nil {
-				fmt.Fprintf(a.Err, "gpupool: no engine of %s has written anything; gpupool models show has its state\n", args[0])
+				a.PrintErrf("gpupool: no engine of %s has written anything; gpupool models show has its state\n", args[0])
 			}
 			return err
 		}),

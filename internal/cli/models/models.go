@@ -43,7 +43,7 @@ unless -o wide is given, which also keeps the columns that a narrow terminal dro
 			}
 			return a.Print(list.Data, func(w io.Writer, wide bool) {
 				if len(list.Data) == 0 {
-					fmt.Fprintln(a.Err, "no models yet: gpupool models add NAME SOURCE")
+					a.PrintErrln("no models yet: gpupool models add NAME SOURCE")
 					return
 				}
 				var rows [][]string
@@ -61,7 +61,7 @@ unless -o wide is given, which also keeps the columns that a narrow terminal dro
 				showWarmUp(w, list.Data)
 				showGPUMemory(w, a.TableWidth(), list.GPUs)
 				for _, warning := range list.Warnings {
-					fmt.Fprintln(a.Err, "warning:", warning)
+					a.PrintErrln("warning:", warning)
 				}
 			})
 		}),

@@ -3,7 +3,6 @@ package models
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -108,7 +107,7 @@ func (a *app) setSource(ctx context.Context, api *client.Client, flags *pflag.Fl
 		return err
 	}
 	next, _ := update.Apply(*before.Spec) // modelUpdate names only known fields.
-	fmt.Fprintln(a.Err, "replaces:", cmp.Or(before.Spec.Source, format.List(before.Spec.Command, " ", shellWord)))
+	a.PrintErrln("replaces:", cmp.Or(before.Spec.Source, format.List(before.Spec.Command, " ", shellWord)))
 	if !flags.Changed("engine") && next.Image == before.Spec.Image {
 		from.replaces = before.Spec
 	}

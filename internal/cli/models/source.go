@@ -151,7 +151,7 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	if *spec = job.Spec; spec.Image != "" {
 		prepare.Mount(spec, files)
 	}
-	fmt.Fprintln(a.Err, "command:", format.List(spec.Command, " ", shellWord))
+	a.PrintErrln("command:", format.List(spec.Command, " ", shellWord))
 	return nil
 }
 
@@ -184,7 +184,7 @@ func (a *app) download(ctx context.Context, api *client.Client, host apitype.Mod
 			return nil, err
 		}
 		if missing > 0 {
-			fmt.Fprintf(a.Err, "downloading %s (%.2f GiB) to %s\n", from.ID, float64(missing)/(1<<30), cache)
+			a.PrintErrf("downloading %s (%.2f GiB) to %s\n", from.ID, float64(missing)/(1<<30), cache)
 		}
 		return a.ByteProgress(from.ID, max(missing, 1)), nil
 	})

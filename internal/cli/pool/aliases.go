@@ -41,7 +41,7 @@ func (a *app) shadowAlias() *cobra.Command {
 				}
 			}
 			if len(names) == 0 {
-				fmt.Fprintln(a.Err, "every pool is dynamic: only static and shadow pools have an estimate")
+				a.PrintErrln("every pool is dynamic: only static and shadow pools have an estimate")
 			}
 
 			all := []apitype.Shadow{}
@@ -114,7 +114,7 @@ func (a *app) lendingAlias() *cobra.Command {
 				}
 			}
 			if len(loans) == 0 {
-				fmt.Fprintln(a.Err, "no pool has lent GPUs yet: see pools.borrow_from in the configuration")
+				a.PrintErrln("no pool has lent GPUs yet: see pools.borrow_from in the configuration")
 			}
 			return a.Print(loans, func(w io.Writer, _ bool) {
 				format.Table(w, []string{"LENDER", "BORROWER", "GPUS NOW", "GPU HOURS", "LOANS", "ASKED BACK", "BACK IN", "AT MOST"}, rows)

@@ -95,7 +95,7 @@ func (a *app) listBookings(ctx context.Context, api *client.Client) error {
 	}
 	return a.Print(all, func(w io.Writer, _ bool) {
 		if len(all) == 0 {
-			fmt.Fprintln(a.Err, "no bookings; to create one: gpupool book 8 --from 'Thu 9:00' --for 8h")
+			a.PrintErrln("no bookings; to create one: gpupool book 8 --from 'Thu 9:00' --for 8h")
 			return
 		}
 		var rows [][]string

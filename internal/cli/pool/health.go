@@ -77,7 +77,7 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 		}
 		if err != nil {
 			failed = true
-			fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(err))
+			a.PrintErrf("gpupool: %s\n", cmdenv.Message(err))
 			continue
 		}
 		updated = append(updated, g)
@@ -127,7 +127,7 @@ func (a *app) awaitDrained(ctx context.Context, api *client.Client, g *apitype.G
 	for g.Health == string(gpu.HealthDraining) {
 		if remaining := remainingText(*g); remaining != lastPrinted {
 			lastPrinted = remaining
-			fmt.Fprintf(a.Err, "GPU %d: %s\n", g.GPU, format.Printable(remaining))
+			a.PrintErrf("GPU %d: %s\n", g.GPU, format.Printable(remaining))
 		}
 		select {
 		case <-ctx.Done():

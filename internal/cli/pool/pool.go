@@ -136,7 +136,7 @@ func (a *app) poolTable(w io.Writer, pools []apitype.Pool, _ bool) {
 	format.Table(w, []string{"POOL", "MODE", "HOSTS", "GPUS", "FREE", "HELD", "UNUSABLE", "RUNNING", "PARKED", "WAITING", "QUEUE LIMIT BY PRIORITY", "TTL"}, rows)
 	for _, p := range pools {
 		for _, line := range poolNotes(p) {
-			fmt.Fprintln(a.Err, format.Printable(line))
+			a.PrintErrln(format.Printable(line))
 		}
 	}
 }

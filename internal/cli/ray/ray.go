@@ -274,7 +274,7 @@ func tenantHeads(ctx context.Context, api *client.Client, tenant, name string) (
 // waitForCluster waits until a cluster is up.
 func (a *app) waitForCluster(ctx context.Context, api *client.Client, t apitype.Task) (err error) {
 	if t.State == "queued" {
-		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, t.Reason.Message)
+		a.PrintErrf("task %d is queued: %s\n", t.ID, t.Reason.Message)
 	}
 
 	// The cluster is up once its head has written the connection file.
@@ -322,7 +322,7 @@ func (a *app) rayStatus() *cobra.Command {
 			})
 			return a.Print(tasks, func(w io.Writer, wide bool) {
 				if len(heads) == 0 {
-					fmt.Fprintln(a.Err, "no matching Ray cluster is running; start one with gpupool ray up NAME")
+					a.PrintErrln("no matching Ray cluster is running; start one with gpupool ray up NAME")
 					return
 				}
 				for _, h := range heads {

@@ -111,7 +111,7 @@ func savingsPage(s *savings, days []apitype.ReportRow) htmlreport.Page {
 	const wide = false
 	table := htmlreport.Section{Head: s.head(wide)}
 	for _, x := range s.rowsWithTotal() {
-		table.Rows = append(table.Rows, s.cells(x, wide))
+		table.AddTextRow(s.cells(x, wide)...)
 	}
 	page.Sections = []htmlreport.Section{
 		table,

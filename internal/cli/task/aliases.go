@@ -66,7 +66,7 @@ func taskFields(w io.Writer, t apitype.Task) {
 	line("task", fmt.Sprint(t.ID))
 	line("tenant", t.Tenant)
 	writeTaskDetail(w, apitype.Explanation{Task: t})
-	line("why", format.LocalTimes(t.Reason.Message))
+	line("why", format.Reason(t.Reason))
 	line("enforced", t.Enforcement) // the kind of isolation
 	if t.Deadline != nil {
 		line("deadline", format.Until(*t.Deadline, time.Now()))

@@ -32,7 +32,7 @@ detaches and leaves the task running.`,
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 			t, err := api.Task(ctx, id)
 			if err == nil && t.State == "parked" {
-				fmt.Fprintf(a.Err, "task %d is parked: waking it\n", id)
+				a.PrintErrf("task %d is parked: waking it\n", id)
 				t, err = api.Act(ctx, id, "wake")
 			}
 			if err != nil {
@@ -49,7 +49,7 @@ detaches and leaves the task running.`,
 			}
 			detached, err := a.follow(ctx, api, id, f)
 			if detached || errors.Is(err, context.Canceled) {
-				fmt.Fprintf(a.Err, "\ndetached from task %d\n", id)
+				a.PrintErrf("\ndetached from task %d\n", id)
 				if detached {
 					return nil
 				}
@@ -103,7 +103,7 @@ GPUs and environment. The command ends when the task ends or you disconnect.`,
 // to the exec request that follows.
 func (a *app) noteParked(ctx context.Context, api *client.Client, id uint64) {
 	if t, err := api.Task(ctx, id); err == nil && t.State == "parked" {
-		fmt.Fprintf(a.Err, "task %d is parked: waking it\n", id)
+		a.PrintErrf("task %d is parked: waking it\n", id)
 	}
 }
 
@@ -152,7 +152,7 @@ func (a *app) forwardCmd() *cobra.Command {
 				if err != nil {
 					return fmt.Errorf("cannot listen on port %d: %w; choose another local port, such as 9000:%d", local, err, port)
 				}
-				fmt.Fprintf(a.Err, "http://%s forwards to port %d of task %d; Ctrl-C stops\n", l.Addr(), port, id)
+				a.PrintErrf("http://%s forwards to port %d of task %d; Ctrl-C stops\n", l.Addr(), port, id)
 				forward(ctx, api, a.Err, l, id, member, int(port))
 				return nil
 			})(c, args[:1])

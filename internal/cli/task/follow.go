@@ -36,11 +36,11 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 		return err
 	}
 	if t.State == "queued" {
-		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
+		a.PrintErrf("task %d is queued: %s\n", t.ID, format.Reason(t.Reason))
 		a.warnMissingProgram(api, spec)
 		go a.warnBorrowedAtStart(streamCtx, api, t.ID)
 	} else if cmdenv.IsTerminal(a.Err) {
-		fmt.Fprintf(a.Err, "task %d\n", t.ID)
+		a.PrintErrf("task %d\n", t.ID)
 	}
 
 	r := &signalRelay{
@@ -61,15 +61,15 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	})
 	switch {
 	case detached:
-		fmt.Fprintf(a.Err, "task %d is still running; to reattach: gpupool attach %d\n", t.ID, t.ID)
+		a.PrintErrf("task %d is still running; to reattach: gpupool attach %d\n", t.ID, t.ID)
 		return nil
 	case streamCtx.Err() != nil:
 		return r.exitEarly()
 	case errors.Is(streamErr, client.ErrInputGone): // The task would wait for its input for ever.
-		fmt.Fprintf(a.Err, "cancelling task %d: %s\n", t.ID, streamErr)
+		a.PrintErrf("cancelling task %d: %s\n", t.ID, streamErr)
 		r.retryUnreachable(streamCtx, r.cancel)
 	case streamErr != nil:
-		fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(streamErr))
+		a.PrintErrf("gpupool: %s\n", cmdenv.Message(streamErr))
 	}
 
 	t, err = a.awaitEnd(streamCtx, api, t)
@@ -77,11 +77,11 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	case streamCtx.Err() != nil:
 		return r.exitEarly()
 	case err != nil:
-		fmt.Fprintf(a.Err, "task %d was not cancelled; to reattach: gpupool attach %[1]d\n", t.ID)
+		a.PrintErrf("task %d was not cancelled; to reattach: gpupool attach %[1]d\n", t.ID)
 		return err
 	}
 	if s.upload != "" {
-		fmt.Fprintf(a.Err, "to download its files: gpupool task fetch %d\n", t.ID)
+		a.PrintErrf("to download its files: gpupool task fetch %d\n", t.ID)
 	}
 	a.showFailedMember(streamCtx, api, t)
 	if streamErr != nil && t.State == "succeeded" {
@@ -120,9 +120,9 @@ func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apityp
 	}
 	switch {
 	case err != nil:
-		fmt.Fprintf(a.Err, "gpupool: cannot read the output of member %d: %s\n", member, cmdenv.Message(err))
+		a.PrintErrf("gpupool: cannot read the output of member %d: %s\n", member, cmdenv.Message(err))
 	case len(text) > 0:
-		fmt.Fprintf(a.Err, "last output of member %d (all of it: gpupool logs %d --member %d):\n%s\n",
+		a.PrintErrf("last output of member %d (all of it: gpupool logs %d --member %d):\n%s\n",
 			member, t.ID, member, strings.TrimSuffix(string(text[max(0, len(text)-maxBytes):]), "\n"))
 	}
 }
@@ -147,7 +147,7 @@ func (a *app) exitWith(t apitype.Task, forwarded syscall.Signal) error {
 		return nil
 	case t.State == "cancelled":
 		if forwarded == 0 {
-			fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
+			a.PrintErrf("task %d: %s\n", t.ID, format.Reason(t.Reason))
 			forwarded = syscall.SIGINT
 		}
 		return cmdenv.Exit(128 + int(forwarded))
@@ -156,11 +156,11 @@ func (a *app) exitWith(t apitype.Task, forwarded syscall.Signal) error {
 		needsExplanation := inGang || t.Exit.OOM || t.Exit.Signal != ""
 		endedByOurSignal := t.Exit.Code == 128+int(forwarded)
 		if needsExplanation && !endedByOurSignal {
-			fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
+			a.PrintErrf("task %d: %s\n", t.ID, format.Reason(t.Reason))
 		}
 		return cmdenv.Exit(t.Exit.Code)
 	}
-	return fmt.Errorf("task %d %s: %s", t.ID, t.State, format.LocalTimes(t.Reason.Message))
+	return fmt.Errorf("task %d %s: %s", t.ID, t.State, format.Reason(t.Reason))
 }
 
 // catchSignals subscribes to the signals that are forwarded. Ignored ones, such as SIGHUP under nohup, stay ignored.
@@ -217,7 +217,7 @@ func (r *signalRelay) forwardSignals(ctx context.Context, signals <-chan os.Sign
 				r.stopWaiting()
 			case presses.count == interruptsToCancel:
 				r.forwarded.Store(int32(number))
-				fmt.Fprintf(r.a.Err, "cancelling task %d; press Ctrl-C again to exit without waiting\n", r.id)
+				r.a.PrintErrf("cancelling task %d; press Ctrl-C again to exit without waiting\n", r.id)
 				go r.retryUnreachable(ctx, r.cancel)
 			default:
 				terminating := number != syscall.SIGUSR1 && number != syscall.SIGUSR2
@@ -266,7 +266,7 @@ func (r *signalRelay) retryUnreachable(ctx context.Context, do func(context.Cont
 			return
 		}
 		if !cmdenv.IsUnreachable(err) {
-			fmt.Fprintf(r.a.Err, "gpupool: %s\n", cmdenv.Message(err))
+			r.a.PrintErrf("gpupool: %s\n", cmdenv.Message(err))
 			return
 		}
 		time.Sleep(duplicateWindow) // Any short pause would do.
@@ -277,7 +277,7 @@ func (r *signalRelay) lastForwarded() syscall.Signal { return syscall.Signal(r.f
 
 // exitEarly is the result of run if the user did not wait for the task to end.
 func (r *signalRelay) exitEarly() error {
-	fmt.Fprintf(r.a.Err, "task %d may still be running: see gpupool show %d\n", r.id, r.id)
+	r.a.PrintErrf("task %d may still be running: see gpupool show %d\n", r.id, r.id)
 	return cmdenv.Exit(128 + int(syscall.SIGINT))
 }
 

@@ -139,7 +139,7 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		if !all {
 			hint = "you have no unfinished tasks; gpupool ps -a includes ended ones, gpupool gpus shows all allocations"
 		}
-		fmt.Fprintln(env.Err, hint)
+		env.PrintErrln(hint)
 		return
 	}
 	head := []string{"TASK", "TENANT", "NAME", "REQUEST", "STATE", "AGE", "START", "WHERE"}
@@ -166,7 +166,7 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		}
 		if wide {
 			row = append(row, t.Pool, t.Priority, utilisationText(t.Usage, now), currentSize(t), t.Enforcement,
-				format.Truncate(strings.Join(t.Command, " "), 40), format.LocalTimes(t.Reason.Message), fmt.Sprint(t.ID))
+				format.Truncate(strings.Join(t.Command, " "), 40), format.Reason(t.Reason), fmt.Sprint(t.ID))
 		}
 		rows = append(rows, row)
 	}

@@ -3,7 +3,6 @@ package task
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"math"
 	"slices"
@@ -67,7 +66,7 @@ func byExpectedStart(a, b apitype.Task) int {
 
 func (a *app) queueTable(w io.Writer, tasks []apitype.Task, wide bool) {
 	if len(tasks) == 0 {
-		fmt.Fprintln(a.Err, "no queued tasks; gpupool ps also lists running ones")
+		a.PrintErrln("no queued tasks; gpupool ps also lists running ones")
 		return
 	}
 	var rows [][]string
@@ -77,7 +76,7 @@ func (a *app) queueTable(w io.Writer, tasks []apitype.Task, wide bool) {
 		if t.Position > 0 {
 			position = strconv.Itoa(t.Position)
 		}
-		reason := format.LocalTimes(t.Reason.Message)
+		reason := format.Reason(t.Reason)
 		if !wide {
 			reason = format.Truncate(reason, 80)
 		}

@@ -39,7 +39,7 @@ func (a *app) rerun(ctx context.Context, api *client.Client, r cmdenv.TaskRef, i
 		return x, err
 	}
 	if x.NewShell {
-		fmt.Fprintf(a.Err, "the directory and environment of task %d are no longer stored: task %d uses those of this shell\n",
+		a.PrintErrf("the directory and environment of task %d are no longer stored: task %d uses those of this shell\n",
 			id, x.Task.ID)
 	}
 	a.warnBorrowed(x.Task)

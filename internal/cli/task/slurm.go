@@ -43,7 +43,7 @@ func hasLogin() bool {
 func (a *app) srunForeground(ctx context.Context, api *client.Client, spec apitype.TaskSpec, terminal bool) (int, error) {
 	streams := StreamFlags{terminal: terminal && a.ownsTerminal(), input: a.ownsTerminal()}
 	if terminal && !streams.terminal {
-		fmt.Fprintln(a.Err, "srun: warning: --pty has no effect: standard input is not a terminal")
+		a.PrintErrln("srun: warning: --pty has no effect: standard input is not a terminal")
 	}
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -128,6 +128,6 @@ func (a *app) slurmLinksCmd(name, short, resultVerb string, change func(dir stri
 // warnOfDirectives warns that run ignores a script's #SBATCH lines.
 func (a *app) warnOfDirectives(spec apitype.TaskSpec) {
 	if warning := commands.DirectiveWarning(spec.Command, spec.Dir); warning != "" {
-		fmt.Fprintf(a.Err, "gpupool: warning: %s\n", warning)
+		a.PrintErrf("gpupool: warning: %s\n", warning)
 	}
 }

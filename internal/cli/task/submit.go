@@ -46,7 +46,7 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 		return t, err
 	})
 	if t.Notice != "" {
-		fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, t.Notice)
+		a.PrintErrf("task %d: %s\n", t.ID, t.Notice)
 	}
 	a.warnBorrowed(t)
 	return t, err
@@ -72,12 +72,12 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 		if t.State != "queued" {
 			return
 		}
-		fmt.Fprintf(a.Err, "%s\n", format.LocalTimes(t.Reason.Message))
+		a.PrintErrf("%s\n", format.Reason(t.Reason))
 		if t.WaitsUntil != nil && !s.legacySubmitOutput {
-			fmt.Fprintf(a.Err, "it expires at %s if it is still queued behind other tenants; --ttl none disables that\n",
+			a.PrintErrf("it expires at %s if it is still queued behind other tenants; --ttl none disables that\n",
 				format.Clock(*t.WaitsUntil, time.Now()))
 		}
-		fmt.Fprintf(a.Err, "follow it: gpupool show %d, gpupool logs -f %d\n", t.ID, t.ID)
+		a.PrintErrf("follow it: gpupool show %d, gpupool logs -f %d\n", t.ID, t.ID)
 	})
 }
 
@@ -92,14 +92,14 @@ func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
 		return
 	}
 	if _, _, err := program.Find(spec.Command[0], dir, append(os.Environ(), spec.Env...)); err != nil {
-		fmt.Fprintf(a.Err, "warning: the task may fail to start: %s\n", err)
+		a.PrintErrf("warning: the task may fail to start: %s\n", err)
 	}
 }
 
 // warnBorrowed warns that a task runs on borrowed GPUs and may be preempted.
 func (a *app) warnBorrowed(t apitype.Task) {
 	if t.Borrowed != "" { // This is the server's explanation of whose GPUs the task borrows.
-		fmt.Fprintf(a.Err, "task %d: %s; it then restarts from the beginning or from its own checkpoint\n",
+		a.PrintErrf("task %d: %s; it then restarts from the beginning or from its own checkpoint\n",
 			t.ID, format.LocalTimes(t.Borrowed))
 	}
 }

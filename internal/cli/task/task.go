@@ -52,7 +52,7 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 			return c.Context().Err()
 		case err != nil:
 			failed++
-			fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(err))
+			a.PrintErrf("gpupool: %s\n", cmdenv.Message(err))
 		case a.Structured():
 			results = append(results, t)
 		default:
@@ -93,9 +93,9 @@ func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.C
 		case changed == 0:
 			return first, skipped
 		case len(ids) > 1:
-			fmt.Fprintf(a.Err, "array %d: applied to %d of its %d unfinished tasks\n", first.Array, changed, len(ids))
+			a.PrintErrf("array %d: applied to %d of its %d unfinished tasks\n", first.Array, changed, len(ids))
 		case first.Size > 1 && r.IsWholeArray(first) && c.Name() != "saved" && c.Name() != "finished":
-			fmt.Fprintf(a.Err, "array %d: applied only to its first task; the array's name selects all unfinished tasks\n", first.Array)
+			a.PrintErrf("array %d: applied only to its first task; the array's name selects all unfinished tasks\n", first.Array)
 		}
 		return first, nil
 	}, describe)
@@ -274,7 +274,7 @@ func (a *app) unfinishedTasks(ctx context.Context, tenant string) (refs []string
 		refs = append(refs, fmt.Sprint(t.ID))
 	}
 	if len(refs) == 0 {
-		fmt.Fprintf(a.Err, "%s has no unfinished tasks\n", tenant)
+		a.PrintErrf("%s has no unfinished tasks\n", tenant)
 	}
 	return refs, nil
 }

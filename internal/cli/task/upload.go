@@ -149,7 +149,7 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 	}
 	bar := a.ByteProgress("fetching", -1) // The total size is unknown.
 	n, size, err := parcel.UnpackOptions{KeepNewer: func(name string) bool {
-		fmt.Fprintf(a.Err, "skipped %s: it was modified locally\n", name)
+		a.PrintErrf("skipped %s: it was modified locally\n", name)
 		return true
 	}}.Unpack(io.TeeReader(r, bar), dir)
 	bar.Finish() //nolint:errcheck // The bar is only decoration.

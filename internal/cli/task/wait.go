@@ -45,7 +45,7 @@ exit code, 130 if it was cancelled, or 1 if it has none. After --timeout it is 1
 			return a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 				tasks, err := a.waitFor(ctx, api, refs, timeout)
 				if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-					fmt.Fprintf(a.Err, "gpupool: still unfinished after %s; the tasks are not affected\n", work.FormatDuration(timeout))
+					a.PrintErrf("gpupool: still unfinished after %s; the tasks are not affected\n", work.FormatDuration(timeout))
 					return cmdenv.Exit(exitTimeout)
 				}
 				if err != nil {
@@ -111,7 +111,7 @@ func printOutcomes(w io.Writer, tasks []apitype.Task) {
 		for _, t := range tasks[:n] {
 			switch {
 			case t.State != "succeeded":
-				fmt.Fprintf(w, "task %s %s: %s\n", format.TaskRef(t), t.State, format.Printable(format.LocalTimes(t.Reason.Message)))
+				fmt.Fprintf(w, "task %s %s: %s\n", format.TaskRef(t), t.State, format.Printable(format.Reason(t.Reason)))
 			case n == 1:
 				fmt.Fprintf(w, "task %s succeeded\n", format.TaskRef(t))
 			default:

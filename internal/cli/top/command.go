@@ -3,7 +3,6 @@ package top
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"os"
 	"time"
 
@@ -49,7 +48,7 @@ func watch(ctx context.Context, env *cmdenv.Env, api *client.Client, once bool) 
 	live := cmdenv.IsTerminal(env.In) && cmdenv.IsTerminal(env.Out) && os.Getenv("TERM") != "dumb"
 	if once || !live || env.Structured() {
 		if !once && !live && !env.Structured() {
-			fmt.Fprintln(env.Err, "no interactive terminal: printing one frame, as with --once")
+			env.PrintErrln("no interactive terminal: printing one frame, as with --once")
 		}
 		s, err := o.Source.Fetch(ctx, Query{GPUs: true, Models: true})
 		if err != nil {

@@ -157,7 +157,7 @@ func (m *model) rowHint() string {
 		return "no matching tasks: f changes the state filter, esc clears all filters"
 	case m.tab == tasksTab:
 		t := m.tasks[c.row]
-		return format.LocalTimes(t.Reason.Message)
+		return format.Reason(t.Reason)
 	case m.tab == gpusTab && m.snap.GPUs == nil:
 		return "loading GPUs …"
 	case m.tab == modelsTab:

@@ -42,7 +42,7 @@ func Overruns(capacityMiB int64, shares []MemoryShare) (victims []Overrun) {
 	for len(remaining) > 1 && neededMiB > capacityMiB && remaining[0].excessMiB() > 0 {
 		s := remaining[0]
 		remaining = remaining[1:]
-		victims = append(victims, Overrun{s.Task, work.Reasonf(work.Preempted,
+		victims = append(victims, Overrun{s.Task, work.Preempted.Reasonf(
 			"it used %s of GPU memory with a share of %s, which left the other tasks on its GPU %s short of their shares; "+
 				"request more with --gpu-memory",
 			work.FormatMiB(s.UsedMiB), work.FormatMiB(s.PromisedMiB), work.FormatMiB(neededMiB-capacityMiB))})

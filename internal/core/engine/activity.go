@@ -28,7 +28,7 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 			ip.reclassify(t, func(elastic.Thresholds) { t.usageWindow().Touch(ip.now) })
 		}
 	case t.WakeRequested: // It is already waking, so there is nothing to do.
-	case t.State != work.Parked && t.lease.phase() != PhaseSuspending: // It is neither parked nor being parked, so it needs no wake.
+	case !t.IsParked() && t.lease.phase() != PhaseSuspending: // It is neither parked nor being parked, so it needs no wake.
 	case ev.PendingRequest != "":
 		ip.emit(WakeRequested{Task: t.ID, By: ev.PendingRequest})
 	case t.window != nil && t.window.IdleSince() != 0 && ip.activityDefersIdle(t):
@@ -66,5 +66,5 @@ func (e *Engine) MayParkIdle(id work.TaskID) bool {
 
 // Suspended reports whether the task is parked, being parked or being woken.
 func (t *Task) Suspended() bool {
-	return t.State == work.Parked || t.State == work.StateRunning && t.lease != nil && !t.canCompute()
+	return t.IsParked() || t.IsRunning() && t.lease != nil && !t.canCompute()
 }

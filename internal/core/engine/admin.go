@@ -30,23 +30,23 @@ func validatePools(pools []work.Pool) error {
 	for _, p := range pools {
 		switch {
 		case p.Name == "" || strings.ContainsAny(p.Name, " \t\n/"):
-			return work.Errorf(work.CodeInvalid, "invalid pool name %q: expected one word without spaces or slashes", p.Name)
+			return work.Invalidf("invalid pool name %q: expected one word without spaces or slashes", p.Name)
 		case seen[p.Name]:
-			return work.Errorf(work.CodeInvalid, "pool %s is defined twice", p.Name)
+			return work.Invalidf("pool %s is defined twice", p.Name)
 		case !slices.Contains(work.Modes(), p.Mode):
-			return work.Errorf(work.CodeInvalid, "pool %s: unknown mode %q: use static, shadow or dynamic", p.Name, p.Mode)
+			return work.Invalidf("pool %s: unknown mode %q: use static, shadow or dynamic", p.Name, p.Mode)
 		}
 		weight := (&pool{Pool: p}).priorityWeight()
 		inRange := weight >= 0 && weight <= 1 &&
 			p.BackPressureFraction >= 0 && p.BackPressureFraction <= 1 &&
 			p.MaxQueueLength >= 0 && p.BacklogThreshold >= 0 && p.LatencyReserveGPUs >= 0
 		if !inRange {
-			return work.Errorf(work.CodeInvalid,
+			return work.Invalidf(
 				"pool %s: weight and back-pressure must be between 0 and 1, and limits must not be negative", p.Name)
 		}
 		for _, pattern := range p.Hosts {
 			if _, err := path.Match(pattern, ""); err != nil {
-				return work.Errorf(work.CodeInvalid, "pool %s: invalid host pattern %q: use *, ? and [a-z]", p.Name, pattern)
+				return work.Invalidf("pool %s: invalid host pattern %q: use *, ? and [a-z]", p.Name, pattern)
 			}
 		}
 		seen[p.Name] = true
@@ -141,9 +141,9 @@ func (am *admin) setMode(ev SetMode) error {
 	p := am.pools.byName[ev.Pool]
 	switch {
 	case p == nil:
-		return work.Errorf(work.CodeNotFound, "pool %q not found", ev.Pool)
+		return work.NotFoundf("pool %q not found", ev.Pool)
 	case !slices.Contains(work.Modes(), ev.Mode):
-		return work.Errorf(work.CodeInvalid, "unknown mode %q: use static, shadow or dynamic", ev.Mode)
+		return work.Invalidf("unknown mode %q: use static, shadow or dynamic", ev.Mode)
 	}
 	// There is nothing to record if the mode is in force and no tenant has a mode of its own.
 	if p.mode() != ev.Mode || len(p.TenantModes) > 0 {
@@ -160,7 +160,7 @@ func (ev OverrideMode) apply(e *Engine) { e.out.Err = e.admin.overrideMode(ev) }
 
 func (am *admin) overrideMode(ev OverrideMode) error {
 	if am.pools.byName[ev.Pool] == nil {
-		return work.Errorf(work.CodeNotFound, "pool %q not found", ev.Pool)
+		return work.NotFoundf("pool %q not found", ev.Pool)
 	}
 	am.emit(ModeSet(ev))
 	return nil
@@ -177,7 +177,7 @@ func (am *admin) setToken(t work.Token) error {
 func (am *admin) removeToken(id string) error {
 	t, known := am.registry.Token(id)
 	if !known {
-		return work.Errorf(work.CodeNotFound, "token %q not found", id)
+		return work.NotFoundf("token %q not found", id)
 	}
 	am.emit(TokenRemoved{ID: id, Tenant: t.Tenant})
 	return nil

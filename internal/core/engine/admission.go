@@ -44,7 +44,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 		return err
 	}
 	if ad.quota.Tenant(s.Tenant) == nil {
-		return work.Errorf(work.CodeNotFound, "tenant %q not found: an admin can create it with gpupool tenants create %s",
+		return work.NotFoundf("tenant %q not found: an admin can create it with gpupool tenants create %s",
 			s.Tenant, s.Tenant)
 	}
 	if err := ad.checkFeasible(s); err != nil {
@@ -56,17 +56,17 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	}
 
 	if s.Grace > ad.cfg.MaxGrace {
-		return work.Errorf(work.CodeLimit, "a grace period of %s would delay preemption for too long: "+
+		return work.OverLimitf("a grace period of %s would delay preemption for too long: "+
 			"request at most %s, or ask an admin to raise allocation.max_grace",
 			work.FormatDuration(s.Grace), work.FormatDuration(ad.cfg.MaxGrace))
 	}
 	if s.Revocable && s.Grace == 0 && s.LeaseTTL > ad.cfg.MaxGrace {
-		return work.Errorf(work.CodeLimit, "a preemptible lease without a grace period has its whole TTL of %s to release its GPUs, "+
+		return work.OverLimitf("a preemptible lease without a grace period has its whole TTL of %s to release its GPUs, "+
 			"which is too long: set a grace period of at most %s",
 			work.FormatDuration(s.LeaseTTL), work.FormatDuration(ad.cfg.MaxGrace))
 	}
 	if s.TimeoutRequeues > 0 && s.MaxRuntime == 0 && p.timeLimit(s).MaxRun == 0 {
-		return work.Errorf(work.CodeInvalid, "the task has no time limit at which to requeue it: set one with --max-runtime")
+		return work.Invalidf("the task has no time limit at which to requeue it: set one with --max-runtime")
 	}
 	if err := cmp.Or(p.validateTimeLimit(s), ad.taskStore.validateDependencies(s)); err != nil {
 		return err
@@ -76,7 +76,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	if s.Array != nil {
 		n = s.Array.Size()
 		if encoded, err := json.Marshal(s); err == nil && n*len(encoded) > maxArrayBytes {
-			return work.Errorf(work.CodeInvalid, "an array of %d tasks with %d KiB of command and environment each is too large: "+
+			return work.Invalidf("an array of %d tasks with %d KiB of command and environment each is too large: "+
 				"move long values into a file, or submit fewer tasks",
 				n, len(encoded)>>10)
 		}
@@ -113,7 +113,7 @@ func (p *pool) checkPriority(s *work.Spec) error {
 	if s.Priority != work.High || p.HighPriority.Allows(s.Tenant) {
 		return nil
 	}
-	return work.Errorf(work.CodeForbidden, "tenant %s may not use high priority in pool %s: "+
+	return work.Forbiddenf("tenant %s may not use high priority in pool %s: "+
 		"use normal priority, or ask an admin to raise the task or to add you to queue.high_priority.tenants",
 		s.Tenant, p.Name)
 }
@@ -128,7 +128,7 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 		for _, p := range ad.pools.all {
 			names = append(names, p.Name)
 		}
-		return work.Errorf(work.CodeNotFound, "pool %q not found; available pools: %s",
+		return work.NotFoundf("pool %q not found; available pools: %s",
 			s.Pool, cmp.Or(strings.Join(names, ", "), "none yet"))
 	}
 	if r := p.effectiveRequest(s, s.Request); ad.cluster.HasHosts(p.Name) && !ad.cluster.Feasible(p.Name, r, false /* onlyUsable */) {
@@ -159,7 +159,7 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 	a, errA := json.Marshal(original) // compared as JSON, so that nil and empty lists are equal
 	b, errB := json.Marshal(*s)
 	if errA != nil || errB != nil || !bytes.Equal(a, b) {
-		return work.Errorf(work.CodeConflict, "idempotency key %q was already used for task %d, which has a different spec: use a new key",
+		return work.Conflictf("idempotency key %q was already used for task %d, which has a different spec: use a new key",
 			s.IdempotencyKey, t.ID)
 	}
 	ad.out.Task = t.ID

@@ -170,7 +170,7 @@ func (bf *backfill) stillValid(r *Reservation) bool {
 
 // mayBackfill reports whether a task may start now on capacity that is reserved for another.
 func (bf *backfill) mayBackfill(t *Task, r *Reservation) bool {
-	return t.State == work.Queued && t.reservation() == nil && bf.now <= bf.predictor.lastBackfillStart(t, r)
+	return t.IsQueued() && t.reservation() == nil && bf.now <= bf.predictor.lastBackfillStart(t, r)
 }
 
 // hasIdleGPUs reports whether any of a reservation's GPUs is not fully allocated.

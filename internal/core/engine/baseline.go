@@ -89,7 +89,7 @@ func (so strictOrder) schedulePool(p *pool) {
 			// The rest of t's sub-queue has the same request, so skip it too. Block t's GPU models only if it would fit
 			// once the usable GPUs are free.
 			w.SkipSubQueue()
-			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Feasible(p.Name, r, true /* onlyUsable */) {
+			if r := p.requestOf(t); !t.IsParked() && so.cluster.Feasible(p.Name, r, true /* onlyUsable */) {
 				for _, m := range so.cluster.FeasibleModels(p.Name, r) {
 					blocked[m] = true
 				}
@@ -100,7 +100,7 @@ func (so strictOrder) schedulePool(p *pool) {
 
 // attemptUnblocked tries to start t on a GPU model that is not blocked. A parked (suspended) task ignores the blocks.
 func (so strictOrder) attemptUnblocked(t *Task, blocked placement.ModelSet) outcome {
-	if len(blocked) == 0 || t.State == work.Parked {
+	if len(blocked) == 0 || t.IsParked() {
 		return so.attempt(t)
 	}
 	q := so.placer.query(t)
@@ -129,7 +129,7 @@ func (la leastAttained) mayClaimQuota(t *Task) bool {
 // shouldPreempt allows, whatever their quota or priority.
 func (la leastAttained) preemptFor(t *Task) bool {
 	// Evaluate this before the first search, which moves t.nextPreemptAt when it fails.
-	searchDue := t.State == work.Queued && la.now >= t.nextPreemptAt &&
+	searchDue := t.IsQueued() && la.now >= t.nextPreemptAt &&
 		t.reservation() == nil &&
 		!t.request().NeedsNoGPU()
 	if preempted := la.preemption.preemptFor(t); preempted || !searchDue || !la.mayClaimQuota(t) {

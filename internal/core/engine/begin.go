@@ -24,7 +24,7 @@ func (ts *taskStore) setBeginTimer(t *Task) {
 // the journal may end between two tasks that have the same start time.
 func (ts *taskStore) rearmBeginTimers() {
 	for _, t := range ts.tasks { // map order is irrelevant: the timer heap sorts them
-		if t.State == work.Queued && t.Spec.Begin <= ts.now {
+		if t.IsQueued() && t.Spec.Begin <= ts.now {
 			ts.setBeginTimer(t)
 		}
 	}

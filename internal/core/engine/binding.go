@@ -141,7 +141,7 @@ func (ev StartOverdue) apply(e *Engine) {
 		return e.placer.whyBlocked(o).Code == "" && e.cluster.AllowsHost(&o.Spec.Request, e.cluster.Hosts[t.lease.Parts[0].Host])
 	}
 	if ev.EvenIfQueueEmpty || slices.ContainsFunc(e.pools.queuedTasks(t.pool), couldUse) {
-		e.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.AllocTimeout, "%s; it is requeued with back-off", ev.Reason))
+		e.lifecycle.close(t.lease, work.Queued, work.AllocTimeout.Reasonf("%s; it is requeued with back-off", ev.Reason))
 	}
 }
 
@@ -256,7 +256,7 @@ func (hw *hardware) otherHost(exclude int) int {
 
 func (sr *siteReports) noteStatus(ev NoteStatus) {
 	t := sr.tasks[ev.Task]
-	if t == nil || t.State != work.StateRunning || t.Epoch != ev.Epoch {
+	if t == nil || !t.IsRunning() || t.Epoch != ev.Epoch {
 		return
 	}
 	if status := cmp.Or(ev.Status, "its pods are running"); status != t.Reason.Msg {
@@ -271,7 +271,7 @@ func (ls *leaseStore) applyPodBindingChanged(f PodBindingChanged) {
 	oldHost := p.Host
 	p.Part = f.Part
 	p.Devices = ls.gpuIDs(p.Slices)
-	if !slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Host == oldHost }) {
+	if !l.hasPart(func(p *Part) bool { return p.Host == oldHost }) {
 		ls.onHost[oldHost] = without(ls.onHost[oldHost], l)
 	}
 	ls.allocate(l, f.Owner.Member)

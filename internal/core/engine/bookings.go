@@ -29,12 +29,12 @@ func (bp *bookingPolicy) book(ev Book) error {
 	p, tenant := bp.pools.byName[ev.Pool], bp.quota.Tenant(ev.Tenant)
 	switch {
 	case p == nil:
-		return work.Errorf(work.CodeNotFound, "pool %q not found: gpupool pools lists them", ev.Pool)
+		return work.NotFoundf("pool %q not found: gpupool pools lists them", ev.Pool)
 	case tenant == nil:
-		return work.Errorf(work.CodeNotFound, "tenant %q not found: an admin can create it with gpupool tenants create %s",
+		return work.NotFoundf("tenant %q not found: an admin can create it with gpupool tenants create %s",
 			ev.Tenant, ev.Tenant)
 	case ev.GPUs < 1 || ev.Duration <= 0:
-		return work.Errorf(work.CodeInvalid, "a booking needs at least one GPU and a positive duration")
+		return work.Invalidf("a booking needs at least one GPU and a positive duration")
 	}
 
 	from := max(ev.From, bp.now)
@@ -45,14 +45,14 @@ func (bp *bookingPolicy) book(ev Book) error {
 
 	b.GPUs = bp.chooseGPUs(b, ev.GPUs)
 	if len(b.GPUs) < ev.GPUs {
-		return work.Errorf(work.CodeConflict, "cannot book %d GPUs: only %d are available in pool %s at that time; "+
+		return work.Conflictf("cannot book %d GPUs: only %d are available in pool %s at that time; "+
 			"gpupool book lists other bookings; a booking has GPUs of one kind, spares the models' floor, and never preempts a task that has already started, "+
 			"so it gets GPUs only if their tasks' time limits end in time",
 			ev.GPUs, len(b.GPUs), p.Name)
 	}
 	// Preemption cannot reclaim booked GPUs, so they must not be needed for others' guaranteed quota.
 	if reason := bp.guarantees.nonPreemptibleUsage().WhyCannotAdd(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.LatencyReserveGPUs*1000)); reason != "" {
-		return work.Errorf(work.CodeLimit, "a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
+		return work.OverLimitf("a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
 	}
 
 	bp.out.Task = work.TaskID(b.ID) // The reply carries the booking's ID in this field.
@@ -75,15 +75,15 @@ func (bp *bookingPolicy) checkLimits(p *pool, tenant *work.Tenant, b *work.Booki
 	}
 	switch {
 	case limits.MaxDuration == 0:
-		return work.Errorf(work.CodeConflict, "pool %s does not accept bookings", p.Name)
+		return work.Conflictf("pool %s does not accept bookings", p.Name)
 	case b.To.Sub(b.From) > limits.MaxDuration:
-		return work.Errorf(work.CodeLimit, "pool %s accepts bookings of up to %s, and this one is for %s",
+		return work.OverLimitf("pool %s accepts bookings of up to %s, and this one is for %s",
 			p.Name, work.FormatDuration(limits.MaxDuration), work.FormatDuration(b.To.Sub(b.From)))
 	case b.From.Sub(bp.now) > limits.MaxAdvance:
-		return work.Errorf(work.CodeLimit, "pool %s accepts bookings up to %s ahead: try again after %s",
+		return work.OverLimitf("pool %s accepts bookings up to %s ahead: try again after %s",
 			p.Name, work.FormatDuration(limits.MaxAdvance), b.From.Add(-limits.MaxAdvance).Text())
 	case open >= limits.MaxPerTenant:
-		return work.Errorf(work.CodeLimit, "tenant %s has reached its limit of %d bookings in pool %s: cancel one with gpupool book remove",
+		return work.OverLimitf("tenant %s has reached its limit of %d bookings in pool %s: cancel one with gpupool book remove",
 			tenant.Name, open, p.Name)
 	}
 	return bp.quota.CheckBooked(tenant.Name, n+booked)
@@ -178,7 +178,7 @@ func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work
 		at = max(at, bp.predictor.expectedEnd(l))
 		// Another tenant's task blocks the booking unless its time limit ends first; a predicted end is not enough. The
 		// exception is a preemptible task on a GPU that b already has: it started subject to the booking.
-		mayOverlap := l.task.Spec.Tenant != b.Tenant && !l.Closing && !l.task.Spec.IsModelWorker() && bp.latestReleaseTime(l.task) > b.From
+		mayOverlap := l.tenant() != b.Tenant && !l.Closing && !l.task.Spec.IsModelWorker() && bp.latestReleaseTime(l.task) > b.From
 		if mayOverlap && (l.task.Spec.NoPreempt || !slices.Contains(b.GPUs, g.Number)) {
 			return at, false
 		}
@@ -189,7 +189,7 @@ func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work
 func (bp *bookingPolicy) unbook(ev Unbook) error {
 	b := bp.bookings.Get(ev.ID)
 	if b == nil {
-		return work.Errorf(work.CodeNotFound, "booking %d not found, or already ended", ev.ID)
+		return work.NotFoundf("booking %d not found, or already ended", ev.ID)
 	}
 	bp.end(b, "cancelled by "+ev.By)
 	return nil
@@ -271,7 +271,7 @@ func (bp *bookingPolicy) replaceFailedGPUs(b *booking.Entry) {
 
 func (bp *bookingPolicy) warnConflictingTasks(b *booking.Entry) {
 	for _, l := range bp.lifecycle.conflictingLeases(b) {
-		bp.emit(Warned{l.Task, b.From, work.Reasonf(work.Preempted, "%s booked by %s from that time", gpusAre(b.GPUs), b.Tenant), true /* ForBooking */})
+		bp.emit(Warned{l.Task, b.From, work.Preempted.Reasonf("%s booked by %s from that time", gpusAre(b.GPUs), b.Tenant), true /* ForBooking */})
 	}
 }
 
@@ -279,7 +279,7 @@ func (bp *bookingPolicy) warnConflictingTasks(b *booking.Entry) {
 // since they release their GPUs anyway, and tasks that are resuming, since they would lose their work.
 func (bp *bookingPolicy) evictConflictingTasks(b *booking.Entry) {
 	for _, l := range bp.lifecycle.conflictingLeases(b) {
-		if l.task.State == work.Parked || l.phase() == PhaseSuspending {
+		if l.task.IsParked() || l.phase() == PhaseSuspending {
 			continue
 		}
 		action := work.MovePreempt
@@ -288,7 +288,7 @@ func (bp *bookingPolicy) evictConflictingTasks(b *booking.Entry) {
 		if l.task.idleAction() == work.IdlePark && l.task.FailedMoves == 0 && bp.parkable(l.task) {
 			action = work.MovePark
 		}
-		bp.lifecycle.evict(l, action, work.Reasonf(work.Preempted, "%s booked by %s until %s", gpusAre(b.GPUs), b.Tenant, b.To.Text()))
+		bp.lifecycle.evict(l, action, work.Preempted.Reasonf("%s booked by %s until %s", gpusAre(b.GPUs), b.Tenant, b.To.Text()))
 	}
 }
 

@@ -132,17 +132,17 @@ func (ls *leaseStore) checkResizesAndRestarts() error {
 		if s, ok := l.task.onlySlice(); ok &&
 			l.task.lease == l &&
 			l.task.Spec.NoShare &&
-			s.Mode == gpu.ModeShared &&
+			s.IsShared() &&
 			l.task.mode() == work.Dynamic {
 			return fmt.Errorf("task %d has no-share and has a share of GPU %d", l.Task, s.GPU)
 		}
 	}
 
 	for _, t := range ls.sortedTasks() {
-		if t.PlannedRestart != nil && (t.State != work.StateRunning || !t.hasOpenLease() || t.Spec.OnResize != work.ResizeRestart) {
+		if t.PlannedRestart != nil && (!t.IsRunning() || !t.hasOpenLease() || !t.restartsToResize()) {
 			return fmt.Errorf("task %d has a planned restart, but is %s with on-resize %q", t.ID, t.State, t.Spec.OnResize)
 		}
-		if len(t.Restarts) > 0 && t.Spec.OnResize != work.ResizeRestart {
+		if len(t.Restarts) > 0 && !t.restartsToResize() {
 			return fmt.Errorf("task %d was restarted for a move without on-resize restart", t.ID)
 		}
 	}
@@ -161,7 +161,7 @@ func (ls *leaseStore) checkTrust() error {
 				later, laterPart := ls.part(x.Owner)
 				earlier, earlierPart := ls.part(y.Owner)
 				if laterPart == nil || earlierPart == nil ||
-					later.task.Spec.Tenant == earlier.task.Spec.Tenant ||
+					later.tenant() == earlier.tenant() ||
 					later.Since < earlier.Since { // The loops also visit this pair in the other order.
 					continue
 				}
@@ -169,7 +169,7 @@ func (ls *leaseStore) checkTrust() error {
 				// same time, either one's record suffices.
 				if !laterPart.TimeSliced && (later.Since > earlier.Since || !earlierPart.TimeSliced) {
 					return fmt.Errorf("GPU %d in mode %s serves tenants %s and %s, who do not trust each other",
-						g.Number, g.Mode, earlier.task.Spec.Tenant, later.task.Spec.Tenant)
+						g.Number, g.Mode, earlier.tenant(), later.tenant())
 				}
 			}
 		}
@@ -212,7 +212,7 @@ func (e *Engine) checkHealth() error {
 	}
 
 	for _, t := range e.sortedTasks() {
-		if t.State == work.Queued && e.explainer.whyWaiting(t).Code == "" {
+		if t.IsQueued() && e.explainer.whyWaiting(t).Code == "" {
 			return fmt.Errorf("task %d waits without a reason", t.ID)
 		}
 		if t.RetryCount > t.Spec.Retries {
@@ -240,9 +240,9 @@ func (e *Engine) checkBookings() error {
 		}
 		for _, n := range e.bookings.GPUs(b) {
 			for _, l := range e.leasesOnGPU(n) {
-				if l.task.Spec.Tenant != b.Tenant && !l.Closing && l.Since > b.From {
+				if l.tenant() != b.Tenant && !l.Closing && l.Since > b.From {
 					return fmt.Errorf("GPU %d is booked by %s, and task %d of %s was placed there since",
-						n, b.Tenant, l.Task, l.task.Spec.Tenant)
+						n, b.Tenant, l.Task, l.tenant())
 				}
 			}
 		}
@@ -311,7 +311,7 @@ func (e *Engine) counters() (out []string) {
 		add("array %d: %d active and %d queued of %v", id, a.running, a.waiting, a.tasks)
 	}
 	for _, t := range e.sortedTasks() {
-		if t.State == work.Queued {
+		if t.IsQueued() {
 			add("task %d comes after %d", t.ID, t.PendingDependencies)
 		}
 	}

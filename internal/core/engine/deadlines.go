@@ -49,7 +49,7 @@ func (dl *deadlines) setPoolTimers(p *pool) {
 			continue
 		}
 		dl.setRunLimitTimer(t)
-		if t.Utilisation.Kind == elastic.Idle {
+		if t.IsIdle() {
 			dl.setIdleTimers(t)
 		}
 	}
@@ -220,13 +220,13 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 	case timer.Preempt:
 		return task.inQueue && (task.nextPreemptAt == t.At || task.nextReserveAt == t.At || task.pool.nextReserveAt == t.At)
 	case timer.Idle:
-		return task.Utilisation.Kind == elastic.Idle && task.State == work.StateRunning && task.Utilisation.Since < t.At
+		return task.IsIdle() && task.IsRunning() && task.Utilisation.Since < t.At
 	case timer.PlannedRestart:
 		return task.PlannedRestart != nil && task.Epoch == t.Owner.Epoch && task.PlannedRestart.At == t.At
 	case timer.Backoff:
-		return task.State == work.Queued && task.inQueue && e.backoffUntil(task) == t.At
+		return task.IsQueued() && task.inQueue && e.backoffUntil(task) == t.At
 	case timer.Begin:
-		return task.State == work.Queued && task.Deferred && task.Spec.Begin == t.At
+		return task.IsQueued() && task.Deferred && task.Spec.Begin == t.At
 	}
 	return false
 }

@@ -45,11 +45,11 @@ func (ts *taskStore) counterparts(t *Task, id work.TaskID) []work.TaskID {
 // unmetDependency explains a dependency of t that can no longer be met, if there is one.
 func (ts *taskStore) unmetDependency(t *Task) (work.Reason, bool) {
 	if id := ts.unwantedSuccess(t.Spec); id != 0 {
-		return work.Reasonf(work.DependencyFailed, "it was to run if task %d failed, and that succeeded", id), true
+		return work.DependencyFailed.Reasonf("it was to run if task %d failed, and that succeeded", id), true
 	}
 	for _, id := range ts.dependencies(t) {
 		if o := ts.tasks[id]; o != nil && o.State.Terminal() && o.State != work.Succeeded && ts.mustSucceed(t, o) {
-			return work.Reasonf(work.DependencyFailed, "its dependency, task %d, is %s: %s", id, o.State, o.Reason.Msg), true
+			return work.DependencyFailed.Reasonf("its dependency, task %d, is %s: %s", id, o.State, o.Reason.Msg), true
 		}
 	}
 	return work.Reason{}, false
@@ -88,7 +88,7 @@ func (ts *taskStore) registerDependencies(t *Task) {
 func (ts *taskStore) notifyDependents(t *Task) {
 	for _, id := range ts.dependents[t.ID] {
 		dependent := ts.tasks[id]
-		if dependent == nil || dependent.State != work.Queued {
+		if dependent == nil || !dependent.IsQueued() {
 			continue
 		}
 		succeeded := t.State == work.Succeeded
@@ -136,7 +136,7 @@ func (ts *taskStore) validateDependencies(s *work.Spec) error {
 	}
 	for _, id := range slices.Concat(s.After, s.AfterEach) {
 		if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size { // Earlier releases dropped the tasks of an array one by one.
-			return work.Errorf(work.CodeConflict,
+			return work.Conflictf(
 				"%d tasks of array %d ended too long ago to know whether they succeeded: use after-any to run regardless",
 				a.size-len(a.tasks), id)
 		}

@@ -57,7 +57,7 @@ func (el *elasticity) grow(t *Task, restartPending bool) bool {
 	if t.PlannedRestart != nil || !el.mayResizeOrMigrate(t) {
 		return false
 	}
-	if s, ok := t.onlySlice(); ok && s.Mode == gpu.ModeShared {
+	if s, ok := t.onlySlice(); ok && s.IsShared() {
 		el.growInPlace(t, s)
 		return false
 	}
@@ -71,7 +71,7 @@ func (el *elasticity) grow(t *Task, restartPending bool) bool {
 	}
 	el.lifecycle.announceRestart(t, RestartPlan{
 		Move:   work.MoveResizeByRestart,
-		Reason: work.Reasonf(work.Resized, "it can use more GPUs, and no queued task needs the free ones"),
+		Reason: work.Resized.Reasonf("it can use more GPUs, and no queued task needs the free ones"),
 	})
 	return true
 }
@@ -121,7 +121,7 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 	if t.Utilisation.Kind != elastic.Hot || g.Reserved || g.Health.OutOfService() {
 		return
 	}
-	reason := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity",
+	reason := work.Resized.Reasonf("it uses over %s of its share, and its GPU has spare capacity",
 		percent(elastic.ThresholdsOf(t.pool.Elastic).High))
 	if t.Spec.Request.GPUs == 1 && len(g.Allocations) == 1 && el.placer.mayGrow(t, 1000-s.Milli) {
 		s.Mode = gpu.ModeWhole
@@ -141,7 +141,7 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 // resizedShare returns the slices for resizing a task's share in place, if that is possible now.
 func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 	s, ok := t.onlySlice()
-	if !ok || s.Mode != gpu.ModeShared || size > 999 || // It must be a share both before and after.
+	if !ok || !s.IsShared() || size > 999 || // It must be a share both before and after.
 		t.lease.phase() != PhaseRunning ||
 		t.lease.Parts[0].ResizeTo != nil { // Another resize is in progress.
 		return nil, false
@@ -216,12 +216,12 @@ func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 	if err != nil {
 		return err
 	}
-	reason := work.Reasonf(work.Resized, "resized to %s by %s", to, ev.By)
+	reason := work.Resized.Reasonf("resized to %s by %s", to, ev.By)
 	switch {
-	case t.State == work.Queued:
+	case t.IsQueued():
 		el.emit(SizeSet{t.ID, &to, ev.By})
-	case t.State != work.StateRunning || !t.hasOpenLease():
-		return work.Errorf(work.CodeConflict, "task %d is %s: only a queued or running task can be resized", t.ID, t.State)
+	case !t.IsRunning() || !t.hasOpenLease():
+		return work.Conflictf("task %d is %s: only a queued or running task can be resized", t.ID, t.State)
 	default:
 		extraMilli := max(0, ev.Milli-milli(t.lease.Parts[0].Slices))
 		// Try to resize in place. On a GPU that is out of service, a share may shrink but not grow.
@@ -232,8 +232,8 @@ func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 			el.lifecycle.resizeInPlace(t, s, reason)
 			return nil
 		}
-		if t.Spec.OnResize != work.ResizeRestart {
-			return work.Errorf(work.CodeConflict, "task %d cannot be resized to %s in place, and does not allow restarts: "+
+		if !t.restartsToResize() {
+			return work.Conflictf("task %d cannot be resized to %s in place, and does not allow restarts: "+
 				"wait for capacity on its GPU, or submit it with --on-resize restart", t.ID, to)
 		}
 		el.emit(SizeSet{t.ID, &to, ev.By})

@@ -73,10 +73,10 @@ func (en *env) sortedTasks() []*Task {
 func (en *env) activeTask(id work.TaskID) (*Task, error) {
 	t := en.tasks[id]
 	if t == nil {
-		return nil, work.Errorf(work.CodeNotFound, "task %d not found; ended tasks are retained only for a while", id)
+		return nil, work.NotFoundf("task %d not found; ended tasks are retained only for a while", id)
 	}
 	if t.State.Terminal() {
-		return nil, work.Errorf(work.CodeConflict, "task %d has already ended: %s", id, t.State)
+		return nil, work.Conflictf("task %d has already ended: %s", id, t.State)
 	}
 	return t, nil
 }
@@ -172,7 +172,7 @@ func (en *env) unavailableGPU(t *Task) *placement.GPU {
 
 // borrows reports whether a lease uses a host outside its task's pool.
 func (en *env) borrows(l *Lease) bool {
-	return slices.ContainsFunc(l.Parts, func(p *Part) bool { return en.cluster.Hosts[p.Host].Pool != l.task.pool.Name })
+	return l.hasPart(func(p *Part) bool { return en.cluster.Hosts[p.Host].Pool != l.task.pool.Name })
 }
 
 // minMilli is the smallest allocation that satisfies a task's request in its pool, in thousandths of a GPU.
@@ -228,7 +228,7 @@ func (en *env) restartCost(t *Task) (int64, elastic.Cost) {
 // parkable reports whether a running task can be suspended. Gangs cannot, because their members wait for each other.
 // Fractional GPUs cannot, because a process on a MIG instance or under MPS cannot be moved off it.
 func (en *env) parkable(t *Task) bool {
-	if t.State != work.StateRunning || !t.pool.CanPark() || t.Spec.IsExternalLease() ||
+	if !t.IsRunning() || !t.pool.CanPark() || t.Spec.IsExternalLease() ||
 		!t.hasOpenLease() || len(t.lease.Parts) != 1 {
 		return false
 	}
@@ -262,7 +262,7 @@ func (en *env) mayPark(t *Task) bool {
 
 // mayResizeOrMigrate reports whether a running task may be resized or migrated now.
 func (en *env) mayResizeOrMigrate(t *Task) bool {
-	if t.State != work.StateRunning ||
+	if !t.IsRunning() ||
 		!t.pool.slicesGPUsFor(t.Spec.Tenant) ||
 		t.exemptFromReclaim() ||
 		!t.hasOpenLease() ||
@@ -270,7 +270,7 @@ func (en *env) mayResizeOrMigrate(t *Task) bool {
 		t.LastMovedAt != 0 && en.now < t.LastMovedAt.Add(t.cooldown()) { // It was moved too recently.
 		return false
 	}
-	return !slices.ContainsFunc(t.lease.Parts, func(p *Part) bool {
+	return !t.lease.hasPart(func(p *Part) bool {
 		return p.Phase != PhaseRunning || p.ResizeTo != nil || !en.cluster.Hosts[p.Host].Up
 	})
 }
@@ -278,7 +278,7 @@ func (en *env) mayResizeOrMigrate(t *Task) bool {
 // backoffUntil is when a task whose allocations keep failing may be placed again, or 0.
 func (en *env) backoffUntil(t *Task) work.Time {
 	// A task adopted from Kubernetes backs off at once, because its pods already held GPUs for a whole start timeout.
-	if t.Spec.AdoptedWorkload != "" && t.State == work.Queued && t.Reason.Code == work.AllocTimeout {
+	if t.Spec.AdoptedWorkload != "" && t.IsQueued() && t.Reason.Code == work.AllocTimeout {
 		return t.QueuedAt.Add(backoff(2 + t.AllocFailures))
 	}
 	if t.AllocFailures < en.cfg.AllocRetries {
@@ -290,12 +290,12 @@ func (en *env) backoffUntil(t *Task) work.Time {
 // awaitsOldSlices reports whether a task that restarts for a resize or a move still holds its old slices. It is placed
 // only when they are free, because it may need them again.
 func (en *env) awaitsOldSlices(t *Task) bool {
-	restarting := t.State == work.Queued && (t.Reason.Code == work.Resized || t.Reason.Code == work.Migrated)
+	restarting := t.IsQueued() && (t.Reason.IsMove())
 	if t.newestLease == nil || !restarting {
 		return false
 	}
 	// It stops waiting if a command has failed or a host is down, because the slices may then never be freed.
-	return !slices.ContainsFunc(t.newestLease.Parts, func(p *Part) bool { return p.FailedCommands > 0 || !en.cluster.Hosts[p.Host].Up })
+	return !t.newestLease.hasPart(func(p *Part) bool { return p.FailedCommands > 0 || !en.cluster.Hosts[p.Host].Up })
 }
 
 // hideFromPlacement makes GPUs unavailable to placement searches until unhide is called.

@@ -45,7 +45,7 @@ type Explanation struct {
 func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 	t := ex.tasks[id]
 	if t == nil {
-		return Explanation{}, work.Errorf(work.CodeNotFound, "task %d not found; ended tasks are retained only for a while", id)
+		return Explanation{}, work.NotFoundf("task %d not found; ended tasks are retained only for a while", id)
 	}
 	x := Explanation{Task: t, Reason: t.Reason, Faults: t.describeFaults()}
 	if !t.State.Terminal() {
@@ -53,7 +53,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 	}
 
 	switch {
-	case t.State == work.Queued:
+	case t.IsQueued():
 		x.Reason = ex.whyWaiting(t)
 		if x.Reason.Code == work.WaitGPUs || x.Reason.Code == work.WaitOwnReservation {
 			x.Reason.Msg += ex.suggestPreemption(t)
@@ -69,11 +69,11 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		if t.Reason.Code != "" { // it has been placed before
 			x.Reason.Msg += "; previously: " + t.Reason.Msg
 		}
-	case t.State == work.Parked && !t.lease.Closing:
+	case t.IsParked() && !t.lease.Closing:
 		x.Reason = ex.whyParked(t)
-	case t.State == work.StateRunning && !t.nonPreemptible() && ex.leases.onLentGPU(t):
+	case t.IsRunning() && !t.nonPreemptible() && ex.leases.onLentGPU(t):
 		x.Reason.Msg += "; its GPU is borrowed from a parked task, and it is preempted when that task wakes"
-	case t.State == work.StateRunning && ex.unavailableGPU(t) != nil && !t.lease.Closing && !t.lease.ReleaseRequested:
+	case t.IsRunning() && ex.unavailableGPU(t) != nil && !t.lease.Closing && !t.lease.ReleaseRequested:
 		g := ex.unavailableGPU(t)
 		x.Reason.Msg += fmt.Sprintf("; its GPU %d is %s (%s), but it keeps running there",
 			g.Number, g.Health, ex.inventory.OutOfServiceReason(g.Number))
@@ -103,7 +103,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 		return reason
 	}
 	if ex.blockedByLatencyReserve(t) {
-		return work.Reasonf(work.WaitLatencyReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; "+
+		return work.WaitLatencyReserve.Reasonf("pool %s reserves %g of its %g GPUs for inference and interactive work; "+
 			"other tasks use or have reserved %g, and this task needs %g more",
 			p.Name, p.LatencyReserveGPUs, milliToGPUs(ex.trainingCapacity(p)+t.milliReservedForInference()),
 			milliToGPUs(ex.trainingCommitted(t)), milliToGPUs(ex.minMilli(t)))
@@ -118,10 +118,10 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	// search without the GPUs that this task may not use.
 	if ex.cluster.Find(q) != nil {
 		if ex.placer.find(t, q) == nil {
-			return work.Reasonf(work.WaitGPUs, "needs %s; the free GPUs are lent by parked tasks, and a non-preemptible task (no-preempt) cannot borrow them", r)
+			return work.WaitGPUs.Reasonf("needs %s; the free GPUs are lent by parked tasks, and a non-preemptible task (no-preempt) cannot borrow them", r)
 		}
 		_, reason := ex.placer.choose(t, q)
-		return cmp.Or(reason, work.Reasonf(work.WaitTurn, "it fits now and is next in the queue"))
+		return cmp.Or(reason, work.WaitTurn.Reasonf("it fits now and is next in the queue"))
 	}
 	if reason := ex.whyModelLimitOrHostReserve(t, q); reason.Code != "" {
 		return reason
@@ -133,7 +133,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if i := slices.IndexFunc(suspended, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
 		reservation := suspended[i]
 		owner := ex.tasks[reservation.Task]
-		return work.Reasonf(work.WaitTurn, "it would fit now, but the free GPUs are reserved for %s (%s priority, "+
+		return work.WaitTurn.Reasonf("it would fit now, but the free GPUs are reserved for %s (%s priority, "+
 			"start %s) and this task might delay it: with a --max-runtime that ends before then, it could backfill",
 			ex.nameFor(owner, t), owner.Spec.Priority, ex.describeETA(reservation))
 	}
@@ -160,7 +160,7 @@ func (ex *explainer) whyModelLimitOrHostReserve(t *Task, q placement.Query) work
 			return ex.quota.WhyOverModelLimit(q.Tenant, ex.cluster.ModelAt(m).Key, ex.minMilli(t))
 		}
 	}
-	return work.Reasonf(work.WaitCPUOrMemory, "it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)",
+	return work.WaitCPUOrMemory.Reasonf("it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)",
 		percent(t.pool.HostShare))
 }
 
@@ -170,15 +170,15 @@ func (ex *explainer) whyGated(t *Task) work.Reason {
 	if t.OnHold {
 		// Spec.Hold means that the task was submitted on hold, and not put on hold later.
 		if t.Spec.AdoptedWorkload != "" && t.Spec.Hold {
-			return work.Reasonf(work.WaitHeld, "the pod before it was stopped at a time limit or for idling: to run again, delete this pod, or run gpupool task release %d", t.ID)
+			return work.WaitHeld.Reasonf("the pod before it was stopped at a time limit or for idling: to run again, delete this pod, or run gpupool task release %d", t.ID)
 		}
 		if t.Spec.AdoptedWorkload != "" {
-			return work.Reasonf(work.WaitHeld, "not all of its pods are here: some are gone and not yet replaced, or they run in another cluster")
+			return work.WaitHeld.Reasonf("not all of its pods are here: some are gone and not yet replaced, or they run in another cluster")
 		}
-		return work.Reasonf(work.WaitHeld, "it is on hold: release it with gpupool task release %d", t.ID)
+		return work.WaitHeld.Reasonf("it is on hold: release it with gpupool task release %d", t.ID)
 	}
 	if t.Deferred {
-		return work.Reasonf(work.WaitBegin, "it is to start no earlier than %s", t.Spec.Begin.Text())
+		return work.WaitBegin.Reasonf("it is to start no earlier than %s", t.Spec.Begin.Text())
 	}
 	var unfinished []work.TaskID
 	for _, id := range ex.taskStore.dependencies(t) {
@@ -186,7 +186,7 @@ func (ex *explainer) whyGated(t *Task) work.Reason {
 			unfinished = append(unfinished, id)
 		}
 	}
-	return work.Reasonf(work.WaitDependencies, "it depends on %s", taskList(unfinished, ex.visibleTo(t)))
+	return work.WaitDependencies.Reasonf("it depends on %s", taskList(unfinished, ex.visibleTo(t)))
 }
 
 // whyBooked explains why a task waits if it is blocked only by a booking. Otherwise it returns the zero Reason.
@@ -206,7 +206,7 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 	}
 
 	b := ex.bookings.All()[first]
-	reason := work.Reasonf(work.WaitOtherTenantBooking, "%s booked by %s from %s to %s",
+	reason := work.WaitOtherTenantBooking.Reasonf("%s booked by %s from %s to %s",
 		gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
 	if ex.now < b.From {
 		remedy := "a --max-runtime that ends earlier, or --checkpoint-every,"
@@ -226,7 +226,7 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 	host := ex.cluster.Hosts[p.Host].Info.Name
 	switch {
 	case p.Phase == PhaseCreatingSlices || p.Phase == PhaseResuming:
-		reason = work.Reasonf(work.Woken, "it was woken, has GPUs on %s again, and is resuming", host)
+		reason = work.Woken.Reasonf("it was woken, has GPUs on %s again, and is resuming", host)
 	case t.WakeRequested && ex.placer.whyWakeForbidden(t).Code != "":
 		reason = ex.placer.whyWakeForbidden(t)
 	case t.WakeRequested:
@@ -234,7 +234,7 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 		if t.PinnedToOriginalGPUs {
 			where = "its original GPUs on " + host + ", because the driver cannot resume it on others"
 		}
-		reason = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %s; %s%s",
+		reason = work.WaitWake.Reasonf("it was woken %s ago and waits for %s; %s%s",
 			formatSeconds(ex.now.Sub(t.QueuedAt)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
 	default:
 		reason.Msg = "it is parked on " + host + ": " + reason.Msg
@@ -320,7 +320,7 @@ func (ex *explainer) asVictim(o work.Owner) (recall.Candidate, bool) {
 	if l == nil || l.task.Spec.IsExternalLease() || !l.runningSteadily() {
 		return recall.Candidate{}, false
 	}
-	return recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Cost: l.task.gpuTime(l.task.unsavedWork(ex.now))}, true
+	return recall.Candidate{Tenant: l.tenant(), Parts: l.heldParts(), Cost: l.task.gpuTime(l.task.unsavedWork(ex.now))}, true
 }
 
 func tasksOf(victims []recall.Victim) []work.TaskID {
@@ -344,7 +344,7 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 	if t.Loan == floorLoan {
 		return "its GPU is borrowed from the models' floor: it is preempted when a request needs it"
 	}
-	if o := ex.tasks[t.Backfill.For]; o != nil && o.State == work.Queued && ex.latestReleaseTime(t) > t.Backfill.Until {
+	if o := ex.tasks[t.Backfill.For]; o != nil && o.IsQueued() && ex.latestReleaseTime(t) > t.Backfill.Until {
 		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it may be preempted if it still runs at %s",
 			ex.nameFor(o, t), truncateToMinute(t.Backfill.Until).Text())
 	}
@@ -366,7 +366,7 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 func (ex *explainer) describeBooking(l *Lease) string {
 	holds := func(gpu int) bool { return slices.Contains(ex.leasesOnGPU(gpu), l) }
 	for _, b := range ex.bookings.All() {
-		if b.Tenant != l.task.Spec.Tenant && ex.now < b.From && ex.latestReleaseTime(l.task) > b.From && slices.ContainsFunc(b.GPUs, holds) {
+		if b.Tenant != l.tenant() && ex.now < b.From && ex.latestReleaseTime(l.task) > b.From && slices.ContainsFunc(b.GPUs, holds) {
 			return fmt.Sprintf("its GPU is borrowed until another tenant's booking begins: it is preempted if it still runs at %s",
 				b.From.Text())
 		}

@@ -34,7 +34,7 @@ func (e *externalLeases) leaseHolder(id work.TaskID, epoch uint32) (*Task, error
 	case err != nil:
 		return nil, err
 	case !t.hasOpenLease():
-		return nil, work.Errorf(work.CodeConflict, "lease %d holds no resources: it is %s", id, t.State)
+		return nil, work.Conflictf("lease %d holds no resources: it is %s", id, t.State)
 	case !t.lease.MatchesEpoch(epoch):
 		return nil, work.Errorf(work.CodeStale, "lease %d is at epoch %d, not %d: your allocation was revoked", id, t.Epoch, epoch)
 	}
@@ -49,7 +49,7 @@ func (e *externalLeases) renew(r Renew) error {
 	}
 	if r.Load != nil {
 		if !(*r.Load >= 0 && *r.Load <= 1) { // This form also rejects NaN.
-			return work.Errorf(work.CodeInvalid, "load %g is out of range: expected 0 (idle) to 1", *r.Load)
+			return work.Invalidf("load %g is out of range: expected 0 (idle) to 1", *r.Load)
 		}
 		e.idle.addReportedLoad(t, *r.Load)
 	}
@@ -62,7 +62,7 @@ func (e *externalLeases) renew(r Renew) error {
 	// A release request blocks the renewal, so withdraw it first if nothing needs the GPUs any more.
 	e.lifecycle.cancelReleaseRequest(l, "the preemption was cancelled")
 	if l.ReleaseRequested {
-		return work.Errorf(work.CodeConflict, "lease %d cannot be renewed: %s", l.Task, t.Reason.Msg)
+		return work.Conflictf("lease %d cannot be renewed: %s", l.Task, t.Reason.Msg)
 	}
 	l.renewedAt = e.now // The timer is not moved: expire sets it again when it fires.
 	return nil
@@ -99,10 +99,10 @@ func (e *externalLeases) expire(l *Lease) {
 		e.timers.Add(l.ExpiresAt(), timer.Lease, l.owner(0))
 	case l.ReleaseRequested:
 		reason := strings.TrimSuffix(t.Reason.Msg, releaseHint(l.Expires))
-		e.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", reason))
+		e.lifecycle.close(l, work.Failed, t.Reason.Code.Reasonf("not released within its grace period: %s", reason))
 	case l.renewedAt != 0:
 		// A renewedAt of 0 means that the server has just started. Such a lease is left for resendAfterRecovery to renew.
-		e.lifecycle.close(l, work.Failed, work.Reasonf(work.LeaseExpired, "the lease was not renewed within %s", t.Spec.LeaseTTL))
+		e.lifecycle.close(l, work.Failed, work.LeaseExpired.Reasonf("the lease was not renewed within %s", t.Spec.LeaseTTL))
 	}
 }
 
@@ -112,7 +112,7 @@ func (e *externalLeases) release(r Release) error {
 	case err != nil:
 		return err
 	case !t.Spec.IsExternalLease():
-		return work.Errorf(work.CodeConflict, "task %d runs its own command: its lease ends when the command does", t.ID)
+		return work.Conflictf("task %d runs its own command: its lease ends when the command does", t.ID)
 	}
 
 	isReleaseRequested := func(id work.TaskID) bool {
@@ -123,9 +123,9 @@ func (e *externalLeases) release(r Release) error {
 	// wants that member back later, so requeue it.
 	if t.Index > 0 && slices.ContainsFunc(e.arrays[t.Array].tasks, isReleaseRequested) {
 		e.lifecycle.close(t.lease, work.Queued,
-			work.Reasonf(work.LeaseReleased, "released on request; requeued until capacity is available"))
+			work.LeaseReleased.Reasonf("released on request; requeued until capacity is available"))
 		return nil
 	}
-	e.lifecycle.close(t.lease, work.Succeeded, work.Reasonf(work.LeaseReleased, "released by its holder"))
+	e.lifecycle.close(t.lease, work.Succeeded, work.LeaseReleased.Reasonf("released by its holder"))
 	return nil
 }

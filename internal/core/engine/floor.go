@@ -212,14 +212,14 @@ func (en *env) mayBorrowFloor(t *Task) bool {
 	if t.Spec.IsExternalLease() {
 		grace = t.releaseGrace()
 	}
-	return (t.Spec.CheckpointInterval > 0 || t.Spec.OnResize == work.ResizeRestart || t.Spec.Revocable) &&
+	return (t.Spec.CheckpointInterval > 0 || t.restartsToResize() || t.Spec.Revocable) &&
 		!t.nonPreemptible() && grace <= en.cfg.Grace
 }
 
 // keptFrom lists the GPUs of p's floor that a queued task may not have.
 func (pl *placer) keptFrom(t *Task, p *pool) []int {
 	floor := pl.floorGPUs(p)
-	if len(floor) == 0 || t.Spec.IsModelWorker() || t.State == work.Parked {
+	if len(floor) == 0 || t.Spec.IsModelWorker() || t.IsParked() {
 		return nil
 	}
 	if p != t.pool {
@@ -315,6 +315,6 @@ func (pl *placer) whyFloor(t *Task) work.Reason {
 	if plan, ok := pl.fitWithout(t, func(l *Lease) bool { return l.task.Spec.IsModelWorker() }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
 		return work.Reason{}
 	}
-	return work.Reasonf(work.WaitGPUs, "needs %s, and %s kept for models (their floor; see gpupool quota); while they are unused, "+
+	return work.WaitGPUs.Reasonf("needs %s, and %s kept for models (their floor; see gpupool quota); while they are unused, "+
 		"a task with --checkpoint-every and the default grace period can borrow them", t.request(), gpusAre(kept))
 }

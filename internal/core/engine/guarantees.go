@@ -27,7 +27,7 @@ type guarantees struct {
 // Reason. Only non-preemptible tasks are checked. Parked (suspended) tasks are exempt, because their GPUs still count as
 // non-preemptible usage. Each part is the allocation of one gang member.
 func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
-	if !gu.quota.AnyGuarantee() || len(gu.cluster.Hosts) == 0 || !t.nonPreemptible() || t.State == work.Parked {
+	if !gu.quota.AnyGuarantee() || len(gu.cluster.Hosts) == 0 || !t.nonPreemptible() || t.IsParked() {
 		return work.Reason{}
 	}
 	// The latency reserve is the capacity that t must leave for latency-sensitive tasks.
@@ -42,7 +42,7 @@ func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	case t.Spec.AdoptedWorkload != "": // The task stands for Kubernetes pods that gpupool did not create.
 		remedy = "pods that a controller recreates, such as a Job's, could borrow them"
 	}
-	return work.Reasonf(work.WaitGuarantee, "it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and "+
+	return work.WaitGuarantee.Reasonf("it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and "+
 		"GPUs that are guaranteed to no one; %s; %s",
 		milliToGPUs(gu.quota.Guarantee(t.Spec.Tenant)), reason, remedy)
 }
@@ -77,7 +77,7 @@ func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 			if p.Phase != PhaseFreed && gu.cluster.Hosts[p.Host].Up {
 				part := p.Part
 				part.Slices = slices.Concat(p.Slices, p.ParkedSlices)
-				usage.Add(l.task.Spec.Tenant, part)
+				usage.Add(l.tenant(), part)
 			}
 		}
 	}

@@ -33,7 +33,7 @@ const downHostRetention = 24 * time.Hour
 // sync updates the inventory from a driver's report. It continues past invalid hosts and returns the first error.
 func (hw *hardware) sync(ev Inventory) error {
 	if n := hw.hostsUp(ev.Site); len(ev.Hosts)+len(ev.Unreachable) == 0 && n > 0 && !ev.Partial {
-		return work.Errorf(work.CodeUnavailable,
+		return work.Unavailablef(
 			"driver %s reports no hosts but had %d: this is treated as a driver fault, and their tasks keep running",
 			ev.Site, n)
 	}
@@ -47,7 +47,7 @@ func (hw *hardware) sync(ev Inventory) error {
 		info.Driver = ev.Site
 		seen[info.Name] = true
 		if err := hw.syncHost(info); err != nil && firstErr == nil {
-			firstErr = work.Errorf(work.CodeInvalid, "driver %s: %s", ev.Site, err.Error())
+			firstErr = work.Invalidf("driver %s: %s", ev.Site, err.Error())
 		}
 	}
 	for _, h := range hw.cluster.Hosts {
@@ -55,10 +55,10 @@ func (hw *hardware) sync(ev Inventory) error {
 		case h.Info.Driver != ev.Site || seen[name] || h.Removed(): // The host is not missing from this report.
 		case slices.Contains(ev.Unreachable, name):
 			if h.Up {
-				hw.markDown(h.Number, work.Reasonf(work.HostUnreachable, "host %s is unreachable: its tasks keep running", name))
+				hw.markDown(h.Number, work.HostUnreachable.Reasonf("host %s is unreachable: its tasks keep running", name))
 			}
 		case !ev.Partial: // A full report omits the host, so it is gone.
-			hw.handleLostHost(h.Number, work.Reasonf(work.HostLost, "driver %s no longer reports host %s", ev.Site, name))
+			hw.handleLostHost(h.Number, work.HostLost.Reasonf("driver %s no longer reports host %s", ev.Site, name))
 			if p := hw.pools.byName[h.Pool]; p != nil && p.HasEphemeralHosts() && !hw.hasOperatorVerdict(h) {
 				hw.purgeHost(h.Number, "its node was deleted")
 			}
@@ -90,11 +90,11 @@ func (hw *hardware) syncModel(m gpu.Model) error {
 		return nil
 	}
 	if err := m.Validate(); err != nil {
-		return work.Errorf(work.CodeInvalid, "a driver reports an invalid GPU model: %s", err.Error())
+		return work.Invalidf("a driver reports an invalid GPU model: %s", err.Error())
 	}
 	for _, g := range hw.cluster.GPUs {
 		if g.Model == m.Key && len(g.Allocations) > 0 {
-			return work.Errorf(work.CodeConflict,
+			return work.Conflictf(
 				"a driver reports a different geometry for %s while tasks run on it: drain its hosts, then restart", m.Key)
 		}
 	}
@@ -112,15 +112,15 @@ func (hw *hardware) syncHost(info gpu.HostInfo) error {
 		}
 		pool := poolFor(hw.pools.configured(), info.Name)
 		if pool == "" {
-			return work.Errorf(work.CodeInvalid,
+			return work.Invalidf(
 				"host %s matches no pool: add it to a pool's hosts, or define a pool without host patterns", info.Name)
 		}
 		hw.joinHost(info, pool)
 		h = hw.cluster.HostByName(info.Name)
 	case h.Info.Driver != info.Driver:
-		err := work.Errorf(work.CodeConflict, "host %s is reported by both driver %s and driver %s: rename one of the hosts",
+		err := work.Conflictf("host %s is reported by both driver %s and driver %s: rename one of the hosts",
 			info.Name, h.Info.Driver, info.Driver)
-		hw.handleLostHost(h.Number, work.Reasonf(work.HostLost, "%s", err.Error()))
+		hw.handleLostHost(h.Number, work.HostLost.Reasonf("%s", err.Error()))
 		return err
 	default:
 		if err := hw.updateHost(h.Number, info); err != nil {
@@ -132,7 +132,7 @@ func (hw *hardware) syncHost(info gpu.HostInfo) error {
 		hw.emit(HostSharingChanged{Host: h.Number, Sharing: info.Sharing})
 	}
 	if !h.Up {
-		hw.emit(HostAvailabilityChanged{Host: h.Number, Up: true, Reason: work.Reasonf("host_up", "reported by driver %s", info.Driver)})
+		hw.emit(HostAvailabilityChanged{Host: h.Number, Up: true, Reason: work.Code("host_up").Reasonf("reported by driver %s", info.Driver)})
 		hw.resendHostCommands(h.Number)
 	}
 	return movedErr
@@ -146,7 +146,7 @@ func (hw *hardware) withoutMovedGPUs(info gpu.HostInfo) (_ gpu.HostInfo, err err
 		if o == nil || hw.cluster.Hosts[o.Host].Info.Name == info.Name {
 			return false
 		}
-		err = work.Errorf(work.CodeConflict, "host %s: GPU %s is still registered on host %s: if that host is gone for good, remove it (gpupool hosts remove)",
+		err = work.Conflictf("host %s: GPU %s is still registered on host %s: if that host is gone for good, remove it (gpupool hosts remove)",
 			info.Name, g.ID, hw.cluster.Hosts[o.Host].Info.Name)
 		return true
 	}
@@ -293,7 +293,7 @@ func (hw *hardware) hasOperatorVerdict(h *placement.Host) bool {
 // purgeHost removes a host and frees its allocations. If the host returns, it joins as a new host, and its leftover
 // slices and processes are cleaned up.
 func (hw *hardware) purgeHost(n int, reason string) {
-	hw.handleLostHost(n, work.Reasonf(work.HostLost, "its host is gone: %s", reason))
+	hw.handleLostHost(n, work.HostLost.Reasonf("its host is gone: %s", reason))
 	for _, l := range hw.leases.leasesOnHost(n) {
 		for i, p := range l.Parts {
 			if p.Host != n || p.Phase == PhaseFreed {
@@ -314,9 +314,9 @@ func (hw *hardware) removeHost(ev RemoveHost) error {
 	h := hw.cluster.HostByName(ev.Host)
 	switch {
 	case h == nil:
-		return work.Errorf(work.CodeNotFound, "host %q not found: gpupool hosts lists them", ev.Host)
+		return work.NotFoundf("host %q not found: gpupool hosts lists them", ev.Host)
 	case h.Up:
-		return work.Errorf(work.CodeConflict, "host %s is up and would rejoin at once: shut it down first, then remove it", ev.Host)
+		return work.Conflictf("host %s is up and would rejoin at once: shut it down first, then remove it", ev.Host)
 	}
 	hw.purgeHost(h.Number, "removed by "+ev.By)
 	return nil

@@ -15,14 +15,14 @@ import (
 // service. Each GPU can have one from an operator and one from its driver.
 func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	if ev.GPU < 0 || ev.GPU >= len(hw.cluster.GPUs) || hw.cluster.GPUs[ev.GPU].Removed() {
-		return work.Errorf(work.CodeNotFound, "GPU %d not found: gpupool gpus lists them", ev.GPU)
+		return work.NotFoundf("GPU %d not found: gpupool gpus lists them", ev.GPU)
 	}
 	health := hw.inventory.Health(ev.GPU)
 	switch {
 	case ev.Action != gpu.VerdictNone && ev.Action != gpu.VerdictCordon && ev.Action != gpu.VerdictDrain:
-		return work.Errorf(work.CodeInvalid, "unknown GPU action %q: expected cordon, drain or uncordon", ev.Action)
+		return work.Invalidf("unknown GPU action %q: expected cordon, drain or uncordon", ev.Action)
 	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil && health.DriverVerdict != nil:
-		return work.Errorf(work.CodeConflict, "GPU %d is %s according to its driver (%s), which an operator cannot override: "+
+		return work.Conflictf("GPU %d is %s according to its driver (%s), which an operator cannot override: "+
 			"it returns to service once the cause is fixed%s",
 			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.DriverVerdict.Reason, strings.TrimSuffix(": "+health.DriverVerdict.Remedy, ": "))
 	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil:
@@ -98,11 +98,11 @@ func (hw *hardware) handleBrokenGPU(n int, reason string) {
 		switch streak := l.task.gpuFailureStreak(hw.now); {
 		case l.Closing: // It is already being released.
 		case streak >= hw.cfg.AllocRetries:
-			hw.lifecycle.close(l, work.Failed, work.Reasonf(work.GPUFailed,
+			hw.lifecycle.close(l, work.Failed, work.GPUFailed.Reasonf(
 				"GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued",
 				n, reason, streak))
 		default:
-			hw.lifecycle.requeueOrFailLost(l, work.Reasonf(work.GPUFailed, "GPU %d failed: %s", n, reason))
+			hw.lifecycle.requeueOrFailLost(l, work.GPUFailed.Reasonf("GPU %d failed: %s", n, reason))
 		}
 	}
 }
@@ -143,7 +143,7 @@ func (hw *hardware) drainLease(l *Lease, n int) {
 	if l.Closing || l.phase() == PhaseSuspending || l.phase() == PhaseVacating {
 		return // The lease is already giving up its GPUs, because it is ending or its task is being suspended.
 	}
-	reason := work.Reasonf(work.Drained, "GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))
+	reason := work.Drained.Reasonf("GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))
 	// A drain counts as a GPU failure if the verdict in force is the driver's.
 	if hw.inventory.Health(n).Verdict() == hw.inventory.Health(n).DriverVerdict && !l.external() {
 		reason.Code = work.GPUFailed
@@ -158,7 +158,7 @@ func (hw *hardware) drainLease(l *Lease, n int) {
 
 // requeueIfStranded requeues a parked (suspended) task whose host has too few usable GPUs left for it to resume.
 func (hw *hardware) requeueIfStranded(t *Task, n int) {
-	if !t.isParked() || t.lease.Closing {
+	if !t.hasFinishedParking() || t.lease.Closing {
 		return
 	}
 	p := t.lease.Parts[0]
@@ -166,7 +166,7 @@ func (hw *hardware) requeueIfStranded(t *Task, n int) {
 	if usable >= len(p.ParkedSlices) {
 		return
 	}
-	hw.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Drained,
+	hw.lifecycle.close(t.lease, work.Queued, work.Drained.Reasonf(
 		"it was parked on host %s, where GPU %d is %s (%s) and too few GPUs remain for it to wake; it is requeued",
 		hw.cluster.Hosts[p.Host].Info.Name, n, hw.cluster.GPUs[n].Health, hw.inventory.OutOfServiceReason(n)))
 }

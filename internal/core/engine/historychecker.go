@@ -270,9 +270,9 @@ func (h *HistoryChecker) checkVictims(f ReservationSet) error {
 		t := e.tasks[id]
 		switch {
 		case t == nil || t.lease == nil ||
-			(t.State != work.StateRunning && !t.lease.stillStarting() && !t.isParked()):
+			(!t.IsRunning() && !t.lease.stillStarting() && !t.hasFinishedParking()):
 			return fmt.Errorf("task %d is preempted, but is not running", id)
-		case t.State == work.StateRunning && !t.Spec.IsModelWorker() && e.now < min(t.StartedAt, preemptingTask.QueuedAt).Add(p.MinRuntime):
+		case t.IsRunning() && !t.Spec.IsModelWorker() && e.now < min(t.StartedAt, preemptingTask.QueuedAt).Add(p.MinRuntime):
 			// The victim is protected until it has run, or the preemptor has waited, for MinRuntime.
 			return fmt.Errorf("task %d is preempted after %s, within the minimum run time of %s", id, e.now.Sub(t.StartedAt), p.MinRuntime)
 		case !e.borrows(t.lease): // Quota does not protect a task on another pool's hosts.

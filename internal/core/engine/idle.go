@@ -126,7 +126,7 @@ func (t *Task) usageWindow() *elastic.Window {
 
 // canCompute reports whether the task runs and is not suspended.
 func (t *Task) canCompute() bool {
-	return t.State == work.StateRunning &&
+	return t.IsRunning() &&
 		t.lease != nil &&
 		!t.lease.phase().MayBeSuspended() &&
 		t.lease.phase() != PhaseResuming
@@ -165,7 +165,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 	switch t.idleAction() {
 	case work.IdleStop:
 		if timedOut && t.mode() == work.Dynamic && !t.exemptFromReclaim() && !t.lease.Closing {
-			ip.lifecycle.close(t.lease, work.StateCancelled, work.Reasonf(work.Idle,
+			ip.lifecycle.close(t.lease, work.StateCancelled, work.Idle.Reasonf(
 				"stopped because its GPUs were idle for %s (on-idle stop)",
 				formatSeconds(idle)))
 		}
@@ -196,7 +196,7 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 		ip.emit(Warned{
 			Task: t.ID,
 			At:   deadline,
-			Reason: work.Reasonf(work.Idle, "its GPUs will have been idle for %s, the idle limit of pool %s",
+			Reason: work.Idle.Reasonf("its GPUs will have been idle for %s, the idle limit of pool %s",
 				work.FormatDuration(maxIdle), t.pool.Name),
 		})
 		return false
@@ -204,7 +204,7 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 		return false
 	}
 
-	reason := work.Reasonf(work.Idle, "its GPUs were idle for %s, the idle limit of pool %s",
+	reason := work.Idle.Reasonf("its GPUs were idle for %s, the idle limit of pool %s",
 		formatSeconds(ip.now.Sub(t.Utilisation.Since)), t.pool.Name)
 	ip.lifecycle.parkOrEnd(t, reason, "")
 	return true
@@ -216,7 +216,7 @@ func (ip *idlePolicy) reclaimIfDetached(t *Task) bool {
 	if at == 0 || ip.now < at || t.lease.Closing {
 		return false
 	}
-	reason := work.Reasonf(work.Idle, "its terminal was detached and its GPUs were idle for %s",
+	reason := work.Idle.Reasonf("its terminal was detached and its GPUs were idle for %s",
 		formatSeconds(ip.now.Sub(max(t.DetachedAt, t.Utilisation.Since))))
 	ip.lifecycle.parkOrEnd(t, reason, "; resume it with gpupool attach")
 	return true
@@ -249,7 +249,7 @@ func (ip *idlePolicy) shadowPark(t *Task) {
 		ip.emit(ShadowDecision{
 			t.ID,
 			work.MovePark,
-			work.Reasonf(work.Idle, "idle for %s%s: in dynamic mode a queued task could take its GPUs now",
+			work.Idle.Reasonf("idle for %s%s: in dynamic mode a queued task could take its GPUs now",
 				formatSeconds(idle), memoryAllocatedNote(t.Utilisation)),
 		})
 	}
@@ -261,7 +261,7 @@ func (ip *idlePolicy) shadowWake(t *Task) {
 		ip.emit(ShadowDecision{
 			t.ID,
 			work.MoveWake,
-			work.Reasonf(work.Woken, "active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs",
+			work.Woken.Reasonf("active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs",
 				formatSeconds(ip.parkCost(t).Resume)),
 		})
 	}
@@ -270,19 +270,19 @@ func (ip *idlePolicy) shadowWake(t *Task) {
 func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 	switch {
 	case !t.pool.CanPark():
-		return work.Errorf(work.CodeConflict, "pool %s cannot park tasks: an idle task there can be requeued (--on-idle yield) or stopped", t.pool.Name)
+		return work.Conflictf("pool %s cannot park tasks: an idle task there can be requeued (--on-idle yield) or stopped", t.pool.Name)
 	case ip.whyNoCheckpoint(t) != "":
-		return work.Errorf(work.CodeConflict, "task %d cannot be parked: %s; use --on-idle yield to have an idle task requeued instead",
+		return work.Conflictf("task %d cannot be parked: %s; use --on-idle yield to have an idle task requeued instead",
 			t.ID, ip.whyNoCheckpoint(t))
 	case !ip.parkable(t):
-		return work.Errorf(work.CodeConflict, "task %d cannot be parked: that needs a running, single-member task on whole GPUs, "+
+		return work.Conflictf("task %d cannot be parked: that needs a running, single-member task on whole GPUs, "+
 			"and enough host memory for its GPU memory", t.ID)
 	}
 	t.window = nil // It is not parked for being idle, so a late report of use must not wake it.
 	ip.emit(Suspending{
 		Owner:  t.lease.owner(0),
 		By:     ev.By,
-		Reason: work.Reasonf(work.Idle, "parked by %s; resume it with gpupool task wake %d", ev.By, t.ID),
+		Reason: work.Idle.Reasonf("parked by %s; resume it with gpupool task wake %d", ev.By, t.ID),
 	})
 	ip.lifecycle.send(t.lease, 0, work.Suspend)
 	return nil
@@ -291,14 +291,14 @@ func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 // wakeOnRequest wakes a task that is parked or being parked. A running task that is idle is marked as busy instead.
 func (ip *idlePolicy) wakeOnRequest(t *Task, ev Wake) error {
 	wakeable := t.hasOpenLease() &&
-		(t.WakeRequested || t.State == work.Parked || t.State == work.StateRunning || t.lease.phase() == PhaseSuspending)
+		(t.WakeRequested || t.IsParked() || t.IsRunning() || t.lease.phase() == PhaseSuspending)
 	switch {
 	case !wakeable:
-		return work.Errorf(work.CodeConflict, "task %d is %s: only a parked task can be woken", t.ID, t.State)
+		return work.Conflictf("task %d is %s: only a parked task can be woken", t.ID, t.State)
 	case t.WakeRequested: // It is already waking.
-	case t.State == work.Parked || t.lease.phase() == PhaseSuspending:
+	case t.IsParked() || t.lease.phase() == PhaseSuspending:
 		ip.emit(WakeRequested{t.ID, ev.By})
-	case t.Utilisation.Kind == elastic.Idle:
+	case t.IsIdle():
 		ip.setUtilisation(t, elastic.Utilisation{Kind: elastic.Steady, Since: ip.now})
 	}
 	return nil

@@ -143,8 +143,12 @@ func (l *Lease) owner(member int) work.Owner {
 	return work.Owner{Task: l.Task, Epoch: l.Epoch, Member: member}
 }
 
+func (l *Lease) tenant() string { return l.task.Spec.Tenant }
+
+func (l *Lease) hasPart(match func(*Part) bool) bool { return slices.ContainsFunc(l.Parts, match) }
+
 func (l *Lease) holder(member int) placement.Holder {
-	return placement.Holder{Owner: l.owner(member), Tenant: l.task.Spec.Tenant, Priority: l.task.Spec.Priority}
+	return placement.Holder{Owner: l.owner(member), Tenant: l.tenant(), Priority: l.task.Spec.Priority}
 }
 
 // milli is how much the lease holds, in thousandths of GPUs.
@@ -190,7 +194,7 @@ func (l *Lease) activePhase() Phase {
 }
 
 func (l *Lease) allIn(phase Phase) bool {
-	return !slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != phase })
+	return !l.hasPart(func(p *Part) bool { return p.Phase != phase })
 }
 
 // phase is the phase of the first member. It stands for the whole lease in parking and waking, because a gang is
@@ -215,14 +219,14 @@ func (l *Lease) backfills(t *Task) bool {
 // waking reports whether a woken task has GPUs again but does not run yet.
 func (l *Lease) waking() bool {
 	return l.ResumedFromEpoch != 0 &&
-		l.task.State == work.Parked &&
+		l.task.IsParked() &&
 		(l.phase() == PhaseCreatingSlices || l.phase() == PhaseResuming)
 }
 
 // external reports whether an external client is using the lease now, whereas Spec.IsExternalLease is also true before
 // the GPUs are granted. The client can be asked to release the lease, but cannot be sent a signal.
 func (l *Lease) external() bool {
-	return l.task.Spec.IsExternalLease() && l.task.State == work.StateRunning
+	return l.task.Spec.IsExternalLease() && l.task.IsRunning()
 }
 
 // ExpiresAt is when an external client's lease expires unless it is renewed.
@@ -242,10 +246,10 @@ func (l *Lease) finished() (work.Reason, bool) {
 	case l.NextState != work.Queued || l.Reason.Code == work.Retried: // It is not to be requeued, or it has failed.
 		return work.Reason{}, false
 	case l.task.DeclaredFinished:
-		return work.Reasonf(work.Finished, "it was told to stop, and had declared itself finished"), true
+		return work.Finished.Reasonf("it was told to stop, and had declared itself finished"), true
 	// No member learned of the stop from a signal or from a renewal, and all of them exited with code 0.
-	case l.notice.closedWithoutSignalAt != 0 && !l.notice.stopRequestedInRenewal && !slices.ContainsFunc(l.Parts, unfinished):
-		return work.Reasonf(work.ExitZero, "exited with code 0 before it was told to stop"), true
+	case l.notice.closedWithoutSignalAt != 0 && !l.notice.stopRequestedInRenewal && !l.hasPart(unfinished):
+		return work.ExitZero.Reasonf("exited with code 0 before it was told to stop"), true
 	}
 	return work.Reason{}, false
 }

@@ -252,10 +252,10 @@ func (ls *leaseStore) charge(l *Lease, p *Part, sign int) {
 	if !h.Up {
 		return
 	}
-	ls.quota.Charge(l.task.Spec.Tenant, p.Part, sign)
+	ls.quota.Charge(l.tenant(), p.Part, sign)
 	if len(p.ParkedSlices) > 0 {
 		// A parked task is charged for its claim on its old GPUs. A slice without a size stands for such a claim.
-		ls.quota.Charge(l.task.Spec.Tenant, gpusOnly(p.originalParts())[0], sign)
+		ls.quota.Charge(l.tenant(), gpusOnly(p.originalParts())[0], sign)
 	}
 	ls.pools.charge(l.task, p.Part, sign)
 }
@@ -279,7 +279,7 @@ func (ls *leaseStore) recordSharing(p *Part) {
 		switch {
 		case ls.cluster.Hosts[p.Host].Info.Sharing == gpu.SharingReplicas:
 			p.Sharing = gpu.SharingReplicas
-		case s.Mode != gpu.ModeShared: // A whole GPU or a MIG instance needs none.
+		case !s.IsShared(): // A whole GPU or a MIG instance needs none.
 		case p.TimeSliced || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
 			for _, allocation := range ls.cluster.GPUs[s.GPU].Allocations {
 				if _, sharer := ls.part(allocation.Owner); sharer != nil {
@@ -308,7 +308,7 @@ func (ls *leaseStore) hasSeveralUsers(gpu int) bool {
 
 // detach separates a task from its lease, if it has one. The resources are released later, by Freed.
 func (ls *leaseStore) detach(t *Task) {
-	if t.State == work.Queued {
+	if t.IsQueued() {
 		t.WakeRequested = false
 		t.PinnedToOriginalGPUs = false
 		t.Backfill = Backfill{}
@@ -382,7 +382,7 @@ func (ls *leaseStore) restore(l *Lease) {
 	if !l.Detached {
 		t.lease = l
 		ls.pools.countRunning(t, 1)
-		ls.pools.updateResizable(t, t.State == work.StateRunning)
+		ls.pools.updateResizable(t, t.IsRunning())
 		ls.deadlines.setLeaseTimers(l)
 	}
 	for i, p := range l.Parts {

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -57,7 +56,7 @@ func formatMillis(d time.Duration) string { return d.Round(time.Millisecond).Str
 func (lc *lifecycle) advance(l *Lease) {
 	t := l.task
 	// A woken task already has a process, which is resumed instead of started.
-	if l.ResumedFromEpoch != 0 && !l.Closing && t.State == work.Parked {
+	if l.ResumedFromEpoch != 0 && !l.Closing && t.IsParked() {
 		if l.phase() == PhaseResuming {
 			lc.send(l, 0, work.Resume)
 		}
@@ -74,7 +73,7 @@ func (lc *lifecycle) advance(l *Lease) {
 	}
 
 	pending := func(p *Part) bool { return p.Phase != l.activePhase() && p.Phase != PhaseEnded }
-	if slices.ContainsFunc(l.Parts, pending) {
+	if l.hasPart(pending) {
 		return
 	}
 	lc.emit(StateChanged{t.ID, work.StateRunning, runningReason(l.Since.Sub(t.QueuedAt), lc.now.Sub(l.Since))})
@@ -101,12 +100,12 @@ func (lc *lifecycle) close(l *Lease, nextState work.State, reason work.Reason) {
 	// A task that loses its host after the state Starting may already have run. If it is the on-end command of another
 	// task (OnEndOf), it fails instead of being requeued, so that it never runs twice.
 	if nextState == work.Queued && t.OnEndOf != 0 && reason.Code == work.HostLost && t.State != work.Starting {
-		nextState, reason = work.Failed, work.Reasonf(reason.Code, "its host went down, and an on-end command runs at most once")
+		nextState, reason = work.Failed, reason.Code.Reasonf("its host went down, and an on-end command runs at most once")
 	}
 
 	// For any other task, such an attempt counts as interrupted, unless its lease was already closing.
 	interrupted := nextState == work.Queued && reason.Code == work.HostLost && !l.Closing && t.State != work.Starting
-	if nextState == work.Queued && t.State == work.StateRunning {
+	if nextState == work.Queued && t.IsRunning() {
 		lc.emit(StateChanged{t.ID, work.Yielding, reason}) // Yielding means that it is stopping to be requeued.
 	}
 	lc.emit(LeaseClosing{l.Task, l.Epoch, nextState, reason, interrupted})
@@ -139,7 +138,7 @@ func (lc *lifecycle) requeueOrFailLost(l *Lease, reason work.Reason) {
 // members on hosts that are down: their stale epoch fences them off, and they are stopped when the host returns.
 func (lc *lifecycle) finishClose(l *Lease) {
 	// A detached lease is no longer its task's current one, so it must not change the task's state.
-	if l.Detached || slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && lc.cluster.Hosts[p.Host].Up }) {
+	if l.Detached || l.hasPart(func(p *Part) bool { return p.Phase.live() && lc.cluster.Hosts[p.Host].Up }) {
 		return
 	}
 
@@ -174,7 +173,7 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 
 	switch action {
 	case work.CreateSlices, work.Resize:
-		command.Tenant = l.task.Spec.Tenant
+		command.Tenant = l.tenant()
 		command.User = l.task.Spec.User
 		command.TimeSlicing = p.TimeSliced
 		command.Slices = p.Slices
@@ -255,7 +254,7 @@ func (lc *lifecycle) preempt(r recall.Victim, reason work.Reason, preemptor work
 	case work.MoveResizeInPlace:
 		lc.resizeInPlace(v, r.ShrinkTo, reason)
 	case work.MovePark:
-		idle := v.Utilisation.Kind == elastic.Idle
+		idle := v.IsIdle()
 		lc.park(v, reason, preemptor)
 		if !idle { // A busy task needs GPUs again at once, so it queues for them when it has been parked.
 			lc.emit(WakeRequested{v.ID, "the scheduler, because it was not idle"})
@@ -319,7 +318,7 @@ func (lc *lifecycle) vacate(l *Lease, f Suspended) {
 	f.Owner = l.owner(0)
 	f.MemMiB = lc.gpuMemory(t)
 	lc.emit(f)
-	if t.State != work.Parked {
+	if !t.IsParked() {
 		lc.emit(StateChanged{t.ID, work.Parked, t.Reason})
 	}
 	lc.send(l, 0, work.Free)
@@ -375,7 +374,7 @@ func (lc *lifecycle) cancelReleaseRequest(l *Lease, reason string) {
 			Task:      l.Task,
 			Epoch:     l.Epoch,
 			Cancelled: true,
-			Reason:    work.Reasonf(work.Running, "%s: the lease can be renewed again", reason),
+			Reason:    work.Running.Reasonf("%s: the lease can be renewed again", reason),
 		})
 	}
 }
@@ -405,7 +404,7 @@ func (lc *lifecycle) mustVacate(l *Lease) bool {
 func (lc *lifecycle) conflictingLeases(b *booking.Entry) (out []*Lease) {
 	for _, n := range lc.bookings.GPUs(b) {
 		for _, l := range lc.leasesOnGPU(n) {
-			if l.task.Spec.Tenant != b.Tenant && !l.Closing && !l.task.Spec.NoPreempt && !slices.Contains(out, l) {
+			if l.tenant() != b.Tenant && !l.Closing && !l.task.Spec.NoPreempt && !slices.Contains(out, l) {
 				out = append(out, l)
 			}
 		}

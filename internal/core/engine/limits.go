@@ -17,10 +17,10 @@ import (
 func (pl *placer) whyBlocked(t *Task) work.Reason {
 	switch {
 	case pl.now < pl.backoffUntil(t):
-		return work.Reasonf(work.WaitRetry, "its allocation failed %d times in a row, which does not count as a task failure; next attempt at %s",
+		return work.WaitRetry.Reasonf("its allocation failed %d times in a row, which does not count as a task failure; next attempt at %s",
 			t.AllocFailures, pl.backoffUntil(t).Text())
 	case pl.awaitsOldSlices(t):
-		return work.Reasonf(work.WaitTurn, "it is restarting to be resized or moved, and its previous slices are being freed")
+		return work.WaitTurn.Reasonf("it is restarting to be resized or moved, and its previous slices are being freed")
 	}
 	if reason := pl.whyOverLimit(t); reason.Code != "" {
 		return reason
@@ -38,7 +38,7 @@ func (pl *placer) whyOverLimit(t *Task) work.Reason {
 		}
 	}
 	if a := pl.arrays[t.Array]; a != nil && a.limit > 0 && a.running >= a.limit {
-		return work.Reasonf(work.WaitLimit, "%d tasks of array %d are running, and its limit is %d", a.running, t.Array, a.limit)
+		return work.WaitLimit.Reasonf("%d tasks of array %d are running, and its limit is %d", a.running, t.Array, a.limit)
 	}
 	return work.Reason{}
 }
@@ -62,7 +62,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	if pending != (quota.Usage{}) && // Other tasks of the tenant are waiting for their victims to leave.
 		(slices.ContainsFunc(t.pool.Reservations, preemptorOutranksTask) || // One of them could preempt t.
 			pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") { // t and they would exceed a limit together.
-		return work.Reasonf(work.WaitLimit, "what is left of the quota limit of tenant %s is kept for tasks that are preempting others",
+		return work.WaitLimit.Reasonf("what is left of the quota limit of tenant %s is kept for tasks that are preempting others",
 			t.Spec.Tenant)
 	}
 
@@ -131,7 +131,7 @@ func (pl *placer) mayGrow(t *Task, milli int) bool {
 // demandOf is the minimum that starting t adds to its tenant's usage. A parked task adds only GPUs, since it kept its
 // CPU and memory.
 func (en *env) demandOf(t *Task) quota.Usage {
-	if t.State == work.Parked {
+	if t.IsParked() {
 		return quota.Usage{Milli: en.minMilli(t)}
 	}
 	return demand(t.request(), en.minMilli(t)).Plus(quota.Usage{OnEnd: t.onEndCount()})

@@ -42,7 +42,7 @@ func (pl *placer) reclaim(p *pool, idle func(work.TaskID) bool) (work.TaskID, []
 
 func (pl *placer) workersInTheWay(t *Task, idle func(work.TaskID) bool) []work.TaskID {
 	p, own := t.pool, t.reservation()
-	if t.Spec.IsModelWorker() || t.State != work.Queued || own != nil && own.preempts() || pl.whyBlocked(t).Code != "" || pl.blockedByLatencyReserve(t) {
+	if t.Spec.IsModelWorker() || !t.IsQueued() || own != nil && own.preempts() || pl.whyBlocked(t).Code != "" || pl.blockedByLatencyReserve(t) {
 		return nil
 	}
 	if own != nil && own.inForce {
@@ -128,7 +128,7 @@ func (e *Engine) HasSpareGPUs(pool string, r work.Request) bool {
 // end within the time for which a request waits by default.
 func (e *Engine) GPUsInSight(worker work.TaskID) bool {
 	t := e.tasks[worker]
-	return t == nil || t.State != work.Queued || t.Spec.Request.NeedsNoGPU() || e.inSight(t)
+	return t == nil || !t.IsQueued() || t.Spec.Request.NeedsNoGPU() || e.inSight(t)
 }
 
 func (e *Engine) inSight(t *Task) bool {
@@ -176,7 +176,7 @@ func (e *Engine) AboveFloor(t *Task) bool {
 	if t.lease != nil {
 		return e.placer.reclaimable(t.lease)
 	}
-	return t.State == work.Queued && e.pools.aboveFloor(t)
+	return t.IsQueued() && e.pools.aboveFloor(t)
 }
 
 // DescribeOversized says what happens to a task that cannot fit beside the models' floor, or returns "" for any other.

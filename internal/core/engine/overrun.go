@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
-	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -21,7 +20,7 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 	for _, s := range samples {
 		if lease, part := ip.part(s.Owner); lease != nil && len(part.Slices) == 1 && lease.task.pool.CanPartition() {
 			slice := part.Slices[0]
-			if slice.Mode == gpu.ModeShared && s.MemMiB > slice.Share.MemMiB && !slices.Contains(overrunGPUs, slice.GPU) {
+			if slice.IsShared() && s.MemMiB > slice.Share.MemMiB && !slices.Contains(overrunGPUs, slice.GPU) {
 				overrunGPUs = append(overrunGPUs, slice.GPU)
 			}
 		}

@@ -267,7 +267,7 @@ func (pl *placer) wakeQuery(t *Task) placement.Query {
 // limits or the models' floor, until unhide is called.
 func (pl *placer) hideForbidden(t *Task) (unhide func()) {
 	var forbidden []int
-	if t.State != work.Parked {
+	if !t.IsParked() {
 		forbidden, _ = pl.overLimitGPUs(t)
 	} else if p := t.lease.Parts[0]; pl.needsOriginalGPUs(t) {
 		// Forbid all GPUs of its host except those that it had before.
@@ -313,7 +313,7 @@ func (pl *placer) mayUseBooked(t *Task, b *booking.Entry) bool {
 // GPUs, or if tasks there have already been preempted for it. t is itself preempted if it still runs when the booking
 // begins.
 func (pl *placer) mayStartLate(t *Task, b *booking.Entry) bool {
-	if t.State == work.Parked {
+	if t.IsParked() {
 		return slices.ContainsFunc(b.GPUs, t.lease.Parts[0].heldBeforeParking)
 	}
 	r := t.reservation()
@@ -333,7 +333,7 @@ func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 			return b.From - (end - pl.now)
 		}
 		return 0
-	case t.Spec.CheckpointInterval > 0 || t.Spec.OnResize == work.ResizeRestart:
+	case t.Spec.CheckpointInterval > 0 || t.restartsToResize():
 		return b.From
 	}
 	runTime := cmp.Or(t.runTimeLimit(), assumedRunTime)

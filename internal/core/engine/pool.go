@@ -120,7 +120,7 @@ func (p *pool) timeLimit(s *work.Spec) (limit work.TimeLimit) {
 
 func (p *pool) validateTimeLimit(s *work.Spec) error {
 	if maxRun := p.timeLimit(s).MaxRun; !s.RuntimeLimitExempt && maxRun > 0 && s.MaxRuntime > maxRun {
-		return work.Errorf(work.CodeLimit, "the time limit for this task is %s in pool %s, and it requests %s: request less, or ask an admin to raise the limit",
+		return work.OverLimitf("the time limit for this task is %s in pool %s, and it requests %s: request less, or ask an admin to raise the limit",
 			work.FormatDuration(maxRun), p.Name, work.FormatDuration(s.MaxRuntime))
 	}
 	return nil

@@ -304,13 +304,13 @@ func (ps *poolStore) setUtilisation(f UtilisationClassified) {
 		t.pool.idle.set(t, true)
 		ps.deadlines.setIdleTimers(t)
 	}
-	ps.updateResizable(t, t.State == work.StateRunning)
+	ps.updateResizable(t, t.IsRunning())
 }
 
 func (ps *poolStore) clearUtilisation(t *Task) {
 	t.pool.idle.set(t, false)
 	t.Utilisation = elastic.Utilisation{}
-	ps.updateResizable(t, t.State == work.StateRunning)
+	ps.updateResizable(t, t.IsRunning())
 }
 
 // clearUtilisationKeepMemory clears the measured usage of a task that is being parked. It keeps the GPU memory size,
@@ -331,7 +331,7 @@ func (ps *poolStore) updateResizable(t *Task, running bool) {
 func (ps *poolStore) rebuildResizable(p *pool) {
 	p.resizable = nil
 	for _, t := range ps.tasks { // map order is irrelevant: the set is kept sorted
-		if t.pool == p && t.State == work.StateRunning {
+		if t.pool == p && t.IsRunning() {
 			ps.updateResizable(t, true)
 		}
 	}
@@ -379,7 +379,7 @@ func (ps *poolStore) restoreStates(s snapshot) {
 // restore restores idle lists, fair-share accounts and reservations. Call it after restoring tasks and leases.
 func (ps *poolStore) restore(s snapshot) {
 	for _, t := range s.Tasks {
-		if t.Utilisation.Kind == elastic.Idle {
+		if t.IsIdle() {
 			ps.setUtilisation(UtilisationClassified{t.ID, t.Utilisation})
 		}
 	}

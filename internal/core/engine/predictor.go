@@ -34,7 +34,7 @@ func (pr *predictor) queuedRunTime(t *Task) forecast.Forecast {
 func (pr *predictor) timeLeft(t *Task) forecast.Forecast {
 	// Count the checkpointed work of earlier attempts, and this attempt's run time before it was last suspended (parked).
 	ran := t.SavedRunTime + t.RunTimeBeforePark
-	if t.State == work.StateRunning {
+	if t.IsRunning() {
 		ran += pr.now.Sub(t.StartedAt)
 	}
 	return pr.forecast.Remaining(t.forecastJob(), ran)

@@ -176,50 +176,50 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 		return work.Reason{}
 
 	case victim.Action == work.MoveRequeueIdle:
-		reason := work.Reasonf(work.Idle, "its GPU was idle for %s, and %s needs it",
+		reason := work.Idle.Reasonf("its GPU was idle for %s, and %s needs it",
 			formatSeconds(pr.now.Sub(victimTask.Utilisation.Since)), preemptorName)
 		if !victimTask.Spec.IsExternalLease() {
 			reason.Msg += "; it is requeued and keeps its queue position"
 		}
 		return reason
 	case victimTask.Spec.IsExternalLease():
-		return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPU", preemptorName)
+		return work.Preempted.Reasonf("preempted by %s, which is entitled to its GPU", preemptorName)
 
 		// These victims are preempted regardless of quotas.
 	case victim.Action == work.MovePreempt && pr.lentFloorTo(victimTask):
-		return work.Reasonf(work.Preempted, "preempted by the models, whose floor it had borrowed; it is requeued and keeps its queue position")
+		return work.Preempted.Reasonf("preempted by the models, whose floor it had borrowed; it is requeued and keeps its queue position")
 	case victim.Action == work.MovePreempt && pr.checkBackfillOverrun(victimTask):
-		return work.Reasonf(work.Preempted, "preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position",
+		return work.Preempted.Reasonf("preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position",
 			preemptorName)
 	case victim.Action == work.MovePreempt && pr.preemptsUnconditionally(victimTask):
-		return work.Reasonf(work.Preempted, "preempted by %s, which has a higher priority; it is requeued and keeps its queue position",
+		return work.Preempted.Reasonf("preempted by %s, which has a higher priority; it is requeued and keeps its queue position",
 			preemptorName)
 
 	// An idle victim is parked.
-	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle && pr.woken:
+	case victim.Action == work.MovePark && victimTask.IsIdle() && pr.woken:
 		return victimTask.whyParkedIdle(" and "+preemptorName+", which was woken, needs one", pr.now)
-	case victim.Action == work.MovePark && victimTask.Utilisation.Kind == elastic.Idle:
+	case victim.Action == work.MovePark && victimTask.IsIdle():
 		return victimTask.whyParkedIdle(" and "+preemptorName+" needs them", pr.now)
 
 	// The victim borrowed the preemptor's GPU while the preemptor was parked.
 	case pr.woken && pr.hasLentTo(victimTask):
-		return work.Reasonf(work.Preempted, "preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position",
+		return work.Preempted.Reasonf("preempted by %s, which was woken and had lent it a GPU; it is requeued and keeps its queue position",
 			preemptorName)
 
 	// The victim continues elsewhere, or with less capacity.
 	case victim.Action == work.MoveMigrate:
-		return work.Reasonf(work.Migrated, "it is migrated so that %s fits", preemptorName)
+		return work.Migrated.Reasonf("it is migrated so that %s fits", preemptorName)
 	case victim.Action == work.MoveResizeByRestart && victim.RestartAs.GPUs > 0:
-		return work.Reasonf(work.Resized, "it can run on fewer GPUs, and %s needs the capacity", preemptorName)
+		return work.Resized.Reasonf("it can run on fewer GPUs, and %s needs the capacity", preemptorName)
 	case victim.Action != work.MovePreempt: // It shrinks because it underuses its GPU.
-		return work.Reasonf(work.Resized, "%s, and %s needs the capacity", pr.describeUtilisation(victimTask), preemptorName)
+		return work.Resized.Reasonf("%s, and %s needs the capacity", pr.describeUtilisation(victimTask), preemptorName)
 	}
-	return work.Reasonf(work.Preempted, "preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position",
+	return work.Preempted.Reasonf("preempted by %s, which is entitled to its GPUs; it is requeued and keeps its queue position",
 		preemptorName)
 }
 
 func (pe *preemption) describeUtilisation(v *Task) string {
-	if v.Utilisation.Kind == elastic.Idle {
+	if v.IsIdle() {
 		return "it has been idle for " + formatSeconds(pe.now.Sub(v.Utilisation.Since))
 	}
 	return "its GPU utilisation over the last ten minutes stayed under " + percent(v.Utilisation.Compute)

@@ -147,7 +147,7 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failin
 	// A running task counts as healthy once it has lasted twice as long as the slowest of the failures.
 	for _, g := range qu.cluster.GPUs {
 		for _, h := range g.Allocations {
-			if o := qu.tasks[h.Owner.Task]; o.State == work.StateRunning && o.lastRunTime(qu.now) >= 2*longest {
+			if o := qu.tasks[h.Owner.Task]; o.IsRunning() && o.lastRunTime(qu.now) >= 2*longest {
 				recordOutcome(o, true)
 			}
 		}
@@ -218,7 +218,7 @@ func (qu *quarantine) clearCrashes(t *Task) {
 func (qu *quarantine) release(n int) {
 	since := qu.inventory.Health(n).Since
 	healthy := slices.ContainsFunc(qu.leasesOnGPU(n), func(l *Lease) bool {
-		return l.task.State == work.StateRunning && l.task.StartedAt >= since && l.task.lastRunTime(qu.now) > earlyFailureWindow
+		return l.task.IsRunning() && l.task.StartedAt >= since && l.task.lastRunTime(qu.now) > earlyFailureWindow
 	})
 	qu.updateHealth(n, func(x *GPUHealthChanged) {
 		x.QuarantinedUntil = 0

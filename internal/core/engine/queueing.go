@@ -16,7 +16,7 @@ import (
 // enqueue computes a task's sort key and adds it to its pool's queue.
 func (ps *poolStore) enqueue(t *Task) {
 	t.SortKey = ps.sortKeyOf(t)
-	if t.State == work.Queued && t.losesPosition() {
+	if t.IsQueued() && t.losesPosition() {
 		t.SortKey = ps.backOfQueueKey(t)
 	}
 	ps.insert(t)
@@ -31,7 +31,7 @@ func (ps *poolStore) insert(t *Task) {
 		LatencySensitive: t.Spec.Class.LatencySensitive(),
 		OnEnd:            t.OnEndOf != 0, // It is the command that runs after another task ends.
 	}
-	if t.State == work.Parked { // A woken task needs specific GPUs, so it gets a sub-queue of its own.
+	if t.IsParked() { // A woken task needs specific GPUs, so it gets a sub-queue of its own.
 		t.subQueueKey.NegatedWokenTaskID = -int(t.ID)
 	} else {
 		t.subQueueKey.NonPreemptible = t.nonPreemptible()
@@ -200,7 +200,7 @@ func (ps *poolStore) ranksBefore(t, o *Task) bool {
 // not enough, because any tenant can raise its tasks' positions.
 func (ps *poolStore) mayTakeReservationOf(t, owner *Task) bool {
 	switch {
-	case t.State == work.Parked: // A parked task may reclaim GPUs that it lent, unless it was backfilling this reservation.
+	case t.IsParked(): // A parked task may reclaim GPUs that it lent, unless it was backfilling this reservation.
 		lentReservedGPUs := t.Backfill.For != owner.ID && anyGPU(owner.reservation().Parts, t.lease.Parts[0].heldBeforeParking)
 		return lentReservedGPUs || ps.withinGuarantee(t)
 	case t.Spec.Tenant == owner.Spec.Tenant:

@@ -29,11 +29,11 @@ func (ad *admission) rerun(ev Rerun) error {
 		size = ev.Spec.Array.Size()
 	}
 	if size != len(ev.Replaces) {
-		return work.Errorf(work.CodeInvalid, "a rerun of %d tasks submits %d: the numbers must match", len(ev.Replaces), size)
+		return work.Invalidf("a rerun of %d tasks submits %d: the numbers must match", len(ev.Replaces), size)
 	}
 	for _, id := range ev.Replaces {
 		if t := ad.tasks[id]; t == nil || !t.State.Terminal() || ad.tasks[t.RerunTask] != nil {
-			return work.Errorf(work.CodeConflict, "task %d was just rerun or is no longer retained: see gpupool show %d", id, id)
+			return work.Conflictf("task %d was just rerun or is no longer retained: see gpupool show %d", id, id)
 		}
 	}
 	return ad.submit(&ev.Spec, ev.Replaces)
@@ -52,11 +52,11 @@ func (ad *admission) newestRerun(t *Task) *Task {
 func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	switch {
 	case t.Spec.IsExternalLease():
-		return Rerun{}, work.Errorf(work.CodeConflict, "task %d is a lease and has no command to rerun: request a new lease", t.ID)
+		return Rerun{}, work.Conflictf("task %d is a lease and has no command to rerun: request a new lease", t.ID)
 	case t.Spec.AdoptedWorkload != "":
-		return Rerun{}, work.Errorf(work.CodeConflict, "task %d represents Kubernetes pods: recreate their Job or pod", t.ID)
+		return Rerun{}, work.Conflictf("task %d represents Kubernetes pods: recreate their Job or pod", t.ID)
 	case t.Spec.ReadsClientInput():
-		return Rerun{}, work.Errorf(work.CodeConflict,
+		return Rerun{}, work.Conflictf(
 			"task %d read from a terminal or a pipe, and that input is not kept: start it again with gpupool run", t.ID)
 	}
 	tasks, err := ad.rerunnable(t, wholeArray && t.Array != 0)
@@ -105,7 +105,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	s.AfterEach, failedEach = ad.remapIndexDependencies(tasks)
 	failed = cmp.Or(failed, failedEach)
 	if failed != nil {
-		return Rerun{}, work.Errorf(work.CodeConflict,
+		return Rerun{}, work.Conflictf(
 			"task %d depends on task %d, which is %s: rerun that one first (gpupool task rerun %d)",
 			t.ID, failed.ID, failed.State, failed.ID)
 	}
@@ -119,10 +119,10 @@ func (ad *admission) rerunnable(t *Task, wholeArray bool) (out []*Task, err erro
 		case x.State.Terminal():
 			return []*Task{x}, nil
 		case x != t:
-			return nil, work.Errorf(work.CodeConflict, "task %d was already rerun as task %d, which is %s: wait for it, or cancel it",
+			return nil, work.Conflictf("task %d was already rerun as task %d, which is %s: wait for it, or cancel it",
 				t.ID, x.ID, x.State)
 		}
-		return nil, work.Errorf(work.CodeConflict,
+		return nil, work.Conflictf(
 			"task %d is %s: only a task that has ended can be rerun; gpupool task requeue restarts a running one",
 			t.ID, t.State)
 	}
@@ -133,7 +133,7 @@ func (ad *admission) rerunnable(t *Task, wholeArray bool) (out []*Task, err erro
 		}
 	}
 	if len(out) == 0 {
-		return nil, work.Errorf(work.CodeConflict,
+		return nil, work.Conflictf(
 			"array %d has no failed or expired task that is not being rerun: to rerun another one, name it, as in %d[%d]",
 			t.Array, t.Array, t.Index)
 	}

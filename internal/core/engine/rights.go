@@ -122,7 +122,7 @@ func (pe *preemption) assumePendingChanges() (undo func()) {
 	adjust := func(sign int) {
 		for _, l := range pe.leases.byKey { // map order is irrelevant: sums of whole numbers
 			if l.Closing {
-				pe.quota.ChargeWithUndo(l.task.Spec.Tenant, l.heldParts(), -sign)
+				pe.quota.ChargeWithUndo(l.tenant(), l.heldParts(), -sign)
 			}
 		}
 		for _, b := range pe.placer.bookings.All() {
@@ -207,7 +207,7 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 // preemptForQuotaLimit preempts by priority for a task that its tenant's quota limit blocks, and reports whether it
 // did. It finds a place first, and then adds victims until the limit allows the task.
 func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
-	if !t.preemptsLower() || t.State != work.Queued || !pe.quota.HasLimits(t.Spec.Tenant) ||
+	if !t.preemptsLower() || !t.IsQueued() || !pe.quota.HasLimits(t.Spec.Tenant) ||
 		pe.now < t.nextPreemptAt || // Its last search was too recent.
 		t.request().NeedsNoGPU() {
 		return false

@@ -110,7 +110,7 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	r := p.backfillReservation()
 	if r != nil && sc.pools.mayTakeReservationOf(t, sc.tasks[r.Task]) || // It may take the reserved GPUs.
-		t.State == work.Parked && len(p.Reservations) > 0 || // It was woken, and its GPUs may be reserved.
+		t.IsParked() && len(p.Reservations) > 0 || // It was woken, and its GPUs may be reserved.
 		sc.preemption.mayClaimQuota(t) || sc.pools.withinFloor(t) || // It may preempt by quota, or for the floor.
 		p.borrowers > 0 { // It may reclaim GPUs that the pool has lent.
 		return true
@@ -122,7 +122,7 @@ func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 		return sc.backfill.mayBackfill(t, r)
 	}
 	// The pool has no backfill reservation, and only a full pass can make one for t.
-	return sc.now >= p.nextReserveAt && t.State != work.Parked && sc.backfill.needsReservation(t)
+	return sc.now >= p.nextReserveAt && !t.IsParked() && sc.backfill.needsReservation(t)
 }
 
 // pass visits a pool's queue in rank order. The pass restarts whenever a reservation ends or moves, so that the
@@ -156,7 +156,7 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		}
 
 		// Note each sub-queue that does not fit, once, for backfillShortTasks.
-		if result == noCapacity && t.State != work.Parked &&
+		if result == noCapacity && !t.IsParked() &&
 			(item == subQueue.First() || !slices.Contains(p.backfillSubQueues, subQueue)) {
 			p.backfillSubQueues = append(p.backfillSubQueues, subQueue)
 		}
@@ -182,7 +182,7 @@ func (sc *scheduler) attempt(t *Task) outcome {
 	if own := t.reservation(); own != nil && own.preempts() {
 		return preempting
 	}
-	if t.State == work.Parked && sc.wakeDespitePreemptors(t) {
+	if t.IsParked() && sc.wakeDespitePreemptors(t) {
 		return placed
 	}
 	result, suspended := sc.tryPlaceOverriding(t)
@@ -190,7 +190,7 @@ func (sc *scheduler) attempt(t *Task) outcome {
 	case result == noCapacity && sc.preemption.preemptFor(t),
 		result == overQuota && sc.preemption.preemptForQuotaLimit(t):
 		result = preempting
-	case result == noCapacity && t.State != work.Parked:
+	case result == noCapacity && !t.IsParked():
 		sc.backfill.reserve(t.pool, t)
 		if r := t.reservation(); r != nil && r != suspended && r.At <= sc.now {
 			// The reservation is already due, so preempt overdue backfilled tasks.
@@ -212,7 +212,7 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 	result := sc.tryWake(t)
 	for _, r := range slices.Clone(t.pool.Reservations) {
 		owner := sc.tasks[r.Task]
-		if result == noCapacity && r.preempts() && owner.State == work.Queued &&
+		if result == noCapacity && r.preempts() && owner.IsQueued() &&
 			(sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && // t's quota claim is no weaker.
 			r.conflictsWith(t.lease.Parts[0].originalParts()) {
 			sc.emit(ReservationSet{Task: r.Task}) // An empty reservation cancels the old one.
@@ -283,7 +283,7 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 
 // tryPlace starts a task if it fits. backfilling is the suspended reservation whose capacity it may use, or nil.
 func (sc *scheduler) tryPlace(t *Task, backfilling *Reservation) outcome {
-	if t.State == work.Parked {
+	if t.IsParked() {
 		return sc.tryWake(t)
 	}
 	if sc.now < sc.backoffUntil(t) {
@@ -355,7 +355,7 @@ func (sc *scheduler) migrateQueue(removed *pool) {
 			// Hosts and GPUs that are out of service count too.
 			return sc.cluster.Feasible(p.Name, sc.pools.byName[p.Name].effectiveRequest(t.Spec, t.Spec.Request), false /* onlyUsable */)
 		})
-		if t.State == work.Queued && i >= 0 {
+		if t.IsQueued() && i >= 0 {
 			sc.emit(specChangeFromCurrent(t, pools[i].Name))
 		}
 	}

@@ -58,7 +58,7 @@ func (sr *siteReports) createSlicesFailed(ev CreateSlicesFailed) {
 		sr.lifecycle.abortWake(l, "creating its slices failed: "+ev.Err)
 		return
 	}
-	sr.lifecycle.close(l, work.Queued, work.Reasonf(work.CreateSlicesFailed, "creating its slices failed: %s", ev.Err))
+	sr.lifecycle.close(l, work.Queued, work.CreateSlicesFailed.Reasonf("creating its slices failed: %s", ev.Err))
 }
 
 // progress extends the timeout of a slow start, such as an image pull. It journals at most three extensions per
@@ -95,7 +95,7 @@ func (sr *siteReports) allocTimedOut(l *Lease) {
 	if l.LastProgressAt != 0 {
 		since = "its last progress"
 	}
-	sr.lifecycle.close(l, work.Queued, work.Reasonf(work.AllocTimeout, "not running %s after %s", sr.cfg.AllocTimeout, since))
+	sr.lifecycle.close(l, work.Queued, work.AllocTimeout.Reasonf("not running %s after %s", sr.cfg.AllocTimeout, since))
 }
 
 func (sr *siteReports) startDone(o work.Owner) {
@@ -111,7 +111,7 @@ func (sr *siteReports) startDone(o work.Owner) {
 
 // advanceIfStarted calls advance once no member is starting, so that no start is sent twice.
 func (sr *siteReports) advanceIfStarted(l *Lease) {
-	if !slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase == PhaseStarting }) {
+	if !l.hasPart(func(p *Part) bool { return p.Phase == PhaseStarting }) {
 		sr.lifecycle.advance(l)
 	}
 }
@@ -123,7 +123,7 @@ func (sr *siteReports) startFailed(ev StartFailed) {
 	}
 	sr.memberEnded(l, ev.Owner.Member, work.Exit{LostReason: "never started: " + ev.Err})
 	if !l.Closing {
-		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.StartFailed, "could not be started: %s", ev.Err))
+		sr.lifecycle.close(l, work.Queued, work.StartFailed.Reasonf("could not be started: %s", ev.Err))
 	} else {
 		sr.lifecycle.finishClose(l)
 	}
@@ -206,7 +206,7 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 	}
 	for _, p := range l.Parts {
 		if h := sr.cluster.Hosts[p.Host]; !h.Up && p.Phase != PhaseEnded { // the outage may have caused the failure
-			sr.requeueInterrupted(l, work.Reasonf(work.HostLost, "%s, and host %s of another member is unreachable", r.Msg, h.Info.Name))
+			sr.requeueInterrupted(l, work.HostLost.Reasonf("%s, and host %s of another member is unreachable", r.Msg, h.Info.Name))
 			return
 		}
 	}
@@ -218,14 +218,14 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 		l.task.GPUFailures == 0 && // A task is not requeued for this twice in a row.
 		!l.task.DeclaredFinished &&
 		l.task.Spec.Class != work.Interactive {
-		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.GPUFailed,
+		sr.lifecycle.close(l, work.Queued, work.GPUFailed.Reasonf(
 			"%s on GPU %d, where tasks that run elsewhere fail within seconds: it is requeued for another GPU",
 			r.Msg, l.task.SoleGPUPlusOne-1))
 		return
 	}
 
 	if n := l.task.RetryCount + 1; n <= l.task.Spec.Retries {
-		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.Retried, "%s; it is requeued (retry %d of %d)", r.Msg, n, l.task.Spec.Retries))
+		sr.lifecycle.close(l, work.Queued, work.Retried.Reasonf("%s; it is requeued (retry %d of %d)", r.Msg, n, l.task.Spec.Retries))
 		return
 	}
 	sr.lifecycle.close(l, work.Failed, r)
@@ -250,7 +250,7 @@ func (sr *siteReports) requeueAfterStopNotice(t *Task) {
 		sr.lifecycle.restart(t, plan.Move, plan.To, plan.Reason)
 		return
 	}
-	sr.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Preempted,
+	sr.lifecycle.close(t.lease, work.Queued, work.Preempted.Reasonf(
 		"it stopped for a planned restart that is no longer needed, and is requeued"))
 }
 
@@ -376,8 +376,8 @@ func (sr *siteReports) suspendFailed(ev SuspendFailed) {
 	sr.emit(MoveFailed{l.Task, work.MovePark, ev.Err})
 	sr.emit(Resumed{l.owner(ev.Owner.Member)}) // Record the process as running again.
 	sr.lifecycle.abandonPreemption(l.task)
-	if l.task.State == work.Parked { // an aborted wake, and the process runs after all
-		sr.emit(StateChanged{l.Task, work.StateRunning, work.Reasonf(work.Woken, "resumed")})
+	if l.task.IsParked() { // an aborted wake, and the process runs after all
+		sr.emit(StateChanged{l.Task, work.StateRunning, work.Woken.Reasonf("resumed")})
 	}
 }
 
@@ -387,11 +387,11 @@ func (sr *siteReports) resumeDone(o work.Owner) {
 		return
 	}
 	sr.emit(Resumed{l.owner(o.Member)})
-	if t := l.task; t.State == work.Parked {
+	if t := l.task; t.IsParked() {
 		sr.emit(StateChanged{
 			t.ID,
 			work.StateRunning,
-			work.Reasonf(work.Woken, "resumed; it waited %s for a GPU, and resuming took %s",
+			work.Woken.Reasonf("resumed; it waited %s for a GPU, and resuming took %s",
 				formatMillis(l.Since.Sub(t.QueuedAt)), formatMillis(sr.now.Sub(l.Since))),
 		})
 	}
@@ -408,7 +408,7 @@ func (sr *siteReports) resumeFailed(ev ResumeFailed) {
 		return
 	}
 	sr.emit(MoveFailed{l.Task, work.MoveWake, ev.Err})
-	sr.lifecycle.close(l, work.Queued, work.Reasonf(work.MoveFailed, "resuming failed, so it is requeued: %s", ev.Err))
+	sr.lifecycle.close(l, work.Queued, work.MoveFailed.Reasonf("resuming failed, so it is requeued: %s", ev.Err))
 }
 
 // resumeRefused handles a task that can resume only on its original GPUs: it stays parked until they are free.

@@ -194,7 +194,21 @@ func (t *Task) onlySlice() (work.Slice, bool) {
 func (t *Task) gated() bool { return t.OnHold || t.PendingDependencies > 0 || t.Deferred }
 
 // Eligible reports whether the task is queued and waits only for resources.
-func (t *Task) Eligible() bool { return t.State == work.Queued && !t.gated() }
+func (t *Task) Eligible() bool { return t.IsQueued() && !t.gated() }
+
+// IsQueued reports whether the task waits to start, eligible or not.
+func (t *Task) IsQueued() bool { return t.State == work.Queued }
+
+// IsRunning reports whether the task has started, and is not parked or yielding.
+func (t *Task) IsRunning() bool { return t.State == work.StateRunning }
+
+// IsParked reports whether the task is suspended. It may not have released its GPUs yet; see hasFinishedParking.
+func (t *Task) IsParked() bool { return t.State == work.Parked }
+
+// IsIdle reports whether the task's GPUs were last measured as idle.
+func (t *Task) IsIdle() bool { return t.Utilisation.Kind == elastic.Idle }
+
+func (t *Task) restartsToResize() bool { return t.Spec.OnResize == work.ResizeRestart }
 
 func (t *Task) nonPreemptible() bool {
 	return t.Spec.NoPreempt || t.Spec.IsExternalLease() && !t.Spec.Revocable
@@ -226,9 +240,9 @@ func (t *Task) reservation() *Reservation {
 	return nil
 }
 
-// isParked reports whether the task is suspended and has released its GPUs.
-func (t *Task) isParked() bool {
-	return t.State == work.Parked && t.lease != nil && t.lease.phase() == PhaseParked
+// hasFinishedParking reports whether the task is suspended and has released its GPUs.
+func (t *Task) hasFinishedParking() bool {
+	return t.IsParked() && t.lease != nil && t.lease.phase() == PhaseParked
 }
 
 // idleAction is the task's idle action, or its pool's default for its class.
@@ -258,7 +272,7 @@ func (t *Task) resizable() bool {
 	switch {
 	case t.Spec.IsExternalLease():
 		return false
-	case t.Spec.OnResize == work.ResizeRestart:
+	case t.restartsToResize():
 		return true
 	case t.Utilisation.Kind == elastic.Unknown || t.Utilisation.Kind == elastic.Steady:
 		return false
@@ -269,7 +283,7 @@ func (t *Task) resizable() bool {
 // mayRestart reports whether the task agreed to restarts, and both it and its pool are within their hourly limits.
 func (t *Task) mayRestart(now work.Time) bool {
 	policy := t.pool.Elastic
-	return t.Spec.OnResize == work.ResizeRestart && !t.Spec.NoPreempt &&
+	return t.restartsToResize() && !t.Spec.NoPreempt &&
 		countLastHour(t.Restarts, now) < cmp.Or(policy.MaxTaskRestartsPerHour, 2) &&
 		countLastHour(t.pool.Restarts, now) < cmp.Or(policy.MaxPoolRestartsPerHour, 60)
 }
@@ -291,7 +305,7 @@ func (t *Task) releaseGrace() time.Duration {
 }
 
 func (t *Task) whyParkedIdle(cause string, now work.Time) work.Reason {
-	return work.Reasonf(work.Idle, "parked because its GPUs were idle for %s%s%s; resume it with gpupool task wake %d",
+	return work.Idle.Reasonf("parked because its GPUs were idle for %s%s%s; resume it with gpupool task wake %d",
 		formatSeconds(now.Sub(t.Utilisation.Since)), memoryAllocatedNote(t.Utilisation), cause, t.ID)
 }
 

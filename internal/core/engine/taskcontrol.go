@@ -41,8 +41,8 @@ func (tc *taskControl) cancel(t *Task, c Cancel) error {
 // hold puts a queued task on hold, or releases it if h.On is false.
 func (tc *taskControl) hold(t *Task, h Hold) error {
 	switch {
-	case t.State != work.Queued:
-		return work.Errorf(work.CodeConflict, "task %d is %s: only a queued task can be held or released", t.ID, t.State)
+	case !t.IsQueued():
+		return work.Conflictf("task %d is %s: only a queued task can be held or released", t.ID, t.State)
 	case t.OnHold != h.On:
 		tc.emit(HoldChanged(h))
 	}
@@ -50,16 +50,16 @@ func (tc *taskControl) hold(t *Task, h Hold) error {
 }
 
 func (tc *taskControl) requeue(t *Task, ev Requeue) error {
-	if t.Spec.IsExternalLease() || t.State != work.StateRunning || !t.hasOpenLease() {
-		return work.Errorf(work.CodeConflict, "task %d is %s: only a running task can be requeued", t.ID, t.State)
+	if t.Spec.IsExternalLease() || !t.IsRunning() || !t.hasOpenLease() {
+		return work.Conflictf("task %d is %s: only a running task can be requeued", t.ID, t.State)
 	}
-	tc.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Requeued, "requeued by %s, at the back of the queue", ev.By))
+	tc.lifecycle.close(t.lease, work.Queued, work.Requeued.Reasonf("requeued by %s, at the back of the queue", ev.By))
 	return nil
 }
 
 func (tc *taskControl) checkpoint(t *Task, _ Checkpoint) error {
-	if t.State != work.StateRunning {
-		return work.Errorf(work.CodeConflict, "task %d is %s: only a running task can report a checkpoint", t.ID, t.State)
+	if !t.IsRunning() {
+		return work.Conflictf("task %d is %s: only a running task can report a checkpoint", t.ID, t.State)
 	}
 	tc.emit(Checkpointed{Task: t.ID})
 	return nil
@@ -70,9 +70,9 @@ func (tc *taskControl) checkpoint(t *Task, _ Checkpoint) error {
 func (tc *taskControl) declareFinished(t *Task, _ DeclareFinished) error {
 	switch {
 	case t.Spec.IsExternalLease():
-		return work.Errorf(work.CodeConflict, "task %d is a lease and runs no command: end it with gpupool lease release %d", t.ID, t.ID)
+		return work.Conflictf("task %d is a lease and runs no command: end it with gpupool lease release %d", t.ID, t.ID)
 	case t.lease == nil:
-		return work.Errorf(work.CodeConflict, "task %d is %s: only a task that has started can be declared finished; gpupool cancel %d removes it from the queue",
+		return work.Conflictf("task %d is %s: only a task that has started can be declared finished; gpupool cancel %d removes it from the queue",
 			t.ID, t.State, t.ID)
 	case !t.DeclaredFinished:
 		// The declaration is journaled as a final checkpoint.
@@ -85,11 +85,11 @@ func (tc *taskControl) declareFinished(t *Task, _ DeclareFinished) error {
 // user may extend a running task's time limit only if that delays no reservation or booking; an operator always may.
 func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	switch {
-	case t.State != work.Queued && (ev.Priority != nil || ev.TTL != nil || ev.Begin != nil):
-		return work.Errorf(work.CodeConflict, "task %d is %s: priority, TTL and start time can be changed only while it is queued; its time limit can be changed now",
+	case !t.IsQueued() && (ev.Priority != nil || ev.TTL != nil || ev.Begin != nil):
+		return work.Conflictf("task %d is %s: priority, TTL and start time can be changed only while it is queued; its time limit can be changed now",
 			t.ID, t.State)
-	case ev.Request != nil && (t.State != work.Queued || ev.Request.MemberCount() != t.Spec.Request.MemberCount()):
-		return work.Errorf(work.CodeConflict, "task %d is %s: its request can be changed only while it is queued, and must keep its number of members",
+	case ev.Request != nil && (!t.IsQueued() || ev.Request.MemberCount() != t.Spec.Request.MemberCount()):
+		return work.Conflictf("task %d is %s: its request can be changed only while it is queued, and must keep its number of members",
 			t.ID, t.State)
 	}
 
@@ -154,7 +154,7 @@ func (tc *taskControl) validateChange(t *Task, change *SpecChanged, operator boo
 	case change.MaxRuntime == t.Spec.MaxRuntime:
 		return nil
 	case limit > 0 && limit <= ran:
-		return work.Errorf(work.CodeConflict, "task %d has already run for %s, so that limit would stop it now: set a longer one, or stop it with gpupool cancel %d",
+		return work.Conflictf("task %d has already run for %s, so that limit would stop it now: set a longer one, or stop it with gpupool cancel %d",
 			t.ID, formatSeconds(ran), t.ID)
 	case operator || t.lease == nil || !longerLimit(limit, t.runTimeLimit()):
 		return nil
@@ -189,7 +189,7 @@ func (tc *taskControl) checkExtension(t *Task) error {
 			if r.ExpectedAt(tc.now) != 0 {
 				when = ", from about " + r.At.Text()
 			}
-			return work.Errorf(work.CodeConflict, "the GPUs of task %d are reserved for task %d of %s%s, "+
+			return work.Conflictf("the GPUs of task %d are reserved for task %d of %s%s, "+
 				"and this extension would delay it: request less time, or ask an operator",
 				t.ID, r.Task, reservingSpec.Tenant, when)
 		}
@@ -199,7 +199,7 @@ func (tc *taskControl) checkExtension(t *Task) error {
 		if b.Tenant != t.Spec.Tenant && tc.now < b.From && ends > b.From && // It would run into another tenant's booking.
 			tc.placer.latestStart(t, b) < t.StartedAt && // With this limit it could not have started there.
 			slices.ContainsFunc(b.GPUs, holds) {
-			return work.Errorf(work.CodeConflict,
+			return work.Conflictf(
 				"%s has booked GPUs of task %d from %s, and this extension would overlap the booking: request less time, or ask an operator",
 				b.Tenant, t.ID, b.From.Text())
 		}
@@ -209,7 +209,7 @@ func (tc *taskControl) checkExtension(t *Task) error {
 
 // enforceTimeLimit stops a task that has reached its time limit. The task fails unless it has requeues left.
 func (tc *taskControl) enforceTimeLimit(t *Task) {
-	reason, nextState := work.Reasonf(work.TimeLimitReached, "reached its time limit of %s", t.describeLimit()), work.Failed
+	reason, nextState := work.TimeLimitReached.Reasonf("reached its time limit of %s", t.describeLimit()), work.Failed
 	if t.TimeoutRequeueCount < t.Spec.TimeoutRequeues {
 		reason.Msg += fmt.Sprintf("; it is requeued at the back of the queue (requeue %d of %d)",
 			t.TimeoutRequeueCount+1, t.Spec.TimeoutRequeues)
@@ -224,7 +224,7 @@ func (tc *taskControl) warnOfTimeLimit(t *Task) {
 	tc.emit(Warned{
 		Task:   t.ID,
 		At:     max(t.runDeadline(), tc.now.Add(warningLead(t.runTimeLimit()))),
-		Reason: work.Reasonf(work.TimeLimitReached, "it will reach its time limit of %s", t.describeLimit()),
+		Reason: work.TimeLimitReached.Reasonf("it will reach its time limit of %s", t.describeLimit()),
 	})
 }
 
@@ -232,7 +232,7 @@ func (tc *taskControl) warnOfTimeLimit(t *Task) {
 func (tc *taskControl) cancelUnsatisfiable() {
 	for id := range tc.taskStore.unsatisfiable.drain {
 		t := tc.tasks[id]
-		if t == nil || t.State != work.Queued {
+		if t == nil || !t.IsQueued() {
 			continue
 		}
 		if reason, unmet := tc.taskStore.unmetDependency(t); unmet {

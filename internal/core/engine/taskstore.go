@@ -5,7 +5,6 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -90,8 +89,8 @@ func (ts *taskStore) applyReason(fact Fact) {
 	case Suspending:
 		ts.tasks[f.Owner.Task].Reason = f.Reason
 	case Resumed:
-		if t := ts.tasks[f.Owner.Task]; t.State == work.StateRunning {
-			t.Reason = work.Reasonf(work.Running, "parking was cancelled, and it keeps running")
+		if t := ts.tasks[f.Owner.Task]; t.IsRunning() {
+			t.Reason = work.Running.Reasonf("parking was cancelled, and it keeps running")
 		}
 	}
 }
@@ -279,7 +278,7 @@ func (ts *taskStore) applyTerminalAttached(f TerminalAttached) {
 	if f.Attached {
 		t.DetachedAt = 0
 	}
-	if t.Utilisation.Kind == elastic.Idle {
+	if t.IsIdle() {
 		ts.deadlines.setIdleTimers(t)
 	}
 }
@@ -354,7 +353,7 @@ func (ts *taskStore) restore(s snapshot) {
 		ts.trackEndHooks(ts.tasks[id])
 	}
 	for _, t := range s.Tasks {
-		if t.State != work.Queued {
+		if !t.IsQueued() {
 			continue
 		}
 		ts.registerDependencies(t)
@@ -380,8 +379,8 @@ func (ts *taskStore) check() error {
 	}
 	for _, t := range ts.sortedTasks() {
 		hasLease := t.lease != nil
-		belongsInQueue := t.Eligible() || (t.isParked() && t.WakeRequested)
-		needsLease := t.State == work.Starting || t.State == work.StateRunning || t.State == work.Yielding || t.State == work.Parked
+		belongsInQueue := t.Eligible() || (t.hasFinishedParking() && t.WakeRequested)
+		needsLease := t.State == work.Starting || t.IsRunning() || t.State == work.Yielding || t.IsParked()
 		switch {
 		case belongsInQueue != waiting[t.ID]:
 			return fmt.Errorf("task %d is %s, queued: %v", t.ID, t.State, waiting[t.ID])

@@ -23,7 +23,7 @@ func (ts *taskStore) applyChanged(f SpecChanged) {
 	t.expectedEnd = 0 // Drop the cached prediction.
 	t.Amended = f.Amended
 	if f.Pool != "" {
-		ts.changePool(t, ts.pools.byName[f.Pool], wasQueued || t.State == work.Queued)
+		ts.changePool(t, ts.pools.byName[f.Pool], wasQueued || t.IsQueued())
 	}
 
 	if wasQueued {

@@ -1,10 +1,8 @@
 package engine
 
 import (
-	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -18,7 +16,7 @@ import (
 
 // RunTime is how long the task has run over all attempts.
 func (t *Task) RunTime(now work.Time) time.Duration {
-	if t.State != work.StateRunning {
+	if !t.IsRunning() {
 		return t.PriorRunTime
 	}
 	return t.PriorRunTime + now.Sub(t.StartedAt)
@@ -29,7 +27,7 @@ func (t *Task) RunTime(now work.Time) time.Duration {
 func (t *Task) endOfRun(now work.Time) work.Time {
 	stillRunning := func(p *Part) bool { return p.Exit == nil }
 	// A failed member ends the attempt. A successful one does so only if no other member is still running.
-	if exit := t.lease.Exit; exit != nil && !(exit.OK() && slices.ContainsFunc(t.lease.Parts, stillRunning)) {
+	if exit := t.lease.Exit; exit != nil && !(exit.OK() && t.lease.hasPart(stillRunning)) {
 		return max(t.StartedAt, now.Add(-exit.ReportDelay))
 	}
 	return now
@@ -38,11 +36,11 @@ func (t *Task) endOfRun(now work.Time) work.Time {
 // savedWork is how much of the current attempt would survive if the task stopped now.
 func (t *Task) savedWork(now work.Time) time.Duration {
 	ran := t.RunTimeBeforePark
-	if t.State != work.Parked {
+	if !t.IsParked() {
 		ran += now.Sub(t.StartedAt)
 	}
 	switch {
-	case t.Spec.OnResize == work.ResizeRestart || t.Spec.IsExternalLease(): // it checkpoints within its grace period
+	case t.restartsToResize() || t.Spec.IsExternalLease(): // it checkpoints within its grace period
 		return ran
 	case t.CheckpointedAt > t.StartedAt:
 		return t.RunTimeBeforePark + t.CheckpointedAt.Sub(t.StartedAt)
@@ -101,9 +99,9 @@ func (t *Task) hasPoolLimit() bool { return t.runTimeLimit() != t.Spec.MaxRuntim
 // CPUs and memory: it must be woken within its remaining time.
 func (t *Task) runDeadline() work.Time {
 	since := t.StartedAt
-	if t.State == work.Parked && !t.WakeRequested {
+	if t.IsParked() && !t.WakeRequested {
 		since = t.LastMovedAt // For a parked task, this is when it was parked.
-	} else if t.State != work.StateRunning {
+	} else if !t.IsRunning() {
 		return 0
 	}
 	switch {
@@ -126,7 +124,7 @@ func (t *Task) describeLimit() string {
 // idleDeadline is when an idle task reaches its pool's idle limit, or 0.
 func (t *Task) idleDeadline() work.Time {
 	maxIdle := t.pool.timeLimit(t.Spec).MaxIdle
-	if maxIdle == 0 || t.Utilisation.Kind != elastic.Idle {
+	if maxIdle == 0 || !t.IsIdle() {
 		return 0
 	}
 	return max(t.Utilisation.Since.Add(maxIdle), t.AnnouncedDeadlines.IdleDeadline)
@@ -137,9 +135,9 @@ func (t *Task) detachedDeadline() work.Time {
 	idleTimeout := t.pool.Elastic.IdleTimeout[classOf(t)]
 	if t.DetachedAt == 0 ||
 		idleTimeout == 0 ||
-		t.Utilisation.Kind != elastic.Idle ||
+		!t.IsIdle() ||
 		t.Spec.OnIdle == work.IdleKeep ||
-		t.State != work.StateRunning {
+		!t.IsRunning() {
 		return 0
 	}
 	return max(t.DetachedAt, t.Utilisation.Since).Add(idleTimeout)

@@ -80,7 +80,7 @@ func (am *admin) validateTenant(t work.Tenant) error {
 }
 
 func errConfigured(tenant string) error {
-	return work.Errorf(work.CodeConflict, "tenant %s is defined in the server's configuration file: change it there, and send the server SIGHUP", tenant)
+	return work.Conflictf("tenant %s is defined in the server's configuration file: change it there, and send the server SIGHUP", tenant)
 }
 
 // storeTenant records a valid tenant, unless it is unchanged.
@@ -107,7 +107,7 @@ func (am *admin) tasksOfRemovedTenant(name string) (ids []work.TaskID, err error
 		switch t := am.tasks[id]; {
 		case t.Spec.Tenant != name: // Skip other tenants' tasks.
 		case t.newestLease != nil: // It still holds resources.
-			return nil, work.Errorf(work.CodeConflict, "a removed tenant was also named %s, and the GPUs of its task %d are still being "+
+			return nil, work.Conflictf("a removed tenant was also named %s, and the GPUs of its task %d are still being "+
 				"freed: retry later, or remove the host if it is gone for good (gpupool hosts remove)", name, id)
 		default:
 			ids = append(ids, id)
@@ -119,7 +119,7 @@ func (am *admin) tasksOfRemovedTenant(name string) (ids []work.TaskID, err error
 func (am *admin) removeTenant(name string) error {
 	switch t := am.quota.Tenant(name); {
 	case t == nil:
-		return work.Errorf(work.CodeNotFound, "tenant %q not found", name)
+		return work.NotFoundf("tenant %q not found", name)
 	case t.Source == work.FromConfig:
 		return errConfigured(name)
 	}
@@ -130,7 +130,7 @@ func (am *admin) removeTenant(name string) error {
 		}
 	}
 	if n > 0 {
-		return work.Errorf(work.CodeConflict, "tenant %s has %d unfinished tasks: cancel them first", name, n)
+		return work.Conflictf("tenant %s has %d unfinished tasks: cancel them first", name, n)
 	}
 	for _, t := range am.registry.Tokens() {
 		if t.Tenant == name {

@@ -71,7 +71,7 @@ type stopwatchKey struct {
 // preempted, never expires. A backfill reservation suspends the pool's default TTL, but not a TTL that the user set.
 func (t *Task) mayExpire() bool {
 	r := t.reservation()
-	return t.State == work.Queued && t.inQueue && t.Spec.TTL > 0 &&
+	return t.IsQueued() && t.inQueue && t.Spec.TTL > 0 &&
 		t.StartedAt == 0 && // It has never run.
 		(r == nil || (!r.preempts() && !t.Spec.TTLIsPoolDefault)) // No reservation suspends its TTL.
 }
@@ -218,7 +218,7 @@ func (tt *ttlPolicy) checkTTL(t *Task) {
 		t.ttl.offset = -w.read(tt.now)
 		tt.armTTL(t)
 	default:
-		tt.emit(StateChanged{t.ID, work.Expired, work.Reasonf(work.TTLExpired,
+		tt.emit(StateChanged{t.ID, work.Expired, work.TTLExpired.Reasonf(
 			"its queue TTL expired after %s blocked by other tenants; last reason: %s",
 			t.Spec.TTL, tt.explainer.whyWaiting(t).Msg)})
 	}
@@ -300,7 +300,7 @@ func (tt *ttlPolicy) othersUse(p *pool, tenant string) bool {
 func (tt *ttlPolicy) leasesByTenant() map[string][]*Lease {
 	out := map[string][]*Lease{}
 	for _, l := range tt.leases.byKey { // map order is irrelevant: all of a tenant's are freed together
-		out[l.task.Spec.Tenant] = append(out[l.task.Spec.Tenant], l)
+		out[l.tenant()] = append(out[l.tenant()], l)
 	}
 	return out
 }

@@ -86,7 +86,7 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 	if r := t.reservation(); r != nil && r.preempts() || p.requestOf(t).NeedsNoGPU() {
 		return nil
 	}
-	x := preemptor{preemption: pe, task: t, woken: t.State == work.Parked, retryAt: never}
+	x := preemptor{preemption: pe, task: t, woken: t.IsParked(), retryAt: never}
 	switch {
 	case x.woken:
 		x.withinGuarantee = pe.mayClaimQuota(t)
@@ -192,7 +192,7 @@ func (pr *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 
 	// A victim's guaranteed quota matters only if it is preempted for another tenant's quota. The rules for that case
 	// clear UnprotectedByQuota.
-	c := recall.Candidate{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, UnprotectedByQuota: true}
+	c := recall.Candidate{Tenant: l.tenant(), Parts: l.heldParts(), Action: alreadyLeaving, UnprotectedByQuota: true}
 	switch releasing, suspended := l.releasing(); {
 	case releasing:
 		c.Cost = pr.crowdingCost(l)
@@ -202,7 +202,7 @@ func (pr *preemptor) candidate(o work.Owner) (recall.Candidate, bool) {
 		// Any preemptor may count on GPUs that parking frees. For other releases it needs an entitlement.
 		return c, suspended || pr.woken || pr.withinGuarantee || pr.reclaimsLoan || pr.reclaimsFloor ||
 			pr.reservationOverstayed || pr.includeLowerPriority
-	case pr.lastResort && l.task.isParked() && l.task.lease == l: // A parked task still holds CPU and memory.
+	case pr.lastResort && l.task.hasFinishedParking() && l.task.lease == l: // A parked task still holds CPU and memory.
 		eligible := pr.considerByEntitlement(l.task, &c)
 		return c, eligible
 	case l.stillStarting():
@@ -271,7 +271,7 @@ func (pr *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
 // mayReclaimIdle reports whether a task is idle and its idle action gives up its GPUs.
 func (pr *preemptor) mayReclaimIdle(v *Task) bool {
 	switch {
-	case v.Utilisation.Kind != elastic.Idle:
+	case !v.IsIdle():
 		return false
 	case v.preemptedWhenIdle():
 		optedIn := v.Spec.AdoptedWorkload != "" && v.Spec.OnIdle == work.IdleYield // Even a pod without a controller may opt in.
@@ -425,7 +425,7 @@ func (pe *preemption) parkedOrParkableTasksOn(host int) (n int) {
 func (l *Lease) releasing() (releasing, suspended bool) {
 	p := l.Parts[0]
 	suspended = !l.Closing && (p.Phase == PhaseSuspending || p.Phase == PhaseVacating)
-	failing := slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.FailedCommands > 0 })
+	failing := l.hasPart(func(p *Part) bool { return p.FailedCommands > 0 })
 	return (l.Closing || suspended || l.ReleaseRequested) && !failing, suspended
 }
 
@@ -442,6 +442,6 @@ func (l *Lease) stillStarting() bool {
 
 // runningSteadily reports whether a task is running, with no start, stop, suspension or resize in progress.
 func (l *Lease) runningSteadily() bool {
-	return l.task.State == work.StateRunning && l.task.lease == l &&
-		!slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != l.activePhase() || p.ResizeTo != nil })
+	return l.task.IsRunning() && l.task.lease == l &&
+		!l.hasPart(func(p *Part) bool { return p.Phase != l.activePhase() || p.ResizeTo != nil })
 }

@@ -20,7 +20,7 @@ import (
 func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) bool {
 	preemptorRequest := pr.task.request()
 	slice, hasOneSlice := victim.onlySlice()
-	underused := victim.Utilisation.Kind == elastic.Light || victim.Utilisation.Kind == elastic.Idle
+	underused := victim.Utilisation.Kind == elastic.Light || victim.IsIdle()
 	withoutMIG := func(f work.Fit) bool { return f.Profile < 0 }
 
 	// The two tasks will share the victim's GPU. So they must belong to one tenant, the victim must allow sharing, and
@@ -41,7 +41,7 @@ func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) b
 	minSize := cmp.Or(victim.Spec.MinMilli, 1000/max(pr.cfg.MaxSharers, 1))
 	mem := min(victim.Utilisation.MemMiB*5/4, pr.cluster.Geometry(slice.GPU).Model.MemoryMiB) // 25 % headroom
 	switch sharesWhenIdle := victim.idleAction() == work.IdleShare; {
-	case slice.Mode == gpu.ModeShared:
+	case slice.IsShared():
 		// Shrink memory only if the task opted in: a CUDA allocation fails rather than waits.
 		optedIn := sharesWhenIdle || victim.Spec.MinMilli != 0
 		if !optedIn || mem > slice.Share.MemMiB {
@@ -106,7 +106,7 @@ func (pe *preemption) smallerRequest(victim *Task, preemptorRequest work.Request
 		victim.Utilisation.Kind != elastic.Light ||
 		victim.Utilisation.MemMiB <= 0 ||
 		victim.Spec.NoShare ||
-		s.Mode == gpu.ModeShared {
+		s.IsShared() {
 		return nil
 	}
 	policy := victim.pool.Elastic
@@ -132,7 +132,7 @@ func (pe *preemption) smallerRequest(victim *Task, preemptorRequest work.Request
 // For example, a task that keeps a slice of 500 thousandths of a GPU 20% busy needs 200 at a target of 50%.
 func (pe *preemption) neededMilli(v *Task, s work.Slice) int {
 	used := 0.0
-	if v.Utilisation.Kind != elastic.Idle {
+	if !v.IsIdle() {
 		used = v.Utilisation.Compute
 	}
 	return int(math.Ceil(used * float64(s.Milli) / elastic.ThresholdsOf(v.pool.Elastic).TargetUtilisation))

@@ -166,7 +166,7 @@ func (e *Engine) Throttled(pool string) int {
 
 // StateReason is the reason for a task's state. It is cheaper than Explain, for lists.
 func (e *Engine) StateReason(t *Task) work.Reason {
-	if t.State == work.Queued {
+	if t.IsQueued() {
 		return e.explainer.whyWaiting(t)
 	}
 	return t.Reason

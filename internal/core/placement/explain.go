@@ -12,18 +12,18 @@ import (
 // text, so do not call it for every decision.
 func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 	if !c.HasHosts(pool) {
-		return work.Reasonf(work.WaitNoFeasibleHost, "pool %s has no hosts yet", pool)
+		return work.WaitNoFeasibleHost.Reasonf("pool %s has no hosts yet", pool)
 	}
 	models := c.CandidateModels(pool, r)
 	// capabilityNote returns "; " and the missing GPU capability that blocks the request, or "" if there is none. In
 	// that case only the separator remains, and TrimSuffix removes it.
 	capabilityNote := func() string { return strings.TrimSuffix("; "+c.MissingCapability(pool, r), "; ") }
 	if len(models) == 0 && !r.NeedsNoGPU() {
-		return work.Reasonf(work.WaitNoFeasibleHost, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), capabilityNote())
+		return work.WaitNoFeasibleHost.Reasonf("needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), capabilityNote())
 	}
 	const onlyUsable = true
 	if !c.Feasible(pool, r, onlyUsable) {
-		return work.Reasonf(work.WaitNoFeasibleHost,
+		return work.WaitNoFeasibleHost.Reasonf(
 			"needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
 			r, describeHostNeed(r), pool, c.describeShapes(pool, onlyUsable), capabilityNote())
 	}
@@ -36,10 +36,10 @@ func (c *Cluster) WhyNoFit(pool, tenant string, r work.Request) work.Reason {
 		if r.NeedsNoGPU() {
 			subject = "no host"
 		}
-		return work.Reasonf(work.WaitCPUOrMemory, "needs %s%s on one host; %s has that much free CPU and memory",
+		return work.WaitCPUOrMemory.Reasonf("needs %s%s on one host; %s has that much free CPU and memory",
 			r, describeHostNeed(r), subject)
 	}
-	return work.Reasonf(work.WaitGPUs, "needs %s; %s", r, c.describeFree(pool, models, r))
+	return work.WaitGPUs.Reasonf("needs %s; %s", r, c.describeFree(pool, models, r))
 }
 
 func describeHostNeed(r work.Request) string {

@@ -74,9 +74,9 @@ func (a Array) Position(index int) (int, bool) {
 func (a Array) Validate() error {
 	switch {
 	case a.First < 0 || a.Last < a.First || a.Step < 0 || a.Limit < 0:
-		return Errorf(CodeInvalid, "array %s is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%%10 for ten at once", a)
+		return Invalidf("array %s is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%%10 for ten at once", a)
 	case a.Size() > MaxArraySize:
-		return Errorf(CodeInvalid, "array %s has %d tasks: expected at most %d", a, a.Size(), MaxArraySize)
+		return Invalidf("array %s has %d tasks: expected at most %d", a, a.Size(), MaxArraySize)
 	}
 	return nil
 }
@@ -96,10 +96,10 @@ func (a Array) String() string {
 // between them, then an optional %LIMIT.
 func ParseArray(s string) (Array, error) {
 	if len(s) > maxArrayText {
-		return Array{}, Errorf(CodeInvalid, "the array is written in %d bytes: expected at most %d; use ranges, or several arrays",
+		return Array{}, Invalidf("the array is written in %d bytes: expected at most %d; use ranges, or several arrays",
 			len(s), maxArrayText)
 	}
-	errSyntax := Errorf(CodeInvalid, "array %q is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, "+
+	errSyntax := Invalidf("array %q is not understood: expected FIRST-LAST, such as 0-99, 0-98:2 for every second, "+
 		"0-99%%10 for ten at once, or a list such as 1,3,8-10", s)
 	list, limitText, limited := strings.Cut(s, "%")
 	limit, err := strconv.ParseUint(limitText, 10, 31)
@@ -127,7 +127,7 @@ func ParseArray(s string) (Array, error) {
 	}
 	a.Limit = int(limit)
 	if len(a.String()) > maxArrayText {
-		return a, Errorf(CodeInvalid, "array %q has too many separate indices: submit each range with a step as an array of its own", s)
+		return a, Invalidf("array %q has too many separate indices: submit each range with a step as an array of its own", s)
 	}
 	return a, a.Validate()
 }

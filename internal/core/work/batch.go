@@ -30,25 +30,25 @@ func (s *Spec) Dependencies() []TaskID {
 func (s *Spec) validateBatch() error {
 	switch {
 	case s.Begin < 0:
-		return Errorf(CodeInvalid, "the start time is before 1970: give a time in the future")
+		return Invalidf("the start time is before 1970: give a time in the future")
 	case s.Deadline != 0 && s.Deadline <= s.Begin:
-		return Errorf(CodeInvalid, "the deadline %s is not after the start time %s: move one of them", s.Deadline.Text(), s.Begin.Text())
+		return Invalidf("the deadline %s is not after the start time %s: move one of them", s.Deadline.Text(), s.Begin.Text())
 	case s.TimeoutRequeues < 0 || s.TimeoutRequeues > MaxTimeoutRequeues:
-		return Errorf(CodeInvalid, "%d requeues at the time limit are out of range: expected 0 to %d",
+		return Invalidf("%d requeues at the time limit are out of range: expected 0 to %d",
 			s.TimeoutRequeues, MaxTimeoutRequeues)
 	case s.TimeoutRequeues > 0 && s.ReadsClientInput():
-		return Errorf(CodeInvalid, "a task that reads a terminal or a pipe cannot be requeued at its time limit: submit it with -d, or with </dev/null")
+		return Invalidf("a task that reads a terminal or a pipe cannot be requeued at its time limit: submit it with -d, or with </dev/null")
 	case len(s.Scripts) > MaxScripts:
-		return Errorf(CodeInvalid, "%d scripts are named: expected at most %d", len(s.Scripts), MaxScripts)
+		return Invalidf("%d scripts are named: expected at most %d", len(s.Scripts), MaxScripts)
 	}
 	for _, x := range s.Scripts {
 		if sum, err := hex.DecodeString(x.SHA256); err != nil || len(sum) != 32 {
-			return Errorf(CodeInvalid, "the digest of script %q is not valid: expected SHA-256 as 64 hexadecimal digits", x.Path)
+			return Invalidf("the digest of script %q is not valid: expected SHA-256 as 64 hexadecimal digits", x.Path)
 		}
 	}
 	if len(s.OnEnd) > 0 {
 		if err := ValidateCommand(s.OnEnd, nil); err != nil {
-			return Errorf(CodeInvalid, "on_end: %s", err)
+			return Invalidf("on_end: %s", err)
 		}
 	}
 	return s.validateOutputFiles()
@@ -57,11 +57,11 @@ func (s *Spec) validateBatch() error {
 func (s *Spec) validateOutputFiles() error {
 	switch {
 	case !s.Redirected() && s.AppendOutput:
-		return Errorf(CodeInvalid, "there is no file to append to: give --output-file or --error-file")
+		return Invalidf("there is no file to append to: give --output-file or --error-file")
 	case !s.Redirected():
 		return nil
 	case s.Terminal != Terminal{}:
-		return Errorf(CodeInvalid, "a task on a terminal cannot write its output to a file: omit -t, or the file")
+		return Invalidf("a task on a terminal cannot write its output to a file: omit -t, or the file")
 	case s.Image != "":
 		return ErrOutputFileInContainer()
 	}
@@ -75,7 +75,7 @@ func (s *Spec) validateOutputFiles() error {
 
 // ErrOutputFileInContainer is the error for a container task that asks for an output file.
 func ErrOutputFileInContainer() error {
-	return Errorf(CodeInvalid, "a task in a container cannot have output files: redirect into a volume, or use gpupool logs")
+	return Invalidf("a task in a container cannot have output files: redirect into a volume, or use gpupool logs")
 }
 
 // OutputNames are the values of the placeholders in the name of an output file.
@@ -90,7 +90,7 @@ type OutputNames struct {
 // choose the directory.
 func (n OutputNames) Expand(pattern string) (string, error) {
 	if strings.ContainsRune(pattern, 0) {
-		return "", Errorf(CodeInvalid, "the file name %q holds a zero byte", pattern)
+		return "", Invalidf("the file name %q holds a zero byte", pattern)
 	}
 	numbers := map[string]int64{"j": int64(n.Task), "A": int64(n.Array), "a": int64(n.Index), "t": int64(n.Member)}
 	texts := map[string]string{"x": n.Name, "u": n.User, "N": n.Host, "%": "%"}
@@ -110,7 +110,7 @@ func (n OutputNames) Expand(pattern string) (string, error) {
 			value = strconv.FormatInt(number, 10)
 			out.WriteString(strings.Repeat("0", max(min(width, maxPatternWidth)-len(value), 0)))
 		} else if !known {
-			return "", Errorf(CodeInvalid, "the file name %q has an unknown placeholder: "+
+			return "", Invalidf("the file name %q has an unknown placeholder: "+
 				"use %%j (task), %%A (array), %%a (index), %%t (member), %%x (name), %%u (user), %%N (host) or %%%%", pattern)
 		}
 		out.WriteString(strings.ReplaceAll(value, "/", "_"))

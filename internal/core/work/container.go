@@ -41,7 +41,7 @@ func ParseVolume(text string) (Volume, error) {
 		parts = parts[:last]
 	}
 	if len(parts) > 2 {
-		return v, Errorf(CodeInvalid, "volume %q is not understood: expected SOURCE, SOURCE:TARGET or SOURCE:TARGET:ro", text)
+		return v, Invalidf("volume %q is not understood: expected SOURCE, SOURCE:TARGET or SOURCE:TARGET:ro", text)
 	}
 	v.Source = parts[0]
 	v.Target = parts[len(parts)-1]
@@ -60,11 +60,11 @@ func (c Container) Validate() error {
 	case strings.ContainsFunc(c.Image, func(r rune) bool { return r <= ' ' || r == 0x7f }) ||
 		strings.HasPrefix(c.Image, "-") ||
 		len(c.Image) > 512:
-		return Errorf(CodeInvalid, "image %q is not a reference: expected one such as docker.io/library/python:3.12", c.Image)
+		return Invalidf("image %q is not a reference: expected one such as docker.io/library/python:3.12", c.Image)
 	case c.Network != "" && !slices.Contains(Networks(), c.Network):
-		return Errorf(CodeInvalid, "network %q is not known: use one of %s", c.Network, strings.Join(Networks(), ", "))
+		return Invalidf("network %q is not known: use one of %s", c.Network, strings.Join(Networks(), ", "))
 	case len(c.Volumes) > MaxVolumes:
-		return Errorf(CodeInvalid, "a task may have at most %d volumes, got %d", MaxVolumes, len(c.Volumes))
+		return Invalidf("a task may have at most %d volumes, got %d", MaxVolumes, len(c.Volumes))
 	}
 	seen := map[string]bool{}
 	for _, v := range c.Volumes {
@@ -72,7 +72,7 @@ func (c Container) Validate() error {
 			return err
 		}
 		if seen[v.Target] {
-			return Errorf(CodeInvalid, "two volumes are mounted at %s: give each its own target", v.Target)
+			return Invalidf("two volumes are mounted at %s: give each its own target", v.Target)
 		}
 		seen[v.Target] = true
 	}
@@ -82,14 +82,14 @@ func (c Container) Validate() error {
 func (v Volume) validate() error {
 	for _, p := range []string{v.Source, v.Target} {
 		if !path.IsAbs(p) || path.Clean(p) != p || strings.ContainsRune(p, 0) || strings.Contains(p, ":") {
-			return Errorf(CodeInvalid, "volume %q: expected absolute paths without .., doubled slashes or colons, such as /data/set:/data:ro", v.String())
+			return Invalidf("volume %q: expected absolute paths without .., doubled slashes or colons, such as /data/set:/data:ro", v.String())
 		}
 	}
 	switch top, _, _ := strings.Cut(v.Target[1:], "/"); top {
 	case "":
-		return Errorf(CodeInvalid, "volume %q would hide the whole image: give another target", v.String())
+		return Invalidf("volume %q would hide the whole image: give another target", v.String())
 	case "dev", "proc", "sys":
-		return Errorf(CodeInvalid, "volume %q: %s belongs to the container itself: give another target", v.String(), v.Target)
+		return Invalidf("volume %q: %s belongs to the container itself: give another target", v.String(), v.Target)
 	}
 	return nil
 }

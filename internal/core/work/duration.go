@@ -26,7 +26,7 @@ func ParseDuration(s string) (time.Duration, error) {
 		// Rewrite 1-12:00:00 as 01d12h00m00s. The leading 0 supplies the days if there are none.
 		rest = fmt.Sprintf("0%sd%sh%sm%ss", m[1], m[2], m[3], m[4])
 	}
-	errSyntax := Errorf(CodeInvalid, "duration %q is not understood: expected a number and a unit, such as 30s, 90min, 1h30m or 2d", s)
+	errSyntax := Invalidf("duration %q is not understood: expected a number and a unit, such as 30s, 90min, 1h30m or 2d", s)
 	var sum time.Duration
 	for {
 		m := durationTerm.FindStringSubmatch(rest)

@@ -53,31 +53,31 @@ func (e Elastic) Validate(r Request) error {
 	switch e.OnIdle {
 	case IdleDefault, IdleKeep, IdleShare, IdlePark, IdleYield, IdleStop:
 	default:
-		return Errorf(CodeInvalid, "on-idle %q is not known: use keep, share, park, yield or stop", e.OnIdle)
+		return Invalidf("on-idle %q is not known: use keep, share, park, yield or stop", e.OnIdle)
 	}
 	switch {
 	case e.OnResize != ResizeLive && e.OnResize != ResizeRestart:
-		return Errorf(CodeInvalid, "on-resize %q is not known: use restart, or leave it out", e.OnResize)
+		return Invalidf("on-resize %q is not known: use restart, or leave it out", e.OnResize)
 	case e.Signal != "" && !slices.Contains(Signals(), e.Signal):
-		return Errorf(CodeInvalid, "signal %q is not known: use one of %s", e.Signal, strings.Join(Signals(), ", "))
+		return Invalidf("signal %q is not known: use one of %s", e.Signal, strings.Join(Signals(), ", "))
 	case e.Signal != "" && e.OnResize != ResizeRestart:
-		return Errorf(CodeInvalid, "--resize-signal is for tasks that are resized by a restart: add --on-resize restart")
+		return Invalidf("--resize-signal is for tasks that are resized by a restart: add --on-resize restart")
 	case e.OnIdle == IdleShare && e.NoShare:
-		return Errorf(CodeInvalid, "on-idle share and no-share contradict each other: leave one out")
+		return Invalidf("on-idle share and no-share contradict each other: leave one out")
 	}
 	if e.NoShare && r.Isolation == IsolationShared {
-		return Errorf(CodeInvalid, "a task that never shares its GPU cannot ask for a share: "+
+		return Invalidf("a task that never shares its GPU cannot ask for a share: " +
 			"leave out --no-share, or ask for a slice (--isolation mig) or for a whole GPU")
 	}
 	if err := e.validateSizes(r); err != nil {
 		return err
 	}
 	if len(e.Labels) > MaxLabels {
-		return Errorf(CodeInvalid, "a task may have %d labels, this has %d", MaxLabels, len(e.Labels))
+		return Invalidf("a task may have %d labels, this has %d", MaxLabels, len(e.Labels))
 	}
 	for k := range e.Labels { // map order is irrelevant: any violation may be reported
 		if k == "" || strings.ContainsAny(k, "= \t\n") {
-			return Errorf(CodeInvalid, "label %q is not usable: expected KEY=VALUE with one word as the key", k)
+			return Invalidf("label %q is not usable: expected KEY=VALUE with one word as the key", k)
 		}
 	}
 	return nil
@@ -94,17 +94,17 @@ func (e Elastic) validateSizes(r Request) error {
 	switch {
 	case e.MinMilli == 0 && e.MaxMilli == 0: // No range is given, so there is nothing to check.
 	case requested == 0:
-		return Errorf(CodeInvalid, "--min and --max are for whole GPUs or a fraction of one, but the request is %s", r)
+		return Invalidf("--min and --max are for whole GPUs or a fraction of one, but the request is %s", r)
 	case minMilli < 0 || maxMilli > 1000*MaxGPUsPerMember || minMilli > requested || maxMilli < requested:
-		return Errorf(CodeInvalid, "a request of %g GPUs is not between its minimum of %g and maximum of %g",
+		return Invalidf("a request of %g GPUs is not between its minimum of %g and maximum of %g",
 			float64(requested)/1000, float64(minMilli)/1000, float64(maxMilli)/1000)
 	case minMilli%step != 0 || maxMilli%step != 0:
-		return Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected whole numbers, got %g to %g",
+		return Invalidf("whole GPUs are resized to whole GPUs: expected whole numbers, got %g to %g",
 			float64(minMilli)/1000, float64(maxMilli)/1000)
 	case r.GPUs == 0 && maxMilli > 999:
-		return Errorf(CodeInvalid, "a fraction of a GPU is resized to a fraction: expected at most 0.999, got %g", float64(maxMilli)/1000)
+		return Invalidf("a fraction of a GPU is resized to a fraction: expected at most 0.999, got %g", float64(maxMilli)/1000)
 	case r.GPUs > 0 && e.OnResize != ResizeRestart && minMilli != maxMilli:
-		return Errorf(CodeInvalid, "another number of GPUs takes a restart: add --on-resize restart, with a --grace long enough to checkpoint")
+		return Invalidf("another number of GPUs takes a restart: add --on-resize restart, with a --grace long enough to checkpoint")
 	}
 	return nil
 }
@@ -119,15 +119,15 @@ func (s Spec) Resized(milli int) (Request, error) {
 	minMilli, maxMilli := cmp.Or(s.MinMilli, requested), cmp.Or(s.MaxMilli, requested)
 	switch {
 	case requested == 0:
-		return r, Errorf(CodeConflict, "a request for %s cannot be resized: only whole GPUs and fractions can", r)
+		return r, Conflictf("a request for %s cannot be resized: only whole GPUs and fractions can", r)
 	case milli != requested && minMilli == maxMilli:
-		return r, Errorf(CodeConflict, "the task agreed to no other size than %g GPUs: submit it with --min and --max",
+		return r, Conflictf("the task agreed to no other size than %g GPUs: submit it with --min and --max",
 			float64(requested)/1000)
 	case milli < minMilli || milli > maxMilli:
-		return r, Errorf(CodeConflict, "the task agreed to %g to %g GPUs, not to %g: submit it with --min and --max",
+		return r, Conflictf("the task agreed to %g to %g GPUs, not to %g: submit it with --min and --max",
 			float64(minMilli)/1000, float64(maxMilli)/1000, float64(milli)/1000)
 	case r.GPUs > 0 && milli%1000 != 0:
-		return r, Errorf(CodeInvalid, "whole GPUs are resized to whole GPUs: expected a whole number, got %g", float64(milli)/1000)
+		return r, Invalidf("whole GPUs are resized to whole GPUs: expected a whole number, got %g", float64(milli)/1000)
 	case r.GPUs > 0:
 		r.GPUs = milli / 1000
 	default:

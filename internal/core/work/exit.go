@@ -32,17 +32,17 @@ func (e Exit) OK() bool { return e.Code == 0 && e.Signal == "" && e.LostReason =
 func (e Exit) Reason() Reason {
 	switch {
 	case e.KilledExternally && e.LostReason != "":
-		return Reasonf(HostLost, "ended as its machine went down")
+		return HostLost.Reasonf("ended as its machine went down")
 	case e.KilledExternally:
-		return Reasonf(HostLost, "ended from outside gpupool, as when its machine goes down")
+		return HostLost.Reasonf("ended from outside gpupool, as when its machine goes down")
 	case e.LostReason != "":
-		return Reasonf(ExitLost, "ended, but how is not known: %s", e.LostReason)
+		return ExitLost.Reasonf("ended, but how is not known: %s", e.LostReason)
 	case e.OOM:
-		return Reasonf(ExitSignal, "killed for lack of memory: it used more than its limit, or the host ran out")
+		return ExitSignal.Reasonf("killed for lack of memory: it used more than its limit, or the host ran out")
 	case e.Signal != "":
-		return Reasonf(ExitSignal, "ended by %s", e.Signal)
+		return ExitSignal.Reasonf("ended by %s", e.Signal)
 	case e.Code != 0:
-		return Reasonf(ExitCode, "exited with code %d", e.Code)
+		return ExitCode.Reasonf("exited with code %d", e.Code)
 	}
 	return Reason{Code: ExitZero, Msg: "exited with code 0"}
 }

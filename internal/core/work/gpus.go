@@ -19,11 +19,11 @@ func ParseGPUs(s string) (Request, error) {
 	s, models, hasModels := strings.Cut(NormalizeGPUs(s), ":")
 	if hasModels {
 		if models == "" {
-			return r, Errorf(CodeInvalid, "GPU request %q ends in ':' without a model: write for example 2:H100-80GB", s+":")
+			return r, Invalidf("GPU request %q ends in ':' without a model: write for example 2:H100-80GB", s+":")
 		}
 		names := strings.Split(models, "|")
 		if slices.Contains(names, "") {
-			return r, Errorf(CodeInvalid, "GPU request %q names an empty model: write for example 2:A100-80GB|H100-80GB", s+":"+models)
+			return r, Invalidf("GPU request %q names an empty model: write for example 2:A100-80GB|H100-80GB", s+":"+models)
 		}
 		for _, name := range names {
 			r.Models = append(r.Models, modelKeys(name)...)
@@ -100,7 +100,7 @@ func rejectGPUList(s string) error {
 	if len(numbers) == 2 && numbers[0] == "0" {
 		fraction = ", or 0." + numbers[1] + " for that fraction of one GPU"
 	}
-	return Errorf(CodeInvalid, "GPU request %q looks like a list of GPU numbers, but gpupool chooses the GPUs: write how many, as in --gpus %d%s",
+	return Invalidf("GPU request %q looks like a list of GPU numbers, but gpupool chooses the GPUs: write how many, as in --gpus %d%s",
 		s, len(numbers), fraction)
 }
 
@@ -126,12 +126,12 @@ func modelKeys(name string) (keys []string) {
 func (r Request) withAmount(s string, f float64) (Request, error) {
 	switch {
 	case math.IsNaN(f) || f < 0 || f > MaxGPUsPerMember:
-		return r, Errorf(CodeInvalid, "GPU request %q is out of range: expected 0 to %d in one host; use --members for more",
+		return r, Invalidf("GPU request %q is out of range: expected 0 to %d in one host; use --members for more",
 			s, MaxGPUsPerMember)
 	case f == math.Trunc(f):
 		r.GPUs = int(f)
 	case f > 1:
-		return r, Errorf(CodeInvalid, "GPU request %q is more than one GPU but not whole: ask for %d, or for a fraction below 1",
+		return r, Invalidf("GPU request %q is more than one GPU but not whole: ask for %d, or for a fraction below 1",
 			s, int(math.Ceil(f)))
 	default:
 		r.Milli = min(max(int(math.Round(f*1000)), 1), 999)
@@ -140,7 +140,7 @@ func (r Request) withAmount(s string, f float64) (Request, error) {
 }
 
 func invalidGPURequest(s string) error {
-	return Errorf(CodeInvalid, "GPU request %q is not understood: expected a count (2), a fraction (0.3, 1/7), "+
+	return Invalidf("GPU request %q is not understood: expected a count (2), a fraction (0.3, 1/7), "+
 		"a profile (3g.40gb) or a memory size (20GiB)", s)
 }
 

@@ -78,6 +78,9 @@ type Reason struct {
 	By   string `json:"by,omitempty"` // for Cancelled, the name of the user or token, if known
 }
 
+// IsMove reports whether the reason is a resize or a migration.
+func (r Reason) IsMove() bool { return r.Code == Resized || r.Code == Migrated }
+
 // Canceller returns By. Releases before 0.5.0 stored the name only in the message, as "cancelled by ROLE (NAME)",
 // so it is recovered from that stored form.
 func (r Reason) Canceller() string {
@@ -89,7 +92,7 @@ func (r Reason) Canceller() string {
 }
 
 // Reasonf returns a Reason with a formatted message.
-func Reasonf(c Code, format string, args ...any) Reason {
+func (c Code) Reasonf(format string, args ...any) Reason {
 	return Reason{Code: c, Msg: fmt.Sprintf(format, args...)}
 }
 
@@ -110,3 +113,21 @@ func (e *Error) Error() string { return e.Msg }
 func Errorf(c Code, format string, args ...any) *Error {
 	return &Error{Code: c, Msg: fmt.Sprintf(format, args...)}
 }
+
+// Invalidf returns an Error with CodeInvalid.
+func Invalidf(format string, args ...any) *Error { return Errorf(CodeInvalid, format, args...) }
+
+// Conflictf returns an Error with CodeConflict.
+func Conflictf(format string, args ...any) *Error { return Errorf(CodeConflict, format, args...) }
+
+// NotFoundf returns an Error with CodeNotFound.
+func NotFoundf(format string, args ...any) *Error { return Errorf(CodeNotFound, format, args...) }
+
+// Forbiddenf returns an Error with CodeForbidden.
+func Forbiddenf(format string, args ...any) *Error { return Errorf(CodeForbidden, format, args...) }
+
+// OverLimitf returns an Error with CodeLimit.
+func OverLimitf(format string, args ...any) *Error { return Errorf(CodeLimit, format, args...) }
+
+// Unavailablef returns an Error with CodeUnavailable.
+func Unavailablef(format string, args ...any) *Error { return Errorf(CodeUnavailable, format, args...) }

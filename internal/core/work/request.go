@@ -92,34 +92,34 @@ func (r Request) Validate() error {
 	}
 	switch {
 	case forms > 1:
-		return Errorf(CodeInvalid, "ask for whole GPUs, a profile or a fraction, not several of them (got %s)", r)
+		return Invalidf("ask for whole GPUs, a profile or a fraction, not several of them (got %s)", r)
 	case r.GPUs < 0 || r.GPUs > MaxGPUsPerMember:
-		return Errorf(CodeInvalid, "%d GPUs in one host is out of range: expected 0 to %d; use members for more (--members 8 --gpus 8)",
+		return Invalidf("%d GPUs in one host is out of range: expected 0 to %d; use members for more (--members 8 --gpus 8)",
 			r.GPUs, MaxGPUsPerMember)
 	case r.Milli < 0 || r.Milli >= 1000:
-		return Errorf(CodeInvalid, "a fraction of %d/1000 GPU is out of range: expected 1 to 999; ask for whole GPUs above that (--gpus 1)", r.Milli)
+		return Invalidf("a fraction of %d/1000 GPU is out of range: expected 1 to 999; ask for whole GPUs above that (--gpus 1)", r.Milli)
 	case r.Members < 0 || r.Members > MaxMembers:
-		return Errorf(CodeInvalid, "%d members is out of range: expected 1 to %d", r.Members, MaxMembers)
+		return Invalidf("%d members is out of range: expected 1 to %d", r.Members, MaxMembers)
 	case len(r.Hosts) > MaxHosts:
-		return Errorf(CodeInvalid, "%d hosts are named: expected at most %d", len(r.Hosts), MaxHosts)
+		return Invalidf("%d hosts are named: expected at most %d", len(r.Hosts), MaxHosts)
 	case r.Profile != "" && r.GPUMemMiB > 0:
-		return Errorf(CodeInvalid, "profile %s already sets the memory: leave out the GPU memory", r.Profile)
+		return Invalidf("profile %s already sets the memory: leave out the GPU memory", r.Profile)
 	case r.GPUMemMiB < 0 || r.CPUMilli < 0 || r.MemMiB < 0 || r.QuotaOnlyMilli < 0:
-		return Errorf(CodeInvalid, "amounts of CPU and memory must not be negative")
+		return Invalidf("amounts of CPU and memory must not be negative")
 	case r.GPUMemMiB > maxAmount || r.CPUMilli > maxAmount || r.MemMiB > maxAmount:
-		return Errorf(CodeInvalid, "an amount of CPU or memory is too large for any machine")
+		return Invalidf("an amount of CPU or memory is too large for any machine")
 	}
 	switch r.Isolation {
 	case IsolationDefault, IsolationAny:
 	case IsolationMIG, IsolationShared:
 		if !r.IsFractional() {
-			return Errorf(CodeInvalid, "isolation %s is for a part of a GPU; this asks for %s", r.Isolation, r)
+			return Invalidf("isolation %s is for a part of a GPU; this asks for %s", r.Isolation, r)
 		}
 		if r.Isolation == IsolationShared && r.Profile != "" {
-			return Errorf(CodeInvalid, "profile %s is a MIG profile and is not available with isolation shared: ask for a fraction", r.Profile)
+			return Invalidf("profile %s is a MIG profile and is not available with isolation shared: ask for a fraction", r.Profile)
 		}
 	default:
-		return Errorf(CodeInvalid, "isolation %q is not known: use mig, shared or any", r.Isolation)
+		return Invalidf("isolation %q is not known: use mig, shared or any", r.Isolation)
 	}
 	return nil
 }

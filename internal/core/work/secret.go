@@ -25,10 +25,10 @@ func ValidSecretName(s string) bool {
 func validateSecret(s string) error {
 	variable, ref := SplitSecret(s)
 	if variable == "" || strings.Trim(variable, wordChars) != "" || allDigits(variable[:1]) {
-		return Errorf(CodeInvalid, "secret %q is not understood: expected VARIABLE=NAME, or just NAME if the variable has the same name", s)
+		return Invalidf("secret %q is not understood: expected VARIABLE=NAME, or just NAME if the variable has the same name", s)
 	}
 	if !ValidSecretName(ref) {
-		return Errorf(CodeInvalid, "secret %q has an invalid name: expected letters, digits and . _ -, beginning with a letter, a digit or _", s)
+		return Invalidf("secret %q has an invalid name: expected letters, digits and . _ -, beginning with a letter, a digit or _", s)
 	}
 	return nil
 }

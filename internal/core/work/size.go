@@ -40,7 +40,7 @@ func ParseMiB(s string) (int64, error) {
 			return int64(mib), nil
 		}
 	}
-	return 0, Errorf(CodeInvalid, "size %q is not understood: expected a number and a unit, such as 512MiB, 20GiB or 80GB", s)
+	return 0, Invalidf("size %q is not understood: expected a number and a unit, such as 512MiB, 20GiB or 80GB", s)
 }
 
 // NormalizeSize returns a size in the spelling that the API takes: "20gb" becomes "20GB".

@@ -39,7 +39,7 @@ func ParseTerminal(text string) (t Terminal, err error) {
 	c, err1 := strconv.ParseUint(cols, 10, 16)
 	r, err2 := strconv.ParseUint(rows, 10, 16)
 	if err1 != nil || err2 != nil || c == 0 || r == 0 {
-		return t, Errorf(CodeInvalid, "terminal %q is not understood: expected its columns and rows, such as 80x24", text)
+		return t, Invalidf("terminal %q is not understood: expected its columns and rows, such as 80x24", text)
 	}
 	return Terminal{uint16(c), uint16(r)}, nil
 }

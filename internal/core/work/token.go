@@ -53,23 +53,23 @@ func LegacyTokenID(hash string) string { return hash[:min(len(hash), 10)] }
 func (t Token) Validate() error {
 	switch {
 	case t.ID == "" || t.Hash == "":
-		return Errorf(CodeInvalid, "a token needs an id and the hash of its secret")
+		return Invalidf("a token needs an id and the hash of its secret")
 	case !slices.Contains(Roles(), t.Role):
-		return Errorf(CodeInvalid, "role %q is not known: use inference, viewer, tenant, operator or admin", t.Role)
+		return Invalidf("role %q is not known: use inference, viewer, tenant, operator or admin", t.Role)
 	case (t.Role == RoleTenant || t.Role == RoleInference) && t.Tenant == "":
-		return Errorf(CodeInvalid, "a token of role %s needs a tenant: name one", t.Role)
+		return Invalidf("a token of role %s needs a tenant: name one", t.Role)
 	case t.Role != RoleInference && (len(t.Models) > 0 || t.RequestsPerMinute != 0 || t.TokensPerMinute != 0):
-		return Errorf(CodeInvalid, "only a token of role inference can be limited to models or rates, and this one has role %s", t.Role)
+		return Invalidf("only a token of role inference can be limited to models or rates, and this one has role %s", t.Role)
 	case t.Role == RoleInference && t.ReadOnly:
-		return Errorf(CodeInvalid, "a read-only token could call no model: leave read-only out, or give role viewer")
+		return Invalidf("a read-only token could call no model: leave read-only out, or give role viewer")
 	case t.RequestsPerMinute < 0 || t.TokensPerMinute < 0 || slices.Contains(t.Models, ""):
-		return Errorf(CodeInvalid, "expected limits of 0 or more and names of models, got %d requests, %d tokens and %q",
+		return Invalidf("expected limits of 0 or more and names of models, got %d requests, %d tokens and %q",
 			t.RequestsPerMinute, t.TokensPerMinute, t.Models)
 	case t.Role.AtLeast(RoleOperator) && t.Tenant != "":
-		return Errorf(CodeInvalid, "a token of role %s acts for every tenant: leave tenant %s out, or give role tenant or viewer",
+		return Invalidf("a token of role %s acts for every tenant: leave tenant %s out, or give role tenant or viewer",
 			t.Role, t.Tenant)
 	case t.Expires < 0 || t.PreviousExpires < 0 || (t.PreviousHash == "") != (t.PreviousExpires == 0):
-		return Errorf(CodeInvalid, "the times of token %s contradict each other", t.ID)
+		return Invalidf("the times of token %s contradict each other", t.ID)
 	}
 	return nil
 }

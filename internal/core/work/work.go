@@ -105,7 +105,7 @@ func ParsePriority(s string) (Priority, error) {
 	if s == "" {
 		return Normal, nil
 	}
-	return Normal, Errorf(CodeInvalid, "priority %q is not known: use high, normal or low", s)
+	return Normal, Invalidf("priority %q is not known: use high, normal or low", s)
 }
 
 // Class is the type of a workload.
@@ -213,32 +213,32 @@ const maxDuration = 10 * 365 * 24 * time.Hour
 func (s Spec) Validate() error {
 	switch {
 	case s.Tenant == "":
-		return Errorf(CodeInvalid, "a task needs a tenant")
+		return Invalidf("a task needs a tenant")
 	case s.Revocable && !s.IsExternalLease():
-		return Errorf(CodeInvalid, "only a lease can be given back on request: a task is preempted by a signal")
+		return Invalidf("only a lease can be given back on request: a task is preempted by a signal")
 	case s.IsExternalLease() && len(s.Command) > 0:
-		return Errorf(CodeInvalid, "a lease has no command: submit a task to run %q", s.Command[0])
+		return Invalidf("a lease has no command: submit a task to run %q", s.Command[0])
 	case !s.IsExternalLease() && len(s.Command) == 0:
-		return Errorf(CodeInvalid, "a task needs a command, for example: gpupool run --gpus 1 python3 train.py")
+		return Invalidf("a task needs a command, for example: gpupool run --gpus 1 python3 train.py")
 	case s.Priority < 0 || s.Priority >= NumPriorities:
-		return Errorf(CodeInvalid, "priority %d is not known: use high, normal or low", s.Priority)
+		return Invalidf("priority %d is not known: use high, normal or low", s.Priority)
 	case s.Grace < 0:
-		return Errorf(CodeInvalid, "grace %s is negative: give 0 or more", s.Grace)
+		return Invalidf("grace %s is negative: give 0 or more", s.Grace)
 	case s.MaxRuntime < 0 || s.Estimate < 0 || s.CheckpointInterval < 0:
-		return Errorf(CodeInvalid, "the time limit, the estimate and the checkpoint interval must not be negative")
+		return Invalidf("the time limit, the estimate and the checkpoint interval must not be negative")
 	case max(s.MaxRuntime, s.Estimate, s.CheckpointInterval) > maxDuration:
-		return Errorf(CodeInvalid, "the time limit, the estimate and the checkpoint interval must not be over ten years: omit one for no limit")
+		return Invalidf("the time limit, the estimate and the checkpoint interval must not be over ten years: omit one for no limit")
 	case s.Deadline < 0:
-		return Errorf(CodeInvalid, "the deadline is before 1970: give a time in the future")
+		return Invalidf("the deadline is before 1970: give a time in the future")
 	case s.IsExternalLease() && s.MaxRuntime > 0:
-		return Errorf(CodeInvalid, "a lease has no time limit: it lasts as long as it is renewed")
+		return Invalidf("a lease has no time limit: it lasts as long as it is renewed")
 	case s.Retries < 0 || s.Retries > MaxRetries || s.Retries > 0 && s.IsExternalLease():
-		return Errorf(CodeInvalid, "%d retries are out of range: expected 0 to %d, and none for a lease", s.Retries, MaxRetries)
+		return Invalidf("%d retries are out of range: expected 0 to %d, and none for a lease", s.Retries, MaxRetries)
 	case len(s.Dependencies()) > MaxDependencies:
-		return Errorf(CodeInvalid, "a task may wait for at most %d others, got %d", MaxDependencies, len(s.Dependencies()))
+		return Invalidf("a task may wait for at most %d others, got %d", MaxDependencies, len(s.Dependencies()))
 	}
 	if s.ReadsClientInput() && (s.Array != nil || s.IsExternalLease()) {
-		return Errorf(CodeInvalid, "input and a terminal are for one task that runs a command: leave them out, or the array")
+		return Invalidf("input and a terminal are for one task that runs a command: leave them out, or the array")
 	}
 	if s.Array != nil {
 		if err := s.Array.Validate(); err != nil {
@@ -248,7 +248,7 @@ func (s Spec) Validate() error {
 	switch s.Class {
 	case "", Training, Inference, Interactive:
 	default:
-		return Errorf(CodeInvalid, "class %q is not known: use training, inference or interactive", s.Class)
+		return Invalidf("class %q is not known: use training, inference or interactive", s.Class)
 	}
 	if !s.IsExternalLease() {
 		if err := ValidateCommand(s.Command, s.Env); err != nil {
@@ -269,21 +269,21 @@ func (s Spec) Validate() error {
 // ValidateCommand checks that a command and its environment can be passed to exec.
 func ValidateCommand(command, env []string) error {
 	if len(command) == 0 || command[0] == "" {
-		return Errorf(CodeInvalid, "the command's first word is empty: give the program to run")
+		return Invalidf("the command's first word is empty: give the program to run")
 	}
 	for _, arg := range command {
 		if strings.ContainsRune(arg, 0) {
-			return Errorf(CodeInvalid, "the command's word %q holds a zero byte, which is not allowed in an argument", arg)
+			return Invalidf("the command's word %q holds a zero byte, which is not allowed in an argument", arg)
 		}
 	}
 	for _, kv := range env {
 		switch name, _, ok := strings.Cut(kv, "="); {
 		case strings.ContainsRune(kv, 0):
-			return Errorf(CodeInvalid, "environment entry %q holds a zero byte", kv)
+			return Invalidf("environment entry %q holds a zero byte", kv)
 		case !ok:
-			return Errorf(CodeInvalid, "environment entry %q has no '=': use KEY=VALUE", kv)
+			return Invalidf("environment entry %q has no '=': use KEY=VALUE", kv)
 		case name == "":
-			return Errorf(CodeInvalid, "environment entry %q has no name: use KEY=VALUE", kv)
+			return Invalidf("environment entry %q has no name: use KEY=VALUE", kv)
 		}
 	}
 	return nil
@@ -320,6 +320,9 @@ type Slice struct {
 	Share   *Share   `json:"share,omitempty"`   // shared
 	Milli   int      `json:"milli"`             // its size in thousandths of the GPU
 }
+
+// IsShared reports whether the slice is a share of a GPU, without MIG's isolation.
+func (s Slice) IsShared() bool { return s.Mode == gpu.ModeShared }
 
 func (s Slice) String() string {
 	switch s.Mode {

@@ -83,7 +83,7 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 		return j.update(func(meta, recs *bbolt.Bucket) error {
 			snapSeq, last := bounds(meta)
 			if seq > last || seq < snapSeq {
-				return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %d to %d",
+				return journal.ErrSequence.Errorf("a snapshot at record %d does not fit journal %s with records %d to %d",
 					seq, j.path, snapSeq, last)
 			}
 			// Delete by key, because a cursor would rescan the deleted entries each time.
@@ -111,7 +111,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 	return j.runLocked(ctx, "import into", func() error {
 		return j.update(func(meta, _ *bbolt.Bucket) error {
 			if _, last := bounds(meta); last > 0 || meta.Get(keySnapshot) != nil {
-				return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %d", j.path, last)
+				return journal.ErrSequence.Errorf("an import needs an empty journal, but %s has records up to %d", j.path, last)
 			}
 			return errors.Join(putSnapshot(meta, seq, state), meta.Put(keyLast, encodeUint64(seq)))
 		})
@@ -192,7 +192,7 @@ func (j *Journal) runLocked(ctx context.Context, op string, f func() error) (err
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.closed {
-		return journal.Errorf(journal.ErrClosed, "journal %s was closed: open it again", j.path)
+		return journal.ErrClosed.Errorf("journal %s was closed: open it again", j.path)
 	}
 	if j.broken != nil {
 		return j.broken

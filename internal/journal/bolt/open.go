@@ -72,9 +72,9 @@ func precheck(path string, o Options) error {
 	case err != nil:
 		return translate(path, "open", err)
 	case !info.Mode().IsRegular():
-		return journal.Errorf(journal.ErrFailed, "journal %s is not a file: give another --data", path)
+		return journal.ErrFailed.Errorf("journal %s is not a file: give another --data", path)
 	case info.Size() == 0 && o.ReadOnly:
-		return journal.Errorf(journal.ErrFailed, "journal %s is empty: no gpupool has written to it yet", path)
+		return journal.ErrFailed.Errorf("journal %s is empty: no gpupool has written to it yet", path)
 	case info.Size() == 0:
 		return nil // The previous process died before initializing the file.
 	}
@@ -132,7 +132,7 @@ func (j *Journal) checkMetadata(tx *bbolt.Tx) error {
 		return j.corrupt("its format version is missing")
 	}
 	if got := binary.BigEndian.Uint64(v); got != formatVersion {
-		return journal.Errorf(journal.ErrVersion,
+		return journal.ErrVersion.Errorf(
 			"journal %s has format %d and this gpupool reads %d: start the version that wrote it, or a newer one",
 			j.path, got, formatVersion)
 	}

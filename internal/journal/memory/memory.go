@@ -75,7 +75,7 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 		return err
 	}
 	if seq > j.last || seq < j.snapSeq {
-		return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit a journal with records %d to %d",
+		return journal.ErrSequence.Errorf("a snapshot at record %d does not fit a journal with records %d to %d",
 			seq, j.snapSeq, j.last)
 	}
 	j.records = append([][]byte(nil), j.records[seq-j.snapSeq:]...)
@@ -92,7 +92,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 		return err
 	}
 	if j.last > 0 || j.snapshot != nil {
-		return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but this one has records up to %d", j.last)
+		return journal.ErrSequence.Errorf("an import needs an empty journal, but this one has records up to %d", j.last)
 	}
 	j.snapSeq = seq
 	j.last = seq

@@ -115,7 +115,7 @@ func (f *File) Append(context.Context, [][]byte) (uint64, error) { return 0, f.r
 func (f *File) Snapshot(context.Context, uint64, []byte) error { return f.readOnly() }
 
 func (f *File) readOnly() error {
-	return journal.Errorf(journal.ErrReadOnly, "%s is a read-only journal export: import it", f.path)
+	return journal.ErrReadOnly.Errorf("%s is a read-only journal export: import it", f.path)
 }
 
 // Close implements journal.Journal.
@@ -138,7 +138,7 @@ func Read(ctx context.Context, name string, from io.Reader, snapshot, record fun
 	case err != nil || !strings.HasPrefix(line, headerPrefix):
 		return r.damaged("it is not a journal export")
 	case line != header:
-		return journal.Errorf(journal.ErrVersion,
+		return journal.ErrVersion.Errorf(
 			"%s has format %q and this gpupool reads %q: use the version that wrote it, or a newer one", name, line, header)
 	}
 	r.sum.Write([]byte(line))
@@ -184,7 +184,7 @@ type reader struct {
 }
 
 func (r *reader) damaged(format string, args ...any) error {
-	return journal.Errorf(journal.ErrCorrupt, "%s is damaged: %s. Use another copy", r.name, fmt.Sprintf(format, args...))
+	return journal.ErrCorrupt.Errorf("%s is damaged: %s. Use another copy", r.name, fmt.Sprintf(format, args...))
 }
 
 func (r *reader) readFrame() (kind byte, seq uint64, b []byte, err error) {
@@ -218,7 +218,7 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 	}
 
 	notEmpty := func(seq uint64, _ []byte) error {
-		return journal.Errorf(journal.ErrSequence, "the destination journal is not empty (record %d): import only into an empty one", seq)
+		return journal.ErrSequence.Errorf("the destination journal is not empty (record %d): import only into an empty one", seq)
 	}
 	if err := to.Load(ctx, notEmpty, notEmpty); err != nil {
 		return 0, err
@@ -239,7 +239,7 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 		}
 		got, err := to.Append(ctx, batch)
 		if err == nil && got != last {
-			err = journal.Errorf(journal.ErrSequence, "the destination journal gave record %d the number %d", last, got)
+			err = journal.ErrSequence.Errorf("the destination journal gave record %d the number %d", last, got)
 		}
 		batch = batch[:0]
 		return err

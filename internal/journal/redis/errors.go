@@ -72,7 +72,7 @@ func (j *Journal) deposed(reason string, cause error) error {
 }
 
 func (j *Journal) corrupt(format string, args ...any) error {
-	return journal.Errorf(journal.ErrCorrupt,
+	return journal.ErrCorrupt.Errorf(
 		"journal %s is damaged: %s. Nothing was changed. Keep a copy of the Redis data, then restore a backup (docs/operations.md)",
 		j.name, fmt.Sprintf(format, args...))
 }

@@ -131,14 +131,14 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 		// Retry just after the lease expires, but poll often enough to notice a resignation.
 		return min(max(time.Duration(ms+1)*time.Millisecond, 5*time.Millisecond), j.opts.Lease/6), nil
 	case "site": // The journal's tasks run on another host or cluster, which reply[1] names.
-		return 0, journal.Errorf(journal.ErrWrongSite,
+		return 0, journal.ErrWrongSite.Errorf(
 			"the tasks of journal %s run at %q, and this server is at %q: it can follow, but must not become leader, because it "+
 				"cannot see them. Start it on that machine with the same --data; or, once that machine is certainly off, move the "+
 				"journal here: gpupool journal adopt", j.name, reply[1], j.opts.Site)
 	case "version":
 		return 0, j.versionError(reply[1])
 	case "half": // An import was started and not completed.
-		return 0, journal.Errorf(journal.ErrCorrupt,
+		return 0, journal.ErrCorrupt.Errorf(
 			"journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again",
 			j.name, strings.TrimSuffix(j.keys.meta, "meta"))
 	}
@@ -245,7 +245,7 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	if tail.seq >= watermark.seq {
 		detail = fmt.Sprintf("its record %d differs", watermark.seq)
 	}
-	return journal.Errorf(journal.ErrBehind,
+	return journal.ErrBehind.Errorf(
 		"journal %s has lost what was acknowledged: this server knows of record %d, and %s. Continuing would lose tasks or run "+
 			"some twice, so this server does not become leader. Restore newer Redis data, or import the newest export; to continue "+
 			"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)",
@@ -333,9 +333,9 @@ func (j *Journal) Adopt(ctx context.Context) (previous string, err error) {
 	case err != nil:
 		return "", j.translate("move", err)
 	case reply[0] == "held":
-		return "", journal.Errorf(journal.ErrLocked, "there is a leader (%s): stop all servers of the old site first", reply[1])
+		return "", journal.ErrLocked.Errorf("there is a leader (%s): stop all servers of the old site first", reply[1])
 	case reply[0] == "version" && reply[1] == "none":
-		return "", journal.Errorf(journal.ErrFailed, "journal %s is empty: any server may become leader", j.name)
+		return "", journal.ErrFailed.Errorf("journal %s is empty: any server may become leader", j.name)
 	case reply[0] == "version":
 		return "", j.versionError(reply[1])
 	}

@@ -50,10 +50,10 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 	case err != nil:
 		return err
 	case reply[0] == "sequence":
-		return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %s to %s",
+		return journal.ErrSequence.Errorf("a snapshot at record %d does not fit journal %s with records %s to %s",
 			seq, j.name, reply[1], reply[2])
 	case reply[0] != "ok":
-		return journal.Errorf(journal.ErrFailed,
+		return journal.ErrFailed.Errorf(
 			"the snapshot at record %d was rejected by journal %s (%s): the older one is still there",
 			seq, j.name, strings.Join(reply, " "))
 	}
@@ -110,9 +110,9 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 	case err != nil:
 		return err
 	case reply[0] == "sequence":
-		return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %s", j.name, reply[1])
+		return journal.ErrSequence.Errorf("an import needs an empty journal, but %s has records up to %s", j.name, reply[1])
 	case reply[0] != "ok":
-		return journal.Errorf(journal.ErrFailed,
+		return journal.ErrFailed.Errorf(
 			"the snapshot was rejected by journal %s %v: set maxmemory-policy noeviction and import again", j.name, reply)
 	}
 	t.tail = pos
@@ -178,7 +178,7 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 }
 
 func (j *Journal) versionError(version string) error {
-	return journal.Errorf(journal.ErrVersion,
+	return journal.ErrVersion.Errorf(
 		"journal %s has format %s and this gpupool reads %s: start the version that wrote it, or a newer one",
 		j.name, version, formatVersion)
 }

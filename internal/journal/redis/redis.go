@@ -73,7 +73,7 @@ func (j *Journal) checkOpen(ctx context.Context) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.closed {
-		return journal.Errorf(journal.ErrClosed, "journal %s was closed: open it again", j.name)
+		return journal.ErrClosed.Errorf("journal %s was closed: open it again", j.name)
 	}
 	return ctx.Err()
 }
@@ -119,7 +119,7 @@ func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) 
 	args[4] = string(c) // the new chain hash, left empty above
 	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.records}, args...)
 	if err == nil && reply[0] == "sequence" { // The stored log does not end at this term's tail.
-		err = journal.Errorf(journal.ErrBehind,
+		err = journal.ErrBehind.Errorf(
 			"journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
 				"Nothing more is written in this term", j.name, reply[1], t.tail.seq)
 	}

@@ -13,12 +13,12 @@ func (res *Result) Page(bool) htmlreport.Page {
 		Sections: []htmlreport.Section{res.capacityTable(), res.overTime(), res.hourTable()},
 	}
 	if len(res.Namespaces) > 0 && res.HoldersKnown {
-		p.Sections = append(p.Sections, res.namespaceTable())
+		p.Add(res.namespaceTable())
 	}
 	if len(res.LongestIdle) > 0 {
-		p.Sections = append(p.Sections, res.longestTable())
+		p.Add(res.longestTable())
 	}
-	p.Sections = append(p.Sections, res.utilisationTable(), res.modelTable())
+	p.Add(res.utilisationTable(), res.modelTable())
 	return p
 }
 

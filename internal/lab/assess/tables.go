@@ -108,7 +108,7 @@ func (res *Result) capacityTable() htmlreport.Section {
 			}
 			row = append(row, strconv.Itoa(n.GPUs), pods)
 		}
-		t.Rows = append(t.Rows, row)
+		t.AddTextRow(row...)
 	}
 	return t
 }
@@ -138,16 +138,16 @@ func (res *Result) hourTable() htmlreport.Section {
 		{"  use unknown", h.Unknown, h.Unknown > 0},
 	} {
 		if r.show {
-			t.Rows = append(t.Rows, []string{r.name, hours(r.h), percent(r.h, h.All)})
+			t.AddTextRow(r.name, hours(r.h), percent(r.h, h.All))
 		}
 	}
 	for _, s := range res.IdleSpans {
 		if s.Spans > 0 {
-			t.Rows = append(t.Rows, []string{
-				"  idle, at a stretch of " + s.MinLength + " or more",
+			t.AddTextRow(
+				"  idle, at a stretch of "+s.MinLength+" or more",
 				hours(s.Hours),
 				percent(s.Hours, h.All),
-			})
+			)
 		}
 	}
 	return t
@@ -161,14 +161,14 @@ func (res *Result) namespaceTable() htmlreport.Section {
 	}
 	for _, n := range res.Namespaces {
 		name := cmp.Or(n.Name, "(none)")
-		t.Rows = append(t.Rows, []string{
+		t.AddTextRow(
 			name,
 			hours(n.Allocated),
 			hours(n.Idle),
 			percent(n.Idle, n.Allocated-n.Unknown),
 			percent(n.Unknown, n.Allocated),
 			n.LongestIdle,
-		})
+		)
 	}
 	return t
 }
@@ -184,7 +184,7 @@ func (res *Result) longestTable() htmlreport.Section {
 		if h.MemoryMiB >= 0 {
 			mem = fmt.Sprintf("%.1f GiB", float64(h.MemoryMiB)/1024)
 		}
-		t.Rows = append(t.Rows, []string{h.Pod, h.Namespace, strconv.Itoa(h.GPUs), h.IdleFor, h.Since.Format("2006-01-02 15:04"), mem})
+		t.AddTextRow(h.Pod, h.Namespace, strconv.Itoa(h.GPUs), h.IdleFor, h.Since.Format("2006-01-02 15:04"), mem)
 	}
 	return t
 }
@@ -203,7 +203,7 @@ func (res *Result) utilisationTable() htmlreport.Section {
 		if q := r.q; q != nil {
 			row = []string{r.name, percent(q.Mean, 1), percent(q.P50, 1), percent(q.P90, 1), percent(q.P95, 1), percent(q.P99, 1)}
 		}
-		t.Rows = append(t.Rows, row)
+		t.AddTextRow(row...)
 	}
 	return t
 }
@@ -219,7 +219,7 @@ func (res *Result) modelTable() htmlreport.Section {
 		if m.MIG {
 			mig = "yes"
 		}
-		t.Rows = append(t.Rows, []string{m.Name, strconv.Itoa(m.GPUs), strconv.Itoa(m.PerHost), mig, strconv.Itoa(m.Profiled)})
+		t.AddTextRow(m.Name, strconv.Itoa(m.GPUs), strconv.Itoa(m.PerHost), mig, strconv.Itoa(m.Profiled))
 	}
 	return t
 }

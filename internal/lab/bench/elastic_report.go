@@ -131,8 +131,7 @@ func (r *ElasticResult) Page(wide bool) htmlreport.Page {
 				infeasible++
 				verdict = "cannot be: the bound is " + t.BoundDescription
 			}
-			targets.Rows = append(targets.Rows,
-				[]string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Measured, threeDigits), orDash(t.Bound, threeDigits), verdict})
+			targets.AddTextRow(s.Name, t.Name, t.describe(threeDigits), orDash(t.Measured, threeDigits), orDash(t.Bound, threeDigits), verdict)
 		}
 	}
 

@@ -98,8 +98,8 @@ func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 func (r *EngineResult) Page(bool) htmlreport.Page {
 	s := htmlreport.Section{Head: []string{"GPUs", "decisions/s", "ends/s", "engine steps/s", "bytes/GPU", "reclaim 8 GPUs", "no to 80 GPUs"}}
 	for _, x := range r.Sizes {
-		s.Rows = append(s.Rows, []string{fmt.Sprint(x.GPUs), fmt.Sprintf("%.0f", x.DecisionsPerS), fmt.Sprintf("%.0f", x.ReleasesPerS),
-			fmt.Sprintf("%.0f", x.StepsPerS), fmt.Sprintf("%.0f", x.BytesPerGPU), fmt.Sprintf("%.2f ms", x.ReclaimMS), fmt.Sprintf("%.4f ms", x.InfeasibleGangMS)})
+		s.AddTextRow(fmt.Sprint(x.GPUs), fmt.Sprintf("%.0f", x.DecisionsPerS), fmt.Sprintf("%.0f", x.ReleasesPerS),
+			fmt.Sprintf("%.0f", x.StepsPerS), fmt.Sprintf("%.0f", x.BytesPerGPU), fmt.Sprintf("%.2f ms", x.ReclaimMS), fmt.Sprintf("%.4f ms", x.InfeasibleGangMS))
 	}
 	p := htmlreport.Page{Title: "Speed of decisions in memory on one core, on hosts of 8 H100s", Sections: []htmlreport.Section{s}}
 	for _, x := range r.Included {

@@ -118,7 +118,7 @@ func (r *MIGResult) Page(wide bool) htmlreport.Page {
 			}
 			row = append(row, cell)
 		}
-		s.Rows = append(s.Rows, row)
+		s.AddTextRow(row...)
 	}
 	return htmlreport.Page{
 		Title: fmt.Sprintf("Refused MIG slices on %d × %s, %d streams of %d requests for each load",

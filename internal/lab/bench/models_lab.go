@@ -40,8 +40,8 @@ func (r *ModelsResult) labSection() htmlreport.Section {
 	s := htmlreport.Section{Title: "Jobs and models in one pool", Head: []string{"scenario", "good requests", "refused", "mean job delay", "if split by hand"}}
 	for _, x := range r.Scenarios {
 		if x.ModelsJobs != nil {
-			s.Rows = append(s.Rows, []string{x.Name, htmlreport.Percent(x.Good), fmt.Sprint(x.Refused),
-				fmt.Sprintf("%.1f h", x.JobDelayS/3600), fmt.Sprintf("%.1f h", x.SplitJobDelayS/3600)})
+			s.AddTextRow(x.Name, htmlreport.Percent(x.Good), fmt.Sprint(x.Refused),
+				fmt.Sprintf("%.1f h", x.JobDelayS/3600), fmt.Sprintf("%.1f h", x.SplitJobDelayS/3600))
 		}
 	}
 	return s

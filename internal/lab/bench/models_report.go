@@ -52,8 +52,8 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 			if r.Failed > 0 {
 				policy += fmt.Sprintf(" (%d failed)", r.Failed)
 			}
-			s.Rows = append(s.Rows, []string{name, policy, fmt.Sprint(r.GPUs), htmlreport.Percent(r.Saving), htmlreport.Percent(r.Attainment),
-				fmt.Sprintf("%.2f s", r.TTFTP50), ttft, fmt.Sprintf("%.0f ms", 1000*r.ITLP99), fmt.Sprint(r.Switches)})
+			s.AddTextRow(name, policy, fmt.Sprint(r.GPUs), htmlreport.Percent(r.Saving), htmlreport.Percent(r.Attainment),
+				fmt.Sprintf("%.2f s", r.TTFTP50), ttft, fmt.Sprintf("%.0f ms", 1000*r.ITLP99), fmt.Sprint(r.Switches))
 		}
 		add(x.Name, "gpupool", x.ModelsRun)
 		for _, name := range slices.Sorted(maps.Keys(x.Baselines)) {
@@ -62,7 +62,7 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 	}
 	if good := r.goodRequestsSection(); len(good.Rows) > 0 {
 		s.Title = "90 % attainment"
-		p.Sections = append(p.Sections, good)
+		p.Add(good)
 	}
 	p.Sections = slices.DeleteFunc(append(p.Sections, s, r.teamSection(), r.labSection()), func(s htmlreport.Section) bool { return len(s.Rows) == 0 })
 	return p
@@ -81,7 +81,7 @@ func (r *ModelsResult) goodRequestsSection() htmlreport.Section {
 		if r.ClientLatency != nil {
 			cells = append([]string{htmlreport.Percent(r.GoodFromStart)}, r.ClientLatency.Cells()...)
 		}
-		s.Rows = append(s.Rows, append([]string{name, policy, fmt.Sprint(r.GPUsForGoodput)}, cells...))
+		s.AddTextRow(append([]string{name, policy, fmt.Sprint(r.GPUsForGoodput)}, cells...)...)
 	}
 	for _, x := range r.Scenarios {
 		if x.GPUsForGoodput == 0 { // The scenario was not sized for this goal.

@@ -118,7 +118,7 @@ func (r *ModelsResult) teamSection() htmlreport.Section {
 			s.Conclusions = append(s.Conclusions, fmt.Sprintf("%s held %d GPUs; static packing needs %d, and dedicated placement %d.",
 				x.Name, x.GPUsHeld, x.GPUsStaticPacking, x.GPUsStatic))
 		}
-		s.Rows = append(s.Rows, append(row, fmt.Sprint(x.RequestsPerHour)))
+		s.AddTextRow(append(row, fmt.Sprint(x.RequestsPerHour))...)
 	}
 	return s
 }

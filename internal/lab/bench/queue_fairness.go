@@ -111,7 +111,7 @@ func (f *Fairness) section(run *QueueRun) htmlreport.Section {
 		if !t.Met {
 			verdict = "missed: worse by " + sim.Seconds(t.PooledP99-t.PrivateP99)
 		}
-		s.Rows = append(s.Rows, []string{t.Name, fmt.Sprint(t.GPUs), fmt.Sprint(t.Tasks), sim.Seconds(t.PrivateP99), sim.Seconds(t.PooledP99), verdict})
+		s.AddTextRow(t.Name, fmt.Sprint(t.GPUs), fmt.Sprint(t.Tasks), sim.Seconds(t.PrivateP99), sim.Seconds(t.PooledP99), verdict)
 	}
 	return s
 }

@@ -20,7 +20,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		summary.Head = append(summary.Head, goals[i].head)
 		wanted = append(wanted, goals[i].describe(goals[i].format))
 	}
-	summary.Rows = append(summary.Rows, wanted)
+	summary.AddTextRow(wanted...)
 
 	total := 0
 	var missed, orderingGains []string
@@ -35,16 +35,16 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 			}
 			row = append(row, cell)
 		}
-		summary.Rows = append(summary.Rows, row)
+		summary.AddTextRow(row...)
 		missed = append(missed, run.misses()...)
 		// fifo-backfill differs from gpupool only in queue order, so this reduction in mean wait is due to the order.
 		if x := run.MeanBelowBackfill; x != nil {
 			orderingGains = append(orderingGains, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.TargetLoad, 100*(*x)))
 		}
 		total += len(run.MetByTarget) // It has an entry for each measured target, whether met or missed.
-		page.Sections = append(page.Sections, run.section(wide))
+		page.Add(run.section(wide))
 		if run.Fairness != nil {
-			page.Sections = append(page.Sections, run.Fairness.section(run))
+			page.Add(run.Fairness.section(run))
 		}
 	}
 
@@ -56,7 +56,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 			summary.Conclusions = append(summary.Conclusions, "  "+strings.Join(chunk, ", "))
 		}
 	}
-	page.Sections = append(page.Sections, summary)
+	page.Add(summary)
 	return page
 }
 

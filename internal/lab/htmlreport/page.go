@@ -22,6 +22,9 @@ type Page struct {
 	Notes    []string // assumptions and caveats
 }
 
+// Add appends sections to the page.
+func (p *Page) Add(sections ...Section) { p.Sections = append(p.Sections, sections...) }
+
 // Section is a table, a plot, or both.
 type Section struct {
 	Title       string

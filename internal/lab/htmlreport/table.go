@@ -29,8 +29,11 @@ func (s *Section) AddRow(cells ...Cell) {
 		}
 	}
 	s.Head = head
-	s.Rows = append(s.Rows, row)
+	s.AddTextRow(row...)
 }
+
+// AddTextRow appends a row to a table whose headings are already set.
+func (s *Section) AddTextRow(cells ...string) { s.Rows = append(s.Rows, cells) }
 
 // Percent formats a fraction as a percentage with one decimal.
 func Percent(fraction float64) string { return fmt.Sprintf("%.1f %%", 100*fraction) }

@@ -36,15 +36,15 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 	if len(r.Trials) > 0 {
 		search := htmlreport.Section{Title: "Search", Head: []string{"requests/s", "requests", "p99 TTFT", "p99 TPOT", "result"}}
 		for _, t := range r.Trials {
-			search.Rows = append(search.Rows, []string{
+			search.AddTextRow(
 				formatRate(t.QPS),
 				fmt.Sprint(t.Queries),
 				formatMillis(t.TTFTMS),
 				formatMillis(t.TPOTMS),
 				t.outcome(),
-			})
+			)
 		}
-		p.Sections = append(p.Sections, search)
+		p.Add(search)
 		p.Intro = []string{"No rate met the limits. The run below is at the lowest rate that was tried."}
 		if r.PeakQPS > 0 {
 			p.Intro = []string{fmt.Sprintf("The highest rate that met the limits is %s requests/s. The run below is at that rate.",
@@ -55,7 +55,7 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 	if r.Scenario == Server { // This scenario has Poisson arrivals at a set rate.
 		load = []string{"target requests/s", formatRate(r.QPS)}
 	}
-	p.Sections = append(p.Sections, htmlreport.Section{
+	p.Add(htmlreport.Section{
 		Title: "Throughput",
 		Head:  []string{"", "value"},
 		Rows: [][]string{

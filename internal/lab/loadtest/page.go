@@ -18,7 +18,7 @@ func (r *Result) Page(bool) htmlreport.Page {
 	}
 	verdict := r.Verdict.String()
 	if s := r.Soak; s != nil {
-		p.Sections = append(p.Sections, s.section())
+		p.Add(s.section())
 		trend := "flat"
 		if !s.Flat {
 			trend = "not flat"
@@ -63,10 +63,10 @@ func (r *Result) latencySection() htmlreport.Section {
 		Plot: &htmlreport.Plot{X: "percentile", Y: "milliseconds", Curves: []htmlreport.Curve{l.curve("latency")}},
 	}
 	if r.EstimateMS > 0 {
-		s.Rows = append(s.Rows, []string{"early stopping estimate", ms(r.EstimateMS)})
+		s.AddTextRow("early stopping estimate", ms(r.EstimateMS))
 	}
 	if r.QPS > 0 {
-		s.Rows = append(s.Rows, []string{"over the bound of " + ms(r.BoundMS), fmt.Sprint(r.Late)})
+		s.AddTextRow("over the bound of "+ms(r.BoundMS), fmt.Sprint(r.Late))
 	}
 	return s
 }
@@ -78,11 +78,11 @@ func (s *Soak) section() htmlreport.Section {
 	}
 	curve := htmlreport.Curve{Name: "resident memory"}
 	for _, x := range s.Points {
-		section.Rows = append(section.Rows, []string{
+		section.AddTextRow(
 			fmt.Sprint(x.Tasks),
 			fmt.Sprintf("%.0f s", x.ElapsedS),
 			fmt.Sprintf("%.0f MiB", x.RSSMiB),
-		})
+		)
 		curve.Points = append(curve.Points, htmlreport.Point{X: float64(x.Tasks), Y: x.RSSMiB})
 	}
 	section.Plot = &htmlreport.Plot{X: "tasks", Y: "MiB", Curves: []htmlreport.Curve{curve}}

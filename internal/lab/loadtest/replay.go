@@ -237,7 +237,7 @@ func (r *ReplayResult) Page(bool) htmlreport.Page {
 	s := htmlreport.Section{Head: append([]string{"", "requests"}, slo.Columns()...), Conclusions: []string{slo.Definition},
 		Rows: [][]string{append([]string{"measured", fmt.Sprint(r.Measured.Requests)}, r.Measured.Cells()...)}}
 	if p := r.Predicted; p != nil {
-		s.Rows = append(s.Rows, append([]string{"simulated", fmt.Sprint(p.Requests)}, p.Cells()...))
+		s.AddTextRow(append([]string{"simulated", fmt.Sprint(p.Requests)}, p.Cells()...)...)
 	}
 	return htmlreport.Page{
 		Title: fmt.Sprintf("The benchmark's workload for %d models on %d workers, %s requests/s",

@@ -81,14 +81,14 @@ func (p *Plan) Page(wide bool) htmlreport.Page {
 				row[1] += " (more hosts)"
 			}
 		}
-		placements.Rows = append(placements.Rows, row)
+		placements.AddTextRow(row...)
 	}
-	placements.Rows = append(placements.Rows, p.AllHostsRun.row("gpupool, all hosts"))
+	placements.AddTextRow(p.AllHostsRun.row("gpupool, all hosts")...)
 
 	models := htmlreport.Section{Title: "With gpupool", Head: append([]string{"model", "weights", "gpus", "requests"}, slo.Columns()...)}
 	for _, m := range p.Models {
-		models.Rows = append(models.Rows, append([]string{m.Name, gib(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)},
-			m.Cells()...))
+		models.AddTextRow(append([]string{m.Name, gib(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)},
+			m.Cells()...)...)
 	}
 	page.Sections = []htmlreport.Section{placements, models}
 	for i := 0; !wide && i < len(page.Sections); i++ {

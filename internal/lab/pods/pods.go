@@ -196,10 +196,10 @@ func (r *Result) measure(ctx context.Context, o Options, dra bool) error {
 func (r *Result) Page(bool) htmlreport.Page {
 	s := htmlreport.Section{Head: []string{"way", "pods/s", "least to most", "of plain", "apiserver CPU/pod", "scheduler", "controllers"}}
 	for _, x := range r.Runs {
-		s.Rows = append(s.Rows, []string{
+		s.AddTextRow(
 			x.Name, fmt.Sprintf("%.0f", x.PodsPerS), fmt.Sprintf("%.0f to %.0f", x.Min, x.Max), fmt.Sprintf("%.0f %%", 100*x.RatioToPlain),
 			fmt.Sprintf("%.1f ms", x.APIServerCPUMS), fmt.Sprintf("%.1f ms", x.SchedulerCPUMS), fmt.Sprintf("%.1f ms", x.ControllersCPUMS),
-		})
+		)
 	}
 	s.Conclusions = []string{
 		fmt.Sprintf("on a full cluster a job gets 8 GPUs by preemption in %.2f s, and a gang of 80 GPUs is reported as unschedulable in %.2f s",

@@ -148,7 +148,7 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 		}
 	}
 	// Queued, not sent: pinned models request workers at once, and pool is not set yet.
-	cl.inbox = append(cl.inbox, schedule.ModelsChanged{All: all})
+	cl.post(schedule.ModelsChanged{All: all})
 	return cl
 }
 
@@ -201,7 +201,7 @@ func (cl *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWo
 
 // removeWorker removes a worker and its engines, and notifies the scheduler.
 func (cl *cluster) removeWorker(id schedule.WorkerID) {
-	cl.inbox = append(cl.inbox, schedule.WorkerExited{Worker: id})
+	cl.post(schedule.WorkerExited{Worker: id})
 	for _, e := range slices.Clone(cl.engines) {
 		if e.worker.ID == id {
 			cl.removeEngine(e)
@@ -217,7 +217,7 @@ func (cl *cluster) removeWorker(id schedule.WorkerID) {
 // abort fails a request that no engine is computing.
 func (cl *cluster) abort(req *request) {
 	cl.finish(req, false)
-	cl.inbox = append(cl.inbox, schedule.RequestFinished{Request: schedule.RequestID(req.id)})
+	cl.post(schedule.RequestFinished{Request: schedule.RequestID(req.id)})
 }
 
 // abortTimedOut aborts requests that have been queued for too long, in the gateway or in an engine.
@@ -295,9 +295,12 @@ func (cl *cluster) finalScore() Score {
 }
 
 func (cl *cluster) send(ev schedule.Event) {
-	cl.inbox = append(cl.inbox, ev)
+	cl.post(ev)
 	cl.flush()
 }
+
+// post queues an event for the scheduler's next step.
+func (cl *cluster) post(ev schedule.Event) { cl.inbox = append(cl.inbox, ev) }
 
 // flush delivers the inbox to the scheduler and executes its commands, until no events remain.
 func (cl *cluster) flush() {

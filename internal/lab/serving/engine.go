@@ -124,7 +124,7 @@ func (cl *cluster) removeEngine(e *simEngine) {
 	for _, req := range e.backlog {
 		req.engine = nil
 		if req.generated == 0 {
-			cl.inbox = append(cl.inbox, cl.arrivalEvent(req))
+			cl.post(cl.arrivalEvent(req))
 		} else {
 			cl.abort(req)
 		}
@@ -292,7 +292,7 @@ func (cl *cluster) handleEvent(x event) {
 		// An engine that is suspended later keeps all of that memory.
 		e.gpuMiB = e.asleepGPUMiB()
 	}
-	cl.inbox = append(cl.inbox, cl.status(e))
+	cl.post(cl.status(e))
 }
 
 // fail ends an engine at once, as a crash does.
@@ -300,7 +300,7 @@ func (cl *cluster) fail(e *simEngine, failure string) {
 	cl.transition(e, phase.Stopped)
 	report := cl.status(e)
 	report.Failure = failure
-	cl.inbox = append(cl.inbox, report)
+	cl.post(report)
 	cl.removeEngine(e)
 }
 

@@ -53,7 +53,7 @@ func (cl *cluster) advance(e *simEngine) {
 		if i := slices.Index(e.running, e.prefilling()); i >= 0 { // Requests behind a prefill are still in vLLM's queue.
 			usage.QueuedInEngine += len(e.running) - i - 1
 		}
-		cl.inbox = append(cl.inbox, usage)
+		cl.post(usage)
 	}
 
 	e.generation++ // Invalidate the event that scheduleNext scheduled before.
@@ -177,7 +177,7 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 func (cl *cluster) report(running []*request) {
 	for _, req := range running {
 		if req.generated > req.reported {
-			cl.inbox = append(cl.inbox, schedule.TokensGenerated{
+			cl.post(schedule.TokensGenerated{
 				Request:  schedule.RequestID(req.id),
 				Tokens:   req.generated - req.reported,
 				Buffered: req.client.timeUntilStall(cl.now.Sub(req.arrival)),
@@ -186,7 +186,7 @@ func (cl *cluster) report(running []*request) {
 		}
 	}
 	for _, req := range cl.ended {
-		cl.inbox = append(cl.inbox, schedule.RequestFinished{Request: schedule.RequestID(req.id)})
+		cl.post(schedule.RequestFinished{Request: schedule.RequestID(req.id)})
 	}
 	cl.ended = cl.ended[:0]
 }

@@ -159,15 +159,15 @@ func (s *simulation) handleActivityEvent(now work.Time, x timedEvent, evs *event
 	case workDone:
 		s.onWorkDone(now, x, evs)
 	case resized:
-		evs.list = append(evs.list, engine.ResizeDone{Owner: x.owner})
+		evs.add(engine.ResizeDone{Owner: x.owner})
 	case phaseEnded:
 		if p := s.progress[x.owner.Task]; p != nil && p.phaseSeq == x.seq {
 			s.nextPhase(now, act, evs)
 		}
 	case suspended:
-		evs.list = append(evs.list, engine.SuspendDone{Owner: x.owner})
+		evs.add(engine.SuspendDone{Owner: x.owner})
 	case resumed:
-		evs.list = append(evs.list, engine.ResumeDone{Owner: x.owner})
+		evs.add(engine.ResumeDone{Owner: x.owner})
 		s.resumeProgress(now, x.owner.Task)
 		s.resumeActivity(now, act, evs)
 	case requestArrived:
@@ -232,7 +232,7 @@ func (s *simulation) onRequest(now work.Time, act *activity, evs *eventBatch) {
 func (s *simulation) wake(act *activity, evs *eventBatch) {
 	if act.state == asleep && !act.wakeRequested && !act.expired {
 		act.wakeRequested = true
-		evs.list = append(evs.list, engine.Wake{Task: act.task, By: "a request"})
+		evs.add(engine.Wake{Task: act.task, By: "a request"})
 	}
 }
 
@@ -364,7 +364,7 @@ func (s *simulation) onLifetimeEnd(now work.Time, act *activity, evs *eventBatch
 		evs.addReport(exited, act.owner)
 		return
 	}
-	evs.list = append(evs.list, engine.Cancel{Task: act.task, By: "the end of its time"})
+	evs.add(engine.Cancel{Task: act.task, By: "the end of its time"})
 }
 
 // recordUnstartedRequests records the wait so far of each request that never started.

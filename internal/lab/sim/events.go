@@ -16,6 +16,8 @@ type eventBatch struct {
 	free          []engine.FreeDone
 }
 
+func (b *eventBatch) add(ev engine.Event) { b.list = append(b.list, ev) }
+
 func (e *eventBatch) clear() {
 	e.list = e.list[:0]
 	e.submit = e.submit[:0]
@@ -33,7 +35,7 @@ func addEvent[E any, P interface {
 }](e *eventBatch, buffer *[]E, ev E) P {
 	*buffer = append(*buffer, ev)
 	stored := P(&(*buffer)[len(*buffer)-1])
-	e.list = append(e.list, stored)
+	e.add(stored)
 	return stored
 }
 

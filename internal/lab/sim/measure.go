@@ -9,7 +9,7 @@ import (
 
 // reportUsage sends the engine a task's utilisation since its last sample.
 func (s *simulation) reportUsage(now work.Time, act *activity, compute float64, evs *eventBatch) {
-	evs.list = append(evs.list, engine.Usage{Samples: s.appendUsageSamples(nil, now, act, compute)})
+	evs.add(engine.Usage{Samples: s.appendUsageSamples(nil, now, act, compute)})
 }
 
 // appendUsageSamples appends one sample per member of the task, covering the time since its last sample. compute is the
@@ -71,7 +71,7 @@ func (s *simulation) scanIdle(now work.Time, evs *eventBatch) {
 		}
 	}
 	if len(all) > 0 {
-		evs.list = append(evs.list, engine.Usage{Samples: all})
+		evs.add(engine.Usage{Samples: all})
 		s.scheduleIdleScan(now)
 	}
 }

@@ -107,7 +107,7 @@ func slotsOf(parts []*engine.Part) []gpuSlot {
 	var out []gpuSlot
 	for _, part := range parts {
 		for _, x := range part.Slices {
-			y := gpuSlot{gpu: x.GPU, shared: x.Mode == gpu.ModeShared, maxShare: 1}
+			y := gpuSlot{gpu: x.GPU, shared: x.IsShared(), maxShare: 1}
 			if x.Mode == gpu.ModeMIG {
 				y.maxShare = float64(x.Milli) / 1000
 			}

@@ -268,7 +268,7 @@ func (r *recorder) recordStateChange(now work.Time, f engine.StateChanged) {
 		setFlagAndCount(&row.waiting, true, &r.queued)
 	case work.Yielding: // The task is being stopped, for a preemption, a resize or a migration.
 		r.out.Decisions++
-		if f.Reason.Code == work.Resized || f.Reason.Code == work.Migrated {
+		if f.Reason.IsMove() {
 			r.out.Resizes++
 			r.usage.moves++
 			break

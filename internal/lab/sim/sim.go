@@ -207,7 +207,7 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) e
 	}
 
 	if len(evs.list) == 0 {
-		evs.list = append(evs.list, engine.Tick{}) // Only an engine timer is due.
+		evs.add(engine.Tick{}) // Only an engine timer is due.
 	}
 	b, err := s.writer.Apply(ctx, now, evs.list...)
 	if err != nil {

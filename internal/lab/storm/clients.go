@@ -186,14 +186,14 @@ const (
 // eligibleTasks returns the tasks whose state allows an operation.
 func (w *world) eligibleTasks(op int) (out []work.TaskID) {
 	for _, t := range w.engine().Tasks() {
-		eligible := t.State == work.StateRunning
+		eligible := t.IsRunning()
 		switch op {
 		case opHold:
-			eligible = t.State == work.Queued && !t.OnHold
+			eligible = t.IsQueued() && !t.OnHold
 		case opRelease:
 			eligible = t.OnHold
 		case opWake: // A task can be woken once it is parked, or while it is still being suspended.
-			eligible = t.State == work.Parked || eligible && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseSuspending
+			eligible = t.IsParked() || eligible && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseSuspending
 		}
 		if eligible {
 			out = append(out, t.ID)

@@ -92,9 +92,9 @@ func (w *world) runRound(n int) {
 	w.flush()
 	for _, t := range w.engine().Tasks() {
 		switch {
-		case t.OnHold && t.State == work.Queued:
+		case t.OnHold && t.IsQueued():
 			w.applyEventNow(engine.Hold{Task: t.ID, On: false, By: "storm"})
-		case t.State == work.Parked && !t.WakeRequested:
+		case t.IsParked() && !t.WakeRequested:
 			w.applyEventNow(engine.Wake{Task: t.ID, By: "storm"})
 		}
 	}

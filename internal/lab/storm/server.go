@@ -172,7 +172,7 @@ func (w *world) apply(calls ...call) {
 	if err != nil { // A failed append stops the server, and callers get an unknown outcome.
 		w.recordFault(diskFaultNames[injected])
 		w.crash()
-		b = loop.Batch{Replies: slices.Repeat([]loop.Reply{{Err: work.Errorf(work.CodeUnavailable, "%s", err)}}, len(calls))}
+		b = loop.Batch{Replies: slices.Repeat([]loop.Reply{{Err: work.Unavailablef("%s", err)}}, len(calls))}
 	} else {
 		w.checkAcknowledged(s.writer.Engine)
 	}

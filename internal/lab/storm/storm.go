@@ -185,7 +185,7 @@ func (r *Result) Page(wide bool) htmlreport.Page {
 		{Head: []string{"fault", "times"}, Rows: counts(r.Faults)},
 	}
 	if wide {
-		p.Sections = append(p.Sections, htmlreport.Section{Head: []string{"fact", "times"}, Rows: counts(r.FactsByKind)})
+		p.Add(htmlreport.Section{Head: []string{"fact", "times"}, Rows: counts(r.FactsByKind)})
 	}
 	last := &p.Sections[len(p.Sections)-1]
 	last.Conclusions = []string{fmt.Sprintf("digest %s, %.1f s", r.Digest, r.TookS)}

@@ -53,7 +53,7 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 	link := t.worker
 	want := t.Model.AsAdapter()
 	if link.report.ProtocolVersion == 0 { // Adapters need version 1 of the worker protocol.
-		return nil, work.Errorf(work.CodeUnavailable,
+		return nil, work.Unavailablef(
 			"adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image",
 			t.Model.Name, link.ID.Task)
 	}
@@ -65,7 +65,7 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 		delete(slot.adapters, want.Name) // The worker retries only after a desired state has omitted the adapter.
 		link.e.dirty[link] = true
 		link.e.failureByModel[t.Model.Name] = loaded.Failure
-		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded: %s", t.Model.Name, loaded.Failure)
+		return nil, work.Unavailablef("adapter %s cannot be loaded: %s", t.Model.Name, loaded.Failure)
 	}
 	// Count the request against the adapter once, or again if the slot's entry has been dropped or replaced since.
 	if t.adapter == nil || t.adapter != slot.adapters[want.Name] {

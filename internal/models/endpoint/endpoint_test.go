@@ -215,11 +215,11 @@ func TestStartFailuresReachTheClient(t *testing.T) {
 		f := newFixture(t, testModel("m"), secret)
 		unittest.Contains(t, "missing secret", outcome(f.request("secret")), "cannot start: TOKEN is not set")
 
-		f.pool.onSubmit = func(*Task) error { return work.Errorf(work.CodeLimit, "over quota") }
+		f.pool.onSubmit = func(*Task) error { return work.OverLimitf("over quota") }
 		unittest.Contains(t, "refused worker", outcome(f.request("m")), "cannot start: over quota")
 
 		f.pool.onSubmit = func(task *Task) error {
-			task.FailedAt, task.Reason = work.TimeOf(time.Now()), work.Reasonf(work.StartFailed, "no image")
+			task.FailedAt, task.Reason = work.TimeOf(time.Now()), work.StartFailed.Reasonf("no image")
 			return nil
 		}
 		unittest.Contains(t, "failed worker", outcome(f.request("m")), "its worker failed: no image")

@@ -82,7 +82,7 @@ func (e *Endpoint) refuseUnservable() {
 func (t *Ticket) refuseStart(reason string) {
 	delete(t.e.tickets, t.arrival.Request)
 	t.e.step(schedule.RequestFinished{Request: t.arrival.Request})
-	err := work.Errorf(work.CodeUnavailable, "model %s cannot start: %s", t.Model.Name, reason)
+	err := work.Unavailablef("model %s cannot start: %s", t.Model.Name, reason)
 	err.Retry = control.SubmitBackoff
 	t.respond(reply{err: err})
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -56,7 +55,7 @@ func (e *Endpoint) newLink(t Task) *workerLink {
 	return l
 }
 
-func (l *workerLink) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task) }
+func (l *workerLink) workerID() schedule.WorkerID { return l.ID.TaskID() }
 
 // isCurrent reports whether the link has been neither removed nor replaced.
 func (l *workerLink) isCurrent() bool { return l.e.workers[l.workerID()] == l }

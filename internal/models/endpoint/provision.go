@@ -23,7 +23,7 @@ type controlledPool struct{ *Endpoint }
 func (p controlledPool) Workers() (all []control.Worker) {
 	tasks, _ := p.Pool.Tasks()
 	for _, t := range tasks {
-		if l := p.workers[work.TaskID(t.ID.Task)]; l != nil {
+		if l := p.workers[t.ID.TaskID()]; l != nil {
 			t.Class = l.Class // See classify.
 			// A new worker that has never reported has no engines. It counts as starting, so that it does not keep its node
 			// once it is unwanted.
@@ -31,7 +31,7 @@ func (p controlledPool) Workers() (all []control.Worker) {
 		}
 		all = append(all, control.Worker{
 			StartFailure: t.StartFailure,
-			ID:           work.TaskID(t.ID.Task), Class: t.Class, Starting: t.Starting, Running: t.Running, Failed: t.FailedAt != 0, Reason: t.Reason,
+			ID:           t.ID.TaskID(), Class: t.Class, Starting: t.Starting, Running: t.Running, Failed: t.FailedAt != 0, Reason: t.Reason,
 		})
 	}
 	return all

@@ -81,7 +81,7 @@ func (t *Ticket) await(ctx context.Context) (Engine, error) {
 	}
 }
 
-var errStopping = work.Errorf(work.CodeUnavailable, "the server is stopping: try again in a moment")
+var errStopping = work.Unavailablef("the server is stopping: try again in a moment")
 
 // queue submits the request to the scheduler, and discards any earlier dispatch. It runs in the loop.
 func (t *Ticket) queue() {

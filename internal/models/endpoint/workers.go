@@ -13,7 +13,7 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 	tasks, changed := e.Pool.Tasks()
 	running, fresh := map[work.TaskID]bool{}, map[work.TaskID]bool{}
 	for _, t := range tasks {
-		id := work.TaskID(t.ID.Task)
+		id := t.ID.TaskID()
 		if l := e.workers[id]; l != nil && l.ID != t.ID { // The same task has a new process.
 			e.removeWorker(l)
 		}

@@ -31,6 +31,8 @@ type Command struct {
 	setup      Setup
 }
 
+func (c *Command) getenv(name string) string { return program.Getenv(c.Env, name) }
+
 // Setup is what gpupool wants of an engine beyond the user's command. The user's own options always win.
 type Setup struct {
 	Key    string
@@ -124,7 +126,7 @@ func (c *Command) addOptional(spelling string, values ...string) bool {
 
 // setEnvDefault sets a variable, unless the user did.
 func (c *Command) setEnvDefault(name, value string) {
-	c.Env = append(c.Env, name+"="+cmp.Or(program.Getenv(c.Env, name), value))
+	c.Env = append(c.Env, name+"="+cmp.Or(c.getenv(name), value))
 }
 
 // formatShare writes part/whole as a fraction that the engines accept: rounded down to three decimals, and clamped to

@@ -53,7 +53,7 @@ func (c *Container) prepare(k Kind, outer Command, s Setup) (Command, error) {
 			return outer, err
 		}
 		inner.Args = append(launcher, inner.Args[implied:]...)
-		options = append(options, c.storageOptions(inner, program.Getenv(outer.Env, "HOME"))...)
+		options = append(options, c.storageOptions(inner, outer.getenv("HOME"))...)
 	} else {
 		inner.Env = append(inner.Env, "API_KEY="+s.Key, "LLAMA_API_KEY="+s.Key, "VLLM_API_KEY="+s.Key)
 	}

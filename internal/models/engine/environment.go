@@ -7,7 +7,6 @@ import (
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/models/hub"
-	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 var (
@@ -45,7 +44,7 @@ func programPath(command, env []string) string {
 // extendPath lets an engine find the programs beside its own, such as the ninja with which it compiles kernels.
 func (c *Command) extendPath() {
 	dir := filepath.Dir(programPath(c.Args, c.Env)) // "." if the program was not found
-	path := program.Getenv(c.Env, "PATH")
+	path := c.getenv("PATH")
 	if dir != "." && path != "" && !slices.Contains(filepath.SplitList(path), dir) {
 		c.Env = append(c.Env, "PATH="+dir+":"+path)
 	}

@@ -95,7 +95,7 @@ func composeLlamaCPP(c *Command, r Recipe) {
 func prepareLlamaCPP(c *Command, s Setup) error {
 	c.Env = append(c.Env, "LLAMA_API_KEY="+s.Key, "LLAMA_ARG_ENDPOINT_METRICS=1")
 	if !c.userFlags.has("--port") { // llama.cpp logs a warning if it gets both the flag and the variable.
-		c.setEnvDefault("LLAMA_ARG_PORT", program.Getenv(c.Env, "PORT"))
+		c.setEnvDefault("LLAMA_ARG_PORT", c.getenv("PORT"))
 	}
 	if m := s.Memory; m.KVTokens > 0 {
 		c.setEnvDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile"
-	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Recipe holds the inputs for generating an engine command, for a model that was added without one.
@@ -57,7 +56,7 @@ func (c *Command) addGuess(option, value string) {
 
 // dropRejectedGuessedOptions removes the guesses that an earlier start rejected, and marks the others as optional.
 func (c *Command) dropRejectedGuessedOptions() {
-	guesses := " " + program.Getenv(c.Env, guessesVariable) + " "
+	guesses := " " + c.getenv(guessesVariable) + " "
 	// Look at each pair of an option and its value. Going backwards keeps the indexes valid after a deletion.
 	for i := len(c.Args) - 2; i > 0; i-- {
 		switch option := c.Args[i]; {

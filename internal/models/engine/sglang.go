@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile"
-	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Options that gpupool both reads and sets. SGLang accepts abbreviated options, so throughout this file a "|" marks the
@@ -91,7 +90,7 @@ func prepareSGLang(c *Command, s Setup) error {
 	c.setEnvDefault("SGLANG_ENABLE_TP_MEMORY_INBALANCE_CHECK", "0") //nolint:misspell // SGLang spells it so.
 	if !s.FakeGPU && !s.NoSleep {
 		for _, name := range []string{"PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF"} { // torch_memory_saver refuses this setting.
-			if before, after, found := strings.Cut(program.Getenv(c.Env, name), "expandable_segments:True"); found {
+			if before, after, found := strings.Cut(c.getenv(name), "expandable_segments:True"); found {
 				c.Env = append(c.Env, name+"="+before+"expandable_segments:False"+after)
 			}
 		}

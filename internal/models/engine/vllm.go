@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile"
-	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 //go:embed guard.py
@@ -117,7 +116,7 @@ func prepareVLLM(c *Command, s Setup) error {
 	// Install the authentication middleware, and enable the development-mode endpoints that it protects.
 	c.Files = map[string]string{"gpupool_guard.py": authMiddlewareSource}
 	path := c.Dir
-	if inherited := program.Getenv(c.Env, "PYTHONPATH"); inherited != "" {
+	if inherited := c.getenv("PYTHONPATH"); inherited != "" {
 		path += string(os.PathListSeparator) + inherited
 	}
 	c.Env = append(c.Env, "VLLM_API_KEY="+s.Key, "VLLM_SERVER_DEV_MODE=1", "PYTHONPATH="+path)
@@ -155,10 +154,10 @@ func prepareVLLMSleep(c *Command) {
 
 	// Append PinnedMemoryRoundingOption to the allocator settings that are in effect.
 	name := "PYTORCH_CUDA_ALLOC_CONF" // If both are set, PyTorch prefers it to the newer PYTORCH_ALLOC_CONF.
-	if program.Getenv(c.Env, name) == "" && program.Getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
+	if c.getenv(name) == "" && c.getenv("PYTORCH_ALLOC_CONF") != "" {
 		name = "PYTORCH_ALLOC_CONF"
 	}
-	if given := program.Getenv(c.Env, name); !strings.Contains(given, PinnedMemoryRoundingOption) &&
+	if given := c.getenv(name); !strings.Contains(given, PinnedMemoryRoundingOption) &&
 		!slices.Contains(c.setup.RejectedOptions, PinnedMemoryRoundingOption) {
 		c.Env = append(c.Env, name+"="+strings.TrimPrefix(given+","+PinnedMemoryRoundingOption+":1", ","))
 		c.Optional = append(c.Optional, PinnedMemoryRoundingOption)

@@ -122,7 +122,7 @@ func (s *Scheduler) recordUsage(ev EngineUsage) bool {
 // timeout or a concurrency limit.
 func (s *Scheduler) shedLoad(m *model) {
 	userSetLimit := m.QueueTimeout != 0 || m.Parallel > 0 && !m.ParallelFromEngine
-	if len(m.queue) == 0 || userSetLimit || !slices.ContainsFunc(m.engines, (*engine).isServing) {
+	if len(m.queue) == 0 || userSetLimit || !m.hasEngine((*engine).isServing) {
 		return
 	}
 
@@ -165,7 +165,7 @@ func (s *Scheduler) shedLoad(m *model) {
 			return
 		}
 		m.shedsUntil = s.now.Add(m.TTFT)
-		s.refuse(r, work.Reasonf(work.CodeQueueFull, "model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
+		s.refuse(r, work.CodeQueueFull.Reasonf("model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
 			"try again later, raise --copies, or set --wait-timeout to queue instead",
 			m.Name, m.outstandingRequests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
 	}

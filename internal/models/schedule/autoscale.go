@@ -292,7 +292,7 @@ func (s *Scheduler) shrink(c *class, excess int) {
 	for ; excess > 0; excess-- {
 		var leastLoaded *worker
 		for _, w := range c.workers {
-			servesOtherClass := w.AlsoClasses != nil && slices.ContainsFunc(w.engines, isLastReplicaInUse(s.now))
+			servesOtherClass := w.AlsoClasses != nil && w.hasEngine(isLastReplicaInUse(s.now))
 			removable := !servesOtherClass && w.schedulable() && w.surplusSince == 0 && !w.hasPinned() && !s.cfg.keepsWarm(w) &&
 				s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout))
 			if removable && (leastLoaded == nil || w.pressure() <= leastLoaded.pressure()) {
@@ -316,11 +316,11 @@ func (s *Scheduler) shrink(c *class, excess int) {
 		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool {
 			return !slices.ContainsFunc(d.engines, isLastReplicaInUse(s.now))
 		})
-		hasSuccessor := slices.ContainsFunc(w.engines, func(e *engine) bool { return e.replaces != nil && e.replaces.outdated() })
+		hasSuccessor := w.hasEngine(func(e *engine) bool { return e.replaces != nil && e.replaces.outdated() })
 		if hasSuccessor {
 			continue
 		}
-		if !w.busy() && !slices.ContainsFunc(w.engines, isLastReplicaInUse(s.now)) {
+		if !w.busy() && !w.hasEngine(isLastReplicaInUse(s.now)) {
 			s.release(w)
 		} else if hasUnusedGPU && len(w.devices) > 1 && s.dueOrSetTimer(w.surplusSince.Add(s.cfg.WorkerIdleTimeout)) {
 			w.draining = true
@@ -329,19 +329,19 @@ func (s *Scheduler) shrink(c *class, excess int) {
 }
 
 func (c Config) keepsWarm(w *worker) bool {
-	return c.KeepWarm && slices.ContainsFunc(w.engines, (*engine).usable)
+	return c.KeepWarm && w.hasEngine((*engine).usable)
 }
 
 // isLastReplicaInUse returns a predicate for engines whose model is in use and has no other ready engine on a worker
 // that will be kept.
 func isLastReplicaInUse(now work.Time) func(*engine) bool {
 	return func(e *engine) bool {
-		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool {
+		return e.usable() && e.model.inUse(now) && !e.model.hasEngine(func(x *engine) bool {
 			return x != e && x.Started() && x.usable() && x.worker.surplusSince == 0
 		})
 	}
 }
 
 func (w *worker) hasPinned() bool {
-	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.pinned() && e.Desired() != Cold && !e.retired() })
+	return w.hasEngine(func(e *engine) bool { return e.pinned() && e.Desired() != Cold && !e.retired() })
 }

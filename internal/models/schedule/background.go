@@ -54,7 +54,7 @@ func (w *worker) mayPrewarmAt() work.Time {
 func (s *Scheduler) prewarmsEarly(w *worker) bool {
 	fast := w.class.meanStartDuration != 0 && w.class.meanStartDuration < backgroundInterval
 	return fast && w.prewarmDoneAt < w.lastUsed && !w.busy() && s.dueOrSetTimer(w.mayPrewarmAt()) &&
-		!slices.ContainsFunc(w.engines, func(e *engine) bool { return !e.Settled() })
+		!w.hasEngine(func(e *engine) bool { return !e.Settled() })
 }
 
 func (w *worker) mayPrewarm(now work.Time) bool { return !w.busy() && w.mayPrewarmAt() <= now }
@@ -186,7 +186,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 // cache or is busy and missing its SLOs.
 func (m *model) wantsReplica(now work.Time) bool {
 	n := count(m.engines, (*engine).usable)
-	return n > 0 && n < m.MaxReplicas && m.outstandingRequests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
+	return n > 0 && n < m.MaxReplicas && m.outstandingRequests > 0 && m.hasEngine(func(e *engine) bool {
 		return e.usable() &&
 			(m.calibrateKV(m.historyTokens) > e.kvTokens()*3/4 || m.DutyCycle() > busyDutyCycle && e.missesSLO(now, maxMissRate))
 	})
@@ -197,7 +197,7 @@ func (m *model) wantsReplica(now work.Time) bool {
 func (s *workerSet) familyIsWarm(m *model) bool {
 	for _, w := range s.workers {
 		if m.Family != "" &&
-			slices.ContainsFunc(w.engines, func(e *engine) bool {
+			w.hasEngine(func(e *engine) bool {
 				return e.model.Family == m.Family && e.usable() && (e.CanReloadWeights || !e.Started())
 			}) {
 			return true

@@ -2,7 +2,6 @@ package schedule
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
@@ -208,11 +207,11 @@ func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 	stride := int64(len(s.sortedModels)/maxSampledModels | 1) // In a large catalogue, each one sampled stands for this many.
 	for i := 0; i < len(s.sortedModels); i += int(stride) {
 		m := s.sortedModels[i]
-		if m == e.model || slices.ContainsFunc(m.engines, func(x *engine) bool { return x.usable() && x.worker.canRun(m) }) {
+		if m == e.model || m.hasEngine(func(x *engine) bool { return x.usable() && x.worker.canRun(m) }) {
 			continue
 		}
 		size := m.Memory.Size(w.DeviceMiB, w.UsableGPUMiB)
-		if !slices.ContainsFunc(m.engines, (*engine).usable) {
+		if !m.hasEngine((*engine).usable) {
 			hostMiB += stride * size.HostMiB
 			coldModels += stride
 		}

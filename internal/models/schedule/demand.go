@@ -59,7 +59,7 @@ func (s *Scheduler) Demands(pool string) (all []Demand, missRate float64) {
 func (s *Scheduler) refuseStarved(m *model) {
 	if len(m.queue) > 0 && m.class.starved && m.QueueTimeout == 0 && m.standby == nil && len(m.engines) == 0 &&
 		!slices.ContainsFunc(s.workers, func(w *worker) bool { return w.canRun(m) }) {
-		why := work.Reasonf(work.CodeQueueFull, "model %s has no GPU, because tasks that cannot be preempted for it hold them: "+
+		why := work.CodeQueueFull.Reasonf("model %s has no GPU, because tasks that cannot be preempted for it hold them: "+
 			"try again later, or ask an admin to guarantee GPUs to models (gpupool quota set models --guarantee N)", m.Name)
 		for _, r := range slices.Clone(m.queue) {
 			if !r.IsLoadCommand {

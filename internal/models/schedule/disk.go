@@ -40,7 +40,7 @@ func (e *engine) sleepsToDisk() bool {
 // can serve.
 func (e *engine) waitsForDisk() bool {
 	return e.onDisk() && slices.ContainsFunc(e.worker.hostMemory.machine.workers, func(w *worker) bool {
-		return slices.ContainsFunc(w.engines, (*engine).readsDisk)
+		return w.hasEngine((*engine).readsDisk)
 	})
 }
 

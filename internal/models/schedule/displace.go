@@ -119,7 +119,7 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 		// Any other worker is spared if it has a pinned model or has not served its minimum time. If needy is only
 		// slow, it is also spared while it is busy or has the last replica of a model in use.
 		return w.hasPinned() || !s.servedMinTime(w) ||
-			!needy.hasUnplaceableModel && (w.busy() || slices.ContainsFunc(w.engines, isLastReplicaInUse(s.now)))
+			!needy.hasUnplaceableModel && (w.busy() || w.hasEngine(isLastReplicaInUse(s.now)))
 	})
 
 	slices.SortStableFunc(candidates, func(a, b *worker) int {

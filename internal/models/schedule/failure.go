@@ -51,7 +51,7 @@ func (m *model) broken(now work.Time) bool {
 }
 
 func (m *model) brokenReason() work.Reason {
-	return work.Reasonf(work.CodeUnavailable, "model %s does not start: %s", m.Name, m.lastFailure)
+	return work.CodeUnavailable.Reasonf("model %s does not start: %s", m.Name, m.lastFailure)
 }
 
 // oomRemedy holds the adjustments to a model's next engine after one ran out of GPU memory.

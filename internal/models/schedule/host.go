@@ -72,7 +72,7 @@ func (h *hostMemoryLedger) freeMiBIfAllAsleep() int64 {
 // lower if it will get no more requests, or if its model has another replica that has started.
 func (e *engine) keepPriority(now work.Time) float64 {
 	priority := e.model.Recent(now) + e.model.Popularity(now)/popularityDivisor // above 0, so that the division below always lowers it
-	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.Started() }) {
+	if !e.usable() || e.model.hasEngine(func(x *engine) bool { return x != e && x.usable() && x.Started() }) {
 		priority /= 1e6
 	}
 	return priority

@@ -46,7 +46,7 @@ func (c *class) planLayout() {
 
 // hasFixedEngine reports whether the worker has an engine that its class's layout cannot move.
 func (w *worker) hasFixedEngine() bool {
-	return slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Pinned || e.model.class != w.class })
+	return w.hasEngine(func(e *engine) bool { return e.model.Pinned || e.model.class != w.class })
 }
 
 // awayFromHome reports whether a layout wants the engine elsewhere.

@@ -14,7 +14,7 @@ import (
 func (s *Scheduler) unload(m *model, why Reason) {
 	m.unloaded = true
 	s.endStandby(m.current, false)
-	s.refuseWhere(m, work.Reasonf(work.CodeConflict, "model %s was unloaded before it was ready", m.Name),
+	s.refuseWhere(m, work.CodeConflict.Reasonf("model %s was unloaded before it was ready", m.Name),
 		func(r *request) bool { return r.IsLoadCommand })
 	for _, e := range m.engines {
 		e.retire(why)
@@ -39,7 +39,7 @@ func (s *Scheduler) sleepIdle(m *model, toDisk bool) {
 // Retiring reports whether a model has engines that were unloaded or replaced, and have not stopped yet.
 func (s *Scheduler) Retiring(name string) bool {
 	m := s.models[name]
-	return m != nil && slices.ContainsFunc(m.engines, (*engine).retired)
+	return m != nil && m.hasEngine((*engine).retired)
 }
 
 // refuseWhere rejects some of a model's queued requests.
@@ -79,10 +79,10 @@ func (s *Scheduler) releaseEmptiedWorkers() {
 	for _, w := range s.workers {
 		s.evacuate(w)
 		if len(w.class.models) == 0 && w.schedulable() &&
-			!slices.ContainsFunc(w.engines, (*engine).usable) && !slices.ContainsFunc(s.sortedModels, w.canRun) {
+			!w.hasEngine((*engine).usable) && !slices.ContainsFunc(s.sortedModels, w.canRun) {
 			s.retireWorker(w, because(Removed, "no model uses its worker"))
 		}
-		if !w.releaseIfEmpty || slices.ContainsFunc(w.engines, (*engine).retired) {
+		if !w.releaseIfEmpty || w.hasEngine((*engine).retired) {
 			continue
 		}
 		w.releaseIfEmpty = false

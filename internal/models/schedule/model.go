@@ -22,6 +22,10 @@ type model struct {
 	*service
 }
 
+func (m *model) hasEngine(match func(*engine) bool) bool {
+	return slices.ContainsFunc(m.engines, match)
+}
+
 // service is what the revisions of a model share: its queue, its load and its engines.
 type service struct {
 	current     *model
@@ -117,7 +121,7 @@ func (s *Scheduler) setModels(all []Model) {
 func (s *Scheduler) removeModel(m *model) {
 	m.Pinned, m.MinReplicas, m.standby = false, 0, nil
 	for len(m.queue) > 0 {
-		s.refuse(m.queue[0], work.Reasonf(work.CodeNotFound, "model %s was removed", m.Name), 0)
+		s.refuse(m.queue[0], work.CodeNotFound.Reasonf("model %s was removed", m.Name), 0)
 	}
 	for _, e := range m.engines {
 		e.retire(because(Removed, "the model was removed"))

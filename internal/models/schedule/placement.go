@@ -78,7 +78,7 @@ func (e *engine) interference() (sum float64) {
 	// weights. That applies only to the model's first engine on the host.
 	hostFull := e.Phase() == phase.Planned &&
 		m.Memory.CanSleep && !e.mayRestOnDisk() && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
-		!slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.hostMemory == e.worker.hostMemory })
+		!m.hasEngine(func(x *engine) bool { return x.worker.hostMemory == e.worker.hostMemory })
 
 	for _, d := range e.devices() {
 		others := e.neighbours(d)

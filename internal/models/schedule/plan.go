@@ -236,7 +236,7 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 
 // isPlaceable reports whether some worker can serve a model once the demands before it are served.
 func (s *Scheduler) isPlaceable(m *model) bool {
-	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.usable() && !e.blockedByPinned() }) ||
+	return m.hasEngine(func(e *engine) bool { return e.usable() && !e.blockedByPinned() }) ||
 		slices.ContainsFunc(s.workers, func(w *worker) bool {
 			return s.isEligible(w, m) &&
 				slices.ContainsFunc(w.slots(m.class), func(gpus slot) bool { return !defaultEngine(gpus, m).blockedByPinned() })
@@ -254,7 +254,7 @@ func (s *Scheduler) isEligible(w *worker, m *model) bool {
 
 // runsOn reports whether the model has a replica on any GPU of a slot, apart from one engine.
 func (m *model) runsOn(gpus slot, except *engine) bool {
-	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e != except && e.usable() && e.overlaps(gpus) })
+	return m.hasEngine(func(e *engine) bool { return e != except && e.usable() && e.overlaps(gpus) })
 }
 
 // accepts reports whether a new engine of a model may be placed on a worker now.
@@ -266,7 +266,7 @@ func (s *Scheduler) accepts(w *worker, m *model) bool {
 			e.worker == w && (w.OnlyModels != nil || e.name == m.Name && e.Desired() == Cold && !e.retired())
 	}
 	trialFailed := m.OnTrial && m.lastFailure != ""
-	return s.isEligible(w, m) && !trialFailed && !slices.ContainsFunc(m.engines, inTheWay) && s.dueOrSetTimer(w.backoff[m].until)
+	return s.isEligible(w, m) && !trialFailed && !m.hasEngine(inTheWay) && s.dueOrSetTimer(w.backoff[m].until)
 }
 
 // canReload reports whether an engine of its family may load the demanded model's weights, now or when it has finished

@@ -52,12 +52,12 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	}
 	switch {
 	case m == nil:
-		s.emit(RejectRequest{ev.Request, work.Reasonf(work.CodeNotFound, "there is no model %s", ev.Model), 0})
+		s.emit(RejectRequest{ev.Request, work.CodeNotFound.Reasonf("there is no model %s", ev.Model), 0})
 		return true
 	case r.lostEngines == maxLostEngines:
 		s.emit(RejectRequest{
 			ev.Request,
-			work.Reasonf(work.CodeUnavailable, "%d engines of model %s ended while they had this request: see gpupool models logs",
+			work.CodeUnavailable.Reasonf("%d engines of model %s ended while they had this request: see gpupool models logs",
 				r.lostEngines, m.Name),
 			0,
 		})
@@ -88,7 +88,7 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	if m.outstandingRequests == 1 {
 		s.updateActive(m)
 	}
-	r.exceedsKVCache = slices.ContainsFunc(m.engines, (*engine).cacheFull)
+	r.exceedsKVCache = m.hasEngine((*engine).cacheFull)
 	s.dispatch(m)
 	// Replan if the request is still queued, has made an idle engine busy, or is a retry.
 	return r.engine == nil || len(r.engine.requests) == 1 || previous != nil
@@ -96,7 +96,7 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 
 // dispatch sends a model's queued requests to the engines that can admit them.
 func (s *Scheduler) dispatch(m *model) {
-	for len(m.queue) > 0 && slices.ContainsFunc(m.engines, (*engine).canAdmit) {
+	for len(m.queue) > 0 && m.hasEngine((*engine).canAdmit) {
 		r, e := m.nextRequest()
 		if r == nil {
 			return
@@ -246,7 +246,7 @@ func (s *Scheduler) rejectStale(m *model) {
 	// Nothing times out behind an engine's own concurrency limit, while an engine is full or the queue still moves.
 	// The queue moves if its last dispatch (lastStart) was within the timeout.
 	isFull := func(e *engine) bool { return e.isServing() && !e.canAdmit() }
-	if m.ParallelFromEngine && (slices.ContainsFunc(m.engines, isFull) ||
+	if m.ParallelFromEngine && (m.hasEngine(isFull) ||
 		m.fair.lastStart != 0 && !s.dueOrSetTimer(m.fair.lastStart.Add(timeout))) {
 		return // Without the limit these requests would wait inside the engine.
 	}
@@ -280,18 +280,18 @@ func (s *Scheduler) rejectStale(m *model) {
 
 func (m *model) timeoutReason(waited time.Duration) work.Reason {
 	switch {
-	case slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.Started() && e.Desired() != Cold }):
-		return work.Reasonf(work.CodeUnavailable,
+	case m.hasEngine(func(e *engine) bool { return !e.Started() && e.Desired() != Cold }):
+		return work.CodeUnavailable.Reasonf(
 			"model %s has not been ready in %s, and is still starting: try again later, or see its log",
 			m.Name, waited)
 	case m.failures > 0 && !m.hasReadyEngine():
 		return m.brokenReason()
 	case m.Parallel > 0 &&
-		slices.ContainsFunc(m.engines, func(e *engine) bool { return e.State() == Awake && len(e.requests) >= m.Parallel }):
-		return work.Reasonf(work.CodeQueueFull,
+		m.hasEngine(func(e *engine) bool { return e.State() == Awake && len(e.requests) >= m.Parallel }):
+		return work.CodeQueueFull.Reasonf(
 			"model %s was at its limit of %d concurrent requests for %s: try again later, or raise --parallel or --copies",
 			m.Name, m.Parallel, waited)
 	}
-	return work.Reasonf(work.CodeQueueFull, "no GPU was free for model %s in %s: try again later, or give the endpoint more GPUs",
+	return work.CodeQueueFull.Reasonf("no GPU was free for model %s in %s: try again later, or give the endpoint more GPUs",
 		m.Name, waited)
 }

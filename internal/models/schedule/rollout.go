@@ -41,7 +41,7 @@ func (e *engine) upToDate() bool { return e.readyAndResident() && !e.outdated() 
 
 // Rollout reports whether a model has engines left to replace, and the failure that holds this up, if any.
 func (s *Scheduler) Rollout(name string) (pending bool, failure string) {
-	if m := s.models[name]; m != nil && (m.standby != nil || slices.ContainsFunc(m.engines, (*engine).outdated)) {
+	if m := s.models[name]; m != nil && (m.standby != nil || m.hasEngine((*engine).outdated)) {
 		return true, m.lastFailure
 	}
 	return false, ""
@@ -106,7 +106,7 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 	var hasEmptySlot, mayGetRoom bool
 	poolIsFull := c.awaitingGPUsSince != 0 && c.awaitingGPUsSince.Add(blockedGrace) <= s.now
 	for _, w := range s.workers {
-		if (w.releaseIfEmpty || w.draining) && !slices.ContainsFunc(w.engines, (*engine).usable) {
+		if (w.releaseIfEmpty || w.draining) && !w.hasEngine((*engine).usable) {
 			poolIsFull = false // It is about to get these GPUs back.
 		}
 	}
@@ -166,12 +166,12 @@ func (s *Scheduler) giveWay(e *engine, why Reason) {
 func (s *Scheduler) limitStandby(m *model) {
 	switch {
 	case !m.standby.idle() || s.displacement != nil && m.standby.worker.inFlight > 0 ||
-		slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.Started() }):
+		m.hasEngine(func(e *engine) bool { return !e.Started() }):
 		m.gaveWayAt = s.now
 	case !s.dueOrSetTimer(m.gaveWayAt.Add(maxStandby)):
-	case slices.ContainsFunc(m.engines, (*engine).upToDate): // Another replica serves, and its load may add more.
+	case m.hasEngine((*engine).upToDate): // Another replica serves, and its load may add more.
 		s.endStandby(m, false)
-	case !s.isPlaceable(m) || slices.ContainsFunc(m.engines, (*engine).usable):
+	case !s.isPlaceable(m) || m.hasEngine((*engine).usable):
 		s.failRevision(m, "the pool has no room for it, even without its old engine")
 	}
 }

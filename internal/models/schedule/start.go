@@ -13,7 +13,7 @@ import (
 // that it had run before its last suspension.
 
 func (m *model) hasReadyEngine() bool {
-	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.Started() && e.Desired() != Cold })
+	return m.hasEngine(func(e *engine) bool { return e.Started() && e.Desired() != Cold })
 }
 
 // startProgressing reports whether the engine is starting, and neither suspended nor stalled.
@@ -43,16 +43,16 @@ func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
 	if m.standby != nil { // Its last streams may take long.
 		return s.now
 	}
-	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return e.Phase() == phase.Starting && e.stalled })
+	stalled := m.hasEngine(func(e *engine) bool { return e.Phase() == phase.Starting && e.stalled })
 	for _, w := range s.workers {
 		at = max(at, w.hostMemory.machine.reloadedAt) // Reloads hold memory as starts do.
 		// Skip the workers that the model does not depend on. A model without engines depends on every worker that can
 		// run it. A model with engines depends only on the workers where one of them is cold or asleep.
 		if !w.canRun(m) ||
-			len(m.engines) > 0 && !slices.ContainsFunc(m.engines, func(e *engine) bool { return e.worker == w && e.State() != Awake }) {
+			len(m.engines) > 0 && !m.hasEngine(func(e *engine) bool { return e.worker == w && e.State() != Awake }) {
 			continue
 		}
-		if !stalled && slices.ContainsFunc(w.engines, (*engine).startProgressing) {
+		if !stalled && w.hasEngine((*engine).startProgressing) {
 			return s.now
 		}
 		at = max(at, w.startProgressAt)

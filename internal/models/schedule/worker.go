@@ -38,6 +38,10 @@ type worker struct {
 	prewarmDoneAt work.Time // set to mayPrewarmAt when nothing is left to prewarm; see prewarmsEarly
 }
 
+func (w *worker) hasEngine(match func(*engine) bool) bool {
+	return slices.ContainsFunc(w.engines, match)
+}
+
 // schedulable reports whether a worker may be given new requests and engines.
 func (w *worker) schedulable() bool { return w.exitDeadline == 0 && !w.draining && !w.released }
 
@@ -45,7 +49,7 @@ func (w *worker) allGPUs() slot { return slot{w, 0, len(w.devices)} }
 
 // busy reports whether a model is waiting for one of the worker's GPUs, or one of its engines is busy.
 func (w *worker) busy() bool {
-	return w.allGPUs().contended() || slices.ContainsFunc(w.engines, (*engine).busy)
+	return w.allGPUs().contended() || w.hasEngine((*engine).busy)
 }
 
 // engineOf returns the worker's engine of that name, or nil.

@@ -47,7 +47,7 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 	a.localUsers = auth.LocalUsers{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", ServerUID: uint32(os.Geteuid())}
 	a.Shells = newShells(a.secrets, log)
 	var err error
-	if a.admin, err = openAdminFile(filepath.Join(c.Server.Data, datadir.AdminToken)); err != nil {
+	if a.admin, err = openAdminFile(c.DataPath(datadir.AdminToken)); err != nil {
 		return nil, err
 	}
 	if o := c.Auth.OIDC; o.Issuer != "" {
@@ -80,7 +80,7 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 		}
 	}
 	if c.Audit.Enabled {
-		a.audit, err = audit.Open(filepath.Join(c.Server.Data, "audit"), audit.Options{
+		a.audit, err = audit.Open(c.DataPath("audit"), audit.Options{
 			MaxMiB: int(c.Audit.Size),
 			Files:  c.Audit.Files,
 			Log:    log,
@@ -91,7 +91,7 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 
 // Secrets returns the secret store in the data directory.
 func Secrets(c config.Config) secrets.Store {
-	return secrets.Store{Dir: filepath.Join(c.Server.Data, "secrets"), Credentials: os.Getenv("CREDENTIALS_DIRECTORY")}
+	return secrets.Store{Dir: c.DataPath("secrets"), Credentials: os.Getenv("CREDENTIALS_DIRECTORY")}
 }
 
 // ConfigureAPI returns c with its authentication, limits and task restrictions filled in.

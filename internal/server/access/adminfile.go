@@ -105,7 +105,7 @@ func (a *adminFile) Rotate(oldExpiry time.Time) (string, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.fromCredential {
-		return "", work.Errorf(work.CodeConflict,
+		return "", work.Conflictf(
 			"the admin token is a systemd credential (LoadCredential=%s) or in a Kubernetes Secret: "+
 				"replace it there and restart the server",
 			filepath.Base(a.path))

@@ -72,7 +72,7 @@ func (lg *Ledger) checkShadow(name string, p *pool) error {
 		if t.Spec.Pool != name {
 			continue
 		}
-		if ent.shadow.DynamicMilli > 0 && (t.Lease() == nil || t.State == work.Parked || p.mode == work.Dynamic) {
+		if ent.shadow.DynamicMilli > 0 && (t.Lease() == nil || t.IsParked() || p.mode == work.Dynamic) {
 			return fmt.Errorf("task %d is %s in a pool that is %s, and is counted", id, t.State, p.mode)
 		}
 		want.held += ent.shadow.AllocatedMilli

@@ -40,7 +40,7 @@ const maxMoveRecords = 20
 
 // isResumed reports whether a task was parked, has been woken, and is running again.
 func isResumed(t *engine.Task) bool {
-	return t.State == work.StateRunning && t.Lease() != nil && t.Lease().ResumedFromEpoch != 0
+	return t.IsRunning() && t.Lease() != nil && t.Lease().ResumedFromEpoch != 0
 }
 
 // updateTaskCounts updates the detector's counts of the tasks that have a lease (leased), and of those that are running
@@ -72,7 +72,7 @@ func (ent *entry) trackUserPark(t *engine.Task, f engine.Fact) bool {
 		ent.parkedByUser = s.By != "" // By is empty if the scheduler parked the task.
 	}
 	byUser := ent.parkedByUser
-	if l := t.Lease(); l == nil || t.State == work.StateRunning && l.Parts[0].Phase == engine.PhaseRunning {
+	if l := t.Lease(); l == nil || t.IsRunning() && l.Parts[0].Phase == engine.PhaseRunning {
 		ent.parkedByUser = false
 	}
 	return byUser
@@ -121,7 +121,7 @@ func (lg *Ledger) observeMove(t *engine.Task, f engine.Fact) {
 		}
 	case engine.StateChanged:
 		switch ent := lg.tasks[t.ID]; {
-		case f.State == work.Yielding && (f.Reason.Code == work.Resized || f.Reason.Code == work.Migrated):
+		case f.State == work.Yielding && (f.Reason.IsMove()):
 			// The task is being stopped (Yielding), to restart with another size or placement.
 			lg.recordMove(t, move, "is restarted", f.Reason.Msg)
 		case isResumed(t) && ent != nil && ent.woken == 0: // A wake is complete. Count its wait, without a log entry.

@@ -216,7 +216,7 @@ func utilisationOf(t *engine.Task) Utilisation {
 	switch l := t.Lease(); {
 	case l == nil || t.WakeRequested && l.Parts[0].Phase.MayBeSuspended():
 		return Unknown
-	case l.Parts[0].Phase.MayBeSuspended() || t.Utilisation.Kind == elastic.Idle:
+	case l.Parts[0].Phase.MayBeSuspended() || t.IsIdle():
 		return Idle
 	case t.Utilisation.Kind == elastic.Unknown:
 		return Unknown
@@ -258,7 +258,7 @@ func (lg *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 	case engine.MoveFailed:
 		c.MoveFailed = 1
 	case engine.LeaseClosing:
-		if f.Reason.Code == work.Resized || f.Reason.Code == work.Migrated {
+		if f.Reason.IsMove() {
 			c.Moves = 1
 		}
 	case engine.StateChanged:

@@ -48,7 +48,7 @@ func (p pendingPark) compare(b pendingPark) int {
 
 // updateShadow updates a task's contribution to its pool's shadow estimate.
 func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
-	shouldCount := t.Lease() != nil && t.State != work.Parked && p.mode != work.Dynamic
+	shouldCount := t.Lease() != nil && !t.IsParked() && p.mode != work.Dynamic
 	if !shouldCount && ent.shadow.DynamicMilli == 0 { // The task stays out of the estimate.
 		return
 	}
@@ -72,7 +72,7 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	}
 
 	// Update its simulated state. A task that could not be parked counts as active.
-	idle := t.Utilisation.Kind == elastic.Idle && lg.e.ParkableIfDynamic(t)
+	idle := t.IsIdle() && lg.e.ParkableIfDynamic(t)
 	switch {
 	case !idle && ent.shadow.ParkAt == 0: // It stays active.
 	case idle && s.isParked(&ent.shadow): // It stays parked.
@@ -183,9 +183,9 @@ func (lg *Ledger) Shadow(name string) (Shadow, error) {
 	p := lg.pools[name]
 	switch {
 	case p == nil:
-		return Shadow{}, work.Errorf(work.CodeNotFound, "pool %q not found", name)
+		return Shadow{}, work.NotFoundf("pool %q not found", name)
 	case p.mode == work.Dynamic:
-		return Shadow{}, work.Errorf(work.CodeConflict, "pool %s is dynamic: only static and shadow pools have an estimate", name)
+		return Shadow{}, work.Conflictf("pool %s is dynamic: only static and shadow pools have an estimate", name)
 	}
 	now := lg.e.Now()
 	s := shadow{Tally: p.shadow.Tally, pending: slices.Clone(p.shadow.pending)}

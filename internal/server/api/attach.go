@@ -346,9 +346,9 @@ func (s *streamAPI) runningAttempt(ctx context.Context, task work.TaskID, allowP
 	case err != nil:
 		return id, 0, err
 	case t.Spec.IsExternalLease():
-		return id, 0, work.Errorf(work.CodeConflict, "task %d is a lease: gpupool does not run its program", task)
+		return id, 0, work.Conflictf("task %d is a lease: gpupool does not run its program", task)
 	case t.State != work.StateRunning && (t.State != work.Parked || !allowParked):
-		return id, 0, work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
+		return id, 0, work.Conflictf("task %d is %s: it must be running", task, t.State)
 	}
 	return runner.ID{Task: uint64(task), Epoch: t.ProcessEpoch}, t.Spec.Request.MemberCount(), s.checkTaskAccess(callerFrom(ctx), t)
 }
@@ -359,10 +359,10 @@ func runnerError(task work.TaskID, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, runner.ErrNotRunning):
-		return work.Errorf(work.CodeConflict, "task %d is no longer running", task)
+		return work.Conflictf("task %d is no longer running", task)
 	}
 	if _, ok := errors.AsType[*work.Error](err); ok {
 		return err
 	}
-	return work.Errorf(work.CodeConflict, "task %d: %s", task, err)
+	return work.Conflictf("task %d: %s", task, err)
 }

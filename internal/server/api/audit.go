@@ -63,7 +63,7 @@ func (s *auditAPI) getAudit(ctx context.Context, in *struct {
 	}
 	q := audit.Query{Since: since, Until: until, Tenant: in.Tenant, By: in.By}
 	if s.Audit == nil {
-		return nil, work.Errorf(work.CodeNotFound, "the audit log is disabled: audit.keep is false in the configuration")
+		return nil, work.NotFoundf("the audit log is disabled: audit.keep is false in the configuration")
 	}
 	return exportLog(ctx, s.Audit, q), nil
 }
@@ -82,7 +82,7 @@ func (s *server) parseTime(name, text string) (time.Time, error) {
 	}
 	t, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return t, work.Errorf(work.CodeInvalid,
+		return t, work.Invalidf(
 			"invalid %s %q: expected a time in RFC 3339, such as 2026-12-03T08:00:00Z, or a duration ago, such as 24h", name, text)
 	}
 	return t, nil

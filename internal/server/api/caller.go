@@ -148,14 +148,14 @@ func (a *authenticator) callerOf(r *http.Request) (caller, error) {
 	}
 	if id, isLocal, err := auth.PeerIdentity(r.Context()); isLocal && header == "" {
 		if err != nil {
-			return caller{}, work.Errorf(work.CodeForbidden, "%s", err)
+			return caller{}, work.Forbiddenf("%s", err)
 		}
 		return a.localCaller(r.Context(), id)
 	}
 	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && a.Certificate != nil {
 		// A browser sends its certificate with cross-site requests too, so check for CSRF.
 		if err := a.crossOrigin.Check(r); err != nil {
-			return caller{}, work.Errorf(work.CodeForbidden, "a cross-site request cannot authenticate with a client certificate: %s", err)
+			return caller{}, work.Forbiddenf("a cross-site request cannot authenticate with a client certificate: %s", err)
 		}
 		id, err := a.Certificate(r.TLS.VerifiedChains[0][0])
 		if err != nil {
@@ -193,7 +193,7 @@ func (a *authenticator) callerOf(r *http.Request) (caller, error) {
 func (a *authenticator) externalCaller(id auth.Identity) (caller, error) {
 	c := caller{Identity: id}
 	if !a.stillValid(c) {
-		return caller{}, work.Errorf(work.CodeForbidden,
+		return caller{}, work.Forbiddenf(
 			"you are %s, but that tenant does not exist: an admin can create it with gpupool tenants create %s",
 			c, id.Tenant)
 	}

@@ -52,7 +52,7 @@ func (q *eventQuery) after(latest uint64) (uint64, error) {
 	}
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
-		return 0, work.Errorf(work.CodeInvalid, "invalid event number %q: expected the id of an earlier event", text)
+		return 0, work.Invalidf("invalid event number %q: expected the id of an earlier event", text)
 	}
 	return n, nil
 }

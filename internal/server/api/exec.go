@@ -79,7 +79,7 @@ func (s socket) readExec() (request runner.Exec, err error) {
 	}
 	var in apitype.Exec
 	if err := json.Unmarshal(b, &in); err != nil {
-		return request, work.Errorf(work.CodeInvalid, "invalid exec request: expected JSON such as {\"command\":[\"nvidia-smi\"]}")
+		return request, work.Invalidf("invalid exec request: expected JSON such as {\"command\":[\"nvidia-smi\"]}")
 	}
 	if err := work.ValidateCommand(in.Command, in.Env); err != nil {
 		return request, err
@@ -214,7 +214,7 @@ func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.St
 // wakeFor resumes a task if it is parked, and otherwise resets its idle timer. Port forwarding does not call it: the
 // task's host already watches incoming connections, and can distinguish polling from real use.
 func (s *streamAPI) wakeFor(ctx context.Context, id runner.ID, cause string) error {
-	_, err := s.Loop.Apply(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, PendingRequest: cause})
+	_, err := s.Loop.Apply(ctx, engine.Activity{Task: id.TaskID(), Epoch: id.Epoch, PendingRequest: cause})
 	return err
 }
 
@@ -224,5 +224,5 @@ func (s *streamAPI) awaitAwake(ctx context.Context, id runner.ID, cause string) 
 	if err := s.wakeFor(ctx, id, cause); err != nil {
 		return err
 	}
-	return s.waitWhile(ctx, work.TaskID(id.Task), func(t query.TaskStatus) bool { return t.Suspended })
+	return s.waitWhile(ctx, id.TaskID(), func(t query.TaskStatus) bool { return t.Suspended })
 }

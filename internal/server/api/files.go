@@ -44,7 +44,7 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 }) (*struct{}, error) {
 	maxBytes := s.UploadMiB << 20
 	if size := max(in.Size, in.At+int64(len(in.RawBody))); size > maxBytes {
-		return nil, work.Errorf(work.CodeLimit, "the directory has %s, and the upload limit is %s (tasks.upload)",
+		return nil, work.OverLimitf("the directory has %s, and the upload limit is %s (tasks.upload)",
 			work.FormatMiB(size>>20), work.FormatMiB(s.UploadMiB))
 	}
 	if in.At == 0 { // At the start of each upload, delete abandoned ones, which would otherwise fill the disk.
@@ -52,7 +52,7 @@ func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 	}
 	c := callerFrom(ctx)
 	if c.Tenant != "" && s.Secrets.UnclaimedBytes(c.Tenant)+int64(len(in.RawBody)) > maxPendingUploads*maxBytes {
-		return nil, work.Errorf(work.CodeLimit, "tenant %s has %s of uploads that no task uses: they are deleted after an hour",
+		return nil, work.OverLimitf("tenant %s has %s of uploads that no task uses: they are deleted after an hour",
 			c.Tenant, work.FormatMiB(maxPendingUploads*s.UploadMiB))
 	}
 	if err := s.CheckDisk(); err != nil {
@@ -71,7 +71,7 @@ func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
 	}
 	r, err := s.Logs.OutputFiles(ctx, runner.ID{Task: uint64(in.ID), Epoch: t.ProcessEpoch, Member: in.Member})
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, work.Errorf(work.CodeNotFound, "task %d has no files on the server: only tasks submitted with --upload or without a "+
+		return nil, work.NotFoundf("task %d has no files on the server: only tasks submitted with --upload or without a "+
 			"working directory do; others write to their user's directory", in.ID)
 	}
 	if err != nil {

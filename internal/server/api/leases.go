@@ -114,7 +114,7 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 	for _, l := range in.Body.Leases {
 		id := work.TaskID(l.ID)
 		if _, duplicate := errByLease[id]; duplicate {
-			return nil, work.Errorf(work.CodeInvalid, "lease %d is listed twice: list each once, with the epoch that you hold", id)
+			return nil, work.Invalidf("lease %d is listed twice: list each once, with the epoch that you hold", id)
 		}
 		errByLease[id] = nil
 	}
@@ -142,7 +142,7 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	case in.Epoch > 0 || t.Pending() || t.State.Terminal(): // The engine rejects this if the lease has ended.
 		ev = cancelEvent(ctx, id)
 	default:
-		return nil, work.Errorf(work.CodeInvalid,
+		return nil, work.Invalidf(
 			"lease %d is granted: give its epoch, so that a newer grant is not released by mistake", id)
 	}
 	if _, err := s.Loop.Apply(ctx, ev); err != nil {

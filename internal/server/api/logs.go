@@ -58,16 +58,16 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	switch {
 	case err != nil || r != nil: // It failed or found a log. The other cases explain why there is none.
 	case in.RequestedAttempt > 0:
-		err = work.Errorf(work.CodeNotFound, "attempt %d of task %d has no output; the latest attempt is %d",
+		err = work.NotFoundf("attempt %d of task %d has no output; the latest attempt is %d",
 			in.RequestedAttempt, in.ID, t.ProcessEpoch)
 	case t.State.Terminal() && t.HasRun && t.Spec.AdoptedWorkload != "": // gpupool did not create the task's pod.
-		err = work.Errorf(work.CodeNotFound, "the output of task %d was deleted with its pod", in.ID)
+		err = work.NotFoundf("the output of task %d was deleted with its pod", in.ID)
 	case t.State.Terminal() && t.HasRun:
-		err = work.Errorf(work.CodeNotFound, "the output of task %d is no longer retained", in.ID)
+		err = work.NotFoundf("the output of task %d is no longer retained", in.ID)
 	case t.State.Terminal():
-		err = work.Errorf(work.CodeNotFound, "task %d has no output: it ended before it ran", in.ID)
+		err = work.NotFoundf("task %d has no output: it ended before it ran", in.ID)
 	case !in.Follow && t.MemberPhases == nil: // It is queued or stopping. A starting task gets an empty log instead.
-		err = work.Errorf(work.CodeNotFound, "task %d has not started and has no output yet: follow it to wait", in.ID)
+		err = work.NotFoundf("task %d has not started and has no output yet: follow it to wait", in.ID)
 	}
 	if err != nil {
 		cancel()
@@ -101,17 +101,17 @@ func (lr *logReader) status(ctx context.Context) (query.TaskStatus, error) {
 		return t, err
 	}
 	if t.Spec.IsExternalLease() {
-		return t, work.Errorf(work.CodeNotFound, "task %d is a lease: gpupool does not run its program and has no output for it", lr.ID)
+		return t, work.NotFoundf("task %d is a lease: gpupool does not run its program and has no output for it", lr.ID)
 	}
 	if t.Spec.Tenant == serving.WorkerTenant && t.Spec.Labels["worker"] != "" && !callerFrom(ctx).Role.AtLeast(asOperator) {
-		return t, work.Errorf(work.CodeForbidden, "task %d runs engines, whose output may hold any tenant's prompts: only operators may read it", lr.ID)
+		return t, work.Forbiddenf("task %d runs engines, whose output may hold any tenant's prompts: only operators may read it", lr.ID)
 	}
 	return t, checkMember(lr.ID, lr.Member, t.Spec.Request.MemberCount())
 }
 
 func checkMember(task work.TaskID, member, members int) error {
 	if member >= members {
-		return work.Errorf(work.CodeNotFound, "task %d has no member %d: it has %d, numbered from 0", task, member, members)
+		return work.NotFoundf("task %d has no member %d: it has %d, numbered from 0", task, member, members)
 	}
 	return nil
 }

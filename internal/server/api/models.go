@@ -183,7 +183,7 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 		i = slices.IndexFunc(all, func(m apitype.Model) bool { return slices.Contains(m.Aliases, in.Model) })
 	}
 	if i < 0 {
-		return nil, work.Errorf(work.CodeNotFound, "model %q not found: gpupool models lists them", in.Model)
+		return nil, work.NotFoundf("model %q not found: gpupool models lists them", in.Model)
 	}
 	m := all[i]
 	if m.Spec != nil { // Only operators and admins see the spec.
@@ -201,7 +201,7 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 }) (*response[apitype.Model], error) {
 	if in.Body.Base == "" { // An adapter runs in the image of its base model.
 		if err := s.CheckContainer(work.Container{Image: in.Body.Image}); err != nil {
-			return nil, work.Errorf(work.CodeForbidden, "%s", err)
+			return nil, work.Forbiddenf("%s", err)
 		}
 	}
 	if err := s.checkContainerRight(ctx, in.Body); err != nil {
@@ -224,7 +224,7 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 // checkContainerRight refuses a model that starts a container to anyone but an admin.
 func (s *modelAPI) checkContainerRight(ctx context.Context, spec apitype.ModelSpec) error {
 	if s.Models.StartsContainer(spec) && !callerFrom(ctx).Role.AtLeast(asAdmin) {
-		return work.Errorf(work.CodeForbidden, "model %s starts a container, which can act as root on the server's machine: ask an admin", spec.Name)
+		return work.Forbiddenf("model %s starts a container, which can act as root on the server's machine: ask an admin", spec.Name)
 	}
 	return nil
 }

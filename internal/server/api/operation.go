@@ -147,7 +147,7 @@ func (q WaitQuery) duration() (time.Duration, error) {
 	}
 	d, err := work.ParseDuration(q.Wait)
 	if err != nil || d < 0 {
-		return 0, work.Errorf(work.CodeInvalid, "invalid wait %q: expected a duration such as 30s", q.Wait)
+		return 0, work.Invalidf("invalid wait %q: expected a duration such as 30s", q.Wait)
 	}
 	return min(d, maxWait), nil
 }

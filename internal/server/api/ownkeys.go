@@ -34,12 +34,12 @@ func (s *tokenAPI) restrictToCaller(t *work.Token, c caller) error {
 	}
 	switch {
 	case t.Role != work.RoleInference || t.Tenant != tenant:
-		return work.Errorf(work.CodeForbidden, "only an admin may do that; you are %s, and can create inference keys of tenant %s: "+
+		return work.Forbiddenf("only an admin may do that; you are %s, and can create inference keys of tenant %s: "+
 			"gpupool tokens create --role inference", c, tenant)
 	case t.Expires == 0 || t.Expires.Sub(t.Created) > defaultExpiry: // It is not revoked when its creator's account is closed.
-		return work.Errorf(work.CodeForbidden, "only an admin may create a key that lasts longer than 90 days: give a shorter --expires")
+		return work.Forbiddenf("only an admin may create a key that lasts longer than 90 days: give a shorter --expires")
 	case owned >= maxOwnKeys:
-		return work.Errorf(work.CodeLimit, "you have %d keys, which is the limit: revoke one with gpupool tokens remove", owned)
+		return work.OverLimitf("you have %d keys, which is the limit: revoke one with gpupool tokens remove", owned)
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 	from := dayOr(in.From, 0)
 	to := dayOr(in.To, math.MaxInt32)
 	if from > to {
-		return nil, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day",
+		return nil, work.Invalidf("the report would end on %s, before it begins on %s: expected from to be the earlier day",
 			in.To, in.From)
 	}
 	all, now := s.Loop.DailyUsage(from, to)

@@ -36,7 +36,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	// ones.
 	if _, readErr := s.Secrets.Shell(ev.Spec.Tenant, ev.Spec.ShellEnvName); readErr != nil {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(callerFrom(ctx), &ev.Spec) {
-			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: "+
+			return nil, work.Conflictf("the directory and environment of task %d are no longer stored: "+
 				"its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)
 		}
 		if err := s.storeSubmitEnv(ctx, &ev.Spec, in.Body.Shell); err != nil {

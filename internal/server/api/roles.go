@@ -94,17 +94,17 @@ func authorizeWrite(ctx context.Context, operationID string) error {
 func (r rule) permits(c caller, writes bool) error {
 	switch {
 	case c.Role == work.RoleInference && r.minRole != work.RoleInference:
-		return work.Errorf(work.CodeForbidden, "this is an inference key of tenant %s, which can only call models", c.Tenant)
+		return work.Forbiddenf("this is an inference key of tenant %s, which can only call models", c.Tenant)
 	case !c.Role.AtLeast(r.minRole) && c.isLocalShell():
-		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s. To join the admins' group (auth.users.admins): "+
+		return work.Forbiddenf("only %s may do that; you are %s. To join the admins' group (auth.users.admins): "+
 			"sudo usermod -aG gpupool %s, then log in again",
 			describeMinRole(r.minRole), c, c.User.Name)
 	case !c.Role.AtLeast(r.minRole):
-		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s", describeMinRole(r.minRole), c)
+		return work.Forbiddenf("only %s may do that; you are %s", describeMinRole(r.minRole), c)
 	case r.allTenants && !c.seesAllTenants():
-		return work.Errorf(work.CodeForbidden, "only callers who see all tenants may do that; you are %s", c)
+		return work.Forbiddenf("only callers who see all tenants may do that; you are %s", c)
 	case writes && c.readOnly:
-		return work.Errorf(work.CodeForbidden, "this token is read-only; you are %s", c)
+		return work.Forbiddenf("this token is read-only; you are %s", c)
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.Rol
 	if spec.Step != "" {
 		var err error
 		if start.Period, err = work.ParseDuration(spec.Step); err != nil || start.Period <= 0 {
-			return nil, work.Errorf(work.CodeInvalid, "invalid step %q: expected a duration such as 1h", spec.Step)
+			return nil, work.Invalidf("invalid step %q: expected a duration such as 1h", spec.Step)
 		}
 	}
 	if _, err := s.Loop.Apply(ctx, start); err != nil {
@@ -63,7 +63,7 @@ func (s *poolAPI) stopRollout(ctx context.Context, in *struct {
 func (s *poolAPI) getRollout(context.Context, *struct{}) (*response[apitype.Rollout], error) {
 	r := s.Loop.Rollout()
 	if r == nil {
-		return nil, work.Errorf(work.CodeNotFound, "there has been no rollout: start one with gpupool rollout start")
+		return nil, work.NotFoundf("there has been no rollout: start one with gpupool rollout start")
 	}
 	out := apitype.Rollout{
 		By:              r.By,

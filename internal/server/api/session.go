@@ -91,7 +91,7 @@ func (a *authenticator) newSession(ctx context.Context, sess session) (string, e
 		err = sharedJournal.PutFile(ctx, sharedSessionName(HashToken(token)), b, max(time.Second, sess.expires.Sub(now)))
 	}
 	if err != nil {
-		return "", work.Errorf(work.CodeUnavailable, "cannot store the session: %s", err)
+		return "", work.Unavailablef("cannot store the session: %s", err)
 	}
 	return token, nil
 }

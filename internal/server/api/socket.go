@@ -21,7 +21,7 @@ type UpgradeHeader struct {
 
 func (h UpgradeHeader) requireWebSocket() error {
 	if h.Upgrade != "websocket" {
-		return work.Errorf(work.CodeInvalid, "this endpoint is a WebSocket (RFC 6455): expected the header Upgrade: websocket")
+		return work.Invalidf("this endpoint is a WebSocket (RFC 6455): expected the header Upgrade: websocket")
 	}
 	return nil
 }

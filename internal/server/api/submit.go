@@ -104,7 +104,7 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	if !c.seesAllTenants() {
 		spec.Tenant = cmp.Or(spec.Tenant, c.Tenant)
 		if spec.Tenant != c.Tenant {
-			return work.Errorf(work.CodeForbidden, "you are %s and cannot submit for tenant %s: omit the tenant", c, spec.Tenant)
+			return work.Forbiddenf("you are %s and cannot submit for tenant %s: omit the tenant", c, spec.Tenant)
 		}
 		return nil
 	}
@@ -125,7 +125,7 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	}
 	tenants := slices.Collect(maps.Keys(s.Loop.Auth().Tenants))
 	if len(tenants) != 1 {
-		return work.Errorf(work.CodeInvalid, "choose one of the %d tenants with --tenant: you are %s and have no default tenant",
+		return work.Invalidf("choose one of the %d tenants with --tenant: you are %s and have no default tenant",
 			len(tenants), c)
 	}
 	spec.Tenant = tenants[0]
@@ -145,7 +145,7 @@ func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 	}
 	p, err := people.ByID(uid)
 	if err != nil {
-		return work.Errorf(work.CodeConflict, "tasks of tenant %s run as its user, and %s", spec.Tenant, err)
+		return work.Conflictf("tasks of tenant %s run as its user, and %s", spec.Tenant, err)
 	}
 	spec.User = &p.User
 	return nil
@@ -165,13 +165,13 @@ func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, request
 	if requested.Umask != "" {
 		mask, err := strconv.ParseInt(requested.Umask, 8, 32)
 		if err != nil {
-			return work.Errorf(work.CodeInvalid, "invalid umask %q: expected an octal number such as 022", requested.Umask)
+			return work.Invalidf("invalid umask %q: expected an octal number such as 022", requested.Umask)
 		}
 		shell.Umask = new(int(mask))
 	}
 	if c := callerFrom(ctx); spec.User != nil && c.isLocalShell() {
 		if shell.Limits, err = people.LimitsOf(c.Peer.PID, c.Peer.UID); err != nil {
-			return work.Errorf(work.CodeConflict, "%s", err)
+			return work.Conflictf("%s", err)
 		}
 	}
 	spec.ShellEnvName, err = s.Secrets.SaveShell(spec.Tenant, spec.IdempotencyKey, shell)
@@ -183,11 +183,11 @@ func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, request
 func (s *submitter) checkReferences(spec *work.Spec) error {
 	for _, x := range spec.Secrets {
 		if _, ref := work.SplitSecret(x); !s.Secrets.Has(spec.Tenant, ref) {
-			return work.Errorf(work.CodeInvalid, "tenant %s has no secret %q: gpupool secrets set %s", spec.Tenant, ref, ref)
+			return work.Invalidf("tenant %s has no secret %q: gpupool secrets set %s", spec.Tenant, ref, ref)
 		}
 	}
 	if err := s.CheckContainer(spec.Container); err != nil {
-		return work.Errorf(work.CodeForbidden, "%s", err)
+		return work.Forbiddenf("%s", err)
 	}
 	if spec.Redirected() && s.HasDefaultImage {
 		return work.ErrOutputFileInContainer()
@@ -200,7 +200,7 @@ func (s *submitter) checkReferences(spec *work.Spec) error {
 			return nil
 		}
 	}
-	return work.Errorf(work.CodeForbidden, "the working directory %s is not allowed (tasks.dirs): expected it in or below %s",
+	return work.Forbiddenf("the working directory %s is not allowed (tasks.dirs): expected it in or below %s",
 		spec.Dir, strings.Join(s.AllowedWorkDirs, ", "))
 }
 

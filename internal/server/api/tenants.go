@@ -52,7 +52,7 @@ func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*response[
 }
 
 func unknownTenant(name string) error {
-	return work.Errorf(work.CodeNotFound, "tenant %q not found", name)
+	return work.NotFoundf("tenant %q not found", name)
 }
 
 func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*response[apitype.Tenant], error) {

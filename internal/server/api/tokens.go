@@ -89,7 +89,7 @@ func (s *tokenAPI) listTokens(ctx context.Context, in *NamesQuery) (*response[ap
 		}
 	}
 	if after != "" {
-		return nil, work.Errorf(work.CodeConflict, "the cursor's token %q no longer exists: list the tokens again from the start", after)
+		return nil, work.Conflictf("the cursor's token %q no longer exists: list the tokens again from the start", after)
 	}
 	return pageOf(items, in.Limit, func(t apitype.TokenInfo) string { return t.ID }), nil
 }
@@ -181,7 +181,7 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	defer s.tenantMu.Unlock()
 	t, known := s.Loop.Auth().Tokens[in.ID]
 	if !known {
-		return nil, work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", in.ID)
+		return nil, work.NotFoundf("token %q not found: gpupool tokens lists them", in.ID)
 	}
 
 	at := work.TimeOf(now)
@@ -225,10 +225,10 @@ func (s *tokenAPI) rotateAdmin(now time.Time, overlap time.Duration) (*response[
 
 func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, error) {
 	if !callerFrom(ctx).manages(s.Loop.Auth().Tokens[in.ID]) {
-		return nil, work.Errorf(work.CodeNotFound, "you have no token %q: gpupool tokens lists yours", in.ID)
+		return nil, work.NotFoundf("you have no token %q: gpupool tokens lists yours", in.ID)
 	}
 	if in.ID == adminID {
-		return nil, work.Errorf(work.CodeConflict,
+		return nil, work.Conflictf(
 			"the admin token cannot be revoked, only rotated: gpupool tokens rotate admin --overlap 0s")
 	}
 	s.tenantMu.Lock()
@@ -248,7 +248,7 @@ func parseExpiry(name, text string, fallback time.Duration, now time.Time) (work
 		return 0, err
 	}
 	if d < time.Second || d > maxExpiry {
-		return 0, work.Errorf(work.CodeInvalid, "%s %s is out of range: expected 1s to 87600h (ten years), or never", name, text)
+		return 0, work.Invalidf("%s %s is out of range: expected 1s to 87600h (ten years), or never", name, text)
 	}
 	return work.TimeOf(now.Add(d)), nil
 }
@@ -259,7 +259,7 @@ func parsePeriod(name, text string, fallback time.Duration) (time.Duration, erro
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < 0 || d > maxExpiry {
-		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a duration such as 2160h or 10m", name, text)
+		return 0, work.Invalidf("invalid %s %q: expected a duration such as 2160h or 10m", name, text)
 	}
 	return d, nil
 }

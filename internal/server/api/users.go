@@ -30,7 +30,7 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 		return nil
 	case "": // The tenant is new, or has no owner yet.
 	default:
-		return work.Errorf(work.CodeForbidden, "tenant %s belongs to %s, a previous user with your name (you are %s): "+
+		return work.Forbiddenf("tenant %s belongs to %s, a previous user with your name (you are %s): "+
 			"an admin must remove it first (gpupool tenants remove %s)",
 			t.Name, t.Owner, id.Owner, t.Name)
 	}
@@ -59,7 +59,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 	u := t.Spec.User
 	isRootWorker := u != nil && u.UID == 0 && t.Spec.Tenant == serving.WorkerTenant
 	if isRootWorker && (c.User == nil || c.User.UID != 0) { // The operator role must not give root access.
-		return work.Errorf(work.CodeForbidden, "task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
+		return work.Forbiddenf("task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
 	}
 	// c.User is the Unix user that the caller's tasks run as, or nil for the server's default.
 	if u == nil || // the task has no Unix user of its own
@@ -68,7 +68,7 @@ func (s *server) checkTaskAccess(c caller, t query.TaskStatus) error {
 		c.User == nil && s.Loop.Auth().Tenants[c.Tenant].Owner == auth.OwnerOf(u.UID) { // the caller's tenant is that user's own
 		return nil
 	}
-	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)
+	return work.Forbiddenf("task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)
 }
 
 // defaultTenant returns the tenant to use when a submission names none. It is "" if the caller has no default.

@@ -165,7 +165,7 @@ type fixedAdmin string
 func (a fixedAdmin) Hashes(time.Time) []string { return []string{api.HashToken(string(a))} }
 
 func (fixedAdmin) Rotate(time.Time) (string, error) {
-	return "", work.Errorf(work.CodeConflict, "the admin token is a credential")
+	return "", work.Conflictf("the admin token is a credential")
 }
 
 func (w *world) client(token string) *client.Client {

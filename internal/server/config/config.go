@@ -7,6 +7,7 @@ package config
 
 import (
 	"fmt"
+	"path/filepath"
 	"reflect"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -40,6 +41,9 @@ type Config struct {
 	Slurm         Slurm               `yaml:"slurm" doc:"Names in job scripts from other Slurm sites (docs/slurm.md)."`
 	Agent         Agent               `yaml:"agent" doc:"gpupool's own resource budget per host. Exceeding it fires an alert."`
 }
+
+// DataPath returns the path of an entry of the data directory.
+func (c Config) DataPath(name string) string { return filepath.Join(c.Server.Data, name) }
 
 // Server configures the listeners and the data directory.
 type Server struct {

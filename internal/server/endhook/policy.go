@@ -39,7 +39,7 @@ const requestTimeout = 10 * time.Second
 func (p Policy) Check(rawURL string) error {
 	u, err := url.Parse(rawURL)
 	if err != nil {
-		return work.Errorf(work.CodeInvalid, "the webhook is not a valid URL: %s", redactError(err))
+		return work.Invalidf("the webhook is not a valid URL: %s", redactError(err))
 	}
 	allowed := p.isListed(u)
 	if addr, err := netip.ParseAddr(u.Hostname()); err == nil {
@@ -50,7 +50,7 @@ func (p Policy) Check(rawURL string) error {
 		allowed = allowed || hasRanges || p.allowsPublic(u.Hostname())
 	}
 	if !allowed {
-		return work.Errorf(work.CodeForbidden, "webhook to %s: %s", u.Host, errRefused)
+		return work.Forbiddenf("webhook to %s: %s", u.Host, errRefused)
 	}
 	return nil
 }

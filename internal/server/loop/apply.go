@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
-var errStopped error = work.Errorf(work.CodeUnavailable, "the server is stopping: try again when it is back")
+var errStopped error = work.Unavailablef("the server is stopping: try again when it is back")
 
 // request is an event queued for the loop's goroutine.
 type request struct {

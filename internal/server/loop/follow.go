@@ -13,7 +13,7 @@ import (
 // new Loop to recover.
 var ErrFarBehind = errors.New("this server fell behind the journal and must reload its state")
 
-var errNotLeader = work.Errorf(work.CodeUnavailable, "this server is not the leader: send the request to the leader")
+var errNotLeader = work.Unavailablef("this server is not the leader: send the request to the leader")
 
 // Follow is the alternative to Start for a follower. It replays the leader's journal records until ctx ends or the
 // journal fails. Queries and watches work with a small lag, and Apply fails. A follower neither controls tasks nor

@@ -191,7 +191,7 @@ func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, erro
 	l.state.Lock()
 	out, err := l.writer.Apply(context.WithoutCancel(ctx), l.clock.now(work.TimeOf(l.wall()), time.Since(l.started)), evs...)
 	if err != nil {
-		l.failure.Store(work.Errorf(work.CodeUnavailable,
+		l.failure.Store(work.Unavailablef(
 			"%s: the server is stopping, and the request may or may not have been stored", err))
 		l.cancel()
 		l.setQueryState(NewWriter(l.cfg.Engine)) // Hide the uncommitted state; see Err.

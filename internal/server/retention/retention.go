@@ -52,7 +52,7 @@ func (f *Files) RemovePurged() (err error) {
 	ids, _ := runner.IDsIn(f.RunDir) // It is missing on Kubernetes.
 	for _, id := range ids {
 		// The runner deletes an attempt's spec file only after it has confirmed that all its processes are gone.
-		if dir := protocol.DirOf(f.RunDir, id); f.LookupTask(work.TaskID(id.Task)).Purged && !dir.Has(protocol.FileSpec) {
+		if dir := protocol.DirOf(f.RunDir, id); f.LookupTask(id.TaskID()).Purged && !dir.Has(protocol.FileSpec) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(f.WorkDir, id.String())), os.RemoveAll(string(dir)))
 		}
 	}
@@ -99,7 +99,7 @@ func (f *Files) endedLogs() map[string]*tenantLogs {
 	slices.SortStableFunc(ids, func(a, b runner.ID) int { return cmp.Compare(a.Task, b.Task) })
 	tenants := map[string]*tenantLogs{}
 	for _, id := range ids {
-		if t := f.LookupTask(work.TaskID(id.Task)); t.Ended {
+		if t := f.LookupTask(id.TaskID()); t.Ended {
 			dir := filepath.Join(f.RunDir, id.String())
 			logs := cmp.Or(tenants[t.Tenant], &tenantLogs{})
 			logs.dirs = append(logs.dirs, dir)

@@ -59,7 +59,7 @@ func (c *Controller) Decide(e *engine.Engine, ev engine.Event) (Decision, error)
 	switch ev := ev.(type) {
 	case Start:
 		if r.Running() {
-			return Decision{}, work.Errorf(work.CodeConflict,
+			return Decision{}, work.Conflictf(
 				"a rollout is in progress, started by %s: wait for it to end, or run gpupool rollout stop", r.By)
 		}
 		planned, err := ev.plan(e)
@@ -69,7 +69,7 @@ func (c *Controller) Decide(e *engine.Engine, ev engine.Event) (Decision, error)
 		return Decision{Record: newRecord(kindBegan, beganRecord{planned})}, nil
 	case Stop:
 		if !r.Running() {
-			return Decision{}, work.Errorf(work.CodeConflict, "no rollout is in progress: gpupool rollout status shows the last one")
+			return Decision{}, work.Conflictf("no rollout is in progress: gpupool rollout status shows the last one")
 		}
 		if ev.Keep {
 			return Decision{Record: newRecord(kindEnded, endedRecord{
@@ -106,19 +106,19 @@ func (ev Start) plan(e *engine.Engine) (Rollout, error) {
 	r.Until = e.Now().Add(r.Period)
 	switch {
 	case r.Mode != work.Dynamic && r.Mode != work.Shadow:
-		return r, work.Errorf(work.CodeInvalid,
+		return r, work.Invalidf(
 			"mode %q cannot be rolled out: use dynamic or shadow; gpupool pools set sets static at once", r.Mode)
 	case r.Period < minPeriod || r.Period > maxPeriod:
-		return r, work.Errorf(work.CodeInvalid, "a step of %s is out of range: expected %s to %s",
+		return r, work.Invalidf("a step of %s is out of range: expected %s to %s",
 			r.Period, work.FormatDuration(minPeriod), work.FormatDuration(maxPeriod))
 	case !(r.MaxWaitRatio >= 1) || math.IsInf(r.MaxWaitRatio, 0) ||
 		!(r.MaxMoreFailures >= 0 && r.MaxMoreFailures <= 1): // The negated forms also reject NaN.
-		return r, work.Errorf(work.CodeInvalid, "expected a wait ratio of 1 or more and a failure rate from 0 to 1, got %g and %g",
+		return r, work.Invalidf("expected a wait ratio of 1 or more and a failure rate from 0 to 1, got %g and %g",
 			r.MaxWaitRatio, r.MaxMoreFailures)
 	case len(ev.Pools) == 0:
-		return r, work.Errorf(work.CodeInvalid, "a rollout needs pools: name one or more")
+		return r, work.Invalidf("a rollout needs pools: name one or more")
 	case len(ev.Tenants) > 0 && len(ev.Pools) > 1:
-		return r, work.Errorf(work.CodeInvalid, "a rollout by tenant needs exactly one pool, got %d", len(ev.Pools))
+		return r, work.Invalidf("a rollout by tenant needs exactly one pool, got %d", len(ev.Pools))
 	}
 	for _, pool := range ev.Pools {
 		if len(ev.Tenants) == 0 {
@@ -126,7 +126,7 @@ func (ev Start) plan(e *engine.Engine) (Rollout, error) {
 		}
 		for _, tenant := range ev.Tenants {
 			if _, known := e.Tenant(tenant); !known {
-				return r, work.Errorf(work.CodeNotFound, "tenant %q not found: gpupool tenants lists them", tenant)
+				return r, work.NotFoundf("tenant %q not found: gpupool tenants lists them", tenant)
 			}
 			r.Steps = append(r.Steps, Step{Pool: pool, Tenant: tenant})
 		}
@@ -145,14 +145,14 @@ func (r *Rollout) planStep(e *engine.Engine, i int) error {
 	effective, override := e.Mode(s.Pool, s.Tenant)
 	switch {
 	case effective == "":
-		return work.Errorf(work.CodeNotFound, "pool %q not found: gpupool pools lists them", s.Pool)
+		return work.NotFoundf("pool %q not found: gpupool pools lists them", s.Pool)
 	case slices.ContainsFunc(r.Steps[:i], func(x Step) bool { return x.Pool == s.Pool && x.Tenant == s.Tenant }):
-		return work.Errorf(work.CodeInvalid, "%s is named twice", s)
+		return work.Invalidf("%s is named twice", s)
 	case effective == r.Mode:
-		return work.Errorf(work.CodeConflict, "%s is already %s", s, r.Mode)
+		return work.Conflictf("%s is already %s", s, r.Mode)
 	case s.Tenant == "" &&
 		slices.ContainsFunc(e.Pools(), func(p engine.PoolView) bool { return p.Name == s.Pool && len(p.TenantModes) > 0 }):
-		return work.Errorf(work.CodeConflict,
+		return work.Conflictf(
 			"%s has tenants with a mode of their own, which a rollback would lose: first set one mode with gpupool pools set", s)
 	}
 	s.Previous = override

@@ -113,7 +113,7 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 		}
 		for _, candidate := range names {
 			if candidate == other.Name || slices.Contains(other.Aliases, candidate) {
-				return work.Errorf(work.CodeConflict, "%q already names model %s: give another name or alias", candidate, other.Name)
+				return work.Conflictf("%q already names model %s: give another name or alias", candidate, other.Name)
 			}
 		}
 	}
@@ -138,12 +138,12 @@ func (p proposal) checkAdapters(m *resolvedModel) error {
 			err = adapter.files.fatalErr()
 		}
 		if err != nil {
-			return work.Errorf(work.CodeConflict, "model %s would not suit its adapter %s, so remove that first: %s", m.Name, x.Name, err)
+			return work.Conflictf("model %s would not suit its adapter %s, so remove that first: %s", m.Name, x.Name, err)
 		}
 	}
 	for _, a := range m.options.StaticAdapters {
 		if m.kind.LoRAFixedAtStart && slices.Contains(m.Aliases, a.Name) {
-			return work.Errorf(work.CodeInvalid,
+			return work.Invalidf(
 				"the alias %s does not select the adapter %s in %s: add it with gpupool models add %s --base %s --adapter %s",
 				a.Name, a.Path, m.Engine, a.Name, m.Name, a.Path)
 		}
@@ -152,5 +152,5 @@ func (p proposal) checkAdapters(m *resolvedModel) error {
 }
 
 func invalidModel(name string, cause error) error {
-	return work.Errorf(work.CodeInvalid, "model %s: %s", name, cause)
+	return work.Invalidf("model %s: %s", name, cause)
 }

@@ -139,7 +139,7 @@ func (s *Serving) planReload(ctx context.Context, all []storedModel, specs []api
 	names := []string{}
 	for _, def := range next {
 		if slices.Contains(removed, def.Base) {
-			return nil, work.Errorf(work.CodeConflict, "model %s is the base of adapter %s: remove that first", def.Base, def.Name)
+			return nil, work.Conflictf("model %s is the base of adapter %s: remove that first", def.Base, def.Name)
 		}
 	}
 	stampCtx, cancel := context.WithTimeout(ctx, stampTimeout)

@@ -70,7 +70,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 		resolved.Engine = cmp.Or(def.Engine, "command")
 	}
 	if resolved.kind, err = engine.Find(resolved.Engine); err != nil {
-		return nil, work.Errorf(work.CodeInvalid, "%s", err)
+		return nil, work.Invalidf("%s", err)
 	}
 	if def.FP8 {
 		if resolved.Command, err = resolved.kind.WithFP8(def.Command); err != nil {
@@ -256,11 +256,11 @@ func (s *Serving) resolveAdapter(rm, base *resolvedModel) error {
 	def := rm.stored
 	switch {
 	case base == nil:
-		return work.Errorf(work.CodeNotFound, "adapter %s needs the base model %q, and there is no model of that name with an engine: add it first",
+		return work.NotFoundf("adapter %s needs the base model %q, and there is no model of that name with an engine: add it first",
 			def.Name, def.Base)
 	case !base.kind.SupportsLoRA:
 		supported := engine.NamesWhere(func(k engine.Kind) bool { return k.SupportsLoRA })
-		return work.Errorf(work.CodeInvalid, "adapter %s needs an engine that loads LoRA adapters (%s or %s), and %s has engine %s",
+		return work.Invalidf("adapter %s needs an engine that loads LoRA adapters (%s or %s), and %s has engine %s",
 			def.Name, strings.Join(supported[:len(supported)-1], ", "), supported[len(supported)-1], base.Name, base.Engine)
 	}
 
@@ -285,7 +285,7 @@ func (s *Serving) resolveAdapter(rm, base *resolvedModel) error {
 		rm.Tenants = base.Tenants
 	}
 	if err := rm.files.fatalErr(); err != nil && base.kind.LoRAFixedAtStart {
-		return work.Errorf(work.CodeInvalid, "adapter %s: %s", def.Name, err) // It would keep the base from starting.
+		return work.Invalidf("adapter %s: %s", def.Name, err) // It would keep the base from starting.
 	}
 	return nil
 }

@@ -79,7 +79,7 @@ func (s *Serving) resolveContainer(resolved *resolvedModel) (work.Container, err
 	}
 	if def.Image != "" && s.Machine.ImagesUseDocker && !s.Remote { // The worker then stays on the host.
 		if def.Network == "none" {
-			return container, work.Errorf(work.CodeInvalid, "model %s: Docker cannot publish the port of a container without a network: leave out --network", def.Name)
+			return container, work.Invalidf("model %s: Docker cannot publish the port of a container without a network: leave out --network", def.Name)
 		}
 		resolved.Command = resolved.kind.DockerRun(container, def.Dir, slices.Concat(def.Env, def.Secrets), resolved.Command)
 		resolved.Dir, container = "", work.Container{}

@@ -102,11 +102,11 @@ func (s *Serving) checkFit(rm *resolvedModel) error {
 		return nil
 	}
 	if r := rm.Class.Request; rm.options.Devices > max(r.GPUs, 1) {
-		return work.Errorf(work.CodeInvalid, "model %s is split over %d GPUs by its command, and --gpus gives it %s: leave out --gpus",
+		return work.Invalidf("model %s is split over %d GPUs by its command, and --gpus gives it %s: leave out --gpus",
 			rm.Name, rm.options.Devices, r)
 	}
 	if o := rm.options; o.TensorParallel > 0 && rm.files.Heads%o.TensorParallel != 0 && !o.EstimateUnreliable {
-		return work.Errorf(work.CodeInvalid, "model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them",
+		return work.Invalidf("model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them",
 			rm.Name, rm.files.Heads, o.TensorParallel)
 	}
 

@@ -98,7 +98,7 @@ func (m Machine) resolveUser(name string, caller *work.User) (*work.User, error)
 	}
 	p, err := people.Parse(name)
 	if err != nil || p.Name == "" {
-		return nil, work.Errorf(work.CodeInvalid,
+		return nil, work.Invalidf(
 			"user %q is not known to the server's machine: expected the name of one of its users", name)
 	}
 	defaultUID := uint32(os.Geteuid())
@@ -109,13 +109,13 @@ func (m Machine) resolveUser(name string, caller *work.User) (*work.User, error)
 	case p.UID == defaultUID:
 		return nil, nil // the default
 	case os.Geteuid() != 0:
-		return nil, work.Errorf(work.CodeInvalid, "only a server that runs as root can run an engine as user %s: leave out --user", name)
+		return nil, work.Invalidf("only a server that runs as root can run an engine as user %s: leave out --user", name)
 	case caller != nil && caller.UID == p.UID:
 		return caller, nil
 	case caller != nil && caller.UID == 0:
 		return &p.User, nil
 	}
-	return nil, work.Errorf(work.CodeForbidden,
+	return nil, work.Forbiddenf(
 		"only %s or root, on the server's machine and without a token, may choose what runs as user %s", name, name)
 }
 
@@ -147,7 +147,7 @@ func ownUser() string {
 func (m Machine) secretEnv(names []string) ([]string, error) {
 	for _, secret := range names {
 		if _, name := work.SplitSecret(secret); !m.Secrets.Has(WorkerTenant, name) {
-			return nil, work.Errorf(work.CodeInvalid, "the secret %s is not set: gpupool secrets set %s --tenant %s",
+			return nil, work.Invalidf("the secret %s is not set: gpupool secrets set %s --tenant %s",
 				name, name, WorkerTenant)
 		}
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 func unknownModel(name string) error {
-	return work.Errorf(work.CodeNotFound, "model %q not found: gpupool models lists them", name)
+	return work.NotFoundf("model %q not found: gpupool models lists them", name)
 }
 
 func (s *Serving) find(name string) (*endpoint.Model, error) {
@@ -71,11 +71,11 @@ func (s *Serving) Unload(name string) error {
 	case err != nil:
 		return err
 	case m.Base != "":
-		return work.Errorf(work.CodeConflict, "%s is an adapter and has no engine of its own: unload its base model %s", m.Name, m.Base)
+		return work.Conflictf("%s is an adapter and has no engine of its own: unload its base model %s", m.Name, m.Base)
 	case m.MinCopies > 0:
-		return work.Errorf(work.CodeConflict, "model %s keeps a minimum of replicas: first run gpupool models set %q --copies %d", m.Name, m.Name, m.Copies)
+		return work.Conflictf("model %s keeps a minimum of replicas: first run gpupool models set %q --copies %d", m.Name, m.Name, m.Copies)
 	case m.Pinned:
-		return work.Errorf(work.CodeConflict, "model %s is pinned and would start again at once: first run gpupool models set %q --pinned=false",
+		return work.Conflictf("model %s is pinned and would start again at once: first run gpupool models set %q --pinned=false",
 			m.Name, m.Name)
 	}
 	s.endpoint.Unload(m.Name)

@@ -119,7 +119,7 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 				task.Reason.Msg = w.StartFailure
 			}
 		case work.Failed:
-			task.Reason = work.Reasonf(w.Reason.Code, "task %d: %s (gpupool logs %d)", w.ID, w.Reason.Msg, w.ID)
+			task.Reason = w.Reason.Code.Reasonf("task %d: %s (gpupool logs %d)", w.ID, w.Reason.Msg, w.ID)
 			task.FailedAt = w.Ended
 		}
 		p.ids = append(p.ids, w.ID)

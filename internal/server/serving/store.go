@@ -92,7 +92,7 @@ func newStored(spec apitype.ModelSpec, user *work.User, old *storedModel) stored
 }
 
 func configuredError(name string) error {
-	return work.Errorf(work.CodeConflict, "model %s is defined in the server's configuration file: change it there, and send the server SIGHUP", name)
+	return work.Conflictf("model %s is defined in the server's configuration file: change it there, and send the server SIGHUP", name)
 }
 
 // Put adds a model, or replaces its definition. caller is nil unless it is a user of this machine.
@@ -235,7 +235,7 @@ func (s *Serving) EnsureTenant(ctx context.Context) error {
 		return nil
 	case "": // The tenant is new or has no owner, so it is claimed below.
 	default:
-		return work.Errorf(work.CodeConflict, "the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): "+
+		return work.Conflictf("the model endpoint needs the tenant %s, which belongs to a user of this machine (%s): "+
 			"remove that tenant, or assign tenants by group (auth.users.tenant)",
 			WorkerTenant, t.Owner)
 	}
@@ -251,7 +251,7 @@ func (s *Serving) Remove(ctx context.Context, name string) error {
 	defer s.changeMu.Unlock()
 	for _, def := range s.storedModels() {
 		if def.Base == name {
-			return work.Errorf(work.CodeConflict, "model %s is the base of adapter %s: remove that first", name, def.Name)
+			return work.Conflictf("model %s is the base of adapter %s: remove that first", name, def.Name)
 		}
 		if def.Name == name && def.FromConfig {
 			return configuredError(name)

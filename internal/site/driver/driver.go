@@ -194,7 +194,7 @@ type Error struct {
 func (e *Error) Error() string { return e.Msg }
 
 // Errorf returns an *Error with a formatted message.
-func Errorf(code Code, format string, args ...any) error {
+func (code Code) Errorf(format string, args ...any) error {
 	return &Error{Code: code, Msg: fmt.Sprintf(format, args...)}
 }
 

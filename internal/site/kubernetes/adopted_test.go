@@ -29,7 +29,7 @@ type stoppingQueue struct {
 }
 
 func (q stoppingQueue) StopReason(work.TaskID) (work.Reason, bool) {
-	return work.Reasonf(q.code, "its GPU is needed"), false
+	return q.code.Reasonf("its GPU is needed"), false
 }
 
 func TestIdleNotebookIsStoppedNotEvicted(t *testing.T) {

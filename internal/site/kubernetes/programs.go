@@ -267,7 +267,7 @@ func (c *Cluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, _
 	}
 	seconds := int64((grace + time.Second - 1) / time.Second)
 	if pod.Annotations[podinfo.AnnotationAdopted] != "" {
-		task := work.TaskID(id.Task)
+		task := id.TaskID()
 		reason, final := c.pods.WhyStopping(task)
 		err := c.evictor.Preempt(ctx, pod, podctl.Eviction{
 			Task:       task,

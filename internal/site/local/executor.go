@@ -177,7 +177,7 @@ func (e *Executor) unbindSlices(id runner.ID) {
 // checkUnused fails unless the program on an owner's slices has exited or is suspended.
 func (e *Executor) checkUnused(o work.Owner) error {
 	if id, running := e.programOn(o); running {
-		return driver.Errorf(driver.ErrInUse, "program %s may still run on the slices of %s: end it first", id, o)
+		return driver.ErrInUse.Errorf("program %s may still run on the slices of %s: end it first", id, o)
 	}
 	return nil
 }

@@ -27,6 +27,9 @@ type ID struct {
 	Program int    `json:"program,omitempty"` // always 0; part of the shim's protocol
 }
 
+// TaskID returns Task in the scheduler's type.
+func (id ID) TaskID() work.TaskID { return work.TaskID(id.Task) }
+
 func (id ID) String() string {
 	s := fmt.Sprintf("%d.%d.%d", id.Task, id.Epoch, id.Member)
 	if id.Program != 0 {
@@ -40,7 +43,7 @@ func IDOf(o work.Owner) ID { return ID{Task: uint64(o.Task), Epoch: o.Epoch, Mem
 
 // Owner is the inverse of IDOf.
 func (id ID) Owner() work.Owner {
-	return work.Owner{Task: work.TaskID(id.Task), Epoch: id.Epoch, Member: id.Member}
+	return work.Owner{Task: id.TaskID(), Epoch: id.Epoch, Member: id.Member}
 }
 
 // ParseID is the inverse of String.

@@ -3,7 +3,6 @@ package quota
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -44,7 +43,7 @@ func (h *holding) add(s work.Slice, sign int) {
 	use := h.gpus[s.GPU]
 	h.countRemainder(use, -1) // The GPU's old remainder is replaced by its new one.
 	use.milli += sign * s.Milli
-	if s.Mode == gpu.ModeShared {
+	if s.IsShared() {
 		use.shares += sign
 	} else if s.Milli == 0 {
 		use.claims += sign

@@ -30,17 +30,17 @@ const (
 func Validate(t work.Tenant) error {
 	switch {
 	case t.Name == "" || strings.ContainsAny(t.Name, " \t\n/\x00"):
-		return work.Errorf(work.CodeInvalid, "invalid tenant name %q: expected one word without spaces or slashes", t.Name)
+		return work.Invalidf("invalid tenant name %q: expected one word without spaces or slashes", t.Name)
 	case t.LimitGPUs < 0 || t.GuaranteeGPUs < 0 || t.MaxWaiting < 0 ||
 		t.MaxRunning < 0 || t.Weight < 0 || t.LimitCPUMilli < 0 || t.LimitMemMiB < 0:
-		return work.Errorf(work.CodeInvalid, "tenant %s: limits, guaranteed quota and weight must not be negative", t.Name)
+		return work.Invalidf("tenant %s: limits, guaranteed quota and weight must not be negative", t.Name)
 	case t.LimitGPUs > 0 && t.GuaranteeGPUs > t.LimitGPUs:
-		return work.Errorf(work.CodeInvalid, "tenant %s: a guaranteed quota of %g GPUs exceeds its quota limit of %g",
+		return work.Invalidf("tenant %s: a guaranteed quota of %g GPUs exceeds its quota limit of %g",
 			t.Name, t.GuaranteeGPUs, t.LimitGPUs)
 	}
 	for _, model := range slices.Sorted(maps.Keys(t.LimitModels)) {
 		if limit := t.LimitModels[model]; model == "" || !(limit >= 0 && limit <= maxGPUs) { // This form also rejects NaN.
-			return work.Errorf(work.CodeInvalid, "tenant %s: expected a GPU model with a limit from 0 to %d, such as H100=2, got %q=%g",
+			return work.Invalidf("tenant %s: expected a GPU model with a limit from 0 to %d, such as H100=2, got %q=%g",
 				t.Name, maxGPUs, model, limit)
 		}
 	}
@@ -62,18 +62,18 @@ func (q *Ledger) WhyOverLimit(tenant string, need Usage) work.Reason {
 	}
 	switch use := q.Usage(tenant); {
 	case limits.LimitGPUs > 0 && float64(use.Milli+need.Milli) > limits.LimitGPUs*1000:
-		return work.Reasonf(work.WaitLimit, "tenant %s uses %g GPUs of its quota limit of %g; this task needs %g more",
+		return work.WaitLimit.Reasonf("tenant %s uses %g GPUs of its quota limit of %g; this task needs %g more",
 			tenant, gpus(use.Milli), limits.LimitGPUs, gpus(need.Milli))
 	case exceeds(use.CPUMilli, need.CPUMilli, limits.LimitCPUMilli):
-		return work.Reasonf(work.WaitLimit, "tenant %s uses %g CPUs of its quota limit of %g; this task needs %g more",
+		return work.WaitLimit.Reasonf("tenant %s uses %g CPUs of its quota limit of %g; this task needs %g more",
 			tenant, cores(use.CPUMilli), cores(limits.LimitCPUMilli), cores(need.CPUMilli))
 	case exceeds(use.MemMiB, need.MemMiB, limits.LimitMemMiB):
-		return work.Reasonf(work.WaitLimit, "tenant %s uses %s of memory of its quota limit of %s; this task needs %s more",
+		return work.WaitLimit.Reasonf("tenant %s uses %s of memory of its quota limit of %s; this task needs %s more",
 			tenant, work.FormatMiB(use.MemMiB), work.FormatMiB(limits.LimitMemMiB), work.FormatMiB(need.MemMiB))
 	case exceeds(use.Running, need.Running, limits.MaxRunning):
-		return work.Reasonf(work.WaitLimit, "tenant %s has %d running tasks, and its limit is %d", tenant, use.Running, limits.MaxRunning)
+		return work.WaitLimit.Reasonf("tenant %s has %d running tasks, and its limit is %d", tenant, use.Running, limits.MaxRunning)
 	case exceeds(use.OnEnd, need.OnEnd, maxOnEnd):
-		return work.Reasonf(work.WaitLimit, "tenant %s has %d on-end commands running, and at most %d run at once",
+		return work.WaitLimit.Reasonf("tenant %s has %d on-end commands running, and at most %d run at once",
 			tenant, use.OnEnd, maxOnEnd)
 	}
 	return work.Reason{}
@@ -94,7 +94,7 @@ func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
 	for _, name := range slices.Sorted(maps.Keys(limits.LimitModels)) {
 		held, limit := q.HeldOfModel(tenant, name), limits.LimitModels[name]
 		if work.MatchesModel(name, key) && float64(held+milli) > limit*1000 {
-			return work.Reasonf(work.WaitLimit, "tenant %s uses %g %s GPUs of its quota limit of %g; this task needs %g more",
+			return work.WaitLimit.Reasonf("tenant %s uses %g %s GPUs of its quota limit of %g; this task needs %g more",
 				tenant, gpus(held), name, limit, gpus(milli))
 		}
 	}
@@ -169,7 +169,7 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 		limitMilli := int(limit * 1000)
 		if charged+milli > limitMilli && (milli > 0 || charged > roundUp(limitMilli)) {
 			forbidden = append(forbidden, notFullyCharged...)
-			reason = work.Reasonf(work.WaitLimit, "with this task, tenant %s would keep %g GPUs or more from others, "+
+			reason = work.WaitLimit.Reasonf("with this task, tenant %s would keep %g GPUs or more from others, "+
 				"and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
 				tenant, gpus(charged+milli), limit)
 		}
@@ -204,7 +204,7 @@ func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason
 		if explicitLimit > 0 || !exceeds(used, need, roundUp(int(limits.LimitGPUs*1000))) {
 			return work.Reason{}
 		}
-		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs",
+		return work.WaitLimit.Reasonf("tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs",
 			tenant, limits.LimitGPUs, resource, gpus(used+need))
 	}
 
@@ -221,7 +221,7 @@ func (q *Ledger) WhyStrandsGPUs(tenant string, current, need Charge) work.Reason
 func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, models []string) error {
 	tenantLimits := q.tenants[tenant]
 	refuse := func(limit, needs string) error {
-		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %s, and this task needs %s: request fewer, or ask an admin to raise the limit",
+		return work.OverLimitf("tenant %s has a quota limit of %s, and this task needs %s: request fewer, or ask an admin to raise the limit",
 			tenant, limit, needs)
 	}
 	switch {
@@ -236,7 +236,7 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 		return refuse(work.FormatMiB(tenantLimits.LimitMemMiB)+" of memory", work.FormatMiB(need.MemMiB))
 	}
 	if reason := q.WhyStrandsGPUs(tenant, Charge{}, q.Demand(pool, need)); reason.Code != "" {
-		return work.Errorf(work.CodeLimit, "%s: request less, or ask an admin to raise the limit or to set one for CPUs and memory", reason.Msg)
+		return work.OverLimitf("%s: request less, or ask an admin to raise the limit or to set one for CPUs and memory", reason.Msg)
 	}
 
 	// One model within its limit is enough. Otherwise the error names the limits that are too low.
@@ -279,7 +279,7 @@ func (q *Ledger) CheckQueued(tenant string, n int) (retry bool, err *work.Error)
 	if x.MaxWaiting == 0 || queued+n <= x.MaxWaiting {
 		return false, nil
 	}
-	return n <= x.MaxWaiting, work.Errorf(work.CodeLimit, "tenant %s has %d queued tasks and a limit of %d, "+
+	return n <= x.MaxWaiting, work.OverLimitf("tenant %s has %d queued tasks and a limit of %d, "+
 		"and this submission adds %d: wait until some start, submit fewer, or ask an admin to raise the limit",
 		tenant, queued, x.MaxWaiting, n)
 }
@@ -287,7 +287,7 @@ func (q *Ledger) CheckQueued(tenant string, n int) (retry bool, err *work.Error)
 // CheckBooked rejects bookings (advance reservations) of n GPUs at one time if that exceeds the tenant's quota limit.
 func (q *Ledger) CheckBooked(tenant string, n int) error {
 	if x := q.tenants[tenant]; x.LimitGPUs > 0 && float64(n) > x.LimitGPUs {
-		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %g GPUs, and would have %d booked at that time",
+		return work.OverLimitf("tenant %s has a quota limit of %g GPUs, and would have %d booked at that time",
 			tenant, x.LimitGPUs, n)
 	}
 	return nil

@@ -83,11 +83,11 @@ func (r *Registry) ValidateToken(t work.Token, tenantExists bool) error {
 	old, known := r.tokens[t.ID]
 	switch {
 	case t.Tenant != "" && !tenantExists:
-		return work.Errorf(work.CodeNotFound, "tenant %q not found: create it first", t.Tenant)
+		return work.NotFoundf("tenant %q not found: create it first", t.Tenant)
 	case known && (old.Role != t.Role || old.Tenant != t.Tenant || old.ReadOnly != t.ReadOnly):
-		return work.Errorf(work.CodeConflict, "token %s already exists with different permissions: revoke it and create a new one", t.ID)
+		return work.Conflictf("token %s already exists with different permissions: revoke it and create a new one", t.ID)
 	case !known && len(r.tokens) >= MaxTokens:
-		return work.Errorf(work.CodeConflict, "the limit of %d tokens is reached: revoke some", MaxTokens)
+		return work.Conflictf("the limit of %d tokens is reached: revoke some", MaxTokens)
 	}
 	return nil
 }
@@ -97,14 +97,14 @@ func (r *Registry) ValidateModelDefinition(f ModelDefinitionSet) (changes bool, 
 	old, known := r.modelDefinitions[f.Name]
 	switch {
 	case len(f.Model) == 0 && !known:
-		return false, work.Errorf(work.CodeNotFound, "model %q not found", f.Name)
+		return false, work.NotFoundf("model %q not found", f.Name)
 	case f.Name == "" || strings.ContainsFunc(f.Name, func(r rune) bool { return r < ' ' || r == 0x7f }):
-		return false, work.Errorf(work.CodeInvalid, "invalid model name %q: expected a name without control characters", f.Name)
+		return false, work.Invalidf("invalid model name %q: expected a name without control characters", f.Name)
 	case len(f.Model) > 0 && !json.Valid(f.Model) || len(f.Model) > maxModelDefinitionBytes:
-		return false, work.Errorf(work.CodeInvalid, "invalid model %s: expected JSON of at most %d bytes, got %d",
+		return false, work.Invalidf("invalid model %s: expected JSON of at most %d bytes, got %d",
 			f.Name, maxModelDefinitionBytes, len(f.Model))
 	case !known && len(r.modelDefinitions) >= maxModelDefinitions:
-		return false, work.Errorf(work.CodeConflict, "the limit of %d models is reached: remove some", maxModelDefinitions)
+		return false, work.Conflictf("the limit of %d models is reached: remove some", maxModelDefinitions)
 	}
 	return string(old) != string(f.Model), nil
 }

@@ -5,7 +5,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site"
@@ -27,9 +26,9 @@ func (r Reader) Adopted() (out []site.Adopted) {
 			Task:    t.ID,
 			Name:    t.Spec.AdoptedWorkload,
 			Members: t.Spec.Request.MemberCount(),
-			Queued:  t.State == work.Queued,
+			Queued:  t.IsQueued(),
 			Held:    t.OnHold,
-			Idle:    t.Utilisation.Kind == elastic.Idle,
+			Idle:    t.IsIdle(),
 			Epoch:   t.Epoch,
 			Request: t.Spec.Request,
 			Tenant:  t.Spec.Tenant,
@@ -74,7 +73,7 @@ func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 	st := r.lock()
 	defer st.Unlock()
 	for _, id := range ids {
-		if t := st.Task(id); t == nil || t.State != work.Queued {
+		if t := st.Task(id); t == nil || !t.IsQueued() {
 			continue
 		}
 		explanation, err := st.Explain(id)
@@ -144,7 +143,7 @@ func (r Reader) QueuedWorkers() map[work.TaskID]work.Request {
 	defer st.Unlock()
 	all := map[work.TaskID]work.Request{}
 	for _, t := range st.Tasks() {
-		if t.State == work.Queued && t.Spec.IsModelWorker() {
+		if t.IsQueued() && t.Spec.IsModelWorker() {
 			all[t.ID] = t.Spec.Request
 		}
 	}

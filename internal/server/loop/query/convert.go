@@ -156,7 +156,7 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 		out.Size = s.Array.Size()
 		out.ArraySpec = s.Array.String()
 	}
-	out.Held = t.OnHold && t.State == work.Queued
+	out.Held = t.OnHold && t.IsQueued()
 	out.After = IDs(s.After)
 	out.AfterAny = IDs(s.AfterAny)
 	out.MaxRuntime = formatDuration(st.MaxRun(t))
@@ -284,7 +284,7 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 		out.Resized = t.ResizedRequest.String()
 	}
 	out.ResizedBy = t.SizePinnedBy
-	if t.State == work.StateRunning && t.Utilisation.Kind != "" {
+	if t.IsRunning() && t.Utilisation.Kind != "" {
 		out.Usage = &apitype.Judged{ // the utilisation class, such as idle, with its measurements
 			Kind:      string(t.Utilisation.Kind),
 			Since:     t.Utilisation.Since.Std(),

@@ -39,7 +39,7 @@ func TestPlanShown(t *testing.T) {
 		{engine.RestartPlan{Move: work.MoveResizeByRestart}, "2 to 8 whole GPUs", false},
 		{engine.RestartPlan{Move: work.MoveMigrate, To: &work.Request{GPUs: 1}, Preemptor: waits[1]}, "", false},
 	} {
-		x.plan.At, x.plan.Reason = now, work.Reasonf(work.Resized, "why")
+		x.plan.At, x.plan.Reason = now, work.Resized.Reasonf("why")
 		task := *e.Task(waits[0]) // A copy keeps the link to its pool.
 		task.ID, task.Spec, task.State, task.PlannedRestart = 9, &spec, work.StateRunning, &x.plan
 		task.Utilisation = elastic.Utilisation{Kind: elastic.Light, Since: now, Compute: 0.3, MemMiB: 5}

@@ -75,7 +75,7 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 
 // addQueueDetails adds the details that only a queued task has.
 func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Explanation) {
-	if explained.Task.State != work.Queued {
+	if !explained.Task.IsQueued() {
 		return
 	}
 	setExpectedStart(&out.Task, explained.Start)

@@ -70,7 +70,7 @@ func (r Reader) GPU(scope Scope, name string) (apitype.GPU, error) {
 	if g := st.Cluster().GPUByID(name); g != nil {
 		return st.gpuToAPI(g.Number, scope), nil
 	}
-	return apitype.GPU{}, work.Errorf(work.CodeNotFound, "unknown GPU %q: give its number or UUID, as listed by gpupool gpus -o wide", name)
+	return apitype.GPU{}, work.NotFoundf("unknown GPU %q: give its number or UUID, as listed by gpupool gpus -o wide", name)
 }
 
 // GPUModels lists the distinct models of all GPUs.

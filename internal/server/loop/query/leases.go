@@ -17,7 +17,7 @@ func (r Reader) Lease(scope Scope, id work.TaskID) (apitype.Lease, error) {
 		return apitype.Lease{}, LeaseNotFound(id)
 	}
 	out := st.leaseToAPI(t)
-	if t.State == work.Queued {
+	if t.IsQueued() {
 		out.Reason = reasonToAPI(st.StateReason(t))
 	}
 	return out, nil
@@ -25,7 +25,7 @@ func (r Reader) Lease(scope Scope, id work.TaskID) (apitype.Lease, error) {
 
 // LeaseNotFound is the error for a lease that is unknown or out of scope.
 func LeaseNotFound(id work.TaskID) error {
-	return work.Errorf(work.CodeNotFound, "lease %d not found; ended leases are retained for a limited time", id)
+	return work.NotFoundf("lease %d not found; ended leases are retained for a limited time", id)
 }
 
 // Leases returns up to limit external leases from ID first on, plus one if there are more. states is as in
@@ -69,7 +69,7 @@ func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 	out.Enforcement = string(l.Enforcement())
 	out.Borrowed = st.DescribeBorrowing(t)
 	out.Recalled = l.ReleaseRequested // It is being preempted, and cannot be renewed.
-	if t.State == work.StateRunning && !l.Closing {
+	if t.IsRunning() && !l.Closing {
 		out.Expires = OptionalTime(l.ExpiresAt())
 		for _, p := range l.Parts {
 			out.Devices = append(out.Devices, p.Devices...)

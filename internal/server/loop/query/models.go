@@ -90,7 +90,7 @@ func (r Reader) Workers(ids []work.TaskID) (workers []Worker) {
 			continue
 		}
 		w := Worker{TaskStatus: statusOf(t), Reason: t.Reason, Ended: t.Ended}
-		if t.State == work.Queued {
+		if t.IsQueued() {
 			w.Reason = st.StateReason(t)
 			if t.AllocFailures > 0 {
 				w.StartFailure = t.Reason.Msg

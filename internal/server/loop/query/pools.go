@@ -238,5 +238,5 @@ func (r Reader) Booking(scope Scope, id uint64) (apitype.Booking, error) {
 			return b, nil
 		}
 	}
-	return apitype.Booking{}, work.Errorf(work.CodeNotFound, "booking %d does not exist, has ended, or belongs to another tenant", id)
+	return apitype.Booking{}, work.NotFoundf("booking %d does not exist, has ended, or belongs to another tenant", id)
 }

@@ -103,7 +103,7 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 			} else if t.Reason.Msg == "" {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
 			}
-		case t.State != work.Queued: // It keeps its stored reason.
+		case !t.IsQueued(): // It keeps its stored reason.
 		case t.OnHold || t.Deferred || i < maxExplained: // A hold or a future start time is cheap to explain.
 			out[i].Reason = reasonToAPI(st.StateReason(t))
 		default: // Listing its dependencies would cost a scan of them.
@@ -209,7 +209,7 @@ func (r Reader) addForecasts(tasks []apitype.Task) {
 func (r Reader) whyQueued(id work.TaskID) work.Reason {
 	st := r.lock()
 	defer st.Unlock()
-	if t := st.Task(id); t != nil && t.State == work.Queued {
+	if t := st.Task(id); t != nil && t.IsQueued() {
 		return st.StateReason(t)
 	}
 	return work.Reason{}

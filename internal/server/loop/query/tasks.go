@@ -57,7 +57,7 @@ func statusOf(t *engine.Task) TaskStatus {
 
 // TaskNotFound is the error for a task that is unknown or out of scope. Callers cannot distinguish the two.
 func TaskNotFound(id work.TaskID) error {
-	return work.Errorf(work.CodeNotFound, "task %d not found; ended tasks are retained for a limited time", id)
+	return work.NotFoundf("task %d not found; ended tasks are retained for a limited time", id)
 }
 
 func (st *State) findTask(scope Scope, id work.TaskID) (*engine.Task, error) {
@@ -122,7 +122,7 @@ func (st *State) submittedTask(first *engine.Task) apitype.Task {
 // taskWithReason converts a task, and adds the reason why it is queued.
 func (st *State) taskWithReason(t *engine.Task) apitype.Task {
 	out := st.taskToAPI(t)
-	if t.State == work.Queued {
+	if t.IsQueued() {
 		out.Reason = reasonToAPI(st.StateReason(t))
 	}
 	out.Borrowed = st.DescribeBorrowing(t)
@@ -138,19 +138,19 @@ func (r Reader) UnfinishedOfArray(scope Scope, id work.TaskID) (queued, others [
 		return nil, nil, err
 	}
 	if t.Array == 0 {
-		return nil, nil, work.Errorf(work.CodeInvalid, "task %d is not part of an array: cancel it individually", id)
+		return nil, nil, work.Invalidf("task %d is not part of an array: cancel it individually", id)
 	}
 	for i := range t.Spec.Array.Size() { // The tasks of an array have consecutive IDs, starting at t.Array.
 		switch x := st.Task(t.Array + work.TaskID(i)); {
 		case x == nil || x.State.Terminal(): // It has ended, and may have been purged.
-		case x.State == work.Queued:
+		case x.IsQueued():
 			queued = append(queued, x.ID)
 		default:
 			others = append(others, x.ID)
 		}
 	}
 	if len(queued)+len(others) == 0 {
-		return nil, nil, work.Errorf(work.CodeConflict, "all tasks of array %d have already ended", t.Array)
+		return nil, nil, work.Conflictf("all tasks of array %d have already ended", t.Array)
 	}
 	return queued, others, nil
 }

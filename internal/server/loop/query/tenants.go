@@ -45,8 +45,8 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 	for _, t := range st.Tasks() {
 		i, ok := index[t.Spec.Tenant]
 		switch {
-		case !ok, t.State == work.Queued && st.AboveFloor(t): // Its tenant is not listed, or it only wishes for spare GPUs.
-		case t.State == work.Queued:
+		case !ok, t.IsQueued() && st.AboveFloor(t): // Its tenant is not listed, or it only wishes for spare GPUs.
+		case t.IsQueued():
 			out[i].Waiting++
 		case t.Lease() != nil:
 			out[i].Running++

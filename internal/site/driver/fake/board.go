@@ -37,7 +37,7 @@ type heldSlice struct {
 // checkAlive returns ErrLost if the GPU is lost.
 func (b *Board) checkAlive() error {
 	if b.lostReason != "" {
-		return driver.Errorf(driver.ErrLost, "the GPU does not answer: %s", b.lostReason)
+		return driver.ErrLost.Errorf("the GPU does not answer: %s", b.lostReason)
 	}
 	return nil
 }
@@ -48,9 +48,9 @@ func (b *Board) SetMIG(on bool) error {
 	case b.lostReason != "":
 		return b.checkAlive()
 	case !b.geo.Model.HasMIG():
-		return driver.Errorf(driver.ErrIllegal, "%s has no MIG", b.geo.Model.Key)
+		return driver.ErrIllegal.Errorf("%s has no MIG", b.geo.Model.Key)
 	case b.mig != on && !b.empty():
-		return driver.Errorf(driver.ErrInUse, "MIG mode cannot change while the GPU is in use")
+		return driver.ErrInUse.Errorf("MIG mode cannot change while the GPU is in use")
 	}
 	b.mig = on
 	return nil
@@ -62,22 +62,22 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		return 0, err
 	}
 	if !b.mig {
-		return 0, driver.Errorf(driver.ErrMode, "a GPU instance needs MIG mode, which is off")
+		return 0, driver.ErrMode.Errorf("a GPU instance needs MIG mode, which is off")
 	}
 	i := b.geo.ProfileIndex(profile)
 	if i < 0 {
-		return 0, driver.Errorf(driver.ErrIllegal, "%s has no profile %s", b.geo.Model.Key, profile)
+		return 0, driver.ErrIllegal.Errorf("%s has no profile %s", b.geo.Model.Key, profile)
 	}
 	p := b.geo.Model.Profiles[i]
 	if !slices.Contains(p.Starts, start) {
-		return 0, driver.Errorf(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
+		return 0, driver.ErrIllegal.Errorf("%s may not start at %d; it may at %v", profile, start, p.Starts)
 	}
 
 	compute, sameProfile := p.ComputeSlices, 1
 	for _, g := range b.held {
 		q := b.geo.Model.Profiles[g.profile]
 		if q.Mask(g.start)&p.Mask(start) != 0 {
-			return 0, driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", profile, start, q.Name, g.start)
+			return 0, driver.ErrOverlap.Errorf("%s at %d would overlap %s at %d", profile, start, q.Name, g.start)
 		}
 		compute += q.ComputeSlices
 		if g.profile == i {
@@ -85,7 +85,7 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		}
 	}
 	if compute > b.geo.Model.ComputeSlices || sameProfile > p.MaxPerGPU {
-		return 0, driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", profile, start)
+		return 0, driver.ErrOverlap.Errorf("%s at %d needs more compute slices than are left", profile, start)
 	}
 
 	b.nextGI++
@@ -102,7 +102,7 @@ func (b *Board) gi(id int) (*heldSlice, error) {
 			return &b.held[i], nil
 		}
 	}
-	return nil, driver.Errorf(driver.ErrNoDevice, "there is no GPU instance %d", id)
+	return nil, driver.ErrNoDevice.Errorf("there is no GPU instance %d", id)
 }
 
 // CreateCI creates the compute instance of a GPU instance.
@@ -112,7 +112,7 @@ func (b *Board) CreateCI(gi int) error {
 		return err
 	}
 	if g.hasCI {
-		return driver.Errorf(driver.ErrOverlap, "GPU instance %d has its compute instance already", gi)
+		return driver.ErrOverlap.Errorf("GPU instance %d has its compute instance already", gi)
 	}
 	g.hasCI = true
 	return nil
@@ -125,9 +125,9 @@ func (b *Board) DestroyCI(gi int) error {
 	case err != nil:
 		return err
 	case !g.hasCI:
-		return driver.Errorf(driver.ErrNoDevice, "GPU instance %d has no compute instance", gi)
+		return driver.ErrNoDevice.Errorf("GPU instance %d has no compute instance", gi)
 	case g.procs > 0:
-		return driver.Errorf(driver.ErrInUse, "%d processes use GPU instance %d", g.procs, gi)
+		return driver.ErrInUse.Errorf("%d processes use GPU instance %d", g.procs, gi)
 	}
 	g.hasCI = false
 	return nil
@@ -140,7 +140,7 @@ func (b *Board) DestroyGI(gi int) error {
 	case err != nil:
 		return err
 	case g.hasCI:
-		return driver.Errorf(driver.ErrInUse, "GPU instance %d still has its compute instance", gi)
+		return driver.ErrInUse.Errorf("GPU instance %d still has its compute instance", gi)
 	}
 	b.held = slices.DeleteFunc(b.held, func(x heldSlice) bool { return x.id == gi })
 	return nil
@@ -152,9 +152,9 @@ func (b *Board) takeWhole(o work.Owner) error {
 	case b.lostReason != "":
 		return b.checkAlive()
 	case b.mig:
-		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
+		return driver.ErrMode.Errorf("the GPU is in MIG mode")
 	case !b.empty():
-		return driver.Errorf(driver.ErrOverlap, "the GPU is in use")
+		return driver.ErrOverlap.Errorf("the GPU is in use")
 	}
 	b.held = append(b.held, heldSlice{owner: o, mode: gpu.ModeWhole})
 	return nil
@@ -173,13 +173,13 @@ func (b *Board) takeShare(o work.Owner, s work.Share) error {
 	case b.lostReason != "":
 		return b.checkAlive()
 	case b.mig:
-		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
+		return driver.ErrMode.Errorf("the GPU is in MIG mode")
 	case !b.empty() && b.held[0].mode == gpu.ModeWhole:
-		return driver.Errorf(driver.ErrOverlap, "the GPU is in use as a whole")
+		return driver.ErrOverlap.Errorf("the GPU is in use as a whole")
 	case s.Milli < 1 || s.MemMiB < 0:
-		return driver.Errorf(driver.ErrIllegal, "a share of %d/1000 and %d MiB is invalid", s.Milli, s.MemMiB)
+		return driver.ErrIllegal.Errorf("a share of %d/1000 and %d MiB is invalid", s.Milli, s.MemMiB)
 	case s.Milli > 1000-milli || s.MemMiB > b.geo.Model.MemoryMiB-mem && b.geo.Model.MemoryMiB > 0: // 0 is an unknown size.
-		return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated",
+		return driver.ErrOverlap.Errorf("a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated",
 			s.Milli, s.MemMiB, milli, mem, b.geo.Model.MemoryMiB)
 	}
 	b.held = append(b.held, heldSlice{owner: o, mode: gpu.ModeShared, share: s})
@@ -199,9 +199,9 @@ func (b *Board) free(o work.Owner) (err error) {
 		case s.procs == 0:
 			b.held = slices.Delete(b.held, i, i+1)
 		case s.mode == gpu.ModeWhole:
-			err = driver.Errorf(driver.ErrInUse, "%d processes use the GPU", s.procs)
+			err = driver.ErrInUse.Errorf("%d processes use the GPU", s.procs)
 		default:
-			err = driver.Errorf(driver.ErrInUse, "%d processes use the share", s.procs)
+			err = driver.ErrInUse.Errorf("%d processes use the share", s.procs)
 		}
 	}
 	return err

@@ -114,9 +114,9 @@ func (d *Driver) beginCall(ctx context.Context, host string) error {
 	}
 	switch {
 	case closed:
-		return driver.Errorf(driver.ErrForbidden, "the driver was closed")
+		return driver.ErrForbidden.Errorf("the driver was closed")
 	case gone:
-		return driver.Errorf(driver.ErrNoDevice, "host %s does not answer", host)
+		return driver.ErrNoDevice.Errorf("host %s does not answer", host)
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ func (d *Driver) createSlices(p driver.Part) ([]string, time.Duration, error) {
 	existing := d.hw.parts[p.Owner]
 	if existing == nil && d.faults.createFailures > 0 {
 		d.faults.createFailures--
-		return nil, 0, driver.Errorf(d.faults.createErr, "injected failure")
+		return nil, 0, d.faults.createErr.Errorf("injected failure")
 	}
 	// To fail halfway, create only the first half of the slices, and then return an error without removing them.
 	failHalfway := existing == nil && d.faults.partialCreateFailures > 0 && len(p.Slices) > 0
@@ -162,7 +162,7 @@ func (d *Driver) createSlices(p driver.Part) ([]string, time.Duration, error) {
 	stored.created.Slices = slices.Clone(p.Slices) // A resize changes them.
 	if failHalfway {
 		stored.partiallyApplied = true
-		return nil, 0, driver.Errorf(driver.ErrPartiallyApplied, "%d slices of %s were made, then the driver failed",
+		return nil, 0, driver.ErrPartiallyApplied.Errorf("%d slices of %s were made, then the driver failed",
 			len(p.Slices), p.Owner)
 	}
 	var devices []string
@@ -211,7 +211,7 @@ func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 				}
 			}
 		}
-		return 0, driver.Errorf(driver.ErrPartiallyApplied, "the compute instances of %s were destroyed, then the driver failed", o)
+		return 0, driver.ErrPartiallyApplied.Errorf("the compute instances of %s were destroyed, then the driver failed", o)
 	}
 	return d.hw.Free(host, o)
 }

@@ -89,12 +89,12 @@ func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, 
 func (h *Hardware) CreateSlices(p driver.Part) (time.Duration, error) {
 	if old := h.parts[p.Owner]; old != nil {
 		if old.partiallyApplied {
-			return 0, driver.Errorf(driver.ErrPartiallyApplied, "an earlier call for %s failed halfway: free it first", p.Owner)
+			return 0, driver.ErrPartiallyApplied.Errorf("an earlier call for %s failed halfway: free it first", p.Owner)
 		}
 		return h.resize(old, &p)
 	}
 	if h.freed.Has(p.Owner) {
-		return 0, driver.Errorf(driver.ErrFreed, "%s was freed already: an owner is never used twice", p.Owner)
+		return 0, driver.ErrFreed.Errorf("%s was freed already: an owner is never used twice", p.Owner)
 	}
 
 	// Create all slices or none: a failure frees those that were already created.
@@ -124,7 +124,7 @@ func (h *Hardware) CreateSlices(p driver.Part) (time.Duration, error) {
 func (h *Hardware) boardOf(host, id string) (*Board, error) {
 	b := h.boards[id]
 	if b == nil || b.host != host {
-		return nil, driver.Errorf(driver.ErrNoDevice, "host %s has no GPU %s", host, id)
+		return nil, driver.ErrNoDevice.Errorf("host %s has no GPU %s", host, id)
 	}
 	return b, nil
 }
@@ -146,7 +146,7 @@ func (h *Hardware) createSlice(b *Board, o work.Owner, s *driver.Slice) (time.Du
 		return took + h.times.Whole, b.takeWhole(o)
 	case gpu.ModeShared:
 		if s.Share == nil {
-			return 0, driver.Errorf(driver.ErrIllegal, "a shared slice needs its share")
+			return 0, driver.ErrIllegal.Errorf("a shared slice needs its share")
 		}
 		return took + h.times.Share, b.takeShare(o, *s.Share)
 	case gpu.ModeMIG:
@@ -157,7 +157,7 @@ func (h *Hardware) createSlice(b *Board, o work.Owner, s *driver.Slice) (time.Du
 		b.held[len(b.held)-1].owner = o // the GPU instance that CreateGI has just appended
 		return took + h.times.Create, b.CreateCI(gi)
 	}
-	return 0, driver.Errorf(driver.ErrIllegal, "a slice cannot be made in mode %q", s.Mode)
+	return 0, driver.ErrIllegal.Errorf("a slice cannot be made in mode %q", s.Mode)
 }
 
 // Free releases an owner's slices and returns the simulated latency.

@@ -14,12 +14,12 @@ import (
 // A board is one fake GPU, and old.boards[i] is the board of slice i.
 func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 	if len(p.Slices) != len(old.boards) {
-		return 0, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner",
+		return 0, driver.ErrIllegal.Errorf("%s has %d slices, not %d: free it and allocate for a new owner",
 			p.Owner, len(old.boards), len(p.Slices))
 	}
 	for i := range p.Slices {
 		if b, err := h.boardOf(p.Host, p.Slices[i].GPUID); err != nil || b != old.boards[i] {
-			return 0, driver.Errorf(driver.ErrIllegal, "%s is not on GPU %s: free it and allocate for a new owner",
+			return 0, driver.ErrIllegal.Errorf("%s is not on GPU %s: free it and allocate for a new owner",
 				p.Owner, p.Slices[i].GPUID)
 		}
 	}
@@ -66,10 +66,10 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 	case b.lostReason != "":
 		return nil, b.checkAlive()
 	case len(held) != len(want): // The board was modified directly.
-		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s holds %d slices of the GPU where %d were made: free it",
+		return nil, driver.ErrPartiallyApplied.Errorf("%s holds %d slices of the GPU where %d were made: free it",
 			o, len(held), len(want))
 	case b.mig || slices.ContainsFunc(want, func(s *driver.Slice) bool { return s.Mode == gpu.ModeMIG }):
-		return nil, driver.Errorf(driver.ErrIllegal, "a MIG instance cannot be resized: free %s and allocate for a new owner", o)
+		return nil, driver.ErrIllegal.Errorf("a MIG instance cannot be resized: free %s and allocate for a new owner", o)
 	}
 	return b.replaceSlices(o, held, want)
 }
@@ -86,7 +86,7 @@ func (b *Board) replaceSlices(o work.Owner, held []heldSlice, want []*driver.Sli
 		case s.Mode == gpu.ModeShared && s.Share != nil:
 			err = b.takeShare(o, *s.Share)
 		default:
-			err = driver.Errorf(driver.ErrIllegal, "mode %q with share %v is not a valid size for %s", s.Mode, s.Share, o)
+			err = driver.ErrIllegal.Errorf("mode %q with share %v is not a valid size for %s", s.Mode, s.Share, o)
 		}
 		if err != nil {
 			undo()

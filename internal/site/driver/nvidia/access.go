@@ -36,7 +36,7 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 
 	r := d.parts.get(o)
 	if r == nil || r.State != partActive {
-		return a, driver.Errorf(driver.ErrNoDevice, "%s has no slices on host %s", o, host)
+		return a, driver.ErrNoDevice.Errorf("%s has no slices on host %s", o, host)
 	}
 
 	// These nodes are common to all GPUs. Each comes with the nvidia-modprobe arguments that create it.
@@ -72,14 +72,14 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 func (d *Driver) device(ctx context.Context, part *partRecord, slice *sliceRecord) (driver.Device, error) {
 	c := d.card(slice.GPUID)
 	if c == nil {
-		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "there is no GPU %s", slice.GPUID)
+		return driver.Device{}, driver.ErrNoDevice.Errorf("there is no GPU %s", slice.GPUID)
 	}
 	state, err := d.queryState(ctx, c)
 	if err != nil {
 		return driver.Device{}, asQueryError(driverError("cannot query GPU "+slice.GPUID, err))
 	}
 	if slice.isMIG() && part.findInstance(slice, state) == nil {
-		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "the MIG instance of %s on GPU %s no longer exists",
+		return driver.Device{}, driver.ErrNoDevice.Errorf("the MIG instance of %s on GPU %s no longer exists",
 			part.Owner, slice.GPUID)
 	}
 	d.mu.Lock()

@@ -68,12 +68,12 @@ func (d *Driver) createOrUpdatePart(ctx context.Context, p driver.Part) ([]strin
 	r := d.parts.get(p.Owner)
 	switch {
 	case r != nil && (r.Failure != "" || r.State == partFreeing):
-		return nil, driver.Errorf(driver.ErrPartiallyApplied, "the state of %s is unclear (%s): free it first",
+		return nil, driver.ErrPartiallyApplied.Errorf("the state of %s is unclear (%s): free it first",
 			p.Owner, cmp.Or(r.Failure, "it is partly freed"))
 	case r != nil:
 		return d.updateExistingPart(ctx, p, r.clone())
 	case d.parts.wasFreed(p.Owner):
-		return nil, driver.Errorf(driver.ErrFreed, "%s was already freed, and an owner is never reused", p.Owner)
+		return nil, driver.ErrFreed.Errorf("%s was already freed, and an owner is never reused", p.Owner)
 	}
 	return d.createNewPart(ctx, p)
 }
@@ -98,7 +98,7 @@ func (d *Driver) createNewPart(ctx context.Context, p driver.Part) ([]string, er
 // crash, or instances lost in a GPU reset.
 func (d *Driver) updateExistingPart(ctx context.Context, p driver.Part, r *partRecord) ([]string, error) {
 	if r.State == partCreating && !r.matches(p) {
-		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s was partly created with other slices: free it first", p.Owner)
+		return nil, driver.ErrPartiallyApplied.Errorf("%s was partly created with other slices: free it first", p.Owner)
 	}
 	if r.State == partActive && !r.anyMIG() {
 		return d.resize(ctx, p, r)
@@ -123,7 +123,7 @@ func (d *Driver) updateExistingPart(ctx context.Context, p driver.Part, r *partR
 	case found == migs: // The part is intact.
 		return d.resize(ctx, p, r)
 	case found > 0 || migs < len(r.Slices): // Some of its slices remain, so it cannot be created from scratch.
-		return nil, driver.Errorf(driver.ErrPartiallyApplied, "only %d of the %d MIG instances of %s exist: free it first",
+		return nil, driver.ErrPartiallyApplied.Errorf("only %d of the %d MIG instances of %s exist: free it first",
 			found, migs, p.Owner)
 	}
 
@@ -170,7 +170,7 @@ func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]
 		if e := d.parts.put(r); e != nil {
 			d.opts.Log.Error("cannot record that a part was partly created", "part", r.Owner.String(), "err", e)
 		}
-		return nil, driver.Errorf(driver.ErrPartiallyApplied, "%s", r.Failure)
+		return nil, driver.ErrPartiallyApplied.Errorf("%s", r.Failure)
 	}
 	if e := d.parts.remove(r.Owner); e != nil {
 		return nil, errors.Join(err, e)
@@ -178,7 +178,7 @@ func (d *Driver) applyPlan(ctx context.Context, r *partRecord, plans map[string]
 	d.stopUnusedMPS(r)
 	// After a successful rollback, the state of the hardware is known again.
 	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrPartiallyApplied {
-		return nil, driver.Errorf(driver.ErrHardware, "%s; rolled back", e.Msg)
+		return nil, driver.ErrHardware.Errorf("%s; rolled back", e.Msg)
 	}
 	return nil, err
 }
@@ -259,7 +259,7 @@ func (d *Driver) createSlice(ctx context.Context, r *partRecord, slice *sliceRec
 		return err
 	}
 	if resp.UUID == "" {
-		return driver.Errorf(driver.ErrHardware, "the driver gave MIG instance %d of GPU %s no UUID", slice.GI, slice.GPUID)
+		return driver.ErrHardware.Errorf("the driver gave MIG instance %d of GPU %s no UUID", slice.GI, slice.GPUID)
 	}
 	slice.CI, slice.UUID = resp.CI, resp.UUID
 	return nil
@@ -272,7 +272,7 @@ func (d *Driver) resize(ctx context.Context, p driver.Part, r *partRecord) ([]st
 		return r.devices(), nil
 	}
 	if len(p.Slices) != len(r.Slices) {
-		return nil, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner",
+		return nil, driver.ErrIllegal.Errorf("%s has %d slices, not %d: free it and allocate for a new owner",
 			p.Owner, len(r.Slices), len(p.Slices))
 	}
 
@@ -280,12 +280,12 @@ func (d *Driver) resize(ctx context.Context, p driver.Part, r *partRecord) ([]st
 	for i, s := range p.Slices {
 		switch old := r.Slices[i]; {
 		case s.GPUID != old.GPUID:
-			return nil, driver.Errorf(driver.ErrIllegal, "%s is on GPU %s, not %s: free it and allocate for a new owner",
+			return nil, driver.ErrIllegal.Errorf("%s is on GPU %s, not %s: free it and allocate for a new owner",
 				p.Owner, old.GPUID, s.GPUID)
 		case sameSlice(s, old.requested()):
 			continue
 		case old.isMIG() || s.Mode == gpu.ModeMIG:
-			return nil, driver.Errorf(driver.ErrIllegal, "a MIG instance cannot be resized: free %s and allocate for a new owner", p.Owner)
+			return nil, driver.ErrIllegal.Errorf("a MIG instance cannot be resized: free %s and allocate for a new owner", p.Owner)
 		}
 		resized.Slices[i].Slice = s
 	}

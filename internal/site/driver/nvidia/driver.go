@@ -276,9 +276,9 @@ func (d *Driver) checkCall(ctx context.Context, host string) error {
 	defer d.mu.Unlock()
 	switch {
 	case d.closed:
-		return driver.Errorf(driver.ErrForbidden, "the NVIDIA driver is closed")
+		return driver.ErrForbidden.Errorf("the NVIDIA driver is closed")
 	case host != "" && host != d.host.Name:
-		return driver.Errorf(driver.ErrNoDevice, "this driver manages host %s, not %s", d.host.Name, host)
+		return driver.ErrNoDevice.Errorf("this driver manages host %s, not %s", d.host.Name, host)
 	}
 	return nil
 }

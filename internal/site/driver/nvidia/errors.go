@@ -18,7 +18,7 @@ func driverError(prefix string, err error) error {
 		return nil
 	}
 	if noResponse, ok := errors.AsType[*noResponseError](err); ok {
-		return driver.Errorf(driver.ErrPartiallyApplied, "%s: %s", prefix, noResponse)
+		return driver.ErrPartiallyApplied.Errorf("%s: %s", prefix, noResponse)
 	}
 	nvmlErr, ok := errors.AsType[*protocol.Error](err)
 	if !ok {
@@ -41,7 +41,7 @@ func driverError(prefix string, err error) error {
 	case protocol.ResetRequired:
 		code = driver.ErrMode
 	}
-	return driver.Errorf(code, "%s: %s%s", prefix, nvmlErr, hint)
+	return code.Errorf("%s: %s%s", prefix, nvmlErr, hint)
 }
 
 // isNVMLError reports whether err is an NVML error with one of these codes.

@@ -118,7 +118,7 @@ func (d *Driver) checkUnused(r *partRecord, slice *sliceRecord, state *protocol.
 	}
 	procs = withoutOtherTasks(r.Owner, procs)
 	if len(procs) > 0 {
-		return driver.Errorf(driver.ErrInUse, "%d processes still use the slice of %s on GPU %s (%s)",
+		return driver.ErrInUse.Errorf("%d processes still use the slice of %s on GPU %s (%s)",
 			len(procs), r.Owner, slice.GPUID, formatPIDs(procs))
 	}
 	return nil
@@ -137,7 +137,7 @@ func (d *Driver) destroyInstance(ctx context.Context, gpuID string, g protocol.G
 		case isNVMLError(err, protocol.NotFound):
 			return nil
 		case isNVMLError(err, protocol.InUse) && destroyedAny:
-			return driver.Errorf(driver.ErrPartiallyApplied,
+			return driver.ErrPartiallyApplied.Errorf(
 				"%s of GPU %s is still in use after its compute instances were destroyed: %s; free it again",
 				what, gpuID, err)
 		}

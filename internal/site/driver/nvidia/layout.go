@@ -102,16 +102,16 @@ func (plan *gpuPlan) claimStaticInstance(p *sliceRecord) error {
 		return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable()
 	})
 	if i < 0 {
-		return driver.Errorf(driver.ErrIllegal,
+		return driver.ErrIllegal.Errorf(
 			"GPU %s has no instance %s at %d, and gpupool creates none on it: see gpupool gpus -o wide for the reason",
 			p.GPUID, p.Profile, p.Start)
 	}
 	g := &plan.state.GIs[i]
 	switch {
 	case slices.Contains(plan.claimedStaticGIs, g.ID):
-		return driver.Errorf(driver.ErrOverlap, "instance %s at %d of GPU %s belongs to another task", p.Profile, p.Start, p.GPUID)
+		return driver.ErrOverlap.Errorf("instance %s at %d of GPU %s belongs to another task", p.Profile, p.Start, p.GPUID)
 	case len(g.Procs) > 0:
-		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them",
+		return driver.ErrInUse.Errorf("instance %s of GPU %s is used by processes that gpupool did not start (%s): end them",
 			p.Profile, p.GPUID, formatPIDs(g.Procs))
 	}
 

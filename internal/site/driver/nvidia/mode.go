@@ -22,7 +22,7 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 		verb, flag = "enable", 1
 	}
 	if plan.card.Model.MIGChangeNeedsReset {
-		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: on %s that needs a GPU reset, which gpupool never does; "+
+		return driver.ErrMode.Errorf("cannot %s MIG on GPU %s: on %s that needs a GPU reset, which gpupool never does; "+
 			"stop what uses the GPU, then run nvidia-smi -i %d -mig %d",
 			verb, plan.card.UUID, plan.card.Model.Arch, plan.card.info.Index, flag)
 	}
@@ -45,7 +45,7 @@ func (d *Driver) setMode(ctx context.Context, plan *gpuPlan, mig bool) error {
 	}
 	d.noteMIGFailure(plan.card, migFailure{reason: "changing the MIG mode failed: " + reason}, err)
 	if isNVMLError(err, protocol.InUse, protocol.ResetRequired) || errors.Is(err, errModeUnchanged) {
-		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, plan.card.UUID, reason)
+		return driver.ErrMode.Errorf("cannot %s MIG on GPU %s: %s", verb, plan.card.UUID, reason)
 	}
 	return err
 }
@@ -124,6 +124,6 @@ func (plan *gpuPlan) checkProfile(planned *sliceRecord) error {
 		profile.MemoryUnits == planned.Size && slices.Contains(profile.Starts, planned.Start) {
 		return nil
 	}
-	return driver.Errorf(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on",
+	return driver.ErrIllegal.Errorf("the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on",
 		plan.card.UUID, diffFromBuiltin(plan.card.Model))
 }

@@ -124,7 +124,7 @@ func (m *mpsManager) ensureRunning(ctx context.Context, gpuID string) error {
 		m.log.Warn("an MPS daemon exited, and its clients lost their GPU; restarting it", "gpu", gpuID, "pid", old.PID)
 	}
 	if n := len(m.pipeDir(gpuID)) + len("/control_lock"); n > maxSocketPath {
-		return driver.Errorf(driver.ErrHardware, "the MPS pipe directory %s is too long for a socket path: use a shorter data directory",
+		return driver.ErrHardware.Errorf("the MPS pipe directory %s is too long for a socket path: use a shorter data directory",
 			m.pipeDir(gpuID))
 	}
 	err := os.MkdirAll(m.pipeDir(gpuID), 0o711) //nolint:gosec // Other users must reach the pipe, so this call must create the parents.
@@ -216,7 +216,7 @@ func (m *mpsManager) awaitReady(ctx context.Context, p mpsDaemon) error {
 			return nil
 		}
 		if !p.alive() || ctx.Err() != nil {
-			return driver.Errorf(driver.ErrHardware, "the MPS daemon of GPU %s does not answer (%v): see %s",
+			return driver.ErrHardware.Errorf("the MPS daemon of GPU %s does not answer (%v): see %s",
 				p.GPU, err, filepath.Join(m.daemonDir(p.GPU), "log"))
 		}
 		time.Sleep(mpsPollInterval)

@@ -40,11 +40,11 @@ func (d *Driver) newGPUPlans(ctx context.Context, p driver.Part, own *partRecord
 		c := d.card(s.GPUID)
 		switch {
 		case c == nil:
-			return nil, driver.Errorf(driver.ErrNoDevice, "host %s has no GPU %s", p.Host, s.GPUID)
+			return nil, driver.ErrNoDevice.Errorf("host %s has no GPU %s", p.Host, s.GPUID)
 		case c.absent:
-			return nil, driver.Errorf(driver.ErrLost, "GPU %s has disappeared", s.GPUID)
+			return nil, driver.ErrLost.Errorf("GPU %s has disappeared", s.GPUID)
 		case c.disabledReason != "":
-			return nil, driver.Errorf(driver.ErrForbidden, "GPU %s may not be used: %s", s.GPUID, c.disabledReason)
+			return nil, driver.ErrForbidden.Errorf("GPU %s may not be used: %s", s.GPUID, c.disabledReason)
 		}
 
 		state, err := d.queryState(ctx, c)
@@ -77,7 +77,7 @@ func (d *Driver) newGPUPlans(ctx context.Context, p driver.Part, own *partRecord
 // asQueryError downgrades ErrPartiallyApplied for a read-only call, which cannot have left partial state.
 func asQueryError(err error) error {
 	if e, ok := errors.AsType[*driver.Error](err); ok && e.Code == driver.ErrPartiallyApplied {
-		return driver.Errorf(driver.ErrHardware, "%s; nothing was changed", e.Msg)
+		return driver.ErrHardware.Errorf("%s; nothing was changed", e.Msg)
 	}
 	return err
 }
@@ -111,23 +111,23 @@ func (plan *gpuPlan) add(s work.Slice) error {
 		return plan.addMIG(s)
 	case gpu.ModeWhole:
 		if plan.whole || plan.shares > 0 {
-			return driver.Errorf(driver.ErrOverlap, "GPU %s is in use", id)
+			return driver.ErrOverlap.Errorf("GPU %s is in use", id)
 		}
 	case gpu.ModeShared:
 		switch {
 		case s.Share == nil || s.Share.Milli < 1 || s.Share.MemMiB < 0:
-			return driver.Errorf(driver.ErrIllegal, "a share needs at least 1/1000 of the compute, and memory that is not negative")
+			return driver.ErrIllegal.Errorf("a share needs at least 1/1000 of the compute, and memory that is not negative")
 		case plan.whole:
-			return driver.Errorf(driver.ErrOverlap, "GPU %s is allocated whole", id)
+			return driver.ErrOverlap.Errorf("GPU %s is allocated whole", id)
 		case s.Share.Milli > 1000-plan.sharedMilli || s.Share.MemMiB > plan.card.Model.MemoryMiB-plan.sharedMiB:
-			return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated",
+			return driver.ErrOverlap.Errorf("a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated",
 				s.Share.Milli, s.Share.MemMiB, plan.sharedMilli, plan.sharedMiB, plan.card.Model.MemoryMiB)
 		}
 	default:
-		return driver.Errorf(driver.ErrIllegal, "cannot create a slice in mode %q", s.Mode)
+		return driver.ErrIllegal.Errorf("cannot create a slice in mode %q", s.Mode)
 	}
 	if n := len(plan.existing) + len(plan.planned); n > 0 {
-		return driver.Errorf(driver.ErrMode, "GPU %s has %d MIG instances: it can be used whole or shared once they are destroyed", id, n)
+		return driver.ErrMode.Errorf("GPU %s has %d MIG instances: it can be used whole or shared once they are destroyed", id, n)
 	}
 	if s.Mode == gpu.ModeWhole {
 		plan.whole = true
@@ -144,12 +144,12 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 	i := plan.card.geometry.ProfileIndex(s.Profile)
 	switch {
 	case i < 0:
-		return driver.Errorf(driver.ErrIllegal, "%s has no profile %s", m.Key, s.Profile)
+		return driver.ErrIllegal.Errorf("%s has no profile %s", m.Key, s.Profile)
 	case !slices.Contains(m.Profiles[i].Starts, s.Start):
-		return driver.Errorf(driver.ErrIllegal, "%s cannot be placed at %d; its placements are %v",
+		return driver.ErrIllegal.Errorf("%s cannot be placed at %d; its placements are %v",
 			s.Profile, s.Start, m.Profiles[i].Starts)
 	case plan.whole || plan.shares > 0:
-		return driver.Errorf(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", plan.card.UUID)
+		return driver.ErrMode.Errorf("GPU %s is in use without MIG: instances can be created once it is free", plan.card.UUID)
 	}
 
 	p := m.Profiles[i]
@@ -158,7 +158,7 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 	compute, sameProfile := p.ComputeSlices, 1
 	addNeighbor := func(name string, profileID, start, units int) error {
 		if start < s.Start+p.MemoryUnits && s.Start < start+units {
-			return driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
+			return driver.ErrOverlap.Errorf("%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
 		}
 		if q, known := profileByID(m, profileID); known {
 			compute += q.ComputeSlices
@@ -181,7 +181,7 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 	}
 
 	if compute > m.ComputeSlices || sameProfile > p.MaxPerGPU {
-		return driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", p.Name, s.Start)
+		return driver.ErrOverlap.Errorf("%s at %d needs more compute slices than are left", p.Name, s.Start)
 	}
 	plan.planned = append(plan.planned, gpu.MIGInstance{Profile: p.Name, Start: s.Start})
 	return nil
@@ -190,7 +190,7 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 // checkIdle returns ErrInUse if a GPU without allocations has processes.
 func (plan *gpuPlan) checkIdle() error {
 	if plan.otherSlices == 0 && len(plan.state.Procs) > 0 {
-		return driver.Errorf(driver.ErrInUse, "GPU %s is used by %d processes that gpupool did not start (%s): end them",
+		return driver.ErrInUse.Errorf("GPU %s is used by %d processes that gpupool did not start (%s): end them",
 			plan.card.UUID, len(plan.state.Procs), formatPIDs(plan.state.Procs))
 	}
 	return nil

@@ -101,7 +101,7 @@ func (e *fullQueue) Submit(_ context.Context, all []work.Spec) []site.Submitted 
 	e.submitted += len(all)
 	out := make([]site.Submitted, len(all))
 	for i := range out {
-		out[i].Err = work.Errorf(work.CodeLimit, "the tenant may have no more")
+		out[i].Err = work.OverLimitf("the tenant may have no more")
 	}
 	return out
 }

@@ -27,22 +27,22 @@ func (inv *Inventory) AssignDevices(p driver.Part) ([]string, error) {
 	defer inv.mu.Unlock()
 	n := inv.byName[p.Host]
 	if n == nil {
-		return nil, driver.Errorf(driver.ErrNoDevice, "there is no node %s", p.Host)
+		return nil, driver.ErrNoDevice.Errorf("there is no node %s", p.Host)
 	}
 	assignment := Assignment{Host: p.Host}
 	for _, s := range p.Slices {
 		i := slices.IndexFunc(n.host.GPUs, func(g gpu.GPUInfo) bool { return g.ID == s.GPUID })
 		switch {
 		case i < 0:
-			return nil, driver.Errorf(driver.ErrNoDevice, "there is no GPU %s", s.GPUID)
+			return nil, driver.ErrNoDevice.Errorf("there is no GPU %s", s.GPUID)
 		case !sliceExists(n.models[n.host.GPUs[i].Model], s.Slice):
-			return nil, driver.Errorf(driver.ErrIllegal, "%s was requested, but gpupool does not repartition a cluster's GPUs", s.Slice)
+			return nil, driver.ErrIllegal.Errorf("%s was requested, but gpupool does not repartition a cluster's GPUs", s.Slice)
 		}
 		assignment.GPUs = append(assignment.GPUs, deviceOf(s))
 	}
 	for _, id := range assignment.GPUs {
 		if o := inv.holder[id]; inv.isAssigned(id) && o != p.Owner {
-			return nil, driver.Errorf(driver.ErrOverlap, "%s still holds GPU %s, which is assigned to %s", o, id, p.Owner)
+			return nil, driver.ErrOverlap.Errorf("%s still holds GPU %s, which is assigned to %s", o, id, p.Owner)
 		}
 	}
 	inv.assignLocked(p.Owner, assignment)

@@ -95,7 +95,7 @@ func (t *Table) AbortBinding(id runner.ID) (reason string) {
 func (t *Table) markStopRequested(id runner.ID, m *member) {
 	m.stopRequested = true
 	if m.pod != nil {
-		t.vacate(work.TaskID(id.Task), id.Member, m.pod.UID)
+		t.vacate(id.TaskID(), id.Member, m.pod.UID)
 	}
 }
 
@@ -174,7 +174,7 @@ func (t *Table) Free(o work.Owner) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if m := t.members[runner.IDOf(o)]; m.isLive() && m.pod != nil {
-		return driver.Errorf(driver.ErrInUse, "pod %s still has the GPUs", m.pod.Name)
+		return driver.ErrInUse.Errorf("pod %s still has the GPUs", m.pod.Name)
 	}
 	t.nodes.Unassign(o)
 	return nil

@@ -108,7 +108,7 @@ func (t *Table) StallReasons() map[work.TaskID]site.Status {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, m := range t.members { // map order is irrelevant: the lowest member counts
-		task := work.TaskID(id.Task)
+		task := id.TaskID()
 		lowest, known := lowestMember[task]
 		lowerMemberStalled := known && lowest < id.Member
 		if m.exit != nil || m.stopRequested || m.pod == nil || lowerMemberStalled {
@@ -164,7 +164,7 @@ func (t *Table) OverAllocated(heldMilli map[types.UID]int) []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, m := range t.members { // map order is irrelevant: the iterations are independent
-		task, p := t.tasks[work.TaskID(id.Task)], m.pod
+		task, p := t.tasks[id.TaskID()], m.pod
 		if task == nil || p == nil || m.exit != nil || p.DeletionTimestamp != nil || len(p.Spec.ResourceClaims) == 0 {
 			continue
 		}

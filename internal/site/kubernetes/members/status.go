@@ -87,7 +87,7 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 			t.mu.Unlock()
 			return nil, errors.New("it was stopped before it had a pod")
 		}
-		if task := t.tasks[work.TaskID(id.Task)]; task != nil && id.Member < len(task.pods) {
+		if task := t.tasks[id.TaskID()]; task != nil && id.Member < len(task.pods) {
 			if p := t.gated[task.pods[id.Member]]; p != nil {
 				t.mu.Unlock()
 				return p, nil

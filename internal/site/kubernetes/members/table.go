@@ -183,7 +183,7 @@ func (t *Table) updateAdoptedMember(id runner.ID, m *member, exit *runner.Exit, 
 		if reason := podinfo.NodeFault(p); reason != "" && !gone && !podinfo.IsDisrupted(p) {
 			t.callbacks.NodeFault(p, reason)
 		}
-		t.vacate(work.TaskID(id.Task), id.Member, p.UID)
+		t.vacate(id.TaskID(), id.Member, p.UID)
 		t.enqueueReconcile(p)
 	case exit == nil && m.isMisplaced():
 		t.pending.Misplaced = true
@@ -222,7 +222,7 @@ func (t *Table) end(id runner.ID, m *member, exit *runner.Exit) {
 // gangContinuesWithout reports whether a gang keeps running without the given member. That requires another member with
 // a live pod, and a gang that gpupool only inferred, since the pods of such a gang may be independent.
 func (t *Table) gangContinuesWithout(id runner.ID) bool {
-	task := t.tasks[work.TaskID(id.Task)]
+	task := t.tasks[id.TaskID()]
 	if task == nil || !task.Inferred {
 		return false
 	}
@@ -241,7 +241,7 @@ func (t *Table) memberEnded(id runner.ID, m *member) {
 	if x := m.exit; x.Code == 0 && x.LostReason == "" && !x.KilledExternally {
 		t.markSucceeded(id)
 	}
-	task := work.TaskID(id.Task)
+	task := id.TaskID()
 	if k := t.tasks[task]; k != nil {
 		for id.Member = range k.Members { // Step id through all members of the task.
 			if m := t.members[id]; m.isLive() {

@@ -239,7 +239,7 @@ func (t *Table) vacate(taskID work.TaskID, member int, pod types.UID) {
 
 // markSucceeded records that a member has succeeded. It gets no further pod unless its task is requeued.
 func (t *Table) markSucceeded(id runner.ID) {
-	if task := t.tasks[work.TaskID(id.Task)]; task != nil {
+	if task := t.tasks[id.TaskID()]; task != nil {
 		if task.succeeded == nil {
 			task.succeeded = map[int]uint32{}
 		}

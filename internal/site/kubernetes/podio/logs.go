@@ -100,7 +100,7 @@ func logError(p *corev1.Pod, err error) error {
 	case http.StatusForbidden:
 		reason = "the server lacks the permission"
 	}
-	return work.Errorf(work.CodeConflict, "cannot read the log of pod %s (%s); use: kubectl -n %s logs %s -c %s",
+	return work.Conflictf("cannot read the log of pod %s (%s); use: kubectl -n %s logs %s -c %s",
 		p.Name, reason, p.Namespace, p.Name, mainContainer(p))
 }
 

@@ -85,8 +85,8 @@ func BatchSetupOf(s runner.Spec) BatchSetup {
 	b.Error = s.ErrorFile
 	b.Append = s.AppendOutput || s.ID.Epoch > 1 // A later attempt continues the output of the earlier ones.
 	b.Names = work.OutputNames{
-		Task:   work.TaskID(s.ID.Task),
-		Array:  work.TaskID(s.ID.Task),
+		Task:   s.ID.TaskID(),
+		Array:  s.ID.TaskID(),
 		Member: s.ID.Member,
 		Name:   cmp.Or(s.Name, filepath.Base(s.Command[0])),
 		User:   s.Tenant,
