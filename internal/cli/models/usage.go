@@ -22,7 +22,6 @@ func (a *app) modelUsage() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "usage",
 		Short: "Show requests and tokens by key, tenant or model",
-		Args:  cobra.NoArgs,
 		Long: `Shows the totals of all requests so far, also those of revoked keys and removed models.
 The format may be csv too.`,
 		Example: `  gpupool models usage --by tenant
