@@ -10,7 +10,6 @@ package version
 import (
 	_ "embed"
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -19,25 +18,6 @@ import (
 //
 //go:embed releases.txt
 var releaseTable string
-
-// Release is a published version, which every later one must stay compatible with.
-type Release struct {
-	Version string // such as "0.3.0"
-	Commit  string // abbreviated hash, and the name of its directory in testdata/releases
-	Format  int    // the data format that it writes
-}
-
-// Releases returns the published releases, oldest first.
-func Releases() []Release {
-	var releases []Release
-	for line := range strings.Lines(releaseTable) {
-		if f := strings.Fields(line); len(f) == 3 && !strings.HasPrefix(line, "#") {
-			format, _ := strconv.Atoi(f[2]) // The table is compiled in, and TestReleases checks it.
-			releases = append(releases, Release{Version: f[0], Commit: f[1], Format: format})
-		}
-	}
-	return releases
-}
 
 // Next returns the number of the release that is being developed.
 func Next() string {

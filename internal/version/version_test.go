@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -110,4 +111,22 @@ func TestScriptAgrees(t *testing.T) {
 	expect(buildInfo("v1.2.3", commit, at, "false"))
 	run("touch", "new")
 	expect(buildInfo("v1.2.3+dirty", commit, at, "true"))
+}
+
+// Release is a published version, which every later one must stay compatible with.
+type Release struct {
+	Version string // such as "0.3.0"
+	Commit  string // abbreviated hash, and the name of its directory in testdata/releases
+	Format  int    // the data format that it writes
+}
+
+// Releases returns the published releases, oldest first.
+func Releases() (releases []Release) {
+	for line := range strings.Lines(releaseTable) {
+		if f := strings.Fields(line); len(f) == 3 && !strings.HasPrefix(line, "#") {
+			format, _ := strconv.Atoi(f[2]) // The table is compiled in, and TestReleases checks it.
+			releases = append(releases, Release{Version: f[0], Commit: f[1], Format: format})
+		}
+	}
+	return releases
 }

@@ -27,7 +27,7 @@ type TaskRef struct {
 func ParseRef(s string) (TaskRef, error) {
 	number, rest, indexed := strings.Cut(s, "[")
 	id, _ := strconv.ParseUint(number, 10, 64)
-	isID := id != 0 && strconv.FormatUint(id, 10) == number // The round trip rejects forms such as 017.
+	isID := id != 0 && fmt.Sprint(id) == number // The round trip rejects forms such as 017.
 	if isID && !indexed {
 		return TaskRef{id: id}, nil
 	}

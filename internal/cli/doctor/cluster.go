@@ -44,9 +44,8 @@ type clusterChecker struct {
 }
 
 // ExamineCluster runs the cluster checks in order. It creates nothing: test pods are submitted as dry runs.
-func ExamineCluster(ctx context.Context, api APIServer, inCluster bool) Report {
+func ExamineCluster(ctx context.Context, api APIServer, inCluster bool) (r Report) {
 	x := &clusterChecker{Context: ctx, api: api, inCluster: inCluster}
-	var r Report
 	for _, c := range []struct {
 		name string
 		run  func() Result
@@ -76,7 +75,7 @@ func (cc *clusterChecker) checkAPIServer() Result {
 	var v struct{ GitVersion string }
 	if _, err := cc.get("/version", &v); err != nil {
 		return fail(BlocksStart, "the cluster at %s does not answer: %s",
-			cc.api.Where(), firstLine(err.Error())).withFix("kubectl cluster-info")
+			cc.api.Where(), brief(err)).withFix("kubectl cluster-info")
 	}
 	var minor int
 	if _, err := fmt.Sscanf(v.GitVersion, "v1.%d", &minor); err == nil && minor < oldestMinor {
@@ -145,7 +144,7 @@ func (cc *clusterChecker) checkRBAC() Result {
 		if code, err := cc.api.Request(cc, http.MethodPost, "/apis/authorization.k8s.io/v1/"+path, map[string]any{"spec": spec}, &response); code == http.StatusForbidden {
 			return skip("only a cluster admin can review another account's permissions")
 		} else if err != nil {
-			return fail(BlocksStart, "cannot review the permissions of %s: %s", subject, firstLine(err.Error()))
+			return fail(BlocksStart, "cannot review the permissions of %s: %s", subject, brief(err))
 		}
 		if !response.Status.Allowed {
 			missing = append(missing, n.verb+" "+n.resource)
@@ -185,7 +184,7 @@ func nodeProblem(n *core.Node) string {
 func (cc *clusterChecker) checkNodes() Result {
 	var l core.NodeList
 	if _, err := cc.get("/api/v1/nodes", &l); err != nil {
-		return fail(BlocksGPUs, "the nodes cannot be listed: %s", firstLine(err.Error()))
+		return fail(BlocksGPUs, "the nodes cannot be listed: %s", brief(err))
 	}
 
 	draByNode := cc.draDevices()
@@ -284,7 +283,7 @@ func (cc *clusterChecker) accountAnnotations() (map[string]string, error) {
 func (cc *clusterChecker) checkIdleDetection() Result {
 	annotations, err := cc.accountAnnotations()
 	if err != nil {
-		return skip("cannot read the server's ServiceAccount: %s", firstLine(err.Error()))
+		return skip("cannot read the server's ServiceAccount: %s", brief(err))
 	}
 	status, found := annotations["gpupool.dev/unmeasured"]
 	problem, commands, _ := strings.Cut(status, "\n")
@@ -303,7 +302,7 @@ func (cc *clusterChecker) checkNamespaces() Result {
 	case code == http.StatusForbidden:
 		return skip("this account may not list namespaces")
 	case err != nil:
-		return fail(BlocksStart, "the namespaces cannot be listed: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "the namespaces cannot be listed: %s", brief(err))
 	}
 	for _, n := range l.Items {
 		cc.managedNamespaces = append(cc.managedNamespaces, n.Name)
@@ -326,11 +325,11 @@ func (cc *clusterChecker) checkGPUPod() Result {
 		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil && strings.Contains(err.Error(), "pods.gpupool.dev"):
 		return fail(BlocksStart, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s",
-			firstLine(err.Error())).
+			brief(err)).
 			withFix("kubectl -n " + serverName + " get pods   # if they are ready, allow traffic from the control plane to their port 8471")
 	case err != nil:
 		return fail(BlocksStart, "a pod with a GPU is refused in %s: %s",
-			cc.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+			cc.managedNamespaces[0], brief(err)).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case !gated:
 		return fail(BlocksStart, "a pod with a GPU would not be gated in %s", cc.managedNamespaces[0]).withFix(applyManifests)
 	}
@@ -344,7 +343,7 @@ func (cc *clusterChecker) checkCPUPod() Result {
 		return skip("there is no managed namespace in which this account can create a pod")
 	case err != nil:
 		return fail(BlocksStart, "a pod without GPUs is refused in %s: %s",
-			cc.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+			cc.managedNamespaces[0], brief(err)).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	case gated:
 		return fail(BlocksStart, "a pod without GPUs would be gated in %s",
 			cc.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")

@@ -84,7 +84,7 @@ func (d drift) result(healthy Result, fix string) Result {
 func (cc *clusterChecker) checkWebhook() Result {
 	d, err := cc.manifestDrift("gate.yaml")
 	if err != nil {
-		return fail(BlocksStart, "cannot read the admission configuration: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "cannot read the admission configuration: %s", brief(err))
 	}
 	return d.result(ok("the admission webhook is installed"), applyManifests)
 }
@@ -93,7 +93,7 @@ func (cc *clusterChecker) checkWebhook() Result {
 func (cc *clusterChecker) checkPolicies() Result {
 	var api struct{ Resources []struct{ Name string } }
 	if _, err := cc.get(admissionAPI, &api); err != nil {
-		return fail(BlocksStart, "cannot list the admission APIs: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "cannot list the admission APIs: %s", brief(err))
 	}
 	if !slices.Contains(api.Resources, struct{ Name string }{"mutatingadmissionpolicies"}) {
 		return skip("the webhook gates pods; admission policies need Kubernetes 1.36")
@@ -101,7 +101,7 @@ func (cc *clusterChecker) checkPolicies() Result {
 	d, err := cc.manifestDrift("policy.yaml")
 	switch {
 	case err != nil:
-		return fail(BlocksStart, "cannot read the admission policies: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "cannot read the admission policies: %s", brief(err))
 	case d.present == 0:
 		return skip("the webhook gates pods; to accept GPU pods while gpupool is down, run helm upgrade or %s", applyPolicy)
 	}
@@ -120,7 +120,7 @@ func podCondition(p *core.Pod, kind core.PodConditionType) core.PodCondition {
 func (cc *clusterChecker) checkServerPods() Result {
 	var l core.PodList
 	if _, err := cc.get("/api/v1/namespaces/"+serverName+"/pods?labelSelector=app%3Dgpupool", &l); err != nil {
-		return fail(BlocksStart, "cannot list the server's pods: %s", firstLine(err.Error()))
+		return fail(BlocksStart, "cannot list the server's pods: %s", brief(err))
 	}
 	if len(l.Items) == 0 {
 		return warn("no server runs in the namespace %s: GPU pods do not start until one does, here or elsewhere", serverName).withFix(applyManifests)
@@ -212,7 +212,7 @@ func (cc *clusterChecker) checkTaints() Result {
 	}
 	var daemons struct{ Items []workload }
 	if _, err := cc.get("/apis/apps/v1/daemonsets", &daemons); err != nil {
-		return skip("cannot list DaemonSets: %s", firstLine(err.Error()))
+		return skip("cannot list DaemonSets: %s", brief(err))
 	}
 	var names, fix []string
 	check := func(kind string, w *workload) {

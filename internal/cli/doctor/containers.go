@@ -17,7 +17,7 @@ func (hc *hostChecker) checkPodman() Result {
 	}
 	out, err := hc.opts.System.Run(hc.ctx, "podman", "info", "--format", "json")
 	if err != nil {
-		return fail(BlocksContainers, "podman is installed but fails: %s", firstLine(err.Error())).withFix("podman info")
+		return fail(BlocksContainers, "podman is installed but fails: %s", brief(err)).withFix("podman info")
 	}
 	var info struct {
 		Host struct {

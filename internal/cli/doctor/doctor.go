@@ -244,3 +244,6 @@ func firstLine(s string) string {
 	first, _, _ := strings.Cut(strings.TrimSpace(s), "\n")
 	return strings.TrimSpace(first)
 }
+
+// brief returns the first line of an error.
+func brief(err error) string { return firstLine(err.Error()) }

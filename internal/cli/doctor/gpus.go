@@ -122,7 +122,7 @@ func (hc *hostChecker) checkNVML() Result {
 	case errors.Is(hc.nvmlErr, ErrNoNVML):
 		return fail(BlocksGPUs, "%s", ErrNoNVML).withFix("CGO_ENABLED=1 go build -o gpupool ./cmd/gpupool").withDetail(gpuLines(hc.gpus)...)
 	case hc.nvmlErr != nil:
-		return fail(BlocksGPUs, "NVML failed: %s", firstLine(hc.nvmlErr.Error())).
+		return fail(BlocksGPUs, "NVML failed: %s", brief(hc.nvmlErr)).
 			withFix("nvidia-smi -q", "sudo dmesg | grep -i -e nvrm -e xid")
 	}
 	return warn("NVML was not queried; the following checks use %s", cmp.Or(hc.hardware.Source, "/proc")).withDetail(gpuLines(hc.gpus)...)

@@ -58,7 +58,7 @@ func checkListenAddress(listen string) Result {
 	host, _, _ := net.SplitHostPort(listen)
 	if listen == "" || host == "localhost" || net.ParseIP(host).IsLoopback() {
 		return warn("other nodes cannot reach the server at %s, which gpupool login and Slurm jobs of several nodes need: "+
-			"set server.listen and server.tls", listen)
+			"set server.listen and server.tls", cmp.Or(listen, "its default address"))
 	}
 	return ok("other nodes can be pointed to %s", listen)
 }
@@ -78,7 +78,7 @@ func (cc *clusterChecker) checkSharedHomes(o SharedHome) Result {
 	}
 	local, localErr := exec.CommandContext(cc, "sh", "-c", fingerprintScript, "sh", subjects).Output()
 	if err := cmp.Or(nodesErr, localErr); err != nil {
-		return warn("the nodes cannot be compared: %s", firstLine(err.Error()))
+		return warn("the nodes cannot be compared: %s", brief(err))
 	}
 	differences := make([][]string, len(names))
 	var probes sync.WaitGroup
@@ -87,7 +87,7 @@ func (cc *clusterChecker) checkSharedHomes(o SharedHome) Result {
 			remote, err := cc.probe(o, name, subjects, string(local))
 			differences[i] = describeDifferences(name, string(local), remote)
 			if err != nil {
-				differences[i] = []string{fmt.Sprintf("%s could not be checked: %s", name, firstLine(err.Error()))}
+				differences[i] = []string{fmt.Sprintf("%s could not be checked: %s", name, brief(err))}
 			}
 		})
 	}

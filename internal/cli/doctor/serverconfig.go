@@ -17,7 +17,7 @@ func (r *Report) AddServer(s Server) {
 	switch {
 	case s.Issuer == "":
 	case s.IssuerErr != nil:
-		r.add("gpupool", "oidc", warn("%s", firstLine(s.IssuerErr.Error())).withFix("curl "+strings.TrimRight(s.Issuer, "/")+"/.well-known/openid-configuration"))
+		r.add("gpupool", "oidc", warn("%s", brief(s.IssuerErr)).withFix("curl "+strings.TrimRight(s.Issuer, "/")+"/.well-known/openid-configuration"))
 	case !s.DeviceFlow:
 		r.add("gpupool", "oidc", warn("%s offers no device flow: gpupool login will ask for a token", s.Issuer))
 	default:

@@ -80,7 +80,7 @@ func (hc *hostChecker) checkServer() Result {
 		return skip("no server is running on the data directory")
 	default:
 		return fail(Degraded, "the server at %s does not respond: %s",
-			hc.serverURL, firstLine(err.Error())).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
+			hc.serverURL, brief(err)).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
 	}
 }
 
@@ -100,7 +100,7 @@ func (hc *hostChecker) checkPort() Result {
 		return fail(BlocksStart, "%s is in use by another program",
 			hc.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
 	}
-	return fail(BlocksStart, "cannot listen on %s: %s", hc.opts.Listen, firstLine(err.Error())).withFix("gpupool serve --listen 127.0.0.1:8470")
+	return fail(BlocksStart, "cannot listen on %s: %s", hc.opts.Listen, brief(err)).withFix("gpupool serve --listen 127.0.0.1:8470")
 }
 
 // checkJournal checks the integrity of the journal file.
@@ -117,7 +117,7 @@ func (hc *hostChecker) checkJournal() Result {
 	case errors.Is(err, fs.ErrNotExist):
 		return skip("there is no journal yet")
 	case err != nil:
-		return fail(BlocksStart, "%s", firstLine(err.Error())).withFix("cp -a " + hc.opts.Data + " " + hc.opts.Data + ".copy    # back it up first")
+		return fail(BlocksStart, "%s", brief(err)).withFix("cp -a " + hc.opts.Data + " " + hc.opts.Data + ".copy    # back it up first")
 	}
 	return ok("the journal %s is intact", file)
 }
@@ -129,7 +129,7 @@ func (hc *hostChecker) checkRedis() Result {
 	}
 	address, risks, err := hc.opts.Redis(hc.ctx)
 	if err != nil {
-		return fail(BlocksStart, "%s", firstLine(err.Error())).withFix("gpupool journal " + address)
+		return fail(BlocksStart, "%s", brief(err)).withFix("gpupool journal " + address)
 	}
 	if len(risks) > 0 {
 		return warn("%s responds, but can lose acknowledged writes: %s", address, strings.Join(risks, ". "))

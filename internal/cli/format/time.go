@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
@@ -72,4 +73,4 @@ func LocalTimes(message string) string {
 func Reason(r apitype.Reason) string { return LocalTimes(r.Message) }
 
 // Seconds is Duration for a number of seconds.
-func Seconds(s float64) string { return Duration(time.Duration(s * float64(time.Second))) }
+func Seconds(s float64) string { return Duration(work.Seconds(s)) }

@@ -61,7 +61,7 @@ Not measured: queueing, task completion, preemption, quotas, isolation, GPU memo
 	f.StringVar(&o.Trace, "trace", "", "directory with a node list and pod lists")
 	f.IntVar(&o.Seeds, "seeds", 10, "runs of each workload; the published figures are means of 10")
 	f.StringSliceVar(&o.Workloads, "workload", nil, "only these pod lists (default all)")
-	f.StringSliceVar(&o.Rules, "rules", bench.DefaultPackingRules(),
+	f.StringSliceVar(&o.Rules, "rules", bench.PackingRules(),
 		"published policies to run as well: "+strings.Join(bench.PackingRules(), ",")+", or all, or none")
 	_ = c.MarkFlagDirname("trace")
 	_ = c.RegisterFlagCompletionFunc("rules", completeList(func() []string { return append(bench.PackingRules(), "all", "none") }))

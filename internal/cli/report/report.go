@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // app holds the commands of this package.
@@ -260,7 +261,7 @@ func meanWait(sum float64, n int) string {
 	if n == 0 {
 		return ""
 	}
-	return time.Duration(sum / float64(n) * float64(time.Second)).Round(time.Second).String()
+	return work.Seconds(sum / float64(n)).Round(time.Second).String()
 }
 
 // summaryLines summarises the report in at least one sentence.

@@ -87,7 +87,7 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	if streamErr != nil && t.State == "succeeded" {
 		return fmt.Errorf("task %d succeeded, but its output is incomplete here: see gpupool logs %[1]d", t.ID)
 	}
-	return a.exitWith(t, r.lastForwarded())
+	return a.exitWith(t, syscall.Signal(r.forwarded.Load()))
 }
 
 // failedMemberLogLines is the number of log lines shown for the failed member of a gang.
@@ -272,8 +272,6 @@ func (r *signalRelay) retryUnreachable(ctx context.Context, do func(context.Cont
 		time.Sleep(duplicateWindow) // Any short pause would do.
 	}
 }
-
-func (r *signalRelay) lastForwarded() syscall.Signal { return syscall.Signal(r.forwarded.Load()) }
 
 // exitEarly is the result of run if the user did not wait for the task to end.
 func (r *signalRelay) exitEarly() error {

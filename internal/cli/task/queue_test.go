@@ -245,8 +245,8 @@ func TestSignalParked(t *testing.T) {
 		for _, sig := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTERM} {
 			signals <- sig
 			synctest.Wait()
-			if ends := sig == syscall.SIGTERM; cancelled != ends || (r.lastForwarded() != 0) != ends || !strings.Contains(errs.String(), "is parked") {
-				t.Errorf("after %s: cancelled %t, by %d; it printed %s", sig, cancelled, r.lastForwarded(), errs.String())
+			if ends := sig == syscall.SIGTERM; cancelled != ends || (syscall.Signal(r.forwarded.Load()) != 0) != ends || !strings.Contains(errs.String(), "is parked") {
+				t.Errorf("after %s: cancelled %t, by %d; it printed %s", sig, cancelled, syscall.Signal(r.forwarded.Load()), errs.String())
 			}
 		}
 	})

@@ -102,8 +102,7 @@ func (d *detailView) layout(m *model) {
 	d.view.SetContent(strings.Join(lines, "\n"))
 }
 
-func (d *detailView) taskLines(m *model) []string {
-	var out []string
+func (d *detailView) taskLines(m *model) (out []string) {
 	addLine := func(text string, args ...any) { out = append(out, format.Printable(fmt.Sprintf(text, args...))) }
 	addHeading := func(s string) { out = append(out, "", m.styles.head.Render(s)) }
 	switch {

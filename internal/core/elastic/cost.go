@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"math"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // Cost is the cost of parking a task (suspending it, with its GPU memory moved to host memory) or of restarting it: the
@@ -25,7 +27,7 @@ const defaultCopyRate CopyRate = 2480
 
 // ParkCost is the time to park and to wake a task that holds memMiB of GPU memory.
 func (r CopyRate) ParkCost(memMiB int64) Cost {
-	move := fixedCost + time.Duration(float64(memMiB)/float64(cmp.Or(r, defaultCopyRate))*float64(time.Second))
+	move := fixedCost + work.Seconds(float64(memMiB)/float64(cmp.Or(r, defaultCopyRate)))
 	return Cost{Suspend: move, Resume: move}
 }
 
@@ -63,7 +65,7 @@ const (
 
 // RestartCost estimates the time to checkpoint and restart a task with memMiB of GPU memory.
 func RestartCost(memMiB int64) Cost {
-	store := time.Duration(float64(memMiB) / storageMiBPerSecond * float64(time.Second))
+	store := work.Seconds(float64(memMiB) / storageMiBPerSecond)
 	return Cost{Suspend: store, Resume: startUp + store}
 }
 

@@ -42,8 +42,8 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 // activityDefersIdle reports whether non-GPU activity keeps a task from counting as idle. It does only if being idle
 // would park the task or end a detached shell, and only until the GPUs have been idle for the pool's MaxIdle limit.
 func (ip *idlePolicy) activityDefersIdle(t *Task) bool {
-	limit := t.pool.timeLimit(t.Spec).MaxIdle // 0 means no limit
-	since := t.usageWindow().GPUsIdleSince()  // 0 unless the GPUs are idle
+	limit := t.poolLimit().MaxIdle           // 0 means no limit
+	since := t.usageWindow().GPUsIdleSince() // 0 unless the GPUs are idle
 	if limit > 0 && since != 0 && ip.now.Sub(since) >= limit {
 		return false
 	}
@@ -59,7 +59,7 @@ func (e *Engine) MayParkIdle(id work.TaskID) bool {
 		t.window != nil && t.window.LastSampleAt() != 0 && t.window.GPUsIdleSince() == 0 { // sampled, and not idle
 		return false
 	}
-	policyParks := t.idleAction() == work.IdlePark || t.pool.timeLimit(t.Spec).MaxIdle > 0
+	policyParks := t.idleAction() == work.IdlePark || t.poolLimit().MaxIdle > 0
 	detachedShell := t.DetachedAt != 0
 	return detachedShell || policyParks && (t.Suspended() || e.idle.parkable(t))
 }

@@ -112,7 +112,7 @@ func (am *admin) setPools(pools []work.Pool) error {
 	for _, b := range am.bookings.All() {
 		if g := b.GPUs[0]; am.pools.byName[b.Pool].ConfigPosition == work.PoolRemoved && g < len(am.cluster.GPUs) {
 			moved := b.Booking
-			moved.Pool = am.cluster.Hosts[am.cluster.GPUs[g].Host].Pool
+			moved.Pool = am.hostAt(am.gpuAt(g).Host).Pool
 			if moved.Pool != b.Pool {
 				am.emit(Booked{Booking: moved})
 			}

@@ -8,7 +8,7 @@ import (
 )
 
 // alternatives lists smaller requests or other pools with which a queued task would start now.
-func (es *estimator) alternatives(t *Task) []string {
+func (es *estimator) alternatives(t *Task) (out []string) {
 	p := t.pool
 	if es.placer.whyBlocked(t).Code != "" { // It would not start even with free GPUs.
 		return nil
@@ -23,8 +23,7 @@ func (es *estimator) alternatives(t *Task) []string {
 		return es.cluster.Find(q) != nil
 	}
 
-	var out []string
-	for _, smaller := range es.smallerRequests(p, t.Spec.Tenant, r) {
+	for _, smaller := range es.smallerRequests(p, t.Tenant(), r) {
 		if fits(p.Name, smaller) {
 			out = append(out, smaller.String()+" would fit now")
 			break

@@ -48,7 +48,7 @@ const (
 // may take its GPUs.
 func (bf *backfill) reserve(p *pool, t *Task) {
 	existing := p.backfillReservation()
-	if t.Spec.IsModelWorker() && bf.pools.hasFloor(p) { // The floor gathers its GPUs, and smaller workers can use them meanwhile.
+	if t.IsModelWorker() && bf.pools.hasFloor(p) { // The floor gathers its GPUs, and smaller workers can use them meanwhile.
 		return
 	}
 	if existing != nil && existing.Task != t.ID && !bf.mayReplaceReservation(t, existing) {
@@ -124,13 +124,13 @@ func (bf *backfill) mayReplaceReservation(t *Task, r *Reservation) bool {
 // is t's own and was not renewed, or if t has taken or reserved some of its resources.
 func (bf *backfill) restoreOrCancel(r *Reservation, t *Task, started bool) {
 	if r == nil || r.inForce ||
-		bf.tasks[r.Task].reservation() != r { // It was used, replaced or cancelled meanwhile.
+		bf.tasks[r.Task].Reservation() != r { // It was used, replaced or cancelled meanwhile.
 		return
 	}
 
 	// If r belongs to t, it was not renewed, or it would be in force. own is then r, which conflicts with itself and so
 	// is cancelled.
-	own := t.reservation()
+	own := t.Reservation()
 	if own != nil && r.conflictsWith(own.Parts) || // t has reserved some of r's resources.
 		started && r.conflictsWith(t.lease.heldParts()) { // t has started on some of them.
 		bf.emit(ReservationSet{Task: r.Task}) // A record without parts cancels the reservation.
@@ -154,14 +154,14 @@ func (bf *backfill) anyBlockingLease(t *Task, parts []work.Part, predicate func(
 
 // openEnded reports whether a task has no time limit and has outlived all predictions.
 func (bf *backfill) openEnded(l *Lease) bool {
-	return l.task.runTimeLimit() == 0 && bf.predictor.timeLeft(l.task).Basis == forecast.ElapsedTime
+	return l.task.RunTimeLimit() == 0 && bf.predictor.timeLeft(l.task).Basis == forecast.ElapsedTime
 }
 
 // stillValid reports whether a reservation is not due for review and its GPUs are still available to its task.
 func (bf *backfill) stillValid(r *Reservation) bool {
 	forbidden := bf.placer.forbiddenLentGPUs(bf.tasks[r.Task])
 	lost := func(g int) bool {
-		return bf.cluster.GPUs[g].Reserved || // r is suspended, so something else is withholding the GPU.
+		return bf.gpuAt(g).Reserved || // r is suspended, so something else is withholding the GPU.
 			!bf.cluster.Usable(g) ||
 			slices.Contains(forbidden, g) // A parked (suspended) task has lent it, and r's task may not borrow it.
 	}
@@ -170,10 +170,10 @@ func (bf *backfill) stillValid(r *Reservation) bool {
 
 // mayBackfill reports whether a task may start now on capacity that is reserved for another.
 func (bf *backfill) mayBackfill(t *Task, r *Reservation) bool {
-	return t.IsQueued() && t.reservation() == nil && bf.now <= bf.predictor.lastBackfillStart(t, r)
+	return t.IsQueued() && t.Reservation() == nil && bf.now <= bf.predictor.lastBackfillStart(t, r)
 }
 
 // hasIdleGPUs reports whether any of a reservation's GPUs is not fully allocated.
 func (bf *backfill) hasIdleGPUs(r *Reservation) bool {
-	return anyGPU(r.Parts, func(g int) bool { return bf.cluster.GPUs[g].AllocatedMilli < 1000 })
+	return anyGPU(r.Parts, func(g int) bool { return bf.gpuAt(g).AllocatedMilli < 1000 })
 }

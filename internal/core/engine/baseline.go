@@ -130,7 +130,7 @@ func (la leastAttained) mayClaimQuota(t *Task) bool {
 func (la leastAttained) preemptFor(t *Task) bool {
 	// Evaluate this before the first search, which moves t.nextPreemptAt when it fails.
 	searchDue := t.IsQueued() && la.now >= t.nextPreemptAt &&
-		t.reservation() == nil &&
+		t.Reservation() == nil &&
 		!t.request().NeedsNoGPU()
 	if preempted := la.preemption.preemptFor(t); preempted || !searchDue || !la.mayClaimQuota(t) {
 		return preempted

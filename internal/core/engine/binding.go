@@ -138,7 +138,7 @@ func (ev StartOverdue) apply(e *Engine) {
 	}
 	// couldUse reports whether a queued task lacks only capacity, and may run on the host of t's first member.
 	couldUse := func(o *Task) bool {
-		return e.placer.whyBlocked(o).Code == "" && e.cluster.AllowsHost(&o.Spec.Request, e.cluster.Hosts[t.lease.Parts[0].Host])
+		return e.placer.whyBlocked(o).Code == "" && e.cluster.AllowsHost(&o.Spec.Request, e.hostAt(t.lease.Parts[0].Host))
 	}
 	if ev.EvenIfQueueEmpty || slices.ContainsFunc(e.pools.queuedTasks(t.pool), couldUse) {
 		e.lifecycle.close(t.lease, work.Queued, work.AllocTimeout.Reasonf("%s; it is requeued with back-off", ev.Reason))
@@ -163,7 +163,7 @@ func (sr *siteReports) replaceQuotaRequest(t *Task, r *work.Request) {
 // allocateToBoundPods gives GPUs to the members whose pods are bound to a host without holding any. It
 // runs before the scheduling cycle, because those GPUs are in use whatever the engine decides.
 func (sr *siteReports) allocateToBoundPods(host int) {
-	if !sr.cluster.Hosts[host].Up {
+	if !sr.hostAt(host).Up {
 		return
 	}
 	for _, l := range sr.leases.leasesOnHost(host) {
@@ -185,7 +185,7 @@ func (sr *siteReports) allocateToBoundPods(host int) {
 // slicesOn finds slices for one member of t on a host, or returns nil. It may pick whole GPUs that are reserved or
 // cordoned, because they are only accounting placeholders for the devices that the kubelet gave the pod.
 func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
-	h, r := sr.cluster.Hosts[host], t.request()
+	h, r := sr.hostAt(host), t.request()
 	if r.IsFractional() {
 		// The pod is on this host already, so ask only for one member's GPU slice.
 		r.Members = 0
@@ -193,7 +193,7 @@ func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 		r.NodeSet = ""
 		r.CPUMilli = 0
 		r.MemMiB = 0
-		if parts := sr.cluster.Find(placement.Query{Pool: h.Pool, Tenant: t.Spec.Tenant, Request: r, OnlyHostPlusOne: 1 + host}); parts != nil {
+		if parts := sr.cluster.Find(placement.Query{Pool: h.Pool, Tenant: t.Tenant(), Request: r, OnlyHostPlusOne: 1 + host}); parts != nil {
 			return parts[0].Slices
 		}
 		return nil
@@ -214,12 +214,12 @@ func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 // usableAsPlaceholder reports whether GPU n can stand for a device of t's pod: it is empty, works, can be allocated
 // whole, and is not in another tenant's current booking.
 func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
-	g := sr.cluster.GPUs[n]
+	g := sr.gpuAt(n)
 	booked := slices.ContainsFunc(sr.lifecycle.bookings.All(), func(b *booking.Entry) bool {
-		return b.Tenant != t.Spec.Tenant && sr.now >= b.From && slices.Contains(b.GPUs, n)
+		return b.Tenant != t.Tenant() && sr.now >= b.From && slices.Contains(b.GPUs, n)
 	})
 	healthy := !g.Health.OutOfService() || g.Health == gpu.HealthCordoned
-	return len(g.Allocations) == 0 && healthy && !booked &&
+	return g.IsEmpty() && healthy && !booked &&
 		sr.cluster.Geometry(n).Model.ServesWhole(1, 0) // one whole GPU, with no minimum of memory
 }
 
@@ -245,7 +245,7 @@ func (hw *hardware) otherHost(exclude int) int {
 	for _, h := range hw.cluster.Hosts {
 		switch {
 		case !h.Up || h.Number == exclude: // Skip it.
-		case h.Pool == hw.cluster.Hosts[exclude].Pool:
+		case h.Pool == hw.hostAt(exclude).Pool:
 			return h.Number
 		default:
 			found = h.Number

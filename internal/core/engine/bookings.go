@@ -102,7 +102,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) (best []int) {
 	for _, first := range bp.cluster.GPUs {
 		if !tried[first.Model] {
 			tried[first.Model] = true
-			allowed := func(g int) bool { return bp.cluster.GPUs[g].Model == first.Model && !slices.Contains(kept, g) }
+			allowed := func(g int) bool { return bp.gpuAt(g).Model == first.Model && !slices.Contains(kept, g) }
 			if gpus := bp.chooseAmong(b, n, allowed); len(gpus) > len(best) {
 				best = gpus
 			}
@@ -112,7 +112,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) (best []int) {
 }
 
 // chooseAmong picks up to n GPUs on as few hosts as possible, preferring those expected to be free first.
-func (bp *bookingPolicy) chooseAmong(b *work.Booking, n int, allowed func(gpu int) bool) []int {
+func (bp *bookingPolicy) chooseAmong(b *work.Booking, n int, allowed func(gpu int) bool) (out []int) {
 	type candidate struct {
 		gpu    int
 		freeAt work.Time
@@ -132,9 +132,9 @@ func (bp *bookingPolicy) chooseAmong(b *work.Booking, n int, allowed func(gpu in
 		}
 		var candidates []candidate
 		for _, g := range h.GPUs {
-			at, bookable := bp.availableAt(b, bp.cluster.GPUs[g])
+			at, bookable := bp.availableAt(b, bp.gpuAt(g))
 			// The tenant's quota must allow n GPUs of this model. Quota is counted in thousandths of a GPU.
-			if bookable && allowed(g) && bp.quota.MayEverUse(b.Tenant, bp.cluster.GPUs[g].Model, 1000*n) {
+			if bookable && allowed(g) && bp.quota.MayEverUse(b.Tenant, bp.gpuAt(g).Model, 1000*n) {
 				if bp.quota.AnyGuarantee() && bp.guarantees.nonPreemptibleUsage().Covers(b.Tenant, g) {
 					at = -1 // Sort it first: it is non-preemptible already, so no guaranteed quota is affected.
 				}
@@ -145,7 +145,6 @@ func (bp *bookingPolicy) chooseAmong(b *work.Booking, n int, allowed func(gpu in
 		hosts = append(hosts, candidates)
 	}
 
-	var out []int
 	for len(out) < n && len(hosts) > 0 {
 		left := n - len(out)
 		best := slices.MaxFunc(hosts, func(x, y []candidate) int { // the host that supplies the most GPUs, then the earliest
@@ -178,7 +177,7 @@ func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work
 		at = max(at, bp.predictor.expectedEnd(l))
 		// Another tenant's task blocks the booking unless its time limit ends first; a predicted end is not enough. The
 		// exception is a preemptible task on a GPU that b already has: it started subject to the booking.
-		mayOverlap := l.tenant() != b.Tenant && !l.Closing && !l.task.Spec.IsModelWorker() && bp.latestReleaseTime(l.task) > b.From
+		mayOverlap := l.tenant() != b.Tenant && !l.Closing && !l.task.IsModelWorker() && bp.latestReleaseTime(l.task) > b.From
 		if mayOverlap && (l.task.Spec.NoPreempt || !slices.Contains(b.GPUs, g.Number)) {
 			return at, false
 		}
@@ -215,7 +214,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	unusedTimeout := max(bp.pools.byName[b.Pool].Booking.UnusedTimeout, time.Minute)
 	used := b.Booking // a copy with only the GPUs on which the tenant has tasks
 	used.GPUs = slices.DeleteFunc(slices.Clone(bp.bookings.GPUs(b)), func(n int) bool {
-		return !slices.ContainsFunc(bp.cluster.GPUs[n].Allocations, func(h placement.Allocation) bool { return h.Tenant == b.Tenant })
+		return !slices.ContainsFunc(bp.gpuAt(n).Allocations, func(h placement.Allocation) bool { return h.Tenant == b.Tenant })
 	})
 
 	reviewed := BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}
@@ -258,7 +257,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 
 // replaceFailedGPUs chooses a booking's GPUs anew if any is gone or out of service. The booking may get fewer.
 func (bp *bookingPolicy) replaceFailedGPUs(b *booking.Entry) {
-	unavailable := func(n int) bool { return !bp.inService(bp.cluster.GPUs[n]) }
+	unavailable := func(n int) bool { return !bp.inService(bp.gpuAt(n)) }
 	if existing := bp.bookings.GPUs(b); len(existing) == len(b.GPUs) && !slices.ContainsFunc(existing, unavailable) {
 		return
 	}

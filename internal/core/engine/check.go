@@ -97,7 +97,7 @@ func (ls *leaseStore) checkParked() error {
 				continue
 			}
 			for _, s := range p.ParkedSlices {
-				for _, h := range ls.cluster.GPUs[s.GPU].Allocations {
+				for _, h := range ls.gpuAt(s.GPU).Allocations {
 					// A borrower may be non-preemptible in two cases: it was itself parked and has resumed here, or its
 					// guaranteed quota let it take the GPU.
 					borrower := ls.leaseOf(h.Owner)
@@ -218,7 +218,7 @@ func (e *Engine) checkHealth() error {
 		if t.RetryCount > t.Spec.Retries {
 			return fmt.Errorf("task %d was retried %d times, and its limit is %d", t.ID, t.RetryCount, t.Spec.Retries)
 		}
-		if t.GPUFailures >= e.cfg.AllocRetries && !t.State.Terminal() && (t.lease == nil || !t.lease.Closing) {
+		if t.GPUFailures >= e.cfg.AllocRetries && !t.HasEnded() && (t.lease == nil || !t.lease.Closing) {
 			return fmt.Errorf("task %d is still active after %d consecutive GPU failures", t.ID, t.GPUFailures)
 		}
 	}
@@ -255,7 +255,7 @@ func (e *Engine) checkBookings() error {
 func (e *Engine) checkFreeGPUCount() error {
 	free := 0
 	for _, g := range e.cluster.GPUs {
-		if g.Empty() && g.Health == gpu.HealthOK && e.cluster.Hosts[g.Host].Up {
+		if g.Empty() && g.Health == gpu.HealthOK && e.hostAt(g.Host).Up {
 			free++
 		}
 	}

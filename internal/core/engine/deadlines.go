@@ -32,11 +32,11 @@ func (dl *deadlines) setLeaseTimers(l *Lease) {
 
 // setRunLimitTimer sets the timer for a running task's time limit, or for the warning before it.
 func (dl *deadlines) setRunLimitTimer(t *Task) {
-	switch at, o := t.runDeadline(), t.owner(); {
+	switch at, o := t.RunDeadline(), t.owner(); {
 	case at == 0: // It has no deadline.
 	case t.hasPoolLimit() && at != t.AnnouncedDeadlines.RunDeadline:
 		// The pool set the limit, and the task has not been warned of this deadline yet.
-		dl.timers.Add(at.Add(-warningLead(t.runTimeLimit())), timer.Warn, o)
+		dl.timers.Add(at.Add(-warningLead(t.RunTimeLimit())), timer.Warn, o)
 	default:
 		dl.timers.Add(at, timer.RunLimit, o)
 	}
@@ -60,7 +60,7 @@ func (dl *deadlines) setPoolTimers(p *pool) {
 func (dl *deadlines) setIdleTimers(t *Task) {
 	o := t.owner()
 	// The first is when the task has been idle for as long as it takes to park and wake it.
-	times := []work.Time{t.Utilisation.Since.Add(dl.parkCost(t).Total())}
+	times := []work.Time{t.Utilisation.Since.Add(dl.ParkCost(t).Total())}
 	if until := t.idleDeadline(); until > 0 {
 		times = append(times, until, until.Add(-warningLead(until.Sub(t.Utilisation.Since))))
 	}
@@ -208,14 +208,14 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 	case timer.RunLimit:
 		return task.Epoch == t.Owner.Epoch &&
 			(!task.hasPoolLimit() || task.AnnouncedDeadlines.RunDeadline == t.At) && // A pool's limit is enforced only after a warning.
-			task.runDeadline() == t.At && !task.lease.Closing
+			task.RunDeadline() == t.At && !task.lease.Closing
 	case timer.Warn:
-		return task.runDeadline() != 0 && task.Epoch == t.Owner.Epoch &&
-			task.hasPoolLimit() && task.AnnouncedDeadlines.RunDeadline != task.runDeadline() && // A warning is still owed.
-			task.runDeadline().Add(-warningLead(task.runTimeLimit())) == t.At && // The deadline has not moved.
+		return task.RunDeadline() != 0 && task.Epoch == t.Owner.Epoch &&
+			task.hasPoolLimit() && task.AnnouncedDeadlines.RunDeadline != task.RunDeadline() && // A warning is still owed.
+			task.RunDeadline().Add(-warningLead(task.RunTimeLimit())) == t.At && // The deadline has not moved.
 			!task.lease.Closing
 	case timer.ReservationReview:
-		r := task.reservation()
+		r := task.Reservation()
 		return r != nil && (r.reviewAt() == t.At || !r.preempts() && r.At == t.At)
 	case timer.Preempt:
 		return task.inQueue && (task.nextPreemptAt == t.At || task.nextReserveAt == t.At || task.pool.nextReserveAt == t.At)

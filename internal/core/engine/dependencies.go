@@ -48,7 +48,7 @@ func (ts *taskStore) unmetDependency(t *Task) (work.Reason, bool) {
 		return work.DependencyFailed.Reasonf("it was to run if task %d failed, and that succeeded", id), true
 	}
 	for _, id := range ts.dependencies(t) {
-		if o := ts.tasks[id]; o != nil && o.State.Terminal() && o.State != work.Succeeded && ts.mustSucceed(t, o) {
+		if o := ts.tasks[id]; o != nil && o.HasEnded() && o.State != work.Succeeded && ts.mustSucceed(t, o) {
 			return work.DependencyFailed.Reasonf("its dependency, task %d, is %s: %s", id, o.State, o.Reason.Msg), true
 		}
 	}
@@ -77,7 +77,7 @@ next:
 func (ts *taskStore) registerDependencies(t *Task) {
 	t.PendingDependencies = 0
 	for _, id := range ts.dependencies(t) {
-		if o := ts.tasks[id]; o != nil && !o.State.Terminal() {
+		if o := ts.tasks[id]; o != nil && !o.HasEnded() {
 			t.PendingDependencies++
 			ts.dependents[id] = append(ts.dependents[id], t.ID)
 		}
@@ -127,7 +127,7 @@ func (ts *taskStore) updateGate(t *Task) {
 func (ts *taskStore) validateDependencies(s *work.Spec) error {
 	for _, id := range s.Dependencies() {
 		o := ts.tasks[id]
-		if o == nil || o.Spec.Tenant != s.Tenant {
+		if o == nil || o.Tenant() != s.Tenant {
 			return dependencyError(work.CodeNotFound, "dependency task %d not found; ended tasks are retained only for a while", id)
 		}
 	}
@@ -143,7 +143,7 @@ func (ts *taskStore) validateDependencies(s *work.Spec) error {
 	}
 	for _, id := range s.After {
 		for _, id := range ts.arrays.members(s, id) {
-			if o := ts.tasks[id]; o != nil && o.State.Terminal() && o.State != work.Succeeded {
+			if o := ts.tasks[id]; o != nil && o.HasEnded() && o.State != work.Succeeded {
 				return dependencyError(work.CodeConflict,
 					"dependency task %d has already ended in state %s: use after-any to run regardless", id, o.State)
 			}

@@ -112,12 +112,12 @@ func (el *elasticity) fitsLarger(t *Task) bool {
 	if !el.placer.mayGrow(t, len(t.lease.Parts)*extraPerMember) {
 		return false
 	}
-	return el.cluster.Find(placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.pool.effectiveRequest(t.Spec, r)}) != nil
+	return el.cluster.Find(placement.Query{Pool: t.pool.Name, Tenant: t.Tenant(), Request: t.pool.effectiveRequest(t.Spec, r)}) != nil
 }
 
 // growInPlace gives a busy task more of its shared GPU, or all of it if it requested a whole GPU and is alone.
 func (el *elasticity) growInPlace(t *Task, s work.Slice) {
-	g := el.cluster.GPUs[s.GPU]
+	g := el.gpuAt(s.GPU)
 	if t.Utilisation.Kind != elastic.Hot || g.Reserved || g.Health.OutOfService() {
 		return
 	}
@@ -146,7 +146,7 @@ func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 		t.lease.Parts[0].ResizeTo != nil { // Another resize is in progress.
 		return nil, false
 	}
-	g := el.cluster.GPUs[s.GPU]
+	g := el.gpuAt(s.GPU)
 	mem := s.Share.MemMiB
 	if size > s.Milli { // memory grows in proportion, as far as it is free
 		proportional := el.requestedMem(t, g.Number) * int64(size) / int64(max(el.requestedMilli(t), 1))

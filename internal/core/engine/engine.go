@@ -232,7 +232,7 @@ func (e *Engine) Step(now work.Time, ev Event) Output {
 
 	// Schedule at least once. A task may have an on-end command, which is submitted as a new task when it ends.
 	// Scheduling can end a task by preempting it, so repeat until no such command is due.
-	for again := true; again; again = !e.taskStore.onEndDue.empty() {
+	for again := true; again; again = len(e.taskStore.onEndDue.items) > 0 {
 		e.taskControl.cancelUnsatisfiable()
 		e.admission.submitOnEnd()
 		e.scheduler.run()
@@ -286,7 +286,7 @@ func (e *Engine) apply(fact Fact) {
 	case HostAvailabilityChanged:
 		// A host that is down may never return, so what is held there does not count against quotas.
 		// Remove the charges under the host's old state (-1), and add them back under its new state (1).
-		upChanged := e.cluster.Hosts[f.Host].Up != f.Up
+		upChanged := e.hostAt(f.Host).Up != f.Up
 		if upChanged {
 			e.leases.chargeHost(f.Host, -1)
 		}

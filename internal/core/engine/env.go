@@ -75,7 +75,7 @@ func (en *env) activeTask(id work.TaskID) (*Task, error) {
 	if t == nil {
 		return nil, work.NotFoundf("task %d not found; ended tasks are retained only for a while", id)
 	}
-	if t.State.Terminal() {
+	if t.HasEnded() {
 		return nil, work.Conflictf("task %d has already ended: %s", id, t.State)
 	}
 	return t, nil
@@ -97,6 +97,10 @@ func (en *env) leaseAt(id work.TaskID, epoch uint32) *Lease {
 
 // leaseOf returns the lease that o is a member of, or nil.
 func (en *env) leaseOf(o work.Owner) *Lease { return en.leaseAt(o.Task, o.Epoch) }
+
+func (en *env) hostAt(number int) *placement.Host { return en.cluster.Hosts[number] }
+
+func (en *env) gpuAt(number int) *placement.GPU { return en.cluster.GPUs[number] }
 
 // part returns the lease that o identifies and the allocation of o's member in it, or nil for both.
 func (en *env) part(o work.Owner) (*Lease, *Part) {
@@ -133,7 +137,7 @@ func (en *env) partOfProcess(o work.Owner) (*Lease, *Part) {
 }
 
 func (en *env) leasesOnGPU(n int) (out []*Lease) {
-	for _, h := range en.cluster.GPUs[n].Allocations {
+	for _, h := range en.gpuAt(n).Allocations {
 		if l := en.leaseOf(h.Owner); l != nil && !slices.Contains(out, l) {
 			out = append(out, l)
 		}
@@ -143,7 +147,7 @@ func (en *env) leasesOnGPU(n int) (out []*Lease) {
 
 func (en *env) gpuIDs(all []work.Slice) (ids []string) {
 	for _, s := range all {
-		ids = append(ids, en.cluster.GPUs[s.GPU].ID)
+		ids = append(ids, en.gpuAt(s.GPU).ID)
 	}
 	return ids
 }
@@ -152,7 +156,7 @@ func (en *env) gpuIDs(all []work.Slice) (ids []string) {
 func (en *env) findGPU(l *Lease, matches func(*placement.GPU) bool) *placement.GPU {
 	for _, p := range l.Parts {
 		for _, s := range p.Slices {
-			if g := en.cluster.GPUs[s.GPU]; matches(g) {
+			if g := en.gpuAt(s.GPU); matches(g) {
 				return g
 			}
 		}
@@ -172,7 +176,7 @@ func (en *env) unavailableGPU(t *Task) *placement.GPU {
 
 // borrows reports whether a lease uses a host outside its task's pool.
 func (en *env) borrows(l *Lease) bool {
-	return l.hasPart(func(p *Part) bool { return en.cluster.Hosts[p.Host].Pool != l.task.pool.Name })
+	return l.hasPart(func(p *Part) bool { return en.hostAt(p.Host).Pool != l.task.pool.Name })
 }
 
 // minMilli is the smallest allocation that satisfies a task's request in its pool, in thousandths of a GPU.
@@ -189,10 +193,10 @@ func (en *env) grace(t *Task) time.Duration {
 // latestReleaseTime returns the latest time at which a task releases its resources, given its time limit and grace
 // period. A task that is not running is assumed to start now. Without a time limit it returns the sentinel never.
 func (en *env) latestReleaseTime(t *Task) work.Time {
-	if t.runTimeLimit() == 0 || t.Spec.IsExternalLease() {
+	if t.RunTimeLimit() == 0 || t.Spec.IsExternalLease() {
 		return never
 	}
-	return cmp.Or(t.runDeadline(), en.now.Add(t.limitLeft())).Add(en.grace(t))
+	return cmp.Or(t.RunDeadline(), en.now.Add(t.limitLeft())).Add(en.grace(t))
 }
 
 // gpuMemory is the GPU memory that a task was measured to use, or else all that it holds, in MiB.
@@ -209,13 +213,13 @@ func (en *env) gpuMemory(t *Task) int64 {
 	return mem
 }
 
-// parkCost estimates how long it takes to suspend and resume a task.
-func (en *env) parkCost(t *Task) elastic.Cost {
+// ParkCost estimates how long it takes to suspend and resume a task.
+func (en *env) ParkCost(t *Task) elastic.Cost {
 	return en.copyRates[en.hostName(t.lease)].ParkCost(en.gpuMemory(t))
 }
 
 // hostName is the host of a lease's first member.
-func (en *env) hostName(l *Lease) string { return en.cluster.Hosts[l.Parts[0].Host].Info.Name }
+func (en *env) hostName(l *Lease) string { return en.hostAt(l.Parts[0].Host).Info.Name }
 
 // restartCost returns the GPU time in milliseconds that restarting a task wastes, and the duration of each phase of the
 // restart.
@@ -237,7 +241,7 @@ func (en *env) parkable(t *Task) bool {
 	if p.Phase != PhaseRunning || len(p.Slices) == 0 || p.ResizeTo != nil || slices.ContainsFunc(p.Slices, fractional) {
 		return false
 	}
-	h := en.cluster.Hosts[p.Host]
+	h := en.hostAt(p.Host)
 	// Parking copies the task's GPU memory to the host, so it must fit there, unless the host's memory size is unknown.
 	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.FreeMemMiB >= en.gpuMemory(t))
 }
@@ -263,7 +267,7 @@ func (en *env) mayPark(t *Task) bool {
 // mayResizeOrMigrate reports whether a running task may be resized or migrated now.
 func (en *env) mayResizeOrMigrate(t *Task) bool {
 	if !t.IsRunning() ||
-		!t.pool.slicesGPUsFor(t.Spec.Tenant) ||
+		!t.pool.slicesGPUsFor(t.Tenant()) ||
 		t.exemptFromReclaim() ||
 		!t.hasOpenLease() ||
 		t.SizePinnedBy != "" || // A user has fixed its size.
@@ -271,7 +275,7 @@ func (en *env) mayResizeOrMigrate(t *Task) bool {
 		return false
 	}
 	return !t.lease.hasPart(func(p *Part) bool {
-		return p.Phase != PhaseRunning || p.ResizeTo != nil || !en.cluster.Hosts[p.Host].Up
+		return p.Phase != PhaseRunning || p.ResizeTo != nil || !en.hostAt(p.Host).Up
 	})
 }
 
@@ -295,7 +299,7 @@ func (en *env) awaitsOldSlices(t *Task) bool {
 		return false
 	}
 	// It stops waiting if a command has failed or a host is down, because the slices may then never be freed.
-	return !t.newestLease.hasPart(func(p *Part) bool { return p.FailedCommands > 0 || !en.cluster.Hosts[p.Host].Up })
+	return !t.newestLease.hasPart(func(p *Part) bool { return p.FailedCommands > 0 || !en.hostAt(p.Host).Up })
 }
 
 // hideFromPlacement makes GPUs unavailable to placement searches until unhide is called.
@@ -305,7 +309,7 @@ func (en *env) hideFromPlacement(gpus []int) (unhide func()) {
 	}
 	var hidden []work.Part
 	for _, n := range gpus {
-		if g := en.cluster.GPUs[n]; !g.Reserved {
+		if g := en.gpuAt(n); !g.Reserved {
 			hidden = append(hidden, work.Part{Host: g.Host, Slices: []work.Slice{{GPU: n}}})
 			en.cluster.Reserve(hidden[len(hidden)-1])
 		}
@@ -319,7 +323,7 @@ func (en *env) hideFromPlacement(gpus []int) (unhide func()) {
 
 // visibleTo tells which tasks may be named in a message to t: those of its own tenant.
 func (en *env) visibleTo(t *Task) func(work.TaskID) bool {
-	return func(id work.TaskID) bool { return en.tasks[id] != nil && en.tasks[id].Spec.Tenant == t.Spec.Tenant }
+	return func(id work.TaskID) bool { return en.tasks[id] != nil && en.tasks[id].Tenant() == t.Tenant() }
 }
 
 // nameFor names t in a message to another task, without revealing another tenant's task.
@@ -381,8 +385,6 @@ func nominalMilli(r work.Request) int {
 
 // milliToGPUs converts thousandths of a GPU to GPUs.
 func milliToGPUs(milli int) float64 { return float64(milli) / 1000 }
-
-func formatSeconds(d time.Duration) string { return work.FormatDuration(d.Round(time.Second)) }
 
 func percent(x float64) string { return strconv.FormatFloat(100*x, 'f', 0, 64) + "%" }
 

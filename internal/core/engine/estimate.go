@@ -51,7 +51,7 @@ func (es *estimator) estimateStarts(poolName string) map[work.TaskID]StartEstima
 	out := make(map[work.TaskID]StartEstimate, len(likely.queue))
 	for i, x := range likely.queue {
 		s := StartEstimate{Likely: x.start, Late: late.queue[i].start}
-		if r := es.tasks[x.id].reservation(); r != nil {
+		if r := es.tasks[x.id].Reservation(); r != nil {
 			s.Likely = max(s.Likely, r.ExpectedAt(es.now))
 		}
 		if s.Late != 0 {
@@ -116,7 +116,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 
 	// Count the capacity that is free now.
 	for _, g := range es.cluster.GPUs {
-		if es.cluster.Hosts[g.Host].Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) {
+		if es.hostAt(g.Host).Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) {
 			m := es.cluster.ModelOf(g.Number)
 			groups[groupOf[g.Number]].free[m] += 1000 - g.AllocatedMilli
 		}
@@ -138,11 +138,11 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 		median, p90 := es.timeToRelease(l)
 		if es.placer.reclaimable(l) {
 			median, p90 = time.Second, time.Second
-		} else if l.task.Spec.IsModelWorker() && es.pools.hasFloor(p) { // It stays.
+		} else if l.task.IsModelWorker() && es.pools.hasFloor(p) { // It stays.
 			continue
 		}
 		for _, part := range l.Parts {
-			if part.Phase == PhaseFreed || len(part.Slices) == 0 || es.cluster.Hosts[part.Host].Pool != p.Name {
+			if part.Phase == PhaseFreed || len(part.Slices) == 0 || es.hostAt(part.Host).Pool != p.Name {
 				continue
 			}
 			for _, s := range part.Slices {
@@ -195,7 +195,7 @@ func (es *estimator) timeToRelease(l *Lease) (median, p90 time.Duration) {
 	}
 	median, p90 = es.runTimeOrLimit(l.task, es.predictor.timeLeft(l.task))
 	// A task that backfilled a reservation can be preempted when that reservation starts.
-	if b := l.task.Backfill; es.tasks[b.For] != nil && es.tasks[b.For].reservation() != nil && !l.task.nonPreemptible() {
+	if b := l.task.Backfill; es.tasks[b.For] != nil && es.tasks[b.For].Reservation() != nil && !l.task.nonPreemptible() {
 		limit := max(b.Until.Sub(es.now), 0) + es.grace(l.task)
 		median = min(cmp.Or(median, limit), limit)
 		p90 = min(cmp.Or(p90, limit), limit)
@@ -250,12 +250,12 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		for _, group := range likely.groups {
 			x.latestBackfillStart = append(x.latestBackfillStart, es.latestBackfill(t, group.reservation))
 			latest := never // It may start there at any time.
-			if b := group.booking; b != nil && b.Tenant != t.Spec.Tenant {
+			if b := group.booking; b != nil && b.Tenant != t.Tenant() {
 				latest = min(es.placer.latestStart(t, b), b.From-1)
 			}
 			x.latestStartBeforeBooking = append(x.latestStartBeforeBooking, latest)
 		}
-		if r := t.reservation(); r != nil {
+		if r := t.Reservation(); r != nil {
 			x.notBefore = r.ExpectedAt(es.now)
 		}
 		likely.queue = append(likely.queue, x)

@@ -48,7 +48,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		return Explanation{}, work.NotFoundf("task %d not found; ended tasks are retained only for a while", id)
 	}
 	x := Explanation{Task: t, Reason: t.Reason, Faults: t.describeFaults()}
-	if !t.State.Terminal() {
+	if !t.HasEnded() {
 		x.PoolFallback = t.pool.whyStatic()
 	}
 
@@ -138,8 +138,8 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 			ex.nameFor(owner, t), owner.Spec.Priority, ex.describeETA(reservation))
 	}
 
-	reason := ex.cluster.WhyNoFit(p.Name, t.Spec.Tenant, r)
-	if own := t.reservation(); own != nil {
+	reason := ex.cluster.WhyNoFit(p.Name, t.Tenant(), r)
+	if own := t.Reservation(); own != nil {
 		reason.Code = work.WaitOwnReservation
 		reason.Msg += "; GPUs are reserved for it as they become free, start " + ex.describeETA(own)
 	}
@@ -182,7 +182,7 @@ func (ex *explainer) whyGated(t *Task) work.Reason {
 	}
 	var unfinished []work.TaskID
 	for _, id := range ex.taskStore.dependencies(t) {
-		if o := ex.tasks[id]; o != nil && !o.State.Terminal() {
+		if o := ex.tasks[id]; o != nil && !o.HasEnded() {
 			unfinished = append(unfinished, id)
 		}
 	}
@@ -223,7 +223,7 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 func (ex *explainer) whyParked(t *Task) work.Reason {
 	reason := t.Reason
 	p := t.lease.Parts[0]
-	host := ex.cluster.Hosts[p.Host].Info.Name
+	host := ex.hostAt(p.Host).Info.Name
 	switch {
 	case p.Phase == PhaseCreatingSlices || p.Phase == PhaseResuming:
 		reason = work.Woken.Reasonf("it was woken, has GPUs on %s again, and is resuming", host)
@@ -235,7 +235,7 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 			where = "its original GPUs on " + host + ", because the driver cannot resume it on others"
 		}
 		reason = work.WaitWake.Reasonf("it was woken %s ago and waits for %s; %s%s",
-			formatSeconds(ex.now.Sub(t.QueuedAt)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
+			work.FormatSeconds(ex.now.Sub(t.QueuedAt)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
 	default:
 		reason.Msg = "it is parked on " + host + ": " + reason.Msg
 	}
@@ -247,11 +247,11 @@ func (ex *explainer) wakeObstacle(t *Task) string {
 	switch original := t.lease.Parts[0].originalParts(); {
 	case !t.inQueue:
 		return "its last slices are being freed"
-	case t.reservation() != nil:
+	case t.Reservation() != nil:
 		return "the tasks on them are being preempted"
 	case anyGPU(original, func(g int) bool { return slices.Contains(ex.placer.bookedGPUs(t), g) }):
 		return "another tenant has booked them"
-	case anyGPU(original, func(g int) bool { return len(ex.cluster.GPUs[g].Allocations) > 0 }):
+	case anyGPU(original, func(g int) bool { return !ex.gpuAt(g).IsEmpty() }):
 		return "they are held by tasks that it cannot preempt now"
 	}
 	return "they are reserved or unavailable"
@@ -262,7 +262,7 @@ func (ex *explainer) unknownStateNote(l *Lease) string {
 	for _, p := range l.Parts {
 		if l.mayHaveProcess(p) && p.Phase != PhaseVacating && p.RetryAt > ex.now {
 			return fmt.Sprintf("; its process state is unknown (%s): it keeps its resources and is checked again in %s",
-				p.LastError, formatSeconds(p.RetryAt.Sub(ex.now)))
+				p.LastError, work.FormatSeconds(p.RetryAt.Sub(ex.now)))
 		}
 	}
 	return ""
@@ -353,7 +353,7 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 	}
 	if ex.borrows(l) {
 		return fmt.Sprintf("its GPU is borrowed from pool %s: it is preempted when that pool needs it",
-			ex.cluster.Hosts[l.Parts[0].Host].Pool)
+			ex.hostAt(l.Parts[0].Host).Pool)
 	}
 	booked := ex.describeBooking(l)
 	if booked == "" && ex.placer.usesOthersGuarantee(t, 0) {

@@ -83,13 +83,13 @@ func (ps *poolStore) floorSize(p *pool) int {
 
 // withinFloor reports whether a queued task is a model worker that the floor has room for.
 func (ps *poolStore) withinFloor(t *Task) bool {
-	return t.Spec.IsModelWorker() && ps.hasFloor(t.pool) &&
+	return t.IsModelWorker() && ps.hasFloor(t.pool) &&
 		t.pool.workerMilli+ps.pendingDemand(t).Milli+ps.minMilli(t) <= 1000*ps.floorSize(t.pool)
 }
 
 // aboveFloor reports whether a queued task is a model worker that gets only GPUs which no other task wants.
 func (ps *poolStore) aboveFloor(t *Task) bool {
-	return t.Spec.IsModelWorker() && ps.hasFloor(t.pool) && !t.Spec.Request.NeedsNoGPU() && !ps.withinFloor(t) && !ps.withinGuarantee(t)
+	return t.IsModelWorker() && ps.hasFloor(t.pool) && !t.Spec.Request.NeedsNoGPU() && !ps.withinFloor(t) && !ps.withinGuarantee(t)
 }
 
 // floorGPUs lists the GPUs of a pool's floor, starting with those that are given up last. While other tasks hold some
@@ -117,7 +117,7 @@ func (pl *placer) chooseFloor(p *pool, size int) (gpus []int) {
 	var free, lent, taken []int
 	onHost := map[int]int{} // GPUs that a worker could have at once
 	for _, g := range slices.Backward(pl.suitableGPUs(p, p.Floor.Request)) {
-		jobs := slices.DeleteFunc(pl.leasesOnGPU(g.Number), func(l *Lease) bool { return l.task.Spec.IsModelWorker() })
+		jobs := slices.DeleteFunc(pl.leasesOnGPU(g.Number), func(l *Lease) bool { return l.task.IsModelWorker() })
 		booked := func(b *booking.Entry) bool { return pl.now >= b.From && slices.Contains(b.GPUs, g.Number) }
 		switch {
 		case !pl.inService(g) || slices.Contains(gpus, g.Number) || slices.ContainsFunc(pl.bookings.All(), booked):
@@ -132,7 +132,7 @@ func (pl *placer) chooseFloor(p *pool, size int) (gpus []int) {
 		}
 	}
 	// A worker needs all its GPUs on one host.
-	slices.SortStableFunc(free, func(a, b int) int { return onHost[pl.cluster.GPUs[b].Host] - onHost[pl.cluster.GPUs[a].Host] })
+	slices.SortStableFunc(free, func(a, b int) int { return onHost[pl.gpuAt(b).Host] - onHost[pl.gpuAt(a).Host] })
 	// For the part of the floor that may be lent, a borrower's GPU is as good as a free one, which other tasks can use.
 	needed := min(max(p.Floor.Needed-len(gpus), 0), len(free))
 	gpus = slices.Concat(gpus, free[:needed], lent, free[needed:], taken)
@@ -143,7 +143,7 @@ func (pl *placer) chooseFloor(p *pool, size int) (gpus []int) {
 // with engines, then the oldest.
 func (pl *placer) modelWorkers(p *pool) (out []*Lease) {
 	for _, l := range pl.leases.byKey { // map order is irrelevant: sorted below
-		if l.task.pool == p && l.task.Spec.IsModelWorker() && !l.Closing && !pl.borrows(l) && pl.cluster.Hosts[l.Parts[0].Host].Up {
+		if l.task.pool == p && l.task.IsModelWorker() && !l.Closing && !pl.borrows(l) && pl.hostAt(l.Parts[0].Host).Up {
 			out = append(out, l)
 		}
 	}
@@ -158,13 +158,13 @@ func (pl *placer) modelWorkers(p *pool) (out []*Lease) {
 func (en *env) suitableGPUs(p *pool, r work.Request) []*placement.GPU {
 	models := en.cluster.CandidateModels(p.Name, r)
 	return slices.DeleteFunc(slices.Clone(en.cluster.GPUs), func(g *placement.GPU) bool {
-		return g.Removed() || en.cluster.Hosts[g.Host].Pool != p.Name || !slices.Contains(models, en.cluster.ModelOf(g.Number)) ||
-			!en.cluster.AllowsHost(&r, en.cluster.Hosts[g.Host])
+		return g.Removed() || en.hostAt(g.Host).Pool != p.Name || !slices.Contains(models, en.cluster.ModelOf(g.Number)) ||
+			!en.cluster.AllowsHost(&r, en.hostAt(g.Host))
 	})
 }
 
 func (en *env) inService(g *placement.GPU) bool {
-	return !g.Health.OutOfService() && en.cluster.Hosts[g.Host].Up
+	return !g.Health.OutOfService() && en.hostAt(g.Host).Up
 }
 
 // floorBeside is how many of the floor's GPUs can stay while a request runs on the pool's other GPUs. If the request
@@ -193,7 +193,7 @@ func (pl *placer) floorBeside(p *pool, r work.Request, onlyUsable bool) int {
 		}
 	}
 	for i, n := range slices.Backward(floor) {
-		if g := pl.cluster.GPUs[n]; slices.Contains(suitable, g) && fitsWith(g) {
+		if g := pl.gpuAt(n); slices.Contains(suitable, g) && fitsWith(g) {
 			return i
 		}
 	}
@@ -202,7 +202,7 @@ func (pl *placer) floorBeside(p *pool, r work.Request, onlyUsable bool) int {
 
 // oversized reports whether a task cannot fit beside its pool's floor.
 func (pl *placer) oversized(t *Task) bool {
-	return t.pool.Floor != nil && !t.Spec.IsModelWorker() &&
+	return t.pool.Floor != nil && !t.IsModelWorker() &&
 		pl.floorBeside(t.pool, t.request(), true /* onlyUsable */) < len(pl.floorGPUs(t.pool))
 }
 
@@ -219,7 +219,7 @@ func (en *env) mayBorrowFloor(t *Task) bool {
 // keptFrom lists the GPUs of p's floor that a queued task may not have.
 func (pl *placer) keptFrom(t *Task, p *pool) []int {
 	floor := pl.floorGPUs(p)
-	if len(floor) == 0 || t.Spec.IsModelWorker() || t.IsParked() {
+	if len(floor) == 0 || t.IsModelWorker() || t.IsParked() {
 		return nil
 	}
 	if p != t.pool {
@@ -247,7 +247,7 @@ func (pl *placer) forbiddenFloorGPUs(t *Task) (gpus []int) {
 	}
 	return slices.DeleteFunc(gpus, func(g int) bool {
 		return t.request().IsFractional() &&
-			slices.ContainsFunc(pl.leasesOnGPU(g), func(l *Lease) bool { return l.task.Spec.IsModelWorker() && l.milli() < 1000 })
+			slices.ContainsFunc(pl.leasesOnGPU(g), func(l *Lease) bool { return l.task.IsModelWorker() && l.milli() < 1000 })
 	})
 }
 
@@ -260,7 +260,7 @@ func (pl *placer) loanFor(t *Task, parts []work.Part) Loan {
 	if t.nonPreemptible() || pl.pools.withinGuarantee(t) {
 		return ""
 	}
-	if !t.Spec.IsModelWorker() && pl.onFloor(t.pool, parts) {
+	if !t.IsModelWorker() && pl.onFloor(t.pool, parts) {
 		if oversized := pl.oversized(t); oversized && pl.pools.floorIsGuaranteed() || !oversized && pl.mayBorrowFloor(t) {
 			return floorLoan
 		}
@@ -274,7 +274,7 @@ func (pl *placer) loanFor(t *Task, parts []work.Part) Loan {
 // usesOthersGuarantee reports whether, with extraMilli more, a task's tenant is above its own guaranteed quota while the
 // free GPUs of the pool do not cover what other tenants could still claim.
 func (pl *placer) usesOthersGuarantee(t *Task, extraMilli int) bool {
-	headroom := pl.quota.Headroom(t.Spec.Tenant)
+	headroom := pl.quota.Headroom(t.Tenant())
 	capacity, _, _ := pl.cluster.Capacity(t.pool.Name)
 	return headroom < extraMilli && pl.quota.UnusedGuarantees()-max(headroom, 0) > max(capacity-t.pool.shares.HeldMilli()-extraMilli, 0)
 }
@@ -312,7 +312,7 @@ func (pl *placer) whyFloor(t *Task) work.Reason {
 	if len(kept) == 0 || pl.find(t, pl.query(t)) != nil {
 		return work.Reason{}
 	}
-	if plan, ok := pl.fitWithout(t, func(l *Lease) bool { return l.task.Spec.IsModelWorker() }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
+	if plan, ok := pl.fitWithout(t, func(l *Lease) bool { return l.task.IsModelWorker() }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
 		return work.Reason{}
 	}
 	return work.WaitGPUs.Reasonf("needs %s, and %s kept for models (their floor; see gpupool quota); while they are unused, "+

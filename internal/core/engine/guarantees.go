@@ -31,7 +31,7 @@ func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 		return work.Reason{}
 	}
 	// The latency reserve is the capacity that t must leave for latency-sensitive tasks.
-	reason := gu.nonPreemptibleUsage().WhyCannotAdd(t.Spec.Tenant, parts, t.milliReservedForInference())
+	reason := gu.nonPreemptibleUsage().WhyCannotAdd(t.Tenant(), parts, t.milliReservedForInference())
 	if reason == "" {
 		return work.Reason{}
 	}
@@ -44,14 +44,14 @@ func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	}
 	return work.WaitGuarantee.Reasonf("it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and "+
 		"GPUs that are guaranteed to no one; %s; %s",
-		milliToGPUs(gu.quota.Guarantee(t.Spec.Tenant)), reason, remedy)
+		milliToGPUs(gu.quota.Guarantee(t.Tenant())), reason, remedy)
 }
 
 // whyForbiddenBySize is whyForbidden for a task that has no placement yet, using only its size. It skips the check if
 // the tenant has a booking, since the task may fit there.
 func (gu *guarantees) whyForbiddenBySize(t *Task) work.Reason {
 	if !gu.quota.AnyGuarantee() || !t.nonPreemptible() ||
-		slices.ContainsFunc(gu.bookings.All(), func(b *booking.Entry) bool { return b.Tenant == t.Spec.Tenant }) {
+		slices.ContainsFunc(gu.bookings.All(), func(b *booking.Entry) bool { return b.Tenant == t.Tenant() }) {
 		return work.Reason{}
 	}
 	// This part has only a size, in thousandths of a GPU, and names no GPUs.
@@ -74,7 +74,7 @@ func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 			continue
 		}
 		for _, p := range l.Parts {
-			if p.Phase != PhaseFreed && gu.cluster.Hosts[p.Host].Up {
+			if p.Phase != PhaseFreed && gu.hostAt(p.Host).Up {
 				part := p.Part
 				part.Slices = slices.Concat(p.Slices, p.ParkedSlices)
 				usage.Add(l.tenant(), part)
@@ -89,7 +89,7 @@ func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 // wholeParts returns one whole-GPU allocation for each of gpus.
 func (gu *guarantees) wholeParts(gpus []int) (parts []work.Part) {
 	for _, n := range gpus {
-		parts = append(parts, work.Part{Host: gu.cluster.GPUs[n].Host, Slices: []work.Slice{{GPU: n, Mode: gpu.ModeWhole, Milli: 1000}}})
+		parts = append(parts, work.Part{Host: gu.gpuAt(n).Host, Slices: []work.Slice{{GPU: n, Mode: gpu.ModeWhole, Milli: 1000}}})
 	}
 	return parts
 }

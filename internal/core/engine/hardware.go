@@ -31,14 +31,13 @@ type hardware struct {
 const downHostRetention = 24 * time.Hour
 
 // sync updates the inventory from a driver's report. It continues past invalid hosts and returns the first error.
-func (hw *hardware) sync(ev Inventory) error {
+func (hw *hardware) sync(ev Inventory) (firstErr error) {
 	if n := hw.hostsUp(ev.Site); len(ev.Hosts)+len(ev.Unreachable) == 0 && n > 0 && !ev.Partial {
 		return work.Unavailablef(
 			"driver %s reports no hosts but had %d: this is treated as a driver fault, and their tasks keep running",
 			ev.Site, n)
 	}
 
-	var firstErr error
 	for _, m := range ev.Models {
 		firstErr = cmp.Or(firstErr, hw.syncModel(m))
 	}
@@ -93,7 +92,7 @@ func (hw *hardware) syncModel(m gpu.Model) error {
 		return work.Invalidf("a driver reports an invalid GPU model: %s", err.Error())
 	}
 	for _, g := range hw.cluster.GPUs {
-		if g.Model == m.Key && len(g.Allocations) > 0 {
+		if g.Model == m.Key && !g.IsEmpty() {
 			return work.Conflictf(
 				"a driver reports a different geometry for %s while tasks run on it: drain its hosts, then restart", m.Key)
 		}
@@ -143,11 +142,11 @@ func (hw *hardware) syncHost(info gpu.HostInfo) error {
 func (hw *hardware) withoutMovedGPUs(info gpu.HostInfo) (_ gpu.HostInfo, err error) {
 	elsewhere := func(g gpu.GPUInfo) bool {
 		o := hw.cluster.GPUByID(g.ID)
-		if o == nil || hw.cluster.Hosts[o.Host].Info.Name == info.Name {
+		if o == nil || hw.hostAt(o.Host).Info.Name == info.Name {
 			return false
 		}
 		err = work.Conflictf("host %s: GPU %s is still registered on host %s: if that host is gone for good, remove it (gpupool hosts remove)",
-			info.Name, g.ID, hw.cluster.Hosts[o.Host].Info.Name)
+			info.Name, g.ID, hw.hostAt(o.Host).Info.Name)
 		return true
 	}
 	if slices.ContainsFunc(info.GPUs, elsewhere) {
@@ -159,7 +158,7 @@ func (hw *hardware) withoutMovedGPUs(info gpu.HostInfo) (_ gpu.HostInfo, err err
 // joinHost numbers a new host and its GPUs, reusing the numbers of removed ones.
 func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 	n := 0
-	for n < len(hw.cluster.Hosts) && !hw.cluster.Hosts[n].Removed() {
+	for n < len(hw.cluster.Hosts) && !hw.hostAt(n).Removed() {
 		n++
 	}
 	gpus := hw.cluster.UnusedGPUNumbers(len(info.GPUs), nil)
@@ -175,7 +174,7 @@ func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 // as broken and is removed once it is empty, unless an operator has cordoned or drained it: removal would lose that
 // setting.
 func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
-	h := hw.cluster.Hosts[n]
+	h := hw.hostAt(n)
 	if known := &h.Info; known.CPUMilli == info.CPUMilli && known.MemMiB == info.MemMiB &&
 		slices.Equal(known.GPUs, info.GPUs) && maps.Equal(known.Labels, info.Labels) {
 		return nil // the usual case
@@ -192,7 +191,7 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 		case index >= 0: // The GPU is still reported.
 			updated.GPUs = append(updated.GPUs, info.GPUs[index])
 			gpus = append(gpus, k)
-		case hw.cluster.GPUs[k].Empty() && len(hw.leases.parkedTasksByGPU[k]) == 0 && hw.inventory.Health(k).OperatorVerdict == nil:
+		case hw.gpuAt(k).Empty() && len(hw.leases.parkedTasksByGPU[k]) == 0 && hw.inventory.Health(k).OperatorVerdict == nil:
 			// It is missing, and no task, parked task or operator's verdict refers to it.
 			removed = append(removed, k)
 		default: // It is missing, but cannot be removed yet.
@@ -246,11 +245,11 @@ func (hw *hardware) markDown(n int, reason work.Reason) {
 
 // handleLostHost closes the leases on a host that is gone.
 func (hw *hardware) handleLostHost(n int, reason work.Reason) {
-	if hw.cluster.Hosts[n].Up {
+	if hw.hostAt(n).Up {
 		hw.markDown(n, reason)
 	}
 	for _, l := range hw.leases.leasesOnHost(n) {
-		survivor := slices.IndexFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && hw.cluster.Hosts[p.Host].Up })
+		survivor := slices.IndexFunc(l.Parts, func(p *Part) bool { return p.Phase.live() && hw.hostAt(p.Host).Up })
 		switch {
 		case l.Closing: // It needs no second close.
 		case l.task.Spec.InferredGang && survivor >= 0: // Pods that were grouped heuristically may outlive each other.

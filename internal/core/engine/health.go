@@ -14,7 +14,7 @@ import (
 // setOperatorVerdict cordons, drains or uncordons a GPU for an operator. A verdict is a request to take a GPU out of
 // service. Each GPU can have one from an operator and one from its driver.
 func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
-	if ev.GPU < 0 || ev.GPU >= len(hw.cluster.GPUs) || hw.cluster.GPUs[ev.GPU].Removed() {
+	if ev.GPU < 0 || ev.GPU >= len(hw.cluster.GPUs) || hw.gpuAt(ev.GPU).Removed() {
 		return work.NotFoundf("GPU %d not found: gpupool gpus lists them", ev.GPU)
 	}
 	health := hw.inventory.Health(ev.GPU)
@@ -24,7 +24,7 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil && health.DriverVerdict != nil:
 		return work.Conflictf("GPU %d is %s according to its driver (%s), which an operator cannot override: "+
 			"it returns to service once the cause is fixed%s",
-			ev.GPU, hw.cluster.GPUs[ev.GPU].Health, health.DriverVerdict.Reason, strings.TrimSuffix(": "+health.DriverVerdict.Remedy, ": "))
+			ev.GPU, hw.gpuAt(ev.GPU).Health, health.DriverVerdict.Reason, strings.TrimSuffix(": "+health.DriverVerdict.Remedy, ": "))
 	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil:
 		return nil // There is nothing to lift.
 	case health.OperatorVerdict != nil &&
@@ -118,13 +118,13 @@ func (hw *hardware) reconcileHealth() {
 }
 
 func (hw *hardware) reconcileGPU(n int) {
-	g := hw.cluster.GPUs[n]
+	g := hw.gpuAt(n)
 	switch g.Health {
 	case gpu.HealthDraining:
 		for _, l := range hw.leasesOnGPU(n) {
 			hw.drainLease(l, n)
 		}
-		if len(g.Allocations) == 0 {
+		if g.IsEmpty() {
 			hw.quarantine.updateHealth(n, func(*GPUHealthChanged) {}) // recomputes the state: draining becomes drained
 		}
 	case gpu.HealthOK, gpu.HealthSuspect, gpu.HealthCordoned:
@@ -168,7 +168,7 @@ func (hw *hardware) requeueIfStranded(t *Task, n int) {
 	}
 	hw.lifecycle.close(t.lease, work.Queued, work.Drained.Reasonf(
 		"it was parked on host %s, where GPU %d is %s (%s) and too few GPUs remain for it to wake; it is requeued",
-		hw.cluster.Hosts[p.Host].Info.Name, n, hw.cluster.GPUs[n].Health, hw.inventory.OutOfServiceReason(n)))
+		hw.hostAt(p.Host).Info.Name, n, hw.gpuAt(n).Health, hw.inventory.OutOfServiceReason(n)))
 }
 
 // A GPU fault is taken to explain an exit if it occurred at most faultBefore earlier. Faults and exits are reported
@@ -182,7 +182,7 @@ const (
 func (hw *hardware) syncFaults(ev Inventory) {
 	for _, f := range ev.Faults {
 		g := hw.cluster.GPUByID(f.GPUID)
-		if g == nil || hw.cluster.Hosts[g.Host].Info.Driver != ev.Site || // The GPU is not this driver's.
+		if g == nil || hw.hostAt(g.Host).Info.Driver != ev.Site || // The GPU is not this driver's.
 			f.At <= hw.inventory.Faults(g.Number).Last.At || // The fault is not new.
 			f.At > hw.now.Add(faultAfter) { // Its time is too far in the future.
 			continue

@@ -132,7 +132,7 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 // the limits itself, so that it does not share a mistake with package quota.
 func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 	e := h.replica
-	tenant := e.quota.Tenant(e.tasks[f.Task].Spec.Tenant)
+	tenant := e.quota.Tenant(e.tasks[f.Task].Tenant())
 	if tenant == nil {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 	for name, limit := range tenant.LimitModels { // map order is irrelevant: any violation may be reported
 		// Sum the new allocations that are on this GPU model.
 		added := work.TotalMilli(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
-			return len(p.Slices) == 0 || !work.MatchesModel(name, e.cluster.GPUs[p.Slices[0].GPU].Model)
+			return len(p.Slices) == 0 || !work.MatchesModel(name, e.gpuAt(p.Slices[0].GPU).Model)
 		}))
 		if held := e.quota.HeldOfModel(tenant.Name, name) + added; added > 0 && float64(held) > limit*1000 {
 			return fmt.Errorf("tenant %s now holds %d thousandths of %s, its limit is %g GPUs", tenant.Name, held, name, limit)
@@ -177,7 +177,7 @@ func (h *HistoryChecker) checkEligible(f Placed) error {
 	if t.gated() {
 		return fmt.Errorf("task %d is placed while it is held, or before its dependencies have ended", t.ID)
 	}
-	if tenant := h.replica.quota.Tenant(t.Spec.Tenant); tenant != nil &&
+	if tenant := h.replica.quota.Tenant(t.Tenant()); tenant != nil &&
 		f.ResumedFromEpoch == 0 && // A woken task already counts as running.
 		tenant.MaxRunning > 0 && h.replica.quota.Usage(tenant.Name).Running >= tenant.MaxRunning {
 		return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d",
@@ -188,7 +188,7 @@ func (h *HistoryChecker) checkEligible(f Placed) error {
 
 func (h *HistoryChecker) checkHealthyGPUs(f Placed) error {
 	for _, n := range gpusOf(f.Parts) {
-		if g := h.replica.cluster.GPUs[n]; g.Health != gpu.HealthOK {
+		if g := h.replica.gpuAt(n); g.Health != gpu.HealthOK {
 			return fmt.Errorf("task %d is placed on GPU %d, which is %s", f.Task, n, g.Health)
 		}
 	}
@@ -212,7 +212,7 @@ func (h *HistoryChecker) checkReservedForPreemptor(f Placed) error {
 func (h *HistoryChecker) checkGrowsOnHealthyGPU(f Resizing) error {
 	_, p := h.replica.mustPart(f.Owner)
 	for _, s := range p.Slices {
-		if g := h.replica.cluster.GPUs[s.GPU]; g.Health.OutOfService() && milli(f.Slices) > p.Milli() {
+		if g := h.replica.gpuAt(s.GPU); g.Health.OutOfService() && milli(f.Slices) > p.Milli() {
 			return fmt.Errorf("task %d gets more of GPU %d, which is %s", f.Owner.Task, g.Number, g.Health)
 		}
 	}
@@ -244,7 +244,7 @@ func (h *HistoryChecker) checkPreemptor(f ReservationSet) error {
 	if len(f.ReclaimVictims)+len(f.OtherVictims) == 0 {
 		return nil
 	}
-	if r := t.reservation(); r != nil && r.preempts() {
+	if r := t.Reservation(); r != nil && r.preempts() {
 		return fmt.Errorf("task %d preempts %v %v while its earlier victims are leaving", t.ID, f.ReclaimVictims, f.OtherVictims)
 	}
 	if e.pools.quotaVictims(f) > 0 && !e.preemption.mayClaimQuota(t) {
@@ -272,11 +272,11 @@ func (h *HistoryChecker) checkVictims(f ReservationSet) error {
 		case t == nil || t.lease == nil ||
 			(!t.IsRunning() && !t.lease.stillStarting() && !t.hasFinishedParking()):
 			return fmt.Errorf("task %d is preempted, but is not running", id)
-		case t.IsRunning() && !t.Spec.IsModelWorker() && e.now < min(t.StartedAt, preemptingTask.QueuedAt).Add(p.MinRuntime):
+		case t.IsRunning() && !t.IsModelWorker() && e.now < min(t.StartedAt, preemptingTask.QueuedAt).Add(p.MinRuntime):
 			// The victim is protected until it has run, or the preemptor has waited, for MinRuntime.
 			return fmt.Errorf("task %d is preempted after %s, within the minimum run time of %s", id, e.now.Sub(t.StartedAt), p.MinRuntime)
 		case !e.borrows(t.lease): // Quota does not protect a task on another pool's hosts.
-			victims = append(victims, recall.Victim{Candidate: recall.Candidate{Tenant: t.Spec.Tenant, Parts: t.lease.heldParts()}})
+			victims = append(victims, recall.Victim{Candidate: recall.Candidate{Tenant: t.Tenant(), Parts: t.lease.heldParts()}})
 		}
 	}
 	// Judge the quotas as they will be once the changes in progress have completed, under the relaxed rules of a

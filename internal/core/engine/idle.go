@@ -167,7 +167,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 		if timedOut && t.mode() == work.Dynamic && !t.exemptFromReclaim() && !t.lease.Closing {
 			ip.lifecycle.close(t.lease, work.StateCancelled, work.Idle.Reasonf(
 				"stopped because its GPUs were idle for %s (on-idle stop)",
-				formatSeconds(idle)))
+				work.FormatSeconds(idle)))
 		}
 	case work.IdlePark:
 		ip.shadowPark(t)
@@ -185,7 +185,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 
 // enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether it took the GPUs.
 func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
-	deadline, maxIdle := t.idleDeadline(), t.pool.timeLimit(t.Spec).MaxIdle
+	deadline, maxIdle := t.idleDeadline(), t.poolLimit().MaxIdle
 	warned := deadline == t.AnnouncedDeadlines.IdleDeadline // A warning records the deadline that it announces.
 	switch {
 	case deadline == 0 || t.lease.Closing: // No limit applies, or the task is already releasing its GPUs.
@@ -205,7 +205,7 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	}
 
 	reason := work.Idle.Reasonf("its GPUs were idle for %s, the idle limit of pool %s",
-		formatSeconds(ip.now.Sub(t.Utilisation.Since)), t.pool.Name)
+		work.FormatSeconds(ip.now.Sub(t.Utilisation.Since)), t.pool.Name)
 	ip.lifecycle.parkOrEnd(t, reason, "")
 	return true
 }
@@ -217,7 +217,7 @@ func (ip *idlePolicy) reclaimIfDetached(t *Task) bool {
 		return false
 	}
 	reason := work.Idle.Reasonf("its terminal was detached and its GPUs were idle for %s",
-		formatSeconds(ip.now.Sub(max(t.DetachedAt, t.Utilisation.Since))))
+		work.FormatSeconds(ip.now.Sub(max(t.DetachedAt, t.Utilisation.Since))))
 	ip.lifecycle.parkOrEnd(t, reason, "; resume it with gpupool attach")
 	return true
 }
@@ -244,13 +244,13 @@ func (ip *idlePolicy) detachTerminals() {
 func (ip *idlePolicy) shadowPark(t *Task) {
 	if idle := ip.now.Sub(t.Utilisation.Since); t.mode() == work.Shadow &&
 		!t.Shadow.WouldPark &&
-		t.parkableIfDynamic() &&
-		elastic.WorthParking(idle, ip.parkCost(t)) {
+		t.ParkableIfDynamic() &&
+		elastic.WorthParking(idle, ip.ParkCost(t)) {
 		ip.emit(ShadowDecision{
 			t.ID,
 			work.MovePark,
 			work.Idle.Reasonf("idle for %s%s: in dynamic mode a queued task could take its GPUs now",
-				formatSeconds(idle), memoryAllocatedNote(t.Utilisation)),
+				work.FormatSeconds(idle), memoryAllocatedNote(t.Utilisation)),
 		})
 	}
 }
@@ -262,7 +262,7 @@ func (ip *idlePolicy) shadowWake(t *Task) {
 			t.ID,
 			work.MoveWake,
 			work.Woken.Reasonf("active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs",
-				formatSeconds(ip.parkCost(t).Resume)),
+				work.FormatSeconds(ip.ParkCost(t).Resume)),
 		})
 	}
 }

@@ -48,7 +48,7 @@ func (en *env) trainingCommitted(t *Task) int {
 			// request. A reservation that preempts tasks counts the whole request.
 			reserved := 0
 			for _, g := range gpusOf(r.Parts) {
-				reserved += 1000 - en.cluster.GPUs[g].AllocatedMilli
+				reserved += 1000 - en.gpuAt(g).AllocatedMilli
 			}
 			if r.preempts() {
 				reserved = en.minMilli(owner)
@@ -67,7 +67,7 @@ func (en *env) latencyGPUs(t *Task) (out []int) {
 		if 1000*len(out) >= t.milliReservedForInference() {
 			break
 		}
-		if en.cluster.Hosts[g.Host].Pool == t.pool.Name &&
+		if en.hostAt(g.Host).Pool == t.pool.Name &&
 			en.cluster.Usable(g.Number) &&
 			!slices.ContainsFunc(en.leasesOnGPU(g.Number), isTraining) {
 			out = append(out, g.Number)

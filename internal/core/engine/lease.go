@@ -143,7 +143,7 @@ func (l *Lease) owner(member int) work.Owner {
 	return work.Owner{Task: l.Task, Epoch: l.Epoch, Member: member}
 }
 
-func (l *Lease) tenant() string { return l.task.Spec.Tenant }
+func (l *Lease) tenant() string { return l.task.Tenant() }
 
 func (l *Lease) hasPart(match func(*Part) bool) bool { return slices.ContainsFunc(l.Parts, match) }
 

@@ -248,7 +248,7 @@ func (ls *leaseStore) deallocate(l *Lease, member int) {
 
 // charge adds a part to its tenant's usage (sign 1) or removes it (-1), unless its host is down.
 func (ls *leaseStore) charge(l *Lease, p *Part, sign int) {
-	h := ls.cluster.Hosts[p.Host]
+	h := ls.hostAt(p.Host)
 	if !h.Up {
 		return
 	}
@@ -277,17 +277,17 @@ func (ls *leaseStore) recordSharing(p *Part) {
 	p.Sharing = ""
 	for _, s := range p.Slices {
 		switch {
-		case ls.cluster.Hosts[p.Host].Info.Sharing == gpu.SharingReplicas:
+		case ls.hostAt(p.Host).Info.Sharing == gpu.SharingReplicas:
 			p.Sharing = gpu.SharingReplicas
 		case !s.IsShared(): // A whole GPU or a MIG instance needs none.
 		case p.TimeSliced || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
-			for _, allocation := range ls.cluster.GPUs[s.GPU].Allocations {
+			for _, allocation := range ls.gpuAt(s.GPU).Allocations {
 				if _, sharer := ls.part(allocation.Owner); sharer != nil {
 					sharer.Sharing = ""
 				}
 			}
 		default:
-			p.Sharing = ls.cluster.Hosts[p.Host].Info.Sharing
+			p.Sharing = ls.hostAt(p.Host).Info.Sharing
 		}
 	}
 }
@@ -317,7 +317,7 @@ func (ls *leaseStore) detach(t *Task) {
 	if l == nil {
 		return
 	}
-	if t.State.Terminal() {
+	if t.HasEnded() {
 		t.Exit = l.Exit
 	}
 	l.Detached = true

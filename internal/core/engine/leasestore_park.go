@@ -99,7 +99,7 @@ func (ls *leaseStore) applyParked(l *Lease, p *Part) {
 	}
 
 	p.clearRetries()
-	if ls.cluster.Hosts[p.Host].Info.MemMiB > 0 { // The host reports its memory, which now holds the GPU memory too.
+	if ls.hostAt(p.Host).Info.MemMiB > 0 { // The host reports its memory, which now holds the GPU memory too.
 		p.MemMiB += p.ParkedMemMiB
 	}
 	ls.allocate(l, 0) // With no slices left, this takes only CPU and host memory.
@@ -134,7 +134,7 @@ func (ls *leaseStore) removeLender(l *Lease) {
 
 	// The claim was charged to the tenant. Refund it (sign -1). The refund is permanent, so the undo function is
 	// discarded.
-	ls.quota.ChargeWithUndo(t.Spec.Tenant, gpusOnly(p.originalParts()), -1)
+	ls.quota.ChargeWithUndo(t.Tenant(), gpusOnly(p.originalParts()), -1)
 	p.ParkedSlices = nil
 	ls.pools.countParked(t, -1)
 	if t.inQueue {
@@ -161,7 +161,7 @@ func (ls *leaseStore) retireParkedLease(t *Task) {
 
 // recheckParked flags a host's lent GPUs when one of its GPUs fails: parked tasks may be unable to wake.
 func (ls *leaseStore) recheckParked(f GPUHealthChanged) {
-	for _, n := range ls.cluster.Hosts[ls.cluster.GPUs[f.GPU].Host].GPUs {
+	for _, n := range ls.hostAt(ls.gpuAt(f.GPU).Host).GPUs {
 		if f.Health.OutOfService() && len(ls.parkedTasksByGPU[n]) > 0 {
 			ls.inventory.MarkDirty(n)
 		}
@@ -176,10 +176,10 @@ func (ls *leaseStore) onLentGPU(t *Task) bool {
 // wakeableGPUs counts the GPUs of its host on which a parked lease could wake.
 func (ls *leaseStore) wakeableGPUs(l *Lease) (count int) {
 	p := l.Parts[0]
-	for _, x := range ls.cluster.Hosts[p.Host].GPUs {
-		g := ls.cluster.GPUs[x]
+	for _, x := range ls.hostAt(p.Host).GPUs {
+		g := ls.gpuAt(x)
 		switch {
-		case g.Model != ls.cluster.GPUs[p.ParkedSlices[0].GPU].Model: // It must wake on the same GPU model.
+		case g.Model != ls.gpuAt(p.ParkedSlices[0].GPU).Model: // It must wake on the same GPU model.
 		case l.task.PinnedToOriginalGPUs && !p.heldBeforeParking(x): // It must wake on the same GPUs.
 		case g.Health == gpu.HealthDraining || g.Health == gpu.HealthDrained || g.Health == gpu.HealthBroken: // The GPU is unusable.
 		default:

@@ -138,7 +138,7 @@ func (lc *lifecycle) requeueOrFailLost(l *Lease, reason work.Reason) {
 // members on hosts that are down: their stale epoch fences them off, and they are stopped when the host returns.
 func (lc *lifecycle) finishClose(l *Lease) {
 	// A detached lease is no longer its task's current one, so it must not change the task's state.
-	if l.Detached || l.hasPart(func(p *Part) bool { return p.Phase.live() && lc.cluster.Hosts[p.Host].Up }) {
+	if l.Detached || l.hasPart(func(p *Part) bool { return p.Phase.live() && lc.hostAt(p.Host).Up }) {
 		return
 	}
 
@@ -160,7 +160,7 @@ func (lc *lifecycle) free(l *Lease, i int) {
 // send queues a command for the site of a part.
 func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 	p := l.Parts[member]
-	h := &lc.cluster.Hosts[p.Host].Info
+	h := &lc.hostAt(p.Host).Info
 	command := work.Command{Action: action, Site: h.Driver, Host: h.Name, Owner: l.processOwner(member)}
 
 	// After a wake, slices belong to the new lease's epoch, while the process is still known by its original one.
@@ -193,7 +193,7 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 		}
 		if len(l.Parts) > 1 {
 			for _, peer := range l.Parts {
-				command.Hosts = append(command.Hosts, lc.cluster.Hosts[peer.Host].Info.Name)
+				command.Hosts = append(command.Hosts, lc.hostAt(peer.Host).Info.Name)
 			}
 		}
 	case work.Resume:

@@ -32,7 +32,7 @@ func (pl *placer) whyBlocked(t *Task) work.Reason {
 func (pl *placer) whyOverLimit(t *Task) work.Reason {
 	// OnEndOf is set for an on-end command (a hook that runs after another task ends). Those have a concurrency limit
 	// even in a tenant without limits.
-	if t.OnEndOf != 0 || pl.quota.HasLimits(t.Spec.Tenant) {
+	if t.OnEndOf != 0 || pl.quota.HasLimits(t.Tenant()) {
 		if reason := pl.whyOverQuota(t); reason.Code != "" {
 			return reason
 		}
@@ -51,7 +51,7 @@ func (pl *placer) whyOverLimit(t *Task) work.Reason {
 //   - the GPU limit, applied to the GPUs that the tenant's CPU and memory use would leave unusable.
 func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	need := pl.demandOf(t)
-	if reason := pl.quota.WhyOverLimit(t.Spec.Tenant, need); reason.Code != "" {
+	if reason := pl.quota.WhyOverLimit(t.Tenant(), need); reason.Code != "" {
 		return reason
 	}
 
@@ -61,15 +61,15 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	pending := pl.pools.pendingDemand(t)
 	if pending != (quota.Usage{}) && // Other tasks of the tenant are waiting for their victims to leave.
 		(slices.ContainsFunc(t.pool.Reservations, preemptorOutranksTask) || // One of them could preempt t.
-			pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") { // t and they would exceed a limit together.
+			pl.quota.WhyOverLimit(t.Tenant(), need.Plus(pending)).Code != "") { // t and they would exceed a limit together.
 		return work.WaitLimit.Reasonf("what is left of the quota limit of tenant %s is kept for tasks that are preempting others",
-			t.Spec.Tenant)
+			t.Tenant())
 	}
 
 	// One candidate model within its limit is enough.
 	var reason work.Reason
 	for _, m := range pl.cluster.CandidateModels(t.pool.Name, t.request()) {
-		reason = pl.quota.WhyOverModelLimit(t.Spec.Tenant, pl.cluster.ModelAt(m).Key, need.Milli)
+		reason = pl.quota.WhyOverModelLimit(t.Tenant(), pl.cluster.ModelAt(m).Key, need.Milli)
 		if reason.Code == "" {
 			break
 		}
@@ -82,7 +82,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	if forbidden, reason := pl.overLimitGPUs(t); len(forbidden) > 0 && pl.find(t, pl.query(t)) == nil {
 		return reason
 	}
-	return pl.quota.WhyStrandsGPUs(t.Spec.Tenant, pl.quota.Charged(t.Spec.Tenant), pl.quota.Demand(t.pool.Name, need))
+	return pl.quota.WhyStrandsGPUs(t.Tenant(), pl.quota.Charged(t.Tenant()), pl.quota.Demand(t.pool.Name, need))
 }
 
 // overLimitGPUs lists the GPUs on which t would take its tenant over its quota limit. That matters only if the tenant
@@ -90,7 +90,7 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 func (pl *placer) overLimitGPUs(t *Task) ([]int, work.Reason) {
 	// For example, a tenant with 2 GPUs in use and 1 lent by a parked task holds 2000 thousandths of a GPU, but is
 	// charged for 3000.
-	if name := t.Spec.Tenant; pl.quota.HasLimits(name) && pl.quota.Charged(name).BlockedOrLentMilli > pl.quota.Usage(name).Milli {
+	if name := t.Tenant(); pl.quota.HasLimits(name) && pl.quota.Charged(name).BlockedOrLentMilli > pl.quota.Usage(name).Milli {
 		return pl.quota.OverLimitGPUs(name, pl.minMilli(t))
 	}
 	return nil, work.Reason{}
@@ -98,7 +98,7 @@ func (pl *placer) overLimitGPUs(t *Task) ([]int, work.Reason) {
 
 // whyPlacementForbidden explains which quota limit or guarantee would be violated by allocating parts to t.
 func (pl *placer) whyPlacementForbidden(t *Task, parts []work.Part) work.Reason {
-	if reason := pl.quota.WhyPartsOverLimit(t.Spec.Tenant, parts); reason.Code != "" {
+	if reason := pl.quota.WhyPartsOverLimit(t.Tenant(), parts); reason.Code != "" {
 		return reason
 	}
 	return pl.guarantees.whyForbidden(t, parts)
@@ -111,7 +111,7 @@ func (pl *placer) whyWakeForbidden(t *Task) work.Reason {
 	original := t.lease.Parts[0].originalParts()
 	// Subtract what the tenant's other tasks hold on those GPUs, since t would replace them.
 	for i, s := range original[0].Slices {
-		original[0].Slices[i].Milli -= pl.quota.HeldOn(t.Spec.Tenant, s.GPU)
+		original[0].Slices[i].Milli -= pl.quota.HeldOn(t.Tenant(), s.GPU)
 	}
 	return pl.whyPlacementForbidden(t, original)
 }
@@ -146,7 +146,7 @@ func demand(r work.Request, milli int) quota.Usage {
 func (ps *poolStore) pendingDemand(t *Task) (sum quota.Usage) {
 	for _, p := range ps.all {
 		for _, r := range p.Reservations {
-			if o := ps.tasks[r.Task]; r.preempts() && o != t && o.Spec.Tenant == t.Spec.Tenant {
+			if o := ps.tasks[r.Task]; r.preempts() && o != t && o.Tenant() == t.Tenant() {
 				sum = sum.Plus(ps.demandOf(o))
 			}
 		}

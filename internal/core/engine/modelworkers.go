@@ -41,8 +41,8 @@ func (pl *placer) reclaim(p *pool, idle func(work.TaskID) bool) (work.TaskID, []
 }
 
 func (pl *placer) workersInTheWay(t *Task, idle func(work.TaskID) bool) []work.TaskID {
-	p, own := t.pool, t.reservation()
-	if t.Spec.IsModelWorker() || !t.IsQueued() || own != nil && own.preempts() || pl.whyBlocked(t).Code != "" || pl.blockedByLatencyReserve(t) {
+	p, own := t.pool, t.Reservation()
+	if t.IsModelWorker() || !t.IsQueued() || own != nil && own.preempts() || pl.whyBlocked(t).Code != "" || pl.blockedByLatencyReserve(t) {
 		return nil
 	}
 	if own != nil && own.inForce {
@@ -51,7 +51,7 @@ func (pl *placer) workersInTheWay(t *Task, idle func(work.TaskID) bool) []work.T
 	defer pl.hideForbidden(t)()
 	kept := pl.keptFrom(t, p)
 	plan, ok := pl.fitWithout(t, func(l *Lease) bool {
-		return pl.reclaimable(l) || l.task.Spec.IsModelWorker() && idle(l.Task) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
+		return pl.reclaimable(l) || l.task.IsModelWorker() && idle(l.Task) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
 			anyGPU(l.heldParts(), func(g int) bool { return !slices.Contains(kept, g) })
 	})
 	if !ok || pl.whyPlacementForbidden(t, plan.Parts).Code != "" {
@@ -81,7 +81,7 @@ func (pl *placer) fitWithout(t *Task, mayLeave func(*Lease) bool) (recall.Plan, 
 
 // reclaimable reports whether a lease is that of a model worker above the floor.
 func (pl *placer) reclaimable(l *Lease) bool {
-	return l.task.Spec.IsModelWorker() && pl.pools.hasFloor(l.task.pool) && !pl.onFloor(l.task.pool, l.heldParts())
+	return l.task.IsModelWorker() && pl.pools.hasFloor(l.task.pool) && !pl.onFloor(l.task.pool, l.heldParts())
 }
 
 // gathersGPUs reports whether free GPUs must stay free for a task that also waits for model workers to leave.
@@ -133,7 +133,7 @@ func (e *Engine) GPUsInSight(worker work.TaskID) bool {
 
 func (e *Engine) inSight(t *Task) bool {
 	const patience = 5 * time.Minute
-	p, own := t.pool, t.reservation()
+	p, own := t.pool, t.Reservation()
 	if own != nil && own.preempts() || e.pools.withinGuarantee(t) || !e.pools.hasFloor(p) || !e.cluster.Feasible(p.Name, p.requestOf(t), true /* onlyUsable */) {
 		return true
 	}
@@ -141,7 +141,7 @@ func (e *Engine) inSight(t *Task) bool {
 	defer e.placer.hideForbidden(t)()
 	_, ok := e.placer.fitWithout(t, func(l *Lease) bool {
 		left := e.predictor.timeLeft(l.task)
-		return l.task.Spec.IsModelWorker() || l.task.Loan == floorLoan || e.borrows(l) ||
+		return l.task.IsModelWorker() || l.task.Loan == floorLoan || e.borrows(l) ||
 			e.latestReleaseTime(l.task) < e.now.Add(patience) || left.HasEvidence() && left.P90 < patience
 	})
 	return ok
@@ -184,7 +184,7 @@ func (e *Engine) DescribeOversized(t *Task) string { return e.placer.describeOve
 
 // Reclaimable reports whether a GPU is held only by model workers above the floor.
 func (e *Engine) Reclaimable(gpu int) bool {
-	held := e.cluster.GPUs[gpu].Allocations
+	held := e.gpuAt(gpu).Allocations
 	return len(held) > 0 && !slices.ContainsFunc(held, func(a placement.Allocation) bool {
 		l := e.leaseOf(a.Owner)
 		return l == nil || !e.placer.reclaimable(l)

@@ -37,23 +37,23 @@ func after[F Fact](do func(*Engine, F)) mutator {
 // quotas and restoring.
 var queueMutations = []mutation{
 	{"reservations belong to queued tasks", "a reservation names the wrong task", after(func(e *Engine, f ReservationSet) {
-		if r := e.Reservation(e.tasks[f.Task]); r != nil {
+		if r := e.tasks[f.Task].Reservation(); r != nil {
 			r.Task = 1
 		}
 	}), "which is not in its queue", false},
 	{"a GPU is reserved at most once", "a reservation is duplicated", after(func(e *Engine, f ReservationSet) {
 		p := e.tasks[f.Task].pool
-		if r := e.Reservation(e.tasks[f.Task]); r != nil {
+		if r := e.tasks[f.Task].Reservation(); r != nil {
 			p.Reservations = append(p.Reservations, r)
 		}
 	}), "GPU", false},
 	{"reserved capacity is not allocatable", "a reserved GPU is released", after(func(e *Engine, f ReservationSet) {
-		if r := e.Reservation(e.tasks[f.Task]); r != nil && r.Parts[0].CPUMilli == 0 {
+		if r := e.tasks[f.Task].Reservation(); r != nil && r.Parts[0].CPUMilli == 0 {
 			e.cluster.Unreserve(r.Parts[0])
 		}
 	}), "is reserved: true", true},
 	{"reserved capacity is not allocatable", "reserved CPU is released twice", after(func(e *Engine, f ReservationSet) {
-		if r := e.Reservation(e.tasks[f.Task]); r != nil && r.Parts[0].CPUMilli > 0 {
+		if r := e.tasks[f.Task].Reservation(); r != nil && r.Parts[0].CPUMilli > 0 {
 			e.cluster.Unreserve(work.Part{Host: r.Parts[0].Host, CPUMilli: r.Parts[0].CPUMilli})
 		}
 	}), "mCPU", false},

@@ -27,7 +27,7 @@ func (hw *hardware) setNodeSets(sets map[string][]string) {
 	}
 	used := map[string]bool{}
 	for _, t := range hw.tasks { // map order is irrelevant: it only builds a set
-		if !t.State.Terminal() {
+		if !t.HasEnded() {
 			used[t.Spec.Request.NodeSet] = true
 		}
 	}

@@ -26,12 +26,12 @@ func (ev WebhookDone) apply(e *Engine) {
 
 // OnEndPending reports whether the task has ended and its on-end command is not yet submitted.
 func (t *Task) OnEndPending() bool {
-	return len(t.Spec.OnEnd) > 0 && t.State.Terminal() && t.OnEndTask == 0
+	return len(t.Spec.OnEnd) > 0 && t.HasEnded() && t.OnEndTask == 0
 }
 
 // WebhookPending reports whether the task has ended and its webhook has no outcome yet.
 func (t *Task) WebhookPending() bool {
-	return t.Spec.Webhook != "" && t.State.Terminal() && !t.WebhookFinished
+	return t.Spec.Webhook != "" && t.HasEnded() && !t.WebhookFinished
 }
 
 // PendingWebhooks lists the ended tasks whose webhooks have no outcome yet, by ID.

@@ -41,7 +41,7 @@ func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 // memoryShares lists each task's share of the memory of GPU n. Measured usage is filled in only for tasks that are
 // running normally (Lease.runningSteadily).
 func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elastic.MemoryShare) {
-	for _, held := range ip.cluster.GPUs[n].Allocations {
+	for _, held := range ip.gpuAt(n).Allocations {
 		l, _ := ip.part(held.Owner)
 		if l == nil || l.Closing || held.Slice.Share == nil {
 			continue

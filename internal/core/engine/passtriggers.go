@@ -109,8 +109,8 @@ func (pt *passTriggers) requestPassForState(f StateChanged) {
 	}
 	// The task stops counting against its tenant's limits. One of them caps concurrent on-end commands, the tasks
 	// that run when another task (OnEndOf) has ended.
-	if t.lease != nil && (t.OnEndOf != 0 || pt.quota.HasLimits(t.Spec.Tenant)) {
-		pt.pools.requestPassForTenant(t.Spec.Tenant)
+	if t.lease != nil && (t.OnEndOf != 0 || pt.quota.HasLimits(t.Tenant())) {
+		pt.pools.requestPassForTenant(t.Tenant())
 	}
 }
 
@@ -123,7 +123,7 @@ func (pt *passTriggers) requestPassForPart(o work.Owner) {
 	if t.nonPreemptible() && pt.quota.AnyGuarantee() { // Non-preemptible tasks of any tenant may now fit within the guarantees.
 		pt.pools.requestPassInAllPools()
 	}
-	if name := t.Spec.Tenant; pt.quota.HasLimits(name) || pt.quota.Guarantee(name) > 0 {
+	if name := t.Tenant(); pt.quota.HasLimits(name) || pt.quota.Guarantee(name) > 0 {
 		pt.pools.requestPassForTenant(name)
 	}
 }
@@ -131,7 +131,7 @@ func (pt *passTriggers) requestPassForPart(o work.Owner) {
 // requestPassForHost requests a pass in a host's pool, and for the tasks parked there, which may be queued in another
 // pool.
 func (pt *passTriggers) requestPassForHost(n int) {
-	h := pt.cluster.Hosts[n]
+	h := pt.hostAt(n)
 	if p := pt.pools.byName[h.Pool]; p != nil {
 		pt.pools.requestPass(p)
 	}

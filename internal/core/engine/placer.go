@@ -32,7 +32,7 @@ type placer struct {
 // query builds the placement query for a queued task. It excludes GPU models for which the tenant has reached its quota
 // limit. For a task without GPUs it also excludes the CPU and memory set aside for GPU tasks.
 func (pl *placer) query(t *Task) placement.Query {
-	q := placement.Query{Pool: t.pool.Name, Tenant: t.Spec.Tenant, Request: t.request()}
+	q := placement.Query{Pool: t.pool.Name, Tenant: t.Tenant(), Request: t.request()}
 	if pl.quota.HasLimits(q.Tenant) {
 		q.BlockedModels = pl.quota.ExhaustedModels(q.Tenant, pl.minMilli(t))
 	}
@@ -125,7 +125,7 @@ func (pl *placer) findLargest(t *Task, q placement.Query) []work.Part {
 	if maxGPUs := t.Spec.MaxMilli / 1000; maxGPUs > q.Request.GPUs && q.Request.GPUs > 0 && // It can use more whole GPUs.
 		t.SizePinnedBy == "" && // No user has fixed its size.
 		t.pool.queue.Len() <= 1 && len(t.pool.Reservations) == 0 && // No other task waits.
-		t.pool.slicesGPUsFor(t.Spec.Tenant) { // The pool resizes tasks for this tenant.
+		t.pool.slicesGPUsFor(t.Tenant()) { // The pool resizes tasks for this tenant.
 		for n := maxGPUs; n > q.Request.GPUs; n-- {
 			larger := q
 			larger.Request.GPUs = n
@@ -162,11 +162,11 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 	if parts := pl.findBooked(t, q); parts != nil {
 		return parts
 	}
-	if len(pl.bookings.All()) > 0 && (t.Spec.IsModelWorker() || t.nonPreemptible() && !t.Spec.NoPreempt) {
+	if len(pl.bookings.All()) > 0 && (t.IsModelWorker() || t.nonPreemptible() && !t.Spec.NoPreempt) {
 		// These have no end in sight, so they use other tenants' booked GPUs last.
 		var booked []int
 		for _, b := range pl.bookings.All() {
-			if b.Tenant != t.Spec.Tenant {
+			if b.Tenant != t.Tenant() {
 				booked = append(booked, pl.bookings.GPUs(b)...)
 			}
 		}
@@ -183,7 +183,7 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 
 	var lent []int
 	for g := range pl.leases.parkedTasksByGPU { // map order is irrelevant: sorted below
-		if x := pl.cluster.GPUs[g]; len(x.Allocations) == 0 && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
+		if x := pl.gpuAt(g); x.IsEmpty() && !x.Reserved && pl.hostAt(x.Host).Pool == q.Pool {
 			lent = append(lent, g)
 		}
 	}
@@ -239,7 +239,7 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 		return nil
 	}
 	keepsClaim := func(lender *Task) bool {
-		name := lender.Spec.Tenant
+		name := lender.Tenant()
 		return lender.nonPreemptible() ||
 			pl.quota.Charged(name).WholeGPUMilli <= pl.quota.Guarantee(name) || // Its tenant is within its guarantee.
 			!pl.pools.withinGuarantee(t)
@@ -256,10 +256,10 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 func (pl *placer) wakeQuery(t *Task) placement.Query {
 	p := t.lease.Parts[0]
 	return placement.Query{
-		Pool:            pl.cluster.Hosts[p.Host].Pool,
-		Tenant:          t.Spec.Tenant,
+		Pool:            pl.hostAt(p.Host).Pool,
+		Tenant:          t.Tenant(),
 		OnlyHostPlusOne: 1 + p.Host,
-		Request:         work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.cluster.GPUs[p.ParkedSlices[0].GPU].Model}},
+		Request:         work.Request{GPUs: len(p.ParkedSlices), Models: []string{pl.gpuAt(p.ParkedSlices[0].GPU).Model}},
 	}
 }
 
@@ -271,7 +271,7 @@ func (pl *placer) hideForbidden(t *Task) (unhide func()) {
 		forbidden, _ = pl.overLimitGPUs(t)
 	} else if p := t.lease.Parts[0]; pl.needsOriginalGPUs(t) {
 		// Forbid all GPUs of its host except those that it had before.
-		forbidden = slices.DeleteFunc(slices.Clone(pl.cluster.Hosts[p.Host].GPUs), p.heldBeforeParking)
+		forbidden = slices.DeleteFunc(slices.Clone(pl.hostAt(p.Host).GPUs), p.heldBeforeParking)
 	}
 	return pl.hideFromPlacement(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t), pl.forbiddenFloorGPUs(t)))
 }
@@ -282,13 +282,13 @@ func (pl *placer) needsOriginalGPUs(t *Task) bool {
 	if t.PinnedToOriginalGPUs {
 		return true
 	}
-	if !pl.quota.HasLimits(t.Spec.Tenant) {
+	if !pl.quota.HasLimits(t.Tenant()) {
 		return false
 	}
 	original := t.lease.Parts[0].originalParts()
 	// Drop the task's claim on its old GPUs until this returns, and check whether as many new ones fit the limit.
-	defer pl.quota.ChargeWithUndo(t.Spec.Tenant, gpusOnly(original), -1)()
-	_, reason := pl.quota.OverLimitGPUs(t.Spec.Tenant, original[0].Milli())
+	defer pl.quota.ChargeWithUndo(t.Tenant(), gpusOnly(original), -1)()
+	_, reason := pl.quota.OverLimitGPUs(t.Tenant(), original[0].Milli())
 	return reason.Code != ""
 }
 
@@ -304,7 +304,7 @@ func (pl *placer) bookedGPUs(t *Task) (booked []int) {
 
 // mayUseBooked reports whether a queued task may start on a booking's GPUs now.
 func (pl *placer) mayUseBooked(t *Task, b *booking.Entry) bool {
-	return t.Spec.Tenant == b.Tenant || // The booking is its tenant's own.
+	return t.Tenant() == b.Tenant || // The booking is its tenant's own.
 		pl.now >= b.To || // The booking is over.
 		pl.now < b.From && (pl.now <= pl.latestStart(t, b) || pl.mayStartLate(t, b))
 }
@@ -316,7 +316,7 @@ func (pl *placer) mayStartLate(t *Task, b *booking.Entry) bool {
 	if t.IsParked() {
 		return slices.ContainsFunc(b.GPUs, t.lease.Parts[0].heldBeforeParking)
 	}
-	r := t.reservation()
+	r := t.Reservation()
 	return r != nil && r.preempts() && !t.nonPreemptible() && anyGPU(r.Parts, func(g int) bool { return slices.Contains(b.GPUs, g) })
 }
 
@@ -336,9 +336,9 @@ func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 	case t.Spec.CheckpointInterval > 0 || t.restartsToResize():
 		return b.From
 	}
-	runTime := cmp.Or(t.runTimeLimit(), assumedRunTime)
+	runTime := cmp.Or(t.RunTimeLimit(), assumedRunTime)
 	if t.Spec.MaxRuntime == 0 && t.Prediction.HasEvidence() {
-		runTime = min(t.Prediction.P50, cmp.Or(t.runTimeLimit(), t.Prediction.P50))
+		runTime = min(t.Prediction.P50, cmp.Or(t.RunTimeLimit(), t.Prediction.P50))
 	}
 	// Work that checkpoints have saved need not be done again.
 	return b.From.Add(-(runTime - min(t.SavedRunTime, runTime)))
@@ -365,7 +365,7 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 		return nil
 	}
 	for _, b := range pl.bookings.All() {
-		if b.Tenant != t.Spec.Tenant || b.Pool != q.Pool || pl.now < b.From || pl.now >= b.To {
+		if b.Tenant != t.Tenant() || b.Pool != q.Pool || pl.now < b.From || pl.now >= b.To {
 			continue
 		}
 		parts = nil
@@ -375,10 +375,10 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 			}
 			var free []work.Slice
 			for _, n := range h.GPUs {
-				g, m := pl.cluster.GPUs[n], pl.cluster.Geometry(n).Model
+				g, m := pl.gpuAt(n), pl.cluster.Geometry(n).Model
 				available := slices.Contains(b.GPUs, n) &&
 					!q.BlockedModels[pl.cluster.ModelOf(n)] &&
-					len(g.Allocations) == 0 &&
+					g.IsEmpty() &&
 					pl.cluster.Usable(n)
 				if available && (len(r.Models) == 0 || slices.Contains(r.Models, m.Key)) && m.ServesWhole(r.GPUs, r.GPUMemMiB) {
 					free = append(free, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})

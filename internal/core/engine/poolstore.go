@@ -132,22 +132,22 @@ func (ps *poolStore) configured() (out []work.Pool) {
 
 // trustsTenants reports whether tenants may share GPUs without MIG in a host's pool.
 func (ps *poolStore) trustsTenants(host int) bool {
-	p := ps.byName[ps.cluster.Hosts[host].Pool]
+	p := ps.byName[ps.hostAt(host).Pool]
 	return p != nil && p.CrossTenantTimeSlicing
 }
 
 // charge adds an allocation to the fair share and counters of its host's pool (sign 1), or removes it (-1).
 func (ps *poolStore) charge(t *Task, part work.Part, sign int) {
-	p := ps.byName[ps.cluster.Hosts[part.Host].Pool]
+	p := ps.byName[ps.hostAt(part.Host).Pool]
 	if p == nil {
 		return
 	}
-	p.shares.Refresh(ps.now, t.Spec.Tenant)
+	p.shares.Refresh(ps.now, t.Tenant())
 	switch {
 	case t.pool != p: // t borrows a host of another pool.
 		p.borrowers += sign
 		p.lentMilli += sign * part.Milli()
-	case t.Spec.IsModelWorker():
+	case t.IsModelWorker():
 		p.workerMilli += sign * part.Milli()
 	case !t.Spec.Class.LatencySensitive():
 		p.trainingMilli += sign * part.Milli()
@@ -158,7 +158,7 @@ func (ps *poolStore) charge(t *Task, part work.Part, sign int) {
 func (ps *poolStore) countWaiting(t *Task, sign int) {
 	t.pool.waiting += sign
 	ps.countInArray(t, sign)
-	t.pool.shares.AddWaiting(t.Spec.Tenant, sign)
+	t.pool.shares.AddWaiting(t.Tenant(), sign)
 }
 
 // countParked counts a task that is parked (sign 1), or no longer is (-1).
@@ -184,7 +184,7 @@ func (ps *poolStore) countInArray(t *Task, sign int) {
 
 // countRunning counts a task that gains (sign 1) or loses (-1) its lease.
 func (ps *poolStore) countRunning(t *Task, sign int) {
-	ps.quota.AddUsage(t.Spec.Tenant, quota.Usage{Running: sign, OnEnd: sign * t.onEndCount()})
+	ps.quota.AddUsage(t.Tenant(), quota.Usage{Running: sign, OnEnd: sign * t.onEndCount()})
 	if a := ps.arrays[t.Array]; a != nil {
 		a.running += sign
 	}
@@ -199,7 +199,7 @@ func (ps *poolStore) throttledTasks(p *pool, tenant string) (ofTenant, total int
 		}
 		n := max(a.waiting-a.freeSlots(), 0)
 		total += n
-		if t.Spec.Tenant == tenant {
+		if t.Tenant() == tenant {
 			ofTenant += n
 		}
 	}
@@ -255,14 +255,14 @@ func (ps *poolStore) quotaVictims(f ReservationSet) (n int) {
 }
 
 func (ps *poolStore) unreserve(t *Task) {
-	r := t.reservation()
+	r := t.Reservation()
 	if r == nil {
 		return
 	}
 	ps.releasedVictims.add(r.OtherVictims...)
 	ps.releasedVictims.add(r.ReclaimVictims...)
 	if r.preempts() { // The tenant may now claim that quota elsewhere.
-		ps.requestPassForTenant(t.Spec.Tenant)
+		ps.requestPassForTenant(t.Tenant())
 	}
 	if !t.mayExpire() { // The reservation suspended its TTL, which now starts again.
 		t.ttl = ttlUse{}
@@ -404,7 +404,7 @@ func (ps *poolStore) check() error {
 			switch {
 			case t == nil || !t.inQueue || t.pool != p:
 				return fmt.Errorf("pool %s keeps GPUs for task %d, which is not in its queue", p.Name, r.Task)
-			case t.reservation() != r || !r.inForce:
+			case t.Reservation() != r || !r.inForce:
 				return fmt.Errorf("task %d has two reservations, or one that is not in force", t.ID)
 			}
 			for _, g := range gpusOf(r.Parts) {

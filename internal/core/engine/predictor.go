@@ -116,7 +116,7 @@ func (f leaseForecasts) ExpectedEnd(o work.Owner) work.Time {
 
 // yieldsTo reports whether a lease is that of a model worker, which leaves once the rest of t's GPUs are free. Searches
 // do not see the GPUs that the floor keeps from t.
-func (l *Lease) yieldsTo(t *Task) bool { return l.task.Spec.IsModelWorker() && !t.Spec.IsModelWorker() }
+func (l *Lease) yieldsTo(t *Task) bool { return l.task.IsModelWorker() && !t.IsModelWorker() }
 
 // Part returns o's allocation, or nil.
 func (f leaseForecasts) Part(o work.Owner) *work.Part {

@@ -139,7 +139,7 @@ func (pe *preemption) timeToVacate(victim *Task, action work.MoveKind) time.Dura
 	case work.MoveResizeInPlace:
 		return 0
 	case work.MovePark:
-		return pe.parkCost(victim).Suspend
+		return pe.ParkCost(victim).Suspend
 	case work.MoveResizeByRestart, work.MoveMigrate:
 		return victim.restartNotice() + pe.grace(victim)
 	}
@@ -177,7 +177,7 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 
 	case victim.Action == work.MoveRequeueIdle:
 		reason := work.Idle.Reasonf("its GPU was idle for %s, and %s needs it",
-			formatSeconds(pr.now.Sub(victimTask.Utilisation.Since)), preemptorName)
+			work.FormatSeconds(pr.now.Sub(victimTask.Utilisation.Since)), preemptorName)
 		if !victimTask.Spec.IsExternalLease() {
 			reason.Msg += "; it is requeued and keeps its queue position"
 		}
@@ -220,7 +220,7 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 
 func (pe *preemption) describeUtilisation(v *Task) string {
 	if v.IsIdle() {
-		return "it has been idle for " + formatSeconds(pe.now.Sub(v.Utilisation.Since))
+		return "it has been idle for " + work.FormatSeconds(pe.now.Sub(v.Utilisation.Since))
 	}
 	return "its GPU utilisation over the last ten minutes stayed under " + percent(v.Utilisation.Compute)
 }
@@ -246,9 +246,9 @@ func (pr *preemptor) hostStateHash() (hash uint64, cacheable bool) {
 	for _, h := range hosts {
 		hash = 31*hash + uint64(h)
 		hash = 31*hash + pr.passTriggers.hostGenerations[h]
-		for _, g := range pr.cluster.Hosts[h].GPUs {
+		for _, g := range pr.hostAt(h).GPUs {
 			hash *= 31
-			if pr.cluster.GPUs[g].Reserved {
+			if pr.gpuAt(g).Reserved {
 				hash++
 			}
 		}

@@ -41,7 +41,7 @@ func (qu *quarantine) quarantinePart(p *Part, reason string) {
 	for _, s := range p.Slices {
 		health := qu.inventory.Health(s.GPU)
 		alreadyQuarantined := health.AllocFailures != 0 && health.QuarantinedUntil > qu.now
-		if qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken && !alreadyQuarantined {
+		if qu.gpuAt(s.GPU).Health != gpu.HealthBroken && !alreadyQuarantined {
 			qu.updateHealth(s.GPU, func(x *GPUHealthChanged) {
 				x.AllocFailures++
 				x.QuarantinedUntil = qu.now.Add(backoff(x.AllocFailures))
@@ -119,9 +119,9 @@ func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 	}
 
 	// Otherwise, require a failure from a second tenant, and another usable GPU of the same model.
-	return slices.ContainsFunc(failedHere, func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }) &&
+	return slices.ContainsFunc(failedHere, func(o *Task) bool { return o.Tenant() != t.Tenant() }) &&
 		slices.ContainsFunc(qu.cluster.GPUs, func(g *placement.GPU) bool {
-			return g.Number != n && g.Model == qu.cluster.GPUs[n].Model && qu.cluster.Usable(g.Number)
+			return g.Number != n && g.Model == qu.gpuAt(n).Model && qu.cluster.Usable(g.Number)
 		})
 }
 
@@ -176,7 +176,7 @@ func (qu *quarantine) recentlyEnded() (out []*Task) {
 }
 
 func (t *Task) lastRunTime(now work.Time) time.Duration {
-	if t.State.Terminal() {
+	if t.HasEnded() {
 		now = t.Ended
 	}
 	return now.Sub(t.StartedAt)
@@ -185,7 +185,7 @@ func (t *Task) lastRunTime(now work.Time) time.Duration {
 // similarTo reports whether two tasks of one tenant share an array or a command.
 func (t *Task) similarTo(o *Task) bool {
 	sameArray := t.Array != 0 && t.Array == o.Array
-	return t.Spec.Tenant == o.Spec.Tenant && (sameArray || slices.Equal(t.Spec.Command, o.Spec.Command) && t.Spec.Image == o.Spec.Image)
+	return t.Tenant() == o.Tenant() && (sameArray || slices.Equal(t.Spec.Command, o.Spec.Command) && t.Spec.Image == o.Spec.Image)
 }
 
 // startProbation keeps other tasks off a GPU with recent crashes while the newly placed lease tests it.

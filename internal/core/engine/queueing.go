@@ -25,7 +25,7 @@ func (ps *poolStore) enqueue(t *Task) {
 // insert adds a task to the queue with its existing sort key. Tasks with the same queue.SubQueueKey share a sub-queue.
 func (ps *poolStore) insert(t *Task) {
 	t.subQueueKey = queue.SubQueueKey{
-		Tenant:           t.Spec.Tenant,
+		Tenant:           t.Tenant(),
 		Priority:         t.Spec.Priority,
 		SubPriority:      t.Spec.SubPriority,
 		LatencySensitive: t.Spec.Class.LatencySensitive(),
@@ -133,7 +133,7 @@ func (ps *poolStore) sortKey(t *Task) work.Time {
 		LatencySensitive: t.Spec.Class.LatencySensitive(),
 		RunTime:          predicted.Typical,
 	}
-	if t.Spec.Deadline != 0 && p.HighPriority.Allows(t.Spec.Tenant) { // a deadline raises a task to high priority
+	if t.Spec.Deadline != 0 && p.HighPriority.Allows(t.Tenant()) { // a deadline raises a task to high priority
 		j.LatestStart = t.Spec.Deadline - work.Time(predicted.P90)
 	}
 	return queue.SortKey(j, p.priorityWeight())
@@ -145,7 +145,7 @@ func (ps *poolStore) backOfQueueKey(t *Task) work.Time {
 	for l := range t.pool.queue.AllSubQueues() { // map order is irrelevant: it takes the maximum
 		for _, x := range l.Items() {
 			// Tasks are compared by sort key minus their tenant's head start, so convert x's key to t's tenant.
-			key = max(key, x.SortKey-ps.headStart(t.pool, l.Tenant)+ps.headStart(t.pool, t.Spec.Tenant)+1)
+			key = max(key, x.SortKey-ps.headStart(t.pool, l.Tenant)+ps.headStart(t.pool, t.Tenant())+1)
 		}
 	}
 	return key
@@ -187,7 +187,7 @@ func (ps *poolStore) withinGuarantee(t *Task) bool {
 	// A Kubernetes workload that was evicted for idleness does not count as within its quota. Otherwise its replacement
 	// pod would reclaim the GPUs only to idle again.
 	evictedAsIdle := t.Spec.AdoptedWorkload != "" && t.Reason.Code == work.Idle
-	return !evictedAsIdle && ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
+	return !evictedAsIdle && ps.quota.Guarantee(t.Tenant()) > 0 && ps.quota.WithinGuarantee(t.Tenant(), t.pool.Name, ps.demandOf(t))
 }
 
 // ranksBefore reports whether one task of a pool's queue is ahead of another.
@@ -201,11 +201,11 @@ func (ps *poolStore) ranksBefore(t, o *Task) bool {
 func (ps *poolStore) mayTakeReservationOf(t, owner *Task) bool {
 	switch {
 	case t.IsParked(): // A parked task may reclaim GPUs that it lent, unless it was backfilling this reservation.
-		lentReservedGPUs := t.Backfill.For != owner.ID && anyGPU(owner.reservation().Parts, t.lease.Parts[0].heldBeforeParking)
+		lentReservedGPUs := t.Backfill.For != owner.ID && anyGPU(owner.Reservation().Parts, t.lease.Parts[0].heldBeforeParking)
 		return lentReservedGPUs || ps.withinGuarantee(t)
-	case t.Spec.Tenant == owner.Spec.Tenant:
+	case t.Tenant() == owner.Tenant():
 		// Within a tenant, t must be more urgent, or the guaranteed quota must cover both tasks.
-		return t.moreUrgentThan(owner) || ps.withinGuarantee(t) && ps.minMilli(t)+ps.minMilli(owner) <= ps.quota.Headroom(t.Spec.Tenant)
+		return t.moreUrgentThan(owner) || ps.withinGuarantee(t) && ps.minMilli(t)+ps.minMilli(owner) <= ps.quota.Headroom(t.Tenant())
 	}
 	// Between tenants, high priority counts only if the pool restricts who may use it.
 	outranks := t.pool.HighPriority.Restricted && t.Spec.Priority == work.High && owner.Spec.Priority != work.High

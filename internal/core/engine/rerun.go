@@ -32,7 +32,7 @@ func (ad *admission) rerun(ev Rerun) error {
 		return work.Invalidf("a rerun of %d tasks submits %d: the numbers must match", len(ev.Replaces), size)
 	}
 	for _, id := range ev.Replaces {
-		if t := ad.tasks[id]; t == nil || !t.State.Terminal() || ad.tasks[t.RerunTask] != nil {
+		if t := ad.tasks[id]; t == nil || !t.HasEnded() || ad.tasks[t.RerunTask] != nil {
 			return work.Conflictf("task %d was just rerun or is no longer retained: see gpupool show %d", id, id)
 		}
 	}
@@ -116,7 +116,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 func (ad *admission) rerunnable(t *Task, wholeArray bool) (out []*Task, err error) {
 	if !wholeArray {
 		switch x := ad.newestRerun(t); {
-		case x.State.Terminal():
+		case x.HasEnded():
 			return []*Task{x}, nil
 		case x != t:
 			return nil, work.Conflictf("task %d was already rerun as task %d, which is %s: wait for it, or cancel it",
@@ -169,7 +169,7 @@ func (ad *admission) remapDependencies(old, rerun *work.Spec, after []work.TaskI
 			}
 			switch x := ad.newestRerun(t); {
 			case x.State == work.Succeeded: // There is nothing left to wait for.
-			case x.State.Terminal():
+			case x.HasEnded():
 				failed = cmp.Or(failed, x)
 			case len(ids) == 1 || !noneRerun && x == t: // Depend on this task alone, since the rest of its array may fail.
 				out = append(out, x.ID)
@@ -197,7 +197,7 @@ func (ad *admission) remapIndexDependencies(tasks []*Task) (out []work.TaskID, f
 					continue
 				}
 				switch x := ad.newestRerun(ad.tasks[member]); {
-				case !x.State.Terminal():
+				case !x.HasEnded():
 					out = append(out, cmp.Or(x.Array, x.ID))
 				case x.State != work.Succeeded:
 					failed = cmp.Or(failed, x)

@@ -53,7 +53,7 @@ func (pr *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	// DeleteFunc removes from the list those that stay in force.
 	overridable := pr.suspendReservations(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
 		owner := pr.tasks[r.Task]
-		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pr.pools.withinGuarantee(owner)
+		return !r.preempts() || owner.Tenant() == t.Tenant() || pr.pools.withinGuarantee(owner)
 	}))
 	pr.lastResort = true
 	plan, ok := pr.chooseVictims()
@@ -102,7 +102,7 @@ func (pr *preemptor) blockingUsage(charge quota.Charge, slack int) int {
 	r := t.request()
 	if r.GPUs > 0 { // The preemptor needs whole GPUs.
 		usage = charge.WholeGPUMilli
-	} else if pr.quota.Charged(t.Spec.Tenant).WholeGPUMilli < pr.quota.Guarantee(t.Spec.Tenant) {
+	} else if pr.quota.Charged(t.Tenant()).WholeGPUMilli < pr.quota.Guarantee(t.Tenant()) {
 		// It needs a fraction, and its own tenant is on fewer GPUs than it is guaranteed.
 		usage = charge.WholeGPUMilli - slack
 	}
@@ -157,7 +157,7 @@ func (pr *preemptor) checkBackfillOverrun(v *Task) bool {
 // hostsWithBackfillOverrun lists the hosts of the preemptor's reservation if a task there has backfilled it and is
 // overdue.
 func (pr *preemptor) hostsWithBackfillOverrun() (hosts []int) {
-	r := pr.task.reservation()
+	r := pr.task.Reservation()
 	if r == nil {
 		return nil
 	}
@@ -178,7 +178,7 @@ func (t *Task) mayPreemptByPriority(victim *Task) bool {
 	// An adopted workload is a set of Kubernetes pods. If it has a lower SubPriority, it is evicted even if it is
 	// non-preemptible, as kube-scheduler would do.
 	evictable := !victim.nonPreemptible() || (victim.Spec.AdoptedWorkload != "" && victim.Spec.SubPriority < t.Spec.SubPriority)
-	return t.preemptsLower() && victim.Spec.Tenant == t.Spec.Tenant && t.Spec.Outranks(victim.Spec) && evictable
+	return t.preemptsLower() && victim.Tenant() == t.Tenant() && t.Spec.Outranks(victim.Spec) && evictable
 }
 
 func (t *Task) preemptsLower() bool {
@@ -207,7 +207,7 @@ func (pe *preemption) lowerPriorityLeases(t *Task) (out []*Lease) {
 // preemptForQuotaLimit preempts by priority for a task that its tenant's quota limit blocks, and reports whether it
 // did. It finds a place first, and then adds victims until the limit allows the task.
 func (pe *preemption) preemptForQuotaLimit(t *Task) bool {
-	if !t.preemptsLower() || !t.IsQueued() || !pe.quota.HasLimits(t.Spec.Tenant) ||
+	if !t.preemptsLower() || !t.IsQueued() || !pe.quota.HasLimits(t.Tenant()) ||
 		pe.now < t.nextPreemptAt || // Its last search was too recent.
 		t.request().NeedsNoGPU() {
 		return false
@@ -280,7 +280,7 @@ func (pr *preemptor) withinLimitsWithout(victims []recall.Victim, parts []work.P
 func (pe *preemption) awaitsOwnQuota(r *Reservation) bool {
 	return slices.ContainsFunc(r.OtherVictims, func(id work.TaskID) bool {
 		v := pe.tasks[id]
-		if v == nil || v.newestLease == nil || v.Spec.Tenant != pe.tasks[r.Task].Spec.Tenant {
+		if v == nil || v.newestLease == nil || v.Tenant() != pe.tasks[r.Task].Tenant() {
 			return false
 		}
 		releasing, _ := v.newestLease.releasing()

@@ -327,7 +327,7 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 		}
 	case "tenants":
 		for _, x := range s.e.Tenants() {
-			fmt.Fprintf(&b, "%s holds %g GPUs, limit %g\n", x.Name, float64(s.e.HeldMilli(x.Name))/1000, x.LimitGPUs)
+			fmt.Fprintf(&b, "%s holds %g GPUs, limit %g\n", x.Name, float64(s.e.Usage(x.Name).Milli)/1000, x.LimitGPUs)
 		}
 	case "gpus":
 		for _, g := range s.e.GPUs() {

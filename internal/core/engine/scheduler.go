@@ -179,7 +179,7 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 
 // attempt places a task, or else preempts for it, or else reserves GPUs for it.
 func (sc *scheduler) attempt(t *Task) outcome {
-	if own := t.reservation(); own != nil && own.preempts() {
+	if own := t.Reservation(); own != nil && own.preempts() {
 		return preempting
 	}
 	if t.IsParked() && sc.wakeDespitePreemptors(t) {
@@ -192,7 +192,7 @@ func (sc *scheduler) attempt(t *Task) outcome {
 		result = preempting
 	case result == noCapacity && !t.IsParked():
 		sc.backfill.reserve(t.pool, t)
-		if r := t.reservation(); r != nil && r != suspended && r.At <= sc.now {
+		if r := t.Reservation(); r != nil && r != suspended && r.At <= sc.now {
 			// The reservation is already due, so preempt overdue backfilled tasks.
 			sc.suspendReservation(r)
 			if sc.preemption.preemptFor(t) {
@@ -317,7 +317,7 @@ func (sc *scheduler) tryPlace(t *Task, backfilling *Reservation) outcome {
 
 // tryWake gives a woken task GPUs on its host.
 func (sc *scheduler) tryWake(t *Task) outcome {
-	h := sc.cluster.Hosts[t.lease.Parts[0].Host]
+	h := sc.hostAt(t.lease.Parts[0].Host)
 	switch {
 	case !h.Up:
 		return unschedulable
@@ -332,7 +332,7 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 
 	original := t.lease.Parts[0].ParkedSlices
 	unavailable := func(s work.Slice) bool {
-		return !sc.cluster.Usable(s.GPU) || len(sc.cluster.GPUs[s.GPU].Allocations) > 0
+		return !sc.cluster.Usable(s.GPU) || !sc.gpuAt(s.GPU).IsEmpty()
 	}
 	if !slices.ContainsFunc(original, unavailable) {
 		parts[0].Slices = original // prefer its own GPUs: other parked tasks have claims on the rest

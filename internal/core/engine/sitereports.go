@@ -205,7 +205,7 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 		r.Msg = "member " + strconv.Itoa(ev.Owner.Member) + " " + r.Msg
 	}
 	for _, p := range l.Parts {
-		if h := sr.cluster.Hosts[p.Host]; !h.Up && p.Phase != PhaseEnded { // the outage may have caused the failure
+		if h := sr.hostAt(p.Host); !h.Up && p.Phase != PhaseEnded { // the outage may have caused the failure
 			sr.requeueInterrupted(l, work.HostLost.Reasonf("%s, and host %s of another member is unreachable", r.Msg, h.Info.Name))
 			return
 		}

@@ -208,6 +208,15 @@ func (t *Task) IsParked() bool { return t.State == work.Parked }
 // IsIdle reports whether the task's GPUs were last measured as idle.
 func (t *Task) IsIdle() bool { return t.Utilisation.Kind == elastic.Idle }
 
+// HasEnded reports whether the task is in a terminal state. It may still hold resources.
+func (t *Task) HasEnded() bool { return t.State.Terminal() }
+
+// IsModelWorker reports whether the task runs engines for the model gateway.
+func (t *Task) IsModelWorker() bool { return t.Spec.IsModelWorker() }
+
+// Tenant returns the name of the tenant that the task is charged to.
+func (t *Task) Tenant() string { return t.Spec.Tenant }
+
 func (t *Task) restartsToResize() bool { return t.Spec.OnResize == work.ResizeRestart }
 
 func (t *Task) nonPreemptible() bool {
@@ -215,7 +224,7 @@ func (t *Task) nonPreemptible() bool {
 }
 
 // mode is the mode in which the task's pool serves its tenant.
-func (t *Task) mode() work.PoolMode { return t.pool.modeFor(t.Spec.Tenant) }
+func (t *Task) mode() work.PoolMode { return t.pool.modeFor(t.Tenant()) }
 
 // moreUrgentThan compares the priorities of two tasks, and then their classes.
 func (t *Task) moreUrgentThan(o *Task) bool {
@@ -230,8 +239,8 @@ func classOf(t *Task) work.Class {
 	return cmp.Or(t.Spec.Class, work.Training)
 }
 
-// reservation is the task's reservation, or nil.
-func (t *Task) reservation() *Reservation {
+// Reservation is the task's reservation, or nil.
+func (t *Task) Reservation() *Reservation {
 	for _, r := range t.pool.Reservations {
 		if r.Task == t.ID {
 			return r
@@ -257,7 +266,7 @@ func (t *Task) exemptFromReclaim() bool {
 			return true
 		}
 	}
-	return slices.Contains(t.pool.Elastic.Exempt, t.Spec.Tenant)
+	return slices.Contains(t.pool.Elastic.Exempt, t.Tenant())
 }
 
 // preemptedWhenIdle reports whether an idle task is preempted (requeued, or its external lease revoked) instead of
@@ -306,11 +315,11 @@ func (t *Task) releaseGrace() time.Duration {
 
 func (t *Task) whyParkedIdle(cause string, now work.Time) work.Reason {
 	return work.Idle.Reasonf("parked because its GPUs were idle for %s%s%s; resume it with gpupool task wake %d",
-		formatSeconds(now.Sub(t.Utilisation.Since)), memoryAllocatedNote(t.Utilisation), cause, t.ID)
+		work.FormatSeconds(now.Sub(t.Utilisation.Since)), memoryAllocatedNote(t.Utilisation), cause, t.ID)
 }
 
-// parkableIfDynamic reports whether the task would be parked if it were idle in a dynamic pool.
-func (t *Task) parkableIfDynamic() bool {
+// ParkableIfDynamic reports whether the task would be parked if it were idle in a dynamic pool.
+func (t *Task) ParkableIfDynamic() bool {
 	r := t.Spec.Request
 	return r.GPUs > 0 && r.MemberCount() == 1 && !t.Spec.IsExternalLease() &&
 		t.idleAction() == work.IdlePark && !t.exemptFromReclaim()

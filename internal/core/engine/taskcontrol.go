@@ -106,7 +106,7 @@ func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 		// loses the exemption. If an operator sets the limit, the task is exempt whenever that exceeds the pool's.
 		amendment.RuntimeLimitExempt = amendment.RuntimeLimitExempt && !longerLimit(amendment.MaxRuntime, original.MaxRuntime)
 		if ev.Operator {
-			amendment.RuntimeLimitExempt = longerLimit(amendment.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun)
+			amendment.RuntimeLimitExempt = longerLimit(amendment.MaxRuntime, t.poolLimit().MaxRun)
 		}
 	}
 	if ev.TTL != nil {
@@ -149,14 +149,14 @@ func (tc *taskControl) validateChange(t *Task, change *SpecChanged, operator boo
 	if err := t.pool.checkPriority(proposed.Spec); err != nil && change.Priority != t.Spec.Priority && !operator {
 		return err
 	}
-	ran, limit := t.LimitUsed(tc.now), proposed.runTimeLimit()
+	ran, limit := t.LimitUsed(tc.now), proposed.RunTimeLimit()
 	switch {
 	case change.MaxRuntime == t.Spec.MaxRuntime:
 		return nil
 	case limit > 0 && limit <= ran:
 		return work.Conflictf("task %d has already run for %s, so that limit would stop it now: set a longer one, or stop it with gpupool cancel %d",
-			t.ID, formatSeconds(ran), t.ID)
-	case operator || t.lease == nil || !longerLimit(limit, t.runTimeLimit()):
+			t.ID, work.FormatSeconds(ran), t.ID)
+	case operator || t.lease == nil || !longerLimit(limit, t.RunTimeLimit()):
 		return nil
 	}
 	return tc.checkExtension(&proposed)
@@ -169,7 +169,7 @@ func longerLimit(a, b time.Duration) bool { return b != 0 && (a == 0 || a > b) }
 func (tc *taskControl) checkExtension(t *Task) error {
 	// ends is the latest time at which the task would free its GPUs, including its grace period.
 	ends := never
-	if m := t.runTimeLimit(); m > 0 {
+	if m := t.RunTimeLimit(); m > 0 {
 		ends = tc.now.Add(m - t.LimitUsed(tc.now) + tc.grace(t))
 	}
 	holds := func(gpu int) bool {
@@ -180,7 +180,7 @@ func (tc *taskControl) checkExtension(t *Task) error {
 	for _, p := range tc.pools.all {
 		for _, r := range p.Reservations {
 			reservingSpec := tc.tasks[r.Task].Spec
-			reservedByOtherTenant := reservingSpec.Tenant != t.Spec.Tenant && anyGPU(r.Parts, holds)
+			reservedByOtherTenant := reservingSpec.Tenant != t.Tenant() && anyGPU(r.Parts, holds)
 			wouldDelay := (reservedByOtherTenant || t.Backfill.For == r.Task) && ends > r.At
 			if !wouldDelay {
 				continue
@@ -196,7 +196,7 @@ func (tc *taskControl) checkExtension(t *Task) error {
 	}
 
 	for _, b := range tc.bookings.All() {
-		if b.Tenant != t.Spec.Tenant && tc.now < b.From && ends > b.From && // It would run into another tenant's booking.
+		if b.Tenant != t.Tenant() && tc.now < b.From && ends > b.From && // It would run into another tenant's booking.
 			tc.placer.latestStart(t, b) < t.StartedAt && // With this limit it could not have started there.
 			slices.ContainsFunc(b.GPUs, holds) {
 			return work.Conflictf(
@@ -223,7 +223,7 @@ func (tc *taskControl) enforceTimeLimit(t *Task) {
 func (tc *taskControl) warnOfTimeLimit(t *Task) {
 	tc.emit(Warned{
 		Task:   t.ID,
-		At:     max(t.runDeadline(), tc.now.Add(warningLead(t.runTimeLimit()))),
+		At:     max(t.RunDeadline(), tc.now.Add(warningLead(t.RunTimeLimit()))),
 		Reason: work.TimeLimitReached.Reasonf("it will reach its time limit of %s", t.describeLimit()),
 	})
 }

@@ -251,7 +251,7 @@ func (ts *taskStore) finishRun(t *Task, f StateChanged) {
 	ran := t.endOfRun(ts.now).Sub(t.StartedAt)
 	// A model worker's life says nothing about jobs. Releases that had no floor learned from it all the same.
 	if (f.State == work.Succeeded || f.State == work.Failed) && !t.Spec.IsExternalLease() && t.OnEndOf == 0 &&
-		(t.pool.Floor == nil || !t.Spec.IsModelWorker()) {
+		(t.pool.Floor == nil || !t.IsModelWorker()) {
 		ts.predictor.forecast.Learn(t.forecastJob(), t.Prediction, t.SavedRunTime+t.RunTimeBeforePark+ran)
 	}
 	t.PriorRunTime += ran

@@ -60,9 +60,9 @@ func (t *Task) gpuTime(d time.Duration) int64 {
 	return d.Milliseconds() * int64(t.lease.milli()) / 1000
 }
 
-// runTimeLimit is the task's time limit over all attempts, or 0. Only an operator can lift the pool's limit.
-func (t *Task) runTimeLimit() time.Duration {
-	requested, poolLimit := t.Spec.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun
+// RunTimeLimit is the task's time limit over all attempts, or 0. Only an operator can lift the pool's limit.
+func (t *Task) RunTimeLimit() time.Duration {
+	requested, poolLimit := t.Spec.MaxRuntime, t.poolLimit().MaxRun
 	if !t.Spec.RuntimeLimitExempt && (requested == 0 || poolLimit > 0 && poolLimit < requested) {
 		return poolLimit
 	}
@@ -74,7 +74,7 @@ func (t *Task) LimitUsed(now work.Time) time.Duration { return t.RunTime(now) - 
 
 // limitLeft is how much of its time limit was left when the task last started or stopped running.
 func (t *Task) limitLeft() time.Duration {
-	return t.runTimeLimit() - (t.PriorRunTime - t.UncountedRunTime)
+	return t.RunTimeLimit() - (t.PriorRunTime - t.UncountedRunTime)
 }
 
 // renewsLimit reports whether a requeue for this reason gives the task its whole time limit again.
@@ -93,11 +93,11 @@ func (t *Task) losesPosition() bool {
 }
 
 // hasPoolLimit reports whether the time limit is the pool's. Only then is the task warned first.
-func (t *Task) hasPoolLimit() bool { return t.runTimeLimit() != t.Spec.MaxRuntime }
+func (t *Task) hasPoolLimit() bool { return t.RunTimeLimit() != t.Spec.MaxRuntime }
 
-// runDeadline is when a task reaches its time limit, or 0. A parked task has a deadline too, because it still holds
+// RunDeadline is when a task reaches its time limit, or 0. A parked task has a deadline too, because it still holds
 // CPUs and memory: it must be woken within its remaining time.
-func (t *Task) runDeadline() work.Time {
+func (t *Task) RunDeadline() work.Time {
 	since := t.StartedAt
 	if t.IsParked() && !t.WakeRequested {
 		since = t.LastMovedAt // For a parked task, this is when it was parked.
@@ -105,7 +105,7 @@ func (t *Task) runDeadline() work.Time {
 		return 0
 	}
 	switch {
-	case t.runTimeLimit() == 0:
+	case t.RunTimeLimit() == 0:
 		return 0
 	case t.hasPoolLimit(): // Never stop it before the deadline announced in its last warning.
 		return max(since.Add(t.limitLeft()), t.AnnouncedDeadlines.RunDeadline)
@@ -114,7 +114,7 @@ func (t *Task) runDeadline() work.Time {
 }
 
 func (t *Task) describeLimit() string {
-	limit := work.FormatDuration(t.runTimeLimit())
+	limit := work.FormatDuration(t.RunTimeLimit())
 	if t.hasPoolLimit() {
 		return limit + " (set by pool " + t.pool.Name + ")"
 	}
@@ -123,7 +123,7 @@ func (t *Task) describeLimit() string {
 
 // idleDeadline is when an idle task reaches its pool's idle limit, or 0.
 func (t *Task) idleDeadline() work.Time {
-	maxIdle := t.pool.timeLimit(t.Spec).MaxIdle
+	maxIdle := t.poolLimit().MaxIdle
 	if maxIdle == 0 || !t.IsIdle() {
 		return 0
 	}
@@ -145,3 +145,5 @@ func (t *Task) detachedDeadline() work.Time {
 
 // warningLead is how long before a limit of d is reached the task is warned.
 func warningLead(d time.Duration) time.Duration { return min(d/4, 10*time.Minute) }
+
+func (t *Task) poolLimit() work.TimeLimit { return t.pool.timeLimit(t.Spec) }

@@ -133,7 +133,7 @@ func (n *tenancy) observe(fact Fact) {
 		n.promised[t.ID] = false
 		n.told[t.ID] = f.ResumedFromEpoch != 0 && n.told[t.ID] || n.e.explainer.describeBorrowing(t) != ""
 	case Suspending: // Its own user may have moved its end into a booking.
-		n.told[t.ID] = n.told[t.ID] || t.runTimeLimit() > 0 && n.booking
+		n.told[t.ID] = n.told[t.ID] || t.RunTimeLimit() > 0 && n.booking
 	case SpecChanged: // The same.
 		n.told[t.ID] = n.told[t.ID] || n.e.explainer.describeBorrowing(t) != ""
 	case StateChanged:
@@ -183,7 +183,7 @@ func (n *tenancy) checkLimit(t *Task) {
 // checkTurn verifies that a whole GPU goes past a waiting newcomer only by a right, or to a tenant that has used as little.
 func (n *tenancy) checkTurn(t *Task, f Placed) {
 	waits := n.newcomer
-	if waits == nil || waits.State != work.Queued || waits.Epoch > 0 || waits.reservation() != nil || t.Spec.Request.GPUs == 0 {
+	if waits == nil || waits.State != work.Queued || waits.Epoch > 0 || waits.Reservation() != nil || t.Spec.Request.GPUs == 0 {
 		return
 	}
 	used, _, _ := t.pool.shares.FairShare(n.now, t.Spec.Tenant)

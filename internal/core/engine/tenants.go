@@ -105,7 +105,7 @@ func (am *admin) tasksOfRemovedTenant(name string) (ids []work.TaskID, err error
 	}
 	for _, id := range am.taskStore.ended {
 		switch t := am.tasks[id]; {
-		case t.Spec.Tenant != name: // Skip other tenants' tasks.
+		case t.Tenant() != name: // Skip other tenants' tasks.
 		case t.newestLease != nil: // It still holds resources.
 			return nil, work.Conflictf("a removed tenant was also named %s, and the GPUs of its task %d are still being "+
 				"freed: retry later, or remove the host if it is gone for good (gpupool hosts remove)", name, id)
@@ -125,7 +125,7 @@ func (am *admin) removeTenant(name string) error {
 	}
 	n := 0
 	for _, t := range am.tasks { // map order is irrelevant: it only counts
-		if t.Spec.Tenant == name && !t.State.Terminal() {
+		if t.Tenant() == name && !t.HasEnded() {
 			n++
 		}
 	}

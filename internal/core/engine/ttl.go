@@ -70,7 +70,7 @@ type stopwatchKey struct {
 // mayExpire reports whether a task is subject to a TTL. A task that has already run, or for which others are being
 // preempted, never expires. A backfill reservation suspends the pool's default TTL, but not a TTL that the user set.
 func (t *Task) mayExpire() bool {
-	r := t.reservation()
+	r := t.Reservation()
 	return t.IsQueued() && t.inQueue && t.Spec.TTL > 0 &&
 		t.StartedAt == 0 && // It has never run.
 		(r == nil || (!r.preempts() && !t.Spec.TTLIsPoolDefault)) // No reservation suspends its TTL.
@@ -239,14 +239,14 @@ func (tt *ttlPolicy) isExempt(t *Task) bool {
 	}
 	ahead := 0                                          // the total size of the tenant's tasks that are ahead of t
 	for subQueue := range t.pool.queue.AllSubQueues() { // map order is irrelevant: a sum of whole numbers
-		if subQueue.Tenant == t.Spec.Tenant {
+		if subQueue.Tenant == t.Tenant() {
 			n, _ := slices.BinarySearchFunc(subQueue.Items(), t.item, queue.Item.Compare)
 			ahead += n * size(tt.tasks[subQueue.First().ID])
 		}
 	}
 
 	capacity, _, _ := tt.cluster.Capacity(t.pool.Name)
-	_, entitled, _ := t.pool.shares.FairShare(tt.now, t.Spec.Tenant)
+	_, entitled, _ := t.pool.shares.FairShare(tt.now, t.Tenant())
 	// entitled is a fraction of the pool. Adding 1 lets an exact fit pass despite rounding.
 	return ahead == 0 || float64(ahead+size(t)) < entitled*float64(capacity)+1
 }
@@ -281,7 +281,7 @@ func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Tas
 // mayBeBlockedByOthers reports whether a task waits for something that another tenant could be holding.
 func (tt *ttlPolicy) mayBeBlockedByOthers(t *Task) bool {
 	p := t.pool
-	if !tt.othersUse(p, t.Spec.Tenant) {
+	if !tt.othersUse(p, t.Tenant()) {
 		return false
 	}
 	r := p.requestOf(t)
@@ -293,7 +293,7 @@ func (tt *ttlPolicy) mayBeBlockedByOthers(t *Task) bool {
 func (tt *ttlPolicy) othersUse(p *pool, tenant string) bool {
 	_, holding := p.shares.CountOtherTenants(tenant)
 	return holding > 0 || p.parked > 0 ||
-		slices.ContainsFunc(p.Reservations, func(r *Reservation) bool { return tt.tasks[r.Task].Spec.Tenant != tenant }) ||
+		slices.ContainsFunc(p.Reservations, func(r *Reservation) bool { return tt.tasks[r.Task].Tenant() != tenant }) ||
 		slices.ContainsFunc(tt.bookings.All(), func(b *booking.Entry) bool { return b.Pool == p.Name && b.Tenant != tenant })
 }
 
@@ -310,7 +310,7 @@ func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func())
 	var suspended []*Reservation
 	for _, p := range tt.pools.all {
 		for _, r := range p.Reservations {
-			if r.inForce && tt.tasks[r.Task].Spec.Tenant == tenant {
+			if r.inForce && tt.tasks[r.Task].Tenant() == tenant {
 				tt.suspendReservation(r)
 				suspended = append(suspended, r)
 			}
@@ -337,7 +337,7 @@ func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func())
 // it also excludes the GPUs lent by other tenants' parked (suspended) tasks.
 func (tt *ttlPolicy) fits(t *Task) bool {
 	defer tt.hideFromPlacement(tt.placer.bookedGPUs(t))()
-	ofOtherTenant := func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }
+	ofOtherTenant := func(o *Task) bool { return o.Tenant() != t.Tenant() }
 	lentByOthers := slices.DeleteFunc(tt.placer.forbiddenLentGPUs(t), func(g int) bool {
 		return !slices.ContainsFunc(tt.leases.parkedTasksByGPU[g], ofOtherTenant)
 	})

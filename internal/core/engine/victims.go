@@ -83,7 +83,7 @@ const (
 // no candidates. Searches by quota, loan or resizing are costly, so they wait for nextPreemptAt.
 func (pe *preemption) newPreemptor(t *Task) *preemptor {
 	p := t.pool
-	if r := t.reservation(); r != nil && r.preempts() || p.requestOf(t).NeedsNoGPU() {
+	if r := t.Reservation(); r != nil && r.preempts() || p.requestOf(t).NeedsNoGPU() {
 		return nil
 	}
 	x := preemptor{preemption: pe, task: t, woken: t.IsParked(), retryAt: never}
@@ -94,7 +94,7 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 	case pe.now >= t.nextPreemptAt:
 		x.withinGuarantee = pe.mayClaimQuota(t)
 		x.reclaimsLoan = p.borrowers > 0
-		x.mayResize = p.slicesGPUsFor(t.Spec.Tenant) && len(p.resizable) > 0
+		x.mayResize = p.slicesGPUsFor(t.Tenant()) && len(p.resizable) > 0
 		x.hasLowerPriorityVictims = len(pe.lowerPriorityLeases(t)) > 0
 	}
 
@@ -115,7 +115,7 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 // preempted for the tenant.
 func (pe *preemption) mayClaimQuota(t *Task) bool {
 	return pe.pools.withinGuarantee(t) &&
-		pe.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, pe.demandOf(t).Plus(pe.pools.pendingDemand(t)))
+		pe.quota.WithinGuarantee(t.Tenant(), t.pool.Name, pe.demandOf(t).Plus(pe.pools.pendingDemand(t)))
 }
 
 // chooseVictims returns the cheapest victims and the capacity that they free. It fails if there are none, if the task
@@ -159,7 +159,7 @@ func (pr *preemptor) search(q placement.Query) (recall.Plan, bool) {
 		defer pr.assumePendingChanges()() // Meanwhile, quotas count closing leases as released and bookings as claimed.
 		params.Allows = pr.quotasAllow
 		for _, l := range pr.leases.byKey { // map order is irrelevant: a maximum
-			if v := l.task; v.Loan == quotaLoan && v.pool == t.pool && v.Spec.Tenant != t.Spec.Tenant && l.runningSteadily() {
+			if v := l.task; v.Loan == quotaLoan && v.pool == t.pool && v.Tenant() != t.Tenant() && l.runningSteadily() {
 				pr.borrowersShieldedUntil = max(pr.borrowersShieldedUntil, t.mayPreemptAt(v))
 			}
 		}
@@ -249,9 +249,9 @@ func (pr *preemptor) considerIdle(v *Task, c *recall.Candidate) bool {
 		return false
 	}
 
-	parkCost := pr.parkCost(v)
-	pr.retryNoLaterThan(v.Utilisation.Since.Add(parkCost.Total()))
-	if (pr.woken && idleFor < minIdleForWake) || (!pr.woken && !elastic.WorthParking(idleFor, parkCost)) {
+	ParkCost := pr.ParkCost(v)
+	pr.retryNoLaterThan(v.Utilisation.Since.Add(ParkCost.Total()))
+	if (pr.woken && idleFor < minIdleForWake) || (!pr.woken && !elastic.WorthParking(idleFor, ParkCost)) {
 		return false
 	}
 
@@ -304,7 +304,7 @@ func (pr *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
 	switch {
 	case pr.placer.reclaimable(l): // It loses no work.
 		c.Cost, until = 1, 0
-	case v.Spec.IsModelWorker() && pr.placer.onFloor(v.pool, c.Parts):
+	case v.IsModelWorker() && pr.placer.onFloor(v.pool, c.Parts):
 		c.Cost += 2 * lastChoicePenalty
 	case v.Loan == "" && !pr.borrows(l): // Those that were told that they borrow go first, even if that means waiting.
 		c.Cost += lastChoicePenalty
@@ -320,12 +320,12 @@ func (pr *preemptor) considerByEntitlement(v *Task, c *recall.Candidate) bool {
 // a notebook that wakes repeatedly could keep v from ever finishing.
 func (pr *preemptor) hasLentTo(v *Task) bool {
 	l := v.lease
-	if v.PreemptionCount > 0 && v.Spec.Tenant != pr.task.Spec.Tenant && !pr.withinGuarantee && pr.quota.Headroom(v.Spec.Tenant) >= 0 {
+	if v.PreemptionCount > 0 && v.Tenant() != pr.task.Tenant() && !pr.withinGuarantee && pr.quota.Headroom(v.Tenant()) >= 0 {
 		return false
 	}
 	claimed := func(g *placement.GPU) bool { return slices.Contains(pr.leases.parkedTasksByGPU[g.Number], pr.task) }
 	return pr.findGPU(l, claimed) != nil || // v is on a GPU that the preemptor had before parking.
-		(pr.borrows(l) && pr.cluster.Hosts[l.Parts[0].Host].Pool == pr.task.pool.Name) // v borrows from the preemptor's pool.
+		(pr.borrows(l) && pr.hostAt(l.Parts[0].Host).Pool == pr.task.pool.Name) // v borrows from the preemptor's pool.
 }
 
 // considerBorrower accepts a task on a woken task's GPU, regardless of the minimum run time. A borrower whose idle
@@ -355,7 +355,7 @@ func (pr *preemptor) considerStarting(v *Task, c *recall.Candidate) bool {
 
 // hasClaimOn reports whether the preemptor's guaranteed quota or its pool's loan entitles it to a task's GPUs.
 func (pr *preemptor) hasClaimOn(v *Task) bool {
-	return (pr.reclaimsLoan && pr.borrows(v.lease)) || (pr.withinGuarantee && v.Spec.Tenant != pr.task.Spec.Tenant)
+	return (pr.reclaimsLoan && pr.borrows(v.lease)) || (pr.withinGuarantee && v.Tenant() != pr.task.Tenant())
 }
 
 // crowdingCost steers a parkable preemptor away from hosts that already have many parkable tasks. A parked task can
@@ -367,7 +367,7 @@ func (pr *preemptor) crowdingCost(l *Lease) int64 {
 	}
 	h := l.Parts[0].Host
 	return int64(pr.parkedOrParkableTasksOn(h)) * int64(crowdingPenalty/time.Millisecond) /
-		int64(len(pr.cluster.Hosts[h].GPUs))
+		int64(len(pr.hostAt(h).GPUs))
 }
 
 // candidateHosts adds the hosts with idle or movable tasks to out, for a preemptor that has no claim on the whole pool.
@@ -401,18 +401,18 @@ func (pe *preemption) protectedAfterWakeUntil(l *Lease) work.Time {
 	if l.ResumedFromEpoch == 0 { // it was never parked
 		return 0
 	}
-	return l.Since.Add(minRunAfterWakeFactor * pe.parkCost(l.task).Total())
+	return l.Since.Add(minRunAfterWakeFactor * pe.ParkCost(l.task).Total())
 }
 
 // parkedOrParkableTasksOn counts the tasks that are parked on a host or may be parked there.
 func (pe *preemption) parkedOrParkableTasksOn(host int) (n int) {
-	for _, g := range pe.cluster.Hosts[host].GPUs {
+	for _, g := range pe.hostAt(host).GPUs {
 		for _, t := range pe.leases.parkedTasksByGPU[g] {
 			if t.lease.Parts[0].ParkedSlices[0].GPU == g { // Count each task once, at its first GPU.
 				n++
 			}
 		}
-		for _, held := range pe.cluster.GPUs[g].Allocations {
+		for _, held := range pe.gpuAt(g).Allocations {
 			if t := pe.tasks[held.Owner.Task]; t != nil && t.idleAction() == work.IdlePark {
 				n++
 			}

@@ -28,7 +28,7 @@ func (pr *preemptor) considerShrink(victim *Task, candidate *recall.Candidate) b
 	eligible := pr.mayResize && hasOneSlice && underused &&
 		victim.PlannedRestart == nil &&
 		victim.Utilisation.MemMiB > 0 && // Its memory use has been measured.
-		victim.Spec.Tenant == pr.task.Spec.Tenant && !victim.Spec.NoShare &&
+		victim.Tenant() == pr.task.Tenant() && !victim.Spec.NoShare &&
 		preemptorRequest.IsFractional() &&
 		pr.mayResizeOrMigrate(victim) &&
 		slices.ContainsFunc(preemptorRequest.FractionalFits(pr.cluster.Geometry(slice.GPU).Model), withoutMIG)

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"iter"
 	"slices"
-	"time"
 
-	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/placement"
@@ -67,9 +65,6 @@ func (e *Engine) Tenant(name string) (work.Tenant, bool) {
 	}
 	return work.Tenant{}, false
 }
-
-// HeldMilli is what a tenant holds, in thousandths of GPUs.
-func (e *Engine) HeldMilli(tenant string) int { return e.quota.Usage(tenant).Milli }
 
 // Usage is what a tenant uses in all pools.
 func (e *Engine) Usage(tenant string) quota.Usage { return e.quota.Usage(tenant) }
@@ -212,9 +207,6 @@ func (e *Engine) CheckPriority(s *work.Spec) error {
 	return nil
 }
 
-// Reservation returns the GPUs that the scheduler holds for a queued task, or nil.
-func (e *Engine) Reservation(t *Task) *Reservation { return t.reservation() }
-
 // CheckFeasible returns an error if the task's pool has hosts and none could ever hold it.
 func (e *Engine) CheckFeasible(s *work.Spec) error { return e.admission.checkFeasible(s) }
 
@@ -222,12 +214,6 @@ func (e *Engine) CheckFeasible(s *work.Spec) error { return e.admission.checkFea
 func (e *Engine) PlanRerun(t *Task, wholeArray bool) (Rerun, error) {
 	return e.admission.planRerun(t, wholeArray)
 }
-
-// MaxRun is a task's time limit, or 0.
-func (e *Engine) MaxRun(t *Task) time.Duration { return t.runTimeLimit() }
-
-// RunsUntil is when a running task reaches its time limit, or 0.
-func (e *Engine) RunsUntil(t *Task) work.Time { return t.runDeadline() }
 
 // PreemptionNotice reports whether a lease is being preempted, by when it must be released, and why.
 func (e *Engine) PreemptionNotice(l *Lease) (deadline work.Time, reason work.Reason, preempting bool) {
@@ -241,12 +227,6 @@ func (e *Engine) PreemptionNotice(l *Lease) (deadline work.Time, reason work.Rea
 	}
 	return 0, work.Reason{}, false
 }
-
-// ParkCost estimates how long it takes to suspend and resume a task.
-func (e *Engine) ParkCost(t *Task) elastic.Cost { return e.parkCost(t) }
-
-// ParkableIfDynamic reports whether a task would be parked if it were idle in a dynamic pool.
-func (e *Engine) ParkableIfDynamic(t *Task) bool { return t.parkableIfDynamic() }
 
 // MilliIfDynamic is what a task would hold in a dynamic pool, in thousandths of GPUs.
 func (e *Engine) MilliIfDynamic(t *Task) int {

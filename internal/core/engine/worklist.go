@@ -6,8 +6,6 @@ type worklist[T any] struct{ items []T }
 
 func (w *worklist[T]) add(items ...T) { w.items = append(w.items, items...) }
 
-func (w *worklist[T]) empty() bool { return len(w.items) == 0 }
-
 // drain yields the items in order, including those added meanwhile, and leaves the list empty.
 func (w *worklist[T]) drain(yield func(T) bool) {
 	for i := 0; i < len(w.items); i++ {

@@ -241,8 +241,7 @@ func (f *Forecaster) calibrate(predicted Forecast, ran time.Duration) {
 func (f *Forecaster) Coverage() (within, total int) { return f.covered, f.predicted }
 
 // history returns the most specific kind with enough samples, or else the most general one that exists, or nil.
-func (f *Forecaster) history(k *features) *entry {
-	var last *entry
+func (f *Forecaster) history(k *features) (last *entry) {
 	for i := range levels {
 		if e := f.store.entries[k.keyAt(i)]; e != nil {
 			if f.hasEnoughSamples(e) {

@@ -111,6 +111,9 @@ type GPU struct {
 	HealthReason   string // the reason for any health other than ok
 }
 
+// IsEmpty reports whether nothing is allocated on the GPU.
+func (g *GPU) IsEmpty() bool { return len(g.Allocations) == 0 }
+
 // Cluster holds all hosts and GPUs, and an index for each pool. It is not safe for concurrent use.
 type Cluster struct {
 	Hosts  []*Host
@@ -255,9 +258,8 @@ func (c *Cluster) GPUByID(id string) *GPU { return c.byID[id] }
 
 // nvlinkMasks turns the NVLink domain of each GPU into a mask for each domain, or nil if there is only
 // one. GPUs that name no domain count as one domain.
-func nvlinkMasks(domains []string) []uint64 {
+func nvlinkMasks(domains []string) (out []uint64) {
 	var names []string
-	var out []uint64
 	for i, name := range domains {
 		k := slices.Index(names, name)
 		if k < 0 {

@@ -164,4 +164,4 @@ func (c *Cluster) HostEmpty(n int) bool {
 }
 
 // Empty reports whether the GPU is neither allocated nor reserved.
-func (g *GPU) Empty() bool { return len(g.Allocations) == 0 && !g.Reserved }
+func (g *GPU) Empty() bool { return g.IsEmpty() && !g.Reserved }

@@ -21,8 +21,7 @@ type domainIndex struct {
 }
 
 // domainsOf returns the indexes of a host's domains, narrowest first, and creates those that are new.
-func (p *poolIndex) domainsOf(c *Cluster, h *Host, model int) []*hostIndex {
-	var out []*hostIndex
+func (p *poolIndex) domainsOf(c *Cluster, h *Host, model int) (out []*hostIndex) {
 	for len(p.topology) < len(c.Topology) {
 		p.topology = append(p.topology, topologyLevel{})
 	}

@@ -113,8 +113,7 @@ func (q *Queue) Push(k SubQueueKey, x Item) bool {
 	return !found
 }
 
-func (q *Queue) addSubQueue(k SubQueueKey) *SubQueue {
-	var sub *SubQueue
+func (q *Queue) addSubQueue(k SubQueueKey) (sub *SubQueue) {
 	if last := len(q.spare) - 1; last >= 0 {
 		sub = q.spare[last]
 		q.spare = q.spare[:last]

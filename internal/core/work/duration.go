@@ -33,7 +33,7 @@ func ParseDuration(s string) (time.Duration, error) {
 		if m == nil {
 			return 0, errSyntax
 		}
-		n, err := parseDecimal(m[1])
+		n, err := strconv.ParseFloat(withDecimalPoint(m[1]), 64)
 		unit := durationUnit(m[2])
 		if err != nil || unit == 0 || float64(sum)+n*float64(unit) > math.MaxInt64/2 {
 			return 0, errSyntax
@@ -71,9 +71,6 @@ func durationUnit(name string) int64 {
 	return int64(unit)
 }
 
-// parseDecimal reads a number with a decimal point or comma.
-func parseDecimal(s string) (float64, error) { return strconv.ParseFloat(withDecimalPoint(s), 64) }
-
 // withDecimalPoint replaces a decimal comma. It leaves 1,500 alone, which may also mean 1500.
 func withDecimalPoint(s string) string {
 	whole, fraction, found := strings.Cut(s, ",")
@@ -82,3 +79,9 @@ func withDecimalPoint(s string) string {
 	}
 	return whole + "." + fraction
 }
+
+// FormatSeconds is FormatDuration, rounded to seconds.
+func FormatSeconds(d time.Duration) string { return FormatDuration(d.Round(time.Second)) }
+
+// Seconds converts a number of seconds to a duration.
+func Seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

@@ -43,8 +43,6 @@ func (t *term) remaining() time.Duration {
 	}
 }
 
-func (t *term) valid() bool { return t.remaining() > 0 }
-
 func (t *term) setLastError(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -85,7 +85,7 @@ func (j *Journal) currentTerm(ctx context.Context) (*term, error) {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.term == nil || !j.term.valid() {
+	if j.term == nil || j.term.remaining() <= 0 {
 		return nil, j.deposed("this server is not the leader", nil)
 	}
 	return j.term, nil

@@ -15,7 +15,7 @@ const memorySlack = 0.06
 
 // modelOf finds a GPU model by its driver name ("NVIDIA A100-SXM4-80GB") or its key ("A100-80GB"), or returns nil.
 // If the name has no memory size, the measured memory selects the variant.
-func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
+func modelOf(models []gpu.Model, name string, memMiB float64) (best *gpu.Model) {
 	words := strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
 	var candidates []*gpu.Model
 	for i := range models {
@@ -34,7 +34,6 @@ func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
 		candidates = append(candidates, m)
 	}
 	// Choose the candidate whose memory is closest to the measurement, within memorySlack.
-	var best *gpu.Model
 	tolerance := memorySlack
 	for _, m := range candidates {
 		if d := math.Abs(memMiB/float64(m.MemoryMiB) - 1); memMiB > 0 && d < tolerance {

@@ -36,8 +36,7 @@ type segment struct {
 }
 
 // pools groups the GPUs by model, and builds each group's allocations.
-func (h *usageHistory) pools() []*pool {
-	var list []*pool
+func (h *usageHistory) pools() (list []*pool) {
 	byName := map[string]*pool{}
 	hosts := map[*pool]map[string]int{}
 	for _, b := range h.boards {
@@ -144,7 +143,7 @@ func commonHostSize(hosts map[string]int) int {
 //
 // It sweeps over the spans' starts and ends in time order. For example, one GPU that is idle in steps [0, 10) and
 // another that is busy in [5, 10) give two segments: [0, 5) with one GPU, idle, and [5, 10) with two, busy.
-func timeline(spans []span) []segment {
+func timeline(spans []span) (out []segment) {
 	type edge struct {
 		at    int32
 		delta int32 // 1 where a span starts, -1 where it ends
@@ -155,7 +154,6 @@ func timeline(spans []span) []segment {
 		edges = append(edges, edge{s.from, 1, s.state}, edge{s.to, -1, s.state})
 	}
 	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.delta, b.delta)) })
-	var out []segment
 	var devicesIn [heldUnmeasured + 1]int32 // by state, of which heldUnmeasured is the last
 	for i, e := range edges {
 		devicesIn[e.state] += e.delta

@@ -24,10 +24,9 @@ func (res *Result) scope() string {
 }
 
 // summary returns the main findings as sentences.
-func (res *Result) summary() []string {
+func (res *Result) summary() (out []string) {
 	h := res.Hours
 	known := h.All - h.NoData
-	var out []string
 	if res.HoldersKnown { // The metrics say which pod or job held each GPU.
 		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.",
 			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.UsedUnallocated, known),

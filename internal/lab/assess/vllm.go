@@ -3,9 +3,9 @@ package assess
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -56,7 +56,7 @@ func VLLMRequests(ctx context.Context, a Access) (*workload.RequestLog, error) {
 				if next.requests < last.requests || next.prompts < last.prompts { // The engine has restarted.
 					last = scrape{at: last.at}
 				}
-				rng := rand.New(rand.NewPCG(uint64(next.prompts), uint64(next.outputs))) // The same samples give the same plan.
+				rng := stats.NewRand(uint64(next.prompts), uint64(next.outputs)) // The same samples give the same plan.
 				// An engine's first scrape counts requests of unknown times.
 				for i, n := 1.0, next.requests-last.requests; seen && i <= n; i++ {
 					if err := log.Add(series.Metric["model_name"], workload.LLMRequest{

@@ -219,3 +219,7 @@ func busiestWeek(t *workload.Trace) time.Duration {
 	}
 	return time.Duration(best) * week
 }
+
+func (s *ElasticScenario) notef(format string, args ...any) {
+	s.notes = append(s.notes, fmt.Sprintf(format, args...))
+}

@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -78,12 +78,12 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 		Hours:       pooled.WorkHours,
 		Preemptions: pooled.Preemptions,
 	}
-	s.notes = append(s.notes, fmt.Sprintf("training is an endless backlog of preemptible one-GPU tasks. "+
+	s.notef("training is an endless backlog of preemptible one-GPU tasks. "+
 		"Static, it has %d GPUs and completes %.0f GPU hours in %.0f h. "+
 		"Pooled, it only borrows, completes %.0f and is preempted %d times. Each start loads for %s and reads %d GiB at 1 GiB/s. "+
 		"A preemption loses the work since the last checkpoint, taken every %s",
 		w.trainingGPUs, static.WorkHours, w.end.Hours(), pooled.WorkHours, pooled.Preemptions, backlogLoadTime,
-		backlogMiB>>10, work.FormatDuration(backlogCheckpointInterval)))
+		backlogMiB>>10, work.FormatDuration(backlogCheckpointInterval))
 
 	// As a sensitivity check, repeat with one training GPU per notebook GPU, and allow any idle fraction.
 	equalSplit, err := o.newMixedWorkload(1)
@@ -94,10 +94,10 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 		return nil, err
 	}
 	s.Runs += equalSplit.runs
-	s.notes = append(s.notes, fmt.Sprintf("the idle share depends on the amount of training, "+
+	s.notef("the idle share depends on the amount of training, "+
 		"assumed to have %d times the notebooks' GPUs, because awake notebooks idle equally long in any pool. "+
 		"With equal GPUs for both: %d static, %d pooled, %.1f %% idle, p95 slowdown %.2f",
-		trainingGPURatio, static.GPUs, pooled.GPUs, 100*pooled.IdleOfAll, pooled.RequestSlowdownP95))
+		trainingGPURatio, static.GPUs, pooled.GPUs, 100*pooled.IdleOfAll, pooled.RequestSlowdownP95)
 	return s, w.addNotebookOnlyFigures(ctx, s)
 }
 
@@ -143,12 +143,12 @@ func (w *mixedWorkload) addNotebookOnlyFigures(ctx context.Context, s *ElasticSc
 	// Shadow mode predicts the pooled GPU count from a static run. It covers only one pool, so its error is measured
 	// here, without the training pool.
 	s.ShadowError = forStartSLO.ShadowError
-	s.notes = append(s.notes, fmt.Sprintf("notebooks alone need %d GPUs when static. "+
+	s.notef("notebooks alone need %d GPUs when static. "+
 		"Pooled, they need %d to start %.0f %% of cells within 10 s (parked after %s; p95 slowdown %.2f; "+
 		"%.1f %% of allocated GPU time idle), or %d for a slowdown of at most %.2f (parked after %s; %.1f %% idle)",
 		w.notebookGPUs, forStartSLO.GPUsPooled, 100*(1-maxLateFraction), shortIdleTimeout, *forStartSLO.SlowdownP95,
 		100*(*forStartSLO.IdlePooled),
-		forSlowdown.GPUsPooled, maxSlowdown, notebookIdleTimeout, 100*(*forSlowdown.IdlePooled)))
+		forSlowdown.GPUsPooled, maxSlowdown, notebookIdleTimeout, 100*(*forSlowdown.IdlePooled))
 	return nil
 }
 
@@ -224,7 +224,7 @@ func (o *ElasticOptions) backlog(hours float64) (out []workload.Task, descriptio
 			}
 		}
 	}
-	rng := rand.New(rand.NewPCG(o.Seed, 0xf111))
+	rng := stats.NewRand(o.Seed, 0xf111)
 	for needMore := true; needMore; {
 		needMore = add("training", time.Duration(math.Exp(rng.NormFloat64())*float64(2*time.Hour)))
 	}

@@ -2,14 +2,13 @@ package bench
 
 import (
 	"context"
-	"fmt"
 	"math"
-	"math/rand/v2"
 	"path/filepath"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -32,7 +31,7 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 		return nil, err
 	}
 	// Models are listed by popularity. Shuffle them, or the popular ones would all land on the first hosts.
-	rng := rand.New(rand.NewPCG(o.Seed, 0x5a0f))
+	rng := stats.NewRand(o.Seed, 0x5a0f)
 	rng.Shuffle(len(t.Tasks), func(i, j int) { t.Tasks[i], t.Tasks[j] = t.Tasks[j], t.Tasks[i] })
 	s, err := sizeServices(ctx, t, len(t.Tasks), serviceIdleTimeout, func(o *sim.Outcome) bool {
 		return o.StartedWithin10s >= 1-maxLateFraction
@@ -48,9 +47,9 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 	}
 	s.Runs++
 	s.SlowdownParkingOnly = new(uncontended.RequestSlowdownP95)
-	s.notes = append(s.notes, fmt.Sprintf("p95 slowdown is %.2f with one GPU per service (bursts exceed the concurrency of %d), "+
+	s.notef("p95 slowdown is %.2f with one GPU per service (bursts exceed the concurrency of %d), "+
 		"%.2f with parking added, and %.2f on %d GPUs. The first increase is the cost of parking, the second of waiting for GPUs",
-		*s.SlowdownStatic, sim.InferenceConcurrency, uncontended.RequestSlowdownP95, *s.SlowdownP95, s.GPUsPooled))
+		*s.SlowdownStatic, sim.InferenceConcurrency, uncontended.RequestSlowdownP95, *s.SlowdownP95, s.GPUsPooled)
 	return s, nil
 }
 

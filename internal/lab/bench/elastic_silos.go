@@ -85,12 +85,12 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 	s.UnusedPooled = nil
 	s.MovesPerTask = nil
 	s.RatioToSinglePool = ratio(float64(lendingHosts), float64(singlePoolHosts))
-	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace, tasks of up to %d GPUs (%d larger ones, "+
+	s.notef("days %.0f to %.0f of the trace, tasks of up to %d GPUs (%d larger ones, "+
 		"with %.1f %% of the GPU hours, are left out), %d silos; apart needs %.2f times what one pool does, lending %.2f times; "+
 		"the one pool waits %.0f s at the 99th percentile, lending %.0f s",
 		from.Hours()/24, (from+siloWindow).Hours()/24, siloMaxTaskGPUs, w.dropped, 100*w.droppedShare, len(w.names),
 		float64(isolatedHosts)/float64(singlePoolHosts), float64(lendingHosts)/float64(singlePoolHosts),
-		singlePool.WaitP99, pooled.WaitP99))
+		singlePool.WaitP99, pooled.WaitP99)
 	return s, nil
 }
 

@@ -86,9 +86,9 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	s.setTaskFigures(static, pooled)
 	s.busyFraction = t.BusyFraction(0.05) // Busy means a utilisation of at least 5 %.
 	s.multiGPUFraction = multiGPUFraction(t)
-	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace; tasks are queued during %.0f of the pool's GPU hours; "+
+	s.notef("days %.0f to %.0f of the trace; tasks are queued during %.0f of the pool's GPU hours; "+
 		"pooled needs %d GPUs where no task is resized or restarted, and %d with %d resizes, restarts and moves",
-		from.Hours()/24, (from+trainingWindow).Hours()/24, pooled.WaitingHours, fixedSize.GPUs, pooled.GPUs, pooled.Resizes))
+		from.Hours()/24, (from+trainingWindow).Hours()/24, pooled.WaitingHours, fixedSize.GPUs, pooled.GPUs, pooled.Resizes)
 	return s, nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 	"github.com/gpupool/gpupool/internal/lab/scenario"
 	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -175,7 +176,7 @@ func engineHost(n int) gpu.HostInfo {
 }
 
 func newChurnCluster(gpus int) *churnCluster {
-	return &churnCluster{cluster: emptyCluster(gpus), rng: rand.New(rand.NewPCG(1, 1)), capacity: gpus * 1000}
+	return &churnCluster{cluster: emptyCluster(gpus), rng: stats.NewRand(1, 1), capacity: gpus * 1000}
 }
 
 // placeNext tries to place the next request, and reports whether it fit.

@@ -2,7 +2,6 @@ package bench
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -23,7 +22,7 @@ type saturatedCluster struct {
 // preemption costs.
 func newSaturatedCluster(gpus int) *saturatedCluster {
 	f := &saturatedCluster{emptyCluster(gpus), map[work.Owner]recall.Candidate{}}
-	rng := rand.New(rand.NewPCG(2, 2))
+	rng := stats.NewRand(2, 2)
 	id := work.TaskID(0)
 	for h := range gpus / 8 {
 		size := 1 << (h % 4)

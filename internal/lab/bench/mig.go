@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -200,8 +199,7 @@ func migMixes() []migMix {
 
 // profileIndices finds the mix's profiles on a model by size, because names differ between boards. It returns nil if
 // one is missing.
-func (m migMix) profileIndices(model gpu.Model) []int {
-	var profiles []int
+func (m migMix) profileIndices(model gpu.Model) (profiles []int) {
 	for _, size := range [5][2]int{{1, 1}, {2, 2}, {3, 4}, {4, 4}, {7, 8}} { // compute slices, memory units
 		i := slices.IndexFunc(model.Profiles, func(p gpu.Profile) bool {
 			return p.Variant == "" && p.ComputeSlices == size[0] && p.MemoryUnits == size[1]
@@ -222,8 +220,7 @@ type migWorkload struct {
 }
 
 // notes returns the method and caveats to print with the result.
-func (m *migWorkload) notes() []string {
-	var parts []string
+func (m *migWorkload) notes() (parts []string) {
 	for i, k := range m.profiles {
 		parts = append(parts, fmt.Sprintf("%s %d %%", m.geo.Model.Profiles[k].Name, m.mix.weights[i]))
 	}
@@ -260,7 +257,7 @@ func (m *migWorkload) stream(seed uint64, load float64, gpus, requests int) migS
 	// The arrivals per mean run time are the memory units to keep busy, divided by the mean size of a request.
 	rate := load * float64(gpus*m.geo.Model.MemoryUnits) * float64(totalWeight) / float64(weightedUnits)
 	warm := int(math.Ceil(migWarmUp * rate))
-	r := rand.New(rand.NewPCG(seed, 0x6d6967))
+	r := stats.NewRand(seed, 0x6d6967)
 	out := make(migStream, 0, warm+requests)
 	at := 0.0
 	for i := range warm + requests {

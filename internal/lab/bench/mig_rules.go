@@ -206,8 +206,7 @@ func countMIGSlots(template []migSlot, profile int) int {
 
 // migLayouts lists the maximal layouts of the given profiles on one GPU, in which no further instance fits. For 1g, 2g,
 // 3g, 4g and 7g on a GPU with seven compute slices, these are the 19 in NVIDIA's MIG guide.
-func migLayouts(geo *gpu.Geometry, profiles []int) [][]migSlot {
-	var out [][]migSlot
+func migLayouts(geo *gpu.Geometry, profiles []int) (out [][]migSlot) {
 	// fill extends layout t in every possible way with instances that start at memory unit from or later.
 	var fill func(taken gpu.Mask, from int, t []migSlot)
 	fill = func(taken gpu.Mask, from int, t []migSlot) {

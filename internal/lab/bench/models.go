@@ -161,8 +161,7 @@ type modelsRunner struct {
 
 // runners lists the scenarios. The key "active-K" runs K busy models on one GPU, and "switch-MS" runs sparse traffic
 // with a model swap that takes MS milliseconds.
-func (o *ModelsOptions) runners() []modelsRunner {
-	var all []modelsRunner
+func (o *ModelsOptions) runners() (all []modelsRunner) {
 	if !o.SkipFixedSizeScenarios {
 		all = append(o.oneServerRunners(), o.labRunner(4), o.labRunner(8))
 		for _, d := range serving.Scenarios() {

@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/published"
 	"github.com/gpupool/gpupool/internal/lab/scenario"
 	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -34,7 +35,7 @@ type PackingOptions struct {
 	Trace     string   // directory with a node list, pod lists and published.csv
 	Seeds     int      // runs per workload
 	Workloads []string // names of pod lists; none = all
-	Rules     []string // baselines from PackingRules, or "all" or "none"; empty = DefaultPackingRules
+	Rules     []string // baselines from PackingRules, or "all" or "none"; empty = PackingRules
 	Progress  func(done, total int)
 }
 
@@ -79,9 +80,6 @@ func PackingRules() (out []string) {
 	}
 	return out
 }
-
-// DefaultPackingRules returns the baselines that run by default.
-func DefaultPackingRules() []string { return PackingRules() }
 
 // PackingWorkloads returns the names of the pod lists in a directory.
 func PackingWorkloads(dir string) []string {
@@ -207,8 +205,8 @@ func (in *packingInput) runAll(ctx context.Context, o PackingOptions, rules []pu
 // hosts in the same order, because it breaks ties.
 func (in *packingInput) run(ctx context.Context, w *packingWorkload, rules []published.Rule, n int, counter *scenario.Counter) (packingRun, error) {
 	seed := firstSeed + uint64(n)
-	tasks := arrivals(w.pods, in.gpus(), rand.New(rand.NewPCG(seed, 0)))
-	order := func() *rand.Rand { return rand.New(rand.NewPCG(seed, 1)) }
+	tasks := arrivals(w.pods, in.gpus(), stats.NewRand(seed, 0))
+	order := func() *rand.Rand { return stats.NewRand(seed, 1) }
 	percentAllocated := func(c packer) float64 {
 		for i := 0; i < len(tasks) && ctx.Err() == nil; i++ {
 			c.Place(tasks[i])

@@ -196,8 +196,7 @@ func (o *QueueOptions) plans() ([]*queuePlan, error) {
 }
 
 // queueTraces returns the public traces under path, or path itself if there are none.
-func queueTraces(path string) []string {
-	var out []string
+func queueTraces(path string) (out []string) {
 	for _, name := range []string{"itp", "philly"} {
 		if hasTrace(path, name) {
 			out = append(out, filepath.Join(path, name))

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
@@ -35,7 +36,7 @@ const sizeMixText = "20 % 1/7 GPU, 20 % 0.05 to 0.7 GPU, 36 % 1 GPU, 10 % 2 GPUs
 // generateTasks generates n random tasks for a cluster, deterministically for a given seed. A task that would need more
 // than the whole cluster requests one GPU instead.
 func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
-	rng := rand.New(rand.NewPCG(seed, 0x51a7e))
+	rng := stats.NewRand(seed, 0x51a7e)
 	tenants := make([]string, generatedTenants)
 	tenantWeights := workload.Zipf(generatedTenants, 1)
 	for i := range tenants {
@@ -46,7 +47,7 @@ func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
 	at := 0.0 // seconds
 	for i := range tasks {
 		x := &tasks[i]
-		x.Submit = time.Duration(at * float64(time.Second))
+		x.Submit = work.Seconds(at)
 		x.Duration = drawDuration(rng)
 		x.GPUs, x.Milli = drawSize(rng, gpus)
 		x.Tenant = tenants[stats.Bucket(tenantWeights, rng.Float64())]

@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"iter"
-	"math/rand/v2"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // maxOutstanding limits unanswered queries in MLPerf's Server (open-loop) scenario. A server that falls this far behind
@@ -29,10 +31,10 @@ func (o Options) needsMore(n int, elapsed time.Duration) bool {
 // arrivalTimes yields the times of a Poisson process, from the start of the run.
 func (o Options) arrivalTimes() iter.Seq[time.Duration] {
 	return func(yield func(time.Duration) bool) {
-		gaps := rand.New(rand.NewPCG(o.Seed, 2))
+		gaps := stats.NewRand(o.Seed, 2)
 		due := time.Duration(0)
 		for n := 0; o.needsMore(n, due); n++ {
-			due += time.Duration(gaps.ExpFloat64() / o.QPS * float64(time.Second))
+			due += work.Seconds(gaps.ExpFloat64() / o.QPS)
 			if !yield(due) {
 				return
 			}

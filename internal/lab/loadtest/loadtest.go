@@ -21,6 +21,8 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // API is the part of *client.Client that a load test uses.
@@ -125,7 +127,7 @@ func Run(ctx context.Context, api API, o Options) (*Result, error) {
 }
 
 func newLoad(api API, o Options) (*loadRun, error) {
-	l := &loadRun{api: api, opts: o, rng: rand.New(rand.NewPCG(o.Seed, 1))}
+	l := &loadRun{api: api, opts: o, rng: stats.NewRand(o.Seed, 1)}
 	l.totals = Result{Scenario: o.Scenario, Shapes: o.Shapes, Held: !o.RunTasks, Seed: o.Seed}
 	switch o.Scenario {
 	case SingleStream:
@@ -201,8 +203,7 @@ func (l *loadRun) cancel(ctx context.Context, id uint64) {
 
 // stream sends queries sequentially, each with the given number of submissions. It returns the time from the start of
 // the run to the start of the last query.
-func (l *loadRun) stream(ctx context.Context, samples int) (time.Duration, error) {
-	var issued time.Duration
+func (l *loadRun) stream(ctx context.Context, samples int) (issued time.Duration, err error) {
 	for n := 0; l.opts.needsMore(n, issued); n++ {
 		if err := ctx.Err(); err != nil {
 			return 0, err

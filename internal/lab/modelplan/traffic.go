@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/lab/serving"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -113,7 +113,7 @@ func sample(log []workload.LLMRequest) (all []workload.LLMRequest) {
 	if part <= length {
 		return log
 	}
-	rng := rand.New(rand.NewPCG(1, 1))
+	rng := stats.NewRand(1, 1)
 	end := time.Duration(0) // of the previous window
 	for i := range windows {
 		first := i*part + rng.IntN(part-length)

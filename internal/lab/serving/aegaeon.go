@@ -218,7 +218,7 @@ func (ag *aegaeon) planRound(decoder *decodeGPU) {
 	}
 	alpha := max(switchSeconds*maxShare/maxTurnSeconds+totalShare, minAlpha)
 	for i, b := range decoder.batches {
-		b.turnLength = seconds(switchSeconds * shares[i] / (alpha - totalShare))
+		b.turnLength = work.Seconds(switchSeconds * shares[i] / (alpha - totalShare))
 	}
 	decoder.turns = len(decoder.batches)
 }

@@ -60,8 +60,8 @@ func (b *batcher) prefillTime(req *request) time.Duration {
 	end := b.chunkEnd(req)
 	// Decode.base is the time to read the weights, which decodeTime already includes. The cost of attention grows with
 	// the square of the context length.
-	prefill := max(model.Prefill.duration(end-req.cached, 1)-seconds(model.Decode.base), 0) +
-		seconds(model.attention*float64(end*end-req.cached*req.cached))
+	prefill := max(model.Prefill.duration(end-req.cached, 1)-work.Seconds(model.Decode.base), 0) +
+		work.Seconds(model.attention*float64(end*end-req.cached*req.cached))
 	return time.Duration(float64(b.decodeTime()+prefill+req.loadTime) * slowdown(b.neighbours))
 }
 

@@ -114,7 +114,7 @@ func (m *Model) applyMeasured(e apitype.ModelEngine) {
 	if e.Model != "" {
 		m.asleepGPUMiB, m.Memory.CanRestOnDisk = max(e.AsleepMiB, 1), e.ReloadS > 0
 		m.times = new(m.Memory.ExpectedTimes())
-		m.times.Start, m.times.Sleep, m.times.Wake = cmp.Or(seconds(e.StartS), m.times.Start), seconds(e.SleepS), seconds(e.WakeS)
+		m.times.Start, m.times.Sleep, m.times.Wake = cmp.Or(work.Seconds(e.StartS), m.times.Start), work.Seconds(e.SleepS), work.Seconds(e.WakeS)
 	}
 }
 

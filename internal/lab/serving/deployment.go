@@ -4,9 +4,9 @@ import (
 	_ "embed" // catalogue.json
 	"encoding/json"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
@@ -127,7 +127,7 @@ func (d Deployment) Generate(seed uint64, length time.Duration) (*Traffic, Clust
 	known := readCatalogue()
 	cluster := ClusterConfig{GPU: known.GPUs[d.GPU], HostMiB: d.HostGiB << 10}
 	traffic := &Traffic{From: leadIn, FollowUpsUntil: leadIn + length, Timeout: ClientTimeout}
-	rng := rand.New(rand.NewPCG(seed, 7))
+	rng := stats.NewRand(seed, 7)
 	for _, group := range d.Groups {
 		m := known.Models[group.ModelKey].SizeFor(cluster.GPU, min(d.GPUs, gpusPerHost))
 		if m.Memory.WeightsMiB == 0 || !m.Memory.Fits(cluster.GPU.MiB) || m.devices() > d.GPUs {

@@ -153,7 +153,7 @@ func (cl *cluster) startTransition(c schedule.SetEngineState) {
 		e.startTime, e.startupLeft = times.Start, times.Start
 		if cl.startFault != nil {
 			failure, share := cl.startFault(c)
-			e.failure, e.startupLeft = failure, seconds(share*times.Start.Seconds())
+			e.failure, e.startupLeft = failure, work.Seconds(share*times.Start.Seconds())
 		}
 	case e.Phase() == phase.Starting: // A start is interrupted: remember how much remains.
 		e.startupLeft = max(e.transitionEnd.Sub(cl.now), 1) // At least 1 ns, because 0 means ready.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
@@ -90,7 +91,7 @@ func (c *kvCache) acquire(req *request, context int) time.Duration {
 	onGPU := min(max(c.gpu.take(req.session()), c.sharedPrefixTokens), context-1)
 	req.cached = min(max(onGPU, c.host.take(req.session())), context-1)
 	c.sharedPrefixTokens = req.Shared
-	return seconds(float64(c.memory.TokensMiB(c.memory.CacheTokens(req.cached-onGPU))<<20) / hostKVRate)
+	return work.Seconds(float64(c.memory.TokensMiB(c.memory.CacheTokens(req.cached-onGPU))<<20) / hostKVRate)
 }
 
 // release moves a request's blocks to the prefix cache.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/server/config"
@@ -39,7 +40,7 @@ const day = 24 * time.Hour
 
 // newLab returns a lab whose admin has tried each model before the first working day.
 func newLab(seed uint64, weeks int, costs ClusterConfig, models []Model) *lab {
-	l := &lab{costs: costs, weeks: weeks, rng: rand.New(rand.NewPCG(seed, 77))}
+	l := &lab{costs: costs, weeks: weeks, rng: stats.NewRand(seed, 77)}
 	l.traffic = &Traffic{Models: models, Timeout: ClientTimeout, Until: 365 * day, FollowUpsUntil: 365 * day}
 	for i := range models {
 		l.traffic.Requests = append(l.traffic.Requests, workload.LLMRequest{At: time.Duration(i) * 2 * time.Minute, Model: i, Prompt: 10, Output: 1})
@@ -49,7 +50,7 @@ func newLab(seed uint64, weeks int, costs ClusterConfig, models []Model) *lab {
 
 // workingTime draws a time on a weekday, within some hours from 9:00.
 func (l *lab) workingTime(hours float64) time.Duration {
-	return time.Duration(7*l.rng.IntN(l.weeks)+l.rng.IntN(5))*day + time.Hour + seconds(3600*hours*l.rng.Float64())
+	return time.Duration(7*l.rng.IntN(l.weeks)+l.rng.IntN(5))*day + time.Hour + work.Seconds(3600*hours*l.rng.Float64())
 }
 
 // addChats adds chats of five turns by twenty users. Each turn follows 20 to 160 s after the last answer.
@@ -58,7 +59,7 @@ func (l *lab) addChats(model, perDay int) {
 		var turn *workload.LLMRequest
 		user := 1 + l.rng.IntN(20)
 		for range 5 {
-			turn = &workload.LLMRequest{At: seconds(20 + 140*l.rng.Float64()), Model: model, User: user, Next: turn}
+			turn = &workload.LLMRequest{At: work.Seconds(20 + 140*l.rng.Float64()), Model: model, User: user, Next: turn}
 			turn.Prompt, turn.Output = workload.Tokens(l.rng)
 			l.traffic.Models[model].truncate(turn)
 		}
@@ -94,7 +95,7 @@ func (l *lab) run(gpus int, watch func(*pool, engine.Fact)) (p *pool, s Score, d
 	p.jobLength = func(s *work.Spec) time.Duration { return l.jobs[parseNumericName(s.Dir)].length }
 	p.writer.Engine.Follow(func(f engine.Fact) {
 		if end, ok := f.(engine.StateChanged); ok && end.State == work.Succeeded {
-			if t := p.writer.Engine.Task(end.Task); !t.Spec.IsModelWorker() {
+			if t := p.writer.Engine.Task(end.Task); !t.IsModelWorker() {
 				p.unfinished--
 				delay += (p.now.Sub(t.Submitted) - p.jobLength(t.Spec)) / time.Duration(len(l.jobs))
 			}

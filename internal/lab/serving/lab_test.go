@@ -107,7 +107,7 @@ func (d *drawnLab) drawWork(rng *rand.Rand) {
 	}
 	workload.SortByTime(d.traffic.Requests)
 	for i := 0; d.wholeServer && i < 2; i++ {
-		d.jobs = append(d.jobs, labJob{at: d.workingTime(12), length: seconds(3600 * (1 + 9*rng.Float64())), gpus: min(d.gpus, gpusPerHost), user: i})
+		d.jobs = append(d.jobs, labJob{at: d.workingTime(12), length: work.Seconds(3600 * (1 + 9*rng.Float64())), gpus: min(d.gpus, gpusPerHost), user: i})
 	}
 }
 

@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
@@ -46,10 +46,10 @@ const (
 
 // requests draws Poisson arrivals, with Zipf popularity among the models.
 func (l *Live) requests() (all []liveRequest) {
-	rng := rand.New(rand.NewPCG(l.Seed, 0x11fe))
+	rng := stats.NewRand(l.Seed, 0x11fe)
 	shares := workload.Zipf(l.Models, 1)
 	for at := rng.ExpFloat64() / l.Rate; at < l.Duration.Seconds(); at += rng.ExpFloat64() / l.Rate {
-		q := liveRequest{at: seconds(at), tokens: min(1+int(rng.ExpFloat64()*meanTokens), maxTokens)}
+		q := liveRequest{at: work.Seconds(at), tokens: min(1+int(rng.ExpFloat64()*meanTokens), maxTokens)}
 		q.model = stats.Bucket(shares, rng.Float64())
 		all = append(all, q)
 	}

@@ -2,11 +2,11 @@ package serving
 
 import (
 	"math"
-	"math/rand/v2"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/control"
 )
@@ -31,7 +31,7 @@ const (
 // OvernightTraffic generates traffic that starts at 18:00, falls until 03:00 and rises until 10:00.
 // rate is the peak rate of each model, in requests per second.
 func OvernightTraffic(seed uint64, models int, rate float64) *Traffic {
-	rng := rand.New(rand.NewPCG(seed, 0x19247))
+	rng := stats.NewRand(seed, 0x19247)
 	log := &workload.RequestLog{Models: models}
 	for at := 0.0; ; {
 		at += rng.ExpFloat64() / rate / float64(models)
@@ -45,7 +45,7 @@ func OvernightTraffic(seed uint64, models int, rate float64) *Traffic {
 		if rng.Float64() < min(0.02+0.98*day*day, 0.1+hour/2) {
 			prompt, output := workload.Tokens(rng)
 			log.Requests = append(log.Requests, workload.LLMRequest{
-				At:     seconds(at),
+				At:     work.Seconds(at),
 				Model:  rng.IntN(models),
 				Prompt: prompt,
 				Output: output,

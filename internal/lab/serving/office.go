@@ -3,10 +3,10 @@ package serving
 import (
 	_ "embed" // office.json
 	"encoding/json"
-	"math/rand/v2"
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
@@ -68,6 +68,6 @@ func (o office) generate(seed uint64) (*Traffic, ClusterConfig, error) {
 		m.Name = key
 		t.Models = append(t.Models, m)
 	}
-	t.Requests = o.days.Draw(rand.New(rand.NewPCG(seed, 70)), len(t.Models), leadIn)
+	t.Requests = o.days.Draw(stats.NewRand(seed, 70), len(t.Models), leadIn)
 	return t, c, err
 }

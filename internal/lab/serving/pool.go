@@ -128,7 +128,7 @@ func (p *pool) execute(c work.Command) {
 	}
 	id := c.Owner.Task
 	task := p.writer.Engine.Task(id)
-	switch isWorker := task != nil && task.Spec.Tenant == control.WorkerTenant; {
+	switch isWorker := task != nil && task.Tenant() == control.WorkerTenant; {
 	case c.Action == work.Start:
 		p.running[id] = c.Owner
 		p.applyAfter(0, engine.SuccessEvent(c, nil))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
@@ -93,7 +94,5 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 
 // ReloadPerGiB returns the speed at which a real engine wakes from disk, or 0 if it cannot.
 func ReloadPerGiB(e apitype.ModelEngine) time.Duration {
-	return seconds(e.ReloadS * 1024 / float64(max(e.WeightsMiB, 1)))
+	return work.Seconds(e.ReloadS * 1024 / float64(max(e.WeightsMiB, 1)))
 }
-
-func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

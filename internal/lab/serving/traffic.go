@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
@@ -47,7 +49,7 @@ func (m *Model) devices() int { return max(m.Memory.Devices, 1) }
 type latencyFit struct{ base, perToken, perRequest float64 }
 
 func (f latencyFit) duration(tokens, requests int) time.Duration {
-	return seconds(f.base + f.perToken*float64(tokens) + f.perRequest*float64(requests))
+	return work.Seconds(f.base + f.perToken*float64(tokens) + f.perRequest*float64(requests))
 }
 
 // Traffic is a set of models and their requests, in time order.
@@ -147,7 +149,7 @@ func randomModels(rng *rand.Rand, n int) []Model {
 
 // WithOneServerMix replaces the traffic's models by 60 % 7B, 20 % 9B, 10 % 13B and 10 % 14B, in random order.
 func (t *Traffic) WithOneServerMix(seed uint64) *Traffic {
-	for i, k := range rand.New(rand.NewPCG(seed, 0x05e7)).Perm(len(t.Models)) {
+	for i, k := range stats.NewRand(seed, 0x05e7).Perm(len(t.Models)) {
 		t.Models[i] = profile([10]int{0, 0, 0, 0, 0, 0, 1, 1, 2, 3}[k%10])
 	}
 	return t
@@ -218,7 +220,7 @@ func (t *Traffic) Adapters() (adapters, merged *Traffic) {
 
 // FromLog returns traffic with a log's requests and random model profiles.
 func FromLog(log *workload.RequestLog, seed uint64) *Traffic {
-	t := &Traffic{Models: randomModels(rand.New(rand.NewPCG(seed, 0x30de1)), log.Models), From: leadIn}
+	t := &Traffic{Models: randomModels(stats.NewRand(seed, 0x30de1), log.Models), From: leadIn}
 	for _, r := range log.Requests {
 		r.At += leadIn
 		t.Requests = append(t.Requests, r)
@@ -228,12 +230,12 @@ func FromLog(log *workload.RequestLog, seed uint64) *Traffic {
 
 // Poisson generates independent Poisson arrivals for each model, at rate requests a second.
 func Poisson(seed uint64, models int, rate float64, length time.Duration) *Traffic {
-	rng := rand.New(rand.NewPCG(seed, 0x901550))
+	rng := stats.NewRand(seed, 0x901550)
 	log := &workload.RequestLog{Models: models}
 	for i := range models {
 		for at := rng.ExpFloat64() / rate; at < length.Seconds(); at += rng.ExpFloat64() / rate {
 			prompt, output := workload.Tokens(rng)
-			log.Requests = append(log.Requests, workload.LLMRequest{At: seconds(at), Model: i, Prompt: prompt, Output: output})
+			log.Requests = append(log.Requests, workload.LLMRequest{At: work.Seconds(at), Model: i, Prompt: prompt, Output: output})
 		}
 	}
 	workload.SortByTime(log.Requests)

@@ -206,7 +206,7 @@ func (s *simulation) handleProcessEvent(now work.Time, act *activity, kind event
 		act.inFlight = slices.Delete(act.inFlight, i, i+1)
 		act.totalLatency += now.Sub(r.arrival)
 		act.totalService += r.serviceTime
-		s.rec.usage.recordCompletion(now.Sub(r.arrival), r.serviceTime)
+		s.rec.usage.slowdowns = append(s.rec.usage.slowdowns, slowdown(now.Sub(r.arrival), r.serviceTime))
 		s.serve(now, act, evs)
 	case wakeNeeded:
 		s.wake(act, evs)
@@ -272,7 +272,7 @@ func (s *simulation) serve(now work.Time, act *activity, evs *eventBatch) {
 // nextPhase measures the phase that ends and begins the next.
 func (s *simulation) nextPhase(now work.Time, act *activity, evs *eventBatch) {
 	p := s.progress[act.task]
-	if t := s.writer.Engine.Task(act.task); t == nil || t.State.Terminal() || act.state != running || p == nil {
+	if t := s.writer.Engine.Task(act.task); t == nil || t.HasEnded() || act.state != running || p == nil {
 		return
 	}
 	p.advance(now)

@@ -62,8 +62,7 @@ func Compare(ctx context.Context, s Setup, cluster string) (*Comparison, error) 
 }
 
 // notes returns the caveats to print with a result.
-func notes(s Setup) []string {
-	var out []string
+func notes(s Setup) (out []string) {
 	clusterModels := modelNames(s.Hosts)
 	if slices.ContainsFunc(s.Trace.Tasks, func(t workload.Task) bool { return len(t.Models) > 0 && !slices.Contains(clusterModels, t.Models[0]) }) {
 		out = append(out, "requests for GPU models that the cluster lacks were allowed on any model")

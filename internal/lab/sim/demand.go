@@ -170,8 +170,7 @@ func FakeHost(h workload.Host) gpu.HostInfo {
 }
 
 // HostsOf returns the cluster that a trace describes.
-func HostsOf(t *workload.Trace) []gpu.HostInfo {
-	var out []gpu.HostInfo
+func HostsOf(t *workload.Trace) (out []gpu.HostInfo) {
 	for _, h := range t.Hosts {
 		out = append(out, FakeHost(h))
 	}

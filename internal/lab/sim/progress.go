@@ -103,8 +103,7 @@ func (s *simulation) startProgress(now work.Time, o work.Owner) bool {
 	return true
 }
 
-func slotsOf(parts []*engine.Part) []gpuSlot {
-	var out []gpuSlot
+func slotsOf(parts []*engine.Part) (out []gpuSlot) {
 	for _, part := range parts {
 		for _, x := range part.Slices {
 			y := gpuSlot{gpu: x.GPU, shared: x.IsShared(), maxShare: 1}

@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
@@ -89,7 +90,7 @@ func (c *Comparison) timeSeriesPlot(yLabel string, static, pooled []Point) *html
 	if c.VirtualS < 3*86400 {
 		unit, name = time.Hour, "hours"
 	}
-	total := time.Duration(c.VirtualS * float64(time.Second))
+	total := work.Seconds(c.VirtualS)
 	curve := func(ps []Point) (out []htmlreport.Point) {
 		for _, p := range downsample(ps, total, 600) {
 			out = append(out, htmlreport.Point{X: float64(p.At) / float64(unit), Y: p.Value})

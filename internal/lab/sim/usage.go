@@ -89,10 +89,6 @@ func (u *usageTotals) recordWait(wait time.Duration) {
 	}
 }
 
-func (u *usageTotals) recordCompletion(latency, serviceTime time.Duration) {
-	u.slowdowns = append(u.slowdowns, slowdown(latency, serviceTime))
-}
-
 // setBusy sets the fraction of its request that a task uses from now on.
 func (r *recorder) setBusy(now work.Time, id work.TaskID, share float64) {
 	r.advance(now)

@@ -53,7 +53,7 @@ func (w *world) drain() {
 	}
 
 	for _, t := range w.engine().Tasks() { // Cancel the tasks that this cluster can never place.
-		if !t.State.Terminal() {
+		if !t.HasEnded() {
 			w.applyEventNow(engine.Cancel{Task: t.ID, By: "storm"})
 		}
 	}
@@ -152,7 +152,7 @@ func (w *world) unfinished() *violation {
 
 // activeTasks returns the tasks that have not ended.
 func (w *world) activeTasks() []*engine.Task {
-	return slices.DeleteFunc(slices.Clone(w.engine().Tasks()), func(t *engine.Task) bool { return t.State.Terminal() })
+	return slices.DeleteFunc(slices.Clone(w.engine().Tasks()), func(t *engine.Task) bool { return t.HasEnded() })
 }
 
 // checkNoLeaks restarts the server and checks that no task, lease, slice or process remains.
@@ -187,7 +187,7 @@ func (w *world) checkNoLeaks() {
 		fail("leaked", "%s exited, but the exit was never recorded", ms[0].owner())
 	}
 	for _, g := range e.GPUs() {
-		if len(g.Allocations) > 0 {
+		if !g.IsEmpty() {
 			fail("leaked", "GPU %d is held by %s without a lease", g.Number, g.Allocations[0].Owner)
 		}
 	}

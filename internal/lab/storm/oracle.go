@@ -188,7 +188,7 @@ func (w *world) checkAcknowledged(e *engine.Engine) {
 			fail("lost", "task %d was acknowledged, and is not known", id)
 		case markerOf(t.Spec) != r.marker:
 			fail("lost", "task %d was acknowledged for request %s, and is that of %s", id, r.marker, markerOf(t.Spec))
-		case t.State.Terminal() && r.cancelled[id] && t.State != work.StateCancelled:
+		case t.HasEnded() && r.cancelled[id] && t.State != work.StateCancelled:
 			fail("lost", "the cancellation of task %d was acknowledged, and it is %s", id, t.State)
 		}
 	}

@@ -1,10 +1,6 @@
 package storm
 
-import (
-	"math/rand/v2"
-
-	"github.com/gpupool/gpupool/internal/lab/stats"
-)
+import "github.com/gpupool/gpupool/internal/lab/stats"
 
 // action is the kind of one step in a history, the random sequence of requests and faults that a seed generates.
 type action uint8
@@ -87,7 +83,7 @@ type plan struct {
 
 // planOf generates a plan of n steps from a seed.
 func planOf(seed uint64, n int) plan {
-	rng := rand.New(rand.NewPCG(seed, 3))
+	rng := stats.NewRand(seed, 3)
 	oneIn := func(in int) bool { return rng.IntN(in) == 0 }
 	p := plan{seed: seed, profile: profile{idleTasks: oneIn(3), quotaLimits: oneIn(2), noFaults: oneIn(12), manyFaults: oneIn(4)}}
 	p.profile.resizableTasks = !p.profile.idleTasks && oneIn(3)

@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // TrafficKind is a kind of traffic to a language model.
@@ -54,7 +56,7 @@ func (k TrafficKind) Draw(rng *rand.Rand, load float64, length time.Duration) (a
 }
 
 func exponential(rng *rand.Rand, meanSeconds float64) time.Duration {
-	return time.Duration(rng.ExpFloat64() * meanSeconds * float64(time.Second))
+	return work.Seconds(rng.ExpFloat64() * meanSeconds)
 }
 
 // sampleWithTail samples from a distribution given by 13 values: its percentiles 0, 10, …, 90, 95, 99 and 99.9.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
@@ -54,7 +55,7 @@ func oneOf(values []float64) dist {
 
 // seconds converts seconds to a duration, capped at maxSeconds.
 func seconds(s float64) time.Duration {
-	return time.Duration(min(s, maxSeconds) * float64(time.Second))
+	return work.Seconds(min(s, maxSeconds))
 }
 
 // Zipf returns n probabilities, proportional to rank^-s.

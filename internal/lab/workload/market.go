@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // MarketOptions configures Market. Zero values select the defaults.
@@ -143,7 +144,7 @@ func busyGPUs(shares []float64, duty float64) float64 {
 // modelTasks generates the replicas of the model of rank i, which keeps w GPUs busy. Each model has its own random
 // stream.
 func (p *marketParams) modelTasks(i int, w float64, o MarketOptions) []Task {
-	rng := rand.New(rand.NewPCG(o.Seed, 0x3a4e7<<32|uint64(i)))
+	rng := stats.NewRand(o.Seed, 0x3a4e7<<32|uint64(i))
 	template := Task{
 		Tenant:   fmt.Sprintf("tenant-%d", 1+rng.IntN(tenants)),
 		Priority: "normal",

@@ -119,8 +119,7 @@ func withTar(file string, f func(name string, r io.Reader) error) error {
 }
 
 // sortedPositive returns the values above 0, multiplied by unit and sorted.
-func sortedPositive(samples []sample, unit float64) []float64 {
-	var out []float64
+func sortedPositive(samples []sample, unit float64) (out []float64) {
 	for _, s := range samples {
 		if s.value > 0 {
 			out = append(out, s.value*unit)

@@ -3,6 +3,8 @@ package workload
 import (
 	"math"
 	"math/rand/v2"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // Parameters fitted to genai2026, Alibaba's public inference trace. MLE marks maximum-likelihood estimates. Names
@@ -50,7 +52,7 @@ func fittedParams(seed uint64) *marketParams {
 		memory:          cappedLognormal(fitMemory, fitMemorySD, fitMemoryMax),
 		duty:            fitDuty,
 	}
-	rng := rand.New(rand.NewPCG(seed, 0xf17))
+	rng := stats.NewRand(seed, 0xf17)
 	for i := range fitClients {
 		s.clients = append(s.clients, fittedClient(rng, (float64(i)+0.5)/fitClients))
 	}

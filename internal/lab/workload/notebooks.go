@@ -3,8 +3,9 @@ package workload
 import (
 	"cmp"
 	"fmt"
-	"math/rand/v2"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // NotebookOptions configures Notebooks. Zero values select the defaults.
@@ -67,9 +68,8 @@ func Notebooks(o NotebookOptions) (*Trace, error) {
 }
 
 // sessions generates each user's sessions, without cells.
-func (o NotebookOptions) sessions() []Task {
-	rng := rand.New(rand.NewPCG(o.Seed, 0x40be))
-	var out []Task
+func (o NotebookOptions) sessions() (out []Task) {
+	rng := stats.NewRand(o.Seed, 0x40be)
 	for user := range o.Users {
 		tenant := fmt.Sprintf("tenant-%d", 1+rng.IntN(tenants))
 		used := int64(min(lognormal(rng, notebookMiB, notebookSD), notebookMaxMiB))
@@ -115,7 +115,7 @@ func (o NotebookOptions) fitMinPause(sessions []Task) float64 {
 // addCells generates a session's cells, replacing any that it has, and sets its utilisation. i is the session's index,
 // which selects its random stream. minPause is in seconds.
 func (t *Task) addCells(seed uint64, i int, minPause float64) {
-	rng := rand.New(rand.NewPCG(seed, 0xce11<<32|uint64(i)))
+	rng := stats.NewRand(seed, 0xce11<<32|uint64(i))
 	t.Requests = nil
 	end := (t.Submit + t.Duration).Seconds()
 	busy := 0.0

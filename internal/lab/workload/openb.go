@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // openbModels maps the GPU model names of openb, Alibaba's public Kubernetes GPU trace, to ours. The anonymised G2 and
@@ -178,7 +178,7 @@ func readMixed(dir string, o Options) (*Trace, error) {
 	if len(shapes) == 0 {
 		return nil, &Error{Path: dir, Msg: "openb's pod list has no pod with one GPU or less to take shapes from"}
 	}
-	rng := rand.New(rand.NewPCG(o.Seed, 0x0be7b))
+	rng := stats.NewRand(o.Seed, 0x0be7b)
 	for i := range itp.Tasks {
 		if x := &itp.Tasks[i]; x.GPUs == 1 {
 			s := shapes[rng.IntN(len(shapes))]

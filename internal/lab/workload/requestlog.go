@@ -12,7 +12,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
@@ -52,7 +54,7 @@ const maxTokens = 10_000_000
 // trace, which has none. They follow the workloads published with Aegaeon, a multi-model serving system.
 func ReadRequestLog(file string, seed uint64) (*RequestLog, error) {
 	return parseFile(file, func(path string, r io.Reader) (*RequestLog, error) {
-		return readRequests(path, r, rand.New(rand.NewPCG(seed, 0x7ead)))
+		return readRequests(path, r, stats.NewRand(seed, 0x7ead))
 	})
 }
 
@@ -225,7 +227,7 @@ func (t *table) requestTime(defaultUnit string) (_ time.Duration, lacksUnit bool
 	const maxRelative = 2e7 // Larger numbers are dates such as 20261116, or Unix times.
 	units := func(unit string) (float64, bool) { return input.Seconds(cmp.Or(unit, defaultUnit)) }
 	if s, present, _ := t.Quantity("time", maxRelative, units); present {
-		return time.Duration(s * float64(time.Second)).Round(time.Microsecond), t.Unit("time") == ""
+		return work.Seconds(s).Round(time.Microsecond), t.Unit("time") == ""
 	}
 	at, err := t.Time("time")
 	if err != nil && t.Has("date") { // The date may be in a column of its own.

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // LLMRequest is one inference request.
@@ -99,7 +101,7 @@ func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 	}
 	total := o.Rate * float64(o.Models) * o.Length.Seconds()
 	for i, share := range shares {
-		rng := rand.New(rand.NewPCG(o.Seed, 0xa5ced<<32|uint64(i)))
+		rng := stats.NewRand(o.Seed, 0xa5ced<<32|uint64(i))
 		// Models and clients are both sorted busiest first. Pick the client with the model's relative rank.
 		clientIndex := min(i*len(s.clients)/o.Models, len(s.clients)-1)
 		pattern := s.clients[clientIndex].randomDay(rng, o.Length)

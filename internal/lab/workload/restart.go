@@ -2,9 +2,10 @@ package workload
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // Assumptions of Restartable. No public trace records checkpointing or the GPU memory of training tasks.
@@ -22,7 +23,7 @@ const (
 func (t *Trace) Restartable(seed uint64) *Trace {
 	out := *t
 	out.Tasks = slices.Clone(t.Tasks)
-	rng := rand.New(rand.NewPCG(seed, 0x5a7e))
+	rng := stats.NewRand(seed, 0x5a7e)
 	checkpointing, training := 0, 0
 	for i := range out.Tasks {
 		x := &out.Tasks[i]

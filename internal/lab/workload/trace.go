@@ -27,11 +27,11 @@ import (
 	"cmp"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // Trace is a workload. Times count from the first submission.
@@ -188,7 +188,7 @@ func (t *Trace) Scale(load float64, seed uint64) *Trace {
 	}
 	out := *t
 	out.Tasks = nil
-	rng := rand.New(rand.NewPCG(seed, 0x5ca1e))
+	rng := stats.NewRand(seed, 0x5ca1e)
 	whole, part := math.Modf(load)
 	for _, x := range t.Tasks {
 		n := int(whole)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // CDF is a cumulative distribution of GPU utilisation, with both axes from 0 to 1.
@@ -96,7 +97,7 @@ func (t *Trace) WithUtilisationFromFile(cdfFile string, seed uint64) (*Trace, er
 func (t *Trace) WithUtilisation(c *CDF, seed uint64) *Trace {
 	out := *t
 	out.Tasks = slices.Clone(t.Tasks)
-	rng := rand.New(rand.NewPCG(seed, 0x0711))
+	rng := stats.NewRand(seed, 0x0711)
 	for i := range out.Tasks {
 		x := &out.Tasks[i]
 		if training := x.Class == "" || x.Class == Training; training && len(x.Requests) == 0 && len(x.Phases) == 0 {

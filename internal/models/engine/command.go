@@ -33,6 +33,8 @@ type Command struct {
 
 func (c *Command) getenv(name string) string { return program.Getenv(c.Env, name) }
 
+func (c *Command) addEnv(entries ...string) { c.Env = append(c.Env, entries...) }
+
 // Setup is what gpupool wants of an engine beyond the user's command. The user's own options always win.
 type Setup struct {
 	Key    string
@@ -126,7 +128,7 @@ func (c *Command) addOptional(spelling string, values ...string) bool {
 
 // setEnvDefault sets a variable, unless the user did.
 func (c *Command) setEnvDefault(name, value string) {
-	c.Env = append(c.Env, name+"="+cmp.Or(c.getenv(name), value))
+	c.addEnv(name + "=" + cmp.Or(c.getenv(name), value))
 }
 
 // formatShare writes part/whole as a fraction that the engines accept: rounded down to three decimals, and clamped to

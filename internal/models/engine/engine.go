@@ -174,7 +174,7 @@ func anyCommand() Kind {
 		Name:       "command",
 		HealthPath: "/health",
 		prepare: func(c *Command, s Setup) error {
-			c.Env = append(c.Env, "API_KEY="+s.Key)
+			c.addEnv("API_KEY=" + s.Key)
 			return nil
 		},
 	}

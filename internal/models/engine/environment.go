@@ -46,6 +46,6 @@ func (c *Command) extendPath() {
 	dir := filepath.Dir(programPath(c.Args, c.Env)) // "." if the program was not found
 	path := c.getenv("PATH")
 	if dir != "." && path != "" && !slices.Contains(filepath.SplitList(path), dir) {
-		c.Env = append(c.Env, "PATH="+dir+":"+path)
+		c.addEnv("PATH=" + dir + ":" + path)
 	}
 }

@@ -93,7 +93,7 @@ func composeLlamaCPP(c *Command, r Recipe) {
 // It prefers environment variables to flags: they pass through a shell, old versions ignore unknown ones,
 // and the user's flags override them.
 func prepareLlamaCPP(c *Command, s Setup) error {
-	c.Env = append(c.Env, "LLAMA_API_KEY="+s.Key, "LLAMA_ARG_ENDPOINT_METRICS=1")
+	c.addEnv("LLAMA_API_KEY="+s.Key, "LLAMA_ARG_ENDPOINT_METRICS=1")
 	if !c.userFlags.has("--port") { // llama.cpp logs a warning if it gets both the flag and the variable.
 		c.setEnvDefault("LLAMA_ARG_PORT", c.getenv("PORT"))
 	}

@@ -91,7 +91,7 @@ func prepareSGLang(c *Command, s Setup) error {
 	if !s.FakeGPU && !s.NoSleep {
 		for _, name := range []string{"PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF"} { // torch_memory_saver refuses this setting.
 			if before, after, found := strings.Cut(c.getenv(name), "expandable_segments:True"); found {
-				c.Env = append(c.Env, name+"="+before+"expandable_segments:False"+after)
+				c.addEnv(name + "=" + before + "expandable_segments:False" + after)
 			}
 		}
 		c.addOptional("--enable-memory-saver")

@@ -119,7 +119,7 @@ func prepareVLLM(c *Command, s Setup) error {
 	if inherited := c.getenv("PYTHONPATH"); inherited != "" {
 		path += string(os.PathListSeparator) + inherited
 	}
-	c.Env = append(c.Env, "VLLM_API_KEY="+s.Key, "VLLM_SERVER_DEV_MODE=1", "PYTHONPATH="+path)
+	c.addEnv("VLLM_API_KEY="+s.Key, "VLLM_SERVER_DEV_MODE=1", "PYTHONPATH="+path)
 	c.Args = append(c.Args, "--middleware", "gpupool_guard.Guard")
 	c.AuthCheckPath = "/is_sleeping"
 
@@ -159,7 +159,7 @@ func prepareVLLMSleep(c *Command) {
 	}
 	if given := c.getenv(name); !strings.Contains(given, PinnedMemoryRoundingOption) &&
 		!slices.Contains(c.setup.RejectedOptions, PinnedMemoryRoundingOption) {
-		c.Env = append(c.Env, name+"="+strings.TrimPrefix(given+","+PinnedMemoryRoundingOption+":1", ","))
+		c.addEnv(name + "=" + strings.TrimPrefix(given+","+PinnedMemoryRoundingOption+":1", ","))
 		c.Optional = append(c.Optional, PinnedMemoryRoundingOption)
 	}
 }
@@ -211,7 +211,7 @@ func RoundRank(rank int) int {
 }
 
 func enableVLLMAdapters(c *Command, lora LoRA) {
-	c.Env = append(c.Env, "VLLM_ALLOW_RUNTIME_LORA_UPDATING=1")
+	c.addEnv("VLLM_ALLOW_RUNTIME_LORA_UPDATING=1")
 	c.add("--enable-lora")
 	c.add("--max-loras", strconv.Itoa(max(lora.Slots, 1)))
 	c.add("--max-lora-r|ank", strconv.Itoa(RoundRank(cmp.Or(lora.Rank, 16))))

@@ -78,7 +78,7 @@ func perMinute(n float64) *rate.Limiter {
 
 // waitFor is the time until a bucket holds n.
 func waitFor(bucket *rate.Limiter, n float64, now time.Time) time.Duration {
-	return time.Duration((n - bucket.TokensAt(now)) / float64(bucket.Limit()) * float64(time.Second))
+	return work.Seconds((n - bucket.TokensAt(now)) / float64(bucket.Limit()))
 }
 
 // admission is one request's part of its tenant's load. admit creates it, reserveBytes counts the body as it is read,

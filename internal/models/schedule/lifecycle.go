@@ -112,7 +112,7 @@ func (s *Scheduler) retireWorker(w *worker, why Reason) {
 
 // IdleWorkers lists the workers that have had no request for minIdle, least loaded first. It returns none while another
 // worker is about to return its GPUs, because those may be enough.
-func (s *Scheduler) IdleWorkers(now work.Time, minIdle time.Duration) []WorkerID {
+func (s *Scheduler) IdleWorkers(now work.Time, minIdle time.Duration) (ids []WorkerID) {
 	var all []*worker
 	for _, w := range s.workers {
 		switch {
@@ -123,7 +123,6 @@ func (s *Scheduler) IdleWorkers(now work.Time, minIdle time.Duration) []WorkerID
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *worker) int { return cmp.Compare(a.pressure(), b.pressure()) })
-	var ids []WorkerID
 	for _, w := range all {
 		ids = append(ids, w.ID)
 	}

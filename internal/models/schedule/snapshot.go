@@ -41,9 +41,8 @@ type Entry struct {
 }
 
 // Ledgers returns the ledgers of all workers. It changes nothing.
-func (s *Scheduler) Ledgers() []Ledger {
+func (s *Scheduler) Ledgers() (all []Ledger) {
 	defer func(next work.Time) { s.nextTick = next }(s.nextTick) // Undo the ticks that planFor requests.
-	var all []Ledger
 	for _, w := range s.workers {
 		l := Ledger{Worker: w.ID, CapacityMiB: w.UsableGPUMiB, HostCapacityMiB: w.hostMemory.capacityMiB}
 		free, _ := w.hostMemory.Free(0)

@@ -50,7 +50,7 @@ func (s *SubmitEnvs) Seed(e *engine.Engine) {
 	s.ended = nil
 	for _, t := range e.Tasks() {
 		switch {
-		case !t.State.Terminal() || t.OnEndPending(): // The task or its on-end command still needs the shell.
+		case !t.HasEnded() || t.OnEndPending(): // The task or its on-end command still needs the shell.
 			s.add(t.ID, t.Spec)
 		case t.Spec.ShellEnvName != "" && t.RerunTask == 0 && t.State.Rerunnable(t.Reason.Code) && e.Now() < t.Ended.Add(rerunRetention):
 			// The task has not been rerun, and still can be.

@@ -145,7 +145,7 @@ func (lg *Ledger) syncTask(t *engine.Task, f engine.Fact) {
 // removeFromPool removes a task's allocation from the pool that it was charged to.
 func (lg *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 	p, now := lg.pools[ent.pool], lg.e.Now()
-	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) {
+	p.updateAccounts(t.Tenant(), now, func(a *Account) {
 		a.adjust(ent.utilisation, allocation{-ent.StaticBaseline, -ent.Allocated}, now)
 	})
 	p.updateOccupancy(ent.gpus, nil)
@@ -198,7 +198,7 @@ func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine
 	}
 	now := lg.e.Now()
 	delta := allocation{alloc.StaticBaseline - ent.StaticBaseline, alloc.Allocated - ent.Allocated}
-	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.utilisation, delta, now) })
+	p.updateAccounts(t.Tenant(), now, func(a *Account) { a.adjust(ent.utilisation, delta, now) })
 	p.updateOccupancy(ent.gpus, lg.scratchGPUs)
 	p.ExceededStatic = p.ExceededStatic || alloc.Allocated > alloc.StaticBaseline
 	ent.allocation = alloc
@@ -236,7 +236,7 @@ func (lg *Ledger) updateUtilisation(t *engine.Task, p *pool, ent *entry, f engin
 	if classified, ok := f.(engine.UtilisationClassified); ok && utilisation == Idle {
 		since = min(max(classified.Utilisation.Since, ent.since), now)
 	}
-	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.reclassify(ent.allocation, ent.utilisation, utilisation, since, now) })
+	p.updateAccounts(t.Tenant(), now, func(a *Account) { a.reclassify(ent.allocation, ent.utilisation, utilisation, since, now) })
 	ent.utilisation = utilisation
 	ent.since = since
 }
@@ -265,7 +265,7 @@ func (lg *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 		c = countState(f)
 	}
 	if c != (Counts{}) {
-		lg.pools[t.Spec.Pool].updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.today(now).add(c) })
+		lg.pools[t.Spec.Pool].updateAccounts(t.Tenant(), now, func(a *Account) { a.today(now).add(c) })
 	}
 }
 
@@ -304,8 +304,7 @@ type entryState struct {
 }
 
 // State returns a deep copy of the persistent state.
-func (lg *Ledger) State() State {
-	var s State
+func (lg *Ledger) State() (s State) {
 	for _, v := range lg.e.Pools() {
 		s.Pools = append(s.Pools, lg.pools[v.Name].state())
 	}
@@ -379,13 +378,12 @@ type TenantUsage struct {
 
 // Days returns a copy of the usage from day from to day to, inclusive, as of the engine's last Step. Pools are in
 // the engine's order, and tenants are sorted by name.
-func (lg *Ledger) Days(from, to int) []PoolUsage {
+func (lg *Ledger) Days(from, to int) (out []PoolUsage) {
 	now := lg.e.Now()
 	first := max(from, DayOf(now)-RetentionDays+1) // Inactive accounts may still hold expired days.
 	daysInRange := func(a *Account) []Day {
 		return slices.DeleteFunc(a.daysAsOf(now), func(d Day) bool { return d.Day < first || d.Day > to })
 	}
-	var out []PoolUsage
 	for _, v := range lg.e.Pools() {
 		p := lg.pools[v.Name]
 		usage := PoolUsage{Pool: v.Name, Began: p.Began, Total: daysInRange(&p.Total)}

@@ -80,8 +80,7 @@ func (lg *Ledger) updateLoanBalances(t *engine.Task, ent *entry, borrowed map[st
 }
 
 // LoanBalances returns all loans as of now, sorted by lender and borrower.
-func (lg *Ledger) LoanBalances() []LoanBalance {
-	var out []LoanBalance
+func (lg *Ledger) LoanBalances() (out []LoanBalance) {
 	for _, p := range lg.pools { // map order is irrelevant: sorted below
 		for _, d := range p.loanBalances { // map order is irrelevant: sorted below
 			if d := d.asOf(lg.e.Now()); d.Milli+d.Loans > 0 || d.GPUMs > 0 {

@@ -72,7 +72,7 @@ func (lg *Ledger) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	}
 
 	// Update its simulated state. A task that could not be parked counts as active.
-	idle := t.IsIdle() && lg.e.ParkableIfDynamic(t)
+	idle := t.IsIdle() && t.ParkableIfDynamic()
 	switch {
 	case !idle && ent.shadow.ParkAt == 0: // It stays active.
 	case idle && s.isParked(&ent.shadow): // It stays parked.

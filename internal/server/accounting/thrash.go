@@ -155,8 +155,8 @@ func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
 	case g.MaxWaitToRunRatio > 0 && total.Wakes >= minWakes &&
 		float64(total.WaitTime) > g.MaxWaitToRunRatio*float64(total.RunTime):
 		return fmt.Sprintf("woken tasks waited %s to resume and then ran for %s%s: a ratio of %.3g, the limit is %.3g",
-			work.FormatDuration(total.WaitTime.Round(time.Second)),
-			work.FormatDuration(total.RunTime.Round(time.Second)), within,
+			work.FormatSeconds(total.WaitTime),
+			work.FormatSeconds(total.RunTime), within,
 			float64(total.WaitTime)/max(float64(total.RunTime), 1), g.MaxWaitToRunRatio)
 	}
 	return ""

@@ -194,8 +194,8 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 		restarted := a.stdin != nil
 		a.mu.Unlock()
 		if restarted { // Input in flight was meant for the previous attempt, so make the client reconnect.
-			a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.lastOpenedAttempt}}) //nolint:errcheck // The client reconnects anyway.
-			a.conn.Close(websocket.StatusServiceRestart, "")                                   //nolint:errcheck // as above
+			a.sendPlace(0, false)                            //nolint:errcheck // The client reconnects anyway.
+			a.conn.Close(websocket.StatusServiceRestart, "") //nolint:errcheck // as above
 			return errors.New("the program was restarted")
 		}
 		ctx, cancel := context.WithCancel(ctx)
@@ -240,14 +240,14 @@ func (a *attachment) sendOffset(expected, at int64) error {
 
 	if reportGap {
 		// The client adds the notice's length to its offset, so move the offset back by that length first.
-		if err := a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.lastOpenedAttempt, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
+		if err := a.sendPlace(max(0, at-int64(len(notice))), lost); err != nil {
 			return err
 		}
 		if err := a.conn.send(apitype.StreamErr, []byte(notice)); err != nil {
 			return err
 		}
 	}
-	return a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.lastOpenedAttempt, At: at}, Lost: lost})
+	return a.sendPlace(at, lost)
 }
 
 // connectInput opens an attempt's input once it runs, and sends the client the offset at which to resume.
@@ -365,4 +365,9 @@ func runnerError(task work.TaskID, err error) error {
 		return err
 	}
 	return work.Conflictf("task %d: %s", task, err)
+}
+
+// sendPlace tells the client where in the current attempt the output continues, and whether some was lost before it.
+func (a *attachment) sendPlace(at int64, lost bool) error {
+	return a.conn.sendControl(apitype.Note{From: &apitype.Place{Epoch: a.lastOpenedAttempt, At: at}, Lost: lost})
 }

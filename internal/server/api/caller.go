@@ -25,8 +25,7 @@ type caller struct {
 	maxExpiry   time.Time // latest expiry of any session derived from this one
 }
 
-func (c caller) String() string {
-	var who string
+func (c caller) String() (who string) {
 	switch c.Role {
 	case asAdmin, asOperator:
 		who = "an " + string(c.Role)

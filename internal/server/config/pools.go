@@ -8,12 +8,11 @@ import (
 )
 
 // WorkPools converts the pools for the engine, and applies the defaults from the other sections.
-func (c Config) WorkPools() []work.Pool {
+func (c Config) WorkPools() (out []work.Pool) {
 	pools := c.Pools
 	if len(pools) == 0 {
 		pools = []Pool{{Name: DefaultPool, Mode: string(work.Dynamic)}}
 	}
-	var out []work.Pool
 	for _, p := range pools {
 		out = append(out, c.workPool(p))
 	}

@@ -61,7 +61,7 @@ func (s *selector) onSnapshot(seq uint64, state []byte) error {
 		return err
 	}
 	for _, t := range e.Tasks() {
-		s.tenants[t.ID] = t.Spec.Tenant
+		s.tenants[t.ID] = t.Tenant()
 	}
 	s.last = seq
 	return nil

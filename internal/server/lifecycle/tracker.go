@@ -60,7 +60,7 @@ func (tr *Tracker) Seed(e *engine.Engine) {
 	clear(tr.arrays)
 	clear(tr.dependents)
 	for _, t := range e.Tasks() {
-		if !t.State.Terminal() {
+		if !t.HasEnded() {
 			tr.add(taskOf(t, e.Now()))
 		} else if t.HoldsResources() {
 			tr.tasks[t.ID] = taskOf(t, e.Now())

@@ -101,24 +101,24 @@ func (r siteReporter) MayPark(o work.Owner) (may bool) {
 // ReportActivity implements site.ActivityReports.
 // The program is in use even if its GPUs are idle. If it is suspended, wakeReason describes the pending request.
 func (r siteReporter) ReportActivity(o work.Owner, wakeReason string) {
-	r.loop.post(r.ctx, engine.Activity{Task: o.Task, Epoch: o.Epoch, PendingRequest: wakeReason})
+	r.post(engine.Activity{Task: o.Task, Epoch: o.Epoch, PendingRequest: wakeReason})
 }
 
 // ReportPrograms implements site.Reports. It tells the engine which task members have processes at the site.
 func (r siteReporter) ReportPrograms(owners []work.Owner) {
-	r.loop.post(r.ctx, engine.ProcessesSeen{Site: r.site, Owners: owners})
+	r.post(engine.ProcessesSeen{Site: r.site, Owners: owners})
 }
 
 // Done implements site.Reports.
 func (r siteReporter) Done(command work.Command, devices []string) {
 	if ev := engine.SuccessEvent(command, devices); ev != nil {
-		r.loop.post(r.ctx, ev)
+		r.post(ev)
 	}
 }
 
 // Progress implements site.Reports.
 func (r siteReporter) Progress(command work.Command, status string) {
-	r.loop.post(r.ctx, engine.Progress{Owner: command.Owner, Message: validUTF8(status)})
+	r.post(engine.Progress{Owner: command.Owner, Message: validUTF8(status)})
 }
 
 // Failed implements site.Reports.
@@ -128,10 +128,10 @@ func (r siteReporter) Failed(command work.Command, err error) {
 	}
 	r.loop.cfg.Log.Warn("a site command failed", "site", r.site, "do", command.Action, "owner", command.Owner.String(), "err", err)
 	if errors.Is(err, freeze.ErrCannotMove) { // The suspended process can resume only on its original GPUs.
-		r.loop.post(r.ctx, engine.ResumeRefused{Owner: command.Owner, Err: validUTF8(err.Error())})
+		r.post(engine.ResumeRefused{Owner: command.Owner, Err: validUTF8(err.Error())})
 		return
 	}
-	r.loop.post(r.ctx, engine.FailureEvent(command, validUTF8(err.Error())))
+	r.post(engine.FailureEvent(command, validUTF8(err.Error())))
 }
 
 // applyReport applies a periodic report synchronously. Otherwise a site that polls faster than the engine runs would
@@ -152,8 +152,7 @@ func (r siteReporter) Ended(o work.Owner, exit work.Exit) error {
 func validUTF8(s string) string { return strings.ToValidUTF8(s, "?") }
 
 // usageEvent converts utilisation samples to an event, grouped by task.
-func usageEvent(samples []driver.Sample, interval time.Duration) engine.Usage {
-	var u engine.Usage
+func usageEvent(samples []driver.Sample, interval time.Duration) (u engine.Usage) {
 	for _, s := range samples {
 		u.Samples = append(u.Samples, engine.UsageSample{Owner: s.Owner, Period: interval, Compute: s.Compute, MemMiB: s.MemMiB})
 	}
@@ -196,3 +195,5 @@ func (l *Loop) latestSamples() (all [][]driver.Sample) {
 	}
 	return all
 }
+
+func (r siteReporter) post(ev engine.Event) { r.loop.post(r.ctx, ev) }

@@ -142,6 +142,6 @@ func (v *View) copyFrom(e *engine.Engine) {
 		}
 	}
 	for _, t := range e.Tenants() {
-		v.Tenants = append(v.Tenants, TenantView{t.Name, e.HeldMilli(t.Name), t.LimitGPUs, t.GuaranteeGPUs})
+		v.Tenants = append(v.Tenants, TenantView{t.Name, e.Usage(t.Name).Milli, t.LimitGPUs, t.GuaranteeGPUs})
 	}
 }

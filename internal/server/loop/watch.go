@@ -110,7 +110,7 @@ func (l *Loop) publishFacts(b Batch, at work.Time) []Event {
 	for i, f := range b.Facts {
 		events[i] = Event{Seq: b.First + uint64(i), At: at, Fact: f, Task: engine.TaskOf(f)}
 		if t := l.state.Task(events[i].Task); t != nil {
-			events[i].Tenant = t.Spec.Tenant
+			events[i].Tenant = t.Tenant()
 		}
 	}
 	l.feed.publish(events)

@@ -85,14 +85,13 @@ func (m *Metrics) Gather() ([]*dto.MetricFamily, error) {
 
 // buildGPUs builds a series for each GPU up to a limit. The remaining GPUs are aggregated by pool and model:
 // ratios are averaged, and bytes are summed.
-func buildGPUs(v *loop.View, rs []reading, limit int) []*dto.MetricFamily {
+func buildGPUs(v *loop.View, rs []reading, limit int) (out []*dto.MetricFamily) {
 	shown := min(limit, len(v.GPUs))
 	labels := make([][]*dto.LabelPair, shown)
 	for i := range labels {
 		g := &v.GPUs[i]
 		labels[i] = labelPairs(gpuLabels(), strconv.Itoa(i), v.Hosts[g.Host].Name, g.Model, v.Hosts[g.Host].Pool)
 	}
-	var out []*dto.MetricFamily
 	for _, f := range gpuFamilies() {
 		// The protobuf types need pointers. Pointing into these arrays avoids three allocations for each series.
 		metrics := make([]dto.Metric, shown)

@@ -136,7 +136,7 @@ func (w *world) show(compute float64) {
 	}
 	v.Samples = append(v.Samples, samples)
 	for _, t := range w.e.Tenants() {
-		v.Tenants = append(v.Tenants, loop.TenantView{Name: t.Name, AllocatedMilliGPU: w.e.HeldMilli(t.Name), LimitGPUs: t.LimitGPUs, GuaranteeGPUs: t.GuaranteeGPUs})
+		v.Tenants = append(v.Tenants, loop.TenantView{Name: t.Name, AllocatedMilliGPU: w.e.Usage(t.Name).Milli, LimitGPUs: t.LimitGPUs, GuaranteeGPUs: t.GuaranteeGPUs})
 	}
 	w.f.Published(v)
 }

@@ -255,5 +255,5 @@ func (r *Rollout) waitInPeriod(t *engine.Task, now work.Time) time.Duration {
 }
 
 func (s Step) covers(t *engine.Task) bool {
-	return s.Pool == t.Spec.Pool && (s.Tenant == "" || s.Tenant == t.Spec.Tenant)
+	return s.Pool == t.Spec.Pool && (s.Tenant == "" || s.Tenant == t.Tenant())
 }

@@ -90,8 +90,8 @@ func (r *Rollout) regression(s Step, trial Sample) string {
 	switch {
 	case float64(trial.MeanWait()) > maxWait:
 		return fmt.Sprintf("%s: tasks waited %s on average, at most %s was allowed (%g times the %s before, and %s)",
-			s, formatSeconds(trial.MeanWait()), formatSeconds(time.Duration(maxWait)), r.MaxWaitRatio,
-			formatSeconds(s.Baseline.MeanWait()), waitSlack)
+			s, work.FormatSeconds(trial.MeanWait()), work.FormatSeconds(time.Duration(maxWait)), r.MaxWaitRatio,
+			work.FormatSeconds(s.Baseline.MeanWait()), waitSlack)
 	case trial.Ended >= minEnded && trial.failureRate() > maxRate:
 		return fmt.Sprintf("%s: %d of %d tasks that ended failed, at most %.3g %% was allowed (%d of %d before, and %.3g points)",
 			s, trial.Failed, trial.Ended, 100*maxRate, s.Baseline.Failed, s.Baseline.Ended, 100*r.MaxMoreFailures)
@@ -103,7 +103,7 @@ func (r *Rollout) regression(s Step, trial Sample) string {
 func (r *Rollout) Summary(now work.Time) []string {
 	head := fmt.Sprintf("rollout of %s by %s, %s a step, waits at most %g times those before; ",
 		r.Mode, r.By, work.FormatDuration(r.Period), r.MaxWaitRatio)
-	left := formatSeconds(max(r.Until.Sub(now), 0))
+	left := work.FormatSeconds(max(r.Until.Sub(now), 0))
 	switch {
 	case !r.Running():
 		head += fmt.Sprintf("%s: %s", r.Outcome.text(), r.Reason)
@@ -145,9 +145,7 @@ func (s Sample) String() string {
 	if s == (Sample{}) {
 		return "nothing"
 	}
-	return fmt.Sprintf("%d tasks waited %s on average, %d of %d failed", s.WaitCount, formatSeconds(s.MeanWait()), s.Failed, s.Ended)
+	return fmt.Sprintf("%d tasks waited %s on average, %d of %d failed", s.WaitCount, work.FormatSeconds(s.MeanWait()), s.Failed, s.Ended)
 }
 
 func (o Outcome) text() string { return strings.ReplaceAll(string(o), "_", " ") }
-
-func formatSeconds(d time.Duration) string { return work.FormatDuration(d.Round(time.Second)) }

@@ -160,7 +160,7 @@ func TestByTenant(t *testing.T) {
 	c.pass()
 	for tenant, want := range map[string]int{"a": 143, "b": 1000} { // static rounds a seventh up to a whole GPU
 		id := c.submit(tenant, "p", orPanic(work.ParseGPUs("1/7")))
-		if got := c.recovered().Engine.HeldMilli(tenant); got != want {
+		if got := c.recovered().Engine.Usage(tenant).Milli; got != want {
 			t.Errorf("tenant %s holds %d thousandths of a GPU, want %d", tenant, got, want)
 		}
 		c.must(engine.ProcessExited{Owner: work.Owner{Task: id, Epoch: 1}})

@@ -132,10 +132,8 @@ func (tt *taskTrace) onStateChange(at work.Time, f engine.StateChanged, released
 
 // onLeaseClosing opens the stop span, and marks the current span as failed if it was cut short.
 func (tt *taskTrace) onLeaseClosing(at work.Time, f engine.LeaseClosing) {
-	if tt.inPhase("carve", "start", "resume") && f.NextState != work.StateCancelled {
-		tt.current.err = f.Reason.Msg
-	}
-	if tt.inPhase("run") && f.NextState == work.Failed {
+	if tt.inPhase("carve", "start", "resume") && f.NextState != work.StateCancelled ||
+		tt.inPhase("run") && f.NextState == work.Failed {
 		tt.current.err = f.Reason.Msg
 	}
 	if !tt.inPhase("yield") {

@@ -50,7 +50,7 @@ func Parse(text string) (Account, error) {
 
 // ByID returns the user with a UID.
 func ByID(uid uint32) (Account, error) {
-	id := strconv.FormatUint(uint64(uid), 10)
+	id := fmt.Sprint(uint64(uid))
 	osUser, err := user.LookupId(id)
 	if err != nil {
 		osUser, err = getentUser(id)
@@ -107,7 +107,7 @@ func GroupID(name string) (uint32, error) {
 
 // GroupName returns the name of the group with a GID.
 func GroupName(gid uint32) (string, error) {
-	id := strconv.FormatUint(uint64(gid), 10)
+	id := fmt.Sprint(uint64(gid))
 	if g, err := user.LookupGroupId(id); err == nil {
 		return g.Name, nil
 	}

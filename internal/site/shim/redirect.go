@@ -24,7 +24,7 @@ type batchSetup protocol.BatchSetup
 
 // apply redirects this process's output, and warns about scripts that changed since submission. The warnings are
 // printed before and after the redirection, so that both the task's log and the output file get them.
-func (b batchSetup) apply() error {
+func (b batchSetup) apply() (err error) {
 	var warnings strings.Builder
 	for _, script := range b.Scripts {
 		if scriptChanged(script) {
@@ -32,7 +32,6 @@ func (b batchSetup) apply() error {
 		}
 	}
 	fmt.Fprint(os.Stderr, warnings.String())
-	var err error
 	if b.Error == "" { // Both streams, descriptors 1 and 2, go to one file.
 		err = b.redirect("output", b.Output, 1, 2)
 	} else if err = b.redirect("standard output", b.Output, 1); err == nil {

@@ -86,7 +86,7 @@ func (inv *invocation) resolveDependency(ctx context.Context, api *client.Client
 	// gpupool can wait for a job's end, but not for its start. If the job has left the queue, the dependency is already
 	// met. Otherwise it is treated as afterany.
 	if kind == "after" {
-		if !slices.ContainsFunc(jobs, func(j record) bool { return j.pending() }) {
+		if !slices.ContainsFunc(jobs, record.pending) {
 			return nil, nil
 		}
 		inv.Warnf("after:%s waits until that job has ended, not only until it has started", ref.text)

@@ -23,8 +23,7 @@ type optionTable []option
 // newOptionTable reads words of the form [SHORT,]NAME[|ALIAS...][=|=?], where = marks a required value
 // and =? an optional one. Of two options with the same letter, the first keeps it.
 // For example, "n,name|jobname=" accepts -n VALUE, --name VALUE and --jobname VALUE.
-func newOptionTable(spec string) optionTable {
-	var table optionTable
+func newOptionTable(spec string) (table optionTable) {
 	for word := range strings.FieldsSeq(spec) {
 		var o option
 		word, o.optional = strings.CutSuffix(word, "?")

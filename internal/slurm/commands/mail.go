@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode"
 
@@ -49,7 +48,7 @@ func (inv *invocation) setMail(s *submission, opts job.Options) error {
 
 // submitArrayMail submits a task that waits for a whole array to end, and then sends its summary mail.
 func submitArrayMail(ctx context.Context, api *client.Client, spec apitype.TaskSpec, array uint64) error {
-	id := strconv.FormatUint(array, 10)
+	id := fmt.Sprint(array)
 	_, err := api.Submit(ctx, apitype.TaskSpec{
 		Name:     "mail-" + id,
 		Pool:     spec.Pool,

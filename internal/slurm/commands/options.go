@@ -125,7 +125,7 @@ func (inv *invocation) checkOptions(opts job.Options) error {
 
 // environmentOptions reads variables such as SBATCH_PARTITION. A variable is named after its option,
 // with the exceptions that sbatch(1) lists.
-func environmentOptions(prefix string, table optionTable) job.Options {
+func environmentOptions(prefix string, table optionTable) (opts job.Options) {
 	renamed := map[string]string{
 		"TIMELIMIT":    "time",
 		"ARRAY_INX":    "array",
@@ -133,7 +133,6 @@ func environmentOptions(prefix string, table optionTable) job.Options {
 		"REQ_SWITCH":   "switches",
 		"DEBUG":        "verbose",
 	}
-	var opts job.Options
 	for _, entry := range os.Environ() {
 		variable, value, _ := strings.Cut(entry, "=")
 		suffix, ok := strings.CutPrefix(variable, prefix)

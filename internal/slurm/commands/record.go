@@ -125,7 +125,7 @@ func (j record) exitCode() string {
 	return fmt.Sprintf("%d:%d", code, signal)
 }
 
-func (j record) rawID() string { return strconv.FormatUint(j.ID, 10) }
+func (j record) rawID() string { return fmt.Sprint(j.ID) }
 
 func (j record) arrayJobID() uint64 { return cmp.Or(j.Array, j.ID) }
 
@@ -221,7 +221,7 @@ func (j record) file(option string) string {
 	if j.indices != nil {
 		index = ""
 	}
-	return job.NewPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User,
+	return job.NewPatternValues(j.rawID(), fmt.Sprint(j.arrayJobID()), index, j.Name, j.User,
 		j.nodeList()).Expand(pattern, j.Dir)
 }
 

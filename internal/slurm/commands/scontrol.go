@@ -76,7 +76,7 @@ func (inv *invocation) changeJobs(ctx context.Context, lists []string, change fu
 	if err != nil {
 		return err
 	}
-	active := slices.DeleteFunc(slices.Clone(jobs), func(j record) bool { return j.Terminal() })
+	active := slices.DeleteFunc(slices.Clone(jobs), record.Terminal)
 	err = inv.forEachJob(active, "job %s: %s", func(j record) error { return change(api, j) })
 	for _, ref := range refs {
 		switch {

@@ -243,8 +243,7 @@ func (inv *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) 
 }
 
 // groupNodes merges the nodes that print the same values into one line, unless separately is set.
-func groupNodes(nodes []node, f format[nodeGroup], separately bool) []nodeGroup {
-	var groups []nodeGroup
+func groupNodes(nodes []node, f format[nodeGroup], separately bool) (groups []nodeGroup) {
 	groupOf := map[string]int{}
 	for _, n := range nodes {
 		var values []string

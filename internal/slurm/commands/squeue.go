@@ -32,7 +32,7 @@ func squeueFields() []field[record] {
 	return []field[record]{
 		{'i', "JobArrayID", "JOBID", record.jobID},
 		{'A', "JobID", "JOBID", record.rawID},
-		{'F', "ArrayJobID", "ARRAY_JOB_ID", func(j record) string { return strconv.FormatUint(j.arrayJobID(), 10) }},
+		{'F', "ArrayJobID", "ARRAY_JOB_ID", func(j record) string { return fmt.Sprint(j.arrayJobID()) }},
 		{'K', "ArrayTaskID", "ARRAY_TASK_ID", func(j record) string { return cmp.Or(j.arrayTaskID(), "N/A") }},
 		{'j', "Name", "NAME", record.name},
 		{'u', "UserName", "USER", func(j record) string { return j.User }},

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // usageFields are the columns of sacct that show what a job consumed. As in Slurm, memory and GPU
@@ -43,7 +44,7 @@ func (j record) consumed() apitype.Consumed { return *cmp.Or(j.Consumed, &apityp
 
 // cpuDuration formats as Slurm does: MM:SS.mmm below an hour, unless it is zero.
 func cpuDuration(seconds float64) string {
-	d := time.Duration(seconds * float64(time.Second))
+	d := work.Seconds(seconds)
 	if d == 0 || d >= time.Hour {
 		return longDuration(d)
 	}

@@ -19,12 +19,11 @@ func InsideJob() bool {
 
 // WithoutJobVariables removes the variables of the surrounding Slurm job, if there is one, from an environment
 // that a new task is to inherit.
-func WithoutJobVariables(env []string) []string {
+func WithoutJobVariables(env []string) (kept []string) {
 	stateDir := program.Getenv(env, StateVariable)
 	if stateDir == "" && program.Getenv(env, Variable) == "" {
 		return env
 	}
-	var kept []string
 	for _, entry := range env {
 		// The job may have put its state directory on PATH, with links to srun and the other Slurm commands.
 		if path, ok := strings.CutPrefix(entry, "PATH="); ok {
@@ -65,8 +64,7 @@ func ExportedEnvironment(env []string, export string) []string {
 
 // splitUnquoted splits at the commas outside quotes, and drops the quotes.
 // A quote that is never closed is an ordinary character.
-func splitUnquoted(list string) []string {
-	var items []string
+func splitUnquoted(list string) (items []string) {
 	var item strings.Builder
 	var quote rune
 	for i, r := range list {

@@ -32,8 +32,7 @@ func (o Options) Has(name string) bool { return o.Last(name).Name != "" }
 func (o Options) Get(name string) string { return o.Last(name).Value }
 
 // List returns the comma-separated values of all occurrences of an option.
-func (o Options) List(name string) []string {
-	var values []string
+func (o Options) List(name string) (values []string) {
 	for _, s := range o {
 		if s.Name == name {
 			values = append(values, strings.FieldsFunc(s.Value, func(r rune) bool { return r == ',' })...)

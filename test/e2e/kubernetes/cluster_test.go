@@ -365,7 +365,7 @@ func TestKubernetesRun(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	pool := c.Ready(c.ctx)
-	harness.Must(t, c.AppendPodLog("hello from a pod"))
+	c.appendPodLog("hello from a pod")
 	task, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "2", Image: "busybox", Command: []string{"exit", "3"}}, "")
 	harness.Must(t, err)
 	c.until("it has ended", func() bool {
@@ -382,4 +382,13 @@ func TestKubernetesRun(t *testing.T) {
 			t.Errorf("gpupool %s exited with %d and printed %q", strings.Join(args, " "), code, said)
 		}
 	}
+}
+
+// appendPodLog appends a line to the log that all simulated pods share.
+func (c *realCluster) appendPodLog(line string) {
+	f, err := os.OpenFile(c.File("pod.log"), os.O_APPEND|os.O_WRONLY, 0)
+	harness.Must(c.T, err)
+	defer f.Close()
+	_, err = fmt.Fprintf(f, "%s stdout F %s\n", time.Now().UTC().Format(time.RFC3339Nano), line)
+	harness.Must(c.T, err)
 }

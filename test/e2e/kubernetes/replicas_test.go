@@ -85,7 +85,7 @@ func (c *realCluster) replicas(n int) (all []*harness.Replica) {
 
 // runsThrough runs a task by a server that follows, and reads its output there.
 func (c *realCluster) runsThrough(m *harness.Replica) {
-	harness.Must(c.T, c.AppendPodLog("hello from a pod"))
+	c.appendPodLog("hello from a pod")
 	token := filepath.Join(c.T.TempDir(), "token")
 	harness.Must(c.T, os.WriteFile(token, []byte(replicaToken), 0o600))
 	there := []string{"--server", m.URL, "--token-file", token}

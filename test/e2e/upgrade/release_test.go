@@ -10,11 +10,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
-	"github.com/gpupool/gpupool/internal/version"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -24,10 +24,16 @@ const releasesDir = "../../../testdata/releases"
 // eachRelease runs a parallel subtest for every release.
 func eachRelease(t *testing.T, test func(t *testing.T, commit string)) {
 	t.Helper()
-	for _, release := range version.Releases() {
-		t.Run(release.Version, func(t *testing.T) {
+	table, err := os.ReadFile(filepath.Join(releasesDir, "../../internal/version/releases.txt"))
+	harness.Must(t, err)
+	releases := regexp.MustCompile(`(?m)^([\d.]+) +(\w+) +\d+$`).FindAllStringSubmatch(string(table), -1)
+	if len(releases) == 0 {
+		t.Fatalf("no release in:\n%s", table)
+	}
+	for _, release := range releases {
+		t.Run(release[1], func(t *testing.T) {
 			t.Parallel()
-			test(t, release.Commit)
+			test(t, release[2])
 		})
 	}
 }

@@ -19,7 +19,7 @@ func (r Reader) Adopted() (out []site.Adopted) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, t := range st.Tasks() {
-		if t.Spec.AdoptedWorkload == "" || t.State.Terminal() {
+		if t.Spec.AdoptedWorkload == "" || t.HasEnded() {
 			continue
 		}
 		a := site.Adopted{
@@ -31,7 +31,7 @@ func (r Reader) Adopted() (out []site.Adopted) {
 			Idle:    t.IsIdle(),
 			Epoch:   t.Epoch,
 			Request: t.Spec.Request,
-			Tenant:  t.Spec.Tenant,
+			Tenant:  t.Tenant(),
 		}
 		a.Inferred = t.Spec.InferredGang           // Its pods were grouped heuristically, and may outlive each other.
 		a.HeldAfterLimit = t.OnHold && t.Spec.Hold // A time limit or an idle policy ended the workload's previous task.
@@ -97,7 +97,7 @@ func (r Reader) Headroom(namespace string) (tenant string, milli int) {
 	tenant = st.TenantOf(namespace)
 	milli = math.MaxInt
 	if t, _ := st.Tenant(tenant); t.LimitGPUs > 0 {
-		milli = int(t.LimitGPUs*1000) - st.HeldMilli(tenant)
+		milli = int(t.LimitGPUs*1000) - st.Usage(tenant).Milli
 	}
 	return tenant, milli
 }
@@ -143,7 +143,7 @@ func (r Reader) QueuedWorkers() map[work.TaskID]work.Request {
 	defer st.Unlock()
 	all := map[work.TaskID]work.Request{}
 	for _, t := range st.Tasks() {
-		if t.IsQueued() && t.Spec.IsModelWorker() {
+		if t.IsQueued() && t.IsModelWorker() {
 			all[t.ID] = t.Spec.Request
 		}
 	}

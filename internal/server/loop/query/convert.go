@@ -21,7 +21,7 @@ func (st *State) taskToAPI(t *engine.Task) apitype.Task {
 		ID:         uint64(t.ID),
 		Name:       t.Spec.Name,
 		AboveFloor: st.AboveFloor(t),
-		Tenant:     t.Spec.Tenant,
+		Tenant:     t.Tenant(),
 		Pool:       t.Spec.Pool,
 		Priority:   t.Spec.Priority.String(),
 		Class:      string(t.Spec.Class),
@@ -159,7 +159,7 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.Held = t.OnHold && t.IsQueued()
 	out.After = IDs(s.After)
 	out.AfterAny = IDs(s.AfterAny)
-	out.MaxRuntime = formatDuration(st.MaxRun(t))
+	out.MaxRuntime = formatDuration(t.RunTimeLimit())
 	out.Estimate = formatDuration(s.Estimate)
 	out.Checkpoint = formatDuration(s.CheckpointInterval)
 	out.Deadline = knownTime(s.Deadline)
@@ -169,7 +169,7 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.WaitsUntil = knownTime(t.QueueExpiresAt())
 	out.RerunOf = uint64(t.RerunOf)
 	out.RerunAs = uint64(t.RerunTask)
-	out.RunsUntil = knownTime(st.RunsUntil(t))
+	out.RunsUntil = knownTime(t.RunDeadline())
 	out.Begin = knownTime(s.Begin)
 	out.AfterFailure = IDs(s.AfterFailure)
 	out.AfterEach = IDs(s.AfterEach)
@@ -246,7 +246,7 @@ func formatDuration(d time.Duration) string {
 	if d < time.Second {
 		return work.FormatDuration(d.Round(time.Millisecond))
 	}
-	return work.FormatDuration(d.Round(time.Second))
+	return work.FormatSeconds(d)
 }
 
 // forecastOf returns the run time that was predicted at a task's submission, or nil if there was no data to base it on.
@@ -277,7 +277,7 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 	out.Labels = maps.Clone(policy.Labels)
 	out.MinGPUs = fromMilli(int64(policy.MinMilli))
 	out.MaxGPUs = fromMilli(int64(policy.MaxMilli))
-	if t.State.Terminal() {
+	if t.HasEnded() {
 		return
 	}
 	if t.ResizedRequest != nil {
@@ -311,7 +311,7 @@ func (st *State) planToAPI(t *engine.Task) *apitype.Plan {
 	default:
 		out.To = t.Spec.Request.String()
 	}
-	if preemptor := st.Task(p.Preemptor); preemptor != nil && preemptor.Spec.Tenant == t.Spec.Tenant {
+	if preemptor := st.Task(p.Preemptor); preemptor != nil && preemptor.Tenant() == t.Tenant() {
 		out.For = uint64(preemptor.ID)
 	}
 	out.Text = events.DescribePlan(*out)

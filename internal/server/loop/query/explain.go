@@ -3,7 +3,6 @@ package query
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -31,6 +30,7 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	}
 	out.Task.Reason = reasonToAPI(explained.Reason)
 	out.Task.Borrowed = st.DescribeBorrowing(t)
+	detail := func(format string, args ...any) { out.Detail = append(out.Detail, fmt.Sprintf(format, args...)) }
 	if l := t.Lease(); l != nil {
 		for i, m := range out.Task.Members {
 			if p := l.Parts[i]; p.QuotaOnlyMilli > 0 { // kube-scheduler places this member; gpupool charges its quota, in milli-GPUs.
@@ -38,15 +38,15 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 				if p.Bound {
 					where = "its pod is on host " + m.Host
 				}
-				out.Detail = append(out.Detail, fmt.Sprintf("member %d counts as %g GPUs against the quota; %s",
-					i, float64(p.QuotaOnlyMilli)/1000, where))
+				detail("member %d counts as %g GPUs against the quota; %s",
+					i, float64(p.QuotaOnlyMilli)/1000, where)
 				continue
 			}
 			sliceList := events.FormatSlices(l.Parts[i].Slices)
-			out.Detail = append(out.Detail, fmt.Sprintf("member %d holds %s on host %s since %s and is %s",
-				i, sliceList, m.Host, l.Since.Text(), m.Phase))
+			detail("member %d holds %s on host %s since %s and is %s",
+				i, sliceList, m.Host, l.Since.Text(), m.Phase)
 			if why := l.Parts[i].LastError; why != "" {
-				out.Detail = append(out.Detail, fmt.Sprintf("member %d: its slices could not be freed yet: %s", i, why))
+				detail("member %d: its slices could not be freed yet: %s", i, why)
 			}
 		}
 	}
@@ -54,9 +54,9 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	if t.Array != 0 {
 		out.Array = st.arrayProgress(t)
 	}
-	if limit := st.MaxRun(t); limit > 0 && !t.State.Terminal() {
+	if limit := t.RunTimeLimit(); limit > 0 && !t.HasEnded() {
 		left := limit - t.LimitUsed(st.Now())
-		out.RunLeft = work.FormatDuration(max(left, 0).Round(time.Second))
+		out.RunLeft = work.FormatSeconds(max(left, 0))
 	}
 	if explained.PoolFallback != "" {
 		out.Detail = append(out.Detail, explained.PoolFallback)
@@ -65,10 +65,10 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		out.Detail = append(out.Detail, explained.Faults)
 	}
 	if n := t.DrainedAttempts; n > 0 {
-		out.Detail = append(out.Detail, fmt.Sprintf("%d attempt(s) ended because a GPU was drained or failed", n))
+		detail("%d attempt(s) ended because a GPU was drained or failed", n)
 	}
 	if t.AllocFailures > 0 {
-		out.Detail = append(out.Detail, fmt.Sprintf("allocation or start failed %d time(s) so far", t.AllocFailures))
+		detail("allocation or start failed %d time(s) so far", t.AllocFailures)
 	}
 	return out, nil
 }
@@ -80,7 +80,7 @@ func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Expl
 	}
 	setExpectedStart(&out.Task, explained.Start)
 	out.Sooner = slices.Clone(explained.Suggestions) // suggestions for starting sooner
-	if r := st.Reservation(explained.Task); r != nil {
+	if r := explained.Task.Reservation(); r != nil {
 		out.Reservation = &apitype.Reservation{
 			At:       knownTime(r.ExpectedAt(st.Now())),
 			GPUs:     []int{},
@@ -110,7 +110,7 @@ func (st *State) arrayProgress(t *engine.Task) *apitype.Progress {
 		case element.State == work.StateCancelled:
 			out.Failed++
 			out.Cancelled++
-		case element.State.Terminal():
+		case element.HasEnded():
 			out.Failed++
 		case element.Lease() != nil:
 			out.Running++

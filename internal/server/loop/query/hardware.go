@@ -99,7 +99,7 @@ func (st *State) hostToAPI(n int) apitype.Host {
 		GPUs:          append([]int{}, h.GPUs...),
 	}
 	for _, n := range h.GPUs {
-		if len(st.GPUs()[n].Allocations) == 0 {
+		if st.GPUs()[n].IsEmpty() {
 			out.FreeGPUs++
 		}
 	}
@@ -155,11 +155,11 @@ const phaseTaken = "taken"
 // holdingToAPI describes an allocated slice, with its task if that is in scope.
 func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.Holding {
 	t := st.Task(o.Task)
-	if t == nil || !scope.Includes(t.Spec.Tenant) {
+	if t == nil || !scope.Includes(t.Tenant()) {
 		out := apitype.Holding{Phase: phaseTaken, Slice: st.sliceToAPI(o, s, "")}
 		out.Slice.Use = nil
 		if scope.seesOwner(t) {
-			out.Tenant = t.Spec.Tenant
+			out.Tenant = t.Tenant()
 		}
 		return out
 	}
@@ -170,7 +170,7 @@ func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.H
 		phase = string(p.Phase)
 		dev = deviceName(p, slices.IndexFunc(p.Slices, func(x work.Slice) bool { return x.GPU == s.GPU && x.Start == s.Start }))
 	}
-	return apitype.Holding{Task: uint64(t.ID), Tenant: t.Spec.Tenant, Name: t.Spec.Name, Phase: phase, Slice: st.sliceToAPI(o, s, dev)}
+	return apitype.Holding{Task: uint64(t.ID), Tenant: t.Tenant(), Name: t.Spec.Name, Phase: phase, Slice: st.sliceToAPI(o, s, dev)}
 }
 
 // addHealth adds a GPU's reported faults, and the verdicts (cordon, drain or broken) that an operator or the driver has
@@ -212,7 +212,7 @@ func (st *State) faultToAPI(f *engine.FaultRecord, scope Scope) *apitype.GPUFaul
 		return nil
 	}
 	out := &apitype.GPUFault{At: f.At.Std(), GPU: f.GPU, Code: f.Code, What: f.Description}
-	if t := st.Task(f.Task); t != nil && scope.Includes(t.Spec.Tenant) {
+	if t := st.Task(f.Task); t != nil && scope.Includes(t.Tenant()) {
 		out.Task = uint64(f.Task)
 	}
 	return out

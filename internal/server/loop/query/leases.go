@@ -35,7 +35,7 @@ func (r Reader) Leases(scope Scope, states []string, first uint64, limit int) (l
 	st := r.lock()
 	defer st.Unlock()
 	for t := range st.TasksAfter(idBefore(first)) {
-		if t.Spec.IsExternalLease() && scope.Includes(t.Spec.Tenant) && wanted[t.State] {
+		if t.Spec.IsExternalLease() && scope.Includes(t.Tenant()) && wanted[t.State] {
 			leases = append(leases, st.leaseToAPI(t))
 		}
 		if len(leases) > limit {
@@ -51,7 +51,7 @@ func (st *State) leaseToAPI(t *engine.Task) apitype.Lease {
 	out := apitype.Lease{
 		ID:        uint64(t.ID),
 		Name:      t.Spec.Name,
-		Tenant:    t.Spec.Tenant,
+		Tenant:    t.Tenant(),
 		Pool:      t.Spec.Pool,
 		Request:   t.Spec.Request.String(),
 		State:     string(t.State),

@@ -73,16 +73,16 @@ func (b *mapBuilder) encodeSlice(gpuID string, o work.Owner, s work.Slice) []int
 	// Use is the utilisation in percent. It and Tenant stay -1 if they are unknown or hidden.
 	row := apitype.MapSlice{Start: s.Start, Units: b.migUnits(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
 	t := b.Task(o.Task)
-	if t != nil && b.scope.Includes(t.Spec.Tenant) {
+	if t != nil && b.scope.Includes(t.Tenant()) {
 		row.Task = uint64(o.Task)
 		row.Epoch = o.Epoch
 		row.Member = o.Member
-		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Spec.Tenant)
+		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Tenant())
 		if u, known := (*b.samples.Load())[sliceKey{o, gpuID}]; known && u.Compute >= 0 {
 			row.Use = int(math.Round(100 * u.Compute))
 		}
 	} else if b.scope.seesOwner(t) {
-		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Spec.Tenant)
+		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Tenant())
 	}
 	return row.Numbers()
 }

@@ -61,7 +61,7 @@ func (r Reader) RecentTasks(tenant string, n int) (tasks []TaskStatus) {
 			break
 		}
 		n--
-		if t.Spec.Tenant == tenant {
+		if t.Tenant() == tenant {
 			tasks = append(tasks, statusOf(t))
 		}
 	}

@@ -68,7 +68,7 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 				if g.Health.OutOfService() && g.Health != gpu.HealthBroken {
 					out[i].Cordoned++
 				}
-			case len(g.Allocations) == 0:
+			case g.IsEmpty():
 				out[i].FreeGPUs++
 			}
 		}

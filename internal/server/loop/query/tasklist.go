@@ -57,7 +57,7 @@ func (r Reader) findTasks(scope Scope, f TaskFilter, cursor uint64, limit int) [
 	defer st.Unlock()
 	var found []*engine.Task
 	for t := range st.afterCursor(f, cursor) {
-		visible := scope.Includes(t.Spec.Tenant) || showOtherTenants && !t.State.Terminal()
+		visible := scope.Includes(t.Tenant()) || showOtherTenants && !t.HasEnded()
 		if visible && f.matches(t, wanted) {
 			found = append(found, t)
 		}
@@ -157,7 +157,7 @@ func redacted(t apitype.Task) apitype.Task {
 
 func (f *TaskFilter) matches(t *engine.Task, wanted map[work.State]bool) bool {
 	return (len(wanted) == 0 || wanted[t.State]) &&
-		matches(f.Tenant, t.Spec.Tenant) &&
+		matches(f.Tenant, t.Tenant()) &&
 		matches(f.Pool, t.Spec.Pool) &&
 		matches(f.Name, t.Spec.Name) &&
 		(len(f.ID) == 0 || f.hasID(t.ID) || t.Array != 0 && f.hasID(t.Array)) && // it or its array is listed

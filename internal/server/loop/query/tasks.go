@@ -61,7 +61,7 @@ func TaskNotFound(id work.TaskID) error {
 }
 
 func (st *State) findTask(scope Scope, id work.TaskID) (*engine.Task, error) {
-	if t := st.Task(id); t != nil && scope.Includes(t.Spec.Tenant) {
+	if t := st.Task(id); t != nil && scope.Includes(t.Tenant()) {
 		return t, nil
 	}
 	return nil, TaskNotFound(id)
@@ -142,7 +142,7 @@ func (r Reader) UnfinishedOfArray(scope Scope, id work.TaskID) (queued, others [
 	}
 	for i := range t.Spec.Array.Size() { // The tasks of an array have consecutive IDs, starting at t.Array.
 		switch x := st.Task(t.Array + work.TaskID(i)); {
-		case x == nil || x.State.Terminal(): // It has ended, and may have been purged.
+		case x == nil || x.HasEnded(): // It has ended, and may have been purged.
 		case x.IsQueued():
 			queued = append(queued, x.ID)
 		default:

@@ -30,7 +30,7 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 			MaxRunning: t.MaxRunning,
 			Weight:     cmp.Or(t.Weight, 1),
 			Tokens:     tokens[t.Name],
-			HeldGPUs:   float64(st.HeldMilli(t.Name)) / 1000,
+			HeldGPUs:   float64(st.Usage(t.Name).Milli) / 1000,
 			Configured: t.Source == work.FromConfig,
 		}
 		x.Limits, x.Held = st.resourcesOf(t)
@@ -43,7 +43,7 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 		out = append(out, x)
 	}
 	for _, t := range st.Tasks() {
-		i, ok := index[t.Spec.Tenant]
+		i, ok := index[t.Tenant()]
 		switch {
 		case !ok, t.IsQueued() && st.AboveFloor(t): // Its tenant is not listed, or it only wishes for spare GPUs.
 		case t.IsQueued():

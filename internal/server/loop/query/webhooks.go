@@ -27,7 +27,7 @@ func (r Reader) Webhook(id work.TaskID) (url string, out apitype.TaskEnded) {
 	out = apitype.TaskEnded{
 		ID:         uint64(t.ID),
 		Name:       t.Spec.Name,
-		Tenant:     t.Spec.Tenant,
+		Tenant:     t.Tenant(),
 		Pool:       t.Spec.Pool,
 		Array:      uint64(t.Array),
 		State:      string(t.State),
@@ -46,6 +46,6 @@ func (r Reader) Webhook(id work.TaskID) (url string, out apitype.TaskEnded) {
 		name = " (" + t.Spec.Name + ")"
 	}
 	out.Text = fmt.Sprintf("gpupool task %d%s %s after running for %s: %s",
-		t.ID, name, t.State, work.FormatDuration(t.PriorRunTime.Round(time.Second)), t.Reason.Msg)
+		t.ID, name, t.State, work.FormatSeconds(t.PriorRunTime), t.Reason.Msg)
 	return t.Spec.Webhook, out
 }

@@ -59,10 +59,9 @@ type xidLine struct {
 }
 
 // reload reads the fault file, applies its changes since the last read to the driver, and returns its content.
-func (f *faultFileDriver) reload() faultConfig {
+func (f *faultFileDriver) reload() (config faultConfig) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var config faultConfig
 	var modTime time.Time
 	file, err := os.Open(f.path)
 	if err == nil {

@@ -86,7 +86,7 @@ func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, 
 }
 
 // CreateSlices allocates or resizes a part as driver.Driver specifies, and returns the simulated latency.
-func (h *Hardware) CreateSlices(p driver.Part) (time.Duration, error) {
+func (h *Hardware) CreateSlices(p driver.Part) (took time.Duration, err error) {
 	if old := h.parts[p.Owner]; old != nil {
 		if old.partiallyApplied {
 			return 0, driver.ErrPartiallyApplied.Errorf("an earlier call for %s failed halfway: free it first", p.Owner)
@@ -100,7 +100,6 @@ func (h *Hardware) CreateSlices(p driver.Part) (time.Duration, error) {
 	// Create all slices or none: a failure frees those that were already created.
 	created := &part{}
 	created.boards = created.inline[:0]
-	var took time.Duration
 	for i := range p.Slices {
 		s := &p.Slices[i]
 		b, err := h.boardOf(p.Host, s.GPUID)
@@ -161,13 +160,12 @@ func (h *Hardware) createSlice(b *Board, o work.Owner, s *driver.Slice) (time.Du
 }
 
 // Free releases an owner's slices and returns the simulated latency.
-func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
+func (h *Hardware) Free(host string, o work.Owner) (took time.Duration, err error) {
 	p := h.parts[o]
 	if p == nil {
 		h.freed.Add(o)
 		return 0, nil
 	}
-	var took time.Duration
 	for _, b := range p.boards {
 		if b.lostReason != "" { // The GPU has failed.
 			continue // Recovering the GPU takes a reset, which destroys its instances.

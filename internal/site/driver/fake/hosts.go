@@ -25,8 +25,7 @@ const (
 
 // ParseHosts parses a comma-separated list of host shapes. "8xH100-80GB" is one host with eight GPUs, and
 // "200x8xH100-80GB" is 200 such hosts.
-func ParseHosts(shape string) ([]gpu.HostInfo, error) {
-	var out []gpu.HostInfo
+func ParseHosts(shape string) (out []gpu.HostInfo, err error) {
 	var known []string
 	for _, m := range gpu.Builtin() {
 		known = append(known, m.Key)

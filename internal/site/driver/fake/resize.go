@@ -12,7 +12,7 @@ import (
 // resize atomically resizes an existing part (one task member's GPU slices) and returns the simulated latency. The
 // part's GPUs and MIG instances cannot change.
 // A board is one fake GPU, and old.boards[i] is the board of slice i.
-func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
+func (h *Hardware) resize(old *part, p *driver.Part) (took time.Duration, err error) {
 	if len(p.Slices) != len(old.boards) {
 		return 0, driver.ErrIllegal.Errorf("%s has %d slices, not %d: free it and allocate for a new owner",
 			p.Owner, len(old.boards), len(p.Slices))
@@ -26,7 +26,6 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 
 	// Resize one GPU at a time, and undo the earlier ones if one fails.
 	var undo []func()
-	var took time.Duration
 	for i, b := range old.boards {
 		if slices.Index(old.boards, b) < i {
 			continue // This GPU was handled with its first slice.

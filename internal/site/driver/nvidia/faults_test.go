@@ -431,7 +431,7 @@ func TestHelperKilled(t *testing.T) {
 			h.mu.Lock()
 			s := h.current
 			h.mu.Unlock()
-			if s != nil && !s.ended() {
+			if s != nil && !isClosed(s.done) {
 				s.cmd.Process.Signal(syscall.SIGKILL) //nolint:errcheck // it may have ended
 				killed++
 			}

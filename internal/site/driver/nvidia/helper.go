@@ -101,7 +101,7 @@ func (h *helper) session(ctx context.Context) (*session, error) {
 			h.mu.Unlock()
 			return nil, errors.New("the NVIDIA driver is closed")
 		}
-		if s := h.current; s != nil && !s.ended() {
+		if s := h.current; s != nil && !isClosed(s.done) {
 			h.mu.Unlock()
 			return s, nil
 		}
@@ -257,8 +257,6 @@ func (s *session) readResponses(responses *os.File) {
 	s.finish(reason)
 	close(s.exited)
 }
-
-func (s *session) ended() bool { return isClosed(s.done) }
 
 func (s *session) reaped() bool { return isClosed(s.exited) }
 

@@ -36,7 +36,7 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 }
 
 // sampleGPU measures every slice on one GPU.
-func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilization) []driver.Sample {
+func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilization) (out []driver.Sample) {
 	id := c.UUID
 	release, err := d.locks.lock(ctx, id)
 	if err != nil {
@@ -69,7 +69,6 @@ func (d *Driver) sampleGPU(ctx context.Context, c *card, fromDCGM dcgmUtilizatio
 	}
 
 	now := time.Now()
-	var out []driver.Sample
 	for _, p := range occupants.slices {
 		s := driver.Sample{At: now, GPUID: id, Owner: p.part.Owner, Compute: -1, MemMiB: -1, Procs: -1}
 		if state != nil {

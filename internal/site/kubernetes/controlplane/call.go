@@ -175,7 +175,7 @@ func (p *Plane) ServiceAccountKubeconfig(ctx context.Context, namespace, account
 	if err := json.Unmarshal(text, &resp); err != nil {
 		return "", err
 	}
-	file := p.file(account + ".kubeconfig")
+	file := p.File(account + ".kubeconfig")
 	return file, os.WriteFile(file, []byte(p.kubeconfig(resp.Status.Token, namespace)), 0o600)
 }
 

@@ -140,7 +140,7 @@ func (p *Plane) prepare() error {
 		"kueue.yaml": fmt.Appendf(nil, kueueConfig, p.ports[Kueue], p.ports[kueueHook]),
 		"pod.log":    nil,
 	} {
-		if err := os.WriteFile(filepath.Join(p.dir, name), text, 0o600); err != nil {
+		if err := os.WriteFile(p.File(name), text, 0o600); err != nil {
 			return err
 		}
 	}
@@ -149,7 +149,7 @@ func (p *Plane) prepare() error {
 
 // StartComponent starts or restarts one of the programs, and waits until it is ready.
 func (p *Plane) StartComponent(ctx context.Context, name string) error {
-	log, err := os.OpenFile(p.file(name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	log, err := os.OpenFile(p.File(name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
@@ -191,7 +191,8 @@ func (p *Plane) Address() string { return p.addressOf(APIServer) }
 
 func (p *Plane) addressOf(name string) string { return fmt.Sprintf("127.0.0.1:%d", p.ports[name]) }
 
-func (p *Plane) file(name string) string { return filepath.Join(p.dir, name) }
+// File returns the path of a file of the control plane, such as pod.log.
+func (p *Plane) File(name string) string { return filepath.Join(p.dir, name) }
 
 func (p *Plane) args(name string) []string {
 	localURL := func(name string) string { return "http://" + p.addressOf(name) }
@@ -268,7 +269,7 @@ func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 			return err
 		}
 	}
-	ca, err := os.ReadFile(p.file("apiserver/apiserver.crt"))
+	ca, err := os.ReadFile(p.File("apiserver/apiserver.crt"))
 	if err != nil {
 		return err
 	}
@@ -319,7 +320,7 @@ func (p *Plane) awaitReady(ctx context.Context, name string) error {
 		return err == nil && resp.StatusCode == http.StatusOK, nil
 	})
 	if err != nil {
-		return fmt.Errorf("%s is not ready: %w; its last output:\n%s", name, err, Tail(p.file(name+".log")))
+		return fmt.Errorf("%s is not ready: %w; its last output:\n%s", name, err, Tail(p.File(name+".log")))
 	}
 	return nil
 }
@@ -334,17 +335,6 @@ func Tail(file string) string {
 func LastLines(text []byte, n int) string {
 	lines := bytes.Split(bytes.TrimSpace(text), []byte("\n"))
 	return string(bytes.Join(lines[max(0, len(lines)-n):], []byte("\n")))
-}
-
-// AppendPodLog appends a line to the log that all simulated pods share.
-func (p *Plane) AppendPodLog(line string) error {
-	f, err := os.OpenFile(p.file("pod.log"), os.O_APPEND|os.O_WRONLY, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	_, err = fmt.Fprintf(f, "%s stdout F %s\n", time.Now().UTC().Format(time.RFC3339Nano), line)
-	return err
 }
 
 // StopComponent ends one of the programs by a signal.

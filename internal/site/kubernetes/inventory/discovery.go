@@ -231,7 +231,7 @@ func (inv *Inventory) hasOnlySharedGPUReplicas(nodes Eligibility) (found bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for name, n := range inv.byName { // map order is irrelevant: any one is enough
-		if !nodes.allows(name) || podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) == 0 || len(n.host.GPUs) == 0 {
+		if !nodes.allows(name) || podinfo.Amount(n.Status.Capacity, podinfo.ResourceGPU) == 0 || !n.hasGPUs() {
 			continue
 		}
 		// Replicas are recognised by their capabilities: only they cannot be combined with other GPUs.

@@ -96,7 +96,7 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 // kubelet. Pods that select it keep waiting in the queue.
 func (n *node) awaitsPlugin(r corev1.ResourceName) bool {
 	_, had := n.Status.Capacity[r]
-	return had && len(n.host.GPUs) == 0
+	return had && !n.hasGPUs()
 }
 
 // Intersect returns the nodes that both allow.

@@ -77,11 +77,12 @@ type node struct {
 	hasMIG        bool                 // some of its GPUs are partitioned
 }
 
+func (n *node) hasGPUs() bool { return len(n.host.GPUs) > 0 }
+
 // Observe lists the nodes with GPUs as hosts.
-func (inv *Inventory) Observe() driver.Inventory {
+func (inv *Inventory) Observe() (out driver.Inventory) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	var out driver.Inventory
 	hasAssignedGPUs := map[string]bool{}
 	for _, p := range inv.assignments { // map order is irrelevant: a set
 		hasAssignedGPUs[p.Host] = hasAssignedGPUs[p.Host] || len(p.GPUs) > 0
@@ -89,12 +90,12 @@ func (inv *Inventory) Observe() driver.Inventory {
 	for _, name := range slices.Sorted(maps.Keys(inv.byName)) {
 		n := inv.byName[name]
 		switch {
-		case len(n.host.GPUs) == 0 && !hasAssignedGPUs[name] && podinfo.GPUsIn(n.Status.Capacity) != nil && isReady(n.Node):
+		case !n.hasGPUs() && !hasAssignedGPUs[name] && podinfo.GPUsIn(n.Status.Capacity) != nil && isReady(n.Node):
 			// Only kube-scheduler can place pods on this node's GPUs. Report it as a host without GPUs, because a task
 			// that is admitted by quota alone still needs a host.
-		case len(n.host.GPUs) == 0 && !hasAssignedGPUs[name] && !hadGPUs(n.Node): // It is not a GPU node.
+		case !n.hasGPUs() && !hasAssignedGPUs[name] && !hadGPUs(n.Node): // It is not a GPU node.
 			continue
-		case !isReady(n.Node), len(n.host.GPUs) == 0: // A restarted kubelet reports no GPUs while its pods keep running.
+		case !isReady(n.Node), !n.hasGPUs(): // A restarted kubelet reports no GPUs while its pods keep running.
 			out.Unreachable = append(out.Unreachable, name)
 			continue
 		}
@@ -140,7 +141,7 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 	delete(inv.byName, n.Name)
 	if !gone {
 		updated = nodeOf(n)
-		if p := inv.draPools[n.Name]; p != nil && len(updated.host.GPUs) == 0 {
+		if p := inv.draPools[n.Name]; p != nil && !updated.hasGPUs() {
 			p.addTo(updated)
 		}
 		inv.byName[n.Name] = updated
@@ -246,7 +247,7 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(inv.byName)) {
-		if n := inv.byName[name]; len(n.host.GPUs) > 0 && isReady(n.Node) {
+		if n := inv.byName[name]; n.hasGPUs() && isReady(n.Node) {
 			names = append(names, name)
 		}
 	}

@@ -143,7 +143,7 @@ func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string,
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	n := inv.byName[host]
-	if n == nil || len(n.host.GPUs) == 0 {
+	if n == nil || !n.hasGPUs() {
 		return
 	}
 	nodeMiB := n.Status.Allocatable.Memory().Value() / podinfo.MiB

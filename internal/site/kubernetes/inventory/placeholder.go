@@ -65,7 +65,7 @@ func (inv *Inventory) Require(p *corev1.Pod, r work.Request) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for _, n := range inv.byName { // map order is irrelevant: the values are a set
-		if kind := n.Labels[unfit.Key]; kind != "" && len(r.Models) > 0 && len(n.host.GPUs) > 0 &&
+		if kind := n.Labels[unfit.Key]; kind != "" && len(r.Models) > 0 && n.hasGPUs() &&
 			!slices.Contains(r.Models, n.host.GPUs[0].Model) && !slices.Contains(unfit.Values, kind) {
 			unfit.Values = append(unfit.Values, kind)
 		}

@@ -78,8 +78,7 @@ func (t *Table) Rebind(parts map[work.Owner]site.Part) {
 }
 
 // Trim releases the surplus GPUs of a gang's members, and returns how many each trimmed member keeps.
-func (t *Table) Trim(task *TaskPods) []site.Binding {
-	var bindings []site.Binding
+func (t *Table) Trim(task *TaskPods) (bindings []site.Binding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	// A part is one member's allocation, and its slices are its GPUs or MIG instances.
@@ -143,8 +142,7 @@ func (t *Table) stallReasonOf(m *member) string {
 }
 
 // TerminatingOnUnreachableNodes returns the members' pods that are terminating on unreachable nodes.
-func (t *Table) TerminatingOnUnreachableNodes() []*corev1.Pod {
-	var pods []*corev1.Pod
+func (t *Table) TerminatingOnUnreachableNodes() (pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members { // map order is irrelevant: the iterations are independent
@@ -159,8 +157,7 @@ func (t *Table) TerminatingOnUnreachableNodes() []*corev1.Pod {
 
 // OverAllocated returns the pods whose claims hold more GPUs than their tasks were admitted for. heldMilli is in
 // thousandths of a GPU.
-func (t *Table) OverAllocated(heldMilli map[types.UID]int) []*corev1.Pod {
-	var pods []*corev1.Pod
+func (t *Table) OverAllocated(heldMilli map[types.UID]int) (pods []*corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, m := range t.members { // map order is irrelevant: the iterations are independent

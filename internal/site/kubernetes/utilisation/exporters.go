@@ -156,13 +156,12 @@ func (e *exporter) record(at time.Time, usages []dcgm.Usage, err error) {
 // usageOf returns, for each of a pod's GPUs, the peak compute utilisation in the window and the latest memory use. It
 // returns nil if the window is incomplete or stale, if it began before the pod started, or if any scrape has a
 // different number of GPUs for the pod.
-func (e *exporter) usageOf(pod string, startedAt time.Time, gpus int, now time.Time) []dcgm.Usage {
+func (e *exporter) usageOf(pod string, startedAt time.Time, gpus int, now time.Time) (out []dcgm.Usage) {
 	if len(e.scrapes) < scrapeWindow ||
 		now.Sub(e.scrapes[scrapeWindow-1].at) > maxScrapeAge ||
 		e.scrapes[0].at.Before(startedAt) {
 		return nil
 	}
-	var out []dcgm.Usage
 	for _, s := range e.scrapes {
 		usages := s.pods[pod]
 		if len(usages) != gpus {

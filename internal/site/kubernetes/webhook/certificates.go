@@ -66,8 +66,7 @@ func (all authorities) encode() ([]byte, error) {
 }
 
 // bundle returns the certificates that the API server must trust.
-func (all authorities) bundle() []byte {
-	var text []byte
+func (all authorities) bundle() (text []byte) {
 	for _, ca := range all {
 		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.cert.Raw})...)
 	}

@@ -64,9 +64,8 @@ func escape[T ~string](key T) string {
 
 // mutateJob keeps a preemption from counting as a failure of the Job. Kubernetes accepts a
 // podFailurePolicy only together with this podReplacementPolicy.
-func mutateJob() patch {
+func mutateJob() (p patch) {
 	type object = map[string]any
-	var p patch
 	p.add("/spec/podReplacementPolicy", "Failed")
 	p.add("/spec/podFailurePolicy", object{"rules": []object{{
 		"action": "Ignore", "onPodConditions": []object{{"type": corev1.DisruptionTarget, "status": corev1.ConditionTrue}},
@@ -76,8 +75,7 @@ func mutateJob() patch {
 
 // mutatePod gates a GPU pod and rewrites its request. published holds the annotations of gpupool's
 // ServiceAccount.
-func mutatePod(pod *corev1.Pod, published map[string]string) patch {
-	var p patch
+func mutatePod(pod *corev1.Pod, published map[string]string) (p patch) {
 	p.forgetPlacement(pod)
 	p.addGate(pod)
 	p.requestMIGInstance(pod, published)

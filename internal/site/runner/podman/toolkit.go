@@ -13,8 +13,7 @@ import (
 )
 
 // readSpec reads a CDI spec in JSON or YAML. The error is fs.ErrNotExist if the file is missing.
-func readSpec(path string) (cdi.Spec, error) {
-	var s cdi.Spec
+func readSpec(path string) (s cdi.Spec, err error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return s, err

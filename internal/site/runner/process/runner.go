@@ -329,12 +329,11 @@ func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) 
 }
 
 // List implements runner.Runner.
-func (r *Runner) List(ctx context.Context) ([]runner.Status, error) {
+func (r *Runner) List(ctx context.Context) (out []runner.Status, err error) {
 	ids, err := runner.IDsIn(r.root)
 	if err != nil {
 		return nil, fmt.Errorf("members cannot be listed: %w", err)
 	}
-	var out []runner.Status
 	for _, id := range ids {
 		if err := ctx.Err(); err != nil {
 			return nil, err

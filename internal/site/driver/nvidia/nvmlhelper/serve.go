@@ -63,8 +63,7 @@ type server struct {
 	events  []protocol.Event
 }
 
-func (s *server) dispatch(r protocol.Request) protocol.Response {
-	var out protocol.Response
+func (s *server) dispatch(r protocol.Request) (out protocol.Response) {
 	out.Err = s.initialize()
 	if out.Err != nil {
 		return out
