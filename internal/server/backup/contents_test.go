@@ -102,7 +102,7 @@ func TestEveryEntryIsClassified(t *testing.T) {
 		constants[m[1]] = m[2]
 	}
 	entries := archivedEntries()
-	joined := regexp.MustCompile(`Join\([\w.]*\b[dD]ata(?:Dir)?, (?:"([^"]+)"|(?:\w+\.)?(\w+))`)
+	joined := regexp.MustCompile(`(?:Join\([\w.]*\b[dD]ata(?:Dir)?, |DataPath\()(?:"([^"]+)"|(?:\w+\.)?(\w+))`)
 	for _, m := range joined.FindAllStringSubmatch(source.String(), -1) {
 		if name := cmp.Or(m[1], constants[m[2]]); name != "" && m[2] != "name" { // name is a loop variable.
 			entries = append(entries, name)
