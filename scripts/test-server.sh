@@ -20,4 +20,4 @@ if [[ ! -e bin/vm/previous.deb ]]; then
   deb "$tree" 0.0.1 bin/vm/previous.deb
 fi
 deb . 0.0.2 bin/vm/current.deb
-GPUPOOL_TARGET=test-server go test -count 1 -timeout 90m -v -run '^TestServer' ./internal/cli/systemd "$@"
+GPUPOOL_TARGET=test-server go test -count 1 -timeout 3h -v -run '^TestServer' ./internal/cli/systemd "$@"

@@ -26,7 +26,8 @@ func TestServerWithDocker(t *testing.T) {
 	hosttest.RequireMakeTarget(t, "test-server")
 	for suite := range strings.FieldsSeq(cmp.Or(os.Getenv("GPUPOOL_VM_SUITES"), "bookworm trixie")) {
 		t.Run(suite, func(t *testing.T) {
-			m := newVM(t, suite)
+			t.Parallel()
+			m := newVM(t, suite, 1) // With two, Docker's threads spin while they wait for the other emulated CPU.
 			m.installOnMockGPU()
 			m.setUpDocker()
 			m.testSharedGPU()

@@ -12,7 +12,7 @@ import (
 // TestServerEndpoint checks what the model endpoint needs of the real systemd and kernel.
 func TestServerEndpoint(t *testing.T) {
 	hosttest.RequireMakeTarget(t, "test-server")
-	m := newVM(t, strings.Fields(cmp.Or(os.Getenv("GPUPOOL_VM_SUITES"), "trixie"))[0])
+	m := newVM(t, strings.Fields(cmp.Or(os.Getenv("GPUPOOL_VM_SUITES"), "trixie"))[0], 2)
 	m.run("root", "loginctl enable-linger root; tar -C /opt -x", m.onHost("tar", "-c", "-C", "testdata", "streams.py", "-C", "../"+images, "current.deb")...)
 	m.run("root", `mkdir -p /etc/gpupool /etc/systemd/system/gpupool.service.d
 		echo '{server: {fake: 1x1xL40S}, allocation: {timeout: 5m}}' >/etc/gpupool/config.yaml

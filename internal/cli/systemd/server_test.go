@@ -18,7 +18,7 @@ func TestServer(t *testing.T) {
 	for suite := range strings.FieldsSeq(cmp.Or(os.Getenv("GPUPOOL_VM_SUITES"), "bookworm trixie")) {
 		t.Run(suite, func(t *testing.T) {
 			t.Parallel()
-			m := newVM(t, suite)
+			m := newVM(t, suite, 2)
 			m.prepare()
 			for _, step := range []struct {
 				name string

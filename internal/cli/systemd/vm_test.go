@@ -19,21 +19,22 @@ import (
 const images = "../../../bin/vm"
 
 // waitTimeout bounds a wait. QEMU emulates the processor, so that no KVM is needed, and is slow.
-const waitTimeout = 10 * time.Minute
+const waitTimeout = 20 * time.Minute
 
 // vm is a virtual machine. It reaches nothing but a sink at 10.0.2.100:9000, which appends to a file.
 type vm struct {
 	*testing.T
+	cpus             int
 	image, dir, port string
 	qemu             *exec.Cmd
 }
 
-func newVM(t *testing.T, suite string) *vm {
+func newVM(t *testing.T, suite string, cpus int) *vm {
 	image, err := filepath.Abs(filepath.Join(images, suite))
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &vm{T: t, image: image, dir: t.TempDir(), port: strconv.Itoa(hosttest.FreePort(t))}
+	m := &vm{T: t, cpus: cpus, image: image, dir: t.TempDir(), port: strconv.Itoa(hosttest.FreePort(t))}
 	m.onHost("qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", image+"/base.img", m.dir+"/disk")
 	t.Cleanup(m.cutPower)
 	m.powerOn()
@@ -50,12 +51,13 @@ func (m *vm) onHost(command ...string) []byte {
 }
 
 // powerOn emulates both CPUs on one thread. With a thread for each, QEMU 7.2 can keep a stale translation of the
-// breakpoint that Linux inserts while it patches its own code, and the guest then traps there forever.
+// breakpoint that Linux inserts while it patches its own code, and the guest then traps there forever. AppArmor
+// is off because the image lacks its parser, without which Debian 12's Docker starts no container.
 func (m *vm) powerOn() {
 	m.Helper()
 	m.qemu = exec.CommandContext(context.WithoutCancel(m.Context()), "qemu-system-x86_64", "-machine", "q35", "-accel", "tcg,thread=single", "-cpu", "max",
-		"-smp", "2", "-m", "1536", "-display", "none", "-serial", "file:"+m.dir+"/console", "-kernel", m.image+"/kernel", "-initrd", m.image+"/initrd",
-		"-append", "root=/dev/vda rw console=ttyS0 mitigations=off quiet systemd.default_timeout_start_sec=600", "-drive", "file="+m.dir+"/disk,format=qcow2,if=virtio",
+		"-smp", strconv.Itoa(m.cpus), "-m", "1536", "-display", "none", "-serial", "file:"+m.dir+"/console", "-kernel", m.image+"/kernel", "-initrd", m.image+"/initrd",
+		"-append", "root=/dev/vda rw console=ttyS0 mitigations=off apparmor=0 quiet systemd.default_timeout_start_sec=600", "-drive", "file="+m.dir+"/disk,format=qcow2,if=virtio",
 		"-nic", fmt.Sprintf("user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,guestfwd=tcp:10.0.2.100:9000-cmd:tee -a %s/sink", m.port, m.dir))
 	m.qemu.Stderr = os.Stderr
 	if err := m.qemu.Start(); err != nil {
