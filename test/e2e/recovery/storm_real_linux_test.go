@@ -83,6 +83,8 @@ type storm struct {
 	http    *http.Client
 	journal string
 
+	refusals map[*harness.Replica]int // see restartAfterRefusal
+
 	mu      sync.Mutex
 	acked   map[string]uint64 // task by key
 	asked   int
@@ -112,6 +114,7 @@ const redisDisk = "size=96m"
 
 func newStorm(t *testing.T, seed uint64) *storm {
 	s := &storm{t: t, net: newNetwork(t), rng: rand.New(rand.NewPCG(seed, 1)), acked: map[string]uint64{}, nodes: map[*harness.Replica]string{}}
+	s.refusals = map[*harness.Replica]int{}
 	s.dir, s.out = t.TempDir(), filepath.Join(t.TempDir(), "out")
 	if err := os.Mkdir(s.out, 0o700); err != nil {
 		t.Fatal(err)
@@ -246,7 +249,10 @@ func (s *storm) settle(ctx context.Context) {
 	s.t.Helper()
 	limited, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
-	if harness.Poll(limited, func() bool { return s.primary() != nil && harness.Leader(ctx, s.servers) != nil }) {
+	if harness.Poll(limited, func() bool {
+		s.restartAfterRefusal()
+		return s.primary() != nil && harness.Leader(ctx, s.servers) != nil
+	}) {
 		return
 	}
 	for _, r := range s.redis {
@@ -259,6 +265,20 @@ func (s *storm) settle(ctx context.Context) {
 		s.t.Logf("%s is a %q; its sentinel says:\n%s\n%s", m.URL, m.Role(ctx), s.cli(addr, "26379", "sentinel", "master", "primary"), log[max(0, len(log)-2000):])
 	}
 	s.t.Fatal("the servers and the store did not recover")
+}
+
+// restartAfterRefusal does systemd's job for one kind of exit. Sentinel can promote a replica that lacks acknowledged
+// records. A server that is elected before another has restored them refuses the journal, as docs/operations.md says.
+// judge still requires that no acknowledged task is lost.
+func (s *storm) restartAfterRefusal() {
+	for _, m := range s.servers {
+		if n := strings.Count(m.Log.String(), "gpupool: the journal is older than what ran here"); n > s.refusals[m] {
+			s.refusals[m] = n
+			s.t.Logf("exempt: %s refused a stale journal, and is restarted", m.URL)
+			m.StopWith(syscall.SIGKILL)
+			m.Start()
+		}
+	}
 }
 
 // faults lists the faults to inject.
