@@ -16,7 +16,7 @@ type eventBatch struct {
 	free          []engine.FreeDone
 }
 
-func (b *eventBatch) add(ev engine.Event) { b.list = append(b.list, ev) }
+func (e *eventBatch) add(ev engine.Event) { e.list = append(e.list, ev) }
 
 func (e *eventBatch) clear() {
 	e.list = e.list[:0]

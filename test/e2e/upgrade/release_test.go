@@ -24,7 +24,7 @@ const releasesDir = "../../../testdata/releases"
 // eachRelease runs a parallel subtest for every release.
 func eachRelease(t *testing.T, test func(t *testing.T, commit string)) {
 	t.Helper()
-	table, err := os.ReadFile(filepath.Join(releasesDir, "../../internal/version/releases.txt"))
+	table, err := os.ReadFile("../../../internal/version/releases.txt")
 	harness.Must(t, err)
 	releases := regexp.MustCompile(`(?m)^([\d.]+) +(\w+) +\d+$`).FindAllStringSubmatch(string(table), -1)
 	if len(releases) == 0 {
