@@ -59,12 +59,18 @@ func (m *vm) installOnMockGPU() {
 
 // setUpDocker follows the advice of models add, step by step.
 func (m *vm) setUpDocker() {
-	const add = "gpupool models add x /opt/models/a --image vllm/vllm-openai"
-	m.expect("root", add+" || true", "systemctl enable --now docker")
-	m.expect("root", "systemctl -q enable --now docker; docker --version; "+add+" --user bob || true", "may not use Docker")
-	m.until("root", add+" >advice 2>&1 || grep 'no NVIDIA runtime' advice") // models add skips this check while the daemon is slow.
-	m.expect("root", `printf '#!/bin/sh\ngrep -o "NVIDIA_VISIBLE_DEVICES=[A-Za-z0-9-]*" config.json >>/opt/gpu/hook\n' >/usr/bin/nvidia-container-runtime-hook
-		chmod +x /usr/bin/nvidia-container-runtime-hook; systemctl restart docker; `+add+" || true", "docker pull vllm/vllm-openai")
+	// models add skips its checks if Docker's client is slow, as it can be on an emulated CPU.
+	awaitAdvice := func(flags, advice string) {
+		m.until("root", "gpupool models add x /opt/models/a --image vllm/vllm-openai "+flags+" >advice 2>&1 && gpupool models remove x; "+
+			"cat advice; grep -q '"+advice+"' advice")
+	}
+	awaitAdvice("", "systemctl enable --now docker")
+	m.expect("root", "systemctl -q enable --now docker; docker --version", "Docker version")
+	awaitAdvice("--user bob", "may not use Docker")
+	awaitAdvice("", "no NVIDIA runtime")
+	m.run("root", `printf '#!/bin/sh\ngrep -o "NVIDIA_VISIBLE_DEVICES=[A-Za-z0-9-]*" config.json >>/opt/gpu/hook\n' >/usr/bin/nvidia-container-runtime-hook
+		chmod +x /usr/bin/nvidia-container-runtime-hook; systemctl restart docker`)
+	awaitAdvice("", "docker pull vllm/vllm-openai")
 	// The second image has no entry point. Its engine drops gpupool's variables, as setproctitle does.
 	m.run("root", `mkdir -p image/bin image/tmp; cp /usr/bin/busybox /opt/mock/vllm /opt/mock/gpu-process image/bin
 		for tool in sh env sleep; do ln -s busybox image/bin/$tool; done
