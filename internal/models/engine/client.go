@@ -14,6 +14,8 @@ import (
 type Client struct {
 	BaseURL string // http://127.0.0.1:PORT
 	Key     string
+
+	NoLogprobs bool // Probe asks for the text alone
 }
 
 // StatusError is a response other than 200.

@@ -37,6 +37,9 @@ func (c *Client) Probe(ctx context.Context, abilities Abilities) (a Answer, err 
 		{"text_1": text, "text_2": []string{text, "Paris is in France."}},
 	} {
 		request["model"] = first(abilities.Models)
+		if c.NoLogprobs {
+			delete(request, "logprobs")
+		}
 		err = c.post(ctx, paths[i], request, &a)
 		if _, refused := errors.AsType[*StatusError](err); !refused {
 			return a, err

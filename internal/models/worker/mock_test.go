@@ -162,11 +162,12 @@ func (m *mockEngine) hold(asleep bool) {
 
 func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var body struct {
-		Mode   string
-		Model  string
-		Name   string `json:"lora_name"`
-		Path   string `json:"lora_path"`
-		Kwargs map[string]string
+		Mode     string
+		Model    string
+		Name     string `json:"lora_name"`
+		Path     string `json:"lora_path"`
+		Kwargs   map[string]string
+		Logprobs int
 	}
 	json.NewDecoder(r.Body).Decode(&body) //nolint:errcheck // most requests have no body
 	fmt.Println(r.Method, r.URL, body.Name)
@@ -216,6 +217,16 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/reset_prefix_cache":
 		m.cached = map[string]string{"reloads garbage": "garbage"}[m.fault]
 	case "/completions":
+		// vllm/v1/sample/ops/logprobs.py is compiled at its first use, even with --enforce-eager. An error there ends the
+		// engine's core, and its HTTP server answers with errors until it has noticed.
+		if body.Logprobs > 0 && m.fault == "exits compiling" {
+			dieHoldingConnection(w)
+		}
+		if body.Logprobs > 0 && m.fault == "cannot compile" || m.fault == "cannot generate" {
+			m.fault = "unhealthy"
+			http.Error(w, "EngineCore encountered an issue", http.StatusInternalServerError)
+			return
+		}
 		m.cached = cmp.Or(m.cached, m.weights)
 		fmt.Fprintf(w, `{"choices":[{"text":%q}]}`, m.cached+m.adapters[cmp.Or(body.Path, body.Model)])
 	case "/begin": // the test's own: a request that stays in flight

@@ -47,6 +47,7 @@ type process struct {
 	scratch         string                        // temporary directory, which only its user can enter
 	named           atomic.Bool                   // NVML has shown GPU memory under one of its PIDs
 	inconclusive    atomic.Bool                   // its last check timed out or was cancelled, and is still due
+	probed          atomic.Bool                   // its start got as far as the probe
 	probeTokens     atomic.Int64                  // prompt tokens of the worker's own requests
 	user            *work.User                    // nil is the worker's own
 	knownPIDs       atomic.Pointer[[]int]         // its processes when it was last measured

@@ -74,6 +74,7 @@ func (w *worker) start(r *replica) {
 		return
 	}
 
+	p.client.NoLogprobs = w.historyOf(e).noLogprobs
 	e.Weights = "" // In r.spec, Weights is set only after a reload.
 	r.processState = processState{process: p, spec: e, gpuMiBByState: map[schedule.State]int64{}, inferredMiB: map[inferredKey]int64{}}
 	r.files = &weightFiles{spec: e}
@@ -141,7 +142,12 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			if abilities.CanSleep && needsAnswer {
 				ctx, cancel := context.WithTimeout(ctx, switchTimeout) // The first request may compile kernels.
 				defer cancel()
+				p.probed.Store(true)
 				if answer, _ = p.probe(ctx, abilities); answer.IsZero() {
+					// vLLM outlives its core for a moment. A timeout proves nothing.
+					if err := p.checkHealth(ctx, switchTimeout); err != nil && ctx.Err() == nil {
+						return err
+					}
 					p.output.note("the engine gave no completion, embedding or score, so its wakes cannot be checked")
 				}
 			}
@@ -178,6 +184,10 @@ func (w *worker) prepareRetry(r *replica, e protocol.Engine, p *process) bool {
 	outOfMemory := p.output.failureLines().outOfMemory != ""
 	h, sequences := w.historyOf(e), engine.SequenceLimit(p.output.summary())
 	switch {
+	// vLLM compiles its code for logprobs at their first use, and dies if that fails, as on a host without a compiler.
+	case p.probed.Load() && !h.noLogprobs:
+		p.output.note("the engine failed at its first request; starting it again, and checking its answers without logprobs")
+		h.noLogprobs = true
 	case sequences > 0 && sequences < cmp.Or(h.maxSequences, sequences+1):
 		p.output.note("the engine's KV cache has %d blocks; starting it with fewer concurrent requests", sequences)
 		h.maxSequences = sequences

@@ -42,6 +42,7 @@ type history struct {
 	answer         engine.Answer // after the last start
 	cannotSleep    string        // see protocol.Status
 	reloadFailed   bool          // a sleep to disk or a wake from it failed, so its sleeps keep a copy
+	noLogprobs     bool          // an engine died of a probe with logprobs
 	switchFailures int           // failed sleeps and wakes since the last good wake
 	startFailures  int           // failed starts in a row
 	maxSequences   int           // see engine.Setup

@@ -45,6 +45,35 @@ func TestGarbageIsCaught(t *testing.T) {
 	}
 }
 
+// Clients rarely ask for logprobs, so an engine that cannot compute them works well without gpupool.
+func TestEngineThatDiesOfLogprobsIsCheckedByItsText(t *testing.T) {
+	for _, fault := range []string{"cannot compile", "exits compiling"} {
+		h, e := newHarness(t, Options{}), mock("vllm", "m", "MOCK_FAULT="+fault)
+		h.move(e, awake)
+		h.move(e, asleep)
+		unittest.Equal(t, "answer", h.complete(e, h.move(e, awake), nil, 1), "m")
+
+		h.want()
+		h.eventually("its end", func() bool { return len(h.report().Engines) == 0 })
+		h.move(e, awake)
+		unittest.Equal(t, "restarts", strings.Count(h.logged(), "without logprobs"), 1)
+		h.poke(h.move(e, asleep), "/corrupt")
+		h.want(as(e, awake))
+		unittest.Contains(t, "failure", h.await("m", failed).Failure, "answers differently")
+	}
+}
+
+func TestEngineThatDiesOfAnyRequestHasNotStarted(t *testing.T) {
+	h, e := newHarness(t, Options{}), mock("vllm", "m", "MOCK_FAULT=cannot generate")
+	h.want(as(e, awake))
+	h.await("m", func(s protocol.Status) bool {
+		if s.State == awake {
+			t.Fatal("it was offered to clients")
+		}
+		return failed(s)
+	})
+}
+
 func TestInconclusiveCheckStaysDue(t *testing.T) {
 	r := &replica{processState: processState{process: &process{client: &engine.Client{}}}}
 	var want engine.Answer

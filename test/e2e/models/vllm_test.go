@@ -39,7 +39,8 @@ func newRealEngine(t *testing.T, kind string) realEngine {
 func (s realEngine) path(model string) string { return filepath.Join(s.install, "models", model) }
 
 // add adds a model that claims most of the GPU, so that only one is awake at a time. In float32, recomputing a paused
-// request does not change its tokens by rounding.
+// request does not change its tokens by rounding. torch.compile believes the NVML mock and finds no driver, so the first
+// start dies of the probe's logprobs, as it would on a host without a compiler.
 func (s realEngine) add(name, weights string) {
 	s.t.Helper()
 	s.mustRun("models", "add", name, "--env", "VLLM_CPU_KVCACHE_SPACE=1", "--env", "OMP_NUM_THREADS=1", "--env", "VLLM_CPU_OMP_THREADS_BIND=nobind", "--",
@@ -87,7 +88,7 @@ func (s realEngine) answers(models ...string) (texts []string) {
 		began := time.Now()
 		text, err := s.complete(model, 12, func(string) bool { return true })
 		if err != nil {
-			s.t.Fatalf("%s: %v", model, err)
+			s.t.Fatalf("%s: %v\n%s", model, err, s.run("logs", "1").Output())
 		}
 		s.t.Logf("%s after %.1f s: %q", model, time.Since(began).Seconds(), text)
 		texts = append(texts, text)
