@@ -104,7 +104,7 @@ test-slurm-nodes: setup-kubernetes setup-lightning ## test sbatch, torchrun and 
 	@GPUPOOL_TARGET=test-slurm-nodes go test -count 1 -timeout 40m -v -run '^TestSlurmOnTwoServers$$' ./test/e2e/kubernetes
 
 .PHONY: test-server
-test-server: setup ## test the .deb on Debian 12 and 13 under QEMU, with reboots (root only)
+test-server: setup ## test the .deb on Debian 12 and 13 under QEMU, with reboots (root, two idle cores)
 	@./scripts/test-server.sh
 
 .PHONY: test-login

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -53,4 +54,12 @@ func TestLastRevisionThatWorkedIsKept(t *testing.T) {
 	unittest.Equal(t, "after a failure", fmt.Sprint(r.OnTrial(), r.Failure), "falsetypo")
 	r.Change("failed")
 	unittest.Equal(t, "after another change", fmt.Sprint(r.OnTrial(), *r.Previous), "trueworked")
+}
+
+func TestRefusalIsAFaultOnlyIfItWouldRepeat(t *testing.T) {
+	for want, err := range map[string]error{"over quota": work.OverLimitf("over quota"), "": errors.New("the store is away")} {
+		c := New(schedule.New(schedule.Config{}), &listedPool{})
+		c.Submitted(1, "class", err)
+		unittest.Equal(t, err.Error(), c.Shortage("class").Fault, want)
+	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 const monday = work.Time(1000 * time.Hour)
@@ -60,5 +61,47 @@ func TestFloorIsLentAndForgotten(t *testing.T) {
 				t.Errorf("after %d restarts: got %+v, want %+v", i, got, c)
 			}
 		}
+	}
+}
+
+func TestFloorCoversPinnedModelsAndTheWidestInUse(t *testing.T) {
+	demand := func(name string, gpus int, fallbacks ...string) schedule.Demand {
+		class := schedule.Class{Name: fmt.Sprint(gpus), Milli: 1000 * gpus, Request: work.Request{GPUs: gpus}}
+		return schedule.Demand{Model: &schedule.Model{Name: name, MaxReplicas: 1, Class: class, FallbackClasses: fallbacks}, AwakeGPUs: 0.5}
+	}
+	pinned := demand("pinned", 1, "2", "4")
+	pinned.Pinned, pinned.Workers = true, []work.TaskID{7}
+	f := newFloor(monday)
+	f.count(monday, schedule.RequestArrived{Model: "wide"})
+	f.count(monday, schedule.RequestArrived{Model: "on the CPU"})
+	got := f.update(monday, poolLoad{models: []schedule.Demand{pinned, demand("wide", 2, "4"), demand("unused", 4), demand("on the CPU", 0)}})
+	unittest.Equal(t, "GPUs, pinned GPUs, width", []int{got.GPUs, got.PinnedGPUs, got.Request.GPUs}, []int{2, 1, 2})
+	unittest.Equal(t, "pinned workers", got.PinnedWorkers, pinned.Workers)
+
+	pinned.AwakeGPUs = 1
+	unittest.Equal(t, "the need of three idle pinned models", need([]schedule.Demand{pinned, pinned, pinned}, poolLoad{desired: 8}), 3)
+}
+
+func TestWorkersOfAnEarlierReleaseGetAFloor(t *testing.T) {
+	unittest.Equal(t, "floor", newFloor(monday).update(monday, threeGPUs()).GPUs, 1)
+}
+
+func TestModelsAreBusyUntilTheyPause(t *testing.T) {
+	f, l := newFloor(monday), threeGPUs()
+	for _, l.busy = range []bool{true, false} {
+		unittest.Equal(t, "busy", f.update(monday.Add(time.Hour), l).Busy, l.busy)
+	}
+}
+
+func TestColdStartsRaiseOnlyAFloorThatIsFilled(t *testing.T) {
+	for held, want := range map[float64]int{2: 3, 1: 2} {
+		f := newFloor(monday)
+		f.size, f.filledMinutes = 2, settleMinutes
+		for i := range 2 {
+			arrived := monday.Add(time.Duration(i) * time.Hour)
+			f.countDispatch(arrived.Add(time.Minute), openRequest{f, "m", arrived, arrived.Add(minLateWait)})
+		}
+		unittest.Equal(t, "late requests, without the day's first", f.late, 1)
+		unittest.Equal(t, fmt.Sprint("the need with ", held), f.correct(2, threeGPUs().models, poolLoad{held: held}), want)
 	}
 }

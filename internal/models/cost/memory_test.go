@@ -3,6 +3,9 @@ package cost
 import (
 	"math/rand/v2"
 	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 const h100MiB = 81559
@@ -59,5 +62,35 @@ func TestCacheTokens(t *testing.T) {
 		if got := windowed.CacheTokens(length); got != want {
 			t.Errorf("a request of %d tokens takes %d of the cache, want %d", length, got, want)
 		}
+	}
+}
+
+func TestFits(t *testing.T) {
+	const deviceMiB = 24 << 10
+	for _, c := range []struct {
+		name string
+		m    Model
+		want bool
+	}{
+		{"weights and overhead", Model{WeightsMiB: 16000}, true},
+		{"within the user's share", Model{WeightsMiB: 16000, UserGPUMemoryFraction: 0.5}, false},
+		{"a long context", Model{WeightsMiB: 16000, ContextTokens: 128 << 10, KVBytesPerToken: 128 << 10}, false},
+		{"the same with sliding windows", Model{WeightsMiB: 16000, ContextTokens: 128 << 10, KVBytesPerToken: 128 << 10, ContextBytes: 2 << 30}, true},
+	} {
+		unittest.Equal(t, c.name, c.m.Fits(deviceMiB), c.want)
+	}
+}
+
+func TestEstimatesFollowTheKindOfModel(t *testing.T) {
+	unittest.Equal(t, "a small encoder", Model{WeightsMiB: 100, NoKV: true}.BaseMiB(), 100+AsleepOverheadMiB+612)
+	unittest.Equal(t, "tokens of an unread model", Model{}.Tokens(1024), 0)
+	m := Model{WeightsMiB: 1000, KVBytesPerToken: 1 << 20, MaxTokens: 512, CanSetKVSize: true, CanSleep: true, Python: true}
+	got := m.Size(h100MiB, h100MiB)
+	unittest.Equal(t, "a cache that cannot use more", got.KVMiB, 512)
+	unittest.Equal(t, "host memory", got.HostMiB, pythonMiB+1000)
+
+	one, two := Model{WeightsMiB: 61 << 10}.ExpectedTimes(), Model{WeightsMiB: 61 << 10, Devices: 2}.ExpectedTimes()
+	if one.Start.Round(time.Second) != 2*time.Minute || two.Start != one.Start || two.Wake >= one.Wake {
+		t.Errorf("got %+v on one GPU and %+v on two; want the published start of a 32B model on both, and a faster wake on two", one, two)
 	}
 }

@@ -318,3 +318,21 @@ func TestNextModelIsPrefetched(t *testing.T) {
 		unittest.Equal(t, "desired state", next.ReplicaName+" "+string(next.State), "next cold")
 	})
 }
+
+func TestLoadAndSleepOnCommand(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		for range 2 {
+			f.Load(f.Catalogue().Find("m", ""))
+		}
+		f.report()
+		unittest.Equal(t, "queued loads", len(f.tickets), 1)
+		sleeper := awake()
+		sleeper.CanSleep = true
+		f.report(sleeper)
+		f.Sleep("m")
+		if got := f.desired().Engines[0]; got.State != schedule.Asleep || got.CheckRevision == 0 {
+			t.Errorf("got %+v, want it asleep, with a check at its next wake", got)
+		}
+	})
+}

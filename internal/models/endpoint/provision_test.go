@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -149,4 +150,21 @@ func TestWorkersOfOldImagesGetTheirModelsSecrets(t *testing.T) {
 			t.Errorf("outdated is %t, and the worker gets the secrets %v", outdated, got)
 		}
 	}
+}
+
+func TestRepeatedRefusalIsLoggedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		f := newFixture(t, testModel("m"))
+		f.runInLoopAndWait(func() {
+			f.Log = slog.New(slog.NewTextHandler(&log, nil))
+			f.pool.onSubmit = func(*Task) error { return errors.New("not now") }
+		})
+		f.request("m")
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if f.pool.submissions < 2 || strings.Count(log.String(), "not now") != 1 {
+			t.Errorf("after %d refusals, the log is %q", f.pool.submissions, &log)
+		}
+	})
 }

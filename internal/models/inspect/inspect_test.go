@@ -9,9 +9,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/models/prepare"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestMain(m *testing.M) {
@@ -54,4 +58,25 @@ func TestErrorsRevealNoPrivateFile(t *testing.T) {
 			t.Errorf("%+v: got %v", q, err)
 		}
 	}
+}
+
+func TestMissingFilesAndAnswersAreExplained(t *testing.T) {
+	_, err := Request{Paths: []string{t.TempDir() + "/absent"}}.Run(t.Context(), "")
+	unittest.Contains(t, "without a child", err, "absent does not exist")
+	_, err = Request{}.RunWith(func([]byte, func(string)) error { return nil })
+	unittest.Contains(t, "a silent child", err, "gave no answer")
+}
+
+func TestChildDownloadsInTheModelsEnvironment(t *testing.T) {
+	var progress string
+	q := Request{
+		Env:      hubtest.Serve(t, hubtest.Directory(t, modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny()))),
+		Job:      &prepare.Job{Spec: apitype.ModelSpec{Name: "m", Source: "org/m", Image: "vllm"}},
+		Progress: func(line string) { progress += line },
+	}
+	q.Job.UseImage()
+	got, err := q.Run(t.Context(), os.Args[0])
+	must(t, err)
+	unittest.Contains(t, "command", strings.Join(got.Job.Spec.Command, " "), "/snapshots/"+hubtest.Commit)
+	unittest.Contains(t, "progress", progress, "downloaded")
 }

@@ -2,14 +2,18 @@ package prepare
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // A node that has a commit starts its engine without the hub, and one that lacks it gets the same files.
@@ -37,5 +41,43 @@ func TestRunFetchesOnce(t *testing.T) {
 		if asked := calls.Swap(0) > 0; err != nil || j.Commit != hubtest.Commit || j.Spec.Command[0] != "vllm" || asked != (i != 1) {
 			t.Errorf("run %d: %v, asked the hub: %t, %+v", i, err, asked, j)
 		}
+	}
+}
+
+func TestHopelessModelIsRefusedBeforeItsDownload(t *testing.T) {
+	j, large := Job{Spec: apitype.ModelSpec{Source: "org/m"}, GPUMiB: 24 << 10, HostGPUs: 2}, modelfile.Selection{LoadedMiB: 60 << 10}
+	_, err := j.check(large)
+	unittest.Contains(t, "no engine", err, "give an image that has it")
+	j.UseImage()
+	_, err = j.check(large)
+	unittest.Contains(t, "too large", err, "can never fit")
+	j.Spec.FP8 = true
+	_, err = j.check(large)
+	unittest.Contains(t, "in FP8", err, "")
+}
+
+func TestLocalModelGetsTheGPUsThatItNeeds(t *testing.T) {
+	dir := modelfiletest.Write(t, t.TempDir(), modelfiletest.Qwen14B())
+	vllm, _ := engine.Find("vllm")
+	for want, spec := range map[int]apitype.ModelSpec{2: {}, 1: {FP8: true}, 4: {GPUs: "4"}} {
+		spec.Name, spec.Source = "m", dir
+		j := Job{Spec: spec, GPUMiB: 32 << 10, HostGPUs: 8}
+		j.UseImage()
+		_, err := j.Run(t.Context())
+		unittest.Contains(t, "run", err, "")
+		unittest.Equal(t, fmt.Sprint(j.Spec.Command), max(vllm.Options(j.Spec.Command, nil).Devices, 1), want)
+	}
+}
+
+func TestMountCoversAllFilesOnce(t *testing.T) {
+	for want, files := range map[string]modelfile.Info{
+		"/m:ro":                  {Path: "/m"},
+		"/gguf:ro":               {Path: "/gguf/m-00001-of-00002.gguf", Format: modelfile.GGUF},
+		"/hub/models--org--m:ro": {Path: "/hub/models--org--m/snapshots/abc/m.gguf", Format: modelfile.GGUF},
+	} {
+		var spec apitype.ModelSpec
+		Mount(&spec, files)
+		Mount(&spec, files)
+		unittest.Equal(t, files.Path, spec.Volumes, []string{want})
 	}
 }

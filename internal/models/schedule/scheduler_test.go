@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -59,4 +60,55 @@ func TestSuspendedStartIsCountedOnce(t *testing.T) {
 	}
 	w.wait(time.Minute)
 	unittest.Equal(t, "learned start time", w.s.models["m"].times.Start, 10*time.Second)
+}
+
+func TestAdoptedEngineContinuesItsChange(t *testing.T) {
+	for _, c := range []struct {
+		ev   EngineObserved
+		want phase.Phase
+	}{
+		{EngineObserved{State: Asleep}, phase.Sleeping},
+		{EngineObserved{State: Asleep, OnDisk: true}, phase.Sleeping},
+		{EngineObserved{State: Awake, ChangingTo: Asleep, OnDisk: true}, phase.Discarding},
+		{EngineObserved{State: Cold, ChangingTo: Awake}, phase.Starting},
+		{EngineObserved{State: Awake, ChangingTo: Cold}, phase.Stopping},
+		{EngineObserved{State: Awake, FirstDevice: 3, DeviceCount: 1}, phase.Serving}, // The worker has only one GPU.
+	} {
+		w := newWorld(Config{NoPrewarm: true})
+		w.setModels([]truth{parseModel([]string{"m", "sleeps", "disk"})})
+		c.ev.EngineName, c.ev.Abilities = "m", w.models["m"].Abilities
+		w.s.Step(w.now, WorkerUpdated{ID: 1, HostMiB: 16 << 10, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Engines: []EngineObserved{c.ev}})
+		unittest.Equal(t, fmt.Sprintf("%+v", c.ev), w.s.engine(1, "m").Phase(), c.want)
+		unittest.Equal(t, "on disk", w.s.engine(1, "m").onDisk(), c.ev.OnDisk)
+	}
+}
+
+func TestEnginesLeaveOneAtATimeUnlessTheirGPUHasCollapsed(t *testing.T) {
+	for _, c := range []struct {
+		misses                int
+		neighbourLeaves, want bool
+	}{{0, false, false}, {100, false, true}, {100, true, false}, {1000, true, true}} {
+		w := newWorld(Config{NoPrewarm: true})
+		w.setModels([]truth{parseModel([]string{"a", "sleeps", "gpu=60"}), parseModel([]string{"b", "sleeps", "gpu=60"}), parseModel([]string{"c", "sleeps", "gpu=60"})})
+		worker := WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10}
+		w.addWorker(worker)
+		for id := range RequestID(6) {
+			w.ask(id+1, []string{"a", "b", "c"}[id%3], 0)
+			w.wait(20 * time.Second)
+			w.over(id + 1)
+		}
+		e := w.s.engine(1, "a")
+		worker.ID = 2
+		w.addWorker(worker)
+		for i := range 1000 {
+			e.devices()[0].requests.Add(w.now)
+			if i < c.misses {
+				e.devices()[0].sloMisses.Add(w.now)
+			}
+		}
+		if c.neighbourLeaves {
+			w.s.engine(1, "c").retire(because(Moved, "test"))
+		}
+		unittest.Equal(t, fmt.Sprintf("%+v", c), e.worthRestartingElsewhere(w.now, w.s.newEngine(w.s.worker(2).allGPUs(), e.model, e)), c.want)
+	}
 }

@@ -1,6 +1,7 @@
 package wrapper
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -61,5 +62,24 @@ func TestOtherScriptsStayAsTheyAre(t *testing.T) {
 		if len(marked) != 2 || !strings.Contains(advice, want) || want == "" && advice != "" {
 			t.Errorf("%s: got %q and the advice %q", text, marked, advice)
 		}
+	}
+}
+
+func TestWaysToRunAScript(t *testing.T) {
+	_, _, dir := trace(t, "export HF_HOME=/hf; vllm serve m")
+	unittest.Contains(t, "script", os.WriteFile(dir+"/serve.py", []byte("#!/usr/bin/python3\nvllm serve m"), 0o600), "")
+	for _, c := range []struct {
+		command []string
+		want    string
+	}{
+		{[]string{"bash", "serve.sh"}, "env HF_HOME=/hf vllm serve m"},
+		{[]string{"sh", "-c", `a=vl; ${a}lm serve "$1"`, "sh", "m"}, "env vllm serve m"},
+		{[]string{"bash", "absent.sh"}, "bash absent.sh"},
+		{[]string{"./serve.py"}, "./serve.py"},
+		{[]string{"vllm", "serve", "m"}, "vllm serve m"},
+	} {
+		marked, _ := Trace(c.command, dir, nil)
+		_, got := engine.ScriptCall(marked)
+		unittest.Equal(t, fmt.Sprint(c.command), strings.Join(got, " "), c.want)
 	}
 }

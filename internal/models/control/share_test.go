@@ -1,0 +1,123 @@
+package control
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// sharedPool is a pool whose other tasks do what the test says, around a controller with the model "m".
+type sharedPool struct {
+	listedPool
+	c                        *Controller
+	now                      work.Time
+	floors                   map[string]*work.Floor
+	wanted                   []work.TaskID // the workers whose GPUs a queued task may have
+	coreBusy, spare, inSight bool
+}
+
+func (p *sharedPool) Floor(pool string) (*work.Floor, bool)                      { return p.floors[pool], !p.coreBusy }
+func (p *sharedPool) PoolsWithFloor() []string                                   { return slices.Sorted(maps.Keys(p.floors)) }
+func (p *sharedPool) SetFloor(pool string, f *work.Floor)                        { p.floors[pool] = f }
+func (p *sharedPool) HasSpareGPUs(string, work.Request) bool                     { return p.spare }
+func (p *sharedPool) GPUsInSight(work.TaskID) bool                               { return p.inSight }
+func (p *sharedPool) Reclaim(string, []work.TaskID) (work.TaskID, []work.TaskID) { return 9, p.wanted }
+
+func newSharedPool(floors map[string]*work.Floor) *sharedPool {
+	p := &sharedPool{now: monday, floors: map[string]*work.Floor{}}
+	maps.Copy(p.floors, floors)
+	p.c = New(schedule.New(schedule.Config{KeepWarm: true}), p)
+	p.c.Sharing = p
+	m := *threeGPUs().models[0].Model
+	m.Memory = cost.Model{CanSleep: true, DeclaredLimitMiB: 30 << 10}
+	p.step(schedule.ModelsChanged{All: []schedule.Model{m}})
+	return p
+}
+
+// step applies events, polls after each as the server does when the core has changed, and returns the commands as text.
+func (p *sharedPool) step(events ...schedule.Event) (commands string) {
+	for _, ev := range events {
+		for _, ev := range []schedule.Event{ev, nil} {
+			p.c.Poll()
+			commands += fmt.Sprintf("%#v", p.c.Step(p.now, ev))
+		}
+	}
+	return commands
+}
+
+// serveOne adopts worker 1, on which "m" is awake, and has it answer a request.
+func (p *sharedPool) serveOne() {
+	p.workers = []Worker{{ID: 1, Class: "1", Running: true}}
+	p.step(schedule.WorkerUpdated{
+		ID: 1, Class: "1", HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10,
+		Engines: []schedule.EngineObserved{{EngineName: "m", State: schedule.Awake, Abilities: schedule.Abilities{CanSleep: true}}},
+	}, schedule.RequestArrived{Request: 1, Model: "m"}, schedule.RequestFinished{Request: 1})
+}
+
+func TestFloorIsStoredOnceTheCoreIsFree(t *testing.T) {
+	p := newSharedPool(map[string]*work.Floor{"without models": {GPUs: 2}})
+	unittest.Equal(t, "the floor of a pool that lost its models", p.floors["without models"], nil)
+	unittest.Equal(t, "the next look at the floor", p.c.Next(), monday.Add(time.Minute))
+	p.coreBusy = true
+	p.serveOne()
+	unittest.Equal(t, "while the core is busy", p.floors[""].GPUs, 0)
+	p.coreBusy = false
+	p.step(schedule.WorkerUpdated{ID: 2, Class: "1"})
+	unittest.Equal(t, "afterwards", p.floors[""].GPUs, 1)
+	unittest.Equal(t, "empty workers", p.floors[""].EmptyWorkers, []work.TaskID{2})
+	unittest.Equal(t, "models that have answered", p.c.floors[""].servedSince, map[string]work.Time{"m": monday})
+}
+
+func TestAutoscaledPoolKeepsNoEmptyGPU(t *testing.T) {
+	p := newSharedPool(map[string]*work.Floor{"": {GPUs: 3, UsedAt: monday}})
+	unittest.Equal(t, "a fixed pool", p.floors[""].GPUs, 3)
+	p.c.Autoscaled = true
+	p.step(nil)
+	unittest.Equal(t, "an autoscaled pool", p.floors[""].GPUs, 0)
+}
+
+func TestWorkerThatATaskTookIsReplacedWhenGPUsStayFree(t *testing.T) {
+	for _, how := range []string{"reclaimed", "preempted"} {
+		p := newSharedPool(nil)
+		p.serveOne()
+		p.now = p.now.Add(time.Hour)
+		p.step(schedule.Tick{})
+		var ev schedule.Event = schedule.WorkerPreempted{Worker: 1, Deadline: p.now.Add(time.Minute)}
+		if how == "reclaimed" {
+			ev, p.wanted = nil, []work.TaskID{1}
+		}
+		unittest.Contains(t, how, p.step(ev), "ReleaseWorker")
+		p.workers, p.wanted = nil, nil
+		p.step(schedule.WorkerExited{Worker: 1})
+
+		p.now, p.spare = p.now.Add(time.Hour), true
+		p.step(schedule.Tick{})
+		unittest.Equal(t, how+", between two jobs of a script", p.calls, nil)
+		p.now = p.now.Add(rewarmDelay)
+		p.step(nil)
+		unittest.Equal(t, how+", later", p.calls, []string{"submit 1"})
+
+		p.workers, p.spare = []Worker{{ID: 2, Class: "1"}}, false
+		p.c.Submitted(p.now, "1", nil)
+		p.step(nil)
+		unittest.Equal(t, how+", after a task was faster", p.calls, []string{"submit 1", "cancel 2"})
+	}
+}
+
+func TestRequestIsRefusedOnlyWhileNoGPUIsInSight(t *testing.T) {
+	p := newSharedPool(nil)
+	p.step(schedule.RequestArrived{Request: 1, Model: "m", IsLoadCommand: true})
+	p.workers = []Worker{{ID: 1, Class: "1"}}
+	p.c.Submitted(p.now, "1", nil)
+	unittest.Contains(t, "starved", p.step(nil, schedule.RequestArrived{Request: 2, Model: "m"}), "model m has no GPU")
+	p.inSight = true
+	unittest.Equal(t, "refused after a task's end", strings.Contains(p.step(schedule.RequestArrived{Request: 3, Model: "m"}), "Reject"), false)
+}

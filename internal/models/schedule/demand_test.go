@@ -1,0 +1,34 @@
+package schedule
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestDemandsAreThoseOfOnePool(t *testing.T) {
+	w := startedWorld()
+	w.wait(time.Minute)
+	all, _ := w.s.Demands("")
+	if len(all) != 1 || !slices.Equal(all[0].Workers, []WorkerID{1}) || all[0].AsleepGPUs <= 0 || all[0].AwakeGPUs <= all[0].AsleepGPUs {
+		t.Errorf("got %+v, want m on worker 1, with less memory asleep than awake", all)
+	}
+	all, _ = w.s.Demands("other")
+	unittest.Equal(t, "another pool", all, nil)
+}
+
+func TestOnlyThoseWhoChoseToWaitDoSoWithoutGPUs(t *testing.T) {
+	w := newWorld(Config{})
+	w.setModels([]truth{parseModel([]string{"m"}), parseModel([]string{"patient", "patience=1h"})})
+	w.ask(1, "m", 0)
+	w.ask(2, "patient", 0)
+	w.clients[3] = &client{model: "m", patient: true}
+	w.step(RequestArrived{Request: 3, Model: "m", IsLoadCommand: true})
+	w.step(ClassStarved{Starved: true})
+	w.wait(time.Second)
+	unittest.Equal(t, "waiting", slices.Sorted(maps.Keys(w.clients)), []RequestID{2, 3})
+	unittest.Contains(t, "invariants", w.err, "")
+}
