@@ -23,7 +23,7 @@ func (s *Scheduler) revise(m *model, x Model) {
 		}
 		if e.model.Launch == x.Launch {
 			m.learned, e.model, e.successorPlannedAt = e.model.learned, m, 0
-			if x.OnTrial && e.readyAndResident() {
+			if x.OnTrial && e.Started() && e.usable() { // A successor of the abandoned revision may still be starting.
 				s.emit(RevisionTried{x.Name, x.Launch, ""})
 			}
 		}

@@ -186,3 +186,28 @@ func parseModel(words []string) truth {
 	m.Memory.Python, m.Memory.CanRestOnDisk, m.reload = m.CanSleep, m.CanRestOnDisk, o.duration("disk", 5*time.Second)
 	return m
 }
+
+// playing returns a world without prewarming that has played a script. Semicolons separate models, and directives.
+func playing(t *testing.T, models, script string) *world {
+	t.Helper()
+	w := newWorld(Config{NoPrewarm: true})
+	w.play(t, "models "+strings.ReplaceAll(models, ";", "\n")+";"+script)
+	return w
+}
+
+// play runs directives that are separated by semicolons, and returns what they logged.
+func (w *world) play(t *testing.T, script string) string {
+	t.Helper()
+	w.log = nil
+	for line := range strings.SplitSeq(script, ";") {
+		var d datadriven.TestData
+		d.Cmd, d.Input, _ = strings.Cut(strings.TrimSpace(line), " ")
+		for word := range strings.FieldsSeq(d.Input) {
+			d.CmdArgs = append(d.CmdArgs, datadriven.CmdArg{Key: word})
+		}
+		if err := errors.Join(w.directive(&d), w.err); err != nil {
+			t.Fatalf("%s: %v\n%s", line, err, strings.Join(w.log, "\n"))
+		}
+	}
+	return strings.Join(w.log, "\n")
+}

@@ -82,33 +82,3 @@ func TestAdoptedEngineContinuesItsChange(t *testing.T) {
 		unittest.Equal(t, "on disk", w.s.engine(1, "m").onDisk(), c.ev.OnDisk)
 	}
 }
-
-func TestEnginesLeaveOneAtATimeUnlessTheirGPUHasCollapsed(t *testing.T) {
-	for _, c := range []struct {
-		misses                int
-		neighbourLeaves, want bool
-	}{{0, false, false}, {100, false, true}, {100, true, false}, {1000, true, true}} {
-		w := newWorld(Config{NoPrewarm: true})
-		w.setModels([]truth{parseModel([]string{"a", "sleeps", "gpu=60"}), parseModel([]string{"b", "sleeps", "gpu=60"}), parseModel([]string{"c", "sleeps", "gpu=60"})})
-		worker := WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10}
-		w.addWorker(worker)
-		for id := range RequestID(6) {
-			w.ask(id+1, []string{"a", "b", "c"}[id%3], 0)
-			w.wait(20 * time.Second)
-			w.over(id + 1)
-		}
-		e := w.s.engine(1, "a")
-		worker.ID = 2
-		w.addWorker(worker)
-		for i := range 1000 {
-			e.devices()[0].requests.Add(w.now)
-			if i < c.misses {
-				e.devices()[0].sloMisses.Add(w.now)
-			}
-		}
-		if c.neighbourLeaves {
-			w.s.engine(1, "c").retire(because(Moved, "test"))
-		}
-		unittest.Equal(t, fmt.Sprintf("%+v", c), e.worthRestartingElsewhere(w.now, w.s.newEngine(w.s.worker(2).allGPUs(), e.model, e)), c.want)
-	}
-}

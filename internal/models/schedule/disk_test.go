@@ -1,0 +1,41 @@
+package schedule
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestCopyIsWorthMoreIfItExistsOrTheDiskIsSlow(t *testing.T) {
+	w := playing(t, "a sleeps disk", "worker 1 awake=a; ask a 1; over 1")
+	e := w.s.engine(1, "a")
+	plain, machine := e.copyValue(w.now), e.worker.hostMemory.machine
+	machine.reloadPerGiB, machine.reloadedAt = time.Minute, w.now
+	unittest.Equal(t, "a slow disk", e.copyValue(w.now), plain*lateReloadWeight)
+	unittest.Equal(t, "reported reload", w.s.Ledgers()[0].Engines[0].Times.Reload, e.diskWakeTime())
+	w.s.allotCopies(w.now.Add(2*slowDiskMemory), w.s.sortedModels)
+	unittest.Equal(t, "one that was slow hours ago", e.copyValue(w.now), plain)
+	e.hasCopy = true
+	unittest.Equal(t, "an existing copy", e.copyValue(w.now), plain*copyHysteresis)
+}
+
+func TestCopiesLeaveRoomForTheProcessesOfColdModels(t *testing.T) {
+	for models, want := range map[string]string{"a sleeps disk": "sleep a", "a sleeps disk; b sleeps disk; c sleeps disk": "discard a"} {
+		w := playing(t, models, "worker 1 awake=a ram=22 then=11s")
+		w.step(SleepModel{Model: "a"})
+		unittest.Contains(t, models, strings.Join(w.log, "\n"), want)
+	}
+}
+
+func TestSleepBooksItsCopyAndADiscardFreesIt(t *testing.T) {
+	w := playing(t, "a sleeps disk", "worker 1 awake=a")
+	e := w.s.engine(1, "a")
+	w.step(SleepModel{Model: "a"})
+	unittest.Equal(t, "booked before the copy is made", e.host.MiB() > e.model.Memory.WeightsMiB, true)
+	w.play(t, "ask a 1 then=5s; over 1")
+	w.step(SleepModel{Model: "a", ToDisk: true})
+	w.s.Step(w.now, EngineObserved{Worker: 1, EngineName: "a", State: Asleep, OnDisk: true, Abilities: e.Abilities})
+	unittest.Equal(t, "booked without a measurement", e.host.MiB(), e.startHostMiB())
+}

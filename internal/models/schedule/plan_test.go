@@ -1,0 +1,63 @@
+package schedule
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// demandOf is the demand of a request that has just arrived.
+func (w *world) demandOf(name string) waitingModel {
+	return waitingModel{model: w.s.models[name], due: w.now.Add(defaultTTFT)}
+}
+
+func TestColdStartAvoidsLeavingWorkersAndKeepsItsSlot(t *testing.T) {
+	w := playing(t, "a", "worker 1; worker 2")
+	chosen := func() *worker { return w.s.bestPlan(w.demandOf("a")).engine.worker }
+	first := chosen()
+	first.surplusSince = w.now
+	unittest.Equal(t, "on a worker that is scaled down", chosen() == first, false)
+	w.s.models["a"].reservedSlot = first.allGPUs()
+	unittest.Equal(t, "where engines already gave way", chosen() == first, true)
+}
+
+func TestWakeAvoidsBusyNeighbours(t *testing.T) {
+	w := playing(t, "a sleeps copies=2; b sleeps", "worker 1 awake=b asleep=a; worker 2 asleep=a; ask b 1")
+	unittest.Contains(t, "log", w.play(t, "ask a 2"), "wake a on 2")
+}
+
+func TestWhoseEngineAFineTuneMayTake(t *testing.T) {
+	w := playing(t, "a family=f sleeps pinned; b family=f sleeps; c family=f sleeps", "worker 1 awake=a asleep=b")
+	d, sleeper := w.demandOf("c"), w.s.engine(1, "b")
+	unittest.Equal(t, "a pinned model's", w.s.canReload(w.s.engine(1, "a"), d), false)
+	unittest.Equal(t, "a sleeper's", w.s.canReload(sleeper, d), true)
+	unittest.Equal(t, "its wake and reload", w.s.planFor(d, sleeper, false).duration, 6*time.Second)
+}
+
+func TestPlansWaitForASleepUnderWay(t *testing.T) {
+	w := playing(t, "a sleeps gpu=60; b sleeps gpu=60", "worker 1 awake=a asleep=b")
+	w.step(SleepModel{Model: "a"})
+	for _, name := range []string{"a", "b"} {
+		if ready := w.s.planFor(w.demandOf(name), w.s.engine(1, name), false).readyAt().Sub(w.now); ready <= time.Second {
+			t.Errorf("%s is ready in %s, which its wake alone takes", name, ready)
+		}
+	}
+}
+
+func TestFullHostDrainsOneEngineForAStart(t *testing.T) {
+	w := playing(t, "a gpu=10; b gpu=10; c gpu=10", "worker 1 ram=1; ask a 1 2 then=20s; ask b 3 then=20s")
+	log := w.play(t, "ask c 4 then=20s")
+	unittest.Equal(t, log, strings.Contains(log, "start c"), false)
+	unittest.Equal(t, "the popular model drains", w.s.engine(1, "a").retired(), false)
+	log = w.play(t, "over 3 then=1s")
+	unittest.Contains(t, "log", log, "stop b")
+	unittest.Contains(t, "log", log, "start c")
+}
+
+func TestLateStreamGoesFirstWhileAStallCanBeAvoided(t *testing.T) {
+	w := playing(t, "a pauses", "worker 1 awake=a; ask a 1 then=20s; tokens 1 5 reserve=2s")
+	d := waitingModel{model: w.s.models["a"], pausedEngine: w.s.engine(1, "a"), due: w.now.Add(-5 * time.Second)}
+	unittest.Equal(t, "rank", w.s.rank(d), w.now.Add(2*time.Second))
+}

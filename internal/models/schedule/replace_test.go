@@ -1,0 +1,74 @@
+package schedule
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestEnginesLeaveOneAtATimeUnlessTheirGPUHasCollapsed(t *testing.T) {
+	for _, c := range []struct {
+		misses                int
+		neighbourLeaves, want bool
+	}{{0, false, false}, {100, false, true}, {100, true, false}, {1000, true, true}} {
+		w := playing(t, "a sleeps gpu=60; b sleeps gpu=60; c sleeps gpu=60", "worker 1")
+		for id := range RequestID(6) {
+			w.ask(id+1, []string{"a", "b", "c"}[id%3], 0)
+			w.wait(20 * time.Second)
+			w.over(id + 1)
+		}
+		e := w.s.engine(1, "a")
+		w.play(t, "worker 2")
+		for i := range 1000 {
+			e.devices()[0].requests.Add(w.now)
+			if i < c.misses {
+				e.devices()[0].sloMisses.Add(w.now)
+			}
+		}
+		if c.neighbourLeaves {
+			w.s.engine(1, "c").retire(because(Moved, "test"))
+		}
+		unittest.Equal(t, fmt.Sprintf("%+v", c), e.worthRestartingElsewhere(w.now, w.s.newEngine(w.s.worker(2).allGPUs(), e.model, e)), c.want)
+	}
+}
+
+func TestReplacementSaysWhatItImproves(t *testing.T) {
+	for want, change := range map[string]func(w *world, old, next *engine){
+		"interference score":   func(*world, *engine, *engine) {},
+		"more in host memory":  func(_ *world, old, next *engine) { next.slot = old.slot },
+		"its node is cordoned": func(_ *world, old, _ *engine) { old.worker.evacuating = true },
+		"another layout":       func(_ *world, old, next *engine) { old.model.home = next.worker },
+		"takes over from":      func(w *world, _, _ *engine) { w.play(t, "models a sleeps disk program=new") },
+		"instead of reloading": func(w *world, _, _ *engine) { w.step(SleepModel{Model: "a", ToDisk: true}); w.wait(time.Second) },
+	} {
+		w := playing(t, "a sleeps disk", "worker 1 awake=a; worker 2")
+		old := w.s.engine(1, "a")
+		next := w.s.newEngine(w.s.worker(2).allGPUs(), old.model, old)
+		change(w, old, next)
+		unittest.Contains(t, "reason", old.replacementReason(next).Detail, want)
+	}
+}
+
+func TestReplacementsBackOffUntilAQuietHour(t *testing.T) {
+	e := playing(t, "a", "worker 1 awake=a").s.engine(1, "a")
+	for _, c := range []struct{ at, want time.Duration }{{0, time.Minute}, {time.Minute, 2 * time.Minute}, {2 * time.Hour, time.Minute}} {
+		e.noteReplacement(epoch.Add(c.at))
+		unittest.Equal(t, "backoff", e.model.replaceBackoff.until.Sub(epoch.Add(c.at)), c.want)
+	}
+}
+
+func TestSpareReplicaLeavesACrowdedGPU(t *testing.T) {
+	w := playing(t, "a sleeps copies=2; b sleeps", "worker 1 awake=a asleep=b; worker 2 awake=a")
+	e := w.s.engine(1, "a")
+	for range 100 {
+		e.devices()[0].requests.Add(w.now)
+		e.devices()[0].sloMisses.Add(w.now)
+	}
+	_, missRate := w.s.Demands("")
+	unittest.Equal(t, "the pool misses its SLOs", missRate > 0.9, true)
+	unittest.Equal(t, "beside a model in use", w.s.shouldRetire(e, nil), true)
+	w.s.models["b"].usedUntil = 0
+	unittest.Equal(t, "beside an unused one", w.s.shouldRetire(e, nil), false)
+}

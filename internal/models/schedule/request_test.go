@@ -1,0 +1,43 @@
+package schedule
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestRequestThatKillsItsEnginesIsRefused(t *testing.T) {
+	w := playing(t, "a", "worker 1 awake=a; ask a 1; fail 1 a then=1m; fail 1 a then=1m")
+	unittest.Contains(t, "log", w.play(t, "fail 1 a"), "refuse 1: 3 engines of model a ended")
+}
+
+func TestBatchIsNeitherUrgentNorRegularLoad(t *testing.T) {
+	w := playing(t, "a; b", "ask a 1 backlog; ask b 2")
+	unittest.Equal(t, "deadline", w.s.requests[1].deadline.Sub(w.s.requests[2].deadline), backlogPatience)
+	unittest.Equal(t, "counts less", w.s.models["a"].Recent(w.now) < w.s.models["b"].Recent(w.now), true)
+}
+
+func TestTokenTimeIsLearnedFromStreams(t *testing.T) {
+	w := playing(t, "a", "worker 1 awake=a; ask a 1"+strings.Repeat("; tokens 1 2 then=100ms", 50))
+	unittest.Equal(t, "token time", w.s.models["a"].tokenTime.Round(time.Millisecond), 50*time.Millisecond)
+}
+
+func TestOnlyConversationsThatContinueNeedCache(t *testing.T) {
+	w := playing(t, "a", "worker 1 awake=a; ask a 1 2 prompt=1000; ask a 3 prompt=1000 conversation=7; over 1 2 3")
+	e := w.s.engine(1, "a")
+	unittest.Equal(t, "after single turns", e.historyTokens, 0)
+	w.play(t, "ask a 4 prompt=2000 conversation=7; over 4")
+	unittest.Equal(t, "after a second turn", e.historyTokens >= 2000, true)
+	e.model.refreshHistoryTokens(w.now.Add(time.Hour))
+	unittest.Equal(t, "remembered after an hour", len(e.model.conversations), 0)
+}
+
+func TestIdleModelForgetsItsOverload(t *testing.T) {
+	w := playing(t, "a", "worker 1 awake=a; ask a 1")
+	e := w.s.engine(1, "a")
+	e.admissionLimit, e.model.fair.extraWindow = 1, 5
+	w.over(1)
+	unittest.Equal(t, "limits", []int{e.admissionLimit, e.model.fair.extraWindow}, []int{0, 0})
+}

@@ -1,0 +1,48 @@
+package schedule
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestRevisionFailsWithItsWorkers(t *testing.T) {
+	w := playing(t, "a", "worker 1 awake=a; models a program=new class=new trial")
+	w.step(ClassFailed{Class: "new", Failure: "no such image"})
+	pending, failure := w.s.Rollout("a")
+	unittest.Equal(t, "pending", pending, true)
+	unittest.Equal(t, "failure", failure, "no such image")
+}
+
+func TestReturnToTheRunningRevisionNeedsNoTrial(t *testing.T) {
+	w := playing(t, "a sleeps program=old", "worker 1 awake=a; models a sleeps program=new trial")
+	log := w.play(t, "models a sleeps program=old trial; wait for=2s")
+	unittest.Contains(t, "log", log, "revision old of a: works")
+	unittest.Contains(t, "log", log, "stop a#2")
+}
+
+func TestReplicasAreReplacedOneAtATime(t *testing.T) {
+	w := playing(t, "a sleeps copies=2", "worker 1 awake=a; worker 2 awake=a")
+	log := w.play(t, "models a sleeps copies=2 program=new; wait for=5s")
+	unittest.Equal(t, log, strings.Count(log, "> start"), 1)
+	unittest.Equal(t, "a shortage is taken to pass", w.s.rollingAt >= w.now, true)
+}
+
+func TestOnlyOneModelGivesWayAtATime(t *testing.T) {
+	w := playing(t, "a named; b named", "worker 1 awake=a; worker 2 awake=b")
+	w.play(t, "models a named program=new\nb named program=new")
+	unittest.Equal(t, "models that wait for a start", count(w.s.sortedModels, func(m *model) bool { return m.standby != nil }), 1)
+}
+
+func TestAdoptedSuccessorFindsItsPredecessor(t *testing.T) {
+	w := playing(t, "a sleeps program=new", "wait")
+	w.s.Step(w.now, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Engines: []EngineObserved{
+		{EngineName: "a", Launch: "old", State: Awake}, {EngineName: EngineName("a", 2), Launch: "new", State: Cold, ChangingTo: Awake},
+	}})
+	unittest.Equal(t, "linked", w.s.engine(1, EngineName("a", 2)).replaces == w.s.engine(1, "a"), true)
+}
+
+func TestEmptyWorkerOfACordonedNodeIsReleased(t *testing.T) {
+	unittest.Contains(t, "log", playing(t, "a", "keep-warm; worker 1").play(t, "reasons; cordon 1 then=1s"), "release 1")
+}
