@@ -13,8 +13,10 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // fullPool is a pool whose only worker is queued, and expected to start at a given time.
@@ -52,6 +54,7 @@ type scriptedPool struct {
 	tasks       []Task
 	submissions int // for how many workers
 	changed     chan struct{}
+	last        Class
 	onSubmit    func(*Task) error
 }
 
@@ -65,6 +68,7 @@ func (c *scriptedPool) Submit(_ context.Context, class Class) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.submissions++
+	c.last = class
 	t := Task{ID: runner.ID{Task: uint64(c.submissions)}, Class: class.String()}
 	if err := c.onSubmit(&t); err != nil {
 		return err
@@ -166,5 +170,30 @@ func TestRepeatedRefusalIsLoggedOnce(t *testing.T) {
 		if f.pool.submissions < 2 || strings.Count(log.String(), "not now") != 1 {
 			t.Errorf("after %d refusals, the log is %q", f.pool.submissions, &log)
 		}
+	})
+}
+
+func TestWorkerIsSizedForEveryModelThatItMayRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		wide, other, guest := testModel("wide"), testModel("wide2"), testModel("guest")
+		wide.Class = Class{Request: work.Request{GPUs: 2}, AnyUser: true}
+		wide.Memory.WeightsMiB, other.Memory.WeightsMiB = 1000, 1000
+		wide.FilesOn, other.Class = []string{"node1"}, wide.Class
+		guest.Class, guest.Memory = Class{Request: work.Request{GPUs: 1}, User: &work.User{UID: 1000}}, cost.Model{WeightsMiB: 50000, CanSleep: true}
+		f := newFixture(t, wide, other, guest)
+		f.request("wide")
+		unittest.Equal(t, "fallbacks", f.fallbackClasses, map[string][]string{guest.Class.String(): {wide.Class.String()}})
+		unittest.Equal(t, "host memory", f.pool.last.HostMiB, guest.Memory.HostMiBPerGPU())
+		unittest.Equal(t, "hosts", f.pool.last.PreferHosts, wide.FilesOn)
+	})
+}
+
+func TestLoadThatGetsNoGPUSaysWhy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		f.pool.onSubmit = func(task *Task) error { task.Reason.Msg = "all GPUs are held"; return nil }
+		f.Load(f.Catalogue().Find("m", ""))
+		time.Sleep(time.Hour)
+		unittest.Contains(t, "reason", f.status("m").Reason, "the next worker is queued: all GPUs are held")
 	})
 }

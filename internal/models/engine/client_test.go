@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -63,5 +64,15 @@ func TestVLLMAbilities(t *testing.T) {
 	for body, sleeps := range map[string]bool{`{"is_sleeping": false}`: true, "{}": false} {
 		c, _ := stubEngine(t, map[string]string{"/version": `{"version": "0.16.0"}`, "/is_sleeping": body})
 		unittest.Equal(t, body, vLLM().Inspect(t.Context(), c, Command{}), Abilities{Version: "0.16.0", CanSleep: sleeps})
+	}
+}
+
+func TestOnlyOtherWeightsResetThePrefixCache(t *testing.T) {
+	for weights, want := range map[string]int{"": 1, "/new": 2} {
+		c, posts := stubEngine(t, nil)
+		unittest.Contains(t, "reload", reloadVLLM(t.Context(), c, weights), "")
+		if got := posts(); len(got) != want || !strings.Contains(got[0], weights) {
+			t.Errorf("weights %q: got %q", weights, got)
+		}
 	}
 }

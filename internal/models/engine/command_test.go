@@ -104,3 +104,17 @@ func TestPrepareExtendsTheUsersVariables(t *testing.T) {
 		unittest.Contains(t, c.given, got.Env, c.want)
 	}
 }
+
+func TestHybridModelGetsNoMoreSequencesThanCacheBlocks(t *testing.T) {
+	for want, s := range map[string]Setup{"64": {Memory: Memory{KVMiB: 100, StateKiB: 1024}}, "16": {MaxSequences: 20}} {
+		c, err := kindOf(t, "vllm").Prepare(Command{Args: []string{"vllm", "serve", "m"}}, s)
+		unittest.Contains(t, "error", err, "")
+		unittest.Contains(t, "command", strings.Join(c.Args, " "), "--max-num-seqs "+want)
+	}
+}
+
+func TestSGLangSleepsWithoutExpandableSegments(t *testing.T) {
+	c, err := kindOf(t, "sglang").Prepare(Command{Args: []string{"sglang", "serve", "m"}, Env: []string{"PYTORCH_ALLOC_CONF=expandable_segments:True,x:1"}}, Setup{})
+	unittest.Contains(t, "error", err, "")
+	unittest.Equal(t, "setting", c.getenv("PYTORCH_ALLOC_CONF"), "expandable_segments:False,x:1")
+}

@@ -112,3 +112,31 @@ func FuzzContainer(f *testing.F) {
 		}
 	})
 }
+
+func TestClientOfAContainer(t *testing.T) {
+	for line, want := range map[string]string{"docker -H x container run image": "docker -H x", "sh -c 'cd /srv && podman compose up'": "podman"} {
+		unittest.Equal(t, line, strings.Join(FindContainer(shellWords(t, line)).CLI, " "), want)
+	}
+	unittest.Equal(t, "variables", FindContainer(shellWords(t, "docker run -e A image")).env([]string{"A=1", "B=2"}), []string{"A=1"})
+}
+
+func TestContainerSeesOnlyItsGPUs(t *testing.T) {
+	for _, c := range []struct{ options, gpus, wantEnd string }{
+		{"--gpus all", "", "-e CUDA_VISIBLE_DEVICES="},
+		{"--init", "", "--init"},
+		{"--privileged", "GPU-1", "-e CUDA_VISIBLE_DEVICES=GPU-1 -e NVIDIA_VISIBLE_DEVICES=GPU-1"},
+	} {
+		got := FindContainer(shellWords(t, "docker run "+c.options+" image")).commonOptions(kindOf(t, "vllm"), []string{program.UUIDsVariable + "=" + c.gpus}, Setup{})
+		if !strings.HasSuffix(strings.Join(got, " "), c.wantEnd) {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
+func TestOnlyOfficialImagesKeepTheirEntryPoint(t *testing.T) {
+	run := func(kind, image, dir string, command ...string) string {
+		return strings.Join(kindOf(t, kind).DockerRun(work.Container{Image: image}, dir, nil, command), " ")
+	}
+	unittest.Contains(t, "vLLM's", run("vllm", "vllm/vllm-openai", "", "vllm", "serve", "m"), "-e PORT vllm/vllm-openai m")
+	unittest.Contains(t, "another", run("command", "own", "/app", "python", "app.py"), "--network host -w /app --entrypoint python own app.py")
+}

@@ -31,3 +31,14 @@ func TestLoneVLLMSizesItsCacheFrom034(t *testing.T) {
 		unittest.Equal(t, version, !strings.Contains(strings.Join(c.Args, " "), "--kv-cache-memory-bytes"), want)
 	}
 }
+
+func TestProbeIsOneRequestWithOrWithoutLogprobs(t *testing.T) {
+	for _, without := range []bool{false, true} {
+		c, posts := stubEngine(t, nil)
+		c.NoLogprobs = without
+		_, err := c.Probe(t.Context(), Abilities{})
+		if got := posts(); err != nil || len(got) != 1 || strings.Contains(got[0], "logprobs") == without {
+			t.Errorf("NoLogprobs is %t: got %q, %v", without, got, err)
+		}
+	}
+}

@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 const ms = time.Millisecond
@@ -68,4 +70,16 @@ func TestSummary(t *testing.T) {
 	if got := tally.Summary(); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
+}
+
+func TestWhenAHeldTokenIsReleased(t *testing.T) {
+	s := Stream{TTFTLimit: time.Second, ITLLimit: 100 * time.Millisecond}
+	unittest.Equal(t, "the first", s.ReleaseAt(1), 0)
+	s.Add(2*time.Second, 0, 1)
+	unittest.Equal(t, "in a stream that is late anyway", s.ReleaseAt(1), s.Last+MaxGap-margin)
+	unittest.Equal(t, "from a full buffer", s.ReleaseAt(MaxHeld+1), s.Last)
+}
+
+func TestSummaryOfNothing(t *testing.T) {
+	unittest.Equal(t, "summary", new(Tally).Summary(), Summary{})
 }
