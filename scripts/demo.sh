@@ -70,13 +70,17 @@ if ./scripts/setup.sh models; then serve_models; else echo "Skipped, because the
 
 title "GPUs saved: two workloads, simulated with the schedulers that the server runs"
 bench=$("$gpupool" lab bench models --only one-server-even --seeds 1 -o json)
-awk -v dedicated="$(number gpus_static <<<"$bench")" -v packed="$(sed -n '/"static_packing": {/,$p' <<<"$bench" | number gpus)" \
-  -v pooled="$(number gpus <<<"$bench")" -v saving="$(number saving <<<"$bench")" -v attainment="$(number attainment <<<"$bench")" 'BEGIN {
-  printf "%d models of 7-14B on H100s, each with light and even traffic:\n", dedicated
+# The README counts good_gpus. The field gpus follows Aegaeon's looser goal, which lets some requests wait for minutes.
+static=$(sed -n '/"static_packing": {/,$p' <<<"$bench")
+median_answer() { sed -n '/"total_s": {/,$p' | number p50; }
+awk -v dedicated="$(number gpus_static <<<"$bench")" -v packed="$(number good_gpus <<<"$static")" \
+  -v pooled="$(number good_gpus <<<"$bench")" -v good="$(number good <<<"$bench")" \
+  -v packed_s="$(median_answer <<<"$static")" -v pooled_s="$(median_answer <<<"$bench")" 'BEGIN {
+  printf "%d models of 7-14B on H100s with 950 GiB of RAM, each with light and even traffic:\n", dedicated
   printf "  %4d GPUs   with a dedicated GPU for each model\n", dedicated
-  printf "  %4d GPUs   with static packing, the best without gpupool\n", packed
-  printf "  %4d GPUs   with gpupool: %.1f %% fewer than dedicated, at %.0f %% SLO attainment\n", pooled, 100 * saving, 100 * attainment }'
-echo "That is one random draw of the traffic. The README gives the worst of five, which can need a GPU more."
+  printf "  %4d GPUs   with static packing\n", packed
+  printf "  %4d GPUs   with gpupool: %.1f %% fewer than dedicated\n", pooled, 100 * (1 - pooled / dedicated)
+  printf "%.0f %% of requests meet their SLOs. The median answer takes %.0f s instead of %.0f.\n", 100 * good, pooled_s, packed_s }'
 training=$("$gpupool" lab simulate --trace testdata/traces/itp+openb --hosts 60x8xH100-80GB -o json)
 awk -v whole="$(number wait_mean_s 1 <<<"$training")" -v pooled="$(number wait_mean_s 2 <<<"$training")" 'BEGIN {
   print "\n3,094 training jobs from a Microsoft trace, on 480 GPUs:"
