@@ -22,8 +22,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// deadline ends a test that hangs; no result depends on it.
-const deadline = 3 * time.Minute
+// deadline ends a test that hangs; no result depends on it. On an overloaded machine, starting forty containers can
+// take over three minutes, and other tests wait behind them.
+const deadline = 10 * time.Minute
 
 // fullRunner is a runner with all optional interfaces. The suite tests them all.
 type fullRunner interface {
