@@ -42,7 +42,11 @@ serve() { # SHAPE
   "$gpupool" serve --fake "$1" --listen 127.0.0.1:0 >"$data/serve.out" 2>"$data/serve.err" &
   server=$!
   for _ in $(seq 100); do
-    [[ -s $data/serve.out ]] && return
+    if [[ -s $data/serve.out ]]; then
+      # The server cannot tell the user nobody from those of another user namespace, so that user needs a token.
+      if [[ $(id -u) == 65534 ]]; then GPUPOOL_TOKEN=$(<"$data/admin.token") && export GPUPOOL_TOKEN; fi
+      return
+    fi
     kill -0 "$server" 2>/dev/null || break
     sleep 0.1
   done
@@ -55,7 +59,7 @@ serve_models() {
   serve 3xH100-80GB
   for name in legal support-de support-fr sql-helper code-review tickets notes-short notes-long translate-nl translate-pl \
     hr-faq sales-mail medical-terms contracts invoices search-rewrite safety-check summary-news poems chess-coach; do
-    "$gpupool" models add "$name" --gpus 1 -- bin/demo/serve '$PORT' >"$data/added" 2>&1 || { cat "$data/added" >&2 && exit 1; }
+    "$gpupool" models add "$name" --gpus 1 -- "$PWD/bin/demo/serve" '$PORT' >"$data/added" 2>&1 || { cat "$data/added" >&2 && exit 1; }
   done
   echo "Each declares a whole GPU, so they are swapped as requests arrive. Swaps on fake GPUs are free."
   echo
