@@ -31,7 +31,7 @@ func TestStartThatRequestsWaitForIsLeftToFinish(t *testing.T) {
 		d := w.demandOf("b")
 		v, _ := w.s.asVictim(w.s.engine(1, "a"), d, &plan{engine: w.s.newEngine(w.s.worker(1).allGPUs(), d.model, nil), duration: time.Minute})
 		if wait := v.availableAt.Sub(w.now); wait < time.Minute {
-			t.Errorf("%s gives way to another start after %s", a, wait)
+			t.Errorf("%s is preempted by another start after %s", a, wait)
 		}
 	}
 }
