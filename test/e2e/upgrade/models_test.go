@@ -74,7 +74,7 @@ func (h modelHost) wantOneStartEach(models ...string) {
 // each GPU count and each set of secrets. The workers go on running the old binary.
 func TestLiveUpgradeOfModelWorkers(t *testing.T) {
 	hosttest.Long(t)
-	for _, commit := range []string{"a7e8ce80", "7162af34"} {
+	for _, commit := range []string{"a7e8ce80", "7162af34", "b0c0f7bb"} {
 		t.Run(commit, func(t *testing.T) { upgradeModelWorkers(t, commit) })
 	}
 }
@@ -108,7 +108,7 @@ func upgradeModelWorkers(t *testing.T, commit string) {
 			if commit == "a7e8ce80" {
 				h.wantOneStartEach(earlier...)
 			}
-			// A worker of 0.5.0 can run any model. The stand-in starts sooner than a first sleep is expected to end, so
+			// Since 0.5.0 a worker can run any model. The stand-in starts sooner than a first sleep is expected to end, so
 			// the scheduler may rightly start a second engine there instead of swapping.
 			for _, name := range append(earlier, "later") {
 				if events := h.events(name); strings.Contains(events, `"kind":"oom"`) {
