@@ -15,6 +15,9 @@ const (
 	// 14-15 GiB models show peaks of 1.4-2.0 GiB.
 	WorkspaceMiB = 2048
 
+	// CUDAContextMiB is the least that any engine takes beyond them.
+	CUDAContextMiB = 512
+
 	// NoGPUMiB is the measurement of an engine that holds no GPU memory, because 0 means unknown.
 	NoGPUMiB = 1
 
@@ -63,6 +66,9 @@ type Model struct {
 	AutoContext     bool  `json:"auto_context,omitempty"` // the engine picks a context length that fits its memory budget
 	FailsWhenKVFull bool  `json:"overflows,omitempty"`    // when its KV cache is full, all its running requests fail
 
+	// LeastMiB is a lower bound on each device, without any assumed overhead. With less, a start is certain to fail.
+	LeastMiB int64 `json:"-"`
+
 	// The user's own engine flags. They win over gpupool's sizing.
 	UserGPUMemoryFraction float64 `json:"user_share,omitempty"` // of each device, as in --gpu-memory-utilization
 	UserKVMiB             int64   `json:"user_kv_mib,omitempty"`
@@ -90,6 +96,12 @@ type Footprint struct {
 // Usable returns how much of a device's memory may be allocated to engines. The rest is headroom for allocations that
 // libraries make after start-up.
 func Usable(deviceMiB int64) int64 { return deviceMiB - min(deviceMiB/40, 2048) }
+
+// Crowded reports whether other programs hold more of a device than a driver and a desktop do. Running out of memory
+// there says nothing about a model. An availableMiB of 0 means unknown.
+func Crowded(availableMiB, deviceMiB int64) bool {
+	return availableMiB > 0 && availableMiB < deviceMiB*9/10
+}
 
 // Size plans an engine's memory on GPUs with deviceMiB each, of which the worker has capacityMiB. It assumes little
 // traffic and a GPU shared with other engines. If HasResizableKVCache is true, the scheduler then adapts its KV cache
@@ -196,8 +208,8 @@ func (m Model) FullContextKVMiB() int64 {
 	return m.TokensMiB(m.ContextTokens)
 }
 
-// kvMiB sizes the KV cache. It aims for the engine's share of the GPU minus BaseMiB, raised to what the engine needs to
-// start and capped by the worker's capacity.
+// kvMiB sizes the KV cache. It aims for the engine's share of the GPU minus BaseMiB, capped by the worker's capacity and
+// raised to what the engine needs to start.
 func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	base := m.BaseMiB()
 	wanted := m.TokensMiB(max(minKVTokens, m.Parallel*TypicalRequestTokens))
@@ -216,7 +228,16 @@ func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	if m.MaxTokens > 0 {
 		wanted = min(wanted, m.TokensMiB(m.MaxTokens))
 	}
-	return max(min(m.boundKV(wanted), capacityMiB-base), smallestKVMiB)
+	return max(min(m.boundKV(wanted), capacityMiB-base), m.FloorKVMiB())
+}
+
+// FloorKVMiB is the smallest KV cache that an engine is given, however short memory seems. Its overhead is only an
+// estimate, whereas it certainly refuses a cache that cannot hold its context.
+func (m Model) FloorKVMiB() int64 {
+	if m.AutoContext {
+		return smallestKVMiB
+	}
+	return m.RequiredKVMiB()
 }
 
 // wholeGPUBudgetMiB is the memory that an engine normally gets if it declared whole GPUs.

@@ -47,7 +47,7 @@ func TestSizeProperties(t *testing.T) {
 			Parallel: rng.IntN(3) * 50, DeclaredShare: float64(rng.IntN(3)) / 2, KVDemandTokens: rng.IntN(2) << 20, CanSetKVSize: true}
 		capacity := Usable(device)
 		got := m.Size(device, capacity)
-		if got.AwakeMiB > capacity || got.KVMiB <= 0 {
+		if got.AwakeMiB > capacity || got.KVMiB < m.RequiredKVMiB() {
 			t.Fatalf("%+v on %d MiB: %+v", m, device, got)
 		}
 		if m.BaseMiB()+m.RequiredKVMiB() <= capacity && (got.KVMiB < m.FullContextKVMiB() || got.AwakeMiB < m.BaseMiB()+got.KVMiB) {

@@ -17,6 +17,8 @@ type LearnedMemory struct {
 
 	CannotSleep string `json:"cannot_sleep,omitempty"` // see protocol.Status
 	UsesNoGPU   bool   `json:"no_gpu,omitempty"`       // it has answered without any GPU memory
+
+	CannotRestOnDisk string `json:"cannot_rest_on_disk,omitempty"` // see protocol.Status
 }
 
 // publishLearnedMemory passes the scheduler's current memory figures for a model to Model.OnMemoryLearned.
@@ -34,10 +36,11 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved, usesNoGPU 
 	}
 	if status := statusOf(l.report, ev.EngineName); status.Launch == m.Launch { // The engine may be of an earlier revision.
 		learned.CannotSleep, learned.UsesNoGPU = status.CannotSleep, usesNoGPU && memory.MeasuredMiB <= cost.NoGPUMiB
+		learned.CannotRestOnDisk = status.CannotRestOnDisk
 	}
 
 	// The device counts as too small only once the scheduler has tried every remedy, such as a smaller KV cache.
-	if ev.OutOfMemory && noRemedyLeft {
+	if ev.OutOfMemory && noRemedyLeft && !cost.Crowded(l.report.GPUMiB, l.SliceMiB) {
 		learned.OOMDeviceMiB = l.SliceMiB
 	}
 	m.OnMemoryLearned(learned)

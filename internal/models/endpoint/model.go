@@ -40,6 +40,7 @@ type Model struct {
 
 	EngineAPIKey string
 	NoSleep      bool // see protocol.Engine
+	NoDisk       bool // likewise
 	Wrapped      bool // its worker must reach into a container or a script, which takes protocol version 3
 	LoRA         engine.LoRA
 
@@ -208,5 +209,6 @@ func (m *Model) engineSpec() protocol.Engine {
 		RunAs:        m.RunAs,
 		StateKiB:     m.Memory.StateKiB,
 		NoSleep:      m.NoSleep,
+		NoDisk:       m.NoDisk,
 	}
 }

@@ -175,6 +175,8 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 	switch {
 	case ev.Failure != "" && s.State != schedule.Cold:
 		l.e.failureByModel[model] = ev.Failure
+	case ev.SwitchFailure != "" && ev.State == schedule.Cold:
+		l.e.failureByModel[model] = ev.SwitchFailure
 	case ev.State == schedule.Awake:
 		delete(l.e.failureByModel, model)
 		// If the size of the weights was unknown, the engine has downloaded them by now.
@@ -225,6 +227,8 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 		Permanent:   s.FailureIsPermanent,
 		OutOfMemory: s.OutOfMemory,
 		NeedKVMiB:   s.NeedKVMiB,
+
+		SwitchFailure: s.SwitchFailure,
 	}
 	if m := l.e.models[s.ReplicaName]; l.report.ProtocolVersion == 0 && m != nil {
 		ev.CanSleep = m.Memory.CanSleep

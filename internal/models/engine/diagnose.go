@@ -81,11 +81,6 @@ func Rejected(line string, optional []string) (rejected []string) {
 			// PyTorch before 2.13 does not know this option of its allocator.
 			entry == PinnedMemoryRoundingOption && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry),
 
-			// Models, attention backends and a full /dev/shm each refuse a connector in their own words, or only by a
-			// traceback.
-			entry == vllmConnector && containsAny(line, "Error", "ERROR", " error") &&
-				containsAny(line, entry, "KV connector", "KV offload", "KV transfer", "kv_connector", "kv_offload", "/dev/shm"),
-
 			// This platform or installation cannot sleep.
 			entry == "--enable-sleep-mode" && containsAny(line, "Sleep mode is not supported", "Sleep mode is only supported"),
 			entry == "--enable-memory-saver" &&

@@ -84,14 +84,11 @@ func TestOffload(t *testing.T) {
 
 func TestOffloadRejected(t *testing.T) {
 	for line, want := range map[string]bool{
-		"AssertionError: Encoder-decoder models are not currently supported with KV connectors": true,
-		"ValueError: KV offloading found no eligible cache groups.":                             true,
-		"OSError: [Errno 14] Pre-faulting the mapping failed. If it is in /dev/shm":             true,
-		"Value error, X does not support KV transfer connectors":                                true,
-		`ERROR [core.py:1] File "/vllm/v1/kv_offload/cpu/spec.py", line 1, in create_worker`:    true,
-		"vllm serve: error: argument --kv-transfer-config: 1 validation error":                  true,
-		"INFO non-default args: {'log_error_stack': True, kv_connector='OffloadingConnector'}":  false,
-		"OSError: m is not a local folder":                                                      false,
+		"ERROR [dump_input.py:79] Dumping scheduler stats: SchedulerStats(kv_connector_stats=None)": false,
+		"NCCL error: cannot create a segment in /dev/shm":                                           false,
+		"vllm serve: error: argument --kv-transfer-config: 1 validation error":                      true,
+		"INFO non-default args: {'log_error_stack': True, kv_connector='OffloadingConnector'}":      false,
+		"OSError: m is not a local folder":                                                          false,
 	} {
 		if got := Rejected(line, []string{vllmConnector}); (len(got) > 0) != want {
 			t.Errorf("%s: got %q", line, got)

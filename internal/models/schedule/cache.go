@@ -94,7 +94,7 @@ func (e *engine) setKVCacheSize(kvMiB int64) {
 		return
 	}
 	size := m.memory().Size(w.DeviceMiB, w.UsableGPUMiB)
-	e.kvMiB, e.minKVMiB = cmp.Or(kvMiB, size.KVMiB), size.KVMiB
+	e.kvMiB, e.minKVMiB = max(cmp.Or(kvMiB, size.KVMiB), min(size.KVMiB, m.memory().FloorKVMiB())), size.KVMiB
 	if m.Memory.HasResizableKVCache() && m.Memory.DeclaredShare == 0 && m.Memory.Parallel == 0 {
 		e.minKVMiB = min(size.KVMiB, m.memory().RequiredKVMiB())
 	}

@@ -38,6 +38,7 @@ type engine struct {
 	awakeMiB, asleepMiB, kvMiB int64
 
 	peakMiB    int64 // the most that it was measured at
+	firstMiB   int64 // peakMiB after its first measurement
 	minKVMiB   int64 // the smallest KV cache that a replacement could have
 	offloadMiB int64 // its prefix cache in host memory
 

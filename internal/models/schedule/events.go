@@ -199,6 +199,8 @@ type (
 		Permanent   bool   // trying again will not help
 		OutOfMemory bool
 		NeedKVMiB   int64 // the KV cache that it said it needs
+
+		SwitchFailure string // why it stopped instead of sleeping, or started instead of reloading; the model has not failed
 	}
 
 	// RequestArrived is a new request. It is repeated if an engine lost the request before its first token; the

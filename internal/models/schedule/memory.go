@@ -78,6 +78,14 @@ func (sl slot) transferring(to State) bool {
 // unit and a sleeping one takes none, so one engine is awake at a time.
 func (w *worker) capacity() int64 { return max(w.UsableGPUMiB, 1) }
 
+// headroomMiB is about the memory that cost.Usable has left out of the capacity.
+func (w *worker) headroomMiB() int64 { return w.UsableGPUMiB - cost.Usable(w.UsableGPUMiB) }
+
+// isTooFullFor reports whether other programs hold so much of the worker's GPUs that a model's start would fail.
+func (w *worker) isTooFullFor(m cost.Model) bool {
+	return w.UsableGPUMiB > 0 && m.LeastMiB > w.UsableGPUMiB+w.headroomMiB() && m.LeastMiB <= cost.Usable(w.DeviceMiB)
+}
+
 // resetPlan starts a cycle's plan from the ledgers.
 func (w *worker) resetPlan() {
 	for _, d := range w.devices {
@@ -120,6 +128,9 @@ func (e *engine) awakeFootprint() int64 {
 		return min(e.awakeMiB, e.worker.capacity())
 	}
 	m, room := e.model.memory(), e.availableMiB((*engine).pinnedMiB)
+	if !e.Started() && e.Desired() != Awake && e.worker.isTooFullFor(m) {
+		return m.LeastMiB // No plan finds this much, so the model waits or goes elsewhere.
+	}
 	needed := max(m.BaseMiB()+m.UserKVMiB, int64(m.UserGPUMemoryFraction*float64(e.worker.DeviceMiB)), cost.WorkspaceMiB)
 	if !m.EngineSizesKVCache(e.kvMiB) {
 		needed += e.kvMiB

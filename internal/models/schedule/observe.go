@@ -15,6 +15,9 @@ func (s *Scheduler) observe(ev EngineObserved) {
 	}
 	w.advanceBusySeconds(s.now)
 	e := w.engineOf(ev.EngineName)
+	if e != nil && ev.SwitchFailure != "" && (ev.State == Cold || e.Phase() == phase.Reloading) {
+		e.reason = because(Failed, "%s", ev.SwitchFailure)
+	}
 	switch {
 	case e == nil:
 		s.adopt(w, ev)
@@ -127,9 +130,12 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 			}
 			learned.measuredMiB = max(e.peakMiB-e.kvMiB, 1)
 		}
-		e.awakeMiB = e.peakMiB + learned.marginMiB
+		// The headroom is kept for growth after a start, as from the first long prompts. Each engine has its share of it.
+		e.firstMiB = cmp.Or(e.firstMiB, e.peakMiB)
+		peakMiB := max(e.firstMiB, e.peakMiB-w.headroomMiB()*e.peakMiB/w.capacity())
+		e.awakeMiB = peakMiB + learned.marginMiB
 		// A margin that has grown since the wake was planned is reserved from the next wake on.
-		gpuMiB = max(ev.GPUMiB, min(gpuMiB, e.awakeMiB))
+		gpuMiB = max(min(ev.GPUMiB, peakMiB), min(gpuMiB, e.awakeMiB))
 	}
 	if e.State() == Asleep {
 		gpuMiB = e.asleepMiB

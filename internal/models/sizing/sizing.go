@@ -80,6 +80,9 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		}
 	}
 
+	if in.Kind.MustFitGPU && !o.EstimateUnreliable && m.WeightsMiB > 0 {
+		m.LeastMiB = m.WeightsMiB/int64(max(m.Devices, 1)) + cmp.Or(m.UserKVMiB, in.LeastKVMiB()) + cost.CUDAContextMiB
+	}
 	m.AutoContext = (o.AutoContext || in.Kind.SharedContext) && m.UserKVMiB == 0
 	if in.Kind.SharedContext { // Assume 1 GiB for CUDA, plus buffers that grow with the batch and the context length.
 		m.OverheadMiB = 1024 + int64(o.BatchTokens/4+min(cmp.Or(o.KVTokens, in.Files.ContextTokens)/128, 2048))

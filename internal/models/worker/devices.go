@@ -2,6 +2,7 @@ package worker
 
 import (
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,6 +18,11 @@ func selectDevices[T any](all []T, p protocol.Placement) []T {
 		return all
 	}
 	return all[p.FirstDevice:][:p.DeviceCount]
+}
+
+// isOn reports whether a placement includes d, which is one of all.
+func isOn(d Device, all []Device, p protocol.Placement) bool {
+	return slices.ContainsFunc(selectDevices(all, p), func(x Device) bool { return x.ID == d.ID })
 }
 
 // deviceEnv returns the variables that confine an engine to its GPUs.

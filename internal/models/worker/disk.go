@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"os"
@@ -92,7 +93,7 @@ func (f *weightFiles) check() error {
 // canRestOnDisk reports whether a ready engine could reload its weights, and the result could be checked.
 func (w *worker) canRestOnDisk(r *replica) bool {
 	return r.abilities.CanRestOnDisk && r.files.intact.Load() && !r.answer.IsZero() &&
-		w.maySleep(r.want) && !w.historyOf(r.spec).reloadFailed && !w.o.FakeGPUs
+		w.maySleep(r.want) && !r.want.NoDisk && w.historyOf(r.spec).cannotRestOnDisk == "" && !w.o.FakeGPUs
 }
 
 // diskWaker returns the function that wakes a replica whose weights rest on disk. The KV cache wakes last, because a
@@ -114,7 +115,7 @@ func (w *worker) diskWaker(r *replica) func(context.Context) error {
 			return err
 		}
 		if err := p.kind.Reload(ctx, p.client, ""); err != nil {
-			return cmp.Or(files.check(), err)
+			return cmp.Or(files.check(), fmt.Errorf("the engine did not reload its weights: %w", err))
 		}
 		return allocate(p.kind.Wake)
 	}

@@ -91,15 +91,24 @@ func TestWeightsThatVanishWhileAwakeKeepTheirCopy(t *testing.T) {
 }
 
 func TestFailedReloadLeavesOrdinarySleeps(t *testing.T) {
-	for fault, want := range map[string]string{"reloads garbage": "answers differently", "cannot reload": "cannot reload", "files change": "changed or vanished"} {
+	for _, c := range []struct {
+		fault, want string
+		staysOnDisk []bool // after each failure
+	}{
+		{"reloads garbage", "answers differently", []bool{false}},
+		{"cannot reload", "cannot reload", []bool{true, false}},
+		{"files change", "changed or vanished", []bool{true}},
+	} {
 		h := newHarness(t, Options{})
-		e, _ := diskMock(t, "m", "MOCK_FAULT="+fault)
+		e, _ := diskMock(t, "m", "MOCK_FAULT="+c.fault)
 		h.move(e, awake)
-		h.move(e, asleep)
-		h.want(as(e, awake))
-		unittest.Contains(t, fault, h.await("m", failed).Failure, want)
-		if s := h.move(e, awake); !s.CanSleep || s.CanRestOnDisk != (fault == "files change") {
-			t.Errorf("%s: got %+v", fault, s)
+		for _, stays := range c.staysOnDisk {
+			h.move(e, asleep)
+			h.want(as(e, awake))
+			unittest.Contains(t, c.fault, h.await("m", failed).Failure, c.want)
+			if s := h.move(e, awake); !s.CanSleep || s.CanRestOnDisk != stays || strings.Contains(s.CannotRestOnDisk, c.want) == stays {
+				t.Errorf("%s: got %+v", c.fault, s)
+			}
 		}
 	}
 }

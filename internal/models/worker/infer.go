@@ -45,8 +45,7 @@ func (w *worker) inferMemory(s sample, justChanged *replica) {
 			for _, pid := range *cmp.Or(r.process.knownPIDs.Load(), new([]int)) {
 				rest -= d.ByPID[pid]
 			}
-			onDevice := slices.ContainsFunc(selectDevices(s.devices, r.spec.Placement), func(x Device) bool { return x.ID == d.ID })
-			if onDevice && !r.process.named.Load() && !r.checkpointed {
+			if isOn(d, s.devices, r.spec.Placement) && !r.process.named.Load() && !r.checkpointed {
 				unnamed = append(unnamed, r)
 			}
 		}

@@ -3,6 +3,7 @@ package worker
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -94,6 +95,9 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 			u.cpu += proc.CPUTime(pid)
 			u.waitsForDisk = u.waitsForDisk || proc.State(pid) == "D" // State D is uninterruptible sleep.
 			for i, d := range s.devices {
+				if d.ByPID[pid] > 0 {
+					p.rememberPIDs(pid)
+				}
 				u.deviceMiB[i] += d.ByPID[pid]
 				u.gpuMiB = max(u.gpuMiB, u.deviceMiB[i])
 			}
@@ -172,33 +176,39 @@ func ignoreJitter(old, latest int64) int64 {
 }
 
 // updateCapacity sets the capacity to free GPU memory plus what the engines hold, on the device where that sum is
-// smallest. It keeps the old value in two cases in which the sum is unreliable:
-//   - An engine is changing state, so the two terms are inconsistent.
-//   - An engine seems to hold nothing, although its GPU memory was not checkpointed to the host. NVML then probably
-//     reports it under PIDs of another namespace.
+// smallest. In two cases the sum is only a lower bound, which can raise the capacity but not lower it:
+//   - An engine is changing state. The two terms would be inconsistent, so its memory is left out.
+//   - An engine seems to hold nothing, although its GPU memory was not checkpointed to the host. It has just died, or
+//     NVML reports it under PIDs of another namespace.
 func (w *worker) updateCapacity(s sample) {
 	w.inferMemory(s, nil)
-	if len(s.devices) == 0 || !w.noEngineChanging() {
+	if len(s.devices) == 0 {
 		return
 	}
-	for _, r := range w.replicas { // map order is irrelevant: any match will do
-		if r.process != nil && s.usage[r.process].gpuMiB == 0 && !r.checkpointed {
-			return
-		}
-	}
+	capacity, exact := int64(math.MaxInt64), w.noEngineChanging()
 	for i, d := range s.devices {
 		usable := d.freeMiB()
-		for _, u := range s.usage { // map order is irrelevant: a sum
-			usable += u.deviceMiB[i]
+		for _, r := range w.replicas { // map order is irrelevant: a sum
+			if u := s.usage[r.process]; u.gpuMiB > 0 && r.ChangingTo == "" {
+				usable += u.deviceMiB[i]
+			} else if r.process != nil && !r.checkpointed {
+				exact = false
+			}
 		}
 		usable = max(min(usable, d.TotalMiB), 1)
 		if d.Unified { // Every process of the host moves it a little.
 			usable = ignoreJitter(w.capacityMiB, usable)
 		}
-		if i == 0 || usable < w.capacityMiB {
-			w.capacityMiB = usable
-		}
+		capacity = min(capacity, usable)
 	}
+	if exact || w.capacityMiB > 0 && capacity > w.capacityMiB {
+		w.capacityMiB = capacity
+	}
+}
+
+// isCrowded reports whether other programs hold much of the memory that the worker was granted.
+func (w *worker) isCrowded() bool {
+	return len(w.lastSample.devices) > 0 && cost.Crowded(w.capacityMiB, cmp.Or(w.limitMiB(), w.lastSample.devices[0].TotalMiB))
 }
 
 // usableMiB is the memory on each device that the engines may use together; 0 means unknown.

@@ -128,6 +128,9 @@ func (o *output) scan(line string) {
 	if i := strings.Index(line, "Error: "); i >= 0 && o.recent.exception == "" && !strings.Contains(line, "WARNING") {
 		o.recent.exception = truncateLine(line[strings.LastIndexByte(line[:i], ' ')+1:])
 	}
+	if strings.HasPrefix(line, "CUDA error: ") { // Native code prints it without an exception.
+		o.recent.exception = cmp.Or(o.recent.exception, o.last)
+	}
 	if errorLine().MatchString(line) && !harmlessLine().MatchString(line) {
 		o.recent.errors = keepEnds(o.recent.errors, o.last)
 	}
@@ -205,6 +208,15 @@ func (o *output) summary() string {
 		return "last output: " + o.last
 	}
 	return "errors: " + strings.Join(causes, " | ") + "; last output: " + o.last
+}
+
+// explain adds the error that the engine logged to that of a call, which may say only that the connection broke.
+func (o *output) explain(err error) string {
+	logged := o.failureLines()
+	if cause := cmp.Or(logged.exception, cmp.Or(logged.errors...)); !strings.Contains(err.Error(), cause) {
+		return err.Error() + "; it logged: " + cause
+	}
+	return err.Error()
 }
 
 // rejectedOptions lists what gpupool added to the command and the engine refused.

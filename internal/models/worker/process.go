@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -51,6 +52,7 @@ type process struct {
 	probeTokens     atomic.Int64                  // prompt tokens of the worker's own requests
 	user            *work.User                    // nil is the worker's own
 	knownPIDs       atomic.Pointer[[]int]         // its processes when it was last measured
+	pastPIDs        sync.Map                      // the set of its processes that have held GPU memory, or lived until its stop
 	listener        atomic.Pointer[proc.Listener] // the socket on which the engine was last found listening
 
 	// These are for an external engine, which runs outside the command's processes, as in a container (external.go).
@@ -191,6 +193,12 @@ func expand(words []string, name, value string) (expanded []string) {
 
 func (p *process) pids() []int { return proc.Group(p.cmd.Process.Pid) }
 
+func (p *process) rememberPIDs(pids ...int) {
+	for _, pid := range pids {
+		p.pastPIDs.Store(pid, true)
+	}
+}
+
 // quickPIDs is a cheaper pids that starts from knownPIDs instead of scanning all processes on the host. It misses only
 // a process that was orphaned since the engine was last measured.
 func (p *process) quickPIDs() (all []int) {
@@ -216,7 +224,7 @@ func (p *process) exitError() error {
 	return err
 }
 
-// stop ends all the engine's processes, and returns once they have released their memory. If graceful is set and they
+// stop ends all the engine's processes, and returns once they have exited. If graceful is set and they
 // are not frozen by SIGSTOP, they get SIGINT first. Otherwise they are killed at once.
 func (p *process) stop(graceful bool) {
 	group := p.cmd.Process.Pid

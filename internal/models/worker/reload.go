@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -94,9 +95,8 @@ func (w *worker) takeOver(r, donor *replica) {
 			p.output.clearFailureLines() // The engine works, so errors that it logged earlier must not explain a later failure.
 		},
 		failed: func(err error) {
-			w.o.logf("%s: cannot load %s into the engine of %s, so it starts cold: %s", r.ReplicaName, weights, donor.ReplicaName, err)
 			r.reloadMismatched = errors.Is(err, errMismatch)
-			w.stop(r, nil)
+			w.stop(r, switchError{fmt.Errorf("cannot load its weights into a running engine, so it starts cold: %w", err)})
 		},
 	})
 }

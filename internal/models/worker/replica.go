@@ -3,7 +3,6 @@ package worker
 import (
 	"cmp"
 	"context"
-	"errors"
 	"reflect"
 	"slices"
 	"time"
@@ -260,46 +259,6 @@ func (w *worker) handleFailure(r *replica, err error) {
 	}
 }
 
-// stop ends an engine. A non-nil cause marks it as failed, and it then stays cold until the server requests it again.
-func (w *worker) stop(r *replica, cause error) {
-	p := r.process
-	revision := max(w.want.Revision, 1) // At least 1, since a failedRevision of 0 means no failure.
-	ready := r.ready
-	w.begin(r, operation{
-		to: schedule.Cold, timeout: switchTimeout,
-		do: func(context.Context) error {
-			p.stop(ready) // an engine that is starting has no requests to finish
-			return nil
-		},
-		done: func() {
-			spec := r.spec
-			r.Status = protocol.Status{ReplicaName: r.ReplicaName, State: schedule.Cold, StateRevision: r.StateRevision, Took: r.Took}
-			r.processState = processState{}
-			if cause == nil {
-				r.attempt = attempt{}
-			} else if ready || !w.prepareRetry(r, spec, p) { // Only a failed start is retried. prepareRetry prepares the retry.
-				r.fail(cause, p.output.failureLines(), revision)
-				p.output.note("%s", cause)
-			}
-		},
-	})
-}
-
-// fail records why a replica is cold. logged holds the error lines from the engine's output. Collect them only after
-// its processes have ended, because an engine may log the cause after it has returned an error.
-func (r *replica) fail(cause error, logged failureLines, revision uint64) {
-	r.Failure = cause.Error()
-	r.failedRevision = revision
-	r.attempt = attempt{}
-	_, r.FailureIsPermanent = errors.AsType[permanentError](cause)
-	causeIsOOM, need := engine.OutOfMemory(r.Failure)
-	r.OutOfMemory = causeIsOOM || logged.outOfMemory != ""
-	r.NeedKVMiB = cmp.Or(logged.needKVMiB, need)
-	if r.OutOfMemory && !causeIsOOM {
-		r.Failure = "out of GPU memory: " + logged.outOfMemory + "; " + r.Failure
-	}
-}
-
 // status completes the replica's report.
 func (w *worker) status(r *replica) protocol.Status {
 	s := r.Status
@@ -315,7 +274,8 @@ func (w *worker) status(r *replica) protocol.Status {
 	if w.hasUnifiedMemory() { // It is part of GPUMiB, and must be booked only once. 0 would mean unknown.
 		s.HostMiB = min(s.HostMiB, 1)
 	}
-	s.CannotSleep = w.historyOf(r.want).cannotSleep
+	h := w.historyOf(r.want)
+	s.CannotSleep, s.CannotRestOnDisk = h.cannotSleep, h.cannotRestOnDisk
 	if r.ready {
 		s.Version, s.CanReloadWeights = r.abilities.Version, r.abilities.CanReloadWeights
 		s.RoundsUpPinnedMemory = r.roundsUpPinnedMemory

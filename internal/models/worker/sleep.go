@@ -78,9 +78,8 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 		},
 		done: func() { r.StartSuspended = !r.ready }, // An engine that is not ready was frozen during its start.
 		failed: func(err error) { // stopping frees its memory too, so this is not a failure of the model
-			w.o.logf("%s: the engine cannot sleep, so it is stopped: %s", r.ReplicaName, err)
 			w.blameSleep(r, err)
-			w.stop(r, nil)
+			w.stop(r, switchError{fmt.Errorf("the engine cannot sleep, so it is stopped: %w", err)})
 		},
 	})
 }
@@ -185,6 +184,9 @@ func (w *worker) wake(r *replica) {
 		},
 		done: func() {
 			w.historyOf(r.spec).switchFailures = 0
+			if r.sleptToDisk {
+				w.historyOf(r.spec).diskFailures = 0
+			}
 			r.frozen = false
 			r.checkpointed = false
 			r.missedChecks = 0

@@ -184,9 +184,12 @@ func (w *worker) prepareRetry(r *replica, e protocol.Engine, p *process) bool {
 	outOfMemory := p.output.failureLines().outOfMemory != ""
 	h, sequences := w.historyOf(e), engine.SequenceLimit(p.output.summary())
 	switch {
+	case outOfMemory && w.isCrowded() && e.GPUMiB+e.KVMiB > 0: // No option is at fault, and the server must plan again.
+		return false
 	// vLLM compiles its code for logprobs at their first use, and dies if that fails, as on a host without a compiler.
 	case p.probed.Load() && !h.noLogprobs:
-		p.output.note("the engine failed at its first request; starting it again, and checking its answers without logprobs")
+		p.output.note("the engine failed at its first request (%s); starting it again, and checking its answers without logprobs",
+			p.output.summary())
 		h.noLogprobs = true
 	case sequences > 0 && sequences < cmp.Or(h.maxSequences, sequences+1):
 		p.output.note("the engine's KV cache has %d blocks; starting it with fewer concurrent requests", sequences)
@@ -201,8 +204,8 @@ func (w *worker) prepareRetry(r *replica, e protocol.Engine, p *process) bool {
 				next.rejectedOptions = append(next.rejectedOptions, entry)
 			}
 		}
-	case p.command.OffloadMiB > 0:
-		p.output.note("the engine failed with a prefix cache in host memory; starting it without")
+	case p.command.OffloadMiB > 0 && !outOfMemory:
+		p.output.note("the engine failed (%s); trying this start without a prefix cache in host memory", p.output.summary())
 		next.noOffload = true
 	// Neither the server nor the user sized the engine, and the worker's default budget was too small.
 	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 &&

@@ -38,14 +38,15 @@ type findings struct {
 
 // history is what the worker has learned from the engines of one revision.
 type history struct {
-	apiKey         string        // changes if the model is removed and added again
-	answer         engine.Answer // after the last start
-	cannotSleep    string        // see protocol.Status
-	reloadFailed   bool          // a sleep to disk or a wake from it failed, so its sleeps keep a copy
-	noLogprobs     bool          // an engine died of a probe with logprobs
-	switchFailures int           // failed sleeps and wakes since the last good wake
-	startFailures  int           // failed starts in a row
-	maxSequences   int           // see engine.Setup
+	apiKey           string        // changes if the model is removed and added again
+	answer           engine.Answer // after the last start
+	cannotSleep      string        // see protocol.Status
+	cannotRestOnDisk string        // likewise
+	diskFailures     int           // failed sleeps to disk and wakes from it, since the last good one
+	noLogprobs       bool          // an engine died of a probe with logprobs
+	switchFailures   int           // failed sleeps and wakes since the last good wake
+	startFailures    int           // failed starts in a row
+	maxSequences     int           // see engine.Setup
 }
 
 func (w *worker) historyOf(e protocol.Engine) *history {
@@ -118,20 +119,22 @@ func (w *worker) recheck(r *replica) {
 }
 
 // blameSleep records a failed sleep, wake or check. A lack of memory does not count, nor does vLLM's complaint that
-// another process took some during its sleep.
+// another process took some during its sleep. A wrong answer needs no repetition.
 func (w *worker) blameSleep(r *replica, err error) {
-	h := w.historyOf(r.spec)
+	h, output := w.historyOf(r.spec), r.process.output
+	verdict, failures := &h.cannotSleep, &h.switchFailures
 	if r.sleptToDisk {
-		h.reloadFailed = !errors.Is(err, errFilesChanged)
-		r.process.output.note("its weights cannot rest on disk: %s", err)
-		return
+		verdict, failures = &h.cannotRestOnDisk, &h.diskFailures
 	}
-	isOOM, _ := engine.OutOfMemory(err.Error() + r.process.output.failureLines().outOfMemory)
-	if errors.Is(err, errMismatch) {
-		h.cannotSleep = err.Error()
-	} else if r.ready && !isOOM && !strings.Contains(err.Error()+r.process.output.summary(), "Memory usage increased") {
-		if h.switchFailures++; h.switchFailures >= repeatedFailures {
-			h.cannotSleep = fmt.Sprintf("it failed to sleep or wake %d times in a row", h.switchFailures)
+	isOOM, _ := engine.OutOfMemory(err.Error() + output.failureLines().outOfMemory)
+	isOOM = isOOM && (!r.sleptToDisk || w.isCrowded()) // A reload may need more memory than its engine has, every time.
+	excused := !r.ready || isOOM || errors.Is(err, errFilesChanged) || strings.Contains(err.Error()+output.summary(), "Memory usage increased")
+	switch {
+	case errors.Is(err, errMismatch):
+		*verdict = err.Error()
+	case !excused:
+		if *failures++; *failures >= repeatedFailures {
+			*verdict = fmt.Sprintf("it failed to sleep or wake %d times in a row: %s", *failures, output.explain(err))
 		}
 	}
 }

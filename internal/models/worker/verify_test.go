@@ -100,7 +100,7 @@ func TestRepeatedCrashesEndSleeping(t *testing.T) {
 	for range repeatedFailures {
 		unittest.Equal(t, "can sleep", h.move(e, awake).CanSleep, true)
 		h.want(as(e, asleep))
-		h.await("m", at(cold))
+		unittest.Contains(t, "reason", h.await("m", at(cold)).SwitchFailure, "illegal memory access")
 	}
 	h.wantCannotSleep(e, "2 times in a row")
 }

@@ -174,6 +174,7 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	}
 	s.applyLearned(&rm)
 	rm.NoSleep = rm.learnedMemory.CannotSleep != ""
+	rm.NoDisk = rm.learnedMemory.CannotRestOnDisk != ""
 	// A pod without a GPU lacks the driver's libraries too, with which its engine may be linked.
 	if rm.stored.GPUs == "" && s.runsDirectlyOnServerHost(rm.Class) &&
 		(rm.learnedMemory.UsesNoGPU || rm.stored.ReadsWrappers && rm.kind.NeedsNoGPU(rm.Command, rm.Env)) {
@@ -235,6 +236,7 @@ func (rm *resolvedModel) estimate(gpu device) cost.Model {
 	request := rm.Class.Request
 	m.AdaptersMiB = m.AdapterSlotsMiB(rm.LoRA.Rank)
 	m.CanSleep, m.CanOffloadKV = m.CanSleep && !rm.NoSleep, m.CanOffloadKV && !rm.NoSleep
+	m.CanRestOnDisk = m.CanRestOnDisk && !rm.NoDisk
 	m.MeasuredMiB = rm.learnedMemory.MeasuredMiB
 	m.MinKVMiB = max(m.MinKVMiB, rm.learnedMemory.MinKVMiB)
 	m.MaxKVMiB = rm.learnedMemory.MaxKVMiB

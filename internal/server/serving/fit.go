@@ -90,9 +90,6 @@ func (d device) String() string {
 
 func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 
-// cudaContextMiB is the GPU memory of a CUDA context, the minimum for any engine.
-const cudaContextMiB = 512
-
 // checkFit refuses a model whose files cannot be read, or that certainly cannot fit.
 func (s *Serving) checkFit(rm *resolvedModel) error {
 	if err := rm.files.fatalErr(); err != nil {
@@ -130,7 +127,7 @@ func (rm *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText st
 	if kv == 0 {
 		kv = rm.sizing().LeastKVMiB()
 	}
-	neededMiB := weights + kv + cudaContextMiB
+	neededMiB := weights + kv + cost.CUDAContextMiB
 	if dev.sliceMiB == 0 || weights == 0 || neededMiB <= haveMiB { // A size of 0 is unknown.
 		return ""
 	}
@@ -145,7 +142,7 @@ func (rm *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText st
 		advice = "shorten its context (" + rm.kind.ContextOption + ") or " + advice
 	}
 	return fmt.Sprintf("each GPU needs %s of weights + %s of KV cache for %d tokens + %s for CUDA = %s, and %s: %s",
-		gib(weights), gib(kv), m.ContextTokens, gib(cudaContextMiB), gib(neededMiB), limitText, advice)
+		gib(weights), gib(kv), m.ContextTokens, gib(cost.CUDAContextMiB), gib(neededMiB), limitText, advice)
 }
 
 // fit reports how much memory a model needs, and which models can be awake on the same GPU.

@@ -46,6 +46,7 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	// device of OOMDeviceMiB it ran out of memory whatever its KV cache.
 	l.MinKVMiB = max(l.MinKVMiB, next.MinKVMiB)
 	l.CannotSleep, l.UsesNoGPU = cmp.Or(l.CannotSleep, next.CannotSleep), l.UsesNoGPU || next.UsesNoGPU
+	l.CannotRestOnDisk = cmp.Or(l.CannotRestOnDisk, next.CannotRestOnDisk)
 	l.MaxKVMiB = next.MaxKVMiB
 	l.OOMDeviceMiB = max(l.OOMDeviceMiB, next.OOMDeviceMiB)
 	if next.OOMDeviceMiB > 0 { // The model moves to a larger GPU, where the KV cache needs no cap.
@@ -99,6 +100,9 @@ func learnedText(l endpoint.LearnedMemory) string {
 	}
 	if l.CannotSleep != "" {
 		parts = append(parts, "it cannot sleep, and is drained and stopped instead, because "+l.CannotSleep)
+	}
+	if l.CannotRestOnDisk != "" {
+		parts = append(parts, "its weights cannot rest on disk, so it is stopped when host memory is short, because "+l.CannotRestOnDisk)
 	}
 	if len(parts) == 0 {
 		return ""

@@ -131,6 +131,7 @@ type Engine struct {
 	// ToDisk has an awake engine sleep without a copy of its weights. It is sent only for an engine that has reported
 	// Status.CanRestOnDisk, which those of earlier workers never do.
 	ToDisk bool `json:"to_disk,omitempty"`
+	NoDisk bool `json:"no_disk,omitempty"` // a worker has reported Status.CannotRestOnDisk for this model
 }
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
@@ -246,6 +247,12 @@ type Status struct {
 
 	CanRestOnDisk bool `json:"rests_on_disk,omitempty"` // see Engine.ToDisk
 	OnDisk        bool `json:"on_disk,omitempty"`       // it sleeps without a copy, or is on its way to or from that state
+
+	// CannotRestOnDisk says which failures have ended the model's sleeps to disk, or is "".
+	CannotRestOnDisk string `json:"cannot_rest_on_disk,omitempty"`
+
+	// SwitchFailure says why it was stopped instead of put to sleep, or started instead of taking over an engine.
+	SwitchFailure string `json:"switch_failure,omitempty"`
 }
 
 // Phase returns the phase that the status encodes. A reload looks like a start.

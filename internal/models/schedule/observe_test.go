@@ -1,0 +1,39 @@
+package schedule
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestFailedSleepIsTheReasonForTheStop(t *testing.T) {
+	w := startedWorld()
+	w.wait(time.Minute)
+	w.over(1)
+	w.step(SleepModel{Model: "m"})
+	commands := w.s.Step(w.now, EngineObserved{Worker: 1, EngineName: "m", State: Cold, SwitchFailure: "CUDA error"})
+	unittest.Equal(t, "reported", slices.Contains(commands, Command(Transition{1, "m", phase.Stopped, because(Failed, "CUDA error")})), true)
+	unittest.Equal(t, "failures of the model", w.s.models["m"].failures, 0)
+}
+
+func TestGrowthAfterAStartUsesTheHeadroom(t *testing.T) {
+	w := startedWorld()
+	for _, c := range []struct{ measured, booked int64 }{{76000, 76000}, {77500, 76000}, {79872, 77876}} {
+		w.s.Step(w.now, EngineObserved{Worker: 1, EngineName: "m", State: Awake, SizedItself: true, GPUMiB: c.measured})
+		unittest.Equal(t, "footprint", w.s.engine(1, "m").awakeFootprint(), c.booked)
+	}
+}
+
+func TestNoStartWhileOthersHoldTheGPU(t *testing.T) {
+	s := New(Config{})
+	s.Step(epoch, ModelsChanged{All: []Model{{Name: "m", Memory: cost.Model{CanSetKVSize: true, WeightsMiB: 15000, LeastMiB: 16000}}}})
+	s.Step(epoch, RequestArrived{Request: 1, Model: "m"})
+	for _, usableMiB := range []int64{4800, 78 << 10} {
+		s.Step(epoch, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: usableMiB})
+		unittest.Equal(t, "started", s.engine(1, "m") != nil, usableMiB > 16000)
+	}
+}
