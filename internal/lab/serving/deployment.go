@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/sizing"
@@ -47,12 +48,22 @@ const (
 	tensorEfficiency  = 0.85    // tensor parallelism over n GPUs is 0.85 × n times as fast as one GPU
 )
 
-// SizeFor sizes a model as "gpupool models add" and the server do for vLLM, on hosts with the given GPUs.
+// SizeFor sizes a model as "gpupool models add" and the server do for vLLM, on hosts with the given GPUs. Its
+// user serves many models, and so is assumed to halve --max-model-len until four of them can sleep beside it.
 func (d Definition) SizeFor(g GPU, gpus int) Model {
 	in := sizing.Input{Files: modelfile.Describe(d.Config)}
 	in.Kind, _ = engine.Find("vllm") // It is built in.
 	in.Files.WeightsMiB = int64(d.GiB * 1024)
 	recipe := in.Choose(engine.Recipe{Program: "vllm", Path: "model", GPUs: max(d.GPUs, 1)}, g.MiB, gpus)
+	recipe.ContextTokens = 0
+	in.Options = in.Kind.Options(in.Kind.ServeCommand(recipe), nil)
+	in.Options.AutoContext = true
+	for m := in.Estimate(g.MiB); in.Files.KV.Unknown == ""; m = in.Estimate(g.MiB) {
+		recipe.ContextTokens, in.Options.ContextTokens = m.ContextTokens, m.ContextTokens/2
+		if m.Fits(g.MiB-5*cost.AsleepOverheadMiB) || m.ContextTokens < 16<<10 {
+			break
+		}
+	}
 	in.Options = in.Kind.Options(in.Kind.ServeCommand(recipe), nil)
 	return d.model(in, g)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Recipe holds the inputs for generating an engine command, for a model that was added without one.
@@ -52,6 +53,15 @@ func (c *Command) addGuess(option, value string) {
 	if value != "" && c.addOptional(option, value) {
 		c.Optional = append(c.Optional, value)
 	}
+}
+
+// ChoseContext reports whether the context length of a stored command is still the one that gpupool chose.
+func (k Kind) ChoseContext(env []string, o Options) bool {
+	tokens := o.ContextTokens
+	if o.AutoContext {
+		tokens = -1
+	}
+	return strings.Contains(program.Getenv(env, guessesVariable)+" ", k.ContextOption+" "+strconv.Itoa(tokens)+" ")
 }
 
 // dropRejectedGuessedOptions removes the guesses that an earlier start rejected, and marks the others as optional.

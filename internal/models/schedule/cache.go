@@ -103,6 +103,10 @@ func (e *engine) setKVCacheSize(kvMiB int64) {
 		e.awakeMiB = size.AwakeMiB + e.kvMiB - size.KVMiB + m.marginMiB
 		if m.measuredMiB == 0 && m.Memory.CanSetKVSize && !w.Fake {
 			e.awakeMiB += marginStepMiB // The estimate may be low.
+			// Its context may be the longest that fits beside one sleeper, which must not be stopped on a guess.
+			if room := w.UsableGPUMiB - size.AsleepMiB; e.kvMiB <= size.KVMiB && size.AwakeMiB <= room+w.driverMiB() {
+				e.awakeMiB = min(e.awakeMiB, room)
+			}
 		}
 		e.awakeMiB = min(e.awakeMiB, w.UsableGPUMiB)
 	}

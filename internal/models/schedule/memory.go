@@ -81,6 +81,11 @@ func (w *worker) capacity() int64 { return max(w.UsableGPUMiB, 1) }
 // headroomMiB is about the memory that cost.Usable has left out of the capacity.
 func (w *worker) headroomMiB() int64 { return w.UsableGPUMiB - cost.Usable(w.UsableGPUMiB) }
 
+// driverMiB is how far the capacity falls short of that of an empty GPU, as far as the headroom makes up for it.
+func (w *worker) driverMiB() int64 {
+	return min(max(cost.Usable(w.DeviceMiB)-w.UsableGPUMiB, 0), w.headroomMiB())
+}
+
 // isTooFullFor reports whether other programs hold so much of the worker's GPUs that a model's start would fail.
 func (w *worker) isTooFullFor(m cost.Model) bool {
 	return w.UsableGPUMiB > 0 && m.LeastMiB > w.UsableGPUMiB+w.headroomMiB() && m.LeastMiB <= cost.Usable(w.DeviceMiB)

@@ -37,3 +37,12 @@ func TestNoStartWhileOthersHoldTheGPU(t *testing.T) {
 		unittest.Equal(t, "started", s.engine(1, "m") != nil, usableMiB > 16000)
 	}
 }
+
+func TestLongestContextStartsBesideASleeper(t *testing.T) {
+	w := &worker{WorkerUpdated: WorkerUpdated{DeviceMiB: 24564, UsableGPUMiB: cost.Usable(24564 - 346)}}
+	m := cost.Model{CanSetKVSize: true, WeightsMiB: 15622, KVBytesPerToken: 144 << 10, ContextTokens: 18432}
+	e := defaultEngine(slot{worker: w}, newModel(Model{Memory: m}))
+	unittest.Equal(t, "memory left", w.capacity()-e.awakeMiB, m.AsleepMiB())
+	e.setKVCacheSize(1)
+	unittest.Equal(t, "smallest KV cache", e.kvMiB, m.RequiredKVMiB())
+}

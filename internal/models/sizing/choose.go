@@ -2,18 +2,18 @@ package sizing
 
 import (
 	"cmp"
+	"sort"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// sleepHeadroomMiB is the GPU memory that the chosen context length leaves free: what four sleeping engines keep, plus
-// a margin for estimation error.
-const sleepHeadroomMiB = 5 * cost.AsleepOverheadMiB
+// contextStep is the unit, in tokens, of a context that gpupool has shortened.
+const contextStep = 1 << 10
 
 // Choose sets the GPU count and the context length of a recipe, from which an engine's command is generated. It takes
 // the fewest GPUs, up to maxGPUs, on which the model is expected to fit with a useful context. It then takes the
-// longest context that leaves sleepHeadroomMiB free for other models. Of in.Options only WeightBits is used.
+// longest context that fits beside one sleeping engine. Of in.Options only WeightBits is used.
 func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Recipe {
 	bits := in.Options.WeightBits
 	// Double the GPUs until the model fits or cannot be split further. The last iteration also chooses the context, and
@@ -37,10 +37,9 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 		}
 
 		r.ContextMayNotFit = !m.Fits(deviceMiB)
-		// Halve the context until sleeping engines have room, unless the command fixes the size of the KV cache.
-		for in.Kind.MustFitGPU && !m.Fits(deviceMiB-sleepHeadroomMiB) && m.ContextTokens >= 2*minUsefulContext && o.KVTokens == 0 {
-			in.Options.ContextTokens = m.ContextTokens / 2
-			m = in.Estimate(deviceMiB)
+		if in.Kind.MustFitGPU && o.AutoContext && o.KVTokens == 0 { // The command fixes neither the context nor its cache.
+			// Where no useful context leaves room for a sleeper, nothing is gained by a short one.
+			m.ContextTokens = cmp.Or(in.longestContext(deviceMiB, m.AsleepMiB()), in.longestContext(deviceMiB, 0), m.ContextTokens)
 		}
 
 		// Set the context only if it was shortened, and the estimate is reliable. KV.Unknown names any feature of the
@@ -51,4 +50,25 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 		break
 	}
 	return r
+}
+
+// longestContext returns the longest useful context that leaves spareMiB of each GPU free, or 0 if there is none.
+func (in Input) longestContext(deviceMiB, spareMiB int64) int {
+	fits := func(tokens int) bool {
+		in.Options.ContextTokens, in.Options.AutoContext = tokens, false
+		m := in.Estimate(deviceMiB)
+		if m.UserKVMiB > 0 {
+			return m.RequiredKVMiB() <= m.UserKVMiB
+		}
+		return m.Fits(deviceMiB) && m.BaseMiB()+m.RequiredKVMiB()+spareMiB <= cost.Usable(deviceMiB)
+	}
+	full := in.Files.ContextTokens
+	if fits(full) {
+		return full
+	}
+	tokens := contextStep * sort.Search(full/contextStep, func(i int) bool { return !fits((i + 1) * contextStep) })
+	if tokens < minUsefulContext {
+		return 0
+	}
+	return tokens
 }

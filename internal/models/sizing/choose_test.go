@@ -18,8 +18,9 @@ func TestChoose(t *testing.T) {
 		gpus, context         int
 	}{
 		{"the full context leaves room", 15, 80, 1, 0},
-		{"the full context would fit, but no sleeper", 15, 37, 1, 65536},
-		{"sleepers do not shorten it below 8k", 15, 24, 1, 8192},
+		{"the full context would fit, but no sleeper", 15, 37, 1, 124928},
+		{"a small GPU", 15, 24, 1, 22528},
+		{"no context leaves room for a sleeper", 18, 24, 1, 12288},
 		{"the weights need two GPUs", 100, 80, 2, 0},
 	} {
 		in.Files.WeightsMiB = x.weightsGiB << 10

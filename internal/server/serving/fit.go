@@ -260,6 +260,14 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 		}
 	}
 
+	if o, full := rm.options, rm.files.ContextTokens; o.ContextTokens < full && rm.kind.ChoseContext(rm.Env, o) {
+		cut := fmt.Sprintf("its context is cut to %d of the %d tokens that it supports", o.ContextTokens, full)
+		if o.AutoContext {
+			cut = fmt.Sprintf("its engine may cut its context below the %d tokens that it supports", full)
+		}
+		all = append(all, fmt.Sprintf("%s, for lack of GPU memory. For more, add it again with quantised weights (--fp8), with more GPUs "+
+			"(--gpus), or with -- %s TOKENS, which may leave no room for a sleeping model", cut, rm.kind.ContextOption))
+	}
 	if rm.options.KVMiB > 0 && m.UserKVMiB < rm.sizing().LeastKVMiB() {
 		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s",
 			gib(m.UserKVMiB), m.ContextTokens, gib(m.FullContextKVMiB())))

@@ -62,6 +62,8 @@ func TestFitExplainsMemory(t *testing.T) {
 	}
 	half := qwen()
 	half.GPUs = "3g.40gb"
+	cut := qwen("--max-model-len", "9216")
+	cut.Env = append(cut.Env, "GPUPOOL_GUESSES=--max-model-len 9216")
 	unknown := modelfiletest.Tiny()
 	unknown.Config = map[string]any{"layer_types": []string{"new"}}
 	s := servingWith(t)
@@ -70,6 +72,7 @@ func TestFitExplainsMemory(t *testing.T) {
 		want []string
 	}{
 		{qwen(), []string{"That is on a crowded GPU", "Asleep it keeps 1.8 GiB", "3 models of this size"}},
+		{cut, []string{"context is cut to 9216 of the 32768 tokens", "-- --max-model-len TOKENS"}},
 		{half, []string{"a slice of 39.5 GiB"}},
 		{qwen("--gpu-memory-utilization", "0.1"), []string{"its memory flag (0.1) allows 8.0 GiB"}},
 		{qwen("--gpu-memory-utilization", "0.9"), []string{"leaves room for 3 sleeping models"}},
