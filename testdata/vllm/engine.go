@@ -26,7 +26,8 @@ type engine struct {
 	maxModelLen int64
 	ranks       []*rank
 	size        footprint
-	kvTokens    int // capacity of the KV cache
+	kvTokens    int    // capacity of the KV cache
+	extension   string // the module of --worker-extension-cls
 
 	hostCacheMiB int64 // host memory for KV offloading; 0 if that is off
 	promptOnly   bool  // only prompts are offloaded, and not generated tokens
@@ -35,6 +36,7 @@ type engine struct {
 	control sync.Mutex
 	heldMiB int64  // GPU memory allocated on each device
 	source  string // of the last reload
+	lazyMiB int64  // activations that the first long prompt will allocate
 	pinned  bool   // it has a host copy of its weights
 
 	resident [][]byte // see showResident
@@ -55,6 +57,9 @@ type engine struct {
 	waiting      int               // number of admitted requests that wait for KV blocks
 	heldTokens   int               // tokens that requests hold in the KV cache
 	stats        cacheStats
+
+	copiesOnce    bool // gpupool's extension is on
+	copyIsCurrent bool // the weights have not been loaded since they were copied to the host
 }
 
 func (e *engine) record(kind, detail string) {
@@ -79,6 +84,11 @@ func (e *engine) start() (err error) {
 	e.prefixes = map[string]string{}
 	if e.model, err = readModel(e.opts.model, e.env.hub); err != nil {
 		return err
+	}
+	if name := e.opts.text("--worker-extension-cls", ""); name != "" { // v1/worker/worker_base.py, init_worker
+		if e.extension, err = importModule(name); err != nil {
+			return err
+		}
 	}
 	e.weights = e.model.name
 	e.maxModelLen = cmp.Or(e.model.Positions, 2048)
@@ -117,6 +127,9 @@ func (e *engine) start() (err error) {
 func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 	e.control.Lock()
 	defer e.control.Unlock()
+	if os.Getenv("STANDIN_WAKE_FAULT") == "sleep" {
+		return errors.New("CUDA error: an illegal memory access was encountered")
+	}
 	var running int
 	var tags []string // the memory that this call releases
 	e.update(func() {
@@ -131,6 +144,10 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 		if level > 0 && !slices.Contains(e.unmapped, "weights") {
 			tags = slices.DeleteFunc([]string{"weights", "kv_cache"}, func(tag string) bool { return slices.Contains(e.unmapped, tag) })
 			e.unmapped = append(e.unmapped, tags...)
+			if e.copiesOnce && e.copyIsCurrent && os.Getenv("STANDIN_WAKE_FAULT") == "stale" {
+				e.weights = garbage
+			}
+			e.copyIsCurrent = level == 1
 			clear(e.prefixes)
 			if resetConnector {
 				clear(e.hostPrefixes)
@@ -230,7 +247,7 @@ func (e *engine) reload(modelName string) error {
 	if os.Getenv("STANDIN_WAKE_FAULT") == "reload" {
 		next.name = garbage
 	}
-	e.update(func() { e.weights = next.name })
+	e.update(func() { e.weights, e.copyIsCurrent = next.name, false })
 	e.record("reload", "")
 	return nil
 }

@@ -168,6 +168,7 @@ func (e *engine) handleCompletion(w http.ResponseWriter, r *http.Request) {
 		refuse(w, http.StatusBadRequest, fmt.Sprintf("This model's maximum context length is %d tokens.", e.maxModelLen))
 		return
 	}
+	e.growFor(s.promptTokens)
 	out := response{w: w, model: e.opts.servedNames()[0], chat: strings.Contains(r.URL.Path, "chat"), stream: req.Stream}
 	if s.adapter != "" {
 		out.model = req.Model

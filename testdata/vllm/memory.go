@@ -151,7 +151,28 @@ func (e *engine) allocateAtStart() error {
 	if err := e.sizeKVCache(available); err != nil {
 		return err
 	}
-	return e.allocate(e.size.kv)
+	if e.extensible() && e.env.version == "0.36.0" {
+		e.lazyMiB, e.size.activations = e.size.activations, 0
+	}
+	return e.allocate(e.size.kv - e.lazyMiB)
+}
+
+// growFor allocates the activations of a long prompt. An engine that sizes itself empties PyTorch's cache before it
+// measures (v1/worker/extensible_kv_cache.py), so that memory looks free until then. TestEngineContract checks this.
+func (e *engine) growFor(promptTokens int) {
+	const longPrompt = 2048
+	if promptTokens < longPrompt || !e.extensible() {
+		return
+	}
+	e.control.Lock()
+	defer e.control.Unlock()
+	if e.lazyMiB == 0 || e.sleeping() {
+		return
+	}
+	if err := e.allocate(e.lazyMiB); err != nil {
+		e.die(err)
+	}
+	e.size.activations, e.lazyMiB = e.lazyMiB, 0
 }
 
 // waitForLoad simulates the time to load the weights. It counts ticks instead of reading the clock, so that loading

@@ -52,6 +52,11 @@ func startRanks(count int64, onExit func(error)) ([]*rank, error) {
 	for _, device := range devices[:count] {
 		cmd := exec.Command(program, device) //nolint:gosec // the mock's own program
 		cmd.Stderr = os.Stderr
+		if seconds := os.Getenv("STANDIN_LINGER_SECONDS"); seconds != "" {
+			// A real process closes the device only with its last thread (do_exit in Linux's kernel/exit.c). This one gets
+			// the end of its input late, and is out of reach of signals to the engine's group.
+			cmd = exec.Command("setsid", "sh", "-c", `(cat; sleep "$2") | "$0" "$1"`, program, device, seconds) //nolint:gosec // as above
+		}
 		in, inErr := cmd.StdinPipe()
 		out, outErr := cmd.StdoutPipe()
 		if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {

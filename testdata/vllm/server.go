@@ -52,9 +52,9 @@ func (e *engine) handler() (http.Handler, error) {
 func (e *engine) authenticate(next http.Handler) (http.Handler, error) {
 	envKey, guarded := os.Getenv("VLLM_API_KEY"), false
 	for _, middleware := range e.opts.values["--middleware"] {
-		module := strings.TrimSuffix(middleware, filepath.Ext(middleware))
-		if !slices.ContainsFunc(filepath.SplitList(os.Getenv("PYTHONPATH")), func(dir string) bool { return exists(filepath.Join(dir, module+".py")) }) {
-			return nil, fmt.Errorf("ModuleNotFoundError: No module named '%s'", module)
+		module, err := importModule(middleware)
+		if err != nil {
+			return nil, err
 		}
 		guarded = guarded || module == "gpupool_guard"
 	}
@@ -72,6 +72,15 @@ func (e *engine) authenticate(next http.Handler) (http.Handler, error) {
 		}
 		next.ServeHTTP(w, r)
 	}), nil
+}
+
+// importModule returns the module of a qualified name (resolve_obj_by_qualname in utils/import_utils.py).
+func importModule(name string) (string, error) {
+	module := strings.TrimSuffix(name, filepath.Ext(name))
+	if !slices.ContainsFunc(filepath.SplitList(os.Getenv("PYTHONPATH")), func(dir string) bool { return exists(filepath.Join(dir, module+".py")) }) {
+		return "", fmt.Errorf("ModuleNotFoundError: No module named '%s'", module)
+	}
+	return module, nil
 }
 
 func reply(w http.ResponseWriter, status int, body any) {
@@ -146,6 +155,11 @@ func (e *engine) handleRPC(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if !decode(w, r, &call) {
+		return
+	}
+	if call.Method == "gpupool_copy_once" && e.extension == "gpupool_copyonce" { // It is known by its name, as the guard is.
+		e.update(func() { e.copiesOnce = true })
+		reply(w, 200, object{"results": slices.Repeat([]string{"on"}, len(e.ranks))})
 		return
 	}
 	err := fmt.Errorf("Method '%s' is not implemented", call.Method) //nolint:staticcheck // vLLM's wording

@@ -85,9 +85,17 @@ func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 		var reload float64
 		_, reload, err = cycle(s.API.SleepModelToDisk)
 		disk = fmt.Sprintf("it reloads in %.1f s, perhaps from the page cache (lab plan --reload-speed %.0fMiB/s)", reload, float64(expected.WeightsMiB)/reload)
+		if err == nil { // The engine may have had a copy of its weights before. Now it has none, so this sleep copies them all.
+			sleep, wake, err = cycle(s.API.SleepModel)
+		}
 	}
-	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s); %s",
-		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS, disk), err
+	var repeated float64
+	if err == nil {
+		repeated, _, err = cycle(s.API.SleepModel)
+	}
+	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s); "+
+		"the next sleep, with its weights in host memory already, takes %.2f s; %s",
+		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS, repeated, disk), err
 }
 
 // transitionModel calls act once, then polls until the model is in the given state. It returns the elapsed seconds.

@@ -19,6 +19,7 @@ type LearnedMemory struct {
 	UsesNoGPU   bool   `json:"no_gpu,omitempty"`       // it has answered without any GPU memory
 
 	CannotRestOnDisk string `json:"cannot_rest_on_disk,omitempty"` // see protocol.Status
+	CopyOnceFailure  string `json:"copy_once_failure,omitempty"`   // likewise
 }
 
 // publishLearnedMemory passes the scheduler's current memory figures for a model to Model.OnMemoryLearned.
@@ -36,7 +37,7 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved, usesNoGPU 
 	}
 	if status := statusOf(l.report, ev.EngineName); status.Launch == m.Launch { // The engine may be of an earlier revision.
 		learned.CannotSleep, learned.UsesNoGPU = status.CannotSleep, usesNoGPU && memory.MeasuredMiB <= cost.NoGPUMiB
-		learned.CannotRestOnDisk = status.CannotRestOnDisk
+		learned.CannotRestOnDisk, learned.CopyOnceFailure = status.CannotRestOnDisk, status.CopyOnceFailure
 	}
 
 	// The device counts as too small only once the scheduler has tried every remedy, such as a smaller KV cache.

@@ -41,8 +41,10 @@ type Model struct {
 	EngineAPIKey string
 	NoSleep      bool // see protocol.Engine
 	NoDisk       bool // likewise
-	Wrapped      bool // its worker must reach into a container or a script, which takes protocol version 3
-	LoRA         engine.LoRA
+
+	CopyOnceFailure string // see protocol.Engine
+	Wrapped         bool   // its worker must reach into a container or a script, which takes protocol version 3
+	LoRA            engine.LoRA
 
 	RunAs       *people.Account                        // its engines' Unix user; nil is the worker's
 	ReadSecrets func(names []string) ([]string, error) // as VARIABLE=VALUE; may be nil
@@ -210,5 +212,7 @@ func (m *Model) engineSpec() protocol.Engine {
 		StateKiB:     m.Memory.StateKiB,
 		NoSleep:      m.NoSleep,
 		NoDisk:       m.NoDisk,
+
+		CopyOnceFailure: m.CopyOnceFailure,
 	}
 }

@@ -110,6 +110,25 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 	return all
 }
 
+// DescribeSleep returns a sentence for each kind of sleep that a model's running engines use.
+func (e *Endpoint) DescribeSleep(model string) (sentences []string) {
+	e.runInLoopAndWait(func() {
+		for _, l := range e.workers { // map order is irrelevant: sorted below
+			for _, s := range l.report.Engines {
+				switch {
+				case schedule.ModelOf(s.ReplicaName) != model:
+				case s.CopiesOnce:
+					sentences = append(sentences, "It uses the copy-once sleep: after the first, a sleep copies only what has changed.")
+				case s.StockSleep != "":
+					sentences = append(sentences, "It uses the stock sleep, which copies all its weights, because "+s.StockSleep+".")
+				}
+			}
+		}
+	})
+	slices.Sort(sentences)
+	return slices.Compact(sentences)
+}
+
 // cacheOf aggregates the KV cache metrics that a model's engines last reported, or returns nil if there are none.
 func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
 	var kv, hits, queries float64

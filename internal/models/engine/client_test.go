@@ -63,7 +63,11 @@ func TestLlamaCPPControl(t *testing.T) {
 func TestVLLMAbilities(t *testing.T) {
 	for body, sleeps := range map[string]bool{`{"is_sleeping": false}`: true, "{}": false} {
 		c, _ := stubEngine(t, map[string]string{"/version": `{"version": "0.16.0"}`, "/is_sleeping": body})
-		unittest.Equal(t, body, vLLM().Inspect(t.Context(), c, Command{}), Abilities{Version: "0.16.0", CanSleep: sleeps})
+		want := Abilities{Version: "0.16.0", CanSleep: sleeps}
+		if sleeps {
+			want.StockSleep = "the faster one is tested only with vLLM 0.36.0"
+		}
+		unittest.Equal(t, body, vLLM().Inspect(t.Context(), c, Command{}), want)
 	}
 }
 

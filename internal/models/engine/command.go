@@ -54,6 +54,9 @@ type Setup struct {
 	// NoSleep leaves out the options for sleeping and offloading.
 	NoSleep bool
 
+	// CopyOnce allows sleeps that copy only what has changed; see copyonce.go.
+	CopyOnce bool
+
 	// MaxSequences is the most concurrent requests that an earlier start said its KV cache allows, or 0.
 	MaxSequences int
 

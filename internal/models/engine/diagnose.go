@@ -81,6 +81,8 @@ func Rejected(line string, optional []string) (rejected []string) {
 			// PyTorch before 2.13 does not know this option of its allocator.
 			entry == PinnedMemoryRoundingOption && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry),
 
+			entry == vllmExtension && strings.Contains(line, "Error: ") && strings.Contains(line, copyOnceModule),
+
 			// This platform or installation cannot sleep.
 			entry == "--enable-sleep-mode" && containsAny(line, "Sleep mode is not supported", "Sleep mode is only supported"),
 			entry == "--enable-memory-saver" &&

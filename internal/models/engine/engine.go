@@ -128,6 +128,9 @@ type Abilities struct {
 	CanReloadWeights   bool
 	CanRestOnDisk      bool     // see Kind.SleepToDisk
 	Models             []string // model and adapter names that it already serves
+
+	CopiesOnce bool   // its later sleeps copy only what has changed
+	StockSleep string // why they do not, if its kind could
 }
 
 // kinds is the one list of engines. Where several could serve a model, the first that is installed does.

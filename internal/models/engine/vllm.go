@@ -128,6 +128,7 @@ func prepareVLLM(c *Command, s Setup) error {
 	if !s.FakeGPU && !s.NoSleep && !c.userFlags.has("--no-enable-sleep|-mode") {
 		c.addOptional(vllmSleepModeFlag)
 		prepareVLLMSleep(c)
+		addCopyOnce(c)
 		offloadVLLM(c, freeSharedMemoryMiB())
 	}
 	sizeVLLM(c, s)
@@ -220,7 +221,9 @@ func enableVLLMAdapters(c *Command, lora LoRA) {
 	}
 }
 
-// inspectVLLM finds out what a running vLLM supports. Sleeping with requests in flight (mode=keep) is inferred from the
+// inspectVLLM finds out what a running vLLM supports, and turns on the copy-once sleep where it does.
+//
+// Sleeping with requests in flight (mode=keep) is inferred from the
 // version and cannot be probed, because vLLM ignores unknown query parameters: before 0.17, it would accept mode=keep
 // and lose the requests.
 func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
@@ -233,6 +236,9 @@ func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
 	abilities.CanSleep = err == nil && !started.userFlags.has("--no-enable-sleep|-mode")
 	abilities.CanSleepMidRequest = abilities.CanSleep && modern
+	if abilities.CanSleep && !started.setup.FakeGPU && !started.setup.NoSleep {
+		abilities.CopiesOnce, abilities.StockSleep = enableCopyOnce(ctx, c, started, info.Version)
+	}
 	o := vllmOptions(started.userFlags, nil)
 	// Since 0.36, level 2 discards only what a reload rewrites (_discardable_parameters in v1/worker/gpu_worker.py).
 	abilities.CanRestOnDisk = abilities.CanSleep && o.CanRestOnDisk && versionAtLeast(info.Version, 0, 36)

@@ -77,7 +77,7 @@ func TestChangedWeightsAreNeverReloaded(t *testing.T) {
 		unittest.Contains(t, name, change(file), "")
 		h.want(as(e, awake))
 		unittest.Contains(t, name, h.await("m", failed).Failure, "changed or vanished")
-		unittest.Equal(t, name+": reloaded", strings.Contains(h.logged(), "/collective_rpc"), false)
+		unittest.Equal(t, name+": reloaded", strings.Count(h.logged(), "/collective_rpc") > 1, false) // The start makes one call.
 		unittest.Equal(t, name+": the next engine can rest on disk", h.move(e, awake).CanRestOnDisk, name != "removed")
 	}
 }

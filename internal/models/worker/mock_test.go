@@ -163,6 +163,7 @@ func (m *mockEngine) hold(asleep bool) {
 func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var body struct {
 		Mode     string
+		Method   string
 		Model    string
 		Name     string `json:"lora_name"`
 		Path     string `json:"lora_path"`
@@ -201,6 +202,10 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			delete(m.adapters, body.Name)
 		}
 	case "/collective_rpc":
+		if body.Method == "gpupool_copy_once" { // engine/copyonce.py
+			fmt.Fprint(w, `{"results":["on"]}`)
+			return
+		}
 		if m.fault == "dies reloading" { // a child keeps the connection open, so the exit is noticed first
 			dieHoldingConnection(w)
 		}

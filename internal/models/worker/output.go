@@ -34,13 +34,14 @@ type output struct {
 	log      io.Writer
 	optional []string // options that gpupool added to the command, and can drop if the engine rejects them
 
-	mu       sync.Mutex
-	model    string
-	partial  []byte    // output after the last complete line
-	redrawn  time.Time // when a progress bar was last logged
-	last     string    // the last line that is not blank
-	rejected []string  // the entries of optional that the engine has rejected
-	lines    int       // lines seen, except blank ones and those that log a GET, such as a health check
+	mu         sync.Mutex
+	model      string
+	partial    []byte    // output after the last complete line
+	redrawn    time.Time // when a progress bar was last logged
+	last       string    // the last line that is not blank
+	rejected   []string  // the entries of optional that the engine has rejected
+	stockSleep string    // see engine.StockSleepReason
+	lines      int       // lines seen, except blank ones and those that log a GET, such as a health check
 
 	// Engines also log errors that they recover from, so these lines expire. Each call of noteHealthy drops earlier
 	// and moves recent into its place.
@@ -120,6 +121,7 @@ func (o *output) scan(line string) {
 		o.lines++
 	}
 	o.rejected = append(o.rejected, engine.Rejected(line, o.optional)...)
+	o.stockSleep = cmp.Or(o.stockSleep, engine.StockSleepReason(o.last))
 	if isOOM, need := engine.OutOfMemory(line); isOOM {
 		o.recent.outOfMemory = cmp.Or(o.recent.outOfMemory, o.last)
 		o.recent.needKVMiB = max(o.recent.needKVMiB, need)
@@ -158,6 +160,12 @@ func (o *output) lineCount() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.lines
+}
+
+func (o *output) stockSleepReason() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.stockSleep
 }
 
 func (o *output) rename(model string) {

@@ -61,7 +61,7 @@ func (w *worker) takeOver(r, donor *replica) {
 	r.spec = r.want
 	files := &weightFiles{spec: r.want}
 	r.files, r.frozen, r.sleptToDisk = files, false, false
-	r.stall = stallWatch{}
+	r.stall, r.wakesSinceLoad = stallWatch{}, 0
 	r.spec.Weights = cmp.Or(r.want.Weights, p.kind.Options(r.want.Command, r.want.Env).Source)
 	p.output.rename(r.ReplicaName)
 

@@ -48,8 +48,9 @@ type processState struct {
 	missedChecks         int
 	stall                stallWatch
 
-	files       *weightFiles
-	sleptToDisk bool // its present or last sleep kept no copy of its weights
+	files          *weightFiles
+	sleptToDisk    bool // its present or last sleep kept no copy of its weights
+	wakesSinceLoad int  // from host memory, since it last read its weights
 
 	inferredMiB map[inferredKey]int64 // see infer.go
 
@@ -275,7 +276,7 @@ func (w *worker) status(r *replica) protocol.Status {
 		s.HostMiB = min(s.HostMiB, 1)
 	}
 	h := w.historyOf(r.want)
-	s.CannotSleep, s.CannotRestOnDisk = h.cannotSleep, h.cannotRestOnDisk
+	s.CannotSleep, s.CannotRestOnDisk, s.CopyOnceFailure = h.cannotSleep, h.cannotRestOnDisk, h.copyOnceFailure
 	if r.ready {
 		s.Version, s.CanReloadWeights = r.abilities.Version, r.abilities.CanReloadWeights
 		s.RoundsUpPinnedMemory = r.roundsUpPinnedMemory
@@ -284,6 +285,8 @@ func (w *worker) status(r *replica) protocol.Status {
 		if !w.maySleep(r.want) {
 			s.CanSleep, s.CanSleepMidRequest, s.CanReloadWeights = false, false, false
 		}
+		s.StockSleep = cmp.Or(r.abilities.StockSleep, r.process.output.stockSleepReason())
+		s.CopiesOnce = r.abilities.CopiesOnce && s.StockSleep == ""
 		s.CanRestOnDisk, s.OnDisk = w.canRestOnDisk(r), r.sleptToDisk && s.Phase() != phase.Serving
 		s.Adapters = r.adapters.report(r.want.Adapters)
 	}

@@ -163,12 +163,15 @@ func drain(ctx context.Context, p *process) error {
 func (w *worker) wake(r *replica) {
 	var verify func(context.Context) error
 	r.uncheckedWakes++
+	r.wakesSinceLoad++
 	wake, timeout := w.waker(r), switchTimeout
 	if r.sleptToDisk {
+		r.wakesSinceLoad = 0
 		wake, timeout = w.diskWaker(r), cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout)
 	}
+	firstSkippedCopy := r.abilities.CopiesOnce && r.wakesSinceLoad == 2
 	// Every reload is checked, because a probe costs little beside it.
-	if r.sleptToDisk || r.checkedAt.IsZero() || r.want.CheckRevision > r.spec.CheckRevision {
+	if r.sleptToDisk || firstSkippedCopy || r.checkedAt.IsZero() || r.want.CheckRevision > r.spec.CheckRevision {
 		r.spec.CheckRevision = r.want.CheckRevision
 		verify = r.verifier(r.answer)
 	}

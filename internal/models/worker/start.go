@@ -63,6 +63,7 @@ func (w *worker) start(r *replica) {
 		LoRA:            e.LoRA,
 		FakeGPU:         w.o.FakeGPUs,
 		NoSleep:         r.attempt.noSleep || !w.maySleep(e),
+		CopyOnce:        w.copyOnceFailure(e) == "",
 		MaxSequences:    w.historyOf(e).maxSequences,
 		RejectedOptions: rejected,
 		OffloadMiB:      e.OffloadMiB,
@@ -159,6 +160,10 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			r.Port = p.servingPort()
 			r.ready = true
 			r.abilities = abilities
+			if abilities.StockSleep != "" {
+				r.abilities.StockSleep = cmp.Or(w.copyOnceFailure(e), abilities.StockSleep)
+				p.output.note("using the stock sleep, because %s", r.abilities.StockSleep)
+			}
 			r.weightsMiB = weightsMiB
 			r.StartSuspended = false
 			r.attempt = attempt{}

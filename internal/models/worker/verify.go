@@ -42,6 +42,7 @@ type history struct {
 	answer           engine.Answer // after the last start
 	cannotSleep      string        // see protocol.Status
 	cannotRestOnDisk string        // likewise
+	copyOnceFailure  string        // likewise
 	diskFailures     int           // failed sleeps to disk and wakes from it, since the last good one
 	noLogprobs       bool          // an engine died of a probe with logprobs
 	switchFailures   int           // failed sleeps and wakes since the last good wake
@@ -62,6 +63,11 @@ func (w *worker) historyOf(e protocol.Engine) *history {
 // that they are in.
 func (w *worker) maySleep(e protocol.Engine) bool {
 	return !e.NoSleep && w.historyOf(e).cannotSleep == "" && !w.hasUnifiedMemory()
+}
+
+// copyOnceFailure says why this worker or another has given up the copy-once sleep for a model, or is "".
+func (w *worker) copyOnceFailure(e protocol.Engine) string {
+	return cmp.Or(e.CopyOnceFailure, w.historyOf(e).copyOnceFailure)
 }
 
 // probe asks the engine for its answer. It goes past the gateway, so it is nobody's usage.
@@ -130,6 +136,9 @@ func (w *worker) blameSleep(r *replica, err error) {
 	isOOM = isOOM && (!r.sleptToDisk || w.isCrowded()) // A reload may need more memory than its engine has, every time.
 	excused := !r.ready || isOOM || errors.Is(err, errFilesChanged) || strings.Contains(err.Error()+output.summary(), "Memory usage increased")
 	switch {
+	case r.abilities.CopiesOnce && !r.sleptToDisk && (!excused || errors.Is(err, errMismatch)): // The stock sleep may still work.
+		h.copyOnceFailure = "the faster one failed: " + output.explain(err)
+		*failures++
 	case errors.Is(err, errMismatch):
 		*verdict = err.Error()
 	case !excused:

@@ -45,6 +45,25 @@ func TestGarbageIsCaught(t *testing.T) {
 	}
 }
 
+// The second sleep is the first that skips a copy.
+func TestFailedCheckFallsBackToTheStockSleepFirst(t *testing.T) {
+	h, e := newHarness(t, Options{}), mock("vllm", "m", "MOCK_VERSION=0.36.0")
+	corrupt := func() {
+		h.poke(h.move(e, asleep), "/corrupt")
+		h.want(as(e, awake))
+		h.await("m", failed)
+	}
+	unittest.Equal(t, "copies once", h.move(e, awake).CopiesOnce, true)
+	h.move(e, asleep)
+	h.move(e, awake)
+	corrupt()
+	if s := h.move(e, awake); !s.CanSleep || s.CopiesOnce || !strings.Contains(s.StockSleep, "answers differently") {
+		t.Errorf("got %+v, want the stock sleep", s)
+	}
+	corrupt()
+	h.wantCannotSleep(e, "answers differently")
+}
+
 // Clients rarely ask for logprobs, so an engine that cannot compute them works well without gpupool.
 func TestEngineThatDiesOfLogprobsIsCheckedByItsText(t *testing.T) {
 	for _, fault := range []string{"cannot compile", "exits compiling"} {

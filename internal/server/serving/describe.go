@@ -175,6 +175,7 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	s.applyLearned(&rm)
 	rm.NoSleep = rm.learnedMemory.CannotSleep != ""
 	rm.NoDisk = rm.learnedMemory.CannotRestOnDisk != ""
+	rm.CopyOnceFailure = rm.learnedMemory.CopyOnceFailure
 	// A pod without a GPU lacks the driver's libraries too, with which its engine may be linked.
 	if rm.stored.GPUs == "" && s.runsDirectlyOnServerHost(rm.Class) &&
 		(rm.learnedMemory.UsesNoGPU || rm.stored.ReadsWrappers && rm.kind.NeedsNoGPU(rm.Command, rm.Env)) {

@@ -164,6 +164,9 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	if rm.Source != "" {
 		defer func() { fit.Summary += " Its command is: " + strings.Join(rm.Command, " ") }()
 	}
+	defer func() {
+		fit.Summary = strings.Join(append([]string{fit.Summary}, s.endpoint.DescribeSleep(rm.Name)...), " ")
+	}()
 	if rm.hasNoGPU() {
 		fit.Summary = "It runs without a GPU, and waits for none. Give --gpus to change that."
 		return fit

@@ -47,6 +47,7 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	l.MinKVMiB = max(l.MinKVMiB, next.MinKVMiB)
 	l.CannotSleep, l.UsesNoGPU = cmp.Or(l.CannotSleep, next.CannotSleep), l.UsesNoGPU || next.UsesNoGPU
 	l.CannotRestOnDisk = cmp.Or(l.CannotRestOnDisk, next.CannotRestOnDisk)
+	l.CopyOnceFailure = cmp.Or(l.CopyOnceFailure, next.CopyOnceFailure)
 	l.MaxKVMiB = next.MaxKVMiB
 	l.OOMDeviceMiB = max(l.OOMDeviceMiB, next.OOMDeviceMiB)
 	if next.OOMDeviceMiB > 0 { // The model moves to a larger GPU, where the KV cache needs no cap.

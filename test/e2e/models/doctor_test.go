@@ -12,9 +12,11 @@ func TestDoctorRunSleepsAModel(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	for fault, want := range map[string]string{
-		"none":    `ok +run-model +an engine of \d+ MiB answers the same.*reloads in`,
+		"none":    `ok +run-model +an engine of \d+ MiB answers the same.*the next sleep.*reloads in`,
 		"reload":  `(?i)fail +run-model .* answers differently`,
 		"garbage": `(?i)fail +run-model .* answers differently`,
+		"stale":   `(?i)fail +run-model .* answers differently`,
+		"sleep":   `(?i)fail +run-model .* instead of asleep.*illegal memory access`,
 		"exit":    `(?i)fail +run-model .* instead of awake`,
 	} {
 		t.Run(fault, func(t *testing.T) {

@@ -109,3 +109,29 @@ func TestOnlyAdminsDefineContainers(t *testing.T) {
 	wantStatus(t, operator.call(s.ctx, "PUT", "/v1/models", spec, nil), 403, "ask an admin")
 	wantStatus(t, operator.call(s.ctx, "POST", "/v1/models/m/update", apitype.ModelUpdate{Spec: spec, Fields: []string{"command"}}, nil), 403, "ask an admin")
 }
+
+func TestStockSleepOutlivesTheWorkerThatChoseIt(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	s := newModelServer(t, 1, "0.36.0")
+	s.addModel("a", largeModel(50), "--env", "STANDIN_WAKE_FAULT=stale", "--", fixedCache)
+	s.addModel("b", largeModel(51), "--", fixedCache)
+	s.ask("a", "b", "a", "b", "a")
+	s.mustRun("cancel", "--wait", "1")
+	s.ask("a", "b", "a", "b", "a")
+	unittest.Contains(t, "a", s.model("a").Fit.Summary, "stock sleep, which copies all its weights, because the faster one failed")
+	unittest.Contains(t, "b", s.model("b").Fit.Summary, "copy-once sleep")
+}
+
+func TestWakeWaitsForTheMemoryOfAStoppedEngine(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	s := newModelServer(t, 1, vllmTakesAll)
+	s.addModel("a", largeModel(50), "--", fixedCache)
+	s.addModel("b", largeModel(51), "--env", "STANDIN_LINGER_SECONDS=3", "--", fixedCache)
+	s.ask("a", "b")
+	s.mustRun("models", "unload", "b")
+	s.ask("a")
+	s.wantStarts("a", 1)
+	s.wantNoEngineFailures()
+}

@@ -132,6 +132,8 @@ type Engine struct {
 	// Status.CanRestOnDisk, which those of earlier workers never do.
 	ToDisk bool `json:"to_disk,omitempty"`
 	NoDisk bool `json:"no_disk,omitempty"` // a worker has reported Status.CannotRestOnDisk for this model
+
+	CopyOnceFailure string `json:"copy_once_failure,omitempty"` // as a worker has reported it for this model
 }
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
@@ -253,6 +255,12 @@ type Status struct {
 
 	// SwitchFailure says why it was stopped instead of put to sleep, or started instead of taking over an engine.
 	SwitchFailure string `json:"switch_failure,omitempty"`
+
+	CopiesOnce bool   `json:"copies_once,omitempty"` // see engine.Abilities
+	StockSleep string `json:"stock_sleep,omitempty"` // likewise
+
+	// CopyOnceFailure says after which failure the model's engines keep to their stock sleep, or is "".
+	CopyOnceFailure string `json:"copy_once_failure,omitempty"`
 }
 
 // Phase returns the phase that the status encodes. A reload looks like a start.

@@ -37,9 +37,9 @@ var (
 // So does version 3.
 var (
 	want3 = strings.NewReplacer(`"stall":8`, `"stall":8,"output":1`, `["s"]`, `["s"],"launch":"l"`,
-		`"home":"/h"}`, `"home":"/h"},"state_kib":1,"no_sleep":true,"check":2,"to_disk":true,"no_disk":true`).Replace(want2)
+		`"home":"/h"}`, `"home":"/h"},"state_kib":1,"no_sleep":true,"check":2,"to_disk":true,"no_disk":true,"copy_once_failure":"w"`).Replace(want2)
 	report3 = strings.NewReplacer(`"offload_mib":3`, `"offload_mib":3,"cannot_sleep":"w","sized_itself":true,"rests_on_disk":true,"on_disk":true`+
-		`,"cannot_rest_on_disk":"w","switch_failure":"w"`,
+		`,"cannot_rest_on_disk":"w","switch_failure":"w","copies_once":true,"stock_sleep":"w","copy_once_failure":"w"`,
 		`"started_as"`, `"launch":"l","started_as"`).Replace(report2)
 )
 

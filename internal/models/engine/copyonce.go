@@ -1,0 +1,78 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	_ "embed" // copyonce.py
+	"slices"
+	"strings"
+)
+
+// vLLM copies all its weights to the host at every sleep. The extension in copyonce.py skips those that are there
+// already. Wrong weights would be far worse than a slow sleep, so this file confines it to what has been tested.
+
+//go:embed copyonce.py
+var copyOnceSource string
+
+const (
+	copyOnceVersion = "0.36.0" // the release in scripts/cuda.sh
+	copyOnceModule  = "gpupool_copyonce"
+	vllmExtension   = "--worker-extension-cls"
+)
+
+// allowsCopyOnce reports whether an option has run in make test-cuda, or has no bearing on what is done to the weights.
+func (f flag) allowsCopyOnce() bool {
+	return f.matches("-tp", "--tensor-p|arallel-size", "-q", "--quantization", "--dtype", "--runner", "--enforce-eager",
+		"--enable-lora", "--max-loras", "--max-lora-r|ank", vllmSleepModeFlag, "--sleep-mode-offload-cudagraph",
+		// These select files.
+		"--model", "--rev|ision", "--download-dir", "--hf-token", "--tokenizer", "--tokenizer-mode", "--lora-mod|ules",
+		// These size the batches and the KV cache.
+		"--max-model|-len", "--max-num-b|atched-tokens", vllmSequencesFlag, vllmMemFractionFlag, vllmKVBytesFlag,
+		"--enable-prefix-caching", "--no-enable-prefix-caching", "--enable-chunked-prefill",
+		"--max-cudagraph-capture-size", "--cudagraph-capture-sizes",
+		// These concern the API server.
+		"--host", "--port", "--api-key", servedNameFlag, toolParser, reasoningParser, autoToolChoice, "--chat-template",
+		"--default-chat-template-kwargs", "--generation-config", "--override-generation-config", "--disable-log-stats",
+		"--enable-log-requests", "--uvicorn-log-level", "--disable-uvicorn-access-log", "--enable-prompt-tokens-details")
+}
+
+// copyOnceObstacle says why a vLLM must keep its stock sleep, or returns "". An unknown version is no obstacle yet.
+func copyOnceObstacle(f flags, version string) string {
+	if release, _, _ := strings.Cut(version, "+"); version != "" && release != copyOnceVersion {
+		return "the faster one is tested only with vLLM " + copyOnceVersion
+	}
+	if i := slices.IndexFunc(f.options, func(o flag) bool { return !o.allowsCopyOnce() }); i >= 0 {
+		return "its command has " + f.options[i].name
+	}
+	return ""
+}
+
+// addCopyOnce ships the extension, which does nothing until enableCopyOnce calls it.
+func addCopyOnce(c *Command) {
+	if c.setup.CopyOnce && copyOnceObstacle(c.userFlags, c.installed) == "" && c.addOptional(vllmExtension, copyOnceModule+".Extension") {
+		c.Files[copyOnceModule+".py"] = copyOnceSource
+	}
+}
+
+// enableCopyOnce turns the extension on in a ready engine. Each rank decides for itself, so both results may be set.
+func enableCopyOnce(ctx context.Context, c *Client, started Command, version string) (on bool, whyNot string) {
+	if why := copyOnceObstacle(started.userFlags, cmp.Or(version, "unknown")); why != "" || !slices.Contains(started.Optional, vllmExtension) {
+		return false, cmp.Or(why, "it was started without gpupool's extension")
+	}
+	var response struct{ Results []string }
+	if err := c.post(ctx, "/collective_rpc", map[string]string{"method": "gpupool_copy_once"}, &response); err != nil {
+		return false, "its internals differ: " + err.Error()
+	}
+	on = slices.Contains(response.Results, "on")
+	whyNot = first(slices.DeleteFunc(response.Results, func(result string) bool { return result == "on" }))
+	if !on {
+		whyNot = cmp.Or(whyNot, "its internals differ: the extension gave no answer")
+	}
+	return on, whyNot
+}
+
+// StockSleepReason returns why the extension has turned itself off, if a line of the engine's output says so.
+func StockSleepReason(line string) string {
+	_, why, _ := strings.Cut(line, "gpupool: using the stock sleep, because ")
+	return why
+}

@@ -1,0 +1,119 @@
+"""A worker extension for vLLM, with which a sleep copies only the weights that have changed.
+
+vLLM keeps its host buffers after a wake, but fills them again at each sleep (device_allocator/cumem.py). This skips that
+copy for an allocation that holds only large parameters, if nothing has reloaded them and their checksums are unchanged.
+Buffers, adapters and small scales are always copied. All the rest of a sleep and a wake is vLLM's own code.
+
+It is not a --sleep-mode-backend, because vLLM offloads CUDA graphs only under its default one (config/vllm.py).
+Nothing is imported or changed before gpupool calls the extension, so it cannot fail a start.
+"""
+
+import importlib
+import inspect
+import sys
+from collections.abc import Callable, Collection
+from typing import Any
+
+# These have run in `make test-cuda`.
+QUANTIZATIONS = (None, "fp8", "awq", "awq_marlin")
+
+# Copying the smaller parameters takes less time than checking them.
+LARGE_BYTES = 1 << 20
+
+# The address, size and checksum of each tensor in an allocation.
+Contents = list[tuple[int, int, int]]
+
+
+def checksums(storages: list[Any]) -> list[int]:
+    """Sums the 64-bit words of each storage on its GPU, whose memory is tens of times faster than its link to the host."""
+    if not storages:
+        return []
+    torch = importlib.import_module("torch")
+    sums = torch.zeros(len(storages), dtype=torch.int64, device="cpu").to(storages[0].device)
+    for i, storage in enumerate(storages):
+        torch.sum(sums.new_empty(0).set_(storage), 0, out=sums[i])
+    return list(sums.tolist())
+
+
+class CopyOnce:
+    def __init__(self, worker: Any) -> None:
+        """Raises an error unless vLLM is as expected. It changes nothing."""
+        self.worker, self.backend = worker, worker.sleep_mode_backend
+        self.allocator = self.backend._get_allocator()
+        self.stock_suspend, self.stock_copy = self.backend.suspend, self.allocator._copy
+        self.writers = {name: getattr(worker, name) for name in ("reload_weights", "reset_weights")}
+        self.saved: dict[int, tuple[Any, Contents]] = {}  # by allocation: its host buffer, and what that holds
+        self.skipped: set[int] = set()  # It is empty except during a sleep.
+        self.failed = False
+
+        found = [type(self.backend).__name__, type(self.allocator).__name__]
+        found += [*inspect.signature(self.stock_suspend).parameters, *inspect.signature(self.stock_copy).parameters]
+        if found != ["CuMemBackend", "CuMemAllocator", "discardable", "src_ptr", "dst_ptr", "nbytes"]:
+            raise TypeError(f"unexpected interface {found}")
+        self.contents()
+
+    def install(self) -> None:
+        self.backend.suspend, self.allocator._copy = self.suspend, self.copy
+        for name, write in self.writers.items():
+            setattr(self.worker, name, self.forgetting(write))
+
+    def forgetting(self, write: Callable[..., Any]) -> Callable[..., Any]:
+        def wrapper(*args: Any, **kwargs: Any) -> Any:
+            self.saved = {}
+            return write(*args, **kwargs)
+
+        return wrapper
+
+    def contents(self) -> dict[int, Contents]:
+        """Describes the mapped allocations that hold only large parameters."""
+        storages = (parameter.untyped_storage() for parameter in self.worker.get_model().parameters())
+        large = {s.data_ptr(): s for s in storages if s.nbytes() >= LARGE_BYTES and s.nbytes() % 8 == 0}
+        tensors = {}
+        for pool, _ in self.allocator.allocator_and_pools["weights"]:
+            for allocation in pool.snapshot():
+                data = self.allocator.pointer_to_data.get(allocation["address"])
+                live = [block["address"] for block in allocation["blocks"] if block["state"] != "inactive"]
+                # A pool still lists the empty allocations that vLLM has released, whose addresses may be in use again.
+                if data and not data.is_asleep and live and all(address in large for address in live):
+                    tensors[allocation["address"]] = live
+        sums = iter(checksums([large[address] for live in tensors.values() for address in live]))
+        return {at: [(address, large[address].nbytes(), next(sums)) for address in live] for at, live in tensors.items()}
+
+    def host_buffer(self, address: int) -> Any:
+        return getattr(self.allocator.pointer_to_data.get(address), "cpu_backup_tensor", None)
+
+    def suspend(self, discardable: Collection[int] = ()) -> None:
+        saved, self.saved = self.saved, {}  # After a sleep that fails halfway, no copy is trusted.
+        present: dict[int, Contents] = {}
+        if not discardable and not self.failed:  # Level 2 discards the parameters, and frees their copies.
+            try:
+                present = self.contents()
+            except Exception as error:  # noqa: BLE001 (Whatever went wrong, copying everything is right.)
+                self.failed = True
+                print(f"gpupool: using the stock sleep, because checking the weights raised {error!r}", file=sys.stderr, flush=True)
+        self.skipped = {at for at, (buffer, held) in saved.items() if present.get(at) == held and self.host_buffer(at) is buffer}
+        try:
+            self.stock_suspend(discardable)
+        finally:
+            self.skipped = set()
+        self.saved = {at: (buffer, held) for at, held in present.items() if (buffer := self.host_buffer(at)) is not None}
+
+    def copy(self, src_ptr: int, dst_ptr: int, nbytes: int) -> None:
+        if src_ptr not in self.skipped:
+            self.stock_copy(src_ptr, dst_ptr, nbytes)
+
+
+class Extension:
+    """vLLM makes this a base class of its worker, so that /collective_rpc reaches the method (v1/worker/worker_base.py)."""
+
+    def gpupool_copy_once(self: Any) -> str:
+        """Returns "on", or why the stock sleep stays."""
+        try:
+            if self.model_config.quantization not in QUANTIZATIONS:
+                return f"its quantization {self.model_config.quantization} is untested"
+            if not hasattr(self, "gpupool_sleep"):  # A start that was suspended may call twice.
+                self.gpupool_sleep = CopyOnce(self)
+                self.gpupool_sleep.install()
+        except Exception as error:  # noqa: BLE001 (An exception in a call could end the engine.)
+            return f"its internals differ: {error!r}"
+        return "on"
