@@ -75,6 +75,17 @@ func (all *preparations) drop(name string) {
 	delete(all.byModel, name)
 }
 
+// pendingLoads returns the models that will be loaded after their preparation.
+func (all *preparations) pendingLoads() map[string]bool {
+	all.Lock()
+	defer all.Unlock()
+	pending := map[string]bool{}
+	for name, p := range all.byModel { // map order is irrelevant: a set
+		pending[name] = p.load
+	}
+	return pending
+}
+
 // describe adds the state of a source's preparation to its model's status.
 func (all *preparations) describe(def *storedModel, m *apitype.Model) {
 	all.Lock()

@@ -11,6 +11,7 @@ import (
 
 // Models lists the models that a tenant may use, sorted by name. An empty tenant selects all models.
 func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
+	pending := s.preparations.pendingLoads() // It is read first, or a load that passes to the endpoint meanwhile would be missed.
 	statuses, _ := s.Statuses()
 	out := []apitype.Model{}
 	all := s.storedModels()
@@ -22,6 +23,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m := statuses[def.Name] // Zero on a follower, which runs no engines.
 		m.State = cmp.Or(m.State, string(schedule.Cold))
 		m.Copies = append([]apitype.ModelCopy{}, m.Copies...) // its replicas; never null in JSON
+		m.Loading = m.Loading || pending[def.Name]
 		m.ID = def.Name
 		m.Object = "model"
 		m.Created = def.Created.Unix()
