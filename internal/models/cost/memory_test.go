@@ -94,3 +94,10 @@ func TestEstimatesFollowTheKindOfModel(t *testing.T) {
 		t.Errorf("got %+v on one GPU and %+v on two; want the published start of a 32B model on both, and a faster wake on two", one, two)
 	}
 }
+
+func TestCopyOnceSleep(t *testing.T) {
+	m := Model{WeightsMiB: referenceMiB}
+	for stock, want := range map[time.Duration]int64{m.ExpectedTimes().Sleep: 100, MeasuredSwitch / 2: 122, time.Millisecond: 1} {
+		unittest.Equal(t, "milliseconds instead of "+stock.String(), m.CopyOnceSleep(stock).Milliseconds(), want)
+	}
+}

@@ -1,6 +1,9 @@
 package cost
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // Times is how long an engine takes to change state.
 type Times struct {
@@ -61,6 +64,25 @@ func (m Model) ExpectedTimes() Times {
 		Wake:       transfer,
 		Reload:     scale(ReloadPerGiB, mib),
 	}
+}
+
+// The parts of a sleep that copies only what has changed (engine/copyonce.py).
+const (
+	// These two were measured for Qwen3-8B by make test-cuda, which runs vLLM's code but no driver.
+	copyOnceCPU = 50 * time.Millisecond
+	copyOnceMiB = 192
+
+	checksumPerGiB = time.Millisecond // It assumes that the GPU reads its memory as fast as an RTX 4090 does.
+	// unmapPerGiB is an allowance. Of the published sleep of 0.343 s, PCIe 5 leaves less than 0.09 s for all but the copy.
+	unmapPerGiB = 2 * time.Millisecond
+)
+
+// CopyOnceSleep estimates a repeated sleep that copies only what has changed, from the time of one that copies
+// everything. Wakes, and the first sleep after a start or a reload, take as long as they otherwise do.
+func (m Model) CopyOnceSleep(stock time.Duration) time.Duration {
+	weightsMiB := time.Duration(max(cmp.Or(m.WeightsMiB, referenceMiB)/m.devices(), 1))
+	copiedMiB := time.Duration(copyOnceMiB + m.AdaptersMiB/m.devices())
+	return min(stock, copyOnceCPU+stock*copiedMiB/weightsMiB+(checksumPerGiB+unmapPerGiB)*weightsMiB>>10)
 }
 
 // ReadTime is the time to read all the model's weights from one disk.
