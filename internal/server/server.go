@@ -316,6 +316,8 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	srv := newHTTPServer(ctx, s.drainer.track(withLiveness(h, alive)), s.opts.Log)
+	var running runningHandlers
+	srv.Handler = running.track(srv.Handler)
 	srv.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		return s.access.ConnContext(openai.ConnContext(ctx, c), c)
 	}
@@ -352,6 +354,7 @@ func (s *Server) serveHTTP(ctx context.Context, h http.Handler, url string, aliv
 	if e := srv.Shutdown(shutdownCtx); e != nil {
 		srv.Close() //nolint:errcheck // The server is exiting.
 	}
+	running.wait(shutdownCtx)
 	if models := s.serving.Load(); models != nil {
 		models.Close()
 	}

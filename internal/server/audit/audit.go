@@ -60,6 +60,7 @@ type Log struct {
 	out    *lumberjack.Logger
 	dirty  bool // there are unsynced writes
 	failed bool // the last write failed
+	closed bool
 }
 
 // Open opens the log in dir, which it creates if necessary.
@@ -114,6 +115,9 @@ func (l *Log) Add(e any) {
 	b, err := json.Marshal(e)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.closed { // lumberjack would reopen the file, without the writer slot.
+		err = fs.ErrClosed
+	}
 	if err == nil {
 		_, err = l.out.Write(append(b, '\n'))
 		l.dirty = true
@@ -139,11 +143,12 @@ func (l *Log) Run(ctx context.Context) {
 	}
 }
 
-// Close syncs the log and releases the writer slot.
+// Close syncs the log and releases the writer slot. Later entries fail to be written.
 func (l *Log) Close() error {
-	l.sync()
 	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.closed = true
+	l.mu.Unlock()
+	l.sync()
 	return errors.Join(l.out.Close(), l.lock.Close())
 }
 

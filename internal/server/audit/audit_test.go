@@ -235,3 +235,20 @@ func TestMarshalFailureIsRecordedUnderLock(t *testing.T) {
 		t.Error("the failure was not recorded under the lock")
 	}
 }
+
+// After Close, the file may belong to another server, or its directory may be gone.
+func TestAddAfterClose(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "audit")
+	var logged bytes.Buffer
+	l := open(t, dir, Options{Log: slog.New(slog.NewTextHandler(&logged, nil))})
+	if err := errors.Join(l.Close(), os.RemoveAll(dir)); err != nil {
+		t.Fatal(err)
+	}
+	l.Add(Entry{At: start})
+	if _, err := os.Stat(dir); err == nil {
+		t.Error("a closed log has created its directory again")
+	}
+	if !strings.Contains(logged.String(), "closed") {
+		t.Errorf("the dropped entry was not reported: %q", &logged)
+	}
+}
