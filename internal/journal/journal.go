@@ -69,6 +69,10 @@ type Shared interface {
 	Follow(ctx context.Context, after uint64, reset, record func(seq uint64, b []byte) error) error
 }
 
+// RepairLeases is the number of lease periods for which a server waits for another to restore the writes that a Shared
+// journal has lost. Load returns ErrBehind meanwhile. After that, so do Campaign and Follow.
+const RepairLeases = 6
+
 // Files is the part of a Shared journal that stores small files for the next leader. They are kept out of the log
 // because they are secret or must be deletable. Only the leader may write.
 type Files interface {

@@ -105,8 +105,6 @@ func TestLeaderRestoresLostRecords(t *testing.T) {
 	journaltest.AppendAll(t, j, "one", "two")
 	s.Do("DEL", "gpupool:{gpupool}:facts")
 	s.Do("HSET", metaKey, "last", "0", "chain", "")
-	_, err := j.Append(ctx, [][]byte{[]byte("three")})
-	expectError(t, err, journal.ErrBehind, "ends at record 0")
 
 	lost := becomeLeader(t, j)
 	journaltest.Expect(t, j, journaltest.Content{Seqs: []uint64{1, 2}, Records: []string{"one", "two"}})

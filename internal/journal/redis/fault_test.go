@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -25,6 +26,7 @@ import (
 // proxy is a TCP proxy in front of Redis that can drop connections.
 type proxy struct {
 	addr string
+	to   atomic.Pointer[string] // the socket of Redis
 	mu   sync.Mutex
 	cut  func(request bool, b []byte) bool // returns true to discard the data and close the connection
 }
@@ -36,13 +38,14 @@ func newProxy(t *testing.T, to string) *proxy {
 	}
 	t.Cleanup(func() { _ = l.Close() })
 	w := &proxy{addr: l.Addr().String()}
+	w.to.Store(&to)
 	go func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
-			s, err := net.Dial("unix", to)
+			s, err := net.Dial("unix", *w.to.Load())
 			if err != nil {
 				_ = c.Close()
 				continue
@@ -596,6 +599,8 @@ func TestFollowDivergedLog(t *testing.T) {
 	older := appendAndBackUp(t, s, a, "one")
 	becomeLeader(t, a)
 	appendAndBackUp(t, s, a, "two")
+	_ = a.Close()
+	s.Do("HSET", metaKey, "acked", "1") // The follower must not learn that "two" was acknowledged, or it would refuse.
 
 	f := open(t, o)
 	_ = recordsOf(t, f)
@@ -609,7 +614,6 @@ func TestFollowDivergedLog(t *testing.T) {
 		received <- string(b)
 		return nil
 	})
-	_ = a.Close()
 	restore(t, s, older)
 	b := lead(t, o)
 	if _, err := b.Append(ctx, [][]byte{[]byte("another"), []byte("more")}); err != nil {

@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -12,36 +13,6 @@ import (
 
 // Each file of journal.Files is a string at the key file:NAME. The hash "files" indexes them, with "1" for a file and
 // "" for a tombstone. The scripts must work with the Redis ACL that the first release documented, which may lack HDEL.
-// Each script returns {"ok"}, or {"deposed", HOLDER} if the caller does not hold the leader's lease.
-
-// putFileScript stores a file. A file with a TTL is not added to the index.
-// KEYS: metadata, file index, file.
-// ARGV: lease holder, name, content, TTL in ms or 0.
-var putFileScript = redis.NewScript(`
-local holder = redis.call('HGET', KEYS[1], 'holder')
-if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
-if ARGV[4] ~= '0' then
-  redis.call('SET', KEYS[3], ARGV[3], 'PX', ARGV[4])
-else
-  redis.call('SET', KEYS[3], ARGV[3])
-  redis.call('HSET', KEYS[2], ARGV[2], '1')
-end
-return {'ok'}
-`)
-
-// removeFileScript removes a file. It leaves a tombstone on request, or if the ACL forbids HDEL.
-// A forbidden HDEL makes pcall return an error table instead of a number.
-// KEYS: metadata, file index, file.
-// ARGV: lease holder, name, tombstone (1 or 0).
-var removeFileScript = redis.NewScript(`
-local holder = redis.call('HGET', KEYS[1], 'holder')
-if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
-redis.call('DEL', KEYS[3])
-if ARGV[3] == '1' or redis.call('HGET', KEYS[2], ARGV[2]) and type(redis.pcall('HDEL', KEYS[2], ARGV[2])) ~= 'number' then
-  redis.call('HSET', KEYS[2], ARGV[2], '')
-end
-return {'ok'}
-`)
 
 // clearScript removes all records and the file index, and marks an import as incomplete (stored as copy=half).
 // KEYS: metadata, record stream, file index, snapshot.
@@ -64,20 +35,24 @@ func (j *Journal) write(ctx context.Context, s *redis.Script, keys []string, arg
 	return err
 }
 
-func (k keys) forFile(name string) []string { return []string{k.meta, k.files, k.file + name} }
-
 // PutFile implements journal.Files.
 func (j *Journal) PutFile(ctx context.Context, name string, b []byte, ttl time.Duration) error {
-	return j.write(ctx, putFileScript, j.keys.forFile(name), name, b, ttl.Milliseconds())
+	return j.changeFile(ctx, fileChange{op: "put", name: name, content: bytes.Clone(b), ttl: ttl})
 }
 
 // RemoveFile implements journal.Files.
 func (j *Journal) RemoveFile(ctx context.Context, name string, tombstone bool) error {
-	return j.write(ctx, removeFileScript, j.keys.forFile(name), name, tombstone)
+	if tombstone {
+		return j.changeFile(ctx, fileChange{op: "tombstone", name: name})
+	}
+	return j.changeFile(ctx, fileChange{op: "remove", name: name})
 }
 
 // File implements journal.Files.
 func (j *Journal) File(ctx context.Context, name string) ([]byte, error) {
+	if err := j.repairIfBehind(ctx); err != nil {
+		return nil, err
+	}
 	node, err := j.node(ctx)
 	if err != nil {
 		return nil, j.translate("read", err)
@@ -91,6 +66,9 @@ func (j *Journal) File(ctx context.Context, name string) ([]byte, error) {
 
 // ListFiles implements journal.Files. A name maps to false if it is a tombstone: the marker of a removed file.
 func (j *Journal) ListFiles(ctx context.Context) (map[string]bool, error) {
+	if err := j.repairIfBehind(ctx); err != nil {
+		return nil, err
+	}
 	node, err := j.node(ctx)
 	if err != nil {
 		return nil, j.translate("read", err)
@@ -106,8 +84,6 @@ func (j *Journal) ListFiles(ctx context.Context) (map[string]bool, error) {
 // Clear removes all records and files, so that a backup can be imported. This server must be the leader, and no
 // other can become leader until the import is complete.
 func (j *Journal) Clear(ctx context.Context) error {
-	j.writeMu.Lock()
-	defer j.writeMu.Unlock()
 	t, err := j.currentTerm(ctx)
 	if err != nil {
 		return err
@@ -121,6 +97,10 @@ func (j *Journal) Clear(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	j.writeMu.Lock()
+	defer j.writeMu.Unlock()
+	j.files.writeMu.Lock()
+	defer j.files.writeMu.Unlock()
 	m, err := j.readMetadata(ctx)
 	if err != nil {
 		return j.translate("read", err)
@@ -133,7 +113,9 @@ func (j *Journal) Clear(ctx context.Context) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	t.tail = position{}
-	j.watermark = position{}
+	t.filesTail = position{}
+	j.files.cache, j.files.cachedBytes = nil, 0
+	j.watermark = watermark{}
 	j.cache.reset(t.tail)
 	return nil
 }

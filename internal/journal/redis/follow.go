@@ -16,7 +16,7 @@ import (
 // Each record is stored with a chain hash: the hash of its data and of the previous record's chain hash. A position is
 // a sequence number with its chain hash, so it identifies the whole history up to that record. If the next record does
 // not continue the follower's position, the log was compacted or has diverged (after a Redis failover, for example),
-// and the follower reloads from the latest snapshot.
+// and the follower reloads from the latest snapshot. It never reloads a log that lacks acknowledged writes.
 
 // followBlock is how long XREAD blocks for the next record.
 const followBlock = 500 * time.Millisecond
@@ -52,11 +52,18 @@ func (j *Journal) Follow(ctx context.Context, after uint64, reset, record func(u
 	j.mu.Unlock()
 	f.pos = position{after, chain}
 	f.needsReload = !known
+	var behindSince time.Time // when the store was first seen to lack acknowledged writes, or zero
 	for {
 		if err := j.checkOpen(ctx); err != nil {
 			return err
 		}
 		err := f.step(ctx)
+		code := journal.CodeOf(err)
+		if code != journal.ErrBehind {
+			behindSince = time.Time{}
+		} else if behindSince.IsZero() {
+			behindSince = time.Now()
+		}
 		switch {
 		case f.fatal != nil:
 			return f.fatal
@@ -67,8 +74,8 @@ func (j *Journal) Follow(ctx context.Context, after uint64, reset, record func(u
 		}
 		// Corruption is retried too, because a concurrent compaction has the same symptoms. The leader detects
 		// real corruption. An error without a code comes straight from the Redis client.
-		code := journal.CodeOf(err)
-		retryable := code == journal.ErrFailed || code == journal.ErrCorrupt || code == "" && isTransient(err)
+		retryable := code == journal.ErrFailed || code == journal.ErrCorrupt || code == "" && isTransient(err) ||
+			code == journal.ErrBehind && time.Since(behindSince) < journal.RepairLeases*j.opts.Lease
 		if !retryable {
 			return j.translate("follow", err)
 		}
@@ -89,9 +96,8 @@ type follower struct {
 	pos           position // the last record delivered
 	needsReload   bool     // the next step restarts from the snapshot
 	reset, record func(uint64, []byte) error
-	fatal         error // ends Follow: a callback failed, or the store has lost data for good
+	fatal         error // ends Follow: a callback failed
 	lastWarning   time.Time
-	behindSince   time.Time // when the store was first seen to lack acknowledged records, or zero
 }
 
 // step delivers the next page of records, or reloads if necessary.
@@ -137,47 +143,46 @@ func (f *follower) step(ctx context.Context) error {
 // checkLog advances the watermark (the last record known to be acknowledged), and requests a reload if the log was
 // compacted or has diverged.
 func (f *follower) checkLog(ctx context.Context) error {
+	w := f.j.currentWatermark()
 	s, m, err := f.j.readStatus(ctx)
+	if err == nil {
+		err = f.j.checkWatermark(ctx, w, m)
+	}
+	if err == nil && m.ackedSeq > w.records.seq && m.ackedSeq <= m.lastSeq {
+		err = f.adoptWatermark(ctx, m)
+	}
 	if err != nil {
 		return err
 	}
-
-	f.j.mu.Lock()
-	// Adopt the watermark that is stored in Redis (m.ackedSeq), if it is within the log and ahead of this server's.
-	// Redis stores only its sequence number, so its chain hash must come from this server's cache.
-	if chain, known := f.j.cache.hashAt(m.ackedSeq); known && m.ackedSeq <= m.lastSeq && m.ackedSeq > f.j.watermark.seq {
-		f.j.watermark = position{m.ackedSeq, chain}
-	}
-	f.j.mu.Unlock()
-	f.j.saveWatermark()
 
 	switch {
 	case m.snapshotSeq > f.pos.seq: // The next record was compacted.
 		f.needsReload = true
 	case m.lastSeq == f.pos.seq && m.chain != f.pos.chain: // The log has the same length, but different records.
 		f.needsReload = true
-	case m.lastSeq < f.pos.seq && s.Leader != "": // The log has lost records, and the leader has not restored them.
-		return f.handleRollback(ctx, m)
+	case m.lastSeq < f.pos.seq && s.Leader != "": // The log has lost records that are not known to be acknowledged.
+		f.needsReload = true
 	}
-	f.behindSince = time.Time{}
 	return nil
 }
 
-// handleRollback handles a log that now ends before the follower's position. If acknowledged records are missing, the
-// leader gets a few lease periods to notice and to restore them.
-func (f *follower) handleRollback(ctx context.Context, m metadata) error {
-	err := f.j.checkWatermark(ctx, position{m.lastSeq, m.chain})
-	switch {
-	case err == nil: // None of the lost records is known to have been acknowledged.
-		f.needsReload = true
-	case journal.CodeOf(err) != journal.ErrBehind:
-		return err
-	case f.behindSince.IsZero():
-		f.behindSince = time.Now()
-	case time.Since(f.behindSince) > recoveryLeases*f.j.opts.Lease:
-		f.fatal = err
+// adoptWatermark advances the watermark to the last record that the leader has published as acknowledged, if this
+// server has read that record.
+func (f *follower) adoptWatermark(ctx context.Context, m metadata) error {
+	f.j.mu.Lock()
+	chain, known := f.j.cache.hashAt(m.ackedSeq)
+	f.j.mu.Unlock()
+	if !known {
+		return nil
+	}
+	acked := watermark{records: position{m.ackedSeq, chain}}
+	// The cache may hold an unacknowledged record of that number, from an earlier primary.
+	if differs, err := f.j.recordDiffers(ctx, acked.records, m); err != nil || differs {
 		return err
 	}
+	f.j.advanceWatermark(acked)
+	f.j.saved.advance(acked)
+	f.j.saved.sync()
 	return nil
 }
 

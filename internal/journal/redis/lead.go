@@ -1,12 +1,13 @@
 package redis
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/journal"
@@ -15,9 +16,9 @@ import (
 // This file implements leader election. The leader holds a lease, a Redis key with a TTL, and renews it three times per
 // lease period. Each acquisition increments a fencing token, with which Redis rejects writes from earlier leaders.
 //
-// A Redis failover can lose the newest records. A new leader therefore first restores any that are in its own cache,
-// and then checks the log against its watermark: the last record that it knows to be acknowledged. Records are compared
-// by their chain hash, which covers a record and all records before it.
+// A Redis failover can lose the newest writes. A new leader therefore first restores any that are in its own cache,
+// and then checks the journal against its watermark. Only the last leader is sure to have all of them, so the others
+// give it a head start on a new primary.
 
 // term is one period of leadership. It expires, by the monotonic clock, unless its lease is renewed.
 type term struct {
@@ -25,6 +26,8 @@ type term struct {
 	leaseValue    string        // the value of the lease key: "SERVER_ID TOKEN URL"
 	lost          chan struct{} // closed when the term ends
 	tail          position      // the last record; guarded by Journal.writeMu
+	filesTail     position      // the last fileBatch; guarded by fileWriter.writeMu
+	repairing     atomic.Bool   // a repair that renewLoop has started is running
 	snapshots     int           // counter that makes snapshot keys unique; guarded by Journal.writeMu
 
 	mu      sync.Mutex
@@ -65,22 +68,33 @@ func (j *Journal) endTerm(t *term) {
 	}
 }
 
+// errYielded means that the lease is free, but was left to the last leader.
+var errYielded = errors.New("the last leader has not seen this Redis primary yet")
+
 // Campaign implements journal.Shared.
 func (j *Journal) Campaign(ctx context.Context, url string) (<-chan struct{}, error) {
 	if strings.ContainsAny(url, " \n") {
 		return nil, fmt.Errorf("cannot advertise the address %q: it contains white space", url)
 	}
-	var behindSince time.Time // when Redis was first seen to lack acknowledged records, or zero
+	var behindSince time.Time   // when Redis was first seen to lack acknowledged records, or zero
+	var yieldingSince time.Time // when the last leader's head start began, or zero
 	var lastWarning time.Time
 	for {
 		if err := j.checkOpen(ctx); err != nil {
 			return nil, err
 		}
 		lost := make(chan struct{})
-		wait, err := j.tryAcquire(ctx, url, lost)
+		yield := j.opts.AwaitLastLeader && (yieldingSince.IsZero() || time.Since(yieldingSince) < headStartLeases*j.opts.Lease)
+		wait, err := j.tryAcquire(ctx, url, lost, yield)
 		switch code := journal.CodeOf(j.translate("lead", err)); {
 		case err == nil && wait == 0:
 			return lost, nil
+		case errors.Is(err, errYielded):
+			if yieldingSince.IsZero() {
+				yieldingSince = time.Now()
+				j.opts.Log.Info("Redis has a new primary: waiting for the last leader, which may have writes to restore",
+					"timeout", headStartLeases*j.opts.Lease)
+			}
 		case code == journal.ErrBehind:
 			// Another server may have the missing records, so give it time to become leader and restore them.
 			if behindSince.IsZero() {
@@ -98,7 +112,7 @@ func (j *Journal) Campaign(ctx context.Context, url string) (<-chan struct{}, er
 		case err != nil:
 			return nil, j.translate("lead", err)
 		default: // Another server holds the lease.
-			behindSince = time.Time{}
+			behindSince, yieldingSince = time.Time{}, time.Time{}
 		}
 		if wait <= 0 { // The attempt failed without giving a delay, so use the polling interval.
 			wait = j.opts.Lease / 6
@@ -112,13 +126,13 @@ func (j *Journal) Campaign(ctx context.Context, url string) (<-chan struct{}, er
 }
 
 // tryAcquire makes one attempt to acquire the lease. It returns 0 on success, or the delay before the next attempt if
-// another server holds it. lost is closed when the new term ends.
-func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}) (time.Duration, error) {
+// another server holds it. lost is closed when the new term ends. With yield, it may return errYielded.
+func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}, yield bool) (time.Duration, error) {
 	sentAt := time.Now()
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	reply, err := j.eval(callCtx, acquireScript, j.keys.forLease(), j.serverID, j.opts.Lease.Milliseconds(), url,
-		j.opts.Site, formatVersion)
+		j.opts.Site, formatVersion, yield)
 	if err != nil {
 		return 0, err
 	}
@@ -128,6 +142,8 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 		ms, _ := strconv.Atoi(reply[1]) // PTTL returns an integer.
 		// Retry just after the lease expires, but poll often enough to notice a resignation.
 		return min(max(time.Duration(ms+1)*time.Millisecond, 5*time.Millisecond), j.opts.Lease/6), nil
+	case "yield":
+		return 0, errYielded
 	case "site": // The journal's tasks run on another host or cluster, which reply[1] names.
 		return 0, journal.ErrWrongSite.Errorf(
 			"the tasks of journal %s run at %q, and this server is at %q: it can follow, but must not become leader, because it "+
@@ -141,113 +157,61 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 			j.name, strings.TrimSuffix(j.keys.meta, "meta"))
 	}
 
-	// The reply is "ok", the fencing token, and the last record's sequence number and chain hash.
+	// The reply is "ok" and the fencing token.
 	t := &term{token: reply[1], holder: reply[1] + ":" + j.serverID, lost: lost, expires: sentAt.Add(j.opts.Lease)}
 	t.leaseValue = j.serverID + " " + t.token + " " + url
-	if _, err := fmt.Sscan(reply[2], &t.tail.seq); err != nil {
-		return 0, j.corrupt("its last record is %q, which is not a number", reply[2])
-	}
-	t.tail.chain = chainHash(reply[3])
 	return 0, j.beginTerm(ctx, t)
 }
 
-// beginTerm starts a term. It restores any records that the store has lost and that are in this server's cache. It
-// fails if acknowledged records are still missing.
+// beginTerm starts a term, or releases the lease if the journal is unusable.
 func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 	j.writeMu.Lock()
 	defer j.writeMu.Unlock()
+	j.files.writeMu.Lock()
+	defer j.files.writeMu.Unlock()
 	j.mu.Lock()
 	if old := j.term; old != nil {
 		close(old.lost)
 	}
 	j.term = t
-	missing, tailInCache := j.cache.after(t.tail) // the cached records beyond the end of the stored log
 	j.mu.Unlock()
-	go j.renewLoop(t)        //nolint:gosec // A term outlives the context of Campaign.
-	err := j.loadWatermark() // Other servers that share the watermark file may have advanced it.
+	go j.renewLoop(t) //nolint:gosec // A term outlives the context of Campaign.
 
-	// Append the missing records again, one page at a time.
-	for n := 0; n < len(missing) && err == nil; n += pageRecords {
-		var records [][]byte
-		for _, k := range missing[n:min(n+pageRecords, len(missing))] {
-			records = append(records, k.data)
-		}
-		err = j.appendRecords(ctx, t, records)
-	}
-	if err == nil && len(missing) > 0 {
-		j.opts.Log.Warn("restored records that Redis had lost from this server's cache", "records", len(missing), "last", t.tail.seq)
-	}
-
-	if err == nil {
-		err = j.checkWatermark(ctx, t.tail)
-	}
-	if err == nil && (j.opts.MinReplicas > 0 || j.opts.Fsync) {
-		err = j.appendRecords(ctx, t, nil) // Wait until the previous leader's last records are durable.
-	}
+	err := j.takeOver(ctx, t)
 	if err != nil {
 		j.endTerm(t)
-		_ = j.releaseLease(ctx, t) // If this fails, the lease expires.
-		return err
+		restorable := j.currentWatermark()
+		if journal.CodeOf(err) == journal.ErrBehind { // This server has restored all it can, so it needs no head start.
+			restorable = watermark{}
+		}
+		_ = j.releaseLease(ctx, t, restorable) // If this fails, the lease expires.
 	}
-
-	j.mu.Lock()
-	if !tailInCache {
-		j.cache.reset(t.tail)
-	}
-	j.mu.Unlock()
-	return nil
+	return err
 }
 
-// checkWatermark returns ErrBehind unless the log, which ends at tail, contains the last record that this server knows
-// to be acknowledged.
-func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
-	j.mu.Lock()
-	// Take the later of the watermark in memory and the one in the watermark file.
-	watermark := j.watermark
-	if j.savedWatermark.seq > watermark.seq {
-		watermark = j.savedWatermark
+// takeOver restores the lost writes that are in this server's cache, and sets the term's tails. It fails if
+// acknowledged writes are still missing.
+func (j *Journal) takeOver(ctx context.Context, t *term) error {
+	w, err := j.loadWatermark()
+	if err != nil {
+		return err
 	}
-	j.mu.Unlock()
-	if watermark.seq == 0 {
-		return nil
+	m, err := j.readMetadataAsLeader(ctx, t)
+	if err != nil {
+		return err
 	}
-
-	// Find the chain hash that Redis has at the watermark: that of the tail, the snapshot or a record in between.
-	storedHash := tail.chain
-	if tail.seq > watermark.seq {
-		m, err := j.readMetadata(ctx)
-		if err != nil {
-			return err
-		}
-		switch {
-		case m.snapshotSeq > watermark.seq:
-			return nil // The record was compacted, so its hash is gone.
-		case m.snapshotSeq == watermark.seq:
-			storedHash = m.snapChain
-		default:
-			page, err := j.readPage(ctx, position{seq: watermark.seq - 1}, streamID(watermark.seq), 1)
-			if err != nil {
-				return err
-			}
-			if len(page) == 0 {
-				return j.corrupt("record %d is missing", watermark.seq)
-			}
-			storedHash = page[0].chain
-		}
+	if t.filesTail, err = j.rewriteFiles(ctx, t, m.files); err != nil {
+		return err
 	}
-	if tail.seq >= watermark.seq && storedHash == watermark.chain {
-		return nil
+	if t.tail, err = j.rewriteRecords(ctx, t, position{m.lastSeq, m.chain}); err != nil {
+		return err
 	}
-
-	detail := fmt.Sprintf("it ends at record %d", tail.seq)
-	if tail.seq >= watermark.seq {
-		detail = fmt.Sprintf("its record %d differs", watermark.seq)
+	m.lastSeq, m.chain, m.files = t.tail.seq, t.tail.chain, t.filesTail
+	if err := j.checkWatermark(ctx, w, m); err != nil {
+		return err
 	}
-	return journal.ErrBehind.Errorf(
-		"journal %s has lost what was acknowledged: this server knows of record %d, and %s. Continuing would lose tasks or run "+
-			"some twice, so this server does not become leader. Restore newer Redis data, or import the newest export; to continue "+
-			"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)",
-		j.name, watermark.seq, detail, cmp.Or(j.opts.WatermarkFile, "the cached state, by a restart,"))
+	// This server will act on the previous leader's last records, so they must be durable and in the watermark.
+	return j.appendRecords(ctx, t, nil)
 }
 
 // renewLoop renews the lease until the term ends.
@@ -276,7 +240,7 @@ func (j *Journal) renewLoop(t *term) {
 		case err != nil:
 			t.setLastError(err)
 			wait = retryDelay
-		case reply[0] != "ok":
+		case reply[0] == "deposed":
 			j.opts.Log.Warn("another server is the leader now", "holder", reply[1])
 			return
 		default:
@@ -285,21 +249,26 @@ func (j *Journal) renewLoop(t *term) {
 			t.err = nil
 			t.mu.Unlock()
 			wait = interval
-			j.saveWatermark()
+			if reply[0] == "sequence" && t.repairing.CompareAndSwap(false, true) {
+				go func() { // The repair can take longer than the lease.
+					defer t.repairing.Store(false)
+					_ = j.repair(context.Background(), t) // It logs its failure.
+				}()
+			}
+			j.saved.sync()
 		}
 	}
 }
 
 func (j *Journal) renew(ctx context.Context, t *term) ([]string, error) {
-	j.mu.Lock()
-	acked := j.watermark.seq
-	j.mu.Unlock()
+	w := j.currentWatermark()
 	return j.eval(ctx, renewScript, j.keys.forLease(), t.holder, t.leaseValue, j.opts.Lease.Milliseconds(),
-		formatSeq(acked))
+		formatSeq(w.records.seq), formatSeq(w.files.seq))
 }
 
 // Resign implements journal.Shared.
 func (j *Journal) Resign(ctx context.Context) error {
+	_ = j.repairIfBehind(ctx) // The cache may be about to go. If this fails, the watermark still shows the loss.
 	j.writeMu.Lock()
 	defer j.writeMu.Unlock()
 	j.mu.Lock()
@@ -309,12 +278,13 @@ func (j *Journal) Resign(ctx context.Context) error {
 		return nil
 	}
 	j.endTerm(t)
-	return j.releaseLease(ctx, t)
+	return j.releaseLease(ctx, t, j.currentWatermark())
 }
 
-// releaseLease deletes the lease in Redis, if t still holds it.
-func (j *Journal) releaseLease(ctx context.Context, t *term) error {
-	_, err := j.eval(ctx, resignScript, j.keys.forLease(), t.holder)
+// releaseLease deletes the lease in Redis, if t still holds it. If Redis ends before restorable, this server gets a
+// head start in the next election.
+func (j *Journal) releaseLease(ctx context.Context, t *term, restorable watermark) error {
+	_, err := j.eval(ctx, resignScript, j.keys.forLease(), t.holder, formatSeq(restorable.records.seq), formatSeq(restorable.files.seq))
 	return j.translate("resign from", err)
 }
 

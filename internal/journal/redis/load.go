@@ -29,6 +29,9 @@ const (
 // Snapshot implements journal.Journal. It uploads the state in chunks under a new key. One script then makes that
 // key the current snapshot, and deletes the old snapshot and the records up to seq.
 func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error {
+	if err := j.repairIfBehind(ctx); err != nil {
+		return err
+	}
 	j.writeMu.Lock()
 	defer j.writeMu.Unlock()
 	t, err := j.currentTerm(ctx)
@@ -139,6 +142,7 @@ type metadata struct {
 	lastSeq, snapshotSeq, ackedSeq uint64    // sequence numbers of the last record, the snapshot and the last acknowledged record
 	chain, snapChain               chainHash // the chain hashes at lastSeq and at snapshotSeq
 	snapChunks                     uint64
+	files                          position // the last fileBatch
 }
 
 func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
@@ -157,6 +161,7 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 		snapSum:   h["snap_sum"],
 		chain:     chainHash(h["chain"]),
 		snapChain: chainHash(h["snap_chain"]),
+		files:     position{chain: chainHash(h["file_batch_id"])},
 	}
 	if m.version == "" {
 		return m, nil // The journal is new.
@@ -167,7 +172,7 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 	for _, x := range []struct {
 		name string
 		into *uint64
-	}{{"last", &m.lastSeq}, {"snap", &m.snapshotSeq}, {"acked", &m.ackedSeq}, {"snap_parts", &m.snapChunks}} {
+	}{{"last", &m.lastSeq}, {"snap", &m.snapshotSeq}, {"acked", &m.ackedSeq}, {"snap_parts", &m.snapChunks}, {"file_batch", &m.files.seq}} {
 		if s := h[x.name]; s != "" {
 			if *x.into, err = strconv.ParseUint(s, 10, 64); err != nil {
 				return m, j.corrupt("its %s is %q, which is not a number", x.name, s)
@@ -183,16 +188,23 @@ func (j *Journal) versionError(version string) error {
 		j.name, version, formatVersion)
 }
 
-// Load implements journal.Journal.
+// Load implements journal.Journal. It returns ErrBehind instead of a state without acknowledged writes, in which a
+// revoked token would be valid.
 func (j *Journal) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
 	if err := j.checkOpen(ctx); err != nil {
+		return err
+	}
+	w, err := j.loadWatermark()
+	if err != nil {
 		return err
 	}
 	m, err := j.readMetadata(ctx)
 	if err != nil {
 		return j.translate("read", err)
 	}
-	err = j.load(ctx, m, snapshot, record)
+	if err = j.translate("read", j.checkWatermark(ctx, w, m)); err == nil {
+		err = j.load(ctx, m, snapshot, record)
+	}
 	// A concurrent snapshot deletes records, which looks like corruption.
 	if journal.CodeOf(err) == journal.ErrCorrupt {
 		if current, metaErr := j.readMetadata(ctx); metaErr == nil && current.snapKey != m.snapKey {

@@ -30,6 +30,7 @@ type Options struct {
 	Lease                time.Duration // duration of the leader's lease; default DefaultLease
 	Site                 string        // where this server runs tasks; if set, it must match the journal's to become leader
 	WatermarkFile        string        // stores the last acknowledged position, to detect a rollback of Redis across restarts; optional
+	AwaitLastLeader      bool          // on a new Redis primary, gives the last leader a head start to restore lost writes
 	AllowUnreachable     bool          // lets Open succeed while Redis is unreachable
 	Log                  *slog.Logger
 }
@@ -55,7 +56,8 @@ func Open(ctx context.Context, o Options) (*Journal, error) {
 	server := make([]byte, 8)
 	rand.Read(server) // never fails
 	j := &Journal{opts: o, client: newClient(u.client), name: u.redacted, serverID: hex.EncodeToString(server), keys: newKeys(u.journal)}
-	if err = j.loadWatermark(); err == nil {
+	j.saved = watermarkFile{path: o.WatermarkFile, log: o.Log}
+	if _, err = j.loadWatermark(); err == nil {
 		err = j.connect(ctx)
 	}
 	if err != nil {

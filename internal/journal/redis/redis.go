@@ -5,7 +5,8 @@
 // preceding record, which makes a retry after a lost reply idempotent. Records form a hash chain, which
 // reveals a store that was rolled back or has diverged.
 //
-// An Append is one round trip, including the wait for replicas. Each server caches the latest 32 MiB of records.
+// An Append is one round trip, including the wait for replicas. Each server caches the latest 32 MiB of records, and
+// as much of the files that it has written.
 package redis
 
 import (
@@ -33,27 +34,29 @@ type Journal struct {
 	keys     keys
 
 	writeMu sync.Mutex // serializes appends and snapshots
+	files   fileWriter
+	saved   watermarkFile
 
-	mu             sync.Mutex
-	closed         bool
-	term           *term // the current period of leadership; nil unless this server is the leader
-	cache          recordCache
-	watermark      position // the last record known to be acknowledged
-	savedWatermark position // the watermark as stored on disk
+	mu        sync.Mutex
+	closed    bool
+	term      *term // the current period of leadership; nil unless this server is the leader
+	cache     recordCache
+	watermark watermark
 }
 
 // keys holds the names of a journal's Redis keys; snap and file are prefixes. See scripts.go and files.go.
-type keys struct{ meta, records, lease, snap, files, file string }
+type keys struct{ meta, records, lease, snap, files, file, fileBatches string }
 
 func newKeys(name string) keys {
 	tag := "gpupool:{" + name + "}:"
 	return keys{
-		meta:    tag + "meta",
-		records: tag + "facts",
-		lease:   tag + "lease",
-		snap:    tag + "snap:",
-		files:   tag + "files",
-		file:    tag + "file:",
+		meta:        tag + "meta",
+		records:     tag + "facts",
+		lease:       tag + "lease",
+		snap:        tag + "snap:",
+		files:       tag + "files",
+		file:        tag + "file:",
+		fileBatches: tag + "file-batches",
 	}
 }
 
@@ -108,20 +111,20 @@ func (j *Journal) Append(ctx context.Context, records [][]byte) (uint64, error) 
 
 // appendRecords appends records and advances the term's tail. The caller holds writeMu.
 func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) error {
-	args := []any{t.holder, t.token, formatSeq(t.tail.seq), string(t.tail.chain), ""}
-	chains := make([]chainHash, len(records))
+	chained := make([]cachedRecord, len(records))
 	c := t.tail.chain
 	for i, r := range records {
 		c = c.next(r)
-		chains[i] = c
-		args = append(args, string(c), r)
+		chained[i] = cachedRecord{c, r}
 	}
-	args[4] = string(c) // the new chain hash, left empty above
-	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.records}, args...)
-	if err == nil && reply[0] == "sequence" { // The stored log does not end at this term's tail.
-		err = journal.ErrBehind.Errorf(
-			"journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
-				"Nothing more is written in this term", j.name, reply[1], t.tail.seq)
+	end, err := j.storeRecords(ctx, t, t.tail, chained)
+	if journal.CodeOf(err) == journal.ErrBehind {
+		if err = j.repairRecords(ctx, t); err == nil {
+			end, err = j.storeRecords(ctx, t, t.tail, chained)
+		}
+	}
+	if err == nil {
+		err = j.acknowledge(watermark{records: t.tail}, watermark{records: end})
 	}
 	if err != nil {
 		j.endTerm(t) // The outcome is unknown until the next leader loads the log.
@@ -133,12 +136,28 @@ func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) 
 	if j.cache.end() != t.tail {
 		j.cache.reset(t.tail)
 	}
-	for i, r := range records {
-		j.cache.push(chains[i], r)
+	for _, r := range chained {
+		j.cache.push(r.chain, r.data)
 	}
-	t.tail = position{t.tail.seq + uint64(len(records)), c}
-	j.watermark = t.tail
+	t.tail = end
 	return nil
+}
+
+// storeRecords writes records durably, and returns the new end of the log. It returns ErrBehind unless the stored log
+// ends at previous.
+func (j *Journal) storeRecords(ctx context.Context, t *term, previous position, records []cachedRecord) (position, error) {
+	args := []any{t.holder, t.token, formatSeq(previous.seq), string(previous.chain), ""}
+	end := previous
+	for _, r := range records {
+		end = position{end.seq + 1, r.chain}
+		args = append(args, string(r.chain), r.data)
+	}
+	args[4] = string(end.chain) // It was left empty above.
+	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.records}, args...)
+	if err == nil && reply[0] == "sequence" {
+		err = j.behind("record %d, and it ends at record %s", previous.seq, reply[1])
+	}
+	return end, err
 }
 
 // evaluator is eval or evalDurably.
@@ -250,9 +269,12 @@ const (
 	replicaFsyncWait   = 1500 * time.Millisecond
 	writeTimeoutLeases = 4 // lease periods for which a write is retried
 
-	recoveryLeases = 3 // lease periods to wait for another server to restore lost records
-	minBackoff     = 10 * time.Millisecond
-	maxBackoff     = 250 * time.Millisecond
+	headStartLeases = 2 // lease periods for which only the last leader may lead on a new primary
+	// recoveryLeases is what remains of journal.RepairLeases after the old lease and the head start.
+	recoveryLeases = journal.RepairLeases - 1 - headStartLeases
+
+	minBackoff = 10 * time.Millisecond
+	maxBackoff = 250 * time.Millisecond
 )
 
 // Close implements journal.Journal. A leader resigns first.
@@ -266,7 +288,7 @@ func (j *Journal) Close() error {
 	j.mu.Lock()
 	j.closed = true
 	j.mu.Unlock()
-	j.saveWatermark()
+	j.saved.sync()
 	return j.client.Close()
 }
 

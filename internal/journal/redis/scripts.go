@@ -12,7 +12,8 @@ import "github.com/redis/go-redis/v9"
 //
 //	meta   hash: version, last and chain (of the newest record), acked (the last acknowledged
 //	       record), snap, snap_chain, snap_key, snap_parts, snap_sum, token (the newest
-//	       fencing token), holder (TOKEN:SERVER), site, copy ("half" during an import)
+//	       fencing token), holder (TOKEN:SERVER), site, copy ("half" during an import), file_batch and
+//	       file_batch_id (of the newest fileBatch), primary (see primaryID)
 //	facts  stream: a record has the id SEQ-0 and the fields d (bytes), c (chain), t (token)
 //	lease  string with an expiry: SERVER TOKEN URL
 //	snap:* hashes with the numbered chunks of a snapshot; snap_key is the committed one
@@ -20,45 +21,62 @@ import "github.com/redis/go-redis/v9"
 // Each script returns a list whose first element is the outcome. In the scripts, m[i] is the i-th field that the
 // opening HMGET names, or false if that field is not set.
 
+// primaryID defines a Lua function that identifies the Redis primary, or returns "" if the ACL forbids INFO. A replica
+// gets a new replication ID when it is promoted. meta names the last primary on which the holder has found all its
+// writes, or none after the holder has resigned.
+const primaryID = `
+local function primaryID()
+  local info = redis.pcall('INFO', 'replication')
+  return type(info) == 'string' and string.match(info, 'master_replid:(%x+)') or ''
+end`
+
 // acquireScript takes the lease unless another server holds it.
-// KEYS: meta, lease. ARGV: server, TTL in ms, URL, site, version.
-// Returns: ok TOKEN LAST CHAIN; held PTTL LEASE; site SITE; version VERSION; half (an import is incomplete).
+// KEYS: meta, lease. ARGV: server, TTL in ms, URL, site, version, whether to yield to the last leader (1 or 0).
+// Returns: ok TOKEN; yield; held PTTL LEASE; site SITE; version VERSION; half (an import is incomplete).
 //
 // The checks reject, in this order: another format version, a lease that another server holds, an incomplete import,
-// and a journal whose tasks run at another site (host or cluster). The script then initializes the journal if it is
-// new, increments the fencing token and sets the lease.
-var acquireScript = redis.NewScript(`
-local m = redis.call('HMGET', KEYS[1], 'version', 'site', 'copy')
+// a journal whose tasks run at another site (host or cluster), and a primary that the last leader has not seen. The
+// script then initializes the journal if it is new, increments the fencing token and sets the lease.
+var acquireScript = redis.NewScript(primaryID + `
+local m = redis.call('HMGET', KEYS[1], 'version', 'site', 'copy', 'primary', 'holder')
 if m[1] and m[1] ~= ARGV[5] then return {'version', m[1]} end
 local lease = redis.call('GET', KEYS[2])
 if lease and string.sub(lease, 1, #ARGV[1]) ~= ARGV[1] then return {'held', tostring(redis.call('PTTL', KEYS[2])), lease} end
 if m[3] == 'half' then return {'half'} end
 if m[2] and m[2] ~= '' and ARGV[4] ~= '' and m[2] ~= ARGV[4] then return {'site', m[2]} end
+local primary = primaryID()
+if ARGV[6] == '1' and m[4] and m[4] ~= '' and m[4] ~= primary and string.sub(m[5] or '', -#ARGV[1]) ~= ARGV[1] then return {'yield'} end
 if not m[1] then redis.call('HSET', KEYS[1], 'version', ARGV[5], 'last', '0', 'chain', '', 'acked', '0') end
 if ARGV[4] ~= '' then redis.call('HSET', KEYS[1], 'site', ARGV[4]) end
 local token = string.format('%d', redis.call('HINCRBY', KEYS[1], 'token', 1))
-redis.call('HSET', KEYS[1], 'holder', token .. ':' .. ARGV[1])
+redis.call('HSET', KEYS[1], 'holder', token .. ':' .. ARGV[1], 'primary', primary)
 redis.call('SET', KEYS[2], ARGV[1] .. ' ' .. token .. ' ' .. ARGV[3], 'PX', ARGV[2])
-local at = redis.call('HMGET', KEYS[1], 'last', 'chain')
-return {'ok', token, at[1], at[2]}
+return {'ok', token}
 `)
 
 // renewScript extends the lease if the caller was the last to acquire it.
-// KEYS: meta, lease. ARGV: holder, lease value, TTL in ms, acked.
-// Returns: ok; deposed HOLDER.
-var renewScript = redis.NewScript(`
-local m = redis.call('HMGET', KEYS[1], 'holder', 'acked')
+// KEYS: meta, lease. ARGV: holder, lease value, TTL in ms, the last acknowledged record and file batch.
+// Returns: ok; sequence (renewed, but acknowledged writes are missing); deposed HOLDER.
+var renewScript = redis.NewScript(primaryID + `
+local m = redis.call('HMGET', KEYS[1], 'holder', 'acked', 'last', 'file_batch', 'primary')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end
-if tonumber(ARGV[4]) > tonumber(m[2] or '0') then redis.call('HSET', KEYS[1], 'acked', ARGV[4]) end
 redis.call('SET', KEYS[2], ARGV[2], 'PX', ARGV[3])
+if tonumber(ARGV[4]) > tonumber(m[3]) or tonumber(ARGV[5]) > tonumber(m[4] or '0') then return {'sequence'} end
+if tonumber(ARGV[4]) > tonumber(m[2] or '0') then redis.call('HSET', KEYS[1], 'acked', ARGV[4]) end
+local primary = primaryID()
+if m[5] ~= primary then redis.call('HSET', KEYS[1], 'primary', primary) end
 return {'ok'}
 `)
 
-// resignScript deletes the lease if the caller still holds it.
-// KEYS: meta, lease. ARGV: holder.
+// resignScript deletes the lease if the caller still holds it. The caller gives up its head start unless writes are
+// missing, in which case it gets one even on this primary.
+// KEYS: meta, lease. ARGV: holder, the last record and file batch that the caller could restore.
 var resignScript = redis.NewScript(`
-if redis.call('HGET', KEYS[1], 'holder') ~= ARGV[1] then return {'deposed'} end
+local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'file_batch')
+if m[1] ~= ARGV[1] then return {'deposed'} end
 redis.call('DEL', KEYS[2])
+local missing = tonumber(ARGV[2]) > tonumber(m[2]) or tonumber(ARGV[3]) > tonumber(m[3] or '0')
+redis.call('HSET', KEYS[1], 'primary', missing and 'earlier' or '')
 return {'ok'}
 `)
 

@@ -1,63 +1,112 @@
 package redis
 
 import (
-	"encoding/hex"
-	"encoding/json"
-	"errors"
-	"io/fs"
-	"os"
+	"cmp"
+	"context"
+	"fmt"
 
-	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// watermarkFile stores, on the server's own disk, the last record known to be acknowledged (the watermark).
-// If Redis lacks that record after a restart, it has been rolled back to older data. The file lags by up to a second,
-// which can hide a small rollback but never causes a false alarm.
-type watermarkFile struct {
-	Acknowledged uint64 `json:"acknowledged"` // the record's sequence number
-	Chain        string `json:"chain"`        // the hash of the record and all before it, in hexadecimal
+// watermark holds the last writes that are known to be acknowledged. A Redis that lacks either has been rolled back,
+// by a failover or a restore, and no server that knows of them loads, follows or leads it.
+type watermark struct {
+	records position
+	files   position // see fileBatch
 }
 
-// loadWatermark reads the watermark file, if there is one.
-func (j *Journal) loadWatermark() error {
-	if j.opts.WatermarkFile == "" {
-		return nil
+// merge returns the later position of each kind.
+func (w watermark) merge(other watermark) watermark {
+	if other.records.seq > w.records.seq {
+		w.records = other.records
 	}
-	b, err := os.ReadFile(j.opts.WatermarkFile)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+	if other.files.seq > w.files.seq {
+		w.files = other.files
 	}
-	var f watermarkFile
-	if err == nil {
-		err = json.Unmarshal(b, &f)
-	}
-	c, hexErr := hex.DecodeString(f.Chain)
-	if err = errors.Join(err, hexErr); err != nil {
-		return journal.Wrapf(err, journal.ErrFailed, "cannot read the journal's last acknowledged position from %s (%s): "+
-			"remove the file if you are sure that Redis was not restored to older data", j.opts.WatermarkFile, err)
-	}
+	return w
+}
+
+// advanceWatermark merges w into the watermark in memory, and returns the result.
+func (j *Journal) advanceWatermark(w watermark) watermark {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if f.Acknowledged >= j.savedWatermark.seq { // A slower server may have overwritten a newer value.
-		j.savedWatermark = position{f.Acknowledged, chainHash(c)}
+	j.watermark = j.watermark.merge(w)
+	return j.watermark
+}
+
+func (j *Journal) currentWatermark() watermark { return j.advanceWatermark(watermark{}) }
+
+// loadWatermark returns the watermark, including what other servers of this data directory have acknowledged.
+func (j *Journal) loadWatermark() (watermark, error) {
+	saved, err := j.saved.read()
+	if err != nil {
+		return saved, journal.Wrapf(err, journal.ErrFailed, "cannot read the journal's last acknowledged position from %s (%s): "+
+			"remove the file if you are sure that Redis was not restored to older data", j.opts.WatermarkFile, err)
+	}
+	return j.advanceWatermark(saved), nil
+}
+
+// acknowledge saves the watermark of a write that has moved the journal from one position to another. The write's
+// caller must not learn of its success before that. The kind of position that the write did not move is zero in both.
+//
+// During a failover there can be two primaries, each with a leader. If those share a watermark file, the one that
+// writes second finds the other's position there, and fails.
+func (j *Journal) acknowledge(from, to watermark) error {
+	continues := func(saved, from, to position) bool { return to.seq == 0 || saved.seq < from.seq || saved == from }
+	ok := j.saved.advanceIf(to, func(saved watermark) bool {
+		return continues(saved.records, from.records, to.records) && continues(saved.files, from.files, to.files)
+	})
+	if !ok {
+		return j.deposed("another server of this data directory has acknowledged later writes", nil)
+	}
+	j.advanceWatermark(to)
+	return nil
+}
+
+// checkWatermark returns ErrBehind unless the journal contains the writes of w. Read m after w, or a write in between
+// would seem lost.
+func (j *Journal) checkWatermark(ctx context.Context, w watermark, m metadata) error {
+	if m.lastSeq < w.records.seq {
+		return j.behind("record %d, and it ends at record %d", w.records.seq, m.lastSeq)
+	}
+	if differs, err := j.recordDiffers(ctx, w.records, m); err != nil || differs {
+		return cmp.Or(err, j.behind("record %d, and its record %[1]d differs", w.records.seq))
+	}
+	if found, err := j.hasFileBatch(ctx, w.files, m); !found {
+		return cmp.Or(err, j.behindOnFiles(w.files))
 	}
 	return nil
 }
 
-// saveWatermark writes the watermark file if the watermark has advanced.
-func (j *Journal) saveWatermark() {
-	j.mu.Lock()
-	acked, saved := j.watermark, j.savedWatermark
-	if acked.seq > saved.seq {
-		j.savedWatermark = acked
+// recordDiffers reports whether the log has another chain hash at p, which is not beyond its end.
+func (j *Journal) recordDiffers(ctx context.Context, p position, m metadata) (bool, error) {
+	switch {
+	case p.seq == 0 || p.seq < m.snapshotSeq: // The hash of a compacted record is gone.
+		return false, nil
+	case p.seq == m.lastSeq:
+		return p.chain != m.chain, nil
+	case p.seq == m.snapshotSeq:
+		return p.chain != m.snapChain, nil
 	}
-	j.mu.Unlock()
-	if j.opts.WatermarkFile == "" || acked.seq <= saved.seq {
-		return
+	page, err := j.readPage(ctx, position{seq: p.seq - 1}, streamID(p.seq), 1)
+	if err != nil {
+		return false, err
 	}
-	b, _ := json.Marshal(watermarkFile{acked.seq, hex.EncodeToString([]byte(acked.chain))}) // A number and a string always encode.
-	if err := fsutil.WriteFile(j.opts.WatermarkFile, append(b, '\n'), 0o600); err != nil {
-		j.opts.Log.Warn("cannot save the journal's position: after a restart, a rollback of Redis would go undetected", "err", err)
+	if len(page) == 0 {
+		return false, j.corrupt("record %d is missing", p.seq)
 	}
+	return page[0].chain != p.chain, nil
+}
+
+// behind returns ErrBehind. The format completes "this server knows of".
+func (j *Journal) behind(format string, args ...any) error {
+	return journal.ErrBehind.Errorf(
+		"journal %s has lost what was acknowledged: this server knows of %s. Continuing could lose tasks, run some twice or "+
+			"accept revoked keys, so this server refuses the journal. Restore newer Redis data, or import the newest export; to continue "+
+			"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)",
+		j.name, fmt.Sprintf(format, args...), cmp.Or(j.opts.WatermarkFile, "the cached state, by a restart,"))
+}
+
+func (j *Journal) behindOnFiles(known position) error {
+	return j.behind("change %d to secrets, environments or sessions, and it lacks that change", known.seq)
 }

@@ -26,13 +26,15 @@ func TestWatermarkAcrossRestart(t *testing.T) {
 	acquire := func(name, watermark string) (*Journal, error) {
 		j, err := Open(t.Context(), Options{URL: s.URL() + "?name=" + name, Lease: time.Hour, WatermarkFile: watermark})
 		must(err)
-		_, err = j.tryAcquire(t.Context(), "http://a", make(chan struct{}))
+		_, err = j.tryAcquire(t.Context(), "http://a", make(chan struct{}), false /* yield */)
 		return j, err
 	}
 	j, err := acquire("original", file)
 	must(err)
 	journaltest.AppendAll(t, j, "a", "b")
 	must(j.Close())
+	original, err := os.ReadFile(file)
+	must(err)
 
 	for name, c := range map[string]struct {
 		records  string
@@ -55,6 +57,7 @@ func TestWatermarkAcrossRestart(t *testing.T) {
 		must(j.Resign(t.Context()))
 		must(j.Close())
 
+		must(os.WriteFile(file, original, 0o600)) // An election advances it.
 		j, err = acquire(name, file)
 		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)
@@ -65,5 +68,19 @@ func TestWatermarkAcrossRestart(t *testing.T) {
 	must(os.WriteFile(file, []byte("{"), 0o600))
 	if _, err := Open(t.Context(), Options{URL: s.URL(), WatermarkFile: file}); !strings.Contains(fmt.Sprint(err), file) {
 		t.Errorf("a corrupt file: got %v", err)
+	}
+}
+
+// During a rolling upgrade, a server of 0.6.0 replaces the file with a shorter one.
+func TestWatermarkFileOfEarlierRelease(t *testing.T) {
+	f := watermarkFile{path: filepath.Join(t.TempDir(), "watermark")}
+	f.advance(watermark{records: position{1, "a"}})
+	if err := os.WriteFile(f.path, []byte(`{"acknowledged":7,"chain":"62"}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f.advance(watermark{position{6, "older"}, position{1, "a long ID"}})
+	f.advance(watermark{files: position{2, "c"}})
+	if got, err := f.read(); got != (watermark{position{7, "b"}, position{2, "c"}}) {
+		t.Errorf("got %v, %v", got, err)
 	}
 }

@@ -86,11 +86,7 @@ func (m *Member) Run(ctx context.Context) error {
 		if leadErr != nil && ctx.Err() == nil {
 			m.Log.Error("this server is stepping down as leader", "err", leadErr)
 		}
-		resignCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resignTimeout)
-		if err := m.Journal.Resign(resignCtx); err != nil {
-			m.Log.Debug("cannot release the leader lease; it will expire", "err", err)
-		}
-		cancel()
+		m.resign(ctx)
 		m.leaderURL.Store(nil)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // This is a normal shutdown.
@@ -99,8 +95,42 @@ func (m *Member) Run(ctx context.Context) error {
 			return fatal.error
 		}
 		if m.OnlyLeaderWatchesSite {
+			m.repairBeforeExit(ctx)
 			return errors.New("this server lost leadership and is exiting: restart it, and it joins as a follower")
 		}
+	}
+}
+
+func (m *Member) resign(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resignTimeout)
+	defer cancel()
+	if err := m.Journal.Resign(ctx); err != nil {
+		m.Log.Debug("cannot release the leader lease; it will expire", "err", err)
+	}
+}
+
+// repairTimeout is how long a former leader delays its exit for Redis. By default, Sentinel fails over after 30 s.
+const repairTimeout = 45 * time.Second
+
+// repairBeforeExit takes the lease once more, unless another server has it. If a Redis failover has ended the term,
+// this process may hold the only copy of its last writes, which an election restores.
+func (m *Member) repairBeforeExit(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
+	defer cancel()
+	go func() {
+		defer cancel()
+		for ctx.Err() == nil {
+			if s, err := m.Journal.Status(ctx); err == nil && s.Leader != "" && !s.Self {
+				return
+			}
+			select {
+			case <-ctx.Done():
+			case <-time.After(pollInterval):
+			}
+		}
+	}()
+	if _, err := m.Journal.Campaign(ctx, m.URL); err == nil {
+		m.resign(ctx)
 	}
 }
 
@@ -169,8 +199,9 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 }
 
 // openLoop recovers the state from the journal, retrying transient errors. Corruption is retried briefly too, because
-// a Redis failover during the read has the same symptoms.
+// a Redis failover during the read has the same symptoms. Lost writes are awaited while a server may restore them.
 func (m *Member) openLoop(ctx context.Context) (*loop.Loop, error) {
+	var behindFor time.Duration
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
 		l, err := m.Open(ctx)
 		if err == nil {
@@ -180,6 +211,11 @@ func (m *Member) openLoop(ctx context.Context) (*loop.Loop, error) {
 		// Corruption is retried five times, after pauses of 50, 100, 200, 400 and 800 ms. ErrFailed is retried without
 		// limit.
 		retryable := ok && (e.Code == journal.ErrFailed || e.Code == journal.ErrCorrupt && pause <= time.Second)
+		if ok && e.Code == journal.ErrBehind {
+			retryable = behindFor < journal.RepairLeases*m.Lease
+			pause = min(pause, m.Lease/6)
+			behindFor += pause
+		}
 		if !retryable {
 			return nil, err
 		}

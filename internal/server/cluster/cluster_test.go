@@ -163,6 +163,15 @@ func TestRoleChanges(t *testing.T) {
 		{"elected", nil, elect, "leader", 2, 0},
 		{"deposed", nil, depose, "follower", 3, 1},
 		{"deposed on a leader-only site", leaderOnly, depose, "exit: this server lost leadership", 2, 1},
+		{"repairs before it exits", leaderOnly, func(m *testMember) { depose(m); elect(m) }, "exit: this server lost leadership", 2, 2},
+		{"exits at once for a successor", leaderOnly, func(m *testMember) {
+			m.journal.status.Store(&journal.Status{Leader: "http://other"})
+			depose(m)
+			synctest.Wait()
+			elect(m)
+		}, "exit: this server lost leadership", 2, 1},
+		{"lost writes return", failOpen(journal.ErrBehind, 20), elect, "leader", 2, 0},
+		{"lost writes stay lost", failOpen(journal.ErrBehind, 100), func(*testMember) {}, "exit: injected", 0, 0},
 		{"follower stops", nil, func(m *testMember) { m.stop() }, "exit: <nil>", 1, 0},
 		{"leader stops", leaderOnly, func(m *testMember) { elect(m); settle(); m.stop() }, "exit: <nil>", 2, 1},
 		{"election fails", nil, func(m *testMember) { m.journal.elect <- injected }, "exit: injected", 1, 0},

@@ -58,6 +58,7 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 	ro := RedisOptions(c)
 	ro.Site = site
 	ro.WatermarkFile = watermark
+	ro.AwaitLastLeader = true
 	ro.Log = log
 	ro.AllowUnreachable = true
 	j, err := redis.Open(ctx, ro)

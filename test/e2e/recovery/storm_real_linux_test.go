@@ -29,8 +29,8 @@ import (
 
 // TestRealStorm runs three servers on a Redis with two replicas and three sentinels, each in its own network
 // namespace. While clients submit, machines are killed, paused, partitioned and run out of disk. No acknowledged
-// task may be lost or run twice, and no deposed leader may write. GPUPOOL_STORM_FAULTS sets the number of faults
-// (make storm-real: 100).
+// write may be lost, no task may run twice, no server may exit, and no deposed leader may write.
+// GPUPOOL_STORM_FAULTS sets the number of faults (make storm-real: 100).
 func TestRealStorm(t *testing.T) {
 	hosttest.Long(t)
 	faults := 6
@@ -57,6 +57,16 @@ func TestRealStorm(t *testing.T) {
 	for c := range 3 {
 		clients.Go(func() { s.submit(flow, c) })
 	}
+	var apis []*client.Client
+	for _, m := range s.servers {
+		apis = append(apis, clientOf(m, m.Token()))
+	}
+	clients.Go(func() {
+		for n := 0; flow.Err() == nil; n++ {
+			s.quiet.write(flow, apis[n%len(apis)])
+			time.Sleep(300 * time.Millisecond) // The request rate is an input of the test.
+		}
+	})
 	order := s.order(faults)
 	for n, f := range order {
 		s.settle(ctx)
@@ -83,7 +93,7 @@ type storm struct {
 	http    *http.Client
 	journal string
 
-	refusals map[*harness.Replica]int // see restartAfterRefusal
+	quiet quietWrites
 
 	mu      sync.Mutex
 	acked   map[string]uint64 // task by key
@@ -114,7 +124,6 @@ const redisDisk = "size=96m"
 
 func newStorm(t *testing.T, seed uint64) *storm {
 	s := &storm{t: t, net: newNetwork(t), rng: rand.New(rand.NewPCG(seed, 1)), acked: map[string]uint64{}, nodes: map[*harness.Replica]string{}}
-	s.refusals = map[*harness.Replica]int{}
 	s.dir, s.out = t.TempDir(), filepath.Join(t.TempDir(), "out")
 	if err := os.Mkdir(s.out, 0o700); err != nil {
 		t.Fatal(err)
@@ -250,7 +259,6 @@ func (s *storm) settle(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
 	if harness.Poll(limited, func() bool {
-		s.restartAfterRefusal()
 		return s.primary() != nil && harness.Leader(ctx, s.servers) != nil
 	}) {
 		return
@@ -265,20 +273,6 @@ func (s *storm) settle(ctx context.Context) {
 		s.t.Logf("%s is a %q; its sentinel says:\n%s\n%s", m.URL, m.Role(ctx), s.cli(addr, "26379", "sentinel", "master", "primary"), log[max(0, len(log)-2000):])
 	}
 	s.t.Fatal("the servers and the store did not recover")
-}
-
-// restartAfterRefusal does systemd's job for one kind of exit. Sentinel can promote a replica that lacks acknowledged
-// records. A server that is elected before another has restored them refuses the journal, as docs/operations.md says.
-// judge still requires that no acknowledged task is lost.
-func (s *storm) restartAfterRefusal() {
-	for _, m := range s.servers {
-		if n := strings.Count(m.Log.String(), "gpupool: the journal is older than what ran here"); n > s.refusals[m] {
-			s.refusals[m] = n
-			s.t.Logf("exempt: %s refused a stale journal, and is restarted", m.URL)
-			m.StopWith(syscall.SIGKILL)
-			m.Start()
-		}
-	}
 }
 
 // faults lists the faults to inject.
@@ -466,6 +460,8 @@ return bad .. ' ' .. n`
 // judge verifies every acknowledged task.
 func (s *storm) judge(ctx context.Context) {
 	s.t.Helper()
+	s.quiet.check(ctx, s.t, s.servers)
+	s.t.Log(&s.quiet)
 	live := s.drain(ctx)
 	lost, doubled, notRun := 0, 0, 0
 	names := map[string]uint64{}
@@ -540,7 +536,7 @@ func (s *storm) drain(ctx context.Context) (live map[uint64]apitype.Task) {
 		harness.Must(s.t, err)
 		live = map[uint64]apitype.Task{}
 		for t, err := range c.Tasks(ctx, client.TaskQuery{}) {
-			if err != nil || !t.Terminal() {
+			if err != nil || !t.Terminal() && !strings.HasPrefix(t.Name, heldPrefix) {
 				return false
 			}
 			live[t.ID] = t
