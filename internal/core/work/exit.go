@@ -7,10 +7,11 @@ import (
 // Exit is the exit status of one member of a task. Only a gang has more than one member.
 type Exit struct {
 	Code             int    `json:"code"`
-	Signal           string `json:"signal,omitempty"` // "SIGKILL"; Code is then 128 + its number
-	OOM              bool   `json:"oom,omitempty"`    // killed for lack of memory
-	LostReason       string `json:"lost,omitempty"`   // why the real exit status is unknown
-	KilledExternally bool   `json:"down,omitempty"`   // killed from outside gpupool, for example by a host shutdown
+	Signal           string `json:"signal,omitempty"`    // "SIGKILL"; Code is then 128 + its number
+	OOM              bool   `json:"oom,omitempty"`       // killed for lack of memory
+	LostReason       string `json:"lost,omitempty"`      // why the real exit status is unknown
+	KilledExternally bool   `json:"down,omitempty"`      // killed from outside gpupool, for example by a host shutdown
+	CutShort         bool   `json:"cut_short,omitempty"` // processes were left to kill at the end of its grace period
 
 	ReportDelay time.Duration `json:"ago,omitempty"` // the delay between the exit and its report, if over a minute
 

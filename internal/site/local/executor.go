@@ -286,6 +286,7 @@ func (e *Executor) ExitOf(id runner.ID, st runner.Status) work.Exit {
 			OOM:              x.OOM,
 			LostReason:       x.LostReason,
 			KilledExternally: x.KilledExternally,
+			CutShort:         x.CutShort,
 			Used:             x.Used,
 			BeforeStopSignal: !e.signalled[id],
 		}

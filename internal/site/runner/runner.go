@@ -135,11 +135,12 @@ const (
 
 // Exit is how a member ended.
 type Exit struct {
-	Code             int       `json:"code"`             // of the program; 128 + the signal's number when Signal is set
-	Signal           string    `json:"signal,omitempty"` // "SIGKILL"
-	OOM              bool      `json:"oom,omitempty"`    // killed for its memory limit
-	LostReason       string    `json:"lost,omitempty"`   // if set, why the real exit status is unknown
-	KilledExternally bool      `json:"down,omitempty"`   // ended by a machine shutdown or crash, or by a pod disruption
+	Code             int       `json:"code"`                // of the program; 128 + the signal's number when Signal is set
+	Signal           string    `json:"signal,omitempty"`    // "SIGKILL"
+	OOM              bool      `json:"oom,omitempty"`       // killed for its memory limit
+	LostReason       string    `json:"lost,omitempty"`      // if set, why the real exit status is unknown
+	KilledExternally bool      `json:"down,omitempty"`      // ended by a machine shutdown or crash, or by a pod disruption
+	CutShort         bool      `json:"cut_short,omitempty"` // processes were left to kill at the end of its grace period
 	Ended            time.Time `json:"ended"`
 
 	Used *work.Usage `json:"used,omitempty"` // nil if it was not measured

@@ -80,6 +80,24 @@ while :; do sleep 0.02; done"' | cat; echo went on`
 	})
 }
 
+func TestNoDriverGoesOn(t *testing.T) {
+	const prepare = `exec 2>/dev/null; ln -s /bin/sh train; ln -s /bin/sh driver
+echo 'trap "echo saved; exit 0" TERM; echo up; while :; do sleep 0.02; done' >steps
+`
+	for name, script := range map[string]string{
+		"any program":     `./driver -c './train steps; echo went on'`,
+		"under a handler": `./driver -c 'trap : TERM; sh -c "./train steps; echo went on"; exit'`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			forEachKind(t, prepare+script+"; echo went on", func(_ *testing.T, m *member) {
+				m.start().awaitOutput("up")
+				m.stop(time.Hour, "")
+				m.expectExit(143, "up\nsaved\n")
+			})
+		})
+	}
+}
+
 func TestStopWaitsForAllProcesses(t *testing.T) {
 	t.Parallel()
 	m := newMember(t, `sh -c 'trap "sleep 0.1; echo saved; exit" TERM`+idle+`'; true`)
@@ -110,6 +128,7 @@ func TestKillAfterGracePeriod(t *testing.T) {
 	exit := m.wait()
 	expect(t, "signal", exit.Signal, "SIGKILL")
 	expect(t, "exit code", exit.Code, 137)
+	expect(t, "cut short", exit.CutShort, true)
 }
 
 func TestMPSClientIsTerminatedBeforeFatalSignal(t *testing.T) {

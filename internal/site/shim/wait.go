@@ -49,6 +49,7 @@ func reapChildren() <-chan childExit {
 // wait is the shim's main loop. It stops the member on request, and returns the program's exit once no
 // process of the member is left.
 func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runner.Exit) {
+	cutShort := false
 	var memoryCheck <-chan time.Time
 	// A member that exceeds its share of host memory gets a higher OOM score. Skip that check if the score is not
 	// managed (0) or is already at the maximum.
@@ -62,6 +63,7 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 		select {
 		case child, more := <-exits:
 			if !more {
+				exit.CutShort = cutShort
 				return exit
 			}
 			if child.pid == s.childPID && !s.childReaped {
@@ -81,6 +83,7 @@ func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runn
 		case <-s.handlerTimer:
 			s.pollHandlers()
 		case <-s.killTimer:
+			cutShort = cutShort || s.lastSignal != 0 && !time.Now().Before(s.stop.KillAt)
 			s.kill()
 			s.killTimer = time.After(50 * time.Millisecond)
 		}
