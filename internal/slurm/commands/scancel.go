@@ -13,7 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/cancelorder"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 	"github.com/gpupool/gpupool/internal/slurm/stepd"
@@ -86,32 +88,30 @@ func wholeArrays(refs []jobRef, active, selected []record) map[uint64]bool {
 	return whole
 }
 
-// cancelJobs cancels jobs. whole marks the arrays that are cancelled with a single call.
-func (inv *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []record, whole map[uint64]bool) error {
-	// Pending jobs go first, or they would start on the GPUs of the running ones.
-	var pending, running []record
-	seen := map[uint64]bool{}
-	for _, j := range slices.Backward(jobs) {
-		switch {
-		case whole[j.Array] && seen[j.Array]: // Another task already stands for this array.
-		case j.pending() && !whole[j.Array]:
-			pending = append(pending, j)
-		default: // The job has started, or stands for a whole array, which may have running tasks.
-			running = append(running, j)
-		}
-		seen[j.Array] = true
+// cancelJobs cancels jobs. whole marks the arrays that may be cancelled with a single call.
+func (inv *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []record, whole map[uint64]bool) (failure error) {
+	var tasks []*apitype.Task
+	for _, j := range jobs {
+		tasks = append(tasks, j.Task)
 	}
-	cancel := func(j record) error {
-		call := api.Cancel
-		if whole[j.Array] {
-			call = api.CancelArray
+	for _, batch := range cancelorder.Batches(tasks, whole) {
+		var some []record
+		isArray := map[uint64]bool{}
+		for _, call := range batch {
+			some, isArray[call.Task.ID] = append(some, record{Task: call.Task}), call.Array
 		}
-		if _, err := call(ctx, j.ID); !console.HasCode(err, work.CodeConflict) { // A conflict means that it has ended.
-			return err
-		}
-		return nil
+		failure = cmp.Or(failure, inv.forEachJob(some, killFailure, func(j record) error {
+			call := api.Cancel
+			if isArray[j.ID] {
+				call = api.CancelArray
+			}
+			if _, err := call(ctx, j.ID); !console.HasCode(err, work.CodeConflict) { // A conflict means that it has ended.
+				return err
+			}
+			return nil
+		}))
 	}
-	return cmp.Or(inv.forEachJob(pending, killFailure, cancel), inv.forEachJob(running, killFailure, cancel))
+	return failure
 }
 
 func signalJob(ctx context.Context, api *client.Client, j record, to job.SignalTarget, sig syscall.Signal) error {

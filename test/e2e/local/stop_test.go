@@ -23,11 +23,14 @@ def note(text):
 def save(*_):
     note("signalled")
     time.sleep(3.5)
-    print("saving", flush=True)
+    print("saving\n" * 20000, flush=True)
     note("saved" if helper.is_alive() else "lost its helper")
     helper.kill()
     sys.exit(0)
-if os.path.exists("notes"): time.sleep(600)
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+if os.path.exists("notes"):
+    open("again", "w").close()
+    time.sleep(600)
 signal.signal(signal.SIGTERM, save)
 helper = multiprocessing.get_context("fork").Process(target=time.sleep, args=[600])
 helper.start()
@@ -55,17 +58,29 @@ func stopAndCompare(t *testing.T, s *harness.Server, program, script, stop, want
 	harness.Until(t.Context(), t, "the program has written as much as in a shell, or has ended", func() bool {
 		return len(notes()) >= len(want) || s.Run("wait", "--timeout", "300ms", id).Code != 124
 	})
+	harness.Until(t.Context(), t, "the attempt has ended, so that its launcher has had the chance to go on", func() bool {
+		_, err := os.Stat(dir + "/again")
+		return s.Run("wait", "--timeout", "300ms", id).Code != 124 || err == nil || strings.Contains(notes(), "resumed")
+	})
+	got := notes()
 	s.Run("cancel", "--wait", id) // It may have ended.
-	if notes() != want {
-		t.Errorf("%s, stopped by %s: got %q, want %q\n%s", script, stop, notes(), want, s.Run("logs", id))
+	if got != want {
+		t.Errorf("%s, stopped by %s: got %q, want %q\n%s", script, stop, got, want, s.Run("logs", id))
 	}
 }
 
 // drawStops tries each launcher with a drawn way of stopping, with or without a terminal.
 func drawStops(t *testing.T) {
-	hosttest.RequirePrograms(t, "python3", "bash")
+	hosttest.RequirePrograms(t, "python3", "bash", "make")
 	launchers := []string{"exec %s", "%s", "sh -c '%s; true'", "%s 2>&1 | tee log", "timeout 1h %s", "trap 'kill 0' EXIT; %s",
-		"trap 'kill $!; exit' TERM; %s & wait", "setsid -w %s", "echo | xargs %s"}
+		"trap 'kill $!; exit' TERM; %s & wait", "setsid -w %s", "echo | xargs %s",
+		`printf '%%s\n' '%s' 'echo went on >>notes' | xargs -I{} sh -c 'exec {}'`,
+		`printf 'all:\n\t%s\n\techo went on >>notes\n' | make -f -`,
+		`printf 'all:\n\t%s && echo went on >>notes\n' | make -j2 -f -`}
+	for _, call := range []string{"os.system('%s')", "subprocess.run('%s'.split(), capture_output=True)",
+		"signal.signal(15, signal.SIG_IGN); subprocess.run('%s'.split())"} {
+		launchers = append(launchers, `python3 -c "import os, signal, subprocess; `+call+`; open('notes', 'a').write('went on')"`)
+	}
 	if _, err := exec.LookPath("micromamba"); err == nil {
 		launchers = append(launchers, "mkdir -p env/conda-meta; micromamba run -p ./env %s")
 	}
@@ -112,5 +127,32 @@ func TestLightningLoaders(t *testing.T) {
 		filepath.Dir(python) + "/torchrun --standalone --local-addr 127.0.0.1 train.py fork",
 	} {
 		stopAndCompare(t, s, trainer, script, "task requeue", "ready\nsaved\nresumed\n")
+	}
+}
+
+func TestCancellingManyStartsNone(t *testing.T) {
+	t.Parallel()
+	for _, args := range []string{"--all --tenant default", "1 2 3 4 5 6 7 8", "--array one two"} {
+		s := harness.Serve(t, "2xH100-80GB")
+		s.MustRun("run", "-d", "--name", "one", "--array", "1-4%1", "sleep", "600")
+		s.MustRun("run", "-d", "--name", "two", "--array", "1-4", "sleep", "600")
+		s.MustRun(strings.Fields("cancel --wait " + args)...)
+		for _, id := range []uint64{2, 3, 4, 6, 7, 8} {
+			if task, err := s.Ready(t.Context()).Task(t.Context(), id); err != nil || task.Epoch != 0 || task.State != "cancelled" {
+				t.Errorf("cancel %s: task %d is %s after %d starts, %v", args, id, task.State, task.Epoch, err)
+			}
+		}
+	}
+}
+
+func TestCancellingASweepByNameSaysWhatRemains(t *testing.T) {
+	t.Parallel()
+	s := harness.Serve(t, "1xH100-80GB")
+	s.MustRun("run", "-d", "--name", "sweep", "--array", "1-5", "sleep", "600")
+	s.MustRun("cancel", "5")
+	for code := range 2 { // The second time, the first task has already ended.
+		if got := s.Run("cancel", "--wait", "sweep"); got.Code != code || !strings.Contains(got.Output(), "3 tasks of its array continue: --array") {
+			t.Error(got)
+		}
 	}
 }

@@ -1,0 +1,191 @@
+package task
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/slurm/cancelorder"
+)
+
+// cancellation is one gpupool cancel. It cancels all of its tasks before it reports or waits for any.
+type cancellation struct {
+	wait, array bool
+
+	accepted  map[uint64]apitype.Task // the server's replies, by task or, with --array, by array
+	remaining int                     // the other unfinished tasks of the array whose first task was reported last
+}
+
+// cancelInOrder cancels several tasks so that none of them starts. If a call fails, finish repeats it and reports the
+// error.
+func (x *cancellation) cancelInOrder(ctx context.Context, api *client.Client, ids []uint64) error {
+	named, whole := map[uint64]bool{}, map[uint64]bool{}
+	for i, id := range ids {
+		named[id] = true
+		if !x.array {
+			continue
+		}
+		if t, err := api.Task(ctx, id); err == nil && t.Array != 0 {
+			ids[i], whole[t.Array] = t.Array, true
+		}
+	}
+	var tasks []*apitype.Task
+	listed := map[uint64]bool{}
+	for some := range slices.Chunk(ids, 200) { // The IDs must fit in a URL.
+		for t, err := range api.Tasks(ctx, client.TaskQuery{IDs: some, States: []string{"active"}, Brief: true}) {
+			if err != nil {
+				return err
+			}
+			if !listed[t.ID] && (whole[t.Array] || named[t.ID] && !x.array) {
+				tasks, listed[t.ID] = append(tasks, &t), true
+			}
+		}
+	}
+	for _, call := range slices.Concat(cancelorder.Batches(tasks, whole)...) {
+		cancel, id := api.Cancel, call.Task.ID
+		if call.Array {
+			cancel, id = api.CancelArray, call.Task.Array
+		}
+		if t, err := cancel(ctx, id); err == nil && call.Array == x.array {
+			x.accepted[id] = t
+		}
+	}
+	return nil
+}
+
+// finish cancels a task unless cancelInOrder has, and waits for it if that was asked for.
+func (x *cancellation) finish(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (t apitype.Task, err error) {
+	if x.array {
+		return x.finishArray(ctx, api, id)
+	}
+	t, done := x.accepted[id]
+	if !done {
+		t, err = api.Cancel(ctx, id)
+	}
+	for err == nil && x.wait && !t.Terminal() {
+		t, err = api.WaitTask(ctx, id, 30*time.Second)
+	}
+	x.remaining = 0
+	if isConflict(err) || err == nil && t.ID == t.Array { // An array has the ID of its first task, so the user may have meant all of it.
+		others, _ := client.All(api.Tasks(ctx, client.TaskQuery{IDs: []uint64{id}, States: []string{"active"}, Brief: true})) // It is only a hint.
+		x.remaining = len(slices.DeleteFunc(others, func(o apitype.Task) bool { return o.ID == id || x.accepted[o.ID].ID != 0 }))
+	}
+	if isConflict(err) && x.remaining > 0 {
+		return t, fmt.Errorf("%s%s", cmdenv.Message(err), x.arrayHint())
+	}
+	return t, err
+}
+
+func (x *cancellation) finishArray(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
+	t, err := api.Task(ctx, id)
+	if _, done := x.accepted[t.Array]; !done {
+		t, err = api.CancelArray(ctx, id)
+	}
+	if err == nil && x.wait {
+		_, err = api.WaitTasks(ctx, t.Array)
+	}
+	return t, err
+}
+
+func (x *cancellation) arrayHint() string {
+	if x.remaining == 0 {
+		return ""
+	}
+	return fmt.Sprintf("; the other %d tasks of its array continue: --array cancels them all", x.remaining)
+}
+
+func (x *cancellation) describe(t apitype.Task) string {
+	switch {
+	case x.array && x.wait:
+		return fmt.Sprintf("array %d has ended", t.Array)
+	case x.array:
+		return fmt.Sprintf("array %d is being cancelled", t.Array)
+	case t.Terminal():
+		return fmt.Sprintf("task %d %s%s", t.ID, t.State, x.arrayHint())
+	}
+	return fmt.Sprintf("task %d is being cancelled%s", t.ID, x.arrayHint())
+}
+
+// cancelSeveral calls cancelInOrder. It replaces names in args with IDs, since a cancelled task gives up its name.
+func (a *app) cancelSeveral(ctx context.Context, x *cancellation, args []string) error {
+	refs, err := cmdenv.ParseRefs(args)
+	if err != nil {
+		return err
+	}
+	api, err := a.Connect()
+	if err != nil {
+		return err
+	}
+	var ids []uint64
+	for i, r := range refs {
+		if id, err := r.Resolve(ctx, api); err == nil { // forEachTask reports the others.
+			ids, args[i] = append(ids, id), fmt.Sprint(id)
+		}
+	}
+	return x.cancelInOrder(ctx, api, ids)
+}
+
+func (a *app) cancelCmd() *cobra.Command {
+	var all bool
+	var tenant string
+	x := &cancellation{accepted: map[uint64]apitype.Task{}}
+	c := &cobra.Command{Use: "cancel [TASK...]", Short: "Cancel tasks: SIGTERM, then SIGKILL after the grace period"}
+	c.Example = "  gpupool cancel 12 train\n  gpupool cancel --all"
+	c.Args = func(_ *cobra.Command, args []string) error {
+		if all == (len(args) > 0) { // Both were given, or neither.
+			return cmdenv.Usagef("expected tasks, or --all for all of yours")
+		}
+		return nil
+	}
+	c.RunE = func(c *cobra.Command, args []string) (err error) {
+		if all {
+			args, err = a.unfinishedTasks(c.Context(), tenant)
+		}
+		if err == nil && len(args) > 1 {
+			err = a.cancelSeveral(c.Context(), x, args)
+		}
+		if err != nil {
+			return err
+		}
+		return forEachTask(a, c, args, x.finish, x.describe)
+	}
+	c.Flags().BoolVar(&all, "all", false, "cancel all of your tasks")
+	c.Flags().StringVar(&tenant, "tenant", "", "with --all: cancel this tenant's tasks")
+	c.Flags().BoolVarP(&x.wait, "wait", "w", false, "wait until the tasks have ended")
+	c.Flags().BoolVar(&x.array, "array", false, "cancel the whole array of each task")
+	return c
+}
+
+// unfinishedTasks lists a tenant's unfinished tasks. The tenant defaults to the caller's.
+func (a *app) unfinishedTasks(ctx context.Context, tenant string) (refs []string, err error) {
+	api, err := a.Connect()
+	if err != nil {
+		return nil, err
+	}
+	if tenant == "" {
+		me, err := api.Whoami(ctx)
+		if err != nil {
+			return nil, err
+		}
+		tenant = me.Tenant
+		if tenant == "" {
+			return nil, cmdenv.Usagef("admins must name a tenant: gpupool cancel --all --tenant NAME")
+		}
+	}
+	for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant}) {
+		if err != nil {
+			return nil, err
+		}
+		refs = append(refs, fmt.Sprint(t.ID))
+	}
+	if len(refs) == 0 {
+		a.PrintErrf("%s has no unfinished tasks\n", tenant)
+	}
+	return refs, nil
+}
