@@ -59,35 +59,26 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 
 	isOwner := existing != nil && existing.Task == t.ID
 	valid := isOwner && bf.stillValid(existing)
-	waited := bf.now.Sub(t.QueuedAt)
-	starving := waited >= starvingAfter
+	starving := bf.now.Sub(t.QueuedAt) >= starvingAfter
 	// Keep a valid reservation. Only a starving task looks for better GPUs, once searchInterval has passed.
 	if valid && (!starving || bf.now < existing.CreatedAt.Add(searchInterval)) {
-		bf.enforceReservation(existing)
+		if !bf.gatherFreeGPUs(t, existing) {
+			bf.enforceReservation(existing)
+		}
 		return
 	}
-	searchedRecently := bf.now < p.nextReserveAt || bf.now < t.nextReserveAt // set by retryLater
-	if (!isOwner && searchedRecently) || !bf.needsReservation(t) {
+	firstNewcomer := bf.pools.isNewcomer(t) && len(p.backfillSubQueues) == 0
+	searchedRecently := bf.now < p.nextReserveAt && !firstNewcomer || bf.now < t.nextReserveAt // set by retryLater
+	if !isOwner && (searchedRecently || t.inSweep() && bf.nextGPUIsOwed(p)) || !bf.needsReservation(t) {
 		return
 	}
 
-	// Find where and when t is expected to fit, without the GPUs that are kept for latency-sensitive tasks.
-	unhide := bf.hideFromPlacement(bf.latencyGPUs(t))
-	parts, at, ok := bf.predictor.earliestFit(t, bf.placer.query(t))
-	unhide()
-	if valid {
-		at = min(at, existing.At) // Moving a valid reservation never postpones it.
+	latest := never
+	if valid { // Moving a valid reservation never postpones it.
+		latest = existing.At
 	}
-
-	// The longer t has waited, the further ahead it may reserve: 1 h at first, 2 h after 8 h, and 168 h after 84 h.
-	horizon := max(reserveHorizon, waited/4)
-	if starving {
-		horizon = 2 * waited
-	}
-	if !ok ||
-		at > bf.now.Add(horizon) || // The GPUs could idle for too long.
-		// Until t has waited for a while, do not reserve behind a task that may never end.
-		waited < reserveHorizon && bf.anyBlockingLease(t, parts, bf.openEnded) {
+	parts, at, ok := bf.fitWithinHorizon(t, latest)
+	if !ok {
 		bf.retryLater(t, at.Add(-reserveHorizon))
 		return
 	}
@@ -95,6 +86,31 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	if existing != nil && !isOwner {
 		bf.emit(ReservationSet{Task: existing.Task}) // A record without parts cancels the reservation.
 	}
+	bf.setReservation(t, parts, at)
+}
+
+// fitWithinHorizon finds where and when t is expected to fit. It reports false if GPUs could idle too long until then.
+func (bf *backfill) fitWithinHorizon(t *Task, latest work.Time) (parts []work.Part, at work.Time, ok bool) {
+	defer bf.hideFromPlacement(bf.latencyGPUs(t))() // These are kept for latency-sensitive tasks.
+	waited := bf.now.Sub(t.QueuedAt)
+	if waited < starvingAfter && bf.newcomerIsNext(t) {
+		if parts, at, ok = bf.fitNewcomer(t); ok {
+			return parts, at, true
+		}
+	}
+	parts, at, ok = bf.predictor.earliestFit(t, bf.placer.query(t))
+	at = min(at, latest)
+
+	// The longer t has waited, the further ahead it may reserve: 1 h at first, 2 h after 8 h, and 168 h after 84 h.
+	horizon := max(reserveHorizon, waited/4)
+	if waited >= starvingAfter {
+		horizon = 2 * waited
+	}
+	// Until t has waited for a while, do not reserve behind a task that may never end.
+	return parts, at, ok && at <= bf.now.Add(horizon) && (waited >= reserveHorizon || !bf.anyBlockingLease(t, parts, bf.openEnded))
+}
+
+func (bf *backfill) setReservation(t *Task, parts []work.Part, at work.Time) {
 	// The start time is uncertain if there is no evidence for when a blocking task will end.
 	guessed := func(l *Lease) bool { return !bf.predictor.timeLeft(l.task).HasEvidence() }
 	bf.emit(ReservationSet{Task: t.ID, At: at, Parts: parts, Uncertain: bf.anyBlockingLease(t, parts, guessed)})
@@ -145,10 +161,13 @@ func (bf *backfill) canStarve(t *Task) bool {
 	return r.GPUs*r.MemberCount() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.CanBeStarved(t.pool.Name, r)
 }
 
+// blocks reports whether t must wait for a lease to end by itself.
+func (l *Lease) blocks(t *Task) bool { return !l.Closing && !l.backfills(t) && !l.yieldsTo(t) }
+
 // anyBlockingLease reports whether predicate holds for any lease (a task's allocation) on the GPUs of parts. It ignores
 // the leases that do not block t: those that are closing, and those that backfilled t's reservation, which t may preempt.
 func (bf *backfill) anyBlockingLease(t *Task, parts []work.Part, predicate func(*Lease) bool) bool {
-	matches := func(l *Lease) bool { return !l.Closing && !l.backfills(t) && !l.yieldsTo(t) && predicate(l) }
+	matches := func(l *Lease) bool { return l.blocks(t) && predicate(l) }
 	return anyGPU(parts, func(g int) bool { return slices.ContainsFunc(bf.leasesOnGPU(g), matches) })
 }
 

@@ -42,6 +42,7 @@ func (r Rules) install(e *Engine) {
 		e.pools.sortKeyOf = func(t *Task) work.Time {
 			return r.SortKey(t, e.predictor.queuedRunTime(t).Typical, t.attainedService(e.now))
 		}
+		e.pools.ignoresNewcomers = true
 		e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare } // All tenants are in one class.
 		e.pools.headStartOf = func(used, entitled, _ float64) work.Time {
 			if r.HeadStart == nil {

@@ -187,6 +187,9 @@ func (en *env) grace(t *Task) time.Duration {
 	if t.Spec.Grace > 0 {
 		return min(t.Spec.Grace, en.cfg.MaxGrace) // the configuration may have changed since submission
 	}
+	if t.Spec.AskedForRequeue() { // sbatch has no option for the grace period.
+		return min(en.borrowerGrace(), en.cfg.MaxGrace)
+	}
 	return en.cfg.Grace
 }
 

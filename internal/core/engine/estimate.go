@@ -114,9 +114,11 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	likely = &simulation{now: es.now, groups: groups}
 	late = &simulation{now: es.now, groups: slices.Clone(groups)}
 
-	// Count the capacity that is free now.
+	// Count the capacity that is free now. The floor is not, or a task that may use it would have started.
+	floor := es.placer.floorGPUs(p)
 	for _, g := range es.cluster.GPUs {
-		if es.hostAt(g.Host).Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) {
+		if es.hostAt(g.Host).Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) &&
+			(g.Reserved || !slices.Contains(floor, g.Number)) {
 			m := es.cluster.ModelOf(g.Number)
 			groups[groupOf[g.Number]].free[m] += 1000 - g.AllocatedMilli
 		}

@@ -38,6 +38,8 @@ type Explanation struct {
 	Ahead        int           // tasks ahead of it in the queue; only while queued
 	Start        StartEstimate // when it is expected to start; only while queued
 	Suggestions  []string      // what would let it start sooner, in sentences; only while queued
+	Overtaking   string        // which later tasks may start first; only while queued
+	CutShort     string        // which attempt was killed at the end of its grace period, if any
 	PoolFallback string        // why its pool fell back to static, if it did
 	Faults       string        // GPU faults reported for its program, if any
 }
@@ -48,6 +50,10 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		return Explanation{}, work.NotFoundf("task %d not found; ended tasks are retained only for a while", id)
 	}
 	x := Explanation{Task: t, Reason: t.Reason, Faults: t.describeFaults()}
+	if t.CutShortEpoch != 0 {
+		x.CutShort = fmt.Sprintf("attempt %d was killed after its grace period of %s: if it was saving a checkpoint, the save was cut short",
+			t.CutShortEpoch, work.FormatDuration(ex.grace(t)))
+	}
 	if !t.HasEnded() {
 		x.PoolFallback = t.pool.whyStatic()
 	}
@@ -61,6 +67,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		if t.inQueue {
 			x.Start = ex.estimator.estimateStarts(t.Spec.Pool)[id]
 			x.Suggestions = ex.estimator.alternatives(t)
+			x.Overtaking = ex.describeOvertaking(t)
 			x.Ahead = t.pool.queue.Ahead(t.pool.queue.SubQueue(t.subQueueKey), t.item, ex.pools.rank(t.pool))
 		}
 		if note := ex.placer.describeOversized(t); note != "" {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/placement"
@@ -206,14 +207,17 @@ func (pl *placer) oversized(t *Task) bool {
 		pl.floorBeside(t.pool, t.request(), true /* onlyUsable */) < len(pl.floorGPUs(t.pool))
 }
 
-// mayBorrowFloor reports whether a task agreed to be preempted, and leaves within the default grace period.
+// borrowerGrace is the longest grace period of a borrower. The request that waits for it pays a cold start anyway.
+func (en *env) borrowerGrace() time.Duration { return max(en.cfg.Grace, time.Minute) }
+
+// mayBorrowFloor reports whether a task agreed to be preempted, and leaves within borrowerGrace.
 func (en *env) mayBorrowFloor(t *Task) bool {
 	grace := en.grace(t)
 	if t.Spec.IsExternalLease() {
 		grace = t.releaseGrace()
 	}
-	return (t.Spec.CheckpointInterval > 0 || t.restartsToResize() || t.Spec.Revocable) &&
-		!t.nonPreemptible() && grace <= en.cfg.Grace
+	return (t.Spec.CheckpointInterval > 0 || t.restartsToResize() || t.Spec.Revocable || t.Spec.AskedForRequeue()) &&
+		!t.nonPreemptible() && grace <= en.borrowerGrace()
 }
 
 // keptFrom lists the GPUs of p's floor that a queued task may not have.
@@ -233,6 +237,9 @@ func (pl *placer) keptFrom(t *Task, p *pool) []int {
 	evictable := keep == len(floor) || guaranteed
 	if p.Floor.Busy { // An oversized task's reservation would idle GPUs with no end in sight.
 		keep = len(floor)
+	}
+	if guaranteed { // The next request would preempt an oversized task, so it waits as long as other borrowers.
+		keep = max(keep, p.Floor.Needed)
 	}
 	if evictable && pl.mayBorrowFloor(t) {
 		keep = min(keep, p.Floor.Needed)
@@ -293,17 +300,30 @@ func (pl *placer) checkPinned(p *pool, s *work.Spec) error {
 	return nil
 }
 
+// awaitsQuiet reports whether a task gets workers of the floor only after work.FloorQuiet. Models go on beside a small
+// slice, so it does not end a conversation.
+func (pl *placer) awaitsQuiet(t *Task) bool { return pl.pools.hasFloor(t.pool) && pl.minMilli(t) > 500 }
+
 // describeOversized says what happens to a task that cannot fit beside the floor, or returns "" for any other.
 func (pl *placer) describeOversized(t *Task) string {
 	if !pl.oversized(t) {
 		return ""
 	}
 	outcome := "it is not preempted for them, so requests that need its GPUs are refused until it ends"
+	quiet := "for " + work.FormatDuration(work.FloorQuiet)
+	if !pl.awaitsQuiet(t) {
+		quiet = "for a moment"
+	}
 	if pl.pools.floorIsGuaranteed() {
+		quiet = "for long enough that their GPUs are lent (2h)"
 		outcome = "the floor is guaranteed, so it is preempted when a request needs its GPUs"
 	}
-	return fmt.Sprintf("it does not fit beside the models' floor of %d GPU(s), and starts once the models are idle; %s",
-		len(pl.floorGPUs(t.pool)), outcome)
+	if t.pool.Floor.Busy {
+		outcome += "; they have had no such pause lately, so it may wait until an admin stops their traffic, or runs " +
+			"gpupool quota set models --guarantee 0"
+	}
+	return fmt.Sprintf("it does not fit beside the models' floor of %d GPU(s), and starts once the models are idle %s; %s",
+		len(pl.floorGPUs(t.pool)), quiet, outcome)
 }
 
 // whyFloor explains why a task waits if it would fit but for the floor. Otherwise it returns the zero Reason.
@@ -315,6 +335,13 @@ func (pl *placer) whyFloor(t *Task) work.Reason {
 	if plan, ok := pl.fitWithout(t, func(l *Lease) bool { return l.task.IsModelWorker() }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
 		return work.Reason{}
 	}
-	return work.WaitGPUs.Reasonf("needs %s, and %s kept for models (their floor; see gpupool quota); while they are unused, "+
-		"a task with --checkpoint-every and the default grace period can borrow them", t.request(), gpusAre(kept))
+	if p := t.pool; t.inQueue && !pl.oversized(t) && p.queue.Ahead(p.queue.SubQueue(t.subQueueKey), t.item, pl.pools.rank(p)) >= len(kept) {
+		return work.WaitGPUs.Reasonf("needs %s, and other tasks are ahead of it for the next free GPUs", t.request())
+	}
+	remedy := "a task with --checkpoint-every or sbatch --requeue, and a grace period of at most " + work.FormatDuration(pl.borrowerGrace()) + ","
+	if pl.mayBorrowFloor(t) {
+		remedy = "this task"
+	}
+	return work.WaitGPUs.Reasonf("needs %s, and %s kept for models (their floor; see gpupool gpus); once they have been unused for 2h, "+
+		"%s can borrow them", t.request(), gpusAre(kept), remedy)
 }

@@ -73,7 +73,7 @@ func TestFloorIsLentOnlyWithConsent(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{GPUs: 5, Needed: 1})
 	checkpoints := work.Spec{CheckpointInterval: time.Minute}
 	first, plain := l.job(1, checkpoints), l.job(1, work.Spec{})
-	slow, borrower := l.job(1, work.Spec{CheckpointInterval: time.Minute, Grace: time.Minute}), l.job(1, checkpoints)
+	slow, borrower := l.job(1, work.Spec{CheckpointInterval: time.Minute, Grace: 2 * time.Minute}), l.job(1, checkpoints)
 	l.expect(work.Queued, plain, slow, borrower)
 	l.says(l.e.StateReason(plain).Msg, "kept for models")
 
@@ -82,6 +82,29 @@ func TestFloorIsLentOnlyWithConsent(t *testing.T) {
 	l.says(l.e.DescribeBorrowing(borrower), "the models' floor")
 	l.expect(work.StateRunning, l.worker(), first)
 	l.expect(work.Queued, plain, slow, borrower, l.worker())
+}
+
+func TestBorrowersWithAMinuteOfGrace(t *testing.T) {
+	for _, s := range []work.Spec{
+		{CheckpointInterval: time.Hour, Grace: time.Minute},
+		{Elastic: work.Elastic{Labels: map[string]string{work.RequeueLabel: "1"}}},
+	} {
+		l := newFloorLab(t, 2, work.Floor{GPUs: 1})
+		first, borrower := l.job(1, work.Spec{}), l.job(1, s)
+		l.expect(work.StateRunning, first, borrower)
+		l.step(ProcessExited{Owner: borrower.lease.owner(0), Exit: work.Exit{Code: 137, KilledExternally: true, CutShort: true}})
+		x, _ := l.e.Explain(borrower.ID)
+		l.says(x.CutShort, "attempt 1 was killed after its grace period of 1m")
+	}
+}
+
+func TestExpectedStartDoesNotCountOnTheFloor(t *testing.T) {
+	l, s := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1}), work.Spec{MaxRuntime: time.Hour}
+	l.job(1, s)
+	l.job(1, s)
+	if x, _ := l.e.Explain(l.job(1, s).ID); x.Start.Likely < l.now.Add(2*time.Hour) {
+		t.Errorf("the third job on one GPU is expected in %s", x.Start.Likely.Sub(l.now))
+	}
 }
 
 func TestFloorGrowsAsJobsEnd(t *testing.T) {
@@ -121,6 +144,10 @@ func TestOversizedJob(t *testing.T) {
 		job := l.job(2, work.Spec{CheckpointInterval: time.Minute})
 		l.says(l.e.DescribeOversized(job), []string{"is not preempted", "is preempted"}[guarantee])
 		l.reclaims(nil)
+		// A conversation keeps the job out. If requests could preempt it, so does any recent need.
+		l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, InUse: guarantee == 0, Request: work.Request{GPUs: 1}}})
+		l.reclaims([]work.TaskID{worker.ID})
+		l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1 - guarantee, Request: work.Request{GPUs: 1}}})
 		l.reclaims([]work.TaskID{worker.ID}, worker.ID)
 		l.step(Cancel{Task: worker.ID})
 		l.expect(work.StateRunning, job)
@@ -262,4 +289,27 @@ func TestTenantsShareWhatModelsLeave(t *testing.T) {
 	if _, entitled, _ := l.e.pools.all[0].shares.FairShare(l.now, "a"); entitled != 0.25 {
 		t.Errorf("a fair share of %g, want a quarter", entitled)
 	}
+}
+
+func TestGPUStates(t *testing.T) {
+	l := newFloorLab(t, 3, work.Floor{GPUs: 1})
+	expect := func(want ...GPUState) {
+		t.Helper()
+		var got []GPUState
+		for n := range want {
+			state, _ := l.e.GPUStates().Of(n)
+			got = append(got, state)
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+	}
+	expect(GPUFree, GPUFree, GPUKept)
+	job := l.job(2, work.Spec{})
+	borrower := l.job(1, work.Spec{CheckpointInterval: time.Minute})
+	expect(GPUAllocated, GPUAllocated, GPULent)
+	l.step(Cancel{Task: job.ID})
+	l.step(Cancel{Task: borrower.ID})
+	l.expect(work.StateRunning, l.worker(), l.worker())
+	expect(GPUAllocated, GPUFree, GPUReclaimable)
 }

@@ -55,6 +55,9 @@ func (ls *leaseStore) apply(f Fact) {
 		l, p := ls.mustPart(f.Owner)
 		l.task.Used = l.task.Used.Plus(f.Exit.Used)
 		f.Exit.Used = nil
+		if f.Exit.CutShort {
+			l.task.CutShortEpoch = l.processEpoch()
+		}
 		if !f.Exit.OK() {
 			f.Exit.FailedMember = f.Owner.Member
 		}

@@ -18,7 +18,7 @@ const maxReclaimSearches = 64
 
 // reclaim returns the first queued task of a pool that would start if model workers left, and those workers. A worker
 // above the floor has to leave even if it is not idle.
-func (pl *placer) reclaim(p *pool, idle func(work.TaskID) bool) (work.TaskID, []work.TaskID) {
+func (pl *placer) reclaim(p *pool, idle func(*Task, work.TaskID) bool) (work.TaskID, []work.TaskID) {
 	if p.Floor == nil || p.workerMilli == 0 {
 		return 0, nil
 	}
@@ -40,7 +40,7 @@ func (pl *placer) reclaim(p *pool, idle func(work.TaskID) bool) (work.TaskID, []
 	return 0, nil
 }
 
-func (pl *placer) workersInTheWay(t *Task, idle func(work.TaskID) bool) []work.TaskID {
+func (pl *placer) workersInTheWay(t *Task, idle func(*Task, work.TaskID) bool) []work.TaskID {
 	p, own := t.pool, t.Reservation()
 	if t.IsModelWorker() || !t.IsQueued() || own != nil && own.preempts() || pl.whyBlocked(t).Code != "" || pl.blockedByLatencyReserve(t) {
 		return nil
@@ -51,7 +51,7 @@ func (pl *placer) workersInTheWay(t *Task, idle func(work.TaskID) bool) []work.T
 	defer pl.hideForbidden(t)()
 	kept := pl.keptFrom(t, p)
 	plan, ok := pl.fitWithout(t, func(l *Lease) bool {
-		return pl.reclaimable(l) || l.task.IsModelWorker() && idle(l.Task) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
+		return pl.reclaimable(l) || l.task.IsModelWorker() && idle(t, l.Task) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
 			anyGPU(l.heldParts(), func(g int) bool { return !slices.Contains(kept, g) })
 	})
 	if !ok || pl.whyPlacementForbidden(t, plan.Parts).Code != "" {
@@ -86,7 +86,7 @@ func (pl *placer) reclaimable(l *Lease) bool {
 
 // gathersGPUs reports whether free GPUs must stay free for a task that also waits for model workers to leave.
 func (pl *placer) gathersGPUs(p *pool) bool {
-	task, _ := pl.reclaim(p, func(work.TaskID) bool { return true })
+	task, _ := pl.reclaim(p, func(*Task, work.TaskID) bool { return true })
 	return task != 0
 }
 
@@ -100,7 +100,10 @@ func (e *Engine) Reclaim(pool string, idle []work.TaskID) (task work.TaskID, wor
 	// A search that failed is repeated only after a change, or after searchInterval.
 	state := [3]uint64{e.factsApplied, uint64(len(idle)), uint64(e.now) / uint64(searchInterval)}
 	if state != p.failedReclaim {
-		if task, workers = e.placer.reclaim(p, func(id work.TaskID) bool { return slices.Contains(idle, id) }); task == 0 {
+		idleFor := func(t *Task, id work.TaskID) bool {
+			return slices.Contains(idle, id) && (!p.Floor.InUse || !e.placer.awaitsQuiet(t) || slices.Contains(p.Floor.EmptyWorkers, id))
+		}
+		if task, workers = e.placer.reclaim(p, idleFor); task == 0 {
 			p.failedReclaim = state
 		}
 	}

@@ -259,12 +259,14 @@ func checkPromise(t *testing.T, play func(uint64, mutator) (int, error), mutatio
 	if testing.Short() {
 		seeds, mutations = 6, nil
 	}
-	for seed := range uint64(seeds) {
+	for seed := uint64(0); seed < uint64(seeds); seed++ {
 		n, err := play(seed, nil)
 		if err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
-		exercised += n
+		if exercised += n; exercised == 0 && seed+1 == uint64(seeds) && seeds < 100 { // Few histories have a task that overstays.
+			seeds++
+		}
 	}
 	if exercised == 0 {
 		t.Errorf("none of %d histories exercised the property", seeds)

@@ -22,6 +22,7 @@ type poolStore struct {
 	// These define the queue order. They are fields so that benchmark baselines can replace them (baseline.go); New
 	// sets the defaults.
 	fairShareClassOf func(usageRatio float64) int
+	ignoresNewcomers bool
 	sortKeyOf        func(*Task) work.Time
 	headStartOf      func(used, entitled, weight float64) work.Time
 

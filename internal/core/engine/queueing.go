@@ -209,5 +209,5 @@ func (ps *poolStore) mayTakeReservationOf(t, owner *Task) bool {
 	}
 	// Between tenants, high priority counts only if the pool restricts who may use it.
 	outranks := t.pool.HighPriority.Restricted && t.Spec.Priority == work.High && owner.Spec.Priority != work.High
-	return ps.withinGuarantee(t) || ((outranks || ps.withinFloor(t)) && !ps.withinGuarantee(owner))
+	return ps.withinGuarantee(t) || ((outranks || ps.withinFloor(t) || ps.goesBeforeSweep(t, owner)) && !ps.withinGuarantee(owner))
 }

@@ -122,7 +122,8 @@ func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 		return sc.backfill.mayBackfill(t, r)
 	}
 	// The pool has no backfill reservation, and only a full pass can make one for t.
-	return sc.now >= p.nextReserveAt && !t.IsParked() && sc.backfill.needsReservation(t)
+	firstOfNewcomer := sc.pools.isNewcomer(t) && !t.inSweep()
+	return (sc.now >= p.nextReserveAt || firstOfNewcomer) && !t.IsParked() && sc.backfill.needsReservation(t)
 }
 
 // pass visits a pool's queue in rank order. The pass restarts whenever a reservation ends or moves, so that the

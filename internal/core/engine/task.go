@@ -106,6 +106,8 @@ type leaseState struct {
 	GPUFailures         int `json:"struck,omitempty"`      // consecutive GPU failures soon after its start
 	InterruptedAttempts int `json:"interrupted,omitempty"` // attempts that ran until their host went down
 
+	CutShortEpoch uint32 `json:"cut_short,omitempty"` // the last attempt that was killed at the end of its grace period
+
 	lease       *Lease // nil while queued and after the end
 	newestLease *Lease // its newest lease that still holds resources; see Lease.older
 }

@@ -1,5 +1,7 @@
 package work
 
+import "time"
+
 // ModelsTenant owns the model workers: the tasks that run inference engines. WorkerLabel marks them.
 const (
 	ModelsTenant = "models"
@@ -9,13 +11,27 @@ const (
 // IsModelWorker reports whether the task runs inference engines for the model endpoint.
 func (s *Spec) IsModelWorker() bool { return s.Tenant == ModelsTenant && s.Labels[WorkerLabel] != "" }
 
+// FloorQuiet is how long models must have had no request before a task takes GPUs of their floor. It outlasts reading an
+// answer and typing the next message.
+const FloorQuiet = 3 * time.Minute
+
+// RequeueLabel is "1" on a job that was submitted with sbatch --requeue, and "0" with --no-requeue.
+const RequeueLabel = "slurm.requeue"
+
+// AskedForRequeue reports whether a Slurm job agreed to be preempted. Slurm's default does not count as consent.
+func (s *Spec) AskedForRequeue() bool { return s.Labels[RequeueLabel] == "1" }
+
 // Floor is what the models of a pool need. The scheduler keeps that many GPUs from other tasks.
 type Floor struct {
 	GPUs    int     `json:"gpus,omitempty"`    // regularly needed; a guaranteed quota takes its place
 	Needed  int     `json:"needed,omitempty"`  // recently needed; the rest of the floor may be lent
 	Request Request `json:"request"`           // of the largest worker, which decides what GPUs are of use
 	Busy    bool    `json:"busy,omitempty"`    // the models have not been idle for a while
+	InUse   bool    `json:"in_use,omitempty"`  // a worker has had a request within FloorQuiet
 	UsedAt  Time    `json:"used_at,omitempty"` // the hour in which a model was last used
+
+	Models []string `json:"models,omitempty"` // those that it is kept for
+	Until  Time     `json:"until,omitempty"`  // when it ends unless they get requests; 0 if it has no end
 
 	PinnedGPUs    int      `json:"pinned_gpus,omitempty"` // needed by pinned models, and never given up
 	PinnedWorkers []TaskID `json:"pinned_workers,omitempty"`

@@ -25,8 +25,8 @@ type Sharing interface {
 }
 
 const (
-	// MinIdle is how long a worker of the floor must have had no request before a task may get its GPUs. It is short, but
-	// outlasts the pauses of a client that sends one request after another.
+	// MinIdle is how long a worker must have had no request before a task may get its GPUs, where work.FloorQuiet does not
+	// apply. It outlasts the pauses of a client that sends one request after another.
 	MinIdle = 10 * time.Second
 	// minLateWait tells a cold start from a swap.
 	minLateWait = 10 * time.Second
@@ -50,10 +50,14 @@ func (c *Controller) share() {
 		}
 		f := c.floors[pool]
 		f.restore(stored)
-		load := c.loadOf(pool, idle)
+		load := c.loadOf(pool, c.IdleWorkers(c.now, work.FloorQuiet))
 		floor := f.update(c.now, load)
 		if floor != nil && c.Autoscaled { // An empty GPU would keep its node, or hide from the autoscaler that one is needed.
 			floor.GPUs = min(floor.GPUs, ceil(max(load.held, load.desired)))
+		}
+		if floor != nil {
+			floor.InUse = load.busy
+			floor.Models, floor.Until = f.keptFor(c.now, load)
 		}
 		if !reflect.DeepEqual(floor, stored) {
 			c.Sharing.SetFloor(pool, floor)
@@ -74,6 +78,21 @@ func (c *Controller) share() {
 			}
 		}
 	}
+}
+
+// keptFor lists the models that count for the floor, and the hour in which the last of them stops counting.
+func (f *floor) keptFor(now work.Time, l poolLoad) (models []string, until work.Time) {
+	until = (f.usedAt - f.usedAt%work.Time(time.Hour)).Add(floorMemory + time.Hour)
+	for _, d := range l.models {
+		if at, ok := f.modelUsedAt[d.Name]; !d.Class.Request.NeedsNoGPU() && (d.Pinned || ok && now < at.Add(floorMemory)) {
+			models = append(models, d.Name)
+		}
+	}
+	slices.Sort(models)
+	if until < now {
+		return models, 0
+	}
+	return models, until
 }
 
 func (c *Controller) loadOf(pool string, idle []work.TaskID) (l poolLoad) {

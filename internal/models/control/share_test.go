@@ -121,3 +121,14 @@ func TestRequestIsRefusedOnlyWhileNoGPUIsInSight(t *testing.T) {
 	p.inSight = true
 	unittest.Equal(t, "refused after a task's end", strings.Contains(p.step(schedule.RequestArrived{Request: 3, Model: "m"}), "Reject"), false)
 }
+
+func TestFloorIsInUseThroughThePausesOfAConversation(t *testing.T) {
+	p := newSharedPool(nil)
+	p.serveOne()
+	for _, pause := range []time.Duration{time.Minute, work.FloorQuiet} {
+		p.now = monday.Add(pause)
+		p.step(schedule.Tick{})
+		unittest.Equal(t, fmt.Sprint("in use after ", pause), p.floors[""].InUse, pause < work.FloorQuiet)
+	}
+	unittest.Equal(t, "kept for", p.floors[""].Models, []string{"m"})
+}

@@ -57,8 +57,8 @@ func (inv *invocation) sbatch(ctx context.Context, given job.Options, operands [
 	if err != nil {
 		return err
 	}
-	if opts.Last("requeue", "no-requeue").Name == "no-requeue" {
-		s.spec.Labels[labelPrefix+"requeue"] = "0"
+	if choice := opts.Last("requeue", "no-requeue").Name; choice != "" {
+		s.spec.Labels[work.RequeueLabel] = map[string]string{"requeue": "1", "no-requeue": "0"}[choice]
 	}
 	if err := s.attachEnvironment(script); err != nil {
 		return err
@@ -152,6 +152,9 @@ func (inv *invocation) printSubmitted(task apitype.Task, j job.Job) {
 		return
 	default:
 		fmt.Fprintln(inv.Out, "Submitted batch job", task.ID)
+	}
+	if task.Notice != "" {
+		inv.Warnf("%s", task.Notice)
 	}
 	inv.hintNoGPU(j)
 }

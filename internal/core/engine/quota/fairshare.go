@@ -160,6 +160,14 @@ func (s *Shares) Waiting(tenant string) int {
 	return 0
 }
 
+// HeldBy is how much of the pool a tenant holds, in thousandths of a GPU.
+func (s *Shares) HeldBy(tenant string) int {
+	if a := s.accounts[tenant]; a != nil {
+		return int(a.allocated.milli)
+	}
+	return 0
+}
+
 // CountOtherTenants counts the other tenants that have queued tasks, and those that hold resources.
 func (s *Shares) CountOtherTenants(tenant string) (waiting, holding int) {
 	rest := *s

@@ -58,11 +58,10 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		left := limit - t.LimitUsed(st.Now())
 		out.RunLeft = work.FormatSeconds(max(left, 0))
 	}
-	if explained.PoolFallback != "" {
-		out.Detail = append(out.Detail, explained.PoolFallback)
-	}
-	if explained.Faults != "" {
-		out.Detail = append(out.Detail, explained.Faults)
+	for _, note := range []string{explained.Overtaking, explained.CutShort, explained.PoolFallback, explained.Faults} {
+		if note != "" {
+			out.Detail = append(out.Detail, note)
+		}
 	}
 	if n := t.DrainedAttempts; n > 0 {
 		detail("%d attempt(s) ended because a GPU was drained or failed", n)

@@ -1,0 +1,85 @@
+package engine
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// GPUState says in one word who can use a GPU. Every view reads it, so that they agree.
+type GPUState string
+
+// The states of a GPU.
+const (
+	GPUUnusable    GPUState = "unusable" // it gets no new tasks, because of its health or its host
+	GPUFree        GPUState = "free"
+	GPUKept        GPUState = "kept" // it is empty, but has a Claim
+	GPULent        GPUState = "lent" // a task has borrowed it from the models' floor
+	GPUReclaimable GPUState = "reclaimable"
+	GPUAllocated   GPUState = "allocated"
+)
+
+// Claim says what a GPU is kept for. One of Floor, BookedBy and Task is set.
+type Claim struct {
+	Floor    *work.Floor
+	BookedBy string
+	Task     *Task     // has a reservation
+	Until    work.Time // 0 if unknown, or if only an admin ends it
+	Lendable bool      // tasks that agreed to be preempted may borrow it now
+}
+
+// GPUStates is a view of the GPUs that is valid until the next Step.
+type GPUStates struct {
+	e      *Engine
+	claims map[int]*Claim
+}
+
+// GPUStates takes time in proportion to the GPUs that have a claim.
+func (e *Engine) GPUStates() GPUStates {
+	claims := map[int]*Claim{}
+	for _, p := range e.pools.all {
+		for _, r := range p.Reservations {
+			for _, g := range gpusOf(r.Parts) {
+				claims[g] = &Claim{Task: e.tasks[r.Task], Until: r.ExpectedAt(e.now)}
+			}
+		}
+		for i, g := range e.placer.floorGPUs(p) {
+			claims[g] = &Claim{Floor: p.Floor, Lendable: i >= max(p.Floor.Needed, p.Floor.PinnedGPUs)}
+			if !e.pools.floorIsGuaranteed() && i >= p.Floor.PinnedGPUs {
+				claims[g].Until = p.Floor.Until
+			}
+		}
+	}
+	for _, b := range e.placer.bookings.All() {
+		if b.From <= e.now && e.now < b.To {
+			for _, g := range e.placer.bookings.GPUs(b) {
+				claims[g] = &Claim{BookedBy: b.Tenant, Until: b.To}
+			}
+		}
+	}
+	return GPUStates{e, claims}
+}
+
+// Of returns a GPU's state, and its claim if it is kept, lent, or used by models within their floor.
+func (s GPUStates) Of(n int) (GPUState, *Claim) {
+	g, claim := s.e.gpuAt(n), s.claims[n]
+	onFloor := func(is func(*Lease) bool) bool {
+		return claim != nil && claim.Floor != nil && slices.ContainsFunc(s.e.leasesOnGPU(n), is)
+	}
+	switch h := s.e.hostAt(g.Host); {
+	case !h.Up || h.Cordoned || g.Health != gpu.HealthOK:
+		return GPUUnusable, nil
+	case g.IsEmpty() && claim == nil:
+		return GPUFree, nil
+	case g.IsEmpty():
+		return GPUKept, claim
+	case s.e.Reclaimable(n):
+		return GPUReclaimable, nil
+	case onFloor(func(l *Lease) bool { return l.task.Loan == floorLoan }):
+		return GPULent, claim
+	case onFloor(func(l *Lease) bool { return l.task.IsModelWorker() }):
+		return GPUAllocated, claim
+	}
+	return GPUAllocated, nil
+}
