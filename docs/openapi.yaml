@@ -300,6 +300,9 @@ components:
         id:
           description: UUID
           type: string
+        kept:
+          $ref: "#/components/schemas/Kept"
+          description: What it is kept for; also while models use it within their floor, or have lent it
         last_fault:
           $ref: "#/components/schemas/GPUFault"
         memory_mib:
@@ -336,6 +339,16 @@ components:
         replica:
           description: It is one of several time-sliced replicas of a physical GPU, as a Kubernetes device plugin offers them
           type: boolean
+        state:
+          description: Kept is empty, but not free for every task. Lent is borrowed from the models' floor
+          enum:
+            - free
+            - kept
+            - allocated
+            - lent
+            - reclaimable
+            - unusable
+          type: string
         taken:
           description: Indices of the allocated MIG memory slices; all of them if the whole GPU is allocated
           items:
@@ -529,7 +542,7 @@ components:
           format: double
           type: number
         free_gpus:
-          description: GPUs without any task
+          description: Schedulable GPUs that are neither allocated nor kept
           format: int64
           type: integer
         free_memory_mib:
@@ -541,6 +554,10 @@ components:
             format: int64
             type: integer
           type: array
+        kept_gpus:
+          description: Empty GPUs that are now kept for models, a booking or a queued task
+          format: int64
+          type: integer
         labels:
           additionalProperties:
             type: string
@@ -593,6 +610,31 @@ components:
       required:
         - kind
         - since
+        - text
+      type: object
+    Kept:
+      additionalProperties: false
+      properties:
+        for:
+          enum:
+            - models
+            - booking
+            - task
+          type: string
+        lendable:
+          description: Tasks that agreed to be preempted may borrow it now
+          type: boolean
+        text:
+          description: The same in words, with the names that the caller may see
+          examples:
+            - models (chat, coder)
+          type: string
+        until:
+          description: The end of the booking, the expected start of the task, or the end of the floor unless its models get requests
+          format: date-time
+          type: string
+      required:
+        - for
         - text
       type: object
     KeyUsage:
@@ -955,6 +997,9 @@ components:
           description: Host number; -1 if this GPU was removed
           format: int64
           type: integer
+        kept:
+          $ref: "#/components/schemas/Kept"
+          description: What it is kept for; also while models use it within their floor, or have lent it
         model:
           format: int64
           type: integer
@@ -971,6 +1016,16 @@ components:
               - array
               - "null"
           type: array
+        state:
+          description: Kept is empty, but not free for every task. Lent is borrowed from the models' floor
+          enum:
+            - free
+            - kept
+            - allocated
+            - lent
+            - reclaimable
+            - unusable
+          type: string
       required:
         - host
         - model
@@ -2446,7 +2501,7 @@ components:
           format: int64
           type: integer
         free_gpus:
-          description: Schedulable GPUs with no allocation
+          description: Schedulable GPUs that are neither allocated nor kept
           format: int64
           type: integer
         gpus:
@@ -2461,6 +2516,10 @@ components:
           type: integer
         idle:
           description: Running tasks whose GPUs are idle
+          format: int64
+          type: integer
+        kept_gpus:
+          description: Empty GPUs that are now kept for models, a booking or a queued task
           format: int64
           type: integer
         lend_gpus:
@@ -2720,6 +2779,10 @@ components:
           examples:
             - "2026-11-01"
           type: string
+        kept_gpus:
+          description: Empty GPUs that are now kept for models, a booking or a queued task
+          format: int64
+          type: integer
         models:
           $ref: "#/components/schemas/ModelReport"
           description: GPU hours and SLO attainment of model serving, once models have run; only for callers who see all tenants. The rows include the model workers as ordinary tasks

@@ -13,7 +13,8 @@ type Host struct {
 	MemoryMiB     int64             `json:"memory_mib"`
 	FreeMemoryMiB int64             `json:"free_memory_mib"`
 	GPUs          []int             `json:"gpus" nullable:"false" doc:"Numbers of its GPUs"`
-	FreeGPUs      int               `json:"free_gpus" doc:"GPUs without any task"`
+	FreeGPUs      int               `json:"free_gpus" doc:"Schedulable GPUs that are neither allocated nor kept"`
+	KeptGPUs      int               `json:"kept_gpus,omitempty" doc:"Empty GPUs that are now kept for models, a booking or a queued task"`
 	Labels        map[string]string `json:"labels,omitempty"`
 }
 
@@ -36,6 +37,9 @@ type GPU struct {
 	Why    string `json:"why,omitempty" doc:"Reason for a health other than ok"`
 	Mode   string `json:"mode" enum:"free,whole,mig,shared"`
 
+	State string `json:"state,omitempty" enum:"free,kept,allocated,lent,reclaimable,unusable" doc:"Kept is empty, but not free for every task. Lent is borrowed from the models' floor"`
+	Kept  *Kept  `json:"kept,omitempty" doc:"What it is kept for; also while models use it within their floor, or have lent it"`
+
 	Reclaimable bool `json:"reclaimable,omitempty" doc:"Models use it above their floor, until any task wants it"`
 
 	Units     int       `json:"units" doc:"Number of MIG memory slices of the GPU; 0 without MIG"`
@@ -54,6 +58,14 @@ type GPU struct {
 	Mend        string     `json:"mend,omitempty" doc:"Command that fixes it once it is empty; it then returns to service automatically" example:"nvidia-smi --gpu-reset -i 3"`
 	Faults      int        `json:"faults,omitempty" doc:"Application errors (XIDs) that the hardware reported"`
 	LastFault   *GPUFault  `json:"last_fault,omitempty"`
+}
+
+// Kept says what a GPU is kept for.
+type Kept struct {
+	For      string     `json:"for" enum:"models,booking,task"`
+	Text     string     `json:"text" doc:"The same in words, with the names that the caller may see" example:"models (chat, coder)"`
+	Until    *time.Time `json:"until,omitempty" doc:"The end of the booking, the expected start of the task, or the end of the floor unless its models get requests"`
+	Lendable bool       `json:"lendable,omitempty" doc:"Tasks that agreed to be preempted may borrow it now"`
 }
 
 // GPUCapabilities lists the features of a GPU, as its driver has probed them.

@@ -40,6 +40,9 @@ type MapGPU struct {
 	Health string    `json:"health,omitempty" doc:"suspect, cordoned, draining, drained or broken; absent when it is ok"`
 	Slices [][]int64 `json:"slices" nullable:"false" doc:"One array per slice: task (0 = another tenant's), epoch, member, tenant (-1 = another), mode (0 whole, 1 mig, 2 shared), first memory slice, memory slices, thousandths of the GPU's compute, utilisation in percent (-1 = unknown)"`
 
+	State string `json:"state,omitempty" enum:"free,kept,allocated,lent,reclaimable,unusable" doc:"Kept is empty, but not free for every task. Lent is borrowed from the models' floor"`
+	Kept  *Kept  `json:"kept,omitempty" doc:"What it is kept for; also while models use it within their floor, or have lent it"`
+
 	Reclaimable bool `json:"reclaimable,omitempty" doc:"Models use it above their floor, until any task wants it"`
 }
 

@@ -14,7 +14,8 @@ type Pool struct {
 	Mode      string  `json:"mode" enum:"static,shadow,dynamic" doc:"Effective mode"`
 	Hosts     int     `json:"hosts"`
 	GPUs      int     `json:"gpus"`
-	FreeGPUs  int     `json:"free_gpus" doc:"Schedulable GPUs with no allocation"`
+	FreeGPUs  int     `json:"free_gpus" doc:"Schedulable GPUs that are neither allocated nor kept"`
+	KeptGPUs  int     `json:"kept_gpus,omitempty" doc:"Empty GPUs that are now kept for models, a booking or a queued task"`
 	HeldGPUs  float64 `json:"held_gpus" doc:"Allocated GPUs; slices count as fractions"`
 	Unusable  int     `json:"unusable" doc:"GPUs that are cordoned, drained, broken, suspect or on an unreachable host"`
 	Cordoned  int     `json:"cordoned,omitempty" doc:"Unusable GPUs that are cordoned, draining or drained"`

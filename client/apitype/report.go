@@ -13,6 +13,7 @@ type Report struct {
 	Rows  []ReportRow `json:"rows" nullable:"false"`
 	Total ReportRow   `json:"total" doc:"Total of everything that the caller may see"`
 
+	KeptGPUs        int `json:"kept_gpus,omitempty" doc:"Empty GPUs that are now kept for models, a booking or a queued task"`
 	ReclaimableGPUs int `json:"reclaimable_gpus,omitempty" doc:"GPUs that models now use above their floor, until any task wants them"`
 
 	Models *ModelReport `json:"models,omitempty" doc:"GPU hours and SLO attainment of model serving, once models have run; only for callers who see all tenants. The rows include the model workers as ordinary tasks"`

@@ -33,10 +33,44 @@ func (a *app) quotaCmd() *cobra.Command {
   gpupool quota set vision --guarantee 4 --limit 8    4 guaranteed, and up to 4 more if free
   gpupool quota set vision --limit-model H100=2 --limit-cpus 64 --limit-memory 512GiB
   gpupool quota set vision --limit none`,
-		RunE: cmdenv.Query(a.Env, fetchTenants, a.tenantTable),
+		RunE: a.WithClient(a.showQuotas),
 	}
 	c.AddCommand(a.quotaSetCmd())
 	return c
+}
+
+// showQuotas lists tenants, and below them the GPUs that are kept, which a quota does not get a task.
+func (a *app) showQuotas(ctx context.Context, api *client.Client, names []string) error {
+	tenants, err := fetchTenants(ctx, api, names)
+	onlyFloor := cmdenv.IsNotFound(err) && slices.Contains(names, work.ModelsTenant) && !a.Structured() // Users do not see that tenant.
+	if err != nil && !onlyFloor {
+		return err
+	}
+	kept := map[string]int{}
+	if !a.Structured() {
+		for g, err := range api.GPUs(ctx, client.GPUQuery{}) {
+			if err != nil {
+				return err
+			}
+			if g.Kept != nil {
+				kept[format.GPUState(g)]++
+			}
+		}
+	}
+	if onlyFloor && len(kept) == 0 {
+		return err
+	}
+	return a.Print(tenants, func(w io.Writer, wide bool) {
+		if !onlyFloor {
+			a.tenantTable(w, tenants, wide)
+			if len(kept) > 0 {
+				fmt.Fprintln(w)
+			}
+		}
+		for _, state := range slices.Sorted(maps.Keys(kept)) {
+			fmt.Fprintf(w, "%s: %s\n", quotaText(float64(kept[state])), format.Printable(state))
+		}
+	})
 }
 
 func (a *app) quotaSetCmd() *cobra.Command {
@@ -63,7 +97,14 @@ func (a *app) quotaSetCmd() *cobra.Command {
 		}
 		printWarnings(a.Err, t.Warning)
 		limits := strings.TrimSuffix(quotaText(t.LimitGPUs)+", "+resourceLimits(t), ", ")
-		return a.PrintResult(t, "tenant %s %s: quota limit %s, guaranteed quota %s", t.Name, action, limits, quotaText(t.Guarantee))
+		guarantee := quotaText(t.Guarantee)
+		if t.Name == work.ModelsTenant && t.Guarantee == 0 && anyChanged(c, "guarantee") {
+			guarantee = "0, so only pinned models keep GPUs"
+			if flags.none["guarantee"] {
+				guarantee = "none, so the floor follows the traffic"
+			}
+		}
+		return a.PrintResult(t, "tenant %s %s: quota limit %s, guaranteed quota %s", t.Name, action, limits, guarantee)
 	})
 	return c
 }

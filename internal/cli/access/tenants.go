@@ -78,7 +78,7 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 	format.Table(w, head, rows)
 	for _, t := range tenants {
 		if t.FloorGPUs > 0 {
-			fmt.Fprintf(w, "\n%s have a floor of %s, which is kept from other tasks\n", t.Name, quotaText(float64(t.FloorGPUs)))
+			fmt.Fprintf(w, "\n%s have a floor of %s\n", t.Name, quotaText(float64(t.FloorGPUs)))
 		}
 	}
 }

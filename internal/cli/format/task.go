@@ -26,7 +26,7 @@ func Event(ev apitype.Event) string {
 
 const shareCells = 8 // the width of the bar of a GPU without MIG instances
 
-// GPUBar draws a GPU's slices as a bar, and returns the legend of its letters.
+// GPUBar draws a GPU's slices as a bar, and returns the legend of its letters, followed by its GPUState.
 // For example, [aaaab···] shows two MIG instances, of four memory slices and of one, and three free memory slices.
 func GPUBar(g apitype.GPU) (bar, holders string) {
 	cells := g.Units // Units counts MIG memory slices.
@@ -55,6 +55,9 @@ func GPUBar(g apitype.GPU) (bar, holders string) {
 		}
 		names = append(names, fmt.Sprintf("%c=%s", letter, Holder(h)))
 	}
+	if state := GPUState(g); state != "" {
+		names = append(names, "("+state+")")
+	}
 	return "[" + string(row) + "]", strings.Join(names, " ")
 }
 
@@ -73,6 +76,9 @@ func Holder(h apitype.Holding) string {
 	}
 	if u := h.Slice.Use; u != nil && u.Compute >= 0 { // A negative utilisation is unknown.
 		detail += fmt.Sprintf(" (%.0f%% busy)", 100*u.Compute)
+	}
+	if u := h.Slice.Use; u != nil && u.MemoryMiB > 0 {
+		detail += fmt.Sprintf(" %.1fGiB", float64(u.MemoryMiB)/1024)
 	}
 	return name + detail
 }

@@ -62,9 +62,6 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 		if g.Health != "ok" {
 			holders = strings.TrimSpace(whyUnhealthy(g) + " " + holders)
 		}
-		if g.Reclaimable {
-			holders += " (reclaimable)"
-		}
 		if g.Replica { // a time-sliced replica from a Kubernetes device plugin
 			g.Model += " (replica)"
 		}
@@ -90,20 +87,28 @@ func (a *app) hostsCmd() *cobra.Command {
 		Short: "List hosts with their free GPUs, CPUs and memory",
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Host, error) {
 			return client.All(api.Hosts(ctx))
-		}, hostTable),
+		}, a.hostTable),
 	}
 	c.AddCommand(a.RemoveNamed("host", "HOST", "Remove an unreachable host (done automatically after a day)", (*client.Client).DeleteHost))
 	return c
 }
 
-func hostTable(w io.Writer, hosts []apitype.Host, _ bool) {
+// keptSuffix is empty in a pipe, where it would shift the fields that scripts read.
+func (a *app) keptSuffix(kept int) string {
+	if !cmdenv.IsTerminal(a.Out) {
+		return ""
+	}
+	return format.KeptSuffix(kept)
+}
+
+func (a *app) hostTable(w io.Writer, hosts []apitype.Host, _ bool) {
 	var rows [][]string
 	for _, h := range hosts {
 		state := "up"
 		if !h.Up {
 			state = "away"
 		}
-		rows = append(rows, []string{h.Name, state, h.Pool, fmt.Sprintf("%d of %d", h.FreeGPUs, len(h.GPUs)),
+		rows = append(rows, []string{h.Name, state, h.Pool, fmt.Sprintf("%d of %d", h.FreeGPUs, len(h.GPUs)) + a.keptSuffix(h.KeptGPUs),
 			fmt.Sprintf("%s of %s", format.Count(h.FreeCPUs), format.Count(h.CPUs)),
 			fmt.Sprintf("%d of %d GiB", h.FreeMemoryMiB>>10, h.MemoryMiB>>10), h.Driver})
 	}
@@ -127,7 +132,7 @@ func (a *app) poolsCmd() *cobra.Command {
 func (a *app) poolTable(w io.Writer, pools []apitype.Pool, _ bool) {
 	var rows [][]string
 	for _, p := range pools {
-		rows = append(rows, []string{p.Name, p.Mode, fmt.Sprint(p.Hosts), fmt.Sprint(p.GPUs), fmt.Sprint(p.FreeGPUs),
+		rows = append(rows, []string{p.Name, p.Mode, fmt.Sprint(p.Hosts), fmt.Sprint(p.GPUs), fmt.Sprint(p.FreeGPUs) + a.keptSuffix(p.KeptGPUs),
 			format.Count(p.HeldGPUs), fmt.Sprint(p.Unusable), fmt.Sprint(p.Running), fmt.Sprint(p.Parked), poolWaiting(p), queueLimits(p), p.TTL})
 	}
 	format.Table(w, []string{"POOL", "MODE", "HOSTS", "GPUS", "FREE", "HELD", "UNUSABLE", "RUNNING", "PARKED", "WAITING", "QUEUE LIMIT BY PRIORITY", "TTL"}, rows)

@@ -154,6 +154,9 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 	for _, line := range s.modelSummaryLines() {
 		fmt.Fprintln(w, line)
 	}
+	if s.KeptGPUs > 0 {
+		fmt.Fprintf(w, "Kept now: %d empty GPU(s); gpupool gpus says for what.\n", s.KeptGPUs)
+	}
 	if s.ReclaimableGPUs > 0 {
 		fmt.Fprintf(w, "Reclaimable now: %d GPU(s) that keep models warm until a task wants them.\n", s.ReclaimableGPUs)
 	}

@@ -143,7 +143,11 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 	}
 	head := []string{"TASK", "TENANT", "NAME", "REQUEST", "STATE", "AGE", "START", "WHERE"}
 	const runTimeColumn = 6
-	showRunTime := all || slices.ContainsFunc(tasks, apitype.Task.Terminal)
+	terminal := cmdenv.IsTerminal(env.Out) // Scripts keep their columns.
+	if terminal {
+		head = slices.Insert(head, runTimeColumn, "LEFT")
+	}
+	showRunTime := terminal || all || slices.ContainsFunc(tasks, apitype.Task.Terminal)
 	if showRunTime {
 		head = slices.Insert(head, runTimeColumn, "RUNTIME")
 	}
@@ -153,13 +157,17 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 	}
 	var rows [][]string
 	now := time.Now()
+	tasks, sweeps := foldSweeps(env, tasks, wide)
 	tasks, isWorker := groupByRayCluster(tasks)
 	for _, t := range tasks {
 		name := displayName(t)
 		if isWorker[t.ID] {
 			name = "└ " + name
 		}
-		row := []string{format.TaskRef(t), owner(t), name, t.Request, t.State, format.Ago(t.Submitted), format.StartTime(t, now), format.Placement(t)}
+		row := []string{sweeps.Ref(t), owner(t), name, t.Request, sweeps.State(t), format.Ago(t.Submitted), format.StartTime(t, now), sweeps.Placement(t)}
+		if terminal {
+			row = slices.Insert(row, runTimeColumn, timeLeft(t, now))
+		}
 		if showRunTime {
 			row = slices.Insert(row, runTimeColumn, totalRunTime(t))
 		}
@@ -170,6 +178,22 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		rows = append(rows, row)
 	}
 	format.Table(w, head, rows)
+}
+
+// foldSweeps folds each array into one row in a terminal. Pipes and wide tables list every task.
+func foldSweeps(env *cmdenv.Env, tasks []apitype.Task, wide bool) ([]apitype.Task, format.Sweeps) {
+	if wide || !cmdenv.IsTerminal(env.Out) {
+		return tasks, nil
+	}
+	return format.FoldSweeps(tasks)
+}
+
+// timeLeft is the time until a running task's time limit, or empty.
+func timeLeft(t apitype.Task, now time.Time) string {
+	if t.RunsUntil == nil || t.Terminal() {
+		return ""
+	}
+	return format.Duration(max(t.RunsUntil.Sub(now), 0))
 }
 
 // totalRunTime is how long a task has run over all attempts, or empty if it never ran.

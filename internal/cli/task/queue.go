@@ -70,16 +70,20 @@ func (a *app) queueTable(w io.Writer, tasks []apitype.Task, wide bool) {
 	}
 	var rows [][]string
 	slices.SortStableFunc(tasks, byPosition)
+	tasks, sweeps := foldSweeps(a.Env, tasks, wide)
 	for _, t := range tasks {
 		position := ""
 		if t.Position > 0 {
 			position = strconv.Itoa(t.Position)
 		}
+		if len(sweeps[t.Array]) > 1 {
+			position += " (" + sweeps.State(t) + ")"
+		}
 		reason := format.Reason(t.Reason)
 		if !wide {
 			reason = format.Truncate(reason, 80)
 		}
-		rows = append(rows, []string{format.TaskRef(t), owner(t), displayName(t), t.Pool, t.Priority, t.Request, position, format.Ago(t.Submitted), format.StartTime(t, time.Now()), reason})
+		rows = append(rows, []string{sweeps.Ref(t), owner(t), displayName(t), t.Pool, t.Priority, t.Request, position, format.Ago(t.Submitted), format.StartTime(t, time.Now()), reason})
 	}
 	format.Table(w, []string{"TASK", "TENANT", "NAME", "POOL", "PRIORITY", "REQUEST", "POSITION", "AGE", "START", "REASON"}, rows)
 }

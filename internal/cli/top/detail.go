@@ -178,6 +178,9 @@ func gpuLines(g apitype.GPU) (out []string) {
 		addLine("  %d application faults, the last %s (%s) at %s", g.Faults, f.Code, f.What, clockTime(f.At))
 	}
 	addLine("  %s %s, %d%% allocated", bar, g.Mode, g.Milli/10) // Milli is in thousandths of a GPU.
+	if state := format.GPUState(g); state != "" {
+		addLine("  %s", state)
+	}
 	for _, h := range g.Holders {
 		holder := cmp.Or(h.Tenant, "another tenant")
 		if h.Task != 0 {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // filter selects the tasks and GPUs to show.
@@ -128,6 +129,10 @@ func (m *model) refilter() {
 	slices.SortFunc(m.tasks, func(a, b apitype.Task) int { return cmp.Or(compare(a, b), cmp.Compare(a.ID, b.ID)) })
 	if m.sort.reversed {
 		slices.Reverse(m.tasks)
+	}
+	m.sweeps = nil
+	if m.filter.text == "" && m.filter.state == 0 { // A search or a state filter lists single tasks.
+		m.tasks, m.sweeps = format.FoldSweeps(m.tasks)
 	}
 	if at := slices.IndexFunc(m.tasks, func(t apitype.Task) bool { return t.ID == selected }); at >= 0 {
 		c.top += at - c.row // Keep the task on the same screen line.

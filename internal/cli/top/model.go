@@ -11,6 +11,7 @@ import (
 	"charm.land/lipgloss/v2"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 const (
@@ -100,6 +101,7 @@ type model struct {
 	input       textinput.Model
 	searching   bool
 	tasks       []apitype.Task // snap.Tasks, filtered and sorted
+	sweeps      format.Sweeps  // the arrays that are folded in tasks
 	gpus        []apitype.GPU
 	modelMemory []modelMemoryRow
 

@@ -41,7 +41,7 @@ func poolTable(pools []apitype.Pool, s styles) table {
 				p.Mode,
 				barOf(fraction(p.HeldGPUs, float64(p.GPUs)), 12),
 				fmt.Sprintf("%s of %d", format.Count(p.HeldGPUs), p.GPUs),
-				fmt.Sprint(p.FreeGPUs),
+				fmt.Sprint(p.FreeGPUs) + format.KeptSuffix(p.KeptGPUs),
 				fmt.Sprint(p.Unusable),
 				fmt.Sprint(p.Running),
 				fmt.Sprint(p.Idle),
@@ -99,6 +99,9 @@ func gpuUtilization(g apitype.GPU) string {
 	var sum float64
 	known := false
 	for _, h := range g.Holders {
+		if h.Task == 0 && h.Slice.Use == nil { // It is hidden, and must not count as 0.
+			return "-"
+		}
 		if u := h.Slice.Use; u != nil && u.Compute >= 0 {
 			known = true
 			sum += u.Compute * float64(h.Slice.Milli) / 1000
@@ -110,7 +113,7 @@ func gpuUtilization(g apitype.GPU) string {
 	return fmt.Sprintf("%.0f%%", 100*sum)
 }
 
-func taskTable(tasks []apitype.Task, o Options, s styles) table {
+func taskTable(tasks []apitype.Task, sweeps format.Sweeps, o Options, s styles) table {
 	byState := func(i int, cell string) string { return s.state(tasks[i].State, cell) }
 	return table{
 		columns: []column{
@@ -127,12 +130,12 @@ func taskTable(tasks []apitype.Task, o Options, s styles) table {
 		rows: len(tasks),
 		row: func(i int) []string {
 			t := tasks[i]
-			state := t.State
-			if t.Held { // The task is on hold, as after scontrol hold.
+			state := sweeps.State(t)
+			if t.Held && state == t.State { // The task is on hold, as after scontrol hold.
 				state = "held"
 			}
 			return []string{
-				format.TaskRef(t),
+				sweeps.Ref(t),
 				t.Tenant,
 				t.Name,
 				t.Request,
@@ -140,7 +143,7 @@ func taskTable(tasks []apitype.Task, o Options, s styles) table {
 				format.Duration(o.Now().Sub(t.Submitted)),
 				format.StartTime(t, o.Now()),
 				t.Pool,
-				format.Placement(t),
+				sweeps.Placement(t),
 			}
 		},
 	}

@@ -9,6 +9,7 @@ import (
 	tea "charm.land/bubbletea/v2"
 	"github.com/charmbracelet/x/ansi"
 
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -84,16 +85,17 @@ func (m *model) header() string {
 
 func poolTotals(s Snapshot) string {
 	var held float64
-	var gpus, free, running, waiting, parked int
+	var gpus, free, kept, running, waiting, parked int
 	for _, p := range s.Pools {
 		held += p.HeldGPUs
 		gpus += p.GPUs
 		free += p.FreeGPUs
+		kept += p.KeptGPUs
 		running += p.Running
 		waiting += p.Waiting
 		parked += p.Parked
 	}
-	out := fmt.Sprintf("%s of %d GPUs allocated, %d free; %d running, %d queued", format.Count(held), gpus, free, running, waiting)
+	out := fmt.Sprintf("%s of %d GPUs allocated, %d free%s; %d running, %d queued", format.Count(held), gpus, free, format.KeptSuffix(kept), running, waiting)
 	if parked > 0 {
 		out += fmt.Sprintf(", %d parked", parked)
 	}
@@ -214,7 +216,7 @@ func (m *model) table() table {
 	case gpusTab:
 		return gpuTable(m.gpus, m.styles)
 	case tasksTab:
-		return taskTable(m.tasks, m.opts, m.styles)
+		return taskTable(m.tasks, m.sweeps, m.opts, m.styles)
 	case tenantsTab:
 		return tenantTable(m.snap.Tenants)
 	case modelsTab:
@@ -246,9 +248,13 @@ func PrintOnce(w io.Writer, s Snapshot, o Options, width, rows int) error {
 		name string
 		table
 	}
+	var sweeps format.Sweeps
+	if cmdenv.IsTerminal(w) {
+		s.Tasks, sweeps = format.FoldSweeps(s.Tasks)
+	}
 	sections := []section{
 		{"pools", poolTable(s.Pools, st)}, {"GPUs", gpuTable(s.GPUs, st)},
-		{"unfinished tasks", taskTable(s.Tasks, o, st)}, {"tenants", tenantTable(s.Tenants)},
+		{"unfinished tasks", taskTable(s.Tasks, sweeps, o, st)}, {"tenants", tenantTable(s.Tenants)},
 	}
 	if modelMemory := modelMemoryRows(s, ""); len(modelMemory) > 0 {
 		sections = append(sections, section{"models", modelMemoryTable(modelMemory, st)})

@@ -105,7 +105,8 @@ func New(cfg Config) http.Handler {
 	s := &server{Config: cfg, api: humago.New(mux, humaConfig()), limits: newLimiter(cfg.Limits)}
 	authn := &authenticator{server: s, sessions: sessions{byHash: map[string]session{}}, crossOrigin: http.NewCrossOriginProtection()}
 	submit := &submitter{s}
-	pools := &poolAPI{s}
+	models := &modelAPI{authn}
+	pools := &poolAPI{s, models}
 	tokens := &tokenAPI{authn}
 	authn.sessionRoutes()
 	authn.signInRoutes(mux)
@@ -116,7 +117,7 @@ func New(cfg Config) http.Handler {
 	(&tenantAPI{s}).routes()
 	(&auditAPI{s}).routes()
 	(&eventAPI{authn}).routes()
-	(&modelAPI{authn}).routes(mux)
+	models.routes(mux)
 	pools.routes()
 	tokens.routes()
 	aliasRoutes(s, pools, tokens)

@@ -10,7 +10,21 @@ import (
 )
 
 // poolAPI shows and manages pools, hosts and GPUs.
-type poolAPI struct{ *server }
+type poolAPI struct {
+	*server
+	models *modelAPI
+}
+
+// gpuScope is the caller's scope, with the models that a kept GPU may name.
+func (s *poolAPI) gpuScope(ctx context.Context) query.Scope {
+	scope := scopeOf(ctx)
+	if len(s.Loop.PoolsWithFloor()) > 0 {
+		for _, m := range s.models.visibleModels(ctx) {
+			scope.Models = append(scope.Models, m.ID)
+		}
+	}
+	return scope
+}
 
 func (s *poolAPI) routes() {
 	g := s.group("pool")
@@ -67,7 +81,7 @@ func (s *poolAPI) listGPUs(ctx context.Context, in *struct {
 	PageQuery
 	query.GPUFilter
 }) (*response[apitype.Page[apitype.GPU]], error) {
-	items := s.Loop.GPUs(scopeOf(ctx), in.GPUFilter, in.first(), in.Limit)
+	items := s.Loop.GPUs(s.gpuScope(ctx), in.GPUFilter, in.first(), in.Limit)
 	return pageOf(items, in.Limit, func(g apitype.GPU) string { return strconv.Itoa(g.GPU) }), nil
 }
 
@@ -77,7 +91,7 @@ func (s *poolAPI) listPools(ctx context.Context, in *PageQuery) (*response[apity
 
 func (s *poolAPI) getMap(ctx context.Context, _ *struct{}) (*response[apitype.Map], error) {
 	seq := s.Loop.LastEvent() // Read this first, so that a client that watches from here misses no event.
-	out := s.Loop.Map(scopeOf(ctx))
+	out := s.Loop.Map(s.gpuScope(ctx))
 	out.Seq = seq
 	return respond(out, nil)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
@@ -61,12 +62,9 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 	out := r.report(in.By)
 	if !r.singleTenant {
 		out.Models = s.Models.History.Report(in.From, in.To)
-		for _, g := range s.Loop.View().GPUs {
-			if g.Reclaimable {
-				out.ReclaimableGPUs++
-			}
-		}
 	}
+	gpus := s.Loop.GPUCounts()
+	out.KeptGPUs, out.ReclaimableGPUs = gpus[engine.GPUKept], gpus[engine.GPUReclaimable]
 	return respond(out, nil)
 }
 

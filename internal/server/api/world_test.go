@@ -49,6 +49,8 @@ type world struct {
 	stop    func() // stops the loop and waits for it
 	change  func(*api.Config)
 
+	ownFloor bool
+
 	url               string
 	adminToken        string
 	aliceToken        string
@@ -61,6 +63,8 @@ type options struct {
 	pools []work.Pool // default one named main
 
 	change func(*api.Config) // changes how the API is wired
+
+	ownFloor bool // the test sets the floor and submits workers, so the model endpoint must not run
 }
 
 // start makes a world behind an HTTP server.
@@ -95,7 +99,7 @@ func build(t testing.TB, o options) *world {
 	t.Cleanup(func() { ok(t, w.audit.Close()) })
 	w.drv, err = fake.New(hosts, gpu.Builtin(), fake.Options{Times: fake.Times{SetMIG: -1, SetMIGSlow: -1, Create: -1, Destroy: -1, Whole: -1, Share: -1}})
 	ok(t, err)
-	w.change = o.change
+	w.change, w.ownFloor = o.change, o.ownFloor
 	w.run()
 	_, err = w.host.Apply(context.Background(), engine.SetPools{Pools: o.pools})
 	ok(t, err)
@@ -151,7 +155,9 @@ func (w *world) run() {
 	}
 	w.t.Cleanup(func() { _ = requests.Close() })
 	cfg.Models = serving.New(serving.Options{Requests: requests, Loop: h, Programs: w.runs, WorkerCommand: []string{"worker"}, Log: log})
-	go cfg.Models.Run(ctx)
+	if !w.ownFloor {
+		go cfg.Models.Run(ctx)
+	}
 	if w.change != nil {
 		w.change(&cfg)
 	}

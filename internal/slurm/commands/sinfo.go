@@ -59,7 +59,17 @@ func (n node) totalCPUs() int { return int(n.CPUs) }
 
 func (n node) usedCPUs() int { return min(int(math.Ceil(n.CPUs-n.FreeCPUs)), n.totalCPUs()) }
 
-func (n node) usedGPUs() int { return len(n.GPUs) - n.FreeGPUs }
+// isUsed counts a kept GPU as used, since a job cannot have it.
+func isUsed(g apitype.GPU) bool { return len(g.Holders) > 0 || g.State == "kept" }
+
+func (n node) usedGPUs() (used int) {
+	for _, g := range n.gpus {
+		if isUsed(g) {
+			used++
+		}
+	}
+	return used
+}
 
 // isDrained reports whether the node has GPUs, but none that is schedulable.
 func (n node) isDrained() bool {
@@ -91,6 +101,9 @@ func (n node) reason() string {
 	case n.isDrained():
 		return cmp.Or(n.gpus[0].Why, n.gpus[0].Health)
 	}
+	if i := slices.IndexFunc(n.gpus, func(g apitype.GPU) bool { return g.State == "kept" && g.Kept != nil }); i >= 0 {
+		return "GPUs kept for " + n.gpus[i].Kept.Text
+	}
 	return "none"
 }
 
@@ -102,7 +115,7 @@ func (n node) gres(onlyUsed bool) string {
 		if !slices.Contains(models, gpu.Model) {
 			models = append(models, gpu.Model)
 		}
-		if !onlyUsed || len(gpu.Holders) > 0 {
+		if !onlyUsed || isUsed(gpu) {
 			count[gpu.Model]++
 		}
 	}

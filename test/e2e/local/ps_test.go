@@ -5,10 +5,28 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/test/harness"
 )
+
+func TestSweepIsOneRowInATerminal(t *testing.T) {
+	t.Parallel()
+	s := harness.Serve(t, "2xH100-80GB")
+	s.MustRun("run", "-d", "--array", "0-5", "--time", "8h", "sleep", "600")
+	harness.Until(t.Context(), t, "two tasks run", func() bool { return strings.Count(s.MustRun("ps", "--state", "running"), "\n") == 3 })
+	if got := s.MustRun("ps"); strings.Count(got, "\n") != 7 || strings.Contains(got, "LEFT") {
+		t.Errorf("a pipe gets other rows or columns than before:\n%s", got)
+	}
+	for command, texts := range map[string][]string{"ps": {"RUNTIME", "LEFT", "1[0-5]", "2 running, 4 queued"}, "queue": {"1 (4 queued)"}} {
+		term := s.Terminal(t.Context(), t, harness.Binary(t), command)
+		for _, text := range texts {
+			term.Expect(text)
+		}
+		term.ExpectExit(0)
+	}
+}
 
 // BenchmarkPs runs the real `gpupool ps` against a real server whose queue has that many tasks.
 // Ten times the rows should take about ten times as long.

@@ -1,11 +1,15 @@
 package models
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 func (s *modelServer) waitForOutput(text string, args ...string) {
@@ -19,6 +23,7 @@ func TestJobsBesideTheFloor(t *testing.T) {
 	s.addModel("chat", modelfiletest.Qwen7B(), "--", fixedCache)
 	s.ask("chat")
 	s.waitForOutput("floor of 1 GPU", "quota")
+	s.waitForOutput("in the floor of models (chat) until", "gpus")
 	for _, name := range []string{"first", "second"} {
 		s.mustRun("run", "-d", "--name", name, "sleep", "600")
 	}
@@ -29,7 +34,12 @@ func TestJobsBesideTheFloor(t *testing.T) {
 	if got := s.run("run", "-d", "--name", "all", "--gpus", "2", "sh", "-c", "echo begun; sleep 600"); !strings.Contains(got.Stderr, "once the models are idle") {
 		t.Errorf("a job for the whole server is not told what happens: %s", got)
 	}
-	s.waitForOutput("begun", "logs", "all")
+	ctx, cancel := context.WithTimeout(t.Context(), work.FloorQuiet+10*time.Minute)
+	defer cancel()
+	harness.Until(ctx, t, "the models have been quiet, and the job has begun", func() bool {
+		s.progressed()
+		return s.run("wait", "--timeout", "5s", "all").Code != 124 || strings.Contains(s.run("logs", "all").Stdout, "begun")
+	})
 	s.mustRun("cancel", "--wait", "all")
 	s.waitFor("the model is warm again without a request", func() bool { return s.model("chat").State == "awake" })
 

@@ -21,11 +21,12 @@ func Skip[T any](items []T, n uint64) []T {
 func (r Reader) Hosts(first uint64, limit int) (hosts []apitype.Host, last int) {
 	st := r.lock()
 	defer st.Unlock()
+	states := st.GPUStates()
 	for _, h := range Skip(st.Hosts(), first) {
 		if h.Removed() {
 			continue
 		}
-		hosts = append(hosts, st.hostToAPI(h.Number))
+		hosts = append(hosts, st.hostToAPI(states, h.Number))
 		if len(hosts) > limit {
 			break
 		}
@@ -46,10 +47,11 @@ type GPUFilter struct {
 func (r Reader) GPUs(scope Scope, f GPUFilter, first uint64, limit int) (gpus []apitype.GPU) {
 	st := r.lock()
 	defer st.Unlock()
+	states := st.GPUStates()
 	for _, g := range Skip(st.GPUs(), first) {
 		h := st.Hosts()[g.Host]
 		if !g.Removed() && matches(f.Host, h.Info.Name) && matches(f.Pool, h.Pool) && matches(f.Health, string(g.Health)) {
-			gpus = append(gpus, st.gpuToAPI(g.Number, scope))
+			gpus = append(gpus, st.gpuToAPI(states, g.Number, scope))
 		}
 		if len(gpus) > limit {
 			break
@@ -65,10 +67,10 @@ func (r Reader) GPU(scope Scope, name string) (apitype.GPU, error) {
 	st := r.lock()
 	defer st.Unlock()
 	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(st.GPUs()) && !st.GPUs()[n].Removed() {
-		return st.gpuToAPI(n, scope), nil
+		return st.gpuToAPI(st.GPUStates(), n, scope), nil
 	}
 	if g := st.Cluster().GPUByID(name); g != nil {
-		return st.gpuToAPI(g.Number, scope), nil
+		return st.gpuToAPI(st.GPUStates(), g.Number, scope), nil
 	}
 	return apitype.GPU{}, work.NotFoundf("unknown GPU %q: give its number or UUID, as listed by gpupool gpus -o wide", name)
 }
@@ -85,7 +87,7 @@ func (r Reader) GPUModels() (models []string) {
 	return models
 }
 
-func (st *State) hostToAPI(n int) apitype.Host {
+func (st *State) hostToAPI(states engine.GPUStates, n int) apitype.Host {
 	h := st.Hosts()[n]
 	out := apitype.Host{
 		Name:          h.Info.Name,
@@ -99,8 +101,12 @@ func (st *State) hostToAPI(n int) apitype.Host {
 		GPUs:          append([]int{}, h.GPUs...),
 	}
 	for _, n := range h.GPUs {
-		if st.GPUs()[n].IsEmpty() {
+		switch state, _ := states.Of(n); state {
+		case engine.GPUFree:
 			out.FreeGPUs++
+		case engine.GPUKept:
+			out.KeptGPUs++
+		default:
 		}
 	}
 	if len(h.Info.Labels) > 0 {
@@ -111,7 +117,7 @@ func (st *State) hostToAPI(n int) apitype.Host {
 
 // gpuToAPI converts a GPU. Slices of tenants outside the scope are shown as occupied, without their tasks. In the
 // result, Holders lists the GPU's allocations, and Taken lists its occupied MIG memory slices.
-func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
+func (st *State) gpuToAPI(states engine.GPUStates, n int, scope Scope) apitype.GPU {
 	g := st.GPUs()[n]
 	h := st.Hosts()[g.Host]
 	model := st.Cluster().BaseGeometry(g.Number).Model
@@ -141,7 +147,8 @@ func (st *State) gpuToAPI(n int, scope Scope) apitype.GPU {
 
 	out.Capabilities = capabilities(st.Cluster(), n)
 	out.Replica = h.Info.Sharing == gpu.SharingReplicas // a device plugin's time-sliced replica of a physical GPU
-	out.Reclaimable = st.Reclaimable(n)
+	out.State, out.Kept = stateToAPI(states, n, scope)
+	out.Reclaimable = out.State == string(engine.GPUReclaimable)
 	st.addHealth(&out, n, scope)
 	for _, held := range g.Allocations {
 		out.Holders = append(out.Holders, st.holdingToAPI(held.Owner, held.Slice, scope))
@@ -157,7 +164,9 @@ func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.H
 	t := st.Task(o.Task)
 	if t == nil || !scope.Includes(t.Tenant()) {
 		out := apitype.Holding{Phase: phaseTaken, Slice: st.sliceToAPI(o, s, "")}
-		out.Slice.Use = nil
+		if !scope.LocalUser { // nvidia-smi shows it to local users anyway.
+			out.Slice.Use = nil
+		}
 		if scope.seesOwner(t) {
 			out.Tenant = t.Tenant()
 		}

@@ -41,13 +41,13 @@ func TestGPUVisibility(t *testing.T) {
 		Faults: []engine.Fault{{GPUID: "a0", At: f.now, Owner: owner, Code: "xid-13"}},
 	})
 	f.apply(engine.SetGPUVerdict{Action: gpu.VerdictCordon, By: "root"})
-	for scope, want := range map[Scope]string{
-		admin:    `"running","ann",1,"root","root",["ann"],true`,
-		ann:      `"running","ann",1,"an operator","an operator",["ann"],true`,
-		bob:      `"taken","",0,"an operator","an operator",[],false`,
-		localBob: `"taken","ann",0,"an operator","an operator",["ann"],false`,
+	for scope, want := range map[*Scope]string{
+		&admin:    `"running","ann",1,"root","root",["ann"],true`,
+		&ann:      `"running","ann",1,"an operator","an operator",["ann"],true`,
+		&bob:      `"taken","",0,"an operator","an operator",[],false`,
+		&localBob: `"taken","ann",0,"an operator","an operator",["ann"],true`,
 	} {
-		g, m := must(f.GPU(scope, "0")), f.Map(scope)
+		g, m := must(f.GPU(*scope, "0")), f.Map(*scope)
 		seesUsage := slices.Contains(m.GPUs[0].Slices[0], 50)
 		f.expect(want, g.Holders[0].Phase, g.Holders[0].Tenant, g.LastFault.Task, g.HealthBy, g.Operator.By, m.Tenants, seesUsage)
 		f.expect(`1,"2026-01-01T00:00:00Z","cordoned"`, len(g.Taken), g.HealthSince, m.GPUs[0].Health)

@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -36,12 +37,15 @@ func (r Reader) Map(scope Scope) apitype.Map {
 		}
 		b.out.Hosts = append(b.out.Hosts, apitype.MapHost{Name: h.Info.Name, Pool: intern(b.pools, &b.out.Pools, h.Pool), Up: h.Up})
 	}
+	states := b.GPUStates()
 	for _, g := range b.GPUs() {
 		if g.Removed() {
 			b.out.GPUs = append(b.out.GPUs, apitype.MapGPU{Host: -1, Slices: [][]int64{}})
 			continue
 		}
-		x := apitype.MapGPU{Host: g.Host, Model: b.modelIndex(g.Number, g.Model), Slices: [][]int64{}, Reclaimable: b.Reclaimable(g.Number)}
+		x := apitype.MapGPU{Host: g.Host, Model: b.modelIndex(g.Number, g.Model), Slices: [][]int64{}}
+		x.State, x.Kept = stateToAPI(states, g.Number, scope)
+		x.Reclaimable = x.State == string(engine.GPUReclaimable)
 		if g.Health != gpu.HealthOK {
 			x.Health = string(g.Health)
 		}
@@ -68,7 +72,7 @@ func (b *mapBuilder) modelIndex(number int, name string) int {
 	return b.models[name]
 }
 
-// encodeSlice encodes one slice. The task and utilisation of other tenants' slices are omitted.
+// encodeSlice encodes one slice. It omits other tenants' tasks and, except for local users, their utilisation.
 func (b *mapBuilder) encodeSlice(gpuID string, o work.Owner, s work.Slice) []int64 {
 	// Use is the utilisation in percent. It and Tenant stay -1 if they are unknown or hidden.
 	row := apitype.MapSlice{Start: s.Start, Units: b.migUnits(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
@@ -78,11 +82,11 @@ func (b *mapBuilder) encodeSlice(gpuID string, o work.Owner, s work.Slice) []int
 		row.Epoch = o.Epoch
 		row.Member = o.Member
 		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Tenant())
-		if u, known := (*b.samples.Load())[sliceKey{o, gpuID}]; known && u.Compute >= 0 {
-			row.Use = int(math.Round(100 * u.Compute))
-		}
 	} else if b.scope.seesOwner(t) {
 		row.Tenant = intern(b.tenants, &b.out.Tenants, t.Tenant())
+	}
+	if u, known := (*b.samples.Load())[sliceKey{o, gpuID}]; known && u.Compute >= 0 && (row.Task != 0 || b.scope.LocalUser) {
+		row.Use = int(math.Round(100 * u.Compute))
 	}
 	return row.Numbers()
 }

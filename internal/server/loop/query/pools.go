@@ -50,6 +50,7 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 	}
 
 	// Count each pool's hosts and GPUs.
+	states := st.GPUStates()
 	allocatedMilliGPUs := make([]int, len(out))
 	for _, h := range st.Hosts() {
 		i, ok := index[h.Pool]
@@ -59,17 +60,19 @@ func (r Reader) Pools(scope Scope) []apitype.Pool {
 		out[i].Hosts++
 		for _, n := range h.GPUs {
 			g := st.GPUs()[n]
-			usable := h.Up && !h.Cordoned && g.Health == gpu.HealthOK
 			out[i].GPUs++
 			allocatedMilliGPUs[i] += g.AllocatedMilli
-			switch {
-			case !usable:
+			switch state, _ := states.Of(n); state {
+			case engine.GPUUnusable:
 				out[i].Unusable++
 				if g.Health.OutOfService() && g.Health != gpu.HealthBroken {
 					out[i].Cordoned++
 				}
-			case g.IsEmpty():
+			case engine.GPUFree:
 				out[i].FreeGPUs++
+			case engine.GPUKept:
+				out[i].KeptGPUs++
+			default:
 			}
 		}
 	}

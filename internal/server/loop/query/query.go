@@ -62,6 +62,8 @@ type Scope struct {
 	All       bool
 	Tenant    string
 	LocalUser bool // the caller is a Unix user of the server's machine
+
+	Models []string // those that the caller may know of; only queries of GPUs need it
 }
 
 // Includes reports whether a tenant's resources are visible.

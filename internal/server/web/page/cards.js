@@ -1,5 +1,6 @@
 // The GPUs of one or two machines, in cards that can be read across the room; who is next;
 // my tasks, each with its next step; and a box to run a command.
+import { keptText } from './kept.js';
 import { bar, el, fill, link } from './dom.js';
 import { actions } from './actions.js';
 import { call, idempotencyKey } from './net.js';
@@ -51,12 +52,14 @@ export function cards(root, store) {
 function card(fleet, g, tasks, why) {
   const host = fleet.hosts[g.host];
   const name = el('h2', null, `GPU ${g.n}`, el('small', null, ` ${g.model.name}${fleet.hosts.length > 1 ? ' on ' + host.name : ''}`));
-  if (!host.up || g.health !== 'ok') {
-    return el('article', { class: 'gpu bad' }, name, el('strong', null, host.up ? g.health : 'host unreachable'), why ? el('p', null, why) : null, holders(g, tasks));
+  if (!fleet.usable(g)) {
+    return el('article', { class: 'gpu bad' }, name, el('strong', null, host.up ? (g.health === 'ok' ? 'host cordoned' : g.health) : 'host unreachable'), why ? el('p', null, why) : null, holders(g, tasks));
   }
+  const kept = g.kept ? el('p', { class: 'dim' }, keptText(g)) : null;
+  if (g.slices.length === 0 && kept) return el('article', { class: 'gpu' }, name, el('strong', null, 'kept'), kept);
   if (g.slices.length === 0) return el('article', { class: 'gpu free' }, name, el('strong', null, 'free'));
   const room = 1000 - held(g);
-  return el('article', { class: 'gpu' }, name, holders(g, tasks), room > 9 && g.slices[0].mode !== 'whole' ? el('p', { class: 'dim' }, `${percent(room / 1000)} free`) : null);
+  return el('article', { class: 'gpu' }, name, holders(g, tasks), kept, room > 9 && g.slices[0].mode !== 'whole' ? el('p', { class: 'dim' }, `${percent(room / 1000)} free`) : null);
 }
 
 function holders(g, tasks) {

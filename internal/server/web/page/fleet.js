@@ -26,7 +26,7 @@ export class Fleet {
     this.owners.clear();
     this.byNumber = m.gpus.map((g, n) => {
       if (g.host < 0) return null;
-      const gpu = { n, host: g.host, model: m.models[g.model], health: g.health || 'ok', reclaimable: Boolean(g.reclaimable), slices: [] };
+      const gpu = { n, host: g.host, model: m.models[g.model], health: g.health || 'ok', state: g.state, kept: g.kept, reclaimable: Boolean(g.reclaimable), slices: [] };
       this.hosts[g.host].gpus.push(gpu);
       for (const [task, epoch, member, tenant, mode, start, units, milli, use] of g.slices) {
         this.put(gpu, { task, owner: `${task}.${epoch}.${member}`, tenant: tenant < 0 ? '' : m.tenants[tenant], mode: modes[mode], start, units, milli, use });
@@ -81,12 +81,14 @@ export class Fleet {
       case 'gpu.changed':
         if (!this.byNumber[f.gpu]) return 'load';
         this.byNumber[f.gpu].health = f.health;
+        this.byNumber[f.gpu].state = null;
         break;
       case 'host.changed':
         if (!this.hosts[f.host]) return 'load';
         this.hosts[f.host].up = f.up;
+        for (const gpu of this.hosts[f.host].gpus) gpu.state = null;
         break;
-      case 'host.joined': case 'host.set': case 'host.moved': case 'model.learned': case 'pool.set': case 'gap':
+      case 'host.joined': case 'host.set': case 'host.moved': case 'model.learned': case 'pool.set': case 'pool.floor': case 'gap':
         return 'load';
       default:
         return false;
@@ -100,12 +102,13 @@ export class Fleet {
     for (const s of slices) {
       const gpu = this.byNumber[s.gpu];
       if (!gpu) continue;
+      if (gpu.kept?.for === 'task') gpu.kept = null;
       const profile = s.mode === 'mig' ? gpu.model.profiles.find((p) => p.name === s.profile) : null;
       this.put(gpu, { task: owner.task, owner: key(owner), tenant, mode: s.mode, start: s.start || 0, units: profile ? profile.units : 0, milli: s.milli, use });
     }
   }
 
-  usable(gpu) { return gpu.health === 'ok' && this.hosts[gpu.host].up; }
+  usable(gpu) { return gpu.state !== 'unusable' && gpu.health === 'ok' && this.hosts[gpu.host].up; }
 }
 
 function key(o) { return `${o.task}.${o.epoch}.${o.member || 0}`; }
@@ -122,10 +125,14 @@ function migMilli(gpu, p) { return Math.round(1000 * parseInt(p.name, 10) / Math
 
 export function held(gpu) { return gpu.slices.reduce((sum, s) => sum + s.milli, 0); }
 
+// hidden reports whether the user may not see a slice's utilisation.
+function hidden(s) { return !s.task && s.use < 0; }
+
 // busy is the use of a whole GPU in percent, from that of its slices; -1 = not known.
 export function busy(gpu) {
   let sum = 0, known = false;
   for (const s of gpu.slices) {
+    if (hidden(s)) return -1;
     if (s.use < 0) continue;
     known = true;
     sum += s.use * s.milli / 1000;
@@ -133,11 +140,12 @@ export function busy(gpu) {
   return known ? sum : -1;
 }
 
-// stateOf is one word for a GPU: free, held, idle (held, and nothing on it is used), reclaimable
+// stateOf is the server's state of a GPU, kept current by events: free, kept, held,
+// idle (held, and nothing on it is used), reclaimable
 // (models use it until a task wants it) or unusable.
 export function stateOf(fleet, gpu) {
   if (!fleet.usable(gpu)) return 'unusable';
-  if (gpu.slices.length === 0) return 'free';
+  if (gpu.slices.length === 0) return gpu.kept ? 'kept' : 'free';
   if (gpu.reclaimable) return 'reclaimable';
   return gpu.slices.every((s) => s.use >= 0 && s.use < 5) ? 'idle' : 'held';
 }
@@ -145,15 +153,17 @@ export function stateOf(fleet, gpu) {
 // totals counts over GPUs, for the strip at the top and for savings. What static would
 // hold: a whole GPU for every slice, as silos without slices give it out.
 export function totals(fleet, pool) {
-  const t = { gpus: 0, free: 0, held: 0, idle: 0, reclaimable: 0, unusable: 0, heldGPUs: 0, staticGPUs: 0, busyGPUs: 0, known: 0 };
+  const t = { gpus: 0, free: 0, kept: 0, hidden: false, held: 0, idle: 0, reclaimable: 0, unusable: 0, heldGPUs: 0, staticGPUs: 0, busyGPUs: 0, known: 0 };
   for (const g of fleet.gpus) {
     if (pool && fleet.hosts[g.host].pool !== pool) continue;
     t.gpus++;
+    t.hidden ||= g.slices.some(hidden);
     t[stateOf(fleet, g)]++;
     t.heldGPUs += held(g) / 1000;
     t.staticGPUs += g.slices.length;
     const b = busy(g);
     if (b >= 0) { t.known += held(g) / 1000; t.busyGPUs += b / 100; }
   }
+  if (t.hidden) t.known = 0; // The user's own tasks do not stand for the pool.
   return t;
 }

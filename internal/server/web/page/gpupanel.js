@@ -1,4 +1,5 @@
 // What there is to say of one GPU, beside the map or below it.
+import { keptText } from './kept.js';
 import { el, fill, link } from './dom.js';
 import { call } from './net.js';
 import { clock, mib, percent } from './words.js';
@@ -42,6 +43,7 @@ export function gpuPanel(store, onClose) {
 function render(box, g, onClose) {
   const facts = [['Model', g.model], ['Host', g.host], ['Pool', link('/?pool=' + encodeURIComponent(g.pool), null, g.pool)], ['Memory', mib(g.memory_mib)],
     ['Health', g.why ? `${g.health}: ${g.why}` : g.health], ['Mode', g.mode], ['Allocated', percent(g.milli / 1000)], ['UUID', el('code', null, g.id)]];
+  if (g.kept) facts.push(['State', keptText(g)]);
   if (g.health_by) facts.push(['Set by', g.health_by + (g.health_since ? `, since ${clock(g.health_since)}` : '')]);
   if (g.mend) facts.push(['To fix it', el('code', null, g.mend)]);
   if (g.last_fault) facts.push(['Faults', `${g.faults}, the last ${g.last_fault.code}${g.last_fault.what ? ` (${g.last_fault.what})` : ''} at ${clock(g.last_fault.at)}`]);
@@ -49,12 +51,12 @@ function render(box, g, onClose) {
     el('div', { class: 'row' }, el('h2', null, 'GPU ' + g.gpu), el('button', { class: 'quiet', onclick: onClose, 'aria-label': 'Close', 'data-key': 'closepanel' }, '✕')),
     el('dl', { class: 'facts' }, facts.map(([k, v]) => [el('dt', null, k), el('dd', null, v)])),
     el('h3', null, 'Allocations'),
-    g.holders.length === 0 ? el('p', { class: 'dim' }, 'None: the GPU is free.') : el('ul', { class: 'holders' }, g.holders.map(holder)));
+    g.holders.length === 0 ? el('p', { class: 'dim' }, `None: the GPU is ${g.state}.`) : el('ul', { class: 'holders' }, g.holders.map(holder)));
 }
 
 function holder(h) {
   const u = h.slice.use;
   const use = !u || u.compute < 0 ? 'utilisation unknown' : `${percent(u.compute)} busy` + (u.memory_mib >= 0 ? `, ${mib(u.memory_mib)} of ${mib(h.slice.memory_mib)}` : '');
-  if (!h.task) return el('li', null, el('strong', null, h.tenant || 'another tenant'), el('div', { class: 'dim' }, h.slice.text));
+  if (!h.task) return el('li', null, el('strong', null, h.tenant || 'another tenant'), el('div', { class: 'dim' }, u ? `${h.slice.text} · ${use}` : h.slice.text));
   return el('li', null, link('/tasks/' + h.task, null, `#${h.task} ${h.name || ''}`), ` of ${h.tenant}`, el('div', { class: 'dim' }, `${h.slice.text} · ${h.phase} · ${use}`));
 }

@@ -1,5 +1,6 @@
 // The same as the map, as a table: for screen readers, for copying, and for those who
 // rather read. A page has 100 GPUs.
+import { keptText } from './kept.js';
 import { el, fill, link, table } from './dom.js';
 import { held, profile, stateOf } from './fleet.js';
 import { num, useWord } from './words.js';
@@ -22,7 +23,7 @@ export function gpuTable(store, onSelect) {
       { name: 'Model', cell: (g) => g.model.name },
       { name: 'State', cell: (g) => (g.health !== 'ok' ? g.health : fleet.hosts[g.host].up ? stateOf(fleet, g) : 'host unreachable') },
       { name: 'Allocated', class: 'n', cell: (g) => Math.round(held(g) / 10) + ' %' },
-      { name: 'Allocations and utilisation', class: 'wide', cell: (g) => (g.slices.length ? g.slices.map((s, i) => [i ? ', ' : '', holder(g, s)]) : '–') },
+      { name: 'Allocations and utilisation', class: 'wide', cell: (g) => (g.slices.length ? g.slices.map((s, i) => [i ? ', ' : '', holder(g, s)]) : keptText(g) || '–') },
     ];
     const turn = (by, text) => el('button', { 'data-key': text, disabled: page + by < 0 || page + by >= pages, onclick: () => { page += by; render(); element.scrollIntoView(); } }, text);
     fill(element, table('GPUs', columns, rows, 'No GPU matches the filters.'),
@@ -34,6 +35,6 @@ export function gpuTable(store, onSelect) {
 
 function holder(g, s) {
   const use = s.use < 0 ? useWord(s.use) : s.use + ' %';
-  if (!s.task) return `${s.tenant || 'another tenant'} ${profile(g, s)}`;
+  if (!s.task) return `${s.tenant || 'another tenant'} ${profile(g, s)}${s.use < 0 ? '' : ` (${use})`}`;
   return [link('/tasks/' + s.task, { 'data-key': `h${g.n}.${s.owner}.${s.start}` }, `${s.tenant} #${s.task}`), ` ${profile(g, s)} (${use})`];
 }

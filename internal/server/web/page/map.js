@@ -1,4 +1,5 @@
 // The map of all GPUs: a canvas as large as the window, on a page as long as the cluster.
+import { keptText } from './kept.js';
 import { el, fill } from './dom.js';
 import { held, profile, stateOf } from './fleet.js';
 import { matcher } from './filters.js';
@@ -224,8 +225,9 @@ class MapView {
     const out = [`GPU ${g.n} · ${h.name} · ${g.model.name}`];
     if (g.health !== 'ok') out.push(`it is ${g.health}`);
     if (!h.up) out.push('its host is unreachable');
-    if (g.slices.length === 0) out.push('free');
-    for (const s of g.slices) out.push(s.task ? `${s.tenant} #${s.task}: ${profile(g, s)}, ${s.use < 0 ? useWord(s.use) : `${s.use} % busy`}` : `${s.tenant || 'another tenant'}: ${profile(g, s)}`);
+    if (g.kept) out.push(keptText(g));
+    else if (stateOf(fleet, g) === 'free') out.push('free');
+    for (const s of g.slices) out.push(s.task ? `${s.tenant} #${s.task}: ${profile(g, s)}, ${s.use < 0 ? useWord(s.use) : `${s.use} % busy`}` : `${s.tenant || 'another tenant'}: ${profile(g, s)}${s.use < 0 ? '' : `, ${s.use} % busy`}`);
     if (g.slices.length > 1) out.push(`${Math.round(held(g) / 10)} % held`);
     return out;
   }

@@ -53,6 +53,10 @@ export function draw(ctx, c, gpu, x, y, w, h, look) {
   ctx.globalAlpha = look.dim ? 0.25 : 1;
   ctx.fillStyle = c.free;
   ctx.fillRect(x, y, w, h);
+  if (gpu.kept && gpu.slices.length === 0) {
+    ctx.fillStyle = c.dim;
+    ctx.fillRect(x + w / 4, y + h / 2 - 1, w / 2, 2);
+  }
   const at = spans(gpu);
   gpu.slices.forEach((s, i) => {
     const x0 = Math.round(x + at[i][0] * w), x1 = Math.round(x + at[i][1] * w) - (at[i][1] < 1 ? 1 : 0);
@@ -68,7 +72,7 @@ export function draw(ctx, c, gpu, x, y, w, h, look) {
 function slice(ctx, c, s, x, y, w, h, label) {
   ctx.fillStyle = c.held;
   ctx.fillRect(x, y, w, h);
-  if (!s.task || s.use < 0) {
+  if (s.use < 0) {
     ctx.fillStyle = s.task ? c.patterns.hatch : c.patterns.cross;
     ctx.fillRect(x, y, w, h);
   } else if (s.use < 5) {
@@ -119,6 +123,7 @@ function unusable(ctx, c, gpu, x, y, w, h) {
 // legend is each thing that a tile can show, with its word.
 export const legend = [
   ['free', []],
+  ['kept', []],
   ['idle', [{ use: 0 }]],
   ['under 60 %', [{ use: 35 }]],
   ['60 to 90 %', [{ use: 75 }]],
@@ -131,7 +136,7 @@ export const legend = [
 ];
 
 // sample is a small picture for the legend.
-export function sample(c, [, slices, health]) {
+export function sample(c, [name, slices, health]) {
   const canvas = document.createElement('canvas');
   const scale = Math.min(devicePixelRatio || 1, 2);
   canvas.width = 26 * scale;
@@ -140,7 +145,7 @@ export function sample(c, [, slices, health]) {
   canvas.className = 'swatch';
   const ctx = canvas.getContext('2d');
   ctx.scale(scale, scale);
-  const gpu = { model: { units: 8 }, health: health || 'ok', slices: slices.map((s) => ({ task: 1, mode: 'whole', milli: 1000, ...s })) };
+  const gpu = { model: { units: 8 }, kept: name === 'kept', health: health || 'ok', slices: slices.map((s) => ({ task: 1, mode: 'whole', milli: 1000, ...s })) };
   draw(ctx, c, gpu, 0, 0, 26, 18, { usable: !health });
   return canvas;
 }

@@ -2,7 +2,7 @@
 // reload leads back to the same sight.
 
 export const views = [
-  { path: '/', name: 'GPUs', key: 'm', filters: ['q', 'tenant', 'pool', 'state'], states: ['free', 'held', 'idle', 'reclaimable', 'unusable'] },
+  { path: '/', name: 'GPUs', key: 'm', filters: ['q', 'tenant', 'pool', 'state'], states: ['free', 'kept', 'held', 'idle', 'reclaimable', 'unusable'] },
   { path: '/queue', name: 'Queue', key: 'q', filters: ['q', 'tenant', 'pool'] },
   { path: '/tasks', name: 'Tasks', key: 'a', filters: ['q', 'tenant', 'pool', 'state'], states: ['active', 'queued', 'starting', 'running', 'yielding', 'parked', 'succeeded', 'failed', 'cancelled', 'expired'] },
   { path: '/calendar', name: 'Calendar', key: 'c', filters: [] },

@@ -44,7 +44,7 @@ const modes = ['static', 'shadow', 'dynamic'];
 function card(p, t, setMode) {
   const share = (n) => (p.gpus ? n / p.gpus : 0);
   const facts = [
-    ['GPUs', num(p.gpus)], ['held', `${num(p.held_gpus)}, ${Math.round(100 * share(p.held_gpus))}%`], ['free', num(p.free_gpus)], ['unusable', num(p.unusable)],
+    ['GPUs', num(p.gpus)], ['held', `${num(p.held_gpus)}, ${Math.round(100 * share(p.held_gpus))}%`], ['free', num(p.free_gpus)], ['kept', p.kept_gpus], ['unusable', num(p.unusable)],
     ['hosts', num(p.hosts)], ['running', num(p.running)], ['idle tasks', num(p.idle)], ['parked', num(p.parked)],
     ['queued', p.capacity ? `${num(p.waiting)} of ${num(p.capacity)}` : num(p.waiting)],
     ['utilisation', t.known > 0 ? percent(t.busyGPUs / t.known) : 'unknown'],

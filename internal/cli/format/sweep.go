@@ -1,0 +1,69 @@
+package format
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+// Sweeps holds the listed tasks of each array that is folded into one row, by array ID. Its methods format a row.
+type Sweeps map[uint64][]*apitype.Task
+
+// FoldSweeps keeps one row for each array, in the place of its first task. The row is that of its first running task,
+// if it has one.
+func FoldSweeps(tasks []apitype.Task) (rows []apitype.Task, sweeps Sweeps) {
+	if !slices.ContainsFunc(tasks, func(t apitype.Task) bool { return t.Array != 0 }) {
+		return tasks, nil
+	}
+	sweeps, rowOf := Sweeps{}, map[uint64]int{}
+	for i, t := range tasks {
+		if sweeps[t.Array] == nil {
+			rowOf[t.Array], rows = len(rows), append(rows, t)
+		} else if row := &rows[rowOf[t.Array]]; t.State == "running" && row.State != "running" {
+			*row = t
+		}
+		if t.Array != 0 {
+			sweeps[t.Array] = append(sweeps[t.Array], &tasks[i])
+		}
+	}
+	return rows, sweeps
+}
+
+// Ref is TaskRef, or 12[0-39] for a folded array.
+func (s Sweeps) Ref(t apitype.Task) string {
+	if len(s[t.Array]) < 2 {
+		return TaskRef(t)
+	}
+	return fmt.Sprintf("%d[%s]", t.Array, Truncate(t.ArraySpec, 16))
+}
+
+// State is a task's state, or the counts of a folded array, such as "4 running, 36 queued".
+func (s Sweeps) State(t apitype.Task) string {
+	if len(s[t.Array]) < 2 {
+		return t.State
+	}
+	var states []string
+	counts := map[string]int{}
+	for _, x := range s[t.Array] {
+		if counts[x.State]++; counts[x.State] == 1 {
+			states = append(states, x.State)
+		}
+	}
+	for i, state := range states {
+		states[i] = fmt.Sprint(counts[state], " ", state)
+	}
+	return strings.Join(states, ", ")
+}
+
+// Placement is the function of that name, for all tasks of a folded array.
+func (s Sweeps) Placement(t apitype.Task) string {
+	if len(s[t.Array]) > 1 {
+		t.Members, t.Exit = nil, nil
+		for _, x := range s[t.Array] {
+			t.Members = append(t.Members, x.Members...)
+		}
+	}
+	return Placement(t)
+}

@@ -1,0 +1,54 @@
+package query
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
+)
+
+// GPUCounts counts the GPUs of all pools by state.
+func (r Reader) GPUCounts() map[engine.GPUState]int {
+	st := r.lock()
+	defer st.Unlock()
+	states, counts := st.GPUStates(), map[engine.GPUState]int{}
+	for _, g := range st.GPUs() {
+		if !g.Removed() {
+			state, _ := states.Of(g.Number)
+			counts[state]++
+		}
+	}
+	return counts
+}
+
+// stateToAPI returns a GPU's state, and describes its claim without the names that are outside the scope.
+func stateToAPI(states engine.GPUStates, n int, scope Scope) (string, *apitype.Kept) {
+	state, claim := states.Of(n)
+	if claim == nil {
+		return string(state), nil
+	}
+	out := &apitype.Kept{For: "task", Text: "a queued task", Until: OptionalTime(claim.Until), Lendable: claim.Lendable}
+	switch {
+	case claim.Floor != nil:
+		out.For, out.Text = "models", describeModels(claim.Floor.Models, scope)
+	case claim.Task == nil: // Every user may list the bookings.
+		out.For, out.Text = "booking", "a booking of "+claim.BookedBy
+	case scope.Includes(claim.Task.Tenant()):
+		out.Text = fmt.Sprint("queued task ", claim.Task.ID)
+	}
+	return string(state), out
+}
+
+func describeModels(names []string, scope Scope) string {
+	const maxNames = 3
+	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !slices.Contains(scope.Models, name) })
+	if len(names) == 0 {
+		return "models"
+	}
+	if len(names) > maxNames {
+		names = append(names[:maxNames], fmt.Sprint(len(names)-maxNames, " more"))
+	}
+	return "models (" + strings.Join(names, ", ") + ")"
+}
