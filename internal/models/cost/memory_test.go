@@ -97,7 +97,7 @@ func TestEstimatesFollowTheKindOfModel(t *testing.T) {
 
 func TestCopyOnceSleep(t *testing.T) {
 	m := Model{WeightsMiB: referenceMiB}
-	for stock, want := range map[time.Duration]int64{m.ExpectedTimes().Sleep: 100, MeasuredSwitch / 2: 122, time.Millisecond: 1} {
+	for stock, want := range map[time.Duration]int64{m.ExpectedTimes().Sleep: 112, MeasuredSwitch / 2: 190, time.Millisecond: 1} {
 		unittest.Equal(t, "milliseconds instead of "+stock.String(), m.CopyOnceSleep(stock).Milliseconds(), want)
 	}
 }

@@ -70,7 +70,7 @@ func (m Model) ExpectedTimes() Times {
 const (
 	// These two were measured for Qwen3-8B by make test-cuda, which runs vLLM's code but no driver.
 	copyOnceCPU = 50 * time.Millisecond
-	copyOnceMiB = 192
+	copyOnceMiB = 674 // on an H100, mostly the sampler's token counts for 1,024 sequences; 192 on smaller GPUs
 
 	checksumPerGiB = time.Millisecond // It assumes that the GPU reads its memory as fast as an RTX 4090 does.
 	// unmapPerGiB is an allowance. Of the published sleep of 0.343 s, PCIe 5 leaves less than 0.09 s for all but the copy.
