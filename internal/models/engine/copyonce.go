@@ -49,8 +49,12 @@ func copyOnceObstacle(f flags, version string) string {
 
 // addCopyOnce ships the extension, which does nothing until enableCopyOnce calls it.
 func addCopyOnce(c *Command) {
-	if c.setup.CopyOnce && copyOnceObstacle(c.userFlags, c.installed) == "" && c.addOptional(vllmExtension, copyOnceModule+".Extension") {
-		c.Files[copyOnceModule+".py"] = copyOnceSource
+	if !c.setup.CopyOnce {
+		return
+	}
+	c.Files[copyOnceModule+".py"] = copyOnceSource // A script's real command may qualify where its traced one does not.
+	if copyOnceObstacle(c.userFlags, c.installed) == "" {
+		c.addOptional(vllmExtension, copyOnceModule+".Extension")
 	}
 }
 

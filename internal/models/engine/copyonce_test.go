@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -33,7 +34,8 @@ func TestCopyOnceIsUsedOnlyWhereItWasTested(t *testing.T) {
 		started, err := vLLM().Prepare(Command{Args: strings.Fields(strings.Replace(c.command, "vllm serve", "/absent/vllm serve", 1))}, Setup{CopyOnce: true})
 		unittest.Contains(t, c.command, err, "")
 		on, why := enableCopyOnce(t.Context(), &Client{BaseURL: server.URL}, started, c.version)
-		if shipped := started.Files[copyOnceModule+".py"] != ""; shipped != c.shipped || on != c.on || !strings.Contains(why, c.why) || c.why == "" && why != "" {
+		unittest.Contains(t, "file", started.Files[copyOnceModule+".py"], "class Extension")
+		if shipped := slices.Contains(started.Args, copyOnceModule+".Extension"); shipped != c.shipped || on != c.on || !strings.Contains(why, c.why) || c.why == "" && why != "" {
 			t.Errorf("%+v: got %t, %t, %q", c, shipped, on, why)
 		}
 	}
