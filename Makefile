@@ -64,6 +64,10 @@ chaos-models: setup-tests ## kill engines, workers, clients and the server 100 t
 test-vllm: setup ## test against the real vLLM on a CPU (installs 15 GB)
 	@./scripts/vllm.sh
 
+.PHONY: test-cuda
+test-cuda: setup-tests ## test the CUDA builds of vLLM and llama.cpp on a stand-in for CUDA (installs 12 GB)
+	@./scripts/cuda.sh
+
 .PHONY: test-sglang
 test-sglang: setup ## test against the real SGLang and huggingface_hub on a CPU (installs 10 GB)
 	@./scripts/sglang.sh

@@ -12,7 +12,7 @@ export GOGC=${GOGC:-400}
 # The steps of .ci/run come first. The others follow by what they can find in a minute.
 all=(test test-long test-kubernetes test-lightning lint
   chaos-models test-login test-slurm-nodes storm-real check-headline check-endpoint test-operators chaos-kubernetes
-  test-vllm test-sglang test-server test-ray fresh test-kubernetes-source)
+  test-cuda test-vllm test-sglang test-server test-ray fresh test-kubernetes-source)
 
 has() { command -v "$1" >/dev/null; }
 
@@ -28,6 +28,8 @@ obstacle() {
   lint) { has python3 && has npm; } || echo "needs Python and npm" ;;
   test-lightning | test-ray) has python3 || echo "needs Python" ;;
   test-vllm | test-sglang) { has python3 && [[ $(uname -sm) == "Linux x86_64" ]]; } || echo "needs Python on Linux x86-64" ;;
+  test-cuda) { has python3 && has c++ && has micromamba && [[ $(uname -sm) == "Linux x86_64" ]]; } ||
+    echo "needs Python, g++ and micromamba on Linux x86-64" ;;
   test-login) { has java && { has mvn || [[ -x bin/keycloak/bin/kc.sh ]]; }; } || echo "needs Java and Maven" ;;
   test-server) { has qemu-system-x86_64 && has mmdebstrap; } || has apt-get || echo "needs QEMU and mmdebstrap" ;;
   fresh) { has apt-get && unshare --mount --pid --fork true 2>/dev/null; } || echo "needs apt and mount namespaces" ;;

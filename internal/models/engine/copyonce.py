@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 # These have run in `make test-cuda`.
-QUANTIZATIONS = (None, "fp8", "awq", "awq_marlin")
+QUANTIZATIONS = (None, "fp8", "auto_awq")
 
 # Copying the smaller parameters takes less time than checking them.
 LARGE_BYTES = 1 << 20

@@ -145,3 +145,29 @@ func (c openAIClient) embed(ctx context.Context, model string) error {
 	}
 	return nil
 }
+
+// completeWords streams a greedy completion of a prompt with a token for each word. It calls onToken, if set, for each chunk.
+func (c openAIClient) completeWords(ctx context.Context, model string, words, tokens int, onToken func()) (string, error) {
+	body, err := c.open(ctx, http.MethodPost, "/v1/completions", map[string]any{
+		"model": model, "prompt": strings.Repeat(" the", words), "max_tokens": tokens, "temperature": 0, "stream": true,
+	})
+	if err != nil {
+		return "", err
+	}
+	defer body.Close()
+	var text strings.Builder
+	for lines := bufio.NewScanner(body); lines.Scan(); {
+		var chunk struct{ Choices []struct{ Text string } }
+		data := strings.TrimPrefix(lines.Text(), "data: ")
+		if data == "[DONE]" && text.Len() > 0 {
+			return text.String(), nil
+		}
+		if json.Unmarshal([]byte(data), &chunk) == nil && len(chunk.Choices) > 0 {
+			text.WriteString(chunk.Choices[0].Text)
+			if onToken != nil {
+				onToken()
+			}
+		}
+	}
+	return text.String(), io.ErrUnexpectedEOF
+}

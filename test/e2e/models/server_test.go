@@ -25,7 +25,11 @@ type modelServer struct {
 
 func newModelServer(t *testing.T, gpus int, version string) *modelServer {
 	t.Helper()
-	h := newGPUHost(t, gpus, version)
+	return newGPUHost(t, gpus, version).serve()
+}
+
+func (h *gpuHost) serve() *modelServer {
+	t := h.t
 	data, err := filepath.EvalSymlinks(t.TempDir())
 	harness.Must(t, err)
 	s := &modelServer{gpuHost: h, server: &harness.Server{T: t, Data: data, Env: append(slices.Clone(h.env), "GPUPOOL_MODELS_HOST_MEMORY=950GiB")}}

@@ -1,0 +1,126 @@
+"""usage: compare_sleeps.py TEMPORARY_DIR TOKENIZER_DIR, with the stand-in and copyonce.py on PYTHONPATH
+
+Takes vLLM through the same drawn steps with its stock sleep, with gpupool's, and with mutations of that.
+"""
+
+import ctypes
+import hashlib
+import importlib
+import itertools
+import os
+import random
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from make_model import SHAPES, write_adapter, write_model
+
+STEPS = ["sleep"] * 3 + ["sleep in stages", "level 2", "reload", "takeover", "adapter", "stray write"]
+State = dict[str, bytes]
+
+
+def digest(address: int, size: int) -> bytes:
+    return hashlib.sha1((ctypes.c_char * size).from_address(address)).digest()
+
+
+class Engine:
+    def __init__(self, temp: Path, tokenizer: Path) -> None:
+        os.environ["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
+        self.models = [write_model(SHAPES["small"], temp / f"model-{i}", tokenizer) for i in range(3)]
+        self.adapters = [write_adapter(SHAPES["small"], temp / f"adapter-{i}") for i in range(3)]
+        self.llm = importlib.import_module("vllm").LLM(
+            self.models[0], enable_sleep_mode=True, sleep_mode_offload_cudagraph=True, worker_extension_cls="copyonce.Extension",
+            enable_lora=True, max_model_len=256, max_num_seqs=2, kv_cache_memory_bytes=64 << 20,
+        )
+        self.worker = self.llm.collective_rpc(lambda wrapper: wrapper.worker)[0]
+        self.allocator = self.worker.sleep_mode_backend._get_allocator()
+        self.ids = itertools.count(1)
+
+    def state(self) -> State:
+        """Hashes every parameter, buffer and adapter slot."""
+        model = self.worker.get_model()
+        tensors = dict(model.named_parameters()) | dict(model.named_buffers())
+        for name, module in model.named_modules():
+            if name.endswith("down_proj"):
+                tensors |= {name + ".lora_a": module.lora_a_stacked[0], name + ".lora_b": module.lora_b_stacked[0]}
+        return {name: digest(t.untyped_storage().data_ptr(), t.untyped_storage().nbytes()) for name, t in tensors.items()}
+
+    def step(self, step: str, rng: random.Random) -> None:
+        if step == "sleep":
+            self.llm.sleep(1)
+            self.llm.wake_up()
+        elif step in ("sleep in stages", "level 2"):
+            self.llm.sleep(2 if step == "level 2" else 1)
+            self.llm.wake_up(["weights"])
+            if step == "level 2":
+                self.llm.collective_rpc("reload_weights")
+            self.llm.wake_up()
+        elif step in ("reload", "takeover"):
+            self.llm.collective_rpc("reload_weights", kwargs={"weights_path": rng.choice(self.models) if step == "takeover" else None})
+        elif step == "adapter":
+            n = next(self.ids)
+            self.llm.llm_engine.add_lora(importlib.import_module("vllm.lora.request").LoRARequest(str(n), n, rng.choice(self.adapters)))
+        else:  # This is what a kernel could do without Python's knowledge.
+            for parameter in self.worker.get_model().parameters():
+                ctypes.c_uint8.from_address(parameter.data_ptr() + rng.randrange(parameter.nbytes)).value ^= 1
+
+    def run(self, steps: list[str]) -> Iterator[State]:
+        rng = random.Random(0)
+        for step in "takeover", "adapter":  # Every run begins in the same state.
+            self.step(step, rng)
+        for step in steps:
+            self.step(step, rng)
+            yield self.state()
+
+
+def main() -> None:
+    engine, copyonce = Engine(Path(sys.argv[1]), Path(sys.argv[2])), importlib.import_module("copyonce")
+    steps = random.Random(1).choices(STEPS, k=50)
+    assert set(steps) == set(STEPS)
+    copied: list[int] = []
+    stock_copy = engine.allocator._copy
+
+    def counting_copy(src_ptr: int, dst_ptr: int, nbytes: int) -> None:
+        copied.append(nbytes * (src_ptr in engine.allocator.pointer_to_data))
+        stock_copy(src_ptr, dst_ptr, nbytes)
+
+    engine.allocator._copy = lambda other: None
+    assert "internals differ" in engine.worker.gpupool_copy_once()
+    engine.allocator._copy = counting_copy
+    stock = list(engine.run(steps))
+    stock_bytes = sum(copied)
+    print(f"RESULT {dict(Counter(steps))}, {len(stock[0])} tensors; the stock sleep copied {stock_bytes >> 20} MiB")
+
+    def compare(name: str, want_equal: bool) -> None:
+        copied.clear()
+        differences = (f"{key} differs at step {i}" for i, got in enumerate(engine.run(steps)) for key in got if got[key] != stock[i][key])
+        verdict = next(differences, "equal")
+        print(f"RESULT {name}: {verdict}; copied {sum(copied) >> 20} MiB")
+        assert (verdict == "equal") == want_equal
+
+    verdict = engine.worker.gpupool_copy_once()
+    assert verdict == "on", verdict
+    compare("copy once", True)
+    assert sum(copied) < stock_bytes
+
+    with mock.patch.object(copyonce, "checksums", lambda storages: [0] * len(storages)):
+        compare("mutation, no checksums", False)
+
+    slot = engine.worker.get_model().model.layers[0].mlp.down_proj.lora_a_stacked[0].data_ptr()
+    allocation = max(at for at in engine.allocator.pointer_to_data if at <= slot)
+    contents = copyonce.CopyOnce.contents
+
+    def with_adapter(self: Any) -> Any:
+        return contents(self) | {allocation: []}
+
+    with mock.patch.object(copyonce.CopyOnce, "contents", with_adapter):
+        compare("mutation, one adapter's allocation is taken as unchanged", False)
+    with mock.patch.object(copyonce, "checksums", side_effect=RuntimeError("injected")):
+        compare("checksums fail", True)
+
+
+if __name__ == "__main__":
+    main()
