@@ -80,9 +80,9 @@ const (
 // CopyOnceSleep estimates a repeated sleep that copies only what has changed, from the time of one that copies
 // everything. Wakes, and the first sleep after a start or a reload, take as long as they otherwise do.
 func (m Model) CopyOnceSleep(stock time.Duration) time.Duration {
-	weightsMiB := time.Duration(max(cmp.Or(m.WeightsMiB, referenceMiB)/m.devices(), 1))
-	copiedMiB := time.Duration(copyOnceMiB + m.AdaptersMiB/m.devices())
-	return min(stock, copyOnceCPU+stock*copiedMiB/weightsMiB+(checksumPerGiB+unmapPerGiB)*weightsMiB>>10)
+	weightsMiB := max(cmp.Or(m.WeightsMiB, referenceMiB)/m.devices(), 1)
+	copying := int64(stock) * (copyOnceMiB + m.AdaptersMiB/m.devices()) / weightsMiB
+	return min(stock, copyOnceCPU+time.Duration(copying+int64(checksumPerGiB+unmapPerGiB)*weightsMiB>>10))
 }
 
 // ReadTime is the time to read all the model's weights from one disk.
