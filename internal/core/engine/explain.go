@@ -277,7 +277,7 @@ func (ex *explainer) unknownStateNote(l *Lease) string {
 
 func (ex *explainer) describeETA(r *Reservation) string {
 	at := r.ExpectedAt(ex.now)
-	if at == 0 {
+	if at == 0 || at <= ex.now && ex.placer.oversized(ex.tasks[r.Task]) { // Nobody knows when the models will pause.
 		return "time unknown"
 	}
 	if at <= ex.now {

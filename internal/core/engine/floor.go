@@ -335,7 +335,10 @@ func (pl *placer) whyFloor(t *Task) work.Reason {
 	if plan, ok := pl.fitWithout(t, func(l *Lease) bool { return l.task.IsModelWorker() }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
 		return work.Reason{}
 	}
-	if p := t.pool; t.inQueue && !pl.oversized(t) && p.queue.Ahead(p.queue.SubQueue(t.subQueueKey), t.item, pl.pools.rank(p)) >= len(kept) {
+	if pl.oversized(t) { // It need not opt in to borrowing; describeOversized says when it starts.
+		return work.WaitGPUs.Reasonf("needs %s, and %s kept for models (their floor; see gpupool gpus)", t.request(), gpusAre(kept))
+	}
+	if p := t.pool; t.inQueue && p.queue.Ahead(p.queue.SubQueue(t.subQueueKey), t.item, pl.pools.rank(p)) >= len(kept) {
 		return work.WaitGPUs.Reasonf("needs %s, and other tasks are ahead of it for the next free GPUs", t.request())
 	}
 	remedy := "a task with --checkpoint-every or sbatch --requeue, and a grace period of at most " + work.FormatDuration(pl.borrowerGrace()) + ","

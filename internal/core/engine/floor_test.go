@@ -313,3 +313,14 @@ func TestGPUStates(t *testing.T) {
 	l.expect(work.StateRunning, l.worker(), l.worker())
 	expect(GPUAllocated, GPUFree, GPUReclaimable)
 }
+
+func TestOversizedJobIsToldWhatItWaitsFor(t *testing.T) {
+	for guarantee := range 2 {
+		l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1, InUse: true}, work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: float64(guarantee)})
+		l.worker()
+		job := l.job(2, work.Spec{})
+		x, _ := l.e.Explain(job.ID)
+		l.says(x.Reason.Msg, []string{"start time unknown", "(their floor; see gpupool gpus); it does not fit beside"}[guarantee])
+		l.says(x.Overtaking, []string{"backfill", "while the models keep"}[guarantee])
+	}
+}

@@ -130,6 +130,8 @@ func (ex *explainer) describeOvertaking(t *Task) string {
 	case own != nil:
 		return "later tasks may pass it if they are expected to end before its reservation starts (backfill), " +
 			"or have a guaranteed quota or a higher priority"
+	case len(ex.placer.keptFrom(t, t.pool)) > ex.placer.floorBeside(t.pool, t.request(), true /* onlyUsable */):
+		return "later tasks may pass it: nothing is reserved for it while the models keep GPUs that it needs"
 	case other != nil && !ex.pools.mayTakeReservationOf(t, ex.tasks[other.Task]):
 		return "later tasks may pass it: another task has the pool's one reservation"
 	case ex.placer.whyBlocked(t).Code != "" || t.request().GPUs*t.request().MemberCount() <= 1:
