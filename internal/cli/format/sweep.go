@@ -12,7 +12,7 @@ import (
 type Sweeps map[uint64][]*apitype.Task
 
 // FoldSweeps keeps one row for each array, in the place of its first task. The row is that of its first running task,
-// if it has one.
+// or else of the first that has not ended.
 func FoldSweeps(tasks []apitype.Task) (rows []apitype.Task, sweeps Sweeps) {
 	if !slices.ContainsFunc(tasks, func(t apitype.Task) bool { return t.Array != 0 }) {
 		return tasks, nil
@@ -21,7 +21,7 @@ func FoldSweeps(tasks []apitype.Task) (rows []apitype.Task, sweeps Sweeps) {
 	for i, t := range tasks {
 		if sweeps[t.Array] == nil {
 			rowOf[t.Array], rows = len(rows), append(rows, t)
-		} else if row := &rows[rowOf[t.Array]]; t.State == "running" && row.State != "running" {
+		} else if row := &rows[rowOf[t.Array]]; t.State == "running" && row.State != "running" || row.Terminal() && !t.Terminal() {
 			*row = t
 		}
 		if t.Array != 0 {

@@ -21,3 +21,10 @@ func TestFoldSweeps(t *testing.T) {
 		t.Errorf("got %q, want %q with the times of task 6", got, want)
 	}
 }
+
+func TestFoldedRowSaysWhyTheRestWaits(t *testing.T) {
+	rows, _ := FoldSweeps([]apitype.Task{{ID: 1, Array: 1, State: "succeeded"}, {ID: 2, Array: 1, State: "queued"}, {ID: 3, Array: 1, State: "queued"}})
+	if rows[0].ID != 2 {
+		t.Errorf("got the row of task %d, want that of task 2", rows[0].ID)
+	}
+}
