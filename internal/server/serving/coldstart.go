@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
@@ -32,6 +33,7 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 	var awakeGPUs float64        // the GPUs needed to have all models awake at once
 	var tightest *resolvedModel  // the model that leaves the least GPU memory (leastFreeMiB) when awake
 	counted := map[string]bool{} // Models that differ only in their weights (a family) share one engine.
+	var sleepers []*resolvedModel
 	for _, model := range all {
 		if model.Class.Pool != pool ||
 			!model.Memory.CanSleep ||
@@ -41,6 +43,7 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 			continue
 		}
 		counted[cmp.Or(model.Family, model.Name)] = true
+		sleepers = append(sleepers, model)
 		size := model.largestDevice.size(model.Memory)
 		gpusPerReplica := int64(max(model.Memory.Devices, 1))
 		usable := cost.Usable(model.largestDevice.totalMiB)
@@ -72,11 +75,28 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 	}
 
 	// An engine has one shard on each of its GPUs. With 9 shards spread over 2 GPUs, the fuller GPU has 5: one awake,
-	// and 4 asleep that each keep AsleepOverheadMiB of GPU memory.
-	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*cost.AsleepOverheadMiB > leastFreeMiB {
+	// and 4 asleep that each keep some GPU memory.
+	eachMiB := asleepMiB(s.endpoint.Ledgers(), sleepers...)
+	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*eachMiB > leastFreeMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: model %s leaves %s of its GPU, "+
 			"and the models that sleep there keep %d × %s. Shorten its context (%s), use quantised weights (--fp8) or add GPUs",
-			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(cost.AsleepOverheadMiB), tightest.kind.ContextOption))
+			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(eachMiB), tightest.kind.ContextOption))
 	}
 	return warnings
+}
+
+// asleepMiB is the mean memory that models keep on each GPU while asleep. The ledgers have the measurement once an
+// engine has slept. A model without an engine counts with its estimate.
+func asleepMiB(ledgers []apitype.ModelGPU, models ...*resolvedModel) int64 {
+	booked := map[string]int64{}
+	for _, ledger := range ledgers {
+		for _, e := range ledger.Engines {
+			booked[e.Model] = max(booked[e.Model], e.AsleepMiB)
+		}
+	}
+	var sum int64
+	for _, model := range models {
+		sum += cmp.Or(booked[model.Name], model.Memory.AsleepMiB())
+	}
+	return sum / int64(max(len(models), 1))
 }

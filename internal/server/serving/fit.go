@@ -197,9 +197,9 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
 	}
 	if rm.Memory.CanSleep {
-		fit.AsleepMiB = size.AsleepMiB
+		fit.AsleepMiB = asleepMiB(s.endpoint.Ledgers(), rm)
 		fit.HostMiB = size.HostMiB
-		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(size.AsleepMiB), gib(size.HostMiB))
+		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(fit.AsleepMiB), gib(size.HostMiB))
 	}
 	rm.addColocation(fit, dev, all)
 

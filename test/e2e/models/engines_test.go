@@ -64,6 +64,10 @@ func TestWakeKeepsTheLearnedSize(t *testing.T) {
 	if !slices.ContainsFunc(engines, func(e apitype.ModelEngine) bool { return e.Model == "a" && e.GPUMiB == peak }) {
 		t.Errorf("got %+v, want a booked at %d MiB", engines, peak)
 	}
+	s.waitFor("models show says what the sleeper holds", func() bool {
+		shown := s.model("b").Fit.AsleepMiB
+		return slices.ContainsFunc(s.list().GPUs[0].Engines, func(e apitype.ModelEngine) bool { return e.Model == "b" && e.GPUMiB == shown })
+	})
 }
 
 // No client gets garbage, and the verdict outlives the worker that reached it.
