@@ -18,7 +18,6 @@ func (s *modelServer) waitForOutput(text string, args ...string) {
 
 func TestJobsBesideTheFloor(t *testing.T) {
 	hosttest.Long(t)
-	t.Parallel()
 	s := newModelServer(t, 2, vllmTakesAll)
 	s.addModel("chat", modelfiletest.Qwen7B(), "--", fixedCache)
 	s.ask("chat")
@@ -31,9 +30,12 @@ func TestJobsBesideTheFloor(t *testing.T) {
 	s.ask("chat")
 	s.mustRun("cancel", "--wait", "second", "first")
 
-	if got := s.run("run", "-d", "--name", "all", "--gpus", "2", "sh", "-c", "echo begun; sleep 600"); !strings.Contains(got.Stderr, "once the models are idle") {
+	if got := s.run("run", "-d", "--name", "all", "--gpus", "2", "sh", "-c", "echo begun; sleep 7200"); !strings.Contains(got.Stderr, "once the models are idle") {
 		t.Errorf("a job for the whole server is not told what happens: %s", got)
 	}
+	// The test pauses only here, so that the quiet minutes pass while the other tests run.
+	s.watchdog.Stop()
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), work.FloorQuiet+10*time.Minute)
 	defer cancel()
 	harness.Until(ctx, t, "the models have been quiet, and the job has begun", func() bool {
