@@ -2,6 +2,7 @@ package engine
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/queue"
@@ -29,6 +30,13 @@ func (t *Task) inSweep() bool {
 		others--
 	}
 	return t.Array != 0 || others > 0
+}
+
+// runsToCompletion reports whether a task is batch work. Pods have no class that says so, but their task is named
+// KIND/NAME after their owner, such as a Job, a JobSet or a PyTorchJob. A Deployment's pods never end.
+func (t *Task) runsToCompletion() bool {
+	kind, _, _ := strings.Cut(t.Spec.Name, "/")
+	return !t.Spec.IsExternalLease() && !t.Spec.Class.LatencySensitive() && (t.Spec.AdoptedWorkload == "" || strings.Contains(kind, "Job"))
 }
 
 // goesBeforeSweep reports whether t is a newcomer that is ahead of owner, the next task of a sweep. The sweep must be
@@ -64,7 +72,7 @@ func (bf *backfill) endsInTime(l *Lease) bool {
 	if t.RunTimeLimit() > 0 {
 		return min(bf.latestReleaseTime(t), bf.predictor.expectedEnd(l)) <= bf.now.Add(newcomerHorizon)
 	}
-	return t.inSweep() && !t.Spec.IsExternalLease() && !t.Spec.Class.LatencySensitive() &&
+	return t.inSweep() && t.runsToCompletion() &&
 		(bf.now < l.Since.Add(stuckAfter) || !bf.openEnded(l) && bf.predictor.expectedEnd(l) <= bf.now.Add(stuckAfter))
 }
 

@@ -128,3 +128,15 @@ func TestGPUsDoNotIdleForNewcomerBehindEndlessTask(t *testing.T) {
 		l.says(x.Overtaking, "later tasks may pass it")
 	}
 }
+
+func TestOnlyThePodsOfJobsAreASweep(t *testing.T) {
+	for name, want := range map[string]bool{"Job/x": true, "PyTorchJob/x": true, "Deployment/x": false, "StatefulSet/x": false, "Pod/x": false} {
+		l := newFloorLab(t, 2, work.Floor{})
+		for i := range 3 {
+			l.job(1, work.Spec{Name: name, AdoptedWorkload: fmt.Sprint(name, i)})
+		}
+		if got := l.job(2, work.Spec{Tenant: "b"}).Reservation() != nil; got != want {
+			t.Errorf("GPUs are reserved behind the pods of %s: %v, want %v", name, got, want)
+		}
+	}
+}
