@@ -46,6 +46,7 @@ func hardwareProbe(cfg config.Config) func(context.Context) (doctor.Hardware, er
 				Instances:     g.Instances,
 				Recovery:      g.RecoveryAction,
 				FabricProblem: g.FabricProblem,
+				OtherPrograms: g.OtherPrograms,
 				Problem:       g.Problem,
 				Capabilities:  g.Capabilities,
 				NVLinkPeers:   g.Peers,

@@ -84,6 +84,7 @@ type GPU struct {
 	Persistence   string `json:"persistence"`      // "on", "off"
 	ECC           string `json:"ecc"`              // "on", "off", "none"
 	FabricProblem string `json:"fabric,omitempty"` // why it has not joined its NVLink fabric
+	OtherPrograms string `json:"-"`                // the processes for which it is cordoned, with their users
 	Recovery      string `json:"recovery"`         // the driver's recovery action: "none", "reset", "reboot", "drain_p2p", "drain_and_reset", ...
 
 	// These are known only from NVML.
@@ -201,6 +202,8 @@ func verdict(rs []Result, e *hostChecker) string {
 		return "gpupool would run here with fake GPUs only"
 	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, GPU.usable):
 		return "gpupool would start here, but no GPU could run a task"
+	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.OtherPrograms == "" }):
+		return "gpupool would serve models here, but jobs would wait for other programs to leave the " + gpus
 	case bad[BlocksContainers]:
 		return "gpupool would schedule the " + gpus + " here, without containers"
 	}

@@ -233,12 +233,12 @@ func (hc *hostChecker) hasLinuxCapability(capability uint) bool {
 	return hc.credentials.caps>>capability&1 == 1
 }
 
-// checkHealth reports unresponsive GPUs, pending recovery actions and disabled ECC.
+// checkHealth reports unresponsive GPUs, pending recovery actions, other programs and disabled ECC.
 func (hc *hostChecker) checkHealth() Result {
 	if hc.hardware.Source == "" {
 		return skip("neither NVML nor nvidia-smi responds")
 	}
-	var unhealthy, noECC, fixes, lines []string
+	var unhealthy, occupied, noECC, fixes, lines []string
 	for _, g := range hc.gpus {
 		if g.Problem != "" {
 			unhealthy = append(unhealthy, fmt.Sprintf("GPU %d does not respond (%s)", g.Index, firstLine(g.Problem)))
@@ -247,6 +247,9 @@ func (hc *hostChecker) checkHealth() Result {
 		if r := g.Recovery; r != "" && r != "none" {
 			unhealthy = append(unhealthy, fmt.Sprintf("GPU %d needs %s", g.Index, strings.ReplaceAll(r, "_", " ")))
 			fixes = append(fixes, recoveryFix(g))
+		}
+		if g.OtherPrograms != "" {
+			occupied = append(occupied, fmt.Sprintf("GPU %d takes no jobs, because %s", g.Index, g.OtherPrograms))
 		}
 		if g.ECC == "off" {
 			noECC = append(noECC, fmt.Sprint(g.Index))
@@ -257,6 +260,9 @@ func (hc *hostChecker) checkHealth() Result {
 	switch {
 	case len(unhealthy) > 0:
 		return fail(Degraded, "%s", strings.Join(unhealthy, ", ")).withFix(slices.Compact(fixes)...).withDetail(lines...)
+	case len(occupied) > 0:
+		return warn("%s; models use the memory that is left", strings.Join(occupied, "; ")).
+			withFix("stop that program, or list its name under nvidia.ignore_processes in the server's configuration").withDetail(lines...)
 	case len(noECC) > 0:
 		return warn("ECC is off on GPU %s: memory errors go undetected", strings.Join(noECC, ", ")).
 			withFix("sudo nvidia-smi -i "+strings.Join(noECC, ",")+" -e 1", "sudo reboot").withDetail(lines...)

@@ -99,7 +99,7 @@ func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
 		singleModel := r
 		singleModel.Models = []string{ad.cluster.ModelAt(m).Key}
 		// Whole GPUs must all fit on this model, whereas the slices of a gang can be on several models.
-		if r.IsFractional() || ad.cluster.Feasible(p.Name, singleModel, false /* onlyUsable */) {
+		if r.IsFractional() || len(r.Indexes) > 0 || ad.cluster.Feasible(p.Name, singleModel, false /* onlyUsable */) {
 			models = append(models, singleModel.Models[0])
 		}
 	}

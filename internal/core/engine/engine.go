@@ -182,6 +182,7 @@ func New(cfg Config) *Engine {
 	e.preemption = &preemption{st, e.quota, e.predictor, e.pools, e.leases, e.passTriggers, e.placer, e.lifecycle}
 	e.backfill = &backfill{step: st, predictor: e.predictor, pools: e.pools, placer: e.placer}
 	e.scheduler = &scheduler{
+		foreignMiB: e.ForeignMiB,
 		step:       st,
 		pools:      e.pools,
 		placer:     e.placer,

@@ -212,6 +212,8 @@ type Verdict struct {
 	Action gpu.Verdict // such as cordon or drain
 	Reason string
 	Remedy string
+
+	ForeignMiB int64
 }
 
 // Fault is a GPU error caused by a task's process; see driver.Fault.

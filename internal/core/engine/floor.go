@@ -160,7 +160,7 @@ func (en *env) suitableGPUs(p *pool, r work.Request) []*placement.GPU {
 	models := en.cluster.CandidateModels(p.Name, r)
 	return slices.DeleteFunc(slices.Clone(en.cluster.GPUs), func(g *placement.GPU) bool {
 		return g.Removed() || en.hostAt(g.Host).Pool != p.Name || !slices.Contains(models, en.cluster.ModelOf(g.Number)) ||
-			!en.cluster.AllowsHost(&r, en.hostAt(g.Host))
+			!en.cluster.AllowsHost(&r, en.hostAt(g.Host)) || len(r.Indexes) > 0 && !slices.Contains(r.Indexes, en.cluster.IndexOf(g.Number))
 	})
 }
 

@@ -68,13 +68,13 @@ func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 	if d := hw.inventory.Health(n).DriverVerdict; d != nil {
 		previous = *d
 	}
-	if previous.Action == v.Action && previous.Reason == v.Reason && previous.Remedy == v.Remedy {
+	if previous.Action == v.Action && previous.Reason == v.Reason && previous.Remedy == v.Remedy && previous.ForeignMiB == v.ForeignMiB {
 		return
 	}
 	hw.quarantine.updateHealth(n, func(x *GPUHealthChanged) {
 		x.DriverVerdict = nil
 		if v.Action != gpu.VerdictNone {
-			x.DriverVerdict = &VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: hw.now}
+			x.DriverVerdict = &VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: hw.now, ForeignMiB: v.ForeignMiB}
 			if v.Action == previous.Action {
 				x.DriverVerdict.At = previous.At
 			}

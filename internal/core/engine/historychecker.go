@@ -188,7 +188,8 @@ func (h *HistoryChecker) checkEligible(f Placed) error {
 
 func (h *HistoryChecker) checkHealthyGPUs(f Placed) error {
 	for _, n := range gpusOf(f.Parts) {
-		if g := h.replica.gpuAt(n); g.Health != gpu.HealthOK {
+		besideOthers := h.replica.tasks[f.Task].Spec.Request.BesideMiB > 0 && h.replica.ForeignMiB(n) > 0
+		if g := h.replica.gpuAt(n); g.Health != gpu.HealthOK && !besideOthers {
 			return fmt.Errorf("task %d is placed on GPU %d, which is %s", f.Task, n, g.Health)
 		}
 	}

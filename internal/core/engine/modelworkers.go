@@ -154,7 +154,12 @@ func (e *Engine) inSight(t *Task) bool {
 // largest part of a GPU that other tasks leave, provided that it has minMiB of memory.
 func (e *Engine) Leftover(pool string, whole work.Request, minMiB int64) work.Request {
 	t := e.trialWorker(pool, whole)
-	if t.pool == nil || whole.GPUs != 1 || minMiB == 0 || t.pool.workerMilli > 0 || !t.pool.slicesGPUsFor(work.ModelsTenant) || e.inSight(t) {
+	if whole.IsFractional() && whole.Profile == "" && !e.cluster.Feasible(pool, whole, true /* onlyUsable */) &&
+		slices.ContainsFunc(e.cluster.GPUs, func(g *placement.GPU) bool { return e.ForeignMiB(g.Number) > 0 }) {
+		return whole.WholeGPUs() // A GPU cannot be sliced under another program.
+	}
+	if t.pool == nil || whole.GPUs != 1 || len(whole.Indexes) > 0 || minMiB == 0 ||
+		t.pool.workerMilli > 0 || !t.pool.slicesGPUsFor(work.ModelsTenant) || e.inSight(t) {
 		return whole
 	}
 	part := whole

@@ -24,6 +24,7 @@ type scheduler struct {
 	lifecycle  *lifecycle
 	preemption preemptionPolicy
 	backfill   *backfill
+	foreignMiB func(gpu int) int64
 
 	schedule func(*pool) // schedulePool, unless a benchmark baseline replaces it
 }
@@ -191,6 +192,8 @@ func (sc *scheduler) attempt(t *Task) outcome {
 	case result == noCapacity && sc.preemption.preemptFor(t),
 		result == overQuota && sc.preemption.preemptForQuotaLimit(t):
 		result = preempting
+	case (result == noCapacity || result == unschedulable) && sc.placeBesideOthers(t):
+		result = placed
 	case result == noCapacity && !t.IsParked():
 		sc.backfill.reserve(t.pool, t)
 		if r := t.Reservation(); r != nil && r != suspended && r.At <= sc.now {

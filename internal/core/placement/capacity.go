@@ -16,6 +16,9 @@ import (
 // Feasible reports whether a request would fit if the pool's hosts were empty. With onlyUsable, it
 // leaves out hosts that are not schedulable and GPUs that are out of service.
 func (c *Cluster) Feasible(pool string, r work.Request, onlyUsable bool) bool {
+	if len(r.Indexes) > 0 {
+		return c.feasibleByIndex(pool, r, onlyUsable)
+	}
 	p := c.lookupPool(pool)
 	models := p.appendCandidateModels(make([]int, 0, 8), &r) // This stays on the stack.
 

@@ -74,6 +74,9 @@ func (c *Cluster) Find(q Query) []work.Part {
 	if p == nil {
 		return nil
 	}
+	if len(q.Request.Indexes) > 0 {
+		return c.FindBesideOthers(q, func(int) int64 { return 0 })
+	}
 	c.refreshScores(p)
 	if q.Request.MemberCount() > 1 {
 		return c.spreadGang(p, q, c.findGang(p, q))

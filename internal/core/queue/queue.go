@@ -50,6 +50,8 @@ type Shape struct {
 	Isolation            work.Isolation
 	NodeSet              string
 	QuotaOnlyMilli       int
+	Indexes              string // one rune for each
+	BesideMiB            int64
 }
 
 // ShapeOf makes a request comparable.
@@ -65,9 +67,13 @@ func ShapeOf(r work.Request) Shape {
 		Isolation:      r.Isolation,
 		NodeSet:        r.NodeSet,
 		QuotaOnlyMilli: r.QuotaOnlyMilli,
+		BesideMiB:      r.BesideMiB,
 	}
 	for _, m := range r.Models {
 		s.Models += m + "\x00"
+	}
+	for _, i := range r.Indexes {
+		s.Indexes += string(rune(i))
 	}
 	for _, h := range r.Hosts {
 		s.Hosts += h + "\x00"

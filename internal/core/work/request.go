@@ -46,6 +46,13 @@ type Request struct {
 	// QuotaOnlyMilli is charged to the tenant for each member, in thousandths of GPUs, in place of
 	// allocating any. It is for pods whose GPUs only kube-scheduler can choose.
 	QuotaOnlyMilli int `json:"quota_milli,omitempty"`
+
+	// Indexes lists the acceptable GPUs by their positions in their host; empty means any. The task gets its whole GPUs
+	// in this order, and they may be of different models. Only model workers have it, and they have one member.
+	Indexes []int `json:"indexes,omitempty"`
+	// BesideMiB lets a model worker that finds no other GPUs have some that are cordoned for other programs, if those
+	// leave it this much of each. 0 forbids that.
+	BesideMiB int64 `json:"beside_mib,omitempty"`
 }
 
 // Limits of a request, far above anything real, so that sums cannot overflow.
@@ -70,6 +77,16 @@ func (r Request) CapsCompute() bool { return r.Milli > 0 }
 
 // NeedsNoGPU reports whether the request is for CPU and memory alone.
 func (r Request) NeedsNoGPU() bool { return r.GPUs == 0 && !r.IsFractional() }
+
+// AcceptsIndexes reports whether GPUs at these positions, in this order, suit Indexes.
+func (r Request) AcceptsIndexes(indexes []int) bool {
+	for _, i := range r.Indexes {
+		if len(indexes) > 0 && indexes[0] == i {
+			indexes = indexes[1:]
+		}
+	}
+	return len(r.Indexes) == 0 || len(indexes) == 0
+}
 
 // WholeGPUs rounds a fractional request up to a whole GPU, as a static pool does. The memory requirement stays.
 func (r Request) WholeGPUs() Request {
@@ -160,6 +177,9 @@ func formatFraction(milli int) string {
 
 // describeConstraints appends the request's models, gang size and hosts to the description of one member.
 func describeConstraints(r Request, text string) string {
+	if len(r.Indexes) > 0 {
+		text += fmt.Sprint(" among GPUs ", r.Indexes)
+	}
 	if len(r.Models) > 0 {
 		text += " of model " + strings.Join(r.Models, " or ")
 	}

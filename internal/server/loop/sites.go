@@ -171,6 +171,8 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 			Action: v.Action,
 			Reason: validUTF8(v.Reason),
 			Remedy: validUTF8(v.Remedy),
+
+			ForeignMiB: v.ForeignMiB,
 		})
 	}
 	for _, f := range inv.Faults {

@@ -117,6 +117,9 @@ type Verdict struct {
 	Action gpu.Verdict // cordon, drain or broken
 	Reason string      // such as "XID 48 (double-bit ECC error)"
 	Remedy string      // how to repair it once drained, such as "nvidia-smi --gpu-reset -i 3"; may be empty
+
+	// ForeignMiB is above 0 if the only reason for a cordon is that other programs use the GPU. It is their memory.
+	ForeignMiB int64
 }
 
 // Fault is an application error reported by the hardware, such as an illegal memory access. It does not imply that

@@ -21,6 +21,8 @@ type VerdictRecord struct {
 	By     string      `json:"by"`             // the operator, or the driver
 	Remedy string      `json:"mend,omitempty"` // the command that fixes the GPU once it is empty
 	At     work.Time   `json:"at"`
+
+	ForeignMiB int64 `json:"foreign_mib,omitempty"` // see driver.Verdict
 }
 
 // Verdict is the more severe of the operator's and the driver's verdicts, or nil.
@@ -58,6 +60,14 @@ func (x GPUHealthChanged) health(empty bool) (gpu.Health, string) {
 
 // Health returns a GPU's latest health record, or the zero value if it has no problems.
 func (inv *Inventory) Health(n int) GPUHealthChanged { return inv.health[n] }
+
+// ForeignMiB is the memory of other programs on a GPU that is cordoned only because of them, and otherwise 0.
+func (inv *Inventory) ForeignMiB(n int) int64 {
+	if x := inv.health[n]; x.DriverVerdict != nil && x.OperatorVerdict == nil && x.QuarantinedUntil == 0 {
+		return x.DriverVerdict.ForeignMiB
+	}
+	return 0
+}
 
 // Updated applies update to a copy of a GPU's health record and recomputes its health. It stores nothing: the caller
 // emits the result as a state change.
@@ -166,6 +176,7 @@ func (inv *Inventory) OutOfServiceReason(n int) string {
 // UnavailableNote is a suffix for explanations that counts a pool's quarantined and cordoned GPUs.
 func (inv *Inventory) UnavailableNote(pool string) string {
 	quarantined, cordoned := 0, 0
+	var occupied []int
 	for g := range inv.health { // map order is irrelevant: it only counts
 		switch x := inv.cluster.GPUs[g]; {
 		case inv.cluster.Hosts[x.Host].Pool != pool:
@@ -173,6 +184,9 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 			quarantined++
 		case x.Health.OutOfService() && x.Health != gpu.HealthBroken:
 			cordoned++
+			if inv.ForeignMiB(g) > 0 {
+				occupied = append(occupied, g)
+			}
 		}
 	}
 	note := ""
@@ -181,6 +195,11 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 	}
 	if cordoned > 0 {
 		note += "; " + strconv.Itoa(cordoned) + " GPU(s) are cordoned or drained (gpupool gpus)"
+	}
+	if occupied != nil {
+		n := slices.Min(occupied)
+		v := inv.health[n].DriverVerdict
+		note += fmt.Sprintf("; GPU %d because %s: %s", n, v.Reason, v.Remedy)
 	}
 	return note
 }

@@ -40,14 +40,15 @@ func (r Reader) CandidateModels(pool string, request work.Request) (models []gpu
 	return models
 }
 
-// FleetFingerprint returns a fingerprint that changes when a pool gains or loses a GPU model.
+// FleetFingerprint returns a fingerprint that changes when a pool gains or loses a GPU model, or when
+// LargestHost changes.
 func (r Reader) FleetFingerprint() (fingerprint string) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, p := range st.Pools() {
 		// List the models that can provide a whole GPU, and those that can provide a fraction of one.
 		fingerprint += fmt.Sprint(p.Name, st.Cluster().CandidateModels(p.Name, work.Request{GPUs: 1}),
-			st.Cluster().CandidateModels(p.Name, work.Request{Milli: 1}))
+			st.Cluster().CandidateModels(p.Name, work.Request{Milli: 1}), largestHost(st.Engine, p.Name))
 	}
 	return fingerprint
 }
@@ -75,7 +76,8 @@ type Worker struct {
 	Reason work.Reason
 	Ended  work.Time
 	Part   site.Part
-	GPU    gpu.Model
+	GPU    gpu.Model // the smallest
+	GPUs   []HostGPU
 
 	StartFailure string // why it is queued again, if its allocation failed
 }
@@ -100,9 +102,66 @@ func (r Reader) Workers(ids []work.TaskID) (workers []Worker) {
 			w.Part = st.sitePart(t, l.Parts[0])
 		}
 		for _, s := range w.Part.Slices {
-			w.GPU = st.Cluster().Geometry(s.GPU).Model
+			if m := st.Cluster().Geometry(s.GPU).Model; w.GPUs == nil || m.MemoryMiB < w.GPU.MemoryMiB {
+				w.GPU = m
+			}
+			w.GPUs = append(w.GPUs, hostGPU(st.Engine, s.GPU))
 		}
 		workers = append(workers, w)
 	}
 	return workers
+}
+
+// HostGPU is a GPU as models see it.
+type HostGPU struct {
+	Index             int // in its host
+	ID, Kind          string
+	TotalMiB, FreeMiB int64  // The difference is held by other programs.
+	OtherPrograms     string // describes those
+	OutOfService      bool
+}
+
+func hostGPU(e *engine.Engine, n int) HostGPU {
+	g, total, foreign := e.Cluster().GPUs[n], e.Cluster().Geometry(n).Model.MemoryMiB, e.ForeignMiB(n)
+	out := HostGPU{Index: e.Cluster().IndexOf(n), ID: g.ID, Kind: g.Model, TotalMiB: total, FreeMiB: max(total-foreign, 1)}
+	if out.OutOfService = g.Health.OutOfService(); foreign > 0 {
+		out.OtherPrograms, out.OutOfService = g.HealthReason, false
+	}
+	return out
+}
+
+// ModelHost is a host as models see it.
+type ModelHost struct {
+	GPUs   []HostGPU
+	MemMiB int64
+	Alone  bool // its pool has no other host with GPUs
+}
+
+// LargestHost returns the host of a pool that has the most GPU memory.
+func (r Reader) LargestHost(pool string) ModelHost {
+	st := r.lock()
+	defer st.Unlock()
+	return largestHost(st.Engine, pool)
+}
+
+func largestHost(e *engine.Engine, pool string) (best ModelHost) {
+	hosts, most := 0, int64(0)
+	for _, h := range e.Cluster().Hosts {
+		if h.Pool != pool || len(h.GPUs) == 0 {
+			continue
+		}
+		hosts++
+		var mib int64
+		for _, n := range h.GPUs {
+			mib += e.Cluster().Geometry(n).Model.MemoryMiB
+		}
+		if mib > most {
+			best, most = ModelHost{MemMiB: h.Info.MemMiB}, mib
+			for _, n := range h.GPUs {
+				best.GPUs = append(best.GPUs, hostGPU(e, n))
+			}
+		}
+	}
+	best.Alone = hosts == 1
+	return best
 }

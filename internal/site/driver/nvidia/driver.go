@@ -111,6 +111,9 @@ type card struct {
 	cordonReason      string    // from the last reconcile
 	foreignUse        string    // describes the processes that gpupool did not start
 	foreignUntil      time.Time // when the cordon for these processes ends
+	foreignPeakMiB    int64     // the most that they have held lately; guarded by the GPU's lock
+	foreignPeakAt     time.Time
+	foreignMiB        int64 // foreignPeakMiB, if they are the cordonReason
 	loggedVerdict     gpu.Verdict
 	migLastUsed       time.Time // when it last had a slice, if gpupool enabled MIG; guarded by the GPU's lock
 	slowdownSince     time.Time // start of the current hardware slowdown

@@ -19,7 +19,7 @@ import (
 )
 
 // A GPU is cordoned while a foreign process, one that gpupool did not start, runs on it. Tasks that are already on the
-// GPU keep running.
+// GPU keep running, and model workers may still get it (driver.Verdict.ForeignMiB).
 
 // foreignCooldown is how long the cordon remains after a foreign process exits, because most are restarted at once.
 const foreignCooldown = time.Minute
@@ -43,6 +43,9 @@ func (o occupancy) checkForeignProcesses(c *card, state *protocol.GPUState, now 
 	switch {
 	case len(procs) > 0:
 		c.foreignUse = describeProcesses(procs) + " not through gpupool"
+		if mib := memoryOf(procs); mib >= c.foreignPeakMiB || now.Sub(c.foreignPeakAt) > foreignCooldown {
+			c.foreignPeakMiB, c.foreignPeakAt = mib, now
+		}
 		c.foreignUntil = now.Add(foreignCooldown)
 		return c.foreignUse
 	case !allocated && len(strays) > 0:
@@ -52,6 +55,26 @@ func (o occupancy) checkForeignProcesses(c *card, state *protocol.GPUState, now 
 		return c.foreignUse
 	}
 	return ""
+}
+
+// foreignRemedy ends a cordon for foreign processes.
+const foreignRemedy = "stop that program, or list its name under nvidia.ignore_processes in the server's configuration"
+
+// memoryOf returns the GPU memory of processes. It is rounded up, because each change costs a record in the journal.
+func memoryOf(procs []protocol.Process) (mib int64) {
+	const stepMiB = 256
+	for _, p := range procs {
+		mib += max(p.UsedMiB, 1) // It is -1 if NVML does not report it.
+	}
+	return (mib + stepMiB - 1) / stepMiB * stepMiB
+}
+
+// blockingProcesses returns the processes that keep a tenant from getting or releasing a whole GPU. Models run beside
+// foreign ones.
+func blockingProcesses(tenant string, procs []protocol.Process) []protocol.Process {
+	return slices.DeleteFunc(slices.Clone(procs), func(p protocol.Process) bool {
+		return tenant == work.ModelsTenant && !startedByUs(p.PID) && !exiting(p.PID)
+	})
 }
 
 // exiting reports whether a process is exiting. Its environment is gone by then, so a task's own process that NVML

@@ -111,7 +111,7 @@ func (d *Driver) checkUnused(r *partRecord, slice *sliceRecord, state *protocol.
 			procs = g.Procs
 		}
 	case gpu.ModeWhole:
-		procs = state.Procs
+		procs = blockingProcesses(r.Tenant, state.Procs)
 	case gpu.ModeShared:
 		procs = d.parts.onGPU(slice.GPUID).procsOf(r.Owner, state.Procs)
 	case gpu.ModeFree:

@@ -84,7 +84,10 @@ func (d *Driver) pollGPU(ctx context.Context, c *card) {
 	c.queryError = ""
 	c.queryBackoffUntil = time.Time{}
 	c.state = state
-	c.cordonReason = cordonReason
+	c.cordonReason, c.foreignMiB = cordonReason, 0
+	if cordonReason == c.foreignUse && !state.MIG {
+		c.foreignMiB = c.foreignPeakMiB
+	}
 	if state.ThrottleReasons&slowdownMask == 0 {
 		c.slowdownSince = time.Time{}
 	} else if c.slowdownSince.IsZero() {
@@ -162,7 +165,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 			inv.Models = append(inv.Models, d.modelToReport(c.Model.Key, parts))
 		}
 		diag, resolved := d.health.diagnose(c, now)
-		if c.cordonReason != "" {
+		if c.cordonReason != "" && c.foreignMiB == 0 {
 			diag.escalate(gpu.VerdictCordon, c.cordonReason, "")
 		}
 		if caps.Layout == gpu.NoInstances { // It is stuck in MIG mode without a usable instance.
@@ -183,6 +186,10 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		diag := diagnoses[c.UUID]
 		if hostProblem != "" {
 			diag.escalate(gpu.VerdictCordon, hostProblem, "reboot the machine")
+		}
+		if c.foreignMiB > 0 && diag.Action == gpu.VerdictNone { // Any other reason keeps models away too.
+			diag.escalate(gpu.VerdictCordon, c.cordonReason, foreignRemedy)
+			diag.ForeignMiB = c.foreignMiB
 		}
 		d.logVerdict(c, diag.Verdict)
 		if diag.Action != gpu.VerdictNone {

@@ -188,10 +188,14 @@ func (plan *gpuPlan) addMIG(s work.Slice) error {
 }
 
 // checkIdle returns ErrInUse if a GPU without allocations has processes.
-func (plan *gpuPlan) checkIdle() error {
-	if plan.otherSlices == 0 && len(plan.state.Procs) > 0 {
+func (plan *gpuPlan) checkIdle(tenant string, mode gpu.Mode) error {
+	procs := plan.state.Procs
+	if mode == gpu.ModeWhole {
+		procs = blockingProcesses(tenant, procs)
+	}
+	if plan.otherSlices == 0 && len(procs) > 0 {
 		return driver.ErrInUse.Errorf("GPU %s is used by %d processes that gpupool did not start (%s): end them",
-			plan.card.UUID, len(plan.state.Procs), formatPIDs(plan.state.Procs))
+			plan.card.UUID, len(procs), formatPIDs(procs))
 	}
 	return nil
 }
@@ -217,7 +221,7 @@ func (d *Driver) plan(p driver.Part, plans map[string]*gpuPlan) (*partRecord, er
 		} else {
 			err = plan.add(slice.Slice.Slice) // A sliceRecord wraps a driver.Slice, which wraps a work.Slice.
 		}
-		if err := cmp.Or(err, plan.checkIdle()); err != nil {
+		if err := cmp.Or(err, plan.checkIdle(p.Tenant, s.Mode)); err != nil {
 			return nil, err
 		}
 		r.Slices = append(r.Slices, slice)

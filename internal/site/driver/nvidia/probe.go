@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // ProbeResult describes this machine's GPUs as a server would find them, for gpupool doctor.
@@ -28,7 +29,8 @@ type ProbedGPU struct {
 	FabricProblem   string // why it has not joined its NVLink fabric; "" if it has, or has none
 	Problem         string // why the GPU could not be queried; the fields below are then empty
 	Capabilities    gpu.Capabilities
-	Peers           []int // indices of the other GPUs in its NVLink domain
+	Peers           []int  // indices of the other GPUs in its NVLink domain
+	OtherPrograms   string // describes the processes for which a server would cordon it
 }
 
 // recoveryActionNames names the values of NVML's field 230, the GPU recovery action.
@@ -95,6 +97,7 @@ func (d *Driver) addCapabilities(gpus []ProbedGPU) {
 		g.Instances = len(c.state.GIs)
 		g.Capabilities = d.capabilities(c, time.Now())
 		g.FabricProblem = c.state.FabricProblem
+		g.OtherPrograms = describeProcesses(slices.DeleteFunc(allProcs(c.state), func(p protocol.Process) bool { return startedByUs(p.PID) }))
 		if r := c.state.RecoveryAction; r >= 0 && r < len(recoveryActionNames) {
 			g.RecoveryAction = recoveryActionNames[r]
 		}

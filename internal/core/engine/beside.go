@@ -1,0 +1,23 @@
+package engine
+
+// A GPU on which another program runs is cordoned. A job could crowd that program out, but a model worker measures the
+// free memory and keeps within it. So a worker gets such a GPU when it can neither find nor reclaim another.
+
+// placeBesideOthers reports whether it has started a task on GPUs that other programs use.
+func (sc *scheduler) placeBesideOthers(t *Task) bool {
+	if t.Spec.Request.BesideMiB == 0 || t.request().GPUs == 0 || !t.IsQueued() ||
+		sc.pools.aboveFloor(t) && sc.placer.gathersGPUs(t.pool) {
+		return false
+	}
+	unhide := sc.placer.hideForbidden(t)
+	parts := sc.cluster.FindBesideOthers(sc.placer.query(t), sc.foreignMiB)
+	unhide()
+	if parts == nil || sc.placer.whyPlacementForbidden(t, parts).Code != "" {
+		return false
+	}
+	sc.lifecycle.place(t, parts, Backfill{}, sc.placer.loanFor(t, parts))
+	return true
+}
+
+// ForeignMiB is the memory of other programs on a GPU that is cordoned only because of them, and otherwise 0.
+func (e *Engine) ForeignMiB(gpu int) int64 { return e.inventory.ForeignMiB(gpu) }
