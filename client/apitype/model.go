@@ -37,6 +37,7 @@ type ModelSpec struct {
 	MinCopies int      `json:"min_copies,omitempty" yaml:"min_copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that are always awake; at most copies"`
 	Parallel  int      `json:"parallel,omitempty" yaml:"parallel,omitempty" minimum:"0" maximum:"100000" doc:"Concurrent requests for each replica; default: the engine's own limit"`
 	Tenants   []string `json:"tenants,omitempty" yaml:"tenants,omitempty" maxItems:"1000" doc:"Tenants that may use it; default: all. A model that is added again keeps its tenants unless this is given"`
+	Unloads   []string `json:"unloads,omitempty" yaml:"unloads,omitempty" maxItems:"1000" doc:"Models that leave the GPUs of a host before this one starts or wakes there, even if all would fit. Pinned ones stay"`
 
 	FirstToken string `json:"first_token,omitempty" yaml:"first_token,omitempty" format:"span" maxLength:"32" doc:"TTFT SLO; default 10s" example:"10s"`
 	NextToken  string `json:"next_token,omitempty" yaml:"next_token,omitempty" format:"span" maxLength:"32" doc:"Inter-token latency SLO; default 100ms" example:"100ms"`
@@ -64,7 +65,7 @@ type Model struct {
 
 	Aliases []string     `json:"aliases,omitempty" doc:"Other names for the model"`
 	State   string       `json:"state" enum:"awake,asleep,cold" doc:"awake: serving. asleep: in host memory. cold: an engine has to start first"`
-	Reason  string       `json:"reason,omitempty" doc:"Why it is not awake, unless it simply has no requests"`
+	Reason  string       `json:"reason,omitempty" doc:"Why it is not awake, unless it simply has no requests; or why it runs partly on the CPU"`
 	Copies  []ModelCopy  `json:"copies" nullable:"false" doc:"Its replicas"`
 	Waiting int          `json:"waiting" doc:"Requests that wait for an engine"`
 	Running int          `json:"running" doc:"Requests in flight"`
@@ -208,6 +209,8 @@ type ModelGPU struct {
 	HostBookedMiB   int64 `json:"host_booked_mib" doc:"Host memory reserved for the engines of all workers on the host"`
 
 	Engines []ModelEngine `json:"engines" nullable:"false"`
+
+	DeviceCapacityMiB []int64 `json:"device_capacity_mib,omitempty" doc:"Capacity of each device, if they differ; capacity_mib is then the least"`
 }
 
 // ModelEngine is one engine in a worker's memory ledger.
@@ -236,6 +239,8 @@ type ModelEngine struct {
 	Device     int   `json:"device,omitempty" doc:"Index of its first GPU among the worker's devices"`
 	Devices    int   `json:"devices,omitempty" doc:"Number of its GPUs; absent means all of the worker's"`
 	OffloadMiB int64 `json:"offload_mib,omitempty" doc:"Host memory assigned to the engine for a prefix cache that is kept while it sleeps"`
+
+	DeviceMiB []int64 `json:"device_mib,omitempty" doc:"Memory on each of its devices, if their capacities differ; gpu_mib is then the mean"`
 }
 
 // ModelGone confirms that a model was deleted, in the format of OpenAI's API.

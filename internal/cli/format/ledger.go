@@ -24,6 +24,14 @@ func ByGPU(workers []apitype.ModelGPU) (all []apitype.ModelGPU) {
 				// for example, Device 2 and Devices 2 mean GPUs 2 and 3. A count of 0 means all of the worker's.
 				return i < e.Device || (i >= e.Device+e.Devices && e.Devices > 0)
 			})
+			if i < len(w.DeviceCapacityMiB) {
+				g.CapacityMiB = w.DeviceCapacityMiB[i]
+			}
+			for k, e := range g.Engines {
+				if i-e.Device < len(e.DeviceMiB) {
+					g.Engines[k].GPUMiB = e.DeviceMiB[i-e.Device]
+				}
+			}
 			all = append(all, g)
 		}
 	}

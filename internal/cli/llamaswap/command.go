@@ -133,8 +133,12 @@ func replacePort(spec *apitype.ModelSpec, port string) bool {
 
 var selectsGPUs = lazyregexp.New(`(?:^|\s)(--gpus|--device|-dev|--device-draft|-devd|--main-gpu|-mg|(?:CUDA|NVIDIA)_VISIBLE_DEVICES)[\s=]`)
 
-// adaptGPUs replaces a selection of specific GPUs with a GPU count, because gpupool chooses the devices.
+// adaptGPUs replaces a selection of specific GPUs with a GPU count, because gpupool chooses the devices. For
+// llama.cpp, the server reads the selection itself.
 func (s section) adaptGPUs(spec *apitype.ModelSpec) {
+	if kindOf(spec).SplitsLayers {
+		return
+	}
 	count := 0
 	// dropDevices reports whether an entry selects GPUs. If so, it also stores their number in count.
 	dropDevices := func(entry string) bool {
@@ -192,4 +196,9 @@ func (s section) adaptPaths(spec *apitype.ModelSpec) {
 			spec.Command[i] = filepath.Join(s.Dir, word)
 		}
 	}
+}
+
+func kindOf(spec *apitype.ModelSpec) engine.Kind {
+	kind, _ := engine.Find(engine.Detect(spec.Command)) // Detect returns only known names.
+	return kind
 }

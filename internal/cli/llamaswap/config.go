@@ -193,13 +193,13 @@ func (b *boolean) UnmarshalText(text []byte) error {
 }
 
 // colocationAdvice is the advice for llama-swap's settings that control which models run together.
-const colocationAdvice = "not needed: models run together whenever they fit in GPU memory; keep one loaded with models set --pinned"
+const colocationAdvice = "not imported: models run together whenever they fit in GPU memory; see --unloads and --pinned of models set"
 
 // advice names the replacement for a setting that is not imported.
 func advice(key string, known []string) string {
 	switch key {
 	case "apiKeys":
-		return "clients use gpupool tokens as API keys: create them with gpupool tokens create"
+		return "import each key, so that its clients keep working: gpupool tokens create --key-file FILE"
 	case "peers":
 		return "remote models are not supported"
 	case "profiles":

@@ -42,10 +42,10 @@ func TestSamples(t *testing.T) {
 	}{
 		"fixed-ports.yaml": {[]apitype.ModelSpec{
 			{Name: "chat", Command: []string{server, "--port", "${PORT}", "-c", "8192", "-m", weights, "-np", "1"}, Dir: dir,
-				Aliases: []string{"gpt-4o-mini"}, TTL: "300s", StartTimeout: "600s", WaitTimeout: "600s"},
+				Aliases: []string{"gpt-4o-mini"}, Env: []string{"CUDA_VISIBLE_DEVICES=1"}, TTL: "300s", StartTimeout: "600s", WaitTimeout: "600s"},
 			{Name: "Small Coder", Command: []string{server, "--model", filepath.Join(dir, "models", "small.gguf"), "--port", "${PORT}", "-c", "512"}, Dir: dir,
 				Unlisted: true, StripParams: []string{"temperature", "top_p"}, StartTimeout: "600s", WaitTimeout: "600s"},
-		}, "logRequests profiles proxy env checkEndpoint"},
+		}, "logRequests profiles proxy checkEndpoint"},
 		"macros.yaml": {[]apitype.ModelSpec{
 			{Name: "assistant", Aliases: []string{"assistant:brief", "assistant:long"}, TTL: "900s", UpstreamName: "assistant v2", Parallel: 2,
 				Command:     []string{"/opt/llama/llama-server", "--port", "${PORT}", "--ctx-size", "1024", "--model", "/opt/llama/models/small.gguf", "--alias", "assistant v2"},
@@ -56,9 +56,9 @@ func TestSamples(t *testing.T) {
 		"anchors.yaml": {[]apitype.ModelSpec{
 			{Name: "org/writer:q4", Command: []string{"sh", "-c", `exec ./llama-server -m "models/small.gguf" -c 512 --port ${PORT}`}, Dir: dir,
 				Env: []string{"OMP_NUM_THREADS=1"}, TTL: "120s", ContextLength: 512},
-			{Name: "editor", Command: []string{"env", server, "-m", weights, "-c", "512", "--port", "${PORT}"}, Dir: dir, Aliases: []string{"auto"},
+			{Name: "editor", Command: []string{"env", "CUDA_VISIBLE_DEVICES=0", server, "-m", weights, "-c", "512", "--port", "${PORT}"}, Dir: dir, Aliases: []string{"auto"},
 				StopCommand: []string{"kill", "-INT", "${PID}"}, Env: []string{"OMP_NUM_THREADS=1"}, TTL: "30s", ContextLength: 512},
-		}, "x-defaults apiKeys capabilities.tools env selectors.auto routing.router"},
+		}, "x-defaults apiKeys capabilities.tools selectors.auto routing.router"},
 	} {
 		b, err := os.ReadFile(filepath.Join("testdata", file))
 		if err != nil {
@@ -184,9 +184,27 @@ selectors:
 	if got := fmt.Sprint(a.Aliases, b.Aliases, b.Presets, a.Pinned, b.Pinned); got != "[shared] [b:hot hot] map[b:hot:map[k:2] hot:map[k:2]] false false" {
 		t.Errorf("got %s", got)
 	}
-	for _, want := range []string{`aliases [a]: dropped "b"`, `aliases [b]: dropped "shared"`, `ignored "gone"`, "groups [a b]: not needed"} {
+	for _, want := range []string{`aliases [a]: dropped "b"`, `aliases [b]: dropped "shared"`, `ignored "gone"`} {
 		if !strings.Contains(notesOf(c), want) {
 			t.Errorf("no %q in\n%s", want, notesOf(c))
+		}
+	}
+}
+
+func TestGroupsStayExclusive(t *testing.T) {
+	c, err := Parse("f.yaml", []byte(`
+models: {a: &m {cmd: llama-server -m m}, b: *m, side: *m, kept: *m, x: *m, y: *m, image: {cmd: "sd ${PORT}"}}
+groups:
+  big: {members: [a, b]}
+  side: {exclusive: false, members: [side]}
+  kept: {persistent: true, exclusive: false, members: [kept]}
+`), options("/nowhere"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []string{"b side x y image", "a side x y image", "", "", "a b side image", "a b side image", "a b side x y"} {
+		if m := c.Models[i].Spec; strings.Join(m.Unloads, " ") != want {
+			t.Errorf("%s unloads %v, want %s", m.Name, m.Unloads, want)
 		}
 	}
 }

@@ -33,7 +33,13 @@ func (s section) convertRouting(root *input.Node) error {
 		s.note("routing.router", colocationAdvice)
 		return nil
 	}
-	return cmp.Or(s.convertGroups(child(root, "groups")), s.convertGroups(child(root, "routing", "router", "settings", "groups")))
+	if groups := child(root, "routing", "router", "settings", "groups"); !groups.Null {
+		return s.convertGroups(groups)
+	}
+	if !child(root, "matrix").Null {
+		return nil
+	}
+	return s.convertGroups(child(root, "groups"))
 }
 
 // findModel returns the model that a setting names. If there is none, it adds a note for the user and returns nil.
@@ -45,35 +51,51 @@ func (s section) findModel(setting, name string) *Model {
 	return m
 }
 
-// convertGroups pins the members of a persistent group, unless llama-swap would still unload them:
-// for another member of the group, or after their TTL.
+// group says which models llama-swap runs together.
+type group struct {
+	swap       boolean // its members run one at a time
+	exclusive  boolean // a member unloads all other groups
+	persistent boolean // other groups do not unload it
+}
+
+// convertGroups has each model unload those that llama-swap would. It pins the members of a persistent group, unless
+// llama-swap would still unload them: for another member of the group, or after their TTL.
 func (s section) convertGroups(groups *input.Node) error {
 	if !groups.Null && groups.Kind != input.Mapping {
 		return groups.Errorf("groups: expected names, each with its members")
 	}
+	defaults := &group{swap: true, exclusive: true}
+	groupOf := map[*Model]*group{}
 	for _, e := range groups.Entries {
 		var members []string
-		var persistent boolean
-		swap := boolean(true) // By default, llama-swap runs one member of a group at a time.
-		setting := "groups." + e.Key.Text
-		err := s.decode(e.Value, setting+".", map[string]any{
-			"members":    &members,
-			"persistent": &persistent,
-			"swap":       &swap,
-			"exclusive":  nil,
-		})
+		g, setting := *defaults, "groups."+e.Key.Text
+		err := s.decode(e.Value, setting+".", map[string]any{"members": &members, "persistent": &g.persistent, "swap": &g.swap, "exclusive": &g.exclusive})
 		if err != nil {
 			return err
 		}
 		for _, name := range members {
-			switch m := s.findModel(setting, name); {
-			case m == nil: // findModel has added a note.
-			case bool(persistent) &&
-				(!bool(swap) || len(members) == 1) && // No other member replaces it.
-				m.Spec.TTL == "": // It is not unloaded when idle.
-				m.Spec.Pinned = true
-			default:
-				section{converter: s.converter, model: m.Spec.Name}.note("groups", colocationAdvice)
+			if m := s.findModel(setting, name); m != nil {
+				groupOf[m] = &g
+				m.Spec.Pinned = bool(g.persistent && (!g.swap || len(members) == 1)) && m.Spec.TTL == ""
+			}
+		}
+	}
+	const maxModels = 1000 // The lists grow with the square of this.
+	if len(s.Models) > maxModels {
+		s.note("groups", "not imported for more than %d models: they run together whenever they fit", maxModels)
+		return nil
+	}
+	// The file says nothing about models outside its groups, so two of those run together if gpupool can size both.
+	unconstrained := map[*Model]bool{}
+	for _, m := range s.Models {
+		unconstrained[m] = groupOf[m] == nil && kindOf(&m.Spec).IsKnown()
+	}
+	for _, m := range s.Models {
+		for _, other := range s.Models {
+			own, theirs := cmp.Or(groupOf[m], defaults), cmp.Or(groupOf[other], defaults)
+			unloads := own == theirs && own.swap || own != theirs && own.exclusive && !theirs.persistent
+			if bool(unloads) && m != other && other.Err == nil && (!unconstrained[m] || !unconstrained[other]) {
+				m.Spec.Unloads = append(m.Spec.Unloads, other.Spec.Name)
 			}
 		}
 	}

@@ -230,6 +230,7 @@ func specRows(m apitype.Model) (rows [][]string) {
 		{"Source", s.Source}, {"Command", strings.Join(s.Command, " ")},
 		{"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},
 		{"Idle TTL", s.TTL}, {"Start timeout", s.StartTimeout}, {"Wait timeout", s.WaitTimeout}, {"Stall timeout", s.StallTimeout}, {"For", strings.Join(s.Tenants, ", ")},
+		{"Unloads", strings.Join(s.Unloads, ", ")},
 	} {
 		if row[1] != "" {
 			rows = append(rows, row)

@@ -11,8 +11,12 @@ func (sc *scheduler) placeBesideOthers(t *Task) bool {
 	}
 	unhide := sc.placer.hideForbidden(t)
 	parts := sc.cluster.FindBesideOthers(sc.placer.query(t), sc.foreignMiB)
+	fitsSoon := false // Another GPU may be about to be freed.
+	if parts != nil {
+		_, fitsSoon = sc.placer.fitWithout(t, func(*Lease) bool { return false })
+	}
 	unhide()
-	if parts == nil || sc.placer.whyPlacementForbidden(t, parts).Code != "" {
+	if parts == nil || fitsSoon || sc.placer.whyPlacementForbidden(t, parts).Code != "" {
 		return false
 	}
 	sc.lifecycle.place(t, parts, Backfill{}, sc.placer.loanFor(t, parts))

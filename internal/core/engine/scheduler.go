@@ -103,7 +103,7 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 	if result == overQuota {
 		sc.preemption.preemptForQuotaLimit(t)
 	}
-	return result == noCapacity && sc.needsPassFor(p, t)
+	return result != placed && t.Spec.Request.BesideMiB > 0 || result == noCapacity && sc.needsPassFor(p, t)
 }
 
 // needsPassFor reports whether a new task that does not fit needs a full pass. As a side effect it may preempt for t:

@@ -66,6 +66,15 @@ type Model struct {
 	AutoContext     bool  `json:"auto_context,omitempty"` // the engine picks a context length that fits its memory budget
 	FailsWhenKVFull bool  `json:"overflows,omitempty"`    // when its KV cache is full, all its running requests fail
 
+	// SplitsLayers says that the engine spreads over its GPUs by their free memory, so sizes are means over those.
+	SplitsLayers bool `json:"-"`
+	// FitMarginMiB must stay free on each device during its start, or the engine moves layers to the CPU.
+	FitMarginMiB int64 `json:"-"`
+	// ResidentMiB is the weights that it should have on all devices together. A measurement below that is no size.
+	ResidentMiB int64 `json:"-"`
+	// NoOtherGPUs says that there is only one set of GPUs for it, so it must make do with what pinned models leave.
+	NoOtherGPUs bool `json:"-"`
+
 	// LeastMiB is a lower bound on each device, without any assumed overhead. With less, a start is certain to fail.
 	LeastMiB int64 `json:"-"`
 
@@ -123,14 +132,15 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 
 	// The user's flags fix the KV cache. Use the best figure available: measured, estimated or declared.
 	case m.UserKVMiB > 0 && m.MeasuredMiB > 0:
-		f.AwakeMiB = m.MeasuredMiB
+		f.AwakeMiB = base
 	case m.UserKVMiB > 0 && base > 0:
 		f.AwakeMiB = base + m.UserKVMiB
 	case m.UserKVMiB > 0:
 		f.AwakeMiB = declared
 
 	// The full context exceeds the declared size, so the engine will shorten it to fit.
-	case m.AutoContext && m.DeclaredShare < 1 && declared > 0 && base+m.FullContextKVMiB() > declared:
+	case m.AutoContext && m.DeclaredShare < 1 && declared > 0 && base+m.FullContextKVMiB() > declared &&
+		(!m.SplitsLayers || declared >= capacityMiB):
 		f.AwakeMiB = declared
 
 	case base == 0: // The size of the weights is not known yet.
@@ -143,23 +153,48 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 		f.AwakeMiB = base + f.KVMiB
 	}
 
-	if m.MeasuredMiB == 0 && m.UserGPUMemoryFraction == 0 && f.AwakeMiB > 0 { // Trust the declared size until there is a measurement.
-		f.AwakeMiB = max(f.AwakeMiB, min(declared, wholeGPUBudgetMiB(capacityMiB)))
+	if f.AwakeMiB > 0 {
+		f.AwakeMiB = max(f.AwakeMiB, m.ReservedMiB(deviceMiB, capacityMiB))
 	}
 	f.AwakeMiB = min(f.AwakeMiB, capacityMiB)
 	return f
 }
 
+// ReservedMiB is the least that is booked for the awake engine because of its declared size, whatever it is measured at.
+// It may take that memory only for a later request.
+func (m Model) ReservedMiB(deviceMiB, capacityMiB int64) int64 {
+	declared := m.declaredMiB(deviceMiB)
+	switch {
+	case m.UserGPUMemoryFraction > 0:
+		return 0
+	case m.CanSetKVSize && declared >= capacityMiB:
+		return wholeGPUBudgetMiB(capacityMiB)
+	}
+	return min(declared, capacityMiB)
+}
+
+// Believable returns a value for MeasuredMiB, or 0 if it cannot be the model's size. An engine that splits layers was
+// measured on one GPU, which says little about several.
+func (m Model) Believable(measuredMiB int64) int64 {
+	if m.SplitsLayers && (m.Devices > 1 || measuredMiB < m.ResidentMiB) {
+		return 0
+	}
+	return measuredMiB
+}
+
 // BaseMiB is the awake footprint on each device without the KV cache, or 0 if it is unknown.
 func (m Model) BaseMiB() int64 {
-	if m.MeasuredMiB > 0 || m.WeightsMiB == 0 {
-		return m.MeasuredMiB
+	if m.MeasuredMiB > 0 {
+		return m.MeasuredMiB + m.FitMarginMiB
+	}
+	if m.WeightsMiB == 0 {
+		return 0
 	}
 	workspace := int64(WorkspaceMiB)
 	if m.NoKV { // An encoder does not sample, and its activations scale with its weights.
 		workspace = min(workspace, WorkspaceMiB/4+m.WeightsMiB)
 	}
-	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + cmp.Or(m.OverheadMiB, m.AsleepMiB()+workspace)
+	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + cmp.Or(m.OverheadMiB, m.AsleepMiB()+workspace) + m.FitMarginMiB
 }
 
 // EngineSizesKVCache reports whether the engine should size its own KV cache, because kvMiB cannot hold the full

@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/people"
@@ -53,8 +54,9 @@ type Task struct {
 	Cordoned  bool     // its node is being emptied
 	Devices   []string // IDs of its GPUs
 	GPUKind   string
-	DeviceMiB int64 // memory of each; 0 means unknown
-	SliceMiB  int64 // how much of that is the worker's
+	GPUs      []sizing.GPU // in the order of Devices
+	DeviceMiB int64        // memory of each; 0 means unknown
+	SliceMiB  int64        // how much of that is the worker's
 
 	// NoEngineIsolation marks a worker that an earlier release submitted. It can only run engines whose secrets and
 	// Unix user are Secrets and RunAs.
@@ -196,7 +198,7 @@ func (e *Endpoint) flush() {
 func (e *Endpoint) sweep() {
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 		for _, s := range l.slots { // map order is irrelevant: the iterations are independent
-			l.publishLearnedMemory(s.observed, false /* usesNoGPU */)
+			l.publishLearnedMemory(s.observed)
 			if s.evictAdapters() {
 				e.dirty[l] = true
 			}

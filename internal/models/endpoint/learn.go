@@ -1,8 +1,6 @@
 package endpoint
 
 import (
-	"time"
-
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
@@ -16,14 +14,13 @@ type LearnedMemory struct {
 	KVDemandTokens int   `json:"busy_tokens,omitempty"`   // KV cache demand of its requests and their conversation histories
 
 	CannotSleep string `json:"cannot_sleep,omitempty"` // see protocol.Status
-	UsesNoGPU   bool   `json:"no_gpu,omitempty"`       // it has answered without any GPU memory
 
 	CannotRestOnDisk string `json:"cannot_rest_on_disk,omitempty"` // see protocol.Status
 	CopyOnceFailure  string `json:"copy_once_failure,omitempty"`   // likewise
 }
 
 // publishLearnedMemory passes the scheduler's current memory figures for a model to Model.OnMemoryLearned.
-func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved, usesNoGPU bool) {
+func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
 	m := l.e.modelOf(ev.EngineName)
 	if m == nil || m.OnMemoryLearned == nil {
 		return
@@ -36,34 +33,15 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved, usesNoGPU 
 		KVDemandTokens: memory.KVDemandTokens,
 	}
 	if status := statusOf(l.report, ev.EngineName); status.Launch == m.Launch { // The engine may be of an earlier revision.
-		learned.CannotSleep, learned.UsesNoGPU = status.CannotSleep, usesNoGPU && memory.MeasuredMiB <= cost.NoGPUMiB
+		learned.CannotSleep = status.CannotSleep
 		learned.CannotRestOnDisk, learned.CopyOnceFailure = status.CannotRestOnDisk, status.CopyOnceFailure
 	}
 
 	// The device counts as too small only once the scheduler has tried every remedy, such as a smaller KV cache.
-	if ev.OutOfMemory && noRemedyLeft && !cost.Crowded(l.report.GPUMiB, l.SliceMiB) {
+	if memory.SplitsLayers && l.SliceMiB == l.DeviceMiB {
+		learned.OOMDeviceMiB = l.provedTooSmallMiB(ev, noRemedyLeft)
+	} else if ev.OutOfMemory && noRemedyLeft && !cost.Crowded(l.report.GPUMiB, l.SliceMiB) {
 		learned.OOMDeviceMiB = l.SliceMiB
 	}
 	m.OnMemoryLearned(learned)
-}
-
-// watchForGPUUse follows an engine that holds no GPU memory. Some take theirs only for the first request, so the model
-// is taken to need no GPU only if a measurement after an answer still shows none.
-func (l *workerLink) watchForGPUUse(s *engineSlot) {
-	const measureInterval = 6 * time.Second // a little more than the worker's
-	observed, hasAnswered := s.observed, s.OutputEpoch != 0
-	if observed.GPUMiB != cost.NoGPUMiB || observed.State != schedule.Awake {
-		return
-	}
-	time.AfterFunc(measureInterval, func() {
-		l.e.runInLoop(func() {
-			switch {
-			case l.slots[s.ReplicaName] != s || s.observed != observed || !l.isCurrent(): // A later report has its own watch.
-			case hasAnswered:
-				l.publishLearnedMemory(observed, true)
-			default:
-				l.watchForGPUUse(s)
-			}
-		})
-	})
 }

@@ -60,7 +60,9 @@ type Model struct {
 	EngineConcurrency int   // its engine's own limit of concurrent requests; 0 means unknown
 	PastRequests      int64 // requests in earlier runs of the server; popular models are prewarmed first
 
-	GPUKinds []string // the GPU models that workers of its class can get
+	GPUKinds   []string // the GPU models that workers of its class can get
+	GPUIndexes []int    // the GPUs that each of those has, if there is no choice
+	AsksForCPU bool     // its command keeps a part of it off the GPUs
 
 	cachedModel *schedule.Model // schedulerModel's result, cached by Finalize
 }
@@ -101,6 +103,8 @@ type Class struct {
 	Secrets []string `json:"-"`
 	// MinGPUMiB is also set only then. It is the smallest part of a GPU on which each of its models can run.
 	MinGPUMiB int64 `json:"-"`
+	// BesideMiB is also set only then; see work.Request.
+	BesideMiB int64 `json:"-"`
 	// PreferHosts is also set only then. These have the files of a model that waits for it.
 	PreferHosts []string `json:"-"`
 	// HostMiB is also set only when submitting a worker. It is the host memory per GPU that its models can use.
@@ -128,7 +132,11 @@ func (m *Model) CanRunOnWorkersOf(owner *Model) bool {
 	}
 	tooFewGPUs := other.Request.GPUs < max(own.Request.GPUs, 1)
 	isUnacceptable := func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }
-	if own.Request.Profile != "" || tooFewGPUs || slices.ContainsFunc(owner.GPUKinds, isUnacceptable) {
+	suits := !slices.ContainsFunc(owner.GPUKinds, isUnacceptable)
+	if len(own.Request.Indexes) > 0 {
+		suits = hasSlot(owner.GPUIndexes, own.Request)
+	}
+	if own.Request.Profile != "" || tooFewGPUs || !suits {
 		return false
 	}
 	// The rest of the two classes must be equal. Overwrite the fields that may differ in this copy, and compare again.
@@ -138,6 +146,16 @@ func (m *Model) CanRunOnWorkersOf(owner *Model) bool {
 	own.Request = other.Request
 	own.cachedString = ""
 	return own.String() == other.String()
+}
+
+// hasSlot reports whether some adjacent GPUs of a worker suit a request.
+func hasSlot(indexes []int, r work.Request) bool {
+	for ; len(indexes) >= max(r.GPUs, 1); indexes = indexes[1:] {
+		if r.AcceptsIndexes(indexes[:r.GPUs]) {
+			return true
+		}
+	}
+	return false
 }
 
 // milli is the size of a worker in thousandths of a GPU. If the size depends on the GPU model, the smallest MIG slice
@@ -155,6 +173,7 @@ func (m *Model) schedulerModel() schedule.Model {
 		Launch:       m.Launch,
 		OnTrial:      m.Previous != nil,
 		OnePerHost:   m.hasFixedName(),
+		Unloads:      m.Unloads,
 		Family:       m.Family,
 		FilesOn:      m.FilesOn,
 		Memory:       m.Memory,

@@ -1,6 +1,7 @@
 package endpoint
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -53,6 +55,9 @@ func (p controlledPool) Submit(class string) {
 		}
 	}
 	for _, candidate := range p.models { // map order is irrelevant: a maximum
+		if least := max(candidate.Memory.LeastMiB, candidate.Memory.DeclaredLimitMiB, sizing.MinFreeMiB); candidate.Class.String() == class {
+			next.BesideMiB = min(cmp.Or(next.BesideMiB, least), least)
+		}
 		if candidate.CanRunOnWorkersOf(m) {
 			next.HostMiB = max(next.HostMiB, candidate.Memory.HostMiBPerGPU())
 			next.MinGPUMiB = max(next.MinGPUMiB, minGPUMiB(candidate.Memory))

@@ -48,7 +48,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 			s.transport = &stallTransport{next: l.conn.HTTP}
 		}
 	}
-	if c := l.measureCapacity(); first || c != l.capacity {
+	if c := l.measureCapacity(); first || c != l.capacity || !slices.Equal(r.DeviceMiB, before.DeviceMiB) {
 		l.capacity = c
 		l.e.step(l.describe(existing))
 	}
@@ -102,6 +102,9 @@ func (l *workerLink) describe(existing []schedule.EngineObserved) schedule.Worke
 		Devices:         len(l.Devices),
 		DeviceMiB:       c.deviceMiB,
 		UsableGPUMiB:    c.gpuMiB,
+		UsableByDevice:  l.usableByDevice(),
+		Indexes:         l.indexes(),
+		BesideOthers:    otherPrograms(l.GPUs) != "",
 		Fake:            l.report.FakeGPUs,
 		CanSuspendStart: l.report.ProtocolVersion > 0,
 		Engines:         existing,
@@ -191,8 +194,7 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 		l.e.dirty[l] = true
 	}
 	l.e.step(ev)
-	l.publishLearnedMemory(ev, false /* usesNoGPU */)
-	l.watchForGPUUse(s)
+	l.publishLearnedMemory(ev)
 	if ev.State == schedule.Cold {
 		l.e.requeue(l, s.ReplicaName)
 	}
@@ -233,6 +235,10 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 	if m := l.e.models[s.ReplicaName]; l.report.ProtocolVersion == 0 && m != nil {
 		ev.CanSleep = m.Memory.CanSleep
 	}
+	if others := otherPrograms(l.gpusOf(s)); s.OutOfMemory && others != "" {
+		ev.Failure += "; " + others
+	}
+	l.addSplit(&ev, s)
 	return ev
 }
 

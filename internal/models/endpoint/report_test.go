@@ -2,13 +2,11 @@ package endpoint
 
 import (
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -34,25 +32,6 @@ func TestWhatAStartTellsTheServer(t *testing.T) {
 		unittest.Equal(t, "calls", told, []string{"starting", "downloaded", "awake", "tried", "garbage"})
 		unittest.Equal(t, "the engine's name for it", f.AwakeEngines("m")[0].UpstreamName, "upstream")
 	})
-}
-
-func TestModelNeedsNoGPUOnlyIfItAnsweredWithout(t *testing.T) {
-	for _, gpuMiB := range []int64{cost.NoGPUMiB, 0} { // 0 is unknown.
-		synctest.Test(t, func(t *testing.T) {
-			var usesNoGPU atomic.Bool
-			m, s := testModel("m"), awake()
-			m.OnMemoryLearned = func(l LearnedMemory) { usesNoGPU.CompareAndSwap(false, l.UsesNoGPU) }
-			f := newFixture(t, m)
-			f.serveOne()
-			s.GPUMiB = gpuMiB
-			f.report(s)
-			time.Sleep(time.Minute)
-			unittest.Equal(t, "before an answer", usesNoGPU.Load(), false)
-			f.runInLoopAndWait(func() { f.workers[1].slots["m"].transport.sawOutput.Store(true) })
-			time.Sleep(time.Minute)
-			unittest.Equal(t, "afterwards", usesNoGPU.Load(), gpuMiB == cost.NoGPUMiB)
-		})
-	}
 }
 
 func TestSliceIsTooSmallOnceNoRemedyIsLeft(t *testing.T) {

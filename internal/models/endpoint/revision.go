@@ -11,6 +11,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
 // LaunchID is the one definition of "the same engine": a digest of all that is fixed when one starts. Engines keep it
@@ -74,13 +75,20 @@ func (l *workerLink) classify() (also []string) {
 	_ = json.Unmarshal([]byte(l.Class), &own) // A bad label matches no class.
 	for _, name := range slices.Sorted(maps.Keys(l.e.classes)) {
 		m, current := l.e.classes[name], l.e.classes[l.Class]
-		own.Request.Models = m.Class.Request.Models
+		r, like := m.Class.Request, own
+		like.Request.Models, like.Request.Indexes = r.Models, r.Indexes
+		suits := slices.Contains(m.GPUKinds, l.GPUKind) && sizing.Alike(l.GPUs)
+		if len(r.Indexes) > 0 {
+			if suits = hasSlot(l.indexes(), r); current != nil {
+				like.Request.GPUs = r.GPUs
+			}
+		}
 		switch {
-		case own.String() != name || !slices.Contains(m.GPUKinds, l.GPUKind):
+		case like.String() != name || name == l.Class || !suits:
 		case current == nil:
 			l.Class = name
 			return l.classify()
-		case len(m.GPUKinds) < len(current.GPUKinds):
+		case !m.CanRunOnWorkersOf(current):
 			also = append(also, name)
 		}
 	}

@@ -62,6 +62,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 		starting = starting || c.Changes == awake
 	}
 	if s.State == awake {
+		s.Reason = cmp.Or(s.Reason, e.whyOnCPU(m))
 		return s
 	}
 
@@ -73,7 +74,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	case starting:
 		s.Reason = "waiting for its engine to listen on $PORT and pass its health check"
 	case e.hasWorker(class):
-		s.Reason = "waiting for GPU memory"
+		s.Reason = e.withOtherPrograms("waiting for GPU memory", class)
 	default:
 		s.Reason = e.control.Shortage(class).Reason.Msg
 	}
@@ -195,6 +196,7 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 				}
 				g.Engines = append(g.Engines, x)
 			}
+			w.addDeviceSizes(&g)
 			all = append(all, g)
 		}
 	})

@@ -1,6 +1,7 @@
 package endpoint
 
 import (
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -21,6 +22,11 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 		if t.Running && e.workers[id] == nil {
 			e.workers[id] = e.newLink(t)
 			e.releaseIfUnused(e.workers[id])
+		}
+		if l := e.workers[id]; l != nil && t.Running && !slices.Equal(l.GPUs, t.GPUs) {
+			if l.GPUs = t.GPUs; l.registered {
+				e.step(l.describe(nil))
+			}
 		}
 		if l := e.workers[id]; l != nil && (t.Cordoned != l.Cordoned || t.Cordoned && !l.registered) {
 			l.setCordoned(t.Cordoned)

@@ -74,6 +74,7 @@ type Memory struct {
 	KVTokens  int
 	StateKiB  int64 // see cost.Model
 	WholeGPU  bool  // the budget is all that engines may use
+	SliceMiB  int64 // the worker's part, if it shares the device with other tasks
 
 	TotalMiB int64 // of the GPU or MIG instance
 	FreeMiB  int64

@@ -100,7 +100,7 @@ func (c *Container) commonOptions(k Kind, env []string, s Setup) []string {
 		}
 	}
 	// These containers may see every GPU. Others do without the variable, in which old releases of vLLM refuse UUIDs.
-	if !k.IsKnown() || c.run.has("--privileged", "--device") {
+	if !k.IsKnown() || c.run.has("--privileged", "--device") || k.SplitsLayers && strings.Contains(gpus, ",") { // It also orders them.
 		options = append(options, "-e", "CUDA_VISIBLE_DEVICES="+gpus)
 	}
 	return append(options, "-e", "NVIDIA_VISIBLE_DEVICES="+gpus)

@@ -42,8 +42,9 @@ type Kind struct {
 	// The options that error messages suggest for using more GPUs and for shortening the context.
 	TensorParallelOption, ContextOption string
 
-	// SplitRatioOptions divide a model among whichever GPUs the engine gets, without saying how many.
-	SplitRatioOptions []string
+	// SplitsLayers says that it spreads a model over whichever GPUs it sees, by their free memory, and may run the rest on
+	// the CPU.
+	SplitsLayers bool
 
 	Dialect Dialect
 

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
@@ -30,7 +31,7 @@ func llamaCPP() Kind {
 		QuickStart:           true,
 		TensorParallelOption: "--gpus",
 		ContextOption:        "-c",
-		SplitRatioOptions:    []string{"-ts", "--tensor-split"},
+		SplitsLayers:         true,
 		Dialect:              Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
 		// With sliding-window attention, llama.cpp caches one window per slot, plus one batch of tokens.
 		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{InFlightTokens: 4096} },
@@ -97,11 +98,13 @@ func prepareLlamaCPP(c *Command, s Setup) error {
 	if !c.userFlags.has("--port") { // llama.cpp logs a warning if it gets both the flag and the variable.
 		c.setEnvDefault("LLAMA_ARG_PORT", c.getenv("PORT"))
 	}
+	renumberLlamaDevices(c)
+	c.SizesItself = s.Memory.KVMiB > 0 && s.Memory.KVTokens == 0
 	if m := s.Memory; m.KVTokens > 0 {
 		c.setEnvDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
 		c.setEnvDefault("LLAMA_ARG_KV_UNIFIED", "1") // Otherwise -np would divide the cache among the slots.
-	} else if margin := m.FreeMiB - m.BudgetMiB; m.BudgetMiB > 0 && margin > 1024 {
-		// llama.cpp's --fit fills the GPU except for a margin, 1024 MiB by default. Widen it to enforce the budget.
+	} else if margin := m.FreeMiB - m.SliceMiB; m.SliceMiB > 0 && margin > defaultFitMarginMiB {
+		// llama.cpp's --fit fills the GPU except for a margin. The rest of this GPU belongs to other tasks.
 		c.setEnvDefault("LLAMA_ARG_FIT_TARGET", strconv.FormatInt(margin, 10))
 	}
 	if s.LoRA.IsZero() || IsScript(c.Args) { // Flags cannot be appended to sh -c.
@@ -140,21 +143,51 @@ func findLlamaAdapter(ctx context.Context, c *Client, a LoadedAdapter) (string, 
 	return "", fmt.Errorf("llama.cpp did not load %s when it started: expected a GGUF adapter for this base model, with no comma in its path", a.Path)
 }
 
-// withLlamaEnv adds the options that llama.cpp reads from its environment. Those on the command line win.
-func withLlamaEnv(f flags, env []string) flags {
-	var options []flag
-	for _, v := range [][2]string{
+// llamaVariables pairs the suffixes of LLAMA_ARG_ with their options.
+func llamaVariables() [][2]string {
+	return [][2]string{
 		{"MODEL", "-m"}, {"HF_REPO", "-hf"}, {"MODEL_URL", "-mu"}, {"CTX_SIZE", "-c"}, {"N_GPU_LAYERS", "-ngl"},
 		{"CACHE_TYPE_K", "-ctk"}, {"CACHE_TYPE_V", "-ctv"}, {"CPU_MOE", "-cmoe"}, {"N_CPU_MOE", "-ncmoe"},
 		{"OVERRIDE_TENSOR", "-ot"}, {"MMPROJ", "-mm"}, {"SPEC_DRAFT_MODEL", "-md"}, {"MODEL_DRAFT", "-md"},
 		{"SPEC_DRAFT_HF_REPO", "-hfd"}, {"DEVICE", "-dev"}, {"N_PARALLEL", "-np"}, {"SWA_FULL", "--swa-full"}, {"KV_UNIFIED", "-kvu"},
-	} {
+		{"TENSOR_SPLIT", "-ts"}, {"SPLIT_MODE", "-sm"}, {"MAIN_GPU", "-mg"}, {"FIT", "-fit"}, {"FIT_TARGET", "-fitt"},
+	}
+}
+
+// withLlamaEnv adds the options that llama.cpp reads from its environment. Those on the command line win.
+func withLlamaEnv(f flags, env []string) flags {
+	var options []flag
+	for _, v := range llamaVariables() {
 		if value := program.Getenv(env, "LLAMA_ARG_"+v[0]); value != "" {
 			options = append(options, flag{v[1], []string{value}})
 		}
 	}
 	f.options = append(options, f.options...)
 	return f
+}
+
+// defaultFitMarginMiB is the default of --fit-target.
+const defaultFitMarginMiB = 1024
+
+var (
+	// allExpertsOnCPU matches the usual ways to write --cpu-moe as an override, such as ".ffn_.*_exps.=CPU".
+	allExpertsOnCPU = lazyregexp.New(`^[\\.*]*(ffn_\.\*)?_?exps[\\.*]*=CPU$`)
+
+	offloadedLayers = lazyregexp.New(`offloaded (\d+)/(\d+) layers to GPU`)
+)
+
+// Layers counts the layers of a model, as its engine has logged them.
+type Layers struct {
+	OnGPU int `json:"on_gpu"`
+	Total int `json:"total"`
+}
+
+// LoggedLayers reads a line of llama.cpp's output. It returns zero for most.
+func LoggedLayers(line string) Layers {
+	if m := offloadedLayers().FindStringSubmatch(line); m != nil {
+		return Layers{int(parseCount(m[1])), int(parseCount(m[2]))}
+	}
+	return Layers{}
 }
 
 // llamaOptions reads the settings that decide llama-server's memory use from its flags and environment.
@@ -176,12 +209,18 @@ func llamaOptions(f flags, env []string) Options {
 			f.has("-cmoe", "--cpu-moe", "-ncmoe", "--n-cpu-moe", "-ot", "--override-tensor", "-nkvo", "--no-kv-offload", "-mm", "--mmproj",
 				"-md", "--model-draft", "--spec-draft-model", "-hfd", "-hfrd", "--hf-repo-draft", "--spec-draft-hf"),
 	}
+	o.GPUs, o.FullContext = llamaSelection(f), f.value("-c", "--ctx-size") == "0"
+	o.MovesTensors = slices.ContainsFunc(f.options, func(x flag) bool { return x.namesDevices() && strings.Contains(first(x.values), "=CPU") })
+	// --fit leaves the layers alone once the user has placed any.
+	if slices.Contains([]string{"", "auto", "-1"}, layers) && !slices.Contains([]string{"off", "false", "0"}, f.value("-fit", "--fit")) {
+		o.FitMarginMiB = cmp.Or(min(parseCount(first(splitList(f.value("-fitt", "--fit-target")))), 1<<20), defaultFitMarginMiB)
+	}
 	o.SplitContext = o.KVTokens > 0 && f.has("-np", "--parallel") && !f.has("-kvu", "--kv-unified")
 	o.BatchTokens = int(min(parseCount(f.value("-ub", "--ubatch-size")), 1<<30))
 	if partlyOnCPU {
 		o.GPULayers = &gpuLayers
 	}
-	if f.has("-cmoe", "--cpu-moe") {
+	if f.has("-cmoe", "--cpu-moe") || allExpertsOnCPU().MatchString(f.value("-ot", "--override-tensor")) {
 		o.CPUExpertLayers = 1 << 10 // all layers
 	}
 

@@ -38,6 +38,11 @@ type Options struct {
 	WeightsOffloadMiB  int64   // --cpu-offload-gb, for each device
 	GPULayers          *int    // llama.cpp's -ngl; nil means all
 	CPUExpertLayers    int     // llama.cpp's --n-cpu-moe
+	MovesTensors       bool    // llama.cpp's -ot keeps some weights on the CPU
+	FullContext        bool    // llama.cpp's -c 0 asks for all that the model supports
+	FitMarginMiB       int64   // see cost.Model
+
+	GPUs GPUSelection // only with Kind.SplitsLayers
 
 	// EstimateUnreliable is set if flags make the memory estimate too unreliable to reject a model on: quantization,
 	// offloading, a draft model, or a configuration file that gpupool does not read.
@@ -84,6 +89,9 @@ func (k Kind) Options(command, env []string) Options {
 		return Options{}
 	}
 	o := k.parseOptions(parseFlags(args, k.isProgram), env)
+	if k.SplitsLayers {
+		o.GPUs.Visible = visibleGPUs(command, env)
+	}
 	if IsScriptOrContainer(command) { // It may not see another model's files, or may be set up differently for them.
 		o.EngineSharingKey = ""
 	}

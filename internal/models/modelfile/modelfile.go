@@ -91,7 +91,7 @@ func Read(source, revision string, env []string) (Info, error) {
 		switch {
 		case isExpert(name):
 			experts += t.loadedBytes()
-		case strings.Contains(name, "embed") || strings.HasSuffix(name, "lm_head.weight"):
+		case strings.Contains(name, "embed") || strings.HasSuffix(name, "lm_head.weight") || strings.HasSuffix(name, "token_embd.weight"):
 			embeddings += t.loadedBytes()
 		}
 	}

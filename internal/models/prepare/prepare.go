@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -163,9 +162,6 @@ func (j *Job) SetCommand(files modelfile.Info) error {
 	c := kind.Compose(recipe)
 	j.Spec.Engine, j.Spec.Command = kind.Name, c.Args
 	j.Spec.Env = append(j.Spec.Env, c.Env...)
-	if recipe.GPUs > 1 && kind.Options(c.Args, nil).Devices == 0 { // The command has no GPU count, so put it in the spec.
-		j.Spec.GPUs = cmp.Or(j.Spec.GPUs, strconv.Itoa(recipe.GPUs))
-	}
 	return nil
 }
 

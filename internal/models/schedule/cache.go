@@ -48,7 +48,7 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	}
 	// If the engine has its GPUs to itself, a low estimate hurts no other engine. Let the KV cache also use the margin
 	// that setKVCacheSize adds to an unmeasured estimate.
-	if footprintMiB == gpus.worker.capacity() {
+	if footprintMiB == gpus.worker.capacity() && !memory.SplitsLayers {
 		footprintMiB += min(nonKVMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
 	}
 
@@ -72,8 +72,11 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 // maxFootprintMiB is the largest footprint that the engine may have. A pinned engine never sleeps, so it must leave
 // room for the largest of the given models that fits beside its minimum size. Other engines may fill the GPU.
 func (e *engine) maxFootprintMiB(models []*model) int64 {
-	minMiB, _ := e.footprints()
+	minMiB, neededMiB := e.footprints()
 	limit := e.worker.capacity()
+	if e.worker.BesideOthers {
+		limit = max(neededMiB, e.awakeMiB)
+	}
 	for _, m := range models {
 		if e.model.Pinned && m != e.model.current && e.worker.canRun(m) {
 			if left := e.worker.capacity() - defaultEngine(e.slot, m).awakeFootprint(); left >= minMiB {
@@ -93,7 +96,7 @@ func (e *engine) setKVCacheSize(kvMiB int64) {
 	if w.UsableGPUMiB == 0 { // The size of the worker's GPUs is unknown.
 		return
 	}
-	size := m.memory().Size(w.DeviceMiB, w.UsableGPUMiB)
+	size := e.plannedSize()
 	e.kvMiB, e.minKVMiB = max(cmp.Or(kvMiB, size.KVMiB), min(size.KVMiB, m.memory().FloorKVMiB())), size.KVMiB
 	if m.Memory.HasResizableKVCache() && m.Memory.DeclaredShare == 0 && m.Memory.Parallel == 0 {
 		e.minKVMiB = min(size.KVMiB, m.memory().RequiredKVMiB())
@@ -101,7 +104,7 @@ func (e *engine) setKVCacheSize(kvMiB int64) {
 	// Without an estimate that fits, awakeMiB stays 0, which means that the engine needs all others asleep.
 	if size.AwakeMiB > 0 && size.AwakeMiB < w.UsableGPUMiB && !m.startWithOthersAsleep {
 		e.awakeMiB = size.AwakeMiB + e.kvMiB - size.KVMiB + m.marginMiB
-		if m.measuredMiB == 0 && m.Memory.CanSetKVSize && !w.Fake {
+		if m.measuredMiB == 0 && m.Memory.CanSetKVSize && m.Memory.FitMarginMiB == 0 && !w.Fake {
 			e.awakeMiB += marginStepMiB // The estimate may be low.
 			// Its context may be the longest that fits beside one sleeper, which must not be stopped on a guess.
 			if room := w.UsableGPUMiB - size.AsleepMiB; e.kvMiB <= size.KVMiB && size.AwakeMiB <= room+w.driverMiB() {

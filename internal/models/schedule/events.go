@@ -91,6 +91,8 @@ type Model struct {
 	RunByDaemon bool
 	// OnePerHost says that two of its engines would clash on a host, as containers of one name do.
 	OnePerHost bool
+	// Unloads names the models that must leave the GPUs of a host before it starts or wakes there.
+	Unloads []string
 }
 
 // Abilities is what a running engine was found to be able to do.
@@ -136,6 +138,10 @@ type (
 		HostMiB      int64 // host memory for all engines with this MemoryLimitKey
 		DeviceMiB    int64 // total memory of each GPU or slice, which engines' share flags refer to
 		UsableGPUMiB int64 // the part that engines may use; 0 means unknown, so one is awake at a time
+
+		Indexes        []int   // of its GPUs in their host
+		UsableByDevice []int64 // UsableGPUMiB is the least of these; nil if they are equal
+		BesideOthers   bool    // other programs use its GPUs too, so engines take no spare memory
 
 		Fake            bool // its GPUs are emulated: any engine can be paused, and then holds no GPU memory
 		CanSuspendStart bool // it can suspend a start
@@ -194,6 +200,9 @@ type (
 		FirstDevice, DeviceCount int   // as in the SetEngineState that started it
 		OffloadMiB               int64 // how much of SetEngineState.OffloadMiB it got; 0 if its version cannot offload safely
 		SizedItself              bool  // it chose its own KV cache
+
+		PartlyOnCPU bool // so GPUMiB is not its size
+		Squeezed    bool // that is for lack of free memory
 
 		Failure     string // why it failed; "" if it did not
 		Permanent   bool   // trying again will not help

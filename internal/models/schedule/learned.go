@@ -19,7 +19,7 @@ func (s *Scheduler) Memory(name string) (memory cost.Model, noRemedyLeft bool) {
 // applyLearnedMemory restores the memory figures learned before a server restart. It also applies the size estimate to
 // engines that started before the model's files were downloaded and have not been measured since.
 func (m *model) applyLearnedMemory() {
-	m.measuredMiB = cmp.Or(m.measuredMiB, m.Memory.MeasuredMiB)
+	m.measuredMiB = m.Memory.Believable(cmp.Or(m.measuredMiB, m.Memory.MeasuredMiB))
 	m.Memory.KVBytesPerToken = cmp.Or(m.Memory.KVBytesPerToken, m.kvBytesPerToken)
 	m.kvTokens = cmp.Or(m.kvTokens, m.Memory.KVDemandTokens)
 	m.minKVMiB = max(m.minKVMiB, m.Memory.MinKVMiB)

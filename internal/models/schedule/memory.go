@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
@@ -32,8 +33,11 @@ type slot struct {
 // slots divides the worker into slots for a class's engines. For example, 8 GPUs are 4 slots for 2-GPU engines.
 func (w *worker) slots(c *class) (all []slot) {
 	width := min(c.gpuCount(), len(w.devices))
-	for first := 0; first+width <= len(w.devices); first += width {
-		all = append(all, slot{w, first, width})
+	for first := 0; first+width <= len(w.devices); first++ {
+		if len(w.Indexes) != len(w.devices) || c.Request.AcceptsIndexes(w.Indexes[first:][:width]) {
+			all = append(all, slot{w, first, width})
+			first += width - 1
+		}
 	}
 	return all
 }
@@ -129,6 +133,11 @@ func (e *engine) availableMiB(heldMiB func(*engine) int64) int64 {
 // awakeFootprint is the memory per GPU that the engine needs to be awake. If its size is unknown, it takes all that is
 // left with the other engines asleep. Pinned ones stay awake, unless it is known to need more than they leave.
 func (e *engine) awakeFootprint() int64 {
+	if e.model.Memory.NoOtherGPUs {
+		if room := e.availableMiB((*engine).pinnedMiB); room < cmp.Or(e.awakeMiB, e.worker.capacity()) && room > cost.CUDAContextMiB {
+			return room
+		}
+	}
 	if e.awakeMiB > 0 {
 		return min(e.awakeMiB, e.worker.capacity())
 	}

@@ -56,6 +56,7 @@ type learned struct {
 	times            cost.Times    // moving averages; 0 means not seen yet
 	tokenTime        time.Duration // between two tokens of a request
 	measuredMiB      int64         // see cost.Model.MeasuredMiB
+	squeezedInMiB    int64         // GPUs with this much memory in all cannot be shared; see restartIfSqueezed
 	asleepGPUMiB     int64
 	processMiB       int64   // host memory before the first sleep
 	asleepHostMiB    int64   // host memory after the first sleep

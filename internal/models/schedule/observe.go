@@ -30,6 +30,7 @@ func (s *Scheduler) observe(ev EngineObserved) {
 		s.stop(e, e.reason)
 		s.removeEngine(e, e.reason)
 	case ev.State == e.Desired():
+		e.restartIfSqueezed(ev)
 		if e.State() != e.Desired() {
 			s.completeChange(e, ev)
 		}
@@ -123,17 +124,18 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 	case ev.GPUMiB > 0:
 		// Keep the maximum: an engine frees its activations when it sleeps, and takes them again only under load.
 		e.peakMiB = max(e.peakMiB, ev.GPUMiB)
-		if m := e.model.Memory; !ev.SizedItself && !m.EngineSizesKVCache(e.kvMiB) { // Otherwise it has filled its budget with a KV cache of unknown size.
-			// Earlier engines count too, unless the size follows the GPU's, or differs only by the rounding of the cache.
-			if known := learned.measuredMiB + e.kvMiB; known > e.peakMiB*101/100 && m.UserGPUMemoryFraction == 0 {
-				e.peakMiB = known
-			}
-			learned.measuredMiB = max(e.peakMiB-e.kvMiB, 1)
+		m := e.model.Memory
+		if !ev.SizedItself && !ev.PartlyOnCPU && !m.EngineSizesKVCache(e.kvMiB) { // Otherwise it has taken whatever it found.
+			e.learnSize()
 		}
 		// The headroom is kept for growth after a start, as from the first long prompts. Each engine has its share of it.
 		e.firstMiB = cmp.Or(e.firstMiB, e.peakMiB)
 		peakMiB := max(e.firstMiB, e.peakMiB-w.headroomMiB()*e.peakMiB/w.capacity())
-		e.awakeMiB = peakMiB + learned.marginMiB
+		// A declared size stays reserved, as far as its start got it.
+		e.awakeMiB = max(peakMiB+learned.marginMiB, min(m.ReservedMiB(w.DeviceMiB, w.capacity()), cmp.Or(gpuMiB, w.capacity())))
+		if gpuMiB == 0 && m.ReservedMiB(w.DeviceMiB, w.capacity()) > 0 { // It was adopted.
+			gpuMiB = e.awakeMiB
+		}
 		// A margin that has grown since the wake was planned is reserved from the next wake on.
 		gpuMiB = max(min(ev.GPUMiB, peakMiB), min(gpuMiB, e.awakeMiB))
 	}

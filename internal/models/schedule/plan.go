@@ -140,6 +140,8 @@ type plan struct {
 	needMiB int64 // GPU memory beyond what the engine holds
 	victims []victim
 
+	awaitsRivals bool // see addRivals
+
 	startAt     work.Time     // when the victims can be displaced; an estimate if awaitsEvent is set
 	awaitsEvent bool          // the plan waits for an event, not for a time
 	duration    time.Duration // from startAt until the engine is awake
@@ -320,7 +322,7 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 	if !isNew && !e.Settled() { // Its current state change must finish first.
 		p.startAt, p.awaitsEvent = max(p.startAt, e.Since().Add(times.Sleep)), true
 	}
-	if !s.chooseVictims(d, p) { // This fills in p.victims.
+	if !s.addRivals(d, p) || !s.chooseVictims(d, p) { // These fill in p.victims.
 		return nil
 	}
 	for _, x := range e.occupants() {
@@ -339,7 +341,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 	w := p.engine.worker
 	m := d.model
 	// A wake must not overlap with another engine going to sleep on the same GPUs.
-	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep)
+	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep) && !p.awaitsRivals
 	e.neededByWaitingModel = true // Later demands in this cycle must leave this engine alone.
 
 	// Displace the victims if the time has come. Until then, a victim that has reached drainAt takes no new requests.

@@ -15,6 +15,9 @@ const contextStep = 1 << 10
 // the fewest GPUs, up to maxGPUs, on which the model is expected to fit with a useful context. It then takes the
 // longest context that fits beside one sleeping engine. Of in.Options only WeightBits is used.
 func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Recipe {
+	if in.Kind.SplitsLayers { // Its command is the same on any GPUs; see Spread.
+		return r
+	}
 	bits := in.Options.WeightBits
 	// Double the GPUs until the model fits or cannot be split further. The last iteration also chooses the context, and
 	// ends the loop. If the GPUs' size is unknown (0), r stays as it is. in and r are copies, so the caller's values do
@@ -26,9 +29,6 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 		o.WeightBits = cmp.Or(o.WeightBits, bits)
 		in.Options, in.GPUs = o, r.GPUs
 		m := in.Estimate(deviceMiB)
-		if in.Kind.SharedContext { // llama.cpp's requests share one context, and only a short one has to fit.
-			m.ContextTokens = min(m.ContextTokens, minUsefulContext)
-		}
 
 		// Tensor parallelism must divide the attention heads evenly.
 		canDouble := r.GPUs > 0 && 2*max(r.GPUs, o.Devices) <= maxGPUs && in.Files.Heads%(2*r.GPUs) == 0

@@ -32,6 +32,9 @@ const (
 // fields that begin with User repeat the user's own engine flags.
 func (in Input) Estimate(deviceMiB int64) cost.Model {
 	o := in.Options
+	if o.FullContext {
+		o.KVTokens = in.Files.ContextTokens
+	}
 	kv := in.Files.KV
 	setup := in.kvSetup(deviceMiB)
 	m := cost.Model{
@@ -43,6 +46,8 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		Devices:               cmp.Or(o.Devices, in.GPUs),
 		UserGPUMemoryFraction: o.GPUMemoryFraction,
 		UserKVMiB:             o.KVMiB,
+		SplitsLayers:          in.Kind.SplitsLayers,
+		FitMarginMiB:          o.FitMarginMiB,
 	}
 
 	// These two concern KV cache that is offloaded to host memory. weightsMiB accounts for offloaded weights.
@@ -51,6 +56,9 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 
 	if in.Files.WeightsMiB > 0 {
 		m.WeightsMiB = in.weightsMiB()
+		if m.SplitsLayers && !o.MovesTensors { // llama.cpp keeps the input embeddings on the CPU.
+			m.ResidentMiB = max(m.WeightsMiB-in.Files.EmbeddingsMiB, 0)
+		}
 		m.NoKV = kv.None()
 		m.StateKiB = kv.StateBlockBytes() >> 10 / int64(max(o.TensorParallel, 1))
 		m.MinKVMiB = m.StateKiB * int64(o.CacheBlocks) >> 10

@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
@@ -142,6 +143,7 @@ func (w *worker) measureInBackground() {
 					r.HostMiB = ignoreJitter(r.HostMiB, u.hostMiB)
 					if r.process.named.Load() {
 						r.GPUMiB = u.gpuMiB
+						r.recordSplit(s)
 					}
 				}
 			}
@@ -152,6 +154,18 @@ func (w *worker) measureInBackground() {
 			}
 		})
 	}()
+}
+
+// recordSplit notes how an awake engine has spread over its GPUs.
+func (r *replica) recordSplit(s sample) {
+	if r.State != schedule.Awake || !r.process.kind.SplitsLayers || len(s.devices) == 0 {
+		return
+	}
+	if u := s.usage[r.process]; u.gpuMiB > 0 {
+		r.DeviceMiB = selectDevices(u.deviceMiB, r.spec.Placement)
+	}
+	fullest := slices.MinFunc(selectDevices(s.devices, r.spec.Placement), func(a, b Device) int { return cmp.Compare(a.freeMiB(), b.freeMiB()) })
+	r.LeftMiB, r.Layers = cmp.Or(r.LeftMiB, max(fullest.freeMiB(), 1)), r.process.output.loggedLayers()
 }
 
 // record keeps the newest view of free memory.
@@ -186,6 +200,7 @@ func (w *worker) updateCapacity(s sample) {
 		return
 	}
 	capacity, exact := int64(math.MaxInt64), w.noEngineChanging()
+	var byDevice []int64
 	for i, d := range s.devices {
 		usable := d.freeMiB()
 		for _, r := range w.replicas { // map order is irrelevant: a sum
@@ -199,10 +214,13 @@ func (w *worker) updateCapacity(s sample) {
 		if d.Unified { // Every process of the host moves it a little.
 			usable = ignoreJitter(w.capacityMiB, usable)
 		}
-		capacity = min(capacity, usable)
+		capacity, byDevice = min(capacity, usable), append(byDevice, usable)
 	}
 	if exact || w.capacityMiB > 0 && capacity > w.capacityMiB {
 		w.capacityMiB = capacity
+	}
+	if exact && len(byDevice) > 1 {
+		w.deviceCapacityMiB = byDevice
 	}
 }
 
@@ -230,7 +248,7 @@ const (
 
 // memoryFor computes an engine's memory budget on each of its devices.
 func (w *worker) memoryFor(e protocol.Engine, useMaxBudget bool) engine.Memory {
-	m := engine.Memory{BudgetMiB: e.GPUMiB, KVMiB: e.KVMiB, KVTokens: e.KVTokens, StateKiB: e.StateKiB}
+	m := engine.Memory{BudgetMiB: e.GPUMiB, KVMiB: e.KVMiB, KVTokens: e.KVTokens, StateKiB: e.StateKiB, SliceMiB: w.limitMiB()}
 	m.WholeGPU = w.capacityMiB > 0 && e.GPUMiB >= cost.Usable(w.capacityMiB) && !w.hasUnifiedMemory()
 	for i, d := range selectDevices(w.lastSample.devices, e.Placement) {
 		if free := max(d.freeMiB(), 1); i == 0 || free < m.FreeMiB {

@@ -216,6 +216,7 @@ func (w *worker) finish(r *replica, p *process, generation int, op operation, to
 		default:
 			w.complete(r, op, took, memory.usage[p])
 			w.inferMemory(memory, r)
+			r.recordSplit(memory)
 		}
 	})
 }

@@ -232,7 +232,7 @@ func (w *worker) prepareRetry(r *replica, e protocol.Engine, p *process) bool {
 
 func isSizedByWorker(kind engine.Kind, e protocol.Engine) bool {
 	o := kind.Options(e.Command, e.Env)
-	return kind.CanSetKVSize && o.GPUMemoryFraction == 0 && o.KVMiB == 0 && o.KVTokens == 0
+	return kind.CanSetKVSize && !kind.SplitsLayers && o.GPUMemoryFraction == 0 && o.KVMiB == 0 && o.KVTokens == 0
 }
 
 func commandKey(e protocol.Engine) string {

@@ -86,6 +86,7 @@ type worker struct {
 
 	lastSample             sample
 	capacityMiB            int64
+	deviceCapacityMiB      []int64 // capacityMiB is the least of these
 	measuring              bool
 	lastUnmeasuredSwitchAt time.Time // end of the last sleep or wake after which memory was not measured
 	stateChangeCount       int       // counts starts and ends of state changes, to detect overlap with a measurement
@@ -287,6 +288,7 @@ func (w *worker) report(out io.Writer) {
 		HostMiB:         w.o.HostMiB,
 		HostFreeMiB:     w.lastSample.hostFreeMiB,
 		GPUMiB:          w.usableMiB(),
+		DeviceMiB:       w.deviceCapacityMiB,
 		MemoryLimitID:   w.o.MemoryLimitID,
 		PublicKey:       w.key.PublicKey().Bytes(),
 	}

@@ -34,7 +34,8 @@ type resolvedModel struct {
 	kind          engine.Kind
 	options       engine.Options
 	learnedMemory endpoint.LearnedMemory
-	largestDevice device // the largest GPU or slice that its workers can get
+	largestDevice device        // the largest GPU or slice that its workers can get
+	spread        sizing.Spread // zero unless its engine splits layers
 
 	files        fileMetadata
 	filesKey     string    // the key of metadataRead in the cache Serving.files
@@ -177,13 +178,15 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	rm.NoDisk = rm.learnedMemory.CannotRestOnDisk != ""
 	rm.CopyOnceFailure = rm.learnedMemory.CopyOnceFailure
 	// A pod without a GPU lacks the driver's libraries too, with which its engine may be linked.
-	if rm.stored.GPUs == "" && s.runsDirectlyOnServerHost(rm.Class) &&
-		(rm.learnedMemory.UsesNoGPU || rm.stored.ReadsWrappers && rm.kind.NeedsNoGPU(rm.Command, rm.Env)) {
+	if rm.stored.GPUs == "" && s.runsDirectlyOnServerHost(rm.Class) && rm.stored.ReadsWrappers && rm.kind.NeedsNoGPU(rm.Command, rm.Env) {
 		rm.Class.Request.GPUs = 0
 	}
-	rm.chooseGPUs(s.devices(rm.Class))
+	if !s.spread(&rm) {
+		rm.chooseGPUs(s.devices(rm.Class))
+	}
 	if rm.hasNoGPU() {
 		rm.Memory.CanSetKVSize, rm.Memory.MeasuredMiB, rm.GPUKinds = false, cost.NoGPUMiB, nil
+		rm.Memory.SplitsLayers, rm.Memory.FitMarginMiB = false, 0
 	}
 
 	// Models of one family differ only in their weights, so one engine can switch between them by reloading weights.
@@ -217,7 +220,7 @@ func (s *Serving) engineEnv(def storedModel) []string {
 // contextTokens is the longest context that the engine will accept, or 0 if only the engine can tell.
 func (rm *resolvedModel) contextTokens() int {
 	// These engines fit the context to their KV cache, whose size is known only if a flag sets it (llama.cpp's -c).
-	if rm.kind.SharedContext || rm.options.AutoContext {
+	if rm.kind.SharedContext && !rm.options.FullContext || rm.options.AutoContext {
 		return rm.options.KVTokens
 	}
 	return cmp.Or(max(rm.options.ContextTokens, 0), rm.files.ContextTokens)
@@ -238,7 +241,7 @@ func (rm *resolvedModel) estimate(gpu device) cost.Model {
 	m.AdaptersMiB = m.AdapterSlotsMiB(rm.LoRA.Rank)
 	m.CanSleep, m.CanOffloadKV = m.CanSleep && !rm.NoSleep, m.CanOffloadKV && !rm.NoSleep
 	m.CanRestOnDisk = m.CanRestOnDisk && !rm.NoDisk
-	m.MeasuredMiB = rm.learnedMemory.MeasuredMiB
+	m.MeasuredMiB = m.Believable(rm.learnedMemory.MeasuredMiB)
 	m.MinKVMiB = max(m.MinKVMiB, rm.learnedMemory.MinKVMiB)
 	m.MaxKVMiB = rm.learnedMemory.MaxKVMiB
 	m.KVDemandTokens = rm.learnedMemory.KVDemandTokens

@@ -115,7 +115,7 @@ func (s *Serving) checkFit(rm *resolvedModel) error {
 	if reason != "" && estimateIsCertain {
 		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", rm.Name, reason)
 	}
-	return nil
+	return s.checkFitsHost(rm)
 }
 
 // explainTooLarge returns a breakdown of the model's memory if it needs more than haveMiB on each device, and otherwise
@@ -175,6 +175,9 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	fit.Warnings = append(rm.warnings(rm.largestDevice, rm.largestDevice.size(rm.Memory)),
 		s.coldStartWarnings(rm.Class.Pool, all)...)
 	dev := cmp.Or(s.devices(rm.Class)...) // The first is the smallest, which the pool prefers.
+	if rm.spread.Count > 0 {
+		dev = rm.largestDevice
+	}
 	size := dev.size(rm.Memory)
 	if dev.sliceMiB == 0 || // no suitable GPU is known
 		size.AwakeMiB == 0 ||
@@ -191,6 +194,9 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	if rm.Memory.Devices > 1 {
 		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)",
 			gib(size.AwakeMiB), rm.Memory.Devices, dev.name)
+	}
+	if n := int64(rm.Memory.Devices); n > 1 && rm.kind.SplitsLayers {
+		fit.Summary = fmt.Sprintf("Awake it takes %s of %d GPUs (%s): on average %s of each", gib(n*size.AwakeMiB), n, dev.name, gib(size.AwakeMiB))
 	}
 	fit.Summary += rm.kvText(fit.KVMiB, size.AwakeMiB) + "."
 	if rm.Memory.HasResizableKVCache() {
@@ -235,6 +241,7 @@ func (rm *resolvedModel) addColocation(fit *apitype.ModelFit, dev device, all []
 		switch size := dev.size(other.Memory).AwakeMiB; {
 		case other == rm || other.Base != "": // Skip the model itself, and LoRA adapters.
 		case (rm.CanRunOnWorkersOf(&other.Model) || other.CanRunOnWorkersOf(&rm.Model)) && // they can share a worker
+			!slices.Contains(rm.Unloads, other.Name) &&
 			size > 0 && size+fit.AwakeMiB <= cost.Usable(dev.sliceMiB):
 			fit.Beside = append(fit.Beside, other.Name)
 		default:
@@ -254,6 +261,9 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 	m, usable := rm.Memory, cost.Usable(dev.sliceMiB)
 	if rm.files.fatalErr() != nil || rm.UnreadyReason != "" {
 		all = append(all, rm.files.err.Error())
+	}
+	if rm.kind.SplitsLayers {
+		return append(all, rm.spreadWarnings()...)
 	}
 	if why := rm.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String()); why != "" {
 		all = append(all, "by its files it does not fit: "+why)
@@ -283,11 +293,6 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 		all = append(all, fmt.Sprintf("its own memory flag takes %s of %s, which leaves room for %d sleeping models; "+
 			"others on its GPU are stopped and start cold. Leave the flag out to let gpupool size it",
 			gib(taken), gib(dev.sliceMiB), sleepers))
-	}
-
-	if rm.Class.Request.GPUs < 2 &&
-		slices.ContainsFunc(rm.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(rm.Command, o) }) {
-		all = append(all, "its command splits it over several GPUs, and it gets one: give --gpus with their number")
 	}
 
 	// The engine was not recognized, but its command mentions one, as in sh -c "vllm serve ...".

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 )
 
@@ -32,7 +33,7 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	}
 
 	change := next.MeasuredMiB - l.MeasuredMiB
-	if next.MeasuredMiB > 0 && max(change, -change) > l.MeasuredMiB/20 { // more than 5 % either way
+	if next.MeasuredMiB > cost.NoGPUMiB && max(change, -change) > l.MeasuredMiB/20 { // more than 5 % either way
 		l.MeasuredMiB = next.MeasuredMiB
 	}
 
@@ -45,7 +46,7 @@ func (l learnedRecord) merge(next learnedRecord) learnedRecord {
 	// The engine refused to start with less KV cache than MinKVMiB, and ran out of memory with more than MaxKVMiB. On a
 	// device of OOMDeviceMiB it ran out of memory whatever its KV cache.
 	l.MinKVMiB = max(l.MinKVMiB, next.MinKVMiB)
-	l.CannotSleep, l.UsesNoGPU = cmp.Or(l.CannotSleep, next.CannotSleep), l.UsesNoGPU || next.UsesNoGPU
+	l.CannotSleep = cmp.Or(l.CannotSleep, next.CannotSleep)
 	l.CannotRestOnDisk = cmp.Or(l.CannotRestOnDisk, next.CannotRestOnDisk)
 	l.CopyOnceFailure = cmp.Or(l.CopyOnceFailure, next.CopyOnceFailure)
 	l.MaxKVMiB = next.MaxKVMiB
@@ -66,6 +67,9 @@ func (s *Serving) applyLearned(model *resolvedModel) {
 		known = *l
 	}
 	model.learnedMemory = known.LearnedMemory
+	if known.MeasuredMiB == cost.NoGPUMiB || model.sizing().Estimate(0).Believable(known.MeasuredMiB) == 0 {
+		model.learnedMemory.MeasuredMiB = 0 // Releases up to 0.6.0 stored what an engine on the CPU was measured at.
+	}
 	model.OnMemoryLearned = func(l endpoint.LearnedMemory) {
 		if next := (learnedRecord{l, known.SettingsDigest}); known.merge(next) != known {
 			select {

@@ -52,7 +52,8 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 			if f.Spec.IsModelWorker() {
 				p.add(f.Task)
 			}
-		case engine.GPUHealthChanged: // A node may have been cordoned.
+		case engine.GPUHealthChanged: // A node may have been cordoned, or another program may use a GPU.
+			reloadModels()
 			p.update(func() {})
 		default:
 			if ev.Tenant == WorkerTenant {
@@ -145,7 +146,7 @@ func (p *workerPool) classify(t *endpoint.Task, s *work.Spec) {
 // locate fills in where a worker runs, and how much GPU memory it has there.
 func locate(t *endpoint.Task, w query.Worker) {
 	t.Host = w.Part.Host
-	t.GPUKind = w.GPU.Key
+	t.GPUKind, t.GPUs = w.GPU.Key, w.GPUs
 	t.DeviceMiB = w.GPU.MemoryMiB
 	for _, slice := range w.Part.Slices {
 		t.Devices = append(t.Devices, slice.GPUID)
@@ -187,6 +188,7 @@ func containerOf(c endpoint.Class) work.Container {
 func (p *workerPool) Submit(ctx context.Context, c endpoint.Class) error {
 	spec := p.spec(c)
 	spec.Request = p.opts.Loop.Leftover(c.Pool, c.Request, c.MinGPUMiB)
+	spec.Request.BesideMiB = c.BesideMiB
 	id, err := p.opts.Loop.Apply(ctx, engine.Submit{Spec: spec})
 	if err == nil {
 		p.add(id)

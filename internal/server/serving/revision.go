@@ -16,7 +16,7 @@ import (
 // may change endpoint.Model.LaunchID, or belongs with the command.
 var liveFields = []string{
 	"aliases", "pinned", "copies", "min_copies", "tenants", "first_token", "next_token", "ttl", "start_timeout", "wait_timeout",
-	"stall_timeout", "unlisted", "context_length", "strip_params", "set_params", "presets",
+	"stall_timeout", "unlisted", "context_length", "strip_params", "set_params", "presets", "unloads",
 }
 
 func isRevised(field string) bool { return !slices.Contains(liveFields, field) }

@@ -80,7 +80,7 @@ func TestFitExplainsMemory(t *testing.T) {
 		{qwen("--max-model-len", "2M", "-q", "awq"), []string{"by its files it does not fit"}},
 		{vllmModel(t, "m", unknown), []string{"The KV cache that it needs is unknown"}},
 		{commandModel("m", "run-vllm"), []string{"Its size is not known yet", "cannot be sized or put to sleep"}},
-		{apitype.ModelSpec{Name: "m", Engine: "llama.cpp", Command: []string{"sleep", "-ts", "1,1"}}, []string{"give --gpus with their number"}},
+		{apitype.ModelSpec{Name: "m", Engine: "llama.cpp", Command: []string{"sleep", "-ts", "1,1"}}, []string{"names a GPU that this server lacks"}},
 	} {
 		must(t, s.Put(t.Context(), c.spec, nil))
 		for _, want := range c.want {

@@ -170,6 +170,9 @@ type Report struct {
 	// MemoryLimitID identifies the cgroup whose limit HostMiB is; "" is the host's own memory.
 	MemoryLimitID string `json:"memory_limit,omitempty"`
 	PublicKey     []byte `json:"public_key,omitempty"` // see Seal
+
+	// DeviceMiB is GPUMiB for each device, if there are several.
+	DeviceMiB []int64 `json:"device_mib,omitempty"`
 }
 
 // Usage is the load of an awake engine. It changes every second, so it has a short line of its own: a Report each time
@@ -207,6 +210,11 @@ type Status struct {
 	// Measured in the present state, and again from time to time; 0 means unknown.
 	GPUMiB  int64 `json:"gpu_mib,omitempty"` // on the device where it holds most
 	HostMiB int64 `json:"main_mib,omitempty"`
+
+	// These describe how an engine that splits layers was loaded.
+	DeviceMiB []int64       `json:"device_mib,omitempty"` // on each of its devices, if NVML names its processes
+	LeftMiB   int64         `json:"left_mib,omitempty"`   // free on the fullest of those after its start
+	Layers    engine.Layers `json:"layers,omitzero"`
 
 	KVMiB          int64 `json:"kv_mib,omitempty"`    // Engine.KVMiB as it was started
 	StartSuspended bool  `json:"suspended,omitempty"` // State is asleep, but its start is not complete

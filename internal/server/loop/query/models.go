@@ -6,6 +6,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/site"
 )
 
@@ -77,7 +78,7 @@ type Worker struct {
 	Ended  work.Time
 	Part   site.Part
 	GPU    gpu.Model // the smallest
-	GPUs   []HostGPU
+	GPUs   []sizing.GPU
 
 	StartFailure string // why it is queued again, if its allocation failed
 }
@@ -112,18 +113,9 @@ func (r Reader) Workers(ids []work.TaskID) (workers []Worker) {
 	return workers
 }
 
-// HostGPU is a GPU as models see it.
-type HostGPU struct {
-	Index             int // in its host
-	ID, Kind          string
-	TotalMiB, FreeMiB int64  // The difference is held by other programs.
-	OtherPrograms     string // describes those
-	OutOfService      bool
-}
-
-func hostGPU(e *engine.Engine, n int) HostGPU {
+func hostGPU(e *engine.Engine, n int) sizing.GPU {
 	g, total, foreign := e.Cluster().GPUs[n], e.Cluster().Geometry(n).Model.MemoryMiB, e.ForeignMiB(n)
-	out := HostGPU{Index: e.Cluster().IndexOf(n), ID: g.ID, Kind: g.Model, TotalMiB: total, FreeMiB: max(total-foreign, 1)}
+	out := sizing.GPU{Index: e.Cluster().IndexOf(n), ID: g.ID, Kind: g.Model, TotalMiB: total, FreeMiB: max(total-foreign, 1)}
 	if out.OutOfService = g.Health.OutOfService(); foreign > 0 {
 		out.OtherPrograms, out.OutOfService = g.HealthReason, false
 	}
@@ -132,7 +124,7 @@ func hostGPU(e *engine.Engine, n int) HostGPU {
 
 // ModelHost is a host as models see it.
 type ModelHost struct {
-	GPUs   []HostGPU
+	GPUs   []sizing.GPU
 	MemMiB int64
 	Alone  bool // its pool has no other host with GPUs
 }
