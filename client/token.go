@@ -31,6 +31,11 @@ func (c *Client) RotateToken(ctx context.Context, id string, r apitype.Rotation)
 	return fetch[apitype.NewToken](ctx, c, post(tokenPath(id)+"/rotate", r))
 }
 
+// UpdateToken changes the limits of an inference key, and keeps its secret. It requires the admin role.
+func (c *Client) UpdateToken(ctx context.Context, id string, u apitype.TokenUpdate) (apitype.TokenInfo, error) {
+	return fetch[apitype.TokenInfo](ctx, c, idempotentPost(tokenPath(id)+"/update", u))
+}
+
 // RevokeToken invalidates a token. It requires the admin role.
 func (c *Client) RevokeToken(ctx context.Context, id string) error {
 	return c.do(ctx, del(tokenPath(id)), nil)

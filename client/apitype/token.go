@@ -11,6 +11,7 @@ type TokenSpec struct {
 	ExpiresIn string `json:"expires_in,omitempty" format:"span-or-never" maxLength:"32" doc:"Lifetime: a duration, or never; default: 2160h (90 days)" example:"720h"`
 
 	Limits *TokenLimits `json:"limits,omitempty" doc:"Model allowlist and rate limits; only for tokens with the inference role"`
+	Key    string       `json:"key,omitempty" doc:"An existing API key to use as the secret, of 16 to 1,024 characters; only for admins and the inference role"`
 }
 
 // TokenLimits restrict a token with the inference role. Zero values mean no limit.
@@ -18,6 +19,13 @@ type TokenLimits struct {
 	Models            []string `json:"models,omitempty" maxItems:"1000" doc:"The only models that it may call, by name or alias"`
 	RequestsPerMinute int      `json:"requests_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum requests per minute for this API token"`
 	TokensPerMinute   int      `json:"tokens_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum prompt and output tokens per minute for this API token"`
+}
+
+// TokenUpdate changes the limits of an inference key. A nil field keeps its limit, and a zero value removes it.
+type TokenUpdate struct {
+	Models            *[]string `json:"models,omitempty" maxItems:"1000" doc:"The only models that it may call; an empty list allows all"`
+	RequestsPerMinute *int      `json:"requests_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum requests per minute; 0 removes the limit"`
+	TokensPerMinute   *int      `json:"tokens_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum prompt and output tokens per minute; 0 removes the limit"`
 }
 
 // Rotation is the request to give a token a new secret value.

@@ -23,6 +23,7 @@ func (a *app) tokensCmd() *cobra.Command {
 		Short: "List or manage API tokens",
 		Example: `  gpupool tokens create --role tenant --tenant ann --name ci --expires 30d
   gpupool tokens create --role inference --name wiki --models chat --tokens-per-minute 50000
+  gpupool tokens create --key-file old.key --name editor
   gpupool tokens create --role viewer --name dashboards
   gpupool tokens rotate 3f0a9c21d4 --overlap 2h
   gpupool tokens rotate admin`,
@@ -30,7 +31,7 @@ func (a *app) tokensCmd() *cobra.Command {
 			return api.Tokens(ctx)
 		}, a.tokenTable),
 	}
-	c.AddCommand(a.tokenCreate(), a.tokenRotate(), cmdenv.RemoveCmd("TOKEN...", "Revoke tokens",
+	c.AddCommand(a.tokenCreate(), a.tokenSet(), a.tokenRotate(), cmdenv.RemoveCmd("TOKEN...", "Revoke tokens",
 		a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			for _, id := range args {
 				if err := api.RevokeToken(ctx, id); err != nil {
@@ -98,13 +99,14 @@ func lastUsedText(at *time.Time) string {
 func (a *app) tokenCreate() *cobra.Command {
 	var spec apitype.TokenSpec
 	var limits apitype.TokenLimits
+	var keyFile string
 	c := &cobra.Command{
 		Use:   "create",
 		Short: "Create a token, which is shown only once",
 	}
 	f := c.Flags()
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		if anyChanged(c, "models", "requests-per-minute", "tokens-per-minute") {
+		if anyChanged(c, "models", "requests-per-minute", "tokens-per-minute", "key-file") {
 			spec.Limits = &limits
 			if !f.Changed("role") {
 				spec.Role = "inference"
@@ -113,13 +115,16 @@ func (a *app) tokenCreate() *cobra.Command {
 		if f.Changed("models") && len(limits.Models) == 0 {
 			return cmdenv.Usagef("--models is empty: name the models, or leave it out to allow all")
 		}
-		for _, name := range limits.Models {
-			if _, err := api.Model(ctx, name); err != nil {
-				a.PrintErrln("warning:", err)
+		a.warnOfUnknownModels(ctx, api, limits.Models)
+		if f.Changed("key-file") {
+			if !f.Changed("expires") { // Its clients do not expect it to end.
+				spec.ExpiresIn = "never"
 			}
+			return a.importKey(ctx, api, spec, keyFile)
 		}
 		return a.makeToken(ctx, api, spec)
 	})
+	f.StringVar(&keyFile, "key-file", "", "import the inference key in this file, or - for standard input; it expires only with --expires")
 	f.StringSliceVar(&limits.Models, "models", nil, "for an inference key: the only models that it may call (default: all of its tenant's)")
 	f.IntVar(&limits.RequestsPerMinute, "requests-per-minute", 0, "for an inference key: its own rate limit")
 	f.IntVar(&limits.TokensPerMinute, "tokens-per-minute", 0, "for an inference key: its own limit of prompt and output tokens")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // Options describe the machine that the configuration was written for, and the pool that it moves to.
@@ -63,6 +64,9 @@ func Parse(path string, b []byte, o Options) (*Config, error) {
 	root, err := input.ParseYAML(path, b)
 	if err != nil {
 		return nil, err
+	}
+	if !child(root, "services").Null && child(root, "models").Null {
+		return nil, root.Errorf("%s", engine.ComposeAdvice)
 	}
 	if models := child(root, "models"); len(models.Entries) == 0 {
 		return nil, root.Errorf("expected a llama-swap configuration, whose top-level key models maps each name to a cmd")

@@ -25,9 +25,10 @@ func (a *app) modelAdd() *cobra.Command {
 		Short: "Add a model or a LoRA adapter, or replace it",
 		Args:  cobra.MinimumNArgs(1),
 		Long: `Adds a model behind the endpoint. SOURCE is OWNER/NAME[@REVISION][:QUANTIZATION] or a URL of Hugging
-Face, a GGUF file or a model's directory: gpupool downloads it, picks an installed engine and prints
-the command, to which it adds each FLAG. Your own COMMAND must listen at $PORT (quote it: it is
-filled in for each engine). The engine gets this shell's PATH and its CUDA and NCCL settings.
+Face, a GGUF file, a model's directory or a name in Ollama's local store: gpupool downloads it,
+picks an installed engine and prints the command, to which it adds each FLAG. Your own COMMAND must
+listen at $PORT (quote it: it is filled in for each engine).
+The engine gets this shell's PATH and its CUDA and NCCL settings.
 
 gpupool checks the program, the files, the secrets and the Unix user. It sizes the engine so that
 several share a GPU; memory flags in COMMAND win. A LoRA adapter has --base and --adapter in place

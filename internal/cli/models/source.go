@@ -75,14 +75,21 @@ func splitSource(args []string, dash int) (source, []string, error) {
 		return source{}, args, nil
 	}
 
+	args, dash, err := expandOllamaName(args, dash)
+	if err != nil {
+		return source{}, nil, err
+	}
+
 	// The source, if there is one, is the last argument before the --.
 	word := args[dash-1]
 	from, name := modelSource(word)
 	isSource := name != ""
 	switch {
+	case !isSource && strings.Contains(filepath.Base(word), "compose") && slices.Contains([]string{".yaml", ".yml"}, filepath.Ext(word)):
+		return from, nil, cmdenv.Usagef("%s", engine.ComposeAdvice)
 	case !isSource && strings.Contains(word, ":"):
-		return from, nil, cmdenv.Usagef("expected a Hugging Face ID or URL, or a path, got %q. Ollama's names and other sites are not supported: "+
-			"find the model at https://huggingface.co/models?library=gguf, and type its ID, "+
+		return from, nil, cmdenv.Usagef("expected a Hugging Face ID or URL, or a path, got %q. Ollama's store does not have it "+
+			"(OLLAMA_MODELS says where that is), and other sites are not supported: find the model at https://huggingface.co/models?library=gguf, and type its ID, "+
 			"as in gpupool models add qwen3:8b Qwen/Qwen3-8B-GGUF:Q4_K_M", word)
 	case isSource && isCommand:
 		return from, nil, cmdenv.Usagef("expected flags after the source and --, got %q: leave out the source to give a whole command", args[dash])

@@ -6,8 +6,10 @@ import (
 	"encoding/csv"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -19,12 +21,14 @@ import (
 
 func (a *app) modelUsage() *cobra.Command {
 	var by []string
+	var since string
 	c := &cobra.Command{
 		Use:   "usage",
 		Short: "Show requests and tokens by key, tenant or model",
 		Long: `Shows the totals of all requests so far, also those of revoked keys and removed models.
+With --since it adds up the request log, which holds about a million requests.
 The format may be csv too.`,
-		Example: `  gpupool models usage --by tenant
+		Example: `  gpupool models usage --by tenant --since 7d
   gpupool models usage --by key,model -o csv`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { // overrides the root command's check, which rejects csv
 			if i := slices.IndexFunc(by, func(s string) bool { return s != "key" && s != "tenant" && s != "model" }); i >= 0 {
@@ -34,6 +38,9 @@ The format may be csv too.`,
 		},
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			all, err := api.ModelUsage(ctx)
+			if err == nil && since != "" {
+				all, err = a.usageSince(ctx, api, since, all)
+			}
 			if err != nil {
 				return err
 			}
@@ -52,7 +59,43 @@ The format may be csv too.`,
 		}),
 	}
 	c.Flags().StringSliceVar(&by, "by", []string{"key"}, "one row for each key, tenant or model, or for each combination")
+	c.Flags().StringVar(&since, "since", "", "count only from this time on: 24h or 7d ago, today, or a date")
 	return c
+}
+
+// usageSince adds up the request log. It warns if the totals show that the period's first requests may have left it.
+func (a *app) usageSince(ctx context.Context, api *client.Client, text string, totals []apitype.KeyUsage) ([]apitype.KeyUsage, error) {
+	since, err := cmdenv.ParsePastTime(text, time.Now())
+	if err != nil {
+		return nil, cmdenv.Usagef("--since: %w", err)
+	}
+	sums, oldest, missing := map[[3]string]apitype.KeyUsage{}, time.Now(), cmp.Or(sumUsage(totals, nil)...).Requests
+	for r, err := range api.ModelRequests(ctx, since.UTC().Format(time.RFC3339Nano)) {
+		if err != nil {
+			return nil, err
+		}
+		x := apitype.ModelUsage{Tenant: r.Tenant, Requests: 1, Prompt: int64(r.Prompt), Answer: int64(r.Answer)}
+		if r.Status != "ok" && r.Status != "left" {
+			x.Failed = 1
+		}
+		if r.Verdict != "" {
+			x.Judged = 1
+		}
+		if r.Verdict == "good" {
+			x.Good = 1
+		}
+		row := [3]string{r.Tenant, r.Key, r.Model}
+		sums[row] = apitype.KeyUsage{ModelUsage: x.Plus(sums[row].ModelUsage), Key: r.Key, KeyName: r.KeyName, Model: r.Model}
+		missing--
+	}
+	for r, readErr := range api.ModelRequests(ctx, "") {
+		oldest, err = r.At, readErr
+		break
+	}
+	if missing > 0 && oldest.After(since) {
+		a.PrintErrf("warning: the request log begins at %s, so up to %d earlier requests are not counted\n", oldest.Local().Format(time.DateTime), missing)
+	}
+	return slices.Collect(maps.Values(sums)), err // map order is irrelevant: sumUsage sorts them
 }
 
 // sumUsage groups the rows by the given dimensions and sums each group. A key implies its tenant.

@@ -116,6 +116,10 @@ func (x *exchange) routeByPath() error {
 // serve admits, reads, routes and proxies a request.
 func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 	r, c := x.r, x.caller
+	if strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
+		reject(w, r, invalid("WebSockets are not supported, as ComfyUI and the Realtime API would need: use the model's HTTP routes"))
+		return
+	}
 	admitted, err := g.Limits.admit(c, time.Now())
 	if err != nil {
 		reject(w, r, err)

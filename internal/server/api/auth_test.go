@@ -109,6 +109,7 @@ var matrix = map[string]struct {
 	"delete-secret": {func(m made) string { return "/v1/tenants/alice/secrets/" + m.secret }, "", 404, 204, 403, 403, 204, 204},
 	"list-tokens":   {at("/v1/tokens"), "", 403, 403, 403, 403, 403, 200},
 	"make-token":    {at("/v1/tokens"), `{"role":"tenant","tenant":"alice"}`, 403, 403, 403, 403, 403, 201},
+	"update-token":  {token("/update"), `{}`, 403, 403, 403, 403, 403, 200},
 	"rotate-token":  {token("/rotate"), `{}`, 403, 403, 403, 403, 403, 200},
 	"revoke-token":  {token(""), "", 403, 403, 403, 403, 403, 204},
 	"get-audit":     {at("/v1/audit"), "", 403, 403, 403, 403, 403, 200},

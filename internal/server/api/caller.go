@@ -171,11 +171,14 @@ func (a *authenticator) callerOf(r *http.Request) (caller, error) {
 		return a.sessionCaller(token, r)
 	}
 
+	if id := tokenID(token); a.OIDC == nil || a.Loop.Auth().Tokens[id].ID != "" { // An imported key may have any form.
+		return a.tokenCaller(id, HashToken(token))
+	}
 	isJWT := strings.Count(token, ".") == 2
-	if a.OIDC != nil && !isJWT && !strings.HasPrefix(token, "gp") { // gpupool's own tokens start with gp.
+	if !isJWT && !strings.HasPrefix(token, "gp") { // gpupool's own tokens start with gp.
 		return caller{}, unauthenticated("the token is neither a gpupool token nor a JWT: send the OIDC ID token, not an opaque access token, or run gpupool login")
 	}
-	if a.OIDC == nil || !isJWT {
+	if !isJWT {
 		return a.tokenCaller(tokenID(token), HashToken(token))
 	}
 	id, err := a.OIDC.Verify(r.Context(), token)

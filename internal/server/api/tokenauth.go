@@ -41,7 +41,7 @@ func HashToken(token string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// tokenID extracts a token's ID. For a legacy token without one, the ID is derived from the hash.
+// tokenID extracts a token's ID. For a legacy token or an imported key, the ID is derived from the hash.
 func tokenID(token string) string {
 	if strings.HasPrefix(token, AdminPrefix) {
 		return adminID

@@ -41,6 +41,7 @@ func (s *tokenAPI) routes() {
 		summary:     "Rotate a token; the old value stays valid for an overlap period",
 		description: "The ID admin means the admin token in the server's data directory.",
 	}, s.rotateToken)
+	register(g, op{id: "update-token", route: "POST /v1/tokens/{id}/update", summary: "Change the models and limits of an inference key"}, s.updateToken)
 	register(g, op{
 		id:      "revoke-token",
 		route:   "DELETE /v1/tokens/{id}",
@@ -131,6 +132,9 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (issu
 	}
 	if err := s.prune(ctx, work.TimeOf(now)); err != nil {
 		return issued, err
+	}
+	if spec.Key != "" {
+		return s.importKey(ctx, t, spec.Key)
 	}
 	return s.storeWithNewSecret(ctx, t)
 }

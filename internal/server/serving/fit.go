@@ -295,6 +295,9 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 			gib(taken), gib(dev.sliceMiB), sleepers))
 	}
 
+	if !rm.kind.IsKnown() {
+		all = append(all, engine.Unsupported(rm.Command, rm.Dir)...)
+	}
 	// The engine was not recognized, but its command mentions one, as in sh -c "vllm serve ...".
 	if name := engine.ImageKind(strings.Join(rm.Command, " ")); !rm.kind.IsKnown() && name != "" && rm.stored.Engine == "" {
 		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give models add the engine's command itself, "+

@@ -79,6 +79,7 @@ func TestFitExplainsMemory(t *testing.T) {
 		{qwen("--kv-cache-memory-bytes", "1G"), []string{"its command gives it 1.0 GiB of KV cache"}},
 		{qwen("--max-model-len", "2M", "-q", "awq"), []string{"by its files it does not fit"}},
 		{vllmModel(t, "m", unknown), []string{"The KV cache that it needs is unknown"}},
+		{commandModel("m", "docker compose up comfyui"), []string{"docker run line", "ComfyUI is not supported"}},
 		{commandModel("m", "run-vllm"), []string{"Its size is not known yet", "cannot be sized or put to sleep"}},
 		{apitype.ModelSpec{Name: "m", Engine: "llama.cpp", Command: []string{"sleep", "-ts", "1,1"}}, []string{"names a GPU that this server lacks"}},
 	} {

@@ -1,0 +1,81 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/input"
+)
+
+func (a *app) importKey(ctx context.Context, api *client.Client, spec apitype.TokenSpec, path string) (err error) {
+	var b []byte
+	if path == "-" {
+		b, err = input.ReadAll("standard input", a.In, 1<<20)
+	} else {
+		b, err = input.ReadFile(path)
+	}
+	key, keyErr := input.Secret(path, b)
+	if err := cmp.Or(err, keyErr, expandDays(&spec.ExpiresIn)); err != nil {
+		return err
+	}
+	if spec.Key = strings.TrimSpace(key); spec.Key == "" {
+		return cmdenv.Usagef("--key-file %s is empty: expected the API key that your clients use", path)
+	}
+	t, err := api.MakeToken(ctx, spec)
+	if err != nil {
+		return err
+	}
+	return a.PrintResult(t.TokenInfo, "imported as %s; it expires %s", describeToken(t.TokenInfo), expiryText(t.TokenInfo))
+}
+
+func (a *app) tokenSet() *cobra.Command {
+	var limits apitype.TokenLimits
+	c := &cobra.Command{
+		Use:     "set TOKEN",
+		Short:   "Change the models and limits of an inference key",
+		Example: "  gpupool tokens set 3f0a9c21d4 --models chat,code --requests-per-minute 60",
+	}
+	f := c.Flags()
+	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+		var u apitype.TokenUpdate
+		if f.Changed("models") {
+			u.Models = &limits.Models
+		}
+		if f.Changed("requests-per-minute") {
+			u.RequestsPerMinute = &limits.RequestsPerMinute
+		}
+		if f.Changed("tokens-per-minute") {
+			u.TokensPerMinute = &limits.TokensPerMinute
+		}
+		if u == (apitype.TokenUpdate{}) {
+			return cmdenv.Usagef("nothing to change: give --models, --requests-per-minute or --tokens-per-minute")
+		}
+		t, err := api.UpdateToken(ctx, args[0], u)
+		if err != nil {
+			return err
+		}
+		a.warnOfUnknownModels(ctx, api, limits.Models)
+		if u.Models != nil && len(limits.Models) == 0 {
+			a.PrintErrln("note: it may now call all models of its tenant")
+		}
+		return a.PrintResult(t, "token %s: %s", t.ID, roleOf(t))
+	})
+	f.StringSliceVar(&limits.Models, "models", nil, `the only models that it may call; "" allows all of its tenant's`)
+	f.IntVar(&limits.RequestsPerMinute, "requests-per-minute", 0, "its own rate limit; 0 removes it")
+	f.IntVar(&limits.TokensPerMinute, "tokens-per-minute", 0, "its own limit of prompt and output tokens; 0 removes it")
+	return c
+}
+
+func (a *app) warnOfUnknownModels(ctx context.Context, api *client.Client, names []string) {
+	for _, name := range names {
+		if _, err := api.Model(ctx, name); err != nil {
+			a.PrintErrln("warning:", err)
+		}
+	}
+}
