@@ -162,6 +162,7 @@ podman:
 #     pinned: false      # keep it awake
 #     copies: 1          # most replicas that are awake at once
 #     min_copies: 0      # replicas that are always awake
+#     unloads: [image]   # models that leave the GPUs before it starts
 #     fp8: false         # quantise the weights as they load; it changes outputs
 #     parallel: 0        # concurrent requests per replica; 0 = no limit
 #     tenants: [ann]     # tenants that may use it; default: all

@@ -1191,7 +1191,7 @@ components:
         owned_by:
           type: string
         reason:
-          description: Why it is not awake, unless it simply has no requests
+          description: Why it is not awake, unless it simply has no requests; or why it runs partly on the CPU
           type: string
         revision:
           $ref: "#/components/schemas/ModelRevision"
@@ -1339,6 +1339,14 @@ components:
           description: Index of its first GPU among the worker's devices
           format: int64
           type: integer
+        device_mib:
+          description: Memory on each of its devices, if their capacities differ; gpu_mib is then the mean
+          items:
+            format: int64
+            type: integer
+          type:
+            - array
+            - "null"
         devices:
           description: Number of its GPUs; absent means all of the worker's
           format: int64
@@ -1485,6 +1493,14 @@ components:
           type: integer
         device_booked_mib:
           description: GPU memory reserved for engines on each of the worker's GPUs
+          items:
+            format: int64
+            type: integer
+          type:
+            - array
+            - "null"
+        device_capacity_mib:
+          description: Capacity of each device, if they differ; capacity_mib is then the least
           items:
             format: int64
             type: integer
@@ -2091,6 +2107,14 @@ components:
           description: Leave it out of the model list that clients see; it can still be requested
           type:
             - boolean
+            - "null"
+        unloads:
+          description: Models that leave the GPUs of a host before this one starts or wakes there, even if all would fit. Pinned ones stay
+          items:
+            type: string
+          maxItems: 1000
+          type:
+            - array
             - "null"
         upstream_name:
           description: "The model name to send to the engine; default: the one that the engine lists"
@@ -4613,6 +4637,11 @@ components:
           type:
             - string
             - "null"
+        key:
+          description: An existing API key to use as the secret, of 16 to 1,024 characters; only for admins and the inference role
+          type:
+            - string
+            - "null"
         limits:
           $ref: "#/components/schemas/TokenLimits"
           description: Model allowlist and rate limits; only for tokens with the inference role
@@ -4646,6 +4675,34 @@ components:
             - "null"
       required:
         - role
+      type: object
+    TokenUpdate:
+      additionalProperties: false
+      properties:
+        models:
+          description: The only models that it may call; an empty list allows all
+          items:
+            type: string
+          maxItems: 1000
+          type:
+            - array
+            - "null"
+        requests_per_minute:
+          description: Maximum requests per minute; 0 removes the limit
+          format: int64
+          maximum: 1000000000
+          minimum: 0
+          type:
+            - integer
+            - "null"
+        tokens_per_minute:
+          description: Maximum prompt and output tokens per minute; 0 removes the limit
+          format: int64
+          maximum: 1000000000
+          minimum: 0
+          type:
+            - integer
+            - "null"
       type: object
     UsageList:
       additionalProperties: false
@@ -7501,6 +7558,41 @@ paths:
                 $ref: "#/components/schemas/Problem"
           description: Error
       summary: Rotate a token; the old value stays valid for an overlap period
+      tags:
+        - tokens
+  /v1/tokens/{id}/update:
+    post:
+      description: For admins only.
+      operationId: update-token
+      parameters:
+        - description: ID of the token
+          in: path
+          name: id
+          required: true
+          schema:
+            description: ID of the token
+            maxLength: 64
+            type: string
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/TokenUpdate"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/TokenInfo"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Change the models and limits of an inference key
       tags:
         - tokens
   /v1/uploads/{upload}:

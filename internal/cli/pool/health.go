@@ -44,7 +44,7 @@ func fixText(g apitype.GPU) string {
 		label = "reset needed"
 	}
 	stillInUse := g.Health == string(gpu.HealthDraining) || (g.Health == string(gpu.HealthCordoned) && len(g.Holders) > 0)
-	if stillInUse {
+	if stillInUse && !strings.Contains(g.Mend, "nvidia.ignore_processes") {
 		label += " once it is empty"
 	}
 	return label + ": " + g.Mend

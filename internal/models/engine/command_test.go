@@ -32,7 +32,7 @@ func TestPrepare(t *testing.T) {
 		{"sglang serve m", Setup{Memory: unsized}, "--mem-fraction-static 0.365", "--max-total-tokens"},
 		{"sglang serve m --mem-fraction 0.5", Setup{Memory: sized, LoRA: lora}, "--max-lora-rank 24,--lora-target-modules all,--max-loras-per-batch 5", "--mem-fraction-static,--max-total"},
 		{"llama-server -m m", Setup{Memory: sized}, "LLAMA_ARG_CTX_SIZE=32768", "--lora,FIT_TARGET"},
-		{"llama-server -m m", Setup{Memory: unsized}, "LLAMA_API_KEY", "CTX_SIZE,FIT_TARGET"},
+		{"llama-server -m m", Setup{Memory: unsized}, "LLAMA_API_KEY=secret", "CTX_SIZE,FIT_TARGET"},
 		{"llama-server -m m", Setup{Memory: Memory{FreeMiB: 46000, SliceMiB: 10000}}, "LLAMA_ARG_FIT_TARGET=36000", "CTX_SIZE"},
 		{"llama-server -m m --lora /own.gguf", Setup{LoRA: lora}, "--lora /own.gguf --lora /a.gguf --lora-init-without-apply,LLAMA_ARG_CACHE_RAM=0", ""},
 	} {
