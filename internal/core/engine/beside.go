@@ -1,5 +1,7 @@
 package engine
 
+import "slices"
+
 // A GPU on which another program runs is cordoned. A job could crowd that program out, but a model worker measures the
 // free memory and keeps within it. So a worker gets such a GPU when it can neither find nor reclaim another.
 
@@ -25,3 +27,14 @@ func (sc *scheduler) placeBesideOthers(t *Task) bool {
 
 // ForeignMiB is the memory of other programs on a GPU that is cordoned only because of them, and otherwise 0.
 func (e *Engine) ForeignMiB(gpu int) int64 { return e.inventory.ForeignMiB(gpu) }
+
+// unlistedGPUs returns the GPUs that a task's Request.Indexes rule out.
+func (pl *placer) unlistedGPUs(t *Task) (gpus []int) {
+	indexes := t.Spec.Request.Indexes
+	for n := 0; len(indexes) > 0 && n < len(pl.cluster.GPUs); n++ {
+		if !pl.gpuAt(n).Removed() && !slices.Contains(indexes, pl.cluster.IndexOf(n)) {
+			gpus = append(gpus, n)
+		}
+	}
+	return gpus
+}

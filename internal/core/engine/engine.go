@@ -202,13 +202,18 @@ func New(cfg Config) *Engine {
 		stopwatches: map[stopwatchKey]*stopwatch{},
 	}
 
+	e.installRules(cfg)
+	return e
+}
+
+// installRules sets the policies that a benchmark's baseline may replace.
+func (e *Engine) installRules(cfg Config) {
 	e.pools.fairShareClassOf = queue.FairShareClass
 	e.pools.sortKeyOf = e.pools.sortKey
 	e.pools.headStartOf = queue.HeadStart
 	e.backfill.needsReservation = e.backfill.canStarve
 	e.scheduler.schedule = e.scheduler.schedulePool
 	cfg.Rules.install(e)
-	return e
 }
 
 // Step advances the clock to now, never backwards, and handles an event. The returned facts are already

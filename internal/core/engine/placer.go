@@ -273,8 +273,7 @@ func (pl *placer) hideForbidden(t *Task) (unhide func()) {
 		// Forbid all GPUs of its host except those that it had before.
 		forbidden = slices.DeleteFunc(slices.Clone(pl.hostAt(p.Host).GPUs), p.heldBeforeParking)
 	}
-	return pl.hideFromPlacement(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t), pl.forbiddenFloorGPUs(t),
-		pl.cluster.UnlistedGPUs(t.Spec.Request.Indexes)))
+	return pl.hideFromPlacement(slices.Concat(forbidden, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t), pl.forbiddenFloorGPUs(t), pl.unlistedGPUs(t)))
 }
 
 // needsOriginalGPUs reports whether a woken task must resume on the GPUs that it had before parking: either the driver

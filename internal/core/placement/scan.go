@@ -75,13 +75,3 @@ func (c *Cluster) feasibleByIndex(pool string, r work.Request, onlyUsable bool) 
 
 // IndexOf returns a GPU's position in its host.
 func (c *Cluster) IndexOf(n int) int { return slices.Index(c.Hosts[c.GPUs[n].Host].GPUs, n) }
-
-// UnlistedGPUs returns the GPUs that a request's Indexes rule out.
-func (c *Cluster) UnlistedGPUs(indexes []int) (gpus []int) {
-	for n := 0; len(indexes) > 0 && n < len(c.GPUs); n++ {
-		if !c.GPUs[n].Removed() && !slices.Contains(indexes, c.IndexOf(n)) {
-			gpus = append(gpus, n)
-		}
-	}
-	return gpus
-}
