@@ -108,9 +108,13 @@ func (l *workerLink) provedTooSmallMiB(ev schedule.EngineObserved, noRemedyLeft 
 // whyOnCPU says how much of a model runs on the CPU and why, or returns "".
 func (e *Endpoint) whyOnCPU(m *Model) (why string) {
 	for _, l := range e.workers { // map order is irrelevant: a maximum
-		for i := 0; m.Memory.SplitsLayers && i < len(l.report.Engines); i++ {
-			if s := l.report.Engines[i]; schedule.ModelOf(s.ReplicaName) == m.Name && s.State == schedule.Awake {
+		for _, s := range l.report.Engines {
+			switch {
+			case schedule.ModelOf(s.ReplicaName) != m.Name || s.State != schedule.Awake:
+			case m.Memory.SplitsLayers:
 				why = max(why, l.whyOnCPU(m, s))
+			case s.GPUMiB == cost.NoGPUMiB && m.GPUs == "" && !m.Class.Request.NeedsNoGPU():
+				why = "it holds no GPU memory yet: reserve what it will take with --gpus, or give --gpus 0"
 			}
 		}
 	}

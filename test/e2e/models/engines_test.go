@@ -90,7 +90,7 @@ func TestModelThatCannotSleepIsStopped(t *testing.T) {
 	}
 }
 
-func TestModelWithoutGPUUseStopsWaitingForOne(t *testing.T) {
+func TestModelThatFellBackOnTheCPUKeepsItsGPU(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	// The engine books its memory on another machine's GPU, so it uses none here.
@@ -98,10 +98,12 @@ func TestModelWithoutGPUUseStopsWaitingForOne(t *testing.T) {
 	s.mustRun(slices.Concat([]string{"models", "add", "cpu", "--engine", "command", "--", "env", "-i", "CUDA_VISIBLE_DEVICES=0"}, elsewhere.env,
 		[]string{s.vllm, "serve", s.writeModel("cpu", modelfiletest.Qwen7B()), "--port", "$PORT", "--gpu-memory-utilization", "0.3"})...)
 	s.ask("cpu")
-	s.waitFor("it needs no GPU", func() bool { return strings.Contains(s.model("cpu").Fit.Summary, "without a GPU") })
-	s.mustRun("run", "-d", "--gpus", "1", "sh", "-c", "touch "+s.dir+"/job; exec sleep 600")
-	s.waitFor("a job has the GPU", func() bool { _, err := os.Stat(s.dir + "/job"); return err == nil })
+	s.waitFor("that is shown", func() bool { return strings.Contains(s.model("cpu").Reason, "holds no GPU memory") })
+	s.mustRun("models", "unload", "cpu")
 	s.ask("cpu")
+	if summary := s.model("cpu").Fit.Summary; !strings.Contains(summary, "size is not known") || len(s.list().GPUs[0].Devices) != 1 {
+		t.Errorf("it lost its GPU, or a size was learned: %s", summary)
+	}
 }
 
 func TestOnlyAdminsDefineContainers(t *testing.T) {

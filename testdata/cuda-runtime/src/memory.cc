@@ -29,8 +29,8 @@ struct Slot { std::atomic<unsigned> pid, gpu, gi, ci, mib, changes; };
 struct Counters { std::atomic<int64_t> device, peak, pinned, registered, toDevice, toHost; };
 
 Counters unpublished, *counters = &unpublished;
-Slot *slot;
-int contextDevice = -1;
+struct Context { Slot *slot; int64_t bytes; bool open; } contexts[16]; // by ordinal
+int contextDevice = -1;                                               // the first that was opened
 std::recursive_mutex mutex;
 auto &regions = *new std::map<char *, Region>; // never destroyed: frees arrive during exit
 
@@ -102,7 +102,7 @@ const Device &device(int ordinal) { return devices().at(ordinal); }
 int &currentDevice() { static thread_local int ordinal = std::max(contextDevice, 0); return ordinal; }
 uint64_t &capture() { static thread_local uint64_t id; return id; }
 uintptr_t newId() { static std::atomic<uintptr_t> next{0x10000}; return next += 64; }
-bool hasContext(int ordinal) { return ordinal == contextDevice; }
+bool hasContext(int ordinal) { return contexts[ordinal].open; }
 
 void memoryInfo(int ordinal, size_t *free, size_t *total) {
 	struct { unsigned version; unsigned long long total, reserved, free, used; } m{sizeof m | 2 << 24};
@@ -112,21 +112,27 @@ void memoryInfo(int ordinal, size_t *free, size_t *total) {
 
 bool openContext() {
 	std::lock_guard lock(mutex);
-	if (contextDevice >= 0) return true;
-	if (!slot) slot = nvml<Slot *>("claim_allocation", Place{device(currentDevice()).index, ~0u, ~0u}), publishCounters();
-	contextDevice = currentDevice();
-	if (!slot || !book(setting("CUDA_STANDIN_CONTEXT_MIB", 500) * MIB)) contextDevice = -1;
-	return contextDevice >= 0;
+	int ordinal = currentDevice();
+	Context &c = contexts[ordinal];
+	if (c.open) return true;
+	if (!c.slot) c.slot = nvml<Slot *>("claim_allocation", Place{device(ordinal).index, ~0u, ~0u});
+	if (counters == &unpublished) publishCounters();
+	c.open = c.slot;
+	c.open = c.open && book(setting("CUDA_STANDIN_CONTEXT_MIB", 500) * MIB, ordinal);
+	if (c.open && contextDevice < 0) contextDevice = ordinal;
+	return c.open;
 }
 
-bool book(int64_t bytes) {
+bool book(int64_t bytes, int ordinal) {
 	std::lock_guard lock(mutex);
-	if (!openContext()) return false;
+	Context &c = contexts[ordinal];
+	if (!c.open && (ordinal != currentDevice() || !openContext())) return false;
 	size_t free, total;
-	if (bytes > 0 && (memoryInfo(contextDevice, &free, &total), free < (size_t)bytes)) return false;
-	slot->changes++;
-	slot->mib = (counters->device += bytes) / MIB;
-	slot->changes++;
+	if (bytes > 0 && (memoryInfo(ordinal, &free, &total), free < (size_t)bytes)) return false;
+	c.slot->changes++;
+	c.slot->mib = (c.bytes += bytes) / MIB;
+	c.slot->changes++;
+	counters->device += bytes;
 	counters->peak = std::max<int64_t>(counters->peak, counters->device);
 	return true;
 }
@@ -135,7 +141,7 @@ void *allocate(size_t size, Kind kind) {
 	std::lock_guard lock(mutex);
 	size_t unit = kind == PINNED ? PAGE : 2 * MIB;
 	size = roundUp(std::max<size_t>(size, 1), unit);
-	if (!book(kind == DEVICE ? size : 0)) return nullptr;
+	if (!book(kind == DEVICE ? size : 0, currentDevice())) return nullptr;
 	int access = kind == RESERVED ? PROT_NONE : PROT_READ | PROT_WRITE;
 	char *raw = (char *)mmap(0, size + unit, access, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
 	if (raw == MAP_FAILED) perror("CUDA stand-in: mmap"), abort();
@@ -143,7 +149,7 @@ void *allocate(size_t size, Kind kind) {
 	munmap(raw, base - raw), munmap(base + size, raw + unit - base);
 	madvise(base, size, MADV_NOHUGEPAGE);
 	if (kind == PINNED) counters->pinned += size, showResident();
-	regions[base] = {base, size, kind};
+	regions[base] = {base, size, kind, currentDevice()};
 	return base;
 }
 
@@ -159,7 +165,7 @@ bool release(void *base) {
 	auto node = regions.extract((char *)base);
 	if (!node) return !base;
 	Region r = node.mapped();
-	if (r.kind == DEVICE) book(-r.size);
+	if (r.kind == DEVICE) book(-r.size, r.ordinal);
 	if (r.kind == PINNED) counters->pinned -= r.size;
 	if (r.kind == REGISTERED) counters->registered -= r.size;
 	else munmap(base, r.size);

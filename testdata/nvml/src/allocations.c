@@ -13,7 +13,8 @@ static const size_t SIZE = MAX_ALLOCATIONS * sizeof(struct allocation);
 
 /* The table stays open in a process that owns a slot: closing any descriptor of the file would drop its lock. */
 static struct allocations owned;
-static struct allocation *mine;
+static struct allocation *mine; // the last that this process claimed; it has one for each GPU that it uses
+static char claimed[MAX_ALLOCATIONS];
 
 int open_allocations(struct allocations *a, int create) {
 	char path[4096];
@@ -33,17 +34,18 @@ static int holder(const struct allocations *a, unsigned slot) {
 	/* A slot that was just taken over still has its last owner's memory, so its owner takes a second lock when it is ready. */
 	struct flock lock = lock_of(MAX_ALLOCATIONS + slot);
 	if (a->slot[slot].pid == 0) return -1;
-	if (&a->slot[slot] == mine) return getpid();
+	if (claimed[slot]) return getpid();
 	return fcntl(a->fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK ? lock.l_pid : -1;
 }
 
 int is_live(const struct allocations *a, unsigned slot) { return holder(a, slot) >= 0; }
 
 struct allocation *claim_allocation(struct place p) {
-	if (!open_allocations(&owned, 1)) return NULL;
+	if (!mine && !open_allocations(&owned, 1)) return NULL;
 	for (unsigned i = 0; i < MAX_ALLOCATIONS; i++) {
 		struct flock lock = lock_of(i);
-		if (fcntl(owned.fd, F_SETLK, &lock) < 0) continue;
+		if (claimed[i] || fcntl(owned.fd, F_SETLK, &lock) < 0) continue;
+		claimed[i] = 1;
 		mine = &owned.slot[i];
 		mine->mib = 0;
 		mine->gpu = p.gpu;
