@@ -45,6 +45,7 @@ type oneServerScenario struct {
 	ttft, switchTime                 time.Duration // ttft 0 means 10 s; switchTime 0 means the cost model's times
 	hostMiB                          int64         // 0 selects oneServerHostMiB
 	pods                             bool          // workers run as Kubernetes pods
+	copyOnce                         bool          // repeated sleeps copy only what has changed, for every policy
 	targetGPUs, targetGPUsForGoodput int
 }
 
@@ -75,7 +76,8 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 	}
 	const tightTTFT = 3 * time.Second
 	for _, s := range []oneServerScenario{
-		{name: "one-server-even", load: uniform(oneServerModels), targetGPUs: 7, targetGPUsForGoodput: 5},
+		{name: "one-server-even", load: uniform(oneServerModels), copyOnce: true, targetGPUs: 7, targetGPUsForGoodput: 4},
+		{name: "one-server-stock-even", load: uniform(oneServerModels), targetGPUs: 7, targetGPUsForGoodput: 5},
 		{name: "one-server-pods", load: uniform(oneServerModels), pods: true, targetGPUs: 7, targetGPUsForGoodput: 5},
 		{name: "one-server-even-3s", load: uniform(oneServerModels), ttft: tightTTFT, targetGPUsForGoodput: 6},
 		{name: "one-server-even-3s-fp8", load: uniform(oneServerModels, (*serving.Traffic).FP8), ttft: tightTTFT, targetGPUsForGoodput: 4},
@@ -84,7 +86,8 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 		{name: "one-server-market", load: marketplace(oneServerModels), targetGPUs: 4},
 		{name: "one-server-adapters", load: adapters, targetGPUs: 2},
 		{name: "one-server-conversations", load: uniform(oneServerModels, (*serving.Traffic).Conversations)},
-		{name: "one-server-slow-even", load: uniform(oneServerModels), switchTime: cost.MeasuredSwitch},
+		{name: "one-server-slow-even", load: uniform(oneServerModels), switchTime: cost.MeasuredSwitch, copyOnce: true, targetGPUsForGoodput: 7},
+		{name: "one-server-stock-slow-even", load: uniform(oneServerModels), switchTime: cost.MeasuredSwitch},
 		{name: "one-server-slow-market", load: marketplace(oneServerModels), switchTime: cost.MeasuredSwitch},
 	} {
 		all = append(all, modelsRunner{s.name, func() ([]ModelsScenario, []string, error) {
@@ -99,13 +102,14 @@ const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, " +
 	"4 of 14B) on H100s with 950 GiB of host memory for each eight, or 100 models with 2 TiB in FP8 and 3 TiB in the market; " +
 	"0.037 requests/s for each model for 3 h, starting with no engine. Good requests count after the first 30 minutes. " +
 	"A sleep or a wake takes 0.05 s + 0.0225 s/GiB; in the slow scenarios the two take 4.4 s for 17 GiB. FP8 makes tokens 33 % faster. " +
+	"In one-server-even and one-server-slow-even, a repeated sleep copies only what has changed, as with vLLM 0.36.0. " +
 	"Adapters are of rank 32 on three bases, and cost 2 ms a token, 25 % of prefill and 0.5 s a load. " +
 	"Each row is the seed that needs the most GPUs"
 
 // runOneServer finds the fewest GPUs for each policy.
 func (o *ModelsOptions) runOneServer(s oneServerScenario) (ModelsScenario, error) {
 	objectives := serving.Objectives{TTFT: cmp.Or(s.ttft, modelsObjectives.TTFT), ITL: modelsObjectives.ITL, WarmUp: oneServerWarmUp}
-	costs := serving.ClusterConfig{Switch: s.switchTime, Pods: s.pods, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
+	costs := serving.ClusterConfig{Switch: s.switchTime, Pods: s.pods, CopyOnce: s.copyOnce, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
 	runs := map[string]ModelsRun{} // by baseline key; "" is gpupool
 	for seed := o.Seed; seed < o.Seed+uint64(o.Seeds); seed++ {
 		l, err := s.load(seed)

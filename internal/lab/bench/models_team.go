@@ -15,6 +15,7 @@ const (
 		"of which the last 60 count. office: two days of assumed chat on one server, from the first request; " +
 		"office-forty-fast assumes reloads at 6 GB/s, and office-even-480 is one-server-even with 480 GiB. " +
 		"cluster: pods that cannot measure GPU memory, from minute 30 (market) or 15 (production). " +
+		"autoscaled and daily: the Helm chart's default policy, under which unneeded GPUs go back; slow nodes take five minutes to join. " +
 		"Lengths are drawn from the quantiles of public traces, and agents are synthetic. " +
 		"Step times are extrapolated from H800 profiles. " +
 		"The baselines know each model's mean load, start warm, and use spare host memory as a prefix cache. " +
@@ -30,6 +31,9 @@ type ModelsGoodput struct {
 
 	GPUsHeld          int `json:"gpus_held,omitempty"`           // at the peak
 	GPUsStaticPacking int `json:"gpus_static_packing,omitempty"` // the fewest on which that gives 95 % good requests, on the first seed
+
+	MeanGPUsHeld  float64 `json:"mean_gpus_held,omitempty"` // after the warm-up
+	MeanNodesHeld float64 `json:"mean_nodes_held,omitempty"`
 }
 
 // runTeam runs every policy on one team's deployment.
@@ -41,14 +45,16 @@ func (o *ModelsOptions) runTeam(team serving.Scenario) ([]ModelsScenario, []stri
 		policies["without_disk"] = serving.WithoutDisk
 	}
 	staticGPUs := 0
-	runs := map[string]ModelsRun{}                      // by baseline key; "" is gpupool
-	seeds := []uint64{o.Seed, o.Seed + 1, o.Seed + 100} // Seed+100 is held out: the scheduler was tuned on low seeds only.
+	runs := map[string]ModelsRun{} // by baseline key; "" is gpupool
+	seeds := team.Seeds(o.Seed)
 	for _, seed := range seeds[:min(o.Seeds, len(seeds))] {
 		traffic, costs, err := team.Generate(seed)
 		if err != nil {
 			return nil, nil, err
 		}
-		if seed == o.Seed && !strings.HasPrefix(team.Name, "team") {
+		if costs.Autoscaled { // The baselines would hold all the GPUs that are available.
+			policies = map[string]serving.Policy{"": serving.Gpupool}
+		} else if seed == o.Seed && !strings.HasPrefix(team.Name, "team") {
 			staticGPUs = serving.StaticGPUs(traffic, traffic.DedicatedGPUs()/3, costs, objectives)
 		}
 		for name, serve := range policies { // map order is irrelevant: the runs are independent
@@ -58,7 +64,7 @@ func (o *ModelsOptions) runTeam(team serving.Scenario) ([]ModelsScenario, []stri
 			r.ClientLatency = &score.ClientSLO
 			perHour := float64(score.ClientSLO.Requests) / (traffic.Length() - team.WarmUp).Hours()
 			failed, fromStart := max(r.Failed, previous.Failed), score.GoodFromStart
-			worst := &ModelsGoodput{score.ClientSLO.Good, map[string]float64{}, int(perHour), score.PeakGPUs, staticGPUs}
+			worst := &ModelsGoodput{score.ClientSLO.Good, map[string]float64{}, int(perHour), score.PeakGPUs, staticGPUs, score.MeanGPUs, score.MeanHosts}
 			for kind, x := range score.ByModel { // map order is irrelevant: copies into a map
 				worst.GoodByKind[kind] = x.Good
 			}
@@ -72,6 +78,8 @@ func (o *ModelsOptions) runTeam(team serving.Scenario) ([]ModelsScenario, []stri
 					worst.Good = previous.Good
 				}
 				fromStart, worst.GPUsHeld = min(fromStart, previous.GoodFromStart), max(worst.GPUsHeld, previous.GPUsHeld)
+				worst.MeanGPUsHeld = max(worst.MeanGPUsHeld, previous.MeanGPUsHeld)
+				worst.MeanNodesHeld = max(worst.MeanNodesHeld, previous.MeanNodesHeld)
 				worst.RequestsPerHour = min(worst.RequestsPerHour, previous.RequestsPerHour)
 				for kind, good := range worst.GoodByKind { // map order is irrelevant: the entries are independent
 					worst.GoodByKind[kind] = min(good, previous.GoodByKind[kind])
@@ -98,7 +106,7 @@ func (o *ModelsOptions) runTeam(team serving.Scenario) ([]ModelsScenario, []stri
 func (r *ModelsResult) teamSection() htmlreport.Section {
 	s := htmlreport.Section{
 		Title: "Good requests on a given number of GPUs",
-		Head:  []string{"scenario", "models", "gpus", "gpupool", "from minute 0", "failed", "worst model", keyLRU, keyStaticPacking, "requests/h"},
+		Head:  []string{"scenario", "models", "gpus", "gpupool", "from minute 0", "failed", "worst model", keyLRU, keyStaticPacking, "requests/h", "mean gpus held"},
 	}
 	percent := htmlreport.Percent
 	for _, x := range r.Scenarios {
@@ -108,7 +116,9 @@ func (r *ModelsResult) teamSection() htmlreport.Section {
 		worstKind := slices.Min(slices.Collect(maps.Values(x.GoodByKind)))
 		row := []string{x.Name, fmt.Sprint(x.Models), fmt.Sprint(x.GPUs), percent(x.Good), percent(x.GoodFromStart), fmt.Sprint(x.Failed), percent(worstKind)}
 		for _, name := range []string{keyLRU, keyStaticPacking} {
-			if b := x.Baselines[name]; b.RequestsPerHour > 0 {
+			if b, ran := x.Baselines[name]; !ran {
+				row = append(row, "–")
+			} else if b.RequestsPerHour > 0 {
 				row = append(row, percent(b.Good))
 			} else {
 				row = append(row, "does not fit")
@@ -118,7 +128,7 @@ func (r *ModelsResult) teamSection() htmlreport.Section {
 			s.Conclusions = append(s.Conclusions, fmt.Sprintf("%s held %d GPUs; static packing needs %d, and dedicated placement %d.",
 				x.Name, x.GPUsHeld, x.GPUsStaticPacking, x.GPUsStatic))
 		}
-		s.AddTextRow(append(row, fmt.Sprint(x.RequestsPerHour))...)
+		s.AddTextRow(append(row, fmt.Sprint(x.RequestsPerHour), fmt.Sprintf("%.1f", x.MeanGPUsHeld))...)
 	}
 	return s
 }

@@ -161,7 +161,7 @@ func (op *operator) replaceController() {
 	for i := range op.models { // The server stores what it has learned.
 		op.models[i].Memory, _ = op.control.Memory(op.models[i].Name)
 	}
-	op.startController()
+	op.startController(op.costs)
 	op.publish()
 	for _, id := range slices.Sorted(maps.Keys(op.workers)) {
 		w := op.workers[id].WorkerUpdated

@@ -25,6 +25,10 @@ type ClusterConfig struct {
 	Unmeasured bool // workers cannot tell how much GPU memory an engine holds
 	NoPause    bool // engines sleep only between requests
 	WholeGPU   bool // every model is declared with --gpus 1
+	CopyOnce   bool // a repeated sleep copies only what has changed
+
+	Autoscaled bool          // unneeded GPUs go back to a node autoscaler, as under the Helm chart's defaults
+	NodeDelay  time.Duration // from the request for a worker on an unused host until that host has joined
 
 	// Warm gives gpupool all its GPUs and time to start engines before the first request. Otherwise it
 	// begins with no worker and no engine, as a new server does.
@@ -59,12 +63,16 @@ func (c ClusterConfig) times(m *Model) cost.Times {
 	}
 	t.Wake = t.Sleep
 	t.FirstSleep = max(t.FirstSleep, t.Sleep)
+	if c.CopyOnce {
+		t.Sleep = m.Memory.CopyOnceSleep(t.Sleep)
+	}
 	return t
 }
 
 // switchTime is the time that a policy with one reusable engine on each GPU needs to change to a model.
 func (c ClusterConfig) switchTime(m *Model) time.Duration {
-	return 2 * c.times(m).Wake
+	t := c.times(m)
+	return t.Sleep + t.Wake
 }
 
 // scheduler is gpupool's scheduler, or a baseline that runs on the same simulated workers.
@@ -89,6 +97,7 @@ type cluster struct {
 	overcommits        int // moments at which a GPU or a host would have been out of memory
 	peakHostMiB        int64
 	heldGPUs, peakGPUs int
+	held               heldMeter
 	diskFreeAt         map[string]work.Time // by host
 
 	lastTurn                        map[uint64]*request // by session
@@ -193,6 +202,7 @@ func (cl *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWo
 	for range gpus {
 		w.gpus = append(w.gpus, &simGPU{})
 	}
+	cl.accrueHeld()
 	cl.workers[id] = w
 	cl.heldGPUs += gpus
 	cl.peakGPUs = max(cl.peakGPUs, cl.heldGPUs)
@@ -207,6 +217,7 @@ func (cl *cluster) removeWorker(id schedule.WorkerID) {
 			cl.removeEngine(e)
 		}
 	}
+	cl.accrueHeld()
 	if w := cl.workers[id]; w != nil {
 		cl.heldGPUs -= w.Devices
 	}
@@ -289,6 +300,7 @@ func (cl *cluster) finalScore() Score {
 	s := cl.result(batchers)
 	s.Overcommits = cl.overcommits
 	s.PeakGPUs = cl.peakGPUs
+	s.MeanGPUs, s.MeanHosts = cl.meanHeld()
 	s.HostMiB = cl.peakHostMiB
 	s.RecomputedHistory = float64(cl.recomputedTokens) / float64(max(cl.historyTokens, 1))
 	return s

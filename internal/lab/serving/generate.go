@@ -176,17 +176,22 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 // report notifies the scheduler of new tokens and finished requests.
 func (cl *cluster) report(running []*request) {
 	for _, req := range running {
-		if req.generated > req.reported {
-			cl.post(schedule.TokensGenerated{
-				Request:  schedule.RequestID(req.id),
-				Tokens:   req.generated - req.reported,
-				Buffered: req.client.timeUntilStall(cl.now.Sub(req.arrival)),
-			})
-			req.reported = req.generated
-		}
+		cl.reportTokens(req)
 	}
 	for _, req := range cl.ended {
+		cl.reportTokens(req)
 		cl.post(schedule.RequestFinished{Request: schedule.RequestID(req.id)})
 	}
 	cl.ended = cl.ended[:0]
+}
+
+func (cl *cluster) reportTokens(req *request) {
+	if req.generated > req.reported {
+		cl.post(schedule.TokensGenerated{
+			Request:  schedule.RequestID(req.id),
+			Tokens:   req.generated - req.reported,
+			Buffered: req.client.timeUntilStall(cl.now.Sub(req.arrival)),
+		})
+		req.reported = req.generated
+	}
 }

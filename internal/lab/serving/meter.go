@@ -38,6 +38,7 @@ type Score struct {
 	ByModel                 map[string]slo.Summary // the same summary as ClientSLO, for each Model.Name
 	HostMiB                 int64                  // peak on the fullest host, excluding offloaded prefix caches
 	PeakGPUs                int                    // held by workers
+	MeanGPUs, MeanHosts     float64                // held by workers, from the warm-up until the last arrival
 	GoodFromStart           float64                // share of good requests, including the warm-up
 	EndedEarly              bool                   // if set, the figures are partial
 }

@@ -3,6 +3,7 @@ package serving
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -32,7 +33,8 @@ type pool struct {
 	jobLength func(*work.Spec) time.Duration // nil without jobs
 	observe   func(work.Command)             // called before each command of the core; may be nil
 
-	brokenClasses map[string]bool // their workers fail at once, as with an image that cannot be pulled
+	hostReadyAt   map[string]work.Time // of the hosts in use; see ClusterConfig.NodeDelay
+	brokenClasses map[string]bool      // their workers fail at once, as with an image that cannot be pulled
 }
 
 type poolEvent struct {
@@ -50,7 +52,8 @@ const (
 func newPool(t *Traffic, gpus int, c ClusterConfig, o Objectives) *pool {
 	p := &pool{writer: loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}), running: map[work.TaskID]work.Owner{}}
 	p.reader = query.NewReader(&query.State{Engine: p.writer.Engine})
-	p.startController()
+	p.hostReadyAt = map[string]work.Time{}
+	p.startController(c)
 	p.cluster = newCluster(t, c, o, p.control)
 	p.cluster.pool = p
 	p.apply(engine.SetPools{Pools: []work.Pool{{Name: poolName, Mode: work.Static}}})
@@ -63,8 +66,9 @@ func newPool(t *Traffic, gpus int, c ClusterConfig, o Objectives) *pool {
 	return p
 }
 
-func (p *pool) startController() {
-	p.control = control.New(schedule.New(schedule.Config{KeepWarm: true}), p)
+func (p *pool) startController(c ClusterConfig) {
+	p.control = control.New(schedule.New(schedule.Config{KeepWarm: !c.Autoscaled}), p)
+	p.control.Autoscaled = c.Autoscaled
 	p.control.Sharing = sharing{p.reader, p}
 }
 
@@ -138,9 +142,7 @@ func (p *pool) execute(c work.Command) {
 		case p.brokenClasses[class]:
 			p.applyAfter(grantTime, engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 1}})
 		default:
-			w := p.addWorker(id, c.Host, task.Spec.Request.GPUs)
-			w.Class = class
-			p.inbox = append(p.inbox, w.WorkerUpdated)
+			p.startWorker(id, c.Host, task.Spec)
 		}
 	case c.Action == work.Stop && p.workers[id] != nil:
 		p.inbox = append(p.inbox, schedule.WorkerPreempted{Worker: id, Deadline: p.now.Add(c.Grace)})
@@ -153,11 +155,34 @@ func (p *pool) execute(c work.Command) {
 	}
 }
 
+// startWorker lets a worker join once its host has.
+func (p *pool) startWorker(id work.TaskID, host string, spec *work.Spec) {
+	if p.hostReadyAt[host] == 0 {
+		p.hostReadyAt[host] = p.now.Add(p.costs.NodeDelay)
+	}
+	if wait := p.hostReadyAt[host].Sub(p.now); wait > 0 {
+		p.after(wait, func() { p.startWorker(id, host, spec) })
+	} else if _, wanted := p.running[id]; wanted {
+		w := p.addWorker(id, host, spec.Request.GPUs)
+		w.Class = spec.Name
+		p.inbox = append(p.inbox, w.WorkerUpdated)
+	}
+}
+
+// releaseHosts gives the hosts without workers back to the autoscaler.
+func (p *pool) releaseHosts() {
+	workers := slices.Collect(maps.Values(p.workers))
+	maps.DeleteFunc(p.hostReadyAt, func(host string, at work.Time) bool {
+		return at < p.now && !slices.ContainsFunc(workers, func(w *simWorker) bool { return w.Host == host })
+	})
+}
+
 // release ends a worker.
 func (p *pool) release(id work.TaskID) {
 	p.after(0, func() {
 		p.apply(engine.ProcessExited{Owner: p.running[id]})
 		p.removeWorker(id)
+		p.releaseHosts()
 	})
 }
 
@@ -168,8 +193,10 @@ func (p *pool) Workers() (all []control.Worker) {
 	for _, w := range workers {
 		if failed := w.State == work.Failed; failed || !w.State.Terminal() {
 			p.workerIDs = append(p.workerIDs, w.ID)
+			hasHost := p.hostReadyAt[w.Part.Host] <= p.now // Until then it would be queued.
 			all = append(all, control.Worker{
-				ID: w.ID, Class: w.Spec.Name, Starting: w.HoldsResources, Running: w.State == work.StateRunning, Failed: failed, Reason: w.Reason,
+				ID: w.ID, Class: w.Spec.Name, Failed: failed, Reason: w.Reason,
+				Starting: w.HoldsResources && hasHost, Running: w.State == work.StateRunning && hasHost,
 			})
 		}
 	}

@@ -2,6 +2,7 @@ package serving
 
 import (
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -11,7 +12,7 @@ const (
 	TeamWarmUp = 30 * time.Minute
 )
 
-// Scenario is a benchmark on a fixed number of GPUs, from a cold start.
+// Scenario is a benchmark on at most so many GPUs, from a cold start.
 type Scenario struct {
 	Name     string
 	Target   float64 // share of good requests after the warm-up; 0 for none
@@ -22,8 +23,18 @@ type Scenario struct {
 
 type generator func(seed uint64) (*Traffic, ClusterConfig, error)
 
-// Scenarios returns the teams, the offices and the clusters.
-func Scenarios() []Scenario {
+// Scenarios returns the teams, the offices and the clusters, on owned and on autoscaled GPUs.
+func Scenarios() []Scenario { return slices.Concat(ownedScenarios(), autoscaledScenarios()) }
+
+// Seeds returns the seeds from first on whose worst result is published. Those above 200 were never used for tuning.
+func (s Scenario) Seeds(first uint64) []uint64 {
+	if strings.HasPrefix(s.Name, "autoscaled") {
+		return []uint64{first, first + 1, first + 2, first + 200, first + 201}
+	}
+	return []uint64{first, first + 1, first + 100}
+}
+
+func ownedScenarios() []Scenario {
 	pods := ClusterConfig{HostMiB: 2000 << 10, Pods: true, Unmeasured: true}
 	production := h100(208, 2000,
 		Group{3, "8b", "conv", 16, 24}, Group{5, "8b", "conv", 0.8, 4}, Group{20, "8b", "conv", DefaultRatePerModel, 1},
