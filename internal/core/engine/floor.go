@@ -301,8 +301,11 @@ func (pl *placer) checkPinned(p *pool, s *work.Spec) error {
 }
 
 // awaitsQuiet reports whether a task gets workers of the floor only after work.FloorQuiet. Models go on beside a small
-// slice, so it does not end a conversation.
-func (pl *placer) awaitsQuiet(t *Task) bool { return pl.pools.hasFloor(t.pool) && pl.minMilli(t) > 500 }
+// slice, and beside a borrower that leaves them the GPUs that they need, so neither ends a conversation.
+func (pl *placer) awaitsQuiet(t *Task) bool {
+	takesOnlyUnneeded := pl.mayBorrowFloor(t) && len(pl.keptFrom(t, t.pool)) > 0 && !pl.oversized(t)
+	return pl.pools.hasFloor(t.pool) && pl.minMilli(t) > 500 && !takesOnlyUnneeded
+}
 
 // describeOversized says what happens to a task that cannot fit beside the floor, or returns "" for any other.
 func (pl *placer) describeOversized(t *Task) string {
