@@ -39,7 +39,6 @@ type Controller struct {
 
 	floors  map[string]*floor // by pool
 	models  map[string]*schedule.Model
-	open    map[schedule.RequestID]openRequest
 	classOf map[work.TaskID]*class // of the workers that the scheduler knows
 	shareAt work.Time              // when share runs next
 }
@@ -49,7 +48,7 @@ func New(s *schedule.Scheduler, pool Pool) *Controller {
 	return &Controller{
 		Scheduler: s, pool: pool, classes: map[string]*class{}, leaving: map[work.TaskID]bool{},
 		floors: map[string]*floor{}, models: map[string]*schedule.Model{},
-		open: map[schedule.RequestID]openRequest{}, classOf: map[work.TaskID]*class{},
+		classOf: map[work.TaskID]*class{},
 	}
 }
 
@@ -100,13 +99,8 @@ func (c *Controller) apply(ev schedule.Event) {
 	for _, command := range c.Scheduler.Step(c.now, ev) {
 		switch command := command.(type) {
 		case schedule.SetDesiredWorkers:
-			c.class(command.Class).desired, c.stale = command.Workers, true
-		case schedule.DispatchRequest:
-			if r, ok := c.open[command.Request]; ok {
-				r.floor.countDispatch(c.now, r)
-			}
-		case schedule.RejectRequest:
-			delete(c.open, command.Request)
+			cl := c.class(command.Class)
+			cl.desired, cl.spare, c.stale = command.Workers, command.Spare, true
 		case schedule.ReleaseWorker:
 			c.setLeaving(command.Worker)
 		}

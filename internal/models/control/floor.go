@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"maps"
 	"math"
 	"slices"
@@ -17,12 +18,12 @@ const (
 	busyAfter   = 15 * time.Minute   // Models without a pause for this long are unlikely to have one soon.
 
 	regularMinutes  = 15        // A shorter peak is over before a job would have ended for it.
-	settleMinutes   = 45        // Engines take this long to spread over a new GPU, and the miss rate to follow.
+	triedMinutes    = 3         // A model with requests in no more minutes has only been tried.
+	shortWeight     = 5         // A minute in which the models lack half their GPUs counts so many times, since their users are waiting.
+	personalRate    = 0.05      // One person sends at most so many requests a second.
 	regularShare    = 0.06      // Most requests are still good in the minutes with a higher need.
 	restoredMinutes = 500       // A floor from before a restart weighs as much as a working day.
 	minuteDecay     = 1 - 1/3e3 // The memory is about a working week of minutes with requests.
-	peakDeviations  = 1.0       // Requests can wait for a swap, so the GPUs need not cover rarer overlaps.
-	maxMissRate     = 0.04      // This is just within the goal of 95 % good requests.
 	burstRequests   = 50        // A person sends fewer in a quarter of an hour.
 	frontEndDays    = 3         // A key that sends most requests on this many days stands for many people.
 )
@@ -36,10 +37,9 @@ type floor struct {
 	minutes  []float64   // minutes[n] counts the minutes with requests in which more than n GPUs were needed
 	neededAt []work.Time // neededAt[n] is when more than n GPUs were last needed, bursts included
 
-	size          int                  // as last returned
-	filledMinutes int                  // minutes with requests since the models last had fewer GPUs than that
-	servedSince   map[string]work.Time // by model, its first answer since the floor could last be lent
-	served, late  int                  // requests in this minute, and those that waited too long for a model that had answered
+	size     int      // as last returned
+	regular  []string // the models that it was for
+	lastNeed int      // theirs, in the last minute with requests
 
 	modelUsedAt map[string]work.Time
 	requests    load.Counter
@@ -59,9 +59,10 @@ type caller struct {
 type poolLoad struct {
 	models        []schedule.Demand
 	held, desired float64
-	missRate      float64
 	empty         []work.TaskID // workers without engines
 	busy          bool
+
+	need func(models []string, maxRate float64) float64 // see schedule.Scheduler.NeededFor
 }
 
 func (l poolLoad) pinnedWorkers() (ids []work.TaskID) {
@@ -75,21 +76,21 @@ func (l poolLoad) pinnedWorkers() (ids []work.TaskID) {
 }
 
 func newFloor(now work.Time) *floor {
-	return &floor{began: now, idleAt: now, modelUsedAt: map[string]work.Time{}, callers: map[[2]string]*caller{}, servedSince: map[string]work.Time{}}
+	return &floor{began: now, idleAt: now, modelUsedAt: map[string]work.Time{}, callers: map[[2]string]*caller{}}
 }
 
 // restore continues from the floor of the server's last run.
 func (f *floor) restore(stored *work.Floor) {
 	if !f.restored && stored != nil {
 		f.usedAt, f.request, f.minutes = max(f.usedAt, stored.UsedAt), stored.Request, slices.Repeat([]float64{restoredMinutes}, stored.GPUs)
+		for _, name := range stored.Models {
+			f.modelUsedAt[name] = max(f.modelUsedAt[name], stored.UsedAt)
+		}
 	}
 	f.restored = true
 }
 
 func (f *floor) count(now work.Time, r schedule.RequestArrived) {
-	if now > f.usedAt.Add(lendAfter) {
-		clear(f.servedSince)
-	}
 	f.usedAt, f.modelUsedAt[r.Model] = now, now
 	f.requests.Add(now)
 	if r.Backlog {
@@ -105,17 +106,6 @@ func (f *floor) count(now work.Time, r schedule.RequestArrived) {
 	}
 	c.byModel[r.Model].Add(now)
 	c.lastAt = now
-}
-
-// countDispatch notes how long a request has waited. The scheduler's miss rate leaves out cold starts, but a model that
-// goes cold in the middle of a day lacks memory.
-func (f *floor) countDispatch(now work.Time, r openRequest) {
-	f.served++
-	if since, ok := f.servedSince[r.model]; !ok {
-		f.servedSince[r.model] = now
-	} else if r.arrived > since && now > r.due {
-		f.late++
-	}
 }
 
 // inBurst reports whether the load estimates are dominated by a batch or by one user. A key stands for many users, as
@@ -146,24 +136,22 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 		f.usedAt, f.minutes = now, []float64{restoredMinutes}
 	}
 	out := &work.Floor{UsedAt: f.usedAt - f.usedAt%work.Time(time.Hour), PinnedWorkers: l.pinnedWorkers(), EmptyWorkers: l.empty, Request: l.models[0].Class.Request}
-	var used, pinned []schedule.Demand
-	most, pinnedGPUs, widest := 0.0, 0.0, 0
-	for _, d := range l.models {
-		if d.Class.Request.NeedsNoGPU() {
-			continue
-		}
+	used := slices.DeleteFunc(slices.Clone(l.models), func(d schedule.Demand) bool { return !f.counts(now, d) })
+	pinned := slices.DeleteFunc(slices.Clone(used), func(d schedule.Demand) bool { return !d.Pinned })
+	regular := slices.DeleteFunc(slices.Clone(used), func(d schedule.Demand) bool { return !d.Pinned && d.Minutes <= triedMinutes })
+	least, most, pinnedGPUs := oneWorkerEach(regular), 0.0, 0.0
+	for _, d := range used {
 		most += float64(d.MaxReplicas*d.Class.Milli) / 1000
 		if d.Pinned {
-			pinned, pinnedGPUs = append(pinned, d), pinnedGPUs+d.AwakeGPUs
+			pinnedGPUs += d.AwakeGPUs
 		}
-		if at, ok := f.modelUsedAt[d.Name]; d.Pinned || ok && now < at.Add(floorMemory) {
-			used = append(used, d)
-		} else if len(f.modelUsedAt) > 0 || d.Class.Request.GPUs != f.request.GPUs { // After a restart, the stored width stays.
-			continue
-		}
-		if d.Class.Milli > widest {
-			widest, out.Request = d.Class.Milli, d.Class.Request
-		}
+	}
+	byWidth := func(a, b schedule.Demand) int { return a.Class.Milli - b.Class.Milli }
+	if len(regular) > 0 {
+		out.Request = slices.MaxFunc(regular, byWidth).Class.Request
+	} else if len(used) > 0 { // A new endpoint must be able to go on answering.
+		narrowest := slices.MinFunc(used, byWidth)
+		out.Request, least = narrowest.Class.Request, oneWorkerEach([]schedule.Demand{narrowest})
 	}
 	out.PinnedGPUs = max(oneWorkerEach(pinned), ceil(pinnedGPUs))
 	if !l.busy {
@@ -171,9 +159,9 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 	}
 	out.Busy = now > f.idleAt.Add(busyAfter)
 
-	least := oneWorkerEach(used)
+	f.setRegular(now, regular, l)
 	if f.usedAt > f.sampledAt && now >= f.sampledAt.Add(time.Minute) {
-		f.sample(now, max(f.correct(need(used, l), used, l), least), ceil(l.desired))
+		f.sample(now, l)
 	}
 	if f.usedAt == 0 || now > f.usedAt.Add(floorMemory) {
 		f.minutes = nil
@@ -189,28 +177,8 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 	return out
 }
 
-// correct adjusts an estimate by how requests have fared in the last minute, and rounds it up to whole workers.
-func (f *floor) correct(gpus int, used []schedule.Demand, l poolLoad) int {
-	if f.filledMinutes++; ceil(l.held) < f.size {
-		f.filledMinutes = 0
-	}
-	switch misses := max(l.missRate, float64(f.late)/float64(max(f.served, 1))) > maxMissRate; {
-	case misses && f.filledMinutes > settleMinutes:
-		gpus = max(gpus, f.size+1)
-	case l.missRate > maxMissRate/2 && f.filledMinutes <= settleMinutes: // Overload inflates the estimate by up to a fifth.
-		gpus = min(gpus, f.size)
-	case !misses && f.served > 0 && len(f.servedSince) > len(used)/2: // The GPUs in use are enough.
-		gpus = min(gpus, ceil(l.held))
-	}
-	width := max(gpus, 1)
-	for _, d := range used {
-		width = min(width, max(d.Class.Milli/1000, 1))
-	}
-	return (gpus + width - 1) / width * width
-}
-
-// regularNeed is the most GPUs that were needed in enough minutes. A GPU stays in the floor with half as many, since it
-// prevents the misses that showed the need for it.
+// regularNeed is the most GPUs that were needed in enough minutes. A GPU stays in the floor with half as many, so that
+// the floor does not flap.
 func (f *floor) regularNeed() int {
 	for n, minutes := range f.minutes {
 		if n < f.size && n > 0 {
@@ -223,36 +191,55 @@ func (f *floor) regularNeed() int {
 	return len(f.minutes)
 }
 
-// sample records a minute with requests.
-func (f *floor) sample(now work.Time, need, desired int) {
-	f.sampledAt, f.served, f.late = now, 0, 0
-	recent := slices.Repeat([]work.Time{f.usedAt}, max(need, desired))
-	f.neededAt = append(recent, f.neededAt[min(len(recent), len(f.neededAt)):]...)
-	if f.inBurst(now) {
-		return
+// counts reports whether GPUs are kept for a model. A wide one that has only been tried counts while it has its GPUs.
+func (f *floor) counts(now work.Time, d schedule.Demand) bool {
+	at, asked := f.modelUsedAt[d.Name]
+	if len(f.modelUsedAt) == 0 && len(f.minutes) > 0 { // An earlier release did not store for which models.
+		at, asked = f.usedAt, d.Class.Request.GPUs <= max(f.request.GPUs, 1) || len(d.Workers) > 0
+	} else if d.Minutes <= triedMinutes && d.Class.Milli > 1000 && len(d.Workers) == 0 {
+		asked = false
 	}
-	f.minutes = append(f.minutes, make([]float64, max(need-len(f.minutes), 0))...)
-	for n := range f.minutes {
-		if f.minutes[n] *= minuteDecay; n < need {
-			f.minutes[n]++
-		}
+	return !d.Class.Request.NeedsNoGPU() && (d.Pinned || asked && !d.Unloaded && now < at.Add(floorMemory))
+}
+
+// need is the GPUs that the plan gives the regular models. One user's burst counts as a person's requests.
+func (f *floor) need(now work.Time, l poolLoad) int {
+	if f.inBurst(now) {
+		return ceil(l.need(f.regular, personalRate))
+	}
+	return ceil(l.need(f.regular, math.Inf(1)))
+}
+
+// setRegular notes the models that are in regular use. If one has left, the past minutes lose what it needed.
+func (f *floor) setRegular(now work.Time, regular []schedule.Demand, l poolLoad) {
+	before := f.regular
+	f.regular = nil
+	for _, d := range regular {
+		f.regular = append(f.regular, d.Name)
+	}
+	if slices.ContainsFunc(before, func(name string) bool { _, stays := slices.BinarySearch(f.regular, name); return !stays }) {
+		need := f.need(now, l)
+		freed := max(cmp.Or(f.lastNeed, f.size)-need, 0)
+		f.minutes, f.lastNeed = slices.Delete(f.minutes, min(need, len(f.minutes)), min(need+freed, len(f.minutes))), need
 	}
 }
 
-// need is the GPUs that hold all sleeping engines, and those that are usually awake at once. The autoscaler takes more
-// if it can, so what it wants is only an upper bound.
-func need(used []schedule.Demand, l poolLoad) int {
-	var asleep, mean, variance, largest float64
-	for _, d := range used {
-		wake, duty := max(d.AwakeGPUs-d.AsleepGPUs, 0), min(d.DutyCycle, 1)
-		if d.Pinned {
-			duty = 1
-		}
-		asleep, largest = asleep+d.AsleepGPUs, max(largest, wake)
-		mean, variance = mean+duty*wake, variance+duty*(1-duty)*wake*wake
+// sample records a minute with requests.
+func (f *floor) sample(now work.Time, l poolLoad) {
+	f.sampledAt, f.lastNeed = now, f.need(now, l)
+	recent := slices.Repeat([]work.Time{f.usedAt}, max(f.lastNeed, ceil(l.desired), 1))
+	f.neededAt = append(recent, f.neededAt[min(len(recent), len(f.neededAt)):]...)
+	weight := 1.0
+	if float64(f.lastNeed) >= 2*l.held {
+		weight = shortWeight
 	}
-	gpus := asleep + max(largest, mean+peakDeviations*math.Sqrt(variance))
-	return ceil(min(gpus, max(l.desired, l.held)))
+	f.minutes = append(f.minutes, make([]float64, max(f.lastNeed-len(f.minutes), 0))...)
+	for n := range f.minutes {
+		f.minutes[n] *= minuteDecay
+		if n < f.lastNeed {
+			f.minutes[n] += weight
+		}
+	}
 }
 
 // oneWorkerEach is the GPUs of one worker for each class of these models that cannot use another's workers.

@@ -15,7 +15,8 @@ const monday = work.Time(1000 * time.Hour)
 // threeGPUs is the load of a model whose three replicas are always busy.
 func threeGPUs() poolLoad {
 	m := &schedule.Model{Name: "m", MaxReplicas: 4, Class: schedule.Class{Name: "1", Milli: 1000, Request: work.Request{GPUs: 1}}}
-	return poolLoad{models: []schedule.Demand{{Model: m, AwakeGPUs: 3, DutyCycle: 1}}, held: 3, desired: 4}
+	need := func(models []string, maxRate float64) float64 { return 3 * min(maxRate, 1) * float64(len(models)) }
+	return poolLoad{models: []schedule.Demand{{Model: m, AwakeGPUs: 3, Minutes: 10}}, held: 3, desired: 4, need: need}
 }
 
 func (f *floor) serve(from work.Time, length time.Duration, users int, batch bool) (last *work.Floor) {
@@ -67,19 +68,16 @@ func TestFloorIsLentAndForgotten(t *testing.T) {
 func TestFloorCoversPinnedModelsAndTheWidestInUse(t *testing.T) {
 	demand := func(name string, gpus int, fallbacks ...string) schedule.Demand {
 		class := schedule.Class{Name: fmt.Sprint(gpus), Milli: 1000 * gpus, Request: work.Request{GPUs: gpus}}
-		return schedule.Demand{Model: &schedule.Model{Name: name, MaxReplicas: 1, Class: class, FallbackClasses: fallbacks}, AwakeGPUs: 0.5}
+		return schedule.Demand{Model: &schedule.Model{Name: name, MaxReplicas: 1, Class: class, FallbackClasses: fallbacks}, AwakeGPUs: 0.5, Minutes: 10}
 	}
 	pinned := demand("pinned", 1, "2", "4")
 	pinned.Pinned, pinned.Workers = true, []work.TaskID{7}
 	f := newFloor(monday)
 	f.count(monday, schedule.RequestArrived{Model: "wide"})
 	f.count(monday, schedule.RequestArrived{Model: "on the CPU"})
-	got := f.update(monday, poolLoad{models: []schedule.Demand{pinned, demand("wide", 2, "4"), demand("unused", 4), demand("on the CPU", 0)}})
+	got := f.update(monday, poolLoad{need: threeGPUs().need, models: []schedule.Demand{pinned, demand("wide", 2, "4"), demand("unused", 4), demand("on the CPU", 0)}})
 	unittest.Equal(t, "GPUs, pinned GPUs, width", []int{got.GPUs, got.PinnedGPUs, got.Request.GPUs}, []int{2, 1, 2})
 	unittest.Equal(t, "pinned workers", got.PinnedWorkers, pinned.Workers)
-
-	pinned.AwakeGPUs = 1
-	unittest.Equal(t, "the need of three idle pinned models", need([]schedule.Demand{pinned, pinned, pinned}, poolLoad{desired: 8}), 3)
 }
 
 func TestWorkersOfAnEarlierReleaseGetAFloor(t *testing.T) {
@@ -93,15 +91,46 @@ func TestModelsAreBusyUntilTheyPause(t *testing.T) {
 	}
 }
 
-func TestColdStartsRaiseOnlyAFloorThatIsFilled(t *testing.T) {
-	for held, want := range map[float64]int{2: 3, 1: 2} {
-		f := newFloor(monday)
-		f.size, f.filledMinutes = 2, settleMinutes
-		for i := range 2 {
-			arrived := monday.Add(time.Duration(i) * time.Hour)
-			f.countDispatch(arrived.Add(time.Minute), openRequest{f, "m", arrived, arrived.Add(minLateWait)})
+// ask sends a request to each model in each of some minutes, and returns the floor.
+func (f *floor) ask(l poolLoad, minutes int) int {
+	for range minutes {
+		now := max(f.usedAt, monday).Add(time.Minute)
+		for _, d := range l.models {
+			f.count(now, schedule.RequestArrived{Model: d.Name})
 		}
-		unittest.Equal(t, "late requests, without the day's first", f.late, 1)
-		unittest.Equal(t, fmt.Sprint("the need with ", held), f.correct(2, threeGPUs().models, poolLoad{held: held}), want)
+		f.update(now, l)
+	}
+	return f.size
+}
+
+func twoModels() poolLoad {
+	l := threeGPUs()
+	l.models = append(l.models, l.models[0])
+	l.models[1].Model = new(*l.models[0].Model)
+	l.models[1].Name = "other"
+	return l
+}
+
+func TestFloorGrowsWhenJobsCameFirst(t *testing.T) {
+	l := threeGPUs()
+	l.held = 1
+	unittest.Equal(t, "floor", newFloor(monday).ask(l, 4), 3)
+}
+
+func TestOneTryDoesNotRaiseTheFloor(t *testing.T) {
+	for _, workers := range [][]work.TaskID{nil, {2}} {
+		l := twoModels()
+		l.models[1].Class, l.models[1].Minutes, l.models[1].Workers = schedule.Class{Name: "4", Milli: 4000, Request: work.Request{GPUs: 4}}, 1, workers
+		unittest.Equal(t, fmt.Sprint("floor with workers ", workers), newFloor(monday).ask(l, 1), 1)
+	}
+}
+
+func TestUnloadAndRemovalLowerTheFloor(t *testing.T) {
+	unloaded := twoModels()
+	unloaded.models[1].Unloaded = true
+	for _, l := range []poolLoad{unloaded, threeGPUs()} {
+		f := newFloor(monday)
+		unittest.Equal(t, "before", f.ask(twoModels(), 60), 6)
+		unittest.Equal(t, "afterwards", f.update(f.usedAt, l).GPUs, 3)
 	}
 }

@@ -59,17 +59,18 @@ type Shortage struct {
 type class struct {
 	schedule.Class
 	Shortage
-	desired    int
-	submitting bool
-	blocked    bool        // whether it waits for GPUs, as the scheduler was last told
-	retryAt    work.Time   // the end of its backoff; 0 if there is none
-	lastFailed work.TaskID // the newest worker whose failure has led to a backoff
-	forgiven   work.TaskID // the failures of workers up to this one do not count
+	desired, spare int // see schedule.SetDesiredWorkers
+	submitting     bool
+	blocked        bool        // whether it waits for GPUs, as the scheduler was last told
+	retryAt        work.Time   // the end of its backoff; 0 if there is none
+	lastFailed     work.TaskID // the newest worker whose failure has led to a backoff
+	forgiven       work.TaskID // the failures of workers up to this one do not count
 
-	starved  bool      // as the scheduler was last told
-	lost     int       // workers that tasks took, and that have not been replaced
-	rewarmAt work.Time // when one of those is replaced if its GPUs stay free
-	rewarmTo int       // the number of workers with that replacement; 0 unless it is starting
+	starved    bool      // as the scheduler was last told
+	lost       int       // workers that tasks took, and that have not been replaced
+	rewarmAt   work.Time // when one of those is replaced if its GPUs stay free
+	rewarmTo   int       // the number of workers with that replacement; 0 unless it is starting
+	triedSpare bool      // the last spare worker has not come
 }
 
 // SubmitBackoff is the wait after the pool refused a worker, or one failed. It doubles with each failure.

@@ -28,8 +28,6 @@ const (
 	// MinIdle is how long a worker must have had no request before a task may get its GPUs, where work.FloorQuiet does not
 	// apply. It outlasts the pauses of a client that sends one request after another.
 	MinIdle = 10 * time.Second
-	// minLateWait tells a cold start from a swap.
-	minLateWait = 10 * time.Second
 	// rewarmDelay outlasts the gap between two jobs of a script.
 	rewarmDelay = 3 * time.Second
 )
@@ -71,11 +69,23 @@ func (c *Controller) share() {
 				c.apply(schedule.DrainWorker{Worker: id, Reason: why})
 			}
 		}
-		for _, name := range slices.Sorted(maps.Keys(c.classes)) {
-			if cl := c.classes[name]; cl.Pool == pool && !c.Autoscaled {
-				c.reportStarved(cl)
-				c.rewarm(cl, load.models)
+		if !c.Autoscaled {
+			c.useSpareGPUs(pool, load.models)
+		}
+	}
+}
+
+// useSpareGPUs offers free GPUs to one class at a time. The widest goes first, since it needs adjacent ones.
+func (c *Controller) useSpareGPUs(pool string, models []schedule.Demand) {
+	widestFirst := func(a, b *class) int { return cmp.Or(b.Milli-a.Milli, cmp.Compare(a.Name, b.Name)) }
+	taken := false
+	for _, cl := range slices.SortedFunc(maps.Values(c.classes), widestFirst) {
+		if cl.Pool == pool {
+			c.reportStarved(cl)
+			if !taken {
+				c.rewarm(cl, models)
 			}
+			taken = taken || cl.rewarmTo > 0
 		}
 	}
 }
@@ -84,7 +94,7 @@ func (c *Controller) share() {
 func (f *floor) keptFor(now work.Time, l poolLoad) (models []string, until work.Time) {
 	until = (f.usedAt - f.usedAt%work.Time(time.Hour)).Add(floorMemory + time.Hour)
 	for _, d := range l.models {
-		if at, ok := f.modelUsedAt[d.Name]; !d.Class.Request.NeedsNoGPU() && (d.Pinned || ok && now < at.Add(floorMemory)) {
+		if f.counts(now, d) {
 			models = append(models, d.Name)
 		}
 	}
@@ -96,7 +106,8 @@ func (f *floor) keptFor(now work.Time, l poolLoad) (models []string, until work.
 }
 
 func (c *Controller) loadOf(pool string, idle []work.TaskID) (l poolLoad) {
-	l.models, l.missRate = c.Demands(pool)
+	l.models = c.Demands(pool)
+	l.need = func(models []string, maxRate float64) float64 { return c.NeededFor(pool, models, maxRate) }
 	heldMilli, desiredMilli, pinned := 0, 0, l.pinnedWorkers()
 	hasEngines := map[work.TaskID]bool{}
 	for _, d := range l.models {
@@ -130,32 +141,28 @@ func (c *Controller) reportStarved(cl *class) {
 	}
 }
 
-// rewarm asks for a worker in place of one that a task took, if models have been cold since. Such a worker is never
-// queued, so it preempts no task.
+// rewarm asks for a spare worker: one that the plan could use, or one in place of a worker that a task took, if models
+// have been cold since. Such a worker is never queued, so it preempts no task.
 func (c *Controller) rewarm(cl *class, models []schedule.Demand) {
 	cold := func(d schedule.Demand) bool {
 		return d.Cold && (d.Class.Name == cl.Name || slices.Contains(d.FallbackClasses, cl.Name))
 	}
+	workers := 0
+	for id, other := range c.classOf { // map order is irrelevant: it only counts
+		if other == cl && !c.leaving[id] {
+			workers++
+		}
+	}
+	wanted := cl.spare > 0 && workers < cl.desired+cl.spare || cl.lost > 0 && slices.ContainsFunc(models, cold)
 	switch {
-	case cl.lost == 0 || cl.rewarmTo > 0 || len(cl.Pending) > 0 || !slices.ContainsFunc(models, cold) || !c.Sharing.HasSpareGPUs(cl.Pool, cl.Request):
+	case !wanted || cl.rewarmTo > 0 || len(cl.Pending) > 0 || !c.Sharing.HasSpareGPUs(cl.Pool, cl.Request):
 		cl.rewarmAt = 0
-	case cl.rewarmAt == 0 || c.now < cl.rewarmAt:
+	case (cl.lost > 0 || cl.triedSpare) && (cl.rewarmAt == 0 || c.now < cl.rewarmAt):
 		cl.rewarmAt = cmp.Or(cl.rewarmAt, c.now.Add(rewarmDelay))
 		c.shareAt = min(c.shareAt, cl.rewarmAt)
 	default:
-		cl.rewarmTo, c.stale = 1, true
-		for id, other := range c.classOf { // map order is irrelevant: it only counts
-			if other == cl && !c.leaving[id] {
-				cl.rewarmTo++
-			}
-		}
+		cl.rewarmTo, cl.rewarmAt, cl.triedSpare, c.stale = workers+1, 0, true, true
 	}
-}
-
-type openRequest struct {
-	floor        *floor
-	model        string
-	arrived, due work.Time
 }
 
 // observe notes what an event means for the floors.
@@ -188,20 +195,17 @@ func (c *Controller) observe(ev schedule.Event) {
 			if cl := c.class(m.Class.Name); cl.starved { // A task may just have ended.
 				c.reportStarved(cl)
 			}
-			if m.TTL == 0 { // Otherwise its cold starts are the admin's choice.
-				c.open[ev.Request] = openRequest{f, m.Name, c.now, c.now.Add(max(m.TTFT, minLateWait))}
-			}
 		}
-	case schedule.RequestFinished:
-		delete(c.open, ev.Request)
 	case schedule.WorkerUpdated:
 		if cl := c.class(ev.Class); c.classOf[ev.ID] == nil {
-			c.classOf[ev.ID], cl.lost, cl.rewarmTo = cl, max(cl.lost-1, 0), 0
+			c.classOf[ev.ID], cl.lost, cl.rewarmTo, cl.triedSpare = cl, max(cl.lost-1, 0), 0, false
 		}
 	case schedule.WorkerPreempted:
 		if cl := c.classOf[ev.Worker]; cl != nil && !c.leaving[ev.Worker] {
 			cl.lost++
 		}
+	case schedule.UnloadModel:
+		c.Poll()
 	case schedule.WorkerExited:
 		delete(c.classOf, ev.Worker)
 	}

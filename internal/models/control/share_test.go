@@ -73,7 +73,6 @@ func TestFloorIsStoredOnceTheCoreIsFree(t *testing.T) {
 	p.step(schedule.WorkerUpdated{ID: 2, Class: "1"})
 	unittest.Equal(t, "afterwards", p.floors[""].GPUs, 1)
 	unittest.Equal(t, "empty workers", p.floors[""].EmptyWorkers, []work.TaskID{2})
-	unittest.Equal(t, "models that have answered", p.c.floors[""].servedSince, map[string]work.Time{"m": monday})
 }
 
 func TestAutoscaledPoolKeepsNoEmptyGPU(t *testing.T) {

@@ -127,7 +127,7 @@ func (s *Scheduler) shedLoad(m *model) {
 	}
 
 	// Decide how long a request may wait before the model counts as overloaded.
-	warmedUpAt := max(m.rolledOutAt, s.rollingAt) // The shortage that a rollout causes will pass.
+	warmedUpAt := m.rolledOutAt // The shortage that a rollout causes will pass.
 	waitBeforeShedding := m.TTFT
 	if 2*len(m.queue) < m.outstandingRequests { // A queue that is shorter than the batch may be a burst that passes.
 		waitBeforeShedding *= burstPatience
@@ -138,6 +138,9 @@ func (s *Scheduler) shedLoad(m *model) {
 		}
 		coldStart := m.timesOn(e.worker).Start
 		warmedUpAt = max(warmedUpAt, e.readyAt.Add(coldStart))
+		if m.replicas.Suffice && e.coldStart && m.RequestSeconds() > 0 { // The backlog of its start will drain.
+			warmedUpAt = max(warmedUpAt, e.readyAt.Add(backlogStarts*coldStart))
+		}
 		if m.Memory.HasResizableKVCache() && e.awakeFootprint() < e.worker.capacity()*2/3 {
 			// The engine may still be restarted with a larger cache.
 			waitBeforeShedding = max(waitBeforeShedding, m.TTFT+2*coldStart)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/layout"
 	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
@@ -61,20 +62,6 @@ func (w *worker) mayPrewarm(now work.Time) bool { return !w.busy() && w.mayPrewa
 
 func (m *model) awaitsPrewarm() bool { return len(m.engines) == 0 && !m.unloaded && m.TTL == 0 }
 
-// lacksRoomToPrewarm reports whether models are still cold after a lull, in which they could have started. It holds once
-// after each start, so that a GPU that is not granted or does not help is not asked for again and again.
-func (c *class) lacksRoomToPrewarm(now work.Time) bool {
-	var lastStart work.Time
-	for _, w := range c.workers {
-		lastStart = max(lastStart, w.startProgressAt)
-		if w.busy() || len(w.engines) == 0 || now < max(w.lastUsed, lastStart).Add(lullTime) {
-			return false
-		}
-	}
-	return lastStart > max(c.spareUntil.Add(-spareSlotTime), 0) &&
-		slices.ContainsFunc(c.models, func(m *model) bool { return m.awaitsPrewarm() && m.failures == 0 })
-}
-
 // candidate is a background start, and its gain: a score of how useful it would be.
 type candidate struct {
 	*engine
@@ -86,7 +73,8 @@ func (s *Scheduler) planBackground() {
 	var all []candidate
 	for _, m := range s.backgroundModels() {
 		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.Started() })
-		if i < 0 {
+		s.retireSpareReplica(m)
+		if i < 0 || m.wantsReplica() && m.engines[i].startProgressing() {
 			all = append(all, s.candidates(m)...)
 			continue
 		}
@@ -160,18 +148,22 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	}
 
 	quiet := func(gpus slot) bool {
-		return m.class.ownsOrBorrows(gpus.worker) && !gpus.contended() && !slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.Started() })
+		return gpus.worker.surplusSince == 0 && m.class.ownsOrBorrows(gpus.worker) && !gpus.contended() &&
+			!slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.Started() })
 	}
 	for _, gpus := range s.shortlist(m, quiet) {
 		w, e := gpus.worker, defaultEngine(gpus, m)
 		interference := e.interference()
 		switch {
-		case w.surplusSince != 0 || m.runsOn(gpus, nil): // The worker is being scaled down, or the model runs here already.
+		case m.runsOn(gpus, nil):
 		case existing == nil && (recent >= minPopularRequests || w.mayPrewarm(s.now) || e.awakeFootprint() <= gpus.freeMiB()):
 			// Prewarm the model. Request counts from earlier runs only break ties.
 			all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.PastRequests))/100 - interference/1000})
-		case m.wantsReplica(s.now) && e.interferesLittle(s.now):
+		case m.wantsReplica() && e.interferesLittle(s.now):
 			all = append(all, candidate{e, 10 - interference})
+		}
+		if m.hasEngine(func(x *engine) bool { return !x.Started() }) { // It replaces one engine at a time.
+			continue
 		}
 		for _, old := range existing {
 			if gain := s.replacementGain(old.engine, e, old.gain, interference); gain > 0 {
@@ -182,14 +174,10 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	return all
 }
 
-// wantsReplica reports whether a model with requests is below its replica limit, and has a replica that is short of KV
-// cache or is busy and missing its SLOs.
-func (m *model) wantsReplica(now work.Time) bool {
+// wantsReplica reports whether a model that runs has fewer replicas than the plan gives it.
+func (m *model) wantsReplica() bool {
 	n := count(m.engines, (*engine).usable)
-	return n > 0 && n < m.MaxReplicas && m.outstandingRequests > 0 && m.hasEngine(func(e *engine) bool {
-		return e.usable() &&
-			(m.calibrateKV(m.historyTokens) > e.kvTokens()*3/4 || m.DutyCycle() > busyDutyCycle && e.missesSLO(now, maxMissRate))
-	})
+	return n > 0 && n < m.replicas.Least
 }
 
 // familyIsWarm reports whether an engine of m's family (models that can share an engine by reloading weights) could load
@@ -225,8 +213,8 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			largestWakeMiB = max(largestWakeMiB, wakeMiB)
 			if other.model.DutyCycle() > mostlyAwake || other.pinned() || other.Started() && !other.CanSleep {
 				busyMiB += wakeMiB
-			} else if e.replaces != nil && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
-				// The other engine is likely to get a request during the start.
+			} else if e.replaces != nil && e.replaces.worker.surplusSince == 0 && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
+				// The other engine is likely to get a request during the start. Giving a worker back is worth that.
 				interruptingMiB = max(interruptingMiB, wakeMiB)
 			}
 		}
@@ -237,7 +225,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			largestWakeMiB = 0
 		}
 		peakMiB := asleepMiB + max(largestWakeMiB, ownWakeMiB+busyMiB+interruptingMiB)
-		if asleepMiB > w.capacity()/sleepMemoryDivisor && m.home == nil && !comesBack || peakMiB > w.capacity() {
+		if float64(asleepMiB) > layout.SleepShare*float64(w.capacity()) && m.home == nil && !comesBack || peakMiB > w.capacity() {
 			return false
 		}
 	}

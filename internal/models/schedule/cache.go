@@ -5,6 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/layout"
 )
 
 // KV cache sizing. An engine's caches are sized when it starts, so resizing means replacing the engine. An engine's
@@ -28,6 +29,9 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	}
 
 	reservedMiB, spareHostMiB := s.reserveForOthers(e)
+	if m.replicas.Alone {
+		reservedMiB = 0
+	}
 	// DeclaredShare comes from --gpus, and is 1 if the user asked for whole GPUs.
 	if m.Memory.DeclaredShare == 1 && len(s.sortedModels) > 1 {
 		reservedMiB = gpus.worker.capacity() // The user declared its size, so reserve the rest for other models.
@@ -37,7 +41,7 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	// true if the engine may have to sleep to make room for other models.
 	footprintMiB, swaps := e.maxFootprintMiB(s.sortedModels), reservedMiB > 0
 	for _, d := range gpus.devices() {
-		share, fits := e.shareOf(e.neighbours(d), reservedMiB)
+		share, fits := e.shareOf(d, reservedMiB)
 		footprintMiB = min(footprintMiB, share)
 		swaps = swaps || !fits
 	}
@@ -54,6 +58,9 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 
 	_, neededFootprintMiB := e.footprints()
 	neededKVMiB := neededFootprintMiB - nonKVMiB
+	if !s.cfg.KeepWarm && !m.replicas.Alone && len(s.sortedModels) > 1 && gpus.worker.class.size() > max(gpus.worker.class.hold, 1) {
+		footprintMiB = min(footprintMiB, max(neededFootprintMiB, e.awakeMiB)) // Other engines will move here.
+	}
 	e.setKVCacheSize(min(
 		footprintMiB-nonKVMiB,            // the KV cache that fills the footprint
 		cmp.Or(m.maxKVMiB, footprintMiB), // the limit learned from running out of memory, if any
@@ -128,74 +135,16 @@ func (e *engine) footprints() (minMiB, neededMiB int64) {
 	return base + e.minKVMiB, min(base+max(e.minKVMiB, m.Memory.TokensMiB(m.kvTokens)), e.worker.capacity())
 }
 
-// shareOf divides a GPU between a new engine of the default size and its neighbours, keeping reservedMiB for engines
-// that may come later. It returns the engine's footprint, and whether all can be awake together with the KV caches that
-// they need.
-//
-// If all fit, the spare memory is divided in proportion to KV cache demand. For example, if two engines of equal demand
-// need 30 GiB each of 80 GiB, the new one gets 40 GiB, provided that the other holds no more than 40. If they do not
-// fit, the engine gets its minimum footprint plus a share of what the neighbours' minimums leave.
-func (e *engine) shareOf(neighbours []*engine, reservedMiB int64) (int64, bool) {
-	minMiB, needed := e.footprints()
-	capacity := e.worker.capacity()
-
-	// Compute how much of the GPU's memory would be left under three assumptions.
-	leftAtNeededSizes := capacity - needed - reservedMiB // left if every engine gets what its load needs
-	leftAtCurrentSizes := capacity                       // left by the neighbours at their current sizes
-	leftAtMinSizes := capacity - minMiB                  // left with e at its minimum and all neighbours asleep
-
-	// An engine's weight is the KV cache that its traffic needs, plus four typical requests.
-	weight := func(x *engine) int64 {
-		return x.model.Memory.TokensMiB(x.model.kvTokens + spareRequests*cost.TypicalRequestTokens)
+// shareOf returns the footprint that layout.CacheShare gives a new engine on one of its GPUs.
+func (e *engine) shareOf(d *device, reservedMiB int64) (mib int64, fits bool) {
+	var all []layout.Occupant
+	for _, x := range append(e.neighbours(d), e) {
+		o, m := x.occupant(), x.model
+		o.CacheWeight = m.Memory.TokensMiB(m.kvTokens + spareRequests*cost.TypicalRequestTokens)
+		o.AwakeMiB, o.MostAsleepMiB = x.awakeFootprint(), max(x.asleepMiB, m.Memory.AsleepMiB())
+		all = append(all, o)
 	}
-	totalWeight, fitTogether := weight(e)+reservedMiB/8, true
-	for _, x := range neighbours {
-		otherMin, otherNeeded := x.footprints()
-		leftAtMinSizes -= x.asleepMiB
-		if otherMin+minMiB > capacity { // The two can never be awake together.
-			asleepMiB := max(x.asleepMiB, x.model.Memory.AsleepMiB()) // The estimate applies again if x's command changes.
-			leftAtNeededSizes -= asleepMiB
-			leftAtCurrentSizes -= asleepMiB
-			fitTogether = false
-			continue
-		}
-		leftAtNeededSizes -= otherNeeded
-		leftAtCurrentSizes -= x.awakeFootprint()
-		totalWeight += weight(x)
-	}
-
-	if leftAtNeededSizes > 16*cost.AsleepOverheadMiB { // It costs little to let a model that is added later sleep here.
-		leftAtNeededSizes -= cost.AsleepOverheadMiB
-	}
-	if leftAtNeededSizes >= 0 {
-		return max(needed, min(needed+leftAtNeededSizes*weight(e)/totalWeight, leftAtCurrentSizes)), fitTogether
-	}
-
-	// Not all fit, so the engines will be swapped. Leave room for all busy neighbours, and for one rarely used
-	// neighbour at a time.
-	wantedExtra := max(needed, e.awakeMiB) - minMiB
-	if e.model.InFlight() > 4*alwaysBusyInFlight { // Its neighbours will move away, and a second resize would be costly.
-		wantedExtra = max(wantedExtra, leftAtMinSizes/2)
-	}
-
-	totalWantedExtra, largestQuietNeighbourMiB := wantedExtra, int64(0)
-	for _, x := range neighbours {
-		switch otherMin, otherNeeded := x.footprints(); {
-		case otherMin-x.asleepMiB > leftAtMinSizes: // It cannot be awake beside e anyway.
-		case x.model.DutyCycle() > busyDutyCycle:
-			leftAtMinSizes -= otherMin - x.asleepMiB
-			totalWantedExtra += otherNeeded - otherMin
-		default:
-			largestQuietNeighbourMiB = max(largestQuietNeighbourMiB, otherMin-x.asleepMiB)
-		}
-	}
-	if largestQuietNeighbourMiB+wantedExtra <= leftAtMinSizes {
-		leftAtMinSizes -= largestQuietNeighbourMiB
-	}
-
-	// Divide what is left in proportion to what e and its busy neighbours want beyond their minimums. If 6 GiB are
-	// left, e wants 4 and they want 8, e gets 2.
-	return minMiB + min(wantedExtra, max(leftAtMinSizes, 0)*wantedExtra/max(totalWantedExtra, 1)), false
+	return layout.CacheShare(all[len(all)-1], all[:len(all)-1], e.worker.capacity(), reservedMiB)
 }
 
 // reserveForOthers returns the memory per GPU that a new engine should leave for models without an engine.

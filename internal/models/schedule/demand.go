@@ -18,20 +18,20 @@ func (ClassStarved) event() {}
 // Demand is what a model needs of its pool.
 type Demand struct {
 	*Model
-	AwakeGPUs  float64 // the memory of its replicas while they are awake
-	AsleepGPUs float64
-	DutyCycle  float64
-	Cold       bool       // it has no engine, and may be prewarmed
-	Workers    []WorkerID // where it has engines
+	AwakeGPUs float64    // the memory of its replicas while they are awake
+	Minutes   int        // in which it has had requests
+	Unloaded  bool       // by an operator or by its TTL, and not requested since
+	Cold      bool       // it has no engine, and may be prewarmed
+	Workers   []WorkerID // where it has engines
 }
 
-// Demands lists the demand of each model, and counts the recent requests of a pool that missed their SLOs.
-func (s *Scheduler) Demands(pool string) (all []Demand, missRate float64) {
+// Demands lists the demand of each of a pool's models, by name.
+func (s *Scheduler) Demands(pool string) (all []Demand) {
 	for _, m := range s.sortedModels {
 		if m.Class.Pool != pool {
 			continue
 		}
-		d := Demand{Model: &m.Model, DutyCycle: m.DutyCycle(), Cold: m.awaitsPrewarm() && !s.cfg.NoPrewarm}
+		d := Demand{Model: &m.Model, Minutes: m.usedMinutes, Unloaded: m.unloaded, Cold: m.awaitsPrewarm() && !s.cfg.NoPrewarm}
 		for _, e := range m.engines {
 			if e.staysOnGPUs() {
 				d.Workers = append(d.Workers, e.worker.ID)
@@ -39,20 +39,9 @@ func (s *Scheduler) Demands(pool string) (all []Demand, missRate float64) {
 		}
 		gpus := float64(max(len(d.Workers), m.MinReplicas, 1)*m.Class.Milli) / 1000
 		d.AwakeGPUs = gpus * min(s.gpuShare(m), 1)
-		if i := slices.IndexFunc(s.workers, m.class.ownsOrBorrows); i >= 0 && m.Memory.CanSleep {
-			d.AsleepGPUs = gpus * float64(m.Memory.AsleepMiB()) / float64(max(s.workers[i].UsableGPUMiB, 1))
-		}
 		all = append(all, d)
 	}
-	late, requests := -1.0, 1.0 // One late request is chance.
-	for _, w := range s.workers {
-		for _, d := range w.devices {
-			if w.class.Pool == pool {
-				late, requests = late+d.sloMisses.Recent(s.now), requests+d.requests.Recent(s.now)
-			}
-		}
-	}
-	return all, late / requests
+	return all
 }
 
 // refuseStarved rejects the requests that have no GPU in sight, unless their model has a wait timeout.

@@ -12,11 +12,11 @@ import (
 func TestDemandsAreThoseOfOnePool(t *testing.T) {
 	w := startedWorld()
 	w.wait(time.Minute)
-	all, _ := w.s.Demands("")
-	if len(all) != 1 || !slices.Equal(all[0].Workers, []WorkerID{1}) || all[0].AsleepGPUs <= 0 || all[0].AwakeGPUs <= all[0].AsleepGPUs {
-		t.Errorf("got %+v, want m on worker 1, with less memory asleep than awake", all)
+	all := w.s.Demands("")
+	if len(all) != 1 || !slices.Equal(all[0].Workers, []WorkerID{1}) || all[0].AwakeGPUs <= 0 {
+		t.Errorf("got %+v, want m on worker 1, with some memory", all)
 	}
-	all, _ = w.s.Demands("other")
+	all = w.s.Demands("other")
 	unittest.Equal(t, "another pool", all, nil)
 }
 

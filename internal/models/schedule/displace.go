@@ -25,7 +25,7 @@ func (d *displacement) caps(other *class) bool { return other != d.class && othe
 // pool may have some of the GPUs free already.
 func (s *Scheduler) advanceDisplacement() {
 	// End the displacement if its class no longer waits for GPUs, or no longer needs any.
-	if d := s.displacement; d != nil && (d.class.awaitingGPUsSince == 0 || s.minSlots(d.class) == 0) {
+	if d := s.displacement; d != nil && (d.class.awaitingGPUsSince == 0 || !s.isActive(d.class)) {
 		if len(d.victims) > 0 {
 			d.victims[0].draining = false
 			s.dueOrSetTimer(s.now + 1) // Run another cycle at once.
@@ -67,7 +67,7 @@ func (s *Scheduler) advanceDisplacement() {
 func (s *Scheduler) beginDisplacement() bool {
 	for _, c := range s.classes {
 		// A class needs GPUs if the pool has none for its next worker, and its models are waiting for that worker.
-		needsGPUs := c.awaitingGPUsSince != 0 && c.slotShortfall != 0 && !c.starved
+		needsGPUs := c.awaitingGPUsSince != 0 && (c.slotShortfall != 0 || c.widens) && !c.starved
 		otherWaitedLonger := s.displacement != nil && s.displacement.class.awaitingGPUsSince <= c.awaitingGPUsSince
 		if !needsGPUs || !s.dueOrSetTimer(max(c.awaitingGPUsSince.Add(blockedGrace), c.nextDisplacementAt)) || otherWaitedLonger {
 			continue
@@ -91,11 +91,8 @@ func (s *Scheduler) beginDisplacement() bool {
 // chooseWorkersToDrain picks the cheapest workers to drain for the needy class, all on one host, or nil.
 //
 // If needy has a model that cannot be placed at all, even busy workers are eligible. If needy is only slow, a worker
-// with engines in use is eligible only if both of these hold:
-//   - Its models can also run on needy's larger workers.
-//   - needy misses many SLOs or lacks host memory.
+// with engines in use is eligible only if the plan trades it for a wider one. A minimum replica is never drained.
 func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
-	lacksMemory := needy.lacksHostMemory(s.now)
 	// Start from all workers, and remove those that must be spared: the function returns true to spare w.
 	candidates := slices.DeleteFunc(slices.Clone(s.workers), func(w *worker) bool {
 		// Draining a worker that needy already uses gains nothing, unless the worker is restricted to certain models
@@ -105,14 +102,12 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 			return true
 		}
 
-		// A worker whose models can move to needy's workers may be drained even while they are in use. needy counts as
-		// failing if it lacks host memory, or if one of its workers misses over 10 % of its SLOs with more than twice
-		// the load of w.
-		failing := lacksMemory || slices.ContainsFunc(needy.workers, func(x *worker) bool {
-			return x.allGPUs().missesSLO(s.now, failingMissRate) && x.pressure() > 2*w.pressure()
-		})
+		if w.hasEngine(func(e *engine) bool { return e.model.MinReplicas > 0 && e.pinned() && e.usable() && !e.outdated() }) {
+			return true
+		}
+		// A worker whose models can move to needy's workers may be drained even while they are in use.
 		modelsCanMove := slices.Contains(w.class.fallbackClasses, needy.Name)
-		if modelsCanMove && (needy.hasUnplaceableModel || failing && needy.gpuCount() > w.class.gpuCount()) {
+		if modelsCanMove && (needy.hasUnplaceableModel || needy.widens) {
 			return false
 		}
 
@@ -167,23 +162,4 @@ func (s *Scheduler) drain(w *worker) {
 	}
 	s.retireWorker(w, s.displacement.reason)
 	s.displacement.maxWorkers[c] = c.size()
-}
-
-// lacksHostMemory reports whether a class's models in use cannot all sleep on the hosts of its workers.
-// It is false if the class has a worker for each model, since no model then has to sleep.
-func (c *class) lacksHostMemory(now work.Time) bool {
-	var hosts []*hostMemoryLedger
-	var shortfallMiB int64
-	for _, m := range c.models {
-		if m.inUse(now) {
-			shortfallMiB += m.Memory.WeightsMiB + m.Memory.ProcessMiB()
-		}
-	}
-	for _, w := range c.workers {
-		if !slices.Contains(hosts, w.hostMemory) {
-			hosts = append(hosts, w.hostMemory)
-			shortfallMiB -= w.hostMemory.capacityMiB
-		}
-	}
-	return shortfallMiB > 0 && len(c.models) > len(c.workers)
 }

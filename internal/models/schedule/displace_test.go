@@ -24,14 +24,7 @@ func TestDrainEndsWithTheDemandForItsGPUs(t *testing.T) {
 	unittest.Equal(t, "drains on", x.draining, false)
 }
 
-func TestClassLacksHostMemoryIfItsModelsCannotAllSleep(t *testing.T) {
-	for ram, want := range map[string]bool{"30": true, "50": false} {
-		w := playing(t, "a sleeps; b sleeps; unused sleeps", "worker 1 awake=a asleep=b ram="+ram)
-		unittest.Equal(t, ram+" GiB", w.s.class("").lacksHostMemory(w.now), want)
-	}
-}
-
 func TestPinnedModelsNeedRoomToBeAwakeTogether(t *testing.T) {
 	w := playing(t, "a gpu=50 pinned; b gpu=50 pinned", "worker 1")
-	unittest.Equal(t, "slots", w.s.minSlots(w.s.class("")), 2)
+	unittest.Equal(t, "slots", w.s.class("").desired.Workers, 2)
 }

@@ -337,6 +337,7 @@ type (
 	SetDesiredWorkers struct {
 		Class   string
 		Workers int
+		Spare   int // further ones, which are worth having only on GPUs that no task wants
 	}
 	// ReleaseWorker ends a worker and returns its GPUs to the pool.
 	ReleaseWorker struct{ Worker WorkerID }

@@ -12,7 +12,7 @@ import (
 // unload retires a model's engines, which stop once their requests have finished. The model is not
 // prewarmed until it is requested again.
 func (s *Scheduler) unload(m *model, why Reason) {
-	m.unloaded = true
+	m.unloaded, m.class.pool.stale = true, true
 	s.endStandby(m.current, false)
 	s.refuseWhere(m, work.CodeConflict.Reasonf("model %s was unloaded before it was ready", m.Name),
 		func(r *request) bool { return r.IsLoadCommand })
@@ -105,7 +105,7 @@ func (s *Scheduler) retireWorker(w *worker, why Reason) {
 	w.draining, w.exitReason = true, why
 	for _, c := range s.classes {
 		if c.ownsOrBorrows(w) {
-			c.resetLoad(s.now)
+			c.forgoReplacement()
 		}
 	}
 }

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
@@ -13,14 +14,47 @@ func (m *model) inUse(now work.Time) bool {
 	return m.outstandingRequests > 0 || m.mustRun() || now < m.usedUntil && !m.unloaded
 }
 
+// recordArrival counts a request. Those of a batch are not part of the rate.
+func (m *model) recordArrival(now work.Time, backlog bool) {
+	p := m.class.pool
+	p.stale = p.stale || !m.inUse(now) || m.totalRequests == 0 || m.class.lostWorker
+	p.requested, m.class.lostWorker = true, false
+	if m.countedAt == 0 || now >= m.countedAt.Add(time.Minute) {
+		m.countedAt = now
+		m.usedMinutes++
+	}
+	m.sequentialRequests++
+	if m.outstandingRequests > 0 {
+		m.sequentialRequests = 0
+	}
+	if !backlog {
+		m.Arrive(now)
+	}
+}
+
+func (r *request) recordOutput(tokens int) {
+	if !r.Backlog {
+		r.model.speed.Generate(tokens, r.cacheTokens())
+		r.model.class.pool.speed.Generate(tokens, r.cacheTokens())
+	}
+}
+
 // recordEnd counts a request that an engine has finished with.
 func (r *request) recordEnd(now work.Time) {
 	m, e := r.model, r.engine
 
 	// A request's duration is the growth of the engine's busy seconds since its dispatch,
 	// so time asleep does not count. On average, half of its output tokens are in the KV cache.
-	m.Finish(e.busySeconds.wall-r.engineClockAtDispatch.wall, e.busySeconds.solo-r.engineClockAtDispatch.solo,
-		m.Memory.CacheTokens(r.PromptTokens+r.outputTokens/2))
+	wall, solo := e.busySeconds.wall-r.engineClockAtDispatch.wall, e.busySeconds.solo-r.engineClockAtDispatch.solo
+	m.Finish(wall, solo, m.Memory.CacheTokens(r.PromptTokens+r.outputTokens/2))
+	if solo > 0 && !r.IsLoadCommand {
+		if r.outputTokens == 0 { // An embedding counts as one token.
+			r.recordOutput(1)
+		}
+		batch := max((e.busySeconds.batch-r.engineClockAtDispatch.batch)/solo, 1)
+		m.speed.Finish(max(r.outputTokens, 1), solo, batch)
+		m.class.pool.speed.Finish(max(r.outputTokens, 1), solo, batch)
+	}
 
 	// A request misses its SLO if a token was late or its stream stalled. The miss does not count if a cold start on
 	// the same GPUs explains it. That is so if requests still wait for the start, or if it ended less than two TTFT
@@ -37,6 +71,7 @@ func (r *request) recordEnd(now work.Time) {
 	if r.exceedsKVCache && r.arrived > e.readyAt.Add(m.TTFT) && (missedWhileAwake || queuedLong) {
 		e.kvCacheWaits.Add(now)
 	}
+	m.class.pool.recordOutcome(now, missed, wall > 1.1*solo)
 	for _, d := range e.devices() {
 		d.requests.Add(now)
 		if missed {
@@ -47,7 +82,8 @@ func (r *request) recordEnd(now work.Time) {
 
 // busySeconds counts the time for which an engine has computed. wall is wall time, and solo is that time divided by the
 // number of engines computing on the same GPU. For example, 10 s beside one other engine add 10 to wall and 5 to solo.
-type busySeconds struct{ wall, solo float64 }
+// batch is solo times the requests in flight.
+type busySeconds struct{ wall, solo, batch float64 }
 
 func (e *engine) isComputing() bool { return e.Phase() == phase.Serving && !e.idle() }
 
@@ -62,30 +98,40 @@ func (w *worker) advanceBusySeconds(now work.Time) {
 			for _, d := range e.devices() {
 				sharing = max(sharing, count(d.engines, (*engine).isComputing))
 			}
-			e.busySeconds = busySeconds{e.busySeconds.wall + seconds, e.busySeconds.solo + seconds/float64(sharing)}
+			b, solo := e.busySeconds, seconds/float64(sharing)
+			e.busySeconds = busySeconds{b.wall + seconds, b.solo + solo, b.batch + solo*float64(len(e.requests))}
 		}
 	}
 }
 
-// estimateLoads updates the load estimates used for placement and autoscaling.
-func (s *Scheduler) estimateLoads() {
+// estimateRates updates each model's rate, and what follows from it.
+func (s *Scheduler) estimateRates() {
 	for _, c := range s.classes {
-		c.models = slices.DeleteFunc(slices.Clone(s.sortedModels), func(m *model) bool { return m.class != c })
-		var all []load.Replicated
-		for _, m := range c.models {
-			all = append(all, load.Replicated{Traffic: &m.Traffic, Replicas: max(count(m.engines, (*engine).staysOnGPUs), 1)})
+		all := make([]load.Replicated, len(c.models))
+		for i, m := range c.models {
+			all[i] = load.Replicated{Traffic: &m.Traffic, Replicas: max(count(m.engines, (*engine).staysOnGPUs), 1)}
 		}
 		load.Estimate(s.now, all, typicalRequestTime)
-		c.planLayout()
-		c.meanInFlight, c.coldModelsDutyCycle, c.boundsValid = 0, 0, false
-		for i, m := range c.models {
-			m.historyTokens = m.refreshHistoryTokens(s.now) / all[i].Replicas
-			c.meanInFlight += m.InFlight() * float64(all[i].Replicas)
+	}
+}
+
+// estimateLoads updates the load estimates that place engines and size their caches.
+func (s *Scheduler) estimateLoads() {
+	s.estimateRates()
+	for _, c := range s.classes {
+		c.assignHomes()
+		c.coldModelsDutyCycle = 0
+		kept := cacheDecayPerMille
+		if slices.ContainsFunc(c.workers, func(w *worker) bool { return w.surplusSince != 0 }) {
+			kept = shrinkingCacheDecayPerMille
+		}
+		for _, m := range c.models {
+			m.historyTokens = m.refreshHistoryTokens(s.now) / max(count(m.engines, (*engine).staysOnGPUs), 1)
 			if len(m.engines) == 0 && (m.inUse(s.now) || m.totalRequests == 0) {
 				c.coldModelsDutyCycle += m.DutyCycle()
 			}
 			if running, known := m.PeakTokens(); known && m.inUse(s.now) {
-				m.kvTokens = max(m.kvTokens*cacheDecayPerMille/1000, m.calibrateKV(max(running, m.historyTokens*5/4)))
+				m.kvTokens = max(m.kvTokens*kept/1000, m.calibrateKV(max(running, m.historyTokens*5/4)))
 			}
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/layout"
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
@@ -32,21 +33,30 @@ type service struct {
 	standby     *engine   // it has given way to a successor that has not answered yet; see giveWay
 	gaveWayAt   work.Time // since when no successor has been in sight
 	rolledOutAt work.Time // when a rollout last held back its capacity
+	waitsFor    string    // why its rollout waits; see lacksLayout
+	waitsUntil  work.Time // when that is checked again
 
 	queue               []*request // not dispatched yet, in order of arrival
 	outstandingRequests int        // queued and in flight
 	engines             []*engine
 	load.Traffic
-	totalRequests int
-	usedUntil     work.Time                // it counts as in use until then
-	historyTokens int                      // KV tokens of cached conversations that are likely to continue, on each replica
-	conversations map[uint64]*conversation // by RequestArrived.AffinityKey
-	shedsUntil    work.Time                // it counts as overloaded until then; see shedLoad
-	fair          fairQueue
-	lastUsed      work.Time // when a request last ended, or an engine completed its start
-	unloaded      bool      // by an operator or by its TTL, and not requested since
+	speed              load.Speed
+	storedCost         load.Cost       // from before a restart
+	replicas           layout.Replicas // from the plan
+	replicaPeak        load.Peak
+	sequentialRequests int       // in a row that found no other open
+	usedMinutes        int       // see Demand
+	countedAt          work.Time // when the last of those began
+	totalRequests      int
+	usedUntil          work.Time                // it counts as in use until then
+	historyTokens      int                      // KV tokens of cached conversations that are likely to continue, on each replica
+	conversations      map[uint64]*conversation // by RequestArrived.AffinityKey
+	shedsUntil         work.Time                // it counts as overloaded until then; see shedLoad
+	fair               fairQueue
+	lastUsed           work.Time // when a request last ended, or an engine completed its start
+	unloaded           bool      // by an operator or by its TTL, and not requested since
 
-	home         *worker           // see planLayout; nil without a layout
+	home         *worker           // see assignHomes; nil if any will do
 	reservedSlot slot              // engines there were displaced for this model, so it is served first
 	prefetchedOn *hostMemoryLedger // where its files were read ahead for its next start; nil if nowhere
 }
@@ -99,6 +109,8 @@ func (s *Scheduler) setModels(all []Model) {
 		m.class = s.class(x.Class.Name)
 		m.applyLearnedMemory()
 		m.class.Class, m.class.fallbackClasses = x.Class, x.FallbackClasses
+		m.class.pool = s.pool(x.Class.Pool)
+		m.restoreDemand(s.pastDemand[x.Name])
 		s.models[x.Name] = m
 	}
 
@@ -115,11 +127,18 @@ func (s *Scheduler) setModels(all []Model) {
 	}
 	slices.SortFunc(s.sortedModels, func(a, b *model) int { return cmp.Compare(a.Name, b.Name) })
 	s.plannedStarts = nil // The planned starts were sized for the old definitions.
+	for _, c := range s.classes {
+		c.models = slices.DeleteFunc(slices.Clone(s.sortedModels), func(m *model) bool { return m.class != c })
+	}
 	s.estimateLoads()
+	for _, p := range s.pools {
+		p.stale = true
+	}
 }
 
 // removeModel rejects a model's queued requests. Its engines stop once their requests in flight have finished.
 func (s *Scheduler) removeModel(m *model) {
+	delete(s.pastDemand, m.Name)
 	m.Pinned, m.MinReplicas, m.standby = false, 0, nil
 	for len(m.queue) > 0 {
 		s.refuse(m.queue[0], work.CodeNotFound.Reasonf("model %s was removed", m.Name), 0)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/layout"
 	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
@@ -33,12 +34,8 @@ func (e *engine) neighbours(d *device) []*engine {
 	return d.scratch
 }
 
-// contentionSensitivity is how much a replica suffers from sharing a GPU. It is the duty cycle, plus a term that keeps
-// growing with concurrency once the replica is always busy, since a pause or a busy neighbour stalls all its streams.
-//
-// For example, a duty cycle of 1 with two requests in flight beyond alwaysBusyInFlight gives 1 + 3×2 = 7.
 func (m *model) contentionSensitivity() float64 {
-	return m.DutyCycle() + concurrencyWeight*max(m.InFlight()-alwaysBusyInFlight, 0)
+	return layout.Sensitivity(m.DutyCycle(), m.InFlight())
 }
 
 // pressure measures a worker's load, as the total contentionSensitivity of the engines that stay on its GPUs.
@@ -51,62 +48,49 @@ func (w *worker) pressure() (sum float64) {
 	return sum
 }
 
-// wakeHeadroom returns the memory that a GPU has free with an engine and its neighbours asleep, and how much of it they
-// need to be awake together. mustStop reports that one of them cannot wake at all unless another is stopped.
-func (e *engine) wakeHeadroom(neighbours []*engine) (room, needed int64, mustStop bool) {
-	var largest int64
-	room = e.worker.capacity()
-	for _, x := range append(neighbours, e) {
-		minMiB, neededMiB := x.footprints()
-		room -= x.asleepMiB
-		needed += neededMiB - x.asleepMiB
-		largest = max(largest, minMiB-x.asleepMiB)
-	}
-	return room, needed, largest > room
+// occupant describes the engine to package layout.
+func (e *engine) occupant() layout.Occupant {
+	o := layout.Occupant{Width: e.gpuCount, DutyCycle: e.model.DutyCycle(), InFlight: e.model.InFlight(), AsleepMiB: e.asleepMiB}
+	o.MinMiB, o.NeededMiB = e.footprints()
+	return o
 }
 
-// interference scores how much an engine and its neighbours hinder each other: the share of time in which each
-// neighbour is active, weighted by the cost. Any two engines compete for compute. They also force each other to sleep,
-// more often the more GPU memory they need together.
+// describeAll returns the occupant of each engine. The list is valid until the next call.
+func (w *worker) describeAll(engines []*engine) []layout.Occupant {
+	w.scratch = w.scratch[:0]
+	for _, e := range engines {
+		w.scratch = append(w.scratch, e.occupant())
+	}
+	return w.scratch
+}
+
+// forcesStops reports whether, among the engine and its neighbours, one cannot wake unless another is stopped.
+func (e *engine) forcesStops(neighbours []*engine) bool {
+	_, _, mustStop := layout.WakeRoom(e.occupant(), e.worker.describeAll(neighbours), e.worker.capacity())
+	return mustStop
+}
+
+// interference scores the engine's place, by layout.Interference on each of its GPUs and by its host. Lower is better.
 func (e *engine) interference() (sum float64) {
 	m := e.model
 	if m.FilesOn != nil && e.Phase() == phase.Planned && !slices.Contains(m.FilesOn, e.worker.Host) {
 		sum = tolerableInterference / 2 // It would have to download them first.
 	}
-	_, size := e.footprints()
+	self := e.occupant()
 	// An engine that is only planned could not sleep if its host lacks the memory for its
 	// weights. That applies only to the model's first engine on the host.
+	tooSlowFromDisk := e.Phase() == phase.Planned && e.diskWakeTime() > 2*m.TTFT
 	hostFull := e.Phase() == phase.Planned &&
-		m.Memory.CanSleep && !e.mayRestOnDisk() && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
+		m.Memory.CanSleep && (tooSlowFromDisk || !e.mayRestOnDisk()) && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
 		!m.hasEngine(func(x *engine) bool { return x.worker.hostMemory == e.worker.hostMemory })
 
 	for _, d := range e.devices() {
-		others := e.neighbours(d)
-		headroom, needed, mustStop := e.wakeHeadroom(others)
-		for _, x := range others {
-			_, otherSize := x.footprints()
-			// pairShare is the share of the headroom that the two need to be awake together.
-			pairShare := float64(size-e.asleepMiB+otherSize-x.asleepMiB) / float64(max(headroom, 1))
-			conflict := memoryWeight * pairShare * pairShare
-			if pairShare > 1 {
-				conflict = exclusiveWeight
-			}
-			if needed <= headroom {
-				conflict *= awakeWeight
-			} else if mustStop || hostFull {
-				conflict = coldWeight
-			}
-			if x.gpuCount != e.gpuCount {
-				conflict *= widthWeight
-			}
-			mutualExposure := m.contentionSensitivity()*x.model.DutyCycle() + x.model.contentionSensitivity()*m.DutyCycle()
-			sum += (computeWeight + conflict) * mutualExposure / float64(min(e.gpuCount, x.gpuCount))
-		}
+		sum += layout.Interference(self, e.worker.describeAll(e.neighbours(d)), e.worker.capacity(), hostFull)
 	}
 
 	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) {
 		// Penalise borrowing another class's worker, because that class's cold models will need it.
-		sum += 2 * m.DutyCycle() * c.coldModelsDutyCycle * memoryWeight * widthWeight / float64(len(c.workers))
+		sum += layout.FutureInterference(self, c.coldModelsDutyCycle/float64(len(c.workers)))
 	}
 	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.
 	return sum / (m.DutyCycle() + m.contentionSensitivity())
@@ -129,9 +113,8 @@ func (e *engine) overcrowded(now work.Time) bool {
 		if !slices.ContainsFunc(others, func(x *engine) bool { return x.model.inUse(now) }) {
 			return false
 		}
-		_, _, mustStop := e.wakeHeadroom(others)
-		return e.missesSLO(now, maxMissRate) || mustStop ||
-			slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.InFlight() > alwaysBusyInFlight })
+		return e.missesSLO(now, maxMissRate) || e.forcesStops(others) ||
+			slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.InFlight() > layout.AlwaysBusyInFlight })
 	})
 }
 
@@ -147,21 +130,27 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	s.shortlist(m, func(gpus slot) bool {
 		e := defaultEngine(gpus, m)
 		suits := !m.runsOn(gpus, nil) && !e.blockedByPinned() && (!waiting.extraReplica || e.interferesLittle(s.now))
-		if suits {
+		if suits = suits && !s.awaitedByOwnClass(gpus.worker, m); suits {
 			all = append(all, e)
 			minInterference = min(minInterference, e.interference())
 		}
 		return suits
 	})
 	s.scoredSlots += len(all)
+	if apart := slices.DeleteFunc(slices.Clone(all), (*engine).sharesHostWithMinimumReplica); 0 < len(apart) && len(apart) < len(all) {
+		return apart
+	}
 	if len(all) == 0 {
 		return nil
 	}
 
-	start := m.timesOn(all[0].worker).Start
-	// Offer only the slots that are nearly the best, until the model is overdue by three start times.
+	patience := min(bestSlotPatience*m.timesOn(all[0].worker).Start, maxColdWait/2)
+	if !s.cfg.KeepWarm {
+		patience = min(patience, rentedSlotPatience)
+	}
+	// Offer only the slots that are nearly the best, until the model has waited too long.
 	return slices.DeleteFunc(all, func(e *engine) bool {
-		return e.interference() > minInterference+nearlyBestInterference && !s.dueOrSetTimer(waiting.due.Add(bestSlotPatience*start))
+		return e.interference() > minInterference+nearlyBestInterference && !s.dueOrSetTimer(waiting.due.Add(patience))
 	})
 }
 
@@ -173,4 +162,14 @@ func (w *worker) isPackingTarget(borrower *class) bool {
 	all := w.class.workers
 	return len(all) > 2 && len(borrower.workers) == 0 && borrower.awaitingGPUsSince != 0 &&
 		w == slices.MaxFunc(all, func(a, b *worker) int { return len(a.hostMemory.workers) - len(b.hostMemory.workers) })
+}
+
+// sharesHostWithMinimumReplica reports whether one host's failure would take a new engine and another minimum replica.
+func (e *engine) sharesHostWithMinimumReplica() bool {
+	return e.model.MinReplicas > 1 && e.model.hasEngine(func(x *engine) bool { return x.usable() && x.pinned() && x.worker.Host == e.worker.Host })
+}
+
+// awaitedByOwnClass reports whether a narrower model should leave an empty worker to the models that it was requested for.
+func (s *Scheduler) awaitedByOwnClass(w *worker, m *model) bool {
+	return len(w.engines) == 0 && w.class != m.class && s.startBacklog(w.class) > 0
 }

@@ -298,6 +298,9 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 		// A start holds its memory for long without serving, so it counts twice: here, and in readyAt below.
 		p.duration = times.Start
 		p.score = times.Start + time.Duration(e.interference()*interferenceCost*float64(times.Start))
+		if !s.cfg.KeepWarm && s.now > d.due.Add(rentedSlotPatience) { // Scale-down is going to move engines anyway.
+			p.score = times.Start + time.Duration(e.interference()*float64(m.TTFT))
+		}
 		if w.surplusSince != 0 || !m.class.ownsOrBorrows(w) { // The worker is being scaled down, or is another class's.
 			p.score += times.Start
 		}
@@ -381,6 +384,10 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		why = e.replaces.replacementReason(e)
 	case m.standby != nil && !e.Started():
 		why = m.standby.retirement
+	case d.background && m.wantsReplica():
+		why = because(Prewarmed, "its load needs %d replicas", m.replicas.Least)
+	case m.Pinned && m.outstandingRequests == 0:
+		why = because(Prewarmed, "it is pinned, or has minimum copies")
 	case d.background || m.outstandingRequests == 0:
 		why = because(Prewarmed, "there is room for it, and it had %.0f recent requests", m.Recent(s.now))
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/layout"
 )
 
 // An inference engine is moved, or its KV cache resized, by starting a replacement. If there is memory for both, the old
@@ -30,7 +31,7 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 	switch {
 	case old.awayFromHome(), old.onDisk() && replacement.slot != old.slot && replacement.canStayAwake():
 		return 1 / (1 + newInterference)
-	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now) && !replacement.overcrowded(s.now):
+	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now):
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.
 	case oldInterference-newInterference > margin &&
 		replacement.slot != old.slot &&
@@ -82,7 +83,7 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 	}
 	// An engine shrinks only on its own GPUs, and only if it has memory to spare, or is busy and misses its SLO.
 	mayBeTooLarge := gpus == e.slot &&
-		(e.awakeMiB-needed > marginStepMiB || e.model.DutyCycle() > busyDutyCycle && e.missesSLO(s.now, restartMissRate))
+		(e.awakeMiB-needed > marginStepMiB || e.model.DutyCycle() > layout.BusyDutyCycle && e.missesSLO(s.now, restartMissRate))
 	return mayBeTooLarge && s.excessMiB(e) > 0
 }
 
@@ -103,7 +104,7 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 	fitsBesideAll := replacementMiB <= roomBesideAll
 	// roomBesideBusy is what is left if only the busy neighbours are awake.
 	roomBesideBusy := e.availableMiB(func(x *engine) int64 {
-		if x.model.DutyCycle() > busyDutyCycle {
+		if x.model.DutyCycle() > layout.BusyDutyCycle {
 			return x.awakeMiB
 		}
 		return x.asleepMiB
@@ -119,12 +120,12 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 // restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer
 // that the wait for a start is the lesser harm. They finish their requests first.
 //
-// It also retires the engines that shouldRetire selects, and raises a model's KV cache target (kvTokens) to twice the
+// It also raises a model's KV cache target (kvTokens) to twice the
 // current cache if too many requests wait for it.
 func (s *Scheduler) restartInPlace() {
-	// Find the models that have an overdue request, and no worker with room for them.
+	// Find the models that have an overdue request, no worker with room for them, and no prospect of one.
 	unplaced := slices.DeleteFunc(slices.Clone(s.active), func(m *model) bool {
-		return len(m.queue) == 0 || m.queue[0].deadline > s.now || s.isPlaceable(m)
+		return len(m.queue) == 0 || m.queue[0].deadline > s.now || m.class.awaitingGPUsSince == 0 || s.isPlaceable(m)
 	})
 	for _, w := range s.workers {
 		for _, e := range w.engines {
@@ -132,9 +133,7 @@ func (s *Scheduler) restartInPlace() {
 				continue
 			}
 			m := e.model
-			if e.readyAndResident() && s.shouldRetire(e, unplaced) {
-				e.retire(because(GPUMemory, "other models need its %d MiB more than it does", e.awakeMiB))
-			}
+			s.shrinkPinned(e, unplaced)
 			if e.kvStarved(s.now, restartMissRate) {
 				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
 			}
@@ -144,6 +143,9 @@ func (s *Scheduler) restartInPlace() {
 			}
 
 			e.missizedRounds++
+			if e.missizedRounds == 1 && e.kvStarved(s.now, maxMissRate) {
+				m.class.askForSpareSlot(s.now)
+			}
 			excess := s.excessMiB(e)
 			wakeWouldStopNeighbours := e.State() == Asleep &&
 				e.idle() &&
@@ -154,7 +156,7 @@ func (s *Scheduler) restartInPlace() {
 				excess > w.capacity()/4 && e.idle()
 			// Wait a few rounds for another worker, unless the restart is quick.
 			waitedEnough := e.missizedRounds > roundsBeforeRestart || m.timesOn(w).Start < m.TTFT/2
-			if waitedEnough && (oversized || e.kvStarved(s.now, restartMissRate)) {
+			if waitedEnough && !e.isLastMinimumReplica() && (oversized || e.kvStarved(s.now, restartMissRate)) {
 				s.giveWay(e, e.replacementReason(s.newEngine(e.slot, m, e)))
 				m.reservedSlot = e.slot // The model is served first on the GPUs that it frees.
 				e.noteReplacement(s.now)
@@ -163,16 +165,15 @@ func (s *Scheduler) restartInPlace() {
 	}
 }
 
-// shouldRetire reports whether an engine is a spare replica on an overcrowded GPU, or is pinned with a KV cache so
-// large that one of the unplaced models cannot fit.
-func (s *Scheduler) shouldRetire(e *engine, unplaced []*model) bool {
+// shrinkPinned restarts a pinned engine whose KV cache leaves one of the unplaced models no room.
+func (s *Scheduler) shrinkPinned(e *engine, unplaced []*model) {
 	m := e.model
-	replicas := float64(count(m.engines, (*engine).readyAndResident))
-	oneFewerSuffices := int(replicas) > m.MinReplicas && m.InFlight()*replicas < alwaysBusyInFlight*(replicas-1)
-	if oneFewerSuffices && e.overcrowded(s.now) {
-		return true
+	if !m.Pinned || e.awakeMiB <= e.maxFootprintMiB(unplaced) || count(m.engines, (*engine).readyAndResident) < len(m.engines) || e.isLastMinimumReplica() {
+		return
 	}
-	return m.Pinned && e.awakeMiB > e.maxFootprintMiB(unplaced) && e.awakeMiB > s.newEngine(e.slot, m, e).awakeMiB
+	if next := s.newEngine(e.slot, m, e); next.awakeMiB < e.awakeMiB {
+		e.retire(e.replacementReason(next))
+	}
 }
 
 // noteReplacement doubles the backoff until the model's next replacement, so that resizing cannot thrash. It also
@@ -192,6 +193,9 @@ func (e *engine) noteReplacement(now work.Time) {
 // worthRestartingElsewhere reports whether an engine should stop and start elsewhere, because its replacement has no
 // room to start in the background. That pays if it would soon save more requests than have to wait for the start.
 func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
+	if e.isLastMinimumReplica() {
+		return false
+	}
 	// On a GPU that has collapsed, an engine can take half an hour to finish its requests, so the next does not wait.
 	collapsed := e.missesSLO(now, collapsedMissRate)
 	var recentMisses, totalSensitivity float64
@@ -213,4 +217,32 @@ func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 	// Count half of the requests that arrive while the old engine drains and the new one starts as delayed.
 	delayed := 0.5 * m.Rate() * (m.timesOn(next.worker).Start.Seconds() + m.RequestSeconds())
 	return saved > 1+delayed || e.awayFromHome() && now > m.lastUsed.Add(followUpWindow)
+}
+
+// reconsiderStarts repeats a young start that got its place before its load was known, or before a worker came, if GPUs
+// are empty now.
+func (s *Scheduler) reconsiderStarts() {
+	for _, w := range s.workers {
+		if len(w.engines) > 0 || w.surplusSince != 0 {
+			continue
+		}
+		var worst *engine
+		for _, m := range s.active {
+			if len(m.engines) != 1 || len(m.queue) < 2 || m.class != w.class || s.now < m.replaceBackoff.until || m.standby != nil || !s.accepts(w, m) {
+				continue
+			}
+			e := m.engines[0]
+			spent, expected := e.startProgress(s.now)
+			young := e.usable() && spent < expected/youngStartDivisor && m.Memory.Python && !w.Fake
+			if young && e.interference() > tolerableInterference/2 && (worst == nil || m.InFlight() > worst.model.InFlight()) {
+				worst = e
+			}
+		}
+		if worst != nil {
+			worst.retire(because(Moved, "its start has hardly begun, and it can have GPUs of its own"))
+			worst.noteReplacement(s.now)
+			s.stop(worst, worst.retirement)
+			worst.model.reservedSlot = w.allGPUs()
+		}
+	}
 }

@@ -66,9 +66,10 @@ func TestSpareReplicaLeavesACrowdedGPU(t *testing.T) {
 		e.devices()[0].requests.Add(w.now)
 		e.devices()[0].sloMisses.Add(w.now)
 	}
-	_, missRate := w.s.Demands("")
-	unittest.Equal(t, "the pool misses its SLOs", missRate > 0.9, true)
-	unittest.Equal(t, "beside a model in use", w.s.shouldRetire(e, nil), true)
-	w.s.models["b"].usedUntil = 0
-	unittest.Equal(t, "beside an unused one", w.s.shouldRetire(e, nil), false)
+	w.s.cfg.KeepWarm, w.s.cfg.WorkerIdleTimeout = true, 0
+	for _, inUse := range []time.Duration{0, time.Minute} {
+		w.s.models["b"].usedUntil = w.now.Add(inUse)
+		w.s.retireSpareReplica(e.model)
+		unittest.Equal(t, fmt.Sprint("beside a model that is in use for ", inUse), e.retired(), inUse > 0)
+	}
 }

@@ -72,12 +72,9 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	})
 	m.queue = slices.Insert(m.queue, i, r)
 
-	first := !m.inUse(s.now) || m.totalRequests == 0
-	m.class.boundsValid = m.class.boundsValid && !first
+	m.recordArrival(s.now, ev.Backlog)
 	if ev.Backlog {
 		r.deadline = r.deadline.Add(backlogPatience)
-	} else {
-		m.Arrive(s.now, first)
 	}
 	m.totalRequests++
 	m.unloaded = false
@@ -179,6 +176,7 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 	}
 	r.late = r.late || due < s.now
 
+	r.recordOutput(ev.Tokens)
 	r.outputTokens += ev.Tokens
 	r.lastToken = s.now
 	r.deadline = max(r.deadline, s.now).Add(time.Duration(ev.Tokens) * r.model.ITL)
@@ -286,6 +284,9 @@ func (m *model) timeoutReason(waited time.Duration) work.Reason {
 			m.Name, waited)
 	case m.failures > 0 && !m.hasReadyEngine():
 		return m.brokenReason()
+	case m.class.hasUnplaceableModel && m.class.pool.hasPinned:
+		return work.CodeQueueFull.Reasonf("no GPU was free for model %s in %s, and pinned models or minimum copies keep theirs: "+
+			"add GPUs, lower their --copies, or restart them so that they leave room", m.Name, waited)
 	case m.Parallel > 0 &&
 		m.hasEngine(func(e *engine) bool { return e.State() == Awake && len(e.requests) >= m.Parallel }):
 		return work.CodeQueueFull.Reasonf(

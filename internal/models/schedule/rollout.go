@@ -70,9 +70,7 @@ func (s *Scheduler) rollOut() {
 			m := e.model.current
 			s.nextRollout = s.now.Add(rolloutInterval)
 			s.dueOrSetTimer(s.nextRollout)
-			if m.lastFailure == "" {
-				s.rollingAt = s.nextRollout
-			}
+			m.excuseShortage(s.nextRollout)
 			for _, next := range m.engines { // A restart of the server has lost the link to its successor.
 				if next.model == m && next.reason.Code == Adopted && !next.Started() && next.replaces == nil && e.readyAndResident() {
 					next.replaces, next.backgroundStartedAt, e.successor = e, s.now, next
@@ -141,6 +139,8 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 		old.successorPlannedAt = cmp.Or(old.successorPlannedAt, s.now)
 		s.plannedStarts = append(s.plannedStarts, best)
 	case mayGetRoom || m.lastFailure != "":
+	case poolIsFull && s.lacksLayout(old):
+		c.askForSpareSlot(s.now)
 	case poolIsFull || hasEmptySlot || m.OnePerHost || old.model.OnePerHost:
 		s.giveWay(old, because(Changed, "there is no room for its successor beside it"))
 		return false

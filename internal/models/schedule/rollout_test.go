@@ -26,7 +26,7 @@ func TestReplicasAreReplacedOneAtATime(t *testing.T) {
 	w := playing(t, "a sleeps copies=2", "worker 1 awake=a; worker 2 awake=a")
 	log := w.play(t, "models a sleeps copies=2 program=new; wait for=5s")
 	unittest.Equal(t, log, strings.Count(log, "> start"), 1)
-	unittest.Equal(t, "a shortage is taken to pass", w.s.rollingAt >= w.now, true)
+	unittest.Equal(t, "a shortage is taken to pass", w.s.models["a"].rolledOutAt >= w.now, true)
 }
 
 func TestOnlyOneModelGivesWayAtATime(t *testing.T) {

@@ -169,6 +169,7 @@ func parseModel(words []string) truth {
 		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), RunByDaemon: o.has("external"), OnePerHost: o.has("named"), OnTrial: o.has("trial"), PastRequests: o.number("demand", 0),
 		Memory: cost.Model{CanSleep: m.CanSleep, DeclaredLimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
 		Times:  cost.Times{Start: cost.ColdStart, Sleep: m.transfer, Wake: m.transfer, Reload: 5 * time.Second}}
+	m.Class.Request.GPUs = max(m.Class.Milli/1000, 1)
 	if o.has("files") {
 		m.FilesOn = []string{o["files"]}
 	}

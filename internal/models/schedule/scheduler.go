@@ -38,15 +38,16 @@ type Scheduler struct {
 	out []Command
 
 	classes      []*class // sorted by name
+	pools        []*pool
 	models       map[string]*model
 	sortedModels []*model
 	active       []*model // those that have requests or are pinned (always awake)
+	pastDemand   map[string]StoredDemand
 	requests     map[RequestID]*request
 
 	displacement        *displacement  // the class for which other classes' workers are being drained
 	lastBackgroundRound work.Time      // when background starts (those that no request waits for) were last considered
 	nextRollout         work.Time      // when outdated engines are next considered
-	rollingAt           work.Time      // when a rollout was last under way; it may take memory from any model
 	plannedStarts       []*engine      // background starts for which room is being made
 	waitingModels       []waitingModel // scratch space
 
@@ -148,6 +149,7 @@ func (s *Scheduler) schedule() {
 		s.dispatch(m)
 	}
 	s.expireIdle()
+	s.updateTargets()
 	s.stopRetired()
 	s.releaseEmptiedWorkers()
 

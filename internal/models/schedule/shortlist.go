@@ -55,7 +55,7 @@ func (s *Scheduler) backgroundModels() (all []*model) {
 	s.backgroundRounds++
 	turns := len(s.sortedModels)/maxBackgroundModels*2 + 1
 	for i, m := range s.sortedModels {
-		if (i+s.backgroundRounds)%turns == 0 || m.MaxReplicas > 1 && m.wantsReplica(s.now) {
+		if (i+s.backgroundRounds)%turns == 0 || m.MaxReplicas > 1 && m.wantsReplica() {
 			all = append(all, m)
 		}
 	}

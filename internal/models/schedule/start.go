@@ -86,7 +86,7 @@ func (s *victimSelector) startsWillFree(gpu *device, p *plan, shortfallMiB int64
 	for _, e := range gpu.engines {
 		spent, expected := e.startProgress(s.now) // Both are 0 unless e is starting.
 		endsSoon := !e.stalled && spent < 2*expected
-		if e != p.engine && e.Desired() != Cold && e.neededAwake() && endsSoon {
+		if e != p.engine && e.Desired() != Cold && (e.neededAwake() || e.mustComplete(s.now)) && endsSoon {
 			shortfallMiB -= e.gpu.TargetMiB() - e.asleepMiB // It can free this much by sleeping once it has started.
 		}
 	}
@@ -111,4 +111,14 @@ func (e *engine) startProgress(now work.Time) (spent, expected time.Duration) {
 		spent += now.Sub(e.Since())
 	}
 	return spent, e.model.timesOn(e.worker).Start
+}
+
+// mustComplete reports whether a start is no longer interrupted for its neighbours' requests. That is so if its own
+// clients are about to give up, or if it is well under way and a worker cannot be given back without it.
+func (e *engine) mustComplete(now work.Time) bool {
+	spent, expected := e.startProgress(now)
+	m := e.model
+	urgent := len(m.engines) == 1 && len(m.queue) > 0 && now.Add(expected-spent) > m.queue[0].arrived.Add(maxColdWait) && expected < maxColdWait
+	freesWorker := e.replaces != nil && e.replaces.worker.surplusSince != 0 && spent > expected/youngStartDivisor
+	return e.startProgressing() && (urgent || freesWorker) && spent < 2*expected
 }

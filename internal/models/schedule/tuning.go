@@ -27,6 +27,7 @@ const (
 	measurableCacheUsage = 0.25            // Below this, rounding to blocks distorts the bytes per token.
 	minQueueToShed       = 8               // A shorter queue arises by chance.
 	burstPatience        = 3               // A burst gets this many TTFT limits to pass before it counts as overload.
+	backlogStarts        = 10              // At 90 % load, the requests of one start take so many start times to catch up.
 	defaultOutputTokens  = 512             // Most chat answers are shorter.
 	maxOutputTokens      = 4096            // Agents set max_tokens far above what they generate.
 	affinityMargin       = 0.3             // A conversation moves only for this share of a KV cache, since it must be prefilled again.
@@ -55,19 +56,12 @@ const (
 	tokensPerStep     = 100                    // About 400 tokens are prefilled per decode step, so prefill takes a quarter of the slice.
 	ampleBuffer       = 5 * time.Second        // Buffers of this length hide a typical request of another model, and both switches.
 	latePenalty       = 10 * time.Second       // A late demand yields this long to those that can still meet their SLOs, but no longer.
+	maxColdWait       = 8 * time.Minute        // OpenAI's clients give up after ten.
 	slowStartTime     = 90 * time.Second       // Most starts end sooner, so only a slower one is interrupted by another start.
 )
 
-// Placement: the weights of engine.interference, and when it matters.
+// Placement: when engine.interference matters.
 const (
-	computeWeight     = 0.4 // Sharing compute slows streams, but they have room within the SLO.
-	memoryWeight      = 2   // Two engines that just fill a GPU must sleep for any third.
-	exclusiveWeight   = 4   // Two that do not fit together pause each other.
-	awakeWeight       = 0.3 // Memory matters little if all engines on the GPU can be awake together.
-	coldWeight        = 10  // Stopping one engine to wake another costs a start.
-	widthWeight       = 2   // A multi-GPU engine waits for its slowest GPU.
-	concurrencyWeight = 3   // A pause of an engine that is always busy stalls each of its streams.
-
 	tolerableInterference  = 0.5                        // Below this score a move would not pay for its start.
 	nearlyBestInterference = tolerableInterference / 12 // Smaller differences are noise.
 	moveMargin             = 0.4                        // A move costs a start and a first sleep, so the interference must fall by this share.
@@ -75,25 +69,25 @@ const (
 	slowSwitchTime         = 3 * time.Second            // A sleep and a wake then take a third of the default TTFT limit.
 	minEvictionsForLayout  = 2                          // One may be due to a cache that is about to shrink.
 	bestSlotPatience       = 3                          // A model waits this many starts for a good slot, since moving later costs more.
-	alwaysBusyInFlight     = 1.5                        // With this many requests in flight on average, an engine hardly ever has none.
-	busyDutyCycle          = 0.4                        // Above this, an engine should stay awake instead of being swapped.
+	rentedSlotPatience     = 120 * time.Second          // Where workers come and go, a place is not for long.
 )
 
 // Caches, background starts and replacements.
 const (
-	spareRequests       = 4                // Even a quiet model gets cache for a burst of this many.
-	hostCacheFactor     = 3                // The host cache also holds conversations between their turns.
-	cacheDecayPerMille  = 997              // At one step a round, the demand for KV cache halves in 40 minutes of lighter use.
-	backgroundInterval  = 10 * time.Second // A round looks at every model and slot, and a start takes several times as long.
-	sleepMemoryDivisor  = 3                // Sleeping engines may together keep this part of a GPU, which leaves room for two to be awake.
-	lullTime            = 5 * time.Minute  // A worker that is idle for this long is between sessions.
-	minPopularRequests  = 3                // With fewer recent requests, reloading another model's engine is good enough.
-	mostlyAwake         = 0.5              // An engine with a higher duty cycle cannot sleep through another's start.
-	likelyRequests      = 0.3              // Nor can one that expects this many requests during it.
-	maxSuspendedStarts  = 4                // A successor that takes this many starts only holds memory.
-	roundsBeforeRestart = 3                // The pool gets this many rounds to grant a worker for a successor.
-	collapsedMissRate   = 0.25             // Moving one engine away does not cure a GPU with so many misses.
-	restartMissRate     = 0.04             // Above this, restarting an engine does less harm than keeping it.
+	spareRequests               = 4                // Even a quiet model gets cache for a burst of this many.
+	hostCacheFactor             = 3                // The host cache also holds conversations between their turns.
+	cacheDecayPerMille          = 997              // At one step a round, the demand for KV cache halves in 40 minutes of lighter use.
+	shrinkingCacheDecayPerMille = 970              // While it costs GPUs, it halves in four.
+	backgroundInterval          = 10 * time.Second // A round looks at every model and slot, and a start takes several times as long.
+	lullTime                    = 5 * time.Minute  // A worker that is idle for this long is between sessions.
+	youngStartDivisor           = 3                // A start that has had less than this part of its time is cheaper to repeat than to move later.
+	minPopularRequests          = 3                // With fewer recent requests, reloading another model's engine is good enough.
+	mostlyAwake                 = 0.5              // An engine with a higher duty cycle cannot sleep through another's start.
+	likelyRequests              = 0.3              // Nor can one that expects this many requests during it.
+	maxSuspendedStarts          = 4                // A successor that takes this many starts only holds memory.
+	roundsBeforeRestart         = 3                // The pool gets this many rounds to grant a worker for a successor.
+	collapsedMissRate           = 0.25             // Moving one engine away does not cure a GPU with so many misses.
+	restartMissRate             = 0.04             // Above this, restarting an engine does less harm than keeping it.
 )
 
 // Host memory and disk.
@@ -122,23 +116,34 @@ const (
 	spareSlotTime   = time.Minute      // An extra worker is asked for this long; its engines then justify it.
 )
 
+// The plan. Package layout has its goals.
+const (
+	planInterval      = 10 * time.Second // A start takes several times as long.
+	quietPlanInterval = time.Minute      // Without requests, the estimates only decay.
+	settleTime        = time.Minute      // Requests that met a start have ended after this time.
+	correctionFactor  = 6                // The correction's memory halves in an hour.
+	chanceMisses      = 20.0             // Misses come in clusters, so fewer say little about the prediction.
+	maxCorrection     = 4.0              // A larger error has a cause that GPUs do not change.
+
+	minRate               = 1e-5 // Each planned model has about a request a day.
+	minSequentialRequests = 50   // So many independent requests would have overlapped, unless the model is nearly idle.
+	usualHostGPUs         = 8
+	usualOutputTokens     = 200
+	stepSeconds           = 0.003 // This and the next give the time of a token on an H100, until it is measured.
+	stepSecondsPerGiB     = 0.0004
+)
+
 // Workers.
 const (
-	loadWindow         = 30 * time.Second // A shorter burst ends before a new worker could serve.
-	maxUtilisation     = 0.9              // Above this share of busy workers, more are requested.
-	minUtilisation     = 0.6              // Below this share, some are released. The gap prevents flapping.
-	scaleUpSlack       = 0.2              // One slot that is always busy is not a reason for a second.
-	scaleDownSlack     = 0.5              // A load that decays would otherwise keep a slot for ever.
-	maxMissRate        = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
-	slotsPerChanceMiss = 4                // So many GPUs have one late request by chance.
-	failingMissRate    = 0.1              // Only this many misses justify restarting another class's engines.
-	contentionMemory   = time.Hour        // Finding out again that engines interfere costs SLO misses and moves.
-	maxIdleTimeouts    = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
-	releaseLeadTime    = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
-	blockedGrace       = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
-	grantTimeout       = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
-	minServeTime       = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
-	firstStartGrace    = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
+	swampedShare    = 0.5              // Late models that need this share of the slots do not wait for the plan.
+	maxStartBacklog = 35 * time.Second // With more for each slot, starts queue until clients give up.
+	maxMissRate     = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
+	maxIdleTimeouts = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
+	releaseLeadTime = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
+	blockedGrace    = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
+	grantTimeout    = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
+	minServeTime    = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
+	firstStartGrace = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
 )
 
 // Failures.

@@ -269,6 +269,9 @@ func (s *victimSelector) startingEngineAsVictim(e *engine, waiting waitingModel,
 		v.freesMiB = e.gpu.MiB()
 	}
 
+	if e.mustComplete(s.now) {
+		return v, false
+	}
 	if !e.neededAwake() { // No request waits for this start, so it can be displaced now.
 		return v, true
 	}
@@ -331,13 +334,13 @@ func (s *Scheduler) displaceEngine(v victim, why Reason) {
 		if c := v.model.class; v.Started() && v.CanSleep && v.State() == Asleep && c.awaitingGPUsSince != 0 {
 			c.evictedSleepers++
 		}
+		if v.Started() && !v.retired() {
+			v.model.class.evictedAt, v.model.class.pool.stale = s.now, true
+		}
 		s.stop(v.engine, why)
 	case result == hostMemoryAvailable:
 		s.sleep(v.engine, why)
 	case result == hostMemoryFull: // Another victim took the memory.
 		v.draining = true // Once its requests have finished, it can be stopped.
-	}
-	if s.cfg.KeepWarm && v.Started() && !v.retired() && (v.Desired() == Cold || v.onDisk()) && !s.hasEmptySlot(v.model.class) {
-		v.model.class.askForSpareSlot(s.now) // Its next request would wait long, which a free GPU can prevent.
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/layout"
 )
 
 // worker is a task that holds GPUs and runs engines (inference servers such as vLLM) on them. Interchangeable workers
@@ -34,8 +35,9 @@ type worker struct {
 	exitReason     Reason // why it was last chosen to leave
 	releaseIfEmpty bool   // an engine here was unloaded, so the worker is released if that was its last
 
-	sortKey       float64   // see workersByLoad
-	prewarmDoneAt work.Time // set to mayPrewarmAt when nothing is left to prewarm; see prewarmsEarly
+	scratch       []layout.Occupant // see describeAll
+	sortKey       float64           // see workersByLoad
+	prewarmDoneAt work.Time         // set to mayPrewarmAt when nothing is left to prewarm; see prewarmsEarly
 }
 
 func (w *worker) hasEngine(match func(*engine) bool) bool {
@@ -121,6 +123,7 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	if c := s.class(ev.Class); c != w.class {
 		w.class.workers, c.workers = without(w.class.workers, w), append(c.workers, w)
 		w.class, c.evictedSleepers = c, 0
+		c.pool.stale = true
 	}
 	w.WorkerUpdated = ev
 	w.hostMemory.capacityMiB = ev.HostMiB
@@ -144,7 +147,7 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	for _, e := range slices.Clone(w.engines) {
 		s.removeEngine(e, cmp.Or(e.retirement, w.exitReason, because(Failed, "its worker ended")))
 	}
-	w.released = true
+	w.released, w.class.pool.stale = true, true
 	s.workers = without(s.workers, w)
 	if s.nextRollout >= s.now { // Its GPUs may come back as room for a successor.
 		s.nextRollout = s.now.Add(2 * blockedGrace)
@@ -153,9 +156,8 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	w.hostMemory.workers = without(w.hostMemory.workers, w)
 	w.hostMemory.machine.workers = without(w.hostMemory.machine.workers, w)
 	for _, c := range s.classes {
-		// minSlots is 0 if the class has no requests and no pinned models.
-		if c.ownsOrBorrows(w) && s.minSlots(c) == 0 {
-			c.resetLoad(s.now) // A worker that is lost while idle is not replaced until a request comes.
+		if c.ownsOrBorrows(w) && !s.isActive(c) {
+			c.forgoReplacement() // A worker that is lost while idle is not replaced until a request comes.
 		}
 	}
 }

@@ -176,7 +176,8 @@ func (w *world) apply(c Command) {
 		}
 		delete(w.clients, c.Request)
 	case SetDesiredWorkers:
-		w.logf("> need %d workers%s", c.Workers, strings.TrimSuffix(" of class "+c.Class, " of class "))
+		w.logf("> need %d workers%s%s", c.Workers, strings.TrimSuffix(" of class "+c.Class, " of class "),
+			strings.TrimSuffix(fmt.Sprintf(", and %d spare", c.Spare), ", and 0 spare"))
 	case ReleaseWorker:
 		w.logf("> release %d", c.Worker)
 		w.pending = append(w.pending, change{w.now, EngineObserved{Worker: c.Worker}})

@@ -25,26 +25,13 @@ func (c *Counter) Recent(now work.Time) float64 {
 }
 
 // Add counts an event.
-func (c *Counter) Add(now work.Time) { c.count, c.last = c.Recent(now)+1, now }
+func (c *Counter) Add(now work.Time) { c.AddShare(now, 1) }
+
+// AddShare counts a part of an event.
+func (c *Counter) AddShare(now work.Time, share float64) { c.count, c.last = c.Recent(now)+share, now }
 
 // Halve discounts the events so far.
 func (c *Counter) Halve() { c.count /= 2 }
-
-// Mean is the exponential mean of a value that changes in steps.
-type Mean struct {
-	mean, value float64
-	at          work.Time
-}
-
-// Add folds the previous value into the mean, weighted by how long it lasted, and returns the mean.
-func (m *Mean) Add(now work.Time, window time.Duration, value float64) float64 {
-	m.mean += (m.value - m.mean) * -math.Expm1(-float64(now-m.at)/float64(window))
-	m.value, m.at = value, now
-	return m.mean
-}
-
-// Cap forgets the load above a limit.
-func (m *Mean) Cap(limit float64) { m.mean = min(m.mean, limit) }
 
 // Peak is the maximum over the last one to two windows.
 type Peak struct {

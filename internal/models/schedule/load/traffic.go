@@ -3,6 +3,7 @@
 package load
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -20,19 +21,21 @@ const (
 // Traffic holds one model's statistics.
 type Traffic struct {
 	arrivals  Counter
-	longTerm  Counter   // the same, on a slower clock
-	firstUsed work.Time // start of its current period of use
+	longTerm  Counter // the same, on a slower clock
+	windows   arrivals
+	firstUsed work.Time
 	finished  int
 
 	seconds, soloSeconds, tokenSeconds float64 // means for each request; see Finish
 	rate, inFlight, dutyCycle          float64 // for each replica, as of the last Estimate
+	totalRate                          float64 // of all replicas
+	usualRate, storedRate              float64 // while it was last in use, and before a restart
 }
 
-// Arrive counts a request. first says that it begins a period of use.
-func (t *Traffic) Arrive(now work.Time, first bool) {
-	if first {
-		t.firstUsed = now
-	}
+// Arrive counts a request.
+func (t *Traffic) Arrive(now work.Time) {
+	t.firstUsed = cmp.Or(t.firstUsed, now)
+	t.windows.add(now)
 	t.arrivals.Add(now)
 	t.longTerm.Add(now / longTermFactor)
 }
@@ -57,6 +60,15 @@ func (t *Traffic) Popularity(now work.Time) float64 {
 
 // Rate is a replica's requests per second.
 func (t *Traffic) Rate() float64 { return t.rate }
+
+// TotalRate is the model's requests per second.
+func (t *Traffic) TotalRate() float64 { return t.totalRate }
+
+// UsualRate is TotalRate as it was while the model was last in use.
+func (t *Traffic) UsualRate() float64 { return t.usualRate }
+
+// Restore takes the UsualRate of the server's last run as a first guess.
+func (t *Traffic) Restore(rate float64) { t.storedRate, t.usualRate = rate, rate }
 
 // RequestSeconds is a request's mean time on an awake engine, or 0 before the first has finished.
 func (t *Traffic) RequestSeconds() float64 { return t.seconds }
@@ -88,11 +100,9 @@ func Estimate(now work.Time, all []Replicated, typical time.Duration) {
 		samples += min(t.finished, 1)
 	}
 	classSeconds /= float64(samples)
+	estimateRates(now, all)
 	for _, t := range all {
-		// At a steady rate, the decayed count approaches rate * HalfLife / ln 2. covered is the share of that which it
-		// can have reached since the model's first use. Note that -Expm1(-x) is 1 - exp(-x).
-		covered := -math.Expm1(-math.Ln2 * float64(now.Sub(t.firstUsed)+time.Minute) / float64(HalfLife))
-		t.rate = t.Recent(now) * math.Ln2 / HalfLife.Seconds() / covered / float64(t.Replicas)
+		t.rate = t.totalRate / float64(t.Replicas)
 		t.inFlight = t.rate * (t.soloSeconds + (classSeconds-t.soloSeconds)*priorRequests/float64(priorRequests+t.finished))
 		// With Poisson arrivals, an engine has requests for 1 - exp(-inFlight) of the time. Here each request counts as
 		// 1.5 times its length plus half a second.

@@ -3,12 +3,14 @@ package schedule
 import (
 	"cmp"
 	"slices"
+
+	"github.com/gpupool/gpupool/internal/models/layout"
 )
 
-// planLayout gives each model of a class a home, where it can wake beside the others' sleeping engines. On small GPUs few
+// assignHomes gives each model of a class a home, where it can wake beside the others' sleeping engines. On small GPUs few
 // placements allow that, and interference, which looks at one engine at a time, does not find them. A layout ignores
 // load, so it is used only after sleepers have been stopped for their GPU memory, and while the pool has no more GPUs.
-func (c *class) planLayout() {
+func (c *class) assignHomes() {
 	for _, m := range c.models {
 		m.home = nil
 	}
@@ -18,7 +20,7 @@ func (c *class) planLayout() {
 	}
 	var left []*engine
 	for _, m := range c.models {
-		if m.MaxReplicas > 1 || !m.Memory.CanSleep || m.InFlight() > alwaysBusyInFlight {
+		if m.MaxReplicas > 1 || !m.Memory.CanSleep || m.InFlight() > layout.AlwaysBusyInFlight {
 			return
 		}
 		left = append(left, defaultEngine(c.workers[0].allGPUs(), m))
@@ -31,7 +33,7 @@ func (c *class) planLayout() {
 		n := 0
 		for ; n*(len(c.workers)-i) < len(left) && w.schedulable() && !w.Cordoned; n++ { // A worker gets at most an even share of the rest.
 			left[n].slot = w.allGPUs()
-			if _, _, mustStop := left[n].wakeHeadroom(left[:n]); mustStop {
+			if left[n].forcesStops(left[:n]) {
 				break
 			}
 		}

@@ -1,0 +1,73 @@
+package schedule
+
+import (
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/layout"
+)
+
+// This file keeps one model's change from harming the others.
+
+// lacksLayout reports whether an outdated engine must keep serving although the pool is full. That is so if its successor
+// needs another kind of worker, and the GPUs that are held have no layout with one that serves about as well as now.
+func (s *Scheduler) lacksLayout(old *engine) bool {
+	m := old.model.current
+	if s.now < m.waitsUntil {
+		return true
+	}
+	others := func(x *model) bool { return x != m && x.class.pool == m.class.pool && x.inUse(s.now) }
+	if old.worker.class.pool != m.class.pool || slices.ContainsFunc(s.workers, m.class.ownsOrBorrows) || !slices.ContainsFunc(s.sortedModels, others) {
+		return false
+	}
+	d := s.describe(m.class.pool, func(x *model) bool { return x == m || others(x) })
+	held := layout.Predict(d.Input, d.present).GPUs
+	after, needed := layout.Within(d.Input, max(held, float64(m.class.Milli)/1000)), layout.Needed(d.Input)
+	for i, x := range d.models {
+		if j := slices.IndexFunc(x.engines, (*engine).outdated); j >= 0 && !x.engines[j].worker.canRun(x) {
+			e := x.engines[j]
+			was := e.model.class
+			if !was.ownsOrBorrows(e.worker) { // An adopted engine has only the current definition.
+				was = e.worker.class
+			}
+			d.Models[i].Class = max(slices.Index(d.classes, was), 0)
+		}
+	}
+	if !after.Harms(layout.Within(d.Input, held)) {
+		return false
+	}
+	m.waitsUntil = s.now.Add(planInterval)
+	m.waitsFor = fmt.Sprintf("it needs a worker of its own kind, with which the models would need %.0f GPUs, and they can get only %.0f: "+
+		"free or add GPUs, change the other models too, or undo the change", math.Ceil(max(needed.GPUs, held+1)), math.Ceil(held))
+	return true
+}
+
+// RolloutWaits says why a model's change cannot be rolled out now, or returns "".
+func (s *Scheduler) RolloutWaits(name string) string {
+	if pending, _ := s.Rollout(name); pending && s.now < s.models[name].waitsUntil.Add(planInterval) {
+		return s.models[name].waitsFor
+	}
+	return ""
+}
+
+// excuseShortage suspends load shedding where a model's rollout takes memory, since that shortage will pass.
+func (m *model) excuseShortage(until work.Time) {
+	if m.lastFailure == "" && until > m.waitsUntil.Add(planInterval) {
+		m.rolledOutAt = until
+	}
+	for _, e := range m.engines {
+		if !e.Started() && e.reason.Code == Changed || e.replaces != nil {
+			for _, x := range e.occupants() {
+				x.model.rolledOutAt = until
+			}
+		}
+	}
+}
+
+// isLastMinimumReplica reports whether the engine alone keeps the promise that its model always has a replica.
+func (e *engine) isLastMinimumReplica() bool {
+	return e.model.MinReplicas > 0 && e.Started() && e.usable() &&
+		!e.model.hasEngine(func(x *engine) bool { return x != e && x.isServing() })
+}

@@ -1,0 +1,164 @@
+package schedule
+
+import (
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/schedule/load"
+)
+
+// pool is the classes that compete for the same GPUs, and are therefore planned together.
+type pool struct {
+	name      string
+	plannedAt work.Time
+	stale     bool // its models or workers have changed since
+	hasPinned bool
+	requested bool // it has had requests since
+
+	present             layout.Layout // the prediction for its workers
+	unsettledAt         work.Time     // when its engines were last on the move, so that the prediction did not apply
+	late, foreseen      load.Counter  // misses that were measured and predicted, on a slower clock
+	sharedLate, sharing load.Counter  // those of the misses that met a busy neighbour, and layout.Layout.Sharing for each request
+	speed               load.Speed    // of all its models, as a first guess for each
+
+	need   Need // see Scheduler.Need
+	needAt work.Time
+}
+
+func (s *Scheduler) pool(name string) *pool {
+	i := slices.IndexFunc(s.pools, func(p *pool) bool { return p.name == name })
+	if i < 0 {
+		i, s.pools = len(s.pools), append(s.pools, &pool{name: name})
+	}
+	return s.pools[i]
+}
+
+// recordOutcome compares a request with the prediction.
+func (p *pool) recordOutcome(now work.Time, missed, shared bool) {
+	if now < p.unsettledAt.Add(settleTime) {
+		return
+	}
+	p.foreseen.AddShare(now/correctionFactor, p.present.Contention)
+	p.sharing.AddShare(now/correctionFactor, p.present.Sharing)
+	if missed && shared {
+		p.sharedLate.Add(now / correctionFactor)
+	}
+	if missed {
+		p.late.Add(now / correctionFactor)
+	}
+}
+
+// corrections returns layout.Input's Correction and SharingMisses.
+func (p *pool) corrections(now work.Time) (factor, sharingMisses float64) {
+	now /= correctionFactor
+	foreseen := p.foreseen.Recent(now)
+	factor = min(max((p.late.Recent(now)+chanceMisses)/(foreseen+chanceMisses), 1/maxCorrection), maxCorrection)
+	return factor, max(p.sharedLate.Recent(now)-maxCorrection*foreseen-chanceMisses, 0) / (p.sharing.Recent(now) + chanceMisses)
+}
+
+// updateTargets plans the pools that are due. Quiet ones are planned less often.
+func (s *Scheduler) updateTargets() {
+	for _, p := range s.pools {
+		interval := quietPlanInterval
+		if p.requested || len(s.active) > 0 {
+			interval = planInterval
+		}
+		inBusyStep := s.cycleInterval() > 0 && (s.resizesDue || s.now >= s.lastBackgroundRound.Add(backgroundInterval)) // On a cluster, a plan is a step of its own.
+		if !inBusyStep && (s.now >= p.plannedAt.Add(interval) || p.stale && s.dueOrSetTimer(p.plannedAt.Add(time.Second/4*time.Duration(len(s.sortedModels)/maxSampledModels)))) {
+			s.updateTarget(p)
+			s.reconsiderStarts()
+		}
+	}
+}
+
+func (s *Scheduler) updateTarget(p *pool) {
+	if p.stale {
+		p.needAt = 0
+		s.estimateRates()
+	}
+	p.plannedAt, p.stale, p.requested = s.now, false, false
+	d := s.describe(p, s.isPlanned)
+	for i, m := range d.models {
+		d.Models[i].Saturated = m.saturatedReplicas(s.now)
+	}
+	d.Unused = s.describeUnused(d)
+	kept := slices.Clone(d.present)
+	for i, c := range d.classes {
+		kept[i] -= count(c.workers, func(w *worker) bool { return w.schedulable() && w.surplusSince != 0 })
+	}
+	target := layout.Plan(d.Input, d.present, kept)
+	p.present, p.hasPinned = target.Present, slices.ContainsFunc(d.models, func(m *model) bool { return m.Pinned })
+
+	moving, workers := 0, 0
+	for i, c := range d.classes {
+		c.maxReplicas = 0
+		for _, m := range c.models {
+			m.replicas = layout.Replicas{}
+			if m.inUse(s.now) {
+				c.maxReplicas += m.MaxReplicas
+			}
+		}
+		s.setTarget(c, target.Hold[i]-d.present[i]+c.size(), target.Spare[i]-d.present[i]+c.size())
+		c.widens = target.Widen == i
+		workers += len(c.workers)
+		moving += count(c.workers, func(w *worker) bool {
+			return w.hasEngine(func(e *engine) bool { return e.startProgressing() || e.outdated() })
+		})
+	}
+	if 8*moving > workers {
+		p.unsettledAt = s.now
+	}
+	for i, m := range d.models {
+		m.replicas = target.Replicas[i]
+		m.replicas.Most = m.replicaPeak.Add(s.now, s.cfg.WorkerIdleTimeout/2, m.replicas.Most)
+	}
+}
+
+// setTarget gives a class its part of the plan.
+func (s *Scheduler) setTarget(c *class, hold, spare int) {
+	hasNewWorker := slices.ContainsFunc(c.workers, func(w *worker) bool { return w.joinedAt >= c.evictedAt })
+	if s.cfg.KeepWarm && c.evictedAt != 0 && s.now < c.evictedAt.Add(spareSlotTime) && !hasNewWorker && c.size() < len(c.models) {
+		spare = max(spare, c.size()+1) // What happened counts for more than the prediction.
+	}
+	if c.lostWorker && !s.isActive(c) {
+		hold, spare = min(hold, c.size()), min(spare, c.size())
+	}
+	c.hold, c.spare = c.peak.Add(s.now, s.cfg.WorkerIdleTimeout/2, max(hold, 0)), 0
+	switch {
+	case c.maxReplicas == 0:
+		c.hold = 0
+	case spare > c.size():
+		c.spare = spare
+	}
+}
+
+func (s *Scheduler) isPlanned(m *model) bool { return m.inUse(s.now) && !m.broken(s.now) }
+
+// describeUnused lists the models that are not in use, but are kept warm while others of their class are.
+func (s *Scheduler) describeUnused(d description) (all []layout.Model) {
+	for i, c := range d.classes {
+		if !s.cfg.KeepWarm || !slices.ContainsFunc(c.models, s.isPlanned) {
+			continue
+		}
+		for _, m := range c.models {
+			if !m.inUse(s.now) && (m.hasEngine((*engine).usable) || m.awaitsPrewarm() && !s.cfg.NoPrewarm && m.failures == 0) {
+				all = append(all, s.describeModel(m, i))
+			}
+		}
+	}
+	return all
+}
+
+// saturatedReplicas returns the replicas that a model's queue would fill, if that is overdue or a batch, or else 0.
+func (m *model) saturatedReplicas(now work.Time) int {
+	if m.MaxReplicas == 1 || len(m.queue) == 0 || m.failures > 0 {
+		return 0
+	}
+	serving := count(m.engines, (*engine).isServing)
+	if serving == 0 || m.queue[0].deadline > now && !m.queue[len(m.queue)-1].Backlog {
+		return 0
+	}
+	return min(serving+1, m.MaxReplicas)
+}
