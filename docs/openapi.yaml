@@ -1606,6 +1606,13 @@ components:
           type:
             - array
             - "null"
+        needs:
+          description: GPUs needed and held, for each pool with models in use. Not returned to inference keys
+          items:
+            $ref: "#/components/schemas/ModelNeed"
+          type:
+            - array
+            - "null"
         object:
           enum:
             - list
@@ -1620,6 +1627,38 @@ components:
       required:
         - object
         - data
+      type: object
+    ModelNeed:
+      additionalProperties: false
+      properties:
+        fits:
+          description: Whether all models in use, and their minimum copies, fit on held_gpus
+          type: boolean
+        good_as_held:
+          description: The same on held_gpus
+          format: double
+          type: number
+        good_if_needed:
+          description: Predicted share of good requests on needed_gpus, apart from misses that GPUs cannot prevent
+          format: double
+          type: number
+        held_gpus:
+          description: GPUs of their workers
+          format: double
+          type: number
+        needed_gpus:
+          description: Estimate of the fewest GPUs that keep the SLOs of the models in use, at their present load
+          format: double
+          type: number
+        pool:
+          type: string
+      required:
+        - pool
+        - needed_gpus
+        - held_gpus
+        - good_if_needed
+        - good_as_held
+        - fits
       type: object
     ModelReport:
       additionalProperties: false
@@ -1656,6 +1695,14 @@ components:
           description: Number of requests evaluated against the SLOs (streamed requests and server-side failures)
           format: int64
           type: integer
+        kept_gpu_hours:
+          description: GPU hours that the models' floor kept from other tasks without using them; they are not saved
+          format: double
+          type: number
+        needed_gpu_hours:
+          description: Estimated GPU hours that the SLOs needed
+          format: double
+          type: number
         static_gpu_hours:
           description: Estimated GPU hours if all models in use stayed awake, bin-packed onto GPUs by memory
           format: double
@@ -1757,6 +1804,9 @@ components:
             - rolling_out
             - failed
           type: string
+        waits:
+          description: Why the rollout waits, while the previous revision serves
+          type: string
       required:
         - state
       type: object
@@ -1787,6 +1837,14 @@ components:
           description: Number of requests evaluated against the SLOs (streamed requests and server-side failures)
           format: int64
           type: integer
+        kept_gpu_hours:
+          description: GPU hours that the models' floor kept from other tasks without using them; they are not saved
+          format: double
+          type: number
+        needed_gpu_hours:
+          description: Estimated GPU hours that the SLOs needed
+          format: double
+          type: number
         static_gpu_hours:
           description: Estimated GPU hours if all models in use stayed awake, bin-packed onto GPUs by memory
           format: double

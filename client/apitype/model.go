@@ -189,8 +189,9 @@ type ModelList struct {
 	Object string  `json:"object" enum:"list"`
 	Data   []Model `json:"data" nullable:"false"`
 
-	GPUs     []ModelGPU `json:"gpus,omitempty" doc:"Memory capacity and reservations of each worker (a task that holds GPUs and runs engines on them)"`
-	Warnings []string   `json:"warnings,omitempty" doc:"Warnings about pools with too little host or GPU memory to keep their models asleep, so that some model swaps need a cold start. Returned only to operators and admins who set the Gpupool-View header to manage"`
+	Needs    []ModelNeed `json:"needs,omitempty" doc:"GPUs needed and held, for each pool with models in use. Not returned to inference keys"`
+	GPUs     []ModelGPU  `json:"gpus,omitempty" doc:"Memory capacity and reservations of each worker (a task that holds GPUs and runs engines on them)"`
+	Warnings []string    `json:"warnings,omitempty" doc:"Warnings about pools with too little host or GPU memory to keep their models asleep, so that some model swaps need a cold start. Returned only to operators and admins who set the Gpupool-View header to manage"`
 }
 
 // ModelGPU is the memory ledger of one worker: a GPU, a slice, or several GPUs.

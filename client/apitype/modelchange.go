@@ -10,6 +10,7 @@ import (
 type ModelRevision struct {
 	State    string     `json:"state" enum:"untried,rolling_out,failed" doc:"untried: the model has no engine to replace. failed: the last revision that worked serves instead"`
 	Failure  string     `json:"failure,omitempty" doc:"The error of its engine or worker"`
+	Waits    string     `json:"waits,omitempty" doc:"Why the rollout waits, while the previous revision serves"`
 	Previous *ModelSpec `json:"previous,omitempty" doc:"The last definition that worked"`
 }
 

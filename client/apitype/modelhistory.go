@@ -57,6 +57,9 @@ type ModelSavings struct {
 	StaticHours    float64 `json:"static_gpu_hours" doc:"Estimated GPU hours if all models in use stayed awake, bin-packed onto GPUs by memory"`
 	Judged         int64   `json:"judged" doc:"Number of requests evaluated against the SLOs (streamed requests and server-side failures)"`
 	Good           int64   `json:"good" doc:"Number of evaluated requests that met the SLOs"`
+
+	KeptHours   float64 `json:"kept_gpu_hours,omitempty" doc:"GPU hours that the models' floor kept from other tasks without using them; they are not saved"`
+	NeededHours float64 `json:"needed_gpu_hours,omitempty" doc:"Estimated GPU hours that the SLOs needed"`
 }
 
 // ModelReport is the models' part of a Report.

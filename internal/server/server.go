@@ -198,7 +198,8 @@ func (s *Server) metricsHandler() http.Handler {
 		s.watchers.Drain()
 		if models := s.serving.Load(); models != nil {
 			s.metrics.SetModels(models.Statuses())
-			s.metrics.SetModelGPUs(models.History.Sample())
+			g := models.History.Sample()
+			s.metrics.SetModelGPUs(g.Held, g.Kept, g.Needed, g.Static, g.Dedicated)
 			s.metrics.SetKeys(models.Loop.Auth().Tokens)
 		}
 		h.ServeHTTP(w, r)

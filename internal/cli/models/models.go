@@ -59,6 +59,7 @@ unless -o wide is given, which also keeps the columns that a narrow terminal dro
 				}
 				showWarmUp(w, list.Data)
 				showGPUMemory(w, a.TableWidth(), list.GPUs)
+				showNeeds(w, list.Needs)
 				for _, warning := range list.Warnings {
 					a.PrintErrln("warning:", warning)
 				}
@@ -102,6 +103,9 @@ func revisionText(m apitype.Model) string {
 	case "failed":
 		return "its new revision failed, so the previous one keeps serving: " + r.Failure
 	case "rolling_out":
+		if r.Waits != "" {
+			return "its new revision waits, so the previous one keeps serving: " + r.Waits
+		}
 		return "rolling out its new revision, which takes over once it answers"
 	}
 	return ""

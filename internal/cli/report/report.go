@@ -302,12 +302,16 @@ func (s *savings) modelSummaryLines() []string {
 	if m == nil {
 		return nil
 	}
+	spent, kept := m.HeldHours+m.KeptHours, ""
+	if m.KeptHours > 0 {
+		kept = fmt.Sprintf(" Their floor kept %s more from other tasks, which are not counted as saved.", gpuHours(m.KeptHours))
+	}
 	compareWith := func(name string, hours float64) string {
 		saving := "nothing"
-		if hours > m.HeldHours {
-			saving = percent(hours-m.HeldHours, hours)
+		if hours > spent {
+			saving = percent(hours-spent, hours)
 			if s.Saved != nil {
-				saving += fmt.Sprintf(" (%.2f %s)", (hours-m.HeldHours)*s.Saved.Price, s.Saved.Currency)
+				saving += fmt.Sprintf(" (%.2f %s)", (hours-spent)*s.Saved.Price, s.Saved.Currency)
 			}
 		}
 		return fmt.Sprintf("%s would have held %s: %s saved.", name, gpuHours(hours), saving)
@@ -316,6 +320,7 @@ func (s *savings) modelSummaryLines() []string {
 		// Judged counts the requests that were checked against the SLOs, and Good those that met them.
 		fmt.Sprintf("Models held %s GPU hours. Good requests: %s of %d streamed or failed.",
 			gpuHours(m.HeldHours), cmp.Or(percent(float64(m.Good), float64(m.Judged)), "none"), m.Judged),
+		fmt.Sprintf("The models needed %s GPU hours for their SLOs (an estimate).%s", gpuHours(m.NeededHours), kept),
 		compareWith("Dedicated GPUs", m.DedicatedHours), compareWith("Static packing", m.StaticHours),
 		"", "Tasks, among which the models' workers count the same on both sides:",
 	}

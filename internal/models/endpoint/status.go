@@ -48,7 +48,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)
 	if pending, failure := e.Scheduler.Rollout(m.Name); pending {
-		s.Revision = &apitype.ModelRevision{State: "rolling_out", Failure: failure}
+		s.Revision = &apitype.ModelRevision{State: "rolling_out", Failure: failure, Waits: e.Scheduler.RolloutWaits(m.Name)}
 	}
 
 	class := m.Class.String()

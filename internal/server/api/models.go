@@ -117,6 +117,7 @@ func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*response
 	list := apitype.ModelList{Object: "list", Data: all}
 	if c := callerFrom(ctx); c.Role != work.RoleInference {
 		list.GPUs = s.Models.MemoryLedgers(c.Tenant)
+		list.Needs = s.Models.Needs()
 		if in.View == "manage" && c.Role.AtLeast(asOperator) {
 			list.Warnings = s.Models.Warnings()
 		}

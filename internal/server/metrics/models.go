@@ -46,8 +46,8 @@ func (m *Metrics) newModels() *modelMetrics {
 			"Share of the fullest replica's KV cache that running requests hold.", "model"),
 		prefixHits: m.gauge("gpupool_model_prefix_cache_hit_ratio",
 			"Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
-		gpus: m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), and that the models in use would need packed "+
-			"by memory (static) or each on its own (dedicated).", "placement"),
+		gpus: m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), that the floor keeps empty (kept), that the SLOs need "+
+			"(needed, an estimate), and that the models in use would need packed by memory (static) or each on its own (dedicated).", "placement"),
 		keyExpiry: m.gauge("gpupool_key_expiry_seconds", "Time until a tenant's next inference key expires.", "tenant"),
 		waiting:   m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
 		switches:  m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
@@ -119,8 +119,10 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	m.models.switches.Set(float64(switches))
 }
 
-// SetModelGPUs sets the GPUs that models hold, and the GPUs that static or dedicated placement would need.
-func (m *Metrics) SetModelGPUs(held, static, dedicated float64) {
+// SetModelGPUs sets the GPUs that models hold, keep and need, and the GPUs that static or dedicated placement would need.
+func (m *Metrics) SetModelGPUs(held, kept, needed, static, dedicated float64) {
+	m.models.gpus.WithLabelValues("kept").Set(kept)
+	m.models.gpus.WithLabelValues("needed").Set(needed)
 	m.models.gpus.WithLabelValues("held").Set(held)
 	m.models.gpus.WithLabelValues("static").Set(static)
 	m.models.gpus.WithLabelValues("dedicated").Set(dedicated)

@@ -65,11 +65,13 @@ func TestLatencyBreakdown(t *testing.T) {
 func TestSavings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // Its clock starts at midnight on 2000-01-01.
 		file, log := filepath.Join(t.TempDir(), "savings"), slog.New(slog.DiscardHandler)
+		var stored map[string]schedule.StoredDemand
 		start := func() *History {
-			h := New(nil, func() (float64, map[string]Size) {
-				return 1, map[string]Size{"a": {1, 0.4, false}, "b": {1, 0.7, false}, "wide": {2, 0.5, false}, "unused": {8, 1, false}, "broken": {8, 1, false}}
+			h := New(nil, func() Reading {
+				return Reading{1, 0.5, 2, map[string]Size{"a": {1, 0.4, false}, "b": {1, 0.7, false}, "wide": {2, 0.5, false}, "unused": {8, 1, false}, "broken": {8, 1, false}}}
 			})
-			go h.Run(t.Context(), file, log)
+			stored = h.Load(file, log)
+			go h.Run(t.Context(), func() map[string]schedule.StoredDemand { return map[string]schedule.StoredDemand{"a": {Rate: 2}} }, log)
 			synctest.Wait()
 			return h
 		}
@@ -78,7 +80,7 @@ func TestSavings(t *testing.T) {
 			h.Add(openai.Caller{}, openai.Usage{}, name)
 		}
 		h.Add(openai.Caller{}, openai.Usage{Error: "unavailable"}, "broken")
-		time.Sleep(time.Second)
+		time.Sleep(sampleEvery + time.Second)
 		h.Save(log)
 		h.mu.Lock()
 		h.file = ""
@@ -89,6 +91,9 @@ func TestSavings(t *testing.T) {
 		h.file = "" // Two days of writes would take long.
 		h.mu.Unlock()
 		time.Sleep(48 * time.Hour)
+		if r := h.Report("2000-01-02", "2000-01-02"); stored["a"].Rate != 2 || math.Round(r.KeptHours) != 12 || math.Round(r.NeededHours) != 48 {
+			t.Errorf("got the demand %v and %+v, want a rate of 2, 12 hours kept and 48 needed", stored, r)
+		}
 		for day, want := range map[string]string{"2000-01-01": "24 72 96 5", "2000-01-02": "24 0 0 0"} {
 			r := h.Report(day, day)
 			if got := fmt.Sprint(math.Round(r.HeldHours), math.Round(r.StaticHours), math.Round(r.DedicatedHours), r.Judged); got != want {
@@ -177,11 +182,11 @@ func TestFailedSaveIsRetried(t *testing.T) {
 
 func TestOutageSavesNothing(t *testing.T) {
 	size := Size{GPUs: 4, Share: 1}
-	h := New(nil, func() (float64, map[string]Size) { return 1, map[string]Size{"m": size} })
+	h := New(nil, func() Reading { return Reading{Held: 1, Sizes: map[string]Size{"m": size}} })
 	want := func(when string, baseline float64) {
 		t.Helper()
-		if _, static, dedicated := h.Sample(); static != baseline || dedicated != baseline {
-			t.Errorf("%s: the baselines are %g and %g, want %g", when, static, dedicated, baseline)
+		if g := h.Sample(); g.Static != baseline || g.Dedicated != baseline {
+			t.Errorf("%s: the baselines are %g and %g, want %g", when, g.Static, g.Dedicated, baseline)
 		}
 	}
 	h.Add(openai.Caller{}, openai.Usage{}, "m")

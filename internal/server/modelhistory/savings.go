@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/server/accounting"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
@@ -35,14 +36,26 @@ type Size struct {
 	Starved bool // requests wait for the model, and it has no awake engine
 }
 
-// Sampler returns the GPUs that model serving holds now, and the size of each model that has inference engines of its
-// own (a LoRA adapter has none).
-type Sampler func() (held float64, sizes map[string]Size)
+// GPUs is what model serving holds at one moment, and what it is compared with.
+type GPUs struct {
+	Held, Kept, Needed float64 // see apitype.ModelSavings
+	Static, Dedicated  float64
+}
+
+// Reading is the present state of model serving.
+type Reading struct {
+	Held, Kept, Needed float64
+	Sizes              map[string]Size // of each model that has inference engines of its own; a LoRA adapter has none
+}
+
+// Sampler takes a Reading.
+type Sampler func() Reading
 
 // ledger is the persistent part of a History.
 type ledger struct {
-	Days     []apitype.ModelSavings `json:"days"`
-	LastUsed map[string]time.Time   `json:"last_used"`
+	Days     []apitype.ModelSavings           `json:"days"`
+	LastUsed map[string]time.Time             `json:"last_used"`
+	Demands  map[string]schedule.StoredDemand `json:"demands,omitempty"`
 	changed  bool
 }
 
@@ -56,29 +69,39 @@ func (l *ledger) today(now time.Time) *apitype.ModelSavings {
 	return &l.Days[len(l.Days)-1]
 }
 
-// Run accrues GPU hours until ctx ends, and saves them to file unless that is empty.
-func (h *History) Run(ctx context.Context, file string, log *slog.Logger) {
+// Load reads the file that Save writes, unless its name is empty. It returns the models' stored demand.
+func (h *History) Load(file string, log *slog.Logger) map[string]schedule.StoredDemand {
 	h.mu.Lock()
+	defer h.mu.Unlock()
 	data, err := os.ReadFile(file)
 	if err == nil {
 		err = json.Unmarshal(data, &h.ledger)
 	}
 	unreadable := err != nil && !errors.Is(err, fs.ErrNotExist)
 	if unreadable || h.ledger.LastUsed == nil { // The map is nil if the file has "last_used": null.
-		log.Error("the models' savings cannot be read, and are not stored: repair or remove the file, and restart", "file", file,
+		log.Error("the models' savings and demand cannot be read, and are not stored: repair or remove the file, and restart", "file", file,
 			"err", err)
 		file = "" // Do not overwrite the damaged file.
 		h.ledger = ledger{LastUsed: map[string]time.Time{}}
 	}
 	h.sampledAt = time.Now()
 	h.file = file
-	h.mu.Unlock()
+	return maps.Clone(h.ledger.Demands)
+}
+
+// Run accrues GPU hours until ctx ends, and saves them with the models' demand.
+func (h *History) Run(ctx context.Context, demands func() map[string]schedule.StoredDemand, log *slog.Logger) {
 	sample := time.Tick(sampleEvery)
 	save := time.Tick(saveEvery)
 	for ctx.Err() == nil {
 		select {
 		case <-sample:
 			h.Sample()
+			if all := demands(); len(all) > 0 {
+				h.mu.Lock()
+				h.ledger.Demands = all
+				h.mu.Unlock()
+			}
 		case <-save:
 			h.Save(log)
 		case <-ctx.Done():
@@ -106,8 +129,9 @@ func (h *History) Save(log *slog.Logger) {
 
 // Sample returns the GPUs that are held now, and the GPUs that static and dedicated placement would need. It
 // accrues them for the time since the last sample, and deletes expired history.
-func (h *History) Sample() (held, static, dedicated float64) {
-	held, sizes := h.sample()
+func (h *History) Sample() GPUs {
+	r := h.sample()
+	held, sizes := r.Held+r.Kept, r.Sizes
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
@@ -124,7 +148,7 @@ func (h *History) Sample() (held, static, dedicated float64) {
 	}
 
 	var inUse, served []Size
-	var servedGPUs float64
+	var servedGPUs, dedicated float64
 	for name, last := range h.ledger.LastUsed { // map order is irrelevant: pack sorts them
 		if now.Sub(last) > inUseWindow {
 			delete(h.ledger.LastUsed, name)
@@ -140,19 +164,21 @@ func (h *History) Sample() (held, static, dedicated float64) {
 		}
 	}
 	// A model that goes unserved saves nothing: it raises the baselines only as far as the GPUs that are held.
-	static = max(float64(pack(served)), min(float64(pack(inUse)), held))
+	static := max(float64(pack(served)), min(float64(pack(inUse)), held))
 	dedicated = max(servedGPUs, min(dedicated, held))
 	hours := now.Sub(cmp.Or(h.sampledAt, now)).Hours() // 0 if there is no earlier sample
 	if held+dedicated > 0 {
 		addSavings(h.ledger.today(now), apitype.ModelSavings{
 			Hours:          hours,
-			HeldHours:      held * hours,
+			HeldHours:      r.Held * hours,
+			KeptHours:      r.Kept * hours,
+			NeededHours:    r.Needed * hours,
 			StaticHours:    static * hours,
 			DedicatedHours: dedicated * hours,
 		})
 	}
 	h.sampledAt = now
-	return held, static, dedicated
+	return GPUs{r.Held, r.Kept, r.Needed, static, dedicated}
 }
 
 // pack returns the number of GPUs that first-fit decreasing bin packing needs, with each shard or replica of a model on
@@ -177,6 +203,8 @@ func pack(all []Size) int {
 func addSavings(sum *apitype.ModelSavings, x apitype.ModelSavings) {
 	sum.Hours += x.Hours
 	sum.HeldHours += x.HeldHours
+	sum.KeptHours += x.KeptHours
+	sum.NeededHours += x.NeededHours
 	sum.StaticHours += x.StaticHours
 	sum.DedicatedHours += x.DedicatedHours
 	sum.Judged += x.Judged // requests evaluated against the SLOs

@@ -22,18 +22,23 @@ func (s *Serving) recordRequest(c openai.Caller, u openai.Usage) {
 	s.History.Add(c, u, base)
 }
 
-// sampleGPUs is a modelhistory.Sampler. It returns the number of GPUs that the workers (the tasks that run engines)
-// hold, and the size of one replica of each model. A slice counts by its fraction of the GPU's memory.
-func (s *Serving) sampleGPUs() (heldGPUs float64, sizes map[string]modelhistory.Size) {
+// Needs returns the GPUs that the models of each pool need and hold.
+func (s *Serving) Needs() []apitype.ModelNeed { return s.endpoint.Needs() }
+
+// sampleGPUs is a modelhistory.Sampler. A slice counts by its fraction of the GPU's memory.
+func (s *Serving) sampleGPUs() modelhistory.Reading {
+	r := modelhistory.Reading{Kept: float64(s.Loop.KeptForModels()), Sizes: map[string]modelhistory.Size{}}
+	for _, n := range s.Needs() {
+		r.Needed += n.Needed
+	}
 	workers, _ := s.pool.Tasks()
 	for _, w := range workers {
-		heldGPUs += float64(len(w.Devices)) * float64(w.SliceMiB) / float64(max(w.DeviceMiB, 1))
+		r.Held += float64(len(w.Devices)) * float64(w.SliceMiB) / float64(max(w.DeviceMiB, 1))
 	}
 
 	statuses, _ := s.endpoint.Statuses()
 	s.loadedMu.Lock()
 	defer s.loadedMu.Unlock()
-	sizes = map[string]modelhistory.Size{}
 	for _, d := range s.loaded {
 		m := d.Memory
 		usable := max(cost.Usable(d.largestDevice.totalMiB), 1)
@@ -46,9 +51,9 @@ func (s *Serving) sampleGPUs() (heldGPUs float64, sizes map[string]modelhistory.
 		}
 		status := statuses[d.Name]
 		starved := status.Waiting > 0 && status.State != "awake"
-		sizes[d.Name] = modelhistory.Size{GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable), Starved: starved}
+		r.Sizes[d.Name] = modelhistory.Size{GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable), Starved: starved}
 	}
-	return heldGPUs, sizes
+	return r
 }
 
 // Activity returns the recent history that is visible to a tenant. The tenant "" sees everything.

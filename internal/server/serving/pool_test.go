@@ -82,7 +82,8 @@ func TestRunningWorker(t *testing.T) {
 		must(t, s.pool.Submit(t.Context(), endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}))
 		go s.pool.watch(t.Context(), func() {})
 		time.Sleep(time.Minute)
-		held, _ := s.sampleGPUs()
+		reading := s.sampleGPUs()
+	held := reading.Held
 		unittest.Equal(t, "GPUs held", held, 1)
 
 		logs := func(lines int, follow bool) string {

@@ -128,8 +128,9 @@ func (s *Serving) Run(ctx context.Context) {
 	}
 
 	var wg sync.WaitGroup
+	s.endpoint.Scheduler.RestoreDemands(s.History.Load(s.SavingsFile, s.Log))
 	wg.Go(func() { s.endpoint.Run(ctx) })
-	wg.Go(func() { s.History.Run(ctx, s.SavingsFile, s.Log) })
+	wg.Go(func() { s.History.Run(ctx, s.endpoint.Demands, s.Log) })
 	s.awaitFiles(ctx)
 	s.pool.resync()
 	s.syncEndpoint()

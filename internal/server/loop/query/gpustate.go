@@ -23,6 +23,22 @@ func (r Reader) GPUCounts() map[engine.GPUState]int {
 	return counts
 }
 
+// KeptForModels counts the empty GPUs that the models' floors keep from other tasks.
+func (r Reader) KeptForModels() (n int) {
+	st := r.lock()
+	defer st.Unlock()
+	states := st.GPUStates()
+	for _, g := range st.GPUs() {
+		if g.Removed() {
+			continue
+		}
+		if state, claim := states.Of(g.Number); state == engine.GPUKept && claim.Floor != nil {
+			n++
+		}
+	}
+	return n
+}
+
 // stateToAPI returns a GPU's state, and describes its claim without the names that are outside the scope.
 func stateToAPI(states engine.GPUStates, n int, scope Scope) (string, *apitype.Kept) {
 	state, claim := states.Of(n)

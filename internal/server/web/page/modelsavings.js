@@ -5,11 +5,12 @@ import { goodShare } from './modelrequests.js';
 import { num, percent } from './words.js';
 
 const saved = (held, would) => (would > held ? percent(1 - held / would) : 'nothing');
+const spent = (d) => d.held_gpu_hours + (d.kept_gpu_hours ?? 0);
 const hours = (h) => (h > 0 && h < 0.1 ? h.toFixed(4) : num(h));
 
 const figures = [
-  { name: 'Saved against dedicated', cell: (d) => saved(d.held_gpu_hours, d.dedicated_gpu_hours) },
-  { name: 'Saved against static packing', cell: (d) => saved(d.held_gpu_hours, d.static_gpu_hours) },
+  { name: 'Saved against dedicated', cell: (d) => saved(spent(d), d.dedicated_gpu_hours) },
+  { name: 'Saved against static packing', cell: (d) => saved(spent(d), d.static_gpu_hours) },
   { name: 'Good requests', cell: (d) => goodShare(d.good, d.judged) },
   { name: 'GPU hours held', cell: (d) => hours(d.held_gpu_hours) },
   { name: 'Dedicated: GPU hours', cell: (d) => hours(d.dedicated_gpu_hours) },

@@ -1,0 +1,12 @@
+package apitype
+
+// ModelNeed compares the GPUs that the models of one pool hold with an estimate of what their SLOs need.
+type ModelNeed struct {
+	Pool   string  `json:"pool"`
+	Needed float64 `json:"needed_gpus" doc:"Estimate of the fewest GPUs that keep the SLOs of the models in use, at their present load"`
+	Held   float64 `json:"held_gpus" doc:"GPUs of their workers"`
+
+	GoodIfNeeded float64 `json:"good_if_needed" doc:"Predicted share of good requests on needed_gpus, apart from misses that GPUs cannot prevent"`
+	GoodAsHeld   float64 `json:"good_as_held" doc:"The same on held_gpus"`
+	Fits         bool    `json:"fits" doc:"Whether all models in use, and their minimum copies, fit on held_gpus"`
+}

@@ -1,0 +1,22 @@
+package endpoint
+
+import (
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+)
+
+// Needs returns the GPUs that the models of each pool need and hold.
+func (e *Endpoint) Needs() (all []apitype.ModelNeed) {
+	e.runInLoopAndWait(func() {
+		for _, n := range e.Scheduler.Needs(e.now()) {
+			all = append(all, apitype.ModelNeed(n))
+		}
+	})
+	return all
+}
+
+// Demands returns what the server should store of the models' demand, or nil if the endpoint does not run.
+func (e *Endpoint) Demands() (all map[string]schedule.StoredDemand) {
+	e.runInLoopAndWait(func() { all = e.Scheduler.StoredDemands() })
+	return all
+}
