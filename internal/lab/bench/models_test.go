@@ -66,9 +66,6 @@ func TestOneServer(t *testing.T) {
 	}
 	for _, x := range all {
 		most := x.Baselines[keyLRU].GPUsForGoodput
-		if x.Name == "one-server-slow-market" { // A known loss on this seed, to an LRU that knows the loads: see docs/numbers.md.
-			most++
-		}
 		if c := x.ClientLatency; c.Good < serving.GoodputGoal || c.Failed > 0 || x.TargetGPUsForGoodput > 0 && x.GPUsForGoodput > x.TargetGPUsForGoodput || x.GPUsForGoodput > most {
 			t.Errorf("%s: %d GPUs give %+v; the target is %d, and LRU needs %d", x.Name, x.GPUsForGoodput, c, x.TargetGPUsForGoodput, x.Baselines[keyLRU].GPUsForGoodput)
 		}

@@ -161,7 +161,9 @@ func (op *operator) replaceController() {
 	for i := range op.models { // The server stores what it has learned.
 		op.models[i].Memory, _ = op.control.Memory(op.models[i].Name)
 	}
+	demands := op.control.StoredDemands()
 	op.startController(op.costs)
+	op.control.RestoreDemands(demands)
 	op.publish()
 	for _, id := range slices.Sorted(maps.Keys(op.workers)) {
 		w := op.workers[id].WorkerUpdated
@@ -276,9 +278,10 @@ type changeRun struct {
 	with, plain *operator
 	loss        float64 // in good requests
 	stuck       bool
+	invariants  *invariants
 }
 
-// drawChanges draws a deployment that gpupool serves without failures, and one to four events for it. Half of the
+// drawChanges draws a deployment that static placement or LRU serves well, and one to four events for it. Half of the
 // deployments have three hosts. There is room for successors if the run without changes leaves one of them unused.
 func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 	const warmUp, length = 20 * time.Minute, 70 * time.Minute
@@ -292,12 +295,16 @@ func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 		}
 		run.story = fmt.Sprint(d)
 		o := teamObjectives
-		o.WarmUp, o.GoodputGoal = warmUp, GoodputGoal
+		o.WarmUp, c.HostGPUs = warmUp, d.GPUs
+		hosts := slices.Repeat([]int{d.GPUs}, 1+int(1-seed%2)*2)
+		if !opponentServes(t, d.GPUs*len(hosts), c, d.untilHopeless(o)) {
+			overloaded++
+			continue
+		}
 		run.plain = newOperator(t, d.GPUs, c, o)
-		o.GoodputGoal = 0
 		run.with = newOperator(t, d.GPUs, c, o)
 		run.with.bug = bug
-		hosts := slices.Repeat([]int{d.GPUs}, 1+int(1-seed%2)*2)
+		run.invariants = watchInvariants(run.with.pool)
 		run.plain.setHosts(hosts...)
 		run.with.setHosts(hosts...)
 		run.hasRoom = true
@@ -312,10 +319,6 @@ func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 		run.drawEvents(rng, leadIn+warmUp, hosts)
 		plain := run.plain.run()
 		checkRoom(work.Command{})
-		if plain.EndedEarly || plain.ClientSLO.Failed > 0 {
-			overloaded++
-			continue
-		}
 		with := run.with.run()
 		run.loss, run.stuck = plain.ClientSLO.Good-with.ClientSLO.Good, with.EndedEarly || with.Overcommits > plain.Overcommits
 		return run, overloaded
@@ -363,10 +366,10 @@ func (run *changeRun) violation() string {
 		return fmt.Sprint("an old revision took requests: ", run.with.stale)
 	case failed > 0:
 		return fmt.Sprint("requests failed: ", failed, ", ", example)
-	case run.hasRoom && run.loss > 0.02:
+	case run.hasRoom && run.loss > 0.02 || run.loss > 0.10:
 		return fmt.Sprintf("good requests fell: %.1f points", 100*run.loss)
 	}
-	return ""
+	return run.invariants.violation
 }
 
 // TestChanges compares drawn deployments with and without changes to their models. GPUPOOL_SEED selects others, and
@@ -375,7 +378,7 @@ func TestChanges(t *testing.T) {
 	n := 6
 	if !testing.Short() {
 		hosttest.Long(t)
-		n = 40
+		n = 100
 	}
 	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
 	if runs, err := strconv.Atoi(os.Getenv("GPUPOOL_RUNS")); err == nil {
@@ -384,9 +387,7 @@ func TestChanges(t *testing.T) {
 	var redrawn, restarts, restartsDrawn, unfinished, requests, withRoom int
 	for seed := first; seed < first+uint64(n); seed++ {
 		run, overloaded := drawChanges(seed, "")
-		if v := run.violation(); v != "" {
-			t.Errorf("seed %d: %s: %s", seed, v, run.story)
-		}
+		judge(t, seed, run.violation(), run.story)
 		if run.with.pending() > 0 {
 			unfinished++
 			t.Logf("seed %d: the traffic ended before the rollout: %s", seed, run.story)
@@ -397,7 +398,7 @@ func TestChanges(t *testing.T) {
 		redrawn, requests = redrawn+overloaded, requests+len(run.with.requests)
 		restarts, restartsDrawn = restarts+run.with.restarts, restartsDrawn+run.with.restartsDrawn
 	}
-	t.Logf("%d deployments (%d with room), %d requests; %d others were overloaded without changes; %d of %d restarts took place; %d rollouts outlasted the traffic",
+	t.Logf("%d deployments (%d with room), %d requests; %d others were too much for the baselines; %d of %d restarts took place; %d rollouts outlasted the traffic",
 		n, withRoom, requests, redrawn, restarts, restartsDrawn, unfinished)
 }
 

@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -27,6 +28,8 @@ type drawnDays struct {
 
 	traffic *Traffic
 	costs   ClusterConfig
+
+	opponentFailed int // requests that the better baseline failed
 }
 
 func drawDays(rng *rand.Rand, seed uint64) (d drawnDays) {
@@ -113,6 +116,9 @@ func drawWithOpponent(rng *rand.Rand, seed uint64, o Objectives) (d drawnDays, b
 		d = drawDays(rng, seed)
 		for i, baseline := range []Policy{Static, LRU} {
 			if s := baseline(d.traffic, d.gpus, d.costs, o); !s.EndedEarly && s.Overcommits == 0 {
+				if s.ClientSLO.Good > best {
+					d.opponentFailed = s.Failed
+				}
 				best, mustSwap = max(best, s.ClientSLO.Good), i == 1 && best == 0
 			}
 		}
@@ -137,7 +143,13 @@ func TestNeverWorseOverDays(t *testing.T) {
 	for seed := first; len(losses) < n; seed++ {
 		rng := rand.New(rand.NewPCG(seed, 54))
 		d, best, mustSwap, others := drawWithOpponent(rng, seed, o)
-		s := d.pool(rng, o).run()
+		p := d.pool(rng, o)
+		v := watchInvariants(p)
+		s := p.run()
+		judge(t, seed, cmp.Or(v.violation, moreFailures(s.Failed, d.opponentFailed)), d)
+		if s.Overcommits > 0 && d.sizeError != 0 {
+			t.Logf("seed %d is exempt: with wrong sizes, engines exceeded the usable memory %d times", seed, s.Overcommits)
+		}
 		if s.EndedEarly || s.Overcommits > 0 && d.sizeError == 0 {
 			t.Errorf("seed %d: stuck: %t; out of memory %d times: %v", seed, s.EndedEarly, s.Overcommits, d)
 		}

@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"math"
 	"math/rand/v2"
 	"os"
@@ -36,6 +37,22 @@ func drawDeployment(rng *rand.Rand, models int) Deployment {
 	return d
 }
 
+// untilHopeless ends a run once it cannot reach GoodputGoal. With agents, the number of requests is not known beforehand.
+func (d Deployment) untilHopeless(o Objectives) Objectives {
+	if !slices.ContainsFunc(d.Groups, func(g Group) bool { return g.Clients == workload.Agents }) {
+		o.GoodputGoal = GoodputGoal
+	}
+	return o
+}
+
+// opponentServes reports whether static placement or LRU serves traffic well. gpupool has no say in that.
+func opponentServes(t *Traffic, gpus int, c ClusterConfig, o Objectives) bool {
+	return slices.ContainsFunc([]Policy{Static, LRU}, func(baseline Policy) bool {
+		s := baseline(t, gpus, c, o)
+		return !s.EndedEarly && s.Overcommits+s.Failed == 0 && s.ClientSLO.Good >= GoodputGoal
+	})
+}
+
 // drawServable draws deployments of a seed's number of models until static placement serves one well.
 func drawServable(seed uint64) (Deployment, Score) {
 	rng := rand.New(rand.NewPCG(seed, 52))
@@ -43,7 +60,7 @@ func drawServable(seed uint64) (Deployment, Score) {
 	for {
 		d := drawDeployment(rng, models)
 		if t, c, err := d.Generate(seed, TeamLength); err == nil && len(t.Requests) > 0 {
-			if s := Static(t, d.GPUs, c, teamObjectives); s.ClientSLO.Good >= GoodputGoal && s.Overcommits == 0 {
+			if s := Static(t, d.GPUs, c, d.untilHopeless(teamObjectives)); !s.EndedEarly && s.ClientSLO.Good >= GoodputGoal && s.Overcommits == 0 {
 				return d, s
 			}
 		}
@@ -62,7 +79,8 @@ func TestNeverWorseThanStatic(t *testing.T) {
 	var losses []float64
 	for seed := first; len(losses) < n; seed++ {
 		d, static := drawServable(seed)
-		s := serve(t, d, seed)
+		s, violation := serve(t, d, seed)
+		judge(t, seed, cmp.Or(violation, moreFailures(s.Failed, static.Failed)), d)
 		loss := static.ClientSLO.Good - s.ClientSLO.Good
 		losses = append(losses, loss)
 		if loss > 0.02 {
@@ -78,17 +96,19 @@ func TestNeverWorseThanStatic(t *testing.T) {
 }
 
 // serve runs gpupool on a deployment, and checks that every request ends and that no memory runs out.
-func serve(t *testing.T, d Deployment, seed uint64) Score {
+func serve(t *testing.T, d Deployment, seed uint64) (s Score, violation string) {
 	t.Helper()
 	traffic, costs, err := d.Generate(seed, TeamLength)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := Gpupool(traffic, d.GPUs, costs, teamObjectives)
+	p := newPool(traffic, d.GPUs, costs, teamObjectives)
+	v := watchInvariants(p)
+	s = p.run()
 	if s.EndedEarly || s.Overcommits > 0 {
 		t.Errorf("seed %d: stuck: %t; out of memory %d times: %v", seed, s.EndedEarly, s.Overcommits, d)
 	}
-	return s
+	return s, v.violation
 }
 
 // TestOverload covers models that are bound by their KV cache, by their batch and by prefill.
@@ -121,7 +141,8 @@ func TestNeverStuck(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 53))
 		d := drawDeployment(rng, 1+rng.IntN(12))
 		if _, _, err := d.Generate(seed, time.Minute); err == nil {
-			serve(t, d, seed)
+			_, violation := serve(t, d, seed)
+			judge(t, seed, violation, d)
 			n--
 		}
 	}

@@ -76,17 +76,16 @@ func drawLab(seed uint64) drawnLab {
 		// The admin sizes the split by the first 200 chats.
 		trial := *d.traffic
 		trial.Requests = trial.Requests[:min(n+200, len(trial.Requests))]
-		serves := func(gpus int) bool {
+		o := Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL}
+		if !opponentServes(&trial, d.gpus-1, costs, o) {
+			continue
+		}
+		serves := func(gpus int) bool { // The split may use gpupool too, if that makes it smaller.
 			p, _, _ := (&lab{traffic: &trial, costs: costs}).run(gpus, nil)
 			return goodShare(p) >= GoodputGoal
 		}
-		if !serves(d.modelGPUs) {
-			if d.modelGPUs++; d.modelGPUs == d.gpus || !serves(d.gpus-1) {
-				continue
-			}
-			for d.modelGPUs < d.gpus-1 && !serves(d.modelGPUs) {
-				d.modelGPUs++
-			}
+		for !opponentServes(&trial, d.modelGPUs, costs, o) && !serves(d.modelGPUs) {
+			d.modelGPUs++
 		}
 		d.text = fmt.Sprintf("%d of %d %s, %d GiB, %.0f chats a day, %v", d.modelGPUs, d.gpus, kind, costs.HostMiB>>10, chats, keys)
 		d.drawWork(rng)
@@ -124,7 +123,11 @@ func (d *drawnLab) calls(p *pool, f engine.Fact) (workload.LLMRequest, bool) {
 // pooled runs the lab in one pool, and checks that no job starves or is restarted for a model without its consent.
 func (d *drawnLab) pooled(t *testing.T) (good float64, delay time.Duration, floor int) {
 	told := map[work.TaskID]bool{}
+	var v *invariants
 	p, s, delay := d.run(d.gpus, func(p *pool, f engine.Fact) {
+		if v == nil {
+			v = watchInvariants(p)
+		}
 		e := p.writer.Engine
 		if r, ok := d.calls(p, f); ok {
 			p.followUps, p.unfinished = append(p.followUps, &r), p.unfinished+1
@@ -145,6 +148,9 @@ func (d *drawnLab) pooled(t *testing.T) (good float64, delay time.Duration, floo
 	})
 	if err := p.writer.Engine.Check(); err != nil || p.unfinished > 0 || s.Overcommits > 0 {
 		t.Errorf("%d jobs or requests starve, memory ran out %d times, %v: %s", p.unfinished, s.Overcommits, err, d.text)
+	}
+	if v.violation != "" {
+		t.Errorf("%s: %s", v.violation, d.text)
 	}
 	return goodShare(p), delay, floor
 }

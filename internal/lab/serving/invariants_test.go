@@ -1,0 +1,124 @@
+package serving
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// invariants watches the scheduler of a generated test.
+type invariants struct {
+	scheduler
+	pool      *pool
+	evictions map[string][]work.Time // by model, those beside a GPU that it could have had
+	violation string
+}
+
+func watchInvariants(p *pool) *invariants {
+	v := &invariants{scheduler: p.sched, pool: p, evictions: map[string][]work.Time{}}
+	p.sched = v
+	return v
+}
+
+func (v *invariants) Step(now work.Time, ev schedule.Event) []schedule.Command {
+	out := v.scheduler.Step(now, ev)
+	for _, c := range out {
+		if x, ok := c.(schedule.Transition); ok && x.Phase == phase.Stopping && v.pool.workers[x.Worker] != nil {
+			if e := v.pool.workers[x.Worker].engines[x.EngineName]; e != nil && e.Started() {
+				v.violation = cmp.Or(v.violation, v.checkStop(now, e, x.Reason))
+			}
+		}
+	}
+	return out
+}
+
+func (v *invariants) checkStop(now work.Time, e *simEngine, why schedule.Reason) string {
+	name := schedule.ModelOf(e.startCmd.EngineName)
+	if slices.ContainsFunc(v.pool.engines, func(x *simEngine) bool {
+		return x != e && x.spec == e.spec && x.Started() && x.Desired() != schedule.Cold
+	}) {
+		return ""
+	}
+	if e.spec.MinReplicas > 0 && why.Code != schedule.Failed && why.Code != schedule.Changed && why.ForModel != name {
+		return fmt.Sprint("the last minimum copy was stopped: ", name, " ", why)
+	}
+	if why.Code == schedule.GPUMemory && why.ForModel != name && v.pool.reader.HasSpareGPUs(poolName, work.Request{GPUs: len(e.gpus)}) {
+		v.evictions[name] = append(slices.DeleteFunc(v.evictions[name], func(at work.Time) bool { return now.Sub(at) > time.Hour }), now)
+		if len(v.evictions[name]) > 2 {
+			return fmt.Sprint("a model was evicted repeatedly beside a free GPU: ", name, " at ", now.Sub(epoch).Round(time.Second))
+		}
+	}
+	return ""
+}
+
+// judge fails the test if a seed has a violation that is not in the list of known failures, or lacks one that is.
+func judge(t *testing.T, seed uint64, violation string, story any) {
+	t.Helper()
+	list, err := os.ReadFile("testdata/known-failures.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, known, listed := strings.Cut(string(list), fmt.Sprintf("\n%s %d ", t.Name(), seed))
+	known, _, _ = strings.Cut(known, "\n")
+	switch {
+	case listed && violation == "":
+		t.Errorf("seed %d passes now: delete it from known-failures.txt", seed)
+	case listed && strings.HasPrefix(violation, known):
+		t.Logf("seed %d, a known failure: %s", seed, violation)
+	case violation != "":
+		t.Errorf("seed %d: %s: %v", seed, violation, story)
+	}
+}
+
+// moreFailures is the violation of a run that fails more requests than its opponent, or "".
+func moreFailures(ours, theirs int) string {
+	if ours <= theirs {
+		return ""
+	}
+	return fmt.Sprintf("requests failed: %d, and %d for the opponent", ours, theirs)
+}
+
+// TestInvariantsWithTTLsAndMinimumCopies gives drawn servers what the baselines cannot run.
+func TestInvariantsWithTTLsAndMinimumCopies(t *testing.T) {
+	seeds := uint64(40)
+	if testing.Short() {
+		seeds = 4
+	}
+	for seed := range seeds {
+		rng := rand.New(rand.NewPCG(seed, 55))
+		d := drawDays(rng, seed)
+		d.traffic.Requests = d.traffic.Requests[:min(len(d.traffic.Requests), 500)]
+		for i := range d.traffic.Models {
+			d.traffic.Models[i].timeouts.TTL = oneOf(rng, 0, 5*time.Minute, time.Hour)
+		}
+		if m := &d.traffic.Models[0]; seed%2 == 0 {
+			m.MinReplicas, m.MaxReplicas = min(1+rng.IntN(2), d.gpus/m.devices()), 2
+		}
+		p := d.pool(rng, teamObjectives)
+		v := watchInvariants(p)
+		p.run()
+		judge(t, seed, v.violation, d)
+	}
+}
+
+func TestInvariantsCatchViolations(t *testing.T) {
+	traffic := Poisson(1, 1, 1, time.Minute)
+	p := newPool(traffic, 2, ClusterConfig{HostMiB: 1 << 20}, teamObjectives)
+	v := watchInvariants(p)
+	p.run()
+	evict := func() string { return v.checkStop(p.now, p.engines[0], schedule.Reason{Code: schedule.GPUMemory}) }
+	unittest.Equal(t, "two evictions", evict()+evict(), "")
+	unittest.Contains(t, "a third", evict(), "beside a free GPU")
+	traffic.Models[0].MinReplicas = 1
+	unittest.Contains(t, "of a minimum copy", evict(), "last minimum copy")
+}
