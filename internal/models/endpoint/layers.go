@@ -81,12 +81,12 @@ func (l *workerLink) addSplit(ev *schedule.EngineObserved, s protocol.Status) {
 	if s.Launch != m.Launch || s.GPUMiB == 0 {
 		return
 	}
-	// The log does not count experts on the CPU, and newer builds print the layers only if asked. So memory counts too.
+	// Newer builds log their layers only if asked, so memory counts too.
 	x, held := m.Memory, l.heldMiB(s)
-	lacksLayers := x.FitMarginMiB > 0 && s.Layers.OnGPU < s.Layers.Total
+	lacksLayers := x.FitMarginMiB > 0 && (s.Layers.OnGPU < s.Layers.Total || s.Layers.Overflow)
 	filled := x.FitMarginMiB > 0 && s.LeftMiB < x.FitMarginMiB+cost.CUDAContextMiB+max(x.WeightsMiB, held)/20
 	expected := x.ResidentMiB + (cmp.Or(x.UserKVMiB, s.KVMiB)+cost.CUDAContextMiB/2)*int64(max(x.Devices, 1))
-	ev.Squeezed = filled && (lacksLayers || x.ResidentMiB > 0 && held < expected && !s.SizedItself || held < x.ResidentMiB)
+	ev.Squeezed = filled && (lacksLayers || s.Layers.Total == 0 && x.ResidentMiB > 0 && held < expected && !s.SizedItself || held < x.ResidentMiB)
 	// A file may have tensors that are never loaded.
 	ev.PartlyOnCPU = ev.Squeezed || lacksLayers || held < x.ResidentMiB*4/5 || s.GPUMiB == cost.NoGPUMiB
 }

@@ -173,21 +173,28 @@ var (
 	// allExpertsOnCPU matches the usual ways to write --cpu-moe as an override, such as ".ffn_.*_exps.=CPU".
 	allExpertsOnCPU = lazyregexp.New(`^[\\.*]*(ffn_\.\*)?_?exps[\\.*]*=CPU$`)
 
-	offloadedLayers = lazyregexp.New(`offloaded (\d+)/(\d+) layers to GPU`)
+	offloadedLayers   = lazyregexp.New(`offloaded (\d+)/(\d+) layers to GPU`)
+	overflowingLayers = lazyregexp.New(`layers \( *[1-9]\d* overflowing\)`)
 )
 
 // Layers counts the layers of a model, as its engine has logged them.
 type Layers struct {
-	OnGPU int `json:"on_gpu"`
-	Total int `json:"total"`
+	OnGPU    int  `json:"on_gpu"`
+	Total    int  `json:"total"`
+	Overflow bool `json:"overflow,omitempty"` // --fit has left experts of some layers in OnGPU on the CPU
 }
 
-// LoggedLayers reads a line of llama.cpp's output. It returns zero for most.
-func LoggedLayers(line string) Layers {
-	if m := offloadedLayers().FindStringSubmatch(line); m != nil {
-		return Layers{int(parseCount(m[1])), int(parseCount(m[2]))}
+// Scan reads a line of llama.cpp's output. Only the first model counts, because a draft model follows it.
+func (l *Layers) Scan(line string) {
+	if l.Total > 0 {
+		return
 	}
-	return Layers{}
+	if m := offloadedLayers().FindStringSubmatch(line); m != nil {
+		l.OnGPU, l.Total = int(parseCount(m[1])), int(parseCount(m[2]))
+	}
+	if strings.Contains(line, "overflowing)") { // There is a line for each GPU, and only the last overflows to the CPU.
+		l.Overflow = overflowingLayers().MatchString(line)
+	}
 }
 
 // llamaOptions reads the settings that decide llama-server's memory use from its flags and environment.
@@ -212,7 +219,8 @@ func llamaOptions(f flags, env []string) Options {
 	o.GPUs, o.FullContext = llamaSelection(f), f.value("-c", "--ctx-size") == "0"
 	o.MovesTensors = slices.ContainsFunc(f.options, func(x flag) bool { return x.namesDevices() && strings.Contains(first(x.values), "=CPU") })
 	// --fit leaves the layers alone once the user has placed any.
-	if slices.Contains([]string{"", "auto", "-1"}, layers) && !slices.Contains([]string{"off", "false", "0"}, f.value("-fit", "--fit")) {
+	placed := len(o.GPUs.Shares) > 1 || o.CPUExpertLayers > 0 || f.has("-ot", "--override-tensor", "-cmoe", "--cpu-moe")
+	if !placed && slices.Contains([]string{"", "auto", "-1"}, layers) && !slices.Contains([]string{"off", "false", "0"}, f.value("-fit", "--fit")) {
 		o.FitMarginMiB = cmp.Or(min(parseCount(first(splitList(f.value("-fitt", "--fit-target")))), 1<<20), defaultFitMarginMiB)
 	}
 	o.SplitContext = o.KVTokens > 0 && f.has("-np", "--parallel") && !f.has("-kvu", "--kv-unified")

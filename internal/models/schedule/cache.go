@@ -52,7 +52,7 @@ func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	}
 	// If the engine has its GPUs to itself, a low estimate hurts no other engine. Let the KV cache also use the margin
 	// that setKVCacheSize adds to an unmeasured estimate.
-	if footprintMiB == gpus.worker.capacity() && !memory.SplitsLayers {
+	if footprintMiB == gpus.worker.capacity() {
 		footprintMiB += min(nonKVMiB-memory.BaseMiB()-m.marginMiB, marginStepMiB)
 	}
 
@@ -111,7 +111,7 @@ func (e *engine) setKVCacheSize(kvMiB int64) {
 	// Without an estimate that fits, awakeMiB stays 0, which means that the engine needs all others asleep.
 	if size.AwakeMiB > 0 && size.AwakeMiB < w.UsableGPUMiB && !m.startWithOthersAsleep {
 		e.awakeMiB = size.AwakeMiB + e.kvMiB - size.KVMiB + m.marginMiB
-		if m.measuredMiB == 0 && m.Memory.CanSetKVSize && m.Memory.FitMarginMiB == 0 && !w.Fake {
+		if m.measuredMiB == 0 && m.Memory.CanSetKVSize && !m.Memory.SplitsLayers && !w.Fake {
 			e.awakeMiB += marginStepMiB // The estimate may be low.
 			// Its context may be the longest that fits beside one sleeper, which must not be stopped on a guess.
 			if room := w.UsableGPUMiB - size.AsleepMiB; e.kvMiB <= size.KVMiB && size.AwakeMiB <= room+w.driverMiB() {

@@ -36,13 +36,13 @@ type output struct {
 
 	mu         sync.Mutex
 	model      string
-	partial    []byte        // output after the last complete line
-	redrawn    time.Time     // when a progress bar was last logged
-	last       string        // the last line that is not blank
-	rejected   []string      // the entries of optional that the engine has rejected
-	stockSleep string        // see engine.StockSleepReason
-	layers     engine.Layers // of the first model that it loaded; a draft model follows
-	lines      int           // lines seen, except blank ones and those that log a GET, such as a health check
+	partial    []byte    // output after the last complete line
+	redrawn    time.Time // when a progress bar was last logged
+	last       string    // the last line that is not blank
+	rejected   []string  // the entries of optional that the engine has rejected
+	stockSleep string    // see engine.StockSleepReason
+	layers     engine.Layers
+	lines      int // lines seen, except blank ones and those that log a GET, such as a health check
 
 	// Engines also log errors that they recover from, so these lines expire. Each call of noteHealthy drops earlier
 	// and moves recent into its place.
@@ -122,7 +122,7 @@ func (o *output) scan(line string) {
 		o.lines++
 	}
 	o.rejected = append(o.rejected, engine.Rejected(line, o.optional)...)
-	o.layers = cmp.Or(o.layers, engine.LoggedLayers(line))
+	o.layers.Scan(line)
 	o.stockSleep = cmp.Or(o.stockSleep, engine.StockSleepReason(o.last))
 	if isOOM, need := engine.OutOfMemory(line); isOOM {
 		o.recent.outOfMemory = cmp.Or(o.recent.outOfMemory, o.last)

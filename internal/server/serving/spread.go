@@ -94,7 +94,7 @@ func (rm *resolvedModel) spreadWarnings() (all []string) {
 	}
 	outcome := "the rest will run on the CPU, which is much slower"
 	if m.FitMarginMiB == 0 {
-		outcome = "it may not start; without -ngl, llama.cpp runs the rest on the CPU"
+		outcome = "it may not start; without -ngl, -ts, -ot and --n-cpu-moe, llama.cpp runs the rest on the CPU"
 	}
 	if rm.stored.GPUs != "" {
 		outcome += ". Without --gpus it gets as many GPUs as it needs"

@@ -196,8 +196,7 @@ func (w workstation) compare(t *testing.T, install string) []string {
 	}
 	outcomes, got := []string{"compared"}, llamaLoad{}
 	for _, name := range order {
-		// With more tokens, llama.cpp checks the choice of experts, which the stand-in does not compute.
-		harness.Must(t, s.api.call(s.ctx, http.MethodPost, "/v1/completions", map[string]any{"model": name, "prompt": []int{1}, "max_tokens": 1}, nil))
+		harness.Must(t, s.api.call(s.ctx, http.MethodPost, "/v1/completions", map[string]any{"model": name, "prompt": "a", "max_tokens": 1}, nil))
 		load := parseLoad(s.run("models", "logs", name).OK(t))
 		if name == "small" {
 			unittest.Equal(t, "layers of the small model", load.layers, allLayers)

@@ -26,7 +26,7 @@ func WriteGGUF(t testing.TB, path string, s Spec) string {
 }
 
 // WriteLoadableGGUF creates a sparse Llama model of about the given size, which the real llama.cpp can load. It has 32
-// layers, 128 KiB of KV cache for each token, and a context of 65,536. With experts, two of them are active.
+// layers, 128 KiB of KV cache for each token, and a context of 65,536. With experts, one of them is active.
 func WriteLoadableGGUF(t testing.TB, path string, mib, experts int64) string {
 	t.Helper()
 	s := Spec{Layers: 32, Hidden: 1024, Heads: 8, KVHeads: 8, HeadDim: 128, Vocabulary: 8192}
@@ -47,7 +47,7 @@ func WriteLoadableGGUF(t testing.TB, path string, mib, experts int64) string {
 	writeGGUF(t, path, tensors, map[string]string{"general.architecture": "llama", "tokenizer.ggml.model": "llama"}, map[string]int64{
 		"llama.block_count": s.Layers, "llama.context_length": 65536, "llama.embedding_length": s.Hidden,
 		"llama.feed_forward_length": s.Intermediate, "llama.attention.head_count": s.Heads, "llama.attention.head_count_kv": s.KVHeads,
-		"llama.expert_count": experts, "llama.expert_used_count": min(experts, 2),
+		"llama.expert_count": experts, "llama.expert_used_count": min(experts, 1),
 	}, tokens...)
 	return path
 }

@@ -40,7 +40,7 @@ var (
 		`"home":"/h"}`, `"home":"/h"},"state_kib":1,"no_sleep":true,"check":2,"to_disk":true,"no_disk":true,"copy_once_failure":"w"`).Replace(want2)
 	report3 = strings.NewReplacer(`"offload_mib":3`, `"offload_mib":3,"cannot_sleep":"w","sized_itself":true,"rests_on_disk":true,"on_disk":true`+
 		`,"cannot_rest_on_disk":"w","switch_failure":"w","copies_once":true,"stock_sleep":"w","copy_once_failure":"w"`,
-		`"AQ=="`, `"AQ==","device_mib":[1,2]`, `,"kv_mib"`, `,"device_mib":[1],"left_mib":2,"layers":{"on_gpu":3,"total":4},"kv_mib"`,
+		`"AQ=="`, `"AQ==","device_mib":[1,2]`, `,"kv_mib"`, `,"device_mib":[1],"left_mib":2,"layers":{"on_gpu":3,"total":4,"overflow":true},"kv_mib"`,
 		`"started_as"`, `"launch":"l","started_as"`).Replace(report2)
 )
 

@@ -168,3 +168,21 @@ func TestOwnerByDescent(t *testing.T) {
 		t.Errorf("the owner is %v, %t", got, ours)
 	}
 }
+
+func TestModelsGetAndReleaseAGPUBesideAForeignProcess(t *testing.T) {
+	other, _ := startProcess(t, exec.Command("cat"))
+	m := newMock(t, "gpu 1 RTX-4090", fmt.Sprintf("process %d 0 - - 300 0", other.Process.Pid))
+	d := m.open(m.options("one"))
+	if inv, err := d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0].ForeignMiB != 512 {
+		t.Fatalf("got %+v, %v", inv.Verdicts, err)
+	}
+	part := partOf(d, 1, driver.Slice{GPUID: d.gpuID(0), Slice: work.Slice{Mode: gpu.ModeWhole, Milli: 1000}})
+	if _, err := d.CreateSlices(t.Context(), part); !errors.Is(err, driver.ErrInUse) {
+		t.Fatalf("a job got %v", err)
+	}
+	part.Tenant = work.ModelsTenant
+	mustCarve(t, d, part)
+	if err := d.Free(t.Context(), "one", part.Owner); err != nil || !proc.Alive(other.Process.Pid) {
+		t.Errorf("the release failed (%v), or ended the other program", err)
+	}
+}

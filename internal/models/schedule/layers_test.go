@@ -1,0 +1,59 @@
+package schedule
+
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// askInTurn has a GPU of 24,000 MiB answer the first model, which is measured at mib, and then asks the second.
+func askInTurn(first, second Model, mib int64) *Scheduler {
+	s := New(Config{NoPrewarm: true})
+	first.Name, second.Name = "first", "second"
+	s.Step(epoch, ModelsChanged{All: []Model{first, second}})
+	s.Step(epoch, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 24576, UsableGPUMiB: 24000})
+	s.Step(epoch, RequestArrived{Request: 1, Model: "first"})
+	s.Step(epoch, EngineObserved{Worker: 1, EngineName: "first", State: Awake, GPUMiB: mib})
+	s.Step(epoch, RequestFinished{Request: 1})
+	s.Step(epoch, RequestArrived{Request: 2, Model: "second"})
+	return s
+}
+
+func gguf(mib int64) Model {
+	return Model{Memory: cost.Model{SplitsLayers: true, CanSetKVSize: true, WeightsMiB: mib, ResidentMiB: mib, UserKVMiB: 500, OverheadMiB: 1000}}
+}
+
+func TestWhatTheUserSaidKeepsModelsApart(t *testing.T) {
+	exclusive := gguf(1000)
+	exclusive.Unloads = []string{"first"}
+	for name, s := range map[string]*Scheduler{
+		"a declared size": askInTurn(Model{Memory: cost.Model{DeclaredLimitMiB: 14000}}, gguf(12000), 400),
+		"unloads":         askInTurn(gguf(1000), exclusive, 2000),
+	} {
+		unittest.Equal(t, name+" stops the first", s.engine(1, "first").Desired(), Cold)
+		unittest.Equal(t, name+" holds back the second", s.engine(1, "second") == nil, true)
+		s.Step(epoch, EngineObserved{Worker: 1, EngineName: "first", State: Cold})
+		unittest.Equal(t, name+" then starts it", s.engine(1, "second") != nil, true)
+	}
+}
+
+func TestSqueezedEngineStartsAgainAlone(t *testing.T) {
+	s := askInTurn(gguf(8000), gguf(8000), 9000)
+	unittest.Equal(t, "the neighbour at first", s.engine(1, "first").Desired(), Awake)
+	s.Step(epoch, EngineObserved{Worker: 1, EngineName: "second", State: Awake, GPUMiB: 14000, PartlyOnCPU: true, Squeezed: true})
+	s.Step(epoch, EngineObserved{Worker: 1, EngineName: "second", State: Cold})
+	unittest.Equal(t, "the neighbour", s.engine(1, "first").Desired(), Cold)
+	unittest.Equal(t, "learned size", s.models["second"].measuredMiB, 0)
+}
+
+func TestMeasurementBelowTheWeightsIsNoSize(t *testing.T) {
+	unittest.Equal(t, "learned size", askInTurn(gguf(8000), gguf(8000), 500).models["first"].measuredMiB, 0)
+}
+
+func TestUnlikeGPUsAreBookedInProportion(t *testing.T) {
+	w := &worker{devices: make([]*device, 2), WorkerUpdated: WorkerUpdated{UsableGPUMiB: 12000, UsableByDevice: []int64{24000, 12000}}}
+	for first, want := range []int64{5000, 10000} {
+		unittest.Equal(t, "booked", defaultEngine(slot{w, first, 1}, newModel(gguf(8500))).awakeMiB, want)
+	}
+}
