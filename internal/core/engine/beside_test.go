@@ -32,8 +32,10 @@ func TestOnlyModelsRunBesideOtherPrograms(t *testing.T) {
 func TestWorkerGetsUnlikeGPUsInItsOrder(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{GPUs: 1})
 	host := l.e.hostAt(0).Info
-	host.GPUs = append(host.GPUs[:2:2], gpu.GPUInfo{ID: "other", Model: "A100-40GB"})
-	l.step(Inventory{Site: "test", Hosts: []gpu.HostInfo{host}})
+	other := l.e.cluster.Geometry(0).Model
+	other.Key = "other"
+	host.GPUs = append(host.GPUs[:2:2], gpu.GPUInfo{ID: "other", Model: other.Key})
+	l.step(Inventory{Site: "test", Models: []gpu.Model{other}, Hosts: []gpu.HostInfo{host}})
 	got := l.workerWith(work.Request{GPUs: 2, Indexes: []int{2, 0}}).lease.Parts[0].Slices
 	l.says(fmt.Sprint(got[0].GPU, got[1].GPU), "2 0")
 	l.expect(work.Queued, l.workerWith(work.Request{GPUs: 1, Indexes: []int{0}}))

@@ -57,3 +57,11 @@ func TestUnlikeGPUsAreBookedInProportion(t *testing.T) {
 		unittest.Equal(t, "booked", defaultEngine(slot{w, first, 1}, newModel(gguf(8500))).awakeMiB, want)
 	}
 }
+
+func TestOutOfMemoryBesideAPinnedModelAllowsMoreRoomBesideOne(t *testing.T) {
+	s := askInTurn(Model{Pinned: true}, Model{}, 2000)
+	s.Step(epoch, EngineObserved{Worker: 1, EngineName: "second", State: Cold, Failure: "CUDA", OutOfMemory: true})
+	unittest.Equal(t, "it starts in the same room", s.engine(1, "second") != nil, false)
+	s.Step(epoch, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 96000, UsableGPUMiB: 94000})
+	unittest.Equal(t, "it starts in more", s.engine(1, "second") != nil, true)
+}

@@ -149,7 +149,7 @@ func (e *engine) awakeFootprint() int64 {
 	if !m.EngineSizesKVCache(e.kvMiB) {
 		needed += e.kvMiB
 	}
-	if needed > room || e.model.startWithOthersStopped {
+	if needed > room || e.model.startWithOthersStopped && room <= e.model.failedInMiB {
 		room = e.worker.capacity()
 	}
 	left := e.availableMiB(func(x *engine) int64 {

@@ -67,6 +67,7 @@ type learned struct {
 	tokenTime        time.Duration // between two tokens of a request
 	measuredMiB      int64         // see cost.Model.MeasuredMiB
 	squeezedInMiB    int64         // GPUs with this much memory in all cannot be shared; see restartIfSqueezed
+	failedInMiB      int64         // what pinned models left it when it last ran out of memory
 	asleepGPUMiB     int64
 	processMiB       int64   // host memory before the first sleep
 	asleepHostMiB    int64   // host memory after the first sleep

@@ -22,6 +22,9 @@ func (s *Scheduler) observe(ev EngineObserved) {
 	case e == nil:
 		s.adopt(w, ev)
 	case ev.Failure != "":
+		if ev.OutOfMemory {
+			e.model.failedInMiB = e.availableMiB((*engine).pinnedMiB)
+		}
 		s.fail(e, ev)
 	case ev.State == Cold && e.Desired() == Awake: // The worker restarts it, because its command changed.
 		e.hasCopy = false

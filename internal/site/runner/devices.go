@@ -8,8 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// CUDADevices returns the UUIDs of a task member's devices in PCI bus order, and their numbers for
-// CUDA_VISIBLE_DEVICES. If a number could select another task's device, numbers is nil and the UUIDs are not sorted.
+// CUDADevices returns the UUIDs of a task member's devices in PCI bus order, unless KeepGPUOrder is set, and their
+// numbers for CUDA_VISIBLE_DEVICES.
+// If a number could select another task's device, numbers is nil and the UUIDs are not sorted.
 //
 // fenced means that a device cgroup or a container hides all other GPUs and MIG instances, as under Slurm's
 // ConstrainDevices. For example, the host's GPUs 2 and 5 get the numbers 0,1 if fenced is set, and otherwise 2,5.
@@ -35,6 +36,9 @@ func (s Spec) CUDADevices(fenced bool) (uuids []string, numbers []int) {
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return s.GPUs[a].Index - s.GPUs[b].Index })
 	for rank, i := range order {
+		if s.KeepGPUOrder {
+			i, rank = rank, slices.Index(order, rank)
+		}
 		number := s.GPUs[i].Index
 		if fenced {
 			number = rank

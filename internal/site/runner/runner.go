@@ -87,6 +87,8 @@ type Spec struct {
 	GPUs []driver.Device `json:"gpus,omitempty"` // the physical GPU of each device; empty if unknown
 	MPS  *driver.MPS     `json:"mps,omitempty"`  // the MPS daemon that its processes connect to
 
+	KeepGPUOrder bool `json:"keep_gpu_order,omitempty"` // CUDA numbers them as in Devices; see work.Request.Indexes
+
 	SignalLeaderOnly bool `json:"leader,omitempty"`     // send the stop signal only to the first process
 	SignalAll        bool `json:"signal_all,omitempty"` // send it to all processes at once, instead of to its handlers first
 

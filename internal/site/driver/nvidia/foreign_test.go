@@ -177,7 +177,7 @@ func TestModelsGetAndReleaseAGPUBesideAForeignProcess(t *testing.T) {
 		t.Fatalf("got %+v, %v", inv.Verdicts, err)
 	}
 	part := partOf(d, 1, driver.Slice{GPUID: d.gpuID(0), Slice: work.Slice{Mode: gpu.ModeWhole, Milli: 1000}})
-	if _, err := d.CreateSlices(t.Context(), part); !errors.Is(err, driver.ErrInUse) {
+	if _, err := d.CreateSlices(t.Context(), part); err == nil || !strings.Contains(err.Error(), "did not start") {
 		t.Fatalf("a job got %v", err)
 	}
 	part.Tenant = work.ModelsTenant
