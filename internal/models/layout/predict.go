@@ -124,7 +124,7 @@ func (p *planner) predict(workers Workers) Layout {
 			l.Contention += share * min(warm, 1)
 			avoidable := max(warm-p.alone[i].aloneMisses, 0)
 			correction := cmp.Or(p.Correction, 1)
-			l.Misses += share * (avoidable*(correction+(1-correction)*min(avoidable, 1)) + cold) // Overload needs no correction.
+			l.Misses += share * (avoidable*(correction+(1-correction)*min(avoidable*avoidable*avoidable, 1)) + cold) // Overload needs no correction.
 			l.Misses += share * min(p.SharingMisses*e.others, 1)
 			l.Sharing += share * e.others
 			l.slowdown += share * (slowdown + sharingSlowdown*e.others)

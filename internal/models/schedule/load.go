@@ -71,7 +71,8 @@ func (r *request) recordEnd(now work.Time) {
 	if r.exceedsKVCache && r.arrived > e.readyAt.Add(m.TTFT) && (missedWhileAwake || queuedLong) {
 		e.kvCacheWaits.Add(now)
 	}
-	m.class.pool.recordOutcome(now, missed, wall > 1.1*solo)
+	avoidable := len(e.occupants()) > 1 || len(m.engines) < m.MaxReplicas // More GPUs could have helped.
+	m.class.pool.recordOutcome(now, missed && avoidable, wall > 1.1*solo)
 	for _, d := range e.devices() {
 		d.requests.Add(now)
 		if missed {

@@ -54,7 +54,7 @@ func (p *pool) recordOutcome(now work.Time, missed, shared bool) {
 func (p *pool) corrections(now work.Time) (factor, sharingMisses float64) {
 	now /= correctionFactor
 	foreseen := p.foreseen.Recent(now)
-	factor = min(max((p.late.Recent(now)+chanceMisses)/(foreseen+chanceMisses), 1/maxCorrection), maxCorrection)
+	factor = min(max((p.late.Recent(now)+chanceMisses)/(foreseen+chanceMisses), minCorrection), maxCorrection)
 	return factor, max(p.sharedLate.Recent(now)-maxCorrection*foreseen-chanceMisses, 0) / (p.sharing.Recent(now) + chanceMisses)
 }
 

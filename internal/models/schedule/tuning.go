@@ -123,6 +123,7 @@ const (
 	settleTime        = time.Minute      // Requests that met a start have ended after this time.
 	correctionFactor  = 6                // The correction's memory halves in an hour.
 	chanceMisses      = 20.0             // Misses come in clusters, so fewer say little about the prediction.
+	minCorrection     = 0.1              // Near the limit of the GPUs, the prediction can be this pessimistic.
 	maxCorrection     = 4.0              // A larger error has a cause that GPUs do not change.
 
 	minRate               = 1e-5 // Each planned model has about a request a day.
