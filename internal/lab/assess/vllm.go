@@ -3,6 +3,7 @@ package assess
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/stats"
@@ -13,7 +14,8 @@ import (
 // It reads the scraped samples themselves, because rates would smooth away the bursts.
 func VLLMRequests(ctx context.Context, a Access) (*workload.RequestLog, error) {
 	const (
-		window = 4 * time.Hour
+		window       = 4 * time.Hour
+		keptRequests = 3_000_000 // This leaves room in the log for another window.
 		// Both histograms count a request when it ends (PrometheusStatLogger.record in v1/metrics/loggers.py).
 		count, prompts, outputs = "vllm:request_prompt_tokens_count", "vllm:request_prompt_tokens_sum", "vllm:request_generation_tokens_sum"
 	)
@@ -29,7 +31,16 @@ func VLLMRequests(ctx context.Context, a Access) (*workload.RequestLog, error) {
 	log := &workload.RequestLog{Notes: []string{"Requests are rebuilt from up to 7 days of vLLM's counters: those that ended between two scrapes " +
 		"arrive at random in that interval, with their mean lengths. Adapters count as their base model."}}
 	previous := map[string]scrape{}
+	var windowSizes []int
 	for now, ago := time.Now(), 7*24*time.Hour-window; ago >= 0; ago -= window {
+		if n := len(log.Requests); n > keptRequests { // Whole windows are dropped, oldest first.
+			for len(windowSizes) > 1 && n > keptRequests {
+				n, windowSizes = n-windowSizes[0], windowSizes[1:]
+			}
+			log.Requests = slices.Delete(log.Requests, 0, len(log.Requests)-n)
+			log.Notes = append(log.Notes[:1], "The week has too many requests to plan, so its first part is left out.")
+		}
+		before := len(log.Requests)
 		query := fmt.Sprintf(`{__name__=~"%s|%s|%s"}[%s]`, count, prompts, outputs, window)
 		m, err := p.instant(ctx, query, now.Add(-ago), 1<<30)
 		if err != nil {
@@ -69,6 +80,7 @@ func VLLMRequests(ctx context.Context, a Access) (*workload.RequestLog, error) {
 				}
 			}
 		}
+		windowSizes = append(windowSizes, len(log.Requests)-before)
 	}
 	if log.Requests == nil {
 		return nil, fmt.Errorf("the Prometheus at %s shows no rise of %s in the past 7 days: have it scrape vLLM's /metrics", p.base.Redacted(), count)

@@ -40,5 +40,9 @@ func splitGPUName(name string) (model string, mib int64) {
 		mib = int64(gib * 1024)
 	}
 	noise := regexp.MustCompile(`NVIDIA|GEFORCE|TESLA|QUADRO|[RG]TX|GENERATION|BLACKWELL|SERVER|WORKSTATION|MAX-Q|EDITION|PCIE|SXM\d?|HBM\w*|\W`)
-	return noise.ReplaceAllString(size.ReplaceAllString(name, ""), ""), mib
+	model = noise.ReplaceAllString(size.ReplaceAllString(name, ""), "")
+	if model == "H100" && strings.Contains(name, "PCIE") { // It has 2.0 TB/s, where the SXM board has 3.35.
+		model += "PCIE"
+	}
+	return model, mib
 }
