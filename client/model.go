@@ -104,3 +104,19 @@ func (c *Client) CheckModel(ctx context.Context, spec apitype.ModelSpec) error {
 func (c *Client) ModelRequests(ctx context.Context, since string) iter.Seq2[apitype.ModelRequest, error] {
 	return jsonLines[apitype.ModelRequest](ctx, c, get("/v1/model-requests").with(values("since", since)))
 }
+
+// UndoModel makes an earlier revision of a model its latest. The number 0 selects the previous one that has not failed.
+// It requires the operator role.
+func (c *Client) UndoModel(ctx context.Context, name string, number int) (apitype.Model, error) {
+	return fetch[apitype.Model](ctx, c, post(modelPath(name, "undo"), nil).with(values("to", strconv.Itoa(number))))
+}
+
+// RestartModel replaces a model's engines, successor first. It returns at once, and requires the operator role.
+func (c *Client) RestartModel(ctx context.Context, name string) (apitype.Model, error) {
+	return fetch[apitype.Model](ctx, c, post(modelPath(name, "restart"), nil))
+}
+
+// ExportModels returns the definitions of all models, without secrets' values. It requires the operator role.
+func (c *Client) ExportModels(ctx context.Context) (apitype.ModelExport, error) {
+	return fetch[apitype.ModelExport](ctx, c, get("/v1/model-export"))
+}

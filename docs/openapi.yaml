@@ -1173,12 +1173,22 @@ components:
           description: When it was added, in seconds since 1970
           format: int64
           type: integer
+        definition:
+          $ref: "#/components/schemas/ModelSpec"
+          description: What its owner said, without a change that has failed; an update starts from this. For operators and admins, and not in lists
         fit:
           $ref: "#/components/schemas/ModelFit"
           description: Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists
         fixed:
           description: It is defined in the configuration file, and changed there
           type: boolean
+        history:
+          description: Its last revisions, oldest first; for operators and admins, and not in lists
+          items:
+            $ref: "#/components/schemas/ModelHistoryEntry"
+          type:
+            - array
+            - "null"
         id:
           type: string
         loading:
@@ -1419,6 +1429,23 @@ components:
         - gpu_mib
         - host_mib
       type: object
+    ModelExport:
+      additionalProperties: false
+      properties:
+        models:
+          items:
+            $ref: "#/components/schemas/ModelSpec"
+          type: array
+        warnings:
+          description: What a server needs beside these definitions, such as the secrets that were left out
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+      required:
+        - models
+      type: object
     ModelFit:
       additionalProperties: false
       properties:
@@ -1557,6 +1584,48 @@ components:
         - object
         - deleted
       type: object
+    ModelHistoryEntry:
+      additionalProperties: false
+      properties:
+        cause:
+          examples:
+            - undo to 3
+          type: string
+        changed:
+          description: The fields and files in which it differs from the entry before it
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+        created:
+          description: Absent if an earlier release stored it
+          format: date-time
+          type: string
+        failure:
+          type: string
+        number:
+          format: int64
+          type: integer
+        serving:
+          description: New engines get this revision
+          type: boolean
+        spec:
+          $ref: "#/components/schemas/ModelSpec"
+          description: What its owner said
+        state:
+          description: "started: an engine passed its health check. proven: one answered an inference"
+          enum:
+            - untried
+            - started
+            - proven
+            - failed
+          type: string
+      required:
+        - number
+        - state
+        - spec
+      type: object
     ModelHost:
       additionalProperties: false
       properties:
@@ -1582,6 +1651,9 @@ components:
             type: string
           description: The engines in the server's PATH, by kind
           type: object
+        takes_source_path:
+          description: The server accepts source_path in a model
+          type: boolean
         uid:
           description: ID of the Unix user that the engines would run as
           format: int64
@@ -2109,6 +2181,14 @@ components:
           type:
             - string
             - "null"
+        source_path:
+          description: Where the caller has put the files of source on the server's machine. The command is then chosen at once
+          maxLength: 4096
+          pattern: ^[^\x00]*$
+          patternDescription: a string without a zero byte
+          type:
+            - string
+            - "null"
         stall_timeout:
           description: Restart an engine that has requests and makes no progress for this long, or none; default 1m, and longer while it is computing
           maxLength: 32
@@ -2302,6 +2382,9 @@ components:
       properties:
         created:
           format: date-time
+          type: string
+        creator:
+          description: The user who made this key for themselves. It outlives their account
           type: string
         expired:
           type: boolean
@@ -4612,6 +4695,9 @@ components:
         created:
           format: date-time
           type: string
+        creator:
+          description: The user who made this key for themselves. It outlives their account
+          type: string
         expired:
           type: boolean
         expires:
@@ -5637,6 +5723,26 @@ paths:
       summary: Show which models were awake on which GPU, and their latest requests
       tags:
         - models
+  /v1/model-export:
+    get:
+      description: For operators and admins.
+      operationId: export-models
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ModelExport"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Export the models' definitions, without secrets' values
+      tags:
+        - models
   /v1/model-host:
     get:
       description: For operators and admins.
@@ -5911,6 +6017,35 @@ paths:
       summary: Read the output of a model's engines
       tags:
         - models
+  /v1/models/{model}/restart:
+    post:
+      description: For operators and admins.
+      operationId: restart-model
+      parameters:
+        - description: Name or alias of the model; a slash in it is written %2F
+          in: path
+          name: model
+          required: true
+          schema:
+            description: Name or alias of the model; a slash in it is written %2F
+            maxLength: 256
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Model"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Replace a model's engines, successor first
+      tags:
+        - models
   /v1/models/{model}/sleep:
     post:
       description: For operators and admins. It returns at once. Engines that cannot sleep, or lack the host memory, stay awake. doctor --run uses it.
@@ -5945,6 +6080,45 @@ paths:
                 $ref: "#/components/schemas/Problem"
           description: Error
       summary: Put a model's idle engines to sleep
+      tags:
+        - models
+  /v1/models/{model}/undo:
+    post:
+      description: For operators and admins.
+      operationId: undo-model
+      parameters:
+        - description: Name or alias of the model; a slash in it is written %2F
+          in: path
+          name: model
+          required: true
+          schema:
+            description: Name or alias of the model; a slash in it is written %2F
+            maxLength: 256
+            type: string
+        - description: "Number of the revision; default: the previous one that has not failed"
+          explode: false
+          in: query
+          name: to
+          schema:
+            description: "Number of the revision; default: the previous one that has not failed"
+            format: int64
+            maximum: 9007199254740992
+            minimum: 0
+            type: integer
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Model"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Return to an earlier revision of a model
       tags:
         - models
   /v1/models/{model}/unload:

@@ -54,6 +54,8 @@ type ModelSpec struct {
 	StripParams []string                  `json:"strip_params,omitempty" yaml:"strip_params,omitempty" maxItems:"256" doc:"Parameters to remove from each JSON request; a dot selects a nested key"`
 	SetParams   map[string]any            `json:"set_params,omitempty" yaml:"set_params,omitempty" doc:"Parameters to set in each JSON request, over the client's; a dot selects a nested key"`
 	Presets     map[string]map[string]any `json:"presets,omitempty" yaml:"presets,omitempty" doc:"More parameters to set, by the name or alias that the request uses"`
+
+	SourcePath string `json:"source_path,omitempty" yaml:"-" format:"no-zero" maxLength:"4096" doc:"Where the caller has put the files of source on the server's machine. The command is then chosen at once"`
 }
 
 // Model is the state of a model. The first four fields are those of OpenAI's API.
@@ -84,6 +86,9 @@ type Model struct {
 
 	Revision    *ModelRevision    `json:"revision,omitempty" doc:"The state of its latest change, until that has replaced all engines; for operators and admins"`
 	Transitions []ModelTransition `json:"transitions,omitempty" doc:"What its engines did lately, and why, oldest first; not in lists"`
+
+	Definition *ModelSpec          `json:"definition,omitempty" doc:"What its owner said, without a change that has failed; an update starts from this. For operators and admins, and not in lists"`
+	History    []ModelHistoryEntry `json:"history,omitempty" doc:"Its last revisions, oldest first; for operators and admins, and not in lists"`
 
 	Cache *ModelCache `json:"cache,omitempty" doc:"KV cache and prefix cache statistics; absent unless the engines report them, as vLLM and SGLang do"`
 }
@@ -182,6 +187,8 @@ type ModelHost struct {
 	Programs map[string]string `json:"programs,omitempty" doc:"The engines in the server's PATH, by kind"`
 	Env      []string          `json:"env,omitempty" doc:"Hugging Face environment variables, such as HF_HOME, that engines inherit from the server"`
 	URL      string            `json:"url,omitempty" doc:"Where the server listens, for a caller on its Unix socket"`
+
+	TakesSourcePath bool `json:"takes_source_path,omitempty" doc:"The server accepts source_path in a model"`
 }
 
 // ModelList lists models in the format of OpenAI's API.

@@ -36,3 +36,21 @@ func (t ModelTransition) Why() string {
 	}
 	return strings.TrimSuffix(text+": "+t.Detail, ": ")
 }
+
+// ModelHistoryEntry is one numbered revision of a model.
+type ModelHistoryEntry struct {
+	Number  int       `json:"number"`
+	Created time.Time `json:"created,omitzero" doc:"Absent if an earlier release stored it"`
+	Cause   string    `json:"cause,omitempty" example:"undo to 3"`
+	State   string    `json:"state" enum:"untried,started,proven,failed" doc:"started: an engine passed its health check. proven: one answered an inference"`
+	Serving bool      `json:"serving,omitempty" doc:"New engines get this revision"`
+	Failure string    `json:"failure,omitempty"`
+	Changed []string  `json:"changed,omitempty" doc:"The fields and files in which it differs from the entry before it"`
+	Spec    ModelSpec `json:"spec" doc:"What its owner said"`
+}
+
+// ModelExport holds the models as a configuration file would define them.
+type ModelExport struct {
+	Models   []ModelSpec `json:"models" nullable:"false"`
+	Warnings []string    `json:"warnings,omitempty" doc:"What a server needs beside these definitions, such as the secrets that were left out"`
+}

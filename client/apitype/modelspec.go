@@ -67,6 +67,8 @@ func (s ModelSpec) checkEngine() error {
 	switch {
 	case s.Source != "" && len(s.Command) > 0 && !strings.HasPrefix(s.Command[0], "-"):
 		return fmt.Errorf("expected only flags in the command of a model with a source, got %q: leave out the source to give a whole command", s.Command[0])
+	case s.SourcePath != "" && (s.Source == "" || !strings.HasPrefix(s.SourcePath, "/")):
+		return fmt.Errorf("expected source_path to be the absolute path of a source's files, got %q for the source %q", s.SourcePath, s.Source)
 	case s.Dir != "" && !strings.HasPrefix(s.Dir, "/"):
 		return fmt.Errorf("expected an absolute path for the working directory, got %q", s.Dir)
 	case s.Health != "" && s.Health != "none" && !strings.HasPrefix(s.Health, "/"):

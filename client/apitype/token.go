@@ -43,6 +43,7 @@ type TokenInfo struct {
 	ReadOnly bool       `json:"read_only,omitempty"`
 	Created  time.Time  `json:"created"`
 	Rotated  *time.Time `json:"rotated,omitempty"`
+	Creator  string     `json:"creator,omitempty" doc:"The user who made this key for themselves. It outlives their account"`
 	OldUntil *time.Time `json:"old_until,omitempty" doc:"Until when the value before the last rotation stays valid"`
 	Expires  *time.Time `json:"expires,omitempty" doc:"Absent if the token never expires"`
 	Expired  bool       `json:"expired,omitempty"`

@@ -29,7 +29,7 @@ spec:
     spec:
       serviceAccountName: gpupool
       priorityClassName: gpupool
-      terminationGracePeriodSeconds: 90 # Open model requests get a minute to finish.
+      terminationGracePeriodSeconds: 330 # Open model requests get five minutes to finish.
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       # A cluster may have only GPU nodes, and all of them tainted.
       tolerations: [{key: gpupool.dev/managed, operator: Exists}, {key: nvidia.com/gpu, operator: Exists}]

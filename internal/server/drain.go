@@ -9,10 +9,13 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/server/notify"
 )
 
 const (
-	// drainTimeout is how long open model requests may delay an exit. The systemd unit and the Helm chart allow more.
+	// drainTimeout is how long open model requests may delay an exit once new ones are held back. The Helm chart
+	// allows more than this and schedule.QuietDeadline together, and systemd is asked to.
 	drainTimeout = time.Minute
 
 	// A client that has just connected, or just got a response, may be sending a request that an exit would lose.
@@ -25,6 +28,7 @@ const (
 type drainer struct {
 	draining atomic.Bool
 	open     atomic.Int64 // model requests, each counted until nextRequestWait after its end
+	began    sync.Map     // the time at which each open model request arrived
 	accepted sync.Map     // the time at which each net.Conn was accepted, until its first request
 }
 
@@ -35,6 +39,8 @@ func (d *drainer) track(next http.Handler) http.Handler {
 		}
 		if apitype.AsksModel(r.URL.Path) {
 			d.open.Add(1)
+			d.began.Store(r, time.Now())
+			defer d.began.Delete(r)
 			defer time.AfterFunc(nextRequestWait, func() { d.open.Add(-1) })
 		}
 		next.ServeHTTP(w, r)
@@ -58,16 +64,39 @@ func (d *drainer) busy() bool {
 	return d.open.Load() > 0
 }
 
-// Drain stops accepting TCP connections, and returns when the open model requests have finished, after a minute, or
-// when ctx ends. Everything else keeps running meanwhile, since those requests may need a swap or a new worker.
+// awaitQuiet returns once the requests that are open now have ended and no later one has proven long, or at a deadline.
+func (d *drainer) awaitQuiet(ctx context.Context) {
+	signalled := time.Now()
+	hasLongRequest := func() bool {
+		for _, value := range d.began.Range {
+			if at := value.(time.Time); !at.After(signalled) || time.Since(at) >= schedule.LongRequest {
+				return true
+			}
+		}
+		return false
+	}
+	for ctx.Err() == nil && time.Since(signalled) < schedule.QuietDeadline && hasLongRequest() {
+		time.Sleep(20 * time.Millisecond)
+	}
+}
+
+// Drain serves until a quiet moment. It then stops accepting TCP connections, and returns when the open model requests
+// have finished, after a minute, or when ctx ends. Everything else keeps running meanwhile, since those requests may need
+// a swap or a new worker.
 func (s *Server) Drain(ctx context.Context) {
+	const limit = schedule.QuietDeadline + drainTimeout
+	s.drainer.draining.Store(true)
+	if models := s.serving.Load(); models != nil {
+		models.Limits.RefuseBacklogs()
+	}
+	if n := s.drainer.open.Load(); n > 0 {
+		s.opts.Log.Info("finishing open model requests; a second signal exits at once", "requests", n, "timeout", limit)
+		notify.ExtendTimeout(limit + 30*time.Second)
+	}
+	s.drainer.awaitQuiet(ctx)
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	s.drainer.draining.Store(true)
 	_ = s.listener.Close() // If systemd holds the socket, new connections wait in its backlog.
-	if n := s.drainer.open.Load(); n > 0 {
-		s.opts.Log.Info("finishing open model requests; a second signal exits at once", "requests", n, "timeout", drainTimeout)
-	}
 	// A request is in neither count for a moment after its header was read, so one idle poll proves nothing.
 	for idlePolls := 0; idlePolls < 3 && ctx.Err() == nil; idlePolls++ {
 		time.Sleep(5 * time.Millisecond)

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
 func TestDrain(t *testing.T) {
@@ -19,7 +21,7 @@ func TestDrain(t *testing.T) {
 	}{
 		{"/v1/events", time.Hour, 0, 0},
 		{"/v1/chat/completions", 10 * time.Second, 0, 10 * time.Second},
-		{"/v1/chat/completions", time.Hour, 0, drainTimeout},
+		{"/v1/chat/completions", time.Hour, 0, schedule.QuietDeadline + drainTimeout},
 		{"/v1/chat/completions", time.Hour, time.Second, time.Second},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -28,6 +30,7 @@ func TestDrain(t *testing.T) {
 			go h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, c.path, http.NoBody))
 			ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(c.secondSignal, time.Hour))
 			defer cancel()
+			synctest.Wait()
 			s.Drain(ctx)
 			if took := time.Since(began).Truncate(time.Second); took != c.want {
 				t.Errorf("%+v: it took %s", c, took)

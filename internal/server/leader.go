@@ -136,11 +136,11 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 }
 
 // maxOpenRequests bounds one key's model requests. Each takes about 50 KiB and a connection, and TCP connections may
-// use half of the file descriptors.
+// use half of the file descriptors. A tenant may have twice as many, which must leave some to the others.
 func maxOpenRequests() int {
 	var files syscall.Rlimit
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // It fails only for an unknown resource.
-	return int(min(files.Cur/3, 20_000))
+	return int(min(files.Cur/5, 20_000))
 }
 
 // publishAddress writes this server's address to the data directory, where local clients find it.

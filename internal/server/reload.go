@@ -19,8 +19,7 @@ func (s *Server) Reload(ctx context.Context, c config.Config) error {
 	if models == nil {
 		return errors.New("the server is still starting")
 	}
-	// Reload the models first, because they can still fail validation. The tenants were validated when the file was
-	// loaded.
+	// A model that cannot be served is no failure of the reload; it shows its own problem.
 	oldModels := models.Configured()
 	changed, removed, err := models.Reload(ctx, c.Models)
 	if err != nil {

@@ -128,7 +128,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 func (s *Server) listen(ctx context.Context) (err error) {
 	addr := s.opts.Config.Server.Listen
 	if s.opts.Config.Journal.Shared() { // A replica that is down must refuse connections, so that they go to another.
-		s.listener, err = new(net.ListenConfig).Listen(ctx, "tcp", addr)
+		s.listener, err = notify.ListenUnstored(ctx, addr)
 	} else {
 		s.listener, err = notify.Listen(ctx, addr)
 	}

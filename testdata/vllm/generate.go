@@ -6,7 +6,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -54,6 +56,10 @@ type sequence struct {
 // resolve creates the sequence for a request to the base model or a LoRA adapter. It responds with 404 to any other
 // model name (_check_model in vLLM's entrypoints/serve/engine/serving.py).
 func (e *engine) resolve(w http.ResponseWriter, req request) (s sequence, ok bool) {
+	if _, err := os.Stat(strings.ReplaceAll(os.Getenv("STANDIN_ERRORS"), "%p", strconv.Itoa(os.Getpid()))); err == nil {
+		refuse(w, http.StatusInternalServerError, "STANDIN_ERRORS")
+		return s, false
+	}
 	if path := e.adapterPath(req.Model); path != "" {
 		s.adapter = "+" + baseName(path)
 	} else if req.Model != "" && !slices.Contains(e.opts.servedNames(), req.Model) {

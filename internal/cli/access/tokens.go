@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -48,11 +49,18 @@ func (a *app) tokenTable(w io.Writer, tokens []apitype.TokenInfo, _ bool) {
 		a.PrintErrln("no tokens yet: gpupool tokens create --role tenant --tenant NAME")
 		return
 	}
+	header := []string{"TOKEN", "NAME", "ROLE", "TENANT", "MADE", "EXPIRES", "LAST USED"}
 	var rows [][]string
 	for _, t := range tokens {
 		rows = append(rows, []string{t.ID, t.Name, roleOf(t), t.Tenant, createdText(t), expiryText(t), lastUsedText(t.LastUsed)})
 	}
-	format.Table(w, []string{"TOKEN", "NAME", "ROLE", "TENANT", "MADE", "EXPIRES", "LAST USED"}, rows)
+	if slices.ContainsFunc(tokens, func(t apitype.TokenInfo) bool { return t.Creator != "" }) {
+		header = append(header, "MADE BY")
+		for i, t := range tokens {
+			rows[i] = append(rows[i], t.Creator)
+		}
+	}
+	format.Table(w, header, rows)
 }
 
 func roleOf(t apitype.TokenInfo) string {

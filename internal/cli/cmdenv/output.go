@@ -42,7 +42,7 @@ func (env *Env) Print(v any, table func(w io.Writer, wide bool)) error {
 		enc.SetEscapeHTML(false)
 		return enc.Encode(v)
 	case "yaml":
-		return writeYAML(env.Out, v)
+		return WriteYAML(env.Out, v)
 	}
 	table(env.Out, env.Flags.Output == "wide")
 	return nil

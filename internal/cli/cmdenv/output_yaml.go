@@ -13,9 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// writeYAML writes v as YAML. Control characters are escaped: written raw they are not valid YAML,
+// WriteYAML writes v as YAML. Control characters are escaped: written raw they are not valid YAML,
 // and would let a task's name send escape sequences to the reader's terminal.
-func writeYAML(w io.Writer, v any) error {
+func WriteYAML(w io.Writer, v any) error {
 	node, err := yaml.ValueToNode(v, yaml.UseJSONMarshaler(), yaml.IndentSequence(true))
 	if err != nil {
 		return err

@@ -28,7 +28,7 @@ func TestYAMLOutputRoundTrip(t *testing.T) {
 			text += pieces[rng.IntN(len(pieces))]
 		}
 		var out strings.Builder
-		if err := writeYAML(&out, document{text, []string{text}, map[string]string{"k" + text: text}}); err != nil {
+		if err := WriteYAML(&out, document{text, []string{text}, map[string]string{"k" + text: text}}); err != nil {
 			t.Fatal(err)
 		}
 		if strings.ContainsFunc(out.String(), func(c rune) bool { return c != '\n' && !unicode.IsPrint(c) }) {
@@ -46,7 +46,7 @@ func BenchmarkYAMLOutput(b *testing.B) {
 		b.Run(fmt.Sprint(rows), func(b *testing.B) {
 			tasks := make([]apitype.Task, rows)
 			for b.Loop() {
-				if err := writeYAML(io.Discard, tasks); err != nil {
+				if err := WriteYAML(io.Discard, tasks); err != nil {
 					b.Fatal(err)
 				}
 			}

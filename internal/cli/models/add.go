@@ -83,7 +83,7 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 		return err
 	}
 	if before.ID == s.Name && before.Spec != nil {
-		a.warnDropped(*before.Spec, s)
+		a.warnDropped(*before.Spec, *cmp.Or(m.Spec, &s))
 	}
 	// Fit is the server's sizing result. Its engine is "command" for a program that is not a known inference engine.
 	if m.Fit != nil && m.Fit.Engine == "command" && !strings.Contains(strings.Join(slices.Concat(s.Command, s.Env), " "), "PORT") {
@@ -126,6 +126,9 @@ func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Mod
 	} else {
 		a.warnAbout(m) // A warning may save the wait.
 		if m, err = a.loadModel(ctx, api, m.ID); err != nil {
+			if m.Revision != nil && m.Revision.Previous != nil {
+				return fmt.Errorf("%w\ncorrect it with gpupool models set, or drop the change with gpupool models undo", err)
+			}
 			return fmt.Errorf("%w\nthe model is saved: change it with gpupool models set, or remove it", err)
 		}
 	}

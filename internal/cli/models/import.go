@@ -181,6 +181,11 @@ func (out *importedModel) apply(ctx context.Context, api *client.Client, m *llam
 	case dryRun || out.Result == "unchanged":
 		return nil
 	case out.Result == "updated":
+		for _, alias := range m.Spec.Aliases { // An update would take it, perhaps from a model that is not in the file.
+			if owner, err := api.Model(ctx, alias); err == nil && owner.ID != m.Spec.Name {
+				return fmt.Errorf("%q already names model %s: give another name or alias", alias, owner.ID)
+			}
+		}
 		stored, err = api.UpdateModel(ctx, m.Spec.Name, update)
 	default:
 		stored, err = api.PutModel(ctx, m.Spec)

@@ -72,7 +72,7 @@ unless -o wide is given, which also keeps the columns that a narrow terminal dro
 	ls.Short = "List models"
 	ls.Long = ""
 	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelRequests(),
-		a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
+		a.modelHistory(), a.modelUndo(), a.modelRestart(), a.modelExport(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
 	return c
 }
 
@@ -168,6 +168,11 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 	if len(m.Aliases) > 0 {
 		rows = append(rows, []string{"Aliases", strings.Join(m.Aliases, ", ")})
 	}
+	for _, r := range m.History {
+		if r.Serving {
+			rows = append(rows, []string{"Revision", fmt.Sprintf("%d (%s)", r.Number, r.State)})
+		}
+	}
 	rows = append(rows, specRows(m)...)
 	if r := m.Revision; r != nil && r.Previous != nil {
 		rows = append(rows, []string{"Last worked", strings.TrimSpace(r.Previous.Image + " " + format.List(r.Previous.Command, " ", shellWord))})
@@ -231,7 +236,7 @@ func specRows(m apitype.Model) (rows [][]string) {
 		}
 	}
 	for _, row := range [][]string{
-		{"Source", s.Source}, {"Command", strings.Join(s.Command, " ")},
+		{"Source", cmp.Or(s.Source, latestRevision(m).Spec.Source)}, {"Command", strings.Join(s.Command, " ")},
 		{"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},
 		{"Idle TTL", s.TTL}, {"Start timeout", s.StartTimeout}, {"Wait timeout", s.WaitTimeout}, {"Stall timeout", s.StallTimeout}, {"For", strings.Join(s.Tenants, ", ")},
 		{"Unloads", strings.Join(s.Unloads, ", ")},

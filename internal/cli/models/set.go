@@ -3,7 +3,7 @@ package models
 import (
 	"cmp"
 	"context"
-	"os"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -16,77 +16,101 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 func (a *app) modelSet() *cobra.Command {
 	var flags modelFlags
 	var unset []string
 	c := &cobra.Command{
-		Use:   "set NAME [SOURCE [-- FLAG...] | -- COMMAND [ARG...]]",
+		Use:   "set NAME [[SOURCE] [-- FLAG...] | -- COMMAND [ARG...]]",
 		Short: "Change some settings of a model and keep the others",
 		Args:  cobra.MinimumNArgs(1),
 		Long: `Changes only what is named. --env, --secret, --param and --preset change single entries; other
-lists, such as --for and --alias, are replaced. SOURCE replaces the weights in the command;
-another architecture gets a new command, as in models add.
+lists, such as --for and --alias, are replaced. An alias of another model moves to this one.
+SOURCE replaces the weights, and each FLAG that flag of the engine. A failed change is left out.
 The old engine serves until the new one answers, and stays if that fails.
 A model that does not exist yet is added.`,
 		Example: `  gpupool models set chat --parallel 16 --ttl 30m
   gpupool models set chat --unset for,env
+  gpupool models set chat --wait -- --max-model-len 16384
   gpupool models set chat ./checkpoint-2000 --wait
   gpupool models set chat --wait -- vllm serve Qwen/Qwen3-14B --port '$PORT'`,
 	}
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
-		before, lookupErr := api.Model(ctx, args[0]) // The error is checked after the flags.
-		if before.Spec != nil && !c.Flags().Changed("image") && !slices.Contains(unset, "image") {
-			flags.spec.Image = before.Spec.Image // With an image, parse leaves the command's paths unresolved.
-		}
-		from, err := newSource(args, c.ArgsLenAtDash())
-		if err != nil {
-			return err
-		}
-		given, flagErr := flags.parse(args)
-		if flagErr == nil && from != (source{}) && before.Spec != nil {
-			flagErr = a.setSource(ctx, api, c.LocalNonPersistentFlags(), before, &given, unset, from)
-		} else if flagErr == nil {
-			flagErr = a.resolveSource(ctx, api, &given, cmp.Or(from, flags.hubAdapter()))
-		}
-		switch {
-		case flagErr != nil:
-			return flagErr
-		case cmdenv.IsNotFound(lookupErr) && (len(given.Command) > 0 || given.Base+given.Source != ""): // Add a new model or adapter.
-			if err := finishModelSpec(&given); err != nil {
-				return err
-			}
-			return a.addModel(ctx, api, given, flags.wait)
-		case lookupErr != nil:
-			return lookupErr
-		}
-		update, err := modelUpdate(c.LocalNonPersistentFlags(), before, given, unset)
-		if err != nil {
-			return err
-		}
-		if from != (source{}) {
-			update.Fields = append(update.Fields, "engine", "env", "gpus", "volumes", "command")
-		}
-		if given.Source != "" {
-			update.Fields = append(update.Fields, "source")
-		}
-		m, err := api.UpdateModel(ctx, before.ID, update)
-		if err != nil {
-			return err
-		}
-		headline := "model " + m.ID + " is unchanged"
-		if before.Spec != nil && m.Spec != nil && len(m.Spec.Diff(*before.Spec)) > 0 {
-			headline = "model " + m.ID + ": changed " + strings.Join(m.Spec.Diff(*before.Spec), ", ")
-		} else if m.Revision != nil {
-			headline = "model " + m.ID + " has a new revision"
-		}
-		return a.reportModel(ctx, api, m, flags.wait, headline)
+		return a.setModel(ctx, api, c, &flags, unset, args)
 	})
 	flags.register(c.Flags())
 	c.Flags().StringSliceVar(&unset, "unset", nil, "flags to return to their defaults, such as for or ttl")
 	return c
+}
+
+func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command, flags *modelFlags, unset, args []string) error {
+	before, lookupErr := api.Model(ctx, args[0])               // The error is checked after the flags.
+	before.Definition = cmp.Or(before.Definition, before.Spec) // An older server has only the latter.
+	old, named := before.Definition, c.LocalNonPersistentFlags()
+	if old != nil && !named.Changed("image") && !slices.Contains(unset, "image") {
+		flags.spec.Image = old.Image // With an image, parse leaves the command's paths unresolved.
+	}
+	from, err := newSource(args, c.ArgsLenAtDash())
+	if err != nil {
+		return err
+	}
+	given, err := flags.parse(args)
+	if err == nil && (old == nil || from == source{}) {
+		err = a.resolveSource(ctx, api, &given, cmp.Or(from, flags.hubAdapter()))
+	}
+	onlyFlags := given.Source == "" && strings.HasPrefix(cmp.Or(given.Command...), "-")
+	switch {
+	case err != nil:
+		return err
+	case cmdenv.IsNotFound(lookupErr) && !onlyFlags && (len(given.Command) > 0 || given.Base+given.Source != ""): // Add a new model or adapter.
+		if err := finishModelSpec(&given); err != nil {
+			return err
+		}
+		return a.addModel(ctx, api, given, flags.wait)
+	case lookupErr != nil:
+		return lookupErr
+	}
+	update, err := modelUpdate(named, before, given, unset)
+	if err == nil && old != nil {
+		err = a.editCommand(ctx, api, before, &update, from)
+	}
+	if err != nil {
+		return err
+	}
+	notes := aliasMoves(ctx, api, before.ID, given.Aliases)
+	m, err := api.UpdateModel(ctx, before.ID, update)
+	if err != nil {
+		return err
+	}
+	if onlyFlags && m.Spec != nil {
+		a.PrintErrln("command:", format.List(m.Spec.Command, " ", shellWord))
+	}
+	if last := latestRevision(before); last.State == "failed" && len(before.History) > 1 && latestRevision(m).Number > last.Number {
+		notes += fmt.Sprintf("note: revision %d had failed, so its change is left out\n", last.Number)
+	}
+	a.PrintErrf("%s", notes)
+	return a.reportModel(ctx, api, m, flags.wait, changeHeadline(before, m))
+}
+
+// aliasMoves returns a note for each alias that another model has now.
+func aliasMoves(ctx context.Context, api *client.Client, model string, aliases []string) (notes string) {
+	for _, alias := range aliases {
+		if owner, err := api.Model(ctx, alias); err == nil && owner.ID != model {
+			notes += fmt.Sprintf("note: the alias %s has moved from model %s\n", alias, owner.ID)
+		}
+	}
+	return notes
+}
+
+func changeHeadline(before, m apitype.Model) string {
+	switch {
+	case before.Spec != nil && m.Spec != nil && len(m.Spec.Diff(*before.Spec)) > 0:
+		return "model " + m.ID + ": changed " + strings.Join(m.Spec.Diff(*before.Spec), ", ")
+	case latestRevision(m).Number != latestRevision(before).Number, m.History == nil && m.Revision != nil:
+		return "model " + m.ID + " has a new revision"
+	}
+	return "model " + m.ID + " is unchanged"
 }
 
 // newSource returns the source in NAME SOURCE [-- FLAG...], or the zero value. A name alone is never one.
@@ -95,45 +119,6 @@ func newSource(args []string, dash int) (from source, err error) {
 		from, _, err = splitSource(args, dash)
 	}
 	return from, err
-}
-
-// setSource fills in the command for a model's new source. It is chosen for the settings that the model keeps, such as its
-// pool and size.
-func (a *app) setSource(ctx context.Context, api *client.Client, flags *pflag.FlagSet, before apitype.Model,
-	given *apitype.ModelSpec, unset []string, from source,
-) error {
-	update, err := modelUpdate(flags, before, *given, unset)
-	if err != nil {
-		return err
-	}
-	next, _ := update.Apply(*before.Spec) // modelUpdate names only known fields.
-	a.PrintErrln("replaces:", cmp.Or(before.Spec.Source, format.List(before.Spec.Command, " ", shellWord)))
-	if !flags.Changed("engine") && next.Image == before.Spec.Image {
-		from.replaces = before.Spec
-	}
-	err = a.resolveSource(ctx, api, &next, from)
-	given.Engine, given.Command, given.Env, given.GPUs = next.Engine, next.Command, next.Env, next.GPUs
-	given.Volumes, given.Source = next.Volumes, next.Source
-	if given.Source != "" && before.Spec.Source != "" && len(given.Command) == 0 { // It keeps its flags.
-		given.Command = before.Spec.Command
-	}
-	return err
-}
-
-// withWeights returns a model's command with other weights of the same shape, such as a new checkpoint, for which its
-// options still hold. It returns nil for any others.
-func withWeights(spec *apitype.ModelSpec, files modelfile.Info) []string {
-	if spec == nil {
-		return nil
-	}
-	kind, _ := engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command))) // The server has checked it.
-	o := kind.Options(spec.Command, spec.Env)
-	old, _ := modelfile.Read(o.Source, o.Revision, append(os.Environ(), spec.Env...)) // Files that are gone match nothing.
-	i := slices.Index(spec.Command, o.Source)
-	if i < 0 || old.Architecture != files.Architecture || old.Layers != files.Layers || old.Heads != files.Heads || old.Projector != files.Projector {
-		return nil
-	}
-	return slices.Replace(slices.Clone(spec.Command), i, i+1, files.Path)
 }
 
 // modelUpdate lists the fields that the flags change, and merges single entries into the present ones.
@@ -150,10 +135,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 		}
 		u.Fields = append(u.Fields, modelField(name))
 	}
-	var old apitype.ModelSpec
-	if before.Spec != nil {
-		old = *before.Spec
-	}
+	old := *cmp.Or(before.Definition, before.Spec, &apitype.ModelSpec{})
 	if old, err = u.Apply(old); err != nil { // This clears the fields of --unset.
 		return u, err
 	}
@@ -183,10 +165,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 		u.Spec.Aliases = old.Aliases
 	}
 	aliasPresets(&u.Spec)
-	u.Spec.Env = mergeEntries(old.Env, given.Env, func(entry string) (string, string) {
-		name, value, _ := strings.Cut(entry, "=")
-		return name, value
-	})
+	u.Spec.Env = mergeEntries(old.Env, given.Env, splitVariable)
 	u.Spec.Secrets = mergeEntries(old.Secrets, given.Secrets, work.SplitSecret)
 	u.Spec.SetParams = merged(old.SetParams, given.SetParams)
 	u.Spec.Presets = mergedPresets(old.Presets, given.Presets)
@@ -212,4 +191,9 @@ func mergeEntries(entries, update []string, split func(string) (variable, value 
 		}
 	}
 	return entries
+}
+
+func splitVariable(entry string) (name, value string) {
+	name, value, _ = strings.Cut(entry, "=")
+	return name, value
 }

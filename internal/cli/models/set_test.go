@@ -4,8 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/spf13/pflag"
-
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
@@ -18,8 +16,10 @@ func TestNewCheckpointKeepsTheOptions(t *testing.T) {
 	spec := &apitype.ModelSpec{Command: []string{"/venv/vllm", "serve", modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny()), "--seed", "1"}}
 	same, _ := modelfile.Read(modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny()), "", nil)
 	other, _ := modelfile.Read(modelfiletest.Write(t, t.TempDir(), modelfiletest.Qwen7B()), "", nil)
-	unittest.Equal(t, "a checkpoint", withWeights(spec, same), []string{"/venv/vllm", "serve", same.Path, "--seed", "1"})
-	unittest.Equal(t, "another model", withWeights(spec, other), nil)
+	next := &apitype.ModelSpec{Command: []string{"--seed", "2"}}
+	withWeights(next, spec, same)
+	unittest.Equal(t, "a checkpoint", next.Command, []string{"/venv/vllm", "serve", same.Path, "--seed", "2"})
+	unittest.Equal(t, "another model", withWeights(next, spec, other), false)
 }
 
 func TestNameAloneIsNoSource(t *testing.T) {
@@ -47,7 +47,7 @@ func TestReplacedCommandCanBePasted(t *testing.T) {
 		t.Fatal(err)
 	}
 	// The line is printed before the first request.
-	err = a.setSource(t.Context(), api, new(pflag.FlagSet), before, &given, nil, source{path: "/b"})
+	err = a.setSource(t.Context(), api, *before.Spec, &apitype.ModelUpdate{Spec: given}, source{path: "/b"})
 	unittest.Equal(t, "unreachable", cmdenv.IsUnreachable(err), true)
 	unittest.Equal(t, "output", out.String(), "replaces: vllm serve '/my models/a' --port '$PORT'\n")
 }

@@ -27,7 +27,7 @@ func passShellEnv(notes io.Writer, host apitype.ModelHost, s *apitype.ModelSpec)
 	// A path with /snapshots/ is a model that has been downloaded already, and needs no token.
 	if os.Getenv("HF_TOKEN") != "" &&
 		!given("HF_TOKEN") &&
-		!slices.ContainsFunc(s.Command, func(word string) bool { return strings.Contains(word, "/snapshots/") }) {
+		!slices.ContainsFunc(append([]string{s.SourcePath}, s.Command...), func(word string) bool { return strings.Contains(word, "/snapshots/") }) {
 		fmt.Fprintln(notes, "note: your HF_TOKEN is not passed on. "+
 			"If the engine needs it: gpupool secrets set HF_TOKEN --tenant models, and add --secret HF_TOKEN")
 	}

@@ -28,7 +28,10 @@ type source struct {
 	hub.Source
 	path string
 
-	replaces *apitype.ModelSpec // the present definition, in models set
+	// These describe the present model, in models set.
+	replaces *apitype.ModelSpec // nil if its command is chosen afresh
+	engine   string
+	program  string // that was chosen for its source, if it keeps that
 }
 
 // modelSource parses an argument as a hub ID or a model's path, and derives a default name. The name is "" if the
@@ -118,7 +121,7 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 		return err
 	}
 	word := cmp.Or(spec.Command...) // The first is still SOURCE (see splitSource). An adapter has none.
-	spec.Source, spec.Command = "", spec.Command[min(len(spec.Command), 1):]
+	spec.Source, spec.SourcePath, spec.Command = "", "", spec.Command[min(len(spec.Command), 1):]
 	if !isThisHost(host) || host.Pods && spec.Image != "" {
 		if spec.Adapter == "" && (from.ID != "" || host.Pods && filepath.IsAbs(word)) {
 			spec.Source = word
@@ -131,6 +134,9 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	}
 	// The engines in this shell's PATH override the server's.
 	job := prepare.Job{Spec: *spec, Programs: merged(host.Programs, engine.Installed()), GPUMiB: host.GPUMiB}
+	if from.program != "" {
+		job.Programs[from.engine] = from.program
+	}
 	if job.HostGPUs, err = largestHostGPUs(ctx, api, spec.Pool); err != nil {
 		return err
 	}
@@ -146,20 +152,59 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 		spec.Adapter = from.path
 		return nil
 	}
+	if from.ID == "" {
+		word = from.path
+	}
+	return a.useFiles(spec, job, from, word, host.TakesSourcePath)
+}
+
+// useFiles completes a spec for a source whose files are on this machine, and prints the command that it will get.
+func (a *app) useFiles(spec *apitype.ModelSpec, job prepare.Job, from source, sourceName string, serverDerives bool) error {
 	files, err := modelfile.Read(from.path, "", nil)
 	if err != nil {
 		return err
 	}
-	if command := withWeights(from.replaces, files); command != nil {
-		job.Spec.Command = slices.Concat(command, spec.Command)
-	} else if err := job.SetCommand(files); err != nil {
+	if withWeights(&job.Spec, from.replaces, files) {
+		*spec = job.Spec
+		a.PrintErrln("command:", format.List(spec.Command, " ", shellWord))
+		return nil
+	}
+	kind, _ := engine.Find(from.engine) // A new model has none.
+	if old := from.replaces; old != nil && old.Source != "" && kind.GGUF == (files.Format == modelfile.GGUF) {
+		spec.Command = kind.MergeFlags(old.Command, spec.Command)
+		job.Spec.Command = spec.Command
+	}
+	if err := job.SetCommand(files); err != nil {
 		return err
 	}
-	if *spec = job.Spec; spec.Image != "" {
-		prepare.Mount(spec, files)
+	a.PrintErrln("command:", format.List(job.Spec.Command, " ", shellWord))
+	if !serverDerives { // An older server gets the command instead of deriving it.
+		if *spec = job.Spec; spec.Image != "" {
+			prepare.Mount(spec, files)
+		}
+		return nil
 	}
-	a.PrintErrln("command:", format.List(spec.Command, " ", shellWord))
+	spec.Source, spec.SourcePath = sourceName, from.path
+	// A new model gets this shell's PATH, unless it was given one.
+	hasPath := slices.ContainsFunc(spec.Env, func(entry string) bool { return strings.HasPrefix(entry, "PATH=") })
+	if program := job.Spec.Command[0]; spec.Image == "" && (hasPath || from.engine != "") && program != from.program {
+		putInPath(spec, program)
+	}
 	return nil
+}
+
+// putInPath makes a model's PATH lead to a program, since the server looks its engine up there.
+func putInPath(spec *apitype.ModelSpec, program string) {
+	path := ""
+	for _, entry := range spec.Env {
+		if value, ok := strings.CutPrefix(entry, "PATH="); ok {
+			path = value
+		}
+	}
+	found, _ := engine.LookPath(filepath.Base(program), "", spec.Env) // This also searches the PATH of this shell.
+	if dir := filepath.Dir(program); found != program || !slices.Contains(filepath.SplitList(path), dir) {
+		spec.Env = mergeEntries(spec.Env, []string{"PATH=" + dir + ":" + cmp.Or(path, os.Getenv("PATH"))}, splitVariable)
+	}
 }
 
 func isThisHost(host apitype.ModelHost) bool {

@@ -143,6 +143,9 @@ func (hw *hardware) drainLease(l *Lease, n int) {
 	if l.Closing || l.phase() == PhaseSuspending || l.phase() == PhaseVacating {
 		return // The lease is already giving up its GPUs, because it is ending or its task is being suspended.
 	}
+	if l.task.IsModelWorker() && l.task.State == work.StateRunning && hw.inventory.Health(n).DriverVerdict == nil {
+		return // The GPU is healthy, so the model endpoint moves the models first, and then ends the worker.
+	}
 	reason := work.Drained.Reasonf("GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))
 	// A drain counts as a GPU failure if the verdict in force is the driver's.
 	if hw.inventory.Health(n).Verdict() == hw.inventory.Health(n).DriverVerdict && !l.external() {

@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -52,6 +53,9 @@ func (s *engineSlot) evictAdapters() bool {
 func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.LoadedAdapter, error) {
 	link := t.worker
 	want := t.Model.AsAdapter()
+	if t.fellBack {
+		want = t.Model.Previous.AsAdapter()
+	}
 	if link.report.ProtocolVersion == 0 { // Adapters need version 1 of the worker protocol.
 		return nil, work.Unavailablef(
 			"adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image",
@@ -65,6 +69,12 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 		delete(slot.adapters, want.Name) // The worker retries only after a desired state has omitted the adapter.
 		link.e.dirty[link] = true
 		link.e.failureByModel[t.Model.Name] = loaded.Failure
+		link.e.adapterTried(t.Model, schedule.RevisionTried{Failure: loaded.Failure})
+		if t.Model.Previous != nil && !t.arrival.IsLoadCommand && !t.fellBack {
+			t.releaseAdapter()
+			t.fellBack = true
+			return t.loadAdapter(slot, status)
+		}
 		return nil, work.Unavailablef("adapter %s cannot be loaded: %s", t.Model.Name, loaded.Failure)
 	}
 	// Count the request against the adapter once, or again if the slot's entry has been dropped or replaced since.
@@ -83,6 +93,9 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 		return nil, nil // it is still being loaded
 	}
 	delete(link.e.failureByModel, t.Model.Name)
+	if !t.fellBack {
+		link.e.adapterTried(t.Model, schedule.RevisionTried{Unproven: true})
+	}
 	return loaded, nil
 }
 

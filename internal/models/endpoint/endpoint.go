@@ -51,7 +51,8 @@ type Task struct {
 	StartFailure string // see control.Worker
 
 	Host      string
-	Cordoned  bool     // its node is being emptied
+	Cordoned  bool     // it is being emptied
+	Draining  bool     // it must end, even if its models have nowhere to go
 	Devices   []string // IDs of its GPUs
 	GPUKind   string
 	GPUs      []sizing.GPU // in the order of Devices
@@ -98,10 +99,12 @@ type Endpoint struct {
 	catalogue   atomic.Pointer[Catalogue]
 
 	// Only the loop goroutine accesses the remaining fields.
-	ctx              context.Context   // of Run
-	models           map[string]*Model // base models (no adapters) by name; nil until the first ReplaceModels
-	failureByModel   map[string]string // the last failure of each model, until it runs again
-	loading          map[string]bool   // models for which Load is under way
+	ctx              context.Context          // of Run
+	models           map[string]*Model        // base models (no adapters) by name; nil until the first ReplaceModels
+	failureByModel   map[string]string        // the last failure of each model, until it runs again
+	noGPUFor         map[string]time.Duration // by class; see refuseWithoutGPUs
+	answers          map[string]answers       // by model
+	loading          map[string]bool          // models for which Load is under way
 	workers          map[work.TaskID]*workerLink
 	fresh            map[work.TaskID]bool // workers that started under this endpoint
 	dirty            map[*workerLink]bool // workers whose desired state must be sent again
@@ -131,6 +134,7 @@ func New(o Options) *Endpoint {
 		tickets:          map[schedule.RequestID]*Ticket{},
 		cachedMachineMiB: map[string]int64{},
 		loading:          map[string]bool{},
+		answers:          map[string]answers{},
 		began:            time.Now(),
 		hasLegacyWorker:  map[string]bool{},
 		lastRefusal:      map[string]string{},
@@ -167,8 +171,11 @@ func (e *Endpoint) Run(ctx context.Context) {
 			e.step(schedule.Tick{})
 		case <-sweep:
 			e.sweep()
+			e.replaceOldWorker()
 		case <-watch:
 			e.reportStallTimes()
+			e.advanceDrains()
+			e.refuseWithoutGPUs()
 			e.control.Poll()
 		}
 		e.flush()
@@ -242,6 +249,7 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 				previous.Launch != m.Launch ||
 				previous.AsAdapter() != m.AsAdapter()
 		})
+		maps.DeleteFunc(e.answers, func(name string, _ answers) bool { return c.byNameOrAlias[name] == nil })
 		e.setModels(c.All)
 		for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 			e.releaseIfUnused(l)
@@ -306,6 +314,8 @@ func (e *Endpoint) step(ev schedule.Event) {
 			if e.OnTried != nil {
 				e.OnTried(c)
 			}
+		case schedule.ProbeEngine:
+			e.probe(c)
 		case schedule.Prefetch:
 			if l := e.workers[c.Worker]; l != nil {
 				l.prefetch = c.Model
@@ -313,7 +323,7 @@ func (e *Endpoint) step(ev schedule.Event) {
 			}
 		case schedule.DispatchRequest:
 			if t := e.tickets[c.Request]; t != nil {
-				t.worker, t.engine = e.workers[c.Worker], c.Engine
+				t.worker, t.engine, t.dispatchedAt = e.workers[c.Worker], c.Engine, time.Now()
 				t.deliver()
 			}
 		case schedule.SetBuffering:

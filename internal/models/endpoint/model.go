@@ -31,12 +31,14 @@ type Model struct {
 	TTFTLimit time.Duration // time-to-first-token SLO
 	ITLLimit  time.Duration // inter-token latency SLO
 
-	// AdapterID is the engines' name for an adapter. An adapter has none of the fields below.
+	// AdapterID is the engines' name for an adapter. Of the fields below, an adapter has only Previous and Unproven.
 	AdapterID string
 
 	Launch   string // the result of LaunchID, before anything that was learned changed the class
 	Files    string // changes with its weight files
 	Previous *Model // while this revision is on trial, the last one that worked
+	Unproven bool   // this revision has never answered
+	Texts    []engine.Text
 
 	EngineAPIKey string
 	NoSleep      bool // see protocol.Engine
@@ -231,6 +233,8 @@ func (m *Model) engineSpec() protocol.Engine {
 		StateKiB:     m.Memory.StateKiB,
 		NoSleep:      m.NoSleep,
 		NoDisk:       m.NoDisk,
+		Texts:        m.Texts,
+		Probe:        protocol.Probe{Inference: engine.Inference{Model: m.UpstreamName}, Unproven: m.Unproven, OnTrial: m.Previous != nil},
 
 		CopyOnceFailure: m.CopyOnceFailure,
 	}

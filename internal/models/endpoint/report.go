@@ -62,6 +62,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		}
 	}
 	for _, s := range r.Engines {
+		l.forwardProbe(s, statusOf(before, s.ReplicaName).Probed)
 		if s.Stalled != statusOf(before, s.ReplicaName).Stalled {
 			l.e.step(schedule.StartStalled{Worker: l.workerID(), EngineName: s.ReplicaName, Stalled: s.Stalled})
 		}
@@ -94,7 +95,8 @@ func (l *workerLink) describe(existing []schedule.EngineObserved) schedule.Worke
 		ID:              l.workerID(),
 		Class:           l.Class,
 		AlsoClasses:     also,
-		Cordoned:        l.Cordoned,
+		Cordoned:        l.Cordoned || l.obsolete,
+		Obsolete:        l.obsolete && !l.Cordoned,
 		Host:            l.Host,
 		MemoryLimitKey:  l.memoryLimitKey(),
 		HostMiB:         c.hostMiB,
@@ -210,6 +212,7 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 		ChangingTo:  s.ChangingTo,
 		Took:        s.Took,
 		Suspended:   s.StartSuspended,
+		Unproven:    !s.Probed.Answered,
 		FirstDevice: s.FirstDevice,
 		DeviceCount: s.DeviceCount,
 		OffloadMiB:  s.OffloadMiB,

@@ -27,7 +27,9 @@ type Ticket struct {
 	// Only the endpoint's loop goroutine accesses these fields.
 	worker          *workerLink // where it was dispatched; nil while it is queued
 	engine          string      // the engine's name on that worker
+	dispatchedAt    time.Time
 	adapter         *loadedAdapter
+	fellBack        bool // its adapter's new revision cannot be loaded, so it uses the previous one
 	engineDelivered bool // the dispatch has been passed on to the caller of WaitForEngine
 }
 

@@ -28,6 +28,9 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 				e.step(l.describe(nil))
 			}
 		}
+		if l := e.workers[id]; l != nil {
+			l.Draining = t.Draining
+		}
 		if l := e.workers[id]; l != nil && (t.Cordoned != l.Cordoned || t.Cordoned && !l.registered) {
 			l.setCordoned(t.Cordoned)
 		}

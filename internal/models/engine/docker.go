@@ -36,7 +36,7 @@ var (
 func (c *Container) prepare(k Kind, outer Command, s Setup) (Command, error) {
 	forwarded := slices.DeleteFunc(slices.Clone(outer.Env), func(entry string) bool { return !forwardedVariable().MatchString(entry) })
 	given := slices.Concat(forwarded, c.env(outer.Env))
-	inner := Command{Args: c.args, Env: given, Dir: outer.Dir}
+	inner := Command{Args: c.args, Env: given, Dir: outer.Dir, Files: outer.Files}
 	options := c.commonOptions(k, outer.Env, s)
 	if k.IsKnown() {
 		command, implied, launcher := c.engineCommand(k)
@@ -56,6 +56,9 @@ func (c *Container) prepare(k Kind, outer Command, s Setup) (Command, error) {
 		options = append(options, c.storageOptions(inner, outer.getenv("HOME"))...)
 	} else {
 		inner.Env = append(inner.Env, "API_KEY="+s.Key, "LLAMA_API_KEY="+s.Key, "VLLM_API_KEY="+s.Key)
+		if len(inner.Files) > 0 {
+			options = append(options, "-v", inner.Dir+":"+inner.Dir+":ro,z")
+		}
 	}
 	added := inner.Env[len(given):]
 	for _, entry := range slices.Concat(forwarded, added) { // By name, so that ps does not show the key.
@@ -99,8 +102,9 @@ func (c *Container) commonOptions(k Kind, env []string, s Setup) []string {
 			options = append(options, "--device", "nvidia.com/gpu="+id)
 		}
 	}
-	// These containers may see every GPU. Others do without the variable, in which old releases of vLLM refuse UUIDs.
-	if !k.IsKnown() || c.run.has("--privileged", "--device") || k.SplitsLayers && strings.Contains(gpus, ",") { // It also orders them.
+	// These containers may see every GPU, or get a stale list from a file.
+	// Others do without the variable, in which old releases of vLLM refuse UUIDs.
+	if !k.IsKnown() || c.run.has("--privileged", "--device", "--env-file") || k.SplitsLayers && strings.Contains(gpus, ",") { // It also orders them.
 		options = append(options, "-e", "CUDA_VISIBLE_DEVICES="+gpus)
 	}
 	return append(options, "-e", "NVIDIA_VISIBLE_DEVICES="+gpus)

@@ -66,10 +66,11 @@ func (k Kind) FixedPort(command []string) string {
 }
 
 // Installed returns the path of each engine's program in this process's PATH, by the engine's kind.
-func Installed() map[string]string {
+// A PATH in env is searched first.
+func Installed(env ...string) map[string]string {
 	found := map[string]string{}
 	for _, k := range kinds() {
-		if path, err := LookPath(k.Program, "", nil); k.IsKnown() && err == nil {
+		if path, err := LookPath(k.Program, "", env); k.IsKnown() && err == nil {
 			found[k.Name] = path
 		}
 	}

@@ -53,6 +53,9 @@ type Request struct {
 	Source, Revision string // of a model; see modelfile.Read
 	Adapter          string // of that model
 
+	// Capture asks instead for the script and the configuration files of Command, and Trace also for a dry run.
+	Capture, Trace bool
+
 	// Job is a source to prepare instead, which may take hours. Progress gets each line of the child's output.
 	Job      *prepare.Job
 	Progress func(string) `json:"-"`
@@ -63,6 +66,9 @@ type Files struct {
 	modelfile.Info
 	Adapter modelfile.AdapterInfo
 	Job     prepare.Job // with the command that was chosen
+
+	Texts  []engine.Text `json:",omitempty"`
+	Traced []string      `json:",omitempty"` // see wrapper.Trace; nil if that found no engine
 }
 
 type reply struct {
@@ -136,6 +142,9 @@ func Main(input io.Reader) int {
 	if q.User != nil {
 		err = cmp.Or(err, people.Become(*q.User))
 	}
+	if q.Job != nil && q.Job.Programs == nil { // The server's PATH counts too, which q.Env may replace.
+		q.Job.Programs = engine.Installed(q.Env...)
+	}
 	if q.Job != nil { // Proxies and certificates are read from the process's environment.
 		for _, entry := range q.Env {
 			name, value, _ := strings.Cut(entry, "=")
@@ -160,6 +169,9 @@ func Main(input io.Reader) int {
 }
 
 func (q Request) read() (f Files, err error) {
+	if q.Capture {
+		return q.capture(), nil
+	}
 	if q.Job != nil {
 		f.Job = *q.Job
 		f.Info, err = f.Job.Run(context.Background())

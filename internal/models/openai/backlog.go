@@ -2,6 +2,7 @@ package openai
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
@@ -32,6 +33,16 @@ func (a *admission) waitForEngine(ctx context.Context, wait func(context.Context
 	l, arrived := a.lane, time.Now()
 	if l == nil || a.running { // A replay has had its turn.
 		return wait(ctx)
+	}
+	if a.backlog {
+		var done func()
+		ctx, done = a.untilRefused(ctx)
+		defer done()
+		defer func() {
+			if err != nil && errors.Is(context.Cause(ctx), errBacklogRefused) {
+				err = errBacklogRefused
+			}
+		}()
 	}
 	l.waiting.Add(1)
 	a.running = acquire(ctx, l.running)
@@ -70,4 +81,48 @@ func (l *Limits) Waiting(model string) (n int) {
 		}
 	}
 	return n
+}
+
+var errBacklogRefused = errors.New("the server is restarting, and this request of a batch had not started: send it again")
+
+// RefuseBacklogs refuses the backlogs that wait, and all later ones. They would keep the server from exiting.
+func (l *Limits) RefuseBacklogs() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stopping = true
+	for _, cancel := range l.backlogs { // map order is irrelevant: the iterations are independent
+		cancel(errBacklogRefused)
+	}
+}
+
+// untilRefused returns a context that RefuseBacklogs ends.
+func (a *admission) untilRefused(ctx context.Context) (_ context.Context, done func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	l := a.limits
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.backlogs == nil {
+		l.backlogs = map[*admission]context.CancelCauseFunc{}
+	}
+	l.backlogs[a] = cancel
+	if l.stopping {
+		cancel(errBacklogRefused)
+	}
+	return ctx, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.backlogs, a)
+		cancel(nil)
+	}
+}
+
+// awaitTokens is reserveTokens for a backlog, which a limit slows down instead of failing it.
+func (a *admission) awaitTokens(ctx context.Context, tokens int) error {
+	for ctx.Err() == nil && a.reserveTokens(tokens, time.Now()) != nil {
+		select {
+		case <-ctx.Done():
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+	return ctx.Err()
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestBacklog(t *testing.T) {
@@ -59,5 +60,29 @@ func TestBacklog(t *testing.T) {
 		if load := l.tenants[""]; len(l.lanes)+len(load.byKey)+load.inFlight+load.open.count != 0 {
 			t.Errorf("left over: %v, %+v", l.lanes, load)
 		}
+	})
+}
+
+func TestBacklogWaitsForTokensButNotForARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, ended := &Limits{TokensPerMinute: 100}, make(chan error, 1)
+		var a *admission
+		for i := range batchSize + 1 {
+			var err error
+			a, err = l.admit(Caller{}, time.Now())
+			unittest.Contains(t, "admit", err, "")
+			_, _ = a.enter("m", true)
+			if i == batchSize-1 {
+				a.setReserved(100)
+			}
+		}
+		go func() {
+			_, err := a.waitForEngine(t.Context(), func(ctx context.Context) (endpoint.Engine, error) { return endpoint.Engine{}, a.awaitTokens(ctx, 1) })
+			ended <- err
+		}()
+		time.Sleep(time.Minute)
+		unittest.Equal(t, "ended", len(ended), 0)
+		l.RefuseBacklogs()
+		unittest.Contains(t, "after SIGTERM", <-ended, "send it again")
 	})
 }

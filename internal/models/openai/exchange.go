@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -101,7 +102,11 @@ const firstRetryPause = 100 * time.Millisecond
 // what kills them. The scheduler limits the attempts that reach no engine.
 func (x *exchange) tryEngines(ctx context.Context) error {
 	for pause := firstRetryPause; ; pause *= 5 {
-		e, err := x.admitted.waitForEngine(ctx, x.ticket.WaitForEngine)
+		e, err := x.admitted.waitForEngine(ctx, x.waitForEngine)
+		if errors.Is(err, errBacklogRefused) {
+			x.usage.deferred = true
+			return Refusal(work.CodeUnavailable, err.Error(), time.Second)
+		}
 		if err != nil {
 			refusal := *asError(err)
 			if refusal.Status == http.StatusServiceUnavailable && !x.caller.AllModels { // It may quote other tenants' prompts.
@@ -127,6 +132,20 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 	}
 }
 
+// waitForEngine runs when it is the request's turn in its lane, which may be hours after its arrival.
+func (x *exchange) waitForEngine(ctx context.Context) (e endpoint.Engine, err error) {
+	if x.admitted.backlog && x.deliveries == 0 {
+		err = x.admitted.awaitTokens(ctx, x.reservedTokens)
+	}
+	if err == nil {
+		e, err = x.ticket.WaitForEngine(ctx)
+	}
+	if err == nil && x.caller.IsRevoked != nil && x.caller.IsRevoked() {
+		err = &Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: "the API key was revoked while this request waited"}
+	}
+	return e, err
+}
+
 // forward sends the request to an engine, and relays its response.
 func (x *exchange) forward(ctx context.Context, e endpoint.Engine) error {
 	// The engine's /v1/models listing gives its own name for the model, and identifies its dialect of the API.
@@ -149,10 +168,36 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) error {
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { x.deliveries = delivery }})
 	resp, err := roundTrip(ctx, e, x.r.Method, target, forwardedHeader(x.r.Header), body)
 	if err != nil {
+		x.reportFailure(e, err.Error())
 		return errors.Join(errEngineLost, err)
 	}
 	defer resp.Body.Close()
-	return x.relay(resp)
+	if engine.IsFault(resp.StatusCode) {
+		isLoading := resp.StatusCode == http.StatusServiceUnavailable && x.model.Health == "none" // Nothing has said that it is ready.
+		if !isLoading && x.reportFailure(e, "status "+strconv.Itoa(resp.StatusCode)) && x.deliveries == 1 {
+			return fmt.Errorf("%w: it returned status %d", errEngineLost, resp.StatusCode)
+		}
+		return x.relay(resp)
+	}
+	err = x.relay(resp)
+	switch {
+	case resp.StatusCode >= http.StatusMultipleChoices || !x.isInference():
+	case err == nil && x.usage.Error == "":
+		x.ticket.Answered(e, x.path)
+	case errors.Is(err, errEngineLost) || x.usage.Unserved():
+		x.reportFailure(e, "its response ended in an error")
+	}
+	return err
+}
+
+// isInference reports whether the request runs the model. A broken engine still counts tokens and lists its settings.
+func (x *exchange) isInference() bool {
+	return x.r.Method == http.MethodPost && !strings.Contains(x.path, "token") && !strings.HasSuffix(x.path, "template")
+}
+
+// reportFailure counts a failure against an engine, and returns whether another replica could take the request.
+func (x *exchange) reportFailure(e endpoint.Engine, cause string) bool {
+	return x.isInference() && x.r.Context().Err() == nil && x.ticket.Failed(e, "the engine failed its requests to "+truncate(x.path)+": "+cause)
 }
 
 func roundTrip(ctx context.Context, e endpoint.Engine, method, target string, header http.Header, body payload) (*http.Response, error) {

@@ -26,8 +26,9 @@ type Caller struct {
 	AllModels bool    // an operator, who may use every model and see its engines' output
 	Weight    float64 // the tenant's weight in fair queuing; 0 means 1
 
-	Key, KeyName string // the token or user within the tenant
-	RequestID    string // its X-Request-Id
+	Key, KeyName string      // the token or user within the tenant
+	RequestID    string      // its X-Request-Id
+	IsRevoked    func() bool // may be nil
 
 	// The limits of an inference key. Zero values mean none.
 	Models                             []string // names or aliases
@@ -148,7 +149,9 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		arrival.AffinityKey = 0 // Conversations count toward the size of a KV cache.
 	}
 	if err == nil {
-		err = admitted.reserveTokens(x.reservedTokens, time.Now())
+		if !arrival.Backlog { // A backlog reserves its tokens when its turn comes.
+			err = admitted.reserveTokens(x.reservedTokens, time.Now())
+		}
 	} else if e := asError(err); x.model != nil && e.isServerFault() {
 		g.record(c, Usage{Model: x.model.Name, Tenant: c.Tenant, Began: time.Now(), Error: e.label()})
 	}

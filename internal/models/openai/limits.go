@@ -2,6 +2,7 @@ package openai
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"math"
 	"slices"
@@ -26,6 +27,9 @@ type Limits struct {
 	tenants map[string]*tenantLoad
 	keys    map[string]keyLoad // of the keys that have limits of their own
 	lanes   map[laneID]*lane
+
+	stopping bool                                   // see RefuseBacklogs
+	backlogs map[*admission]context.CancelCauseFunc // those that wait
 }
 
 const diskFactor, tenantFactor = 8, 2
@@ -93,8 +97,9 @@ type admission struct {
 	own            openRequests
 
 	lane     *lane // nil unless it is queued in one
-	inFlight bool  // it counts in tenantLoad.inFlight
-	running  bool  // it has an element in lane.running
+	backlog  bool
+	inFlight bool // it counts in tenantLoad.inFlight
+	running  bool // it has an element in lane.running
 }
 
 // admit counts a request as open until it is released, or refuses it.
@@ -125,8 +130,11 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 	}
 	a := &admission{limits: l, laneID: laneID{tenant: tenant, key: c.Key}, load: load}
 	a.budgets = slices.DeleteFunc([]*tokenBudget{load.tokens, key.tokens}, func(b *tokenBudget) bool { return b == nil })
-	if err := a.checkBudgets(now); err != nil {
-		return nil, err
+	// A batch may queue behind its own requests. reserveTokens refuses whatever turns out to be no backlog.
+	if open := load.byKey[c.Key]; open == nil || open.count < batchSize {
+		if err := a.checkBudgets(now); err != nil {
+			return nil, err
+		}
 	}
 	if key.requests != nil && !key.requests.AllowN(now, 1) {
 		return nil, Refusal(work.CodeRate, fmt.Sprintf("this key has reached its limit of %d requests per minute",
@@ -160,6 +168,7 @@ func (a *admission) enter(model string, useLane bool) (backlog bool, err error) 
 		return false, tooMany("this key has %d open requests, which is its limit", l.MaxOpen)
 	case backlog:
 		queue.isBatch.Store(true)
+		a.backlog = true
 	case l.MaxInFlight > 0 && a.load.inFlight >= l.MaxInFlight:
 		return false, tooMany("tenant %s has %d requests in flight, which is its limit (limits.model_requests)", a.tenant, a.load.inFlight)
 	default:

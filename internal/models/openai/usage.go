@@ -36,6 +36,7 @@ type Usage struct {
 	lastTokenAt    time.Time
 
 	inBatch     bool // see batchSize
+	deferred    bool // it is a backlog that a restart sent away, and counts when it comes again
 	serverFault bool // of Error
 	overdue     bool // at its end; see judge
 }
@@ -46,6 +47,7 @@ func (u *Usage) setError(e *Error) { u.Error, u.serverFault = e.label(), e.isSer
 func (u *Usage) judge(now time.Time, stream bool, maxTokens int) {
 	s, took := &u.stream, now.Sub(u.Began)
 	switch {
+	case u.Disconnected && u.inBatch: // A batch has no deadline, so its owner may cancel it at any time.
 	case u.Disconnected && (stream || u.Sent.IsZero()):
 		u.overdue = s.Overdue(took)
 	case u.Disconnected:
@@ -61,8 +63,8 @@ func (u *Usage) judge(now time.Time, stream bool, maxTokens int) {
 // Unserved reports whether the request was refused for lack of capacity, failed or was cut through no fault of its
 // client, or was abandoned after it had missed its SLOs.
 func (u *Usage) Unserved() bool {
-	if u.Disconnected {
-		return u.overdue
+	if u.Disconnected || u.deferred {
+		return u.Disconnected && u.overdue
 	}
 	return u.serverFault || slices.Contains([]string{typeServer, string(work.CodeUnavailable), Refusal(work.CodeQueueFull, "", 0).label()}, u.Error)
 }

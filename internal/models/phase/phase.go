@@ -2,7 +2,11 @@
 // read this one table.
 package phase
 
-import "github.com/gpupool/gpupool/internal/core/work"
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
 
 // State is a steady state. The scheduler commands states, and workers report them.
 type State string
@@ -50,6 +54,27 @@ var table = [...]struct {
 	Reloading:     {"reloading", Asleep, Awake},
 	Stopping:      {"stopping", Cold, Cold},
 	Stopped:       {"stopped", Cold, Cold},
+}
+
+// successors lists the legal transitions. Besides, any engine may be told to stop, or vanish with its worker.
+var successors = [...][]Phase{
+	Planned:       {Starting, Suspending, Suspended, Serving, Discarding, Sleeping}, // A restarted server adopts it as it is.
+	Starting:      {Starting, Suspending, Serving},
+	Suspending:    {Starting, Suspended, Sleeping}, // Its start may complete before the worker can freeze it.
+	Suspended:     {Starting},
+	Serving:       {Starting, FallingAsleep, Discarding},
+	FallingAsleep: {Sleeping},
+	Discarding:    {Sleeping, Serving},
+	Sleeping:      {Waking},
+	Waking:        {Starting, Serving},
+	Reloading:     {Starting, Serving},
+	Stopping:      {},
+	Stopped:       {Reloading}, // Its process goes on as the engine of another model.
+}
+
+// CanBecome reports whether a transition is legal.
+func (p Phase) CanBecome(next Phase) bool {
+	return p != Stopped && (next == Stopping || next == Stopped) || slices.Contains(successors[p], next)
 }
 
 func (p Phase) String() string { return table[p].name }

@@ -165,12 +165,18 @@ func (j *Job) SetCommand(files modelfile.Info) error {
 	return nil
 }
 
+// MountedDir is the directory that a container needs for the model at a path.
+func MountedDir(path string, isGGUF bool) string {
+	dir, _, cached := strings.Cut(path, "/snapshots/") // A snapshot's files are links to the blobs beside it.
+	if isGGUF && !cached {                             // It may have further parts, or a projector.
+		return filepath.Dir(dir)
+	}
+	return dir
+}
+
 // Mount adds the volume through which a container on this machine sees a model's files.
 func Mount(spec *apitype.ModelSpec, files modelfile.Info) {
-	dir, _, cached := strings.Cut(files.Path, "/snapshots/") // A snapshot's files are links to the blobs beside it.
-	if files.Format == modelfile.GGUF && !cached {           // It may have further parts, or a projector.
-		dir = filepath.Dir(dir)
-	}
+	dir := MountedDir(files.Path, files.Format == modelfile.GGUF)
 	if !slices.Contains(spec.Volumes, dir+":ro") && !slices.Contains(spec.Volumes, dir) {
 		spec.Volumes = append(slices.Clip(spec.Volumes), dir+":ro")
 	}

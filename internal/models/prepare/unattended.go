@@ -37,8 +37,8 @@ func (j *Job) Run(ctx context.Context) (files modelfile.Info, err error) {
 func (j *Job) fetch(ctx context.Context) (string, error) {
 	env := os.Environ()
 	from, onHub := hub.ParseSource(j.Spec.Source, env)
-	if !onHub {
-		return j.Spec.Source, nil
+	if !onHub || j.Spec.SourcePath != "" {
+		return cmp.Or(j.Spec.SourcePath, j.Spec.Source), nil
 	}
 	from.Revision = cmp.Or(j.Commit, from.Revision)
 	// The weights alone prove nothing, because the tokenizer may be missing. A ref is written after all files.

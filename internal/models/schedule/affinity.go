@@ -64,6 +64,11 @@ func (m *model) chooseReplica(r *request, available []*engine) *engine {
 		}
 		return nil
 	}
+	if slices.ContainsFunc(available, (*engine).suspect) && m.hasEngine((*engine).servesWell) {
+		if available = slices.DeleteFunc(slices.Clone(available), (*engine).suspect); len(available) == 0 {
+			return nil
+		}
+	}
 	// cacheUse is the share of the KV cache that running requests and extraTokens take. Cached conversations count only
 	// as far as they exceed half of the cache.
 	cacheUse := func(e *engine, extraTokens int) float64 {

@@ -21,6 +21,6 @@ func (s *Scheduler) evacuate(w *worker) {
 		}
 	}
 	if w.evacuating && len(w.engines) == 0 {
-		s.retireWorker(w, because(Moved, "its node is cordoned"))
+		s.retireWorker(w, because(Moved, "its worker is being emptied"))
 	}
 }

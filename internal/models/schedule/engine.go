@@ -19,9 +19,11 @@ type engine struct {
 	slot
 	Abilities
 	phase.Lifecycle
+	health
 	reason              Reason    // for its present phase, or for its planned start
 	backgroundStartedAt work.Time // when it was started in the background
 	successorPlannedAt  work.Time // when a rollout first found room for its successor
+	noRoomSince         work.Time // when a rollout first found that it must give way
 	readyAt             work.Time // when its start was complete
 	requests            []*request
 

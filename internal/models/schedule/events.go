@@ -127,8 +127,10 @@ type (
 
 		// OnlyModels restricts a worker of an earlier release to the models that it was started for; nil means any.
 		OnlyModels []string
-		// Cordoned says that its node is being emptied; see evacuate.
+		// Cordoned says that it is being emptied; see evacuate.
 		Cordoned bool
+		// Obsolete says that it is cordoned only for being of an earlier release, for which no request may wait.
+		Obsolete bool
 
 		// MemoryLimitKey is the same for the workers of a host that share one host memory limit. Each pod has its own.
 		MemoryLimitKey string
@@ -192,6 +194,7 @@ type (
 		Abilities
 		OnDisk    bool // it is asleep without a copy of its weights, or is on its way to or from that state
 		Suspended bool // it is asleep with its start incomplete
+		Unproven  bool // it has not answered a probe
 
 		GPUMiB  int64 // held now on each device
 		HostMiB int64
@@ -310,7 +313,10 @@ type (
 		Reason
 	}
 	// RevisionTried says that an engine of a model's current revision has answered, or why none can.
-	RevisionTried struct{ Model, Launch, Failure string }
+	RevisionTried struct {
+		Model, Launch, Failure string
+		Unproven               bool // the engine has only started
+	}
 	// Prefetch says that a model starts or wakes from disk next on a worker, so its files may be read ahead.
 	Prefetch struct {
 		Worker WorkerID

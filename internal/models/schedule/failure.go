@@ -101,6 +101,9 @@ func (e *engine) changeDeadline() work.Time {
 func (s *Scheduler) timeOutStateChanges() {
 	for _, w := range s.workers {
 		for _, e := range slices.Backward(w.engines) {
+			if e.suspect() && s.dueOrSetTimer(e.suspectUntil) {
+				e.suspectUntil = 0
+			}
 			switch {
 			case e.Settled() || w.released: // No confirmation is expected.
 			case e.model.OnTrial && e.stalled && e.Phase() == phase.Starting && e.neededAwake() && s.mayAbandon(e):

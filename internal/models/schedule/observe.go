@@ -52,6 +52,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		e.worker.startProgressAt = s.now
 		e.stalled = false
 		e.readyAt = s.now
+		e.health = health{unproven: ev.Unproven}
 		m.refusesHostCache = m.refusesHostCache || ev.OffloadMiB < e.offloadMiB
 		e.offloadMiB = ev.OffloadMiB
 	}

@@ -46,7 +46,7 @@ func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, n
 // replacementReason says what a successor improves.
 func (e *engine) replacementReason(next *engine) Reason {
 	if e.worker.evacuating {
-		return because(Moved, "its node is cordoned")
+		return because(Moved, "its worker is being emptied")
 	}
 	if e.outdated() {
 		return because(Changed, "revision %.8s takes over from %.8s", next.model.Launch, e.model.Launch)

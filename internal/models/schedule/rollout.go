@@ -23,8 +23,9 @@ func (s *Scheduler) revise(m *model, x Model) {
 		}
 		if e.model.Launch == x.Launch {
 			m.learned, e.model, e.successorPlannedAt = e.model.learned, m, 0
+			e.noRoomSince = 0
 			if x.OnTrial && e.Started() && e.usable() { // A successor of the abandoned revision may still be starting.
-				s.emit(RevisionTried{x.Name, x.Launch, ""})
+				s.emit(RevisionTried{Model: x.Name, Launch: x.Launch, Unproven: e.unproven})
 			}
 		}
 		e.model.Pinned, e.model.MinReplicas, e.model.TTL = x.Pinned, x.MinReplicas, x.TTL
@@ -142,6 +143,12 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 	case poolIsFull && s.lacksLayout(old):
 		c.askForSpareSlot(s.now)
 	case poolIsFull || hasEmptySlot || m.OnePerHost || old.model.OnePerHost:
+		if !old.mayGiveWay(s.now) {
+			if poolIsFull { // A GPU may still come free.
+				c.askForSpareSlot(s.now)
+			}
+			return true
+		}
 		s.giveWay(old, because(Changed, "there is no room for its successor beside it"))
 		return false
 	default:
@@ -196,7 +203,7 @@ func (s *Scheduler) takeOver(e *engine) {
 		}
 	}
 	s.endStandby(m, false)
-	s.emit(RevisionTried{m.Name, m.Launch, ""})
+	s.emit(e.tried())
 }
 
 // failRevision notes that a model's current revision could not be run.
@@ -204,5 +211,5 @@ func (s *Scheduler) failRevision(m *model, failure string) {
 	m.lastFailure = failure
 	s.endStandby(m, true)
 	s.refuseWhere(m, m.brokenReason(), func(r *request) bool { return r.IsLoadCommand || r.NeedsCurrent })
-	s.emit(RevisionTried{m.Name, m.Launch, failure})
+	s.emit(RevisionTried{Model: m.Name, Launch: m.Launch, Failure: failure})
 }

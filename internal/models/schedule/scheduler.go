@@ -109,6 +109,8 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		s.class(ev.Class).starved = ev.Starved
 	case EngineObserved:
 		s.observe(ev)
+	case InferenceEnded:
+		replan = ev.apply(s)
 	case StartStalled:
 		s.setStalled(ev)
 	case EngineUsage:

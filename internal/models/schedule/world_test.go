@@ -9,11 +9,14 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // world surrounds a scheduler with workers and clients. It keeps its own account of memory and checks
 // every command against it.
 type world struct {
+	phases map[string]phase.Phase // by worker and engine
+
 	s           *Scheduler
 	now         work.Time
 	models      map[string]truth
@@ -145,6 +148,14 @@ func (w *world) apply(c Command) {
 		if c.Code == "" || c.Detail == "" {
 			w.violate("%s is %s for no reason", c.EngineName, c.Phase)
 		}
+		key := fmt.Sprint(c.Worker, c.EngineName)
+		if from, known := w.phases[key]; known && from != phase.Stopped && c.Code != Adopted && !from.CanBecome(c.Phase) {
+			w.violate("%s went from %s to %s", c.EngineName, from, c.Phase)
+		}
+		if w.phases == nil {
+			w.phases = map[string]phase.Phase{}
+		}
+		w.phases[key] = c.Phase
 		if w.logsReasons {
 			w.logf("%s is %s (%s): %s%s", c.EngineName, c.Phase, c.Code, c.Detail, strings.TrimSuffix("; for "+c.ForModel, "; for "))
 		}

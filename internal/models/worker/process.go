@@ -38,6 +38,7 @@ type process struct {
 	kind            engine.Kind
 	command         engine.Command
 	healthPath      string
+	texts           []engine.Text
 	port            int
 	portReservation io.Closer // keeps other workers off the port
 	client          *engine.Client
@@ -94,6 +95,7 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 	dir := filepath.Join(fsutil.OrMemory(scratchDir(user), 16<<20), "gpupool-engine-"+rand.Text())
 	p := &process{
 		kind:            kind,
+		texts:           e.Texts,
 		healthPath:      cmp.Or(e.HealthPath, kind.HealthPath),
 		port:            port,
 		portReservation: reservation,

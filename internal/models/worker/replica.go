@@ -28,6 +28,7 @@ type replica struct {
 	load             usageWatch
 	attempt          attempt
 	cancel           context.CancelFunc // of the change under way
+	cancelProbe      context.CancelFunc // nil unless probeIfAsked is at work
 	onFailure        func(error)        // of that change; see operation
 	generation       int                // counts state changes, so that the result of a superseded one is dropped
 	changedAt        time.Time          // when the last one ended
@@ -149,6 +150,7 @@ func (w *worker) reconcile(r *replica) {
 		w.syncAdapters(r)
 		w.checkProgress(r)
 		w.recheck(r)
+		w.probeIfAsked(r)
 	}
 
 	// Acknowledge the server's request, unless the engine is still busy with an earlier one.
@@ -174,6 +176,9 @@ type operation struct {
 func (w *worker) begin(r *replica, op operation) {
 	if r.cancel != nil {
 		r.cancel()
+	}
+	if r.cancelProbe != nil {
+		r.cancelProbe()
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), op.timeout)
 	r.generation++

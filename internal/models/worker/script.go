@@ -28,21 +28,33 @@ const launchVariable = "GPUPOOL_LAUNCH"
 type launchOrder struct {
 	Kind, Dir string
 	Setup     engine.Setup
-	Env       []string // overrides what the script has set
+	Env       []string          // overrides what the script has set
+	Copies    map[string]string `json:",omitempty"` // see keptFiles
 }
 
 // prepare extends p.command for its start. Package wrapper explains the case of a script.
 func (p *process) prepare(setup engine.Setup) (err error) {
 	script := p.command
 	call, traced := engine.ScriptCall(script.Args)
-	p.command.Args = traced
-	if p.command, err = p.kind.Prepare(p.command, setup); err != nil || call == "" {
+	kept, path := keepEdited(p.texts, script.Dir), filepath.Join(script.Dir, "script")
+	defer func() {
+		maps.Copy(kept.files, p.command.Files)
+		p.command.Files = kept.files
+	}()
+	p.command.Args, p.command.Files = withCopies(traced, kept.copies), maps.Clone(kept.files)
+	if p.command, err = p.kind.Prepare(p.command, setup); err != nil {
 		return err
+	}
+	if call == "" {
+		if kept.script != nil {
+			kept.files["script"], p.command.Args = wrapper.Restore(p.command.Args, path, kept.script[0])
+		}
+		return nil
 	}
 
 	// The traced command has shown which files and options the engine will get. The launcher prepares the real one.
 	setup.OffloadMiB, setup.Memory.WholeGPU = p.command.OffloadMiB, p.command.SizesItself
-	order := launchOrder{p.kind.Name, script.Dir, setup, []string{"PORT=" + strconv.Itoa(p.port)}}
+	order := launchOrder{p.kind.Name, script.Dir, setup, []string{"PORT=" + strconv.Itoa(p.port)}, kept.copies}
 	if devices := program.Getenv(script.Env, visibleDevices); devices != "" {
 		order.Env = append(order.Env, visibleDevices+"="+devices)
 	}
@@ -52,14 +64,11 @@ func (p *process) prepare(setup engine.Setup) (err error) {
 		return err
 	}
 	p.command.Env = append(slices.Clip(script.Env), launchVariable+"="+string(encoded), "GPUPOOL_LAUNCHER="+self)
-	path := filepath.Join(script.Dir, "script")
-	text, run, err := wrapper.Rewrite(script.Args, p.dir, script.Env, `"$GPUPOOL_LAUNCHER" `+LaunchCommand, path)
+	text, run, err := wrapper.Rewrite(script.Args, p.dir, script.Env, `"$GPUPOOL_LAUNCHER" `+LaunchCommand, path, kept.script...)
 	if err != nil {
 		return permanentError{err}
 	}
-	files := map[string]string{"script": text}
-	maps.Copy(files, p.command.Files)
-	p.command.Args, p.command.Files = run, files
+	p.command.Args, kept.files["script"] = run, text
 	return nil
 }
 
@@ -77,6 +86,7 @@ func execPrepared(c engine.Command) error {
 	}
 	if kind, err := engine.Find(order.Kind); err == nil && engine.ServerKind(c.Args, c.Env) != "" {
 		c.Dir, c.Env = order.Dir, append(c.Env, order.Env...)
+		c.Args = withCopies(c.Args, order.Copies)
 		if c, err = kind.PrepareCall(c, order.Setup); err != nil {
 			return err
 		}

@@ -125,6 +125,7 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 	var abilities engine.Abilities
 	var weightsMiB int64
 	var answer engine.Answer
+	var answered bool
 	needsAnswer := w.maySleep(e)
 	w.begin(r, operation{
 		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.elapsedBeforeSuspend,
@@ -139,7 +140,7 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			}
 			return err
 		},
-		verify: func(ctx context.Context) error {
+		verify: func(ctx context.Context) (err error) {
 			if abilities.CanSleep && needsAnswer {
 				ctx, cancel := context.WithTimeout(ctx, switchTimeout) // The first request may compile kernels.
 				defer cancel()
@@ -152,9 +153,11 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 					p.output.note("the engine gave no completion, embedding or score, so its wakes cannot be checked")
 				}
 			}
-			return nil
+			answered, err = p.prove(ctx, e, !answer.IsZero())
+			return err
 		},
 		done: func() {
+			r.Probed = protocol.ProbeResult{Answered: answered}
 			w.recordStart(r, answer)
 			r.Took += r.attempt.elapsedBeforeSuspend
 			r.Port = p.servingPort()

@@ -29,6 +29,7 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 			w = wrapped.ResponseWriter
 		}
 		from := s.gatewayCaller(c)
+		from.IsRevoked = func() bool { return c.tokenHash != "" && !s.stillValid(c) }
 		from.RequestID = w.Header().Get(requestIDHeader)
 		serve(s.Models.Gateway, w, r, from)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
@@ -17,6 +18,9 @@ func (s *modelAPI) modelOperationRoutes(g group) {
 		route:   "POST /v1/models/{model}/update",
 		summary: "Change some fields of a model and keep the others",
 	}, s.updateModel)
+	register(g, op{id: "undo-model", route: "POST /v1/models/{model}/undo", summary: "Return to an earlier revision of a model"}, s.undoModel)
+	register(g, op{id: "restart-model", route: "POST /v1/models/{model}/restart", summary: "Replace a model's engines, successor first"}, s.restartModel)
+	register(g, op{id: "export-models", route: "GET /v1/model-export", summary: "Export the models' definitions, without secrets' values"}, s.exportModels)
 	register(g, op{
 		id:          "load-model",
 		route:       "POST /v1/models/{model}/load",
@@ -61,7 +65,7 @@ func (s *modelAPI) updateModel(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if old := before.Body.Spec; old != nil {
+	if old := before.Body.Definition; old != nil {
 		next, _ := in.Body.Apply(*old) // Update reports a bad field.
 		if err := cmp.Or(s.checkContainerRight(ctx, *old), s.checkContainerRight(ctx, next)); err != nil {
 			return nil, err
@@ -98,4 +102,41 @@ func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 		go s.cancelOnRevoke(streamCtx, cancel, callerFrom(ctx))
 		return write(streamCtx, w)
 	}), nil
+}
+
+func (s *modelAPI) undoModel(ctx context.Context, in *struct {
+	ModelPath
+	To int `query:"to" minimum:"0" doc:"Number of the revision; default: the previous one that has not failed"`
+}) (*response[apitype.Model], error) {
+	return s.reviseModel(ctx, &in.ModelPath, func(name string, allow func(apitype.ModelSpec) error) error {
+		return s.Models.Undo(ctx, name, in.To, callerFrom(ctx).User, allow)
+	})
+}
+
+func (s *modelAPI) restartModel(ctx context.Context, in *ModelPath) (*response[apitype.Model], error) {
+	return s.reviseModel(ctx, in, func(name string, _ func(apitype.ModelSpec) error) error { return s.Models.Restart(ctx, name) })
+}
+
+// reviseModel resolves an alias, and checks the caller's right to the present definition. allow checks it for another.
+func (s *modelAPI) reviseModel(ctx context.Context, in *ModelPath, revise func(name string, allow func(apitype.ModelSpec) error) error,
+) (*response[apitype.Model], error) {
+	allow := func(spec apitype.ModelSpec) error { return s.checkContainerRight(ctx, spec) }
+	before, err := s.getModel(ctx, in)
+	if err == nil && before.Body.Definition != nil {
+		err = allow(*before.Body.Definition)
+	}
+	if err == nil {
+		err = revise(before.Body.ID, allow)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.getModel(ctx, in)
+}
+
+func (s *modelAPI) exportModels(ctx context.Context, _ *struct{}) (*response[apitype.ModelExport], error) {
+	if !callerFrom(ctx).seesAllTenants() {
+		return nil, work.Forbiddenf("the models' definitions are for operators of all tenants: ask an admin")
+	}
+	return respond(s.Models.Export(ctx), nil)
 }

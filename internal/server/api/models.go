@@ -189,6 +189,7 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 	m := all[i]
 	if m.Spec != nil { // Only operators and admins see the spec.
 		m.Fit = s.Models.Fit(m.ID)
+		m.Definition, m.History = s.Models.Revisions(m.ID)
 	}
 	if callerFrom(ctx).Role != work.RoleInference {
 		m.Transitions = s.Models.History.Transitions(m.ID, time.Unix(m.Created, 0), m.Spec != nil)

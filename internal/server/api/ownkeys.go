@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/auth"
@@ -42,4 +43,10 @@ func (s *tokenAPI) restrictToCaller(t *work.Token, c caller) error {
 		return work.OverLimitf("you have %d keys, which is the limit: revoke one with gpupool tokens remove", owned)
 	}
 	return nil
+}
+
+// creatorOf returns the user's ID in a token's Creator; see caller.key.
+func creatorOf(t work.Token) string {
+	_, rest, _ := strings.Cut(t.Creator, " ")
+	return rest[:max(strings.LastIndexByte(rest, ' '), 0)]
 }

@@ -63,6 +63,7 @@ func (s *tokenAPI) tokenInfo(t work.Token) apitype.TokenInfo {
 		ReadOnly: t.ReadOnly,
 		Created:  t.Created.Std(),
 		Rotated:  query.OptionalTime(t.Rotated),
+		Creator:  creatorOf(t),
 		OldUntil: query.OptionalTime(t.PreviousExpires),
 		Expires:  query.OptionalTime(t.Expires),
 		Expired:  t.Expired(work.TimeOf(s.now())),

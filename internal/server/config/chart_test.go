@@ -95,6 +95,9 @@ func sectionSchema(t reflect.Type) schema {
 				s[bound] = n
 			}
 		}
+		if yamlKey(f) == "-" {
+			continue
+		}
 		if yamlKey(f) == "command" || yamlKey(f) == "env" { // These lists have short forms.
 			delete(s, "type")
 			s["pattern"] = `^(?s:[^$|&;<>'"\\]|\$\{?PORT|\\.|'[^']*'|"([^$"\\]|\$\{?PORT|\\.)*")*$` // A command line must not need a shell.

@@ -46,7 +46,7 @@ func TestExampleAgrees(t *testing.T) {
 	}
 	for _, x := range []reflect.Type{reflect.TypeFor[Pool](), reflect.TypeFor[TimeLimit](), reflect.TypeFor[apitype.ModelSpec]()} {
 		for f := range x.Fields() {
-			if !strings.Contains(lists, yamlKey(f)+": ") && !strings.Contains(lists, yamlKey(f)+":\n") {
+			if yamlKey(f) != "-" && !strings.Contains(lists, yamlKey(f)+": ") && !strings.Contains(lists, yamlKey(f)+":\n") {
 				t.Errorf("%s.%s is not in the example", x.Name(), yamlKey(f))
 			}
 		}

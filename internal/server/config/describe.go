@@ -158,6 +158,9 @@ func Schema() ([]byte, error) {
 func structSchema(t reflect.Type) map[string]any {
 	props := map[string]any{}
 	for f := range t.Fields() {
+		if yamlKey(f) == "-" { // Only the API has this field.
+			continue
+		}
 		p := typeSchema(f.Type)
 		p["description"] = f.Tag.Get("doc")
 		if d, ok := f.Tag.Lookup("default"); ok {

@@ -49,3 +49,14 @@ func sameAddress(addr net.Addr, want *net.TCPAddr) bool {
 	return ok && (got.Port == want.Port || want.Port == 0) &&
 		(got.IP.Equal(want.IP) || got.IP.IsUnspecified() && (want.IP == nil || want.IP.IsUnspecified()))
 }
+
+// ListenUnstored is Listen for a socket that should close with the server. It still takes one that systemd has passed,
+// which would otherwise block the port.
+func ListenUnstored(ctx context.Context, address string) (net.Listener, error) {
+	if want, err := net.ResolveTCPAddr("tcp", address); err == nil {
+		if l := inherited(want); l != nil {
+			return l, nil
+		}
+	}
+	return new(net.ListenConfig).Listen(ctx, "tcp", address)
+}

@@ -113,3 +113,10 @@ func Serving(ctx context.Context, alive func(context.Context) error, url string,
 	go n.Watch(ctx, alive, warn)
 	return func() { warn(n.Stopping()) }
 }
+
+// ExtendTimeout asks systemd for more time to stop than the unit allows (sd_notify(3)).
+func ExtendTimeout(d time.Duration) {
+	if socket := os.Getenv("NOTIFY_SOCKET"); socket != "" {
+		_ = sendDatagram(socket, fmt.Sprint("EXTEND_TIMEOUT_USEC=", d.Microseconds()), nil) // The unit's own limit then applies.
+	}
+}

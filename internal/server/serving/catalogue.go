@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/revision"
 )
 
 // catalogue caches each model's decoded definition and its resolved form (the properties derived from it, such as its
@@ -33,10 +34,11 @@ type cacheEntry struct {
 
 	// sized extends partial with the parts that depend on other models and on the pool. The fields after it are the
 	// inputs that it was computed from.
-	sized     *resolvedModel
-	sizedBase *resolvedModel
-	lora      engine.LoRA
-	fleet     string // fingerprint of the pools' GPU models
+	sized         *resolvedModel
+	sizedBase     *resolvedModel
+	triesAdapters bool
+	lora          engine.LoRA
+	fleet         string // fingerprint of the pools' GPU models
 }
 
 // storedModels reads the stored models. The caller must not modify them.
@@ -85,7 +87,7 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 
 	// First stage.
 	unusable = map[string]error{}
-	loras := map[string]engine.LoRA{}
+	loras, triesAdapters := map[string]engine.LoRA{}, map[string]bool{}
 	usable := make([]*cacheEntry, 0, len(all))
 	for _, wantAdapters := range []bool{false, true} { // base models first
 		for i := range all {
@@ -106,7 +108,8 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 				continue
 			}
 			usable = append(usable, entry)
-			if wantAdapters {
+			if wantAdapters && entry.partial.stored.History.Latest().State != revision.Failed {
+				triesAdapters[def.Base] = triesAdapters[def.Base] || entry.partial.isNewAdapterOf(base)
 				loras[def.Base] = withAdapter(loras[def.Base], entry.partial, base)
 			}
 		}
@@ -120,9 +123,11 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 			base = c.resolved[entry.base.Name].sized
 		}
 		lora := loras[entry.partial.Name]
-		adaptersChanged := entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All)
+		adaptersChanged := entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All) || entry.triesAdapters != triesAdapters[entry.partial.Name]
 		if entry.sized == nil || entry.fleet != fleet || entry.sizedBase != base || adaptersChanged {
-			entry.sized = s.sizeForPool(*entry.partial, base, lora)
+			partial := *entry.partial
+			partial.triesAdapters = triesAdapters[partial.Name]
+			entry.sized, entry.triesAdapters = s.sizeForPool(partial, base, lora), partial.triesAdapters
 			entry.sizedBase = base
 			entry.lora = lora
 			entry.fleet = fleet

@@ -113,7 +113,7 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 		}
 		for _, candidate := range names {
 			if candidate == other.Name || slices.Contains(other.Aliases, candidate) {
-				return work.Conflictf("%q already names model %s: give another name or alias", candidate, other.Name)
+				return work.Conflictf("%q already names model %s: give another name or alias; models set --alias moves an alias", candidate, other.Name)
 			}
 		}
 	}

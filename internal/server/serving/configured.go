@@ -3,91 +3,81 @@ package serving
 import (
 	"cmp"
 	"context"
+	"maps"
 	"reflect"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/revision"
 )
+
+// Each model of the configuration file stands alone. One that cannot be served has a problem, which is shown on it and
+// tried again, because the cause may be fixed outside gpupool: by a secret, an installation or a mount. Meanwhile it keeps
+// the revision that it has.
+
+const retryInterval = 10 * time.Second
+
+// problem is why a configured model is not as the file says.
+type problem struct {
+	error
+	spec apitype.ModelSpec
+}
 
 // Configured returns the models of the configuration file, as last loaded.
 func (s *Serving) Configured() []apitype.ModelSpec {
-	s.changeMu.Lock()
-	defer s.changeMu.Unlock()
+	s.configMu.Lock()
+	defer s.configMu.Unlock()
 	return s.ConfigModels
 }
 
-// applyConfigured stores the models of the configuration file when the server starts. An invalid model is logged and
-// skipped, so that the others are still served.
+// applyConfigured stores the models of the configuration file when the server starts.
 func (s *Serving) applyConfigured(ctx context.Context) error {
-	s.changeMu.Lock()
-	defer s.changeMu.Unlock()
+	s.configMu.Lock()
+	defer s.configMu.Unlock()
+	_, _, err := s.reconcile(ctx, s.ConfigModels)
 	s.isLeader = true
-	for _, name := range removedFromConfig(s.storedModels(), s.ConfigModels) { // Remove first, because another model may have taken over an alias.
-		if err := s.deleteModel(ctx, name); err != nil {
-			return err
-		}
-	}
-	all := s.storedModels()
-	// next is the resulting set. It begins with the models added through the API that the file does not redefine.
-	next := slices.DeleteFunc(slices.Clone(all), func(def storedModel) bool { return def.FromConfig || defines(s.ConfigModels, def.Name) })
-	updates := []storedModel{}
-	refuse := func(name string, err error) {
-		s.Log.Error("a model of the configuration cannot be served", "model", name, "err", err)
-	}
-	stampCtx, cancel := context.WithTimeout(ctx, stampTimeout)
-	defer cancel()
-	for _, spec := range basesFirst(s.ConfigModels) {
-		def, changed, err := s.configure(stampCtx, spec, all)
-		if err != nil {
-			refuse(spec.Name, err)
-			continue
-		}
-		next = append(next, def)
-		if changed {
-			updates = append(updates, def)
-		}
-	}
-	s.saveValid(ctx, s.propose(next, next /* affected */), updates, refuse)
-	return s.sealKeys(ctx)
+	s.adoptStored(ctx)
+	return err
 }
 
-// saveValid saves the models of a proposal that pass their check, and refuses the others.
-func (s *Serving) saveValid(ctx context.Context, p proposal, updates []storedModel, refuse func(name string, err error)) {
-	const batchSize = 64 // Concurrent saves share a journal commit.
-	for batch := range slices.Chunk(updates, batchSize) {
-		tenantErr := s.EnsureTenant(ctx)
-		var saves sync.WaitGroup
-		for _, def := range batch {
-			if err := cmp.Or(tenantErr, s.checkDefinition(p, def.Name, false /* withAdapters */)); err != nil {
-				refuse(def.Name, err)
-				continue
-			}
-			saves.Go(func() {
-				if err := s.save(ctx, def); err != nil {
-					refuse(def.Name, err)
-				}
-			})
+// Reload replaces the models of the configuration file. It fails only if they cannot be stored. A standby server keeps
+// them for when it becomes the leader.
+func (s *Serving) Reload(ctx context.Context, specs []apitype.ModelSpec) (changed, removed []string, err error) {
+	s.configMu.Lock()
+	defer s.configMu.Unlock()
+	if s.ConfigModels = specs; !s.isLeader {
+		return nil, nil, nil
+	}
+	return s.reconcile(ctx, specs)
+}
+
+// retryConfigured checks the models that the server's start had no time for, and then retries those with a problem.
+func (s *Serving) retryConfigured(ctx context.Context) {
+	s.warnUnstartable(ctx)
+	for ticks := time.Tick(retryInterval); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticks:
+			s.retryProblems(ctx)
 		}
-		saves.Wait()
 	}
 }
 
-// sealKeys encrypts the engine API keys that earlier releases stored in clear text. The engines keep running.
-func (s *Serving) sealKeys(ctx context.Context) error {
-	for _, def := range s.storedModels() {
-		if def.SealedKey == nil { // Saving the model encrypts its key.
-			if err := s.save(ctx, def); err != nil {
-				return err
-			}
+func (s *Serving) retryProblems(ctx context.Context) {
+	s.configMu.Lock()
+	defer s.configMu.Unlock()
+	if problems := *s.problems.Load(); len(problems) > 0 {
+		specs := slices.DeleteFunc(slices.Clone(s.ConfigModels), func(spec apitype.ModelSpec) bool { return problems[spec.Name] == nil })
+		if _, _, err := s.reconcile(ctx, specs); err != nil && ctx.Err() == nil {
+			s.Log.Error("cannot store the models of the configuration", "err", err)
 		}
 	}
-	return nil
 }
 
-// warnUnstartable logs which models of the configuration file will probably not start. They are kept, because the cause
-// may be fixed outside gpupool, for example by mounting a disk.
 func (s *Serving) warnUnstartable(ctx context.Context) {
 	models, _ := s.resolveAll(s.storedModels())
 	for _, d := range models {
@@ -96,93 +86,184 @@ func (s *Serving) warnUnstartable(ctx context.Context) {
 		}
 		checkCtx, cancel := context.WithTimeout(ctx, filesTimeout)
 		if err := s.checkFiles(checkCtx, d); err != nil && ctx.Err() == nil {
-			s.Log.Warn("a model will probably not start", "model", d.Name, "err", err)
+			s.configMu.Lock()
+			problems := maps.Clone(*s.problems.Load())
+			problems[d.Name] = cmp.Or(problems[d.Name], &problem{err, d.stored.ModelSpec})
+			s.setProblems(problems)
+			s.configMu.Unlock()
 		}
 		cancel()
 	}
 }
 
-// Reload replaces the models of the configuration file. If a new or changed one would not start, nothing
-// changes. A standby server keeps them for when it becomes the leader.
-func (s *Serving) Reload(ctx context.Context, specs []apitype.ModelSpec) (changed, removed []string, err error) {
+func (s *Serving) setProblems(problems map[string]*problem) {
+	before := *s.problems.Swap(&problems)
+	for name, p := range problems { // map order is irrelevant: the iterations are independent
+		if before[name] == nil || before[name].Error() != p.Error() {
+			s.Log.Warn("a model of the configuration will probably not start", "model", name, "err", p.error)
+		}
+	}
+}
+
+// withProblems adds the configured models that could not even be stored, so that they are listed with their problems.
+func (s *Serving) withProblems(all []storedModel) ([]storedModel, map[string]*problem) {
+	problems, stored := *s.problems.Load(), len(all)
+	for name, p := range problems { // map order is irrelevant: sorted below
+		if findByName(all, name) == nil {
+			def := storedModel{definition: definition{ModelSpec: p.spec}, FromConfig: true, Created: time.Now()}
+			def.Aliases = nil
+			all = append(slices.Clip(all), def)
+		}
+	}
+	if len(all) > stored {
+		slices.SortFunc(all, func(a, b storedModel) int { return cmp.Compare(a.Name, b.Name) })
+	}
+	return all, problems
+}
+
+// entry is a model of the configuration file on its way to the journal.
+type entry struct {
+	storedModel
+	invalid     error // it cannot be stored
+	unstartable error // it must not replace a revision that may work
+	recovered   bool  // its problem is gone
+}
+
+// reconcile stores some models of the file, which must include all that have a problem, and removes those that the file
+// lacks. The caller holds configMu.
+func (s *Serving) reconcile(ctx context.Context, specs []apitype.ModelSpec) (changed, removed []string, err error) {
+	s.storeOutcomes()
+	entries, problems := s.checkEntries(ctx, basesFirst(specs)), map[string]*problem{}
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
-	if !s.isLeader {
-		s.ConfigModels = specs
-		return nil, nil, nil
-	}
+	s.loadedMu.Lock() // The endpoint gets all changes together, so that an alias moves in one step.
+	defer s.loadedMu.Unlock()
 	all := s.storedModels()
-	updates, err := s.planReload(ctx, all, specs)
-	if err != nil {
+	for _, name := range removedFromConfig(all, s.ConfigModels) {
+		if i := slices.IndexFunc(all, func(x storedModel) bool { return x.Base == name && !x.FromConfig }); i >= 0 {
+			problems[name] = &problem{error: work.Conflictf("model %s is the base of adapter %s: remove that first", name, all[i].Name)}
+		} else if err := s.deleteModel(ctx, name); err != nil {
+			return nil, nil, err
+		} else {
+			removed = append(removed, name)
+		}
+	}
+	var updates []storedModel
+	for _, e := range entries {
+		if err := cmp.Or(e.invalid, e.unstartable); err != nil {
+			problems[e.Name] = &problem{err, e.ModelSpec}
+		}
+		if def, differs := e.applyTo(findByName(all, e.Name)); differs {
+			updates, changed = append(updates, def), append(changed, def.Name)
+		}
+	}
+	if err := s.saveAll(ctx, updates); err != nil {
 		return nil, nil, err
 	}
-	s.ConfigModels = specs
-	removed = removedFromConfig(all, specs)
-	for _, name := range removed {
-		if err := s.deleteModel(ctx, name); err != nil {
-			return nil, nil, err
-		}
-	}
-	for _, def := range updates {
-		if err := s.save(ctx, def); err != nil {
-			return nil, nil, err
-		}
-		changed = append(changed, def.Name)
-	}
+	s.setProblems(problems)
 	return changed, removed, nil
 }
 
-// planReload returns the models to store, each checked against the set that would result.
-func (s *Serving) planReload(ctx context.Context, all []storedModel, specs []apitype.ModelSpec) (updates []storedModel, err error) {
-	next := slices.DeleteFunc(slices.Clone(all), func(def storedModel) bool { return def.FromConfig || defines(specs, def.Name) })
-	removed := removedFromConfig(all, specs)
-	names := []string{}
-	for _, def := range next {
-		if slices.Contains(removed, def.Base) {
-			return nil, work.Conflictf("model %s is the base of adapter %s: remove that first", def.Base, def.Name)
+// checkEntries reads and checks the models, side by side so that files that hang delay no other.
+func (s *Serving) checkEntries(ctx context.Context, specs []apitype.ModelSpec) []entry {
+	all, entries := s.storedModels(), make([]entry, len(specs))
+	var checks sync.WaitGroup
+	for i, spec := range specs {
+		checks.Go(func() { entries[i] = s.readEntry(ctx, spec, findByName(all, spec.Name)) })
+	}
+	checks.Wait()
+	next := slices.DeleteFunc(slices.Clone(all), func(def storedModel) bool {
+		return defines(specs, def.Name) || def.FromConfig && !defines(s.ConfigModels, def.Name)
+	})
+	for _, e := range entries {
+		next = append(next, e.storedModel)
+	}
+	p, slots := s.propose(next, next /* affected */), make(chan struct{}, 8)
+	for i := range entries {
+		e := &entries[i]
+		old, hadProblem := findByName(all, e.Name), (*s.problems.Load())[e.Name] != nil
+		_, isNew := revise(old, e.storedModel, causeConfigured)
+		if isNew || hadProblem || len(old.Diff(e.ModelSpec)) > 0 {
+			e.invalid = cmp.Or(e.invalid, s.checkDefinition(p, e.Name, false /* withAdapters */))
+		}
+		// A server that starts does not wait for the files of a new model, which has nothing to lose.
+		if e.invalid == nil && (hadProblem || isNew && (s.isLeader || old != nil)) {
+			slots <- struct{}{}
+			checks.Go(func() {
+				defer func() { <-slots }()
+				e.unstartable = s.check(ctx, next, affectedBy(next, e.storedModel), e.Name)
+				e.recovered = hadProblem && e.unstartable == nil
+			})
 		}
 	}
-	stampCtx, cancel := context.WithTimeout(ctx, stampTimeout)
-	defer cancel()
-	for _, spec := range basesFirst(specs) {
-		def, changed, err := s.configure(stampCtx, spec, all)
-		if err != nil {
-			return nil, err
-		}
-		next = append(next, def)
-		if changed {
-			updates = append(updates, def)
-			names = append(names, def.Name)
-		}
-	}
-	return updates, s.check(ctx, next, next /* affected */, names...)
+	checks.Wait()
+	return entries
 }
 
-// configure returns the stored form of a configured model, and whether that differs from the present one.
-func (s *Serving) configure(ctx context.Context, spec apitype.ModelSpec, all []storedModel) (def storedModel, changed bool, err error) {
+func (s *Serving) readEntry(ctx context.Context, spec apitype.ModelSpec, old *storedModel) entry {
 	user, err := s.Machine.resolveUser(spec.User, &work.User{Name: "root"}) // The configuration file has root's authority.
-	if err != nil {
-		return def, false, err
-	}
-	old := findByName(all, spec.Name)
-	def = newStored(spec, user, old)
+	def := newStored(spec, user, old)
 	def.FromConfig = true
-	def.Files = stampFiles(ctx, spec, "")
-	if old != nil && old.FromConfig {
-		// Files that cannot be seen now, or were not seen before, are not known to have changed.
-		known := cmp.Or(old.Files, old.FirstFiles, def.Files)
-		if cmp.Or(def.Files, known) == known {
-			def.Files, def.FirstFiles = old.Files, known
-			if len(old.Diff(spec)) == 0 {
-				if reflect.DeepEqual(old.User, user) && known == cmp.Or(old.Files, old.FirstFiles) {
-					return *old, false, nil
-				}
-				def.Revision, def.ReadsWrappers = old.Revision, old.ReadsWrappers // The definition itself is the same.
-			}
+	if err != nil {
+		return entry{storedModel: def, invalid: err}
+	}
+	s.capture(ctx, &def, stampTimeout)
+	if old != nil { // An entry that has not changed is read as the release that stored it did.
+		same := def
+		same.ReadsWrappers = old.ReadsWrappers
+		if (*s.problems.Load())[spec.Name] == nil || old.Revision == "" {
+			same.Revision = old.Revision
+		}
+		if _, isNew := revise(old, same, causeConfigured); !isNew {
+			def = same
 		}
 	}
-	def.follow(old)
-	return def, true, nil
+	return entry{storedModel: def}
+}
+
+// applyTo returns the model to store, and whether that differs from old, which may be nil.
+func (e entry) applyTo(old *storedModel) (def storedModel, differs bool) {
+	if old == nil {
+		def, _ = revise(nil, e.storedModel, causeConfigured)
+		return def, e.invalid == nil
+	}
+	def = *old
+	switch {
+	case e.invalid != nil || e.unstartable != nil && e.Base != old.Base:
+		def.Tenants = e.Tenants // A restriction must not wait.
+	case e.unstartable != nil:
+		def.setLiveFields(e.ModelSpec)
+	default:
+		e.Prepared = old.Prepared // Its preparation may have ended meanwhile.
+		def, differs = revise(old, e.storedModel, causeConfigured)
+	}
+	if e.recovered {
+		def.History, _ = def.History.Retry()
+		def.Revision = e.Revision
+		if old.History.Latest().State != revision.Proven { // Its script may have been missing.
+			def.Traced = e.Traced
+		}
+	}
+	return def, differs || e.recovered || def.FromConfig != old.FromConfig || len(def.Diff(old.ModelSpec)) > 0 || !reflect.DeepEqual(def.Stamps, old.Stamps)
+}
+
+func (s *Serving) saveAll(ctx context.Context, updates []storedModel) error {
+	const batchSize = 64 // Concurrent saves share a journal commit.
+	for batch := range slices.Chunk(updates, batchSize) {
+		if err := s.EnsureTenant(ctx); err != nil {
+			return err
+		}
+		errs := make([]error, len(batch))
+		var saves sync.WaitGroup
+		for i, def := range batch {
+			saves.Go(func() { errs[i] = s.save(ctx, def) })
+		}
+		saves.Wait()
+		if err := cmp.Or(errs...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func defines(specs []apitype.ModelSpec, name string) bool {

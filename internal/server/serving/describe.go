@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/revision"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
@@ -40,6 +41,9 @@ type resolvedModel struct {
 	files        fileMetadata
 	filesKey     string    // the key of metadataRead in the cache Serving.files
 	metadataRead *fileRead // nil if the files cannot be read here
+
+	previousFilesKey string // of Previous, which must be ready to serve at once
+	triesAdapters    bool   // its launch is on trial for new adapters, so they take the blame for a failure
 }
 
 func digest(parts ...any) string {
@@ -54,7 +58,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	}
 	given := def
 	def.ModelSpec = def.withCommand()
-	resolved = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec, Files: def.Files}}
+	resolved = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec, Files: def.Files, Texts: s.openTexts(def.captured)}}
 	if resolved.TTFTLimit, resolved.ITLLimit, err = def.Objectives(); err != nil {
 		return nil, err
 	}
@@ -163,16 +167,13 @@ func (s *Serving) loadFileMetadata(rm, base *resolvedModel) {
 func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
 	if base != nil { // An adapter has no engines of its own to size.
 		rm.Class = base.Class
+		s.resolveFallback(&rm, base)
 		rm.Finalize()
 		return &rm
 	}
 	rm.LoRA = lora
 	rm.Launch = rm.LaunchID()
-	if rm.stored.OnTrial() {
-		if previous, err := s.resolve(rm.stored.reverted(), nil); err == nil {
-			rm.Previous = &s.sizeForPool(*previous, nil, lora).Model
-		}
-	}
+	s.resolveFallback(&rm, nil)
 	s.applyLearned(&rm)
 	rm.NoSleep = rm.learnedMemory.CannotSleep != ""
 	rm.NoDisk = rm.learnedMemory.CannotRestOnDisk != ""
@@ -195,7 +196,7 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters && !rm.NoSleep && rm.FilesOn == nil {
 		shared := rm.Model
 		shared.Command, shared.Files = []string{rm.options.EngineSharingKey}, rm.files.Family
-		rm.Family = digest(shared.LaunchID(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB)
+		rm.Family = digest(shared.LaunchID(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB, rm.Texts)
 		rm.Weights = rm.files.Path
 	}
 	rm.Finalize()
@@ -279,6 +280,9 @@ func (s *Serving) resolveAdapter(rm, base *resolvedModel) error {
 	// added again.
 	rm.AdapterID = "adapter-" + digest(def.Key, def.Revision)
 	rm.Engine = base.Engine
+	if def.History.Latest().State == revision.Failed { // Every client sees this, so it must not quote the engine.
+		rm.UnreadyReason = "its base model does not start with it: gpupool models show says why"
+	}
 	if base.Unprepared {
 		rm.Unprepared, rm.UnreadyReason = true, base.UnreadyReason
 	}

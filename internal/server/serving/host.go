@@ -23,6 +23,7 @@ func (s *Serving) EngineHost(pool string, caller *work.User) apitype.ModelHost {
 	if user != nil {
 		h.UID = int(user.UID)
 	}
+	h.TakesSourcePath = true
 	h.Hostname, _ = os.Hostname() // On error, the client assumes that the server is on another machine.
 	h.Programs, h.Env = engine.Installed(), hub.Inherited(os.Environ())
 	return h

@@ -21,7 +21,8 @@ type learnedRecord struct {
 
 // memoryUpdate is a pending update of one model's figures.
 type memoryUpdate struct {
-	model string
+	model    string
+	revision int
 	learnedRecord
 }
 
@@ -73,7 +74,7 @@ func (s *Serving) applyLearned(model *resolvedModel) {
 	model.OnMemoryLearned = func(l endpoint.LearnedMemory) {
 		if next := (learnedRecord{l, known.SettingsDigest}); known.merge(next) != known {
 			select {
-			case s.memoryUpdates <- memoryUpdate{model.Name, next}:
+			case s.memoryUpdates <- memoryUpdate{model.Name, model.stored.History.Latest().Number, next}:
 			default: // The channel is full. The engine's next report repeats the update.
 			}
 		}
@@ -83,9 +84,11 @@ func (s *Serving) applyLearned(model *resolvedModel) {
 // storeLearned merges an update into its model's journal record.
 func (s *Serving) storeLearned(update memoryUpdate) {
 	s.amend(update.model, func(def *storedModel) bool {
-		before := *cmp.Or(def.Learned, &learnedRecord{})
-		def.Learned = new(before.merge(update.learnedRecord))
-		return *def.Learned != before
+		return def.amendRevision(update.revision, func(def *definition) bool {
+			before := *cmp.Or(def.Learned, &learnedRecord{})
+			def.Learned = new(before.merge(update.learnedRecord))
+			return *def.Learned != before
+		})
 	})
 }
 

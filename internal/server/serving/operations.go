@@ -34,13 +34,16 @@ func (s *Serving) Load(name string) error {
 		return err
 	}
 	waits := false
-	s.amend(cmp.Or(m.Base, m.Name), func(def *storedModel) (failed bool) {
+	s.amend(cmp.Or(m.Base, m.Name), func(def *storedModel) bool {
 		if waits = def.lacksCommand() || def.Source != "" && def.Prepared.Expired; waits {
 			s.preparations.update(def, func(p *preparation) { p.load, p.failure, p.retryAt = true, "", time.Time{} })
 			s.requestSync()
 		}
-		failed, def.Failure = def.Failure != "", ""
-		return failed && m.Base == ""
+		return false
+	})
+	s.amend(m.Name, func(def *storedModel) (failed bool) {
+		def.History, failed = def.History.Retry()
+		return failed
 	})
 	s.syncEndpoint()
 	if m, err = s.find(name); err == nil && !waits {

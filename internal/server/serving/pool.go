@@ -112,7 +112,8 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 		}
 		p.classify(&task, w.Spec)
 		locate(&task, w)
-		task.Cordoned = p.opts.Pods != nil && p.opts.Pods.IsCordoned(task.Host)
+		task.Draining = w.Draining
+		task.Cordoned = w.Draining || p.opts.Pods != nil && p.opts.Pods.IsCordoned(task.Host)
 		switch w.State {
 		case work.Queued:
 			task.Reason, task.StartFailure = w.Reason, w.StartFailure

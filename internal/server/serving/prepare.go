@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/prepare"
 	"github.com/gpupool/gpupool/internal/site/people"
@@ -189,6 +190,9 @@ func (s *Serving) prepare(ctx context.Context, def storedModel, progress func(st
 	if def.Source != "" {
 		q.Job = &job
 	}
+	if def.SourcePath != "" && !s.inPod(&def) {
+		job.Programs = def.programs()
+	}
 	var files inspect.Files
 	var host string
 	if s.inPod(&def) {
@@ -234,11 +238,20 @@ func (s *Serving) jobFor(def storedModel, pool string, gpuMiB int64) (job prepar
 	return job, append(hosts, others...)
 }
 
+// programs returns the engines in a model's PATH or else the server's. Failing both, it keeps the one that it had.
+func (def *definition) programs() map[string]string {
+	found := engine.Installed(def.Env...)
+	if p := def.Prepared; p != nil && len(p.Spec.Command) > 0 {
+		found[p.Spec.Engine] = cmp.Or(found[p.Spec.Engine], p.Spec.Command[0])
+	}
+	return found
+}
+
 func isRevisionFlag(word string) bool { return strings.HasPrefix(word, "--revision") }
 
 // prepareHere prepares a source in a child of the server, as the engine's user.
 func (s *Serving) prepareHere(ctx context.Context, q inspect.Request) (files inspect.Files, err error) {
-	if home, managed := s.Machine.home(q.User, false /* inContainer */); managed {
+	if home, managed := s.Machine.home(q.User, false /* inContainer */); managed && q.Job.Spec.SourcePath == "" { // A download goes there.
 		err = people.MakeHome(home, q.User)
 	}
 	inContainer := !s.Remote && cmp.Or(q.Job.Spec.Image, s.Machine.DefaultImage) != ""

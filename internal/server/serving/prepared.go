@@ -31,20 +31,23 @@ type prepared struct {
 var chosenFields = []string{"engine", "command", "env", "gpus", "volumes"}
 
 // inputs is a digest of all that the preparation reads from the definition.
-func (def *storedModel) inputs() string {
+func (def *definition) inputs() string {
 	words := slices.Concat(def.Command, def.Env, def.Volumes, []string{def.Source, def.Engine, def.GPUs, def.Image, def.Pool, def.ModelSpec.User})
+	if def.SourcePath != "" {
+		words = append(words, def.SourcePath)
+	}
 	return digest(words, def.FP8)
 }
 
-func (def *storedModel) isPrepared() bool {
+func (def *definition) isPrepared() bool {
 	return def.Prepared != nil && def.Prepared.For == def.inputs()
 }
 
 // lacksCommand reports whether the definition has a source that is still to be prepared.
-func (def *storedModel) lacksCommand() bool { return def.Source != "" && !def.isPrepared() }
+func (def *definition) lacksCommand() bool { return def.Source != "" && !def.isPrepared() }
 
 // expirePrepared has the files looked up again, and reports whether there was a result to expire.
-func (def *storedModel) expirePrepared() bool {
+func (def *definition) expirePrepared() bool {
 	if def.Prepared != nil {
 		def.Prepared = new(*def.Prepared)
 		def.Prepared.Expired = true
@@ -54,7 +57,7 @@ func (def *storedModel) expirePrepared() bool {
 
 // withCommand returns the spec with the command for its source. Until that has been chosen, a guess stands in for it, so
 // that the rest of the definition can be checked.
-func (def *storedModel) withCommand() apitype.ModelSpec {
+func (def *definition) withCommand() apitype.ModelSpec {
 	spec, p := def.ModelSpec, def.Prepared
 	if def.lacksCommand() {
 		kind, _ := engine.Find(cmp.Or(spec.Engine, engine.ImageKind(spec.Image), "vllm")) // resolve reports an unknown one.
@@ -62,6 +65,8 @@ func (def *storedModel) withCommand() apitype.ModelSpec {
 		spec.Engine = cmp.Or(spec.Engine, kind.Name)
 	} else if def.Source != "" {
 		spec, _ = apitype.ModelUpdate{Fields: chosenFields, Spec: p.Spec}.Apply(spec) // The fields exist.
+	} else if def.Traced != nil {
+		spec.Command = def.Traced
 	}
 	return spec
 }
@@ -77,9 +82,7 @@ func (p *prepared) fetchEnv() string {
 func (def *storedModel) setPrepared(p *prepared) {
 	before := *def
 	def.Prepared = p
-	if before.isPrepared() && len(before.withCommand().Diff(def.withCommand())) > 0 {
-		def.Change(before.revision())
-	}
+	*def, _ = revise(&before, *def, causePrepared)
 }
 
 // maxHostsWithFiles bounds prepared.Hosts, because an autoscaler's nodes come and go.

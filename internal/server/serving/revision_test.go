@@ -48,17 +48,72 @@ func TestFailedRevisionIsShownUntilReplaced(t *testing.T) {
 
 func TestOnlyNewWeightsReviseAConfiguredModel(t *testing.T) {
 	s, spec := New(host(t)), vllmModel(t, "m", modelfiletest.Tiny())
-	def, _, err := s.configure(t.Context(), spec, nil)
-	must(t, err)
-	def.Files, def.Untried = "", false // as 0.5.0 stored it
-	for _, file := range []string{"", "train.log", "extra.safetensors"} {
-		if file != "" {
-			must(t, os.WriteFile(filepath.Join(spec.Command[2], file), nil, 0o600))
-		}
-		def, _, err = s.configure(t.Context(), spec, []storedModel{def})
+	old := storedModel{definition: definition{ModelSpec: spec, Revision: "x"}, FromConfig: true} // as 0.5.0 stored it
+	must(t, s.save(t.Context(), old))
+	s.ConfigModels = []apitype.ModelSpec{spec}
+	launch := s.described("m").Launch
+	for _, file := range []string{"train.log", "optimizer.pt", "model.safetensors"} {
+		f, err := os.OpenFile(filepath.Join(spec.Command[2], file), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 		must(t, err)
-		unittest.Equal(t, "revised after writing "+file, def.OnTrial(), file == "extra.safetensors")
+		_, err = f.WriteString(" ")
+		must(t, cmp.Or(err, f.Close(), s.applyConfigured(t.Context())))
+		unittest.Equal(t, "revised after writing "+file, s.described("m").Launch != launch, file == "model.safetensors")
 	}
+}
+
+func TestFailedChangeOfFormat6KeepsItsFallback(t *testing.T) {
+	def, err := New(host(t)).decode([]byte(`{"name":"m","command":["typo"],"ttl":"1h","revision":"b","untried":true,"failure":"exit 2",
+"previous":{"spec":{"name":"m","command":["good"],"user":"ann"},"id":"a","files":"f","reads_wrappers":true}}`))
+	must(t, err)
+	spec := apitype.ModelSpec{Name: "m", Command: []string{"good"}, User: "ann", TTL: "1h"}
+	unittest.Equal(t, "served", def.served().definition, definition{ModelSpec: spec, Revision: "a", Files: "f", ReadsWrappers: true})
+	unittest.Equal(t, "failure", def.History.Latest().Failure, "exit 2")
+}
+
+func TestBadAdapterLeavesItsBaseAsItWas(t *testing.T) {
+	s := servingWith(t, vllmModel(t, "m", modelfiletest.Tiny()))
+	s.tried("")
+	worked := s.described("m").Launch
+	must(t, s.Put(t.Context(), adapterModel(t, "a", "m"), nil))
+	unittest.Equal(t, "fallback", s.described("m").Previous.Launch, worked)
+	s.tried("LoRA is not supported")
+	unittest.Equal(t, "served", s.described("m").Launch, worked)
+	unittest.Contains(t, "the adapter's reason", s.Models("", true)[0].Reason, "LoRA is not supported")
+}
+
+func allowAny(apitype.ModelSpec) error { return nil }
+
+func TestUndoRestoresTextsAndNeedsItsWeights(t *testing.T) {
+	s, file := New(host(t)), filepath.Join(t.TempDir(), "vllm.yaml")
+	spec := vllmModel(t, "m", modelfiletest.Tiny(), "--config", file)
+	for _, text := range []string{"seed: 1", "seed: 1", "seed: 2"} {
+		must(t, os.WriteFile(file, []byte(text), 0o600))
+		must(t, s.Put(t.Context(), spec, nil))
+	}
+	must(t, s.Undo(t.Context(), "m", 0, nil, allowAny))
+	unittest.Equal(t, "text", string(s.described("m").Texts[0].Content), "seed: 1")
+	unittest.Contains(t, "export", fmt.Sprint(s.Export(t.Context()).Warnings), "an earlier text of "+file)
+	must(t, os.RemoveAll(spec.Command[2]))
+	unittest.Contains(t, "undo", s.Undo(t.Context(), "m", 2, nil, allowAny), "is gone")
+	unittest.Equal(t, "latest", s.storedModels()[0].History.Latest().Number, 3)
+}
+
+func TestAliasMovesInOneStep(t *testing.T) {
+	s := servingWith(t, commandModel("a"), commandModel("b"))
+	for _, name := range []string{"a", "b", "a"} {
+		must(t, s.Update(t.Context(), name, apitype.ModelUpdate{Fields: []string{"aliases"}, Spec: apitype.ModelSpec{Aliases: []string{"chat"}}}, nil))
+		unittest.Equal(t, "owner", s.endpoint.Catalogue().Find("chat", "").Name, name)
+	}
+}
+
+func TestExportHasNoSecrets(t *testing.T) {
+	spec := apitype.ModelSpec{
+		Env:     []string{"HF_TOKEN=hush", "MAX_TOKENS=100", "HTTPS_PROXY=http://u:hush@p"},
+		Command: strings.Fields("docker run -e HF_TOKEN=hush image --api-key hush --tokenizer org/m"),
+	}
+	withholdSecrets(&spec, t.Logf)
+	unittest.Equal(t, "exported", fmt.Sprint(spec.Env, spec.Secrets, spec.Command),
+		"[MAX_TOKENS=100] [HF_TOKEN HTTPS_PROXY] [docker run -e HF_TOKEN=WITHHELD image --api-key WITHHELD --tokenizer org/m]")
 }
 
 // A new field of ModelSpec must either change the launch, or be listed in liveFields.
@@ -76,7 +131,7 @@ func TestEachFieldIsLiveOrChangesTheLaunch(t *testing.T) {
 	}
 	byKind := map[reflect.Kind]string{reflect.String: `"1m"`, reflect.Slice: `["A=b"]`, reflect.Bool: "true", reflect.Int: "2", reflect.Map: `{"k":1}`}
 	// These name the model or an adapter, or reach the launch only for some engines or once they are resolved.
-	exempt := []string{"name", "source", "base", "adapter", "user", "parallel", "upstream_name"}
+	exempt := []string{"name", "source", "source_path", "base", "adapter", "user", "parallel", "upstream_name"}
 	for f := range reflect.TypeFor[apitype.ModelSpec]().Fields() {
 		key, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if !slices.Contains(exempt, key) {

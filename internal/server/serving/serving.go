@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -63,8 +64,12 @@ type Serving struct {
 	History       *modelhistory.History
 	endpoint      *endpoint.Endpoint
 	pool          *workerPool
-	changeMu      sync.Mutex // guards ConfigModels, isLeader and changes of the stored models
-	isLeader      bool       // Run has begun
+	changeMu      sync.Mutex                          // guards changes of the stored models
+	configMu      sync.Mutex                          // guards ConfigModels and isLeader, and is taken before changeMu
+	problems      atomic.Pointer[map[string]*problem] // by configured model
+	outcomes      outcomes
+	captureSlots  chan struct{} // semaphore
+	isLeader      bool          // Run has begun
 	usage         *usage
 	keys          keyCipher
 	ownUser       string // the server's Unix user
@@ -92,6 +97,7 @@ func New(o Options) *Serving {
 		usage:         readUsage(o.UsageFile, o.Log),
 		keys:          newKeyCipher(o.Machine.DataDir, o.Log),
 		ownUser:       ownUser(),
+		captureSlots:  make(chan struct{}, maxPreparations),
 		reload:        make(chan struct{}, 1),
 		memoryUpdates: make(chan memoryUpdate, 256),
 		ready:         make(chan struct{}),
@@ -99,6 +105,7 @@ func New(o Options) *Serving {
 	s.catalogue.resolved = map[string]*cacheEntry{}
 	s.preparations.byModel = map[string]*preparation{}
 	s.preparationSlots = [2]chan struct{}{make(chan struct{}, maxPreparations), make(chan struct{}, maxPreparations)}
+	s.problems.Store(&map[string]*problem{})
 	s.files = newFileReader(s.requestSync)
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
 	s.endpoint = endpoint.New(endpoint.Options{
@@ -112,7 +119,7 @@ func New(o Options) *Serving {
 		Autoscaled:      autoscaled,
 		OnReport:        s.History.Observe,
 		OnTransition:    s.recordTransition,
-		OnTried:         func(t schedule.RevisionTried) { go s.storeTried(t) },
+		OnTried:         s.queueOutcome,
 	})
 	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Recorder: o.Metrics, Account: s.recordRequest, Log: o.Log}
 	if o.UsageFile != "" {
@@ -137,7 +144,7 @@ func (s *Serving) Run(ctx context.Context) {
 	s.endpoint.AwaitWorkers()
 	close(s.ready)
 
-	wg.Go(func() { s.warnUnstartable(ctx) })
+	wg.Go(func() { s.retryConfigured(ctx) })
 	wg.Go(func() {
 		for {
 			select {
@@ -220,7 +227,7 @@ func (s *Serving) syncEndpoint() {
 	s.catalogue.prune()
 	served := make(map[string]bool, len(all))
 	for _, d := range all {
-		served[d.filesKey] = true
+		served[d.filesKey], served[d.previousFilesKey] = true, true
 	}
 	s.files.keepOnly(func(name, key string) bool { return served[key] || unusable[name] != nil })
 

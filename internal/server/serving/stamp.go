@@ -1,8 +1,9 @@
 package serving
 
 import (
+	"cmp"
 	"context"
-	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,58 +11,126 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/inspect"
 )
 
 // stampTimeout bounds the wait for a file system that hangs.
 const stampTimeout = 2 * time.Second
 
-// stampFiles returns a digest of the names, sizes and modification times of a model's weights. It finds them in the
-// command, so that scripts, containers and draft models count too, and at source, which may be "". It returns "" if
-// there are none, or if ctx ends first.
-func stampFiles(ctx context.Context, spec apitype.ModelSpec, source string) string {
-	text := strings.Join(slices.Concat(spec.Command, spec.Volumes), " ")
-	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" \n=:,;'\"", r) })
-	result := make(chan string, 1)
-	go func() {
-		var stamps []string
-		for _, path := range slices.Concat(words, spec.Command, []string{source, spec.Source}) {
-			if path != "" && !filepath.IsAbs(path) {
-				path = filepath.Join(spec.Dir, path)
-			}
-			if filepath.IsAbs(path) {
-				stamps = append(stamps, stampsAt(path)...)
-			}
-		}
-		if stamps == nil {
-			result <- ""
-			return
-		}
-		slices.Sort(stamps)
-		result <- digest(slices.Compact(stamps))
-	}()
-	select {
-	case stamp := <-result:
-		return stamp
-	case <-ctx.Done():
-		return ""
-	}
+// stamps has a digest of each file or directory of weights that a model's definition names, by its path.
+type stamps map[string]string
+
+// changedIn lists the paths that differ. One that cannot be seen now, or was not seen before, is not known to.
+func (before stamps) changedIn(now stamps) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(before)), func(path string) bool { return now[path] == "" || now[path] == before[path] })
 }
 
-// stampsAt describes the weights at a path, with the configuration beside them. Other files, such as logs, change without
-// changing the model.
-func stampsAt(path string) (stamps []string) {
-	files := []string{path}
-	entries, _ := os.ReadDir(path) // It may be a file, or no path at all.
-	for _, entry := range entries {
-		files = append(files, filepath.Join(path, entry.Name()))
+// within returns the result of a function that reads files, or false if that takes too long.
+func within[T any](ctx context.Context, timeout time.Duration, read func() T) (result T, ok bool) {
+	done := make(chan T, 1)
+	go func() { done <- read() }()
+	select {
+	case result = <-done:
+		return result, true
+	case <-ctx.Done():
+	case <-time.After(timeout):
 	}
-	for _, file := range files {
-		suffixes := strings.Fields(".safetensors .gguf .bin .pt .pth .onnx .jinja config.json tokenizer.json")
-		if slices.ContainsFunc(suffixes, func(suffix string) bool { return strings.HasSuffix(file, suffix) }) {
-			if info, err := os.Stat(file); err == nil {
-				stamps = append(stamps, fmt.Sprintln(file, info.Size(), info.ModTime().UnixNano()))
-			}
+	return result, false
+}
+
+func stampPaths(paths []string) stamps {
+	all := stamps{}
+	for _, path := range paths {
+		if stamp := stampAt(path); stamp != "" {
+			all[path] = stamp
 		}
 	}
-	return stamps
+	return all
+}
+
+// ownPaths finds a model's own files in its command, so that draft models and unknown engines count too. A directory
+// counts only if it is one model, and not for being mounted.
+func ownPaths(spec apitype.ModelSpec) []string {
+	kind, _ := engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command))) // resolve reports an unknown one.
+	args, _ := kind.Unwrap(spec.Command, spec.Env)
+	words := strings.FieldsFunc(strings.Join(args, " "), func(r rune) bool { return strings.ContainsRune(" \n=:,;'\"", r) })
+	if kind.IsKnown() {
+		words = append(words, kind.Options(spec.Command, spec.Env).Source)
+	}
+	paths := []string{cmp.Or(spec.SourcePath, spec.Source), spec.Adapter}
+	for _, word := range slices.Concat(words, args) {
+		path := hostPath(spec, word)
+		has := func(name string) bool {
+			_, err := os.Stat(filepath.Join(path, name))
+			return err == nil
+		}
+		if filepath.IsAbs(path) && (engine.IsInputFile(path) || has("config.json") || has("params.json") || has("adapter_config.json")) {
+			paths = append(paths, path)
+		}
+	}
+	for _, t := range engine.ConfigFiles(spec.Command, spec.Dir) {
+		paths = append(paths, hostPath(spec, t.Path))
+	}
+	return paths
+}
+
+// hostPath is where the server finds the file that a word of a command may name.
+func hostPath(spec apitype.ModelSpec, word string) string {
+	if word != "" && !filepath.IsAbs(word) {
+		word = filepath.Join(spec.Dir, word)
+	}
+	for _, text := range spec.Volumes {
+		v, _ := work.ParseVolume(text) // CheckForm reports a bad one.
+		if rest, err := filepath.Rel(v.Target, word); err == nil && filepath.IsLocal(rest) {
+			return filepath.Join(v.Source, rest)
+		}
+	}
+	return word
+}
+
+// stampAt describes a file with its further parts, or the weights in a directory with the configuration beside them.
+// Other files, such as logs and a trainer's state, change without changing the model.
+func stampAt(path string) string {
+	info, err := os.Stat(path)
+	if err != nil || !filepath.IsAbs(path) {
+		return ""
+	}
+	dir, prefix, suffixes := path, "", strings.Fields(".safetensors .jinja config.json params.json tokenizer.json")
+	if !info.IsDir() {
+		stem, rest, isSplit := strings.Cut(filepath.Base(path), "-00001-of-")
+		if !isSplit {
+			return stampFile(path)
+		}
+		dir, prefix, suffixes = filepath.Dir(path), stem+"-0", []string{rest}
+	}
+	entries, _ := os.ReadDir(dir) // What cannot be listed is not known to have changed.
+	if info.IsDir() && !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return strings.HasSuffix(e.Name(), ".safetensors") }) {
+		suffixes = append(suffixes, ".gguf", ".bin", ".pt", ".pth", ".onnx")
+	}
+	var parts []string
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), prefix) && slices.ContainsFunc(suffixes, func(suffix string) bool { return strings.HasSuffix(e.Name(), suffix) }) {
+			parts = append(parts, e.Name(), stampFile(filepath.Join(dir, e.Name())))
+		}
+	}
+	if parts == nil {
+		return ""
+	}
+	return digest(parts)
+}
+
+// stampFile goes by the content of a small file, which configuration management may write again unchanged.
+func stampFile(path string) string {
+	info, err := os.Stat(path)
+	if err != nil || !info.Mode().IsRegular() {
+		return ""
+	}
+	if info.Size() > 0 && info.Size() <= inspect.MaxTextBytes {
+		if content, err := os.ReadFile(path); err == nil {
+			return digest(string(content))
+		}
+	}
+	return digest(info.Size(), info.ModTime().UnixNano())
 }

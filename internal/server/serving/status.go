@@ -14,7 +14,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 	pending := s.preparations.pendingLoads() // It is read first, or a load that passes to the endpoint meanwhile would be missed.
 	statuses, _ := s.Statuses()
 	out := []apitype.Model{}
-	all := s.storedModels()
+	all, problems := s.withProblems(s.storedModels())
 	visible := visibleTo(tenant, all)
 	for _, def := range all {
 		if !visible[def.Name] {
@@ -31,6 +31,12 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m.Aliases = def.Aliases
 		m.Revision = def.describeRevision(m.Revision)
 		s.preparations.describe(&def, &m)
+		if def.Base != "" && m.Revision == nil {
+			m.Reason = cmp.Or(def.History.Latest().Failure, m.Reason)
+		}
+		if p := problems[def.Name]; p != nil {
+			m.Reason = "its entry in the configuration file has a problem, and is tried again: " + p.Error()
+		}
 		m.Fixed = def.FromConfig
 		m.Unlisted = def.Unlisted
 		m.ContextLength = def.ContextLength
@@ -42,8 +48,8 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 			m.Base = def.Base
 		}
 		if includeSpec {
-			m.Spec = &def.ModelSpec
-			if def.Command == nil {
+			m.Spec = def.shownSpec()
+			if m.Spec.Command == nil {
 				m.Spec.Command = []string{}
 			}
 			m.RunsAs = s.runsAs(def)

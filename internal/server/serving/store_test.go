@@ -3,6 +3,7 @@ package serving
 import (
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -50,24 +51,23 @@ func TestUpdateKeepsTheRest(t *testing.T) {
 	}
 }
 
-func TestReloadIsAllOrNothing(t *testing.T) {
+func TestEachConfiguredModelStandsAlone(t *testing.T) {
 	model := func(name, program string) apitype.ModelSpec {
 		return apitype.ModelSpec{Name: name, Command: []string{program}}
 	}
-	o := host(t)
+	o, late := host(t), filepath.Join(t.TempDir(), "engine")
 	o.ConfigModels = []apitype.ModelSpec{model("kept", "sleep"), model("old", "sleep")}
-	s := New(o)
-	if err := s.applyConfigured(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	good := []apitype.ModelSpec{model("kept", "sleep"), model("new", "sleep")}
-	if _, _, err := s.Reload(t.Context(), append(good, model("bad", "no-such-engine"))); err == nil || findByName(s.storedModels(), "new") != nil || findByName(s.storedModels(), "old") == nil {
-		t.Fatalf("got %v and %+v", err, s.storedModels())
-	}
-	changed, removed, err := s.Reload(t.Context(), good)
-	if err != nil || !slices.Equal(changed, []string{"new"}) || !slices.Equal(removed, []string{"old"}) {
-		t.Errorf("changed %v, removed %v: %v", changed, removed, err)
-	}
+	s, nobodys := New(o), model("nobodys", "sleep")
+	nobodys.User = "no-such-user"
+	must(t, s.applyConfigured(t.Context()))
+	changed, removed, err := s.Reload(t.Context(), []apitype.ModelSpec{model("kept", late), model("new", "sleep"), nobodys})
+	must(t, err)
+	unittest.Equal(t, "changed, removed and served", slices.Concat(changed, removed, s.described("kept").Command), []string{"new", "old", "sleep"})
+	unittest.Contains(t, "reason", s.Models("", true)[0].Reason, late)
+	unittest.Contains(t, "reason", s.Models("", true)[2].Reason, "no-such-user")
+	must(t, os.WriteFile(late, nil, 0o700))
+	s.retryProblems(t.Context())
+	unittest.Equal(t, "once it is installed", s.Models("", true)[0].Reason+s.described("kept").Command[0], late)
 }
 
 func TestPutRefusesConflictsAndMisfits(t *testing.T) {
@@ -100,7 +100,7 @@ func TestChangesKeepTheEngineKey(t *testing.T) {
 	unittest.Contains(t, "unknown model", s.Update(t.Context(), "absent", update, nil), "not found")
 	must(t, s.Update(t.Context(), "m", update, nil))
 	unittest.Equal(t, "a new command gets a new revision", s.storedModels()[0].Revision != first.Revision, true)
-	current, err := s.compareAndSave(t.Context(), &first, first)
+	current, err := s.compareAndSave(t.Context(), &first, first, causeSet)
 	must(t, err)
 	unittest.Equal(t, "a change of a stale version is stored", current, false)
 	must(t, s.Put(t.Context(), commandModel("m"), nil))
@@ -118,8 +118,11 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 	}
 	must(t, s.Put(t.Context(), adapterModel(t, "adapter", "base"), nil))
 	_, _, err = s.Reload(t.Context(), nil)
-	unittest.Contains(t, "dropping a base", err, "is the base of adapter")
+	must(t, err)
+	unittest.Contains(t, "dropping a base", s.Models("", true)[1].Reason, "is the base of adapter")
 
+	_, _, err = s.Reload(t.Context(), []apitype.ModelSpec{base})
+	must(t, err)
 	var log strings.Builder
 	s.Log = slog.New(slog.NewTextHandler(&log, nil))
 	must(t, os.Remove(base.Command[0]))
@@ -130,8 +133,8 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 func TestMeasurementsAccumulate(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
 	for _, l := range []endpoint.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, OOMDeviceMiB: 900}} {
-		s.storeLearned(memoryUpdate{"removed", learnedRecord{LearnedMemory: l}})
-		s.storeLearned(memoryUpdate{"m", learnedRecord{LearnedMemory: l}})
+		s.storeLearned(memoryUpdate{"removed", 1, learnedRecord{LearnedMemory: l}})
+		s.storeLearned(memoryUpdate{"m", 1, learnedRecord{LearnedMemory: l}})
 	}
 	unittest.Equal(t, "stored", s.storedModels()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, OOMDeviceMiB: 900})
 }

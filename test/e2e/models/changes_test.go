@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -57,9 +56,11 @@ func TestChangesLoseNoRequest(t *testing.T) {
 				args       []string
 				code       int
 			}{
-				{"a typo", "previous one keeps serving", slices.Concat(set, []string{"--typo"}), 1},
-				{"a correct change", "changed command", slices.Concat(set, []string{"-c", "1024"}), 0},
+				{"a typo", "previous one keeps serving", strings.Fields("models set chat --wait -- --ctx-sise 1024"), 1},
+				{"its correction", "changed command", strings.Fields("models set chat --wait -- --ctx-size 1024"), 0},
 				{"new weights", checkpoint + " -t 1", []string{"models", "set", "chat", checkpoint, "--wait"}, 0},
+				{"an undo", "revision 5 (undo to 3)", strings.Fields("models undo chat --wait"), 0},
+				{"a restart", "revision 6 (restart)", strings.Fields("models restart chat --wait"), 0},
 			} {
 				before := answers.Load()
 				if r := s.Run(c.args...); r.Code != c.code || !strings.Contains(r.Output(), c.says) {
@@ -68,15 +69,15 @@ func TestChangesLoseNoRequest(t *testing.T) {
 				after := answers.Load()
 				harness.Until(t.Context(), t, "more answers", func() bool { return answers.Load() > after+2 || t.Failed() })
 				t.Logf("%s: %d requests were answered", c.what, answers.Load()-before)
+				var props struct {
+					Path string `json:"model_path"`
+				}
+				harness.Must(t, openAIClient{s.WaitURL(t.Context()), s.Token()}.call(t.Context(), http.MethodGet, "/upstream/chat/props", nil, &props))
+				if (props.Path == checkpoint) != (c.what == "new weights") {
+					t.Errorf("after %s, %s answers", c.what, props.Path)
+				}
 			}
-			var props struct {
-				Path string `json:"model_path"`
-			}
-			harness.Must(t, openAIClient{s.WaitURL(t.Context()), s.Token()}.call(t.Context(), http.MethodGet, "/upstream/chat/props", nil, &props))
-			if props.Path != checkpoint {
-				t.Errorf("%s answers", props.Path)
-			}
-			t.Log(s.MustRun("models", "show", "chat"))
+			t.Log(s.MustRun("models", "history", "chat"))
 		})
 	}
 }

@@ -28,10 +28,12 @@ type duel struct {
 	socket           *os.File
 	models           []string
 	ownDisk          bool
+	spareGPU         int // cordoned until a drain
 
 	counts      map[string]int
 	killedAt    map[string][2]time.Time // by model: the times before and after its engines were killed
 	reportError float64                 // in points
+	addedWait   time.Duration           // the longest, of the requests outside batches
 
 	mu       sync.Mutex
 	outcomes []outcome
@@ -44,9 +46,15 @@ var duelEvents = map[string]func(*duel){
 		d.configure("tenants: [{name: newcomer}]")
 		d.server.Signal(syscall.SIGHUP)
 	},
-	"good change":   func(d *duel) { d.mustRun(d.definition(d.rand.IntN(len(d.models)), "--max-num-seqs", "64")...) },
-	"bad change":    func(d *duel) { d.run(d.definition(d.rand.IntN(len(d.models)), "--typo")...) },
-	"job":           func(d *duel) { d.mustRun("run", "-d", "--gpus", "1", "sleep", "600") },
+	"good change": func(d *duel) { d.mustRun(d.definition(d.rand.IntN(len(d.models)), "--max-num-seqs", "64")...) },
+	"bad change":  func(d *duel) { d.run(d.definition(d.rand.IntN(len(d.models)), "--typo")...) },
+	"job":         func(d *duel) { d.mustRun("run", "-d", "--gpus", "1", "sleep", "600") },
+	"drain":       (*duel).drain,
+	"change that answers 500": func(d *duel) {
+		if r := d.run("models", "set", d.models[d.rand.IntN(len(d.models))], "--wait", "-e", "STANDIN_ERRORS=/"); r.Code == 0 {
+			d.t.Error("a revision that cannot answer took over")
+		}
+	},
 	"full disk":     (*duel).fillDisk,
 	"killed engine": (*duel).killEngine,
 	"clock step":    (*duel).stepClock,
@@ -56,7 +64,8 @@ var duelEvents = map[string]func(*duel){
 func newDuel(t *testing.T, opponent string, seed int) *duel {
 	d := &duel{rand: rand.New(rand.NewPCG(uint64(seed), 1)), opponent: opponent, counts: map[string]int{}, killedAt: map[string][2]time.Time{}}
 	models := 2 + d.rand.IntN(duelModels-1)
-	h, data := newGPUHost(t, 1+d.rand.IntN(models-1), vllmTakesAll), t.TempDir()
+	d.spareGPU = 1 + d.rand.IntN(models-1)
+	h, data := newGPUHost(t, d.spareGPU+1, vllmTakesAll), t.TempDir()
 	h.standInEnv = append(h.standInEnv, duelTokenTime)
 	d.ownDisk = atFullSize() && syscall.Mount("none", data, "tmpfs", 0, "size=1g,mode=700") == nil
 	if d.ownDisk {
@@ -73,6 +82,7 @@ func newDuel(t *testing.T, opponent string, seed int) *duel {
 	}
 	d.start()
 	d.api = openAIClient{"http://" + d.server.Addr, d.server.Token()}
+	d.mustRun("gpus", "cordon", fmt.Sprint(d.spareGPU))
 	for i := range models {
 		d.models = append(d.models, fmt.Sprint("model-", i))
 		h.writeModel(d.models[i], unrelatedModel(i))
@@ -130,6 +140,13 @@ func (d *duel) fillDisk() {
 		d.send(d.api, model, 5)
 	}
 	harness.Must(d.t, resize(1<<30))
+}
+
+// drain exchanges the first GPU for the spare one.
+func (d *duel) drain() {
+	d.mustRun("gpus", "drain", "0")
+	d.mustRun("gpus", "uncordon", fmt.Sprint(d.spareGPU))
+	d.mustRun("gpus", "drain", "0", "--wait")
 }
 
 func (d *duel) killEngine() {

@@ -1,6 +1,7 @@
 package models
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -25,6 +26,7 @@ import (
 
 const (
 	duelModels    = 3
+	maxAddedWait  = 30 * time.Second // a few swaps and a start, and far less than a long answer
 	duelTokenTime = "STANDIN_TOKEN_TIME=40ms"
 )
 
@@ -34,7 +36,8 @@ func atFullSize() bool { return os.Getenv("GPUPOOL_TARGET") == "check-endpoint" 
 // TestSameAsNginx sends drawn traffic both to gpupool, which swaps its models and suffers drawn events, and to nginx
 // in front of engines that always run. gpupool must answer whole whatever nginx does, and report what its clients saw.
 //
-// There is one exemption: a stream that had begun when its engine was killed. nginx would lose it too.
+// There are two exemptions. A stream that had begun when its engine was killed is lost, as with nginx. A backlog that
+// has not started when the server restarts is told to come again, and does.
 func TestSameAsNginx(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
@@ -62,6 +65,7 @@ func TestSameAsNginx(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			worst = max(worst, d.reportError)
+			t.Logf("longest added wait: %s", d.addedWait.Round(100*time.Millisecond))
 			for what, n := range d.counts {
 				counts[what] += n
 			}
@@ -139,7 +143,9 @@ func startOpponent(t *testing.T) string {
 type outcome struct {
 	model        string
 	began, ended time.Time
-	tokens       slo.Stream // of a stream through gpupool
+	tokens       slo.Stream    // of a stream through gpupool
+	addedWait    time.Duration // for its first token, beyond nginx's
+	retries      int
 	late         bool
 	ours, theirs error
 }
@@ -167,15 +173,23 @@ const whole, batched = 0, -1
 func (d *duel) send(key openAIClient, model string, tokens int) {
 	theirs, nginx := make(chan error), openAIClient{d.opponent + "/" + model, "key"}
 	o := outcome{model: model, began: time.Now()}
+	began, theirWait := o.began, time.Duration(0)
 	if tokens > 0 {
-		go func() { theirs <- nginx.stream(d.ctx, model, model, tokens, nil) }()
+		go func() {
+			theirs <- nginx.stream(d.ctx, model, model, tokens, func() { theirWait = cmp.Or(theirWait, time.Since(began)); d.progressed() })
+		}()
 		o = d.timedStream(key, model, tokens)
 	} else {
 		go func() { theirs <- nginx.chat(d.ctx, model, model) }()
 		o.ours = key.chat(d.ctx, model, model)
+		for tokens == batched && strings.Contains(fmt.Sprint(o.ours), "had not started: send it again") {
+			time.Sleep(time.Second) // its Retry-After
+			o.ours, o.retries = key.chat(d.ctx, model, model), o.retries+1
+		}
 		o.late = tokens == whole && time.Since(o.began) > 10300*time.Millisecond
 	}
 	o.theirs = <-theirs
+	o.addedWait = o.tokens.First - theirWait
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.outcomes = append(d.outcomes, o)
@@ -201,6 +215,11 @@ func (d *duel) play(events ...func(*duel)) []string {
 				}
 			}
 		})
+	}
+	if d.rand.IntN(3) == 0 {
+		model, tokens := d.models[d.rand.IntN(len(d.models))], map[bool]int{false: 100, true: 3000}[atFullSize()] // 4 s or 2 minutes
+		d.counts["long answer"]++
+		clients.Go(func() { d.send(people, model, tokens) })
 	}
 	for _, event := range events {
 		model := d.models[d.rand.IntN(len(d.models))]
@@ -230,6 +249,8 @@ func (d *duel) judge(before apitype.ModelReport) (violations []string) {
 	var good float64
 	for _, o := range d.outcomes {
 		killed := d.killedAt[o.model]
+		d.addedWait = max(d.addedWait, o.addedWait)
+		d.counts["exempt: backlog sent again"] += min(o.retries, 1)
 		switch {
 		case o.theirs != nil:
 			d.t.Fatalf("nginx failed, which would excuse gpupool: %v", o.theirs)
@@ -243,6 +264,9 @@ func (d *duel) judge(before apitype.ModelReport) (violations []string) {
 		default:
 			violations = append(violations, fmt.Sprint("lost: ", o.ours))
 		}
+	}
+	if atFullSize() && d.addedWait > maxAddedWait {
+		violations = append(violations, fmt.Sprint("waited: ", d.addedWait, " longer than with nginx"))
 	}
 	d.counts["requests"] = len(d.outcomes)
 	d.restart() // A request is counted after its response, and the count must outlive the server.

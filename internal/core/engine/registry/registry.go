@@ -38,7 +38,7 @@ func (ModelDefinitionSet) Kind() string { return "served.set" }    // see TokenS
 const (
 	MaxTokens               = 100_000
 	maxModelDefinitions     = 10_000
-	maxModelDefinitionBytes = 64 << 10
+	maxModelDefinitionBytes = 1 << 20 // with its revisions and their scripts
 )
 
 // Registry holds the tokens by ID and the model definitions by name.

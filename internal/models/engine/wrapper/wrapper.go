@@ -42,13 +42,15 @@ var (
 type script struct {
 	shell []string // its interpreter, with options
 	args  []string // $0, $1 and so on
+	path  string   // "" if its text is in the command
 	text  string
 	file  *syntax.File
 	calls []*syntax.CallExpr // the commands that have a program, in the order of the text
 }
 
 // read parses the script of a command such as ./serve.sh, bash serve.sh or sh -c TEXT. It returns nil for any other.
-func read(command []string, dir string, env []string) *script {
+// kept, if there is one, stands in for the file.
+func read(command []string, dir string, env []string, kept ...engine.Text) *script {
 	s := &script{args: command}
 	if len(command) > 1 && shellName().MatchString(command[0]) {
 		s.shell, s.args = command[:1], command[1:]
@@ -61,10 +63,15 @@ func read(command []string, dir string, env []string) *script {
 			path = "./" + path
 		}
 		path, _ = engine.LookPath(path, dir, env) // A script that is given to a shell need not be executable.
-		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || info.Size() > 1<<20 {
+		var text []byte
+		if len(kept) > 0 {
+			path, text = kept[0].Path, kept[0].Content
+		} else if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || info.Size() > 1<<20 {
 			return nil
+		} else {
+			text, _ = os.ReadFile(path) // An empty script starts no engine.
 		}
-		text, _ := os.ReadFile(path) // An empty script starts no engine.
+		s.path = path
 		s.text, s.args = string(text), append([]string{path}, s.args[1:]...)
 		if line, _, _ := strings.Cut(s.text, "\n"); s.shell == nil && strings.HasPrefix(line, "#!") {
 			s.shell = strings.Fields(line[2:])
@@ -97,9 +104,9 @@ func (s *script) program(call *syntax.CallExpr) (string, uint) {
 
 // Rewrite takes a command that Trace has marked. It returns the script's text with the launcher before each call of the
 // engine's program, and the command that runs this text once it is saved as path.
-func Rewrite(command []string, dir string, env []string, launcher, path string) (text string, run []string, _ error) {
+func Rewrite(command []string, dir string, env []string, launcher, path string, kept ...engine.Text) (text string, run []string, _ error) {
 	program, _ := engine.ScriptCall(command)
-	if s := read(command[2:], dir, env); s != nil {
+	if s := read(command[2:], dir, env, kept...); s != nil {
 		copied := uint(0)
 		for _, call := range s.calls {
 			if word, at := s.program(call); word == program && at >= copied {
@@ -112,6 +119,29 @@ func Rewrite(command []string, dir string, env []string, launcher, path string) 
 		}
 	}
 	return "", nil, fmt.Errorf("expected a readable shell script that runs %s, as when the model was added: add the model again", program)
+}
+
+// Find returns the file of a command's shell script, or "", and whether Trace might find an engine in the script. It runs
+// nothing.
+func Find(command []string, dir string, env []string) (path string, mayWrap bool) {
+	if engine.Detect(command) != "command" {
+		return "", false
+	}
+	s := read(command, dir, env)
+	if s == nil {
+		return "", false
+	}
+	text := fmt.Sprint(s.text, command, env)
+	return s.path, engine.ImageKind(text) != "" || strings.Contains(text, "docker") || strings.Contains(text, "podman")
+}
+
+// Restore is Rewrite for a script that Trace has not marked: the command that it returns runs the kept text unchanged.
+func Restore(command []string, path string, kept engine.Text) (text string, run []string) {
+	s := read(command, "", nil, kept)
+	if s == nil {
+		return "", command
+	}
+	return s.text, slices.Concat(s.shell, []string{"-c", ". '" + path + "'"}, s.args)
 }
 
 // Trace returns the command, marked with its engine's if it is a script that ends in one (see engine.WithScriptCall).

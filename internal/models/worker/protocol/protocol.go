@@ -29,8 +29,8 @@ import (
 // Version is this worker's Report.ProtocolVersion. Workers of version 0 keep one engine awake unless they measured room
 // for more, cannot suspend a start, and support neither adapters nor reloading. Workers of version 1 run every
 // engine on all their GPUs, with their own secrets and Unix user. Those of version 2 know an engine in a container
-// or a script only as kind "command", and check no sleep.
-const Version = 3
+// or a script only as kind "command", and check no sleep. Those of version 3 (0.6.0) ignore Engine.Probe and Engine.Texts.
+const Version = 4
 
 // DefaultStallTimeout is how long an engine may leave requests without output while it is not computing.
 const DefaultStallTimeout = time.Minute
@@ -134,6 +134,24 @@ type Engine struct {
 	NoDisk bool `json:"no_disk,omitempty"` // a worker has reported Status.CannotRestOnDisk for this model
 
 	CopyOnceFailure string `json:"copy_once_failure,omitempty"` // as a worker has reported it for this model
+
+	Probe Probe         `json:"probe,omitzero"`
+	Texts []engine.Text `json:"texts,omitempty"` // its revision's script and configuration files
+}
+
+// Probe says when a worker tries an inference on an engine.
+type Probe struct {
+	engine.Inference
+	Unproven bool   `json:"unproven,omitempty"` // its revision has never answered, so its start ends with one
+	OnTrial  bool   `json:"on_trial,omitempty"` // it would replace a revision that works, so the check of its sleep is not enough
+	Round    uint64 `json:"round,omitempty"`    // is raised to have a running engine probed
+}
+
+// ProbeResult is the outcome of an engine's last probe. With neither an answer nor a failure, it was inconclusive.
+type ProbeResult struct {
+	Round    uint64 `json:"round,omitempty"`
+	Answered bool   `json:"answered,omitempty"`
+	Failure  string `json:"failure,omitempty"`
 }
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
@@ -263,6 +281,8 @@ type Status struct {
 
 	// SwitchFailure says why it was stopped instead of put to sleep, or started instead of taking over an engine.
 	SwitchFailure string `json:"switch_failure,omitempty"`
+
+	Probed ProbeResult `json:"probed,omitzero"`
 
 	CopiesOnce bool   `json:"copies_once,omitempty"` // see engine.Abilities
 	StockSleep string `json:"stock_sleep,omitempty"` // likewise

@@ -44,6 +44,13 @@ var (
 		`"started_as"`, `"launch":"l","started_as"`).Replace(report2)
 )
 
+// And version 4.
+var (
+	want4 = strings.Replace(want3, `"copy_once_failure":"w"`, `"copy_once_failure":"w",`+
+		`"probe":{"route":"/r","model":"m","unproven":true,"on_trial":true,"round":1},"texts":[{"word":"w","path":"/p","content":"AQ==","script":true}]`, 1)
+	report4 = strings.Replace(report3, `"copies_once"`, `"probed":{"round":1,"answered":true,"failure":"w"},"copies_once"`, 1)
+)
+
 func TestEncodedForm(t *testing.T) {
 	for _, c := range []struct {
 		line    string
@@ -53,7 +60,8 @@ func TestEncodedForm(t *testing.T) {
 		{want0, &DesiredState{}, false}, {report0, &Report{}, false},
 		{want1, &DesiredState{}, false}, {report1, &Report{}, false},
 		{want2, &DesiredState{}, false}, {report2, &Report{}, false},
-		{want3, &DesiredState{}, true}, {report3, &Report{}, true},
+		{want3, &DesiredState{}, false}, {report3, &Report{}, false},
+		{want4, &DesiredState{}, true}, {report4, &Report{}, true},
 		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {

@@ -80,6 +80,7 @@ type Worker struct {
 	GPU    gpu.Model // the smallest
 	GPUs   []sizing.GPU
 
+	Draining     bool   // one of its GPUs is being drained
 	StartFailure string // why it is queued again, if its allocation failed
 }
 
@@ -107,6 +108,7 @@ func (r Reader) Workers(ids []work.TaskID) (workers []Worker) {
 				w.GPU = m
 			}
 			w.GPUs = append(w.GPUs, hostGPU(st.Engine, s.GPU))
+			w.Draining = w.Draining || st.Cluster().GPUs[s.GPU].Health == gpu.HealthDraining
 		}
 		workers = append(workers, w)
 	}

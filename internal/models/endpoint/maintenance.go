@@ -1,0 +1,118 @@
+package endpoint
+
+import (
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+)
+
+// A worker is emptied by a rollout if an operator drains one of its GPUs, or if it is of an earlier release.
+
+const (
+	// moveGrace is how long a drain waits without any start under way, before it concludes that there is no room.
+	moveGrace = 10 * time.Second
+	// moveTimeout bounds the emptying of a worker, whatever holds it up.
+	moveTimeout = schedule.DefaultStartTimeout
+	// upgradeDelay leaves the workers alone while a new server learns the load.
+	upgradeDelay = time.Minute
+)
+
+// maintenance is the progress of emptying a worker.
+type maintenance struct {
+	drainingFor time.Duration
+	stuckFor    time.Duration // of that, since a start was last under way
+	obsoleteAt  time.Time     // when its replacement last began
+	obsolete    bool          // see schedule.WorkerUpdated
+}
+
+// advanceDrains ends the drains whose models have nowhere to go, at a quiet moment or a deadline. It runs every
+// watchInterval.
+func (e *Endpoint) advanceDrains() {
+	for id, l := range e.workers { // map order is irrelevant: the iterations are independent
+		if !l.Draining {
+			l.drainingFor, l.stuckFor = 0, 0
+			continue
+		}
+		l.drainingFor += watchInterval
+		l.stuckFor += watchInterval
+		if e.isStartingBeside(l) {
+			l.stuckFor = 0
+		}
+		switch {
+		case l.drainingFor >= moveTimeout:
+			go e.cancel(id)
+		case l.stuckFor >= schedule.QuietDeadline, l.stuckFor >= moveGrace && !l.hasLongRequest():
+			e.step(schedule.DrainWorker{Worker: id, Reason: schedule.Reason{Code: schedule.Operator, Detail: "its GPU is being drained"}})
+		}
+	}
+}
+
+// isStartingBeside reports whether another worker, or an engine on one, is starting.
+func (e *Endpoint) isStartingBeside(l *workerLink) bool {
+	tasks, _ := e.Pool.Tasks()
+	return slices.ContainsFunc(tasks, func(t Task) bool {
+		other := e.workers[t.ID.TaskID()]
+		if other == nil || !other.registered {
+			return t.Starting
+		}
+		return other != l && slices.ContainsFunc(other.report.Engines, func(s protocol.Status) bool { return s.Phase() == phase.Starting })
+	})
+}
+
+func (l *workerLink) hasLongRequest() bool {
+	for _, t := range l.e.tickets { // map order is irrelevant: any will do
+		if t.worker == l && time.Since(t.dispatchedAt) >= schedule.LongRequest {
+			return true
+		}
+	}
+	return false
+}
+
+// replaceOldWorker has one worker of an earlier release at a time replaced, while the pool has GPUs to spare. A worker
+// that this server started has its image's gpupool, and so would its successor.
+func (e *Endpoint) replaceOldWorker() {
+	var next *workerLink
+	for id, l := range e.workers { // map order is irrelevant: any will do
+		mayRetry := time.Since(l.obsoleteAt) > 2*moveTimeout
+		switch m := e.classes[l.Class]; {
+		case l.obsolete:
+			if time.Since(l.obsoleteAt) > moveTimeout {
+				l.obsolete = false
+				e.step(l.describe(nil))
+			}
+			return
+		case !l.registered || l.report.ProtocolVersion >= protocol.Version || e.fresh[id] || m == nil || e.Sharing == nil:
+		case mayRetry && time.Since(e.began) >= upgradeDelay && e.Sharing.HasSpareGPUs(m.Class.Pool, m.Class.Request):
+			next = l
+		}
+	}
+	if next != nil {
+		e.Log.Info("replacing a model worker of an earlier release", "task", next.workerID())
+		next.obsolete, next.obsoleteAt = true, time.Now()
+		e.step(next.describe(nil))
+	}
+}
+
+// refuseWithoutGPUs refuses the requests that wait while every GPU for their model is out of service, unless an
+// autoscaler may add one. It runs every watchInterval.
+func (e *Endpoint) refuseWithoutGPUs() {
+	const patience = 20 * time.Second // A host may be joining.
+	before := e.noGPUFor
+	e.noGPUFor = map[string]time.Duration{}
+	for _, t := range e.tickets { // map order is irrelevant: the iterations are independent
+		if e.Autoscaled || t.worker != nil || t.arrival.IsLoadCommand || t.Model.WaitTimeout != "" {
+			continue
+		}
+		class := t.Model.Class.String()
+		if why := e.control.Shortage(class).Reason; why.Code == work.WaitNoFeasibleHost && !e.hasWorker(class) {
+			if e.noGPUFor[class] = before[class] + watchInterval; before[class] >= patience {
+				e.failureByModel[t.arrival.Model] = why.Msg
+				t.refuseStart(why.Msg)
+			}
+		}
+	}
+}

@@ -1,0 +1,75 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"slices"
+)
+
+const chatRoute, completionRoute = "/v1/chat/completions", "/v1/completions"
+
+// ProbeRoutes lists the routes for which TryInference has a request.
+func ProbeRoutes() []string {
+	return []string{chatRoute, completionRoute, "/v1/embeddings", "/v1/rerank"}
+}
+
+// IsFault reports whether a status blames the engine. 501 only says that it lacks a route.
+func IsFault(status int) bool {
+	return status >= http.StatusInternalServerError && status != http.StatusNotImplemented
+}
+
+// Inference describes the smallest request that shows whether an engine answers.
+type Inference struct {
+	// Route is one of ProbeRoutes on which the model has answered clients, or "". An unknown program is asked nothing
+	// else, because its failure at a request that it was not written for would mean nothing.
+	Route string `json:"route,omitempty"`
+	Model string `json:"model,omitempty"` // "" is the first that the engine lists
+}
+
+// TryInference returns the engine's answer, or its fault. It returns neither if the engine refuses the request, is busy
+// or is slow. name is the model's, for an engine that lists none.
+func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name string) (_ *Answer, fault error) {
+	routes := slices.DeleteFunc(ProbeRoutes(), func(route string) bool { return !k.IsKnown() && route != q.Route })
+	if len(routes) > 0 && q.Model == "" {
+		q.Model = cmp.Or(first(c.models(ctx)), name)
+	}
+	for _, route := range routes {
+		body, err := c.do(ctx, http.MethodPost, route, smallestRequest(route, q.Model))
+		status, responded := errors.AsType[*StatusError](err)
+		switch {
+		case ctx.Err() != nil:
+			return nil, nil
+		case err == nil && fault != nil && route == completionRoute && q.Route == chatRoute:
+			return nil, fault // It generates text but cannot chat, as with a broken template.
+		case err == nil:
+			var a Answer
+			_ = json.Unmarshal(body, &a) // Only its usage matters, which it need not have.
+			return &a, nil
+		case !responded:
+			return nil, cmp.Or(fault, err)
+		case IsFault(status.Status) && status.Status != http.StatusServiceUnavailable:
+			fault = cmp.Or(fault, err) // llama.cpp answers so for a task that its model lacks, so the others are tried.
+		}
+	}
+	return nil, fault
+}
+
+func smallestRequest(route, model string) []byte {
+	const text = "Hello"
+	request := map[string]any{"model": model}
+	switch route {
+	case chatRoute:
+		request["messages"], request["max_tokens"] = []map[string]string{{"role": "user", "content": text}}, 1
+	case completionRoute:
+		request["prompt"], request["max_tokens"] = text, 1
+	case "/v1/embeddings":
+		request["input"] = text
+	default:
+		request["query"], request["documents"] = text, []string{text}
+	}
+	body, _ := json.Marshal(request) // It has only strings and numbers.
+	return body
+}

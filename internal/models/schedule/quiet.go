@@ -1,0 +1,32 @@
+package schedule
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+const (
+	// QuietDeadline is how long maintenance waits for a quiet moment, before it holds new requests back.
+	QuietDeadline = 4 * time.Minute
+	// LongRequest is the age from which a request is expected to go on for long.
+	LongRequest = 10 * time.Second
+)
+
+// mayGiveWay reports whether this is the moment to take an engine out of service before its successor starts. New
+// requests will wait for its longest answer. A busy engine is never idle, so it is enough that the requests
+// which it had at first have ended, and that no later one has proven long.
+func (e *engine) mayGiveWay(now work.Time) bool {
+	if e.worker.Obsolete && e.model == e.model.current {
+		return false
+	}
+	e.noRoomSince = cmp.Or(e.noRoomSince, now)
+	waited := now.Sub(e.noRoomSince)
+	isLong := func(r *request) bool {
+		return r.dispatchedAt <= e.noRoomSince || now.Sub(r.dispatchedAt) >= LongRequest
+	}
+	needsSuccessor := func(r *request) bool { return r.NeedsCurrent && !r.IsLoadCommand }
+	return waited >= QuietDeadline || slices.ContainsFunc(e.model.queue, needsSuccessor) || !slices.ContainsFunc(e.requests, isLong)
+}

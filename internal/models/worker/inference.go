@@ -1,0 +1,75 @@
+package worker
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+)
+
+// An engine counts as failing only after several probes, so that it outlives a passing fault.
+const (
+	probeAttempts = 3
+	probePause    = 500 * time.Millisecond
+)
+
+// tryInference reports whether the engine answers, or why it certainly does not.
+func (p *process) tryInference(ctx context.Context, e protocol.Engine) (answered bool, fault error) {
+	ctx, cancel := context.WithTimeout(ctx, switchTimeout) // The first request may compile kernels.
+	defer cancel()
+	for range probeAttempts {
+		var answer *engine.Answer
+		if fault = p.checkListener(); fault == nil {
+			answer, fault = p.kind.TryInference(ctx, p.client, e.Probe.Inference, schedule.ModelOf(e.ReplicaName))
+		}
+		if answer != nil {
+			p.probeTokens.Add(answer.Usage.PromptTokens)
+		}
+		if fault == nil {
+			return answer != nil, nil
+		}
+		select {
+		case <-ctx.Done():
+			return false, nil
+		case <-time.After(probePause):
+		}
+	}
+	return false, fmt.Errorf("the engine runs but cannot answer: %w", fault)
+}
+
+// prove ends the start of a new revision with an inference. checked says that the check of its sleep has got an answer.
+func (p *process) prove(ctx context.Context, e protocol.Engine, checked bool) (answered bool, err error) {
+	if e.Probe.OnTrial || e.Probe.Unproven && !checked {
+		p.probed.Store(false) // A failure from here on is not one of logprobs.
+		answered, err = p.tryInference(ctx, e)
+	}
+	return answered || checked, err
+}
+
+// probeIfAsked probes an awake engine beside its requests. A change of state cancels that.
+func (w *worker) probeIfAsked(r *replica) {
+	if r.cancelProbe != nil || r.want.Probe.Round <= r.Probed.Round {
+		return
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	r.cancelProbe = cancel
+	p, want, generation := r.process, r.want, r.generation
+	go func() {
+		defer cancel()
+		answered, fault := p.tryInference(ctx, want)
+		w.runInLoop(func() {
+			r.cancelProbe = nil
+			if r.process != p || r.generation != generation {
+				return
+			}
+			r.Probed = protocol.ProbeResult{Round: want.Probe.Round, Answered: answered}
+			if fault != nil {
+				r.Probed.Failure = p.output.explain(fault)
+				p.output.note("%s", fault)
+			}
+		})
+	}()
+}

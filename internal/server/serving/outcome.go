@@ -1,0 +1,104 @@
+package serving
+
+import (
+	"cmp"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/revision"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+)
+
+// outcomes queues what engines have shown of their revisions, because the endpoint cannot wait for the journal.
+type outcomes struct {
+	storing sync.Mutex // keeps them in order
+	mu      sync.Mutex
+	queue   []schedule.RevisionTried
+}
+
+func (s *Serving) queueOutcome(t schedule.RevisionTried) {
+	s.outcomes.mu.Lock()
+	defer s.outcomes.mu.Unlock()
+	if s.outcomes.queue = append(s.outcomes.queue, t); len(s.outcomes.queue) == 1 {
+		go s.storeOutcomes()
+	}
+}
+
+// storeOutcomes returns once all outcomes so far are stored.
+func (s *Serving) storeOutcomes() {
+	o := &s.outcomes
+	o.storing.Lock()
+	defer o.storing.Unlock()
+	o.mu.Lock()
+	queue := o.queue
+	o.queue = nil
+	o.mu.Unlock()
+	for _, t := range slices.Compact(queue) {
+		s.storeTried(t)
+	}
+}
+
+// storeTried stores an outcome with the revision that is served, unless it is of another launch.
+func (s *Serving) storeTried(t schedule.RevisionTried) {
+	defer s.noteHosts(t.Model)
+	models := s.propose(nil, s.storedModels()).models
+	m := models[t.Model]
+	if m == nil || m.Unprepared || cmp.Or(m.AdapterID, m.Launch) != t.Launch {
+		return
+	}
+	concerned := []*resolvedModel{m}
+	if t.Failure != "" && m.triesAdapters {
+		concerned = slices.DeleteFunc(slices.Collect(maps.Values(models)), func(a *resolvedModel) bool { return !a.isNewAdapterOf(m) })
+		t.Failure = "model " + m.Name + " does not start with this adapter: " + t.Failure
+	}
+	for _, x := range concerned {
+		s.amend(x.Name, func(def *storedModel) (changed bool) {
+			number := x.stored.History.Latest().Number
+			if def.Key != x.stored.Key || def.History.Serving().Latest().Number < number { // It was removed, or has failed meanwhile.
+				return false
+			}
+			def.History, changed = def.History.Mark(number, revision.Outcome(t.Failure, t.Unproven), t.Failure)
+			if changed && t.Failure != "" && x.Previous != nil {
+				s.Log.Warn("a model's new revision failed, so the previous one keeps serving", "model", x.Name, "revision", number, "err", t.Failure)
+			}
+			return t.Failure == "" && def.amendRevision(number, func(d *definition) bool {
+				before := d.StartedLoRA
+				d.StartedLoRA = x.LoRA
+				return !reflect.DeepEqual(before, x.LoRA)
+			}) || changed
+		})
+	}
+}
+
+// isNewAdapterOf reports whether rm is an untried adapter for which the engines of base must start differently.
+func (rm *resolvedModel) isNewAdapterOf(base *resolvedModel) bool {
+	if rm.Base != base.Name || rm.stored.History.Latest().State != revision.Untried {
+		return false
+	}
+	needs, has := withAdapter(engine.LoRA{}, rm, base), base.stored.StartedLoRA
+	return needs.Rank > has.Rank || needs.All != nil && !slices.Contains(has.All, rm.AsAdapter())
+}
+
+// resolveFallback fills in what comes back if a model fails: its last revision that worked, or else the same revision
+// without its new adapters.
+func (s *Serving) resolveFallback(rm, base *resolvedModel) {
+	h, lora := rm.stored.History, rm.LoRA
+	state, previous := h.Latest().State, rm.stored
+	rm.Unproven = state != revision.Proven
+	rm.triesAdapters = rm.triesAdapters && (state == revision.Proven || state == revision.Started)
+	switch {
+	case rm.triesAdapters:
+		lora = previous.StartedLoRA
+	case h.Fallback() != nil:
+		previous = previous.at(h.Fallback())
+	default:
+		return
+	}
+	previous.History = nil
+	if p, err := s.resolve(previous, base); err == nil {
+		rm.Previous, rm.previousFilesKey = &s.sizeForPool(*p, base, lora).Model, p.filesKey
+	}
+}
