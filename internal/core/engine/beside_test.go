@@ -39,4 +39,7 @@ func TestWorkerGetsUnlikeGPUsInItsOrder(t *testing.T) {
 	got := l.workerWith(work.Request{GPUs: 2, Indexes: []int{2, 0}}).lease.Parts[0].Slices
 	l.says(fmt.Sprint(got[0].GPU, got[1].GPU), "2 0")
 	l.expect(work.Queued, l.workerWith(work.Request{GPUs: 1, Indexes: []int{0}}))
+	if wider := l.workerWith(work.Request{GPUs: 3, Indexes: []int{0, 1, 2}}); !l.e.GPUsInSight(wider.ID) {
+		t.Error("its requests would be refused, although only a worker is in its way")
+	}
 }

@@ -7,7 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// DeviceGroup is the GPUs of one model in one host, as the search for preemption victims sees them.
+// DeviceGroup is the GPUs of one model in one host, as the search for preemption victims sees them. For a
+// request with Indexes it is the GPUs that those list, and has no Model.
 type DeviceGroup struct {
 	Host  *Host
 	Model *gpu.Geometry
@@ -20,6 +21,12 @@ func (c *Cluster) EachDeviceGroup(host int, q Query, visit func(DeviceGroup) boo
 	if !c.AllowsHost(&q.Request, h) {
 		return
 	}
+	if len(q.Request.Indexes) > 0 {
+		if gpus := c.matchingGPUs(h, q, c.usable); gpus != nil {
+			visit(DeviceGroup{Host: h, GPUs: gpus})
+		}
+		return
+	}
 	for i := range h.groups {
 		if dg := &h.groups[i]; q.allows(dg.model, c.models[dg.model]) && !visit(DeviceGroup{h, c.models[dg.model], dg.gpus}) {
 			return
@@ -30,6 +37,12 @@ func (c *Cluster) EachDeviceGroup(host int, q Query, visit func(DeviceGroup) boo
 // EachPreemptionTarget visits the device groups where one gang member might fit after preemption, until visit returns
 // false. For whole-GPU requests, the groups that need the fewest GPUs freed come first. It scans every host.
 func (c *Cluster) EachPreemptionTarget(q Query, visit func(DeviceGroup) bool) {
+	if len(q.Request.Indexes) > 0 {
+		for host := range c.Hosts {
+			c.EachDeviceGroup(host, q, visit)
+		}
+		return
+	}
 	p := c.lookupPool(q.Pool)
 	wholeGPUs := q.Request.GPUs // 0 for a fractional request
 	type target struct {

@@ -15,6 +15,9 @@ import (
 // needs another kind of worker, and the GPUs that are held have no layout with one that serves about as well as now.
 func (s *Scheduler) lacksLayout(old *engine) bool {
 	m := old.model.current
+	if old.model == m && m.Memory.SplitsLayers { // Nobody changed it: its GPUs have turned out too small.
+		return false
+	}
 	if s.now < m.waitsUntil {
 		return true
 	}

@@ -3,6 +3,7 @@ package schedule
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
@@ -61,4 +62,20 @@ func (e *engine) restartIfSqueezed(ev EngineObserved) {
 // hasGPUFor reports whether one of the worker's GPUs is among those that a class accepts.
 func (w *worker) hasGPUFor(c *class) bool {
 	return len(c.Request.Indexes) == 0 || slices.ContainsFunc(w.Indexes, func(i int) bool { return slices.Contains(c.Request.Indexes, i) })
+}
+
+// freeGPUWait bounds the wait for a worker on a free GPU, which usually starts within a second.
+const freeGPUWait = 5 * time.Second
+
+// awaitsFreeGPU asks for another worker before a start stops an engine that cannot sleep. It reports true until the pool
+// has answered.
+func (s *Scheduler) awaitsFreeGPU(d waitingModel, p *plan) bool {
+	m, c := d.model, d.model.class
+	stops := slices.ContainsFunc(p.victims, func(v victim) bool { return v.mustStop && v.usable() && !m.unloads(v.engine) })
+	if !stops || !m.Memory.SplitsLayers || m.Memory.NoOtherGPUs || !s.cfg.KeepWarm || c.awaitingGPUsSince != 0 || d.extraReplica ||
+		len(m.queue) == 0 || m.reservedSlot.worker != nil || s.dueOrSetTimer(m.queue[0].arrived.Add(freeGPUWait)) {
+		return false
+	}
+	c.askForSpareSlot(s.now)
+	return true
 }

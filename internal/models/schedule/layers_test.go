@@ -9,7 +9,11 @@ import (
 
 // askInTurn has a GPU of 24,000 MiB answer the first model, which is measured at mib, and then asks the second.
 func askInTurn(first, second Model, mib int64) *Scheduler {
-	s := New(Config{NoPrewarm: true})
+	return askInTurnWith(Config{NoPrewarm: true}, first, second, mib)
+}
+
+func askInTurnWith(cfg Config, first, second Model, mib int64) *Scheduler {
+	s := New(cfg)
 	first.Name, second.Name = "first", "second"
 	s.Step(epoch, ModelsChanged{All: []Model{first, second}})
 	s.Step(epoch, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 24576, UsableGPUMiB: 24000})
@@ -64,4 +68,16 @@ func TestOutOfMemoryBesideAPinnedModelAllowsMoreRoomBesideOne(t *testing.T) {
 	unittest.Equal(t, "it starts in the same room", s.engine(1, "second") != nil, false)
 	s.Step(epoch, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 96000, UsableGPUMiB: 94000})
 	unittest.Equal(t, "it starts in more", s.engine(1, "second") != nil, true)
+}
+
+func TestFreeGPUIsTriedBeforeAStop(t *testing.T) {
+	for want, answer := range map[State]Event{
+		Awake: WorkerUpdated{ID: 2, HostMiB: 1 << 20, DeviceMiB: 24576, UsableGPUMiB: 24000},
+		Cold:  ClassBlocked{Blocked: true},
+	} {
+		s := askInTurnWith(Config{KeepWarm: true, NoPrewarm: true}, gguf(17000), gguf(17000), 18000)
+		s.Step(epoch, answer)
+		unittest.Equal(t, "the first", s.engine(1, "first").Desired(), want)
+		unittest.Equal(t, "the second has a GPU", s.engine(2, "second") != nil, want == Awake)
+	}
 }

@@ -172,6 +172,9 @@ func (s *Scheduler) serve(d waitingModel) {
 		m.class.slotShortfall += s.gpuShare(m)
 		return
 	}
+	if s.awaitsFreeGPU(d, p) {
+		return
+	}
 	started := s.execute(d, p)
 	if started && m.MaxReplicas > 1 {
 		s.dueOrSetTimer(s.now + 1) // The next cycle may add another.

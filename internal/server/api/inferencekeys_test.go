@@ -42,3 +42,10 @@ func TestImportedKey(t *testing.T) {
 	ok(t, w.admin.RevokeToken(ctx, key.ID))
 	w.expect(secret, "GET /v1/models/chat", 401, "not known")
 }
+
+func TestUnsupportedAPIsSaySo(t *testing.T) {
+	w := start(t, options{})
+	w.expect(w.adminToken, "GET /api/tags", 404, "Ollama")
+	w.expect(w.adminToken, "GET /v1/realtime", 404, "WebSockets")
+	unittest.Contains(t, "an upgrade", w.call(w.adminToken, "GET", "/props?model=m", "", "Upgrade", "websocket").body, "WebSockets are not supported")
+}

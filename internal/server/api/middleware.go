@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net/http"
 	"runtime/debug"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -92,7 +94,7 @@ func route(mux *http.ServeMux) http.Handler {
 		}
 		captured := statusCapture{header: http.Header{}}
 		h.ServeHTTP(&captured, r) // Only the mux can distinguish 404 from 405.
-		p := problem(work.CodeNotFound, fmt.Sprintf("there is no %s: see /openapi.yaml", r.URL.Path))
+		p := problem(work.CodeNotFound, fmt.Sprintf("there is no %s: %s", r.URL.Path, adviceForPath(r.URL.Path)))
 		if captured.status == http.StatusMethodNotAllowed {
 			allow := captured.Header().Get("Allow")
 			w.Header().Set("Allow", allow)
@@ -203,4 +205,15 @@ func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) 
 		e.Code = cmp.Or(rec.code, string(codeOf(rec.status)))
 	}
 	s.Audit.Add(e)
+}
+
+// adviceForPath recognises the APIs of other model servers among unknown paths.
+func adviceForPath(path string) string {
+	switch {
+	case slices.Contains([]string{"/api/chat", "/api/generate", "/api/tags", "/api/embed", "/api/embeddings", "/api/show", "/api/version"}, path):
+		return "Ollama's API is not supported; set the client to OpenAI's API, at /v1"
+	case path == "/v1/realtime" || strings.HasPrefix(path, "/comfyui"):
+		return "ComfyUI and WebSockets to models are not supported"
+	}
+	return "see /openapi.yaml"
 }
