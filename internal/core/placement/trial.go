@@ -66,16 +66,15 @@ func (t *Trial) UndoTo(mark int) {
 		}
 		t.c.chargeHost(t.c.Hosts[x.part.Host], x.part.CPUMilli, x.part.MemMiB)
 
-		// Put the slices back in reverse order, so that their recorded positions are valid. This must happen inside
-		// updateSlices, which keeps the index up to date. It calls back once for each slice of the part, in forward
-		// order, so the callback ignores its argument and counts down instead. If Free skipped some slices, the last
-		// calls do nothing.
-		last := len(x.freed)
-		t.c.updateSlices(x.part, func(*work.Slice) {
-			last--
-			if last >= 0 {
-				f := &x.freed[last]
-				t.c.addSlice(t.c.GPUs[f.allocation.Slice.GPU], f.index, f.allocation)
+		// Put each GPU's slices back in reverse order, so that their recorded positions are valid. The callback may change
+		// only the GPU that it is given, whose device group updateSlices then reindexes.
+		t.c.updateSlices(x.part, func(s *work.Slice) {
+			for i := len(x.freed) - 1; i >= 0; i-- {
+				if f := &x.freed[i]; f.allocation.Slice.GPU == s.GPU {
+					t.c.addSlice(t.c.GPUs[s.GPU], f.index, f.allocation)
+					x.freed = slices.Delete(x.freed, i, i+1)
+					return
+				}
 			}
 		})
 	}
