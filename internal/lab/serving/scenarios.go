@@ -26,10 +26,10 @@ type generator func(seed uint64) (*Traffic, ClusterConfig, error)
 // Scenarios returns the teams, the offices and the clusters, on owned and on autoscaled GPUs.
 func Scenarios() []Scenario { return slices.Concat(ownedScenarios(), autoscaledScenarios()) }
 
-// Seeds returns the seeds from first on whose worst result is published. Those above 200 were never used for tuning.
+// Seeds returns the seeds from first on whose worst result is published. Those above 300 were never used for tuning.
 func (s Scenario) Seeds(first uint64) []uint64 {
 	if strings.HasPrefix(s.Name, "autoscaled") {
-		return []uint64{first, first + 1, first + 2, first + 200, first + 201}
+		return []uint64{first, first + 1, first + 2, first + 300, first + 301}
 	}
 	return []uint64{first, first + 1, first + 100}
 }

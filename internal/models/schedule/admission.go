@@ -138,10 +138,12 @@ func (s *Scheduler) shedLoad(m *model) {
 		}
 		coldStart := m.timesOn(e.worker).Start
 		warmedUpAt = max(warmedUpAt, e.readyAt.Add(coldStart))
-		if m.replicas.Suffice && e.coldStart && m.RequestSeconds() > 0 { // The backlog of its start will drain.
-			warmedUpAt = max(warmedUpAt, e.readyAt.Add(backlogStarts*coldStart))
+		mayGrow := m.Memory.HasResizableKVCache() && e.awakeFootprint() < e.worker.capacity()*2/3
+		recovers := mayGrow || m.shedsUntil < e.readyAt && float64(len(m.queue)) < backlogOfStart*m.TotalRate()*coldStart.Seconds()
+		if m.replicas.Suffice && e.coldStart && m.RequestSeconds() > 0 && recovers {
+			warmedUpAt = max(warmedUpAt, e.readyAt.Add(backlogStarts*coldStart)) // The backlog of its start will drain.
 		}
-		if m.Memory.HasResizableKVCache() && e.awakeFootprint() < e.worker.capacity()*2/3 {
+		if mayGrow {
 			// The engine may still be restarted with a larger cache.
 			waitBeforeShedding = max(waitBeforeShedding, m.TTFT+2*coldStart)
 		}

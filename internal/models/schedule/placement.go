@@ -130,7 +130,11 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	s.shortlist(m, func(gpus slot) bool {
 		e := defaultEngine(gpus, m)
 		suits := !m.runsOn(gpus, nil) && !e.blockedByPinned() && (!waiting.extraReplica || e.interferesLittle(s.now))
-		if suits = suits && !s.awaitedByOwnClass(gpus.worker, m); suits {
+		// Where workers can be added, a start does not overtake one that is suspended, whose clients would give up.
+		overtakes := !s.cfg.KeepWarm && len(m.class.workers) > 1 &&
+			slices.ContainsFunc(gpus.occupants(), func(x *engine) bool { return x.Phase() == phase.Suspended && x.neededAwake() })
+		suits = suits && !overtakes && !s.awaitedByOwnClass(gpus.worker, m)
+		if suits {
 			all = append(all, e)
 			minInterference = min(minInterference, e.interference())
 		}

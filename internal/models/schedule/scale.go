@@ -89,6 +89,9 @@ func (s *Scheduler) markSurplus(c *class, excess int) {
 			others = append(others, w)
 		}
 	}
+	if excess > 1 && slices.ContainsFunc(marked, func(w *worker) bool { return s.now > w.surplusSince.Add(maxScaleDownTime) }) {
+		excess-- // The others lack room that the plan does not know of, so one more stays to take the rest.
+	}
 	for len(marked) > max(excess, 0) {
 		w := slices.MaxFunc(marked, leavesFirst)
 		w.surplusSince, marked = 0, without(marked, w)

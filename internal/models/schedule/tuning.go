@@ -27,6 +27,7 @@ const (
 	measurableCacheUsage = 0.25            // Below this, rounding to blocks distorts the bytes per token.
 	minQueueToShed       = 8               // A shorter queue arises by chance.
 	burstPatience        = 3               // A burst gets this many TTFT limits to pass before it counts as overload.
+	backlogOfStart       = 2               // A queue with the requests of more start times is not due to a restart.
 	backlogStarts        = 10              // At 90 % load, the requests of one start take so many start times to catch up.
 	defaultOutputTokens  = 512             // Most chat answers are shorter.
 	maxOutputTokens      = 4096            // Agents set max_tokens far above what they generate.
@@ -136,15 +137,16 @@ const (
 
 // Workers.
 const (
-	swampedShare    = 0.5              // Late models that need this share of the slots do not wait for the plan.
-	maxStartBacklog = 35 * time.Second // With more for each slot, starts queue until clients give up.
-	maxMissRate     = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
-	maxIdleTimeouts = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
-	releaseLeadTime = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
-	blockedGrace    = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
-	grantTimeout    = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
-	minServeTime    = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
-	firstStartGrace = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
+	swampedShare     = 0.5              // Late models that need this share of the slots do not wait for the plan.
+	maxStartBacklog  = 35 * time.Second // With more for each slot, starts queue until clients give up.
+	maxScaleDownTime = 30 * time.Minute // Even large models have moved by then.
+	maxMissRate      = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
+	maxIdleTimeouts  = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
+	releaseLeadTime  = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
+	blockedGrace     = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
+	grantTimeout     = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
+	minServeTime     = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
+	firstStartGrace  = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
 )
 
 // Failures.
