@@ -1,6 +1,11 @@
 package serving
 
-import "github.com/gpupool/gpupool/internal/core/work"
+import (
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+)
 
 // heldMeter integrates what the workers hold, from the end of the warm-up until the last arrival.
 type heldMeter struct {
@@ -33,4 +38,14 @@ func (cl *cluster) meanHeld() (gpus, hosts float64) {
 	cl.accrueHeld()
 	seconds := max(cl.held.seconds, 1)
 	return cl.held.gpuSeconds / seconds, cl.held.hostSeconds / seconds
+}
+
+// NeedByMinute serves traffic as Gpupool does, and returns what "gpupool models" would say at the end of each minute.
+func NeedByMinute(t *Traffic, gpus int, c ClusterConfig, o Objectives) (all []schedule.Need) {
+	p := newPool(t, gpus, c, o)
+	for at := time.Minute; at < t.Length(); at += time.Minute {
+		p.after(t.From+at, func() { all = append(all, p.control.Needs(p.now)...) })
+	}
+	p.run()
+	return all
 }
