@@ -121,7 +121,9 @@ func (p *planner) predict(workers Workers) Layout {
 			e := &engines[k]
 			warm, cold, slowdown := e.misses(diskSlowdown)
 			share := e.rate / p.rate
-			l.Contention += share * min(warm, 1)
+			if len(e.fullest().engines) > 1 || len(engines) < e.MaxReplicas { // Otherwise no GPU could help.
+				l.Contention += share * min(warm, 1)
+			}
 			avoidable := max(warm-p.alone[i].aloneMisses, 0)
 			correction := cmp.Or(p.Correction, 1)
 			l.Misses += share * (avoidable*(correction+(1-correction)*min(avoidable*avoidable*avoidable, 1)) + cold) // Overload needs no correction.

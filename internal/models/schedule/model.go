@@ -75,6 +75,7 @@ type learned struct {
 	kvBytesPerToken  int64   // inferred from engine metrics when the model's files are unreadable
 	kvError          float64 // relative error of the KV usage estimate; positive if engines use more
 	needsCopy        bool    // its last engine could not rest on disk, as those of older versions cannot
+	needsHostCache   bool    // it was restarted for one, and its conversations may lapse before that start
 	refusesHostCache bool    // an engine did not take the one that it was offered
 	canOutpaceSLO    bool    // an engine has written tokens at twice the pace of the SLO
 	replaceBackoff   backoff // until an engine may be moved or resized again

@@ -77,6 +77,9 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 	if tooSmall {
 		next := s.newEngine(gpus, e.model, e)
 		gainsHostCache := next.offloadMiB > 0 && e.offloadMiB == 0 && !e.model.refusesHostCache && e.model.historyTokens > next.kvTokens()
+		if s.now < e.model.shedsUntil.Add(followUpWindow) && e.model.shedsUntil != 0 { // It would take long to catch up after a start.
+			gainsHostCache = gainsHostCache && e.model.historyTokens > 2*next.kvTokens()
+		}
 		if next.kvMiB > e.kvMiB*5/4 || gainsHostCache {
 			return true
 		}
@@ -157,7 +160,9 @@ func (s *Scheduler) restartInPlace() {
 			// Wait a few rounds for another worker, unless the restart is quick.
 			waitedEnough := e.missizedRounds > roundsBeforeRestart || m.timesOn(w).Start < m.TTFT/2
 			if waitedEnough && !e.isLastMinimumReplica() && (oversized || e.kvStarved(s.now, restartMissRate)) {
-				s.giveWay(e, e.replacementReason(s.newEngine(e.slot, m, e)))
+				next := s.newEngine(e.slot, m, e)
+				m.needsHostCache = m.historyTokens > next.kvTokens()
+				s.giveWay(e, e.replacementReason(next))
 				m.reservedSlot = e.slot // The model is served first on the GPUs that it frees.
 				e.noteReplacement(s.now)
 			}
