@@ -1707,7 +1707,7 @@ components:
           description: Whether all models in use, and their minimum copies, fit on held_gpus
           type: boolean
         good_as_held:
-          description: The same on held_gpus
+          description: Share of good requests in the last minutes, or a prediction if there were few
           format: double
           type: number
         good_if_needed:

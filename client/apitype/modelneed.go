@@ -7,6 +7,6 @@ type ModelNeed struct {
 	Held   float64 `json:"held_gpus" doc:"GPUs of their workers"`
 
 	GoodIfNeeded float64 `json:"good_if_needed" doc:"Predicted share of good requests on needed_gpus, apart from misses that GPUs cannot prevent"`
-	GoodAsHeld   float64 `json:"good_as_held" doc:"The same on held_gpus"`
+	GoodAsHeld   float64 `json:"good_as_held" doc:"Share of good requests in the last minutes, or a prediction if there were few"`
 	Fits         bool    `json:"fits" doc:"Whether all models in use, and their minimum copies, fit on held_gpus"`
 }

@@ -25,5 +25,8 @@ func showNeeds(w io.Writer, all []apitype.ModelNeed) {
 			fmt.Fprintf(w, " With %g more, about %.0f %% of requests would be good instead of %.0f %%.", more, 100*n.GoodIfNeeded, 100*n.GoodAsHeld)
 		}
 		fmt.Fprintln(w)
+		if rounded(n.Needed-n.Held) > 0 {
+			fmt.Fprintf(w, "If jobs hold those GPUs, an admin can keep them for models: gpupool quota set models --guarantee %.0f\n", math.Ceil(n.Needed))
+		}
 	}
 }

@@ -83,6 +83,9 @@ type Layout struct {
 // Good is the predicted share of good requests.
 func (l Layout) Good() float64 { return max(1-l.Misses, 0) }
 
+// Suffices reports whether the layout keeps the SLOs.
+func (l Layout) Suffices() bool { return l.Fits && l.Misses <= neededMisses }
+
 // Target is what the scheduler steers towards.
 type Target struct {
 	Present Layout

@@ -19,7 +19,7 @@ func (ClassStarved) event() {}
 type Demand struct {
 	*Model
 	AwakeGPUs float64    // the memory of its replicas while they are awake
-	Minutes   int        // in which it has had requests
+	Minutes   int        // in which it has had requests, or that a person would take to send them
 	Unloaded  bool       // by an operator or by its TTL, and not requested since
 	Cold      bool       // it has no engine, and may be prewarmed
 	Workers   []WorkerID // where it has engines
@@ -31,7 +31,8 @@ func (s *Scheduler) Demands(pool string) (all []Demand) {
 		if m.Class.Pool != pool {
 			continue
 		}
-		d := Demand{Model: &m.Model, Minutes: m.usedMinutes, Unloaded: m.unloaded, Cold: m.awaitsPrewarm() && !s.cfg.NoPrewarm}
+		expired := m.TTL > 0 && len(m.engines) == 0 && m.outstandingRequests == 0 && s.now >= m.lastUsed.Add(m.TTL)
+		d := Demand{Model: &m.Model, Minutes: max(m.usedMinutes, m.totalRequests/requestsPerMinute), Unloaded: m.unloaded || expired, Cold: m.awaitsPrewarm() && !s.cfg.NoPrewarm}
 		for _, e := range m.engines {
 			if e.staysOnGPUs() {
 				d.Workers = append(d.Workers, e.worker.ID)

@@ -25,7 +25,7 @@ func (s *Scheduler) describe(p *pool, selected func(*model) bool) (d description
 	d.HostMiB, d.HostGPUs = s.describeHosts(p)
 	d.Models = make([]layout.Model, 0, len(s.sortedModels))
 	for i, c := range d.classes {
-		x := layout.Class{Width: c.gpuCount(), GPUs: float64(max(c.Milli, 1)) / 1000, Full: c.awaitingGPUsSince != 0}
+		x := layout.Class{Width: c.gpuCount(), Full: c.awaitingGPUsSince != 0}
 		for j, wider := range d.classes {
 			if c.Milli >= 1000 && wider.gpuCount() > x.Width && slices.Contains(c.fallbackClasses, wider.Name) {
 				x.RunsOn = append(x.RunsOn, j)
@@ -34,6 +34,7 @@ func (s *Scheduler) describe(p *pool, selected func(*model) bool) (d description
 		if j := slices.IndexFunc(s.workers, c.ownsOrBorrows); j >= 0 {
 			c.sample = s.workers[j]
 		}
+		x.GPUs = c.workerGPUs()
 		d.Classes = append(d.Classes, x)
 		d.present = append(d.present, count(s.workers, func(w *worker) bool {
 			return w.schedulable() && (w.class == c || slices.Contains(w.AlsoClasses, c.Name))

@@ -15,7 +15,7 @@ type Need struct {
 	Pool         string
 	Needed, Held float64 // GPUs
 
-	// The predicted shares of good requests, apart from misses that more GPUs would not prevent.
+	// Shares of good requests. The second is measured, unless there were too few.
 	GoodIfNeeded, GoodAsHeld float64
 	Fits                     bool // each model has a place on the GPUs that are held
 }
@@ -25,12 +25,7 @@ func (s *Scheduler) Needs(now work.Time) (all []Need) {
 	s.now = max(s.now, now)
 	for _, p := range s.pools {
 		if p.stale || p.needAt == 0 || s.now >= p.needAt.Add(planInterval) {
-			d := s.describe(p, func(m *model) bool { return s.isPlanned(m) && !m.Class.Request.NeedsNoGPU() })
-			needed, held := layout.Needed(d.Input), layout.Predict(d.Input, d.present)
-			if held.GPUs < needed.GPUs && held.Fits && held.Misses <= needed.Misses { // The search has missed this one.
-				needed = held
-			}
-			p.need, p.needAt = Need{p.name, needed.GPUs, s.heldGPUs(p), needed.Good(), held.Good(), held.Fits}, s.now
+			p.need, p.needAt = s.estimateNeed(p), s.now
 		}
 		if p.need.Needed+p.need.Held > 0 {
 			all = append(all, p.need)
@@ -39,14 +34,38 @@ func (s *Scheduler) Needs(now work.Time) (all []Need) {
 	return all
 }
 
-func (s *workerSet) heldGPUs(p *pool) float64 {
-	milli := 0
-	for _, w := range s.workers {
-		if w.class.pool == p && w.schedulable() && !w.class.Request.NeedsNoGPU() {
-			milli += w.class.Milli
+func (s *Scheduler) estimateNeed(p *pool) Need {
+	d := s.describe(p, func(m *model) bool { return s.isPlanned(m) && !m.Class.Request.NeedsNoGPU() })
+	needed, held := layout.Needed(d.Input), layout.Predict(d.Input, d.present)
+	ended := p.ended.Recent(s.now)
+	if ended >= minMeasuredRequests {
+		held.Misses = p.bad.Recent(s.now) / ended
+	}
+	if held.GPUs < needed.GPUs && held.Fits && (held.Misses <= needed.Misses || held.Suffices()) {
+		needed = held
+	}
+	n := Need{Pool: p.name, Needed: needed.GPUs, GoodIfNeeded: needed.Good(), GoodAsHeld: held.Good(), Fits: held.Fits}
+	for _, c := range d.classes {
+		if !c.Request.NeedsNoGPU() {
+			n.Held += float64(c.size()) * c.workerGPUs()
 		}
 	}
-	return float64(milli) / 1000
+	return n
+}
+
+func (p *pool) recordEnd(now work.Time, bad bool) {
+	p.ended.Add(now)
+	if bad {
+		p.bad.Add(now)
+	}
+}
+
+// workerGPUs is the GPUs of one worker. A slice that was requested by its memory counts by that.
+func (c *class) workerGPUs() float64 {
+	if mib := c.Request.GPUMemMiB; c.Milli < 1000 && mib > 0 && c.sample != nil && c.sample.DeviceMiB > 0 {
+		return min(float64(mib)/float64(c.sample.DeviceMiB), 1)
+	}
+	return float64(max(c.Milli, 1)) / 1000
 }
 
 // NeededFor returns the GPUs that some of a pool's models need, if none has more than maxRate requests a second.

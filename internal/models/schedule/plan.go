@@ -165,6 +165,9 @@ func (s *Scheduler) serve(d waitingModel) {
 		m.class.hasUnplaceableModel = m.class.hasUnplaceableModel || !s.isPlaceable(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.
 			m.class.slotShortfall += max(s.gpuShare(m), m.missingReplicas())
+			if d.extraReplica && s.cfg.KeepWarm { // However small the model is, its next replica needs other GPUs.
+				m.class.slotShortfall = max(m.class.slotShortfall, 1)
+			}
 		}
 		return
 	}

@@ -199,6 +199,12 @@ func (s *Scheduler) forget(r *request) {
 	m := r.model
 	m.lastUsed = s.now
 	m.usedUntil = s.now.Add(s.cfg.WorkerIdleTimeout * time.Duration(min(1+m.totalRequests, maxIdleTimeouts)))
+	if m.TTL > 0 {
+		m.usedUntil = min(m.usedUntil, s.now.Add(m.TTL))
+	}
+	if !r.Backlog && !r.IsLoadCommand {
+		m.class.pool.recordEnd(s.now, r.late || r.stalled || r.queued)
+	}
 	m.fair.leave(r.fairQueueEntry, s.now)
 	for _, e := range m.engines {
 		e.nextWouldOverflow = false

@@ -51,3 +51,15 @@ func TestDemandOutlivesARestartUnlessItIsDamaged(t *testing.T) {
 	}
 	unittest.Equal(t, "a rate and the start were learned", stored.Rate > 0 && stored.StartS == 10, true)
 }
+
+func TestTTLOfAnEvictedModelEndsItsDemand(t *testing.T) {
+	w := playing(t, "a gpu=70 ttl=1m; b gpu=70", "worker 1; ask a 1 then=11s; over 1; ask b 2 then=20s")
+	unittest.Equal(t, "within its TTL", w.s.Demands("")[0].Unloaded, false)
+	w.play(t, "wait for=1m")
+	unittest.Equal(t, "afterwards", []any{w.s.Demands("")[0].Unloaded, w.s.Needs(w.now)[0].Needed}, []any{true, 1.0})
+}
+
+func TestQueueOfASmallModelAsksForAWorkerAtOnce(t *testing.T) {
+	w := playing(t, "a gpu=10 copies=2 parallel=2", "keep-warm; worker 1 awake=a")
+	unittest.Contains(t, "log", w.play(t, "ask a 1 2 3"), "need 2 workers")
+}

@@ -23,8 +23,9 @@ type pool struct {
 	sharedLate, sharing load.Counter  // those of the misses that met a busy neighbour, and layout.Layout.Sharing for each request
 	speed               load.Speed    // of all its models, as a first guess for each
 
-	need   Need // see Scheduler.Need
-	needAt work.Time
+	need       Need         // see Scheduler.Need
+	ended, bad load.Counter // requests, whatever made them late
+	needAt     work.Time
 }
 
 func (s *Scheduler) pool(name string) *pool {

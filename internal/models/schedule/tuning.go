@@ -129,6 +129,8 @@ const (
 
 	minRate               = 1e-5 // Each planned model has about a request a day.
 	minSequentialRequests = 50   // So many independent requests would have overlapped, unless the model is nearly idle.
+	requestsPerMinute     = 5    // A person sends no more, retries included.
+	minMeasuredRequests   = 10   // From so many recent requests on, their outcome is shown instead of the prediction.
 	usualHostGPUs         = 8
 	usualOutputTokens     = 200
 	stepSeconds           = 0.003 // This and the next give the time of a token on an H100, until it is measured.
