@@ -28,6 +28,9 @@ type Spread struct {
 // MinFreeMiB is the least free memory with which a GPU is of use to an engine.
 const MinFreeMiB = 2 * cost.CUDAContextMiB
 
+// usefulContextTokens is the context for which a model gets another GPU, if its command names none.
+const usefulContextTokens = 16 << 10
+
 // Alike reports whether GPUs are of one kind.
 func Alike(gpus []GPU) bool {
 	return !slices.ContainsFunc(gpus, func(g GPU) bool { return g.Kind != gpus[0].Kind })
@@ -111,6 +114,10 @@ func pickVisible(host []GPU, names []string) (gpus []GPU, missing bool) {
 func (in Input) fitsOn(gpus []GPU) bool {
 	in.GPUs = len(gpus)
 	m := in.Estimate(0)
+	if m.AutoContext { // A longer context, which nobody asked for, is not worth a GPU that another model could have.
+		in.Files.ContextTokens = min(in.Files.ContextTokens, usefulContextTokens)
+		m = in.Estimate(0)
+	}
 	m.OverheadMiB += in.ImbalanceMiB(m, gpus)
 	return m.Fits(FreeMiB(gpus) / int64(len(gpus)))
 }

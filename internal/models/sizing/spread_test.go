@@ -44,3 +44,18 @@ func TestSpread(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAContextThatWasAskedForTakesAnotherGPU(t *testing.T) {
+	kind, _ := engine.Find("llama.cpp")
+	files := modelfile.Describe(map[string]any{
+		"head_dim": 128., "num_attention_heads": 32., "num_key_value_heads": 8., "num_hidden_layers": 36., "max_position_embeddings": 40960.,
+	})
+	files.WeightsMiB = 18 << 10
+	host := []sizing.GPU{{TotalMiB: 24 << 10, FreeMiB: 24 << 10}, {Index: 1, TotalMiB: 24 << 10, FreeMiB: 24 << 10}}
+	for flags, want := range map[string]int{"": 1, "-c 40960": 2} {
+		in := sizing.Input{Kind: kind, Options: kind.Options(strings.Fields("llama-server "+flags), nil), Files: files}
+		if got := in.Spread(host, 0).Count; got != want {
+			t.Errorf("%q: got %d GPUs, want %d", flags, got, want)
+		}
+	}
+}
