@@ -35,13 +35,19 @@ packages=$(grep -E "$longest" <<<"$packages"; grep -vE "$longest" <<<"$packages"
 watched=
 if [[ -z $short ]]; then watched=$(concurrent <<<"$packages"); fi
 others=$(grep -vxF "${watched:-none}" <<<"$packages" || true)
+# Long simulations only compute, and have no deadline, so they take the CPU time that the other tests leave.
+simulations=
+if [[ -z $short ]]; then
+  simulations=$(grep -E '/internal/(lab/(serving|bench|storm)|core/engine)$' <<<"$others" || true)
+  others=$(grep -vxF "${simulations:-none}" <<<"$others" || true)
+fi
 # Short tests wait about as long as they compute: two packages at once leave two cores idle.
 atonce=
 if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=4; fi
 skip=${GPUPOOL_TEST_SKIP:-}
 skip_others=$skip
 if [[ -n ${GPUPOOL_TEST_PASSED:-} ]]; then skip_others="${skip:+$skip|}^($GPUPOOL_TEST_PASSED)\$"; fi
-export short atonce race watched others skip skip_others
+export short atonce race watched others simulations skip skip_others
 
 # All suites share one binary. A suite that runs alone builds it itself, in the same way (test/harness).
 if grep -qE '/(test/e2e/|cmd/gpupool$)' <<<"$packages"; then
@@ -59,8 +65,12 @@ fi
 code=0
 go tool -modfile=tools/go.mod gotestsum --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log" --raw-command -- bash -c '
   code=0
+  later=$(mktemp)
+  [[ -z $simulations ]] || nice -n 19 go test -json -count 1 -vet=off -timeout 80m -skip "$skip_others" $simulations >"$later" &
   [[ -z $watched ]] || go test -json -count 1 -vet=off -timeout 30m -skip "$skip" $race $watched || code=1
   [[ -z $others ]] || go test -json -count 1 -vet=off -timeout 60m -parallel 4 -skip "$skip_others" $short $atonce $others || code=1
+  wait $! || code=1
+  cat "$later" && rm -f "${later:?}"
   exit $code' || code=$?
 
 # Each reason once, with the number of tests (internal/site/hosttest).

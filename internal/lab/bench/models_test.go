@@ -112,20 +112,18 @@ func TestTeams(t *testing.T) {
 	}
 }
 
-// TestOffices runs gpupool alone, because sizing the baselines takes minutes.
+// TestOffices checks that the disk helps those that have no target. The scoreboard in package serving has the others.
 func TestOffices(t *testing.T) {
 	hosttest.Long(t)
 	for _, x := range serving.Scenarios() {
-		if !strings.HasPrefix(x.Name, "office") {
+		if !strings.HasPrefix(x.Name, "office") || x.Target > 0 {
 			continue
 		}
 		traffic, costs, err := x.Generate(1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if x.Target == 0 {
-			x.Target = serving.WithoutDisk(traffic, x.GPUs, costs, modelsObjectives).ClientSLO.Good
-		}
+		x.Target = serving.WithoutDisk(traffic, x.GPUs, costs, modelsObjectives).ClientSLO.Good
 		if s := serving.Gpupool(traffic, x.GPUs, costs, modelsObjectives); s.GoodFromStart < x.Target || s.Failed+s.Overcommits > 0 {
 			t.Errorf("%s: %.3f are good, want %.3f; %d failed; out of memory %d times", x.Name, s.GoodFromStart, x.Target, s.Failed, s.Overcommits)
 		}

@@ -131,6 +131,7 @@ func drawWithOpponent(rng *rand.Rand, seed uint64, o Objectives) (d drawnDays, b
 // TestNeverWorseOverDays compares gpupool, from cold and from the first request, with the better of static placement and
 // LRU, which begin warm and know the loads. GPUPOOL_SEED selects other servers, and GPUPOOL_RUNS their number.
 func TestNeverWorseOverDays(t *testing.T) {
+	t.Parallel()
 	hosttest.Long(t)
 	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
 	n, err := strconv.Atoi(os.Getenv("GPUPOOL_RUNS"))

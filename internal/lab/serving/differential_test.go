@@ -70,6 +70,7 @@ func drawServable(seed uint64) (Deployment, Score) {
 // TestNeverWorseThanStatic compares gpupool, from a cold start and with default settings, with stock engines that are
 // placed by hand on the same GPUs. GPUPOOL_SEED selects other deployments.
 func TestNeverWorseThanStatic(t *testing.T) {
+	t.Parallel()
 	n := 10
 	if !testing.Short() {
 		n = 200
@@ -113,6 +114,7 @@ func serve(t *testing.T, d Deployment, seed uint64) (s Score, violation string) 
 
 // TestOverload covers models that are bound by their KV cache, by their batch and by prefill.
 func TestOverload(t *testing.T) {
+	t.Parallel()
 	hosttest.Long(t)
 	const warmUp, length = 10 * time.Minute, 20 * time.Minute
 	for _, g := range []Group{{1, "8b", workload.Reasoning, 1, 1}, {1, "32b", workload.Chat, 3, 1}, {1, "32b", workload.Code, 3, 1}, {1, "8b", workload.Documents, 0.7, 1}} {
@@ -136,6 +138,7 @@ func TestOverload(t *testing.T) {
 
 // TestNeverStuck draws deployments whether or not their GPUs suffice.
 func TestNeverStuck(t *testing.T) {
+	t.Parallel()
 	hosttest.Long(t)
 	for seed, n := uint64(0), 20; n > 0; seed++ {
 		rng := rand.New(rand.NewPCG(seed, 53))

@@ -173,6 +173,7 @@ func (d *drawnLab) split() (good float64, delay time.Duration) {
 // TestNeverWorseThanSplit compares one pool with the smallest split by hand that serves the models. GPUPOOL_LABS=200 is
 // the full size, and GPUPOOL_SEED selects other labs.
 func TestNeverWorseThanSplit(t *testing.T) {
+	t.Parallel()
 	labs := uint64(3)
 	if !testing.Short() {
 		hosttest.Long(t)
@@ -212,6 +213,7 @@ func TestNeverWorseThanSplit(t *testing.T) {
 
 // TestFortyModelsBesideJobs starts the README's forty models from cold, with a queue of jobs that never runs out.
 func TestFortyModelsBesideJobs(t *testing.T) {
+	t.Parallel()
 	hosttest.Long(t)
 	const length = 3 * time.Hour
 	for _, jobsFrom := range []time.Duration{0, 30 * time.Minute} {

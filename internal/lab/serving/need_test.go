@@ -33,6 +33,7 @@ func (p *pool) runWithNeed() (Score, int) {
 // TestCountIsTrue reads the GPUs needed from a run with GPUs to spare, and then limits the deployment to them.
 // GPUPOOL_SEED selects other deployments.
 func TestCountIsTrue(t *testing.T) {
+	t.Parallel()
 	hosttest.Long(t)
 	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
 	right := 0
@@ -69,6 +70,7 @@ func drawForCount(seed uint64) (Deployment, *Traffic, ClusterConfig) {
 
 // TestCountFollowsTheEngines changes their speed without telling the scheduler.
 func TestCountFollowsTheEngines(t *testing.T) {
+	t.Parallel()
 	hosttest.Long(t)
 	var before Score
 	for _, slowdown := range []float64{0.5, 1, 2} {
@@ -87,6 +89,7 @@ func TestCountFollowsTheEngines(t *testing.T) {
 
 // TestStoredDemandCostsNoRequest restarts a server without its engines, with demand that is right or far off.
 func TestStoredDemandCostsNoRequest(t *testing.T) {
+	t.Parallel()
 	hosttest.Long(t)
 	for seed := uint64(1); seed <= 3; seed++ {
 		traffic, c, _ := ownedLoad("team-hot-and-tail")(seed)
@@ -115,6 +118,7 @@ func TestStoredDemandCostsNoRequest(t *testing.T) {
 }
 
 func TestNewImageWithoutRoomHarmsNobody(t *testing.T) {
+	t.Parallel()
 	for name, gpus := range map[string]int{"team-mixed": 4, "team-small-gpus": 2} {
 		traffic, c, _ := ownedLoad(name)(1)
 		op := newOperator(traffic, gpus, c, teamObjectives)

@@ -10,6 +10,7 @@ import (
 // TestOvernight: an endpoint leaves most of its GPUs to training at night, has them back in the morning, and
 // keeps its objectives.
 func TestOvernight(t *testing.T) {
+	t.Parallel()
 	hosttest.Long(t)
 	o := Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond}
 	c := ClusterConfig{Switch: 1758 * time.Millisecond, HostMiB: 2 << 20}
