@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/revision"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/slo"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
@@ -42,22 +42,27 @@ type operator struct {
 	superseded        map[string]bool // revisions whose rollout has ended
 	stale             int             // requests that went to those
 	refusals          map[int]string
+	failures          map[*simEngine]int // of which the scheduler has heard
+	excused           map[int]bool       // requests; see failsAtOnce
 	bug               string
 }
 
 type definition struct {
-	schedule.Model
-	control.Revisions[schedule.Model]
+	schedule.Model // of the latest revision
+	history        revision.History[schedule.Model]
 }
 
 func newOperator(t *Traffic, gpus int, c ClusterConfig, o Objectives) *operator {
 	op := &operator{
 		pool: newPool(t, gpus, c, o), launches: map[*simEngine]string{},
-		superseded: map[string]bool{}, refusals: map[int]string{},
+		superseded: map[string]bool{}, refusals: map[int]string{}, failures: map[*simEngine]int{}, excused: map[int]bool{},
 	}
 	for _, m := range op.inbox[0].(schedule.ModelsChanged).All {
 		m.Launch = "first"
-		op.models = append(op.models, definition{Model: m})
+		var d definition
+		d.propose(m)
+		d.history, _ = d.history.Mark(1, revision.Proven, "")
+		op.models = append(op.models, d)
 	}
 	op.inbox, op.sched, op.brokenClasses = nil, op, map[string]bool{}
 	op.startFault = op.start
@@ -66,18 +71,22 @@ func newOperator(t *Traffic, gpus int, c ClusterConfig, o Objectives) *operator 
 }
 
 func (d *definition) served() schedule.Model {
-	if d.Failure != "" {
-		return *d.Previous
-	}
-	m := d.Model
-	m.OnTrial = d.Revisions.OnTrial()
+	h := d.history.Serving()
+	m := h.Latest().Definition
+	m.OnTrial = h.Fallback() != nil
 	return m
+}
+
+func (d *definition) propose(m schedule.Model) {
+	d.Model = m
+	d.history, _ = d.history.Propose(0, "", m, func(a, b schedule.Model) bool { return a.Launch == b.Launch })
 }
 
 func (op *operator) publish() {
 	var all []schedule.Model
 	for _, d := range op.models {
 		all = append(all, d.served())
+		delete(op.superseded, d.Name+d.served().Launch)
 	}
 	op.inbox = append(op.inbox, schedule.ModelsChanged{All: all})
 }
@@ -90,7 +99,9 @@ func (op *operator) start(c schedule.SetEngineState) (failure string, share floa
 	switch {
 	case strings.HasPrefix(launch, "typo"):
 		return "unrecognized arguments", 0.1
-	case strings.HasPrefix(launch, "corrupt"):
+	case strings.HasPrefix(launch, "mute"):
+		return "it fails its probe", 1
+	case strings.HasPrefix(launch, "corrupt"), strings.HasPrefix(launch, "badadapter"):
 		return "cannot load the weights", 0.9
 	case op.now < op.replicasFailUntil && slices.ContainsFunc(op.engines, func(x *simEngine) bool {
 		return x.spec == e.spec && x.Started() && x.Settled() && op.launches[x] == launch
@@ -119,10 +130,20 @@ func (op *operator) change(model int, kind string) {
 			}
 			op.brokenClasses[next.Class.Name] = kind == "badimage"
 		}
-		if op.bug != "no revision is kept" {
-			d.Change(d.Model)
+		if strings.HasSuffix(kind, "adapter") {
+			next.Memory.AdaptersMiB = next.Memory.AdapterSlotsMiB(32)
 		}
-		d.Model = next
+		if kind == "undo" {
+			target, err := d.history.Undo(0)
+			if err != nil {
+				continue
+			}
+			next = target.Latest().Definition
+		}
+		if op.bug == "no revision is kept" {
+			d.history = nil
+		}
+		d.propose(next)
 		if op.bug == "engines stop first" || op.bug == "no revision is kept" {
 			op.inbox = append(op.inbox, schedule.UnloadModel{Model: d.Name})
 		}
@@ -159,7 +180,9 @@ func (op *operator) restart() {
 
 func (op *operator) replaceController() {
 	for i := range op.models { // The server stores what it has learned.
-		op.models[i].Memory, _ = op.control.Memory(op.models[i].Name)
+		d := &op.models[i]
+		d.Memory, _ = op.control.Memory(d.Name)
+		d.history = d.history.Amend(d.history.Latest().Number, d.Model)
 	}
 	demands := op.control.StoredDemands()
 	op.startController(op.costs)
@@ -170,6 +193,7 @@ func (op *operator) replaceController() {
 		for _, e := range op.engines {
 			if e.worker.ID == id {
 				status := op.status(e)
+				status.Unproven = op.isUnprobeable(e)
 				if status.Launch = op.launches[e]; !e.Settled() {
 					status.ChangingTo = e.Desired()
 				}
@@ -189,28 +213,61 @@ func (op *operator) Step(now work.Time, ev schedule.Event) []schedule.Command {
 			op.held = append(op.held, ev)
 			return nil
 		}
+	case schedule.InferenceEnded:
+		op.failures[op.workers[ev.Worker].engines[ev.EngineName]]++
 	case schedule.ModelsChanged:
 		op.known = slices.Clone(ev.All)
 		for i := range ev.All {
-			if op.bug == "the change is ignored" && op.models[i].Untried {
+			if op.bug == "the change is ignored" && op.models[i].history.Latest().State != revision.Proven {
 				ev.All[i].Launch = "first"
 				op.superseded[ev.All[i].Name+"first"] = true // With nothing to roll out, the change counts as done.
 			}
 		}
 	}
-	out := op.control.Step(now, ev)
+	out := op.control.Step(now, op.withoutProof(ev))
 	for _, c := range out {
 		op.watch(c)
 	}
-	return out
+	return slices.DeleteFunc(out, op.failsAtOnce)
+}
+
+// isUnprobeable reports whether an engine starts, cannot be probed, and fails every request.
+func (op *operator) isUnprobeable(e *simEngine) bool {
+	return strings.HasPrefix(op.launches[e], "unprobeable")
+}
+
+func (op *operator) withoutProof(ev schedule.Event) schedule.Event {
+	if x, ok := ev.(schedule.EngineObserved); ok && op.workers[x.Worker] != nil {
+		x.Unproven = op.isUnprobeable(op.workers[x.Worker].engines[x.EngineName])
+		return x
+	}
+	return ev
+}
+
+// failsAtOnce fails a request that goes to such an engine. That is excused until the engine has failed three.
+func (op *operator) failsAtOnce(c schedule.Command) bool {
+	d, ok := c.(schedule.DispatchRequest)
+	if !ok || !op.isUnprobeable(op.workers[d.Worker].engines[d.Engine]) {
+		return false
+	}
+	if op.failures[op.workers[d.Worker].engines[d.Engine]] < 3 {
+		op.excused[int(d.Request)] = true
+	}
+	op.refusals[int(d.Request)] = "status 500"
+	op.post(schedule.InferenceEnded{Worker: d.Worker, EngineName: d.Engine, Failure: "status 500"})
+	op.abort(op.requests[d.Request])
+	return true
 }
 
 func (op *operator) watch(c schedule.Command) {
 	switch c := c.(type) {
 	case schedule.RevisionTried:
 		d := &op.models[parseNumericName(c.Model)]
-		if c.Launch == d.Launch && d.Tried(c.Failure) {
-			op.publish()
+		if r := d.history.Serving().Latest(); c.Launch == r.Definition.Launch {
+			var changed bool
+			if d.history, changed = d.history.Mark(r.Number, revision.Outcome(c.Failure, c.Unproven), c.Failure); changed {
+				op.publish()
+			}
 		}
 		// The takeover is complete with a model's only replica, or else once the scheduler says so.
 		pending, _ := op.control.Rollout(c.Model)
@@ -260,7 +317,7 @@ func (op *operator) pending() (n int) {
 func (op *operator) losses() (failed, cut int, example string) {
 	for _, r := range op.requests {
 		switch {
-		case r.At < leadIn+op.objectives.WarmUp || r.generated >= r.Output:
+		case r.At < leadIn+op.objectives.WarmUp || r.generated >= r.Output || op.excused[r.id]:
 		case r.generated > 0:
 			cut++
 		default:
@@ -316,7 +373,7 @@ func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 			run.hasRoom = run.hasRoom && len(used) < len(hosts)
 		}
 		run.plain.observe = checkRoom
-		run.drawEvents(rng, leadIn+warmUp, hosts)
+		run.drawEvents(rng, leadIn+warmUp, hosts, seed >= firstRevisionSeed)
 		plain := run.plain.run()
 		checkRoom(work.Command{})
 		with := run.with.run()
@@ -325,11 +382,20 @@ func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 	}
 }
 
+// From firstRevisionSeed on, further kinds of changes are drawn. Lower seeds keep the draws that they have always had.
+const firstRevisionSeed = 1000
+
 // drawEvents gives both runs the same restarts, hosts and failing replicas. Only one gets the changes.
-func (run *changeRun) drawEvents(rng *rand.Rand, at time.Duration, hosts []int) {
+func (run *changeRun) drawEvents(rng *rand.Rand, at time.Duration, hosts []int, moreKinds bool) {
 	for i := range 1 + rng.IntN(4) {
 		at += time.Duration(rng.Float64() * rng.Float64() * float64(10*time.Minute))
 		kind := oneOf(rng, "flag", "flag", "image", "typo", "corrupt", "badimage")
+		if moreKinds {
+			kind = oneOf(rng, kind, "edit", "adapter", "badadapter", "mute", "unprobeable")
+			if i > 0 {
+				kind = oneOf(rng, kind, "undo")
+			}
+		}
 		if i > 0 {
 			kind = oneOf(rng, kind, kind, kind, "restart", "restart", "host", "replicas")
 		}
@@ -385,13 +451,22 @@ func TestChanges(t *testing.T) {
 		n = runs
 	}
 	var redrawn, restarts, restartsDrawn, unfinished, requests, withRoom int
-	for seed := first; seed < first+uint64(n); seed++ {
+	var seeds []uint64
+	for i := range uint64(n) {
+		if seeds = append(seeds, first+i); first == 0 && i%5 == 0 {
+			seeds = append(seeds, firstRevisionSeed+i/5)
+		}
+	}
+	excused := 0
+	defer func() { t.Logf("%d requests failed on engines that no probe could judge", excused) }()
+	for _, seed := range seeds {
 		run, overloaded := drawChanges(seed, "")
 		judge(t, seed, run.violation(), run.story)
 		if run.with.pending() > 0 {
 			unfinished++
 			t.Logf("seed %d: the traffic ended before the rollout: %s", seed, run.story)
 		}
+		excused += len(run.with.excused)
 		if run.hasRoom {
 			withRoom++
 		}
@@ -399,7 +474,7 @@ func TestChanges(t *testing.T) {
 		restarts, restartsDrawn = restarts+run.with.restarts, restartsDrawn+run.with.restartsDrawn
 	}
 	t.Logf("%d deployments (%d with room), %d requests; %d others were too much for the baselines; %d of %d restarts took place; %d rollouts outlasted the traffic",
-		n, withRoom, requests, redrawn, restarts, restartsDrawn, unfinished)
+		len(seeds), withRoom, requests, redrawn, restarts, restartsDrawn, unfinished)
 }
 
 func TestChangesCatchBugs(t *testing.T) {

@@ -44,18 +44,6 @@ func TestWorkerThatCannotStartFailsItsRevision(t *testing.T) {
 	}
 }
 
-func TestLastRevisionThatWorkedIsKept(t *testing.T) {
-	r := Revisions[string]{Untried: true}
-	r.Change("never worked")
-	unittest.Equal(t, "a failure without a fallback is stored", r.Tried("typo"), false)
-	unittest.Equal(t, "a success is stored", r.Tried(""), true)
-	r.Change("worked")
-	r.Tried("typo")
-	unittest.Equal(t, "after a failure", fmt.Sprint(r.OnTrial(), r.Failure), "falsetypo")
-	r.Change("failed")
-	unittest.Equal(t, "after another change", fmt.Sprint(r.OnTrial(), *r.Previous), "trueworked")
-}
-
 func TestRefusalIsAFaultOnlyIfItWouldRepeat(t *testing.T) {
 	for want, err := range map[string]error{"over quota": work.OverLimitf("over quota"), "": errors.New("the store is away")} {
 		c := New(schedule.New(schedule.Config{}), &listedPool{})
