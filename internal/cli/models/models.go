@@ -94,6 +94,9 @@ func reasonOf(m apitype.Model) string {
 			return strings.TrimSuffix(fmt.Sprintf("starting, %.0f s of about %.0f s; %s", c.StartingS, c.StartS, m.Reason), "; ")
 		}
 	}
+	if r := m.Revision; r != nil && r.State == "failed" && m.Reason != "" && !strings.Contains(m.Reason, r.Failure) { // An old failure must not hide a new one.
+		return m.Reason + "; " + revisionText(m)
+	}
 	return cmp.Or(revisionText(m), m.Reason)
 }
 
