@@ -104,7 +104,7 @@ type llamaRun struct {
 	flags, env []string
 }
 
-// byHand starts the command, and returns a zero load if that fails.
+// byHand starts the command and asks it, and returns a zero load if that fails.
 func (h *gpuHost) byHand(program string, run llamaRun) (_ llamaLoad, stop func()) {
 	cmd := exec.CommandContext(h.ctx, program, append([]string{"-m", run.path, "--host", "127.0.0.1", "--port", "0"}, run.flags...)...)
 	cmd.Env = slices.Concat(h.env, run.env)
@@ -114,7 +114,9 @@ func (h *gpuHost) byHand(program string, run llamaRun) (_ llamaLoad, stop func()
 	stop = func() { _, _ = cmd.Process.Kill(), cmd.Wait() }
 	var log strings.Builder
 	for lines := bufio.NewScanner(output); lines.Scan(); {
-		if fmt.Fprintln(&log, lines.Text()); strings.Contains(lines.Text(), "server is listening") {
+		fmt.Fprintln(&log, lines.Text())
+		if _, url, ready := strings.Cut(lines.Text(), "server is listening on "); ready &&
+			(openAIClient{url: url}).call(h.ctx, http.MethodPost, "/v1/chat/completions", chatRequest("any", 1, false), nil) == nil {
 			return parseLoad(log.String()), stop
 		}
 	}
@@ -203,7 +205,7 @@ func (w workstation) compare(t *testing.T, install string) []string {
 	}
 	outcomes, got := []string{"compared"}, llamaLoad{}
 	for _, name := range order {
-		harness.Must(t, s.api.call(s.ctx, http.MethodPost, "/v1/completions", map[string]any{"model": name, "prompt": "a", "max_tokens": 1}, nil))
+		harness.Must(t, s.api.call(s.ctx, http.MethodPost, "/v1/chat/completions", chatRequest(name, 1, false), nil))
 		load := parseLoad(s.run("models", "logs", name).OK(t))
 		if name == "small" {
 			unittest.Equal(t, "layers of the small model", load.layers, allLayers)
