@@ -112,6 +112,9 @@ func (s *Scheduler) describeModel(m *model, class int) layout.Model {
 		if running.upToDate() {
 			x.CanSleep = running.CanSleep
 			e.awakeMiB = cmp.Or(e.awakeMiB, running.awakeMiB)
+			if m.Memory.SplitsLayers && running.awakeMiB > e.kvMiB { // Its estimate has a margin that only a start needs.
+				e.awakeMiB = min(e.awakeMiB, running.awakeMiB)
+			}
 		}
 	}
 	if e.awakeMiB > 0 {
