@@ -41,7 +41,7 @@ func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name str
 		status, responded := errors.AsType[*StatusError](err)
 		switch {
 		case ctx.Err() != nil:
-			return nil, nil
+			return nil, nil //nolint:nilerr // A timeout proves nothing.
 		case err == nil && fault != nil && route == completionRoute && q.Route == chatRoute:
 			return nil, fault // It generates text but cannot chat, as with a broken template.
 		case err == nil:

@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-const secretName = `\w*(?:TOKEN|API_?KEYS?|_KEYS?|SECRET\w*|PASSW\w*|_PASS|CREDENTIAL\w*|_AUTH)\d*`
+const secretName = `\w*(?:TOKEN|API_?KEYS?|_KEYS?|SECRET\w*|PASSW\w*|_PASS|CREDENTIAL\w*|_AUTH)\d*` //nolint:gosec // It matches names.
 
 var (
 	// secretEntry matches a variable that probably holds a secret. A path or a switch does not.

@@ -59,13 +59,14 @@ func (def *definition) expirePrepared() bool {
 // that the rest of the definition can be checked.
 func (def *definition) withCommand() apitype.ModelSpec {
 	spec, p := def.ModelSpec, def.Prepared
-	if def.lacksCommand() {
+	switch {
+	case def.lacksCommand():
 		kind, _ := engine.Find(cmp.Or(spec.Engine, engine.ImageKind(spec.Image), "vllm")) // resolve reports an unknown one.
 		spec.Command = append([]string{cmp.Or(kind.Program, spec.Engine), "serve"}, spec.Command...)
 		spec.Engine = cmp.Or(spec.Engine, kind.Name)
-	} else if def.Source != "" {
+	case def.Source != "":
 		spec, _ = apitype.ModelUpdate{Fields: chosenFields, Spec: p.Spec}.Apply(spec) // The fields exist.
-	} else if def.Traced != nil {
+	case def.Traced != nil:
 		spec.Command = def.Traced
 	}
 	return spec
